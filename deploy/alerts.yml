@@ -63,9 +63,7 @@ groups:
       # These alerts need the agents' own metrics. The nodes report a silent agent themselves, but not
       # one whose token was revoked. The first fires before an emergency has revoked the agent's keys.
       - alert: AuthdAgentOutOfSync
-        expr: >-
-          time() - authd_agent_last_reply_timestamp_seconds > 180
-          or time() - authd_agent_files_last_sync_timestamp_seconds > 180
+        expr: time() - authd_agent_last_reply_timestamp_seconds > 180
         for: 2m
         labels: {severity: warning}
         annotations:

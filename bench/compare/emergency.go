@@ -24,15 +24,11 @@ const (
 	numSampledDomains = 200
 	sampleInterval    = 10 * time.Second
 	secondaryAddress  = "203.0.113.53"
-	keyTableFile      = "files/KeyTable"
-	// maxKeyFileDomains is the size up to which docs/reference/limits.md says that key files keep up.
-	maxKeyFileDomains = 30_000
 )
 
 // measureEmergency reports how soon three nodes switch all domains to their standbys, and how soon
-// a milter and OpenDKIM follow. Until the stolen keys are revoked, it has both sign mail of a sample
-// of the domains. A signature that does not verify against a node and a Knot secondary is fatal.
-// Above maxKeyFileDomains, OpenDKIM's failures are a figure in the report instead.
+// a milter follows. Until the stolen keys are revoked, the milter signs mail of a sample of the
+// domains. A signature that does not verify against a node and a Knot secondary is fatal.
 func measureEmergency() {
 	check(os.Setenv("AUTHD_LAB_SIGNING", "1"))
 	defer os.Unsetenv("AUTHD_LAB_SIGNING")
@@ -41,17 +37,13 @@ func measureEmergency() {
 	nodes, client := startCluster("emergency", "lab/authd", "http", bothCPUs)
 	log.Print("the nodes run")
 	knot := startSecondary(client)
-	milter, files, openDKIM := startSigners(client)
-	servers := append([]server{milter, files, openDKIM, knot}, nodes...)
+	milter := startMilter(client)
+	servers := append([]server{milter, knot}, nodes...)
 	defer stop(servers...)
 
 	sample := sampleDomains(client)
 	for _, d := range sample {
 		d.stolen = must(d.signAndVerify(milter))
-	}
-	stolenLines := map[string]bool{}
-	for line := range strings.Lines(readFile(keyTableFile)) {
-		stolenLines[line] = strings.Contains(line, ".test:")
 	}
 	logCPUTimes("before the emergency", servers)
 
@@ -61,11 +53,11 @@ func measureEmergency() {
 		runEmergency(client)
 		switched <- time.Since(began)
 	}()
-	var milterTime, filesTime time.Duration
-	var numMessages, numFailed int
+	var milterTime time.Duration
+	var numMessages int
 	waitFor("the revocations", func() bool {
 		time.Sleep(sampleInterval)
-		var inDNS, inMilter, inFiles int // stolen keys
+		var inDNS, inMilter int // stolen keys
 		for _, d := range sample {
 			if d.lookUpKey(d.stolen.name, d.nameServers[0]) == d.stolen.record {
 				inDNS++
@@ -73,36 +65,19 @@ func measureEmergency() {
 			if must(d.signAndVerify(milter)) == d.stolen {
 				inMilter++
 			}
-			if _, err := d.signAndVerify(openDKIM); err != nil {
-				if *numDomains <= maxKeyFileDomains {
-					log.Fatal(err)
-				}
-				numFailed++
-			}
-			numMessages += 2
-		}
-		for line := range strings.Lines(readFile(keyTableFile)) {
-			if stolenLines[line] {
-				inFiles++
-			}
+			numMessages++
 		}
 		if inMilter == 0 && milterTime == 0 {
 			milterTime = time.Since(began)
 		}
-		if inFiles == 0 && filesTime == 0 {
-			filesTime = time.Since(began)
-		}
-		log.Printf("stolen keys: %d in the KeyTable; of the sample, %d in the milter and %d in DNS",
-			inFiles, inMilter, inDNS)
-		return inDNS+inMilter+inFiles == 0
+		log.Printf("stolen keys of the sample: %d in the milter and %d in DNS", inMilter, inDNS)
+		return inDNS+inMilter == 0
 	})
 	logCPUTimes("at the end", servers)
 	printHeader("An emergency", fmt.Sprintf("The active keys of %d domains are stolen", *numDomains), "authd")
 	fmt.Printf("| Until all sign with their standby keys | %.0f s |\n", (<-switched).Seconds())
 	fmt.Printf("| Until the milter uses them for %d sampled domains | %.0f s |\n", len(sample), milterTime.Seconds())
-	fmt.Printf("| Until OpenDKIM's table has them all | %.0f s |\n", filesTime.Seconds())
 	fmt.Printf("| Sampled messages until the revocations | %d |\n", numMessages)
-	fmt.Printf("| Of those, signed by OpenDKIM with a key that is not in DNS | %d |\n", numFailed)
 }
 
 func logCPUTimes(when string, servers []server) {
@@ -131,48 +106,19 @@ func startSecondary(client *api.Client) server {
 	return knot
 }
 
-const (
-	keyFilesConfig = `[[output]]
-format = "opendkim"
-dir = "%s/files"
-reload_command = ["/bin/sh", "-c", "[ ! -e files.pid ] || kill -USR1 $(cat files.pid)"]
-`
-	keyFilesOpenDKIMConfig = `Mode s
-Socket local:%[1]s/files.sock
-PidFile %[1]s/files.pid
-KeyTable file:%[1]s/files/KeyTable
-SigningTable file:%[1]s/files/SigningTable.plain
-RequireSafeKeys no
-`
-)
-
-// startSigners starts an agent with a milter, one that writes key files, and OpenDKIM, which reads
-// those. It waits until they have all keys.
-func startSigners(client *api.Client) (milter, files, openDKIM server) {
-	dir := must(os.Getwd())
-	startAgent := func(name string, isTracked bool, settings string) server {
-		request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true, Tracked: isTracked}
-		writeFile(name+".token", string(must(client.AddToken(context.Background(), request)).Secret))
-		writeFile(name+".toml",
-			fmt.Sprintf("nodes = [%q]\ntoken_file = %q\n%s", "http://"+nodeAPI, name+".token", settings))
-		return start(name, name+".sock", bothCPUs, *binDir+"/authd", "agent", "run", "--config", name+".toml")
-	}
-	waitForFile := func(name string) {
-		waitFor(name, func() bool {
-			_, err := os.Stat(name)
-			return err == nil
-		})
-	}
-	milter = startAgent("milter", false, fmt.Sprintf(`milter.listen = ["unix:%s/milter.sock"]`, dir))
-	files = startAgent("files", true, fmt.Sprintf(keyFilesConfig, dir))
-	waitForFile("files/SigningTable.plain")
-	files.waitUntilIdle()
-	writeFile("files.conf", fmt.Sprintf(keyFilesOpenDKIMConfig, dir))
-	openDKIM = start("OpenDKIM", "files.sock", bothCPUs, "opendkim", "-f", "-x", "files.conf")
-	waitForFile(openDKIM.address)
-	waitForFile(milter.address)
+// startMilter starts an agent with a milter, and waits until it has all keys.
+func startMilter(client *api.Client) server {
+	request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true}
+	writeFile("milter.token", string(must(client.AddToken(context.Background(), request)).Secret))
+	writeFile("milter.toml", fmt.Sprintf("nodes = [%q]\ntoken_file = %q\nmilter.listen = [%q]\n",
+		"http://"+nodeAPI, "milter.token", "unix:"+must(filepath.Abs("milter.sock"))))
+	milter := start("milter", "milter.sock", bothCPUs, *binDir+"/authd", "agent", "run", "--config", "milter.toml")
+	waitFor("the milter", func() bool {
+		_, err := os.Stat(milter.address)
+		return err == nil
+	})
 	milter.waitUntilIdle()
-	return milter, files, openDKIM
+	return milter
 }
 
 // A sampledDomain is a domain whose mail is checked during an emergency.

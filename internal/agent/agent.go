@@ -23,9 +23,7 @@ import (
 type Options struct {
 	// ConfigPath is the path of the configuration file.
 	ConfigPath string
-	// Once makes [Run] write the output files once and return.
-	Once   bool
-	Logger *slog.Logger
+	Logger     *slog.Logger
 }
 
 const (
@@ -52,25 +50,14 @@ func Run(ctx context.Context, opts Options) error {
 		return fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
 	defer a.nodes.Close()
-	if opts.Once {
-		return a.writeFilesOnce(ctx)
-	}
 	ctx, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop()
-	if a.store != nil && a.store.prefetcher != nil {
+	if a.store.prefetcher != nil {
 		wg.Go(func() { a.store.prefetcher.run(ctx) })
 	}
-	if a.store != nil {
-		wg.Go(func() {
-			a.nodes.FollowChanges(ctx, "", a.logger, a.nodes.NextChanges, a.store.applyChanges, a.store.handleFeedError)
-		})
-	}
-	for _, f := range a.writers {
-		wg.Go(func() { f.run(ctx) })
-		wg.Go(func() { holdDirectory(ctx, f.Dir) })
-	}
+	wg.Go(func() { a.nodes.FollowChanges(ctx, a.store.applyChanges, a.store.handleFeedError) })
 	ballast := make([]byte, minHeapHeadroom) // never touched, so it occupies no memory itself
 	defer runtime.KeepAlive(ballast)
 	return a.serve(ctx, c)
@@ -79,10 +66,9 @@ func Run(ctx context.Context, opts Options) error {
 // An agent holds the running components.
 type agent struct {
 	nodes   *failoverClient
-	store   *keyStore     // nil if the mail server only reads files
-	handler *vaultHandler // likewise
-	filter  *mailFilter   // nil if the milter is disabled
-	writers []*fileWriter
+	store   *keyStore
+	handler *vaultHandler
+	filter  *mailFilter // nil if the milter is disabled
 	logger  *slog.Logger
 }
 
@@ -95,29 +81,6 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	if a.nodes, err = newFailoverClient(client, logger); err != nil {
 		return nil, err
 	}
-	for _, o := range c.Outputs {
-		outputClient := client
-		if o.TokenFile != "" {
-			if outputClient.Token, err = readToken(o.TokenFile); err != nil {
-				return nil, fmt.Errorf("output: %w", err)
-			}
-		}
-		nodes, err := newFailoverClient(outputClient, logger)
-		if err != nil {
-			return nil, err
-		}
-		f, err := newFileWriter(o, time.Duration(c.CacheTTL), nodes, logger)
-		if err != nil {
-			return nil, fmt.Errorf("output: %w", err)
-		}
-		a.writers = append(a.writers, f)
-		for _, err := range o.checkMailServerAccess() {
-			logger.Warn("the mail server cannot use the output files", "error", err)
-		}
-	}
-	if len(c.Listen)+len(c.Milter.Listen) == 0 {
-		return a, nil
-	}
 	token, err := c.mailServerTokenHash()
 	if err != nil {
 		return nil, err
@@ -129,8 +92,7 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	if a.store, err = newKeyStore(a.nodes, cache, time.Duration(c.CacheTTL), logger); err != nil {
 		return nil, err
 	}
-	if c.Prefetch && len(a.writers) == 0 {
-		// File outputs already fetch all keys.
+	if c.Prefetch {
 		if a.store.prefetcher, err = c.openPrefetcher(a.nodes, logger); err != nil {
 			return nil, err
 		}
@@ -159,18 +121,6 @@ func (c *config) openPrefetcher(nodes *failoverClient, logger *slog.Logger) (*ke
 		return nil, err
 	}
 	return newKeyPrefetcher(nodes, cache, logger)
-}
-
-// writeFilesOnce brings the files of all outputs up to date.
-func (a *agent) writeFilesOnce(ctx context.Context) error {
-	if len(a.writers) == 0 {
-		return errors.New("--once requires an [[output]] section in the configuration file")
-	}
-	var errs error
-	for _, f := range a.writers {
-		errs = errors.Join(errs, f.syncOnce(ctx))
-	}
-	return errs
 }
 
 // serve runs the HTTP and milter servers until ctx is done or one of them fails.

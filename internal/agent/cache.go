@@ -30,7 +30,7 @@ import (
 //
 // A nil diskCache stores nothing.
 type diskCache struct {
-	dir         *atomicDir
+	dir         privateDir
 	key         []byte
 	aead        cipher.AEAD
 	logger      *slog.Logger

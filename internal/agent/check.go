@@ -8,7 +8,6 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -36,22 +35,10 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]Problem, error) {
 		return nil, fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
 	var problems []Problem
-	for _, out := range c.Outputs {
-		for _, err := range append(out.checkMailServerAccess(), out.checkHostPrerequisites()) {
-			if err != nil {
-				problems = append(problems, Problem{Subject: "output " + out.Dir, Err: err})
-			}
-		}
-	}
 	domains, found, err := probeNodes(ctx, client, opts.Logger, w)
 	problems = append(problems, found...)
 	if err != nil {
 		return problems, err
-	}
-	for _, out := range c.Outputs {
-		if err := out.checkToken(ctx, client); err != nil {
-			problems = append(problems, Problem{Subject: "output " + out.Dir, Err: err})
-		}
 	}
 	if err := printDomains(w, c, domains); err != nil {
 		return problems, err
@@ -64,7 +51,7 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]Problem, error) {
 		return problems, err
 	}
 	hasTenant := func(d api.FromDomainKeys) bool { return d.Tenant != "" }
-	if len(c.Outputs)+len(c.Milter.Listen) > 0 && slices.ContainsFunc(domains, hasTenant) {
+	if len(c.Milter.Listen) > 0 && slices.ContainsFunc(domains, hasTenant) {
 		problems = append(problems, Problem{Subject: "token_file", Err: errTokenRequiresTenant})
 	}
 	return problems, nil
@@ -92,57 +79,8 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 	for _, l := range c.Listen {
 		fmt.Fprintf(&b, "the mail server gets these keys from %s\n", l)
 	}
-	for _, o := range c.Outputs {
-		fmt.Fprintf(&b, "the mail server reads these keys from %s (%s)\n", o.Dir, o.Format)
-	}
-	if err := checkKeyFileSize(slices.Values(domains)); err != nil && len(c.Outputs) > 0 {
-		fmt.Fprintf(&b, "warning: %v\n", err)
-	}
 	_, err := io.WriteString(w, b.String())
 	return err
-}
-
-// checkHostPrerequisites checks that the output's owner, group and reload program exist on this
-// machine.
-func (o *outputConfig) checkHostPrerequisites() error {
-	if _, err := o.newDir(); err != nil {
-		return err
-	}
-	if len(o.ReloadCommand) > 0 {
-		if info, err := os.Stat(o.ReloadCommand[0]); err != nil {
-			return fmt.Errorf("reload_command: %w", err)
-		} else if info.Mode()&0o111 == 0 {
-			return fmt.Errorf("reload_command: %s is not executable", o.ReloadCommand[0])
-		}
-	}
-	return nil
-}
-
-// checkToken returns an error if the cluster would not let the output write files with its token.
-func (o *outputConfig) checkToken(ctx context.Context, cfg api.ClientConfig) (err error) {
-	if o.TokenFile != "" {
-		if cfg.Token, err = readToken(o.TokenFile); err != nil {
-			return err
-		}
-	}
-	cfg.RetryTimeout = requestTimeout
-	client, err := api.NewClient(cfg)
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	token, err := client.GetCurrentToken(ctx)
-	switch {
-	case err != nil && o.TokenFile == "":
-		return nil // probeNodes has reported it
-	case err != nil:
-		return err
-	case !token.Tracked && token.Tenant == "":
-		return errors.New("key files need a tracked token: authd token add --role signer --enforces-from --tracked")
-	case token.Signer != "" && token.Signer != o.SignerName:
-		return fmt.Errorf("the token belongs to %s: each mail server needs its own tracked token", token.Signer)
-	}
-	return nil
 }
 
 // A Problem is a fault that [Check] found.

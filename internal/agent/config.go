@@ -4,16 +4,12 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io/fs"
-	"maps"
 	"net"
 	"net/netip"
 	"net/url"
 	"os"
-	"os/user"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -35,7 +31,6 @@ type config struct {
 	CacheDir            string            `toml:"cache_dir"`
 	CacheKeyFile        string            `toml:"cache_key_file"`
 	Milter              milterConfig      `toml:"milter"`
-	Outputs             []outputConfig    `toml:"output"`
 }
 
 // loadConfig reads and validates the configuration file at path.
@@ -44,14 +39,19 @@ func loadConfig(path string) (*config, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &config{Prefetch: true}
-	if err := tomlfile.Parse(path, text, c); err != nil {
+	file := struct {
+		config
+		Output any `toml:"output"`
+	}{config: config{Prefetch: true}}
+	if err := tomlfile.Parse(path, text, &file); err != nil {
 		return nil, err
 	}
-	paths := []*string{&c.CAFile, &c.NodeTokenFile, &c.MailServerTokenFile, &c.CacheDir, &c.CacheKeyFile}
-	for i := range c.Outputs {
-		paths = append(paths, &c.Outputs[i].Dir, &c.Outputs[i].TokenFile)
+	if file.Output != nil {
+		return nil, fmt.Errorf("%s: output: the agent writes no key files, and any that exist keep signing: "+
+			"set up the mail server as docs/how-to/mail-servers.md says, then delete the files and this section", path)
 	}
+	c := &file.config
+	paths := []*string{&c.CAFile, &c.NodeTokenFile, &c.MailServerTokenFile, &c.CacheDir, &c.CacheKeyFile}
 	dir, err := filepath.Abs(filepath.Dir(path))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
@@ -96,25 +96,9 @@ func (c *config) validate() error {
 	if c.CacheTTL == 0 {
 		c.CacheTTL = tomlfile.Duration(defaultMaxAge)
 	}
-	if len(c.Listen)+len(c.Milter.Listen)+len(c.Outputs) == 0 {
+	if len(c.Listen)+len(c.Milter.Listen) == 0 {
 		return fmt.Errorf("listen: missing: set an address for the mail server, such as 127.0.0.1:8200, " +
-			"or add a [milter] or [[output]] section")
-	}
-	dirs := map[string]bool{}
-	names := map[string]bool{}
-	for i := range c.Outputs {
-		o := &c.Outputs[i]
-		if err := o.validate(); err != nil {
-			return fmt.Errorf("output: %w", err)
-		}
-		if dirs[o.Dir] {
-			return fmt.Errorf("output: dir: %s is used twice", o.Dir)
-		}
-		if names[o.SignerName] {
-			return fmt.Errorf("output: signer_name: %s is used twice: each mail server needs a unique name",
-				o.SignerName)
-		}
-		dirs[o.Dir], names[o.SignerName] = true, true
+			"or add a [milter] section")
 	}
 	if c.CacheDir != "" && c.CacheKeyFile == "" {
 		return fmt.Errorf("cache_key_file: missing: the cache is encrypted, so it needs a key file. " +
@@ -251,90 +235,6 @@ func readSecret(path string) (string, error) {
 	}
 	text, err := os.ReadFile(path)
 	return strings.TrimSpace(string(text)), err
-}
-
-// An outputConfig is an [[output]] section of the configuration file. It describes the key
-// files and tables of one mail server. deploy/agent.toml documents each key.
-type outputConfig struct {
-	Format        string   `toml:"format"`
-	Dir           string   `toml:"dir"`
-	TokenFile     string   `toml:"token_file"`
-	SignerName    string   `toml:"signer_name"`
-	Owner         string   `toml:"owner"`
-	Group         string   `toml:"group"`
-	Mode          string   `toml:"mode"`
-	ReloadCommand []string `toml:"reload_command"`
-}
-
-func (o *outputConfig) validate() error {
-	if tableFormats[o.Format] == nil {
-		known := slices.Sorted(maps.Keys(tableFormats))
-		return fmt.Errorf("format: %q is not one of %s", o.Format, strings.Join(known, ", "))
-	}
-	if o.Dir == "" {
-		return fmt.Errorf("dir: missing: set a directory used only for these files")
-	}
-	if o.SignerName == "" {
-		host, err := os.Hostname()
-		if err != nil {
-			return fmt.Errorf("signer_name: missing, and getting the host name failed: %w", err)
-		}
-		o.SignerName = host
-	}
-	if !isSafeFileName(o.SignerName) {
-		return fmt.Errorf("signer_name: %q may contain only letters, digits, dots, hyphens and underscores",
-			o.SignerName)
-	}
-	if len(o.ReloadCommand) > 0 && !filepath.IsAbs(o.ReloadCommand[0]) {
-		return fmt.Errorf("reload_command: %q must be a program's absolute path, such as /usr/bin/systemctl, "+
-			"with each argument as a separate string", o.ReloadCommand[0])
-	}
-	_, err := o.fileMode()
-	return err
-}
-
-func (o *outputConfig) fileMode() (fs.FileMode, error) {
-	if o.Mode == "" {
-		return 0o600, nil
-	}
-	mode, err := strconv.ParseUint(o.Mode, 8, 32)
-	if err != nil || mode > 0o777 || mode&0o600 != 0o600 {
-		return 0, fmt.Errorf("mode: %q is not a mode such as 0600 or 0640", o.Mode)
-	}
-	if mode&0o007 != 0 {
-		return 0, fmt.Errorf("mode: %s lets all users on this machine access the private keys: use 0600 or 0640",
-			o.Mode)
-	}
-	return fs.FileMode(mode), nil
-}
-
-// newDir returns a durable [atomicDir] that writes files with the configured owner, group
-// and mode.
-func (o *outputConfig) newDir() (*atomicDir, error) {
-	mode, err := o.fileMode()
-	if err != nil {
-		return nil, err
-	}
-	d := &atomicDir{Path: o.Dir, FileMode: mode, UID: -1, GID: -1, SyncWrites: true}
-	if o.Owner != "" {
-		u, err := user.Lookup(o.Owner)
-		if err != nil {
-			return nil, fmt.Errorf("owner: %w", err)
-		}
-		if d.UID, err = strconv.Atoi(u.Uid); err != nil {
-			return nil, fmt.Errorf("owner: %w", err)
-		}
-	}
-	if o.Group != "" {
-		g, err := user.LookupGroup(o.Group)
-		if err != nil {
-			return nil, fmt.Errorf("group: %w", err)
-		}
-		if d.GID, err = strconv.Atoi(g.Gid); err != nil {
-			return nil, fmt.Errorf("group: %w", err)
-		}
-	}
-	return d, nil
 }
 
 // isLoopbackURL reports whether the host of u is localhost or a loopback address.

@@ -31,16 +31,8 @@ func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {
 			"cache_ttl: -1h0m0s must not be negative"},
 		"invalid duration": {valid + "cache_ttl = \"long\"\n", "FILE:3:"},
 		"nothing to do":    {valid, "listen: missing"},
-		"unknown format": {valid + "[[output]]\nformat = \"postfix\"\n",
-			`format: "postfix" is not one of exim, opendkim, pem`},
-		"no directory": {valid + "[[output]]\nformat = \"pem\"\n", "dir: missing"},
-		"duplicate directory": {valid + strings.Repeat("[[output]]\nformat = \"pem\"\ndir = \"x\"\n", 2),
-			"is used twice"},
-		"world-readable keys": {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"0644\"\n",
-			"use 0600 or 0640"},
-		"invalid mode": {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nmode = \"private\"\n",
-			"is not a mode"},
-		"relative reload program": {valid + "[[output]]\nformat = \"pem\"\ndir = \"x\"\nreload_command = [\"systemctl reload x\"]\n", "must be a program's absolute path"},
+		"key files": {valid + "listen = [\"127.0.0.1:1\"]\n[[output]]\nformat = \"opendkim\"\ndir = \"x\"\n",
+			"FILE: output: the agent writes no key files, and any that exist keep signing"},
 		"no cache key": {valid + "listen = [\"127.0.0.1:1\"]\ncache_dir = \"/var/lib/x\"\n",
 			"cache_key_file: missing"},
 		"key in the cache": {valid + "listen = [\"127.0.0.1:1\"]\ncache_dir = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
@@ -100,12 +92,10 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 	if err := c.validate(); err != nil {
 		t.Fatal(err)
 	}
-	for _, typ := range []reflect.Type{reflect.TypeFor[config](),
-		reflect.TypeFor[milterConfig](), reflect.TypeFor[outputConfig]()} {
+	for _, typ := range []reflect.Type{reflect.TypeFor[config](), reflect.TypeFor[milterConfig]()} {
 		for i := range typ.NumField() {
 			key := typ.Field(i).Tag.Get("toml")
-			if !strings.Contains(string(text), "\n"+key+" = ") && !strings.Contains(string(text), "\n["+key+"]\n") &&
-				!strings.Contains(string(text), "\n[["+key+"]]\n") {
+			if !strings.Contains(string(text), "\n"+key+" = ") && !strings.Contains(string(text), "\n["+key+"]\n") {
 				t.Errorf("%s has no key %s", example, key)
 			}
 		}

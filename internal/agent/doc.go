@@ -3,12 +3,10 @@
 //
 // The agent fetches signing keys from the nodes of a cluster, caches them, and serves them on a
 // loopback address with the HashiCorp Vault API, as a node does. The mail server can therefore keep
-// signing while a node or the whole cluster is unreachable. For mail servers that read keys from
-// files, the agent writes those files.
+// signing while a node or the whole cluster is unreachable.
 //
 // The agent never generates keys and never decides which key signs. It stops serving a key when
-// its lease ends, and deletes all keys when its token is revoked. Key files outlast the agent, so
-// it writes them only with a token that the cluster tracks, or that is limited to one tenant.
+// its lease ends, and deletes all keys when its token is revoked.
 //
 // # Prefetching
 //
@@ -24,9 +22,8 @@
 //     expires old keys. [keyPrefetcher] holds the other keys, and [diskCache] persists both,
 //     encrypted.
 //   - [vaultHandler] serves keys over HTTP.
-//   - [mailFilter] signs mail for Postfix. [mailHeader] selects the signed header
-//     fields and finds the author, and [validatingMilterListener] rejects packets that the milter
-//     library cannot handle.
-//   - [fileWriter] maintains key files and lookup tables in one of the [tableFormats].
-//   - [failoverClient] talks to the nodes, and [atomicDir] writes files safely.
+//   - [mailFilter] signs mail for Postfix. [mailHeader] selects the signed header fields and finds
+//     the author, and [validatingMilterListener] rejects packets that the milter library cannot
+//     handle.
+//   - [failoverClient] talks to the nodes, and [privateDir] writes files safely.
 package agent

@@ -180,7 +180,6 @@ func (c *fakeClock) advance(d time.Duration) {
 // A testAgent is an agent's HTTP handler together with its fake cluster and clock.
 type testAgent struct {
 	*vaultHandler
-	writers      []*fileWriter
 	milterFilter *mailFilter
 	cluster      *fakeCluster
 	clock        *fakeClock
@@ -234,7 +233,7 @@ func (a *testAgent) get(t *testing.T, path string, status int) (body string, hea
 
 func (a *testAgent) metrics() string {
 	w := httptest.NewRecorder()
-	whole := agent{store: a.store, handler: a.vaultHandler, filter: a.milterFilter, writers: a.writers}
+	whole := agent{store: a.store, handler: a.vaultHandler, filter: a.milterFilter}
 	whole.serveMetrics(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	return w.Body.String()
 }

@@ -2,9 +2,7 @@ package agent
 
 import (
 	"cmp"
-	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -14,9 +12,12 @@ import (
 	"authd/api"
 )
 
+// maxConcurrentFetches limits how many domains' keys are requested at a time.
+const maxConcurrentFetches = 8
+
 // applyChanges handles a page of the change feed. It refetches the key sets that changed, and then
 // renews the lease of the others.
-func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) error {
+func (s *keyStore) applyChanges(page api.SigningChanges) {
 	confirmedAt := leaseStart(page.Lease, s.now())
 	s.mu.Lock()
 	isListing := page.StartsFullList || s.inInitialListing
@@ -35,7 +36,7 @@ func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) erro
 		s.refetchChanged(page.Items)
 	}
 	if !page.FullListComplete {
-		return nil
+		return
 	}
 	s.mu.Lock()
 	save := confirmedAt.Sub(s.lastFeedReadSavedAt).Abs() >= time.Minute
@@ -50,13 +51,12 @@ func (s *keyStore) applyChanges(_ context.Context, page api.SigningChanges) erro
 			s.prefetcher.cache.saveLastFeedRead(confirmedAt)
 		}
 	}
-	return nil
 }
 
 // handleFeedError deletes all keys from memory and disk if the token was revoked.
-func (s *keyStore) handleFeedError(_ context.Context, err error) error {
+func (s *keyStore) handleFeedError(err error) {
 	if !errors.Is(err, errTokenRevoked) {
-		return nil
+		return
 	}
 	s.mu.Lock()
 	queries := slices.Collect(maps.Keys(s.sets))
@@ -66,7 +66,6 @@ func (s *keyStore) handleFeedError(_ context.Context, err error) error {
 	if s.prefetcher != nil {
 		s.prefetcher.applyChanges(api.SigningChanges{StartsFullList: true, FullListComplete: true})
 	}
-	return nil
 }
 
 // markStale stops the feed from confirming the matching key sets, so that they are fetched again
@@ -140,33 +139,6 @@ func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
 	}
 	s.logger.Warn("the nodes return different keys than the change feed lists", "from", q.FromDomain, "keys", want)
 	s.markStale(func(other keyQuery, _ string) bool { return other == q })
-}
-
-// run applies the change feed to the files until ctx is done. Each update costs time in proportion
-// to all domains, so it includes all pending changes.
-func (f *fileWriter) run(ctx context.Context) {
-	f.nodes.FollowChanges(ctx, f.state.FeedCursor, f.logger.With("directory", f.Dir),
-		f.nodes.PendingChanges, f.applyChangesThrottled, f.handleFeedError)
-}
-
-// syncOnce applies the change feed to the files until it has caught up.
-func (f *fileWriter) syncOnce(ctx context.Context) error {
-	for after := f.state.FeedCursor; ; {
-		page, err := f.nodes.PendingChanges(ctx, after, 0)
-		if err == nil {
-			err = f.applyChanges(ctx, page)
-		} else {
-			err = errors.Join(err, f.handleFeedError(ctx, err))
-		}
-		if err != nil {
-			return fmt.Errorf("%s: %w", f.Dir, err)
-		}
-		// An empty page is not the end, because claims can fill one.
-		if page.FullListComplete && len(page.Items) == 0 && page.NextCursor == after {
-			return nil
-		}
-		after = page.NextCursor
-	}
 }
 
 // keysFingerprint identifies the keys in s by their DNS names and fingerprints. Names alone are

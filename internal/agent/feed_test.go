@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"path/filepath"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,23 +19,25 @@ func acmeFeedItem(selector string) api.FromDomainKeys {
 	}
 }
 
+// feedPage returns a page of the change feed. If after is empty, the page is a complete initial
+// listing.
+func feedPage(after string, next int, items ...api.FromDomainKeys) api.SigningChanges {
+	return api.SigningChanges{
+		Items: items, NextCursor: strconv.Itoa(next), Lease: testLease,
+		StartsFullList: after == "", FullListComplete: true,
+	}
+}
+
 // newAgentFollowingFeed returns an agent that has read the feed's initial listing and has served
 // one key.
 func newAgentFollowingFeed(t *testing.T) *testAgent {
 	t.Helper()
 	s := newTestAgent(t, newFakeCluster(), nil)
 	s.cluster.setKey(sampleFromDomain, "one")
-	s.applyFeedPage(t, feedPage("", 1, acmeFeedItem("one")))
-	s.applyFeedPage(t, feedPage("1", 2))
+	s.store.applyChanges(feedPage("", 1, acmeFeedItem("one")))
+	s.store.applyChanges(feedPage("1", 2))
 	s.activeSelector(t, sampleFromDomain)
 	return s
-}
-
-func (a *testAgent) applyFeedPage(t *testing.T, page api.SigningChanges) {
-	t.Helper()
-	if err := a.store.applyChanges(t.Context(), page); err != nil {
-		t.Fatal(err)
-	}
 }
 
 func TestFeedChangeTriggersImmediateFetch(t *testing.T) {
@@ -44,7 +46,7 @@ func TestFeedChangeTriggersImmediateFetch(t *testing.T) {
 	if got := s.activeSelector(t, sampleFromDomain); got != "one" {
 		t.Errorf("selector before the feed announced the change = %q, want one", got)
 	}
-	s.applyFeedPage(t, feedPage("2", 3, acmeFeedItem("two")))
+	s.store.applyChanges(feedPage("2", 3, acmeFeedItem("two")))
 	s.cluster.setDown(true, "one", "two") // the agent must already have the new key
 	if got := s.activeSelector(t, sampleFromDomain); got != "two" {
 		t.Errorf("selector after the change = %q, want two", got)
@@ -58,7 +60,7 @@ func TestFeedChangeRefetchesSubdomains(t *testing.T) {
 	s.activeSelector(t, subdomain)
 	s.cluster.setSigningDomain(subdomain, sampleFromDomain, "two")
 	s.cluster.setKey(sampleFromDomain, "two")
-	s.applyFeedPage(t, feedPage("2", 3, acmeFeedItem("two")))
+	s.store.applyChanges(feedPage("2", 3, acmeFeedItem("two")))
 	if got := s.activeSelector(t, subdomain); got != "two" {
 		t.Errorf("selector of the subdomain = %q, want two", got)
 	}
@@ -73,26 +75,10 @@ func TestFeedItemAffectsOnlyItsTenant(t *testing.T) {
 		set.keyQuery = q
 		s.store.sets[q] = &set
 		s.cluster.setDown(true, "one", "two")
-		s.applyFeedPage(t, feedPage("2", 3, api.FromDomainKeys{Tenant: tenant, From: sampleFromDomain}))
+		s.store.applyChanges(feedPage("2", 3, api.FromDomainKeys{Tenant: tenant, From: sampleFromDomain}))
 		if got := s.store.sets[q].renewedByFeed; got != wantRenewed {
 			t.Errorf("after an item of tenant %q, renewedByFeed = %t, want %t", tenant, got, wantRenewed)
 		}
-	}
-}
-
-// A page may have no items because all its events concern claims.
-func TestSyncOnceReadsPastEmptyPage(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.feedPages = map[string]api.SigningChanges{
-		"":  feedPage("", 1),
-		"1": feedPage("1", 2),
-		"2": feedPage("2", 3, api.FromDomainKeys{From: sampleFromDomain, NoKeyAction: api.NoKeyRejectMail}),
-		"3": feedPage("3", 3),
-	}
-	f := newTestWriter(t, "pem", filepath.Join(t.TempDir(), "files"), s.clock)
-	f.nodes = s.store.nodes
-	if err := f.syncOnce(t.Context()); err != nil || f.state.FeedCursor != "3" {
-		t.Errorf("syncOnce() = %v at cursor %q, want nil at 3", err, f.state.FeedCursor)
 	}
 }
 
@@ -101,7 +87,7 @@ func TestSyncOnceReadsPastEmptyPage(t *testing.T) {
 func TestFeedContactResetsKeyAge(t *testing.T) {
 	s := newAgentFollowingFeed(t)
 	s.clock.advance(5 * time.Hour)
-	s.applyFeedPage(t, feedPage("2", 3))
+	s.store.applyChanges(feedPage("2", 3))
 	s.cluster.setDown(true, "one", "two")
 	s.clock.advance(23 * time.Hour)
 	if _, header := s.get(t, "/v1/dkim/"+sampleFromDomain, 200); header.Get("Age") != "82800" {
@@ -116,7 +102,7 @@ func TestFeedContactDoesNotConfirmChangedKey(t *testing.T) {
 	s := newAgentFollowingFeed(t)
 	s.cluster.setDown(true, "one", "two")
 	s.clock.advance(time.Hour)
-	s.applyFeedPage(t, feedPage("2", 3, acmeFeedItem("two")))
+	s.store.applyChanges(feedPage("2", 3, acmeFeedItem("two")))
 	if _, header := s.get(t, "/v1/dkim/"+sampleFromDomain, 200); header.Get("Age") != "3600" {
 		t.Errorf("Age = %s, want 3600", header.Get("Age"))
 	}
@@ -127,7 +113,7 @@ func TestExpiredFeedCursorRevalidatesKeys(t *testing.T) {
 	s := newAgentFollowingFeed(t)
 	s.cluster.setKey(sampleFromDomain, "two")
 	s.clock.advance(2 * revalidateAge)
-	s.applyFeedPage(t, feedPage("", 9, acmeFeedItem("two")))
+	s.store.applyChanges(feedPage("", 9, acmeFeedItem("two")))
 	if got := s.activeSelector(t, sampleFromDomain); got != "two" {
 		t.Errorf("selector after a new listing = %q, want two", got)
 	}
@@ -139,10 +125,10 @@ func TestFeedConfirmsKeysOfTenantThatSharesName(t *testing.T) {
 	path := "/v1/tenants/zeta/dkim/" + sampleFromDomain
 	s.cluster.setSigningDomain("zeta/"+sampleFromDomain, sampleFromDomain, "zeta")
 	s.get(t, path, 200)
-	s.applyFeedPage(t, feedPage("2", 3, acmeFeedItem("one")))
+	s.store.applyChanges(feedPage("2", 3, acmeFeedItem("one")))
 	s.cluster.setDown(true, "one", "two")
 	s.clock.advance(time.Hour)
-	s.applyFeedPage(t, feedPage("3", 4))
+	s.store.applyChanges(feedPage("3", 4))
 	if _, header := s.get(t, path, 200); header.Get("Age") != "0" {
 		t.Errorf("Age = %q, want 0", header.Get("Age"))
 	}
@@ -158,7 +144,7 @@ func TestStoreWaitsOnlyForLaggingNode(t *testing.T) {
 			page := feedPage("2", 3, acmeFeedItem("two"))
 			page.Lease.LogIndex = 5
 			start := time.Now()
-			s.applyFeedPage(t, page)
+			s.store.applyChanges(page)
 			if waited := time.Since(start); (waited > 0) != wantWait {
 				t.Errorf("page at index 5, node at %d: waited %s, want a wait: %t", nodeIndex, waited, wantWait)
 			}

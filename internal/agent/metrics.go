@@ -3,7 +3,6 @@ package agent
 import (
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 )
 
@@ -22,12 +21,9 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 		writeMetricHeader(name, kind, help)
 		fmt.Fprintf(&b, "%s %v\n", name, value)
 	}
-	var unavailable uint64
-	if a.handler != nil {
-		writeMetric("authd_agent_last_reply_timestamp_seconds", "gauge",
-			"Time of the last response from a node, or 0 if there has been none.", a.store.nodes.lastReplyAt.Load())
-		unavailable = a.handler.numUnavailableReplies.Load()
-	}
+	writeMetric("authd_agent_last_reply_timestamp_seconds", "gauge",
+		"Time of the last response from a node, or 0 if there has been none.", a.store.nodes.lastReplyAt.Load())
+	unavailable := a.handler.numUnavailableReplies.Load()
 	if a.filter != nil {
 		unavailable += a.filter.numDeferredUnavailable.Load()
 		writeMetric("authd_agent_messages_signed_total", "counter", "Messages signed by this agent.",
@@ -41,20 +37,11 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	writeMetric("authd_agent_key_unavailable_total", "counter",
 		"Key requests that failed and messages that were deferred because no node was reachable.", unavailable)
 	refused := 0
-	isRefused := func(f *fileWriter) bool { return f.nodes.isTokenRefused() }
-	if a.store != nil && a.store.nodes.isTokenRefused() || slices.ContainsFunc(a.writers, isRefused) {
+	if a.store.nodes.isTokenRefused() {
 		refused = 1
 	}
 	writeMetric("authd_agent_token_refused", "gauge",
-		"1 if the nodes refuse the token of the agent or of an [[output]], and otherwise 0.", refused)
-	if len(a.writers) > 0 {
-		writeMetricHeader("authd_agent_files_last_sync_timestamp_seconds", "gauge",
-			"Time when the key files of an [[output]] were last in sync, by signer, or 0 if not since the start.")
-	}
-	for _, f := range a.writers {
-		fmt.Fprintf(&b, "authd_agent_files_last_sync_timestamp_seconds{signer=%q} %d\n",
-			f.SignerName, f.lastSyncedUnix.Load())
-	}
+		"1 if the nodes refuse the token of the agent, and otherwise 0.", refused)
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	_, _ = w.Write([]byte(b.String())) // the client may have disconnected
 }

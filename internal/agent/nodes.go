@@ -29,8 +29,6 @@ type failoverClient struct {
 	feedDenied atomic.Bool
 	logger     *slog.Logger
 	timeout    time.Duration // requestTimeout, except in tests
-
-	tokenChecksum string // identifies the token without revealing it
 }
 
 type node struct {
@@ -48,7 +46,7 @@ const (
 
 // newFailoverClient returns a client for the nodes in c. The caller must close it.
 func newFailoverClient(c api.ClientConfig, logger *slog.Logger) (*failoverClient, error) {
-	n := &failoverClient{logger: logger, timeout: requestTimeout, tokenChecksum: fileChecksum([]byte(c.Token))}
+	n := &failoverClient{logger: logger, timeout: requestTimeout}
 	for _, address := range c.NodeAddresses {
 		nodeConfig := c
 		nodeConfig.NodeAddresses = []string{address}
@@ -155,13 +153,6 @@ func (fc *failoverClient) CheckAlignment(
 	return out, err
 }
 
-// Acknowledge calls [api.Client.AcknowledgeChanges].
-func (fc *failoverClient) Acknowledge(ctx context.Context, in api.Acknowledgment) error {
-	return fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) error {
-		return c.AcknowledgeChanges(ctx, in)
-	})
-}
-
 // leaseStart returns when the data in a reply was last known to be current.
 func leaseStart(l api.Lease, receivedAt time.Time) time.Time {
 	return receivedAt.Add(-time.Duration(l.AgeSeconds) * time.Second)
@@ -190,10 +181,9 @@ const (
 	// the node hangs, the client tries another one shortly afterwards.
 	feedWaitSeconds = 10
 	feedTimeout     = (feedWaitSeconds + 4) * time.Second
-	// The retry delay doubles while a page of changes cannot be applied, for example because a
-	// reload command fails.
-	minApplyRetryDelay = time.Second
-	maxApplyRetryDelay = time.Minute
+	// The retry delay doubles while the token is revoked.
+	minFeedRetryDelay = time.Second
+	maxFeedRetryDelay = time.Minute
 )
 
 // NextChanges reads the page of the change feed that follows the cursor after, waiting up to wait
@@ -216,70 +206,36 @@ func (fc *failoverClient) NextChanges(ctx context.Context, after string, wait in
 	return page, err
 }
 
-// catchUpTimeout limits how long [failoverClient.PendingChanges] reads further pages, so that an
-// endless stream of changes cannot hold back those that it has.
-const catchUpTimeout = 10 * time.Second
-
-// PendingChanges is like [failoverClient.NextChanges], but appends the following pages up to the
-// end of the feed. A later item replaces an earlier one for the same name.
-func (fc *failoverClient) PendingChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
-	all, err := fc.NextChanges(ctx, after, wait)
-	if err != nil || len(all.Items) == 0 {
-		return all, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
-	defer cancel()
-	for all.NextCursor != after && ctx.Err() == nil {
-		after = all.NextCursor
-		requestedAt := time.Now()
-		page, err := fc.NextChanges(ctx, after, 0)
-		if err != nil || page.StartsFullList {
-			// The next call deals with that. The pages so far must not wait for it.
-			all.Lease.AgeSeconds += int64(time.Since(requestedAt) / time.Second)
-			break
-		}
-		page.Items = append(all.Items, page.Items...)
-		page.StartsFullList = all.StartsFullList
-		all = page
-	}
-	return all, nil
-}
-
-// FollowChanges passes each page that read returns to apply until ctx is done. If apply fails, it
-// reads from the same cursor again. Each time the feed cannot be read, it calls onError instead.
-func (fc *failoverClient) FollowChanges(ctx context.Context, after string, logger *slog.Logger,
-	read func(ctx context.Context, after string, wait int) (api.SigningChanges, error),
-	apply func(context.Context, api.SigningChanges) error, onError func(context.Context, error) error) {
-	lastError, delay := "", minApplyRetryDelay
+// FollowChanges passes each page of the feed to apply, from its beginning until ctx is done. Each
+// time the feed cannot be read, it calls onError instead.
+func (fc *failoverClient) FollowChanges(ctx context.Context, apply func(api.SigningChanges), onError func(error)) {
+	after, lastError, delay := "", "", minFeedRetryDelay
 	for ctx.Err() == nil {
-		page, err := read(ctx, after, feedWaitSeconds)
-		delay = min(2*delay, maxApplyRetryDelay)
-		if err != nil {
-			if !errors.Is(err, errTokenRevoked) {
-				delay = minApplyRetryDelay // a node may be back at any moment
-			}
-			err = errors.Join(err, onError(ctx, err))
-		} else {
+		page, err := fc.NextChanges(ctx, after, feedWaitSeconds)
+		if err == nil {
 			applying, stopPolling := context.WithCancel(ctx)
 			go fc.keepPolling(applying, after)
-			err = apply(ctx, page)
+			apply(page)
 			stopPolling()
-		}
-		if err == nil {
 			after = page.NextCursor
 			if lastError != "" {
-				logger.Info("resumed following the change feed")
+				fc.logger.Info("resumed following the change feed")
 			}
-			lastError, delay = "", minApplyRetryDelay
+			lastError, delay = "", minFeedRetryDelay
 			continue
 		}
+		onError(err)
 		if ctx.Err() != nil {
 			return
 		}
 		if lastError != err.Error() {
 			// Log each distinct error once, not on every retry.
 			lastError = err.Error()
-			logger.Warn("cannot follow the change feed", "error", err)
+			fc.logger.Warn("cannot follow the change feed", "error", err)
+		}
+		delay = min(2*delay, maxFeedRetryDelay)
+		if !errors.Is(err, errTokenRevoked) {
+			delay = minFeedRetryDelay // a node may be back at any moment
 		}
 		select {
 		case <-time.After(delay):
@@ -303,7 +259,7 @@ func (fc *failoverClient) keepPolling(ctx context.Context, after string) {
 }
 
 // errTokenRequiresTenant means that the token needs a tenant with each request. It cannot be used
-// where a key is selected by the From: domain alone, as it is by key files and the milter.
+// where a key is selected by the From: domain alone, as it is by the milter.
 var errTokenRequiresTenant = errors.New("the token does not identify the sending tenant, " +
-	"and key files and the milter protocol cannot either: " +
+	"and the milter protocol cannot either: " +
 	"create one with authd token add --role signer --enforces-from, or with --tenant for a single tenant")

@@ -34,7 +34,7 @@ func (f busyFeed) RoundTrip(r *http.Request) (*http.Response, error) {
 func TestAgentPollsWhileItAppliesChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex // guards applied and polledAt
-		applied, polledAt := 1, time.Now()
+		applied, polledAt := 0, time.Now()
 		feed := busyFeed{onPoll: func(after int) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -53,7 +53,7 @@ func TestAgentPollsWhileItAppliesChanges(t *testing.T) {
 
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		apply := func(_ context.Context, page api.SigningChanges) error {
+		apply := func(page api.SigningChanges) {
 			time.Sleep(5*time.Minute + time.Second)
 			mu.Lock()
 			defer mu.Unlock()
@@ -64,11 +64,7 @@ func TestAgentPollsWhileItAppliesChanges(t *testing.T) {
 			if applied == 4 {
 				cancel()
 			}
-			return nil
 		}
-		nodes.FollowChanges(ctx, "1", logger, nodes.NextChanges, apply, func(_ context.Context, err error) error {
-			t.Fatal(err)
-			return nil
-		})
+		nodes.FollowChanges(ctx, apply, func(err error) { t.Fatal(err) })
 	})
 }

@@ -22,8 +22,8 @@ func newPrefetchingAgent(t *testing.T, c *fakeCluster, cache *diskCache, items .
 	}
 	s.store.prefetcher.now = s.clock.read
 	if len(items) > 0 {
-		s.applyFeedPage(t, feedPage("", 1, items...))
-		s.applyFeedPage(t, feedPage("1", 1))
+		s.store.applyChanges(feedPage("", 1, items...))
+		s.store.applyChanges(feedPage("1", 1))
 		if !s.store.prefetcher.fetchBatch(t.Context()) {
 			t.Fatal("fetchBatch() = false, want true")
 		}
@@ -68,7 +68,7 @@ func TestPrefetchedKeysFollowChangeFeed(t *testing.T) {
 	c.setKey("zeta.example", "two")
 	s := newPrefetchingAgent(t, c, nil, feedItem(sampleFromDomain, "one"), feedItem("zeta.example", "two"))
 	c.setKey(sampleFromDomain, "next")
-	s.applyFeedPage(t, feedPage("1", 2, feedItem(sampleFromDomain, "next"), api.FromDomainKeys{From: "zeta.example"}))
+	s.store.applyChanges(feedPage("1", 2, feedItem(sampleFromDomain, "next"), api.FromDomainKeys{From: "zeta.example"}))
 	if !s.store.prefetcher.fetchBatch(t.Context()) {
 		t.Fatal("fetchBatch() after a rotation = false, want true")
 	}
@@ -77,7 +77,7 @@ func TestPrefetchedKeysFollowChangeFeed(t *testing.T) {
 		t.Errorf("selector after a rotation = %q, want next", got)
 	}
 	s.get(t, "/v1/dkim/zeta.example", http.StatusServiceUnavailable)
-	s.applyFeedPage(t, feedPage("", 9, feedItem("other.example", "x"))) // a new listing, in which acme no longer appears
+	s.store.applyChanges(feedPage("", 9, feedItem("other.example", "x"))) // a new listing, in which acme no longer appears
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 }
 
@@ -98,7 +98,7 @@ func TestPrefetchedKeyReplacedUnderSameSelector(t *testing.T) {
 	c.mu.Unlock()
 	item := feedItem(sampleFromDomain, "one")
 	item.Selectors[0].Fingerprint = "next"
-	s.applyFeedPage(t, feedPage("1", 2, item))
+	s.store.applyChanges(feedPage("1", 2, item))
 	if !s.store.prefetcher.fetchBatch(t.Context()) {
 		t.Fatal("fetchBatch() after a key replacement = false, want true")
 	}

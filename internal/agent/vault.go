@@ -45,7 +45,7 @@ type vaultRequest struct {
 // parseVaultPath parses the path of a request for keys. It ignores empty segments, because
 // KumoMTA's own example contains a double slash.
 func parseVaultPath(path string) (req vaultRequest, ok bool) {
-	parts := splitPath(path)
+	parts := strings.FieldsFunc(path, func(r rune) bool { return r == '/' })
 	switch {
 	case len(parts) >= 3 && parts[1] == "dkim":
 		parts = parts[2:]

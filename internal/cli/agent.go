@@ -21,9 +21,8 @@ func (agentCmd) Help() string {
 	return `The agent fetches the active DKIM keys from the nodes and supplies them to the local mail server. It
 keeps an encrypted copy, so signing continues while the nodes are unreachable.
 
-For Postfix, the agent signs mail as a milter. Other mail servers can read keys through
-the same HashiCorp Vault-compatible API that the nodes provide. For programs such as OpenDKIM and
-Exim, the agent writes key files.
+For Postfix, the agent signs mail as a milter. Other mail servers can read keys through the same
+HashiCorp Vault-compatible API that the nodes provide.
 
 See docs/how-to/mail-servers.md to configure each mail server, and deploy/agent.toml to configure the agent.
 
@@ -39,9 +38,7 @@ func (c *agentCmd) options(env *cmdenv.Env) agent.Options {
 	return agent.Options{ConfigPath: c.Config, Logger: slog.New(slog.NewTextHandler(env.Stderr, nil))}
 }
 
-type agentRunCmd struct {
-	Once bool `help:"Write the files of all [[output]] sections once and exit, for use with cron."`
-}
+type agentRunCmd struct{}
 
 func (agentRunCmd) Help() string { return "    authd agent run --config agent.toml\n" }
 
@@ -49,16 +46,13 @@ func (c *agentRunCmd) Run(env *cmdenv.Env, parent *agentCmd) error {
 	if err := node.HardenProcess(); err != nil {
 		return err
 	}
-	opts := parent.options(env)
-	opts.Once = c.Once
-	return agent.Run(env.Ctx, opts)
+	return agent.Run(env.Ctx, parent.options(env))
 }
 
 type agentCheckCmd struct{}
 
 func (agentCheckCmd) Help() string {
 	return `The command changes nothing. It waits five seconds for an agent that is starting, and then fails.
-It therefore also fails if only a cron job writes the key files, but still reports all other problems.
 
     authd agent check --config agent.toml
 `

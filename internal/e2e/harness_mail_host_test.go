@@ -38,7 +38,6 @@ type mailHost struct {
 	postfix           *zonetest.Process
 	externalMilter    *zonetest.Process // signs for Postfix if the agent does not
 	agentTokenID      string            // ID of the agent's token
-	writesKeyFiles    bool              // new tokens are tracked
 	keyFilesScript    string            // if not empty, it runs examples/keyfiles in place of the agent
 	usesRemoteSigning bool              // new tokens cannot fetch private keys
 }
@@ -63,7 +62,7 @@ for user; do
     id $user >/dev/null 2>&1 || useradd --system --gid $user --no-create-home --home-dir /nonexistent $user
 done
 rm -f /etc/resolv.conf; echo nameserver 192.0.2.100 >/etc/resolv.conf
-for d in /etc/authd-dns-agent /var/lib/authd-dns-agent /var/lib/authd-dns-agent-files /run/authd-dns-agent; do install -d -m 700 -o $1 -g $1 $d; done
+for d in /etc/authd-dns-agent /var/lib/authd-dns-agent /run/authd-dns-agent; do install -d -m 700 -o $1 -g $1 $d; done
 echo $pid >$state.new; mv $state.new $state.pid
 exec sleep infinity
 `
@@ -151,11 +150,6 @@ func (h *mailHost) startAgent(extraConfig string) {
 	} {
 		config = replaceOnce(h.lab, config, from, to)
 	}
-	h.writesKeyFiles = strings.Contains(extraConfig, "[[output]]")
-	if h.writesKeyFiles {
-		// All mail hosts share one host name, so each output needs an explicit name.
-		config += fmt.Sprintf("signer_name = %q\n", h.name)
-	}
 	h.writeHostFile("/etc/authd-dns-agent/agent.toml", config)
 	h.installCA()
 	h.replaceAgentToken()
@@ -184,7 +178,6 @@ func (h *mailHost) replaceAgentToken() {
 		"allowed_subnets": []string{"127.0.0.0/8"},
 		"note":            h.name,
 	}
-	request["tracked"] = h.writesKeyFiles
 	if h.usesRemoteSigning {
 		request["key_location"] = "nodes"
 	}

@@ -184,7 +184,7 @@ func (m *mailLab) checkRevokedTokensDeferMail() {
 	for _, s := range m.senders {
 		m.mustRunCLI("token", "revoke", "--yes", s.agentTokenID)
 	}
-	const noKeys = "shopt -s nullglob; ! find /var/lib/authd-dns-agent* /var/lib/keyfiles* " +
+	const noKeys = "shopt -s nullglob; ! find /var/lib/authd-dns-agent /var/lib/keyfiles* " +
 		"-name '*.pem' -o -name '*.sealed' ! -name 'news.*' | grep ."
 	for _, s := range m.senders {
 		m.eventually(labSettleTimeout, s.name+" to delete its keys", func() error {

@@ -208,9 +208,6 @@ func (m *poolMoveLab) replaceTokens(address string, command []string) {
 		h.runShell("rm /etc/authd-dns-agent/token")
 		args := append(slices.Clone(command), "--wait", "-o", "json")
 		args[slices.Index(args, "signer.token")] = h.pathFromOutside("/etc/authd-dns-agent/token")
-		if h.writesKeyFiles {
-			args = append(args, "--tracked")
-		}
 		var token struct{ ID string }
 		out, err := m.runCLI(1, args...)
 		if err := errors.Join(err, json.Unmarshal([]byte(out), &token)); err != nil {

@@ -158,7 +158,6 @@ func (a *afternoon) followStep(step guidetest.Step) {
 		a.mailGate.Lock() // the addresses share their queues
 		defer a.mailGate.Unlock()
 		a.mailServer.waitForEmptyQueue()
-		a.keyFileServer.waitForEmptyQueue()
 	default:
 		a.runCommands(step, nil)
 	}
@@ -195,12 +194,12 @@ func (a *afternoon) runCommands(step guidetest.Step, replacements map[string]str
 	}
 }
 
-// sendSample sends from each customer of the sample through both servers, and once more with the
-// platform's own bounce host, which authd can make the application use at any time.
+// sendSample sends from each customer of the sample, and once more with the platform's own bounce
+// host, which authd can make the application use at any time.
 func (a *afternoon) sendSample() {
 	var wg sync.WaitGroup
 	for _, c := range a.sample {
-		for _, route := range []mailRoute{{}, {usesKeyFiles: true}, {usesOwnBounceHost: true}} {
+		for _, route := range []mailRoute{{}, {usesOwnBounceHost: true}} {
 			wg.Go(func() { a.sendMessage(c, route) })
 		}
 	}

@@ -218,7 +218,7 @@ func (r *rehearsal) setUpDomain(c *customer) {
 		r.fail(signUpsFailed, "%s: %v", c.zone, err)
 		return
 	}
-	r.sendMessage(c, r.nextRoute())
+	r.sendMessage(c, mailRoute{})
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.sending = append(r.sending, c)
@@ -389,7 +389,7 @@ func (r *rehearsal) sendMail() {
 		c := senders[i]
 		queue <- struct{}{}
 		r.background.Go(func() {
-			r.sendMessage(c, r.nextRoute())
+			r.sendMessage(c, mailRoute{})
 			<-queue
 		})
 	}
@@ -402,12 +402,8 @@ func (c *customer) compose(id string) []byte {
 
 // A mailRoute holds the application's choices for a message.
 type mailRoute struct {
-	usesKeyFiles      bool
 	usesOwnBounceHost bool // even if authd names another
 }
-
-// nextRoute sends every third message through OpenDKIM.
-func (r *rehearsal) nextRoute() mailRoute { return mailRoute{usesKeyFiles: r.numRoutes.Add(1)%3 == 0} }
 
 // sendingAddress returns the address through which the application sends the mail of a pool.
 func (r *rehearsal) sendingAddress(pool string) string {
@@ -472,16 +468,9 @@ func (r *rehearsal) submit(c *customer, route mailRoute, text []byte) (answer ap
 	if answer.ReturnPathDomain != nil && !route.usesOwnBounceHost {
 		mailFrom = "bounces@" + *answer.ReturnPathDomain
 	}
-	server := r.mailServer
-	if route.usesKeyFiles {
-		server = r.keyFileServer
-	}
 	port := submissionPort(r.sendingAddress(*answer.Pool))
-	err = submitSMTP(remoteClientAddress, fmt.Sprint(server.address, ":", port), "", mailFrom, text)
-	switch {
-	case route.usesKeyFiles && err == nil:
-		r.add(messagesWithKeyFiles, "")
-	case !route.usesKeyFiles && isTemporarySMTPError(err):
+	err = submitSMTP(remoteClientAddress, fmt.Sprint(r.mailServer.address, ":", port), "", mailFrom, text)
+	if isTemporarySMTPError(err) {
 		r.numMilterDeferrals.Add(1)
 	}
 	return answer, err

@@ -45,7 +45,6 @@ type rehearsal struct {
 	resolver   *zonetest.Process
 
 	mailServer    *mailHost // signs with the milter
-	keyFileServer *mailHost // signs with OpenDKIM
 	inbox         *smtpInbox
 	dkimpy, pyspf *dkimpyVerifier
 
@@ -57,7 +56,6 @@ type rehearsal struct {
 
 	numSignUpsEnded      atomic.Int64
 	numMessages          atomic.Int64
-	numRoutes            atomic.Int64
 	numMilterDeferrals   atomic.Int64
 	numZoneEdits         atomic.Int64
 	isMailServerSwitched atomic.Bool // the agent signs for migrated customers
@@ -160,7 +158,7 @@ func startRehearsal(l *lab) *rehearsal {
 	r.inbox.verify = r.receiveMail
 	r.dkimpy = r.startDKIMPyVerifier()
 	r.pyspf = r.startVerifierScript(checkSPFStreamScript)
-	r.startMailServers()
+	r.startMailServer()
 	return r
 }
 
@@ -179,14 +177,12 @@ while size := sys.stdin.readline():
     print("verified" if result[0] == "pass" else result, flush=True)
 `
 
-// startMailServers starts one Postfix for each signer. Each stands for a server at every sending
+// startMailServer starts one Postfix with the milter. It stands for a server at every sending
 // address, which the application chooses with [submissionPort].
-func (r *rehearsal) startMailServers() {
+func (r *rehearsal) startMailServer() {
 	r.Helper()
 	m := &mailLab{internetEnv: &internetEnv{cluster: r.cluster}}
 	r.mailServer = m.startPostfixWithAgent()[0]
-	r.keyFileServer = m.newMailHost("opendkim", "127.0.0.53", "opendkim", "postfix", "postdrop")
-	r.keyFileServer.startOpenDKIMWithPostfix()
 	var services strings.Builder
 	for _, address := range sendingAddresses() {
 		r.runProgram("ip", "addr", "add", address+"/32", "dev", "lo")
@@ -194,13 +190,11 @@ func (r *rehearsal) startMailServers() {
 		fmt.Fprintf(&services, "%d inet n - n - - smtpd -o content_filter=out%[1]d:[%s]\n", port, inboxAddress)
 		fmt.Fprintf(&services, "out%d unix - - n - - smtp -o smtp_bind_address=%s\n", port, address)
 	}
-	for _, h := range []*mailHost{r.mailServer, r.keyFileServer} {
-		h.runShell("echo '" + services.String() + "' >>/etc/postfix/master.cf")
-		h.restartPostfix()
-	}
+	r.mailServer.runShell("echo '" + services.String() + "' >>/etc/postfix/master.cf")
+	r.mailServer.restartPostfix()
 }
 
-// submissionPort returns the port at which the mail servers accept the mail for a sending address.
+// submissionPort returns the port at which the mail server accepts the mail for a sending address.
 func submissionPort(address string) int { return 2500 + slices.Index(sendingAddresses(), address) }
 
 func (r *rehearsal) newCustomers(prefix string, n int) (list []*customer) {
@@ -409,7 +403,7 @@ func (r *rehearsal) skip(d time.Duration) {
 	d = d.Truncate(time.Second) // the unit of the lab's clock
 	r.mailGate.Lock()
 	defer r.mailGate.Unlock()
-	r.eventually(labStartTimeout, "all name servers and key files to have all keys", func() error {
+	r.eventually(labStartTimeout, "all name servers to have all keys", func() error {
 		marks := r.decodeSnapshot(r.fetchSnapshot()).Watermarks()
 		if marks.ServersBehind() || marks.SignersBehind() {
 			time.Sleep(time.Second)

@@ -17,7 +17,6 @@ type figure string
 
 const (
 	messagesSent           figure = "Messages sent"
-	messagesWithKeyFiles   figure = "Of those, through OpenDKIM"
 	messagesDeferred       figure = "Messages deferred"
 	messagesLost           figure = "Messages lost"
 	messagesUnsigned       figure = "Messages unsigned"
@@ -167,7 +166,7 @@ func (s *scorecard) printTable() {
 	var table strings.Builder
 	w := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0)
 	for _, f := range []figure{
-		messagesSent, messagesWithKeyFiles, messagesDeferred,
+		messagesSent, messagesDeferred,
 		messagesLost, messagesUnsigned, messagesFailed, messagesFailedSPF,
 		requestsMade, requestsRefusedAtFirst, requestsFailed, signUpsFailed,
 		hostileAccounts, eventsRefused, eventsAccepted, lettersNeeded, lettersNeedless,

@@ -250,7 +250,7 @@ func (r *rehearsal) stealKeys() map[*customer]forgery {
 }
 
 // revokeStolenToken follows "A key was stolen" in docs/how-to/theft.md. Mail must be deferred until
-// the mail server has a new token. The server with key files keeps its own.
+// the mail server has a new token.
 func (r *rehearsal) revokeStolenToken() {
 	r.Helper()
 	r.logf("The operator revokes the token as stolen, and replaces it.")

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -501,15 +502,33 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 	} {
 		u.runCLI(binary, i, args...)
 	}
-	config := fmt.Sprintf("nodes = [%q]\ntoken_file = \"token\"\nlisten = []\n[[output]]\nformat = \"pem\"\ndir = \"keys\"\n", "http://"+loopbackAddr(u.apiPort+i-1))
-	if err := os.WriteFile(filepath.Join(dir, "agent.toml"), []byte(config), 0o600); err != nil {
+	socket, configFile := filepath.Join(dir, "keys.sock"), filepath.Join(dir, "agent.toml")
+	config := fmt.Sprintf("nodes = [%q]\ntoken_file = \"token\"\nlisten = [%q]\n",
+		"http://"+loopbackAddr(u.apiPort+i-1), "unix:"+socket)
+	if err := os.WriteFile(configFile, []byte(config), 0o600); err != nil {
 		u.Fatal(err)
 	}
-	u.runCLI(binary, i, "agent", "run", "--once", "--config", filepath.Join(dir, "agent.toml"))
-	if keys, err := filepath.Glob(filepath.Join(dir, "keys/keys/*/*.pem")); len(keys) == 0 {
-		u.Errorf("the agent of %s fetched no keys from %s, want at least one (%v)",
-			filepath.Base(binary), nodeName(i), err)
+	agent := exec.Command(binary, "agent", "run", "--config", configFile)
+	if err := agent.Start(); err != nil {
+		u.Fatal(err)
 	}
+	defer func() {
+		_ = agent.Process.Kill()
+		_ = agent.Wait()
+	}()
+	u.waitFor("the agent of "+filepath.Base(binary)+" to fetch a key from "+nodeName(i), func() error {
+		out, err := exec.Command(binary, "agent", "check", "--config", configFile).CombinedOutput()
+		from := regexp.MustCompile(`(\S+): \S+\._domainkey\.`).FindSubmatch(out)
+		if err != nil || from == nil {
+			return fmt.Errorf("agent check: %v\n%s", err, out)
+		}
+		out, err = exec.Command("curl", "-sS", "--unix-socket", socket, "-H", "X-Vault-Token: none",
+			"http://localhost/v1/dkim/"+string(from[1])).CombinedOutput()
+		if !bytes.Contains(out, []byte("PRIVATE KEY")) {
+			return fmt.Errorf("curl: %v\n%s", err, out)
+		}
+		return nil
+	})
 	u.logStep("a client and an agent of %s have used %s", filepath.Base(binary), nodeName(i))
 }
 

@@ -46,12 +46,11 @@ tests:
           - exp_labels: {severity: warning, instance: a, reason: invalid_token}
             exp_annotations: {summary: a is rejecting many access tokens (invalid_token), runbook: Requests fail}
 
-  - name: agents that reach no node or have stale files
+  - name: agents that reach no node
     interval: 1m
     input_series: # time starts at 0
       - {series: 'authd_agent_last_reply_timestamp_seconds{instance="mx-1"}', values: '0+60x60'}
       - {series: 'authd_agent_last_reply_timestamp_seconds{instance="mx-2"}', values: '0+60x20 1200x40'}
-      - {series: 'authd_agent_files_last_sync_timestamp_seconds{instance="mx-3",signer="mx-3"}', values: '0+60x20 1200x40'}
       - {series: 'authd_agent_key_unavailable_total{instance="mx-1"}', values: '7x60'}
       - {series: 'authd_agent_key_unavailable_total{instance="mx-2"}', values: '0x30 1+1x30'}
     alert_rule_test:
@@ -62,10 +61,6 @@ tests:
           - exp_labels: {severity: warning, instance: mx-2}
             exp_annotations:
               summary: "the agent on mx-2 is not receiving key updates: its mail server keeps signing with cached keys for at most seven days"
-              runbook: signer_failing
-          - exp_labels: {severity: warning, instance: mx-3, signer: mx-3}
-            exp_annotations:
-              summary: "the agent on mx-3 is not receiving key updates: its mail server keeps signing with cached keys for at most seven days"
               runbook: signer_failing
       - eval_time: 40m
         alertname: AuthdAgentKeysUnavailable

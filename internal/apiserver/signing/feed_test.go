@@ -208,7 +208,7 @@ func TestClaimsAddNoItems(t *testing.T) {
 	wantNoItems("purging it")
 }
 
-// A mail server with key files pauses after each page, so a page for each suspension would delay
+// A program that writes key files pauses after each page, so a page for each suspension would delay
 // other tenants' changes by minutes.
 func TestSuspensionsShareFeedPage(t *testing.T) {
 	const count = 20
