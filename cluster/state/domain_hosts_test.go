@@ -142,6 +142,22 @@ func TestHostsCanBeRenamedUntilFound(t *testing.T) {
 	}
 }
 
+// A domain from a backup may not say which hosts were found. Only a claim can then rename one.
+func TestHostsWithUnknownPast(t *testing.T) {
+	const good, bad = health.Good, health.Bad
+	for key, want := range map[health.Result]bool{bad: true, good: false} {
+		f, id := newFixtureWithPendingCNAMEDomain(t)
+		f.mustApply(f.newDNSCheck(id, key, key, key, bad, bad))
+		w, d := f.st.fork(), f.domain(id)
+		clear(d.hosts[:])
+		w.domains.set(encodeDomain(d))
+		f.st = w.State
+		if result := f.apply(ChooseHosts{id, "rp", "go"}); result.Changed != want {
+			t.Errorf("%s domain: %s; want changed %t", d.State, result.describe(), want)
+		}
+	}
+}
+
 func TestImportedHostsCannotBeRenamed(t *testing.T) {
 	for name, c := range map[string]struct {
 		edit           func(*AddDomain)

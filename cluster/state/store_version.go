@@ -14,8 +14,8 @@ import (
 // A release pins the formats and rules of its storage version. See "Change stored data" in
 // CONTRIBUTING.md.
 //
-// After that, any change to the replicated data or to how commands are applied needs the next storage
-// version. To introduce one, increment MaxStorageVersion, and then:
+// After that, any change to the replicated data or to how commands are applied needs the next
+// storage version. To introduce one, increment MaxStorageVersion, and then:
 //
 //   - Give a new command a MinStorageVersion method. Codes are never changed or reused.
 //   - Give a new field omitzero, and a struct tag with that version, such as since:"5". The leader

@@ -67,7 +67,7 @@ func (w *world) env() *Env {
 			item.Key = w.key
 		}
 		if s == from && w.foreign {
-			item.Refusal = CodeFromOfAnotherTenant
+			item.Refusal = CodeFromOutsideScope
 		}
 		env.Items[i] = item
 	}
@@ -201,7 +201,7 @@ func TestCases(t *testing.T) {
 			func(w *world) { w.turnOn(&w.keyless).verify().wait(keyTimeout) }},
 		{"platform zone down", cnames, "stop needs_operator platform-zone-down",
 			func(w *world) { w.verify().turnOn(&w.zoneDown) }},
-		{"another tenant's address", delegated, "stop needs_operator from-of-another-tenant",
+		{"an address outside the scope", delegated, "stop needs_operator from-outside-scope",
 			func(w *world) { w.verify().turnOn(&w.foreign) }},
 	} {
 		w := newWorld(tt.subjects)

@@ -64,7 +64,7 @@ func (w world) followRemedies() bool {
 			w.suspended = false
 		case p.Code == CodeNameTaken:
 			w.nameTaken = false
-		case p.Code == CodeFromOfAnotherTenant:
+		case p.Code == CodeFromOutsideScope:
 			w.subjects = w.subjects[:len(w.subjects)-1]
 		case p.Code == CodePlatformZoneDown:
 			w.zoneDown = false
