@@ -14,7 +14,6 @@ type DomainDetails struct {
 	Domain           Domain        `json:"domain"`
 	SigningScope     string        `json:"signing_scope" example:"customer.example" doc:"Highest name that the domain can sign for, if from_domains lists it."`
 	Keys             []KeyDetails  `json:"keys" nullable:"false"`
-	Grants           []SendAsGrant `json:"grants" nullable:"false" doc:"Everything that lets a sender pass DMARC as the domain."`
 	DMARCResults     *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports. Omitted until a report has been received."`
 	ReplyHostMissing bool          `json:"reply_host_missing,omitempty" doc:"Whether replies to this delegated domain are undeliverable, because its pool has no reply_host."`
 	DeletedAt        *time.Time    `json:"deleted_at,omitempty" doc:"Time at which the domain was scheduled for deletion."`
@@ -24,80 +23,9 @@ type DomainDetails struct {
 	DomainConnectTemplate *DomainConnectTemplate `json:"domain_connect_template,omitempty" doc:"Omitted unless one-click setup is on, and the domain has the default record names."`
 }
 
-// GetDomainDetails returns a domain with its public keys, grants and DMARC results.
+// GetDomainDetails returns a domain with its public keys and DMARC results.
 func (c *Client) GetDomainDetails(ctx context.Context, domain string, options ...RequestOption) (DomainDetails, error) {
 	return doGet[DomainDetails](ctx, c, v1Path("domains", domain, "details"), options...)
-}
-
-// The kinds of a [SendAsGrant].
-const (
-	GrantKindKey    = "key"
-	GrantKindRecord = "record"
-	GrantKindSPF    = "spf"
-)
-
-// A SendAsGrant is something in DNS that can let its holder pass DMARC as a domain.
-type SendAsGrant struct {
-	Kind                 string   `json:"kind" enum:"key,record,spf" doc:"key: a DKIM key that has signed or was imported. record: an extra record of any type, because it can contain or point to a key or an SPF record. spf: the pool's SPF record, or its CNAME for the tracking host, whose target can publish one."`
-	RecordName           string   `json:"record_name" example:"mailer1-x7k2._domainkey.send.customer.example" doc:"DNS name that receivers look up. It can be a wildcard."`
-	RecordType           string   `json:"record_type" example:"TXT"`
-	RecordValues         []string `json:"record_values" nullable:"false" doc:"Values of the record. Empty for a revoked key."`
-	Selector             string   `json:"selector,omitempty" example:"mailer1-x7k2"`
-	KeyStage             KeyStage `json:"key_stage,omitempty" enum:"standby,active,retired" doc:"Omitted for a revoked key."`
-	Imported             bool     `json:"imported,omitempty" doc:"Whether the key was generated outside authd, so that third parties may have it."`
-	CustomerHasTXTCopy   bool     `json:"customer_has_txt_copy,omitempty" doc:"Whether the customer's DNS has a copy of the key, which only the customer can remove."`
-	HolderTokenIDs       []string `json:"holder_token_ids,omitempty" doc:"IDs of up to 100 unexpired tokens that can read the key or sign with it."`
-	FormerHolderTokenIDs []string `json:"former_holder_token_ids,omitempty" doc:"IDs of up to 100 tokens that may have read the key before they were revoked or expired, or before the domain left their pool."`
-	OmittedTokenCount    int      `json:"omitted_token_count,omitempty" doc:"Number of tokens omitted from holder_token_ids and former_holder_token_ids."`
-}
-
-// DescribeHolder describes who can use g, in one line.
-func (g SendAsGrant) DescribeHolder() string {
-	switch g.Kind {
-	case GrantKindRecord:
-		return "anyone that the record authorizes: " + abbreviateRecordValue(strings.Join(g.RecordValues, " "))
-	case GrantKindSPF:
-		return "the pool's senders: " + abbreviateRecordValue(strings.Join(g.RecordValues, " "))
-	}
-	var parts []string
-	if len(g.HolderTokenIDs) == 0 {
-		parts = append(parts, "the platform's mail servers")
-	} else {
-		parts = append(parts, summarizeTokenIDs(g.HolderTokenIDs, g.OmittedTokenCount))
-	}
-	if len(g.FormerHolderTokenIDs) > 0 {
-		parts = append(parts, "formerly "+summarizeTokenIDs(g.FormerHolderTokenIDs, 0))
-	}
-	if g.Imported {
-		parts = append(parts, "anyone who had the key before it was imported")
-	}
-	if g.CustomerHasTXTCopy {
-		parts = append(parts, "valid until the customer deletes the TXT record")
-	}
-	return strings.Join(parts, "; ")
-}
-
-// summarizeTokenIDs names the first few tokens, and counts the rest together with more unlisted
-// ones.
-func summarizeTokenIDs(ids []string, more int) string {
-	const maxShown = 5
-	if len(ids) == 1 && more == 0 {
-		return "token " + ids[0]
-	}
-	shown := ids[:min(len(ids), maxShown)]
-	text := "tokens " + strings.Join(shown, ", ")
-	more += len(ids) - len(shown)
-	if more > 0 {
-		text += " and " + english.Count(more, "other")
-	}
-	return text
-}
-
-// abbreviateRecordValue shortens a record's value for a table. Values in presentation format are
-// ASCII.
-func abbreviateRecordValue(value string) string {
-	const maxLen = 60
-	return english.Truncate(value, maxLen)
 }
 
 // DMARCTotals holds what receivers have reported about a domain's mail, for showing to its customer.

@@ -281,6 +281,7 @@ type KeyDetails struct {
 	Key
 	Until     *time.Time `json:"until" doc:"Expected end of the stage. Null if someone must act first."`
 	Leaked    bool       `json:"leaked" doc:"Whether an emergency is replacing the key."`
+	Pasted    bool       `json:"pasted,omitempty" doc:"Whether the customer's DNS has a TXT copy of the key, which only the customer can remove."`
 	PublicKey string     `json:"public_key" doc:"Value of the TXT record that publishes the key."`
 
 	DMARCResults *KeyDMARCResults `json:"dmarc_results,omitempty" doc:"Omitted until a report has been received."`

@@ -38,8 +38,7 @@
 //     customer must add. [RecordDNSCheck] stores which of them were found, which determines the
 //     [DomainState] and [Domain.Problems].
 //   - Signing. [State.ChooseDomain] chooses the domain whose key signs a [DomainFilter]'s mail.
-//     [State.DecideSending] tells an application whether to send or defer it. A [SendAsGrant] is
-//     anything that lets its holder send as a domain.
+//     [State.DecideSending] tells an application whether to send or defer it.
 //   - Rotation. Package [keys] defines the life cycle of a key. [State.Tasks] lists the domains
 //     that have a step due, and the leader proposes an [AdvanceDomain] for each. [RequestRotation]
 //     makes the keys of one domain due, and a [Rotation] those of all domains in a scope.

@@ -8,8 +8,7 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// A pool's SPF record is a grant: an attacker who moves a domain into a pool with the attacker's
-// address passes DMARC for it.
+// An attacker who moves a domain into a pool with the attacker's address passes DMARC for it.
 
 // TenantPool returns the ID of the pool for a tenant's new domains. The tenant need not exist.
 func (st State) TenantPool(tenant string) string {

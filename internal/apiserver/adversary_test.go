@@ -312,7 +312,7 @@ func (a *attack) pickAuthorizedDomain() (api.Domain, bool) {
 // makeRoutineStaffChange makes a routine change that does not authorize the adversary for any
 // further victim.
 func (a *attack) makeRoutineStaffChange() {
-	d, ok := a.pickAuthorizedDomain() // changes matter most where the adversary holds grants
+	d, ok := a.pickAuthorizedDomain() // changes matter most where the adversary has access
 	if !ok {
 		d = pickOne(a.random, a.initialDomains...)
 	}
@@ -381,8 +381,8 @@ func (a *attack) passTime(interval time.Duration, n int) {
 }
 
 // checkForgeries fails the test if the adversary can send as a victim for which it is not
-// authorized, or in a way that the victim's grants do not list. It returns all the ways in which
-// the adversary can send.
+// authorized, or with a record of authd's other than a key that has signed for the victim. It
+// returns all the ways in which the adversary can send.
 func (a *attack) checkForgeries() []forgery {
 	found := a.newMailReceiver().findForgeries(a.signers)
 	for _, f := range found {
@@ -393,9 +393,9 @@ func (a *attack) checkForgeries() []forgery {
 		case a.isCopyOfPurgedDomain(f):
 		case !slices.Contains(a.authorizedVictims, f.victimDomain):
 			a.reportForgery(f, "the adversary is not authorized")
-		case !f.inCustomerZone && a.grantFor(f) == nil:
-			// Grants cover only the records that authd serves.
-			a.reportForgery(f, "no grant lists it")
+		case !f.inCustomerZone && !a.hasSignedWith(f.victimDomain, f.record):
+			// An emergency would not end this way to send.
+			a.reportForgery(f, "that is not a key that has signed for it")
 		}
 	}
 	return found
@@ -410,7 +410,7 @@ func (a *attack) isCopyOfPurgedDomain(f forgery) bool {
 }
 
 // checkAuthorizedCanSend fails the test unless the adversary can send as every victim for which it
-// is authorized, and the grants name its token for each of authd's keys that it uses.
+// is authorized.
 func (a *attack) checkAuthorizedCanSend() {
 	found := a.checkForgeries()
 	for _, victim := range a.scenario.authorizedVictims {
@@ -418,32 +418,6 @@ func (a *attack) checkAuthorizedCanSend() {
 			a.Errorf("the token is authorized for %s, but cannot send as it", victim)
 		}
 	}
-	for _, f := range found {
-		if g := a.grantFor(f); g != nil && g.Kind == api.GrantKindKey && !slices.Contains(g.HolderTokenIDs, a.tokenID) {
-			a.reportForgery(f, "its grant does not name the token")
-		}
-	}
-}
-
-// grantFor returns the grant that accounts for f, or nil if there is none.
-func (a *attack) grantFor(f forgery) *api.SendAsGrant {
-	unquote := strings.NewReplacer(`" "`, "", `"`, "") // TXT values may be in presentation format
-	isRecord := func(value string) bool { return unquote.Replace(value) == f.record }
-	for _, g := range a.grantsAtOrBelow(f.victimDomain) {
-		hasRecord := slices.ContainsFunc(g.RecordValues, isRecord)
-		switch g.Kind {
-		case api.GrantKindKey:
-			// The customer's aliases decide under which names receivers find a key.
-			if hasRecord {
-				return &g
-			}
-		default:
-			if matchesNameOrWildcard(g.RecordName, f.recordName) && (hasRecord || g.RecordType == "CNAME") {
-				return &g
-			}
-		}
-	}
-	return nil
 }
 
 // matchesNameOrWildcard reports whether pattern is name, or a wildcard that may answer for it.

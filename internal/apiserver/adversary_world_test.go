@@ -164,10 +164,6 @@ type adversaryWorld struct {
 	replica           *delayingReplica
 	numKeysUsed       int                 // entries of adversaryFixture.generatedKeys that are in use
 	selectorsByDomain map[string][]string // every selector that each domain name has had
-
-	// cachedGrantsByVictim caches the grants of victims at the log index grantsCachedAtIndex.
-	cachedGrantsByVictim map[string][]api.SendAsGrant
-	grantsCachedAtIndex  uint64
 }
 
 func (f *adversaryFixture) newWorld(t *testing.T) *adversaryWorld {
@@ -239,23 +235,18 @@ func (w *adversaryWorld) fingerprintsOf(name string) (list []string) {
 	return list
 }
 
-// grantsAtOrBelow returns the grants that the API lists for all domains at or below victim.
-func (w *adversaryWorld) grantsAtOrBelow(victim string) []api.SendAsGrant {
-	st := w.State()
-	if w.grantsCachedAtIndex != st.Index() {
-		w.cachedGrantsByVictim = map[string][]api.SendAsGrant{}
-		w.grantsCachedAtIndex = st.Index()
-	}
-	if _, ok := w.cachedGrantsByVictim[victim]; !ok {
-		var all []api.SendAsGrant
-		for d := range st.Domains(state.ID{}) {
-			if isWithin(d.Name.Host(), victim) {
-				all = append(all, w.GetDetails(d.ID.String()).Grants...)
+// hasSignedWith reports whether record is that of a published key that has signed for a domain at or
+// below victim.
+func (w *adversaryWorld) hasSignedWith(victim, record string) bool {
+	for d := range w.State().Domains(state.ID{}) {
+		for s := range d.Slots() {
+			hasSigned := s.FirstSigned != 0 && s.Stage != keys.Empty
+			if hasSigned && s.Key.Payload == record && isWithin(d.Name.Host(), victim) {
+				return true
 			}
 		}
-		w.cachedGrantsByVictim[victim] = all
 	}
-	return w.cachedGrantsByVictim[victim]
+	return false
 }
 
 // isWithin reports whether name is apex or below it.

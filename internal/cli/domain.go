@@ -201,8 +201,7 @@ type domainShowCmd struct {
 }
 
 func (domainShowCmd) Help() string {
-	return `Prints the records that the customer must add, the domain's problems, its keys, and its grants:
-everything that allows a sender to pass DMARC as the domain.
+	return `Prints the records that the customer must add, the domain's problems, and its keys.
 
 All commands also accept the name that the customer entered: customer.example matches
 send.customer.example. If several tenants have the name, use the domain's ID.
@@ -246,7 +245,6 @@ func (c *domainShowCmd) Run(s *session) error {
 			printKeys(w, d.Keys)
 		}
 		printDMARCResults(w, &d)
-		printGrants(w, d.Grants)
 	})
 }
 
@@ -852,15 +850,3 @@ var dmarcSourceOwnerLabels = map[string]string{
 }
 
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
-
-// printGrants prints a table of grants under a heading, or nothing if there are none.
-func printGrants(w io.Writer, grants []api.SendAsGrant) {
-	if len(grants) == 0 {
-		return
-	}
-	fmt.Fprint(w, "\nGrants that allow sending as this domain:\n\n")
-	writeRow(w, "GRANT", "NAME", "TYPE", "USABLE BY")
-	for _, g := range grants {
-		writeRow(w, g.Kind, g.RecordName, g.RecordType, g.DescribeHolder())
-	}
-}

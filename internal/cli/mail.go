@@ -219,8 +219,8 @@ func isKeyInDNS(d *api.DomainDetails, name string) bool {
 	isLinked := slices.ContainsFunc(d.Domain.Records, func(r api.Record) bool {
 		return r.Status == api.RecordFound && (r.Name == name || r.Purpose == api.PurposeDelegation)
 	})
-	isPasted := slices.ContainsFunc(d.Grants, func(g api.SendAsGrant) bool {
-		return g.RecordName == name && g.CustomerHasTXTCopy
+	isPasted := slices.ContainsFunc(d.Keys, func(k api.KeyDetails) bool {
+		return k.Pasted && k.Selector+"._domainkey."+d.Domain.Name == name
 	})
 	isWrong := slices.ContainsFunc(d.Domain.Problems, func(p api.DomainProblem) bool {
 		isAboutCopy := p.Code == "key_copied" || p.Code == "stolen_key_published"

@@ -26,7 +26,7 @@ type setupResponse struct{ Body api.Setup }
 func (a *API) Register(routes *request.Routes) {
 	a.registerLinks(routes)
 	request.Register(routes, request.Op("get-domain-details", "GET /v1/domains/{domain}/details",
-		"Get a domain's keys, grants, reports and instructions",
+		"Get a domain's keys, reports and instructions",
 	), a.showDetails)
 	request.Register(routes, request.Op("get-setup", "GET /v1/setup", "Get the contents of a setup page",
 		"Authenticate with the secret of a setup link. While this operation is being polled, authd checks the",
@@ -48,7 +48,7 @@ func (a *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{
 	if err != nil {
 		return nil, err
 	}
-	out := domains.ViewDetails(req.State, d, req.Language(), a.now())
+	out := domains.ViewDetails(req.State, d, req.Language())
 	out.Setup = viewSetup(req.State, d, req.Language())
 	out.DomainConnectTemplate = a.oneClick.template(req.State, d)
 	return request.Reply(out), nil

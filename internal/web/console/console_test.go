@@ -116,13 +116,12 @@ func TestPagesNameCommands(t *testing.T) {
 		}},
 		"GET /v1/domains/x/details": api.DomainDetails{
 			Domain: api.Domain{ID: "x", Tenant: "acme", FromDomains: []string{"initech.example"}},
-			Grants: []api.SendAsGrant{{Kind: api.GrantKindRecord, RecordValues: []string{"planted"}}},
 		},
 	}
 	for path, wants := range map[string][]string{
 		"/tenants/acme": {"authd tenant set acme --suspended"},
 		"/tenants/late": {"authd tenant set late --no-suspended"},
-		"/domains/x":    {"authd rotation start-emergency x", "authd domain delete x", "planted"},
+		"/domains/x":    {"authd rotation start-emergency x", "authd domain delete x"},
 		"/rotations/r":  {"authd rotation cancel r"},
 		"/rotations/f":  {"Ended, not all switched"},
 		"/rotations/e":  {"1 domain without a key", "Mail has stopped", "waits for the customer", "resumes"},
@@ -133,21 +132,5 @@ func TestPagesNameCommands(t *testing.T) {
 				t.Errorf("%s does not contain %q:\n%s", path, want, text)
 			}
 		}
-	}
-}
-
-func TestGrantsNameTokensByNotes(t *testing.T) {
-	responses := map[string]any{
-		"GET /v1/tenants/acme": api.Tenant{ID: "acme"},
-		"GET /v1/audit":        api.AuditPage{},
-		"GET /v1/tokens":       api.TokenList{Items: []api.Token{{ID: "a1", Note: "outbound"}, {ID: "c3", Note: "old"}}},
-		"GET /v1/domains/x/details": api.DomainDetails{
-			Domain: api.Domain{ID: "x", Tenant: "acme", FromDomains: []string{"acme.example"}},
-			Grants: []api.SendAsGrant{{HolderTokenIDs: []string{"a1", "b2"}, FormerHolderTokenIDs: []string{"c3"}}},
-		},
-	}
-	const want = "tokens “outbound” (a1), b2; formerly token “old” (c3)"
-	if text := webuitest.Text(pageAsAdmin(t, responses, "/domains/x", "")); !strings.Contains(text, want) {
-		t.Errorf("the domain's page does not contain %q:\n%s", want, text)
 	}
 }

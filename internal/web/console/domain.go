@@ -118,13 +118,7 @@ func (req *request) renderDomain(wasChecked bool) error {
 	for _, r := range d.Records {
 		p.Rows = append(p.Rows, recordRow{r, recordBadge(&r)})
 	}
-	notes := req.loadTokenNotes()
-	for i := range p.Details.Grants {
-		g := &p.Details.Grants[i]
-		g.HolderTokenIDs = notes.describeAll(g.HolderTokenIDs)
-		g.FormerHolderTokenIDs = notes.describeAll(g.FormerHolderTokenIDs)
-	}
-	if p.History, _, err = req.domainHistory(d.ID, maxRecentEvents, notes); err != nil {
+	if p.History, _, err = req.domainHistory(d.ID, maxRecentEvents, req.loadTokenNotes()); err != nil {
 		return err
 	}
 	return req.render("/domains", "domain", p)

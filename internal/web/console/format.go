@@ -123,18 +123,6 @@ func (req *request) loadTokenNotes() tokenNotesByID {
 
 const maxLoadedTokenNotes = 500
 
-// describeAll names tokens by their notes. It keeps each ID, because notes need not be unique, and
-// commands take the ID.
-func (n tokenNotesByID) describeAll(ids []string) (names []string) {
-	for _, name := range ids {
-		if note := n[name]; note != "" {
-			name = "“" + note + "” (" + name + ")"
-		}
-		names = append(names, name)
-	}
-	return names
-}
-
 // actorName returns the display name for the actor of an event.
 func (n tokenNotesByID) actorName(actor string) string {
 	switch actor {

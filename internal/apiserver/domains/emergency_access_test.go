@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -17,45 +16,6 @@ import (
 func tokenID(t *testing.T, h *servertest.Env, role string) string {
 	t.Helper()
 	return servertest.Decode[api.Token](t, h.DoAs(role, "GET", "/v1/tokens/self", "")).ID
-}
-
-func TestListGrants(t *testing.T) {
-	h := servertest.New(t)
-	h.AddTenantSigners()
-	delegated := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	cname := h.AddDomain("acme", "customer.example", api.ModeCNAME)
-	h.MustDo(http.StatusOK, "PATCH", "/v1/records/"+delegated.ID,
-		servertest.RecordPatch("@/TXT", `{"values":["proof"]}`))
-	h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"tracking":["edge.vendor.example"]}`)
-	recordName := func(purpose api.RecordPurpose) string {
-		return cname.Records[slices.IndexFunc(cname.Records, func(r api.Record) bool {
-			return r.Purpose == purpose
-		})].Name
-	}
-	for _, tt := range []struct {
-		domain api.Domain
-		want   []string
-	}{
-		{delegated, []string{"record send.customer.example", "spf send.customer.example",
-			"spf bounce.send.customer.example", "spf click.send.customer.example"}},
-		{cname, []string{"spf " + recordName(api.PurposeBounce), "spf " + recordName(api.PurposeTracking)}},
-	} {
-		grants := h.GetDetails(tt.domain.ID).Grants
-		var got []string
-		for _, g := range grants {
-			got = append(got, g.Kind+" "+g.RecordName)
-		}
-		want := append(tt.want, "key "+tt.domain.Keys[0].Selector+"._domainkey."+tt.domain.Name)
-		slices.Sort(got)
-		if !slices.Equal(got, slices.Sorted(slices.Values(want))) {
-			t.Errorf("grants of %s = %q, want %q", tt.domain.Name, got, want)
-		}
-		tokenIDs := []string{tokenID(t, h, "admin"), tokenID(t, h, "signer"), tokenID(t, h, "acme's signer")}
-		slices.Sort(tokenIDs)
-		if !slices.Equal(grants[0].HolderTokenIDs, tokenIDs) {
-			t.Errorf("tokens of the key = %q, want %q", grants[0].HolderTokenIDs, tokenIDs)
-		}
-	}
 }
 
 // A sender that keeps its private key gets an extra record, at any selector that authd does not use.
@@ -85,12 +45,10 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 					return s.Owner.Host() == name &&
 						strings.Trim(strings.ReplaceAll(s.Values()[0], `" "`, ""), `"`) == value
 				})
-				grants := h.GetDetails(d.ID).Grants
-				listed := slices.ContainsFunc(grants, func(g api.SendAsGrant) bool {
-					return g.Kind == api.GrantKindRecord && g.RecordName == name && g.RecordType == rrType
-				})
+				records := h.MustDo(http.StatusOK, "GET", "/v1/records/"+d.ID, "")
+				listed := strings.Contains(records.Body.String(), name)
 				if served != want || listed != want {
-					t.Errorf("after %s: served = %t, listed as a grant = %t, want %t", after, served, listed, want)
+					t.Errorf("after %s: served = %t, listed = %t, want %t", after, served, listed, want)
 				}
 			}
 
@@ -132,20 +90,4 @@ func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 		t.Errorf("own token: reply = %+v, want a rotation and advice", reply)
 	}
 	h.MustDo(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")
-}
-
-// An ordinary revocation ends no grants, so the revoked token must stay on the list.
-func TestGrantsListFormerTokens(t *testing.T) {
-	h := servertest.New(t)
-	h.AddTenantSigners()
-	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+tokenID(t, h, "acme's signer"), "")
-	h.AdvanceTime(time.Minute)
-	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-	signer := tokenID(t, h, "signer")
-	h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+signer, "")
-	key := h.GetDetails(d.ID).Grants[0]
-	if !slices.Equal(key.FormerHolderTokenIDs, []string{signer}) ||
-		!strings.Contains(key.DescribeHolder(), "formerly token "+signer) {
-		t.Errorf("former tokens = %q (%s), want only %s", key.FormerHolderTokenIDs, key.DescribeHolder(), signer)
-	}
 }
