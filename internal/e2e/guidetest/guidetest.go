@@ -1,5 +1,5 @@
-// Package guidetest reads the sequences of docs/how-to/everyday-changes.md, so that tests can
-// follow them in a simulation and with real servers. It runs nothing itself.
+// Package guidetest reads the sequences of steps in the how-to guides, so that tests can follow
+// them in a simulation and with real servers. It runs nothing itself.
 package guidetest
 
 import (
@@ -33,16 +33,24 @@ var (
 	argumentPattern = regexp.MustCompile(`'[^']*'|\S+`)
 )
 
-// Read reads the guide from the repository at root. It replaces the examples' names, which oldnew
-// lists as for [strings.NewReplacer].
+// Read reads docs/how-to/everyday-changes.md from the repository at root. It replaces the examples'
+// names, which oldnew lists as for [strings.NewReplacer].
 func Read(t testing.TB, root string, oldnew ...string) Guide {
 	t.Helper()
-	page, err := os.ReadFile(root + "/docs/how-to/everyday-changes.md")
+	return ReadSections(t, root+"/docs/how-to/everyday-changes.md", "##", oldnew...)
+}
+
+// ReadSections is like [Read] for the page in any file. A section begins at each heading with the
+// given level, such as "###", and ends at the next one of the same or a higher level.
+func ReadSections(t testing.TB, file, level string, oldnew ...string) Guide {
+	t.Helper()
+	page, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	g := Guide{}
-	for _, section := range strings.Split(string(page), "\n## ")[1:] {
+	for _, section := range strings.Split(string(page), "\n"+level+" ")[1:] {
+		section, _, _ = strings.Cut(section, "\n## ")
 		heading, text, _ := strings.Cut(section, "\n")
 		g[heading] = strings.NewReplacer(oldnew...).Replace(text)
 	}

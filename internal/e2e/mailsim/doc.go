@@ -16,6 +16,8 @@
 //
 // Changes: an operator's change does exactly the harm that authd announced before it.
 //
+// New tenants: a domain passes to another tenant without a failed message, and its old keys end.
+//
 // Webhooks: a receiver that follows the guide ends with the state that the API has.
 //
 // A seed fixes the steps but not the order of goroutines, so all must hold for any order.

@@ -109,8 +109,11 @@ func (n *simNode) OpenKey(d *state.Domain, k keys.Key) (_ *keys.Pair, err error)
 }
 
 // NewDomainID spreads IDs evenly, because they determine when a domain's DNS is checked.
-func (*simNode) NewDomainID(name zone.Name, _ string) (state.ID, error) {
+func (n *simNode) NewDomainID(name zone.Name, _ string) (state.ID, error) {
 	sum := sha256.Sum256([]byte(name))
+	if _, isTaken := n.State().Domain(state.ID(sum[:])); isTaken { // by another tenant's domain
+		sum = sha256.Sum256(sum[:])
+	}
 	return state.ID(sum[:]), nil
 }
 
