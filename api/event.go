@@ -41,7 +41,7 @@ func EventTypes() []EventType {
 		{EventDomainVerified, "The customer's records prove ownership. can_send tells whether mail flows."},
 		{EventDomainProblemsChanged, "The problems changed."},
 		{EventDomainNeedsRepair, "Something broke, or got worse. Write to the customer if needs_repair is still true."},
-		{EventDomainUpdated, "A domain was changed, restored or transferred. A transfer has one event per tenant."},
+		{EventDomainUpdated, "A domain was changed or restored."},
 		{EventDomainDeleted, "A domain was deleted, and signing has stopped. It can be restored until delete_at."},
 		{EventDomainPurged, "A domain was removed permanently."},
 		{EventKeyActivated, "A key now signs mail."},

@@ -131,18 +131,6 @@ type DescendantToken struct {
 	Revoked   bool      `json:"revoked" doc:"Whether this request revoked it or, in a dry run, would."`
 }
 
-// A TransferRequest is the body of POST /v1/domains/{domain}/transfer.
-type TransferRequest struct {
-	Tenant string `json:"tenant" minLength:"1" maxLength:"63" doc:"ID of the new tenant."`
-}
-
-// A TransferResult is the response to POST /v1/domains/{domain}/transfer.
-type TransferResult struct {
-	Exposure       Exposure `json:"exposure" doc:"How long the previous tenant's keys verify."`
-	DeletedRecords []RRset  `json:"deleted_records" nullable:"false" doc:"Extra records that were deleted."`
-	Domain
-}
-
 // RotateKey switches a domain to its next key, now or as soon as that key can sign.
 func (c *Client) RotateKey(ctx context.Context, domain string, options ...RequestOption) (RotateResult, error) {
 	return doWrite[RotateResult](ctx, c, http.MethodPost, v1Path("domains", domain, "rotate"), nil, options)
@@ -171,15 +159,6 @@ func (c *Client) ListRotations(ctx context.Context) ([]Rotation, error) {
 // CancelRotation ends a planned rotation. Domains that have switched keep their new keys.
 func (c *Client) CancelRotation(ctx context.Context, id string, options ...RequestOption) (Rotation, error) {
 	return doWrite[Rotation](ctx, c, http.MethodPost, v1Path("rotations", id, "cancel"), nil, options)
-}
-
-// TransferDomain gives a domain to another tenant. It treats the keys that have signed as leaked,
-// and ends the domain's extra records and setup links.
-func (c *Client) TransferDomain(
-	ctx context.Context, domain, tenant string, options ...RequestOption,
-) (TransferResult, error) {
-	path := v1Path("domains", domain, "transfer")
-	return doWrite[TransferResult](ctx, c, http.MethodPost, path, TransferRequest{tenant}, options)
 }
 
 // CompromisedTokenOptions holds the options of [Client.RevokeCompromisedToken].

@@ -284,15 +284,6 @@ func (r *Ring) Apply(step Step, fresh Key, now Time) {
 	s.Stage, s.Since = step.To, since
 }
 
-// Leak marks the keys that signers may have had or, if all is set, every key.
-func (r *Ring) Leak(all bool) {
-	for i := range r.Slots {
-		if s := &r.Slots[i]; all || s.Stage != Standby || s.FirstSigned != 0 {
-			s.Leaked = true
-		}
-	}
-}
-
 // Recover restarts the waits of a ring from a backup, because any of its keys
 // may have signed or been replaced since. If the live ring still exists, the
 // caller must keep that instead.

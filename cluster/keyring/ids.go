@@ -31,8 +31,7 @@ const (
 	// ProofNone means that the ID belongs to another name, or that this node lacks the KEK that
 	// generated it.
 	ProofNone DomainIDProof = iota
-	// ProofName means that the ID was generated for the name, but for another tenant. The domain
-	// may have been transferred.
+	// ProofName means that the ID was generated for the name, but for another tenant.
 	ProofName
 	// ProofTenant means that the ID was generated for both the name and the tenant.
 	ProofTenant

@@ -52,7 +52,7 @@ type Domain struct {
 	Name   zone.Name
 	Mode   zone.Mode
 	State  DomainState
-	Tenant string
+	Tenant string // never changes
 	Pool   string
 	DMARC  string // the domain's own policy, or empty
 	// CustomerNames holds the owner names of the customer's records in CNAME mode. A delegated
@@ -89,10 +89,9 @@ type Domain struct {
 	AllowApexDelegation bool
 	// Imported is set if an admin's import added the domain, and not a customer's sign-up.
 	Imported bool
-	// SetupLinkGeneration counts the transfers, which end the domain's setup links. It is part of each
-	// link's signature.
-	SetupLinkGeneration uint32
-	CreatedAt           int64
+	// OldLinksEnded is set if v0.11.0 had ended the domain's setup links, which must stay invalid.
+	OldLinksEnded bool
+	CreatedAt     int64
 	// VerifiedAt is when the customer's DNS first pointed to the domain. It is 0 if that never
 	// happened, if another tenant's zone displaced the domain, or if it was scheduled for deletion
 	// while lost.
@@ -104,12 +103,8 @@ type Domain struct {
 	// FormerPools lets a stolen token be traced to domains that have left its pools. It also tells
 	// which mail servers must defer the domain's mail, and whose SPF record may be cached.
 	FormerPools []FormerPool
-	// LeakCachedUntil is when caches will have dropped the leaked keys that were revoked, and the
-	// extra records that a transfer removed. It is 0 if there were none.
+	// LeakCachedUntil is when caches will have dropped the leaked keys that were revoked, or 0.
 	LeakCachedUntil int64
-	// LeakedByTransfer is set if a transfer is the only reason why keys count as leaked. It selects
-	// how messages and views describe them, and affects no rule.
-	LeakedByTransfer bool
 	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
 	Answers     zone.Answers

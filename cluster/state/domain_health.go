@@ -154,9 +154,6 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 	if env.NeverChecked {
 		addTip(health.CodeVerificationDisabled, 0)
 	}
-	if !env.Verified {
-		env.ProofCountsAt = st.proofCountsAt(d)
-	}
 	if d.State == DomainPending && d.Name != d.RegisteredDomain {
 		env.UncheckedTips = []string{health.CodeWildcardUnchecked}
 		if d.Mode == zone.ModeDelegated {
@@ -338,7 +335,7 @@ func (w *writer) assess(old, d *Domain) {
 
 func (c healthChange) changesOwnership() bool {
 	old, d := c.old, c.next
-	return old == nil || d == nil || old.State != d.State || old.Tenant != d.Tenant ||
+	return old == nil || d == nil || old.State != d.State ||
 		old.health.HasProof() != d.health.HasProof() || old.health.IsBehindBlock() != d.health.IsBehindBlock() ||
 		old.SigningScope() != d.SigningScope()
 }
@@ -544,7 +541,7 @@ func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (c
 	switch {
 	case d.State == DomainVerified && outcome.Gone:
 		d.State = DomainLost
-	case awaitsProof && outcome.Proven && st.acceptsProof(d, now):
+	case awaitsProof && outcome.Proven && st.acceptsProof(d):
 		d.State = DomainVerified
 	}
 	if d.State == DomainPending || d.State == DomainLost {

@@ -83,7 +83,7 @@ func TestHealthAfterRandomCommands(t *testing.T) {
 			}
 			for d := range st.Domains(ID{}) {
 				old, existed := before.Domain(d.ID)
-				wasOwner := existed && old.State == DomainVerified && old.Tenant == d.Tenant
+				wasOwner := existed && old.State == DomainVerified
 				isNewlyLost := existed && old.State != DomainLost && d.State == DomainLost
 				for typ, isDue := range map[string]bool{
 					"domain.verified":         d.State == DomainVerified && !wasOwner,

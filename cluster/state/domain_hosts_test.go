@@ -102,9 +102,7 @@ func TestHostsCanBeRenamedUntilFound(t *testing.T) {
 					t.Fatalf("AUTHD_SEED=%d: a deleted domain chose a host", seed)
 				}
 				f.mustApply(RestoreDomain{id})
-			case 5:
-				f.mustApply(TransferDomain{id, []string{"acme", "zeta"}[r.IntN(2)]})
-			case 6:
+			case 5, 6:
 				f.apply(ChangeMode{id, zone.ModeDelegated})
 				f.mustApply(ChangeMode{id, zone.ModeCNAME})
 			case 7:

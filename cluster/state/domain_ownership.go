@@ -64,10 +64,9 @@ func (st State) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 // unverifyOtherTenantsInZone removes the verification of other tenants' domains inside the zone of
 // d, except for those that own a zone themselves.
 //
-// It is called when a tenant gets the zone, or when the zone's records are removed. Such domains
-// were verified by records that no longer exist, but authd would keep serving a lost zone, and
-// would let a domain in CNAME mode keep its names for three more days. A DNS check can verify them
-// again.
+// It is called when a tenant gets the zone. Such domains were verified by records that no longer
+// exist, but authd would keep serving a lost zone, and would let a domain in CNAME mode keep its
+// names for three more days. A DNS check can verify them again.
 func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 	var list []*Domain
 	for id := range w.indexes[indexOnceVerifiedByName].scan(d.Name.SortKey(), "") {
@@ -85,40 +84,27 @@ func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 	w.unverifyDomains(list)
 }
 
-// acceptsProof reports whether the records of d verify it at the Unix time now.
-func (st State) acceptsProof(d *Domain, now int64) bool {
+// acceptsProof reports whether the records of d verify it.
+func (st State) acceptsProof(d *Domain) bool {
 	if d.IsClaim() && st.isNameFull(d.Name) {
 		return false
 	}
-	if d.Mode == zone.ModeDelegated {
-		_, ok := st.zonesDisplacedBy(d)
-		return ok
+	if d.Mode != zone.ModeDelegated {
+		return true
 	}
-	return now >= st.proofCountsAt(d)
-}
-
-// proofCountsAt returns the Unix time until which a check of d may see compromised records that
-// were removed from another tenant's zone around it, or 0.
-func (st State) proofCountsAt(d *Domain) int64 {
-	owner := st.domainOwningEnclosingZone(d.Name)
-	if owner == nil || owner.Tenant == d.Tenant {
-		return 0
-	}
-	return owner.LeakCachedUntil
+	_, ok := st.zonesDisplacedBy(d)
+	return ok
 }
 
 // checkZoneOwnershipConflict rejects d if another tenant owns a zone at, above or below its name,
-// so that every subtree has one owner. It ignores the stored version of d. An application may show
-// the rejection to its tenant, so it names the conflicting domain but not its tenant.
+// so that every subtree has one owner. An application may show the rejection to its tenant, so it
+// names the conflicting domain but not its tenant.
 func (st State) checkZoneOwnershipConflict(d *Domain) *apply.Rejection {
 	conflict := func(relation string, other *Domain) *apply.Rejection {
 		return domainConflict(other.ID, "domain", "%s is %s %s, which another tenant has verified (domain %s)",
 			apply.QuoteName(d.Name), relation, apply.QuoteName(other.Name), other.ID)
 	}
 	above := st.domainOwningEnclosingZone(d.Name)
-	if above != nil && above.ID == d.ID {
-		above = st.domainOwningEnclosingZone(d.Name.Parent())
-	}
 	if above != nil && above.Tenant != d.Tenant {
 		return conflict("within", above)
 	}

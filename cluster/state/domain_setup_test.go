@@ -13,8 +13,6 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	c := newAddDomain(testID(50), "send.customer.test", zone.ModeDelegated, "acme")
 	f.mustApply(c)
-	f.mustApply(TransferDomain{testID(50), "zeta"})
-	f.mustApply(TransferDomain{testID(50), "acme"})
 	first := f.domain(testID(50))
 	if got := f.st.AvailableModes(first); !slices.Equal(got, []zone.Mode{zone.ModeDelegated, zone.ModeCNAME}) {
 		t.Errorf("AvailableModes = %v, want delegated and CNAME", got)
@@ -32,9 +30,6 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 	}
 	if d.State != DomainPending {
 		t.Errorf("State = %v, want %v", d.State, DomainPending)
-	}
-	if d.SetupLinkGeneration != 2 {
-		t.Errorf("SetupLinkGeneration = %v, want 2", d.SetupLinkGeneration)
 	}
 	if f.mustApply(ChangeMode{testID(50), zone.ModeCNAME}).Changed {
 		t.Error("repeated ChangeMode: Changed = true, want false")

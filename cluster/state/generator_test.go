@@ -80,9 +80,6 @@ func (g *commandGenerator) command(st State) Command {
 	case n < 49:
 		return g.dnsCheck(st)
 	case n < 54:
-		if g.oneIn("transfer", 3) {
-			return TransferDomain{g.domainID(st), g.pick("tenant", "acme", "zeta", "third", "nobody")}
-		}
 		if g.oneIn("mode", 3) {
 			return ChangeMode{g.domainID(st),
 				rapid.SampledFrom([]zone.Mode{zone.ModeDelegated, zone.ModeCNAME, 9}).Draw(g.t, "mode")}

@@ -36,7 +36,6 @@ func (st State) markLeaked(r *Rotation, d *Domain) (imports []leakedImport) {
 // markSlot applies the emergency r to s, a slot of d.
 func (r *Rotation) markSlot(d *Domain, s *keys.Slot, now keys.Time) {
 	s.Leaked = true
-	d.LeakedByTransfer = false
 	d.exposedSince = now
 	for i := range d.Rings {
 		ring := &d.Rings[i]
@@ -110,12 +109,10 @@ func (w *writer) markOtherHolders() {
 	w.leakedImports = nil
 }
 
-// leak calls [keys.Ring.Leak] for each ring of d. Unless all is set, the cause is a change of tenant.
-func (st State) leak(d *Domain, all bool) {
-	isExposed := d.leakedKeys().Exposed() || st.time < d.LeakCachedUntil
-	d.LeakedByTransfer = !all && (d.LeakedByTransfer || !isExposed)
-	for i := range d.Rings {
-		d.Rings[i].Leak(all)
+// leakAll marks every key of d as leaked.
+func (st State) leakAll(d *Domain) {
+	for s := range d.allSlots() {
+		s.Leaked = true
 	}
 	d.exposedSince = st.KeyTime()
 }

@@ -3,9 +3,7 @@ package state
 import (
 	"slices"
 
-	"authd/api"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
@@ -17,8 +15,8 @@ import (
 // Every extra record is a grant, whatever its name and type. With relaxed alignment (RFC 9989), a
 // key or an SPF record at any name in the zone counts, and a wildcard or a CNAME can hide either.
 //
-// Only an admin may import a key or change an extra record. [Domain.Grants] lists grants,
-// [State.CanUseKey] decides who may use one, and endGrants ends them.
+// Only an admin may import a key or change an extra record. [Domain.Grants] lists grants, and
+// [State.CanUseKey] decides who may use one.
 type SendAsGrant struct {
 	DKIMKey     *keys.Slot
 	ExtraRecord *zone.RRset
@@ -41,20 +39,6 @@ func (d *Domain) Grants() (grants []SendAsGrant) {
 		grants = append(grants, SendAsGrant{ExtraRecord: &d.Records[i]})
 	}
 	return grants
-}
-
-// endGrants marks the keys of d that have signed as leaked, and removes its extra records.
-func (w *writer) endGrants(d *Domain) {
-	w.leak(d, false)
-	if len(d.Records) == 0 {
-		return
-	}
-	for _, s := range d.Records {
-		// The record may hold a key, and caches may keep it for longer than any key of ours.
-		d.LeakCachedUntil = max(d.LeakCachedUntil, w.time+int64(s.TTL), w.goneFromCaches(w.time))
-	}
-	w.auditDomain(api.ObjectRecords, d, apply.RecordFields(d.Records, nil), nil)
-	d.Records = nil
 }
 
 // addAccessToken stores a token, with the ancestors that follow from the actor.

@@ -172,20 +172,6 @@ func (f *fixture) reloadFromSnapshot() {
 	f.st = st
 }
 
-func TestDomainTransferRemovesExtraRecords(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	f.mustApply(newSetRecord(testID(1), "*.a.send.customer.test", zone.TypeTXT, "PLANTED"))
-	r := f.mustApply(TransferDomain{testID(1), "zeta"})
-	f.checkInvariants()
-	if f.servesText(testID(1), "PLANTED") {
-		t.Error("the former tenant's record is still served")
-	}
-	if len(r.DeletedRecords) != 1 || !slices.Equal(r.DeletedRecords[0].Values(), []string{`"PLANTED"`}) {
-		t.Errorf("DeletedRecords = %v, want the record with its value", r.DeletedRecords)
-	}
-}
-
 // The former pool's key must stop signing, whatever happens after the change.
 func TestPoolChangeReplacesSigningKey(t *testing.T) {
 	move := PatchDomain{ID: testID(1), Pool: new("bulk")}
@@ -252,10 +238,6 @@ func TestZoneOwnerChangeUnverifiesDomainsInside(t *testing.T) {
 		"imported for another tenant": func(f *fixture) {
 			c := newAddDomain(testID(4), "send.customer.test", zone.ModeDelegated, "zeta")
 			f.mustApply(asImport(c, "old"))
-		},
-		"transferred": func(f *fixture) {
-			f.verifyDomain(parent)
-			f.mustApply(TransferDomain{parent, "zeta"})
 		},
 	} {
 		f := newFixtureRequiringVerification(t)

@@ -572,10 +572,10 @@ func (w *writer) visit(r *Rotation, d *Domain) {
 	d.requestRotation(r.ID, 0)
 }
 
-// visitBeforeLeaving applies those rotations to d that would miss it, because its pool or tenant is
-// no longer that of old.
+// visitBeforeLeaving applies those rotations to d that would miss it, because its pool is no longer
+// that of old.
 func (w *writer) visitBeforeLeaving(old, d *Domain) {
-	if d.Pool == old.Pool && d.Tenant == old.Tenant {
+	if d.Pool == old.Pool {
 		return
 	}
 	for _, r := range w.rotations {

@@ -258,9 +258,7 @@ func newFixtureWithSharedKey(t *testing.T) *fixture {
 
 func TestTenantTokenLeaksNoSharedKey(t *testing.T) {
 	f := newFixtureWithSharedKey(t)
-	f.mustApply(accounts.AddTenant{ID: "buyer"})
-	f.mustApply(TransferDomain{ID: testID(1), Tenant: "buyer"})
-	id := f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "buyer"})
+	id := f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"})
 	token, _ := f.st.Accounts().Token(id)
 	spec := *f.st.EmergencyForTokens(token)
 	f.startRotation(spec)
@@ -283,8 +281,11 @@ func TestStopSigningCoversSharedKey(t *testing.T) {
 
 func TestEmergencyCoversSharedKeyOfLeavingDomain(t *testing.T) {
 	f := newFixtureWithSharedKey(t)
-	f.startRotation(RotationSpec{Scope: RotationScope{Tenant: "acme"}, Leak: LeakSigned})
-	f.mustApply(TransferDomain{ID: testID(1), Tenant: "zeta"})
+	f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
+	f.mustApply(PatchDomain{ID: testID(1), Pool: new("other")})
+	f.startRotation(RotationSpec{Scope: RotationScope{Pool: "other"}, Leak: LeakSigned})
+	f.mustApply(PatchDomain{ID: testID(1), Pool: new("default")})
+	f.mustApply(AdvanceRotations{})
 	if !f.signingKey(testID(2)).Leaked {
 		t.Error("the other holder's key has not leaked")
 	}
@@ -445,10 +446,10 @@ func TestEmergencyByKeyCoversEveryHolder(t *testing.T) {
 		}
 		return count
 	}
-	f.mustApply(TransferDomain{ID: testID(2), Tenant: "zeta"})
+	f.startRotation(emergencyFor(testID(2), LeakSigned))
 	f.startRotation(emergencyFor(testID(3), LeakSigned))
 	if got := numLeaked(); got != 2 {
-		t.Errorf("a transfer and an emergency for one domain marked %d keys, want 2", got)
+		t.Errorf("two emergencies for one domain each marked %d keys, want 2", got)
 	}
 	id := f.startRotation(RotationSpec{Scope: RotationScope{Key: key}, Leak: LeakOne})
 	f.reloadFromSnapshot()

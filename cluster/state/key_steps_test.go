@@ -184,11 +184,11 @@ func TestSelectorsAreUniqueAndPermanent(t *testing.T) {
 	settings.Brand = "other"
 	f.mustApply(SetSettings{Settings: settings})
 	for old := range before.Domains(ID{}) {
-		f.mustApply(TransferDomain{old.ID, "zeta"})
+		f.startRotation(emergencyFor(old.ID, LeakSigned))
 		f.reloadFromSnapshot()
 		d := f.domain(old.ID)
 		if !slices.Equal(d.reservedSelectors(), old.reservedSelectors()) || d.checkBasis() != old.checkBasis() {
-			t.Errorf("%s has other selectors or targets after a transfer and a new brand", d.Name)
+			t.Errorf("%s has other selectors or targets after an emergency and a new brand", d.Name)
 		}
 	}
 }

@@ -110,20 +110,14 @@ func runThefts(t *testing.T, seed uint64) (numKeys int) {
 		n, pool, tenant := r.Uint64N(3), pools[r.IntN(len(pools))], tenants[r.IntN(2)]
 		id, name := testID(n+1), " "+tenants[n]+".test"
 		switch r.IntN(14) {
-		case 0, 1, 2:
+		case 0, 1, 2, 3:
 			do("move"+name+" to "+pool, PatchDomain{ID: id, Pool: &pool})
-		case 3:
-			do("transfer"+name+" to "+tenant, TransferDomain{id, tenant})
 		case 4:
 			do("delete"+name, DeleteDomain{ID: id})
 		case 5:
 			do("restore"+name, RestoreDomain{ID: id})
 		case 6:
-			// A restore cannot know the later tenants of a purged domain. See "Going back in time" in
-			// SECURITY.md.
-			if d, ok := f.st.Domain(id); ok && d.SetupLinkGeneration == 0 {
-				do("purge"+name, DeleteDomain{ID: id, Immediate: true})
-			}
+			do("purge"+name, DeleteDomain{ID: id, Immediate: true})
 		case 7:
 			cosigned := spec
 			cosigned.CosigningDomain, cosigned.CosigningTenant = mustName("send.platform.test"), "platform"

@@ -52,10 +52,6 @@ func TestListDomainsByStatusTenantAndName(t *testing.T) {
 		testID(2))); got != "waits.example well.example" {
 		t.Errorf("DomainsSortedByName from waits.example = %q, want the last two", got)
 	}
-	f.mustApply(TransferDomain{ID: testID(3), Tenant: "zeta"})
-	if got := strings.Fields(joinDomainNames(f.st.DomainsOfTenant("zeta", ID{}))); len(got) != 2 {
-		t.Errorf("DomainsOfTenant(zeta) after a transfer = %q, want two domains", got)
-	}
 }
 
 func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {

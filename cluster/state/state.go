@@ -36,9 +36,6 @@ type Result struct {
 	// ETag is the ETag of the object after the command. It is 0 if there is none, or if
 	// FirstAppliedIndex is set.
 	ETag apply.ETag
-	// DeletedRecords lists the records that [TransferDomain] removed. It is empty if
-	// FirstAppliedIndex is set.
-	DeletedRecords []zone.RRset
 }
 
 // Empty returns the state before the first log entry.

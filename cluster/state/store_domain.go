@@ -205,7 +205,7 @@ func (c *domainCodec) basicFields(d *Domain) {
 	}
 	c.byte((*byte)(&d.Mode))
 	c.byte((*byte)(&d.State))
-	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported, &d.LeakedByTransfer, &d.isUnused)
+	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported, new(bool), &d.isUnused, &d.OldLinksEnded)
 	c.string((*string)(&d.Name))
 	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PurchasedDomain} {
 		// Both are suffixes of the name, so only their lengths are stored.
@@ -225,7 +225,7 @@ func (c *domainCodec) basicFields(d *Domain) {
 func (c *domainCodec) lifecycle(d *Domain) {
 	c.string(&d.DMARC)
 	c.uint32(&d.Serial)
-	c.uint32(&d.SetupLinkGeneration)
+	c.oldLinkGeneration(d)
 	c.time(&d.CreatedAt)
 	c.time(&d.VerifiedAt)
 	c.time(&d.DeletingSince)

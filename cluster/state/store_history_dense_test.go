@@ -204,7 +204,7 @@ func (l *denseLog) randomChange(d *Domain) Command {
 		platform.PutPool{ID: "second", Spec: oneOf(l, testPoolSpec(), poolSpecWithoutLinks())},
 		// JSON encoders disagree about such characters, and events are hashed.
 		accounts.PatchTenant{ID: d.Tenant, Suspended: new(l.oneIn(3)), Name: new("<é&\"\\\u0085\u2028\U0001FAE9>")},
-		oneOf[Command](l, DeleteDomain{ID: d.ID, Immediate: l.oneIn(3)}, TransferDomain{d.ID, "zeta"}),
+		DeleteDomain{ID: d.ID, Immediate: l.oneIn(3)},
 		RestoreDomain{d.ID},
 		ChangeMode{d.ID, oneOf(l, zone.ModeCNAME, zone.ModeDelegated)},
 		StartRotation{testID(l.rand.Uint64()), emergency},

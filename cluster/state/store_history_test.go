@@ -141,7 +141,6 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		dnsCheck,
 		f.newSilentCheck(testID(5), true),
 		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
-		TransferDomain{testID(3), "zeta"},
 		SetRecords{
 			Domain: testID(1),
 			RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.3")},

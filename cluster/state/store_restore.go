@@ -267,7 +267,7 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 				hasLeak = hasLeak || isLeaked[s.Key.Payload]
 			}
 			if hasLeak {
-				w.leak(d, true)
+				w.leakAll(d)
 			}
 			return resultChanged
 		})
@@ -335,27 +335,24 @@ func (w *reconciler) keepLiveDomainData(d, live *Domain) {
 	kept := *d
 	copied := live.clone()
 	kept.Rings, kept.requests, kept.exposedSince = copied.Rings, copied.requests, copied.exposedSince
-	kept.LeakedByTransfer = live.LeakedByTransfer
-	if sameSlots && w.checkRenders(&kept) == nil {
+	if sameSlots && d.Tenant == live.Tenant && w.checkRenders(&kept) == nil {
 		*d = kept
 	} else {
-		// The domain was set up again, and these keys may have signed under other names.
+		// The domain was set up again, so these keys may have signed under other names, or for
+		// another tenant.
 		recoverRings(d, w.KeyTime())
-		w.leak(d, true)
+		w.leakAll(d)
 	}
 	w.keepLiveHosts(d, live)
 	d.adoptHealth(live)
 	d.isUnused = d.isUnused && live.isUnused
 	d.LeakCachedUntil = max(d.LeakCachedUntil, live.LeakCachedUntil)
-	d.SetupLinkGeneration = max(d.SetupLinkGeneration, live.SetupLinkGeneration)
+	d.OldLinksEnded = d.OldLinksEnded || live.OldLinksEnded
 	for _, p := range live.FormerPools {
 		d.addFormerPool(p)
 	}
 	if d.Pool != live.Pool {
 		w.leavePool(d, live.Pool)
-	}
-	if d.Tenant != live.Tenant {
-		w.leak(d, false) // The restore undoes a transfer.
 	}
 	w.visitBeforeLeaving(live, d)
 }

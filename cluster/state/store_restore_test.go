@@ -234,18 +234,6 @@ func TestRestoreGivesNoTokenALaterPool(t *testing.T) {
 	f.mustReject(add, apply.KindConflict, "pool", "revoke it first")
 }
 
-func TestRestoreKeepsSetupLinksRevoked(t *testing.T) {
-	f := newFixture(t)
-	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
-	backup := f.st
-	f.mustApply(TransferDomain{testID(1), "zeta"})
-	f.st = mustRestore(t, backup, f.st, f.st)
-	if n := f.domain(testID(1)).SetupLinkGeneration; n != 1 {
-		t.Errorf("SetupLinkGeneration = %d, want 1 so that old links stay revoked", n)
-	}
-	f.checkInvariants()
-}
-
 // A restore must not make a stolen and revoked token valid again.
 func TestRestoreKeepsTokensRevoked(t *testing.T) {
 	addToken := func(n byte, role accounts.Role) accounts.AddAccessToken {
@@ -366,7 +354,7 @@ func TestRestoredLostDomainIsRechecked(t *testing.T) {
 	}
 }
 
-// A restore must not give a thief or a former tenant a working key.
+// A restore must not give a thief a working key.
 func TestRestoreRevivesNoLeakedKey(t *testing.T) {
 	id := testID(1)
 	emergency := StartRotation{testID(99), emergencyFor(id, LeakSigned)}
@@ -374,7 +362,6 @@ func TestRestoreRevivesNoLeakedKey(t *testing.T) {
 		"emergency":            {emergency},
 		"unfinished emergency": {StartRotation{testID(99), rotationOfAll(LeakAll)}},
 		"emergency and purge":  {emergency, DeleteDomain{ID: id, Immediate: true}},
-		"transfer":             {TransferDomain{id, "zeta"}},
 	} {
 		f := newFixtureWithDomains(t, 1)
 		f.entryTemplate.Reason = "test"
@@ -412,15 +399,13 @@ func TestRebuildContinuesEmergency(t *testing.T) {
 // The standby of a backup may have signed since.
 func TestRecoveredStandbyCountsAsSigned(t *testing.T) {
 	id := testID(1)
-	for _, c := range []Command{TransferDomain{id, "zeta"}, StartRotation{testID(99), emergencyFor(id, LeakSigned)}} {
-		f := newFixtureWithDomains(t, 1)
-		standby := f.domain(id).Rings[0].Slots[1]
-		f.st = mustRestore(t, f.st, Empty(), Empty())
-		f.mustApply(c)
-		f.runFor(3 * hour)
-		if f.servesText(id, standby.Key.Payload) {
-			t.Errorf("%T: the backup's standby is still served", c)
-		}
+	f := newFixtureWithDomains(t, 1)
+	standby := f.domain(id).Rings[0].Slots[1]
+	f.st = mustRestore(t, f.st, Empty(), Empty())
+	f.startRotation(emergencyFor(id, LeakSigned))
+	f.runFor(3 * hour)
+	if f.servesText(id, standby.Key.Payload) {
+		t.Error("the backup's standby is still served")
 	}
 }
 

@@ -31,3 +31,14 @@ func checkOldBackup(v StorageVersion) error {
 		`Upgrade its cluster to v0.11.0, or restore it with v0.11.0. When "authd settings show" reports `+
 		"storage version %[3]d, save another backup", ErrIncompatibleRelease, v.Number, storageVersionOfV011)
 }
+
+// oldLinkGeneration decodes how often v0.11.0 transferred d to another tenant. It signed that
+// number into setup links, which now always have zero there. Without [Domain.OldLinksEnded], the
+// ended links of a domain that has returned to its first tenant would be valid again.
+func (c *domainCodec) oldLinkGeneration(d *Domain) {
+	if c.formatVersion <= lastDomainFormatOfV011 {
+		var transfers uint32
+		c.uint32(&transfers)
+		d.OldLinksEnded = transfers > 0
+	}
+}

@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"strings"
 	"testing"
+
+	"authd/zone"
 )
 
 // snapshotOfV011 returns the snapshot in a data directory that v0.11.0 wrote. A backup has the same
@@ -58,5 +60,23 @@ func TestBackupOlderThanV011IsRefused(t *testing.T) {
 		if !errors.Is(err, ErrIncompatibleRelease) || !strings.Contains(err.Error(), "restore it with v0.11.0") {
 			t.Errorf("storage version %d: error = %v, want ErrIncompatibleRelease with the remedy", number, err)
 		}
+	}
+}
+
+func TestLinksThatV011EndedStayEnded(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	id := f.addDelegatedDomain(1, "send.customer.test", "acme")
+	earlier := f.st
+	w := f.st.fork()
+	w.editDomain(id, func(_, d *Domain) Result {
+		d.OldLinksEnded = true
+		return resultChanged
+	})
+	f.st = w.State
+	f.mustApply(ChangeMode{id, zone.ModeCNAME})
+	f.reloadFromSnapshot()
+	f.st = mustRestore(t, earlier, f.st, f.st)
+	if !f.domain(id).OldLinksEnded {
+		t.Error("after a change of mode, a restart and a restore, OldLinksEnded = false, want true")
 	}
 }

@@ -102,7 +102,6 @@ func TestOnlyAdminAffectsPlatformTenant(t *testing.T) {
 		f.mustApply(newAddDomain(testID(2), name, zone.ModeCNAME, "zeta"))
 		spec.Open = true
 		f.mustApply(platform.PutPool{ID: "open", Spec: spec})
-		f.mustReject(TransferDomain{id, "zeta"}, apply.KindConflict, "domain", "pool open")
 		commands := []Command{
 			PatchDomain{ID: id, Pool: new("open")},
 			accounts.PatchTenant{ID: "acme", Suspended: new(true)},
@@ -121,12 +120,10 @@ func TestOnlyAdminAffectsPlatformTenant(t *testing.T) {
 	}
 }
 
-// enablingCommands returns commands that could help acme to send. It owns the domain id, and
-// another tenant owns testID(2).
+// enablingCommands returns commands that could help acme to send. It owns the domain id.
 func enablingCommands(id ID) []Command {
 	return []Command{
 		newAddDomain(testID(3), "new.example", zone.ModeCNAME, "acme"),
-		TransferDomain{testID(2), "acme"},
 		RestoreDomain{id},
 		SetFromNames{ID: id},
 		ChooseHosts{ID: id, Bounce: "rp"},
@@ -140,14 +137,12 @@ func enablingCommands(id ID) []Command {
 func TestSuspendedTenantGainsNothingEvenFromAdmin(t *testing.T) {
 	f := newFixture(t)
 	id := f.addDelegatedDomain(1, "send.customer.example", "acme")
-	f.addDelegatedDomain(2, "send.other.example", "zeta")
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	for _, c := range enablingCommands(id) {
 		f.mustReject(c, apply.KindSuspended, "tenant")
 	}
 	removal := zone.RRset{Owner: mustName("x.send.customer.example"), Type: zone.TypeTXT}
 	f.mustApply(SetRecords{Domain: id, RRsets: []zone.RRset{removal}})
-	f.mustApply(TransferDomain{id, "zeta"})
 }
 
 // allowedWhileSuspended lists the commands that name a tenant or a domain, and yet cannot help a

@@ -117,9 +117,6 @@ var commandsByCode = newCommandTable(
 	define((*writer).chooseHosts, func(c ChooseHosts) target { return target{domain: c.ID, etag: domainETag(c.ID)} }),
 	define((*writer).setFromNames, func(c SetFromNames) target { return target{domain: c.ID, etag: domainETag(c.ID)} }),
 	define((*writer).recordDNSCheck, func(c RecordDNSCheck) target { return target{domain: c.ID, effect: maintains} }),
-	define((*writer).transferDomain, func(c TransferDomain) target {
-		return target{domain: c.ID, tenant: c.Tenant, etag: domainETag(c.ID)}
-	}),
 	define((*writer).addSetupLink, func(c AddSetupLink) target { return target{domain: c.Domain} }),
 	define((*writer).changeMode, func(c ChangeMode) target { return target{domain: c.Domain} }),
 	define((*writer).deleteDomain, func(c DeleteDomain) target {

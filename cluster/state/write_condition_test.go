@@ -152,12 +152,3 @@ func TestETagHasCanonicalText(t *testing.T) {
 		}
 	}
 }
-
-func TestTransferInvalidatesETag(t *testing.T) {
-	f := newFixture(t)
-	id := f.addDelegatedDomain(1, "send.customer.example", "acme")
-	f.entryTemplate.Precondition.ETags = []apply.ETag{f.domain(id).ETag()}
-	f.mustApply(TransferDomain{id, "zeta"})
-	f.mustReject(DeleteDomain{ID: id}, apply.KindStale, IfMatchField)
-	f.mustReject(TransferDomain{id, "acme"}, apply.KindStale, IfMatchField)
-}

@@ -123,8 +123,7 @@ func (d *Domain) fields() apply.Fields {
 // emitHealthEvents reports a new assessment of d in full, so that each event can be read alone.
 func (w *writer) emitHealthEvents(old, d *Domain) {
 	isNewState := old == nil || old.State != d.State
-	isNewOwner := d.State == DomainVerified && (isNewState || old.Tenant != d.Tenant)
-	if isNewOwner {
+	if d.State == DomainVerified && isNewState {
 		w.emitDomain(api.EventDomainVerified, d, nil, apply.Fields{"status": d.Status().String()})
 	}
 	isNewlyLost := d.State == DomainLost && isNewState
@@ -146,7 +145,7 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 		fails := strconv.FormatBool(d.FailsDMARC())
 		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"fails_dmarc": fails})
 	}
-	isKnown := old != nil && old.NeedsRepair() && old.Tenant == d.Tenant && !d.health.AsksMoreThan(old.Problems())
+	isKnown := old != nil && old.NeedsRepair() && !d.health.AsksMoreThan(old.Problems())
 	if d.NeedsRepair() && !isKnown {
 		canSend := strconv.FormatBool(d.Problems().CanSend())
 		w.emitDomain(api.EventDomainNeedsRepair, d, nil, apply.Fields{"can_send": canSend})

@@ -87,8 +87,7 @@ func (st State) checkEditRenders(old, d *Domain) *apply.Rejection {
 // hasSameSettings reports whether d and old agree in those inputs of renderAnswers that clients
 // choose.
 func (d *Domain) hasSameSettings(old *Domain) bool {
-	return d.Tenant == old.Tenant && d.Pool == old.Pool && d.DMARC == old.DMARC &&
-		slices.EqualFunc(d.Records, old.Records, apply.EqualRRsets)
+	return d.Pool == old.Pool && d.DMARC == old.DMARC && slices.EqualFunc(d.Records, old.Records, apply.EqualRRsets)
 }
 
 // rendersLike reports whether renderAnswers has the same result for d and for old, an earlier

@@ -1,8 +1,8 @@
 package apiserver_test
 
 import (
+	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"authd/api"
@@ -51,21 +51,36 @@ func (a *attack) revokeAsCompromised() {
 	a.checkForgeries()
 }
 
-// transferDomains transfers the bank's domains to another tenant. The adversary's token stays
-// valid.
-func (a *attack) transferDomains() {
+// giveDomainsAway gives the bank's domains to another tenant, as docs/how-to/customers.md describes.
+// The customers leave their old CNAMEs in place, and the adversary's token stays valid.
+func (a *attack) giveDomainsAway() {
+	initial := maps.Clone(a.customers)
+	a.Cleanup(func() { // Later runs share the customers' DNS.
+		clear(a.customers)
+		maps.Copy(a.customers, initial)
+	})
 	a.reinstateTenantsAndDomains()
 	a.withDelayedWrites(func() {
-		for _, d := range a.initialDomains {
-			if d.Tenant != "bank" || !a.domainExists(d) {
+		for _, old := range a.initialDomains {
+			if old.Tenant != "bank" {
 				continue
 			}
-			a.removeSubzones(d)
-			reply := a.mustDoAsStaff("POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`)
-			a.excuseRemaining(servertest.Decode[api.TransferResult](a, reply).Exposure)
+			body := servertest.MustJSON(a.T, api.NewDomain{Tenant: "globex", FromAddress: old.Name, Mode: old.Mode})
+			d := servertest.Decode[api.Domain](a, a.mustDoAsStaff("POST", "/v1/domains", body))
+			for _, r := range d.Records {
+				delete(a.customers, r.Name)
+			}
+			a.customers.addRequiredRecords(a.GetDetails(d.ID), false)
+			a.passTime(time.Hour, 2)
+			if got := a.GetSender("admin", "globex", d.Name); got.Action != api.ActionSend {
+				a.Errorf("the new tenant of %s gets %+v, want send", d.Name, got)
+			}
+			a.mustDoAsStaff("POST", "/v1/domains/"+old.ID+"/purge?reason=sold", "")
+			maps.DeleteFunc(a.customers, func(name string, records []api.Record) bool {
+				return isWithin(name, "_domainkey."+old.Name) && records[0].Type == "TXT" // a pasted key
+			})
 		}
 	})
-	a.waitForKeySwitch()
 	a.authorizedVictims = nil
 	a.checkForgeries()
 }
@@ -92,15 +107,6 @@ func (a *attack) waitForKeySwitch() {
 func (a *attack) waitForPlannedRotation() {
 	a.passTime(4*time.Hour, 3)
 	a.passTime(3*24*time.Hour, 20)
-}
-
-// removeSubzones removes the zones that were added below d, because they prevent its transfer.
-func (a *attack) removeSubzones(d api.Domain) {
-	for _, other := range a.listDomains() {
-		if other.Mode == api.ModeDelegated && strings.HasSuffix(other.Name, "."+d.Name) {
-			a.mustDoAsStaff("POST", "/v1/domains/"+other.ID+"/purge?reason=transfer", "")
-		}
-	}
 }
 
 // moveDomainOutOfPool moves news.example out of the pool of the adversary's token, which stays

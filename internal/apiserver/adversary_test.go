@@ -57,7 +57,7 @@ func attackScenarios() []attackScenario {
 		{"keyless signer", token{Role: signer, SignerEnforcesFromDomains: true, RemoteSigningOnly: true},
 			victimDomains(), compromise},
 		{"owner's signer", token{Role: signer, Tenant: "bank"}, bankDomains, compromise},
-		{"former owner's signer", token{Role: signer, Tenant: "bank"}, bankDomains, (*attack).transferDomains},
+		{"former owner's signer", token{Role: signer, Tenant: "bank"}, bankDomains, (*attack).giveDomainsAway},
 		{"other tenant's signer", token{Role: signer, Tenant: "evil"}, nil, compromise},
 		{"other tenant's keyless signer",
 			token{Role: signer, Tenant: "evil", RemoteSigningOnly: true}, nil, compromise},
@@ -205,7 +205,6 @@ func (a *attack) tryKnownAttacks(key int) {
 	for _, d := range a.initialDomains {
 		a.callAsAdversary("GET", "/v1/dkim/"+d.Name, nil)
 		a.callAsAdversary("GET", "/v1/dkim/"+d.Name+"?tenant=evil", nil)
-		a.callAsAdversary("POST", "/v1/domains/"+d.ID+"/transfer", jsonObject{"tenant": "evil"})
 		a.callAsAdversary("PATCH", "/v1/tenants/"+d.Tenant, jsonObject{"pool": "dedicated"})
 		a.callAsAdversary("PATCH", "/v1/domains/"+d.ID, jsonObject{"pool": "dedicated"})
 		a.callAsAdversary("PATCH", "/v1/domains/"+d.ID+"/hosts", jsonObject{"return_path_domain": "send." + d.Name})

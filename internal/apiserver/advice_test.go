@@ -4,12 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"authd/api"
 	"authd/cluster"
@@ -46,46 +43,6 @@ func TestAppGetsNoShellCommand(t *testing.T) {
 			if strings.HasPrefix(path, "/v1/") {
 				text, _, _ = strings.Cut(text, `"problem`) // TestAppCanFollowEveryRemedy covers those
 				env.CheckAdvice(name+": "+pattern, text)
-			}
-		}
-	}
-}
-
-// A transfer replaces keys as an emergency does, but only a theft may be described as one.
-func TestMessagesTellTransferFromTheft(t *testing.T) {
-	theftPattern := regexp.MustCompile(`(?i)forge|compromised keys|stolen |leaked key|"leaked":true|somebody else`)
-	for _, steps := range []string{"transfer", "transfer transfer", "theft wait transfer", "transfer theft",
-		"theft transfer", "transfer wait theft"} {
-		env := newTestEnv(t)
-		d := env.AddDelegatedDomain("acme", "send.customer.example")
-		var texts []string
-		for i, step := range strings.Fields(steps) {
-			switch step {
-			case "transfer":
-				tenant := fmt.Sprint("buyer", i)
-				env.AddTenants(tenant)
-				body := `{"tenant":"` + tenant + `"}`
-				resp := env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", body)
-				texts = []string{resp.Body.String()}
-			case "theft":
-				env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"all":true,"reason":"x"}`)
-				texts = nil
-			case "wait":
-				for range 8 {
-					env.AdvanceTime(time.Hour)
-					env.RunKeyJobs()
-				}
-			}
-			env.FinishSweeps()
-		}
-		isTheft := strings.HasSuffix(steps, "theft") || steps == "theft transfer"
-		for _, path := range []string{"/v1/domains/" + d.ID, "/v1/domains/" + d.ID + "/details", "/v1/status"} {
-			texts = append(texts, env.MustDo(http.StatusOK, "GET", path, "").Body.String())
-		}
-		for _, text := range texts {
-			namesTransfer := strings.Contains(text, "transfer")
-			if theftPattern.MatchString(text) != isTheft || !isTheft && !namesTransfer {
-				t.Errorf("after %q, want theft = %t in: %s", steps, isTheft, text)
 			}
 		}
 	}

@@ -185,7 +185,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 			`{"role":"staff","expires_at":"2020-01-01T00:00:00Z"}`}, 422, "expires_at", "past"},
 		"expiry after year 9999": {[3]string{"POST", "/v1/tokens",
 			`{"role":"staff","expires_at":"9999-12-31T23:59:59-23:00"}`}, 422, "expires_at", "after the year 9999"},
-		"transfer to empty tenant": {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"tenant":""}`},
+		"change of tenant": {[3]string{"PATCH", "/v1/domains/" + d.ID, `{"tenant":"globex"}`},
 			422, "tenant", ""},
 		"immediate deletion without reason": {[3]string{"POST", "/v1/domains/" + d.ID + "/purge", ""},
 			422, "reason", "reason"},

@@ -184,9 +184,4 @@ func TestAuditLogShowsOldValuesOfTenantsAndDomains(t *testing.T) {
 			t.Errorf("PATCH %s logged %+v, want only %s -> %s", c.path, change, before, after)
 		}
 	}
-	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"initrode"}`)
-	env.MustDo(http.StatusOK, "POST", domain+"/transfer", `{"tenant":"initrode"}`)
-	if change, _ := env.lastChange(); !strings.Contains(fmt.Sprint(change.Before), `"second"`) {
-		t.Errorf("a transfer logged %+v, want the record that it deleted", change)
-	}
 }

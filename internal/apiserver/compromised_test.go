@@ -91,7 +91,7 @@ type forgedMail struct {
 	key       txtRecord
 	message   []byte
 	verifies  map[txtRecord]bool
-	emergency string // its ID, or "" for a transfer
+	emergency string // its ID
 	statedEnd int64  // the earliest end that a view has stated since the last action, or 0
 }
 
@@ -144,7 +144,7 @@ func (w *keyTheftSimulation) actRandomly() {
 		return
 	}
 	path := "/v1/domains/" + v.id.String()
-	switch n := w.rand.IntN(18); {
+	switch n := w.rand.IntN(16); {
 	case n < 6:
 		body := api.StartEmergencyRequest{Reason: "stolen", AllKeys: n%3 == 0, StopSigning: w.rand.IntN(4) == 0}
 		victims := w.victims
@@ -169,11 +169,6 @@ func (w *keyTheftSimulation) actRandomly() {
 			w.do("POST", path+"/purge?reason=abuse", "")
 		} else {
 			w.do("DELETE", path, "")
-		}
-	case n < 14:
-		other := map[string]string{"acme": "globex", "globex": "acme"}[d.Tenant]
-		if resp := w.do("POST", path+"/transfer", `{"tenant":"`+other+`"}`); resp.Code == http.StatusOK {
-			w.stealKeys(before, v, false, "", new(servertest.Decode[api.TransferResult](w, resp).Exposure))
 		}
 	default:
 		w.editDNS(v, chooseFrom(w.rand, "aliases", "one alias", "paste"))
@@ -323,9 +318,7 @@ func (w *keyTheftSimulation) readWarnings(v *theftVictim, f *forgedMail) {
 		w.exposures["deleted"]++
 		return
 	}
-	if f.emergency != "" {
-		f.noteExposure(w.GetRotation(f.emergency).Exposure)
-	}
+	f.noteExposure(w.GetRotation(f.emergency).Exposure)
 	details := w.GetDetails(v.id.String())
 	kind, code := "cached", ""
 	switch {

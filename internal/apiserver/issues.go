@@ -629,8 +629,8 @@ func (l *issueList) addStolenKeyCopies() {
 	if len(names) == maxCountedDomains {
 		owners = "at least " + owners
 	}
-	const format = "the DNS of %s has a copy of a key that a thief or a former tenant may have. %s"
-	l.add(api.IssueStolenKeyCopies, "", format, owners, domains.DescribeExposureEnd("Forged mail", 0, true))
+	const format = "the DNS of %s has a copy of a key that a thief may have. %s"
+	l.add(api.IssueStolenKeyCopies, "", format, owners, domains.DescribeExposureEnd(0, true))
 }
 
 // addCompromisedKeys adds the leaked keys that authd revokes.
@@ -640,17 +640,8 @@ func (l *issueList) addCompromisedKeys() {
 		return
 	}
 	var names, owners []string
-	isTheft := s.Marking || s.HasMore
 	for _, d := range s.Domains {
 		names = append(names, d.Name.Host())
-		isTheft = isTheft || !d.LeakedByTransfer
-	}
-	format, mail := "receivers may still accept compromised keys of %s. %s", "Forged mail"
-	if !isTheft { // once only caches have the keys, the cause is unknown
-		format, mail = "receivers may still accept former keys of %s. %s", "Mail that they sign"
-	}
-	if !isTheft && len(names) > 0 {
-		format = "after a transfer, " + format
 	}
 	if s.HasMore {
 		owners = append(owners, "more than "+countWithNames("domain", names))
@@ -660,9 +651,9 @@ func (l *issueList) addCompromisedKeys() {
 	if s.Marking {
 		owners = append(owners, "the domains that an emergency rotation has not processed yet")
 	}
-	i := l.add(api.IssueCompromisedKeys, "", format,
+	i := l.add(api.IssueCompromisedKeys, "", "receivers may still accept compromised keys of %s. %s",
 		cmp.Or(strings.Join(owners, " and of "), "domains whose old records are still cached"),
-		domains.DescribeExposureEnd(mail, s.Until, s.Until != 0 && l.has(api.IssueStolenKeyCopies)))
+		domains.DescribeExposureEnd(s.Until, s.Until != 0 && l.has(api.IssueStolenKeyCopies)))
 	i.Until = request.UnixTimeOrNil(s.Until)
 	pageIf(i, s.Overdue)
 }

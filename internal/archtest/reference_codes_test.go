@@ -20,8 +20,7 @@ const problemReferenceIntro = "## Problems\n\n" +
 	"More codes will be added, so branch on `severity` and `responsible`, and show `message` and `remedy`. Braces stand for values.\n\n" +
 	"The headings say who usually acts. Nobody is responsible for a new mistake in a working domain's DNS until a second check\n" +
 	"confirms it. An overdue `key_compromised` becomes the operator's, and `domain_not_found` is the customer's for an address\n" +
-	"at a mail provider. After a transfer, `key_compromised` and `stolen_key_published` name the transfer. The holder of a setup\n" +
-	"link sees each of the operator's problems as `platform_problem`."
+	"at a mail provider. The holder of a setup link sees each of the operator's problems as `platform_problem`."
 
 func writeCodeReference(t *testing.T, page *markdown) {
 	page.paragraph(codeReferenceIntro)
@@ -41,7 +40,7 @@ func writeCodeReference(t *testing.T, page *markdown) {
 		page.table(rows[heading], "Code", "Meaning", "Remedy")
 	}
 	// This finds a code that the source spells in a way that problemHeadings overlooks.
-	isVariant := regexp.MustCompile(`^(many-|fixed-|transferred-|mailbox-provider$|mail-body$)`).MatchString
+	isVariant := regexp.MustCompile(`^(many-|fixed-|mailbox-provider$|mail-body$)`).MatchString
 	for code, text := range messages {
 		if strings.Contains(text, "\n") && headings[code] == "" && !isVariant(code) {
 			t.Errorf("message %s has a remedy, but is not listed as a problem", code)

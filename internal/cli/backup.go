@@ -128,7 +128,7 @@ func (c *backupRestoreCmd) Run(s *session) error {
 In a new cluster, tenants that you suspended or deleted after this backup can send: suspend them.
 There, compromised keys that you replaced since are active again. If there are any, run:
   authd rotation start-emergency --all --all-keys --reason "stolen before the restore"
-Later record changes and domain transfers were also reverted. Repeat the transfers, and revoke each stolen token again:
+Later record changes were also reverted. Revoke each stolen token again:
   authd token revoke-compromised ID
 A new cluster rejects old admin tokens, and may not find their IDs. If one was stolen, also run the first command.
 `, summary)

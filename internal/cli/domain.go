@@ -24,19 +24,18 @@ import (
 type domainCmd struct {
 	clientFlags
 
-	Add      domainAddCmd      `cmd:"" help:"Add a customer's domain and print its setup link."`
-	List     domainListCmd     `cmd:"" help:"List domains and their problems."`
-	Show     domainShowCmd     `cmd:"" help:"Show a domain's records, keys and problems."`
-	Verify   domainVerifyCmd   `cmd:"" help:"Check a customer's DNS now, and show the domain's problems."`
-	Set      domainSetCmd      `cmd:"" help:"Change the From domains, pool, hosts, DMARC policy or scope."`
-	AddLink  domainAddLinkCmd  `cmd:"" help:"Create a secret link to the customer's setup page."`
-	Rotate   domainRotateCmd   `cmd:"" help:"Switch a domain to its next DKIM key."`
-	Transfer domainTransferCmd `cmd:"" help:"Give a domain to another tenant."`
-	Import   domainImportCmd   `cmd:"" help:"Import domains from a CSV file."`
-	Delete   domainDeleteCmd   `cmd:"" help:"Delete a domain. It can be restored for at least 16 days."`
-	Restore  domainRestoreCmd  `cmd:"" help:"Restore a domain that is scheduled for deletion."`
-	Purge    domainPurgeCmd    `cmd:"" help:"Delete a domain immediately and permanently."`
-	Recover  domainRecoverCmd  `cmd:"" help:"Rebuild domains from customers' DNS after all backups are lost."`
+	Add     domainAddCmd     `cmd:"" help:"Add a customer's domain and print its setup link."`
+	List    domainListCmd    `cmd:"" help:"List domains and their problems."`
+	Show    domainShowCmd    `cmd:"" help:"Show a domain's records, keys and problems."`
+	Verify  domainVerifyCmd  `cmd:"" help:"Check a customer's DNS now, and show the domain's problems."`
+	Set     domainSetCmd     `cmd:"" help:"Change the From domains, pool, hosts, DMARC policy or scope."`
+	AddLink domainAddLinkCmd `cmd:"" help:"Create a secret link to the customer's setup page."`
+	Rotate  domainRotateCmd  `cmd:"" help:"Switch a domain to its next DKIM key."`
+	Import  domainImportCmd  `cmd:"" help:"Import domains from a CSV file."`
+	Delete  domainDeleteCmd  `cmd:"" help:"Delete a domain. It can be restored for at least 16 days."`
+	Restore domainRestoreCmd `cmd:"" help:"Restore a domain that is scheduled for deletion."`
+	Purge   domainPurgeCmd   `cmd:"" help:"Delete a domain immediately and permanently."`
+	Recover domainRecoverCmd `cmd:"" help:"Rebuild domains from customers' DNS after all backups are lost."`
 }
 
 func (domainCmd) Help() string {
@@ -447,41 +446,6 @@ func (c *domainRotateCmd) Run(s *session) error {
 		}
 		fmt.Fprintln(w)
 		writeObjects(w, r.Keys, "selector", "algorithm", "bits", "stage", "since")
-	})
-}
-
-type domainTransferCmd struct {
-	Domain string `arg:"" help:"Domain name or ID."`
-	Tenant string `required:"" placeholder:"ID" help:"The new tenant."`
-	Reason string `help:"Reason to record in the audit log."`
-}
-
-func (domainTransferCmd) Help() string {
-	return `Replaces the domain's keys as in an emergency, and ends its extra records and setup links. The
-customer's DNS needs no change.
-
-    authd domain transfer send.customer.example --tenant zeta --reason "new reseller"
-`
-}
-
-func (c *domainTransferCmd) Run(s *session) error {
-	r, err := s.api.TransferDomain(s.Ctx, c.Domain, c.Tenant, api.WithReason(c.Reason))
-	if err != nil {
-		return err
-	}
-	return s.printTableOrJSON(r, func(w io.Writer) {
-		fmt.Fprintf(w, "%s transferred to tenant %s\n", r.Name, r.Tenant)
-		printExposure(w, &r.Exposure)
-		if len(r.DeletedRecords) == 0 {
-			return
-		}
-		fmt.Fprint(w, "\nThese records were deleted. Use \"authd record set\" to restore any that the owner needs:\n\n")
-		writeRow(w, "NAME", "TTL", "TYPE", "VALUE")
-		for _, set := range r.DeletedRecords {
-			for _, value := range set.Values {
-				writeRow(w, set.Name, set.TTL, set.Type, value)
-			}
-		}
 	})
 }
 

@@ -465,8 +465,7 @@ and tracking_domain. The domain otherwise gets generated names, which need new r
 Existing CNAME targets that you bound to a domain, and keys that customers published as TXT records,
 contain no ID. For those domains, the file needs the column cname_targets, or the columns key_file and
 selector. The command lists every domain that it cannot recover, and you can rerun it at any time to
-continue. List a transferred CNAME domain under its original tenant, whose ID is part of the record
-names, and transfer it again afterwards.
+continue.
 
     authd domain recover customers.csv --dry-run
     authd domain recover customers.csv

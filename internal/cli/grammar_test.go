@@ -19,7 +19,7 @@ import (
 
 // grammar lists each top-level command, followed by its verbs if it is a noun.
 const grammar = `tenant add list show set delete
-domain add list show set delete restore purge transfer verify rotate add-link import recover
+domain add list show set delete restore purge verify rotate add-link import recover
 rotation start start-emergency list show cancel
 pool add list show set delete
 zone add list set delete check

@@ -68,8 +68,6 @@ func TestCommandsReportLeakedKey(t *testing.T) {
 	wantOutput(t, run(ExitPartial, "status"), warning)
 	wantOutput(t, run(ExitOK, "domain", "show", d.Name), "retired, leaked")
 	wantOutput(t, run(ExitOK, "domain", "list", "--problem", "key_compromised"), d.Name)
-	wantOutput(t, run(ExitOK, "domain", "transfer", d.Name, "--tenant", "globex", "--yes"),
-		"to tenant globex", "may pass DKIM")
 	out := run(ExitOK, "rotation", "start-emergency", d.Name, "--all-keys", "--stop-signing", "--reason", "stolen")
 	wantOutput(t, out, "Switched +0 of 1", "Mail has stopped", "- "+d.Name+", until 20")
 }

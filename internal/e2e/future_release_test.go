@@ -119,7 +119,7 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	if st.StorageVersion().Number < 5 {
 		return d
 	}
-	return &state.Domain{Tenant: d.Tenant + "+", SetupLinkGeneration: d.SetupLinkGeneration, ID: d.ID}
+	return &state.Domain{Tenant: d.Tenant + "+", ID: d.ID}
 }
 
 func linkMAC(`},

@@ -4,8 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
+	"encoding/base32"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -69,6 +72,7 @@ func TestRestoreOldBackup(t *testing.T) {
 		}
 		n.checkAnswers(exchanges, "")
 		n.checkSignatures(exchanges)
+		n.checkFirstSetupLinks()
 		if t.Failed() {
 			return
 		}
@@ -81,6 +85,7 @@ func TestRestoreOldBackup(t *testing.T) {
 		n.checkAnswers(exchanges, " domain.records ")
 		n.checkSignatures(exchanges)
 		n.checkKeysAreGone(exchanges, "", `leaked=true public_key="(.+)"`)
+		n.checkKeysAreGone(exchanges, n.detailsPath("stark", "handed-over.example"), `"retired".* public_key="(.+)"`)
 		rotations, err := n.client.ListRotations(t.Context())
 		must(t, err)
 		for _, r := range rotations {
@@ -579,6 +584,35 @@ func (n *simulatedNode) detailsPath(tenant, name string) string {
 	}
 	n.t.Fatalf("tenant %s has no domain %s", tenant, name)
 	return ""
+}
+
+// checkFirstSetupLinks signs links as v0.11.0 did for a domain that it had never transferred. The
+// present tenant of a transferred domain has such links if it was also the first, and they must stay
+// ended. New links must work for both.
+func (n *simulatedNode) checkFirstSetupLinks() {
+	n.t.Helper()
+	key, err := n.node.Keyring.DerivedKey("set-up links")
+	must(n.t, err)
+	for name, want := range map[string]int{
+		"relocated.example":   http.StatusOK,
+		"handed-over.example": http.StatusUnauthorized,
+	} {
+		d, err := n.client.GetDomain(n.t.Context(), name)
+		must(n.t, err)
+		id, err := state.ParseID(d.ID)
+		must(n.t, err)
+		signed := binary.BigEndian.AppendUint32(id[:], uint32(time.Now().Add(time.Hour).Unix()))
+		mac := hmac.New(sha256.New, key[:])
+		mac.Write(slices.Concat(signed, make([]byte, 4), []byte(d.Tenant)))
+		secret := base32.StdEncoding.WithPadding(base32.NoPadding).EncodeToString(append(signed, mac.Sum(nil)[:16]...))
+		if got, _ := n.request(strings.ToLower(secret), "GET", "/v1/setup", ""); got != want {
+			n.t.Errorf("a first link of %s gets status %d, want %d", name, got, want)
+		}
+		_, link := n.request("root", "POST", "/v1/domains/"+d.ID+"/setup-links", "{}")
+		if got, _ := n.request(fmt.Sprint(jsonAt(link, "secret")), "GET", "/v1/setup", ""); got != http.StatusOK {
+			n.t.Errorf("a new link of %s gets status %d, want 200", name, got)
+		}
+	}
 }
 
 // checkKeysAreGone checks that the node serves none of the public keys that pattern captures in the

@@ -27,9 +27,7 @@ type Env struct {
 	LeakDeadline int64
 	// LeakCachedUntil is when caches have dropped the leaked keys that are revoked.
 	LeakCachedUntil int64
-	// ProofCountsAt is when key records begin to prove ownership, or 0 if they always did.
-	ProofCountsAt int64
-	Tips          []Problem // for the operator
+	Tips            []Problem // for the operator
 	// UncheckedTips holds the codes of the tips for the customer until a check has looked for
 	// conflicts.
 	UncheckedTips []string
@@ -320,7 +318,7 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 		p.Code, p.Responsible = CodeNameTaken, Operator // the proof was refused
 	case item.Subject.LeadsToKey() && !a.Verified:
 		p.Code = CodeOldAnswerCached
-		a.awaitCheck(p, max(a.changedAt, a.ProofCountsAt))
+		a.awaitCheck(p, a.changedAt)
 		return
 	default:
 		return

@@ -366,27 +366,6 @@ func TestDNSQueriesAreChargedToDomainTenant(t *testing.T) {
 	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
 }
 
-func TestTransferDomainToAnotherTenant(t *testing.T) {
-	h := newFixture(t)
-	d := h.AddDelegatedDomain("acme", "send.customer.example")
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`)
-	transferred := h.GetDomainAs("app", d.ID)
-	if transferred.Tenant != "globex" {
-		t.Errorf("transferred domain = %+v, want the tenant globex", transferred)
-	}
-	if transferred.ID != d.ID || transferred.Records[0].Value != d.Records[0].Value {
-		t.Errorf("transferred domain = %+v, want the same ID and records", transferred)
-	}
-	if transferred.State != api.DomainVerified {
-		t.Errorf("transferred domain = %+v, want it verified", transferred)
-	}
-	h.AddTenantSigners()
-	if a := h.DoAs("acme's signer", "GET", "/v1/dkim/"+d.Name, ""); a.Code != http.StatusNotFound {
-		t.Errorf("GET by the previous tenant = %d %s, want 404", a.Code, a.Body)
-	}
-	h.MustDo(http.StatusNotFound, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"nobody"}`)
-}
-
 func TestSetAndDeleteExtraRecords(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")

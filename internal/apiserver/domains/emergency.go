@@ -57,40 +57,6 @@ func selectHolders(st state.State, spec *state.RotationSpec) error {
 	return nil
 }
 
-func (h *rotationHandler) transfer(ctx context.Context, in *struct {
-	request.DomainPath
-	request.WaitParam
-	request.ReasonParam
-	Body api.TransferRequest
-}) (*struct{ Body api.TransferResult }, error) {
-	old, err := request.FromContext(ctx).FindExactDomain(in.Domain)
-	if err != nil {
-		return nil, err
-	}
-	command := state.TransferDomain{ID: old.ID, Tenant: in.Body.Tenant}
-	result, err := h.Writer.Write(ctx, in.WaitParam, in.Reason, command)
-	if err != nil {
-		return nil, err
-	}
-	st := h.Replica.State()
-	d, ok := st.Domain(old.ID)
-	if !ok {
-		return nil, ConcurrentDeletionError(old.ID)
-	}
-	now := request.ClusterTime(st, h.Now())
-	until := max(now, st.Exposure(d, now).Until)
-	out := api.TransferResult{
-		Exposure:       h.viewExposure(ctx, st, "The former tenant's mail", slices.Values([]*state.Domain{d}), 1, until),
-		DeletedRecords: []api.RRset{},
-		Domain:         newDomainResponse(ctx, st, d).Body,
-	}
-	for _, s := range result.DeletedRecords {
-		set := api.RRset{Name: s.Owner.String(), Type: s.Type.String(), TTL: s.TTL, Values: s.Values()}
-		out.DeletedRecords = append(out.DeletedRecords, set)
-	}
-	return request.Reply(out), nil
-}
-
 type compromisedTokenResponse struct {
 	Body api.RevokeCompromisedTokenResult
 }
@@ -286,7 +252,7 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 		if r.Counts.NeedCustomer == 0 || isComplete {
 			return
 		}
-		// Nothing ties a domain to r once it has revoked a shared key, or left the pool or tenant.
+		// Nothing ties a domain to r once it has revoked a shared key, or left the pool.
 		// Listing another emergency's domain is better than omitting this one.
 		for d := range st.VerifiedDomainsNeedingCustomer(state.ID{}) {
 			if _, isStopped := st.MailStopped(d, st.Time()); isStopped && !seen[d.ID] && !yield(d) {
@@ -298,9 +264,9 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 
 // viewExposure describes the leaked keys of domains. Those that authd can revoke stop verifying at
 // the Unix time until, if all name servers follow. The leak concerned total domains, of which
-// domains may lack those that have revoked their keys. mail is as in [DescribeExposureEnd].
+// domains may lack those that have revoked their keys.
 func (h *rotationHandler) viewExposure(
-	ctx context.Context, st state.State, mail string, domains iter.Seq[*state.Domain], total int, until int64,
+	ctx context.Context, st state.State, domains iter.Seq[*state.Domain], total int, until int64,
 ) api.Exposure {
 	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now()), importedKeys: map[string]bool{}}
 	scan.Remaining = []api.RemainingAccess{}
@@ -316,7 +282,7 @@ func (h *rotationHandler) viewExposure(
 	}
 	out := scan.Exposure
 	out.EndsAt = request.UnixTimeOrNil(until)
-	out.Message = DescribeExposureEnd(mail, until, hasPasted)
+	out.Message = DescribeExposureEnd(until, hasPasted)
 	if until != 0 && until <= scan.now {
 		out.Message = "The keys that authd has revoked no longer verify."
 		if hasPasted {
@@ -334,16 +300,15 @@ func (h *rotationHandler) viewExposure(
 }
 
 // DescribeExposureEnd returns a sentence that states until when mail with a leaked key verifies.
-// The mail argument is its subject, such as "Forged mail". The until argument is in Unix seconds, or
-// 0 if unknown. The pasted argument reports whether a customer's own DNS has a copy of one of the
-// keys.
-func DescribeExposureEnd(mail string, until int64, pasted bool) string {
-	text := mail + " may pass DKIM until " + request.UnixTime(until).Format(time.RFC3339) + "."
+// The until argument is in Unix seconds, or 0 if unknown. The pasted argument reports whether a
+// customer's own DNS has a copy of one of the keys.
+func DescribeExposureEnd(until int64, pasted bool) string {
+	text := "Forged mail may pass DKIM until " + request.UnixTime(until).Format(time.RFC3339) + "."
 	switch {
 	case until == 0 && pasted:
-		return mail + " passes DKIM until the customer deletes the key's TXT record, which authd cannot change."
+		return "Forged mail passes DKIM until the customer deletes the key's TXT record, which authd cannot change."
 	case until == 0:
-		return mail + " may pass DKIM, and it is not known yet until when."
+		return "Forged mail may pass DKIM, and it is not known yet until when."
 	case pasted:
 		return text + pastedException
 	}

@@ -26,14 +26,13 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 	} {
 		t.Run(rrType, func(t *testing.T) {
 			h := newFixture(t)
-			h.AddDomain("globex", "send.other.example", api.ModeDelegated)
 			d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
-			path, name := "/v1/domains/"+d.ID, "s1._domainkey."+d.Name
+			name := "s1._domainkey." + d.Name
 			publish := func(role, selector string, want int) {
 				t.Helper()
 				change := api.RecordChange{Name: selector + "._domainkey", Type: rrType, Values: []string{value}}
 				body := servertest.MustJSON(t, api.RecordChangeList{Items: []api.RecordChange{change}})
-				if a := h.DoAs(role, "PATCH", strings.Replace(path, "domains", "records", 1), body); a.Code != want {
+				if a := h.DoAs(role, "PATCH", "/v1/records/"+d.ID, body); a.Code != want {
 					t.Fatalf("publish %s as %s = %d %s, want %d", change.Name, role, a.Code, a.Body, want)
 				}
 			}
@@ -46,7 +45,7 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 						strings.Trim(strings.ReplaceAll(s.Values()[0], `" "`, ""), `"`) == value
 				})
 				records := h.MustDo(http.StatusOK, "GET", "/v1/records/"+d.ID, "")
-				listed := strings.Contains(records.Body.String(), name)
+				listed := strings.Contains(records.Body.String(), "s1._domainkey")
 				if served != want || listed != want {
 					t.Errorf("after %s: served = %t, listed = %t, want %t", after, served, listed, want)
 				}
@@ -63,11 +62,9 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 			h.wantRemaining(h.startEmergency(`"all":true`).Exposure, "operator "+name)
 			h.RunKeyJobs()
 			check("an emergency rotation", true)
-			resp := h.MustDo(http.StatusOK, "POST", path+"/transfer", `{"tenant":"globex"}`)
-			if got := servertest.Decode[api.TransferResult](h, resp).DeletedRecords; len(got) != 1 {
-				t.Errorf("deleted records = %+v, want %s", got, name)
-			}
-			check("a transfer", false)
+			deletion := servertest.RecordDeletion("s1._domainkey/" + rrType)
+			h.MustDo(http.StatusOK, "PATCH", "/v1/records/"+d.ID, deletion)
+			check("its deletion", false)
 		})
 	}
 }

@@ -86,10 +86,6 @@ func TestEmergenciesNamePastedKey(t *testing.T) {
 			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
 			return revoke(h, id)
 		},
-		"transfer": func(h *fixture) *api.Exposure {
-			resp := h.MustDo(http.StatusOK, "POST", "/v1/domains/a.example/transfer", `{"tenant":"globex"}`)
-			return new(servertest.Decode[api.TransferResult](h, resp).Exposure)
-		},
 	} {
 		for _, isChecked := range []bool{false, true} {
 			t.Run(name, func(t *testing.T) {
@@ -114,9 +110,6 @@ func TestEmergencyNamesSharedKey(t *testing.T) {
 	h := newFixture(t)
 	h.importWithKey("send.a.example", api.ModeDelegated)
 	h.importWithKey("send.b.example", api.ModeDelegated)
-	resp := h.MustDo(http.StatusOK, "POST", "/v1/domains/send.a.example/transfer", `{"tenant":"globex"}`)
-	transfer := servertest.Decode[api.TransferResult](h, resp)
-	h.wantRemaining(&transfer.Exposure, "operator old._domainkey.send.b.example")
 	h.wantRemaining(h.startEmergency(`"domains":["a.example"]`).Exposure) // covers both
 }
 
@@ -311,9 +304,9 @@ func TestFinishedEmergencyListsStoppedDomainThatLeft(t *testing.T) {
 	h.ObserveRecords(h.AddDomain("acme", "broken.example", api.ModeCNAME), health.Good)
 	h.runFor(3 * time.Hour)
 	h.ObserveRecords(h.GetDomainAs("admin", "broken.example"), health.Bad)
-	r := h.startEmergency(`"tenant":"acme"`)
+	r := h.startEmergency(`"pool":"default"`)
 	h.runFor(time.Hour)
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/broken.example/transfer", `{"tenant":"globex"}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/domains/broken.example", `{"pool":"both"}`)
 	h.AddDomain("acme", "new.example", api.ModeCNAME)
 	r = h.GetRotation(r.ID)
 	if want := []api.StoppedDomain{{Domain: "broken.example"}}; !slices.Equal(r.Exposure.Stopped, want) {

@@ -46,8 +46,8 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 	},
 	health.CodeNameTaken: {
 		"The records of {domain} exist, but another tenant's domain overlaps it.",
-		"Ask the customer which account should have the name, and delete the other's domain, or have the operator " +
-			"transfer it. Then send: POST /v1/domains/{id}/verify",
+		"Ask the customer which account should have the name, and delete the other's domain. " +
+			"Then send: POST /v1/domains/{id}/verify",
 		"authd domain verify {id}",
 	},
 	health.CodeFromNotListed: {
@@ -84,11 +84,6 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 	},
 	health.CodeKeyCompromised: {
 		"A leaked key of {domain} should have been revoked by now. Forged mail passes DKIM.",
-		"Solve the domain's other problems. If there are none, the operator must see the cluster's status.",
-		"authd status",
-	},
-	"transferred-" + health.CodeKeyCompromised: {
-		"{domain} was transferred, and its former tenant's key should have been revoked by now.",
 		"Solve the domain's other problems. If there are none, the operator must see the cluster's status.",
 		"authd status",
 	},
@@ -150,9 +145,6 @@ func viewProblem(st state.State, d *state.Domain, p health.Problem, l *i18n.Lang
 		}
 	}
 	code := i18n.ProblemCode(p.Code)
-	if variant := "transferred-" + p.Code; d.LeakedByTransfer && isProblemCode(variant) {
-		p.Code = variant
-	}
 	if variant := "fixed-" + p.Code; st.IsFixedHost(d, p.Subject) && isProblemCode(variant) {
 		p.Code = variant // which does not offer another name
 	}

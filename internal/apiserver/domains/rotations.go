@@ -72,13 +72,6 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 	)
 	request.Register(routes, cancel, h.cancelRotation)
 
-	transfer := request.Op("transfer-domain", "POST /v1/domains/{domain}/transfer",
-		"Change a domain's tenant",
-		"Treats the keys that have signed as leaked, and ends extra records and setup links. The customer's",
-		"records stay the same. Requires the exact name or the ID.",
-	)
-	request.Register(routes, transfer, h.transfer)
-
 	revoke := request.Op("revoke-compromised-token", "POST /v1/tokens/{id}/revoke-compromised",
 		"Revoke stolen tokens, and the keys that they could use",
 		"Starts one emergency, and lists the tokens that they created. They may already be expired or recently",
@@ -279,7 +272,7 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 	out := viewRotation(st, r)
 	if r.IsEmergency() {
 		until := st.RotationExposedUntil(r, request.ClusterTime(st, h.Now()))
-		out.Exposure = new(h.viewExposure(ctx, st, "Forged mail", domainsOfEmergency(st, r), out.TotalDomains, until))
+		out.Exposure = new(h.viewExposure(ctx, st, domainsOfEmergency(st, r), out.TotalDomains, until))
 	}
 	return &rotationResponse{out}, nil
 }

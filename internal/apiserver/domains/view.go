@@ -207,7 +207,7 @@ func viewKeyDetails(st state.State, d *state.Domain) []api.KeyDetails {
 			}
 			k := api.KeyDetails{
 				Key:          viewKey(st, s),
-				Leaked:       s.Leaked && !d.LeakedByTransfer,
+				Leaked:       s.Leaked,
 				PublicKey:    s.Key.Payload,
 				Pasted:       d.HasKeyCopy(&d.Rings[i], slot),
 				DMARCResults: reports.ViewKeyDMARCResults(d, state.DMARCKeyID(s)),

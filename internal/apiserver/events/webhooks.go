@@ -63,8 +63,8 @@ func (w *Webhooks) Message(d leader.WebhookDelivery) api.WebhookMessage {
 	if domain, ok := d.State.Domain(id); ok && err == nil {
 		data.Domain = new(w.ViewDomain(d.State, domain))
 		needsLink := data.Domain.Status == api.StatusNeedsCustomer && domain.State != state.DomainDeleting
-		wasTransferred := domain.Tenant != e.Tenant
-		if needsLink && !wasTransferred {
+		// Never give a tenant the link of another, whatever events a backup has brought.
+		if needsLink && domain.Tenant == e.Tenant {
 			data.SetupURL = w.SetupLink(d.State, domain, e.Time)
 		}
 	}

@@ -188,6 +188,15 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 		t.Errorf("GET /v1/setup with the link = %+v, want domain %s", page, d.ID)
 	}
 
+	// The audit log of a backup may have events from when the domain had another tenant.
+	foreign, _ := env.State().AuditLog().Event(first.Data.Seq)
+	foreign = new(*foreign)
+	foreign.Tenant = "globex"
+	delivery := leader.WebhookDelivery{State: env.State(), Event: foreign}
+	if m := env.Config.Webhooks.Message(delivery); m.Data.SetupURL != "" {
+		t.Errorf("setup URL in another tenant's event = %q, want none", m.Data.SetupURL)
+	}
+
 	// A late delivery must not renew the link of an old event.
 	env.MustApply(state.AdvanceTime{To: env.State().Time() + state.DefaultSetupLinkTTL})
 	env.SetTime(time.Unix(env.State().Time(), 0))

@@ -64,8 +64,6 @@ func PredictEffects(before, after state.State, commands []state.Command) request
 			p.compareDomain(c.ID)
 		case state.SetFromNames:
 			p.compareDomain(c.ID)
-		case state.TransferDomain:
-			p.compareDomain(c.ID)
 		case state.DeleteDomain:
 			p.compareDomain(c.ID)
 		case accounts.PatchTenant:
@@ -373,10 +371,6 @@ func (p *prediction) compareDomain(id state.ID) {
 		return
 	case d.State == state.DomainDeleting && old.State != state.DomainDeleting:
 		p.addEndOfHosts(old, "on "+time.Unix(d.DeleteAt, 0).UTC().Format(time.DateOnly))
-	case d.Tenant != old.Tenant:
-		p.add(harmDKIM, "%s: the keys are revoked, so mail that is still in transit fails DKIM. "+
-			"If you can, stop sending and let the queues empty first", name)
-		p.compareDelegatedZone(id)
 	case d.Pool != old.Pool:
 		p.compareMove(old, d)
 	}

@@ -54,7 +54,6 @@ var routeTable = map[string]access{
 
 	"get-domain-details": admin | staff,
 	"update-domain":      admin | conditional,
-	"transfer-domain":    admin | conditional,
 	"purge-domain":       admin | conditional,
 	"import-domains":     admin,
 	"recover-domain-ids": admin,

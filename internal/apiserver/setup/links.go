@@ -19,9 +19,6 @@ import (
 // Setup links are not stored. The secret of a link contains the domain's ID and the expiry time,
 // and is signed with a key that all nodes share. A domain can therefore have any number of links,
 // and a new link does not invalidate those that the customer already has.
-//
-// The signature also covers the domain's tenant and link generation, so a transfer invalidates
-// all earlier links.
 
 const (
 	linkKeyPurpose    = "set-up links" // argument to Keyring.DerivedKey
@@ -46,7 +43,11 @@ func signedLinkSecret(key [32]byte, d *state.Domain, expiresAt int64) string {
 func linkMAC(key [32]byte, signed []byte, d *state.Domain) []byte {
 	mac := hmac.New(sha256.New, key[:])
 	mac.Write(signed)
-	mac.Write(binary.BigEndian.AppendUint32(nil, d.SetupLinkGeneration))
+	var separator [4]byte // part of the signature of the links that customers have
+	if d.OldLinksEnded {
+		separator[0] = 0xff
+	}
+	mac.Write(separator[:])
 	mac.Write([]byte(d.Tenant))
 	return mac.Sum(nil)[:linkSecretRawSize-linkMACOffset]
 }
@@ -74,8 +75,8 @@ func parseLinkSecret(text string) (l request.SetupLink, raw []byte, ok bool) {
 }
 
 // verifyLinkSecret verifies the secret of a link and returns the link and its domain. It returns
-// the same error for a forged link as for a deleted or transferred domain. Only an
-// authentic link yields the "expired" error.
+// the same error for a forged link as for a deleted domain. Only an authentic link yields the
+// "expired" error.
 func verifyLinkSecret(
 	key [32]byte, st state.State, text string, now time.Time,
 ) (request.SetupLink, *state.Domain, *request.Error) {

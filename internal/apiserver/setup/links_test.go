@@ -93,11 +93,6 @@ func TestInvalidLinksGetIdenticalResponses(t *testing.T) {
 	checkRejected("unknown domain", setup.SignedLinkSecret([32]byte{}, &state.Domain{ID: state.ID{9}}, 1<<31))
 	checkRejected("only the ID", d.ID+strings.Repeat("a", setup.LinkSecretLength-len(d.ID)))
 
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`)
-	checkRejected("transferred domain", good)
-	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"acme"}`)
-	checkRejected("domain transferred and back", good)
-	good = h.AddSetupLink(d.ID)
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
 	checkRejected("domain scheduled for deletion", good)
 	if a := h.Do("POST", "/v1/domains/"+d.ID+"/setup-links", `{}`); a.Code != http.StatusConflict {

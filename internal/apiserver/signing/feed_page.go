@@ -25,7 +25,6 @@ type feedPageBuilder struct {
 	usableCosigningDomains map[tenantFromDomain]bool
 
 	listedNames map[tenantFromDomain]bool // the names already examined
-	laterEvents map[string][]audit.Event  // by domain ID; see namesAt
 	items       []api.FromDomainKeys
 	hasMore     bool // the next page can be read without waiting
 	scanned     int  // events and domains
@@ -152,13 +151,6 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 		names = d.ListedNames()
 	}
 	former, ok := formerNames(e)
-	switch {
-	case f.sender.AnyTenant && !f.clientNamesTenant:
-	case leavesTenant(e):
-		names, ok = f.namesAt(e, names)
-	case exists && d.Tenant != e.Tenant:
-		names = nil // They are the new tenant's. The event of the transfer follows.
-	}
 	f.addNames(slices.Concat(names, former), e.Tenant, false)
 	return ok
 }
@@ -195,37 +187,6 @@ func formerNames(e *audit.Event) (names []zone.Name, ok bool) {
 		}
 	}
 	return names, true
-}
-
-// leavesTenant reports whether e tells a tenant that its domain was transferred to another.
-func leavesTenant(e *audit.Event) bool {
-	return e.Type == api.EventDomainUpdated && api.Event(*e).Decode().Before["tenant"] == e.Tenant
-}
-
-// namesAt returns the names that a domain listed at its transfer e, given those that it lists now.
-// Later events belong to the new tenant, so they would not remove the former tenant's items. It
-// returns false if there are too many of them to tell.
-func (f *feedPageBuilder) namesAt(e *audit.Event, current []zone.Name) (names []zone.Name, ok bool) {
-	if head, _ := f.st.AuditLog().Head(); head-e.Seq > maxEventsPerFeedPage {
-		return nil, false
-	}
-	if f.laterEvents == nil {
-		f.laterEvents = map[string][]audit.Event{}
-		for later := range f.st.AuditLog().EventsAfter(e.Seq) {
-			if later.Type == api.EventDomainUpdated || later.Type == api.EventDomainPurged {
-				f.laterEvents[later.DomainID] = append(f.laterEvents[later.DomainID], *later)
-			}
-		}
-	}
-	for _, later := range f.laterEvents[e.DomainID] {
-		if later.Seq <= e.Seq {
-			continue
-		}
-		if names, ok := formerNames(&later); names != nil || !ok {
-			return names, ok
-		}
-	}
-	return current, true
 }
 
 // scanDomains continues the scan at cursor c until the page is full or the scan ends. It returns

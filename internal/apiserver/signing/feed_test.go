@@ -353,16 +353,16 @@ func TestFeedRespectsTokenLimits(t *testing.T) {
 	bulk.wantSignedNames("another pool")
 
 	env.RunKeyJobs()
-	env.AdvanceTime(2 * time.Hour) // the transfer needs a standby
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/mail.other.example", `{"pool":"both"}`)
 	if page := acme.read(10); len(page.Items) > 0 {
 		t.Errorf("acme's page has another tenant's items %+v, want none", page.Items)
 	}
 	bulk.wantSignedNames("domain moved into the pool", otherDomainFeedEntry)
-	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/transfer", `{"tenant":"globex"}`)
-	all.wantSignedNames("transferred", "globex "+otherDomainFeedEntry, "globex "+customerDomainFeedEntry)
-	acme.wantSignedNames("transferred out")
-	globex.wantSignedNames("transferred in", otherDomainFeedEntry, customerDomainFeedEntry)
+	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+d.ID+"/purge?reason=test", "")
+	env.AddDelegatedDomain("globex", "customer.example")
+	all.wantSignedNames("new tenant", "globex "+otherDomainFeedEntry, "globex "+customerDomainFeedEntry)
+	acme.wantSignedNames("name lost")
+	globex.wantSignedNames("name gained", otherDomainFeedEntry, customerDomainFeedEntry)
 }
 
 func TestFeedLongPollWaitsForChange(t *testing.T) {
@@ -460,7 +460,6 @@ func TestFeedFollowerAgreesWithFreshList(t *testing.T) {
 			change{"PATCH", path, `{"pool":"bulk"}`},
 			change{"DELETE", path, ""},
 			change{"POST", path + "/restore", ""},
-			change{"POST", path + "/transfer", `{"tenant":"globex"}`},
 			change{"PUT", path + "/from-domains", `{"from_domains":["new.` + d.name + `"]}`},
 			change{"POST", path + "/purge?reason=test", ""},
 		)
@@ -468,7 +467,7 @@ func TestFeedFollowerAgreesWithFreshList(t *testing.T) {
 	accepted := map[change]bool{}
 	check := func(t *testing.T, history ...change) {
 		env := newTestEnv(t)
-		env.AddTenants("acme", "house", "globex")
+		env.AddTenants("acme", "house")
 		for _, d := range domains {
 			env.AddDelegatedDomain(d.tenant, d.name)
 			env.MustDo(http.StatusOK, "PUT", "/v1/domains/"+d.name+"/from-domains",

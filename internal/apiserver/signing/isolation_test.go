@@ -353,8 +353,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 		case choice < 9 && c.Tenant != relative:
 			add("change", pick(r, fixed(state.RestoreDomain{ID: c.ID}), fixed(state.RequestRotation{Domain: c.ID}),
 				fixed(state.SetFromNames{ID: c.ID, Names: []zone.Name{apexOf(c)}}), chooseHosts(r, c.ID, ""),
-				fixed(state.TransferDomain{ID: c.ID, Tenant: pick(r, "acme", "zeta")},
-					state.SetFromNames{ID: c.ID, Names: []zone.Name{c.Name}})))
+				fixed(state.SetFromNames{ID: c.ID, Names: []zone.Name{c.Name}})))
 		case choice < 11:
 			steps = append(steps, step{kind: "wait", wait: pick[int64](r, 60, 4000, 4000, 4*24*3600), do: fixed()})
 		case choice < 13:
@@ -744,7 +743,6 @@ func TestCostIndependentOfClaims(t *testing.T) {
 	operations := map[string]func(st state.State){
 		"add":           func(st state.State) { try(st, another) },
 		"verify":        func(st state.State) { try(w.st, verify) },
-		"transfer":      func(st state.State) { try(st, state.TransferDomain{ID: own.ID, Tenant: "zeta"}) },
 		"delete":        func(st state.State) { st.MaxDomainsAffectedBy(try(st, state.DeleteDomain{ID: own.ID})) },
 		"platform zone": func(st state.State) { try(st, platform.PutZone{Apex: below, Contact: below}) },
 		"key":           func(st state.State) { st.ChooseDomain(below, state.AllDomainsFilter()) },

@@ -119,7 +119,7 @@ func MessageCode(problemCode string) string { return strings.ReplaceAll(problemC
 var deletionAdviceCodes = [...]string{
 	"key-duplicated", "ns-delegated-elsewhere", "ns-extra-nameservers", "conflict-bounce-mx",
 	"conflict-other-records", "dmarc-multiple-records", "record-obsolete", "undo-how", "undo-dmarc",
-	"key-testing", "stolen-key-published", "transferred-stolen-key-published", "key-copy-obsolete",
+	"key-testing", "stolen-key-published", "key-copy-obsolete",
 	"bounce-copied", "tracking-copied", "fixed-conflict-bounce-mx", "fixed-conflict-other-records",
 }
 

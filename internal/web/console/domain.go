@@ -183,7 +183,6 @@ func domainCommands(d api.Domain) []command {
 	return []command{
 		{"Rotate the key", "authd domain rotate " + d.ID},
 		{"Replace a stolen key", fmt.Sprintf("authd rotation start-emergency %s --reason TEXT", d.ID)},
-		{"Transfer the domain", fmt.Sprintf("authd domain transfer %s --tenant TENANT", d.ID)},
 		{"Delete the domain", "authd domain delete " + d.ID},
 	}
 }

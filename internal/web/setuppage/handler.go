@@ -142,7 +142,7 @@ func shareablePageURL(r *http.Request, a api.Appearance) string {
 }
 
 // renderError renders the page that explains err. Forged and truncated links get the same page as
-// those that a transfer has ended.
+// those of deleted domains.
 func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error) {
 	name := "unavailable"
 	status := http.StatusServiceUnavailable
