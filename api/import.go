@@ -30,23 +30,7 @@ type ImportItem struct {
 	ExistingKeys []ExistingPrivateKey `json:"existing_keys,omitempty" maxItems:"2" doc:"One private key per algorithm. They are assumed to be in use, so the domain is verified until a DNS check shows otherwise."`
 	SigningScope string               `json:"signing_scope,omitempty" doc:"Highest From domain that existing_keys may sign for. Defaults to the highest of from_domains and the domain itself."`
 
-	RecoveredID         string   `json:"recovered_id,omitempty" doc:"After a total data loss, the ID found in the customer's DNS. Reusing it keeps the customer's records valid."`
-	ExistingTargetNames []string `json:"existing_target_names,omitempty" doc:"With recovered_id, the names to which the customer's records point."`
-}
-
-// A RecoveredDomainIDList is the response to POST /v1/import/recover-ids.
-type RecoveredDomainIDList struct {
-	Results []RecoveredDomainID `json:"results" nullable:"false" doc:"One result per item, in request order."`
-}
-
-// A RecoveredDomainID is the result of searching one customer's DNS for the domain's former ID.
-type RecoveredDomainID struct {
-	Status                     string   `json:"status" enum:"found,not_found,exists,unreachable,rejected" doc:"found: a record contains an ID. not_found: no record contains an ID. exists: the tenant already has this domain in this mode. unreachable: some of the customer's name servers did not respond. rejected: the item is invalid."`
-	ID                         string   `json:"id,omitempty"`
-	ExistingTargetNames        []string `json:"existing_target_names,omitempty" doc:"Target names containing the ID to which the customer's records point."`
-	VerifiedMatch              string   `json:"verified_match,omitempty" enum:"tenant_and_domain,domain_only,none" doc:"Result of authenticating the ID with this node's key-encryption keys. tenant_and_domain: it was issued for this tenant and domain. domain_only: it was issued for this domain but another tenant. none: it belongs to another domain, or the key that issued it is missing."`
-	MissingZonesAndNameservers []string `json:"missing_zones_and_nameservers,omitempty" doc:"Platform zones and name servers that the target names require but that do not exist." example:"zone p-dns.example"`
-	Detail                     string   `json:"detail,omitempty" doc:"Data found instead of an ID, or the name servers that did not respond."`
+	ID string `json:"id,omitempty" doc:"The ID that this tenant's domain had, if no backup has the domain. Take it only from your own database: it gives the tenant a key at the records that contain it."`
 }
 
 // An ImportBatchResult is the response to POST /v1/import.
@@ -87,14 +71,6 @@ func (c *Client) ImportDomains(
 	req, err := c.newWriteRequest(http.MethodPost, v1Path("import"), in, options)
 	req.timeout = bulkRequestTimeout
 	return doJSON[ImportBatchResult](ctx, c, req, err)
-}
-
-// RecoverDomainIDs looks up the former IDs of domains in their customers' DNS, for use after all
-// data has been lost.
-func (c *Client) RecoverDomainIDs(ctx context.Context, in ImportRequest) (RecoveredDomainIDList, error) {
-	req := newRequest(http.MethodPost, v1Path("import", "recover-ids"))
-	req.idempotent, req.timeout = true, bulkRequestTimeout // the request changes nothing
-	return doJSON[RecoveredDomainIDList](ctx, c, req, req.setBodyAndOptions(in, nil))
 }
 
 // CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those

@@ -41,8 +41,7 @@ type KEKStore interface {
 	SealWithVersion(random io.Reader, version uint16, b SealBinding, compact []byte) ([]byte, error)
 	// Versions returns the KEK versions in the store, with the current one last.
 	Versions() []uint16
-	// MAC returns the HMAC-SHA256 of text under a key derived from the given KEK version. That KEK
-	// alone suffices to recompute it, even if all other data is lost.
+	// MAC returns the HMAC-SHA256 of text under a key derived from the given KEK version.
 	MAC(version uint16, text []byte) ([32]byte, error)
 }
 

@@ -2,6 +2,7 @@ package keyring
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"sync"
@@ -39,8 +40,7 @@ func New(config Config) *Keyring {
 	return &Keyring{config: config}
 }
 
-// NewID generates a random ID for an object other than a domain. For domains, use
-// [Keyring.NewDomainID].
+// NewID generates a random ID.
 func (kr *Keyring) NewID() (state.ID, error) {
 	var id state.ID
 	if _, err := io.ReadFull(kr.config.Random, id[:]); err != nil {
@@ -110,4 +110,13 @@ func (kr *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 		return nil, fmt.Errorf("decrypting key %s: %w", k.Fingerprint(), err)
 	}
 	return p, nil
+}
+
+// checkIDUnused returns an error if id belongs to an existing or deleted domain.
+func (kr *Keyring) checkIDUnused(id state.ID) error {
+	st := kr.config.State()
+	if _, used := st.Domain(id); used || st.IsTombstoned(id) {
+		return errors.New("generating ID: the ID is already in use, so this host's random number generator is broken")
+	}
+	return nil
 }

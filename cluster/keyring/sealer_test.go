@@ -97,7 +97,6 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 	_, errs["GenerateKeys"] = wrongKEK.GenerateKeys(t.Context(), state.ID{1}, algorithms, false)
 	_, errs["SealImportedKey"] = wrongKEK.SealImportedKey(d.ID, keystest.Pair(0))
 	_, errs["SealSecret"] = wrongKEK.SealSecret("other", []byte("secret"))
-	_, errs["NewDomainID"] = wrongKEK.NewDomainID(d.Name, "acme")
 	_, errs["KEKVersion"] = wrongKEK.SealingKEKVersion()
 	for name, err := range errs {
 		if !errors.Is(err, ErrWrongKEK) {

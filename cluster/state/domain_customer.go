@@ -166,7 +166,7 @@ func (st State) RivalAtHost(d *Domain, n zone.Name) *Domain {
 }
 
 // defaultRecordNameSuffix returns the suffix of the default record names for a domain and tenant.
-// It depends on nothing else, so that authd can find the records again after losing all data.
+// It depends on nothing else, so that an import by ID gives the same names again.
 func defaultRecordNameSuffix(domain zone.Name, tenant string) string {
 	sum := sha256.Sum256([]byte(domain.Host() + " " + tenant))
 	return "-" + idEncoding.EncodeToString(sum[:])[:4]
@@ -348,30 +348,6 @@ func FindIDInName(n zone.Name) (ID, bool) {
 	return ID{}, false
 }
 
-// MissingZoneAndServerFor returns the platform zone and the name server label that must be added
-// before n, a name that authd once generated for a customer, can be served again. Each is empty if
-// it exists or is not needed.
-func (st State) MissingZoneAndServerFor(n zone.Name) (apex zone.Name, server string) {
-	for n := range n.Suffixes() {
-		if _, err := ParseID(n.FirstLabel()); err != nil {
-			continue
-		}
-		n = n.Parent()
-		if n == zone.Root {
-			// The ID is followed by one label and then the zone's apex.
-			break
-		}
-		if _, ok := st.PlatformConfig().ZoneByApex(n.Parent()); !ok {
-			apex = n.Parent()
-		}
-		if _, ok := st.PlatformConfig().NameServer(n.FirstLabel()); !ok && platform.IsNameServerLabel(n.FirstLabel()) {
-			server = n.FirstLabel()
-		}
-		break
-	}
-	return apex, server
-}
-
 // WorkingHostFor returns the bounce host or tracking host that leads to d's records. If the
 // customer's record was found, that is the customer's name and isCustomers is true. Otherwise it is
 // the target in the platform zone, or "" for a delegated domain. Only [State.Route] says whether
@@ -409,7 +385,7 @@ func (st State) DomainIDsInNSNames(ns []zone.Name) []ID {
 // assignNameServers chooses the NS names of a delegated domain, which never change afterward. There
 // is one for each name server, distributed over the platform zones, which ideally are under
 // different TLDs.
-func assignNameServers(cfg *platform.Config, d *Domain, c AddDomain) *apply.Rejection {
+func assignNameServers(cfg *platform.Config, d *Domain) *apply.Rejection {
 	zones := cfg.ZonesForCustomers()
 	servers := slices.Collect(cfg.NameServers())
 	if len(servers) == 0 || len(zones) == 0 {
@@ -417,11 +393,7 @@ func assignNameServers(cfg *platform.Config, d *Domain, c AddDomain) *apply.Reje
 	}
 	id := d.ID.label()
 	for i, s := range servers {
-		p := zoneOfExistingTarget(cfg, c, s.Label)
-		if p == nil && len(c.RecoveredTargets) > 1 {
-			continue // the name server is newer than the customer's records
-		}
-		p = cmp.Or(p, zones[i%len(zones)])
+		p := zones[i%len(zones)]
 		n, err := id.generatedName(p.Apex, s.Label)
 		if err != nil {
 			return apply.Invalid("domain", "%v", err)
@@ -429,25 +401,6 @@ func assignNameServers(cfg *platform.Config, d *Domain, c AddDomain) *apply.Reje
 		d.Servers = append(d.Servers, zone.ServerName{Name: n, Platform: p.Number, Server: s.Label})
 		if len(d.Servers) == maxCustomerNSRecords {
 			break
-		}
-	}
-	if len(d.Servers) == 0 {
-		return apply.Conflict("existing_target_names",
-			"the customer's records point to name servers that do not exist in this cluster: add them first")
-	}
-	return nil
-}
-
-// zoneOfExistingTarget returns the platform zone in which the name generated from c.ID and labels
-// is one of c.RecoveredTargets, or nil.
-func zoneOfExistingTarget(cfg *platform.Config, c AddDomain, labels ...string) *platform.Zone {
-	if len(c.RecoveredTargets) == 0 {
-		return nil
-	}
-	id := c.ID.label()
-	for p := range cfg.AllZones() {
-		if n, err := id.generatedName(p.Apex, labels...); err == nil && slices.Contains(c.RecoveredTargets, n) {
-			return p
 		}
 	}
 	return nil
@@ -492,7 +445,7 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 	id := d.ID.label()
 	assign := func(field string, bound zone.Name, nth int, labels ...string) (zone.Target, *apply.Rejection) {
 		if bound == "" {
-			p := cmp.Or(zoneOfExistingTarget(&w.platformConfig, c, labels...), zones[nth%min(len(zones), 2)])
+			p := zones[nth%min(len(zones), 2)]
 			n, err := id.generatedName(p.Apex, labels...)
 			if err != nil {
 				return zone.Target{}, apply.Invalid("domain", "%v", err)

@@ -44,12 +44,11 @@ type AddDomain struct {
 	// PurchasedDomain sets [Domain.PurchasedDomain]. It comes from the same list as
 	// RegisteredDomain.
 	PurchasedDomain zone.Name `cbor:"19,keyasint,omitempty"`
-	// RecoveredTargets lists names containing ID to which the customer's DNS already points, when a
-	// domain is recovered after all data was lost. The domain gets these names instead of those
-	// that the current platform zones and name servers would yield.
-	RecoveredTargets []zone.Name `cbor:"20,keyasint,omitempty"`
 	// Imported sets [Domain.Imported].
 	Imported bool `cbor:"21,keyasint,omitempty"`
+	// Recovered is set if a lost cluster has served the domain under ID. Receivers may have cached its
+	// keys, so the first new one waits until those answers have expired.
+	Recovered bool `cbor:"22,keyasint,omitempty"`
 }
 
 func (AddDomain) Code() apply.Code { return 37 }
@@ -146,7 +145,7 @@ func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 			return nil, apply.Invalid("mode",
 				"chosen selectors and hosts apply only to CNAME mode, not to a delegated domain")
 		}
-		if r := assignNameServers(&w.platformConfig, d, c); r != nil {
+		if r := assignNameServers(&w.platformConfig, d); r != nil {
 			return nil, r
 		}
 	}
@@ -177,18 +176,18 @@ func (w *writer) tenantOwnsParentZone(d *Domain) bool {
 // domain's.
 func (w *writer) checkIDUnused(id ID) *apply.Rejection {
 	if id == (ID{}) {
-		return apply.Invalid("token", "a domain needs an ID")
+		return apply.Invalid("id", "a domain needs an ID that is not zero")
 	}
 	switch w.domains.idWithPrefix(id.prefix()) {
 	case ID{}:
 	case id:
-		return domainConflict(id, "token", "domain ID %s is already in use", id)
+		return domainConflict(id, "id", "domain ID %s is already in use", id)
 	default:
-		return apply.Conflict("token",
+		return apply.Conflict("id",
 			"domain ID %s has the same prefix as another domain's ID: retry with a new ID", id)
 	}
 	if w.tombstones.ids.Has(id) {
-		return apply.Conflict("token", "domain ID %s belonged to a deleted domain and cannot be reused", id)
+		return apply.Conflict("id", "domain ID %s belonged to a deleted domain and cannot be reused", id)
 	}
 	return nil
 }

@@ -82,54 +82,6 @@ func TestNameServersFixedAtDomainCreation(t *testing.T) {
 	}
 }
 
-// After a total data loss, the platform zones and name servers may differ from those that existed
-// when the customer created the records.
-func TestDomainReaddedAfterDataLossKeepsTargets(t *testing.T) {
-	f := newFixture(t) // has the zones p-dns.test and p-dns.example
-	targets := func(id ID) (list []string) {
-		for _, r := range f.domain(id).CustomerRecords() {
-			list = append(list, strings.ReplaceAll(r.Value, id.String(), "ID"))
-		}
-		return list
-	}
-	add := func(n uint64, mode zone.Mode, existing ...string) []string {
-		t.Helper()
-		c := newAddDomain(testID(n), fmt.Sprintf("send.customer%d.test", n), mode, "acme")
-		for _, text := range existing {
-			c.RecoveredTargets = append(c.RecoveredTargets,
-				mustName(strings.ReplaceAll(text, "ID", testID(n).String())))
-		}
-		f.mustApply(c)
-		return targets(testID(n))
-	}
-	f.mustApply(platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}})
-	for i, c := range []struct {
-		mode           zone.Mode
-		existing, want []string
-	}{
-		// The lost cluster had a single platform zone and no ns3.
-		{zone.ModeDelegated, []string{"ID.ns1.p-dns.test", "ID.ns2.p-dns.test"},
-			[]string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test."}},
-		{zone.ModeDelegated, []string{"ID.ns2.p-dns.test"},
-			[]string{"ID.ns1.p-dns.test.", "ID.ns2.p-dns.test.", "ID.ns3.p-dns.test."}},
-		{zone.ModeCNAME, []string{"k2.ID.dkim.p-dns.test", "ID.click.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.",
-			"k2.ID.dkim.p-dns.test.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.test."}},
-		{zone.ModeCNAME, []string{"k1.ID.dkim.p-dns.example"}, []string{"k1.ID.dkim.p-dns.example.",
-			"k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
-		// The existing target belongs to another domain.
-		{zone.ModeCNAME, []string{"k2." + testID(9).String() + ".dkim.p-dns.test"}, []string{"k1.ID.dkim.p-dns.test.",
-			"k2.ID.dkim.p-dns.example.", "k3.ID.dkim.p-dns.test.", "ID.bounce.p-dns.test.", "ID.click.p-dns.example."}},
-	} {
-		if got := add(uint64(i+1), c.mode, c.existing...); !slices.Equal(got, c.want) {
-			t.Errorf("existing targets %q: customer records = %q, want %q", c.existing, got, c.want)
-		}
-	}
-	c := newAddDomain(testID(8), "send.customer8.test", zone.ModeDelegated, "acme")
-	c.RecoveredTargets = []zone.Name{mustName(testID(8).String() + ".ns8.p-dns.test"),
-		mustName(testID(8).String() + ".ns9.p-dns.test")}
-	f.mustReject(c, apply.KindConflict, "existing_target_names", "name servers that do not exist")
-}
-
 func TestCNAMEDomainServedWhilePending(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
@@ -197,11 +149,11 @@ func TestAddDomainValidation(t *testing.T) {
 		field    string
 		wantText string
 	}{
-		{"zero ID", modified(delegated, func(c *AddDomain) { c.ID = ID{} }), apply.KindInvalid, "token", ""},
+		{"zero ID", modified(delegated, func(c *AddDomain) { c.ID = ID{} }), apply.KindInvalid, "id", ""},
 		{"ID in use", modified(delegated, func(c *AddDomain) { c.ID = testID(1) }),
-			apply.KindConflict, "token", testID(1).String()},
+			apply.KindConflict, "id", testID(1).String()},
 		{"ID of a removed domain", modified(delegated, func(c *AddDomain) { c.ID = testID(3) }),
-			apply.KindConflict, "token", testID(3).String()},
+			apply.KindConflict, "id", testID(3).String()},
 		{"empty name", modified(delegated, func(c *AddDomain) { c.Name = "" }), apply.KindInvalid, "domain", ""},
 		{"malformed name", modified(delegated, func(c *AddDomain) { c.Name = "\x03ab" }),
 			apply.KindInvalid, "domain", ""},
@@ -427,7 +379,7 @@ func TestTenantClaimsNameOncePerMode(t *testing.T) {
 	similar := testID(1)
 	similar[len(similar)-1] ^= 1
 	f.mustReject(newAddDomain(similar, "send.customer3.example", zone.ModeDelegated, "zeta"),
-		apply.KindConflict, "token", "same prefix")
+		apply.KindConflict, "id", "same prefix")
 }
 
 func TestLimitOnVerifiedDomainsPerName(t *testing.T) {
@@ -568,7 +520,7 @@ func TestExpiredDomainLeavesTombstone(t *testing.T) {
 		t.Fatal("expired domain still exists or has no tombstone")
 	}
 	f.mustReject(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"),
-		apply.KindConflict, "token", "cannot be reused")
+		apply.KindConflict, "id", "cannot be reused")
 	f.mustReject(RestoreDomain{ID: testID(1)}, apply.KindNotFound, "domain", "permanently deleted")
 	if r := f.mustApply(AdvanceDomain{ID: testID(1)}); r.Changed {
 		t.Error("repeated AdvanceDomain: Changed = true, want false")

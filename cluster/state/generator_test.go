@@ -408,10 +408,7 @@ func (g *commandGenerator) addDomain(st State) Command {
 	if pool, ok := st.PlatformConfig().Pool(c.Pool); ok && len(pool.RotationPolicy.Algorithms) == 2 {
 		c.Keys = append(c.Keys, fakeKey(keys.Ed25519, "E"+id.String()))
 	}
-	if g.oneIn("copied", 6) {
-		c.RecoveredTargets = []zone.Name{mustName(id.String() + ".ns2.p-dns.test"),
-			mustName("k2." + id.String() + ".dkim.p-dns.test"), mustName("www.p-dns.test")}
-	}
+	c.Recovered = g.oneIn("recovered", 6)
 	if g.oneIn("no keys", 6) {
 		c.Keys = nil
 	}

@@ -156,7 +156,7 @@ func (w *writer) initRings(d *Domain, c AddDomain) *apply.Rejection {
 			r.Slots = make([]keys.Slot, len(d.Targets.Keys)/len(d.Rings))
 		}
 		// Receivers may have queried names that existed before the domain.
-		r.Used = len(c.RecoveredTargets) > 0 || len(c.BoundTargets.Keys) > 0
+		r.Used = c.Recovered || len(c.BoundTargets.Keys) > 0
 	}
 	// The slots that have targets take the customer's selectors.
 	selectors := d.CustomerNames.DKIMSelectors

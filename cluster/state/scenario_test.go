@@ -241,7 +241,7 @@ func (s *scenario) add(options []string) {
 			c.Keys = s.newKeys([]keys.Algorithm{keys.RSA})
 			c = asImport(c, "old")
 		case "recovered":
-			c.RecoveredTargets = []zone.Name{mustName(c.ID.String() + ".ns1.p-dns.test")}
+			c.Recovered = true
 		}
 	}
 	s.mustApply(c)

@@ -140,7 +140,7 @@ func TestRestoreKeepsNewerTombstones(t *testing.T) {
 		t.Error("domain from the backup is missing or still tombstoned")
 	}
 	f.checkInvariants()
-	f.mustReject(bound(2, "third.test", "three"), apply.KindConflict, "token")
+	f.mustReject(bound(2, "third.test", "three"), apply.KindConflict, "id")
 	f.mustReject(bound(3, "third.test", "two"), apply.KindConflict, "cname_targets.bounce", "deleted domain")
 	f.mustReject(bound(3, "third.test", "one"), apply.KindConflict, "cname_targets.bounce", testID(1).String())
 	f.mustApply(bound(3, "third.test", "three"))

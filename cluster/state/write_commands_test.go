@@ -102,7 +102,7 @@ func exampleCommands() []Command {
 			BoundTargets: BoundTargets{Keys: names, Bounce: names[0], Tracking: names[0], DMARC: names[0]},
 			Keys:         []keys.Key{m}, ImportedKeys: []ImportedKey{{"old", m}},
 			CustomerNames: customerNames, SigningScope: names[0],
-			PurchasedDomain: mustName("customer.test"), RecoveredTargets: names, Imported: true,
+			PurchasedDomain: mustName("customer.test"), Recovered: true, Imported: true,
 		},
 		PatchDomain{ID: testID(1), Pool: &text, DMARC: &text, SigningScope: &names[0]},
 		RecordDNSCheck{testID(1), 1, health.Check{

@@ -18,7 +18,7 @@ import (
 // must not be derived from the route table. A new operation needs an entry.
 var wantOperations = map[string]string{
 	"root": `invite-node`,
-	"root admin": `update-domain purge-domain import-domains recover-domain-ids
+	"root admin": `update-domain purge-domain import-domains
 		start-rotation start-emergency cancel-rotation set-pool delete-pool set-zone delete-zone
 		set-nameserver delete-nameserver get-secondary-config update-records update-settings
 		add-token revoke-token revoke-compromised-token add-webhook delete-webhook test-webhook replay-webhook

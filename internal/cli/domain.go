@@ -35,7 +35,6 @@ type domainCmd struct {
 	Delete  domainDeleteCmd  `cmd:"" help:"Delete a domain. It can be restored for at least 16 days."`
 	Restore domainRestoreCmd `cmd:"" help:"Restore a domain that is scheduled for deletion."`
 	Purge   domainPurgeCmd   `cmd:"" help:"Delete a domain immediately and permanently."`
-	Recover domainRecoverCmd `cmd:"" help:"Rebuild domains from customers' DNS after all backups are lost."`
 }
 
 func (domainCmd) Help() string {

@@ -19,7 +19,7 @@ import (
 
 // grammar lists each top-level command, followed by its verbs if it is a noun.
 const grammar = `tenant add list show set delete
-domain add list show set delete restore purge verify rotate add-link import recover
+domain add list show set delete restore purge verify rotate add-link import
 rotation start start-emergency list show cancel
 pool add list show set delete
 zone add list set delete check
@@ -71,7 +71,7 @@ func TestGrammar(t *testing.T) {
 
 // localFlags lists the flags that the command line interprets itself, so they name no field.
 var localFlags = strings.Fields(`compare-node compare-with copy-command follow identity recipient save skip-invalid
-	skip-ownership-check within allow-gaps logo-url software`)
+	within allow-gaps logo-url software`)
 
 func TestFlagsHaveNamesOfFields(t *testing.T) {
 	spec, err := os.ReadFile("../../api/openapi.json")

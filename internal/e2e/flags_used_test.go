@@ -94,8 +94,6 @@ var flagsAllowedNoEffect = map[string]string{
 	"nameserver add --software":             "needs an applied change",
 	"domain import --skip-invalid":          "needs an invalid line",
 	"domain import --compare-node":          "needs CNAME targets",
-	"domain recover --skip-ownership-check": "needs an ID in the customer's DNS",
-	"domain recover --dry-run":              "needs an ID in the customer's DNS",
 	"backup restore --without-keys":         "needs a backup",
 	"backup restore --skip-integrity-check": "needs a backup",
 	"tenant set --reason":                   "needs a suspended tenant",
@@ -131,8 +129,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 	apiProxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", apiPort)})
 	frontend := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		body := rec.recordRequest(r)
-		if r.Method == http.MethodGet || bytes.Contains(body, []byte(`"dry_run":true`)) ||
-			r.URL.Path == "/v1/import/recover-ids" {
+		if r.Method == http.MethodGet || bytes.Contains(body, []byte(`"dry_run":true`)) {
 			apiProxy.ServeHTTP(rw, r)
 			return
 		}

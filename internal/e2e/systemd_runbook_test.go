@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -340,12 +341,16 @@ func (d *disasterLab) restoreAfterLosingNodes() {
 }
 
 func (d *disasterLab) loseEverything() {
+	idOf := func(domain string) string {
+		return regexp.MustCompile(`[a-z2-7]{26}`).FindString(d.shell(machine1, "authd domain show "+domain))
+	}
 	p := d.openProcedure(recoveryPath, "### Everything is lost",
+		"snhw5kq2dj3zt6mfx4cpeb7rua", idOf(delegatedCustomer), "b6yt3xw7gq2lhd5ufr4kmz2jce", idOf(cnameCustomer),
 		"default,customer.example", "default,"+delegatedCustomer)
 	d.loseAllNodes(p.next("systemctl stop"))
 	d.step(machine4, p.next("authd init"))
 	d.shell(machine4, "cat >customers.csv <<END\n"+p.next("tenant,domain")+"END")
-	d.step(machine4, p.next("authd domain recover"))
+	d.step(machine4, p.next("authd domain import"))
 	d.waitOnMachine("authd domain list; [ $(authd domain list | grep -cw verified) = 2 ]")
 	d.step(mailMachine, p.next("agent.toml"))
 	d.replaceSignerToken(machine4)

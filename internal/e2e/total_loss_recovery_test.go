@@ -11,14 +11,13 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/api/english"
 	"authd/internal/testseed"
 )
 
-// TestDomainRecoveryAfterTotalLoss deletes all nodes without a backup. Only the KEK file, the
-// platform's customer list and the customers' DNS remain. All domains must be verified again and
-// get new keys, without any DNS change. Impostors on the list who copied a customer's records must
-// get nothing.
+// TestDomainRecoveryAfterTotalLoss deletes all nodes without a backup. Only the application's list
+// of domains and IDs, and the customers' DNS remain. All domains must be verified again and get new
+// keys, without any DNS change. Impostors on the list who copied a customer's records must get
+// nothing.
 func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	count := testseed.Size(30, 200)
 	impostors := testseed.Size(4, 20)
@@ -41,14 +40,18 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 		fmt.Fprintf(&list, "t%d,%s\n", i%10, domainAndModeCSV(i))
 	}
 	w.mustRunCLI("domain", "import", l.writeFile("customers.csv", list.String()))
+	list.Reset()
+	list.WriteString("tenant,domain,mode,id\n")
 	zones := map[string]string{}
-	ids := map[string]string{}
+	lost := map[string]domainResponse{}
 	for i := range count {
 		name, _, _ := strings.Cut(domainAndModeCSV(i), ",")
 		d := w.getDomain(1, name)
 		zones[fmt.Sprintf("customer%d.test.", i)] = d.customerRecords()
-		ids[name] = d.ID
+		lost[name] = d
+		fmt.Fprintf(&list, "t%d,%s,%s\n", i%10, domainAndModeCSV(i), d.ID)
 	}
+	var strangers []string
 	for i := range impostors {
 		apex := fmt.Sprintf("stranger%d.test.", i)
 		zones[apex] = strings.ReplaceAll(zones[fmt.Sprintf("customer%d.test.", i)],
@@ -57,26 +60,16 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 		copied := cnameSuffix(fmt.Sprintf("customer%d.test", i), fmt.Sprintf("t%d", i%10))
 		zones[apex] = strings.ReplaceAll(zones[apex], copied,
 			cnameSuffix(strings.TrimSuffix(apex, "."), fmt.Sprintf("evil%d", i)))
-		fmt.Fprintf(&list, "evil%d,%s\n", i, strings.ReplaceAll(domainAndModeCSV(i), "customer", "stranger"))
+		fields := strings.ReplaceAll(domainAndModeCSV(i), "customer", "stranger")
+		name, _, _ := strings.Cut(fields, ",")
+		strangers = append(strangers, name)
+		fmt.Fprintf(&list, "evil%d,%s\n", i, fields)
 	}
-	fmt.Fprintf(&list, "evil,%s\n", domainAndModeCSV(0)) // another tenant's domain
-	owner, _, _ := strings.Cut(zones["customer1.test."], " ")
-	zones["pasted.test."] = strings.NewReplacer("customer1", "pasted", "-nik4", "-2npu").Replace(owner) +
-		" TXT \"v=DKIM1; p=AAAA\"\n"
-	list.WriteString("t1,pasted.test,cname\n")
-	file := l.writeFile("list.csv", list.String())
 	w.startManyCustomerZones(zones)
 	w.startResolver()
 
 	w.killAll(1, 2, 3)
-	kek, err := os.ReadFile(filepath.Join(w.dir, "kek"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	if err := os.RemoveAll(w.dir); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Chmod(l.writeFile("new/kek", string(kek)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	w.cluster = l.startAuthdDevIn(w.binary, filepath.Join(l.dir, "new"))
@@ -84,30 +77,30 @@ func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
 	w.mustRequest(1, "PATCH", "/v1/settings", verificationOn, nil)
 	w.mustRequest(1, "PATCH", "/v1/pools/default",
 		map[string]any{"spf": []string{"ip4:198.51.100.0"}, "spf_all": "~all"}, nil)
-	if out, err := w.runCLI(1, "domain", "recover", file); err == nil ||
-		!strings.Contains(out, "authd zone add p-dns.example") {
-		t.Fatalf("domain recover without a platform zone = %v, want an error that names it\n%s", err, out)
-	}
-	if len(w.listItems(1, "/v1/domains")) > 0 {
-		t.Fatal("the failed recovery added domains")
-	}
 	w.configurePublicPlatform()
 
+	twice := list.String() + "evil,customer1.test,cname," + lost["customer1.test"].ID + "\n"
+	out, err := w.runCLI(1, "domain", "import", l.writeFile("twice.csv", twice))
+	if err == nil || !strings.Contains(out, "is already in use") {
+		t.Fatalf("domain import of one ID for two tenants = %v, want an error about the ID\n%s", err, out)
+	}
+	if len(w.listItems(1, "/v1/domains")) > 0 {
+		t.Fatal("the failed import added domains")
+	}
 	start := time.Now()
-	out, err := w.runCLI(1, "domain", "recover", file)
-	want := "\n" + english.Count(count, "domain") + " recovered, 0 already present\n"
-	if err == nil || !strings.Contains("\n"+out, want) {
-		t.Fatalf("domain recover = %v, want an error for the impostors and the line %q\n%s", err, want, out)
-	}
-	if strings.Count(out, "another domain's ID") != impostors+1 ||
-		!strings.Contains(out, "the list must include the domain's CNAME targets or key") {
-		t.Errorf("domain recover printed:\n%s\nwant %d lines about another domain's ID, and one about the pasted key",
-			out, impostors+1)
-	}
+	w.mustRunCLI("domain", "import", l.writeFile("list.csv", list.String()))
 	l.Logf("%d domains were recovered after %s", count, time.Since(start))
+	for _, name := range strangers {
+		var d domainResponse
+		w.mustRequest(1, "POST", "/v1/domains/"+name+"/verify", nil, &d)
+		if d.State != api.DomainPending || len(d.Keys) > 0 {
+			t.Errorf("the impostor %s is %s with the keys %v, want it pending without any", name, d.State, d.Keys)
+		}
+		w.mustRunCLI("domain", "purge", d.ID, "--reason", "impostor")
+	}
 	w.waitForStandbyKeys(count)
 	w.skipTime(standbyReadyDelay) // receivers may have cached the lost keys
-	w.waitAllDomainsRecovered(ids)
+	w.waitAllDomainsRecovered(lost)
 	l.Logf("all were verified, and had a new key, after %s", time.Since(start))
 	if fakeKeys {
 		return
@@ -153,17 +146,18 @@ func (w *internetEnv) startManyCustomerZones(records map[string]string) {
 	w.tldBackends[0].set("127.0.0.13:5353")
 }
 
-// waitAllDomainsRecovered waits until every domain is verified and has an active key. It fails the
-// test if a domain's ID differs from the one in ids.
-func (w *internetEnv) waitAllDomainsRecovered(ids map[string]string) {
+// waitAllDomainsRecovered waits until every domain in lost is verified and has an active key. It
+// fails the test if the records that a customer needs have changed.
+func (w *internetEnv) waitAllDomainsRecovered(lost map[string]domainResponse) {
 	w.Helper()
 	w.eventually(bulkRotationSettleTimeout, "all domains verified", func() error {
 		verified := 0
 		for _, raw := range w.listItems(1, "/v1/domains") {
 			var d domainResponse
 			w.decodeJSON(raw, &d)
-			if d.ID != ids[d.Domain] {
-				w.Fatalf("ID of %s = %s, want %s", d.Domain, d.ID, ids[d.Domain])
+			old := lost[d.Domain]
+			if got, want := d.customerRecords(), old.customerRecords(); got != want {
+				w.Fatalf("records of %s:\n%s\nwant:\n%s", d.Domain, got, want)
 			}
 			for _, k := range d.Keys {
 				if d.State == api.DomainVerified && k.Stage == api.KeyActive {
@@ -171,8 +165,8 @@ func (w *internetEnv) waitAllDomainsRecovered(ids map[string]string) {
 				}
 			}
 		}
-		if verified < len(ids) {
-			return fmt.Errorf("%d domains are verified with an active key, want %d", verified, len(ids))
+		if verified < len(lost) {
+			return fmt.Errorf("%d domains are verified with an active key, want %d", verified, len(lost))
 		}
 		return nil
 	})

@@ -163,7 +163,7 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 	if r := st.CheckNesting(c.Tenant, c.Name, c.Mode); r != nil {
 		return id, request.FromRejection(r)
 	}
-	if c.ID, err = a.keyring.NewDomainID(c.Name, c.Tenant); err != nil {
+	if c.ID, err = a.keyring.NewID(); err != nil {
 		return id, fmt.Errorf("generate domain ID: %w", err)
 	}
 	results, err := a.WriteAll(ctx, in.WaitParam, in.Reason, c, state.AddSetupLink{Domain: c.ID})

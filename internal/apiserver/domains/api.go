@@ -18,13 +18,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/leader"
 	"authd/keys"
-	"authd/zone"
 )
 
 // Replica is the subset of [cluster.Node] that this package uses.
@@ -40,8 +38,6 @@ type Replica interface {
 // imported keys.
 type Keyring interface {
 	NewID() (state.ID, error)
-	NewDomainID(n zone.Name, tenant string) (state.ID, error)
-	VerifyDomainID(id state.ID, n zone.Name, tenant string) keyring.DomainIDProof
 	SealImportedKey(id state.ID, p *keys.Pair) (keys.Key, error)
 }
 
@@ -97,7 +93,7 @@ func New(c Config) *API {
 		handlers: []interface{ Register(*request.Routes) }{
 			&senderHandler{c.Replica, c.Now},
 			&certPermissionHandler{c.Now},
-			&importer{Writer: w, keyring: c.Keyring, prober: c.Prober},
+			&importer{Writer: w, keyring: c.Keyring},
 			&rotationHandler{c, checker},
 		},
 	}

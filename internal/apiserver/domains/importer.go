@@ -7,15 +7,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/danielgtaylor/huma/v2"
-
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
-	"authd/internal/dnscheck"
 	"authd/keys"
 	"authd/zone"
 )
@@ -31,26 +28,18 @@ const MaxImportBodySize = 64 << 20
 type importer struct {
 	*request.Writer
 	keyring Keyring
-	prober  dnscheck.Prober
 }
 
 func (im *importer) Register(routes *request.Routes) {
-	bulk := func(op huma.Operation) huma.Operation {
-		op.MaxBodyBytes = MaxImportBodySize
-		// Items are validated one by one, so that a bad one does not fail the others. The strict
-		// decoder still rejects a malformed body.
-		op.SkipValidateBody = true
-		return op
-	}
-	request.Register(routes, bulk(request.Op("import-domains", "POST /v1/import", "Import domains in bulk",
+	op := request.Op("import-domains", "POST /v1/import", "Import domains in bulk",
 		"Each item succeeds or is rejected independently. Existing ones are left alone, so it is safe to retry.",
 		"Keys are generated later. Targets outside all platform zones are replaced.",
-	)), im.importDomains)
-	request.Register(routes, bulk(request.Op("recover-domain-ids", "POST /v1/import/recover-ids",
-		"Recover domain IDs from customers' DNS",
-		"Use this after losing all data and backups. It changes nothing. Send a few hundred items per request.",
-		"Then import them, with each `id` as `recovered_id`, and with its `existing_target_names`.",
-	)), im.recoverDomainIDs)
+	)
+	op.MaxBodyBytes = MaxImportBodySize
+	// Items are validated one by one, so that a bad one does not fail the others. The strict
+	// decoder still rejects a malformed body.
+	op.SkipValidateBody = true
+	request.Register(routes, op, im.importDomains)
 }
 
 func (im *importer) importDomains(ctx context.Context, in *struct {
@@ -118,7 +107,7 @@ func (im *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (b
 			continue
 		}
 		row.existing = row.find(st)
-		if row.existing == nil && row.RecoveredID == "" { // a recovered domain is not new
+		if row.existing == nil && !row.command.Recovered {
 			if row.err = checkNewDomainDepth(st, row.command); row.err != nil {
 				continue
 			}
@@ -195,6 +184,10 @@ func (row *importRow) report(st state.State, out *api.ImportBatchResult) error {
 		if row.existing = row.find(st); row.existing == nil || out.DryRun {
 			row.err = request.FromRejection(row.rejection)
 		}
+	}
+	if c := &row.command; row.err == nil && row.existing != nil && c.Recovered && row.existing.ID != c.ID {
+		const format = "%s exists with the ID %s: if the customer's records contain %s, purge that domain first"
+		row.err = request.Conflict("id", format, row.existing.Name.Host(), row.existing.ID, c.ID)
 	}
 	result := api.ImportResult{Line: row.Line, Tenant: row.Tenant, Domain: row.Domain}
 	switch {
@@ -337,12 +330,10 @@ func (row *importRow) parse(st state.State) (err error) {
 	if err := row.parseFromNames(); err != nil {
 		return err
 	}
-	if row.RecoveredID != "" {
-		if c.ID, err = state.ParseID(row.RecoveredID); err != nil {
-			return request.InvalidField("recovered_id", "%s", err)
-		}
-		if c.RecoveredTargets, err = request.ParseHosts("existing_target_names", row.ExistingTargetNames); err != nil {
-			return err
+	if row.ID != "" {
+		c.Recovered = true
+		if c.ID, err = state.ParseID(row.ID); err != nil {
+			return request.InvalidField("id", "%s", err)
 		}
 	}
 	return row.parseKeys(pool.RotationPolicy.Algorithms)
@@ -413,8 +404,8 @@ func (row *importRow) parseKeys(algorithms []keys.Algorithm) error {
 // seal gives the command an ID and the imported keys.
 func (row *importRow) seal(keyring Keyring) (err error) {
 	c := &row.command
-	if c.ID == (state.ID{}) {
-		if c.ID, err = keyring.NewDomainID(c.Name, c.Tenant); err != nil {
+	if !c.Recovered {
+		if c.ID, err = keyring.NewID(); err != nil {
 			return fmt.Errorf("generate domain ID: %w", err)
 		}
 	}

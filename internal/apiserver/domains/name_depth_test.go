@@ -113,6 +113,6 @@ func TestExistingDeepNamesKeepWorking(t *testing.T) {
 	} {
 		h.MustDo(step.status, step.method, fill(step.path), fill(step.body))
 	}
-	item.RecoveredID = id
+	item.ID = id
 	newFixture(t).MustImport(item) // after the loss of all data
 }

@@ -13,7 +13,6 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/internal/text/i18n"
 	"authd/zone"
@@ -41,19 +40,6 @@ func ParseMailDomain(field, text string) (zone.Name, error) {
 		return "", InvalidField(field, "%s", err)
 	}
 	return n, nil
-}
-
-// ParseHosts calls [ParseHost] for each element of a list.
-func ParseHosts(field string, texts []string) ([]zone.Name, error) {
-	var names []zone.Name
-	for i, text := range texts {
-		n, err := ParseHost(apply.IndexedField(field, i), text)
-		if err != nil {
-			return nil, err
-		}
-		names = append(names, n)
-	}
-	return names, nil
 }
 
 // RelativeName returns n relative to apex, or "@" for the apex itself. It is the inverse of

@@ -56,7 +56,6 @@ var routeTable = map[string]access{
 	"update-domain":      admin | conditional,
 	"purge-domain":       admin | conditional,
 	"import-domains":     admin,
-	"recover-domain-ids": admin,
 	"start-rotation":     admin,
 	"start-emergency":    admin,
 	"list-rotations":     admin | staff,

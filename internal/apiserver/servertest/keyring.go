@@ -11,7 +11,6 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/keys"
-	"authd/zone"
 )
 
 // The methods in this file replace the node's keyring, which generates IDs, keys and secrets.
@@ -22,14 +21,6 @@ func (r *Replica) NewID() (state.ID, error) {
 	defer r.Mutex.Unlock()
 	r.NumGeneratedIDs++
 	return state.ID{0: byte(r.NumGeneratedIDs), 1: byte(r.NumGeneratedIDs >> 8), 15: 1}, nil
-}
-
-// NewDomainID is like NewID, and ignores the domain and tenant.
-func (r *Replica) NewDomainID(zone.Name, string) (state.ID, error) { return r.NewID() }
-
-// VerifyDomainID derives its result from the first byte of id, so that tests can choose it.
-func (r *Replica) VerifyDomainID(id state.ID, _ zone.Name, _ string) keyring.DomainIDProof {
-	return keyring.DomainIDProof(id[0] % 3)
 }
 
 // DerivedKey returns the SHA-256 hash of purpose, and r.DerivedKeyErr.

@@ -51,7 +51,7 @@ func (p *parser) splitLine(text string) ([]string, error) {
 const headerAdvice = "the first line must name the columns, such as tenant,domain"
 
 var knownColumns = []string{
-	"tenant", "domain", "mode", "pool", "signing_scope", "cname_targets", "key_file", "selector",
+	"tenant", "domain", "id", "mode", "pool", "signing_scope", "cname_targets", "key_file", "selector",
 	"allow_apex_delegation", "return_path_domain", "tracking_domain", "from_domains",
 }
 

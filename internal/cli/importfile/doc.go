@@ -1,8 +1,7 @@
 // Package importfile parses CSV lists of customers' domains, as people and spreadsheets write them,
 // and imports them through the API.
 //
-// Start with [Read], whose result goes to [DryRun] and [Import]. [PlanRecovery] matches a list with
-// the IDs in customers' DNS after a total loss of data.
+// Start with [Read], whose result goes to [DryRun] and [Import].
 //
 // The package opens no files itself.
 package importfile

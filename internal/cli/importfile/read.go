@@ -117,6 +117,7 @@ func (p *parser) parseRow(n int, text string) (*api.ImportItem, error) {
 	item.Domain = row["domain"]
 	item.Mode = api.DomainMode(strings.ToLower(row["mode"]))
 	item.Pool = row["pool"]
+	item.ID = row["id"]
 	isSeparator := func(r rune) bool { return strings.ContainsRune(" ,;", r) }
 	item.FromDomains = slices.Collect(strings.FieldsFuncSeq(row["from_domains"], isSeparator))
 	item.SigningScope = row["signing_scope"]

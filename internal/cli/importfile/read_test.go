@@ -23,8 +23,8 @@ func mustRead(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
 }
 
 func TestReadProducesAPIItems(t *testing.T) {
-	csvRows, bad := mustRead(t, "domain,tenant,mode,pool,signing_scope,cname_targets,return_path_domain,from_domains\n"+
-		"send.a.example,acme,delegated,bulk,a.example,,,a.example x.send.a.example\n"+
+	csvRows, bad := mustRead(t, "domain,tenant,mode,pool,signing_scope,cname_targets,return_path_domain,from_domains,id\n"+
+		"send.a.example,acme,delegated,bulk,a.example,,,a.example x.send.a.example,snhw5kq2dj3zt6mfx4cpeb7rua\n"+
 		"b.example,acme,cname,,,s1=x.p-dns.test;s2=y.p-dns.test;bounce=z.p-dns.test,em4.b.example\n"+
 		"c.example,acme,cname,,,s1;s2\n"+
 		"d.example,acme,cname,,,s1=w.p-dns.test;s2\n")
@@ -34,7 +34,7 @@ func TestReadProducesAPIItems(t *testing.T) {
 	var jsonRows []api.ImportItem
 	err := json.Unmarshal([]byte(`[
 {"tenant":"acme","domain":"send.a.example","mode":"delegated","pool":"bulk","signing_scope":"a.example",
-"from_domains":["a.example","x.send.a.example"]},
+"from_domains":["a.example","x.send.a.example"],"id":"snhw5kq2dj3zt6mfx4cpeb7rua"},
 {"tenant":"acme","domain":"b.example","mode":"cname","dkim_selectors":["s1","s2"],"return_path_domain":"em4.b.example","cname_targets":{"dkim":["x.p-dns.test","y.p-dns.test"],"bounce":"z.p-dns.test"}},
 {"tenant":"acme","domain":"c.example","mode":"cname","dkim_selectors":["s1","s2"],"cname_targets":{}},
 {"tenant":"acme","domain":"d.example","mode":"cname","dkim_selectors":["s1","s2"],"cname_targets":{"dkim":["w.p-dns.test",""]}}

@@ -108,13 +108,11 @@ func (n *simNode) OpenKey(d *state.Domain, k keys.Key) (_ *keys.Pair, err error)
 	return n.pairs[k.Payload], err
 }
 
-// NewDomainID spreads IDs evenly, because they determine when a domain's DNS is checked.
-func (n *simNode) NewDomainID(name zone.Name, _ string) (state.ID, error) {
-	sum := sha256.Sum256([]byte(name))
-	if _, isTaken := n.State().Domain(state.ID(sum[:])); isTaken { // by another tenant's domain
-		sum = sha256.Sum256(sum[:])
-	}
-	return state.ID(sum[:]), nil
+// NewID spreads IDs evenly, because they determine when a domain's DNS is checked.
+func (n *simNode) NewID() (state.ID, error) {
+	id, err := n.Replica.NewID()
+	sum := sha256.Sum256(id[:])
+	return state.ID(sum[:]), err
 }
 
 func (*simNode) NewRootSecret(io.Reader) (nodes.PutSecret, error) {
