@@ -48,7 +48,7 @@ type Rotation struct {
 	Token       string     `json:"token,omitempty" doc:"ID of the stolen token whose keys are replaced."`
 	OtherTokens []string   `json:"other_tokens,omitempty" doc:"IDs of the tokens that were stolen with it."`
 	Selector    string     `json:"selector,omitempty" doc:"The only key that has leaked, of one domain."`
-	AllHolders  bool       `json:"all_holders,omitempty" doc:"Whether all holders of one key are selected."`
+	AllHolders  bool       `json:"all_holders,omitempty" doc:"Whether all domains that share one key are selected."`
 	Emergency   bool       `json:"emergency" doc:"Whether the old keys have leaked."`
 	Reason      string     `json:"reason"`
 	Actor       string     `json:"actor" doc:"Token that started the rotation, or local for root on a node."`
@@ -71,7 +71,7 @@ func (r *Rotation) DescribeSelection() string {
 	case r.Token != "":
 		return "the domains of token " + r.Token
 	case r.AllHolders:
-		return "the holders of one key"
+		return "the domains that share one key"
 	case r.Tenant != "":
 		return "tenant " + r.Tenant
 	case r.Pool != "":
@@ -93,7 +93,7 @@ type RotationList struct {
 type Exposure struct {
 	EndsAt    *time.Time        `json:"ends_at" doc:"Time until which forged mail can verify, except with the keys in remaining. Null if unknown."`
 	Message   string            `json:"message" doc:"The same for people, or why the time is unknown."`
-	Remaining []RemainingAccess `json:"remaining" nullable:"false" doc:"Keys that authd cannot revoke."`
+	Remaining []RemainingAccess `json:"remaining" nullable:"false" doc:"Keys that stay valid until a person acts. For an imported key that any emergency has covered, it names up to 64 other domains that still have it."`
 	Omitted   int               `json:"omitted,omitempty" doc:"Number of further items that remaining lacks."`
 
 	Stopped        []StoppedDomain `json:"stopped,omitempty" doc:"Domains whose mail waits, because no key signs."`

@@ -172,19 +172,13 @@ func (w *writer) tenantOwnsParentZone(d *Domain) bool {
 		parent.State == DomainVerified && parent.health.HasProof()
 }
 
-// checkIDUnused rejects an ID that is zero, is or was in use, or shares its prefix with another
-// domain's.
+// checkIDUnused rejects an ID that is zero, or is or was in use.
 func (w *writer) checkIDUnused(id ID) *apply.Rejection {
 	if id == (ID{}) {
 		return apply.Invalid("id", "a domain needs an ID that is not zero")
 	}
-	switch w.domains.idWithPrefix(id.prefix()) {
-	case ID{}:
-	case id:
+	if _, ok := w.domains.Get(id.tableKey()); ok {
 		return domainConflict(id, "id", "domain ID %s is already in use", id)
-	default:
-		return apply.Conflict("id",
-			"domain ID %s has the same prefix as another domain's ID: retry with a new ID", id)
 	}
 	if w.tombstones.ids.Has(id) {
 		return apply.Conflict("id", "domain ID %s belonged to a deleted domain and cannot be reused", id)

@@ -376,10 +376,6 @@ func TestTenantClaimsNameOncePerMode(t *testing.T) {
 	f.mustApply(newAddDomain(testID(2), "send.customer1.example", zone.ModeCNAME, "acme"))
 	f.mustReject(newAddDomain(testID(3), "send.customer1.example", zone.ModeCNAME, "acme"),
 		apply.KindConflict, "domain", `already exists in tenant "acme"`)
-	similar := testID(1)
-	similar[len(similar)-1] ^= 1
-	f.mustReject(newAddDomain(similar, "send.customer3.example", zone.ModeDelegated, "zeta"),
-		apply.KindConflict, "id", "same prefix")
 }
 
 func TestLimitOnVerifiedDomainsPerName(t *testing.T) {

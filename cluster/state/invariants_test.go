@@ -248,7 +248,6 @@ func compareDerivedState(t fataler, st, other State) {
 	for _, c := range []struct{ name, maintained, rebuilt string }{
 		{"indexes", dumpIndexes(st), dumpIndexes(other)},
 		{"groups", fmt.Sprint(st.domainCounts), fmt.Sprint(other.domainCounts)},
-		{"keys", st.publicKeys.dump(), other.publicKeys.dump()},
 		{"sealed", fmt.Sprint(st.keyCountsByKEK), fmt.Sprint(other.keyCountsByKEK)},
 		{"access hashes", dumpTokensByHash(st), dumpTokensByHash(other)},
 		{"domains", dumpTable(&st.domains.Table), dumpTable(&other.domains.Table)},
@@ -323,23 +322,6 @@ func dumpTable[K ~string | ~uint32, V any](m *cow.Table[K, V]) string {
 		return true
 	})
 	return b.String()
-}
-
-// dump returns the index's pairs of key hash and domain ID, sorted, in hexadecimal.
-func (x *publicKeyIndex) dump() string {
-	var list []string
-	x.shards.Scan(func(number uint32, shard string) bool {
-		for ; shard != ""; shard = shard[keyIndexEntrySize:] {
-			list = append(list, fmt.Sprintf("%04x%x", number/(cow.ArraySize>>16), shard[:keyIndexEntrySize]))
-		}
-		return true
-	})
-	x.sharedKeyEntries.Scan(func(key string, _ struct{}) bool {
-		list = append(list, fmt.Sprintf("%x", key))
-		return true
-	})
-	slices.Sort(list)
-	return strings.Join(list, "\n")
 }
 
 func dumpIndexes(t State) string {

@@ -8,14 +8,8 @@ import (
 	"authd/keys"
 )
 
-// A leakedImport is an imported key that an emergency covers. Other domains may share it.
-type leakedImport struct {
-	rotation ID
-	payload  string
-}
-
-// markLeaked marks the keys of d that the emergency r covers, and returns the imported ones.
-func (st State) markLeaked(r *Rotation, d *Domain) (imports []leakedImport) {
+// markLeaked marks the keys of d that the emergency r covers.
+func (st State) markLeaked(r *Rotation, d *Domain) {
 	for i := range d.Rings {
 		ring := &d.Rings[i]
 		for j := range ring.Slots {
@@ -25,12 +19,8 @@ func (st State) markLeaked(r *Rotation, d *Domain) (imports []leakedImport) {
 				continue
 			}
 			r.markSlot(d, s, st.KeyTime())
-			if s.Key.Imported {
-				imports = append(imports, leakedImport{r.ID, s.Key.Payload})
-			}
 		}
 	}
-	return imports
 }
 
 // markSlot applies the emergency r to s, a slot of d.
@@ -76,37 +66,6 @@ func (d *Domain) selectorOfKey(payload string) string {
 		}
 	}
 	return ""
-}
-
-// markOtherHolders extends emergencies to the domains that share a key in w.leakedImports. A key
-// that very many share is left to the operator, who can select them all with [RotationScope.Key].
-func (w *writer) markOtherHolders() {
-	for _, k := range slices.Compact(w.leakedImports) {
-		r := w.rotations.find(k.rotation)
-		holders := w.domainIDsWithKey(hashPublicKey(k.payload))
-		if len(holders) == maxDomainsScannedPerKey {
-			continue
-		}
-		for _, id := range holders {
-			w.editDomain(id, func(_, d *Domain) Result {
-				s := d.slotWithKey(k.payload)
-				if s == nil {
-					return resultUnchanged
-				}
-				mustStop := r.StopSigning && s.Stage == keys.Active
-				if s.Leaked && !mustStop {
-					return resultUnchanged
-				}
-				r.markSlot(d, s, w.KeyTime())
-				if !r.Awaits(d) {
-					w.rotations.edit(r.ID).Counts.Total++
-					d.requestRotation(r.ID, 0)
-				}
-				return resultChanged
-			})
-		}
-	}
-	w.leakedImports = nil
 }
 
 // leakAll marks every key of d as leaked.

@@ -405,7 +405,7 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	case c.Token != nil && c.Leak != LeakSigned:
 		return apply.Invalid("leaked", "a stolen token leaks the keys that have signed, and no others")
 	case c.Scope.Key != "" && (c.Leak != LeakOne || c.Selector != ""):
-		return apply.Invalid("all_holders", "only an emergency for one key can select the holders of that key")
+		return apply.Invalid("all_holders", "only an emergency for one key can select the domains that share it")
 	case c.Scope.Key != "", c.Leak != LeakOne && c.Selector == "":
 		return nil
 	case c.Leak != LeakOne || len(c.Scope.Domains) != 1:
@@ -568,7 +568,8 @@ func (w *writer) visit(r *Rotation, d *Domain) {
 		d.requestRotation(r.ID, r.Before)
 		return
 	}
-	w.leakedImports = append(w.leakedImports, w.markLeaked(r, d)...)
+	w.markLeaked(r, d)
+	w.rememberLeakedKeys(r, d)
 	d.requestRotation(r.ID, 0)
 }
 
@@ -594,7 +595,6 @@ func (st State) canFinish(r *Rotation) bool {
 }
 
 func (w *writer) finishRotations() {
-	w.markOtherHolders() // A rotation must wait for them too.
 	for _, r := range w.rotations {
 		if w.canFinish(r) {
 			r = w.rotations.edit(r.ID)

@@ -266,41 +266,41 @@ func TestTenantTokenLeaksNoSharedKey(t *testing.T) {
 	if f.domain(testID(2)).leakedKeys().Exposed() {
 		t.Error("the other tenant's key has leaked")
 	}
+	f.wantSharingLeakedKey()
 }
 
 func TestStopSigningCoversSharedKey(t *testing.T) {
 	f := newFixtureWithSharedKey(t)
-	spec := emergencyFor(testID(1), LeakSigned)
+	spec := RotationSpec{Scope: RotationScope{Key: f.signingKey(testID(1)).Key.Payload}, Leak: LeakOne}
 	for _, spec.StopSigning = range []bool{false, true} {
 		f.startRotation(spec)
+		f.mustApply(AdvanceRotations{})
 		if stopped := len(f.domain(testID(2)).SigningKeys()) == 0; stopped != spec.StopSigning {
-			t.Errorf("the other holder has stopped signing = %t, want %t", stopped, spec.StopSigning)
+			t.Errorf("the other domain has stopped signing = %t, want %t", stopped, spec.StopSigning)
 		}
 	}
 }
 
-func TestEmergencyCoversSharedKeyOfLeavingDomain(t *testing.T) {
+func TestEmergencyRemembersSharedKeyOfLeavingDomain(t *testing.T) {
 	f := newFixtureWithSharedKey(t)
-	f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
-	f.mustApply(PatchDomain{ID: testID(1), Pool: new("other")})
-	f.startRotation(RotationSpec{Scope: RotationScope{Pool: "other"}, Leak: LeakSigned})
+	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
+	f.mustApply(PatchDomain{ID: testID(1), Pool: new("bulk")})
+	f.startRotation(RotationSpec{Scope: RotationScope{Pool: "bulk"}, Leak: LeakSigned})
 	f.mustApply(PatchDomain{ID: testID(1), Pool: new("default")})
 	f.mustApply(AdvanceRotations{})
-	if !f.signingKey(testID(2)).Leaked {
-		t.Error("the other holder's key has not leaked")
-	}
+	f.wantSharingLeakedKey(testID(2))
 }
 
 func TestRestoreRepeatsEmergencyForSharedKey(t *testing.T) {
-	for _, holders := range []uint64{2, maxDomainsScannedPerKey + 2} {
+	for _, n := range []uint64{2, 70} {
 		f := newFixtureWithSharedKey(t)
-		for i := uint64(3); i <= holders; i++ {
+		for i := uint64(3); i <= n; i++ {
 			f.verifyDomain(f.mustApply(newImport(i, "zeta", "SHARED")).ID)
 		}
 		backup := f.st
-		// The emergency names the holder that a scan finds last. All others are purged before it.
-		found := slices.Collect(f.st.DomainsWithKey(f.signingKey(testID(1)).Key.Payload))
-		named, others := found[holders-1], found[:holders-1]
+		// The emergency names the domain that a scan finds last. All others are purged before it.
+		found := slices.Collect(f.st.DomainsSharingKey(f.signingKey(testID(1)).Key.Payload))
+		named, others := found[n-1], found[:n-1]
 		f.entryTemplate.Reason = "gone"
 		for _, d := range others {
 			f.mustApply(DeleteDomain{ID: d.ID, Immediate: true})
@@ -311,23 +311,43 @@ func TestRestoreRepeatsEmergencyForSharedKey(t *testing.T) {
 		f.st = mustRestore(t, backup, f.st, f.st)
 		for _, d := range others {
 			if !f.signingKey(d.ID).Leaked {
-				t.Fatalf("%d holders: the key of the purged %s has not leaked", holders, d.Name)
+				t.Fatalf("%d domains: the key of the purged %s has not leaked", n, d.Name)
 			}
 		}
 	}
 }
 
-func TestEmergencyCoversAllHoldersOfSharedKey(t *testing.T) {
+// An emergency leaves other domains to the operator, who must be able to find them long after.
+func TestEmergencyRemembersSharedKey(t *testing.T) {
 	for _, scope := range []RotationScope{{Tenant: "acme"}, {Domains: []ID{testID(1)}}} {
 		f := newFixtureWithSharedKey(t)
+		backup := f.st
 		id := f.startRotation(RotationSpec{Scope: scope, Leak: LeakSigned})
-		f.settle()
-		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "leaked")
 		f.runFor(day)
-		f.wantProgress(id, Progress{Total: 2}, true)
-		if f.servesText(testID(2), "SHARED") {
-			t.Errorf("scope %+v: the other tenant still publishes the leaked key", scope)
+		f.wantProgress(id, Progress{Total: 1}, true)
+		if f.servesText(testID(1), "SHARED") || !f.servesText(testID(2), "SHARED") {
+			t.Errorf("scope %+v: want the key revoked in the first domain, and only there", scope)
 		}
+		f.wantSharingLeakedKey(testID(2))
+		f.reloadFromSnapshot()
+		f.wantSharingLeakedKey(testID(2))
+		f.st = mustRestore(t, backup, f.st, f.st)
+		f.wantSharingLeakedKey(testID(2))
+		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "leaked")
+	}
+}
+
+// wantSharingLeakedKey checks which domains have a leaked key that no emergency covers there.
+func (f *fixture) wantSharingLeakedKey(want ...ID) {
+	f.t.Helper()
+	var got []ID
+	for payload := range f.st.LeakedSharedKeys() {
+		for d := range f.st.DomainsSharingKey(payload) {
+			got = append(got, d.ID)
+		}
+	}
+	if !slices.Equal(got, want) {
+		f.t.Errorf("domains that share a leaked key = %v, want %v", got, want)
 	}
 }
 
@@ -364,19 +384,19 @@ func TestStartRotationValidation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	one, all := RotationScope{Domains: []ID{testID(1)}}, RotationScope{All: true}
 	for want, spec := range map[string]RotationSpec{
-		"(got 0)":             {},
-		"(got 2)":             {Scope: RotationScope{All: true, Tenant: "acme"}},
-		"no tenant":           {Scope: RotationScope{Tenant: "nobody"}},
-		"no pool":             {Scope: RotationScope{Pool: "nowhere"}},
-		"no domain":           emergencyFor(testID(9), LeakAll),
-		"out of order":        {Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}},
-		"at most 5000":        {Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}},
-		"unknown kind":        {Scope: all, Leak: 9},
-		"only an emergency":   {Scope: all, StopSigning: true},
-		"stolen token":        {Scope: all, Token: &CompromisedToken{}},
-		"of one domain":       {Scope: all, Leak: LeakOne, Selector: "k1"},
-		"holders of that key": {Scope: RotationScope{Key: "p=key"}, Leak: LeakAll},
-		"has no key":          {Scope: one, Leak: LeakOne, Selector: "nope"},
+		"(got 0)":            {},
+		"(got 2)":            {Scope: RotationScope{All: true, Tenant: "acme"}},
+		"no tenant":          {Scope: RotationScope{Tenant: "nobody"}},
+		"no pool":            {Scope: RotationScope{Pool: "nowhere"}},
+		"no domain":          emergencyFor(testID(9), LeakAll),
+		"out of order":       {Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}},
+		"at most 5000":       {Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}},
+		"unknown kind":       {Scope: all, Leak: 9},
+		"only an emergency":  {Scope: all, StopSigning: true},
+		"stolen token":       {Scope: all, Token: &CompromisedToken{}},
+		"of one domain":      {Scope: all, Leak: LeakOne, Selector: "k1"},
+		"domains that share": {Scope: RotationScope{Key: "p=key"}, Leak: LeakAll},
+		"has no key":         {Scope: one, Leak: LeakOne, Selector: "nope"},
 	} {
 		if got := f.apply(StartRotation{testID(99), spec}).describe(); !strings.Contains(got, want) {
 			t.Errorf("StartRotation: got %q, want a rejection with %q", got, want)
@@ -433,8 +453,8 @@ func TestPoolEmergencyCoversCosigner(t *testing.T) {
 	}
 }
 
-func TestEmergencyByKeyCoversEveryHolder(t *testing.T) {
-	const n = maxDomainsScannedPerKey + 6
+func TestEmergencyByKeyCoversEveryDomain(t *testing.T) {
+	const n = 70
 	f := newFixtureWithDomains(t, 1)
 	for i := range uint64(n) {
 		f.mustApplyAll(newImport(i+2, "acme", "SHARED"))
@@ -466,7 +486,7 @@ func TestEmergencyByKeyCoversEveryHolder(t *testing.T) {
 	}
 }
 
-// A holder that has rotated long ago is still exposed if its customer has kept the copy.
+// A domain that has rotated long ago is still exposed if its customer has kept the copy.
 func TestEmergencyByKeyCoversCopies(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(asImport(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"), "old"))

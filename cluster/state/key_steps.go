@@ -241,17 +241,15 @@ func (d *Domain) reservedSelectors() (list []string) {
 // imported keys too. An attacker who steals such a key could sign for all of them.
 func (w *writer) rotateSharedKeys(d *Domain) {
 	for _, s := range d.SigningKeys() {
-		holders := w.domainIDsWithKey(hashPublicKey(s.Key.Payload))
-		if !s.Key.Imported || len(holders) == 0 {
-			continue
+		// Any further domains got their requests when they were imported.
+		for _, id := range w.indexes[indexByImportedKey].withPrefix(importedKeyPrefix(s.Key.Payload), 1) {
+			d.requestRotation(ID{}, keys.Never)
+			w.editDomain(id, func(_, first *Domain) Result {
+				first.requestRotation(ID{}, keys.Never)
+				isImported := func(s keys.Slot) bool { return s.Key.Imported }
+				return Result{Changed: slices.ContainsFunc(first.SigningKeys(), isImported)}
+			})
 		}
-		d.requestRotation(ID{}, keys.Never)
-		// Any other holders got their requests when they were imported.
-		w.editDomain(holders[0], func(_, first *Domain) Result {
-			first.requestRotation(ID{}, keys.Never)
-			isImported := func(s keys.Slot) bool { return s.Key.Imported }
-			return Result{Changed: slices.ContainsFunc(first.SigningKeys(), isImported)}
-		})
 	}
 }
 

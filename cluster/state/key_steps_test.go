@@ -209,7 +209,6 @@ func TestSharedImportedKeysRotate(t *testing.T) {
 
 func TestImportValidation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
-	f.mustReject(newImport(2, "zeta", "AAAA"+testID(1).String()), apply.KindConflict, "keys", "another tenant")
 	key := fakeKey(keys.RSA, "MINE")
 	for want, list := range map[string][]ImportedKey{
 		"two rsa keys":      {{"a", key}, {"b", fakeKey(keys.RSA, "OTHER")}},

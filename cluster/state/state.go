@@ -201,12 +201,10 @@ type tables struct {
 	history       History
 	storedVersion StorageVersion
 
-	domains      domainTable
-	indexes      [numIndexes]domainIndex // secondary indexes of domains
-	domainCounts domainCounts
-	tombstones   tombstones
-	// publicKeys indexes the keys whose private keys are stored, to keep tenants from sharing one.
-	publicKeys     publicKeyIndex
+	domains        domainTable
+	indexes        [numIndexes]domainIndex // secondary indexes of domains
+	domainCounts   domainCounts
+	tombstones     tombstones
 	keyCountsByKEK kekCounts
 	// kekVersion is the version of the KEK under which private keys should be sealed.
 	kekVersion uint16
@@ -234,7 +232,6 @@ func (st State) fork() *writer {
 	for i := range n.indexes {
 		n.indexes[i].Table = st.indexes[i].Fork(o)
 	}
-	n.publicKeys = st.publicKeys.fork(o)
 	n.tombstones = st.tombstones.fork(o)
 	n.accounts = st.accounts.Fork(o)
 	n.platformConfig = st.platformConfig.Fork(o)

@@ -72,9 +72,10 @@ func (t *domainTable) scanChanged(old *domainTable, visit func(key string, r sto
 	cow.ScanChanged(&t.Table, &old.Table, visit)
 }
 
-// tombstones records the IDs and bound names of deleted domains, so that they are never reused.
+// tombstones records the IDs and bound names of deleted domains, and the imported keys that have
+// leaked, so that they are never reused.
 type tombstones struct {
-	ids, names cow.Set // names are hashed with truncatedSHA256
+	ids, names cow.Set // names has the truncatedSHA256 of each bound name and of each key's record
 	checksum   apply.Checksum
 }
 

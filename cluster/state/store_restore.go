@@ -237,20 +237,6 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 		wasMarked := func(b *Rotation) bool { return b.ID == r.ID && !b.Marking }
 		return !r.IsEmergency() || slices.ContainsFunc(backupRotations, wasMarked)
 	})
-	// Find these first, because the other holders are about to lose the keys that they have revoked.
-	isLeaked := make(map[string]bool) // by the record of an imported key
-	for _, id := range list {
-		if _, isLive := w.live.domains.Get(id.tableKey()); isLive || len(laterEmergencies) == 0 {
-			continue
-		}
-		d, _ := w.Domain(id)
-		for s := range d.Slots() {
-			key := s.Key.Payload
-			if _, ok := isLeaked[key]; !ok && s.Key.Imported {
-				isLeaked[key] = w.coversKey(laterEmergencies, key) || w.live.coversKey(laterEmergencies, key)
-			}
-		}
-	}
 	signerPools := w.live.poolsOfSigners()
 	for _, id := range list {
 		w.editDomain(id, func(_, d *Domain) Result {
@@ -264,7 +250,7 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 			// Any of its keys may have signed by the time of such an emergency.
 			hasLeak := slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) })
 			for s := range d.Slots() {
-				hasLeak = hasLeak || isLeaked[s.Key.Payload]
+				hasLeak = hasLeak || s.Key.Imported && w.live.isLeakedKey(s.Key.Payload)
 			}
 			if hasLeak {
 				w.leakAll(d)
@@ -273,8 +259,6 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 		})
 		w.healthChanges = nil
 	}
-	w.markOtherHolders()
-	w.healthChanges = nil
 }
 
 // recordLiveCosigners remembers which pools' signers have had the keys of a domain whose cosigning
@@ -310,20 +294,6 @@ func (w *reconciler) assumeFormerPools(d *Domain, pools []string) {
 	for _, id := range pools {
 		d.FormerPools = append(d.FormerPools, FormerPool{id, w.time, w.KeyTime()})
 	}
-}
-
-// coversKey reports whether one of the emergencies covers the key with the given record in any
-// domain of st.
-func (st State) coversKey(emergencies []*Rotation, payload string) bool {
-	for holder := range st.DomainsWithKey(payload) {
-		shared := *holder.slotWithKey(payload)
-		shared.FirstSigned = 1 // It may have signed since the backup.
-		covers := func(r *Rotation) bool { return r.selects(holder) && st.hasLeaked(r, holder, &shared) }
-		if slices.ContainsFunc(emergencies, covers) {
-			return true
-		}
-	}
-	return false
 }
 
 // keepLiveDomainData gives d, a domain of a backup, the keys of its live version, and all else that

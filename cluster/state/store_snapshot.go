@@ -36,7 +36,7 @@ import (
 // sorted by key, so equal states produce identical snapshots.
 //
 // Domains are stored in their in-memory encoding, including their answers. Indexes and counters are
-// derived on loading, except for the public key index, which would require hashing every key.
+// derived on loading.
 const (
 	snapshotMagic = "authd snapshot, " // followed by the storage version
 	// MaxSnapshotHeaderSize is the maximum length of a snapshot's header line, in bytes.
@@ -73,8 +73,8 @@ const (
 	sectionAudit             = 10 // the retained events
 	sectionIdempotentResults = 11 // cached results of idempotent requests
 	sectionRotations         = 12
-	sectionKeyIndex          = 13 // shards of the public key index, each with its number
-	sectionSharedKeys        = 14 // entries of the public key index for shared keys
+	_                        = 13
+	_                        = 14
 	sectionEnd               = 255
 )
 
@@ -186,7 +186,6 @@ func (sw *snapshotWriter) writeTables(st State) {
 	for _, r := range st.rotations {
 		sw.writeObject(r)
 	}
-	sw.writeKeyIndex(&st.publicKeys)
 	sw.flush()
 }
 
@@ -369,16 +368,15 @@ func (r *snapshotReader) readHeader() error {
 
 // A snapshotReader reads and verifies the frames of a snapshot.
 type snapshotReader struct {
-	r                 *bufio.Reader
-	rerender          bool           // render all answers again
-	shareMemoryWith   State          // state with which domains may share memory
-	version           StorageVersion // from the header
-	headerCRC         uint32
-	numFrames         uint64
-	lastSection       byte
-	auditChain        *audit.ChainEnds // from the core section
-	keysNotYetIndexed int              // keys of the domains that the key index has yet to account for
-	freeBuffers       chan []byte      // frame buffers that can be reused
+	r               *bufio.Reader
+	rerender        bool           // render all answers again
+	shareMemoryWith State          // state with which domains may share memory
+	version         StorageVersion // from the header
+	headerCRC       uint32
+	numFrames       uint64
+	lastSection     byte
+	auditChain      *audit.ChainEnds // from the core section
+	freeBuffers     chan []byte      // frame buffers that can be reused
 }
 
 func (r *snapshotReader) readFull(b []byte) error {
@@ -607,10 +605,9 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 				return decodeObject(item, w.idempotentResults.load)
 			case sectionRotations:
 				return decodeObject(item, w.loadRotation)
-			case sectionKeyIndex:
-				return r.readKeyShard(w, item)
-			case sectionSharedKeys:
-				return r.readSharedKeyEntry(w, item)
+			}
+			if isObsoleteSection(r.version, f.section) {
+				return nil
 			}
 			return errUnknownSection
 		})
@@ -621,9 +618,6 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 		if f, err = r.nextFrame(); err != nil {
 			return err
 		}
-	}
-	if !r.rerender && r.keysNotYetIndexed != 0 { // The index needs one entry for each key of the domains.
-		return fmt.Errorf("public key index does not match the domains: %w", apply.ErrCorrupt)
 	}
 	log, err := audit.Load(chain, events)
 	w.audit = log
@@ -648,63 +642,4 @@ func (c *idempotencyCache) load(v snapshotIdempotentResult) bool {
 		changed:     v.Changed,
 	})
 	return !duplicate && v.At >= 0 && c.keyBySeq.Len() <= maxCachedResults
-}
-
-// shardNumberSize is the size of the number that precedes each shard in a snapshot, in bytes.
-const shardNumberSize = 4
-
-// writeKeyIndex writes the public key index in its in-memory encoding.
-func (sw *snapshotWriter) writeKeyIndex(x *publicKeyIndex) {
-	sw.beginSection(sectionKeyIndex)
-	x.shards.Scan(func(number uint32, shard string) bool {
-		return shard == "" || sw.writeItem(append(binary.BigEndian.AppendUint32(nil, number), shard...))
-	})
-	sw.beginSection(sectionSharedKeys)
-	x.sharedKeyEntries.Scan(func(key string, _ struct{}) bool { return sw.writeItem([]byte(key)) })
-}
-
-// readKeyShard validates and loads one shard of the public key index. When rerendering, it only
-// validates it, because the index is rebuilt.
-func (r *snapshotReader) readKeyShard(w *writer, item string) error {
-	if len(item) < shardNumberSize+keyIndexEntrySize || (len(item)-shardNumberSize)%keyIndexEntrySize != 0 {
-		return apply.ErrCorrupt
-	}
-	number := binary.BigEndian.Uint32([]byte(item))
-	shard := item[shardNumberSize:]
-	if number >= cow.ArraySize {
-		return apply.ErrCorrupt
-	}
-	last := ""
-	for rest := shard; rest != ""; rest = rest[keyIndexEntrySize:] {
-		isInShard := uint32(rest[0])>>(8-hashSuffixShardOverlapBits) == number%(1<<hashSuffixShardOverlapBits)
-		if rest[:keyHashSuffixSize] <= last || !isInShard {
-			return apply.ErrCorrupt
-		}
-		last = rest[:keyHashSuffixSize]
-		r.keysNotYetIndexed--
-	}
-	if r.rerender {
-		return nil
-	}
-	duplicate := w.publicKeys.shards.Get(number) != ""
-	w.publicKeys.shards.Set(number, strings.Clone(shard)) // copy, so that the frame can be freed
-	return corruptIf(duplicate)
-}
-
-func (r *snapshotReader) readSharedKeyEntry(w *writer, item string) error {
-	if len(item) != keyHashSize+idPrefixSize {
-		return apply.ErrCorrupt
-	}
-	r.keysNotYetIndexed--
-	if r.rerender {
-		return nil
-	}
-	h := publicKeyHash([]byte(item[:keyHashSize]))
-	shard := w.publicKeys.shards.Get(h.shard())
-	offset, found := h.searchShard(shard)
-	if !found || shard[offset+keyHashSuffixSize:][:idPrefixSize] >= item[keyHashSize:] {
-		return apply.ErrCorrupt // the shard must hold the lowest ID that has the key
-	}
-	_, duplicate := cow.Put(&w.publicKeys.sharedKeyEntries, strings.Clone(item), struct{}{})
-	return corruptIf(duplicate)
 }

@@ -27,15 +27,8 @@ type indexBuilder struct {
 	keyChunks   [numIndexes]strings.Builder // see addIndexKey
 	scratch     indexKeys                   // keys of the current domain
 
-	keyData  []domainKeyData // only when rerendering; otherwise the snapshot's key index is used
-	numKeys  int
 	counts   map[counter]int
 	checksum apply.Checksum // of the stored domains
-}
-
-type domainKeyData struct {
-	domain ID
-	hashes []publicKeyHash
 }
 
 // A frameDecodeJob is a frame to decode, with the channel for its result.
@@ -95,7 +88,7 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 			}
 			key := stored.encodedFields[:len(ID{})]
 			id := idFromTableKey(key)
-			if key <= last || strings.HasPrefix(last, key[:idPrefixSize]) || w.tombstones.ids.Has(id) {
+			if key <= last || w.tombstones.ids.Has(id) {
 				err = fmt.Errorf("domain %s: %w", id, apply.ErrCorrupt)
 			}
 			last = key
@@ -113,7 +106,6 @@ func (r *snapshotReader) readDomains(w *writer, f snapshotFrame) (*indexBuilder,
 		total.merge(&decoders[1+i].indexBuilder)
 	}
 	w.domains.load(list, total.checksum)
-	r.keysNotYetIndexed = total.numKeys
 	return total, f, nil
 }
 
@@ -180,8 +172,10 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 		return r, fmt.Errorf("domain %s: %w", d.ID, err)
 	}
 	d.Answers = r.answers
-	if dec.rerender {
+	if dec.rerender || d.hasImportedKey() { // for indexByImportedKey
 		d.loadPublicKeys()
+	}
+	if dec.rerender {
 		answers, err := dec.st.renderAnswers(d)
 		if err != nil {
 			return r, fmt.Errorf("domain %s: %w", d.ID, err)
@@ -195,7 +189,7 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 	}
 	dec.add(dec.st, d)
 	dec.checksum += r.checksum()
-	return r, dec.addKeys(d, dec.rerender)
+	return r, nil
 }
 
 // copyOrShare copies a domain out of the frame's buffer, which is reused. If the base state has
@@ -222,24 +216,6 @@ func (st State) answersAreCurrent(d *Domain) bool {
 	}
 	pool, ok := st.platformConfig.Pool(d.Pool)
 	return ok && pool.Number == d.Answers.Pool() && d.Serial == d.Answers.Serial()
-}
-
-// addKeys adds the keys of d to the index data. Their payloads are needed only when rerendering.
-func (b *indexBuilder) addKeys(d *Domain, rerender bool) error {
-	numKeys := 0
-	for range d.Slots() {
-		numKeys++
-	}
-	b.numKeys += numKeys
-	if !rerender {
-		return nil
-	}
-	hashes := addedKeyHashes(d, nil)
-	if len(hashes) != numKeys {
-		return fmt.Errorf("domain %s has a duplicate or empty key: %w", d.ID, apply.ErrCorrupt)
-	}
-	b.keyData = append(b.keyData, domainKeyData{d.ID, hashes})
-	return nil
 }
 
 // add adds the index keys and counters of d.
@@ -273,11 +249,9 @@ func (b *indexBuilder) merge(other *indexBuilder) {
 		b.keysByIndex[i] = append(b.keysByIndex[i], entries...)
 	}
 	clear(other.keysByIndex[:])
-	b.keyData = append(b.keyData, other.keyData...)
 	for c, n := range other.counts {
 		b.counts[c] += n
 	}
-	b.numKeys += other.numKeys
 	b.checksum += other.checksum
 }
 
@@ -302,16 +276,10 @@ func sortAndLoadIndex(t *domainIndex, list []string) {
 	})
 }
 
-// storeCounts stores the counters of all domains in a snapshot. When rerendering, it also
-// rebuilds the public key index.
+// storeCounts stores the counters of all domains in a snapshot.
 func (b *indexBuilder) storeCounts(w *writer) {
 	for c, n := range b.counts { // The order does not affect the result.
 		w.adjustCounter(c, n)
-	}
-	for _, u := range b.keyData {
-		for _, h := range u.hashes {
-			w.publicKeys.add(h, u.domain)
-		}
 	}
 }
 

@@ -42,3 +42,9 @@ func (c *domainCodec) oldLinkGeneration(d *Domain) {
 		d.OldLinksEnded = transfers > 0
 	}
 }
+
+// isObsoleteSection reports whether a section of a snapshot of version v holds v0.11.0's index of
+// all keys, which loading skips.
+func isObsoleteSection(v StorageVersion, section byte) bool {
+	return v.Number == storageVersionOfV011 && (section == 13 || section == 14)
+}

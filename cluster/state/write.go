@@ -116,11 +116,9 @@ type writer struct {
 	beforeEntry versionsBeforeEntry
 
 	// These fields describe the current command.
-	entry  Entry
-	target target
-	// These hold what it has left for markOtherHolders and finishHealth.
-	leakedImports []leakedImport
-	healthChanges []healthChange
+	entry         Entry
+	target        target
+	healthChanges []healthChange // left for finishHealth
 
 	// oldIndexKeys and newIndexKeys are scratch buffers for reindex.
 	oldIndexKeys, newIndexKeys indexKeys
@@ -170,7 +168,6 @@ func (w *writer) apply(e Entry) Result {
 	if result.Rejection != nil {
 		return result
 	}
-	w.markOtherHolders()
 	w.finishHealth()
 	w.beforeEntry.lastCommandAt = w.time
 	if w.target.etag != nil {
@@ -287,7 +284,6 @@ func (w *writer) replace(old, d *Domain) (changed bool) {
 	}
 	w.recount(old, d)
 	w.reindex(old, d)
-	w.publicKeys.update(id, old, d)
 	if prev.answers != next.answers {
 		w.delta.addDomain(id)
 		setIfAbsent(w.beforeEntry.answers, id, prev.answers)

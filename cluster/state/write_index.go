@@ -24,6 +24,7 @@ const (
 	indexBySigningScope            // by each name above its own for which a domain may sign
 	indexByOwnedZone               // verified delegated domains, by name
 	indexByBoundTarget             // by the targets that an admin bound
+	indexByImportedKey             // by importedKeyPrefix, unless the key is marked as leaked
 	indexByDueTime                 // by Queue and due time
 	indexByState                   // domains that are not verified, or need their customer
 	indexByFailingMail             // domains whose mail fails DKIM; see failingMailPrefixByID
@@ -64,6 +65,11 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	}
 	for _, n := range d.adminBoundTargets() {
 		k.addName(indexByBoundTarget, n, d.ID)
+	}
+	for s := range d.Slots() {
+		if s.Key.Imported && !s.Leaked {
+			k.add(indexByImportedKey, importedKeyPrefix(s.Key.Payload), d.ID)
+		}
 	}
 	for q, at := range d.due {
 		if at != 0 {

@@ -110,7 +110,7 @@ var operatorMessages = []string{
 	"AddAccessToken", "CheckCNAMEExclusive", "checkCanHideNodes", "checkReportHost", "RemoveZone", "setStorageVersion",
 	"checkOldBackup",
 	"removePool", "checkDMARCPolicy", "revokeCompromisedToken", "describeOtherAccess", "viewExposure",
-	"addExposedDomain", "addImportedKey", "findRotation", "checkOldBackup",
+	"addExposedDomain", "addImportedKey", "selectByKey", "findRotation",
 
 	// Its table has a column of commands. TestAppCanFollowEveryRemedy checks the other columns.
 	"internal/apiserver/domains/problems.go",

@@ -32,7 +32,6 @@ var stateCallers = map[string][]string{
 // stateFieldWriters likewise lists the only function that may change each table of domains.
 var stateFieldWriters = map[string]string{
 	"domains":        "replace",
-	"publicKeys":     "replace",
 	"indexes":        "reindex",
 	"domainCounts":   "adjustCounter",
 	"keyCountsByKEK": "adjustCounter",

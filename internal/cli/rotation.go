@@ -98,6 +98,9 @@ they last signed, so mail that is still in transit then fails DKIM. This cannot 
 The output says until when forged mail can verify, and names the keys that authd cannot revoke. A
 domain counts as switched when a good key signs. Domains whose mail has stopped are listed.
 
+An emergency covers only the domains that you select. If others share an imported key with them, the
+output names them, and prints the command with --all-holders that covers them all.
+
     authd rotation start-emergency send.customer.example --reason "the key was in a public bucket"
     authd rotation start-emergency --tenant acme --reason "a mail server's disk was stolen"
     authd rotation start-emergency customer.example --selector s1 --all-holders --reason "a shared key"

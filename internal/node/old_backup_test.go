@@ -107,6 +107,16 @@ func TestRestoreOldBackup(t *testing.T) {
 		n.checkAnswers(exchanges, "/v1/dkim/migrated-one.example?")
 		n.checkAnswers(exchanges, "/v1/dkim/migrated-two.example?")
 		n.checkAnswers(exchanges, "/v1/dkim/acme.example?")
+
+		// An emergency finds the other domain that shares an imported key.
+		r, err := n.client.StartEmergency(t.Context(), api.StartEmergencyRequest{
+			Selection: api.Selection{Domains: []string{"migrated-one.example"}},
+			Reason:    "shared key",
+		})
+		must(t, err)
+		if got := r.Exposure.Remaining; len(got) != 1 || got[0].Record != "s1._domainkey.migrated-two.example" {
+			t.Errorf("keys that remain after an emergency = %+v, want only that of migrated-two.example", got)
+		}
 	})
 }
 

@@ -3,7 +3,6 @@
 // a write copies only a few small nodes.
 //
 //   - [Table] is an ordered map.
-//   - [Array] is a sparse array of fixed length.
 //   - [Window] is a queue whose entries have sequence numbers.
 //   - [Set] is a grow-only set of IDs and hashes.
 //

@@ -39,18 +39,14 @@ func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
 	return h.start(ctx, in.WaitParam, body.Reason, body.Selection, spec, body.AllHolders)
 }
 
-// selectHolders replaces the one domain and the selector in spec with the key that they name.
-func selectHolders(st state.State, spec *state.RotationSpec) error {
+// selectByKey replaces the one domain and the selector in spec with the key that they name.
+func selectByKey(st state.State, spec *state.RotationSpec) error {
 	d, _ := st.Domain(spec.Scope.Domains[0])
 	s, _ := d.SlotBySelector(spec.Selector)
-	if s.Key.Payload == "" {
-		const format = "%s has no key %q: name a domain that still has the key"
-		return request.NotFound("selector", format, d.Name.Host(), spec.Selector)
-	}
 	if !s.Key.Imported {
-		// The slot of a revoked key may have a new one by now.
-		return request.InvalidField("selector", "key %q of %s was not imported, so it is not shared",
-			spec.Selector, d.Name.Host())
+		const format = "%s has no imported key %q. If an emergency has revoked it there, name a domain " +
+			"that still has it. To find one, run: authd rotation show ID"
+		return request.NotFound("selector", format, d.Name.Host(), spec.Selector)
 	}
 	spec.Scope.Domains, spec.Scope.Key = nil, s.Key.Payload
 	spec.Selector = ""
@@ -230,8 +226,7 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 	return ""
 }
 
-// domainsOfEmergency iterates over the domains that r selects, and the others that it concerns
-// because they share a key.
+// domainsOfEmergency iterates over the domains that r selects, or did when it visited them.
 func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domain] {
 	return func(yield func(*state.Domain) bool) {
 		seen := map[state.ID]bool{}
@@ -247,9 +242,7 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 			}
 			seen[d.ID] = true
 		}
-		// Only a list of domains is sure to select no domain that r has not counted.
-		isComplete := len(r.Scope.Domains) > 0 && len(seen) >= r.Counts.Total
-		if r.Counts.NeedCustomer == 0 || isComplete {
+		if r.Counts.NeedCustomer == 0 || len(r.Scope.Domains) > 0 {
 			return
 		}
 		// Nothing ties a domain to r once it has revoked a shared key, or left the pool.
@@ -270,6 +263,11 @@ func (h *rotationHandler) viewExposure(
 ) api.Exposure {
 	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now()), importedKeys: map[string]bool{}}
 	scan.Remaining = []api.RemainingAccess{}
+	// These come first, so that the limit does not hide them. Nothing ties a key to its emergency once
+	// it is revoked, so every emergency lists them.
+	for payload := range st.LeakedSharedKeys() {
+		scan.addImportedKey(payload)
+	}
 	for d := range domains {
 		scan.addExposedDomain(d)
 		until = max(until, d.LeakCachedUntil)
@@ -372,19 +370,19 @@ func (e *exposureScan) addExposedDomain(d *state.Domain) {
 
 // addImportedKey adds the first domains that share a leaked key, and are not replacing it.
 func (e *exposureScan) addImportedKey(payload string) {
-	const maxHolders = 64 // The remedy for any of them covers all.
+	const maxDomains = 64 // The remedy for any of them covers all.
 	e.importedKeys[payload] = true
-	numHolders := 0
-	for d := range e.st.DomainsWithKey(payload) {
+	numDomains := 0
+	for d := range e.st.DomainsSharingKey(payload) {
 		for s := range d.Slots() {
 			if s.Key.Payload == payload && !e.hasLeaked(d, s) {
-				const format = "Another domain has the same key, and more may. Run: " +
+				const format = "This domain shares a leaked key, and more may. To replace it in all of them, run: " +
 					"authd rotation start-emergency %s --selector %s --all-holders --reason REASON"
 				e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, fmt.Sprintf(format, d.ID, s.Selector))
-				numHolders++
+				numDomains++
 			}
 		}
-		if numHolders == maxHolders {
+		if numDomains == maxDomains {
 			return
 		}
 	}

@@ -105,14 +105,6 @@ func TestEmergenciesNamePastedKey(t *testing.T) {
 	}
 }
 
-// Domains may share an imported key. If it is stolen, all of them need a new one.
-func TestEmergencyNamesSharedKey(t *testing.T) {
-	h := newFixture(t)
-	h.importWithKey("send.a.example", api.ModeDelegated)
-	h.importWithKey("send.b.example", api.ModeDelegated)
-	h.wantRemaining(h.startEmergency(`"domains":["a.example"]`).Exposure) // covers both
-}
-
 func TestExposureHasNoEndWithStaleNodes(t *testing.T) {
 	h := newFixture(t)
 	h.addWithStandby("acme", "a.example", api.ModeCNAME)
@@ -133,7 +125,7 @@ func TestExposureHasNoEndWithStaleNodes(t *testing.T) {
 	check("node-2")
 }
 
-func TestEmergencyForAllHolders(t *testing.T) {
+func TestEmergencyByKey(t *testing.T) {
 	h := newFixture(t)
 	h.importWithKey("send.a.example", api.ModeDelegated)
 	h.importWithKey("send.b.example", api.ModeDelegated)
@@ -146,7 +138,7 @@ func TestEmergencyForAllHolders(t *testing.T) {
 	}
 	r := h.startEmergency(`"domains":["send.a.example"],"selector":"old","all_holders":true`)
 	if !r.AllHolders || r.TotalDomains != 2 {
-		t.Errorf("rotation = %+v, want both holders", r)
+		t.Errorf("rotation = %+v, want both domains", r)
 	}
 	h.wantRemaining(r.Exposure)
 }
@@ -260,38 +252,38 @@ func TestRevokeCompromisedTokenWithDescendants(t *testing.T) {
 	}
 }
 
-// The holders that an emergency has marked must not hide the last one, however many they are.
-func TestEmergencyNamesLastHolderOfSharedKey(t *testing.T) {
+// The domains that an emergency has marked must not hide the last one, however many they are.
+func TestEmergencyNamesLastDomainWithSharedKey(t *testing.T) {
 	h := newFixture(t)
-	var holders []api.Domain
+	var domains []api.Domain
 	for i := range 70 {
-		holders = append(holders, h.importWithKey(fmt.Sprintf("send.customer-%d.example", i), api.ModeDelegated))
+		domains = append(domains, h.importWithKey(fmt.Sprintf("send.customer-%d.example", i), api.ModeDelegated))
 	}
-	slices.SortFunc(holders, func(a, b api.Domain) int {
+	slices.SortFunc(domains, func(a, b api.Domain) int {
 		return bytes.Compare(h.StoredDomain(a.ID).ID[:], h.StoredDomain(b.ID).ID[:])
 	})
 	var ids []string
-	for _, d := range holders[:69] {
+	for _, d := range domains[:69] {
 		ids = append(ids, d.ID)
 	}
 	e := h.startEmergency(`"domains":` + servertest.MustJSON(t, ids)).Exposure
-	h.wantRemaining(e, "operator old._domainkey."+holders[69].Name)
+	h.wantRemaining(e, "operator old._domainkey."+domains[69].Name)
 }
 
-// A holder of a shared key leaves the selection when it revokes the key, while caches still have it.
-func TestPastedKeyDoesNotHideEndForOtherHolders(t *testing.T) {
-	for _, members := range []string{``, `,"selector":"old","all_holders":true`} {
+// A domain leaves the selection when it revokes the shared key, while caches still have it.
+func TestPastedKeyDoesNotHideEndOfSharedKey(t *testing.T) {
+	for _, members := range []string{`"all":true`, `"domains":["a.example"],"selector":"old","all_holders":true`} {
 		h := newFixture(t)
 		h.importWithKey("a.example", api.ModeCNAME)
 		h.paste("old._domainkey.a.example", keystest.Pair(61).Payload())
 		h.importWithKey("send.b.example", api.ModeDelegated)
 		h.ObserveAllRecords("send.b.example", "acme")
 		h.runFor(3 * time.Hour)
-		r := h.startEmergency(`"domains":["a.example"]` + members)
+		r := h.startEmergency(members)
 		for _, wait := range []time.Duration{time.Second, 20 * time.Minute} {
 			h.runFor(wait)
 			if e := h.GetRotation(r.ID).Exposure; e.EndsAt == nil || !e.EndsAt.After(h.Now) {
-				t.Errorf("emergency%s, after %v: exposure = %+v, want an end for send.b.example", members, wait, e)
+				t.Errorf("emergency %s, after %v: exposure = %+v, want an end for send.b.example", members, wait, e)
 			}
 		}
 	}

@@ -182,7 +182,7 @@ func (h *rotationHandler) start(
 		return nil, err
 	}
 	if allHolders {
-		if err := selectHolders(request.FromContext(ctx).State, &spec); err != nil {
+		if err := selectByKey(request.FromContext(ctx).State, &spec); err != nil {
 			return nil, err
 		}
 	}
