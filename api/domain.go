@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 )
@@ -378,12 +377,6 @@ func (c *Client) UpdateDomain(
 // restored for at least 16 days.
 func (c *Client) DeleteDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
 	return doWrite[Domain](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
-}
-
-// WithConfirmCount confirms how many domains the caller intends to remove in a row. Without it, a
-// token may remove 100 domains per hour, and further removals fail with [CodeConfirmationRequired].
-func WithConfirmCount(domains int) RequestOption {
-	return withQuery("confirm_count", strconv.Itoa(domains))
 }
 
 // PurgeDomain deletes a domain immediately and permanently.

@@ -82,8 +82,7 @@ groups:
         annotations:
           summary: "the nodes refuse the token of the agent on {{ $labels.instance }}: its mail server defers all mail, or gets no new keys"
           runbook: "signer_failing"
-      # Actions by people and programs. The API stops a token at 100 deletions, so the first
-      # threshold must be below that.
+      # Actions by people and programs.
       - alert: AuthdManyDomainsDeleted
         expr: sum(increase(authd_api_domains_deleted_total[1h])) > 90
         labels: {severity: critical}

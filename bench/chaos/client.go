@@ -323,7 +323,7 @@ func (c *workloadClient) addOrDeleteContestedDomain(ctx context.Context) outcome
 	} else {
 		op.kind, op.value = opDeleteDomain, id
 		_, node, o = c.sendOnce(ctx, http.MethodPost,
-			"/v1/domains/"+id+"/purge?confirm_count=1000000&reason="+url.QueryEscape("the load drops it"), nil, "")
+			"/v1/domains/"+id+"/purge?reason="+url.QueryEscape("the load drops it"), nil, "")
 	}
 	op.start = start
 	op.end = time.Now()

@@ -128,7 +128,6 @@ func errorHint(err error) string {
 	}
 	opErr, _ := errors.AsType[*net.OpError](err)
 	isSocket := opErr != nil && opErr.Net == "unix"
-	problem, _ := errors.AsType[*api.Problem](err)
 	switch {
 	case api.HasStatus(err, http.StatusUnauthorized):
 		return "Provide an API token with --token-file FILE or AUTHD_TOKEN. For the demo cluster, run: . " +
@@ -141,9 +140,6 @@ func errorHint(err error) string {
 	case api.HasStatus(err, http.StatusBadRequest) && api.HasCode(err, ""):
 		// net/http rejects plain HTTP on a TLS port with status 400 and no authd error code.
 		return "The node may require TLS. Use --addr https://…"
-	case problem != nil && problem.Code == api.CodeConfirmationRequired && problem.Field == "confirm_count":
-		return "To confirm, run: authd domain delete … --confirm-count N\n" +
-			"  To restore domains that were deleted by mistake, run: authd domain restore --actor TOKEN --within 1h"
 	case api.HasCode(err, api.CodeOutcomeUnknown):
 		return "The change may have been applied. Check before you repeat the command."
 	case api.HasCode(err, api.CodeNoLeader):

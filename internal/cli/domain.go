@@ -498,7 +498,6 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 			const format = "nothing was changed: to confirm, type %d or pass --confirm-count %[1]d"
 			return "", errors.Join(fmt.Errorf(format, n), err)
 		}
-		a.ConfirmCount = n
 	}
 	s.stopPrompting(api.NeverConfirm) // the number confirms them all
 	bar := newProgressBar(s.Stderr, "deleted", n)
@@ -522,8 +521,7 @@ func (domainDeleteCmd) Help() string {
 transit has been delivered. You can restore the domain for at least 16 days with
 "authd domain restore". After that, links in its mail stop working, and its names are never reused.
 
-Deleting a verified domain needs confirmation. To delete several domains, or more than 100 within an
-hour, you confirm their number.
+Deleting a verified domain needs confirmation. To delete several domains, you confirm their number.
 
     authd domain delete send.customer.example
     authd domain delete --tenant acme --reason "the contract ended"
@@ -540,7 +538,7 @@ func (c *domainDeleteCmd) Run(s *session) error {
 	}
 	var d api.Domain
 	what, err := c.deleteAll(s, list, func(id string) (err error) {
-		d, err = s.api.DeleteDomain(s.Ctx, id, api.WithReason(c.Reason), api.WithConfirmCount(c.ConfirmCount))
+		d, err = s.api.DeleteDomain(s.Ctx, id, api.WithReason(c.Reason))
 		return err
 	})
 	switch {
@@ -578,7 +576,7 @@ func (c *domainPurgeCmd) Run(s *session) error {
 		}
 	}
 	what, err := c.deleteAll(s, list, func(id string) error {
-		return s.api.PurgeDomain(s.Ctx, id, c.Reason, api.WithConfirmCount(c.ConfirmCount))
+		return s.api.PurgeDomain(s.Ctx, id, c.Reason)
 	})
 	if err != nil {
 		return err

@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 
@@ -34,6 +36,31 @@ func TestDomainRestoreRejectsEmptyFilter(t *testing.T) {
 	}
 	run(ExitOK, "domain", "restore", "--actor", "4be0643f1d98573b", "--tenant", "acme")
 	run(ExitOK, "domain", "restore", "--within", "2h")
+}
+
+// Nothing stops a faulty application from deleting every domain, so one command must undo that.
+func TestDomainRestoreUndoesOneActorsDeletions(t *testing.T) {
+	env := servertest.New(t)
+	left := env.AddDomain("globex", "left.example", api.ModeCNAME)
+	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+left.ID, "")
+	var deleted []api.Domain
+	for i := range 120 { // more than one page of the list
+		d := env.AddDomain([]string{"acme", "globex"}[i%2], fmt.Sprintf("c%d.example", i), api.ModeCNAME)
+		if resp := env.DoAs("app", "DELETE", "/v1/domains/"+d.ID, ""); resp.Code != http.StatusOK {
+			t.Fatalf("deletion %d = %d %s, want 200", i+1, resp.Code, resp.Body)
+		}
+		deleted = append(deleted, d)
+	}
+	app := servertest.Decode[api.Token](t, env.DoAs("app", "GET", "/v1/tokens/self", ""))
+	wantOutput(t, startAPI(t, env)(ExitOK, "domain", "restore", "--actor", app.ID), "120 domains restored")
+	for _, d := range deleted {
+		if !env.CanSend(d) {
+			t.Errorf("%s cannot send after the restore", d.Name)
+		}
+	}
+	if got := env.GetDomainAs("admin", left.ID).State; got != api.DomainDeleting {
+		t.Errorf("state of the domain that another token deleted = %s, want %s", got, api.DomainDeleting)
+	}
 }
 
 func TestDomainRestoreRejectsNonPositiveWithin(t *testing.T) {

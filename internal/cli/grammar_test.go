@@ -71,7 +71,7 @@ func TestGrammar(t *testing.T) {
 
 // localFlags lists the flags that the command line interprets itself, so they name no field.
 var localFlags = strings.Fields(`compare-node compare-with copy-command follow identity recipient save skip-invalid
-	within allow-gaps logo-url software`)
+	within allow-gaps logo-url software confirm-count`)
 
 func TestFlagsHaveNamesOfFields(t *testing.T) {
 	spec, err := os.ReadFile("../../api/openapi.json")

@@ -236,8 +236,7 @@ func (a *arrangement) deleteDomain(d *arrangedDomain) {
 	a.Helper()
 	d.isDeleted, d.needsCheck = true, false
 	a.record("delete %s of %s", d.Name, d.Tenant)
-	// The long size deletes more than 100 domains within an hour.
-	a.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?confirm_count=10000", nil, nil)
+	a.mustRequest(1, "DELETE", "/v1/domains/"+d.ID, nil, nil)
 }
 
 // addStoppingDomain adds and publishes the domain send.NAME, which also lists NAME.

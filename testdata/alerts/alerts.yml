@@ -85,7 +85,7 @@ tests:
               runbook: signer_failing
       - {eval_time: 18m, alertname: AuthdAgentTokenRefused, exp_alerts: []}
 
-  - name: deleting ten domains does not fire, and deleting the 100 that the API allows does
+  - name: deleting ten domains does not fire, and deleting 100 does
     interval: 1m
     input_series:
       - {series: 'authd_api_domains_deleted_total{instance="a"}', values: '0x10 10x100 70x60'}

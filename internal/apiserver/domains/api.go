@@ -70,12 +70,12 @@ type Config struct {
 type API struct {
 	*request.Writer
 	*request.ScanLimiter
-	keyring        Keyring
-	dnsChecker     *DNSChecker
-	removalLimiter *removalLimiter
-	newSetupLink   func(state.State, *state.Domain, int64, string) (api.SetupLink, error)
-	now            func() time.Time
-	handlers       []interface{ Register(*request.Routes) }
+	keyring         Keyring
+	dnsChecker      *DNSChecker
+	deletionCounter prometheus.Counter
+	newSetupLink    func(state.State, *state.Domain, int64, string) (api.SetupLink, error)
+	now             func() time.Time
+	handlers        []interface{ Register(*request.Routes) }
 }
 
 // New returns an API that uses the dependencies in c.
@@ -83,13 +83,16 @@ func New(c Config) *API {
 	w := c.Writer
 	checker := &DNSChecker{Writer: w, leader: c.Leader, prober: c.Prober, limiter: c.RateLimiter, now: c.Now}
 	return &API{
-		Writer:         w,
-		ScanLimiter:    c.ScanLimiter,
-		keyring:        c.Keyring,
-		dnsChecker:     checker,
-		removalLimiter: newRemovalLimiter(),
-		newSetupLink:   c.NewSetupLink,
-		now:            c.Now,
+		Writer:      w,
+		ScanLimiter: c.ScanLimiter,
+		keyring:     c.Keyring,
+		dnsChecker:  checker,
+		deletionCounter: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "authd_api_domains_deleted_total",
+			Help: "Domains deleted or scheduled for deletion through this node, if imported or ever verified.",
+		}),
+		newSetupLink: c.NewSetupLink,
+		now:          c.Now,
 		handlers: []interface{ Register(*request.Routes) }{
 			&senderHandler{c.Replica, c.Now},
 			&certPermissionHandler{c.Now},
@@ -111,4 +114,4 @@ func (a *API) Register(routes *request.Routes) {
 func (a *API) DNSChecker() *DNSChecker { return a.dnsChecker }
 
 // DeletionCounter returns the metric that counts the domains deleted through this node.
-func (a *API) DeletionCounter() prometheus.Collector { return a.removalLimiter.deletionCounter }
+func (a *API) DeletionCounter() prometheus.Collector { return a.deletionCounter }

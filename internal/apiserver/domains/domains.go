@@ -4,13 +4,8 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"sync"
-	"time"
-
-	"github.com/prometheus/client_golang/prometheus"
 
 	"authd/api"
-	"authd/api/english"
 	"authd/cluster/state"
 	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
@@ -169,7 +164,6 @@ type removeDomainInput struct {
 	request.DomainPath
 	request.WaitParam
 	request.ReasonParam
-	ConfirmCount int `query:"confirm_count" minimum:"0" maximum:"50000000" doc:"Number of domains that you intend to delete. Beyond 100 in an hour, requests without it fail with confirmation_required. Only domains that were imported or ever verified count."`
 }
 
 func (a *API) deleteDomain(ctx context.Context, in *removeDomainInput) (*deleteDomainResponse, error) {
@@ -207,23 +201,15 @@ func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 		return state.ID{}, err
 	}
 	command.ID = d.ID
-	// Claims are free, so counting them would let any tenant block all deletions. Only an admin can
-	// import one, and live mail may depend on it.
-	isCounted := !d.IsClaim() || d.Imported
-	isRepeated := d.State == state.DomainDeleting && !command.Immediate
-	if isCounted && !isRepeated {
-		if p := a.removalLimiter.allow(req.Caller.ID, d.Tenant, command, in.ConfirmCount, a.now()); p != nil {
-			return d.ID, p
-		}
-	}
 	result, err := a.Write(ctx, in.WaitParam, in.Reason, command)
-	if p, ok := errors.AsType[*request.Error](err); ok && p.ReachedConfirmThreshold() {
-		a.removalLimiter.release(req.Caller.ID, command)
-		return d.ID, err
-	}
 	// A failed request may have taken effect. A caller must not escape the alert by hanging up.
-	if isCounted && (result.Changed || err != nil && !isRepeated) {
-		a.removalLimiter.record(req.Caller.ID, command)
+	p, _ := errors.AsType[*request.Error](err)
+	mayBeApplied := p != nil && (p.Code == api.CodeOutcomeUnknown || p.Code == api.CodePropagationTimeout)
+	isRepeated := d.State == state.DomainDeleting && !command.Immediate
+	// Claims are free, and no mail depends on them unless an admin has imported them.
+	mayHaveMail := !d.IsClaim() || d.Imported
+	if mayHaveMail && (result.Changed || mayBeApplied && !isRepeated) {
+		a.deletionCounter.Inc()
 	}
 	return d.ID, err
 }
@@ -251,127 +237,4 @@ func checkDMARCPolicy(st state.State, text string) error {
 			"send any: first add an MX record for it with authd record set", host.Host())
 	}
 	return nil
-}
-
-// A faulty program, such as a synchronization job that reads an empty list, can delete all domains
-// within minutes, after which their mail is deferred. A caller that deletes many domains must
-// therefore confirm the count.
-const (
-	// maxUnconfirmedRemovals is how many domains one token may delete within removalLimitPeriod
-	// without confirmation. Each node counts separately.
-	maxUnconfirmedRemovals = 100
-	removalLimitPeriod     = time.Hour
-	// minRemovalWindowsToPrune is the number of tokens below which expired windows are not pruned.
-	minRemovalWindowsToPrune = 1024
-)
-
-// A removalLimiter counts the domains that each token deletes, and stops unconfirmed mass
-// deletions.
-type removalLimiter struct {
-	deletionCounter prometheus.Counter
-
-	mu             sync.Mutex // guards windowsByToken
-	windowsByToken map[string]*removalWindow
-}
-
-// A removalWindow counts one token's deletions since a point in time.
-type removalWindow struct {
-	startedAt       time.Time
-	numDomains      int
-	affectedTenants map[string]bool
-	confirmedCount  int // the latest one
-	confirmedLimit  int // the value of numDomains at which it is used up
-	// applied holds the deletions that were counted, and whether the metric has them. They do not
-	// count again, or a tenant could block all deletions by deleting one domain over and over.
-	applied map[state.DeleteDomain]bool
-}
-
-func newRemovalLimiter() *removalLimiter {
-	return &removalLimiter{windowsByToken: map[string]*removalWindow{},
-		deletionCounter: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "authd_api_domains_deleted_total",
-			Help: "Domains deleted or scheduled for deletion through this node, if imported or ever verified.",
-		})}
-}
-
-// allow counts one deletion by token, or returns an error that asks for confirmation if the token
-// has reached its limit. The confirmedCount argument is the number of deletions that the caller
-// announced, or 0. It is added to the limit.
-func (l *removalLimiter) allow(
-	token, tenant string, c state.DeleteDomain, confirmedCount int, now time.Time,
-) *request.Error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	window := l.windowsByToken[token]
-	if window == nil || now.Sub(window.startedAt) >= removalLimitPeriod {
-		l.prune(now)
-		window = &removalWindow{
-			startedAt:       now,
-			affectedTenants: map[string]bool{},
-			applied:         map[state.DeleteDomain]bool{},
-		}
-		l.windowsByToken[token] = window
-	}
-	limit := maxUnconfirmedRemovals
-	if confirmedCount > 0 {
-		// Each request of a batch repeats its count, so only another count starts a new batch.
-		if confirmedCount != window.confirmedCount {
-			window.confirmedCount = confirmedCount
-			window.confirmedLimit = max(limit, window.numDomains) + confirmedCount
-		}
-		limit = window.confirmedLimit
-	}
-	if window.numDomains >= limit {
-		return request.Errorf(http.StatusConflict, api.CodeConfirmationRequired, "confirm_count",
-			"this domain was not deleted, because this token has already deleted %s of %s within an hour: "+
-				"to continue, set confirm_count to a new number of further domains to delete",
-			english.Count(window.numDomains, "domain"), english.Count(len(window.affectedTenants), "tenant"))
-	}
-	if _, isCounted := window.applied[c]; !isCounted {
-		window.applied[c] = false
-		window.numDomains++
-	}
-	window.affectedTenants[tenant] = true
-	return nil
-}
-
-// release undoes allow for a deletion that was not proposed, because it needs confirmation.
-func (l *removalLimiter) release(token string, c state.DeleteDomain) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if window := l.windowsByToken[token]; window != nil {
-		if isApplied, isCounted := window.applied[c]; isCounted && !isApplied {
-			delete(window.applied, c)
-			window.numDomains--
-		}
-	}
-}
-
-// record notes that the deletion c by token may have taken effect.
-func (l *removalLimiter) record(token string, c state.DeleteDomain) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if window := l.windowsByToken[token]; window != nil {
-		isApplied, isCounted := window.applied[c]
-		if isApplied {
-			return
-		}
-		if !isCounted {
-			window.numDomains++ // a concurrent request has released it
-		}
-		window.applied[c] = true
-	}
-	l.deletionCounter.Inc()
-}
-
-// prune deletes expired windows once there are many.
-func (l *removalLimiter) prune(now time.Time) {
-	if len(l.windowsByToken) < minRemovalWindowsToPrune {
-		return
-	}
-	for token, window := range l.windowsByToken {
-		if now.Sub(window.startedAt) >= removalLimitPeriod {
-			delete(l.windowsByToken, token)
-		}
-	}
 }

@@ -549,7 +549,6 @@ var legitimateInterference = []interference{
 		return o.kind == "lookup by the application" && strings.Contains(got, api.CodeAmbiguousDomain)
 	}},
 	{"New platform zones", nil},
-	{"The limit on deletions", nil},
 	{"Capacity", nil},
 }
 
