@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/tls"
@@ -46,7 +47,7 @@ type ClientConfig struct {
 	UserAgent string
 	// Language is the language tag, such as "de", of advice for customers. It defaults to English.
 	Language string
-	// ConfirmOptions, if not nil, makes harmful or large changes require confirmation.
+	// ConfirmOptions, if not nil, makes harmful changes require confirmation.
 	ConfirmOptions *ConfirmOptions
 }
 
@@ -230,7 +231,7 @@ func (c *Client) newWriteRequest(method, path string, body any, options []Reques
 	req := newRequest(method, path)
 	req.idempotent = true
 	req.header.Set(idempotencyKeyHeader, rand.Text())
-	c.config.ConfirmOptions.setThresholdHeader(req)
+	c.config.ConfirmOptions.setHeader(req)
 	if c.config.WaitForPropagation {
 		req.query.Set("wait", "propagated")
 	}
@@ -295,6 +296,9 @@ func doControlRequest[T any](
 func doJSON[T any](ctx context.Context, c *Client, req *request, err error) (out T, _ error) {
 	if err != nil {
 		return out, err
+	}
+	if o := c.config.ConfirmOptions; o != nil && o.Mode == ConfirmDryRun && req.method != http.MethodGet {
+		o.setHeader(req) // also if req is no replicated write, so that the node refuses it
 	}
 	r, err := withRetries(ctx, c, req, func(n *nodeEndpoint) (response, error) {
 		return c.attemptOnNode(ctx, n, req)
@@ -621,14 +625,12 @@ func failedPrecondition(err error, header string) bool {
 	return ok && p.Code == CodePreconditionFailed && p.Field == header
 }
 
-// ConfirmOptions lets the caller review a change that harms mail or affects many domains before the
-// cluster makes it.
+// ConfirmOptions lets the caller review a change that harms mail before the cluster makes it.
 type ConfirmOptions struct {
-	// DomainThreshold is the number of domains that a change may affect, at or above which it needs
-	// confirmation even if it is harmless. It may also be [NeverConfirm] or [AlwaysConfirm].
-	DomainThreshold int
+	// Mode defaults to [ConfirmAsk].
+	Mode ConfirmMode
 	// Confirm is called with a description of the change. If it returns an error, the change is not
-	// made. If Confirm is nil, such a change fails with [CodeConfirmationRequired].
+	// made. If Confirm is nil, and in a dry run, such a change fails with [CodeConfirmationRequired].
 	Confirm func(effect string) error
 	// Warn, if not nil, is called with each warning about something that the change broke.
 	Warn func(text string)
@@ -636,30 +638,32 @@ type ConfirmOptions struct {
 
 // HTTP headers for confirming changes.
 const (
-	// ConfirmThresholdHeader is a request header that holds a number of domains. The server rejects
-	// a change that harms mail, or may affect at least that many, with [CodeConfirmationRequired].
-	ConfirmThresholdHeader = "Authd-Confirm-Threshold"
+	// ConfirmHeader is a request header that holds a [ConfirmMode].
+	ConfirmHeader = "Authd-Confirm"
 	// WarningHeader is a response header that describes something that a change broke. It may be
 	// repeated.
 	WarningHeader = "Authd-Warning"
 )
 
-// NeverConfirm is the value of [ConfirmThresholdHeader] that asks only for warnings.
-const NeverConfirm = 1<<31 - 1
+// A ConfirmMode says what the server does with a change that harms mail.
+type ConfirmMode string
 
-// AlwaysConfirm is the value of [ConfirmThresholdHeader] for a dry run: the server describes the
-// change, and never makes it. Operations that take no [IfUnchanged] refuse this value.
-const AlwaysConfirm = -1
+// The values of [ConfirmMode]. Operations that take no [IfUnchanged] refuse a dry run.
+const (
+	ConfirmAsk    ConfirmMode = "ask"     // reject it with [CodeConfirmationRequired]
+	ConfirmWarn   ConfirmMode = "warn"    // make it, and send [WarningHeader]
+	ConfirmDryRun ConfirmMode = "dry-run" // reject it like ConfirmAsk, even if it is harmless
+)
 
-// ReachedConfirmThreshold reports whether the change was rejected because of
-// [ConfirmThresholdHeader], so that repeating it without the header confirms it.
-func (p *Problem) ReachedConfirmThreshold() bool {
-	return p.Code == CodeConfirmationRequired && p.Field == ConfirmThresholdHeader
+// NeedsConfirmation reports whether the change was rejected because of [ConfirmHeader], so that
+// repeating it without the header confirms it.
+func (p *Problem) NeedsConfirmation() bool {
+	return p.Code == CodeConfirmationRequired && p.Field == ConfirmHeader
 }
 
-func (o *ConfirmOptions) setThresholdHeader(req *request) {
+func (o *ConfirmOptions) setHeader(req *request) {
 	if o != nil {
-		req.header.Set(ConfirmThresholdHeader, strconv.Itoa(o.DomainThreshold))
+		req.header.Set(ConfirmHeader, string(cmp.Or(o.Mode, ConfirmAsk)))
 	}
 }
 
@@ -672,22 +676,23 @@ func (o *ConfirmOptions) reportWarnings(header http.Header) {
 }
 
 // doJSONWithConfirm is like [doJSON], but if the server requires confirmation, it calls
-// [ConfirmOptions.Confirm] and repeats the request without the threshold. A confirmation covers
+// [ConfirmOptions.Confirm] and repeats the request without the header. A confirmation covers
 // only the version of the object that it described. If that changes, the user is asked again.
 func doJSONWithConfirm[T any](ctx context.Context, c *Client, req *request, buildErr error) (out T, err error) {
 	for range maxEditAttempts {
 		out, err = doJSON[T](ctx, c, req, buildErr)
 		p, ok := errors.AsType[*Problem](err)
-		canAsk := c.config.ConfirmOptions != nil && c.config.ConfirmOptions.Confirm != nil
-		if !ok || !p.ReachedConfirmThreshold() || !canAsk {
+		o := c.config.ConfirmOptions
+		canAsk := o != nil && o.Confirm != nil && o.Mode != ConfirmDryRun
+		if !ok || !p.NeedsConfirmation() || !canAsk {
 			return out, err
 		}
-		if err := c.config.ConfirmOptions.Confirm(p.Detail); err != nil {
+		if err := o.Confirm(p.Detail); err != nil {
 			return out, err
 		}
 		confirmed := *req
 		confirmed.header = req.header.Clone()
-		confirmed.header.Del(ConfirmThresholdHeader)
+		confirmed.header.Del(ConfirmHeader)
 		if p.etag == "" || req.hasETag() {
 			return doJSON[T](ctx, c, &confirmed, nil)
 		}

@@ -436,14 +436,14 @@ func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 
 func TestConfirmCallbacksAreOptional(t *testing.T) {
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/large.test") {
+		if strings.HasSuffix(r.URL.Path, "/harmful.test") {
 			w.Header().Set("Content-Type", "application/problem+json")
 			w.WriteHeader(http.StatusConflict)
 			json.NewEncoder(w).Encode(Problem{
 				Title:  "Conflict",
 				Status: http.StatusConflict,
 				Code:   CodeConfirmationRequired,
-				Field:  ConfirmThresholdHeader,
+				Field:  ConfirmHeader,
 			})
 			return
 		}
@@ -451,16 +451,16 @@ func TestConfirmCallbacksAreOptional(t *testing.T) {
 		fmt.Fprint(w, `{}`)
 	})
 	c := newTestClient(t, node)
-	c.config.ConfirmOptions = &ConfirmOptions{DomainThreshold: 10}
+	c.config.ConfirmOptions = &ConfirmOptions{}
 	defer func() {
 		if p := recover(); p != nil {
 			t.Errorf("SetZone() panicked: %v", p)
 		}
 	}()
-	if _, err := c.SetZone(t.Context(), "small.test", ZoneSettings{}); err != nil {
-		t.Errorf("SetZone(small.test) = %v, want nil", err)
+	if _, err := c.SetZone(t.Context(), "harmless.test", ZoneSettings{}); err != nil {
+		t.Errorf("SetZone(harmless.test) = %v, want nil", err)
 	}
-	if _, err := c.SetZone(t.Context(), "large.test", ZoneSettings{}); !HasCode(err, CodeConfirmationRequired) {
-		t.Errorf("SetZone(large.test) = %v, want code %s", err, CodeConfirmationRequired)
+	if _, err := c.SetZone(t.Context(), "harmful.test", ZoneSettings{}); !HasCode(err, CodeConfirmationRequired) {
+		t.Errorf("SetZone(harmful.test) = %v, want code %s", err, CodeConfirmationRequired)
 	}
 }

@@ -70,7 +70,7 @@ const (
 	CodeMethodNotAllowed      = "method_not_allowed"     // 405: the path takes another method
 	CodeConflict              = "conflict"               // 409: the change conflicts with an existing object or a limit
 	CodeAmbiguousDomain       = "ambiguous_domain"       // 409: several domains have the name, so use the ID
-	CodeConfirmationRequired  = "confirmation_required"  // 409: a harmful or large change; the field names what confirms it
+	CodeConfirmationRequired  = "confirmation_required"  // 409: a harmful change, or a dry run
 	CodePreconditionFailed    = "precondition_failed"    // 412: the object has changed, so read it again
 	CodeTooLarge              = "too_large"              // 413, 414: the body or the URL is too long
 	CodeUnsupportedMediaType  = "unsupported_media_type" // 415: the body has the wrong Content-Type

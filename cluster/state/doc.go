@@ -26,8 +26,7 @@
 // against concurrent writes, and its [Idempotency] against repeated ones.
 //
 // Versions share most of their memory, so callers must not modify anything that they obtain from a
-// State. In return, reading needs no lock, and a dry run is an Apply whose result is discarded;
-// [State.MaxDomainsAffectedBy] reports how many domains it may have changed.
+// State. In return, reading needs no lock, and a dry run is an Apply whose result is discarded.
 //
 // # Domains and keys
 //

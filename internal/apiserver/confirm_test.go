@@ -2,6 +2,7 @@ package apiserver_test
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
 	"regexp"
 	"slices"
@@ -14,9 +15,9 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// A single typo could affect all customers. A client that sends the threshold header is first told
-// how many domains a change may affect, and the previous values.
-func TestBulkChangesRequireConfirmation(t *testing.T) {
+// A client that asks first is told the harm and the previous values. A harmless change and an
+// emergency do not ask, however many domains they reach.
+func TestOnlyHarmRequiresConfirmation(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test",
 		servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.25"]}`))
@@ -27,8 +28,8 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	env.DNS.TXT = func(string) []string { return []string{"v=spf1 ip4:192.0.2.1 ~all"} }
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/both",
 		`{"tracking":["a.edge.p-dns.test"],"spf":["include:_spf.p-dns.test"]}`)
-	for i := range 4 {
-		pool := []string{"default", "both"}[i/3]
+	for i := range 12 {
+		pool := []string{"default", "both"}[i/11]
 		env.MustDo(http.StatusCreated, "POST", "/v1/domains",
 			fmt.Sprintf(`{"tenant":"acme","from":"c%d.customer.example","mode":"cname","pool":%q}`, i, pool))
 	}
@@ -37,63 +38,57 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 	const records = "/v1/records/p-dns.test"
 	for _, c := range []struct {
 		method, path, body string
-		domains            int // the upper bound; 0 if no confirmation is needed
-		message            string
+		message            string // empty if no confirmation is needed
 	}{
-		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, 3, "spf: ip4:192.0.2.0/24 -> "},
-		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, 3, "dmarc_policy: (none) -> "},
+		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, "spf: ip4:192.0.2.0/24 -> "},
 		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`),
-			4, "mx1.p-dns.test A: 192.0.2.25 (TTL 300) -> 192.0.2.26 (TTL 300)"},
-		{"PATCH", records, servertest.RecordDeletion("mx1/A"), 4,
+			"mx1.p-dns.test A: 192.0.2.25 (TTL 300) -> 192.0.2.26 (TTL 300)"},
+		{"PATCH", records, servertest.RecordDeletion("mx1/A"),
 			"warning: bounces: pool default: bounces no longer reach 192.0.2.25"},
-		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`),
-			4, "192.0.2.82"},
-		{"PATCH", records, servertest.RecordPatch("mx1/AAAA", `{"values":["2001:db8::25"]}`), 4, "2001:db8::25"},
-		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), 4, "192.0.2.1 ~all"},
+		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), "192.0.2.82"},
+		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), "192.0.2.1 ~all"},
 		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`,
-			4, "addresses: 192.0.2.53, 2001:db8::53 -> 192.0.2.99"},
-		{"PATCH", "/v1/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, 4, "dmarc_report_host: (none) -> "},
+			"addresses: 192.0.2.53, 2001:db8::53 -> 192.0.2.99"},
 
-		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, 4, "addresses: 203.0.113.53 -> "},
-		{"DELETE", "/v1/nameservers/copy", "", 4, "in_ns_records: true -> false"},
-		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"down":true}`, 4, "down: false -> "},
-		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, 4, "tenant acme updated; suspended: false -> true"},
-		{"POST", "/v1/rotations/emergency", `{"all":true,"reason":"leak"}`, 4, "4 domains:"},
+		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, "addresses: 203.0.113.53 -> "},
+		{"DELETE", "/v1/nameservers/copy", "", "in_ns_records: true -> false"},
 
-		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, 0, ""},
-		{"PATCH", records, servertest.RecordPatch("_acme-challenge/TXT", `{"values":["proof"]}`), 0, ""},
-		{"PATCH", records, servertest.RecordDeletion("_acme-challenge/TXT"), 0, ""},
-		{"PATCH", records, servertest.RecordPatch("mx1/TXT", `{"values":["rack 4"]}`), 0, ""},
-		{"PATCH", records, servertest.RecordPatch("www/A", `{"values":["192.0.2.8"]}`), 0, ""},
-		{"PATCH", records, servertest.RecordDeletion("www/A"), 0, ""},
-		{"PATCH", "/v1/pools/both", `{"open":false}`, 0, ""},
-		{"PATCH", "/v1/pools/default", `{"algorithms":["rsa","ed25519"]}`, 0, ""},
-		{"PATCH", "/v1/pools/new", `{"spf":["ip4:198.51.100.0/24"]}`, 0, ""},
-		{"PATCH", "/v1/zones/p-dns.example", `{"contact":"dns@p-dns.test"}`, 0, ""},
-		{"POST", "/v1/domains", `{"tenant":"acme","from":"new.customer.example","mode":"cname"}`, 0, ""},
-		{"POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`, 0, ""},
+		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, ""},
+		{"PATCH", records, servertest.RecordPatch("_acme-challenge/TXT", `{"values":["proof"]}`), ""},
+		{"PATCH", records, servertest.RecordDeletion("_acme-challenge/TXT"), ""},
+		{"PATCH", records, servertest.RecordPatch("mx1/TXT", `{"values":["rack 4"]}`), ""},
+		{"PATCH", records, servertest.RecordPatch("www/A", `{"values":["192.0.2.8"]}`), ""},
+		{"PATCH", records, servertest.RecordDeletion("www/A"), ""},
+		{"PATCH", "/v1/pools/both", `{"open":false}`, ""},
+		{"PATCH", "/v1/pools/default", `{"algorithms":["rsa","ed25519"]}`, ""},
+		{"PATCH", "/v1/pools/new", `{"spf":["ip4:198.51.100.0/24"]}`, ""},
+		{"PATCH", "/v1/zones/p-dns.example", `{"contact":"dns@p-dns.test"}`, ""},
+		{"POST", "/v1/domains", `{"tenant":"acme","from":"new.customer.example","mode":"cname"}`, ""},
+		{"POST", "/v1/tenants", `{"id":"initech","name":"Initech"}`, ""},
+		{"PATCH", "/v1/pools/default", `{"dmarc_policy":"v=DMARC1; p=reject"}`, ""},
+		{"PATCH", "/v1/settings", `{"dmarc_report_host":"reports.p-dns.test"}`, ""},
+		{"PATCH", "/v1/nameservers/copy?reason=dead", `{"down":true}`, ""},
+		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, ""},
+		{"PATCH", "/v1/tenants/acme", `{"suspended":false}`, ""},
+		{"POST", "/v1/rotations/emergency", `{"all":true,"reason":"leak"}`, ""},
 	} {
 		desc := c.method + " " + c.path + " " + c.body
-		if c.domains == 0 {
-			if resp := env.doWithHeader(api.ConfirmThresholdHeader, "1", c.method, c.path, c.body); resp.Code >= 300 {
+		before := env.EncodedState()
+		resp := env.doWithHeader(api.ConfirmHeader, "ask", c.method, c.path, c.body)
+		if c.message == "" {
+			if resp.Code >= 300 {
 				t.Errorf("%s = %d %s, want success without confirmation", desc, resp.Code, resp.Body)
 			}
 			continue
 		}
-		before := env.EncodedState()
-		resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(c.domains), c.method, c.path, c.body)
-		if resp.Problem.Code != api.CodeConfirmationRequired ||
-			!strings.Contains(resp.Problem.Detail, fmt.Sprintf("affects up to %d domain", c.domains)) ||
-			!strings.Contains(resp.Problem.Detail, c.message) {
-			t.Errorf("%s = %d %s, want a confirmation request for %d domains that contains %q",
-				desc, resp.Code, resp.Body, c.domains, c.message)
+		if !resp.Problem.NeedsConfirmation() || !strings.Contains(resp.Problem.Detail, c.message) {
+			t.Errorf("%s = %d %s, want a confirmation request that contains %q", desc, resp.Code, resp.Body, c.message)
 		}
 		if string(env.EncodedState()) != string(before) {
 			t.Errorf("%s was rejected, but changed the state", desc)
 		}
 	}
-	resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(api.NeverConfirm),
-		"PATCH", records, servertest.RecordDeletion("mx1/A"))
+	resp := env.doWithHeader(api.ConfirmHeader, "warn", "PATCH", records, servertest.RecordDeletion("mx1/A"))
 	if resp.Code != http.StatusOK {
 		t.Errorf("deletion that is confirmed in advance = %d, want 200", resp.Code)
 	}
@@ -105,7 +100,7 @@ func TestBulkChangesRequireConfirmation(t *testing.T) {
 
 // TestOrdinaryChanges in internal/e2e/mailsim judges the codes. This test covers the advice, and
 // records that the simulated customers lack.
-func TestOnlyConsequencesPromptBelowThreshold(t *testing.T) {
+func TestConsequencesGiveAdvice(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.a.example")
 	env.AddFallbackAddress("default", "send.notify.example")
@@ -133,8 +128,8 @@ func TestOnlyConsequencesPromptBelowThreshold(t *testing.T) {
 		{"POST", "/v1/rotations/emergency", `{"all":true,"stop_signing":true,"reason":"leak"}`, ""},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, ""},
 	} {
-		resp := env.doWithHeader(api.ConfirmThresholdHeader, "10", c.method, c.path, c.body)
-		asks := resp.Problem.ReachedConfirmThreshold() && strings.Contains(resp.Problem.Detail, c.want)
+		resp := env.doWithHeader(api.ConfirmHeader, "ask", c.method, c.path, c.body)
+		asks := resp.Problem.NeedsConfirmation() && strings.Contains(resp.Problem.Detail, c.want)
 		if c.want == "" && resp.Code >= 300 || c.want != "" && !asks {
 			t.Errorf("%s %s %s = %d %s, want the prompt %q", c.method, c.path, c.body, resp.Code, resp.Body, c.want)
 		}
@@ -149,7 +144,7 @@ func TestClaimsCauseNoPrompt(t *testing.T) {
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"],"tracking":[]}`},
 		{"DELETE", "/v1/domains/a.example", ""},
 	} {
-		if resp := env.doWithHeader(api.ConfirmThresholdHeader, "10", c[0], c[1], c[2]); resp.Code >= 300 {
+		if resp := env.doWithHeader(api.ConfirmHeader, "ask", c[0], c[1], c[2]); resp.Code >= 300 {
 			t.Errorf("%s = %d %s, want success", c, resp.Code, resp.Body)
 		}
 	}
@@ -161,7 +156,7 @@ func TestConsequencesOfDeletionIgnoreOtherTenants(t *testing.T) {
 	ask := func() string {
 		r := servertest.NewRequest("DELETE", "/v1/domains/"+d.ID, "")
 		r.Header.Set("Authorization", "Bearer "+env.Tokens["app"])
-		r.Header.Set(api.ConfirmThresholdHeader, "10")
+		r.Header.Set(api.ConfirmHeader, "ask")
 		_, warnings, _ := strings.Cut(env.Send(r).Problem.Detail, "warning: ")
 		return warnings
 	}
@@ -190,55 +185,139 @@ func TestDeletionNamesNestedDomains(t *testing.T) {
 	warning := regexp.MustCompile(`(\S+) needs the delegation`)
 	for name, want := range map[string][]string{top: {middle, bottom}, middle: nil, bottom: nil, "a.example": nil} {
 		path := "/v1/domains/" + env.DomainByName(name).ID.String()
-		resp := env.doWithHeader(api.ConfirmThresholdHeader, "10", "DELETE", path, "")
+		resp := env.doWithHeader(api.ConfirmHeader, "ask", "DELETE", path, "")
 		var got []string
 		for _, match := range warning.FindAllStringSubmatch(resp.Problem.Detail, -1) {
 			got = append(got, match[1])
 		}
-		if !resp.Problem.ReachedConfirmThreshold() || !slices.Equal(got, want) {
+		if !resp.Problem.NeedsConfirmation() || !slices.Equal(got, want) {
 			t.Errorf("deleting %s = %s, want warnings about the nested domains %q", name, resp.Body, want)
 		}
 	}
 }
 
+// Every operation either describes a change that it would otherwise make, or refuses a dry run.
 func TestDryRunChangesNothing(t *testing.T) {
-	env := newTestEnv(t)
-	before := string(env.EncodedState())
-	for _, c := range []struct {
-		method, path, body string
-		want               int
-	}{
-		{"PATCH", "/v1/pools/default", `{"rotation_days":30}`, http.StatusConflict},
-		{"PATCH", "/v1/pools/default", `{}`, http.StatusConflict},
-		{"PATCH", "/v1/pools/default", `{"spf":["mx"]}`, http.StatusUnprocessableEntity},
-		{"POST", "/v1/tenants", `{"id":"initech"}`, http.StatusBadRequest},
-	} {
-		resp := env.doWithHeader(api.ConfirmThresholdHeader, fmt.Sprint(api.AlwaysConfirm), c.method, c.path, c.body)
-		if resp.Code != c.want || string(env.EncodedState()) != before {
-			t.Errorf("dry run of %v = %d %s, want that status and no change", c, resp.Code, resp.Body)
+	const domain = "/v1/domains/send.a.example"
+	changes := map[string][2]string{ // the path and the body, by operation
+		"update-tenant":     {"/v1/tenants/acme", `{"suspended":true}`},
+		"delete-tenant":     {"/v1/tenants/globex", ""},
+		"update-domain":     {domain, `{"dmarc_policy":"v=DMARC1; p=reject"}`},
+		"delete-domain":     {domain, ""},
+		"purge-domain":      {domain + "/purge?reason=test", ""},
+		"choose-hosts":      {"/v1/domains/b.example/hosts", `{"tracking_domain":"go.b.example"}`},
+		"set-from-domains":  {domain + "/from-domains", `{"from_domains":["news.send.a.example"]}`},
+		"set-pool":          {"/v1/pools/default", `{"rotation_days":30}`},
+		"delete-pool":       {"/v1/pools/unused", ""},
+		"set-zone":          {"/v1/zones/p-dns.test", `{"contact":"new@p-dns.test"}`},
+		"delete-zone":       {"/v1/zones/unused.test", ""},
+		"set-nameserver":    {"/v1/nameservers/ns4", `{"addresses":["192.0.2.56"]}`},
+		"delete-nameserver": {"/v1/nameservers/ns3", ""},
+		"update-records":    {"/v1/records/p-dns.test", servertest.RecordPatch("www/A", `{"values":["192.0.2.8"]}`)},
+		"update-settings":   {"/v1/settings", `{"brand_label":"new"}`},
+	}
+	for id, pattern := range newTestEnv(t).Handler.Routes().Patterns() {
+		if strings.HasPrefix(pattern, "GET ") {
+			continue
+		}
+		env := newTestEnv(t)
+		d := env.AddDelegatedDomain("acme", "send.a.example")
+		env.SetDNSVerification(true)
+		env.Tokens["link"] = env.AddSetupLink(env.AddDomain("acme", "b.example", api.ModeCNAME).ID)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/unused", `{}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/zones/unused.test", `{"contact":"dns@p-dns.test"}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.55"]}`)
+		c := env.routeCases()[pattern]
+		method, path, body := c.buildRequest(pattern, d, "x")
+		want := http.StatusBadRequest
+		change, allowsDryRun := changes[id]
+		if allowsDryRun {
+			path, body, want = change[0], change[1], http.StatusConflict
+		}
+		before := env.State().Index()
+		resp := env.sendAs(c.callers[0], http.Header{api.ConfirmHeader: {"dry-run"}}, method, path, body)
+		if resp.Code != want || resp.Problem.Field != api.ConfirmHeader || env.State().Index() != before {
+			t.Errorf("dry run of %s = %d %s, want %d and no write", id, resp.Code, resp.Body, want)
+		}
+		if !allowsDryRun {
+			continue
+		}
+		if resp := env.Do(method, path, body); resp.Code >= 300 || env.State().Index() == before {
+			t.Errorf("%s after its dry run = %d %s, want a write", id, resp.Code, resp.Body)
 		}
 	}
 }
 
-func TestMalformedHeadersAreRejected(t *testing.T) {
+// sendAs sends a request with additional headers, as root or with the token of a role.
+func (env *testEnv) sendAs(caller string, header http.Header, method, path, body string) servertest.Response {
+	r := servertest.NewRequest(method, path, body)
+	maps.Copy(r.Header, header)
+	r.Header.Set("Content-Type", "application/json")
+	if caller == "root" {
+		return env.Send(servertest.OnLocalSocket(r))
+	}
+	r.Header.Set("Authorization", "Bearer "+env.Tokens[caller])
+	return env.Send(r)
+}
+
+func TestClientNeverCarriesOutDryRun(t *testing.T) {
 	env := newTestEnv(t)
-	before := string(env.EncodedState())
-	for header, tests := range map[string][][]string{
-		api.ConfirmThresholdHeader: {{"ten"}, {""}, {"-2"}, {"+1"},
-			{"1.5"}, {"1, 2"}, {"99999999999999999999"}, {"1000", "1"}},
+	before := env.State().Index()
+	c := env.newConfirmingClient(api.ConfirmDryRun, func(string) error { return nil })
+	setPool := func(s api.PoolSettings) error {
+		_, err := c.SetPool(t.Context(), "default", s)
+		return err
+	}
+	for _, tt := range []struct {
+		change string
+		err    error
+		want   string
+	}{
+		{"a setting", setPool(api.PoolSettings{RotationDays: new(30)}), api.CodeConfirmationRequired},
+		{"nothing", setPool(api.PoolSettings{}), api.CodeConfirmationRequired},
+		{"an invalid setting", setPool(api.PoolSettings{SPF: []string{"mx"}}), api.CodeInvalid},
+		{"the cluster's time", c.ConfirmTime(t.Context(), api.TimeConfirmation{}), api.CodeMalformed},
 	} {
-		for _, values := range tests {
-			r := servertest.NewRequest("PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"]}`)
-			r.Header.Set("Content-Type", "application/json")
-			r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
-			r.Header[header] = values
-			if resp := env.Send(r); resp.Code != http.StatusBadRequest || resp.Problem.Field != header {
-				t.Errorf("PATCH with %s: %q = %d %s, want 400 for that header", header, values, resp.Code, resp.Body)
+		if !api.HasCode(tt.err, tt.want) {
+			t.Errorf("dry run that changes %s = %v, want %s", tt.change, tt.err, tt.want)
+		}
+	}
+	if env.State().Index() != before {
+		t.Error("a dry run reached the log")
+	}
+}
+
+// If a node ignored a header that it does not understand, it would carry out a client's dry run.
+func TestUnknownConfirmationIsRefused(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDelegatedDomain("acme", "send.a.example")
+	env.Tokens["link"] = env.AddSetupLink(d.ID)
+	before := env.State().Index()
+	// Clients have sent these numbers for a dry run, for a question, and for warnings.
+	const unknownHeader = "Authd-Confirm-Threshold"
+	numbers := [][]string{{"-1"}, {"10"}, {"2147483647"}}
+	for header, tests := range map[string][][]string{
+		unknownHeader:     append(numbers, []string{"ask"}, []string{""}),
+		api.ConfirmHeader: append(numbers, []string{""}, []string{"dry_run"}, []string{"warn", "dry-run"}),
+	} {
+		for pattern, c := range env.routeCases() {
+			method, path, body := c.buildRequest(pattern, d, "x")
+			if method == http.MethodGet {
+				continue
+			}
+			for _, values := range tests {
+				// The remedy is more useful than a complaint about the same client's parameters.
+				resp := env.sendAs(c.callers[0], http.Header{header: values}, method, path+"?unknown=0", body)
+				if resp.Code != http.StatusBadRequest || resp.Problem.Field != header ||
+					!regexp.MustCompile(`Authd-Confirm\b.* ask.* warn.* dry-run`).MatchString(resp.Problem.Detail) {
+					t.Errorf("%s with %s: %q = %d %s, want 400 with the remedy",
+						pattern, header, values, resp.Code, resp.Body)
+				}
 			}
 		}
 	}
-	if string(env.EncodedState()) != before {
-		t.Error("a rejected request changed the state")
+	if env.State().Index() != before {
+		t.Error("a refused request reached the log")
 	}
 }
 
@@ -248,7 +327,7 @@ func TestPreviewHasOnlyTheCallersRights(t *testing.T) {
 	for role, want := range map[string]string{"app": api.CodeForbidden, "admin": api.CodeConfirmationRequired} {
 		r := servertest.NewRequest("PATCH", "/v1/tenants/platform", `{"suspended":true}`)
 		r.Header.Set("Authorization", "Bearer "+env.Tokens[role])
-		r.Header.Set(api.ConfirmThresholdHeader, "1")
+		r.Header.Set(api.ConfirmHeader, "dry-run")
 		if got := env.Send(r); got.Problem.Code != want {
 			t.Errorf("suspending the platform's tenant as %s = %s, want %s", role, got.Body, want)
 		}

@@ -188,14 +188,14 @@ func TestInvalidPreconditionsAreRejected(t *testing.T) {
 	}
 }
 
-// newConfirmingClient returns an admin's client. It calls confirm for changes that affect a domain.
-func (env *testEnv) newConfirmingClient(confirm func(effect string) error) *api.Client {
+// newConfirmingClient returns an admin's client. It calls confirm for changes that harm mail.
+func (env *testEnv) newConfirmingClient(mode api.ConfirmMode, confirm func(effect string) error) *api.Client {
 	env.Helper()
 	c, err := api.NewClient(api.ClientConfig{
 		NodeAddresses:  []string{"http://127.0.0.1"},
 		Token:          env.Tokens["admin"],
 		Transport:      env.Handler.InProcessTransport("192.0.2.1:1"),
-		ConfirmOptions: &api.ConfirmOptions{DomainThreshold: 1, Confirm: confirm},
+		ConfirmOptions: &api.ConfirmOptions{Mode: mode, Confirm: confirm},
 	})
 	if err != nil {
 		env.Fatal(err)
@@ -253,8 +253,9 @@ func TestEditDuringConfirmationAsksAgain(t *testing.T) {
 	} {
 		env := newTestEnv(t)
 		env.AddDelegatedDomain("acme", "send.customer.example")
+		env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"dmarc_report_host":"reports.p-dns.test"}`)
 		var prompts []string
-		_, err := tt.edit(env.newConfirmingClient(func(effect string) error {
+		_, err := tt.edit(env.newConfirmingClient("", func(effect string) error {
 			if prompts == nil {
 				env.MustDo(http.StatusOK, "PATCH", tt.path, tt.otherEdit)
 			}

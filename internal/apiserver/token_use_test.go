@@ -37,12 +37,12 @@ func TestRevokingTokenInUseAsksFirst(t *testing.T) {
 		env.setVoters(reporting(), env.Members[0]) // another node has seen the request
 		env.AdvanceTime(tt.idle)
 		path := "/v1/tokens/" + created.Details.ID
-		resp := env.doWithHeader(api.ConfirmThresholdHeader, "10", "DELETE", path, "")
+		resp := env.doWithHeader(api.ConfirmHeader, "ask", "DELETE", path, "")
 		_, remains := env.State().Accounts().Token(created.Details.ID)
 		if asks := strings.Contains(resp.Body.String(), "token_in_use"); asks != tt.asks || remains != tt.asks {
 			t.Errorf("%+v: DELETE = %d %s, and the token remains = %t", tt, resp.Code, resp.Body, remains)
 		}
-		resp = env.doWithHeader(api.ConfirmThresholdHeader, "10", "POST", path+"/revoke-compromised", "")
+		resp = env.doWithHeader(api.ConfirmHeader, "ask", "POST", path+"/revoke-compromised", "")
 		if resp.Code != http.StatusAccepted {
 			t.Errorf("%+v: revoking it as compromised = %d %s, want 202", tt, resp.Code, resp.Body)
 		}

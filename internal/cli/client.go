@@ -25,7 +25,7 @@ type clientFlags struct {
 	TokenFile string `group:"api" placeholder:"FILE" help:"File that contains the API token, or - for standard input (default: the token in $$AUTHD_TOKEN, or the file in $$AUTHD_TOKEN_FILE)."`
 	CAFile    string `env:"AUTHD_CA_FILE" type:"existingfile" group:"api" placeholder:"FILE" help:"PEM file with the cluster's CA certificates (default: the system's trust store)."`
 	Wait      bool   `group:"api" help:"After a change, wait until all nodes serve it."`
-	Yes       bool   `env:"AUTHD_YES" group:"api" help:"Skip the confirmation prompt for changes that harm mail or affect many customers."`
+	Yes       bool   `env:"AUTHD_YES" group:"api" help:"Skip the confirmation prompt for changes that harm mail."`
 	Output    string `short:"o" enum:"table,json" default:"table" group:"api" help:"Output format: table or json."`
 }
 
@@ -70,12 +70,12 @@ func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 	}
 	s := &session{Env: env, addr: f.Addr, outputJSON: f.Output == "json"}
 	config.ConfirmOptions = &api.ConfirmOptions{
-		DomainThreshold: minDomainsToConfirm,
-		Confirm:         s.confirmChange,
-		Warn:            func(text string) { fmt.Fprintln(s.Stderr, "warning:", text) },
+		Mode:    api.ConfirmAsk,
+		Confirm: s.confirmChange,
+		Warn:    func(text string) { fmt.Fprintln(s.Stderr, "warning:", text) },
 	}
 	if f.Yes {
-		config.ConfirmOptions.DomainThreshold = api.NeverConfirm
+		config.ConfirmOptions.Mode = api.ConfirmWarn
 	}
 	if s.api, err = api.NewClient(config); err != nil {
 		return nil, cmdenv.Usagef("--addr: %w", err)
@@ -167,10 +167,6 @@ func errorHint(err error) string {
 	return ""
 }
 
-// minDomainsToConfirm is the number of affected domains from which even a harmless change needs
-// confirmation.
-const minDomainsToConfirm = 10
-
 // confirmChange asks the user to confirm the described change. It returns an error if the user
 // declines or standard input is not a terminal.
 func (s *session) confirmChange(description string) error {
@@ -180,10 +176,10 @@ func (s *session) confirmChange(description string) error {
 	return s.requireYes(description)
 }
 
-// stopPrompting makes the session send the given threshold, and return a request for confirmation as
+// stopPrompting makes the session send the given mode, and return a request for confirmation as
 // an error.
-func (s *session) stopPrompting(threshold int) {
-	s.config.ConfirmOptions.DomainThreshold = threshold // s.api shares the options
+func (s *session) stopPrompting(mode api.ConfirmMode) {
+	s.config.ConfirmOptions.Mode = mode // s.api shares the options
 	s.config.ConfirmOptions.Confirm = nil
 }
 
@@ -197,13 +193,11 @@ func (f dryRunFlag) run(s *session, change func(*session) error) error {
 	if !f.DryRun {
 		return change(s)
 	}
-	s.stopPrompting(api.AlwaysConfirm)
+	s.stopPrompting(api.ConfirmDryRun)
 	err := change(s)
 	switch p, ok := errors.AsType[*api.Problem](err); {
-	case ok && p.ReachedConfirmThreshold():
+	case ok && p.NeedsConfirmation():
 		return s.printLineOrJSON(map[string]string{"detail": p.Detail}, "dry run: %s", p.Detail)
-	case ok && p.Field == api.ConfirmThresholdHeader:
-		return errors.New("nothing was changed: this node does not support --dry-run; upgrade it, or use another")
 	}
 	return err
 }

@@ -499,7 +499,7 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 			return "", errors.Join(fmt.Errorf(format, n), err)
 		}
 	}
-	s.stopPrompting(api.NeverConfirm) // the number confirms them all
+	s.stopPrompting(api.ConfirmWarn) // the number confirms them all
 	bar := newProgressBar(s.Stderr, "deleted", n)
 	defer bar.finish()
 	for i, d := range list {

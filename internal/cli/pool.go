@@ -60,8 +60,8 @@ type poolSetCmd struct {
 
 func (poolSetCmd) Help() string {
 	return `Changes only the specified settings, for all domains in the pool at once. The command asks for
-confirmation if the change can harm mail, or if the pool has ten or more domains. A warning gives
-the safe order. "authd audit list" shows the previous values.
+confirmation if the change can harm mail. A warning gives the safe order.
+"authd audit list" shows the previous values.
 A list replaces the old one, and an empty value clears a setting.
 
 Examples:

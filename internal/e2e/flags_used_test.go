@@ -39,8 +39,8 @@ func (rec *cliRequestRecorder) recordRequest(r *http.Request) (body []byte) {
 	r.Body = io.NopCloser(bytes.NewReader(body))
 	rec.mu.Lock()
 	defer rec.mu.Unlock()
-	threshold := r.Header.Get(api.ConfirmThresholdHeader)
-	rec.requests = append(rec.requests, fmt.Sprintf("%s %s %s %s", r.Method, r.URL.RequestURI(), threshold, body))
+	mode := r.Header.Get(api.ConfirmHeader)
+	rec.requests = append(rec.requests, fmt.Sprintf("%s %s %s %s", r.Method, r.URL.RequestURI(), mode, body))
 	return body
 }
 
@@ -139,7 +139,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 			r.Body = http.NoBody
 			r.ContentLength = 0
 			r.Header.Del("If-Match")
-			r.Header.Del(api.ConfirmThresholdHeader)
+			r.Header.Del(api.ConfirmHeader)
 			apiProxy.ServeHTTP(rw, r)
 			return
 		}

@@ -331,14 +331,3 @@ func (t *Tenant) ETag() apply.ETag {
 func (t *Tenant) fields() apply.Fields {
 	return apply.Fields{"name": t.Name, "pool": t.Pool, "suspended": strconv.FormatBool(t.Suspended)}
 }
-
-// SuspensionChangesSince returns the IDs of the tenants that were suspended or resumed since old,
-// an earlier version of a.
-func (a *Accounts) SuspensionChangesSince(old *Accounts) (ids []string) {
-	cow.ScanChanged(&a.tenants, &old.tenants, func(id string, t *Tenant) {
-		if before, ok := old.tenants.Get(id); ok && before.Suspended != t.Suspended {
-			ids = append(ids, id)
-		}
-	})
-	return ids
-}

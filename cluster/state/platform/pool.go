@@ -199,21 +199,6 @@ func (p *Pool) SamePlatformZoneRecords(other *Pool) bool {
 	return p.numCNAMEDomains == 0 || other.numCNAMEDomains == 0 || p.answers.SameTargets(other.answers)
 }
 
-// MaxDomainsAffectedBy returns the number of the pool's domains that changing its settings to spec
-// may affect.
-func (p *Pool) MaxDomainsAffectedBy(spec PoolSpec) int {
-	sameAlgorithms := slices.Equal(spec.RotationPolicy.Algorithms, p.RotationPolicy.Algorithms)
-	spec.RotationPolicy.Algorithms = p.RotationPolicy.Algorithms
-	spec.Open = p.Open // affects only new domains
-	switch {
-	case !bytes.Equal(spec.marshal(), p.marshal()):
-		return p.numDomains
-	case !sameAlgorithms:
-		return p.DelegatedDomainCount() // domains in CNAME mode keep their algorithms
-	}
-	return 0
-}
-
 // ETag returns the pool's ETag, which covers its PoolSpec.
 func (p *Pool) ETag() apply.ETag {
 	return apply.NewETag(apply.HashStrings(apply.SeedETag, string(p.marshal())))

@@ -83,9 +83,6 @@ func PredictEffects(before, after state.State, commands []state.Command) request
 	if !onlySetsRecords {
 		effects.Warnings = introducedPoolWarnings(before, after, commands)
 	}
-	if !onlySetsRecords || p.changesUsedRecord {
-		effects.MaxDomains = before.MaxDomainsAffectedBy(after)
-	}
 	return effects
 }
 
@@ -94,8 +91,6 @@ type prediction struct {
 	before, after *dnsView
 	lines         []string
 	counts        map[harm]int
-	// changesUsedRecord is set if an answer changes on which something depends, even without harm.
-	changesUsedRecord bool
 }
 
 func (p *prediction) add(h harm, format string, args ...any) {
@@ -103,23 +98,12 @@ func (p *prediction) add(h harm, format string, args ...any) {
 	if slices.Contains(p.lines, line) {
 		return
 	}
-	p.changesUsedRecord = true
 	switch p.counts[h]++; {
 	case p.counts[h] <= maxConsequencesPerHarm:
 		p.lines = append(p.lines, line)
 	case p.counts[h] == maxConsequencesPerHarm+1:
 		p.lines = append(p.lines, string(h)+": further consequences of this kind are not shown")
 	}
-}
-
-// lost returns the values of old that next lacks. If the two differ at all, it also sets
-// p.changesUsedRecord, which is all that some callers want.
-func (p *prediction) lost(old, next []string) []string {
-	if slices.Equal(old, next) {
-		return nil
-	}
-	p.changesUsedRecord = true
-	return uncovered(old, next)
 }
 
 // mayHaveMail reports whether mail may depend on what authd serves for d.
@@ -199,7 +183,7 @@ func (p *prediction) comparePlatform() {
 				"Have such includes removed first, or keep the pool", include.Host())
 		}
 	}
-	if lost := p.lost(p.before.nameServerAddresses(), p.after.nameServerAddresses()); len(lost) > 0 {
+	if lost := uncovered(p.before.nameServerAddresses(), p.after.nameServerAddresses()); len(lost) > 0 {
 		p.add(harmDNS, "resolvers still query %s. Update the registrar, "+
 			"and keep answering there for two days after that", joinFew(lost))
 	}
@@ -265,12 +249,12 @@ func (p *prediction) comparePools(subject string, old, next *platform.Pool, use 
 // compareSPF compares the senders that two pools authorize, and reports whether next has new ones.
 func (p *prediction) compareSPF(subject string, old, next *platform.Pool) (addsSenders bool) {
 	was, is := p.before.senders(old.SPF), p.after.senders(next.SPF)
-	if lost := p.lost(was.values, is.values); len(lost) > 0 {
+	if lost := uncovered(was.values, is.values); len(lost) > 0 {
 		p.add(harmSPFRemoved, "%s: mail from %s fails SPF from now on, even if it is already queued. "+
 			"If you trust those servers with every domain of pool %s, list them there until their queues are empty",
 			subject, joinFew(lost), next.ID)
 	}
-	added := p.lost(is.values, was.values)
+	added := uncovered(is.values, was.values)
 	if old.ID != next.ID {
 		return len(added) > 0 // while receivers may have the old record, a moved domain has no return path
 	}
@@ -321,7 +305,7 @@ func (v *dnsView) delegatedPolicy(d *state.Domain) string {
 
 // compareHosts compares the hosts that receive bounces, replies, reports or clicks on links.
 func (p *prediction) compareHosts(h harm, subject string, old, next answer) {
-	switch lost := p.lost(old.values, next.values); {
+	switch lost := uncovered(old.values, next.values); {
 	case len(lost) == 0:
 	case len(next.values) == 0:
 		p.add(h, "%s: %s no longer reach %s or any other host, even for mail that was already sent",

@@ -26,15 +26,6 @@ func (p *prediction) comparePlatformZones() {
 				p.compareMailRecord(set, p.after.find(set.Owner))
 			}
 		}
-		// Setup links and certificates carry no mail, but concern all customers.
-		for _, host := range platform.SetupAndAPIHosts(z.Apex) {
-			p.lost(p.before.addresses(0, host).values, p.after.addresses(0, host).values)
-		}
-		next, ok := p.after.PlatformConfig().ZoneByApex(z.Apex)
-		caa := ofType(z.Records, zone.TypeCAA)
-		if ok && !slices.EqualFunc(caa, ofType(next.Records, zone.TypeCAA), apply.EqualRRsets) {
-			p.changesUsedRecord = true
-		}
 	}
 }
 
@@ -54,7 +45,7 @@ func (p *prediction) compareDelegatedZone(id state.ID) {
 	for _, set := range old.Records {
 		p.compareMailRecord(set, next[set.Owner])
 		isHostAlias := set.Type == zone.TypeCNAME && !strings.Contains(set.Owner.Host(), "_")
-		if hasVendor && isHostAlias && len(p.lost(set.Values(), valuesOfType(next[set.Owner], set.Type))) > 0 {
+		if hasVendor && isHostAlias && len(uncovered(set.Values(), valuesOfType(next[set.Owner], set.Type))) > 0 {
 			p.add(harmDNS, "if %s is a vendor's bounce or link host, mail that was already sent needs it. "+
 				"Keep it for as long as those bounces and links must work", set.Owner.Host())
 		}
@@ -66,7 +57,7 @@ func (p *prediction) compareDelegatedZone(id state.ID) {
 func (p *prediction) compareMailRecord(old zone.RRset, next []zone.RRset) {
 	name := old.Owner.Host()
 	was := []zone.RRset{old}
-	isLost := func() bool { return len(p.lost(old.Values(), valuesOfType(next, old.Type))) > 0 }
+	isLost := func() bool { return len(uncovered(old.Values(), valuesOfType(next, old.Type))) > 0 }
 	switch {
 	case old.Type == zone.TypeMX:
 		h := harmReplies
@@ -96,7 +87,7 @@ func (p *prediction) compareMailRecord(old zone.RRset, next []zone.RRset) {
 			p.add(harmStopped, "with %s, mail of domains that use the policy at %s can fail DMARC", joinFew(tags), name)
 		}
 	case findText(was, "v=spf1") != "":
-		if lost := p.lost(spfMechanisms(was), spfMechanisms(next)); len(lost) > 0 {
+		if lost := uncovered(spfMechanisms(was), spfMechanisms(next)); len(lost) > 0 {
 			p.add(harmSPFRemoved, "%s: mail from %s fails SPF from now on. "+
 				"If you trust those servers, list them until their queues are empty", name, joinFew(lost))
 		}

@@ -13,6 +13,6 @@
 //     and the idempotency key, and calls the handler.
 //   - The handler parses its input with functions such as [ParseHost], [FindDomain] and [Paginate].
 //   - [Edit] calls the handler again if another request has changed the object that it read.
-//   - [Writer.Write] requires confirmation if the change harms mail or affects many domains, charges
-//     the application's change to its tenant, and proposes it to the cluster.
+//   - [Writer.Write] requires confirmation if the change harms mail, charges the application's
+//     change to its tenant, and proposes it to the cluster.
 package request

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strconv"
 
+	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/mail/vault"
 	"authd/internal/text/i18n"
@@ -16,7 +17,7 @@ import (
 // context.
 type Request struct {
 	// Consequences, if a handler sets it, returns the harm that the state cannot show, in the form
-	// of [Effects.Consequences]. It is called only if the request has a confirmation threshold.
+	// of [Effects.Consequences]. It is called only if the request has [api.ConfirmHeader].
 	Consequences func() []string
 
 	Caller         Identity
@@ -28,7 +29,7 @@ type Request struct {
 	PreviousResult *state.Result     // result of an earlier identical request, or nil
 	// Precondition holds the If-Match and If-None-Match conditions of a write.
 	Precondition          state.Precondition
-	confirmThreshold      *int // the value of api.ConfirmThresholdHeader, or nil
+	confirmMode           api.ConfirmMode
 	supportsPreconditions bool // the route accepts If-Match
 	isEdit                bool // the handler runs within Edit
 	isPartlyCommitted     bool // part of the request is already in the log

@@ -212,10 +212,10 @@ func (rs *Routes) addRoute(op *huma.Operation) {
 	}
 	if IsWrite(op.Method) && access&^(conditional|app) == admin {
 		op.Parameters = append(op.Parameters, &huma.Param{
-			Name:        api.ConfirmThresholdHeader,
+			Name:        api.ConfirmHeader,
 			In:          "header",
-			Description: confirmThresholdDoc,
-			Schema:      &huma.Schema{Type: huma.TypeInteger},
+			Description: confirmDoc,
+			Schema:      &huma.Schema{Type: huma.TypeString, Enum: []any{"ask", "warn", "dry-run"}},
 		})
 	}
 	if IsWrite(op.Method) && access != public && !rejectsIdempotencyKey(op.Method+" "+op.Path) {

@@ -77,15 +77,15 @@ func (rt route) checkRequest(w http.ResponseWriter, r *http.Request, req *Reques
 		}
 		return p
 	}
+	req.confirmMode, p = parseConfirmMode(r.Header, rt.supportsPreconditions)
+	if p != nil {
+		return p
+	}
 	if p := rt.checkQuery(r.URL.RawQuery); p != nil {
 		return p
 	}
 	req.supportsPreconditions = rt.supportsPreconditions
 	req.Precondition, p = parsePrecondition(r, rt)
-	if p != nil {
-		return p
-	}
-	req.confirmThreshold, p = parseConfirmThreshold(r.Header, rt.supportsPreconditions)
 	if p != nil {
 		return p
 	}

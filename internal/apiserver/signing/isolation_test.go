@@ -742,7 +742,7 @@ func TestCostIndependentOfClaims(t *testing.T) {
 	operations := map[string]func(st state.State){
 		"add":           func(st state.State) { try(st, another) },
 		"verify":        func(st state.State) { try(w.st, verify) },
-		"delete":        func(st state.State) { st.MaxDomainsAffectedBy(try(st, state.DeleteDomain{ID: own.ID})) },
+		"delete":        func(st state.State) { try(st, state.DeleteDomain{ID: own.ID}) },
 		"platform zone": func(st state.State) { try(st, platform.PutZone{Apex: below, Contact: below}) },
 		"key":           func(st state.State) { st.ChooseDomain(below, state.AllDomainsFilter()) },
 		"sender":        func(st state.State) { st.DecideSending(state.SendQuery{Tenant: "zeta", From: n.Parent()}, w.now) },

@@ -8,7 +8,6 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -431,19 +430,19 @@ var consequenceCodePattern = regexp.MustCompile(`warning: (\w+):`)
 // apply makes a change as the command line does, and returns the codes that it had to confirm.
 func (s *changeSim) apply(request, body string) (codes []string, _ servertest.Response) {
 	method, path, _ := strings.Cut(request, " ")
-	send := func(threshold int) servertest.Response {
+	send := func(mode api.ConfirmMode) servertest.Response {
 		r := servertest.NewRequest(method, path, body)
 		r.Header.Set("Authorization", "Bearer "+s.Tokens["admin"])
 		r.Header.Set("Content-Type", "application/json")
-		r.Header.Set(api.ConfirmThresholdHeader, strconv.Itoa(threshold))
+		r.Header.Set(api.ConfirmHeader, string(mode))
 		return s.Send(r)
 	}
-	resp := send(10)
-	if !resp.Problem.ReachedConfirmThreshold() {
+	resp := send(api.ConfirmAsk)
+	if !resp.Problem.NeedsConfirmation() {
 		return nil, resp
 	}
 	for _, match := range consequenceCodePattern.FindAllStringSubmatch(resp.Problem.Detail, -1) {
 		codes = append(codes, match[1])
 	}
-	return codes, send(api.NeverConfirm)
+	return codes, send(api.ConfirmWarn)
 }

@@ -43,8 +43,7 @@ func New(c webui.Config) (*Handler, error) {
 // Assets implements [webui.Site].
 func (*Handler) Assets() (css, js string) { return styleSheet, script }
 
-// apiClient returns an API client that uses the secret in r's setup link. A link can change only
-// its own domain, so the client needs no confirmation for changes that affect many domains.
+// apiClient returns an API client that uses the secret in r's setup link.
 func (h *Handler) apiClient(r *http.Request) *api.Client {
 	return h.config.Client(r, r.PathValue("link"))
 }
