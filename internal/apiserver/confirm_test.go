@@ -44,8 +44,9 @@ func TestOnlyHarmRequiresConfirmation(t *testing.T) {
 		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`),
 			"mx1.p-dns.test A: 192.0.2.25 (TTL 300) -> 192.0.2.26 (TTL 300)"},
 		{"PATCH", records, servertest.RecordDeletion("mx1/A"),
-			"warning: bounces: pool default: bounces no longer reach 192.0.2.25"},
+			"warning: record: mx1.p-dns.test A: "},
 		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), "192.0.2.82"},
+		{"PATCH", records, servertest.RecordPatch("mx1/AAAA", `{"values":["2001:db8::25"]}`), "a pool uses this host"},
 		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), "192.0.2.1 ~all"},
 		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`,
 			"addresses: 192.0.2.53, 2001:db8::53 -> 192.0.2.99"},
@@ -58,7 +59,6 @@ func TestOnlyHarmRequiresConfirmation(t *testing.T) {
 		{"PATCH", records, servertest.RecordDeletion("_acme-challenge/TXT"), ""},
 		{"PATCH", records, servertest.RecordPatch("mx1/TXT", `{"values":["rack 4"]}`), ""},
 		{"PATCH", records, servertest.RecordPatch("www/A", `{"values":["192.0.2.8"]}`), ""},
-		{"PATCH", records, servertest.RecordDeletion("www/A"), ""},
 		{"PATCH", "/v1/pools/both", `{"open":false}`, ""},
 		{"PATCH", "/v1/pools/default", `{"algorithms":["rsa","ed25519"]}`, ""},
 		{"PATCH", "/v1/pools/new", `{"spf":["ip4:198.51.100.0/24"]}`, ""},
@@ -93,19 +93,17 @@ func TestOnlyHarmRequiresConfirmation(t *testing.T) {
 		t.Errorf("deletion that is confirmed in advance = %d, want 200", resp.Code)
 	}
 	if warnings := resp.Header().Values(api.WarningHeader); len(warnings) != 1 ||
-		!strings.HasPrefix(warnings[0], "bounces: ") {
-		t.Errorf("warnings = %q, want one about bounces", warnings)
+		!strings.HasPrefix(warnings[0], "record: ") {
+		t.Errorf("warnings = %q, want one about the record", warnings)
 	}
 }
 
-// TestOrdinaryChanges in internal/e2e/mailsim judges the codes. This test covers the advice, and
-// records that the simulated customers lack.
+// TestOrdinaryChanges in internal/e2e/mailsim judges the codes. This test covers the advice.
 func TestConsequencesGiveAdvice(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.a.example")
 	env.AddFallbackAddress("default", "send.notify.example")
-	const records, pool = "/v1/records/send.a.example", "/v1/pools/default"
-	set := func(rrset, value string) string { return servertest.RecordPatch(rrset, `{"values":["`+value+`"]}`) }
+	const pool = "/v1/pools/default"
 	for _, c := range []struct{ method, path, body, want string }{
 		{"PATCH", pool, `{"spf":["ip4:192.0.0.0/16"]}`, "wait 1 hour, and only then send"},
 		{"PATCH", pool, `{"spf":["ip6:2001:db8::/32"]}`, "mail from ip4:192.0.2.0/24 fails SPF"},
@@ -113,18 +111,6 @@ func TestConsequencesGiveAdvice(t *testing.T) {
 		{"PATCH", pool, `{"spf":["ip4:192.0.2.0/24","ip4:192.0.2.25"]}`, ""},
 		{"PATCH", "/v1/pools/both", `{"spf":["ip4:192.0.2.1"]}`, ""},
 		{"DELETE", "/v1/domains/send.notify.example", "", "fallback address is deferred"},
-		{"PATCH", records, set("own/TXT", "v=spf1 ip4:192.0.2.0/24 -all"), ""},
-		{"PATCH", records, set("own/TXT", "v=spf1 ip4:192.0.2.0/24 ip4:192.0.2.1 ~all"), ""},
-		{"PATCH", records, set("own/TXT", "v=spf1 ip4:192.0.0.0/16 ~all"), "warning: spf_added: "},
-		{"PATCH", records, set("_dmarc.own/TXT", "v=DMARC1; p=none; rua=mailto:a@a.example"), ""},
-		{"PATCH", records, set("_dmarc.own/TXT", "v=DMARC1; p=none; rua=mailto:b@a.example,mailto:a@a.example"), ""},
-		{"PATCH", records, set("_dmarc.own/TXT", "v=DMARC1; p=none; rua=mailto:b@a.example"), "warning: reports: "},
-		{"PATCH", records, set("www/CNAME", "web.example."), ""},
-		{"PATCH", records, servertest.RecordDeletion("www/CNAME"), ""},
-		{"PATCH", records, set("v._domainkey/CNAME", "key.vendor.example."), ""},
-		{"PATCH", records, set("v-bounces/CNAME", "mx.vendor.example."), ""},
-		{"PATCH", records, servertest.RecordDeletion("v._domainkey/CNAME"), "warning: dkim: "},
-		{"PATCH", records, servertest.RecordDeletion("v-bounces/CNAME"), "warning: dns: "},
 		{"POST", "/v1/rotations/emergency", `{"all":true,"stop_signing":true,"reason":"leak"}`, ""},
 		{"PATCH", "/v1/tenants/acme", `{"suspended":true}`, ""},
 	} {
@@ -136,12 +122,57 @@ func TestConsequencesGiveAdvice(t *testing.T) {
 	}
 }
 
+// Only an ACME challenge, and a new record that replaces no answer, need no confirmation.
+func TestRecordChangesThatAsk(t *testing.T) {
+	const asks, isSpared = true, false
+	for _, apex := range []string{"p-dns.test", "send.a.example"} {
+		env := newTestEnv(t)
+		env.AddDelegatedDomain("acme", "send.a.example")
+		for _, c := range []struct {
+			rrset, change string
+			want          bool
+		}{
+			{"host/A", `{"values":["192.0.2.1"]}`, isSpared},
+			{"host/A", `{"values":["192.0.2.1"],"ttl":600}`, isSpared},
+			{"host/A", `{"add":["192.0.2.2"]}`, asks},
+			{"host/A", `{"remove":["192.0.2.1"]}`, asks},
+			{"host/TXT", `{"values":["v=spf1 a -all"]}`, isSpared},
+			{"host/TXT", `{"values":["v=spf1 -all"]}`, asks},
+			{"host/CNAME", `{"values":["host.example."],"replace_all_types":true}`, asks},
+			{"host/CNAME", `{"values":[]}`, asks},
+			{"v._domainkey/CNAME", `{"values":["key.vendor.example."]}`, isSpared},
+			{"v._domainkey/CNAME", `{"values":[]}`, asks},
+			{"@/CAA", `{"values":["0 issue ca.example"]}`, asks},
+			{"news/MX", `{"values":["10 mx.example."]}`, asks},
+			{"news/MX", `{"add":["5 preferred.example."]}`, asks},
+			{"child/NS", `{"values":["ns.example."]}`, asks},
+			{"_dmarc.news/TXT", `{"values":["v=DMARC1; p=reject"]}`, asks},
+			{"*.edge/A", `{"values":["192.0.2.1"]}`, asks},
+			{"a.edge/TXT", `{"values":["hides the wildcard"]}`, asks},
+			{"_acme-challenge.b.edge/TXT", `{"values":["hides the wildcard"]}`, asks},
+			{"_acme-challenge.a.edge/TXT", `{"add":["first"]}`, isSpared},
+			{"_acme-challenge.edge/TXT", `{"add":["first"]}`, isSpared},
+			{"_acme-challenge.edge/TXT", `{"add":["second"]}`, isSpared},
+			{"_acme-challenge.edge/TXT", `{"remove":["first"]}`, isSpared},
+			{"_acme-challenge.edge/TXT", `{"values":[]}`, isSpared},
+		} {
+			path, body := "/v1/records/"+apex, servertest.RecordPatch(c.rrset, c.change)
+			resp := env.doWithHeader(api.ConfirmHeader, "ask", "PATCH", path, body)
+			if got := strings.Contains(resp.Problem.Detail, "warning: record: "); got != c.want {
+				t.Errorf("PATCH %s %s = %d %s, want a question = %t", path, body, resp.Code, resp.Body, c.want)
+			}
+			env.MustDo(http.StatusOK, "PATCH", path, body)
+		}
+	}
+}
+
 func TestClaimsCauseNoPrompt(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
 	env.AddDomain("acme", "a.example", api.ModeCNAME)
 	for _, c := range [][3]string{
 		{"PATCH", "/v1/pools/default", `{"spf":["ip4:198.51.100.1"],"tracking":[]}`},
+		{"PATCH", "/v1/records/p-dns.test", servertest.RecordPatch("@/MX", `{"values":["10 mx.example."]}`)},
 		{"DELETE", "/v1/domains/a.example", ""},
 	} {
 		if resp := env.doWithHeader(api.ConfirmHeader, "ask", c[0], c[1], c[2]); resp.Code >= 300 {

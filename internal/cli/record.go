@@ -182,8 +182,8 @@ type recordAddCmd struct {
 
 func (recordAddCmd) Help() string {
 	return `Use this command for ACME challenges, where several clients may each add and later remove their own
-value at the same name. Adding an existing value has no effect. A record on which no mail, link, report
-or name server depends needs no confirmation, so an ACME hook needs no --yes.
+value at the same name. Adding an existing value has no effect. A challenge needs no confirmation, unless
+it hides a wildcard.
 
     authd record add _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk
     authd record delete _acme-challenge.send.customer.example TXT kQd0vnv4sHDqVbHGTKPZ9uCk

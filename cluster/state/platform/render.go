@@ -184,7 +184,7 @@ func (cfg *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
 	if host == "" {
 		return "", ""
 	}
-	if p := cfg.EnclosingZone(host); p == nil || !hasOperatorMailRecord(p, host) && len(cfg.reportHostMXData(p)) == 0 {
+	if p := cfg.EnclosingZone(host); p == nil || !p.HasOperatorMailRecord(host) && len(cfg.reportHostMXData(p)) == 0 {
 		return "", ""
 	}
 	policy, _ = host.Child("_dmarc") // checkReportHost has verified that a longer name fits
@@ -193,9 +193,9 @@ func (cfg *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
 
 func dmarcReportAddress(host zone.Name) string { return "dmarc@" + host.Host() }
 
-// hasOperatorMailRecord reports whether the operator has added an MX or CNAME record at host.
-func hasOperatorMailRecord(p *Zone, host zone.Name) bool {
-	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool {
+// HasOperatorMailRecord reports whether the operator has added an MX or CNAME record at host.
+func (z *Zone) HasOperatorMailRecord(host zone.Name) bool {
+	return slices.ContainsFunc(z.Records, func(s zone.RRset) bool {
 		return s.Owner == host && (s.Type == zone.TypeMX || s.Type == zone.TypeCNAME)
 	})
 }
@@ -239,7 +239,7 @@ func (cfg *Config) withDMARCReportRecords(p *Zone) []zone.RRset {
 	if policy := sharedDMARCPolicyRRset(p, host); policy != nil {
 		sets = append(sets, *policy)
 	}
-	if servers := cfg.reportHostMXData(p); len(servers) > 0 && !hasOperatorMailRecord(p, host) {
+	if servers := cfg.reportHostMXData(p); len(servers) > 0 && !p.HasOperatorMailRecord(host) {
 		sets = append(sets, zone.RRset{Owner: host, Type: zone.TypeMX, TTL: dmarcReportRecordTTL, Data: servers})
 	}
 	return sets

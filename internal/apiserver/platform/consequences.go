@@ -37,6 +37,7 @@ const (
 	harmStopped    harm = "stopped"
 	harmCopied     harm = "copied"
 	harmDNS        harm = "dns"
+	harmRecord     harm = "record"
 )
 
 const (
@@ -54,7 +55,7 @@ const (
 // An application may delete a domain, or change its From names or a tenant. The consequences of
 // those commands depend on no other tenant, and name no host or token of the platform.
 func PredictEffects(before, after state.State, commands []state.Command) request.Effects {
-	p := prediction{before: &dnsView{State: before}, after: &dnsView{State: after}, counts: map[harm]int{}}
+	p := prediction{before: before, after: after, counts: map[harm]int{}}
 	onlySetsRecords := true
 	for _, command := range commands {
 		_, setsRecords := command.(state.SetRecords)
@@ -72,9 +73,11 @@ func PredictEffects(before, after state.State, commands []state.Command) request
 			if c.PlatformApex == "" {
 				p.compareDelegatedZone(c.Domain)
 			} else {
-				p.comparePlatform()
+				p.comparePlatformZone(c.PlatformApex)
 			}
-		case platform.PutPool, platform.RemovePool, platform.RemoveZone, platform.PutNameServer,
+		case platform.RemoveZone:
+			p.comparePlatformZone(c.Apex)
+		case platform.PutPool, platform.RemovePool, platform.PutNameServer,
 			platform.RemoveNameServer, platform.PutSecondary, platform.RemoveSecondary, state.SetSettings:
 			p.comparePlatform()
 		}
@@ -88,7 +91,7 @@ func PredictEffects(before, after state.State, commands []state.Command) request
 
 // A prediction collects the consequences of a change.
 type prediction struct {
-	before, after *dnsView
+	before, after state.State
 	lines         []string
 	counts        map[harm]int
 }
@@ -163,10 +166,9 @@ func surveyPools(st state.State) map[string]poolUse {
 	return uses
 }
 
-// comparePlatform compares all that domains share. It does not matter which command changed it: an
-// MX host is lost in the same way by editing the pool and by deleting the host's address.
+// comparePlatform compares all that domains share.
 func (p *prediction) comparePlatform() {
-	uses := surveyPools(p.before.State)
+	uses := surveyPools(p.before)
 	if len(uses) == 0 {
 		return
 	}
@@ -174,6 +176,9 @@ func (p *prediction) comparePlatform() {
 		next, exists := p.after.PlatformConfig().Pool(old.ID)
 		if exists {
 			p.comparePools("pool "+old.ID, old, next, uses[old.ID])
+			if !uses[old.ID].hasMail && isIncluded(p.before, old.ID) {
+				p.compareSPF("pool "+old.ID, old, next)
+			}
 			if uses[old.ID].usesPolicy {
 				p.comparePolicies("pool "+old.ID, old.DMARC, next.DMARC)
 			}
@@ -183,11 +188,25 @@ func (p *prediction) comparePlatform() {
 				"Have such includes removed first, or keep the pool", include.Host())
 		}
 	}
-	if lost := uncovered(p.before.nameServerAddresses(), p.after.nameServerAddresses()); len(lost) > 0 {
+	if lost := uncovered(nameServerAddresses(p.before), nameServerAddresses(p.after)); len(lost) > 0 {
 		p.add(harmDNS, "resolvers still query %s. Update the registrar, "+
 			"and keep answering there for two days after that", joinFew(lost))
 	}
-	p.comparePlatformZones()
+	if host := p.before.Settings().DMARCReportHost; host != "" {
+		p.compareHosts(harmReports, host.Host(),
+			reportAddresses(p.before, host), reportAddresses(p.after, host), zone.TTLMail)
+	}
+}
+
+// isIncluded reports whether a pool includes the SPF record of the pool with the given ID.
+func isIncluded(st state.State, id string) bool {
+	name, _ := st.PlatformConfig().SPFIncludeName(id)
+	for pool := range st.PlatformConfig().Pools() {
+		if slices.Contains(pool.SPF, "include:"+name.Host()) {
+			return true
+		}
+	}
+	return false
 }
 
 // comparePools describes what domains lose if their settings change from old to next, whether by an
@@ -206,8 +225,8 @@ func (p *prediction) comparePools(subject string, old, next *platform.Pool, use 
 		return
 	}
 	addsSenders := p.compareSPF(subject, old, next)
-	p.compareHosts(harmBounces, subject, p.before.mailHosts(old.MX), p.after.mailHosts(next.MX))
-	p.compareHosts(harmLinks, subject, p.before.linkHosts(old), p.after.linkHosts(next))
+	p.compareHosts(harmBounces, subject, mailHosts(old.MX), mailHosts(next.MX), zone.TTLMail)
+	p.compareHosts(harmLinks, subject, old.Tracking(), next.Tracking(), zone.TTLTracking)
 	keepsLinks := len(old.Tracking()) > 0 && len(next.Tracking()) > 0
 	switch {
 	case !keepsLinks, slices.Equal(old.CAA, next.CAA):
@@ -225,15 +244,14 @@ func (p *prediction) comparePools(subject string, old, next *platform.Pool, use 
 	if n := use.copiedBounceHosts; n > 0 && (addsSenders || len(uncovered(mxNames(old.MX), mxNames(next.MX))) > 0) {
 		p.add(harmCopied, copied, subject, english.Count(n, "customer"), "bounce")
 	}
-	if n := use.copiedLinkHosts; n > 0 && keepsLinks &&
-		len(uncovered(p.before.linkHosts(old).values, p.after.linkHosts(next).values)) > 0 {
+	if n := use.copiedLinkHosts; n > 0 && keepsLinks && len(uncovered(old.Tracking(), next.Tracking())) > 0 {
 		p.add(harmCopied, copied, subject, english.Count(n, "customer"), "link")
 	}
 
 	if !use.isDelegated {
 		return
 	}
-	p.compareHosts(harmReplies, subject, p.before.mailHosts(old.ReplyMX()), p.after.mailHosts(next.ReplyMX()))
+	p.compareHosts(harmReplies, subject, mxNames(old.ReplyMX()), mxNames(next.ReplyMX()), zone.TTLMail)
 	hasRSA := func(pool *platform.Pool) bool { return slices.Contains(pool.RotationPolicy.Algorithms, keys.RSA) }
 	if hasRSA(old) && !hasRSA(next) {
 		p.add(harmDKIM, "%s: delegated domains stop signing with RSA, and most receivers cannot verify Ed25519. "+
@@ -248,31 +266,26 @@ func (p *prediction) comparePools(subject string, old, next *platform.Pool, use 
 
 // compareSPF compares the senders that two pools authorize, and reports whether next has new ones.
 func (p *prediction) compareSPF(subject string, old, next *platform.Pool) (addsSenders bool) {
-	was, is := p.before.senders(old.SPF), p.after.senders(next.SPF)
-	if lost := uncovered(was.values, is.values); len(lost) > 0 {
+	if lost := uncovered(old.SPF, next.SPF); len(lost) > 0 {
 		p.add(harmSPFRemoved, "%s: mail from %s fails SPF from now on, even if it is already queued. "+
 			"If you trust those servers with every domain of pool %s, list them there until their queues are empty",
 			subject, joinFew(lost), next.ID)
 	}
-	added := uncovered(is.values, was.values)
+	added := uncovered(next.SPF, old.SPF)
 	if old.ID != next.ID {
 		return len(added) > 0 // while receivers may have the old record, a moved domain has no return path
 	}
-	p.addNewSenders(subject, added, was.ttl)
+	if len(added) > 0 {
+		p.add(harmSPFAdded, "%s: mail from %s can fail SPF while receivers cache the old record. "+
+			"Make this change, wait %s, and only then send from there",
+			subject, joinFew(added), formatTTL(zone.TTLMail))
+	}
 	if moved := movedBetweenSPFParts(old, next); len(moved) > 0 {
 		p.add(harmSPFParts, "%s: the long SPF record is divided differently, so mail from %s can fail SPF for %s. "+
 			"To avoid that, add addresses only at the end, or move the domains to a new pool with the new list",
 			subject, joinFew(moved), formatTTL(zone.TTLMail))
 	}
 	return len(added) > 0
-}
-
-// addNewSenders announces the senders, if any, that an SPF record with the given TTL has gained.
-func (p *prediction) addNewSenders(subject string, added []string, ttl uint32) {
-	if len(added) > 0 {
-		p.add(harmSPFAdded, "%s: mail from %s can fail SPF while receivers cache the old record. "+
-			"Make this change, wait %s, and only then send from there", subject, joinFew(added), formatTTL(ttl))
-	}
 }
 
 // comparePolicies announces the end of a DMARC policy, or of its reports to an address.
@@ -298,29 +311,30 @@ func reportURIs(policy string) (uris []string) {
 }
 
 // delegatedPolicy returns the DMARC policy in the zone of d, a delegated domain.
-func (v *dnsView) delegatedPolicy(d *state.Domain) string {
-	pool, _ := v.PlatformConfig().Pool(d.Pool)
+func delegatedPolicy(st state.State, d *state.Domain) string {
+	pool, _ := st.PlatformConfig().Pool(d.Pool)
 	return cmp.Or(d.DMARC, pool.DMARC)
 }
 
-// compareHosts compares the hosts that receive bounces, replies, reports or clicks on links.
-func (p *prediction) compareHosts(h harm, subject string, old, next answer) {
-	switch lost := uncovered(old.values, next.values); {
+// compareHosts compares the hosts that receive bounces, replies, reports or clicks on links. It
+// does not know whether two names lead to the same machine.
+func (p *prediction) compareHosts(h harm, subject string, old, next []string, ttl uint32) {
+	switch lost := uncovered(old, next); {
 	case len(lost) == 0:
-	case len(next.values) == 0:
+	case len(next) == 0:
 		p.add(h, "%s: %s no longer reach %s or any other host, even for mail that was already sent",
 			subject, h, joinFew(lost))
 	default:
 		p.add(h, "%s: %s go to %s, even for mail that was already sent. Prepare for that first, "+
 			"and keep %s running for %s afterwards",
-			subject, h, joinFew(next.values), joinFew(lost), formatTTL(old.ttl))
+			subject, h, joinFew(next), joinFew(lost), formatTTL(ttl))
 	}
 }
 
 // compareTenant compares the pools that apply to addresses for which a tenant has no domain.
 func (p *prediction) compareTenant(id string) {
-	hasFallback := func(v *dnsView) bool {
-		pool, ok := v.PlatformConfig().Pool(v.TenantPool(id))
+	hasFallback := func(st state.State) bool {
+		pool, ok := st.PlatformConfig().Pool(st.TenantPool(id))
 		return ok && pool.Fallback.IsSet()
 	}
 	if hasFallback(p.before) && !hasFallback(p.after) {
@@ -344,7 +358,7 @@ func (p *prediction) compareDomain(id state.ID) {
 	case isUsed:
 		p.comparePolicies(name, old.DMARC, d.DMARC)
 	case exists && old.Mode == zone.ModeDelegated:
-		p.comparePolicies(name, p.before.delegatedPolicy(old), p.after.delegatedPolicy(d))
+		p.comparePolicies(name, delegatedPolicy(p.before, old), delegatedPolicy(p.after, d))
 	}
 	switch {
 	case !exists:
@@ -381,12 +395,12 @@ func (p *prediction) endsPolicy(old, d *state.Domain) bool {
 func (p *prediction) compareSending(d *state.Domain) {
 	var stopped []string
 	for _, from := range d.ListedNames() {
-		sends := func(v *dnsView) bool {
-			return v.DecideSending(state.SendQuery{Tenant: d.Tenant, From: from}, v.Time()).Action == state.ActionSend
+		sends := func(st state.State) bool {
+			return st.DecideSending(state.SendQuery{Tenant: d.Tenant, From: from}, st.Time()).Action == state.ActionSend
 		}
 		// Mail that now waits for a repair would have resumed.
-		isListed := func(v *dnsView) bool {
-			return v.ChooseListed(from, state.TenantDomainFilter(d.Tenant)).Intended != nil
+		isListed := func(st state.State) bool {
+			return st.ChooseListed(from, state.TenantDomainFilter(d.Tenant)).Intended != nil
 		}
 		if sends(p.before) && !sends(p.after) || isListed(p.before) && !isListed(p.after) {
 			stopped = append(stopped, from.Host())

@@ -1,235 +1,118 @@
 package platform
 
 import (
+	"bytes"
 	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
 
-	"authd/api/english"
 	"authd/cluster/state"
-	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
-	"authd/internal/dnscheck"
+	"authd/internal/apiserver/request"
 	"authd/zone"
 )
 
-// Something depends on a record if a pool's settings lead to it, or if it is a mail record, which
-// the DNS of unknown customers may point to.
-
-// comparePlatformZones compares the records that no pool needs to name.
-func (p *prediction) comparePlatformZones() {
-	for z := range p.before.PlatformConfig().AllZones() {
-		poolRecords, _ := z.Apex.Child(platform.LabelSPF) // PutZone ensures that the label fits
-		for _, set := range z.ServedRRsets() {
-			if !set.Owner.In(poolRecords) {
-				p.compareMailRecord(set, p.after.find(set.Owner))
-			}
-		}
-	}
-}
-
 // compareDelegatedZone compares the extra records of a domain.
 func (p *prediction) compareDelegatedZone(id state.ID) {
-	old, ok := p.before.Domain(id)
-	if !ok || !mayHaveMail(old) {
+	if old, ok := p.before.Domain(id); ok && mayHaveMail(old) {
+		d, _ := p.after.Domain(id)
+		p.compareSending(old)
+		p.compareRecords(old.Records, d.Records)
+	}
+}
+
+// comparePlatformZone compares the records of a platform zone. It includes the generated ones,
+// because an extra record can take their place.
+func (p *prediction) comparePlatformZone(apex zone.Name) {
+	old, ok := p.before.PlatformConfig().ZoneByApex(apex)
+	if !ok || len(surveyPools(p.before)) == 0 {
 		return
 	}
-	d, _ := p.after.Domain(id)
-	p.compareSending(old)
-	next := map[zone.Name][]zone.RRset{}
-	for _, set := range d.Records {
-		next[set.Owner] = append(next[set.Owner], set)
+	if next, ok := p.after.PlatformConfig().ZoneByApex(apex); ok {
+		p.compareRecords(old.Answers().RRsets(0), next.Answers().RRsets(0))
+	} else {
+		p.compareRecords(old.Records, nil)
 	}
-	hasVendor := slices.ContainsFunc(old.Records, func(s zone.RRset) bool { return isKeyName(s.Owner) })
-	for _, set := range old.Records {
-		p.compareMailRecord(set, next[set.Owner])
-		isHostAlias := set.Type == zone.TypeCNAME && !strings.Contains(set.Owner.Host(), "_")
-		if hasVendor && isHostAlias && len(uncovered(set.Values(), valuesOfType(next[set.Owner], set.Type))) > 0 {
-			p.add(harmDNS, "if %s is a vendor's bounce or link host, mail that was already sent needs it. "+
-				"Keep it for as long as those bounces and links must work", set.Owner.Host())
+}
+
+// compareRecords announces every answer that can change, because authd does not know what depends on
+// it. It spares ACME challenges, which programs edit, and new names on which nothing can depend yet.
+func (p *prediction) compareRecords(old, next []zone.RRset) {
+	const risk = "Make sure that no mail, bounce or link depends on it"
+	added := map[zone.Question]zone.RRset{}
+	for _, set := range next {
+		added[zone.Question{Name: set.Owner, Type: set.Type}] = set
+	}
+	for _, set := range old {
+		key := zone.Question{Name: set.Owner, Type: set.Type}
+		if !slices.EqualFunc(set.Data, added[key].Data, bytes.Equal) && !isChallenge(set) {
+			p.add(harmRecord, "%s %s: the old answer ends. %s. Caches keep it for %s, so wait that long before you "+
+				"rely on a new one", set.Owner.Host(), set.Type, risk, formatTTL(set.TTL))
+		}
+		delete(added, key)
+	}
+	for _, set := range next {
+		switch _, isNew := added[zone.Question{Name: set.Owner, Type: set.Type}]; {
+		case !isNew:
+		case canOverride(set, old):
+			p.add(harmRecord, "%s %s: this can override a wildcard, a parent name or a default. %s",
+				set.Owner.Host(), set.Type, risk)
+		case set.Type != zone.TypeTXT && isPoolHost(p.before, set.Owner):
+			p.add(harmRecord, "%s %s: a pool uses this host, so bounces, replies or links go to the new address "+
+				"as caches expire. Make sure that it is ready for them", set.Owner.Host(), set.Type)
 		}
 	}
 }
 
-// compareMailRecord compares old with the records that its name has after the change. It ignores a
-// record that has nothing to do with mail.
-func (p *prediction) compareMailRecord(old zone.RRset, next []zone.RRset) {
-	name := old.Owner.Host()
-	was := []zone.RRset{old}
-	isLost := func() bool { return len(uncovered(old.Values(), valuesOfType(next, old.Type))) > 0 }
+// isPoolHost reports whether a pool sends bounces, replies or links to host.
+func isPoolHost(st state.State, host zone.Name) bool {
+	for pool := range st.PlatformConfig().Pools() {
+		if host == pool.ReplyHost || host == pool.TrackingCNAME || slices.Contains(mxNames(pool.MX), host.Host()) {
+			return true
+		}
+	}
+	return false
+}
+
+func isChallenge(s zone.RRset) bool { return s.Owner.FirstLabel() == "_acme-challenge" }
+
+// canOverride reports whether a new RRset can change what receivers learn from a zone that had only
+// the RRsets in old.
+func canOverride(s zone.RRset, old []zone.RRset) bool {
+	name := s.Owner
 	switch {
-	case old.Type == zone.TypeMX:
-		h := harmReplies
-		if old.Owner == p.before.Settings().DMARCReportHost {
-			h = harmReports
-		}
-		p.compareHosts(h, name, p.before.addresses(old.TTL, targets(was, zone.TypeMX)...),
-			p.after.addresses(0, slices.Concat(targets(next, zone.TypeMX), targets(next, zone.TypeCNAME))...))
-	case isKeyName(old.Owner) || findText(was, "v=dkim1") != "":
-		if isLost() {
-			p.add(harmDKIM, "mail that is signed with the key at %s fails DKIM. "+
-				"Unless the key was stolen, stop signing with it, and wait 15 days for mail in transit", name)
-		}
-	case strings.HasPrefix(name, "*._report._dmarc."):
-		if isLost() {
-			p.add(harmReports, "receivers stop sending DMARC reports to %s, which policies may still name. "+
-				"To keep them, first give it an MX record that leads to a mail server of yours",
-				old.Owner.Parent().Parent().Parent().Host())
-		}
-	case findText(was, "v=dmarc1") != "":
-		policy := findText(next, "v=dmarc1")
-		tags := uncovered(state.AlignmentTags(policy), state.AlignmentTags(findText(was, "v=dmarc1")))
-		if isLost() {
-			p.comparePolicies(name, findText(was, "v=dmarc1"), policy)
-		}
-		if len(tags) > 0 {
-			p.add(harmStopped, "with %s, mail of domains that use the policy at %s can fail DMARC", joinFew(tags), name)
-		}
-	case findText(was, "v=spf1") != "":
-		if lost := uncovered(spfMechanisms(was), spfMechanisms(next)); len(lost) > 0 {
-			p.add(harmSPFRemoved, "%s: mail from %s fails SPF from now on. "+
-				"If you trust those servers, list them until their queues are empty", name, joinFew(lost))
-		}
-		p.addNewSenders(name, uncovered(spfMechanisms(next), spfMechanisms(was)), old.TTL)
+	case isChallenge(s):
+		name = name.Parent() // which exists from now on, even without records
+	case !slices.Contains([]zone.Type{zone.TypeA, zone.TypeAAAA, zone.TypeTXT, zone.TypeCNAME}, s.Type),
+		strings.ContainsAny(name.FirstLabel()[:1], "_*"):
+		return true // such as MX, NS, CAA or _dmarc, whose absence has a meaning
 	}
+	// A wildcard matches only names that do not exist (RFC 4592, section 2.2.2).
+	exists := func(o zone.RRset) bool { return o.Owner.In(name) }
+	isWildcardAbove := func(o zone.RRset) bool { return o.Owner.FirstLabel() == "*" && name.In(o.Owner.Parent()) }
+	return !slices.ContainsFunc(old, exists) && slices.ContainsFunc(old, isWildcardAbove)
 }
 
-func isKeyName(n zone.Name) bool { return strings.Contains(n.Host(), "_domainkey.") }
-
-// A dnsView resolves names in the platform zones of one state. It sends no queries, so a name that
-// others serve stands for itself.
-type dnsView struct {
-	state.State
-	rrsets map[zone.Name][]zone.RRset // built on first use; includes empty non-terminals
-}
-
-// An answer holds addresses, names or SPF mechanisms.
-type answer struct {
-	values []string
-	ttl    uint32 // the longest of the records that lead to them, in seconds
-}
-
-// find returns the RRsets at n, or those of the wildcard that matches it. Below a zone cut, it
-// returns only the cut's NS records.
-func (v *dnsView) find(n zone.Name) []zone.RRset {
-	z := v.PlatformConfig().EnclosingZone(n)
-	if z == nil {
+// reportAddresses returns the addresses at which the nodes receive DMARC reports for host.
+func reportAddresses(st state.State, host zone.Name) (list []string) {
+	z := st.PlatformConfig().EnclosingZone(host)
+	if host != st.Settings().DMARCReportHost || z.HasOperatorMailRecord(host) {
 		return nil
 	}
-	if v.rrsets == nil {
-		v.indexRRsets()
+	for s := range st.PlatformConfig().PublicServers() {
+		list = append(list, request.Strings(s.Addresses)...)
 	}
-	for ancestor := range n.SuffixesBelow(z.Apex) {
-		if cut := ofType(v.rrsets[ancestor], zone.TypeNS); len(cut) > 0 {
-			return cut
-		}
-	}
-	for encloser := range n.Suffixes() {
-		if sets, exists := v.rrsets[encloser]; exists && encloser == n {
-			return sets
-		} else if exists {
-			wildcard, _ := encloser.Child("*") // no longer than n
-			return v.rrsets[wildcard]
-		}
-	}
-	return nil
-}
-
-func (v *dnsView) indexRRsets() {
-	v.rrsets = map[zone.Name][]zone.RRset{}
-	for z := range v.PlatformConfig().AllZones() {
-		for _, set := range z.ServedRRsets() {
-			v.rrsets[set.Owner] = append(v.rrsets[set.Owner], set)
-			for n := range set.Owner.SuffixesBelow(z.Apex) {
-				if _, exists := v.rrsets[n]; !exists {
-					v.rrsets[n] = nil
-				}
-			}
-		}
-	}
-}
-
-// resolve follows aliases from n, raises a.ttl, and returns the RRsets at the end. If it reaches a
-// name that others serve, it adds that to a.values instead, after the prefix.
-func (v *dnsView) resolve(a *answer, n zone.Name, prefix string) []zone.RRset {
-	const maxAliases = 8
-	for range maxAliases {
-		sets := v.find(n)
-		if v.PlatformConfig().EnclosingZone(n) == nil || len(sets) == 1 && sets[0].Type == zone.TypeNS {
-			a.values = append(a.values, prefix+n.Host())
-			return nil
-		}
-		aliases := targets(sets, zone.TypeCNAME)
-		if len(aliases) == 0 {
-			return sets
-		}
-		a.ttl = max(a.ttl, sets[0].TTL)
-		n = aliases[0]
-	}
-	return nil
-}
-
-// addresses returns the addresses of hosts, which records with the given TTL name.
-func (v *dnsView) addresses(ttl uint32, hosts ...zone.Name) answer {
-	a := answer{ttl: ttl}
-	for _, host := range hosts {
-		if host == zone.Root {
-			continue // a null MX
-		}
-		for _, set := range v.resolve(&a, host, "") {
-			if set.Type == zone.TypeA || set.Type == zone.TypeAAAA {
-				a.values = append(a.values, set.Values()...)
-				a.ttl = max(a.ttl, set.TTL)
-			}
-		}
-	}
-	slices.Sort(a.values)
-	a.values = slices.Compact(a.values)
-	return a
-}
-
-func (v *dnsView) mailHosts(list []zone.MX) answer {
-	var hosts []zone.Name
-	for _, mx := range list {
-		hosts = append(hosts, mx.Host)
-	}
-	return v.addresses(zone.TTLMail, hosts...)
-}
-
-func (v *dnsView) linkHosts(pool *platform.Pool) answer {
-	if pool.TrackingCNAME != "" {
-		return v.addresses(zone.TTLTracking, pool.TrackingCNAME)
-	}
-	return answer{pool.Tracking(), zone.TTLTracking}
-}
-
-// senders returns a pool's SPF mechanisms, in which includes of platform zones are expanded.
-func (v *dnsView) senders(mechanisms []string) answer {
-	a := answer{ttl: zone.TTLMail}
-	lookups := 0
-	for queue := slices.Clone(mechanisms); len(queue) > 0; queue = queue[1:] {
-		host, isInclude := strings.CutPrefix(queue[0], "include:")
-		if !isInclude || lookups == dnscheck.MaxSPFLookups {
-			a.values = append(a.values, queue[0])
-		} else if n, err := zone.ParseName(host); err == nil {
-			lookups++
-			if sets := ofType(v.resolve(&a, n, "include:"), zone.TypeTXT); len(sets) > 0 {
-				queue = append(queue, spfMechanisms(sets)...)
-				a.ttl = max(a.ttl, sets[0].TTL)
-			}
-		}
-	}
-	return a
+	return list
 }
 
 // nameServerAddresses returns the addresses to which resolvers are, or will be, referred.
-func (v *dnsView) nameServerAddresses() (list []string) {
+func nameServerAddresses(st state.State) (list []string) {
 	var addresses []netip.Addr
-	for s := range v.PlatformConfig().PublicServers() {
+	for s := range st.PlatformConfig().PublicServers() {
 		addresses = append(addresses, s.Addresses...)
 	}
-	for s := range v.PlatformConfig().Secondaries() {
+	for s := range st.PlatformConfig().Secondaries() {
 		if s.IsListedInNS() {
 			addresses = append(addresses, s.DesiredAddresses()...)
 		}
@@ -241,32 +124,6 @@ func (v *dnsView) nameServerAddresses() (list []string) {
 	return list
 }
 
-func ofType(sets []zone.RRset, t zone.Type) (found []zone.RRset) {
-	for _, set := range sets {
-		if set.Type == t {
-			found = append(found, set)
-		}
-	}
-	return found
-}
-
-func valuesOfType(sets []zone.RRset, t zone.Type) (values []string) {
-	for _, set := range ofType(sets, t) {
-		values = append(values, set.Values()...)
-	}
-	return values
-}
-
-// targets returns the names to which the records of type t, which is MX or CNAME, point.
-func targets(sets []zone.RRset, t zone.Type) (names []zone.Name) {
-	for _, value := range valuesOfType(sets, t) {
-		if n, err := zone.ParseName(value[strings.LastIndexByte(value, ' ')+1:]); err == nil {
-			names = append(names, n)
-		}
-	}
-	return names
-}
-
 func mxNames(list []zone.MX) (hosts []string) {
 	for _, mx := range list {
 		hosts = append(hosts, mx.Host.Host())
@@ -274,37 +131,19 @@ func mxNames(list []zone.MX) (hosts []string) {
 	return hosts
 }
 
-// findText returns, in lower case, the TXT record that begins with prefix. It returns "" unless
-// there is exactly one, because receivers then use none.
-func findText(sets []zone.RRset, prefix string) (found string) {
-	for _, set := range ofType(sets, zone.TypeTXT) {
-		for _, data := range set.Data {
-			var joined []byte
-			for ; len(data) > 0 && int(data[0]) < len(data); data = data[1+int(data[0]):] {
-				joined = append(joined, data[1:1+int(data[0])]...)
-			}
-			switch text := strings.ToLower(string(joined)); {
-			case !strings.HasPrefix(text, prefix):
-			case found != "":
-				return ""
-			default:
-				found = text
-			}
-		}
-	}
-	return found
+// mailHosts is like mxNames, but omits a null MX.
+func mailHosts(list []zone.MX) []string {
+	return slices.DeleteFunc(mxNames(list), func(host string) bool { return host == "." })
 }
 
-// spfMechanisms returns the terms that authorize senders in the SPF record among sets.
-func spfMechanisms(sets []zone.RRset) (list []string) {
-	const maxLen = len("include:") + 253
-	for term := range strings.FieldsSeq(findText(sets, "v=spf1")) {
-		if term != "v=spf1" && !strings.ContainsAny(term[:1], "-~?") && apply.IsPrintableASCII(term) {
-			term = strings.Replace(strings.TrimPrefix(term, "+"), "redirect=", "include:", 1)
-			list = append(list, english.Truncate(term, maxLen))
-		}
+// spfMechanisms returns the mechanisms in a part of a pool's SPF record.
+func spfMechanisms(part zone.RRset) []string {
+	var text []byte
+	for data := part.Data[0]; len(data) > 0; data = data[1+int(data[0]):] {
+		text = append(text, data[1:1+int(data[0])]...)
 	}
-	return list
+	terms := strings.Fields(string(text))
+	return terms[1 : len(terms)-1] // without v=spf1 and -all
 }
 
 // movedBetweenSPFParts returns the mechanisms that stay authorized, but leave their part of a split
@@ -318,9 +157,9 @@ func movedBetweenSPFParts(old, next *platform.Pool) (moved []string) {
 	for i := range len(oldParts) - 1 {
 		var kept []string
 		if i < len(parts)-1 {
-			kept = spfMechanisms(parts[i : i+1])
+			kept = spfMechanisms(parts[i])
 		}
-		moved = append(moved, uncovered(spfMechanisms(oldParts[i:i+1]), kept)...)
+		moved = append(moved, uncovered(spfMechanisms(oldParts[i]), kept)...)
 	}
 	return uncovered(moved, uncovered(old.SPF, next.SPF))
 }

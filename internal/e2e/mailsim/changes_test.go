@@ -39,6 +39,22 @@ const (
 	editRecords  = "PATCH /v1/records/" + simPlatformZone
 )
 
+// These settings make a pool depend on extra records.
+const aliased, including = `{"tracking":["a.edge.p-dns.test"]}`, `{"spf":["include:_spf.p-dns.test"]}`
+
+// usesOfRecords says what can depend on each extra record. authd only names the record that changes,
+// and the operator must know this.
+var usesOfRecords = map[string][]string{
+	"mx1.p-dns.test":                    {"bounces", "replies"},
+	"mx2.p-dns.test":                    {"bounces", "replies"},
+	"*.edge.p-dns.test":                 {"links"},
+	"a.edge.p-dns.test":                 {"links"},
+	"_acme-challenge.a.edge.p-dns.test": {"links"},
+	"_spf.p-dns.test":                   {"spf_added", "spf_removed"},
+	"reports.p-dns.test":                {"reports"},
+	"_dmarc.news.mail.c3.example":       {"stopped"},
+}
+
 func spfList(first, last int) string {
 	var list []string
 	for i := first; i <= last; i++ {
@@ -58,7 +74,7 @@ func poolChanges() []ordinaryChange {
 		{name: "add address", body: `{"spf":["ip4:192.0.2.25","ip4:192.0.2.26"]}`},
 		{name: "replace address", body: `{"spf":["ip4:192.0.2.26"]}`},
 		{name: "widen range", body: `{"spf":["ip4:192.0.2.0/24"]}`},
-		{name: "include the same address", body: `{"spf":["include:_spf.p-dns.test"]}`},
+		{name: "include an address", start: `{"spf":["ip4:192.0.2.26"]}`, body: `{"spf":["include:_spf.p-dns.test"]}`},
 		{name: "append to long SPF", start: spfList(101, 124), body: spfList(101, 125)},
 		{name: "prepend to long SPF", start: spfList(101, 124), body: spfList(100, 124)},
 		{name: "shorten long SPF", start: spfList(101, 124), body: spfList(101, 122)},
@@ -69,7 +85,8 @@ func poolChanges() []ordinaryChange {
 		{name: "reply host", body: `{"reply_host":"mx2.p-dns.test"}`},
 		{name: "first link host", start: `{"tracking":[]}`, body: `{"tracking":["192.0.2.80"]}`},
 		{name: "replace link host", body: `{"tracking":["192.0.2.81"]}`},
-		{name: "alias of the same link host", body: `{"tracking":["a.edge.p-dns.test"],"caa":[]}`},
+		{name: "alias of a link host", start: `{"tracking":["192.0.2.81"]}`,
+			body: `{"tracking":["a.edge.p-dns.test"],"caa":[]}`},
 		{name: "clear link host", body: `{"tracking":[]}`},
 		{name: "first CA", body: `{"caa":["a.example"]}`},
 		{name: "add CA", start: `{"caa":["a.example"]}`, body: `{"caa":["a.example","b.example"]}`},
@@ -94,7 +111,6 @@ func poolChanges() []ordinaryChange {
 
 // sharedChanges returns changes to the platform's records and settings.
 func sharedChanges() []ordinaryChange {
-	const aliased, including = `{"tracking":["a.edge.p-dns.test"]}`, `{"spf":["include:_spf.p-dns.test"]}`
 	return []ordinaryChange{
 		{name: "delete MX address", request: editRecords, body: servertest.RecordDeletion("mx1/A")},
 		{name: "replace MX address", request: editRecords, body: recordWith("mx1/A", "192.0.2.27")},
@@ -151,6 +167,15 @@ func ordinaryChanges() (list []ordinaryChange) {
 	}
 	return slices.Concat(list, sharedChanges(), domainChanges(), []ordinaryChange{
 		{name: "move/limited tokens", prepare: (*changeSim).limitTokens, request: editDomains, body: move},
+		{name: "included pool", request: "PATCH /v1/pools/other", body: `{"spf":["ip4:192.0.2.26"]}`,
+			prepare: func(s *changeSim) {
+				s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main", `{"spf":["include:other.spf.p-dns.test"]}`)
+			}},
+		{name: "address hides link wildcard", start: aliased, request: editRecords,
+			body: recordWith("a.edge/A", "192.0.2.82")},
+		{name: "text hides link wildcard", start: aliased, request: editRecords, body: recordWith("a.edge/TXT", "x")},
+		{name: "alias hides report MX", request: editRecords, body: recordWith("reports/CNAME", "vendor.example.")},
+		{name: "new name", start: aliased, request: editRecords, body: recordWith("www/A", "192.0.2.82")},
 		{name: "tenant loses fallback", other: `{"fallback_address":""}`, request: "PATCH /v1/tenants/c1", body: move,
 			prepare: func(s *changeSim) { s.MustDo(http.StatusOK, "PATCH", "/v1/tenants/c1", `{"pool":"main"}`) }},
 		{name: "choose hosts", start: `{"spf":[],"mx":[],"tracking":[]}`,
@@ -208,6 +233,7 @@ func TestEveryFieldHasAnOrdinaryChange(t *testing.T) {
 }
 
 // TestOrdinaryChanges requires that a change does exactly the harm that authd announced before it.
+// Editing a record may do less, because authd does not know whether anything depends on it.
 // The short run tries a sample of the changes.
 func TestOrdinaryChanges(t *testing.T) {
 	for i, change := range ordinaryChanges() {
@@ -235,6 +261,9 @@ func TestOrdinaryChanges(t *testing.T) {
 				}
 				slices.Sort(announced)
 				announced = slices.Compact(announced)
+				if strings.HasPrefix(change.request, "PATCH /v1/records/") {
+					announced = slices.DeleteFunc(announced, func(code string) bool { return s.harm[code] == "" })
+				}
 				if got := slices.Sorted(maps.Keys(s.harm)); !slices.Equal(got, announced) {
 					t.Errorf("harm = %v, but announced %v\n%v", got, announced, s.harm)
 				}
@@ -425,9 +454,10 @@ func (s *changeSim) expand(request string) (requests []string) {
 	return slices.Compact(requests)
 }
 
-var consequenceCodePattern = regexp.MustCompile(`warning: (\w+):`)
+var consequenceCodePattern = regexp.MustCompile(`warning: (\w+): (\S+)`)
 
-// apply makes a change as the command line does, and returns the codes that it had to confirm.
+// apply makes a change as the command line does, and returns the codes that it had to confirm. It
+// replaces the code "record" with the uses of that record.
 func (s *changeSim) apply(request, body string) (codes []string, _ servertest.Response) {
 	method, path, _ := strings.Cut(request, " ")
 	send := func(mode api.ConfirmMode) servertest.Response {
@@ -442,7 +472,11 @@ func (s *changeSim) apply(request, body string) (codes []string, _ servertest.Re
 		return nil, resp
 	}
 	for _, match := range consequenceCodePattern.FindAllStringSubmatch(resp.Problem.Detail, -1) {
-		codes = append(codes, match[1])
+		if code, subject := match[1], match[2]; code == "record" {
+			codes = append(codes, usesOfRecords[subject]...)
+		} else {
+			codes = append(codes, code)
+		}
 	}
 	return codes, send(api.ConfirmWarn)
 }
