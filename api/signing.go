@@ -248,28 +248,13 @@ func (c *Client) FollowSigningChanges(ctx context.Context, after string) iter.Se
 // responds.
 const MaxLongPollSeconds = 20
 
-// An Acknowledgment is the body of POST /v1/dkim/changes/ack.
-type Acknowledgment struct {
-	Signer string `json:"signer" pattern:"^[A-Za-z0-9._-]{1,64}$" example:"mx-1" doc:"Name of the mail server."`
-	Cursor string `json:"cursor,omitempty" maxLength:"100" doc:"The next value of the last batch that it has loaded."`
-}
-
-// AcknowledgeChanges reports that a mail server no longer signs with any key that the feed replaced
-// up to a cursor. Without a cursor, it only claims the token for that server. The error has
-// [CodeConflict] if the token should be tracked and is not, or belongs to another server.
-func (c *Client) AcknowledgeChanges(ctx context.Context, in Acknowledgment) error {
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPost, v1Path("dkim", "changes", "ack"), in, repeatable)
-	return err
-}
-
-// A Signer is a mail server that has a tracked token, or has contacted a running node in the last
-// week.
+// A Signer is a mail server that has ever waited for changes with a token of the platform, or has
+// contacted a running node in the last week.
 type Signer struct {
-	Name          string      `json:"name" example:"mx-1" doc:"Its own name if tracked, else its tenant or address."`
+	Name          string      `json:"name" example:"mx-1" doc:"Its tenant or address, or else its token's note or ID."`
 	TokenID       string      `json:"token_id"`
 	TokenNote     string      `json:"token_note,omitempty"`
 	Tenant        string      `json:"tenant,omitempty" doc:"Tenant to which the token is limited."`
-	Tracked       bool        `json:"tracked" doc:"Whether planned revocations wait for it."`
 	State         SignerState `json:"state" enum:"current,on_demand,behind,silent"`
 	LastRequestAt *time.Time  `json:"last_request_at" doc:"Null if no running node has seen one."`
 	SyncedAt      *time.Time  `json:"synced_at" doc:"Time up to which it has all changes, if known."`

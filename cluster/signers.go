@@ -18,8 +18,7 @@ type SignerContact struct {
 	LastRequestAt int64 `cbor:"3,keyasint"`
 	// Polls is set if the server waits for changes, so that its silence is a fault.
 	Polls bool `cbor:"4,keyasint,omitempty"`
-	// SyncedAt is the time up to which it has received all changes or, if its token is tracked,
-	// acknowledged them.
+	// SyncedAt is the time up to which it has received all changes.
 	SyncedAt int64 `cbor:"5,keyasint,omitempty"`
 }
 

@@ -19,7 +19,6 @@ func ExampleRing() {
 	for facts.Now = hour; facts.Now < 120*day; facts.Now += hour {
 		caughtUp := keys.Mark{At: facts.Now, UpTo: facts.Now}
 		facts.Servers = facts.Servers.Add(caughtUp, timing.Cache)
-		facts.Signers = facts.Signers.Add(caughtUp, timing.Transit)
 		facts.RotateBefore = facts.Now - 90*day
 		if step, ok := ring.Next(&facts, timing); ok {
 			ring.Apply(step, keys.Key{}, facts.Now)

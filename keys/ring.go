@@ -60,7 +60,6 @@ const (
 type Facts struct {
 	Now          Time
 	Servers      Watermark // of all nodes and secondaries
-	Signers      Watermark // of the signers that cannot enforce a lease
 	Links        []Link    // by slot
 	RotateBefore Time      // a key that was activated earlier is due for rotation
 	Stopped      bool      // the domain or algorithm is being deleted
@@ -109,8 +108,8 @@ type Step struct {
 // Next returns the step that is due, and reports whether there is one. It prefers revoking a key to
 // switching keys, and that to publishing a standby.
 func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
-	// Signers had dropped a key that retired before this time, and its last mail has since arrived.
-	drained := min(f.Signers.AsOf(f.Now-t.Transit), f.Now-t.Transit-t.Lease)
+	// If a key retired before this time, its leases have ended, and its last mail has arrived.
+	drained := f.Now - t.Transit - t.Lease
 	for i, s := range r.Slots {
 		if s.Stage == Empty || s.Stage == Active {
 			continue

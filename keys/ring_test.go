@@ -13,7 +13,7 @@ func TestDueAgreesWithNext(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		past := func() Time { return Time(rapid.IntRange(80, 100).Draw(t, "time")) }
 		r := Ring{Used: rapid.Bool().Draw(t, "used")}
-		f := Facts{Now: 100, RotateBefore: past(), Servers: Watermark{{99, past()}}, Signers: Watermark{{99, past()}}}
+		f := Facts{Now: 100, RotateBefore: past(), Servers: Watermark{{99, past()}}}
 		for range 3 {
 			stage := Stage(rapid.IntRange(0, 3).Draw(t, "stage"))
 			r.Slots = append(r.Slots, Slot{Stage: stage, Since: past(), Leaked: rapid.Bool().Draw(t, "leaked")})

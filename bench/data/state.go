@@ -175,7 +175,7 @@ func (g *generator) addDomains() error {
 			return err
 		}
 		g.now++
-		err := g.apply([]state.Command{state.RecordWatermarks{Servers: keys.Never, Signers: keys.Never}})
+		err := g.apply([]state.Command{state.RecordWatermarks{Servers: keys.Never}})
 		if err != nil {
 			return err
 		}

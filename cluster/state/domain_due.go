@@ -13,8 +13,8 @@ import (
 // separate because generating the keys for 100,000 domains takes hours, and must delay nothing
 // else. A domain can be in several queues.
 //
-// A due time assumes that servers and signers keep up, so a new watermark changes no queue. If they
-// do not keep up, the domain is queued again.
+// A due time assumes that name servers keep up, so a new watermark changes no queue. If they do not
+// keep up, the domain is queued again.
 type Queue uint8
 
 const (

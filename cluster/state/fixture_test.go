@@ -92,11 +92,11 @@ func (f *fixture) verifyDomain(id ID) Result {
 	return result
 }
 
-// recordWatermarks records that all servers and signers have every change. It takes two seconds.
+// recordWatermarks records that all name servers have every change. It takes two seconds.
 func (f *fixture) recordWatermarks() {
 	f.t.Helper()
 	f.advanceClock(1)
-	f.mustApply(RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never, Signers: keys.Never})
+	f.mustApply(RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never})
 	f.advanceClock(1)
 }
 

@@ -622,7 +622,7 @@ func (g *commandGenerator) dueTaskCommand(st State) Command {
 
 func (g *commandGenerator) watermarks(st State) Command {
 	upTo := rapid.SampledFrom([]keys.Time{keys.Never, st.KeyTime(), 0})
-	return RecordWatermarks{upTo.Draw(g.t, "servers"), upTo.Draw(g.t, "fastest"), upTo.Draw(g.t, "signers")}
+	return RecordWatermarks{upTo.Draw(g.t, "servers"), upTo.Draw(g.t, "fastest")}
 }
 
 // nodeCommand draws a command that changes the cluster's membership.

@@ -307,8 +307,7 @@ func checkQueues(t fataler, st State) {
 		}
 		for s := range d.Slots() {
 			needsServers := s.Stage == keys.Standby && s.Since >= marks.Servers.UpTo()
-			needsSigners := s.Stage == keys.Retired && s.Since >= marks.Signers.UpTo()
-			if needsServers && !marks.ServersBehind() || needsSigners && !marks.SignersBehind() {
+			if needsServers && !marks.ServersBehind() {
 				t.Fatalf("%s waits for a watermark that the leader would not record: %+v", d.Name, s)
 			}
 		}

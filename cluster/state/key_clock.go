@@ -81,14 +81,16 @@ func (st State) keyDeadline(unix int64) keys.Time {
 	return st.KeyTimeAt(unix)
 }
 
-// Watermarks records how far name servers and tracked signers have followed the log, and how far
-// they must follow it. See [keys.Facts].
+// Watermarks records how far name servers have followed the log, and how far they must follow it.
+// See [keys.Facts].
 type Watermarks struct {
 	Servers       keys.Watermark `cbor:"1,keyasint,omitempty"`
 	FastestServer keys.Watermark `cbor:"2,keyasint,omitempty"`
-	Signers       keys.Watermark `cbor:"3,keyasint,omitempty"`
 	LastPublished keys.Time      `cbor:"4,keyasint,omitempty"` // when a standby last began to wait
-	LastRetired   keys.Time      `cbor:"5,keyasint,omitempty"` // when a retired key last began to wait
+
+	// Only a backup of v0.11.0 has these fields, and loading clears them.
+	OldSigners     keys.Watermark `cbor:"3,keyasint,omitempty"`
+	OldLastRetired keys.Time      `cbor:"5,keyasint,omitempty"`
 }
 
 // Watermarks returns the cluster's watermarks. The caller must not modify them.
@@ -99,32 +101,20 @@ func (m Watermarks) ServersBehind() bool {
 	return m.LastPublished != 0 && m.Servers.UpTo() <= m.LastPublished
 }
 
-// SignersBehind reports whether a key may be waiting for a new mark in Signers.
-func (m Watermarks) SignersBehind() bool {
-	return m.LastRetired != 0 && m.Signers.UpTo() <= m.LastRetired
-}
-
-// noteWaits raises LastPublished and LastRetired to the times of the keys in r.
+// noteWaits raises LastPublished to the times of the standbys in r.
 func (m *Watermarks) noteWaits(r *Ring) {
 	for _, s := range r.Slots {
-		switch s.Stage {
-		case keys.Standby:
+		if s.Stage == keys.Standby {
 			m.LastPublished = max(m.LastPublished, s.Since)
-		case keys.Retired:
-			m.LastRetired = max(m.LastRetired, s.Since)
 		}
 	}
 }
 
-// caughtUp returns m as if all servers and signers had every change at now. No real mark can let a
-// key move sooner.
+// caughtUp returns m as if all servers had every change at now. No real mark can let a key move
+// sooner.
 func (m Watermarks) caughtUp(now keys.Time) Watermarks {
-	mark := keys.Mark{At: now, UpTo: now + 1}
 	if m.ServersBehind() {
-		m.Servers = append(slices.Clip(m.Servers), mark)
-	}
-	if m.SignersBehind() {
-		m.Signers = append(slices.Clip(m.Signers), mark)
+		m.Servers = append(slices.Clip(m.Servers), keys.Mark{At: now, UpTo: now + 1})
 	}
 	return m
 }
@@ -135,20 +125,19 @@ func (m Watermarks) caughtUp(now keys.Time) Watermarks {
 type RecordWatermarks struct {
 	Servers       keys.Time `cbor:"1,keyasint,omitempty"`
 	FastestServer keys.Time `cbor:"2,keyasint,omitempty"`
-	Signers       keys.Time `cbor:"3,keyasint,omitempty"`
+	// Key 3 must not be used again.
 }
 
 func (RecordWatermarks) Code() apply.Code { return 49 }
 
 func (w *writer) recordWatermarks(c RecordWatermarks) (result Result) {
-	now, timing := w.KeyTime(), w.KeyTiming()
-	add := func(to *keys.Watermark, upTo, keep keys.Time) {
+	now := w.KeyTime()
+	add := func(to *keys.Watermark, upTo keys.Time) {
 		mark := keys.Mark{At: now, UpTo: min(upTo, now)}
 		result.Changed = result.Changed || mark.UpTo > to.UpTo()
-		*to = to.Add(mark, keep)
+		*to = to.Add(mark, w.KeyTiming().Cache)
 	}
-	add(&w.watermarks.Servers, c.Servers, timing.Cache)
-	add(&w.watermarks.FastestServer, c.FastestServer, timing.Cache)
-	add(&w.watermarks.Signers, c.Signers, timing.Transit)
+	add(&w.watermarks.Servers, c.Servers)
+	add(&w.watermarks.FastestServer, c.FastestServer)
 	return result
 }

@@ -162,7 +162,6 @@ func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys
 	return keys.Facts{
 		Now:           now,
 		Servers:       m.Servers,
-		Signers:       m.Signers,
 		Links:         links,
 		Stopped:       d.isStopped(r),
 		Hidden:        st.platformConfig.NodesHidden(),
@@ -217,13 +216,13 @@ type PlannedStep struct {
 }
 
 // Forecast returns the steps that r, a ring of d, takes from the Unix time now on, up to the next
-// switch and the revocations after it. It assumes that servers, signers and the leader keep up, and
+// switch and the revocations after it. It assumes that name servers and the leader keep up, and
 // that the customer changes nothing.
 func (st State) Forecast(d *Domain, r *Ring, now int64) []PlannedStep {
 	return slices.Collect(st.forecast(d, r, st.keyTimeFor(now), 0))
 }
 
-// forecast implements [State.Forecast], for servers and signers that get each change after lag.
+// forecast implements [State.Forecast], for name servers that get each change after lag.
 func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[PlannedStep] {
 	const maxRounds = 32 // steps and waits; replacing every key of a ring takes about 20
 	return func(yield func(PlannedStep) bool) {

@@ -66,7 +66,7 @@ func newStandby(id ID) AdvanceDomain {
 
 func TestIdleDomainsNeedNoWork(t *testing.T) {
 	f := newFixtureWithDomains(t, 100)
-	if m := f.st.Watermarks(); m.ServersBehind() || m.SignersBehind() || f.st.RotationsNeedAdvance() {
+	if m := f.st.Watermarks(); m.ServersBehind() || f.st.RotationsNeedAdvance() {
 		t.Errorf("Watermarks() = %+v, RotationsNeedAdvance() = %t; want no work", m, f.st.RotationsNeedAdvance())
 	}
 	if days := (f.st.NextTaskAt() - startTime) / day; days < 81 {

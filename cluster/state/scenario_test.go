@@ -282,7 +282,7 @@ func (s *scenario) wait(seconds int64) {
 		return keys.Never
 	}
 	for end := s.now + seconds; s.now < end; {
-		work := []Command{RecordWatermarks{upTo("servers"), upTo("fastest-server"), upTo("signers")}, Reschedule{}}
+		work := []Command{RecordWatermarks{upTo("servers"), upTo("fastest-server")}, Reschedule{}}
 		next := cmp.Or(s.st.NextTaskAt(), end)
 		if s.st.IsRescheduling() || s.now == end-seconds {
 			next = s.now

@@ -113,16 +113,12 @@ func (sim *simulation) notePublications(old, d *Domain) {
 
 // noteElapsedTime records what signers and servers did while time passed.
 func (sim *simulation) noteElapsedTime() {
-	sign := func(st State, until int64) {
-		for _, d := range sim.domainsOf(st) {
-			for _, s := range d.SigningKeys() {
-				k := sim.keys[s.Key.Payload]
-				k.verifyUntil = max(k.verifyUntil, until+simTransit)
-			}
+	for _, d := range sim.domainsOf(sim.latestState()) {
+		for _, s := range d.SigningKeys() {
+			k := sim.keys[s.Key.Payload]
+			k.verifyUntil = max(k.verifyUntil, sim.trueTime+simLease+simTransit)
 		}
 	}
-	sign(sim.latestState(), sim.trueTime+simLease)
-	sign(sim.stateAt(sim.signerIndex), sim.trueTime)
 	for _, s := range sim.secondaries {
 		s.durableIndex = s.appliedIndex
 	}
@@ -203,7 +199,7 @@ func (sim *simulation) checkVerifiable(n *simNode, name zone.Name, payload strin
 
 // compactLog drops the states that no node or secondary can serve any more.
 func (sim *simulation) compactLog() {
-	minIndex := sim.signerIndex
+	minIndex := sim.latestState().Index()
 	for _, n := range sim.nodes {
 		minIndex = min(minIndex, n.appliedIndex, n.durableIndex)
 	}

@@ -16,8 +16,7 @@ import (
 // The simulation models these actors:
 //   - Nodes apply a shared log, each up to its own index.
 //   - A leader that can reach a majority proposes the steps that are due by its clock.
-//   - A signer with a lease reads each active key at the last moment, and uses it until the lease
-//     ends. A tracked signer uses its keys until it gets newer ones, and may stall for weeks.
+//   - A signer reads each active key at the last moment, and uses it until the lease ends.
 //   - Behind each node, a worst-case resolver queries continuously, caches every answer for twice
 //     its TTL, and may return any answer that has not expired.
 //
@@ -77,9 +76,7 @@ type simulation struct {
 	leader           *simNode
 	simSecondaries
 	lastNodeID           int
-	jumps                int64  // how far cluster time is ahead of true time
-	signerIndex          uint64 // the state whose keys the tracked signer has
-	signerStalled        bool
+	jumps                int64              // how far cluster time is ahead of true time
 	keys                 map[string]*simKey // by record
 	decoded              map[storedDomain]*Domain
 	keyNamesByDomain     map[ID][]zone.Name // every name at which the domain has had a key
@@ -187,7 +184,6 @@ func newSimulation(t *rapid.T, initial State) *simulation {
 		sim.addNode()
 	}
 	sim.initSecondaries()
-	sim.signerIndex = initial.Index()
 	for d := range initial.Domains(ID{}) {
 		sim.notePublications(d, d)
 	}
@@ -266,7 +262,6 @@ func (sim *simulation) step() {
 	sim.transferZones()
 	sim.refreshResolverCaches()
 	sim.manageSecondaries()
-	sim.syncTrackedSigner()
 	sim.runKeySteps()
 	sim.replicate()
 	sim.refreshResolverCaches()
@@ -460,16 +455,6 @@ func (sim *simulation) allNodesCaughtUp() bool {
 	return true
 }
 
-// syncTrackedSigner lets the tracked signer load the keys of a random node, unless it has stalled.
-func (sim *simulation) syncTrackedSigner() {
-	if rapid.IntRange(0, 19).Draw(sim.t, "signer") == 10 {
-		sim.signerStalled = !sim.signerStalled
-	}
-	if n := sim.randomNode("signer's node"); n.up && !sim.signerStalled {
-		sim.signerIndex = max(sim.signerIndex, n.appliedIndex)
-	}
-}
-
 // runKeySteps records the watermarks and proposes the tasks that are due, as the leader would.
 func (sim *simulation) runKeySteps() {
 	if sim.leader == nil {
@@ -484,7 +469,7 @@ func (sim *simulation) runKeySteps() {
 		n.durableIndex = n.appliedIndex
 		servers = min(servers, sim.stateAt(n.appliedIndex).KeyTime())
 	}
-	sim.mustCommit(RecordWatermarks{Servers: servers, Signers: sim.stateAt(sim.signerIndex).KeyTime()})
+	sim.mustCommit(RecordWatermarks{Servers: servers})
 	for sim.latestState().RotationsNeedAdvance() {
 		sim.mustCommit(AdvanceRotations{})
 	}

@@ -120,15 +120,14 @@ func readLogFile(t *testing.T, path string) (batches [][]Entry) {
 func commandsOfRemainingTypes(f *fixture) []Command {
 	key := f.signingKey(testID(1)).Key
 	dnsCheck := f.newDNSCheck(testID(3), health.Good, health.Partial, health.Bad)
-	tracked := accounts.AccessToken{ID: "mta", Hash: [32]byte{2}, Role: accounts.RoleSigner, Tracked: true}
+	signer := accounts.AccessToken{ID: "mta", Hash: [32]byte{2}, Role: accounts.RoleSigner}
 	cosigned := testPoolSpec()
 	cosigned.CosigningDomain = mustName("send.customer.test")
 	return []Command{
 		PatchDomain{ID: testID(1), DMARC: new("v=DMARC1; p=none")},
 		Reschedule{},
 		SetFromNames{testID(2), []zone.Name{mustName("news.customer.test")}},
-		accounts.AddAccessToken{Token: tracked},
-		AcknowledgeChanges{Token: "mta", Signer: "mx1", Seq: 1},
+		accounts.AddAccessToken{Token: signer},
 		accounts.MarkTokenPolling{ID: "mta"},
 		SetSettings{Settings: Settings{
 			ClusterID: "test", Brand: "acme", VerificationDisabled: true, StorageVersionPinned: true,

@@ -213,14 +213,14 @@ func (st State) domainsChangedSince(since, live State) []ID {
 }
 
 // keepLiveKeyData gives the backup in w the key clock and the rotations of live. It clears the
-// watermarks, because no server or signer has the restored state yet.
+// watermarks, because no name server has the restored state yet.
 func (w *reconciler) keepLiveKeyData() {
 	if w.live.time > 0 {
 		backupTime := w.time
 		w.clock = w.live.clock
 		w.advanceTime(AdvanceTime{To: backupTime})
 	}
-	w.watermarks = Watermarks{LastPublished: w.KeyTime(), LastRetired: w.KeyTime()}
+	w.watermarks = Watermarks{LastPublished: w.KeyTime()}
 	w.leaksCachedUntil = max(w.leaksCachedUntil, w.live.leaksCachedUntil)
 	unfinished := slices.DeleteFunc(slices.Clone(w.rotations), func(r *Rotation) bool {
 		return r.FinishedAt != 0 || w.live.rotations.find(r.ID) != nil

@@ -324,7 +324,9 @@ func (r *snapshotReader) readTables() (*writer, error) {
 		return nil, fmt.Errorf("storage version in the header does not match the data: %w", apply.ErrCorrupt)
 	}
 	if r.version.Number == storageVersionOfV011 {
-		w.storedVersion = MinStorageVersion
+		if err := w.convertFromV011(); err != nil {
+			return nil, err
+		}
 	}
 	indexes, next, err := r.readDomains(w, next)
 	if err != nil {

@@ -64,7 +64,7 @@ func commandsCreatingEverything() []Command {
 			RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1", "192.0.2.2")},
 		},
 		newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"),
-		RecordWatermarks{startTime, startTime, startTime},
+		RecordWatermarks{startTime, startTime},
 		StartRotation{testID(88), emergencyFor(testID(2), LeakSigned)},
 		bound, removed, imported,
 		DeleteDomain{ID: testID(4), Immediate: true},

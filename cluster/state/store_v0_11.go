@@ -1,6 +1,11 @@
 package state
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+
+	"authd/cluster/state/accounts"
+)
 
 // This release cannot run on the data directory of v0.11.0, but it reads that release's backups.
 // Loading converts them to [MinStorageVersion].
@@ -47,4 +52,36 @@ func (c *domainCodec) oldLinkGeneration(d *Domain) {
 // all keys, which loading skips.
 func isObsoleteSection(v StorageVersion, section byte) bool {
 	return v.Number == storageVersionOfV011 && (section == 13 || section == 14)
+}
+
+// convertFromV011 converts the sections of a backup that precede the domains.
+func (w *writer) convertFromV011() error {
+	w.storedVersion = MinStorageVersion
+	w.watermarks.OldSigners = nil
+	w.watermarks.OldLastRetired = 0
+	tokens := slices.Collect(w.accounts.Tokens())
+	w.accounts.DropTokens(func(*accounts.AccessToken) bool { return true })
+	for _, old := range tokens {
+		if err := checkTokenOfV011(old, w.time); err != nil {
+			return err
+		}
+		t := *old
+		t.OldTracked, t.OldSigner, t.OldCursor = false, "", 0
+		w.accounts.LoadToken(&t)
+	}
+	return nil
+}
+
+// checkTokenOfV011 returns an error if t is valid at the Unix time now, and depends on an option
+// that no longer exists.
+func checkTokenOfV011(t *accounts.AccessToken, now int64) error {
+	switch {
+	case t.IsExpired(now):
+	case t.OldTracked:
+		return fmt.Errorf("%w: token %s is tracked, but this release revokes old keys without waiting for a "+
+			`signer. With v0.11.0, find all such tokens in "authd token list -o json", and let their mail servers `+
+			"sign with ordinary tokens, as CHANGELOG.md describes. Then revoke the tracked tokens, and save "+
+			"another backup", ErrIncompatibleRelease, t.ID)
+	}
+	return nil
 }

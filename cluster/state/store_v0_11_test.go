@@ -5,9 +5,12 @@ import (
 	"bytes"
 	"errors"
 	"io/fs"
+	"reflect"
 	"strings"
 	"testing"
 
+	"authd/cluster/state/accounts"
+	"authd/keys"
 	"authd/zone"
 )
 
@@ -78,5 +81,36 @@ func TestLinksThatV011EndedStayEnded(t *testing.T) {
 	f.st = mustRestore(t, earlier, f.st, f.st)
 	if !f.domain(id).OldLinksEnded {
 		t.Error("after a change of mode, a restart and a restore, OldLinksEnded = false, want true")
+	}
+}
+
+func TestTrackedTokenOfV011IsRefusedUntilItExpires(t *testing.T) {
+	for expiresAt, isRefused := range map[int64]bool{0: true, startTime + day: true, startTime: false} {
+		want := accounts.AccessToken{ID: "mx", Hash: [32]byte{9}, Role: accounts.RoleSigner, ExpiresAt: expiresAt}
+		old := want
+		old.OldTracked, old.OldSigner, old.OldCursor = true, "mx-1", 7
+		w := Empty().fork()
+		w.time = startTime
+		w.storedVersion = StorageVersion{Number: storageVersionOfV011}
+		w.watermarks.OldLastRetired = 7
+		w.watermarks.OldSigners = keys.Watermark{{At: 9, UpTo: 8}}
+		w.accounts.LoadToken(&old)
+		var backup bytes.Buffer
+		if err := w.State.WriteSnapshot(&backup); err != nil {
+			t.Fatal(err)
+		}
+		st, err := ReadUntrustedSnapshot(&backup)
+		if errors.Is(err, ErrIncompatibleRelease) != isRefused || (err != nil) != isRefused {
+			t.Fatalf("expiry %d: error = %v, want a refusal: %t", expiresAt, err, isRefused)
+		}
+		if isRefused {
+			continue
+		}
+		if got, _ := st.Accounts().Token("mx"); !reflect.DeepEqual(got, &want) {
+			t.Errorf("token = %+v, want %+v", got, want)
+		}
+		if got := st.Watermarks(); !reflect.DeepEqual(got, Watermarks{}) {
+			t.Errorf("Watermarks() = %+v, want no old fields", got)
+		}
 	}
 }

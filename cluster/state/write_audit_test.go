@@ -114,7 +114,7 @@ func TestDomainRemovalEventIncludesName(t *testing.T) {
 // isBookkeeping reports whether c may store progress or observations without an audit entry.
 func isBookkeeping(c Command) bool {
 	switch c.(type) {
-	case AdvanceTime, Reschedule, Reseal, RaiseSerial, AcknowledgeChanges, RecordWatermarks, AdvanceDomain,
+	case AdvanceTime, Reschedule, Reseal, RaiseSerial, RecordWatermarks, AdvanceDomain,
 		AdvanceRotations, RecordDNSCheck, RecordDMARCReport, nodes.RecordKeyAccessHead, nodes.EndJoin,
 		platform.RecordParentStatus, accounts.EndSession, accounts.RecordDeliveries, accounts.MarkTokenPolling:
 		return true

@@ -100,7 +100,6 @@ var commandsByCode = newCommandTable(
 	}),
 	define((*writer).addAccessToken, noTenant),
 	define(onAccounts((*accounts.Accounts).RevokeAccessToken), noTenant),
-	define((*writer).acknowledgeChanges, noTenant),
 	define(onAccounts((*accounts.Accounts).MarkTokenPolling), noTenant),
 	define(onAccounts((*accounts.Accounts).EndSession), noTenant),
 

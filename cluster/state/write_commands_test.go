@@ -34,7 +34,7 @@ var pinnedCommandNames = map[apply.Code]string{
 	47: "SetRecords", 48: "AdvanceDomain", 49: "RecordWatermarks", 50: "RequestRotation",
 	52: "StartRotation", 53: "AdvanceRotations", 54: "CancelRotation",
 	57: "RecordDMARCReport", 58: "RecordParentStatus",
-	61: "EndSession", 62: "AdvanceTime", 70: "SetFromNames", 90: "AcknowledgeChanges", 91: "MarkTokenPolling",
+	61: "EndSession", 62: "AdvanceTime", 70: "SetFromNames", 91: "MarkTokenPolling",
 	92: "ChooseHosts",
 }
 
@@ -129,7 +129,6 @@ func exampleCommands() []Command {
 		RestoreDomain{testID(1)},
 		SetFromNames{testID(1), names},
 		ChooseHosts{testID(1), "rp", "go"},
-		AcknowledgeChanges{"a1", "mx1", 1},
 		accounts.MarkTokenPolling{ID: "a1"},
 		RecordDMARCReport{1, startTime, startTime + 1, []DMARCReportDomain{
 			{testID(1), []DMARCReportKey{{1, 2, 3, 4, VerdictPassing}}, 4, []DMARCFailureSource{{addresses[0], 4}}},
@@ -138,7 +137,7 @@ func exampleCommands() []Command {
 		SetRecords{mustName("p-dns.test"), testID(1),
 			[]zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
 		AdvanceDomain{testID(1), []keys.Key{m}, true},
-		RecordWatermarks{1, 2, 3},
+		RecordWatermarks{1, 2},
 		RequestRotation{testID(1)},
 		StartRotation{testID(1), RotationSpec{
 			RotationScope{"acme", "default", []ID{testID(1)}, true, "p=key"}, LeakOne, "old", true,
@@ -207,7 +206,7 @@ func exampleCommands() []Command {
 				AllowedSubnets: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, ExpiresAt: 5, CreatedAt: 6,
 				Note: "note", Tenant: "acme", Pools: []string{"default"},
 				SignerEnforcesFromDomains: true, RemoteSigningOnly: true, MaxSignaturesPerMinute: 600,
-				Tracked: true, Signer: "mx1", Cursor: 7, Ancestors: []string{"a0"}, Polls: true},
+				Ancestors: []string{"a0"}, Polls: true, OldTracked: true, OldSigner: "mx1", OldCursor: 7},
 		},
 		accounts.RevokeAccessToken{ID: "a1", DescendantsSince: 1},
 		accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: 5}},

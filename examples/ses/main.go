@@ -1,4 +1,4 @@
-// Ses is a tracked signer that uploads authd's keys to Amazon SES. See README.md.
+// Ses uploads authd's keys to Amazon SES. See README.md.
 package main
 
 import (
@@ -22,7 +22,8 @@ import (
 )
 
 const (
-	maxHold         = 72 * time.Hour // for which one domain may delay all planned revocations
+	maxPendingTime  = 72 * time.Hour // for which SES may verify a key
+	maxListAge      = 60             // in seconds; an older list comes from a node that is cut off
 	minBackoff      = time.Minute
 	maxBackoff      = time.Hour
 	recheckInterval = 24 * time.Hour
@@ -32,26 +33,17 @@ const (
 
 // A domain is what the database holds about one SES identity. It has no private key.
 type domain struct {
-	Name       string
-	Want       string // fingerprint of the key that should sign, or "" if none may
-	WantedAt   time.Time
-	Uploaded   string // fingerprint of the key that SES has, or "" if unknown; SES does not tell
-	UploadedAt time.Time
-	IsUrgent   bool  // Want replaces a leaked key, which authd revokes without waiting
-	Hold       *hold // nil once SES does what Want says
-	NextCheck  time.Time
+	Name         string
+	Want         string // fingerprint of the key that should sign, or "" if none may
+	WantedAt     time.Time
+	Uploaded     string // fingerprint of the key that SES has, or "" if unknown; SES does not tell
+	UploadedAt   time.Time
+	IsUrgent     bool      // Want replaces a leaked key, which authd revokes within minutes
+	PendingSince time.Time // of the first change that SES has not followed, or zero
+	NextCheck    time.Time
 }
 
-// A hold keeps the acknowledged cursor from passing a change that SES has not followed yet.
-type hold struct {
-	Cursor string // the last one before the change
-	Batch  int    // orders the cursors, which are opaque
-	Since  time.Time
-	// IsLifted is set once the hold is overdue and signing is disabled, so that no old key signs.
-	IsLifted bool
-}
-
-func (d *domain) isOverdue() bool { return d.Hold != nil && time.Since(d.Hold.Since) >= maxHold }
+func (d *domain) isPending() bool { return !d.PendingSince.IsZero() }
 
 // A signer makes SES follow authd's feed. It may be killed at any time.
 type signer struct {
@@ -63,11 +55,10 @@ type signer struct {
 
 	domains map[string]*domain
 	cursor  string // "" if the next read must list all domains
-	batch   int
 }
 
 func main() {
-	name := flag.String("name", "ses", "`name` of this signer in authd, and in the tag of its identities")
+	name := flag.String("name", "ses", "`name` of this signer in the tag of its identities")
 	file := flag.String("db", "ses.db", "database `file`")
 	flag.Parse()
 	ctx := context.Background()
@@ -89,11 +80,7 @@ func main() {
 }
 
 func (s *signer) run(ctx context.Context) error {
-	// This fails unless authd will wait for this signer before it revokes a key.
-	err := s.authd.AcknowledgeChanges(ctx, api.Acknowledgment{Signer: s.name})
-	if err != nil && !api.HasCode(err, api.CodeTokenRevoked) { // readFeed then stops all signing
-		return fmt.Errorf("claim the token: %w", err)
-	}
+	// If the token was revoked, the loop stops all signing.
 	if err := s.load(ctx); err != nil && !api.HasCode(err, api.CodeTokenRevoked) {
 		return fmt.Errorf("load domains: %w", err)
 	}
@@ -101,9 +88,6 @@ func (s *signer) run(ctx context.Context) error {
 		feedErr := s.readFeed(ctx)
 		if err := s.checkDueDomains(ctx); err != nil {
 			return err
-		}
-		if feedErr == nil {
-			feedErr = s.acknowledge(ctx)
 		}
 		if feedErr != nil {
 			s.log.Error("cannot follow authd's feed", "err", feedErr)
@@ -126,9 +110,6 @@ func (s *signer) load(ctx context.Context) error {
 			d := new(domain)
 			err := json.Unmarshal(value, d)
 			s.domains[string(name)] = d
-			if d.Hold != nil {
-				s.batch = max(s.batch, d.Hold.Batch)
-			}
 			return err
 		})
 	})
@@ -140,7 +121,7 @@ func (s *signer) load(ctx context.Context) error {
 		return err
 	}
 	for _, name := range names {
-		s.domains[name] = &domain{Name: name, WantedAt: time.Now(), Hold: &hold{Since: time.Now()}}
+		s.domains[name] = &domain{Name: name, WantedAt: time.Now(), PendingSince: time.Now()}
 	}
 	return s.readFeed(ctx) // until then, all of them seem unwanted
 }
@@ -187,6 +168,9 @@ func (s *signer) readFeed(ctx context.Context) error {
 			return err
 		case err != nil:
 			return err
+		case s.cursor == "" && batch.Lease.AgeSeconds > maxListAge: // SES may already have newer keys
+			return fmt.Errorf("the node's list is %d seconds old: repair the node, or remove it from AUTHD_ADDR",
+				batch.Lease.AgeSeconds)
 		}
 		for _, item := range batch.Items {
 			if item.Tenant != "" {
@@ -218,7 +202,6 @@ func (s *signer) apply(wanted map[string]wantedKey, next string) error {
 			}
 		}
 	}
-	s.batch++
 	var affected []*domain
 	for name, key := range wanted {
 		want := key.fingerprint
@@ -226,8 +209,8 @@ func (s *signer) apply(wanted map[string]wantedKey, next string) error {
 			continue
 		}
 		d := cmp.Or(s.domains[name], &domain{Name: name})
-		if d.Want != want && d.Hold == nil {
-			d.Hold = &hold{Cursor: s.cursor, Batch: s.batch, Since: time.Now()}
+		if d.Want != want && !d.isPending() {
+			d.PendingSince = time.Now()
 		}
 		if d.Want != want || !isFullList { // the bounce host may have changed
 			d.NextCheck = time.Now()
@@ -235,7 +218,6 @@ func (s *signer) apply(wanted map[string]wantedKey, next string) error {
 		if d.Want != want {
 			d.Want = want
 			d.WantedAt = time.Now()
-			d.Hold.IsLifted = false // SES may have enabled signing although its response was lost
 		}
 		// The feed stops reporting an emergency once the leaked key is revoked.
 		d.IsUrgent = (d.IsUrgent || key.isEmergency) && d.Want != d.Uploaded
@@ -258,7 +240,7 @@ func (s *signer) dueDomains() (due []*domain) {
 	}
 	rank := func(d *domain) int {
 		switch {
-		case d.Hold == nil:
+		case !d.isPending():
 			return 4
 		case d.Want == "": // must stop signing
 			return 0
@@ -283,12 +265,10 @@ func (s *signer) checkDueDomains(ctx context.Context) error {
 		err := s.reconcile(ctx, d)
 		delay := min(max(time.Since(d.WantedAt)/4, minBackoff), maxBackoff)
 		switch {
-		case d.isOverdue():
-			s.log.Error("SES has not followed a change for three days; disabling signing, and retrying",
-				"domain", d.Name, "err", err)
-		case d.Hold != nil:
+		case d.isPending() && time.Since(d.PendingSince) >= maxPendingTime:
+			s.log.Error("SES has not followed a change for three days; retrying", "domain", d.Name, "err", err)
+		case d.isPending():
 			s.log.Info("waiting for SES", "domain", d.Name, "reason", err)
-			delay = min(delay, maxHold-time.Since(d.Hold.Since))
 		case errors.Is(err, errNoReturnPath):
 			s.log.Info("waiting for authd", "domain", d.Name, "reason", err)
 		case err != nil:
@@ -302,15 +282,4 @@ func (s *signer) checkDueDomains(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// acknowledge tells authd up to which cursor no replaced key signs, so that it can revoke them.
-func (s *signer) acknowledge(ctx context.Context) error {
-	oldest := &hold{Cursor: s.cursor, Batch: s.batch + 1}
-	for _, d := range s.domains {
-		if d.Hold != nil && !d.Hold.IsLifted && d.Hold.Batch < oldest.Batch {
-			oldest = d.Hold
-		}
-	}
-	return s.authd.AcknowledgeChanges(ctx, api.Acknowledgment{Signer: s.name, Cursor: oldest.Cursor})
 }

@@ -33,7 +33,7 @@ var errNoReturnPath = errors.New("authd has no return path for the domain at pre
 type identity = sesv2.GetEmailIdentityOutput
 
 // reconcile brings d's identity closer to what authd wants, and returns what is still missing. It
-// releases d's hold once SES signs with the wanted key, or with none if none is wanted.
+// clears d.PendingSince once SES signs with the wanted key, or with none if none is wanted.
 func (s *signer) reconcile(ctx context.Context, d *domain) error {
 	ctx, cancel := context.WithTimeout(ctx, reconcileTimeout)
 	defer cancel()
@@ -46,32 +46,27 @@ func (s *signer) reconcile(ctx context.Context, d *domain) error {
 	})
 	switch {
 	case !isOwn && d.Want == "":
-		d.Hold = nil
+		d.PendingSince = time.Time{}
 		return nil
 	case !isOwn && id != nil:
-		d.Hold = nil
+		d.PendingSince = time.Time{}
 		return errors.New("this signer did not create the identity, and leaves it alone")
 	case d.Want == "":
 		if err := s.ses.setSigning(ctx, d.Name, id, false); err != nil {
 			return err
 		}
-		d.Hold = nil
+		d.PendingSince = time.Time{}
 		return s.ses.setMailFrom(ctx, d.Name, id, "") // SPF alone would pass DMARC
 	}
 
 	bounceHost, err := s.installKey(ctx, d, id)
 	if err != nil {
-		if d.isOverdue() { // let authd revoke the old key, but only once SES cannot sign with it
-			disableErr := s.ses.setSigning(ctx, d.Name, id, false)
-			d.Hold.IsLifted = disableErr == nil
-			err = errors.Join(err, disableErr)
-		}
 		return err
 	}
 	if err := s.ses.setSigning(ctx, d.Name, id, true); err != nil {
 		return err
 	}
-	d.Hold = nil
+	d.PendingSince = time.Time{}
 	if bounceHost == "" {
 		// A host that is already set stays. Its cached SPF record lists SES, and mail may depend on it
 		// while the key changes. If it stops resolving, SES uses its own.

@@ -37,11 +37,11 @@ type world struct {
 
 	mu         sync.Mutex // guards the fields below; the test holds it except in wait and stop
 	changes    []change   // a cursor is a length of this list
-	acked      int
-	feedError  string // the code with which authd refuses cursors
-	emergency  string // the domain whose items report an emergency
-	lags       bool   // authd delivers an old key
-	omitsHosts bool   // authd names no return path
+	ageSeconds int64      // of the feed's data
+	feedError  string     // the code with which authd refuses cursors
+	emergency  string     // the domain whose items report an emergency
+	lags       bool       // authd delivers an old key
+	omitsHosts bool       // authd names no return path
 	identities map[string]*fakeIdentity
 	sesFault   string // "down", "loses replies", "refuses keys" or "refuses hosts"
 	brokenDNS  string // SES finds no new record of this domain
@@ -70,7 +70,7 @@ func runWorld(t *testing.T, test func(*world)) {
 		w.start()
 		defer func() { w.stop() }()
 		w.wait(time.Hour)
-		w.want("a.example", "1", 1)
+		w.want("a.example", "1")
 		test(w)
 	})
 }
@@ -109,15 +109,15 @@ func (w *world) wait(d time.Duration) {
 
 func (w *world) setKey(domain, key string) { w.changes = append(w.changes, change{domain, key}) }
 
-// want checks the key with which SES signs for a domain, and the acknowledged cursor.
-func (w *world) want(domain, key string, acked int) {
+// want checks the key with which SES signs for a domain.
+func (w *world) want(domain, key string) {
 	w.Helper()
 	got := ""
 	if id := w.identities[domain]; id != nil && id.enabled {
 		got = id.verifiedKey
 	}
-	if got != key || w.acked != acked {
-		w.Fatalf("%s signs with %q at cursor %d, want %q at %d\n%s", domain, got, w.acked, key, acked, &w.log)
+	if got != key {
+		w.Fatalf("%s signs with %q, want %q\n%s", domain, got, key, &w.log)
 	}
 }
 
@@ -145,17 +145,9 @@ func (w *world) RoundTrip(r *http.Request) (*http.Response, error) {
 		keys[c.domain] = c.key
 	}
 	switch name := path.Base(r.URL.Path); name {
-	case "ack":
-		var in api.Acknowledgment
-		if err := json.NewDecoder(r.Body).Decode(&in); err != nil {
-			return nil, err
-		}
-		if cursor, err := strconv.Atoi(in.Cursor); err == nil {
-			w.acked = cursor
-		}
-		return reply(200, nil)
 	case "changes":
 		out := api.SigningChanges{NextCursor: strconv.Itoa(len(w.changes)), FullListComplete: true}
+		out.Lease.AgeSeconds = w.ageSeconds
 		for domain, key := range keys {
 			selectors := []api.SigningSelector{
 				{Domain: domain, Algorithm: "rsa", Fingerprint: key},
@@ -286,21 +278,21 @@ func (id *fakeIdentity) describe(isInDNS bool) object {
 	}
 }
 
-func TestAcknowledgesOnlyKeysThatSign(t *testing.T) {
+func TestUploadsOnlyTheFeedsKeyAndOnlyOnce(t *testing.T) {
 	runWorld(t, func(w *world) {
 		w.lags = true
 		w.setKey("a.example", "2")
 		w.wait(time.Minute)
 		w.lags = false
 		w.wait(9 * time.Minute)
-		w.want("a.example", "1", 1)
+		w.want("a.example", "1")
 		w.brokenDNS = "b.example"
 		w.setKey("b.example", "1")
 		w.wait(time.Minute)
 		w.stop()
 		w.start()
 		w.wait(time.Hour)
-		w.want("a.example", "2", 2)
+		w.want("a.example", "2")
 		if got := w.identities["a.example"].uploads; got != 2 {
 			w.Errorf("%d uploads, want one for each of 2 keys", got)
 		}
@@ -319,7 +311,7 @@ func TestReturnPathAfterPoolMove(t *testing.T) {
 		w.setKey("a.example", "2") // from another pool that SES serves
 		w.setKey("b.example", "1") // from other mail servers
 		w.wait(time.Hour)
-		w.want("b.example", "1", 3)
+		w.want("b.example", "1")
 		wantMailFrom("a.example", "bounce.a.example")
 		wantMailFrom("b.example", "")
 		w.omitsHosts = false
@@ -328,64 +320,52 @@ func TestReturnPathAfterPoolMove(t *testing.T) {
 	})
 }
 
-func TestHoldEndsAfterThreeDays(t *testing.T) {
+func TestStuckKeyIsReportedAfterThreeDays(t *testing.T) {
 	for _, fault := range []string{"", "refuses keys", "down"} {
 		runWorld(t, func(w *world) {
+			stopAndWantReport := func(want bool) {
+				w.Helper()
+				w.stop()
+				if got := strings.Contains(w.log.String(), `level=ERROR msg="SES has not followed`); got != want {
+					w.Errorf("fault %q: log has a report = %t, want %t:\n%s", fault, got, want, &w.log)
+				}
+			}
 			w.sesFault = fault
 			w.brokenDNS = "a.example"
 			w.setKey("a.example", "2")
 			w.wait(time.Hour)
 			w.stop()
 			w.wait(69 * time.Hour)
-			w.setKey("a.example", "3") // neither this nor the restart extends the hold
+			w.setKey("a.example", "3") // neither this nor a restart delays the report
 			w.start()
-			w.wait(2*time.Hour - time.Minute)
-			w.want("a.example", "1", 1)
-			w.wait(3 * time.Minute)
-			if fault == "down" {
-				w.want("a.example", "1", 1)
-				w.sesFault = ""
-				w.wait(maxBackoff)
-			}
-			w.want("a.example", "", 3)
-			w.stop()
-			if !strings.Contains(w.log.String(), `level=ERROR msg="SES has not followed`) {
-				w.Errorf("log has no report:\n%s", &w.log)
-			}
+			w.wait(2*time.Hour - 2*time.Minute)
+			stopAndWantReport(false)
+			w.start()
+			w.wait(maxBackoff)
+			stopAndWantReport(true)
 			w.sesFault = ""
 			w.wait(80 * time.Hour) // SES gives up
 			w.start()
 			w.wait(time.Minute)
-			w.want("a.example", "", 3)
+			w.want("a.example", "1") // which is still in DNS
 			w.brokenDNS = ""
 			w.wait(3 * time.Hour)
-			w.want("a.example", "3", 3)
+			w.want("a.example", "3")
 		})
 	}
 }
 
-func TestAcknowledgesOnlyAfterDisablingAllOverdueDomains(t *testing.T) {
+func TestOldListIsIgnored(t *testing.T) {
 	runWorld(t, func(w *world) {
-		const numDomains = 20 // more than fit into maxWorkTime
-		setKeys := func(key string) {
-			for i := range numDomains {
-				w.setKey(fmt.Sprintf("%d.example", i), key)
-			}
-			w.wait(time.Hour)
-		}
-		setKeys("1")
-		before := w.acked
-		w.sesFault = "refuses keys"
-		setKeys("2")
+		w.setKey("a.example", "2")
+		w.setKey("b.example", "1")
+		w.wait(time.Hour)
 		w.stop()
-		w.wait(maxHold)
+		w.changes, w.ageSeconds = w.changes[:1], 3600 // the node was cut off before both changes
 		w.start()
-		for deadline := time.Now().Add(time.Hour); w.acked == before && time.Now().Before(deadline); {
-			w.wait(time.Second)
-		}
-		for i := range numDomains {
-			w.want(fmt.Sprintf("%d.example", i), "", len(w.changes))
-		}
+		w.wait(time.Hour)
+		w.want("a.example", "2")
+		w.want("b.example", "1")
 	})
 }
 
@@ -415,14 +395,14 @@ func TestSuspensionOvertakesUploads(t *testing.T) {
 		w.wait(30 * time.Second)
 		w.setKey("a.example", "")
 		w.wait(20 * time.Second)
-		w.want("a.example", "", 1)
+		w.want("a.example", "")
 		id := w.identities["a.example"]
 		if id.mailFrom != "" {
 			w.Errorf("MAIL FROM domain during the suspension = %q, want none", id.mailFrom)
 		}
 		w.setKey("a.example", "1")
 		w.wait(time.Hour)
-		w.want("a.example", "1", 63)
+		w.want("a.example", "1")
 		if id.mailFrom != "bounce.a.example" {
 			w.Errorf("MAIL FROM domain = %q, want bounce.a.example", id.mailFrom)
 		}
@@ -433,10 +413,10 @@ func TestForeignIdentitiesAreLeftAlone(t *testing.T) {
 	for _, tags := range [][]types.Tag{nil, {{Key: new(ownerTag), Value: new("other")}}} {
 		runWorld(t, func(w *world) {
 			w.identities["a.example"] = &fakeIdentity{tags: tags, key: "theirs", enabled: true}
-			for i, key := range []string{"2", ""} {
+			for _, key := range []string{"2", ""} {
 				w.setKey("a.example", key)
 				w.wait(time.Minute)
-				w.want("a.example", "theirs", 2+i)
+				w.want("a.example", "theirs")
 			}
 		})
 	}
@@ -452,8 +432,8 @@ func TestLostReplies(t *testing.T) {
 		w.wait(time.Minute)
 		w.sesFault = ""
 		w.wait(time.Hour)
-		w.want("a.example", "1", 4)
-		w.want("b.example", "1", 4)
+		w.want("a.example", "1")
+		w.want("b.example", "1")
 		if got := w.identities["a.example"].key; got != "1" {
 			w.Errorf("last uploaded key = %s, want 1", got)
 		}
@@ -469,7 +449,7 @@ func TestChangesAtSESAreRepaired(t *testing.T) {
 		}
 		clear(w.identities)
 		w.wait(recheckInterval + 2*time.Hour)
-		w.want("a.example", "1", 1)
+		w.want("a.example", "1")
 	})
 }
 
@@ -481,7 +461,7 @@ func TestTokenRevokedWhileStopped(t *testing.T) {
 			w.feedError = api.CodeTokenRevoked
 			w.start()
 			w.wait(time.Minute)
-			w.want("a.example", "", 1)
+			w.want("a.example", "")
 		})
 	}
 }
@@ -497,7 +477,7 @@ func TestFailedSuspensionIsRetriedSoon(t *testing.T) {
 			w.wait(2 * time.Minute)
 			w.sesFault = ""
 			w.wait(3 * time.Minute)
-			w.want("a.example", "", 3)
+			w.want("a.example", "")
 			if got := w.identities["a.example"].mailFrom; got != "" {
 				w.Errorf("MAIL FROM domain = %q, want none", got)
 			}
@@ -506,12 +486,12 @@ func TestFailedSuspensionIsRetriedSoon(t *testing.T) {
 }
 
 func TestUnlistedDomainsStopSigning(t *testing.T) {
-	for code, acked := range map[string]int{api.CodeGone: 2, api.CodeTokenRevoked: 1} {
+	for _, code := range []string{api.CodeGone, api.CodeTokenRevoked} {
 		runWorld(t, func(w *world) {
 			w.feedError = code
 			w.setKey("a.example", "")
 			w.wait(time.Minute)
-			w.want("a.example", "", acked)
+			w.want("a.example", "")
 		})
 	}
 	runWorld(t, func(w *world) {
@@ -520,6 +500,6 @@ func TestUnlistedDomainsStopSigning(t *testing.T) {
 		w.setKey("a.example", "")
 		w.start()
 		w.wait(time.Minute)
-		w.want("a.example", "", 2)
+		w.want("a.example", "")
 	})
 }

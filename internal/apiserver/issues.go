@@ -75,6 +75,9 @@ const (
 	// maxLeaderlessSilence is how long a mail server may seem silent to a node without a leader. It
 	// may be using nodes that this one cannot see.
 	maxLeaderlessSilence = 10 * time.Minute
+	// maxSignerDelay is how far a mail server may be behind before that pages. Old keys are revoked
+	// on schedule, so it must catch up before its lease ends.
+	maxSignerDelay = 24 * time.Hour
 	// minManyDomains is the smallest number of failing domains that is an issue. They must also be
 	// a tenth of the verified ones, because platforms suspend spammers every day.
 	minManyDomains = 10
@@ -497,7 +500,7 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 		l.add(api.IssueSignerFailing, t.ID, format, countWithNames("mail server", running), t.ID)
 	}
 	allSilent := len(running) == 0
-	usesRevokedKeys := false
+	usesRevokedKeys, isFarBehind := false, false
 	for _, s := range signers {
 		missed := l.hasMissedEmergency(t, s)
 		// A silent server whose token others still use has usually been retired.
@@ -505,6 +508,7 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 		if s.State == api.SignerBehind || silenceMatters {
 			names = append(names, fmt.Sprintf("%s is %s", s.Name, s.State))
 			usesRevokedKeys = usesRevokedKeys || missed
+			isFarBehind = isFarBehind || s.SyncedAt != nil && l.now.Sub(*s.SyncedAt) > maxSignerDelay
 		}
 	}
 	if len(names) == 0 {
@@ -517,13 +521,10 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 	if allSilent {
 		i.Message += " While an agent is stopped, its mail server defers all mail."
 	}
-	if t.Tracked {
-		i.Message += " Planned revocations wait for it."
-	}
 	if usesRevokedKeys {
 		i.Message += " An emergency has revoked keys that may still sign there."
 	}
-	pageIf(i, allSilent || usesRevokedKeys)
+	pageIf(i, allSilent || usesRevokedKeys || isFarBehind)
 }
 
 // hasCustomers reports whether real mail depends on the cluster.

@@ -235,7 +235,6 @@ func TestOnlyPlatformTokensThatHavePolledPage(t *testing.T) {
 		pages bool
 	}{
 		{accounts.AccessToken{}, "/v1/dkim/changes?wait=1", true},
-		{accounts.AccessToken{Tracked: true}, "/v1/dkim/changes?wait=1", true},
 		{accounts.AccessToken{Tenant: "acme"}, "/v1/dkim/changes?wait=1", false},
 		{accounts.AccessToken{}, "/v1/dkim/changes?wait=0", false},
 		{accounts.AccessToken{}, "/v1/tokens/self", false},
@@ -254,6 +253,22 @@ func TestOnlyPlatformTokensThatHavePolledPage(t *testing.T) {
 		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
 		env.wantIssues()
 	}
+}
+
+// Old keys are revoked on schedule, so a warning would not be enough.
+func TestSignerThatIsADayBehindPages(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddMailServer(env.Now, "mx")
+	contact := cluster.SignerContact{TokenID: "mx", Polls: true, SyncedAt: env.Now.Unix()}
+	pollAfter := func(d time.Duration) {
+		env.AdvanceTime(d)
+		contact.LastRequestAt = env.Now.Unix()
+		env.RecordSigner(contact)
+	}
+	pollAfter(23 * time.Hour)
+	env.wantIssues("warning signer_failing mx")
+	pollAfter(2 * time.Hour)
+	env.wantIssues("critical signer_failing mx")
 }
 
 func TestSignerThatStallsDuringEmergencyPages(t *testing.T) {

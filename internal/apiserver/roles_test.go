@@ -30,7 +30,7 @@ var wantOperations = map[string]string{
 	"root admin staff": `get-domain-details list-rotations get-rotation list-pools get-pool list-zones get-zone
 		check-zone-delegation list-nameservers get-nameserver list-records get-settings list-tokens
 		list-webhooks get-webhook get-status list-audit-events`,
-	"root admin signer": `get-signing-keys list-signing-changes acknowledge-changes sign-digest check-alignment
+	"root admin signer": `get-signing-keys list-signing-changes sign-digest check-alignment
 		submit-dmarc-report`,
 	"root admin app staff signer": `get-current-token`,
 	"root admin backup":           `get-backup confirm-backup`,

@@ -87,11 +87,10 @@ func TestTokenNamesOnlyExistingPools(t *testing.T) {
 func TestAuditLogHasTenantReasonAndSignerOptions(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tenants?reason=ticket-17", `{"id":"shop"}`)
-	env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer","tracked":true}`)
 	env.MustDo(http.StatusCreated, "POST", "/v1/tokens",
 		`{"role":"signer","enforces_from":true,"key_location":"nodes"}`)
 	log := env.MustDo(http.StatusOK, "GET", "/v1/audit", "").Body.String()
-	for _, want := range []string{"ticket-17", "tracked", "enforces_from", "key_location"} {
+	for _, want := range []string{"ticket-17", "enforces_from", "key_location"} {
 		if !strings.Contains(log, want) {
 			t.Errorf("the audit log lacks %s: %s", want, log)
 		}

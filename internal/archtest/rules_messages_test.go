@@ -108,7 +108,7 @@ func TestCommandsInMessagesExist(t *testing.T) {
 // operatorMessages lists the declarations whose messages no operation for applications returns.
 var operatorMessages = []string{
 	"AddAccessToken", "CheckCNAMEExclusive", "checkCanHideNodes", "checkReportHost", "RemoveZone", "setStorageVersion",
-	"checkOldBackup",
+	"checkOldBackup", "checkTokenOfV011",
 	"removePool", "checkDMARCPolicy", "revokeCompromisedToken", "describeOtherAccess", "viewExposure",
 	"addExposedDomain", "addImportedKey", "selectByKey", "findRotation",
 

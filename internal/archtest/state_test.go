@@ -51,7 +51,7 @@ func TestFindStateViolations(t *testing.T) {
 		"func f(st State) { st.indexes[0].Table = st.indexes[1].Table }",
 		"func (st State) f() { st.rotations.edit(ID{}) }",
 		"func (st State) f() { marks := &st.watermarks; marks.noteWaits(nil) }",
-		"func (st State) f() { st.Accounts().SetCursor(nil, ``, 0) }",
+		"func (st State) f() { st.Accounts().LoadToken(nil) }",
 		"func (st State) f() { delete(st.keyCountsByKEK, 1) }",
 		"func (w *reconciler) f() { w.live.tombstones.addID(ID{}) }",
 		"func (a *Applier) f() { a.w.epoch++ }",

@@ -115,11 +115,7 @@ func printSigners(w io.Writer, list []api.Signer) {
 	fmt.Fprintln(w)
 	writeRow(w, "MAIL SERVER", "TOKEN", "STATE", "LAST REQUEST", "SYNCED")
 	for _, s := range list[:min(len(list), maxSignersShown)] {
-		token := s.TokenID
-		if s.Tracked {
-			token += " (tracked)"
-		}
-		writeRow(w, s.Name, token, s.State, formatTime(s.LastRequestAt), formatTime(s.SyncedAt))
+		writeRow(w, s.Name, s.TokenID, s.State, formatTime(s.LastRequestAt), formatTime(s.SyncedAt))
 	}
 	if len(list) > maxSignersShown {
 		fmt.Fprintf(w, "To list all %d mail servers, add -o json.\n", len(list))

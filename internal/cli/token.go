@@ -45,7 +45,6 @@ type tokenAddCmd struct {
 	Tenant       string   `placeholder:"ID" help:"Restrict a signer to this tenant's keys."`
 	Pools        []string `placeholder:"ID" help:"Restrict a signer to the keys of domains in these pools."`
 	EnforcesFrom bool     `help:"Declare that the signer restricts each tenant to its own From: domains."`
-	Tracked      bool     `help:"For one signer with key files, which can delay all planned revocations."`
 	KeyLocation  string   `placeholder:"nodes" enum:"nodes," default:"" help:"Let the nodes sign, and keep the keys."`
 
 	MaxSignaturesPerMinute uint32 `placeholder:"N" help:"With --key-location nodes, the limit on each node."`
@@ -89,7 +88,6 @@ func (c *tokenAddCmd) Run(s *session) error {
 			Tenant:                 c.Tenant,
 			Pools:                  c.Pools,
 			EnforcesFrom:           c.EnforcesFrom,
-			Tracked:                c.Tracked,
 			KeyLocation:            c.KeyLocation,
 			MaxSignaturesPerMinute: c.MaxSignaturesPerMinute,
 		})

@@ -266,7 +266,7 @@ func (sim *simulation) advanceTime(d time.Duration) {
 	until := sim.now + int64(d/time.Second)
 	for range 1000 {
 		sim.now++
-		sim.mustApply(state.RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never, Signers: keys.Never})
+		sim.mustApply(state.RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never})
 		next := sim.st.NextTaskAt()
 		if next == 0 || next > until {
 			sim.now = max(sim.now, until)

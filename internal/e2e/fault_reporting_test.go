@@ -123,8 +123,13 @@ func (env *faultEnv) signingFaults() []injectedFault {
 		{"A key is stolen", "compromised_keys", func() {
 			env.runCommandLine("rotation start-emergency c0.test --stop-signing --reason stolen")
 		}},
-		{"A mail server loads no key files", "signer_failing", func() {
-			env.runCommandLine("token add --role signer --enforces-from --tracked")
+		{"A mail server falls silent", "signer_failing silent", func() {
+			var created struct{ Secret string }
+			env.mustRequest(1, "POST", "/v1/tokens", api.AddTokenRequest{Role: "signer", EnforcesFrom: true}, &created)
+			adminToken := env.token
+			env.token = created.Secret
+			env.mustRequest(1, "GET", "/v1/dkim/changes?wait=1", nil, nil)
+			env.token = adminToken
 		}},
 		{"A webhook's receiver is gone", "webhook_failing", func() {
 			env.runCommandLine("webhook add https://hooks.nowhere.test/authd")

@@ -273,8 +273,7 @@ func (m *mailLab) rotateFourTimes(customers []*mailCustomer) {
 	}
 }
 
-// waitForSigners waits until all mail servers have the changes up to the given cluster time, and the
-// leader has recorded that.
+// waitForSigners waits until all mail servers have the changes up to the given cluster time.
 func (m *mailLab) waitForSigners(changedAt time.Time) {
 	m.Helper()
 	m.eventually(labSettleTimeout, "all mail servers to be current", func() error {
@@ -287,9 +286,6 @@ func (m *mailLab) waitForSigners(changedAt time.Time) {
 			}) {
 				return fmt.Errorf("%s is behind: %+v", sender.name, status.Signers)
 			}
-		}
-		if m.decodeSnapshot(m.fetchSnapshot()).Watermarks().SignersBehind() {
-			return errors.New("the signers' watermark is before the last switch")
 		}
 		return nil
 	})

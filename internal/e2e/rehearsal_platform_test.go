@@ -405,7 +405,7 @@ func (r *rehearsal) skip(d time.Duration) {
 	defer r.mailGate.Unlock()
 	r.eventually(labStartTimeout, "all name servers to have all keys", func() error {
 		marks := r.decodeSnapshot(r.fetchSnapshot()).Watermarks()
-		if marks.ServersBehind() || marks.SignersBehind() {
+		if marks.ServersBehind() {
 			time.Sleep(time.Second)
 			return fmt.Errorf("a watermark is behind: %+v", marks)
 		}

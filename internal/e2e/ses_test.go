@@ -3,7 +3,6 @@ package e2e_test
 import (
 	"crypto/x509"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -29,7 +28,7 @@ func TestSESExampleFollowsRealFeed(t *testing.T) {
 	c.addDomain(delegatedDomain, "delegated")
 	c.addDomain(cnameDomain, "cname")
 	var token struct{ Secret string }
-	request := map[string]any{"role": "signer", "enforces_from": true, "tracked": true, "pools": []string{"default"}}
+	request := map[string]any{"role": "signer", "enforces_from": true}
 	c.mustRequest(1, "POST", "/v1/tokens?wait=propagated", request, &token)
 
 	var mu sync.Mutex // guards signs
@@ -76,21 +75,12 @@ func TestSESExampleFollowsRealFeed(t *testing.T) {
 			return nil
 		})
 	}
-	isSynced := func() bool {
-		var status api.Status
-		c.mustRequest(1, "GET", "/v1/status", nil, &status)
-		return status.Signers[0].SyncedAt != nil
-	}
 	waitForSigning(true)
-	if isSynced() {
-		t.Error("the signer acknowledged keys that SES has not verified")
+	var status api.Status
+	c.mustRequest(1, "GET", "/v1/status", nil, &status)
+	if len(status.Signers) != 1 || status.Signers[0].State != api.SignerCurrent {
+		t.Errorf("signers = %+v, want one that follows the feed, so that its silence would page", status.Signers)
 	}
 	c.mustRequest(1, "PATCH", "/v1/tenants/acme", map[string]any{"suspended": true}, nil)
 	waitForSigning(false)
-	l.eventually(labSettleTimeout, "an acknowledgment", func() error {
-		if !isSynced() {
-			return errors.New("the signer has no cursor")
-		}
-		return nil
-	})
 }

@@ -498,7 +498,7 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 		{"domain", "set", u.domainID, "--dmarc-policy", "v=DMARC1; p=none"},
 		{"pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", u.numWrites%256)},
 		{"audit", "list"},
-		{"token", "add", "--role", "signer", "--enforces-from", "--tracked", "--save", filepath.Join(dir, "token")},
+		{"token", "add", "--role", "signer", "--enforces-from", "--save", filepath.Join(dir, "token")},
 	} {
 		u.runCLI(binary, i, args...)
 	}

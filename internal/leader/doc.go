@@ -22,7 +22,7 @@
 // Read [Leader], [Config] and the type term first. Each job has an unexported type:
 //
 //   - keyJob advances the domains whose keys are due, and supplies fresh keys.
-//   - watermarkJob records how far the name servers and the tracked signers have followed the log.
+//   - watermarkJob records how far the name servers have followed the log.
 //   - dnsChecker checks customers' records. Its checkSchedule decides whose turn it is.
 //   - parentChecker compares each platform zone with its delegation in the parent zone, and moves
 //     signing away from a zone that resolvers cannot resolve.

@@ -127,13 +127,11 @@ func TestFirstKeyWaitsOnlyBrieflyForNodes(t *testing.T) {
 	}
 }
 
-// Neither a dead node nor a stalled signer is a reason to write.
+// A dead node is no reason to write.
 func TestIdleKeyJobsWriteNothing(t *testing.T) {
 	withKeyJobs(t, func(t *testing.T, k *keyTest) {
-		token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Role: accounts.RoleSigner, Tracked: true}
-		k.apply(accounts.AddAccessToken{Token: token})
 		id := k.add("acme", fakeKey())
-		wantIdle := func(serversBehind, signersBehind bool) {
+		wantIdle := func(serversBehind bool) {
 			t.Helper()
 			time.Sleep(time.Minute)
 			index := k.State().Index()
@@ -141,18 +139,40 @@ func TestIdleKeyJobsWriteNothing(t *testing.T) {
 			if n := k.State().Index() - index; n != 0 {
 				t.Errorf("%d log entries in an idle hour, want none", n)
 			}
-			if m := k.State().Watermarks(); m.ServersBehind() != serversBehind || m.SignersBehind() != signersBehind {
-				t.Errorf("watermarks = %+v, want servers behind: %t, signers: %t", m, serversBehind, signersBehind)
+			if m := k.State().Watermarks(); m.ServersBehind() != serversBehind {
+				t.Errorf("watermarks = %+v, want servers behind: %t", m, serversBehind)
 			}
 		}
-		wantIdle(false, false)
+		wantIdle(false)
 		k.nodeDown.Store(true)
 		k.apply(state.RequestRotation{Domain: id})
-		wantIdle(true, true)
-		k.apply(accounts.RevokeAccessToken{ID: token.ID})
-		wantIdle(true, false)
+		wantIdle(true)
 		if n := k.urgentKeys.Load(); n != 0 {
 			t.Errorf("%d planned keys were generated with priority, want none", n)
+		}
+	})
+}
+
+func TestOldKeyIsRevokedAfter22DaysDespiteSilentSigner(t *testing.T) {
+	withKeyJobs(t, func(t *testing.T, k *keyTest) {
+		token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Role: accounts.RoleSigner}
+		k.apply(accounts.AddAccessToken{Token: token})
+		k.apply(accounts.MarkTokenPolling{ID: token.ID})
+		id := k.add("acme", fakeKey())
+		time.Sleep(2 * time.Hour)
+		k.apply(state.RequestRotation{Domain: id})
+		time.Sleep(time.Minute)
+		synctest.Wait()
+		// From now on, the leader must wake up for the revocation by itself.
+		k.term.MaxRoundInterval = 24 * time.Hour
+		k.changeSignalInterval = 24 * time.Hour
+		time.Sleep(22*24*time.Hour - 2*time.Minute)
+		if !k.hasStage(id, keys.Retired) {
+			t.Error("the old key is not retired a minute before 22 days have passed")
+		}
+		time.Sleep(2 * time.Minute)
+		if !k.hasStage(id, keys.Empty) {
+			t.Error("the old key is not revoked a minute after 22 days have passed")
 		}
 	})
 }

@@ -22,8 +22,8 @@ const (
 	maxPropagationWait = 30 * time.Second
 )
 
-// A watermarkJob records how far the name servers and the tracked signers have followed the log.
-// It does nothing unless a key is waiting for them.
+// A watermarkJob records how far the name servers have followed the log. It does nothing unless a
+// key is waiting for them.
 type watermarkJob struct {
 	*term
 
@@ -40,9 +40,6 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	if marks.ServersBehind() && st.KeyTime() > marks.Servers.UpTo() {
 		c.Servers, c.FastestServer, blocker = j.serversUpTo(st)
 	}
-	if marks.SignersBehind() {
-		c.Signers = st.SignersUpTo()
-	}
 	serversMoved := c.Servers > marks.Servers.UpTo()
 	if serversMoved {
 		blocker = nil
@@ -50,16 +47,14 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	j.setBlocker(blocker)
 
 	// A state vouches only for the seconds before its own, so the last change needs a later entry.
-	lastChange := max(marks.LastPublished, marks.LastRetired)
-	isBehind := marks.ServersBehind() || marks.SignersBehind()
-	needsTick := isBehind && st.KeyTime() <= lastChange
+	needsTick := marks.ServersBehind() && st.KeyTime() <= marks.LastPublished
 	now := j.Now()
 	canTick := st.KeyTimeAt(now.Unix()) > st.KeyTime()
 	fastestMoved := c.FastestServer > marks.FastestServer.UpTo() && marks.FastestServer.UpTo() <= marks.LastPublished
-	if serversMoved || fastestMoved || c.Signers > marks.Signers.UpTo() || needsTick && canTick {
+	if serversMoved || fastestMoved || needsTick && canTick {
 		j.propose(keyActor, c)
-	} else if !marks.ServersBehind() && !needsTick {
-		return j.MaxRoundInterval // signers acknowledge through the log
+	} else if !marks.ServersBehind() {
+		return j.MaxRoundInterval
 	}
 	// A server can be down for weeks, so ask less and less often.
 	waited, _ := j.wait()

@@ -120,15 +120,20 @@ func TestRestoreOldBackup(t *testing.T) {
 	})
 }
 
-func TestBackupOfStorageVersion2IsRefused(t *testing.T) {
+func TestUnsupportedOldBackupsAreRefused(t *testing.T) {
 	text, err := os.ReadFile(oldBackupDir + "recovery.key")
 	must(t, err)
 	identity := AgeIdentityFlag{Identity: filepath.Join(t.TempDir(), "recovery.key")}
 	must(t, CreateSecretFile(identity.Identity, text))
-	backup, err := identity.FindBackup(oldBackupDir + "refused-version-2.snapshot")
-	must(t, err)
-	if _, err := backup.Summary(); !strings.Contains(fmt.Sprint(err), "restore it with v0.11.0") {
-		t.Errorf("Summary() = %v, want an error with the remedy", err)
+	for name, want := range map[string]string{
+		"refused-version-2.snapshot": "restore it with v0.11.0",
+		"refused-tracked.snapshot":   "token 4c38a64fa5c6d7c9 is tracked.*revoke.*save another backup",
+	} {
+		backup, err := identity.FindBackup(oldBackupDir + name)
+		must(t, err)
+		if _, err := backup.Summary(); !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
+			t.Errorf("%s: Summary() = %v, want an error that matches %q", name, err, want)
+		}
 	}
 }
 

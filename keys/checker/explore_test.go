@@ -50,7 +50,6 @@ const (
 	leaks       fault = 1 << iota // any key is reported as leaked
 	partitions                    // the node lags without limit, and still answers
 	deadNode                      // the node never answers
-	keyFiles                      // the signer ignores its lease, but reports a cursor
 	edits                         // the customer adds and removes CNAMEs
 	deletions                     // the domain is deleted and undeleted
 	outages                       // the cluster is down, and its clock then jumps
@@ -75,16 +74,18 @@ var (
 	coarse = Timing{Cache: 1, PropagationTimeout: 0, Grace: 0, Lease: 1, Transit: 0}
 	unit   = Timing{Cache: 1, PropagationTimeout: 1, Grace: 1, Lease: 1, Transit: 1}
 	fine   = Timing{Cache: 2, PropagationTimeout: 1, Grace: 1, Lease: 2, Transit: 3}
+
+	// As in production, a retired key holds its slot for longer than an emergency may take.
+	longLease = Timing{Cache: 1, PropagationTimeout: 0, Grace: 0, Lease: 5, Transit: 0}
 )
 
 var scenarios = []scenario{
 	{"one-cname", three[:1], leaks | partitions | edits | deletions | outages | restores, fine},
 	{"two-cnames", three[:2], leaks, fine},
 	{"lease", three, partitions | outages, unit},
-	{"key-files", three, partitions | keyFiles, unit},
 	{"dead-node", three, leaks | deadNode, fine},
 	{"pasted", []Link{Pasted, Missing}, leaks | edits, unit},
-	{"lost-kek", three[:2], leaks | keyFiles | lostKEK, coarse},
+	{"lost-kek", three[:2], leaks | lostKEK, longLease},
 	{"emergencies", three, leaks, unit},
 	{"all-partial", []Link{Partial, Partial}, leaks, fine},
 	{"stale-server", three[:2], leaks | edits | staleServer | lostKEK, coarse},
@@ -97,9 +98,7 @@ var longScenarios = []scenario{
 	{"long/edits", three, leaks | edits, coarse},
 	{"long/stale-server", three, leaks | staleServer, coarse},
 	{"long/restores", three, leaks | partitions | deletions | restores, coarse},
-	{"long/key-files", three, leaks | partitions | keyFiles | deletions, coarse},
-	{"long/all-lease", three[:2], ^(deadNode | keyFiles | lostKEK), coarse},
-	{"long/all-files", three[:2], ^(deadNode | lostKEK), coarse},
+	{"long/all", three[:2], ^(deadNode | lostKEK), coarse},
 	{"long/lost-kek", three, leaks | restores | lostKEK, coarse},
 }
 
@@ -157,6 +156,7 @@ func newModel(sc *scenario) *model {
 
 // progresses reports whether, once all faults end, a deleted domain revokes the
 // keys that have signed, and any other with a second CNAME activates a new key.
+// The signer fetches nothing meanwhile.
 func (m *model) progresses() bool {
 	for range m.Lease + m.Transit + m.Cache + 6 {
 		for n := 0; ; n++ {
@@ -177,7 +177,6 @@ func (m *model) progresses() bool {
 			return true
 		}
 		m.syncNode()
-		m.fetchFromLeader()
 		m.tick(false)
 	}
 	return false

@@ -21,13 +21,13 @@ const (
 // A world is one state of the model.
 type world struct {
 	// The cluster's data.
-	slots            [maxSlots]slot
-	used, stopped    bool
-	servers, signers [maxMarks]int8 // the watermarks 1, 2, … ticks ago
+	slots         [maxSlots]slot
+	used, stopped bool
+	servers       [maxMarks]int8 // the watermark 1, 2, … ticks ago
 
 	// The truth, which the rules cannot see.
 	node, signer replica
-	nodeOlder    bool // the node's data is older than the signer's
+	nodeUpTo     int8 // the key clock when the node's data left the leader
 	nodeForges   bool // the node serves a leaked key that the leader has revoked
 	queried      bool // receivers have had a reason to look up the selectors
 	forgeable    int8 // ticks until no cache has a leaked key
@@ -53,9 +53,8 @@ type slot struct {
 
 // A replica is the node's or the signer's copy of the cluster's data.
 type replica struct {
-	key  int8 // the active slot, or one of the constants below
-	upTo int8 // the key clock when the data left the leader
-	age  int8 // real ticks since then
+	key int8 // the active slot, or one of the constants below
+	age int8 // real ticks since the data left the leader
 }
 
 const (
@@ -72,7 +71,7 @@ type model struct {
 	// These buffers keep the search from allocating.
 	slotBuf [maxSlots]Slot
 	linkBuf [maxSlots]Link
-	markBuf [2][maxMarks]Mark
+	markBuf [maxMarks]Mark
 }
 
 var lostKey = Key{Payload: "public"}
@@ -100,13 +99,9 @@ func (m *model) next(due bool) (Step, bool) {
 	for i, s := range m.slots {
 		m.linkBuf[i] = s.link
 	}
-	f := Facts{Now: now, Servers: m.markBuf[0][:], Signers: m.markBuf[1][:], Links: m.linkBuf[:], Stopped: m.stopped}
+	f := Facts{Now: now, Servers: m.markBuf[:], Links: m.linkBuf[:], Stopped: m.stopped}
 	for i := range Time(maxMarks) {
 		f.Servers[maxMarks-1-i] = Mark{At: now - 1 - i, UpTo: Time(m.servers[i])}
-		f.Signers[maxMarks-1-i] = Mark{At: now - 1 - i, UpTo: Time(m.signers[i])}
-	}
-	if !m.has(keyFiles) {
-		f.Signers = append(f.Signers[:0], Mark{UpTo: now}) // nobody tracks this signer
 	}
 	f.RotateBefore = -now
 	if due {
@@ -181,25 +176,19 @@ func (m *model) revoke(i int) {
 
 func (m *model) current() replica {
 	r := m.ring()
-	return replica{key: int8(r.Active()), upTo: now}
+	return replica{key: int8(r.Active())}
 }
 
 func (m *model) syncNode() {
-	m.node, m.nodeOlder, m.nodeForges = m.current(), false, false
+	m.node, m.nodeUpTo, m.nodeForges = m.current(), now, false
 	for i := range m.slots {
 		m.slots[i].behind = 0
 	}
 }
 
-func (m *model) fetchFromLeader() {
-	m.signer, m.nodeOlder = m.current(), m.has(keyFiles)
-}
+func (m *model) fetchFromLeader() { m.signer = m.current() }
 
-func (m *model) fetchFromNode() {
-	if !m.nodeOlder {
-		m.signer = m.node
-	}
-}
+func (m *model) fetchFromNode() { m.signer = m.node }
 
 // restore treats the present ring as the backup of a lost cluster. Since then,
 // every record may have changed, every key has signed, and the signer was left
@@ -207,7 +196,7 @@ func (m *model) fetchFromNode() {
 func (m *model) restore(i int) {
 	m.queried = true
 	m.node, m.signer = replica{key: noKey}, replica{key: noKey}
-	m.servers, m.signers = [maxMarks]int8{}, [maxMarks]int8{}
+	m.servers, m.nodeUpTo = [maxMarks]int8{}, 0
 	for j := range m.slots {
 		if s := &m.slots[j]; s.stage != Empty {
 			m.changeRecord(s)
@@ -257,23 +246,20 @@ func (m *model) tick(down bool) {
 
 func (m *model) advanceClock() {
 	copy(m.servers[1:m.Cache+1], m.servers[:])
-	copy(m.signers[1:m.Transit+1], m.signers[:])
-	m.servers[0], m.signers[0] = m.node.upTo, m.signer.upTo
+	m.servers[0] = m.nodeUpTo
 	for i := range maxMarks {
 		m.servers[i]--
-		m.signers[i]--
 	}
 	for i := range m.slots {
 		m.slots[i].since--
 	}
-	m.node.upTo--
-	m.signer.upTo--
+	m.nodeUpTo--
 }
 
 // observe lets resolvers cache all that is served, and the signer sign if it
 // may. It then checks the guarantees.
 func (m *model) observe() {
-	if k := m.signer.key; m.has(keyFiles) || m.signer.age <= int8(m.Lease) {
+	if k := m.signer.key; m.signer.age <= int8(m.Lease) {
 		m.require(k != revokedKey, revokedEarly)
 		m.require(k != revokedLeakedKey || m.signer.age > int8(m.Grace), noGrace)
 		if k >= 0 {
@@ -364,22 +350,19 @@ func (m *model) normalize() {
 			}
 		}
 	}
-	round := func(mark int8, standby, retired bool) (rounded int8) {
+	round := func(mark int8) (rounded int8) {
 		for i, o := range old {
-			if o.since < mark && (standby && o.stage == Standby || retired && o.stage == Retired) {
+			if o.since < mark && o.stage == Standby {
 				rounded = max(rounded, m.slots[i].since+1)
 			}
 		}
 		return rounded
 	}
-	tracked := m.has(keyFiles)
 	for i := range maxMarks {
-		m.servers[i] = round(m.servers[i], true, false)
-		m.signers[i] = round(m.signers[i], false, tracked)
+		m.servers[i] = round(m.servers[i])
 	}
-	m.node.upTo = round(m.node.upTo, true, tracked)
-	m.signer.upTo = round(m.signer.upTo, false, tracked)
-	if !tracked && m.signer.age > int8(m.Lease) {
+	m.nodeUpTo = round(m.nodeUpTo)
+	if m.signer.age > int8(m.Lease) {
 		m.signer.key = noKey
 	}
 }

@@ -112,9 +112,9 @@ func (a *Accounts) LoadToken(t *AccessToken) bool {
 	return t.Role.isKnown() && isLimitEnforced && a.storeToken(t)
 }
 
-// dropTokens removes the access tokens for which drop returns true from a, which was read from a
+// DropTokens removes the access tokens for which drop returns true from a, which was read from a
 // backup. Unlike revoked tokens, they are not remembered.
-func (a *Accounts) dropTokens(drop func(*AccessToken) bool) {
+func (a *Accounts) DropTokens(drop func(*AccessToken) bool) {
 	for _, t := range slices.Collect(a.Tokens()) {
 		if drop(t) {
 			a.dropToken(t)
@@ -133,7 +133,7 @@ func (a *Accounts) dropTokens(drop func(*AccessToken) bool) {
 // A live token is revoked if it could get the keys of another owner of an ID: if the backup lacks
 // its tenant or has another with that ID, or if it names one of reusedPools.
 func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool, reusedPools []string, now int64) {
-	a.dropTokens(func(t *AccessToken) bool { return sameCluster || t.Role == RoleAdmin })
+	a.DropTokens(func(t *AccessToken) bool { return sameCluster || t.Role == RoleAdmin })
 	for t := range live.Tokens() {
 		a.storeToken(t)
 	}

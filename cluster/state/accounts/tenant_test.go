@@ -93,8 +93,8 @@ func TestTenantIDsAreUniqueIgnoringCase(t *testing.T) {
 
 func TestLoadAcceptsWhatOnlyCommandsReject(t *testing.T) {
 	f := newFixture(t)
-	token := AccessToken{ID: "a", Hash: [32]byte{1}, Role: RoleSigner, Tracked: true, RemoteSigningOnly: true}
-	f.MustReject(AddAccessToken{Token: token}, apply.KindInvalid, "tracked")
+	token := AccessToken{ID: "a", Hash: [32]byte{1}, Role: RoleSigner, Note: "a\nb"}
+	f.MustReject(AddAccessToken{Token: token}, apply.KindInvalid, "note")
 	if !new(Accounts).LoadToken(&token) {
 		t.Errorf("LoadToken(%+v) = false, want true", token)
 	}

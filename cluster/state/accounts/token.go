@@ -11,7 +11,6 @@ import (
 	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
-	"authd/keys"
 )
 
 // A Role determines what an access token may do.
@@ -51,14 +50,6 @@ type AccessToken struct {
 	// limit.
 	MaxSignaturesPerMinute uint32 `cbor:"12,keyasint,omitempty"`
 
-	// Tracked is set for the token of one signer that cannot enforce a lease, because it copies keys
-	// to files or to a vendor. Planned revocations wait for it, even after the token has expired.
-	Tracked bool `cbor:"13,keyasint,omitempty"`
-	// Signer is the name of that signer, or "" until it has claimed the token.
-	Signer string `cbor:"14,keyasint,omitempty"`
-	// Cursor is the key time before which it has loaded every change.
-	Cursor keys.Time `cbor:"15,keyasint,omitempty"`
-
 	// Ancestors holds the IDs of the token that created this one and of its ancestors, oldest first.
 	// It is empty if root on a node created the token, or if its creator is unknown.
 	Ancestors []string `cbor:"16,keyasint,omitempty"`
@@ -66,6 +57,11 @@ type AccessToken struct {
 	// Polls is set once a mail server of the platform has used the token to wait for changes, as an
 	// agent does. From then on, its silence means that mail has stopped.
 	Polls bool `cbor:"17,keyasint,omitempty"`
+
+	// Only a backup of v0.11.0 has these fields, and loading clears them.
+	OldTracked bool   `cbor:"13,keyasint,omitempty"`
+	OldSigner  string `cbor:"14,keyasint,omitempty"`
+	OldCursor  int64  `cbor:"15,keyasint,omitempty"`
 }
 
 // IsExpired reports whether t has expired at the Unix time now.
@@ -118,15 +114,6 @@ func (a *Accounts) dropToken(t *AccessToken) {
 	cow.Delete(&a.tokens, t.ID)
 	cow.Delete(&a.tokenIDByHash, string(t.Hash[:]))
 	a.checksum -= t.checksum()
-}
-
-// SetCursor stores the signer and the cursor of t, which must be a tracked token of a.
-func (a *Accounts) SetCursor(t *AccessToken, signer string, cursor keys.Time) {
-	next := *t
-	next.Signer = signer
-	next.Cursor = cursor
-	a.dropToken(t)
-	a.storeToken(&next)
 }
 
 // MarkTokenPolling sets [AccessToken.Polls].
@@ -189,12 +176,6 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 func (t *AccessToken) checkRole() *apply.Rejection {
 	if t.Tenant != "" && t.Role != RoleSigner {
 		return apply.Invalid("tenant", "only a token with role signer can be limited to a tenant")
-	}
-	if t.Tracked && t.Tenant != "" {
-		return apply.Invalid("tracked", "a token for one tenant cannot be tracked, because all tenants would wait")
-	}
-	if t.Tracked && (t.Role != RoleSigner || t.RemoteSigningOnly) {
-		return apply.Invalid("tracked", "only a signer token that fetches private keys can be tracked")
 	}
 	if t.Role.isKnown() {
 		return nil
@@ -299,7 +280,6 @@ func (t *AccessToken) fields() apply.Fields {
 	}
 	if t.Role == RoleSigner {
 		fields["enforces_from"] = strconv.FormatBool(t.SignerEnforcesFromDomains)
-		fields["tracked"] = strconv.FormatBool(t.Tracked)
 	}
 	if t.RemoteSigningOnly {
 		fields["key_location"] = "nodes"

@@ -32,11 +32,10 @@ func IsWrite(method string) bool { return method != http.MethodGet && method != 
 
 // rejectsIdempotencyKey reports whether the route with the given pattern does not accept an
 // Idempotency-Key. These routes are not single replicated commands, and are safe to repeat:
-// membership changes, acknowledgments, DMARC reports and signatures.
+// membership changes, DMARC reports and signatures.
 func rejectsIdempotencyKey(pattern string) bool {
 	_, path, _ := strings.Cut(pattern, " ")
-	return strings.HasPrefix(path, "/v1/cluster/") ||
-		path == "/v1/dkim/changes/ack" || path == "/v1/dmarc-reports" || path == "/v1/signatures"
+	return strings.HasPrefix(path, "/v1/cluster/") || path == "/v1/dmarc-reports" || path == "/v1/signatures"
 }
 
 // readIdempotencyKey sets req.Idempotency from the header and the body of a write, and looks up the

@@ -45,9 +45,6 @@ type Identity struct {
 // instead of private keys.
 func (i Identity) SignsRemotely() bool { return i.Token != nil && i.Token.RemoteSigningOnly }
 
-// IsTracked reports whether the caller has a tracked signer token.
-func (i Identity) IsTracked() bool { return i.Token != nil && i.Token.Tracked }
-
 // IsOutsider reports whether the caller is a customer or an application. Neither can use the cause of
 // a fault in the cluster, which names nodes and shell commands.
 func (i Identity) IsOutsider() bool { return i.SetupLink != nil || i.Role == accounts.RoleApp }

@@ -46,7 +46,6 @@ var routeTable = map[string]access{
 	"update-setup-mode": link,
 
 	"get-signing-keys":     admin | signer,
-	"acknowledge-changes":  admin | signer,
 	"list-signing-changes": admin | signer,
 	"sign-digest":          admin | signer,
 	"check-alignment":      admin | signer,

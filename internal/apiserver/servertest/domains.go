@@ -14,13 +14,13 @@ import (
 
 // This file holds domain helpers that the tests of several packages share.
 
-// RunKeyJobs does the leader's work that is due, with all servers and signers up to date: it
+// RunKeyJobs does the leader's work that is due, with all name servers up to date: it
 // finishes sweeps, and publishes, activates and revokes keys. It advances the time by a few seconds.
 func (e *Env) RunKeyJobs() {
 	e.Helper()
 	for range 100 {
 		e.AdvanceTime(time.Second)
-		e.MustApply(state.RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never, Signers: keys.Never})
+		e.MustApply(state.RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never})
 		e.AdvanceTime(time.Second)
 		e.FinishSweeps()
 		st := e.State()

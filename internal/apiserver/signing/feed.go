@@ -28,9 +28,8 @@ const (
 	// maxEventsPerFeedPage limits the events examined for one reply. Most events do not affect
 	// signing keys.
 	maxEventsPerFeedPage = 20_000
-	// These paths are below /v1/dkim, but are not part of the Vault-compatible API.
+	// feedPath is below /v1/dkim, but is not part of the Vault-compatible API.
 	feedPath = "/v1/dkim/changes"
-	ackPath  = feedPath + "/ack"
 )
 
 // A keyFeedHandler serves the feed of changes to signing keys.
@@ -46,13 +45,6 @@ func (h *keyFeedHandler) Register(routes *request.Routes) {
 		"keys; fetch them from `GET /v1/dkim/{domain}`. If that response has different fingerprints than the",
 		"item, the node is lagging: retry the request.",
 	), h.followChanges)
-	request.Register(routes, request.Op("acknowledge-changes", "POST "+ackPath,
-		"Confirm that a tracked signer has loaded the keys in the feed",
-		"Planned revocations wait until every tracked token has acknowledged the key's replacement. Before you",
-		"copy any key, call this without a cursor to claim the token. Status 409 means that the token is not",
-		"tracked, or belongs to another signer. For a token that is limited to a tenant, the request succeeds and",
-		"has no effect.",
-	), h.acknowledge)
 }
 
 // A feedCursor is a client's position in the feed.
@@ -141,7 +133,7 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 		return nil, err
 	}
 	contact := cluster.SignerContact{Polls: in.Wait > 0}
-	if !req.Caller.IsTracked() {
+	if contact.Polls { // Other requests may read ahead of the keys that the server has loaded.
 		contact.SyncedAt = h.Replica.State().SyncedAt(cursor.lastCompleteSeq(), h.Now().Unix())
 	}
 	h.recordContact(ctx, contact)
@@ -178,41 +170,6 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 	}
 }
 
-func (h *keyFeedHandler) acknowledge(ctx context.Context, in *struct{ Body api.Acknowledgment }) (*struct{}, error) {
-	caller := request.FromContext(ctx).Caller
-	token := caller.Token
-	switch {
-	case token != nil && token.Tenant != "":
-		return nil, nil
-	case !caller.IsTracked():
-		return nil, request.Conflict("",
-			"the token is not tracked, so authd could revoke keys that this signer still uses; "+
-				"add one with: authd token add --role signer --enforces-from --tracked")
-	case token.Signer != "" && token.Signer != in.Body.Signer:
-		return nil, request.Conflict("signer",
-			"the token belongs to %s; each signer needs its own tracked token", token.Signer)
-	}
-	command := state.AcknowledgeChanges{Token: token.ID, Signer: in.Body.Signer}
-	if in.Body.Cursor != "" {
-		cursor, err := h.startCursor(ctx, in.Body.Cursor)
-		if err != nil {
-			return nil, err
-		}
-		command.Seq = cursor.lastCompleteSeq()
-	}
-	st := h.Replica.State()
-	syncedAt := st.SyncedAt(command.Seq, h.Now().Unix())
-	// The log needs the cursor only if a retired key is waiting for it.
-	isAwaited := token.Cursor <= st.Watermarks().LastRetired && token.Cursor < st.KeyTimeAt(syncedAt)
-	if isAwaited || token.Signer == "" {
-		if _, err := h.Writer.Write(ctx, request.WaitParam{}, "", command); err != nil {
-			return nil, err
-		}
-	}
-	h.recordContact(ctx, cluster.SignerContact{SyncedAt: syncedAt})
-	return nil, nil
-}
-
 // readPage reads one page into f and returns the next cursor. A scan first waits for the scan
 // limiter, like every other long list.
 func (h *keyFeedHandler) readPage(ctx context.Context, f *feedPageBuilder, from feedCursor) (feedCursor, error) {
@@ -229,13 +186,7 @@ func (h *keyFeedHandler) readPage(ctx context.Context, f *feedPageBuilder, from 
 // startCursor returns the cursor from which a request continues. An empty after starts the initial
 // list.
 func (h *keyFeedHandler) startCursor(ctx context.Context, after string) (feedCursor, error) {
-	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
-	defer cancel()
 	if after == "" {
-		// The list must not be older than what a tracked signer has acknowledged on another node.
-		if request.FromContext(ctx).Caller.IsTracked() && h.Replica.CatchUp(ctx) != nil {
-			return feedCursor{}, staleNodeError()
-		}
 		st := h.Replica.State()
 		head, _ := st.AuditLog().Head()
 		c, _ := cursorAfterEvent(st, head)
@@ -246,6 +197,8 @@ func (h *keyFeedHandler) startCursor(ctx context.Context, after string) (feedCur
 	if !ok {
 		return c, cursorExpiredError() // it may come from a node of another release
 	}
+	ctx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
+	defer cancel()
 	// The cursor may come from a node that is ahead of this one. The client must not start over
 	// with older data then.
 	if !c.isIn(h.Replica.State()) && h.Replica.CatchUp(ctx) != nil {

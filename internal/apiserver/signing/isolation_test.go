@@ -948,7 +948,7 @@ func (w *world) apply(list ...state.Command) (rejections []string) {
 func (w *world) settle() {
 	for range 3 {
 		w.now++
-		w.apply(state.RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never, Signers: keys.Never})
+		w.apply(state.RecordWatermarks{Servers: keys.Never, FastestServer: keys.Never})
 		w.now++
 		for w.st.IsRescheduling() {
 			w.apply(state.Reschedule{})

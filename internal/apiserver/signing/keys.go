@@ -336,7 +336,7 @@ func cosigningDomain(st state.State, caller request.Identity, d *state.Domain) *
 const vaultPath = "/v1/dkim"
 
 func isVaultPath(path string) bool {
-	if path == feedPath || path == ackPath {
+	if path == feedPath {
 		return false // the feed is not part of the Vault API
 	}
 	rest, ok := strings.CutPrefix(path, vaultPath)

@@ -43,8 +43,8 @@ func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
 	}
 }
 
-// ListSigners returns the mail servers that are tracked, have ever polled or have contacted a node,
-// those with problems first. It omits those whose tokens were revoked.
+// ListSigners returns the mail servers that have ever polled or have contacted a node, those with
+// problems first. It omits those whose tokens were revoked.
 func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []api.Signer {
 	type signerKey struct {
 		token   *accounts.AccessToken
@@ -58,10 +58,7 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 			if !ok {
 				continue
 			}
-			key := signerKey{token: t}
-			if !t.Tracked {
-				key.address = c.Address
-			}
+			key := signerKey{t, c.Address}
 			contacts[key] = c.Merge(contacts[key])
 			isSeen[t.ID] = isSeen[t.ID] || c.Polls
 		}
@@ -71,24 +68,19 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 		return m.Uptime.Seconds() > maxSignerSilence
 	})
 	for t := range st.Accounts().Tokens() {
-		c := cluster.SignerContact{Polls: t.Polls && !isSeen[t.ID] && hadTime}
-		if t.Cursor != 0 {
-			c.SyncedAt = st.UnixTime(t.Cursor)
-		}
-		if key := (signerKey{token: t}); t.Tracked || c.Polls {
-			contacts[key] = contacts[key].Merge(c)
+		if t.Polls && !isSeen[t.ID] && hadTime {
+			contacts[signerKey{token: t}] = cluster.SignerContact{Polls: true}
 		}
 	}
 	list := make([]api.Signer, 0, len(contacts))
 	for key, c := range contacts {
 		t := key.token
 		list = append(list, api.Signer{
-			Name:          cmp.Or(t.Signer, t.Tenant, c.Address, t.Note, t.ID),
+			Name:          cmp.Or(t.Tenant, c.Address, t.Note, t.ID),
 			TokenID:       t.ID,
 			TokenNote:     t.Note,
 			Tenant:        t.Tenant,
-			Tracked:       t.Tracked,
-			State:         signerState(st, t, c, now),
+			State:         signerState(t, c, now),
 			LastRequestAt: request.UnixTimeOrNil(c.LastRequestAt),
 			SyncedAt:      request.UnixTimeOrNil(c.SyncedAt),
 		})
@@ -105,16 +97,15 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 	return list
 }
 
-func signerState(st state.State, t *accounts.AccessToken, c cluster.SignerContact, now int64) api.SignerState {
+func signerState(t *accounts.AccessToken, c cluster.SignerContact, now int64) api.SignerState {
 	follows := c.Polls && c.SyncedAt != 0
-	delaysRevocations := t.Tracked && t.Cursor <= st.Watermarks().LastRetired
 	lags := now-max(c.SyncedAt, t.CreatedAt) > maxSignerLag
 	switch {
 	case c.Polls && now-c.LastRequestAt > maxSignerSilence:
 		return api.SignerSilent
-	case lags && (follows || delaysRevocations):
+	case lags && follows:
 		return api.SignerBehind
-	case c.Polls || t.Tracked:
+	case c.Polls:
 		return api.SignerCurrent
 	}
 	return api.SignerOnDemand

@@ -19,9 +19,8 @@ const (
 )
 
 var (
-	leasedToken  = accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true}
-	trackedToken = accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true, Tracked: true}
-	tenantToken  = accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"}
+	platformToken = accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true}
+	tenantToken   = accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"}
 )
 
 // rotate switches a domain to its next key.
@@ -31,15 +30,6 @@ func (env *testEnv) rotate(d api.Domain) {
 	env.AdvanceTime(2 * time.Hour)
 	env.MustApply(state.RequestRotation{Domain: env.StoredDomain(d.ID).ID})
 	env.RunKeyJobs()
-}
-
-func (f *feedClient) acknowledge(signer, cursor string, want int) {
-	f.Helper()
-	f.Tokens["caller"] = f.token
-	body := servertest.MustJSON(f.T, api.Acknowledgment{Signer: signer, Cursor: cursor})
-	if resp := f.DoAs("caller", "POST", "/v1/dkim/changes/ack", body); resp.Code != want {
-		f.Errorf("acknowledging %s = %d %s, want %d", body, resp.Code, resp.Body, want)
-	}
 }
 
 func TestRepliesStateAgeOfData(t *testing.T) {
@@ -53,7 +43,7 @@ func TestRepliesStateAgeOfData(t *testing.T) {
 	} {
 		env := newTestEnv(t)
 		env.AddDelegatedDomain("acme", "send.customer.example")
-		f := env.newFeedClient(leasedToken)
+		f := env.newFeedClient(platformToken)
 		f.catchUp()
 		env.GetSigningKeys("signer", keysPath) // the next reply comes from the cache
 		env.SetTime(time.Unix(env.State().Time(), 0).Add(tt.idle))
@@ -81,7 +71,7 @@ func TestRepliesStateAgeOfData(t *testing.T) {
 
 func TestPageWithBacklogIsAsOldAsNextChange(t *testing.T) {
 	env := newTestEnv(t)
-	f := env.newFeedClient(leasedToken)
+	f := env.newFeedClient(platformToken)
 	f.catchUp()
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	env.AddDelegatedDomain("acme", "send.other.example")
@@ -128,65 +118,14 @@ func TestSignerLearnsOfExpiryFromTheLog(t *testing.T) {
 	check("app", false)
 }
 
-func TestTrackedSignerHoldsWatermark(t *testing.T) {
+func TestLaggingNodeDoesNotExpireNewerCursor(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddDelegatedDomain("acme", "send.customer.example")
-	env.newFeedClient(leasedToken).acknowledge("mx-1", "", http.StatusConflict)
-	env.newFeedClient(tenantToken).acknowledge("mx-1", "", http.StatusNoContent)
-	f := env.newFeedClient(trackedToken)
-	f.acknowledge("mx-1", "", http.StatusNoContent)
-	f.catchUp()
-	before := f.cursor
-	env.rotate(d)
-	env.AddDelegatedDomain("acme", "send.other.example")
-	f.cursor = ""
-	partOfList := f.read(1).NextCursor
-	f.catchUp()
-	for _, tt := range []struct {
-		signer, cursor string
-		status         int
-		released       bool
-	}{
-		{"mx-1", before, http.StatusNoContent, false},
-		{"mx-1", partOfList, http.StatusNoContent, false},
-		{"mx-1", "99999.000000000000", http.StatusGone, false},
-		{"mx-2", f.cursor, http.StatusConflict, false},
-		{"mx-1", f.cursor, http.StatusNoContent, true},
-		{"mx-1", before, http.StatusNoContent, true},
-	} {
-		env.AdvanceTime(time.Minute)
-		f.acknowledge(tt.signer, tt.cursor, tt.status)
-		if st := env.State(); st.SignersUpTo() > st.Watermarks().LastRetired != tt.released {
-			t.Errorf("%+v: SignersUpTo() = %d after a switch at %d", tt, st.SignersUpTo(), st.Watermarks().LastRetired)
-		}
-	}
-	index := env.State().Index()
-	f.acknowledge("mx-1", f.cursor, http.StatusNoContent)
-	if env.State().Index() != index {
-		t.Error("an acknowledgment that no key awaits was written to the log")
-	}
-}
-
-func TestOnlyPlatformSignersCanBeTracked(t *testing.T) {
-	env := newTestEnv(t)
-	for fields, status := range map[string]int{
-		`"role":"signer","pools":["default"]`:                         http.StatusCreated,
-		`"role":"signer","tenant":"acme"`:                             http.StatusUnprocessableEntity,
-		`"role":"signer","enforces_from":true,"key_location":"nodes"`: http.StatusUnprocessableEntity,
-		`"role":"app"`: http.StatusUnprocessableEntity,
-	} {
-		env.MustDo(status, "POST", "/v1/tokens", `{"tracked":true,`+fields+`}`)
-	}
-}
-
-func TestLaggingNodeGivesTrackedSignerNoOlderData(t *testing.T) {
-	env := newTestEnv(t)
-	f := env.newFeedClient(trackedToken)
+	f := env.newFeedClient(platformToken)
 	f.catchUp()
 	env.Lag = time.Minute
 	for after, want := range map[string]int{
 		f.cursor:             http.StatusOK,
-		"":                   http.StatusServiceUnavailable,
+		"":                   http.StatusOK,                 // keys must flow without a quorum
 		"99999.000000000000": http.StatusServiceUnavailable, // 410 would make it start over
 	} {
 		if resp := f.get(after, "wait=0"); resp.Code != want {
@@ -201,9 +140,10 @@ func TestOperatorsSeeFailingSigners(t *testing.T) {
 		f.catchUp()
 		poll(f)
 	}
-	load := func(f *feedClient) {
-		follow(f)
-		f.acknowledge("mx-1", f.cursor, http.StatusNoContent)
+	readAhead := func(f *feedClient) {
+		poll(f)
+		f.catchUp()
+		f.get(f.cursor, "wait=0")
 	}
 	fetch := func(f *feedClient) { f.GetSigningKeys("signer", keysPath) }
 	stop := func(*feedClient) {}
@@ -217,16 +157,14 @@ func TestOperatorsSeeFailingSigners(t *testing.T) {
 		emergency     bool
 		want          string // the states of the signers, and the severities of their issues
 	}{
-		{leasedToken, fetch, stop, true, "[on_demand]"},
-		{leasedToken, follow, follow, true, "[current]"},
-		{leasedToken, follow, poll, false, "[behind warning]"},
-		{leasedToken, follow, stop, false, "[silent critical]"},
+		{platformToken, fetch, stop, true, "[on_demand]"},
+		{platformToken, follow, follow, true, "[current]"},
+		{platformToken, follow, poll, false, "[behind warning]"},
+		{platformToken, follow, readAhead, false, "[behind warning]"},
+		{platformToken, follow, poll, true, "[behind critical]"},
+		{platformToken, follow, revoke, true, "[]"},
+		{platformToken, follow, stop, false, "[silent critical]"},
 		{tenantToken, follow, stop, true, "[silent]"},
-		{trackedToken, load, load, true, "[current]"},
-		{trackedToken, load, follow, false, "[behind warning]"},
-		{trackedToken, load, follow, true, "[behind critical]"},
-		{trackedToken, stop, stop, false, "[behind warning]"},
-		{trackedToken, load, revoke, true, "[]"},
 	} {
 		env := newTestEnv(t)
 		env.SetTime(time.Unix(env.ClusterTime, 0))

@@ -6,10 +6,9 @@
 //     keeps decrypted keys in a keyCache.
 //   - alignmentHandler tells mail servers whether a tenant may use a message's sender domains.
 //   - signatureHandler signs digests for mail servers that hold no keys.
-//   - keyFeedHandler announces changes to signing keys, and receives acknowledgments.
+//   - keyFeedHandler announces changes to signing keys.
 //
-// Each reply carries a lease, which ends before its keys can be revoked on schedule. A signer that
-// cannot enforce it has a tracked token, and revocations wait for its acknowledgments.
+// Each reply carries a lease, which ends before its keys can be revoked on schedule.
 //
 // A private key leaves the node only after the node has recorded its recipient. This package does
 // not decide when a key signs; package keys does.

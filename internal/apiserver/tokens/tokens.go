@@ -178,7 +178,6 @@ func parseToken(st state.State, in api.AddTokenRequest, now time.Time) (*account
 		ExpiresAt:                 expiresAt,
 		Tenant:                    in.Tenant,
 		Pools:                     in.Pools,
-		Tracked:                   in.Tracked,
 		SignerEnforcesFromDomains: in.EnforcesFrom,
 		RemoteSigningOnly:         in.KeyLocation != "",
 		MaxSignaturesPerMinute:    in.MaxSignaturesPerMinute,
@@ -274,8 +273,6 @@ func viewToken(t *accounts.AccessToken) api.Token {
 		Pools:                  t.Pools,
 		EnforcesFrom:           t.SignerEnforcesFromDomains,
 		MaxSignaturesPerMinute: t.MaxSignaturesPerMinute,
-		Tracked:                t.Tracked,
-		Signer:                 t.Signer,
 	}
 	if t.RemoteSigningOnly {
 		out.KeyLocation = "nodes"
