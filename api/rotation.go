@@ -45,16 +45,14 @@ type StartEmergencyRequest struct {
 type Rotation struct {
 	ID string `json:"id" example:"k4vq2m5zr3w7ndax6ehtbc2yfi"`
 	Selection
-	Token       string     `json:"token,omitempty" doc:"ID of the stolen token whose keys are replaced."`
-	OtherTokens []string   `json:"other_tokens,omitempty" doc:"IDs of the tokens that were stolen with it."`
-	Selector    string     `json:"selector,omitempty" doc:"The only key that has leaked, of one domain."`
-	AllHolders  bool       `json:"all_holders,omitempty" doc:"Whether all domains that share one key are selected."`
-	Emergency   bool       `json:"emergency" doc:"Whether the old keys have leaked."`
-	Reason      string     `json:"reason"`
-	Actor       string     `json:"actor" doc:"Token that started the rotation, or local for root on a node."`
-	StartedAt   time.Time  `json:"started_at"`
-	FinishedAt  *time.Time `json:"finished_at" doc:"Null while the rotation runs."`
-	Canceled    bool       `json:"canceled"`
+	Selector   string     `json:"selector,omitempty" doc:"The only key that has leaked, of one domain."`
+	AllHolders bool       `json:"all_holders,omitempty" doc:"Whether all domains that share one key are selected."`
+	Emergency  bool       `json:"emergency" doc:"Whether the old keys have leaked."`
+	Reason     string     `json:"reason"`
+	Actor      string     `json:"actor" doc:"Token that started the rotation, or local for root on a node."`
+	StartedAt  time.Time  `json:"started_at"`
+	FinishedAt *time.Time `json:"finished_at" doc:"Null while the rotation runs."`
+	Canceled   bool       `json:"canceled"`
 
 	TotalDomains     int `json:"total_domains"`
 	DoneDomains      int `json:"done_domains" doc:"Number of domains that have switched. In an emergency, a good key signs there."`
@@ -66,10 +64,6 @@ type Rotation struct {
 // DescribeSelection returns a phrase that names the domains of r, such as "pool default".
 func (r *Rotation) DescribeSelection() string {
 	switch {
-	case len(r.OtherTokens) > 0:
-		return "the domains of tokens " + r.Token + ", " + strings.Join(r.OtherTokens, ", ")
-	case r.Token != "":
-		return "the domains of token " + r.Token
 	case r.AllHolders:
 		return "the domains that share one key"
 	case r.Tenant != "":
@@ -115,20 +109,8 @@ type RemainingAccess struct {
 
 // A RevokeCompromisedTokenResult is the response to POST /v1/tokens/{id}/revoke-compromised.
 type RevokeCompromisedTokenResult struct {
-	Rotation *Rotation `json:"rotation" doc:"Emergency for the keys that the tokens could use. Null if none, and in a dry run."`
+	Rotation *Rotation `json:"rotation" doc:"Emergency for the keys that the tokens could use. Null if none."`
 	Review   string    `json:"review,omitempty" doc:"What else the thief could do, and how to review it."`
-
-	Descendants []DescendantToken `json:"descendants,omitempty" doc:"Tokens that they created, directly or not. Those that remain come first."`
-	Omitted     int               `json:"omitted,omitempty" doc:"Number of further tokens that descendants lacks."`
-}
-
-// A DescendantToken is a token that a stolen one created, directly or not.
-type DescendantToken struct {
-	ID        string    `json:"id" example:"4be0643f1d98573b"`
-	Role      string    `json:"role" example:"signer"`
-	Note      string    `json:"note"`
-	CreatedAt time.Time `json:"created_at"`
-	Revoked   bool      `json:"revoked" doc:"Whether this request revoked it or, in a dry run, would."`
 }
 
 // RotateKey switches a domain to its next key, now or as soon as that key can sign.
@@ -165,11 +147,9 @@ func (c *Client) CancelRotation(ctx context.Context, id string, options ...Reque
 type CompromisedTokenOptions struct {
 	// OtherTokens holds the IDs of the other tokens that the thief has.
 	OtherTokens []string
-	// CreatedSince, unless it is zero, also revokes the tokens that the stolen ones created from then
-	// on, directly or not.
+	// CreatedSince, unless it is zero, is when an admin token may first have been stolen. All tokens
+	// that were created from then on are revoked too, except the caller's.
 	CreatedSince time.Time
-	// DryRun only lists the tokens that they created.
-	DryRun bool
 }
 
 // RevokeCompromisedToken revokes stolen tokens, unless they are revoked already, and starts one
@@ -181,9 +161,6 @@ func (c *Client) RevokeCompromisedToken(
 	query := []RequestOption{withQuery("other_tokens", strings.Join(o.OtherTokens, ","))}
 	if !o.CreatedSince.IsZero() {
 		query = append(query, withQuery("created_since", o.CreatedSince.Format(time.RFC3339)))
-	}
-	if o.DryRun {
-		query = append(query, withQuery("dry_run", "true"))
 	}
 	path := v1Path("tokens", id, "revoke-compromised")
 	return doWrite[RevokeCompromisedTokenResult](ctx, c, http.MethodPost, path, nil, append(query, options...))

@@ -34,7 +34,7 @@ type SigningDocument struct {
 	TrackingDomain   string `json:"tracking_domain,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted if it might not resolve or get a certificate. Then use your own."`
 	SPFAligns        bool   `json:"spf_aligns" doc:"Whether SPF passes for the From domain when return_path_domain is used."`
 	NoKeyReason      string `json:"no_key_reason,omitempty" doc:"Reason why no key is available yet. Defer the message."`
-	UsesImportedKey  bool   `json:"uses_imported_key,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Tokens limited to a tenant or to pools receive no keys until the domain's first rotation."`
+	UsesImportedKey  bool   `json:"uses_imported_key,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Tokens limited to a tenant receive no keys until the domain's first rotation."`
 }
 
 // GetSigningKeys returns the private keys that currently sign mail with the given From domain. If
@@ -195,9 +195,9 @@ type FromDomainKeys struct {
 	SigningDomain    string            `json:"signing_domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail, or will."`
 	RegisteredDomain string            `json:"registered_domain,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
 	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
-	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant or to pools receive no selectors, and no_key_action is defer."`
+	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant receive no selectors, and no_key_action is defer."`
 	Emergency        bool              `json:"emergency,omitempty" doc:"Whether signing_domain has a leaked key that is about to be revoked. Load these keys before others. An emergency for many domains is announced only where the active key changes, and no item announces its end."`
-	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, has left this token's pools, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, no domain signs for the From domain: delete what you have stored for it."`
+	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, no domain signs for the From domain: delete what you have stored for it."`
 }
 
 // A SigningSelector identifies a signing key without its private part.

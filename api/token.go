@@ -19,11 +19,10 @@ type Token struct {
 	CreatedAt      time.Time  `json:"created_at"`
 	Note           string     `json:"note"`
 
-	Tenant                 string   `json:"tenant,omitempty" doc:"For a signer token, the tenant whose keys it can access. Omitted if unrestricted."`
-	Pools                  []string `json:"pools,omitempty" doc:"For a signer token, the pools whose keys it can access; omitted if unrestricted."`
-	EnforcesFrom           bool     `json:"enforces_from,omitempty" doc:"Whether the mail servers that use this token restrict each tenant to the From domains that authd lists for it."`
-	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes for a signer token that cannot read private keys. The nodes sign on its behalf."`
-	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm."`
+	Tenant                 string `json:"tenant,omitempty" doc:"For a signer token, the tenant whose keys it can access. Omitted if unrestricted."`
+	EnforcesFrom           bool   `json:"enforces_from,omitempty" doc:"Whether the mail servers that use this token restrict each tenant to the From domains that authd lists for it."`
+	KeyLocation            string `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes for a signer token that cannot read private keys. The nodes sign on its behalf."`
+	MaxSignaturesPerMinute uint32 `json:"max_signatures_per_minute,omitempty" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm."`
 }
 
 // SSOTokenNoteSuffix ends the note of a token that was created by a single sign-on login.
@@ -38,11 +37,10 @@ type AddTokenRequest struct {
 	NeverExpires   bool       `json:"never_expires,omitempty" doc:"Whether an admin token remains valid until it is revoked, instead of expiring."`
 	Note           string     `json:"note,omitempty" maxLength:"200"`
 
-	Tenant                 string   `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which a signer token is limited. Tokens limited to a tenant or to pools cannot use imported keys."`
-	Pools                  []string `json:"pools,omitempty" maxItems:"100" nullable:"false" doc:"Pools to which a signer token is limited, for example to separate transactional from bulk mail."`
-	EnforcesFrom           bool     `json:"enforces_from,omitempty" doc:"Set to true to declare that the mail servers using this signer token restrict each tenant to the From domains that authd lists for it. Otherwise, each request must name the sending tenant."`
-	KeyLocation            string   `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. A compromised mail server then exposes no keys."`
-	MaxSignaturesPerMinute uint32   `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
+	Tenant                 string `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which a signer token is limited. Such a token cannot use imported keys."`
+	EnforcesFrom           bool   `json:"enforces_from,omitempty" doc:"Set to true to declare that the mail servers using this signer token restrict each tenant to the From domains that authd lists for it. Otherwise, each request must name the sending tenant."`
+	KeyLocation            string `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. A compromised mail server then exposes no keys."`
+	MaxSignaturesPerMinute uint32 `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
 }
 
 // A CreatedToken is a new access token with its secret.

@@ -99,10 +99,9 @@ type Domain struct {
 	DeletingSince int64
 	DeletedBy     string // the actor that scheduled the deletion
 	DeleteAt      int64  // when a pending or deleting domain expires, or 0
-	PoolChangedAt int64  // when the domain last moved to another pool, or 0
-	// FormerPools lets a stolen token be traced to domains that have left its pools. It also tells
-	// which mail servers must defer the domain's mail, and whose SPF record may be cached.
-	FormerPools []FormerPool
+	// PoolChangedAt is when the domain last moved to another pool, or 0. It follows the key clock,
+	// because caches do not age when cluster time jumps.
+	PoolChangedAt keys.Time
 	// LeakCachedUntil is when caches will have dropped the leaked keys that were revoked, or 0.
 	LeakCachedUntil int64
 	// DMARCTotals summarizes receivers' reports about the domain's mail.

@@ -298,13 +298,6 @@ func (w *writer) patchDomain(c PatchDomain) Result {
 	return e.Result
 }
 
-// leavePool records that d has left a pool, and replaces the keys that its signers may have.
-func (w *writer) leavePool(d *Domain, pool string) {
-	d.PoolChangedAt = w.time
-	d.addFormerPool(FormerPool{pool, w.time, w.KeyTime()})
-	d.requestRotation(ID{}, keys.Never)
-}
-
 // applyPatch validates the non-nil fields of c and writes them to d.
 func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {
 	if c.Pool != nil && *c.Pool != d.Pool {

@@ -68,10 +68,6 @@ func checkSigningDomains(t fataler, st State) {
 	for d := range st.Domains(ID{}) {
 		all = append(all, d)
 		senders[d.Tenant] = TenantDomainFilter(d.Tenant)
-		senders["pool "+d.Pool] = DomainFilter{AnyTenant: true, Pools: []string{d.Pool}}
-		for _, p := range d.FormerPools {
-			senders["pool "+p.ID] = DomainFilter{AnyTenant: true, Pools: []string{p.ID}}
-		}
 		if below, err := d.Name.Child("below"); err == nil {
 			from[below] = true
 		}
@@ -123,8 +119,7 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 		if !s.AnyTenant && (!d.IsClaim() || d.State == DomainPending && !tenant.Suspended) {
 			waits = waits || d.lists(from) || isInZone
 		}
-		hasLeft := slices.ContainsFunc(s.Pools, func(id string) bool { return d.formerPool(id).ID != "" })
-		if waits && (s.Allows(d) || (tenant.Suspended || hasLeft) && s.AllowsTenant(d.Tenant)) {
+		if waits && s.AllowsTenant(d.Tenant) {
 			reason = max(reason, UnsignedAwaitingRecords)
 		}
 		switch {
@@ -132,20 +127,20 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 		case !s.AllowsTenant(d.Tenant), s.AnyTenant && !slices.Contains(owners, d.Tenant):
 		case tenant.Suspended:
 			reason = UnsignedSuspended
-		case s.Allows(d) || hasLeft:
+		default:
 			signers = append(signers, d)
 		}
 	}
 	for _, d := range all {
 		isNearest := from.In(d.Name) && d.Name.NumLabels() == nearest
-		if !isListed && isNearest && st.isPlatformTenant(d.Tenant) && st.CanSign(d) && s.Allows(d) {
+		if !isListed && isNearest && st.isPlatformTenant(d.Tenant) && st.CanSign(d) && s.AllowsTenant(d.Tenant) {
 			signers = append(signers, d)
 		}
 	}
 	if len(signers) > 0 {
 		reason = UnsignedAwaitingRecords
 	}
-	signers = slices.DeleteFunc(signers, func(d *Domain) bool { return d.FailsDMARC() || !s.Allows(d) })
+	signers = slices.DeleteFunc(signers, (*Domain).FailsDMARC)
 	if len(signers) == 0 {
 		return nil, reason
 	}

@@ -40,17 +40,15 @@ func (r *Rotation) markSlot(d *Domain, s *keys.Slot, now keys.Time) {
 // hasLeaked reports whether the emergency r covers s, a slot of d. The keys may have moved between
 // the start of r and its visit.
 func (st State) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
-	if former := d.formerPool(r.Scope.Pool); former.ID != "" && former.ID != d.Pool && former.Until < r.StartedAt {
-		return s.FirstSigned != 0 && s.FirstSigned <= former.KeyTime
-	}
 	switch r.Leak {
 	case LeakOne:
 		return s.Selector == cmp.Or(r.Selector, d.selectorOfKey(r.Scope.Key))
 	case LeakAll:
 		return true // A standby may be older than it looks, because its wait can restart.
 	}
-	hadSigned := s.FirstSigned != 0 && s.FirstSigned < r.Before
-	return hadSigned && r.anyToken(func(t *CompromisedToken) bool { return st.CouldEverUseKey(&t.Token, d, *s) })
+	wasImported := s.Key.Imported || d.isExtraSlot(s.Selector) // also after its revocation
+	isSpared := r.Leak == LeakGenerated && wasImported
+	return s.FirstSigned != 0 && s.FirstSigned < r.Before && !isSpared
 }
 
 // selectorOfKey returns the selector at which d or its customer publishes the key with the given

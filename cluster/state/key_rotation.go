@@ -39,20 +39,10 @@ type RotationSpec struct {
 	Selector string        `cbor:"3,keyasint,omitempty"` // for LeakOne, unless Scope has a Key
 	// StopSigning retires leaked keys at once, even if mail must then wait for their successors.
 	StopSigning bool `cbor:"4,keyasint,omitempty"`
-	// Token limits LeakSigned to the keys that a stolen token could use.
-	Token *CompromisedToken `cbor:"5,keyasint,omitempty"`
-	// OtherTokens adds the keys of the tokens that were stolen together with Token.
-	OtherTokens []CompromisedToken `cbor:"6,keyasint,omitzero"`
-}
 
-// anyToken reports whether f is true for one of the stolen tokens, or s is not limited to any.
-func (s *RotationSpec) anyToken(f func(*CompromisedToken) bool) bool {
-	for i := range s.OtherTokens {
-		if f(&s.OtherTokens[i]) {
-			return true
-		}
-	}
-	return s.Token == nil || f(s.Token)
+	// Only a backup of v0.11.0 has these fields, and loading clears them.
+	OldToken       *oldStolenToken  `cbor:"5,keyasint,omitempty"`
+	OldOtherTokens []oldStolenToken `cbor:"6,keyasint,omitzero"`
 }
 
 // IsEmergency reports whether keys have leaked.
@@ -72,11 +62,24 @@ type RotationScope struct {
 type Leak uint8
 
 const (
-	LeakNone   Leak = iota // the rotation is planned
-	LeakSigned             // the keys that signers have had
-	LeakAll                // standbys too
-	LeakOne                // one key
+	LeakNone      Leak = iota // the rotation is planned
+	LeakSigned                // the keys that signers have had
+	LeakAll                   // standbys too
+	LeakOne                   // one key
+	LeakGenerated             // like LeakSigned, but without imported keys
 )
+
+// EmergencyForTheft returns the emergency that follows the theft of a token for the keys of one
+// tenant, or of all tenants if tenant is empty.
+//
+// A tenant's token never gets an imported key. Sparing those keeps a tenant's false report from
+// revoking a key that other customers share.
+func EmergencyForTheft(tenant string) RotationSpec {
+	if tenant == "" {
+		return RotationSpec{Scope: RotationScope{All: true}, Leak: LeakSigned}
+	}
+	return RotationSpec{Scope: RotationScope{Tenant: tenant}, Leak: LeakGenerated}
+}
 
 // Progress counts the domains of a rotation.
 type Progress struct {
@@ -131,21 +134,12 @@ func (s *RotationSpec) selects(d *Domain) bool {
 	if s.Scope.Key != "" {
 		return d.selectorOfKey(s.Scope.Key) != ""
 	}
-	if s.Scope.contains(d) {
-		return s.anyToken(func(t *CompromisedToken) bool { return t.mayHaveGrantsIn(d) })
-	}
-	return s.coversFormerDomains() && slices.ContainsFunc(d.Grants(), func(g SendAsGrant) bool {
-		return g.DKIMKey != nil && g.DKIMKey.FirstSigned <= d.formerPool(s.Scope.Pool).KeyTime
-	})
+	return s.Scope.contains(d)
 }
-
-// coversFormerDomains reports whether s also selects the domains that have left its pool with a key
-// that signed there. That includes the pool's cosigning domain; see [writer.startRotation].
-func (s *RotationSpec) coversFormerDomains() bool { return s.IsEmergency() && s.Scope.Pool != "" }
 
 // mustVisit reports whether d belongs to r, and the cursor has yet to reach it.
 func (r *Rotation) mustVisit(d *Domain) bool {
-	joinedLater := d.CreatedAt > r.StartedAt || r.Scope.Pool != "" && d.PoolChangedAt > r.StartedAt
+	joinedLater := d.CreatedAt > r.StartedAt || r.Scope.Pool != "" && d.PoolChangedAt >= r.Before
 	return r.Marking && compareIDs(d.ID, r.Cursor) >= 0 && !joinedLater && r.selects(d)
 }
 
@@ -165,7 +159,7 @@ func (st State) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
 		}
 		st.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool {
 			head := r.decodeBasicFields()
-			if !s.contains(&head) && !spec.coversFormerDomains() && s.Key == "" {
+			if !s.contains(&head) && s.Key == "" {
 				return yield(head.ID, nil)
 			}
 			return yield(head.ID, st.decodeDomain(r))
@@ -365,10 +359,6 @@ func (w *writer) startRotation(c StartRotation) Result {
 	if r := w.rotations.makeRoom(c.IsEmergency()); r != nil {
 		return rejected(r)
 	}
-	if pool, ok := w.platformConfig.Pool(c.Scope.Pool); ok && c.IsEmergency() {
-		// The pool's signers have had its cosigner's keys until now, like those of a former one.
-		w.recordFormerCosigner(pool, nil)
-	}
 	r := &Rotation{
 		ID:           c.ID,
 		RotationSpec: c.RotationSpec,
@@ -389,21 +379,19 @@ func (w *writer) startRotation(c StartRotation) Result {
 }
 
 func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
-	if r := w.checkRotationScope(&c.Scope); r != nil {
+	if r := w.checkRotationScope(&c.RotationSpec); r != nil {
 		return r
 	}
 	switch {
 	case c.ID == ID{}:
 		return apply.Invalid("id", "a rotation needs an ID")
-	case c.Leak > LeakOne:
+	case c.Leak > LeakGenerated:
 		return apply.Invalid("leaked", "unknown kind of leak %d", c.Leak)
 	case c.IsEmergency() && !w.actorIsAdminOrNode():
 		// Each report of a leaked standby lets the stolen key sign for another hour.
 		return apply.Forbidden("", "only an admin can start an emergency")
 	case c.StopSigning && !c.IsEmergency():
 		return apply.Invalid("stop_signing", "only an emergency can stop signing")
-	case c.Token != nil && c.Leak != LeakSigned:
-		return apply.Invalid("leaked", "a stolen token leaks the keys that have signed, and no others")
 	case c.Scope.Key != "" && (c.Leak != LeakOne || c.Selector != ""):
 		return apply.Invalid("all_holders", "only an emergency for one key can select the domains that share it")
 	case c.Scope.Key != "", c.Leak != LeakOne && c.Selector == "":
@@ -418,7 +406,8 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	return nil
 }
 
-func (w *writer) checkRotationScope(s *RotationScope) *apply.Rejection {
+func (w *writer) checkRotationScope(spec *RotationSpec) *apply.Rejection {
+	s := &spec.Scope
 	numSet := 0
 	for _, isSet := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All, s.Key != ""} {
 		if isSet {
@@ -429,7 +418,8 @@ func (w *writer) checkRotationScope(s *RotationScope) *apply.Rejection {
 		const format = "specify exactly one of a tenant, a pool, a list of domains or all domains (got %d)"
 		return apply.Invalid("", format, numSet)
 	}
-	if _, ok := w.accounts.Tenant(s.Tenant); !ok && s.Tenant != "" {
+	// A stolen token may outlive its tenant, whose keys a restore can bring back.
+	if _, ok := w.accounts.Tenant(s.Tenant); !ok && s.Tenant != "" && spec.Leak != LeakGenerated {
 		return apply.NotFound("tenant", "no tenant %s", apply.Quote(s.Tenant))
 	}
 	if _, ok := w.platformConfig.Pool(s.Pool); !ok && s.Pool != "" {

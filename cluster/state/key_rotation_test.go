@@ -234,16 +234,23 @@ func TestEmergencyMarksKeysAsOfItsStart(t *testing.T) {
 	}
 }
 
-func TestPoolEmergencyCoversKeysThatSignedThere(t *testing.T) {
-	f := newFixtureWithDomains(t, 1)
-	want := []string{f.signingKey(testID(1)).Selector}
+// An operator may well move customers out of a pool right after starting its emergency.
+func TestPoolEmergencyCoversMembersAtItsStart(t *testing.T) {
+	f := newFixtureWithDomains(t, 4)
+	stays, leftBefore, leaves, joins := testID(1), testID(2), testID(3), testID(4)
 	f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
-	f.mustApply(PatchDomain{ID: testID(1), Pool: new("other")})
+	f.mustApply(PatchDomain{ID: leftBefore, Pool: new("other")})
+	f.mustApply(PatchDomain{ID: joins, Pool: new("other")})
+	id := f.startRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Leak: LeakSigned})
+	f.now++
+	f.mustApply(PatchDomain{ID: leaves, Pool: new("other")})
+	f.mustApply(PatchDomain{ID: joins, Pool: new("default")})
 	f.runFor(day)
-	f.startRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Leak: LeakAll})
-	f.mustApply(AdvanceRotations{})
-	if got := f.domain(testID(1)).leakedKeys().Selectors; !slices.Equal(got, want) {
-		t.Errorf("%v have leaked, want %v", got, want)
+	f.wantProgress(id, Progress{Total: 2}, true)
+	for d, want := range map[ID]bool{stays: false, leftBefore: true, leaves: false, joins: true} {
+		if got := f.servesText(d, "AAAA"); got != want {
+			t.Errorf("the first key of %s is served = %t, want %t", f.domain(d).Name, got, want)
+		}
 	}
 }
 
@@ -258,13 +265,10 @@ func newFixtureWithSharedKey(t *testing.T) *fixture {
 
 func TestTenantTokenLeaksNoSharedKey(t *testing.T) {
 	f := newFixtureWithSharedKey(t)
-	id := f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"})
-	token, _ := f.st.Accounts().Token(id)
-	spec := *f.st.EmergencyForTokens(token)
-	f.startRotation(spec)
+	f.startRotation(EmergencyForTheft("acme"))
 	f.mustApply(AdvanceRotations{})
-	if f.domain(testID(2)).leakedKeys().Exposed() {
-		t.Error("the other tenant's key has leaked")
+	if f.domain(testID(1)).leakedKeys().Exposed() || f.domain(testID(2)).leakedKeys().Exposed() {
+		t.Error("the shared key has leaked")
 	}
 	f.wantSharingLeakedKey()
 }
@@ -361,8 +365,7 @@ func TestStolenTokenLeaksKeysFromAfterItsRevocation(t *testing.T) {
 	f.runFor(day)
 	f.wantSwitched(1)
 	token, _ := f.st.Accounts().RevokedToken(id)
-	spec := *f.st.EmergencyForTokens(token)
-	f.startRotation(spec)
+	f.startRotation(EmergencyForTheft(token.Tenant))
 	f.mustApply(AdvanceRotations{})
 	if !f.signingKey(testID(1)).Leaked {
 		t.Error("the active key has not leaked")
@@ -393,7 +396,6 @@ func TestStartRotationValidation(t *testing.T) {
 		"at most 5000":       {Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}},
 		"unknown kind":       {Scope: all, Leak: 9},
 		"only an emergency":  {Scope: all, StopSigning: true},
-		"stolen token":       {Scope: all, Token: &CompromisedToken{}},
 		"of one domain":      {Scope: all, Leak: LeakOne, Selector: "k1"},
 		"domains that share": {Scope: RotationScope{Key: "p=key"}, Leak: LeakAll},
 		"has no key":         {Scope: one, Leak: LeakOne, Selector: "nope"},
@@ -433,23 +435,6 @@ func BenchmarkEmergency(b *testing.B) {
 			f.applyTasks(slices.Collect(f.st.Tasks(QueueUrgent, Task{}, f.now)))
 		}
 		f.wantProgress(testID(1<<40), Progress{Total: 10_000}, true)
-	}
-}
-
-func TestPoolEmergencyCoversCosigner(t *testing.T) {
-	for _, leak := range []Leak{LeakNone, LeakSigned} {
-		f := newFixtureWithDomains(t, 2)
-		spec := testPoolSpec()
-		spec.CosigningDomain, spec.CosigningTenant = f.domain(testID(1)).Name, "acme"
-		f.mustApply(platform.PutPool{ID: "bulk", Spec: spec})
-		f.startRotation(RotationSpec{Scope: RotationScope{Pool: "bulk"}, Leak: leak})
-		f.runFor(day)
-		if got, want := f.servesText(testID(1), "AAAA"), leak == LeakNone; got != want {
-			t.Errorf("leak %d: the cosigner's first key is served = %t, want %t", leak, got, want)
-		}
-		if !f.servesText(testID(2), "AAAA") {
-			t.Errorf("leak %d: the key of another pool's domain is revoked", leak)
-		}
 	}
 }
 

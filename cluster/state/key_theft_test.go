@@ -1,9 +1,8 @@
 package state
 
 import (
-	"fmt"
+	"cmp"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"testing"
 
@@ -13,37 +12,70 @@ import (
 	"authd/zone"
 )
 
-// Each domain that a stolen token reached switches once, and no other does.
-func TestTheftOfSeveralTokens(t *testing.T) {
-	// Each list has the tenants to which the tokens are limited.
-	for _, limits := range [][]string{{"", ""}, {"a", "a"}, {"a", "b", ""}, {"a", "b", "a"}} {
+// A tenant may be gone by the time that its token is reported. A restore must not revive its keys.
+func TestTheftOfDeletedTenantsToken(t *testing.T) {
+	f := newFixture(t)
+	f.entryTemplate.Reason = "test"
+	f.mustApply(newAddDomain(testID(1), "send.zeta.test", zone.ModeDelegated, "zeta"))
+	f.runFor(2 * hour)
+	backup, stolen := f.st, f.signingKey(testID(1)).Key.Payload
+	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
+	f.mustApply(accounts.DeleteTenant{ID: "zeta"})
+	f.startRotation(EmergencyForTheft("zeta"))
+	f.runFor(hour)
+	f.restoreAndSweep(backup)
+	f.runFor(3 * hour)
+	if f.servesText(testID(1), stolen+`"`) {
+		t.Error("the restored domain serves the stolen key")
+	}
+}
+
+// The backup was saved before the emergency had marked a key. Only a token without limits could get
+// the imported one.
+func TestOldBackupContinuesEmergencyForTokens(t *testing.T) {
+	type token = accounts.AccessToken
+	pools := []string{"default"}
+	for _, tt := range []struct {
+		stolen   []token
+		wantGone string
+	}{
+		{[]token{{}}, "acme zeta imported"},
+		{[]token{{Tenant: "acme"}, {}}, "acme zeta imported"},
+		{[]token{{Tenant: "acme"}}, "acme"},
+		{[]token{{Tenant: "acme"}, {Tenant: "acme", OldPools: pools}}, "acme"},
+		{[]token{{Tenant: "acme"}, {Tenant: "zeta"}, {Tenant: "acme"}}, "acme zeta"},
+		{[]token{{OldPools: pools}}, "acme zeta"},
+		{[]token{{Tenant: "acme"}, {OldPools: pools}}, "acme zeta"},
+	} {
 		f := newFixture(t)
-		domains := map[string]ID{"a": testID(1), "b": testID(2), "c": testID(3)}
-		for tenant, id := range domains {
-			f.mustApply(accounts.AddTenant{ID: tenant})
-			f.mustApply(newAddDomain(id, tenant+".test", zone.ModeCNAME, tenant))
+		f.verifyDomain(f.mustApply(newImport(1, "acme", "SHARED")).ID)
+		f.mustApply(newAddDomain(testID(2), "send.acme.test", zone.ModeDelegated, "acme"))
+		f.mustApply(newAddDomain(testID(3), "send.zeta.test", zone.ModeDelegated, "zeta"))
+		payloads := map[ID]string{}
+		for d := range f.st.Domains(ID{}) {
+			payloads[d.ID] = f.signingKey(d.ID).Key.Payload
 		}
-		f.runFor(day)
-		var tokens []*accounts.AccessToken
-		for _, tenant := range limits {
-			tokens = append(tokens, &accounts.AccessToken{Role: accounts.RoleSigner, Tenant: tenant})
+		spec := rotationOfAll(LeakSigned)
+		spec.OldToken = &oldStolenToken{Token: tt.stolen[0]}
+		for _, other := range tt.stolen[1:] {
+			spec.OldOtherTokens = append(spec.OldOtherTokens, oldStolenToken{Token: other})
 		}
-		f.startRotation(*f.st.EmergencyForTokens(tokens...))
-		f.runFor(day)
-		for tenant, id := range domains {
-			want := 0
-			if slices.Contains(limits, tenant) || slices.Contains(limits, "") {
-				want = 1
-			}
-			if got := f.domain(id).Rings[0].Active(); got != want {
-				t.Errorf("tokens for %q: slot %d of %s signs, want %d", limits, got, tenant, want)
+		f.startRotation(spec)
+		f.reloadFromSnapshot()
+		if r := f.st.Rotations()[0]; r.OldToken != nil || r.OldOtherTokens != nil {
+			t.Errorf("the loaded emergency still has tokens: %+v", r)
+		}
+		f.runFor(4 * hour)
+		for name, id := range map[string]ID{"imported": testID(1), "acme": testID(2), "zeta": testID(3)} {
+			if isGone := !f.servesText(id, payloads[id]+`"`); isGone != strings.Contains(tt.wantGone, name) {
+				t.Errorf("tokens %+v: the key %q is gone = %t, want only %s", tt.stolen, name, isGone, tt.wantGone)
 			}
 		}
 	}
 }
 
-// Thieves fetch every key that their tokens reach during a random history. Whenever the theft of a
-// token is reported, DNS must in the end serve none of its keys. Seeds count up from AUTHD_SEED.
+// A thief fetches every key that a token reaches during a random history. Whenever the theft is
+// reported, DNS must in the end serve none of its keys. Seeds count up from AUTHD_SEED.
 func TestReportedTheftEndsEveryFetchedKey(t *testing.T) {
 	first, numKeys := testseed.Get(t, 0), 0
 	for seed := first; seed < first+testseed.Size[uint64](90, 600); seed++ {
@@ -69,15 +101,9 @@ func runThefts(t *testing.T, seed uint64) (numKeys int) {
 		f.mustApply(newAddDomain(testID(uint64(i+1)), "send."+tenant+".test", mode, tenant))
 	}
 	f.runFor(2 * hour)
-	var stolen []*accounts.AccessToken
-	limits := []accounts.AccessToken{{Pools: pools[1:2]}, {Pools: pools[2:]}, {Tenant: "zeta", Pools: pools[:2]}}
-	for i := range 1 + r.IntN(2) {
-		rights := limits[r.IntN(len(limits))]
-		rights.Role = accounts.RoleSigner
-		id := f.addToken(fmt.Sprint("t", i), rights)
-		token, _ := f.st.Accounts().Token(id)
-		stolen = append(stolen, token)
-	}
+	rights := accounts.AccessToken{Role: accounts.RoleSigner, Tenant: []string{"", "zeta", "platform"}[r.IntN(3)]}
+	tokenID := f.addToken("t", rights)
+	stolen, _ := f.st.Accounts().Token(tokenID)
 
 	var history []string
 	do := func(what string, c Command) {
@@ -91,8 +117,7 @@ func runThefts(t *testing.T, seed uint64) (numKeys int) {
 	for step := range numSteps {
 		for d := range f.st.Domains(ID{}) {
 			for _, s := range d.SigningKeys() {
-				canUse := func(t *accounts.AccessToken) bool { return f.st.CanUseKey(t, d, s.Key) }
-				if step <= reportAt && f.st.CanSign(d) && slices.ContainsFunc(stolen, canUse) {
+				if step <= reportAt && f.st.CanSign(d) && CanUseKey(stolen, d, s.Key) {
 					fetched[s.Key.Payload] = true
 					if !f.servesText(d.ID, s.Key.Payload+`"`) {
 						t.Fatalf("AUTHD_SEED=%d: %s does not serve its active key", seed, d.Name)
@@ -101,17 +126,17 @@ func runThefts(t *testing.T, seed uint64) (numKeys int) {
 			}
 		}
 		if step == reportAt { // The following steps may overtake the emergency's cursor.
-			f.startRotation(*f.st.EmergencyForTokens(stolen...))
-			for _, token := range stolen {
-				do(fmt.Sprint("report ", token.Tenant, token.Pools), accounts.RevokeAccessToken{ID: token.ID})
-			}
+			f.startRotation(EmergencyForTheft(stolen.Tenant))
+			do("report the token of "+cmp.Or(stolen.Tenant, "all tenants"), accounts.RevokeAccessToken{ID: stolen.ID})
 		}
 		f.advanceClock(r.Int64N(2))
 		n, pool, tenant := r.Uint64N(3), pools[r.IntN(len(pools))], tenants[r.IntN(2)]
 		id, name := testID(n+1), " "+tenants[n]+".test"
 		switch r.IntN(14) {
-		case 0, 1, 2, 3:
+		case 0, 1:
 			do("move"+name+" to "+pool, PatchDomain{ID: id, Pool: &pool})
+		case 2, 3:
+			do("rotate"+name, RequestRotation{id})
 		case 4:
 			do("delete"+name, DeleteDomain{ID: id})
 		case 5:

@@ -145,7 +145,7 @@ func (st State) Route(d *Domain, now int64) Route {
 	route := Route{Signer: d}
 	pool, _ := st.platformConfig.Pool(d.Pool)
 	if st.hostResolves(d, health.Bounce, d.Targets.Bounce, now) && st.mailRecordsResolve(pool) &&
-		!st.mayHaveFormerSPFCached(d, now) {
+		!st.mayHaveOldSPFCached(d, now) {
 		route.ReturnPathDomain, route.SPFAligns = d.WorkingHostFor(PurposeBounce)
 	}
 	// Targets in a platform zone get no certificates, because they would share one quota at the CA.
@@ -213,14 +213,12 @@ func (st State) isInZoneDown(n zone.Name) bool {
 	return p != nil && p.UnresolvableSince != 0
 }
 
-// mayHaveFormerSPFCached reports whether receivers may still have the SPF record of a pool that d
-// has left, which need not list the servers of its new pool. It errs on the safe side for a domain
-// that has only stopped cosigning for another pool.
-func (st State) mayHaveFormerSPFCached(d *Domain, now int64) bool {
-	return slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
-		hadSPF := d.VerifiedAt <= p.Until || d.Imported
-		return p.ID != d.Pool && hadSPF && now < st.UnixTime(p.KeyTime)+zone.TTLMail+keys.ClockSkewMargin
-	})
+// mayHaveOldSPFCached reports whether receivers may still have the SPF record of a pool that d has
+// left, which need not list the servers of its new pool.
+func (st State) mayHaveOldSPFCached(d *Domain, now int64) bool {
+	movedAt := st.UnixTime(d.PoolChangedAt)
+	hadSPF := d.VerifiedAt <= movedAt || d.Imported
+	return hadSPF && now < movedAt+zone.TTLMail+keys.ClockSkewMargin
 }
 
 // While a customer's address is unusable, its tenant can send from the fallback address of the

@@ -20,7 +20,6 @@ func TestReturnPathWaitsAfterEachMove(t *testing.T) {
 	check("before the move", true)
 	f.mustApply(PatchDomain{ID: id, Pool: new("bulk")})
 	check("after the move", false)
-	f.checkUnsigned("shop.test", DomainFilter{AnyTenant: true, Pools: []string{"default"}}, UnsignedAwaitingRecords)
 
 	f.now += 30 * 60
 	f.mustApply(PatchDomain{ID: id, Pool: new("default")})

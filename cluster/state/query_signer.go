@@ -16,27 +16,24 @@ import (
 // mail with a customer's From: address would get that customer's signature.
 
 // A DomainFilter is a set of domains: those that may sign a message, or those for which a token
-// acts. A domain is in the set if both its tenant and its pool match. The zero DomainFilter allows
-// nothing.
+// acts. The zero DomainFilter allows nothing.
 type DomainFilter struct {
 	Tenant    string
 	AnyTenant bool // every tenant matches, and Tenant is empty
-	Pools     []string
-	AnyPool   bool // every pool matches, and Pools is empty
 }
 
 // AllDomainsFilter returns the filter that allows every domain.
-func AllDomainsFilter() DomainFilter { return DomainFilter{AnyTenant: true, AnyPool: true} }
+func AllDomainsFilter() DomainFilter { return DomainFilter{AnyTenant: true} }
 
-// TenantDomainFilter returns the filter that allows the domains of one tenant, in any pool.
+// TenantDomainFilter returns the filter that allows the domains of one tenant.
 func TenantDomainFilter(tenant string) DomainFilter {
-	return DomainFilter{Tenant: tenant, AnyPool: true}
+	return DomainFilter{Tenant: tenant}
 }
 
 // TokenDomainFilter returns the domains for which t acts. Its role decides what it may do with
 // them.
 func TokenDomainFilter(t *accounts.AccessToken) DomainFilter {
-	return DomainFilter{Tenant: t.Tenant, AnyTenant: t.Tenant == "", Pools: t.Pools, AnyPool: len(t.Pools) == 0}
+	return DomainFilter{Tenant: t.Tenant, AnyTenant: t.Tenant == ""}
 }
 
 // NarrowToTenant returns the part of f that belongs to tenant. It never allows more than f does.
@@ -44,11 +41,8 @@ func (f DomainFilter) NarrowToTenant(tenant string) DomainFilter {
 	if !f.AllowsTenant(tenant) {
 		return DomainFilter{}
 	}
-	return DomainFilter{Tenant: tenant, Pools: f.Pools, AnyPool: f.AnyPool}
+	return DomainFilter{Tenant: tenant}
 }
-
-// Allows reports whether d is in f.
-func (f DomainFilter) Allows(d *Domain) bool { return f.AllowsTenant(d.Tenant) && f.AllowsPool(d.Pool) }
 
 // AllowsTenant reports whether tenant matches f. The empty tenant stands for the platform, and
 // matches only if every tenant does.
@@ -56,45 +50,17 @@ func (f DomainFilter) AllowsTenant(tenant string) bool {
 	return f.AnyTenant || tenant != "" && tenant == f.Tenant
 }
 
-// AllowsPool reports whether pool matches f.
-func (f DomainFilter) AllowsPool(pool string) bool {
-	return f.AnyPool || slices.Contains(f.Pools, pool)
-}
-
-// allowsAnyPoolOf reports whether the pool of d or one of its former pools matches f. Mail can still
-// reach the servers of a former pool, which get no key, and must not send it unsigned.
-func (f DomainFilter) allowsAnyPoolOf(d *Domain) bool {
-	return f.AllowsPool(d.Pool) || slices.ContainsFunc(d.FormerPools, func(p FormerPool) bool {
-		return f.AllowsPool(p.ID)
-	})
-}
-
 // CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it.
 // It is the whole policy, and denies whatever it does not list, including a nil token. It ignores
 // the key's stage, the domain's state and the token's expiry.
 //
-// Tokens that are limited to a tenant or to pools never get an imported key, because authd cannot
-// know for which other domains that key is published.
-func (st State) CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
-	if t == nil {
+// A tenant's token never gets an imported key, because authd cannot know for which other domains
+// that key is published.
+func CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
+	if t == nil || t.Role != accounts.RoleAdmin && t.Role != accounts.RoleSigner {
 		return false
 	}
-	s := TokenDomainFilter(t)
-	isSigner := t.Role == accounts.RoleSigner
-	switch {
-	case t.Role == accounts.RoleAdmin, isSigner && s.AnyTenant && s.AnyPool:
-		return true
-	case k.Imported, !isSigner:
-		return false
-	case s.Allows(d):
-		return true
-	case !s.AnyTenant:
-		return false
-	}
-	return slices.ContainsFunc(s.Pools, func(id string) bool {
-		p, ok := st.PlatformConfig().Pool(id)
-		return ok && p.CosigningDomain == d.Name && p.CosigningTenant == d.Tenant
-	})
+	return t.Tenant == "" || t.Tenant == d.Tenant && !k.Imported
 }
 
 // CanSign reports whether signers may use the keys of d: it is verified, and not
@@ -156,7 +122,7 @@ type UnsignedReason uint8
 // UnsignedNoDomain is permanent, whereas UnsignedAwaitingRecords is temporary.
 const (
 	UnsignedNoDomain        UnsignedReason = iota // none of the sender's domains covers the name
-	UnsignedAwaitingRecords                       // [Choice.Awaited] lacks its records, was deleted or has moved
+	UnsignedAwaitingRecords                       // [Choice.Awaited] lacks its records or was deleted
 	UnsignedSuspended                             // only suspended tenants could sign
 	UnsignedNotListed                             // [Choice.Awaited] could list the name, but does not
 )
@@ -166,8 +132,7 @@ type Choice struct {
 	// Signer is the domain whose key signs the mail. If it is nil, Reason says why.
 	Signer *Domain
 	Reason UnsignedReason
-	// Awaited is a domain that may sign once it has its records, is restored, lists the name or
-	// returns to a former pool.
+	// Awaited is a domain that may sign once it has its records, is restored or lists the name.
 	Awaited *Domain
 	// Intended is the named tenant's domain, in any state, that is closest to sending from the name.
 	// It is Signer if there is one.
@@ -226,8 +191,8 @@ func (st State) candidates(ids []ID, s DomainFilter) []*Domain {
 
 // ChooseListed chooses among the verified domains in s that list the From: domain from. It prefers
 // one that can send, then one whose key receivers can find, the closest name, and the earliest
-// verified. Mail waits for a domain that [Domain.FailsDMARC], or has left the pools in s. No other
-// domain affects the result, so the change feed can follow it name by name.
+// verified. Mail waits for a domain that [Domain.FailsDMARC]. No other domain affects the result,
+// so the change feed can follow it name by name.
 func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
 	ids := st.listings(from)
 	c.Owners = st.tenantsOf(ids)
@@ -236,9 +201,8 @@ func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
 		switch {
 		case d.State != DomainVerified, s.AnyTenant && !slices.Contains(c.Owners, d.Tenant):
 		case st.isDomainTenantSuspended(d):
-			isSuspended = true // in any pool, because the tenant may send through any mail server
-		case !s.allowsAnyPoolOf(d):
-		case !s.AllowsPool(d.Pool), d.FailsDMARC():
+			isSuspended = true
+		case d.FailsDMARC():
 			if c.Awaited == nil || d.isBetterSigner(c.Awaited, from) {
 				c.Awaited = d
 			}
@@ -275,7 +239,6 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) Choice {
 		}
 		switch isSuspended := st.isDomainTenantSuspended(d); {
 		case d.IsClaim() && (isSuspended || d.State == DomainDeleting):
-		case !isSuspended && !s.allowsAnyPoolOf(d):
 		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from):
 			c.Awaited = d
 		}
@@ -303,7 +266,7 @@ func (st State) platformSigner(from zone.Name, s DomainFilter) (best *Domain) {
 		}
 	}
 	for _, d := range st.candidates(nearest, s) {
-		isUsable := s.Allows(d) && st.CanSign(d) && st.isPlatformTenant(d.Tenant) && !d.FailsDMARC()
+		isUsable := st.CanSign(d) && st.isPlatformTenant(d.Tenant) && !d.FailsDMARC()
 		if isUsable && (best == nil || d.isBetterSigner(best, from)) {
 			best = d
 		}

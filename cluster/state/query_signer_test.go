@@ -204,9 +204,8 @@ func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
 
 // One tenant's mail with another tenant's customer in From must not get that customer's signature
 // (VU#244112).
-func TestSigningRestrictedToSendersTenantAndPools(t *testing.T) {
+func TestSigningRestrictedToSendersTenant(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
-	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 	acme := f.addVerifiedDomain(1, "customer.test", "acme", "customer.test")
 	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta"), ID{})
 	zeta := f.addVerifiedDomain(2, "send.customer.test", "zeta", "customer.test", "customer.test")
@@ -214,14 +213,7 @@ func TestSigningRestrictedToSendersTenantAndPools(t *testing.T) {
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), acme)
 	f.checkSigningDomain("customer.test", TenantDomainFilter("nobody"), ID{})
 	f.checkSigningDomain("customer.test", DomainFilter{}, ID{})
-	f.checkSigningDomain("customer.test", DomainFilter{AnyTenant: true}, ID{})
-	f.checkSigningDomain("customer.test", DomainFilter{AnyPool: true}, ID{})
 	f.checkSigningDomain("customer.test", TenantDomainFilter("zeta").NarrowToTenant("acme"), ID{})
-	bulk := "bulk"
-	f.mustApply(PatchDomain{ID: zeta, Pool: &bulk})
-	f.checkSigningDomain("customer.test", DomainFilter{AnyTenant: true, Pools: []string{"bulk"}}, zeta)
-	f.checkSigningDomain("customer.test", DomainFilter{AnyTenant: true, Pools: []string{"default"}}, acme)
-	f.checkSigningDomain("customer.test", DomainFilter{Tenant: "acme", Pools: []string{"bulk"}}, ID{})
 }
 
 // If a request does not name the sending tenant, the message may come from a suspended tenant.
@@ -235,9 +227,7 @@ func TestSuspendedTenantsMailNotSignedByParent(t *testing.T) {
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	for _, from := range []string{"team.parent.test", "y.team.parent.test"} {
 		f.checkUnsigned(from, AllDomainsFilter(), UnsignedSuspended)
-		f.checkUnsigned(from, DomainFilter{AnyTenant: true, Pools: []string{"default"}}, UnsignedSuspended)
 	}
-	f.checkUnsigned("team.parent.test", DomainFilter{AnyTenant: true, Pools: []string{"other"}}, UnsignedSuspended) // the tenant may send through any pool's mail server
 	f.checkUnsigned("unlisted.team.parent.test", AllDomainsFilter(), UnsignedNotListed)
 	f.checkSigningDomain("x.team.parent.test", AllDomainsFilter(), below)
 	f.checkSigningDomain("parent.test", AllDomainsFilter(), parent)
@@ -370,14 +360,13 @@ func TestMailWaitsWhileScopeIsUnknown(t *testing.T) {
 	f.checkUnsigned("shop.test", AllDomainsFilter(), UnsignedNoDomain)
 }
 
-// Cleaning up after an abuser must not let its mail out, through any pool's mail server.
+// Cleaning up after an abuser must not let its mail out.
 func TestSuspendedTenantStaysStoppedWhenDeleted(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	id := f.addVerifiedDomain(1, "send.shop.test", "acme", "shop.test", "shop.test")
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.mustApply(DeleteDomain{ID: id})
-	otherPool := DomainFilter{AnyTenant: true, Pools: []string{"bulk"}}
-	for _, s := range []DomainFilter{AllDomainsFilter(), TenantDomainFilter("acme"), otherPool} {
+	for _, s := range []DomainFilter{AllDomainsFilter(), TenantDomainFilter("acme")} {
 		for _, from := range []string{"shop.test", "send.shop.test", "x.send.shop.test"} {
 			f.checkUnsigned(from, s, UnsignedAwaitingRecords)
 		}

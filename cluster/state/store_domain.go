@@ -65,12 +65,10 @@ func (c *domainCodec) domain(d *Domain) {
 	}
 	c.health(d)
 	c.time(&d.LeakCachedUntil)
-	c.time(&d.PoolChangedAt)
-	former := codeSliceLen(c, &d.FormerPools)
-	for i := range former {
-		c.string(&former[i].ID)
-		c.time(&former[i].Until)
-		c.keyTime(&former[i].KeyTime)
+	if c.formatVersion <= lastDomainFormatOfV011 {
+		d.PoolChangedAt = c.oldPoolChange()
+	} else {
+		c.keyTime(&d.PoolChangedAt)
 	}
 	c.keys(d)
 	c.dnsNames(d)

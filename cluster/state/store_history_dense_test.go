@@ -192,9 +192,7 @@ func inconclusiveCodes() []string {
 func (l *denseLog) randomChange(d *Domain) Command {
 	from := mustName(oneOf(l, "shop.test", "shop.test", "news.shop.test", "a."+d.Name.Host()))
 	emergency := oneOf(l, emergencyFor(d.ID, LeakSigned), emergencyFor(d.ID, LeakAll),
-		*l.st.EmergencyForTokens(
-			&accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"second"}},
-			&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "zeta"}))
+		EmergencyForTheft(oneOf(l, "", "zeta")))
 	emergency.StopSigning = l.oneIn(4)
 	choices := []Command{
 		SetFromNames{d.ID, []zone.Name{from}},
@@ -306,14 +304,11 @@ func (l *denseLog) applyRareCases() {
 	pasted.Check.Findings[l.domain(shop).Rings[0].Active()].CopyOf = health.HashKey(l.signingKey(shop).Key.Payload)
 	l.mustApply(pasted)
 	for range 2 {
-		l.startRotation(*l.st.EmergencyForTokens(
-			&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "zeta"},
-			&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"}))
+		l.startRotation(EmergencyForTheft("acme"))
 		l.runFor(day)
 	}
 
-	// A restore remembers which pools have had the keys of a cosigning domain, and of a purged one.
-	l.addToken("limited", accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"second"}})
+	// A restore ends a cosigning, and brings back a purged domain.
 	cosigned := poolSpecWithoutLinks()
 	cosigned.CosigningDomain, cosigned.CosigningTenant = parent[0], "acme"
 	l.mustApply(platform.PutPool{ID: "second", Spec: cosigned})

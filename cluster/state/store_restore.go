@@ -55,7 +55,6 @@ func (rs *PendingRestore) Finish(live State) (State, *zone.Index) {
 		changed = w.domainsDifferingFrom(live) // It may concern domains that only the backup has.
 	}
 	w.reconcileRestoredKeys(changed, rs.backupRotations)
-	w.recordLiveCosigners()
 	w.jumpSerialsPastServed(live, rs.deadline)
 	w.rewoundAt = max(w.rewoundAt+1, live.rewoundAt+1, rs.deadline)
 	w.queueReschedule(rescheduleAllPools) // A domain's problems also depend on other domains.
@@ -96,8 +95,8 @@ func (w *reconciler) keepLiveData() {
 	liveID := live.Settings().ClusterID
 	sameCluster := backupID == liveID
 	if liveID != "" {
-		reusedPools := w.platformConfig.KeepLivePoolNumbers(&live.platformConfig)
-		w.accounts.KeepLiveTokens(&live.accounts, sameCluster, reusedPools, live.time)
+		w.platformConfig.KeepLivePoolNumbers(&live.platformConfig)
+		w.accounts.KeepLiveTokens(&live.accounts, sameCluster)
 	}
 	w.accounts.ReplaceOrDisableWebhooks(&live.accounts, sameCluster && liveID != "", w.LastEventSeq(), w.time)
 	w.epoch = live.epoch
@@ -237,7 +236,6 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 		wasMarked := func(b *Rotation) bool { return b.ID == r.ID && !b.Marking }
 		return !r.IsEmergency() || slices.ContainsFunc(backupRotations, wasMarked)
 	})
-	signerPools := w.live.poolsOfSigners()
 	for _, id := range list {
 		w.editDomain(id, func(_, d *Domain) Result {
 			if current, ok := w.live.Domain(id); ok {
@@ -245,7 +243,6 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 				return resultChanged
 			}
 			w.recoverKeys(d)
-			w.assumeFormerPools(d, signerPools)
 			d.isUnused = false // It may have been verified since the backup.
 			// Any of its keys may have signed by the time of such an emergency.
 			hasLeak := slices.ContainsFunc(laterEmergencies, func(r *Rotation) bool { return r.selects(d) })
@@ -258,41 +255,6 @@ func (w *reconciler) reconcileRestoredKeys(list []ID, backupRotations []*Rotatio
 			return resultChanged
 		})
 		w.healthChanges = nil
-	}
-}
-
-// recordLiveCosigners remembers which pools' signers have had the keys of a domain whose cosigning
-// the restore ends.
-func (w *reconciler) recordLiveCosigners() {
-	for p := range w.live.platformConfig.Pools() {
-		restored, _ := w.platformConfig.Pool(p.ID)
-		w.recordFormerCosigner(p, restored)
-	}
-}
-
-// poolsOfSigners returns the sorted IDs of the pools to which a valid or revoked token is limited.
-func (st State) poolsOfSigners() (ids []string) {
-	for t := range st.accounts.Tokens() {
-		ids = append(ids, t.Pools...)
-	}
-	for _, t := range st.accounts.RevokedTokens() {
-		ids = append(ids, t.Pools...)
-	}
-	slices.Sort(ids)
-	return slices.Compact(ids)
-}
-
-// assumeFormerPools records that the signers of the given pools may have the keys of d, if it was
-// purged after the backup. The record of its moves was purged with it.
-func (w *reconciler) assumeFormerPools(d *Domain, pools []string) {
-	if !w.live.IsTombstoned(d.ID) || !d.hasKeys() {
-		return
-	}
-	d.FormerPools = slices.DeleteFunc(slices.Clone(d.FormerPools), func(p FormerPool) bool {
-		return slices.Contains(pools, p.ID)
-	})
-	for _, id := range pools {
-		d.FormerPools = append(d.FormerPools, FormerPool{id, w.time, w.KeyTime()})
 	}
 }
 
@@ -318,11 +280,9 @@ func (w *reconciler) keepLiveDomainData(d, live *Domain) {
 	d.isUnused = d.isUnused && live.isUnused
 	d.LeakCachedUntil = max(d.LeakCachedUntil, live.LeakCachedUntil)
 	d.OldLinksEnded = d.OldLinksEnded || live.OldLinksEnded
-	for _, p := range live.FormerPools {
-		d.addFormerPool(p)
-	}
+	d.PoolChangedAt = max(d.PoolChangedAt, live.PoolChangedAt)
 	if d.Pool != live.Pool {
-		w.leavePool(d, live.Pool)
+		d.PoolChangedAt = w.KeyTime()
 	}
 	w.visitBeforeLeaving(live, d)
 }

@@ -192,46 +192,23 @@ func TestRestoreGivesNoTenantNewRights(t *testing.T) {
 
 // A restore frees an ID, which gets a second owner. A second restore brings the first owner back.
 func TestRestoreGivesNoTokenAnEarlierOwnersKeys(t *testing.T) {
-	pool, _ := newFixture(t).st.PlatformConfig().Pool(platform.DefaultPool)
-	for _, tt := range []struct {
-		add   Command
-		token accounts.AccessToken
-	}{
-		{accounts.AddTenant{ID: "x"}, accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "x"}},
-		{
-			platform.PutPool{ID: "x", Spec: pool.PoolSpec},
-			accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"x"}},
-		},
-	} {
-		f := newFixture(t)
-		without := f.st
-		f.mustApply(tt.add)
-		first := f.st
-		f.st = mustRestore(t, without, f.st, f.st)
-		f.now += 60
-		f.mustApply(tt.add)
-		second := f.st
-		token := f.addToken("t", tt.token)
-		for _, live := range []State{f.st, mustRestore(t, without, f.st, f.st)} {
-			if _, ok := mustRestore(t, first, live, live).Accounts().Token(token); ok {
-				t.Errorf("%T: the second owner's token is valid for the first owner", tt.add)
-			}
-		}
-		if _, ok := mustRestore(t, second, f.st, f.st).Accounts().Token(token); !ok {
-			t.Errorf("%T: the second owner's token is revoked, although the backup has that owner", tt.add)
+	f := newFixture(t)
+	without := f.st
+	f.mustApply(accounts.AddTenant{ID: "x"})
+	first := f.st
+	f.st = mustRestore(t, without, f.st, f.st)
+	f.now += 60
+	f.mustApply(accounts.AddTenant{ID: "x"})
+	second := f.st
+	token := f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "x"})
+	for _, live := range []State{f.st, mustRestore(t, without, f.st, f.st)} {
+		if _, ok := mustRestore(t, first, live, live).Accounts().Token(token); ok {
+			t.Error("the second owner's token is valid for the first owner")
 		}
 	}
-}
-
-func TestRestoreGivesNoTokenALaterPool(t *testing.T) {
-	f := newFixture(t)
-	backup := f.st
-	pool, _ := f.st.PlatformConfig().Pool(platform.DefaultPool)
-	add := platform.PutPool{ID: "late", Spec: pool.PoolSpec}
-	f.mustApply(add)
-	f.addToken("t", accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"late"}})
-	f.st = mustRestore(t, backup, f.st, f.st)
-	f.mustReject(add, apply.KindConflict, "pool", "revoke it first")
+	if _, ok := mustRestore(t, second, f.st, f.st).Accounts().Token(token); !ok {
+		t.Error("the second owner's token is revoked, although the backup has that owner")
+	}
 }
 
 // A restore must not make a stolen and revoked token valid again.

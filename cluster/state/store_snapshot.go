@@ -627,10 +627,11 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 }
 
 func (w *writer) loadRotation(r Rotation) bool {
+	r.convertOldTokens()
 	isNew := r.ID != ID{} && w.rotations.find(r.ID) == nil
 	w.rotations = append(w.rotations, &r)
 	// A restore adds the unfinished rotations of the backup to those of the cluster.
-	return isNew && r.Leak <= LeakOne && len(w.rotations) <= 2*maxStoredRotations
+	return isNew && r.Leak <= LeakGenerated && len(w.rotations) <= 2*maxStoredRotations
 }
 
 func (c *idempotencyCache) load(v snapshotIdempotentResult) bool {

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"authd/cluster/state/accounts"
+	"authd/keys"
+	"authd/zone"
 )
 
 // This release cannot run on the data directory of v0.11.0, but it reads that release's backups.
@@ -67,7 +69,12 @@ func (w *writer) convertFromV011() error {
 		}
 		t := *old
 		t.OldTracked, t.OldSigner, t.OldCursor = false, "", 0
+		t.OldPools, t.OldAncestors = nil, nil
 		w.accounts.LoadToken(&t)
+	}
+	revoked := w.accounts.SnapshotHeader().RevokedTokens // not shared with another state yet
+	for i := range revoked {
+		revoked[i].OldPools = nil
 	}
 	return nil
 }
@@ -77,6 +84,11 @@ func (w *writer) convertFromV011() error {
 func checkTokenOfV011(t *accounts.AccessToken, now int64) error {
 	switch {
 	case t.IsExpired(now):
+	case len(t.OldPools) > 0:
+		return fmt.Errorf("%w: token %s is limited to pools, but this release has no such limit, so it would get "+
+			`all keys. With v0.11.0, find all such tokens in "authd token list -o json", and give their mail `+
+			"servers tokens without pools. Then revoke the limited tokens, and save another backup",
+			ErrIncompatibleRelease, t.ID)
 	case t.OldTracked:
 		return fmt.Errorf("%w: token %s is tracked, but this release revokes old keys without waiting for a "+
 			`signer. With v0.11.0, find all such tokens in "authd token list -o json", and let their mail servers `+
@@ -84,4 +96,47 @@ func checkTokenOfV011(t *accounts.AccessToken, now int64) error {
 			"another backup", ErrIncompatibleRelease, t.ID)
 	}
 	return nil
+}
+
+// oldPoolChange decodes when v0.11.0 last moved a domain, which is followed by the pools that the
+// domain has left. Only those have a reading of the key clock.
+func (c *domainCodec) oldPoolChange() (changedAt keys.Time) {
+	var movedAt int64
+	c.time(&movedAt)
+	for range c.listLen(0) {
+		var leftAt int64
+		var keyTime keys.Time
+		c.string(new(string))
+		c.time(&leftAt)
+		c.keyTime(&keyTime)
+		if leftAt <= movedAt { // A later one only ended its cosigning.
+			changedAt = max(changedAt, keyTime)
+		}
+	}
+	return changedAt
+}
+
+// An oldStolenToken is a token to whose keys v0.11.0 limited an emergency for all domains.
+type oldStolenToken struct {
+	Token            accounts.AccessToken `cbor:"1,keyasint"`
+	CosigningDomains []zone.Name          `cbor:"2,keyasint,omitempty"`
+}
+
+// convertOldTokens gives an emergency for stolen tokens the narrowest scope that has all their keys.
+// No limited token could get an imported key, so those stay spared.
+func (s *RotationSpec) convertOldTokens() {
+	if s.OldToken == nil {
+		return
+	}
+	tenant, areAllLimited := s.OldToken.Token.Tenant, true
+	for _, old := range append(s.OldOtherTokens, *s.OldToken) {
+		areAllLimited = areAllLimited && (old.Token.Tenant != "" || len(old.Token.OldPools) > 0)
+		if old.Token.Tenant != tenant {
+			tenant = ""
+		}
+	}
+	*s = EmergencyForTheft(tenant)
+	if areAllLimited {
+		s.Leak = LeakGenerated
+	}
 }

@@ -114,3 +114,36 @@ func TestTrackedTokenOfV011IsRefusedUntilItExpires(t *testing.T) {
 		}
 	}
 }
+
+func TestPoolTokenOfV011IsRefusedWhileValid(t *testing.T) {
+	for _, fate := range []string{"valid", "expired", "revoked"} {
+		want := accounts.AccessToken{ID: "mx", Hash: [32]byte{9}, Role: accounts.RoleSigner, Tenant: "acme"}
+		if fate == "expired" {
+			want.ExpiresAt = startTime
+		}
+		old := want
+		old.OldPools = []string{"bulk"}
+		w := Empty().fork()
+		w.time = startTime
+		w.storedVersion = StorageVersion{Number: storageVersionOfV011}
+		find := (*accounts.Accounts).Token
+		if fate == "revoked" {
+			w.accounts.LoadHeader(accounts.SnapshotHeader{RevokedTokens: []accounts.AccessToken{old}})
+			find = (*accounts.Accounts).RevokedToken
+		} else {
+			old.OldAncestors = []string{"a0"}
+			w.accounts.LoadToken(&old)
+		}
+		st, err := ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, w.State)))
+		isRefused := fate == "valid"
+		if errors.Is(err, ErrIncompatibleRelease) != isRefused || (err != nil) != isRefused {
+			t.Fatalf("%s token: error = %v, want a refusal: %t", fate, err, isRefused)
+		}
+		if err != nil {
+			continue
+		}
+		if got, _ := find(st.Accounts(), "mx"); !reflect.DeepEqual(got, &want) {
+			t.Errorf("%s token = %+v, want %+v", fate, got, want)
+		}
+	}
+}

@@ -1,8 +1,6 @@
 package state
 
 import (
-	"slices"
-
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
@@ -76,7 +74,7 @@ func (w *writer) patchTenant(c accounts.PatchTenant) Result {
 	return Result{Changed: changed, Rejection: r}
 }
 
-// removePool rejects a pool that a tenant or token still names, because it could otherwise use a
+// removePool rejects a pool that a tenant still names, because the tenant could otherwise use a
 // later pool with the same ID.
 func (w *writer) removePool(c platform.RemovePool) Result {
 	for t := range w.accounts.Tenants("") {
@@ -86,30 +84,7 @@ func (w *writer) removePool(c platform.RemovePool) Result {
 				c.ID, t.ID, t.ID))
 		}
 	}
-	if r := checkNoTokenNamesPool(&w.accounts, c.ID); r != nil {
-		return rejected(r)
-	}
 	return newResult(w.platformConfig.RemovePool(w, c))
-}
-
-// putPool rejects a new pool that a token already names, because the token would get its keys. A
-// restore keeps the tokens of the pools that it removes, so that their other pools' mail continues.
-func (w *writer) putPool(c platform.PutPool) Result {
-	if _, exists := w.platformConfig.Pool(c.ID); !exists {
-		if r := checkNoTokenNamesPool(&w.accounts, c.ID); r != nil {
-			return rejected(r)
-		}
-	}
-	return newResult(w.platformConfig.PutPool(w, c))
-}
-
-func checkNoTokenNamesPool(a *accounts.Accounts, id string) *apply.Rejection {
-	for t := range a.Tokens() {
-		if slices.Contains(t.Pools, id) {
-			return apply.Conflict("pool", "token %s is limited to pool %s: revoke it first", t.ID, id)
-		}
-	}
-	return nil
 }
 
 func (w *writer) deleteTenant(c accounts.DeleteTenant) Result {

@@ -215,7 +215,7 @@ func (w *writer) editDomain(id ID, edit func(old, d *Domain) Result) domainEdit 
 	}
 	if d.Pool != old.Pool {
 		d.Serial = serialAfterPoolMove(&w.platformConfig, old, d.Pool)
-		w.leavePool(d, old.Pool)
+		d.PoolChangedAt = w.KeyTime()
 	}
 	w.visitBeforeLeaving(old, d)
 	if old.VerifiedAt == 0 && d.VerifiedAt != 0 {
@@ -374,7 +374,6 @@ func (w *writer) ZoneChanged(old, next *platform.Zone) {
 // PoolChanged marks a pool for publication, and reschedules its domains if its rotation policy or
 // an input of their health changed.
 func (w *writer) PoolChanged(old, next *platform.Pool) {
-	w.recordFormerCosigner(old, next)
 	if next == nil {
 		w.delta.addPool(old.Number, old.ID)
 		w.cancelReschedule(old.Number)

@@ -88,7 +88,9 @@ var commandsByCode = newCommandTable(
 		return target{etag: secondaryETag(c.Name)}
 	}),
 	define((*writer).raiseSerial, noTenant),
-	define((*writer).putPool, func(c platform.PutPool) target { return target{etag: poolETag(c.ID), creates: true} }),
+	define(onPlatform((*platform.Config).PutPool), func(c platform.PutPool) target {
+		return target{etag: poolETag(c.ID), creates: true}
+	}),
 	define((*writer).removePool, func(c platform.RemovePool) target { return target{etag: poolETag(c.ID)} }),
 
 	define((*writer).addTenant, noTenant),
@@ -98,7 +100,7 @@ var commandsByCode = newCommandTable(
 	define((*writer).deleteTenant, func(c accounts.DeleteTenant) target {
 		return target{tenant: c.ID, effect: administers, etag: tenantETag(c.ID)}
 	}),
-	define((*writer).addAccessToken, noTenant),
+	define(onAccounts((*accounts.Accounts).AddAccessToken), noTenant),
 	define(onAccounts((*accounts.Accounts).RevokeAccessToken), noTenant),
 	define(onAccounts((*accounts.Accounts).MarkTokenPolling), noTenant),
 	define(onAccounts((*accounts.Accounts).EndSession), noTenant),

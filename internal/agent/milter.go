@@ -152,7 +152,7 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 	set, _, err := f.store.get(context.Background(), q)
 	if err == nil && !set.hasKeys && set.imported {
 		f.logger.Warn("mail is deferred: the domain's key was imported, and the agent's token is restricted. "+
-			"Rotate the key, or use a token that is not restricted to a tenant or to pools", "from", from)
+			"Rotate the key, or use a token that is not restricted to a tenant", "from", from)
 		return nil, &smtpRejection{"4.7.0 This server may not use the imported DKIM key of " + from +
 			". Try again later."}
 	}

@@ -100,25 +100,3 @@ func (a *attack) waitForKeySwitch() {
 		a.AdvanceTime(time.Minute)
 	}
 }
-
-// waitForPlannedRotation waits until a planned rotation must have revoked the old key. A domain
-// whose selectors are all in use first waits for an earlier key to be revoked, so that can take
-// twice the 22 days for which a retired key stays published. The pool's rotation period is longer.
-func (a *attack) waitForPlannedRotation() {
-	a.passTime(4*time.Hour, 3)
-	a.passTime(3*24*time.Hour, 20)
-}
-
-// moveDomainOutOfPool moves news.example out of the pool of the adversary's token, which stays
-// valid.
-func (a *attack) moveDomainOutOfPool() {
-	a.reinstateTenantsAndDomains()
-	a.withDelayedWrites(func() {
-		if d, _ := a.initialDomainFor("news.example"); a.domainExists(d) {
-			a.mustDoAsStaff("PATCH", "/v1/domains/"+d.ID, `{"pool":"default"}`)
-		}
-	})
-	a.waitForPlannedRotation()
-	a.authorizedVictims = []string{"platform.example"}
-	a.checkForgeries()
-}

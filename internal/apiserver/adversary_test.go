@@ -46,10 +46,9 @@ func attackScenarios() []attackScenario {
 	type token = accounts.AccessToken
 	const signer = accounts.RoleSigner
 	var (
-		bankDomains = []string{"bank.example", "paste.example", "shop.example"}
-		bulkDomains = []string{"news.example", "platform.example"}
-		bulk        = []string{"bulk"}
-		compromise  = (*attack).revokeAsCompromised
+		bankDomains     = []string{"bank.example", "paste.example", "shop.example"}
+		platformDomains = []string{"notify.example", "platform.example"}
+		compromise      = (*attack).revokeAsCompromised
 	)
 	return []attackScenario{
 		{"app", token{Role: accounts.RoleApp}, nil, compromise},
@@ -61,11 +60,7 @@ func attackScenarios() []attackScenario {
 		{"other tenant's signer", token{Role: signer, Tenant: "evil"}, nil, compromise},
 		{"other tenant's keyless signer",
 			token{Role: signer, Tenant: "evil", RemoteSigningOnly: true}, nil, compromise},
-		{"pool's signer", token{Role: signer, Pools: bulk, SignerEnforcesFromDomains: true}, bulkDomains, compromise},
-		{"former pool's signer", token{Role: signer, Pools: bulk, SignerEnforcesFromDomains: true},
-			bulkDomains, (*attack).moveDomainOutOfPool},
-		{"other pool's signer",
-			token{Role: signer, Pools: []string{"dedicated"}, SignerEnforcesFromDomains: true}, nil, compromise},
+		{"platform's signer", token{Role: signer, Tenant: "platform"}, platformDomains, compromise},
 		{"staff", token{Role: accounts.RoleStaff}, nil, compromise},
 		{"backup", token{Role: accounts.RoleBackup}, nil, compromise},
 		{"tls_proxy", token{Role: accounts.RoleTLSProxy}, nil, compromise},
@@ -325,7 +320,7 @@ func (a *attack) makeRoutineStaffChange() {
 		a.doAsStaff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":true}`)
 	case 3:
 		a.doAsStaff("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":false}`)
-	case 4: // no scenario's token is limited to this pool
+	case 4:
 		a.doAsStaff("PATCH", path, `{"pool":"default"}`)
 	case 5:
 		a.doAsStaff("PATCH", path, `{"pool":"`+d.Pool+`"}`)

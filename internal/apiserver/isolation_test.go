@@ -156,12 +156,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"tenant":"other","reason":"`+secret+`"}`))
 	hook := servertest.Decode[api.CreatedWebhook](env,
 		env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/`+secret+`"}`)).Webhook
-	env.AddToken(accounts.AccessToken{
-		Role:                      accounts.RoleSigner,
-		Pools:                     []string{"bulk"},
-		SignerEnforcesFromDomains: true,
-		Note:                      secret,
-	})
+	env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "other", Note: secret})
 	var tokenID string
 	for tok := range env.State().Accounts().Tokens() {
 		if tok.Note == secret {
@@ -218,17 +213,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 	limited := map[string]accounts.AccessToken{
 		"a tenant's mail servers":         {Role: accounts.RoleSigner, Tenant: "acme"},
 		"a tenant's keyless mail servers": {Role: accounts.RoleSigner, Tenant: "acme", RemoteSigningOnly: true},
-		"mail servers of a pool": {
-			Role:                      accounts.RoleSigner,
-			Pools:                     []string{"default"},
-			SignerEnforcesFromDomains: true,
-		},
-		"mail servers of an empty pool": {
-			Role:                      accounts.RoleSigner,
-			Pools:                     []string{"both"},
-			SignerEnforcesFromDomains: true,
-		},
-		"web servers": {Role: accounts.RoleTLSProxy},
+		"web servers":                     {Role: accounts.RoleTLSProxy},
 	}
 	for caller, token := range limited {
 		env.Tokens[caller] = env.AddToken(token)
@@ -247,12 +232,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		r.Header.Set("Authorization", "Bearer "+env.Tokens[caller])
 		r.Header.Set("Content-Type", "application/json")
 		resp = env.Send(r)
-		hidden := []string{secret, other.Keys[0].Selector}
-		if !slices.Contains(limited[caller].Pools, "default") {
-			// A pool's signers legitimately see the platform's cosigning key.
-			hidden = append(hidden, platform.Keys[0].Selector)
-		}
-		for _, s := range hidden {
+		for _, s := range []string{secret, other.Keys[0].Selector, platform.Keys[0].Selector} {
 			if strings.Contains(resp.Body.String(), s) && !strings.Contains(target+body, s) {
 				return s, resp
 			}

@@ -502,7 +502,7 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 	allSilent := len(running) == 0
 	usesRevokedKeys, isFarBehind := false, false
 	for _, s := range signers {
-		missed := l.hasMissedEmergency(t, s)
+		missed := l.hasMissedEmergency(s)
 		// A silent server whose token others still use has usually been retired.
 		silenceMatters := s.State == api.SignerSilent && (allSilent || missed && l.hasLease(s))
 		if s.State == api.SignerBehind || silenceMatters {
@@ -539,23 +539,13 @@ func (f *facts) hasLease(s api.Signer) bool {
 
 // hasMissedEmergency reports whether s may lack changes of an emergency whose grace period is over.
 // An emergency replaces keys until it has finished, or waits only for customers to delete copies.
-func (f *facts) hasMissedEmergency(t *accounts.AccessToken, s api.Signer) bool {
+func (f *facts) hasMissedEmergency(s api.Signer) bool {
 	return s.SyncedAt != nil && slices.ContainsFunc(f.st.Rotations(), func(r *state.Rotation) bool {
 		synced := s.SyncedAt.Unix()
 		missed := synced <= max(r.StartedAt, r.FinishedAt) || r.FinishedAt == 0 && !f.st.LeaksEndedBy(synced)
 		isPastGrace := f.now.Unix()-r.StartedAt > int64(f.st.KeyTiming().Grace)
-		return r.IsEmergency() && missed && isPastGrace && f.mayHoldKeys(t, r.Scope)
+		return r.IsEmergency() && missed && isPastGrace
 	})
-}
-
-// mayHoldKeys reports whether t may have keys of domains in scope. To avoid a scan of the domains,
-// it rules out only other pools.
-func (f *facts) mayHoldKeys(t *accounts.AccessToken, scope state.RotationScope) bool {
-	cosigns := slices.ContainsFunc(t.Pools, func(id string) bool {
-		p, ok := f.st.PlatformConfig().Pool(id)
-		return ok && p.CosigningDomain != "" // which may be in any pool
-	})
-	return scope.Pool == "" || cosigns || state.TokenDomainFilter(t).AllowsPool(scope.Pool)
 }
 
 // addPools adds the pools whose fallback address or cosigning domain cannot sign.

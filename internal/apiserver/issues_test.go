@@ -283,30 +283,23 @@ func TestSignerThatStallsDuringEmergencyPages(t *testing.T) {
 	env.wantIssues("critical signer_failing mx", "warning compromised_keys")
 }
 
-func TestSilentSignerPagesOnlyForEmergencyThatConcernsIt(t *testing.T) {
+func TestSilentSignerPagesForEmergencyWithinItsLease(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/other", `{}`)
 	env.AddDelegatedDomain("acme", "send.a.example")
-	pools := []string{"default", "other"} // each has a token of the same name
-	for i, id := range pools {
-		token := accounts.AccessToken{ID: id, Hash: [32]byte{1, byte(i)}, Role: accounts.RoleSigner}
-		token.Pools = []string{id}
-		env.MustApply(accounts.AddAccessToken{Token: token})
-	}
+	token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Role: accounts.RoleSigner}
+	env.MustApply(accounts.AddAccessToken{Token: token})
 	pollAfter := func(d time.Duration, address string) {
 		env.AdvanceTime(d)
 		now := env.Now.Unix()
-		for _, id := range pools {
-			c := cluster.SignerContact{TokenID: id, Address: address, LastRequestAt: now, SyncedAt: now, Polls: true}
-			env.RecordSigner(c)
-		}
+		c := cluster.SignerContact{TokenID: "mx", Address: address, LastRequestAt: now, SyncedAt: now, Polls: true}
+		env.RecordSigner(c)
 	}
 	pollAfter(0, "192.0.2.26")
 	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"pool":"default","reason":"stolen"}`)
 	pollAfter(time.Hour, "192.0.2.27")
-	env.wantIssues("critical signer_failing default", "warning compromised_keys")
+	env.wantIssues("critical signer_failing mx", "warning compromised_keys")
 	pollAfter(time.Duration(env.State().KeyTiming().Lease)*time.Second, "192.0.2.27")
-	if got := env.ListIssues(); slices.Contains(got, "critical signer_failing default") {
+	if got := env.ListIssues(); slices.Contains(got, "critical signer_failing mx") {
 		t.Errorf("issues after the lease = %q, want no signer_failing", got)
 	}
 }

@@ -107,9 +107,7 @@ func TestNothingPagesAfterAYear(t *testing.T) {
 		}
 		switch day {
 		case theftDay:
-			const path = "/v1/tokens/mx1/revoke-compromised?other_tokens=mx2"
-			env.MustDo(http.StatusAccepted, "POST", path+"&dry_run=true", "")
-			env.MustDo(http.StatusAccepted, "POST", path, "")
+			env.MustDo(http.StatusAccepted, "POST", "/v1/tokens/mx1/revoke-compromised?other_tokens=mx2", "")
 			servers = map[string]string{"mx3": "192.0.2.25", "mx4": "192.0.2.26"}
 		case moveDay:
 			servers["mx4"] = "192.0.2.27"

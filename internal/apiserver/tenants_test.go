@@ -74,14 +74,22 @@ func TestDeleteTenant(t *testing.T) {
 	expect("admin", "DELETE tenants/platform", "", 409, "change the pool")
 }
 
-func TestTokenNamesOnlyExistingPools(t *testing.T) {
+// Ignoring a limit would give a token more rights than the client has asked for, and ignoring a dry
+// run would start an emergency.
+func TestTokenRequestsRefuseUnknownLimits(t *testing.T) {
 	env := newTestEnv(t)
-	env.MustDo(http.StatusUnprocessableEntity, "POST", "/v1/tokens", `{"role":"signer","pools":["later"]}`)
-	added := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer","pools":["both"]}`)
-	env.MustDo(http.StatusConflict, "DELETE", "/v1/pools/both", "")
+	added := env.MustDo(http.StatusCreated, "POST", "/v1/tokens", `{"role":"signer"}`)
 	id := servertest.Decode[api.CreatedToken](env, added).Details.ID
-	env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
-	env.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/both", "")
+	before := env.State().Index()
+	for _, tt := range []struct{ path, body, field string }{
+		{"/v1/tokens", `{"role":"signer","pools":["default"]}`, "pools"},
+		{"/v1/tokens/" + id + "/revoke-compromised?dry_run=true", "", "dry_run"},
+	} {
+		resp := env.Do("POST", tt.path, tt.body)
+		if resp.Code/100 != 4 || !strings.Contains(resp.Body.String(), tt.field) || env.State().Index() != before {
+			t.Errorf("POST %s %s = %d %s, want a refusal of %s", tt.path, tt.body, resp.Code, resp.Body, tt.field)
+		}
+	}
 }
 
 func TestAuditLogHasTenantReasonAndSignerOptions(t *testing.T) {

@@ -107,10 +107,10 @@ func TestCommandsInMessagesExist(t *testing.T) {
 
 // operatorMessages lists the declarations whose messages no operation for applications returns.
 var operatorMessages = []string{
-	"AddAccessToken", "CheckCNAMEExclusive", "checkCanHideNodes", "checkReportHost", "RemoveZone", "setStorageVersion",
+	"CheckCNAMEExclusive", "checkCanHideNodes", "checkReportHost", "RemoveZone", "setStorageVersion",
 	"checkOldBackup", "checkTokenOfV011",
-	"removePool", "checkDMARCPolicy", "revokeCompromisedToken", "describeOtherAccess", "viewExposure",
-	"addExposedDomain", "addImportedKey", "selectByKey", "findRotation",
+	"removePool", "checkDMARCPolicy", "revokeCompromisedToken", "impliedCreatedSince", "describeOtherAccess",
+	"viewExposure", "addExposedDomain", "addImportedKey", "selectByKey", "findRotation",
 
 	// Its table has a column of commands. TestAppCanFollowEveryRemedy checks the other columns.
 	"internal/apiserver/domains/problems.go",

@@ -353,7 +353,7 @@ func errorUnlessReady(d *api.Domain) error {
 type domainSetCmd struct {
 	Domain       string   `arg:"" help:"Domain name or ID."`
 	FromDomains  []string `placeholder:"NAME" help:"All domains of the tenant's From addresses, at most ten."`
-	Pool         *string  `help:"New pool. A planned rotation replaces the key that the old pool's signers hold."`
+	Pool         *string  `help:"New pool."`
 	DMARCPolicy  *string  `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
 	SigningScope *string  `placeholder:"NAME" help:"Highest of its From domains for which it may sign."`
 	Reason       string   `help:"Reason to record in the audit log."`

@@ -72,20 +72,24 @@ func TestCommandsReportLeakedKey(t *testing.T) {
 	wantOutput(t, out, "Switched +0 of 1", "Mail has stopped", "- "+d.Name+", until 20")
 }
 
-func TestRevokeCompromisedListsDescendants(t *testing.T) {
+func TestRevokeCompromisedAdminToken(t *testing.T) {
 	fixture := servertest.New(t)
 	add := func(parent, body string) api.CreatedToken {
 		return servertest.Decode[api.CreatedToken](t, fixture.DoAs(parent, "POST", "/v1/tokens", body))
 	}
+	fixture.AdvanceTime(time.Hour)
+	theft := fixture.Now.In(time.FixedZone("", 2*3600)).Format(time.RFC3339)
 	stolen := add("admin", `{"role":"admin"}`)
 	fixture.Tokens["stolen"] = string(stolen.Secret)
 	child := add("stolen", `{"role":"staff"}`).Details.ID
 	run := startAPI(t, fixture)
 	command := []string{"token", "revoke-compromised", stolen.Details.ID}
-	wantOutput(t, run(ExitOK, append(command, child, "--dry-run")...), child+` +staff +\S+ +yes`, "Nothing was changed")
-	wantOutput(t, run(ExitOK, command...), child+` +staff +\S+ +no`)
-	command = append(command, "--created-since", "2020-01-01T00:00:00+02:00")
-	wantOutput(t, run(ExitOK, command...), child+` +staff +\S+ +yes`)
+	wantOutput(t, run(ExitFailure, command...), child, "Nothing was revoked", "--created-since TIME")
+	wantOutput(t, run(ExitOK, append(command, "--created-since", theft)...),
+		"are revoked too", "Older ones stay valid", "audit list --actor "+stolen.Details.ID, "secrets of webhooks")
+	if _, ok := fixture.State().Accounts().Token(child); ok {
+		t.Error("the token that the thief created is still valid")
+	}
 }
 
 func TestEmergencyForStandbyClaimsNoSwitch(t *testing.T) {

@@ -42,10 +42,9 @@ type tokenAddCmd struct {
 	TTL          string `xor:"ttl" placeholder:"DURATION" help:"Lifetime (default: 2160h for admin, else unlimited)."`
 	NeverExpires bool   `xor:"ttl" help:"Keep an admin token valid until it is revoked."`
 
-	Tenant       string   `placeholder:"ID" help:"Restrict a signer to this tenant's keys."`
-	Pools        []string `placeholder:"ID" help:"Restrict a signer to the keys of domains in these pools."`
-	EnforcesFrom bool     `help:"Declare that the signer restricts each tenant to its own From: domains."`
-	KeyLocation  string   `placeholder:"nodes" enum:"nodes," default:"" help:"Let the nodes sign, and keep the keys."`
+	Tenant       string `placeholder:"ID" help:"Restrict a signer to this tenant's keys."`
+	EnforcesFrom bool   `help:"Declare that the signer restricts each tenant to its own From: domains."`
+	KeyLocation  string `placeholder:"nodes" enum:"nodes," default:"" help:"Let the nodes sign, and keep the keys."`
 
 	MaxSignaturesPerMinute uint32 `placeholder:"N" help:"With --key-location nodes, the limit on each node."`
 }
@@ -57,15 +56,15 @@ To prevent one tenant's mail from being signed with another tenant's key, authd 
 sender. Restrict the mail server's token to one tenant, name the tenant in each request, or declare
 with --enforces-from that the mail server enforces this itself.
 
-A token that is restricted with --tenant or --pools cannot use imported keys, because other domains
-may share them.
+A token that is restricted with --tenant cannot use imported keys, because other domains may share
+them.
 
 Examples:
 
     authd token add --role app --note "our application"
     authd token add --role signer --enforces-from --allowed-subnets 192.0.2.0/24 --note "mail servers"
     authd token add --role signer --enforces-from --key-location nodes --save signer.token
-    authd token add --role signer --tenant acme --pools bulk
+    authd token add --role signer --tenant acme
     authd token add --role staff --note Ada --ttl 720h
     authd token add --role backup --save backup.token
     authd token add --role tls_proxy --note "web servers for links"
@@ -86,7 +85,6 @@ func (c *tokenAddCmd) Run(s *session) error {
 			TTL:                    c.TTL,
 			NeverExpires:           c.NeverExpires,
 			Tenant:                 c.Tenant,
-			Pools:                  c.Pools,
 			EnforcesFrom:           c.EnforcesFrom,
 			KeyLocation:            c.KeyLocation,
 			MaxSignaturesPerMinute: c.MaxSignaturesPerMinute,
@@ -161,67 +159,47 @@ func (c *tokenRevokeCmd) Run(s *session) error {
 
 type tokenRevokeCompromisedCmd struct {
 	IDs          []string  `arg:"" name:"id" help:"IDs of all stolen tokens (at most 80), as shown by \"authd token list\"."`
-	CreatedSince time.Time `placeholder:"TIME" help:"Also revoke the tokens that they created from then on, such as 2027-01-31T08:00:00Z."`
-	DryRun       bool      `help:"Only list the tokens that they created."`
+	CreatedSince time.Time `placeholder:"TIME" help:"Also revoke all tokens created from then on, such as 2027-01-31T08:00:00Z."`
 	Reason       string    `help:"Reason to record in the audit log."`
 }
 
 func (tokenRevokeCompromisedCmd) Help() string {
-	return `Starts one emergency for every key that the tokens could use. The output says until when forged mail
-can verify, and what only you or a customer can end. The tokens may already be revoked.
+	return `Starts one emergency, for all keys or for those of the tokens' tenant. The output says until when
+forged mail can verify, and what only you or a customer can end. The tokens may already be revoked.
 
 Name all of the thief's tokens at once, because a second emergency treats the new keys as stolen too.
-Begin with --dry-run, which lists the tokens that they created, directly or not. Those stay valid,
-because your mail servers may use them, unless you name them too or add --created-since.
 
-    authd token revoke-compromised 3f9a0c12 7d41e6b0 --dry-run
+A stolen admin token may have created others. If any token is newer, give the earliest possible time
+of the theft with --created-since. That revokes all tokens but yours that were created from then on,
+also those of your mail servers, so first look at "authd token list".
+
     authd token revoke-compromised 3f9a0c12 7d41e6b0 --reason "break-in on mx1"
     authd token revoke-compromised 3f9a0c12 --created-since 2027-01-31T08:00:00Z
 `
 }
 
 func (c *tokenRevokeCompromisedCmd) Run(s *session) error {
-	options := api.CompromisedTokenOptions{OtherTokens: c.IDs[1:], CreatedSince: c.CreatedSince, DryRun: c.DryRun}
+	options := api.CompromisedTokenOptions{OtherTokens: c.IDs[1:], CreatedSince: c.CreatedSince}
 	reply, err := s.api.RevokeCompromisedToken(s.Ctx, c.IDs[0], options, api.WithReason(c.Reason))
 	if err != nil {
 		return err
 	}
-	revoked, subject := "revoked", "It"
-	if c.DryRun {
-		revoked = "would be revoked"
-	}
+	subject := "It"
 	if len(c.IDs) > 1 {
 		subject = "They"
 	}
 	return s.printTableOrJSON(reply, func(w io.Writer) {
 		for _, id := range c.IDs {
-			fmt.Fprintln(w, "token", id, revoked)
+			fmt.Fprintln(w, "token", id, "revoked")
 		}
 		if reply.Review != "" {
 			fmt.Fprintln(w, reply.Review)
 		}
-		if len(reply.Descendants) > 0 {
-			fmt.Fprintf(w, "\n%s created these tokens, directly or not. "+
-				"To revoke more, name them too, or use --created-since.\n", subject)
-			writeRow(w, "ID", "ROLE", "CREATED", strings.ToUpper(revoked), "NOTE")
-			for _, t := range reply.Descendants {
-				writeRow(w, t.ID, t.Role, formatTime(&t.CreatedAt), yesNo(t.Revoked), t.Note)
-			}
-			if reply.Omitted > 0 {
-				fmt.Fprintf(w, "and %d more\n", reply.Omitted)
-			}
-			fmt.Fprintln(w)
-		} else if c.DryRun {
-			fmt.Fprintln(w, subject, "created no token that still exists.")
-		}
-		switch {
-		case c.DryRun:
-			fmt.Fprintln(w, "Nothing was changed. To revoke, repeat the command without --dry-run.")
-		case reply.Rotation == nil:
+		if reply.Rotation == nil {
 			fmt.Fprintln(w, subject, "could not use keys, so DNS is unchanged.")
-		default:
-			fmt.Fprint(w, "If a mail server used a revoked token, give it a new one and restart its agent.\n\n")
-			printRotation(w, reply.Rotation)
+			return
 		}
+		fmt.Fprint(w, "If a mail server used a revoked token, give it a new one and restart its agent.\n\n")
+		printRotation(w, reply.Rotation)
 	})
 }

@@ -31,8 +31,8 @@ const (
 
 // TestPoolMoveWithPostfix follows the guide's move between pools for a delegated and a CNAME
 // customer. At each address, one Postfix signs with the milter and another with OpenDKIM's key
-// files, and their tokens are limited to pools. After each step, pyspf and dkimpy judge new mail
-// through a caching Unbound and one without a cache. The long size also leaves out each wait.
+// files. After each step, pyspf and dkimpy judge new mail through a caching Unbound and one without
+// a cache. The long size also leaves out each wait.
 func TestPoolMoveWithPostfix(t *testing.T) {
 	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/spf.py")
 	requireDKIMPy(t)
@@ -121,7 +121,6 @@ func (m *poolMoveLab) mxHost() *mailHost { return m.servers[sharedAddress][0] }
 func (m *poolMoveLab) move(pool, omit string) (harm string) {
 	guide := guidetest.Read(m.T, "../..", "dedicated", pool, "set shop ", "set acme ")
 	m.runCommands(append(guide.Preparations(), []string{"domain", "set", "shop.example", "--pool", "default"}))
-	m.limitTokens(sharedAddress, "default")
 	m.wait(2 * time.Hour)
 	m.addressOfPool = map[string]string{}
 	m.firstAnswers = map[*mailCustomer]api.Sender{}
@@ -134,10 +133,7 @@ func (m *poolMoveLab) move(pool, omit string) (harm string) {
 			continue
 		case "Wait":
 			m.wait(step.Wait)
-		case "Let the old server sign for both pools":
-			m.replaceTokens(sharedAddress, step.Commands[0])
 		case "Send the mail of _ through _":
-			m.limitTokens(step.Names[1], step.Names[0])
 			m.addressOfPool[step.Names[0]] = step.Names[1]
 		case "Wait until _ has delivered its queue":
 			m.deliverQueue(step.Names[0])
@@ -198,27 +194,6 @@ func (m *poolMoveLab) wait(d time.Duration) {
 	}
 }
 
-func (m *poolMoveLab) limitTokens(address, pool string) {
-	m.replaceTokens(address, strings.Fields("token add --role signer --enforces-from --save signer.token --pools "+pool))
-}
-
-// replaceTokens gives each server at address a token that command makes, and revokes its old one.
-func (m *poolMoveLab) replaceTokens(address string, command []string) {
-	for _, h := range m.servers[address] {
-		h.runShell("rm /etc/authd-dns-agent/token")
-		args := append(slices.Clone(command), "--wait", "-o", "json")
-		args[slices.Index(args, "signer.token")] = h.pathFromOutside("/etc/authd-dns-agent/token")
-		var token struct{ ID string }
-		out, err := m.runCLI(1, args...)
-		if err := errors.Join(err, json.Unmarshal([]byte(out), &token)); err != nil {
-			m.Fatalf("authd %q: %v\n%s", args, err, out)
-		}
-		h.restartAgent()
-		m.mustRunCLI("token", "revoke", h.agentTokenID)
-		h.agentTokenID = token.ID
-	}
-}
-
 func (m *poolMoveLab) ask(c *mailCustomer) (a api.Sender) {
 	var d api.Domain
 	m.mustRequest(1, "GET", "/v1/domains/"+c.domainID, nil, &d)
@@ -251,7 +226,7 @@ func (m *poolMoveLab) sendAndJudge() {
 	m.judge(sent)
 }
 
-// send submits a message. It retries, because the server defers mail while its agent restarts.
+// send submits a message. It retries, because the server defers mail until it has the key.
 func (m *poolMoveLab) send(h *mailHost, c *mailCustomer, returnPath, to string) movedMessage {
 	m.numMessages++
 	id := fmt.Sprintf("<%d@%s.test>", m.numMessages, h.name)

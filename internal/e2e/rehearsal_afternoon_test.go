@@ -124,8 +124,6 @@ func (a *afternoon) followStep(step guidetest.Step) {
 	switch step.Action {
 	case "Start your web server at _":
 		// Links are only looked up.
-	case "Let the old server sign for both pools":
-		// This is for tokens with --pools, which would get no imported keys.
 	case "Have the customer add the records of _":
 		for _, c := range a.linked {
 			var d api.Domain

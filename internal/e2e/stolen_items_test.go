@@ -337,14 +337,18 @@ func (e *theftEnv) stealFiles(name string) {
 	}))
 }
 
-func (e *theftEnv) revokeToken() {
+func (e *theftEnv) revokeToken() { e.revokeCompromised() }
+
+func (e *theftEnv) revokeCompromised(flags ...string) {
 	token, err := e.client(e.loot.tokens[0]).GetCurrentToken(e.Context())
 	e.must(err)
-	e.run("token", "revoke-compromised", token.ID, "--reason", "stolen")
+	e.run(append([]string{"token", "revoke-compromised", token.ID, "--reason", "stolen"}, flags...)...)
 }
 
 func (e *theftEnv) revokeAdminToken() {
-	e.revokeToken()
+	token, err := e.client(e.loot.tokens[0]).GetCurrentToken(e.Context())
+	e.must(err)
+	e.revokeCompromised("--created-since", token.CreatedAt.Format(time.RFC3339))
 	e.run("webhook", "delete", e.webhookID)
 	e.addWebhook()
 }
@@ -394,8 +398,11 @@ func (e *theftEnv) attack(domain string) (got theftResults) {
 
 	for _, token := range l.tokens {
 		c := e.client(token)
-		_, err := c.AddToken(ctx, api.AddTokenRequest{Role: "staff"})
-		got.write = got.write || err == nil
+		added, err := c.AddToken(ctx, api.AddTokenRequest{Role: "admin"})
+		if err == nil {
+			got.write = true
+			l.tokens = append(l.tokens, string(added.Secret))
+		}
 		doc, _ := c.GetSigningKeys(ctx, "", domain)
 		got.readKey = got.readKey || doc.PrivateKey != ""
 		if invitation, err := c.InviteNode(ctx, api.InviteNodeRequest{NodeAddress: e.peerAddr(3)}); err == nil {

@@ -123,7 +123,6 @@ func (d *disasterLab) stealKeys() {
 	d.shell(machine1, "authd token add --role signer --enforces-from --note mx-2 --save second.token")
 	p = d.openProcedure(theftPath, "### A mail server or its token",
 		exampleTokenID, d.tokenID(machine1, "mx-1"), "7d41e6b09c2a35f8", d.tokenID(machine1, "mx-2"))
-	d.step(machine1, p.next("--dry-run"))
 	d.isMailHeld = true
 	d.step(machine1, p.next("revoke-compromised"))
 	d.isMailHeld = false
@@ -136,7 +135,7 @@ AUTHD_ADDR=https://127.0.0.1:8301 AUTHD_CA_FILE=/etc/authd-dns/ca.pem AUTHD_TOKE
     authd token add --role signer --enforces-from --note thief --save thief.token`)
 	p = d.openProcedure(theftPath, "### An admin token",
 		exampleTokenID, d.tokenID(machine1, "stolen"), "2027-01-31T08:00:00Z", time.Now().UTC().Format(time.RFC3339))
-	d.checkOutput(d.step(machine1, p.next("--dry-run")), "thief")
+	d.checkOutput(d.step(machine1, p.next("authd token list")), "thief")
 	d.step(machine1, p.next("--created-since")+"authd token list >tokens; ! grep -E 'stolen|thief' tokens")
 	d.checkKeysAreRevoked(stolen)
 	d.checkPlatform(machine1, machine2, machine3)

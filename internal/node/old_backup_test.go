@@ -127,6 +127,7 @@ func TestUnsupportedOldBackupsAreRefused(t *testing.T) {
 	must(t, CreateSecretFile(identity.Identity, text))
 	for name, want := range map[string]string{
 		"refused-version-2.snapshot": "restore it with v0.11.0",
+		"refused-pools.snapshot":     "token 155afc71f8f2423c is limited to pools.*revoke.*save another backup",
 		"refused-tracked.snapshot":   "token 4c38a64fa5c6d7c9 is tracked.*revoke.*save another backup",
 	} {
 		backup, err := identity.FindBackup(oldBackupDir + name)

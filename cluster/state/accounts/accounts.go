@@ -21,9 +21,6 @@ const (
 	MaxTenants         = 10_000_000
 	maxSubnetsPerToken = 64
 	MaxTokens          = 100_000
-	// maxAncestors limits [AccessToken.Ancestors]. It allows an admin token to renew itself every 90
-	// days for 15 years.
-	maxAncestors = 64
 	// MaxRememberedRevokedTokens is how many revoked tokens can still be reported as compromised.
 	MaxRememberedRevokedTokens = 500
 	// maxEndedSessions limits the logouts that are remembered within the 12 hours that a session
@@ -131,8 +128,8 @@ func (a *Accounts) DropTokens(drop func(*AccessToken) bool) {
 // and it has its own.
 //
 // A live token is revoked if it could get the keys of another owner of an ID: if the backup lacks
-// its tenant or has another with that ID, or if it names one of reusedPools.
-func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool, reusedPools []string, now int64) {
+// its tenant or has another with that ID.
+func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool) {
 	a.DropTokens(func(t *AccessToken) bool { return sameCluster || t.Role == RoleAdmin })
 	for t := range live.Tokens() {
 		a.storeToken(t)
@@ -144,10 +141,8 @@ func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool, reusedPools 
 	for t := range live.Tokens() {
 		owner, isLimited := live.Tenant(t.Tenant)
 		restored, ok := a.Tenant(t.Tenant)
-		losesTenant := isLimited && (!ok || restored.CreatedAt != owner.CreatedAt)
-		losesPool := slices.ContainsFunc(t.Pools, func(id string) bool { return slices.Contains(reusedPools, id) })
-		if losesTenant || losesPool {
-			a.revoke(now, t)
+		if isLimited && (!ok || restored.CreatedAt != owner.CreatedAt) {
+			a.revoke(t)
 		}
 	}
 }

@@ -36,12 +36,14 @@ type AddAccessToken struct {
 
 func (AddAccessToken) Code() apply.Code { return 30 }
 
-// RevokeAccessToken is the command that revokes an API credential.
+// RevokeAccessToken is the command that revokes API credentials. At least one of them must exist.
 type RevokeAccessToken struct {
-	ID string `cbor:"1,keyasint"`
-	// DescendantsSince, if not 0, also revokes those of [Accounts.Descendants] that were created at
-	// or after this Unix time. The token itself then need not exist.
-	DescendantsSince int64 `cbor:"2,keyasint,omitempty"`
+	ID       string   `cbor:"1,keyasint"`
+	OtherIDs []string `cbor:"3,keyasint,omitempty"`
+	// CreatedSince, if not 0, also revokes all tokens but SparedID that were created at or after this
+	// Unix time.
+	CreatedSince int64  `cbor:"4,keyasint,omitempty"`
+	SparedID     string `cbor:"5,keyasint,omitempty"`
 }
 
 func (RevokeAccessToken) Code() apply.Code { return 31 }

@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
-	"strings"
 
 	"authd/api"
 	"authd/cluster/state/apply"
@@ -38,8 +37,6 @@ type AccessToken struct {
 	Note           string         `cbor:"7,keyasint"`
 	// Tenant limits a signer token to the domains of one tenant. If it is empty, there is no limit.
 	Tenant string `cbor:"8,keyasint,omitempty"`
-	// Pools limits a signer token to the domains in these pools. If it is empty, there is no limit.
-	Pools []string `cbor:"9,keyasint,omitempty"`
 	// SignerEnforcesFromDomains records the operator's assurance that the mail servers with this
 	// token restrict each tenant to the From: domains that authd lists for it.
 	SignerEnforcesFromDomains bool `cbor:"10,keyasint,omitempty"`
@@ -50,18 +47,16 @@ type AccessToken struct {
 	// limit.
 	MaxSignaturesPerMinute uint32 `cbor:"12,keyasint,omitempty"`
 
-	// Ancestors holds the IDs of the token that created this one and of its ancestors, oldest first.
-	// It is empty if root on a node created the token, or if its creator is unknown.
-	Ancestors []string `cbor:"16,keyasint,omitempty"`
-
 	// Polls is set once a mail server of the platform has used the token to wait for changes, as an
 	// agent does. From then on, its silence means that mail has stopped.
 	Polls bool `cbor:"17,keyasint,omitempty"`
 
 	// Only a backup of v0.11.0 has these fields, and loading clears them.
-	OldTracked bool   `cbor:"13,keyasint,omitempty"`
-	OldSigner  string `cbor:"14,keyasint,omitempty"`
-	OldCursor  int64  `cbor:"15,keyasint,omitempty"`
+	OldPools     []string `cbor:"9,keyasint,omitempty"`
+	OldTracked   bool     `cbor:"13,keyasint,omitempty"`
+	OldSigner    string   `cbor:"14,keyasint,omitempty"`
+	OldCursor    int64    `cbor:"15,keyasint,omitempty"`
+	OldAncestors []string `cbor:"16,keyasint,omitempty"`
 }
 
 // IsExpired reports whether t has expired at the Unix time now.
@@ -84,17 +79,6 @@ func (a *Accounts) Tokens() iter.Seq[*AccessToken] {
 	return func(yield func(*AccessToken) bool) {
 		a.tokens.Scan(func(_ string, t *AccessToken) bool { return yield(t) })
 	}
-}
-
-// Descendants returns the tokens that the token id created, directly or not, in order of ID. It
-// does not matter whether that token or those between still exist.
-func (a *Accounts) Descendants(id string) (list []*AccessToken) {
-	for t := range a.Tokens() {
-		if slices.Contains(t.Ancestors, id) {
-			list = append(list, t)
-		}
-	}
-	return list
 }
 
 // storeToken adds t. It reports false if a token with the same ID or hash already exists.
@@ -145,10 +129,6 @@ func (a *Accounts) AddAccessToken(w apply.Writer, c AddAccessToken) (changed boo
 	switch {
 	case t.Hash == [32]byte{}:
 		return false, apply.Invalid("id", "token %s has no hash", apply.Quote(t.ID))
-	case len(t.Ancestors) > maxAncestors:
-		// Forgetting an ancestor instead would let a thief hide behind a long chain.
-		return false, apply.Conflict("", "this token ends a chain of %d tokens that each created the next, "+
-			"so it cannot add another: run authd token add as root on a node", len(t.Ancestors))
 	case t.IsExpired(w.Time()):
 		return false, apply.Invalid("expires_at", "the expiry time of token %s is in the past", apply.Quote(t.ID))
 	}
@@ -206,33 +186,38 @@ func checkSubnets(subnets []netip.Prefix) *apply.Rejection {
 	return nil
 }
 
-// RevokeAccessToken revokes an access token, and remembers its rights for [Accounts.RevokedToken].
+// RevokeAccessToken revokes access tokens, and remembers their rights for [Accounts.RevokedToken].
 func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (changed bool, r *apply.Rejection) {
+	named := append([]string{c.ID}, c.OtherIDs...)
 	var list []*AccessToken
-	if c.DescendantsSince != 0 {
-		isOlder := func(t *AccessToken) bool { return t.CreatedAt < c.DescendantsSince }
-		list = slices.DeleteFunc(a.Descendants(c.ID), isOlder)
+	if c.CreatedSince != 0 {
+		for t := range a.Tokens() {
+			if t.CreatedAt >= c.CreatedSince && t.ID != c.SparedID && !slices.Contains(named, t.ID) {
+				list = append(list, t)
+			}
+		}
 	}
-	if t, ok := a.Token(c.ID); ok {
-		list = append(list, t)
+	// The named tokens come last, so that they are remembered however many a thief has created.
+	for _, id := range slices.Compact(slices.Sorted(slices.Values(named))) {
+		if t, ok := a.Token(id); ok {
+			list = append(list, t)
+		}
 	}
 	if len(list) == 0 {
 		return false, apply.NotFound("id", "no token %s", apply.Quote(c.ID))
 	}
-	a.revoke(w.Time(), list...)
+	a.revoke(list...)
 	for _, t := range list {
 		w.Audit(api.ObjectToken, t.ID, t.fields(), nil)
 	}
 	return true, nil
 }
 
-func (a *Accounts) revoke(now int64, list ...*AccessToken) {
+func (a *Accounts) revoke(list ...*AccessToken) {
 	revoked := slices.Clip(a.revokedTokens)
 	for _, t := range list {
 		a.dropToken(t)
-		rights := t.IdentityAndRights()
-		rights.Hash = t.Hash
-		rights.ExpiresAt = min(now, cmp.Or(t.ExpiresAt, now))
+		rights := AccessToken{ID: t.ID, Hash: t.Hash, Role: t.Role, CreatedAt: t.CreatedAt, Tenant: t.Tenant}
 		revoked = append(revoked[max(0, len(revoked)+1-MaxRememberedRevokedTokens):], rights)
 	}
 	a.revokedTokens = revoked
@@ -259,21 +244,10 @@ func (a *Accounts) IsRevokedSigner(hash [32]byte) bool {
 	return false
 }
 
-// RevokedTokens returns the rights of the recently revoked tokens, oldest first. ExpiresAt is when
-// each stopped being valid. The caller must not modify the slice.
-func (a *Accounts) RevokedTokens() []AccessToken { return a.revokedTokens }
-
-// IdentityAndRights returns the fields of t that identify it and decide which grants it could
-// reach.
-func (t *AccessToken) IdentityAndRights() AccessToken {
-	return AccessToken{ID: t.ID, Role: t.Role, CreatedAt: t.CreatedAt, Tenant: t.Tenant, Pools: t.Pools}
-}
-
 func (t *AccessToken) fields() apply.Fields {
 	fields := apply.Fields{
 		"role":            string(t.Role),
 		"tenant":          t.Tenant,
-		"pools":           strings.Join(t.Pools, ", "),
 		"allowed_subnets": apply.FormatList(t.AllowedSubnets, netip.Prefix.String),
 		"expires_at":      apply.FormatTime(t.ExpiresAt),
 		"note":            t.Note,

@@ -561,13 +561,7 @@ func (cfg *Config) checkFallbackIsUnambiguous(id string, f Fallback) *apply.Reje
 }
 
 // KeepLivePoolNumbers keeps cfg, which was read from a backup, from reusing the pool numbers of the
-// live cluster. It returns the IDs of cfg's pools that live lacks, or uses for another pool.
-func (cfg *Config) KeepLivePoolNumbers(live *Config) (reused []string) {
+// live cluster.
+func (cfg *Config) KeepLivePoolNumbers(live *Config) {
 	cfg.lastPoolNumber = max(cfg.lastPoolNumber, live.lastPoolNumber)
-	for p := range cfg.Pools() {
-		if current, ok := live.Pool(p.ID); !ok || current.Number != p.Number {
-			reused = append(reused, p.ID)
-		}
-	}
-	return reused
 }

@@ -45,7 +45,7 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example", "platform.example"}) {
 		t.Errorf("signing domains = %s, want send.customer.example and platform.example", got)
 	}
-	// Mail servers for the whole pool cosign as the platform, but those of a single tenant do not.
+	// Mail servers for all tenants cosign as the platform, but those of a single tenant do not.
 	key := h.DomainByName("platform.example").SigningKeys()[0]
 	digest := sha256.Sum256([]byte("a message"))
 	asPlatform := api.SignRequest{
@@ -54,13 +54,9 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 		Digest:        digest[:],
 	}
 	asPlatform.Fingerprint = key.Key.Fingerprint()
-	for _, wholePool := range []bool{false, true} {
-		token := accounts.AccessToken{
-			Role:                      accounts.RoleSigner,
-			Pools:                     []string{"default"},
-			SignerEnforcesFromDomains: true,
-		}
-		if !wholePool {
+	for _, allTenants := range []bool{false, true} {
+		token := accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true}
+		if !allTenants {
 			token.Tenant = "acme"
 		}
 		h.Tokens["limited"] = h.AddToken(token)
@@ -68,13 +64,13 @@ func TestPlatformDomainCosignsPoolMail(t *testing.T) {
 		h.Tokens["keyless"] = h.AddToken(token)
 		feed := h.DoAs("limited", "GET", "/v1/dkim/changes", "").Body.String()
 		got := slices.Contains(signingDomains("limited"), "platform.example")
-		if got != wholePool || strings.Contains(feed, "platform.example") != wholePool {
+		if got != allTenants || strings.Contains(feed, "platform.example") != allTenants {
 			t.Errorf("token gets the platform's key = %v with feed %s, want the key and a feed entry = %v",
-				got, feed, wholePool)
+				got, feed, allTenants)
 		}
 		if a := h.DoAs("keyless", "POST", "/v1/signatures",
-			servertest.MustJSON(t, asPlatform)); (a.Code == http.StatusOK) != wholePool {
-			t.Errorf("remote signing as the platform = %d %s, want success = %v", a.Code, a.Body, wholePool)
+			servertest.MustJSON(t, asPlatform)); (a.Code == http.StatusOK) != allTenants {
+			t.Errorf("remote signing as the platform = %d %s, want success = %v", a.Code, a.Body, allTenants)
 		}
 	}
 	if a := h.Do("PATCH", "/v1/pools/default", `{"cosigning_domain":"no name"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "cosigning_domain" {

@@ -57,68 +57,72 @@ type compromisedTokenResponse struct {
 	Body api.RevokeCompromisedTokenResult
 }
 
-// revokeCompromisedToken revokes tokens and starts the emergency for their keys. All commands are
-// in one log entry, so the attacker cannot act between them. Only an admin token has descendants,
-// and its emergency covers every key that they could use.
+// revokeCompromisedToken revokes tokens and starts the emergency for their keys. Both commands are
+// in one log entry, so the attacker cannot act between them.
 func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct {
 	ID           string    `path:"id" maxLength:"64"`
 	OtherTokens  []string  `query:"other_tokens" maxItems:"79" doc:"IDs of the other stolen tokens, separated by commas."`
-	CreatedSince time.Time `query:"created_since" doc:"Also revoke the tokens that they created from this time on, directly or not."`
-	DryRun       bool      `query:"dry_run" doc:"Only list the tokens that they created, and change nothing."`
+	CreatedSince time.Time `query:"created_since" doc:"When an admin token may first have been stolen. Also revokes all tokens but yours that were created from then on, and replaces all keys. Required if any other token is newer than a stolen admin token."`
 	request.WaitParam
 	request.ReasonParam
 }) (*compromisedTokenResponse, error) {
 	st := h.Replica.State()
-	theft := tokenTheft{ids: slices.Compact(slices.Sorted(slices.Values(append(in.OtherTokens, in.ID))))}
-	if !in.CreatedSince.IsZero() {
-		theft.since = max(in.CreatedSince.Unix(), 1)
+	ids := slices.Compact(slices.Sorted(slices.Values(append(in.OtherTokens, in.ID))))
+	stolen, err := findStolenTokens(st, ids)
+	if err != nil {
+		return nil, err
 	}
-	var tokens []*accounts.AccessToken
+	callerID := request.FromContext(ctx).Caller.ID
+	revocation := accounts.RevokeAccessToken{ID: ids[0], OtherIDs: ids[1:], SparedID: callerID}
 	var review []string
-	for _, id := range theft.ids {
-		t := findStolenToken(st, id)
-		if t == nil {
-			const format = "token %q not found among the valid tokens or the last %d revoked ones, so nothing was " +
-				"revoked. Check the ID. If the token was revoked earlier, revoke any others, and run: " +
-				"authd rotation start-emergency --all --reason REASON"
-			return nil, request.NotFound("id", format, request.TruncateInput(id), accounts.MaxRememberedRevokedTokens)
-		}
-		tokens = append(tokens, t)
-		if text := describeOtherAccess(t); text != "" {
-			review = append(review, text)
-		}
+	switch since := in.CreatedSince; {
+	case since.IsZero():
+		revocation.CreatedSince, err = impliedCreatedSince(st, stolen, callerID)
+	case since.Unix() > request.ClusterTime(st, h.Now()):
+		const format = "%s is in the future, so nothing was revoked: give the earliest possible time of the theft"
+		err = request.InvalidField("created_since", format, since.Format(time.RFC3339))
+	default:
+		revocation.CreatedSince = max(since.Unix(), 1)
+		review = append(review, "All tokens that were created since "+since.Format(time.RFC3339)+" are revoked too, "+
+			"except yours. Older ones stay valid. See which were revoked with: authd audit list --type token")
 	}
-	var out api.RevokeCompromisedTokenResult
-	if in.DryRun {
-		out.Descendants, out.Omitted = theft.viewDescendants(st, st)
-		return &compromisedTokenResponse{out}, nil
+	if err != nil {
+		return nil, err
+	}
+	tenants := signerTenants(stolen)
+	if revocation.CreatedSince != 0 || slices.Contains(tenants, "") {
+		tenants = []string{""} // An admin can read all keys, and so can the tokens that it creates.
+	}
+	if len(tenants) > 1 {
+		// An emergency for all keys would let two accounts make every customer's mail in transit fail.
+		const format = "the tokens are limited to different tenants, such as %s and %s, so nothing was revoked: " +
+			"make one request for each tenant's tokens"
+		return nil, request.InvalidField("other_tokens", format, tenants[0], tenants[1])
 	}
 
 	// The emergency comes first, in case the caller is revoking its own token.
 	var commands []state.Command
-	if spec := st.EmergencyForTokens(tokens...); spec != nil {
+	if len(tenants) > 0 {
 		id, err := h.Keyring.NewID()
 		if err != nil {
 			return nil, err
 		}
-		commands = append(commands, state.StartRotation{ID: id, RotationSpec: *spec})
+		commands = append(commands, state.StartRotation{ID: id, RotationSpec: state.EmergencyForTheft(tenants[0])})
 	}
-	numEmergencies := len(commands)
-	commands = append(commands, theft.revocations(request.FromContext(ctx).Caller.Rights())...)
 	reason := "token " + in.ID + " was compromised"
-	if n := len(theft.ids) - 1; n > 0 {
+	if n := len(ids) - 1; n > 0 {
 		reason += ", with " + english.Count(n, "other")
 	}
-	results, index, err := h.Writer.Propose(ctx, cmp.Or(in.Reason, reason), commands...)
+	results, index, err := h.Writer.Propose(ctx, cmp.Or(in.Reason, reason), append(commands, revocation)...)
 	if err != nil {
 		return nil, err
 	}
-	// The token may have been revoked before. If the caller could make the first revocation, then any
-	// later one that is rejected had nothing left to do.
-	if r := results[numEmergencies].Rejection; r != nil && r.Kind != apply.KindNotFound {
+	// The tokens may have been revoked before.
+	if r := results[len(results)-1].Rejection; r != nil && r.Kind != apply.KindNotFound {
 		return nil, request.FromRejection(r)
 	}
-	if numEmergencies > 0 {
+	var out api.RevokeCompromisedTokenResult
+	if len(tenants) > 0 {
 		if r := results[0].Rejection; r != nil {
 			p := request.FromRejection(r)
 			p.Detail = "each token was revoked, but its keys were not; fix this and repeat the request: " + p.Detail
@@ -130,82 +134,67 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 		}
 		out.Rotation = &resp.Body
 	}
+	for _, t := range stolen {
+		if text := describeOtherAccess(t); text != "" {
+			review = append(review, text)
+		}
+	}
 	out.Review = strings.Join(review, "\n")
-	out.Descendants, out.Omitted = theft.viewDescendants(st, h.Replica.State())
 	return &compromisedTokenResponse{out}, h.Writer.AwaitPropagationIfRequested(ctx, in.WaitParam, index)
 }
 
-// findStolenToken returns the rights that the token id has or had, or nil if they are unknown.
-func findStolenToken(st state.State, id string) *accounts.AccessToken {
-	if t, ok := st.Accounts().Token(id); ok {
-		return t
+// findStolenTokens returns the rights that the tokens have or had.
+func findStolenTokens(st state.State, ids []string) (tokens []*accounts.AccessToken, err error) {
+	for _, id := range ids {
+		t, ok := st.Accounts().Token(id)
+		if !ok {
+			t, ok = st.Accounts().RevokedToken(id)
+		}
+		if !ok {
+			const format = "token %q not found among the valid tokens or the last %d revoked ones, so nothing was " +
+				"revoked. Check the ID. If the token was revoked earlier, add one with its role and tenant, and " +
+				"name that instead. For an admin token, also give the time of the theft"
+			return nil, request.NotFound("id", format, request.TruncateInput(id), accounts.MaxRememberedRevokedTokens)
+		}
+		tokens = append(tokens, t)
 	}
-	if t, ok := st.Accounts().RevokedToken(id); ok {
-		return t
-	}
-	if len(st.Accounts().Descendants(id)) > 0 {
-		// The thief may have revoked enough tokens to make authd forget this one.
-		return &accounts.AccessToken{ID: id, Role: accounts.RoleAdmin}
-	}
-	return nil
+	return tokens, nil
 }
 
-// A tokenTheft says which tokens a thief has.
-type tokenTheft struct {
-	ids   []string // each takes up to three of [state.MaxBatchCommands]
-	since int64    // the Unix time from which their descendants are the thief's too, or 0 for never
+// impliedCreatedSince returns the Unix time at which the oldest admin token in stolen was created,
+// or 0 if there is none. Revoking all newer tokens then ends those that the thief creates while the
+// request is under way. If the caller has not accounted for an existing one, it must choose a time.
+func impliedCreatedSince(st state.State, stolen []*accounts.AccessToken, callerID string) (int64, error) {
+	var oldest *accounts.AccessToken
+	var ids []string
+	for _, t := range stolen {
+		ids = append(ids, t.ID)
+		if t.Role == accounts.RoleAdmin && (oldest == nil || t.CreatedAt < oldest.CreatedAt) {
+			oldest = t
+		}
+	}
+	if oldest == nil {
+		return 0, nil
+	}
+	for t := range st.Accounts().Tokens() {
+		if t.CreatedAt >= oldest.CreatedAt && t.ID != callerID && !slices.Contains(ids, t.ID) {
+			const format = "admin token %s may have created others, such as %s, which could fetch the new keys. " +
+				"Nothing was revoked. Repeat with the earliest possible time of the theft, which revokes all newer " +
+				"tokens too: authd token revoke-compromised %s --created-since TIME"
+			return 0, request.InvalidField("created_since", format, oldest.ID, t.ID, strings.Join(ids, " "))
+		}
+	}
+	return max(oldest.CreatedAt, 1), nil
 }
 
-func (th tokenTheft) names(id string) bool { return slices.Contains(th.ids, id) }
-
-// revocations returns the commands that revoke the thief's tokens. The caller's token may be among
-// them, and can do nothing once it is revoked. So its ancestors' descendants come last, and those of
-// the oldest ancestor, which include all the others, first among them.
-func (th tokenTheft) revocations(caller *accounts.AccessToken) (commands []state.Command) {
-	lineage := append(slices.Clip(caller.Ancestors), caller.ID)
-	for _, id := range th.ids {
-		if !slices.Contains(lineage, id) {
-			commands = append(commands, accounts.RevokeAccessToken{ID: id, DescendantsSince: th.since})
-		} else if id != caller.ID {
-			commands = append(commands, accounts.RevokeAccessToken{ID: id})
+// signerTenants returns the tenants of the signer tokens in stolen, with "" for one without a limit.
+func signerTenants(stolen []*accounts.AccessToken) (tenants []string) {
+	for _, t := range stolen {
+		if t.Role == accounts.RoleSigner && !slices.Contains(tenants, t.Tenant) {
+			tenants = append(tenants, t.Tenant)
 		}
 	}
-	for _, id := range lineage {
-		if th.names(id) {
-			commands = append(commands, accounts.RevokeAccessToken{ID: id, DescendantsSince: th.since})
-		}
-	}
-	return commands
-}
-
-// viewDescendants lists the stolen tokens' descendants that remain after the revocations, and then
-// those in before that do not. It also returns how many it omits.
-func (th tokenTheft) viewDescendants(before, after state.State) ([]api.DescendantToken, int) {
-	remains := func(t *accounts.AccessToken) bool {
-		return !th.names(t.ID) && (th.since == 0 || t.CreatedAt < th.since)
-	}
-	var all []*accounts.AccessToken
-	for t := range after.Accounts().Tokens() {
-		if remains(t) && slices.ContainsFunc(t.Ancestors, th.names) {
-			all = append(all, t)
-		}
-	}
-	for t := range before.Accounts().Tokens() {
-		if !remains(t) && slices.ContainsFunc(t.Ancestors, th.names) {
-			all = append(all, t)
-		}
-	}
-	var list []api.DescendantToken
-	for _, t := range all[:min(len(all), maxListed)] {
-		list = append(list, api.DescendantToken{
-			ID:        t.ID,
-			Role:      string(t.Role),
-			Note:      t.Note,
-			CreatedAt: request.UnixTime(t.CreatedAt),
-			Revoked:   !remains(t),
-		})
-	}
-	return list, len(all) - len(list)
+	return tenants
 }
 
 // describeOtherAccess says what the thief of t could do apart from using keys, or returns "".
@@ -213,7 +202,9 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 	review := " Such changes are not reverted. Review them with: authd audit list --actor " + t.ID
 	switch t.Role {
 	case accounts.RoleAdmin:
-		return "Token " + t.ID + " could publish records, change pools, and add tokens and webhooks." + review
+		return "Token " + t.ID + " could publish records, change pools, and add tokens and webhooks." + review +
+			"\nThen replace the secrets of webhooks and secondaries: " +
+			`see "An admin token" in docs/how-to/theft.md.`
 	case accounts.RoleApp:
 		return "Token " + t.ID + " could add and delete tenants and domains, suspend tenants, " +
 			"and add setup links." + review

@@ -82,8 +82,9 @@ func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 		t.Errorf("metrics token: rotation = %+v, want none", reply.Rotation)
 	}
 	// An admin can report its own token, even if there are no domains.
-	if reply := servertest.Decode[api.RevokeCompromisedTokenResult](t,
-		compromise(tokenID(t, h, "admin"))); reply.Rotation == nil || reply.Review == "" {
+	path := "/v1/tokens/" + tokenID(t, h, "admin") + "/revoke-compromised?created_since=2020-01-01T00:00:00Z"
+	reply = servertest.Decode[api.RevokeCompromisedTokenResult](t, h.Do("POST", path, ""))
+	if reply.Rotation == nil || reply.Review == "" {
 		t.Errorf("own token: reply = %+v, want a rotation and advice", reply)
 	}
 	h.MustDo(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")

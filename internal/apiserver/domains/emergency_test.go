@@ -2,8 +2,8 @@ package domains_test
 
 import (
 	"bytes"
+	"context"
 	"fmt"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -12,8 +12,10 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
+	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/keys/keystest"
 )
@@ -202,52 +204,169 @@ func TestPastedKeyDoesNotHideEndForOthers(t *testing.T) {
 	}
 }
 
-func TestRevokeCompromisedTokenWithDescendants(t *testing.T) {
+// addToken lets the token named parent add one. It stores that in h.Tokens, and returns its ID.
+func (h *fixture) addToken(parent, name, members string) string {
+	h.Helper()
+	resp := h.DoAs(parent, "POST", "/v1/tokens", "{"+members+"}")
+	if resp.Code != http.StatusCreated {
+		h.Fatalf("add token %s = %d %s, want 201", name, resp.Code, resp.Body)
+	}
+	created := servertest.Decode[api.CreatedToken](h, resp)
+	h.Tokens[name] = string(created.Secret)
+	return created.Details.ID
+}
+
+func (h *fixture) isTokenValid(name string) bool {
+	return h.DoAs(name, "GET", "/v1/tokens/self", "").Code == http.StatusOK
+}
+
+// The thief hides behind a second admin token, and fetches keys with tokens that are gone by the
+// time of the report. Afterward, no token of the thief may work, and no fetched key may be published.
+func TestStolenAdminTokenLeavesThiefNothing(t *testing.T) {
+	const signer = `"role":"signer","enforces_from":true`
 	for _, fate := range []string{"valid", "revoked", "forgotten"} {
 		h := newFixture(t)
 		d := h.addWithStandby("acme", "a.example", api.ModeCNAME)
-		ids := map[string]string{}
-		add := func(parent, name, role string) {
-			resp := h.DoAs(parent, "POST", "/v1/tokens", `{"role":"`+role+`","note":"`+name+`"}`)
-			created := servertest.Decode[api.CreatedToken](t, resp)
-			h.Tokens[name], ids[name] = string(created.Secret), created.Details.ID
-		}
-		add("admin", "stolen", "admin")
-		add("stolen", "ours", "signer")
+		stolen := h.addToken("admin", "stolen", `"role":"admin"`)
+		h.addToken("stolen", "ours", signer)
 		h.runFor(time.Hour)
-		theft := h.Now.UTC().Format(time.RFC3339)
-		add("admin", "unrelated", "signer")
-		add("stolen", "between", "admin")
-		add("between", "hidden", "signer")
-		h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+ids["between"], "")
+		since := "?created_since=" + h.Now.UTC().Format(time.RFC3339)
+		between := h.addToken("stolen", "between", `"role":"admin"`)
+		h.addToken("between", "hidden", signer)
+		h.addToken("between", "expired", signer+`,"ttl":"3h"`)
 		if fate != "valid" {
-			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+ids["stolen"], "")
+			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+stolen, "")
+		}
+		h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+between, "")
+		var fetched []string
+		for _, name := range []string{"expired", "hidden"} {
+			h.rotate(d.ID)
+			selector := h.GetSigningKeys(name, "/v1/dkim/a.example").Selectors[0].Selector
+			slot, _ := h.StoredDomain(d.ID).SlotBySelector(selector)
+			fetched = append(fetched, slot.Key.Payload)
+			h.runFor(4 * time.Hour)
 		}
 		for i := 0; fate == "forgotten" && i < accounts.MaxRememberedRevokedTokens; i++ {
 			token := accounts.AccessToken{ID: "churn", Hash: [32]byte{1}, Role: accounts.RoleMetrics}
 			h.MustApply(accounts.AddAccessToken{Token: token})
 			h.MustApply(accounts.RevokeAccessToken{ID: token.ID})
 		}
-		for _, query := range []string{"", "?created_since=" + theft} {
-			resp := h.MustDo(http.StatusAccepted, "POST", "/v1/tokens/"+ids["stolen"]+"/revoke-compromised"+query, "")
-			got := map[string]bool{}
-			for _, token := range servertest.Decode[api.RevokeCompromisedTokenResult](t, resp).Descendants {
-				got[token.Note] = token.Revoked
-			}
-			want := map[string]bool{"ours": false, "hidden": query != ""}
-			if !maps.Equal(got, want) {
-				t.Errorf("%s token, query %q: descendants are revoked = %v, want %v", fate, query, got, want)
-			}
-			want["stolen"], want["unrelated"] = true, false
-			for name, isRevoked := range want {
-				if code := h.DoAs(name, "GET", "/v1/tokens/self", "").Code; (code != http.StatusOK) != isRevoked {
-					t.Errorf("%s token, query %q: %s gets status %d", fate, query, name, code)
-				}
+
+		path, before := "/v1/tokens/"+stolen+"/revoke-compromised", h.State().Index()
+		for _, query := range []string{"", "?created_since=" + h.Now.Add(time.Hour).UTC().Format(time.RFC3339)} {
+			resp := h.Do("POST", path+query, "")
+			hasRemedy := fate == "forgotten" || strings.Contains(resp.Problem.Detail, "time of the theft")
+			if resp.Code/100 != 4 || !hasRemedy || h.State().Index() != before {
+				t.Errorf("%s token, query %q: got %d %s, want a refusal", fate, query, resp.Code, resp.Body)
 			}
 		}
-		h.runFor(time.Minute)
-		if got := h.SelectorsByStage(d.ID)[api.KeyActive]; !slices.Equal(got, []string{"k2"}) {
-			t.Errorf("%s token: %v is active, want k2", fate, got)
+		if fate == "forgotten" {
+			resp := h.MustDo(http.StatusNotFound, "POST", path+since, "")
+			if !strings.Contains(resp.Problem.Detail, "add one with its role") {
+				t.Errorf("forgotten token: detail = %q, want the remedy", resp.Problem.Detail)
+			}
+			path = "/v1/tokens/" + h.addToken("admin", "stand-in", `"role":"admin"`) + "/revoke-compromised"
+		}
+		h.MustDo(http.StatusAccepted, "POST", path+since, "")
+		for name, want := range map[string]bool{"admin": true, "ours": true, "stolen": false, "hidden": false} {
+			if got := h.isTokenValid(name); got != want {
+				t.Errorf("%s token: %s is valid = %t, want %t", fate, name, got, want)
+			}
+		}
+		for range 15 {
+			h.runFor(10 * time.Minute)
+		}
+		for _, k := range h.GetDetails(d.ID).Keys {
+			if slices.Contains(fetched, k.PublicKey) {
+				t.Errorf("%s token: the fetched key %s is still published", fate, k.Selector)
+			}
+		}
+	}
+}
+
+// A racingReplica calls race once, before it passes on a proposal.
+type racingReplica struct {
+	apiserver.Replica
+	race func()
+}
+
+func (r *racingReplica) Propose(
+	ctx context.Context, who cluster.Actor, commands ...state.Command,
+) ([]state.Result, uint64, error) {
+	if race := r.race; race != nil {
+		r.race = nil
+		race()
+	}
+	return r.Replica.Propose(ctx, who, commands...)
+}
+
+// The leader may order a thief's new token between the checks of a report and its commands.
+func TestTheftEndsTokenCreatedDuringRequest(t *testing.T) {
+	for _, hasTime := range []bool{false, true} {
+		replica := &racingReplica{}
+		h := newFixture(t)
+		h.Env = h.Clone(t, keystest.NewSource(), func(c *apiserver.Config) {
+			replica.Replica = c.Replica
+			c.Replica = replica
+		})
+		h.AdvanceTime(time.Minute)
+		path := "/v1/tokens/" + h.addToken("admin", "stolen", `"role":"admin"`) + "/revoke-compromised"
+		if hasTime {
+			path += "?created_since=" + h.Now.UTC().Format(time.RFC3339)
+		}
+		replica.race = func() { h.addToken("stolen", "late", `"role":"signer"`) }
+		h.MustDo(http.StatusAccepted, "POST", path, "")
+		if h.Tokens["late"] == "" || h.isTokenValid("late") || !h.isTokenValid("signer") {
+			t.Errorf("POST %s: the late token is valid = %t, and an older one = %t, want only the older one",
+				path, h.isTokenValid("late"), h.isTokenValid("signer"))
+		}
+	}
+}
+
+// Each domain that a stolen token reached switches once, and no other does. A tenant's token cannot
+// get the imported key of its own domain.
+func TestTheftOfSeveralTokens(t *testing.T) {
+	for _, tt := range []struct {
+		limits   []string // the tenant of each token
+		switches string   // empty if the request must be refused
+	}{
+		{[]string{"", ""}, "acme globex imported"},
+		{[]string{"acme", "acme"}, "acme"},
+		{[]string{"globex"}, "globex"},
+		{[]string{"acme", "globex", ""}, "acme globex imported"},
+		{[]string{"acme", "globex", "acme"}, ""},
+	} {
+		h := newFixture(t)
+		domains := map[string]api.Domain{
+			"acme":     h.addWithStandby("acme", "a.example", api.ModeCNAME),
+			"globex":   h.addWithStandby("globex", "b.example", api.ModeCNAME),
+			"imported": h.importWithKey("send.c.example", api.ModeDelegated),
+		}
+		h.ObserveAllRecords("send.c.example", "acme")
+		h.runFor(3 * time.Hour)
+		before := map[string]map[api.KeyStage][]string{}
+		for name, d := range domains {
+			before[name] = h.SelectorsByStage(d.ID)
+		}
+		var ids []string
+		for _, tenant := range tt.limits {
+			members := strings.TrimSuffix(`"role":"signer","tenant":"`+tenant+`"`, `,"tenant":""`)
+			ids = append(ids, h.addToken("admin", "stolen", members))
+		}
+		resp := h.Do("POST", "/v1/tokens/"+ids[0]+"/revoke-compromised?other_tokens="+strings.Join(ids, ","), "")
+		isRefused := strings.Contains(resp.Body.String(), "one request for each tenant")
+		if want := tt.switches == ""; isRefused != want || h.isTokenValid("stolen") != want {
+			t.Errorf("tokens for %q: got %d %s, want a refusal: %t", tt.limits, resp.Code, resp.Body, want)
+		}
+		h.runFor(3 * time.Hour)
+		for name, d := range domains {
+			want := before[name][api.KeyActive]
+			if strings.Contains(tt.switches, name) {
+				want = before[name][api.KeyStandby][:1]
+			}
+			if got := h.SelectorsByStage(d.ID)[api.KeyActive]; !slices.Equal(got, want) {
+				t.Errorf("tokens for %q: %v signs for %s, want %v", tt.limits, got, name, want)
+			}
 		}
 	}
 }
@@ -306,53 +425,41 @@ func TestFinishedEmergencyListsStoppedDomainThatLeft(t *testing.T) {
 	}
 }
 
-// Any set of tokens may be stolen, including the caller's own and its ancestors. The test keeps its
-// own family tree, and tries each token afterwards.
+// Any set of admin tokens may be stolen, including the caller's own. Either one write revokes them and
+// all that the thief may have created, or the request changes nothing. The test tries each token.
 func TestOneTheftIsOneWrite(t *testing.T) {
 	h := newFixture(t)
-	parents := []int{-1, 0, 1, 1, -1} // by the order of creation
-	const caller = 2
-	for set := 1; set < 1<<len(parents); set++ {
-		for since := 1; since <= len(parents); since++ {
-			var ids, stolen []string
-			var isDescendant, isRevoked []bool
-			query := ""
-			want := map[string]bool{}
-			for i, parent := range parents {
+	const numTokens, caller = 5, 2 // by the order of creation
+	for set := 1; set < 1<<numTokens; set++ {
+		for since := range numTokens + 1 { // the last means that the request gives no time
+			var stolen []string
+			query, mayHaveCreated := "", false
+			for i := range numTokens {
 				h.AdvanceTime(time.Second)
-				h.Tokens["-1"] = h.Tokens["admin"]
-				resp := h.DoAs(fmt.Sprint(parent), "POST", "/v1/tokens", `{"role":"admin"}`)
-				created := servertest.Decode[api.CreatedToken](t, resp)
-				h.Tokens[fmt.Sprint(i)] = string(created.Secret)
-				ids = append(ids, created.Details.ID)
-				isDescendant = append(isDescendant, parent >= 0 && (set>>parent&1 == 1 || isDescendant[parent]))
-				isRevoked = append(isRevoked, set>>i&1 == 1 || isDescendant[i] && i >= since)
+				id := h.addToken("admin", fmt.Sprint(i), `"role":"admin"`)
 				if set>>i&1 == 1 {
-					stolen = append(stolen, ids[i])
-				}
-				if isDescendant[i] {
-					want[ids[i]] = isRevoked[i]
+					stolen = append(stolen, id)
+				} else if len(stolen) > 0 && i != caller {
+					mayHaveCreated = true
 				}
 				if i == since {
 					query = "&created_since=" + h.Now.UTC().Format(time.RFC3339)
 				}
 			}
-			path := "/v1/tokens/" + stolen[0] + "/revoke-compromised?other_tokens=" + strings.Join(stolen, ",") + query
-			for numWrites, path := range []string{path + "&dry_run=true", path} {
-				before := h.State().Index()
-				resp := h.DoAs(fmt.Sprint(caller), "POST", path, "")
-				got := map[string]bool{}
-				for _, token := range servertest.Decode[api.RevokeCompromisedTokenResult](t, resp).Descendants {
-					got[token.ID] = token.Revoked
-				}
-				n := int(h.State().Index() - before)
-				if resp.Code != http.StatusAccepted || n != numWrites || !maps.Equal(got, want) {
-					t.Fatalf("POST %s = %s in %d writes, want the descendants %v in %d",
-						path, resp.Body, n, want, numWrites)
-				}
+			wantCode, wantWrites := http.StatusAccepted, uint64(1)
+			if query == "" && mayHaveCreated {
+				wantCode, wantWrites = http.StatusUnprocessableEntity, 0
 			}
-			for i, want := range isRevoked {
-				if got := h.DoAs(fmt.Sprint(i), "GET", "/v1/tokens/self", "").Code != http.StatusOK; got != want {
+			path := "/v1/tokens/" + stolen[0] + "/revoke-compromised?other_tokens=" + strings.Join(stolen, ",") + query
+			before := h.State().Index()
+			resp := h.DoAs(fmt.Sprint(caller), "POST", path, "")
+			if n := h.State().Index() - before; resp.Code != wantCode || n != wantWrites {
+				t.Fatalf("POST %s = %d %s in %d writes, want %d in %d",
+					path, resp.Code, resp.Body, n, wantCode, wantWrites)
+			}
+			for i := range numTokens {
+				want := wantWrites == 1 && (set>>i&1 == 1 || i >= since && i != caller)
+				if got := !h.isTokenValid(fmt.Sprint(i)); got != want {
 					t.Errorf("stolen %05b, since %d: token %d is revoked = %t, want %t", set, since, i, got, want)
 				}
 			}

@@ -74,8 +74,9 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 
 	revoke := request.Op("revoke-compromised-token", "POST /v1/tokens/{id}/revoke-compromised",
 		"Revoke stolen tokens, and the keys that they could use",
-		"Starts one emergency, and lists the tokens that they created. They may already be expired or recently",
-		"revoked. Name all tokens of a theft at once, because a second emergency treats the new keys as stolen too.",
+		"Starts one emergency, for all keys or for those of the tokens' tenant. The tokens may already be expired or",
+		"recently revoked. Name all tokens of a theft at once, because a second emergency treats the new keys as",
+		"stolen too.",
 	)
 	revoke.DefaultStatus = http.StatusAccepted
 	request.Register(routes, revoke, h.revokeCompromisedToken)
@@ -299,12 +300,6 @@ func viewRotation(st state.State, r *state.Rotation) api.Rotation {
 		if d, ok := st.Domain(r.Scope.Domains[0]); ok {
 			out.Domains[0] = d.Name.Host()
 		}
-	}
-	if r.Token != nil {
-		out.Token = r.Token.Token.ID
-	}
-	for _, t := range r.OtherTokens {
-		out.OtherTokens = append(out.OtherTokens, t.Token.ID)
 	}
 	return out
 }

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 )
@@ -168,13 +167,6 @@ func TestPoolSettingsThatWouldBreakSending(t *testing.T) {
 	h := newFixture(t)
 	h.AddFallbackAddress("default", "notify.platform.example")
 	h.MustDo(http.StatusConflict, "PATCH", "/v1/pools/both", `{"fallback_address":"{tenant}@notify.platform.example"}`)
-
-	h.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"both"}})
-	resp := h.MustDo(http.StatusOK, "PATCH", "/v1/pools/both",
-		`{"fallback_address":"via-{tenant}@notify.platform.example"}`)
-	if !strings.Contains(resp.Body.String(), "defer fallback mail") {
-		t.Errorf("pool = %s, want a warning about the token that lacks the fallback key", resp.Body)
-	}
 }
 
 // A cache that varies only by Authorization would give the answer to callers without a token.

@@ -33,7 +33,6 @@ const (
 	harmLinks      harm = "links"
 	harmReports    harm = "reports"
 	harmDKIM       harm = "dkim"
-	harmDeferred   harm = "deferred"
 	harmStopped    harm = "stopped"
 	harmCopied     harm = "copied"
 	harmDNS        harm = "dns"
@@ -441,18 +440,6 @@ func (p *prediction) compareMove(old, d *state.Domain) {
 	var use poolUse
 	use.include(old)
 	p.comparePools(d.Name.Host(), from, to, use)
-
-	var tokens []string
-	for t := range p.after.Accounts().Tokens() {
-		isSigner := t.Role == accounts.RoleSigner && !t.IsExpired(p.after.Time())
-		if f := state.TokenDomainFilter(t); isSigner && f.Allows(old) && !f.Allows(d) {
-			tokens = append(tokens, t.ID)
-		}
-	}
-	if len(tokens) > 0 {
-		p.add(harmDeferred, "%s: mail servers with token %s may not sign for pool %s, and will defer this mail. "+
-			"Give them a token for both pools first", d.Name.Host(), joinFew(tokens), d.Pool)
-	}
 }
 
 func joinFew(list []string) string {

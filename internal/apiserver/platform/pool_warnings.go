@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
@@ -58,11 +57,6 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 				"so tracking links do not work. Correct the alias, or give its target an address", n.Host()))
 		}
 	}
-	if token, pool := tokenLackingFallbackKey(st, p); token != "" {
-		list = append(list, fmt.Sprintf("fallback_address: token %s signs for this pool, but not for %s in pool %s, "+
-			"so its mail servers defer fallback mail. Give them a token for both pools",
-			token, p.Fallback.Domain.Host(), pool))
-	}
 	switch cosigner, err := st.CosigningDomain(p); {
 	case err != nil:
 		list = append(list, fmt.Sprintf("cosigning_domain: %v, so mail is not cosigned. Fix that domain, "+
@@ -73,23 +67,6 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 		list = append(list, fmt.Sprintf(format, p.CosigningDomain.Host()))
 	}
 	return list
-}
-
-// tokenLackingFallbackKey returns the ID of a mail server's token that covers p but not the pool of
-// its fallback domain, and the ID of that pool. Both are empty if there is no such token.
-func tokenLackingFallbackKey(st state.State, p *platform.Pool) (token, pool string) {
-	route := st.FallbackRoute(p, st.Time())
-	if route.Signer == nil {
-		return "", ""
-	}
-	for t := range st.Accounts().Tokens() {
-		filter := state.TokenDomainFilter(t)
-		signsForPool := t.Role == accounts.RoleSigner && filter.AnyTenant && filter.AllowsPool(p.ID)
-		if signsForPool && !filter.Allows(route.Signer) {
-			return t.ID, route.Signer.Pool
-		}
-	}
-	return "", ""
 }
 
 // introducedPoolWarnings returns the pool warnings that commands introduced between the states

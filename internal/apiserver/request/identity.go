@@ -70,9 +70,9 @@ func (i Identity) Rights() *accounts.AccessToken {
 func (i Identity) CanAccessTenant(tenant string) bool { return i.ActsFor.AllowsTenant(tenant) }
 
 // CanUseKey reports whether i may read k, a key of d, or have a node sign with it. See
-// [state.State.CanUseKey].
-func (i Identity) CanUseKey(st state.State, d *state.Domain, k keys.Key) bool {
-	return st.CanUseKey(i.Rights(), d, k)
+// [state.CanUseKey].
+func (i Identity) CanUseKey(d *state.Domain, k keys.Key) bool {
+	return state.CanUseKey(i.Rights(), d, k)
 }
 
 // SenderFor returns the set of domains that may sign a message from tenant, and reports whether i
@@ -87,8 +87,7 @@ func (i Identity) SenderFor(tenant string) (s state.DomainFilter, ok bool) {
 	return s.NarrowToTenant(tenant), i.CanAccessTenant(tenant)
 }
 
-// ImpliesSendingTenant reports whether i may request keys without naming the sending tenant. A
-// limit to pools is not enough, because many tenants share one.
+// ImpliesSendingTenant reports whether i may request keys without naming the sending tenant.
 func (i Identity) ImpliesSendingTenant() bool {
 	return i.Role != accounts.RoleSigner || i.Token.SignerEnforcesFromDomains || i.ActsFor.Tenant != ""
 }

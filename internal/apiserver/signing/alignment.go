@@ -22,7 +22,7 @@ func (h *alignmentHandler) Register(routes *request.Routes) {
 		"Check whether a tenant may send a message with these sender domains",
 		"Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. Call this before",
 		"you accept a tenant's message, and defer the message if no node responds. The domains of all tenants are",
-		"protected, even if the token is limited to one tenant or to some pools.",
+		"protected, even if the token is limited to one tenant.",
 	), h.checkAlignment)
 }
 

@@ -45,7 +45,7 @@ func TestAlignmentIgnoresTokenLimits(t *testing.T) {
 		owner api.AlignmentResult
 	}{
 		{accounts.AccessToken{Tenant: "globex"}, api.AlignmentForeignFrom},
-		{accounts.AccessToken{Pools: []string{"both"}, SignerEnforcesFromDomains: true}, api.AlignmentOwnDomain},
+		{accounts.AccessToken{SignerEnforcesFromDomains: true}, api.AlignmentOwnDomain},
 	} {
 		env.Tokens = map[string]string{}
 		tt.token.Role = accounts.RoleSigner

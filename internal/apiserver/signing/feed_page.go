@@ -50,7 +50,7 @@ func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *fee
 	}
 	if caller.ActsFor.AnyTenant {
 		for p := range st.PlatformConfig().Pools() {
-			if p.CosigningDomain != "" && caller.ActsFor.AllowsPool(p.ID) {
+			if p.CosigningDomain != "" {
 				f.usableCosigningDomains[tenantFromDomain{p.CosigningDomain, p.CosigningTenant}] = true
 			}
 		}
@@ -73,9 +73,6 @@ func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
 		}
 		if !f.addEvent(e) { // A scan would miss the names that e's own domain has lost.
 			return c, cursorExpiredError()
-		}
-		if e.Type == api.EventRotationStarted {
-			f.addCosigningDomain(api.Event(*e).Decode().After["pool"])
 		}
 		if f.affectsManyDomains(e) {
 			c, _ = cursorAfterEvent(f.st, e.Seq)
@@ -109,7 +106,7 @@ func (f *feedPageBuilder) affectsManyDomains(e *audit.Event) bool {
 	case updates(e, api.ObjectZone, "unresolvable"):
 		return true
 	case updates(e, api.ObjectPool, "cosigning_domain"):
-		return f.sender.AnyTenant || !f.sender.AnyPool // see addCosigningDomain
+		return f.sender.AnyTenant
 	}
 	for p := range f.usableCosigningDomains {
 		if p.tenant == e.Tenant && p.name.Host() == e.Domain {
@@ -155,21 +152,6 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 	return ok
 }
 
-// addCosigningDomain adds the names of a pool's cosigning domain, if the client is limited to that
-// pool. An emergency in the pool makes it a [state.FormerPool] of that domain, as does the end of
-// the cosigning, and the domain gets no event.
-func (f *feedPageBuilder) addCosigningDomain(pool string) {
-	p, ok := f.st.PlatformConfig().Pool(pool)
-	if !ok || p.CosigningDomain == "" || !slices.Contains(f.sender.Pools, pool) {
-		return
-	}
-	for _, d := range f.st.TenantDomainsNamed(p.CosigningTenant, p.CosigningDomain) {
-		if f.caller.CanAccessTenant(d.Tenant) {
-			f.addNames(d.ListedNames(), d.Tenant, false)
-		}
-	}
-}
-
 // formerNames returns the names that a domain listed until e, or nil if e did not change them. It
 // returns false if e may have had no room for them.
 func formerNames(e *audit.Event) (names []zone.Name, ok bool) {
@@ -198,7 +180,6 @@ func (f *feedPageBuilder) scanDomains(c feedCursor) feedCursor {
 			return c
 		}
 		f.scanned++
-		// Check only the tenant, because a suspended owner's mail is refused in every pool.
 		if f.caller.CanAccessTenant(d.Tenant) && d.State == state.DomainVerified {
 			f.addNames(d.ListedNames(), d.Tenant, c.scanKind == scanKindAllSigningDomains)
 		}
@@ -280,7 +261,7 @@ func (f *feedPageBuilder) setSigningDomain(item *api.FromDomainKeys, n zone.Name
 }
 
 func (f *feedPageBuilder) appendSelectors(list []api.SigningSelector, d *state.Domain) []api.SigningSelector {
-	if !canUseAllSigningKeys(f.st, f.caller, d) {
+	if !canUseAllSigningKeys(f.caller, d) {
 		return list
 	}
 	for _, k := range d.SigningKeys() {

@@ -228,17 +228,20 @@ func TestSuspensionsShareFeedPage(t *testing.T) {
 	}
 }
 
-// Another pool's domains yield no items, but choosing a domain for each of their names takes time.
+// Names outside a signing scope yield no items, but choosing a domain for each of them takes time.
 func TestNamesWithoutItemsCountTowardFeedLimit(t *testing.T) {
 	env := newTestEnv(t)
 	for i := range 4 {
-		env.AddDelegatedDomain("globex", fmt.Sprintf("d%d.example", i))
+		d := env.AddDelegatedDomain("globex", fmt.Sprintf("d%d.example", i))
+		env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"signing_scope":"`+d.Name+`"}`)
 	}
-	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Pools: []string{"both"}})
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner})
 	if page := f.read(5); page.FullListComplete {
 		t.Errorf("first page with limit 5 = %+v, want it to end before the last of 8 names", page)
 	}
-	f.wantSignedNames("only another pool's domains")
+	if got := f.catchUp(); len(got) != 4 {
+		t.Errorf("signed names = %q, want only the domains' own 4", got)
+	}
 }
 
 // A tenant must not be able to make all mail servers start over with names that fill an event.
@@ -310,22 +313,14 @@ func TestFeedReportsDelayOrRejectWithoutKey(t *testing.T) {
 	early.checkKeylessActions("initial list", waiting)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	late := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true})
-	bulk := env.newFeedClient(accounts.AccessToken{
-		Role:                      accounts.RoleSigner,
-		Pools:                     []string{"both"},
-		SignerEnforcesFromDomains: true,
-	})
 	suspended := maps.Clone(waiting)
 	suspended["team.parent.example.test"] = "reject"
 	early.checkKeylessActions("suspended", suspended)
 	late.checkKeylessActions("initial list after suspension", suspended)
-	bulk.checkKeylessActions("token for another pool",
-		map[string]string{"team.parent.example.test": "reject"})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":false}`)
 	for _, f := range []*feedClient{early, late} {
 		f.checkKeylessActions("resumed", waiting)
 	}
-	bulk.checkKeylessActions("token for another pool, resumed", map[string]string{})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	early.checkKeylessActions("the parent's tenant is suspended", map[string]string{"parent.example.test": "reject"})
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":false}`)
@@ -342,22 +337,15 @@ func TestFeedRespectsTokenLimits(t *testing.T) {
 	all := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner})
 	acme := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"})
 	globex := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "globex"})
-	bulk := env.newFeedClient(accounts.AccessToken{
-		Role:                      accounts.RoleSigner,
-		Pools:                     []string{"both"},
-		SignerEnforcesFromDomains: true,
-	})
 	all.wantSignedNames("all", "acme "+customerDomainFeedEntry, "globex "+otherDomainFeedEntry)
 	acme.wantSignedNames("one tenant", customerDomainFeedEntry)
 	globex.wantSignedNames("another tenant", otherDomainFeedEntry)
-	bulk.wantSignedNames("another pool")
 
 	env.RunKeyJobs()
 	env.MustDo(http.StatusOK, "PATCH", "/v1/domains/mail.other.example", `{"pool":"both"}`)
 	if page := acme.read(10); len(page.Items) > 0 {
 		t.Errorf("acme's page has another tenant's items %+v, want none", page.Items)
 	}
-	bulk.wantSignedNames("domain moved into the pool", otherDomainFeedEntry)
 	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+d.ID+"/purge?reason=test", "")
 	env.AddDelegatedDomain("globex", "customer.example")
 	all.wantSignedNames("new tenant", "globex "+otherDomainFeedEntry, "globex "+customerDomainFeedEntry)
@@ -477,7 +465,7 @@ func TestFeedFollowerAgreesWithFreshList(t *testing.T) {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"cosigning_domain":"sign.platform.example"}`)
 		var followers []*feedClient
 		for _, token := range []accounts.AccessToken{
-			{}, {SignerEnforcesFromDomains: true}, {Pools: []string{"default"}}, {Tenant: "acme"},
+			{}, {SignerEnforcesFromDomains: true}, {Tenant: "acme"},
 		} {
 			token.Role = accounts.RoleSigner
 			f := env.newFeedClient(token)

@@ -205,20 +205,15 @@ func block(id state.ID, resolves bool) func(*world) []state.Command {
 	}
 }
 
-// emergency returns an emergency for a domain, for a pool, or for two stolen tokens.
+// emergency returns an emergency for a domain, for a pool, or for a stolen token.
 func emergency(r *rand.Rand, id state.ID) func(*world) []state.Command {
 	scope := pick(r, state.RotationScope{Domains: []state.ID{id}}, state.RotationScope{Pool: "bulk"})
 	spec := state.RotationSpec{Scope: scope, Leak: pick(r, state.LeakSigned, state.LeakAll), StopSigning: r.IntN(2) == 0}
-	isTheft, seed := r.IntN(3) == 0, r.Uint64()
-	return func(w *world) []state.Command {
-		sum := sha256.Sum256(fmt.Append(nil, seed, 0))
-		start := state.StartRotation{ID: state.ID(sum[:16]), RotationSpec: spec}
-		if isTheft {
-			start.RotationSpec = *w.st.EmergencyForTokens(
-				&accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"}, &w.poolFollower("bulk").token)
-		}
-		return []state.Command{start}
+	if r.IntN(3) == 0 {
+		spec = state.EmergencyForTheft(pick(r, "", "acme"))
 	}
+	sum := sha256.Sum256(fmt.Append(nil, r.Uint64()))
+	return fixed(state.StartRotation{ID: state.ID(sum[:16]), RotationSpec: spec})
 }
 
 // toggleCosigning returns the command that sets or clears the cosigning domain of a pool.
@@ -395,7 +390,6 @@ func runHistory(t *testing.T, seed uint64, version uint16, reportAny reportFunc)
 		}
 		for _, n := range unnamedNames {
 			approved += checkMail(quiet, noisy, n, report)
-			checkPools(noisy, n, report)
 		}
 		if isFlooded := noisy.st.DomainCount() > 200; !isFlooded || i == len(steps)-1 {
 			noisy.checkFollowers(report)
@@ -417,10 +411,6 @@ func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
 		from := n
 		if d.Action == state.ActionFallback {
 			from = fallbackName
-		}
-		item := w.poolFollower(d.Route.Signer.Pool).items[[2]string{"", from.Host()}]
-		if signer := w.signerOf(item); signer == nil || !signer.SignaturesVerifiable() {
-			report("approved mail has no good key in its pool", "%s from %s", tenant, from)
 		}
 		for _, named := range []string{d.Route.Signer.Tenant, ""} {
 			signer := w.st.ChooseDomain(from, filterFor(named)).Signer
@@ -482,30 +472,6 @@ func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
 		}
 	}
 	return approved
-}
-
-// checkPools checks the rules for mail from n at the servers whose tokens are limited to one pool.
-func checkPools(w *world, n zone.Name, report reportFunc) {
-	for _, pool := range pools {
-		f := w.poolFollower(pool)
-		c, item := w.st.ChooseDomain(n, state.TokenDomainFilter(&f.token)), f.items[[2]string{"", n.Host()}]
-		if d := c.Signer; d != nil && (d.Pool != pool || !covers(d, n) || w.isSuspended(d.Tenant)) {
-			report("a pool signs with the wrong domain", "%s from %s, by %s", pool, n, describe(d))
-		}
-		mustNotLeave := func(d *state.Domain) bool {
-			return reaches(d, n) && (slices.Contains(w.poolsSeen[d.ID], pool) || w.isSuspended(d.Tenant))
-		}
-		if c.Signer == nil && c.Reason == state.UnsignedNoDomain && w.anyProven(mustNotLeave) {
-			report("mail leaves a pool unsigned", "%s from %s", pool, n)
-		}
-		if c.Signer != nil && len(c.Signer.SigningKeys()) == 0 {
-			c.Signer = nil
-		}
-		rejects := item.NoKeyAction == api.NoKeyRejectMail
-		if describe(w.signerOf(item)) != describe(c.Signer) || rejects != (c.Reason == state.UnsignedSuspended) {
-			report("a pool's feed and key request disagree", "%s from %s: %+v, %s", pool, n, item, describe(c.Signer))
-		}
-	}
 }
 
 // covers reports whether d is verified for the name n.
@@ -662,29 +628,6 @@ func TestSuspensionChangesNoOwnerDuringSilence(t *testing.T) {
 	}
 }
 
-// A cosigning domain can gain a former pool without an event of its own.
-func TestFeedFollowsFormerPoolsOfCosigningDomain(t *testing.T) {
-	leak := state.RotationSpec{Scope: state.RotationScope{Pool: "bulk"}, Leak: state.LeakAll}
-	for what, do := range map[string]func(*world) []state.Command{
-		"an emergency":         fixed(state.StartRotation{ID: state.ID{1}, RotationSpec: leak}),
-		"the end of cosigning": toggleCosigning("bulk"),
-	} {
-		w := newWorld(t)
-		w.apply(toggleCosigning("bulk")(w)...)
-		w.settle()
-		for _, tenant := range []string{"", "platform", "acme"} {
-			w.followers = append(w.followers, newFollower(w, accounts.AccessToken{Tenant: tenant, Pools: []string{"bulk"}}))
-		}
-		if rejections := w.apply(do(w)...); len(rejections) > 0 {
-			t.Fatal(rejections)
-		}
-		for _, f := range w.followers {
-			f.catchUp(w)
-		}
-		w.checkFollowers(func(class, format string, args ...any) { t.Errorf("after "+what+": "+format, args...) })
-	}
-}
-
 // A change to the parent of many broken domains yields only the parent's items, so another tenant's
 // later change is in the same page.
 func TestParentOfManyDomainsDoesNotDelayFeed(t *testing.T) {
@@ -793,14 +736,6 @@ type world struct {
 	lastSeq   uint64
 	followers []*follower       // the first names no tenant, and the second does
 	proven    map[state.ID]bool // the domains that have been seen verified
-	poolsSeen map[state.ID][]string
-}
-
-// poolFollower returns the follower whose token is limited to pool.
-func (w *world) poolFollower(pool string) *follower {
-	return w.followers[slices.IndexFunc(w.followers, func(f *follower) bool {
-		return slices.Contains(f.token.Pools, pool)
-	})]
 }
 
 // anyProven reports whether a domain that has been verified, and still exists, matches.
@@ -892,7 +827,6 @@ func newWorld(t *testing.T) *world { return newWorldAt(t, state.MaxStorageVersio
 
 func newWorldAt(t *testing.T, storageVersion uint16) *world {
 	w := &world{t: t, st: state.Empty(), now: 1767225600, proven: map[state.ID]bool{}}
-	w.poolsSeen = map[state.ID][]string{}
 	spec := platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all", RotationPolicy: keys.DefaultPolicy(),
 		MX:                []zone.MX{{Preference: 10, Host: name("mx.p-dns.test")}},
 		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")}}
@@ -917,10 +851,6 @@ func newWorldAt(t *testing.T, storageVersion uint16) *world {
 	}
 	spec.Open, spec.SPF = true, []string{"ip4:198.51.100.0/24"}
 	must(platform.PutPool{ID: "bulk", Spec: spec})
-	for _, pool := range pools {
-		token := accounts.AccessToken{SignerEnforcesFromDomains: true, Pools: []string{pool}}
-		w.followers = append(w.followers, newFollower(w, token))
-	}
 	return w
 }
 
@@ -937,7 +867,6 @@ func (w *world) apply(list ...state.Command) (rejections []string) {
 				rejections = append(rejections, r.Rejection.Message)
 			} else if d, ok := next.Domain(r.ID); ok && d.State == state.DomainVerified {
 				w.proven[d.ID] = true
-				w.poolsSeen[d.ID] = append(w.poolsSeen[d.ID], d.Pool)
 			}
 		}
 	}

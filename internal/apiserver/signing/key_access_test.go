@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 	"authd/keys/keystest"
@@ -73,7 +74,7 @@ func TestKeyAccessByTokenRole(t *testing.T) {
 		{"platform", "acme", own.Name, platform.Name},
 		{"imported", "acme", "send.imported.example", "send.imported.example"},
 	}
-	if d := env.DomainByName(own.Name); env.State().CanUseKey(nil, d, d.SigningKeys()[0].Key) {
+	if d := env.DomainByName(own.Name); state.CanUseKey(nil, d, d.SigningKeys()[0].Key) {
 		t.Error("CanUseKey(nil) = true, want false")
 	}
 	const signer = accounts.RoleSigner
@@ -84,12 +85,8 @@ func TestKeyAccessByTokenRole(t *testing.T) {
 		{accounts.AccessToken{Role: accounts.RoleAdmin}, "own other platform imported"},
 		{accounts.AccessToken{Role: signer}, "own other platform imported"},
 		{accounts.AccessToken{Role: signer, SignerEnforcesFromDomains: true}, "own other platform imported"},
-		{accounts.AccessToken{Role: signer, SignerEnforcesFromDomains: true, Pools: []string{"default"}},
-			"own other platform"},
-		{accounts.AccessToken{Role: signer, SignerEnforcesFromDomains: true, Pools: []string{"both"}}, ""},
 		{accounts.AccessToken{Role: signer, Tenant: "acme"}, "own"},
-		{accounts.AccessToken{Role: signer, Tenant: "acme", Pools: []string{"default"}}, "own"},
-		{accounts.AccessToken{Role: signer, Tenant: "acme", Pools: []string{"bulk"}}, ""},
+		{accounts.AccessToken{Role: signer, Tenant: "globex"}, "other"},
 		{accounts.AccessToken{Role: accounts.RoleApp}, ""},
 		{accounts.AccessToken{Role: accounts.RoleStaff}, ""},
 	} {
@@ -98,14 +95,14 @@ func TestKeyAccessByTokenRole(t *testing.T) {
 			token.RemoteSigningOnly = remote && token.Role == signer
 			env.Tokens["caller"] = env.AddToken(token)
 			for _, u := range uses {
-				desc := fmt.Sprintf("role %s, tenant %q, pools %v, keys on nodes %v: the %s key",
-					token.Role, token.Tenant, token.Pools, remote, u.name)
+				desc := fmt.Sprintf("role %s, tenant %q, keys on nodes %v: the %s key",
+					token.Role, token.Tenant, remote, u.name)
 				want := strings.Contains(c.want, u.name)
 				if got := env.canUseKey("caller", u.tenant, u.from, u.domain, fingerprint(u.domain)); got != want {
 					t.Errorf("%s: usable through the API = %v, want %v", desc, got, want)
 				}
 				d := env.DomainByName(u.domain)
-				if got := env.State().CanUseKey(&token, d, d.SigningKeys()[0].Key); got != want {
+				if got := state.CanUseKey(&token, d, d.SigningKeys()[0].Key); got != want {
 					t.Errorf("%s: CanUseKey = %v, want %v", desc, got, want)
 				}
 			}
@@ -146,15 +143,13 @@ func TestCosigningNeverExposesAnotherTenantsKey(t *testing.T) {
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"spf_all":"-all"}`)
 	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+platform.ID+"/purge?reason=expired", "")
 
-	token := accounts.AccessToken{
-		Role:                      accounts.RoleSigner,
-		SignerEnforcesFromDomains: true,
-		Pools:                     []string{"default"},
-	}
-	env.Tokens["caller"] = env.AddToken(token)
 	d := env.DomainByName(name)
-	k := d.SigningKeys()[0].Key
-	if env.canUseKey("caller", "acme", from, name, k.Fingerprint()) || env.State().CanUseKey(&token, d, k) {
-		t.Errorf("a token for the pool default can use the key of %s of the tenant %s", name, d.Tenant)
+	for _, remote := range []bool{false, true} {
+		token := accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true}
+		token.RemoteSigningOnly = remote
+		env.Tokens["caller"] = env.AddToken(token)
+		if env.canUseKey("caller", "acme", from, name, d.SigningKeys()[0].Key.Fingerprint()) {
+			t.Errorf("keys on nodes %t: mail from %s gets the key of %s of the tenant %s", remote, from, name, d.Tenant)
+		}
 	}
 }

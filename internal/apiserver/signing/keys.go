@@ -78,12 +78,10 @@ const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not i
 
 // deferralReason explains why mail from the given name waits for c.Awaited. The milter puts it into an
 // SMTP reply, so it must be short.
-func deferralReason(c state.Choice, from zone.Name, sender state.DomainFilter) string {
+func deferralReason(c state.Choice, from zone.Name) string {
 	d := c.Awaited
 	path := "/v1/domains/" + d.ID.String()
 	switch {
-	case !sender.AllowsPool(d.Pool):
-		return "the domain is now in a pool for which this token may not sign; use that pool's mail servers"
 	case c.Reason == state.UnsignedNotListed && d.NeedsAdminToList(from):
 		return "the name is not in from_domains; an admin can list it with PUT " + path + "/from-domains"
 	case c.Reason == state.UnsignedNotListed:
@@ -211,15 +209,15 @@ func keyDeniedError(d *state.Domain, k keys.Slot) error {
 		return fmt.Errorf("%w %s of %s", errKeyDenied, k.Selector, d.Name.Host())
 	}
 	return fmt.Errorf("%w %s of %s: the key was imported and may be shared with other domains, but the "+
-		"token is limited to a tenant or to pools. Replace the key (authd domain rotate %[3]s), or use a "+
+		"token is limited to a tenant. Replace the key (authd domain rotate %[3]s), or use a "+
 		"signer token without such a limit",
 		errKeyDenied, k.Selector, d.Name.Host())
 }
 
 // canUseAllSigningKeys reports whether caller may use every current signing key of d. It only
 // filters lists; [keyHandler.authorizeAndDecrypt] enforces the policy.
-func canUseAllSigningKeys(st state.State, caller request.Identity, d *state.Domain) bool {
-	return !slices.ContainsFunc(d.SigningKeys(), func(k keys.Slot) bool { return !caller.CanUseKey(st, d, k.Key) })
+func canUseAllSigningKeys(caller request.Identity, d *state.Domain) bool {
+	return !slices.ContainsFunc(d.SigningKeys(), func(k keys.Slot) bool { return !caller.CanUseKey(d, k.Key) })
 }
 
 // signsWithImportedKey reports whether any current signing key of d was imported.
@@ -274,7 +272,7 @@ func (h *keyHandler) recordDelivery(req *request.Request, k auditlog.KeyRead) er
 // authorizeAndDecrypt decrypts k, a key of d, if the caller of req may use it. It is the only place
 // that decrypts a key, whether for export or for a signature on this node.
 func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, k keys.Slot) (decryptedKey, error) {
-	if !req.Caller.CanUseKey(req.State, d, k.Key) {
+	if !req.Caller.CanUseKey(d, k.Key) {
 		return decryptedKey{}, keyDeniedError(d, k)
 	}
 	if key, ok := h.cache.get(d.ID, k.Key); ok {
@@ -421,7 +419,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	case c.Reason == state.UnsignedNotListed, c.Reason == state.UnsignedAwaitingRecords:
-		doc.NoKeyReason = deferralReason(c, n, sender)
+		doc.NoKeyReason = deferralReason(c, n)
 	default:
 		h.writeNoSigningDomain(w, c.Reason)
 		return

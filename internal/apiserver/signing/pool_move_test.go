@@ -2,52 +2,44 @@ package signing_test
 
 import (
 	"net/http"
-	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
 	"authd/cluster/state/accounts"
 )
 
-// The milter follows key requests, and key files follow the feed.
-func TestFormerPoolsDefer(t *testing.T) {
+// Mail may reach the servers of either pool during a move, and for as long as it stays queued. Each
+// must go on signing it with the same key, whether it asks for keys or follows the feed.
+func TestMoveKeepsKeys(t *testing.T) {
 	const from = "shop.example"
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", from, api.ModeCNAME)
-	servers := map[string]*feedClient{}
-	for _, pool := range []string{"default", "second", "third"} {
-		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"spf":["ip4:192.0.2.0/24"]}`)
-		token := accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true, Pools: []string{pool}}
-		servers[pool] = env.newFeedClient(token)
-		env.Tokens[pool] = servers[pool].token
+	want := env.DomainByName(from).SigningKeys()[0].Selector
+	followers := []*feedClient{
+		env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true}),
+		env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner, Tenant: "acme"}),
 	}
-	visited := map[string]bool{}
-	for _, current := range []string{"default", "second", "third", "default"} {
-		env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"`+current+`"}`)
-		env.RunKeyJobs()
-		visited[current] = true
-		for pool, follower := range servers {
-			signs, defers := pool == current, pool != current && visited[pool]
-			for _, f := range []*feedClient{follower, {testEnv: env, token: follower.token}} {
-				f.catchUp()
-				item := f.keysByTenantAndFrom[" "+from]
-				if (len(item.Selectors) > 0) != signs || (item.NoKeyAction == api.NoKeyDeferMail) != defers {
-					t.Errorf("in %s: item for %s = %+v, want keys: %t, defer: %t", current, pool, item, signs, defers)
+	for _, pool := range []string{"second", "third", "default"} {
+		env.MustDo(http.StatusOK, "PATCH", "/v1/pools/"+pool, `{"spf":["ip4:192.0.2.0/24"]}`)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/domains/"+d.ID, `{"pool":"`+pool+`"}`)
+		for range 3 { // A standby is ready after the first round.
+			for _, follower := range followers {
+				for _, f := range []*feedClient{follower, {testEnv: env, token: follower.token}} {
+					f.catchUp()
+					if got := f.keysByTenantAndFrom[" "+from].Selectors; len(got) != 1 || got[0].Selector != want {
+						t.Errorf("in %s: the feed has the keys %+v, want %s", pool, got, want)
+					}
+				}
+				env.Tokens["server"] = follower.token
+				doc := env.GetSigningKeys("server", "/v1/dkim/"+from)
+				if len(doc.Selectors) != 1 || doc.Selectors[0].Selector != want {
+					t.Errorf("in %s: a key request gets %d keys (%q), want only %s",
+						pool, len(doc.Selectors), doc.NoKeyReason, want)
 				}
 			}
-			if !visited[pool] {
-				if got := env.DoAs(pool, "GET", "/v1/dkim/"+from, "").Code; got != http.StatusNotFound {
-					t.Errorf("in %s: key request of %s = %d, want 404", current, pool, got)
-				}
-				continue
-			}
-			for name, hasKeys := range map[string]bool{from: signs, "unlisted." + from: false} {
-				doc := env.GetSigningKeys(pool, "/v1/dkim/"+name)
-				if (len(doc.Selectors) > 0) != hasKeys || strings.Contains(doc.NoKeyReason, "pool") != defers {
-					t.Errorf("in %s: %s gets %d keys for %s (%q), want keys: %t, the pool as reason: %t",
-						current, pool, len(doc.Selectors), name, doc.NoKeyReason, hasKeys, defers)
-				}
-			}
+			env.RunKeyJobs()
+			env.AdvanceTime(2 * time.Hour)
 		}
 	}
 }

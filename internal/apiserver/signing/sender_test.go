@@ -20,12 +20,7 @@ func TestSharedTokenDoesNotIdentifySender(t *testing.T) {
 		"no limit":       {accounts.AccessToken{}, http.StatusForbidden, http.StatusOK},
 		"one tenant":     {accounts.AccessToken{Tenant: "acme"}, http.StatusOK, http.StatusOK},
 		"another tenant": {accounts.AccessToken{Tenant: "globex"}, http.StatusNotFound, http.StatusNotFound},
-		"a pool": {accounts.AccessToken{Pools: []string{"default"}},
-			http.StatusForbidden, http.StatusOK},
-		"another pool": {accounts.AccessToken{Pools: []string{"both"}},
-			http.StatusForbidden, http.StatusNotFound},
-		"a pool, checked From:": {accounts.AccessToken{Pools: []string{"default"}, SignerEnforcesFromDomains: true},
-			http.StatusOK, http.StatusOK},
+		"checked From:":  {accounts.AccessToken{SignerEnforcesFromDomains: true}, http.StatusOK, http.StatusOK},
 	} {
 		t.Run(name, func(t *testing.T) {
 			env := env.forSubtest(t)

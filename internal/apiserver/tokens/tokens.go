@@ -177,15 +177,9 @@ func parseToken(st state.State, in api.AddTokenRequest, now time.Time) (*account
 		CreatedAt:                 now.Unix(),
 		ExpiresAt:                 expiresAt,
 		Tenant:                    in.Tenant,
-		Pools:                     in.Pools,
 		SignerEnforcesFromDomains: in.EnforcesFrom,
 		RemoteSigningOnly:         in.KeyLocation != "",
 		MaxSignaturesPerMinute:    in.MaxSignaturesPerMinute,
-	}
-	for _, id := range in.Pools {
-		if _, ok := st.PlatformConfig().Pool(id); !ok {
-			return nil, request.InvalidField("pools", "pool %q not found", request.TruncateInput(id))
-		}
 	}
 	for i, text := range in.AllowedSubnets {
 		field := apply.IndexedField("allowed_subnets", i)
@@ -207,8 +201,6 @@ func checkSignerOptions(st state.State, in api.AddTokenRequest) error {
 	switch {
 	case in.Tenant != "":
 		option = "tenant"
-	case len(in.Pools) > 0:
-		option = "pools"
 	case in.EnforcesFrom:
 		option = "enforces_from"
 	case in.KeyLocation != "":
@@ -270,7 +262,6 @@ func viewToken(t *accounts.AccessToken) api.Token {
 		CreatedAt:              request.UnixTime(t.CreatedAt),
 		Note:                   t.Note,
 		Tenant:                 t.Tenant,
-		Pools:                  t.Pools,
 		EnforcesFrom:           t.SignerEnforcesFromDomains,
 		MaxSignaturesPerMinute: t.MaxSignaturesPerMinute,
 	}

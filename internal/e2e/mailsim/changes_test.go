@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/testseed"
@@ -166,7 +165,6 @@ func ordinaryChanges() (list []ordinaryChange) {
 		})
 	}
 	return slices.Concat(list, sharedChanges(), domainChanges(), []ordinaryChange{
-		{name: "move/limited tokens", prepare: (*changeSim).limitTokens, request: editDomains, body: move},
 		{name: "included pool", request: "PATCH /v1/pools/other", body: `{"spf":["ip4:192.0.2.26"]}`,
 			prepare: func(s *changeSim) {
 				s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main", `{"spf":["include:other.spf.p-dns.test"]}`)
@@ -282,7 +280,7 @@ func TestChangesInRandomHistories(t *testing.T) {
 	}
 	forEachSeed(t, func(t *testing.T, seed uint64) {
 		synctest.Test(t, func(t *testing.T) {
-			s := newChangeSim(t, ordinaryChange{prepare: (*changeSim).limitTokens}, seed)
+			s := newChangeSim(t, ordinaryChange{}, seed)
 			s.addPlatformDomain()
 			advanceTime(recoveryBound)
 			announcedAt := map[string]time.Time{}
@@ -398,16 +396,6 @@ func (s *changeSim) hostPolicy() {
 	}
 	advanceTime(2 * time.Hour)
 	s.relyOn(&s.platform, "reports", name, "TXT")
-}
-
-// limitTokens gives each pool's mail server a token for that pool alone.
-func (s *changeSim) limitTokens() {
-	for _, pool := range []string{"main", "other"} {
-		s.Tokens[pool] = s.AddToken(accounts.AccessToken{
-			Role: accounts.RoleSigner, SignerEnforcesFromDomains: true, Pools: []string{pool},
-		})
-	}
-	s.signerOf = func(pool string) string { return pool }
 }
 
 // addCopyingCustomer adds a customer who publishes the values of the bounce and link hosts.

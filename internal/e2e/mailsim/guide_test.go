@@ -6,8 +6,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -18,7 +16,6 @@ import (
 	"blitiri.com.ar/go/spf"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/e2e/guidetest"
 	"authd/internal/testseed"
@@ -181,12 +178,6 @@ func newGuideSim(t *testing.T, host *realHost, guide guidetest.Guide, seq sequen
 	s.zones.platform.Store(s.authd)
 	s.o = newHarmObserver(s.sendingSim)
 	s.o.sendsFrom = func(pool string) []string { return []string{s.serverOf(pool)} }
-	s.o.signerOf = func(pool string) string {
-		if s.serverOf(pool) == s.oldServer {
-			return "old server"
-		}
-		return "signer"
-	}
 	s.o.isExcused = func(code string, c *simCustomer) bool {
 		if code != "links" && code != "bounces" {
 			return false
@@ -194,13 +185,6 @@ func newGuideSim(t *testing.T, host *realHost, guide guidetest.Guide, seq sequen
 		at, ok := s.hostsRetiredAt[c.from]
 		return ok && time.Since(at) >= linkLifetime
 	}
-	unlimited := s.Tokens["signer"]
-	s.Tokens["old server"] = s.AddToken(accounts.AccessToken{
-		Role:                      accounts.RoleSigner,
-		SignerEnforcesFromDomains: true,
-		Pools:                     []string{"default"},
-	})
-	s.Tokens["signer"] = unlimited
 	for name, address := range vendorAddresses {
 		s.zones.replace(name, "TXT", "v=spf1 ip4:"+address+" -all")
 	}
@@ -276,19 +260,6 @@ func (s *guideSim) take(step guidetest.Step) {
 	case "Take the hosts for _ from _":
 		s.hostsRetiredAt[step.Names[0]] = time.Now()
 		s.sendFrom(step.Names[1])
-	case "Let the old server sign for both pools":
-		args := slices.Clone(step.Commands[0])
-		file := filepath.Join(s.TempDir(), "signer.token")
-		args[slices.Index(args, "signer.token")] = file
-		s.confirm(args)
-		if token, err := os.ReadFile(file); err == nil { // otherwise the command has failed
-			s.Tokens["old server"] = strings.TrimSpace(string(token))
-		}
-		for old := range s.State().Accounts().Tokens() {
-			if slices.Equal(old.Pools, []string{"default"}) {
-				s.confirm([]string{"token", "revoke", old.ID})
-			}
-		}
 	default:
 		if len(step.Commands) == 0 {
 			s.Fatalf("unknown step %q", step.Text)

@@ -30,8 +30,6 @@ type harmObserver struct {
 
 	// sendsFrom returns the addresses from which a pool's new mail leaves: by default, all it lists.
 	sendsFrom func(pool string) []string
-	// signerOf returns the key in Tokens for a pool's mail server.
-	signerOf func(pool string) string
 	// isServing reports whether a host or address takes over the bounces and links of any other.
 	isServing func(value string) bool
 	// isExcused reports whether harm is left out. The customer is nil for the platform's own names.
@@ -76,7 +74,6 @@ func newHarmObserver(s *sendingSim) *harmObserver {
 	o := &harmObserver{
 		s:           s,
 		harm:        map[string]string{},
-		signerOf:    func(string) string { return "signer" },
 		isServing:   func(string) bool { return false },
 		isExcused:   func(string, *simCustomer) bool { return false },
 		platform:    sentMail{hosts: map[sentHost]bool{}},
@@ -233,9 +230,9 @@ func (o *harmObserver) send(c *simCustomer, m *sentMail) {
 	}
 }
 
-// sign queues a message with the RSA signature of the mail server of m.pool.
+// sign queues a message with the RSA signature of a mail server.
 func (o *harmObserver) sign(c *simCustomer, m *sentMail, canSend bool) {
-	resp := o.s.DoAs(o.signerOf(m.pool), "GET", "/v1/dkim/"+c.from, "")
+	resp := o.s.DoAs("signer", "GET", "/v1/dkim/"+c.from, "")
 	if resp.Code == http.StatusNotFound {
 		o.note("dkim", c, "unsigned mail from "+c.from)
 		return
