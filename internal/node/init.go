@@ -2,6 +2,7 @@ package node
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
@@ -51,6 +52,13 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	if err != nil {
 		return err
 	}
+	var neededKEKs []uint16
+	if flags.Restore != "" {
+		// This comes before the lock, which creates directories.
+		if neededKEKs, err = in.verifyBackup(env.Ctx, flags); err != nil {
+			return err
+		}
+	}
 	lock, err := in.lock(false)
 	if err != nil {
 		return err
@@ -71,7 +79,7 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	if in.config.Demo.simulatesCustomers() {
 		settings.KeyTiming = demoKeyTiming()
 	}
-	secrets, keks, err := in.ensureRecoveryFile(env, flags, settings.ClusterID)
+	secrets, keks, err := in.ensureRecoveryFile(env, flags.RecoveryFile, settings.ClusterID, neededKEKs)
 	if err != nil {
 		return err
 	}
@@ -133,18 +141,40 @@ func (in *Installer) firstAddress(address string) (string, error) {
 	return parsePeerAddress("--address", address)
 }
 
+// existingKEKFile returns the path of the node's KEK file, or "" if there is none yet.
+func (in *Installer) existingKEKFile() string {
+	path := cmp.Or(in.KEKFile, filepath.Join(filepath.Dir(in.Config), defaultKEKFile))
+	if in.config != nil {
+		path = in.config.Keys.KEKFile
+	}
+	if !fileExists(path) {
+		return ""
+	}
+	return path
+}
+
+// verifyBackup verifies the backup in flags, and returns the KEK versions that it needs.
+func (in *Installer) verifyBackup(ctx context.Context, flags InitFlags) ([]uint16, error) {
+	path := flags.RecoveryFile
+	if _, err := readRecoveryFile(path); errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("the recovery file is required to decrypt the backup: copy it to %s", path)
+	} else if err != nil {
+		return nil, err
+	}
+	defer debug.FreeOSMemory() // reading the backup uses as much memory as the node needs
+	check := VerifyBackupCmd{File: flags.Restore, KEKFile: in.existingKEKFile(), KEKCommand: in.KEKCommand}
+	check.Identity = path
+	return check.Verify(&cmdenv.Env{Ctx: ctx, Stdout: io.Discard})
+}
+
 // ensureRecoveryFile returns the keys of a new cluster. If the recovery file exists, they come from
 // there, so that old backups can be restored. Otherwise it creates the file. A KEK that the machine
-// already has takes precedence.
-func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, flags InitFlags, clusterID string) (
+// already has takes precedence. neededKEKs holds the versions that a backup needs, if there is one.
+func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, path, clusterID string, neededKEKs []uint16) (
 	r recoveryFile, keks keys.KEKStore, err error,
 ) {
-	path := flags.RecoveryFile
 	r, err = readRecoveryFile(path)
 	isNew := errors.Is(err, fs.ErrNotExist)
-	if isNew && flags.Restore != "" {
-		return r, nil, fmt.Errorf("the recovery file is required to decrypt the backup: copy it to %s", path)
-	}
 	if isNew {
 		r.kek = newKEKLine(1)
 		r.backupKey, err = age.GenerateX25519Identity()
@@ -152,21 +182,9 @@ func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, flags InitFlags, cluste
 	if err != nil {
 		return r, nil, err
 	}
-	kekFile := in.config.Keys.KEKFile
-	if !fileExists(kekFile) {
-		kekFile = ""
-	}
-	if flags.Restore != "" {
-		check := VerifyBackupCmd{File: flags.Restore, KEKFile: kekFile, KEKCommand: in.KEKCommand}
-		check.Identity = path
-		needed, err := check.Verify(&cmdenv.Env{Ctx: env.Ctx, Stdout: io.Discard})
-		if err != nil {
-			return r, nil, err
-		}
-		debug.FreeOSMemory() // reading the backup used as much memory as the node needs
-		r.dropOldKEKs(needed)
-	}
+	r.dropOldKEKs(neededKEKs)
 
+	kekFile := in.existingKEKFile()
 	switch {
 	case in.KEKCommand != "":
 		r.kek = nil

@@ -28,6 +28,7 @@ import (
 const (
 	defaultConfigPath = "/etc/authd-dns/authd.toml"
 	defaultDataDir    = "/var/lib/authd-dns"
+	defaultKEKFile    = "kek" // relative to the configuration file
 
 	// LocalAPISocket is the API address of the node on this machine. It needs no token.
 	LocalAPISocket = "unix:" + defaultDataDir + "/api.sock"
@@ -252,7 +253,7 @@ func (in *Installer) newConfig(address string) []byte {
 	}
 	pages := netip.AddrPortFrom(ip, in.APIPort+PagesPortOffset)
 
-	kek := fmt.Sprintf("kek_file = %q", cmp.Or(in.KEKFile, "kek"))
+	kek := fmt.Sprintf("kek_file = %q", cmp.Or(in.KEKFile, defaultKEKFile))
 	if in.KEKCommand != "" {
 		kek = fmt.Sprintf("kek_command = %s", list(strings.Fields(in.KEKCommand)))
 	}

@@ -30,6 +30,7 @@ import (
 	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
+	"github.com/fxamacker/cbor/v2"
 	"github.com/miekg/dns"
 
 	"authd/api"
@@ -120,22 +121,139 @@ func TestRestoreOldBackup(t *testing.T) {
 	})
 }
 
-func TestUnsupportedOldBackupsAreRefused(t *testing.T) {
-	text, err := os.ReadFile(oldBackupDir + "recovery.key")
-	must(t, err)
-	identity := AgeIdentityFlag{Identity: filepath.Join(t.TempDir(), "recovery.key")}
-	must(t, CreateSecretFile(identity.Identity, text))
-	for name, want := range map[string]string{
-		"refused-version-2.snapshot": "restore it with v0.11.0",
-		"refused-pools.snapshot":     "token 155afc71f8f2423c is limited to pools.*revoke.*save another backup",
-		"refused-tracked.snapshot":   "token 4c38a64fa5c6d7c9 is tracked.*revoke.*save another backup",
-	} {
-		backup, err := identity.FindBackup(oldBackupDir + name)
-		must(t, err)
-		if _, err := backup.Summary(); !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
-			t.Errorf("%s: Summary() = %v, want an error that matches %q", name, err, want)
+// A cluster that was restored from a backup of v0.11.0 saves backups that have none of that
+// release's removed data, and that restore with the same answers.
+func TestNextBackupAfterOldBackup(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("authd init needs Linux")
+	}
+	exchanges := readExchanges(t, "answers.txt")
+	applyChanges(t, exchanges, readExchanges(t, "changes.txt"))
+	oldData := removedDataIn(t, decryptOldBackup(t, "backup.snapshot"))
+	wantOld := []string{
+		"domain format 1", "domain format 2", "domain format 3", "revoked token field 9",
+		"rotation field 5", "rotation field 6", "section 13", "section 14", "token field 16",
+		"watermarks field 3", "watermarks field 5",
+	}
+	if !slices.Equal(oldData, wantOld) {
+		t.Fatalf("removed data in the backup of v0.11.0 = %q, want %q", oldData, wantOld)
+	}
+
+	next := filepath.Join(t.TempDir(), "next.snapshot")
+	synctest.Test(t, func(t *testing.T) {
+		sleepUntilOldBackup()
+		n := restoreOnNewNode(t, oldBackupDir+"backup.snapshot", oldBackupDir+"recovery.key")
+		snapshot := n.saveBackup()
+		if found := removedDataIn(t, snapshot); len(found) > 0 {
+			t.Errorf("the next backup still has %q", found)
+		}
+		must(t, os.WriteFile(next, snapshot, 0o600))
+	})
+	synctest.Test(t, func(t *testing.T) {
+		sleepUntilOldBackup()
+		n := restoreOnNewNode(t, next, oldBackupDir+"recovery.key")
+		n.checkAnswers(exchanges, "")
+		n.checkSignatures(exchanges)
+	})
+}
+
+// removedDataIn returns the sorted kinds of data in a snapshot that only v0.11.0 writes. It reads
+// the frames itself, because package state drops that data.
+func removedDataIn(t *testing.T, snapshot []byte) (found []string) {
+	type object = map[int]cbor.RawMessage
+	decode := func(data []byte) (o object) {
+		must(t, cbor.Unmarshal(data, &o))
+		return o
+	}
+	find := func(kind string, o object, fields ...int) {
+		for _, field := range fields {
+			if o[field] != nil {
+				found = append(found, fmt.Sprint(kind, " field ", field))
+			}
 		}
 	}
+	const core, tokens, domains, rotations, keyIndex, sharedKeys, end = 1, 6, 9, 12, 13, 14, 255
+	const frameHeaderSize = 9 // the section, the length and a checksum
+	tokenFields := []int{9, 13, 14, 15, 16}
+
+	_, rest, _ := bytes.Cut(snapshot, []byte("\n"))
+	for rest[0] != end {
+		section := rest[0]
+		frame := rest[frameHeaderSize:][:binary.BigEndian.Uint32(rest[1:])]
+		rest = rest[frameHeaderSize+len(frame):]
+		nextItem := func() []byte {
+			size, n := binary.Uvarint(frame)
+			item := frame[n:][:size]
+			frame = frame[n+len(item):]
+			return item
+		}
+		for len(frame) > 0 {
+			switch item := nextItem(); section {
+			case core:
+				find("watermarks", decode(decode(item)[12]), 3, 5)
+				var revoked []object
+				must(t, cbor.Unmarshal(decode(decode(item)[9])[5], &revoked))
+				for _, token := range revoked {
+					find("revoked token", token, tokenFields...)
+				}
+			case tokens:
+				find("token", decode(item), tokenFields...)
+			case domains:
+				if format := item[len(state.ID{})]; format <= 3 {
+					found = append(found, fmt.Sprint("domain format ", format))
+				}
+				nextItem() // the domain's answers
+			case rotations:
+				find("rotation", decode(decode(item)[2]), 5, 6)
+			case keyIndex, sharedKeys:
+				found = append(found, fmt.Sprint("section ", section))
+			}
+		}
+	}
+	slices.Sort(found)
+	return slices.Compact(found)
+}
+
+// The node itself must refuse these backups, because a client of any release can send them. Package
+// cli tests the commands.
+func TestLiveClusterRefusesOldBackup(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("authd init needs Linux")
+	}
+	synctest.Test(t, func(t *testing.T) {
+		sleepUntilOldBackup()
+		n := restoreOnNewNode(t, oldBackupDir+"backup.snapshot", oldBackupDir+"recovery.key")
+		before := n.saveBackup()
+		for name, wants := range map[string][]string{
+			"refused-pools.snapshot":     {"token 155afc71f8f2423c is limited to pools", "revoke", "another backup"},
+			"refused-tracked.snapshot":   {"token 4c38a64fa5c6d7c9 is tracked", "revoke", "another backup"},
+			"refused-version-2.snapshot": {"storage version 2", "restore it with v0.11.0", "another backup"},
+		} {
+			for _, force := range []bool{false, true} {
+				snapshot := bytes.NewReader(decryptOldBackup(t, name))
+				err := n.client.RestoreBackup(t.Context(), snapshot, force, force)
+				for _, want := range append(wants, "nothing was changed") {
+					if err == nil || !strings.Contains(err.Error(), want) {
+						t.Errorf("RestoreBackup(%s, %t, %[2]t) = %v, want an error with %q", name, force, err, want)
+					}
+				}
+				if !bytes.Equal(n.saveBackup(), before) {
+					t.Fatalf("RestoreBackup(%s, %t, %[2]t) changed the cluster's state", name, force)
+				}
+			}
+		}
+	})
+}
+
+func decryptOldBackup(t *testing.T, name string) []byte {
+	backup, err := AgeIdentityFlag{Identity: oldBackupDir + "recovery.key"}.FindBackup(oldBackupDir + name)
+	must(t, err)
+	r, err := backup.Open()
+	must(t, err)
+	defer r.Close()
+	snapshot, err := io.ReadAll(r)
+	must(t, err)
+	return snapshot
 }
 
 // Files that later code has written would make the restore succeed, and prove nothing.
@@ -321,6 +439,16 @@ func (n *simulatedNode) runLeaderJobs() {
 	defer cancel()
 	n.leader.Lead(ctx)
 	synctest.Wait()
+}
+
+// saveBackup returns a sealed snapshot of the node's state.
+func (n *simulatedNode) saveBackup() []byte {
+	r, err := n.client.GetBackup(n.t.Context())
+	must(n.t, err)
+	defer r.Close()
+	snapshot, err := io.ReadAll(r)
+	must(n.t, err)
+	return snapshot
 }
 
 // skip advances the node's clock, without the cost of running its timers for that long.
