@@ -296,7 +296,7 @@ func unconfirmedJumpIssue(from, to time.Time) Issue {
 	format := "the nodes' clocks are %s ahead of cluster time (%s), and no node has measured that interval. " +
 		"Either the clocks are wrong, or the whole cluster was off. " +
 		"The cluster keeps its own time, so tokens expire and keys rotate late. " +
-		"Only if the clocks are correct, see: authd cluster confirm-time --help"
+		"Only if the clocks are correct, see: authd node confirm-time --help"
 	if to.Before(from) {
 		format = "the nodes' clocks are %s behind cluster time (%s). " +
 			"Either they are wrong now, or the cluster followed them when they were ahead. " +

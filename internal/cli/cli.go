@@ -34,7 +34,6 @@ type rootCmd struct {
 
 	Zone       zoneCmd       `cmd:"" help:"Manage platform zones, to which customers' records point."`
 	Nameserver nameServerCmd `cmd:"" help:"Manage the name servers in the NS records: nodes and secondaries."`
-	Cluster    clusterCmd    `cmd:"" help:"Manage the cluster's time."`
 	Node       nodeCmd       `cmd:"" help:"Manage cluster nodes."`
 	KEK        kekCmd        `cmd:"" help:"Manage the key-encryption key, which encrypts all private keys."`
 	Backup     backupCmd     `cmd:"" help:"Save, restore and verify backups."`

@@ -31,8 +31,7 @@ settings show set
 audit list verify
 mail check
 agent run check
-node add set delete recover recover-compromised
-cluster confirm-time
+node add set delete confirm-time recover recover-compromised
 kek add rotate
 backup save restore verify
 dev

@@ -23,7 +23,7 @@ const rootHelp = `authd is a DNS server for platforms that send mail for their c
 Most commands are "authd NOUN VERB". For the verbs, run "authd NOUN --help".
   customers  tenant  domain  rotation  record  pool
   platform   zone  nameserver  settings  token  webhook  audit
-  machines   node  cluster  kek  backup  agent
+  machines   node  kek  backup  agent
   other      serve  export  version  completion
 
 If a key was stolen, see "authd rotation start-emergency --help".

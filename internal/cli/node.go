@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"io"
+	"time"
 
 	"authd/api"
 	"authd/internal/cmdenv"
@@ -15,6 +16,7 @@ type nodeCmd struct {
 	Delete nodeDeleteCmd `cmd:"" help:"Delete a node permanently."`
 	Set    nodeSetCmd    `cmd:"" help:"Mark a node as down or up, or set its address."`
 
+	ConfirmTime        nodeConfirmTimeCmd         `cmd:"" help:"Confirm that the nodes' clocks are correct after a large jump."`
 	Recover            node.RecoverCmd            `cmd:"" help:"Rebuild the cluster from the only surviving node."`
 	RecoverCompromised node.RecoverCompromisedCmd `cmd:"" help:"Rebuild the cluster from a trusted node, with new credentials."`
 }
@@ -165,4 +167,27 @@ func (c *nodeSetCmd) Run(s *session) (err error) {
 		return err
 	}
 	return s.printLineOrJSON(nil, "%s", result)
+}
+
+type nodeConfirmTimeCmd struct {
+	clientFlags
+
+	Time time.Time `arg:"" format:"2006-01-02T15:04Z07:00" help:"Current time, such as 2027-03-30T14:05Z. It must be within an hour of the nodes' clocks."`
+}
+
+func (nodeConfirmTimeCmd) Help() string {
+	return `The cluster keeps its own time, and does not follow a large jump of the nodes' clocks. If the jump is
+real, because all nodes were off for more than a day or were suspended, "authd status" asks for this
+command. It cannot be undone, because cluster time never moves back. Save a backup first, and take
+the time from a source other than the nodes.
+
+    authd node confirm-time 2027-03-30T14:05Z
+`
+}
+
+func (c *nodeConfirmTimeCmd) Run(s *session) error {
+	if err := s.api.ConfirmTime(s.Ctx, api.TimeConfirmation{CurrentTime: c.Time}); err != nil {
+		return err
+	}
+	return s.printLineOrJSON(nil, "the nodes' clocks are confirmed")
 }
