@@ -213,7 +213,7 @@ func (t *trial) replaceNode(ctx context.Context, n *node) error {
 	if err != nil {
 		return err
 	}
-	return t.joinNode(ctx, leader, n, "--replace")
+	return t.joinNode(ctx, leader, n, "--replace", "--yes")
 }
 
 var (
@@ -231,7 +231,7 @@ func (t *trial) recoverFromBestNode(ctx context.Context) error {
 	var best *node
 	bestScore := math.MinInt
 	for _, n := range t.nodes {
-		out, _ := t.runAuthd(ctx, n, "node", "recover", "--config", n.configPath) // fails at the prompt
+		out, _ := t.runAuthd(ctx, n, "node", "recover", "--config", n.configPath) // fails without --yes
 		if match := lastIndexRE.FindStringSubmatch(out); match != nil {
 			score, _ := strconv.Atoi(match[1])
 			if strings.Contains(out, "WARNING") {
@@ -256,6 +256,6 @@ func (t *trial) recoverFromBestNode(ctx context.Context) error {
 		return err
 	}
 	return forEach(t.otherNodes(best), func(n *node) error {
-		return t.joinNode(ctx, best, n, "--replace")
+		return t.joinNode(ctx, best, n, "--replace", "--yes")
 	})
 }

@@ -25,7 +25,7 @@ type clientFlags struct {
 	TokenFile string `group:"api" placeholder:"FILE" help:"File that contains the API token, or - for standard input (default: the token in $$AUTHD_TOKEN, or the file in $$AUTHD_TOKEN_FILE)."`
 	CAFile    string `env:"AUTHD_CA_FILE" type:"existingfile" group:"api" placeholder:"FILE" help:"PEM file with the cluster's CA certificates (default: the system's trust store)."`
 	Wait      bool   `group:"api" help:"After a change, wait until all nodes serve it."`
-	Yes       bool   `env:"AUTHD_YES" group:"api" help:"Skip the confirmation prompt for changes that harm mail."`
+	Yes       bool   `env:"AUTHD_YES" group:"api" help:"Do not ask before a change that harms mail or cannot be undone. Without a terminal, such a change needs this flag."`
 	Output    string `short:"o" enum:"table,json" default:"table" group:"api" help:"Output format: table or json."`
 }
 
@@ -71,7 +71,7 @@ func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 	s := &session{Env: env, addr: f.Addr, outputJSON: f.Output == "json"}
 	config.ConfirmOptions = &api.ConfirmOptions{
 		Mode:    api.ConfirmAsk,
-		Confirm: s.confirmChange,
+		Confirm: s.confirm,
 		Warn:    func(text string) { fmt.Fprintln(s.Stderr, "warning:", text) },
 	}
 	if f.Yes {
@@ -167,13 +167,41 @@ func errorHint(err error) string {
 	return ""
 }
 
-// confirmChange asks the user to confirm the described change. It returns an error if the user
-// declines or standard input is not a terminal.
-func (s *session) confirmChange(description string) error {
-	if !s.IsInteractive() {
-		return fmt.Errorf("nothing was changed: %s\nTo confirm, repeat the command with --yes", description)
+// hasConsent reports whether the user has agreed to all that the command does, as with --yes.
+func (s *session) hasConsent() bool { return s.config.ConfirmOptions.Mode == api.ConfirmWarn }
+
+// confirm returns an error unless the user agrees to a change that has the given effect.
+func (s *session) confirm(effect string) error {
+	if s.hasConsent() {
+		return nil
 	}
-	return s.requireYes(description)
+	return s.Confirm(effect, "yes")
+}
+
+// confirmAndDelete calls del once the user has agreed to all its effects, which a dry run finds.
+// The operation that del calls must support dry runs.
+func (s *session) confirmAndDelete(del func() error) error {
+	if s.hasConsent() {
+		return del()
+	}
+	options := s.config.ConfirmOptions // s.api shares them
+	options.Mode = api.ConfirmDryRun
+	err := del()
+	p, ok := errors.AsType[*api.Problem](err)
+	if !ok || !p.NeedsConfirmation() {
+		return err
+	}
+	if err := s.confirm(p.Detail + "\nThis cannot be undone."); err != nil {
+		return err
+	}
+	options.Mode = api.ConfirmAsk // the harm may have changed while the user was reading
+	options.Confirm = func(effect string) error {
+		if effect == p.Detail {
+			return nil
+		}
+		return s.confirm(effect)
+	}
+	return del()
 }
 
 // stopPrompting makes the session send the given mode, and return a request for confirmation as

@@ -452,7 +452,7 @@ func (c *domainRotateCmd) Run(s *session) error {
 type deletionArgs struct {
 	Domains      []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
 	Tenant       string   `help:"Select all domains of this tenant."`
-	ConfirmCount int      `placeholder:"N" help:"Confirm in advance that N domains will be deleted."`
+	ConfirmCount int      `placeholder:"N" help:"With --yes, confirm in advance that N domains will be deleted."`
 }
 
 func (a *deletionArgs) find(s *session) (list []api.Domain, err error) {
@@ -482,21 +482,23 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 	n := len(list)
 	count := english.Count(n, "domain")
 	switch {
-	case n == 0, a.ConfirmCount == n:
-	case a.ConfirmCount != 0:
+	case n == 0, a.ConfirmCount == n && s.hasConsent():
+	case a.ConfirmCount != n && a.ConfirmCount != 0:
 		const format = "nothing was changed: --confirm-count is %d, but the command would delete %s"
 		return "", fmt.Errorf(format, a.ConfirmCount, count)
+	case !s.IsInteractive():
+		const format = "nothing was changed: to delete %s, repeat the command with --yes --confirm-count %d"
+		return "", fmt.Errorf(format, count, n)
 	default:
 		tenants := map[string]bool{}
 		for _, d := range list {
 			tenants[d.Tenant] = true
 		}
-		const prompt = "This deletes %s of %s. Signing stops immediately.\n" +
-			"Links in delivered mail stop working when a domain is purged.\nType %d to continue: "
-		answer, err := s.Prompt(fmt.Sprintf(prompt, count, english.Count(len(tenants), "tenant"), n))
-		if answer != strconv.Itoa(n) {
-			const format = "nothing was changed: to confirm, type %d or pass --confirm-count %[1]d"
-			return "", errors.Join(fmt.Errorf(format, n), err)
+		effect := fmt.Sprintf("This deletes %s of %s. Signing stops immediately.\n"+
+			"Links in delivered mail stop working when a domain is purged.",
+			count, english.Count(len(tenants), "tenant"))
+		if err := s.Confirm(effect, strconv.Itoa(n)); err != nil {
+			return "", err
 		}
 	}
 	s.stopPrompting(api.ConfirmWarn) // the number confirms them all
@@ -576,7 +578,7 @@ func (c *domainPurgeCmd) Run(s *session) error {
 		}
 	}
 	what, err := c.deleteAll(s, list, func(id string) error {
-		return s.api.PurgeDomain(s.Ctx, id, c.Reason)
+		return s.confirmAndDelete(func() error { return s.api.PurgeDomain(s.Ctx, id, c.Reason) })
 	})
 	if err != nil {
 		return err

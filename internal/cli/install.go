@@ -18,6 +18,11 @@ const (
 	clusterPollInterval = 100 * time.Millisecond
 )
 
+// confirmReplace asks before --replace sets a node's data aside.
+func confirmReplace(env *cmdenv.Env, in *node.Installer) error {
+	return env.Confirm("the data in "+in.DataDir+" will be set aside, and this machine will become a new node.", "yes")
+}
+
 // finishInstallation starts the node whose files "authd init" or "authd join" has written, and
 // calls finish once the node serves DNS.
 func finishInstallation(env *cmdenv.Env, in *node.Installer, finish func(*session) error) error {

@@ -19,6 +19,7 @@ type joinClusterCmd struct {
 	Peer    string `arg:"" placeholder:"ADDRESS" help:"Address of the node that printed the join command."`
 	Token   string `arg:"" placeholder:"TOKEN" help:"Join token, or - for standard input."`
 	Replace bool   `help:"Set the data of this machine's stopped node aside, and join as a new node."`
+	Yes     bool   `env:"AUTHD_YES" help:"With --replace, do not ask first. Without a terminal, --replace needs this flag."`
 
 	node.Installer
 }
@@ -55,6 +56,11 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) (err error) {
 	}
 	if err := c.Open(); err != nil {
 		return addInstallHint(err)
+	}
+	if c.Replace && !c.Yes {
+		if err := confirmReplace(env, &c.Installer); err != nil {
+			return err
+		}
 	}
 	if err := c.Join(env, c.Peer, c.Token, c.Replace); err != nil {
 		return addInstallHint(err)

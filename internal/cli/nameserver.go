@@ -218,7 +218,7 @@ You can remove ns1 to ns99 only if no customer's records refer to them.
 }
 
 func (c *nameServerDeleteCmd) Run(s *session) error {
-	if err := s.api.DeleteNameserver(s.Ctx, c.Name); err != nil {
+	if err := s.confirmAndDelete(func() error { return s.api.DeleteNameserver(s.Ctx, c.Name) }); err != nil {
 		return err
 	}
 	secondary, err := s.api.GetNameserver(s.Ctx, c.Name)

@@ -53,6 +53,9 @@ runs an agent too, that agent keeps receiving keys until you revoke its token.
 }
 
 func (c *nodeDeleteCmd) Run(s *session) error {
+	if err := s.confirm(c.ID + " will leave the cluster for good, and stop serving DNS."); err != nil {
+		return err
+	}
 	err := s.api.DeleteNode(s.Ctx, c.ID)
 	if err != nil {
 		return err
@@ -186,6 +189,9 @@ the time from a source other than the nodes.
 }
 
 func (c *nodeConfirmTimeCmd) Run(s *session) error {
+	if err := s.confirm("cluster time will follow the nodes' clocks, and can never move back."); err != nil {
+		return err
+	}
 	if err := s.api.ConfirmTime(s.Ctx, api.TimeConfirmation{CurrentTime: c.Time}); err != nil {
 		return err
 	}

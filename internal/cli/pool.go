@@ -144,7 +144,7 @@ type poolDeleteCmd struct {
 func (poolDeleteCmd) Help() string { return "    authd pool delete old\n" }
 
 func (c *poolDeleteCmd) Run(s *session) error {
-	if err := s.api.DeletePool(s.Ctx, c.Pool); err != nil {
+	if err := s.confirmAndDelete(func() error { return s.api.DeletePool(s.Ctx, c.Pool) }); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "pool %s deleted", c.Pool)

@@ -137,7 +137,8 @@ in the meantime. Those that were not imported, and whose records were never foun
 }
 
 func (c *tenantDeleteCmd) Run(s *session) error {
-	if err := s.api.DeleteTenant(s.Ctx, c.ID, api.WithReason(c.Reason)); err != nil {
+	err := s.confirmAndDelete(func() error { return s.api.DeleteTenant(s.Ctx, c.ID, api.WithReason(c.Reason)) })
+	if err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "tenant %s deleted", c.ID)

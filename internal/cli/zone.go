@@ -95,7 +95,7 @@ type zoneDeleteCmd struct {
 func (zoneDeleteCmd) Help() string { return "    authd zone delete old-dns.test\n" }
 
 func (c *zoneDeleteCmd) Run(s *session) error {
-	if err := s.api.DeleteZone(s.Ctx, c.Zone); err != nil {
+	if err := s.confirmAndDelete(func() error { return s.api.DeleteZone(s.Ctx, c.Zone) }); err != nil {
 		return err
 	}
 	return s.printLineOrJSON(nil, "zone %s deleted", c.Zone)

@@ -5,6 +5,7 @@ package cmdenv
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -67,6 +68,18 @@ func (e *Env) Prompt(question string) (string, error) {
 		return "", nil
 	}
 	return "", err
+}
+
+// Confirm describes the effect of a change, and returns an error unless the user types want. Only a
+// terminal can answer, because piped input was written without seeing the question.
+func (e *Env) Confirm(effect, want string) error {
+	if !e.IsInteractive() {
+		return fmt.Errorf("nothing was changed: %s\nTo confirm, repeat the command with --yes", effect)
+	}
+	if answer, err := e.Prompt(effect + "\nType " + want + " to continue: "); answer != want {
+		return errors.Join(fmt.Errorf("nothing was changed: the answer was not %q", want), err)
+	}
+	return nil
 }
 
 // IsInteractive reports whether standard input is a terminal.

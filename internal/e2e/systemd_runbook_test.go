@@ -198,7 +198,7 @@ func (d *disasterLab) compromiseNode() {
 	for _, address := range []string{machine3, machine2, machine1} {
 		d.step(address, stop)
 	}
-	d.step(machine1, "exec <<<node-1\n"+p.next("recover-compromised"))
+	d.step(machine1, strings.Replace(p.next("recover-compromised"), "compromised", "compromised --yes", 1))
 	add := p.next("authd node add " + machine2)
 	for _, address := range []string{machine2, machine3} {
 		d.join(address, d.step(machine1, strings.ReplaceAll(add, machine2, address)), "--replace")
@@ -254,7 +254,7 @@ func (d *disasterLab) loseQuorum() {
 	d.cutPower(machine2)
 	d.cutPower(machine3)
 	p := d.openProcedure(recoveryPath, "## Quorum is lost")
-	d.step(machine1, "exec <<<node-1\n"+p.next("authd node recover"))
+	d.step(machine1, strings.Replace(p.next("authd node recover"), "recover", "recover --yes", 1))
 	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")))
 	d.growAndCheck(machine1)
 }

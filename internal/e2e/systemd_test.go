@@ -45,13 +45,13 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env.joinNewMachine("192.0.2.15", move[0])
 	env.runOnMachine(move[1])
 	env.publishAtDNSProvider("ns2.p.acme.example. A 192.0.2.15\n")
-	env.runTranscriptCommand(transcriptCommand{move[2], "…node-2 deleted…"})
+	env.runTranscriptCommand(transcriptCommand{move[2] + " --yes", "…node-2 deleted…"})
 	env.on("192.0.2.12").runOnMachine(move[3])
 	env.waitForThreeHealthyVoters()
 	env.cutPower("192.0.2.12")
 	env.cutPower("192.0.2.13")
 	env.joinNewMachine("192.0.2.16", "authd node add 192.0.2.16")
-	env.runTranscriptCommand(transcriptCommand{"authd node delete node-3", "…node-3 deleted…"})
+	env.runTranscriptCommand(transcriptCommand{"authd node delete node-3 --yes", "…node-3 deleted…"})
 	env.waitForThreeHealthyVoters()
 	tell := commandsInSection(l, recoveryPath, "### Tell the clients about new nodes")
 	env.runOnMachine(strings.ReplaceAll(strings.Join(tell, "\n"), "192.0.2.13", "192.0.2.16"))
@@ -71,10 +71,10 @@ func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string)
 	for _, address := range others {
 		env.on(address).runOnMachine(stop)
 	}
-	env.runOnMachine(stop + "; echo node-1 | " + rebuild + "; " + start)
+	env.runOnMachine(stop + "; " + rebuild + " --yes; " + start)
 	for _, address := range others {
 		join := regexp.MustCompile("authd join .*").FindString(env.runOnMachine("authd node add " + address))
-		env.on(address).runOnMachine(join + " --replace")
+		env.on(address).runOnMachine(join + " --replace --yes")
 		env.on(address).runOnMachine(hasNoAgentScript)
 	}
 	env.waitForThreeHealthyVoters()

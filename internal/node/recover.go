@@ -143,7 +143,7 @@ func (c *RecoverCmd) checkOldClusterIsGone(env *cmdenv.Env, r *cluster.Recovery)
 // recovery.
 func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
 	if c.Reason == "" && len(r.LostMembers) > 0 {
-		if c.Yes {
+		if c.Yes || !env.IsInteractive() {
 			return errors.New("nothing was changed: --reason is missing: " +
 				"describe how the other nodes' disks were destroyed, " +
 				"because surviving nodes could form a second cluster")
@@ -166,11 +166,7 @@ func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
 }
 
 func confirmSurvivor(env *cmdenv.Env, r *cluster.Recovery) error {
-	if id, err := env.Prompt("Type the ID of this node to continue: "); id != r.Survivor.ID {
-		return errors.Join(fmt.Errorf("nothing was changed: %q is not %s; type that ID, or use --yes",
-			id, r.Survivor.ID), err)
-	}
-	return nil
+	return env.Confirm("this node will become a cluster of its own, and its old data will be set aside.", r.Survivor.ID)
 }
 
 // RecoverCompromisedCmd implements "authd node recover-compromised".
