@@ -18,21 +18,11 @@ func (st State) markLeaked(r *Rotation, d *Domain) {
 			if isGone || !st.hasLeaked(r, d, s) {
 				continue
 			}
-			r.markSlot(d, s, st.KeyTime())
-		}
-	}
-}
-
-// markSlot applies the emergency r to s, a slot of d.
-func (r *Rotation) markSlot(d *Domain, s *keys.Slot, now keys.Time) {
-	s.Leaked = true
-	d.exposedSince = now
-	for i := range d.Rings {
-		ring := &d.Rings[i]
-		active := ring.Active()
-		isSigning := active >= 0 && &ring.Slots[active] == s
-		if isSigning && r.StopSigning {
-			ring.Apply(keys.Step{Slot: active, To: keys.Retired}, keys.Key{}, now)
+			s.Leaked = true
+			d.exposedSince = st.KeyTime()
+			if r.StopSigning && ring.Active() == j {
+				ring.Apply(keys.Step{Slot: j, To: keys.Retired}, keys.Key{}, st.KeyTime())
+			}
 		}
 	}
 }
