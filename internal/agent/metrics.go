@@ -22,7 +22,7 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(&b, "%s %v\n", name, value)
 	}
 	writeMetric("authd_agent_last_reply_timestamp_seconds", "gauge",
-		"Time of the last response from a node, or 0 if there has been none.", a.store.nodes.lastReplyAt.Load())
+		"Time of the last response from a node, or 0 if there has been none.", a.nodes.lastReplyAt.Load())
 	unavailable := a.handler.numUnavailableReplies.Load()
 	if a.filter != nil {
 		unavailable += a.filter.numDeferredUnavailable.Load()
@@ -37,7 +37,7 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	writeMetric("authd_agent_key_unavailable_total", "counter",
 		"Key requests that failed and messages that were deferred because no node was reachable.", unavailable)
 	refused := 0
-	if a.store.nodes.isTokenRefused() {
+	if a.nodes.isTokenRefused() {
 		refused = 1
 	}
 	writeMetric("authd_agent_token_refused", "gauge",

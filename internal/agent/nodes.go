@@ -181,9 +181,8 @@ const (
 	// the node hangs, the client tries another one shortly afterwards.
 	feedWaitSeconds = 10
 	feedTimeout     = (feedWaitSeconds + 4) * time.Second
-	// The retry delay doubles while the token is revoked.
-	minFeedRetryDelay = time.Second
-	maxFeedRetryDelay = time.Minute
+	// feedRetryDelay does not grow, because a node may be back at any moment.
+	feedRetryDelay = time.Second
 )
 
 // NextChanges reads the page of the change feed that follows the cursor after, waiting up to wait
@@ -209,7 +208,7 @@ func (fc *failoverClient) NextChanges(ctx context.Context, after string, wait in
 // FollowChanges passes each page of the feed to apply, from its beginning until ctx is done. Each
 // time the feed cannot be read, it calls onError instead.
 func (fc *failoverClient) FollowChanges(ctx context.Context, apply func(api.SigningChanges), onError func(error)) {
-	after, lastError, delay := "", "", minFeedRetryDelay
+	var after, lastError string
 	for ctx.Err() == nil {
 		page, err := fc.NextChanges(ctx, after, feedWaitSeconds)
 		if err == nil {
@@ -221,7 +220,7 @@ func (fc *failoverClient) FollowChanges(ctx context.Context, apply func(api.Sign
 			if lastError != "" {
 				fc.logger.Info("resumed following the change feed")
 			}
-			lastError, delay = "", minFeedRetryDelay
+			lastError = ""
 			continue
 		}
 		onError(err)
@@ -233,12 +232,8 @@ func (fc *failoverClient) FollowChanges(ctx context.Context, apply func(api.Sign
 			lastError = err.Error()
 			fc.logger.Warn("cannot follow the change feed", "error", err)
 		}
-		delay = min(2*delay, maxFeedRetryDelay)
-		if !errors.Is(err, errTokenRevoked) {
-			delay = minFeedRetryDelay // a node may be back at any moment
-		}
 		select {
-		case <-time.After(delay):
+		case <-time.After(feedRetryDelay):
 		case <-ctx.Done():
 		}
 	}
