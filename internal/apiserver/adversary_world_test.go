@@ -208,10 +208,6 @@ func (w *adversaryWorld) isDeleting(d api.Domain) bool {
 	return w.domainExists(d) && w.currentDomain(d).State == state.DomainDeleting
 }
 
-func (w *adversaryWorld) listDomains() []api.Domain {
-	return servertest.Decode[api.DomainList](w, w.MustDo(http.StatusOK, "GET", "/v1/domains?limit=500", "")).Items
-}
-
 // selectorsOf returns the current and past selectors of a domain name. They are not secret, because
 // every signed message contains one.
 func (w *adversaryWorld) selectorsOf(name string) []string {

@@ -16,7 +16,6 @@ import (
 	"authd/cluster"
 	"authd/cluster/fairqueue"
 	"authd/cluster/state"
-	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/platform"
@@ -38,7 +37,6 @@ type Handler struct {
 	now     func() time.Time
 
 	routes                *request.Routes
-	domains               *domains.API
 	setup                 *setup.API
 	catalog               *i18n.Catalog
 	snapshotDownloadSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
@@ -100,9 +98,6 @@ func (h *Handler) DMARCReports() *reports.API { return h.dmarcReports }
 // EndLongPolls ends all long polls, so that a server that shuts down need not wait for them. It
 // may be called more than once.
 func (h *Handler) EndLongPolls() { h.endLongPolls() }
-
-// Domains returns the API for domains. It is intended for tests.
-func (h *Handler) Domains() *domains.API { return h.domains }
 
 // Setup returns the API for setup links. It is intended for tests.
 func (h *Handler) Setup() *setup.API { return h.setup }

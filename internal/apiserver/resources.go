@@ -32,7 +32,7 @@ func (h *Handler) registerResources(c *Config) {
 		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Now: c.Now, Shutdown: h.shutdown,
 		OpenKey: c.Keyring.OpenKey, RecordKeyRead: c.KeyAccessLog.RecordKeyRead, Sign: c.DigestSigner.Sign,
 	}
-	h.domains = domains.New(domains.Config{
+	domainAPI := domains.New(domains.Config{
 		Writer:        w,
 		ScanLimiter:   h.scanLimiter,
 		RateLimiter:   h.rateLimiter,
@@ -47,19 +47,19 @@ func (h *Handler) registerResources(c *Config) {
 			return h.setup.SignedSetupLink(st, d, expiresAt, language)
 		},
 	})
-	h.metrics.registry.MustRegister(h.domains.DeletionCounter())
+	h.metrics.registry.MustRegister(domainAPI.DeletionCounter())
 	h.setup = setup.New(setup.Config{
-		Domains:         h.domains,
+		Domains:         domainAPI,
 		RateLimiter:     h.rateLimiter,
 		Keyring:         c.Keyring,
 		AllowedNetworks: c.AllowedNetworks,
 		Catalog:         c.Catalog,
 		Now:             c.Now,
 	})
-	h.dmarcReports = reports.New(w, h.domains.DNSChecker().LookupTXTChargedTo, h.rateLimiter, c.SaveDMARCReport, c.Now)
+	h.dmarcReports = reports.New(w, domainAPI.DNSChecker().LookupTXTChargedTo, h.rateLimiter, c.SaveDMARCReport, c.Now)
 	h.metrics.registry.MustRegister(h.dmarcReports.ResultCounter)
 	resources := []interface{ Register(*request.Routes) }{
-		h.domains, h.setup, signing,
+		domainAPI, h.setup, signing,
 		h.dmarcReports,
 		&platform.API{
 			Writer:                 w,

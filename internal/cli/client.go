@@ -223,8 +223,7 @@ func (f dryRunFlag) run(s *session, change func(*session) error) error {
 	}
 	s.stopPrompting(api.ConfirmDryRun)
 	err := change(s)
-	switch p, ok := errors.AsType[*api.Problem](err); {
-	case ok && p.NeedsConfirmation():
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.NeedsConfirmation() {
 		return s.printLineOrJSON(map[string]string{"detail": p.Detail}, "dry run: %s", p.Detail)
 	}
 	return err

@@ -151,13 +151,13 @@ func (c *dnsChecker) run() {
 // isScheduled reports whether d gets scheduled checks.
 func (c *dnsChecker) isScheduled(st state.State, d *state.Domain) bool {
 	return c.Prober != nil && d.State != state.DomainDeleting && st.Settings().RequiresVerification(d) &&
-		!c.isPaused(st, d)
+		!c.isPaused(d)
 }
 
 // isPaused reports whether d gets no checks at all, because it is a suspended tenant's claim. Claims
 // direct queries at any name server, and the operator must be able to stop that. The last check
 // before a claim expires still runs, because the customer may have added the records.
-func (c *dnsChecker) isPaused(st state.State, d *state.Domain) bool {
+func (c *dnsChecker) isPaused(d *state.Domain) bool {
 	// The stored problem may lag behind the tenant. But its end changes the domain, which is what makes
 	// run schedule it again.
 	isSuspension := func(p health.Problem) bool { return p.Code == health.CodeTenantSuspended }
@@ -465,7 +465,7 @@ func (c *dnsChecker) verify(ctx context.Context, id state.ID) verifyReply {
 	if !ok || c.Prober == nil {
 		return verifyReply{Error: "the leader cannot check this domain"}
 	}
-	if c.isPaused(st, d) {
+	if c.isPaused(d) {
 		return verifyReply{Index: st.Index()} // the domain's problem says that its tenant is suspended
 	}
 	// Claims are free, so they leave part of the capacity to verified domains. Those that are unlikely

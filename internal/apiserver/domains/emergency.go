@@ -246,12 +246,9 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 	}
 }
 
-// viewExposure describes the leaked keys of domains. Those that authd can revoke stop verifying at
-// the Unix time until, if all name servers follow. The leak concerned total domains, of which
-// domains may lack those that have revoked their keys.
-func (h *rotationHandler) viewExposure(
-	ctx context.Context, st state.State, domains iter.Seq[*state.Domain], total int, until int64,
-) api.Exposure {
+// viewExposure describes the leaked keys of the emergency r. The emergency covers total domains,
+// including those that have already revoked their keys.
+func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *state.Rotation, total int) api.Exposure {
 	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now()), importedKeys: map[string]bool{}}
 	scan.Remaining = []api.RemainingAccess{}
 	// These come first, so that the limit does not hide them. Nothing ties a key to its emergency once
@@ -259,7 +256,8 @@ func (h *rotationHandler) viewExposure(
 	for payload := range st.LeakedSharedKeys() {
 		scan.addImportedKey(payload)
 	}
-	for d := range domains {
+	until := st.RotationExposedUntil(r, scan.now)
+	for d := range domainsOfEmergency(st, r) {
 		scan.addExposedDomain(d)
 		until = max(until, d.LeakCachedUntil)
 	}

@@ -272,8 +272,7 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 	}
 	out := viewRotation(st, r)
 	if r.IsEmergency() {
-		until := st.RotationExposedUntil(r, request.ClusterTime(st, h.Now()))
-		out.Exposure = new(h.viewExposure(ctx, st, domainsOfEmergency(st, r), out.TotalDomains, until))
+		out.Exposure = new(h.viewExposure(ctx, st, r, out.TotalDomains))
 	}
 	return &rotationResponse{out}, nil
 }

@@ -18,8 +18,7 @@ import (
 type feedPageBuilder struct {
 	st                state.State
 	caller            request.Identity
-	sender            state.DomainFilter // caller.ActsFor
-	clientNamesTenant bool               // the client names the tenant in its key requests
+	clientNamesTenant bool // the client names the tenant in its key requests
 	limit             int
 	// usableCosigningDomains holds the pools' cosigning domains whose keys the client may use.
 	usableCosigningDomains map[tenantFromDomain]bool
@@ -41,7 +40,6 @@ func newFeedPageBuilder(st state.State, caller request.Identity, limit int) *fee
 	f := &feedPageBuilder{
 		st:                     st,
 		caller:                 caller,
-		sender:                 caller.ActsFor,
 		clientNamesTenant:      !caller.ImpliesSendingTenant(),
 		limit:                  limit,
 		listedNames:            map[tenantFromDomain]bool{},
@@ -106,7 +104,7 @@ func (f *feedPageBuilder) affectsManyDomains(e *audit.Event) bool {
 	case updates(e, api.ObjectZone, "unresolvable"):
 		return true
 	case updates(e, api.ObjectPool, "cosigning_domain"):
-		return f.sender.AnyTenant
+		return f.caller.ActsFor.AnyTenant
 	}
 	for p := range f.usableCosigningDomains {
 		if p.tenant == e.Tenant && p.name.Host() == e.Domain {
@@ -194,8 +192,8 @@ func (f *feedPageBuilder) domainsToScan(c feedCursor) iter.Seq[*state.Domain] {
 	if ok && c.scanKind == scanKindEventDomains && e.Type == api.EventTenantUpdated && !f.hasCosigningDomain(e.Tenant) {
 		return f.st.DomainsOfTenant(e.Tenant, c.nextDomainID)
 	}
-	if !f.sender.AnyTenant {
-		return f.st.DomainsOfTenant(f.sender.Tenant, c.nextDomainID)
+	if !f.caller.ActsFor.AnyTenant {
+		return f.st.DomainsOfTenant(f.caller.ActsFor.Tenant, c.nextDomainID)
 	}
 	return f.st.Domains(c.nextDomainID)
 }
@@ -212,7 +210,7 @@ func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
 
 // addNames adds an item for each name that the page lacks. A full list omits the empty ones.
 func (f *feedPageBuilder) addNames(names []zone.Name, tenant string, isFullList bool) {
-	sender := f.sender
+	sender := f.caller.ActsFor
 	if f.clientNamesTenant {
 		sender = sender.NarrowToTenant(tenant)
 	} else {
