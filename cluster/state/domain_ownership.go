@@ -234,7 +234,7 @@ const clusterActorName = "cluster"
 // is verified at once, so the customer must still delegate that zone. It must hide no host or extra
 // record there, because authd answers from the closest zone.
 //
-// This is no rule of the state machine, which must accept what older releases have logged.
+// It is no rule of the state machine, so an admin's import is exempt.
 func (st State) CheckNesting(tenant string, name zone.Name, mode zone.Mode) *apply.Rejection {
 	above := st.domainOwningEnclosingZone(name)
 	if mode != zone.ModeDelegated || above == nil || above.Tenant != tenant || above.Name == name {

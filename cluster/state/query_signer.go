@@ -63,7 +63,7 @@ func CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
 	return t.Tenant == "" || t.Tenant == d.Tenant && !k.Imported
 }
 
-// CanSign reports whether signers may use the keys of d: it is verified, and not
+// CanSign reports whether signers may use the keys of d: it is verified, and its tenant is not
 // suspended.
 func (st State) CanSign(d *Domain) bool {
 	return d.State == DomainVerified && !st.isDomainTenantSuspended(d)

@@ -203,6 +203,7 @@ func (c *domainCodec) basicFields(d *Domain) {
 	}
 	c.byte((*byte)(&d.Mode))
 	c.byte((*byte)(&d.State))
+	// The fourth flag must not be used again, because backups may have it set.
 	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported, new(bool), &d.isUnused, &d.OldLinksEnded)
 	c.string((*string)(&d.Name))
 	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PurchasedDomain} {

@@ -6,8 +6,6 @@ import (
 	"authd/cluster/state/platform"
 )
 
-// An attacker who moves a domain into a pool with the attacker's address passes DMARC for it.
-
 // TenantPool returns the ID of the pool for a tenant's new domains. The tenant need not exist.
 func (st State) TenantPool(tenant string) string {
 	if t, ok := st.Accounts().Tenant(tenant); ok {
@@ -20,6 +18,8 @@ func (st State) TenantPool(tenant string) string {
 // or one of its domains, there. An admin may choose any pool, the application any open pool
 // unless the tenant is in a closed one, and every caller the tenant's pool.
 // Only an admin learns whether a rejected pool exists.
+//
+// An attacker who could move a domain into a pool with their own address would pass DMARC for it.
 func (st State) ChoosePool(id, tenant string, role accounts.Role) (*platform.Pool, *apply.Rejection) {
 	pool, ok := st.PlatformConfig().Pool(id)
 	isOpenToRole := ok && pool.Open && role == accounts.RoleApp && !st.isInClosedPool(tenant)

@@ -69,8 +69,8 @@ func TestApprovedMailIsSigned(t *testing.T) {
 	m.delegateZones()
 	m.publishZones()
 
-	// The arrangements advance together, because a wait for the signers takes as long for all of them
-	// as for one.
+	// The arrangements advance together, because the mail servers take as long to load the keys of
+	// all of them as those of one.
 	situations := map[string]int{}
 	for round := range lossRound + 1 {
 		for _, a := range m.arrangements {

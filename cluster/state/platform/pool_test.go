@@ -116,7 +116,7 @@ func TestPoolCAAValidation(t *testing.T) {
 	f.MustReject(PutPool{ID: "default", Spec: s}, apply.KindInvalid, "caa", "edge.example", "leave caa empty")
 }
 
-// A backup may hold a pool that was stored under the laxer rules of an earlier release.
+// A backup may hold a pool that PutPool would reject.
 func TestLoadPoolRejectsOnlyDamage(t *testing.T) {
 	for _, c := range []struct {
 		desc string

@@ -116,8 +116,8 @@ func (a *API) setFromDomains(ctx context.Context, in *struct {
 // in an event of ordinary size.
 const maxFromNamesLen = 490
 
-// checkFromNamesLen returns an error if names is too long to replace current. A longer list from an
-// earlier release may stay as it is, or lose names.
+// checkFromNamesLen returns an error if names is too long to replace current. A list that is
+// already too long may stay as it is, or lose names.
 func checkFromNamesLen(names, current []zone.Name) error {
 	size := len(apply.FormatList(names, zone.Name.Host))
 	if size <= maxFromNamesLen || request.KeepsOrRemovesNames(names, current) {

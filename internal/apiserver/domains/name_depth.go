@@ -11,8 +11,8 @@ import (
 )
 
 // maxNameLabels limits the labels of a new name, because DNS checks and lookups do work for each
-// of its ancestors. It is no rule of the state machine, which must accept the deeper names that
-// older releases have logged.
+// of its ancestors. Only the API enforces it, because a backup or an import by ID may bring deeper
+// names that customers already use.
 //
 // A change of mode needs no check: it adds a label only to a registered domain, and the public
 // suffix list has none that is deep enough.
