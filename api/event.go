@@ -157,7 +157,7 @@ type Event struct {
 	ClientAddress string          `json:"client_address,omitempty" doc:"IP address of the client."`
 	Reason        string          `json:"reason,omitempty" doc:"Reason given by the actor."`
 	Data          json.RawMessage `json:"data" doc:"The change. The hash covers its exact text."`
-	Hash          string          `json:"hash" doc:"Hex-encoded SHA-256 hash of the previous hash and this event. To verify the chain, run authd audit verify."`
+	Hash          string          `json:"hash" doc:"Hex-encoded SHA-256 hash of the previous hash and this event."`
 }
 
 // Decode returns the content of e.Data, or the zero value if that is malformed.
@@ -212,21 +212,11 @@ func (e Event) Describe() string {
 // An AuditPage is one page of the events that the cluster retains. OldestSeq and NewestSeq
 // refer to the whole audit log, regardless of the filter.
 type AuditPage struct {
-	Items            []Event `json:"items" nullable:"false"`
-	NextCursor       *uint64 `json:"next,omitempty" doc:"If more follow, the next after (with newest_first, before)."`
-	OldestSeq        uint64  `json:"oldest_seq" doc:"Sequence number of the oldest retained event. Older events are in the nodes' audit files."`
-	NewestSeq        uint64  `json:"newest_seq" doc:"Sequence number of the newest event, or 0 if there are no events."`
-	HashBeforeOldest string  `json:"hash_before_oldest" doc:"Hash that precedes the oldest retained event. All zeros if that is the cluster's first event."`
-	HeadHash         string  `json:"head_hash" doc:"Hash of the newest event."`
-}
-
-// A KeyAccessLogHead is the last reported head of one node's log of private key reads.
-type KeyAccessLogHead struct {
-	Node            string    `json:"node" example:"node-1"`
-	EntryCount      uint64    `json:"entry_count" doc:"Number of log entries. Each records the first delivery of a key to a token."`
-	HeadHash        string    `json:"head_hash" doc:"Hash of the last log entry."`
-	RepeatReadCount uint64    `json:"repeat_read_count" doc:"Number of repeat deliveries, which are counted but not logged."`
-	ReportedAt      time.Time `json:"reported_at"`
+	Items      []Event `json:"items" nullable:"false"`
+	NextCursor *uint64 `json:"next,omitempty" doc:"If more follow, the next after (with newest_first, before)."`
+	OldestSeq  uint64  `json:"oldest_seq" doc:"Sequence number of the oldest retained event. Older events are in the nodes' logs."`
+	NewestSeq  uint64  `json:"newest_seq" doc:"Sequence number of the newest event, or 0 if there are no events."`
+	HeadHash   string  `json:"head_hash" doc:"Hash of the newest event."`
 }
 
 // ListAuditEvents returns one page of the audit log, starting after the event with sequence number

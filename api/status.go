@@ -23,8 +23,6 @@ type Status struct {
 	StorageVersion StorageVersion `json:"storage_version"`
 	KEK            KEKStatus      `json:"kek"`
 
-	KeyAccessLogs []KeyAccessLogHead `json:"key_access_logs,omitempty" doc:"End of each node's local log of private key deliveries, at most a minute old, including some deleted nodes. authd audit verify --node ID compares the log files with it."`
-
 	Signers []Signer `json:"signers" nullable:"false" doc:"Mail servers, those with problems first."`
 }
 

@@ -11,7 +11,6 @@ import (
 
 	"authd/cluster/disk"
 	"authd/cluster/state"
-	"authd/cluster/state/audit"
 )
 
 // A bootState is the result of reading a node's own disk, before Raft starts.
@@ -34,9 +33,8 @@ type bootState struct {
 	replayDuration time.Duration
 	// pendingRestore is the restore that is in progress at the end of the replayed log, if any.
 	// didRestore is set if the replay completed a restore.
-	pendingRestore     *pendingRestore
-	didRestore         bool
-	auditBeforeRestore audit.Log // events of the state that the restore replaced
+	pendingRestore *pendingRestore
+	didRestore     bool
 	// undecodableIndex is the first entry after the applied index that cannot be decoded, or 0.
 	undecodableIndex uint64
 }
@@ -197,7 +195,6 @@ func (b *bootStateBuilder) replayLog(s *bootState, appliedIndex uint64) (contigu
 		s.state = a.endBatch()
 		s.pendingRestore = a.pendingRestore
 		s.didRestore = a.didRestore
-		s.auditBeforeRestore = a.auditBeforeRestore
 		close(done)
 		for range batches { // wait until the reader no longer uses the store
 		}

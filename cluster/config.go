@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"time"
 
-	"authd/cluster/auditlog"
 	"authd/cluster/peer"
 	"authd/keys"
 	"authd/zone"
@@ -42,9 +41,6 @@ type Config struct {
 	// Below that, the node transfers leadership to a voter that has space. Zero means 5% of the
 	// file system, but at most 1 GiB.
 	DiskReserveBytes uint64
-	// AuditRetention limits how long the audit log and the key access log are kept. The zero value
-	// keeps them forever.
-	AuditRetention auditlog.Retention
 	// ConfigProblems describes the parts of the node's configuration that have not taken effect, or
 	// returns "" if there are none. It may be nil.
 	ConfigProblems func() string
@@ -110,9 +106,6 @@ type nodeTuning struct {
 	statfs            func(dir string) (free, total uint64, err error)
 	// dialBackInterval is how often the leader checks that the other voters can connect to it.
 	dialBackInterval time.Duration
-	// accessLogHeadInterval is the shortest interval between proposals of the key access log's
-	// head.
-	accessLogHeadInterval time.Duration
 	// snapshotCheckInterval is how often the node checks whether a snapshot is due.
 	snapshotCheckInterval time.Duration
 	// noSync disables fsync of the log, for tests that do not simulate a power failure.
@@ -140,7 +133,6 @@ func defaultTuning() nodeTuning {
 		removalGracePeriod:         removalGracePeriod,
 		diskCheckInterval:          2 * time.Second,
 		statfs:                     statfs,
-		accessLogHeadInterval:      accessLogHeadInterval,
 		storageVersionPollInterval: storageVersionPollInterval,
 		storageVersionRaiseDelay:   storageVersionRaiseDelay,
 		snapshotCheckInterval:      time.Second,

@@ -7,7 +7,6 @@ import (
 	"os"
 	"time"
 
-	"authd/cluster/auditlog"
 	"authd/cluster/disk"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
@@ -68,10 +67,11 @@ func Create(c Config, settings state.Settings, ca nodes.CA) error {
 func HasStore(dir string) bool { return disk.HasStore(dir) }
 
 // SetNodeAside makes room for a new node in the data directory of a stopped one. It moves the old
-// node's data, its audit and key access logs, and the extra files to the returned directory.
+// node's data and the extra files to the returned directory.
 func SetNodeAside(dir string, extra ...string) (string, error) {
 	path := disk.NewSetAsidePath(dir, time.Now())
-	extra = append(extra, auditlog.EventLogName, auditlog.KeyAccessLogName, CAFileName)
+	// v0.11.0 has the two directories, and needs them if the operator goes back.
+	extra = append(extra, CAFileName, "audit", "reads")
 	if err := disk.MoveStore(dir, path, extra...); err != nil {
 		return "", fmt.Errorf("moving the data to %s: %w", path, err)
 	}

@@ -32,8 +32,8 @@ const (
 )
 
 // A diskMonitor watches the free space in the data directory. While space is low, the node writes
-// no snapshots or audit files, and a leader transfers leadership to a voter that has space. If too
-// few voters have space, the leader accepts no writes. DNS queries and key reads keep working.
+// no snapshots, and a leader transfers leadership to a voter that has space. If too few voters have
+// space, the leader accepts no writes. DNS queries and key reads keep working.
 type diskMonitor struct {
 	node *Node
 
@@ -113,7 +113,7 @@ func (d *diskMonitor) measure() {
 	}
 	switch {
 	case d.space.Low && !wasLow:
-		d.node.logger.Error("disk is nearly full: snapshots and audit files are paused, "+
+		d.node.logger.Error("disk is nearly full: snapshots are paused, "+
 			"and leadership moves to a node with space if there is one",
 			"path", d.node.config.DataDir, "free", free, "reserve", reserve)
 	case !d.space.Low && wasLow:

@@ -52,7 +52,6 @@
 //   - [disk] stores the log, the snapshots and the applied index.
 //   - [peer] connects the nodes with mutual TLS.
 //   - [keyring] generates, encrypts and decrypts private keys and secrets.
-//   - [auditlog] writes the files that record changes and key accesses.
 //   - [authd/cluster/fairqueue] divides scarce resources among customers.
 //
 // # The index contract

@@ -13,7 +13,6 @@ import (
 
 	"authd/cluster/disk"
 	"authd/cluster/state"
-	"authd/cluster/state/audit"
 	"authd/zone"
 )
 
@@ -23,9 +22,6 @@ import (
 type fsm struct {
 	node      *Node
 	zoneIndex *zone.Index
-	// onStateReplaced is called when a snapshot or a restore replaces the state, before readers see
-	// the new one.
-	onStateReplaced func(before audit.Log)
 
 	currentState atomic.Pointer[state.State]
 	// loadingSnapshot is set while a whole state is being read.
@@ -58,12 +54,11 @@ type fsm struct {
 func newFSM(n *Node) *fsm {
 	boot, start := n.boot, time.Now()
 	f := &fsm{
-		node:            n,
-		zoneIndex:       boot.state.BuildDNSIndex(),
-		onStateReplaced: n.auditLogs.eventWriter.StateReplaced,
-		bootIndex:       boot.state.Index(),
-		applier:         applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
-		stateChanged:    make(chan struct{}),
+		node:         n,
+		zoneIndex:    boot.state.BuildDNSIndex(),
+		bootIndex:    boot.state.Index(),
+		applier:      applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
+		stateChanged: make(chan struct{}),
 	}
 	n.logger.Info("state loaded", "index", boot.state.Index(), "domains", boot.state.DomainCount(),
 		"read", boot.snapshotReadDuration, "tail", boot.logTailEntries, "replay", boot.replayDuration,
@@ -161,7 +156,6 @@ func (f *fsm) publish(old state.State) error {
 		return err
 	}
 	if f.applier.didRestore {
-		f.onStateReplaced(f.applier.auditBeforeRestore)
 		f.replaceState("a restore", f.applier.zoneIndexAfterRestore(st), old, st)
 		f.node.logTail.forceSnapshot()
 		return nil
@@ -263,7 +257,6 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	f.applier.abortRestore() // no node takes a snapshot during a restore, so this one has ended
 	f.restorePending.Store(false)
 	old := f.current()
-	f.onStateReplaced(*old.AuditLog())
 	f.replaceState("a snapshot", st.BuildDNSIndex(), old, st)
 	return nil
 }
@@ -307,12 +300,11 @@ type applier struct {
 	batch   *state.Applier
 	changes state.AnswersDelta // since beginBatch or since the last restore
 	// didRestore is set if a restore has replaced the state since beginBatch. In that case
-	// auditBeforeRestore holds the events of the old state, restoredState is the state from the
-	// backup, and restoredZoneIndex is its zone index, or nil if restoreBuildsZoneIndex is false.
-	didRestore         bool
-	auditBeforeRestore audit.Log
-	restoredState      state.State
-	restoredZoneIndex  *zone.Index
+	// restoredState is the state from the backup, and restoredZoneIndex is its zone index, or nil if
+	// restoreBuildsZoneIndex is false.
+	didRestore        bool
+	restoredState     state.State
+	restoredZoneIndex *zone.Index
 }
 
 // beginBatch starts applying a batch of entries to st.

@@ -10,7 +10,6 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/audit"
 	"authd/zone"
 )
 
@@ -73,31 +72,32 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 	})
 }
 
-// An observer such as the audit log writer must be notified before the state is replaced. Otherwise
-// it would mistake a state with fewer events for one that is catching up. The new index must also
-// be durable first, so that a restart cannot go back behind a published state.
+// The new index must be durable before the state is replaced, so that a restart cannot go back
+// behind a published state.
 func TestSnapshotInstallPersistsBeforePublishing(t *testing.T) {
 	runCluster(t, 1, func(t *testing.T, c *simCluster) {
 		n := c.openNode("node-1")
 		var snapshot bytes.Buffer
 		must(t, state.Empty().WriteSnapshot(&snapshot))
-		calls := 0
-		n.fsm.onStateReplaced = func(audit.Log) {
-			calls++
-			pos := n.disk.Applied.Get()
+		writes := 0
+		beforeWrite := func() error {
+			writes++
 			if n.State().Index() == 10 {
 				t.Error("the new state was published too early")
 			}
-			if pos.AppliedIndex != 10 || pos.InstalledSnapshotIndex != 10 {
-				t.Errorf("disk position = %+v, want the snapshot at index 10", pos)
-			}
-			if got := n.disk.Applied.NumUnsynced(); got != 0 {
-				t.Errorf("NumUnsynced() = %d, want 0", got)
-			}
+			return nil
 		}
+		n.diskFaultHooks.applied.Store(&beforeWrite)
 		installSnapshot(t, n, snapshot.Bytes(), 10)
-		if calls != 1 || n.State().Index() != 10 {
-			t.Errorf("onStateReplaced was called %d times, state index = %d, want 1 and 10", calls, n.State().Index())
+		n.diskFaultHooks.applied.Store(nil)
+		if pos := n.disk.Applied.Get(); pos.AppliedIndex != 10 || pos.InstalledSnapshotIndex != 10 {
+			t.Errorf("disk position = %+v, want the snapshot at index 10", pos)
+		}
+		if got := n.disk.Applied.NumUnsynced(); got != 0 {
+			t.Errorf("NumUnsynced() = %d, want 0", got)
+		}
+		if writes == 0 || n.State().Index() != 10 {
+			t.Errorf("got %d writes of the position and the state index %d, want some and 10", writes, n.State().Index())
 		}
 	})
 }

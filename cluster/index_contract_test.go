@@ -350,9 +350,8 @@ func backupOfOtherCluster(t *testing.T, writes int) (snapshot []byte, tenants []
 	return snapshot, append(tenants, "acme")
 }
 
-// Replaying a restore at startup loads its snapshot again, so a new snapshot must be due. The audit
-// log must still receive the events from just before the restore.
-func TestReplayedRestoreForcesSnapshotAndKeepsAuditEvents(t *testing.T) {
+// Replaying a restore at startup loads its snapshot again, so a new snapshot must be due.
+func TestReplayedRestoreForcesSnapshot(t *testing.T) {
 	runCluster(t, 1, func(t *testing.T, c *simCluster) {
 		c.tuning.snapshotCheckInterval = time.Hour // take no snapshot before the restart
 		c.startAll()
@@ -364,15 +363,6 @@ func TestReplayedRestoreForcesSnapshotAndKeepsAuditEvents(t *testing.T) {
 		n := c.openNode("node-1")
 		if !n.logTail.isSnapshotDue(time.Now(), 0) {
 			t.Error("isSnapshotDue() = false after replaying a restore, want true")
-		}
-		must(t, n.auditLogs.eventWriter.WriteNewEvents(n.State()))
-		files, err := filepath.Glob(filepath.Join(n.config.DataDir, "audit", "*"))
-		if err != nil || len(files) != 1 {
-			t.Fatalf("audit files = %v, %v, want exactly one", files, err)
-		}
-		if text, err := os.ReadFile(files[0]); err != nil || !strings.Contains(string(text), `"id":"gone"`) ||
-			!strings.Contains(string(text), `"restored_from"`) {
-			t.Errorf("audit log = %s, %v, want the last tenant before the restore and the restore event", text, err)
 		}
 	})
 }

@@ -109,8 +109,6 @@ func (n *Node) Issues() (list []Issue) {
 		const format = "Raft log entry %d in %s is corrupt. A snapshot contains its changes, so no data is lost"
 		add(api.IssueDiskFailing, fmt.Sprintf(format, index, n.config.DataDir))
 	}
-	addErrors(api.IssueDiskFailing, n.auditLogs.writeErr())
-	add(api.IssueDiskFailing, n.KeyAccessLog.Problems()...)
 
 	addErrors(api.IssueConfigNotApplied, n.peerTransport.ListenErr())
 	if n.config.ConfigProblems != nil {

@@ -19,6 +19,15 @@ const (
 	maxLogSubjects = 256
 )
 
+// LogAlways is like [slog.Logger.Info], but no log level hides the line. It is for the lines that
+// operators archive: who changed what, and who received a private key.
+func LogAlways(logger *slog.Logger, msg string, args ...any) {
+	r := slog.NewRecord(time.Now(), slog.LevelInfo, msg, 0)
+	r.Add(args...)
+	// Only a Logger compares levels. Like a Logger, ignore a failed write.
+	_ = logger.Handler().Handle(context.Background(), r)
+}
+
 // A LogLimiter limits repeated log messages to one per subject and minute. A rejected peer, for
 // example, retries every second until an operator intervenes. The zero value is ready to use, and a
 // LogLimiter is safe for concurrent use.

@@ -12,12 +12,10 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/auditlog"
 	"authd/cluster/disk"
 	"authd/cluster/keyring"
 	"authd/cluster/peer"
 	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/zone"
 )
 
@@ -51,9 +49,7 @@ type Node struct {
 	ServingNodes *ServingNodes
 	// Keyring generates, encrypts and decrypts keys and secrets.
 	Keyring *keyring.Keyring
-	// KeyAccessLog records every private key before it leaves this node. Backups saves and restores
-	// the whole state, and Certificates issues this node's certificate.
-	KeyAccessLog *auditlog.KeyAccessLog
+	// Backups saves and restores the whole state, and Certificates issues this node's certificate.
 	Backups      *Backups
 	Certificates *Certificates
 
@@ -91,7 +87,6 @@ type Node struct {
 	clock              *clusterClock
 	peerChecker        *peerChecker
 	leaderJobRunner    leaderJobRunner
-	auditLogs          *auditLogs
 	consistencyChecker *consistencyChecker
 	diskMonitor        *diskMonitor
 	storageVersions    storageVersionTracker
@@ -99,6 +94,9 @@ type Node struct {
 	freshness          freshnessTracker
 	signers            signerContacts
 	tokenUses          tokenUses
+
+	// lastLoggedSeq is the last audit event that needs no log line. Only logNewEvents changes it.
+	lastLoggedSeq uint64
 
 	openedAt    time.Time
 	extraIssues atomic.Pointer[func() []Issue]
@@ -174,7 +172,6 @@ func (n *Node) open() (err error) {
 	if err := n.openStores(); err != nil {
 		return err
 	}
-	n.auditLogs = &auditLogs{node: n, eventWriter: auditlog.NewEventWriter(c.DataDir)}
 	n.fsm = newFSM(n)
 	n.peerChecker = newPeerChecker(n)
 	n.clock = newClusterClock(n)
@@ -190,12 +187,7 @@ func (n *Node) open() (err error) {
 		State: n.State, KEKs: c.KEKs, PairSource: c.KeySource, Now: n.Now, Random: c.Random,
 	})
 	n.consistencyChecker = newConsistencyChecker(n)
-	n.KeyAccessLog = auditlog.NewKeyAccessLog(c.DataDir, c.ID, n.Now, func() (nodes.KeyAccessLogHead, bool) {
-		return n.State().Nodes().KeyAccessHead(c.ID)
-	})
-	if n.boot.didRestore {
-		n.auditLogs.eventWriter.StateReplaced(n.boot.auditBeforeRestore)
-	}
+	n.lastLoggedSeq, _ = n.State().AuditLog().Head()
 	return nil
 }
 

@@ -275,7 +275,6 @@ func (a *applier) finishRestore(l *raft.Log, p *pendingRestore, commands []state
 	a.didRestore = true
 	a.restoredState = st
 	a.restoredZoneIndex = zoneIndex
-	a.auditBeforeRestore = *old.AuditLog()
 	a.batch.Apply(l.Index, commands)
 	return nil, nil
 }

@@ -106,7 +106,7 @@ func (sim *mistakeSim) handleIssues(leader *Node) (problems []string) {
 			case "node_fenced", "node_not_serving", "credential_expiring", "kek_unavailable":
 			default:
 				cancel()
-				continue // the damage is harmless, as in an audit log
+				continue // the damage is harmless
 			}
 			cancel()
 			problems = append(problems, id+": "+issue.Message)

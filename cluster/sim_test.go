@@ -155,7 +155,6 @@ func monthScaleTuning() nodeTuning {
 	t.consistencyRetryInterval = 10 * time.Minute
 	t.diskCheckInterval = 10 * time.Minute
 	t.snapshotCheckInterval = 10 * time.Minute
-	t.accessLogHeadInterval = 10 * time.Minute
 	t.certificateCheckInterval = time.Hour
 	t.voterPromotionInterval = time.Hour
 	t.dialBackInterval = time.Hour

@@ -53,7 +53,7 @@ func (n *Node) Start() error {
 	n.wg.Go(n.proposalBatcher.run)
 	n.wg.Go(n.peerChecker.run)
 	n.wg.Go(n.runSnapshotter)
-	n.wg.Go(n.auditLogs.runAuditWriter)
+	n.wg.Go(n.runEventLogger)
 	n.wg.Go(n.Members.runVoterPromotion)
 	n.wg.Go(n.storageVersions.run)
 	n.wg.Go(n.reachability.run)
@@ -61,8 +61,6 @@ func (n *Node) Start() error {
 	n.wg.Go(n.consistencyChecker.run)
 	n.wg.Go(n.diskMonitor.run)
 	n.wg.Go(n.consistencyChecker.runCheckpointProposer)
-	n.wg.Go(n.auditLogs.runAccessLogHeadProposer)
-	n.wg.Go(n.auditLogs.runPruner)
 	return nil
 }
 
@@ -260,7 +258,8 @@ func (n *Node) close(ctx context.Context) error {
 	n.ServingNodes.dnsClient.Close()
 	err := n.peerTransport.Close()
 	n.wg.Wait()
-	return errors.Join(err, n.KeyAccessLog.Close(), n.disk.Close())
+	n.logNewEvents() // Raft may have applied entries after runEventLogger returned
+	return errors.Join(err, n.disk.Close())
 }
 
 // ticks yields once per interval until ctx is done.

@@ -12,7 +12,6 @@ import (
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
-	"authd/cluster/state/audit"
 	"authd/cluster/state/health"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
@@ -108,14 +107,6 @@ func (g *commandGenerator) command(st State) Command {
 	case n < 85:
 		if g.oneIn("kek", 8) {
 			return g.kekCommand(st)
-		}
-		if g.oneIn("key access", 8) {
-			return nodes.RecordKeyAccessHead{
-				Node:            g.pick("node", "node-1", "node-2"),
-				Seq:             uint64(rapid.IntRange(0, 9).Draw(g.t, "seq")),
-				HeadHash:        audit.Hash{1},
-				RepeatedFetches: 3,
-			}
 		}
 		return g.rotationCommand(st)
 	default:

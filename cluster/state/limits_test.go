@@ -24,14 +24,14 @@ func TestDocumentedLimitsMatchCode(t *testing.T) {
 		"Tenants":        accounts.MaxTenants,
 		"Platform zones": platform.MaxZones,
 		"Pools":          platform.MaxPools,
-		"Addresses and networks in the SPF record of a pool":        platform.MaxSPFMechanisms,
-		"Your own records in a platform zone":                       platform.MaxZoneRRsets,
-		"A domain's own records":                                    MaxDomainRRsets,
-		"Access tokens":                                             accounts.MaxTokens,
-		"Webhooks":                                                  accounts.MaxWebhooks,
-		"Rotations of many domains at once":                         maxStoredRotations,
-		"Entries that `authd audit list` shows; the files keep all": audit.MaxEvents,
-		"Values with one name and type, which count as one record":  apply.MaxRecordsPerRRset,
+		"Addresses and networks in the SPF record of a pool":       platform.MaxSPFMechanisms,
+		"Your own records in a platform zone":                      platform.MaxZoneRRsets,
+		"A domain's own records":                                   MaxDomainRRsets,
+		"Access tokens":                                            accounts.MaxTokens,
+		"Webhooks":                                                 accounts.MaxWebhooks,
+		"Rotations of many domains at once":                        maxStoredRotations,
+		"Entries that `authd audit list` shows":                    audit.MaxEvents,
+		"Values with one name and type, which count as one record": apply.MaxRecordsPerRRset,
 	} {
 		row := regexp.MustCompile(`(?m)^\| ` + regexp.QuoteMeta(label) + ` \| ([0-9,]+)[ ;]`).FindSubmatch(text)
 		if row == nil {

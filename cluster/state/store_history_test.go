@@ -14,7 +14,6 @@ import (
 	"testing"
 
 	"authd/cluster/state/accounts"
-	"authd/cluster/state/audit"
 	"authd/cluster/state/health"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
@@ -157,7 +156,6 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		},
 		RecordClusterEvent{Action: NodeMoved, Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
-		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{5}, RepeatedFetches: 9},
 		nodes.PutSecret{
 			Secret: nodes.Secret{Name: nodes.RootSecretName, Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},
 		},

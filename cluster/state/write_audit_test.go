@@ -115,7 +115,7 @@ func TestDomainRemovalEventIncludesName(t *testing.T) {
 func isBookkeeping(c Command) bool {
 	switch c.(type) {
 	case AdvanceTime, Reschedule, Reseal, RaiseSerial, RecordWatermarks, AdvanceDomain,
-		AdvanceRotations, RecordDNSCheck, RecordDMARCReport, nodes.RecordKeyAccessHead, nodes.EndJoin,
+		AdvanceRotations, RecordDNSCheck, RecordDMARCReport, nodes.EndJoin,
 		platform.RecordParentStatus, accounts.EndSession, accounts.RecordDeliveries, accounts.MarkTokenPolling:
 		return true
 	}

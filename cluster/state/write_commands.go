@@ -56,7 +56,6 @@ var commandsByCode = newCommandTable(
 	define((*writer).setStorageVersion, noTenant),
 	define(onNodes((*nodes.Nodes).PutSecret), noTenant),
 	define((*writer).reseal, noTenant),
-	define(onNodes((*nodes.Nodes).RecordKeyAccessHead), noTenant),
 	define((*writer).recordClusterEvent, noTenant),
 
 	define(auditSecret("node-ca", onNodes((*nodes.Nodes).SetCA)), noTenant),

@@ -11,7 +11,6 @@ import (
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
-	"authd/cluster/state/audit"
 	"authd/cluster/state/health"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
@@ -23,7 +22,7 @@ import (
 // because running clusters have them in their logs and snapshots.
 var pinnedCommandNames = map[apply.Code]string{
 	1: "SetSettings", 2: "Reschedule", 3: "CheckConsistency", 4: "SetCookieSecret", 5: "SetKEK",
-	6: "SetStorageVersion", 8: "PutSecret", 9: "Reseal", 10: "RecordKeyAccessHead",
+	6: "SetStorageVersion", 8: "PutSecret", 9: "Reseal",
 	11: "RecordClusterEvent", 12: "SetCA", 14: "AdmitNode", 15: "EndJoin",
 	16: "MarkDown", 17: "PutZone", 18: "RemoveZone", 19: "RecordZoneStatus", 20: "PutNameServer",
 	21: "RemoveNameServer", 22: "PutSecondary", 23: "RemoveSecondary", 24: "RecordSecondaryStatus", 25: "RaiseSerial",
@@ -153,7 +152,6 @@ func exampleCommands() []Command {
 			Secret:  nodes.Secret{Name: "root", Sealed: bytes.Repeat([]byte{1}, keys.SealedOverhead+32)},
 			Replace: true,
 		},
-		nodes.RecordKeyAccessHead{Node: "node-1", Seq: 5, HeadHash: audit.Hash{1}, RepeatedFetches: 7},
 		accounts.AddWebhook{
 			Webhook: accounts.Webhook{
 				ID:                   "h1",

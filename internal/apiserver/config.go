@@ -10,7 +10,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/events"
@@ -45,12 +44,6 @@ type PropagationWaiter interface {
 	WaitPropagated(ctx context.Context, index uint64) error
 }
 
-// A KeyAccessLog records who fetched which private key. It is implemented by
-// [auditlog.KeyAccessLog].
-type KeyAccessLog interface {
-	RecordKeyRead(r auditlog.KeyRead) error
-}
-
 // Keyring is the subset of [keyring.Keyring] that the API uses. The methods are documented there.
 type Keyring interface {
 	domains.Keyring
@@ -82,11 +75,9 @@ type Config struct {
 	// answer DNS. Both are required.
 	Members     nodes.Members
 	Propagation PropagationWaiter
-	// Certificates has the node's certificate, Snapshots saves and restores backups, and
-	// KeyAccessLog records who fetched which key. All three are required.
+	// Certificates has the node's certificate, and Snapshots saves backups. Both are required.
 	Certificates nodes.Certificates
 	Snapshots    nodes.Snapshots
-	KeyAccessLog KeyAccessLog
 	// Keyring generates, encrypts and decrypts keys and secrets. It is required.
 	Keyring Keyring
 	// DigestSigner signs mail on behalf of mail servers that do not hold the keys. It is required.

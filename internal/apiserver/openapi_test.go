@@ -147,7 +147,6 @@ func newStubHandler(t *testing.T) *apiserver.Handler {
 		Propagation:  stubPropagation{},
 		Certificates: stubCertificates{},
 		Snapshots:    stubSnapshots{},
-		KeyAccessLog: stubKeyAccessLog{},
 		Keyring:      stubKeyring{},
 		DigestSigner: stubDigestSigner{},
 		Leader:       stubLeader{},
@@ -166,7 +165,6 @@ type (
 	stubPropagation  struct{ apiserver.PropagationWaiter }
 	stubCertificates struct{ nodes.Certificates }
 	stubSnapshots    struct{ nodes.Snapshots }
-	stubKeyAccessLog struct{ apiserver.KeyAccessLog }
 	stubKeyring      struct{ apiserver.Keyring }
 	stubDigestSigner struct{ apiserver.DigestSigner }
 	stubLeader       struct{ apiserver.Leader }

@@ -112,15 +112,6 @@ func (h *statusHandler) getStatus(ctx context.Context, _ *struct{}) (*struct{ Bo
 		}
 		out.Nodes = append(out.Nodes, node)
 	}
-	for _, head := range f.st.Nodes().KeyAccessHeads() {
-		out.KeyAccessLogs = append(out.KeyAccessLogs, api.KeyAccessLogHead{
-			Node:            head.Node,
-			EntryCount:      head.Seq,
-			HeadHash:        head.LastEntryHash.String(),
-			RepeatReadCount: head.RepeatedFetches,
-			ReportedAt:      request.UnixTime(head.RecordedAt),
-		})
-	}
 	return request.Reply(out), nil
 }
 

@@ -38,7 +38,7 @@ var importLayers = []packageSet{
 
 // clusterInternalPackages are the packages with access to replicated state.
 var clusterInternalPackages = packageSet{
-	"cluster", "cluster/disk", "cluster/auditlog", "cluster/peer", "cluster/keyring",
+	"cluster", "cluster/disk", "cluster/peer", "cluster/keyring",
 	"cluster/state/...",
 	"internal/apiserver/...", "internal/leader", "internal/node",
 }

@@ -40,7 +40,7 @@ type rootCmd struct {
 	Settings   settingsCmd   `cmd:"" help:"Show or change platform settings, branding and the storage version."`
 	Token      tokenCmd      `cmd:"" help:"Manage API tokens."`
 	Webhook    webhookCmd    `cmd:"" help:"Manage webhooks, which deliver events to your endpoints."`
-	Audit      auditCmd      `cmd:"" help:"Show or verify the audit log."`
+	Audit      auditCmd      `cmd:"" help:"Show the audit log."`
 	Agent      agentCmd      `cmd:"" help:"Sign mail or supply DKIM keys on a mail server."`
 
 	Serve      node.ServeCmd         `cmd:"" help:"Run a node from its configuration file."`

@@ -12,7 +12,7 @@ func TestCompletionCandidates(t *testing.T) {
 	for line, want := range map[string][]string{
 		"authd n":                  {"nameserver", "node"},
 		"authd generate":           nil, // hidden
-		"authd audit ":             {"list", "verify"},
+		"authd audit ":             {"list"},
 		"authd node rec":           {"recover", "recover-compromised"},
 		"authd pool add p --repl":  {"--reply-host"},
 		"authd pool list --token":  {"--token-file"}, // inherited from the noun

@@ -55,7 +55,7 @@ var commandsWithoutConsent = map[string][]string{
 		"status", "tenant list", "tenant show", "domain list", "domain show", "mail check", "rotation list",
 		"rotation show", "record list", "pool list", "pool show", "zone list", "zone check", "nameserver list",
 		"nameserver show", "backup verify", "settings show", "token list", "webhook list", "audit list",
-		"audit verify", "agent check", "version", "completion",
+		"agent check", "version", "completion",
 	},
 	"it only adds, and overwrites no object or file": {
 		"init", "tenant add", "domain add", "domain add-link", "domain import", "domain restore", "pool add",

@@ -28,7 +28,7 @@ record add list set delete import
 token add list revoke revoke-compromised
 webhook add list delete test replay
 settings show set
-audit list verify
+audit list
 mail check
 agent run check
 node add set delete confirm-time recover recover-compromised

@@ -31,7 +31,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 		startAuthdDev(t, zeroUmaskAuthd, filepath.Join(outDir, "dev"))
 		socket := "unix:" + filepath.Join(outDir, "dev", "node-1", "api.sock")
 		for _, args := range [][]string{
-			{"export", filepath.Join(outDir, "export")}, // writes the key access log
+			{"export", filepath.Join(outDir, "export")},
 			{"backup", "save", filepath.Join(outDir, "state.snapshot")},
 			{"backup", "restore", "--yes", filepath.Join(outDir, "state.snapshot")}, // makes each node store a snapshot
 			{"token", "add", "--role", "backup", "--save", filepath.Join(outDir, "backup.token")},
@@ -79,7 +79,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"raft.db", "state.bin", "meta.json", "audit-0001.jsonl", "reads-0001.jsonl",
+	for _, name := range []string{"raft.db", "state.bin", "meta.json",
 		"applied", "kek", "env", "api.sock", "state.snapshot", "backup.token", "authority.pem"} {
 		if !seen[name] {
 			t.Errorf("no file named %s was written, so its mode was not checked", name)

@@ -2,8 +2,6 @@ package e2e
 
 import (
 	"encoding/json"
-	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"net/url"
@@ -41,7 +39,6 @@ func TestNodeSettingsTakeEffect(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(o.dir, "provider.secret"), []byte("a-secret\n"), 0o600); err != nil {
 			o.Fatal(err)
 		}
-		o.createOldAuditFiles()
 		return provider.nodeConfigSection(o.consoleURL()) + `
 [dns]
 nsid = "n1-fra"
@@ -54,9 +51,6 @@ translations_dir = "words"
 trusted_proxies = ["127.0.0.1/32"]
 [dns_checks]
 timeout = "1s"
-[audit]
-retention = "400d"
-max_size = "256MiB"
 [log]
 level = "debug"
 format = "json"
@@ -68,7 +62,6 @@ format = "json"
 	o.mustRunCLI("tenant", "add", "acme")
 	o.mustRunCLI("domain", "add", "shop.example", "--tenant", "acme", "--mode", "cname", "--wait")
 	o.waitForActiveKey("shop.example")
-	o.checkAuditRetention()
 	o.checkOIDCRolesClaim()
 	o.checkCustomTranslation("shop.example")
 	o.checkBranding("shop.example", "acme")
@@ -80,44 +73,6 @@ format = "json"
 		if !json.Valid([]byte(line)) {
 			t.Errorf("log line is not valid JSON: %s", line)
 		}
-	}
-}
-
-// createOldAuditFiles creates audit log files of various ages and sizes before the node's first
-// start. A node always keeps the newest two.
-func (o *singleNode) createOldAuditFiles() {
-	o.Helper()
-	dir := filepath.Join(o.dir, "data", "audit")
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		o.Fatal(err)
-	}
-	const day = 24 * time.Hour
-	for i, f := range []struct {
-		age  time.Duration
-		size int64
-	}{{401 * day, 0}, {399 * day, 200 << 20}, {300 * day, 100 << 20}, {200 * day, 100 << 20}, {day, 0}, {0, 0}} {
-		name := filepath.Join(dir, fmt.Sprintf("audit-%04d.jsonl", i+1))
-		modTime := time.Now().Add(-f.age)
-		file, err := os.Create(name)
-		if err != nil {
-			o.Fatal(err)
-		}
-		_, err = file.WriteAt(fmt.Appendf(nil, "\n{\"hash\":\"%064d\"}\n", 0), f.size) // an entry that precedes the node's first change
-		if err := errors.Join(err, file.Close(), os.Chtimes(name, modTime, modTime)); err != nil {
-			o.Fatal(err)
-		}
-	}
-}
-
-// checkAuditRetention checks that audit.retention removed the first file, and audit.max_size the second.
-func (o *singleNode) checkAuditRetention() {
-	o.Helper()
-	remaining, err := filepath.Glob(filepath.Join(o.dir, "data", "audit", "*"))
-	if err != nil {
-		o.Fatal(err)
-	}
-	if len(remaining) != 4 || filepath.Base(remaining[0]) != "audit-0003.jsonl" {
-		o.Errorf("remaining audit files = %q, want 4, starting with audit-0003.jsonl", remaining)
 	}
 }
 

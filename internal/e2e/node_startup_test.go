@@ -102,18 +102,6 @@ var startupFaults = []startupFault{
 	},
 	{name: "no PID directory", injectScript: `rm -r run; touch run`, wantKind: ""},
 	{
-		name:             "no audit directory",
-		injectScript:     `rm -rf data/audit; touch data/audit`,
-		wantKind:         "disk_failing",
-		wantIssueMessage: "audit",
-	},
-	{
-		name:             "no key access directory",
-		injectScript:     `rm -rf data/reads; touch data/reads`,
-		wantKind:         "disk_failing",
-		wantIssueMessage: "reads",
-	},
-	{
 		name:             "API port in use",
 		busyPort:         28301,
 		wantKind:         "config_not_applied",

@@ -33,6 +33,7 @@ func TestRunbookUnderSystemd(t *testing.T) {
 		run  func(*disasterLab)
 	}{
 		{"MailServerSilent", (*disasterLab).silenceMailServer},
+		{"AuditLog", (*disasterLab).keepAuditLog},
 		{"KeyStolen", (*disasterLab).stealKeys},
 		{"NodeCompromised", (*disasterLab).compromiseNode},
 		{"NodeLost", (*disasterLab).loseNode},
@@ -108,6 +109,33 @@ func (d *disasterLab) awaitSeries(query string, n int) {
 		}
 		return nil
 	})
+}
+
+// keepAuditLog configures journald as the guide says, and finds the mail server's token there. A
+// burst of changes must arrive in full, although journald's own limit is far lower.
+func (d *disasterLab) keepAuditLog() {
+	nodes := []string{machine1, machine2, machine3}
+	p := d.openProcedure(operationsDocPath, "## Keep the audit log")
+	p.next("msg=audit") // sample output
+	configure, check := p.next("journald.conf.d"), p.next("--disk-usage")
+	for _, address := range nodes {
+		d.step(address, configure)
+		d.checkOutput(d.step(address, check), "authd")
+	}
+	d.shell(machine1, `printf '[Journal]\nRateLimitIntervalSec=1h\nRateLimitBurst=10\n' >/etc/systemd/journald.conf.d/low.conf
+systemctl restart systemd-journald
+for i in $(seq 200); do authd tenant add burst-$i >/dev/null; done`)
+	d.waitOnMachine(`n=$(journalctl -D /var/log/journal -u authd-dns -o cat | grep -c 'msg=audit .* tenant=burst-'); [ $n = 200 ]`)
+
+	p = d.openProcedure(operationsDocPath, "### Ask which token fetched a key")
+	query := p.next("grep")
+	p.next("msg=") // sample output
+	p.next("jq")   // TestGuideFindsKeyDeliveries runs it
+	var found string
+	for _, address := range nodes {
+		found += d.shell(address, strings.TrimSpace(query)+" || true") // the mail server may use only one node
+	}
+	d.checkOutput(found, " token="+d.tokenID(machine1, "mx-1")+" from="+mailMachine+" domain="+delegatedCustomer+" ")
 }
 
 // stealKeys runs each case of "A key was stolen".

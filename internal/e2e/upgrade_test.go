@@ -116,7 +116,7 @@ func (u *upgradeCluster) checkConsistencyUnderEachLeader() {
 		u.makeLeader(i)
 		u.checkConsistency(i)
 	}
-	u.checkSnapshotsAndAuditsEqual()
+	u.checkSnapshotsEqual()
 	u.logStep("each node has been the leader")
 }
 
@@ -138,9 +138,9 @@ func (u *upgradeCluster) waitConsistencyResult(node int, want string) {
 	})
 }
 
-// checkSnapshotsAndAuditsEqual pauses writes and waits until the nodes' snapshots and audit logs
-// are identical, byte for byte.
-func (u *upgradeCluster) checkSnapshotsAndAuditsEqual() {
+// checkSnapshotsEqual pauses writes and waits until the nodes' snapshots, which include the audit
+// log, are identical, byte for byte.
+func (u *upgradeCluster) checkSnapshotsEqual() {
 	u.Helper()
 	u.writeMu.Lock()
 	defer u.writeMu.Unlock()
@@ -158,53 +158,6 @@ func (u *upgradeCluster) checkSnapshotsAndAuditsEqual() {
 		}
 		return nil
 	})
-	u.checkAuditLogsEqual()
-}
-
-func (u *upgradeCluster) checkAuditLogsEqual() {
-	u.Helper()
-	u.waitFor("equal audit logs", func() error {
-		var audits []string
-		for _, i := range []int{1, 2} { // node 3 was down, so its audit log has gaps
-			files, err := filepath.Glob(u.nodePath(i, "audit/*"))
-			if err != nil || len(files) != 1 {
-				return fmt.Errorf("found %d audit files, want 1 (%w)", len(files), err)
-			}
-			text, err := os.ReadFile(files[0])
-			if err != nil {
-				return err
-			}
-			audits = append(audits, string(text))
-		}
-		if err := firstLineDiff(audits[0], audits[1]); err == nil || !strings.Contains(err.Error(), `{"gap":`) {
-			return err
-		}
-		// One node was an entry behind when a restore replaced the state, and never received that
-		// entry.
-		return firstLineDiff(auditLogAfterLastGap(audits[0]), auditLogAfterLastGap(audits[1]))
-	})
-}
-
-// auditLogAfterLastGap returns the part of an audit log that follows its last gap marker.
-func auditLogAfterLastGap(audit string) string {
-	_, since, _ := strings.Cut(audit[strings.LastIndex(audit, `{"gap":`)+1:], "\n")
-	return since
-}
-
-// firstLineDiff returns an error that shows the first line in which a and b differ, or nil if they
-// are equal.
-func firstLineDiff(a, b string) error {
-	if a == b {
-		return nil
-	}
-	linesA := strings.Split(a, "\n")
-	linesB := strings.Split(b, "\n")
-	i := 0
-	for i < min(len(linesA), len(linesB))-1 && linesA[i] == linesB[i] {
-		i++
-	}
-	return fmt.Errorf("texts of %d and %d lines differ at line %d:\n%s\n%s",
-		len(linesA), len(linesB), i+1, linesA[i], linesB[i])
 }
 
 // startWriter adds tenants in the background until the returned function is called. Each request
@@ -364,7 +317,6 @@ func (u *upgradeCluster) restoreBackup(leader int, backup string) {
 	u.makeLeader(leader)
 	u.writeMu.Lock()
 	u.checkConsistency(leader)
-	u.checkAuditLogsEqual() // an audit log that is still behind would get a gap from the restore
 	_, err = u.adminRequest(leader, http.MethodPost, "/v1/cluster/restore", string(text))
 	u.writeMu.Unlock()
 	if err != nil {

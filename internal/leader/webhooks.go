@@ -228,7 +228,7 @@ func (s *webhookSender) readNewEvents(st state.State) {
 
 // enqueue queues the first attempts of the subscribed events in r.
 func (s *webhookSender) enqueue(st state.State, r accounts.SeqRange, failingSince int64) {
-	if evicted, _ := st.AuditLog().LastEvicted(); r.First <= evicted {
+	if evicted := st.AuditLog().LastEvicted(); r.First <= evicted {
 		s.announce(st, api.MissedEvents{FirstSeq: r.First, LastSeq: min(r.Last, evicted)})
 	}
 	for e := range st.AuditLog().EventsAfter(r.First - 1) {
@@ -256,7 +256,7 @@ func (s *webhookSender) expire(st state.State) {
 	oldest := s.pending[0]
 	cutoff := s.Now().Add(-webhookGiveUpTimeout)
 	missed := api.MissedEvents{FirstSeq: oldest.seq}
-	switch evicted, _ := st.AuditLog().LastEvicted(); {
+	switch evicted := st.AuditLog().LastEvicted(); {
 	case oldest.seq <= evicted:
 		missed.LastSeq = evicted + maxWebhookCursorLag
 	case oldest.backoff > 0 && oldest.at.Before(cutoff):

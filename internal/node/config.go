@@ -43,7 +43,6 @@ type nodeConfig struct {
 	DNSChecks    dnsCheckConfig     `toml:"dns_checks"`
 	Webhooks     webhooksConfig     `toml:"webhooks"`
 	Demo         demoConfig         `toml:"demo"`
-	Audit        auditConfig        `toml:"audit"`
 	Log          logConfig          `toml:"log"`
 }
 
@@ -130,11 +129,6 @@ type demoConfig struct {
 	Tenant  string         `toml:"tenant"`
 }
 
-type auditConfig struct {
-	Retention duration `toml:"retention"`
-	MaxSize   byteSize `toml:"max_size"`
-}
-
 type logConfig struct {
 	Level  string `toml:"level"`
 	Format string `toml:"format"`
@@ -175,10 +169,18 @@ func decodeConfig(path string, text []byte, configPath string) (*nodeConfig, err
 
 // parseConfig parses text and applies defaults. It does not resolve paths or validate values.
 func parseConfig(path string, text []byte) (*nodeConfig, error) {
-	c := &nodeConfig{Keys: keysConfig{BufferedPairs: keys.DefaultBufferedPairs}}
-	if err := tomlfile.Parse(path, text, c); err != nil {
+	file := struct {
+		nodeConfig
+		OldAudit any `toml:"audit"`
+	}{nodeConfig: nodeConfig{Keys: keysConfig{BufferedPairs: keys.DefaultBufferedPairs}}}
+	if err := tomlfile.Parse(path, text, &file); err != nil {
 		return nil, err
 	}
+	if file.OldAudit != nil {
+		return nil, fmt.Errorf("%s: audit: delete this section. The node writes audit events to its log: "+
+			`see "Keep the audit log" in docs/how-to/operations.md`, path)
+	}
+	c := &file.nodeConfig
 	c.setDefaultPorts()
 	return c, nil
 }
@@ -287,12 +289,6 @@ func (c *nodeConfig) validate() error {
 	)
 }
 
-// Lower audit limits are most likely mistakes, because two audit files are always kept.
-const (
-	minAuditRetention = duration(24 * time.Hour)
-	minAuditSize      = byteSize(256 << 20)
-)
-
 func (c *nodeConfig) checkNumericRanges() error {
 	switch {
 	case c.DNS.Workers < 0 || c.DNS.Workers > zone.MaxWorkers:
@@ -304,12 +300,6 @@ func (c *nodeConfig) checkNumericRanges() error {
 		return fmt.Errorf("dns.catch_up_timeout: %s is negative", time.Duration(c.DNS.CatchUpTimeout))
 	case c.DNSChecks.Timeout < 0:
 		return fmt.Errorf("dns_checks.timeout: %s is negative", time.Duration(c.DNSChecks.Timeout))
-	case c.Audit.Retention != 0 && c.Audit.Retention < minAuditRetention:
-		return fmt.Errorf("audit.retention: %s is less than a day; use \"\" for no limit",
-			time.Duration(c.Audit.Retention))
-	case c.Audit.MaxSize != 0 && c.Audit.MaxSize < minAuditSize:
-		return fmt.Errorf("audit.max_size: %d bytes is less than the minimum of 256MiB; use \"\" for no limit",
-			c.Audit.MaxSize)
 	}
 	limit := zone.RateLimit(c.DNS.RateLimit)
 	if err := limit.Check(); err != nil {

@@ -105,8 +105,8 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 			`FILE:9:11: dns.listen: invalid port "domain" parsing "localhost:domain", in: listen = ["localhost:domain"]`},
 		"not a duration": {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"soon\"\n"},
 			"FILE:9:20: dns.catch_up_timeout"},
-		"not a size": {[]string{"[dns]\n", "[audit]\nmax_size = \"3GB\"\n[dns]\n"},
-			"FILE:9:12: audit.max_size"},
+		"not a size": {[]string{"data_dir = ", "min_free_disk = \"3GB\"\ndata_dir = "},
+			"FILE:6:17: min_free_disk"},
 		"missing key":  {[]string{`id       = "node-1"`, ""}, "id: missing"},
 		"missing list": {[]string{`listen = ["127.0.0.1:5301"]`, ""}, "dns.listen: missing"},
 		"bad id": {[]string{`id       = "node-1"`, `id = "Node 1"`},
@@ -167,18 +167,16 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 			`id: "node-" may contain only`},
 		"long id": {[]string{`id       = "node-1"`,
 			`id = "` + strings.Repeat("n", 64) + `"`}, "1 to 63 characters"},
-		"audit retention too short": {[]string{"[dns]\n", "[audit]\nretention = \"1h\"\n[dns]\n"},
-			"audit.retention: 1h0m0s is less than a day"},
-		"negative audit retention": {[]string{"[dns]\n", "[audit]\nretention = \"-48h\"\n[dns]\n"},
-			"audit.retention: -48h0m0s is less than a day"},
-		"fractional days": {[]string{"[dns]\n", "[audit]\nretention = \"1.5d\"\n[dns]\n"},
+		"fractional days": {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"1.5d\"\n"},
 			`"1.5d" is not a number of days`},
-		"too many days": {[]string{"[dns]\n", "[audit]\nretention = \"99999999d\"\n[dns]\n"},
+		"too many days": {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"99999999d\"\n"},
 			"up to 36500"},
-		"days without a unit": {[]string{"[dns]\n", "[audit]\nretention = \"400\"\n[dns]\n"},
-			"audit.retention: "},
-		"audit size too small": {[]string{"[dns]\n", "[audit]\nmax_size = \"64MiB\"\n[dns]\n"},
-			"audit.max_size: 67108864 bytes is less than the minimum of 256MiB"},
+		"days without a unit": {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"400\"\n"},
+			"dns.catch_up_timeout: "},
+		"audit section": {[]string{"[dns]\n", "[audit]\nretention = \"400d\"\n[dns]\n"},
+			"FILE: audit: delete this section"},
+		"empty audit section": {[]string{"[dns]\n", "[audit]\n[dns]\n"},
+			"FILE: audit: delete this section"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := writeTestConfig(t, c.edits...)
@@ -205,13 +203,10 @@ func TestConfigSignedZone(t *testing.T) {
 	}
 }
 
-func TestConfigAuditRetention(t *testing.T) {
-	c, err := LoadConfig(writeTestConfig(t, "[dns]\n", "[audit]\nretention = \"400d\"\nmax_size = \"20GiB\"\n[dns]\n"))
-	if err != nil || time.Duration(c.Audit.Retention) != 400*24*time.Hour || c.Audit.MaxSize != 20<<30 {
-		t.Errorf("LoadConfig() = %+v, %v, want an audit retention of 400 days and 20 GiB", c, err)
-	}
-	if c, err = LoadConfig(writeTestConfig(t)); err != nil || c.Audit != (auditConfig{}) {
-		t.Errorf("LoadConfig() without [audit] = %+v, %v, want no audit limits", c, err)
+func TestConfigDurationInDays(t *testing.T) {
+	c, err := LoadConfig(writeTestConfig(t, "[dns]\n", "[dns]\ncatch_up_timeout = \"2d\"\n"))
+	if err != nil || time.Duration(c.DNS.CatchUpTimeout) != 48*time.Hour {
+		t.Errorf("LoadConfig() = %+v, %v, want a catch-up timeout of 48 hours", c, err)
 	}
 }
 
@@ -394,7 +389,7 @@ func FuzzParseConfig(f *testing.F) {
 	f.Add([]byte("id = \"node-1\"\n[dns]\nlisten = [\"127.0.0.1:53\"]\n"))
 	f.Add([]byte("[dns]\nlistne = 1\n"))
 	f.Add([]byte("[dns\n"))
-	f.Add([]byte("[audit]\nmax_size = \"3GiB\"\n"))
+	f.Add([]byte("min_free_disk = \"3GiB\"\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		c, err := parseConfig("node.toml", text)
 		if (c == nil) == (err == nil) {

@@ -39,7 +39,6 @@ func (p *process) startAPI(ctx context.Context) error {
 		Propagation:     p.node.ServingNodes,
 		Certificates:    p.node.Certificates,
 		Snapshots:       p.node.Backups,
-		KeyAccessLog:    p.node.KeyAccessLog,
 		Keyring:         p.node.Keyring,
 		Leader:          p.leader,
 		Webhooks:        p.webhooks,

@@ -96,7 +96,7 @@ func (in *Installer) become(env *cmdenv.Env, joined cluster.JoinResult) error {
 	if err := in.configure(joined.ID, joined.Address); err != nil {
 		return err
 	}
-	// A node that has lost only its store has still left its logs.
+	// A node that has lost only its store has still left other files.
 	if holdsNode(in.DataDir) || fileExists(filepath.Join(in.DataDir, lastGoodConfigFile)) {
 		var path string
 		err := in.inDataDir(func() (err error) {
@@ -106,7 +106,7 @@ func (in *Installer) become(env *cmdenv.Env, joined cluster.JoinResult) error {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(env.Stdout, "The old data, audit log and key access log are in %s.\n", path)
+		fmt.Fprintf(env.Stdout, "The old data is in %s.\n", path)
 	}
 	if err := asNodeUser(in.Config, func() error { return in.writeFiles(env, joined.CA, joined.KEK) }); err != nil {
 		return err

@@ -405,7 +405,6 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 		Propagation:  n.node.ServingNodes,
 		Certificates: n.node.Certificates,
 		Snapshots:    n.node.Backups,
-		KeyAccessLog: n.node.KeyAccessLog,
 		Keyring:      n.node.Keyring,
 		DigestSigner: keys.NewSigningService(1),
 		Leader:       n.leader,

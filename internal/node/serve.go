@@ -20,7 +20,6 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/auditlog"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/listen"
@@ -329,24 +328,20 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		DataDir:          p.config.DataDir,
 		DiskReserveBytes: uint64(p.config.MinFreeDisk),
 		ConfigProblems:   p.describeConfigProblems,
-		AuditRetention: auditlog.Retention{
-			MaxAge:   time.Duration(p.config.Audit.Retention),
-			MaxBytes: int64(p.config.Audit.MaxSize),
-		},
-		Bind:           p.config.Peer.Listen,
-		Advertise:      p.config.Peer.Advertise,
-		PromoteQuickly: isLabBuild || p.config.Demo.Enabled,
-		CAFile:         p.config.Peer.EncryptedCAFile,
-		Hosts:          p.config.certificateHosts(),
-		KEKs:           keks,
-		ReadKEKFile:    p.kekFileForJoiningNode,
-		KeySource:      source,
-		Logger:         p.logger,
-		Now:            p.now,
-		TrustWallClock: labSkipsTime() || p.config.Demo.DNS.IsValid(),
-		Random:         rand.Reader,
-		Release:        buildinfo.Release(),
-		LastBackup:     lastBackupMarker{p.config.DataDir}.LastBackup,
+		Bind:             p.config.Peer.Listen,
+		Advertise:        p.config.Peer.Advertise,
+		PromoteQuickly:   isLabBuild || p.config.Demo.Enabled,
+		CAFile:           p.config.Peer.EncryptedCAFile,
+		Hosts:            p.config.certificateHosts(),
+		KEKs:             keks,
+		ReadKEKFile:      p.kekFileForJoiningNode,
+		KeySource:        source,
+		Logger:           p.logger,
+		Now:              p.now,
+		TrustWallClock:   labSkipsTime() || p.config.Demo.DNS.IsValid(),
+		Random:           rand.Reader,
+		Release:          buildinfo.Release(),
+		LastBackup:       lastBackupMarker{p.config.DataDir}.LastBackup,
 	})
 }
 

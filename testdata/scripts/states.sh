@@ -70,7 +70,4 @@ provider_known() { curl -sSf -H "Authorization: Bearer $1" "$AUTHD_ADDR/v1/setup
 # webhook_failing ID: a delivery to the webhook has failed.
 webhook_failing() { authd webhook list | grep "^$1 is failing"; }
 
-# reads_recorded NODE FILE: the cluster knows the end of the node's key access log.
-reads_recorded() { ! authd audit verify --node "$1" "$2" 2>&1 | grep 'no record of a key access log'; }
-
 "$@"

@@ -1,17 +1,13 @@
 package audit
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"strconv"
 	"strings"
 	"time"
-
-	"authd/cluster/state/apply"
 )
 
 // An Event is an entry of the audit log: the result of a change, and who made it, when and why. It
@@ -40,27 +36,9 @@ type Hash [sha256.Size]byte
 // String returns h in lower-case hexadecimal, as in [Event.Hash].
 func (h Hash) String() string { return hex.EncodeToString(h[:]) }
 
-// ParseHash parses the output of [Hash.String].
-func ParseHash(text string) (h Hash, err error) {
-	b, err := hex.DecodeString(text)
-	if err != nil || len(b) != len(h) || hex.EncodeToString(b) != text {
-		return h, fmt.Errorf("parse hash: %s is not %d lower-case hexadecimal digits", apply.Quote(text), 2*len(h))
-	}
-	copy(h[:], b)
-	return h, nil
-}
-
-// ChainHash returns the hash of e, given the hash of the previous event. It is the SHA-256 of prev
-// (32 bytes) followed by the canonical encoding of e.
-//
-// The canonical encoding consists of every field except Hash, in declaration order, each as a
-// netstring: the length in bytes in decimal, ":", the bytes, and ",". Seq and RaftIndex are
-// decimal, Time is in Unix seconds, an omitted field is empty, and Data is the exact
-// JSON text.
-func (e *Event) ChainHash(prev Hash) Hash {
-	return sha256.Sum256(e.appendCanonical(bytes.Clone(prev[:])))
-}
-
+// appendCanonical appends the encoding that is stored and hashed. It consists of every field except
+// Hash, in declaration order, each as a netstring: the length in bytes in decimal, ":", the bytes,
+// and ",". Seq and RaftIndex are decimal, Time is in Unix seconds, and Data is the exact JSON text.
 func (e *Event) appendCanonical(b []byte) []byte {
 	var buf [20]byte
 	b = appendNetstring(b, strconv.AppendUint(buf[:0], e.Seq, 10))

@@ -1,6 +1,6 @@
-// Package audit keeps the most recent events in a hash chain, so that changing, removing or
-// inserting one is detectable. It does not interpret events or write them to disk. See [Log] and
-// [Event].
+// Package audit keeps the most recent events in a hash chain. An event's hash thus identifies the
+// whole history up to it, by which a cursor notices a restore. The package does not interpret events
+// or write them to disk. See [Log] and [Event].
 package audit
 
 import (
@@ -21,7 +21,7 @@ import (
 const (
 	// MaxEvents and maxLogSize limit the number and the total size in bytes of the events in a Log.
 	// An event takes about 220 bytes, or more if it has a long reason. Each node also writes all
-	// events to files.
+	// events to its log.
 	MaxEvents  = 100_000
 	maxLogSize = 64 << 20
 )
@@ -45,8 +45,8 @@ func (l *Log) Fork(o *cow.ForkID) Log {
 	return n
 }
 
-// lastEvictedSeq returns the sequence number of the last evicted event.
-func (l *Log) lastEvictedSeq() uint64 { return l.lastSeq - uint64(l.entries.Len()) }
+// LastEvicted returns the sequence number of the last evicted event.
+func (l *Log) LastEvicted() uint64 { return l.lastSeq - uint64(l.entries.Len()) }
 
 // Add assigns the next sequence number to e and appends it. It evicts the oldest events if the log
 // exceeds its limits.
@@ -75,9 +75,6 @@ func (l *Log) appendEncoded(canonical []byte) {
 // Head returns the sequence number and hash of the last event. Both are zero if there has been
 // none.
 func (l *Log) Head() (uint64, Hash) { return l.lastSeq, l.lastHash }
-
-// LastEvicted returns the sequence number and hash of the last evicted event.
-func (l *Log) LastEvicted() (uint64, Hash) { return l.lastEvictedSeq(), l.lastEvictedHash }
 
 // EventsAfter iterates over the retained events after seq, oldest first.
 func (l *Log) EventsAfter(seq uint64) iter.Seq[*Event] {
@@ -120,8 +117,8 @@ func (l *Log) EventsOfDomain(id string) iter.Seq[*Event] {
 // LastSeqBefore returns the sequence number of the last event before the given time. It relies on
 // event times never decreasing.
 func (l *Log) LastSeqBefore(at time.Time) uint64 {
-	first := l.lastEvictedSeq() + 1
-	return l.lastEvictedSeq() + uint64(sort.Search(l.entries.Len(), func(i int) bool {
+	first := l.LastEvicted() + 1
+	return l.LastEvicted() + uint64(sort.Search(l.entries.Len(), func(i int) bool {
 		e, ok := l.Event(first + uint64(i))
 		return ok && !e.Time.Before(at)
 	}))
@@ -139,7 +136,7 @@ func (l *Log) Event(seq uint64) (*Event, bool) {
 // HashAt returns the hash of the event with the given sequence number, and reports whether it is
 // known.
 func (l *Log) HashAt(seq uint64) (h Hash, ok bool) {
-	if seq == l.lastEvictedSeq() {
+	if seq == l.LastEvicted() {
 		return l.lastEvictedHash, true
 	}
 	stored, ok := l.entries.Get(seq)

@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"authd/cluster/state/apply"
-	"authd/cluster/state/audit"
 	"authd/zone"
 )
 
@@ -14,18 +13,6 @@ type PutSecret struct {
 }
 
 func (PutSecret) Code() apply.Code { return 8 }
-
-// RecordKeyAccessHead is the command that stores the last entry of a node's key access log, so that
-// truncation of that log can be detected. It emits no event, because the key access log is itself
-// an audit trail.
-type RecordKeyAccessHead struct {
-	Node            string     `cbor:"1,keyasint"`
-	Seq             uint64     `cbor:"2,keyasint"`
-	HeadHash        audit.Hash `cbor:"3,keyasint"`
-	RepeatedFetches uint64     `cbor:"4,keyasint"`
-}
-
-func (RecordKeyAccessHead) Code() apply.Code { return 10 }
 
 // SetCookieSecret is the command that rotates the secret for DNS cookies (RFC 9018). The previous
 // secret stays valid for existing cookies. The secret is not sealed, because it protects only rate

@@ -37,8 +37,6 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 		return f.nodes.PutSecret(env, c)
 	case SetCookieSecret:
 		return f.nodes.SetCookieSecret(env, c)
-	case RecordKeyAccessHead:
-		return f.nodes.RecordKeyAccessHead(env, c)
 	}
 	panic(fmt.Sprintf("unknown command type %T", c))
 }

@@ -1,6 +1,6 @@
 // Package nodes holds the replicated data about the cluster's own nodes: the CA, joins, nodes
-// that are marked down, the platform's secrets, and the head of each node's key access log. Cluster
-// membership is not stored here but in Raft.
+// that are marked down, and the platform's secrets. Cluster membership is not stored here but in
+// Raft.
 //
 // [Nodes] is one version of this data, and is part of state.State. Each command is a struct type,
 // and the method of Nodes with the same name applies it.
@@ -21,19 +21,29 @@ type Nodes struct {
 	markedDown           []DownNode // sorted by ID
 	secrets              []Secret   // sorted by name
 	dnsCookieSecrets     CookieSecrets
-	keyAccessHeads       []KeyAccessLogHead // sorted by node
 }
 
 // A SnapshotHeader is the representation of [Nodes] in a snapshot.
 type SnapshotHeader struct {
-	CA                 *CA                `cbor:"1,keyasint,omitempty"` // nil if not set
-	Joins              []Join             `cbor:"2,keyasint,omitempty"`
-	DownNodes          []DownNode         `cbor:"3,keyasint,omitempty"`
-	Secrets            []Secret           `cbor:"4,keyasint,omitempty"`
-	Cookies            *CookieSecrets     `cbor:"5,keyasint,omitempty"` // nil if not set
-	KeyAccessHeads     []KeyAccessLogHead `cbor:"6,keyasint,omitempty"`
-	PermanentNonvoters []string           `cbor:"7,keyasint,omitempty"`
-	HighestNodeNumber  uint32             `cbor:"8,keyasint,omitempty"`
+	CA                 *CA            `cbor:"1,keyasint,omitempty"` // nil if not set
+	Joins              []Join         `cbor:"2,keyasint,omitempty"`
+	DownNodes          []DownNode     `cbor:"3,keyasint,omitempty"`
+	Secrets            []Secret       `cbor:"4,keyasint,omitempty"`
+	Cookies            *CookieSecrets `cbor:"5,keyasint,omitempty"` // nil if not set
+	PermanentNonvoters []string       `cbor:"7,keyasint,omitempty"`
+	HighestNodeNumber  uint32         `cbor:"8,keyasint,omitempty"`
+
+	// OldKeyAccessHeads is only in backups of v0.11.0. Loading ignores it.
+	OldKeyAccessHeads []oldKeyAccessHead `cbor:"6,keyasint,omitempty"`
+}
+
+// An oldKeyAccessHead has the fields that the decoder must know to read such a backup.
+type oldKeyAccessHead struct {
+	Node    string   `cbor:"1,keyasint"`
+	Seq     uint64   `cbor:"2,keyasint"`
+	Hash    [32]byte `cbor:"3,keyasint"`
+	Repeats uint64   `cbor:"4,keyasint"`
+	Time    int64    `cbor:"5,keyasint"`
 }
 
 // SnapshotHeader returns the contents of n for a snapshot.
@@ -44,7 +54,6 @@ func (n *Nodes) SnapshotHeader() SnapshotHeader {
 		HighestNodeNumber:  n.highestNodeNumber,
 		DownNodes:          n.markedDown,
 		Secrets:            n.secrets,
-		KeyAccessHeads:     n.keyAccessHeads,
 	}
 	if a := n.ca; len(a.Certificate) > 0 {
 		h.CA = &a
@@ -63,7 +72,6 @@ func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
 		highestNodeNumber:    h.HighestNodeNumber,
 		markedDown:           h.DownNodes,
 		secrets:              h.Secrets,
-		keyAccessHeads:       h.KeyAccessHeads,
 	}
 	if h.CA != nil {
 		n.ca = *h.CA
@@ -72,8 +80,7 @@ func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
 		n.dnsCookieSecrets = *h.Cookies
 	}
 	return validList(h.Joins, maxJoins) && validNonvoters(h.PermanentNonvoters) &&
-		validList(h.DownNodes, maxDownNodes) && validList(h.Secrets, maxSecrets) &&
-		validList(h.KeyAccessHeads, maxKeyAccessHeads)
+		validList(h.DownNodes, maxDownNodes) && validList(h.Secrets, maxSecrets)
 }
 
 // KeepLiveDataOnRestore copies into n, which was read from a backup, the data of the live cluster
@@ -89,7 +96,6 @@ func (n *Nodes) KeepLiveDataOnRestore(live *Nodes, sameCluster bool) {
 	n.markedDown = live.markedDown
 	n.permanentNonvoterIDs = live.permanentNonvoterIDs
 	n.highestNodeNumber = max(n.highestNodeNumber, live.highestNodeNumber)
-	n.keyAccessHeads = live.keyAccessHeads // the logs are on the current nodes' disks
 	// Keeping the root secret keeps current setup links and sessions valid. The other secrets come
 	// from the backup, like the DNS records that depend on them.
 	root, inLive := live.Secret(RootSecretName)

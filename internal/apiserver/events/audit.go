@@ -142,14 +142,13 @@ func (h *API) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.
 	}
 	defer release()
 
-	evicted, base := st.AuditLog().LastEvicted()
+	evicted := st.AuditLog().LastEvicted()
 	newest, head := st.AuditLog().Head()
 	page := api.AuditPage{
-		Items:            []api.Event{},
-		OldestSeq:        evicted + 1,
-		NewestSeq:        newest,
-		HashBeforeOldest: base.String(),
-		HeadHash:         head.String(),
+		Items:     []api.Event{},
+		OldestSeq: evicted + 1,
+		NewestSeq: newest,
+		HeadHash:  head.String(),
 	}
 	matches := in.filter()
 	var cursor uint64
@@ -170,11 +169,11 @@ func (h *API) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.
 
 // checkRetained returns a 410 error unless the audit log holds all events after the given one.
 func checkRetained(st state.State, field string, after uint64) error {
-	evicted, _ := st.AuditLog().LastEvicted()
+	evicted := st.AuditLog().LastEvicted()
 	if after >= evicted {
 		return nil
 	}
 	return request.Errorf(http.StatusGone, api.CodeGone, field,
 		"events %d to %d are no longer retained; reload the current state and continue with %s=%d, "+
-			"or read the audit log files on the nodes", after+1, evicted, field, evicted)
+			"or read the nodes' logs", after+1, evicted, field, evicted)
 }

@@ -42,7 +42,7 @@ type Replica interface {
 func (h *API) Register(routes *request.Routes) {
 	op := request.Op
 	audit := op("list-audit-events", "GET /v1/audit", "List audit log events, oldest first",
-		"The cluster retains the last 100,000 events, and every node writes all events to files.",
+		"The cluster retains the last 100,000 events, and every node writes each event to its log.",
 		"To follow the log, poll with `after` and `after_hash` set to the last `newest_seq` and `head_hash`.",
 		"Returns 410 if the next events are no longer retained, or if a restore has replaced that event.")
 	request.Register(routes, audit, h.listAudit)

@@ -153,7 +153,8 @@ func (a *API) getBackup(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer a.SnapshotDownloadSlots.Release(caller.ID, 1)
-	a.Logger.Info("saving snapshot of the cluster state", "token", caller.ID, "from", caller.ClientAddr)
+	// A backup has all private keys, although they are encrypted.
+	cluster.LogAlways(a.Logger, "saving snapshot of the cluster state", "token", caller.ID, "from", caller.ClientAddr)
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("Content-Disposition", `attachment; filename="authd.snapshot"`)
 	// Read the version before the snapshot is taken, so that a concurrent rotation cannot make it

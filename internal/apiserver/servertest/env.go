@@ -73,7 +73,7 @@ func newEnv(t *testing.T, r *Replica, options []func(*apiserver.Config)) *Env {
 	e.SetTime(time.Unix(e.ClusterTime, 0))
 	e.Config = apiserver.Config{
 		Replica: e.Replica, Members: e.Replica, Propagation: e.Replica, Certificates: e.Replica, Snapshots: e.Replica,
-		KeyAccessLog: e.Replica, Keyring: e.Replica, DigestSigner: e.Replica, Leader: e.Replica, CustomerDNS: e.DNS,
+		Keyring: e.Replica, DigestSigner: e.Replica, Leader: e.Replica, CustomerDNS: e.DNS,
 		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 		Logger:          slog.New(slog.NewTextHandler(e.LogBuffer, nil)),
 		NodeID:          "node-1", Version: "test", Now: func() time.Time { return *e.clock.Load() },

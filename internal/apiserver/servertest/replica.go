@@ -15,7 +15,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
@@ -56,9 +55,6 @@ type Replica struct {
 	PropagationErr error
 	// OnWaitApplied, if not nil, is called when WaitApplied would block.
 	OnWaitApplied func()
-	// KeyReadErr is returned by RecordKeyRead, which otherwise appends to KeyReads.
-	KeyReadErr error
-	KeyReads   []auditlog.KeyRead
 	// CommandBeforeNextProposal, if not nil, is applied once before the next proposal, as if
 	// another client had sent it.
 	CommandBeforeNextProposal state.Command
@@ -307,16 +303,6 @@ func (r *Replica) Condition() cluster.Condition { return r.NodeCondition }
 
 // Stats returns r.NodeStats.
 func (r *Replica) Stats() cluster.Stats { return r.NodeStats }
-
-// RecordKeyRead appends read to r.KeyReads, or returns r.KeyReadErr.
-func (r *Replica) RecordKeyRead(read auditlog.KeyRead) error {
-	r.Mutex.Lock()
-	defer r.Mutex.Unlock()
-	if r.KeyReadErr == nil {
-		r.KeyReads = append(r.KeyReads, read)
-	}
-	return r.KeyReadErr
-}
 
 // Invite sets r.Invited, and returns an empty join token.
 func (r *Replica) Invite(_ context.Context, _ cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error) {

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/keys"
@@ -47,12 +46,11 @@ type keyCache struct {
 // domain.
 type replyCacheKey struct{ tokenID, tenant, fromDomain string }
 
-// A cachedReply is a signing document with its JSON encoding and the private keys that it contains.
+// A cachedReply is a signing document with its JSON encoding.
 type cachedReply struct {
 	stateGeneration uint64 // identifies the state from which doc was built
 	doc             api.SigningDocument
 	body            []byte
-	keys            []auditlog.KeyRead
 }
 
 // A sealedKeyID identifies a cached key by its ciphertext and the domain for which it
@@ -122,10 +120,8 @@ func (c *keyCache) generationOf(st state.State) uint64 {
 
 // putReply caches and returns the reply to q. Encoding keys as JSON dominates the cost of a
 // request, so it reuses the previous encoding if the document is unchanged.
-func (c *keyCache) putReply(
-	st state.State, q replyCacheKey, doc *api.SigningDocument, delivered []auditlog.KeyRead,
-) *cachedReply {
-	reply := &cachedReply{doc: *doc, keys: delivered}
+func (c *keyCache) putReply(st state.State, q replyCacheKey, doc *api.SigningDocument) *cachedReply {
+	reply := &cachedReply{doc: *doc}
 	c.mu.Lock()
 	old := c.replies[q]
 	c.mu.Unlock()

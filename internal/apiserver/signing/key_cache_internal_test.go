@@ -66,7 +66,7 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 	}
 	before, _, _ := state.Empty().Apply(1, nil)
 	after, _, _ := before.Apply(2, nil)
-	first := cache.putReply(before, q, &doc, nil)
+	first := cache.putReply(before, q, &doc)
 	if cache.getReply(before, q) != first {
 		t.Error("getReply() missed for the same state and token")
 	}
@@ -76,7 +76,7 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 	if cache.getReply(after, replyCacheKey{"other", "", q.fromDomain}) != nil {
 		t.Error("getReply() hit for another token")
 	}
-	if same := cache.putReply(after, q, &doc, nil); &same.body[0] != &first.body[0] {
+	if same := cache.putReply(after, q, &doc); &same.body[0] != &first.body[0] {
 		t.Error("putReply() encoded an unchanged document again, want the previous encoding")
 	}
 	for name, change := range map[string]func(*api.SigningDocument){
@@ -88,7 +88,7 @@ func TestReplyCacheReencodesChangedDocument(t *testing.T) {
 	} {
 		other := doc
 		change(&other)
-		got := string(cache.putReply(after, q, &other, nil).body)
+		got := string(cache.putReply(after, q, &other).body)
 		want := string(bytes.TrimSpace(request.EncodeJSON(other)))
 		if got != want {
 			t.Errorf("%s: body = %s, want %s", name, got, want)

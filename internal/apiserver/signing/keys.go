@@ -4,17 +4,18 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"maps"
 	"net/http"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/mail/vault"
@@ -26,14 +27,14 @@ import (
 // A keyRequest is a request whose reply contains private keys.
 type keyRequest struct {
 	*request.Request
-	deliveredKeys  []auditlog.KeyRead // the private keys in the reply
-	hasWithheldKey bool               // a key that belongs in the reply was left out
+	hasWithheldKey bool // a key that belongs in the reply was left out
 }
 
 // A keyHandler serves the current signing keys to mail servers.
 type keyHandler struct {
 	*API
-	cache *keyCache
+	cache      *keyCache
+	deliveries deliverySet
 }
 
 func (h *keyHandler) Register(routes *request.Routes) {
@@ -225,8 +226,8 @@ func signsWithImportedKey(d *state.Domain) bool {
 	return slices.ContainsFunc(d.SigningKeys(), func(k keys.Slot) bool { return k.Key.Imported })
 }
 
-// deliverKey decrypts k for the caller of req and records the delivery. A caller that signs
-// remotely gets the key without its private part.
+// deliverKey decrypts k for the caller of req. It logs only the first delivery to each token, because
+// mail servers ask every minute. A caller that signs remotely gets the key without its private part.
 func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Slot) (key decryptedKey, err error) {
 	defer func() { req.hasWithheldKey = req.hasWithheldKey || err != nil }()
 	key, err = h.authorizeAndDecrypt(req.Request, d, k)
@@ -243,30 +244,44 @@ func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Slot) (
 		key.PrivateKey, key.PEM = "", ""
 		return key, nil
 	}
-	ref := auditlog.KeyRead{
-		DomainID:    d.ID.String(),
-		Domain:      d.Name.String(),
-		Selector:    k.Selector,
-		Fingerprint: key.Fingerprint,
+	if h.deliveries.add(delivery{req.Caller.ID, d.ID, key.Fingerprint}) {
+		cluster.LogAlways(h.Writer.Logger, "private key delivered", "token", req.Caller.ID,
+			"from", req.Caller.ClientAddr, "domain", key.Domain, "domain_id", d.ID.String(),
+			"selector", k.Selector, "fingerprint", key.Fingerprint)
 	}
-	if err = h.recordDelivery(req.Request, ref); err != nil {
-		return decryptedKey{}, err
-	}
-	req.deliveredKeys = append(req.deliveredKeys, ref)
 	return key, nil
 }
 
-// recordDelivery records that the caller of req receives the key k. It must succeed before any
-// private key leaves the node.
-func (h *keyHandler) recordDelivery(req *request.Request, k auditlog.KeyRead) error {
-	k.TokenID = req.Caller.ID
-	k.ClientAddress = req.Caller.ClientAddr
-	err := h.RecordKeyRead(k)
-	if err != nil {
-		h.Writer.Logger.Error("withheld signing key: cannot record the access",
-			"domain", k.Domain, "selector", k.Selector, "error", err)
+// A delivery says that a token has received a private key.
+type delivery struct {
+	tokenID     string
+	domain      state.ID
+	fingerprint string
+}
+
+// maxRememberedDeliveries limits a deliverySet. At the limit it is cleared, and deliveries are
+// logged again.
+const maxRememberedDeliveries = 2_000_000
+
+// A deliverySet holds hashes of the deliveries that this process has logged. The seed is secret, so
+// a thief cannot hide one delivery behind another. The zero value is empty.
+type deliverySet struct {
+	mu     sync.Mutex // guards the fields below
+	seed   maphash.Seed
+	hashes map[uint64]bool
+}
+
+// add adds d to the set, and reports whether it was missing.
+func (s *deliverySet) add(d delivery) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.hashes == nil || len(s.hashes) >= maxRememberedDeliveries {
+		s.seed, s.hashes = maphash.MakeSeed(), map[uint64]bool{}
 	}
-	return err
+	hash := maphash.Comparable(s.seed, d)
+	seen := s.hashes[hash]
+	s.hashes[hash] = true
+	return !seen
 }
 
 // authorizeAndDecrypt decrypts k, a key of d, if the caller of req may use it. It is the only place
@@ -302,14 +317,7 @@ func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, 
 }
 
 // writeKeyError writes the response for a domain that has keys, none of which could be delivered.
-func writeKeyError(w http.ResponseWriter, err error) {
-	if errors.Is(err, auditlog.ErrKeyReadNotRecorded) {
-		w.Header().Set("Retry-After", "5")
-		vault.WriteErrors(w, http.StatusServiceUnavailable,
-			"this node cannot write its key access log, so it returns only keys that this token has fetched "+
-				"before; retry on another node, and see authd status for the cause")
-		return
-	}
+func writeKeyError(w http.ResponseWriter) {
 	vault.WriteErrors(w, http.StatusServiceUnavailable,
 		"this node cannot decrypt the domain's keys; retry on another node, and check this node's "+
 			"key-encryption key with: authd status")
@@ -360,17 +368,11 @@ func WriteError(w http.ResponseWriter, path string, p *request.Error) {
 	vault.WriteErrors(w, status, detail)
 }
 
-// serveCached writes the cached reply to q, if it is still valid, and reports whether it did. It
-// records the delivery of the keys every time.
+// serveCached writes the cached reply to q, if it is still valid, and reports whether it did.
 func (h *keyHandler) serveCached(w http.ResponseWriter, req *request.Request, q replyCacheKey, lease api.Lease) bool {
 	reply := h.cache.getReply(req.State, q)
 	if reply == nil {
 		return false
-	}
-	for _, k := range reply.keys {
-		if h.recordDelivery(req, k) != nil {
-			return false // the uncached path reports the error
-		}
 	}
 	writeWithLease(w, reply.body, lease)
 	return true
@@ -415,7 +417,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 	switch c := req.State.ChooseDomain(n, sender); {
 	case c.Signer != nil:
 		if err := h.fillSigningDocument(req, &doc, c.Signer); err != nil {
-			writeKeyError(w, err)
+			writeKeyError(w)
 			return
 		}
 	case c.Reason == state.UnsignedNotListed, c.Reason == state.UnsignedAwaitingRecords:
@@ -425,7 +427,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if len(doc.Selectors) > 0 && !req.hasWithheldKey {
-		writeWithLease(w, h.cache.putReply(req.State, q, &doc, req.deliveredKeys).body, lease)
+		writeWithLease(w, h.cache.putReply(req.State, q, &doc).body, lease)
 		return
 	}
 	doc.Lease = lease

@@ -46,8 +46,8 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 			}
 		}
 	}
-	if len(env.KeyReads) > 0 {
-		t.Errorf("key reads = %v, want none", env.KeyReads)
+	if strings.Contains(env.LogBuffer.String(), "private key delivered") {
+		t.Errorf("log = %s, want no delivery", env.LogBuffer)
 	}
 
 	env.RunKeyJobs()

@@ -20,7 +20,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/auditlog"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/keys"
@@ -34,11 +33,9 @@ type API struct {
 	Now         func() time.Time
 	Shutdown    <-chan struct{} // closed when the server stops
 
-	// OpenKey decrypts a private key, RecordKeyRead records who receives one, and Sign signs a
-	// digest.
-	OpenKey       func(*state.Domain, keys.Key) (*keys.Pair, error)
-	RecordKeyRead func(auditlog.KeyRead) error
-	Sign          func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)
+	// OpenKey decrypts a private key, and Sign signs a digest.
+	OpenKey func(*state.Domain, keys.Key) (*keys.Pair, error)
+	Sign    func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)
 }
 
 // Replica is the subset of *cluster.Node that this package uses. That type documents the methods.

@@ -2,13 +2,11 @@ package signing_test
 
 import (
 	"encoding/json"
-	"fmt"
 	"net/http"
 	"strings"
 	"testing"
 
 	"authd/api"
-	"authd/cluster/auditlog"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -96,54 +94,6 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 	if resp := env.DoAs("staff", "GET", "/v1/dkim/send.customer.example", ""); resp.Code != http.StatusForbidden ||
 		!strings.Contains(resp.Body.String(), `"errors":[`) {
 		t.Errorf("GET with a staff token = %d %s, want 403 in Vault's format", resp.Code, resp.Body)
-	}
-}
-
-// Every route logs one read for each key that it returns. If the log cannot be written, no key is
-// returned.
-func TestKeyReadIsLoggedBeforeDelivery(t *testing.T) {
-	env := newTestEnv(t)
-	env.MustDo(http.StatusCreated, "POST", "/v1/domains",
-		`{"tenant":"acme","from":"both.example","mode":"cname","pool":"both"}`)
-	paths := map[string]int{"/v1/dkim/both.example": 2, "/v1/dkim/both.example?tenant=acme": 2}
-	for path, numKeys := range paths {
-		env.KeyReads = nil
-		if status, _ := env.vaultRequest("GET", path); status != http.StatusOK || len(env.KeyReads) != numKeys {
-			t.Errorf("GET %s = %d with %d logged reads, want 200 with %d", path, status, len(env.KeyReads), numKeys)
-		}
-		for _, r := range env.KeyReads {
-			if r.TokenID == "" || r.ClientAddress == "" {
-				t.Errorf("GET %s logged %+v, want the token and the client's address", path, r)
-			}
-			if r.Domain != "both.example." || len(r.DomainID) != 26 {
-				t.Errorf("GET %s logged %+v, want both.example with its ID", path, r)
-			}
-			if r.Selector == "" || r.Fingerprint == "" {
-				t.Errorf("GET %s logged %+v, want the key's selector and fingerprint", path, r)
-			}
-		}
-	}
-	for _, path := range []string{"/v1/dkim/both.example?tenant=globex", "/v1/dkim/nope.example"} {
-		env.KeyReads = nil
-		env.vaultRequest("GET", path)
-		if len(env.KeyReads) > 0 {
-			t.Errorf("GET %s logged %+v, want no reads", path, env.KeyReads)
-		}
-	}
-	env.KeyReadErr = fmt.Errorf("%w: no space left on device", auditlog.ErrKeyReadNotRecorded)
-	for path := range paths {
-		r := servertest.NewRequest("GET", path, "")
-		r.Header.Set("X-Vault-Token", env.Tokens["signer"])
-		resp := env.Send(r)
-		if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" {
-			t.Errorf("GET %s with a full disk = %d %s, want 503 with Retry-After", path, resp.Code, resp.Body)
-		}
-		if !strings.Contains(resp.Body.String(), "retry on another node") {
-			t.Errorf("GET %s with a full disk = %d %s, want advice to try another node", path, resp.Code, resp.Body)
-		}
-		if strings.Contains(resp.Body.String(), "PRIVATE") {
-			t.Errorf("GET %s with a full disk = %d %s, want no key", path, resp.Code, resp.Body)
-		}
 	}
 }
 

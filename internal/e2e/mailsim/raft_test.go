@@ -54,7 +54,6 @@ func (e *simEnv) startRaftNode(t *testing.T) {
 		c.Replica = node
 		c.Members = node.Members
 		c.Keyring = node.Keyring
-		c.KeyAccessLog = node.KeyAccessLog
 		c.Leader = e.leader
 		c.Webhooks = webhooks
 		c.CustomerDNS = e.zones

@@ -91,7 +91,7 @@ func lineExcerpt(text []byte, row int) string {
 type Duration time.Duration
 
 // UnmarshalText accepts the syntax of [time.ParseDuration], or a number of 24-hour days such as
-// "400d". Empty text means zero.
+// "7d". Empty text means zero.
 func (d *Duration) UnmarshalText(text []byte) error {
 	if len(text) == 0 {
 		*d = 0
@@ -101,7 +101,7 @@ func (d *Duration) UnmarshalText(text []byte) error {
 		const maxDays = 100 * 365
 		n, err := strconv.ParseUint(days, 10, 32)
 		if err != nil || n > maxDays {
-			return fmt.Errorf("%q is not a number of days up to %d, such as 400d", text, maxDays)
+			return fmt.Errorf("%q is not a number of days up to %d, such as 7d", text, maxDays)
 		}
 		*d = Duration(time.Duration(n) * 24 * time.Hour)
 		return nil

@@ -11,16 +11,16 @@ import (
 
 // An auditPage is the data of the audit log page.
 type auditPage struct {
-	TypeFilters     []filterLink
-	ActorName       string     // the actor that the list is filtered by, or ""
-	AllActorsURL    string     // the same list without the actor filter
-	ManualFilter    filterLink // hides changes that authd made automatically
-	Domain          string     // the domain that the list is filtered by, or ""
-	From, To        string     // dates that bound the list, or ""
-	OtherParams     url.Values // the other filters, as hidden fields of the date form
-	Events          []eventRow
-	NextURL         string
-	HasOlderInFiles bool // the list ends here, and older events are only in the audit files
+	TypeFilters    []filterLink
+	ActorName      string     // the actor that the list is filtered by, or ""
+	AllActorsURL   string     // the same list without the actor filter
+	ManualFilter   filterLink // hides changes that authd made automatically
+	Domain         string     // the domain that the list is filtered by, or ""
+	From, To       string     // dates that bound the list, or ""
+	OtherParams    url.Values // the other filters, as hidden fields of the date form
+	Events         []eventRow
+	NextURL        string
+	HasOlderInLogs bool // the list ends here, and older events are only in the nodes' logs
 }
 
 // auditTypeFilters lists the event type pattern and the label of each filter on the audit page.
@@ -95,13 +95,13 @@ func (req *request) serveAudit() error {
 	}
 	names := req.loadTokenNotes()
 	p := auditPage{
-		AllActorsURL:    urlWith("actor", ""),
-		ManualFilter:    filterLink{Path: urlWith("manual", "1"), Name: "Manual changes", Current: filter.ManualOnly},
-		Domain:          filter.Domain,
-		From:            query.Get("since"),
-		To:              query.Get("until"),
-		OtherParams:     auditFilterParams(query),
-		HasOlderInFiles: list.NextCursor == nil && list.OldestSeq > 1,
+		AllActorsURL:   urlWith("actor", ""),
+		ManualFilter:   filterLink{Path: urlWith("manual", "1"), Name: "Manual changes", Current: filter.ManualOnly},
+		Domain:         filter.Domain,
+		From:           query.Get("since"),
+		To:             query.Get("until"),
+		OtherParams:    auditFilterParams(query),
+		HasOlderInLogs: list.NextCursor == nil && list.OldestSeq > 1,
 	}
 	if filter.ManualOnly {
 		p.ManualFilter.Path = urlWith("manual", "")
