@@ -58,7 +58,7 @@ const (
 	senderRequestTimeout = 2 * time.Second  // mail waits meanwhile
 	readRequestTimeout   = 25 * time.Second // exceeds the server's time limit for reads
 	writeRequestTimeout  = 45 * time.Second // exceeds the server's time limit for writes, including all waits
-	bulkRequestTimeout   = 11 * time.Minute // for imports and snapshots
+	bulkRequestTimeout   = 11 * time.Minute // for imports
 	maxResponseSize      = 256 << 20
 	minRetryBackoff      = 50 * time.Millisecond // doubles after each round of attempts
 	maxRetryBackoff      = time.Second
@@ -212,7 +212,6 @@ type request struct {
 	query        url.Values
 	header       http.Header
 	body         []byte
-	bodyStream   io.Reader // replaces body; a request with a stream is never retried
 	timeout      time.Duration
 	idempotent   bool // repeating the request has no further effect
 }
@@ -360,8 +359,8 @@ func (c *Client) send(ctx context.Context, n *nodeEndpoint, req *request) (*http
 	u.Path = path
 	u.RawPath = target
 	u.RawQuery = req.query.Encode()
-	body := req.bodyStream
-	if body == nil && req.body != nil {
+	var body io.Reader
+	if req.body != nil {
 		body = bytes.NewReader(req.body)
 	}
 	httpReq, err := http.NewRequestWithContext(ctx, req.method, u.String(), body)
@@ -579,9 +578,6 @@ func (e unsentError) Is(target error) bool { return target == ErrUnreachable }
 // shouldRetry reports whether r may be sent again after err, and how long the client should wait
 // first.
 func (r *request) shouldRetry(err error) (retry bool, wait time.Duration) {
-	if r.bodyStream != nil {
-		return false, 0
-	}
 	if errors.Is(err, ErrUnreachable) {
 		return true, 0
 	}

@@ -413,12 +413,8 @@ func testSnapshotsBypassRequestTimeout(t *testing.T) {
 	if _, err := c.GetBackup(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if err := c.RestoreBackup(t.Context(), strings.NewReader("x"), false, false); err != nil {
-		t.Error(err)
-	}
-	if !slices.Equal(recorder.timeouts, []time.Duration{readRequestTimeout, 0, bulkRequestTimeout}) {
-		t.Errorf("timeouts = %v, want %v",
-			recorder.timeouts, []time.Duration{readRequestTimeout, 0, bulkRequestTimeout})
+	if want := []time.Duration{readRequestTimeout, 0}; !slices.Equal(recorder.timeouts, want) {
+		t.Errorf("timeouts = %v, want %v", recorder.timeouts, want)
 	}
 }
 

@@ -128,7 +128,7 @@ type SnapshotReader struct {
 }
 
 // GetBackup streams a snapshot of the cluster's state, in the format that
-// [Client.RestoreBackup] accepts. The caller must close the reader. The snapshot is complete only
+// "authd init --restore" accepts. The caller must close the reader. The snapshot is complete only
 // if it was read to EOF without an error.
 func (c *Client) GetBackup(ctx context.Context) (*SnapshotReader, error) {
 	r, err := c.openStream(ctx, newRequest(http.MethodGet, v1Path("cluster", "backup")))
@@ -149,24 +149,6 @@ func (c *Client) ConfirmBackup(ctx context.Context, kekVersion uint16) error {
 	req := newRequest(http.MethodPost, v1Path("cluster", "backup", "confirm"))
 	if kekVersion != 0 {
 		req.query.Set("kek_version", strconv.Itoa(int(kekVersion)))
-	}
-	_, err := doJSON[struct{}](ctx, c, req, nil)
-	return err
-}
-
-// RestoreBackup replaces the cluster's state with a snapshot. If withoutKeys is true, it accepts
-// a snapshot whose private keys this cluster cannot decrypt, and the domains that only the snapshot
-// has get new keys. If unsealed is true, it accepts a snapshot that cannot be authenticated as the
-// cluster's own.
-func (c *Client) RestoreBackup(ctx context.Context, snapshot io.Reader, withoutKeys, unsealed bool) error {
-	req := newRequest(http.MethodPost, v1Path("cluster", "restore"))
-	req.bodyStream, req.timeout = snapshot, bulkRequestTimeout
-	req.header.Set("Content-Type", "application/octet-stream")
-	if withoutKeys {
-		req.query.Set("without_keys", "true")
-	}
-	if unsealed {
-		req.query.Set("skip_integrity_check", "true")
 	}
 	_, err := doJSON[struct{}](ctx, c, req, nil)
 	return err

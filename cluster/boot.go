@@ -31,10 +31,6 @@ type bootState struct {
 	logTailEntries int
 	logTailBytes   int64
 	replayDuration time.Duration
-	// pendingRestore is the restore that is in progress at the end of the replayed log, if any.
-	// didRestore is set if the replay completed a restore.
-	pendingRestore *pendingRestore
-	didRestore     bool
 	// undecodableIndex is the first entry after the applied index that cannot be decoded, or 0.
 	undecodableIndex uint64
 }
@@ -169,8 +165,8 @@ func (b *bootStateBuilder) dropSupersededLog() error {
 // A replayEntry is a log entry that has been read and decoded for replay at startup.
 type replayEntry struct {
 	raft.Log
-	entryContent
-	err error // read or decode error; no further entry follows
+	commands []state.Entry
+	err      error // read or decode error; no further entry follows
 }
 
 // These limit the batches that readLog passes to replayLog. The limit on bytes is approximate.
@@ -189,12 +185,7 @@ func (b *bootStateBuilder) replayLog(s *bootState, appliedIndex uint64) (contigu
 	var a applier
 	a.beginBatch(s.state)
 	defer func() {
-		if err != nil {
-			a.abortRestore()
-		}
 		s.state = a.endBatch()
-		s.pendingRestore = a.pendingRestore
-		s.didRestore = a.didRestore
 		close(done)
 		for range batches { // wait until the reader no longer uses the store
 		}
@@ -233,9 +224,7 @@ func (b *bootStateBuilder) replayLog(s *bootState, appliedIndex uint64) (contigu
 				}
 			}
 			if e.Index <= appliedIndex && (e.Type == raft.LogCommand || e.Type == raft.LogConfiguration) {
-				if _, err := a.applyEntry(&e.Log, e.entryContent); err != nil {
-					return false, err
-				}
+				a.applyEntry(&e.Log, e.commands)
 			}
 		}
 	}
@@ -255,7 +244,7 @@ func (b *bootStateBuilder) readLog(batches chan<- []replayEntry, done <-chan str
 		} else if err != nil {
 			e.err = fmt.Errorf("entry %d: %w; %s", index, err, disk.DamagedDataAdvice)
 		} else if index <= appliedIndex {
-			if e.entryContent, e.err = decodeEntry(&e.Log); e.err != nil &&
+			if e.commands, e.err = decodeEntry(&e.Log); e.err != nil &&
 				!errors.Is(e.err, state.ErrIncompatibleRelease) {
 				e.err = fmt.Errorf("%w; %s", e.err, disk.DamagedDataAdvice)
 			}

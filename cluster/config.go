@@ -81,8 +81,6 @@ type nodeTuning struct {
 	leaderWaitTimeout time.Duration
 	// minTrailingLogs is the smallest number of log entries kept before a snapshot's index.
 	minTrailingLogs uint64
-	// restoreChunkSize is the number of snapshot bytes in each log entry of a restore.
-	restoreChunkSize int
 	// certificateCheckInterval is how often this node's certificate is checked.
 	// voterPromotionInterval is how often the leader looks for nonvoters to promote, and
 	// voterPromotionDelay is how long they must have stayed caught up.
@@ -124,7 +122,6 @@ func defaultTuning() nodeTuning {
 		commitTimeout:              50 * time.Millisecond,
 		leaderWaitTimeout:          time.Second,
 		minTrailingLogs:            minTrailingLogs,
-		restoreChunkSize:           restoreChunkSize,
 		consistencyCheckInterval:   time.Hour,
 		consistencyRetryInterval:   time.Minute,
 		checksumTimeout:            5 * time.Second,

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"errors"
 	"strings"
 	"sync"
@@ -139,36 +138,6 @@ func TestWritesStopWhenMajorityDisksAreLow(t *testing.T) {
 	})
 }
 
-// A restore stages the snapshot on disk before it changes anything, so it fails cleanly without
-// space.
-func TestRestoreWithLowDiskChangesNothing(t *testing.T) {
-	runCluster(t, 1, func(t *testing.T, c *simCluster) {
-		d := c.useFakeDisks()
-		c.startAll()
-		n := c.settle()
-		var snapshot bytes.Buffer
-		_, err := n.Backups.Save(timeoutContext(t, testTimeout), &snapshot)
-		must(t, err)
-		addTenant(t, n, "since")
-		d.setFree(n.config.DataDir, 1)
-		c.settle()
-		_, err = n.Backups.Restore(timeoutContext(t, testTimeout), Actor{},
-			bytes.NewReader(snapshot.Bytes()), RestoreOptions{AllowUnsealed: true})
-		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "free") {
-			t.Errorf("Restore with low space = %v, want ErrNotCommitted with the free space", err)
-		}
-		if !hasTenant(n, "since") || n.fence.err() != nil {
-			t.Errorf("failed restore changed the state or fenced the node (fence error %v)", n.fence.err())
-		}
-		d.setFree(n.config.DataDir, 10<<30)
-		c.settle()
-		mustRestore(t, n, snapshot.Bytes())
-		if hasTenant(n, "since") {
-			t.Error("state still has a tenant from after the backup")
-		}
-	})
-}
-
 func TestLowDiskBlocksSnapshots(t *testing.T) {
 	runCluster(t, 1, func(t *testing.T, c *simCluster) {
 		d := c.useFakeDisks()
@@ -183,44 +152,6 @@ func TestLowDiskBlocksSnapshots(t *testing.T) {
 		}
 		if err := n.takeSnapshot(); err == nil || !strings.Contains(err.Error(), "free") {
 			t.Errorf("takeSnapshot() = %v, want an error about free space", err)
-		}
-	})
-}
-
-// A restored snapshot is stored twice on every node: in the log, and in the next snapshot.
-func TestRestoreNeedsSpaceOnEveryNode(t *testing.T) {
-	runCluster(t, 3, func(t *testing.T, c *simCluster) {
-		d := c.useFakeDisks()
-		c.startAll()
-		c.settle()
-		leader, follower := c.leader(), c.follower()
-		must(t, leader.Backups.checkRestoreSpace(t.Context(), 4<<30))
-		if err := leader.Backups.checkRestoreSpace(t.Context(), 5<<30); err == nil ||
-			!strings.Contains(err.Error(), leader.config.DataDir) {
-			t.Errorf("checkRestoreSpace(5 GiB) = %v, want an error that names the leader's directory", err)
-		}
-		d.setFree(follower.config.DataDir, 3<<30)
-		c.settle()
-		must(t, leader.Backups.checkRestoreSpace(t.Context(), 1<<30))
-		if err := leader.Backups.checkRestoreSpace(t.Context(), 2<<30); err == nil ||
-			!strings.Contains(err.Error(), follower.config.ID) {
-			t.Errorf("checkRestoreSpace(2 GiB) = %v, want an error that names the follower", err)
-		}
-		snapshot := saveBackup(t, leader)
-		d.setFree(follower.config.DataDir, 1)
-		c.settle()
-		_, err := leader.Backups.Restore(timeoutContext(t, testTimeout), Actor{},
-			bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
-		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), follower.config.ID) {
-			t.Errorf("Restore with a follower low on space = %v, want ErrNotCommitted that names it", err)
-		}
-		for _, n := range c.nodes {
-			d.setFree(n.config.DataDir, 90<<30)
-		}
-		c.settle()
-		if err := leader.Backups.checkRestoreSpace(t.Context(), 15<<30); err == nil ||
-			!strings.Contains(err.Error(), "the Raft log uses") {
-			t.Errorf("checkRestoreSpace(15 GiB) = %v, want an error about the log's size limit", err)
 		}
 	})
 }

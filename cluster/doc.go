@@ -37,7 +37,7 @@
 //
 //   - [Members] lists, adds and removes nodes. The leader keeps the number of voters odd.
 //   - [Certificates] issues and renews the certificates with which nodes authenticate each other.
-//   - [Backups] saves and restores the state.
+//   - [Backups] saves the state, and a [Restore] builds a new cluster from it.
 //   - [Node.StorageVersion] reports the progress of a rolling upgrade.
 //   - [Node.Issues] lists the problems that need an operator. A node whose disk or data has failed
 //     is fenced: it leaves Raft, but still answers DNS queries.
@@ -69,11 +69,9 @@
 //  3. Raft sees only the snapshot from which the state was built, and never opens it
 //     (NoSnapshotRestoreOnStart).
 //  4. When Raft replays entries that the state already includes, they are skipped. A snapshot from
-//     the leader ends this phase. During the phase, and while an operator's restore is in progress
-//     in the log, the node takes no snapshot of its own.
+//     the leader ends this phase. During the phase, the node takes no snapshot of its own.
 //  5. After a snapshot from the leader, the state's index is the one in the snapshot's metadata,
-//     never the one inside the snapshot. After an operator's restore it is the index of the
-//     restore's last entry.
+//     never the one inside the snapshot.
 //  6. A snapshot from the leader clears the log, so no older entry can be applied on top of it. At
 //     startup, a node stops replaying at the first gap in its log.
 //  7. Every report of a node's progress uses the state's index, because Raft's own AppliedIndex
@@ -94,8 +92,7 @@
 //     own whenever it connects, and the leader updates the Raft configuration. The leader also asks
 //     the other voters to dial it back, because Raft does not notice when no node can connect to
 //     the leader.
-//   - Restoring a backup is a series of log entries. It is therefore ordered with all other
-//     changes, and happens on all nodes or on none.
+//   - A backup only ever starts a new cluster, as in etcd, so no rule merges it with live data.
 //   - Nodes compare their states every hour, because a bug could make them diverge without Raft
 //     noticing. A node that differs from the majority fences itself.
 //   - A node never destroys data by itself, because it may hold the only good copy. A diverged node

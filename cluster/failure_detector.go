@@ -67,7 +67,8 @@ const (
 )
 
 func (d *failureDetector) run() {
-	if d.node.State().Bootstrapped() && d.node.raft().LastIndex() == initialIndex {
+	st := d.node.State()
+	if st.Bootstrapped() && st.History().Position().Index == 0 && d.node.raft().LastIndex() == st.Index() {
 		// A cluster that was just created has no leader to wait for.
 		d.mu.Lock()
 		d.triggerElectionTimeout()

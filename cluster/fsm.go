@@ -26,8 +26,6 @@ type fsm struct {
 	currentState atomic.Pointer[state.State]
 	// loadingSnapshot is set while a whole state is being read.
 	loadingSnapshot atomic.Bool
-	// restorePending is set while an operator's restore is in progress in the log.
-	restorePending atomic.Bool
 	// committedConfig is the last committed Raft configuration, or nil if it is unknown.
 	committedConfig atomic.Pointer[raft.Configuration]
 	// ixfrHistory holds earlier states for incremental zone transfers.
@@ -57,7 +55,6 @@ func newFSM(n *Node) *fsm {
 		node:         n,
 		zoneIndex:    boot.state.BuildDNSIndex(),
 		bootIndex:    boot.state.Index(),
-		applier:      applier{restoreBuildsZoneIndex: true, pendingRestore: boot.pendingRestore},
 		stateChanged: make(chan struct{}),
 	}
 	n.logger.Info("state loaded", "index", boot.state.Index(), "domains", boot.state.DomainCount(),
@@ -66,7 +63,6 @@ func newFSM(n *Node) *fsm {
 	f.committedConfig.Store(&boot.committedConfig)
 	f.currentState.Store(&boot.state)
 	f.ixfrHistory.reset(boot.state)
-	f.restorePending.Store(boot.pendingRestore != nil)
 	return f
 }
 
@@ -122,10 +118,7 @@ func (f *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 		if err != nil {
 			return nil, err
 		}
-		f.loadingSnapshot.Store(e.restoreStep.isEnd())
-		if responses[i], err = a.applyEntry(l, e); err != nil {
-			return nil, err
-		}
+		responses[i] = a.applyEntry(l, e)
 		if a.batch.ConsistencyCheckRequested() {
 			// Nodes compare their states at this entry, not at the end of the batch.
 			f.node.consistencyChecker.addCheckpoint(a.currentState())
@@ -134,8 +127,6 @@ func (f *fsm) applyLogs(logs []*raft.Log) (responses []any, err error) {
 			f.ixfrHistory.record(a.currentState())
 		}
 	}
-	f.loadingSnapshot.Store(false)
-	f.restorePending.Store(a.pendingRestore != nil)
 	return responses, f.publish(old)
 }
 
@@ -155,11 +146,6 @@ func (f *fsm) publish(old state.State) error {
 	if err := f.node.disk.Applied.Advance(st.Index()); err != nil {
 		return err
 	}
-	if f.applier.didRestore {
-		f.replaceState("a restore", f.applier.zoneIndexAfterRestore(st), old, st)
-		f.node.logTail.forceSnapshot()
-		return nil
-	}
 	e := f.zoneIndex.Edit()
 	st.PublishChangesToIndex(e, old, f.applier.changes)
 	e.Commit()
@@ -168,15 +154,14 @@ func (f *fsm) publish(old state.State) error {
 	return nil
 }
 
-// replaceState publishes a state that may have nothing in common with the old one. source names its
-// origin for the log.
-func (f *fsm) replaceState(source string, zoneIndex *zone.Index, old, st state.State) {
+// replaceState publishes a state that may have nothing in common with the old one.
+func (f *fsm) replaceState(old, st state.State) {
 	f.ixfrHistory.reset(st)
-	f.zoneIndex.ReplaceWith(zoneIndex)
+	f.zoneIndex.ReplaceWith(st.BuildDNSIndex())
 	f.setCurrent(st)
 	// The old state is garbage now. An idle node would keep that memory for a long time.
 	go debug.FreeOSMemory()
-	f.node.logger.Info("state replaced by "+source, "index", st.Index(), "previous_index", old.Index())
+	f.node.logger.Info("state replaced by a snapshot", "index", st.Index(), "previous_index", old.Index())
 }
 
 // setCurrent makes st the current state. It must be the last step of publishing, because a caller
@@ -205,11 +190,7 @@ func (f *fsm) nextChange() <-chan struct{} {
 	return f.stateChanged
 }
 
-var (
-	errReplayIncomplete = errors.New("log replay has not reached the index at which this node started; try again later")
-	errRestorePending   = errors.New(
-		"a restore is in progress, and its snapshot exists only in the log; try again later")
-)
+var errReplayIncomplete = errors.New("log replay has not reached the index at which this node started; try again later")
 
 // Snapshot implements [raft.FSM]. It only copies a small struct. After startup, it fails until Raft
 // has delivered all entries that the state already includes. Before that, Raft would label the
@@ -217,9 +198,6 @@ var (
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	if f.lastDeliveredIndex < f.bootIndex {
 		return nil, errReplayIncomplete
-	}
-	if f.applier.pendingRestore != nil {
-		return nil, errRestorePending
 	}
 	return &fsmSnapshot{state: f.current(), fsm: f, numSnapshotInstalls: f.numSnapshotInstalls.Load()}, nil
 }
@@ -254,10 +232,8 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 	}
 	f.node.Members.disconnectRemoved(f.committedConfig.Swap(&meta.Configuration))
 	f.bootIndex, f.lastDeliveredIndex = 0, meta.Index
-	f.applier.abortRestore() // no node takes a snapshot during a restore, so this one has ended
-	f.restorePending.Store(false)
 	old := f.current()
-	f.replaceState("a snapshot", st.BuildDNSIndex(), old, st)
+	f.replaceState(old, st)
 	return nil
 }
 
@@ -294,26 +270,14 @@ func (snap *fsmSnapshot) Release() {}
 // An applier applies log entries to a state. Startup, the FSM and recovery all use it, so they get
 // the same result from the same log.
 type applier struct {
-	restoreBuildsZoneIndex bool            // whether a restore must also build a zone index
-	pendingRestore         *pendingRestore // the restore in progress, or nil
-
 	batch   *state.Applier
-	changes state.AnswersDelta // since beginBatch or since the last restore
-	// didRestore is set if a restore has replaced the state since beginBatch. In that case
-	// restoredState is the state from the backup, and restoredZoneIndex is its zone index, or nil if
-	// restoreBuildsZoneIndex is false.
-	didRestore        bool
-	restoredState     state.State
-	restoredZoneIndex *zone.Index
+	changes state.AnswersDelta // since beginBatch
 }
 
 // beginBatch starts applying a batch of entries to st.
 func (a *applier) beginBatch(st state.State) {
 	a.batch = st.NewApplier()
 	a.changes = state.AnswersDelta{}
-	a.didRestore = false
-	a.restoredState = state.State{}
-	a.restoredZoneIndex = nil
 }
 
 // endBatch ends the batch and returns the resulting state.
@@ -331,37 +295,11 @@ func (a *applier) currentState() state.State {
 	return st
 }
 
-// zoneIndexAfterRestore returns the zone index of st, which is the restored state with any later
-// entries applied.
-func (a *applier) zoneIndexAfterRestore(st state.State) *zone.Index {
-	if a.restoredZoneIndex == nil {
-		return st.BuildDNSIndex()
-	}
-	e := a.restoredZoneIndex.Edit()
-	st.PublishChangesToIndex(e, a.restoredState, a.changes)
-	e.Commit()
-	return a.restoredZoneIndex
-}
-
-// abortRestore discards the restore in progress, if any.
-func (a *applier) abortRestore() {
-	a.pendingRestore.abort()
-	a.pendingRestore = nil
-}
-
-// applyEntry applies one log entry. An error means that this node is faulty. An invalid entry
-// instead yields a rejection in the response, which is the same on every node.
-func (a *applier) applyEntry(l *raft.Log, e entryContent) (response any, err error) {
-	if a.pendingRestore != nil && a.pendingRestore.term != l.Term {
-		a.abortRestore()
-	}
+// applyEntry applies one log entry. An invalid command yields a rejection, which is the same on
+// every node.
+func (a *applier) applyEntry(l *raft.Log, commands []state.Entry) applyResult {
 	a.recordHistory(l)
-	results := a.batch.Apply(l.Index, e.commands)
-	if e.restoreStep == nil {
-		return applyResult{index: l.Index, results: results}, nil
-	}
-	rejection, err := a.applyRestoreStep(l, e.restoreStep)
-	return restoreStepResult{l.Index, rejection, a.pendingRestore}, err
+	return applyResult{index: l.Index, results: a.batch.Apply(l.Index, commands)}
 }
 
 // recordHistory records the facts about l by which nodes compare their histories.
@@ -377,26 +315,15 @@ func (a *applier) recordHistory(l *raft.Log) {
 	}
 }
 
-// An entryContent is the decoded payload of a log entry.
-type entryContent struct {
-	commands    []state.Entry
-	restoreStep *restoreStep // nil unless the entry is part of a restore
-}
-
 // decodeEntry decodes the payload of a log entry. Raft's own entries have no payload and only
 // advance the index.
-func decodeEntry(l *raft.Log) (c entryContent, err error) {
-	switch {
-	case l.Type != raft.LogCommand || len(l.Data) == 0 || isOriginEntry(l):
-		return c, nil
-	case l.Data[0] == restoreEntryTag:
-		c.restoreStep = new(restoreStep)
-		*c.restoreStep, err = decodeRestoreStep(l.Data[1:])
-	default:
-		c.commands, err = state.DecodeBatch(l.Data)
+func decodeEntry(l *raft.Log) ([]state.Entry, error) {
+	if l.Type != raft.LogCommand || len(l.Data) == 0 || isOriginEntry(l) {
+		return nil, nil
 	}
+	commands, err := state.DecodeBatch(l.Data)
 	if err != nil {
-		return c, fmt.Errorf("decoding log entry %d (left in place): %w", l.Index, err)
+		return nil, fmt.Errorf("decoding log entry %d (left in place): %w", l.Index, err)
 	}
-	return c, nil
+	return commands, nil
 }

@@ -129,8 +129,7 @@ func (ms *Members) isForgotten(id string, remote peer.Hello) bool {
 	return st.History().Contradicts(p) || n.isLeader() && p.Index > n.raft().LastIndex() // a follower may lag
 }
 
-// originEntryTag is the first byte of the log entry that carries the [state.Origin]; compare
-// [restoreEntryTag].
+// originEntryTag is the first byte of the log entry that carries the [state.Origin].
 const originEntryTag = 'O'
 
 // newOriginEntry returns the data of a log entry with a new origin. An entry's ID cannot serve as

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"runtime"
 	"sort"
 	"strings"
 	"testing"
@@ -288,124 +287,6 @@ func TestSnapshotSyncsAppliedIndex(t *testing.T) {
 		if durable := n.disk.Applied.Get().AppliedIndex - n.disk.Applied.NumUnsynced(); durable < metas[0].Index {
 			t.Errorf("snapshot index = %d, want at most the durable applied index %d", metas[0].Index, durable)
 		}
-	})
-}
-
-// testRestoreAndRestart restores snapshot into a new cluster, and checks that all nodes agree after
-// further writes and after a restart.
-func testRestoreAndRestart(t *testing.T, snapshot []byte, wantFromSnapshot []string, longerLog bool) {
-	runCluster(t, 3, func(t *testing.T, c *simCluster) {
-		c.startAll()
-		leader := c.settle()
-		count := 2
-		if longerLog {
-			count = 60
-		}
-		_, before := addTenants(t, leader, "gone", count)
-		restored := mustRestore(t, leader, snapshot)
-		if restored <= before {
-			t.Fatalf("restore index = %d, want more than the previous index %d", restored, before)
-		}
-		after, index := addTenants(t, leader, "after", 3)
-		want := concatSorted(wantFromSnapshot, after)
-		c.wantConverged(index, want...)
-		must(t, leader.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index))
-		for _, m := range c.initialMembers {
-			c.kill(m.ID)
-		}
-		for _, m := range c.initialMembers {
-			n := c.openNode(m.ID)
-			wantTenants(t, n, want...)
-			wantZoneIndexConsistent(t, n)
-			if n.State().Index() < index {
-				t.Errorf("%s starts at %d, want %d", m.ID, n.State().Index(), index)
-			}
-			must(t, n.Start())
-		}
-		c.settle()
-		more, index := addTenants(t, c.leader(), "again", 2)
-		c.wantConverged(index, concatSorted(want, more)...)
-	})
-}
-
-// backupOfOtherCluster returns a backup of a separate cluster after the given number of writes, and
-// the tenants in it.
-func backupOfOtherCluster(t *testing.T, writes int) (snapshot []byte, tenants []string) {
-	runCluster(t, 1, func(t *testing.T, c *simCluster) {
-		c.enableLeaderJobs() // they create the secret that seals the backup
-		c.startAll()
-		c.settle()
-		seedPlatform(t, c.leader())
-		addDomain(t, c.leader(), "send.customer.test.")
-		// A cluster that verifies domains accepts only backups from a cluster that does too.
-		_, _, err := c.leader().Propose(timeoutContext(t, testTimeout),
-			Actor{ID: "test"}, state.SetSettings{Settings: state.Settings{ClusterID: "test"}})
-		must(t, err)
-		tenants, _ = addTenants(t, c.leader(), "kept", writes)
-		var b bytes.Buffer
-		_, err = c.leader().Backups.Save(timeoutContext(t, testTimeout), &b)
-		must(t, err)
-		snapshot = b.Bytes()
-	})
-	return snapshot, append(tenants, "acme")
-}
-
-// Replaying a restore at startup loads its snapshot again, so a new snapshot must be due.
-func TestReplayedRestoreForcesSnapshot(t *testing.T) {
-	runCluster(t, 1, func(t *testing.T, c *simCluster) {
-		c.tuning.snapshotCheckInterval = time.Hour // take no snapshot before the restart
-		c.startAll()
-		c.settle()
-		snapshot := saveBackup(t, c.leader())
-		addTenant(t, c.leader(), "gone")
-		mustRestore(t, c.leader(), snapshot)
-		c.kill("node-1")
-		n := c.openNode("node-1")
-		if !n.logTail.isSnapshotDue(time.Now(), 0) {
-			t.Error("isSnapshotDue() = false after replaying a restore, want true")
-		}
-	})
-}
-
-func TestRestoreIntoClusterWithLowerIndex(t *testing.T) {
-	snapshot, tenants := backupOfOtherCluster(t, 40)
-	testRestoreAndRestart(t, snapshot, tenants, false)
-}
-
-func TestRestoreIntoClusterWithHigherIndex(t *testing.T) {
-	snapshot, tenants := backupOfOtherCluster(t, 2)
-	testRestoreAndRestart(t, snapshot, tenants, true)
-}
-
-// isOnCallStack reports whether a function with the given name is on the call stack.
-func isOnCallStack(name string) bool {
-	var pcs [64]uintptr
-	frames := runtime.CallersFrames(pcs[:runtime.Callers(2, pcs[:])])
-	for {
-		f, more := frames.Next()
-		if strings.HasSuffix(f.Function, "."+name) {
-			return true
-		}
-		if !more {
-			return false
-		}
-	}
-}
-
-func TestDamagedSnapshotIsNotRestored(t *testing.T) {
-	snapshot, _ := backupOfOtherCluster(t, 2)
-	snapshot[len(snapshot)/2] ^= 1
-	runCluster(t, 1, func(t *testing.T, c *simCluster) {
-		c.startAll()
-		c.settle()
-		addTenant(t, c.leader(), "kept")
-		_, err := c.leader().Backups.Restore(timeoutContext(t, testTimeout),
-			Actor{}, bytes.NewReader(snapshot), RestoreOptions{AllowUnsealed: true})
-		if !errors.Is(err, ErrNotCommitted) {
-			t.Fatalf("Restore(damaged snapshot) = %v, want ErrNotCommitted", err)
-		}
-		addTenant(t, c.leader(), "later")
-		wantTenants(t, c.leader(), "kept", "later")
 	})
 }
 
@@ -719,5 +600,30 @@ func TestSupersededTailIsNeverCommitted(t *testing.T) {
 		}
 		must(t, n.WaitApplied(timeoutContext(t, testTimeout), index))
 		wantTenants(t, n, concatSorted(before, after)...)
+	})
+}
+
+// A snapshot must fail if InstallSnapshot replaces the state while it is being written. Raft would
+// otherwise treat it as the newest.
+func TestPersistFailsAfterSnapshotInstall(t *testing.T) {
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		c.settle()
+		addTenant(t, c.leader(), "a")
+		must(t, c.leader().takeSnapshot())
+		id := c.leader().config.ID
+		c.stop(id)
+		n := c.openNode(id)
+		n.fsm.lastDeliveredIndex = n.fsm.bootIndex
+		pending, err := n.fsm.Snapshot()
+		must(t, err)
+		sink, err := n.disk.Snapshots.Create(1, n.State().Index(), 1, raft.Configuration{}, 1, n.raftTransport)
+		must(t, err)
+		defer sink.Cancel()
+		_, r := newestSnapshot(t, n)
+		must(t, n.fsm.Restore(r))
+		if err := pending.Persist(sink); err == nil {
+			t.Error("Persist after a snapshot install succeeded, want an error")
+		}
 	})
 }

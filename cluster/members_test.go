@@ -1,8 +1,6 @@
 package cluster
 
 import (
-	"bytes"
-	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -192,18 +190,6 @@ func TestWaitPropagatedNamesUnreachableNode(t *testing.T) {
 		if applied := c.nodes[down].disk.Applied; applied.Get().AppliedIndex-applied.NumUnsynced() < index {
 			t.Errorf("%s confirmed index %d with %d unsynced entries, want that index synced",
 				down, index, applied.NumUnsynced())
-		}
-	})
-}
-
-func TestRestoreOnFollowerFailsAndNamesLeader(t *testing.T) {
-	runCluster(t, 3, func(t *testing.T, c *simCluster) {
-		c.startAll()
-		c.settle()
-		_, err := c.follower().Backups.Restore(timeoutContext(t, testTimeout),
-			Actor{}, bytes.NewReader(nil), RestoreOptions{AllowUnsealed: true})
-		if !errors.Is(err, ErrNoLeader) || !strings.Contains(err.Error(), c.leader().config.ID) {
-			t.Errorf("Restore on a follower = %v, want ErrNoLeader with the leader's ID", err)
 		}
 	})
 }

@@ -49,7 +49,7 @@ type Node struct {
 	ServingNodes *ServingNodes
 	// Keyring generates, encrypts and decrypts keys and secrets.
 	Keyring *keyring.Keyring
-	// Backups saves and restores the whole state, and Certificates issues this node's certificate.
+	// Backups saves the whole state, and Certificates issues this node's certificate.
 	Backups      *Backups
 	Certificates *Certificates
 

@@ -92,11 +92,8 @@ type statusResponse struct {
 	// CAKEKVersion is the KEK version that seals the CA on the node's disk.
 	CAKEKVersion uint16 `cbor:"44,keyasint"`
 	// DiskLow is set if the node is low on disk space and should not become the leader.
-	DiskLow bool `cbor:"60,keyasint,omitempty"`
-	// DiskBytesAboveReserve is the free space beyond the reserve, in bytes. It is 0 if there is
-	// none or it is unknown.
-	DiskBytesAboveReserve uint64  `cbor:"61,keyasint,omitempty"`
-	Issues                []Issue `cbor:"70,keyasint,omitempty"`
+	DiskLow bool    `cbor:"60,keyasint,omitempty"`
+	Issues  []Issue `cbor:"70,keyasint,omitempty"`
 	// CallerNotMember is set if the node is certain that the caller is not a member.
 	CallerNotMember bool `cbor:"71,keyasint,omitempty"`
 	// MaxStorageVersion is the highest storage version that the node's release supports. If the
@@ -127,7 +124,6 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		KEKVersions:           n.config.KEKs.Versions(),
 		CAKEKVersion:          n.Certificates.savedKEKVersion(),
 		DiskLow:               n.diskMonitor.isLow(),
-		DiskBytesAboveReserve: n.diskMonitor.bytesAboveReserve(),
 		Issues:                n.issuesForPeers(),
 		Members:               n.Members.list(),
 		Signers:               n.signers.list(n.Now().Unix()),

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"flag"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"testing"
@@ -69,12 +70,14 @@ func checkRecordedNode(t *testing.T, path string, version int) {
 	}
 	wantDomainsWithKeys(t, n, 2)
 
-	backup, err := archive.Open("backup")
+	backup, err := fs.ReadFile(archive, "backup")
 	must(t, err)
-	defer backup.Close()
-	_, err = n.Backups.Restore(t.Context(), Actor{ID: "test"}, backup, RestoreOptions{})
+	r := NewSealStrippingReader(bytes.NewReader(backup))
+	st, err := state.ReadUntrustedSnapshot(r)
 	must(t, err)
-	wantDomainsWithKeys(t, n, 1)
+	must(t, r.VerifySeal(n.Keyring, st, st.Nodes().CA()))
+	sim.stopAll()
+	wantDomainsWithKeys(t, sim.restoreOn(n.config.ID, backup), 1)
 }
 
 // wantDomainsWithKeys checks the number of domains, and that n can decrypt their first keys.

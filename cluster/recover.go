@@ -141,19 +141,16 @@ func (r *Recovery) applyLog(store *disk.ReadOnlyStore) error {
 	}
 	var a applier
 	a.beginBatch(r.state)
-	defer func() {
-		r.state = a.endBatch()
-		a.abortRestore()
-	}()
+	defer func() { r.state = a.endBatch() }()
 	afterGap := false // entries have been skipped since the last command
 	for index := r.LastIndex + 1; index <= store.LastIndex && len(r.SkippedEntries) < maxSkippedEntries; index++ {
 		r.LastIndex = index
 		var l raft.Log
-		var content entryContent
+		var commands []state.Entry
 		err := store.GetLog(index, &l)
 		if err == nil {
 			r.term = max(r.term, l.Term)
-			content, err = decodeEntry(&l)
+			commands, err = decodeEntry(&l)
 		}
 		switch {
 		case errors.Is(err, state.ErrIncompatibleRelease) && index <= r.AppliedIndex:
@@ -167,15 +164,13 @@ func (r *Recovery) applyLog(store *disk.ReadOnlyStore) error {
 		case l.Type != raft.LogCommand:
 			continue
 		}
-		if afterGap && len(content.commands) > 0 {
+		if afterGap && len(commands) > 0 {
 			// A skipped entry may have recorded a jump, so the gap must not count as measured time.
-			jump := state.Entry{Actor: "node-recover", Command: state.AdvanceTime{To: content.commands[0].At}}
-			content.commands = slices.Insert(content.commands, 0, jump)
+			jump := state.Entry{Actor: "node-recover", Command: state.AdvanceTime{To: commands[0].At}}
+			commands = slices.Insert(commands, 0, jump)
 			afterGap = false
 		}
-		if _, err := a.applyEntry(&l, content); err != nil {
-			return err
-		}
+		a.applyEntry(&l, commands)
 	}
 	return nil
 }

@@ -27,6 +27,22 @@ const (
 	backupSealLength = len(backupSealPrefix) + 2*sha256.Size + 1 // including the final newline
 )
 
+// Backups saves the cluster's whole state. A [Restore] builds a new cluster from the result.
+type Backups struct{ node *Node }
+
+// A contextWriter is a writer that fails once its context is done.
+type contextWriter struct {
+	ctx context.Context
+	w   io.Writer
+}
+
+func (c contextWriter) Write(b []byte) (int, error) {
+	if err := c.ctx.Err(); err != nil {
+		return 0, err
+	}
+	return c.w.Write(b)
+}
+
 // A SealStrippingReader reads the snapshot in a backup and strips the trailing seal.
 type SealStrippingReader struct {
 	r    *bufio.Reader
@@ -104,11 +120,11 @@ func computeSeal(kr *keyring.Keyring, st state.State, sum []byte) (string, error
 // the KEK may have written the backup. st is the state that was read from s.
 //
 // It also rejects a seal under a KEK version that was stolen according to ca, which must come from
-// the running cluster or the recovery file, never from the backup. ca may be zero.
+// the recovery file, never from the backup. ca may be zero.
 func (s *SealStrippingReader) VerifySeal(kr *keyring.Keyring, st state.State, ca nodes.CA) error {
 	if s.seal == "" {
 		return errors.New("the backup has no integrity seal, so an attacker may have added an access token to it. " +
-			"If you trust its source, run as root on a node: authd backup restore FILE --skip-integrity-check")
+			"Use another backup")
 	}
 	oldest, err := oldestTrustedKEKVersion(ca)
 	if err != nil {

@@ -122,7 +122,7 @@ func (sim *simCluster) checkRevocations(st state.State) {
 		history.revoked = true
 		d, ok := st.Domain(history.domain)
 		if !ok || !history.activated {
-			continue // a restore has removed the whole domain, or the key never signed
+			continue // the whole domain is gone, or the key never signed
 		}
 		sim.counts.keysRevoked++
 		if got := time.Since(history.lastLeaseStart); got < want && !history.leaked {

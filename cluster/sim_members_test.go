@@ -27,24 +27,21 @@ func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
 	duration := testseed.Size(defaultMembershipSimDays*day, 10*day)
 	rngSeed := testseed.Get(t, defaultSimSeed)
 	const size = 5
-	foreign := otherClusterBackup(t)
 	runLongSimOfSize(t, size, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		r := rand.New(rand.NewPCG(rngSeed, size))
-		sim.operator.otherClusterBackup = foreign
-		runPhase := func(d time.Duration, extend func([]simFault, time.Duration, uint64) []simFault) {
-			rngSeed := r.Uint64()
-			sim.runFaults(d, extend(randomFaults(d, rngSeed, size), d, rngSeed))
+		runPhase := func(d time.Duration) {
+			sim.runFaults(d, randomFaults(d, r.Uint64(), size))
 			sim.healAndVerify()
 		}
 		for time.Since(sim.startTime) < duration {
 			for _, change := range []func(*rand.Rand){sim.replaceDeadNode, sim.joinBeforeRemovingDeadNode,
 				sim.restartRemovedNode, sim.replaceWipedNode, sim.removeLeader, sim.addAndPromoteNonvoter} {
-				runPhase(2*day, withRestores)
+				runPhase(2 * day)
 				change(r)
 			}
 			before := sim.totals()
-			runPhase(14*day, withoutRestores)
+			runPhase(14 * day)
 			if after := sim.totals(); after.keysActivated == before.keysActivated {
 				t.Errorf("%s: no key was activated since the last membership change", sim.elapsed())
 			}

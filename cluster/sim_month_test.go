@@ -208,9 +208,7 @@ func (sim *simCluster) startFault(f simFault) *activeFault {
 			af.nodeID = leader.config.ID
 		}
 	}
-	if f.kind != "save" && f.kind != "restore" {
-		sim.counts.faults++
-	}
+	sim.counts.faults++
 	sim.log.Write([]byte(fmt.Sprintf("%s: fault: %s: %s", sim.elapsed(), f, af.nodeID)))
 	switch f.kind {
 	case "stop":
@@ -235,10 +233,6 @@ func (sim *simCluster) startFault(f simFault) *activeFault {
 		sim.clocks[af.nodeID].setSkew(f.clockSkew)
 		sim.stopIfRunning(af.nodeID, sim.kill)
 		sim.startIfStopped(af.nodeID)
-	case "save":
-		sim.operatorSaveBackup(af)
-	case "restore":
-		sim.operatorRestore(af)
 	case "compact":
 		for _, n := range sim.nodes {
 			sim.backgroundOps.Go(func() { compactLog(n) })

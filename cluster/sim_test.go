@@ -75,7 +75,7 @@ type simCluster struct {
 	keyHistories            map[string]*keyHistory
 	ackedIndexByTenant      map[string]uint64 // log index of each acknowledged write, by tenant
 	notCommittedTenants     map[string]bool   // tenants whose write was reported as not committed
-	operator                simBackupOperator
+	undoneTenants           map[string]bool   // acknowledged tenants that the last restore removed
 	backgroundOps           sync.WaitGroup
 	invariantWatchers       sync.WaitGroup
 	counts                  simCounts
@@ -84,7 +84,6 @@ type simCluster struct {
 // simCounts holds the statistics of a simulation.
 type simCounts struct {
 	elections, restarts, snapshotInstalls, faults                            int
-	restores, unknownOutcomeRestores                                         int
 	ackedWrites, writesServedInDNS, notCommittedWrites, unknownOutcomeWrites int
 	statesChecked, keysActivated, keysRevoked, answersChecked                int
 }
@@ -103,7 +102,7 @@ type keyHistory struct {
 	lastIndex          uint64    // of the newest state that had the key
 	leaked             bool
 	domain             state.ID
-	restoredFromBackup bool // it was in a restored backup, so its activation is not checked
+	restoredFromBackup bool // it signed in a restored backup, so its activation is not checked
 }
 
 // keyHistory returns the history of k. The caller must hold sim.mu.
@@ -161,7 +160,6 @@ func monthScaleTuning() nodeTuning {
 	t.peerCheckInterval = 10 * time.Minute
 	t.storageVersionPollInterval = time.Hour
 	t.minTrailingLogs = 16
-	t.restoreChunkSize = 1 << 10
 	t.noSync = true
 	return t
 }
@@ -183,9 +181,7 @@ func runLongSimOfSize(t *testing.T, size int, test func(t *testing.T, sim *simCl
 // leader jobs run unless the test calls [simCluster.enableLeaderJobs].
 func runCluster(t *testing.T, size int, test func(t *testing.T, c *simCluster)) {
 	t.Helper()
-	tuning := defaultTuning()
-	tuning.restoreChunkSize = 1 << 10 // test snapshots are small
-	synctest.Test(t, func(t *testing.T) { test(t, newSimCluster(t, size, tuning)) })
+	synctest.Test(t, func(t *testing.T) { test(t, newSimCluster(t, size, defaultTuning())) })
 }
 
 // runSim runs test on the whole system: a running cluster of three with a platform zone, a CA and
@@ -493,9 +489,9 @@ func (sim *simCluster) shutdown() {
 	sim.stopAll()
 	sim.invariantWatchers.Wait()
 	c := sim.totals()
-	sim.t.Logf("%s of simulated time: %d faults, %d elections, %d restarts, %d snapshot installs; %d restores, %d with unknown outcome; writes: %d acknowledged, %d of them served by all, %d not committed, %d unknown; keys: %d activated, %d revoked, %d answers; %d states compared",
-		time.Since(sim.startTime).Round(time.Minute), c.faults, c.elections, c.restarts, c.snapshotInstalls, c.restores,
-		c.unknownOutcomeRestores, c.ackedWrites, c.writesServedInDNS, c.notCommittedWrites,
+	sim.t.Logf("%s of simulated time: %d faults, %d elections, %d restarts, %d snapshot installs; writes: %d acknowledged, %d of them served by all, %d not committed, %d unknown; keys: %d activated, %d revoked, %d answers; %d states compared",
+		time.Since(sim.startTime).Round(time.Minute), c.faults, c.elections, c.restarts, c.snapshotInstalls,
+		c.ackedWrites, c.writesServedInDNS, c.notCommittedWrites,
 		c.unknownOutcomeWrites, c.keysActivated, c.keysRevoked, c.answersChecked, c.statesChecked)
 }
 
@@ -630,7 +626,6 @@ func (sim *simCluster) healAndVerify() {
 		return leader.ServingNodes.WaitPropagated(ctx, leader.State().Index()) == nil
 	})
 	synctest.Wait()
-	sim.resolveLastRestore(sim.waitLeader())
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
 	for id, n := range sim.nodes {

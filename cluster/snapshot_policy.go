@@ -51,9 +51,6 @@ type logTailSize struct {
 
 func (t *logTail) init(boot bootState) {
 	t.logTailSize = logTailSize{int64(boot.logTailEntries), boot.logTailBytes, boot.replayDuration}
-	if boot.didRestore {
-		t.forceSnapshot()
-	}
 }
 
 func (t *logTail) add(entries int, size int64) {
@@ -69,10 +66,6 @@ func (t *logTail) addReplayDuration(elapsed time.Duration) {
 	defer t.mu.Unlock()
 	t.replayDuration += elapsed
 }
-
-// forceSnapshot makes a snapshot due after a restore. Replaying a restore would mean loading two
-// snapshots, and a new snapshot allows its chunks to be deleted from the log.
-func (t *logTail) forceSnapshot() { t.addReplayDuration(maxReplayDuration + 1) }
 
 // size returns the current size of the tail.
 func (t *logTail) size() logTailSize {
@@ -148,7 +141,7 @@ func (n *Node) runSnapshotter() {
 			}
 		}
 		due := n.logTail.isSnapshotDue(time.Now(), rank) || n.disk.Snapshots.IsCorrupt()
-		if due && !n.fsm.restorePending.Load() && n.diskMonitor.checkSpace(n.disk.Snapshots.NewestSize()) == nil {
+		if due && n.diskMonitor.checkSpace(n.disk.Snapshots.NewestSize()) == nil {
 			n.takeSnapshot()
 		}
 	}

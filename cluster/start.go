@@ -251,7 +251,6 @@ func (n *Node) close(ctx context.Context) error {
 			n.logger.Warn("stopping Raft", "error", err)
 		}
 	}
-	n.fsm.applier.abortRestore()
 	if n.raftTransport != nil {
 		n.raftTransport.Close()
 	}

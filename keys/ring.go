@@ -284,8 +284,7 @@ func (r *Ring) Apply(step Step, fresh Key, now Time) {
 }
 
 // Recover restarts the waits of a ring from a backup, because any of its keys
-// may have signed or been replaced since. If the live ring still exists, the
-// caller must keep that instead.
+// may have signed or been replaced since.
 func (r *Ring) Recover(now Time) {
 	for i := range r.Slots {
 		s := &r.Slots[i]

@@ -7,20 +7,15 @@ import (
 	"crypto/rand"
 	"fmt"
 	"io"
-	"log"
-	"net/http"
 	"os"
-	"strings"
 	"time"
-
-	"authd/api"
 )
 
 // measureGrowth reports the costs of one node at three sizes. Three in ten domains are delegated,
 // and each has three fake keys, as after its first rotation.
 func measureGrowth() {
 	printHeader("Growth", "Domains", "Memory | Writes a second | First answer after a crash when quiet | "+
-		"After a burst | One backup | Time to restore it | Peak memory in the restore | Disk after the restore")
+		"After a burst | One backup")
 	for _, n := range []int{*maxDomains / 100, *maxDomains / 10, *maxDomains} {
 		dir := fmt.Sprint("growth-", n)
 		generateCluster(dir, 1, n-n*3/10, n*3/10, "-bare")
@@ -38,24 +33,12 @@ func measureGrowth() {
 		snapshot := must(client.GetBackup(ctx))
 		size := must(io.Copy(backup, snapshot))
 		check(snapshot.Close())
-		must(backup.Seek(0, io.SeekStart))
-		began := time.Now()
-		check(client.RestoreBackup(ctx, backup, false, false))
-		restore := time.Since(began)
-		peak := numberAfter("VmHWM:", readFile(fmt.Sprintf("/proc/%d/status", node.pids[0]))) / 1024
-		// The log has a copy of the backup, until a snapshot covers it.
-		token := must(client.AddToken(ctx, api.AddTokenRequest{Role: "metrics"})).Secret
-		waitFor("the snapshot after the restore", func() bool {
-			time.Sleep(time.Second) // collecting the metrics competes with the snapshot
-			return readMetric(string(token), "authd_raft_log_since_snapshot_bytes") < float64(size)/2
-		})
-		node.waitUntilIdle()
-		disk := numberAfter("^", " "+run("du", "-sm", nodes[0].name))
+		check(backup.Close())
 		stop(node)
 		check(os.RemoveAll(dir))
-		fmt.Printf("| %d | %.0f MiB | %.0f | %.1f s | %.1f s | %d MiB | %.1f s | %.0f MiB | %.0f MiB |\n",
+		fmt.Printf("| %d | %.0f MiB | %.0f | %.1f s | %.1f s | %d MiB |\n",
 			n, memory, set.rate.mean(), quietStartup.Seconds(), burstStartup.Seconds(),
-			size>>20, restore.Seconds(), peak, disk)
+			size>>20)
 	}
 }
 
@@ -73,17 +56,4 @@ func crashAndRestart(node server, write func(name, value string)) (server, time.
 	write(name, "elected") // a restore does not wait for a leader
 	node.waitUntilIdle()
 	return node, startup
-}
-
-// readMetric returns a metric of the first node, which must have no labels.
-func readMetric(token, name string) (value float64) {
-	req := must(http.NewRequest(http.MethodGet, "http://"+nodeAPI+"/metrics", nil))
-	req.Header.Set("Authorization", "Bearer "+token)
-	resp := must(http.DefaultClient.Do(req))
-	defer resp.Body.Close()
-	_, rest, _ := strings.Cut(string(must(io.ReadAll(resp.Body))), "\n"+name+" ")
-	if _, err := fmt.Sscan(rest, &value); err != nil {
-		log.Fatalf("read %s from a response with status %d: %v", name, resp.StatusCode, err)
-	}
-	return value
 }

@@ -29,10 +29,9 @@ const (
 	// initialMmapSize reserves address space, not memory. It is large because growing the mapping
 	// would stall commits.
 	initialMmapSize = 1 << 30
-	// MaxLogSize limits the log file, in bytes. If compaction falls behind, bbolt fails and the
-	// node is fenced before the log fills the disk. The limit leaves room for the snapshot of a
-	// restore by an operator.
-	MaxLogSize = 16 << 30
+	// maxLogSize limits the log file, in bytes. If compaction falls behind, bbolt fails and the
+	// node is fenced before the log fills the disk.
+	maxLogSize = 16 << 30
 )
 
 // Log implements Raft's log store and stable store on top of bbolt. After [Log.EnableFencing], its
@@ -81,7 +80,7 @@ func openLog(cfg Config, readOnly bool) (*Log, error) {
 				NoFreelistSync:  true, // otherwise every commit writes the whole freelist
 				FreelistType:    bbolt.FreelistMapType,
 				InitialMmapSize: initialMmapSize,
-				MaxSize:         MaxLogSize,
+				MaxSize:         maxLogSize,
 			},
 		})
 	}
@@ -244,17 +243,6 @@ func (b *baseSnapshot) synthesizeEntry(index uint64, l *raft.Log) bool {
 		return true
 	}
 	return false
-}
-
-// UsedBytes returns how many bytes of the log file are in use. The file never shrinks, but its free
-// pages are reused.
-func (lg *Log) UsedBytes() (bytes int64, err error) {
-	info, err := os.Stat(lg.path)
-	if err != nil {
-		return 0, fmt.Errorf("reading the size of %s: %w", raftFile, err)
-	}
-	stats := lg.bolt.Stats()
-	return info.Size() - int64(stats.FreePageN+stats.PendingPageN)*int64(os.Getpagesize()), nil
 }
 
 // StoreLog implements raft.LogStore.

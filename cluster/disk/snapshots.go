@@ -106,7 +106,7 @@ func (s *Snapshots) loadNewest(
 	return st, meta, meta != nil, nil
 }
 
-var errSnapshotNotInstalled = errors.New("snapshot was received or restored, but the node stopped before installing it")
+var errSnapshotNotInstalled = errors.New("snapshot was received, but the node stopped before installing it")
 
 func (s *Snapshots) load(meta *raft.SnapshotMeta, maxIndex uint64) (state.State, error) {
 	if maxIndex != 0 && meta.Index > maxIndex {
@@ -182,8 +182,7 @@ func (s *Snapshots) NewestSize() int64 {
 	return metas[0].Size
 }
 
-// BytesReceived returns the total size of the snapshot data that was received from the leader or
-// from a restore.
+// BytesReceived returns the total size of the snapshot data that was received from the leader.
 func (s *Snapshots) BytesReceived() int64 { return s.bytesReceived.Load() }
 
 // A snapshotReader carries a snapshot's metadata to [ReadSnapshot], because Raft passes only a
@@ -279,7 +278,7 @@ func ReadSnapshot(r io.ReadCloser, similar state.State) (st state.State, meta *r
 }
 
 // WriteSnapshot writes this node's state to a sink returned by [Snapshots.Create]. The sink must
-// have the same index as st; otherwise entries would be applied twice after a restore.
+// have the same index as st; otherwise entries would be applied twice when it is loaded.
 func WriteSnapshot(sink raft.SnapshotSink, st state.State) error {
 	if ours, ok := sink.(*snapshotSink); ok {
 		if ours.index != st.Index() {

@@ -145,7 +145,7 @@ func (kr *Keyring) CheckSealing() error {
 }
 
 func (kr *Keyring) checkSealingNow() error {
-	if err := CheckKEKVersions(kr.config.State(), kr.config.KEKs.Versions(), "this node"); err != nil {
+	if err := checkKEKVersions(kr.config.State(), kr.config.KEKs.Versions()); err != nil {
 		return fmt.Errorf("%w; this node cannot deliver keys to signers", err)
 	}
 	if _, err := kr.SealingKEKVersion(); err != nil {
@@ -163,16 +163,16 @@ func (kr *Keyring) checkSealingNow() error {
 	return nil
 }
 
-// CheckKEKVersions returns an error if keys in st are sealed with a KEK version that is not among
-// the versions of the named node.
-func CheckKEKVersions(st state.State, versions []uint16, node string) error {
+// checkKEKVersions returns an error if keys in st are sealed with a KEK version that is not among
+// the versions of this node.
+func checkKEKVersions(st state.State, versions []uint16) error {
 	counts := st.SealedCountByKEK()
 	for _, v := range slices.Sorted(maps.Keys(counts)) {
 		if counts[v] > 0 && !slices.Contains(versions, v) {
 			return fmt.Errorf("KEK version %d is required (private keys encrypted with it: %d), "+
-				"but %s has only versions %d; "+
-				"add it to that node's keys.kek_file or to the output of its keys.kek_command",
-				v, counts[v], node, versions)
+				"but this node has only versions %d; "+
+				"add it to its keys.kek_file or to the output of its keys.kek_command",
+				v, counts[v], versions)
 		}
 	}
 	return nil
@@ -203,21 +203,6 @@ func tryOpenNextKey(
 		}
 	}
 	return state.ID{}, false, nil
-}
-
-// CheckCanDecrypt returns an error if this node could not decrypt the private keys in st, such as
-// the state in a backup.
-func (kr *Keyring) CheckCanDecrypt(st state.State) error {
-	k := kr.config.KEKs
-	if err := CheckKEKVersions(st, k.Versions(), "this node"); err != nil {
-		return err
-	}
-	if _, err := TryOpenKey(st, k); err != nil {
-		return fmt.Errorf("%w: the backup is encrypted with a different key-encryption key; "+
-			"copy its recovery file to a new machine, and run: authd init --restore BACKUP", err)
-	}
-	_, err := CheckKEK(st, k)
-	return err
 }
 
 // TryOpenKey tries to open one private key in st. It reports whether st has such a key, and

@@ -32,12 +32,7 @@ func TestCheckSealingFindsUndecryptableKey(t *testing.T) {
 	}
 	c := n.config
 	c.KEKs = keystest.NewKEKs([32]byte{2})
-	foreign := &testKeyring{Keyring: New(c), t: t, st: state.Empty()}
-	foreign.addDomain("alone.customer.test.")
-	if err := n.CheckCanDecrypt(foreign.st); err == nil || !strings.Contains(err.Error(), "cannot decrypt") {
-		t.Errorf("CheckCanDecrypt(another cluster's state) = %v, want an error with \"cannot decrypt\"", err)
-	}
-	foreign.st = n.st
+	foreign := &testKeyring{Keyring: New(c), t: t, st: n.st}
 	d := foreign.addDomain("c.customer.test.")
 	n.st = foreign.st
 	found := 0
@@ -48,9 +43,6 @@ func TestCheckSealingFindsUndecryptableKey(t *testing.T) {
 	}
 	if found == 0 {
 		t.Error("CheckSealing never named the domain sealed with a foreign KEK, want it reported")
-	}
-	if err := n.CheckCanDecrypt(state.Empty()); err != nil {
-		t.Errorf("CheckCanDecrypt(empty state) = %v, want nil", err)
 	}
 }
 
@@ -87,9 +79,8 @@ func TestWrongKEKSealsNothing(t *testing.T) {
 	n := newTestKeyring(t, keystest.NewSource())
 	n.addRootSecret()
 	wrongKEK := n.withKEKs(9)
-	if wrongKEK.CheckSealing() == nil || wrongKEK.CheckCanDecrypt(n.st) == nil {
-		t.Errorf("without domains, CheckSealing() = %v and CheckCanDecrypt() = %v, want errors",
-			wrongKEK.CheckSealing(), wrongKEK.CheckCanDecrypt(n.st))
+	if wrongKEK.CheckSealing() == nil {
+		t.Error("without domains, CheckSealing() = nil, want an error")
 	}
 	d := n.addDomain("a.customer.test.")
 	algorithms := []keys.Algorithm{keys.RSA}

@@ -73,7 +73,7 @@
 // # Storage
 //
 // [EncodeBatch] and [DecodeBatch] define the format of the Raft log. [State.WriteSnapshot] and
-// [LoadTrustedSnapshot] save and load a state, and [PendingRestore] replaces it with a backup.
+// [LoadTrustedSnapshot] save and load a state, and [State.ForNewCluster] rebuilds from a backup.
 // Nodes compare [State.Checksum] to detect divergence.
 //
 // # Determinism

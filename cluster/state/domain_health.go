@@ -432,24 +432,6 @@ func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	return nil
 }
 
-// adoptHealth gives d, a domain of a backup, what checks saw of its live version.
-func (d *Domain) adoptHealth(live *Domain) {
-	hasSameRecords := d.Name == live.Name && slices.Equal(d.Servers, live.Servers) &&
-		slices.Equal(d.CustomerNames.relativeNames(), live.CustomerNames.relativeNames())
-	if !hasSameRecords {
-		d.health.Forget()
-		return
-	}
-	names := d.FromNames
-	d.health = live.health
-	d.strictPolicies = live.strictPolicies
-	d.FromNames = live.FromNames
-	d.replaceFromNames(names)
-	if d.State != live.State {
-		d.health.Forget()
-	}
-}
-
 // RecordDNSCheck is the command that stores what a check saw in a customer's DNS. The leader
 // proposes it only if [State.PreviewDNSCheck] reports a change, so stable domains add nothing to
 // the log.

@@ -77,25 +77,6 @@ func (w *writer) trackHosts(old, d *Domain) {
 	}
 }
 
-// keepLiveHosts gives d, a domain of a backup, the hosts that its live version has chosen or found
-// since. Mail that was delivered in the meantime names them.
-func (w *reconciler) keepLiveHosts(d, live *Domain) {
-	if d.Mode != zone.ModeCNAME || live.Mode != d.Mode || live.Name != d.Name {
-		return
-	}
-	if live.hasRenamedHost() {
-		d.CustomerNames.Bounce = live.CustomerNames.Bounce
-		d.CustomerNames.Tracking = live.CustomerNames.Tracking
-		d.hosts = live.hosts
-		return
-	}
-	for i := range d.hosts {
-		if d.isHostUnused(i) && !live.isHostUnused(i) {
-			d.hosts[i].use = hostUsed
-		}
-	}
-}
-
 // IsFixedHost reports whether s is a host of d that [ChooseHosts] cannot rename.
 func (st State) IsFixedHost(d *Domain, s health.Subject) bool {
 	i := slices.Index(hostSubjects[:], s)

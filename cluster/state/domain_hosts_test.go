@@ -1,7 +1,6 @@
 package state
 
 import (
-	"bytes"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -55,11 +54,7 @@ func putPoolWithLinks(hasLinks bool) Command {
 // restoreAndSweep restores a backup, and ends the sweep that follows.
 func (f *fixture) restoreAndSweep(backup State) {
 	f.t.Helper()
-	restore, err := PrepareRestore(bytes.NewReader(mustSnapshot(f.t, backup)), f.st, f.now, true)
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	for f.st, _ = restore.Finish(f.st); f.st.IsRescheduling(); {
+	for f.st = mustRestore(f.t, backup, f.now); f.st.IsRescheduling(); {
 		f.mustApply(Reschedule{})
 	}
 	f.checkInvariants()
@@ -80,8 +75,8 @@ func TestHostsCanBeRenamedUntilFound(t *testing.T) {
 		labels := [2]string{"rp", "go"}
 		add.CustomerNames = CustomerNames{Bounce: labels[0], Tracking: labels[1]}
 		f.mustApply(add)
-		backup := f.st
 		var wasFound, wasRenamed [2]bool
+		backup, savedLabels, savedFound, savedRenamed := f.st, labels, wasFound, wasRenamed
 		for step := range 30 {
 			d := f.domain(id)
 			switch n := r.IntN(16); n {
@@ -106,9 +101,10 @@ func TestHostsCanBeRenamedUntilFound(t *testing.T) {
 				f.apply(ChangeMode{id, zone.ModeDelegated})
 				f.mustApply(ChangeMode{id, zone.ModeCNAME})
 			case 7:
-				backup = f.st
+				backup, savedLabels, savedFound, savedRenamed = f.st, labels, wasFound, wasRenamed
 			case 8:
 				f.restoreAndSweep(backup)
+				labels, wasFound, wasRenamed = savedLabels, savedFound, savedRenamed
 			default:
 				i := n % 2
 				var chosen [2]string

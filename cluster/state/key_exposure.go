@@ -56,14 +56,6 @@ func (d *Domain) selectorOfKey(payload string) string {
 	return ""
 }
 
-// leakAll marks every key of d as leaked.
-func (st State) leakAll(d *Domain) {
-	for s := range d.allSlots() {
-		s.Leaked = true
-	}
-	d.exposedSince = st.KeyTime()
-}
-
 // isInEmergency reports whether d signs with a leaked key, is waiting for the successor of one, or
 // has a pasted copy of one.
 func (st State) isInEmergency(d *Domain) bool {

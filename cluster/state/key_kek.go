@@ -112,6 +112,7 @@ func (w *writer) resealKey(item *ResealedKey) bool {
 // unseal them. They stay published for mail in transit, and are replaced at once.
 func (st State) WithoutPrivateKeys() State {
 	w := st.fork()
+	w.kekVersion = 0
 	for old := range st.Domains(ID{}) {
 		w.editDomain(old.ID, func(_, d *Domain) Result {
 			for s := range d.allSlots() {

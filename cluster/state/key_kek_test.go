@@ -120,15 +120,3 @@ func TestResealCAKeyIsCompareAndSwap(t *testing.T) {
 		t.Errorf("NumKeysToReseal() = %v, want 0", f.st.NumKeysToReseal())
 	}
 }
-
-// A restore must not return to the backup's KEK, because an attacker may have a copy of it.
-func TestRestoreKeepsCurrentKEKVersion(t *testing.T) {
-	f := newFixtureWithDomains(t, 1)
-	f.mustApply(SetKEK{1})
-	backup := f.st
-	f.advanceClock(60)
-	f.mustApply(SetKEK{2})
-	if next := mustRestore(t, backup, f.st, f.st); next.KEKVersion() != 2 || next.NumKeysToReseal() != 2 {
-		t.Errorf("KEKVersion() = %d, NumKeysToReseal() = %d; want 2, 2", next.KEKVersion(), next.NumKeysToReseal())
-	}
-}

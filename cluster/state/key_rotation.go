@@ -455,11 +455,7 @@ func (l *rotationList) makeRoom(isEmergency bool) *apply.Rejection {
 	if len(*l) < maxStoredRotations {
 		return nil
 	}
-	// Emergencies stay longer, because a restore repeats them.
-	i := slices.IndexFunc(*l, func(r *Rotation) bool { return r.FinishedAt != 0 && !r.IsEmergency() })
-	if i < 0 {
-		i = slices.IndexFunc(*l, func(r *Rotation) bool { return r.FinishedAt != 0 })
-	}
+	i := slices.IndexFunc(*l, func(r *Rotation) bool { return r.FinishedAt != 0 })
 	if i < 0 {
 		// Once the keys are marked, an emergency is needed only to report progress.
 		i = slices.IndexFunc(*l, func(r *Rotation) bool { return r.IsEmergency() && !r.Marking })

@@ -295,37 +295,10 @@ func TestEmergencyRemembersSharedKeyOfLeavingDomain(t *testing.T) {
 	f.wantSharingLeakedKey(testID(2))
 }
 
-func TestRestoreRepeatsEmergencyForSharedKey(t *testing.T) {
-	for _, n := range []uint64{2, 70} {
-		f := newFixtureWithSharedKey(t)
-		for i := uint64(3); i <= n; i++ {
-			f.verifyDomain(f.mustApply(newImport(i, "zeta", "SHARED")).ID)
-		}
-		backup := f.st
-		// The emergency names the domain that a scan finds last. All others are purged before it.
-		found := slices.Collect(f.st.DomainsSharingKey(f.signingKey(testID(1)).Key.Payload))
-		named, others := found[n-1], found[:n-1]
-		f.entryTemplate.Reason = "gone"
-		for _, d := range others {
-			f.mustApply(DeleteDomain{ID: d.ID, Immediate: true})
-		}
-		f.runFor(day)
-		f.startRotation(emergencyFor(named.ID, LeakAll))
-		f.runFor(day)
-		f.st = mustRestore(t, backup, f.st, f.st)
-		for _, d := range others {
-			if !f.signingKey(d.ID).Leaked {
-				t.Fatalf("%d domains: the key of the purged %s has not leaked", n, d.Name)
-			}
-		}
-	}
-}
-
 // An emergency leaves other domains to the operator, who must be able to find them long after.
 func TestEmergencyRemembersSharedKey(t *testing.T) {
 	for _, scope := range []RotationScope{{Tenant: "acme"}, {Domains: []ID{testID(1)}}} {
 		f := newFixtureWithSharedKey(t)
-		backup := f.st
 		id := f.startRotation(RotationSpec{Scope: scope, Leak: LeakSigned})
 		f.runFor(day)
 		f.wantProgress(id, Progress{Total: 1}, true)
@@ -335,7 +308,7 @@ func TestEmergencyRemembersSharedKey(t *testing.T) {
 		f.wantSharingLeakedKey(testID(2))
 		f.reloadFromSnapshot()
 		f.wantSharingLeakedKey(testID(2))
-		f.st = mustRestore(t, backup, f.st, f.st)
+		f.st = mustRestore(t, f.st, f.now)
 		f.wantSharingLeakedKey(testID(2))
 		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "leaked")
 	}
@@ -369,17 +342,6 @@ func TestStolenTokenLeaksKeysFromAfterItsRevocation(t *testing.T) {
 	f.mustApply(AdvanceRotations{})
 	if !f.signingKey(testID(1)).Leaked {
 		t.Error("the active key has not leaked")
-	}
-}
-
-func TestPlannedRotationsAreForgottenFirst(t *testing.T) {
-	f := newFixtureWithDomains(t, 1)
-	id := f.startRotation(emergencyFor(testID(1), LeakSigned))
-	for range maxStoredRotations {
-		f.mustApply(CancelRotation{f.startRotation(rotationOfAll(LeakNone))})
-	}
-	if _, ok := f.st.Rotation(id); !ok {
-		t.Error("the emergency is forgotten, so a restore would not repeat it")
 	}
 }
 

@@ -12,7 +12,8 @@ import (
 	"authd/zone"
 )
 
-// A tenant may be gone by the time that its token is reported. A restore must not revive its keys.
+// A tenant may be gone by the time that its token is reported. A restore revives its keys, until the
+// operator repeats the report.
 func TestTheftOfDeletedTenantsToken(t *testing.T) {
 	f := newFixture(t)
 	f.entryTemplate.Reason = "test"
@@ -24,6 +25,7 @@ func TestTheftOfDeletedTenantsToken(t *testing.T) {
 	f.startRotation(EmergencyForTheft("zeta"))
 	f.runFor(hour)
 	f.restoreAndSweep(backup)
+	f.startRotation(EmergencyForTheft("zeta"))
 	f.runFor(3 * hour)
 	if f.servesText(testID(1), stolen+`"`) {
 		t.Error("the restored domain serves the stolen key")
@@ -161,6 +163,9 @@ func runThefts(t *testing.T, seed uint64) (numKeys int) {
 		default:
 			history = append(history, "restore the backup")
 			f.restoreAndSweep(backup)
+			if step >= reportAt { // as docs/how-to/recovery.md says
+				f.startRotation(EmergencyForTheft(stolen.Tenant))
+			}
 		}
 	}
 	f.runFor(3 * hour)

@@ -488,8 +488,7 @@ func TestRestoreAdvancesDelegatedZoneSerials(t *testing.T) {
 	}
 	f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme"))
 	lost, _, _ := f.st.DelegatedZone(mustName("send.customer.test"))
-	empty := Empty()
-	next := mustRestore(t, backup, empty, empty)
+	next := mustRestore(t, backup, f.now)
 	restored, _, _ := next.DelegatedZone(mustName("send.customer.test"))
 	if int32(soaSerial(restored)-soaSerial(lost)) <= 0 ||
 		int32(next.PlatformConfig().CatalogSerial()-f.st.PlatformConfig().CatalogSerial()) <= 0 {

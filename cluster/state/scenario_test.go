@@ -121,11 +121,7 @@ func (s *scenario) do(verb string, args []string) (got string) {
 		if len(args) > 0 {
 			s.backup = s.backup.WithoutPrivateKeys()
 		}
-		s.st = Empty()
-		fallthrough
-	case "restore":
-		s.mustApply(CheckConsistency{}) // sets the time
-		s.st = mustRestore(s.t, s.backup, s.st, s.st)
+		s.st = mustRestore(s.t, s.backup, s.now)
 	default:
 		return s.check(verb, args)
 	}

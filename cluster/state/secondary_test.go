@@ -47,55 +47,23 @@ func platformRRsetText(t *testing.T, st State, apex, owner string, typ zone.Type
 	return ""
 }
 
-// A restore keeps the current secondaries, because they are still running and registrars still list
-// them. A new cluster has none of its own, so it takes those of the backup.
+// Secondaries change nothing after a restore.
 func TestRestoreKeepsSecondaries(t *testing.T) {
 	f := newFixture(t)
-	f.mustApply(newPutSecondary("removed", "203.0.113.53"))
-	f.mustApply(SetRecords{
-		PlatformApex: mustName("p-dns.test"),
-		RRsets:       []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")},
-	})
-	backup := f.st
+	f.mustApply(newPutSecondary("backup1", "203.0.113.53"))
+	f.mustApply(platform.RecordSecondaryStatus{Name: "backup1", ListedInNS: new(true)})
 	f.mustApply(platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true})
-	f.mustApply(platform.RemoveSecondary{Name: "removed", Immediate: true})
-	f.mustApply(SetRecords{
-		PlatformApex: mustName("p-dns.test"),
-		RRsets:       []zone.RRset{{Owner: mustName("www.p-dns.test"), Type: zone.TypeA}},
-	})
-	f.mustApply(newPutSecondary("www", "203.0.113.54"))
-	f.mustApply(newPutSecondary("added", "203.0.113.55"))
-	f.mustApply(platform.RecordSecondaryStatus{Name: "added", ListedInNS: new(true)})
-	names := func(st State) (all []string) {
-		for s := range st.PlatformConfig().Secondaries() {
-			all = append(all, s.Name)
-			if _, ok := st.Nodes().Secret(platform.SecondarySecretName(s.Name)); !ok {
-				t.Errorf("secondary %s has no TSIG secret", s.Name)
-			}
-		}
-		if want := len(all); want != len(st.Nodes().Secrets()) {
-			t.Errorf("got %d secrets, want %d, one per secondary", len(st.Nodes().Secrets()), want)
-		}
-		return all
-	}
-	next := mustRestore(t, backup, f.st, f.st)
-	if got := names(next); !slices.Equal(got, []string{"added"}) {
-		t.Errorf("secondaries after a restore in the same cluster = %v, want [added]", got)
+	next := mustRestore(t, f.st, f.now)
+	want, _ := f.st.Nodes().Secret(platform.SecondarySecretName("backup1"))
+	if got, ok := next.Nodes().Secret(want.Name); !ok || !slices.Equal(got.Sealed, want.Sealed) {
+		t.Errorf("TSIG secret after the restore = %v, want %v", got, want)
 	}
 	got := platformRRsetText(t, next, "p-dns.test", "p-dns.test", zone.TypeNS)
-	if !strings.HasSuffix(got, " added.p-dns.test.") {
-		t.Errorf("NS records = %s, want added.p-dns.test. last", got)
+	if !strings.HasSuffix(got, " backup1.p-dns.test.") {
+		t.Errorf("NS records = %s, want backup1.p-dns.test. last", got)
 	}
-	dnssecStatus := func(st State) [2]bool {
-		p, _ := st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
-		return [2]bool{p.HasDS && p.DSChangedAt != 0, p.AllServersSignSince != 0}
-	}
-	if got := dnssecStatus(next); got != [2]bool{true, true} {
-		t.Errorf("DS and fully signed status after the restore = %v, want both kept", got)
-	}
-	fresh := Empty()
-	if got := names(mustRestore(t, backup, fresh, fresh)); !slices.Equal(got, []string{"removed"}) {
-		t.Errorf("secondaries after a restore in a new cluster = %v, want [removed]", got)
+	if p, _ := next.PlatformConfig().ZoneByApex(mustName("p-dns.test")); !p.HasDS || p.AllServersSignSince == 0 {
+		t.Errorf("zone after the restore = %+v, want its DNSSEC status kept", p)
 	}
 }
 

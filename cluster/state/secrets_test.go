@@ -64,49 +64,13 @@ func TestPutAndResealSecret(t *testing.T) {
 	}
 }
 
-// The root secret survives a restore. The Domain Connect key comes from the backup, because its
-// public key is in a platform zone, which the backup replaces.
-func TestRestoreKeepsOnlyCurrentRootSecret(t *testing.T) {
+// The new cluster has other nodes, and the CA of the recovery file.
+func TestRestoreForgetsOldNodes(t *testing.T) {
 	f := newFixture(t)
-	put := func(name string, fill byte) {
-		f.mustApply(nodes.PutSecret{
-			Secret:  nodes.Secret{Name: name, Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32)},
-			Replace: true,
-		})
-	}
-	put("domain-connect", 1)
-	early := f.st // before the leader created the root secret
-	put(nodes.RootSecretName, 2)
-	backup := f.st
-	put("domain-connect", 3)
-	put(nodes.RootSecretName, 4)
-	for name, st := range map[string]State{"with a root secret": backup, "without": early} {
-		next := mustRestore(t, st, f.st, f.st)
-		root, _ := next.Nodes().Secret(nodes.RootSecretName)
-		other, _ := next.Nodes().Secret("domain-connect")
-		if len(next.Nodes().Secrets()) != 2 || root.Sealed[0] != 4 || other.Sealed[0] != 1 {
-			t.Errorf("backup %s: root secret = %v, other secret = %v; want the cluster's root secret and the backup's other secret", name, root, other)
-		}
-	}
-}
-
-func TestRestoreKeepsClusterCA(t *testing.T) {
-	current, backup := newFixture(t), newFixture(t)
-	current.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("ours"), SealedKey: []byte("sealed")}})
-	backup.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("theirs"), SealedKey: []byte("sealed")}})
-	if got := string(mustRestore(t, backup.st, current.st, current.st).Nodes().CA().Certificate); got != "ours" {
-		t.Errorf("CA certificate after the restore = %q, want the cluster's own", got)
-	}
-}
-
-// A backup does not reflect nodes that were marked down or up after it was made.
-func TestRestoreKeepsDownNodes(t *testing.T) {
-	f := newFixture(t)
+	f.mustApply(nodes.SetCA{CA: nodes.CA{Certificate: []byte("old"), SealedKey: []byte("sealed")}})
 	f.mustApply(nodes.MarkDown{Node: "node-2", Down: true})
-	backup := f.st
-	f.mustApply(nodes.MarkDown{Node: "node-3", Down: true})
-	f.mustApply(nodes.MarkDown{Node: "node-2"})
-	if down := mustRestore(t, backup, f.st, f.st).Nodes().DownNodes(); len(down) != 1 || down[0].ID != "node-3" {
-		t.Errorf("DownNodes() after the restore = %+v, want only node-3", down)
+	got := mustRestore(t, f.st, f.now).Nodes()
+	if len(got.DownNodes()) > 0 || got.CA().Certificate != nil {
+		t.Errorf("after the restore, DownNodes() = %+v and CA() = %+v, want neither", got.DownNodes(), got.CA())
 	}
 }

@@ -163,7 +163,7 @@ func (st State) ServedRRsets(d *Domain) []zone.RRset {
 }
 
 // WithRaftIndex returns a copy of st with the given Raft index. Raft assigns the index of a
-// restored snapshot, regardless of the one stored in it.
+// received snapshot, regardless of the one stored in it.
 func (st State) WithRaftIndex(index uint64) State {
 	w := st.fork()
 	w.raftIndex = index
@@ -182,7 +182,7 @@ func (st State) WithNextEpoch(at int64) State {
 	w.epoch++
 	w.rewoundAt = max(w.rewoundAt+1, at)
 	w.accounts.AnnounceRestore()
-	w.jumpSerialsPastServed(w.State, max(at, w.time))
+	w.jumpSerials(max(at, w.time))
 	return w.State
 }
 

@@ -72,7 +72,10 @@ func newDenseLog(t *testing.T, seed int, version uint16) *denseLog {
 		rand:    rand.New(rand.NewPCG(uint64(seed), 0)),
 	}
 	l.onBatch = func(data []byte) { l.entries = append(l.entries, data) }
-	l.startCluster("test", version)
+	l.entries = append(l.entries, nil)
+	l.st = Empty()
+	l.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}})
+	l.mustApply(SetStorageVersion{StorageVersion{Number: version}})
 	for _, c := range bootstrapCommands()[1:] { // without the settings
 		l.mustApply(c)
 	}
@@ -89,13 +92,6 @@ func poolSpecWithoutLinks() platform.PoolSpec {
 	return spec
 }
 
-func (l *denseLog) startCluster(id string, version uint16) {
-	l.entries = append(l.entries, nil)
-	l.st = Empty() // raftIndex continues, because new keys are derived from it
-	l.mustApply(SetSettings{Settings: Settings{ClusterID: id, Brand: "acme"}})
-	l.mustApply(SetStorageVersion{StorageVersion{Number: version}})
-}
-
 func (l *denseLog) raiseVersion() {
 	l.mustApply(SetStorageVersion{StorageVersion{Number: MaxStorageVersion}})
 }
@@ -105,13 +101,9 @@ func (l *denseLog) restoreStep(step byte) {
 	l.st = l.restorer.apply(l.t, l.st, step)
 }
 
-// restore restores the last backup, and applies the given commands while it loads.
-func (l *denseLog) restore(meanwhile ...Command) {
-	l.restoreStep(stepBeginRestore)
-	for _, c := range meanwhile {
-		l.apply(c)
-	}
-	l.restoreStep(stepEndRestore)
+// restore rebuilds the cluster from the last backup.
+func (l *denseLog) restore() {
+	l.restoreStep(stepRestore)
 	l.mustApply(RecordClusterEvent{Action: ClusterRestored})
 }
 
@@ -136,9 +128,6 @@ func (l *denseLog) step() {
 	case n < 47:
 		l.restoreStep(stepSaveBackup)
 	case n < 50:
-		l.restore(l.randomChange(d))
-	case n < 51:
-		l.startCluster("new", l.st.storageVersion())
 		l.restore()
 	default:
 		l.withActor(oneOf(l, "", "", "app"), func() { l.apply(l.randomChange(d)) })
@@ -246,10 +235,8 @@ func (l *denseLog) applyRareCases() {
 	l.apply(ChooseHosts{ID: shop, Tracking: "go"})
 	l.settle()
 
-	// A restore keeps the hosts that were chosen or found since the backup.
 	l.mustApply(l.newDNSCheck(bounceOnly, bad, bad, bad, good))
 	l.mustApply(l.newDNSCheck(bounceOnly, bad))
-	l.restore()
 	l.settle()
 
 	// A domain's own hosts are not in its way, but its deletion is.
@@ -308,17 +295,7 @@ func (l *denseLog) applyRareCases() {
 		l.runFor(day)
 	}
 
-	// A restore ends a cosigning, and brings back a purged domain.
-	cosigned := poolSpecWithoutLinks()
-	cosigned.CosigningDomain, cosigned.CosigningTenant = parent[0], "acme"
-	l.mustApply(platform.PutPool{ID: "second", Spec: cosigned})
-	l.restore(DeleteDomain{ID: news, Immediate: true})
-
-	// Suspensions outlast a restore. In a new cluster, the first keys of claims wait.
-	l.mustApply(accounts.AddTenant{ID: "late"})
-	l.mustApply(accounts.PatchTenant{ID: "late", Suspended: new(true)})
-	l.restore(accounts.PatchTenant{ID: "zeta", Suspended: new(true)})
-	l.startCluster("new", MaxStorageVersion)
+	// After a restore, the first keys of claims wait.
 	l.restore()
 	l.mustApply(l.newDNSCheck(claim))
 	l.runFor(2 * hour)

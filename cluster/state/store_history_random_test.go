@@ -63,7 +63,7 @@ func TestOldRandomLogsReplayIdentically(t *testing.T) {
 type logReplayer struct {
 	st       State
 	index    uint64
-	restorer restorer // keeps its backup from one log to the next
+	restorer restorer
 }
 
 // apply applies an entry, and describes it. An empty entry begins another log, a single byte is a
@@ -88,31 +88,24 @@ func (r *logReplayer) apply(t testing.TB, entry []byte) (string, error) {
 
 // These are the steps of a [restorer].
 const (
-	stepSaveBackup   = 's'
-	stepBeginRestore = 'b'
-	stepEndRestore   = 'e'
+	stepSaveBackup = 's'
+	stepRestore    = 'r'
 )
 
-// A restorer saves and restores the backups of a recorded log. A restore is no command, but each node
-// computes its result, so releases must agree on that too.
-type restorer struct {
-	backup  []byte
-	pending *PendingRestore
-}
+// A restorer saves and restores the backups of a recorded log, so that the log reaches the states
+// that follow a restore.
+type restorer struct{ backup State }
 
 func (r *restorer) apply(t testing.TB, st State, step byte) State {
-	switch step {
-	case stepSaveBackup:
-		r.backup = mustSnapshot(t, st)
-	case stepBeginRestore:
-		var err error
-		if r.pending, err = PrepareRestore(bytes.NewReader(r.backup), st, st.Time(), false); err != nil {
-			t.Fatalf("PrepareRestore: %v", err)
-		}
-	case stepEndRestore:
-		st, _ = r.pending.Finish(st)
+	if step == stepSaveBackup {
+		r.backup = st
+		return st
 	}
-	return st
+	next, err := r.backup.ForNewCluster(st.Time(), st.StorageVersion())
+	if err != nil {
+		t.Fatalf("ForNewCluster: %v", err)
+	}
+	return next
 }
 
 // withStateHashes returns entries in the format of a drawn-*.gz file.

@@ -95,3 +95,6 @@ func (h *History) Contradicts(p LogPosition) bool {
 	}
 	return true
 }
+
+// MemberIDs returns the IDs of all current and former members. The caller must not modify them.
+func (h *History) MemberIDs() []string { return h.allMemberIDs }

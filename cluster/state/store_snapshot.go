@@ -276,12 +276,8 @@ func (sw *snapshotWriter) writeTrailer() {
 // release. It renders every answer again, so that DNS serves nothing that [zone.Render] would not
 // produce. It fails on any corruption, and returns no partial state. The result has at least
 // [MinStorageVersion].
-func ReadUntrustedSnapshot(r io.Reader) (State, error) { return ReadSnapshotSharingMemory(r, Empty()) }
-
-// ReadSnapshotSharingMemory is like [ReadUntrustedSnapshot], but domains that are identical in base
-// share its memory.
-func ReadSnapshotSharingMemory(r io.Reader, base State) (State, error) {
-	return readState(&snapshotReader{rerender: true, shareMemoryWith: base}, r)
+func ReadUntrustedSnapshot(r io.Reader) (State, error) {
+	return readState(&snapshotReader{rerender: true, shareMemoryWith: Empty()}, r)
 }
 
 // LoadTrustedSnapshot reads a snapshot written by this node or a peer. Unlike
@@ -630,8 +626,7 @@ func (w *writer) loadRotation(r Rotation) bool {
 	r.convertOldTokens()
 	isNew := r.ID != ID{} && w.rotations.find(r.ID) == nil
 	w.rotations = append(w.rotations, &r)
-	// A restore adds the unfinished rotations of the backup to those of the cluster.
-	return isNew && r.Leak <= LeakGenerated && len(w.rotations) <= 2*maxStoredRotations
+	return isNew && r.Leak <= LeakGenerated && len(w.rotations) <= maxRotationsInSnapshot
 }
 
 func (c *idempotencyCache) load(v snapshotIdempotentResult) bool {

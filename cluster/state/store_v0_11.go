@@ -18,13 +18,15 @@ const (
 	// lastDomainFormatOfV011 is the newest format of a domain that v0.11.0 wrote. Its backups have
 	// domains in the earlier formats too.
 	lastDomainFormatOfV011 = 3
+	// maxRotationsInSnapshot allows for v0.11.0, which could add the rotations of a backup to its own.
+	maxRotationsInSnapshot = 2 * maxStoredRotations
 )
 
 // oldDataError returns the error for a node's data of version v, which is below MinStorageVersion.
 func oldDataError(v StorageVersion) error {
 	return fmt.Errorf("%w: it has storage version %d, which is that of v0.11.0 or older, and this program "+
-		"cannot run on it. Install the previous release again, and start it. Then save a backup with v0.11.0, "+
-		`and restore that on new machines: see "Come from v0.11.0" in docs/how-to/recovery.md`,
+		"cannot run on it. Save a backup with v0.11.0, and rebuild the cluster from that, on the same machines: "+
+		`see "Come from v0.11.0" in docs/how-to/recovery.md. To start this node again, install v0.11.0 again`,
 		ErrIncompatibleRelease, v.Number)
 }
 

@@ -69,7 +69,6 @@ func TestBackupOlderThanV011IsRefused(t *testing.T) {
 func TestLinksThatV011EndedStayEnded(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	id := f.addDelegatedDomain(1, "send.customer.test", "acme")
-	earlier := f.st
 	w := f.st.fork()
 	w.editDomain(id, func(_, d *Domain) Result {
 		d.OldLinksEnded = true
@@ -78,7 +77,7 @@ func TestLinksThatV011EndedStayEnded(t *testing.T) {
 	f.st = w.State
 	f.mustApply(ChangeMode{id, zone.ModeCNAME})
 	f.reloadFromSnapshot()
-	f.st = mustRestore(t, earlier, f.st, f.st)
+	f.st = mustRestore(t, f.st, f.now)
 	if !f.domain(id).OldLinksEnded {
 		t.Error("after a change of mode, a restart and a restore, OldLinksEnded = false, want true")
 	}

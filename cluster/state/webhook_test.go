@@ -41,37 +41,15 @@ func TestWebhookFiltersByType(t *testing.T) {
 }
 
 // After a restore, event numbers continue from the end of the backup's log, and each receiver must
-// be notified of that.
+// be notified of that. A copy of a platform must notify nobody.
 func TestRestoreResetsWebhookCursors(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "old", URL: "https://hooks.example/old"}})
-	backup := f.st
-	f.mustApply(accounts.RemoveWebhook{ID: "old"})
-	f.mustApply(accounts.AddWebhook{Webhook: accounts.Webhook{ID: "new", URL: "https://hooks.example/new"}})
-	head, _ := backup.AuditLog().Head()
-
-	next := mustRestore(t, backup, f.st, f.st)
-	all := next.Accounts().Webhooks()
-	if len(all) != 1 {
-		t.Fatalf("webhook in the same cluster: len(all) = %v, want 1", len(all))
-	}
-	if all[0].ID != "new" {
-		t.Errorf("webhook in the same cluster: ID = %q, want %q", all[0].ID, "new")
-	}
-	if !all[0].RestoreNoticePending {
-		t.Error("the webhook has no pending notice of the restore")
-	}
-	if all[0].LastDeliveredSeq != head {
-		t.Errorf("webhook in the same cluster: LastDeliveredSeq = %v, want %v", all[0].LastDeliveredSeq, head)
-	}
-	if all[0].DisabledReason != "" {
-		t.Errorf("webhook in the same cluster: DisabledReason = %q, want %q", all[0].DisabledReason, "")
-	}
-	staging := newFixture(t).st.fork()
-	staging.nonPlatformSettings.ClusterID = "staging"
-	next = mustRestore(t, backup, staging.State, staging.State)
-	if all := next.Accounts().Webhooks(); len(all) != 1 || all[0].ID != "old" || all[0].DisabledReason == "" {
-		t.Errorf("webhooks after a restore in another cluster = %+v, want only the backup's, disabled so that it does not reach customers", all)
+	f.mustApply(accounts.AddTenant{ID: "later"})
+	head, _ := f.st.AuditLog().Head()
+	h, ok := mustRestore(t, f.st, f.now).Accounts().Webhook("old")
+	if !ok || !h.RestoreNoticePending || h.LastDeliveredSeq != head || h.DisabledReason == "" {
+		t.Errorf("webhook = %+v, want it disabled after event %d, with a pending notice of the restore", h, head)
 	}
 }
 

@@ -19,6 +19,10 @@ import (
 // ones have been served. Serials track Unix time, so it corresponds to twelve days.
 const serialJumpAfterRestore = 1 << 20
 
+// poolSerialEpoch is the Unix time from which pools' serials count after such a jump. They begin
+// near zero, and a serial may increase by at most 2^31-1 at once (RFC 1982, section 3.1).
+const poolSerialEpoch = 946_684_800 // 1 January 2000
+
 // A versionsBeforeEntry holds the previous versions of the objects that the current log entry has
 // changed, to decide which serials to raise.
 type versionsBeforeEntry struct {
@@ -125,25 +129,20 @@ func laterSerial(a, b uint32) uint32 {
 	return a
 }
 
-// jumpSerialsPastServed raises the serials of all zones past any that may have been served. The
-// state in w is about to replace live.
-func (w *writer) jumpSerialsPastServed(live State, at int64) {
-	w.setSerials(func(p *platform.Zone) uint32 {
-		serial := laterSerial(p.Serial, uint32(at))
-		if liveZone, ok := live.platformConfig.ZoneByApex(p.Apex); ok {
-			serial = laterSerial(serial, liveZone.Serial)
-		}
-		return serial + serialJumpAfterRestore
-	})
-	serial := w.platformConfig.CatalogSerial()
-	liveSerial := live.platformConfig.CatalogSerial()
-	if serial == 0 && liveSerial == 0 {
-		return // no secondary transfers delegated zones
+// jumpSerials raises the serials of all zones past any that may have been served before the Unix
+// time at.
+func (w *writer) jumpSerials(at int64) {
+	w.setSerials(func(p *platform.Zone) uint32 { return laterSerial(p.Serial, uint32(at)) + serialJumpAfterRestore })
+	if serial := w.platformConfig.CatalogSerial(); serial != 0 {
+		w.platformConfig.SetCatalogSerial(laterSerial(serial, uint32(at)) + serialJumpAfterRestore)
 	}
-	served := laterSerial(laterSerial(serial, liveSerial), uint32(at))
-	w.platformConfig.SetCatalogSerial(served + serialJumpAfterRestore)
 	for _, p := range slices.Collect(w.platformConfig.Pools()) {
-		w.platformConfig.RaisePoolSerial(w, p.ID, serialJumpAfterRestore)
+		// Only the time orders clusters that were restored from the same backup, or in any order.
+		delta := uint32(at-poolSerialEpoch) - p.Serial
+		if int32(delta) <= 0 {
+			delta = serialJumpAfterRestore
+		}
+		w.platformConfig.RaisePoolSerial(w, p.ID, delta)
 	}
 }
 

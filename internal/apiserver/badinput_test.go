@@ -207,8 +207,6 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 			422, "items", "items is empty"},
 		"import with unknown field": {[3]string{"POST", "/v1/import",
 			`{"items":[{"tenant":"acme","owner":"x"}]}`}, 422, "items[0].owner", "not a field"},
-		"invalid snapshot": {[3]string{"POST", "/v1/cluster/restore", `garbage`},
-			422, "", "not restored"},
 		"unknown path":           {[3]string{"GET", "/v1/nothing", ""}, 404, "", "unknown path"},
 		"path traversal":         {[3]string{"GET", "/v1/../etc/passwd", ""}, 404, "", "unknown path"},
 		"escaped path traversal": {[3]string{"GET", "/v1/%2e%2e/etc", ""}, 404, "", "unknown path"},

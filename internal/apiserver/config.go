@@ -117,7 +117,7 @@ type Config struct {
 	// SwitchTimeout is how long a manual rotation waits for an imminent switch. The default is
 	// 10 seconds.
 	SwitchTimeout time.Duration
-	// BodyReadTimeout limits the time to read a request body, except for imports and snapshots. If
+	// BodyReadTimeout limits the time to read a request body, except for imports. If
 	// it is zero, the listener's default read timeout of 15 seconds is used.
 	BodyReadTimeout time.Duration
 }

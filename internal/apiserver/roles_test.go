@@ -22,7 +22,7 @@ var wantOperations = map[string]string{
 		start-rotation start-emergency cancel-rotation set-pool delete-pool set-zone delete-zone
 		set-nameserver delete-nameserver get-secondary-config update-records update-settings
 		add-token revoke-token revoke-compromised-token add-webhook delete-webhook test-webhook replay-webhook
-		update-node set-node-address delete-node rotate-kek confirm-time restore-backup`,
+		update-node set-node-address delete-node rotate-kek confirm-time`,
 	"root admin app": `add-tenant update-tenant delete-tenant
 		add-domain delete-domain restore-domain rotate-key set-from-domains choose-hosts`,
 	"root admin app staff": `list-tenants get-tenant get-sender list-domains get-domain verify-domain add-setup-link

@@ -53,7 +53,6 @@ func TestFindStateViolations(t *testing.T) {
 		"func (st State) f() { marks := &st.watermarks; marks.noteWaits(nil) }",
 		"func (st State) f() { st.Accounts().LoadToken(nil) }",
 		"func (st State) f() { delete(st.keyCountsByKEK, 1) }",
-		"func (w *reconciler) f() { w.live.tombstones.addID(ID{}) }",
 		"func (a *Applier) f() { a.w.epoch++ }",
 		"func (a *Applier) f() { a.w.queueReschedule(0) }",
 		"func (w *writer) f() { w.domains.drop(ID{}) }",

@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"os"
-	"runtime/debug"
 
 	"authd/api"
 	"authd/internal/cmdenv"
@@ -12,15 +11,13 @@ import (
 
 // backupCmd implements "authd backup".
 type backupCmd struct {
-	Save    backupSaveCmd        `cmd:"" help:"Save a backup to a file."`
-	Restore backupRestoreCmd     `cmd:"" help:"Replace all of the cluster's data with a backup."`
-	Verify  node.VerifyBackupCmd `cmd:"" help:"Verify a backup and summarize its contents."`
+	Save   backupSaveCmd        `cmd:"" help:"Save a backup to a file."`
+	Verify node.VerifyBackupCmd `cmd:"" help:"Verify a backup and summarize its contents."`
 }
 
 func (backupCmd) Help() string {
 	return `    authd backup save authd-2026-11-21.snapshot
     authd backup verify authd-2026-11-21.snapshot
-    authd backup restore authd-2026-11-21.snapshot
 `
 }
 
@@ -37,6 +34,10 @@ Store them separately: anyone who has both can sign as any of your customers.
 
 With --recipient, the entire file is encrypted, including customers' names. Generate the key pair
 with age-keygen, from the Debian package age.
+
+A node that has no leader still saves the file. The command then fails, because other nodes may have
+later changes. That is expected if you have stopped them for a restore. To restore a backup, see
+"authd init --help".
 
     authd backup save authd-2026-11-21.snapshot
     authd backup save authd-2026-11-21.snapshot --recipient $(age-keygen -y backup.key)
@@ -80,64 +81,4 @@ func (c *backupSaveCmd) Run(s *session) error {
 	}
 	_, err = fmt.Fprintf(s.Stdout, "%s: %d bytes, %s\n", c.File, size, summary)
 	return err
-}
-
-type backupRestoreCmd struct {
-	clientFlags
-	node.AgeIdentityFlag
-	File               string `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
-	WithoutKeys        bool   `help:"Restore only DNS data, if the key-encryption key is lost. Domains get new keys. Requires root on a node."`
-	SkipIntegrityCheck bool   `help:"Restore a backup even if its cluster seal is missing or invalid. Requires root on a node."`
-}
-
-func (backupRestoreCmd) Help() string {
-	return `All changes made after the backup was saved are lost, including those made during the restore. If
-the command fails, nothing has changed, unless it reports that the outcome is unknown. Every node
-must already have the backup's key-encryption key. On a terminal, the command asks for confirmation.
-
-    authd backup restore authd-2026-11-21.snapshot
-    authd backup restore authd-2026-11-21.snapshot --identity backup.key
-`
-}
-
-func (c *backupRestoreCmd) Run(s *session) error {
-	backup, err := c.FindBackup(c.File)
-	if err != nil {
-		return err
-	}
-	summary, err := backup.Summary()
-	if err != nil {
-		return err
-	}
-	// Summary loaded the whole state, and a node on this host may need the memory.
-	debug.FreeOSMemory()
-	f, err := backup.Open()
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if !c.Yes && s.IsInteractive() {
-		if err := c.confirmRestore(s, summary); err != nil {
-			return err
-		}
-	}
-	if err := s.api.RestoreBackup(s.Ctx, f, c.WithoutKeys, c.SkipIntegrityCheck); err != nil {
-		return err
-	}
-	_, err = fmt.Fprintf(s.Stdout, `restored %s
-In a new cluster, tenants that you suspended or deleted after this backup can send: suspend them.
-There, compromised keys that you replaced since are active again. If there are any, run:
-  authd rotation start-emergency --all --all-keys --reason "stolen before the restore"
-Later record changes were also reverted. Revoke each stolen token again:
-  authd token revoke-compromised ID
-A new cluster rejects old admin tokens, and may not find their IDs. If one was stolen, also run the first command.
-`, summary)
-	return err
-}
-
-// confirmRestore asks the user to confirm the restore. The prompt includes the API address, because
-// it is easy to address the wrong cluster.
-func (c *backupRestoreCmd) confirmRestore(s *session, summary string) error {
-	const format = "The backup contains %s.\nAll later changes to the cluster at %s will be lost."
-	return s.requireYes(fmt.Sprintf(format, summary, s.addr))
 }

@@ -36,7 +36,7 @@ type rootCmd struct {
 	Nameserver nameServerCmd `cmd:"" help:"Manage the name servers in the NS records: nodes and secondaries."`
 	Node       nodeCmd       `cmd:"" help:"Manage cluster nodes."`
 	KEK        kekCmd        `cmd:"" help:"Manage the key-encryption key, which encrypts all private keys."`
-	Backup     backupCmd     `cmd:"" help:"Save, restore and verify backups."`
+	Backup     backupCmd     `cmd:"" help:"Save and verify backups."`
 	Settings   settingsCmd   `cmd:"" help:"Show or change platform settings, branding and the storage version."`
 	Token      tokenCmd      `cmd:"" help:"Manage API tokens."`
 	Webhook    webhookCmd    `cmd:"" help:"Manage webhooks, which deliver events to your endpoints."`

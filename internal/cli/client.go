@@ -228,11 +228,3 @@ func (f dryRunFlag) run(s *session, change func(*session) error) error {
 	}
 	return err
 }
-
-func (s *session) requireYes(description string) error {
-	answer, err := s.Prompt(description + "\nType yes to continue: ")
-	if answer != "yes" {
-		return errors.Join(errors.New("nothing was changed: type yes to continue, or use --yes"), err)
-	}
-	return nil
-}

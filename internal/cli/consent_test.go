@@ -15,6 +15,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -33,6 +34,7 @@ var destructiveCommands = map[string][]string{
 	"kek rotate":               {"--target-version 2"},
 	"node recover":             {"--config authd.toml --reason test"},
 	"node recover-compromised": {"--config authd.toml --recovery-file recovery.key"},
+	"init":                     {"--restore backup --without-keys --config authd.toml --recovery-file recovery.key --replace --no-start"},
 	"join":                     {"PEER JOIN_TOKEN --config authd.toml --replace --no-start"},
 
 	// These ask if the server predicts harm.
@@ -58,7 +60,7 @@ var commandsWithoutConsent = map[string][]string{
 		"agent check", "version", "completion",
 	},
 	"it only adds, and overwrites no object or file": {
-		"init", "tenant add", "domain add", "domain add-link", "domain import", "domain restore", "pool add",
+		"tenant add", "domain add", "domain add-link", "domain import", "domain restore", "pool add",
 		"zone add", "nameserver add", "node add", "kek add", "token add", "webhook add", "backup save", "export",
 	},
 	"the same command undoes it":              {"zone set", "node set"},
@@ -67,7 +69,6 @@ var commandsWithoutConsent = map[string][]string{
 	"it only sends messages":                  {"webhook test", "webhook replay"},
 	"it runs a service, which keeps its data": {"serve", "dev", "agent run"},
 	"nothing may delay the end of a theft":    {"rotation start-emergency", "token revoke-compromised"},
-	"it asks only on a terminal":              {"backup restore"},
 }
 
 func TestDestructiveCommandsNeedConsent(t *testing.T) {
@@ -205,6 +206,13 @@ func newConsentFixture(t *testing.T) *consentFixture {
 		"--config authd.toml --data-dir data --dns-listen 127.0.0.1:53"
 	if status := Run(t.Context(), strings.Fields(initCommand), nil, io.Discard, t.Output()); status != ExitOK {
 		t.Fatalf("authd %s = %d, want success", initCommand, status)
+	}
+	var backup bytes.Buffer
+	if err := state.Empty().WriteSnapshot(&backup); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile("backup", backup.Bytes(), 0o600); err != nil {
+		t.Fatal(err)
 	}
 	if err := os.WriteFile("zone.txt", []byte("www 3600 IN A 192.0.2.2\n"), 0o600); err != nil {
 		t.Fatal(err)

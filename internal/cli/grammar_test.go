@@ -33,7 +33,7 @@ mail check
 agent run check
 node add set delete confirm-time recover recover-compromised
 kek add rotate
-backup save restore verify
+backup save verify
 dev
 init
 join

@@ -48,7 +48,7 @@ var commandSynonyms = map[string]string{
 	"dns":            "record",
 	"records":        "record",
 	"snapshot":       "backup",
-	"restore":        "backup",
+	"restore":        "init",
 	"delete":         "domain delete",
 	"remove":         "domain delete",
 	"import":         "domain import",

@@ -27,7 +27,6 @@ type initClusterCmd struct {
 	Zone         string       `arg:"" optional:"" help:"Platform zone to create: a subdomain of a domain that you own, such as p.acme.example. Customers' records will point to names in it."`
 	MailServerIP []netip.Addr `placeholder:"IP" help:"IP addresses of the mail server that sends customers' mail and receives bounces (default: this machine)."`
 	NoWait       bool         `help:"Print the records that delegate the zone, but do not wait for them. Repeat the command once they are published."`
-	Yes          bool         `env:"AUTHD_YES" help:"Skip confirmation prompts."`
 
 	node.InitFlags
 	node.Installer
@@ -43,15 +42,21 @@ finished, repeating it changes nothing.
 
 Without systemd, as in a container, run "authd serve" beside this command.
 
+With --restore, the new cluster begins with the data of a backup, and all name servers move to this
+machine. With --replace too, the machine was a node before. Its old data moves to set-aside in the
+data directory, and the name servers stay where they are. First read "Restore a backup" in
+docs/how-to/recovery.md, because the order of the steps matters.
+
     authd init p.acme.example
     authd init p.acme.example --name Acme --mail-server-ip 192.0.2.25 --yes --no-wait
     authd init --restore last.snapshot
+    authd init --restore last.snapshot --replace
 `
 }
 
 func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 	c.Zone = strings.ToLower(strings.TrimSuffix(c.Zone, "."))
-	if err := c.Open(); err != nil {
+	if err := c.Open(c.Replace); err != nil {
 		return addInstallHint(err)
 	}
 	switch {
@@ -59,8 +64,14 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 		return cmdenv.Usagef("--restore takes the zone from the backup: omit %s", c.Zone)
 	case c.RecoveryFile == "-" && !c.NoStart:
 		return cmdenv.Usagef("printing the recovery file requires --no-start")
+	case c.Restore == "" && (c.Replace || c.WithoutKeys):
+		return cmdenv.Usagef("--replace and --without-keys require --restore")
+	case c.Replace:
+		return c.replaceNode(env)
 	case c.IsFinished():
 		return c.reportFinished(env)
+	case c.Restore != "" && c.IsNode():
+		fmt.Fprintf(env.Stdout, "This machine is already %s, so the backup was not read.\n%s\n", c.ID(), replaceAdvice)
 	case c.Zone != "":
 		if err := c.confirmZone(env); err != nil {
 			return err
@@ -80,6 +91,30 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 const missingZone = "missing zone: specify a subdomain of a domain that you own, for example: " +
 	"authd init p.acme.example. To restore a lost cluster, run: authd init --restore BACKUP"
 
+const replaceAdvice = `To start a new cluster from it, see "Restore a backup" in docs/how-to/recovery.md.`
+
+// replaceNode makes this machine the first node of a restored cluster. The platform is already set
+// up, so it returns as soon as the node answers, and the operator can stop the last old one.
+func (c *initClusterCmd) replaceNode(env *cmdenv.Env) error {
+	if err := c.Init(env, c.InitFlags); err != nil {
+		return addInstallHint(err)
+	}
+	if err := c.Finish(); err != nil {
+		return err
+	}
+	if c.NoStart {
+		_, err := fmt.Fprintf(env.Stderr, "%s is configured in %s. Start it now.\n", c.ID(), c.Config)
+		return err
+	}
+	if _, err := startNode(env, &c.Installer); err != nil {
+		return hintError{err, "The backup is restored, so do not repeat this command. Only start the node."}
+	}
+	_, err := fmt.Fprintf(env.Stdout, "%s is serving DNS. Now stop every old node, because its answers go out of date.\n"+
+		"Then, for each other machine, run \"authd node add ADDRESS\" here, and its command there with --replace.\n",
+		c.ID())
+	return err
+}
+
 // reportFinished tells the operator that this machine is a node already.
 func (c *initClusterCmd) reportFinished(env *cmdenv.Env) error {
 	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{c.Socket()}, RetryTimeout: -1})
@@ -93,7 +128,7 @@ func (c *initClusterCmd) reportFinished(env *cmdenv.Env) error {
 	}
 	fmt.Fprintf(env.Stdout, "This machine is already %s. Nothing was changed.\n", c.ID())
 	if c.Restore != "" {
-		fmt.Fprintf(env.Stdout, restoreInPlaceAdvice, c.Restore, c.RecoveryFile)
+		fmt.Fprintln(env.Stdout, replaceAdvice)
 	}
 	return nil
 }
@@ -164,18 +199,18 @@ func isRegistrableDomain(z zone.Name) bool {
 
 const delegationPollInterval = 2 * time.Second
 
-// setUpPlatform creates or restores the platform zone, starts any agent and the backups, and waits
+// setUpPlatform creates the platform zone, starts any agent and the backups, and waits
 // until the zone is delegated. Each step can be repeated.
 func (c *initClusterCmd) setUpPlatform(s *session) error {
 	ps := platformSetup{session: s, zoneName: c.Zone, publicAddr: c.PublicAddress()}
 	if !ps.publicAddr.IsValid() {
 		return cmdenv.Usagef("this node has a host name, so its name servers need an address: add --public-ip")
 	}
-	if c.Restore != "" {
-		if err := ps.restoreBackup(c.Restore, c.RecoveryFile); err != nil {
+	if c.MustMoveNameServers() {
+		if err := ps.moveLostNameServers(); err != nil {
 			return err
 		}
-		if err := c.MarkRestored(); err != nil {
+		if err := c.MarkNameServersMoved(); err != nil {
 			return err
 		}
 	}
@@ -456,46 +491,6 @@ func ipv6Advice(spf []string, public, ipv6 netip.Addr) string {
 		"  authd pool set default --spf %s,ip6:%[1]s\n", ipv6, strings.Join(spf, ","))
 }
 
-const restoreInPlaceAdvice = "To replace the cluster's data, run: authd backup restore %s --identity %s\n"
-
-// restoreBackup loads the backup of a lost cluster into a new node. It must run before the zone is
-// created: an empty zone would deny that the customers' keys exist, and receivers would reject mail
-// that they would otherwise retry.
-func (ps *platformSetup) restoreBackup(backup, recoveryFile string) error {
-	cluster, err := ps.api.GetStatus(ps.Ctx)
-	if err != nil {
-		return err
-	}
-	if len(cluster.Nodes) > 1 {
-		return cmdenv.Usagef("--restore requires a single-node cluster, but this one has %d nodes. "+
-			"To replace its data, use: authd backup restore", len(cluster.Nodes))
-	}
-	hasDomains := false // an interrupted attempt may have restored them already
-	for _, err := range ps.api.ListDomains(ps.Ctx, api.DomainFilter{}) {
-		if err != nil {
-			return err
-		}
-		hasDomains = true
-		break
-	}
-	if hasDomains {
-		fmt.Fprintln(ps.Stdout, "The backup was not restored, because this cluster already has domains.")
-		fmt.Fprintf(ps.Stdout, restoreInPlaceAdvice, backup, recoveryFile)
-	} else {
-		c := backupRestoreCmd{
-			clientFlags:     clientFlags{Yes: true},
-			AgeIdentityFlag: node.AgeIdentityFlag{Identity: recoveryFile},
-			File:            backup,
-		}
-		if err := c.Run(ps.session); err != nil {
-			return err
-		}
-		fmt.Fprintln(ps.Stdout, "API tokens that were revoked after the backup are valid again. "+
-			"Find and revoke them: authd token list")
-	}
-	return ps.moveLostNameServers()
-}
-
 // moveLostNameServers points all name servers at this machine. It changes no pool and no record,
 // because a mail server may have survived at the address of a lost node.
 func (ps *platformSetup) moveLostNameServers() error {
@@ -512,6 +507,6 @@ func (ps *platformSetup) moveLostNameServers() error {
 		}
 	}
 	_, err = fmt.Fprintf(ps.Stdout, "The name servers now use %s. SPF and MX records are unchanged.\n"+
-		"To resume mail, continue with \"Restore on a new machine\" in docs/how-to/recovery.md.\n", ps.publicAddr)
+		"To resume mail, continue with \"Restore a backup\" in docs/how-to/recovery.md.\n", ps.publicAddr)
 	return err
 }

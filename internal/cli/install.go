@@ -34,6 +34,8 @@ func finishInstallation(env *cmdenv.Env, in *node.Installer, finish func(*sessio
 	s, err := startNode(env, in)
 	if err == nil {
 		err = finish(s)
+	} else {
+		err = hintError{err, "Fix the cause, and repeat the command."}
 	}
 	if err != nil && env.Ctx.Err() != nil {
 		return errors.New("interrupted: the node keeps running. To resume, repeat the command")
@@ -46,7 +48,7 @@ func startNode(env *cmdenv.Env, in *node.Installer) (*session, error) {
 	if !in.UsesSystemd() {
 		fmt.Fprintf(env.Stdout, "Without systemd, this command waits for: authd serve --config %s\n", in.Config)
 	} else if err := in.StartService(env.Ctx); err != nil {
-		return nil, fmt.Errorf("%s failed to start. Fix the cause, and repeat the command: %w", in.ID(), err)
+		return nil, fmt.Errorf("%s failed to start: %w", in.ID(), err)
 	}
 	s, err := newSession(env, &clientFlags{Addr: in.Socket(), Yes: true})
 	if err != nil {

@@ -35,8 +35,9 @@ address, one of them moves to this machine.
 The join token admits only one node. You can interrupt the command and run it again. Once it has
 finished, repeating it changes nothing.
 
-With --replace, a machine whose data has diverged or is damaged becomes a new node, with a new ID. It
-keeps its configuration. The old data and logs move to set-aside in the data directory.
+With --replace, a machine whose data has diverged, is damaged, or is from before a restore becomes a
+new node, with a new ID. It keeps its configuration. The old data moves to set-aside in the data
+directory.
 
     authd join 192.0.2.11 K7Q2…
     authd join 192.0.2.11 K7Q2… --replace
@@ -54,7 +55,7 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) (err error) {
 			return fmt.Errorf("reading the join token: %w", err)
 		}
 	}
-	if err := c.Open(); err != nil {
+	if err := c.Open(c.Replace); err != nil {
 		return addInstallHint(err)
 	}
 	if c.Replace && !c.Yes {

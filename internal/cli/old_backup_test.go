@@ -3,8 +3,6 @@ package cli
 import (
 	"bytes"
 	"io"
-	"net/http"
-	"net/http/httptest"
 	"os"
 	"runtime"
 	"strings"
@@ -25,13 +23,6 @@ func TestCommandsRefuseOldBackup(t *testing.T) {
 	if err := os.Chmod("recovery.key", 0o600); err != nil {
 		t.Fatal(err)
 	}
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		t.Errorf("the cluster received %s %s, want no request", r.Method, r.URL)
-		w.WriteHeader(http.StatusBadRequest)
-	}))
-	defer server.Close()
-	t.Setenv("AUTHD_ADDR", server.URL)
-	t.Setenv("AUTHD_TOKEN", "authd_test")
 
 	const initCommand = "init --no-start --address 127.0.0.1 --dns-listen 127.0.0.1:53 " +
 		"--config etc/authd.toml --data-dir data --recovery-file recovery.key --restore "
@@ -44,7 +35,6 @@ func TestCommandsRefuseOldBackup(t *testing.T) {
 		for _, command := range []string{
 			initCommand + name,
 			"backup verify --identity recovery.key " + name,
-			"backup restore --identity recovery.key --yes " + name,
 		} {
 			var stderr bytes.Buffer
 			code := Run(t.Context(), strings.Fields(command), nil, io.Discard, &stderr)

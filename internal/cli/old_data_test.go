@@ -63,7 +63,7 @@ func TestDataOfV011IsRefused(t *testing.T) {
 		}
 	}
 	joinCommand := "join 127.0.0.1 " + cluster.JoinToken{}.SecretText() + nodeFlags
-	wantRefusal(initCommand, initCommand+" --restore authd.toml", joinCommand, joinCommand+" --replace")
+	wantRefusal(initCommand, initCommand+" --restore authd.toml", joinCommand)
 	wantRefusal(
 		"serve --config authd.toml",
 		"serve --check --config authd.toml",
@@ -76,7 +76,7 @@ func TestDataOfV011IsRefused(t *testing.T) {
 	wantRefusal("serve --config authd.toml")
 
 	check(os.Rename("authd.toml", "backup"))
-	wantRefusal(initCommand, initCommand+" --restore backup", joinCommand, joinCommand+" --replace")
+	wantRefusal(initCommand, initCommand+" --restore backup", joinCommand)
 }
 
 // hashWorkingDir lists all below the working directory, with the hash of each file.

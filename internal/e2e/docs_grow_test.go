@@ -42,26 +42,23 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	if out := env.runOnMachine("echo x >broken; ! authd init --restore broken"); !strings.Contains(out, "broken") {
 		t.Errorf("restore from a corrupt backup does not name the file: %s", out)
 	}
-	restore := func() {
-		t.Helper()
-		out := env.runOnMachine("authd init --restore /root/last.snapshot")
-		if !strings.Contains(out, "are valid again") {
-			t.Errorf("restore does not warn that revoked tokens are valid again: %s", out)
-		}
-		env.waitOnMachine(canSendScript)
+	if out := env.runOnMachine("authd init --restore /root/last.snapshot"); !strings.Contains(out, "tokens will work") {
+		t.Errorf("restore does not warn that revoked tokens are valid again: %s", out)
 	}
-	restore()
+	env.waitOnMachine(canSendScript)
 
 	// The operator sets up a new cluster and only then remembers the backup.
 	env.runOnMachine(stopNodeScript + "rm -r /var/lib/authd-dns/* /etc/authd-dns/authd.toml /run/stopped")
 	env.runOnMachine(`cp -a /etc/authd-dns-agent /root/agent
 authd init other.acme.example --yes --no-wait 2>&1 | grep "already has an agent's files"
 diff -r /root/agent /etc/authd-dns-agent`)
-	restore()
-	out := env.runOnMachine("authd init --restore /root/last.snapshot")
-	if !strings.Contains(out, "authd backup restore") {
-		t.Errorf("second restore does not report that the existing data is kept: %s", out)
+	out := env.runOnMachine("authd init --restore /root/last.snapshot --no-wait")
+	if !strings.Contains(out, "the backup was not read") {
+		t.Errorf("a restore on a node does not report that the existing data is kept: %s", out)
 	}
+	env.runOnMachine(stopNodeScript + `authd init --restore /root/last.snapshot --replace --yes --no-start
+rm /run/stopped`)
+	env.waitOnMachine(canSendScript)
 }
 
 // followGrowGuide adds two machines to the current one, and saves a backup on the second.
@@ -115,19 +112,20 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 	}
 	env.address = "192.0.2.14"
 	env.runOnMachine("apt-get install -y /root/*_amd64.deb")
-	run := func(heading string) (printed string) {
-		for _, line := range commandsInSection(env.lab, recoveryPath, heading) {
+	run := func(commands []string) (printed string) {
+		for _, line := range commands {
 			printed, _ = env.runTranscriptCommand(transcriptCommand{"AUTHD_YES=true " + line, "…"})
 		}
 		return printed
 	}
-	if printed := run("#### 2. Restore the backup"); !strings.Contains(printed, "is correct") {
+	restore := commandsToRestoreOnNewMachine(env.lab)
+	if printed := run(restore); !strings.Contains(printed, "is correct") {
 		env.Errorf("last restore command did not confirm the delegation:\n%s", printed)
 	}
 	// The mail server may have survived its node, so only the operator may replace it.
 	env.runOnMachine("authd pool show default | grep ip4:192.0.2.11; " +
 		"authd record list p.acme.example | grep 'mx1.*192.0.2.11'; " + hasNoAgentScript)
-	run("#### 4. Only if a lost machine sent mail")
+	run(commandsInSection(env.lab, recoveryPath, "### If a lost machine sent mail"))
 	env.startAgentOnNode()
 	// The backup has the last error from the unreachable CA, which may name the old address.
 	out := env.runOnMachine("authd record list p.acme.example; authd pool show default; " +
@@ -138,6 +136,13 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 	}
 	env.waitOnMachine(canSendScript)
 	env.runOnMachine("authd domain verify news.acme.example")
+}
+
+// commandsToRestoreOnNewMachine returns the runbook's commands that restore a backup after all nodes
+// are lost, and check the delegation.
+func commandsToRestoreOnNewMachine(l *lab) []string {
+	commands := commandsInSection(l, recoveryPath, "#### 5. Start the new cluster")
+	return commands[len(commands)-2:]
 }
 
 const canSendScript = "authd mail check hello@news.acme.example | grep ') can be sent'"

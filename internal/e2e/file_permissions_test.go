@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 )
 
 // TestNodeFilesArePrivateWithZeroUmask checks that a node's files are private even under umask 0.
@@ -33,7 +32,6 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 		for _, args := range [][]string{
 			{"export", filepath.Join(outDir, "export")},
 			{"backup", "save", filepath.Join(outDir, "state.snapshot")},
-			{"backup", "restore", "--yes", filepath.Join(outDir, "state.snapshot")}, // makes each node store a snapshot
 			{"token", "add", "--role", "backup", "--save", filepath.Join(outDir, "backup.token")},
 			{
 				"init", "--no-start", "--address", "127.0.0.1", "--dns-listen", "127.0.0.1:53",
@@ -45,12 +43,6 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 			command.Env = append(os.Environ(), "AUTHD_ADDR="+socket)
 			if out, err := command.CombinedOutput(); err != nil {
 				t.Errorf("%s: %v\n%s", strings.Join(args, " "), err, out)
-			}
-		}
-		for deadline := time.Now().Add(scriptTimeout); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
-			snapshots, _ := filepath.Glob(filepath.Join(outDir, "dev", "node-1", "snapshots", "*", "state.bin"))
-			if len(snapshots) > 0 {
-				break // if the snapshot never appears, the check below reports it
 			}
 		}
 	})

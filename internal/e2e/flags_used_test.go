@@ -88,16 +88,14 @@ var helpExampleFiles = map[string]string{
 // flagsAllowedNoEffect lists the flags that have no effect in [TestNoFlagIsIgnored], with the
 // condition that each one needs.
 var flagsAllowedNoEffect = map[string]string{
-	"--follow":                              "needs an applied change",
-	"--save":                                "needs an applied change",
-	"nameserver set --software":             "needs an applied change",
-	"nameserver add --software":             "needs an applied change",
-	"domain import --skip-invalid":          "needs an invalid line",
-	"domain import --compare-node":          "needs CNAME targets",
-	"backup restore --without-keys":         "needs a backup",
-	"backup restore --skip-integrity-check": "needs a backup",
-	"tenant set --reason":                   "needs a suspended tenant",
-	"pool set --open":                       "needs a closed pool",
+	"--follow":                     "needs an applied change",
+	"--save":                       "needs an applied change",
+	"nameserver set --software":    "needs an applied change",
+	"nameserver add --software":    "needs an applied change",
+	"domain import --skip-invalid": "needs an invalid line",
+	"domain import --compare-node": "needs CNAME targets",
+	"tenant set --reason":          "needs a suspended tenant",
+	"pool set --open":              "needs a closed pool",
 }
 
 // TestNoFlagIsIgnored adds each flag of a command to each example in its help text. The flag must

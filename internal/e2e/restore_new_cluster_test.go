@@ -155,8 +155,8 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 		t.Fatalf("%s: %v\n%s", upload, err, out)
 	}
 	i.runOnNode("192.0.2.14", "apt-get install -y /root/authd-dns.deb")
-	restore := commandsInSection(l, recoveryPath, "#### 2. Restore the backup")[0]
-	i.runOnNode("192.0.2.14", restore+" --no-wait", "2 domains, 1 tenant", "are active again", "ns1.p-dns.test.")
+	restore := commandsToRestoreOnNewMachine(l)[0]
+	i.runOnNode("192.0.2.14", restore+" --no-wait", "2 domains, 1 tenant", "tokens will work", "ns1.p-dns.test.")
 
 	if after := answers("192.0.2.14"); after != before {
 		t.Errorf("answers of the restored node:\n%s\nwant those of the old nodes:\n%s", after, before)

@@ -1,21 +1,21 @@
 package e2e
 
 import (
+	"archive/zip"
 	"bytes"
-	"crypto/tls"
-	"crypto/x509"
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"io"
+	"io/fs"
 	"net"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -30,15 +30,9 @@ type singleNode struct {
 	binary, dir      string
 	dnsPort, apiPort int
 	token            string
+	stop             func()
 	logFile          string   // holds the node's output
 	extraCLIEnv      []string // additional environment variables for CLI commands
-}
-
-// reportTo makes n report failures to the subtest t until t ends.
-func (n *singleNode) reportTo(t *testing.T) {
-	parent := n.T
-	n.T = t
-	t.Cleanup(func() { n.T = parent })
 }
 
 // loopbackNodeConfig returns a configuration for "authd init" or "authd join" to complete. It turns
@@ -62,10 +56,10 @@ enabled = true
 `, dnsPort, apiPort, apiPort+webPagesPortOffset, dnsPort+peerPortOffset, keysSection)
 }
 
-// startSingleNode sets up and starts a single-node cluster. If kekFile is not empty, the node uses
-// that key-encryption key instead of a new one. Each extraConfig function returns TOML sections,
-// which are merged into the node's configuration.
-func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ...func(*singleNode) string) *singleNode {
+// startSingleNode sets up and starts a single-node cluster. initFlags replaces the flag of "authd
+// init" that names a new recovery file, unless it is empty. Each extraConfig function returns TOML
+// sections, which are merged into the node's configuration.
+func startSingleNode(t *testing.T, binary, initFlags string, extraConfig ...func(*singleNode) string) *singleNode {
 	t.Helper()
 	node := &singleNode{T: t, binary: binary, dir: t.TempDir()}
 	var err error
@@ -73,15 +67,6 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 		t.Fatal(err)
 	}
 	config := filepath.Join(node.dir, "authd.toml")
-	if kekFile != "" {
-		text, err := os.ReadFile(kekFile)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(filepath.Join(node.dir, "kek"), text, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
 	text := loopbackNodeConfig(node.dnsPort, node.apiPort, `kek_file = "kek"`)
 	for _, configFunc := range extraConfig {
 		for section := range strings.SplitSeq("\n"+configFunc(node), "\n[") {
@@ -96,23 +81,36 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 	if err := os.WriteFile(config, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	node.mustRunCLI("init", "--no-start", "--config", config, "--recovery-file", filepath.Join(node.dir, "backup.key"))
+	initFlags = cmp.Or(initFlags, "--recovery-file "+filepath.Join(node.dir, "backup.key"))
+	node.mustRunCLI(append([]string{"init", "--no-start", "--config", config}, strings.Fields(initFlags)...)...)
 	node.logFile = filepath.Join(node.dir, "log")
+	node.start()
+	return node
+}
+
+// start runs the node until stop is called or the test ends, and creates an admin token.
+func (node *singleNode) start() {
+	t, binary := node.T, node.binary
+	t.Helper()
 	log, err := os.Create(node.logFile)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer log.Close()
-	serve := exec.Command(binary, "serve", "--config", config)
+	serve := exec.Command(binary, "serve", "--config", "authd.toml")
 	serve.Dir = node.dir
 	serve.Stdout, serve.Stderr = log, log
 	serve.SysProcAttr = zonetest.EndWithParent(syscall.SIGTERM)
 	if err := serve.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() {
+	stop := sync.OnceFunc(func() {
 		serve.Process.Signal(syscall.SIGTERM)
 		serve.Wait()
+	})
+	node.stop = stop
+	t.Cleanup(func() {
+		stop()
 		if t.Failed() {
 			t.Logf("%s:\n%s", node.dir, node.readLog())
 		}
@@ -127,7 +125,7 @@ func startSingleNode(t *testing.T, binary string, kekFile string, extraConfig ..
 		out, err := add.CombinedOutput()
 		if err == nil {
 			node.token = string(regexp.MustCompile(`authd_\S+`).Find(out))
-			return node
+			return
 		}
 		if time.Now().After(deadline) {
 			t.Fatalf("authd token add: %v\n%s", err, out)
@@ -241,71 +239,25 @@ func (node *singleNode) querySerial(apex string) uint32 {
 	return binary.BigEndian.Uint32(reply[n-20:])
 }
 
-// postSnapshot uploads a snapshot directly, bypassing the client's validation. It declares length
-// as the Content-Length; if that exceeds the data, the upload is cut short. The status is 0 if the
-// request fails.
-func (node *singleNode) postSnapshot(snapshot []byte, length int) (status int, text string) {
-	node.Helper()
-	ca, err := os.ReadFile(filepath.Join(node.dir, "ca.pem"))
-	if err != nil {
-		node.Fatal(err)
-	}
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(ca)
-	client := &http.Client{
-		Timeout:   scriptTimeout,
-		Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{RootCAs: roots}},
-	}
-	r, err := http.NewRequest("POST", "https://"+loopbackAddr(node.apiPort)+"/v1/cluster/restore",
-		io.MultiReader(bytes.NewReader(snapshot)))
-	if err != nil {
-		node.Fatal(err)
-	}
-	r.ContentLength = int64(length)
-	r.Header.Set("Authorization", "Bearer "+node.token)
-	reply, err := client.Do(r)
-	if err != nil {
-		return 0, err.Error()
-	}
-	defer reply.Body.Close()
-	body, err := io.ReadAll(reply.Body)
-	if err != nil || reply.Header.Get("Content-Type") != "application/problem+json" &&
-		reply.StatusCode != http.StatusNoContent {
-		node.Errorf("POST /v1/cluster/restore = %s %s, %v, want 204 or a problem document", reply.Status, body, err)
-	}
-	return reply.StatusCode, string(body)
-}
-
 // TestFirstBackupIsSealed saves a backup as soon as the admin token works. A backup without a seal
 // could not be restored.
 func TestFirstBackupIsSealed(t *testing.T) {
 	markLongParallel(t)
 	node := startSingleNode(t, buildAuthd(t), "")
-	backup, err := node.newAPIClient().GetBackup(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	snapshot, err := io.ReadAll(backup)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if status, text := node.postSnapshot(snapshot, len(snapshot)); status != http.StatusNoContent {
-		t.Errorf("restoring the first backup: status %d, want 204\n%s", status, text)
-	}
+	backup := filepath.Join(t.TempDir(), "first.snapshot")
+	node.mustRunCLI("backup", "save", backup)
+	node.mustRunCLI("backup", "verify", backup, "--kek-file", filepath.Join(node.dir, "kek"))
 }
 
 const customerApexWire, platformApexWire = "\x04send\x04acme\x07example", "\x05p-dns\x04test"
 
-// TestRestoreIntoEmptyNewerAndOlderClusters restores backups into real processes: an empty cluster,
-// one whose state is newer than the backup, and one whose state is older. An invalid backup must be
-// rejected with a reason and change nothing.
-func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
+// TestRestoreAndGoBack restores a backup into real processes: on a new machine, without its keys,
+// and in place of the node that saved it. That node then returns to its old data.
+func TestRestoreAndGoBack(t *testing.T) {
 	markLongParallel(t)
 	binary := buildAuthd(t)
 	files := t.TempDir()
 	first := startSingleNode(t, binary, "")
-	foreign := startSingleNode(t, binary, "") // has a different key-encryption key
-	restored := startSingleNode(t, binary, filepath.Join(first.dir, "kek"))
 	first.mustRunCLI("nameserver", "add", "ns1", "192.0.2.53", "--force")
 	first.mustRunCLI("zone", "add", "p-dns.test")
 	first.mustRunCLI("pool", "add", "default", "--spf", "ip4:192.0.2.0/24")
@@ -324,21 +276,8 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 		t.Errorf("backup save printed %q, want it to mention 2 domains", out)
 	}
 	saved := first.showDomain("send.acme.example")
-	snapshot, err := os.ReadFile(backup)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	t.Run("invalid backups", func(t *testing.T) { checkInvalidBackupsRejected(t, foreign, snapshot, files) })
-
 	identity := filepath.Join(first.dir, "backup.key")
-	restore := func(node *singleNode) {
-		t := node.T
-		t.Helper()
-		node.mustRunCLI("backup", "restore", backup, "--identity", identity)
-	}
-	check := func(node *singleNode, atLeast [2]uint32, mustIncrease bool) {
-		t := node.T
+	check := func(node *singleNode, before [2]uint32) {
 		t.Helper()
 		d := node.showDomain("send.acme.example")
 		hasKey := slices.ContainsFunc(d.Keys, func(k api.KeyDetails) bool {
@@ -355,10 +294,8 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 			t.Errorf("restored domain = %+v, want the records of %+v", d, saved)
 		}
 		for i, serial := range [2]uint32{node.querySerial(customerApexWire), node.querySerial(platformApexWire)} {
-			ahead := int32(serial - atLeast[i]) // RFC 1982
-			if ahead < 0 || mustIncrease && ahead == 0 {
-				t.Errorf("serial of zone %d went from %d to %d, want no decrease (increase required: %t)",
-					i, atLeast[i], serial, mustIncrease)
+			if int32(serial-before[i]) <= 0 { // RFC 1982
+				t.Errorf("serial of zone %d went from %d to %d, want an increase", i, before[i], serial)
 			}
 		}
 		if out, err := node.runCLI("domain", "restore", deletedID); err == nil {
@@ -369,44 +306,109 @@ func TestRestoreIntoEmptyNewerAndOlderClusters(t *testing.T) {
 			t.Errorf("GetSigningKeys = %+v, %v, want a private key", doc, err)
 		}
 	}
-	t.Run("empty cluster", func(t *testing.T) {
-		restored.reportTo(t)
-		restore(restored)
-		check(restored, serials, false)
-	})
-	t.Run("cluster ahead of the backup", func(t *testing.T) {
-		first.reportTo(t)
-		for i := range 5 {
-			first.mustRunCLI("pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", i))
-			first.mustRunCLI("zone", "set", "p-dns.test", "--contact", fmt.Sprintf("c%d@p-dns.test", i))
+
+	// A new cluster that verifies domains must not inherit those that authd dev has never checked.
+	out, err := first.runCLI("init", "--restore", backup, "--recovery-file", identity, "--no-start",
+		"--config", filepath.Join(files, "authd.toml"), "--data-dir", filepath.Join(files, "data"),
+		"--address", "127.0.0.1", "--dns-listen", "127.0.0.1:53")
+	if err == nil || !strings.Contains(out, "comes from authd dev") {
+		t.Errorf("restoring unverified domains = %v, want a refusal:\n%s", err, out)
+	}
+
+	keyless := startSingleNode(t, binary,
+		"--without-keys --restore "+backup+" --recovery-file "+filepath.Join(files, "new.key"))
+	if got := keyless.showDomain("send.acme.example").Domain; got.ID != saved.Domain.ID {
+		t.Errorf("domain that was restored without keys = %+v, want the ID %s", got, saved.Domain.ID)
+	}
+	keyless.mustRunCLI("domain", "add", "later.example", "--tenant", "acme", "--mode", "cname", "--wait")
+	keyless.waitForActiveKey("later.example")
+
+	encrypted := filepath.Join(saveEncryptedBackup(t, first, keyless, filepath.Join(files, "new.key")), "x.snapshot")
+	restored := startSingleNode(t, binary, "--restore "+encrypted+" --recovery-file "+identity)
+	check(restored, serials)
+	restored.joinWithDataOfV011()
+
+	for i := range 5 {
+		first.mustRunCLI("pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", i))
+		first.mustRunCLI("zone", "set", "p-dns.test", "--contact", fmt.Sprintf("c%d@p-dns.test", i))
+	}
+	first.mustRunCLI("tenant", "add", "since")
+	serials = [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
+	config := filepath.Join(first.dir, "authd.toml")
+	replace := []string{"init", "--restore", backup, "--replace", "--recovery-file", identity, "--config", config, "--no-start"}
+	if out, err := first.runCLI(replace...); err == nil {
+		t.Fatalf("replacing a running node succeeded, want an error:\n%s", out)
+	}
+	first.stop()
+	out = first.mustRunCLI(replace...)
+	first.start()
+	check(first, serials)
+	if out := first.mustRunCLI("tenant", "list"); strings.Contains(out, "since") {
+		t.Errorf("tenant list after the restore still has the tenant added after the backup:\n%s", out)
+	}
+	if out := first.mustRunCLI("nameserver", "list"); !strings.Contains(out, "192.0.2.53") {
+		t.Errorf("--replace has moved the name server:\n%s", out)
+	}
+
+	first.stop()
+	guide, err := os.ReadFile("../../docs/how-to/recovery.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, section, _ := strings.Cut(string(guide), "\n### Go back to the old data\n")
+	goBack := strings.NewReplacer(
+		"systemctl stop authd-dns", "true",
+		"/var/lib/authd-dns", filepath.Join(first.dir, "data"),
+		"/etc/authd-dns", first.dir,
+		"set-aside/20270105T101500Z", setAsideDirPattern.FindString(out),
+	).Replace(regexp.MustCompile(`(?m)(^    .*\n)+`).FindString(section))
+	if out, err := exec.Command("sh", "-c", goBack).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", goBack, err, out)
+	}
+	first.start()
+	first.mustRunCLI("tenant", "show", "since")
+}
+
+var setAsideDirPattern = regexp.MustCompile(`set-aside/\w+`)
+
+// joinWithDataOfV011 checks that a machine with the data of v0.11.0 can join with --replace.
+func (node *singleNode) joinWithDataOfV011() {
+	node.Helper()
+	must := func(err error) {
+		node.Helper()
+		if err != nil {
+			node.Fatal(err)
 		}
-		first.mustRunCLI("tenant", "add", "since")
-		before := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
-		if before == serials {
-			t.Fatalf("serials = %v, want them changed since the backup", before)
-		}
-		restore(first)
-		check(first, before, true)
-		if out := first.mustRunCLI("tenant", "list"); strings.Contains(out, "since") {
-			t.Errorf("tenant list after the restore still has the tenant added after the backup:\n%s", out)
-		}
-	})
-	t.Run("cluster behind the backup", func(t *testing.T) {
-		first.reportTo(t)
-		foreign.reportTo(t)
-		restored.reportTo(t)
-		first.mustRunCLI("domain", "set", "send.acme.example", "--dmarc-policy", "v=DMARC1; p=none")
-		serials := [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
-		backup = saveEncryptedBackup(t, first, foreign)
-		restore(restored) // this node still has the earlier state and a lower index
-		check(restored, serials, false)
-	})
+	}
+	archive, err := zip.OpenReader("../../testdata/history/node-3.zip")
+	must(err)
+	defer archive.Close()
+	oldData, err := fs.Sub(archive, "node-1")
+	must(err)
+	dir := node.TempDir()
+	must(os.CopyFS(filepath.Join(dir, "data"), oldData))
+	dnsPort, apiPort, err := testPorts.allocate()
+	must(err)
+	config := filepath.Join(dir, "authd.toml")
+	must(os.WriteFile(config, loopbackNodeConfig(dnsPort, apiPort, `kek_file = "kek"`), 0o600))
+
+	node.extraCLIEnv = []string{"AUTHD_ADDR=unix:" + filepath.Join(node.dir, "data", "api.sock"), "AUTHD_TOKEN="}
+	printed := node.mustRunCLI("node", "add", loopbackAddr(dnsPort+peerPortOffset))
+	join := strings.Fields(regexp.MustCompile(`authd join .*`).FindString(printed))[1:]
+	out := node.mustRunCLI(append(join, "--replace", "--no-start", "--config", config)...)
+	want, err := fs.ReadFile(oldData, "raft.db")
+	must(err)
+	got, err := os.ReadFile(filepath.Join(dir, "data", setAsideDirPattern.FindString(out), "raft.db"))
+	if err != nil || !bytes.Equal(got, want) {
+		node.Errorf("reading the log that was set aside = %v, want that of v0.11.0:\n%s", err, out)
+	}
+	node.mustRunCLI("serve", "--check", "--config", config)
 }
 
 // saveEncryptedBackup saves a backup that is encrypted to the key from "authd init", and
 // returns the directory that holds its copy. It also checks the errors of "backup save" and "backup
 // check".
-func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string) {
+func saveEncryptedBackup(t *testing.T, node, foreign *singleNode, foreignIdentity string) (folder string) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(node.dir, "backup.env"))
 	if err != nil {
@@ -442,7 +444,7 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		args    []string
 	}{
 		{"--identity", nil},
-		{"does not decrypt this backup", []string{"--identity", filepath.Join(foreign.dir, "backup.key")}},
+		{"does not decrypt this backup", []string{"--identity", foreignIdentity}},
 		{"of another cluster", []string{"--identity", identity, "--kek-file", filepath.Join(foreign.dir, "kek")}},
 		{"is older than 1ns", []string{"--identity", identity, "--max-age", "1ns"}},
 	} {
@@ -452,74 +454,4 @@ func saveEncryptedBackup(t *testing.T, node, foreign *singleNode) (folder string
 		}
 	}
 	return folder
-}
-
-// checkInvalidBackupsRejected checks that node rejects corrupted copies of snapshot and keeps its
-// state. The intact snapshot has a different key-encryption key, so it can be restored only with
-// --without-keys.
-func checkInvalidBackupsRejected(t *testing.T, node *singleNode, snapshot []byte, files string) {
-	node.reportTo(t)
-	node.mustRunCLI("tenant", "add", "kept")
-	state := func() string {
-		path := filepath.Join(t.TempDir(), "now.snapshot")
-		node.mustRunCLI("backup", "save", path)
-		out := node.mustRunCLI("backup", "verify", path)
-		return regexp.MustCompile(`(?m)^(domains|changes):.*$`).FindString(out) + node.mustRunCLI("tenant", "list")
-	}
-	before := state()
-	flipped := func(at int) []byte {
-		b := bytes.Clone(snapshot)
-		b[at] ^= 0x10
-		return b
-	}
-	const version = "storage version "
-	newer := bytes.Clone(snapshot)
-	newer[bytes.Index(snapshot, []byte(version))+len(version)] = '9'
-	for _, tt := range []struct {
-		name     string
-		snapshot []byte
-		length   int
-		wantErr  string
-	}{
-		{"empty", nil, 0, "snapshot"},
-		{"truncated", snapshot[:len(snapshot)-7], len(snapshot) - 7, "nothing was changed"},
-		{"truncated to half", snapshot[:len(snapshot)/2], len(snapshot) / 2, "nothing was changed"},
-		{"a byte flipped early", flipped(40), len(snapshot), "nothing was changed"},
-		{"a byte flipped in the middle", flipped(len(snapshot) / 2), len(snapshot), "nothing was changed"},
-		{"a byte flipped at the end", flipped(len(snapshot) - 1), len(snapshot), "nothing was changed"},
-		{"a newer format", newer, len(snapshot), "written by another release of authd"},
-		{"not a snapshot", bytes.Repeat([]byte("x"), 1000), 1000, "nothing was changed"},
-		{"another key-encryption key", snapshot, len(snapshot), "key-encryption key"},
-	} {
-		status, text := node.postSnapshot(tt.snapshot, tt.length)
-		if status != http.StatusUnprocessableEntity || !strings.Contains(text, tt.wantErr) {
-			t.Errorf("%s: upload = %d %s, want 422 with %q", tt.name, status, text, tt.wantErr)
-		}
-		if tt.length == 0 {
-			continue
-		}
-		path := filepath.Join(files, strings.ReplaceAll(tt.name, " ", "-"))
-		if err := os.WriteFile(path, tt.snapshot, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		out, err := node.runCLI("backup", "restore", path)
-		if err == nil {
-			t.Errorf("%s: backup restore succeeded, want an error:\n%s", tt.name, out)
-		}
-	}
-	if status, text := node.postSnapshot(snapshot[:len(snapshot)/2], len(snapshot)); status == http.StatusNoContent {
-		t.Errorf("interrupted upload = %d %s, want a failure", status, text)
-	}
-	if after := state(); after != before {
-		t.Errorf("state after the rejected restores:\n%s\nwant it unchanged:\n%s", after, before)
-	}
-	if leftovers, _ := filepath.Glob(filepath.Join(node.dir, "data", "restore-*")); len(leftovers) > 0 {
-		t.Errorf("temporary files after the rejected restores = %v, want none", leftovers)
-	}
-	defer func(env []string) { node.extraCLIEnv = env }(node.extraCLIEnv)
-	node.extraCLIEnv = []string{"AUTHD_ADDR=unix:" + filepath.Join(node.dir, "data", "api.sock"), "AUTHD_TOKEN="}
-	if out := node.mustRunCLI("backup", "restore", filepath.Join(files, "another-key-encryption-key"),
-		"--without-keys"); !strings.Contains(out, "restored") {
-		t.Errorf("backup restore --without-keys printed %q, want it to contain %q", out, "restored")
-	}
 }

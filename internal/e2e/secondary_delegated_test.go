@@ -69,8 +69,8 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	f.waitDelegatedZonesInSync(offline.software + "'s return")
 
 	f.makeRandomChange()
-	f.restoreIntoEmptyCluster()
-	f.waitDelegatedZonesInSync("a restore into an empty cluster")
+	f.rebuildFromBackup()
+	f.waitDelegatedZonesInSync("a restore")
 	f.makeRandomChange()
 	f.waitDelegatedZonesInSync("a change after the restore")
 	f.checkSecondariesWithoutNodes()

@@ -73,8 +73,8 @@ func TestSecondariesMatchPrimary(t *testing.T) {
 	f.waitPlatformZonesInSync("killing the leader")
 	f.startNodeAndWait(leader)
 
-	f.restoreIntoEmptyCluster()
-	f.waitPlatformZonesInSync("a restore into an empty cluster")
+	f.rebuildFromBackup()
+	f.waitPlatformZonesInSync("a restore")
 	f.makeRandomChange()
 	f.waitPlatformZonesInSync("a change after the restore")
 
@@ -370,9 +370,9 @@ func (f *secondaryLab) overflowIXFRHistory() {
 	}
 }
 
-// restoreIntoEmptyCluster saves a backup, kills the cluster, and restores the backup into an empty
-// cluster at the same addresses.
-func (f *secondaryLab) restoreIntoEmptyCluster() {
+// rebuildFromBackup saves a backup, kills the cluster, and rebuilds it from the backup on the same
+// machines.
+func (f *secondaryLab) rebuildFromBackup() {
 	f.Helper()
 	backup := filepath.Join(f.lab.dir, "backup")
 	if out, err := f.runCLI(1, "backup", "save", backup); err != nil {
@@ -381,21 +381,32 @@ func (f *secondaryLab) restoreIntoEmptyCluster() {
 	f.makeRandomChange() // not in the backup
 	f.waitPlatformZonesInSync("the last change before a restore")
 	f.killAll(1, 2, 3)
-	kek := filepath.Join(f.dir, "kek")
-	next := filepath.Join(f.lab.dir, "restored")
-	f.runProgram("mkdir", next)
-	f.runProgram("cp", kek, next)
-	f.replaceCluster(next)
-	if out, err := f.runCLI(1, "backup", "restore", "--yes", backup); err != nil {
-		f.Fatalf("restoring: %v\n%s", err, out)
+	run := func(args ...string) string { // as root on the first node
+		f.Helper()
+		cmd := exec.Command(f.binary, args...)
+		cmd.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=unix:node-1/api.sock")
+		cmd.Dir = f.dir
+		out, err := cmd.CombinedOutput()
+		if err != nil {
+			f.Fatalf("authd %s: %v\n%s", strings.Join(args, " "), err, out)
+		}
+		return string(out)
 	}
-}
-
-// replaceCluster starts an empty cluster in dir and uses it from now on.
-func (f *secondaryLab) replaceCluster(dir string) {
-	f.Helper()
-	fresh := f.startAuthdDevIn(f.binary, dir)
-	f.cluster = fresh
+	config := func(i int) string { return filepath.Join(f.dir, fmt.Sprintf("node-%d.toml", i)) }
+	run("init", "--restore", backup, "--replace", "--no-start",
+		"--config", config(1), "--recovery-file", filepath.Join(f.dir, "recovery.key"))
+	f.startNodeAndWait(1)
+	f.token = regexp.MustCompile(`authd_\S+`).FindString(run("token", "add", "--role", "admin", "--never-expires"))
+	for _, i := range []int{2, 3} {
+		text, err := os.ReadFile(config(i))
+		if err != nil {
+			f.Fatal(err)
+		}
+		address := regexp.MustCompile(`\[peer\]\nlisten = "(.*)"`).FindStringSubmatch(string(text))[1]
+		join := strings.Fields(regexp.MustCompile(`authd join .*`).FindString(run("node", "add", address)))[1:]
+		run(append(join, "--replace", "--no-start", "--config", config(i))...)
+		f.startNodeAndWait(i)
+	}
 }
 
 // recoverFromNode1 kills all nodes, and rebuilds the cluster from node 1 alone with "authd node

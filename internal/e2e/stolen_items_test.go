@@ -288,8 +288,8 @@ func (e *theftEnv) forgeBackup() {
 	e.run("backup", "save", e.loot.forgedBackup)
 }
 
-// restoresForgery reports whether the operator can restore the forged backup on a new machine, or in
-// a cluster that still has all KEK versions.
+// restoresForgery reports whether the operator can restore the forged backup on a new machine, or on
+// a node that still has all KEK versions.
 func (e *theftEnv) restoresForgery() bool {
 	recovery, err := os.ReadFile(e.path("recovery.key"))
 	e.must(err)
@@ -305,7 +305,7 @@ func (e *theftEnv) restoresForgery() bool {
 	for _, args := range [][]string{
 		initArgs(),
 		initArgs("--kek-command", "/bin/cat "+e.path("node-1/kek")),
-		{"backup", "restore", e.loot.forgedBackup, "--addr", "unix:" + e.path("node-1/data/api.sock")},
+		initArgs("--replace", "--kek-file", e.path("node-1/kek")),
 	} {
 		out, err := exec.Command(e.binary, append(args, "--yes")...).CombinedOutput()
 		if err != nil && !bytes.Contains(out, []byte("which was stolen")) {

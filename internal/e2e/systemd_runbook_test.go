@@ -319,14 +319,70 @@ func (d *disasterLab) saveBackupAndRotate() {
 	}
 }
 
+// restore undoes a mistake on the same machines, and then goes back to the old data.
 func (d *disasterLab) restore() {
 	d.saveBackupAndRotate()
 	d.step(machine1, "authd record set mistake.p.acme.example TXT oops")
 	d.copyFiles(machine1, machine2, "last.snapshot", "authd-recovery.key")
-	restore := d.openProcedure(recoveryPath, "### Restore").next("authd backup restore")
-	d.checkOutput(d.step(machine2, restore), "restored")
-	d.shell(machine2, "authd record list p.acme.example >records; ! grep mistake records")
+	p := d.openProcedure(recoveryPath, "### Restore a backup")
+	d.checkOutput(d.step(machine2, p.next("authd backup verify")), "intact")
+	stop := p.next("systemctl stop authd-dns")
+	d.step(machine3, stop)
+	p.next("authd status")
+	d.address = machine1
+	d.waitOnMachine(`authd status -o json | grep '"leader_id": "node-[12]"'`)
+	last, first := machine1, machine2
+	if strings.Contains(d.shell(machine1, "authd status -o json || true"), `"leader_id": "node-2"`) {
+		last, first = first, last
+	}
+	d.step(first, stop)
+	d.checkOutput(d.step(last, "set +e\n"+p.next("authd backup save")), "was saved, but the backup may lack changes")
+	d.isMailHeld = true
+	hold := p.next("systemctl stop authd-dns-agent")
+	d.step(mailMachine, hold)
+	d.shell(first, p.next("nft add"))
+	out := d.shell(first, p.next("--replace"))
+	d.checkOutput(out, "is serving DNS")
+	d.checkOutput(out, "mx-1") // the agent's token
+	p.next("authd zone check") // only if all nodes are lost
+	d.step(last, p.next("systemctl stop authd-dns"))
+	d.shell(first, p.next("nft delete"))
+	p.next("agent.toml") // only if all nodes are lost
+	d.isMailHeld = false
+	release := p.next("systemctl start authd-dns-agent")
+	d.startAgent(release)
+	add := p.next("authd node add")
+	for _, address := range []string{last, machine3} {
+		d.join(address, d.step(first, strings.ReplaceAll(add, machine1, address)), "--replace")
+	}
+	d.checkMessage(first, p.next("authd mail check"))
+	d.shell(first, "authd record list p.acme.example >records; ! grep mistake records")
 	d.checkPlatform(machine1, machine2, machine3)
+
+	d.isMailHeld = true
+	d.step(mailMachine, hold)
+	p = d.openProcedure(recoveryPath, "### Go back to the old data", "set-aside/20270105T101500Z", "$(echo set-aside/2*)")
+	goBack := p.next("set-aside")
+	machines := []string{machine1, machine2, machine3}
+	for _, address := range machines {
+		d.shell(address, goBack)
+	}
+	for _, address := range machines {
+		d.shell(address, "systemctl start --no-block authd-dns")
+	}
+	d.waitForThreeHealthyVoters()
+	d.isMailHeld = false
+	d.startAgent(release)
+	d.shell(machine1, "authd record list p.acme.example | grep mistake")
+	d.checkPlatform(machines...)
+}
+
+// startAgent repeats the commands that start and check the agent, as the runbook says.
+func (d *disasterLab) startAgent(commands string) {
+	d.Helper()
+	d.address = mailMachine
+	d.waitOnMachine("{\n" + commands + "} 2>&1 | grep 'signed a test message'")
+	d.checkMail()
 }
 
 // loseAllNodes cuts the power of all nodes, runs the commands that hold the mail, and boots a new
@@ -356,13 +412,23 @@ func (d *disasterLab) checkMessage(node, command string) {
 
 func (d *disasterLab) restoreAfterLosingNodes() {
 	d.saveBackupAndRotate()
-	p := d.openProcedure(recoveryPath, "### Restore on a new machine")
-	d.loseAllNodes(p.next("systemctl stop"))
+	p := d.openProcedure(recoveryPath, "### Restore a backup")
+	verify := p.next("authd backup verify")
+	for _, skipped := range []string{"systemctl stop", "authd status", "authd backup save"} { // no old node runs
+		p.next(skipped)
+	}
+	d.loseAllNodes(p.next("systemctl stop authd-dns-agent"))
 	d.copyFiles(machine1, machine4, "last.snapshot")
+	d.checkOutput(d.step(machine4, verify), "intact")
+	p.next("nft add")
+	p.next("--replace")
 	d.checkOutput(d.step(machine4, p.next("authd init --restore")), " is correct")
-	d.isMailHeld = false
+	p.next("systemctl stop")
+	p.next("nft delete")
 	d.step(mailMachine, p.next("agent.toml"))
-	p.next("authd pool set") // only for a node that sent mail, as in TestPackageUnderSystemd
+	d.isMailHeld = false
+	d.startAgent(p.next("systemctl start"))
+	p.next("authd node add") // growAndCheck adds new machines instead
 	d.checkMessage(machine4, p.next("authd mail check"))
 	d.growAndCheck(machine4)
 }

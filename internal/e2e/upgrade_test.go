@@ -307,25 +307,6 @@ func (u *upgradeCluster) saveBackup(i int) (path string) {
 	return path
 }
 
-// restoreBackup makes the given node the leader and restores a backup through it.
-func (u *upgradeCluster) restoreBackup(leader int, backup string) {
-	u.Helper()
-	text, err := os.ReadFile(backup)
-	if err != nil {
-		u.Fatal(err)
-	}
-	u.makeLeader(leader)
-	u.writeMu.Lock()
-	u.checkConsistency(leader)
-	_, err = u.adminRequest(leader, http.MethodPost, "/v1/cluster/restore", string(text))
-	u.writeMu.Unlock()
-	if err != nil {
-		u.Fatalf("restoring at %s: %v", nodeName(leader), err)
-	}
-	u.checkConsistency(leader)
-	u.logStep("restored by %s", nodeName(leader))
-}
-
 // A joiningNode is a node that has been invited to the cluster.
 type joiningNode struct {
 	id, dir          string
@@ -537,14 +518,11 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	u.createSetupLink(1)
 	u.createSetupLink(2)
 	u.catchUpFromSnapshot(1, u.oldBinary)
-	backup := u.saveBackup(2)
-	u.restoreBackup(1, backup)
 	fourth := u.inviteNode("node-4")
 	if err := u.joinNode(fourth, u.oldBinary); err != nil {
 		t.Fatal(err)
 	}
 	u.catchUpFromSnapshot(2, u.newBinary)
-	u.restoreBackup(2, backup)
 	u.checkConsistencyUnderEachLeader()
 	l.stopAndCount()
 	u.restartWithBinary(u.newBinary, 2)
@@ -631,8 +609,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	u.checkClientsWork(u.oldBinary, 3)
 	u.checkSetupLinkOnAllNodes(link)
 	u.createSetupLink(2)
-	u.restoreBackup(3, before)
-	u.checkSPFRenderingVersion(nextStorageVersion)
+	u.checkRestore(u.newBinary, before, nextStorageVersion)
 	fifth := u.inviteNode("node-5")
 	if err := u.joinNode(fifth, u.oldBinary); err == nil || !strings.Contains(err.Error(), "install authd") {
 		t.Errorf("joining with the old binary = %v, want an error that names the release to install", err)
@@ -641,23 +618,24 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 		t.Errorf("joining with the new binary: %v", err)
 	}
 	u.checkBinaryRejectsData(u.oldBinary)
-	u.checkDowngradeFromBackup(before)
+	u.checkRestore(u.oldBinary, before, nextStorageVersion-1)
 }
 
-// checkDowngradeFromBackup restores a backup from before the storage version was raised into a new
-// cluster that runs the old binary.
-func (u *upgradeCluster) checkDowngradeFromBackup(backup string) {
+// checkRestore restores a backup into a new cluster that runs binary, and must have the given
+// storage version.
+func (u *upgradeCluster) checkRestore(binary, backup string, version int) {
 	u.Helper()
-	downgraded := startSingleNode(u.T, u.oldBinary, filepath.Join(u.dir, "kek"))
-	downgraded.mustRunCLI("backup", "restore", backup)
-	if d := downgraded.showDomain(u.domainID).Domain; d.ID != u.domainID {
-		u.Errorf("domain restored by the old binary = %+v, want ID %s", d, u.domainID)
+	node := startSingleNode(u.T, binary, "--restore "+backup+" --recovery-file "+filepath.Join(u.dir, "recovery.key"))
+	if d := node.showDomain(u.domainID).Domain; d.ID != u.domainID {
+		u.Errorf("restored domain = %+v, want ID %s", d, u.domainID)
 	}
-	u.logStep("downgraded to the old binary")
+	if out := node.mustRunCLI("settings", "show"); !strings.Contains(out, fmt.Sprintf("storage version %d.", version)) {
+		u.Errorf("settings after the restore:\n%s\nwant storage version %d", out, version)
+	}
+	u.logStep("restored with storage version %d", version)
 }
 
-// checkNewerBackupRejected checks that the cluster rejects a backup whose storage version is higher
-// than its own.
+// checkNewerBackupRejected checks that the old binary rejects a backup of the next storage version.
 func (u *upgradeCluster) checkNewerBackupRejected() {
 	u.Helper()
 	newer := startSingleNode(u.T, u.newBinary, "")
@@ -670,14 +648,12 @@ func (u *upgradeCluster) checkNewerBackupRejected() {
 		return nil
 	})
 	newer.mustRunCLI("backup", "save", backup)
-	text, err := os.ReadFile(backup)
-	if err != nil {
-		u.Fatal(err)
-	}
-	u.makeLeader(1)
-	_, err = u.adminRequest(1, http.MethodPost, "/v1/cluster/restore", string(text))
-	if err == nil || !strings.Contains(err.Error(), "upgrade all nodes") {
-		u.Errorf("restoring a backup of a newer storage version = %v, want an error that asks to upgrade", err)
+	newer.stop()
+	newer.binary = u.oldBinary
+	out, err := newer.runCLI("init", "--restore", backup, "--replace", "--no-start",
+		"--config", filepath.Join(newer.dir, "authd.toml"), "--recovery-file", filepath.Join(newer.dir, "backup.key"))
+	if err == nil || !strings.Contains(out, "written by another release") {
+		u.Errorf("restoring a backup of a newer storage version = %v, want an error about the release:\n%s", err, out)
 	}
 	u.logStep("a newer backup was rejected")
 }

@@ -1,7 +1,6 @@
 package leader
 
 import (
-	"bytes"
 	"fmt"
 	"net/netip"
 	"runtime/debug"
@@ -226,13 +225,10 @@ func (sim *simulation) injectRandomEvent() {
 }
 
 func (sim *simulation) restoreBackup() {
-	var b bytes.Buffer
-	must(sim.t, sim.backup.WriteSnapshot(&b))
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
-	s, err := state.PrepareRestore(&b, sim.st, max(sim.st.Time(), time.Now().Unix()), false)
+	next, err := sim.backup.ForNewCluster(max(sim.st.Time(), time.Now().Unix()), sim.st.StorageVersion())
 	must(sim.t, err)
-	next, _ := s.Finish(sim.st)
 	sim.setState(next.WithRaftIndex(sim.st.Index() + 1))
 	sim.changeNodesDNSView(func() {}) // the restore discards everything observed since the backup
 }

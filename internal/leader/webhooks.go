@@ -71,7 +71,7 @@ func (w *webhookDispatcher) run() {
 	}
 }
 
-// updateSenders starts and stops senders. A replay or a restore gives a webhook a new one.
+// updateSenders starts and stops senders. A replay gives a webhook a new one.
 func (w *webhookDispatcher) updateSenders(a *accounts.Accounts) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

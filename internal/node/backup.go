@@ -125,7 +125,7 @@ func (rec fileKeyRecorder) WrapWithLabels(fileKey []byte) (wrapped []*age.Stanza
 	return wrapped, nil, err
 }
 
-// AgeIdentityFlag is the --identity flag of commands that read backups.
+// AgeIdentityFlag is the --identity flag, which names the key of a backup.
 type AgeIdentityFlag struct {
 	Identity string `type:"existingfile" placeholder:"FILE" help:"File with the age private key that decrypts the backup."`
 }
@@ -323,33 +323,33 @@ func (c *VerifyBackupCmd) Run(env *cmdenv.Env) error {
 	return err
 }
 
-// Verify is like [VerifyBackupCmd.Run], but also returns the KEK versions that the backup needs.
-func (c *VerifyBackupCmd) Verify(env *cmdenv.Env) (needed []uint16, err error) {
+// Verify is like [VerifyBackupCmd.Run], but also returns the state in the backup.
+func (c *VerifyBackupCmd) Verify(env *cmdenv.Env) (none state.State, err error) {
 	backup, err := c.FindBackup(c.File)
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 	st, r, err := backup.readState()
 	if err != nil {
-		return nil, err
+		return none, err
 	}
-	needed = slices.Sorted(maps.Keys(st.SealedCountByKEK()))
+	needed := slices.Sorted(maps.Keys(st.SealedCountByKEK()))
 	store, source, err := c.openKEKs(env.Ctx)
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 	kekResult := "The integrity seal was not checked. To detect a forgery, add --kek-file."
 	if store != nil {
 		result, err := verifyKEKs(st, needed, store, source)
 		if err != nil {
-			return nil, err
+			return none, err
 		}
 		ca, err := cluster.ReadCA(c.Identity)
 		if err != nil {
 			ca, _ = cluster.ReadCA(c.KEKFile) // only a recovery file has a CA
 		}
 		if err := r.VerifySeal(keyring.New(keyring.Config{KEKs: store}), st, ca); err != nil {
-			return nil, fmt.Errorf("%s: %w", backup.Path, err)
+			return none, fmt.Errorf("%s: %w", backup.Path, err)
 		}
 		kekResult = source + " " + result
 	}
@@ -358,9 +358,9 @@ func (c *VerifyBackupCmd) Verify(env *cmdenv.Env) (needed []uint16, err error) {
 		backup.Path, summarizeSnapshot(st), age, describeSnapshot(st), strings.Trim(fmt.Sprint(needed), "[]"))
 	fmt.Fprintln(env.Stdout, kekResult)
 	if c.MaxAge > 0 && age > c.MaxAge {
-		return nil, fmt.Errorf("%s is older than %s", backup.Path, c.MaxAge)
+		return none, fmt.Errorf("%s is older than %s", backup.Path, c.MaxAge)
 	}
-	return needed, nil
+	return st, nil
 }
 
 // openKEKs returns the KEKs to try and a name for their source. It returns a nil store if the

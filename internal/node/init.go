@@ -2,16 +2,16 @@ package node
 
 import (
 	"cmp"
-	"context"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"slices"
 
 	"filippo.io/age"
 
@@ -29,16 +29,16 @@ type InitFlags struct {
 	Name         string `placeholder:"NAME" help:"Name of your platform, as customers see it on the setup page (default: asked for, or made from the brand label or the zone)."`
 	BrandLabel   string `placeholder:"WORD" help:"Prefix of the record names that customers add to their DNS, such as mailer (default: the first label of the first platform zone)."`
 	RecoveryFile string `default:"/root/authd-recovery.key" placeholder:"FILE" help:"File for the keys that a restore needs, or - for standard output (default: ${default}). If it exists, the new cluster uses its keys."`
-	Restore      string `type:"existingfile" placeholder:"BACKUP" help:"Create the cluster from this backup after all nodes are lost. The recovery file decrypts it. Omit the zone."`
+	Restore      string `type:"existingfile" placeholder:"BACKUP" help:"Create the cluster from this backup. The recovery file decrypts it. Omit the zone."`
+	Replace      bool   `help:"With --restore, set the data of this machine's stopped node aside, and keep the name servers' addresses."`
+	WithoutKeys  bool   `help:"With --restore, give all domains new keys, because the key-encryption key is lost. A forged backup then goes unnoticed."`
+	Yes          bool   `env:"AUTHD_YES" help:"Skip confirmation prompts."`
 }
 
 // Init writes the files of a new cluster whose only node is this machine, unless it is a node
-// already. It verifies the backup in flags, if any, but leaves restoring it to the caller.
+// already and is not to be replaced. It checks any backup before it writes anything.
 func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
-	if in.IsNode() {
-		if flags.Restore == "" && fileExists(filepath.Join(in.DataDir, restoreFile)) {
-			return errors.New("this node's backup is not restored yet. To resume, run: authd init --restore BACKUP")
-		}
+	if in.IsNode() && !flags.Replace {
 		return nil
 	}
 	wasNode := in.config != nil && fileExists(in.config.Peer.EncryptedCAFile)
@@ -52,19 +52,33 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	if err != nil {
 		return err
 	}
+	now, err := newClock()
+	if err != nil {
+		return err
+	}
+	config := cluster.Config{
+		ID:        "node-1",
+		DataDir:   in.DataDir,
+		Advertise: address,
+		Release:   buildinfo.Release(),
+		Now:       now,
+	}
+	var restore cluster.Restore
 	var neededKEKs []uint16
 	if flags.Restore != "" {
-		// This comes before the lock, which creates directories.
-		if neededKEKs, err = in.verifyBackup(env.Ctx, flags); err != nil {
+		defer debug.FreeOSMemory() // the backup uses as much memory as the node needs
+		if restore, err = in.prepareRestore(env, flags, config); err != nil {
 			return err
 		}
+		config.ID = restore.NodeID
+		neededKEKs = slices.Collect(maps.Keys(restore.State.SealedCountByKEK()))
 	}
-	lock, err := in.lock(false)
+	lock, err := in.lock(flags.Replace)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
-	if err := in.configure("node-1", address); err != nil {
+	if err := in.configure(config.ID, address); err != nil {
 		return err
 	}
 	var id [8]byte
@@ -83,27 +97,23 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	if err != nil {
 		return err
 	}
-	now, err := newClock()
-	if err != nil {
-		return err
-	}
-	config := cluster.Config{
-		ID:        in.ID(),
-		DataDir:   in.DataDir,
-		Advertise: address,
-		KEKs:      keks,
-		Release:   buildinfo.Release(),
-		Now:       now,
+	config.KEKs = keks
+	create := func() error { return cluster.Create(config, settings, secrets.ca) }
+	if flags.Restore != "" {
+		create = func() error { return restore.Commit(config, secrets.ca) }
+		if err := in.setOldNodeAside(env); err != nil {
+			return err
+		}
 	}
 	return asNodeUser(in.Config, func() error {
 		err := errors.Join(
 			in.writeBackupEnv(secrets.backupKey.Recipient().String()),
-			in.setMarker(restoreFile, flags.Restore != ""),
+			in.setMarker(restoreFile, flags.Restore != "" && !flags.Replace),
 			in.writeFiles(env, secrets.ca, secrets.kek),
 		)
 		if err == nil {
 			// The store comes last, because it makes the machine a node.
-			err = in.inDataDir(func() error { return cluster.Create(config, settings, secrets.ca) })
+			err = in.inDataDir(create)
 		}
 		if err != nil && !wasNode {
 			_ = os.Remove(in.config.Peer.EncryptedCAFile) // or the next attempt would suspect lost data
@@ -153,20 +163,6 @@ func (in *Installer) existingKEKFile() string {
 	return path
 }
 
-// verifyBackup verifies the backup in flags, and returns the KEK versions that it needs.
-func (in *Installer) verifyBackup(ctx context.Context, flags InitFlags) ([]uint16, error) {
-	path := flags.RecoveryFile
-	if _, err := readRecoveryFile(path); errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("the recovery file is required to decrypt the backup: copy it to %s", path)
-	} else if err != nil {
-		return nil, err
-	}
-	defer debug.FreeOSMemory() // reading the backup uses as much memory as the node needs
-	check := VerifyBackupCmd{File: flags.Restore, KEKFile: in.existingKEKFile(), KEKCommand: in.KEKCommand}
-	check.Identity = path
-	return check.Verify(&cmdenv.Env{Ctx: ctx, Stdout: io.Discard})
-}
-
 // ensureRecoveryFile returns the keys of a new cluster. If the recovery file exists, they come from
 // there, so that old backups can be restored. Otherwise it creates the file. A KEK that the machine
 // already has takes precedence. neededKEKs holds the versions that a backup needs, if there is one.
@@ -199,7 +195,7 @@ func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, path, clusterID string,
 	case in.config.Keys.KEKFile == "":
 		err = errKEKCommandFlagMissing
 	case r.kek == nil:
-		err = fmt.Errorf("%s has no key-encryption key: copy the file again, or use --kek-command", path)
+		err = fmt.Errorf(noKEKInRecoveryFile, path)
 	default:
 		keks, err = keys.ParseKEKs(r.kek)
 	}

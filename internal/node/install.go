@@ -38,7 +38,7 @@ const (
 const (
 	// joinedFile lets a node that has just joined start without data, once.
 	joinedFile = "joined"
-	// restoreFile exists until [Installer.MarkRestored].
+	// restoreFile exists until [Installer.MarkNameServersMoved].
 	restoreFile = "restoring"
 	// unfinishedFile exists until [Installer.Finish].
 	unfinishedFile = "installing"
@@ -67,9 +67,9 @@ type Installer struct {
 // IsInstalled reports whether this machine has a node's configuration file at the default path.
 func IsInstalled() bool { return fileExists(defaultConfigPath) }
 
-// Open checks the flags and the data directory, and reads the configuration file if there is one. It
-// changes nothing.
-func (in *Installer) Open() (err error) {
+// Open checks the flags and the data directory, and reads the configuration file if there is one.
+// It changes nothing. With replace, the directory may have data that is too old for this release.
+func (in *Installer) Open(replace bool) (err error) {
 	var command kekCommand
 	if in.KEKCommand != "" {
 		command, err = parseKEKCommandFlag(in.KEKCommand)
@@ -83,7 +83,7 @@ func (in *Installer) Open() (err error) {
 	}
 	in.text, err = tomlfile.Read(in.Config)
 	if errors.Is(err, fs.ErrNotExist) {
-		return cmp.Or(requireLinux(), in.checkOldData())
+		return cmp.Or(requireLinux(), in.checkOldData(replace))
 	}
 	if err != nil {
 		return err
@@ -97,14 +97,14 @@ func (in *Installer) Open() (err error) {
 	if otherCommand || otherFile {
 		return fmt.Errorf("%s names another source of the key-encryption key: change it, or omit the flag", in.Config)
 	}
-	return in.checkOldData()
+	return in.checkOldData(replace)
 }
 
-// checkOldData returns an error if the data directory is too old for this release. It ignores the
-// directory's other faults, which "authd join --replace" repairs.
-func (in *Installer) checkOldData() error {
+// checkOldData returns an error if the data directory is too old for this release, unless the
+// caller will replace its data. It ignores other faults, which "authd join --replace" repairs.
+func (in *Installer) checkOldData(replace bool) error {
 	err := in.inDataDir(func() error { return cluster.CheckDataDir(in.DataDir) })
-	if errors.Is(err, state.ErrIncompatibleRelease) && !errors.Is(err, state.ErrReleaseTooOld) {
+	if !replace && errors.Is(err, state.ErrIncompatibleRelease) && !errors.Is(err, state.ErrReleaseTooOld) {
 		return err
 	}
 	return nil
@@ -126,8 +126,14 @@ func (in *Installer) IsFinished() bool {
 // Finish records that the installation is complete. The node must have the cluster's data.
 func (in *Installer) Finish() error { return in.setMarker(unfinishedFile, false) }
 
-// MarkRestored records that the backup that was passed to [Installer.Init] has been restored.
-func (in *Installer) MarkRestored() error { return in.setMarker(restoreFile, false) }
+// MustMoveNameServers reports whether the name servers of a restored backup still have the
+// addresses of lost machines.
+func (in *Installer) MustMoveNameServers() bool {
+	return fileExists(filepath.Join(in.DataDir, restoreFile))
+}
+
+// MarkNameServersMoved records that the name servers have this machine's address.
+func (in *Installer) MarkNameServersMoved() error { return in.setMarker(restoreFile, false) }
 
 func (in *Installer) setMarker(name string, exists bool) error {
 	path := filepath.Join(in.DataDir, name)

@@ -96,6 +96,17 @@ func (in *Installer) become(env *cmdenv.Env, joined cluster.JoinResult) error {
 	if err := in.configure(joined.ID, joined.Address); err != nil {
 		return err
 	}
+	if err := in.setOldNodeAside(env); err != nil {
+		return err
+	}
+	if err := asNodeUser(in.Config, func() error { return in.writeFiles(env, joined.CA, joined.KEK) }); err != nil {
+		return err
+	}
+	return in.setMarker(joinedFile, true)
+}
+
+// setOldNodeAside makes room for a new node in the data directory.
+func (in *Installer) setOldNodeAside(env *cmdenv.Env) error {
 	// A node that has lost only its store has still left other files.
 	if holdsNode(in.DataDir) || fileExists(filepath.Join(in.DataDir, lastGoodConfigFile)) {
 		var path string
@@ -108,8 +119,5 @@ func (in *Installer) become(env *cmdenv.Env, joined cluster.JoinResult) error {
 		}
 		fmt.Fprintf(env.Stdout, "The old data is in %s.\n", path)
 	}
-	if err := asNodeUser(in.Config, func() error { return in.writeFiles(env, joined.CA, joined.KEK) }); err != nil {
-		return err
-	}
-	return in.setMarker(joinedFile, true)
+	return nil
 }

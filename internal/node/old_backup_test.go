@@ -214,37 +214,6 @@ func removedDataIn(t *testing.T, snapshot []byte) (found []string) {
 	return slices.Compact(found)
 }
 
-// The node itself must refuse these backups, because a client of any release can send them. Package
-// cli tests the commands.
-func TestLiveClusterRefusesOldBackup(t *testing.T) {
-	if runtime.GOOS != "linux" {
-		t.Skip("authd init needs Linux")
-	}
-	synctest.Test(t, func(t *testing.T) {
-		sleepUntilOldBackup()
-		n := restoreOnNewNode(t, oldBackupDir+"backup.snapshot", oldBackupDir+"recovery.key")
-		before := n.saveBackup()
-		for name, wants := range map[string][]string{
-			"refused-pools.snapshot":     {"token 155afc71f8f2423c is limited to pools", "revoke", "another backup"},
-			"refused-tracked.snapshot":   {"token 4c38a64fa5c6d7c9 is tracked", "revoke", "another backup"},
-			"refused-version-2.snapshot": {"storage version 2", "restore it with v0.11.0", "another backup"},
-		} {
-			for _, force := range []bool{false, true} {
-				snapshot := bytes.NewReader(decryptOldBackup(t, name))
-				err := n.client.RestoreBackup(t.Context(), snapshot, force, force)
-				for _, want := range append(wants, "nothing was changed") {
-					if err == nil || !strings.Contains(err.Error(), want) {
-						t.Errorf("RestoreBackup(%s, %t, %[2]t) = %v, want an error with %q", name, force, err, want)
-					}
-				}
-				if !bytes.Equal(n.saveBackup(), before) {
-					t.Fatalf("RestoreBackup(%s, %t, %[2]t) changed the cluster's state", name, force)
-				}
-			}
-		}
-	})
-}
-
 func decryptOldBackup(t *testing.T, name string) []byte {
 	backup, err := AgeIdentityFlag{Identity: oldBackupDir + "recovery.key"}.FindBackup(oldBackupDir + name)
 	must(t, err)
@@ -338,14 +307,7 @@ func restoreOnNewNode(t *testing.T, backupFile, recoveryFile string) *simulatedN
 	must(t, CreateSecretFile(recoveryFile, text))
 
 	flags := InitFlags{Address: "127.0.0.1", RecoveryFile: recoveryFile, Restore: backupFile}
-	n := startSimulatedNode(t, t.TempDir(), flags, keystest.NewSource())
-	backup, err := AgeIdentityFlag{Identity: recoveryFile}.FindBackup(backupFile)
-	must(t, err)
-	snapshot, err := backup.Open()
-	must(t, err)
-	defer snapshot.Close()
-	must(t, n.client.RestoreBackup(t.Context(), snapshot, false, false))
-	return n
+	return startSimulatedNode(t, t.TempDir(), flags, keystest.NewSource())
 }
 
 // startSimulatedNode installs a new cluster in dir, and waits until its node leads.
@@ -356,8 +318,8 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 		DNSListen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:53")},
 		APIPort:   apiPort,
 	}
-	must(t, in.Open())
-	must(t, in.Init(&cmdenv.Env{Ctx: t.Context(), Stdout: t.Output()}, flags))
+	must(t, in.Open(false))
+	must(t, in.Init(&cmdenv.Env{Ctx: t.Context(), Stdout: t.Output(), Stderr: t.Output()}, flags))
 	keks, err := keys.OpenKEKFile(in.config.Keys.KEKFile)
 	must(t, err)
 

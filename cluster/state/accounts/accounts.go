@@ -119,53 +119,17 @@ func (a *Accounts) DropTokens(drop func(*AccessToken) bool) {
 	}
 }
 
-// KeepLiveTokens copies the access tokens and ended sessions of the live cluster into a, which was
-// read from a backup.
-//
-// If the backup is of the same cluster, its tokens are discarded, because restoring them would
-// revive revoked ones. A new cluster keeps the backup's tokens, which the platform's programs
-// still hold. It drops the backup's admin tokens, however, because they may have been revoked since
-// and it has its own.
-//
-// A live token is revoked if it could get the keys of another owner of an ID: if the backup lacks
-// its tenant or has another with that ID.
-func (a *Accounts) KeepLiveTokens(live *Accounts, sameCluster bool) {
-	a.DropTokens(func(t *AccessToken) bool { return sameCluster || t.Role == RoleAdmin })
-	for t := range live.Tokens() {
-		a.storeToken(t)
-	}
-	a.endedSessions = live.endedSessions
-	if sameCluster {
-		a.revokedTokens = live.revokedTokens
-	}
-	for t := range live.Tokens() {
-		owner, isLimited := live.Tenant(t.Tenant)
-		restored, ok := a.Tenant(t.Tenant)
-		if isLimited && (!ok || restored.CreatedAt != owner.CreatedAt) {
-			a.revoke(t)
-		}
-	}
-}
-
-// ReplaceOrDisableWebhooks adjusts the webhooks of a, which was read from a backup. If the backup
-// is of the same cluster, the live cluster's webhooks replace them. Otherwise they are disabled, so
-// that a copy of a platform does not notify its customers. Delivery continues after the event
-// lastEvent.
-func (a *Accounts) ReplaceOrDisableWebhooks(live *Accounts, sameCluster bool, lastEvent uint64, now int64) {
-	if sameCluster {
-		a.webhooks = live.webhooks
-	}
+// DisableWebhooks disables the webhooks of a, which was read from a backup, so that a copy of a
+// platform does not notify its customers. Delivery can continue after the event lastEvent.
+func (a *Accounts) DisableWebhooks(lastEvent uint64, now int64) {
 	a.AnnounceRestore()
 	for i := range a.webhooks {
 		h := &a.webhooks[i]
 		h.LastDeliveredSeq = lastEvent
 		h.Pending = nil
-		if !sameCluster || h.DisabledReason == "" {
-			h.FailingSince = 0
-		}
 		h.CursorRevision++
-		if !sameCluster && h.DisabledReason == "" {
-			h.DisabledReason = "it was restored from another cluster's backup"
+		if h.DisabledReason == "" {
+			h.DisabledReason = "it was restored from a backup"
 			h.FailingSince = now
 		}
 	}

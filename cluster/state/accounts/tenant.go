@@ -231,26 +231,6 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 	return true, nil
 }
 
-// KeepBlockedTenants keeps the tenants that live has suspended or deleted after the version since
-// from sending in a, which was read from a backup. A deleted tenant that the backup has is only
-// suspended, because it may have domains there.
-func (a *Accounts) KeepBlockedTenants(since, live *Accounts) {
-	cow.ScanChanged(&live.tenants, &since.tenants, func(id string, t *Tenant) {
-		if !t.Deleted && !t.Suspended {
-			return
-		}
-		if _, ok := a.Tenant(id); ok {
-			a.updateTenant(id, func(kept *Tenant) { kept.Suspended, kept.SuspendedAt = true, t.SuspendedAt })
-		} else if a.checkNewTenantID(id) == nil {
-			a.lastTenantNumber++
-			a.storeTenant(&Tenant{
-				Number: a.lastTenantNumber, ID: id, Name: t.Name, CreatedAt: t.CreatedAt,
-				Suspended: t.Suspended, SuspendedAt: t.SuspendedAt, Deleted: t.Deleted,
-			})
-		}
-	})
-}
-
 // QuotaBucket returns [Tenant.QuotaBucketKey] for a tenant, or "" if it does not exist.
 func (a *Accounts) QuotaBucket(tenant string) string {
 	if t, ok := a.Tenant(tenant); ok {

@@ -84,9 +84,8 @@ func TestWebhookCursorIgnoresStaleProgress(t *testing.T) {
 }
 
 func TestGoneWebhookKeepsFailingAfterRestore(t *testing.T) {
-	live := &Accounts{webhooks: []Webhook{{ID: "h", FailingSince: 5, DisabledReason: "410 Gone"}}}
-	var restored Accounts
-	restored.ReplaceOrDisableWebhooks(live, true, 0, 9)
+	restored := &Accounts{webhooks: []Webhook{{ID: "h", FailingSince: 5, DisabledReason: "410 Gone"}}}
+	restored.DisableWebhooks(0, 9)
 	if got := restored.webhooks[0].FailingSince; got != 5 {
 		t.Errorf("FailingSince = %d, want 5, so that the issue remains", got)
 	}

@@ -71,13 +71,6 @@ func (s *Set) Scan(yield func([16]byte) bool) {
 	})
 }
 
-// ScanAdded calls yield for every value that is in s but not in old. It may also yield values that
-// are in both.
-func (s *Set) ScanAdded(old *Set, yield func([16]byte)) {
-	ScanChanged(&s.lowHalfByHighHalf, &old.lowHalfByHighHalf, func(high, low uint64) { yield(join128(high, low)) })
-	ScanChanged(&s.collisions, &old.collisions, func(key string, _ struct{}) { yield([16]byte([]byte(key))) })
-}
-
 func split128(v [16]byte) (high, low uint64) {
 	return binary.BigEndian.Uint64(v[:8]), binary.BigEndian.Uint64(v[8:])
 }

@@ -83,25 +83,10 @@ func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
 		validList(h.DownNodes, maxDownNodes) && validList(h.Secrets, maxSecrets)
 }
 
-// KeepLiveDataOnRestore copies into n, which was read from a backup, the data of the live cluster
-// that must survive the restore. sameCluster reports whether the backup is of this cluster.
-func (n *Nodes) KeepLiveDataOnRestore(live *Nodes, sameCluster bool) {
-	// The nodes trust the live cluster's CA, not the backup's.
-	if len(live.ca.Certificate) > 0 {
-		n.ca = live.ca
-		n.joins = live.joins
-	}
-	// The backup does not know which current nodes are marked down or are nonvoters, or which IDs
-	// have been used since.
-	n.markedDown = live.markedDown
-	n.permanentNonvoterIDs = live.permanentNonvoterIDs
-	n.highestNodeNumber = max(n.highestNodeNumber, live.highestNodeNumber)
-	// Keeping the root secret keeps current setup links and sessions valid. The other secrets come
-	// from the backup, like the DNS records that depend on them.
-	root, inLive := live.Secret(RootSecretName)
-	if _, inBackup := n.Secret(RootSecretName); inLive && (sameCluster || !inBackup) {
-		n.StoreSecret(root, true) // fails only if there are too many secrets, which is not fatal
-	}
+// ForgetMembers removes what n, which was read from a backup, knows about the old cluster's nodes.
+// Their IDs stay used.
+func (n *Nodes) ForgetMembers() {
+	*n = Nodes{highestNodeNumber: n.highestNodeNumber, secrets: n.secrets, dnsCookieSecrets: n.dnsCookieSecrets}
 }
 
 // An item is an element of a list that is sorted by key and never modified in place.

@@ -13,7 +13,6 @@ package platform
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
@@ -213,51 +212,6 @@ func (cfg *Config) Render(version uint16) (err error) {
 		}
 	}
 	return nil
-}
-
-// KeepLiveSecondaries replaces the secondaries of cfg, which was read from a backup of the same
-// cluster, with those of the live cluster. They are still running, and registrars still list them.
-// A secondary is dropped only if its name or addresses conflict with the backup. Their TSIG keys
-// are copied from liveNodes.
-func (cfg *Config) KeepLiveSecondaries(w Writer, live *Config, liveNodes *nodes.Nodes) {
-	backupSecondaries := cfg.secondaries
-	backupNodes := *w.Secrets()
-	cfg.settings.HideNodesBehindSecondaries = live.settings.HideNodesBehindSecondaries
-	w.Secrets().RemoveSecretsWithPrefix(SecondarySecretName(""))
-	var list []Secondary
-	for _, s := range live.secondaries {
-		server, _ := cfg.serverWithAddress(slices.Concat(s.Addresses, s.PendingAddresses))
-		if server != nil || cfg.checkSecondaryName(w, s.Name) != nil {
-			continue
-		}
-		if secret, ok := liveNodes.Secret(SecondarySecretName(s.Name)); ok {
-			if _, r := w.Secrets().StoreSecret(secret, true); r != nil {
-				continue
-			}
-		}
-		for p := range cfg.AllZones() {
-			if _, existed := live.ZoneByApex(p.Apex); !existed && s.ListedInNSAt != 0 && !s.IsZonePending(p.Apex) {
-				s.ZonesNotYetLoaded = append(slices.Clip(s.ZonesNotYetLoaded), p.Apex)
-			}
-		}
-		list = append(list, s)
-	}
-	if r := cfg.setSecondaries(w, list, "name"); r != nil {
-		cfg.secondaries = backupSecondaries
-		*w.Secrets() = backupNodes
-	}
-	for _, p := range cfg.zones.Values() {
-		if current, ok := live.ZoneByApex(p.Apex); ok {
-			// Resolvers have cached the parent's current records, not those from the time of the
-			// backup.
-			next := *p
-			next.HasDS = current.HasDS
-			next.DSChangedAt = current.DSChangedAt
-			next.AllServersSignSince = current.AllServersSignSince
-			cow.Put(&cfg.zones, next.Number, &next)
-		}
-	}
-	cfg.renderAllZones(w, "") // whether the nodes are hidden may have changed
 }
 
 // RaisePoolSerial adds delta to the serial of a pool, which must exist.

@@ -124,8 +124,7 @@ func formatAddresses(list []netip.Addr) string { return apply.FormatList(list, n
 const minPublicSecondaries = 2
 
 // NodesHidden reports whether resolvers query only secondaries. It ignores
-// Settings.HideNodesBehindSecondaries while no secondary is in the NS records, which can happen
-// after a restore.
+// Settings.HideNodesBehindSecondaries while no secondary is in the NS records, as in some backups.
 func (cfg *Config) NodesHidden() bool {
 	return cfg.settings.HideNodesBehindSecondaries && len(cfg.PublicSecondaries()) > 0
 }

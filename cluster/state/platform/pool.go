@@ -559,9 +559,3 @@ func (cfg *Config) checkFallbackIsUnambiguous(id string, f Fallback) *apply.Reje
 	}
 	return nil
 }
-
-// KeepLivePoolNumbers keeps cfg, which was read from a backup, from reusing the pool numbers of the
-// live cluster.
-func (cfg *Config) KeepLivePoolNumbers(live *Config) {
-	cfg.lastPoolNumber = max(cfg.lastPoolNumber, live.lastPoolNumber)
-}

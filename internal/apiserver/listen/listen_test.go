@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
@@ -224,29 +225,8 @@ func TestAPIOverTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r := do("POST", "/v1/cluster/restore", bytes.NewReader(saved)); r.StatusCode != http.StatusNoContent {
-		t.Errorf("restore snapshot = %s, want 204", r.Status)
-	}
-}
-
-// A file that is not a backup is rejected after its first bytes. A client that sends the whole file
-// before it reads must still get the error response.
-func TestLargeInvalidUploadGetsErrorResponse(t *testing.T) {
-	env := servertest.New(t)
-	_, addr := servertest.StartServer(t, listen.Config{Handler: env.Handler})
-	c := servertest.Dial(t, addr)
-	const size = 16 << 20
-	fmt.Fprintf(c, "POST /v1/cluster/restore HTTP/1.1\r\nHost: node-1\r\nAuthorization: Bearer %s\r\nContent-Length: %d\r\n\r\n", env.Tokens["admin"], size)
-	if _, err := io.CopyN(c, servertest.InfiniteSpaceReader{}, size); err != nil {
-		t.Errorf("send body: %v, want the server to read all of it", err)
-	}
-	resp, err := http.ReadResponse(bufio.NewReader(c), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	resp.Body.Close()
-	if resp.StatusCode != http.StatusUnprocessableEntity {
-		t.Errorf("restore of an invalid snapshot = %s, want 422", resp.Status)
+	if _, err := state.ReadUntrustedSnapshot(bytes.NewReader(saved)); err != nil {
+		t.Errorf("reading the downloaded backup: %v", err)
 	}
 }
 

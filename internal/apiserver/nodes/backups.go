@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -17,10 +16,6 @@ import (
 	"authd/internal/apiserver/request"
 )
 
-// maxSnapshotSize limits the size of a snapshot to restore. The snapshot is streamed, and is never
-// in memory as a whole.
-const maxSnapshotSize = 16 << 30
-
 // MaxConcurrentSnapshotSaves is the maximum number of snapshots that a node saves at once. Each
 // occupies a CPU core and keeps a version of the state in memory.
 const MaxConcurrentSnapshotSaves = 4
@@ -28,7 +23,6 @@ const MaxConcurrentSnapshotSaves = 4
 // Snapshots is the subset of [cluster.Backups] that the API uses. The methods are documented there.
 type Snapshots interface {
 	Save(ctx context.Context, w io.Writer) (index uint64, err error)
-	Restore(ctx context.Context, actor cluster.Actor, r io.Reader, o cluster.RestoreOptions) (index uint64, err error)
 }
 
 // A BackupHistory remembers when the last backup was saved, and the oldest version of the
@@ -79,33 +73,6 @@ func (a *API) registerBackups(routes *request.Routes) {
 		}
 		return nil, a.BackupHistory.RecordBackup(a.Now(), in.KEKVersion)
 	})
-	op = request.Op("restore-backup", "POST /v1/cluster/restore",
-		"Restore the cluster's state from a backup",
-		"Replaces the entire state, with the same outcome on all nodes. The backup is rejected if this node",
-		"cannot decrypt its private keys, so install its key-encryption key on every node first. Writes are",
-		"accepted during the restore, but those acknowledged before the state is replaced are lost. After any",
-		"error other than `outcome_unknown`, nothing has changed. Only root can use the two parameters, on a",
-		"node's local socket and without an access token.",
-	)
-	op.MaxBodyBytes = maxSnapshotSize
-	op.Parameters = []*huma.Param{{
-		Name: "without_keys",
-		In:   "query",
-		Description: "Restore even if the private keys cannot be decrypted. Domains whose keys are lost " +
-			"get new ones automatically. Use this on a new cluster. A cluster that " +
-			"has lost its own key-encryption key keeps a root secret that it cannot decrypt, and cannot " +
-			"generate keys even after this restore.",
-		Schema: &huma.Schema{Type: huma.TypeBoolean},
-	}, {
-		Name: "skip_integrity_check",
-		In:   "query",
-		Description: "Restore even if the seal is missing or invalid. Such a backup may have been forged, " +
-			"and may contain an attacker's access tokens.",
-		Schema: &huma.Schema{Type: huma.TypeBoolean},
-	}}
-	op.RequestBody = &huma.RequestBody{Required: true, Content: binary}
-	op.Responses = map[string]*huma.Response{"204": {Description: "The backup is restored"}}
-	routes.RegisterRaw(op, a.restoreBackup)
 }
 
 const (
@@ -127,7 +94,8 @@ func (a *API) awaitElection(ctx context.Context) {
 func (a *API) checkDataIsCurrent() error {
 	if a.Node.Condition().MayLackChanges() {
 		return request.Conflict("", "the backup may lack changes, because %s "+
-			"is not up to date; see authd status. Save another one from a healthy node", a.NodeID)
+			"is not up to date; see authd status. Unless you have stopped the other nodes for a restore, "+
+			"save another one from a healthy node", a.NodeID)
 	}
 	return nil
 }
@@ -170,93 +138,6 @@ func (a *API) getBackup(w http.ResponseWriter, r *http.Request) {
 		w.Header().Del("Content-Disposition")
 		a.writeError(w, err)
 	}
-}
-
-func (a *API) restoreBackup(w http.ResponseWriter, r *http.Request) {
-	req := request.FromContext(r.Context())
-	body := http.MaxBytesReader(w, r.Body, maxSnapshotSize)
-	fail := func(err error, toAPIError func(error) error) {
-		a.Logger.Error("cannot restore snapshot", "error", err)
-		// Many clients read the response only after they have sent the whole body.
-		io.Copy(io.Discard, body)
-		a.writeError(w, toAPIError(err))
-	}
-	opts := cluster.RestoreOptions{
-		AllowMissingKeys: r.URL.Query().Get("without_keys") == "true",
-		AllowUnsealed:    r.URL.Query().Get("skip_integrity_check") == "true",
-	}
-	// Both options can skip the seal, and a forged backup can plant credentials that outlive the
-	// caller's token.
-	if (opts.AllowMissingKeys || opts.AllowUnsealed) && !req.Caller.IsLocalRoot() {
-		io.Copy(io.Discard, body)
-		request.Forbidden("",
-			"an access token cannot restore a backup without its keys or its integrity check; run the "+
-				"command as root on a node, without AUTHD_ADDR or a token").Write(w)
-		return
-	}
-	if err := a.acquireLeadership(r.Context()); err != nil {
-		fail(err, toNoLeaderError)
-		return
-	}
-	index, err := a.Snapshots.Restore(r.Context(), req.Caller.Actor(""), body, opts)
-	if err != nil {
-		fail(err, toRestoreError)
-		return
-	}
-	req.SetLogIndexHeader(index)
-	w.WriteHeader(http.StatusNoContent)
-}
-
-// acquireLeadership makes this node the leader. Any node accepts a restore request, but only the
-// leader can carry it out.
-func (a *API) acquireLeadership(ctx context.Context) error {
-	id := a.NodeID
-	if id == "" || a.Node.Leader() == id {
-		return nil
-	}
-	if err := a.Members.TransferLeadership(ctx, id); err != nil {
-		return fmt.Errorf("this node is not the leader and could not become the leader; "+
-			"try again, or send the request to the leader: %w", err)
-	}
-	ctx, cancel := context.WithTimeout(ctx, acquireLeadershipTimeout)
-	defer cancel()
-	tick := time.NewTicker(leadershipPollInterval)
-	defer tick.Stop()
-	for a.Node.Leader() != id {
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("acquire leadership: %w", cluster.ErrNoLeader)
-		case <-tick.C:
-		}
-	}
-	return nil
-}
-
-// These are how long acquireLeadership waits for the transfer, and how often it checks the result.
-const (
-	acquireLeadershipTimeout = 10 * time.Second
-	leadershipPollInterval   = 20 * time.Millisecond
-)
-
-// toRestoreError converts the error of a failed restore to an API error. An invalid snapshot is a
-// client error, and the message tells the caller how to fix it.
-func toRestoreError(err error) error {
-	var tooLarge *http.MaxBytesError
-	switch {
-	case errors.As(err, &tooLarge):
-		return request.Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "",
-			"the backup exceeds the limit of %d bytes", tooLarge.Limit)
-	case errors.Is(err, cluster.ErrOutcomeUnknown):
-		return request.FromProposeError(err)
-	case errors.Is(err, cluster.ErrNoLeader):
-		return toNoLeaderError(err)
-	}
-	return request.InvalidField("", "the backup was not restored, and nothing was changed: %s", err)
-}
-
-// toNoLeaderError returns the API error for a restore that failed because this node does not lead.
-func toNoLeaderError(err error) error {
-	return request.NoLeader(time.Second, "nothing was changed: %s", err)
 }
 
 // writeError writes an error response for a handler that bypasses Huma. It logs an internal error

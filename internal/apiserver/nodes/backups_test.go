@@ -1,9 +1,6 @@
 package nodes_test
 
 import (
-	"bytes"
-	"context"
-	"errors"
 	"io"
 	"net/http"
 	"net/http/httptest"
@@ -108,33 +105,3 @@ func (s *fakeBackupHistory) RecordBackup(at time.Time, kekVersion uint16) error 
 }
 
 func (s *fakeBackupHistory) LastBackup() (time.Time, uint16) { return s.savedAt, s.kekVersion }
-
-// A node that cannot become the leader must not blame the snapshot.
-func TestRestoreReportsFailedLeadershipTransfer(t *testing.T) {
-	env := servertest.New(t)
-	env.Configure(func(c *apiserver.Config) { c.Members = failingTransfer{env.Replica} })
-	env.IsFollower = true
-	resp := env.Do("POST", "/v1/cluster/restore", string(env.EncodedState()))
-	if resp.Code != http.StatusServiceUnavailable || resp.Problem.Code != api.CodeNoLeader {
-		t.Errorf("restore = %d %s, want 503 with code %s", resp.Code, resp.Body, api.CodeNoLeader)
-	}
-}
-
-// A failingTransfer is a replica whose leadership transfers fail.
-type failingTransfer struct{ *servertest.Replica }
-
-func (failingTransfer) TransferLeadership(context.Context, string) error {
-	return errors.New("transfer timed out")
-}
-
-func TestOnlyLocalRootCanSkipSeal(t *testing.T) {
-	for _, option := range []string{"skip_integrity_check", "without_keys"} {
-		env := servertest.New(t)
-		path := "/v1/cluster/restore?" + option + "=true"
-		env.MustDo(http.StatusForbidden, "POST", path, string(env.EncodedState()))
-		r := httptest.NewRequest("POST", path, bytes.NewReader(env.EncodedState()))
-		if resp := env.Send(servertest.OnLocalSocket(r)); resp.Code != http.StatusNoContent {
-			t.Errorf("POST %s as root = %d %s, want 204", path, resp.Code, resp.Body)
-		}
-	}
-}

@@ -49,7 +49,6 @@ type Members interface {
 	Status(ctx context.Context) []cluster.MemberStatus
 	Add(ctx context.Context, m cluster.Member) error
 	Remove(ctx context.Context, id string) error
-	TransferLeadership(ctx context.Context, id string) error
 }
 
 // Certificates is the subset of [cluster.Certificates] that the API uses. The methods are

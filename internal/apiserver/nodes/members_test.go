@@ -97,38 +97,16 @@ func TestInvitationDefaultsPort(t *testing.T) {
 	}
 }
 
-func TestSnapshotSavesAndRestores(t *testing.T) {
+func TestBackupHasWholeState(t *testing.T) {
 	env := servertest.New(t)
-	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.AddDelegatedDomain("acme", "send.customer.example")
 	saved := env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
 	if saved.Header().Get("Content-Type") != "application/octet-stream" || saved.Body.Len() == 0 {
 		t.Fatalf("snapshot response has header %v, want application/octet-stream and a nonempty body", saved.Header())
 	}
-	env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+d.ID+"/purge?reason=test", "")
-	env.IsFollower = true // a follower must accept the request too
-	env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/restore", saved.Body.String())
-	// The state must equal the saved one, plus an audit event for the restore.
-	want, err := state.ReadUntrustedSnapshot(saved.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	head, _ := want.AuditLog().Head()
-	var event *audit.Event
-	for event = range env.State().AuditLog().EventsAfter(head) {
-	}
-	if event == nil || !api.Event(*event).Decode().Updates("restored_from") || event.Seq != head+1 {
-		t.Fatalf("last event = %+v, want the restore with seq %d", event, head+1)
-	}
-	want, _, _ = want.Apply(event.RaftIndex, []state.Entry{{
-		At:      env.ClusterTime,
-		Actor:   event.Actor,
-		Source:  event.ClientAddress,
-		Command: state.RecordClusterEvent{Action: state.ClusterRestored},
-	}})
-	got := env.EncodedState()
-	env.CurrentState = want
-	if string(got) != string(env.EncodedState()) {
-		t.Error("restored state differs from the saved state")
+	st, err := state.ReadUntrustedSnapshot(saved.Body)
+	if err != nil || st.Checksum() != env.State().Checksum() {
+		t.Errorf("reading the backup = %v, want the node's state", err)
 	}
 }
 

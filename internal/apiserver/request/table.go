@@ -105,7 +105,6 @@ var routeTable = map[string]access{
 	"confirm-time":     admin,
 	"get-backup":       admin | backup,
 	"confirm-backup":   admin | backup,
-	"restore-backup":   admin,
 
 	"get-readiness": public,
 	"get-metrics":   admin | staff | metrics,

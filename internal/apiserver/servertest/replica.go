@@ -5,17 +5,18 @@ import (
 	"crypto"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"io"
 	"math"
 	"net/netip"
 	"slices"
 	"sync"
+	"testing"
 	"time"
 
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/state"
+	"authd/cluster/state/nodes"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/leader"
@@ -332,15 +333,6 @@ func (r *Replica) Remove(_ context.Context, id string) error {
 	return nil
 }
 
-// TransferLeadership makes this node the leader. It fails if id is empty or the node already leads.
-func (r *Replica) TransferLeadership(_ context.Context, id string) error {
-	if id == "" || !r.IsFollower {
-		return cluster.ErrNoLeader
-	}
-	r.IsFollower = false
-	return nil
-}
-
 // Save writes a snapshot to w. If r.FailKeyOpensAndSnapshots is set, it fails after a partial
 // write.
 func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
@@ -351,27 +343,19 @@ func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
 	return 1, r.State().WriteSnapshot(w)
 }
 
-// Restore replaces the state with the snapshot read from in. It fails on a follower.
-func (r *Replica) Restore(_ context.Context, actor cluster.Actor,
-	in io.Reader, _ cluster.RestoreOptions) (uint64, error) {
-	if r.IsFollower {
-		return 0, cluster.ErrNoLeader
-	}
-	st, err := state.ReadUntrustedSnapshot(in)
-	if err != nil {
-		return 0, fmt.Errorf("%w: %w", cluster.ErrNotCommitted, err)
-	}
+// Rebuild replaces the state with that of a new cluster that is restored from backup.
+func (r *Replica) Rebuild(t testing.TB, backup state.State) {
+	t.Helper()
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
+	st, err := backup.ForNewCluster(r.ClusterTime, backup.StorageVersion())
+	if err != nil {
+		t.Fatalf("ForNewCluster: %v", err)
+	}
 	r.CurrentState, _, _ = st.Apply(st.Index()+1, []state.Entry{
-		{
-			At:      r.ClusterTime,
-			Actor:   actor.ID,
-			Source:  actor.ClientAddress,
-			Command: state.RecordClusterEvent{Action: state.ClusterRestored},
-		},
+		{At: r.ClusterTime, Actor: "local", Command: state.RecordClusterEvent{Action: state.ClusterRestored}},
+		{At: r.ClusterTime, Actor: "local", Command: nodes.SetCA{CA: backup.Nodes().CA()}},
 	})
-	return r.CurrentState.Index(), nil
 }
 
 // RecentWebhookAttempts returns r.WebhookAttempts, and reports whether this node leads.

@@ -1,7 +1,6 @@
 package signing_test
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"net/http"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
@@ -393,14 +391,7 @@ func TestFeedRejectsUnknownCursor(t *testing.T) {
 			t.Errorf("GET with cursor %q = %d %s, want %d for the field after", after, resp.Code, resp.Body, status)
 		}
 	}
-	var snapshot strings.Builder
-	if err := env.State().WriteSnapshot(&snapshot); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := env.Restore(context.Background(), cluster.Actor{ID: "test"},
-		strings.NewReader(snapshot.String()), cluster.RestoreOptions{}); err != nil {
-		t.Fatal(err)
-	}
+	env.Rebuild(t, env.State())
 	if resp := f.get(f.cursor, "wait=0"); resp.Code != http.StatusGone {
 		t.Errorf("GET with a cursor from before the restore = %d %s, want 410", resp.Code, resp.Body)
 	}

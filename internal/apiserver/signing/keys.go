@@ -106,12 +106,6 @@ func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, unsigned state.
 			"this node's data may be out of date; retry on another node")
 		return
 	}
-	if _, hasZone := h.Replica.State().PlatformConfig().FirstZone(); !hasZone {
-		w.Header().Set("Retry-After", "5")
-		vault.WriteErrors(w, http.StatusServiceUnavailable,
-			"the cluster has no data yet; a backup restore may be in progress")
-		return
-	}
 	if unsigned == state.UnsignedSuspended {
 		vault.WriteErrors(w, http.StatusNotFound, api.SuspendedDetailPrefix+": the tenant that owns this "+
 			"domain is suspended")

@@ -96,18 +96,3 @@ func TestErrorsUseVaultFormat(t *testing.T) {
 		t.Errorf("GET with a staff token = %d %s, want 403 in Vault's format", resp.Code, resp.Body)
 	}
 }
-
-// A cluster without zones may be about to be restored from a backup, so mail must be delayed
-// instead of being sent unsigned.
-func TestEmptyClusterDelaysMail(t *testing.T) {
-	env := newTestEnv(t)
-	for _, p := range servertest.Decode[api.List[api.Pool]](env,
-		env.MustDo(http.StatusOK, "GET", "/v1/pools", "")).Items {
-		env.MustDo(http.StatusNoContent, "DELETE", "/v1/pools/"+p.ID, "")
-	}
-	env.MustDo(http.StatusNoContent, "DELETE", "/v1/zones/p-dns.test", "")
-	resp := env.DoAs("signer", "GET", "/v1/dkim/customer.example", "")
-	if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" {
-		t.Errorf("GET keys on an empty cluster = %d %s, want 503 with Retry-After", resp.Code, resp.Body)
-	}
-}

@@ -1,7 +1,6 @@
 package mailsim
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	cryptorand "crypto/rand"
@@ -19,6 +18,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
@@ -278,14 +278,6 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 
 	random := rand.New(rand.NewPCG(seed, 2*run+1))
 	backup, survivor := e.State(), e.State()
-	restoreInto := func(live state.State) {
-		var snapshot bytes.Buffer
-		must(t, backup.WriteSnapshot(&snapshot))
-		pending, err := state.PrepareRestore(&snapshot, live, time.Now().Unix(), false)
-		must(t, err)
-		st, _ := pending.Finish(live)
-		setState(e.Replica, st.WithRaftIndex(live.Index()+1))
-	}
 	see(lagging.State().Version())
 	stop := lead()
 	current := truth()
@@ -319,10 +311,16 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 		default:
 			stop()
 			switch action {
-			case 16:
-				restoreInto(e.State())
-			case 17:
-				restoreInto(state.Empty())
+			case 16, 17:
+				st, err := backup.ForNewCluster(time.Now().Unix(), backup.StorageVersion())
+				must(t, err)
+				for token := range backup.Accounts().Tokens() {
+					if token.Role == accounts.RoleAdmin { // The restore has ended it.
+						add := accounts.AddAccessToken{Token: *token}
+						st, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: st.Time(), Command: add}})
+					}
+				}
+				setState(e.Replica, st)
 				e.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+hook.ID+"/replay", "")
 			case 18:
 				setState(e.Replica, survivor.WithNextEpoch(time.Now().Unix()))
