@@ -32,7 +32,7 @@ func TestClusterSurvivesFaults(t *testing.T) {
 	goBuild(t, authd, "-tags", "lab", "authd/cmd/authd")
 	goBuild(t, chaos, "authd/bench/chaos")
 	out, err := exec.Command(chaos, "-plain", "-busy", "-binary", authd, "-dir", filepath.Join(dir, "run"),
-		"-faults", "leader-kill,all-kill,leader-cut,wiped,restore,restore-kill,rolling-restart,"+
+		"-faults", "leader-kill,all-kill,leader-cut,restore,wiped,rolling-restart,"+
 			"unreachable-leader,all-moved,ipv6-gone,broken-configuration,damaged-byte/3,disk-rollback/3",
 		"-runs", "1", "-seed", "1", "-rate", "200").CombinedOutput()
 	t.Logf("%s", out)

@@ -96,8 +96,9 @@ func (c *workloadClient) sendOnce(ctx context.Context, method, path string,
 		}
 		return nil, node, outcomeUnknown
 	}
-	if r.status == http.StatusServiceUnavailable {
-		c.targetNodeIndex = (c.targetNodeIndex + 1) % len(c.workload.cluster.nodes) // the node has no leader, is fenced, or is stopping
+	// The node has no leader, is fenced, is stopping, or is on the other side of a restore.
+	if r.status == http.StatusServiceUnavailable || r.status == http.StatusUnauthorized {
+		c.targetNodeIndex = (c.targetNodeIndex + 1) % len(c.workload.cluster.nodes)
 	}
 	return r, node, writeOutcome(r)
 }
@@ -130,7 +131,8 @@ func (c *workloadClient) sendWithRetry(ctx context.Context,
 			return r, node, o
 		case o == outcomeUnknown:
 			maybeApplied = true
-		case r != nil && r.status/100 == 4 && r.status != http.StatusTooManyRequests:
+		case r != nil && r.status/100 == 4 &&
+			r.status != http.StatusTooManyRequests && r.status != http.StatusUnauthorized:
 			return r, node, o // the state machine rejected it
 		case !maybeApplied:
 			return r, node, o

@@ -18,6 +18,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -45,7 +46,8 @@ const (
 type testCluster struct {
 	dir         string
 	binary      string
-	token       string
+	token       atomic.Value // a string: the admin token, which a restore ends
+	isRestored  bool
 	nodes       []*node
 	clone       *node // a second process of one of the nodes, or nil
 	httpClients [maxNodes]*http.Client
@@ -83,7 +85,7 @@ func startCluster(ctx context.Context, dir, binary string, size int, plainDirs b
 		}
 	}
 	first := tc.nodes[0]
-	_, err = first.run(ctx, "init", "--no-start", "--config", first.configPath, "--recovery-file", "-")
+	_, err = first.run(ctx, "init", "--no-start", "--config", first.configPath, "--recovery-file", tc.recoveryFile())
 	if err != nil {
 		return tc, err
 	}
@@ -95,19 +97,27 @@ func startCluster(ctx context.Context, dir, binary string, size int, plainDirs b
 	if err := first.start(); err != nil {
 		return tc, err
 	}
-	err = waitFor(ctx, startTimeout, "an admin token", func() error {
-		// A fault may set the clocks far ahead.
-		out, err := first.run(ctx, "token", "add", "--role", "admin", "--never-expires")
-		tc.token = regexp.MustCompile(`authd_\S+`).FindString(out)
-		return err
-	})
-	if err != nil {
+	if err := tc.addAdminToken(ctx, first); err != nil {
 		return tc, err
 	}
 	if err := forEach(tc.nodes[1:], func(n *node) error { return tc.joinNode(ctx, first, n) }); err != nil {
 		return tc, err
 	}
 	return tc, tc.waitHealthy(ctx, startTimeout)
+}
+
+func (tc *testCluster) recoveryFile() string { return filepath.Join(tc.dir, "recovery.key") }
+
+// addAdminToken creates a token on n's machine, and uses it for all further requests.
+func (tc *testCluster) addAdminToken(ctx context.Context, n *node) error {
+	return waitFor(ctx, startTimeout, "an admin token", func() error {
+		// A fault may set the clocks far ahead.
+		out, err := n.run(ctx, "token", "add", "--role", "admin", "--never-expires")
+		if err == nil {
+			tc.token.Store(regexp.MustCompile(`authd_\S+`).FindString(out))
+		}
+		return err
+	})
 }
 
 // joinNode makes the stopped machine n a new node, with a token from via, and starts it. flags are
@@ -123,8 +133,7 @@ func (tc *testCluster) joinNode(ctx context.Context, via, n *node, flags ...stri
 		if out, err = n.run(ctx, append(args, flags...)...); err != nil {
 			return err
 		}
-		n.memberID.Store(&regexp.MustCompile(`(\S+) is configured`).FindStringSubmatch(out)[1])
-		return n.start()
+		return errors.Join(n.setMemberID(out), n.start())
 	})
 }
 
@@ -152,34 +161,26 @@ func (tc *testCluster) close() error {
 	return errors.Join(errs...)
 }
 
-const restorePath = "/v1/cluster/restore"
-
 // A response is the status and body of an API response.
 type response struct {
 	status int
 	body   []byte
 }
 
-// request sends one API request to n. A body of type []byte is sent as is, and any other as JSON.
+// request sends one API request to n. The body, unless it is nil, is sent as JSON.
 func (tc *testCluster) request(ctx context.Context, n *node,
 	method, path string, body any, header map[string]string) (*response, error) {
 	var content io.Reader
 	if body != nil {
-		text, ok := body.([]byte)
-		if !ok {
-			var err error
-			if text, err = json.Marshal(body); err != nil {
-				return nil, err
-			}
+		text, err := json.Marshal(body)
+		if err != nil {
+			return nil, err
 		}
 		content = bytes.NewReader(text)
 	}
 	timeout := requestTimeout
-	switch {
-	case strings.Contains(path, "wait=propagated"):
+	if strings.Contains(path, "wait=propagated") {
 		timeout = propagationTimeout
-	case path == restorePath:
-		timeout = recoveryTimeout // an abandoned restore could discard later writes
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -190,10 +191,8 @@ func (tc *testCluster) request(ctx context.Context, n *node,
 	// Clearing GetBody stops net/http from retrying a write that has an Idempotency-Key. A retry
 	// would return only the second attempt's error, and hide that the first may have been applied.
 	r.GetBody = nil
-	r.Header.Set("Authorization", "Bearer "+tc.token)
-	if _, raw := body.([]byte); raw {
-		r.Header.Set("Content-Type", "application/octet-stream")
-	} else if body != nil {
+	r.Header.Set("Authorization", fmt.Sprint("Bearer ", tc.token.Load()))
+	if body != nil {
 		r.Header.Set("Content-Type", "application/json")
 	}
 	for name, value := range header {

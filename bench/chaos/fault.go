@@ -92,8 +92,7 @@ func allFaults() []fault {
 		{"follower-disk-error", "a follower's disk returns EIO", onFollower((*trial).failDisk), 2},
 		{"sync-error", "fsync returns EIO on a follower (strace)", failFsync, 2},
 		{"wiped", "a follower comes back with an empty disk", wipeFollower, 3},
-		{"restore", "the state is saved and restored, through the log", saveAndRestoreSnapshot, 2},
-		{"restore-kill", "SIGKILL of the leader while the state is restored", interruptRestore, 2},
+		{"restore", "a new cluster starts from the final backup, and the machines join it", restoreCluster, 2},
 		{"rolling-restart", "each node in turn gets SIGTERM and restarts", rollingRestart, 3},
 		{"broken-configuration", "all nodes get an invalid configuration, then restart", breakConfig, 3},
 	}, mistakes()...)

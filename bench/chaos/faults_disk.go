@@ -3,13 +3,10 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
-	"path/filepath"
 	"time"
 )
 
@@ -205,31 +202,17 @@ func (t *trial) wipeAndReplaceNode(ctx context.Context, n *node) error {
 	return t.waitRecovered(ctx, n)
 }
 
-// completeSnapshotGlob matches a node's complete snapshots. The directory of a snapshot that is
-// still being written has a different suffix.
-const completeSnapshotGlob = "snapshots/*[0-9]/state.bin"
-
-// ensureSnapshots makes sure that every node has a snapshot on disk.
+// ensureSnapshots makes sure that every node has a snapshot with the workload's zones. A new
+// cluster's first snapshot is nearly empty, unless the cluster began with a backup.
 func (t *trial) ensureSnapshots(ctx context.Context) error {
-	checkSnapshots := func() error {
-		for _, n := range t.nodes {
-			files, err := filepath.Glob(filepath.Join(n.dataDir(), completeSnapshotGlob))
-			if err != nil {
-				return err
-			}
-			if len(files) == 0 {
-				return fmt.Errorf("%s has no snapshot", n.id())
-			}
-		}
+	if t.isRestored {
 		return nil
 	}
-	if checkSnapshots() == nil {
-		return nil
-	}
-	if err := saveAndRestoreSnapshot(ctx, t); err != nil { // every node takes a snapshot after a restore
+	if err := restoreCluster(ctx, t); err != nil {
 		return err
 	}
-	return waitFor(ctx, recoveryTimeout, "a snapshot on every node", checkSnapshots)
+	t.workload.markFaultStart() // the restore does not count as a write gap
+	return nil
 }
 
 func wipeFollower(ctx context.Context, t *trial) error {
@@ -247,92 +230,4 @@ func wipeFollower(ctx context.Context, t *trial) error {
 		return err
 	}
 	return t.wipeAndReplaceNode(ctx, n)
-}
-
-// downloadSnapshot syncs all nodes and returns the leader and its snapshot. The caller must have
-// paused the clients.
-func (t *trial) downloadSnapshot(ctx context.Context) (leader *node, snapshot []byte, err error) {
-	if leader, err = t.findLeader(ctx); err != nil {
-		return nil, nil, err
-	}
-	if err := t.workload.waitAllNodesCaughtUp(ctx); err != nil {
-		return nil, nil, err
-	}
-	t.workload.markFaultStart()
-	snapshot, err = retryRead(ctx, "a snapshot", func() ([]byte, error) {
-		r, err := t.request(ctx, leader, http.MethodGet, "/v1/cluster/backup", nil, nil)
-		if err != nil {
-			return nil, err
-		}
-		if r.status != http.StatusOK {
-			return nil, fmt.Errorf("%d: %s", r.status, r.body)
-		}
-		return r.body, nil
-	})
-	return leader, snapshot, err
-}
-
-// interruptRestore kills the leader while it restores a snapshot. The snapshot equals the current
-// state, so the checks hold whether or not the restore took effect.
-func interruptRestore(ctx context.Context, t *trial) error {
-	leader, err := t.killLeaderDuringRestore(ctx)
-	if err != nil {
-		return err
-	}
-	if err := t.waitForWriteAfterFault(ctx); err != nil {
-		return err
-	}
-	if err := leader.start(); err != nil {
-		return err
-	}
-	return t.waitRecovered(ctx, leader)
-}
-
-func (t *trial) killLeaderDuringRestore(ctx context.Context) (*node, error) {
-	t.workload.pauseMu.Lock()
-	defer t.workload.pauseMu.Unlock()
-	leader, snapshot, err := t.downloadSnapshot(ctx)
-	if err != nil {
-		return nil, err
-	}
-	finished := make(chan struct{})
-	go func() {
-		defer close(finished)
-		t.request(ctx, leader, http.MethodPost, restorePath, snapshot, nil)
-	}()
-	sleep(ctx, t.randomDuration(0, 100*time.Millisecond))
-	err = t.markFaultyAndInject(leader, leader.kill)
-	<-finished
-	return leader, err
-}
-
-// saveAndRestoreSnapshot downloads a snapshot and restores it. It pauses the clients meanwhile,
-// because the restore would discard their writes.
-func saveAndRestoreSnapshot(ctx context.Context, t *trial) error {
-	t.workload.pauseMu.Lock()
-	defer t.workload.pauseMu.Unlock()
-	leader, snapshot, err := t.downloadSnapshot(ctx)
-	if err != nil {
-		return err
-	}
-	err = waitFor(ctx, recoveryTimeout, "a restore", func() error {
-		r, err := t.request(ctx, leader, http.MethodPost, restorePath, snapshot, nil)
-		switch {
-		case err != nil:
-			return err
-		case r.status/100 == 2, writeOutcome(r) == outcomeUnknown:
-			return nil // the snapshot equals the current state, so an unknown outcome is acceptable
-		case r.status == http.StatusServiceUnavailable: // a stall of the machine has caused an election
-			return fmt.Errorf("%d: %s", r.status, bytes.TrimSpace(r.body))
-		}
-		return fmt.Errorf("%d: %s: %w", r.status, bytes.TrimSpace(r.body), errPermanent)
-	})
-	if err != nil {
-		return err
-	}
-	if err := t.waitHealthy(ctx, recoveryTimeout); err != nil {
-		return err
-	}
-	t.workload.markFaultStart() // do not count the clients' pause as a write gap
-	return nil
 }

@@ -44,6 +44,16 @@ func (n *node) id() string {
 	return n.String()
 }
 
+// setMemberID takes the machine's new ID from the output of "authd init" or "authd join".
+func (n *node) setMemberID(output string) error {
+	match := regexp.MustCompile(`(\S+) is configured`).FindStringSubmatch(output)
+	if match == nil {
+		return fmt.Errorf("%s: no ID in %q: %w", n, output, errPermanent)
+	}
+	n.memberID.Store(&match[1])
+	return nil
+}
+
 func (n *node) String() string  { return fmt.Sprintf("node-%d", n.num) }
 func (n *node) dataDir() string { return filepath.Join(n.disk.dir, "data") }
 func (n *node) logPath() string { return filepath.Join(n.cluster.dir, n.String()+".log") }

@@ -22,7 +22,8 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 	if err != nil {
 		return r, fmt.Errorf("nothing was changed: %w", err)
 	}
-	if backup.Settings().VerificationDisabled && (in.config == nil || !in.config.Demo.Enabled) {
+	isDemo := in.config != nil && in.config.Demo.Enabled
+	if backup.Settings().VerificationDisabled && !isDemo && !isLabBuild {
 		return r, errors.New("nothing was changed: the backup comes from authd dev, which does not verify domains. " +
 			"Add its domains to a new cluster with: authd domain import")
 	}
