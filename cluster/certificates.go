@@ -12,7 +12,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"path/filepath"
@@ -21,7 +20,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"authd/cluster/disk"
+	"authd/atomicfile"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
@@ -177,11 +176,7 @@ func (c *Certificates) saveCA(creds *credentials) error {
 	path := filepath.Join(c.config.DataDir, CAFileName)
 	text := EncodeCA(ca)
 	if old, err := os.ReadFile(path); err != nil || !bytes.Equal(old, text) {
-		err := disk.ReplaceFile(path, func(w io.Writer) error {
-			_, err := w.Write(text)
-			return err
-		})
-		if err != nil {
+		if err := atomicfile.WriteBytes(path, text); err != nil {
 			return fmt.Errorf("saving the cluster's CA: %w", err)
 		}
 	}

@@ -3,12 +3,12 @@ package cluster
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
+	"authd/atomicfile"
 	"authd/cluster/disk"
 	"authd/cluster/peer"
 	"authd/cluster/state"
@@ -131,12 +131,8 @@ func (n *Node) handleLaterEpoch(peerID string, reason error) {
 		}
 		return
 	}
-	text := reason.Error() + "\n"
-	err := disk.ReplaceFile(filepath.Join(n.config.DataDir, supersededMarkerFile), func(w io.Writer) error {
-		_, err := io.WriteString(w, text)
-		return err
-	})
-	if err != nil {
+	path := filepath.Join(n.config.DataDir, supersededMarkerFile)
+	if err := atomicfile.WriteBytes(path, []byte(reason.Error()+"\n")); err != nil {
 		n.logger.Error("marking this node's data as superseded", "error", err)
 	}
 	n.fence.trip(&divergedError{reason: reason.Error()})

@@ -314,11 +314,3 @@ func (k *memoryKEKs) addLine(line string) error {
 	k.currentVersion = uint16(version)
 	return nil
 }
-
-func syncDir(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}

@@ -8,10 +8,11 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strconv"
 	"sync"
 	"syscall"
+
+	"authd/atomicfile"
 )
 
 // A kekFile is a [KEKStore] backed by a file that may gain versions while it is in use. It checks
@@ -162,20 +163,12 @@ func AddKEKVersion(path string) (uint16, error) {
 		text = append(text, '\n')
 	}
 	text = append(text, strconv.Itoa(next)+" "+base64.StdEncoding.EncodeToString(key[:])+"\n"...)
-	f, err := os.CreateTemp(filepath.Dir(path), ".kek-*")
+	err = atomicfile.Write(path, func(f *os.File) error {
+		_, err := f.Write(text)
+		return errors.Join(err, f.Chmod(info.Mode().Perm()))
+	})
 	if err != nil {
 		return 0, fmt.Errorf("adding KEK: %w", err)
-	}
-	_, err = f.Write(text)
-	err = errors.Join(err, f.Chmod(info.Mode().Perm()), f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err == nil {
-		err = syncDir(filepath.Dir(path))
-	}
-	if err != nil {
-		return 0, errors.Join(fmt.Errorf("adding KEK: %w", err), os.Remove(f.Name()))
 	}
 	return uint16(next), nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"authd/atomicfile"
 	"authd/cluster/state"
 )
 
@@ -141,42 +142,10 @@ func (s *Store) Close() error {
 	return errors.Join(errs...)
 }
 
-// ReplaceFile atomically replaces the file at path with the output of write. After a crash, the
-// file has either its old or its new contents.
-func ReplaceFile(path string, write func(io.Writer) error) error {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name())
-	err = write(f)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
-}
-
-func syncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
-}
-
 // WriteCheckedFile atomically replaces the file at path with text and a final line that holds its
 // checksum. The text should end in a newline, or be empty.
 func WriteCheckedFile(path, text string) error {
-	return ReplaceFile(path, func(w io.Writer) error {
-		_, err := io.WriteString(w, text+checksumLine([]byte(text)))
-		return err
-	})
+	return atomicfile.WriteBytes(path, []byte(text+checksumLine([]byte(text))))
 }
 
 // ReadCheckedFile returns the text that [WriteCheckedFile] wrote to path. The error wraps
@@ -242,7 +211,7 @@ func MoveStore(from, to string, extra ...string) error {
 			return err
 		}
 	}
-	return errors.Join(syncDir(to), syncDir(filepath.Dir(to)), syncDir(from))
+	return errors.Join(atomicfile.SyncDir(to), atomicfile.SyncDir(filepath.Dir(to)), atomicfile.SyncDir(from))
 }
 
 // CopyLog copies the log into the directory to, which it creates. No write may be in progress.
@@ -255,7 +224,7 @@ func (s *Store) CopyLog(to string) error {
 	if err := os.MkdirAll(to, 0o700); err != nil {
 		return err
 	}
-	return ReplaceFile(filepath.Join(to, raftFile), func(w io.Writer) error {
+	return atomicfile.Write(filepath.Join(to, raftFile), func(w *os.File) error {
 		_, err := io.Copy(w, log)
 		return err
 	})

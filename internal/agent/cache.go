@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/atomicfile"
 )
 
 // A diskCache stores key sets on disk, so that a restarted agent can serve them while no node is
@@ -78,7 +79,6 @@ func (c *diskCache) load() (sets []*keySet, err error) {
 	if c == nil {
 		return nil, nil
 	}
-	c.dir.RemoveTempFiles()
 	root, err := c.dir.Open()
 	if err != nil {
 		return nil, fmt.Errorf("reading cache: %w", err)
@@ -129,13 +129,16 @@ func (c *diskCache) put(set *keySet) {
 		return
 	}
 	entry := cacheEntry{set.keyQuery, set.confirmedAt, set.maxAge, set.renewedByFeed, set.signingJSON}
-	c.writeSealed(c.fileName(set.keyQuery), entry)
+	c.writeSealed(c.fileName(set.keyQuery), entry, c.dir.WriteFile)
 }
 
-// saveLastFeedRead stores the start of the lease from the change feed.
+// saveLastFeedRead stores the start of the lease from the change feed. All key sets depend on it,
+// so a crash must not damage the file.
 func (c *diskCache) saveLastFeedRead(at time.Time) {
 	if c != nil {
-		c.writeSealed(lastFeedReadFile, at)
+		c.writeSealed(lastFeedReadFile, at, func(name string, data []byte) error {
+			return atomicfile.WriteBytes(filepath.Join(string(c.dir), name), data)
+		})
 	}
 }
 
@@ -157,10 +160,10 @@ func (c *diskCache) fileName(q keyQuery) string {
 
 // writeSealed encrypts v and binds it to the file name, so that an attacker who can write the files
 // cannot give one domain the keys of another.
-func (c *diskCache) writeSealed(name string, v any) {
+func (c *diskCache) writeSealed(name string, v any, write func(name string, data []byte) error) {
 	text, err := json.Marshal(v)
 	if err == nil {
-		err = c.dir.WriteFile(name, c.aead.Seal(nil, nil, text, []byte(name)))
+		err = write(name, c.aead.Seal(nil, nil, text, []byte(name)))
 	}
 	c.logWriteResult(err)
 }
@@ -214,5 +217,8 @@ func loadOrCreateKey(path string) ([]byte, error) {
 	}
 	key := make([]byte, cacheKeySize)
 	rand.Read(key) // never fails
-	return key, privateDir(filepath.Dir(path)).WriteFile(filepath.Base(path), fmt.Appendf(nil, "%x\n", key))
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return nil, err
+	}
+	return key, atomicfile.WriteBytes(path, fmt.Appendf(nil, "%x\n", key))
 }

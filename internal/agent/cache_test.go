@@ -2,7 +2,6 @@ package agent
 
 import (
 	"bytes"
-	"crypto/rand"
 	"log/slog"
 	"net/http"
 	"os"
@@ -101,16 +100,14 @@ func TestDamagedCacheKeyErrorNamesFile(t *testing.T) {
 	}
 }
 
-func TestCacheRemovesTempFiles(t *testing.T) {
+// A crash can leave a file of the cache incomplete.
+func TestIncompleteCacheFileLosesOnlyItsKeys(t *testing.T) {
 	dir, key := newPopulatedCacheDir(t)
-	leftover := filepath.Join(dir, tempPrefix+rand.Text())
-	if err := os.WriteFile(leftover, nil, 0o600); err != nil {
+	c := openTestCache(t, dir, key)
+	if err := os.Truncate(filepath.Join(dir, c.fileName(keyQuery{FromDomain: "zeta.example"})), 0); err != nil {
 		t.Fatal(err)
 	}
-	if sets, err := openTestCache(t, dir, key).load(); len(sets) != 2 || err != nil {
-		t.Errorf("load() = %d key sets, %v; want 2, nil", len(sets), err)
-	}
-	if _, err := os.Stat(leftover); !os.IsNotExist(err) {
-		t.Errorf("Stat(temporary file) = %v, want it not to exist", err)
+	if sets, err := c.load(); len(sets) != 1 || err != nil {
+		t.Errorf("load() = %d key sets, %v; want 1, nil", len(sets), err)
 	}
 }

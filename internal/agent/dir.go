@@ -1,20 +1,15 @@
 package agent
 
 import (
-	"crypto/rand"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 )
 
 // A privateDir is the path of a directory whose files only the process's user can read. File names
 // are relative to it, and cannot escape it.
 type privateDir string
-
-// tempPrefix is the name prefix of files that are still being written.
-const tempPrefix = ".new-"
 
 // Open opens the directory, creating it if necessary. The caller must close it.
 func (d privateDir) Open() (*os.Root, error) {
@@ -24,8 +19,8 @@ func (d privateDir) Open() (*os.Root, error) {
 	return os.OpenRoot(string(d))
 }
 
-// WriteFile creates or replaces a file atomically, creating its directory if necessary. It does not
-// wait for the disk.
+// WriteFile creates or overwrites a file, creating its directory if necessary. It does not wait for
+// the disk, because mail waits for the cache. A crash can therefore leave the file incomplete.
 func (d privateDir) WriteFile(name string, data []byte) error {
 	root, err := d.Open()
 	if err != nil {
@@ -35,14 +30,7 @@ func (d privateDir) WriteFile(name string, data []byte) error {
 	if err := root.MkdirAll(filepath.Dir(name), 0o700); err != nil {
 		return err
 	}
-	tempName := filepath.Join(filepath.Dir(name), tempPrefix+rand.Text())
-	if err = root.WriteFile(tempName, data, 0o600); err == nil {
-		err = root.Rename(tempName, name)
-	}
-	if err != nil {
-		return errors.Join(err, ignoreNotExist(root.Remove(tempName)))
-	}
-	return nil
+	return root.WriteFile(name, data, 0o600)
 }
 
 // Remove deletes a file.
@@ -53,17 +41,6 @@ func (d privateDir) Remove(name string) error {
 	}
 	defer root.Close()
 	return root.Remove(name)
-}
-
-// RemoveTempFiles deletes the temporary files that a killed process left in d. No write may be in
-// progress. Errors are ignored, because nothing reads the files.
-func (d privateDir) RemoveTempFiles() {
-	entries, _ := os.ReadDir(string(d))
-	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), tempPrefix) {
-			_ = d.Remove(e.Name())
-		}
-	}
 }
 
 func ignoreNotExist(err error) error {

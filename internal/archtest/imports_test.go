@@ -33,7 +33,7 @@ var importLayers = []packageSet{
 	{"internal/..."}, // libraries
 	{"cluster/..."},
 	{"zone/...", "keys/...", "api/..."},
-	{"mailauth"},
+	{"mailauth", "atomicfile"},
 }
 
 // clusterInternalPackages are the packages with access to replicated state.
@@ -49,10 +49,10 @@ var forbiddenImports = []struct {
 	from, to packageSet
 	reason   string
 }{
-	{packageSet{"zone/..."}, packageSet{"keys/...", "api/..."}, "zone is self-contained"},
+	{packageSet{"zone/..."}, packageSet{"keys/...", "api/...", "atomicfile"}, "zone is self-contained"},
 	{packageSet{"keys/..."}, packageSet{"zone/...", "api/..."}, "keys is self-contained"},
-	{packageSet{"api/..."}, packageSet{"zone/...", "keys/...", "mailauth"}, "api is self-contained"},
-	{packageSet{"cluster/state/..."}, packageSet{"cluster/..."}, "the state machine does no I/O"},
+	{packageSet{"api/..."}, packageSet{"zone/...", "keys/...", "mailauth", "atomicfile"}, "api is self-contained"},
+	{packageSet{"cluster/state/..."}, packageSet{"cluster/...", "atomicfile"}, "the state machine does no I/O"},
 	{
 		packageSet{"internal/apiserver/request"}, packageSet{"internal/apiserver/..."},
 		"code that all handlers share must not depend on any of them",

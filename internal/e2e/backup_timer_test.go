@@ -32,7 +32,7 @@ old 1 2 3 4 5 6; fill other
 run; want 123; reset
 
 : A killed run has filled the disk.
-old 1 2; fill .authd-snapshot-1
+old 1 2; fill .authd-d3.snapshot-1
 run; want 12; reset
 
 : The runs after the last good one failed.

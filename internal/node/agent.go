@@ -15,6 +15,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"authd/api"
+	"authd/atomicfile"
 	"authd/cluster"
 	"authd/internal/cmdenv"
 )
@@ -131,14 +132,9 @@ func (in *Installer) writeAgentFiles(ctx context.Context, admin *api.Client, gid
 		return err
 	}
 	// The token appears last, and complete, because a later run takes it for a finished setup.
-	const tmp = agentDir + "/token.tmp"
-	if err := replaceFile(tmp, []byte(string(token.Secret)+"\n"), 0o640); err != nil {
-		return err
-	}
-	if err := os.Lchown(tmp, 0, gid); err != nil {
-		return err
-	}
-	return os.Rename(tmp, agentDir+"/token")
+	return atomicfile.Write(agentDir+"/token", func(f *os.File) error {
+		return errors.Join(fillFile(f, []byte(token.Secret+"\n"), 0o640), f.Chown(0, gid))
+	})
 }
 
 // replaceKeepingOriginal writes a public file. If it has other content, which may be the operator's,

@@ -20,7 +20,7 @@ func TestIsAgentSetUp(t *testing.T) {
 		{"new package", files{"agent.toml": string(example)}, false},
 		{"stray files", files{"agent.toml": string(example), "agent.toml~": "", "README": ""}, false},
 		{"interrupted after the rename", files{"agent.toml.orig": string(example)}, false},
-		{"interrupted before the token", files{"agent.toml": agentConfigTemplate, "ca.pem": "", "token.tmp": ""}, false},
+		{"interrupted before the token", files{"agent.toml": agentConfigTemplate, "ca.pem": "", ".token-1": ""}, false},
 		{"finished", files{"agent.toml": agentConfigTemplate, "ca.pem": "", "token": "secret"}, true},
 		{"token elsewhere", files{"agent.toml": `token_file = "/run/secrets/signer"`}, true},
 		{"admin socket", files{"agent.toml": `nodes = ["unix:/srv/authd/api.sock"]`}, true},

@@ -18,6 +18,7 @@ import (
 	"filippo.io/age"
 
 	"authd/api/english"
+	"authd/atomicfile"
 	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
@@ -63,35 +64,26 @@ func readAgeIdentities(path string) ([]age.Identity, error) {
 // SaveSnapshot writes snapshot to path, encrypted to recipients if there are any. It reads the file
 // back to verify it before renaming it to path, so a file under that name is always complete.
 func SaveSnapshot(snapshot io.Reader, path string, recipients []age.Recipient) (size int64, summary string, err error) {
-	f, err := os.CreateTemp(filepath.Dir(path), ".authd-snapshot-*")
+	err = atomicfile.Write(path, func(f *os.File) (err error) {
+		written := &Backup{Path: f.Name()}
+		if len(recipients) > 0 {
+			written.identities, err = encryptBackup(f, snapshot, recipients)
+		} else {
+			_, err = io.Copy(f, snapshot)
+		}
+		if err != nil {
+			return err
+		}
+		if summary, err = written.Summary(); err != nil {
+			return fmt.Errorf("received data is corrupt: %w", err)
+		}
+		size, err = f.Seek(0, io.SeekEnd)
+		return err
+	})
 	if err != nil {
 		return 0, "", fmt.Errorf("saving snapshot: %w", err)
 	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(f.Name()))
-		}
-	}()
-	written := &Backup{Path: f.Name()}
-	if len(recipients) > 0 {
-		written.identities, err = encryptBackup(f, snapshot, recipients)
-	} else {
-		_, err = io.Copy(f, snapshot)
-	}
-	if err == nil {
-		err = f.Sync()
-	}
-	info, statErr := f.Stat()
-	if err = errors.Join(err, statErr, f.Close()); err != nil {
-		return 0, "", fmt.Errorf("saving snapshot: %w", err)
-	}
-	if summary, err = written.Summary(); err != nil {
-		return 0, "", fmt.Errorf("saving snapshot: received data is corrupt: %w", err)
-	}
-	if err = os.Rename(f.Name(), path); err != nil {
-		return 0, "", fmt.Errorf("saving snapshot: %w", err)
-	}
-	return info.Size(), summary, nil
+	return size, summary, nil
 }
 
 // encryptBackup encrypts src to recipients. It returns an identity that decrypts only this file,
@@ -413,7 +405,7 @@ const backupMarkerFile = "backup-saved"
 
 // RecordBackup records a backup that was saved at the given time and needs KEK version kek.
 func (m lastBackupMarker) RecordBackup(at time.Time, kek uint16) error {
-	return writeAndRename(filepath.Join(m.dir, backupMarkerFile), fmt.Appendln(nil, at.Unix(), kek), 0o600)
+	return replaceFile(filepath.Join(m.dir, backupMarkerFile), fmt.Appendln(nil, at.Unix(), kek), 0o600)
 }
 
 // LastBackup returns the values last passed to [lastBackupMarker.RecordBackup], or zero values if

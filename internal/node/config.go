@@ -494,7 +494,7 @@ func (c *startConfig) saveAsLastGood() error {
 	if old, err := os.ReadFile(path); err == nil && string(old) == string(c.text) {
 		return nil
 	}
-	if err := writeAndRename(path, c.text, 0o600); err != nil {
+	if err := replaceFile(path, c.text, 0o600); err != nil {
 		return fmt.Errorf("saving a fallback copy of the configuration: %w", err)
 	}
 	return nil

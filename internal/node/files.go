@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"time"
 
+	"authd/atomicfile"
 	"authd/internal/cmdenv"
 )
 
@@ -122,46 +123,34 @@ func chownTreeToDirOwner(dir string) error {
 // CreateSecretFile writes a new file that only its owner can read. If the file exists, it returns
 // an error that wraps [fs.ErrExist].
 func CreateSecretFile(path string, content []byte) error {
-	return createFile(path, content, 0o600)
-}
-
-// createFile writes and syncs a file that must not exist yet. The file gets exactly the given mode,
-// regardless of the umask, and belongs to the owner of its directory.
-func createFile(path string, content []byte, mode fs.FileMode) (err error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	if err := errors.Join(f.Chmod(mode), copyOwner(path, filepath.Dir(path))); err != nil {
-		return err
-	}
-	if _, err := f.Write(content); err != nil {
-		return err
-	}
-	return f.Sync()
+	return errors.Join(fillFile(f, content, 0o600), f.Sync(), f.Close(), atomicfile.SyncDir(filepath.Dir(path)))
 }
 
-// replaceFile is like createFile, but atomically replaces any existing file, and keeps its owner.
+// fillFile writes content to the new file f. The file gets exactly the given mode, regardless of
+// the umask, and belongs to the owner of its directory.
+func fillFile(f *os.File, content []byte, mode fs.FileMode) error {
+	if err := errors.Join(f.Chmod(mode), copyOwner(f.Name(), filepath.Dir(f.Name()))); err != nil {
+		return err
+	}
+	_, err := f.Write(content)
+	return err
+}
+
+// replaceFile atomically writes a file as [fillFile] does, but keeps the owner of an existing one.
 func replaceFile(path string, content []byte, mode fs.FileMode) error {
-	tmp := path + ".new"
-	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err := createFile(tmp, content, mode); err != nil {
-		return err
-	}
-	if err := copyOwner(tmp, path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	if err := os.Rename(tmp, path); err != nil {
-		return err
-	}
-	dir, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return atomicfile.Write(path, func(f *os.File) error {
+		if err := fillFile(f, content, mode); err != nil {
+			return err
+		}
+		if err := copyOwner(f.Name(), path); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		return nil
+	})
 }
 
 // renewSecretFile writes a secret file. It renames an existing one, and tells the operator, to whom
@@ -187,13 +176,4 @@ func readRegularFile(path string) ([]byte, error) {
 		return nil, fmt.Errorf("%s is not a regular file", path)
 	}
 	return os.ReadFile(path)
-}
-
-// writeAndRename replaces a file so that readers never see a part of it. Unlike replaceFile, it
-// does not wait for the disk.
-func writeAndRename(path string, content []byte, mode fs.FileMode) error {
-	if err := os.WriteFile(path+".new", content, mode); err != nil {
-		return err
-	}
-	return os.Rename(path+".new", path)
 }

@@ -233,7 +233,7 @@ const LoginCodeFile = "login"
 // it. Any earlier code becomes invalid.
 func CreateLoginCode(dataDir, token string) (code string, err error) {
 	code = rand.Text()
-	return code, writeAndRename(filepath.Join(dataDir, LoginCodeFile), []byte(code+" "+token), 0o600)
+	return code, replaceFile(filepath.Join(dataDir, LoginCodeFile), []byte(code+" "+token), 0o600)
 }
 
 // redeemLoginCode returns the access token for code and invalidates the code.

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"authd/atomicfile"
 	"authd/internal/apiserver"
 	"authd/internal/mail/dmarc/inbox"
 )
@@ -116,16 +117,15 @@ func (s *dmarcReportStore) save(message []byte, reserve uint64) error {
 		return fmt.Errorf("the disk that holds %s has %d MiB free, less than the minimum of %d MiB: "+
 			"free up disk space", s.dir, free>>20, reserve>>20)
 	}
-	name := filepath.Join(s.dir, fmt.Sprintf("%x", sha256.Sum256(message)))
-	if err := os.WriteFile(name, message, 0o640); err != nil {
-		return err
+	name := filepath.Join(s.dir, fmt.Sprintf("%x.eml", sha256.Sum256(message)))
+	err := atomicfile.Write(name, func(f *os.File) error {
+		_, err := f.Write(message)
+		return errors.Join(err, f.Chmod(0o640))
+	})
+	if err == nil {
+		s.remainingBytes -= size
 	}
-	s.remainingBytes -= size
-	if err := os.Chmod(name, 0o640); err != nil {
-		// The service's umask is stricter than this mode.
-		return err
-	}
-	return os.Rename(name, name+".eml")
+	return err
 }
 
 // recomputeRemainingBytes recomputes s.remainingBytes from the files in the directory.

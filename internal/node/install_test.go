@@ -16,14 +16,19 @@ func TestFailedInitCanBeRepeated(t *testing.T) {
 	for _, name := range []string{"kek", "authd.toml", "ca.pem", "authority.pem", "data/installing"} {
 		dir := t.TempDir()
 		recovery := filepath.Join(dir, "recovery.key")
-		obstacle := filepath.Join(dir, name+".new")
+		obstacle := filepath.Join(dir, name) // a directory cannot be replaced
 		if err := os.MkdirAll(obstacle+"/x", 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if err := initNode(t, dir, recovery, ""); err == nil || holdsNode(dir+"/data") {
+		// Open is not called, because it would find an obstacle before anything is written.
+		in := Installer{Config: dir + "/authd.toml", DataDir: dir + "/data", APIPort: apiPort}
+		in.DNSListen = []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:53")}
+		env := &cmdenv.Env{Ctx: t.Context(), Stdout: t.Output()}
+		err := in.Init(env, InitFlags{Address: "127.0.0.1", RecoveryFile: recovery})
+		if err == nil || holdsNode(dir+"/data") {
 			t.Errorf("Init that cannot write %s = %v, want an error and no data", name, err)
 		}
-		err := errors.Join(os.RemoveAll(obstacle), initNode(t, dir, recovery, ""))
+		err = errors.Join(os.RemoveAll(obstacle), initNode(t, dir, recovery, ""))
 		if err != nil || !cluster.HasData(dir+"/data") {
 			t.Errorf("Init after a failure to write %s = %v, want a new cluster", name, err)
 		}

@@ -73,9 +73,9 @@ func (p *process) writePIDFile() error {
 		return fmt.Errorf("writing pid_file: %w", err)
 	}
 	text := fmt.Appendln(nil, os.Getpid())
-	err := writeAndRename(path, text, 0o644)
+	err := replaceFile(path, text, 0o644)
 	if err != nil && overwriteInPlace(path, text) == nil {
-		return os.RemoveAll(path + ".new")
+		return nil
 	}
 	return err
 }
