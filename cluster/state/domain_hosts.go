@@ -28,8 +28,6 @@ const (
 	hostUsed
 )
 
-func (d *Domain) hasRenamedHost() bool { return d.hosts[0].isRenamed || d.hosts[1].isRenamed }
-
 // isHostUnused reports whether no mail can name the host hostSubjects[i] of d.
 func (d *Domain) isHostUnused(i int) bool {
 	if _, isPresent := d.health.Present(hostSubjects[i]); isPresent || d.Mode != zone.ModeCNAME {

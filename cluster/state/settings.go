@@ -70,7 +70,7 @@ func (s Settings) RequiresVerification(d *Domain) bool {
 }
 
 // ETag returns the ETag of s.
-func (s Settings) ETag() apply.ETag { return apply.NewETag(apply.HashObject(apply.SeedETag, s)) }
+func (s Settings) ETag() apply.ETag { return apply.HashETag(s) }
 
 // Settings returns the cluster's settings.
 func (st State) Settings() Settings {

@@ -1,8 +1,6 @@
 package state
 
 import (
-	"encoding/binary"
-
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
 )
@@ -12,13 +10,7 @@ func (s storedDomain) checksum() apply.Checksum {
 }
 
 func (r cachedResult) checksum(key string) apply.Checksum {
-	b := append(r.requestHash[:], r.objectID[:]...)
-	b = binary.BigEndian.AppendUint64(b, r.raftIndex)
-	b = binary.BigEndian.AppendUint64(b, uint64(r.appliedAt))
-	if r.changed {
-		b = append(b, 1)
-	}
-	return apply.HashStrings(apply.SeedCachedResult, key, string(b))
+	return apply.HashObject(apply.SeedCachedResult, r.toSnapshot(key))
 }
 
 // Checksum returns the checksum of st, which nodes compare to detect divergence. It is maintained
@@ -28,10 +20,14 @@ func (st State) Checksum() apply.Checksum {
 	return entries + st.headerChecksum()
 }
 
-// headerChecksum hashes the parts of the state that are small: the snapshotCore, platform zones,
-// name servers and pools.
+// headerChecksum hashes the parts of the state that are small: the snapshotCore, rotations,
+// platform zones, name servers and pools.
 func (st State) headerChecksum() apply.Checksum {
-	return apply.HashObject(apply.SeedHeader, st.coreSnapshot()) + st.platformConfig.Checksum()
+	sum := apply.HashObject(apply.SeedHeader, st.coreSnapshot()) + st.platformConfig.Checksum()
+	for _, r := range st.rotations {
+		sum += apply.HashObject(apply.SeedHeader, r)
+	}
+	return sum
 }
 
 // A domainTable holds the domains by [ID.tableKey]. It must be modified only through set, load and

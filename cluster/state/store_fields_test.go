@@ -86,6 +86,14 @@ func TestStoredFieldsCoverAllCBORTypes(t *testing.T) {
 	}
 }
 
+// snapshotObjects returns a value of each type that a snapshot stores as a CBOR item.
+func snapshotObjects() []any {
+	return []any{
+		snapshotCore{}, platform.Zone{}, platform.NameServer{}, platform.Pool{},
+		accounts.Tenant{}, accounts.AccessToken{}, Rotation{}, snapshotIdempotentResult{},
+	}
+}
+
 func listStoredFields(t *testing.T) *storedFieldList {
 	list := &storedFieldList{versions: map[string]int{}}
 	for code, info := range commandsByCode {
@@ -101,10 +109,7 @@ func listStoredFields(t *testing.T) *storedFieldList {
 		list.add("cbor", reflect.TypeOf(c), version)
 	}
 	for format, roots := range map[string][]any{
-		"cbor": {
-			entryEnvelope{}, snapshotCore{}, platform.Zone{}, platform.NameServer{}, platform.Pool{},
-			accounts.Tenant{}, accounts.AccessToken{}, Rotation{}, snapshotIdempotentResult{},
-		},
+		"cbor":   append(snapshotObjects(), entryEnvelope{}),
 		"json":   {audit.Event{}, api.EventData{}},
 		"domain": {Domain{}},
 	} {

@@ -568,6 +568,11 @@ type snapshotIdempotentResult struct {
 	Changed            bool     `cbor:"6,keyasint"`
 }
 
+func (r cachedResult) toSnapshot(key string) snapshotIdempotentResult {
+	hash := [16]byte([]byte(key))
+	return snapshotIdempotentResult{hash, r.requestHash, r.objectID, r.raftIndex, r.appliedAt, r.changed}
+}
+
 // writeAuditAndResults writes the events, without their hashes, and then the cached results, oldest
 // first.
 func (sw *snapshotWriter) writeAuditAndResults(st State) {
@@ -576,10 +581,7 @@ func (sw *snapshotWriter) writeAuditAndResults(st State) {
 	sw.beginSection(sectionIdempotentResults)
 	st.idempotentResults.keyBySeq.Scan(func(_ uint64, key string) bool {
 		v, _ := st.idempotentResults.byKey.Get(key)
-		hash := [16]byte([]byte(key))
-		return sw.writeObject(snapshotIdempotentResult{
-			hash, v.requestHash, v.objectID, v.raftIndex, v.appliedAt, v.changed,
-		})
+		return sw.writeObject(v.toSnapshot(key))
 	})
 }
 

@@ -117,11 +117,11 @@ func (st State) extraRecords(apex zone.Name, id ID) []zone.RRset {
 	return nil
 }
 
-// ETag returns the ETag of d, which covers its tenant, its settings and its From names.
+// ETag returns the ETag of d. It covers all that an edit can set, including the extra records,
+// because deleting the domain removes them too.
 func (d *Domain) ETag() apply.ETag {
-	writable := []any{d.ID, d.Tenant, d.Pool, d.DMARC, d.ScopeLimitLabelCount, d.FromNames}
-	if d.hasRenamedHost() {
-		writable = append(writable, d.CustomerNames.Bounce, d.CustomerNames.Tracking)
-	}
-	return apply.NewETag(apply.HashObject(apply.SeedETag, writable))
+	return apply.HashETag([]any{
+		d.ID, d.Name, d.Mode, d.Tenant, d.Pool, d.DMARC, d.ScopeLimitLabelCount, d.FromNames,
+		d.CustomerNames.Bounce, d.CustomerNames.Tracking, d.Records, d.DeletingSince,
+	})
 }

@@ -1,7 +1,6 @@
 package accounts
 
 import (
-	"encoding/binary"
 	"fmt"
 	"iter"
 	"math/bits"
@@ -280,32 +279,14 @@ func (a *Accounts) storeTenant(t *Tenant) {
 }
 
 func (t *Tenant) checksum() apply.Checksum {
-	b := binary.BigEndian.AppendUint32(make([]byte, 0, 64), t.Number)
-	b = apply.AppendLengthPrefixed(apply.AppendLengthPrefixed(b, t.ID), t.Name)
-	b = binary.AppendVarint(b, t.CreatedAt)
-	b = binary.AppendVarint(b, int64(t.DomainCount))
-	for _, word := range t.RegisteredDomainBitmap {
-		b = binary.BigEndian.AppendUint64(b, word)
-	}
-	if t.Suspended {
-		b = append(b, 1)
-	}
-	if t.Deleted {
-		b = append(b, 2)
-	}
-	if t.SuspendedAt != 0 {
-		b = binary.AppendVarint(append(b, 3), t.SuspendedAt)
-	}
-	b = append(append(b, 0), t.Pool...)
-	return apply.HashStrings(apply.SeedTenant, string(b))
+	return apply.HashObject(apply.SeedTenant, []any{t, t.DomainCount})
 }
 
 // ETag returns the ETag of t, which ignores the usage counters.
 func (t *Tenant) ETag() apply.ETag {
 	writable := *t
-	writable.DomainCount = 0
-	writable.RegisteredDomainBitmap = [registeredDomainBitmapBits / 64]uint64{}
-	return apply.NewETag(writable.checksum())
+	clear(writable.RegisteredDomainBitmap[:])
+	return apply.HashETag(writable)
 }
 
 func (t *Tenant) fields() apply.Fields {

@@ -28,7 +28,7 @@ const (
 	SeedAccessToken   HashSeed = 5
 	SeedCachedResult  HashSeed = 6
 	SeedHeader        HashSeed = 7 // data that is small enough to be hashed on demand
-	SeedETag          HashSeed = 8 // used for ETags, not for a table
+	seedETag          HashSeed = 8 // used for ETags, not for a table
 )
 
 // HashStrings returns the hash of the concatenation of parts. Every part except the last must have
@@ -69,5 +69,5 @@ func ParseETag(text string) (ETag, bool) {
 	return ETag(n), err == nil && ETag(n).String() == text
 }
 
-// NewETag converts a hash to an ETag. It never returns 0.
-func NewETag(h Checksum) ETag { return ETag(max(h, 1)) }
+// HashETag returns the ETag of an object whose writable fields are in v. It never returns 0.
+func HashETag(v any) ETag { return ETag(max(HashObject(seedETag, v), 1)) }

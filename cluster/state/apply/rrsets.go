@@ -3,7 +3,6 @@ package apply
 import (
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"slices"
 
@@ -161,25 +160,10 @@ func ValidOwnerNames(list []zone.RRset) bool {
 // RRsetETag returns the ETag of the RRset in list with the given owner and type, or 0 if there is
 // none.
 func RRsetETag(list []zone.RRset, owner zone.Name, typ zone.Type) ETag {
-	var b []byte
-	for i := range list {
-		if s := &list[i]; s.Owner == owner && s.Type == typ && len(s.Data) > 0 {
-			b = AppendRRset(b, s)
+	for _, s := range list {
+		if s.Owner == owner && s.Type == typ && len(s.Data) > 0 {
+			return HashETag(s)
 		}
 	}
-	if b == nil {
-		return 0
-	}
-	return NewETag(HashStrings(SeedETag, string(b)))
-}
-
-// AppendRRset appends an unambiguous encoding of the type, TTL and data of s, for hashing.
-func AppendRRset(b []byte, s *zone.RRset) []byte {
-	b = binary.BigEndian.AppendUint16(b, uint16(s.Type))
-	b = binary.BigEndian.AppendUint32(b, s.TTL)
-	b = binary.BigEndian.AppendUint32(b, uint32(len(s.Data)))
-	for _, data := range s.Data {
-		b = AppendLengthPrefixed(b, string(data))
-	}
-	return b
+	return 0
 }

@@ -22,9 +22,7 @@ type NameServer struct {
 }
 
 // ETag returns the name server's ETag, which covers its addresses.
-func (s *NameServer) ETag() apply.ETag {
-	return apply.NewETag(apply.HashObject(apply.SeedETag, s.Addresses))
-}
+func (s *NameServer) ETag() apply.ETag { return apply.HashETag(s.Addresses) }
 
 // NameServer returns the name server with the given label.
 func (cfg *Config) NameServer(label string) (*NameServer, bool) {

@@ -200,9 +200,7 @@ func (p *Pool) SamePlatformZoneRecords(other *Pool) bool {
 }
 
 // ETag returns the pool's ETag, which covers its PoolSpec.
-func (p *Pool) ETag() apply.ETag {
-	return apply.NewETag(apply.HashStrings(apply.SeedETag, string(p.marshal())))
-}
+func (p *Pool) ETag() apply.ETag { return apply.HashETag(p.PoolSpec) }
 
 // Pools iterates over the pools in order of ID.
 func (cfg *Config) Pools() iter.Seq[*Pool] {

@@ -113,14 +113,14 @@ func (s *Secondary) equal(other *Secondary) bool {
 // ETag returns the ETag of s. It covers the operator's settings and DeletingSince, so that the
 // final deletion fails if the removal was canceled.
 func (s *Secondary) ETag() apply.ETag {
-	return apply.NewETag(apply.HashObject(apply.SeedETag, Secondary{
+	return apply.HashETag(Secondary{
 		Addresses:            s.DesiredAddresses(),
 		DeletingSince:        s.DeletingSince,
 		MarkedDown:           s.MarkedDown,
 		ServesDelegatedZones: s.ServesDelegatedZones,
 		SignsZones:           s.SignsZones,
 		NotifyOverrides:      s.NotifyOverrides,
-	}))
+	})
 }
 
 // TSIGKeyName returns the name of the TSIG key that s shares with the nodes.

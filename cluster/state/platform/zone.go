@@ -61,16 +61,7 @@ func (z *Zone) SOA() zone.RRset { return z.answers.SOA(z.Serial) }
 
 // ETag returns the zone's ETag. It covers the operator's records as well as the settings, because
 // removing the zone removes both.
-func (z *Zone) ETag() apply.ETag {
-	b := apply.AppendLengthPrefixed(nil, string(z.SOAContact))
-	if z.Internal {
-		b = append(b, 1)
-	}
-	for _, s := range z.Records {
-		b = apply.AppendRRset(apply.AppendLengthPrefixed(b, string(s.Owner)), &s)
-	}
-	return apply.NewETag(apply.HashStrings(apply.SeedETag, string(b)))
-}
+func (z *Zone) ETag() apply.ETag { return apply.HashETag([]any{z.SOAContact, z.Internal, z.Records}) }
 
 // isBelowCut reports whether n is at or below a delegation in the operator's records.
 func (z *Zone) isBelowCut(n zone.Name) bool {
