@@ -482,7 +482,7 @@ func listAll[T any](ctx context.Context, c *Client, path string, query url.Value
 
 // A List holds the items of a collection that is not paged.
 type List[T any] struct {
-	Items []T `json:"items" nullable:"false"`
+	Items []T `json:"items"`
 }
 
 func getItems[T any](ctx context.Context, c *Client, path string) ([]T, error) {

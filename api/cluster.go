@@ -59,14 +59,14 @@ type KEKStatus struct {
 	CurrentVersion    uint16            `json:"current_version" doc:"Selected version of the key-encryption key, or 0 if none has been selected yet."`
 	KeyCountByVersion map[string]int    `json:"key_count_by_version" doc:"Number of private keys encrypted with each version, including the cluster's CA key. A version can be removed from the nodes if it is not listed, and all nodes report another ca_version."`
 	KeysToReencrypt   int               `json:"keys_to_reencrypt" doc:"Number of private keys not yet encrypted with the new version. Re-encryption continues automatically."`
-	Nodes             []NodeKEKVersions `json:"nodes" nullable:"false"`
+	Nodes             []NodeKEKVersions `json:"nodes"`
 }
 
 // A NodeKEKVersions lists the versions of the key-encryption key that one node holds.
 type NodeKEKVersions struct {
 	NodeID    string   `json:"id" example:"node-1"`
 	Reachable bool     `json:"reachable"`
-	Versions  []uint16 `json:"versions" nullable:"false"`
+	Versions  []uint16 `json:"versions"`
 	CAVersion uint16   `json:"ca_version" doc:"Version that encrypts the CA key on the node's disk, or 0 if unknown. The node needs it to connect after a restart."`
 }
 

@@ -13,7 +13,7 @@ import (
 type DomainDetails struct {
 	Domain           Domain        `json:"domain"`
 	SigningScope     string        `json:"signing_scope" example:"customer.example" doc:"Highest name that the domain can sign for, if from_domains lists it."`
-	Keys             []KeyDetails  `json:"keys" nullable:"false"`
+	Keys             []KeyDetails  `json:"keys"`
 	DMARCResults     *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports. Omitted until a report has been received."`
 	ReplyHostMissing bool          `json:"reply_host_missing,omitempty" doc:"Whether replies to this delegated domain are undeliverable, because its pool has no reply_host."`
 	DeletedAt        *time.Time    `json:"deleted_at,omitempty" doc:"Time at which the domain was scheduled for deletion."`
@@ -46,9 +46,9 @@ type DMARCResults struct {
 
 	FailedMessages   uint32               `json:"failed_messages" doc:"Number of messages that failed DMARC in recent weeks, including any sent by third parties."`
 	FailedCountSince *time.Time           `json:"failed_count_since"`
-	TopFailedSources []DMARCFailureSource `json:"top_failed_sources" nullable:"false" doc:"Servers that sent the most failing messages."`
+	TopFailedSources []DMARCFailureSource `json:"top_failed_sources" doc:"Servers that sent the most failing messages."`
 
-	DKIMFailure *DKIMFailure `json:"dkim_failure" doc:"Present if mail fails DKIM at a receiver where it previously passed."`
+	DKIMFailure *DKIMFailure `json:"dkim_failure" doc:"Null unless mail fails DKIM at a receiver where it previously passed."`
 }
 
 // A DKIMFailure indicates that a domain's own mail fails DKIM at receivers where it used to pass.
@@ -57,7 +57,7 @@ type DKIMFailure struct {
 	FailingSince       time.Time `json:"failing_since"`
 	Selector           string    `json:"selector" example:"mailer1-x7k2" doc:"Selector of the key that signs the failing mail."`
 	KeyIsNew           bool      `json:"key_is_new" doc:"Whether the key had been active for less than a week, and mail passed with the previous key."`
-	ReportingReceivers []string  `json:"reporting_receivers" nullable:"false" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Receivers that reported the failures."`
+	ReportingReceivers []string  `json:"reporting_receivers" example:"[\"noreply-dmarc-support@google.com\"]" doc:"Receivers that reported the failures."`
 }
 
 // FailureMessage describes the DKIM failure in one sentence. It returns "" if r is nil or there is

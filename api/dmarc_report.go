@@ -15,8 +15,8 @@ type DMARCReport struct {
 	End          time.Time              `json:"end" doc:"End of the reporting period."`
 	Domain       string                 `json:"domain" example:"customer.example" doc:"Domain whose DMARC record requested the report."`
 	MessageCount uint64                 `json:"message_count" doc:"Total number of messages in rows."`
-	Keys         []DMARCReportKeyCounts `json:"keys" nullable:"false" doc:"DKIM keys that signed the messages, in descending order of message count."`
-	Rows         []DMARCReportRow       `json:"rows" nullable:"false"`
+	Keys         []DMARCReportKeyCounts `json:"keys" doc:"DKIM keys that signed the messages, in descending order of message count."`
+	Rows         []DMARCReportRow       `json:"rows"`
 }
 
 // A DMARCReportSender identifies the sender of a DMARC report. The address can be forged unless
@@ -45,7 +45,7 @@ type DMARCReportRow struct {
 	DKIMAligns   bool   `json:"dkim_aligns" doc:"Whether a valid DKIM signature aligned with the From domain."`
 	SPFAligns    bool   `json:"spf_aligns" doc:"Whether SPF passed and aligned with the From domain."`
 
-	DKIMSignatures []DMARCReportSignature `json:"dkim_signatures" nullable:"false" doc:"DKIM signatures of the messages, with their results."`
+	DKIMSignatures []DMARCReportSignature `json:"dkim_signatures" doc:"DKIM signatures of the messages, with their results."`
 }
 
 // PassesDMARC reports whether the row's messages passed DMARC.

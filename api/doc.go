@@ -38,5 +38,6 @@
 // [Client.GetStatus].
 //
 // The package does not serve the API; see [authd/internal/apiserver]. For clients in other
-// languages, every node serves an OpenAPI document at /openapi.json.
+// languages, every node serves an OpenAPI document of the operations for applications at
+// /openapi.json, and of those for mail servers at /openapi.json?for=signers.
 package api

@@ -59,15 +59,15 @@ type Domain struct {
 	Status         DomainStatus    `json:"status" enum:"ready,waiting,needs_operator,needs_customer" doc:"Who must act, according to the problems that are not tips. The customer comes before the operator. waiting: the problems end by themselves. ready: there are none."`
 	CanSend        bool            `json:"can_send" doc:"Whether mail is sent from all of the From domains."`
 	NeedsRepair    bool            `json:"needs_repair" doc:"Whether the customer must repair something that broke after verification, or delete a leaked key. An unfinished setup or import does not count."`
-	FromDomains    []string        `json:"from_domains" nullable:"false" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The domain signs only for these and its own name."`
+	FromDomains    []string        `json:"from_domains" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The domain signs only for these and its own name."`
 	DMARCPolicy    string          `json:"dmarc_policy"`
 	CreatedAt      time.Time       `json:"created_at"`
 	VerifiedAt     *time.Time      `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
 	NextRotationAt *time.Time      `json:"next_rotation_at" doc:"Expected time of the next key switch. Null if no key signs, or someone must act first."`
 	DeleteAt       *time.Time      `json:"delete_at" doc:"Time at which a pending or deleting domain will be deleted. Requesting a setup link keeps a pending domain until the link expires. Null if no deletion is scheduled."`
-	Records        []Record        `json:"records" nullable:"false" doc:"Records that the customer must add to their DNS, once."`
-	Keys           []Key           `json:"keys" nullable:"false"`
-	Problems       []DomainProblem `json:"problems" nullable:"false" doc:"Everything that is wrong, most severe first."`
+	Records        []Record        `json:"records" doc:"Records that the customer must add to their DNS, once."`
+	Keys           []Key           `json:"keys"`
+	Problems       []DomainProblem `json:"problems" doc:"Everything that is wrong, most severe first."`
 }
 
 // WorstProblem returns the summary of d's first problem, or "" if d has only tips.
@@ -162,7 +162,7 @@ func (p DomainProblem) IsAboutExistingRecords() bool {
 
 // FromDomains is the body of PUT /v1/domains/{domain}/from-domains.
 type FromDomains struct {
-	FromDomains []string `json:"from_domains" minItems:"1" maxItems:"10" nullable:"false" example:"[\"customer.example\",\"news.customer.example\"]" doc:"Names that replace the list."`
+	FromDomains []string `json:"from_domains" minItems:"1" maxItems:"10" example:"[\"customer.example\",\"news.customer.example\"]" doc:"Names that replace the list."`
 }
 
 // A RecordPurpose is the function of a [Record].
@@ -220,7 +220,7 @@ type Record struct {
 // DomainList is one page of domains.
 type DomainList struct {
 	Version    string   `json:"version" doc:"Version of this page, which can be compared with that of a webhook message."`
-	Items      []Domain `json:"items" nullable:"false"`
+	Items      []Domain `json:"items"`
 	NextCursor string   `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 	Truncated  bool     `json:"truncated,omitempty" doc:"Whether a search with q has more matches. Use a longer search text to narrow them."`
 }

@@ -212,7 +212,7 @@ func (e Event) Describe() string {
 // An AuditPage is one page of the events that the cluster retains. OldestSeq and NewestSeq
 // refer to the whole audit log, regardless of the filter.
 type AuditPage struct {
-	Items      []Event `json:"items" nullable:"false"`
+	Items      []Event `json:"items"`
 	NextCursor *uint64 `json:"next,omitempty" doc:"If more follow, the next after (with newest_first, before)."`
 	OldestSeq  uint64  `json:"oldest_seq" doc:"Sequence number of the oldest retained event. Older events are in the nodes' logs."`
 	NewestSeq  uint64  `json:"newest_seq" doc:"Sequence number of the newest event, or 0 if there are no events."`

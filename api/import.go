@@ -7,7 +7,7 @@ import (
 
 // ImportRequest is the body of POST /v1/import.
 type ImportRequest struct {
-	Items  []ImportItem `json:"items" nullable:"false"`
+	Items  []ImportItem `json:"items"`
 	DryRun bool         `json:"dry_run,omitempty" doc:"Whether to report the results without making changes."`
 }
 
@@ -20,10 +20,10 @@ type ImportItem struct {
 	Mode        DomainMode `json:"mode,omitempty" enum:"delegated,cname"`
 	Pool        string     `json:"pool,omitempty" doc:"Defaults to the tenant's pool."`
 	DMARCPolicy string     `json:"dmarc_policy,omitempty"`
-	FromDomains []string   `json:"from_domains,omitempty" maxItems:"10" nullable:"false" doc:"Domains of the From addresses that the customer uses, which may be above the domain. Defaults to the domain and its signing_scope."`
+	FromDomains []string   `json:"from_domains,omitempty" maxItems:"10" doc:"Domains of the From addresses that the customer uses, which may be above the domain. Defaults to the domain and its signing_scope."`
 
 	AllowApexDelegation bool          `json:"allow_apex_delegation,omitempty" doc:"Whether to allow a public suffix, or the delegation of a registered domain itself."`
-	DKIMSelectors       []string      `json:"dkim_selectors,omitempty" maxItems:"6" nullable:"false" example:"[\"s1\",\"s2\"]" doc:"Selectors of the customer's CNAMEs, two or three per algorithm. They are generated if omitted."`
+	DKIMSelectors       []string      `json:"dkim_selectors,omitempty" maxItems:"6" example:"[\"s1\",\"s2\"]" doc:"Selectors of the customer's CNAMEs, two or three per algorithm. They are generated if omitted."`
 	CNAMETargets        *CNAMETargets `json:"cname_targets,omitempty" doc:"Names to which the customer's CNAMEs already point."`
 	ChosenHosts
 
@@ -35,7 +35,7 @@ type ImportItem struct {
 
 // An ImportBatchResult is the response to POST /v1/import.
 type ImportBatchResult struct {
-	Results       []ImportResult `json:"results" nullable:"false" doc:"One result per item, in request order."`
+	Results       []ImportResult `json:"results" doc:"One result per item, in request order."`
 	AddedCount    int            `json:"added_count"`
 	ExistingCount int            `json:"existing_count"`
 	RejectedCount int            `json:"rejected_count"`
@@ -76,7 +76,7 @@ func (c *Client) ImportDomains(
 // CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those
 // that are empty.
 type CNAMETargets struct {
-	DKIM     []string `json:"dkim,omitempty" maxItems:"6" nullable:"false" doc:"CNAME targets for DKIM keys, two or three per algorithm, in selector order. Empty names are generated."`
+	DKIM     []string `json:"dkim,omitempty" maxItems:"6" doc:"CNAME targets for DKIM keys, two or three per algorithm, in selector order. Empty names are generated."`
 	Bounce   string   `json:"bounce,omitempty"`
 	Tracking string   `json:"tracking,omitempty"`
 	DMARC    string   `json:"dmarc,omitempty"`

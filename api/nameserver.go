@@ -32,17 +32,17 @@ type NameServer struct {
 	Down        bool `json:"down,omitempty" doc:"Whether the secondary is marked down."`
 
 	Name                 string         `json:"name" example:"backup1"`
-	Addresses            []string       `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
-	Hostnames            []string       `json:"hostnames" nullable:"false" example:"[\"backup1.p-dns.test.\"]" doc:"Host names, one per platform zone. Add them at each zone's registrar once the state is serving."`
+	Addresses            []string       `json:"addresses" example:"[\"203.0.113.53\"]"`
+	Hostnames            []string       `json:"hostnames" example:"[\"backup1.p-dns.test.\"]" doc:"Host names, one per platform zone. Add them at each zone's registrar once the state is serving."`
 	ServesDelegatedZones bool           `json:"serves_delegated_zones,omitempty" doc:"Whether the secondary also serves the zones of delegated domains."`
 	SignsZones           bool           `json:"signs_zones,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC. The other secondaries then transfer those zones from it."`
-	NotifyAddresses      []string       `json:"notify_addresses,omitempty" nullable:"false" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, if different from addresses."`
-	PendingAddresses     []string       `json:"pending_addresses,omitempty" nullable:"false" example:"[\"203.0.113.54\"]" doc:"Addresses to which the secondary is moving. They replace addresses once it serves all platform zones there."`
+	NotifyAddresses      []string       `json:"notify_addresses,omitempty" example:"[\"203.0.113.99\"]" doc:"Destinations of NOTIFY messages, if different from addresses."`
+	PendingAddresses     []string       `json:"pending_addresses,omitempty" example:"[\"203.0.113.54\"]" doc:"Addresses to which the secondary is moving. They replace addresses once it serves all platform zones there."`
 	State                SecondaryState `json:"state" enum:"pending,serving,deleting,marked_down" doc:"pending: the secondary does not serve all platform zones yet, and is not in their NS records. serving: it is in the NS records. deleting: it was removed from them, but still counts until they expire from resolvers' caches. marked_down: it is marked down, and changes do not wait for it."`
 	UnreachableAddresses string         `json:"unreachable_addresses,omitempty" example:"no answer at 2001:db8:1::53: connect: network is unreachable" doc:"Addresses of the secondary that the leader cannot reach, with the reason, which is usually that the nodes lack IPv6. New keys do not wait for these addresses. Omitted if all addresses respond, or if the whole secondary is considered unreachable."`
 	RemovedFromNSAt      *time.Time     `json:"removed_from_ns_at,omitempty" doc:"Time at which the secondary was removed from the NS records."`
 	// Zones is empty if the leader's information is not available.
-	Zones []SecondaryZone `json:"zones" nullable:"false" doc:"Status of each zone on the secondary, as last observed by the leader. Empty if there is no leader or it has not queried the secondary yet."`
+	Zones []SecondaryZone `json:"zones" doc:"Status of each zone on the secondary, as last observed by the leader. Empty if there is no leader or it has not queried the secondary yet."`
 }
 
 // A SecondaryZone is the status of a secondary's copy of one platform zone.
@@ -61,9 +61,9 @@ type SecondaryZone struct {
 // NameServerSettings holds the writable fields of a [NameServer]. Nil leaves a field unchanged.
 // All but Addresses apply only to secondaries.
 type NameServerSettings struct {
-	Addresses []string `json:"addresses,omitzero" maxItems:"64" nullable:"false" arg:"" optional:"" doc:"IP addresses at which resolvers query the server."`
+	Addresses []string `json:"addresses,omitzero" maxItems:"64" arg:"" optional:"" doc:"IP addresses at which resolvers query the server."`
 
-	NotifyAddresses []string `json:"notify_addresses,omitzero" maxItems:"64" nullable:"false" doc:"Destinations of NOTIFY messages. Defaults to the secondary's addresses."`
+	NotifyAddresses []string `json:"notify_addresses,omitzero" maxItems:"64" doc:"Destinations of NOTIFY messages. Defaults to the secondary's addresses."`
 
 	ServesDelegatedZones *bool `json:"serves_delegated_zones,omitzero" negatable:"" doc:"Whether the secondary also serves delegated domains. Cannot change once it is in the NS records."`
 
@@ -114,11 +114,11 @@ type SecondaryConfig struct {
 	TSIGKeyName           string       `json:"tsig_key_name" example:"authd-backup1" doc:"Name of the TSIG key."`
 	TSIGAlgorithm         string       `json:"tsig_algorithm" example:"hmac-sha256"`
 	TSIGSecret            SecretString `json:"tsig_secret" doc:"Base64-encoded TSIG secret. It grants read access to all platform zones."`
-	Primaries             []string     `json:"primaries" nullable:"false" example:"[\"192.0.2.53\"]" doc:"Addresses of the nodes' name servers. Each serves all zones."`
-	Zones                 []string     `json:"zones" nullable:"false" example:"[\"p-dns.test\"]"`
+	Primaries             []string     `json:"primaries" example:"[\"192.0.2.53\"]" doc:"Addresses of the nodes' name servers. Each serves all zones."`
+	Zones                 []string     `json:"zones" example:"[\"p-dns.test\"]"`
 	CatalogZone           string       `json:"catalog_zone,omitempty" example:"catalog.authd.invalid" doc:"Catalog zone (RFC 9432) that lists the zones of delegated domains. Omitted if the secondary does not transfer them."`
 	SignsZones            bool         `json:"signs_zones,omitempty" doc:"Whether the secondary signs the platform zones with DNSSEC."`
-	DownstreamSecondaries []string     `json:"downstream_secondaries,omitempty" nullable:"false" example:"[\"198.51.100.53\"]" doc:"For the signing secondary, the addresses of the other secondaries that transfer the signed zones from it."`
+	DownstreamSecondaries []string     `json:"downstream_secondaries,omitempty" example:"[\"198.51.100.53\"]" doc:"For the signing secondary, the addresses of the other secondaries that transfer the signed zones from it."`
 	// SigningSecondary is nil if the secondary transfers all zones from the nodes.
 	SigningSecondary *SigningSecondary `json:"signing_secondary,omitempty" doc:"Signing secondary from which to transfer the platform zones, instead of from the nodes."`
 }
@@ -128,5 +128,5 @@ type SecondaryConfig struct {
 type SigningSecondary struct {
 	TSIGKeyName string       `json:"tsig_key_name" example:"authd-signer1" doc:"Name of the signing secondary's TSIG key."`
 	TSIGSecret  SecretString `json:"tsig_secret" doc:"Base64-encoded TSIG secret of the signing secondary."`
-	Addresses   []string     `json:"addresses" nullable:"false" example:"[\"203.0.113.53\"]"`
+	Addresses   []string     `json:"addresses" example:"[\"203.0.113.53\"]"`
 }

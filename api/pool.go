@@ -17,21 +17,21 @@ type Pool struct {
 // PoolSettings holds the writable fields of a [Pool]. In a request, nil leaves a field unchanged,
 // and a list replaces the old one. In a response, no field is nil.
 type PoolSettings struct {
-	SPF []string `json:"spf,omitzero" maxItems:"1000" nullable:"false" doc:"SPF mechanisms: ip4:, ip6: and include:. Addresses are published before includes. Receivers allow ten DNS lookups."`
+	SPF []string `json:"spf,omitzero" maxItems:"1000" doc:"SPF mechanisms: ip4:, ip6: and include:. Addresses are published before includes. Receivers allow ten DNS lookups."`
 
 	SPFAll *string `json:"spf_all,omitzero" doc:"Final SPF mechanism: ~all (default) or -all."`
 
-	MX []string `json:"mx,omitzero" maxItems:"20" nullable:"false" doc:"Hosts that receive bounces. Each may begin with a preference, as in '20 mx2.p-dns.test'."`
+	MX []string `json:"mx,omitzero" maxItems:"20" doc:"Hosts that receive bounces. Each may begin with a preference, as in '20 mx2.p-dns.test'."`
 
 	ReplyHost *string `json:"reply_host,omitzero" doc:"Host for replies to delegated domains. Defaults to mx."`
 
-	Tracking []string `json:"tracking,omitzero" maxItems:"64" nullable:"false" doc:"IP addresses of the tracking hosts, or one host name for a CNAME."`
+	Tracking []string `json:"tracking,omitzero" maxItems:"64" doc:"IP addresses of the tracking hosts, or one host name for a CNAME."`
 
-	CAA []string `json:"caa,omitzero" maxItems:"8" nullable:"false" sep:"none" doc:"CAs that may issue certificates for tracking hosts. If empty, the customer's CAA records apply."`
+	CAA []string `json:"caa,omitzero" maxItems:"8" sep:"none" doc:"CAs that may issue certificates for tracking hosts. If empty, the customer's CAA records apply."`
 
 	DMARCPolicy *string `json:"dmarc_policy,omitzero" maxLength:"1000" doc:"DMARC policy of delegated domains. If empty, the parent domain's applies."`
 
-	Algorithms []string `json:"algorithms,omitzero" nullable:"false" doc:"DKIM keys: rsa (default), ed25519 or both."`
+	Algorithms []string `json:"algorithms,omitzero" doc:"DKIM keys: rsa (default), ed25519 or both."`
 
 	RotationDays *int `json:"rotation_days,omitzero" minimum:"1" maximum:"730" doc:"Days per key. Defaults to 90."`
 

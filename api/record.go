@@ -13,19 +13,19 @@ type RRset struct {
 	Name   string   `json:"name" example:"default._bimi" doc:"Record name relative to the zone, or @ for the apex. Absolute names end with a dot."`
 	Type   string   `json:"type" example:"TXT"`
 	TTL    uint32   `json:"ttl" example:"300"`
-	Values []string `json:"values" nullable:"false"`
+	Values []string `json:"values"`
 }
 
 // A RecordList holds RRsets of a platform zone or a domain.
 type RecordList struct {
 	ETagged
 
-	Items []RRset `json:"items" nullable:"false"`
+	Items []RRset `json:"items"`
 }
 
 // A RecordChangeList is the body of a PATCH request for the records of a platform zone or a domain.
 type RecordChangeList struct {
-	Items []RecordChange `json:"items" nullable:"false"`
+	Items []RecordChange `json:"items"`
 }
 
 // A RecordChange changes one RRset. If Values is not nil, it replaces the RRset, and an empty list
@@ -34,9 +34,9 @@ type RecordChange struct {
 	Name            string   `json:"name" maxLength:"1024" example:"default._bimi" doc:"Record name: relative to the zone, @ for the apex, or absolute with a trailing dot."`
 	Type            string   `json:"type" maxLength:"20" example:"TXT"`
 	TTL             uint32   `json:"ttl,omitempty" minimum:"60" maximum:"86400" example:"300" doc:"TTL in seconds for the whole RRset. Defaults to 300, or to 3600 for TXT records at the apex, which must match the TTL of the SPF record there (RFC 2181, section 5.2). With add or remove, defaults to the current TTL."`
-	Values          []string `json:"values,omitzero" required:"false" maxItems:"100" nullable:"false" doc:"Values that replace the RRset. An empty list deletes it. Values are in presentation format (RFC 1035, section 5.1), with absolute names. A TXT value may be unquoted text of any length. Surrounding spaces, line breaks and curly quotes are removed; the response shows the stored values."`
-	Add             []string `json:"add,omitempty" maxItems:"100" nullable:"false" doc:"Values to add to the RRset, instead of values. Existing values are kept."`
-	Remove          []string `json:"remove,omitempty" maxItems:"100" nullable:"false" doc:"Values to remove from the RRset, instead of values. Values that do not exist are ignored."`
+	Values          []string `json:"values,omitzero" required:"false" maxItems:"100" doc:"Values that replace the RRset. An empty list deletes it. Values are in presentation format (RFC 1035, section 5.1), with absolute names. A TXT value may be unquoted text of any length. Surrounding spaces, line breaks and curly quotes are removed; the response shows the stored values."`
+	Add             []string `json:"add,omitempty" maxItems:"100" doc:"Values to add to the RRset, instead of values. Existing values are kept."`
+	Remove          []string `json:"remove,omitempty" maxItems:"100" doc:"Values to remove from the RRset, instead of values. Values that do not exist are ignored."`
 	ReplaceAllTypes bool     `json:"replace_all_types,omitempty" doc:"With values: also delete the name's records of all other types, for example to replace addresses with a CNAME."`
 }
 

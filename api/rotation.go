@@ -80,14 +80,14 @@ func (r *Rotation) DescribeSelection() string {
 
 // A RotationList holds the running and the recently finished rotations, newest first.
 type RotationList struct {
-	Items []Rotation `json:"items" nullable:"false"`
+	Items []Rotation `json:"items"`
 }
 
 // An Exposure says for how long leaked keys let an attacker forge mail, and whose mail has stopped.
 type Exposure struct {
 	EndsAt    *time.Time        `json:"ends_at" doc:"Time until which forged mail can verify, except with the keys in remaining. Null if unknown."`
 	Message   string            `json:"message" doc:"The same for people, or why the time is unknown."`
-	Remaining []RemainingAccess `json:"remaining" nullable:"false" doc:"Keys that stay valid until a person acts. For an imported key that any emergency has covered, it names up to 64 other domains that still have it."`
+	Remaining []RemainingAccess `json:"remaining" doc:"Keys that stay valid until a person acts. For an imported key that any emergency has covered, it names up to 64 other domains that still have it."`
 	Omitted   int               `json:"omitted,omitempty" doc:"Number of further items that remaining lacks."`
 
 	Stopped        []StoppedDomain `json:"stopped,omitempty" doc:"Domains whose mail waits, because no key signs."`

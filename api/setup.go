@@ -35,7 +35,7 @@ type Setup struct {
 	NeedsTrailingDot  bool              `json:"needs_trailing_dot,omitempty" doc:"Whether the DNS provider's control panel requires a trailing dot in values that are domain names."`
 	ProviderHints     *DNSProviderHints `json:"provider_hints,omitempty" doc:"Known details of the DNS provider's control panel."`
 	OneClickURL       string            `json:"one_click_url,omitempty" doc:"URL at the DNS provider where the customer can approve the change instead of copying records."`
-	AvailableModes    []DomainMode      `json:"available_modes" nullable:"false" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
+	AvailableModes    []DomainMode      `json:"available_modes" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
 	Conflicts         []ExistingRecord  `json:"conflicts,omitempty" doc:"Existing records that a delegation would disable."`
 	DMARCCNAMETarget  string            `json:"dmarc_cname_target,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
 	FrameAncestors    []string          `json:"frame_ancestors,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
@@ -68,7 +68,7 @@ type DNSProviderHints struct {
 // An ExistingRecord lists the records that already exist at one name in a customer's DNS.
 type ExistingRecord struct {
 	Name    string   `json:"name" example:"send.customer.example"`
-	Records []string `json:"records" nullable:"false" example:"[\"MX 10 mail.customer.example\"]"`
+	Records []string `json:"records" example:"[\"MX 10 mail.customer.example\"]"`
 }
 
 // A SetSetupModeRequest is the body of PUT /v1/setup/mode.
@@ -115,7 +115,7 @@ type DomainConnectTemplate struct {
 	SharedProviderName  bool                  `json:"sharedProviderName" doc:"Whether links include the name of the sending account for the DNS provider to display."`
 	SyncPubKeyDomain    string                `json:"syncPubKeyDomain" doc:"Domain that publishes the public key for verifying signed links."`
 	SyncRedirectDomain  string                `json:"syncRedirectDomain,omitempty" doc:"Domain to which customers are redirected afterward."`
-	Records             []DomainConnectRecord `json:"records" nullable:"false"`
+	Records             []DomainConnectRecord `json:"records"`
 }
 
 // FileName returns the file name that the public template repository requires for t.

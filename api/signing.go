@@ -23,7 +23,7 @@ import (
 // ever will, the server returns a [Problem] with [CodeNoSigningDomain] instead, and the signer
 // should reject the message.
 type SigningDocument struct {
-	Selectors  []SigningKey `json:"selectors" nullable:"false"`
+	Selectors  []SigningKey `json:"selectors"`
 	Selector   string       `json:"selector,omitempty"`
 	PrivateKey SecretString `json:"key,omitempty" doc:"Private key in PKCS #8 PEM format."`
 	Domain     string       `json:"domain" doc:"Signing domain (d=) of the signature."`
@@ -85,14 +85,14 @@ func (c *Client) SignDigest(ctx context.Context, m SignRequest) (SignResponse, e
 
 // A VaultReply is the envelope of a Vault response. Some clients fail if a member is missing.
 type VaultReply[T any] struct {
-	RequestID     string   `json:"request_id"`
-	LeaseID       string   `json:"lease_id"`
-	Renewable     bool     `json:"renewable"`
-	LeaseDuration int      `json:"lease_duration"`
-	Data          T        `json:"data"`
-	WrapInfo      any      `json:"wrap_info"`
-	Warnings      []string `json:"warnings"`
-	Auth          any      `json:"auth"`
+	RequestID     string `json:"request_id"`
+	LeaseID       string `json:"lease_id"`
+	Renewable     bool   `json:"renewable"`
+	LeaseDuration int    `json:"lease_duration"`
+	Data          T      `json:"data"`
+	WrapInfo      any    `json:"wrap_info"`
+	Warnings      any    `json:"warnings"`
+	Auth          any    `json:"auth"`
 }
 
 // A VaultSigningReply holds the current signing keys, in the format of Vault's KV version 1.
@@ -101,7 +101,7 @@ type VaultSigningReply VaultReply[SigningDocument]
 // VaultErrors is the body of an error response in Vault's format. An empty list means that the
 // secret does not exist.
 type VaultErrors struct {
-	Errors []string `json:"errors" nullable:"false"`
+	Errors []string `json:"errors"`
 }
 
 // RemoteSigner returns a [crypto.Signer] for a key whose private part stays on the nodes. The
@@ -175,7 +175,7 @@ func (c *Client) CheckAlignment(ctx context.Context, tenant, from, mailFrom stri
 // SigningChanges is one batch of the feed that mail servers follow. The feed first lists all From
 // domains, and then each change. docs/reference/signer-protocol.md describes the protocol.
 type SigningChanges struct {
-	Items            []FromDomainKeys `json:"items" nullable:"false" doc:"Complete state of each From domain. An item replaces all earlier items for the same From domain."`
+	Items            []FromDomainKeys `json:"items" doc:"Complete state of each From domain. An item replaces all earlier items for the same From domain."`
 	NextCursor       string           `json:"next" doc:"Cursor to pass as after in the next request, to any node. Store it together with the items."`
 	StartsFullList   bool             `json:"starts_full_list,omitempty" doc:"Whether this batch starts a full listing of From domains. When the listing is complete, discard any domains that it did not include."`
 	FullListComplete bool             `json:"full_list_complete" doc:"Whether the full listing of From domains is complete. If false, it continues in the next response."`
@@ -194,7 +194,7 @@ type FromDomainKeys struct {
 	Tenant           string            `json:"tenant,omitempty" example:"acme" doc:"Tenant to whose mail the item applies. Omitted if your token does not need to name the tenant when requesting keys."`
 	SigningDomain    string            `json:"signing_domain,omitempty" example:"send.customer.example" doc:"Customer domain that signs the mail, or will."`
 	RegisteredDomain string            `json:"registered_domain,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
-	Selectors        []SigningSelector `json:"selectors" nullable:"false" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
+	Selectors        []SigningSelector `json:"selectors" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
 	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant receive no selectors, and no_key_action is defer."`
 	Emergency        bool              `json:"emergency,omitempty" doc:"Whether signing_domain has a leaked key that is about to be revoked. Load these keys before others. An emergency for many domains is announced only where the active key changes, and no item announces its end."`
 	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, no domain signs for the From domain: delete what you have stored for it."`

@@ -10,12 +10,12 @@ import (
 
 // A Status describes the cluster, as seen by the responding node.
 type Status struct {
-	Issues  []Issue      `json:"issues" nullable:"false" doc:"Current issues, the most severe first."`
+	Issues  []Issue      `json:"issues" doc:"Current issues, the most severe first."`
 	Domains DomainCounts `json:"domains"`
 
 	ID                   string   `json:"id" doc:"Permanent ID of the cluster."`
 	LeaderID             string   `json:"leader_id" example:"node-1" doc:"ID of the leader, or empty if there is no leader."`
-	Nodes                []Member `json:"nodes" nullable:"false"`
+	Nodes                []Member `json:"nodes"`
 	VerificationDisabled bool     `json:"verification_disabled,omitempty" doc:"Set in authd dev."`
 	AppliedIndex         uint64   `json:"applied_index" doc:"Applied log index of the responding node."`
 	RecoveryEpoch        uint32   `json:"recovery_epoch" doc:"Counter that increases when the cluster is rebuilt from one surviving node. Nodes from an earlier epoch are rejected."`
@@ -23,7 +23,7 @@ type Status struct {
 	StorageVersion StorageVersion `json:"storage_version"`
 	KEK            KEKStatus      `json:"kek"`
 
-	Signers []Signer `json:"signers" nullable:"false" doc:"Mail servers, those with problems first."`
+	Signers []Signer `json:"signers" doc:"Mail servers, those with problems first."`
 }
 
 // A Member is the status of one node of the cluster.
@@ -56,7 +56,7 @@ type StorageVersion struct {
 	MaxSupportedByAll uint16               `json:"max_supported_by_all" doc:"Highest storage version that all nodes support."`
 	BlockedBy         string               `json:"blocked_by,omitempty" doc:"Reason why the storage version cannot be raised yet."`
 	AutoRaiseAt       *time.Time           `json:"auto_raise_at,omitempty" doc:"Time at which the leader will raise the storage version."`
-	Nodes             []NodeStorageVersion `json:"nodes" nullable:"false"`
+	Nodes             []NodeStorageVersion `json:"nodes"`
 }
 
 // A NodeStorageVersion is the highest storage version that one node supports.
@@ -209,7 +209,7 @@ type Health struct {
 	Version       string   `json:"version,omitempty"`
 	LeaderID      string   `json:"leader_id,omitempty" doc:"ID of the leader. Omitted if there is none, in which case writes wait but DNS queries are still answered."`
 	AppliedIndex  uint64   `json:"applied_index,omitempty"`
-	NotReadyCodes []string `json:"not_ready_codes" nullable:"false" example:"[\"fenced\"]" doc:"Codes of the reasons why the node is not ready. Do not route traffic to the node while any is present."`
+	NotReadyCodes []string `json:"not_ready_codes" example:"[\"fenced\"]" doc:"Codes of the reasons why the node is not ready. Do not route traffic to the node while any is present."`
 }
 
 // GetHealth returns the health of a node. Without an operator's token, the result has no details.

@@ -22,7 +22,7 @@ type Tenant struct {
 // TenantList is one page of tenants.
 type TenantList struct {
 	Version    string   `json:"version" doc:"Version of this page, which can be compared with that of a webhook message."`
-	Items      []Tenant `json:"items" nullable:"false"`
+	Items      []Tenant `json:"items"`
 	NextCursor string   `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
 

@@ -14,7 +14,7 @@ import (
 type Token struct {
 	ID             string     `json:"id" example:"4be0643f1d98573b"`
 	Role           string     `json:"role" example:"signer"`
-	AllowedSubnets []string   `json:"allowed_subnets" nullable:"false" example:"[\"192.0.2.0/24\"]" doc:"Subnets from which the token may be used. Empty if unrestricted."`
+	AllowedSubnets []string   `json:"allowed_subnets" example:"[\"192.0.2.0/24\"]" doc:"Subnets from which the token may be used. Empty if unrestricted."`
 	ExpiresAt      *time.Time `json:"expires_at"`
 	CreatedAt      time.Time  `json:"created_at"`
 	Note           string     `json:"note"`
@@ -31,7 +31,7 @@ const SSOTokenNoteSuffix = " (single sign-on)"
 // AddTokenRequest is the body of POST /v1/tokens.
 type AddTokenRequest struct {
 	Role           string     `json:"role" enum:"admin,app,staff,signer,backup,tls_proxy,metrics" example:"signer" doc:"admin may do everything. app manages tenants and domains. staff reads all but secrets, verifies domains and adds setup links. signer is for mail servers. backup saves backups, tls_proxy asks which names may get certificates, and metrics reads metrics."`
-	AllowedSubnets []string   `json:"allowed_subnets,omitempty" maxItems:"32" nullable:"false" example:"[\"192.0.2.0/24\"]"`
+	AllowedSubnets []string   `json:"allowed_subnets,omitempty" maxItems:"32" example:"[\"192.0.2.0/24\"]"`
 	ExpiresAt      *time.Time `json:"expires_at,omitempty" doc:"Expiration time of the token. By default, admin tokens expire after 90 days and other tokens never expire."`
 	TTL            string     `json:"ttl,omitempty" example:"720h" doc:"Lifetime of the token. Unlike expires_at, it does not depend on the client's clock."`
 	NeverExpires   bool       `json:"never_expires,omitempty" doc:"Whether an admin token remains valid until it is revoked, instead of expiring."`
@@ -54,7 +54,7 @@ type CreatedToken struct {
 
 // TokenList is one page of tokens.
 type TokenList struct {
-	Items      []Token `json:"items" nullable:"false"`
+	Items      []Token `json:"items"`
 	NextCursor string  `json:"next,omitempty" doc:"Cursor for the next page. Omitted on the last page."`
 }
 

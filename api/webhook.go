@@ -11,7 +11,7 @@ import (
 type Webhook struct {
 	ID                  string     `json:"id" example:"3f9a0c1211a5d0be"`
 	URL                 string     `json:"url" example:"https://hooks.example" doc:"Only the scheme and host."`
-	EventTypes          []string   `json:"event_types" nullable:"false" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
+	EventTypes          []string   `json:"event_types" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types that the webhook receives. A pattern such as domain.* matches all types with that prefix. Empty if it receives all types."`
 	Note                string     `json:"note"`
 	State               string     `json:"state" enum:"ok,failing,disabled" doc:"ok: deliveries succeed. failing: an event was not accepted, and is being retried. disabled: nothing is delivered; see disabled_reason."`
 	DeliveredThroughSeq uint64     `json:"delivered_through_seq" doc:"Sequence number up to which all events have been delivered. Later events may also have been delivered."`
@@ -19,18 +19,18 @@ type Webhook struct {
 	DisabledReason      string     `json:"disabled_reason,omitempty" doc:"Why it is disabled. A replay resumes it."`
 	CreatedAt           time.Time  `json:"created_at"`
 
-	RecentAttempts []WebhookAttempt `json:"recent_attempts,omitempty" nullable:"false" doc:"Last 20 delivery attempts, newest first. Omitted in lists, and if the current leader has recorded none. The history is lost when the leader changes."`
+	RecentAttempts []WebhookAttempt `json:"recent_attempts,omitempty" doc:"Last 20 delivery attempts, newest first. Omitted in lists, and if the current leader has recorded none. The history is lost when the leader changes."`
 }
 
 // WebhookList holds all webhooks.
 type WebhookList struct {
-	Items []Webhook `json:"items" nullable:"false"`
+	Items []Webhook `json:"items"`
 }
 
 // NewWebhook is the body of POST /v1/webhooks.
 type NewWebhook struct {
 	URL           string   `json:"url" minLength:"1" maxLength:"1000" example:"https://hooks.customer.example/authd" doc:"URL to which events are delivered. It must use HTTPS on port 443, and its host must have a public IP address."`
-	EventTypes    []string `json:"event_types,omitempty" maxItems:"50" nullable:"false" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types to deliver. A pattern such as domain.* matches all types with that prefix. Defaults to all types."`
+	EventTypes    []string `json:"event_types,omitempty" maxItems:"50" example:"[\"domain.*\",\"key.activated\"]" doc:"Event types to deliver. A pattern such as domain.* matches all types with that prefix. Defaults to all types."`
 	Note          string   `json:"note,omitempty" maxLength:"200"`
 	StartAfterSeq *uint64  `json:"start_after_seq,omitempty" doc:"Sequence number after which delivery starts. By default, delivery starts with the next new event."`
 }

@@ -13,7 +13,7 @@ type Zone struct {
 	Contact           string               `json:"contact" example:"hostmaster@p-dns.test" doc:"Mailbox responsible for the zone (the RNAME of its SOA record)."`
 	UsedForNewDomains bool                 `json:"used_for_new_domains" doc:"Whether new customers are assigned names in this zone. Their DNS records refer to these names permanently."`
 	Serial            uint32               `json:"serial"`
-	NS                []NameServerWithGlue `json:"ns" nullable:"false" doc:"Name servers and their addresses, to enter at the registrar as NS records and glue."`
+	NS                []NameServerWithGlue `json:"ns" doc:"Name servers and their addresses, to enter at the registrar as NS records and glue."`
 }
 
 // ZoneSettings holds the writable fields of a [Zone]. Nil leaves a field unchanged.
@@ -27,14 +27,14 @@ type ZoneSettings struct {
 // operator enters them at the registrar.
 type ParentDelegation struct {
 	Zone    string               `json:"zone" example:"p-dns.test"`
-	NS      []NameServerWithGlue `json:"ns" nullable:"false"`
-	Records []RRset              `json:"records" nullable:"false" doc:"Same delegation, expressed as records of the parent zone."`
+	NS      []NameServerWithGlue `json:"ns"`
+	Records []RRset              `json:"records" doc:"Same delegation, expressed as records of the parent zone."`
 }
 
 // A NameServerWithGlue is a name server in a delegation, with its glue addresses.
 type NameServerWithGlue struct {
 	Name      string   `json:"name" example:"ns1.p-dns.test."`
-	Addresses []string `json:"addresses" nullable:"false" example:"[\"192.0.2.53\"]"`
+	Addresses []string `json:"addresses" example:"[\"192.0.2.53\"]"`
 }
 
 // A ParentDelegationCheck compares the expected delegation of a platform zone with the one that its
@@ -45,19 +45,19 @@ type ParentDelegationCheck struct {
 	Detail                 string               `json:"detail,omitempty"`
 	Expected               ParentDelegation     `json:"expected" doc:"Expected delegation. If a secondary signs the zone, records includes a DS record, except while resolvers may still receive unsigned answers; see detail."`
 	ParentZone             string               `json:"parent_zone,omitempty" example:"test" doc:"Name of the parent zone."`
-	ParentServers          []ParentServerAnswer `json:"parent_servers" nullable:"false" doc:"Name servers of the parent zone, each with the delegation that it returned."`
-	Differences            []DelegationMismatch `json:"differences" nullable:"false" doc:"Differences from the expected delegation, most severe first."`
-	Notes                  []string             `json:"notes" nullable:"false" doc:"Notes on checks that this node could not perform, and on keys that are waiting because of the zone."`
+	ParentServers          []ParentServerAnswer `json:"parent_servers" doc:"Name servers of the parent zone, each with the delegation that it returned."`
+	Differences            []DelegationMismatch `json:"differences" doc:"Differences from the expected delegation, most severe first."`
+	Notes                  []string             `json:"notes" doc:"Notes on checks that this node could not perform, and on keys that are waiting because of the zone."`
 	UnreachableNameServers []NameServerWithGlue `json:"unreachable_nameservers,omitempty" doc:"authd's name servers, with the addresses that did not respond to this node. They may be reachable from elsewhere."`
 }
 
 // A ParentServerAnswer holds the delegation that one name server of the parent zone returned.
 type ParentServerAnswer struct {
 	Server string               `json:"server" example:"a.nic.test./192.0.2.11"`
-	NS     []NameServerWithGlue `json:"ns" nullable:"false" doc:"Name servers and glue that the server returned."`
+	NS     []NameServerWithGlue `json:"ns" doc:"Name servers and glue that the server returned."`
 	HasDS  bool                 `json:"has_ds" doc:"Whether the server returned a DS record."`
 	// DSRecords holds the RDATA of the DS records.
-	DSRecords []string `json:"ds_records,omitempty" nullable:"false" example:"[\"12345 13 2 49FD46E6C4B45C55D4AC\"]" doc:"DS records that the server returned."`
+	DSRecords []string `json:"ds_records,omitempty" example:"[\"12345 13 2 49FD46E6C4B45C55D4AC\"]" doc:"DS records that the server returned."`
 	Error     string   `json:"error,omitempty" doc:"Reason why the server gave no usable response."`
 }
 

@@ -243,7 +243,7 @@ func TestSilentMailServerAlwaysPages(t *testing.T) {
 		random := mathrand.New(mathrand.NewPCG(testseed.Get(t, 1), 0))
 		type node struct {
 			id      string
-			handler *apiserver.Handler // nil while it is down
+			handler *servertest.Handler // nil while it is down
 			since   time.Time
 		}
 		connect := func(n *node) {

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"net/http"
 	"net/url"
 	"regexp"
 	"slices"
@@ -46,24 +45,23 @@ type jsonSchema struct {
 	Items      *jsonSchema
 }
 
-// readOperations returns the operations of the OpenAPI document in a fixed order.
+// readOperations returns the operations of all OpenAPI documents in a fixed order.
 func readOperations(env *servertest.Env) (all []openAPIOperation) {
-	for _, document := range []string{"/openapi.json"} {
-		doc := servertest.Decode[struct {
-			Paths      map[string]map[string]openAPIOperation
-			Components struct{ Schemas map[string]*jsonSchema }
-		}](env, env.MustDo(http.StatusOK, "GET", document, ""))
-		for _, path := range slices.Sorted(maps.Keys(doc.Paths)) {
-			for _, method := range slices.Sorted(maps.Keys(doc.Paths[path])) {
-				op := doc.Paths[path][method]
-				op.method = strings.ToUpper(method)
-				op.path = path
-				op.schemasByName = doc.Components.Schemas
-				if !strings.HasPrefix(path, "/openapi") {
-					// Skip the documents themselves, which are large and were just fetched.
-					all = append(all, op)
-				}
-			}
+	var doc struct {
+		Paths      map[string]map[string]openAPIOperation
+		Components struct{ Schemas map[string]*jsonSchema }
+	}
+	if err := json.Unmarshal(servertest.MergedOpenAPIDocument(), &doc); err != nil {
+		env.Fatal(err)
+	}
+	delete(doc.Paths, "/openapi.json") // its responses are large and constant
+	for _, path := range slices.Sorted(maps.Keys(doc.Paths)) {
+		for _, method := range slices.Sorted(maps.Keys(doc.Paths[path])) {
+			op := doc.Paths[path][method]
+			op.method = strings.ToUpper(method)
+			op.path = path
+			op.schemasByName = doc.Components.Schemas
+			all = append(all, op)
 		}
 	}
 	return all

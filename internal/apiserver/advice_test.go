@@ -38,7 +38,7 @@ func TestAppGetsNoShellCommand(t *testing.T) {
 		for _, pattern := range slices.Backward(slices.Sorted(maps.Keys(calls))) { // deletions come last
 			method, path, body := calls[pattern].buildRequest(pattern, d, "x")
 			resp := env.callAs("app", method, path, body)
-			// The request in a refusal is the refused one, and the OpenAPI document is for all roles.
+			// The request in a refusal is the refused one, and the OpenAPI documents are for all roles.
 			text := strings.Replace(cmp.Or(resp.Problem.Detail, resp.Body.String()), "does not allow "+method, "", 1)
 			if strings.HasPrefix(path, "/v1/") {
 				text, _, _ = strings.Cut(text, `"problem`) // TestAppCanFollowEveryRemedy covers those

@@ -38,7 +38,7 @@ func matchesExcerpt(got, want any) bool {
 	return got == want || want == "…" && text != ""
 }
 
-// The examples must work, and they and the README must cover exactly the operations of applications.
+// The examples must work, and they and the README must cover exactly the operations in /openapi.json.
 func TestApplicationReference(t *testing.T) {
 	findAll := func(file, pattern string) [][]string {
 		text, err := os.ReadFile("../../" + file)
@@ -79,10 +79,8 @@ func TestApplicationReference(t *testing.T) {
 		listed = append(listed, m[1]+" "+m[2])
 	}
 	for path, methods := range servertest.Decode[openAPIDoc](t, env.Do("GET", "/openapi.json", "")).Paths {
-		for method, op := range methods {
-			if slices.Contains(op.Tags, "Applications") {
-				want = append(want, strings.ToUpper(method)+" "+path)
-			}
+		for method := range methods {
+			want = append(want, strings.ToUpper(method)+" "+path)
 		}
 	}
 	slices.Sort(want)

@@ -1,5 +1,5 @@
-// Package apiserver serves the HTTP API, which uses JSON under /v1. It publishes its OpenAPI 3.1
-// document at /openapi.json and returns errors as problem documents (RFC 9457).
+// Package apiserver serves the HTTP API, which uses JSON under /v1. It publishes an OpenAPI 3.1
+// document for each audience at /openapi.json, and returns errors as problem documents (RFC 9457).
 //
 // The server authenticates the token, parses the input strictly, and proposes commands to the
 // cluster. It does not decide which domains, pools or records may exist. Package cluster/state

@@ -40,7 +40,7 @@ var untestedPatchRoutes = map[string]string{
 }
 
 func TestEveryPatchRouteIsTestedOrExempt(t *testing.T) {
-	routes := newStubHandler(t).Routes()
+	routes := newTestEnv(t).Handler.Routes()
 	covered := map[string]bool{}
 	for _, c := range patchableResources {
 		pattern, _ := routes.Match(servertest.NewRequest(c.method, c.path, ""))

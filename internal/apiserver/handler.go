@@ -127,7 +127,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.metrics.recordRequest(pattern, out.Status, time.Since(start))
 	}()
 	if p := validateRequest(r); p != nil {
-		p.Write(out)
+		signing.WriteError(out, r.URL.Path, p)
 		return
 	}
 	// Copy the request, because the code below modifies it.
@@ -135,7 +135,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	reqCopy.URL = &urlCopy
 	r = &reqCopy
 	if !cleanPath(r.URL) {
-		request.PathNotFound().Write(out)
+		signing.WriteError(out, r.URL.Path, request.PathNotFound())
 		return
 	}
 	if r.URL.Path == "/" && (r.Method == http.MethodGet || r.Method == http.MethodHead) {
@@ -225,7 +225,7 @@ func (h *Handler) handlePanic(w *request.StatusWriter, r *http.Request, v any) {
 		// The response has started. Abort it, so that it does not look complete.
 		panic(http.ErrAbortHandler)
 	}
-	request.InternalServerError().Write(w)
+	signing.WriteError(w, r.URL.Path, request.InternalServerError())
 }
 
 // Appearance returns the platform's branding, for pages whose visitors have no token.

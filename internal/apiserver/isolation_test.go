@@ -29,7 +29,7 @@ type fieldSchema struct {
 	AdditionalProperties any
 }
 
-// An openAPISchemaDocument is the OpenAPI document.
+// An openAPISchemaDocument is the union of the OpenAPI documents.
 type openAPISchemaDocument struct {
 	Paths map[string]map[string]struct {
 		Parameters []struct {
@@ -240,7 +240,7 @@ func TestTokensCannotAccessOtherTenantsData(t *testing.T) {
 		return "", resp
 	}
 	var doc openAPISchemaDocument
-	if err := json.Unmarshal(env.Handler.Routes().OpenAPIDocument(), &doc); err != nil {
+	if err := json.Unmarshal(servertest.MergedOpenAPIDocument(), &doc); err != nil {
 		t.Fatal(err)
 	}
 	requests := doc.generateRequests(nameSets)

@@ -127,7 +127,7 @@ func TestEveryOperationRejectsBadInput(t *testing.T) {
 	fill := strings.NewReplacer("{domain}", d.Name, "{tenant}", "acme", "{pool}", "default",
 		"{zone}", "p-dns.test", "{name}", "ns1", "{id}", "node-1").Replace
 	var doc inputDocument
-	if err := json.Unmarshal(env.Handler.Routes().OpenAPIDocument(), &doc); err != nil {
+	if err := json.Unmarshal(servertest.MergedOpenAPIDocument(), &doc); err != nil {
 		t.Fatal(err)
 	}
 	before := env.EncodedState()

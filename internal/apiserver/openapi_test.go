@@ -4,45 +4,82 @@ import (
 	"bytes"
 	"encoding/json"
 	"flag"
-	"log/slog"
+	"maps"
+	"net/http"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
-	"time"
 
-	"authd/internal/apiserver"
-	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/leader/webhook"
 )
 
-var updateGolden = flag.Bool("update", false, "rewrite the OpenAPI document")
+var updateGolden = flag.Bool("update", false, "rewrite the OpenAPI documents")
 
-// The document is generated from the handlers' types, and is committed so that API changes are
-// visible in review. After an intentional change, run:
-//
-//	go test ./internal/apiserver -run OpenAPI -update
-func TestOpenAPIDocumentMatchesGoldenFile(t *testing.T) {
-	const file = "../../api/openapi.json"
-	render := newStubHandler(t).Routes().OpenAPIDocument
-	if *updateGolden {
-		if err := os.WriteFile(file, render(), 0o644); err != nil {
+// The documents are generated from the handlers' types. Those from which others generate clients are
+// committed, so that changes are visible in review.
+func TestOpenAPIDocumentsMatchGoldenFiles(t *testing.T) {
+	const updateCommand = "go test ./internal/apiserver -run OpenAPI -update"
+	env := newTestEnv(t)
+	for file, target := range map[string]string{
+		"../../api/openapi.json":         "/openapi.json",
+		"../../api/openapi-signers.json": "/openapi.json?for=signers",
+	} {
+		served := env.DoAs("", "GET", target, "").Body.Bytes()
+		if *updateGolden {
+			if err := os.WriteFile(file, served, 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		want, err := os.ReadFile(file)
+		if err != nil {
 			t.Fatal(err)
 		}
+		if !bytes.Equal(want, served) {
+			t.Errorf("%s differs from GET %s; if the change is intended, run: %s", file, target, updateCommand)
+		}
 	}
-	want, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
+}
+
+func TestOpenAPIDocumentsHaveOnlyWhatTheirAudienceNeeds(t *testing.T) {
+	for _, audience := range servertest.Audiences {
+		text := servertest.OpenAPIDocument(audience)
+		var doc struct {
+			Tags       []any
+			Webhooks   map[string]any
+			Components struct{ Schemas map[string]any }
+		}
+		if err := json.Unmarshal(text, &doc); err != nil {
+			t.Fatal(err)
+		}
+		if len(doc.Tags) != 1 || (doc.Webhooks != nil) != (audience == "applications") {
+			t.Errorf("%s: tags = %v and %d webhooks, want one tag, and webhooks only for applications",
+				audience, doc.Tags, len(doc.Webhooks))
+		}
+		referenced := map[string]bool{}
+		for _, m := range regexp.MustCompile(`"#/components/schemas/(.*)"`).FindAllSubmatch(text, -1) {
+			referenced[string(m[1])] = true
+		}
+		got, want := slices.Sorted(maps.Keys(doc.Components.Schemas)), slices.Sorted(maps.Keys(referenced))
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: schemas = %v, want those that are referenced: %v", audience, got, want)
+		}
 	}
-	if !bytes.Equal(want, render()) {
-		t.Errorf("%s differs from the generated document; if the change is intended, run: go test ./internal/apiserver -run OpenAPI -update", file)
+}
+
+func TestOpenAPIErrorNamesEveryAudience(t *testing.T) {
+	p := newTestEnv(t).MustDo(http.StatusUnprocessableEntity, "GET", "/openapi.json?for=admins", "").Problem
+	for _, want := range append([]string{`"admins"`}, servertest.Audiences...) {
+		if !strings.Contains(p.Detail, want) {
+			t.Errorf("detail = %q, want it to contain %s", p.Detail, want)
+		}
 	}
 }
 
 // A description that says "name=true" must follow a rename of that parameter or field.
 func TestOpenAPIDescriptionsNameExistingOptions(t *testing.T) {
-	document := newStubHandler(t).Routes().OpenAPIDocument()
+	document := servertest.MergedOpenAPIDocument()
 	for _, m := range regexp.MustCompile(`(\w+)=(?:true|false)`).FindAllSubmatch(document, -1) {
 		name := string(m[1])
 		declaration := regexp.MustCompile(`"name": "` + name + `"|"` + name + `": \{[^{}]*"boolean"`)
@@ -76,17 +113,16 @@ type openAPIDoc struct {
 	}
 }
 
-func TestOpenAPIDocumentListsEveryRoute(t *testing.T) {
-	h := newStubHandler(t)
+func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 	routes := map[string]bool{}
-	for _, pattern := range h.Routes().Patterns() {
+	for _, pattern := range newTestEnv(t).Handler.Routes().Patterns() {
 		routes[strings.ReplaceAll(pattern, "...}", "}")] = !strings.Contains(pattern, "/v1/") &&
 			pattern != "GET /metrics"
 	}
 	const file = "openapi.json"
 	ids := map[string]bool{}
 	var doc openAPIDoc
-	if err := json.Unmarshal(h.Routes().OpenAPIDocument(), &doc); err != nil {
+	if err := json.Unmarshal(servertest.MergedOpenAPIDocument(), &doc); err != nil {
 		t.Fatal(err)
 	}
 	if !strings.HasPrefix(doc.OpenAPI, "3.1") {
@@ -98,7 +134,7 @@ func TestOpenAPIDocumentListsEveryRoute(t *testing.T) {
 			pattern := strings.ToUpper(method) + " " + path
 			isPublic, ok := routes[pattern]
 			if !ok {
-				t.Errorf("%s is documented twice or has no route", pattern)
+				t.Errorf("%s has no route", pattern)
 			}
 			delete(routes, pattern)
 			if op.OperationID == "" || ids[op.OperationID] {
@@ -133,39 +169,6 @@ func TestOpenAPIDocumentListsEveryRoute(t *testing.T) {
 		t.Errorf("%s: these tags have no description: %v", file, tagged)
 	}
 	if len(routes) > 0 {
-		t.Errorf("routes %v are missing from the OpenAPI document", routes)
+		t.Errorf("routes %v are in no OpenAPI document", routes)
 	}
 }
-
-// newStubHandler returns a handler whose dependencies are stubs. It can only list its routes and
-// OpenAPI document.
-func newStubHandler(t *testing.T) *apiserver.Handler {
-	t.Helper()
-	h := apiserver.New(apiserver.Config{
-		Replica:      stubReplica{},
-		Members:      stubMembers{},
-		Propagation:  stubPropagation{},
-		Certificates: stubCertificates{},
-		Snapshots:    stubSnapshots{},
-		Keyring:      stubKeyring{},
-		DigestSigner: stubDigestSigner{},
-		Leader:       stubLeader{},
-		Logger:       slog.New(slog.DiscardHandler),
-		Now:          time.Now,
-		Catalog:      servertest.LoadCatalog(t),
-		Webhooks: apiserver.NewWebhooks(webhook.New(nil, time.Now),
-			func(string) (key [32]byte, err error) { return key, nil }, time.Now),
-	})
-	return h
-}
-
-type (
-	stubReplica      struct{ apiserver.Replica }
-	stubMembers      struct{ nodes.Members }
-	stubPropagation  struct{ apiserver.PropagationWaiter }
-	stubCertificates struct{ nodes.Certificates }
-	stubSnapshots    struct{ nodes.Snapshots }
-	stubKeyring      struct{ apiserver.Keyring }
-	stubDigestSigner struct{ apiserver.DigestSigner }
-	stubLeader       struct{ apiserver.Leader }
-)

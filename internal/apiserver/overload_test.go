@@ -242,10 +242,8 @@ func TestFullWriteQueueIsCounted(t *testing.T) {
 // nothing and releases its slot.
 func TestSlowBodyTimesOut(t *testing.T) {
 	env := newTestEnv(t)
-	config := env.Config
-	config.BodyReadTimeout = 300 * time.Millisecond
-	handler := apiserver.New(config)
-	_, addr := servertest.StartServer(t, listen.Config{Handler: handler})
+	env.Configure(func(c *apiserver.Config) { c.BodyReadTimeout = 300 * time.Millisecond })
+	_, addr := servertest.StartServer(t, listen.Config{Handler: env.Handler})
 	before := env.EncodedState()
 	c := servertest.Dial(t, addr)
 	fmt.Fprintf(c, "POST /v1/tenants HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\nContent-Type: application/json\r\nContent-Length: 100\r\n\r\n{", env.Tokens["admin"])
@@ -273,7 +271,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 		t.Error("the timed-out request changed the state")
 	}
 	servertest.Eventually(t, "the request's slots to be released", func() bool {
-		return isSemaphoreIdle(handler.Routes().AdmissionControl.RequestSlots) &&
-			isSemaphoreIdle(handler.Routes().AdmissionControl.BodyBytes)
+		return isSemaphoreIdle(env.Handler.Routes().AdmissionControl.RequestSlots) &&
+			isSemaphoreIdle(env.Handler.Routes().AdmissionControl.BodyBytes)
 	})
 }

@@ -67,8 +67,4 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 	if strings.Contains(metrics, "customer.example") {
 		t.Error("metrics contain a customer's domain name")
 	}
-	if resp := env.DoAs("", "GET", "/openapi.json", ""); resp.Code != http.StatusOK ||
-		resp.Body.String() != string(env.Handler.Routes().OpenAPIDocument()) {
-		t.Errorf("GET /openapi.json = %d, want 200 with the generated document", resp.Code)
-	}
 }

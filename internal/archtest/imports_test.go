@@ -109,6 +109,7 @@ var restrictedImports = []struct {
 	{"github.com/pelletier/go-toml/...", packageSet{"internal/node", "internal/text/tomlfile"}},
 	{"github.com/prometheus/procfs/...", packageSet{"internal/node"}},
 	{"github.com/prometheus/...", packageSet{"internal/apiserver/..."}},
+	{"github.com/santhosh-tekuri/...", nil},
 	{"go.etcd.io/bbolt/...", packageSet{"cluster/disk"}},
 	{"math/rand", nil},
 	{"math/rand/v2", packageSet{"cluster", "internal/dnscheck/dnsprobe"}},

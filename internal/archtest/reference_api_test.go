@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/internal/apiserver/servertest"
 )
 
 // A referenceDocument holds the parts of an OpenAPI document that the reference shows.
@@ -112,13 +113,22 @@ func (page *markdown) list(items []string) {
 
 func writeAPIReference(t *testing.T, page *markdown) {
 	var doc referenceDocument
-	if err := json.Unmarshal([]byte(readText(t, "../../api/openapi.json")), &doc); err != nil {
+	if err := json.Unmarshal(servertest.MergedOpenAPIDocument(), &doc); err != nil {
 		t.Fatal(err)
 	}
 	page.paragraph("# HTTP API")
-	page.paragraph("This page lists all operations, [events](#events) and [types](#types).\n" +
-		"Every node serves [the OpenAPI document](../../api/openapi.json) at `/openapi.json`.\n" +
-		"Send the token as `Authorization: Bearer TOKEN`. Errors have the type [Problem](#problem-type) and [a code](codes.md).\n" +
+	page.paragraph("This page lists all operations, [events](#events) and [types](#types). " +
+		"Most readers need only one part:")
+	page.list([]string{
+		"[Applications](#applications) can generate a client from [openapi.json](../../api/openapi.json).\n" +
+			"  Every node serves it at `/openapi.json`.",
+		"[A setup page of your own](#setup-page) has its OpenAPI document at `/openapi.json?for=setup-page`.",
+		"[Signers](#signers) have [openapi-signers.json](../../api/openapi-signers.json), at `/openapi.json?for=signers`.",
+		"[Operators](#operators) use [the command line](commands.md). The operations that it calls are at\n" +
+			"  `/openapi.json?for=operators`.",
+	})
+	page.paragraph("Send the token as `Authorization: Bearer TOKEN`. " +
+		"Errors have the type [Problem](#problem-type) and [a code](codes.md).\n" +
 		"An asterisk marks what is required, and values are strings unless a type is given.")
 
 	var patterns, common []string

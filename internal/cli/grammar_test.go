@@ -73,10 +73,7 @@ var localFlags = strings.Fields(`compare-node compare-with copy-command follow i
 	within allow-gaps logo-url software confirm-count`)
 
 func TestFlagsHaveNamesOfFields(t *testing.T) {
-	spec, err := os.ReadFile("../../api/openapi.json")
-	if err != nil {
-		t.Fatal(err)
-	}
+	spec := servertest.MergedOpenAPIDocument()
 	for _, c := range NewCommandParser(t.Context()).Model.Leaves(false) {
 		for _, f := range c.Flags {
 			if !f.Hidden && (f.Help == "" || strings.Contains(f.String(), "...,...")) {

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/internal/apiserver/servertest"
 	"authd/zone/zonetest"
 )
 
@@ -22,7 +23,7 @@ type openAPISchema struct {
 	Enum       []any
 }
 
-// An openAPIDocument holds the paths and schemas of api/openapi.json.
+// An openAPIDocument holds the paths and schemas of OpenAPI documents.
 type openAPIDocument struct {
 	Paths      map[string]map[string]any
 	Components struct{ Schemas map[string]openAPISchema }
@@ -83,7 +84,7 @@ func (d *openAPIDocument) findInvalidUses(source string) (invalid []string, numC
 }
 
 // TestReactExampleMatchesOpenAPI compares the calls, fields and values in examples/nextjs with
-// the OpenAPI document, because that code is not compiled.
+// the two OpenAPI documents from which it gets its types, because that code is not compiled.
 func TestReactExampleMatchesOpenAPI(t *testing.T) {
 	text, err := os.ReadFile("../../examples/nextjs/app/page.tsx")
 	if err != nil {
@@ -94,13 +95,11 @@ func TestReactExampleMatchesOpenAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	text = append(text, route...)
-	raw, err := os.ReadFile("../../api/openapi.json")
-	if err != nil {
-		t.Fatal(err)
-	}
 	var d openAPIDocument
-	if err := json.Unmarshal(raw, &d); err != nil {
-		t.Fatal(err)
+	for _, audience := range []string{"applications", "setup-page"} { // they share no path
+		if err := json.Unmarshal(servertest.OpenAPIDocument(audience), &d); err != nil {
+			t.Fatal(err)
+		}
 	}
 	invalid, numChecked := d.findInvalidUses(string(text))
 	if len(invalid) > 0 || numChecked < 15 {

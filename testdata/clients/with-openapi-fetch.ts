@@ -21,6 +21,12 @@ async function main() {
     shown = await authd.GET("/v1/domains/{domain}", { params });
   } while (shown.data && shown.data.status !== "ready");
   console.log("link", added.data.setup_url, "ready", shown.data?.status === "ready");
+  const sender = await authd.GET("/v1/tenants/{tenant}/senders/{domain}", {
+    params: { path: { tenant: "fetch", domain: "fetch.example" } },
+  });
+  if (sender.error) throw new Error(sender.error.detail);
+  const noProblem: typeof sender.data.problem = null; // compiles only if the schema allows null
+  console.log(sender.data.action, sender.data.problem?.code ?? noProblem);
   const { error } = await authd.DELETE("/v1/domains/{domain}", { params });
   if (error) throw new Error(error.detail);
   console.log("removed");

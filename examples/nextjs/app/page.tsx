@@ -1,7 +1,7 @@
 // This page refreshes while the customer adds the records, and stops when all is set.
 "use client";
 import { useEffect, useState } from "react";
-import type { components } from "../authd";
+import type { components } from "../authd-page";
 
 const statusText: Record<components["schemas"]["Record"]["status"], string> = {
   found: "Found", missing: "Not there yet", incorrect: "Wrong", unknown: "Not checked yet",

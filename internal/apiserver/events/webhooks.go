@@ -2,7 +2,6 @@ package events
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -73,7 +72,7 @@ func (w *Webhooks) Message(d leader.WebhookDelivery) api.WebhookMessage {
 
 func (w *Webhooks) post(ctx context.Context, hook accounts.Webhook, id string, m api.WebhookMessage) webhook.Result {
 	m.Timestamp = m.Timestamp.UTC().Truncate(time.Second)
-	body, err := json.Marshal(m)
+	body, err := request.Marshal(m)
 	if err != nil {
 		return webhook.Result{Failure: "encode message: " + err.Error()}
 	}

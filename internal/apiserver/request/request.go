@@ -3,9 +3,12 @@ package request
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"net/http"
 	"strconv"
+
+	"github.com/go-json-experiment/json"
+	"github.com/go-json-experiment/json/jsontext"
+	jsonv1 "github.com/go-json-experiment/json/v1"
 
 	"authd/api"
 	"authd/cluster/state"
@@ -124,13 +127,18 @@ func (w *Recorder) Write(b []byte) (int, error) {
 // WriteJSON sends v as a JSON response, for handlers that do not use huma.
 func WriteJSON(w http.ResponseWriter, status int, v any) { vault.WriteJSON(w, status, EncodeJSON(v)) }
 
+// Marshal is like the function in encoding/json, but writes a nil slice or map as an empty one, as
+// the OpenAPI documents promise. It does not escape HTML.
+func Marshal(v any) ([]byte, error) {
+	return json.Marshal(v, jsonv1.DefaultOptionsV1(), jsontext.EscapeForHTML(false),
+		json.FormatNilSliceAsNull(false), json.FormatNilMapAsNull(false))
+}
+
 // EncodeJSON returns v as JSON, followed by a newline. It panics if v cannot be encoded.
 func EncodeJSON(v any) []byte {
-	var body bytes.Buffer
-	e := json.NewEncoder(&body)
-	e.SetEscapeHTML(false)
-	if err := e.Encode(v); err != nil {
+	body, err := Marshal(v)
+	if err != nil {
 		panic("request: encode JSON: " + err.Error())
 	}
-	return body.Bytes()
+	return append(body, '\n')
 }

@@ -1,17 +1,15 @@
 package request
 
 import (
-	"bytes"
+	"cmp"
 	"context"
-	"encoding/json"
+	"io"
 	"log/slog"
 	"net/http"
 	"reflect"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -30,8 +28,6 @@ type Routes struct {
 	mux              *http.ServeMux
 	API              huma.API
 	byPattern        map[string]route // keyed by mux pattern
-	// OpenAPIDocument returns the OpenAPI document. Call it after all operations are registered.
-	OpenAPIDocument func() []byte
 }
 
 // A RoutesConfig configures [NewRoutes].
@@ -60,14 +56,6 @@ type route struct {
 	// rawQuery holds the query parameters of a handler for which huma does not check them.
 	rawQuery map[string]*huma.Schema
 }
-
-// Each operation has the OpenAPI tag of one audience.
-const (
-	TagApplications = "Applications"
-	tagSetup        = "Setup page"
-	tagSigners      = "Signers"
-	tagOperators    = "Operators"
-)
 
 // NewRoutes returns an empty set of routes.
 func NewRoutes(c RoutesConfig) *Routes {
@@ -100,14 +88,16 @@ func (rs *Routes) Patterns() map[string]string {
 func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 	c := huma.DefaultConfig("authd", "1")
 	c.Info.Description = "authd is an authoritative DNS server for platforms that send mail on behalf of " +
-		"their customers. This API manages zones, pools, tenants, domains and their DKIM keys. Errors are " +
-		"problem documents (RFC 9457). The `Authd-Raft-Index` header of every response holds the index of " +
-		"the replicated log that the response reflects."
+		"their customers. This document has the operations for one audience. Every node serves the one for " +
+		"applications at `/openapi.json`, and the others with `?for=signers`, `?for=setup-page` and " +
+		"`?for=operators`. Errors are problem documents (RFC 9457), but an overloaded node may send 503 " +
+		"without a body. The `Authd-Raft-Index` header holds the index of the replicated log that a " +
+		"response reflects."
 	c.Tags = []*huma.Tag{
 		{Name: TagApplications, Description: "Tenants, their domains, and how to send their mail."},
 		{Name: tagSetup, Description: "For your own setup page. The token is the secret of a setup link."},
 		{Name: tagSigners, Description: "Keys and signatures for mail servers."},
-		{Name: tagOperators, Description: "The platform's configuration, and the cluster."},
+		{Name: tagOperators, Description: "The platform and the cluster. The command line calls these for you."},
 	}
 	c.Servers = []*huma.Server{{
 		URL:         "/",
@@ -118,7 +108,10 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 			"such as `admin`, `app`, `staff` or `signer`. For `/v1/setup`, use " +
 			"the secret of a setup link instead."},
 	}
-	format := huma.Format{Marshal: huma.DefaultJSONFormat.Marshal, Unmarshal: decode}
+	format := huma.Format{Unmarshal: decode, Marshal: func(w io.Writer, v any) error {
+		_, err := w.Write(EncodeJSON(v))
+		return err
+	}}
 	c.Formats = map[string]huma.Format{"application/json": format, "json": format}
 	c.OpenAPIPath = ""
 	c.DocsPath = ""
@@ -234,7 +227,7 @@ func (rs *Routes) addRoute(op *huma.Operation) {
 		op.Responses = map[string]*huma.Response{}
 	}
 	for _, status := range []string{"4XX", "default"} { // some generators and linters support only one of the two
-		op.Responses[status] = &huma.Response{Ref: "#/components/responses/Problem"}
+		op.Responses[status] = cmp.Or(op.Responses[status], &huma.Response{Ref: "#/components/responses/Problem"})
 	}
 	rs.byPattern[op.Method+" "+op.Path] = r
 }
@@ -258,10 +251,6 @@ func (rs *Routes) DocumentExtraResponse(status int, description string, body any
 func JSONContent(s *huma.Schema) map[string]*huma.MediaType {
 	return map[string]*huma.MediaType{"application/json": {Schema: s}}
 }
-
-// patternDescriptionRegexp matches a schema member that huma uses for error messages and that is
-// not valid OpenAPI.
-var patternDescriptionRegexp = regexp.MustCompile(`"patternDescription":"(?:[^"\\]|\\.)*",`)
 
 // Op returns an operation for [Register]. The pattern is a method and a path, such as
 // "GET /v1/domains". The lines of the description are joined with spaces.
@@ -296,43 +285,4 @@ func documentAudience(op *huma.Operation, a access) {
 	}
 	slices.Sort(roles)
 	op.Extensions = map[string]any{"x-roles": roles}
-}
-
-func (rs *Routes) registerOpenAPI() {
-	rs.OpenAPIDocument = sync.OnceValue(rs.buildOpenAPI)
-	op := Op("get-openapi", "GET /openapi.json", "Get the OpenAPI document")
-	op.Responses = map[string]*huma.Response{
-		"200": {Description: "OK", Content: JSONContent(&huma.Schema{Type: huma.TypeObject})},
-	}
-	rs.RegisterRaw(op, func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/json")
-		_, _ = w.Write(rs.OpenAPIDocument()) // an error means that the client has disconnected
-	})
-}
-
-// Finish completes the schemas. Call it once, after all operations are registered.
-func (rs *Routes) Finish() {
-	schemas := rs.API.OpenAPI().Components.Schemas.Map()
-	// convertHumaError replaces these.
-	delete(schemas, "ErrorModel")
-	delete(schemas, "ErrorDetail")
-	for _, s := range schemas {
-		for name, property := range s.Properties {
-			if !slices.Contains(s.Required, name) && property.Type == huma.TypeArray {
-				property.Nullable = false // an empty list is omitted, never null
-			}
-		}
-	}
-}
-
-func (rs *Routes) buildOpenAPI() []byte {
-	data, err := json.Marshal(rs.API.OpenAPI())
-	if err != nil {
-		panic(err) // tests ensure that every API type has a schema
-	}
-	var b bytes.Buffer
-	if err := json.Indent(&b, patternDescriptionRegexp.ReplaceAll(data, nil), "", "  "); err != nil {
-		panic(err)
-	}
-	return append(b.Bytes(), '\n')
 }

@@ -1,6 +1,6 @@
 // Package servertest provides fixtures for tests of the API server. An [Env] is a complete API
 // server with a fake [Replica], which needs no Raft, and a [FakeCustomerDNS]. [StartServer] starts
-// a server on real sockets.
+// a server on real sockets. Every response of an Env must match the OpenAPI documents; see [Handler].
 //
 // The package imports internal/apiserver, so tests that use it must be in external test packages.
 package servertest
@@ -37,7 +37,7 @@ import (
 type Env struct {
 	*testing.T
 	*Replica
-	Handler   *apiserver.Handler
+	Handler   *Handler
 	Config    apiserver.Config // use Configure to change it
 	DNS       *FakeCustomerDNS // the customers' name servers
 	LogBuffer *bytes.Buffer
@@ -148,7 +148,7 @@ func (e *Env) Configure(option func(*apiserver.Config)) {
 	e.Helper()
 	option(&e.Config)
 	e.prober = e.Config.CustomerDNS
-	e.Handler = apiserver.New(e.Config)
+	e.Handler = &Handler{apiserver.New(e.Config), e.T}
 }
 
 // SetDNSVerification enables or disables DNS verification. While it is disabled, all customers'

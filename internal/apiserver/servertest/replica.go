@@ -89,6 +89,7 @@ func newReplica() *Replica {
 	return &Replica{
 		CurrentState: state.Empty(), ClusterTime: StartTime,
 		KEKs: keystest.NewKEKs([32]byte{1}), keySource: keystest.NewSource(),
+		ParentZoneCheck: leader.ParentCheck{Status: leader.ParentStatusUnknown},
 		Members: []cluster.MemberStatus{
 			{
 				Member:       cluster.Member{ID: "node-1", Address: "127.0.0.1:7301", Voter: true},

@@ -56,6 +56,9 @@ func (h *keyHandler) Register(routes *request.Routes) {
 	for _, status := range []int{http.StatusForbidden, http.StatusNotFound, http.StatusServiceUnavailable} {
 		op.Responses[strconv.Itoa(status)] = &huma.Response{Description: http.StatusText(status), Content: errorBody}
 	}
+	for _, status := range []string{"4XX", "default"} {
+		op.Responses[status] = &huma.Response{Description: "Another error", Content: errorBody}
+	}
 	routes.RegisterRaw(op, h.serveKeys)
 }
 

@@ -51,6 +51,14 @@ func main() {
 		}
 		canSend = shown.JSON200.CanSend
 	}
+	sender, err := authd.GetSenderWithResponse(ctx, "go", "go.example")
+	if err != nil {
+		log.Fatal(err)
+	}
+	if sender.JSON200 == nil {
+		log.Fatal(string(sender.Body))
+	}
+	fmt.Println(sender.JSON200.Action, sender.JSON200.Problem)
 	rotated, err := authd.RotateKeyWithResponse(ctx, added.JSON201.Id, nil)
 	if err != nil {
 		log.Fatal(err)

@@ -1,12 +1,15 @@
 // This route calls authd from your server, so that the browser never gets the app token. First run:
 //
 //   npm install openapi-fetch
-//   NODE_EXTRA_CA_CERTS=ca.pem npx openapi-typescript $AUTHD_ADDR/openapi.json -o authd.d.ts
+//   export NODE_EXTRA_CA_CERTS=ca.pem
+//   npx openapi-typescript $AUTHD_ADDR/openapi.json -o authd.d.ts
+//   npx openapi-typescript "$AUTHD_ADDR/openapi.json?for=setup-page" -o authd-page.d.ts
 import createClient from "openapi-fetch";
 import type { paths } from "../../authd";
+import type { paths as setupPaths } from "../../authd-page";
 import { domainOf } from "../../accounts"; // yours: the ID of the domain of whoever is signed in
 
-const authd = createClient<paths>({ baseUrl: process.env.AUTHD_ADDR });
+const authd = createClient<paths & setupPaths>({ baseUrl: process.env.AUTHD_ADDR });
 const links = new Map<string, string>(); // better in your database: a link is valid for 30 days
 
 export async function GET(request: Request) {
