@@ -18,7 +18,7 @@ const (
 	// lastDomainFormatOfV011 is the newest format of a domain that v0.11.0 wrote. Its backups have
 	// domains in the earlier formats too.
 	lastDomainFormatOfV011 = 3
-	// maxRotationsInSnapshot allows for v0.11.0, which could add the rotations of a backup to its own.
+	// maxRotationsInSnapshot allows for v0.11.0, which added a backup's rotations to its own.
 	maxRotationsInSnapshot = 2 * maxStoredRotations
 )
 

@@ -109,9 +109,9 @@ func (c *initClusterCmd) replaceNode(env *cmdenv.Env) error {
 	if _, err := startNode(env, &c.Installer); err != nil {
 		return hintError{err, "The backup is restored, so do not repeat this command. Only start the node."}
 	}
-	_, err := fmt.Fprintf(env.Stdout, "%s is serving DNS. Now stop every old node, because its answers go out of date.\n"+
-		"Then, for each other machine, run \"authd node add ADDRESS\" here, and its command there with --replace.\n",
-		c.ID())
+	_, err := fmt.Fprintf(env.Stdout, `%s is serving DNS. Now stop every old node, because its answers go out of date.
+Then continue with "Restore a backup" in docs/how-to/recovery.md, which adds the other machines.
+`, c.ID())
 	return err
 }
 
