@@ -163,6 +163,10 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 	if r := st.CheckNesting(c.Tenant, c.Name, c.Mode); r != nil {
 		return id, request.FromRejection(r)
 	}
+	// A node with the wrong KEK would add the domain, and then fail to sign its setup link.
+	if _, err := a.keyring.SealingKEKVersion(); err != nil {
+		return id, err
+	}
 	if c.ID, err = a.keyring.NewID(); err != nil {
 		return id, fmt.Errorf("generate domain ID: %w", err)
 	}

@@ -38,6 +38,7 @@ type Replica interface {
 // imported keys.
 type Keyring interface {
 	NewID() (state.ID, error)
+	SealingKEKVersion() (uint16, error)
 	SealImportedKey(id state.ID, p *keys.Pair) (keys.Key, error)
 }
 

@@ -23,6 +23,9 @@ func (r *Replica) NewID() (state.ID, error) {
 	return state.ID{0: byte(r.NumGeneratedIDs), 1: byte(r.NumGeneratedIDs >> 8), 15: 1}, nil
 }
 
+// SealingKEKVersion returns 1.
+func (r *Replica) SealingKEKVersion() (uint16, error) { return 1, nil }
+
 // DerivedKey returns the SHA-256 hash of purpose, and r.DerivedKeyErr.
 func (r *Replica) DerivedKey(purpose string) (key [32]byte, err error) {
 	return sha256.Sum256([]byte(purpose)), r.DerivedKeyErr
