@@ -34,7 +34,8 @@ var fastUpgradeSourceEdits = []sourceEdit{
 const controlRoutes = `
 	lead := request.Op("lead", "POST /v1/cluster/lead", "")
 	request.Register(routes, lead, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
-		return nil, toMembershipError(a.Members.TransferLeadership(ctx, a.NodeID))
+		members := a.Members.(interface{ TransferLeadership(context.Context, string) error })
+		return nil, toMembershipError(members.TransferLeadership(ctx, a.NodeID))
 	})
 	compare := request.Op("compare", "POST /v1/cluster/compare", "")
 	request.Register(routes, compare, func(ctx context.Context, _ *struct{}) (*struct{ Body string }, error) {

@@ -273,7 +273,7 @@ func (c *cluster) waitForLeader(nodes ...int) (leaderNode int) {
 		}
 		return err
 	})
-	return leaderNode
+	return (leaderNode-1)%numLabNodes + 1 // after a restore, the same machines have the next IDs
 }
 
 // nodePID returns the process ID in node i's pid file.
