@@ -120,7 +120,7 @@ func (c *tokenListCmd) Run(s *session) error {
 		return err
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "ID", "ROLE", "ALLOWED SUBNETS", "CREATED", "EXPIRES", "NOTE")
+		writeRow(w, "ID", "ROLE", "TENANT", "ALLOWED SUBNETS", "CREATED", "EXPIRES", "NOTE")
 		for _, t := range items {
 			expires := "never"
 			if t.ExpiresAt != nil {
@@ -129,7 +129,8 @@ func (c *tokenListCmd) Run(s *session) error {
 					expires = "expired"
 				}
 			}
-			writeRow(w, t.ID, t.Role, strings.Join(t.AllowedSubnets, " "), formatTime(&t.CreatedAt), expires, t.Note)
+			subnets := strings.Join(t.AllowedSubnets, " ")
+			writeRow(w, t.ID, t.Role, t.Tenant, subnets, formatTime(&t.CreatedAt), expires, t.Note)
 		}
 	})
 }
