@@ -113,14 +113,16 @@ func (im *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (b
 			}
 		}
 		key := item.Tenant + " " + row.command.Name.Host()
+		keyWithMode := key + " " + string(ModeName(row.command.Mode))
+		isRepeated := seen[keyWithMode] || seen[key] && !row.command.Recovered
 		isInEarlierBatch := dryRun && row.existing != nil && row.find(im.Replica.State()) == nil
 		switch {
-		case seen[key] || isInEarlierBatch:
+		case isRepeated || isInEarlierBatch:
 			row.err = request.Conflict("domain",
 				"%s appears more than once for tenant %s in this import",
 				request.TruncateInput(item.Domain), request.TruncateInput(item.Tenant))
 		case row.existing == nil:
-			seen[key] = true
+			seen[key], seen[keyWithMode] = true, true
 			row.err = row.seal(im.keyring)
 		}
 	}
@@ -225,9 +227,13 @@ func (row *importRow) report(st state.State, out *api.ImportBatchResult) error {
 }
 
 // find returns the tenant's domain for row, or nil. An import lists each customer's domain once,
-// so a domain in the other mode matches too.
+// so a domain in the other mode matches too. A row with an ID is an exception, because the lost
+// cluster may have had the name in both modes.
 func (row *importRow) find(st state.State) *state.Domain {
 	c := &row.command
+	if c.Recovered {
+		return findExact(st, c.Tenant, c.Name, c.Mode)
+	}
 	d := cmp.Or(
 		findExact(st, c.Tenant, c.Name, c.Mode),
 		findExact(st, c.Tenant, c.Name, zone.ModeCNAME),

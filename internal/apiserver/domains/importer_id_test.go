@@ -106,3 +106,25 @@ func TestOnlyAdminSuppliesID(t *testing.T) {
 	}
 	h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+lostID, "")
 }
+
+// A tenant can add one name in both modes, so it must be able to get both back.
+func TestImportByIDRecoversBothModes(t *testing.T) {
+	cname := itemWithID("acme", "send.a.example", lostID)
+	delegated := itemWithID("acme", "send.a.example", "b6yt3xw7gq2lhd5ufr4kmz2jce")
+	delegated.Mode = api.ModeDelegated
+	orders := [][][]api.ImportItem{{{cname, delegated}}, {{cname}, {delegated}}, {{delegated}, {cname}}}
+	for _, requests := range orders {
+		h := newFixture(t)
+		for _, want := range []string{"added", "exists"} {
+			for _, items := range requests {
+				body := servertest.MustJSON(t, api.ImportRequest{Items: items})
+				resp := h.MustDo(http.StatusOK, "POST", "/v1/import", body)
+				for i, r := range servertest.Decode[api.ImportBatchResult](t, resp).Results {
+					if string(r.Status) != want || r.DomainID != items[i].ID {
+						t.Errorf("import of %+v = %+v, want %s with that ID", items[i], r, want)
+					}
+				}
+			}
+		}
+	}
+}
