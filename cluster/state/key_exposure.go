@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"slices"
 
 	"authd/cluster/state/health"
@@ -32,7 +31,7 @@ func (st State) markLeaked(r *Rotation, d *Domain) {
 func (st State) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	switch r.Leak {
 	case LeakOne:
-		return s.Selector == cmp.Or(r.Selector, d.selectorOfKey(r.Scope.Key))
+		return s.Selector == r.Selector || r.Scope.Key != 0 && s.Selector == d.selectorOfKey(r.Scope.Key)
 	case LeakAll:
 		return true // A standby may be older than it looks, because its wait can restart.
 	}
@@ -41,14 +40,13 @@ func (st State) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	return s.FirstSigned != 0 && s.FirstSigned < r.Before && !isSpared
 }
 
-// selectorOfKey returns the selector at which d or its customer publishes the key with the given
-// record, or "".
-func (d *Domain) selectorOfKey(payload string) string {
+// selectorOfKey returns the selector at which d or its customer publishes key, or "".
+func (d *Domain) selectorOfKey(key health.KeyHash) string {
 	for i := range d.Rings {
 		r := &d.Rings[i]
 		for j, s := range r.Slots {
-			hasCopy := d.HasKeyCopy(r, j) && d.health.CopyAt(d.keySubject(r, j)) == health.HashKey(payload)
-			if s.Key.Payload == payload || hasCopy {
+			hasCopy := d.HasKeyCopy(r, j) && d.health.CopyAt(d.keySubject(r, j)) == key
+			if health.HashKey(s.Key.Payload) == key || hasCopy {
 				return s.Selector
 			}
 		}

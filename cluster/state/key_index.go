@@ -1,54 +1,93 @@
 package state
 
 import (
+	"encoding/binary"
 	"iter"
 	"maps"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/keys"
 )
 
 // importedKeyPrefix returns the prefix of a key's entries in indexByImportedKey.
-func importedKeyPrefix(payload string) string {
-	sum := truncatedSHA256(payload)
-	return string(sum[:])
+func importedKeyPrefix(key health.KeyHash) string {
+	return string(binary.BigEndian.AppendUint64(nil, uint64(key)))
 }
 
-// DomainsSharingKey iterates over the domains that have imported the key with the given record, and
-// in which it is not marked as leaked.
-func (st State) DomainsSharingKey(payload string) iter.Seq[*Domain] {
-	return st.indexedDomains(indexByImportedKey, importedKeyPrefix(payload), "")
+// keyTombstone returns the tombstone of a leaked key.
+func keyTombstone(key health.KeyHash) (v [16]byte) {
+	binary.BigEndian.PutUint64(v[:], uint64(key))
+	return v
+}
+
+// ImportedKeys iterates over the slots of d whose keys other domains may share. These include an
+// empty slot whose former key the customer still publishes, because that may have been imported.
+func (d *Domain) ImportedKeys() iter.Seq2[keys.Slot, health.KeyHash] {
+	return func(yield func(keys.Slot, health.KeyHash) bool) {
+		for i := range d.Rings {
+			r := &d.Rings[i]
+			for j, s := range r.Slots {
+				var key health.KeyHash
+				if s.Key.Imported {
+					key = health.HashKey(s.Key.Payload)
+				} else if s.Stage == keys.Empty && d.HasKeyCopy(r, j) {
+					key = d.health.CopyAt(d.keySubject(r, j))
+				}
+				if key != 0 && !yield(s, key) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// DomainsSharingKey iterates over the domains that have an imported key or a copy of it, and in
+// which it is not marked as leaked. It also yields the key's slot.
+func (st State) DomainsSharingKey(key health.KeyHash) iter.Seq2[*Domain, keys.Slot] {
+	return func(yield func(*Domain, keys.Slot) bool) {
+		for d := range st.indexedDomains(indexByImportedKey, importedKeyPrefix(key), "") {
+			for s, k := range d.ImportedKeys() {
+				if k == key && !yield(d, s) {
+					return
+				}
+			}
+		}
+	}
 }
 
 // rememberLeakedKeys adds a tombstone for each imported key of d that the emergency r covers. The
 // domain may revoke such a key within a second, and other domains may still have it.
 func (w *writer) rememberLeakedKeys(r *Rotation, d *Domain) {
-	for s := range d.Slots() {
-		if s.Key.Imported && w.hasLeaked(r, d, &s) {
-			w.tombstones.addName(truncatedSHA256(s.Key.Payload))
+	for s, key := range d.ImportedKeys() {
+		if r.Leak != LeakGenerated && w.hasLeaked(r, d, &s) {
+			w.tombstones.addName(keyTombstone(key))
 		}
 	}
 }
 
 // isLeakedKey reports whether an emergency has ever covered the imported key with the given record.
 func (st State) isLeakedKey(payload string) bool {
-	return st.tombstones.names.Has(truncatedSHA256(payload))
+	return st.tombstones.names.Has(keyTombstone(health.HashKey(payload)))
 }
 
-// LeakedSharedKeys iterates over the records of the imported keys that an emergency has covered in
-// some domains, but not in all. Its cost does not depend on how many domains share a key.
-func (st State) LeakedSharedKeys() iter.Seq[string] {
-	return func(yield func(string) bool) {
-		st.tombstones.names.Scan(func(sum [16]byte) bool {
-			for d := range st.indexedDomains(indexByImportedKey, string(sum[:]), "") {
-				for s := range d.Slots() {
-					if truncatedSHA256(s.Key.Payload) == sum {
-						return yield(s.Key.Payload)
-					}
-				}
+// LeakedSharedKeys iterates over the imported keys that an emergency has covered in some domains,
+// but not in all. It decodes no domain, and skips ahead in the tombstones and in the index by turns,
+// so the shorter of the two limits its cost.
+func (st State) LeakedSharedKeys() iter.Seq[health.KeyHash] {
+	return func(yield func(health.KeyHash) bool) {
+		index := &st.indexes[indexByImportedKey].Table
+		for entry := firstKey(index, "", ""); entry != ""; {
+			key := health.KeyHash(binary.BigEndian.Uint64([]byte(entry)))
+			if st.tombstones.names.Has(keyTombstone(key)) && !yield(key) {
+				return
 			}
-			return true
-		})
+			next, ok := st.tombstones.names.HighHalfAfter(uint64(key))
+			if !ok {
+				return
+			}
+			entry = firstKey(index, importedKeyPrefix(health.KeyHash(next)), "")
+		}
 	}
 }
 

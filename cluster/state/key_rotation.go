@@ -6,6 +6,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/keys"
 )
 
@@ -54,8 +55,11 @@ type RotationScope struct {
 	Pool    string `cbor:"2,keyasint,omitempty"`
 	Domains []ID   `cbor:"3,keyasint,omitempty"` // sorted, without duplicates
 	All     bool   `cbor:"4,keyasint,omitempty"`
-	// Key is the record of a leaked key. It selects every domain that has the key, or a copy of it.
-	Key string `cbor:"5,keyasint,omitempty"`
+	// Key selects every domain that has a leaked key, or a copy of it.
+	Key health.KeyHash `cbor:"6,keyasint,omitempty"`
+
+	// Only a backup of v0.11.0 has this field, and loading clears it.
+	OldKey string `cbor:"5,keyasint,omitempty"`
 }
 
 // A Leak says which keys of a domain an attacker may have. The values are stored in the log.
@@ -131,7 +135,7 @@ func (s *RotationScope) contains(d *Domain) bool {
 }
 
 func (s *RotationSpec) selects(d *Domain) bool {
-	if s.Scope.Key != "" {
+	if s.Scope.Key != 0 {
 		return d.selectorOfKey(s.Scope.Key) != ""
 	}
 	return s.Scope.contains(d)
@@ -159,7 +163,7 @@ func (st State) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
 		}
 		st.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool {
 			head := r.decodeBasicFields()
-			if !s.contains(&head) && s.Key == "" {
+			if !s.contains(&head) && s.Key == 0 {
 				return yield(head.ID, nil)
 			}
 			return yield(head.ID, st.decodeDomain(r))
@@ -392,9 +396,9 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 		return apply.Forbidden("", "only an admin can start an emergency")
 	case c.StopSigning && !c.IsEmergency():
 		return apply.Invalid("stop_signing", "only an emergency can stop signing")
-	case c.Scope.Key != "" && (c.Leak != LeakOne || c.Selector != ""):
+	case c.Scope.Key != 0 && (c.Leak != LeakOne || c.Selector != ""):
 		return apply.Invalid("all_holders", "only an emergency for one key can select the domains that share it")
-	case c.Scope.Key != "", c.Leak != LeakOne && c.Selector == "":
+	case c.Scope.Key != 0, c.Leak != LeakOne && c.Selector == "":
 		return nil
 	case c.Leak != LeakOne || len(c.Scope.Domains) != 1:
 		return apply.Invalid("selector", "a selector applies only to an emergency for one key of one domain")
@@ -409,7 +413,7 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 func (w *writer) checkRotationScope(spec *RotationSpec) *apply.Rejection {
 	s := &spec.Scope
 	numSet := 0
-	for _, isSet := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All, s.Key != ""} {
+	for _, isSet := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All, s.Key != 0} {
 		if isSet {
 			numSet++
 		}

@@ -8,6 +8,7 @@ import (
 
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/zone"
 )
@@ -275,7 +276,7 @@ func TestTenantTokenLeaksNoSharedKey(t *testing.T) {
 
 func TestStopSigningCoversSharedKey(t *testing.T) {
 	f := newFixtureWithSharedKey(t)
-	spec := RotationSpec{Scope: RotationScope{Key: f.signingKey(testID(1)).Key.Payload}, Leak: LeakOne}
+	spec := RotationSpec{Scope: RotationScope{Key: health.HashKey(f.signingKey(testID(1)).Key.Payload)}, Leak: LeakOne}
 	for _, spec.StopSigning = range []bool{false, true} {
 		f.startRotation(spec)
 		f.mustApply(AdvanceRotations{})
@@ -318,8 +319,8 @@ func TestEmergencyRemembersSharedKey(t *testing.T) {
 func (f *fixture) wantSharingLeakedKey(want ...ID) {
 	f.t.Helper()
 	var got []ID
-	for payload := range f.st.LeakedSharedKeys() {
-		for d := range f.st.DomainsSharingKey(payload) {
+	for key := range f.st.LeakedSharedKeys() {
+		for d := range f.st.DomainsSharingKey(key) {
 			got = append(got, d.ID)
 		}
 	}
@@ -359,7 +360,7 @@ func TestStartRotationValidation(t *testing.T) {
 		"unknown kind":       {Scope: all, Leak: 9},
 		"only an emergency":  {Scope: all, StopSigning: true},
 		"of one domain":      {Scope: all, Leak: LeakOne, Selector: "k1"},
-		"domains that share": {Scope: RotationScope{Key: "p=key"}, Leak: LeakAll},
+		"domains that share": {Scope: RotationScope{Key: 1}, Leak: LeakAll},
 		"has no key":         {Scope: one, Leak: LeakOne, Selector: "nope"},
 	} {
 		if got := f.apply(StartRotation{testID(99), spec}).describe(); !strings.Contains(got, want) {
@@ -418,7 +419,7 @@ func TestEmergencyByKeyCoversEveryDomain(t *testing.T) {
 	if got := numLeaked(); got != 2 {
 		t.Errorf("two emergencies for one domain each marked %d keys, want 2", got)
 	}
-	id := f.startRotation(RotationSpec{Scope: RotationScope{Key: key}, Leak: LeakOne})
+	id := f.startRotation(RotationSpec{Scope: RotationScope{Key: health.HashKey(key)}, Leak: LeakOne})
 	f.reloadFromSnapshot()
 	f.mustApply(AdvanceRotations{})
 	if got := numLeaked(); got != n {
@@ -444,7 +445,7 @@ func TestEmergencyByKeyCoversCopies(t *testing.T) {
 	if f.domain(testID(1)).slotWithKey(key) != nil {
 		t.Fatal("the imported key is not revoked")
 	}
-	f.startRotation(RotationSpec{Scope: RotationScope{Key: key}, Leak: LeakOne})
+	f.startRotation(RotationSpec{Scope: RotationScope{Key: health.HashKey(key)}, Leak: LeakOne})
 	f.mustApply(AdvanceRotations{})
 	if e := f.domain(testID(1)).leakedKeys(); len(e.Selectors) > 0 || !slices.Equal(e.Pasted, []string{"old"}) {
 		t.Errorf("leaked keys = %+v, want only the copy", e)

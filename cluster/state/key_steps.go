@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
 )
@@ -241,8 +242,9 @@ func (d *Domain) reservedSelectors() (list []string) {
 // imported keys too. An attacker who steals such a key could sign for all of them.
 func (w *writer) rotateSharedKeys(d *Domain) {
 	for _, s := range d.SigningKeys() {
+		prefix := importedKeyPrefix(health.HashKey(s.Key.Payload))
 		// Any further domains got their requests when they were imported.
-		for _, id := range w.indexes[indexByImportedKey].withPrefix(importedKeyPrefix(s.Key.Payload), 1) {
+		for _, id := range w.indexes[indexByImportedKey].withPrefix(prefix, 1) {
 			d.requestRotation(ID{}, keys.Never)
 			w.editDomain(id, func(_, first *Domain) Result {
 				first.requestRotation(ID{}, keys.Never)

@@ -71,7 +71,7 @@ func (t *domainTable) scanChanged(old *domainTable, visit func(key string, r sto
 // tombstones records the IDs and bound names of deleted domains, and the imported keys that have
 // leaked, so that they are never reused.
 type tombstones struct {
-	ids, names cow.Set // names has the truncatedSHA256 of each bound name and of each key's record
+	ids, names cow.Set // names has the truncatedSHA256 of each bound name, and each keyTombstone
 	checksum   apply.Checksum
 }
 

@@ -188,7 +188,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		RequestRotation{testID(1)},
 		StartRotation{testID(89), emergencyFor(testID(1), LeakAll)},
 		StartRotation{testID(90), rotationOfAll(LeakNone)},
-		StartRotation{testID(91), RotationSpec{Scope: RotationScope{Key: key.Payload}, Leak: LeakOne}},
+		StartRotation{testID(91), RotationSpec{Scope: RotationScope{Key: health.HashKey(key.Payload)}, Leak: LeakOne}},
 		AdvanceRotations{},
 		AdvanceRotations{},
 		CancelRotation{testID(90)},

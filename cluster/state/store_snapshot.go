@@ -328,6 +328,9 @@ func (r *snapshotReader) readTables() (*writer, error) {
 	if err != nil {
 		return nil, err
 	}
+	for _, key := range indexes.oldLeakedKeys {
+		w.tombstones.addName(keyTombstone(key))
+	}
 	indexing := indexes.startIndexing(w)
 	err = r.readSectionsAfterDomains(w, next)
 	indexing.Wait()
@@ -626,6 +629,7 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 
 func (w *writer) loadRotation(r Rotation) bool {
 	r.convertOldTokens()
+	r.Scope.convertOldKey()
 	isNew := r.ID != ID{} && w.rotations.find(r.ID) == nil
 	w.rotations = append(w.rotations, &r)
 	return isNew && r.Leak <= LeakGenerated && len(w.rotations) <= maxRotationsInSnapshot

@@ -29,6 +29,8 @@ type indexBuilder struct {
 
 	counts   map[counter]int
 	checksum apply.Checksum // of the stored domains
+
+	oldLeakedKeys []health.KeyHash // see addOldLeakedKeys
 }
 
 // A frameDecodeJob is a frame to decode, with the channel for its result.
@@ -188,6 +190,7 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 		return r, fmt.Errorf("domain %s: answers do not match its tenant, pool or serial: %w", d.ID, apply.ErrCorrupt)
 	}
 	dec.add(dec.st, d)
+	dec.addOldLeakedKeys(d, meta)
 	dec.checksum += r.checksum()
 	return r, nil
 }
@@ -253,6 +256,7 @@ func (b *indexBuilder) merge(other *indexBuilder) {
 		b.counts[c] += n
 	}
 	b.checksum += other.checksum
+	b.oldLeakedKeys = append(b.oldLeakedKeys, other.oldLeakedKeys...)
 }
 
 // startIndexing fills the domain indexes in the background. The caller may read other sections

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
 )
@@ -98,6 +99,28 @@ func checkTokenOfV011(t *accounts.AccessToken, now int64) error {
 			"another backup", ErrIncompatibleRelease, t.ID)
 	}
 	return nil
+}
+
+// addOldLeakedKeys collects the imported keys of d that need a tombstone, if v0.11.0 encoded d as
+// meta. That release had only the mark in the slot, which a transfer to another tenant set too.
+func (b *indexBuilder) addOldLeakedKeys(d *Domain, meta []byte) {
+	const leakedByTransfer = 1 << 3
+	format, flags := meta[len(d.ID)], meta[len(d.ID)+3] // see [domainCodec.basicFields]
+	if format > lastDomainFormatOfV011 || flags&leakedByTransfer != 0 {
+		return
+	}
+	for s, key := range d.ImportedKeys() {
+		if s.Leaked {
+			b.oldLeakedKeys = append(b.oldLeakedKeys, key)
+		}
+	}
+}
+
+// convertOldKey replaces the record by which v0.11.0 selected the domains that share a key.
+func (s *RotationScope) convertOldKey() {
+	if s.OldKey != "" {
+		s.Key, s.OldKey = health.HashKey(s.OldKey), ""
+	}
 }
 
 // oldPoolChange decodes when v0.11.0 last moved a domain, which is followed by the pools that the

@@ -6,10 +6,14 @@ import (
 	"errors"
 	"io/fs"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
 	"authd/cluster/state/accounts"
+	"authd/cluster/state/apply"
+	"authd/cluster/state/cow"
+	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
 )
@@ -144,5 +148,49 @@ func TestPoolTokenOfV011IsRefusedWhileValid(t *testing.T) {
 		if got, _ := find(st.Accounts(), "mx"); !reflect.DeepEqual(got, &want) {
 			t.Errorf("%s token = %+v, want %+v", fate, got, want)
 		}
+	}
+}
+
+func TestLeakedImportOfV011StaysRefused(t *testing.T) {
+	for _, isTransfer := range []bool{false, true} {
+		f := newFixtureWithSharedKey(t)
+		key := f.signingKey(testID(1)).Key.Payload
+		f.startRotation(emergencyFor(testID(1), LeakSigned))
+		w := f.st.fork()
+		w.storedVersion = StorageVersion{Number: storageVersionOfV011}
+		w.tombstones = Empty().fork().tombstones
+		w.rotations = rotationList{{ID: testID(9), RotationSpec: RotationSpec{Scope: RotationScope{OldKey: key}}}}
+
+		// Encode the domain as v0.11.0 did.
+		d := f.domain(testID(1))
+		c := domainCodec{out: slices.Clone(d.ID[:]), domainIDLabel: d.ID.label()}
+		c.basicFields(d)
+		c.formatVersion, c.out[len(d.ID)] = lastDomainFormatOfV011, lastDomainFormatOfV011
+		if isTransfer {
+			c.out[len(d.ID)+3] |= 1 << 3
+		}
+		c.lifecycle(d)
+		c.health(d)
+		c.time(&d.LeakCachedUntil)
+		c.oldPoolChange()
+		c.keys(d)
+		c.dnsNames(d)
+		c.rrsets(&d.Records)
+		c.dmarcTotals(&d.DMARCTotals)
+		cow.Put(&w.domains.Table, d.ID.tableKey(), storedDomain{string(c.out), d.Answers})
+
+		var err error
+		if f.st, err = ReadUntrustedSnapshot(bytes.NewReader(mustSnapshot(t, w.State))); err != nil {
+			t.Fatal(err)
+		}
+		if got := f.st.rotations[0].Scope; got.Key != health.HashKey(key) || got.OldKey != "" {
+			t.Errorf("scope = %+v, want only the hash of %q", got, key)
+		}
+		if isTransfer {
+			f.wantSharingLeakedKey()
+			continue
+		}
+		f.wantSharingLeakedKey(testID(2))
+		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "leaked")
 	}
 }

@@ -66,9 +66,9 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	for _, n := range d.adminBoundTargets() {
 		k.addName(indexByBoundTarget, n, d.ID)
 	}
-	for s := range d.Slots() {
-		if s.Key.Imported && !s.Leaked {
-			k.add(indexByImportedKey, importedKeyPrefix(s.Key.Payload), d.ID)
+	for s, key := range d.ImportedKeys() {
+		if !s.Leaked {
+			k.add(indexByImportedKey, importedKeyPrefix(key), d.ID)
 		}
 	}
 	for q, at := range d.due {

@@ -50,7 +50,8 @@ var remedies = map[api.IssueKind]string{
 	api.IssueManyDomainsFailing: "Lift a mistaken suspension with: authd tenant set --no-suspended TENANT; " +
 		"after a deliberate one, wait a day, or delete the tenant's domains; " +
 		"list failing keys with: authd domain list --problem dkim_failing",
-	api.IssueCompromisedKeys: "List the domains with: authd domain list --problem key_compromised",
+	api.IssueCompromisedKeys: "If the message gives a command, run it. " +
+		"List the domains with: authd domain list --problem key_compromised",
 	api.IssueStolenKeyCopies: "Ask the customers to delete their copies. " +
 		"List them with: authd domain list --problem stolen_key_published",
 	api.IssueRotationStalled: "Repair any name server that is named, or check the log: journalctl -u authd-dns",
@@ -627,8 +628,13 @@ func (l *issueList) addStolenKeyCopies() {
 // addCompromisedKeys adds the leaked keys that authd revokes.
 func (l *issueList) addCompromisedKeys() {
 	s := l.st.SummarizeExposures(request.ClusterTime(l.st, l.now), maxCountedDomains)
+	// An emergency that is still marking keys may be about to cover the shared ones.
+	isShared := !s.Marking && l.addLeakedSharedKey()
 	if !s.Exposed() {
 		return
+	}
+	if isShared {
+		s.Until = 0
 	}
 	var names, owners []string
 	for _, d := range s.Domains {
@@ -647,6 +653,21 @@ func (l *issueList) addCompromisedKeys() {
 		domains.DescribeExposureEnd(s.Until, s.Until != 0 && l.has(api.IssueStolenKeyCopies)))
 	i.Until = request.UnixTimeOrNil(s.Until)
 	pageIf(i, s.Overdue)
+}
+
+// addLeakedSharedKey adds the first domain that has a leaked key which no emergency covers there,
+// and reports whether there is one. That pages, because only the operator can end it.
+func (l *issueList) addLeakedSharedKey() bool {
+	for key := range l.st.LeakedSharedKeys() {
+		for d, s := range l.st.DomainsSharingKey(key) {
+			const format = "no emergency covers %s, which shares a leaked key, and more domains may. " +
+				`Forged mail passes DKIM until you run "%s"`
+			command := domains.AllHoldersCommand(d, s.Selector)
+			pageIf(l.add(api.IssueCompromisedKeys, "", format, d.Name.Host(), command), true)
+			return true
+		}
+	}
+	return false
 }
 
 func (l *issueList) addWebhooks() {

@@ -71,6 +71,16 @@ func (s *Set) Scan(yield func([16]byte) bool) {
 	})
 }
 
+// HighHalfAfter returns the smallest number above n that is the first eight bytes of a value in s,
+// in big-endian order. It reports false if there is none.
+func (s *Set) HighHalfAfter(n uint64) (next uint64, ok bool) {
+	s.lowHalfByHighHalf.Ascend(n, func(high, _ uint64) bool {
+		next, ok = high, high > n
+		return !ok
+	})
+	return next, ok
+}
+
 func split128(v [16]byte) (high, low uint64) {
 	return binary.BigEndian.Uint64(v[:8]), binary.BigEndian.Uint64(v[8:])
 }

@@ -14,6 +14,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
+	"authd/cluster/state/health"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
 	"authd/keys"
@@ -42,15 +43,22 @@ func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
 // selectByKey replaces the one domain and the selector in spec with the key that they name.
 func selectByKey(st state.State, spec *state.RotationSpec) error {
 	d, _ := st.Domain(spec.Scope.Domains[0])
-	s, _ := d.SlotBySelector(spec.Selector)
-	if !s.Key.Imported {
-		const format = "%s has no imported key %q. If an emergency has revoked it there, name a domain " +
-			"that still has it. To find one, run: authd rotation show ID"
-		return request.NotFound("selector", format, d.Name.Host(), spec.Selector)
+	for s, key := range d.ImportedKeys() {
+		if s.Selector == spec.Selector {
+			spec.Scope.Domains, spec.Scope.Key = nil, key
+			spec.Selector = ""
+			return nil
+		}
 	}
-	spec.Scope.Domains, spec.Scope.Key = nil, s.Key.Payload
-	spec.Selector = ""
-	return nil
+	const format = "%s has no imported key %q. If an emergency has revoked it there, name a domain " +
+		"that still has it. To find one, run: authd rotation show ID"
+	return request.NotFound("selector", format, d.Name.Host(), spec.Selector)
+}
+
+// AllHoldersCommand returns the command that starts an emergency in all domains that share the key
+// at a selector of d.
+func AllHoldersCommand(d *state.Domain, selector string) string {
+	return fmt.Sprintf("authd rotation start-emergency %s --selector %s --all-holders --reason REASON", d.ID, selector)
 }
 
 type compromisedTokenResponse struct {
@@ -249,16 +257,22 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 // viewExposure describes the leaked keys of the emergency r. The emergency covers total domains,
 // including those that have already revoked their keys.
 func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *state.Rotation, total int) api.Exposure {
-	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now()), importedKeys: map[string]bool{}}
+	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now())}
+	scan.importedKeys = map[health.KeyHash]bool{}
 	scan.Remaining = []api.RemainingAccess{}
 	// These come first, so that the limit does not hide them. Nothing ties a key to its emergency once
 	// it is revoked, so every emergency lists them.
-	for payload := range st.LeakedSharedKeys() {
-		scan.addImportedKey(payload)
+	for key := range st.LeakedSharedKeys() {
+		scan.addImportedKey(key)
 	}
 	until := st.RotationExposedUntil(r, scan.now)
 	for d := range domainsOfEmergency(st, r) {
 		scan.addExposedDomain(d)
+		for s, key := range d.ImportedKeys() {
+			if r.Leak != state.LeakGenerated && !scan.importedKeys[key] && scan.hasLeaked(d, s) {
+				scan.addImportedKey(key)
+			}
+		}
 		until = max(until, d.LeakCachedUntil)
 	}
 	stale := h.staleServers(ctx, st, scan.now, until)
@@ -313,8 +327,8 @@ type exposureScan struct {
 	st           state.State
 	now          int64
 	numDomains   int
-	numPasted    int             // the domains that have a pasted copy of a leaked key
-	importedKeys map[string]bool // the payloads of the imported keys that have leaked
+	numPasted    int                     // the domains that have a pasted copy of a leaked key
+	importedKeys map[health.KeyHash]bool // those that have leaked
 }
 
 func (e *exposureScan) add(record string, responsible api.ResponsibleParty, remedy string) {
@@ -339,9 +353,6 @@ func (e *exposureScan) addExposedDomain(d *state.Domain) {
 				e.add(keyRecordName(d, s.Selector), api.ResponsibleCustomer, "This is a copy of the key. Have "+
 					"the customer delete it, and add the records listed by: authd domain show "+d.ID.String())
 			}
-			if s.Key.Imported && !e.importedKeys[s.Key.Payload] && e.hasLeaked(d, s) {
-				e.addImportedKey(s.Key.Payload)
-			}
 		}
 	}
 	e.numDomains++
@@ -358,18 +369,15 @@ func (e *exposureScan) addExposedDomain(d *state.Domain) {
 }
 
 // addImportedKey adds the first domains that share a leaked key, and are not replacing it.
-func (e *exposureScan) addImportedKey(payload string) {
+func (e *exposureScan) addImportedKey(key health.KeyHash) {
 	const maxDomains = 64 // The remedy for any of them covers all.
-	e.importedKeys[payload] = true
+	e.importedKeys[key] = true
 	numDomains := 0
-	for d := range e.st.DomainsSharingKey(payload) {
-		for s := range d.Slots() {
-			if s.Key.Payload == payload && !e.hasLeaked(d, s) {
-				const format = "This domain shares a leaked key, and more may. To replace it in all of them, run: " +
-					"authd rotation start-emergency %s --selector %s --all-holders --reason REASON"
-				e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, fmt.Sprintf(format, d.ID, s.Selector))
-				numDomains++
-			}
+	for d, s := range e.st.DomainsSharingKey(key) {
+		if !e.hasLeaked(d, s) {
+			const text = "This domain shares a leaked key, and more may. To replace it in all of them, run: "
+			e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, text+AllHoldersCommand(d, s.Selector))
+			numDomains++
 		}
 		if numDomains == maxDomains {
 			return

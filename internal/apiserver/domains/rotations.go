@@ -284,7 +284,7 @@ func viewRotation(st state.State, r *state.Rotation) api.Rotation {
 		Selection:        api.Selection{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
 		Emergency:        r.IsEmergency(),
 		Selector:         r.Selector,
-		AllHolders:       r.Scope.Key != "",
+		AllHolders:       r.Scope.Key != 0,
 		Reason:           r.Reason,
 		Actor:            r.Actor,
 		StartedAt:        request.UnixTime(r.StartedAt),

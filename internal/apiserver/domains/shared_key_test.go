@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -91,6 +92,94 @@ func TestPrintedCommandEndsTheftOfSharedKey(t *testing.T) {
 				})
 			}
 		}
+	}
+}
+
+// A customer's TXT copy outlasts the key in authd, and a thief can use it all the same. It must not
+// matter which of the two domains have switched to other keys, or which one the emergency selects.
+func TestEmergencyFindsHoldersOfPastedKey(t *testing.T) {
+	stolen := keystest.Pair(61)
+	names := []string{"a.example", "b.example"}
+	for _, rotated := range [][]string{names[:1], names[1:], names} {
+		for _, scope := range []string{`"domains":["a.example"],"selector":"old"`, `"domains":["a.example"]`} {
+			t.Run(fmt.Sprint(rotated, scope), func(t *testing.T) {
+				h := newFixture(t)
+				h.DNS.TXT = func(name string) []string {
+					if strings.HasPrefix(name, "old._domainkey.") {
+						return []string{stolen.Payload()}
+					}
+					return nil
+				}
+				var added api.Domain
+				for _, name := range names {
+					if d := h.importWithKey(name, api.ModeCNAME); slices.Contains(rotated, name) {
+						added.Records = append(added.Records, d.Records...)
+					}
+					h.SetCustomerRecords(added, "")
+					h.mustVerify(name)
+				}
+				for _, wait := range []time.Duration{3 * time.Hour, 3 * time.Hour, 23 * 24 * time.Hour} {
+					h.runFor(wait)
+				}
+				for _, name := range rotated {
+					d := h.StoredDomain(h.GetDomainAs("admin", name).ID)
+					if s, ok := d.SlotBySelector("old"); !ok || s.Key.Payload != "" {
+						t.Fatalf("%s has the slot %+v, want an empty one", name, s)
+					}
+				}
+
+				r := h.startEmergency(scope)
+				h.wantRemaining(r.Exposure, "operator old._domainkey.b.example", "customer old._domainkey.a.example")
+				item := api.ImportItem{Tenant: "globex", Domain: "c.example", Mode: api.ModeCNAME}
+				pem := api.SecretString(stolen.PKCS8())
+				item.ExistingKeys = []api.ExistingPrivateKey{{Selector: "old", PrivateKey: pem}}
+				if p := h.Import(item).Problem; p == nil || !strings.Contains(p.Detail, "leaked") {
+					t.Errorf("another import of the key: problem = %v, want a refusal", p)
+				}
+				h.runRemedy(r.Exposure)
+				h.runFor(time.Second)
+				h.wantRemaining(h.GetRotation(r.ID).Exposure, "customer old._domainkey.a.example")
+				if d := h.GetDomainAs("admin", "b.example"); !d.HasProblem("stolen_key_published") {
+					t.Errorf("problems of b.example = %+v, want stolen_key_published", d.Problems)
+				}
+			})
+		}
+	}
+}
+
+// The status must not give the all-clear while a domain signs with a key that is known to be stolen.
+func TestStatusReportsLeakedSharedKey(t *testing.T) {
+	h := newFixture(t)
+	findIssue := func() api.Issue {
+		status := servertest.Decode[api.Status](t, h.MustDo(http.StatusOK, "GET", "/v1/status", ""))
+		for _, i := range status.Issues {
+			if i.Kind == api.IssueCompromisedKeys {
+				return i
+			}
+		}
+		return api.Issue{}
+	}
+	for _, name := range []string{"send.a.example", "send.b.example"} {
+		h.importWithKey(name, api.ModeDelegated)
+		h.ObserveAllRecords(name, "acme")
+	}
+	h.startEmergency(`"domains":["send.a.example"]`)
+	for range 4 { // The emergency finishes meanwhile.
+		i := findIssue()
+		if i.Severity != api.IssueCritical || i.Until != nil || !strings.Contains(i.Message, "send.b.example") {
+			t.Fatalf("issue = %+v, want a critical one without an end that names send.b.example", i)
+		}
+		if strings.Contains(i.Subject+i.Remedy, ".example") {
+			t.Errorf("issue = %+v, want no customer's name in the labels of its metric", i)
+		}
+		h.runFor(2 * time.Hour)
+	}
+	h.runRemedy(&api.Exposure{Remaining: []api.RemainingAccess{{Remedy: findIssue().Message}}})
+	for range 3 {
+		h.runFor(2 * time.Hour)
+	}
+	if i := findIssue(); i.Kind != "" {
+		t.Errorf("issue after the printed command = %+v, want none", i)
 	}
 }
 
