@@ -16,10 +16,13 @@ import (
 
 // Create writes the data of a new cluster, whose only member is the node that c describes. It uses
 // the fields ID, DataDir, Advertise, KEKs, Release and Now. The caller must have locked the data
-// directory, which must hold no store.
-func Create(c Config, settings state.Settings, ca nodes.CA) error {
+// directory.
+//
+// Create calls install once the new store is on disk, but not yet in place, so that a full disk
+// harms no old node. When install returns, the directory must hold no store.
+func Create(c Config, settings state.Settings, ca nodes.CA, install func() error) error {
 	// A new cluster has no older nodes, so it starts at the newest storage version.
-	return create(c, state.Empty(), ca, state.SetStorageVersion{StorageVersion: c.newestStorageVersion()},
+	return create(c, state.Empty(), ca, install, state.SetStorageVersion{StorageVersion: c.newestStorageVersion()},
 		state.SetSettings{Settings: settings})
 }
 
@@ -27,6 +30,7 @@ func Create(c Config, settings state.Settings, ca nodes.CA) error {
 // [Restore.Commit].
 type Restore struct {
 	State state.State // see [state.State.ForNewCluster]
+	CA    nodes.CA    // the backup's, which State lacks
 	// NodeID is an ID that no known node of the old cluster has had. Old nodes may still run, and
 	// have the same CA. One that took the new node for its peer would hear that it is no member, and
 	// stop answering.
@@ -47,12 +51,12 @@ func PrepareRestore(c Config, backup state.State) (Restore, error) {
 		used = append(used, known.listExcept(c.ID)...)
 	}
 	st, err := backup.ForNewCluster(c.Now().Unix(), c.newestStorageVersion())
-	return Restore{State: st, NodeID: backup.Nodes().NextNodeID(used)}, err
+	return Restore{State: st, CA: backup.Nodes().CA(), NodeID: backup.Nodes().NextNodeID(used)}, err
 }
 
 // Commit is like [Create], but the cluster begins with r.State. c.ID should be r.NodeID.
-func (r Restore) Commit(c Config, ca nodes.CA) error {
-	return create(c, r.State, ca, state.RecordClusterEvent{Action: state.ClusterRestored})
+func (r Restore) Commit(c Config, ca nodes.CA, install func() error) error {
+	return create(c, r.State, ca, install, state.RecordClusterEvent{Action: state.ClusterRestored})
 }
 
 func (c Config) newestStorageVersion() state.StorageVersion {
@@ -60,7 +64,7 @@ func (c Config) newestStorageVersion() state.StorageVersion {
 }
 
 // create applies commands to st, adds the CA and any missing root secret, and writes the store.
-func create(c Config, st state.State, ca nodes.CA, commands ...state.Command) error {
+func create(c Config, st state.State, ca nodes.CA, install func() error, commands ...state.Command) error {
 	if _, ok := st.Nodes().Secret(nodes.RootSecretName); !ok {
 		kr := keyring.New(keyring.Config{State: state.Empty, KEKs: c.KEKs, Random: rand.Reader})
 		rootSecret, err := kr.NewRootSecret(rand.Reader)
@@ -93,6 +97,9 @@ func create(c Config, st state.State, ca nodes.CA, commands ...state.Command) er
 	}
 	defer os.RemoveAll(staging)
 	if err := r.writeStore(staging, st); err != nil {
+		return fmt.Errorf("no data was changed: %w", err)
+	}
+	if err := install(); err != nil {
 		return err
 	}
 	return disk.MoveStore(staging, c.DataDir)

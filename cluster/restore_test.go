@@ -44,7 +44,7 @@ func (sim *simCluster) restoreOn(old string, backup []byte) *Node {
 	ca, err := ReadCA(config.CAFile)
 	must(sim.t, err)
 	must(sim.t, os.MkdirAll(config.DataDir, 0o700))
-	must(sim.t, r.Commit(config, ca))
+	must(sim.t, r.Commit(config, ca, func() error { return nil }))
 	sim.mu.Lock()
 	sim.expectedMembers = []string{id}
 	sim.mu.Unlock()

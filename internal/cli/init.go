@@ -68,10 +68,14 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 		return cmdenv.Usagef("--replace and --without-keys require --restore")
 	case c.Replace:
 		return c.replaceNode(env)
+	case c.Restore != "" && c.IsFinished():
+		return fmt.Errorf("nothing was restored: this machine is already %s. %s", c.ID(), replaceAdvice)
 	case c.IsFinished():
 		return c.reportFinished(env)
 	case c.Restore != "" && c.IsNode():
-		fmt.Fprintf(env.Stdout, "This machine is already %s, so the backup was not read.\n%s\n", c.ID(), replaceAdvice)
+		// The operator may be repeating the command to finish a restore.
+		fmt.Fprintf(env.Stdout, "This run restores nothing: the backup was not read, because this machine is "+
+			"already %s. It only finishes that installation.\n%s\n", c.ID(), replaceAdvice)
 	case c.Zone != "":
 		if err := c.confirmZone(env); err != nil {
 			return err
@@ -91,7 +95,7 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 const missingZone = "missing zone: specify a subdomain of a domain that you own, for example: " +
 	"authd init p.acme.example. To restore a lost cluster, run: authd init --restore BACKUP"
 
-const replaceAdvice = `To start a new cluster from it, see "Restore a backup" in docs/how-to/recovery.md.`
+const replaceAdvice = `To replace its data, you need --replace: see "Restore a backup" in docs/how-to/recovery.md.`
 
 // replaceNode makes this machine the first node of a restored cluster. The platform is already set
 // up, so it returns as soon as the node answers, and the operator can stop the last old one.
@@ -127,9 +131,6 @@ func (c *initClusterCmd) reportFinished(env *cmdenv.Env) error {
 		return err
 	}
 	fmt.Fprintf(env.Stdout, "This machine is already %s. Nothing was changed.\n", c.ID())
-	if c.Restore != "" {
-		fmt.Fprintln(env.Stdout, replaceAdvice)
-	}
 	return nil
 }
 

@@ -77,6 +77,13 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 		check(os.WriteFile(name, data, 0o600))
 	}
 
+	// This is what remains of an earlier recovery file once the operator has supplied the right KEK.
+	otherCA, err := os.ReadFile("other/authority.pem")
+	check(err)
+	recovery, err := os.ReadFile("recovery.key")
+	check(err)
+	check(os.WriteFile("stale.key", regexp.MustCompile(`(?s)-----BEGIN.*-----\n`).ReplaceAll(recovery, otherCA), 0o600))
+
 	synctest.Test(t, func(t *testing.T) {
 		restore := func(args string) (code int, output string) {
 			for _, flag := range []string{"--config authd.toml", "--recovery-file recovery.key"} {
@@ -115,6 +122,7 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 
 			"backup.snapshot --recovery-file other.key":   "does not decrypt",
 			"backup.snapshot --recovery-file missing.key": "recovery file is required",
+			"plain --recovery-file stale.key":             "another CA",
 			"plain --config other/authd.toml":             "key-encryption key",
 			"backup.snapshot --config outdated.toml":      "unknown",
 			"backup.snapshot --config clone.toml":         "not an address of this machine",
@@ -122,6 +130,17 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 			wantRefusal(args+" --yes", want)
 		}
 		wantRefusal("backup.snapshot", "--yes") // standard input is no terminal
+		var stderr bytes.Buffer
+		verify := strings.Fields("backup verify plain --identity stale.key")
+		code := Run(t.Context(), verify, nil, io.Discard, &stderr)
+		if code == ExitOK || !strings.Contains(stderr.String(), "another CA") {
+			t.Errorf("authd %s = %d, %q; want a failure that names the CA", verify, code, &stderr)
+		}
+		wantRefusal("plain --without-keys", "drops ALL private keys and secrets")
+		wantRefusal("plain --without-keys", "seal was not checked")
+		if _, out := restore("plain --without-keys"); strings.Contains(out, "sign again") {
+			t.Errorf("a restore without keys says that old keys sign again:\n%s", out)
+		}
 
 		code, out := restore("backup.snapshot --yes")
 		if code != ExitOK {
@@ -141,6 +160,9 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 		if _, again := restore("backup.snapshot --yes"); nodeID.FindString(again) <= nodeID.FindString(out) {
 			t.Errorf("a second restore printed %q after %q, want a higher ID", nodeID.FindString(again), out)
 		}
+
+		before = hashWorkingDir(t)
+		wantRefusal("backup.snapshot --yes --replace=false", "--replace")
 	})
 }
 

@@ -340,6 +340,14 @@ func TestRestoreAndGoBack(t *testing.T) {
 		t.Fatalf("replacing a running node succeeded, want an error:\n%s", out)
 	}
 	first.stop()
+	// As on a full disk, there is room for the small files, but not for the new data.
+	limited := exec.Command("sh", append([]string{"-c", `ulimit -f 16; exec "$0" "$@" --yes`, binary}, replace...)...)
+	if out, err := limited.CombinedOutput(); err == nil || !bytes.Contains(out, []byte("file too large")) {
+		t.Fatalf("restoring without room = %v, want a failure to write:\n%s", err, out)
+	}
+	first.start()
+	first.mustRunCLI("tenant", "show", "since")
+	first.stop()
 	out = first.mustRunCLI(replace...)
 	first.start()
 	check(first, serials)

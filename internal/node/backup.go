@@ -330,20 +330,24 @@ func (c *VerifyBackupCmd) Verify(env *cmdenv.Env) (none state.State, err error) 
 	if err != nil {
 		return none, err
 	}
+	ca, err := cluster.ReadCA(c.Identity)
+	if err != nil {
+		ca, _ = cluster.ReadCA(c.KEKFile) // only a recovery file has a CA
+	}
 	kekResult := "The integrity seal was not checked. To detect a forgery, add --kek-file."
 	if store != nil {
 		result, err := verifyKEKs(st, needed, store, source)
 		if err != nil {
 			return none, err
 		}
-		ca, err := cluster.ReadCA(c.Identity)
-		if err != nil {
-			ca, _ = cluster.ReadCA(c.KEKFile) // only a recovery file has a CA
-		}
 		if err := r.VerifySeal(keyring.New(keyring.Config{KEKs: store}), st, ca); err != nil {
 			return none, fmt.Errorf("%s: %w", backup.Path, err)
 		}
 		kekResult = source + " " + result
+	}
+	if own := st.Nodes().CA().Certificate; own != nil && ca.Certificate != nil && !bytes.Equal(own, ca.Certificate) {
+		return none, fmt.Errorf("the recovery file has another CA than %s, so its keys may be stolen ones. "+
+			"Use the recovery file that was current when the backup was saved", backup.Path)
 	}
 	age := time.Since(time.Unix(st.Time(), 0)).Round(time.Second)
 	fmt.Fprintf(env.Stdout, "%s: intact, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",

@@ -18,6 +18,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/cluster/state"
+	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
 	"authd/internal/node/buildinfo"
 	"authd/keys"
@@ -93,28 +94,32 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	if in.config.Demo.simulatesCustomers() {
 		settings.KeyTiming = demoKeyTiming()
 	}
-	secrets, keks, err := in.ensureRecoveryFile(env, flags.RecoveryFile, settings.ClusterID, neededKEKs)
+	secrets, keks, err := in.ensureRecoveryFile(env, flags.RecoveryFile, settings.ClusterID, restore.CA, neededKEKs)
 	if err != nil {
 		return err
 	}
 	config.KEKs = keks
-	create := func() error { return cluster.Create(config, settings, secrets.ca) }
-	if flags.Restore != "" {
-		create = func() error { return restore.Commit(config, secrets.ca) }
-		if err := in.setOldNodeAside(env); err != nil {
+	install := func() error {
+		if err := in.writeBackupEnv(secrets.backupKey.Recipient().String()); err != nil {
 			return err
 		}
+		if flags.Restore != "" {
+			if err := in.setOldNodeAside(env); err != nil {
+				return err
+			}
+		}
+		return errors.Join(
+			in.setMarker(restoreFile, flags.Restore != "" && !flags.Replace),
+			asNodeUser(in.Config, func() error { return in.writeFiles(env, secrets.ca, secrets.kek) }),
+		)
 	}
 	return asNodeUser(in.Config, func() error {
-		err := errors.Join(
-			in.writeBackupEnv(secrets.backupKey.Recipient().String()),
-			in.setMarker(restoreFile, flags.Restore != "" && !flags.Replace),
-			in.writeFiles(env, secrets.ca, secrets.kek),
-		)
-		if err == nil {
-			// The store comes last, because it makes the machine a node.
-			err = in.inDataDir(create)
-		}
+		err := in.inDataDir(func() error {
+			if flags.Restore != "" {
+				return restore.Commit(config, secrets.ca, install)
+			}
+			return cluster.Create(config, settings, secrets.ca, install)
+		})
 		if err != nil && !wasNode {
 			_ = os.Remove(in.config.Peer.EncryptedCAFile) // or the next attempt would suspect lost data
 		}
@@ -165,8 +170,9 @@ func (in *Installer) existingKEKFile() string {
 
 // ensureRecoveryFile returns the keys of a new cluster. If the recovery file exists, they come from
 // there, so that old backups can be restored. Otherwise it creates the file. A KEK that the machine
-// already has takes precedence. neededKEKs holds the versions that a backup needs, if there is one.
-func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, path, clusterID string, neededKEKs []uint16) (
+// already has takes precedence. So does a backup's CA, ca, which may be zero. neededKEKs holds the
+// versions that a backup needs, if there is one.
+func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, path, clusterID string, ca nodes.CA, neededKEKs []uint16) (
 	r recoveryFile, keks keys.KEKStore, err error,
 ) {
 	r, err = readRecoveryFile(path)
@@ -177,6 +183,9 @@ func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, path, clusterID string,
 	}
 	if err != nil {
 		return r, nil, err
+	}
+	if ca.SealedKey != nil {
+		r.ca = ca // a KEK rotation does not reseal the file's copy
 	}
 	r.dropOldKEKs(neededKEKs)
 
@@ -207,7 +216,7 @@ func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, path, clusterID string,
 	}
 	if _, err := keyring.CheckKEKOpensCA(r.ca, keks); err != nil {
 		return r, nil, fmt.Errorf("the CA in %s needs version %d of its cluster's key-encryption key. "+
-			"Supply that version, or delete the file's PEM blocks to get a new CA",
+			"Supply that version, or move the file away to start with new keys",
 			path, keys.SealingKEKVersion(r.ca.SealedKey))
 	}
 

@@ -9,11 +9,15 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/internal/cmdenv"
 	"authd/keys"
+	"authd/keys/keystest"
 )
 
 // initNode creates a cluster whose files are in dir.
@@ -64,6 +68,37 @@ func TestRecoveryFileHasAllKeys(t *testing.T) {
 		if got, err := os.ReadFile(filepath.Join(next, name)); err != nil || !bytes.Equal(want, got) {
 			t.Errorf("the second cluster's %s differs from the first one's (error %v)", name, err)
 		}
+	}
+}
+
+// After a rotation, the recovery file's CA needs a version that the nodes have deleted.
+func TestRestoreAfterKEKRotationKeepsCA(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("authd init needs Linux")
+	}
+	read := func(dir, name string) []byte {
+		text, err := os.ReadFile(filepath.Join(dir, name))
+		must(t, err)
+		return text
+	}
+	old, next, second := t.TempDir(), t.TempDir(), newKEKLine(2)
+	flags := InitFlags{Address: "127.0.0.1", RecoveryFile: filepath.Join(old, "recovery.key")}
+	synctest.Test(t, func(t *testing.T) {
+		n := startSimulatedNode(t, old, flags, keystest.NewSource())
+		for _, name := range []string{"kek", "recovery.key"} {
+			must(t, replaceFile(filepath.Join(old, name), append(read(old, name), second...), 0o600))
+		}
+		time.Sleep(time.Minute)
+		_, err := n.client.RotateKEK(t.Context(), api.RotateKEKRequest{TargetVersion: 2})
+		must(t, err)
+		n.runLeaderJobs()
+		flags.Restore = writeFile(t, "backup", string(n.saveBackup()))
+
+		must(t, CreateSecretFile(filepath.Join(next, "kek"), second))
+		startSimulatedNode(t, next, flags, keystest.NewSource()).saveBackup()
+	})
+	if !bytes.Equal(read(next, "ca.pem"), read(old, "ca.pem")) {
+		t.Error("the restored cluster has another CA")
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/state"
+	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
 )
 
@@ -33,8 +34,13 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 	if r, err = cluster.PrepareRestore(c, backup); err != nil {
 		return r, fmt.Errorf("nothing was changed: %w", err)
 	}
+	keysAdvice, warning := replacedKeysAdvice, ""
+	if flags.WithoutKeys {
+		r.CA = nodes.CA{}
+		keysAdvice, warning = "", withoutKeysWarning
+	}
 	// Standard output may carry the recovery file.
-	fmt.Fprintf(env.Stderr, restoreNotice, summarizeSnapshot(backup), listValidTokens(r.State))
+	fmt.Fprintf(env.Stderr, restoreNotice, summarizeSnapshot(backup), listValidTokens(r.State), keysAdvice, warning)
 	if flags.Replace && !flags.Yes {
 		err = env.Confirm("this machine's data will be set aside, and a new cluster will start from the backup.", "yes")
 	}
@@ -45,12 +51,18 @@ const restoreNotice = `The backup contains %s.
 Admin tokens end with a restore. These tokens will work, even if you have revoked them since:
 %sEvery change after the backup is lost. The old nodes' logs list them, in the lines "audit". If there were any:
 - Revoke tokens again:  authd token revoke ID, or if one was stolen, authd token revoke-compromised ID
-- Replaced keys sign again. If a key or an admin token was stolen:
-    authd rotation start-emergency --all --all-keys --reason "stolen before the restore"
-- Import newer domains with their IDs, or their records lead nowhere:  authd domain import --help
+%s- Import newer domains with their IDs, or their records lead nowhere:  authd domain import --help
 - Suspend tenants and delete domains again, and repeat changes to pools, records and the key-encryption key.
 Webhooks are disabled until you run:  authd webhook replay ID
 See "Restore a backup" in docs/how-to/recovery.md.
+%s`
+
+const replacedKeysAdvice = `- Replaced keys sign again. If a key or an admin token was stolen:
+    authd rotation start-emergency --all --all-keys --reason "stolen before the restore"
+`
+
+const withoutKeysWarning = `WARNING: --without-keys drops ALL private keys and secrets, so every domain needs new keys.
+The integrity seal was not checked, so the backup may be forged. Revoke any token that you do not know.
 `
 
 // listValidTokens returns a line for each access token in st that has not expired.

@@ -87,7 +87,7 @@ func (e *simEnv) createNode(t *testing.T, keks keys.KEKStore) *cluster.Node {
 	ca, err := cluster.NewCA(keks, settings.ClusterID)
 	must(t, err)
 	must(t, os.WriteFile(config.CAFile, cluster.EncodeCA(ca), 0o600))
-	must(t, cluster.Create(config, settings, ca))
+	must(t, cluster.Create(config, settings, ca, func() error { return nil }))
 	node, err := cluster.Open(config)
 	must(t, err)
 	t.Cleanup(func() { must(t, node.Close(context.Background())) })
