@@ -170,13 +170,11 @@ func (d *diskMonitor) checkVoterDisks() {
 	n.logger.Info("leadership transferred to a node with disk space", "to", target)
 }
 
-func (d *diskMonitor) isLow() bool { return d.checkReserve() != nil }
-
-// checkReserve returns an error if this node's disk is low on space.
-func (d *diskMonitor) checkReserve() error {
+// isLow reports whether this node's disk is low on space.
+func (d *diskMonitor) isLow() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.localErr
+	return d.localErr != nil
 }
 
 // checkWritable returns an error if a lack of disk space stops writes on the leader.

@@ -142,7 +142,7 @@ func (st State) PlatformConfig() *platform.Config { return &st.platformConfig }
 // unseal them. The leader then generates new ones.
 func (st State) WithoutSecrets() State {
 	w := st.fork()
-	w.nodes.RemoveSecretsWithPrefix("")
+	w.nodes.RemoveAllSecrets()
 	return w.State
 }
 

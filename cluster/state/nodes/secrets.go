@@ -2,8 +2,6 @@ package nodes
 
 import (
 	"bytes"
-	"slices"
-	"strings"
 
 	"authd/api"
 	"authd/cluster/state/apply"
@@ -112,12 +110,8 @@ func (n *Nodes) StoreSecret(s Secret, replace bool) (changed bool, r *apply.Reje
 // RemoveSecret removes the secret with the given name, if it exists.
 func (n *Nodes) RemoveSecret(name string) { n.secrets = without(n.secrets, name) }
 
-// RemoveSecretsWithPrefix removes all secrets whose names begin with prefix.
-func (n *Nodes) RemoveSecretsWithPrefix(prefix string) {
-	n.secrets = slices.DeleteFunc(slices.Clone(n.secrets), func(s Secret) bool {
-		return strings.HasPrefix(s.Name, prefix)
-	})
-}
+// RemoveAllSecrets removes every secret. It keeps the CA and the secrets for DNS cookies.
+func (n *Nodes) RemoveAllSecrets() { n.secrets = nil }
 
 // Reseal replaces a secret's ciphertext with sealed, which is the same secret under another KEK.
 // The empty name selects the CA's key. Reseal reports false, and changes nothing, unless the

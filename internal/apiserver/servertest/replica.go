@@ -67,8 +67,7 @@ type Replica struct {
 	// counts the keys that were opened.
 	FailKeyOpensAndSnapshots bool
 	NumKeyOpens              int
-	// IsFollower makes another node the leader, until leadership is transferred.
-	IsFollower         bool
+
 	Members            []cluster.MemberStatus // all nodes
 	RequestedDNSChecks []state.ID             // domains passed to CheckDNSSoon
 	// ParentZoneCheck is returned by CheckParent.
@@ -289,13 +288,8 @@ func (r *Replica) Sign(_ context.Context, _ string, private, digest []byte) ([]b
 	return p.Signer().Sign(rand.Reader, digest, crypto.SHA256)
 }
 
-// Leader returns "node-1", which is this node, or "node-2" if r.IsFollower is set.
-func (r *Replica) Leader() string {
-	if r.IsFollower {
-		return "node-2"
-	}
-	return "node-1"
-}
+// Leader returns "node-1", which is this node.
+func (r *Replica) Leader() string { return "node-1" }
 
 // Issues returns none. Those of a member are in r.Members.
 func (r *Replica) Issues() []cluster.Issue { return nil }
@@ -359,7 +353,7 @@ func (r *Replica) Rebuild(t testing.TB, backup state.State) {
 	})
 }
 
-// RecentWebhookAttempts returns r.WebhookAttempts, and reports whether this node leads.
+// RecentWebhookAttempts returns r.WebhookAttempts and true, because this node leads.
 func (r *Replica) RecentWebhookAttempts(context.Context, string) ([]api.WebhookAttempt, bool) {
-	return r.WebhookAttempts, !r.IsFollower
+	return r.WebhookAttempts, true
 }
