@@ -1,8 +1,8 @@
 package cluster
 
-// runEventLogger copies new audit events to this node's log until the node closes. The state retains
-// only the latest events, so the log is their archive. It runs beside the FSM, so that a slow
-// reader of the log delays no write.
+// runEventLogger copies new audit events to this node's log until the node closes. The state
+// retains only the latest events, so the log is their archive. It runs beside the FSM, so that a
+// slow reader of the log delays no write.
 func (n *Node) runEventLogger() {
 	for {
 		changed := n.StateChanged()

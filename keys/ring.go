@@ -283,8 +283,8 @@ func (r *Ring) Apply(step Step, fresh Key, now Time) {
 	s.Stage, s.Since = step.To, since
 }
 
-// Recover restarts the waits of a ring from a backup, because any of its keys
-// may have signed or been replaced since.
+// Recover restarts the waits of a ring from a backup, because any of its keys may have signed or
+// been replaced since.
 func (r *Ring) Recover(now Time) {
 	for i := range r.Slots {
 		s := &r.Slots[i]

@@ -137,7 +137,7 @@ func (w *writer) jumpSerials(at int64) {
 		w.platformConfig.SetCatalogSerial(laterSerial(serial, uint32(at)) + serialJumpAfterRestore)
 	}
 	for _, p := range slices.Collect(w.platformConfig.Pools()) {
-		// Only the time orders clusters that were restored from the same backup, or in any order.
+		// A later restore may use the same backup or an older one, so only the time orders them.
 		delta := uint32(at-poolSerialEpoch) - p.Serial
 		if int32(delta) <= 0 {
 			delta = serialJumpAfterRestore

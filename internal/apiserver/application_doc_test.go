@@ -38,7 +38,8 @@ func matchesExcerpt(got, want any) bool {
 	return got == want || want == "…" && text != ""
 }
 
-// The examples must work, and they and the README must cover exactly the operations in /openapi.json.
+// The examples must work, and they and the README must cover exactly the operations in
+// /openapi.json.
 func TestApplicationReference(t *testing.T) {
 	findAll := func(file, pattern string) [][]string {
 		text, err := os.ReadFile("../../" + file)

@@ -200,8 +200,8 @@ func isRegistrableDomain(z zone.Name) bool {
 
 const delegationPollInterval = 2 * time.Second
 
-// setUpPlatform creates the platform zone, starts any agent and the backups, and waits
-// until the zone is delegated. Each step can be repeated.
+// setUpPlatform creates the platform zone, starts any agent and the backups, and waits until the
+// zone is delegated. Each step can be repeated.
 func (c *initClusterCmd) setUpPlatform(s *session) error {
 	ps := platformSetup{session: s, zoneName: c.Zone, publicAddr: c.PublicAddress()}
 	if !ps.publicAddr.IsValid() {

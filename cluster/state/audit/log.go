@@ -1,6 +1,6 @@
 // Package audit keeps the most recent events in a hash chain. An event's hash thus identifies the
-// whole history up to it, by which a cursor notices a restore. The package does not interpret events
-// or write them to disk. See [Log] and [Event].
+// whole history up to it, by which a cursor notices a restore. The package does not interpret
+// events or write them to disk. See [Log] and [Event].
 package audit
 
 import (

@@ -47,7 +47,7 @@ func (a *API) registerBackups(routes *request.Routes) {
 		"ends with a seal, which proves during a restore that the cluster created it. A truncated download is",
 		"unusable, and fails its checksum.",
 	)
-	op.MaxBodyBytes = api.MaxBodySize
+	op.MaxBodyBytes = api.MaxBodySize // selects the long timeout
 	op.Responses = map[string]*huma.Response{"200": {
 		Description: "The backup",
 		Content:     binary,

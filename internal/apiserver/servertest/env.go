@@ -1,6 +1,7 @@
 // Package servertest provides fixtures for tests of the API server. An [Env] is a complete API
 // server with a fake [Replica], which needs no Raft, and a [FakeCustomerDNS]. [StartServer] starts
-// a server on real sockets. Every response of an Env must match the OpenAPI documents; see [Handler].
+// a server on real sockets. Every response of an Env must match the OpenAPI documents; see
+// [Handler].
 //
 // The package imports internal/apiserver, so tests that use it must be in external test packages.
 package servertest

@@ -45,7 +45,8 @@ var servedDocuments = sync.OnceValue(func() map[string][]byte {
 	return documents
 })
 
-// OpenAPIDocument returns the document that a node serves for audience. The caller must not modify it.
+// OpenAPIDocument returns the document that a node serves for audience. The caller must not
+// modify it.
 func OpenAPIDocument(audience string) []byte { return servedDocuments()[audience] }
 
 // MergedOpenAPIDocument returns the union of all audiences' documents, which has every operation.

@@ -223,8 +223,9 @@ func signsWithImportedKey(d *state.Domain) bool {
 	return slices.ContainsFunc(d.SigningKeys(), func(k keys.Slot) bool { return k.Key.Imported })
 }
 
-// deliverKey decrypts k for the caller of req. It logs only the first delivery to each token, because
-// mail servers ask every minute. A caller that signs remotely gets the key without its private part.
+// deliverKey decrypts k for the caller of req. It logs only the first delivery to each token,
+// because mail servers ask every minute. A caller that signs remotely gets the key without its
+// private part.
 func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Slot) (key decryptedKey, err error) {
 	defer func() { req.hasWithheldKey = req.hasWithheldKey || err != nil }()
 	key, err = h.authorizeAndDecrypt(req.Request, d, k)
