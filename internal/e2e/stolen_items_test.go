@@ -294,18 +294,19 @@ func (e *theftEnv) restoresForgery() bool {
 	recovery, err := os.ReadFile(e.path("recovery.key"))
 	e.must(err)
 	e.must(os.WriteFile(e.path("node-1/kek"), keys.KEKsFromRecoveryFile(recovery), 0o600))
-	initArgs := func(flags ...string) []string {
+	initArgs := func(kekSetting string, flags ...string) []string {
+		config := filepath.Join(e.TempDir(), "authd.toml")
+		e.must(os.WriteFile(config, loopbackNodeConfig(e.dnsPort, e.apiPort, kekSetting), 0o600))
 		return append([]string{
 			"init", "--restore", e.loot.forgedBackup, "--recovery-file", e.path("recovery.key"), "--no-start",
-			"--config", filepath.Join(e.TempDir(), "authd.toml"), "--data-dir", e.TempDir(),
-			"--address", "127.0.0.1", "--dns-listen", "127.0.0.1:53",
+			"--config", config,
 		}, flags...)
 	}
 	accepted := false
 	for _, args := range [][]string{
-		initArgs(),
-		initArgs("--kek-command", "/bin/cat "+e.path("node-1/kek")),
-		initArgs("--replace", "--kek-file", e.path("node-1/kek")),
+		initArgs(kekOnDisk),
+		initArgs(e.kekCommand(), "--kek-command", "/bin/cat "+e.path("node-1/kek")),
+		initArgs(fmt.Sprintf("kek_file = %q", e.path("node-1/kek")), "--replace"),
 	} {
 		out, err := exec.Command(e.binary, append(args, "--yes")...).CombinedOutput()
 		if err != nil && !bytes.Contains(out, []byte("which was stolen")) {
