@@ -166,11 +166,11 @@ test-long-samples: seed programs
 	which=$$($(GO) run .ci/long.go -uses testing -- $(LAB_TESTS)) && $(LONG) -tags lab $$which
 
 # PROCEDURE selects subtests of TestRunbookUnderSystemd.
-test-long-systemd: programs $(TOOLS)/debian-systemd
+test-long-systemd: programs $(TOOLS)/debian-systemd $(TOOLS)/v0.11.0
 	$(LONG) ./internal/e2e -run '$(if $(PROCEDURE),RunbookUnderSystemd/$(PROCEDURE),UnderSystemd)' -systemd
 
 # The tests have no network, so the first command downloads what the Dockerfile's build needs.
-test-long-containers: $(TOOLS)/compose-5.5.1
+test-long-containers: $(TOOLS)/compose-5.5.1 $(TOOLS)/v0.11.0
 	GOTOOLCHAIN=$(TOOLCHAIN) $(GO) list -deps ./cmd/authd >/dev/null
 	@$(MAKE) --no-print-directory packages PROGRAMS='$(CONTAINER_PROGRAMS)'
 	$(LONG) ./internal/e2e -run WithPodman -compose $<

@@ -15,7 +15,7 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
             /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring age:age rclone:rclone glewlwyd:glewlwyd jq:jq
 
 # What "make test-long-containers" needs.
-CONTAINER_PROGRAMS := podman:podman runc:runc /usr/lib/podman/netavark:netavark iptables:iptables sysctl:procps ip:iproute2 \
+CONTAINER_PROGRAMS := podman:podman runc:runc /usr/lib/podman/netavark:netavark iptables:iptables nft:nftables sysctl:procps ip:iproute2 \
                       dig:bind9-dnsutils knotd:knot unbound:unbound curl:curl openssl:openssl
 
 # Debian's mail servers. They are unpacked instead of installed, because the machine may run its own
@@ -62,6 +62,18 @@ $(TOOLS)/debian $(TOOLS)/debian-systemd:
 	@mkdir -p $(TOOLS)
 	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
 	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
+
+# The packages of v0.11.0, from which tests upgrade. They are built from its unedited source in the
+# git history.
+$(TOOLS)/v0.11.0:
+	@rm -rf $@.new && mkdir -p $@.new/programs/arm64
+	git archive -o $@.new/source.tar ddb389b0e && tar -xf $@.new/source.tar -C $@.new
+	CGO_ENABLED=0 $(GO) -C $@.new build -buildvcs=false -tags timetzdata -o programs/amd64/ \
+	  -ldflags "-s -w -X $$($(GO) -C $@.new list ./internal/node/buildinfo).release=v0.11.0" ./cmd/authd
+	echo 'no test runs this' >$@.new/programs/arm64/authd
+	$(GO) -C $@.new/deploy/release build -buildvcs=false -o $@.new/release .
+	cd $@.new && ./release -version v0.11.0 -time 1 -programs programs -out dist -only packages
+	mv $@.new/dist $@ && rm -rf $@.new
 
 # Debian 12 has only the first version of Docker Compose, which is no longer maintained.
 $(TOOLS)/compose-5.5.1:

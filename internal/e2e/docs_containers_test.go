@@ -214,24 +214,28 @@ func (c *containerLab) publishPrintedRecords(output string) {
 	c.startResolver()
 }
 
-// TestComposeGuideWithPodman runs the guide's commands for Docker Compose. After each procedure, a
-// customer's key must be in DNS.
-func TestComposeGuideWithPodman(t *testing.T) {
-	c := enterContainerLab(t)
-	if c == nil {
-		return
-	}
+// A composeCluster is the guide's cluster of three machines, with one customer.
+type composeCluster struct {
+	*containerLab
+	machines   []*bareMachine
+	keyName    string // of the customer's key, in the platform zone
+	key        string // as dig prints it
+	resolveKey string // a command that prints it
+}
+
+// startComposeCluster follows the guide's steps 2 to 5, with the workstation's image, which has the
+// given version.
+func (c *containerLab) startComposeCluster(version string) *composeCluster {
+	c.Helper()
 	c.startPublicDNS()
-	c.buildImage("v1.2.0")
 	c.workstation.run(c.block("2. Generate the key"))
-	first := c.startComposeMachine("192.0.2.11", "kek")
-	second := c.startComposeMachine("192.0.2.12", "kek")
-	third := c.startComposeMachine("192.0.2.13", "kek")
-	machines := []*bareMachine{first, second, third}
-	prepare := c.block("3. Prepare each machine")
-	for _, m := range machines {
-		m.run(prepare)
+	cluster := &composeCluster{containerLab: c}
+	for _, address := range []string{machine1, machine2, machine3} {
+		m := c.startComposeMachine(address, "kek")
+		m.run(strings.Replace(c.block("3. Prepare each machine"), "v1.2.0", version, 1))
+		cluster.machines = append(cluster.machines, m)
 	}
+	first, second := cluster.machines[0], cluster.machines[1]
 
 	// The lab's own setting needs a restart, which interrupts the command.
 	create := c.block("4. Create the cluster")
@@ -244,21 +248,14 @@ func TestComposeGuideWithPodman(t *testing.T) {
 	c.publishPrintedRecords(records)
 	first.waitFor(composeAuthd+" domain verify news.acme.example", "ready")
 	keyRecord := regexp.MustCompile(`(\S+\._domainkey\S+) +CNAME +(\S+)`).FindStringSubmatch(records)
-	resolveKey := "dig +short TXT " + keyRecord[1] + " | grep p=MII"
-	key := c.workstation.waitFor(resolveKey)
-	checkCluster := func() {
-		t.Helper()
-		first.waitForHealthyVoters(composeAuthd)
-		for _, m := range machines {
-			c.workstation.waitFor("dig +short TXT "+keyRecord[2]+" @"+m.address, key)
-		}
-	}
+	cluster.keyName = keyRecord[2]
+	cluster.resolveKey = "dig +short TXT " + keyRecord[1] + " | grep p=MII"
+	cluster.key = c.workstation.waitFor(cluster.resolveKey)
 
 	grow := c.blocks("5. Add the other machines", 3)
-	for _, m := range machines[1:] {
+	for _, m := range cluster.machines[1:] {
 		invitation := first.run(strings.Replace(grow[0], second.address, m.address, 1))
-		token := regexp.MustCompile(`authd join \S+ (\S+)`).FindStringSubmatch(invitation)[1]
-		join := strings.Replace(grow[1], "K7Q2…", token, 1)
+		join := fillInJoin(grow[1], invitation)
 		if m == second { // it queries its own address before ns2 moves there
 			m.run(join + " --no-start")
 			m.waitFor(composeAuthd+" tenant list", "default")
@@ -266,8 +263,36 @@ func TestComposeGuideWithPodman(t *testing.T) {
 		}
 		c.publishPrintedRecords(m.run(join))
 	}
-	checkCluster()
+	cluster.check()
 	c.workstation.waitFor("dig +short ns2.p.acme.example @"+first.address, second.address)
+	return cluster
+}
+
+// fillInJoin gives the guide's join commands the arguments that "authd node add" has printed.
+func fillInJoin(commands, invitation string) string {
+	arguments := regexp.MustCompile(`authd (join \S+ \S+)`).FindStringSubmatch(invitation)[1]
+	return regexp.MustCompile(`join \S+ K7Q2…`).ReplaceAllLiteralString(commands, arguments)
+}
+
+// check waits until all nodes are healthy, and serve the customer's key.
+func (c *composeCluster) check() {
+	c.Helper()
+	c.machines[0].waitForHealthyVoters(composeAuthd)
+	for _, m := range c.machines {
+		c.workstation.waitFor("dig +short TXT "+c.keyName+" @"+m.address, c.key)
+	}
+}
+
+// TestComposeGuideWithPodman runs the guide's commands for Docker Compose. After each procedure, a
+// customer's key must be in DNS.
+func TestComposeGuideWithPodman(t *testing.T) {
+	c := enterContainerLab(t)
+	if c == nil {
+		return
+	}
+	c.buildImage("v1.2.0")
+	cluster := c.startComposeCluster("v1.2.0")
+	first, second := cluster.machines[0], cluster.machines[1]
 
 	backups := c.blocks("6. Set up backups", 2)
 	_, recipient, _ := strings.Cut(first.run(backups[0]), "=")
@@ -278,31 +303,102 @@ func TestComposeGuideWithPodman(t *testing.T) {
 	second.run("! "+callAPI, "certificate")
 	second.run(c.block("Change a setting"))
 	second.waitFor(callAPI)
-	checkCluster()
+	cluster.check()
 
 	c.buildImage("v1.3.0")
-	for _, m := range machines {
+	for _, m := range cluster.machines {
 		c.runProgram("cp", c.workstation.path("authd-image.tar"), m.path(""))
 		m.run(c.block("Upgrade"))
-		checkCluster()
+		cluster.check()
 	}
-	first.waitFor(grow[2] + " | grep -c '^node-.* v1.3.0' | grep -x 3")
+	first.waitFor(c.blocks("5. Add the other machines", 3)[2] + " | grep -c '^node-.* v1.3.0' | grep -x 3")
 	second.waitFor(callAPI)
 
-	for _, m := range machines {
+	for _, m := range cluster.machines {
 		c.destroy(m)
 	}
 	restore := c.blocks("Restore after losing everything", 3)
 	m := c.startComposeMachine("192.0.2.14", "authd-recovery.key", "last.snapshot")
 	m.run(restore[0])
-	m.run(strings.Replace(prepare, "v1.2.0", "v1.3.0", 1))
+	m.run(strings.Replace(c.block("3. Prepare each machine"), "v1.2.0", "v1.3.0", 1))
 	c.publishPrintedRecords(m.run(restore[1]))
 	m.run(allowLabNetworkScript)
 	m.run(restore[2], "confirmed in public DNS")
-	c.workstation.waitFor(resolveKey, key)
+	c.workstation.waitFor(cluster.resolveKey, cluster.key)
 	m.run("! grep -rl AGE-SECRET-KEY-1 --exclude authd-image.tar .")
 	m.run(composeAuthd + " mail check hello@news.acme.example")
 	m.run("docker compose stop; docker compose run --rm node serve --check --config /etc/authd-dns/authd.toml")
+}
+
+// TestComposeUpgradeWithPodman restores the backup of a cluster of [oldRelease] on the same
+// machines, while DNS is probed and a client keeps adding domains.
+func TestComposeUpgradeWithPodman(t *testing.T) {
+	c := enterContainerLab(t)
+	if c == nil {
+		return
+	}
+	c.buildImage("v1.2.0")
+	// The old image differs only in its program.
+	c.workstation.run(fmt.Sprintf(`mv authd-image.tar new-image.tar
+dpkg-deb --extract %s/authd-dns_*_amd64.deb old
+printf 'FROM authd:v1.2.0\nCOPY usr/bin/authd /usr/bin/\n' >old/Dockerfile
+podman build --pull-never --network none -t authd:%s old
+docker save authd:%[2]s >authd-image.tar`, c.oldPackageDir(), oldRelease))
+	cluster := c.startComposeCluster(oldRelease)
+	machines := map[string]*bareMachine{}
+	restore := c.blocks("Restore a backup", 8)
+	place, verify, stop, status := restore[0], restore[1], restore[2], restore[3]
+	save, replace, join, goBack := restore[4], restore[5], restore[6], restore[7]
+	upgrade := c.blocks("Come from v0.11.0", 3)
+	load, verifyWithNew, choose := upgrade[0], upgrade[1], upgrade[2]
+	guide := c.readRestoreGuide()
+
+	for _, m := range cluster.machines {
+		machines[m.address] = m
+		c.runProgram("cp", c.workstation.path("new-image.tar"), m.path("authd-image.tar"))
+		m.run(load+" || true", "storage version 3")
+	}
+	for _, m := range cluster.machines[:2] {
+		c.runProgram("cp", c.workstation.path("authd-recovery.key"), m.path(""))
+		m.run(composeAuthd + " backup save last.snapshot; mv files/last.snapshot .\n" + place)
+		m.run(verify, "intact")
+		m.run(verifyWithNew, "intact")
+	}
+	m := machines[machine1]
+	m.run(composeAuthd + " tenant add acme")
+	m.run(composeAuthd + " token add --role app --save app.token")
+	token, ca := m.run("cat files/app.token"), m.run("cat config/ca.pem")
+	traffic := c.startRestoreTraffic([]string{machine1, machine2, machine3}, token, ca, cluster.keyName)
+
+	machines[machine3].run(stop)
+	leader, follower := c.awaitLeadingNameServer(func() string { return m.run(status + " -o json 2>/dev/null || true") })
+	oldLeader, first := machines[leader], machines[follower]
+	first.run(stop)
+	c.checkFinalBackup(oldLeader.run(save + " || true"))
+	c.runProgram("cp", oldLeader.path("files/final.snapshot"), first.path("files/last.snapshot"))
+	confirmed := traffic.confirmedDomains()
+	printed := map[*bareMachine]string{first: first.run(guide.closePorts + choose + "\n" + replace)}
+	first.waitFor(status+" -o json || true", `"serves_dns": true`)
+	traffic.checkServed(first.address, confirmed)
+	traffic.checkServed(oldLeader.address, traffic.confirmedDomains()) // its answers are not out of date
+	oldLeader.run(stop)
+	first.run(guide.openPorts)
+	traffic.awaitTraffic()
+	for _, m := range []*bareMachine{oldLeader, machines[machine3]} {
+		printed[m] = m.run(choose + "\n" + fillInJoin(join, first.run(composeAuthd+" node add "+m.address)))
+	}
+
+	cluster.check()
+	first.waitFor(status + " | grep -c '^node-.* v1.2.0' | grep -x 3")
+	first.run(composeAuthd + " mail check hello@news.acme.example")
+	traffic.checkConfirmedWrites()
+	traffic.finish()
+
+	for _, m := range []*bareMachine{oldLeader, first, machines[machine3]} {
+		m.run(strings.Replace(choose, "v1.2.0", oldRelease, 1) + "\n" + fillInSetAside(goBack, printed[m]))
+	}
+	cluster.check()
+	first.waitFor(status + " | grep -c '^node-[123] .* " + oldRelease + "' | grep -x 3")
 }
 
 // A node that a full disk has fenced exits once there is space, and compose.yml must restart it.

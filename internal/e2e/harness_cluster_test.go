@@ -86,7 +86,7 @@ func (l *lab) makeReleaseWithTags(part, tags string) (binary string) {
 }
 
 // labRelease is the version of the packages that tests build from the current source.
-const labRelease = "v0.1.0+1.g0"
+const labRelease = oldRelease + "+1.g0"
 
 // packageProgram builds one part of a release of binary in the lab's dist directory.
 func (l *lab) packageProgram(part, binary string) {

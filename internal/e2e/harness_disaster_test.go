@@ -50,16 +50,17 @@ type disasterLab struct {
 	numVerifiedAtServer       int
 }
 
-// startDisasterLab installs the packages in the lab's directory dist.
-func startDisasterLab(l *lab) *disasterLab {
+// startDisasterLab installs the packages in the lab's directory dist. The first node is machine1.
+func startDisasterLab(l *lab, nodes ...string) *disasterLab {
 	d := &disasterLab{freshHostEnv: newSystemdEnv(l)}
 	d.flushResolver()
-	for _, address := range []string{machine1, machine2, machine3, mailMachine} {
+	for _, address := range append([]string{mailMachine}, nodes...) {
 		d.addMachine(address)
 	}
 	d.shell(machine1, "authd init p.acme.example --brand-label mailer --mail-server-ip "+mailMachine)
-	d.join(machine2, d.shell(machine1, "authd node add "+machine2))
-	d.join(machine3, d.shell(machine1, "authd node add "+machine3))
+	for _, address := range nodes[1:] {
+		d.join(address, d.shell(machine1, "authd node add "+address))
+	}
 	d.shell(machine1, "authd tenant add acme")
 	d.shell(machine1, "authd domain add --tenant acme --mode delegated "+delegatedCustomer)
 	d.shell(machine1, "authd domain add --tenant acme --mode cname "+cnameCustomer)
@@ -142,11 +143,11 @@ func (d *disasterLab) step(address, commands string) string {
 	return out
 }
 
-// join runs the command that "authd node add" has printed on a machine.
-func (d *disasterLab) join(address, printed string, flags ...string) {
+// join runs the command that "authd node add" has printed on a machine, and returns its output.
+func (d *disasterLab) join(address, printed string, flags ...string) string {
 	d.Helper()
 	defer func(current string) { d.address = current }(d.address)
-	d.shell(address, regexp.MustCompile("authd join .*").FindString(printed)+" "+strings.Join(flags, " "))
+	return d.shell(address, regexp.MustCompile("authd join .*").FindString(printed)+" "+strings.Join(flags, " "))
 }
 
 // updateRegistrar enters the records that "authd zone check" has printed at the DNS provider.

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/miekg/dns"
+
 	"authd/zone/zonetest"
 )
 
@@ -50,7 +52,7 @@ func TestRunbookUnderSystemd(t *testing.T) {
 				return
 			}
 			l.makeRelease("packages")
-			startDisasterLab(l).runWithMail(test.run)
+			startDisasterLab(l, machine1, machine2, machine3).runWithMail(test.run)
 		})
 	}
 }
@@ -158,11 +160,12 @@ func (d *disasterLab) stealKeys() {
 	d.checkKeysAreRevoked(stolen)
 
 	stolen = d.checkMail()
+	theft := time.Now().Add(d.skipped - time.Minute) // by the nodes' clocks
 	d.shell(machine1, `authd token add --role admin --note stolen --save admin.token
 AUTHD_ADDR=https://127.0.0.1:8301 AUTHD_CA_FILE=/etc/authd-dns/ca.pem AUTHD_TOKEN_FILE=admin.token \
     authd token add --role signer --enforces-from --note thief --save thief.token`)
 	p = d.openProcedure(theftPath, "### An admin token",
-		exampleTokenID, d.tokenID(machine1, "stolen"), "2027-01-31T08:00:00Z", time.Now().UTC().Format(time.RFC3339))
+		exampleTokenID, d.tokenID(machine1, "stolen"), "2027-01-31T08:00:00Z", theft.UTC().Format(time.RFC3339))
 	d.checkOutput(d.step(machine1, p.next("authd token list")), "thief")
 	d.step(machine1, p.next("--created-since")+"authd token list >tokens; ! grep -E 'stolen|thief' tokens")
 	d.checkKeysAreRevoked(stolen)
@@ -307,11 +310,13 @@ func (d *disasterLab) moveNode() {
 	d.checkPlatform(machine1, machine3, machine5)
 }
 
+const copyNightlyBackupScript = "systemctl start authd-dns-backup; cp /var/lib/authd-dns-backup/last-good last.snapshot"
+
 // saveBackupAndRotate copies a nightly backup to /root/last.snapshot on the first machine. It then
 // rotates twice, so that mail is signed with keys that the backup lacks.
 func (d *disasterLab) saveBackupAndRotate() {
 	d.Helper()
-	d.shell(machine1, "systemctl start authd-dns-backup; cp $(ls /var/lib/authd-dns-backup/*.snapshot | tail -1) last.snapshot")
+	d.shell(machine1, copyNightlyBackupScript)
 	for range 2 {
 		old := d.checkMail()
 		d.shell(machine1, "authd rotation start --all")
@@ -319,70 +324,117 @@ func (d *disasterLab) saveBackupAndRotate() {
 	}
 }
 
-// restore undoes a mistake on the same machines, and then goes back to the old data.
+// A restoreGuide holds the code blocks of "Restore a backup". Each purpose skips some of them.
+type restoreGuide struct {
+	verify, stop, status, save, hold                           string
+	closePorts, replace, restoreElsewhere, stopLast, openPorts string
+	pointAgent, startAgent, add, check                         string
+}
+
+func (l *lab) readRestoreGuide() restoreGuide {
+	l.Helper()
+	p := l.openProcedure(recoveryPath, "### Restore a backup")
+	return restoreGuide{
+		verify:           p.next("authd backup verify"),
+		stop:             p.next("systemctl stop"),
+		status:           p.next("authd status"),
+		save:             p.next("authd backup save"),
+		hold:             p.next("systemctl stop authd-dns-agent"),
+		closePorts:       p.next("nft add"),
+		replace:          p.next("--replace"),
+		restoreElsewhere: p.next("authd zone check"),
+		stopLast:         p.next("systemctl stop"),
+		openPorts:        p.next("nft delete"),
+		pointAgent:       p.next("agent.toml"),
+		startAgent:       p.next("authd agent check"),
+		add:              p.next("authd node add " + machine1),
+		check:            p.next("authd mail check"),
+	}
+}
+
+// stopAllButLeader runs steps 2 and 3 of a restore. It returns the name server that still runs and
+// has the final backup, and the other one.
+func (d *disasterLab) stopAllButLeader(g restoreGuide) (leader, stopped string) {
+	d.Helper()
+	d.step(machine3, g.stop)
+	leader, stopped = d.awaitLeadingNameServer(func() string {
+		return d.on(machine1).runOnMachine(strings.TrimSpace(g.status) + " -o json 2>/dev/null || true")
+	})
+	d.shell(stopped, g.stop)
+	d.checkFinalBackup(d.step(leader, "set +e\n"+g.save))
+	return leader, stopped
+}
+
+// checkClustersCoexist lets the last old node call the first new one for a while, at the address of
+// its former peer. The old node must keep answering DNS, and the new one must accept changes.
+func (d *disasterLab) checkClustersCoexist(oldNode, newNode string) {
+	d.Helper()
+	d.shell(newNode, `nft add table inet calls
+nft add chain inet calls input '{ type filter hook input priority 0; }'
+nft add rule inet calls input ip saddr `+oldNode+` tcp dport 7301 counter`)
+	d.waitOnMachine("nft list table inet calls | grep -E 'packets [0-9]{3,}'")
+	d.runOnMachine("nft delete table inet calls; authd tenant add beside-old")
+	if r, err := queryDNS("tcp", oldNode+":53", "p.acme.example.", dns.TypeSOA); err != nil || len(r.Answer) != 1 {
+		d.Errorf("SOA at the old node = %v, %v; want one record", r, err)
+	}
+}
+
+// runAgentCommands runs commands on the mail server that start the agent. It repeats the last one,
+// which checks the agent, as the guides say.
+func (d *disasterLab) runAgentCommands(commands string) {
+	d.Helper()
+	lines := strings.Split(strings.TrimSpace(commands), "\n")
+	d.shell(mailMachine, strings.Join(lines[:len(lines)-1], "\n"))
+	d.waitOnMachine(lines[len(lines)-1] + " | grep 'signed a test message'")
+	d.isMailHeld = false
+	d.checkMail()
+}
+
+// restore undoes a mistake with an older backup, and then goes back to the old data.
 func (d *disasterLab) restore() {
 	d.saveBackupAndRotate()
 	d.step(machine1, "authd record set mistake.p.acme.example TXT oops")
 	d.copyFiles(machine1, machine2, "last.snapshot", "authd-recovery.key")
-	p := d.openProcedure(recoveryPath, "### Restore a backup")
-	d.checkOutput(d.step(machine2, p.next("authd backup verify")), "intact")
-	stop := p.next("systemctl stop authd-dns")
-	d.step(machine3, stop)
-	p.next("authd status")
-	d.address = machine1
-	d.waitOnMachine(`authd status -o json | grep '"leader_id": "node-[12]"'`)
-	last, first := machine1, machine2
-	if strings.Contains(d.shell(machine1, "authd status -o json || true"), `"leader_id": "node-2"`) {
-		last, first = first, last
-	}
-	d.step(first, stop)
-	d.checkOutput(d.step(last, "set +e\n"+p.next("authd backup save")), "was saved, but the backup may lack changes")
+	g := d.readRestoreGuide()
+	d.checkOutput(d.step(machine2, g.verify), "intact")
+	oldLeader, first := d.stopAllButLeader(g)
 	d.isMailHeld = true
-	hold := p.next("systemctl stop authd-dns-agent")
-	d.step(mailMachine, hold)
-	d.shell(first, p.next("nft add"))
-	out := d.shell(first, p.next("--replace"))
-	d.checkOutput(out, "is serving DNS")
-	d.checkOutput(out, "mx-1") // the agent's token
-	p.next("authd zone check") // only if all nodes are lost
-	d.step(last, p.next("systemctl stop authd-dns"))
-	d.shell(first, p.next("nft delete"))
-	p.next("agent.toml") // only if all nodes are lost
-	d.isMailHeld = false
-	release := p.next("systemctl start authd-dns-agent")
-	d.startAgent(release)
-	add := p.next("authd node add")
-	for _, address := range []string{last, machine3} {
-		d.join(address, d.step(first, strings.ReplaceAll(add, machine1, address)), "--replace")
+	d.step(mailMachine, g.hold)
+	printed := map[string]string{first: d.shell(first, g.closePorts+g.replace)}
+	d.checkOutput(printed[first], "mx-1") // the agent's token
+	d.checkClustersCoexist(oldLeader, first)
+	d.step(oldLeader, g.stopLast)
+	d.shell(first, g.openPorts)
+	d.runAgentCommands(g.startAgent)
+	for _, address := range []string{oldLeader, machine3} {
+		printed[address] = d.join(address, d.step(first, strings.ReplaceAll(g.add, machine1, address)), "--replace")
 	}
-	d.checkMessage(first, p.next("authd mail check"))
-	d.shell(first, "authd record list p.acme.example >records; ! grep mistake records")
+	d.checkMessage(first, g.check)
+	d.shell(oldLeader, "authd record list p.acme.example >records; ! grep mistake records")
 	d.checkPlatform(machine1, machine2, machine3)
 
-	d.isMailHeld = true
-	d.step(mailMachine, hold)
-	p = d.openProcedure(recoveryPath, "### Go back to the old data", "set-aside/20270105T101500Z", "$(echo set-aside/2*)")
-	goBack := p.next("set-aside")
-	machines := []string{machine1, machine2, machine3}
-	for _, address := range machines {
-		d.shell(address, goBack)
-	}
-	for _, address := range machines {
-		d.shell(address, "systemctl start --no-block authd-dns")
-	}
-	d.waitForThreeHealthyVoters()
-	d.isMailHeld = false
-	d.startAgent(release)
+	d.goBack(g, printed, oldLeader, first, machine3)
+	d.runAgentCommands(g.startAgent)
 	d.shell(machine1, "authd record list p.acme.example | grep mistake")
-	d.checkPlatform(machines...)
+	d.checkPlatform(machine1, machine2, machine3)
 }
 
-// startAgent repeats the commands that start and check the agent, as the runbook says.
-func (d *disasterLab) startAgent(commands string) {
+// goBack holds the mail, and returns to the old data on one node after another. printed holds the
+// output of the command that replaced each node. A machine that has the old package gets that again
+// too.
+func (d *disasterLab) goBack(g restoreGuide, printed map[string]string, nodes ...string) {
 	d.Helper()
-	d.address = mailMachine
-	d.waitOnMachine("{\n" + commands + "} 2>&1 | grep 'signed a test message'")
-	d.checkMail()
+	p := d.openProcedure(recoveryPath, "### Go back to the old data")
+	swap, downgrade, start := p.next("set-aside"), p.next("--allow-downgrades"), p.next("systemctl start")
+	d.isMailHeld = true
+	d.step(mailMachine, g.hold)
+	for _, address := range nodes {
+		// The shell's option -e ignores a failure before the last &&.
+		d.shell(address, fillInSetAside(strings.TrimSpace(swap), printed[address])+" || exit")
+		d.shell(address, "if [ -e authd-dns-old.deb ]; then "+downgrade+"fi\n"+start)
+	}
+	d.waitForHealthyVoters(len(nodes))
+	d.shell(machine1, `authd status -o json | grep '"node-1"'; authd tenant add back`)
 }
 
 // loseAllNodes cuts the power of all nodes, runs the commands that hold the mail, and boots a new
@@ -412,24 +464,13 @@ func (d *disasterLab) checkMessage(node, command string) {
 
 func (d *disasterLab) restoreAfterLosingNodes() {
 	d.saveBackupAndRotate()
-	p := d.openProcedure(recoveryPath, "### Restore a backup")
-	verify := p.next("authd backup verify")
-	for _, skipped := range []string{"systemctl stop", "authd status", "authd backup save"} { // no old node runs
-		p.next(skipped)
-	}
-	d.loseAllNodes(p.next("systemctl stop authd-dns-agent"))
+	g := d.readRestoreGuide()
+	d.loseAllNodes(g.hold)
 	d.copyFiles(machine1, machine4, "last.snapshot")
-	d.checkOutput(d.step(machine4, verify), "intact")
-	p.next("nft add")
-	p.next("--replace")
-	d.checkOutput(d.step(machine4, p.next("authd init --restore")), " is correct")
-	p.next("systemctl stop")
-	p.next("nft delete")
-	d.step(mailMachine, p.next("agent.toml"))
-	d.isMailHeld = false
-	d.startAgent(p.next("systemctl start"))
-	p.next("authd node add") // growAndCheck adds new machines instead
-	d.checkMessage(machine4, p.next("authd mail check"))
+	d.checkOutput(d.step(machine4, g.verify), "intact")
+	d.checkOutput(d.step(machine4, g.restoreElsewhere), " is correct")
+	d.runAgentCommands(g.pointAgent + g.startAgent)
+	d.checkMessage(machine4, g.check)
 	d.growAndCheck(machine4)
 }
 
@@ -465,7 +506,8 @@ func (d *disasterLab) loseKEK() {
 	d.step(machine1, p.next("authd backup save"))
 	d.addMachine(machine4)
 	d.copyFiles(machine1, machine4, "last.snapshot")
-	d.step(machine4, p.next("--without-keys"))
+	// By the host's clock, the backup would be from the future.
+	d.step(machine4, "AUTHD_LAB_CLOCK=/etc/lab-clock "+p.next("--without-keys"))
 	nodes := d.growFrom(machine4)
 	for range 6 {
 		d.skipTime(24 * time.Hour)

@@ -105,7 +105,13 @@ func (env *freshHostEnv) waitOnMachine(commands string) {
 
 func (env *freshHostEnv) waitForThreeHealthyVoters() {
 	env.Helper()
-	env.waitOnMachine(`authd status || true; [ $(authd status -o json | grep -cE '"(voter|healthy|serves_dns)": true') = 9 ]`)
+	env.waitForHealthyVoters(3)
+}
+
+func (env *freshHostEnv) waitForHealthyVoters(n int) {
+	env.Helper()
+	env.waitOnMachine(fmt.Sprintf(`authd status || true
+[ $(authd status -o json | grep -cE '"(voter|healthy|serves_dns)": true') = %d ]`, 3*n))
 }
 
 // holdOutgoingMailScript makes Postfix keep signed messages in its queue.
