@@ -375,7 +375,7 @@ docker save authd:%[2]s >authd-image.tar`, c.oldPackageDir(), oldRelease))
 	oldLeader, first := machines[leader], machines[follower]
 	first.run(stop)
 	c.checkFinalBackup(oldLeader.run(save + " || true"))
-	c.runProgram("cp", oldLeader.path("files/final.snapshot"), first.path("files/last.snapshot"))
+	c.runProgram("cp", "-p", oldLeader.path("files/final.snapshot"), first.path("files/last.snapshot"))
 	confirmed := traffic.confirmedDomains()
 	printed := map[*bareMachine]string{first: first.run(guide.closePorts + choose + "\n" + replace)}
 	first.waitFor(status+" -o json || true", `"serves_dns": true`)

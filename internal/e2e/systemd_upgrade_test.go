@@ -70,8 +70,8 @@ done`, u.dir, u.rootHomeDir(address))
 	for _, address := range u.nodes {
 		u.checkOutput(u.shell(address, strings.TrimSpace(unpack)+" || true"), "storage version 3")
 	}
-	u.shell(machine1, copyNightlyBackupScript)
-	u.checkOutput(u.shell(machine1, "new/usr/bin/"+u.guide.verify), "intact")
+	verify := copyNightlyBackupScript + "\nnew/usr/bin/" + u.guide.verify
+	u.checkOutput(u.shell(machine1, strings.ReplaceAll(verify, "last.snapshot", "recent.snapshot")), "intact")
 	u.checkEarlyInstallationIsRefused(u.nodes[len(u.nodes)-1])
 
 	var keyNames []string
