@@ -233,7 +233,7 @@ func (a *testAgent) get(t *testing.T, path string, status int) (body string, hea
 
 func (a *testAgent) metrics() string {
 	w := httptest.NewRecorder()
-	whole := agent{store: a.store, handler: a.vaultHandler, filter: a.milterFilter}
+	whole := agent{nodes: a.store.nodes, store: a.store, handler: a.vaultHandler, filter: a.milterFilter}
 	whole.serveMetrics(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	return w.Body.String()
 }
