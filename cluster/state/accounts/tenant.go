@@ -279,7 +279,7 @@ func (a *Accounts) storeTenant(t *Tenant) {
 }
 
 func (t *Tenant) checksum() apply.Checksum {
-	return apply.HashObject(apply.SeedTenant, []any{t, t.DomainCount})
+	return apply.HashObject(apply.SeedTenant, []any{t, &t.DomainCount}) // a pointer needs no allocation
 }
 
 // ETag returns the ETag of t, which ignores the usage counters.
