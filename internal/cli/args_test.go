@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/alecthomas/kong"
 
@@ -122,6 +123,8 @@ func sampleValue(t *testing.T, v *kong.Value) string {
 		return os.Args[0]
 	case v.Tag.Type == "existingdir":
 		return t.TempDir()
+	case v.Format != "":
+		return time.Now().Format(v.Format)
 	case v.IsMap():
 		return "a=b"
 	case acceptsAnyString(v):
