@@ -476,16 +476,16 @@ func (a *deletionArgs) find(s *session) (list []api.Domain, err error) {
 // one domain was named, the user must confirm the number, because a wrong list would stop the mail
 // of all those customers.
 func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id string) error) (string, error) {
-	if len(a.Domains) == 1 {
-		return list[0].Name, del(list[0].ID)
-	}
 	n := len(list)
 	count := english.Count(n, "domain")
 	switch {
-	case n == 0, a.ConfirmCount == n && s.hasConsent():
+	case n == 0:
 	case a.ConfirmCount != n && a.ConfirmCount != 0:
 		const format = "nothing was changed: --confirm-count is %d, but the command would delete %s"
 		return "", fmt.Errorf(format, a.ConfirmCount, count)
+	case len(a.Domains) == 1:
+		return list[0].Name, del(list[0].ID)
+	case a.ConfirmCount == n && s.hasConsent():
 	case !s.IsInteractive():
 		const format = "nothing was changed: to delete %s, repeat the command with --yes --confirm-count %d"
 		return "", fmt.Errorf(format, count, n)
