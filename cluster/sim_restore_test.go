@@ -57,10 +57,14 @@ func (sim *simCluster) rebuild(older []byte) {
 		time.Sleep(20 * time.Millisecond)
 		sim.stop(id)
 	}
+	time.Sleep(10 * time.Second) // for the acknowledgments that are still on their way
 	backup := saveBackup(t, last)
 	time.Sleep(time.Minute)
 	stopWriting.Store(true)
 	sim.backgroundOps.Wait()
+	if saved, now := readBackup(t, backup).Index(), last.State().Index(); saved != now {
+		t.Errorf("%s: the final backup has index %d, but the last old node has reached %d", sim.elapsed(), saved, now)
+	}
 	if older != nil {
 		backup = older
 		sim.forgetChangesAfter(readBackup(t, backup))
