@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
@@ -58,7 +59,7 @@ type childProcessCmd struct {
 // newParser returns a parser that fills in cli. The parser calls exit after it has printed help.
 func newParser(env *cmdenv.Env, cli any, exit func(int)) *kong.Kong {
 	groups := []kong.Group{
-		{Key: "api", Title: "API:"},
+		{Key: "api", Title: "Flags of every command that calls the API:"},
 		{Key: "node", Title: "This node:"},
 	}
 	parser, err := kong.New(cli,
@@ -83,6 +84,8 @@ func execute(env *cmdenv.Env, args []string) int {
 	switch {
 	case len(args) == 0:
 		args = []string{"--help"}
+	case slices.Equal(args, []string{"help", "flags"}):
+		root, args = new(clientFlags), []string{"--help"}
 	case len(args) == 1 && args[0] == "--version":
 		args = []string{"version"}
 	case args[0] == "generate-keys":
@@ -94,6 +97,7 @@ func execute(env *cmdenv.Env, args []string) int {
 		kongcompletion.Register(parser) // prints the choices, one per line
 		return ExitOK
 	}
+	args = expandHelp(parser.Model.Node, args)
 	parsed, err := parser.Parse(escapeDashPrefixedValues(parser.Model.Node, args))
 	if printedHelp {
 		return ExitOK

@@ -3,6 +3,7 @@ package cli
 import (
 	"os"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -143,7 +144,7 @@ func TestGroupHelpSectionOrder(t *testing.T) {
 		t.Errorf("authd token --help: exit status = %d, want %d", code, ExitOK)
 	}
 	last := 0
-	for _, part := range []string{"\n\n    authd token add", "\nCommands:\n", "\nFlags:\n", "\nAPI:\n"} {
+	for _, part := range []string{"\n\n    authd token add", "\nCommands:\n", "\nFlags:\n", "\nShared flags: "} {
 		pos := strings.Index(out.String(), part)
 		if pos <= last {
 			t.Errorf("help section %q is missing or out of order:\n%s", part, out.String())
@@ -163,5 +164,44 @@ func TestEmptyArgumentIsUsageError(t *testing.T) {
 		if code := execute(env, args); code != ExitUsage || !strings.Contains(stderr.String(), want+" is empty") {
 			t.Errorf("execute(%q) = %d, %q, want %d and that %s is empty", args, code, stderr.String(), ExitUsage, want)
 		}
+	}
+}
+
+func TestHelpOfEveryCommand(t *testing.T) {
+	help := func(line string) string {
+		var out, stderr strings.Builder
+		if status := Run(t.Context(), strings.Fields(line), nil, &out, &stderr); status != ExitOK || stderr.Len() > 0 {
+			t.Errorf("authd %s = %d, %q, want success", line, status, &stderr)
+		}
+		return out.String()
+	}
+	describes := func(text string, f *kong.Flag) bool {
+		return regexp.MustCompile(`(?m)^ {2,6}(-\w, )?--(\[no-\])?` + f.Name + `[= \n]`).MatchString(text)
+	}
+	if got := help("help"); got != rootHelp {
+		t.Errorf("authd help = %q, want the overview", got)
+	}
+	if got, want := help("domain help add"), help("domain add --help"); got != want {
+		t.Errorf("authd domain help add = %q, want %q", got, want)
+	}
+	sharedHelp := help("help flags")
+	root := NewCommandParser(t.Context()).Model.Node
+	for _, c := range slices.Concat(root.Children, root.Leaves(true)) {
+		text := help("help " + c.Path())
+		if !strings.HasPrefix(text, "Usage: "+c.FullPath()) {
+			t.Errorf("authd help %s = %q, want its usage", c.Path(), text)
+		}
+		for _, f := range slices.Concat(c.AllFlags(true)...) {
+			isShared := f.Tag.Group == "api"
+			if describes(text, f) == isShared {
+				t.Errorf("authd help %s describes --%s: %t, want only its own flags", c.Path(), f.Name, isShared)
+			}
+			if isShared && !(strings.Contains(text, "authd help flags") && strings.Contains(sharedHelp, "--"+f.Name)) {
+				t.Errorf("authd help %s does not lead to a description of --%s", c.Path(), f.Name)
+			}
+		}
+	}
+	if args := []string{"tenant", "add", "help"}; !slices.Equal(expandHelp(root, args), args) {
+		t.Errorf("expandHelp(%q) = %q, want help to stay an argument", args, expandHelp(root, args))
 	}
 }

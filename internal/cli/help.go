@@ -1,10 +1,14 @@
 package cli
 
 import (
+	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/alecthomas/kong"
+
+	"authd/internal/cmdenv"
 )
 
 // rootHelp is the output of "authd --help". It fits on one screen.
@@ -20,7 +24,7 @@ const rootHelp = `authd is a DNS server for platforms that send mail for their c
   mail check   Find out why mail from an address fails
   status       Show cluster health, open issues and how to resolve them
 
-Most commands are "authd NOUN VERB". For the verbs, run "authd NOUN --help".
+Most commands are "authd NOUN VERB". For details, run "authd help NOUN [VERB]".
   customers  tenant  domain  rotation  record  pool
   platform   zone  nameserver  settings  token  webhook  audit
   machines   node  kek  backup  agent
@@ -131,17 +135,49 @@ func parseErrorHint(message string) string {
 	return ""
 }
 
-// printHelp prints the help of the selected command, or a one-screen overview if no command is
-// selected.
-func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
-	if c := ctx.Selected(); c != nil {
-		if strings.HasPrefix(c.Detail, " ") {
-			// Kong trims leading space from the first line, so add a heading to keep the examples
-			// indented.
-			c.Detail = "Examples:\n\n" + c.Detail
+// expandHelp rewrites "help domain add" and "domain help add" as "domain add --help". After a
+// complete command, "help" is an ordinary argument.
+func expandHelp(node *kong.Node, args []string) []string {
+	for i, arg := range args {
+		if arg == "help" {
+			return slices.Concat(args[:i], args[i+1:], []string{"--help"})
 		}
-		return kong.DefaultHelpPrinter(options, ctx)
+		if node = findSubcommand(node, arg); node == nil || node.Leaf() {
+			break
+		}
 	}
-	_, err := io.WriteString(ctx.Stdout, rootHelp)
+	return args
+}
+
+// printHelp prints the help of the selected command, or a one-screen overview if no command is
+// selected. A command's help only names the [clientFlags], which would bury its own.
+func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
+	ctx.Stdout = cmdenv.RawWriter(ctx.Stdout) // kong asks it for the terminal's width
+	c := ctx.Selected()
+	switch {
+	case len(ctx.Model.Children) == 0: // "authd help flags"
+		options.NoAppSummary = true
+		ctx.Model.HelpFlag.Hidden = true
+		return kong.DefaultHelpPrinter(options, ctx)
+	case c == nil:
+		_, err := io.WriteString(ctx.Stdout, rootHelp)
+		return err
+	case strings.HasPrefix(c.Detail, " "):
+		// Kong trims leading space from the first line, so add a heading to keep the examples
+		// indented.
+		c.Detail = "Examples:\n\n" + c.Detail
+	}
+	var shared []string
+	for _, f := range slices.Concat(c.AllFlags(true)...) {
+		if f.Tag.Group == "api" {
+			f.Hidden = true
+			shared = append(shared, "--"+f.Name)
+		}
+	}
+	if err := kong.DefaultHelpPrinter(options, ctx); err != nil || len(shared) == 0 {
+		return err
+	}
+	_, err := fmt.Fprintf(ctx.Stdout, "\nShared flags: %s.\nTo read about them, run: authd help flags\n",
+		strings.Join(shared, ", "))
 	return err
 }
