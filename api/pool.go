@@ -17,7 +17,7 @@ type Pool struct {
 // PoolSettings holds the writable fields of a [Pool]. In a request, nil leaves a field unchanged,
 // and a list replaces the old one. In a response, no field is nil.
 type PoolSettings struct {
-	SPF []string `json:"spf,omitzero" maxItems:"1000" doc:"SPF mechanisms: ip4:, ip6: and include:. Addresses are published before includes. Receivers allow ten DNS lookups."`
+	SPF []string `json:"spf,omitzero" maxItems:"1000" doc:"SPF mechanisms: ip4:, ip6: and include:. Addresses are published before includes. Receivers allow ten DNS lookups." help:"Who may send: IP addresses, prefixes such as 192.0.2.0/24, and include:NAME. Receivers allow ten DNS lookups."`
 
 	SPFAll *string `json:"spf_all,omitzero" doc:"Final SPF mechanism: ~all (default) or -all."`
 

@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"io"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -47,7 +48,7 @@ Examples:
 
     authd pool add bulk --rotation-days 30 --algorithms rsa,ed25519
     authd pool add relayed --spf include:spf.relay.example --open
-    authd pool add dedicated --spf ip4:203.0.113.25
+    authd pool add dedicated --spf 203.0.113.25
 `
 }
 
@@ -66,7 +67,7 @@ A list replaces the old one, and an empty value clears a setting.
 
 Examples:
 
-    authd pool set default --spf ip4:192.0.2.0/24 --spf ip6:2001:db8:25::/48 --mx mx1.p-dns.test
+    authd pool set default --spf 192.0.2.0/24 --spf 2001:db8:25::/48 --mx mx1.p-dns.test
     authd pool set default --tracking edge.p-dns.test. --dry-run
     authd pool set default --caa "letsencrypt.org; accounturi=https://acme-v02.api.letsencrypt.org/acme/acct/1"
 `
@@ -80,6 +81,9 @@ func (c *poolSetCmd) Run(s *session) error {
 func (c *poolArgs) save(s *session, mode writeMode) error {
 	// Commas do not split this flag, so an empty value arrives as an element.
 	c.CAA = slices.DeleteFunc(c.CAA, func(ca string) bool { return ca == "" })
+	for i, text := range c.SPF {
+		c.SPF[i] = spfMechanism(text)
+	}
 	var pool api.Pool
 	before, err := s.api.GetPool(s.Ctx, c.Pool)
 	err = mode.write("pool", c.Pool, err, func(condition api.RequestOption) (err error) {
@@ -99,6 +103,18 @@ func (c *poolArgs) save(s *session, mode writeMode) error {
 				strings.Join(newAlgs, " and "), len(newAlgs)*3, len(oldAlgs)*3)
 		}
 	})
+}
+
+// spfMechanism puts ip4: or ip6: before a bare address or prefix. It returns other text unchanged.
+func spfMechanism(text string) string {
+	host, _, _ := strings.Cut(text, "/")
+	switch addr, _ := netip.ParseAddr(host); {
+	case addr.Is4():
+		return "ip4:" + text
+	case addr.Is6():
+		return "ip6:" + text
+	}
+	return text
 }
 
 // printPoolWarnings prints the server's warnings about pool settings that cannot work.
