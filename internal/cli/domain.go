@@ -50,7 +50,7 @@ func (domainCmd) Help() string {
 
 type domainAddCmd struct {
 	Domain string `arg:"" help:"Customer's domain name, or an email address at that domain."`
-	Tenant string `default:"default" placeholder:"ID" help:"Owner (default: default, added on first use)."`
+	Tenant string `placeholder:"ID" help:"Owner. Required once there is a tenant other than default."`
 	Pool   string `placeholder:"ID" help:"Pool with the SPF, host and rotation settings (default: the tenant's)."`
 
 	Mode api.DomainMode `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname (default) or delegated."`
@@ -66,6 +66,8 @@ same records and verifies them. Repeating the command prints the existing domain
 In cname mode, the customer adds a few CNAME records. In delegated mode, the customer adds NS records
 for a subdomain such as send.customer.example.
 
+Until you add a tenant, you can omit --tenant. The domain then belongs to the tenant "default".
+
     authd domain add customer.example
     authd domain add news.customer.example --tenant 7731
     authd domain add customer.example --tenant 7731 --tracking-domain links.customer.example
@@ -77,10 +79,11 @@ for a subdomain such as send.customer.example.
 const firstCheckTimeout = 5 * time.Second
 
 func (c *domainAddCmd) Run(s *session) error {
-	if err := s.addTenantIfDefault(c.Tenant); err != nil {
+	tenant, err := s.chooseTenant(c.Tenant)
+	if err != nil {
 		return err
 	}
-	body := api.NewDomain{Tenant: c.Tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool}
+	body := api.NewDomain{Tenant: tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool}
 	body.ReturnPathDomain, body.TrackingDomain = c.ReturnPathDomain, c.TrackingDomain
 	added, err := s.api.AddDomain(s.Ctx, body)
 	if err != nil {

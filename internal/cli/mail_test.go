@@ -261,5 +261,5 @@ func TestCommandsPresentProblems(t *testing.T) {
 	expect(ExitOK, "domain delete "+unverified.ID)
 	expect(ExitOK, "domain restore --tenant acme", "2 domains restored. Mail waits for a DNS check of 1 domain\n")
 	e.DNS.MX = servertest.MustName("mx.provider.example")
-	expect(ExitOK, "domain add mail.example --mode delegated", "People receive mail at send.mail.example")
+	expect(ExitOK, "domain add mail.example --tenant default --mode delegated", "People receive mail at send.mail.example")
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"authd/api"
+	"authd/internal/cmdenv"
 )
 
 // tenantCmd implements "authd tenant".
@@ -144,15 +145,34 @@ func (c *tenantDeleteCmd) Run(s *session) error {
 	return s.printLineOrJSON(nil, "tenant %s deleted", c.ID)
 }
 
-// addTenantIfDefault adds the tenant "default" on first use, so that a first domain takes one
-// command. Any other unknown ID may be a typo.
-func (s *session) addTenantIfDefault(id string) error {
-	if id != "default" {
-		return nil
+// defaultTenant owns the domains of a platform that has added no tenants.
+const defaultTenant = "default"
+
+// chooseTenant returns the owner of a new domain, given the value of --tenant. That may be empty
+// only while no other tenant exists, because a domain cannot move to the tenant that was meant.
+//
+// It adds [defaultTenant] on first use, so that a first domain takes one command. Any other unknown
+// ID may be a typo.
+func (s *session) chooseTenant(id string) (string, error) {
+	if id == "" {
+		page, err := s.api.ListTenantsPage(s.Ctx, "", "", 2)
+		if err != nil {
+			return "", err
+		}
+		for _, t := range page.Items {
+			if t.ID != defaultTenant {
+				return "", hintError{
+					cmdenv.Usagef("--tenant is required, because there is a tenant other than %q", defaultTenant),
+					"Name the domain's owner. To see the tenants, run: authd tenant list",
+				}
+			}
+		}
+	} else if id != defaultTenant {
+		return id, nil
 	}
-	_, err := s.api.GetTenant(s.Ctx, id)
+	_, err := s.api.GetTenant(s.Ctx, defaultTenant)
 	if api.HasCode(err, api.CodeNotFound) {
-		_, err = s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: id})
+		_, err = s.api.AddTenant(s.Ctx, api.AddTenantRequest{ID: defaultTenant})
 	}
-	return err
+	return defaultTenant, err
 }

@@ -159,7 +159,8 @@ func TestDemoWithPodman(t *testing.T) {
 	c.waitForOutput(demo, `acme.example: mail is signed with the new key`)
 	m.run(alias + m.run(suggestion("Steal a key")+" -sS | tail -n 1"))
 	c.waitForOutput(demo, `receivers now reject the forged mail`)
-	m.run(alias + "authd domain add wonka.example; curl -sSf http://127.0.0.1:8310/all -d domain=wonka.example")
+	m.run(alias + "authd domain add wonka.example --tenant acme; " +
+		"curl -sSf http://127.0.0.1:8310/all -d domain=wonka.example")
 	c.eventually(labSettleTimeout, "the webhook", func() error {
 		if !hasEvent.Load() {
 			return errors.New("it has received no event")
