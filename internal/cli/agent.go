@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/alecthomas/kong"
+
 	"authd/internal/agent"
 	"authd/internal/cmdenv"
 	"authd/internal/node"
@@ -58,13 +60,13 @@ func (agentCheckCmd) Help() string {
 `
 }
 
-func (agentCheckCmd) Run(env *cmdenv.Env, parent *agentCmd) error {
+func (agentCheckCmd) Run(env *cmdenv.Env, parent *agentCmd, parsed *kong.Context) error {
 	issues, err := agent.Check(env.Ctx, parent.options(env), env.Stdout)
 	if err != nil {
 		return err
 	}
 	for _, issue := range issues {
-		fmt.Fprintf(env.Stderr, "%s: %s\n", issue.Subject, formatError(issue.Err))
+		fmt.Fprintf(env.Stderr, "%s: %s\n", issue.Subject, formatError(parsed.Selected(), issue.Err))
 		if hint := issue.Hint(); hint != "" {
 			fmt.Fprintf(env.Stderr, "  %s\n", hint)
 		}

@@ -63,6 +63,16 @@ func findSubcommand(node *kong.Node, name string) *kong.Node {
 	return nil
 }
 
+// findCommand returns the command with the given path, such as "domain add", or nil.
+func findCommand(n *kong.Node, path string) *kong.Node {
+	for name := range strings.FieldsSeq(path) {
+		if n = findSubcommand(n, name); n == nil {
+			return nil
+		}
+	}
+	return n
+}
+
 // findFlag returns the flag of node whose long or short form is arg, or nil if there is none.
 func findFlag(node *kong.Node, arg string) *kong.Flag {
 	for _, group := range node.AllFlags(false) {

@@ -102,20 +102,20 @@ func execute(env *cmdenv.Env, args []string) int {
 	if printedHelp {
 		return ExitOK
 	}
-	command := "authd"
+	command := parser.Model.Node
 	if err == nil {
-		command = parsed.Selected().FullPath()
+		command = parsed.Selected()
 		if err = cmp.Or(checkNoEmptyArgs(parsed), checkFlagCombinations(parsed)); err == nil {
 			err = parsed.Run()
 		}
 	} else if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {
 		if c := parseErr.Context; c != nil && c.Selected() != nil {
-			command = c.Selected().FullPath()
+			command = c.Selected()
 		}
 		if meant := suggestCommand(parseErr, args); meant != "" {
 			problem, _, _ := strings.Cut(err.Error(), ",") // the rest is a guess by spelling
-			command = "authd " + meant
-			err = fmt.Errorf("%s (did you mean %q?)", problem, command)
+			command = findCommand(parser.Model.Node, meant)
+			err = fmt.Errorf("%s (did you mean %q?)", problem, command.FullPath())
 		}
 		err = cmdenv.UsageError{Err: err}
 	}
@@ -125,15 +125,14 @@ func execute(env *cmdenv.Env, args []string) int {
 	return reportError(env, command, err)
 }
 
-// reportError prints err with a hint for the user, and returns the exit status. The command
-// argument is the full name of the command that failed.
-func reportError(env *cmdenv.Env, command string, err error) int {
-	fmt.Fprintf(env.Stderr, "authd: %s\n", formatError(err))
+// reportError prints the error of command with a hint for the user, and returns the exit status.
+func reportError(env *cmdenv.Env, command *kong.Node, err error) int {
+	fmt.Fprintf(env.Stderr, "authd: %s\n", formatError(command, err))
 	if hint := errorHint(err); hint != "" {
 		fmt.Fprintf(env.Stderr, "  %s\n", hint)
 	}
 	if _, ok := errors.AsType[cmdenv.UsageError](err); ok {
-		fmt.Fprintf(env.Stderr, "  try: %s --help\n", command)
+		fmt.Fprintf(env.Stderr, "  try: %s --help\n", command.FullPath())
 		return ExitUsage
 	}
 	if _, ok := errors.AsType[partialSuccessError](err); ok {

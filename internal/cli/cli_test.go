@@ -127,16 +127,6 @@ func TestSynonymsSuggestExistingCommands(t *testing.T) {
 	}
 }
 
-// findCommand returns the command with the given path, such as "domain add", or nil.
-func findCommand(n *kong.Node, path string) *kong.Node {
-	for name := range strings.FieldsSeq(path) {
-		if n = findSubcommand(n, name); n == nil {
-			return nil
-		}
-	}
-	return n
-}
-
 func TestGroupHelpSectionOrder(t *testing.T) {
 	var out strings.Builder
 	code := execute(&cmdenv.Env{Ctx: t.Context(), Stdout: &out, Stderr: &out}, []string{"token", "--help"})

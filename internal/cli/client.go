@@ -84,24 +84,27 @@ func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 	return s, nil
 }
 
-// formatError formats err for the user. An API error is printed as a summary line, followed by one
-// line for each detail.
-func formatError(err error) string {
+// formatError formats the error of command for the user. An API error is printed as a summary line,
+// followed by one line for each detail.
+func formatError(command *kong.Node, err error) string {
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok {
 		return simplifyEnumError(err.Error())
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s (%d", cmp.Or(p.Detail, p.Title), p.Status)
+	detail := nameFlags(command, p.Field, p.Detail)
+	fmt.Fprintf(&b, "%s (%d", cmp.Or(detail, p.Title), p.Status)
 	if p.Title != "" && p.Detail != "" {
 		b.WriteString(" " + p.Title)
 	}
 	b.WriteString(")")
 	for _, e := range p.Errors {
-		fmt.Fprintf(&b, "\n  field %s: %s", e.Field, e.Detail)
+		if e.Detail != p.Detail {
+			fmt.Fprintf(&b, "\n  %s", nameFlags(command, e.Field, e.Detail))
+		}
 	}
-	if len(p.Errors) == 0 && p.Field != "" {
-		fmt.Fprintf(&b, "\n  field: %s", p.Field)
+	if input := findInput(command, p.Field); !strings.Contains(detail, input) {
+		fmt.Fprintf(&b, "\n  in: %s", input)
 	}
 	if len(p.ConflictingDomainIDs) > 0 && p.Code != api.CodeAmbiguousDomain { // its detail lists them
 		fmt.Fprintf(&b, "\n  conflicting domains: %s", strings.Join(p.ConflictingDomainIDs, " "))
