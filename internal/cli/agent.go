@@ -37,7 +37,8 @@ Examples:
 }
 
 func (c *agentCmd) options(env *cmdenv.Env) agent.Options {
-	return agent.Options{ConfigPath: c.Config, Logger: slog.New(slog.NewTextHandler(env.Stderr, nil))}
+	logger := slog.New(slog.NewTextHandler(cmdenv.Unwrapped(env.Stderr), nil))
+	return agent.Options{ConfigPath: c.Config, Logger: logger}
 }
 
 type agentRunCmd struct{}

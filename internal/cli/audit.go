@@ -161,7 +161,7 @@ func (c *auditListCmd) followEvents(s *session) error {
 
 func (s *session) printEvent(e api.Event) error {
 	if s.outputJSON {
-		return json.NewEncoder(s.Stdout).Encode(e)
+		return json.NewEncoder(cmdenv.Unwrapped(s.Stdout)).Encode(e)
 	}
 	_, err := fmt.Fprintf(s.Stdout, "%d %s %s: %s\n", e.Seq, formatTime(&e.Time), e.Actor, describeWithReason(e))
 	return err

@@ -160,8 +160,8 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	env := &cmdenv.Env{
 		Ctx:    ctx,
 		Stdin:  stdin,
-		Stdout: cmdenv.SanitizingWriter{W: stdout},
-		Stderr: cmdenv.SanitizingWriter{W: stderr},
+		Stdout: cmdenv.WrappingWriter{W: cmdenv.SanitizingWriter{W: stdout}, Width: terminalWidth(stdout)},
+		Stderr: cmdenv.WrappingWriter{W: cmdenv.SanitizingWriter{W: stderr}, Width: terminalWidth(stderr)},
 	}
 	return execute(env, args)
 }

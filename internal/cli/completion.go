@@ -3,6 +3,8 @@ package cli
 import (
 	"github.com/alecthomas/kong"
 	kongcompletion "github.com/jotaen/kong-completion"
+
+	"authd/internal/cmdenv"
 )
 
 // completionCmd implements "authd completion".
@@ -22,6 +24,7 @@ session, add the line for your shell to ~/.bashrc, ~/.zshrc (after compinit) or
 }
 
 func (c *completionCmd) Run(parsed *kong.Context) error {
+	parsed.Stdout = cmdenv.Unwrapped(parsed.Stdout)
 	script := kongcompletion.Completion{Shell: c.Shell, Code: true}
 	return script.Run(parsed)
 }

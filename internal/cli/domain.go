@@ -271,7 +271,7 @@ func (c *domainShowCmd) printRecordSnippet(s *session) error {
 	if s.outputJSON {
 		return printJSON(s.Stdout, map[string]string{"format": c.Records, "text": text})
 	}
-	_, err = io.WriteString(s.Stdout, text)
+	_, err = io.WriteString(cmdenv.Unwrapped(s.Stdout), text)
 	return err
 }
 

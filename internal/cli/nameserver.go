@@ -267,7 +267,7 @@ func printSecondaryConfig(w io.Writer, config secondaryconf.Config, software str
 		if i > 0 {
 			fmt.Fprintln(w)
 		}
-		if _, err := io.WriteString(w, text); err != nil {
+		if _, err := io.WriteString(cmdenv.Unwrapped(w), text); err != nil {
 			return err
 		}
 	}

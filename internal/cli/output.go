@@ -87,7 +87,7 @@ func printJSON(w io.Writer, reply any) error {
 	if reply == nil {
 		reply = struct{}{}
 	}
-	e := json.NewEncoder(w)
+	e := json.NewEncoder(cmdenv.Unwrapped(w))
 	e.SetEscapeHTML(false)
 	e.SetIndent("", "  ")
 	return e.Encode(reply)

@@ -34,9 +34,10 @@ func isTerminalControl(r rune) bool {
 	return r != '\n' && r != '\t' && (unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r))
 }
 
-// RawWriter returns the writer that w wraps if w is a [SanitizingWriter], and w otherwise. It is
-// meant for the output of child processes and for progress displays that redraw a line.
+// RawWriter returns w without its [WrappingWriter] and [SanitizingWriter]. It is meant for the
+// output of child processes and for progress displays that redraw a line.
 func RawWriter(w io.Writer) io.Writer {
+	w = Unwrapped(w)
 	if sw, ok := w.(SanitizingWriter); ok {
 		return sw.W
 	}

@@ -221,7 +221,7 @@ func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, path, clusterID string,
 	}
 
 	if path == "-" {
-		_, err = env.Stdout.Write(r.encode())
+		_, err = cmdenv.Unwrapped(env.Stdout).Write(r.encode())
 	} else if isNew {
 		err = CreateSecretFile(path, r.encode())
 	}

@@ -89,7 +89,7 @@ func runRecovery(env *cmdenv.Env, config *nodeConfig, finish func(*nodeConfig, *
 		return err
 	}
 	defer lock.Close()
-	logger, err := config.Log.newLogger(env.Stderr)
+	logger, err := config.Log.newLogger(cmdenv.Unwrapped(env.Stderr))
 	if err != nil {
 		return err
 	}

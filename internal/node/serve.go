@@ -98,7 +98,7 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	logger, err := config.Log.newLogger(env.Stderr)
+	logger, err := config.Log.newLogger(cmdenv.Unwrapped(env.Stderr))
 	if err != nil {
 		return err
 	}
