@@ -11,13 +11,12 @@ import (
 
 // DomainDetails is a domain together with what only operators need.
 type DomainDetails struct {
-	Domain           Domain        `json:"domain"`
-	SigningScope     string        `json:"signing_scope" example:"customer.example" doc:"Highest name that the domain can sign for, if from_domains lists it."`
-	Keys             []KeyDetails  `json:"keys"`
-	DMARCResults     *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports. Omitted until a report has been received."`
-	ReplyHostMissing bool          `json:"reply_host_missing,omitempty" doc:"Whether replies to this delegated domain are undeliverable, because its pool has no reply_host."`
-	DeletedAt        *time.Time    `json:"deleted_at,omitempty" doc:"Time at which the domain was scheduled for deletion."`
-	DeletedBy        string        `json:"deleted_by,omitempty" doc:"Token that scheduled the deletion, or local for root on a node."`
+	Domain       Domain        `json:"domain"`
+	SigningScope string        `json:"signing_scope" example:"customer.example" doc:"Highest name that the domain can sign for, if from_domains lists it."`
+	Keys         []KeyDetails  `json:"keys"`
+	DMARCResults *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports. Omitted until a report has been received."`
+	DeletedAt    *time.Time    `json:"deleted_at,omitempty" doc:"Time at which the domain was scheduled for deletion."`
+	DeletedBy    string        `json:"deleted_by,omitempty" doc:"Token that scheduled the deletion, or local for root on a node."`
 
 	Setup                 Setup                  `json:"setup" doc:"What the customer is told, without the parts that depend on a link."`
 	DomainConnectTemplate *DomainConnectTemplate `json:"domain_connect_template,omitempty" doc:"Omitted unless one-click setup is on, and the domain has the default record names."`

@@ -24,7 +24,7 @@ import (
 )
 
 // defaultZoneSeed is a seed whose zones trigger every rule in toleratedDifferences.
-const defaultZoneSeed = 100
+const defaultZoneSeed = 106
 
 // These set the size of the differential test.
 const (

@@ -279,7 +279,9 @@ func (v *zoneView) sharedRRset(n node, t Type) wireRRset {
 			return v.platform.serialTXT
 		}
 	case n.hasFlag(nodeFlagApex) && t == TypeMX:
-		return pool.replyMX
+		if n.findRRset(TypeMX).numRecords == 0 { // the domain's own records replace the pool's
+			return pool.replyMX
+		}
 	case n.hasFlag(nodeFlagPoolMail) && t == TypeMX:
 		return pool.bounceMX
 	case n.hasFlag(nodeFlagPoolMail) && t == TypeTXT && !n.hasFlag(nodeFlagNoPoolSPF):

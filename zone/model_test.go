@@ -200,7 +200,12 @@ func (m *referenceModel) addZone(p *Plan, contact Name) {
 		ns = append(ns, s.Name)
 	}
 	z.add(newNameRRset(p.Zone, TypeNS, TTLNS, ns))
-	z.addMailRecords(p.Zone, pool, func(pool *PoolPlan) []MX { return pool.ReplyMX })
+	z.addMailRecords(p.Zone, pool, func(pool *PoolPlan) []MX {
+		if slices.ContainsFunc(p.Records, func(s RRset) bool { return s.Owner == p.Zone && s.Type == TypeMX }) {
+			return nil
+		}
+		return pool.ReplyMX
+	})
 	z.addMailRecords(mustChild(p.Zone, "bounce"), pool, bounceMX)
 	z.addTrackingHost(mustChild(p.Zone, "click"), pool)
 	z.alwaysExists[mustChild(p.Zone, "_domainkey")] = true

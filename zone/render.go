@@ -314,7 +314,7 @@ func (m managedNames) checkThirdPartyDKIMRecord(s RRset) error {
 func (m managedNames) isReserved(apex, owner Name, t Type) bool {
 	switch {
 	case owner == apex:
-		return t == TypeNS || t == TypeMX
+		return t == TypeNS
 	case owner == m.bounce:
 		return slices.Contains([]Type{TypeMX, TypeTXT, TypeCNAME, TypeNS}, t)
 	}

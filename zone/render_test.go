@@ -26,7 +26,7 @@ func TestRenderValidatesUserRecords(t *testing.T) {
 		{"customer.test", TypeA, []string{"192.0.2.1"}, "outside"},
 		{"xsend.customer.test", TypeA, []string{"192.0.2.1"}, "outside"},
 		{"send.customer.test", TypeNS, []string{"ns.test."}, "managed"},
-		{"send.customer.test", TypeMX, []string{"10 mx.test."}, "managed"},
+		{"send.customer.test", TypeMX, []string{"10 mx.test."}, ""},
 		{"send.customer.test", TypeCNAME, []string{"x.test."}, "apex"},
 		{"send.customer.test", TypeDS, []string{"1 13 1 00112233445566778899AABBCCDDEEFF00112233"}, "apex"},
 		{"send.customer.test", TypeTXT, []string{"v=spf1 -all"}, "SPF"},

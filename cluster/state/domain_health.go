@@ -154,6 +154,14 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 	if env.NeverChecked {
 		addTip(health.CodeVerificationDisabled, 0)
 	}
+	for _, from := range d.FromNames {
+		if env.Verified && st.lacksReplyHost(d, from) {
+			// A subject would make the tip look like the result of checking that name.
+			tip := health.OperatorProblem(health.CodeRepliesUnrouted, health.Tip)
+			tip.Args = health.NewArgs(map[string]string{"name": from.Host()})
+			env.Tips = append(env.Tips, tip)
+		}
+	}
 	if d.State == DomainPending && d.Name != d.RegisteredDomain {
 		env.UncheckedTips = []string{health.CodeWildcardUnchecked}
 		if d.Mode == zone.ModeDelegated {
@@ -161,6 +169,22 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 		}
 	}
 	return env
+}
+
+// lacksReplyHost reports whether from is in the delegated zone of d, and the operator has chosen no
+// host for its replies. The pool's bounce hosts do not count, because they usually refuse replies.
+func (st State) lacksReplyHost(d *Domain, from zone.Name) bool {
+	if d.Mode != zone.ModeDelegated || !from.In(d.Name) || d.HasOwnMX(from) {
+		return false
+	}
+	pool, _ := st.platformConfig.Pool(d.Pool)
+	return from != d.Name || pool.ReplyHost == ""
+}
+
+// HasOwnMX reports whether an extra record of d names the mail hosts of name. At the apex, such a
+// record replaces the pool's.
+func (d *Domain) HasOwnMX(name zone.Name) bool {
+	return slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == name && s.Type == zone.TypeMX })
 }
 
 // healthItems returns the subjects of d: its records, and then its From names.

@@ -158,6 +158,7 @@ func testPoolSpec() platform.PoolSpec {
 	return platform.PoolSpec{
 		SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all",
 		MX:                []zone.MX{{Preference: 10, Host: mustName("mx1.p-dns.test")}},
+		ReplyHost:         mustName("mx1.p-dns.test"),
 		TrackingAddresses: []netip.Addr{netip.MustParseAddr("192.0.2.80")},
 		RotationPolicy:    keys.DefaultPolicy(),
 	}

@@ -388,7 +388,8 @@ func (w *writer) PoolChanged(old, next *platform.Pool) {
 		slices.Equal(old.RotationPolicy.Algorithms, next.RotationPolicy.Algorithms)
 	hasSameHosts := usesBounceHost(old) == usesBounceHost(next) && usesTrackingHost(old) == usesTrackingHost(next)
 	isSameAlignment := slices.Equal(AlignmentTags(old.DMARC), AlignmentTags(next.DMARC))
-	if next.DomainCount() > 0 && !(isSamePolicy && hasSameHosts && isSameAlignment) {
+	isSameForReplies := (old.ReplyHost == "") == (next.ReplyHost == "")
+	if next.DomainCount() > 0 && !(isSamePolicy && hasSameHosts && isSameAlignment && isSameForReplies) {
 		w.queueReschedule(next.Number)
 	}
 }

@@ -103,7 +103,7 @@ func TestInvalidInputIsRejectedWithoutChanges(t *testing.T) {
 			422, "items[0].name", "relative"},
 		"a managed name": {putRecord("_dmarc", "TXT", `{"ttl":300,"values":["v=DMARC1"]}`),
 			422, "items[0].values", "managed"},
-		"a managed MX": {putRecord("@", "MX",
+		"a managed MX": {putRecord("bounce", "MX",
 			`{"ttl":3600,"values":["10 mx.example.test."]}`), 422, "items[0].values", "managed"},
 		"a relative target": {putRecord("www", "CNAME", `{"ttl":300,"values":["click"]}`),
 			422, "items[0].values[0]", "use click.send.customer.example."},

@@ -237,10 +237,6 @@ func (c *domainShowCmd) Run(s *session) error {
 	}
 	return s.printTableOrJSON(d, func(w io.Writer) {
 		printDomain(w, &d.Domain)
-		if d.ReplyHostMissing {
-			fmt.Fprintf(w, "\nnote: no mail host receives replies to mail from %s, so they are lost. "+
-				"To set one, run: authd pool set %s --reply-host HOST\n", d.Domain.Name, d.Domain.Pool)
-		}
 		if len(d.Keys) > 0 {
 			fmt.Fprintf(w, "\nKeys, which sign for the listed names up to %s:\n\n", d.SigningScope)
 			printKeys(w, d.Keys)

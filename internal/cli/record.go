@@ -145,7 +145,7 @@ type recordSetCmd struct {
 func (recordSetCmd) Help() string {
 	return `The new values replace the existing ones. Names that authd manages are rejected. The default TTL is
 3600 seconds in a platform zone and 300 seconds in a domain. TXT records at a domain's apex default
-to 3600 seconds, to match its SPF record.
+to 3600 seconds, to match its SPF record. An MX record there replaces the pool's.
 
     authd record set mx1.p-dns.test A 192.0.2.25
     authd record set www.p-dns.test CNAME cdn.example. --replace-all-types

@@ -77,9 +77,9 @@ func (a Args) Values() map[string]string {
 	return values
 }
 
-// These are the codes of the problems that do not come from a check's advice. They have no
-// arguments: the subject identifies the record or From name. The reference takes its headings from
-// the comments above the groups.
+// These are the codes of the problems that do not come from a check's advice. The subject
+// identifies the record or From name, and only [CodeRepliesUnrouted] has an argument instead. The
+// reference takes its headings from the comments above the groups.
 const (
 	// The customer must act.
 	CodeRecordMissing      = "record-missing" // add the record; checks use this code too
@@ -112,6 +112,7 @@ const (
 	CodeCheckDelayed         = "check-delayed"
 	CodeKeyShort             = "key-short"             // a tip: rotate an RSA key below 2,048 bits
 	CodeDKIMFailing          = "dkim-failing"          // a tip: receivers report that signatures fail
+	CodeRepliesUnrouted      = "replies-unrouted"      // a tip: no mail host was chosen for a From name
 	CodeVerificationDisabled = "verification-disabled" // a tip: nothing checks the records
 
 	// The operator's application must act. Only the sender's answer has these.

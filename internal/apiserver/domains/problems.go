@@ -114,6 +114,12 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 		"To replace it, send: POST /v1/domains/{id}/rotate",
 		"authd domain rotate {id}",
 	},
+	health.CodeRepliesUnrouted: {
+		"No mail host was chosen for replies to {name}, so they are probably refused.",
+		"Put another address in Reply-To. Otherwise, the operator must give that name an MX record. " +
+			"For {domain} itself, a reply_host in pool {pool} is enough.",
+		"",
+	},
 	health.CodeVerificationDisabled: {
 		"DNS checks are disabled, so it is unknown whether receivers can verify the mail.",
 		"The operator must use this cluster only for tests.",

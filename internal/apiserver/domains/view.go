@@ -58,13 +58,12 @@ func ViewDomainIn(st state.State, d *state.Domain, l *i18n.Language) api.Domain 
 // ViewDetails returns the details of d, except those that describe its setup.
 func ViewDetails(st state.State, d *state.Domain, l *i18n.Language) api.DomainDetails {
 	return api.DomainDetails{
-		Domain:           ViewDomainIn(st, d, l),
-		SigningScope:     d.SigningScope().Host(),
-		Keys:             viewKeyDetails(st, d),
-		DMARCResults:     reports.ViewDMARCResults(st, d),
-		ReplyHostMissing: lacksReplyHost(st, d),
-		DeletedAt:        request.UnixTimeOrNil(d.DeletingSince),
-		DeletedBy:        d.DeletedBy,
+		Domain:       ViewDomainIn(st, d, l),
+		SigningScope: d.SigningScope().Host(),
+		Keys:         viewKeyDetails(st, d),
+		DMARCResults: reports.ViewDMARCResults(st, d),
+		DeletedAt:    request.UnixTimeOrNil(d.DeletingSince),
+		DeletedBy:    d.DeletedBy,
 	}
 }
 
@@ -101,14 +100,6 @@ func viewRecord(d *state.Domain, r state.CustomerRecord) api.Record {
 
 func hasProblem(d *state.Domain, code string) bool {
 	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool { return p.Code == code })
-}
-
-// lacksReplyHost reports whether replies to mail from d are undeliverable, because authd serves the
-// zone and has no MX record for it. In CNAME mode, replies go to the customer's own mail hosts.
-func lacksReplyHost(st state.State, d *state.Domain) bool {
-	pool, ok := st.PlatformConfig().Pool(d.Pool)
-	isApexMX := func(r zone.RRset) bool { return r.Owner == d.Name && r.Type == zone.TypeMX }
-	return ok && d.Mode == zone.ModeDelegated && len(pool.ReplyMX()) == 0 && !slices.ContainsFunc(d.Records, isApexMX)
 }
 
 func hostNames(names []zone.Name) []string {

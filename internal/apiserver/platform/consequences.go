@@ -117,6 +117,7 @@ func mayHaveMail(d *state.Domain) bool {
 type poolUse struct {
 	hasMail     bool
 	isDelegated bool
+	usesReplyMX bool // a delegated domain has no MX record of its own
 	usesPolicy  bool // a delegated domain has no DMARC policy of its own
 	// needsRelaxedPolicy is set if the pool's DMARC policy applies to a From name below a domain.
 	needsRelaxedPolicy bool
@@ -129,6 +130,7 @@ func (u *poolUse) include(d *state.Domain) {
 	if d.Mode == zone.ModeDelegated {
 		isBelow := func(from zone.Name) bool { return !d.Name.In(from) }
 		u.isDelegated = true
+		u.usesReplyMX = u.usesReplyMX || !d.HasOwnMX(d.Name)
 		u.usesPolicy = u.usesPolicy || d.DMARC == ""
 		u.needsRelaxedPolicy = u.needsRelaxedPolicy || d.DMARC == "" && slices.ContainsFunc(d.FromNames, isBelow)
 	}
@@ -148,6 +150,7 @@ func surveyPools(st state.State) map[string]poolUse {
 			uses[pool.ID] = poolUse{
 				hasMail:            pool.DomainCount() > 0,
 				isDelegated:        pool.DelegatedDomainCount() > 0,
+				usesReplyMX:        pool.DelegatedDomainCount() > 0,
 				usesPolicy:         pool.DelegatedDomainCount() > 0,
 				needsRelaxedPolicy: pool.DelegatedDomainCount() > 0,
 				copiedBounceHosts:  st.CopiedHostCount(pool.ID, health.Bounce),
@@ -250,7 +253,9 @@ func (p *prediction) comparePools(subject string, old, next *platform.Pool, use 
 	if !use.isDelegated {
 		return
 	}
-	p.compareHosts(harmReplies, subject, mxNames(old.ReplyMX()), mxNames(next.ReplyMX()), zone.TTLMail)
+	if use.usesReplyMX {
+		p.compareHosts(harmReplies, subject, mxNames(old.ReplyMX()), mxNames(next.ReplyMX()), zone.TTLMail)
+	}
 	hasRSA := func(pool *platform.Pool) bool { return slices.Contains(pool.RotationPolicy.Algorithms, keys.RSA) }
 	if hasRSA(old) && !hasRSA(next) {
 		p.add(harmDKIM, "%s: delegated domains stop signing with RSA, and most receivers cannot verify Ed25519. "+
@@ -425,7 +430,7 @@ func (p *prediction) addEndOfHosts(d *state.Domain, when string) {
 	if len(pool.MX) > 0 {
 		p.add(harmBounces, "bounces of mail from %s stop arriving %s", d.Name.Host(), when)
 	}
-	if d.Mode == zone.ModeDelegated && len(pool.ReplyMX()) > 0 {
+	if d.Mode == zone.ModeDelegated && len(replyHosts(p.before, d)) > 0 {
 		p.add(harmReplies, "replies to addresses at %s stop arriving %s", d.Name.Host(), when)
 	}
 	for _, n := range p.before.ZonesReachedThrough(d, maxConsequencesPerHarm+1) {

@@ -18,8 +18,30 @@ func (p *prediction) compareDelegatedZone(id state.ID) {
 	if old, ok := p.before.Domain(id); ok && mayHaveMail(old) {
 		d, _ := p.after.Domain(id)
 		p.compareSending(old)
+		p.compareHosts(harmReplies, old.Name.Host(), replyHosts(p.before, old), replyHosts(p.after, d),
+			replyMX(p.before, old).TTL)
 		p.compareRecords(old.Records, d.Records)
 	}
+}
+
+// replyMX returns the MX records at the apex of a delegated domain: its own, or else the pool's.
+func replyMX(st state.State, d *state.Domain) zone.RRset {
+	for _, s := range st.ServedRRsets(d) {
+		if s.Owner == d.Name && s.Type == zone.TypeMX {
+			return s
+		}
+	}
+	return zone.RRset{}
+}
+
+// replyHosts returns the hosts in [replyMX], without a null MX.
+func replyHosts(st state.State, d *state.Domain) (hosts []string) {
+	for _, data := range replyMX(st, d).Data {
+		if host := zone.Name(data[2:]); host != zone.Root { // after the preference
+			hosts = append(hosts, host.Host())
+		}
+	}
+	return hosts
 }
 
 // comparePlatformZone compares the records of a platform zone. It includes the generated ones,

@@ -173,6 +173,7 @@ func ordinaryChanges() (list []ordinaryChange) {
 			body: recordWith("a.edge/A", "192.0.2.82")},
 		{name: "text hides link wildcard", start: aliased, request: editRecords, body: recordWith("a.edge/TXT", "x")},
 		{name: "alias hides report MX", request: editRecords, body: recordWith("reports/CNAME", "vendor.example.")},
+		{name: "own MX", request: "PATCH /v1/records/mail.c3.example", body: recordWith("@/MX", "10 mx.c3.example.")},
 		{name: "new name", start: aliased, request: editRecords, body: recordWith("www/A", "192.0.2.82")},
 		{name: "tenant loses fallback", other: `{"fallback_address":""}`, request: "PATCH /v1/tenants/c1", body: move,
 			prepare: func(s *changeSim) { s.MustDo(http.StatusOK, "PATCH", "/v1/tenants/c1", `{"pool":"main"}`) }},
