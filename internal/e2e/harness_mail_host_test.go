@@ -263,7 +263,6 @@ relayhost = [%s]
 maillog_file = /dev/stdout
 minimal_backoff_time = 1s
 queue_run_delay = 1s
-in_flow_delay = 0
 `, h.address, inboxAddress))
 	// Do the work of the package's install script.
 	h.runShell(`cp /usr/share/postfix/master.cf.dist /etc/postfix/master.cf

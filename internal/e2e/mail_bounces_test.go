@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"net"
 	"net/smtp"
+	"net/textproto"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
 )
@@ -64,7 +66,11 @@ func TestPostfixReceivesBounces(t *testing.T) {
 		e.from, e.mailFrom = "news@shop0.test", bounce
 		// A bounce address among the recipients must not divert outgoing mail.
 		e.to = []string{bounce, recipientAddress}
-		attempts = append(attempts, attempt{e, []string{bounce}, true})
+		if e.login == "" {
+			attempts = append(attempts, attempt{e, []string{bounce}, true})
+		} else { // a tenant could otherwise store a copy for each recipient
+			attempts = append(attempts, attempt{e, nil, true})
+		}
 		// Postfix writes this bounce itself, so it passes no SMTP restriction.
 		e.to = []string{"gone@receiver.example"}
 		attempts = append(attempts, attempt{e, []string{bounce}, false})
@@ -95,7 +101,11 @@ func TestPostfixReceivesBounces(t *testing.T) {
 			hostile = append(hostile, strings.Replace(route, "VIA", via, 1))
 		}
 	}
-	lists := [][]string{append([]string{bounce}, hostile...)}
+	many := []string{bounce}
+	for i := range 999 { // Postfix accepts 1,000 recipients
+		many = append(many, fmt.Sprintf("mailer-b+%d@shop%d.test", i, i%10))
+	}
+	lists := [][]string{many, append([]string{bounce}, hostile...)}
 	for _, to := range hostile {
 		lists = append(lists, []string{to}, []string{bounce, to}, []string{to, bounce})
 	}
@@ -110,19 +120,82 @@ func TestPostfixReceivesBounces(t *testing.T) {
 		e := envelope{client: strangerAddress, mailFrom: recipientAddress, from: "news@shop0.test", to: to}
 		s.submit(e, fmt.Sprintf("<%d@hostile.test>", i))
 	}
+	s.askForReceipts(bounce)
 	s.waitForEmptyQueue()
 	for i, to := range lists {
 		id := fmt.Sprintf("<%d@hostile.test>", i)
 		if _, relayed := m.inbox.lookupMessage(id); relayed {
 			t.Errorf("a stranger's message to %q was relayed", to)
 		}
-		if slices.Contains(to, bounce) && !slices.Contains(s.storedBounces(id), bounce) {
-			t.Errorf("a stranger's message to %q was not stored for %s", to, bounce)
+		if n := len(s.storedBounces(id)); n > 1 || n == 0 && slices.Contains(to, bounce) {
+			t.Errorf("a stranger's message to %.200s was stored %d times, want once", fmt.Sprint(to), n)
 		}
 	}
 	if got := numRelayed() - before; got != 0 {
 		t.Errorf("a stranger made Postfix send %d messages, want none", got)
 	}
+	s.checkDeferredMailDelaysNoOther("unlisted.send.shop0.test", "shop0.test")
+}
+
+// askForReceipts writes to an address as a stranger, and asks that the forged sender be notified of
+// the delivery (RFC 3461, section 4.1). It ignores what Postfix offers, and what it refuses.
+func (h *mailHost) askForReceipts(to string) {
+	h.Helper()
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(strangerAddress)}, Timeout: labSettleTimeout}
+	for _, greeting := range []string{"EHLO", "HELO"} {
+		conn, err := dialer.Dial("tcp", h.address+":25")
+		if err != nil {
+			h.Fatal(err)
+		}
+		c := textproto.NewConn(conn)
+		_, _, err = c.ReadResponse(220)
+		for _, command := range []struct {
+			line     string
+			wantCode int // 0 for any
+		}{
+			{greeting + " stranger.test", 250},
+			{"MAIL FROM:<" + recipientAddress + ">", 250},
+			{"RCPT TO:<" + to + "> NOTIFY=SUCCESS", 0},
+			{"RCPT TO:<" + to + ">", 250},
+			{"DATA", 354},
+			{"Subject: Hello\r\n\r\nHello\r\n.", 250},
+		} {
+			if err = cmp.Or(err, c.PrintfLine("%s", command.line)); err == nil {
+				_, _, err = c.ReadResponse(command.wantCode)
+			}
+		}
+		if err := errors.Join(err, c.Close()); err != nil {
+			h.Fatalf("ask for a receipt after %s: %v", greeting, err)
+		}
+	}
+}
+
+// checkDeferredMailDelaysNoOther gives the sendmail command many messages from a domain whose mail
+// is deferred. Messages from the good domain must still arrive. By default, Postfix pauses for a
+// second at each deferred one, so the rounds between them would take twice the timeout.
+func (s *mailSender) checkDeferredMailDelaysNoOther(deferred, good string) {
+	s.Helper()
+	const numDeferred, numGood = int(labSettleTimeout / time.Second / 2), 5
+	if err := s.sendOnceViaSMTP(deferred); !isTemporarySMTPError(err) {
+		s.Fatalf("mail from %s got %v, want a temporary failure", deferred, err)
+	}
+	s.runShell(fmt.Sprintf("for i in {1..%d}; do echo From: news@%s | %s %s; done",
+		numDeferred, deferred, s.sendmailPath, recipientAddress))
+	numSent := 0
+	s.eventually(labSettleTimeout, "mail behind deferred mail", func() error {
+		for ; ; numSent++ {
+			id := s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1]
+			if _, ok := s.inbox.lookupMessage(id); !ok {
+				return fmt.Errorf("message %d of %d has not arrived", numSent, numGood)
+			}
+			if numSent == numGood {
+				return nil
+			}
+			if err := s.sendViaSendmail(good); err != nil {
+				s.Fatal(err)
+			}
+		}
+	})
 }
 
 // receiveBounces runs the guide's commands that give Postfix a mailbox for bounces.
@@ -143,7 +216,7 @@ func (h *mailHost) storedBounces(id string) (recipients []string) {
 			h.Fatal(err)
 		}
 		if strings.Contains(string(text), id) {
-			recipients = append(recipients, headerValues(text, "Delivered-To")[0])
+			recipients = append(recipients, headerValues(text, "X-Original-To")[0])
 		}
 	}
 	return recipients
