@@ -52,6 +52,7 @@ type receivedMessage struct {
 	verifyErr       error    // result of verifying the signatures
 
 	client   string // the IP address from which it came
+	helo     string // the name that the client gave
 	mailFrom string // the envelope sender
 }
 
@@ -84,7 +85,7 @@ func (in *smtpInbox) serveSMTP(conn net.Conn) {
 	defer c.Close()
 	reply := func(line string) { _ = c.PrintfLine("%s", line) } // if the write fails, so does the next read
 	reply("220 inbox")
-	mailFrom := ""
+	var helo, mailFrom string
 	for {
 		line, err := c.ReadLine()
 		if err != nil {
@@ -92,6 +93,7 @@ func (in *smtpInbox) serveSMTP(conn net.Conn) {
 		}
 		switch verb, _, _ := strings.Cut(strings.ToUpper(line), " "); verb {
 		case "EHLO":
+			_, helo, _ = strings.Cut(line, " ")
 			reply("250-inbox")
 			// Do not offer 8BITMIME: it makes some mail servers re-encode signed mail.
 			reply("250 SMTPUTF8")
@@ -118,7 +120,7 @@ func (in *smtpInbox) serveSMTP(conn net.Conn) {
 			if err != nil {
 				return
 			}
-			in.recordMessage(client, mailFrom, bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")))
+			in.recordMessage(client, helo, mailFrom, bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")))
 			fallthrough
 		default:
 			reply("250 ok")
@@ -145,8 +147,8 @@ func headerValues(text []byte, name string) (values []string) {
 
 // recordMessage stores a message and verifies it in the background, so that the SMTP reply is not
 // delayed.
-func (in *smtpInbox) recordMessage(client, mailFrom string, text []byte) {
-	r := &receivedMessage{arrivedAt: time.Now(), text: text, client: client, mailFrom: mailFrom}
+func (in *smtpInbox) recordMessage(client, helo, mailFrom string, text []byte) {
+	r := &receivedMessage{arrivedAt: time.Now(), text: text, client: client, helo: helo, mailFrom: mailFrom}
 	for _, signature := range headerValues(text, "DKIM-Signature") {
 		selector := signatureTagPatterns["s"].FindStringSubmatch(signature)
 		domain := signatureTagPatterns["d"].FindStringSubmatch(signature)
