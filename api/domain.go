@@ -58,7 +58,7 @@ type Domain struct {
 	State          DomainState     `json:"state" enum:"pending,verified,lost,deleting" doc:"Ownership. pending: the customer's records have never been found. verified: they prove that the tenant may use the name. lost: they have been missing for three days, or point to another tenant's domain. deleting: the domain can be restored until delete_at."`
 	Status         DomainStatus    `json:"status" enum:"ready,waiting,needs_operator,needs_customer" doc:"Who must act, according to the problems that are not tips. The customer comes before the operator. waiting: the problems end by themselves. ready: there are none."`
 	CanSend        bool            `json:"can_send" doc:"Whether mail is sent from all of the From domains."`
-	NeedsRepair    bool            `json:"needs_repair" doc:"Whether the customer must repair something that broke after verification, or delete a leaked key. An unfinished setup or import does not count."`
+	NeedsRepair    bool            `json:"needs_repair" doc:"Whether the customer must repair something that broke after verification, or delete a stolen key. An unfinished setup or import does not count."`
 	FromDomains    []string        `json:"from_domains" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The domain signs only for these and its own name."`
 	DMARCPolicy    string          `json:"dmarc_policy"`
 	CreatedAt      time.Time       `json:"created_at"`
@@ -244,7 +244,7 @@ type NewDomain struct {
 // ChosenHosts holds the names that a customer in CNAME mode wants instead of generated ones.
 type ChosenHosts struct {
 	ReturnPathDomain string `json:"return_path_domain,omitempty" maxLength:"1024" example:"bounces.customer.example" doc:"Name of the bounce host, exactly one label below the domain. Only for CNAME mode. A new domain gets a generated one if it is omitted. It cannot change once it was found or imported."`
-	TrackingDomain   string `json:"tracking_domain,omitempty" maxLength:"1024" example:"links.customer.example" doc:"Name of the host for tracked links, with the same rules as return_path_domain."`
+	TrackingDomain   string `json:"tracking_domain,omitempty" maxLength:"1024" example:"links.customer.example" doc:"Name of the link host, with the same rules as return_path_domain."`
 }
 
 // A DomainPatch is the body of PATCH /v1/domains/{domain}. Nil fields are left unchanged.
@@ -265,12 +265,20 @@ const (
 	KeyRetired KeyStage = "retired" // still published, but no longer signing
 )
 
+// Text returns the word that people see for s. It calls a key in [KeyStandby] "next".
+func (s KeyStage) Text() string {
+	if s == KeyStandby {
+		return "next"
+	}
+	return string(s)
+}
+
 // A Key is a published DKIM key of a domain.
 type Key struct {
 	Selector  string    `json:"selector" example:"mailer1-x7k2" doc:"Later keys reuse the selector."`
 	Algorithm string    `json:"algorithm" enum:"rsa,ed25519"`
 	Bits      int       `json:"bits" example:"2048" doc:"Size of the public key."`
-	Stage     KeyStage  `json:"stage" enum:"standby,active,retired" doc:"Only an active key signs."`
+	Stage     KeyStage  `json:"stage" enum:"standby,active,retired" doc:"Only an active key signs. The next key has the stage standby."`
 	Since     time.Time `json:"since" doc:"Time at which the stage began."`
 	Imported  bool      `json:"imported" doc:"Whether the key was generated outside authd."`
 }

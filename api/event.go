@@ -76,7 +76,7 @@ type KeyEvent struct {
 	Selector    string `json:"selector" example:"mailer1-x7k2"`
 	Algorithm   string `json:"algorithm" enum:"rsa,ed25519"`
 	Fingerprint string `json:"fingerprint" doc:"Identifies the key. The selector does not, because it is reused."`
-	Leaked      bool   `json:"leaked,omitempty" doc:"Whether an emergency has reported the key as leaked."`
+	Leaked      bool   `json:"leaked,omitempty" doc:"Whether an emergency has reported the key as stolen."`
 }
 
 // A RotationEvent identifies the rotation of an event.

@@ -25,9 +25,9 @@ type PoolSettings struct {
 
 	ReplyHost *string `json:"reply_host,omitzero" doc:"Host for replies to delegated domains. Defaults to mx."`
 
-	Tracking []string `json:"tracking,omitzero" maxItems:"64" doc:"IP addresses of the tracking hosts, or one host name for a CNAME."`
+	Tracking []string `json:"tracking,omitzero" maxItems:"64" doc:"IP addresses of the link hosts, or one host name for a CNAME."`
 
-	CAA []string `json:"caa,omitzero" maxItems:"8" sep:"none" doc:"CAs that may issue certificates for tracking hosts. If empty, the customer's CAA records apply."`
+	CAA []string `json:"caa,omitzero" maxItems:"8" sep:"none" doc:"CAs that may issue certificates for link hosts. If empty, the customer's CAA records apply."`
 
 	DMARCPolicy *string `json:"dmarc_policy,omitzero" maxLength:"1000" doc:"DMARC policy of delegated domains. If empty, the parent domain's applies."`
 

@@ -34,8 +34,8 @@ type StartRotationRequest struct {
 // have signed count as leaked, because mail servers have had them.
 type StartEmergencyRequest struct {
 	Selection
-	AllKeys     bool   `json:"all_keys,omitempty" doc:"Whether the standby keys have leaked too."`
-	Selector    string `json:"selector,omitempty" maxLength:"63" doc:"The only key that has leaked, of one domain."`
+	AllKeys     bool   `json:"all_keys,omitempty" doc:"Whether the next keys were stolen too."`
+	Selector    string `json:"selector,omitempty" maxLength:"63" doc:"The only key that was stolen, of one domain."`
 	AllHolders  bool   `json:"all_holders,omitempty" doc:"With selector, covers every domain that has the same key."`
 	StopSigning bool   `json:"stop_signing,omitempty" doc:"Whether to defer mail until a good key can sign."`
 	Reason      string `json:"reason" minLength:"1" maxLength:"500" doc:"Recorded in the audit log."`
@@ -45,9 +45,9 @@ type StartEmergencyRequest struct {
 type Rotation struct {
 	ID string `json:"id" example:"k4vq2m5zr3w7ndax6ehtbc2yfi"`
 	Selection
-	Selector   string     `json:"selector,omitempty" doc:"The only key that has leaked, of one domain."`
+	Selector   string     `json:"selector,omitempty" doc:"The only key that was stolen, of one domain."`
 	AllHolders bool       `json:"all_holders,omitempty" doc:"Whether all domains that share one key are selected."`
-	Emergency  bool       `json:"emergency" doc:"Whether the old keys have leaked."`
+	Emergency  bool       `json:"emergency" doc:"Whether the old keys were stolen."`
 	Reason     string     `json:"reason"`
 	Actor      string     `json:"actor" doc:"Token that started the rotation, or local for root on a node."`
 	StartedAt  time.Time  `json:"started_at"`

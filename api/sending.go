@@ -38,7 +38,7 @@ type Sender struct {
 	Pool             *string        `json:"pool" example:"default" doc:"Pool whose mail servers must send the message. For fallback, it is the pool of the fallback domain. Null for defer and reject."`
 	OwnsDomain       bool           `json:"owns_domain" doc:"Whether the tenant has proven that it controls the domain. If not, put the customer's address in Reply-To only if you have confirmed it yourself."`
 	ReturnPathDomain *string        `json:"return_path_domain" example:"mailer-bounce-iegg.customer.example" doc:"Domain for the bounce address (MAIL FROM). It is null if it might not resolve or pass SPF, as for 61 minutes after a move to another pool. Then use your own."`
-	TrackingDomain   *string        `json:"tracking_domain" example:"links-iegg.customer.example" doc:"Host for tracked links. It is null if it might not resolve or get a certificate, as when the customer lacks its record. Then use your own."`
+	TrackingDomain   *string        `json:"tracking_domain" example:"links-iegg.customer.example" doc:"Link host, for tracked links. It is null if it might not resolve or get a certificate, as when the customer lacks its record. Then use your own."`
 	Problem          *DomainProblem `json:"problem" doc:"Reason why mail cannot be sent from the customer's address. Null for send."`
 }
 

@@ -31,7 +31,7 @@ type SigningDocument struct {
 
 	Unverifiable     bool   `json:"unverifiable,omitempty" doc:"Whether receivers currently cannot verify the domain's signatures, because the customer's DNS lacks the record. Sign anyway: a failing signature is no worse than none."`
 	ReturnPathDomain string `json:"return_path_domain,omitempty" example:"bounce.send.customer.example" doc:"Host to use in the bounce address (MAIL FROM): the customer's if its record was found, and otherwise the platform's. Omitted if it might not resolve or pass SPF, as for about an hour after a move to another pool. Then use your own."`
-	TrackingDomain   string `json:"tracking_domain,omitempty" example:"click.send.customer.example" doc:"Tracking host to use in links. Omitted if it might not resolve or get a certificate. Then use your own."`
+	TrackingDomain   string `json:"tracking_domain,omitempty" example:"click.send.customer.example" doc:"Link host, for tracked links. Omitted if it might not resolve or get a certificate. Then use your own."`
 	SPFAligns        bool   `json:"spf_aligns" doc:"Whether SPF passes for the From domain when return_path_domain is used."`
 	NoKeyReason      string `json:"no_key_reason,omitempty" doc:"Reason why no key is available yet. Defer the message."`
 	UsesImportedKey  bool   `json:"uses_imported_key,omitempty" doc:"Whether the domain signs with an imported key, which other domains may share. Tokens limited to a tenant receive no keys until the domain's first rotation."`
@@ -56,7 +56,7 @@ type Lease struct {
 // A SigningKey is a private key with its selector.
 type SigningKey struct {
 	Selector    string       `json:"selector"`
-	Domain      string       `json:"domain" doc:"Signing domain (d=) of the signature. It is a platform domain for the signature that the pool's cosigning_domain adds."`
+	Domain      string       `json:"domain" doc:"Signing domain (d=) of the signature. It is a platform domain for the second signature, which the pool's cosigning_domain adds."`
 	PrivateKey  SecretString `json:"key,omitempty" doc:"Private key: PKCS #8 PEM for RSA, or the base64-encoded 32-byte seed for Ed25519 (rspamd logs Ed25519 PEM keys that it cannot read). Omitted if the key stays on the nodes; call POST /v1/signatures for each signature in that case."`
 	Algorithm   string       `json:"alg" enum:"rsa,ed25519"`
 	Bits        int          `json:"bits"`
@@ -196,7 +196,7 @@ type FromDomainKeys struct {
 	RegisteredDomain string            `json:"registered_domain,omitempty" doc:"Registered domain that contains from. Omitted if it equals from. Use it to divide limited capacity fairly, because accounts are free but registered domains are not."`
 	Selectors        []SigningSelector `json:"selectors" doc:"Active keys, without their private parts. If empty, stop signing and delete earlier keys."`
 	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant receive no selectors, and no_key_action is defer."`
-	Emergency        bool              `json:"emergency,omitempty" doc:"Whether signing_domain has a leaked key that is about to be revoked. Load these keys before others. An emergency for many domains is announced only where the active key changes, and no item announces its end."`
+	Emergency        bool              `json:"emergency,omitempty" doc:"Whether signing_domain has a stolen key that is about to be revoked. Load these keys before others. An emergency for many domains is announced only where the active key changes, and no item announces its end."`
 	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain lacks its records or a key, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, no domain signs for the From domain: delete what you have stored for it."`
 }
 

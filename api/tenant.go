@@ -14,7 +14,7 @@ type Tenant struct {
 	ID          string    `json:"id" example:"acme"`
 	Name        string    `json:"name" example:"Acme"`
 	Pool        string    `json:"pool" example:"default" doc:"Pool of the tenant's new domains. If empty, it is the pool named default."`
-	Suspended   bool      `json:"suspended" doc:"Whether the tenant is suspended. If so, signers get none of its keys, but DNS is unchanged."`
+	Suspended   bool      `json:"suspended" doc:"Whether the tenant is suspended. If so, mail servers get none of its keys, but DNS is unchanged."`
 	DomainCount int       `json:"domain_count" doc:"Number of the tenant's domains, including those that are pending or scheduled for deletion."`
 	CreatedAt   time.Time `json:"created_at"`
 }

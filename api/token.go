@@ -39,7 +39,7 @@ type AddTokenRequest struct {
 
 	Tenant                 string `json:"tenant,omitempty" minLength:"1" maxLength:"63" doc:"Tenant to which a signer token is limited. Such a token cannot use imported keys."`
 	EnforcesFrom           bool   `json:"enforces_from,omitempty" doc:"Set to true to declare that the mail servers using this signer token restrict each tenant to the From domains that authd lists for it. Otherwise, each request must name the sending tenant."`
-	KeyLocation            string `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. A compromised mail server then exposes no keys."`
+	KeyLocation            string `json:"key_location,omitempty" enum:"nodes" doc:"Set to nodes to keep private keys on the nodes, which then sign on behalf of the mail servers using this signer token. No key can then be stolen from a mail server."`
 	MaxSignaturesPerMinute uint32 `json:"max_signatures_per_minute,omitempty" example:"1000" doc:"With key_location=nodes, the maximum number of signatures per minute that each node creates for the token. A message needs one signature per algorithm. Unlimited by default."`
 }
 

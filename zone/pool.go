@@ -293,7 +293,7 @@ const (
 // renderCAA renders the CAA records of the pool's tracking hosts.
 func (p *Pool) renderCAA(plan *PoolPlan) error {
 	if len(plan.CAA) > 0 && plan.TrackingCNAME != "" {
-		return fmt.Errorf("caa: CAA records cannot coexist with a tracking CNAME (RFC 1034 section 3.6.2)")
+		return fmt.Errorf("caa: CAA records cannot coexist with the link host's CNAME (RFC 1034 section 3.6.2)")
 	}
 	if len(plan.CAA) > maxCAAIssuers {
 		return fmt.Errorf("caa: %d CAs exceed the limit of %d", len(plan.CAA), maxCAAIssuers)

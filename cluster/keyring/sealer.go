@@ -146,17 +146,17 @@ func (kr *Keyring) CheckSealing() error {
 
 func (kr *Keyring) checkSealingNow() error {
 	if err := checkKEKVersions(kr.config.State(), kr.config.KEKs.Versions()); err != nil {
-		return fmt.Errorf("%w; this node cannot deliver keys to signers", err)
+		return fmt.Errorf("%w; this node cannot deliver keys to mail servers", err)
 	}
 	if _, err := kr.SealingKEKVersion(); err != nil {
-		return fmt.Errorf("%w; this node cannot generate keys or deliver them to signers", err)
+		return fmt.Errorf("%w; this node cannot generate keys or deliver them to mail servers", err)
 	}
 	next, found, err := tryOpenNextKey(kr.config.State(), kr.config.KEKs, kr.nextDomainToCheck, maxDomainsPerKEKCheck)
 	kr.nextDomainToCheck = next
 	switch {
 	case err != nil:
 		return fmt.Errorf(
-			"%w; check that this node has this cluster's KEK. Until then, it cannot deliver keys to signers", err)
+			"%w; check that this node has this cluster's KEK. Until then, it cannot deliver keys to mail servers", err)
 	case !found && next != (state.ID{}):
 		return kr.lastErr // this scan found no key to open, so keep the last result
 	}

@@ -121,7 +121,7 @@ func (st State) checkChosenHost(d *Domain, field, label, sibling string) *apply.
 	case !isValidLabel(label):
 		return apply.Invalid(field, "%s must be a single DNS label of a-z, 0-9 and hyphens", apply.Quote(label))
 	case label == sibling:
-		return apply.Invalid(field, "%s is used twice: the bounce and tracking hosts must differ", apply.Quote(label))
+		return apply.Invalid(field, "%s is used twice: the bounce and link hosts must differ", apply.Quote(label))
 	}
 	host, err := d.Name.Child(label)
 	if err != nil {

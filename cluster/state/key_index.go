@@ -120,7 +120,7 @@ func (w *writer) checkNewKey(d *Domain, k keys.Key) *apply.Rejection {
 		return domainConflict(d.ID, "keys", format, apply.QuoteName(d.Name), apply.Quote(s.Selector))
 	}
 	if k.Imported && w.isLeakedKey(k.Payload) {
-		return apply.Conflict("keys", "the key has been reported as leaked: add the domain without it")
+		return apply.Conflict("keys", "the key has been reported as stolen: add the domain without it")
 	}
 	return nil
 }

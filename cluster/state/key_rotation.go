@@ -390,7 +390,7 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	case c.ID == ID{}:
 		return apply.Invalid("id", "a rotation needs an ID")
 	case c.Leak > LeakGenerated:
-		return apply.Invalid("leaked", "unknown kind of leak %d", c.Leak)
+		return apply.Invalid("leaked", "unknown kind of theft %d", c.Leak)
 	case c.IsEmergency() && !w.actorIsAdminOrNode():
 		// Each report of a leaked standby lets the stolen key sign for another hour.
 		return apply.Forbidden("", "only an admin can start an emergency")
@@ -483,7 +483,7 @@ func (w *writer) cancelRotation(c CancelRotation) Result {
 	case r == nil:
 		return rejected(apply.NotFound("id", "no rotation %s: only the last %d are retained", c.ID, maxStoredRotations))
 	case r.IsEmergency():
-		const format = "rotation %s is an emergency, which cannot be canceled, because its keys stay leaked"
+		const format = "rotation %s is an emergency, which cannot be canceled, because its keys stay stolen"
 		return rejected(apply.Conflict("id", format, c.ID))
 	case r.Canceled:
 		return Result{ID: c.ID}

@@ -311,7 +311,7 @@ func TestEmergencyRemembersSharedKey(t *testing.T) {
 		f.wantSharingLeakedKey(testID(2))
 		f.st = mustRestore(t, f.st, f.now)
 		f.wantSharingLeakedKey(testID(2))
-		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "leaked")
+		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "stolen")
 	}
 }
 

@@ -94,9 +94,9 @@ func checkTokenOfV011(t *accounts.AccessToken, now int64) error {
 			ErrIncompatibleRelease, t.ID)
 	case t.OldTracked:
 		return fmt.Errorf("%w: token %s is tracked, but this release revokes old keys without waiting for a "+
-			`signer. With v0.11.0, find all such tokens in "authd token list -o json", and let their mail servers `+
-			"sign with ordinary tokens, as CHANGELOG.md describes. Then revoke the tracked tokens, and save "+
-			"another backup", ErrIncompatibleRelease, t.ID)
+			`mail server. With v0.11.0, find all such tokens in "authd token list -o json", and let their mail `+
+			"servers sign with ordinary tokens, as CHANGELOG.md describes. Then revoke the tracked tokens, "+
+			"and save another backup", ErrIncompatibleRelease, t.ID)
 	}
 	return nil
 }

@@ -191,6 +191,6 @@ func TestLeakedImportOfV011StaysRefused(t *testing.T) {
 			continue
 		}
 		f.wantSharingLeakedKey(testID(2))
-		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "leaked")
+		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "stolen")
 	}
 }

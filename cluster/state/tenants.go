@@ -89,7 +89,8 @@ func (w *writer) removePool(c platform.RemovePool) Result {
 
 func (w *writer) deleteTenant(c accounts.DeleteTenant) Result {
 	if c.ID != "" && w.isPlatformTenant(c.ID) {
-		const format = "a pool names tenant %s as the owner of its fallback or cosigning domain: change the pool first"
+		const format = "tenant %s owns the domain of a pool's fallback address or second signature: " +
+			"change the pool first"
 		return rejected(apply.Conflict("tenant", format, c.ID))
 	}
 	var claims []ID

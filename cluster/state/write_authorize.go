@@ -28,8 +28,8 @@ func (w *writer) authorize() *apply.Rejection {
 	switch {
 	case !ok:
 	case !w.actorIsAdminOrNode() && w.isPlatformTenant(id):
-		return apply.Forbidden("tenant", "tenant %s owns a pool's fallback or cosigning domain, "+
-			"so only an admin can change it or its domains", id)
+		return apply.Forbidden("tenant", "tenant %s owns the domain of a pool's fallback address or second "+
+			"signature, so only an admin can change it or its domains", id)
 	case tenant.Suspended && w.target.effect == enablesSending:
 		r := apply.Conflict("tenant", "tenant %s is suspended: lift the suspension first, "+
 			"or have the operator start an emergency if a key was stolen", id)

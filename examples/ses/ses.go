@@ -28,7 +28,7 @@ const (
 
 // errNoReturnPath means that authd names no MAIL FROM domain, as for an hour after a move to another
 // pool. The feed does not announce the end of that.
-var errNoReturnPath = errors.New("authd has no return path for the domain at present")
+var errNoReturnPath = errors.New("authd has no bounce host for the domain at present")
 
 type identity = sesv2.GetEmailIdentityOutput
 

@@ -46,7 +46,8 @@ var remedies = map[api.IssueKind]string{
 	api.IssueSignerFailing: "If an agent has stopped, start it, and run on its machine: authd agent check. " +
 		"Give each mail server a token of its own. Revoke a token only when no mail server uses it any more",
 	api.IssueCredentialExpiring: "Replace the token or the certificate, or fix what prevents its renewal",
-	api.IssueFallbackUnusable:   "To find the cause, run authd domain show with the pool's fallback or cosigning domain",
+	api.IssueFallbackUnusable: "To find the cause, run authd domain show for the domain of the pool's " +
+		"fallback address or second signature",
 	api.IssueManyDomainsFailing: "Lift a mistaken suspension with: authd tenant set --no-suspended TENANT; " +
 		"after a deliberate one, wait a day, or delete the tenant's domains; " +
 		"list failing keys with: authd domain list --problem dkim_failing",
@@ -560,7 +561,7 @@ func (l *issueList) addPools() {
 			l.add(api.IssueFallbackUnusable, p.ID, format, p.Fallback, p.ID).Severity = api.IssueCritical
 		}
 		if _, err := l.st.CosigningDomain(p); err != nil {
-			l.add(api.IssueFallbackUnusable, p.ID, "mail of pool %s is not cosigned: %v", p.ID, err)
+			l.add(api.IssueFallbackUnusable, p.ID, "mail of pool %s gets no second signature: %v", p.ID, err)
 		}
 	}
 }
@@ -648,7 +649,7 @@ func (l *issueList) addCompromisedKeys() {
 	if s.Marking {
 		owners = append(owners, "the domains that an emergency rotation has not processed yet")
 	}
-	i := l.add(api.IssueCompromisedKeys, "", "receivers may still accept compromised keys of %s. %s",
+	i := l.add(api.IssueCompromisedKeys, "", "receivers may still accept stolen keys of %s. %s",
 		cmp.Or(strings.Join(owners, " and of "), "domains whose old records are still cached"),
 		domains.DescribeExposureEnd(s.Until, s.Until != 0 && l.has(api.IssueStolenKeyCopies)))
 	i.Until = request.UnixTimeOrNil(s.Until)
@@ -660,7 +661,7 @@ func (l *issueList) addCompromisedKeys() {
 func (l *issueList) addLeakedSharedKey() bool {
 	for key := range l.st.LeakedSharedKeys() {
 		for d, s := range l.st.DomainsSharingKey(key) {
-			const format = "no emergency covers %s, which shares a leaked key, and more domains may. " +
+			const format = "no emergency covers %s, which shares a stolen key, and more domains may. " +
 				`Forged mail passes DKIM until you run "%s"`
 			command := domains.AllHoldersCommand(d, s.Selector)
 			pageIf(l.add(api.IssueCompromisedKeys, "", format, d.Name.Host(), command), true)

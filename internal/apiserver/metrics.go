@@ -288,7 +288,8 @@ func (sink metricSink) addLeaderStats(l Leader) {
 	sink.addCounters(newDesc("dns_checks_total",
 		"DNS checks of customers' records, by result. Leader only.", "result"), c.Results)
 	sink.addGauge(newDesc("dns_check_lag_seconds",
-		"Time by which the oldest DNS check is overdue, outside the slow lane. Leader only."), c.Lag.Seconds())
+		"Time by which the oldest DNS check is overdue. Scheduled checks of imports, and of domains that "+
+			"have long been unable to send, do not count. Leader only."), c.Lag.Seconds())
 	sink.addGauge(newDesc("dns_check_slow_lane_lag_seconds",
 		"Time by which the oldest DNS check of an import or an abandoned domain is overdue. Leader only."),
 		c.SlowLag.Seconds())

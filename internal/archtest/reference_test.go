@@ -29,6 +29,20 @@ var referenceGenerators = map[string]func(*testing.T, *markdown){
 	"../../docs/reference/http-api.md":      writeAPIReference,
 }
 
+// The generated pages repeat the program's help, messages and descriptions, which must use the
+// words of the glossary. The API's own names are exempt: those are code, or part of a longer name.
+// The pattern omits words that also have an innocent meaning, such as "signer" and "claim".
+func TestReferenceUsesGlossary(t *testing.T) {
+	code := regexp.MustCompile("`[^`\n]+`")
+	replaced := regexp.MustCompile(`(?i)[\s"(](standby keys?|leak(ed|s)?|compromised|sender requests?|signing scopes?|` +
+		`allowances?|cosign(ed|ing)|tracking hosts?|return paths?)\b`)
+	for path := range referenceGenerators {
+		for _, m := range replaced.FindAllStringSubmatch(code.ReplaceAllString(readText(t, path), ""), -1) {
+			t.Errorf("%s says %q, want the word in docs/reference/glossary.md", path, m[1])
+		}
+	}
+}
+
 func TestReferenceIsCurrent(t *testing.T) {
 	for path, generate := range referenceGenerators {
 		var page markdown

@@ -28,7 +28,7 @@ type domainCmd struct {
 	List    domainListCmd    `cmd:"" help:"List domains and their problems."`
 	Show    domainShowCmd    `cmd:"" help:"Show a domain's records, keys and problems."`
 	Verify  domainVerifyCmd  `cmd:"" help:"Check a customer's DNS now, and show the domain's problems."`
-	Set     domainSetCmd     `cmd:"" help:"Change the From domains, pool, hosts, DMARC policy or scope."`
+	Set     domainSetCmd     `cmd:"" help:"Change the From domains, pool, hosts or DMARC policy."`
 	AddLink domainAddLinkCmd `cmd:"" help:"Create a secret link to the customer's setup page."`
 	Rotate  domainRotateCmd  `cmd:"" help:"Switch a domain to its next DKIM key."`
 	Import  domainImportCmd  `cmd:"" help:"Import domains from a CSV file."`
@@ -56,7 +56,7 @@ type domainAddCmd struct {
 	Mode api.DomainMode `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname (default) or delegated."`
 
 	ReturnPathDomain string `placeholder:"NAME" help:"Bounce host, one label below the domain (default: generated)."`
-	TrackingDomain   string `placeholder:"NAME" help:"Host for links, one label below the domain (default: generated)."`
+	TrackingDomain   string `placeholder:"NAME" help:"Link host, one label below the domain (default: generated)."`
 }
 
 func (domainAddCmd) Help() string {
@@ -213,7 +213,7 @@ send.customer.example. If several tenants have the name, use the domain's ID.
 The formats of --records are text (instructions), zone (a zone file), cloudflare and route53
 (Terraform), and domain-connect (a template; see docs/how-to/customers.md).
 
-A standby key is published, an active key signs, and a retired key stays published for mail in
+The next key is only published, the active key signs, and a retired key stays published for mail in
 transit until it is revoked.
 `
 }
@@ -359,12 +359,12 @@ type domainSetCmd struct {
 	dryRunFlag
 
 	ReturnPathDomain string `placeholder:"NAME" help:"New bounce host, if the current one was never found or imported."`
-	TrackingDomain   string `placeholder:"NAME" help:"New host for links, on the same condition."`
+	TrackingDomain   string `placeholder:"NAME" help:"New link host, on the same condition."`
 }
 
 func (domainSetCmd) Help() string {
 	return `A domain signs only for its own name and its From domains. Only an admin can list a name above it,
-except X for a delegated send.X. An empty signing scope permits the highest name that the customer's
+except X for a delegated send.X. An empty --signing-scope permits the highest name that the customer's
 DNS allows. If the change can harm mail, the command says how, and asks for confirmation.
 
     authd domain set send.customer.example --pool bulk
@@ -562,7 +562,7 @@ type domainPurgeCmd struct {
 func (domainPurgeCmd) Help() string {
 	return `The keys and records leave DNS at once, so mail in transit fails. The domain cannot be restored.
 
-    authd domain purge send.customer.example --reason "claimed by mistake"
+    authd domain purge send.customer.example --reason "added by mistake"
 `
 }
 
@@ -768,12 +768,12 @@ func registeredDomain(name string) string {
 func printKeys(w io.Writer, keys []api.KeyDetails) {
 	writeRow(w, "SELECTOR", "ALGORITHM", "BITS", "STAGE", "SINCE", "UNTIL")
 	for _, k := range keys {
-		stage := string(k.Stage)
+		stage := k.Stage.Text()
 		if k.Imported {
 			stage += ", imported"
 		}
 		if k.Leaked {
-			stage += ", leaked"
+			stage += ", stolen"
 		}
 		writeRow(w, k.Selector, k.Algorithm, k.Bits, stage, formatTime(&k.Since), formatTime(k.Until))
 	}

@@ -70,7 +70,7 @@ To migrate customers who already have your CNAMEs without changing their DNS, pu
 If CNAMEs point into a zone that authd does not serve, the command lists them with their new values.
 If you own that zone, customers need not act. Either add the zone before the import, so that authd
 serves the old names, or keep it where it is and make each old name a CNAME for the new one (see
-docs/how-to/customers.md). Names that several customers share, such as a common DKIM name or tracking host,
+docs/how-to/customers.md). Names that several customers share, such as a common DKIM name or link host,
 are left unchanged (see docs/how-to/customers.md).
 
 Customers' DNS records are checked after the import, which can take hours. "authd domain show DOMAIN"

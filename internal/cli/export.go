@@ -26,7 +26,7 @@ type exportZonesAndKeysCmd struct {
 }
 
 func (exportZonesAndKeysCmd) Help() string {
-	return `Writes zone files for any name server, and the active private keys for OpenDKIM or another signer.
+	return `Writes zone files for any name server, and the active private keys for OpenDKIM or another program.
 README.txt in the directory explains how to use them. The export does not include later changes.
 
 The nodes hand out only keys that sign now. The export therefore has no key for a domain whose records
@@ -205,5 +205,5 @@ To sign with OpenDKIM, add these lines to /etc/opendkim.conf, and run: chown -R 
     SigningTable  %[2]s/opendkim/SigningTable.plain
 
 If you move the files, update the paths in KeyTable too.
-Other DKIM signers can read the keys directly from the PEM files opendkim/keys/DOMAIN/SELECTOR.pem.
+Other programs can read the keys directly from the PEM files opendkim/keys/DOMAIN/SELECTOR.pem.
 `

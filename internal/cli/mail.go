@@ -248,5 +248,5 @@ func checkBulkFields(message *dkimdiag.Message, d *api.DomainDetails) (warning s
 		return "", nil
 	}
 	return "\nwarning: the signature does not cover " + strings.Join(unsigned, ", ") + ".\n" +
-		`Extend the signer's list of fields: see "Bulk mail" in docs/how-to/mail-servers.md`, err
+		`Extend the mail server's list of signed fields: see "Bulk mail" in docs/how-to/mail-servers.md`, err
 }

@@ -33,7 +33,7 @@ or domain. A record set consists of all records with the same name and type.
     authd record set send.customer.example CAA '0 issue "ca.example"'
     authd record list send.customer.example
 
-If several tenants claim a domain, use the domain's ID in place of its name, as in www.ID.
+If several tenants have added a domain, use the domain's ID in place of its name, as in www.ID.
 `
 }
 

@@ -16,7 +16,7 @@ type rotationCmd struct {
 	clientFlags
 
 	Start          rotationStartCmd  `cmd:"" help:"Rotate the keys of many domains."`
-	StartEmergency emergencyStartCmd `cmd:"" help:"Replace and revoke keys that have leaked."`
+	StartEmergency emergencyStartCmd `cmd:"" help:"Replace and revoke stolen keys."`
 	List           rotationListCmd   `cmd:"" help:"List recent rotations, newest first."`
 	Show           rotationShowCmd   `cmd:"" help:"Show the progress of a rotation."`
 	Cancel         rotationCancelCmd `cmd:"" help:"Cancel a planned rotation."`
@@ -83,16 +83,16 @@ func (c *rotationStartCmd) Run(s *session) error {
 type emergencyStartCmd struct {
 	selectionArgs
 	followFlag
-	AllKeys     bool   `xor:"keys" help:"The standby keys have leaked too, as from a node."`
-	Selector    string `xor:"keys" help:"Only this key of one domain has leaked."`
+	AllKeys     bool   `xor:"keys" help:"The next keys were stolen too, as from a node."`
+	Selector    string `xor:"keys" help:"Only this key of one domain was stolen."`
 	AllHolders  bool   `help:"With --selector, also cover every other domain that has this imported key."`
-	StopSigning bool   `help:"Retire the leaked keys even if no other key can sign yet. Mail then waits."`
+	StopSigning bool   `help:"Retire the stolen keys even if no other key can sign yet. Mail then waits."`
 	Reason      string `required:"" help:"Reason to record in the audit log."`
 }
 
 func (emergencyStartCmd) Help() string {
-	return `By default, all keys that have signed count as leaked. A standby key that receivers can see signs at
-once; otherwise the switch takes up to 75 minutes. The leaked keys are revoked ten minutes after
+	return `By default, all keys that have signed count as stolen. A next key that receivers can see signs at
+once; otherwise the switch takes up to 75 minutes. The stolen keys are revoked ten minutes after
 they last signed, so mail that is still in transit then fails DKIM. This cannot be canceled.
 
 The output says until when forged mail can verify, and names the keys that authd cannot revoke. A
@@ -104,7 +104,7 @@ output names them, and prints the command with --all-holders that covers them al
     authd rotation start-emergency send.customer.example --reason "the key was in a public bucket"
     authd rotation start-emergency --tenant acme --reason "a mail server's disk was stolen"
     authd rotation start-emergency customer.example --selector s1 --all-holders --reason "a shared key"
-    authd rotation start-emergency --all --all-keys --reason "a node was compromised"
+    authd rotation start-emergency --all --all-keys --reason "an intruder was on a node"
 `
 }
 

@@ -66,7 +66,7 @@ func TestCommandsReportLeakedKey(t *testing.T) {
 	warning := "Forged mail may pass DKIM until " + formatTime(new(fixture.Now.Add(75*time.Minute+time.Second)))
 	wantOutput(t, run(ExitOK, "rotation", "start-emergency", d.Name, "--reason", "stolen"), warning)
 	wantOutput(t, run(ExitPartial, "status"), warning)
-	wantOutput(t, run(ExitOK, "domain", "show", d.Name), "retired, leaked")
+	wantOutput(t, run(ExitOK, "domain", "show", d.Name), "retired, stolen")
 	wantOutput(t, run(ExitOK, "domain", "list", "--problem", "key_compromised"), d.Name)
 	out := run(ExitOK, "rotation", "start-emergency", d.Name, "--all-keys", "--stop-signing", "--reason", "stolen")
 	wantOutput(t, out, "Switched +0 of 1", "Mail has stopped", "- "+d.Name+", until 20")

@@ -112,7 +112,7 @@ func (c *tenantSetCmd) Run(s *session) error {
 	case err != nil:
 		return err
 	case c.Suspended != nil && t.Suspended:
-		return s.printLineOrJSON(t, "tenant %s suspended\nIts DNS records and any keys that signers already fetched "+
+		return s.printLineOrJSON(t, "tenant %s suspended\nIts DNS records and any keys that mail servers have "+
 			"remain valid. To list them, run: authd domain show DOMAIN", t.ID)
 	case c.Suspended != nil:
 		return s.printLineOrJSON(t, "tenant %s resumed", t.ID)

@@ -42,8 +42,8 @@ type tokenAddCmd struct {
 	TTL          string `xor:"ttl" placeholder:"DURATION" help:"Lifetime (default: 2160h for admin, else unlimited)."`
 	NeverExpires bool   `xor:"ttl" help:"Keep an admin token valid until it is revoked."`
 
-	Tenant       string `placeholder:"ID" help:"Restrict a signer to this tenant's keys."`
-	EnforcesFrom bool   `help:"Declare that the signer restricts each tenant to its own From: domains."`
+	Tenant       string `placeholder:"ID" help:"Restrict a mail server to this tenant's keys."`
+	EnforcesFrom bool   `help:"Declare that the mail server restricts each tenant to its own From: domains."`
 	KeyLocation  string `placeholder:"nodes" enum:"nodes," default:"" help:"Let the nodes sign, and keep the keys."`
 
 	MaxSignaturesPerMinute uint32 `placeholder:"N" help:"With --key-location nodes, the limit on each node."`

@@ -143,7 +143,7 @@ func (lc *localCluster) seedCustomers(ctx context.Context, c *api.Client) error 
 		}
 	}
 	for _, customer := range customers {
-		err := lc.poll(ctx, 1, "the standby key of "+customer.domain, func() (bool, error) {
+		err := lc.poll(ctx, 1, "the next key of "+customer.domain, func() (bool, error) {
 			domain, err := c.GetDomain(ctx, customer.domain)
 			has := map[api.KeyStage]bool{}
 			for _, k := range domain.Keys {

@@ -89,7 +89,7 @@ func TestMigrationFromLegacyNameServer(t *testing.T) {
 	w.restartWithClockOffset(2 * time.Hour) // s2 gets a key once caches have dropped the old server's answer
 	w.eventually(labSettleTimeout, "a standby that all nodes serve", func() error {
 		out, err := w.runCLI(2, "domain", "rotate", cnameDomain)
-		if err != nil || !strings.Contains(out, "caches expire") || !strings.Contains(out, "standby") {
+		if err != nil || !strings.Contains(out, "caches expire") || !strings.Contains(out, "  next  ") {
 			return fmt.Errorf("authd domain rotate: %v\n%s", err, out)
 		}
 		return nil

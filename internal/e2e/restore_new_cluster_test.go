@@ -108,7 +108,7 @@ func TestRestoreOnNewMachine(t *testing.T) {
 		// Wait, so that the backup includes the standby keys.
 		i.eventually(labSettleTimeout, "the standby key of "+domain, func() error {
 			out, err := i.runOperatorShell("authd domain show " + domain)
-			if !regexp.MustCompile(`(?ms)^\S+ +rsa +2048 +active .*^\S+ +rsa +2048 +standby `).MatchString(out) {
+			if !regexp.MustCompile(`(?ms)^\S+ +rsa +2048 +active .*^\S+ +rsa +2048 +next `).MatchString(out) {
 				return fmt.Errorf("authd domain show printed no standby key:\n%s (error: %v)", out, err)
 			}
 			return nil

@@ -156,7 +156,7 @@ func (u *upgradeLab) checkUpgraded() {
 	// Only the new cluster can have given this customer's key to the agent and to the secondary.
 	const late = "late.acme.example"
 	u.withoutMail(func() { u.shell(machine1, "authd domain add --tenant acme "+late) })
-	u.waitOnMachine(fmt.Sprintf("authd domain verify %s; authd domain show %[1]s | grep -w standby", late))
+	u.waitOnMachine(fmt.Sprintf("authd domain verify %s; authd domain show %[1]s | grep -E '[0-9] +next '", late))
 	u.checkOutput(u.shell(mailMachine, "authd version"), oldRelease)
 	u.eventually(labSettleTimeout, "mail from "+late, func() error {
 		r, err := u.sendMail(late)

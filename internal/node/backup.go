@@ -119,7 +119,7 @@ func (rec fileKeyRecorder) WrapWithLabels(fileKey []byte) (wrapped []*age.Stanza
 
 // AgeIdentityFlag is the --identity flag, which names the key of a backup.
 type AgeIdentityFlag struct {
-	Identity string `type:"existingfile" placeholder:"FILE" help:"File with the age private key that decrypts the backup."`
+	Identity string `type:"existingfile" placeholder:"FILE" help:"Recovery file, or another file with the age private key that decrypts the backup."`
 }
 
 // recoveryFilePath returns the flag's value if it names a recovery file, which also contains KEKs.
@@ -180,7 +180,7 @@ func (b *Backup) Open() (io.ReadCloser, error) {
 
 func (b *Backup) decrypt(in io.Reader) (io.Reader, error) {
 	if len(b.identities) == 0 {
-		return nil, errors.New("the backup is encrypted: specify its private key file with --identity")
+		return nil, errors.New("the backup is encrypted: specify the recovery file, or its own key, with --identity")
 	}
 	plain, err := age.Decrypt(in, b.identities...)
 	if _, isMismatch := errors.AsType[*age.NoIdentityMatchError](err); isMismatch {

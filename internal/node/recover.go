@@ -186,8 +186,8 @@ The command replaces the key-encryption key, the CA, the backup key, webhook sec
 It ends all access tokens, sessions and setup links, and deletes the public certificate and the
 Domain Connect key. If it is interrupted, run it again.
 
-The intruder can sign mail until you have also rotated the DKIM keys. For all steps, see "A node was
-compromised" in docs/how-to/theft.md.
+The intruder can sign mail until you have also rotated the DKIM keys. For all steps, see
+docs/how-to/theft.md#a-node-was-compromised.
 
     systemctl stop authd-dns
     authd node recover-compromised
@@ -230,7 +230,7 @@ func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
 		}
 		_, err = fmt.Fprintf(env.Stdout, `Copy %s to a safe place. Keep all previous recovery files permanently: only
 they may have the keys that decrypt older backups and prove who owns each domain.
-The stolen DKIM keys still work. Start %s, and continue with "A node was compromised" in docs/how-to/theft.md.
+The stolen DKIM keys still work. Start %s, and continue with docs/how-to/theft.md#a-node-was-compromised.
 `, c.RecoveryFile, config.ID)
 		return err
 	})
@@ -288,7 +288,7 @@ func (c *RecoverCompromisedCmd) commit(
 	if err := writeKEKFile(allLines); err != nil {
 		return err
 	}
-	setAside, err := r.Commit("the cluster's credentials were compromised")
+	setAside, err := r.Commit("the cluster's credentials were stolen")
 	if err != nil {
 		return err
 	}

@@ -47,7 +47,7 @@ applied_index() {
 key() { authd domain show "$1" | grep -E "^$2 +rsa +[0-9]+ +$3"; }
 
 # standby DOMAIN: a key signs, and its successor is published.
-standby() { key "$1" '\S+' active && key "$1" '\S+' standby; }
+standby() { key "$1" '\S+' active && key "$1" '\S+' next; }
 
 # key_replaced DOMAIN SELECTOR: another key than this one is active.
 key_replaced() { key "$1" '\S+' active | grep -v "^$2 "; }

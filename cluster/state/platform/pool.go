@@ -458,7 +458,7 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 // checkCAAIssuers validates the CAs of a pool and returns them sorted.
 func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
 	if len(s.CAA) > 0 && s.TrackingCNAME != "" {
-		return nil, apply.Invalid("caa", "CAA records cannot coexist with a tracking CNAME (RFC 1034 section "+
+		return nil, apply.Invalid("caa", "CAA records cannot coexist with the link host's CNAME (RFC 1034 section "+
 			"3.6.2): publish them at %s, and leave caa empty", apply.QuoteName(s.TrackingCNAME))
 	}
 	if len(s.CAA) > maxCAAIssuers {

@@ -29,7 +29,7 @@ type listDomainsInput struct {
 	NeedsAttention bool `query:"needs_attention" doc:"If true, return only domains for which the operator must act, or whose records broke within the last week. Suspended and deleted ones are left out."`
 
 	Query string `query:"q" maxLength:"1024" example:"initech" doc:"Search by name prefix (initech, send.initech), parent domain or ID. For an email address or a URL, its domain name is used. If no domain has that name, domains at its parent names match. Returns at most the 20 best matches, without a cursor."`
-	From  string `query:"from" maxLength:"1024" example:"customer.example" doc:"Instead of searching, return the domain that the sender request uses for mail from this name. Without tenant, there is one for each tenant that owns the name or, if none does, that waits for it."`
+	From  string `query:"from" maxLength:"1024" example:"customer.example" doc:"Instead of searching, return the domain that authd chooses when asked before a message from this name. Without tenant, there is one for each tenant that owns the name or, if none does, that waits for it."`
 
 	order *state.Rotation // the rotation that Rotation names, or nil
 	now   int64           // the cluster's time

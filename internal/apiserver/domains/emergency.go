@@ -117,7 +117,7 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 		}
 		commands = append(commands, state.StartRotation{ID: id, RotationSpec: state.EmergencyForTheft(tenants[0])})
 	}
-	reason := "token " + in.ID + " was compromised"
+	reason := "token " + in.ID + " was stolen"
 	if n := len(ids) - 1; n > 0 {
 		reason += ", with " + english.Count(n, "other")
 	}
@@ -220,7 +220,7 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 		return "Token " + t.ID + " could add setup links." + review
 	case accounts.RoleBackup:
 		return "Token " + t.ID + " could download backups. If the key-encryption key was stolen too, see " +
-			`"A node was compromised" in docs/how-to/theft.md.`
+			"docs/how-to/theft.md#a-node-was-compromised."
 	}
 	return ""
 }
@@ -363,7 +363,7 @@ func (e *exposureScan) addExposedDomain(d *state.Domain) {
 		leadsToText := set.Type == zone.TypeTXT || set.Type == zone.TypeCNAME || set.Type == zone.TypeNS
 		if leadsToText && strings.Contains(set.Owner.Host(), "_domainkey.") {
 			e.add(set.Owner.Host(), api.ResponsibleOperator,
-				"This is an extra record. If its key has leaked too, remove it with authd record delete --yes.")
+				"This is an extra record. If its key was stolen too, remove it with authd record delete --yes.")
 		}
 	}
 }
@@ -375,7 +375,7 @@ func (e *exposureScan) addImportedKey(key health.KeyHash) {
 	numDomains := 0
 	for d, s := range e.st.DomainsSharingKey(key) {
 		if !e.hasLeaked(d, s) {
-			const text = "This domain shares a leaked key, and more may. To replace it in all of them, run: "
+			const text = "This domain shares a stolen key, and more may. To replace it in all of them, run: "
 			e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, text+AllHoldersCommand(d, s.Selector))
 			numDomains++
 		}

@@ -62,7 +62,7 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 		"authd domain set {id} --from-domains {listed_csv}",
 	},
 	health.CodeFromOutsideScope: {
-		"{name} is outside the signing scope of {domain}.",
+		"{name} is not among the names that {domain} can sign for.",
 		`Add it as a separate domain, and send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}"]}`,
 		"authd domain set {id} --from-domains {listed_csv}",
 	},
@@ -83,7 +83,7 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 		"authd status",
 	},
 	health.CodeKeyCompromised: {
-		"A leaked key of {domain} should have been revoked by now. Forged mail passes DKIM.",
+		"A stolen key of {domain} should have been revoked by now. Forged mail passes DKIM.",
 		"Solve the domain's other problems. If there are none, the operator must see the cluster's status.",
 		"authd status",
 	},

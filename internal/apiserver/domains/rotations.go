@@ -50,8 +50,8 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 	request.Register(routes, start, h.startRotation)
 
 	emergency := request.Op("start-emergency", "POST /v1/rotations/emergency",
-		"Replace and revoke leaked keys",
-		"Selects domains like `start-rotation`. By default, all keys that have signed count as leaked. They are",
+		"Replace and revoke stolen keys",
+		"Selects domains like `start-rotation`. By default, all keys that have signed count as stolen. They are",
 		"revoked ten minutes after they last signed, even if mail is in transit.",
 	)
 	emergency.DefaultStatus = http.StatusAccepted

@@ -133,7 +133,7 @@ func TestEmergencyFindsHoldersOfPastedKey(t *testing.T) {
 				item := api.ImportItem{Tenant: "globex", Domain: "c.example", Mode: api.ModeCNAME}
 				pem := api.SecretString(stolen.PKCS8())
 				item.ExistingKeys = []api.ExistingPrivateKey{{Selector: "old", PrivateKey: pem}}
-				if p := h.Import(item).Problem; p == nil || !strings.Contains(p.Detail, "leaked") {
+				if p := h.Import(item).Problem; p == nil || !strings.Contains(p.Detail, "stolen") {
 					t.Errorf("another import of the key: problem = %v, want a refusal", p)
 				}
 				h.runRemedy(r.Exposure)

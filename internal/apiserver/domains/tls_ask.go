@@ -17,7 +17,7 @@ type certPermissionHandler struct{ now func() time.Time }
 func (h *certPermissionHandler) Register(routes *request.Routes) {
 	op := request.Op("check-certificate-allowed", "GET /v1/tls/certificate-allowed",
 		"Check whether a TLS certificate may be issued for a name",
-		"Returns 200 if the name is the tracking host of a verified domain and its record was found in the",
+		"Returns 200 if the name is the link host of a verified domain and its record was found in the",
 		"customer's DNS, and 403 otherwise. A deleted domain counts until it is purged.",
 		"At most 50 new names per week are allowed under one registered",
 		"domain, so that one customer cannot exhaust your quota at the CA. Any node responds from its local",
@@ -37,12 +37,12 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 		d, ok := st.DomainOfTrackingHost(n)
 		if !ok {
 			return nil, request.Forbidden("domain",
-				"%s is not the tracking host of a verified domain, or its record was not found in the customer's DNS",
+				"%s is not the link host of a verified domain, or its record was not found in the customer's DNS",
 				n.Host())
 		}
 		if at := st.TrackingCertAllowedAt(d); at > request.ClusterTime(st, h.now()) {
 			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain",
-				"too many new tracking hosts under %s this week: a certificate for %s is allowed from %s",
+				"too many new link hosts under %s this week: a certificate for %s is allowed from %s",
 				d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))
 			p.RetryAt = request.UnixTimeOrNil(at)
 			return nil, p

@@ -51,15 +51,15 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 	if n := p.TrackingCNAME; n != "" {
 		if status, apex := st.PlatformConfig().LookupHost(n); status == platform.HostNoAddress {
 			list = append(list, fmt.Sprintf("tracking: %s has no address in platform zone %s, "+
-				"so tracking links do not work. Add an A or AAAA record", n.Host(), apex.Host()))
+				"so the link hosts do not work. Add an A or AAAA record", n.Host(), apex.Host()))
 		} else if mayHaveAddress, _ := st.PlatformConfig().ResolveHost(n); !mayHaveAddress {
 			list = append(list, fmt.Sprintf("tracking: %s is an alias (CNAME) that leads to no address, "+
-				"so tracking links do not work. Correct the alias, or give its target an address", n.Host()))
+				"so the link hosts do not work. Correct the alias, or give its target an address", n.Host()))
 		}
 	}
 	switch cosigner, err := st.CosigningDomain(p); {
 	case err != nil:
-		list = append(list, fmt.Sprintf("cosigning_domain: %v, so mail is not cosigned. Fix that domain, "+
+		list = append(list, fmt.Sprintf("cosigning_domain: %v, so mail gets no second signature. Fix that domain, "+
 			"or clear cosigning_domain and set it again", err))
 	case cosigner != nil && !cosigner.SignaturesVerifiable():
 		const format = "cosigning_domain: receivers currently cannot verify signatures of %s. " +

@@ -31,7 +31,7 @@ func (a *API) registerTenants(routes *request.Routes) {
 	request.Register(routes, request.Op("delete-tenant", "DELETE /v1/tenants/{tenant}", "Delete a tenant",
 		"Fails while a domain, token or pool names the tenant. Deleted domains count until they are purged, so",
 		"suspend it first. Those that were not imported, and whose records were never found, are purged with it.",
-		"The ID is never reused, and its sender requests get `reject`.",
+		"The ID is never reused, and asking before a message gets `reject`.",
 	), a.deleteTenant)
 }
 

@@ -316,7 +316,7 @@ func TestLinkHostFollowsPlatformRecords(t *testing.T) {
 		if got := env.GetSender("app", "acme", d.Name).TrackingDomain != nil; got != resolves {
 			t.Errorf("%s: has a link host = %t, want %t", target, got, resolves)
 		}
-		return resolves, strings.Contains(resp.Body.String(), "tracking links do not work")
+		return resolves, strings.Contains(resp.Body.String(), "link hosts do not work")
 	}
 	for label := range strings.FieldsSeq("web any text empty texts wild stale alias node broken loop api click spf") {
 		for _, format := range []string{"%s.p-dns.test", "a.%s.p-dns.test", "b.c.%s.p-dns.test", "%s.q-dns.test"} {

@@ -244,7 +244,7 @@ func newKeyChart(keys []api.KeyDetails, canSign bool, now time.Time) keyChart {
 }
 
 func (c *keyChart) newRow(k api.KeyDetails, canSign bool, now time.Time) keyRow {
-	row := keyRow{KeyDetails: k, Badge: badge{"wait", capitalize(string(k.Stage))}, NextStep: "Waiting"}
+	row := keyRow{KeyDetails: k, Badge: badge{"wait", capitalize(k.Stage.Text())}, NextStep: "Waiting"}
 	next := "revoked"
 	switch {
 	case k.Stage == api.KeyActive:
@@ -254,7 +254,7 @@ func (c *keyChart) newRow(k api.KeyDetails, canSign bool, now time.Time) keyRow 
 		next = "activated"
 	}
 	if k.Leaked {
-		row.Badge = badge{"bad", row.Badge.Label + ", leaked"}
+		row.Badge = badge{"bad", row.Badge.Label + ", stolen"}
 	}
 	end := c.To
 	if k.Until != nil {
