@@ -22,11 +22,14 @@ import (
 // ServingNodes tracks the members that must serve each change in DNS, and checks that they do. It
 // is safe for concurrent use.
 type ServingNodes struct {
-	node               *Node
-	dnsClient          *zone.Client
-	listening          atomic.Bool
-	dnsListenerAddress atomic.Pointer[netip.AddrPort] // address of this node's DNS listener, or nil
+	node         *Node
+	dnsClient    *zone.Client
+	listening    atomic.Bool
+	dnsAddresses atomic.Pointer[dnsAddresses] // nil until the listener is open
 }
+
+// dnsAddresses holds the arguments of [ServingNodes.SetDNSAddresses].
+type dnsAddresses struct{ forPeers, forSelf netip.AddrPort }
 
 // SetListening records whether this node's DNS listeners are open.
 func (s *ServingNodes) SetListening(open bool) { s.listening.Store(open) }
@@ -173,6 +176,9 @@ func (s *ServingNodes) ConfirmApplied(ctx context.Context, m Member, index uint6
 	if err != nil {
 		return "", errors.New("it reported an invalid DNS address")
 	}
+	if m.ID == s.node.config.ID {
+		address = s.dnsAddresses.Load().forSelf
+	}
 	return dialableAddress(address, m.Address), nil
 }
 
@@ -187,15 +193,18 @@ func (s *ServingNodes) callConfirmApplied(
 	return r, err
 }
 
-// SetDNSAddress sets the address at which this node and its peers can query its DNS listener. An
-// unspecified IP address stands for the host of the node's peer address, and the zero value means
-// that there is no listener. Call it before [ServingNodes.SetListening].
-func (s *ServingNodes) SetDNSAddress(address netip.AddrPort) { s.dnsListenerAddress.Store(&address) }
+// SetDNSAddresses sets the addresses at which the peers and this node itself can query its DNS
+// listener. They differ behind NAT. An unspecified IP address stands for the host of the node's
+// peer address, and zero values mean that there is no listener. Call it before
+// [ServingNodes.SetListening].
+func (s *ServingNodes) SetDNSAddresses(forPeers, forSelf netip.AddrPort) {
+	s.dnsAddresses.Store(&dnsAddresses{forPeers, forSelf})
+}
 
 // dnsAddress returns the address of this node's DNS listener, or "" if there is none.
 func (s *ServingNodes) dnsAddress() string {
-	if a := s.dnsListenerAddress.Load(); a != nil && a.IsValid() {
-		return a.String()
+	if a := s.dnsAddresses.Load(); a != nil && a.forPeers.IsValid() {
+		return a.forPeers.String()
 	}
 	return ""
 }

@@ -351,7 +351,7 @@ func (sim *simCluster) register(n *Node) {
 	id := n.config.ID
 	for i, m := range sim.members {
 		if m.ID == id && sim.network != nil {
-			n.ServingNodes.SetDNSAddress(simDNSAddress(i))
+			n.ServingNodes.SetDNSAddresses(simDNSAddress(i), simDNSAddress(i))
 		}
 	}
 	sim.nodes[id] = n

@@ -130,9 +130,9 @@ func (c *joinClusterCmd) finishJoin(s *session) error {
 	return err
 }
 
-// parentZoneCheckTimeout limits the wait for the name servers of a parent zone. The leader runs the
-// same check with a longer timeout.
-const parentZoneCheckTimeout = 5 * time.Second
+// parentZoneCheckTimeout limits the wait for the name servers of a parent zone. Behind NAT, the
+// check also waits twice for addresses that never answer this node.
+const parentZoneCheckTimeout = 15 * time.Second
 
 // printParentZoneDifferences prints the records that must be changed in the parents of the platform
 // zones, and reports whether there are any. The leader's own check would take two minutes to report

@@ -46,8 +46,8 @@ type nameServerAddCmd struct{ nameServerArgs }
 
 func (nameServerAddCmd) Help() string {
 	return `The names ns1 to ns99 refer to the cluster's nodes, and are not tied to any one node. To catch
-typing errors, authd first verifies that it answers at each address. Use --force if the node cannot
-reach its own public address or the server is not running yet.
+typing errors, authd first verifies that it answers at each address. Use --force if the server is not
+running yet.
 
     authd nameserver add ns3 192.0.2.53 2001:db8::53
 

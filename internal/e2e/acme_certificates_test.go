@@ -32,7 +32,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	l.Setenv("SSL_CERT_FILE", filepath.Join(l.dir, "pebble.pem"))
 	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	env.startResolver()
-	roots := env.startPebble(60)
+	roots := env.startPebble("127.0.0.1", 60)
 	env.restartWithLabResolver()
 	patchSettings := func(change map[string]any) {
 		env.mustRequest(1, "PATCH", "/v1/settings?wait=propagated", change, nil)

@@ -23,8 +23,8 @@ import (
 const pebblePath = "../../.tools/pebble-v2.10.1"
 
 // pebbleConfig makes Pebble validate challenges on ports 80 and 443. Its format arguments are a
-// directory and the certificate lifetime in seconds.
-const pebbleConfig = `{"pebble": {"listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000",
+// directory, the certificate lifetime in seconds, and its own address.
+const pebbleConfig = `{"pebble": {"listenAddress": "%[3]s:14000", "managementListenAddress": "%[3]s:15000",
   "certificate": "%[1]s/pebble.pem", "privateKey": "%[1]s/pebble.key", "httpPort": 80, "tlsPort": 443,
   "profiles": {"default": {"description": "for tests", "validityPeriod": %[2]d}}}}`
 
@@ -57,7 +57,7 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	w.startDefaultCustomerZones("", d.customerRecords())
 	w.startResolver()
 	w.runProgram("ip", "-6", "addr", "replace", "2001:db8::80/128", "dev", "lo", "nodad") // the pool's IPv6 address for tracking hosts
-	roots := w.startPebble(90 * 24 * 3600)
+	roots := w.startPebble("127.0.0.1", 90*24*3600)
 	w.startCaddy()
 
 	subject, trackingHost := "", findTrackingHost(&d)
@@ -84,21 +84,21 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	}
 }
 
-// startPebble starts the CA, and returns the root certificates with which clients verify the
-// certificates that it issues.
-func (w *internetEnv) startPebble(validitySeconds int) *x509.CertPool {
-	w.Helper()
-	w.runProgram("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt",
+// startPebble starts the CA at host, and returns the root certificates with which clients verify
+// the certificates that it issues.
+func (l *lab) startPebble(host string, validitySeconds int) *x509.CertPool {
+	l.Helper()
+	l.runProgram("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt",
 		"ec_paramgen_curve:P-256", "-nodes", "-days", "2", "-subj", "/CN=pebble",
-		"-addext", "subjectAltName=IP:127.0.0.1", "-keyout",
-		filepath.Join(w.lab.dir, "pebble.key"), "-out", filepath.Join(w.lab.dir, "pebble.pem"))
+		"-addext", "subjectAltName=IP:"+host, "-keyout",
+		filepath.Join(l.dir, "pebble.key"), "-out", filepath.Join(l.dir, "pebble.pem"))
 	c := exec.Command(pebblePath, "-dnsserver", resolverAddress, "-config",
-		w.writeFile("pebble.json", fmt.Sprintf(pebbleConfig, w.lab.dir, validitySeconds)))
+		l.writeFile("pebble.json", fmt.Sprintf(pebbleConfig, l.dir, validitySeconds, host)))
 	c.Env = append(os.Environ(), "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0")
-	w.startProcess("pebble", c)
-	serverCert, err := os.ReadFile(filepath.Join(w.lab.dir, "pebble.pem"))
+	l.startProcess("pebble", c)
+	serverCert, err := os.ReadFile(filepath.Join(l.dir, "pebble.pem"))
 	if err != nil {
-		w.Fatal(err)
+		l.Fatal(err)
 	}
 	trusted := x509.NewCertPool()
 	roots := x509.NewCertPool()
@@ -107,8 +107,8 @@ func (w *internetEnv) startPebble(validitySeconds int) *x509.CertPool {
 		Timeout:   labSettleTimeout,
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}},
 	}
-	w.eventually(labSettleTimeout, "the CA's root certificate", func() error {
-		r, err := client.Get("https://127.0.0.1:15000/roots/0")
+	l.eventually(labSettleTimeout, "the CA's root certificate", func() error {
+		r, err := client.Get("https://" + host + ":15000/roots/0")
 		if err != nil {
 			return err
 		}

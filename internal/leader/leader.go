@@ -74,6 +74,9 @@ type Config struct {
 	QueryParentZone func(ctx context.Context, apex zone.Name) (zone.ParentView, error)
 	// QueryZoneHost queries the server at addr for a platform zone's SOA record. It may be nil.
 	QueryZoneHost func(ctx context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost
+	// IsHiddenByNAT reports whether addr may be a public address of this node's own NAT router,
+	// which need not be reachable from behind it. It may be nil.
+	IsHiddenByNAT func(addr netip.Addr) bool
 	// QueryDS fetches a platform zone's DNSSEC keys from the server at addr. It returns the DS
 	// records that match them, and the one that the server wants the parent to publish. It may be
 	// nil.
@@ -115,6 +118,7 @@ type Leader struct {
 	term               atomic.Pointer[term] // the current term, or nil if this node is not the leader
 	parentCheckFlights singleflight.Group   // deduplicates parent checks by apex, on any node
 	checkCounts        [numCheckResults]atomic.Uint64
+	reachedAddrs       sync.Map // the set of the nodes' name server addresses that have answered a parent check
 }
 
 // New returns a Leader and registers it with cfg.Node.
@@ -331,7 +335,8 @@ func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error)
 	if err != nil {
 		return nil, err
 	}
-	return l.CheckParent(ctx, apex).resolvable, nil
+	c := l.CheckParent(ctx, apex)
+	return c.resolvable && !c.isAssumed, nil
 }
 
 // Issues implements [cluster.LeaderJobs]. It returns nil unless this node is the leader.

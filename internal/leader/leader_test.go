@@ -161,7 +161,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		t.Errorf("issues after losing a machine = %s, want delegation_wrong p-dns.test", got)
 	}
 
-	// Behind NAT, no node may ever reach the public addresses. If the delegation is correct, the
+	// A firewall may keep all nodes from the public addresses. If the delegation is correct, the
 	// zone's status is then unknown.
 	view := zone.ParentView{
 		Hosts: []zone.ParentHost{{Address: netip.MustParseAddr("192.0.2.53"), QueryProblem: "no reply"}},

@@ -86,7 +86,44 @@ func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
 	st := l.cfg.Node.State()
 	l.queryAddressesMissingFromGlue(ctx, st, apex, &view)
 	l.querySigningSecondary(ctx, st, apex, &view)
-	return compareParentWithConfig(st, apex, view, l.cfg.Now())
+	return l.compareBehindNAT(st, apex, view)
+}
+
+// compareBehindNAT is like compareParentWithConfig, but draws no conclusion from the silence of a
+// name server that NAT may hide from this node. If a correct delegation leads there, the zone
+// counts as resolvable. Once an address has answered, it is evidently not hidden.
+func (l *Leader) compareBehindNAT(st state.State, apex zone.Name, view zone.ParentView) ParentCheck {
+	own := nameServerAddresses(st)
+	for _, h := range view.Hosts {
+		if h.QueryProblem == "" && slices.Contains(own, h.Address) {
+			l.reachedAddrs.Store(h.Address, true)
+		}
+	}
+	isHidden := func(h zone.ParentHost) bool {
+		_, wasReached := l.reachedAddrs.Load(h.Address)
+		return !wasReached && slices.Contains(own, h.Address) && l.mayBeHiddenByNAT(h)
+	}
+	view.OperatorHosts = slices.DeleteFunc(view.OperatorHosts, isHidden)
+	c := compareParentWithConfig(st, apex, view, l.cfg.Now())
+	if c.downOnlyByTimeouts && slices.ContainsFunc(view.Hosts, isHidden) {
+		c.downReason, c.downOnlyByTimeouts = "", false
+		c.resolvable, c.isAssumed = true, true
+	}
+	return c
+}
+
+// mayBeHiddenByNAT reports whether h did not answer, and this node's NAT router may be the reason.
+func (l *Leader) mayBeHiddenByNAT(h zone.ParentHost) bool {
+	return h.QueryProblem != "" && l.cfg.IsHiddenByNAT != nil && l.cfg.IsHiddenByNAT(h.Address)
+}
+
+// nameServerAddresses returns the distinct addresses at which resolvers query the nodes.
+func nameServerAddresses(st state.State) (list []netip.Addr) {
+	for s := range st.PlatformConfig().PublicServers() {
+		list = append(list, s.Addresses...)
+	}
+	slices.SortFunc(list, netip.Addr.Compare)
+	return slices.Compact(list)
 }
 
 // A parentChecker periodically checks the delegations of all platform zones during one term. A new
@@ -245,8 +282,8 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 			issue.Message = fmt.Sprintf(format, apex, d.Name.Host(), d.Message)
 		case z.health.isFailing(now) && !check.resolvableFromOtherNode:
 			issue.Kind = api.IssueInstallIncomplete
-			issue.Message = "no node has ever reached the public addresses of " + apex + ", which is normal " +
-				"behind NAT. On a machine outside your network, run: dig +trace SOA " + apex
+			issue.Message = "no node has ever reached the public addresses of " + apex + ". Open port 53 " +
+				"there, and then run on a machine outside your network: dig +trace SOA " + apex
 		default:
 			continue
 		}
@@ -261,12 +298,7 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 func (pc *parentChecker) deadAddressIssues(
 	st state.State, apex zone.Name, unreachable []unreachableServer,
 ) (list []cluster.Issue) {
-	isNodeAddr := map[netip.Addr]bool{}
-	for _, n := range pc.Serving.List() {
-		if addrPort, err := netip.ParseAddrPort(n.Address); err == nil {
-			isNodeAddr[addrPort.Addr()] = true
-		}
-	}
+	isNodeAddr := nodeAddresses(pc.Serving)
 	anyNodeAddr := false
 	for s := range st.PlatformConfig().PublicServers() {
 		anyNodeAddr = anyNodeAddr || slices.ContainsFunc(s.Addresses, func(a netip.Addr) bool { return isNodeAddr[a] })
@@ -286,6 +318,17 @@ func (pc *parentChecker) deadAddressIssues(
 		return nil
 	}
 	return list
+}
+
+// nodeAddresses returns the set of the serving nodes' peer IP addresses.
+func nodeAddresses(serving ServingNodes) map[netip.Addr]bool {
+	set := map[netip.Addr]bool{}
+	for _, n := range serving.List() {
+		if addrPort, err := netip.ParseAddrPort(n.Address); err == nil {
+			set[addrPort.Addr()] = true
+		}
+	}
+	return set
 }
 
 // Customers' records point into two platform zones, so that signing can move to the other if one
@@ -373,8 +416,9 @@ func (h *zoneHealth) isFailing(now time.Time) bool {
 	return isCurrent && h.numConsecutiveFailures >= failedChecksUntilZoneDown
 }
 
-// isDown reports whether this node has found p to be unresolvable. A node behind NAT may never reach
-// its own public addresses, so the lack of an answer counts only if the zone has resolved before.
+// isDown reports whether this node has found p to be unresolvable. A firewall may keep the nodes
+// from their public addresses, so the lack of an answer counts only if the zone has resolved
+// before.
 func (h *parentCheckHistory) isDown(p *platform.Zone, now time.Time) bool {
 	return h.health.isFailing(now) && (p.HasEverResolved || !h.lastAnsweredCheck.downOnlyByTimeouts)
 }

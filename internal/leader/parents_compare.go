@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -53,6 +54,9 @@ type ParentCheck struct {
 	// If neither is set, the check was inconclusive.
 	downReason string
 	resolvable bool
+	// isAssumed is set if the zone counts as resolvable although no server answered, because NAT
+	// may hide one from this node.
+	isAssumed bool
 	// downOnlyByTimeouts is set if the only evidence for downReason is that no address answered
 	// this node.
 	downOnlyByTimeouts bool
@@ -344,6 +348,9 @@ func checkOwnServer(st state.State, apex zone.Name, h zone.ParentHost) error {
 // CheckServerAddresses queries the addresses and returns a message for each one at which no name
 // server of this cluster answers. It returns nil if all are fine or if such checks are disabled.
 // Until a platform zone exists, any DNS server is accepted.
+//
+// It also accepts the silence of an address that NAT may hide from this node, if that is a node's
+// own address, or if the present name servers are silent too.
 func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string) {
 	st := l.cfg.Node.State()
 	if l.cfg.QueryZoneHost == nil || st.Settings().VerificationDisabled {
@@ -353,7 +360,16 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 	if p, ok := st.PlatformConfig().FirstZone(); ok {
 		apex = p.Apex
 	}
+	reachesNameServer := sync.OnceValue(func() bool {
+		hosts := l.querySOAAtAddresses(ctx, apex, nameServerAddresses(st))
+		return slices.ContainsFunc(hosts, func(h zone.ParentHost) bool { return h.QueryProblem == "" })
+	})
+	isNodeAddr := nodeAddresses(l.cfg.Serving)
 	for _, h := range l.querySOAAtAddresses(ctx, apex, addresses) {
+		mayBeHidden := l.mayBeHiddenByNAT(h) && !isSecondaryAddress(st, h.Address)
+		if mayBeHidden && (isNodeAddr[h.Address] || !reachesNameServer()) {
+			continue
+		}
 		if h.QueryProblem != "" {
 			problems = append(problems, fmt.Sprintf("no name server responds at %s (%s)", h.Address,
 				oneLine(h.QueryProblem)))

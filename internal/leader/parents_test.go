@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/fxamacker/cbor/v2"
+
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
@@ -564,4 +566,68 @@ func TestZoneIsNotMarkedForLeadersOwnFault(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A NAT router may hide the name servers from the nodes behind it, and only those.
+func TestSilenceBehindNAT(t *testing.T) {
+	const ns1, ns2, other = "192.0.2.53", "192.0.2.54", "192.0.2.99"
+	const all = ns1 + ns2 + other
+	for _, c := range []struct {
+		name                     string
+		peer, hidden             string // hidden, answeredBefore and answers list addresses
+		answeredBefore, answers  string
+		delegation               string
+		resolvable, acceptsOther bool
+	}{
+		{name: "no NAT", delegation: defaultDelegation},
+		{name: "own NAT, the other node is down", peer: ns1, hidden: ns1, answeredBefore: ns2,
+			delegation: defaultDelegation, resolvable: true},
+		{name: "own NAT, new address", peer: other, hidden: other, answers: ns1,
+			delegation: defaultDelegation, resolvable: true, acceptsOther: true},
+		{name: "shared NAT", hidden: all, delegation: defaultDelegation, resolvable: true, acceptsOther: true},
+		{name: "shared NAT, wrong glue", hidden: all, delegation: "ns1=" + other, acceptsOther: true},
+		{name: "shared NAT, no delegation", hidden: all, acceptsOther: true},
+		{name: "NAT that loops back", hidden: all, answers: ns1, delegation: defaultDelegation, resolvable: true},
+		{name: "NAT that loops back, outage", hidden: all, answeredBefore: ns1 + ns2,
+			delegation: defaultDelegation, acceptsOther: true},
+	} {
+		apex, answers := parseName(t, "p-dns.test."), c.answeredBefore
+		query := func(_ context.Context, a netip.Addr, _ zone.Name) zone.ParentHost {
+			if strings.Contains(answers, a.String()) {
+				return zone.ParentHost{Address: a, Primary: apex}
+			}
+			return zone.ParentHost{Address: a, QueryProblem: "query timed out"}
+		}
+		l, n := newTestLeader(t, func(config *Config) {
+			config.IsHiddenByNAT = func(a netip.Addr) bool { return strings.Contains(c.hidden, a.String()) }
+			config.QueryZoneHost = query
+			config.QueryParentZone = func(ctx context.Context, _ zone.Name) (zone.ParentView, error) {
+				view := zone.ParentView{Servers: []zone.ParentServer{parentServerWith(t, c.delegation)}}
+				for _, g := range view.Servers[0].Glue {
+					view.Hosts = append(view.Hosts, query(ctx, g.Address, apex))
+				}
+				return view, nil
+			}
+		})
+		n.peerAddress = c.peer + ":7301"
+		l.CheckParent(t.Context(), apex)
+		answers = c.answers
+		check := l.CheckParent(t.Context(), apex)
+		if check.resolvable != c.resolvable || (check.downReason == "") != c.resolvable {
+			t.Errorf("%s: CheckParent() = %+v, want resolvable = %t", c.name, check, c.resolvable)
+		}
+		for _, d := range check.Differences {
+			if strings.Contains(d.Remedy, "does not respond") {
+				t.Errorf("%s: remedy = %q, want a change at the registrar", c.name, d.Remedy)
+			}
+		}
+		body, _ := cbor.Marshal(apex.String())
+		if vouches, err := l.HandleHelperCall(t.Context(), body); vouches != (answers != "") || err != nil {
+			t.Errorf("%s: HandleHelperCall() = %v, %v, want true only after an answer", c.name, vouches, err)
+		}
+		problems := l.CheckServerAddresses(t.Context(), []netip.Addr{netip.MustParseAddr(other)})
+		if (problems == nil) != c.acceptsOther {
+			t.Errorf("%s: CheckServerAddresses() = %q, want acceptance = %t", c.name, problems, c.acceptsOther)
+		}
+	}
 }

@@ -138,10 +138,57 @@ func hostIP(address string) netip.Addr {
 // interfaceAddress returns the address at which this machine receives the traffic for public, which
 // may be the zero Addr if it is unknown. The two differ behind NAT.
 func interfaceAddress(public netip.Addr) netip.Addr {
-	if public.IsValid() && (configAddr{AddrPort: netip.AddrPortFrom(public, 0)}).isAssigned() {
+	if isLocal(public) {
 		return public
 	}
 	return primaryAddress()
+}
+
+// isLocal reports whether ip is an address of this machine.
+func isLocal(ip netip.Addr) bool {
+	return ip.IsValid() && configAddr{AddrPort: netip.AddrPortFrom(ip, 0)}.isAssigned()
+}
+
+// Many NAT routers do not loop back: everyone can reach a public address, except the machines
+// behind it. A node must therefore never depend on reaching itself there.
+
+// natAddress returns the node's peer IP address if NAT translates it, or else the zero Addr.
+func (c *nodeConfig) natAddress() netip.Addr {
+	if ip := hostIP(c.peerAddress()); !ip.IsPrivate() && !isLocal(ip) {
+		return ip
+	}
+	return netip.Addr{}
+}
+
+// isHiddenByNAT reports whether ip may be a public address of this machine's NAT router. A node
+// whose peer address is private or a host name does not know those addresses, so any may be one.
+func (c *nodeConfig) isHiddenByNAT(ip netip.Addr) bool {
+	if own := c.natAddress(); own.IsValid() {
+		return ip == own
+	}
+	return !ip.IsPrivate() && sourceAddress(netip.AddrPortFrom(ip, dnsPort).String()).IsPrivate()
+}
+
+// propagationCheckAddresses returns the addresses that the other nodes and this one query to check
+// that it serves a change. listener is the address of its first DNS listener.
+func (c *nodeConfig) propagationCheckAddresses(listener netip.AddrPort) (forPeers, forSelf netip.AddrPort) {
+	forPeers = listener
+	if a, err := netip.ParseAddrPort(c.DNS.PropagationCheckAddress); err == nil {
+		forPeers = a
+	} else if public := c.natAddress(); public.IsValid() && listener.Addr().IsPrivate() {
+		forPeers = netip.AddrPortFrom(public, listener.Port())
+	}
+	switch peer := hostIP(c.peerAddress()); {
+	case !forPeers.Addr().IsUnspecified() && isLocal(forPeers.Addr()):
+		return forPeers, forPeers
+	case !listener.Addr().IsUnspecified():
+		return forPeers, listener
+	case isLocal(peer) && !peer.IsUnspecified():
+		return forPeers, netip.AddrPortFrom(peer, listener.Port())
+	case listener.Addr().Is6():
+		return forPeers, netip.AddrPortFrom(netip.IPv6Loopback(), listener.Port())
+	}
+	return forPeers, netip.AddrPortFrom(loopback(), listener.Port())
 }
 
 // The addresses of a.root-servers.net stand for the Internet.

@@ -314,15 +314,6 @@ func (c *dnsCheckConfig) signedZone() zone.Name {
 	return name
 }
 
-// propagationCheckAddress returns the address that other nodes query to check that this node serves
-// a new key. It defaults to firstListener, the first bound DNS address.
-func (c *dnsConfig) propagationCheckAddress(firstListener netip.AddrPort) netip.AddrPort {
-	if a, err := netip.ParseAddrPort(c.PropagationCheckAddress); err == nil {
-		return a
-	}
-	return firstListener
-}
-
 // checkTLSSettings returns an error if a listener's settings contradict each other, or would let
 // tokens be read off the wire.
 func checkTLSSettings(section, cert, key string, plainHTTP bool, listen configAddrs) error {

@@ -345,7 +345,7 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 	})
 	must(t, err)
 	t.Cleanup(func() { must(t, n.node.Close(context.Background())) })
-	n.node.ServingNodes.SetDNSAddress(in.DNSListen[0])
+	n.node.ServingNodes.SetDNSAddresses(in.DNSListen[0], in.DNSListen[0])
 	n.node.ServingNodes.SetListening(true)
 	n.leader = leader.New(leader.Config{
 		Node:    nodeWithoutJobs{n.node},

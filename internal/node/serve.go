@@ -247,6 +247,7 @@ func (p *process) start(ctx context.Context) error {
 		ResolverValidatesDNSSEC: p.prober.HasValidatingResolver,
 		QueryParentZone:         p.prober.CheckDelegation,
 		QueryZoneHost:           p.prober.QueryZoneHost,
+		IsHiddenByNAT:           p.config.isHiddenByNAT,
 		QueryDS:                 p.prober.ValidDSRecords,
 		SendNotify:              p.zoneTransferSource.sendNotify,
 		QuerySerial:             p.zoneTransferSource.querySerial,
@@ -315,7 +316,7 @@ func (p *process) startDNS(ctx context.Context) error {
 	}
 	p.syncDNSCookieSecrets(ctx, dns)
 	p.dns.Store(dns)
-	p.node.ServingNodes.SetDNSAddress(p.config.DNS.propagationCheckAddress(dns.Addresses()[0]))
+	p.node.ServingNodes.SetDNSAddresses(p.config.propagationCheckAddresses(dns.Addresses()[0]))
 	p.node.ServingNodes.SetListening(true)
 	// Release the garbage from loading now, because tuneGC waits until the node is idle.
 	p.tasks.Go(debug.FreeOSMemory)

@@ -28,7 +28,8 @@ import (
 func (e *simEnv) startRaftNode(t *testing.T) {
 	keks := keystest.NewKEKs([32]byte{1})
 	node := e.createNode(t, keks)
-	node.ServingNodes.SetDNSAddress(netip.MustParseAddrPort("192.0.2.53:53"))
+	dnsAddress := netip.MustParseAddrPort("192.0.2.53:53")
+	node.ServingNodes.SetDNSAddresses(dnsAddress, dnsAddress)
 	node.ServingNodes.SetListening(true)
 	e.authd = func(query []byte) []byte {
 		return bytes.Clone(zone.NewResponder(node.ZoneIndex(), "").Reply(nil, query, true))
