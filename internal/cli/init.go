@@ -225,6 +225,7 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 		return err
 	}
 	fmt.Fprintf(s.Stdout, "This node is serving DNS at %s.\n", ps.publicAddr)
+	warnAboutHTTPSPort(s, &c.Installer)
 	if c.UsesSystemd() {
 		if err := c.EnableBackups(s.Ctx, s.api); err != nil {
 			return err
@@ -344,7 +345,7 @@ func (ps *platformSetup) enableSetupPage() error {
 	}
 	_, err = ps.api.UpdateSettings(ps.Ctx, api.SettingsChange{
 		ACMEDirectory: new(cmp.Or(settings.ACMEDirectory, letsEncryptDirectoryURL)),
-		SetupBaseURL:  new("https://setup." + ps.zoneName),
+		SetupBaseURL:  new(node.DefaultSetupBaseURL(ps.zoneName)),
 	})
 	return err
 }

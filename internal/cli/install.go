@@ -62,6 +62,22 @@ func startNode(env *cmdenv.Env, in *node.Installer) (*session, error) {
 	return s, err
 }
 
+// warnAboutHTTPSPort prints a warning if setup links would open another web server on this machine.
+// It ignores errors, because "authd status" reports the same.
+func warnAboutHTTPSPort(s *session, in *node.Installer) {
+	zones, _ := s.api.ListZones(s.Ctx)
+	settings, err := s.api.GetSettings(s.Ctx)
+	if err != nil || settings.HiddenPrimaries {
+		return
+	}
+	for _, z := range zones {
+		if err := in.CheckHTTPSPort(s.Ctx, z.Zone, settings.SetupBaseURL); err != nil {
+			fmt.Fprintf(s.Stderr, "authd: warning: %v\n", err)
+			return
+		}
+	}
+}
+
 // waitForCluster polls the cluster's status until isReady accepts it or the timeout expires.
 func waitForCluster(s *session, timeout time.Duration, isReady func(*api.Status) bool) (api.Status, error) {
 	for deadline := time.Now().Add(timeout); ; {

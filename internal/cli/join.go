@@ -95,6 +95,7 @@ func (c *joinClusterCmd) finishJoin(s *session) error {
 	}
 	fmt.Fprintf(s.Stdout, "%s has a full copy of the data and is serving DNS.%s\n",
 		c.ID(), describeWhenNodeVotes(&cluster))
+	warnAboutHTTPSPort(s, &c.Installer)
 	if err := moveNameServer(s, c.PublicAddress()); err != nil {
 		return err
 	}

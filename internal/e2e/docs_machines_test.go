@@ -1,11 +1,14 @@
 package e2e_test
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"authd/zone/zonetest"
@@ -82,7 +85,8 @@ func followGuideBehindNAT(t *testing.T, isShared bool) {
 	for _, env.address = range []string{"192.0.2.13", "192.0.2.12", first} {
 		env.runOnMachine("authd tenant add t$RANDOM --wait")
 		l.eventually(labSettleTimeout, "the setup page at "+env.address, func() error {
-			_, err := fetchServedCertificate(roots, env.address+":443", "setup.p.acme.example", "/static/pages.css", "text/css")
+			_, err := fetchServedCertificate(roots, env.address+":443", "setup.p.acme.example",
+				"/static/pages.css", "text/css")
 			return err
 		})
 	}
@@ -118,6 +122,62 @@ nsenter --target=$3 --net sh -ec "ip addr flush dev eth0; ip addr add $2/24 dev 
 	return env.address
 }
 
+// TestInstallGuideBesideWebServer installs two nodes on machines whose port 443 is taken. It then
+// does what the commands advise, which must repair the setup link and end the issue.
+func TestInstallGuideBesideWebServer(t *testing.T) {
+	requireMailServers(t)
+	l := enterLab(t)
+	if l == nil {
+		return
+	}
+	requireInstallPrograms(t)
+	env := newFreshHostEnv(l)
+	first, second := env.address, "192.0.2.12"
+	advice := func(address string) string {
+		return "port 443 on this machine…/s/ and /static/ of https://setup.p.acme.example to https://" +
+			address + ":8311,"
+	}
+	server := env.startWebServerOnMachine("0.0.0.0:443", "respond Welcome")
+	link := ""
+	for _, line := range readInstallTranscript(l, installSteps[:3]...) {
+		if strings.HasPrefix(line.command, "authd init ") {
+			line.wantOutput = strings.Replace(line.wantOutput, "\nAdd these records",
+				"…"+advice(first)+"…Add these records", 1)
+		}
+		printed, _ := env.runTranscriptCommand(line)
+		link = cmp.Or(link, regexp.MustCompile(`https://setup\S*/s/\S+`).FindString(printed))
+	}
+	env.waitOnMachine("authd status -o json | grep 'port 443.*https://" + first + ":8311'")
+
+	server.SignalAndWait(syscall.SIGKILL)
+	env.startWebServerOnMachine("0.0.0.0:443", `@setup path /s/* /static/*
+reverse_proxy @setup https://`+first+`:8311 {
+header_up Host {host}
+transport http {
+tls_trusted_ca_certs `+env.rootHomeDir(first)+`/../etc/authd-dns/ca.pem
+}
+}`)
+	page := l.runProgram("curl", "-sSk", "--noproxy", "*", "--resolve", "setup.p.acme.example:443:"+first, link)
+	if !strings.Contains(page, "news.acme.example") {
+		t.Errorf("the setup link %q shows %q, want the domain's page", link, page)
+	}
+	const hasNoIssue = "authd status -o json >/root/status || true; grep -q node-1 /root/status; " +
+		"! grep 'port 443' /root/status"
+	env.waitOnMachine(hasNoIssue)
+
+	join := env.runOnMachine("authd node add " + second + " | grep 'authd join'")
+	env.startFreshMachine(second)
+	env.address = second
+	env.startWebServerOnMachine(second+":443", "respond Welcome")
+	env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")
+	env.runTranscriptCommand(transcriptCommand{strings.TrimSpace(join), "…" + advice(second) + "…"})
+	env.waitOnMachine("authd status -o json | grep 'port 443.*https://" + second + ":8311'")
+
+	// Links that lead to a load balancer do not depend on the nodes' port.
+	env.runOnMachine("authd settings set --setup-base-url https://setup.acme.example --yes")
+	env.waitOnMachine(hasNoIssue)
+}
+
 // startWebServerOnMachine starts Caddy with TLS at an address of the current machine.
 func (env *freshHostEnv) startWebServerOnMachine(address, directives string) *zonetest.Process {
 	env.Helper()
@@ -126,8 +186,8 @@ func (env *freshHostEnv) startWebServerOnMachine(address, directives string) *zo
 	env.runProgram("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
 		"-subj", "/CN=web", "-addext", "subjectAltName=DNS:setup.p.acme.example",
 		"-keyout", filepath.Join(env.dir, name+".key"), "-out", filepath.Join(env.dir, name+".pem"))
-	config := env.writeFile(name, fmt.Sprintf("{\nadmin off\nauto_https off\n}\n:%s {\nbind %s\ntls %[3]s.pem %[3]s.key\n%[4]s\n}\n",
-		port, host, filepath.Join(env.dir, name), directives))
+	const format = "{\nadmin off\nauto_https off\n}\n:%s {\nbind %s\ntls %[3]s.pem %[3]s.key\n%[4]s\n}\n"
+	config := env.writeFile(name, fmt.Sprintf(format, port, host, filepath.Join(env.dir, name), directives))
 	caddy, err := zonetest.FindProgram("caddy")
 	if err != nil {
 		env.Fatalf("%v: apt-get install caddy", err)

@@ -2,6 +2,7 @@ package node
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -17,6 +18,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -28,6 +30,7 @@ import (
 	"authd/internal/apiserver/listen"
 	"authd/internal/leader"
 	"authd/internal/node/buildinfo"
+	"authd/internal/web/webui"
 )
 
 // A publicCertCache holds the decrypted form of the publicly trusted certificate that all nodes
@@ -92,6 +95,10 @@ const (
 	httpsPort = 443
 	// publicCertPollInterval is how often a node without a public certificate checks for one.
 	publicCertPollInterval = time.Second
+	// httpsCheckInterval is how often a node that does not have port 443 checks where it leads, and
+	// httpsCheckTimeout limits that check.
+	httpsCheckInterval = 10 * time.Second
+	httpsCheckTimeout  = 5 * time.Second
 )
 
 // serveHTTPS serves the setup pages on port 443, once there is a public certificate and until ctx
@@ -116,12 +123,101 @@ func (p *process) serveHTTPS(ctx context.Context, pages http.Handler) {
 	})
 	if err != nil {
 		p.logger.Info("not listening on port 443", "reason", err)
+		p.httpsListenErr.Store(&err)
 		return
 	}
+	p.hasHTTPSPort.Store(true)
 	<-ctx.Done()
 	if err := withTimeout(drainTimeout, server.Close); err != nil {
 		p.logger.Info("requests on port 443 were interrupted by shutdown", "error", err)
 	}
+}
+
+// watchHTTPSPort keeps reporting whether setup links lead to something other than the setup pages,
+// until the node has port 443 or ctx is done.
+func (p *process) watchHTTPSPort(ctx context.Context) {
+	defer p.problems.Delete("https")
+	for !p.hasHTTPSPort.Load() {
+		var listenErr error
+		if err := p.httpsListenErr.Load(); err != nil {
+			listenErr = *err
+		}
+		st := p.node.State()
+		var problem error
+		if z, ok := st.PlatformConfig().FirstZone(); ok && !st.PlatformConfig().NodesHidden() {
+			problem = p.config.checkHTTPSPort(ctx, z.Apex.Host(), st.Settings().Appearance.SetupBaseURL, listenErr)
+		}
+		p.problems.Store("https", problem)
+		if !sleep(ctx, httpsCheckInterval) {
+			return
+		}
+	}
+}
+
+// CheckHTTPSPort returns an error if another web server on this machine would answer the setup
+// links of a platform zone, which begin with baseURL. If that is empty, it assumes the default.
+func (in *Installer) CheckHTTPSPort(ctx context.Context, apex, baseURL string) error {
+	return in.config.checkHTTPSPort(ctx, apex, cmp.Or(baseURL, DefaultSetupBaseURL(apex)), nil)
+}
+
+// DefaultSetupBaseURL returns the URL at which the nodes serve the setup pages of a platform zone.
+func DefaultSetupBaseURL(apex string) string { return "https://setup." + apex }
+
+// checkHTTPSPort requests a file of the setup pages from port 443 of this machine, unless baseURL
+// leads elsewhere. It returns an error if another program answers, and is not a proxy for them. If
+// nothing listens there, that is an error only with listenErr, the reason why the node does not.
+func (c *nodeConfig) checkHTTPSPort(ctx context.Context, apex, baseURL string, listenErr error) error {
+	if strings.TrimSuffix(baseURL, "/") != DefaultSetupBaseURL(apex) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, httpsCheckTimeout)
+	defer cancel()
+	ip := c.DNS.Listen[0].Addr()
+	if ip.IsUnspecified() {
+		ip = cmp.Or(interfaceAddress(hostIP(c.peerAddress())), loopback())
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", netip.AddrPortFrom(ip, httpsPort).String())
+	if err != nil && listenErr != nil {
+		return fmt.Errorf("setup links do not work, because this node could not open port 443: %w. "+
+			"Make that port available, and restart the node", listenErr)
+	}
+	if err != nil || servesSetupPages(ctx, conn, DefaultSetupBaseURL(apex)) {
+		return nil
+	}
+	target := "an address that you add to web.listen"
+	if len(c.Web.Listen) > 0 {
+		pages := c.Web.Listen[0].AddrPort
+		if pages.Addr().IsUnspecified() {
+			pages = netip.AddrPortFrom(ip, pages.Port())
+		}
+		target = "https://" + pages.String()
+		if c.Web.PlainHTTP {
+			target = "http://" + pages.String()
+		}
+	}
+	return fmt.Errorf("another web server has port 443 on this machine, so setup links open that server. "+
+		"Have it proxy the paths /s/ and /static/ of %s to %s, or stop it and restart the node",
+		DefaultSetupBaseURL(apex), target)
+}
+
+// servesSetupPages reports whether the HTTPS server on conn answers for baseURL as a node does. It
+// closes conn.
+func servesSetupPages(ctx context.Context, conn net.Conn, baseURL string) bool {
+	defer conn.Close()
+	transport := &http.Transport{
+		DialContext:     func(context.Context, string, string) (net.Conn, error) { return conn, nil },
+		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, // the request has no secret
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, baseURL+"/static/pages.css", nil)
+	if err != nil {
+		return false
+	}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+	return slices.Contains(resp.Header.Values("Content-Security-Policy"), webui.ContentSecurityPolicy("'none'"))
 }
 
 // openUnlessTaken opens a server that waits for the addresses that this machine does not have yet,

@@ -171,6 +171,7 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 		return err
 	}
 	p.tasks.Go(func() { p.serveHTTPS(ctx, publicHandler) })
+	p.tasks.Go(func() { p.watchHTTPSPort(ctx) })
 	if len(c.Listen) == 0 {
 		return nil
 	}

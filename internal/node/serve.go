@@ -167,6 +167,8 @@ type process struct {
 	tasks              sync.WaitGroup              // background goroutines, such as tuneGC
 
 	dnsListenFailure atomic.Pointer[string] // why the last attempt to open the DNS listeners failed
+	hasHTTPSPort     atomic.Bool            // the node listens on port 443
+	httpsListenErr   atomic.Pointer[error]  // why it could not open that port
 	removalReason    atomic.Pointer[string] // non-nil while the node is removed from the cluster
 	exitErr          chan error             // receives an error that requires a restart by the supervisor
 }
