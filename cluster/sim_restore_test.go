@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
+	"authd/cluster/state/accounts"
 	"authd/internal/testseed"
 	"authd/keys"
 )
@@ -42,8 +44,6 @@ func TestRestoresAmidFaultsForAWeek(t *testing.T) {
 // It restores the backup older, or the final one if that is nil.
 func (sim *simCluster) rebuild(older []byte) {
 	t := sim.t
-	last := sim.waitLeader()
-	others := sim.memberIDsExcept(last.config.ID)
 	var stopWriting atomic.Bool
 	for id, n := range sim.nodes {
 		sim.backgroundOps.Go(func() {
@@ -53,11 +53,11 @@ func (sim *simCluster) rebuild(older []byte) {
 			}
 		})
 	}
-	for _, id := range others {
-		time.Sleep(20 * time.Millisecond)
-		sim.stop(id)
+	last := sim.waitLeader()
+	for !sim.stopAllBut(last) {
+		last = sim.waitLeader()
 	}
-	time.Sleep(10 * time.Second) // for the acknowledgments that are still on their way
+	others := sim.memberIDsExcept(last.config.ID)
 	backup := saveBackup(t, last)
 	time.Sleep(time.Minute)
 	stopWriting.Store(true)
@@ -89,6 +89,65 @@ func (sim *simCluster) rebuild(older []byte) {
 		sim.joinVia(first, first.config.ID, sim.newHostAt(old), true)
 	}
 	sim.waitAllAreVoters()
+}
+
+// stopAllBut stops the other nodes, and makes the comparison that precedes the final backup. It
+// reports whether last may save it. If not, it starts the other nodes again.
+func (sim *simCluster) stopAllBut(last *Node) bool {
+	others := sim.memberIDsExcept(last.config.ID)
+	for _, id := range others {
+		if sim.nodes[id] != nil {
+			sim.stop(id)
+			time.Sleep(20 * time.Millisecond)
+		}
+	}
+	time.Sleep(10 * time.Second) // for the acknowledgments that are still on their way
+	for _, id := range others {
+		stopped, err := OpenRecovery(id, sim.dataDir(id), "", slog.New(slog.DiscardHandler))
+		must(sim.t, err)
+		if stopped.AppliedIndex > last.State().Index() {
+			sim.start(others...)
+			return false
+		}
+	}
+	return true
+}
+
+// The leadership may move after the operator has chosen the node that keeps running. That node may
+// then never learn that a write was confirmed.
+func TestFinalBackupAfterLeaderChange(t *testing.T) {
+	runCluster(t, 3, func(t *testing.T, sim *simCluster) {
+		sim.startAll()
+		last := sim.settle()
+		others := sim.memberIDsExcept(last.config.ID)
+		sim.stop(others[0])
+		must(t, last.Members.TransferLeadership(t.Context(), others[1]))
+		leader := sim.settle()
+		// The node receives the entry, and acknowledges it, but hears nothing more.
+		sim.network.setLatency(20 * time.Millisecond)
+		before := last.raft().LastIndex()
+		sim.backgroundOps.Go(func() {
+			for last.raft().LastIndex() == before {
+				time.Sleep(time.Millisecond)
+			}
+			sim.network.cut(leader.config.ID, last.config.ID)
+		})
+		sim.mustPropose(leader, accounts.AddTenant{ID: "confirmed"})
+		hasTenant := func() bool {
+			_, ok := readBackup(t, saveBackup(t, last)).Accounts().Tenant("confirmed")
+			return ok
+		}
+		if hasTenant() {
+			t.Fatal("the former leader has applied the write, so the test shows nothing")
+		}
+		if sim.stopAllBut(last) {
+			t.Fatal("the comparison accepts the former leader, which lacks a confirmed write")
+		}
+		sim.heal()
+		if last = sim.settle(); !sim.stopAllBut(last) || !hasTenant() {
+			t.Errorf("the second attempt failed; its backup has the write: %t", hasTenant())
+		}
+	})
 }
 
 // forgetChangesAfter makes the simulation expect the state of an older backup.

@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -75,17 +76,50 @@ func restoreCluster(ctx context.Context, t *trial) error {
 
 // stopAllButLeader returns the only node that it leaves running. With three nodes or more, it
 // first stops a random one, which stands for the node that is no name server, and may be leading.
+// It begins again if a stopped node has applied more than the remaining one.
 func (t *trial) stopAllButLeader(ctx context.Context) (*node, error) {
-	if t.numVoters() > 1 {
-		if err := t.shuffledNodes()[0].stop(); err != nil {
+	const maxAttempts = 3
+	for range maxAttempts {
+		if t.numVoters() > 1 {
+			if err := t.shuffledNodes()[0].stop(); err != nil {
+				return nil, err
+			}
+		}
+		leader, err := t.findLeader(ctx)
+		if err != nil {
+			return nil, err
+		}
+		stopped := t.otherNodes(leader)
+		if err := forEach(stopped, (*node).stop); err != nil {
+			return nil, err
+		}
+		if isBehind, err := t.isBehind(ctx, leader, stopped); err != nil || !isBehind {
+			return leader, err
+		}
+		if err := forEach(stopped, (*node).start); err != nil {
+			return nil, err
+		}
+		if err := t.waitRecovered(ctx, stopped...); err != nil {
 			return nil, err
 		}
 	}
-	leader, err := t.findLeader(ctx)
-	if err != nil {
-		return nil, err
+	return nil, errors.New("the remaining node lacks changes after each attempt")
+}
+
+// isBehind reports whether one of the stopped nodes has applied more than the running one.
+func (t *trial) isBehind(ctx context.Context, running *node, stopped []*node) (bool, error) {
+	var highest uint64
+	for _, n := range stopped {
+		out, _ := t.runAuthd(ctx, n, "node", "recover", "--config", n.configPath) // it refuses without a reason
+		_, number, _ := strings.Cut(out, "applied index is ")
+		var index uint64
+		if _, err := fmt.Sscanf(number, "%d", &index); err != nil {
+			return false, fmt.Errorf("%s printed no applied index: %s", n.id(), out)
+		}
+		highest = max(highest, index)
 	}
-	return leader, forEach(t.otherNodes(leader), (*node).stop)
+	status, _, err := running.fetchStatus(ctx)
+	return highest > status.AppliedIndex, err
 }
 
 // startNewCluster restores a backup on a stopped machine, and returns that machine once it answers.

@@ -347,9 +347,9 @@ podman build --pull-never --network none -t authd:%s old
 docker save authd:%[2]s >authd-image.tar`, c.oldPackageDir(), oldRelease))
 	cluster := c.startComposeCluster(oldRelease)
 	machines := map[string]*bareMachine{}
-	restore := c.blocks("Restore a backup", 8)
+	restore := c.blocks("Restore a backup", 9)
 	place, verify, stop, status := restore[0], restore[1], restore[2], restore[3]
-	save, replace, join, goBack := restore[4], restore[5], restore[6], restore[7]
+	index, save, replace, join, goBack := restore[4], restore[5], restore[6], restore[7], restore[8]
 	upgrade := c.blocks("Come from v0.11.0", 3)
 	load, verifyWithNew, choose := upgrade[0], upgrade[1], upgrade[2]
 	guide := c.readRestoreGuide()
@@ -371,10 +371,24 @@ docker save authd:%[2]s >authd-image.tar`, c.oldPackageDir(), oldRelease))
 	token, ca := m.run("cat files/app.token"), m.run("cat config/ca.pem")
 	traffic := c.startRestoreTraffic([]string{machine1, machine2, machine3}, token, ca, cluster.keyName)
 
-	machines[machine3].run(stop)
-	leader, follower := c.awaitLeadingNameServer(func() string { return m.run(status + " -o json 2>/dev/null || true") })
-	oldLeader, first := machines[leader], machines[follower]
-	first.run(stop)
+	var oldLeader, first *bareMachine
+	statusJSON, third := status+" -o json 2>/dev/null || true", machines[machine3]
+	for attempt := 1; ; attempt++ {
+		third.run(stop)
+		leader, follower := c.awaitLeadingNameServer(func() string { return m.run(statusJSON) })
+		oldLeader, first = machines[leader], machines[follower]
+		first.run(stop)
+		printed := []string{first.run(index), third.run(index)}
+		if !c.lacksChanges(oldLeader.run(statusJSON), printed...) {
+			break
+		}
+		if attempt == maxStopAttempts {
+			t.Fatal("the running node lacks changes after each attempt")
+		}
+		first.run("docker compose up -d")
+		third.run("docker compose up -d")
+		cluster.check()
+	}
 	c.checkFinalBackup(oldLeader.run(save + " || true"))
 	c.runProgram("cp", "-p", oldLeader.path("files/final.snapshot"), first.path("files/last.snapshot"))
 	confirmed := traffic.confirmedDomains()

@@ -58,6 +58,27 @@ func (l *lab) awaitLeadingNameServer(status func() string) (leader, follower str
 	return leader, follower
 }
 
+// lacksChanges compares the numbers of step 3 of a restore. status is the output of "authd status
+// -o json" on the running node, and printed holds that of the guide's command on each stopped one.
+func (l *lab) lacksChanges(status string, printed ...string) bool {
+	l.Helper()
+	var running api.Status
+	if err := json.Unmarshal([]byte(status), &running); err != nil {
+		l.Fatalf("authd status = %s: %v", status, err)
+	}
+	return slices.ContainsFunc(printed, func(out string) bool {
+		var index uint64
+		if _, err := fmt.Sscanf(out, "applied index is %d", &index); err != nil {
+			l.Fatalf("a stopped node printed %q, want its applied index", out)
+		}
+		l.Logf("a stopped node has index %d, and the running one %d", index, running.AppliedIndex)
+		return index > running.AppliedIndex
+	})
+}
+
+// maxStopAttempts limits how often a test repeats step 2 of a restore.
+const maxStopAttempts = 3
+
 // checkFinalBackup checks the output of "authd backup save" on a node without a majority. The
 // command succeeds only if the node has not yet noticed that.
 func (l *lab) checkFinalBackup(printed string) {

@@ -326,7 +326,7 @@ func (d *disasterLab) saveBackupAndRotate() {
 
 // A restoreGuide holds the code blocks of "Restore a backup". Each purpose skips some of them.
 type restoreGuide struct {
-	verify, stop, status, save, hold                           string
+	verify, stop, status, index, save, hold                    string
 	closePorts, replace, restoreElsewhere, stopLast, openPorts string
 	pointAgent, startAgent, add, check                         string
 }
@@ -336,14 +336,15 @@ func (l *lab) readRestoreGuide() restoreGuide {
 	p := l.openProcedure(recoveryPath, "### Restore a backup")
 	return restoreGuide{
 		verify:           p.next("authd backup verify"),
-		stop:             p.next("systemctl stop"),
+		stop:             p.next("systemctl disable"),
 		status:           p.next("authd status"),
+		index:            p.next("applied index"),
 		save:             p.next("authd backup save"),
 		hold:             p.next("systemctl stop authd-dns-agent"),
 		closePorts:       p.next("nft add"),
 		replace:          p.next("--replace"),
 		restoreElsewhere: p.next("authd zone check"),
-		stopLast:         p.next("systemctl stop"),
+		stopLast:         p.next("systemctl disable"),
 		openPorts:        p.next("nft delete"),
 		pointAgent:       p.next("agent.toml"),
 		startAgent:       p.next("authd agent check"),
@@ -356,13 +357,35 @@ func (l *lab) readRestoreGuide() restoreGuide {
 // has the final backup, and the other one.
 func (d *disasterLab) stopAllButLeader(g restoreGuide) (leader, stopped string) {
 	d.Helper()
-	d.step(machine3, g.stop)
-	leader, stopped = d.awaitLeadingNameServer(func() string {
-		return d.on(machine1).runOnMachine(strings.TrimSpace(g.status) + " -o json 2>/dev/null || true")
-	})
-	d.shell(stopped, g.stop)
-	d.checkFinalBackup(d.step(leader, "set +e\n"+g.save))
-	return leader, stopped
+	for range maxStopAttempts {
+		d.step(machine3, g.stop)
+		leader, stopped = d.awaitLeadingNameServer(func() string { return d.statusJSON(g, machine1) })
+		d.shell(stopped, g.stop)
+		d.checkStaysStopped(stopped)
+		printed := []string{d.shell(stopped, g.index), d.shell(machine3, g.index)}
+		if !d.lacksChanges(d.statusJSON(g, leader), printed...) {
+			d.checkFinalBackup(d.step(leader, "set +e\n"+g.save))
+			return leader, stopped
+		}
+		d.shell(stopped, "systemctl enable --now authd-dns")
+		d.shell(machine3, "systemctl enable --now authd-dns")
+		d.waitForThreeHealthyVoters()
+	}
+	d.Fatal("the running node lacks changes after each attempt")
+	return "", ""
+}
+
+func (d *disasterLab) statusJSON(g restoreGuide, address string) string {
+	d.Helper()
+	return d.on(address).runOnMachine(strings.TrimSpace(g.status) + " -o json 2>/dev/null || true")
+}
+
+// checkStaysStopped reboots a machine, whose node must not start.
+func (d *disasterLab) checkStaysStopped(address string) {
+	d.Helper()
+	d.cutPower(address)
+	d.bootSystemd(address)
+	d.shell(address, "[ $(systemctl is-active authd-dns) = inactive ]")
 }
 
 // checkClustersCoexist lets the last old node call the first new one for a while, at the address of
@@ -404,10 +427,14 @@ func (d *disasterLab) restore() {
 	d.checkOutput(printed[first], "mx-1") // the agent's token
 	d.checkClustersCoexist(oldLeader, first)
 	d.step(oldLeader, g.stopLast)
+	d.checkStaysStopped(oldLeader)
 	d.shell(first, g.openPorts)
 	d.runAgentCommands(g.startAgent)
 	for _, address := range []string{oldLeader, machine3} {
 		printed[address] = d.join(address, d.step(first, strings.ReplaceAll(g.add, machine1, address)), "--replace")
+	}
+	for address := range printed {
+		d.shell(address, "systemctl is-enabled authd-dns")
 	}
 	d.checkMessage(first, g.check)
 	d.shell(oldLeader, "authd record list p.acme.example >records; ! grep mistake records")
@@ -425,7 +452,7 @@ func (d *disasterLab) restore() {
 func (d *disasterLab) goBack(g restoreGuide, printed map[string]string, nodes ...string) {
 	d.Helper()
 	p := d.openProcedure(recoveryPath, "### Go back to the old data")
-	swap, downgrade, start := p.next("set-aside"), p.next("--allow-downgrades"), p.next("systemctl start")
+	swap, downgrade, start := p.next("set-aside"), p.next("--allow-downgrades"), p.next("systemctl enable")
 	d.isMailHeld = true
 	d.step(mailMachine, g.hold)
 	for _, address := range nodes {

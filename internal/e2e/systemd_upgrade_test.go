@@ -116,8 +116,8 @@ func (u *upgradeLab) upgradeThreeNodes() {
 	u.shell(oldLeader, u.guide.stopLast)
 	u.step(first, u.guide.openPorts)
 	u.traffic.awaitTraffic()
-	// After a removal, a package normally starts the services again.
-	u.shell(machine3, "apt-get remove -y authd-dns")
+	// After a removal, a package normally starts the services again that were enabled.
+	u.shell(machine3, "systemctl enable authd-dns; apt-get remove -y authd-dns")
 	for _, address := range []string{oldLeader, machine3} {
 		invitation := u.shell(first, strings.ReplaceAll(u.guide.add, machine1, address))
 		u.installPackage(address)
@@ -147,6 +147,7 @@ func (u *upgradeLab) upgradeOneNode() {
 func (u *upgradeLab) checkUpgraded() {
 	for _, address := range u.nodes {
 		u.shell(address, fmt.Sprintf(runsInstalledProgramScript, "authd-dns")+"; cmp new/usr/bin/authd /usr/bin/authd")
+		u.shell(address, "systemctl is-enabled authd-dns")
 		u.waitForHealthyVoters(len(u.nodes))
 	}
 	u.traffic.checkConfirmedWrites()
