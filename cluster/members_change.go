@@ -146,6 +146,11 @@ func (ms *Members) changeAsLeader(ctx context.Context, req membershipRequest) er
 // configuration before it is committed, so such a removal could be neither finished nor undone.
 func (ms *Members) checkQuorumWithout(ctx context.Context, id string) error {
 	otherVoters := slices.DeleteFunc(ms.listOthers(), func(m Member) bool { return !m.Voter })
+	if len(otherVoters) == 0 {
+		return fmt.Errorf("%s cannot be deleted, because no other node votes. Either add nodes with "+
+			"\"authd node add\" until three vote, or let a second node take over with \"authd node recover\": "+
+			"see \"The only node moves\" in docs/how-to/recovery.md", id)
+	}
 	replies := ms.pollStatus(ctx, otherVoters)
 	var down []string
 	for _, m := range otherVoters {

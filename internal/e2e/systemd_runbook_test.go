@@ -30,6 +30,12 @@ const (
 func TestRunbookUnderSystemd(t *testing.T) {
 	requireSystemd(t)
 	zonetest.RequirePrograms(t, "prometheus", "/usr/lib/python3/dist-packages/spf.py")
+	t.Run("OnlyNodeMoves", func(t *testing.T) {
+		if l := enterLab(t); l != nil {
+			l.makeRelease("packages")
+			startDisasterLab(l, machine1).runWithMail((*disasterLab).moveOnlyNode)
+		}
+	})
 	for _, test := range []struct {
 		name string
 		run  func(*disasterLab)
@@ -310,6 +316,40 @@ func (d *disasterLab) moveNode() {
 	d.checkPlatform(machine1, machine3, machine5)
 }
 
+func (d *disasterLab) moveOnlyNode() {
+	p := d.openProcedure(recoveryPath, "### The only node moves")
+	d.addMachine(machine4)
+	d.join(machine4, d.step(machine1, p.next("authd node add")))
+	d.updateRegistrar(d.step(machine1, "set +e\n"+p.next("authd nameserver set")+"true"))
+	d.runAgentCommands(d.readRestoreGuide().pointAgent + "systemctl restart authd-dns-agent\nauthd agent check")
+	d.copyFiles(machine1, machine4, "authd-recovery.key")
+	backup := commandsInSection(d.lab, installDocPath, "### Backups on a second machine")
+	key := regexp.MustCompile("age1.*").FindString(d.shell(machine4, backup[0]))
+	d.shell(machine4, strings.ReplaceAll(strings.Join(backup[1:], "\n"), "age1…", key))
+	d.skipTime(48 * time.Hour)
+
+	stop := p.next("systemctl disable")
+	for attempt := 1; ; attempt++ {
+		d.shell(machine1, fmt.Sprint("authd tenant add last-", attempt))
+		index := regexp.MustCompile("applied index.*").FindString(d.shell(machine1, stop))
+		if !d.lacksChanges(d.statusJSON(machine4), index) {
+			break
+		}
+		if attempt == maxStopAttempts {
+			d.Fatal("the new node lacks changes after each attempt")
+		}
+		d.shell(machine1, "systemctl start authd-dns")
+	}
+	func() {
+		d.mu.Lock() // no receiver can look up a key meanwhile
+		defer d.mu.Unlock()
+		d.shell(machine4, p.next("authd node recover"))
+	}()
+	d.checkStaysStopped(machine1)
+	d.step(machine4, "authd tenant show last-1; authd tenant add moved")
+	d.growAndCheck(machine4)
+}
+
 const copyNightlyBackupScript = "systemctl start authd-dns-backup; cp /var/lib/authd-dns-backup/last-good last.snapshot"
 
 // saveBackupAndRotate copies a nightly backup to /root/last.snapshot on the first machine. It then
@@ -359,11 +399,13 @@ func (d *disasterLab) stopAllButLeader(g restoreGuide) (leader, stopped string) 
 	d.Helper()
 	for range maxStopAttempts {
 		d.step(machine3, g.stop)
-		leader, stopped = d.awaitLeadingNameServer(func() string { return d.statusJSON(g, machine1) })
+		leader, stopped = d.awaitLeadingNameServer(func() string {
+			return d.on(machine1).runOnMachine(strings.TrimSpace(g.status) + " -o json 2>/dev/null || true")
+		})
 		d.shell(stopped, g.stop)
 		d.checkStaysStopped(stopped)
 		printed := []string{d.shell(stopped, g.index), d.shell(machine3, g.index)}
-		if !d.lacksChanges(d.statusJSON(g, leader), printed...) {
+		if !d.lacksChanges(d.statusJSON(leader), printed...) {
 			d.checkFinalBackup(d.step(leader, "set +e\n"+g.save))
 			return leader, stopped
 		}
@@ -375,9 +417,9 @@ func (d *disasterLab) stopAllButLeader(g restoreGuide) (leader, stopped string) 
 	return "", ""
 }
 
-func (d *disasterLab) statusJSON(g restoreGuide, address string) string {
+func (d *disasterLab) statusJSON(address string) string {
 	d.Helper()
-	return d.on(address).runOnMachine(strings.TrimSpace(g.status) + " -o json 2>/dev/null || true")
+	return d.on(address).runOnMachine("authd status -o json 2>/dev/null || true")
 }
 
 // checkStaysStopped reboots a machine, whose node must not start.
