@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -140,8 +141,8 @@ func listDomains(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, 
 
 // Hint returns advice on which configuration key to check, or "" if there is none.
 func (p Problem) Hint() string {
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](p.Err); ok {
-		return "check that ca_file contains the cluster's CA certificate"
+	if err, ok := errors.AsType[*tls.CertificateVerificationError](p.Err); ok {
+		return certificateHint(err)
 	}
 	switch {
 	case errors.Is(p.Err, errNotRunning):
@@ -154,6 +155,29 @@ func (p Problem) Hint() string {
 		return "check that nodes lists the nodes' API addresses"
 	}
 	return ""
+}
+
+// certificateHint returns advice for a node whose certificate the agent rejects.
+func certificateHint(err *tls.CertificateVerificationError) string {
+	leaf := err.UnverifiedCertificates[0]
+	// While a node cannot unseal the cluster's CA, it signs its own certificate, for both ends of a
+	// connection.
+	isPlaceholder := leaf.Issuer.CommonName == leaf.Subject.CommonName &&
+		slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageClientAuth)
+	isFromCluster := isPlaceholder || strings.HasPrefix(leaf.Issuer.CommonName, "authd cluster ")
+	_, isOtherHost := errors.AsType[x509.HostnameError](err)
+	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
+	switch {
+	case isInvalid && invalid.Reason == x509.Expired:
+		return "check this machine's clock. If it is right, run authd status on that node"
+	case isFromCluster && isOtherHost:
+		return "correct that host in nodes, or add it to api.hosts on that node, and restart the node"
+	case isFromCluster:
+		return "check that ca_file contains the cluster's CA certificate"
+	}
+	return fmt.Sprintf("this certificate is from %q, not from the cluster's CA, as with api.cert_file. "+
+		"Append the certificate of its CA to ca_file, check that nodes has a host that it is valid for, "+
+		"and restart the agent", leaf.Issuer.CommonName)
 }
 
 // checkSigning has the running agent sign a test message on each milter address, and writes the

@@ -77,3 +77,39 @@ func TestInitWaitsForAgentPackageUnderSystemd(t *testing.T) {
 	// The unit hides the node's files, whichever user a drop-in chooses.
 	env.runOnMachine("test ! -e /proc/$(systemctl show --value -p MainPID authd-dns-agent)/root/etc/authd-dns/kek")
 }
+
+// addOwnCertificate follows "Certificates" in docs/reference/machines.md on the current machine,
+// which "authd init" has set up. The agent and the backups must keep working.
+func (env *freshHostEnv) addOwnCertificate() {
+	env.Helper()
+	commands := commandsInSection(env.lab, "../../docs/reference/machines.md", "## Certificates")
+	install, configure := commands[0], commands[1]
+	issue := func(names string) {
+		env.runProgram("sh", "-ec", `cd $0
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj '/CN=Public CA' -addext subjectAltName=$1 \
+    -keyout privkey.pem -out fullchain.pem`, env.rootHomeDir(env.address), names)
+		env.runOnMachine("cd /root; " + install + "\n" + stopNodeScript)
+	}
+	const useName = "curl -sSf --cacert /root/fullchain.pem --resolve api.acme.example:8301:127.0.0.1 " +
+		"https://api.acme.example:8301/ready"
+	const checkAgent = "authd agent check | grep 'signed a test message'; authd agent check"
+
+	issue("DNS:api.acme.example")
+	env.runOnMachine(configure + "\nrm /run/stopped")
+	env.waitOnMachine(useName)
+	env.waitOnMachine(checkAgent)
+	env.runOnMachine("authd token add --role backup --save /root/backup.token\n" +
+		"authd backup save /root/test.snapshot --token-file /root/backup.token " +
+		"--addr https://127.0.0.1:8301 --ca-file /etc/authd-dns/ca.pem")
+
+	// A certificate that lists the agent's address reaches the agent. The check's advice must help.
+	issue("DNS:api.acme.example,IP:" + env.address)
+	env.runOnMachine("rm /run/stopped")
+	env.waitOnMachine(useName)
+	const advice = `from "Public CA", not from the cluster's CA`
+	if out := env.runOnMachine("! authd agent check"); !strings.Contains(out, advice) {
+		env.Errorf("authd agent check printed %q, want %q", out, advice)
+	}
+	env.runOnMachine("cat /root/fullchain.pem >>/etc/authd-dns-agent/ca.pem")
+	env.waitOnMachine(checkAgent)
+}

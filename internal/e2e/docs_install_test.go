@@ -75,6 +75,7 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	env.runOnMachine(checkAgentIsolationScript)
 	env.runOnMachine(agentCannotEditScript)
 	env.runOnMachine("authd settings show | grep 'Acme Mail'")
+	env.addOwnCertificate()
 	env.checkStartIsIdempotent()
 	env.checkResumeKeepsChoices()
 

@@ -78,10 +78,6 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 			return err
 		}
 	}
-	if in.config.API.CertFile != "" {
-		fmt.Fprintf(env.Stderr, "authd: warning: the agent defers mail unless nodes and ca_file in %s "+
-			"match the certificate in api.cert_file\n", AgentConfigPath)
-	}
 	if in.UsesSystemd() {
 		return systemctl(env.Ctx, agentName, "enable --now")
 	}

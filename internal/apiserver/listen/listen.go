@@ -13,6 +13,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -81,8 +82,9 @@ type Config struct {
 	// the socket is logged and retried, because the disk may be full. The socket also serves Go's
 	// profiles, below /debug/pprof/.
 	SocketPath string
-	// GetCertificate, if not nil, supplies the certificate if there are no files, or until they
-	// can be loaded. If it is nil, Open fails if they cannot be loaded.
+	// GetCertificate, if not nil, supplies the certificate if there are no files, until they can be
+	// loaded, and for the hosts that theirs is not for. If it is nil, Open fails if they cannot be
+	// loaded.
 	GetCertificate func() *tls.Certificate
 	// GetPublicCertificate, if not nil, returns the certificate that all nodes share if it is valid
 	// for host, and nil otherwise.
@@ -353,7 +355,7 @@ type certReloader struct {
 	certFile, keyFile string
 	interval          time.Duration
 	logger            *slog.Logger
-	getFallback       func() *tls.Certificate // used while current is nil
+	getFallback       func() *tls.Certificate // may be nil once current is loaded
 
 	// mu guards the fields below. Every handshake locks it.
 	mu               sync.Mutex
@@ -388,20 +390,25 @@ func (c *certReloader) load(stamps [2]fileStamp) error {
 }
 
 // getCertificate returns the certificate for a handshake. If new files are not a valid key pair, it
-// keeps returning the previous certificate.
-func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+// keeps returning the previous certificate. A client that would have to reject the certificate gets
+// the fallback, so that a certificate for a public name does not cut off the agents.
+func (c *certReloader) getCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.reloadLocked()
-	return c.certificateLocked(), nil
+	if c.current == nil || c.getFallback != nil && !mayMatch(c.current.Leaf, hello.ServerName) {
+		return c.getFallback(), nil
+	}
+	return c.current, nil
 }
 
-// certificateLocked returns the certificate in use. The caller must hold c.mu.
-func (c *certReloader) certificateLocked() *tls.Certificate {
-	if c.current == nil {
-		return c.getFallback()
+// mayMatch reports whether cert may be valid for a client that has sent serverName. A client that
+// connects to an IP address sends none (RFC 6066, section 3), and NAT may hide which address it used.
+func mayMatch(cert *x509.Certificate, serverName string) bool {
+	if serverName == "" {
+		return len(cert.IPAddresses) > 0
 	}
-	return c.current
+	return cert.VerifyHostname(serverName) == nil
 }
 
 // reloadLocked reloads the files if the interval has elapsed and they have changed. The caller must
@@ -427,7 +434,10 @@ func (c *certReloader) status() (notAfter time.Time, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.reloadLocked()
-	return c.certificateLocked().Leaf.NotAfter, c.loadErr
+	if c.current == nil {
+		return c.getFallback().Leaf.NotAfter, c.loadErr
+	}
+	return c.current.Leaf.NotAfter, c.loadErr
 }
 
 // maxSocketPathLen is the longest socket path that unix(7) allows.
