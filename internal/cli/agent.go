@@ -62,7 +62,11 @@ func (agentCheckCmd) Help() string {
 }
 
 func (agentCheckCmd) Run(env *cmdenv.Env, parent *agentCmd, parsed *kong.Context) error {
-	issues, err := agent.Check(env.Ctx, parent.options(env), env.Stdout)
+	var issues []agent.Problem
+	err := node.AsConfigOwner(parent.Config, func() (err error) {
+		issues, err = agent.Check(env.Ctx, parent.options(env), env.Stdout)
+		return err
+	})
 	if err != nil {
 		return err
 	}

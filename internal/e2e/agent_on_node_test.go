@@ -41,7 +41,25 @@ $agent sh -c 'curl -sf --cacert ca.pem -H "Authorization: Bearer $(cat token)" $
 `
 
 // agentCannotEditScript fails if the agent can change its own configuration.
-const agentCannotEditScript = "cd /etc/authd-dns-agent; runuser -u authd-dns-agent -- test ! -w . -a ! -w agent.toml"
+const agentCannotEditScript = `cd /etc/authd-dns-agent
+for file in . *; do runuser -u authd-dns-agent -- test ! -w $file -a ! -O $file; done`
+
+// checkKeepsRootsSecretsScript gives a copy of the agent's files to the agent's user, who then names a
+// token that only root may read. It fails if "authd agent check" reads that token.
+const checkKeepsRootsSecretsScript = `cp -a /etc/authd-dns-agent /etc/owned; chown -R authd-dns-agent: /etc/owned
+check="authd agent check --config /etc/owned/agent.toml"
+$check
+install -m 600 /etc/owned/token /etc/secret
+runuser -u authd-dns-agent -- ln -sf /etc/secret /etc/owned/token
+if $check >/etc/owned.out 2>&1; then exit 1; fi
+grep 'token.*permission denied' /etc/owned.out`
+
+// protectAgentFilesCommands returns the guide's commands that set who may access the agent's files.
+func protectAgentFilesCommands(l *lab) string {
+	l.Helper()
+	commands, _, _ := strings.Cut(signingDocExample(l, "chown -R"), "systemctl")
+	return commands
+}
 
 // startAgentOnNode follows docs/how-to/mail-servers.md on the current machine, which is a node.
 func (env *freshHostEnv) startAgentOnNode() {
@@ -52,10 +70,10 @@ cd /etc/authd-dns-agent
 cp /etc/authd-dns/ca.pem .
 sed -i 's|^nodes = .*|nodes = ["https://` + env.address + `:8301"]|' agent.toml
 printf '[milter]\nlisten = ["127.0.0.1:8891"]\n' >>agent.toml
-chown -R authd-dns-agent: .
-mv signer.token token
+` + protectAgentFilesCommands(env.lab) + `mv signer.token token
 systemctl enable --now authd-dns-agent`))
 	env.runOnMachine(checkAgentIsolationScript)
+	env.runOnMachine(agentCannotEditScript)
 }
 
 func TestInitWaitsForAgentPackageUnderSystemd(t *testing.T) {

@@ -74,6 +74,7 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	env.sendFromApplication()
 	env.runOnMachine(checkAgentIsolationScript)
 	env.runOnMachine(agentCannotEditScript)
+	env.runOnMachine(checkKeepsRootsSecretsScript)
 	env.runOnMachine("authd settings show | grep 'Acme Mail'")
 	env.addOwnCertificate()
 	env.checkStartIsIdempotent()

@@ -77,8 +77,7 @@ func startDisasterLab(l *lab, nodes ...string) *disasterLab {
 	d.shell(mailMachine, `dpkg -i authd-dns-agent.deb
 mv signer.token /etc/authd-dns-agent/token; mv ca.pem /etc/authd-dns-agent
 printf '[milter]\nlisten = ["127.0.0.1:8891"]\ntrusted_networks = ["192.0.2.0/24"]\n' >>/etc/authd-dns-agent/agent.toml
-chown -R authd-dns-agent: /etc/authd-dns-agent
-systemctl enable --now authd-dns-agent
+`+protectAgentFilesCommands(l)+`systemctl enable --now authd-dns-agent
 `+startRelayScript)
 	d.startReceiver()
 	d.checkMail()

@@ -196,6 +196,7 @@ func (d *disasterLab) replaceSignerToken(node string) {
 	d.shell(node, p.next("authd token add"))
 	d.copyFiles(node, mailMachine, "signer.token", "/etc/authd-dns/ca.pem")
 	d.step(mailMachine, p.next("authd agent check"))
+	d.runOnMachine(agentCannotEditScript)
 }
 
 const noRotationRunsScript = `list=$(authd rotation list); echo "$list"; [[ $list != *running* ]]`

@@ -39,7 +39,7 @@ func asOwner(paths []string, f func() error) (err error) {
 		return fmt.Errorf("switch to user %d: %w", uid, err)
 	}
 	if err = f(); errors.Is(err, fs.ErrPermission) && uid != 0 {
-		return fmt.Errorf("%v: the node's user (%d) needs access", err, uid)
+		return fmt.Errorf("%v: user %d, who controls the configuration, needs access", err, uid)
 	}
 	return err
 }
@@ -51,6 +51,10 @@ func asRoot(f func() error) error { return asOwner(nil, f) }
 func asNodeUser(configPath string, f func() error, dirs ...string) error {
 	return asOwner(append([]string{filepath.Dir(configPath), configPath}, dirs...), f)
 }
+
+// AsConfigOwner calls f as the user who controls the configuration file at path, so that this user
+// cannot direct root to other files. It affects the whole process.
+func AsConfigOwner(path string, f func() error) error { return asNodeUser(path, f) }
 
 func setEffectiveUser(uid, gid int) error {
 	return errors.Join(syscall.Seteuid(0), syscall.Setgroups(nil), syscall.Setegid(gid), syscall.Seteuid(uid))
