@@ -444,7 +444,8 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 	if _, err := os.Stat(c.RecoveryFile); err == nil {
 		text += "Copy " + c.RecoveryFile + " to a safe place. You need it to restore a backup.\n"
 	}
-	if cluster, err := ps.api.GetStatus(ps.Ctx); err == nil && len(cluster.Nodes) == 1 {
+	cluster, _ := ps.api.GetStatus(ps.Ctx) // only the advice depends on it
+	if len(cluster.Nodes) == 1 {
 		text += "This cluster has only one node. While it is down, receivers cannot verify your customers' mail.\n" +
 			"Add two more nodes before production use. See: authd node add --help\n"
 	}
@@ -457,14 +458,22 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 		text += mailServerAdvice(pool.SPF, c.MailServerIP)
 		text += ipv6Advice(pool.SPF, ps.publicAddr, node.SourceIPv6())
 	}
-	if c.Restore == "" {
+	if cluster.Domains.Total == 0 {
 		// The operator's own domain is the easiest one to try.
-		text += "\nAdd your first customer:  authd domain add news." +
-			cmp.Or(ps.parentDomain(), "customer.example") + "\n"
+		text += fmt.Sprintf(firstCustomerSteps, cmp.Or(ps.parentDomain(), "customer.example"))
 	}
 	_, err := fmt.Fprint(ps.Stdout, text)
 	return err
 }
+
+// firstCustomerSteps has the commands of steps 2 and 3 in docs/how-to/install.md.
+const firstCustomerSteps = `
+Next, if you will count clicks, give the address of the web server for links:
+  authd pool set default --tracking ADDRESS
+Then add your first customer:
+  authd tenant add acme
+  authd domain add news.%s --tenant acme
+`
 
 // mailServerAdvice says what to do if the SPF terms of the default pool lack one of the addresses
 // in --mail-server-ip, because an earlier run or a backup created it. Otherwise it returns "".

@@ -56,8 +56,11 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 		t.Errorf("%s has %d commands, want at most %d", installDocPath, len(lines), maxInstallCommands)
 	}
 	var elapsed time.Duration
-	for _, line := range lines {
-		_, duration := env.runTranscriptCommand(line)
+	for i, line := range lines {
+		printed, duration := env.runTranscriptCommand(line)
+		if strings.HasPrefix(line.command, "authd init") {
+			checkNextSteps(t, printed, lines[i+1:])
+		}
 		t.Logf("%v: %s", duration.Round(10*time.Millisecond), line.command)
 		if strings.HasPrefix(line.command, "authd") {
 			elapsed += duration
@@ -85,6 +88,21 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 rm /etc/authd-dns-agent/*; touch /var/lib/authd-dns/installing
 authd init --no-wait | grep 'is serving DNS'
 ` + hasNoAgentScript)
+}
+
+// checkNextSteps checks that the commands at the end of printed are the guide's next ones.
+func checkNextSteps(t *testing.T, printed string, next []transcriptCommand) {
+	t.Helper()
+	end := printed[strings.LastIndex(printed, "\n\n"):]
+	suggested := regexp.MustCompile(`authd [^A-Z\n]*`).FindAllString(end, -1) // up to a placeholder
+	if len(suggested) == 0 {
+		t.Errorf("authd init ends with %q, want a command", end)
+	}
+	for i, command := range suggested {
+		if !strings.HasPrefix(next[i].command, command) {
+			t.Errorf("authd init suggests %q, but the guide continues with %q", command, next[i].command)
+		}
+	}
 }
 
 // sendFromApplication follows the guide's last two steps. The message must pass DKIM and SPF for
