@@ -112,9 +112,11 @@ func (c *nodeAddCmd) Run(s *session) error {
 	return s.printTableOrJSON(invitation, func(w io.Writer) {
 		if id := invitation.Replaces; id != "" {
 			fmt.Fprintf(w, "WARNING: This replaces %s, which has that address. Joining deletes it.\n", id)
+		} else {
+			fmt.Fprintf(w, "Once the node has joined, add it to the list \"nodes\" in %s on each\n"+
+				"machine that sends mail, and restart the agent there. Skip that where the list has its address.\n",
+				node.AgentConfigPath)
 		}
-		fmt.Fprintf(w, "Once the node has joined, add it to the list \"nodes\" in %s on each\n"+
-			"machine that sends mail, even if that is a node, and restart the agent there.\n", node.AgentConfigPath)
 		fmt.Fprintln(w, "Run this on the new machine within 1 hour. "+
 			"Keep it secret: it gives access to all private keys.")
 		fmt.Fprintf(w, "  authd join %s %s\n", node.TrimDefaultPeerPort(invitation.JoinAddress), secret)
