@@ -50,7 +50,9 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	// The operator sets up a new cluster and only then remembers the backup.
 	env.runOnMachine(stopNodeScript + "rm -r /var/lib/authd-dns/* /etc/authd-dns/authd.toml /run/stopped")
 	env.runOnMachine(`cp -a /etc/authd-dns-agent /root/agent
+authd init --no-start
 authd init other.acme.example --yes --no-wait 2>&1 | grep "already has an agent's files"
+authd settings show -o json | grep '"name": "Acme"'
 diff -r /root/agent /etc/authd-dns-agent`)
 	out := env.runOnMachine("! authd init --restore /root/last.snapshot --no-wait")
 	if !strings.Contains(out, "nothing was restored") {

@@ -197,8 +197,11 @@ func viewSettings(st state.State) api.Settings {
 
 // Appearance returns the platform's branding, with defaults filled in.
 func Appearance(st state.State) api.Appearance {
-	a, brand := api.Appearance(st.Settings().Appearance), st.Brand()
-	a.Name = cmp.Or(a.Name, strings.ToUpper(brand[:1])+brand[1:])
+	a, word := api.Appearance(st.Settings().Appearance), st.Brand()
+	if first, ok := st.PlatformConfig().FirstZone(); ok && st.Settings().Brand == "" {
+		word = cmp.Or(request.RegisteredDomain(first.Apex), first.Apex).FirstLabel() // acme, for p.acme.example
+	}
+	a.Name = cmp.Or(a.Name, strings.ToUpper(word[:1])+word[1:])
 	a.Color = cmp.Or(a.Color, "#1d56c9")
 	return a
 }
