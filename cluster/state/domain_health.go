@@ -19,63 +19,32 @@ import (
 // Health returns what DNS checks have found out about d. The caller must not modify it.
 func (d *Domain) Health() *health.Health { return &d.health }
 
-// Problems returns what is wrong with d. The caller must not modify the list.
+// Problems returns what is wrong with the DNS and keys of d. The caller must not modify the list.
 func (d *Domain) Problems() health.Problems { return d.health.Problems() }
 
-// WithoutSuspension returns d, or if it is suspended, a copy with the problems that it would
-// otherwise have. DNS checks and their schedule read these, because what a check stores outlasts the
-// suspension, and decides who owns a name.
-func (st State) WithoutSuspension(d *Domain) *Domain {
-	isSuspension := func(p health.Problem) bool { return p.Code == health.CodeTenantSuspended }
-	if !slices.ContainsFunc(d.Problems(), isSuspension) {
-		return d
-	}
-	resumed, env := *d, st.healthEnv(d, st.time)
-	env.Suspended = false
-	resumed.health.Assess(env)
-	return &resumed
-}
+// ShownProblems returns the problems of d that users see, which include a suspension. Decisions must
+// read [Domain.Problems] instead, so that a suspension changes nothing that outlasts it.
+func (d *Domain) ShownProblems() health.Problems { return d.health.ShownProblems() }
 
-// Status returns the summary of the problems of d.
-func (d *Domain) Status() health.Status { return d.Problems().Status() }
+// Status returns the summary of [Domain.ShownProblems].
+func (d *Domain) Status() health.Status { return d.ShownProblems().Status() }
 
 // NeedsRepair reports whether the customer should be asked to repair d.
 func (d *Domain) NeedsRepair() bool { return d.health.NeedsRepair() }
 
-// SignaturesVerifiable reports whether nothing stops mail from the domain's own name.
+// SignaturesVerifiable reports whether the last confirmed check lets receivers verify the mail from
+// the domain's own name.
 func (d *Domain) SignaturesVerifiable() bool {
 	_, isBlocked := d.Problems().Blocker(0)
 	return !isBlocked
 }
 
-// FailsDMARC reports whether checks have confirmed that receivers find neither an active key of d
-// nor its bounce host. That includes the time for which their caches still deny restored records.
-// Silent name servers confirm nothing, because they may answer receivers.
-func (d *Domain) FailsDMARC() bool {
-	if d.State != DomainVerified || d.SignaturesVerifiable() {
-		return false
-	}
-	isCached := slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
-		return p.Code == health.CodeOldAnswerCached
-	})
-	bounceVisibleAt, hasBounce := d.health.Present(health.Bounce)
-	subjects := d.activeKeySubjects()
-	for _, s := range subjects {
-		visibleAt, _ := d.health.Present(s)
-		isKeyHidden := d.health.IsMissing(s) || isCached && visibleAt != 0
-		isBounceHidden := !hasBounce || isCached && bounceVisibleAt >= visibleAt
-		if !isKeyHidden || !isBounceHidden {
-			return false
-		}
-	}
-	return len(subjects) > 0
-}
-
-// isKeyInDoubt reports whether the record of an active key has a problem that only another check can
-// settle. It reads only the problems, whose changes the feed can follow.
+// isKeyInDoubt reports whether the record of an active key has a problem that only another check, or
+// the expiry of caches, can settle. It reads only the problems, whose changes the feed can follow.
 func (d *Domain) isKeyInDoubt() bool {
-	return d.Problems().ChecksAreBlocked() || slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
-		return p.Responsible != health.Customer && slices.Contains(d.activeKeySubjects(), p.Subject)
+	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
+		awaitsCheck := p.Responsible != health.Customer && slices.Contains(d.activeKeySubjects(), p.Subject)
+		return awaitsCheck || p.Code == health.CodeOldAnswerCached
 	})
 }
 
@@ -352,7 +321,7 @@ func (w *writer) assess(old, d *Domain) {
 	})
 	w.trackHosts(old, d)
 	c := healthChange{old, d}
-	if c.changesOwnership() || old.Problems().Differs(d.Problems()) || old.FailsDMARC() != d.FailsDMARC() {
+	if c.changesOwnership() || old.ShownProblems().Differs(d.ShownProblems()) {
 		w.healthChanges = append(w.healthChanges, c)
 	}
 }
@@ -360,8 +329,7 @@ func (w *writer) assess(old, d *Domain) {
 func (c healthChange) changesOwnership() bool {
 	old, d := c.old, c.next
 	return old == nil || d == nil || old.State != d.State ||
-		old.health.HasProof() != d.health.HasProof() || old.health.IsBehindBlock() != d.health.IsBehindBlock() ||
-		old.SigningScope() != d.SigningScope()
+		old.health.HasProof() != d.health.HasProof() || old.SigningScope() != d.SigningScope()
 }
 
 // finishHealth ends a command. It emits the events for each domain's net change.
@@ -396,7 +364,7 @@ func (w *writer) reassess(ids []ID) {
 	for _, old := range w.findDomains(ids) {
 		next := old.health
 		next.Assess(w.healthEnv(old, w.time))
-		if next.Problems().Differs(old.Problems()) {
+		if next.ShownProblems().Differs(old.ShownProblems()) {
 			w.refreshDomain(old.ID)
 		}
 	}

@@ -20,7 +20,7 @@ import (
 func (f *fixture) checkHealth(id ID, want string) {
 	f.t.Helper()
 	d := f.domain(id)
-	codes := strings.ReplaceAll(strings.Join(problemCodes(d.Problems()), " "), "_", "-")
+	codes := strings.ReplaceAll(strings.Join(problemCodes(d.ShownProblems()), " "), "_", "-")
 	if got := strings.TrimSpace(d.Status().String() + " " + codes); got != want {
 		f.t.Errorf("health of %s = %q, want %q", d.Name, got, want)
 	}
@@ -87,7 +87,7 @@ func TestHealthAfterRandomCommands(t *testing.T) {
 				isNewlyLost := existed && old.State != DomainLost && d.State == DomainLost
 				for typ, isDue := range map[string]bool{
 					"domain.verified":         d.State == DomainVerified && !wasOwner,
-					"domain.problems_changed": isNewlyLost || existed && old.Problems().Differs(d.Problems()),
+					"domain.problems_changed": isNewlyLost || existed && old.ShownProblems().Differs(d.ShownProblems()),
 				} {
 					if n := events[d.ID.String()+typ]; n > 1 || isDue != (n == 1) {
 						t.Fatalf("%T emitted %s %d times for %s, want once: %t", e.Command, typ, n, d.Name, isDue)
@@ -128,7 +128,7 @@ func checkDomainHealth(st State, d *Domain) error {
 	fresh := d.health
 	fresh.Assess(st.healthEnv(d, st.Time()))
 	isDue := d.Problems().Deadline() != 0 && d.Problems().Deadline() <= st.Time()
-	if !isDue && fresh.Problems().Differs(d.Problems()) {
+	if !isDue && fresh.ShownProblems().Differs(d.ShownProblems()) {
 		return fmt.Errorf("stored problems = %v, want %v", d.Problems(), fresh.Problems())
 	}
 	for _, from := range append(slices.Clip(d.FromNames), d.Name, d.Name.Parent()) {
@@ -138,7 +138,7 @@ func checkDomainHealth(st State, d *Domain) error {
 		switch {
 		case s.Action == ActionSend && (!isOwn || signer == nil || len(signer.SigningKeys()) == 0):
 			return fmt.Errorf("mail from %s is sent, but the milter refuses it or has no key", from)
-		case s.Action != ActionSend && d.lists(from) && d.Problems().CanSend():
+		case s.Action != ActionSend && d.lists(from) && d.ShownProblems().CanSend():
 			return fmt.Errorf("mail from %s is stopped by %v, which is not listed", from, s.Problem)
 		case s.OwnsDomain != isOwn:
 			return fmt.Errorf("OwnsDomain for %s = %t, unlike the milter", from, s.OwnsDomain)
@@ -166,7 +166,7 @@ func TestSendingWithoutUsableDomain(t *testing.T) {
 	f.checkSending("acme", "customer.test", "defer record-missing")
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.checkSending("acme", "customer.test", "reject tenant-suspended")
-	f.checkHealth(testID(2), "needs_operator tenant-suspended")
+	f.checkHealth(testID(2), "needs_customer tenant-suspended record-missing")
 }
 
 func TestFromNames(t *testing.T) {

@@ -242,13 +242,7 @@ func (st State) CheckNesting(tenant string, name zone.Name, mode zone.Mode) *app
 	}
 	// The checks of an inner zone notice later than those of an outer one that the delegation is gone.
 	for outer := above; outer != nil; outer = st.domainOwningEnclosingZone(outer.Name.Parent()) {
-		switch {
-		case outer.State != DomainVerified, outer.health.HasProof():
-		case outer.Problems().ChecksAreBlocked():
-			return domainConflict(outer.ID, "domain",
-				"%s is within %s, whose DNS provider blocks authd's checks: ask the provider to lift the block first",
-				apply.QuoteName(name), apply.QuoteName(outer.Name))
-		default:
+		if outer.State == DomainVerified && !outer.health.HasProof() {
 			return domainConflict(outer.ID, "domain",
 				"%s is within %s, whose delegation is not confirmed: verify that domain, and repair it if necessary",
 				apply.QuoteName(name), apply.QuoteName(outer.Name))

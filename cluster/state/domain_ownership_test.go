@@ -169,7 +169,7 @@ func TestLosingZoneAlsoLosesSubzones(t *testing.T) {
 func TestOnlyDelegatedZoneVerifiesSubzones(t *testing.T) {
 	for zoneIs, want := range map[string]DomainState{
 		"found":    DomainVerified,
-		"blocked":  DomainPending, // a resolver's answer verifies nothing
+		"blocked":  DomainVerified, // a blind check changes nothing
 		"silent":   DomainPending,
 		"missing":  DomainPending,
 		"restored": DomainPending,
@@ -191,7 +191,7 @@ func TestOnlyDelegatedZoneVerifiesSubzones(t *testing.T) {
 			f.mustApply(RestoreDomain{top})
 			for _, name := range []string{"a.send.customer.test", "a.inner.send.customer.test"} {
 				r := f.st.CheckNesting("acme", mustName(name), zone.ModeDelegated)
-				if (r == nil) != (zoneIs == "found") {
+				if (r == nil) != (want == DomainVerified) {
 					t.Errorf("CheckNesting(%s) = %v, want a rejection unless the zone is found", name, r)
 				}
 			}

@@ -137,10 +137,6 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 			signers = append(signers, d)
 		}
 	}
-	if len(signers) > 0 {
-		reason = UnsignedAwaitingRecords
-	}
-	signers = slices.DeleteFunc(signers, (*Domain).FailsDMARC)
 	if len(signers) == 0 {
 		return nil, reason
 	}
@@ -151,16 +147,12 @@ func signingDomainByScan(st State, all []*Domain, from zone.Name,
 }
 
 // ownersByScan returns the tenants of the verified domains that match. Those that have their records
-// displace the others. Records that only resolvers find count, unless authd sees another domain's.
+// displace the others.
 func ownersByScan(all []*Domain, matches func(*Domain) bool) (owners []string) {
 	all = slices.DeleteFunc(slices.Clone(all), func(d *Domain) bool { return d.State != DomainVerified || !matches(d) })
-	isAnySeen := slices.ContainsFunc(all, func(d *Domain) bool {
-		return d.health.HasProof() && !d.Problems().ChecksAreBlocked()
-	})
 	for _, hasRecords := range []bool{true, false} {
 		for _, d := range all {
-			resolves := d.Problems().ChecksAreBlocked() && d.SignaturesVerifiable()
-			if hasRecords == (d.health.HasProof() || resolves && !isAnySeen) {
+			if hasRecords == d.health.HasProof() {
 				owners = append(owners, d.Tenant)
 			}
 		}

@@ -82,8 +82,9 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 	case fallback != nil:
 		result = AlignmentFallbackFrom
 		host, _ := fallback.WorkingHostFor(PurposeBounce)
-		isWaiting := fallback.FailsDMARC() && mail.MailFrom == fallback.ReturnPathDomain()
-		if mail.MailFrom == mail.From || mail.MailFrom.Host() == host || isWaiting {
+		// Mail may still name a bounce host whose record is gone. It is signed all the same.
+		isFormerHost := mail.MailFrom == fallback.ReturnPathDomain() && len(st.tenantsOfBounceHost(mail.MailFrom)) == 0
+		if mail.MailFrom == mail.From || mail.MailFrom.Host() == host || isFormerHost {
 			// The bounce host receives mail for the same tenants as the fallback domain.
 			if st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.From) {
 				return AlignmentForeignFallback
@@ -199,13 +200,9 @@ func (st State) tenantsOfEnclosingDomains(n zone.Name) []string {
 }
 
 // tenantsOf returns the tenants of the verified domains among ids. A domain that has its records
-// displaces one that does not, whose customer may have changed tenants. A domain whose provider has
-// blocked authd for a day yields to one whose records authd sees.
-//
-// It must not read the domains' problems, which a suspension replaces.
+// displaces one that does not, whose customer may have changed tenants.
 func (st State) tenantsOf(ids []ID) []string {
-	var proven, resolved, others []string
-	isAnySeen := false
+	var proven, others []string
 	for _, id := range ids {
 		head, _ := st.domains.basicFields(id)
 		if head.State != DomainVerified {
@@ -217,15 +214,9 @@ func (st State) tenantsOf(ids []ID) []string {
 		switch d := st.domainUnlessReady(id); {
 		case d == nil || d.health.HasProof():
 			proven = append(proven, head.Tenant)
-			isAnySeen = isAnySeen || d == nil || !d.health.IsBehindBlock()
-		case d.health.IsBehindBlock():
-			resolved = append(resolved, head.Tenant)
 		default:
 			others = append(others, head.Tenant)
 		}
-	}
-	if !isAnySeen {
-		proven = append(proven, resolved...)
 	}
 	if len(proven) == 0 {
 		return others

@@ -61,9 +61,8 @@ func (d *Domain) NeedsAttention(now int64) bool { return now < d.needsAttentionU
 
 // needsAttentionUntil returns the Unix time at which [Domain.NeedsAttention] ends, or 0.
 func (d *Domain) needsAttentionUntil() int64 {
-	isSuspension := func(p health.Problem) bool { return p.Code == health.CodeTenantSuspended }
 	switch {
-	case d.State == DomainDeleting || slices.ContainsFunc(d.Problems(), isSuspension):
+	case d.State == DomainDeleting || d.health.IsSuspended():
 	case d.State == DomainLost, d.State == DomainVerified && d.Status() == health.NeedsCustomer:
 		return d.health.ChangedAt() + attentionPeriod
 	case d.Status() == health.NeedsOperator:

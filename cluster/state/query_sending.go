@@ -169,7 +169,8 @@ func (st State) hostResolves(d *Domain, s health.Subject, target zone.Target, no
 			return false // that zone hides the host
 		}
 		for i, server := range d.Servers {
-			if _, ok := d.health.Present(health.Delegation(i)); ok && !st.isZoneDown(server.Platform) {
+			visibleAt, isPresent := d.health.Present(health.Delegation(i))
+			if isPresent && now >= visibleAt+st.timeJumps.Total && !st.isZoneDown(server.Platform) {
 				return true
 			}
 		}
@@ -235,17 +236,12 @@ func (st State) FallbackRoute(p *platform.Pool, now int64) Route {
 	return st.Route(d, now)
 }
 
-// fallbackSigner returns the domain that signs the fallback mail of p, or nil. It may lack its
-// records, in which case that mail must wait, and not bounce.
+// fallbackSigner returns the domain that signs the fallback mail of p, or nil.
 func (st State) fallbackSigner(p *platform.Pool) *Domain {
 	if !p.Fallback.IsSet() {
 		return nil
 	}
-	c := st.ChooseDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner))
-	if c.Signer == nil && c.Awaited != nil && st.CanSign(c.Awaited) && c.Awaited.FailsDMARC() {
-		return c.Awaited
-	}
-	return c.Signer
+	return st.ChooseDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner)).Signer
 }
 
 // signerOfFallbackAddress returns the domain that signs mail if its From address is a fallback

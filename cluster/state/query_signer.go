@@ -191,8 +191,7 @@ func (st State) candidates(ids []ID, s DomainFilter) []*Domain {
 
 // ChooseListed chooses among the verified domains in s that list the From: domain from. It prefers
 // one that can send, then one whose key receivers can find, the closest name, and the earliest
-// verified. Mail waits for a domain that [Domain.FailsDMARC]. No other domain affects the result,
-// so the change feed can follow it name by name.
+// verified. No other domain affects the result, so the change feed can follow it name by name.
 func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
 	ids := st.listings(from)
 	c.Owners = st.tenantsOf(ids)
@@ -202,20 +201,12 @@ func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
 		case d.State != DomainVerified, s.AnyTenant && !slices.Contains(c.Owners, d.Tenant):
 		case st.isDomainTenantSuspended(d):
 			isSuspended = true
-		case d.FailsDMARC():
-			if c.Awaited == nil || d.isBetterSigner(c.Awaited, from) {
-				c.Awaited = d
-			}
 		case c.Signer == nil || d.isBetterSigner(c.Signer, from):
 			c.Signer = d
 		}
 	}
-	c.Intended = cmp.Or(c.Signer, c.Awaited)
-	switch {
-	case c.Signer != nil:
-	case c.Awaited != nil:
-		c.Reason = UnsignedAwaitingRecords
-	case isSuspended:
+	c.Intended = c.Signer
+	if c.Signer == nil && isSuspended {
 		c.Reason = UnsignedSuspended
 	}
 	return c
@@ -245,7 +236,7 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) Choice {
 	}
 	switch d := c.Awaited; {
 	case d == nil, c.Reason == UnsignedSuspended:
-	case d.State == DomainVerified && !d.lists(from) && !d.FailsDMARC():
+	case d.State == DomainVerified && !d.lists(from):
 		c.Reason = UnsignedNotListed
 	default:
 		c.Reason = UnsignedAwaitingRecords
@@ -266,7 +257,7 @@ func (st State) platformSigner(from zone.Name, s DomainFilter) (best *Domain) {
 		}
 	}
 	for _, d := range st.candidates(nearest, s) {
-		isUsable := st.CanSign(d) && st.isPlatformTenant(d.Tenant) && !d.FailsDMARC()
+		isUsable := st.CanSign(d) && st.isPlatformTenant(d.Tenant)
 		if isUsable && (best == nil || d.isBetterSigner(best, from)) {
 			best = d
 		}

@@ -336,10 +336,10 @@ func TestLostDomainStopsSigning(t *testing.T) {
 	f.mustApply(dnsCheck)
 	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), other)
 	f.mustApply(f.newDNSCheck(other, health.Bad))
-	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
+	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), other)
 	f.advanceClock(health.LostAfter)
 	f.mustApply(f.newDNSCheck(other, health.Bad))
-	f.checkSigningDomain("customer.test", TenantDomainFilter("acme"), ID{})
+	f.checkUnsigned("customer.test", TenantDomainFilter("acme"), UnsignedAwaitingRecords)
 }
 
 // One unanswered query in the check that finds a lost domain must not release its queue unsigned.

@@ -471,8 +471,8 @@ func TestFirstDelegatedKeyWaitsForSecondaries(t *testing.T) {
 	checkStartsSigning(other, "another tenant had the zone")
 	f.mustHaveState(first, DomainLost)
 	f.verifyDomain(first)
-	if f.domain(first).SignaturesVerifiable() {
-		t.Error("the first domain sends as soon as its delegation returns, although caches may deny its key")
+	if !f.domain(first).warnsOfCaches() {
+		t.Error("the first domain has no warning when its delegation returns, although caches may deny its key")
 	}
 }
 

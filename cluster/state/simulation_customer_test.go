@@ -193,14 +193,18 @@ func (d *Domain) customerRecordIndexOf(s keys.Slot) int {
 }
 
 // checkCustomerRecord checks that every value that resolvers may have cached for the customer's
-// record leads to the active key in s.
+// record leads to the active key in s. While the domain warns of caches, only the current value must.
 func (sim *simulation) checkCustomerRecord(reader *simNode, d *Domain, s keys.Slot) {
 	for _, v := range sim.cachedValues(d.ID, d.customerRecordIndexOf(s), reader.appliedIndex) {
-		if !v.leadsTo(s) {
+		if !v.leadsTo(s) && (v.expiresAt == 0 || !d.warnsOfCaches()) {
 			sim.t.Fatalf("%s signs with %s according to node %d, but caches may have %s %.40q there for another %d s",
 				d.Name, s.Selector, reader.id, v.value, v.pastedKey, v.expiresAt-sim.trueTime)
 		}
 	}
+}
+
+func (d *Domain) warnsOfCaches() bool {
+	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool { return p.Code == health.CodeOldAnswerCached })
 }
 
 // checkKeySwitch checks a change of the active key from old to d against the customer's DNS.

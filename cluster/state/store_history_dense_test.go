@@ -151,12 +151,11 @@ func (l *denseLog) randomCheck(d *Domain) RecordDNSCheck {
 	result := func() health.Result { return oneOf(l, health.Good, health.Good, health.Bad, health.Partial) }
 	key := result()
 	c := l.newDNSCheck(d.ID, key, key, oneOf(l, key, result()), result(), result())
-	code := oneOf(l, health.CodeRecordMissing, oneOf(l, inconclusiveCodes()...))
 	for i, r := range l.st.CheckedRecords(d) {
 		found := &c.Check.Findings[i]
 		found.TTL = 300
 		if s, ok := d.SlotOf(r); found.Result != health.Good {
-			found.Advice.Code = code
+			found.Advice.Code = health.CodeRecordMissing
 		} else if ok && l.oneIn(6) {
 			found.CopyOf = health.HashKey(s.Key.Payload)
 		}
@@ -171,11 +170,6 @@ func (l *denseLog) randomCheck(d *Domain) RecordDNSCheck {
 	c.Check.MayConfirm = !l.oneIn(4)
 	c.Check.SigningScopeLabelCount = oneOf[uint8](l, 0, 2, 2, 3)
 	return c
-}
-
-// inconclusiveCodes returns the codes of bad findings that do not prove a record to be missing.
-func inconclusiveCodes() []string {
-	return []string{"nameservers-unreachable", "value-unresolvable", "ns-extra-nameservers"}
 }
 
 func (l *denseLog) randomChange(d *Domain) Command {
@@ -253,30 +247,23 @@ func (l *denseLog) applyRareCases() {
 		l.mustApply(SetFromNames{send, parent})
 	})
 
-	// A zone verifies domains inside it only if authd has seen its delegation within a day.
+	// A zone verifies domains inside it until its name servers have been silent for a day.
 	l.verifyDomain(send)
 	addInside := func(want DomainState) {
 		l.mustHaveState(l.addDelegatedDomain(l.raftIndex, fmt.Sprintf("n%d.send.shop.test", l.raftIndex), "zeta"), want)
 	}
-	l.mustApply(l.newSilentCheck(send, true))
+	l.mustApply(l.newSilentCheck(send, false))
 	addInside(DomainVerified)
 	l.runFor(day + hour)
 	addInside(DomainPending)
 	l.mustApply(l.newDNSCheck(send, bad))
 	addInside(DomainPending)
 
-	// Mail is deferred while both the key and the bounce host are known to be missing.
-	for _, code := range append(inconclusiveCodes(), health.CodeRecordMissing) {
-		for _, bounce := range []health.Result{bad, health.Partial} {
-			c := l.newDNSCheck(shop, bad, good, good, bounce)
-			c.Check.Findings[0].Advice.Code = code
-			l.mustApply(c)
-		}
-	}
+	// A repair counts at once.
+	l.mustApply(l.newDNSCheck(shop, bad))
 	l.mustApply(l.newDNSCheck(shop))
 
-	// A provider blocks authd for more than a day, and then fails for resolvers too. A suspension
-	// hides that from the problems.
+	// A provider blocks authd for more than a day, and then fails for resolvers too.
 	for _, isSuspended := range []bool{true, false} {
 		l.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: &isSuspended})
 		l.mustApply(l.newDNSCheck(news))

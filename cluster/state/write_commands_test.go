@@ -109,7 +109,6 @@ func exampleCommands() []Command {
 				{Subject: health.Bounce, Result: health.Bad, Advice: advice, CopyOf: 1, TTL: 2},
 			},
 			Tips:                   []health.Advice{advice},
-			KeyResolves:            true,
 			Blind:                  true,
 			Requested:              true,
 			MayConfirm:             true,

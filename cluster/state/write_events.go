@@ -127,27 +127,21 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 		w.emitDomain(api.EventDomainVerified, d, nil, apply.Fields{"status": d.Status().String()})
 	}
 	isNewlyLost := d.State == DomainLost && isNewState
-	hasNewProblems := old != nil && old.Problems().Differs(d.Problems())
+	hasNewProblems := old != nil && old.ShownProblems().Differs(d.ShownProblems())
 	if isNewlyLost || hasNewProblems {
 		w.emitDomain(api.EventDomainProblemsChanged, d, nil, apply.Fields{
 			"state":       d.State.String(),
 			"status":      d.Status().String(),
-			"problems":    strings.Join(problemCodes(d.Problems()), ", "),
+			"problems":    strings.Join(problemCodes(d.ShownProblems()), ", "),
 			"verified_at": apply.FormatTime(d.VerifiedAt),
 		})
 	} else if has := d.health.HasProof(); !isNewState && has != old.health.HasProof() {
-		// A suspension hides this and a block from the problems, but they decide who owns a shared name.
+		// The problems need not change with this, but it decides who owns a shared name.
 		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"has_records": strconv.FormatBool(has)})
-	} else if is := d.health.IsBehindBlock(); !isNewState && is != old.health.IsBehindBlock() {
-		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"checks_blocked": strconv.FormatBool(is)})
-	} else if !isNewState && old.FailsDMARC() != d.FailsDMARC() {
-		// A bounce record can have the same problem whether some name servers lack it, or most.
-		fails := strconv.FormatBool(d.FailsDMARC())
-		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"fails_dmarc": fails})
 	}
 	isKnown := old != nil && old.NeedsRepair() && !d.health.AsksMoreThan(old.Problems())
 	if d.NeedsRepair() && !isKnown {
-		canSend := strconv.FormatBool(d.Problems().CanSend())
+		canSend := strconv.FormatBool(d.ShownProblems().CanSend())
 		w.emitDomain(api.EventDomainNeedsRepair, d, nil, apply.Fields{"can_send": canSend})
 	}
 }

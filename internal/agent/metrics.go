@@ -28,6 +28,9 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 		unavailable += a.filter.numDeferredUnavailable.Load()
 		writeMetric("authd_agent_messages_signed_total", "counter", "Messages signed by this agent.",
 			a.filter.numSigned.Load())
+		writeMetric("authd_agent_messages_unverifiable_total", "counter",
+			"Messages signed with a key that receivers could not find at the last DNS check. They may bounce.",
+			a.filter.numUnverifiable.Load())
 		writeMetricHeader("authd_agent_messages_unsigned_total", "counter",
 			"Messages that the milter passed unsigned, by reason: unknown_domain, or untrusted_client (incoming mail).")
 		const unsigned = "authd_agent_messages_unsigned_total{reason=%q} %d\n"

@@ -69,6 +69,7 @@ type mailFilter struct {
 
 	// These count messages.
 	numSigned              atomic.Uint64
+	numUnverifiable        atomic.Uint64 // signed with a key that receivers cannot find
 	numDeferredUnavailable atomic.Uint64 // deferred because no node answered
 	numUntrustedClient     atomic.Uint64 // passed unsigned, like all incoming mail
 	numUnknownDomain       atomic.Uint64 // passed unsigned, because no domain signs for From:
@@ -341,6 +342,9 @@ func (s *milterSession) EndOfMessage(m milter.Modifier) (*milter.Response, error
 		}
 	}
 	s.filter.numSigned.Add(1)
+	if s.signer.keys[0].isUnverifiable {
+		s.filter.numUnverifiable.Add(1)
+	}
 	return milter.RespAccept, nil
 }
 

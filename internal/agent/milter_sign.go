@@ -22,6 +22,7 @@ type dkimKey struct {
 	domain, selector string
 	private          crypto.Signer
 	remoteKey        api.SigningKey // describes the key if its private half stays on the nodes
+	isUnverifiable   bool           // see [api.SigningDocument.Unverifiable]
 }
 
 // lazyDKIMKeys returns a function that parses the keys in body, a JSON-encoded
@@ -34,15 +35,18 @@ func lazyDKIMKeys(body []byte) func() ([]dkimKey, error) {
 			return nil, err
 		}
 		for _, k := range s.Selectors {
+			key := dkimKey{domain: k.Domain, selector: k.Selector, isUnverifiable: s.Unverifiable}
 			if k.PrivateKey == "" {
-				keys = append(keys, dkimKey{domain: k.Domain, selector: k.Selector, remoteKey: k})
+				key.remoteKey = k
+				keys = append(keys, key)
 				continue
 			}
 			private, err := ParsePrivateKey(k)
 			if err != nil {
 				return nil, fmt.Errorf("parsing key %s of %s: %w", k.Selector, k.Domain, err)
 			}
-			keys = append(keys, dkimKey{domain: k.Domain, selector: k.Selector, private: private})
+			key.private = private
+			keys = append(keys, key)
 		}
 		return keys, nil
 	})

@@ -287,6 +287,26 @@ func TestMilterSignaturesVerify(t *testing.T) {
 	}
 }
 
+func TestMilterCountsUnverifiableMessages(t *testing.T) {
+	const broken = "broken.example"
+	env := startMilter(t, nil)
+	env.addCustomer(t, broken, keystest.Pair(0), keystest.Pair(1))
+	env.cluster.mu.Lock()
+	doc := env.cluster.signingDocsByDomain[broken]
+	doc.Unverifiable = true
+	env.cluster.signingDocsByDomain[broken] = doc
+	env.cluster.mu.Unlock()
+	for _, from := range []string{broken, sampleFromDomain, broken} {
+		message, reply := env.passThroughMilter(t, localClient, typicalHeader(from), "x\r\n")
+		if signers, err := env.verify(message); reply != "" || err != nil || len(signers) == 0 {
+			t.Errorf("%s: reply %q, signers %q, error %v; want a signed message", from, reply, signers, err)
+		}
+	}
+	if body := env.metrics(); !strings.Contains(body, "\nauthd_agent_messages_unverifiable_total 2\n") {
+		t.Errorf("metrics = %s, want authd_agent_messages_unverifiable_total 2", body)
+	}
+}
+
 func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 	env := startMilter(t, nil)
 	var log bytes.Buffer

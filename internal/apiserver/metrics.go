@@ -137,7 +137,7 @@ func (s *oldestKeyScan) scan(st state.State, limit int) bool {
 		}
 		visited++
 		for slot := range d.Slots() {
-			if slot.Stage == keys.Active && d.Problems().CanSend() {
+			if slot.Stage == keys.Active && d.ShownProblems().CanSend() {
 				since := st.UnixTime(cmp.Or(slot.Since, slot.FirstSigned))
 				s.partial = min(cmp.Or(s.partial, since), since)
 			}

@@ -29,8 +29,8 @@ func (exportZonesAndKeysCmd) Help() string {
 	return `Writes zone files for any name server, and the active private keys for OpenDKIM or another program.
 README.txt in the directory explains how to use them. The export does not include later changes.
 
-The nodes hand out only keys that sign now. The export therefore has no key for a domain whose records
-are missing, or whose tenant is suspended. The command warns of such domains, and lists them in omitted.txt.
+The nodes hand out only keys that sign now. The export therefore has no key for a domain that is
+lost, or whose tenant is suspended. The command warns of such domains, and lists them in omitted.txt.
 
 Anyone who can read the files can sign mail as your customers, so they are readable only by your
 user. Delete them when you no longer need them.
@@ -187,7 +187,7 @@ zones/      One zone file for each zone that authd served, named after the zone.
 opendkim/   The private keys that were active at that time, and OpenDKIM's tables.
 omitted.txt The domains whose keys are NOT here, each with its tenant, its ID and any problem.
 
-A key is omitted if it did not sign at that time: for example, the customer's records were missing, the
+A key is omitted if it did not sign at that time: for example, the domain was lost, the
 tenant was suspended, or another domain signed for the same names. To get it, remove the cause and export
 again. Otherwise, make a new key when the domain needs one, and publish it where the customer's records
 point. Keep a backup and its recovery file too, because a backup has all keys.

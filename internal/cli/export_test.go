@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
 	"authd/cluster/state/health"
@@ -61,6 +62,8 @@ func TestExportHasKeyOrNamesDomain(t *testing.T) {
 	fixture.RunKeyJobs()
 	fixture.SetDNSVerification(true)
 	fixture.AddDelegatedDomain("acme", "claimed.example")
+	fixture.ObserveRecords(missing, health.Bad)
+	fixture.AdvanceTime(health.LostAfter * time.Second)
 	fixture.ObserveRecords(missing, health.Bad)
 	fixture.MustDo(http.StatusOK, "PATCH", "/v1/tenants/globex", `{"suspended":true}`)
 	server := httptest.NewServer(fixture.Handler)

@@ -179,9 +179,7 @@ func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, dnsErr erro
 		return matchesKey + "the customer's DNS could not be checked.", dnsErr
 	}
 	// With these problems, the records' status is old or hidden, or they lead nowhere.
-	inconclusive := []string{
-		"provider_blocks_checks", "outbound_dns_blocked", "platform_zone_down", "tenant_suspended", "domain_deleting",
-	}
+	inconclusive := []string{"outbound_dns_blocked", "platform_zone_down", "tenant_suspended", "domain_deleting"}
 	if i := slices.IndexFunc(inconclusive, d.Domain.HasProblem); i >= 0 {
 		return matchesKey + "authd cannot tell whether receivers find that key.",
 			fmt.Errorf("%s has the problem %s: check again when it has ended", d.Domain.Name, inconclusive[i])

@@ -92,9 +92,13 @@ func Check(
 	case errors.Is(err, errNoResponse):
 		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: c.adviseSilentServers(ctx)}
 		c.findHighestSignableName(ctx)
+		isBlocked := silent.Advice.Code == "nameservers-unreachable" && c.keyResolves(ctx)
+		if isBlocked { // The servers answer everyone else, which ends a stored silence.
+			silent = health.Finding{Subject: health.Servers, Result: health.Good}
+		}
 		return health.Check{
 			Findings:               []health.Finding{silent},
-			KeyResolves:            silent.Advice.Code == "nameservers-unreachable" && c.keyResolves(ctx),
+			Blind:                  isBlocked,
 			SigningScopeLabelCount: uint8(c.signingScope.NumLabels()),
 		}, nil
 	case err != nil:
@@ -140,25 +144,22 @@ func Check(
 }
 
 // keyResolves reports whether a resolver finds the key with which the domain signs or, while an
-// emergency has stopped that one, the next key. It does not ask once silence has stopped the mail,
-// because the answer could change nothing. During an outage of the platform's zone, no resolver can
-// find the key, so a provider that blocked authd is assumed to still do so.
+// emergency has stopped that one, the next key. During an outage of the platform's zone, no resolver
+// can find the key, so a new silence does not count then.
 func (c *checker) keyResolves(ctx context.Context) bool {
 	d := c.domain
-	problems := c.st.WithoutSuspension(d).Problems()
-	silence, _ := problems.About(health.Servers)
-	hasMailToLose := d.State == state.DomainVerified && silence.Severity != health.Blocking
 	slots := d.SigningKeys()
 	for s := range d.Slots() {
 		if s.Stage == keys.Standby {
 			slots = append(slots, s)
 		}
 	}
-	if !hasMailToLose || len(slots) == 0 {
+	if d.State != state.DomainVerified || len(slots) == 0 {
 		return false
 	}
 	isOutage := func(p health.Problem) bool { return p.Code == health.CodePlatformZoneDown }
-	if problems.ChecksAreBlocked() && slices.ContainsFunc(problems, isOutage) {
+	problems := d.Problems()
+	if _, wasSilent := problems.About(health.Servers); !wasSilent && slices.ContainsFunc(problems, isOutage) {
 		return true
 	}
 	name, err := zone.ParseName(slots[0].Selector + "._domainkey." + d.Name.String())
@@ -204,7 +205,7 @@ func (c *checker) recordFindings() []health.Finding {
 		case r.isGood():
 			f.Result = health.Good
 			f.Advice = health.Advice{}
-		case r.status == statusFound:
+		case r.works():
 			f.Result = health.Partial
 		}
 		findings = append(findings, f)
@@ -266,7 +267,7 @@ func (c *checker) checkRecords(ctx context.Context) error {
 }
 
 // isActiveKeyUnanswered reports whether r leads to a key that signs, and no server answered for it.
-// That is silence, which stops mail after a day, and not a missing record, which does so in minutes.
+// That is silence, which ends approval after a day, and not a missing record, which does so in minutes.
 func (c *checker) isActiveKeyUnanswered(r record) bool {
 	trace := c.traces[r.question()]
 	if c.domain.State != state.DomainVerified || len(trace.Views) > 0 {
@@ -424,11 +425,10 @@ func (c *checker) showsOwnership(r record) bool {
 // findNSECDenialTTL returns how long cached NSEC records may hide a key record or a delegation from
 // receivers if it is new.
 func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) {
-	problems := c.st.WithoutSuspension(c.domain).Problems()
 	for _, r := range c.records {
-		_, hadProblem := problems.About(r.Subject)
+		_, hadProblem := c.domain.Problems().About(r.Subject)
 		mayBeNew := hadProblem || c.domain.State != state.DomainVerified
-		if mayBeNew && r.Subject.LeadsToKey() && r.status == statusFound {
+		if mayBeNew && r.Subject.LeadsToKey() && r.works() {
 			return c.prober.NSECDenialTTL(ctx, c.requester(), c.traces[r.question()].Zone, r.Owner)
 		}
 	}
@@ -441,7 +441,7 @@ func (c *checker) checkDNSSEC(ctx context.Context) {
 	results := map[zone.Question]bool{}
 	for i := range c.records {
 		r := &c.records[i]
-		if r.status != statusFound {
+		if !r.works() {
 			continue
 		}
 		for _, q := range c.questionsToValidate(r) {
@@ -454,7 +454,8 @@ func (c *checker) checkDNSSEC(ctx context.Context) {
 				}
 				results[q] = bogus
 			}
-			if bogus {
+			r.leadsToAuthd = r.leadsToAuthd && !bogus
+			if bogus && r.status == statusFound {
 				r.status = statusWrong
 				r.misconfig = misconfigBogusDNSSEC
 				r.ttl = c.traces[r.question()].Views[0].TTL

@@ -66,9 +66,13 @@ type classification struct {
 	hasWrongTags           bool // a corrupt key record has the right p= tag
 	isCopiedHost           bool // the pool's mail or web records are there in place of the CNAME
 	isInconclusive         bool // the status is unknown through no fault of the customer
+	leadsToAuthd           bool // resolvers can follow this NS record, even if the delegation is wrong
 	// fromWildcard is set if the answer was synthesized instead of coming from the name itself.
 	fromWildcard bool
 }
+
+// works reports whether receivers get to authd through the record, at half of the servers or more.
+func (c classification) works() bool { return c.status == statusFound || c.leadsToAuthd }
 
 // isGood reports whether all servers that answer have the record.
 func (c classification) isGood() bool { return c.status == statusFound && c.misconfig == misconfigNone }
@@ -89,7 +93,7 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 			continue // the customer listed authd's servers at the apex
 		}
 		vote := mergeClassifications(answers)
-		if r.Purpose == state.PurposeDelegation && vote.status == statusFound && c.isOtherTenantsServer(server) {
+		if r.Purpose == state.PurposeDelegation && vote.works() && c.isOtherTenantsServer(server) {
 			// authd answers from the domain's own zone, which proves nothing.
 			vote = classification{isInconclusive: true}
 		}
@@ -120,7 +124,11 @@ func (c *checker) isOtherTenantsServer(server string) bool {
 // half of the conclusive answers have it, but it is good only if all answers do.
 func mergeClassifications(all []classification) (merged classification) {
 	var found, incorrect []classification
+	numLeading := 0
 	for _, v := range all {
+		if v.leadsToAuthd {
+			numLeading++
+		}
 		switch {
 		case v.status == statusFound:
 			found = append(found, v)
@@ -136,6 +144,7 @@ func mergeClassifications(all []classification) (merged classification) {
 	case len(all) > 0:
 		merged = all[0]
 	}
+	merged.leadsToAuthd = numLeading > 0 && 2*numLeading >= len(found)+len(incorrect)
 	for _, v := range all {
 		merged.ttl = max(merged.ttl, v.ttl)
 		merged.copyOf = cmp.Or(merged.copyOf, v.copyOf)
@@ -281,6 +290,8 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 			v.ownServers = append(v.ownServers, rr.TargetName)
 		}
 	}
+	// Only a faultless delegation proves ownership.
+	v.leadsToAuthd = c.domain.State == state.DomainVerified && slices.Contains(names, r.Target)
 	if len(others) > 0 && !(len(v.ownServers) == len(c.domain.Servers) && c.areDeletedDomainServers(others)) {
 		v.misconfig = misconfigForeignNS
 		v.foreignServers = others

@@ -3,6 +3,7 @@ package dnscheck_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -18,12 +19,13 @@ import (
 // A faultyDNS serves news.bank.test from two servers, whose answers a test can change one by one.
 type faultyDNS struct {
 	*simulation
-	t       *testing.T
-	views   map[zone.Name][]dnsprobe.ServerView // an empty list means silence
-	apex    zone.Name
-	cuts    []zone.Name
-	cutsErr error
-	nsecTTL time.Duration
+	t        *testing.T
+	views    map[zone.Name][]dnsprobe.ServerView // an empty list means silence
+	apex     zone.Name
+	cuts     []zone.Name
+	cutsErr  error
+	nsecTTL  time.Duration
+	resolved []dnsprobe.RR // what the resolver finds at any name
 }
 
 func onBothServers(v dnsprobe.ServerView) []dnsprobe.ServerView {
@@ -101,8 +103,7 @@ func (*faultyDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.N
 
 func (*faultyDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
-// ResolveTXT finds nothing.
-func (*faultyDNS) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+func (f *faultyDNS) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return f.resolved }
 
 func (f *faultyDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
 	return f.nsecTTL, f.cutsErr
@@ -146,7 +147,7 @@ func TestRepairAwaitsCachedNSECRecords(t *testing.T) {
 		f.verify()
 		f.mustApply(accounts.PatchTenant{ID: f.domain(0).Tenant, Suspended: new(false)})
 		f.advanceTime(2 * time.Hour)
-		if p, _ := f.domain(0).Problems().Blocker(0); p.Code != health.CodeOldAnswerCached {
+		if p, _ := f.domain(0).Problems().About(0); p.Code != health.CodeOldAnswerCached {
 			t.Errorf("suspended = %t: problems = %v, want a wait for caches", isSuspended, f.domain(0).Problems())
 		}
 	}
@@ -196,22 +197,22 @@ func TestLameDomainKeyZoneStopsMail(t *testing.T) {
 	}
 }
 
-// All these faults stop the sender request's approval. Signers defer only if no receiver finds the key.
-func TestOnlyMissingRecordsStopSigners(t *testing.T) {
+// No fault stops a mail server. Approval lasts while receivers find the key.
+func TestFaultsStopOnlyApproval(t *testing.T) {
 	for _, tt := range []struct {
 		name, mode string
-		isSigned   bool
+		isApproved bool
 		sabotage   func(*faultyDNS)
 	}{
 		{"no aliases", "cname", false, func(f *faultyDNS) { clear(f.views) }},
 		{"no delegation", "delegated", false, func(f *faultyDNS) { clear(f.views) }},
-		{"aliases through a silent zone", "cname", true, func(f *faultyDNS) {
+		{"aliases through a silent zone", "cname", false, func(f *faultyDNS) {
 			via := []zone.Name{mustName("bank.former.test")}
 			for name := range f.views {
 				f.views[name] = onBothServers(dnsprobe.ServerView{Outcome: dnsprobe.OutcomeUnknown, Aliases: via})
 			}
 		}},
-		{"silent key zone, and no bounce record", "cname", true, func(f *faultyDNS) {
+		{"silent key zone, and no bounce record", "cname", false, func(f *faultyDNS) {
 			f.apex = mustName("_domainkey.news.bank.test")
 			for name := range f.views {
 				if f.views[name] = nil; !name.In(f.apex) {
@@ -231,9 +232,56 @@ func TestOnlyMissingRecordsStopSigners(t *testing.T) {
 		tt.sabotage(f)
 		d := f.verify()
 		isSigned := f.st.ChooseDomain(d.Name, state.AllDomainsFilter()).Signer != nil
-		if isSigned != tt.isSigned || d.Problems().CanSend() {
-			t.Errorf("%s: signed = %t with %v, want %t with a blocker", tt.name, isSigned, d.Problems(), tt.isSigned)
+		if !isSigned || d.Problems().CanSend() != tt.isApproved {
+			t.Errorf("%s: signed = %t with %v, want true, and approved = %t",
+				tt.name, isSigned, d.Problems(), tt.isApproved)
 		}
+	}
+}
+
+// Each of three servers has a good delegation, one with an extra NS record, or none. Their order
+// must not matter.
+func TestDelegationWorksAtHalfOfTheServers(t *testing.T) {
+	for i := range 27 {
+		f := newFaultyDNS(t, "delegated")
+		name := f.domain(0).Name
+		good := f.views[name][0]
+		extra := good
+		stranger := dnsprobe.RR{Type: zone.TypeNS, TargetName: mustName("ns.test")}
+		extra.Records = append(slices.Clip(good.Records), stranger)
+		choices := []dnsprobe.ServerView{good, extra, {Outcome: dnsprobe.OutcomeNXDomain}}
+		picks, numWorking := []int{i % 3, i / 3 % 3, i / 9}, 0
+		f.views[name] = nil
+		for server, pick := range picks {
+			v := choices[pick]
+			v.Server = fmt.Sprintf("ns%d.test./192.0.2.%[1]d", server+1)
+			f.views[name] = append(f.views[name], v)
+			if len(v.Records) > 0 {
+				numWorking++
+			}
+		}
+		if problems := f.verify().Problems(); problems.CanSend() != (numWorking >= 2) {
+			t.Errorf("servers %v: problems = %v, with the delegation at %d of 3", picks, problems, numWorking)
+		}
+	}
+}
+
+// The servers ignore only the query for the active key, so the other records show the signing scope.
+func TestBlockedCheckOnlyNarrowsScope(t *testing.T) {
+	f := newFaultyDNS(t, "cname")
+	name, parent := f.domain(0).Name, f.apex
+	f.resolved = txtView(f.domain(0).SigningKeys()[0].Key.Payload).Records
+	f.views[mustName("letters1._domainkey.news.bank.test")] = nil
+	for _, cuts := range [][]zone.Name{{name}, nil} {
+		f.cuts = cuts
+		if d := f.verify(); d.SigningScope() != name || d.Problems().Status() != health.NeedsOperator {
+			t.Errorf("with the zone cuts %v: scope = %s with %v, want %s and a block",
+				cuts, d.SigningScope(), d.Problems(), name)
+		}
+	}
+	f.publish(f.st.CheckedRecords(f.domain(0)))
+	if d := f.verify(); d.SigningScope() != parent {
+		t.Errorf("after the block: scope = %s, want %s", d.SigningScope(), parent)
 	}
 }
 
@@ -257,5 +305,21 @@ func TestExtraNSRecordDoesNotEndOwnership(t *testing.T) {
 	f.publish(append(f.domain(0).CustomerRecords(), f.domain(1).CustomerRecords()[0]))
 	if d := f.verify(); d.State != state.DomainVerified || d.Problems()[0].Code != "ns-extra-nameservers" {
 		t.Errorf("the domain is %s with %v, want advice to delete the extra record", d.State, d.Problems())
+	}
+	f.advanceTime(4 * 24 * time.Hour)
+	if d := f.verify(); !d.Problems().CanSend() {
+		t.Errorf("four days later, the domain is %s with %v, want its mail approved", d.State, d.Problems())
+	}
+	check, err := dnscheck.Check(t.Context(), f, f.st, f.domain(1), state.ID{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.mustApply(state.NewDNSCheck(f.domain(1), check))
+	if d := f.domain(1); d.State != state.DomainPending || d.Health().HasProof() {
+		t.Errorf("the stranger's domain is %s with proof = %t, want pending without", d.State, d.Health().HasProof())
+	}
+	f.publish(f.domain(1).CustomerRecords())
+	if d := f.verify(); d.State != state.DomainLost {
+		t.Errorf("with only the stranger's records, the domain is %s, want lost", d.State)
 	}
 }

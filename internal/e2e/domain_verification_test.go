@@ -96,8 +96,7 @@ func (env *internetEnv) verifyDomain(id string, want api.DomainState) {
 	env.eventually(labSettleTimeout, "a DNS check of "+id, func() error {
 		got = api.Domain{}
 		env.mustRequest(3, "POST", "/v1/domains/"+id+"/verify?wait=propagated", nil, &got)
-		isSilent := got.HasProblem("nameservers_unreachable") || got.HasProblem("provider_blocks_checks")
-		if isSilent || got.HasProblem("outbound_dns_blocked") {
+		if got.HasProblem("nameservers_unreachable") || got.HasProblem("outbound_dns_blocked") {
 			return fmt.Errorf("problems = %+v", got.Problems)
 		}
 		return nil

@@ -42,7 +42,8 @@ const (
 // suspensions. Every message that the sender request approves must pass through Postfix at the first
 // attempt, and arrive with an aligned signature that dkimpy verifies. Each is sent in three ways: to
 // the milter with and without the tenant's login, and to OpenDKIM, which reads key files. Mail
-// from a name that only deleted domains list, or those without records, must leave in none of them.
+// from a name that only deleted or lost domains list must leave in none of them. Until a domain without
+// records is lost, its mail must be signed.
 //
 // The arrangement with seed N is the zone corpN.test. To begin with that one:
 //
@@ -99,7 +100,7 @@ func TestApprovedMailIsSigned(t *testing.T) {
 		m.waitForSignersToReachFeed()
 		m.checkMailIsSigned(round, approved)
 		for _, a := range m.arrangements {
-			a.checkStoppedMailWaits(round, situations)
+			a.checkUnapprovedMail(round, situations)
 		}
 		if t.Failed() {
 			return
@@ -301,9 +302,9 @@ func (m *isolationLab) loseDomains() {
 // works reports whether the customer's DNS leads to the keys of d.
 func (d *arrangedDomain) works() bool { return d.isPublished && !d.isDeleted && !d.lacksRecords }
 
-// checkStoppedMailWaits sends mail from each name that was verified, and that no working domain
+// checkUnapprovedMail sends mail from each name that was verified, and that no working domain
 // lists. It counts those names in situations.
-func (a *arrangement) checkStoppedMailWaits(round int, situations map[string]int) {
+func (a *arrangement) checkUnapprovedMail(round int, situations map[string]int) {
 	a.Helper()
 	for _, d := range a.domains {
 		for _, name := range d.FromDomains {
@@ -328,10 +329,22 @@ func (a *arrangement) checkStoppedMailWaits(round int, situations map[string]int
 				situation = "lost"
 			}
 			situations[situation+", "+string(d.Mode)]++
-			text := "From: news@" + name + "\r\nTo: " + recipientAddress + "\r\n" +
-				"DKIM-Signature: v=1; a=rsa-sha256; d=" + name + "; s=x; h=from; bh=AAAA; b=AAAA\r\n\r\nHello\r\n"
 			send := func(s *mailSender, login string) {
+				id := fmt.Sprintf("<%d.%s.%s.%s.%s@app.test>", round, d.ID, name, s.address, login)
+				text := "From: news@" + name + "\r\nTo: " + recipientAddress + "\r\nMessage-ID: " + id + "\r\n" +
+					"DKIM-Signature: v=1; a=rsa-sha256; d=" + name + "; s=x; h=from; bh=AAAA; b=AAAA\r\n\r\nHello\r\n"
 				err := submitSMTP(remoteClientAddress, s.address+":25", login, "", []byte(text))
+				maySend := func(owner string) bool { return !a.suspended[owner] && (login == "" || login == owner) }
+				if slices.ContainsFunc(slices.Collect(maps.Keys(owners)), maySend) {
+					if err == nil {
+						err = a.inbox.waitForMessage(id)
+					}
+					if r, ok := a.inbox.lookupMessage(id); !ok || len(r.signingKeyNames) < 2 {
+						a.Errorf("round %d: %s, login %q, From %s (%s) = %v, want a signature\nhistory:\n%s",
+							round, s.name, login, name, situation, err, strings.Join(a.history, "\n"))
+					}
+					return
+				}
 				// A login is rejected if only other tenants' verified domains list the name.
 				mayReject := isSuspended || login != "" && len(owners) > 0 && !owners[login]
 				if !isTemporarySMTPError(err) && !(mayReject && isPermanentSMTPError(err)) {
@@ -476,7 +489,7 @@ func (m *isolationLab) checkDNS() {
 				r, err := m.tryRequest(1, "POST", "/v1/domains/"+d.ID+"/verify", nil)
 				if err == nil && r.status == http.StatusOK && json.Unmarshal(r.body, &got) == nil {
 					d.needsCheck = got.State != api.DomainVerified || got.HasProblem("nameservers_unreachable") ||
-						got.HasProblem("provider_blocks_checks")
+						got.HasProblem("outbound_dns_blocked")
 				}
 			}
 			return nil
@@ -494,7 +507,8 @@ func (m *isolationLab) checkDNS() {
 	}
 }
 
-// waitUntilSettled waits until no published domain has a problem that stops mail and ends by itself.
+// waitUntilSettled waits until no published domain has a problem that ends by itself, and until then
+// stops mail or may hide its key.
 func (a *arrangement) waitUntilSettled() {
 	a.Helper()
 	for _, d := range a.domains {
@@ -505,7 +519,7 @@ func (a *arrangement) waitUntilSettled() {
 			var got api.Domain
 			a.mustRequest(1, "GET", "/v1/domains/"+d.ID, nil, &got)
 			for _, p := range got.Problems {
-				if p.Severity == api.SeverityBlocking && p.Responsible == api.ResponsibleNone {
+				if (p.Severity == api.SeverityBlocking || p.Code == "old_answer_cached") && p.Responsible == api.ResponsibleNone {
 					return fmt.Errorf("problem = %+v", p)
 				}
 			}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -106,7 +107,7 @@ func newDNSChecker(t *term) *dnsChecker {
 	return &dnsChecker{
 		term:          t,
 		requests:      fairqueue.NewSemaphore(maxRequestedChecks),
-		checkSchedule: checkSchedule{entries: map[state.ID]*checkEntry{}},
+		checkSchedule: checkSchedule{entries: map[state.ID]*checkEntry{}, innerPaidAt: map[string]int64{}},
 	}
 }
 
@@ -123,6 +124,7 @@ func (c *dnsChecker) run() {
 		c.mu.Unlock()
 		successors := map[zone.Name]state.ID{}
 		st.ScanChangedDomains(seen, func(d *state.Domain) {
+			c.checkInnerZones(seen, st, d, now)
 			if isNewlyVerified(seen, d, now) {
 				for _, n := range d.ProvenNames() {
 					if other, ok := st.Domain(successors[n]); !ok || other.VerifiedAt < d.VerifiedAt {
@@ -158,11 +160,10 @@ func (c *dnsChecker) isScheduled(st state.State, d *state.Domain) bool {
 // direct queries at any name server, and the operator must be able to stop that. The last check
 // before a claim expires still runs, because the customer may have added the records.
 func (c *dnsChecker) isPaused(d *state.Domain) bool {
-	// The stored problem may lag behind the tenant. But its end changes the domain, which is what makes
+	// The domain's mark may lag behind the tenant. But its end changes the domain, which is what makes
 	// run schedule it again.
-	isSuspension := func(p health.Problem) bool { return p.Code == health.CodeTenantSuspended }
 	isExpiring := d.DeleteAt != 0 && d.DeleteAt <= c.Now().Unix()
-	return d.IsClaim() && !isExpiring && slices.ContainsFunc(d.Problems(), isSuspension)
+	return d.IsClaim() && !isExpiring && d.Health().IsSuspended()
 }
 
 // isNewlyVerified reports whether d has become verified since the state seen. A new leader has seen
@@ -192,6 +193,31 @@ func (c *dnsChecker) checkPredecessors(st state.State, n zone.Name, successor st
 	}
 }
 
+// checkInnerZones has the zones inside that of d checked at once if its delegation has gone or
+// returned since the state seen. That is already confirmed, so their results count at once.
+func (c *dnsChecker) checkInnerZones(seen, st state.State, d *state.Domain, now int64) {
+	old, ok := seen.Domain(d.ID)
+	if !ok || old.Health().HasProof() == d.Health().HasProof() {
+		return
+	}
+	names := st.ZonesReachedThrough(d, maxChecksPerLane)
+	if d.State == state.DomainLost { // It no longer owns its zone.
+		names = seen.ZonesReachedThrough(old, maxChecksPerLane)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, n := range names {
+		for _, inner := range st.TenantDomainsNamed(d.Tenant, n) {
+			isOutdated := inner.Health().HasProof() != d.Health().HasProof()
+			if isOutdated && c.isScheduled(st, inner) && c.allowInnerCheck(d.Tenant, now) {
+				e := c.update(st, inner, now)
+				e.countsAtOnce = true
+				c.schedule(e, laneRecheck, now)
+			}
+		}
+	}
+}
+
 func (c *dnsChecker) startDueChecks(now int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -215,8 +241,9 @@ func (c *dnsChecker) startDueChecks(now int64) {
 			} else if l == laneUnproven && (e.checkedAt == 0 || e.wantsFull) {
 				priority = dnsprobe.PriorityUnproven
 			}
-			job := checkJob{entry: e, st: st, domain: d, successor: e.successor}
-			job.isQuick = e.mayBeQuick(st.WithoutSuspension(d), now, c.routineInterval())
+			job := checkJob{entry: e, st: st, domain: d, successor: e.successor, isRequested: e.countsAtOnce}
+			job.isQuick = e.mayBeQuick(d, now, c.routineInterval())
+			e.countsAtOnce = false
 			ctx, budget := dnsprobe.WithQueryBudget(c.ctx, priority)
 			e.running = &runningCheck{preempt: budget.Release, done: make(chan struct{})}
 			c.numRunning[l]++
@@ -226,6 +253,7 @@ func (c *dnsChecker) startDueChecks(now int64) {
 				c.mu.Lock()
 				defer c.mu.Unlock()
 				c.numRunning[l]--
+				e.countsAtOnce = e.countsAtOnce || job.isRequested && result == checkPostponed
 				c.finish(&job, result)
 			})
 		}
@@ -241,6 +269,7 @@ type checkJob struct {
 	isQuick     bool     // cleared when the check becomes a full one
 	isRequested bool
 	heldSince   int64 // set by the check; see [checkEntry]
+	isFirewall  bool  // set by a blind check, unless only the customer's provider blocks authd
 }
 
 // check observes the customer's DNS and commits any change. The error says why it was postponed.
@@ -283,6 +312,7 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 		}
 	}
 	if seen.Blind {
+		job.isFirewall = len(seen.Findings) == 0
 		return checkBlind, nil
 	}
 	return result, nil
@@ -290,7 +320,7 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 
 // admit applies the limits of scheduled checks to an observation. The caller must propose the
 // command if the result is checkChanged. Requested checks are exempt, because the API limits their
-// rate for each tenant.
+// rate for each tenant, as [checkSchedule.allowInnerCheck] does for those of inner zones.
 func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSCheck, checkResult) {
 	st, now := c.Node.State(), c.Now().Unix()
 	d := job.domain
@@ -317,9 +347,8 @@ func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSChe
 
 // changesProblems reports whether a check found a repair or a new mistake. Silence is neither.
 func changesProblems(job *checkJob, seen health.Check) bool {
-	problems := job.st.WithoutSuspension(job.domain).Problems()
 	return slices.ContainsFunc(seen.Findings, func(f health.Finding) bool {
-		p, _ := problems.About(f.Subject)
+		p, _ := job.domain.Problems().About(f.Subject)
 		isSilence := f.Subject == health.Servers && f.Result == health.Bad
 		return !isSilence && f.CopyOf == 0 && f.Advice.Code != p.Code
 	})
@@ -336,7 +365,11 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	e.wasBlind = result == checkBlind
 	switch result {
 	case checkBlind:
-		c.blindSince = cmp.Or(c.blindSince, now)
+		if job.isFirewall {
+			c.blindSince = cmp.Or(c.blindSince, now)
+		} else {
+			c.blindSince = 0
+		}
 	case checkUnchanged, checkChanged:
 		c.blindSince = 0
 		if job.isQuick {
@@ -355,7 +388,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	if result == checkPostponed {
 		// The ID spreads the retries. If they came in waves, the server would be idle between them.
 		delay := minCheckInterval - int64(e.id[0])%(minCheckInterval*3/4)
-		isAwaited := e.wantsFull || e.successor != state.ID{} // by a key step, or by mail
+		isAwaited := e.wantsFull || e.countsAtOnce || e.successor != state.ID{} // by a key step, or by mail
 		l := e.lane
 		if isAwaited {
 			l = e.awaitedLane()
@@ -365,7 +398,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 		c.schedule(e, l, now+delay)
 		return
 	}
-	if e.successor == job.successor {
+	if e.successor == job.successor && !e.countsAtOnce {
 		e.successor = state.ID{}
 	} else {
 		c.schedule(e, laneRecheck, now) // this check may have seen older answers
@@ -375,7 +408,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	} else if e.wantsFull {
 		c.expedite(e) // the request came during the quick check
 	}
-	if !e.wasBlind {
+	if !job.isFirewall {
 		e.overdueSince, e.slowSince = 0, 0
 		e.heldSince = job.heldSince
 	}
@@ -549,10 +582,11 @@ func (c *dnsChecker) summarize(now int64) {
 		return
 	}
 	c.summarizedAt = now
+	maps.DeleteFunc(c.innerPaidAt, func(_ string, at int64) bool { return at <= now })
 	c.lag, c.slowLag, c.numHeld = 0, 0, 0
 	for _, e := range c.entries {
 		switch {
-		case e.wasBlind: // that has its own issue
+		case e.wasBlind: // it is not late
 		case e.lane == laneSlow && e.slowSince != 0:
 			c.slowLag = max(c.slowLag, time.Duration(now-e.slowSince)*time.Second)
 		case e.lane != laneSlow && e.overdueSince != 0:

@@ -116,7 +116,7 @@ func TestProviderBlocksChecks(t *testing.T) {
 					markZones(true)
 					isOutage.Store(true)
 					run(27*hour, false)
-					if !tc.domain(ids[0]).Health().IsBehindBlock() {
+					if !tc.domain(ids[0]).Health().HasProof() {
 						t.Errorf("suspended = %t: the outage cost the domain its share of names", isSuspended)
 					}
 					isOutage.Store(false)
@@ -131,13 +131,17 @@ func TestProviderBlocksChecks(t *testing.T) {
 				_, err := tc.leader.VerifyDomain(t.Context(), ids[0])
 				must(t, err)
 				tc.addCustomerRecords(ids[0])
-				run(2*hour, false)
+				run(hour, true)
+				run(hour, false)
 				tc.removeCustomerRecords(ids[0])
 				run(26*hour, true)
+				if tc.canSend(ids[0]) {
+					t.Error("mail is approved after a day without the key")
+				}
 				tc.addCustomerRecords(ids[0])
 				run(2*hour, true)
-				if tc.canSend(ids[0]) {
-					t.Error("mail is sent, want it stopped after a day without the key, and not restored")
+				if !tc.canSend(ids[0]) {
+					t.Errorf("problems = %v, want the silence ended by the resolver", tc.domain(ids[0]).Problems())
 				}
 			})
 		})

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -69,8 +70,9 @@ func TestSuspendedClaimsAreCheckedBeforeExpiry(t *testing.T) {
 // checked, nor the result. The oracle is the same story without a suspension.
 func TestSuspensionDoesNotChangeChecksOfVerifiedDomains(t *testing.T) {
 	type sample struct {
-		checks, queries         int
-		hasProof, isBehindBlock bool
+		checks, queries int
+		hasProof        bool
+		problems        string
 	}
 	const step = 5 * time.Minute
 	play := func(kind string, isBlocked, isSuspended bool) (samples []sample) {
@@ -97,9 +99,9 @@ func TestSuspensionDoesNotChangeChecksOfVerifiedDomains(t *testing.T) {
 						tc.apply(state.AdvanceDomain{ID: task.Domain.ID})
 					}
 					h := tc.domain(id).Health()
-					checks := tc.numChecks("unchanged") + tc.numChecks("changed")
+					checks := tc.numChecks("unchanged") + tc.numChecks("changed") + tc.numChecks("blocked")
 					_, queries := in.takeCounts()
-					samples = append(samples, sample{checks, queries, h.HasProof(), h.IsBehindBlock()})
+					samples = append(samples, sample{checks, queries, h.HasProof(), fmt.Sprint(h.Problems())})
 				}
 			}
 			run()

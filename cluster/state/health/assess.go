@@ -54,28 +54,21 @@ func (h *Health) Assess(env *Env) {
 	h.offerNewRecords(env)
 	h.followItems(env)
 	a := assessment{observation: &h.observation, Env: env}
-	switch {
-	case env.Deleting: // It only waits to be purged, so nobody must act.
-		code := CodeDomainDeleting
-		if env.Suspended {
-			code = CodeTenantSuspended // which must end before the domain can be restored
-		}
-		a.add(Problem{Advice: Advice{Code: code}, Severity: Blocking, Until: env.DeleteAt})
-	case env.Suspended:
-		a.add(OperatorProblem(CodeTenantSuspended, Blocking))
-	default:
+	if env.Deleting { // It only waits to be purged, so nobody must act.
+		a.add(Problem{Advice: Advice{Code: CodeDomainDeleting}, Severity: Blocking, Until: env.DeleteAt})
+	} else {
 		a.assessRecords()
 	}
 	a.assessLeaks()
 	slices.SortStableFunc(a.list, func(p, q Problem) int { return cmp.Compare(q.Severity, p.Severity) })
 	h.problems = a.list
+	h.isSuspended = env.Suspended
 	h.hasBroken = h.hasBroken && h.problems.Status() == NeedsCustomer
 	ledToKey := slices.ContainsFunc(env.Items, func(item Item) bool {
 		f := h.get(item.Subject)
 		return item.Subject.LeadsToKey() && f.leadsTo(item.Key)
 	})
 	h.hasProof = ledToKey && !h.isLongSilent(env.Now)
-	h.isBehindBlock = ledToKey && a.checksAreBlocked()
 	if len(h.problems) == 0 {
 		h.provider = ""
 	}
@@ -206,7 +199,7 @@ func (a *assessment) assessLeaks() {
 }
 
 // assessKey reports whether a record leads to the active key, or to a slot for its successor. If
-// so, it adds the reason why receivers cannot verify a signature yet, if there is one.
+// so, it adds the reason why some receivers cannot verify a signature yet, if there is one.
 func (a *assessment) assessKey() bool {
 	var active, successor, partial []int64 // from when each record counts
 	isZoneDown := false
@@ -231,7 +224,7 @@ func (a *assessment) assessKey() bool {
 	switch {
 	case len(active) > 0:
 		if at := slices.Min(active); a.Now < at {
-			a.add(Problem{Advice: Advice{Code: CodeOldAnswerCached}, Severity: Blocking, Until: at})
+			a.add(Problem{Advice: Advice{Code: CodeOldAnswerCached}, Severity: Warning, Until: at})
 		}
 	case isZoneDown:
 		a.add(OperatorProblem(CodePlatformZoneDown, Blocking))
@@ -254,36 +247,11 @@ func (a *assessment) assessServers() {
 		a.awaitCheck(Problem{Advice: f.Advice, Subject: Servers, Severity: Warning}, f.since)
 	case f.Result == Partial:
 		a.add(Problem{f.Advice, Servers, Warning, Customer, 0})
-	case a.checksAreBlocked():
-		p := Problem{Advice{Code: CodeProviderBlocksChecks}, Servers, Warning, Operator, 0}
-		if !a.isLongSilent(a.Now) {
-			p.Until = f.since + silenceTimeout // when the proof lapses
-		}
-		if end := a.resolvedUntil + checkTimeout; a.resolvedUntil != stillResolves {
-			p.Until = min(cmp.Or(p.Until, end), end)
-		}
-		a.add(p)
-	case f.Result == Bad && (!a.Verified || a.isStoppedBySilence(a.Now)):
+	case f.Result == Bad && (!a.Verified || a.isLongSilent(a.Now)):
 		a.add(Problem{f.Advice, Servers, Blocking, Customer, 0})
 	case f.Result == Bad:
-		a.add(Problem{f.Advice, Servers, Warning, Customer, a.silenceDeadline()})
+		a.add(Problem{f.Advice, Servers, Warning, Customer, f.since + silenceTimeout})
 	}
-}
-
-// silenceDeadline returns when the current silence next has an effect. It ends the proof of
-// ownership and stops mail, but does the latter later if resolvers found the key for a while.
-func (a *assessment) silenceDeadline() int64 {
-	if a.isLongSilent(a.Now) {
-		return a.resolvedUntil + silenceTimeout
-	}
-	return a.get(Servers).since + silenceTimeout
-}
-
-// checksAreBlocked reports whether the name servers seem to answer everyone but authd. A brief fault
-// of the resolvers does not change that.
-func (a *assessment) checksAreBlocked() bool {
-	f := a.get(Servers)
-	return a.Verified && f.isBroken() && a.resolvedUntil != 0 && a.Now < a.resolvedUntil+checkTimeout
 }
 
 // assessItem adds the problem of item, if it has one.
@@ -350,8 +318,6 @@ func (a *assessment) add(p Problem) {
 	case p.Subject == 0, p.Severity == Tip:
 	case a.blind:
 		p.Advice, p.Responsible = Advice{Code: CodeOutboundDNSBlocked}, Operator
-	case a.checksAreBlocked():
-		p.Advice, p.Responsible = Advice{Code: CodeProviderBlocksChecks}, Operator
 	case servers.isBroken():
 		p.Advice, p.Responsible = servers.Advice, Customer
 	}

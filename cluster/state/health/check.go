@@ -52,8 +52,9 @@ type Check struct {
 	Findings []Finding `cbor:"1,keyasint,omitempty"`
 	// Tips is optional advice, the most important first. It replaces the stored tips.
 	Tips []Advice `cbor:"2,keyasint,omitempty"`
-	// Blind is set if the top-level domain's servers did not answer either, which points to the
-	// leader's own firewall. Only Requested is used then.
+	// Blind is set if the leader's own firewall or the customer's provider blocks the queries. Such a
+	// check changes nothing, except that it can narrow the signing scope, and can end a silence
+	// with a good finding about [Servers].
 	Blind bool `cbor:"3,keyasint,omitempty"`
 	// Requested is set for verify and the setup page's button, whose results count at once.
 	Requested bool `cbor:"4,keyasint,omitempty"`
@@ -73,10 +74,7 @@ type Check struct {
 	ZoneApexLabelCount uint8 `cbor:"9,keyasint,omitempty"`
 	// Provider names the customer's DNS provider, or is empty if it is unknown.
 	Provider string `cbor:"10,keyasint,omitempty"`
-	// KeyResolves is set if [Servers] is Bad, but a resolver finds the active key. The provider then
-	// probably blocks only authd. A resolver's answer may be old or forged, so it does nothing but
-	// keep the silence from stopping mail.
-	KeyResolves bool `cbor:"11,keyasint,omitzero"`
+	// Key 11 must not be reused.
 }
 
 // maxCodeLen limits codes and providers' names, in bytes.

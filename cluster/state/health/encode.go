@@ -29,10 +29,12 @@ const maxTime = 1 << 62
 // code encodes or decodes h.
 func (h *Health) code(c *codec) {
 	hasDetails := len(h.facts)+len(h.tips)+len(h.problems)+len(h.provider) > 0
-	hasResolved := h.resolvedUntil != 0
-	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasBroken, &hasResolved, &h.isBehindBlock)
-	if hasResolved {
-		codeNumber(c, &h.resolvedUntil, maxTime)
+	var hasOldTime, oldFlag bool
+	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasBroken, &hasOldTime, &oldFlag, &h.isSuspended)
+	if hasOldTime {
+		var at int64
+		codeNumber(c, &at, maxTime)
+		defer h.convertSilenceOfV011(at)
 	}
 	codeNumber(c, &h.good, 1<<numSubjects-1)
 	codeNumber(c, &h.changedAt, maxTime)

@@ -32,7 +32,7 @@ const (
 
 	checkTimeout   = hour      // a check that takes longer to happen is the operator's problem
 	keyTimeout     = minute    // and so is a key that is later than this
-	silenceTimeout = 24 * hour // how long mail is sent while no name server answers
+	silenceTimeout = 24 * hour // how long mail is approved while no name server answers
 	assumedTTL     = hour      // of an answer that no check saw, which was most likely negative
 	maxNSECTTL     = 3 * hour  // by default, no resolver caches a negative answer for longer
 )
@@ -43,8 +43,8 @@ type Health struct {
 	observation
 	problems Problems
 	hasProof bool
-	// isBehindBlock is stored beside the problems, which a suspension hides.
-	isBehindBlock bool
+	// isSuspended repeats [Env.Suspended] for the views. Nothing else in a Health depends on it.
+	isSuspended bool
 	// hasBroken is set from when the customer gains a problem after verification until they have none.
 	hasBroken bool
 }
@@ -57,12 +57,7 @@ type observation struct {
 	provider  string
 	blind     bool
 	changedAt int64
-	// resolvedUntil is when resolvers ceased to find the key during the current silence. It is
-	// stillResolves if they find it now, and 0 if they never did.
-	resolvedUntil int64
 }
-
-const stillResolves = maxTime
 
 type subjectSet uint64
 
@@ -151,17 +146,12 @@ func (o *observation) remove(set subjectSet) {
 
 func (o *observation) equal(p *observation) bool {
 	return o.good == p.good && o.provider == p.provider && o.blind == p.blind && o.changedAt == p.changedAt &&
-		o.resolvedUntil == p.resolvedUntil && slices.Equal(o.facts, p.facts) && slices.Equal(o.tips, p.tips)
+		slices.Equal(o.facts, p.facts) && slices.Equal(o.tips, p.tips)
 }
 
 func (o *observation) isLongSilent(now int64) bool {
 	f := o.get(Servers)
 	return f.isBroken() && now >= f.since+silenceTimeout
-}
-
-// isStoppedBySilence reports whether neither authd nor resolvers have had an answer for a long time.
-func (o *observation) isStoppedBySilence(now int64) bool {
-	return o.isLongSilent(now) && now >= o.resolvedUntil+silenceTimeout
 }
 
 // An Outcome is what a check means for the rest of the domain.
@@ -175,15 +165,10 @@ type Outcome struct {
 // Record stores a valid check. The caller must then call [Health.Assess].
 func (h *Health) Record(c *Check, env *Env) Outcome {
 	out := Outcome{Scope: env.Scope}
-	if c.Blind {
-		// The operator's firewall must not cause a write for every working domain.
-		h.blind = h.blind || c.Requested || !h.problems.CanSend()
-		return out
-	}
-	h.blind = false
+	// The operator's firewall must not cause a write for every working domain.
+	h.blind = c.Blind && (h.blind || c.Requested || !h.problems.CanSend())
 	h.offerNewRecords(env) // a check may precede the sweep that follows a change of the pool
-	hasMailToLose := env.Verified && !h.isStoppedBySilence(env.Now)
-	keyResolves := c.KeyResolves && hasMailToLose
+	hasMailToLose := env.Verified && !h.isLongSilent(env.Now)
 	record := func(found Finding, item Item) {
 		old := h.get(found.Subject)
 		if found.Result == unchecked {
@@ -198,8 +183,7 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		if next.Result != old.Result {
 			h.changedAt = env.Now
 		}
-		isHarmless := found.Subject == Servers && keyResolves
-		out.ConfirmsFailure = out.ConfirmsFailure || old.unconfirmed && next.isBroken() && !isHarmless
+		out.ConfirmsFailure = out.ConfirmsFailure || old.unconfirmed && next.isBroken()
 		h.set(next)
 	}
 
@@ -212,25 +196,17 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 			}
 			record(Finding{Subject: scope, Result: Bad}, Item{})
 		}
-		if isNarrower && !h.get(scope).unconfirmed || !isNarrower && !c.KeyResolves {
+		if isNarrower && !h.get(scope).unconfirmed || !isNarrower && !c.Blind {
 			out.Scope = labels
 			h.remove(1 << scope)
 		}
 	}
 
-	record(c.finding(Servers), Item{})
-	switch {
-	case h.get(Servers).Result != Bad, !hasMailToLose:
-		h.resolvedUntil = 0
-	case c.finding(Servers).Result != Bad:
-	case keyResolves:
-		h.resolvedUntil = stillResolves
-	case h.resolvedUntil == stillResolves && (c.MayConfirm || c.Requested):
-		h.resolvedUntil = env.Now
-		h.changedAt = env.Now
-		out.ConfirmsFailure = true
+	servers := c.finding(Servers)
+	if !c.Blind || servers.Result == Good {
+		record(servers, Item{})
 	}
-	if c.finding(Servers).Result == Bad {
+	if c.Blind || servers.Result == Bad {
 		h.trim()
 		return out
 	}
@@ -384,9 +360,9 @@ func (h *Health) AsksMoreThan(old Problems) bool {
 // verified at the given time.
 func (h *Health) NoteBreakage(old Problems, verifiedAt int64) {
 	hidesOthers := func(p Problem) bool {
-		return p.Code == CodeTenantSuspended || p.Code == CodeDomainDeleting || p.Code == CodeOutboundDNSBlocked
+		return p.Code == CodeDomainDeleting || p.Code == CodeOutboundDNSBlocked || p.hidOthersInV011()
 	}
-	if slices.ContainsFunc(old, hidesOthers) || old.ChecksAreBlocked() {
+	if slices.ContainsFunc(old, hidesOthers) {
 		// An unfinished setup that reappears is no breakage.
 		for _, f := range h.facts {
 			if f.Result != Good && f.since <= verifiedAt {
@@ -398,9 +374,9 @@ func (h *Health) NoteBreakage(old Problems, verifiedAt int64) {
 }
 
 // NeedsRepair reports whether the customer must repair something that broke, or delete a leaked key.
-// What they never finished does not count.
+// What they never finished does not count, and a repair can wait until a suspension ends.
 func (h *Health) NeedsRepair() bool {
-	return h.hasBroken || slices.ContainsFunc(h.problems, Problem.isStolenKey)
+	return h.hasBroken && !h.isSuspended || slices.ContainsFunc(h.problems, Problem.isStolenKey)
 }
 
 // Forget makes all that was present count as unchecked. It remembers copies, which may be stolen.
@@ -483,18 +459,6 @@ func (h *Health) Present(s Subject) (from int64, ok bool) {
 	return f.visibleAt, f.isPresent()
 }
 
-// IsMissing reports whether name servers have answered without the record s, and that is confirmed.
-func (h *Health) IsMissing(s Subject) bool {
-	f := h.get(s)
-	switch f.Advice.Code {
-	case "nameservers-unreachable", "value-unresolvable": // a referral or an alias leads to silent servers
-		return false
-	case "ns-extra-nameservers": // the delegation also leads to authd
-		return false
-	}
-	return f.isBroken()
-}
-
 // CopyAt returns the key of which the record s is a TXT copy, or 0.
 func (h *Health) CopyAt(s Subject) KeyHash { return h.get(s).CopyOf }
 
@@ -509,24 +473,32 @@ func (h *Health) TTL(s Subject) int64 { return int64(h.get(s).TTL) }
 // HasProof reports whether the customer's DNS still leads to a key slot of the domain.
 func (h *Health) HasProof() bool { return h.hasProof }
 
-// IsBehindBlock reports whether the customer's DNS led to a key slot when it last answered authd,
-// and now answers only resolvers.
-func (h *Health) IsBehindBlock() bool { return h.isBehindBlock }
-
-// ProofDeadline returns when time alone next changes [Health.HasProof] or [Health.IsBehindBlock], in
-// Unix seconds, or 0.
-func (h *Health) ProofDeadline() (at int64) {
+// ProofDeadline returns when time alone next changes [Health.HasProof], in Unix seconds, or 0.
+func (h *Health) ProofDeadline() int64 {
 	if f := h.get(Servers); h.hasProof && f.isBroken() {
-		at = f.since + silenceTimeout
+		return f.since + silenceTimeout
 	}
-	if end := h.resolvedUntil + checkTimeout; h.isBehindBlock && h.resolvedUntil != stillResolves {
-		at = min(cmp.Or(at, end), end)
-	}
-	return at
+	return 0
 }
 
 // Problems returns the result of the last [Health.Assess]. The caller must not modify it.
 func (h *Health) Problems() Problems { return h.problems }
+
+// ShownProblems returns the problems that users see: a suspension, and then [Health.Problems]. The
+// caller must not modify the list.
+func (h *Health) ShownProblems() Problems {
+	if !h.isSuspended {
+		return h.problems
+	}
+	suspension := OperatorProblem(CodeTenantSuspended, Blocking)
+	if len(h.problems) > 0 && h.problems[0].Code == CodeDomainDeleting { // nobody must act
+		suspension.Responsible, suspension.Until = Nobody, h.problems[0].Until
+	}
+	return append(Problems{suspension}, h.problems...)
+}
+
+// IsSuspended reports whether the tenant was suspended at the last [Health.Assess].
+func (h *Health) IsSuspended() bool { return h.isSuspended }
 
 // Provider returns the last [Check.Provider], or "" if there are no problems.
 func (h *Health) Provider() string { return h.provider }
@@ -564,5 +536,5 @@ func (h *Health) Differs(found Finding) bool {
 // Equal reports whether h and other have the same encoding.
 func (h *Health) Equal(other *Health) bool {
 	return h.equal(&other.observation) && h.hasProof == other.hasProof && h.hasBroken == other.hasBroken &&
-		h.isBehindBlock == other.isBehindBlock && slices.Equal(h.problems, other.problems)
+		h.isSuspended == other.isSuspended && slices.Equal(h.problems, other.problems)
 }

@@ -96,15 +96,18 @@ func (w *world) imported() *world {
 func (w *world) store() *world {
 	w.queried = w.queried || w.verified
 	w.Assess(w.env())
-	if w.lastEvent.Differs(w.Problems()) {
+	if w.lastEvent.Differs(w.ShownProblems()) {
 		w.events++
-		w.lastEvent = w.Problems()
+		w.lastEvent = w.ShownProblems()
 	}
 	return w
 }
 
 func (w *world) check(requested bool) *world {
 	c := Check{Findings: []Finding{w.dns[Servers]}, Blind: w.firewall, Requested: requested, MayConfirm: !w.braked}
+	if w.firewall {
+		c.Findings = nil
+	}
 	for _, s := range w.subjects {
 		c.Findings = append(c.Findings, w.dns[s])
 	}
@@ -136,7 +139,7 @@ func (w *world) wait(seconds int64) *world {
 }
 
 func (w *world) sends() bool {
-	_, isBlocked := w.Problems().Blocker(from)
+	_, isBlocked := w.ShownProblems().Blocker(from)
 	return !isBlocked
 }
 
@@ -171,7 +174,7 @@ func TestCases(t *testing.T) {
 			func(w *world) { w.verify().set(missing, records...).verify() }},
 		{"active key's record deleted", cnames, "stop needs_customer record-missing",
 			func(w *world) { w.verify().set(missing, k1).confirm() }},
-		{"record restored", cnames, "stop waiting old-answer-cached",
+		{"record restored", cnames, "send waiting old-answer-cached",
 			func(w *world) { w.verify().set(missing, k1).verify().set(good, k1).scan().wait(599) }},
 		{"record restored, caches expire", cnames, "send ready",
 			func(w *world) { w.verify().set(missing, k1).verify().set(good, k1).scan().wait(660) }},

@@ -10,12 +10,12 @@ import (
 
 // violation returns the first invariant that w breaks, or "".
 func (w *world) violation() string {
-	list := w.Problems()
+	list := w.ShownProblems()
 	counts := func(f fact) bool { return f.Result == Good || f.Result == Partial || f.unconfirmed }
 	reachesKey := slices.ContainsFunc(w.subjects, func(s Subject) bool {
 		f := w.get(s)
 		hasKey := f.CopyOf == 0 && !w.zoneDown || f.CopyOf != 0 && f.CopyOf == HashKey(w.key)
-		return (s == k1 || s >= ns1) && counts(f) && f.visibleAt <= w.now && hasKey
+		return (s == k1 || s >= ns1) && counts(f) && hasKey
 	})
 	isSafe := w.verified && !w.suspended && !w.foreign && !w.keyless && reachesKey && counts(w.get(from))
 	isNotGood := func(s Subject) bool { return w.get(s).Result != Good }
@@ -23,6 +23,9 @@ func (w *world) violation() string {
 	isStolen := func(p Problem) bool { return p.Code == CodeStolenKeyPublished }
 	fresh := w.Health
 	fresh.Assess(w.env())
+	resumed, env := w.Health, w.env()
+	env.Suspended = false
+	resumed.Assess(env)
 	switch {
 	case list.Status() == Ready && !w.sends():
 		return "ready, but mail is not sent"
@@ -32,8 +35,10 @@ func (w *world) violation() string {
 		return "CanSend differs from Blocker"
 	case w.sends() && !isSafe:
 		return "mail is sent that cannot pass"
-	case !slices.Equal(list, fresh.Problems()):
+	case !slices.Equal(list, fresh.ShownProblems()):
 		return "the stored problems are out of date"
+	case !slices.Equal(w.Problems(), resumed.Problems()):
+		return "a suspension changes the stored problems"
 	case w.lastEvent.Status() != list.Status() || w.lastEvent.CanSend() != list.CanSend():
 		return "a change had no event"
 	case slices.ContainsFunc(list, isEndless):
@@ -48,10 +53,10 @@ func (w *world) violation() string {
 // It reports whether the domain becomes ready.
 func (w world) followRemedies() bool {
 	for range 20 {
-		if w.Problems().Status() == Ready {
+		if w.ShownProblems().Status() == Ready {
 			return true
 		}
-		switch p := w.Problems()[0]; {
+		switch p := w.ShownProblems()[0]; {
 		case p.Code == CodeDomainDeleting:
 			w.deleting = false
 		case p.Responsible == Nobody:
@@ -166,7 +171,7 @@ func TestHistories(t *testing.T) {
 			// blocked one.
 			blip := *w
 			sends := blip.set(missing, w.subjects...).scan().sends()
-			if w.Problems().Status() == Ready && !sends || !w.sends() && sends {
+			if w.ShownProblems().Status() == Ready && !sends || !w.sends() && sends {
 				t.Fatalf("one bad check changed the action: %+v", w)
 			}
 		}

@@ -106,7 +106,6 @@ const (
 	CodeFromOutsideScope     = "from-outside-scope"     // remove it, and add it as a domain
 	CodePlatformZoneDown     = "platform-zone-down"
 	CodeOutboundDNSBlocked   = "outbound-dns-blocked"
-	CodeProviderBlocksChecks = "provider-blocks-checks"
 	CodeImportUnfinished     = "import-unfinished" // a key record still leads to the former system
 	CodeKeyDelayed           = "key-delayed"
 	CodeCheckDelayed         = "check-delayed"
@@ -128,7 +127,7 @@ type Severity uint8
 const (
 	Tip      Severity = iota // optional
 	Warning                  // mail is sent, but something is wrong
-	Blocking                 // stops the domain's mail; for a From name, only that name's
+	Blocking                 // mail is not approved; for a From name, only that name's
 )
 
 // String returns the name of s in the API.
@@ -201,12 +200,6 @@ func (list Problems) About(s Subject) (Problem, bool) {
 		}
 	}
 	return Problem{}, false
-}
-
-// ChecksAreBlocked reports whether only resolvers get answers from the customer's name servers.
-func (list Problems) ChecksAreBlocked() bool {
-	p, _ := list.About(Servers)
-	return p.Code == CodeProviderBlocksChecks
 }
 
 // Blocker returns the first problem that stops mail from a From name, and reports whether there is

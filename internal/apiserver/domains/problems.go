@@ -93,15 +93,9 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 		"authd domain verify {id}",
 	},
 	health.CodeOutboundDNSBlocked: {
-		"authd cannot check {domain}, because its queries do not even reach the top-level domain.",
-		"The operator must let all nodes reach any address on UDP and TCP port 53. " +
-			"Then send: POST /v1/domains/{id}/verify",
-		"authd domain verify {id}",
-	},
-	health.CodeProviderBlocksChecks: {
-		"authd cannot check {domain}: its name servers do not answer authd, although resolvers find its key.",
-		"If this lasts, the operator must ask the domain's DNS provider to unblock the nodes' addresses. " +
-			"Then send: POST /v1/domains/{id}/verify",
+		"authd cannot check {domain}, because a firewall or the domain's DNS provider blocks its queries.",
+		"The operator must let all nodes reach any address on UDP and TCP port 53, or ask the provider to " +
+			"unblock them. Then send: POST /v1/domains/{id}/verify",
 		"authd domain verify {id}",
 	},
 	health.CodeDKIMFailing: {
@@ -222,7 +216,7 @@ func recordStatus(p health.Problem) (api.RecordStatus, api.RecordFix) {
 	case health.CodeNameTaken, health.CodeOldAnswerCached:
 		return api.RecordFound, ""
 	case health.CodeNotCheckedYet, health.CodeCheckDelayed, health.CodeOutboundDNSBlocked,
-		health.CodeProviderBlocksChecks, codeServersSilent, codeNotInDNS:
+		codeServersSilent, codeNotInDNS:
 		return api.RecordUnknown, ""
 	case health.CodeRecordMissing, "record-answered-by-wildcard":
 		return api.RecordMissing, api.FixAdd

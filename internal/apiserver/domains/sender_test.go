@@ -106,7 +106,7 @@ func TestSenderFallsBack(t *testing.T) {
 	h.wantSending("stranger.example", "defer domain_not_found")
 }
 
-func TestSenderWaitsForCachedDenialOfRestoredRecord(t *testing.T) {
+func TestRepairRestoresApprovalAtOnce(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddSigningDomain("customer.example", api.ModeCNAME)
 	h.SetCustomerRecords(d, "_domainkey")
@@ -115,12 +115,16 @@ func TestSenderWaitsForCachedDenialOfRestoredRecord(t *testing.T) {
 	h.AdvanceTime(time.Hour)
 	h.SetCustomerRecords(d, "")
 	h.mustVerify(d.ID)
-	h.AdvanceTime(4 * time.Minute)
-	h.RunKeyJobs()
-	s := h.wantSending("customer.example", "defer old_answer_cached")
-	h.AdvanceTime(s.Problem.Until.Sub(h.Now))
-	h.RunKeyJobs()
 	h.wantSending("customer.example", "send")
+	d = h.GetDomainAs("admin", d.ID)
+	if !d.HasProblem("old_answer_cached") {
+		t.Fatalf("problems = %v, want the warning old_answer_cached", d.Problems)
+	}
+	h.AdvanceTime(d.Problems[0].Until.Sub(h.Now))
+	h.RunKeyJobs()
+	if d = h.GetDomainAs("admin", d.ID); d.Status != api.StatusReady {
+		t.Errorf("problems = %v, want none once caches have expired", d.Problems)
+	}
 }
 
 func TestSenderIgnoresEd25519BesideRSA(t *testing.T) {

@@ -24,6 +24,7 @@ func ViewDomain(st state.State, d *state.Domain) api.Domain {
 
 // ViewDomainIn is like [ViewDomain], but describes the problems in the language l.
 func ViewDomainIn(st state.State, d *state.Domain, l *i18n.Language) api.Domain {
+	problems := d.ShownProblems()
 	out := api.Domain{
 		ID:          d.ID.String(),
 		Name:        d.Name.Host(),
@@ -32,7 +33,7 @@ func ViewDomainIn(st state.State, d *state.Domain, l *i18n.Language) api.Domain 
 		Mode:        ModeName(d.Mode),
 		State:       api.DomainState(d.State.String()),
 		Status:      api.DomainStatus(d.Status().String()),
-		CanSend:     d.Problems().CanSend(),
+		CanSend:     problems.CanSend(),
 		NeedsRepair: d.NeedsRepair(),
 		FromDomains: hostNames(d.FromNames),
 		DMARCPolicy: d.DMARC,
@@ -46,9 +47,9 @@ func ViewDomainIn(st state.State, d *state.Domain, l *i18n.Language) api.Domain 
 	for _, r := range st.RequiredRecords(d) {
 		out.Records = append(out.Records, viewRecord(d, r))
 	}
-	for i, p := range d.Problems() {
+	for i, p := range problems {
 		isSame := func(q health.Problem) bool { return q.Code == p.Code && q.Responsible == p.Responsible }
-		if p.Code != codeNotInDNS || slices.IndexFunc(d.Problems(), isSame) == i {
+		if p.Code != codeNotInDNS || slices.IndexFunc(problems, isSame) == i {
 			out.Problems = append(out.Problems, viewProblem(st, d, p, l))
 		}
 	}
@@ -79,8 +80,8 @@ func viewRecord(d *state.Domain, r state.CustomerRecord) api.Record {
 		TTL:          r.TTL,
 		Status:       api.RecordFound,
 	}
-	if hasProblem(d, health.CodeTenantSuspended) || hasProblem(d, health.CodeDomainDeleting) {
-		out.Status = api.RecordUnknown // these problems hide all others
+	if hasProblem(d, health.CodeDomainDeleting) {
+		out.Status = api.RecordUnknown // this problem hides all others
 	}
 	p, ok := d.Problems().About(r.Subject)
 	if !ok {
@@ -99,7 +100,7 @@ func viewRecord(d *state.Domain, r state.CustomerRecord) api.Record {
 }
 
 func hasProblem(d *state.Domain, code string) bool {
-	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool { return p.Code == code })
+	return slices.ContainsFunc(d.ShownProblems(), func(p health.Problem) bool { return p.Code == code })
 }
 
 func hostNames(names []zone.Name) []string {

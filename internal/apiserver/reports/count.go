@@ -258,7 +258,7 @@ func (t *reportTotals) addRow(row *api.DMARCReportRow) {
 		if n, err := zone.ParseHost(row.FromDomain); err == nil && n.In(t.policyDomain) {
 			c := t.st.ChooseDomain(n, state.AllDomainsFilter())
 			if d = c.Signer; d == nil && c.Awaited != nil && t.st.CanSign(c.Awaited) {
-				d = c.Awaited // it does not list the name, or lacks its records
+				d = c.Awaited // it does not list the name
 			}
 			if d != nil && !slices.ContainsFunc(d.ProvenNames(), n.In) {
 				d = nil // the tenant may see the totals, and an unlisted or unproven parent is not its own

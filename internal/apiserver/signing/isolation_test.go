@@ -200,7 +200,9 @@ func block(id state.ID, resolves bool) func(*world) []state.Command {
 		}
 		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: health.Advice{Code: "silent"}}
 		c := health.Check{Requested: true, Findings: []health.Finding{silent}}
-		c.KeyResolves = resolves
+		if resolves {
+			c.Blind, c.Findings = true, []health.Finding{{Subject: health.Servers, Result: health.Good}}
+		}
 		return []state.Command{state.NewDNSCheck(d, c)}
 	}
 }
@@ -579,7 +581,7 @@ func TestFeedFollowsRecordsOfSuspendedTenant(t *testing.T) {
 	}
 	w.settle()
 	w.apply(accounts.PatchTenant{ID: relative, Suspended: new(true)})
-	for i, want := range []string{api.NoKeyRejectMail, api.NoKeyDeferMail} {
+	for i, want := range []string{api.NoKeyRejectMail, ""} {
 		w.apply(check(ids[i], n, health.Bad, false)(w)...)
 		w.settle()
 		if got := w.feedItem("", n).NoKeyAction; got != want {
@@ -990,7 +992,7 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 	for _, tenant := range honestTenants {
 		note("events", tenant, "")
 		for d := range st.DomainsOfTenant(tenant, state.ID{}) {
-			note("domain", tenant, d.Name, d.ID, d.State, d.Problems())
+			note("domain", tenant, d.Name, d.ID, d.State, d.ShownProblems())
 			note("DNS", tenant, d.Name, st.ServedRRsets(d))
 			if w.proven[d.ID] {
 				certified, _ := st.DomainOfTrackingHost(d.TrackingDomain())

@@ -92,10 +92,8 @@ func deferralReason(c state.Choice, from zone.Name) string {
 		return "the name is not in from_domains; list it with PUT " + path + "/from-domains"
 	case d.State == state.DomainDeleting:
 		return "the domain has been deleted, but can still be restored"
-	case d.State == state.DomainVerified && !d.FailsDMARC():
+	case d.State == state.DomainVerified:
 		return "the domain may not sign for this name; see its problems with GET " + path
-	case d.State == state.DomainVerified && d.Health().HasProof():
-		return "receivers cannot find the domain's key yet; see its problems with GET " + path
 	}
 	return "the domain's records are missing from the customer's DNS"
 }

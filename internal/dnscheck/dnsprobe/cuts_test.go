@@ -82,6 +82,11 @@ func TestResolverFailureIsNotBogus(t *testing.T) {
 		"always SERVFAIL": {servfail, false},
 		"refuses":         {negativeAnswerHandler(dns.RcodeRefused), false},
 		"unresponsive":    {func(m *dns.Msg, q dns.Question, tcp bool) { m.Rcode = rcodeNoResponse }, false},
+		"validates nothing": {func(m *dns.Msg, q dns.Question, tcp bool) {
+			if !m.CheckingDisabled { // as with a wrong clock or trust anchor
+				servfail(m, q, tcp)
+			}
+		}, true},
 		"SERVFAIL once": {func(m *dns.Msg, q dns.Question, tcp bool) {
 			queries++
 			if queries == 1 {

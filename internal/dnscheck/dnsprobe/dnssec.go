@@ -17,8 +17,8 @@ import (
 
 // IsBogus reports whether validating resolvers cannot resolve q even though its servers answer: a
 // resolver returns SERVFAIL, but succeeds with checking disabled (RFC 4035, section 3.2.2). For a
-// DS question it also reports true if DS records exist, because authd does not sign zones. It
-// returns an error if no resolver answers.
+// DS question it also reports true if validated DS records exist, because authd does not sign zones.
+// It returns an error if no resolver answers.
 func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 	err := validateQuestion(q)
 	if err == nil && isPrivateQuestion(q) {
@@ -53,10 +53,13 @@ func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 		case failed && c.checkingDisabled:
 			return false, errors.New("answers SERVFAIL even with checking disabled")
 		case !failed && !c.checkingDisabled:
-			return c.qtype == dns.TypeDS && hasDS(m), nil
+			return c.qtype == dns.TypeDS && hasDS(m) && m.AuthenticatedData, nil
 		}
 	}
-	return true, nil
+	// A resolver that also rejects the test name is itself broken.
+	c.name, c.qtype = p.config.DNSSECTestName, dns.TypeSOA
+	m, err := p.exchange(ctx, c)
+	return err == nil && m.Rcode != dns.RcodeServerFailure, err
 }
 
 // HasValidatingResolver reports whether any resolver sets the AD bit in its answer for

@@ -51,7 +51,7 @@ type Config struct {
 	ServerPort uint16
 	// AllowedNetworks lists non-public networks that may be queried.
 	AllowedNetworks []netip.Prefix
-	// DNSSECTestName is a name in a signed zone, which [Prober.HasValidatingResolver] queries.
+	// DNSSECTestName is a name in a signed zone, with which the prober tests its resolvers.
 	// Empty means the root.
 	DNSSECTestName zone.Name
 	// Exchange sends a query over "udp" or "tcp" and returns the response. If it is nil, queries go

@@ -189,13 +189,13 @@ func (s *handoverSim) watch(d time.Duration) {
 				s.faults["stopped"] = servertest.FormatSending(&answer)
 				continue
 			}
-			if err := s.deliver(message, s.from, answer); err != nil {
+			if err := s.deliver(message, s.from, answer, false); err != nil {
 				s.faults["mail"] = err.Error()
 			}
 			s.queue[string(message)] = time.Now()
 		}
 		for message, sentAt := range s.queue {
-			err := s.deliver([]byte(message), s.from, api.Sender{})
+			err := s.deliver([]byte(message), s.from, api.Sender{}, false)
 			if err != nil && time.Since(sentAt) < queueLifetime {
 				s.faults["mail"] = "queued: " + err.Error()
 			}

@@ -261,6 +261,7 @@ func (s *sendingSim) sample() {
 		s.counts[string(c.answer.Action)]++
 		s.checkAction(c)
 		s.checkMail(c, c.answer, false)
+		s.checkMailServerSigns(c)
 		if age <= maxAnswerAge && !reflect.DeepEqual(old, c.answer) {
 			s.counts["outdated answers"]++
 			s.checkMail(c, old, true)
@@ -314,7 +315,7 @@ func (s *sendingSim) checkMail(c *simCustomer, a api.Sender, isOutdated bool) {
 	}
 	s.counts["messages"]++
 	if err == nil {
-		err = s.deliver(message, from, a)
+		err = s.deliver(message, from, a, owner.view.HasProblem("old_answer_cached"))
 	}
 	switch {
 	case err == nil && a.TrackingDomain != nil:
@@ -326,10 +327,28 @@ func (s *sendingSim) checkMail(c *simCustomer, a api.Sender, isOutdated bool) {
 	}
 }
 
-// deliver passes a message to all receivers, and returns the first complaint.
-func (s *sendingSim) deliver(message []byte, from string, a api.Sender) (first error) {
+// checkMailServerSigns checks that missing records do not stop the mail of an application that never
+// asks. Only an emergency may leave the domain without a key.
+func (s *sendingSim) checkMailServerSigns(c *simCustomer) {
+	isBarred := s.hasFault(c, faultSuspended) || c.view.State != api.DomainVerified
+	if isBarred || !s.hasFault(c, faultRecords) || c.answer.Action == api.ActionSend || len(c.forgeries) > 0 {
+		return
+	}
+	s.counts["messages without approval"]++
+	if _, err := s.send(c.from, messageFrom("help@"+c.from)); err != nil {
+		s.failf(c, "the mail server does not sign for a verified domain: %v", err)
+	}
+}
+
+// deliver passes a message to all receivers, and returns the first complaint. A cache may hide the
+// key only while the domain warns of that.
+func (s *sendingSim) deliver(message []byte, from string, a api.Sender, warnsOfCaches bool) (first error) {
 	for _, r := range s.receivers {
 		err := r.checkDKIM(message, from)
+		if err != nil && r.cache != nil && warnsOfCaches {
+			s.counts["failures at caches after a repair"]++
+			err = nil
+		}
 		if a.ReturnPathDomain != nil {
 			s.counts["SPF checks"]++
 			err = cmp.Or(err, r.checkReturnPath(*a.ReturnPathDomain))
