@@ -1,13 +1,9 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
-	"fmt"
 	"iter"
-	"maps"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -167,46 +163,6 @@ func (e Event) Decode() EventData {
 		return EventData{}
 	}
 	return data
-}
-
-// Summary describes the change for people, as in "pool default updated; open: false -> true". It
-// does not name the event's domain.
-func (e Event) Summary() string {
-	c := e.Decode().Change
-	object, verb, hasVerb := strings.Cut(strings.ReplaceAll(e.Type, "_", " "), ".")
-	switch {
-	case hasVerb:
-	case c.Before == nil:
-		verb = "added"
-	case c.After == nil:
-		verb = "deleted"
-	default:
-		verb = "updated"
-	}
-	parts := []string{strings.TrimSpace(object+" "+c.ID) + " " + verb}
-	values := c.After
-	if values == nil {
-		values = c.Before
-	}
-	for _, name := range slices.Sorted(maps.Keys(values)) {
-		value := cmp.Or(values[name], "(none)")
-		if c.Updates(name) {
-			value = cmp.Or(c.Before[name], "(none)") + " -> " + value
-		}
-		parts = append(parts, name+": "+value)
-	}
-	if c.OmittedFields > 0 {
-		parts = append(parts, fmt.Sprintf("%d more not recorded", c.OmittedFields))
-	}
-	return strings.Join(parts, "; ")
-}
-
-// Describe is like [Event.Summary], but begins with the event's domain, if it has one.
-func (e Event) Describe() string {
-	if e.Domain == "" {
-		return e.Summary()
-	}
-	return e.Domain + ": " + e.Summary()
 }
 
 // An AuditPage is one page of the events that the cluster retains. OldestSeq and NewestSeq

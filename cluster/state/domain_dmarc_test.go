@@ -315,8 +315,8 @@ func TestMailFailingWithNewKeyEmitsEvent(t *testing.T) {
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 3, 40))
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 40))
-	want := "dkim failure added; failed_messages: 40; key_is_new: true; passed_messages: 3; " +
-		"receiver: dmarc@large.test; selector: " + f.signingKey(id).Selector
+	want := "The receiver dmarc@large.test reported DKIM results for the new key " + f.signingKey(id).Selector +
+		": 40 failed, and 3 passed."
 	if got := f.mailFailureEvents(id); got != want {
 		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
@@ -353,8 +353,8 @@ func TestPassingDMARCReportClearsMailFailure(t *testing.T) {
 		}
 		f.advanceClock(day)
 	}
-	want := "dkim failure added; failed_messages: 90; passed_messages: 0; " +
-		"receiver: dmarc@large.test; selector: " + f.signingKey(id).Selector
+	want := "The receiver dmarc@large.test reported DKIM results for the key " + f.signingKey(id).Selector +
+		": 90 failed, and 0 passed."
 	if got := f.mailFailureEvents(id); got != want {
 		t.Errorf("events:\n%s\nwant:\n%s", got, want)
 	}
@@ -391,10 +391,10 @@ func TestExistingFailureNotBlamedOnNewKey(t *testing.T) {
 	f.advanceClock(day)
 	f.mustApply(f.newReceiverReport(id, "large.test", 2, 0, 90))
 	got := f.mailFailureEvents(id)
-	if strings.Count(got, "dkim failure") != 2 {
+	if strings.Count(got, "reported DKIM results") != 2 {
 		t.Errorf("want two failure events, got:\n%s", got)
 	}
-	if strings.Contains(got, "key_is_new") {
+	if strings.Contains(got, "the new key") {
 		t.Errorf("an event blames a new key:\n%s", got)
 	}
 	if f.st.CountDomainsWithFailingMail(true, 99) != 0 {

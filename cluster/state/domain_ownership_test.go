@@ -98,7 +98,7 @@ func TestDomainLostEventEmittedOnce(t *testing.T) {
 	f.mustApply(check)
 	f.verifyDomain(b)
 	events := strings.Join(f.eventsAfter(a, 0), "\n")
-	if strings.Count(events, "state: lost") != 1 || f.domain(a).VerifiedAt != 0 {
+	if strings.Count(events, "It is lost") != 1 || f.domain(a).VerifiedAt != 0 {
 		t.Errorf("want exactly one event with the state lost and a zero VerifiedAt; events:\n%s", events)
 	}
 }
@@ -121,7 +121,7 @@ func TestDeletingDomainLosesZoneToNewDelegation(t *testing.T) {
 	if d.DeleteAt != deleteAt {
 		t.Errorf("former owner: DeleteAt = %v, want %v", d.DeleteAt, deleteAt)
 	}
-	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Contains(events, "state: lost") {
+	if events := strings.Join(f.eventsAfter(a, 0), "\n"); strings.Contains(events, "It is lost") {
 		t.Errorf("want no loss for a deleted domain; events:\n%s", events)
 	}
 	f.mustApply(RestoreDomain{ID: a})

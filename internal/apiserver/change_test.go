@@ -92,30 +92,30 @@ func TestAuditLogDescribesChanges(t *testing.T) {
 	const records = "/v1/records/other.test"
 	long := strings.Repeat("x", 400)
 	for _, c := range []struct{ method, path, body, want string }{
-		{"PATCH", "/v1/pools/new", `{"spf":["ip4:192.0.2.7"]}`, "pool new added"},
+		{"PATCH", "/v1/pools/new", `{"spf":["ip4:192.0.2.7"]}`, "The pool new was added."},
 		{"PATCH", "/v1/pools/new", `{"open":true,"tracking":["edge.example"]}`,
-			"; open: false -> true; tracking: (none) -> edge.example"},
-		{"DELETE", "/v1/pools/new", "", "; spf: ip4:192.0.2.7;"},
-		{"PATCH", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`, "zone other.test added"},
-		{"PATCH", "/v1/zones/other.test", `{"contact":"b@p-dns.test"}`, "; contact: a@p-dns.test -> b@p-dns.test"},
+			`The option "open" was turned on. The link targets changed to edge.example.`},
+		{"DELETE", "/v1/pools/new", "", "the SPF list ip4:192.0.2.7,"},
+		{"PATCH", "/v1/zones/other.test", `{"contact":"a@p-dns.test"}`, "The zone other.test was added."},
+		{"PATCH", "/v1/zones/other.test", `{"contact":"b@p-dns.test"}`, "from a@p-dns.test to b@p-dns.test"},
 		{"PATCH", records, servertest.RecordPatch("a/A", `{"values":["192.0.2.1"]}`),
-			"; a.other.test A: (none) -> 192.0.2.1 (TTL 300)"},
+			`The record a.other.test A changed to "192.0.2.1 (TTL 300)".`},
 		{"PATCH", records, servertest.RecordPatch("a/A", `{"add":["192.0.2.2"]}`),
-			": 192.0.2.1 (TTL 300) -> 192.0.2.1, 192.0.2.2 (TTL 300)"},
+			`from "192.0.2.1 (TTL 300)" to "192.0.2.1, 192.0.2.2 (TTL 300)"`},
 		{"PATCH", records, servertest.RecordPatch("a/CNAME", `{"values":["b.example."],"replace_all_types":true}`),
-			"192.0.2.2 (TTL 300) -> (none); a.other.test CNAME: (none) -> b.example. "},
+			`192.0.2.2 (TTL 300)" to none. The record a.other.test CNAME changed to "b.example. `},
 		{"PATCH", records, servertest.RecordPatch("b/TXT", `{"values":["`+long+`"]}`),
-			`updated; b.other.test TXT: (none) -> "` + long + `"`},
-		{"PATCH", records, servertest.RecordPatch("b/MX", `{"values":["10 mx.example."]}`), "-> 10 mx.example. "},
-		{"PATCH", records, servertest.RecordPatch("b/SRV", `{"values":["1 2 3 ."]}`), `-> \# 7 00010002000300 `},
-		{"DELETE", "/v1/zones/other.test", "", "; b.other.test MX: 10 mx.example. (TTL 300);"},
-		{"PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.3"]}`, "added; addresses: 192.0.2.3"},
-		{"PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.4"]}`, "; addresses: 192.0.2.3 -> 192.0.2.4"},
-		{"DELETE", "/v1/nameservers/ns3", "", "deleted; addresses: 192.0.2.4"},
-		{"PATCH", "/v1/nameservers/copy", `{"addresses":["192.0.2.5"]}`, "added; addresses: 192.0.2.5"},
-		{"PATCH", "/v1/nameservers/copy?reason=x", `{"down":true}`, "; down: false -> true"},
-		{"DELETE", "/v1/nameservers/copy", "", "deleted; addresses: 192.0.2.5"},
-		{"POST", "/v1/tokens", `{"role":"staff"}`, "added; role: staff"},
+			`updated. The record b.other.test TXT changed to "` + long + `"`},
+		{"PATCH", records, servertest.RecordPatch("b/MX", `{"values":["10 mx.example."]}`), `to "10 mx.example. `},
+		{"PATCH", records, servertest.RecordPatch("b/SRV", `{"values":["1 2 3 ."]}`), `to "\# 7 00010002000300 `},
+		{"DELETE", "/v1/zones/other.test", "", `the record b.other.test MX "10 mx.example. (TTL 300)",`},
+		{"PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.3"]}`, "added. It has the addresses 192.0.2.3"},
+		{"PATCH", "/v1/nameservers/ns3", `{"addresses":["192.0.2.4"]}`, "from 192.0.2.3 to 192.0.2.4"},
+		{"DELETE", "/v1/nameservers/ns3", "", "deleted. It had the addresses 192.0.2.4"},
+		{"PATCH", "/v1/nameservers/copy", `{"addresses":["192.0.2.5"]}`, "added. It has the addresses 192.0.2.5"},
+		{"PATCH", "/v1/nameservers/copy?reason=x", `{"down":true}`, "It is marked down."},
+		{"DELETE", "/v1/nameservers/copy", "", "deleted. It had the addresses 192.0.2.5"},
+		{"POST", "/v1/tokens", `{"role":"staff"}`, "added. It has the role staff"},
 	} {
 		resp := env.Do(c.method, c.path, c.body)
 		if _, got := env.lastChange(); resp.Code >= 300 || !strings.Contains(got, c.want) {
@@ -160,7 +160,7 @@ func TestAuditLogCountsValuesThatDoNotFit(t *testing.T) {
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test", `{"items":[`+strings.Join(items, ",")+`]}`)
 	change, message := env.lastChange()
-	if len(change.After)+change.OmittedFields != len(items) || !strings.HasSuffix(message, "more not recorded") {
+	if len(change.After)+change.OmittedFields != len(items) || !strings.HasSuffix(message, "more changes.") {
 		t.Errorf("logged %d values and omitted %d, want %d in all and a message that says so",
 			len(change.After), change.OmittedFields, len(items))
 	}

@@ -61,7 +61,7 @@ func TestDNSChangeIsAttributedToAuthdNotUser(t *testing.T) {
 		}
 	}
 	p := b.open("GET", "/domains/"+d.ID+"/history", nil)
-	if !changed || !strings.Contains(p.mainText, "Domain verified; status: waiting authd") {
+	if !changed || !strings.Contains(p.mainText, "was verified. It is waiting, and nobody needs to act. authd") {
 		t.Errorf("found domain.verified = %t, history page = %s; want the event, attributed to authd",
 			changed, p.mainText)
 	}

@@ -237,17 +237,17 @@ func TestEditDuringConfirmationAsksAgain(t *testing.T) {
 		edit                  func(*api.Client) (any, error)
 	}{
 		{"/v1/pools/default", `{"spf":["ip4:192.0.2.1"]}`,
-			"ip4:192.0.2.1 -> ip4:192.0.2.2", func(c *api.Client) (any, error) {
+			"ip4:192.0.2.1 to ip4:192.0.2.2", func(c *api.Client) (any, error) {
 				return c.SetPool(t.Context(), "default",
 					api.PoolSettings{SPF: []string{"ip4:192.0.2.2"}}, api.IfExists())
 			}},
 		{"/v1/nameservers/ns1", `{"addresses":["192.0.2.1"]}`,
-			"192.0.2.1 -> 192.0.2.2", func(c *api.Client) (any, error) {
+			"192.0.2.1 to 192.0.2.2", func(c *api.Client) (any, error) {
 				return c.SetNameserver(t.Context(), "ns1",
 					api.NameServerSettings{Addresses: []string{"192.0.2.2"}}, api.IfExists())
 			}},
 		{"/v1/settings", `{"dmarc_report_host":"a.p-dns.test"}`,
-			"a.p-dns.test -> b.p-dns.test", func(c *api.Client) (any, error) {
+			"a.p-dns.test to b.p-dns.test", func(c *api.Client) (any, error) {
 				return c.UpdateSettings(t.Context(), api.SettingsChange{DMARCReportHost: new("b.p-dns.test")})
 			}},
 	} {

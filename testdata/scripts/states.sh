@@ -53,7 +53,7 @@ standby() { key "$1" '\S+' active && key "$1" '\S+' next; }
 key_replaced() { key "$1" '\S+' active | grep -v "^$2 "; }
 
 # key_revoked DOMAIN SELECTOR: the key is revoked. A new key may already have taken its selector.
-key_revoked() { authd audit list --domain "$1" | grep "key $2 revoked"; }
+key_revoked() { authd audit list --domain "$1" | grep "key $2 was revoked"; }
 
 # domain DOMAIN FIELD VALUE: the domain has that state or status, or a problem with that code or
 # severity.

@@ -121,8 +121,9 @@ func TestMembershipChangesAreAudited(t *testing.T) {
 	for e := range env.State().AuditLog().EventsAfter(head) {
 		got = append(got, api.Event(*e).Summary()+" "+e.Reason)
 	}
-	if len(got) != 2 || got[0] != "node node-2 updated; peer_address: (none) -> 192.0.2.2:7300 moved" ||
-		got[1] != "node node-2 deleted broken" {
+	if len(got) != 2 ||
+		got[0] != "The node node-2 was updated. The peer address changed to 192.0.2.2:7300. moved" ||
+		got[1] != "The node node-2 was deleted. broken" {
 		t.Errorf("audit events = %q, want the move and the deletion with their reasons", got)
 	}
 }

@@ -43,7 +43,7 @@ func TestFindDNSFailures(t *testing.T) {
 	addEvent(11, "new", api.StatusNeedsCustomer, "name_too_short")
 	var got []string
 	for _, r := range findDNSFailures(webuitest.Now(), events) {
-		problems := strings.Split(r.Description, "; ")[1]
+		problems := strings.Split(r.Description, ". ")[1]
 		status := "still"
 		if r.RepairedAt != nil {
 			status = "repaired " + webuitest.Now().Sub(*r.RepairedAt).String() + " ago"
@@ -51,8 +51,8 @@ func TestFindDNSFailures(t *testing.T) {
 		got = append(got, fmt.Sprintf("%s: %s; %s", r.Domain, problems, status))
 	}
 	want := []string{
-		"twice: problems: value_outdated; still",
-		"back: problems: record_missing; repaired 3h0m0s ago",
+		"twice: Its problems are now value_outdated; still",
+		"back: Its problems are now record_missing; repaired 3h0m0s ago",
 	}
 	if strings.Join(got, "\n") != strings.Join(want, "\n") {
 		t.Errorf("findDNSFailures() =\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))

@@ -159,7 +159,7 @@ type eventRow struct {
 func newEventRow(now time.Time, e api.Event, n tokenNotesByID) eventRow {
 	return eventRow{
 		At:          e.Time,
-		Description: localizeTimes(now, capitalize(e.Summary())),
+		Description: localizeTimes(now, e.Summary()),
 		Actor:       n.actorName(e.Actor),
 		Reason:      e.Reason,
 		Domain:      e.Domain,
