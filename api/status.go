@@ -32,7 +32,7 @@ type Member struct {
 	PeerAddress     string `json:"peer_address" example:"192.0.2.10:7301" doc:"Peer address, at which the other nodes connect to this node."`
 	IsVoter         bool   `json:"voter"`
 	IsLeader        bool   `json:"leader"`
-	ServesDNS       bool   `json:"serves_dns" doc:"Whether the node's DNS listeners are open."`
+	ServesDNS       bool   `json:"serves_dns" doc:"Whether the node's DNS listeners are open. It is also false if the node did not respond, although it may then still answer DNS."`
 	AppliedIndex    uint64 `json:"applied_index" doc:"Applied log index of the node, or 0 if it did not respond."`
 	SoftwareVersion string `json:"software_version,omitempty" example:"v1.0.0" doc:"Release of authd that the node runs. Omitted if the node did not respond."`
 	Healthy         bool   `json:"healthy" doc:"Whether the node responded within one second and is not fenced."`

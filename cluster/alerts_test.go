@@ -3,7 +3,9 @@ package cluster_test
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
+	"maps"
 	mathrand "math/rand/v2"
 	"net/http"
 	"net/netip"
@@ -39,13 +41,15 @@ const (
 	day   = 24 * time.Hour
 )
 
-// Each scenario causes a fault in a healthy cluster, expects one issue, and applies the remedy from
-// the runbook. The leader is node-1.
-var faultScenarios = []struct {
+// A faultScenario causes a fault in a healthy cluster, expects one issue, and applies its remedy.
+// The leader is node-1.
+type faultScenario struct {
 	kind  api.IssueKind
 	nodes int
 	run   func(*world)
-}{
+}
+
+var faultScenarios = []faultScenario{
 	{api.IssueNodeDown, 3, func(w *world) {
 		w.sim.Stop("node-3")
 		w.AddDelegatedDomain("acme", "a.example") // its keys wait for the node
@@ -219,16 +223,25 @@ var faultScenarios = []struct {
 }
 
 func TestEachFaultGivesOneIssue(t *testing.T) {
-	for _, s := range faultScenarios {
+	scenarios := slices.Concat(faultScenarios, rareFaultScenarios)
+	numLeft := len(scenarios)
+	if testing.Short() {
+		scenarios = faultScenarios
+	}
+	seen := map[string]bool{}
+	for _, s := range scenarios {
 		t.Run(string(s.kind), func(t *testing.T) {
 			cluster.RunSim(t, s.nodes, func(t *testing.T, sim *cluster.Sim) {
 				w := newWorld(t, sim, s.kind)
 				w.expect()
 				s.run(w)
 				w.expect()
+				maps.Copy(seen, w.seen)
+				numLeft--
 			})
 		})
 	}
+	compareWithIssuesFile(t, seen, numLeft == 0)
 }
 
 // Two mail servers and three nodes stop and start at random, and nodes are cut off. An operator
@@ -382,15 +395,26 @@ type world struct {
 	broken atomic.Bool // the outside server that kind concerns is failing
 	kekDir string
 	backup atomic.Int64 // when the last backup was saved, in Unix seconds
+
+	backupKEKVersion atomic.Uint32
+	otherKind        api.IssueKind   // a kind of issue that the scenario causes too, and ignores
+	seen             map[string]bool // the expected issues, as in issuesFile
+
+	parentFails, resolverFails, generatorFails, kekCommandFails atomic.Bool
 }
 
 func newWorld(t *testing.T, sim *cluster.Sim, kind api.IssueKind) *world {
-	w := &world{Env: &servertest.Env{T: t}, sim: sim, kind: kind, kekDir: t.TempDir()}
+	w := &world{Env: &servertest.Env{T: t}, sim: sim, kind: kind, kekDir: t.TempDir(), seen: map[string]bool{}}
+	w.backupKEKVersion.Store(1)
 	for i := range 9 {
 		w.writeKEK(fmt.Sprint("node-", i+1))
 	}
 	sim.Boot(w.newLeader, func(c *cluster.Config) {
 		c.KEKs = keys.DeferredKEKFile(filepath.Join(w.kekDir, c.ID))
+		if w.kekCommandFails.Load() {
+			c.KEKs = failedKEKCommand{c.KEKs}
+		}
+		c.KeySource = failingGenerator{c.KeySource, &w.generatorFails}
 		c.LastBackup = w.LastBackup
 		querySOA := c.QuerySOA
 		c.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
@@ -421,6 +445,13 @@ func (w *world) newLeader(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 	}
 	if w.kind == api.IssueDNSChecksFailing {
 		config.Prober = firewalledDNS{&servertest.FakeCustomerDNS{}, &w.broken}
+		config.ResolverValidatesDNSSEC = func(context.Context) (bool, error) { return !w.resolverFails.Load(), nil }
+	}
+	if w.kind == api.IssueCredentialExpiring {
+		config.WallClock = time.Now
+		config.ObtainCertificate = func(context.Context, leader.CertificateRequest) (leader.CertificateResult, error) {
+			return leader.CertificateResult{}, errors.New("a CAA record forbids this CA")
+		}
 	}
 	config.QuerySerial = func(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
 		if w.fails(api.IssueSecondaryBehind) {
@@ -444,7 +475,7 @@ func (w *world) newLeader(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 // queryParent returns the delegation to the name servers of [servertest.New].
 func (w *world) queryParent(_ context.Context, apex zone.Name) (zone.ParentView, error) {
 	view := zone.ParentView{Parent: apex.Parent(), Servers: []zone.ParentServer{{Server: "a.nic.test./192.0.2.1"}}}
-	if w.fails(api.IssueDelegationWrong) {
+	if w.fails(api.IssueDelegationWrong) || w.parentFails.Load() {
 		return view, nil // the registration has expired
 	}
 	s := &view.Servers[0]
@@ -482,15 +513,17 @@ func (w *world) connectAPITo(c *apiserver.Config, id string) {
 	c.Snapshots = n.Backups
 	c.BackupHistory = w
 	c.Now = n.Now
-	c.NotReadyReasons = func() []string {
+	c.DNSIssue = func() *cluster.Issue {
 		if w.fails(api.IssueNodeNotServing) {
-			return []string{"address already in use"}
+			return &cluster.Issue{Kind: w.kind, Message: "DNS listeners are not open: address already in use"}
 		}
 		return nil
 	}
 }
 
-func (w *world) LastBackup() (time.Time, uint16) { return time.Unix(w.backup.Load(), 0), 1 }
+func (w *world) LastBackup() (time.Time, uint16) {
+	return time.Unix(w.backup.Load(), 0), uint16(w.backupKEKVersion.Load())
+}
 
 func (w *world) RecordBackup(at time.Time, _ uint16) error {
 	w.backup.Store(at.Unix())
@@ -508,6 +541,7 @@ func (w *world) expect(severity ...api.IssueSeverity) {
 		if w.kind != api.IssueInstallIncomplete {
 			issues = status.IssuesOf(warns, pages)
 		}
+		issues = slices.DeleteFunc(issues, func(i api.Issue) bool { return i.Kind == w.otherKind })
 		return slices.EqualFunc(issues, severity, func(i api.Issue, s api.IssueSeverity) bool {
 			return i.Kind == w.kind && i.Severity == s
 		})
@@ -533,7 +567,7 @@ func (w *world) expect(severity ...api.IssueSeverity) {
 		if strings.HasPrefix(i.Remedy, "Upgrade") {
 			w.Errorf("%s has the remedy for unknown kinds", i.Kind)
 		}
-		w.Logf("%s: %s %s", i.Severity, i.Message, i.Remedy)
+		w.seen[formatIssue(i)] = true
 	}
 }
 
@@ -621,7 +655,9 @@ func (w *world) signerTokenID() string {
 }
 
 // startSigner follows the feed of keys, as a milter does.
-func (w *world) startSigner() (stop func()) {
+func (w *world) startSigner() (stop func()) { return w.startSignerAt("192.0.2.25") }
+
+func (w *world) startSignerAt(address string) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	token := w.Tokens["signer"]
 	var wg sync.WaitGroup
@@ -629,6 +665,7 @@ func (w *world) startSigner() (stop func()) {
 		for cursor := ""; ctx.Err() == nil; time.Sleep(time.Second) {
 			r := servertest.NewRequest("GET", "/v1/dkim/changes?wait=20"+cursor, "")
 			r.Header.Set("Authorization", "Bearer "+token)
+			r.RemoteAddr = address + ":1234"
 			if resp := w.Send(r); resp.Code == http.StatusOK {
 				cursor = "&after=" + servertest.Decode[api.SigningChanges](w, resp).NextCursor
 			}

@@ -85,6 +85,7 @@ func TestFailedRenewalIsReported(t *testing.T) {
 		if !strings.Contains(issue, "valid until") || c.Current() != old {
 			t.Errorf("issue after a failed renewal = %q, want the expiry of the old certificate", issue)
 		}
+		wantCause(t, n, CauseNodeCertificate)
 	})
 }
 
@@ -146,6 +147,15 @@ func TestNodeWithoutKEKWaitsForIt(t *testing.T) {
 }
 
 // The start of the log has the CA only under the retired version.
+// The node has the KEK, as after a replacement of the KEK that it has missed.
+func TestNodeThatCannotOpenItsCASaysSo(t *testing.T) {
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		n := c.openNode("node-1")
+		n.Certificates.current.Store(&credentials{keyPair: n.Certificates.current.Load().keyPair, err: os.ErrNotExist})
+		wantCause(t, n, CauseSealedCA)
+	})
+}
+
 func TestNodeJoinsAfterKEKRotation(t *testing.T) {
 	runCluster(t, 3, func(t *testing.T, c *simCluster) {
 		path := filepath.Join(t.TempDir(), "kek")

@@ -293,18 +293,19 @@ func skewIssue(id string, skew time.Duration, reference string) Issue {
 // unconfirmedJumpIssue describes clocks that show to at the cluster time from. It omits their time,
 // because a confirmation cannot be undone, and must come from an independent source.
 func unconfirmedJumpIssue(from, to time.Time) Issue {
+	cause := CauseClocksAhead
 	format := "the nodes' clocks are %s ahead of cluster time (%s), and no node has measured that interval. " +
 		"Either the clocks are wrong, or the whole cluster was off. " +
-		"The cluster keeps its own time, so tokens expire and keys rotate late. " +
-		"Only if the clocks are correct, see: authd node confirm-time --help"
+		"The cluster keeps its own time, so tokens expire and keys rotate late"
 	if to.Before(from) {
+		cause = CauseClocksBehind
 		format = "the nodes' clocks are %s behind cluster time (%s). " +
 			"Either they are wrong now, or the cluster followed them when they were ahead. " +
 			"Cluster time runs at half speed until they agree, so tokens expire and keys rotate late"
 	}
 	offset := formatClockOffset(to.Sub(from).Abs())
 	message := fmt.Sprintf(format, offset, from.UTC().Format(confirmedTimeLayout))
-	return Issue{Kind: api.IssueClockWrong, Message: message}
+	return Issue{Kind: api.IssueClockWrong, Cause: cause, Message: message}
 }
 
 // confirmedTimeLayout is RFC 3339 without seconds.

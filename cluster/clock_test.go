@@ -205,8 +205,8 @@ func TestUnconfirmedJumpIssueHasNoSubject(t *testing.T) {
 	if issue.Subject != "" || len(issue.Message) > maxIssueMessageLen {
 		t.Errorf("unconfirmedJumpIssue() = %+v, want no subject and a short message", issue)
 	}
-	if !strings.Contains(issue.Message, "confirm-time") || strings.Contains(issue.Message, "2027") {
-		t.Errorf("message = %q, want the command, but not the time to confirm", issue.Message)
+	if issue.Cause != CauseClocksAhead || strings.Contains(issue.Message, "2027") {
+		t.Errorf("issue = %+v, want clocks that are ahead, but not the time to confirm", issue)
 	}
 }
 

@@ -303,17 +303,17 @@ func (r consistencyReport) checkMajority() error {
 }
 
 // divergenceReasons describes the other members whose state differs, by [Issue.Subject].
-func (c *consistencyChecker) divergenceReasons() map[string]string {
+func (c *consistencyChecker) divergenceReasons() map[string]Issue {
 	r := c.lastConclusive()
-	reasons := make(map[string]string)
+	reasons := make(map[string]Issue)
 	if err := r.checkMajority(); err != nil {
-		reasons["the node with the wrong data"] = err.Error()
+		reasons["the node with the wrong data"] = Issue{Cause: CauseNoMajority, Message: err.Error()}
 	}
 	_, diverged := r.split()
 	for _, id := range diverged {
 		if containsMember(c.node.Members.listOthers(), id) {
-			reasons[id] = fmt.Sprintf("consistency check at index %d: the state of %s differs from the majority's (%s)",
-				r.index, id, r)
+			const format = "consistency check at index %d: the state of %s differs from the majority's (%s)"
+			reasons[id] = Issue{Message: fmt.Sprintf(format, r.index, id, r)}
 		}
 	}
 	return reasons

@@ -148,6 +148,7 @@ func TestSplitVerdictStopsWritesWithoutFencing(t *testing.T) {
 		if r.verdict != verdictNoMajority {
 			t.Fatalf("checkConsistency() = %+v, want a split verdict", r)
 		}
+		wantCause(t, leader, CauseNoMajority)
 		for _, n := range []*Node{leader, bad} {
 			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 			_, _, err := n.Propose(ctx, Actor{ID: "test"}, accounts.AddTenant{ID: "x", Name: "x"})

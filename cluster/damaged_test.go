@@ -240,6 +240,7 @@ func TestDamagedSnapshottedEntryDoesNotFenceLeader(t *testing.T) {
 		if issue := issuesOfKind(leader, "disk_failing"); !strings.Contains(issue, "is corrupt") {
 			t.Errorf("log issue = %q, want it to mention the damaged entry", issue)
 		}
+		wantCause(t, leader, CauseDiskDamaged)
 		c.compactLogs() // deletes the damaged entry
 		_, at := leader.disk.Log.CorruptReads()
 		if at > 0 && func() bool { first, _ := leader.disk.Log.FirstIndex(); return first > at }() {

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"authd/api"
 	"authd/cluster/disk"
 )
 
@@ -187,19 +188,19 @@ func (d *diskMonitor) checkWritable() error {
 	return d.quorumErr
 }
 
-// problems describes any lack of space.
-func (d *diskMonitor) problems() []string {
+// issues describes any lack of space.
+func (d *diskMonitor) issues() (list []Issue) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	var list []string
 	if d.localErr != nil {
-		list = append(list, d.localErr.Error())
+		list = append(list, Issue{Kind: api.IssueDiskFailing, Message: d.localErr.Error()})
 	}
 	if d.quorumErr != nil && d.node.isLeader() {
-		list = append(list, d.quorumErr.Error())
+		list = append(list, Issue{Kind: api.IssueDiskFailing, Message: d.quorumErr.Error()})
 	}
 	if d.statErr != nil {
-		list = append(list, fmt.Sprintf("cannot determine the free space of %s: %v", d.node.config.DataDir, d.statErr))
+		message := fmt.Sprintf("cannot determine the free space of %s: %v", d.node.config.DataDir, d.statErr)
+		list = append(list, Issue{Kind: api.IssueDiskFailing, Cause: CauseDiskDamaged, Message: message})
 	}
 	return list
 }

@@ -131,27 +131,28 @@ type divergenceReports struct {
 }
 
 type divergenceReport struct {
-	reason     string
+	issue      Issue
 	recordedAt time.Time
 }
 
-func (d *divergenceReports) record(subject, format string, args ...any) {
+func (d *divergenceReports) record(subject string, cause Cause, format string, args ...any) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.bySubject == nil {
 		d.bySubject = make(map[string]divergenceReport)
 	}
-	d.bySubject[subject] = divergenceReport{fmt.Sprintf(format, args...), time.Now()}
+	d.bySubject[subject] = divergenceReport{Issue{Cause: cause, Message: fmt.Sprintf(format, args...)}, time.Now()}
 }
 
-// recent returns a new map of the reasons that were recorded within peerConflictTTL, by subject.
-func (d *divergenceReports) recent() map[string]string {
+// recent returns a new map of the causes and messages that were recorded within peerConflictTTL,
+// by subject.
+func (d *divergenceReports) recent() map[string]Issue {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	reasons := make(map[string]string)
+	reasons := make(map[string]Issue)
 	for subject, r := range d.bySubject {
 		if time.Since(r.recordedAt) <= peerConflictTTL {
-			reasons[subject] = r.reason
+			reasons[subject] = r.issue
 		}
 	}
 	return reasons
@@ -163,12 +164,14 @@ func (n *Node) divergenceIssues() (list []Issue) {
 	reasons := n.divergenceReports.recent()
 	maps.Copy(reasons, n.consistencyChecker.divergenceReasons())
 	if cause := n.fence.divergence(); cause != nil {
-		reasons[""] = cause.reason + ". The node receives no updates, and may still serve revoked keys"
+		reasons[""] = Issue{Message: cause.reason + ". The node receives no updates, and may still serve revoked keys"}
 	} else if err := n.removal.checkNotDeleted(); err != nil {
-		reasons[""] = err.Error()
+		reasons[""] = Issue{Cause: CauseDeleted, Message: err.Error()}
 	}
 	for _, subject := range slices.Sorted(maps.Keys(reasons)) {
-		list = append(list, Issue{Kind: api.IssueNodeDiverged, Subject: subject, Message: reasons[subject]})
+		issue := reasons[subject]
+		issue.Kind, issue.Subject = api.IssueNodeDiverged, subject
+		list = append(list, issue)
 	}
 	return list
 }

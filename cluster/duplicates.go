@@ -104,9 +104,8 @@ func (d *duplicateDetector) lastDuplicate(peerID string) uint64 {
 func (d *duplicateDetector) checkHello(peerID string, remote peer.Hello) error {
 	if remote.DuplicateProcessID == d.node.processID {
 		cause := &divergedError{
-			reason: fmt.Sprintf(
-				"%s reports that another machine already runs as %s. This machine is probably a clone or an old copy",
-				peerID, d.node.config.ID),
+			reason: fmt.Sprintf("%s reports that another machine already runs as %s. This machine is probably a "+
+				"clone or an old copy. If so, stop it for good, and replace no node", peerID, d.node.config.ID),
 		}
 		d.node.fence.tripAsDiverged(cause)
 		return cause
@@ -160,7 +159,7 @@ func (d *duplicateDetector) probe(peerID string, previous, next peerProcess, nex
 }
 
 func (d *duplicateDetector) report(peerID string, winner, duplicate peerProcess) {
-	d.node.divergenceReports.record("the duplicate of "+peerID,
+	d.node.divergenceReports.record("the duplicate of "+peerID, CauseClone,
 		"two machines run as %s. The cluster uses the one at %s. "+
 			"The duplicate advertises %s, receives no updates, and may still serve revoked keys",
 		peerID, winner.address, duplicate.address)

@@ -41,8 +41,8 @@ func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 		return fmt.Errorf("node %q is not a member of this cluster", peerID)
 	}
 	if remote.LacksRecipientHistory && !local.LacksRecipientHistory {
-		n.divergenceReports.record(peerID, "%[1]s does not know %[2]s as a member, and lacks changes that %[2]s has "+
-			"applied. Its data was probably restored from a snapshot or a backup. If that was intended, "+
+		n.divergenceReports.record(peerID, "", "%[1]s does not know %[2]s as a member, and lacks changes that %[2]s "+
+			"has applied. Its data was probably restored from a snapshot or a backup. If that was intended, "+
 			"replace %[2]s instead", peerID, n.config.ID)
 	}
 	finding, err := compareEpochs(peerID, local, remote)
@@ -50,7 +50,7 @@ func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	case findingSelfRemoved:
 		n.removal.recordClaim(notMemberError(peerID)) // keep the connection; the peer rejects it itself
 	case findingPeerInOlderEpoch:
-		n.divergenceReports.record(peerID, "%v", err)
+		n.divergenceReports.record(peerID, "", "%v", err)
 		return err
 	case findingSelfInOlderEpoch:
 		n.handleLaterEpoch(peerID, err)
@@ -123,8 +123,8 @@ func (n *Node) handleLaterEpoch(peerID string, reason error) {
 		leader = tenure.leader // a quorum existed at some time since this process started
 	}
 	if leader != "" {
-		n.divergenceReports.record(peerID, "%s was recovered as a second cluster, which publishes different keys. "+
-			"To keep that cluster, replace all nodes of this one instead", peerID)
+		n.divergenceReports.record(peerID, CauseTwoClusters,
+			"%s was recovered as a second cluster, which publishes different keys", peerID)
 		if suppressed, ok := n.logLimiter.Allow("two clusters"); ok {
 			n.logger.Error("two clusters have the same name; shut one of them down",
 				"leader", leader, "error", reason, "suppressed", suppressed)

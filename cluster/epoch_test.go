@@ -132,6 +132,11 @@ func TestMistakenRecoveryLeavesMajorityRunning(t *testing.T) {
 		if !reportsDiverged(majority[0], "node-3") && !reportsDiverged(majority[1], "node-3") {
 			t.Error("the majority does not report the epoch conflict")
 		}
+		for _, n := range majority {
+			if reportsDiverged(n, "node-3") {
+				wantCause(t, n, CauseTwoClusters)
+			}
+		}
 		addTenant(t, leader, "goes-on")
 		c.settle(recovered)
 		for _, n := range majority {

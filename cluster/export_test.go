@@ -5,6 +5,7 @@ import (
 	"io"
 	"log/slog"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -81,8 +82,9 @@ const KEKFile = firstKEKLine
 
 // A Sim lets tests in package cluster_test break a [simCluster].
 type Sim struct {
-	c        *simCluster
-	fullDisk atomic.Value // the ID of a node
+	c *simCluster
+	// These hold the ID of a node.
+	fullDisk, unmountedDisk atomic.Value
 }
 
 // RunSim runs test in simulated time, on a cluster that has yet to boot. A third node has the
@@ -95,6 +97,9 @@ func RunSim(t *testing.T, size int, test func(*testing.T, *Sim)) {
 			s.c.initialMembers[2] = s.c.members[2]
 		}
 		s.c.tuning.statfs = func(dir string) (free, total uint64, err error) {
+			if s.unmountedDisk.Load() == filepath.Base(dir) {
+				return 0, 0, syscall.ENOENT
+			}
 			if s.fullDisk.Load() == filepath.Base(dir) {
 				return 0, 1 << 40, nil
 			}
@@ -126,6 +131,46 @@ func (s *Sim) Replace(id string)    { (&mistakeSim{simCluster: s.c}).replace(id,
 
 // FillDisk leaves no space on the given node's disk, and frees all others.
 func (s *Sim) FillDisk(id string) { s.fullDisk.Store(id) }
+
+// UnmountDisk hides the free space of the given node's disk, and of no other.
+func (s *Sim) UnmountDisk(id string) { s.unmountedDisk.Store(id) }
+
+// Cut drops the traffic between two nodes.
+func (s *Sim) Cut(a, b string) {
+	s.c.network.cut(a, b)
+	s.c.network.cut(b, a)
+}
+
+// Clone starts a copy of a node on another machine.
+func (s *Sim) Clone(id string) (stop func()) {
+	m := &mistakeSim{simCluster: s.c}
+	m.startClone(id, false)
+	clone, done := m.clone, make(chan struct{})
+	go func() {
+		for ; ; time.Sleep(time.Second) {
+			select {
+			case <-done:
+				return
+			default:
+				_ = clone.CheckMembership() // as authd serve does, which makes it connect
+			}
+		}
+	}()
+	stop = sync.OnceFunc(func() {
+		close(done)
+		time.Sleep(2 * time.Second)
+		m.stopClone()
+	})
+	s.c.t.Cleanup(stop)
+	return stop
+}
+
+// StallWrites makes a follower's disk hang during a write.
+func (s *Sim) StallWrites(id string) (resume func()) {
+	_, resume = stallDisk(s.c.t, &s.Node(id).diskFaultHooks.log)
+	addTenant(s.c.t, s.Node("node-1"), "stalled")
+	return resume
+}
 
 func (s *Sim) SetClocks(skew time.Duration, ids ...string) {
 	for _, id := range ids {

@@ -172,7 +172,7 @@ func (ms *Members) handleForgotten(id string, remote peer.Hello) {
 	reason := id + " has joined the cluster, but this node's log has no record of that. " +
 		"This node's disk was probably restored from a snapshot"
 	if !n.isLeader() {
-		n.divergenceReports.record("", "%s", reason)
+		n.divergenceReports.record("", "", "%s", reason)
 		return
 	}
 	// The peer may have joined under a later leader, of which this node has yet to learn. In that

@@ -36,7 +36,7 @@ func (n *Node) Condition() Condition {
 		Fenced:        n.fence.err() != nil,
 		Diverged:      n.fence.divergence() != nil,
 		Abstains:      n.mustAbstainFromElections(),
-		Disowned:      n.removal.checkNotDeleted() != nil || n.divergenceReports.recent()[""] != "",
+		Disowned:      n.removal.checkNotDeleted() != nil || n.divergenceReports.recent()[""].Message != "",
 		CatchingUp:    n.checkHasServingData() != nil,
 		NoLeader:      n.Leader() == "",
 		NoCertificate: n.Certificates.checkIssued() != nil,
@@ -68,59 +68,107 @@ type Issue struct {
 	Message    string `cbor:"3,keyasint"`
 	Since      int64  `cbor:"4,keyasint,omitempty"` // in Unix seconds, or 0 if unknown
 	BreaksMail bool   `cbor:"5,keyasint,omitempty"` // mail, DNS or revocation fails, or is about to
+	Cause      Cause  `cbor:"6,keyasint,omitempty"` // empty for the usual cause of the kind
 }
+
+// A Cause tells apart the issues of one kind that need different remedies.
+type Cause string
+
+// The values of [Cause].
+const (
+	CausePeerPortBlocked      Cause = "peer_port_blocked"
+	CauseClone                Cause = "clone"
+	CauseDeleted              Cause = "deleted"
+	CauseNoMajority           Cause = "no_majority"
+	CauseTwoClusters          Cause = "two_clusters"
+	CauseDiskStalled          Cause = "disk_stalled"
+	CauseDiskDamaged          Cause = "disk_damaged"
+	CauseKEKCommand           Cause = "kek_command"
+	CauseSealedCA             Cause = "sealed_ca"
+	CauseCatchingUp           Cause = "catching_up"
+	CauseClocksAhead          Cause = "clocks_ahead"
+	CauseClocksBehind         Cause = "clocks_behind"
+	CauseSigningSecondaryDown Cause = "signing_secondary_down"
+	CauseZoneRefused          Cause = "zone_refused"
+	CauseNotDelegated         Cause = "not_delegated"
+	CauseNameServersSilent    Cause = "name_servers_silent"
+	CauseDeadAddress          Cause = "dead_address"
+	CauseQueriesBlocked       Cause = "queries_blocked"
+	CauseManyRecordsBroken    Cause = "many_records_broken"
+	CauseChecksDelayed        Cause = "checks_delayed"
+	CauseNodeCertificate      Cause = "node_certificate"
+	CauseAPICertificate       Cause = "api_certificate"
+	CauseCANeedsZone          Cause = "ca_needs_zone"
+	CauseCAFailed             Cause = "ca_failed"
+	CauseKeyGenerator         Cause = "key_generator"
+	CauseUnexpected           Cause = "unexpected"
+)
 
 // ExpiryPagePeriod is how long before its expiry a credential that mail needs is about to break it.
 const ExpiryPagePeriod = 24 * time.Hour
 
 // Issues returns the issues that this node has detected, always in the same order.
 func (n *Node) Issues() (list []Issue) {
-	add := func(kind api.IssueKind, messages ...string) {
-		for _, message := range messages {
-			if message != "" {
-				list = append(list, Issue{Kind: kind, Message: message})
-			}
+	add := func(kind api.IssueKind, cause Cause, message string) {
+		if message != "" {
+			list = append(list, Issue{Kind: kind, Cause: cause, Message: message})
 		}
 	}
-	addErrors := func(kind api.IssueKind, errs ...error) {
+	addErrors := func(kind api.IssueKind, cause Cause, errs ...error) {
 		for _, err := range errs {
 			if err != nil {
-				add(kind, err.Error())
+				add(kind, cause, err.Error())
 			}
 		}
 	}
 	c := n.Condition()
 
-	addErrors(api.IssueNodeDown, n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
-	addErrors(api.IssueNodeNotServing, n.checkHasServingData())
+	addErrors(api.IssueNodeDown, CausePeerPortBlocked, n.reachability.check(cmp.Or(n.config.Advertise, n.config.Bind)))
+	addErrors(api.IssueNodeNotServing, CauseCatchingUp, n.checkHasServingData())
 	if c.Abstains {
-		add(api.IssueNodeNotServing,
+		add(api.IssueNodeNotServing, CauseCatchingUp,
 			"this node has lost committed log entries and does not vote until it has caught up")
 	}
 	if c.Fenced && !c.Diverged {
 		const format = "this node is fenced: %v. It still answers DNS queries, but receives no updates"
-		add(api.IssueNodeFenced, fmt.Sprintf(format, n.fence.err()))
+		add(api.IssueNodeFenced, "", fmt.Sprintf(format, n.fence.err()))
 	}
 
-	add(api.IssueDiskFailing, n.diskMonitor.problems()...)
+	list = append(list, n.diskMonitor.issues()...)
 	if n.isDiskStalled() {
-		add(api.IssueDiskFailing, "a disk write in "+n.config.DataDir+" is stalled")
+		add(api.IssueDiskFailing, CauseDiskStalled, "a disk write in "+n.config.DataDir+" is stalled")
 	} else if _, index := n.disk.Log.CorruptReads(); index > 0 {
 		const format = "Raft log entry %d in %s is corrupt. A snapshot contains its changes, so no data is lost"
-		add(api.IssueDiskFailing, fmt.Sprintf(format, index, n.config.DataDir))
+		add(api.IssueDiskFailing, CauseDiskDamaged, fmt.Sprintf(format, index, n.config.DataDir))
 	}
 
-	addErrors(api.IssueConfigNotApplied, n.peerTransport.ListenErr())
+	addErrors(api.IssueConfigNotApplied, "", n.peerTransport.ListenErr())
 	if n.config.ConfigProblems != nil {
-		add(api.IssueConfigNotApplied, n.config.ConfigProblems())
+		add(api.IssueConfigNotApplied, "", n.config.ConfigProblems())
 	}
 
-	addErrors(api.IssueKEKUnavailable, n.Keyring.CheckKEKFile(), n.Keyring.CheckKEKCommand())
-	addErrors(api.IssueKEKUnavailable, n.Certificates.checkIssued(), n.Keyring.CheckSealing())
-	addErrors(api.IssueRotationStalled, n.Keyring.CheckGenerator())
+	// Without the KEK, the certificate and the private keys fail too, for the same cause.
+	fileErr, commandErr := n.Keyring.CheckKEKFile(), n.Keyring.CheckKEKCommand()
+	sealingErr := n.Keyring.CheckSealing()
+	var cause Cause
+	if commandErr != nil {
+		cause = CauseKEKCommand
+	} else if fileErr == nil && sealingErr == nil {
+		cause = CauseSealedCA
+	}
+	addErrors(api.IssueKEKUnavailable, cause, fileErr, commandErr, n.Certificates.checkIssued(), sealingErr)
+	if err := n.Keyring.CheckGenerator(); err != nil {
+		list = append(list, Issue{
+			Kind:    api.IssueRotationStalled,
+			Cause:   CauseKeyGenerator,
+			Subject: n.config.ID,
+			Message: err.Error(),
+		})
+	}
 	if err := n.Certificates.checkRenewal(); err != nil {
 		list = append(list, Issue{
 			Kind:       api.IssueCredentialExpiring,
+			Cause:      CauseNodeCertificate,
 			Subject:    n.config.ID,
 			Message:    err.Error(),
 			BreaksMail: n.Certificates.Expiry().Sub(n.Now()) < ExpiryPagePeriod,

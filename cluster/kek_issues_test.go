@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -37,6 +38,14 @@ func issuesOfKind(n *Node, kind api.IssueKind) (text string) {
 		}
 	}
 	return text
+}
+
+// wantCause checks that n reports an issue with the given cause.
+func wantCause(t *testing.T, n *Node, cause Cause) {
+	t.Helper()
+	if !slices.ContainsFunc(n.Issues(), func(i Issue) bool { return i.Cause == cause }) {
+		t.Errorf("%s has the issues %+v, want the cause %s", n.config.ID, n.Issues(), cause)
+	}
 }
 
 // A KEK from another cluster, or a missing KEK version, is reported before a signer requests a key.

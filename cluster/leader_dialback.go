@@ -203,10 +203,8 @@ func (r *leaderReachability) check(address string) error {
 	if r.failedDialBackRounds < maxFailedDialBackRounds {
 		return nil
 	}
-	return fmt.Errorf("this node is the leader, but a majority of the voters cannot connect to it, "+
-		"so their changes fail. No other voter is "+
-		"reachable by a majority either. Allow all nodes to connect to %s (check the firewall and peer.advertise)",
-		address)
+	return fmt.Errorf("this node is the leader, but a majority of the voters cannot connect to it at %s, "+
+		"so their changes fail. No other voter is reachable by a majority either", address)
 }
 
 // transferToReachableVoter transfers leadership to a voter that a majority can connect to, if there

@@ -178,6 +178,7 @@ func TestFormerLeaderDropsUnreachableIssue(t *testing.T) {
 		for range maxFailedDialBackRounds {
 			n.reachability.recordRound(true, dialBackResult{numVoters: 3, numReachedBy: 1})
 		}
+		wantCause(t, n, CausePeerPortBlocked)
 		n.reachability.runRound()
 		if got := issuesOfKind(n, "node_down"); got != "" {
 			t.Errorf("issue on a node that does not lead = %q, want none", got)

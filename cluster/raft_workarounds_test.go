@@ -139,7 +139,7 @@ var diskStallPoints = []struct {
 
 // stallDisk blocks the disk operations of hook until resume is called. It closes stalled when the
 // first one begins.
-func stallDisk(t *testing.T, hook *diskFaultHook) (stalled chan struct{}, resume func()) {
+func stallDisk(t testing.TB, hook *diskFaultHook) (stalled chan struct{}, resume func()) {
 	stalled, resumed := make(chan struct{}), make(chan struct{})
 	begin := sync.OnceFunc(func() { close(stalled) })
 	resume = sync.OnceFunc(func() { close(resumed) })

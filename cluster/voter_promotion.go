@@ -51,6 +51,7 @@ func (ms *Members) slowJoinIssues() (list []Issue) {
 				"To cancel adding it, run: authd node delete %s", m.ID, m.ID)
 			list = append(list, Issue{
 				Kind:    api.IssueNodeNotServing,
+				Cause:   CauseCatchingUp,
 				Subject: m.ID,
 				Since:   i.AdmittedAt,
 				Message: message,

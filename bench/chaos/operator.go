@@ -170,7 +170,7 @@ func (t *trial) applyRemedy(ctx context.Context, n *node, in inspection, hasStab
 			return nil
 		}
 		return t.replaceNode(ctx, n)
-	case regexp.MustCompile(`\(` + n.id() + `\): .*node is fenced`).MatchString(in.advice[n]):
+	case regexp.MustCompile(`\(` + n.id() + `\): .*(node is fenced|Then restart the node)`).MatchString(in.advice[n]):
 		t.notef("%s is restarted", n)
 		return errors.Join(n.stop(), n.start())
 	case advises("stopped: "):

@@ -103,9 +103,9 @@ type Config struct {
 	DNSStats func() zone.Stats
 	// BackupHistory, if not nil, records when the last backup was saved.
 	BackupHistory nodes.BackupHistory
-	// NotReadyReasons returns the reasons why the DNS server is not ready, for the status and
-	// /ready. If it is nil, the DNS server is always considered ready.
-	NotReadyReasons func() []string
+	// DNSIssue returns why the DNS server is not ready, or nil if it is, for the status and /ready.
+	// If it is nil, the DNS server is always considered ready.
+	DNSIssue func() *cluster.Issue
 	// LabMode allows domain verification to be disabled through the API. Only lab builds set it.
 	LabMode bool
 	// MaxProcs is the number of CPUs that the process may use. If it is zero, GOMAXPROCS is used.

@@ -18,50 +18,6 @@ import (
 	"authd/internal/text/i18n"
 )
 
-// remedies has the remedy for each kind of issue, in which SUBJECT stands for the issue's subject.
-// Remedies are labels of a metric, so all other details belong in the message.
-var remedies = map[api.IssueKind]string{
-	api.IssueNodeDown: "On SUBJECT, run: systemctl restart authd-dns. If that does not help, check the firewalls. " +
-		"For a long outage, run: authd node set SUBJECT --down --reason REASON. " +
-		"If it has moved, run: authd node set SUBJECT --address HOST:PORT. " +
-		"If it will not return, run: authd node delete SUBJECT",
-	api.IssueNodeDiverged: "Stop authd on SUBJECT. On a healthy node, run: authd node add ADDRESS; then, with the " +
-		"printed token, run on the stopped machine: authd join --replace. " +
-		"If no leader remains, first choose which data to keep",
-	api.IssueDiskFailing: "Free up space, check the permissions of the data directory, or replace the disk. " +
-		"If the node is fenced, then restart it",
-	api.IssueKEKUnavailable:   "Copy the KEK from another node or the recovery file, or repair keys.kek_command",
-	api.IssueNodeFenced:       "Fix the cause, and restart the node: systemctl restart authd-dns",
-	api.IssueConfigNotApplied: "Correct any errors in authd.toml, and restart the node: systemctl restart authd-dns",
-	api.IssueNodeNotServing:   "Unless the node is catching up, check its log: journalctl -u authd-dns",
-	api.IssueNoLeader: "First check the status on each node. If one has a leader, repair the network between them. " +
-		"Otherwise, start a majority of the voters. If they are running at new addresses, run: " +
-		"authd node set NODE --address HOST:PORT. If a majority is permanently lost, see: authd node recover --help",
-	api.IssueClockWrong:      "Compare the clocks with an independent source, and correct them: timedatectl",
-	api.IssueSecondaryBehind: "Repair it, or stop it and run: authd nameserver set SUBJECT --down --reason REASON",
-	api.IssueDelegationWrong: "Show the differences and how to fix them: authd zone check SUBJECT",
-	api.IssueDNSChecksFailing: "Give each node DNSSEC-validating resolvers in dns_checks.resolvers, " +
-		"and unfiltered access to UDP and TCP port 53 on the Internet. If checks are delayed, " +
-		"adjust dns_checks.queries_per_second",
-	api.IssueSignerFailing: "If an agent has stopped, start it, and run on its machine: authd agent check. " +
-		"Give each mail server a token of its own. Revoke a token only when no mail server uses it any more",
-	api.IssueCredentialExpiring: "Replace the token or the certificate, or fix what prevents its renewal",
-	api.IssueFallbackUnusable: "To find the cause, run authd domain show for the domain of the pool's " +
-		"fallback address or second signature",
-	api.IssueManyDomainsFailing: "Lift a mistaken suspension with: authd tenant set --no-suspended TENANT; " +
-		"after a deliberate one, wait a day, or delete the tenant's domains; " +
-		"list failing keys with: authd domain list --problem dkim_failing",
-	api.IssueCompromisedKeys: "If the message gives a command, run it. " +
-		"List the domains with: authd domain list --problem key_compromised",
-	api.IssueStolenKeyCopies: "Ask the customers to delete their copies. " +
-		"List them with: authd domain list --problem stolen_key_published",
-	api.IssueRotationStalled: "Repair any name server that is named, or check the log: journalctl -u authd-dns",
-	api.IssueBackupOverdue: "Save a backup: authd backup save FILE. " +
-		"If the nightly backup is failing, check: systemctl status authd-dns-backup",
-	api.IssueWebhookFailing:    "Show the endpoint's recent responses: authd webhook list",
-	api.IssueInstallIncomplete: "Do so before customers depend on the cluster",
-}
-
 // nodeKinds lists the kinds that concern one machine. Only the first that applies is shown.
 var nodeKinds = []api.IssueKind{
 	api.IssueNodeDown, api.IssueNodeDiverged, api.IssueDiskFailing, api.IssueKEKUnavailable,
@@ -134,12 +90,15 @@ type issueList struct {
 	found []*api.Issue
 }
 
-// add records a finding that does not page.
+// add records a finding that does not page, with the usual remedy of its kind.
 func (l *issueList) add(kind api.IssueKind, subject, format string, args ...any) *api.Issue {
-	i := &api.Issue{Kind: kind, Subject: subject, Severity: api.IssueWarning}
+	i := &api.Issue{Kind: kind, Subject: subject, Severity: api.IssueWarning, Remedy: usualRemedies[kind]}
 	i.Message = i18n.ToSentence(fmt.Sprintf(format, args...))
 	if kind == api.IssueInstallIncomplete {
 		i.Severity = api.IssueInfo
+	}
+	if kind == api.IssueNodeDown && l.st.Settings().VerificationDisabled {
+		i.Remedy = remedyDemoNodeDown
 	}
 	l.found = append(l.found, i)
 	return i
@@ -191,20 +150,22 @@ func (l *issueList) merge() []api.Issue {
 	list := []api.Issue{}
 	for _, findings := range byCause {
 		issue := *findings[0]
-		var messages []string
+		var messages, remedies []string
 		for _, i := range findings {
 			pages := i.Severity == api.IssueCritical
 			pageIf(&issue, pages)
 			if (pages || len(messages) < maxDetails) && !slices.Contains(messages, i.Message) {
 				messages = append(messages, i.Message)
 			}
+			// Findings of other kinds are usually consequences. If not, they get their turn later.
+			if i.Kind == issue.Kind && i.Subject == issue.Subject && !slices.Contains(remedies, i.Remedy) {
+				remedies = append(remedies, i.Remedy)
+			}
 		}
 		issue.Message = strings.Join(messages, " ")
 		// A node with a newer release may report an unknown kind.
-		remedy := strings.ReplaceAll(cmp.Or(remedies[issue.Kind], "Upgrade all nodes"), "SUBJECT", issue.Subject)
-		if issue.Kind == api.IssueNodeDown && l.st.Settings().VerificationDisabled {
-			remedy = "Restart it from the demo's data directory: authd serve --config " + issue.Subject + ".toml"
-		}
+		remedy := cmp.Or(strings.Join(remedies, ". "), "Upgrade all nodes")
+		remedy = strings.ReplaceAll(remedy, "SUBJECT", issue.Subject)
 		issue.Remedy = fmt.Sprintf("%s. See docs/how-to/runbook.md#%s.", remedy, issue.Kind)
 		list = append(list, issue)
 	}
@@ -246,13 +207,14 @@ func (l *issueList) addNodeReports() {
 			if r.Kind == api.IssueNoLeader && !l.self.NoLeader {
 				continue // the leader reports that node as unreachable
 			}
-			if r.Kind == api.IssueNoLeader && m.ID == l.self.ID {
-				r.Message += describeIsolation(others)
-			}
 			if slices.Contains(nodeKinds, r.Kind) {
 				r.Subject = cmp.Or(r.Subject, m.ID)
 			}
 			i := l.add(r.Kind, r.Subject, "%s", r.Message)
+			i.Remedy = cmp.Or(remediesByCause[r.Cause], i.Remedy)
+			if r.Kind == api.IssueNoLeader && m.ID == l.self.ID {
+				explainIsolation(i, others)
+			}
 			i.Since = request.UnixTimeOrNil(r.Since)
 			pageIf(i, r.BreaksMail && !(r.Kind == api.IssueDelegationWrong && l.isLostZone(r.Subject)))
 		}
@@ -272,15 +234,15 @@ func (f *facts) isLostZone(apex string) bool {
 	return false
 }
 
-// describeIsolation returns what a node without a leader can tell about the others, or "".
-func describeIsolation(others []cluster.MemberStatus) string {
+// explainIsolation adds to i what a node without a leader can tell about the others.
+func explainIsolation(i *api.Issue, others []cluster.MemberStatus) {
 	switch {
 	case slices.ContainsFunc(others, func(m cluster.MemberStatus) bool { return m.Healthy && !m.NoLeader }):
-		return ". Other nodes have a leader, so this one is merely cut off from it: check the network"
+		i.Message += " Other nodes have a leader, so this one is merely cut off from it."
+		i.Remedy = remedyCutOff
 	case len(others) > 0 && !slices.ContainsFunc(others, hasResponded):
-		return ". It reaches no other node, so it may merely be cut off: run authd status on the others first"
+		i.Message += " It reaches no other node, so it may merely be cut off."
 	}
-	return ""
 }
 
 // addUnreachableNodes adds the members that have not responded, unless the reason is known.
@@ -291,7 +253,7 @@ func (l *issueList) addUnreachableNodes() {
 		case hasResponded(m) || isRejected || l.isMarkedDown(m.ID):
 		case m.NoCertificate:
 			l.add(api.IssueKEKUnavailable, m.ID, "%s is running without a certificate, probably because it lacks "+
-				"the KEK. It receives no updates, and may still serve revoked keys", m.ID)
+				"the KEK. It receives no updates, and may still serve revoked keys", m.ID).Remedy = remedyAskNode
 		case !m.Joining && !l.hasAbout(m.ID, api.IssueNodeDown):
 			l.add(api.IssueNodeDown, m.ID, "%s is unreachable at %s", m.ID, m.Address)
 		}
@@ -302,7 +264,7 @@ func (l *issueList) addUnreachableNodes() {
 		}
 	}
 	for _, i := range l.found {
-		if i.Kind == api.IssueNodeDown {
+		if i.Kind == api.IssueNodeDown && !l.self.NoLeader { // without one, nobody can delete a node
 			i.Message += l.quorumAdvice(i.Subject)
 		}
 	}
@@ -310,9 +272,9 @@ func (l *issueList) addUnreachableNodes() {
 
 func (l *issueList) addMarkedDownNodes() {
 	for _, mark := range l.st.Nodes().DownNodes() {
-		const format = "%[1]s is marked down (%[2]s), so changes do not wait for it. " +
-			"When it has caught up, run: authd node set %[1]s --no-down"
+		const format = "%s is marked down (%s), so changes do not wait for it"
 		i := l.add(api.IssueNodeDown, mark.ID, format, mark.ID, mark.Reason)
+		i.Remedy = remedyMarkedDown
 		i.Message += l.quorumAdvice(mark.ID)
 		i.Since = request.UnixTimeOrNil(mark.Since)
 	}
@@ -416,10 +378,8 @@ func (l *issueList) addTokens() {
 		}
 	}
 	if lastAdmin != nil && lastAdmin.IsExpired(l.now.Add(expiryWarningPeriod).Unix()) {
-		const format = "the last admin token %s. Add one with: authd token add --role admin " +
-			"(as root on a node: --addr unix:DATA_DIR/api.sock)"
-		expiry := time.Unix(lastAdmin.ExpiresAt, 0)
-		l.add(api.IssueCredentialExpiring, lastAdmin.ID, format, describeExpiry(expiry, l.now))
+		expiry := describeExpiry(time.Unix(lastAdmin.ExpiresAt, 0), l.now)
+		l.add(api.IssueCredentialExpiring, lastAdmin.ID, "the last admin token %s", expiry).Remedy = remedyAdminToken
 	}
 }
 
@@ -436,10 +396,8 @@ func (l *issueList) addToken(t *accounts.AccessToken) {
 	warns := lifetime > expiryWarningPeriod && remaining < expiryWarningPeriod
 	isLongExpired := remaining <= -expiryWarningPeriod
 	if (pages || warns) && !isLongExpired {
-		const format = "token %s (%s) %s. Add a successor with the same role and options, " +
-			"which this shows: authd token list -o json. When the successor works, run: authd token revoke %[1]s"
 		note := cmp.Or(t.Note, "no note")
-		i := l.add(api.IssueCredentialExpiring, t.ID, format, t.ID, note, describeExpiry(expiry, l.now))
+		i := l.add(api.IssueCredentialExpiring, t.ID, "token %s (%s) %s", t.ID, note, describeExpiry(expiry, l.now))
 		pageIf(i, pages)
 	}
 }
@@ -499,7 +457,8 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 	}
 	if len(running) > 1 {
 		const format = "%s share token %s, so the failure of one does not page"
-		l.add(api.IssueSignerFailing, t.ID, format, countWithNames("mail server", running), t.ID)
+		i := l.add(api.IssueSignerFailing, t.ID, format, countWithNames("mail server", running), t.ID)
+		i.Remedy = remedySharedToken
 	}
 	allSilent := len(running) == 0
 	usesRevokedKeys, isFarBehind := false, false
@@ -518,7 +477,8 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 	}
 	i := l.add(api.IssueSignerFailing, t.ID, "changes of keys do not reach %s", countWithNames("mail server", names))
 	if l.self.NoLeader {
-		i.Message = "This node has no leader and may be cut off, so check the following on the others. " + i.Message
+		i.Remedy = remedyAskOthers
+		i.Message = "This node has no leader and may be cut off, so the following may be untrue. " + i.Message
 	}
 	if allSilent {
 		i.Message += " While an agent is stopped, its mail server defers all mail."
@@ -561,7 +521,8 @@ func (l *issueList) addPools() {
 			l.add(api.IssueFallbackUnusable, p.ID, format, p.Fallback, p.ID).Severity = api.IssueCritical
 		}
 		if _, err := l.st.CosigningDomain(p); err != nil {
-			l.add(api.IssueFallbackUnusable, p.ID, "mail of pool %s gets no second signature: %v", p.ID, err)
+			const format = "mail of pool %s gets no second signature: %v"
+			l.add(api.IssueFallbackUnusable, p.ID, format, p.ID, err).Remedy = remedySecondSignature
 		}
 	}
 }
@@ -602,6 +563,7 @@ func (l *issueList) addSuspensions(many int) {
 				names := countWithNames("suspended tenant", slices.Compact(owners))
 				i := l.add(api.IssueManyDomainsFailing, "suspended tenants", format, many, names)
 				i.Severity = api.IssueCritical
+				i.Remedy = remedySuspensions
 				return
 			}
 		}
@@ -653,7 +615,10 @@ func (l *issueList) addCompromisedKeys() {
 		cmp.Or(strings.Join(owners, " and of "), "domains whose old records are still cached"),
 		domains.DescribeExposureEnd(s.Until, s.Until != 0 && l.has(api.IssueStolenKeyCopies)))
 	i.Until = request.UnixTimeOrNil(s.Until)
-	pageIf(i, s.Overdue)
+	if s.Overdue {
+		i.Severity = api.IssueCritical
+		i.Remedy = remedySlowEmergency
+	}
 }
 
 // addLeakedSharedKey adds the first domain that has a leaked key which no emergency covers there,
@@ -664,7 +629,9 @@ func (l *issueList) addLeakedSharedKey() bool {
 			const format = "no emergency covers %s, which shares a stolen key, and more domains may. " +
 				`Forged mail passes DKIM until you run "%s"`
 			command := domains.AllHoldersCommand(d, s.Selector)
-			pageIf(l.add(api.IssueCompromisedKeys, "", format, d.Name.Host(), command), true)
+			i := l.add(api.IssueCompromisedKeys, "", format, d.Name.Host(), command)
+			i.Severity = api.IssueCritical
+			i.Remedy = remedySharedKey
 			return true
 		}
 	}
@@ -736,7 +703,7 @@ func (l *issueList) addRedundancy() {
 		l.add(api.IssueBackupOverdue, "", "the last backup was saved on %s", day)
 	case kek != 0 && last.OldestBackupKEKVersion != kek:
 		l.add(api.IssueBackupOverdue, "", "the last backup may need an earlier version of the key-encryption key "+
-			"(KEK) than %d. Keep both in the recovery file, and wait until all keys are re-encrypted", kek)
+			"(KEK) than %d", kek).Remedy = remedyBackupKEK
 	}
 }
 

@@ -114,7 +114,9 @@ func TestNodeThatIsCutOffSaysSo(t *testing.T) {
 // A node that joins knows no members at first, and a deleted node is not among them.
 func TestNonMemberListsItsOwnIssues(t *testing.T) {
 	env := newTestEnv(t)
-	env.Configure(func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return []string{"no data"} } })
+	env.Configure(func(c *apiserver.Config) {
+		c.DNSIssue = func() *cluster.Issue { return &cluster.Issue{Kind: api.IssueNodeNotServing, Message: "no data"} }
+	})
 	for _, members := range [][]cluster.MemberStatus{nil, {{Member: cluster.Member{ID: "node-2"}, Healthy: true}}} {
 		env.Members = members
 		env.findIssue(api.IssueNodeNotServing)
@@ -224,6 +226,9 @@ func TestNodeThatIsCutOffDoubtsItself(t *testing.T) {
 			t.Errorf("issue = %+v, want a critical one that says %q", i, want)
 		}
 	}
+	if got := env.findIssue(api.IssueSignerFailing).Remedy; !strings.HasPrefix(got, "Run authd status on the other") {
+		t.Errorf("remedy = %q, want advice to ask the other nodes", got)
+	}
 }
 
 // The nodes have restarted, so they know only which tokens were ever used.
@@ -324,8 +329,8 @@ func TestShortLivedTokenPagesUntilRevoked(t *testing.T) {
 		env.AdvanceTime(2 * time.Hour)
 		token := env.findIssue(api.IssueCredentialExpiring).Subject
 		env.wantIssues("critical credential_expiring " + token)
-		if got := env.findIssue(api.IssueCredentialExpiring).Message; !strings.Contains(got, "same role and options") {
-			t.Errorf("message = %q, want advice to keep the token's options", got)
+		if got := env.findIssue(api.IssueCredentialExpiring).Remedy; !strings.Contains(got, "same role and options") {
+			t.Errorf("remedy = %q, want advice to keep the token's options", got)
 		}
 		env.AddToken(accounts.AccessToken{Role: role, Note: "mx"}) // perhaps for another server
 		env.AdvanceTime(13 * 24 * time.Hour)

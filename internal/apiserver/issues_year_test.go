@@ -135,4 +135,7 @@ func TestNothingPagesAfterAYear(t *testing.T) {
 	env.FinishSweeps()
 	env.AdvanceTime(151 * time.Minute) // without the leader's work
 	wantPages("after new trouble", "critical compromised_keys", "critical many_domains_failing suspended tenants")
+	if got := env.findIssue(api.IssueCompromisedKeys).Remedy; !strings.Contains(got, "taking too long") {
+		t.Errorf("remedy for an emergency that is overdue = %q, want no advice to wait", got)
+	}
 }

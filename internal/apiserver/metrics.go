@@ -175,7 +175,7 @@ func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	sink.addGauge(newDesc("raft_is_leader", "Whether this node is the Raft leader (1) or not (0)."), isLeader)
 	isServing := 0.0
-	if c.status.dnsProblem() == "" {
+	if c.status.dnsIssue() == nil {
 		isServing = 1
 	}
 	sink.addGauge(newDesc("dns_serving", "Whether this node answers DNS queries (1) or not (0)."), isServing)

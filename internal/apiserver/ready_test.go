@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 )
@@ -33,8 +34,8 @@ func TestDisablingVerificationRequiresLabMode(t *testing.T) {
 }
 
 func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
-	reasons := []string{}
-	env := newTestEnv(t, func(c *apiserver.Config) { c.NotReadyReasons = func() []string { return reasons } })
+	var issue *cluster.Issue
+	env := newTestEnv(t, func(c *apiserver.Config) { c.DNSIssue = func() *cluster.Issue { return issue } })
 	env.AddDelegatedDomain("acme", "send.customer.example")
 	resp := env.DoAs("", "GET", "/health", "")
 	if resp.Code != http.StatusOK || servertest.Decode[api.Health](env, resp).Status != "ok" {
@@ -43,7 +44,7 @@ func TestHealthReadyAndMetricsEndpoints(t *testing.T) {
 	if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusOK {
 		t.Errorf("GET /ready = %d %s, want 200", resp.Code, resp.Body)
 	}
-	reasons = []string{"DNS listeners are not open"}
+	issue = &cluster.Issue{Kind: api.IssueNodeNotServing, Message: "DNS listeners are not open"}
 	if resp := env.DoAs("staff", "GET", "/ready", ""); resp.Code != http.StatusServiceUnavailable ||
 		servertest.Decode[api.Health](env, resp).NotReadyCodes[0] != "not_listening" {
 		t.Errorf("GET /ready without DNS listeners = %d %s, want 503 with problem dns", resp.Code, resp.Body)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -68,7 +67,7 @@ func (h *statusHandler) gatherFacts(ctx context.Context) facts {
 	f.self.ID = h.NodeID
 	f.self.Condition = h.Replica.Condition()
 	f.self.Healthy = !f.self.Fenced
-	f.self.ServingDNS = h.dnsProblem() == ""
+	f.self.ServingDNS = h.dnsIssue() == nil
 	f.self.Issues = append(h.Replica.Issues(), h.localIssues()...)
 	return f
 }
@@ -162,7 +161,7 @@ func (h *statusHandler) serveReady(w http.ResponseWriter, r *http.Request) {
 		// A missing KEK does not count, or an outage of its source would withdraw all nodes.
 		_, isMarkedDown := h.Replica.State().Nodes().MarkedDown(h.NodeID)
 		note("marked_down", isMarkedDown)
-		note("not_listening", h.dnsProblem() != "")
+		note("not_listening", h.dnsIssue() != nil)
 	case "api":
 		expiry, _ := h.certificate()
 		note("no_kek", c.NoKEK || c.NoCertificate)
@@ -191,12 +190,12 @@ func (h *statusHandler) writeHealth(w http.ResponseWriter, r *http.Request, notR
 	request.WriteJSON(w, status, out)
 }
 
-// dnsProblem says why this node does not answer DNS queries, or returns "" if it does.
-func (h *statusHandler) dnsProblem() string {
-	if h.NotReadyReasons == nil {
-		return ""
+// dnsIssue returns why this node does not answer DNS queries, or nil if it does.
+func (h *statusHandler) dnsIssue() *cluster.Issue {
+	if h.DNSIssue == nil {
+		return nil
 	}
-	return strings.Join(h.NotReadyReasons(), "; ")
+	return h.DNSIssue()
 }
 
 // certificate returns the result of certStatus, or zero values if there is none.
@@ -209,8 +208,8 @@ func (h *statusHandler) certificate() (expiry time.Time, err error) {
 
 // localIssues returns the issues of this node's API and DNS servers.
 func (h *statusHandler) localIssues() (list []cluster.Issue) {
-	if problem := h.dnsProblem(); problem != "" {
-		list = append(list, cluster.Issue{Kind: api.IssueNodeNotServing, Message: problem})
+	if issue := h.dnsIssue(); issue != nil {
+		list = append(list, *issue)
 	}
 	expiry, err := h.certificate()
 	remaining := expiry.Sub(h.Now())
@@ -223,8 +222,9 @@ func (h *statusHandler) localIssues() (list []cluster.Issue) {
 	}
 	return append(list, cluster.Issue{
 		Kind:       api.IssueCredentialExpiring,
+		Cause:      cluster.CauseAPICertificate,
 		Subject:    h.NodeID,
-		Message:    message + ". The node reloads api.cert_file and api.key_file when they change",
+		Message:    message,
 		BreaksMail: remaining < cluster.ExpiryPagePeriod,
 	})
 }

@@ -17,8 +17,8 @@ func (statusCmd) Help() string {
 	return `Lists issues and their remedies, most severe first, followed by the nodes and the mail servers.
 The console and the alerts show the same issues.
 
-An unhealthy node did not respond within one second, or has fenced itself from the cluster. A node
-that is not serving does not answer DNS queries.
+An unhealthy node did not respond within one second, or has fenced itself from the cluster.
+SERVING says whether a node answers DNS queries, which is unknown if it did not respond.
 
 The exit status is 3 if there is a critical issue or a warning, and 1 if no node is reachable.
 
@@ -34,10 +34,24 @@ func (c *statusCmd) Run(s *session) error {
 	if err := s.printTableOrJSON(status, func(w io.Writer) { printStatus(w, &status) }); err != nil {
 		return err
 	}
-	if n := len(status.IssuesOf(api.IssueCritical, api.IssueWarning)); n > 0 {
-		return partialSuccessError(english.Count(n, "issue"))
+	if len(status.IssuesOf(api.IssueCritical, api.IssueWarning)) > 0 {
+		return partialSuccessError(countIssues(&status))
 	}
 	return nil
+}
+
+// countIssues counts all that [printStatus] lists, as in "2 warnings, 1 unfinished step".
+func countIssues(s *api.Status) string {
+	var counts []string
+	add := func(severity api.IssueSeverity, noun string) {
+		if n := len(s.IssuesOf(severity)); n > 0 {
+			counts = append(counts, english.Count(n, noun))
+		}
+	}
+	add(api.IssueCritical, "critical issue")
+	add(api.IssueWarning, "warning")
+	add(api.IssueInfo, "unfinished step")
+	return strings.Join(counts, ", ")
 }
 
 func printStatus(w io.Writer, s *api.Status) {
@@ -68,7 +82,7 @@ func printStatus(w io.Writer, s *api.Status) {
 		printKEKStatus(w, &s.KEK)
 	}
 	printSigners(w, s.Signers)
-	printIssues(w, "\nNot urgent:", s.IssuesOf(api.IssueInfo))
+	printIssues(w, "\nUnfinished steps of the installation (not urgent):", s.IssuesOf(api.IssueInfo))
 }
 
 func printIssues(w io.Writer, title string, list []api.Issue) {
@@ -80,7 +94,7 @@ func printIssues(w io.Writer, title string, list []api.Issue) {
 		if !strings.Contains(text, issue.Subject) {
 			text = issue.Subject + ": " + text
 		}
-		fmt.Fprintf(w, "  %s %s\n", text, issue.Remedy)
+		fmt.Fprintf(w, "  %s\n    %s\n", text, issue.Remedy)
 	}
 }
 
@@ -100,6 +114,8 @@ func printNodes(w io.Writer, nodes []api.Member) {
 		serving := yesNo(n.ServesDNS)
 		if n.MarkedDown != nil {
 			serving = "marked down"
+		} else if !n.Healthy && n.AppliedIndex == 0 {
+			serving = "unknown" // it did not respond, but may still answer DNS
 		}
 		writeRow(w, n.ID, n.PeerAddress, role, healthy, serving, n.AppliedIndex, n.SoftwareVersion)
 	}

@@ -257,7 +257,7 @@ func (env *faultEnv) checkIssueShownEverywhere(want string) error {
 		return err
 	}
 	text := issue.Message + " " + issue.Remedy
-	if status, err := env.runCLI(1, "status"); !strings.Contains(status, text) {
+	if status, err := env.runCLI(1, "status"); !strings.Contains(strings.ReplaceAll(status, "\n    ", " "), text) {
 		return fmt.Errorf("authd status (error: %v) does not contain %q:\n%s", err, text, status)
 	}
 	if issue.Severity == api.IssueInfo {

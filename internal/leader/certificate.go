@@ -142,12 +142,24 @@ func (c *certRenewer) issues() []cluster.Issue {
 	if c.lastErr == nil {
 		return nil
 	}
+	cause := cluster.CauseCAFailed
+	if errors.Is(c.lastErr, errCACannotResolve) {
+		cause = cluster.CauseCANeedsZone
+	} else if errors.Is(c.lastErr, errCertUnreadable) {
+		cause = cluster.CauseUnexpected
+	}
 	return []cluster.Issue{{
 		Kind:       api.IssueCredentialExpiring,
+		Cause:      cause,
 		Message:    c.lastErr.Error(),
 		BreaksMail: !c.expiresAt.IsZero() && c.expiresAt.Sub(c.WallClock()) < cluster.ExpiryPagePeriod,
 	}}
 }
+
+var (
+	errCACannotResolve = errors.New("the CA cannot resolve")
+	errCertUnreadable  = errors.New("the leader cannot read the public certificate")
+)
 
 // renewIfDue obtains a certificate if one is due. It returns an error if the certificate is still
 // missing or overdue.
@@ -156,7 +168,7 @@ func (c *certRenewer) renewIfDue() error {
 	ca := st.Settings().ACMEDirectoryURL
 	cert, err := PublicCertificate(c.Keyring)
 	if err != nil {
-		return err
+		return fmt.Errorf("%w: %w", errCertUnreadable, err)
 	}
 	p, ok := st.PlatformConfig().FirstZone()
 	if ca == "" || !ok || st.Settings().VerificationDisabled {
@@ -184,7 +196,7 @@ func (c *certRenewer) renewIfDue() error {
 			time.Unix(cert.NextAttemptAt, 0).UTC().Format(time.RFC3339))
 	}
 	if err := c.parentChecker.checkZoneUp(p.Apex, now); err != nil {
-		return fmt.Errorf("%s: the CA cannot resolve %s: %w", status, p.Apex.Host(), err)
+		return fmt.Errorf("%s: %w %s: %w", status, errCACannotResolve, p.Apex.Host(), err)
 	}
 	if err := c.requestCertificate(cert, ca, p.Apex, names); err != nil {
 		return fmt.Errorf("%s: %w", status, err)

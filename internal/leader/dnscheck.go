@@ -602,23 +602,25 @@ func (c *dnsChecker) summarize(now int64) {
 func (c *dnsChecker) issues() (list []cluster.Issue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	add := func(cause cluster.Cause, since int64, message string) {
+		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Cause: cause, Since: since, Message: message})
+	}
 	if c.blindSince != 0 {
 		const message = "the leader cannot check customers' DNS: not even the servers of a top-level domain " +
 			"answer it. A firewall probably blocks its outbound queries"
-		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Since: c.blindSince, Message: message})
+		add(cluster.CauseQueriesBlocked, c.blindSince, message)
 	}
 	if c.numHeld > 0 {
 		message := "the DNS records of many customers appear to be broken. In case its own checks are at fault, " +
 			"authd still sends the mail of " + english.Count(c.numHeld, "such domain")
-		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: message})
+		add(cluster.CauseManyRecordsBroken, 0, message)
 	}
 	if c.lag > maxDNSCheckLag {
-		message := fmt.Sprintf("DNS checks are delayed by up to %s", c.lag.Round(time.Minute))
-		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: message})
+		add(cluster.CauseChecksDelayed, 0, fmt.Sprintf("DNS checks are delayed by up to %s", c.lag.Round(time.Minute)))
 	}
 	isDevelopment := c.Node.State().Settings().VerificationDisabled
 	if err := c.resolverErr.Load(); err != nil && *err != nil && !isDevelopment {
-		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Message: (*err).Error()})
+		add("", 0, (*err).Error())
 	}
 	return list
 }

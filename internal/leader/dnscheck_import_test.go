@@ -15,6 +15,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
@@ -312,6 +313,7 @@ func TestLateRoutineChecksRaiseIssue(t *testing.T) {
 		tc.wantIssues("")
 		time.Sleep(3 * time.Minute)
 		tc.wantIssues("dns_checks_failing")
+		tc.wantCause(cluster.CauseChecksDelayed)
 		prober.isBusy.Store(false)
 		time.Sleep(7 * time.Minute)
 		tc.wantIssues("")

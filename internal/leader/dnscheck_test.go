@@ -12,6 +12,7 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/testseed"
@@ -50,6 +51,13 @@ func (tc *testCluster) canSend(id state.ID) bool { return tc.domain(id).Problems
 
 func (tc *testCluster) stopped(ids []state.ID) []state.ID {
 	return slices.DeleteFunc(slices.Clone(ids), tc.canSend)
+}
+
+func (tc *testCluster) wantCause(want cluster.Cause) {
+	tc.t.Helper()
+	if got := tc.checker().issues(); len(got) != 1 || got[0].Cause != want {
+		tc.t.Errorf("issues = %+v, want one with the cause %s", got, want)
+	}
 }
 
 func (tc *testCluster) wantIssues(want string) {
@@ -183,6 +191,7 @@ func TestMassFailureStopsOldestDomainsFirst(t *testing.T) {
 			t.Errorf("%d domains stopped in three hours, want the oldest %d", len(got), 3*minFailuresPerWindow)
 		}
 		tc.wantIssues("dns_checks_failing")
+		tc.wantCause(cluster.CauseManyRecordsBroken)
 		newest := ids[len(ids)-1]
 		if _, err := tc.leader.VerifyDomain(t.Context(), newest); err != nil || tc.canSend(newest) {
 			t.Errorf("VerifyDomain() = %v with %v, want the failure confirmed", err, tc.domain(newest).Problems())

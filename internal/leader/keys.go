@@ -291,5 +291,10 @@ func (j *keyJob) issues() []cluster.Issue {
 	if now.Sub(oldest.since) < maxTaskFailure {
 		return nil
 	}
-	return []cluster.Issue{{Kind: api.IssueRotationStalled, Since: oldest.since.Unix(), Message: oldest.message}}
+	return []cluster.Issue{{
+		Kind:    api.IssueRotationStalled,
+		Cause:   cluster.CauseUnexpected,
+		Since:   oldest.since.Unix(),
+		Message: oldest.message,
+	}}
 }

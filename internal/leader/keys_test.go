@@ -288,6 +288,9 @@ func TestFailingTaskIsRetriedAndReported(t *testing.T) {
 		if n := k.urgentKeys.Load(); n > 120 || !strings.Contains(issues, "c0.acme.test") {
 			t.Errorf("%d attempts and the issues %q, want at most 120 and the domain's name", n, issues)
 		}
+		if !strings.Contains(issues, "(unexpected)") {
+			t.Errorf("issues = %q, want the cause unexpected", issues)
+		}
 		k.badKeys.Store(false)
 		time.Sleep(3 * maxTaskBackoff)
 		if issues := formatIssues(k.term.keyJob.issues()); issues != "" || !k.hasStage(id, keys.Active) {

@@ -159,6 +159,8 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	n.peerAddress = "192.0.2.54:7301"
 	if got := issueKinds(checker.issues(now)); got != "delegation_wrong p-dns.test" {
 		t.Errorf("issues after losing a machine = %s, want delegation_wrong p-dns.test", got)
+	} else if cause := checker.issues(now)[0].Cause; cause != cluster.CauseDeadAddress {
+		t.Errorf("cause after losing a machine = %s, want %s", cause, cluster.CauseDeadAddress)
 	}
 
 	// A firewall may keep all nodes from the public addresses. If the delegation is correct, the
@@ -168,6 +170,9 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	}
 	unreached := ParentCheck{Zone: apex, Status: ParentStatusSame}
 	unreached.checkResolvable(n.State(), []zone.ParentServer{parentServerWith(t, "ns1=192.0.2.53")}, &view, now)
+	if unreached.downCause != cluster.CauseNameServersSilent {
+		t.Errorf("cause without an answer = %q, want %s", unreached.downCause, cluster.CauseNameServersSilent)
+	}
 	for want, differences := range map[string][]ParentDifference{
 		"install_incomplete p-dns.test": nil,
 		"delegation_wrong p-dns.test":   {{Kind: DifferenceGlue, Name: apex}},

@@ -271,10 +271,12 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 		switch {
 		case z.isDown(p, now):
 			issue.Message = "receivers cannot resolve " + apex + ": " + check.downReason
+			issue.Cause = check.downCause
 			issue.BreaksMail = p.HasEverResolved && !check.resolvableFromOtherNode
 		case z.unansweredReason != "" && now.Sub(z.unansweredSince) >= parentUnreachableIssueDelay:
 			issue.Message = "cannot check the delegation of " + apex +
 				", because no server of the parent zone has responded for a day: " + z.unansweredReason
+			issue.Cause = cluster.CauseQueriesBlocked
 			issue.Since = z.unansweredSince.Unix()
 		case len(z.confirmedDifferences) > 0:
 			d := z.confirmedDifferences[0]
@@ -308,10 +310,13 @@ func (pc *parentChecker) deadAddressIssues(
 			})
 		}
 		if !slices.ContainsFunc(s.Addresses, isAlive) {
-			const format = "%[1]s.%[2]s points to %[3]s, which does not respond, so many lookups are slow or fail. " +
-				"Point it at a running node: authd nameserver set %[1]s ADDRESS"
-			message := fmt.Sprintf(format, s.Label, apex.Host(), s.Addresses[0])
-			list = append(list, cluster.Issue{Kind: api.IssueDelegationWrong, Subject: apex.Host(), Message: message})
+			const format = "%s.%s points to %s, which does not respond, so many lookups are slow or fail"
+			list = append(list, cluster.Issue{
+				Kind:    api.IssueDelegationWrong,
+				Cause:   cluster.CauseDeadAddress,
+				Subject: apex.Host(),
+				Message: fmt.Sprintf(format, s.Label, apex.Host(), s.Addresses[0]),
+			})
 		}
 	}
 	if !anyNodeAddr {
@@ -373,6 +378,7 @@ func (c *ParentCheck) checkResolvable(
 	switch {
 	case undelegated:
 		c.downReason = "the parent zone does not delegate it"
+		c.downCause = cluster.CauseNotDelegated
 	case bogus:
 		c.downReason = "the parent zone has a DS record that matches none of its keys"
 	case answered:
@@ -381,6 +387,7 @@ func (c *ParentCheck) checkResolvable(
 		c.downReason = "the parent zone has a DS record, but its signatures have expired"
 	case len(view.Hosts) > 0:
 		c.downReason = "no server of this cluster responds at the addresses in its delegation"
+		c.downCause = cluster.CauseNameServersSilent
 		c.downOnlyByTimeouts = !slices.ContainsFunc(view.Hosts, func(h zone.ParentHost) bool {
 			return h.QueryProblem == ""
 		})

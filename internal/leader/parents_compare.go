@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"authd/cluster"
 	"authd/cluster/state"
 	"authd/zone"
 )
@@ -53,6 +54,7 @@ type ParentCheck struct {
 	// downReason explains why resolvers cannot resolve the zone, and resolvable is set if they can.
 	// If neither is set, the check was inconclusive.
 	downReason string
+	downCause  cluster.Cause
 	resolvable bool
 	// isAssumed is set if the zone counts as resolvable although no server answered, because NAT
 	// may hide one from this node.

@@ -754,10 +754,11 @@ func (s *secondaryMonitor) zoneStatesAtAddresses(sec *platform.Secondary) (list 
 // issues returns an issue for each zone in which a listed secondary has been behind for too long.
 func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 	st, now := s.Node.State(), s.Now()
-	add := func(name string, since int64, format string, args ...any) {
+	add := func(name string, cause cluster.Cause, since int64, format string, args ...any) {
 		message := fmt.Sprintf(format, args...)
 		list = append(list, cluster.Issue{
 			Kind:    api.IssueSecondaryBehind,
+			Cause:   cause,
 			Subject: name,
 			Since:   since,
 			Message: message,
@@ -768,22 +769,22 @@ func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 		switch apex := status.Zone.Host(); {
 		case !ok || sec.ListedInNSAt == 0:
 		case sec.SignsZones && status.AnsweredAt != 0 && now.Sub(time.Unix(status.AnsweredAt, 0)) >= maxSecondaryLag:
-			add(status.Name, status.AnsweredAt, "signing secondary %s is not responding for %s. "+
-				"New keys are blocked, and the DNSSEC signatures will expire", status.Name, apex)
+			add(status.Name, cluster.CauseSigningSecondaryDown, status.AnsweredAt,
+				"signing secondary %s is not responding for %s. "+
+					"New keys are blocked, and the DNSSEC signatures will expire", status.Name, apex)
 		case !sec.MayBeQueried() || status.BehindSince == 0 ||
 			now.Sub(time.Unix(status.BehindSince, 0)) < maxSecondaryLag:
 		case status.IsDelegatedZone:
-			add(status.Name, status.BehindSince,
-				"%s has not transferred the zone %s, whose mail may fail: %s. Check its log",
+			add(status.Name, cluster.CauseZoneRefused, status.BehindSince,
+				"secondary %s has not transferred the zone %s, whose mail may fail: %s",
 				status.Name, apex, status.Problem)
 		case sec.IsZonePending(status.Zone) && !st.PlatformConfig().NodesHidden():
-			add(status.Name, status.BehindSince, "%s does not serve the new platform zone %s yet. "+
-				"Reinstall its configuration from: authd nameserver show %s --software all", status.Name, apex,
-				status.Name)
+			add(status.Name, cluster.CauseZoneRefused, status.BehindSince,
+				"secondary %s does not serve the new platform zone %s yet", status.Name, apex)
 		default:
 			problem := cmp.Or(status.Problem, fmt.Sprintf("it has serial %d, but the nodes have %d", status.Serial,
 				status.PrimarySerial))
-			add(status.Name, status.BehindSince, "%s is out of date for %s, which delays new keys: %s",
+			add(status.Name, "", status.BehindSince, "secondary %s is out of date for %s, which delays new keys: %s",
 				status.Name, apex, problem)
 		}
 	}

@@ -80,7 +80,8 @@ func TestDelegatedZoneRejectedBySecondaryIsReportedAlone(t *testing.T) {
 		monitor := l.term.Load().secondaryMonitor
 		const want = "has not transferred the zone send.c7.test, whose mail may fail"
 		issues := formatIssues(monitor.issues())
-		if !strings.Contains(issues, want) || strings.Contains(issues, "is out of date") {
+		if !strings.Contains(issues, want) || !strings.Contains(issues, "(zone_refused)") ||
+			strings.Contains(issues, "is out of date") {
 			t.Errorf("issues = %q, want one about send.c7.test only", issues)
 		}
 		s.locked(func() { s.rejectedZone = "" })

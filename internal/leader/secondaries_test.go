@@ -357,7 +357,7 @@ func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 		if n.State().PlatformConfig().IsInNSRRset(&sec, apex) || len(queried) != 1 || !queried[0].IsZonePending(apex) {
 			t.Errorf("secondary lacks the new zone; progress() = %+v, want the zone pending and the secondary not in its NS records", queried)
 		}
-		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "does not serve the new platform zone new.test yet") || strings.Contains(issues, "blocks new keys") {
+		if issues := formatIssues(monitor.issues()); !strings.Contains(issues, "does not serve the new platform zone new.test yet (zone_refused)") || strings.Contains(issues, "blocks new keys") {
 			t.Errorf("issues = %q, want one about the new zone that does not claim that keys wait", issues)
 		}
 		s.locked(func() { s.rejectedZone = "" })
@@ -457,7 +457,8 @@ func TestUnreachableSigningSecondaryRaisesIssue(t *testing.T) {
 		}
 		s.locked(func() { s.down = true })
 		time.Sleep(maxSecondaryLag + maxSerialPollInterval)
-		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); !strings.Contains(issues, "signing secondary backup1 is not responding for p-dns.test") {
+		if issues := formatIssues(l.term.Load().secondaryMonitor.issues()); !strings.Contains(issues, "signing secondary backup1 is not responding for p-dns.test") ||
+			!strings.Contains(issues, "(signing_secondary_down)") {
 			t.Errorf("issues while the signing secondary is down = %q, want one that reports it", issues)
 		}
 	})
@@ -521,7 +522,7 @@ func TestNotifyRepeatsOnlyWhileSecondaryIsBehind(t *testing.T) {
 			t.Errorf("want the secondary behind since %d, got state %+v", changedAt.Unix(), c)
 		}
 		issues := formatIssues(l.term.Load().secondaryMonitor.issues())
-		if !strings.Contains(issues, "secondary_behind: backup1 is out of date for p-dns.test") {
+		if !strings.Contains(issues, "secondary_behind: secondary backup1 is out of date for p-dns.test") {
 			t.Errorf("issues = %q, want secondary_behind for backup1", issues)
 		}
 		if notifies, _ := s.takeCounts(); notifies < 10 || notifies > 40 {
@@ -630,7 +631,7 @@ func putTestSecondaryCommand() state.Command {
 // formatIssues returns the code and message of each issue, one per line.
 func formatIssues(list []cluster.Issue) (text string) {
 	for _, issue := range list {
-		text += string(issue.Kind) + ": " + issue.Message + "\n"
+		text += fmt.Sprintf("%s: %s (%s)\n", issue.Kind, issue.Message, issue.Cause)
 	}
 	return text
 }

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 
+	"authd/api"
+	"authd/cluster"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
 	"authd/internal/node/buildinfo"
@@ -50,7 +52,7 @@ func (p *process) startAPI(ctx context.Context) error {
 		Now:             p.node.Now,
 		BackupHistory:   lastBackupMarker{p.config.DataDir},
 		DNSStats:        p.dnsStats,
-		NotReadyReasons: p.notReadyReasons,
+		DNSIssue:        p.dnsIssue,
 		SaveDMARCReport: p.dmarcReportSaver(),
 		LabMode:         isLabBuild,
 		MaxProcs:        p.numCPUs,
@@ -111,22 +113,24 @@ func (p *process) dnsStats() zone.Stats {
 	return zone.Stats{}
 }
 
-// notReadyReasons returns the reasons why this node should not receive traffic, or nil if it is
-// ready.
-func (p *process) notReadyReasons() []string {
+// dnsIssue returns why this node does not answer DNS queries, or nil if it does.
+func (p *process) dnsIssue() *cluster.Issue {
+	issue := func(cause cluster.Cause, message string) *cluster.Issue {
+		return &cluster.Issue{Kind: api.IssueNodeNotServing, Cause: cause, Message: message}
+	}
 	if reason := p.removalReason.Load(); reason != nil {
-		return []string{"this node was removed from the cluster and does not serve DNS: " + *reason}
+		return issue(cluster.CauseDeleted, "this node was removed from the cluster and does not serve DNS: "+*reason)
 	}
 	if !slices.ContainsFunc(p.config.DNS.Listen, configAddr.isAssigned) {
-		return []string{"this machine has none of the addresses in dns.listen"}
+		return issue("", "this machine has none of the addresses in dns.listen")
 	}
 	if p.dns.Load() != nil {
 		return nil
 	}
 	if reason := p.dnsListenFailure.Load(); reason != nil {
-		return []string{"DNS listeners are not open: " + *reason}
+		return issue("", "DNS listeners are not open: "+*reason)
 	}
-	return []string{"DNS listeners are not open: the node has not caught up with the cluster yet"}
+	return issue(cluster.CauseCatchingUp, "DNS listeners are not open: the node has not caught up with the cluster yet")
 }
 
 // startWebPages serves the console and setup pages on the configured addresses. Port 443 is open

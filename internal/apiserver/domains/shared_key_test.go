@@ -169,6 +169,9 @@ func TestStatusReportsLeakedSharedKey(t *testing.T) {
 		if i.Severity != api.IssueCritical || i.Until != nil || !strings.Contains(i.Message, "send.b.example") {
 			t.Fatalf("issue = %+v, want a critical one without an end that names send.b.example", i)
 		}
+		if !strings.HasPrefix(i.Remedy, "Start an emergency") {
+			t.Errorf("remedy = %q, want it to begin with another emergency", i.Remedy)
+		}
 		if strings.Contains(i.Subject+i.Remedy, ".example") {
 			t.Errorf("issue = %+v, want no customer's name in the labels of its metric", i)
 		}

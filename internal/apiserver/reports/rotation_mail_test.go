@@ -208,6 +208,9 @@ func TestManyWrongKeysPage(t *testing.T) {
 	if got, want := m.ListIssues(), []string{"critical many_domains_failing new keys"}; !slices.Equal(got, want) {
 		t.Errorf("issues = %q, want %q", got, want)
 	}
+	if got := m.Do("GET", "/v1/status", "").Body.String(); !strings.Contains(got, "--problem dkim_failing") {
+		t.Errorf("status = %s, want the remedy for failing keys", got)
+	}
 }
 
 // The keys of 200 domains are rotated. For one domain, the mail server signs with the old key under
