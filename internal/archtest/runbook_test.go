@@ -76,6 +76,7 @@ func TestRunbookCommandsParse(t *testing.T) {
 	found := 0
 	for _, m := range regexp.MustCompile("(?m)(?:^    |`)(authd [a-z][^`\n]*)").FindAllStringSubmatch(string(text), -1) {
 		line, _, _ := strings.Cut(m[1], " >") // drop shell redirections
+		line, _, _ = strings.Cut(line, " </dev/null")
 		line = strings.TrimSuffix(line, " &&")
 		line = regexp.MustCompile(` <[^>]*$`).ReplaceAllString(line, "")
 		if line == "authd domain show" {
