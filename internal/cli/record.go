@@ -18,7 +18,7 @@ import (
 type recordCmd struct {
 	clientFlags
 
-	List   recordListCmd   `cmd:"" help:"List the custom records of a platform zone or domain."`
+	List   recordListCmd   `cmd:"" help:"List the records that authd serves for a platform zone or domain."`
 	Set    recordSetCmd    `cmd:"" help:"Create or replace a record set."`
 	Add    recordAddCmd    `cmd:"" help:"Add values to a record set."`
 	Delete recordDeleteCmd `cmd:"" help:"Delete a record set or some of its values."`
@@ -92,14 +92,29 @@ func isNameOrID(text string, d *api.Domain) bool {
 }
 
 type recordListCmd struct {
-	Name             string `arg:"" help:"Platform zone, domain name or domain ID."`
-	IncludeGenerated bool   `help:"List all served records, including those that authd manages."`
+	Name string `arg:"" help:"Platform zone, domain name or domain ID."`
 }
 
 func (recordListCmd) Help() string {
-	return `    authd record list p-dns.test
-    authd record list send.customer.example --include-generated
+	return `Prints a zone file. A comment marks each record that authd manages, and that you cannot edit here.
+For a domain in CNAME mode, it shows the targets of the customer's records.
+
+    authd record list p-dns.test
+    authd record list send.customer.example
 `
+}
+
+// A servedRRset is an RRset as DNS serves it. It can have both kinds of values, as when an extra TXT
+// record is beside the SPF record.
+type servedRRset struct {
+	api.RRset
+	ManagedValues []string `json:"managed_values"` // those of Values that authd manages
+}
+
+// A zoneListing is the output of "authd record list". All its names are absolute.
+type zoneListing struct {
+	Items     []servedRRset `json:"items"`
+	NotServed []api.RRset   `json:"not_served,omitempty"` // extra records, as those of a pending domain
 }
 
 func (c *recordListCmd) Run(s *session) error {
@@ -114,15 +129,65 @@ func (c *recordListCmd) Run(s *session) error {
 		return fmt.Errorf("%s is a name within %s, not a platform zone or domain. Run: authd record list %s",
 			importfile.Truncate(c.Name), loc.apex, loc.apex)
 	}
-	list := s.api.ListRecords
-	if c.IncludeGenerated {
-		list = s.api.ListServedRecords
-	}
-	records, err := list(s.Ctx, loc.zone)
+	served, err := s.api.ListServedRecords(s.Ctx, loc.zone)
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(records, func(w io.Writer) { printRecords(w, records.Items...) })
+	extra, err := s.api.ListRecords(s.Ctx, loc.zone)
+	if err != nil {
+		return err
+	}
+	list := newZoneListing(served.Items, extra.Items, loc.apex)
+	return s.printTableOrJSON(list, func(w io.Writer) {
+		for _, set := range list.Items {
+			for i, v := range set.Values {
+				if slices.Contains(set.ManagedValues, v) {
+					set.Values[i] += " ; managed by authd"
+				}
+			}
+			printRecords(w, set.RRset)
+		}
+		isZoneServed := slices.ContainsFunc(served.Items, func(set api.RRset) bool { return set.Type == "SOA" })
+		switch {
+		case loc.zone == loc.apex:
+			fmt.Fprintln(w, "; Each domain has further records in this zone. To see them, run: authd record list DOMAIN")
+		case !isZoneServed:
+			fmt.Fprintf(w, "; authd serves no zone %s. For its mode and state, run: authd domain show %s\n",
+				loc.apex, loc.zone)
+		}
+		for _, set := range list.NotServed {
+			set.Name = "; not served: " + set.Name
+			printRecords(w, set)
+		}
+	})
+}
+
+// newZoneListing compares the served records with the extra ones, whose names are relative to apex.
+func newZoneListing(served, extra []api.RRset, apex string) zoneListing {
+	type key struct{ name, rrType string }
+	unseen := map[key][]string{} // the extra values, until they are found in served
+	for i := range extra {
+		set := &extra[i]
+		set.Name = strings.ToLower(strings.TrimPrefix(set.Name+"."+fqdn(apex), "@."))
+		unseen[key{set.Name, set.Type}] = set.Values
+	}
+	list := zoneListing{Items: []servedRRset{}}
+	for _, set := range served {
+		k := key{set.Name, set.Type}
+		list.Items = append(list.Items, servedRRset{set, without(set.Values, unseen[k])})
+		unseen[k] = without(unseen[k], set.Values)
+	}
+	for _, set := range extra {
+		if set.Values = unseen[key{set.Name, set.Type}]; len(set.Values) > 0 {
+			list.NotServed = append(list.NotServed, set)
+		}
+	}
+	return list
+}
+
+// without returns a copy of values that lacks those in others.
+func without(values, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(values), func(v string) bool { return slices.Contains(others, v) })
 }
 
 // printRecords prints record sets in zone file format.
