@@ -90,6 +90,8 @@ type Exposure struct {
 	Remaining []RemainingAccess `json:"remaining" doc:"Keys that stay valid until a person acts. For an imported key that any emergency has covered, it names up to 64 other domains that still have it."`
 	Omitted   int               `json:"omitted,omitempty" doc:"Number of further items that remaining lacks."`
 
+	StillSigning []string `json:"still_signing,omitempty" doc:"Paragraphs for people: where a stolen key still signs, why, until when, and how to stop it sooner."`
+
 	Stopped        []StoppedDomain `json:"stopped,omitempty" doc:"Domains whose mail waits, because no key signs."`
 	OmittedStopped int             `json:"omitted_stopped,omitempty" doc:"Number of further domains that stopped lacks."`
 }

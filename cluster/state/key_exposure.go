@@ -150,18 +150,30 @@ func (w *writer) updateExposure(old, d *Domain) {
 	w.leaksCachedUntil = max(w.leaksCachedUntil, d.LeakCachedUntil)
 }
 
-// Exposure returns the exposure of d at the Unix time now, including the keys that an emergency has
-// yet to mark. It allows for a dead name server, but not for queueing.
-//
-// It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
-// needs only the public key in DNS.
-func (st State) Exposure(d *Domain, now int64) Exposure {
+// WithPendingLeaks returns d with its keys marked by the emergencies that have yet to visit it.
+func (st State) WithPendingLeaks(d *Domain) *Domain {
 	for _, r := range st.rotations {
 		if r.IsEmergency() && r.mustVisit(d) {
 			d = d.clone()
 			st.markLeaked(r, d)
 		}
 	}
+	return d
+}
+
+// ExposureAfterRetiring returns the Unix time at which a stolen key stops verifying if it retires at
+// the given one.
+func (st State) ExposureAfterRetiring(at int64) int64 {
+	return st.goneFromCaches(at + int64(st.KeyTiming().Grace) + 1)
+}
+
+// Exposure returns the exposure of d at the Unix time now, including the keys that an emergency has
+// yet to mark. It allows for a dead name server, but not for queueing.
+//
+// It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
+// needs only the public key in DNS.
+func (st State) Exposure(d *Domain, now int64) Exposure {
+	d = st.WithPendingLeaks(d)
 	e := d.leakedKeys()
 	until := d.LeakCachedUntil
 	left := slices.Clone(e.Selectors)
@@ -187,11 +199,10 @@ const maxExposuresExamined = 1000
 // verifying, apart from pasted copies. Until r has finished, it is an estimate from a sample of the
 // domains, and moves while they are queued.
 func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
-	afterSwitch := st.goneFromCaches(int64(st.KeyTiming().Grace) + 1)
 	if r.FinishedAt != 0 {
-		return r.FinishedAt + afterSwitch
+		return st.ExposureAfterRetiring(r.FinishedAt)
 	}
-	until := r.StartedAt + afterSwitch
+	until := st.ExposureAfterRetiring(r.StartedAt)
 	examined, withKnownEnd := 0, 0
 	for d := range st.DomainsAwaiting(r, ID{}) {
 		if e := st.Exposure(d, now); e.Until != 0 {
@@ -207,7 +218,7 @@ func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
 	}
 	// Another domain may have switched just now. Once only pasted copies keep r from finishing,
 	// which can take months, the time must stop moving.
-	latest := now + afterSwitch
+	latest := st.ExposureAfterRetiring(now)
 	if !r.Marking && !st.expectsRevocation(now) {
 		latest = min(latest, st.leaksCachedUntil)
 	}

@@ -96,7 +96,8 @@ once; otherwise the switch takes up to 75 minutes. The stolen keys are revoked t
 they last signed, so mail that is still in transit then fails DKIM. This cannot be canceled.
 
 The output says until when forged mail can verify, and names the keys that authd cannot revoke. A
-domain counts as switched when a good key signs. Domains whose mail has stopped are listed.
+domain counts as switched when a good key signs. Until then, the output says why the stolen key still
+signs, and how to stop it. Domains whose mail has stopped are listed.
 
 An emergency covers only the domains that you select. If others share an imported key with them, the
 output names them, and prints the command with --all-holders that covers them all.
@@ -254,6 +255,9 @@ func printRotation(w io.Writer, r *api.Rotation) {
 }
 
 func printExposure(w io.Writer, e *api.Exposure) {
+	for _, paragraph := range e.StillSigning {
+		fmt.Fprintf(w, "\n%s\n", paragraph)
+	}
 	fmt.Fprintf(w, "\n%s\n", e.Message)
 	if len(e.Remaining) > 0 {
 		fmt.Fprint(w, "\nThese keys are not revoked:\n")

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"fmt"
 	"net/http"
 	"regexp"
 	"strings"
@@ -99,4 +100,92 @@ func TestEmergencyForStandbyClaimsNoSwitch(t *testing.T) {
 	standby := fixture.SelectorsByStage(d.ID)[api.KeyStandby][0]
 	out := startAPI(t, fixture)(ExitOK, "rotation", "start-emergency", d.Name, "--selector", standby, "--reason", "stolen")
 	wantOutput(t, out, "Switched +1 of 1 domain, or had no need to", "Forged mail may pass DKIM until 20")
+}
+
+// The keys that mail servers get, and those in DNS, decide whether the output was true.
+func TestEmergencySaysWhileStolenKeySigns(t *testing.T) {
+	for _, tt := range []struct {
+		command    string
+		numDomains int
+	}{
+		{"rotation start-emergency d0.example --reason stolen", 1},
+		{"rotation start-emergency --tenant acme --all-keys --reason stolen", 3},
+		{"token revoke-compromised TOKEN", 3},
+	} {
+		for _, stops := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/stops=%t", tt.command, stops), func(t *testing.T) {
+				e := servertest.New(t)
+				var names []string
+				for i := range tt.numDomains {
+					names = append(names, e.AddDomain("acme", fmt.Sprintf("d%d.example", i), api.ModeCNAME).Name)
+				}
+				e.RunKeyJobs() // The next keys are now too new to sign.
+				signingKey := func() string {
+					for _, s := range e.GetSigningKeys("admin", "/v1/dkim/d0.example?tenant=acme").Selectors {
+						return string(s.PrivateKey)
+					}
+					return ""
+				}
+				advanceTo := func(at time.Time) {
+					for e.Now.Before(at) {
+						e.AdvanceTime(min(at.Sub(e.Now), time.Minute))
+						e.RunKeyJobs()
+					}
+				}
+				stolen, stolenRecord := signingKey(), ""
+				for _, k := range e.GetDetails(names[0]).Keys {
+					if k.Stage == api.KeyActive {
+						stolenRecord = k.PublicKey[len(k.PublicKey)-40:]
+					}
+				}
+				run := startAPI(t, e)
+				token := servertest.Decode[api.CreatedToken](t,
+					e.Do("POST", "/v1/tokens", `{"role":"signer","tenant":"acme"}`))
+				out := run(ExitOK, strings.Fields(strings.Replace(tt.command, "TOKEN", token.Details.ID, 1))...)
+				find := func(pattern string) string {
+					m := regexp.MustCompile(pattern).FindStringSubmatch(out)
+					if m == nil {
+						t.Fatalf("output does not match %s:\n%s", pattern, out)
+					}
+					return m[1]
+				}
+				findTime := func(prefix string) time.Time {
+					at, err := time.Parse(time.RFC3339, find(prefix+` (\S+Z)`))
+					if err != nil {
+						t.Fatal(err)
+					}
+					return at
+				}
+				others := map[int]string{3: " and 2 other domains"}[tt.numDomains]
+				wantOutput(t, out, `stolen key still signs for d\d.example`+others+`, because .*next key`)
+				id := find(`Rotation +(\S+)`)
+
+				if stops {
+					command := find(`run: authd (.*--stop-signing.*)`)
+					run(ExitOK, strings.Fields(strings.Replace(command, "DOMAIN...", strings.Join(names, " "), 1))...)
+					e.RunKeyJobs()
+					if signingKey() != "" {
+						t.Errorf("a key signs after authd %s", command)
+					}
+					// Name servers may take five minutes, and caches an hour.
+					advanceTo(findTime("pass only until").Add(-64 * time.Minute))
+					if strings.Contains(run(ExitOK, "record", "list", names[0]), stolenRecord) {
+						t.Errorf("the stolen key is still in DNS at %v, despite:\n%s", e.Now, out)
+					}
+				} else {
+					until := findTime("signs until about")
+					if advanceTo(until.Add(-time.Minute)); signingKey() != stolen {
+						t.Errorf("the stolen key no longer signs at %v, despite:\n%s", e.Now, out)
+					}
+					wantOutput(t, run(ExitOK, "record", "list", names[0]), regexp.QuoteMeta(stolenRecord))
+					if advanceTo(until.Add(time.Minute)); signingKey() == stolen {
+						t.Errorf("the stolen key still signs at %v, despite:\n%s", e.Now, out)
+					}
+				}
+				if out := run(ExitOK, "rotation", "show", id); strings.Contains(out, "still signs") {
+					t.Errorf("the stolen key no longer signs, but rotation show printed:\n%s", out)
+				}
+			})
+		}
+	}
 }

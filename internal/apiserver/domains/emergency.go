@@ -268,6 +268,9 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 	until := st.RotationExposedUntil(r, scan.now)
 	for d := range domainsOfEmergency(st, r) {
 		scan.addExposedDomain(d)
+		if r.Awaits(d) {
+			scan.addIfStillSigning(st.WithPendingLeaks(d))
+		}
 		for s, key := range d.ImportedKeys() {
 			if r.Leak != state.LeakGenerated && !scan.importedKeys[key] && scan.hasLeaked(d, s) {
 				scan.addImportedKey(key)
@@ -282,6 +285,7 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 		until = 0
 	}
 	out := scan.Exposure
+	out.StillSigning = scan.describeStillSigning(r)
 	out.EndsAt = request.UnixTimeOrNil(until)
 	out.Message = DescribeExposureEnd(until, hasPasted)
 	if until != 0 && until <= scan.now {
@@ -329,6 +333,96 @@ type exposureScan struct {
 	numDomains   int
 	numPasted    int                     // the domains that have a pasted copy of a leaked key
 	importedKeys map[health.KeyHash]bool // those that have leaked
+
+	numSigning int            // the domains whose active key is stolen
+	signing    []signingGroup // the first maxListed of them
+}
+
+// A signingGroup counts the domains whose stolen key still signs for the same reason.
+type signingGroup struct {
+	reason     string // "" if the next key is ready
+	numDomains int
+	until      int64         // the Unix time of the last switch, or 0 if the customer must act
+	first      *state.Domain // an example
+	selectors  []string      // of its stolen active keys
+}
+
+// addIfStillSigning counts d if it has an active key that is stolen.
+func (e *exposureScan) addIfStillSigning(d *state.Domain) {
+	g := signingGroup{first: d}
+	var rings []*state.Ring
+	for i := range d.Rings {
+		if r := &d.Rings[i]; r.Active() >= 0 && r.Slots[r.Active()].Leaked {
+			rings = append(rings, r)
+			g.selectors = append(g.selectors, r.Slots[r.Active()].Selector)
+		}
+	}
+	if len(rings) == 0 {
+		return
+	}
+	if e.numSigning++; e.numSigning > maxListed {
+		return // a forecast for each would delay the response
+	}
+	for _, r := range rings {
+		at, wait := e.st.NextSwitch(d, r, e.now)
+		if at >= g.until || wait == state.WaitCustomer {
+			g.reason, g.until = describeWait(wait), at
+		}
+		if wait == state.WaitCustomer {
+			break
+		}
+	}
+	i := slices.IndexFunc(e.signing, func(other signingGroup) bool { return other.reason == g.reason })
+	if i < 0 {
+		i = len(e.signing)
+		e.signing = append(e.signing, g)
+	}
+	e.signing[i].numDomains++
+	e.signing[i].until = max(e.signing[i].until, g.until)
+}
+
+// describeStillSigning returns [api.Exposure.StillSigning] for the emergency r.
+func (e *exposureScan) describeStillSigning(r *state.Rotation) (paragraphs []string) {
+	format := func(at int64) string { return request.UnixTime(at).Format(time.RFC3339) }
+	for _, g := range e.signing {
+		text := "The stolen key still signs for " + g.first.Name.Host()
+		if g.numDomains > 1 {
+			text += " and " + english.Count(g.numDomains-1, "other domain")
+		}
+		switch {
+		case g.reason == "":
+			text += ", but the next key is ready, and the switch is queued."
+		case g.until == 0:
+			text += ", because " + g.reason + ". It signs until they do."
+		default:
+			text += ", because " + g.reason + ". It signs until about " + format(g.until) + "."
+		}
+		paragraphs = append(paragraphs, text)
+	}
+	if n := e.numSigning - maxListed; n > 0 {
+		paragraphs = append(paragraphs, "It also still signs for "+english.Count(n, "further domain")+".")
+	}
+	if !slices.ContainsFunc(e.signing, func(g signingGroup) bool { return g.reason != "" }) {
+		return paragraphs
+	}
+
+	text := "With --stop-signing, the stolen key stops at once, and mail is deferred until another key can sign. " +
+		"If you use it now, forged mail may pass only until " + format(e.st.ExposureAfterRetiring(e.now))
+	if e.numPasted > 0 {
+		text += ", except where the customer publishes a copy of the key"
+	}
+	const command = "authd rotation start-emergency %s --stop-signing --reason REASON"
+	if g := e.signing[0]; e.numSigning == 1 {
+		// The selector spares the new key, should the domain switch before the operator acts.
+		var commands []string
+		for _, selector := range g.selectors {
+			commands = append(commands, fmt.Sprintf(command, g.first.ID.String()+" --selector "+selector))
+		}
+		return append(paragraphs, text+". To do that, run: "+strings.Join(commands, " && "))
+	}
+	return append(paragraphs, text+". To do that, run: "+fmt.Sprintf(command, "DOMAIN..."),
+		"Name only domains that have not switched, or their new keys count as stolen too. "+
+			"Find them with: authd domain list --rotation "+r.ID.String())
 }
 
 func (e *exposureScan) add(record string, responsible api.ResponsibleParty, remedy string) {

@@ -2,6 +2,7 @@ package domains
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -144,19 +145,24 @@ func pendingSwitch(st state.State, d *state.Domain, now int64) (at int64, reason
 			continue
 		}
 		at, wait := st.NextSwitch(d, r, now)
-		switch wait {
-		case state.WaitCustomer:
-			return at, "the customer must add the DNS record of another key"
-		case state.WaitSlot:
-			return at, "the other selectors hold old keys, which mail in transit still needs"
-		case state.WaitServers:
-			return at, "not all name servers have the next key yet, and one that is down delays it further"
-		case state.WaitCaches:
-			return at, "receivers may not see the next key until their DNS caches expire"
-		}
-		return at, "the switch is queued, or waits for a check of the customer's DNS"
+		return at, cmp.Or(describeWait(wait), "the switch is queued, or waits for a check of the customer's DNS")
 	}
 	return 0, ""
+}
+
+// describeWait says why the next key cannot sign yet, or returns "" if it can.
+func describeWait(wait state.Wait) string {
+	switch wait {
+	case state.WaitCustomer:
+		return "the customer must add the DNS record of another key"
+	case state.WaitSlot:
+		return "the other selectors hold old keys, which mail in transit still needs"
+	case state.WaitServers:
+		return "not all name servers have the next key yet, and one that is down delays it further"
+	case state.WaitCaches:
+		return "receivers may not see the next key until their DNS caches expire"
+	}
+	return ""
 }
 
 func (h *rotationHandler) startRotation(ctx context.Context, in *struct {

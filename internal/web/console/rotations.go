@@ -45,9 +45,10 @@ func (req *request) serveRotations() error {
 // A rotationPage is the data of the page that shows the progress of a rotation.
 type rotationPage struct {
 	rotationRow
-	Risk      string
-	StartedBy string
-	Commands  []command
+	Risk         string
+	StillSigning []string
+	StartedBy    string
+	Commands     []command
 }
 
 func (req *request) serveRotation() error {
@@ -62,6 +63,9 @@ func (req *request) serveRotation() error {
 	}
 	if r.Exposure != nil {
 		p.Risk = localizeTimes(req.now, r.Exposure.Message)
+		for _, paragraph := range r.Exposure.StillSigning {
+			p.StillSigning = append(p.StillSigning, localizeTimes(req.now, paragraph))
+		}
 	} else if r.FinishedAt == nil {
 		p.Commands = []command{{"Cancel the rotation", "authd rotation cancel " + r.ID}}
 	}
