@@ -17,6 +17,7 @@ type DomainDetails struct {
 	DMARCResults *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports. Omitted until a report has been received."`
 	DeletedAt    *time.Time    `json:"deleted_at,omitempty" doc:"Time at which the domain was scheduled for deletion."`
 	DeletedBy    string        `json:"deleted_by,omitempty" doc:"Token that scheduled the deletion, or local for root on a node."`
+	DNSKnownAsOf *time.Time    `json:"dns_known_as_of,omitempty" doc:"With include_age: the leader's last check that saw the customer's DNS. Without one, when the findings last changed."`
 
 	Setup                 Setup                  `json:"setup" doc:"What the customer is told, without the parts that depend on a link."`
 	DomainConnectTemplate *DomainConnectTemplate `json:"domain_connect_template,omitempty" doc:"Omitted unless one-click setup is on, and the domain has the default record names."`
@@ -26,6 +27,9 @@ type DomainDetails struct {
 func (c *Client) GetDomainDetails(ctx context.Context, domain string, options ...RequestOption) (DomainDetails, error) {
 	return doGet[DomainDetails](ctx, c, v1Path("domains", domain, "details"), options...)
 }
+
+// WithAge makes [Client.GetDomainDetails] set [DomainDetails.DNSKnownAsOf].
+func WithAge() RequestOption { return withQuery("include_age", "true") }
 
 // DMARCTotals holds what receivers have reported about a domain's mail, for showing to its customer.
 // Anyone can send a report, so the numbers prove nothing.

@@ -54,7 +54,7 @@ var destructiveCommands = map[string][]string{
 // commandsWithoutConsent lists all other commands, by the reason for which they need no consent.
 var commandsWithoutConsent = map[string][]string{
 	"it only reads": {
-		"status", "tenant list", "tenant show", "domain list", "domain show", "mail check", "rotation list",
+		"status", "tenant list", "tenant show", "domain list", "domain show", "rotation list",
 		"rotation show", "record list", "pool list", "pool show", "zone list", "zone check", "nameserver list",
 		"nameserver show", "backup verify", "settings show", "token list", "webhook list", "audit list",
 		"agent check", "version", "completion",
@@ -64,7 +64,7 @@ var commandsWithoutConsent = map[string][]string{
 		"zone add", "nameserver add", "node add", "kek add", "token add", "webhook add", "backup save", "export",
 	},
 	"the same command undoes it":              {"zone set", "node set"},
-	"authd does the same by itself":           {"domain verify", "domain rotate", "rotation start"},
+	"authd does the same by itself":           {"domain verify", "mail check", "domain rotate", "rotation start"},
 	"the keys return to their usual schedule": {"rotation cancel"},
 	"it only sends messages":                  {"webhook test", "webhook replay"},
 	"it runs a service, which keeps its data": {"serve", "dev", "agent run"},

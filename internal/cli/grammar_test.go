@@ -100,9 +100,12 @@ func TestReadingCommandsNeverWrite(t *testing.T) {
 	startAPI(t, env)(ExitOK, "nameserver", "add", "backup1", "203.0.113.53", "--yes")
 	rotation := servertest.Decode[api.Rotation](t, env.Do("POST", "/v1/rotations", `{"all":true}`))
 
-	var reads, writes atomic.Int32
+	var reads, writes, dnsChecks atomic.Int32
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != http.MethodGet {
+		if r.Method == http.MethodPost && r.URL.Path == "/v1/domains/"+d.ID+"/verify" {
+			// "mail check" asks for a DNS check, which stores only what authd would find by itself.
+			dnsChecks.Add(1)
+		} else if r.Method != http.MethodGet {
 			writes.Add(1)
 		}
 		reads.Add(1)
@@ -132,6 +135,7 @@ func TestReadingCommandsNeverWrite(t *testing.T) {
 		"tenant show":     d.Tenant,
 		"zone check":      "p-dns.test",
 	}
+	env.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "") // so that the next finds nothing new
 	before := env.EncodedState()
 	for _, c := range NewCommandParser(t.Context()).Model.Leaves(false) {
 		if !slices.Contains([]string{"list", "show", "check", "status"}, c.Name) {
@@ -151,6 +155,7 @@ func TestReadingCommandsNeverWrite(t *testing.T) {
 			}
 		}
 		for _, flag := range flags {
+			env.SetTime(env.Now.Add(time.Second)) // DNS checks have a rate limit
 			line := c.Path() + " " + objects[c.Path()] + " " + flag
 			ctx, cancel := context.WithCancel(t.Context())
 			if flag == "--follow" { // it never ends
@@ -162,6 +167,9 @@ func TestReadingCommandsNeverWrite(t *testing.T) {
 			hasResult := status == ExitOK || out.Len() > 0
 			if n := reads.Swap(0); flag == "" && (n == 0 || !hasResult) {
 				t.Errorf("authd %s sent %d requests and printed %q, want a result: %s", line, n, &out, &stderr)
+			}
+			if dnsChecks.Swap(0) > 0 && c.Path() != "mail check" {
+				t.Errorf("authd %s asked for a DNS check, want only reads", line)
 			}
 			if writes.Swap(0) > 0 || !bytes.Equal(env.EncodedState(), before) {
 				t.Errorf("authd %s sent a write or changed the state, want only reads", line)

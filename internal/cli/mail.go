@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/api/english"
 	"authd/internal/cmdenv"
 	"authd/internal/mail/dkimdiag"
 	"authd/zone"
@@ -37,19 +36,28 @@ type mailCheckCmd struct {
 }
 
 func (mailCheckCmd) Help() string {
-	return `Prints the answer that your application gets for the address, the problems of its domain and its pool,
-and the cluster's urgent issues. A saved message is also verified, without being sent to the cluster.
-Its signature is valid only if a new check finds the key in the customer's DNS. For an address, the
-command shows the result of the last check: to renew that, run "authd domain verify".
+	return `Checks the customer's DNS now. Then prints the answer that your application gets for the address, the
+problems of its domain and its pool, and the cluster's urgent issues. If the check is not possible, the
+command says so, and how old its knowledge is. The exit status is 0 if mail can be sent from the address.
 
     authd mail check orders@customer.example
     authd mail check ann@gmail.com --tenant acme
     authd mail check - <message.eml
 
-The exit status is 0 if mail can be sent from the address, its domain is ready, no issue is urgent,
-and the message's signature is not missing or invalid. If the message offers one-click unsubscribe,
-the signature must cover those fields too.
+With -, it also examines a received message, without sending that to the cluster. It verifies the
+signature, and compares Return-Path with the domain's bounce host. The command then also fails if the
+signature is missing or invalid, if authd cannot find its key in the customer's DNS, if it omits the
+fields for one-click unsubscribe, or if the receiver noted that SPF did not pass.
 `
+}
+
+// A mailReport is the output of "authd mail check".
+type mailReport struct {
+	api.MailCheck
+	NotChecked   string   `json:"not_checked,omitempty"` // why the rest comes from an earlier DNS check
+	PoolWarnings []string `json:"pool_warnings,omitempty"`
+	Signature    string   `json:"signature,omitempty"`
+	SPF          string   `json:"spf,omitempty"`
 }
 
 func (c *mailCheckCmd) Run(s *session) (err error) {
@@ -65,74 +73,78 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 	if err != nil {
 		return cmdenv.Usagef("%q is not an email address or a domain: %s", address, err)
 	}
-	var reply struct {
-		api.MailCheck
-		PoolWarnings []string `json:"pool_warnings,omitempty"`
-		Signature    string   `json:"signature,omitempty"`
-	}
-	if reply.MailCheck, err = s.api.CheckMail(s.Ctx, from.Host(), c.Tenant); err != nil {
+	reply, err := s.checkMailNow(from.Host(), c.Tenant)
+	if err != nil {
 		return err
 	}
-	if reply.Domain != nil {
-		pool, err := s.api.GetPool(s.Ctx, reply.Domain.Pool)
-		if err != nil && !api.HasCode(err, api.CodeForbidden) {
-			return err
-		}
-		reply.PoolWarnings = pool.Warnings
-	}
-	var signatureErr error
+	var messageErr error
 	if message != nil && reply.Domain != nil {
 		details, err := s.api.GetDomainDetails(s.Ctx, reply.Domain.ID)
 		if err != nil {
 			return err
 		}
-		var dnsErr error
-		if matches, _, _ := message.Check(keyRecords(message, &details)); matches {
-			if _, dnsErr = s.api.VerifyDomain(s.Ctx, details.Domain.ID); dnsErr == nil {
-				// The check may have changed both answers.
-				if details, err = s.api.GetDomainDetails(s.Ctx, details.Domain.ID); err != nil {
-					return err
-				}
-				if reply.Sender, err = s.api.GetSender(s.Ctx, reply.Tenant, from.Host()); err != nil {
-					return err
-				}
-				reply.Domain = &details.Domain
-			}
-		}
-		verdict, verdictErr := checkSignature(message, &details, dnsErr)
+		verdict, verdictErr := checkSignature(message, &details, reply.NotChecked == "")
 		warnings, fieldsErr := checkBulkFields(message, &details)
 		reply.Signature = verdict + warnings
-		signatureErr = cmp.Or(verdictErr, fieldsErr)
+		var spfErr error
+		reply.SPF, spfErr = checkSPF(message, &reply.MailCheck)
+		messageErr = cmp.Or(verdictErr, fieldsErr, spfErr)
 	}
 
-	err = s.printTableOrJSON(reply, func(w io.Writer) {
-		printMailCheck(w, from.Host(), &reply.MailCheck)
-		for _, text := range reply.PoolWarnings {
-			fmt.Fprintf(w, "\nwarning: pool %s: %s\n", reply.Domain.Pool, text)
-		}
-		if reply.Signature != "" {
-			fmt.Fprintf(w, "\n%s\n", reply.Signature)
-		}
-	})
-	switch {
-	case err != nil:
-		return err
-	case reply.Sender.Action != api.ActionSend:
+	err = s.printTableOrJSON(reply, func(w io.Writer) { printMailReport(w, from.Host(), &reply, messageErr) })
+	if err == nil && reply.Sender.Action != api.ActionSend {
 		return fmt.Errorf("applications must not send from %s", from.Host())
-	case signatureErr != nil:
-		return signatureErr
-	case len(reply.Issues) > 0:
-		return errors.New("the cluster has " + english.Count(len(reply.Issues), "urgent issue"))
-	case reply.Domain != nil:
-		return errorUnlessReady(reply.Domain)
 	}
-	return nil
+	return cmp.Or(err, messageErr)
 }
 
-func printMailCheck(w io.Writer, from string, c *api.MailCheck) {
+// checkMailNow is like [api.Client.CheckMail], but first has the customer's DNS checked.
+func (s *session) checkMailNow(from, tenant string) (r mailReport, err error) {
+	if r.MailCheck, err = s.api.CheckMail(s.Ctx, from, tenant); err != nil || r.Domain == nil {
+		return r, err
+	}
+	// The customers of "authd dev" need not exist in DNS, and a check would stop their mail.
+	if !r.Domain.HasProblem("verification_disabled") {
+		d, err := s.api.VerifyDomain(s.Ctx, r.Domain.ID)
+		if err == nil && d.HasProblem("outbound_dns_blocked") {
+			err = errors.New("the leader's queries get no answer")
+		}
+		if err != nil {
+			r.NotChecked = fmt.Sprintf("authd could not check the DNS of %s now: %v.\n%s",
+				r.Domain.Name, err, s.describeAge(r.Domain.ID))
+		}
+	}
+	if r.MailCheck, err = s.api.CheckMail(s.Ctx, from, r.Tenant); err != nil || r.Domain == nil {
+		return r, err
+	}
+	pool, err := s.api.GetPool(s.Ctx, r.Domain.Pool)
+	if err != nil && !api.HasCode(err, api.CodeForbidden) {
+		return r, err
+	}
+	r.PoolWarnings = pool.Warnings
+	return r, nil
+}
+
+// describeAge says how old authd's knowledge of a domain's DNS is.
+func (s *session) describeAge(id string) string {
+	details, err := s.api.GetDomainDetails(s.Ctx, id, api.WithAge())
+	if err != nil || details.DNSKnownAsOf == nil { // an app token cannot read the details
+		return "What follows comes from an earlier check, of unknown age."
+	}
+	return "What follows comes from an earlier check, and may be as old as " + formatTime(details.DNSKnownAsOf) + "."
+}
+
+// printMailReport prints c. messageErr is the fault of the message that was examined, if any.
+func printMailReport(w io.Writer, from string, c *mailReport, messageErr error) {
+	if c.NotChecked != "" {
+		fmt.Fprintf(w, "warning: %s\n\n", c.NotChecked)
+	}
 	summary := c.Sender.Action.Summary()
-	if c.Sender.Action == api.ActionDefer || c.Sender.Action == api.ActionFallback {
+	switch {
+	case c.Sender.Action == api.ActionDefer || c.Sender.Action == api.ActionFallback:
 		summary += " if your application asks first. Otherwise it may leave without a valid signature"
+	case c.Sender.Action == api.ActionSend && messageErr != nil:
+		summary = "is approved, but this message did not pass the check"
 	}
 	fmt.Fprintf(w, "Mail from %s (tenant %s) %s.\n", from, c.Tenant, summary)
 	if c.Sender.FallbackAddress != nil {
@@ -145,6 +157,14 @@ func printMailCheck(w io.Writer, from string, c *api.MailCheck) {
 	printProblems(w, c.Problems())
 	for _, issue := range c.Issues {
 		fmt.Fprintf(w, "\nurgent: %s\n  %s\n", issue.Message, issue.Remedy)
+	}
+	for _, text := range c.PoolWarnings {
+		fmt.Fprintf(w, "\nwarning: pool %s: %s\n", c.Domain.Pool, text)
+	}
+	for _, text := range []string{c.Signature, c.SPF} {
+		if text != "" {
+			fmt.Fprintf(w, "\n%s\n", text)
+		}
 	}
 }
 
@@ -160,9 +180,9 @@ func keyRecords(message *dkimdiag.Message, d *api.DomainDetails) map[string]stri
 }
 
 // checkSignature verifies message with the keys of d, and describes the result. A message that
-// cannot be checked, such as one without its body, is no error. dnsErr is why d lacks the result of
-// a new DNS check, if it does.
-func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, dnsErr error) (string, error) {
+// cannot be checked, such as one without its body, is no error. isChecked reports whether d has the
+// result of a new DNS check.
+func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, isChecked bool) (string, error) {
 	errInvalid := fmt.Errorf("the message has no valid signature by a key of %s", d.Domain.Name)
 	records := keyRecords(message, d)
 	if len(records) == 0 {
@@ -175,13 +195,15 @@ func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, dnsErr erro
 			"server that signed it, and any mailing list, forwarder or scanner that handled it later.", errInvalid
 	case !matches:
 		return text, nil
-	case dnsErr != nil:
-		return matchesKey + "the customer's DNS could not be checked.", dnsErr
+	}
+	const unknown = matchesKey + "authd cannot tell whether receivers find that key."
+	if !isChecked {
+		return unknown, fmt.Errorf("the DNS of %s could not be checked", d.Domain.Name)
 	}
 	// With these problems, the records' status is old or hidden, or they lead nowhere.
-	inconclusive := []string{"outbound_dns_blocked", "platform_zone_down", "tenant_suspended", "domain_deleting"}
+	inconclusive := []string{"platform_zone_down", "tenant_suspended", "domain_deleting"}
 	if i := slices.IndexFunc(inconclusive, d.Domain.HasProblem); i >= 0 {
-		return matchesKey + "authd cannot tell whether receivers find that key.",
+		return unknown,
 			fmt.Errorf("%s has the problem %s: check again when it has ended", d.Domain.Name, inconclusive[i])
 	}
 	names := strings.Join(slices.Sorted(maps.Keys(records)), " and ")
@@ -203,7 +225,10 @@ func describeUnknownSigner(message *dkimdiag.Message, domain string) string {
 		}
 	}
 	return "The message has no DKIM signature from " + domain + ".\n" +
-		"Check that the milter's trusted_networks include the application's address. " + checkAgent
+		"The mail server may never call the milter. In Postfix, check smtpd_milters, and non_smtpd_milters for " +
+		"the sendmail command, also for overrides in master.cf.\n" +
+		"If it does, check that the milter's trusted_networks include the application's address, and that its " +
+		"token is not limited to another tenant.\n" + checkAgent
 }
 
 // isKeyInDNS reports whether the last check of d found the key with the given DNS name, through a
@@ -247,4 +272,36 @@ func checkBulkFields(message *dkimdiag.Message, d *api.DomainDetails) (warning s
 	}
 	return "\nwarning: the signature does not cover " + strings.Join(unsigned, ", ") + ".\n" +
 		`Extend the mail server's list of signed fields: see "Bulk mail" in docs/how-to/mail-servers.md`, err
+}
+
+// checkSPF compares the return path of message with the bounce host in c. Only the receiver's own
+// verdict is an error, because the SPF record of another host may list the mail server too.
+func checkSPF(message *dkimdiag.Message, c *api.MailCheck) (text string, err error) {
+	host, result := message.ReturnPathDomain(), message.SPFResult()
+	switch result {
+	case "pass":
+		return "The receiver noted that SPF passed.", nil
+	case "":
+		text = "The receiver noted no result for SPF. "
+	default:
+		text = "The receiver noted spf=" + result + ". Outlook refuses bulk mail that does not pass SPF.\n"
+		err = errors.New("the message did not pass SPF")
+	}
+	bounceHost := c.Sender.ReturnPathDomain
+	isDelegatedName := c.Domain.Mode == api.ModeDelegated && host == c.Domain.Name // it has the same SPF record
+	hasOurRecord := isDelegatedName || bounceHost != nil && host == *bounceHost
+	switch {
+	case host == "":
+		return text + "The message has no address in Return-Path to compare with the bounce host.", err
+	case hasOurRecord && err == nil:
+		return text + "Return-Path is at " + host + ", whose SPF record authd serves.", nil
+	case hasOurRecord:
+		return text + "Return-Path is right. Unless the message was forwarded, check that the pool lists the " +
+			"address from which it left: authd pool show " + c.Domain.Pool, err
+	case bounceHost == nil:
+		return text + "Return-Path is at " + host + ". authd offers no bounce host for this address now, so " +
+			"MAIL FROM must be at a host of yours whose SPF record lists your mail servers.", err
+	}
+	return text + "Return-Path is at " + host + ", not at the bounce host, so SPF fails unless the record of " +
+		host + " lists your mail servers.\nHave your application use a MAIL FROM at " + *bounceHost, err
 }

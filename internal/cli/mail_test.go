@@ -11,8 +11,11 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
 
@@ -83,7 +86,8 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		"signature expired": {replace(" v=1;", " v=1; x=1000000000;"), record, "signature has expired"},
 		"headers only":      {func(m string) string { return m[:strings.Index(m, "\r\n\r\n")] }, record, wantUnknown},
 		"no key record":     {func(m string) string { return m }, "", "has revoked or never had"},
-		"unsigned":          {func(string) string { return sent }, record, "has no DKIM signature from"},
+		"unsigned": {func(string) string { return sent }, record,
+			"has no DKIM signature from customer.example.\nThe mail server may never call the milter"},
 	} {
 		for _, canon := range []dkim.Canonicalization{dkim.CanonicalizationRelaxed, dkim.CanonicalizationSimple} {
 			var signed, out bytes.Buffer
@@ -119,6 +123,122 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 	}
 }
 
+// signAs signs the given fields of message with the active key of d, a domain of the tenant acme.
+func signAs(e *servertest.Env, d api.Domain, message string, fields ...string) (_, selector string, _ crypto.Signer) {
+	key := e.GetSigningKeys("admin", "/v1/dkim/"+d.Name+"?tenant=acme").Selectors[0]
+	block, _ := pem.Decode([]byte(key.PrivateKey))
+	private, err := x509.ParsePKCS8PrivateKey(block.Bytes)
+	if err != nil {
+		e.Fatal(err)
+	}
+	signer := private.(crypto.Signer)
+	var signed strings.Builder
+	options := &dkim.SignOptions{Domain: d.Name, Selector: key.Selector, Signer: signer, HeaderKeys: fields}
+	if err := dkim.Sign(&signed, strings.NewReader(message), options); err != nil {
+		e.Fatal(err)
+	}
+	return signed.String(), key.Selector, signer
+}
+
+// addVerifiedDomain adds a domain whose records a DNS check has found.
+func addVerifiedDomain(e *servertest.Env, mode api.DomainMode) api.Domain {
+	e.SetDNSVerification(true)
+	d := e.AddDomain("acme", "send.shop.example", mode)
+	e.SetCustomerRecords(d, "")
+	e.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
+	e.RunKeyJobs()
+	return d
+}
+
+// The customer's DNS changes after authd last looked.
+func TestMailCheckAnswersAboutNow(t *testing.T) {
+	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
+		for _, obstacle := range []string{"none", "firewall", "no leader"} {
+			e := servertest.New(t)
+			d := addVerifiedDomain(e, mode)
+			var hasNoLeader atomic.Bool
+			run := startHandler(t, e, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if hasNoLeader.Load() && r.Method == http.MethodPost {
+					http.Error(w, "no leader", http.StatusInternalServerError)
+					return
+				}
+				e.Handler.ServeHTTP(w, r)
+			}))
+			check := func(status int, patterns ...string) string {
+				t.Helper()
+				e.AdvanceTime(time.Minute) // DNS checks have a rate limit
+				out := run(status, "mail", "check", "a@"+d.Name)
+				wantOutput(t, out, patterns...)
+				if strings.Contains(out, "can be sent") != (status == ExitOK) {
+					t.Errorf("%s, %s: the exit status %d contradicts the output:\n%s", mode, obstacle, status, out)
+				}
+				return out
+			}
+			seenAt := e.Now
+			e.AdvanceTime(3 * time.Hour)
+			if out := check(ExitOK); strings.Contains(out, "could not check") {
+				t.Errorf("%s: DNS answers, but mail check printed:\n%s", mode, out)
+			}
+
+			e.DNS.NS, e.DNS.CNAMEs = nil, nil
+			e.DNS.Blocked = obstacle == "firewall"
+			hasNoLeader.Store(obstacle == "no leader")
+			if obstacle == "none" {
+				check(ExitFailure, "Action for the customer")
+				continue
+			}
+			// A new leader knows only when the findings last changed.
+			out := check(ExitOK, "could not check", `as old as \S+Z`)
+			age := regexp.MustCompile(`as old as (\S+Z)`).FindStringSubmatch(out)
+			if age != nil && age[1] > formatTime(&seenAt) {
+				t.Errorf("%s, %s: want a time no later than %v:\n%s", mode, obstacle, seenAt, out)
+			}
+			seenAt = seenAt.Add(time.Hour)
+			e.DNSCheckedAt = seenAt.Unix()
+			check(ExitOK, "could not check", "as old as "+formatTime(&seenAt))
+		}
+	}
+}
+
+func TestMailCheckJudgesReturnPath(t *testing.T) {
+	const notBounceHost = "not at the bounce host(?s:.*)MAIL FROM at BOUNCE"
+	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
+		e := servertest.New(t)
+		d := addVerifiedDomain(e, mode)
+		e.AdvanceTime(3 * time.Hour)
+		e.RunKeyJobs()
+		bounceHost := strings.NewReplacer("BOUNCE", *e.GetSender("admin", "acme", d.Name).ReturnPathDomain)
+		signed, _, _ := signAs(e, d, "From: a@"+d.Name+"\r\n\r\nHello\r\n", "From")
+		server := httptest.NewServer(e.Handler)
+		defer server.Close()
+		t.Setenv("AUTHD_TOKEN", e.Tokens["admin"])
+		atFrom := map[api.DomainMode]string{api.ModeCNAME: notBounceHost, api.ModeDelegated: "record authd serves"}
+		for _, tt := range []struct {
+			returnPath, results, want string
+			status                    int
+		}{
+			{"<b@BOUNCE>", "", "record authd serves", ExitOK},
+			{"<b@BOUNCE>", "r.test; spf=softfail", "spf=softfail(?s:.*)pool show default", ExitFailure},
+			{"<a@SEND.shop.example>", "", atFrom[mode], ExitOK},
+			{"<a@shop.example>", "r.test; dkim=pass;\r\n spf=fail", notBounceHost, ExitFailure},
+			{`<"b@BOUNCE"@other.example>`, "spf=none (as Outlook writes it)", notBounceHost, ExitFailure},
+			{"<b@bounces.p-dns.test>", "r.test; arc=pass (i=1 spf=fail); spf=pass", "SPF passed", ExitOK},
+			{"<>", "", "no address in Return-Path", ExitOK},
+		} {
+			e.AdvanceTime(time.Minute) // DNS checks have a rate limit
+			fields := "Return-Path: " + tt.returnPath + "\r\nAuthentication-Results: " + tt.results + "\r\n"
+			in := strings.NewReader(bounceHost.Replace(fields) + signed)
+			var out strings.Builder
+			status := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: in, Stdout: &out, Stderr: &out},
+				[]string{"mail", "check", "-", "--addr", server.URL})
+			if status != tt.status || strings.Contains(out.String(), "can be sent") != (status == ExitOK) {
+				t.Errorf("%s, %+v: mail check = %d:\n%s", mode, tt, status, &out)
+			}
+			wantOutput(t, out.String(), " is valid: ", bounceHost.Replace(tt.want))
+		}
+	}
+}
+
 // The customer's DNS changes after authd last looked, or the signer omits a field.
 func TestMailCheckJudgesAsReceiver(t *testing.T) {
 	const (
@@ -142,7 +262,7 @@ func TestMailCheckJudgesAsReceiver(t *testing.T) {
 		{api.ModeCNAME, "suspended", all, unknown, ExitFailure},
 		{api.ModeCNAME, "deleted", all, unknown, ExitFailure},
 		{api.ModeCNAME, "platform down", all, unknown, ExitFailure},
-		{api.ModeCNAME, "pasted", all, valid, ExitFailure},
+		{api.ModeCNAME, "pasted", all, valid, ExitOK},
 		{api.ModeCNAME, "truncated", all, notFound, ExitFailure},
 		{api.ModeDelegated, "intact", all, valid, ExitOK},
 		{api.ModeDelegated, "removed", all, notFound, ExitFailure},
@@ -152,30 +272,14 @@ func TestMailCheckJudgesAsReceiver(t *testing.T) {
 		{api.ModeCNAME, "intact", "From List-Unsubscribe List-Unsubscribe-Post", "cover Feedback-ID.", ExitOK},
 	} {
 		e := servertest.New(t)
-		e.SetDNSVerification(true)
 		e.AddMailServers()
-		d := e.AddDomain("acme", "send.shop.example", tt.mode)
-		e.SetCustomerRecords(d, "")
-		e.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
-		e.RunKeyJobs()
-		key := servertest.Decode[struct{ Data api.SigningDocument }](e,
-			e.MustDo(http.StatusOK, "GET", "/v1/dkim/"+d.Name+"?tenant=acme", "")).Data.Selectors[0]
-		block, _ := pem.Decode([]byte(key.PrivateKey))
-		private, err := x509.ParsePKCS8PrivateKey(block.Bytes)
-		if err != nil {
-			t.Fatal(err)
-		}
-		signer := private.(crypto.Signer)
-		var signed, out bytes.Buffer
-		if err := dkim.Sign(&signed, strings.NewReader(sent), &dkim.SignOptions{
-			Domain: d.Name, Selector: key.Selector, Signer: signer, HeaderKeys: strings.Fields(tt.fields),
-		}); err != nil {
-			t.Fatal(err)
-		}
+		d := addVerifiedDomain(e, tt.mode)
+		signed, selector, signer := signAs(e, d, sent, strings.Fields(tt.fields)...)
+		var out bytes.Buffer
 
 		public, _ := x509.MarshalPKIXPublicKey(signer.Public())
 		record := "v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(public)
-		keyName := key.Selector + "._domainkey." + d.Name
+		keyName := selector + "._domainkey." + d.Name
 		switch tt.dns {
 		case "intact":
 		case "blocked, then removed":
@@ -208,7 +312,7 @@ func TestMailCheckJudgesAsReceiver(t *testing.T) {
 		}
 		server := httptest.NewServer(e.Handler)
 		t.Setenv("AUTHD_TOKEN", e.Tokens["admin"])
-		status := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: &signed, Stdout: &out, Stderr: &out},
+		status := execute(&cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(signed), Stdout: &out, Stderr: &out},
 			[]string{"mail", "check", "-", "--addr", server.URL})
 		server.Close()
 		if status != tt.status || !strings.Contains(out.String(), tt.want) {
@@ -224,6 +328,7 @@ func TestCommandsPresentProblems(t *testing.T) {
 	run := startAPI(t, e)
 	expect := func(status int, line string, wants ...string) {
 		t.Helper()
+		e.AdvanceTime(time.Second) // DNS checks have a rate limit
 		out := run(status, strings.Fields(line)...)
 		for _, want := range wants {
 			if !strings.Contains(out, want) {
@@ -243,7 +348,7 @@ func TestCommandsPresentProblems(t *testing.T) {
 	e.SetCustomerRecords(d, "links")
 	expect(ExitFailure, "domain verify "+d.ID, "shop.example: needs_customer")
 	e.RunKeyJobs()
-	expect(ExitFailure, "mail check a@shop.example", "(tenant acme) can be sent", "warning: links")
+	expect(ExitOK, "mail check a@shop.example", "(tenant acme) can be sent", "warning: links")
 	e.SetCustomerRecords(d, "")
 	expect(ExitOK, "domain verify "+d.ID, "shop.example: ready")
 	expect(ExitOK, "mail check a@shop.example")

@@ -372,6 +372,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 		}
 	case checkUnchanged, checkChanged:
 		c.blindSince = 0
+		e.seenAt = now
 		if job.isQuick {
 			break
 		}
@@ -412,6 +413,22 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 		e.overdueSince, e.slowSince = 0, 0
 		e.heldSince = job.heldSince
 	}
+}
+
+// LastDNSCheck returns the Unix time at which the leader last saw the DNS of a domain's customer. It
+// returns 0 if no leader answers, or if the leader has not seen it during its term.
+func (l *Leader) LastDNSCheck(ctx context.Context, id state.ID) int64 {
+	at, _ := callLeader[int64](ctx, l, leaderRequest{Domain: id, Kind: requestLastDNSCheck})
+	return at
+}
+
+func (c *dnsChecker) lastSeen(id state.ID) int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e, ok := c.entries[id]; ok {
+		return e.seenAt
+	}
+	return 0
 }
 
 // CheckDNSSoon asks the leader to schedule a full check of a domain, a minute after its last one. It

@@ -305,6 +305,27 @@ func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 	})
 }
 
+func TestLastDNSCheckIgnoresBlindChecks(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		id := tc.addDomains("acme", 1, true)[0]
+		tc.startTerm()
+		var want int64
+		for _, isBlocked := range []bool{true, false, true, false} {
+			tc.customerDNS.locked(func() { tc.customerDNS.blocked = isBlocked })
+			time.Sleep(hour)
+			if _, err := tc.leader.VerifyDomain(t.Context(), id); err != nil {
+				t.Fatal(err)
+			}
+			if !isBlocked {
+				want = time.Now().Unix()
+			}
+			if got := tc.leader.LastDNSCheck(t.Context(), id); got != want {
+				t.Errorf("LastDNSCheck() = %d with blocked = %t, want %d", got, isBlocked, want)
+			}
+		}
+	})
+}
+
 func TestKeyStepWaitsForCommittedCheck(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		id := tc.addDomains("acme", 1, true)[0]

@@ -276,6 +276,7 @@ const (
 	requestDNSCheckSoon    leaderRequestKind = 2 // check the domain soon
 	requestWebhookAttempts leaderRequestKind = 3 // get a webhook's recent deliveries
 	requestSecondaryStates leaderRequestKind = 4 // get the secondaries' serials
+	requestLastDNSCheck    leaderRequestKind = 5 // get the time of the domain's last check
 )
 
 // HandleLeaderCall implements [cluster.LeaderJobs]. It serves a request from another node.
@@ -300,6 +301,8 @@ func (t *term) handleRequest(req leaderRequest) any {
 	case requestDNSCheckSoon:
 		t.dnsChecker.checkSoon(req.Domain)
 		return struct{}{}
+	case requestLastDNSCheck:
+		return t.dnsChecker.lastSeen(req.Domain)
 	case requestWebhookAttempts:
 		return t.webhookDispatcher.recentAttempts(req.Webhook)
 	case requestSecondaryStates:

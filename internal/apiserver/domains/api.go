@@ -45,6 +45,7 @@ type Keyring interface {
 // Leader is the subset of [leader.Leader] that this package uses.
 type Leader interface {
 	CheckDNSSoon(ctx context.Context, id state.ID)
+	LastDNSCheck(ctx context.Context, id state.ID) int64
 	VerifyDomain(ctx context.Context, id state.ID) (queries int, err error)
 	ListSecondaryStates(ctx context.Context) ([]leader.SecondaryState, bool)
 }

@@ -1,6 +1,7 @@
 package domains
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -157,3 +158,9 @@ func (c *DNSChecker) LookupTXTChargedTo(
 
 // CheckSoon asks the leader to check a domain's DNS records soon.
 func (c *DNSChecker) CheckSoon(ctx context.Context, id state.ID) { c.leader.CheckDNSSoon(ctx, id) }
+
+// KnownAsOf returns when the stored findings about d were last confirmed. Only the leader remembers a
+// check that changed nothing, so without its answer, that is when they last changed.
+func (c *DNSChecker) KnownAsOf(ctx context.Context, d *state.Domain) *time.Time {
+	return request.UnixTimeOrNil(cmp.Or(c.leader.LastDNSCheck(ctx, d.ID), d.Health().ChangedAt()))
+}

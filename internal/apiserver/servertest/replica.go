@@ -70,6 +70,7 @@ type Replica struct {
 
 	Members            []cluster.MemberStatus // all nodes
 	RequestedDNSChecks []state.ID             // domains passed to CheckDNSSoon
+	DNSCheckedAt       int64                  // returned by LastDNSCheck
 	// ParentZoneCheck is returned by CheckParent.
 	ParentZoneCheck     leader.ParentCheck
 	ParentCheckDeadline time.Time               // deadline of the last CheckParent call
@@ -128,6 +129,9 @@ func (r *Replica) VerifyDomain(ctx context.Context, id state.ID) (queries int, e
 	}
 	return budget.QueriesUsed(), err
 }
+
+// LastDNSCheck returns r.DNSCheckedAt.
+func (r *Replica) LastDNSCheck(context.Context, state.ID) int64 { return r.DNSCheckedAt }
 
 // CheckDNSSoon appends id to r.RequestedDNSChecks.
 func (r *Replica) CheckDNSSoon(_ context.Context, id state.ID) {

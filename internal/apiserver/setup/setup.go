@@ -42,7 +42,10 @@ func (a *API) Register(routes *request.Routes) {
 	), a.changeMode)
 }
 
-func (a *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DomainDetails }, error) {
+func (a *API) showDetails(ctx context.Context, in *struct {
+	request.DomainPath
+	IncludeAge bool `query:"include_age" doc:"Ask the leader for dns_known_as_of."`
+}) (*struct{ Body api.DomainDetails }, error) {
 	req := request.FromContext(ctx)
 	d, err := req.FindDomain(in.Domain)
 	if err != nil {
@@ -51,6 +54,9 @@ func (a *API) showDetails(ctx context.Context, in *request.DomainPath) (*struct{
 	out := domains.ViewDetails(req.State, d, req.Language())
 	out.Setup = viewSetup(req.State, d, req.Language())
 	out.DomainConnectTemplate = a.oneClick.template(req.State, d)
+	if in.IncludeAge {
+		out.DNSKnownAsOf = a.dnsChecker.KnownAsOf(ctx, d)
+	}
 	return request.Reply(out), nil
 }
 

@@ -16,6 +16,7 @@ import (
 	"iter"
 	"mime"
 	"net/mail"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -194,10 +195,46 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 // HasField reports whether the message has a header field with the given name. It reports false for
 // a message that is too costly to verify.
 func (m *Message) HasField(name string) bool {
-	return slices.ContainsFunc(m.headers, func(header string) bool {
-		found, _ := cutField(header)
-		return strings.EqualFold(found, name)
-	})
+	_, ok := m.topField(name)
+	return ok
+}
+
+// topField returns the value of the first field with the given name, which was added last.
+func (m *Message) topField(name string) (value string, ok bool) {
+	for _, header := range m.headers {
+		if found, value := cutField(header); strings.EqualFold(found, name) {
+			return value, true
+		}
+	}
+	return "", false
+}
+
+// ReturnPathDomain returns the domain of MAIL FROM in lower case, as the receiver recorded it. It
+// returns "" if there is no such record, or if MAIL FROM was empty.
+func (m *Message) ReturnPathDomain() string {
+	value, _ := m.topField("Return-Path")
+	at := strings.LastIndexByte(value, '@')
+	if at < 0 {
+		return ""
+	}
+	domain, _, _ := strings.Cut(value[at+1:], ">")
+	return strings.ToLower(Sanitize(domain))
+}
+
+// spfResultPattern matches a result in an Authentication-Results field. A parser for RFC 8601 would
+// reject Outlook's, which lacks the server's name.
+var spfResultPattern = regexp.MustCompile(`(?i)(?:^|;)\s*spf\s*=\s*([a-z]{1,9})`)
+
+// SPFResult returns the last result of SPF that a receiver recorded, such as "pass", or "".
+func (m *Message) SPFResult() string {
+	for _, header := range m.headers {
+		if name, value := cutField(header); strings.EqualFold(name, "Authentication-Results") {
+			if match := spfResultPattern.FindStringSubmatch(value); match != nil {
+				return strings.ToLower(match[1])
+			}
+		}
+	}
+	return ""
 }
 
 // OmitsField reports whether the message has the named field, and a signature by a key in records
