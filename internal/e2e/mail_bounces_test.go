@@ -176,6 +176,9 @@ func (h *mailHost) askForReceipts(to string) {
 func (s *mailSender) checkDeferredMailDelaysNoOther(deferred, good string) {
 	s.Helper()
 	const numDeferred, numGood = int(labSettleTimeout / time.Second / 2), 5
+	// Each queue run lets one message per process skip the pause, and the lab has a run every second.
+	s.runShell("postconf queue_run_delay=300s default_process_limit=5")
+	s.restartPostfix()
 	if err := s.sendOnceViaSMTP(deferred); !isTemporarySMTPError(err) {
 		s.Fatalf("mail from %s got %v, want a temporary failure", deferred, err)
 	}
