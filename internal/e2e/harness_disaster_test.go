@@ -69,7 +69,9 @@ func startDisasterLab(l *lab, nodes ...string) *disasterLab {
 		cnameCustomer:     "bounces@" + regexp.MustCompile(`mailer-bounce\S*example`).FindString(d.providerRecords),
 	}
 	for domain := range d.mailFrom {
-		d.waitOnMachine(fmt.Sprintf("authd domain verify %s; authd domain show %[1]s | grep -E '[0-9] +next '", domain))
+		// The nodes may run [oldRelease], which has another word for the next key.
+		const hasNextKey = "grep -E '[0-9] +(next|standby) '"
+		d.waitOnMachine(fmt.Sprintf("authd domain verify %s; authd domain show %[1]s | "+hasNextKey, domain))
 	}
 
 	d.shell(machine1, "authd token add --role signer --enforces-from --note mx-1 --save signer.token")
