@@ -11,6 +11,20 @@ import (
 	"authd/mailauth"
 )
 
+// MaxSPFLength is the maximum length in bytes of the SPF text in one record. It keeps the reply
+// within 512 bytes (RFC 7208, section 3.4).
+const MaxSPFLength = 450
+
+// maxSPFLookups is the number of DNS lookups that an SPF record may require (RFC 7208, section
+// 4.6.4). In a pool's record, only include mechanisms count toward it.
+const maxSPFLookups = 10
+
+// Labels below which receivers look for a domain's DMARC policy and its DKIM keys.
+const (
+	labelDMARC     = "_dmarc"
+	labelDomainKey = "_domainkey"
+)
+
 // checkMailTXT returns an error if text is meant as a DMARC, DKIM or SPF record at owner, but mail
 // receivers could not use it.
 func checkMailTXT(owner Name, text string) error {

@@ -21,8 +21,12 @@ type Name string
 // Root is the root of the DNS tree.
 const Root Name = "\x00"
 
-// maxLabels is the largest number of labels in a name, not counting the root.
-const maxLabels = maxNameLength / 2
+// Limits on names (RFC 1035, section 2.3.4).
+const (
+	maxNameLength  = 255               // bytes in wire format
+	maxLabelLength = 63                // bytes
+	maxLabels      = maxNameLength / 2 // not counting the root
+)
 
 // ParseName parses a name in presentation format, including \. and \DDD escapes (RFC 1035, section
 // 5.1). The trailing dot is optional. Errors quote the beginning of the input.
@@ -599,4 +603,22 @@ func CheckMailDomain(n Name) error {
 	return fmt.Errorf("%s is not a mail domain: "+
 		"the domain of an email address cannot contain an underscore (RFC 5321 section 4.1.2): "+
 		"use another name, such as %s", n.Host(), strings.ReplaceAll(n.Host(), "_", "-"))
+}
+
+// nameLength returns the length of the uncompressed name at the start of b, including the root
+// label. It returns 0 if the name is truncated or too long, or contains a compression pointer or a
+// reserved label type. The first name in a message cannot be compressed, because a pointer must
+// refer to a prior occurrence (RFC 1035, section 4.1.4).
+func nameLength[T string | []byte](b T) int {
+	for off := 0; off < len(b) && off < maxNameLength; {
+		label := int(b[off])
+		if label == 0 {
+			return off + 1
+		}
+		if label > maxLabelLength {
+			return 0
+		}
+		off += 1 + label
+	}
+	return 0
 }

@@ -109,7 +109,4 @@ const (
 	TTLTracking   = 300
 	TTLSerial     = 60  // the TXT record with a platform zone's serial
 	TTLNegative   = 300 // SOA MINIMUM (RFC 2308, section 4)
-
-	MinTTL = 60
-	MaxTTL = 86400
 )

@@ -30,10 +30,6 @@ type PoolPlan struct {
 	IncludeBase Name
 }
 
-// MaxSPFLength is the maximum length in bytes of the SPF text in one record. It keeps the reply
-// within 512 bytes (RFC 7208, section 3.4).
-const MaxSPFLength = 450
-
 // An MX is a mail exchanger (RFC 1035, section 3.3.9).
 type MX struct {
 	Preference uint16 `cbor:"1,keyasint"`
@@ -83,10 +79,6 @@ func (p *Pool) hasTrackingHost() bool {
 // [PoolPlan.IncludeBase]: the SPF record for customers to include, and its parts if it had to be
 // split.
 func (p *Pool) Includes() []RRset { return p.spfIncludes }
-
-// maxSPFLookups is the number of DNS lookups that an SPF record may require (RFC 7208, section
-// 4.6.4). In a pool's record, only include mechanisms count toward it.
-const maxSPFLookups = 10
 
 // maxPoolSPFLookups leaves one lookup for a customer's SPF record that includes the pool's.
 const maxPoolSPFLookups = maxSPFLookups - 1

@@ -53,8 +53,6 @@ const (
 
 const (
 	headerSize          = 12
-	maxNameLength       = 255 // RFC 1035, section 2.3.4
-	maxLabelLength      = 63
 	recordFixedSize     = 10 // bytes between a record's owner name and its data
 	optSize             = 1 + recordFixedSize
 	classIN             = 1
@@ -329,24 +327,6 @@ func (q *parsedQuery) parseTSIG(key, record []byte) bool {
 	return true
 }
 
-// nameLength returns the length of the uncompressed name at the start of b, including the root
-// label. It returns 0 if the name is truncated or too long, or contains a compression pointer or a
-// reserved label type. The first name in a message cannot be compressed, because a pointer must
-// refer to a prior occurrence (RFC 1035, section 4.1.4).
-func nameLength[T string | []byte](b T) int {
-	for off := 0; off < len(b) && off < maxNameLength; {
-		label := int(b[off])
-		if label == 0 {
-			return off + 1
-		}
-		if label > maxLabelLength {
-			return 0
-		}
-		off += 1 + label
-	}
-	return 0
-}
-
 // ownerNameLength is like nameLength, but allows the name to end in a compression pointer, which it
 // does not follow. It also reports whether the name is uncompressed.
 func ownerNameLength(b []byte) (length int, uncompressed bool) {
@@ -390,3 +370,5 @@ func copyNameLowercase(dst *[256]byte, name []byte) {
 		dst[i] = toLowerASCII(name[i])
 	}
 }
+
+func bigEndian16[T string | []byte](data T) int { return int(data[0])<<8 | int(data[1]) }

@@ -206,8 +206,6 @@ func checkNullMX(data []byte) error {
 	return nil
 }
 
-func bigEndian16[T string | []byte](data T) int { return int(data[0])<<8 | int(data[1]) }
-
 // checkDigestLength returns an error if length differs from want[algorithm]. It accepts any length
 // for an algorithm that is not in want.
 func checkDigestLength(name string, length int, want map[byte]int, algorithm byte) error {

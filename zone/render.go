@@ -101,10 +101,8 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 
 // Labels of the managed names in a delegated zone.
 const (
-	labelBounce    = "bounce"
-	labelTracking  = "click"
-	labelDMARC     = "_dmarc"
-	labelDomainKey = "_domainkey"
+	labelBounce   = "bounce"
+	labelTracking = "click"
 )
 
 // managedNames holds the names in a delegated zone whose records authd manages.

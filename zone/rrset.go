@@ -69,6 +69,12 @@ type RRset struct {
 	Data  [][]byte `cbor:"4,keyasint"` // the RDATA of each record
 }
 
+// The lowest and highest TTL of an [RRset], in seconds.
+const (
+	MinTTL = 60
+	MaxTTL = 86400
+)
+
 // maxRRsetRecords limits the records in an RRset, and maxRRsetSize the total bytes of their RDATA,
 // so that any RRset fits into a TCP reply.
 const (
