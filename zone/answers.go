@@ -49,7 +49,7 @@ func (ans Answers) LookupTXT(owner Name) (string, bool) {
 			continue
 		}
 		if r := n.findRRset(TypeTXT); r.numRecords > 0 {
-			return joinTXTStrings(firstRDATA(r.wire)), true
+			return JoinTXTStrings(firstRDATA(r.wire)), true
 		}
 	}
 	return "", false

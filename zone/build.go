@@ -247,6 +247,6 @@ func newNameRRset(owner Name, t Type, ttl uint32, names []Name) RRset {
 	for _, n := range names {
 		s.Data = append(s.Data, []byte(n))
 	}
-	s.Data = sortRDATA(s.Data)
+	s.Data = SortRDATA(s.Data)
 	return s
 }

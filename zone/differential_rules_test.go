@@ -116,7 +116,7 @@ var toleratedDifferences = []toleratedDifference{
 			_, last, _ := d.splitChainAtZone()
 			d.ours.additional = d.filterLines(d.ours.additional, func(line string, owner Name) bool {
 				return !slices.Contains(d.theirs.additional, line) &&
-					(d.query.qtype.hasSVCBLayout() || d.zones.zoneOf(owner) != d.zones.zoneOf(last))
+					(d.query.qtype.HasSVCBLayout() || d.zones.zoneOf(owner) != d.zones.zoneOf(last))
 			})
 		}},
 	{"Knot adds addresses synthesized from a wildcard",

@@ -350,7 +350,7 @@ func summarizeReply(t *testing.T, reply []byte) *replySummary {
 	s := &replySummary{truncated: m.Truncated}
 	question := []byte{}
 	if len(m.Question) == 1 {
-		length := nameLength(reply[12:])
+		length := NameLength(reply[12:])
 		question = reply[12 : 12+length+4]
 	}
 	rcode := m.Rcode

@@ -166,13 +166,13 @@ func uncheckedRRset(t testing.TB, owner string, typ Type, ttl uint32, values ...
 	t.Helper()
 	s := RRset{Owner: mustParseName(t, owner), Type: typ, TTL: ttl}
 	for _, v := range values {
-		data, err := parseRDATA(typ, v)
+		data, err := ParseRDATA(typ, v)
 		if err != nil {
 			t.Fatal(err)
 		}
 		s.Data = append(s.Data, data)
 	}
-	s.Data = sortRDATA(s.Data)
+	s.Data = SortRDATA(s.Data)
 	return s
 }
 

@@ -189,7 +189,7 @@ func (v *zoneView) nodeRRsets(n node) []RRset {
 		set := v.sharedRRset(n, t).decode(owner)
 		own := n.findRRset(t).decode(owner)
 		if len(own.Data) > 0 {
-			set.Type, set.TTL, set.Data = t, own.TTL, sortRDATA(append(set.Data, own.Data...))
+			set.Type, set.TTL, set.Data = t, own.TTL, SortRDATA(append(set.Data, own.Data...))
 		}
 		if len(set.Data) > 0 {
 			out = append(out, set)

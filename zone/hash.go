@@ -16,18 +16,18 @@ type hashedName struct {
 	// is none.
 	cachedIDDepth int
 	cachedIDKey   uint64
-	suffixOffsets [maxLabels + 1]uint8
-	suffixHashes  [maxLabels + 1]uint64
+	suffixOffsets [MaxLabels + 1]uint8
+	suffixHashes  [MaxLabels + 1]uint64
 }
 
 // setName sets hn to name, which must be a valid [Name].
 func (hn *hashedName) setName(name string) {
-	hn.length = copy(hn.name[:maxNameLength], name)
+	hn.length = copy(hn.name[:MaxNameLength], name)
 	hn.splitLabels()
 }
 
 // setQueryName sets hn to a wire-format name from a query, which may be in mixed case and must not
-// exceed maxNameLength bytes.
+// exceed MaxNameLength bytes.
 func (hn *hashedName) setQueryName(name []byte) {
 	copyNameLowercase(&hn.name, name)
 	hn.length = len(name)
@@ -36,7 +36,7 @@ func (hn *hashedName) setQueryName(name []byte) {
 
 func (hn *hashedName) splitLabels() {
 	hn.cachedIDDepth = 0
-	var starts [maxLabels + 1]uint8
+	var starts [MaxLabels + 1]uint8
 	count, off := 0, uint8(0)
 	for hn.name[off] != 0 {
 		starts[count] = off
@@ -179,7 +179,7 @@ func isNameServerLabel(label string) bool {
 		return false
 	}
 	for _, c := range []byte(label[2:]) {
-		if !isDigit(c) {
+		if c < '0' || c > '9' {
 			return false
 		}
 	}

@@ -446,14 +446,14 @@ func TestDepthSetIteratesInDescendingOrder(t *testing.T) {
 			s.add(d)
 		}
 		var got []int
-		for d := s.largestAtMost(maxLabels); d > 0; d = s.largestAtMost(d - 1) {
+		for d := s.largestAtMost(MaxLabels); d > 0; d = s.largestAtMost(d - 1) {
 			got = append(got, d)
 		}
 		slices.Reverse(got)
 		if !slices.Equal(got, want) {
 			t.Errorf("iterating with largestAtMost = %v, want %v", got, want)
 		}
-		for d := range maxLabels + 1 {
+		for d := range MaxLabels + 1 {
 			if s.has(d) != slices.Contains(want, d) {
 				t.Errorf("set %v: has(%d) = %v, want %v", want, d, s.has(d), slices.Contains(want, d))
 			}

@@ -455,7 +455,7 @@ func (idx *Index) addAdditional(res *lookupResult) {
 	hosts := 0
 	for i := range firstAdditional {
 		r := &res.rrsetRefs[i]
-		offset, ok := rdataTargetOffset(r.rrtype)
+		offset, ok := TargetOffset(r.rrtype)
 		if !ok || r.rrtype == TypeCNAME || r.rrtype == TypePTR {
 			continue
 		}
@@ -466,8 +466,8 @@ func (idx *Index) addAdditional(res *lookupResult) {
 			owner := nameLocation{rrsetRefIndex: int16(i), offset: uint16(data + offset)}
 			switch target := r.wire[data+offset:]; {
 			case target[0] != 0:
-				p.setName(target[:nameLength(target)])
-			case !r.rrtype.hasSVCBLayout() || r.wire[data:data+offset] == "\x00\x00":
+				p.setName(target[:NameLength(target)])
+			case !r.rrtype.HasSVCBLayout() || r.wire[data:data+offset] == "\x00\x00":
 				continue // a root target means no such host or service (RFC 9460, section 2.5.1)
 			default:
 				p, owner = res.currentName, r.owner // the service is at the owner name (RFC 9460, section 2.5.2)
@@ -504,7 +504,7 @@ func (idx *Index) addHostAddresses(
 		return // data below a zone cut is only served as glue in a referral
 	}
 	types := [maxRRsetsPerHost]Type{TypeA, TypeAAAA}
-	if referrerType.hasSVCBLayout() && host != res.currentName.hash() {
+	if referrerType.HasSVCBLayout() && host != res.currentName.hash() {
 		types[2] = referrerType // also add the target's own SVCB or HTTPS records (RFC 9460, section 4.1)
 	}
 	for _, typ := range types {

@@ -93,7 +93,7 @@ func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 					t.Errorf("lookup outcome = %d, want OutcomeFound with one RRset", res.outcome)
 					return
 				}
-				text := joinTXTStrings(res.rrsetRefs[0].wire[recordHeaderSize:])
+				text := JoinTXTStrings(res.rrsetRefs[0].wire[recordHeaderSize:])
 				if text != plans[0].Keys[0].Payload && text != plans[1].Keys[0].Payload {
 					t.Errorf("TXT = %q, want the old or the new payload", text)
 					return

@@ -15,23 +15,23 @@ import (
 // within 512 bytes (RFC 7208, section 3.4).
 const MaxSPFLength = 450
 
-// maxSPFLookups is the number of DNS lookups that an SPF record may require (RFC 7208, section
+// MaxSPFLookups is the number of DNS lookups that an SPF record may require (RFC 7208, section
 // 4.6.4). In a pool's record, only include mechanisms count toward it.
-const maxSPFLookups = 10
+const MaxSPFLookups = 10
 
 // Labels below which receivers look for a domain's DMARC policy and its DKIM keys.
 const (
-	labelDMARC     = "_dmarc"
-	labelDomainKey = "_domainkey"
+	LabelDMARC     = "_dmarc"
+	LabelDomainKey = "_domainkey"
 )
 
 // checkMailTXT returns an error if text is meant as a DMARC, DKIM or SPF record at owner, but mail
 // receivers could not use it.
 func checkMailTXT(owner Name, text string) error {
-	if owner.FirstLabel() == labelDMARC {
+	if owner.FirstLabel() == LabelDMARC {
 		return CheckDMARCPolicy(text)
 	}
-	if strings.Contains(string(owner), "\x0a"+labelDomainKey) {
+	if strings.Contains(string(owner), "\x0a"+LabelDomainKey) {
 		return checkDKIMRecord(text)
 	}
 	// Also recognize an SPF record that begins with stray quotes or white space.
@@ -79,15 +79,15 @@ func checkSPFRecord(text string, strict bool) error {
 			err = checkSPFMacros(term) // receivers ignore unknown modifiers
 		}
 		if err != nil {
-			return fmt.Errorf("SPF term %s: %w", quoteInput(term), err)
+			return fmt.Errorf("SPF term %s: %w", QuoteInput(term), err)
 		}
 		if needsLookup {
 			lookups++
 		}
 	}
-	if strict && lookups > maxSPFLookups {
+	if strict && lookups > MaxSPFLookups {
 		return fmt.Errorf("SPF record: %d DNS lookups exceed the limit of %d (RFC 7208 section 4.6.4): "+
-			"list addresses with ip4: and ip6: instead", lookups, maxSPFLookups)
+			"list addresses with ip4: and ip6: instead", lookups, MaxSPFLookups)
 	}
 	return nil
 }
@@ -175,15 +175,15 @@ func checkSPFAddress(family, text string) error {
 		return errors.New("an IP address is required, such as ip4:192.0.2.0/24")
 	case a.Is4() != (family == "ip4"):
 		return errors.New("wrong address family: " + suggestSPFTerm(text))
-	case hasPrefix && !isValidPrefixLength(prefix, a.BitLen()):
+	case hasPrefix && !IsValidPrefixLength(prefix, a.BitLen()):
 		return fmt.Errorf("the prefix length must be from 0 to %d", a.BitLen())
 	}
 	return nil
 }
 
-// isValidPrefixLength reports whether text is a decimal number from 0 to limit, without a sign or
+// IsValidPrefixLength reports whether text is a decimal number from 0 to limit, without a sign or
 // leading zeros.
-func isValidPrefixLength(text string, limit int) bool {
+func IsValidPrefixLength(text string, limit int) bool {
 	n, err := strconv.Atoi(text)
 	return err == nil && n >= 0 && n <= limit && strconv.Itoa(n) == text
 }
@@ -194,14 +194,14 @@ func cutSPFPrefixLengths(value, name string) (domain string, err error) {
 	const advice = "prefix lengths must have the form /24, //64 or /24//64"
 	domain = value
 	if i := strings.LastIndex(domain, "//"); i >= 0 {
-		if name == "ptr" || !isValidPrefixLength(domain[i+2:], 128) {
+		if name == "ptr" || !IsValidPrefixLength(domain[i+2:], 128) {
 			return domain, errors.New(advice)
 		}
 		domain = domain[:i]
 	}
 	// A slash inside a macro is a delimiter, not the start of a prefix length.
 	if i := strings.LastIndexByte(domain, '/'); i > strings.LastIndexByte(domain, '}') {
-		if name == "ptr" || !isValidPrefixLength(domain[i+1:], 32) {
+		if name == "ptr" || !IsValidPrefixLength(domain[i+1:], 32) {
 			return domain, errors.New(advice)
 		}
 		domain = domain[:i]
@@ -259,11 +259,11 @@ func checkSPFMacros(text string) error {
 // isValidSPFMacro reports whether text, found between the braces of a macro, is a macro letter
 // followed by optional digits, an optional r and optional delimiters.
 func isValidSPFMacro(text string) bool {
-	if strings.IndexByte("slodiphcrtv", toLowerASCII(text[0])) < 0 {
+	if strings.IndexByte("slodiphcrtv", ToLowerASCII(text[0])) < 0 {
 		return false
 	}
 	rest := strings.TrimLeft(text[1:], "0123456789")
-	if rest != "" && toLowerASCII(rest[0]) == 'r' {
+	if rest != "" && ToLowerASCII(rest[0]) == 'r' {
 		rest = rest[1:]
 	}
 	return strings.Trim(rest, ".-+,/_=") == ""
@@ -305,40 +305,40 @@ func CheckDMARCPolicy(text string) error {
 	for _, c := range text {
 		if c < ' ' || c > '~' {
 			return fmt.Errorf("DMARC policy %s: invalid character %q: only printable ASCII is allowed",
-				quoteInput(text), c)
+				QuoteInput(text), c)
 		}
 	}
-	if err := checkDMARCLength(text); err != nil {
+	if err := CheckDMARCLength(text); err != nil {
 		return err
 	}
 	// Older receivers do not allow white space in the version tag.
 	if _, ok := mailauth.ParseDMARC(text); !ok || !strings.HasPrefix(text, dmarcVersion) {
-		return fmt.Errorf("DMARC policy %s: must begin with %s followed by a semicolon", quoteInput(text), dmarcVersion)
+		return fmt.Errorf("DMARC policy %s: must begin with %s followed by a semicolon", QuoteInput(text), dmarcVersion)
 	}
 	seen := make(map[string]bool)
 	for _, tag := range mailauth.DMARCTags(text) {
 		name, value := tag.Name, tag.Value
 		if name == "" || value == "" {
 			return fmt.Errorf("DMARC policy %s: tags must be name=value pairs separated by semicolons",
-				quoteInput(text))
+				QuoteInput(text))
 		}
 		if seen[name] {
-			return fmt.Errorf("DMARC policy %s: tag %s appears twice", quoteInput(text), quoteInput(name))
+			return fmt.Errorf("DMARC policy %s: tag %s appears twice", QuoteInput(text), QuoteInput(name))
 		}
 		seen[name] = true
 		if err := checkDMARCTag(name, value); err != nil {
-			return fmt.Errorf("DMARC policy %s: %s=%s: %w", quoteInput(text), name, escapeInput(value), err)
+			return fmt.Errorf("DMARC policy %s: %s=%s: %w", QuoteInput(text), name, escapeInput(value), err)
 		}
 	}
 	if !seen["p"] {
-		return fmt.Errorf("DMARC policy %s: add p=none, p=quarantine or p=reject", quoteInput(text))
+		return fmt.Errorf("DMARC policy %s: add p=none, p=quarantine or p=reject", QuoteInput(text))
 	}
 	return nil
 }
 
-// checkDMARCLength returns an error if the policy exceeds [MaxSPFLength]. It is the only check that
+// CheckDMARCLength returns an error if the policy exceeds [MaxSPFLength]. It is the only check that
 // [Render] applies to a policy.
-func checkDMARCLength(text string) error {
+func CheckDMARCLength(text string) error {
 	if len(text) > MaxSPFLength {
 		return fmt.Errorf("DMARC policy of %d bytes exceeds the limit of %d", len(text), MaxSPFLength)
 	}

@@ -48,7 +48,7 @@ func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *refe
 			Owner: mustChild(p.Apex, "_serial", "dkim"),
 			Type:  TypeTXT,
 			TTL:   TTLSerial,
-			Data:  [][]byte{encodeTXT(fmt.Sprint(p.Serial))},
+			Data:  [][]byte{EncodeTXT(fmt.Sprint(p.Serial))},
 		})
 	}
 	for _, p := range plans {
@@ -103,7 +103,7 @@ func (z *modelZone) addTarget(n Name, tenant uint32, fill func()) {
 func (z *modelZone) add(s RRset) {
 	for i, existing := range z.rrsetsByOwner[s.Owner] {
 		if existing.Type == s.Type { // merge the pool's SPF record with the domain's TXT records
-			existing.Data = sortRDATA(slices.Concat(existing.Data, s.Data))
+			existing.Data = SortRDATA(slices.Concat(existing.Data, s.Data))
 			z.rrsetsByOwner[s.Owner][i] = existing
 			return
 		}
@@ -350,7 +350,7 @@ func (m *referenceModel) resolve(n Name, t Type) *modelReply {
 		n, seen[next] = next, true
 	}
 	types := []Type{TypeA, TypeAAAA}
-	if t.hasSVCBLayout() && referralZone == nil {
+	if t.HasSVCBLayout() && referralZone == nil {
 		types = append(types, t)
 	}
 	m.addAdditionalHosts(r, hosts, types, tenant, referralZone)
@@ -415,14 +415,14 @@ func (m *referenceModel) answerFromName(r *modelReply, z *modelZone, n, source N
 
 // targetHosts returns the distinct hosts that the records in s refer to.
 func targetHosts(owner Name, s RRset) []Name {
-	off, ok := rdataTargetOffset(s.Type)
+	off, ok := TargetOffset(s.Type)
 	if !ok || s.Type == TypeCNAME || s.Type == TypePTR {
 		return nil
 	}
 	var list []Name
 	for _, d := range s.Data {
-		n, _ := readName(d[off:])
-		if n == Root && s.Type.hasSVCBLayout() && bigEndian16(d) > 0 {
+		n, _ := ReadName(d[off:])
+		if n == Root && s.Type.HasSVCBLayout() && bigEndian16(d) > 0 {
 			n = owner
 		}
 		if !slices.Contains(list, n) {

@@ -23,9 +23,9 @@ const Root Name = "\x00"
 
 // Limits on names (RFC 1035, section 2.3.4).
 const (
-	maxNameLength  = 255               // bytes in wire format
-	maxLabelLength = 63                // bytes
-	maxLabels      = maxNameLength / 2 // not counting the root
+	MaxNameLength  = 255               // bytes in wire format
+	MaxLabelLength = 63                // bytes
+	MaxLabels      = MaxNameLength / 2 // not counting the root
 )
 
 // ParseName parses a name in presentation format, including \. and \DDD escapes (RFC 1035, section
@@ -35,14 +35,14 @@ func ParseName(text string) (Name, error) {
 		return Root, nil
 	}
 	if text == "" {
-		return "", fmt.Errorf("parsing name %s: empty", quoteInput(text))
+		return "", fmt.Errorf("parsing name %s: empty", QuoteInput(text))
 	}
 	wire := make([]byte, 1, len(text)+2)
 	start := 0 // offset of the current label's length byte
 	for i := 0; i < len(text); {
 		if text[i] == '.' {
 			if err := finishLabel(wire, start); err != nil {
-				return "", fmt.Errorf("parsing name %s: %w", quoteInput(text), err)
+				return "", fmt.Errorf("parsing name %s: %w", QuoteInput(text), err)
 			}
 			start = len(wire)
 			wire = append(wire, 0)
@@ -51,20 +51,20 @@ func ParseName(text string) (Name, error) {
 		}
 		c, n, err := unescapeByte(text[i:])
 		if err != nil {
-			return "", fmt.Errorf("parsing name %s: %w", quoteInput(text), err)
+			return "", fmt.Errorf("parsing name %s: %w", QuoteInput(text), err)
 		}
-		wire = append(wire, toLowerASCII(c))
+		wire = append(wire, ToLowerASCII(c))
 		i += n
 	}
 	if start != len(wire)-1 { // no trailing dot
 		if err := finishLabel(wire, start); err != nil {
-			return "", fmt.Errorf("parsing name %s: %w", quoteInput(text), err)
+			return "", fmt.Errorf("parsing name %s: %w", QuoteInput(text), err)
 		}
 		wire = append(wire, 0)
 	}
-	if len(wire) > maxNameLength {
+	if len(wire) > MaxNameLength {
 		return "", fmt.Errorf("parsing name %s: %d bytes exceeds the name limit of %d",
-			quoteInput(text), len(wire), maxNameLength)
+			QuoteInput(text), len(wire), MaxNameLength)
 	}
 	return Name(wire), nil
 }
@@ -75,8 +75,8 @@ func finishLabel(wire []byte, start int) error {
 	switch n := len(wire) - start - 1; {
 	case n == 0:
 		return fmt.Errorf("empty label")
-	case n > maxLabelLength:
-		return fmt.Errorf("label of %d bytes exceeds the limit of %d", n, maxLabelLength)
+	case n > MaxLabelLength:
+		return fmt.Errorf("label of %d bytes exceeds the limit of %d", n, MaxLabelLength)
 	default:
 		wire[start] = byte(n)
 		return nil
@@ -114,16 +114,16 @@ func unescapeByte(text string) (c byte, n int, err error) {
 // otherwise apply a command differently.
 func ParseHost(text string) (Name, error) {
 	if err := checkLooksLikeName(text); err != nil {
-		return "", fmt.Errorf("parsing host name %s: %w", quoteInput(text), err)
+		return "", fmt.Errorf("parsing host name %s: %w", QuoteInput(text), err)
 	}
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
 		case c == '*':
 			return "", fmt.Errorf("parsing host name %s: wildcards are not allowed: use a specific name",
-				quoteInput(text))
+				QuoteInput(text))
 		case !isHostChar(c):
 			return "", fmt.Errorf("parsing host name %s: %q is not allowed: "+
-				"use only letters, digits, hyphens and underscores", quoteInput(text), c)
+				"use only letters, digits, hyphens and underscores", QuoteInput(text), c)
 		}
 	}
 	n, err := ParseName(text)
@@ -132,18 +132,18 @@ func ParseHost(text string) (Name, error) {
 	}
 	if n.NumLabels() < 2 {
 		return "", fmt.Errorf("parsing host name %s: it needs at least two labels, such as customer.example",
-			quoteInput(text))
+			QuoteInput(text))
 	}
 	tld := ""
 	for rest := range n.Suffixes() {
 		l := rest.FirstLabel()
 		if l[0] == '-' || l[len(l)-1] == '-' {
-			return "", fmt.Errorf("parsing host name %s: a label begins or ends with a hyphen", quoteInput(text))
+			return "", fmt.Errorf("parsing host name %s: a label begins or ends with a hyphen", QuoteInput(text))
 		}
 		tld = l
 	}
 	if allDigits(tld) {
-		return "", fmt.Errorf("parsing host name %s: expected a host name, not an IP address", quoteInput(text))
+		return "", fmt.Errorf("parsing host name %s: expected a host name, not an IP address", QuoteInput(text))
 	}
 	return n, nil
 }
@@ -276,22 +276,22 @@ func (n Name) Child(labels ...string) (Name, error) {
 	}
 	size := len(n)
 	for _, l := range labels {
-		if l == "" || len(l) > maxLabelLength {
+		if l == "" || len(l) > MaxLabelLength {
 			return "", fmt.Errorf("extending %s by %s: a label must have 1 to %d bytes",
-				n, quoteInput(l), maxLabelLength)
+				n, QuoteInput(l), MaxLabelLength)
 		}
 		size += len(l) + 1
 	}
-	if size > maxNameLength {
+	if size > MaxNameLength {
 		return "", fmt.Errorf("extending %s by %s: %d bytes exceeds the name limit of %d",
-			n, quoteInput(strings.Join(labels, ".")), size, maxNameLength)
+			n, QuoteInput(strings.Join(labels, ".")), size, MaxNameLength)
 	}
-	var buf [maxNameLength]byte
+	var buf [MaxNameLength]byte
 	wire := buf[:0]
 	for _, l := range labels {
 		wire = append(wire, byte(len(l)))
 		for _, c := range []byte(l) {
-			wire = append(wire, toLowerASCII(c))
+			wire = append(wire, ToLowerASCII(c))
 		}
 	}
 	return Name(append(wire, n...)), nil
@@ -309,7 +309,7 @@ func (n Name) SortKey() string {
 
 // AppendSortKey appends the result of [Name.SortKey] to key.
 func (n Name) AppendSortKey(key []byte) []byte {
-	var starts [maxLabels]uint8
+	var starts [MaxLabels]uint8
 	count := 0
 	for off := 0; off+1 < len(n); off += 1 + int(n[off]) {
 		starts[count] = uint8(off)
@@ -328,16 +328,16 @@ func (n Name) AppendSortKey(key []byte) []byte {
 	return key
 }
 
-// readName returns the uncompressed name at the start of wire in lower case, and reports whether
+// ReadName returns the uncompressed name at the start of wire in lower case, and reports whether
 // there is a valid one.
-func readName(wire []byte) (Name, bool) {
-	length := nameLength(wire)
+func ReadName(wire []byte) (Name, bool) {
+	length := NameLength(wire)
 	if length == 0 {
 		return "", false
 	}
 	folded := make([]byte, length)
 	for i := range folded {
-		folded[i] = toLowerASCII(wire[i])
+		folded[i] = ToLowerASCII(wire[i])
 	}
 	return Name(folded), true
 }
@@ -345,12 +345,12 @@ func readName(wire []byte) (Name, bool) {
 // IsCanonical reports whether n is well formed and in lower case. It does not allocate.
 func (n Name) IsCanonical() bool {
 	isUpper := func(r rune) bool { return r >= 'A' && r <= 'Z' } // no length byte is that large
-	return n != "" && nameLength(string(n)) == len(n) && !strings.ContainsFunc(string(n), isUpper)
+	return n != "" && NameLength(string(n)) == len(n) && !strings.ContainsFunc(string(n), isUpper)
 }
 
-// toLowerASCII converts an ASCII letter to lower case (RFC 4343). Label length bytes are below 64
+// ToLowerASCII converts an ASCII letter to lower case (RFC 4343). Label length bytes are below 64
 // and therefore unaffected.
-func toLowerASCII(c byte) byte {
+func ToLowerASCII(c byte) byte {
 	if c >= 'A' && c <= 'Z' {
 		return c + 'a' - 'A'
 	}
@@ -362,15 +362,15 @@ func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 // maxQuotedInputLength is the number of bytes of invalid input that an error message repeats.
 const maxQuotedInputLength = 80
 
-// escapeInput is like quoteInput without the quotation marks, for suggestions that users copy.
+// escapeInput is like QuoteInput without the quotation marks, for suggestions that users copy.
 func escapeInput(text string) string {
-	quoted := quoteInput(text)
+	quoted := QuoteInput(text)
 	end := strings.LastIndexByte(quoted, '"')
 	return quoted[1:end] + quoted[end+1:]
 }
 
-// quoteInput quotes text for an error message, truncated to maxQuotedInputLength bytes.
-func quoteInput(text string) string {
+// QuoteInput quotes text for an error message, truncated to maxQuotedInputLength bytes.
+func QuoteInput(text string) string {
 	if len(text) > maxQuotedInputLength {
 		return fmt.Sprintf("%q…", text[:maxQuotedInputLength])
 	}
@@ -392,7 +392,7 @@ func ParseOwner(text string, apex Name) (Name, error) {
 	}
 	if text == "." || hasTrailingDot(text) || n.In(apex) { // within the zone, a full name needs no trailing dot
 		if !n.In(apex) {
-			return "", fmt.Errorf("%s is outside %s", quoteInput(text), apex)
+			return "", fmt.Errorf("%s is outside %s", QuoteInput(text), apex)
 		}
 		return n, nil
 	}
@@ -402,7 +402,7 @@ func ParseOwner(text string, apex Name) (Name, error) {
 		if ancestor.NumLabels() > 1 && n.In(ancestor) {
 			return "", fmt.Errorf("%s is relative to %s and would become %s.%s: "+
 				"omit %s, or use the full name with a trailing dot",
-				quoteInput(text), apex, n.Host(), apex, ancestor.Host())
+				QuoteInput(text), apex, n.Host(), apex, ancestor.Host())
 		}
 	}
 	return ParseName(text + "." + apex.String())
@@ -420,21 +420,21 @@ func hasTrailingDot(text string) bool {
 func parseNameFromInput(text string) (Name, error) {
 	// Allow all-numeric names such as 2.0.0.127, which DNS block lists use (RFC 5782, section 2.1).
 	if err := checkLooksLikeName(text); err != nil && !allDigits(strings.ReplaceAll(text, ".", "")) {
-		return "", fmt.Errorf("%s: %w", quoteInput(text), err)
+		return "", fmt.Errorf("%s: %w", QuoteInput(text), err)
 	}
 	for i := 0; i < len(text); {
 		c, size, err := unescapeByte(text[i:])
 		switch {
 		case err != nil:
-			return "", fmt.Errorf("parsing name %s: %w", quoteInput(text), err)
+			return "", fmt.Errorf("parsing name %s: %w", QuoteInput(text), err)
 		case size > 1 && c != '.' && isHostChar(c):
 			return "", fmt.Errorf(`%s: %s is the character %c, which needs no escape: `+
-				`use %c (\052 in a zone export usually means the wildcard *)`, quoteInput(text), text[i:i+size], c, c)
+				`use %c (\052 in a zone export usually means the wildcard *)`, QuoteInput(text), text[i:i+size], c, c)
 		case c == '*' && size == 1 && (i != 0 || len(text) > 1 && text[1] != '.'):
 			return "", fmt.Errorf("%s: a wildcard must be the entire first label (RFC 4592 section 2.1.1): "+
-				"use *.example.net, or \\* for a literal asterisk", quoteInput(text))
+				"use *.example.net, or \\* for a literal asterisk", QuoteInput(text))
 		case size == 1 && !isHostChar(c) && c != '*' && c != '/': // RFC 2317 names contain a slash
-			return "", fmt.Errorf("%s: %q is not allowed in a name", quoteInput(text), c)
+			return "", fmt.Errorf("%s: %q is not allowed in a name", QuoteInput(text), c)
 		}
 		i += size
 	}
@@ -474,7 +474,7 @@ func suggestHost(text string) string {
 	if _, err := netip.ParseAddr(strings.Trim(text, "[]")); err == nil || text == "" {
 		return "a host name"
 	}
-	return strings.Trim(quoteInput(text), `"`)
+	return strings.Trim(QuoteInput(text), `"`)
 }
 
 // urlHost returns the host of a URL without a scheme, by removing its user, port, path and query.
@@ -605,17 +605,17 @@ func CheckMailDomain(n Name) error {
 		"use another name, such as %s", n.Host(), strings.ReplaceAll(n.Host(), "_", "-"))
 }
 
-// nameLength returns the length of the uncompressed name at the start of b, including the root
+// NameLength returns the length of the uncompressed name at the start of b, including the root
 // label. It returns 0 if the name is truncated or too long, or contains a compression pointer or a
 // reserved label type. The first name in a message cannot be compressed, because a pointer must
 // refer to a prior occurrence (RFC 1035, section 4.1.4).
-func nameLength[T string | []byte](b T) int {
-	for off := 0; off < len(b) && off < maxNameLength; {
+func NameLength[T string | []byte](b T) int {
+	for off := 0; off < len(b) && off < MaxNameLength; {
 		label := int(b[off])
 		if label == 0 {
 			return off + 1
 		}
-		if label > maxLabelLength {
+		if label > MaxLabelLength {
 			return 0
 		}
 		off += 1 + label

@@ -48,14 +48,14 @@ func TestParseNameRejectsAndQuotesInvalidInput(t *testing.T) {
 			t.Errorf("ParseName(%q) = %q, want an error", text, n)
 			continue
 		}
-		if !strings.Contains(err.Error(), quoteInput(text)) {
+		if !strings.Contains(err.Error(), QuoteInput(text)) {
 			t.Errorf("ParseName(%q): error %q does not quote the input", text, err)
 		}
 	}
 	if _, err := ParseName(strings.Repeat("a", 10000)); len(err.Error()) > 250 {
 		t.Errorf("ParseName(long input) error has %d bytes, want at most 250", len(err.Error()))
 	}
-	if n, err := ParseName(strings.Repeat("abcdefg.", 31) + "abcde"); err != nil || len(n) != maxNameLength {
+	if n, err := ParseName(strings.Repeat("abcdefg.", 31) + "abcde"); err != nil || len(n) != MaxNameLength {
 		t.Errorf("ParseName(longest name) = %d bytes, %v; want 255 bytes", len(n), err)
 	}
 }
@@ -177,7 +177,7 @@ func FuzzName(f *testing.F) {
 			t.Fatalf("ParseName(%q).String() = %q, which parses as %q, %v; want the same name",
 				text, n.String(), reparsed, err)
 		}
-		if l := nameLength([]byte(n)); l != len(n) {
+		if l := NameLength([]byte(n)); l != len(n) {
 			t.Fatalf("ParseName(%q) = %q, want exactly one wire-format name", text, string(n))
 		}
 		buf := make([]byte, 300)
@@ -246,7 +246,7 @@ func TestParseNameLengthLimit(t *testing.T) {
 	long := strings.Repeat(strings.Repeat("a", 49)+".", 5) // 250 bytes
 	for tail, ok := range map[string]bool{"bbb": true, "bbbb": false} {
 		n, err := ParseName(long + tail)
-		if (err == nil) != ok || ok && len(n) != maxNameLength {
+		if (err == nil) != ok || ok && len(n) != MaxNameLength {
 			t.Errorf("ParseName(long + %q) = %d bytes, %v; want success = %t", tail, len(n), err, ok)
 		}
 	}
@@ -334,7 +334,7 @@ func TestParseTXTWithoutOuterQuotes(t *testing.T) {
 			t.Errorf("ParseRRset(%q): %v", text, err)
 			continue
 		}
-		if got := joinTXTStrings(string(s.Data[0])); got != want {
+		if got := JoinTXTStrings(string(s.Data[0])); got != want {
 			t.Errorf("ParseRRset(%q) has text %q, want %q", text, got, want)
 		}
 	}
@@ -376,7 +376,7 @@ func FuzzRecordData(f *testing.F) {
 	f.Fuzz(func(t *testing.T, kind uint16, data []byte) {
 		s := RRset{Owner: "\x01b\x00", Type: Type(kind), TTL: 300, Data: [][]byte{data}}
 		lowercaseRDATANames(s.Type, data)
-		if CheckRecord(s.Owner, s.Type, data) != nil || checkStoredRRset(s) != nil {
+		if CheckRecord(s.Owner, s.Type, data) != nil || CheckStoredRRset(s) != nil {
 			return
 		}
 		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())

@@ -101,7 +101,7 @@ func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error 
 	for _, s := range plan.Servers {
 		if !isNameServerLabel(s.Label) || p.findNameServer(s.Label) != nil {
 			return fmt.Errorf("name server %s: the label must be unique and of the form ns1, ns2, …",
-				quoteInput(s.Label))
+				QuoteInput(s.Label))
 		}
 		bn, err := b.addServerAddresses(plan.Apex, s)
 		if err != nil {
@@ -116,7 +116,7 @@ func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error 
 	}
 	for _, s := range plan.Secondaries {
 		if IsReservedLabel(s.Label) {
-			return fmt.Errorf("secondary %s: this label is reserved", quoteInput(s.Label))
+			return fmt.Errorf("secondary %s: this label is reserved", QuoteInput(s.Label))
 		}
 		if _, err := b.addServerAddresses(plan.Apex, s); err != nil {
 			return fmt.Errorf("secondary %s: %w", s.Label, err)
@@ -217,7 +217,7 @@ func (p *Platform) SerialRRset(serial uint32) RRset {
 func ParseSerial(text string) (uint32, error) {
 	serial, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
-		return 0, fmt.Errorf("invalid serial %q", escapeInput(text))
+		return 0, fmt.Errorf("invalid serial %s", QuoteInput(text))
 	}
 	return uint32(serial), nil
 }

@@ -63,7 +63,7 @@ func RenderPool(p PoolPlan) (*Pool, error) {
 	}
 	for _, step := range steps {
 		if err := step(&p); err != nil {
-			return nil, fmt.Errorf("rendering pool %s: %w", quoteInput(p.ID), err)
+			return nil, fmt.Errorf("rendering pool %s: %w", QuoteInput(p.ID), err)
 		}
 	}
 	return out, nil
@@ -81,14 +81,14 @@ func (p *Pool) hasTrackingHost() bool {
 func (p *Pool) Includes() []RRset { return p.spfIncludes }
 
 // maxPoolSPFLookups leaves one lookup for a customer's SPF record that includes the pool's.
-const maxPoolSPFLookups = maxSPFLookups - 1
+const maxPoolSPFLookups = MaxSPFLookups - 1
 
 func (p *Pool) renderSPF(plan *PoolPlan) error {
 	if len(plan.SPF) == 0 && plan.SPFAll == "" {
 		return nil // the pool publishes no SPF record
 	}
 	if plan.SPFAll != "~all" && plan.SPFAll != "-all" {
-		return fmt.Errorf(`spf_all %s: must be "~all" or "-all"`, quoteInput(plan.SPFAll))
+		return fmt.Errorf(`spf_all %s: must be "~all" or "-all"`, QuoteInput(plan.SPFAll))
 	}
 	for _, m := range plan.SPF {
 		if err := checkPoolSPFMechanism(m); err != nil {
@@ -131,7 +131,7 @@ func checkPoolSPFMechanism(m string) error {
 	family, text, _ := strings.Cut(m, ":")
 	if family == "include" {
 		if n, err := ParseHost(text); err != nil || n.Host() != text {
-			return fmt.Errorf("spf mechanism %s: %s is not a valid host name", quoteInput(m), quoteInput(text))
+			return fmt.Errorf("spf mechanism %s: %s is not a valid host name", QuoteInput(m), QuoteInput(text))
 		}
 		return nil
 	}
@@ -141,13 +141,13 @@ func checkPoolSPFMechanism(m string) error {
 	if err != nil || ip.Zone() != "" || !isOfFamily {
 		return fmt.Errorf(
 			"spf mechanism %s: must have the form ip4:192.0.2.0/24, ip6:2001:db8::/32 or include:relay.example",
-			quoteInput(m))
+			QuoteInput(m))
 	}
 	if !hasPrefix {
 		return nil
 	}
-	if prefix == "0" || !isValidPrefixLength(prefix, ip.BitLen()) {
-		return fmt.Errorf("spf mechanism %s: prefix length must be 1 to %d", quoteInput(m), ip.BitLen())
+	if prefix == "0" || !IsValidPrefixLength(prefix, ip.BitLen()) {
+		return fmt.Errorf("spf mechanism %s: prefix length must be 1 to %d", QuoteInput(m), ip.BitLen())
 	}
 	return nil
 }
@@ -206,10 +206,10 @@ func newMXRRset(list []MX) (wireRRset, error) {
 		}
 		data = append(data, append([]byte{byte(mx.Preference >> 8), byte(mx.Preference)}, mx.Host...))
 	}
-	if len(data) > maxRRsetRecords {
-		return wireRRset{}, fmt.Errorf("mx: %d hosts exceed the limit of %d", len(data), maxRRsetRecords)
+	if len(data) > MaxRRsetRecords {
+		return wireRRset{}, fmt.Errorf("mx: %d hosts exceed the limit of %d", len(data), MaxRRsetRecords)
 	}
-	return newWireRRset(TypeMX, TTLMail, sortRDATA(data)), nil
+	return newWireRRset(TypeMX, TTLMail, SortRDATA(data)), nil
 }
 
 func (p *Pool) renderTrackingHost(plan *PoolPlan) error {
@@ -235,7 +235,7 @@ func (p *Pool) renderDMARC(plan *PoolPlan) error {
 	if plan.DMARC == "" {
 		return nil
 	}
-	if err := checkDMARCLength(plan.DMARC); err != nil {
+	if err := CheckDMARCLength(plan.DMARC); err != nil {
 		return err
 	}
 	p.dmarc = newWireTXT(TTLDMARC, plan.DMARC)
@@ -243,7 +243,7 @@ func (p *Pool) renderDMARC(plan *PoolPlan) error {
 }
 
 func newWireTXT(ttl uint32, text string) wireRRset {
-	return newWireRRset(TypeTXT, ttl, [][]byte{encodeTXT(text)})
+	return newWireRRset(TypeTXT, ttl, [][]byte{EncodeTXT(text)})
 }
 
 // addressesToRDATA converts addresses to the sorted RDATA of A and AAAA records.
@@ -258,10 +258,10 @@ func addressesToRDATA(addresses []netip.Addr) (ipv4, ipv6 [][]byte, err error) {
 			return nil, nil, fmt.Errorf("address %q: must be an IPv4 address or a plain IPv6 address", a)
 		}
 	}
-	if len(addresses) > maxRRsetRecords {
-		return nil, nil, fmt.Errorf("%d addresses exceed the limit of %d", len(addresses), maxRRsetRecords)
+	if len(addresses) > MaxRRsetRecords {
+		return nil, nil, fmt.Errorf("%d addresses exceed the limit of %d", len(addresses), MaxRRsetRecords)
 	}
-	return sortRDATA(ipv4), sortRDATA(ipv6), nil
+	return SortRDATA(ipv4), SortRDATA(ipv6), nil
 }
 
 func newAddressRRsets(ttl uint32, addresses []netip.Addr) (a, aaaa wireRRset, err error) {
@@ -297,7 +297,7 @@ func (p *Pool) renderCAA(plan *PoolPlan) error {
 		}
 		data = append(data, caaIssueData(ca))
 	}
-	p.trackingCAA = newWireRRset(TypeCAA, TTLTracking, sortRDATA(data))
+	p.trackingCAA = newWireRRset(TypeCAA, TTLTracking, SortRDATA(data))
 	return nil
 }
 
@@ -309,7 +309,7 @@ func caaIssueData(issuer string) []byte { return append([]byte("\x00\x05issue"),
 // for the API only and must not be called by the state machine.
 func CheckCAAIssuer(text string) error {
 	if err := checkCAAIssuer(text); err != nil {
-		return fmt.Errorf("CA %s: %w", quoteInput(text), err)
+		return fmt.Errorf("CA %s: %w", QuoteInput(text), err)
 	}
 	return nil
 }
@@ -327,7 +327,7 @@ func checkCAAIssuer(text string) error {
 	if strings.ContainsAny(strings.TrimSpace(issuer), ` "`) {
 		return fmt.Errorf("specify only the CA's domain, such as letsencrypt.org, not the whole record")
 	}
-	if err := checkCAA(caaIssueData(text)); err != nil {
+	if err := CheckCAA(caaIssueData(text)); err != nil {
 		return err
 	}
 	if !hasParams {

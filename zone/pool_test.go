@@ -1,6 +1,7 @@
 package zone
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 
@@ -93,5 +94,11 @@ func TestCAAIssuerValidation(t *testing.T) {
 	pool.TrackingCNAME = mustParseName(t, "edge.example")
 	if _, err := RenderPool(pool); err == nil {
 		t.Error("RenderPool with CAA records beside a CNAME succeeded, want an error")
+	}
+}
+
+func TestScopedAddressIsRejected(t *testing.T) {
+	if _, _, err := addressesToRDATA([]netip.Addr{netip.MustParseAddr("fe80::1%eth0")}); err == nil {
+		t.Error("addressesToRDATA with a scoped IPv6 address succeeded, want an error")
 	}
 }

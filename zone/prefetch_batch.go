@@ -102,7 +102,7 @@ func (pq *queryPrefetchState) parseName(p *hashedName, message []byte, c *shared
 	if len(message) <= headerSize {
 		return
 	}
-	length := nameLength(message[headerSize:])
+	length := NameLength(message[headerSize:])
 	if length == 0 {
 		return
 	}

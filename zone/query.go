@@ -202,7 +202,7 @@ func (q *parsedQuery) parseQuestion(message []byte) bool {
 	if q.prefetchedName != nil {
 		length = q.prefetchedName.length
 	} else {
-		length = nameLength(message[headerSize:])
+		length = NameLength(message[headerSize:])
 	}
 	end := headerSize + length + 4
 	if length == 0 || end > len(message) {
@@ -304,7 +304,7 @@ func (q *parsedQuery) parseTSIG(key, record []byte) bool {
 		return false
 	}
 	data := record[recordFixedSize:]
-	algorithm := nameLength(data)
+	algorithm := NameLength(data)
 	rest := data[algorithm:]
 	if algorithm == 0 || len(rest) < timeAndFudgeSize+macSize+tailSize {
 		return false
@@ -327,17 +327,17 @@ func (q *parsedQuery) parseTSIG(key, record []byte) bool {
 	return true
 }
 
-// ownerNameLength is like nameLength, but allows the name to end in a compression pointer, which it
+// ownerNameLength is like NameLength, but allows the name to end in a compression pointer, which it
 // does not follow. It also reports whether the name is uncompressed.
 func ownerNameLength(b []byte) (length int, uncompressed bool) {
-	for off := 0; off < len(b) && off < maxNameLength; {
+	for off := 0; off < len(b) && off < MaxNameLength; {
 		label := int(b[off])
 		switch {
 		case label == 0:
 			return off + 1, true
 		case label >= 0xc0 && off+2 <= len(b):
 			return off + 2, false
-		case label > maxLabelLength:
+		case label > MaxLabelLength:
 			return 0, false
 		}
 		off += 1 + label
@@ -367,7 +367,7 @@ func copyNameLowercase(dst *[256]byte, name []byte) {
 		binary.LittleEndian.PutUint64(dst[i:], x|upper>>2)
 	}
 	for ; i < len(name); i++ {
-		dst[i] = toLowerASCII(name[i])
+		dst[i] = ToLowerASCII(name[i])
 	}
 }
 

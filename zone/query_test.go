@@ -74,7 +74,7 @@ func compareParsers(message []byte) string {
 		}
 		return compareEDNS(&q, m)
 	}
-	name := make([]byte, maxNameLength+1)
+	name := make([]byte, MaxNameLength+1)
 	length, err := dns.PackDomainName(m.Question[0].Name, name, 0, nil, false)
 	if err != nil || !bytes.Equal(q.qname, name[:length]) {
 		return fmt.Sprintf("name %q, want %q", q.qname, name[:length])
@@ -257,7 +257,7 @@ func stripPartsParserIgnores(message []byte) (readable bool, cleaned []byte) {
 		if err != nil || end+4 > len(message) {
 			return false, nil
 		}
-		uncompressed := make([]byte, maxNameLength+1)
+		uncompressed := make([]byte, MaxNameLength+1)
 		if n, err := dns.PackDomainName(name, uncompressed, 0, nil, false); err != nil || n != end-headerSize {
 			return false, nil // difference 1
 		}

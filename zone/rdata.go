@@ -1,7 +1,9 @@
 package zone
 
 import (
+	"encoding/binary"
 	"fmt"
+	"maps"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -18,7 +20,7 @@ import (
 //
 // The state machine must never call it. That allows later releases to make it stricter while nodes
 // of both releases still apply commands identically. The rules that the state machine enforces are
-// in checkStoredRRset.
+// in CheckStoredRRset.
 func CheckRecord(owner Name, t Type, data []byte) error {
 	if err := CheckType(t); err != nil {
 		return err
@@ -28,7 +30,7 @@ func CheckRecord(owner Name, t Type, data []byte) error {
 		if f != rdataFieldName {
 			return nil
 		}
-		n, ok := readName(field)
+		n, ok := ReadName(field)
 		if !ok {
 			return fmt.Errorf("missing or invalid domain name")
 		}
@@ -41,7 +43,7 @@ func CheckRecord(owner Name, t Type, data []byte) error {
 	case err != nil:
 		return err
 	case t == TypeTXT:
-		return checkMailTXT(owner, joinTXTStrings(string(data)))
+		return checkMailTXT(owner, JoinTXTStrings(string(data)))
 	case strings.HasPrefix(formatRDATA(t, data), `\#`): // PowerDNS rejects known types in the generic format
 		return invalidDataError(t)
 	}
@@ -55,7 +57,7 @@ func CheckType(t Type) error {
 		return nil
 	}
 	var supported []string
-	for t := range rdataLayouts {
+	for _, t := range SupportedTypes() {
 		supported = append(supported, t.String())
 	}
 	slices.Sort(supported)
@@ -68,6 +70,9 @@ func CheckType(t Type) error {
 	}
 	return fmt.Errorf("adding %s records: %s", t, reason)
 }
+
+// SupportedTypes returns the types that [CheckType] accepts, in ascending order.
+func SupportedTypes() []Type { return slices.Sorted(maps.Keys(rdataLayouts)) }
 
 // An rdataField describes one field of RDATA. A positive value is a fixed size in bytes.
 type rdataField int
@@ -104,7 +109,7 @@ var rdataLayouts = map[Type]rdataLayout{
 	TypeTLSA:  {"3 1 1 (a SHA-256 digest in hexadecimal)", []rdataField{3, rdataFieldNonEmptyRest}, checkTLSA},
 	TypeSVCB:  {"1 www.other.example. alpn=h2", []rdataField{2, rdataFieldName, rdataFieldRest}, checkSVCB},
 	TypeHTTPS: {"1 . alpn=h2,h3", []rdataField{2, rdataFieldName, rdataFieldRest}, checkSVCB},
-	TypeCAA:   {`0 issue "ca.example"`, []rdataField{1, rdataFieldString, rdataFieldRest}, checkCAA},
+	TypeCAA:   {`0 issue "ca.example"`, []rdataField{1, rdataFieldString, rdataFieldRest}, CheckCAA},
 }
 
 // forEachField splits data into the fields of l and calls visit for each. It returns an error if
@@ -134,7 +139,7 @@ func (f rdataField) size(data []byte) (n int, ok bool) {
 	case f >= 0:
 		return int(f), int(f) <= len(data)
 	case f == rdataFieldName:
-		n = nameLength(data)
+		n = NameLength(data)
 		return n, n > 0
 	case f == rdataFieldString:
 		if len(data) == 0 {
@@ -158,7 +163,7 @@ func lowercaseRDATANames(t Type, data []byte) {
 	_ = rdataLayouts[t].forEachField(data, func(f rdataField, field []byte) error {
 		if f == rdataFieldName {
 			for i := range field {
-				field[i] = toLowerASCII(field[i])
+				field[i] = ToLowerASCII(field[i])
 			}
 		}
 		return nil
@@ -175,12 +180,12 @@ func checkTargetName(t Type, n Name) error {
 	}
 	text := n.unescapedString()
 	if err := checkLooksLikeName(text); err != nil {
-		return fmt.Errorf("%s: %w", quoteInput(text), err)
+		return fmt.Errorf("%s: %w", QuoteInput(text), err)
 	}
 	for i := range len(text) {
 		// A wildcard also matches its literal name, and RFC 2317 names contain a slash.
 		if c := text[i]; !isHostChar(c) && c != '*' && c != '/' {
-			return fmt.Errorf("%s: %q is not allowed in a host name", quoteInput(text), c)
+			return fmt.Errorf("%s: %q is not allowed in a host name", QuoteInput(text), c)
 		}
 	}
 	return nil
@@ -188,7 +193,7 @@ func checkTargetName(t Type, n Name) error {
 
 // isHostChar reports whether c may appear in a host name, including as the dot between labels.
 func isHostChar(c byte) bool {
-	return c == '.' || c == '-' || c == '_' || isDigit(c) || toLowerASCII(c) >= 'a' && toLowerASCII(c) <= 'z'
+	return c == '.' || c == '-' || c == '_' || isDigit(c) || ToLowerASCII(c) >= 'a' && ToLowerASCII(c) <= 'z'
 }
 
 // checkAAAA rejects IPv4-mapped IPv6 addresses, which are not routable.
@@ -200,11 +205,13 @@ func checkAAAA(data []byte) error {
 }
 
 func checkNullMX(data []byte) error {
-	if preference := bigEndian16(data); string(data[2:]) == string(Root) && preference != 0 {
+	if preference := leadingUint16(data); string(data[2:]) == string(Root) && preference != 0 {
 		return fmt.Errorf("a null MX must have preference 0 (RFC 7505 section 3): use 0 . instead")
 	}
 	return nil
 }
+
+func leadingUint16(data []byte) int { return int(binary.BigEndian.Uint16(data)) }
 
 // checkDigestLength returns an error if length differs from want[algorithm]. It accepts any length
 // for an algorithm that is not in want.
@@ -237,31 +244,31 @@ func checkTLSA(data []byte) error {
 	return checkDigestLength("a digest of matching type", len(data)-3, map[byte]int{1: 32, 2: 64}, data[2])
 }
 
-// checkCAA validates the RDATA of a CAA record (RFC 8659, section 4).
-func checkCAA(data []byte) error {
+// CheckCAA validates the RDATA of a CAA record (RFC 8659, section 4).
+func CheckCAA(data []byte) error {
 	size := int(data[1])
 	tag := strings.ToLower(string(data[2 : 2+size]))
 	value := string(data[2+size:])
 	if tag == "" || len(tag) > 15 || strings.Trim(tag, "abcdefghijklmnopqrstuvwxyz0123456789") != "" {
 		return fmt.Errorf("tag %s: must be 1 to 15 letters and digits, such as issue, "+
-			"issuewild or iodef (RFC 8659 section 4.1)", quoteInput(tag))
+			"issuewild or iodef (RFC 8659 section 4.1)", QuoteInput(tag))
 	}
 	switch tag {
 	case "issue", "issuewild":
 		issuer, _, _ := strings.Cut(value, ";")
 		issuer = strings.TrimSpace(issuer)
 		if err := checkLooksLikeName(issuer); issuer != "" && err != nil {
-			return fmt.Errorf("issuer %s: %w", quoteInput(issuer), err)
+			return fmt.Errorf("issuer %s: %w", QuoteInput(issuer), err)
 		}
 		if i := strings.IndexFunc(issuer, func(r rune) bool { return !isHostChar(byte(r)) }); i >= 0 {
 			return fmt.Errorf(`issuer %s: must be the domain of one CA, such as "ca.example", `+
-				`or ";" for none (RFC 8659 section 4.2)`, quoteInput(issuer))
+				`or ";" for none (RFC 8659 section 4.2)`, QuoteInput(issuer))
 		}
 	case "iodef":
 		scheme, rest, _ := strings.Cut(value, ":")
 		if !slices.Contains([]string{"mailto", "http", "https"}, strings.ToLower(scheme)) || rest == "" {
 			return fmt.Errorf(`iodef %s: must be a URL, `+
-				`such as "mailto:security@customer.example" (RFC 8659 section 4.4)`, quoteInput(value))
+				`such as "mailto:security@customer.example" (RFC 8659 section 4.4)`, QuoteInput(value))
 		}
 	}
 	return nil
@@ -280,18 +287,18 @@ const (
 
 // checkSVCB validates the RDATA of an SVCB or HTTPS record (RFC 9460, sections 2 and 7).
 func checkSVCB(data []byte) error {
-	rest := data[2+nameLength(data[2:]):]
-	if bigEndian16(data) == 0 && len(rest) > 0 {
+	rest := data[2+NameLength(data[2:]):]
+	if leadingUint16(data) == 0 && len(rest) > 0 {
 		return fmt.Errorf("priority 0 (AliasMode) does not allow parameters (RFC 9460 section 2.4.2): " +
 			"use priority 1, or omit them")
 	}
 	values := make(map[int][]byte)
 	for prevKey := -1; len(rest) > 0; {
-		if len(rest) < 4 || len(rest) < 4+bigEndian16(rest[2:]) {
+		if len(rest) < 4 || len(rest) < 4+leadingUint16(rest[2:]) {
 			return fmt.Errorf("a parameter is truncated (RFC 9460 section 2.2)")
 		}
-		key := bigEndian16(rest)
-		size := bigEndian16(rest[2:])
+		key := leadingUint16(rest)
+		size := leadingUint16(rest[2:])
 		if key <= prevKey || key > svcIPv6Hint {
 			return fmt.Errorf("%s is a duplicate or is not supported by all name servers: omit it", svcKeyName(key))
 		}
@@ -306,7 +313,7 @@ func checkSVCB(data []byte) error {
 		return fmt.Errorf("no-default-alpn requires alpn (RFC 9460 section 7.1.1): add alpn, such as alpn=h2")
 	}
 	for list, prevKey := values[svcMandatory], 0; len(list) > 0; list = list[2:] {
-		key := bigEndian16(list)
+		key := leadingUint16(list)
 		if key <= prevKey {
 			return fmt.Errorf("mandatory lists itself, or has duplicate or unordered keys (RFC 9460 section 8)")
 		}
@@ -347,7 +354,7 @@ func checkSvcParam(key int, value []byte) error {
 		ok = len(value) > 0 && len(value)%16 == 0
 		want = "IPv6 addresses (RFC 9460 section 7.3)"
 	case svcECH:
-		ok = len(value) > 2 && bigEndian16(value) == len(value)-2
+		ok = len(value) > 2 && leadingUint16(value) == len(value)-2
 		want = "the whole configuration list in base64 (RFC 9460 section 7.3)"
 	}
 	if !ok {
@@ -390,14 +397,14 @@ func parseTXT(value string) ([]byte, error) {
 		return parseQuotedStrings(text)
 	case text == "":
 		return nil, fmt.Errorf(`empty value: use "" for an empty string`)
-	case len(text) > maxRRsetSize/2:
-		return nil, fmt.Errorf("%d bytes exceeds the limit of %d", len(text), maxRRsetSize/2)
+	case len(text) > MaxRRsetSize/2:
+		return nil, fmt.Errorf("%d bytes exceeds the limit of %d", len(text), MaxRRsetSize/2)
 	case strings.ContainsAny(text, "\r\n"):
 		return nil, fmt.Errorf("the value contains a line break: use one line per value and one value per record")
 	case strings.Contains(text, `\`):
 		return nil, fmt.Errorf(`backslash in unquoted text: delete it, or quote the text and escape it as \\`)
 	}
-	return encodeTXT(text), nil
+	return EncodeTXT(text), nil
 }
 
 // innerQuotesPattern matches the closing and opening quotes between two strings of a TXT value.

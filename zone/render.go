@@ -113,15 +113,15 @@ type managedNames struct{ bounce, tracking, dmarc, domainKeyParent Name }
 func newManagedNames(apex Name) (m managedNames) {
 	m.bounce, _ = apex.Child(labelBounce)
 	m.tracking, _ = apex.Child(labelTracking)
-	m.dmarc, _ = apex.Child(labelDMARC)
-	m.domainKeyParent, _ = apex.Child(labelDomainKey)
+	m.dmarc, _ = apex.Child(LabelDMARC)
+	m.domainKeyParent, _ = apex.Child(LabelDomainKey)
 	return m
 }
 
 // addManagedNames adds the names that every delegated zone has: the bounce and tracking hosts, the
 // DMARC policy and the DKIM keys.
 func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
-	if _, err := p.Zone.Child(labelDomainKey); err != nil { // the longest label
+	if _, err := p.Zone.Child(LabelDomainKey); err != nil { // the longest label
 		return m, err
 	}
 	m = newManagedNames(p.Zone)
@@ -147,7 +147,7 @@ func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
 
 // addDMARC publishes the domain's own DMARC policy at bn, instead of the pool's.
 func (b *blockBuilder) addDMARC(bn *draftNode, text string) error {
-	if err := checkDMARCLength(text); err != nil {
+	if err := CheckDMARCLength(text); err != nil {
 		return err
 	}
 	bn.flags &^= nodeFlagPoolDMARC
@@ -160,7 +160,7 @@ func (b *blockBuilder) addDKIMKey(bn *draftNode, k KeyRecord) error {
 	if k.Payload == "" {
 		return fmt.Errorf("key %s: no payload", k.Owner)
 	}
-	if err := checkStoredRRset(s); err != nil {
+	if err := CheckStoredRRset(s); err != nil {
 		return err
 	}
 	s.TTL = k.TTL // Unlike other records, it may be 0.
@@ -297,7 +297,7 @@ func (m managedNames) checkConflict(apex Name, s RRset) error {
 func (m managedNames) checkThirdPartyDKIMRecord(s RRset) error {
 	if s.Type != TypeTXT && s.Type != TypeCNAME {
 		return fmt.Errorf("%s %s: only DKIM keys (TXT or CNAME records) are allowed below %s",
-			s.Owner, s.Type, labelDomainKey)
+			s.Owner, s.Type, LabelDomainKey)
 	}
 	parent := s.Owner.Parent()
 	isBesideSelectors := parent != m.domainKeyParent && strings.HasPrefix(parent.FirstLabel(), "_")
@@ -327,7 +327,7 @@ func checkTXTBesideSPF(s RRset) error {
 	}
 	for _, d := range s.Data {
 		// Receivers treat two SPF records as a permanent error (RFC 7208, section 4.5).
-		if IsSPF(joinTXTStrings(string(d))) {
+		if IsSPF(JoinTXTStrings(string(d))) {
 			return fmt.Errorf("%s TXT: an SPF record already exists, and only one is allowed (RFC 7208 section 4.5)",
 				s.Owner)
 		}
@@ -338,7 +338,7 @@ func checkTXTBesideSPF(s RRset) error {
 // addUserRRset adds a user-supplied RRset, after the checks that do not need the complete zone. If
 // it returns an error, it may leave an empty node for the owner name.
 func (b *blockBuilder) addUserRRset(s RRset) error {
-	if err := checkStoredRRset(s); err != nil {
+	if err := CheckStoredRRset(s); err != nil {
 		return err
 	}
 	if err := b.checkNameLimit(); err != nil {

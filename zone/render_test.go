@@ -125,7 +125,7 @@ func TestRenderRejectsMalformedRRsets(t *testing.T) {
 		"data not sorted":             {owner, TypeA, 300, [][]byte{{2, 2, 2, 2}, {1, 1, 1, 1}}},
 		"duplicate data":              {owner, TypeA, 300, [][]byte{{1, 1, 1, 1}, {1, 1, 1, 1}}},
 		"TTL 0":                       {owner, TypeA, 0, [][]byte{{1, 1, 1, 1}}},
-		"oversized data":              {owner, 65400, 300, [][]byte{make([]byte, maxRRsetSize+1)}},
+		"oversized data":              {owner, 65400, 300, [][]byte{make([]byte, MaxRRsetSize+1)}},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
 		p.Records = []RRset{s}
@@ -346,13 +346,13 @@ func TestLongSPFRecordIsSplit(t *testing.T) {
 	pool := mustRenderPool(t, p)
 	var mechanisms []string
 	parts := pool.Includes()
-	top := joinTXTStrings(string(parts[len(parts)-1].Data[0]))
+	top := JoinTXTStrings(string(parts[len(parts)-1].Data[0]))
 	parts = parts[:len(parts)-1]
 	if strings.Count(top, "include:") != len(parts) {
 		t.Errorf("top-level record = %q, want %d includes", top, len(parts))
 	}
 	for _, s := range parts {
-		text := joinTXTStrings(string(s.Data[0]))
+		text := JoinTXTStrings(string(s.Data[0]))
 		if len(text) > MaxSPFLength || !strings.HasSuffix(text, " -all") {
 			t.Errorf("part = %q (%d bytes), want at most %d bytes ending in -all", text, len(text), MaxSPFLength)
 		}
@@ -414,24 +414,24 @@ func TestTypicalDomainFitsMemoryBudget(t *testing.T) {
 func TestStoredRRsetSizeLimits(t *testing.T) {
 	owner := mustParseName(t, "a.send.customer.test")
 	var many, large [][]byte
-	for i := range maxRRsetRecords + 1 {
+	for i := range MaxRRsetRecords + 1 {
 		many = append(many, []byte{192, 0, byte(i >> 8), byte(i)})
 	}
 	for i := range 3 {
-		large = append(large, append([]byte{byte(i)}, make([]byte, maxRRsetSize/2)...))
+		large = append(large, append([]byte{byte(i)}, make([]byte, MaxRRsetSize/2)...))
 	}
 	for desc, c := range map[string]struct {
 		set RRset
 		ok  bool
 	}{
-		"maximum number of records": {RRset{owner, TypeA, 300, many[:maxRRsetRecords]}, true},
+		"maximum number of records": {RRset{owner, TypeA, 300, many[:MaxRRsetRecords]}, true},
 		"too many records":          {RRset{owner, TypeA, 300, many}, false},
 		"maximum size": {RRset{owner, 65400, 300,
-			[][]byte{large[0][:maxRRsetSize/2], large[1][:maxRRsetSize/2]}}, true},
+			[][]byte{large[0][:MaxRRsetSize/2], large[1][:MaxRRsetSize/2]}}, true},
 		"too large": {RRset{owner, 65400, 300, large[:2]}, false},
 	} {
-		if err := checkStoredRRset(c.set); (err == nil) != c.ok {
-			t.Errorf("%s: checkStoredRRset = %v, want success = %t", desc, err, c.ok)
+		if err := CheckStoredRRset(c.set); (err == nil) != c.ok {
+			t.Errorf("%s: CheckStoredRRset = %v, want success = %t", desc, err, c.ok)
 		}
 	}
 }
@@ -450,11 +450,11 @@ func TestRenderPoolLimitsSPFLookupsAndMX(t *testing.T) {
 	if pool, err := RenderPool(p); err != nil || len(pool.Includes()) < 2 {
 		t.Errorf("RenderPool with 50 mechanisms: error = %v, want a split record", err)
 	}
-	for n := range maxRRsetRecords + 1 {
+	for n := range MaxRRsetRecords + 1 {
 		p.MX = append(p.MX, MX{Preference: uint16(n), Host: mustParseName(t, "mx.p.example")})
 	}
 	_, err := RenderPool(p)
-	if err == nil || !strings.Contains(err.Error(), fmt.Sprintf("exceed the limit of %d", maxRRsetRecords)) {
+	if err == nil || !strings.Contains(err.Error(), fmt.Sprintf("exceed the limit of %d", MaxRRsetRecords)) {
 		t.Errorf("RenderPool with too many MX hosts: error = %v, want the record limit", err)
 	}
 }

@@ -49,7 +49,7 @@ func ParseType(text string) (Type, error) {
 			return Type(t), nil
 		}
 	}
-	return 0, fmt.Errorf("parsing record type %s: neither a known type nor TYPE1 to TYPE65535", quoteInput(text))
+	return 0, fmt.Errorf("parsing record type %s: neither a known type nor TYPE1 to TYPE65535", QuoteInput(text))
 }
 
 // String returns the mnemonic of t, or TYPEnnn if it has none.
@@ -75,11 +75,11 @@ const (
 	MaxTTL = 86400
 )
 
-// maxRRsetRecords limits the records in an RRset, and maxRRsetSize the total bytes of their RDATA,
+// MaxRRsetRecords limits the records in an RRset, and MaxRRsetSize the total bytes of their RDATA,
 // so that any RRset fits into a TCP reply.
 const (
-	maxRRsetRecords = 256
-	maxRRsetSize    = 32768
+	MaxRRsetRecords = 256
+	MaxRRsetSize    = 32768
 )
 
 // ParseRRset parses an RRset from values in presentation format (RFC 1035, section 5.1), including
@@ -97,31 +97,31 @@ func ParseRRset(owner Name, t Type, ttl uint32, values []string) (RRset, error) 
 	if err := CheckType(t); err != nil {
 		return RRset{}, err
 	}
-	if len(values) > maxRRsetRecords {
+	if len(values) > MaxRRsetRecords {
 		return RRset{}, fmt.Errorf("reading %s records: %d values exceed the limit of %d",
-			t, len(values), maxRRsetRecords)
+			t, len(values), MaxRRsetRecords)
 	}
 	for _, v := range values {
-		data, err := parseRDATA(t, v)
+		data, err := ParseRDATA(t, v)
 		if err == nil {
 			err = CheckRecord(owner, t, data)
 		}
 		if err != nil {
-			return RRset{}, fmt.Errorf("reading %s value %s: %w", t, quoteInput(v), err)
+			return RRset{}, fmt.Errorf("reading %s value %s: %w", t, QuoteInput(v), err)
 		}
 		set.Data = append(set.Data, data)
 	}
-	set.Data = sortRDATA(set.Data)
-	if err := checkStoredRRset(set); err != nil {
+	set.Data = SortRDATA(set.Data)
+	if err := CheckStoredRRset(set); err != nil {
 		return RRset{}, err
 	}
 	return set, nil
 }
 
-// checkStoredRRset returns an error if s cannot be served. The state machine calls it through
+// CheckStoredRRset returns an error if s cannot be served. The state machine calls it through
 // [Render], so all releases must agree on it, and a stricter rule requires a new
 // [Plan.StorageVersion]. Rules for user input belong in [CheckRecord].
-func checkStoredRRset(s RRset) error {
+func CheckStoredRRset(s RRset) error {
 	size := 0
 	for i, d := range s.Data {
 		if err := checkStoredRDATA(s.Type, d); err != nil {
@@ -138,9 +138,9 @@ func checkStoredRRset(s RRset) error {
 	case s.Type == TypeCNAME && len(s.Data) > 1:
 		return fmt.Errorf("checking %s %s: a name can have only one CNAME record (RFC 2181 section 10.1)",
 			s.Owner, s.Type)
-	case len(s.Data) > maxRRsetRecords || size > maxRRsetSize:
+	case len(s.Data) > MaxRRsetRecords || size > MaxRRsetSize:
 		return fmt.Errorf("checking %s %s: record set is too large (count %d, %d bytes): "+
-			"the limits are %d records and %d bytes", s.Owner, s.Type, len(s.Data), size, maxRRsetRecords, maxRRsetSize)
+			"the limits are %d records and %d bytes", s.Owner, s.Type, len(s.Data), size, MaxRRsetRecords, MaxRRsetSize)
 	case s.TTL < MinTTL || s.TTL > MaxTTL:
 		return fmt.Errorf("checking %s %s: TTL %d, must be %d to %d", s.Owner, s.Type, s.TTL, MinTTL, MaxTTL)
 	}
@@ -150,8 +150,8 @@ func checkStoredRRset(s RRset) error {
 // checkStoredRDATA returns an error if the server could not process data safely. It checks only
 // what the server relies on: the length of addresses, the strings of TXT records, and target names.
 func checkStoredRDATA(t Type, data []byte) error {
-	if len(data) > maxRRsetSize {
-		return fmt.Errorf("record data of %d bytes exceeds the limit of %d", len(data), maxRRsetSize)
+	if len(data) > MaxRRsetSize {
+		return fmt.Errorf("record data of %d bytes exceeds the limit of %d", len(data), MaxRRsetSize)
 	}
 	switch t {
 	case TypeA, TypeAAAA:
@@ -163,24 +163,24 @@ func checkStoredRDATA(t Type, data []byte) error {
 			return fmt.Errorf("record data is not a sequence of character strings")
 		}
 	default:
-		off, ok := rdataTargetOffset(t)
+		off, ok := TargetOffset(t)
 		if !ok {
 			return nil
 		}
 		if off > len(data) {
 			return fmt.Errorf("data too short")
 		}
-		n, ok := readName(data[off:])
-		if !ok || len(n) != len(data)-off && !t.hasSVCBLayout() || string(n) != string(data[off:off+len(n)]) {
+		n, ok := ReadName(data[off:])
+		if !ok || len(n) != len(data)-off && !t.HasSVCBLayout() || string(n) != string(data[off:off+len(n)]) {
 			return fmt.Errorf("record data lacks a lowercase domain name, or has trailing bytes")
 		}
 	}
 	return nil
 }
 
-// rdataTargetOffset returns the offset of the target name in RDATA of type t, and reports whether
+// TargetOffset returns the offset of the target name in RDATA of type t, and reports whether
 // the type has one. The name ends the RDATA, except in SVCB and HTTPS records.
-func rdataTargetOffset(t Type) (int, bool) {
+func TargetOffset(t Type) (int, bool) {
 	switch t {
 	case TypeNS, TypeCNAME, TypePTR:
 		return 0, true
@@ -192,12 +192,12 @@ func rdataTargetOffset(t Type) (int, bool) {
 	return 0, false
 }
 
-// hasSVCBLayout reports whether t has the SVCB layout, in which parameters follow the target name
+// HasSVCBLayout reports whether t has the SVCB layout, in which parameters follow the target name
 // (RFC 9460, section 2.2).
-func (t Type) hasSVCBLayout() bool { return t == TypeSVCB || t == TypeHTTPS }
+func (t Type) HasSVCBLayout() bool { return t == TypeSVCB || t == TypeHTTPS }
 
-// parseRDATA converts one record value from presentation format to wire format.
-func parseRDATA(t Type, value string) ([]byte, error) {
+// ParseRDATA converts one record value from presentation format to wire format.
+func ParseRDATA(t Type, value string) ([]byte, error) {
 	text := strings.TrimSpace(value)
 	switch {
 	case text == "":
@@ -242,7 +242,8 @@ func parseRDATAWithMiekg(t Type, text string) ([]byte, error) {
 	if err != nil {
 		return nil, invalidDataError(t)
 	}
-	data := wire[len(Root)+recordFixedSize : end]
+	const fixedSize = 10 // type, class, TTL and length
+	data := wire[len(Root)+fixedSize : end]
 	lowercaseRDATANames(t, data)
 	return data, checkStoredRDATA(t, data)
 }
@@ -262,7 +263,7 @@ func parseGenericRDATA(t Type, fields []string) ([]byte, error) {
 	}
 	length, err := strconv.ParseUint(fields[0], 10, 16)
 	if err != nil {
-		return nil, fmt.Errorf(`\# needs a length, not %s`, quoteInput(fields[0]))
+		return nil, fmt.Errorf(`\# needs a length, not %s`, QuoteInput(fields[0]))
 	}
 	data, err := hex.DecodeString(strings.Join(fields[1:], ""))
 	if err != nil {
@@ -303,8 +304,8 @@ func checkSingleRecord(text string) error {
 	return nil
 }
 
-// sortRDATA sorts data in canonical order (RFC 4034, section 6.3) and removes duplicates.
-func sortRDATA(data [][]byte) [][]byte {
+// SortRDATA sorts data in canonical order (RFC 4034, section 6.3) and removes duplicates.
+func SortRDATA(data [][]byte) [][]byte {
 	slices.SortFunc(data, bytes.Compare)
 	return slices.CompactFunc(data, bytes.Equal)
 }
@@ -323,7 +324,7 @@ func (s RRset) Values() []string {
 // the same bytes, it uses the generic form (RFC 3597, section 5).
 func formatRDATA(t Type, data []byte) string {
 	if text, ok := formatTypedRDATA(t, data); ok {
-		if parsed, err := parseRDATA(t, text); err == nil && bytes.Equal(parsed, data) {
+		if parsed, err := ParseRDATA(t, text); err == nil && bytes.Equal(parsed, data) {
 			return text
 		}
 	}
@@ -342,7 +343,7 @@ func formatTypedRDATA(t Type, data []byte) (string, bool) {
 		return "", false
 	}
 	text := strings.TrimPrefix(rr.String(), rr.Header().String())
-	if t.hasSVCBLayout() {
+	if t.HasSVCBLayout() {
 		text = plainSvcValuePattern.ReplaceAllString(strings.ReplaceAll(text, `=""`, ""), "=$1")
 	}
 	return text, true
@@ -369,7 +370,7 @@ func formatNameRDATA(t Type, data []byte) (string, bool) {
 			return errors.ErrUnsupported
 		}
 		for ; f > 0; f -= 2 {
-			words = append(words, strconv.Itoa(bigEndian16(field)))
+			words = append(words, strconv.Itoa(leadingUint16(field)))
 			field = field[2:]
 		}
 		return nil
@@ -380,12 +381,12 @@ func formatNameRDATA(t Type, data []byte) (string, bool) {
 // TextRRset returns a TXT RRset with one record that holds text, split into strings of at most 255
 // bytes (RFC 7208, section 3.3; RFC 6376, section 3.6.2.2).
 func TextRRset(owner Name, ttl uint32, text string) RRset {
-	return RRset{Owner: owner, Type: TypeTXT, TTL: ttl, Data: [][]byte{encodeTXT(text)}}
+	return RRset{Owner: owner, Type: TypeTXT, TTL: ttl, Data: [][]byte{EncodeTXT(text)}}
 }
 
-// encodeTXT returns TXT RDATA that holds text in strings of at most 255 bytes. An empty text
+// EncodeTXT returns TXT RDATA that holds text in strings of at most 255 bytes. An empty text
 // becomes one empty string.
-func encodeTXT(text string) []byte {
+func EncodeTXT(text string) []byte {
 	data := make([]byte, 0, len(text)+len(text)/255+1)
 	for {
 		n := min(len(text), 255)
@@ -398,8 +399,8 @@ func encodeTXT(text string) []byte {
 	}
 }
 
-// joinTXTStrings returns the concatenated strings of one TXT record's RDATA.
-func joinTXTStrings(data string) string {
+// JoinTXTStrings returns the concatenated strings of one TXT record's RDATA.
+func JoinTXTStrings(data string) string {
 	var b strings.Builder
 	b.Grow(len(data))
 	for len(data) > 0 {
@@ -441,11 +442,11 @@ func checkDuplicateMailPolicies(s RRset) error {
 	}
 	numSPF, numDMARC := 0, 0
 	for _, d := range s.Data {
-		text := joinTXTStrings(string(d))
+		text := JoinTXTStrings(string(d))
 		if IsSPF(text) {
 			numSPF++
 		}
-		if s.Owner.FirstLabel() == labelDMARC && strings.HasPrefix(text, dmarcVersion) {
+		if s.Owner.FirstLabel() == LabelDMARC && strings.HasPrefix(text, dmarcVersion) {
 			numDMARC++
 		}
 	}

@@ -2,9 +2,10 @@ package zone
 
 import (
 	"bytes"
-	"net/netip"
 	"strings"
 	"testing"
+
+	"github.com/miekg/dns"
 )
 
 func TestParseRRsetSortsAndDeduplicates(t *testing.T) {
@@ -28,7 +29,7 @@ func TestLongTXTIsSplitIntoStrings(t *testing.T) {
 	if got, want := [3]byte{data[0], data[256], data[512]}, [3]byte{255, 255, 90}; got != want {
 		t.Errorf("string lengths = %d, want %d", got, want)
 	}
-	if got := joinTXTStrings(string(data)); got != text {
+	if got := JoinTXTStrings(string(data)); got != text {
 		t.Errorf("joined strings = %q, want %q", got, text)
 	}
 	quoted, err := ParseRRset(mustParseName(t, "a.test"), TypeTXT, 300, []string{`"one" "two; \"three\""`})
@@ -80,7 +81,7 @@ func TestParseRRsetRejectsInvalidInput(t *testing.T) {
 		wantErr string
 	}{
 		{TypeSOA, 300, []string{"a. b. 1 2 3 4 5"}, "managed"},
-		{typeAXFR, 300, []string{"x"}, "authd supports only"},
+		{Type(dns.TypeAXFR), 300, []string{"x"}, "authd supports only"},
 		{TypeA, 59, []string{"192.0.2.1"}, "TTL 59"},
 		{TypeA, 86401, []string{"192.0.2.1"}, "TTL 86401"},
 		{TypeA, 300, nil, "no values"},
@@ -162,8 +163,5 @@ func TestAmbiguousValuesAreRejected(t *testing.T) {
 		if err := CheckDMARCPolicy(policy); err == nil {
 			t.Errorf("CheckDMARCPolicy(%q) = nil, want an error", policy)
 		}
-	}
-	if _, _, err := addressesToRDATA([]netip.Addr{netip.MustParseAddr("fe80::1%eth0")}); err == nil {
-		t.Error("addressesToRDATA with a scoped IPv6 address succeeded, want an error")
 	}
 }

@@ -80,7 +80,7 @@ func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, r
 			tryAdd(kind, g.corrupt(s.Data[0]))
 		}
 	}
-	for kind := range rdataLayouts {
+	for _, kind := range SupportedTypes() {
 		if n := accepted[kind.String()]; n < 20 {
 			t.Errorf("generated %d valid records of type %s, want at least 20; add values to valueTemplates", n, kind)
 		}
