@@ -33,6 +33,7 @@ import (
 	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 const (
@@ -417,7 +418,7 @@ func newWorld(t *testing.T, sim *cluster.Sim, kind api.IssueKind) *world {
 		c.KeySource = failingGenerator{c.KeySource, &w.generatorFails}
 		c.LastBackup = w.LastBackup
 		querySOA := c.QuerySOA
-		c.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+		c.QuerySOA = func(ctx context.Context, server string, apex dnsdata.Name) (uint32, error) {
 			if w.fails(api.IssueRotationStalled) {
 				return 0, os.ErrDeadlineExceeded // a firewall hides the node's DNS port from the leader
 			}
@@ -441,7 +442,7 @@ func (w *world) newLeader(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 		Now:             c.Now,
 		Random:          rand.Reader,
 		QueryParentZone: w.queryParent,
-		SendNotify:      func(context.Context, *platform.Secondary, zone.Name) error { return nil },
+		SendNotify:      func(context.Context, *platform.Secondary, dnsdata.Name) error { return nil },
 	}
 	if w.kind == api.IssueDNSChecksFailing {
 		config.Prober = firewalledDNS{&servertest.FakeCustomerDNS{}, &w.broken}
@@ -453,7 +454,7 @@ func (w *world) newLeader(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 			return leader.CertificateResult{}, errors.New("a CAA record forbids this CA")
 		}
 	}
-	config.QuerySerial = func(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex zone.Name) (uint32, error) {
+	config.QuerySerial = func(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex dnsdata.Name) (uint32, error) {
 		if w.fails(api.IssueSecondaryBehind) {
 			return 0, os.ErrDeadlineExceeded
 		}
@@ -473,13 +474,13 @@ func (w *world) newLeader(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 }
 
 // queryParent returns the delegation to the name servers of [servertest.New].
-func (w *world) queryParent(_ context.Context, apex zone.Name) (zone.ParentView, error) {
+func (w *world) queryParent(_ context.Context, apex dnsdata.Name) (zone.ParentView, error) {
 	view := zone.ParentView{Parent: apex.Parent(), Servers: []zone.ParentServer{{Server: "a.nic.test./192.0.2.1"}}}
 	if w.fails(api.IssueDelegationWrong) || w.parentFails.Load() {
 		return view, nil // the registration has expired
 	}
 	s := &view.Servers[0]
-	s.NS = []zone.Name{servertest.MustName("ns1.p-dns.test"), servertest.MustName("ns2.p-dns.test")}
+	s.NS = []dnsdata.Name{servertest.MustName("ns1.p-dns.test"), servertest.MustName("ns2.p-dns.test")}
 	for i, text := range []string{"192.0.2.53", "2001:db8::53", "198.51.100.53"} {
 		addr := netip.MustParseAddr(text)
 		s.Glue = append(s.Glue, zone.Glue{Name: s.NS[i/2], Address: addr})
@@ -494,7 +495,7 @@ type firewalledDNS struct {
 	blocked *atomic.Bool
 }
 
-func (d firewalledDNS) StartAtTLD(ctx context.Context, r dnsprobe.Requester, n zone.Name) (context.Context, error) {
+func (d firewalledDNS) StartAtTLD(ctx context.Context, r dnsprobe.Requester, n dnsdata.Name) (context.Context, error) {
 	return (&servertest.FakeCustomerDNS{Blocked: d.blocked.Load()}).StartAtTLD(ctx, r, n)
 }
 

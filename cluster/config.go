@@ -8,7 +8,7 @@ import (
 
 	"authd/cluster/peer"
 	"authd/keys"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Config configures a [Node]. Fields are required unless their comment describes the zero value.
@@ -25,7 +25,7 @@ type Config struct {
 	// Network carries the peer connections. If it is nil, TCP is used.
 	Network peer.Network
 	// QuerySOA asks a DNS server for a zone's serial. If it is nil, [zone.Client.QuerySOA] is used.
-	QuerySOA func(ctx context.Context, server string, apex zone.Name) (uint32, error)
+	QuerySOA func(ctx context.Context, server string, apex dnsdata.Name) (uint32, error)
 	// CAFile holds the cluster's sealed CA (see [EncodeCA]). The node needs it to connect until it
 	// has the cluster's data.
 	CAFile string

@@ -12,12 +12,13 @@ import (
 	"authd/cluster/state"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A fakeParentZone simulates the parent zones of delegated domains.
 type fakeParentZone struct {
 	mu           sync.Mutex // guards the fields below
-	delegations  map[zone.Name][]zone.ServerName
+	delegations  map[dnsdata.Name][]zone.ServerName
 	tracesByNode map[string]int // number of traces, by node ID
 }
 
@@ -34,11 +35,11 @@ func (p parentZoneProber) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		v := dnsprobe.ServerView{Server: "ns.parent.test./192.0.2.1", Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
-		if servers := p.delegations[q.Name]; q.Type == zone.TypeNS && len(servers) > 0 {
+		if servers := p.delegations[q.Name]; q.Type == dnsdata.TypeNS && len(servers) > 0 {
 			v.Outcome = dnsprobe.OutcomeRecords
 			for _, s := range servers {
 				v.Records = append(v.Records,
-					dnsprobe.RR{Type: zone.TypeNS, TargetName: s.Name, Value: s.Name.String()})
+					dnsprobe.RR{Type: dnsdata.TypeNS, TargetName: s.Name, Value: s.Name.String()})
 			}
 		}
 		traces[i] = dnsprobe.Trace{Question: q, Zone: q.Name.Parent(), Views: []dnsprobe.ServerView{v}}
@@ -46,21 +47,21 @@ func (p parentZoneProber) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 	return traces, nil
 }
 
-func (parentZoneProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+func (parentZoneProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
 	return ctx, nil
 }
 
-func (p parentZoneProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (p parentZoneProber) ZoneCuts(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) ([]dnsdata.Name, error) {
 	return nil, nil
 }
 
 func (p parentZoneProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // ResolveTXT finds nothing.
-func (p parentZoneProber) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+func (p parentZoneProber) ResolveTXT(context.Context, dnsdata.Name) []dnsprobe.RR { return nil }
 
 func (parentZoneProber) NSECDenialTTL(context.Context,
-	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+	dnsprobe.Requester, dnsdata.Name, dnsdata.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -93,7 +94,7 @@ func TestDNSChecksFollowTheLeader(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		v := newSimCluster(t, 3, hourScaleTuning())
-		dns := &fakeParentZone{delegations: map[zone.Name][]zone.ServerName{}, tracesByNode: map[string]int{}}
+		dns := &fakeParentZone{delegations: map[dnsdata.Name][]zone.ServerName{}, tracesByNode: map[string]int{}}
 		v.enableLeaderJobs()
 		v.checksInvariants = true
 		v.editLeaderConfig = func(c *LeaderConfig) {

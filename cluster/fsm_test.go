@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Write responses and confirmations rely on the state's index. DNS answers and the applied index on
@@ -56,14 +57,14 @@ func TestStatePublishedAfterAnswersAndAppliedIndex(t *testing.T) {
 		defer close(stop)
 		for i := range 400 {
 			text := fmt.Sprintf("%04d", i)
-			r := zone.RRset{
+			r := dnsdata.RRset{
 				Owner: owner,
-				Type:  zone.TypeTXT,
+				Type:  dnsdata.TypeTXT,
 				TTL:   60,
 				Data:  [][]byte{append([]byte{byte(len(text))}, text...)},
 			}
 			results, _, err := n.Propose(timeoutContext(t, testTimeout),
-				Actor{ID: "test"}, state.SetRecords{Domain: id, RRsets: []zone.RRset{r}})
+				Actor{ID: "test"}, state.SetRecords{Domain: id, RRsets: []dnsdata.RRset{r}})
 			must(t, err)
 			if results[0].Rejection != nil {
 				t.Fatalf("SetRecords was rejected: %v", results[0].Rejection)

@@ -26,6 +26,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A testCA is a certificate authority created for one test.
@@ -138,7 +139,7 @@ func (c *simCluster) nodeConfig(id string) Config {
 		Random:      rand.Reader,
 	}
 	if c.network != nil {
-		config.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+		config.QuerySOA = func(ctx context.Context, server string, apex dnsdata.Name) (uint32, error) {
 			return c.querySOA(ctx, id, server, apex)
 		}
 	}
@@ -237,9 +238,9 @@ func wantZoneIndexConsistent(t testing.TB, n *Node) {
 	}
 }
 
-func parseName(t testing.TB, text string) zone.Name {
+func parseName(t testing.TB, text string) dnsdata.Name {
 	t.Helper()
-	n, err := zone.ParseName(text)
+	n, err := dnsdata.ParseName(text)
 	must(t, err)
 	return n
 }

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"authd/cluster/state"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // maxIXFRHistoryStates limits the earlier states that a node keeps, one for each change of a
@@ -100,7 +100,7 @@ func zoneSerials(st state.State) (list []zoneSerial) {
 
 // StateAtSerial returns the state in which the platform zone or catalog at apex had the given SOA
 // serial. It returns false if this node does not have that state.
-func (n *Node) StateAtSerial(apex zone.Name, serial uint32) (state.State, bool) {
+func (n *Node) StateAtSerial(apex dnsdata.Name, serial uint32) (state.State, bool) {
 	h := &n.fsm.ixfrHistory
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A secondary may ask any node for the changes since its serial, even if it got that serial from
@@ -26,8 +26,8 @@ func TestStateAtSerial(t *testing.T) {
 		record := func(i byte) state.Command {
 			return state.SetRecords{
 				PlatformApex: apex,
-				RRsets: []zone.RRset{
-					{Owner: parseName(t, "www.p-dns.test."), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, i}}},
+				RRsets: []dnsdata.RRset{
+					{Owner: parseName(t, "www.p-dns.test."), Type: dnsdata.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, i}}},
 				},
 			}
 		}
@@ -52,7 +52,7 @@ func TestStateAtSerial(t *testing.T) {
 			t.Fatalf("StateAtSerial(%d) found no state, want one", oldSerial)
 		}
 		removed, added, ok := n.State().PlatformZoneChanges(st, apex)
-		isSerialRecord := func(r zone.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // changes with every serial
+		isSerialRecord := func(r dnsdata.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // changes with every serial
 		removed = slices.DeleteFunc(removed, isSerialRecord)
 		added = slices.DeleteFunc(added, isSerialRecord)
 		if !ok {

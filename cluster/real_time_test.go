@@ -27,6 +27,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // This file holds the few tests that cannot run in simulated time. The comment of each says why.
@@ -213,7 +214,7 @@ func TestQueryWithManyQuestions(t *testing.T) {
 	n := c.waitLeader()
 	questions := make([]zone.Question, 3000)
 	for i := range questions {
-		questions[i] = zone.Question{Name: parseName(t, fmt.Sprintf("n%d.test.", i)), Type: zone.TypeTXT}
+		questions[i] = zone.Question{Name: parseName(t, fmt.Sprintf("n%d.test.", i)), Type: dnsdata.TypeTXT}
 	}
 	replies, err := n.ServingNodes.dnsClient.Query(t.Context(), c.listenDNS(n).Addresses()[0].String(), questions)
 	must(t, err)

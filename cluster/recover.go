@@ -25,6 +25,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A recovery keeps the entries after the applied index, because other nodes may have acknowledged
@@ -400,7 +401,7 @@ func (r *Recovery) FindLiveNameServers(ctx context.Context) []string {
 func (r *Recovery) findLiveNameServers(
 	ctx context.Context, query func(ctx context.Context, server string, q []zone.Question) ([][]byte, error),
 ) []string {
-	var apex zone.Name
+	var apex dnsdata.Name
 	for p := range r.state.PlatformConfig().AllZones() {
 		apex = p.Apex
 		break
@@ -415,7 +416,7 @@ func (r *Recovery) findLiveNameServers(
 		return nil
 	}
 	return probeAll(ctx, servers, func(ctx context.Context, server string) string {
-		replies, err := query(ctx, server, []zone.Question{{Name: apex, Type: zone.TypeSOA}})
+		replies, err := query(ctx, server, []zone.Question{{Name: apex, Type: dnsdata.TypeSOA}})
 		if err != nil || len(replies[0]) < 4 {
 			return ""
 		}

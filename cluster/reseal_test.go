@@ -13,6 +13,7 @@ import (
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Resealing under a new KEK continues after the leader that started it crashes, and every private
@@ -110,7 +111,7 @@ func TestCAResealedUnderNewKEK(t *testing.T) {
 // addCNAMEDomain adds a domain in CNAME mode and returns its ID.
 func (c *simCluster) addCNAMEDomain(n *Node, domain string) state.ID {
 	c.t.Helper()
-	name, err := zone.ParseName(domain)
+	name, err := dnsdata.ParseName(domain)
 	must(c.t, err)
 	id, err := n.Keyring.NewID()
 	must(c.t, err)

@@ -17,6 +17,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // ServingNodes tracks the members that must serve each change in DNS, and checks that they do. It
@@ -147,7 +148,7 @@ func (s *ServingNodes) CheckServed(ctx context.Context, m Member, st state.State
 
 // CheckSerial returns an error unless the DNS server has at least the given serial of a zone, in
 // serial number arithmetic (RFC 1982, section 3.2).
-func (s *ServingNodes) CheckSerial(ctx context.Context, server string, apex zone.Name, want uint32) error {
+func (s *ServingNodes) CheckSerial(ctx context.Context, server string, apex dnsdata.Name, want uint32) error {
 	querySOA := s.node.config.QuerySOA
 	if querySOA == nil {
 		querySOA = s.dnsClient.QuerySOA

@@ -24,6 +24,7 @@ import (
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A synctest bubble does not count a goroutine that waits for a mutex as blocked. A node must
@@ -90,7 +91,7 @@ type simCounts struct {
 
 type nodeZone struct {
 	node string
-	zone zone.Name
+	zone dnsdata.Name
 }
 
 // A keyHistory records the observed life cycle of a key, in true simulated time rather than by any
@@ -639,7 +640,7 @@ func (sim *simCluster) healAndVerify() {
 }
 
 // querySOA is the equivalent of [zone.Client.QuerySOA] on the simulated network.
-func (sim *simCluster) querySOA(ctx context.Context, caller, server string, apex zone.Name) (uint32, error) {
+func (sim *simCluster) querySOA(ctx context.Context, caller, server string, apex dnsdata.Name) (uint32, error) {
 	address, err := netip.ParseAddrPort(server)
 	if err != nil {
 		return 0, err
@@ -670,7 +671,7 @@ func (sim *simCluster) querySOA(ctx context.Context, caller, server string, apex
 
 // lookupTXT passes a TXT query for name to dns in wire format, and parses the response (RFC 1035,
 // section 4). It returns "" unless there is one record.
-func lookupTXT(dns *zone.Responder, name zone.Name) string {
+func lookupTXT(dns *zone.Responder, name dnsdata.Name) string {
 	q := []byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}
 	for label := range strings.SplitSeq(strings.TrimSuffix(name.String(), "."), ".") {
 		q = append(append(q, byte(len(label))), label...)

@@ -10,7 +10,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A webhookReceiver is a fake webhook endpoint that can be made unavailable.
@@ -71,7 +71,7 @@ func TestWebhookOutageLosesNoEvent(t *testing.T) {
 			for _, id := range ids {
 				d, _ := sim.waitLeader().State().Domain(id)
 				from := parseName(t, fmt.Sprintf("round-%d.%s", round, d.Name))
-				sim.mustPropose(sim.waitLeader(), state.SetFromNames{ID: id, Names: []zone.Name{from}})
+				sim.mustPropose(sim.waitLeader(), state.SetFromNames{ID: id, Names: []dnsdata.Name{from}})
 			}
 			switch round {
 			case 0:

@@ -10,7 +10,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // For every kind of change to a platform zone, WaitPropagated must detect a listener that still
@@ -26,9 +26,9 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 		deleted := addDomain(t, leader, "send-2.customer.test.")
 		c.settle()
 		stale := c.follower()
-		www := zone.RRset{
+		www := dnsdata.RRset{
 			Owner: parseName(t, "www.p-dns.test."),
-			Type:  zone.TypeA,
+			Type:  dnsdata.TypeA,
 			TTL:   300,
 			Data:  [][]byte{{192, 0, 2, 1}},
 		}
@@ -39,9 +39,9 @@ func TestWaitPropagatedDetectsStaleListener(t *testing.T) {
 			desc    string
 			command state.Command
 		}{
-			{"add platform zone record", state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{www}}},
+			{"add platform zone record", state.SetRecords{PlatformApex: apex, RRsets: []dnsdata.RRset{www}}},
 			{"remove platform zone record",
-				state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{{Owner: www.Owner, Type: www.Type}}}},
+				state.SetRecords{PlatformApex: apex, RRsets: []dnsdata.RRset{{Owner: www.Owner, Type: www.Type}}}},
 			{"change zone contact", platform.PutZone{Apex: apex, Contact: parseName(t, "dns.p-dns.test.")}},
 			{"change name server address",
 				platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.55")}}},
@@ -78,13 +78,13 @@ func TestWaitPropagatedWithConcurrentChanges(t *testing.T) {
 		apex := parseName(t, "p-dns.test.")
 		ctx := timeoutContext(t, 5*testTimeout)
 		change := func(i int) uint64 {
-			set := zone.RRset{
+			set := dnsdata.RRset{
 				Owner: parseName(t, "www.p-dns.test."),
-				Type:  zone.TypeTXT,
+				Type:  dnsdata.TypeTXT,
 				TTL:   300,
 				Data:  [][]byte{fmt.Appendf([]byte{4}, "%04d", i)},
 			}
-			command := state.SetRecords{PlatformApex: apex, RRsets: []zone.RRset{set}}
+			command := state.SetRecords{PlatformApex: apex, RRsets: []dnsdata.RRset{set}}
 			_, index := mustCommit(t, leader, command)
 			return index
 		}
@@ -123,7 +123,7 @@ func TestWaitPropagatedWithManyZonesAndDistantNodes(t *testing.T) {
 		}
 		c.settle()
 		querySOA := leader.config.QuerySOA
-		leader.config.QuerySOA = func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+		leader.config.QuerySOA = func(ctx context.Context, server string, apex dnsdata.Name) (uint32, error) {
 			select {
 			case <-time.After(roundTrip):
 				return querySOA(ctx, server, apex)

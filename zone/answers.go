@@ -2,6 +2,8 @@ package zone
 
 import (
 	"slices"
+
+	"authd/zone/dnsdata"
 )
 
 // Answers holds one domain's records in wire format. It is an
@@ -13,10 +15,10 @@ type Answers string
 
 // Anchors returns the names under which an [Index] finds ans: the apex of a verified delegated
 // domain, its name server names, and its CNAME targets.
-func (ans Answers) Anchors() []Name {
-	var names []Name
+func (ans Answers) Anchors() []dnsdata.Name {
+	var names []dnsdata.Name
 	for _, a := range ans.servedAnchors() {
-		names = append(names, Name(a.name))
+		names = append(names, dnsdata.Name(a.name))
 	}
 	return names
 }
@@ -31,7 +33,7 @@ func (ans Answers) servedAnchors() []anchor {
 
 // LookupTXT returns the concatenated strings of the first TXT record at owner, and reports whether
 // there is one. It ignores records of the pool, but includes those of an unproven zone.
-func (ans Answers) LookupTXT(owner Name) (string, bool) {
+func (ans Answers) LookupTXT(owner dnsdata.Name) (string, bool) {
 	if ans == "" || owner == "" {
 		return "", false
 	}
@@ -41,15 +43,15 @@ func (ans Answers) LookupTXT(owner Name) (string, bool) {
 	for i := range readUint16(recordBlock(ans), blockOffsetNumAnchors) {
 		a, next := readAnchor(recordBlock(ans), off)
 		off = next
-		if !owner.In(Name(a.name)) {
+		if !owner.In(dnsdata.Name(a.name)) {
 			continue
 		}
 		n, ok := findNode(recordBlock(ans), i, p.hash(), p.name[:p.length-len(a.name)])
 		if !ok {
 			continue
 		}
-		if r := n.findRRset(TypeTXT); r.numRecords > 0 {
-			return JoinTXTStrings(firstRDATA(r.wire)), true
+		if r := n.findRRset(dnsdata.TypeTXT); r.numRecords > 0 {
+			return dnsdata.JoinTXTStrings(firstRDATA(r.wire)), true
 		}
 	}
 	return "", false

@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 var update = flag.Bool("update", false, "rewrite the expected replies in testdata/answers")
@@ -155,7 +157,7 @@ func formatReply(m *dns.Msg) []string {
 			}
 			data := strings.SplitN(rr.String(), "\t", 5)[4] // skip the name, TTL, class and type
 			lines = append(lines,
-				restoreMacros(fmt.Sprintf("%s %s %d %s %s", section.name, h.Name, h.Ttl, Type(h.Rrtype), data)))
+				restoreMacros(fmt.Sprintf("%s %s %d %s %s", section.name, h.Name, h.Ttl, dnsdata.Type(h.Rrtype), data)))
 		}
 	}
 	return lines

@@ -2,6 +2,8 @@ package zone
 
 import (
 	"strings"
+
+	"authd/zone/dnsdata"
 )
 
 // A recordBlock is the memory layout of a domain's [Answers] or of a platform zone. It is a single
@@ -161,12 +163,12 @@ func (n node) rrsetsOffset() int {
 // is a compression pointer to the question name.
 type wireRRset struct {
 	wire       string
-	rrtype     Type
+	rrtype     dnsdata.Type
 	numRecords uint16
 }
 
 // findRRset returns the node's own RRset of type t, or the zero value if it has none.
-func (n node) findRRset(t Type) wireRRset {
+func (n node) findRRset(t dnsdata.Type) wireRRset {
 	off := n.rrsetsOffset()
 	for range n.numRRsets() {
 		r, next := readRRset(n.block, off)
@@ -184,7 +186,7 @@ func (n node) findRRset(t Type) wireRRset {
 func readRRset(b recordBlock, off int) (r wireRRset, next int) {
 	next = off + rrsetHeaderSize + readUint16(b, off+4)
 	return wireRRset{
-		rrtype:     Type(readUint16(b, off)),
+		rrtype:     dnsdata.Type(readUint16(b, off)),
 		numRecords: uint16(readUint16(b, off+2)),
 		wire:       b[off+rrsetHeaderSize : next],
 	}, next
@@ -272,7 +274,7 @@ func findWildcard(b recordBlock, a int, parent uint64, labels []byte) (node, boo
 const emptyNonTerminalMarker = 0xff
 
 // emptyNonTerminalPlaceholder returns the value that the index stores for the empty non-terminal n.
-func emptyNonTerminalPlaceholder(n Name) Answers {
+func emptyNonTerminalPlaceholder(n dnsdata.Name) Answers {
 	return Answers(append([]byte{emptyNonTerminalMarker}, n...))
 }
 

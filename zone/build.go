@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
+
+	"authd/zone/dnsdata"
 )
 
 // A blockBuilder collects the anchors and nodes of a block and then encodes them.
@@ -14,21 +16,21 @@ type blockBuilder struct {
 	serial       uint32
 	anchors      []anchor
 	nodes        []*draftNode // in order of creation, so that errors are deterministic
-	nodesByName  map[Name]*draftNode
+	nodesByName  map[dnsdata.Name]*draftNode
 	hasCuts      bool // some node has the nodeFlagZoneCut flag
 }
 
 type draftNode struct {
-	name            Name
+	name            dnsdata.Name
 	hash            uint32 // see nodeHash
 	anchorIndex     int
 	flags           int
 	nameServerLabel string // set if flags has nodeFlagNameServer
-	rrsets          []RRset
+	rrsets          []dnsdata.RRset
 }
 
 // addAnchor adds an anchor named n unless it already exists, and returns the node at that name.
-func (b *blockBuilder) addAnchor(kind anchorKind, platform uint32, n Name) *draftNode {
+func (b *blockBuilder) addAnchor(kind anchorKind, platform uint32, n dnsdata.Name) *draftNode {
 	for i, a := range b.anchors {
 		if a.name == string(n) {
 			return b.ensureNode(i, n)
@@ -44,7 +46,7 @@ func (b *blockBuilder) addAnchor(kind anchorKind, platform uint32, n Name) *draf
 
 // ensureNode returns the node named n, which is at or below the given anchor. If necessary, it
 // creates the node and the empty non-terminals above it (RFC 8020).
-func (b *blockBuilder) ensureNode(anchor int, n Name) *draftNode {
+func (b *blockBuilder) ensureNode(anchor int, n dnsdata.Name) *draftNode {
 	if bn := b.nodesByName[n]; bn != nil {
 		return bn
 	}
@@ -53,7 +55,7 @@ func (b *blockBuilder) ensureNode(anchor int, n Name) *draftNode {
 	bn := &draftNode{name: n, hash: nodeHash(p.hash()), anchorIndex: anchor}
 	b.nodes = append(b.nodes, bn)
 	if b.nodesByName == nil {
-		b.nodesByName = map[Name]*draftNode{}
+		b.nodesByName = map[dnsdata.Name]*draftNode{}
 	}
 	b.nodesByName[n] = bn
 	if string(n) != b.anchors[anchor].name {
@@ -104,7 +106,7 @@ func checkHashCollisions(nodes []*draftNode) error {
 }
 
 // add adds s to the node. It returns an error if the node already has that type, or too many types.
-func (n *draftNode) add(s RRset) error {
+func (n *draftNode) add(s dnsdata.RRset) error {
 	if n.hasType(s.Type) {
 		return fmt.Errorf("%s %s appears twice", s.Owner, s.Type)
 	}
@@ -118,8 +120,8 @@ func (n *draftNode) add(s RRset) error {
 	return nil
 }
 
-func (n *draftNode) hasType(t Type) bool {
-	return slices.ContainsFunc(n.rrsets, func(s RRset) bool { return s.Type == t })
+func (n *draftNode) hasType(t dnsdata.Type) bool {
+	return slices.ContainsFunc(n.rrsets, func(s dnsdata.RRset) bool { return s.Type == t })
 }
 
 // maxAnchorsPerBlock limits the anchors of one block, which are searched linearly.
@@ -167,7 +169,7 @@ func (b *blockBuilder) build() (recordBlock, error) {
 // single node whether it must return a referral.
 func (b *blockBuilder) markNodesBelowCuts() {
 	for _, bn := range b.nodes {
-		apex := Name(b.anchors[bn.anchorIndex].name)
+		apex := dnsdata.Name(b.anchors[bn.anchorIndex].name)
 		for ancestor := range bn.name.SuffixesBelow(apex) {
 			if b.nodesByName[ancestor].flags&nodeFlagZoneCut != 0 {
 				bn.flags |= nodeFlagAtOrBelowCut
@@ -188,7 +190,7 @@ func (b *blockBuilder) appendNode(out []byte, bn *draftNode) []byte {
 		out = append(out, byte(len(bn.nameServerLabel)))
 		out = append(out, bn.nameServerLabel...)
 	}
-	slices.SortFunc(bn.rrsets, func(x, y RRset) int { return cmp.Compare(x.Type, y.Type) })
+	slices.SortFunc(bn.rrsets, func(x, y dnsdata.RRset) int { return cmp.Compare(x.Type, y.Type) })
 	for _, s := range bn.rrsets {
 		out = le.AppendUint16(out, uint16(s.Type))
 		out = le.AppendUint16(out, uint16(len(s.Data)))
@@ -204,11 +206,11 @@ func (b *blockBuilder) appendNode(out []byte, bn *draftNode) []byte {
 const questionNamePointer = 0xc000 | headerSize
 
 // newWireRRset encodes one record for each RDATA in data.
-func newWireRRset(t Type, ttl uint32, data [][]byte) wireRRset {
+func newWireRRset(t dnsdata.Type, ttl uint32, data [][]byte) wireRRset {
 	return wireRRset{wire: string(appendRecords(nil, t, ttl, data)), rrtype: t, numRecords: uint16(len(data))}
 }
 
-func appendRecords(out []byte, t Type, ttl uint32, data [][]byte) []byte {
+func appendRecords(out []byte, t dnsdata.Type, ttl uint32, data [][]byte) []byte {
 	for _, d := range data {
 		out = append(appendRecordHeader(out, questionNamePointer, t, ttl, len(d)), d...)
 	}
@@ -217,7 +219,7 @@ func appendRecords(out []byte, t Type, ttl uint32, data [][]byte) []byte {
 
 // appendRecordHeader appends the fields of a record that precede its RDATA. The owner is a
 // compression pointer.
-func appendRecordHeader(out []byte, owner uint16, t Type, ttl uint32, length int) []byte {
+func appendRecordHeader(out []byte, owner uint16, t dnsdata.Type, ttl uint32, length int) []byte {
 	be := binary.BigEndian
 	out = be.AppendUint16(out, owner)
 	out = be.AppendUint16(out, uint16(t))
@@ -229,9 +231,9 @@ func appendRecordHeader(out []byte, owner uint16, t Type, ttl uint32, length int
 // firstRDATA returns the data of the first record that appendRecords wrote to wire.
 func firstRDATA(wire string) string { return wire[recordHeaderSize:][:bigEndian16(wire[10:])] }
 
-// decode converts r back to an [RRset] with the given owner.
-func (r wireRRset) decode(owner Name) RRset {
-	s := RRset{Owner: owner, Type: r.rrtype}
+// decode converts r back to an [dnsdata.RRset] with the given owner.
+func (r wireRRset) decode(owner dnsdata.Name) dnsdata.RRset {
+	s := dnsdata.RRset{Owner: owner, Type: r.rrtype}
 	for rest := r.wire; rest != ""; {
 		data := firstRDATA(rest)
 		s.TTL = binary.BigEndian.Uint32([]byte(rest[6:10]))
@@ -242,11 +244,11 @@ func (r wireRRset) decode(owner Name) RRset {
 }
 
 // newNameRRset returns an RRset, such as NS or CNAME, in which the data of each record is one name.
-func newNameRRset(owner Name, t Type, ttl uint32, names []Name) RRset {
-	s := RRset{Owner: owner, Type: t, TTL: ttl, Data: make([][]byte, 0, len(names))}
+func newNameRRset(owner dnsdata.Name, t dnsdata.Type, ttl uint32, names []dnsdata.Name) dnsdata.RRset {
+	s := dnsdata.RRset{Owner: owner, Type: t, TTL: ttl, Data: make([][]byte, 0, len(names))}
 	for _, n := range names {
 		s.Data = append(s.Data, []byte(n))
 	}
-	s.Data = SortRDATA(s.Data)
+	s.Data = dnsdata.SortRDATA(s.Data)
 	return s
 }

@@ -7,11 +7,13 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 // collidingLabels returns n labels that all have the same hash below parent. The second half of
 // each label cancels out the first.
-func collidingLabels(t testing.TB, parent Name, n int) (labels []string) {
+func collidingLabels(t testing.TB, parent dnsdata.Name, n int) (labels []string) {
 	t.Helper()
 	var p hashedName
 	p.setName(string(parent))
@@ -30,7 +32,7 @@ func collidingLabels(t testing.TB, parent Name, n int) (labels []string) {
 func TestRenderRejectsHashCollisions(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	for i, label := range collidingLabels(t, p.Zone, maxHashCollisions+1) {
-		s := mustRRset(t, "x.test", TypeA, 300, "192.0.2.1")
+		s := mustRRset(t, "x.test", dnsdata.TypeA, 300, "192.0.2.1")
 		s.Owner = mustChild(p.Zone, label)
 		p.Records = append(p.Records, s)
 		_, err := Render(p)
@@ -51,7 +53,7 @@ func TestRenderLimitsTypesPerName(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	for i := range maxTypesPerName + 1 {
 		p.Records = append(p.Records,
-			RRset{mustParseName(t, "a.send.customer.test"), Type(65280 + i), 300, [][]byte{{0}}})
+			dnsdata.RRset{Owner: mustParseName(t, "a.send.customer.test"), Type: dnsdata.Type(65280 + i), TTL: 300, Data: [][]byte{{0}}})
 		_, err := Render(p)
 		if (err != nil) != (i == maxTypesPerName) || err != nil && !strings.Contains(err.Error(), "the limit is 32") {
 			t.Errorf("Render with %d types: error = %v, want a limit error only above %d", i+1, err, maxTypesPerName)
@@ -64,7 +66,7 @@ func TestRenderLimitsNamesPerZone(t *testing.T) {
 	deep := func(i int) string { return strings.Repeat("x.", 110) + fmt.Sprint(i) }
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
 	for i := range maxNamesPerDelegatedZone/110 + 2 {
-		p.Records = append(p.Records, mustRRset(t, deep(i)+".send.customer.test", TypeA, 300, "192.0.2.1"))
+		p.Records = append(p.Records, mustRRset(t, deep(i)+".send.customer.test", dnsdata.TypeA, 300, "192.0.2.1"))
 	}
 	if _, err := Render(p); err == nil || !strings.Contains(err.Error(), "fewer labels") {
 		t.Errorf("Render with %d names: error = %v, want the name limit error", len(p.Records)*111, err)
@@ -84,7 +86,7 @@ func TestRenderLimitsNamesPerZone(t *testing.T) {
 	}
 	plan := testPlatform(t)
 	for i := range maxNamesPerPlatformZone/110 + 2 {
-		plan.Records = append(plan.Records, mustRRset(t, deep(i)+".p.example", TypeA, 300, "192.0.2.1"))
+		plan.Records = append(plan.Records, mustRRset(t, deep(i)+".p.example", dnsdata.TypeA, 300, "192.0.2.1"))
 	}
 	if _, err := RenderPlatform(plan); err == nil || !strings.Contains(err.Error(), "fewer labels") {
 		t.Errorf("RenderPlatform with %d names: error = %v, want the name limit error", len(plan.Records)*111, err)
@@ -92,7 +94,7 @@ func TestRenderLimitsNamesPerZone(t *testing.T) {
 }
 
 // nameHash returns the hash under which the index finds n.
-func nameHash(n Name) uint64 {
+func nameHash(n dnsdata.Name) uint64 {
 	var p hashedName
 	p.setName(string(n))
 	return p.hash()

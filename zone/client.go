@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 const (
@@ -29,8 +31,8 @@ const (
 
 // A Question is the name and type of a DNS query.
 type Question struct {
-	Name Name
-	Type Type
+	Name dnsdata.Name
+	Type dnsdata.Type
 }
 
 func (q Question) String() string { return q.Type.String() + " of " + q.Name.String() }
@@ -206,8 +208,8 @@ func (cc *clientConn) readReplies() {
 }
 
 // QuerySOA returns the serial of the zone apex, for which server must be authoritative.
-func (c *Client) QuerySOA(ctx context.Context, server string, apex Name) (serial uint32, err error) {
-	replies, err := c.Query(ctx, server, []Question{{apex, TypeSOA}})
+func (c *Client) QuerySOA(ctx context.Context, server string, apex dnsdata.Name) (serial uint32, err error) {
+	replies, err := c.Query(ctx, server, []Question{{apex, dnsdata.TypeSOA}})
 	if err != nil {
 		return 0, err
 	}
@@ -267,7 +269,7 @@ func (c *Client) Compare(ctx context.Context, old, new string, questions []Quest
 
 // summarizeRecords returns the records of type t in reply as normalized text. If there are none, it
 // returns the error RCODE, the CNAME target, or [NoRecords].
-func summarizeRecords(reply []byte, t Type) (string, error) {
+func summarizeRecords(reply []byte, t dnsdata.Type) (string, error) {
 	var m dns.Msg
 	if err := m.Unpack(reply); err != nil {
 		return "", err

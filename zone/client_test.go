@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 func newTestClient(t testing.TB) (*Client, context.Context) {
@@ -28,12 +30,12 @@ func sampleQuestions(t testing.TB) []Question {
 	var list []Question
 	for _, q := range []struct {
 		name string
-		typ  Type
+		typ  dnsdata.Type
 	}{
-		{"short.p-dns.test", TypeTXT}, {"short.p-dns.test", TypeA}, {"nothing.p-dns.test", TypeTXT},
-		{"elsewhere.example", TypeA}, {"p-dns.test", TypeSOA}, {"p-dns.test", TypeNS},
+		{"short.p-dns.test", dnsdata.TypeTXT}, {"short.p-dns.test", dnsdata.TypeA}, {"nothing.p-dns.test", dnsdata.TypeTXT},
+		{"elsewhere.example", dnsdata.TypeA}, {"p-dns.test", dnsdata.TypeSOA}, {"p-dns.test", dnsdata.TypeNS},
 	} {
-		n, err := ParseName(q.name)
+		n, err := dnsdata.ParseName(q.name)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -222,21 +224,21 @@ func TestCompareReportsDifferingAnswers(t *testing.T) {
 		`same.old.test. 300 TXT "one" " two"`, "mx.old.test. 60 MX 20 a.test.", "mx.old.test. 60 MX 10 b.test.",
 		"moved.old.test. 60 A 192.0.2.2", "alias.old.test. 60 A 192.0.2.9")
 	var questions []Question
-	addQuestions := func(name string, types ...Type) {
+	addQuestions := func(name string, types ...dnsdata.Type) {
 		for _, typ := range types {
 			questions = append(questions, Question{mustParseName(t, name), typ})
 		}
 	}
-	addQuestions("same.old.test", TypeTXT)
-	addQuestions("mx.old.test", TypeMX)
-	addQuestions("moved.old.test", TypeA)
-	addQuestions("alias.old.test", TypeA)
-	addQuestions("gone.old.test", TypeA, TypeAAAA)
-	addQuestions("other.test", TypeA)
+	addQuestions("same.old.test", dnsdata.TypeTXT)
+	addQuestions("mx.old.test", dnsdata.TypeMX)
+	addQuestions("moved.old.test", dnsdata.TypeA)
+	addQuestions("alias.old.test", dnsdata.TypeA)
+	addQuestions("gone.old.test", dnsdata.TypeA, dnsdata.TypeAAAA)
+	addQuestions("other.test", dnsdata.TypeA)
 	for len(questions) < 3*compareBatchSize { // span several batches
-		addQuestions("same.old.test", TypeTXT)
+		addQuestions("same.old.test", dnsdata.TypeTXT)
 	}
-	addQuestions("moved.old.test", TypeA)
+	addQuestions("moved.old.test", dnsdata.TypeA)
 
 	client := NewClient()
 	defer client.Close()

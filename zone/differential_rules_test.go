@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 // A replyDiff holds authd's reply and another server's reply to the same query. Rules edit the
@@ -87,14 +89,14 @@ var toleratedDifferences = []toleratedDifference{
 			synthesized := slices.ContainsFunc(d.ours.answer, func(line string) bool {
 				return strings.HasSuffix(line, `hinfo "rfc8482" ""`)
 			})
-			if d.query.qtype == TypeANY && synthesized &&
+			if d.query.qtype == dnsdata.TypeANY && synthesized &&
 				(len(d.theirs.answer) > 0 || d.theirs.truncated) && d.ours.header == d.theirs.header {
 				d.ours = d.theirs
 			}
 		}},
 	{"Knot does not follow a CNAME for types that may coexist with it",
 		"RFC 4034 sections 3 and 4: that only matters in signed zones", func(d *replyDiff) {
-			signed := d.query.qtype == Type(dns.TypeRRSIG) || d.query.qtype == Type(dns.TypeNSEC)
+			signed := d.query.qtype == dnsdata.Type(dns.TypeRRSIG) || d.query.qtype == dnsdata.Type(dns.TypeNSEC)
 			if d.otherServerName == "knotd" && signed && d.cnameTarget(d.query.name) != "" &&
 				d.theirs.hasRcode("NOERROR") && containsAll(d.ours.answer, d.theirs.answer) {
 				d.ours = d.theirs
@@ -102,11 +104,11 @@ var toleratedDifferences = []toleratedDifference{
 		}},
 	{"Knot looks for DS in the child zone after a CNAME",
 		"RFC 4035 section 3.1.4.1: DS belongs to the parent zone", func(d *replyDiff) {
-			apex := slices.ContainsFunc(d.cnameChain()[1:], func(n Name) bool {
+			apex := slices.ContainsFunc(d.cnameChain()[1:], func(n dnsdata.Name) bool {
 				z := d.zones.zoneOf(n)
 				return z != nil && z.apex == n
 			})
-			if d.otherServerName == "knotd" && d.query.qtype == TypeDS &&
+			if d.otherServerName == "knotd" && d.query.qtype == dnsdata.TypeDS &&
 				apex && containsAll(d.ours.answer, d.theirs.answer) {
 				d.ours = d.theirs
 			}
@@ -114,7 +116,7 @@ var toleratedDifferences = []toleratedDifference{
 	{"authd adds addresses from other zones and for service targets",
 		"RFC 1034 section 4.3.2 step 6: useful local data may be added; RFC 9460 section 4.1", func(d *replyDiff) {
 			_, last, _ := d.splitChainAtZone()
-			d.ours.additional = d.filterLines(d.ours.additional, func(line string, owner Name) bool {
+			d.ours.additional = d.filterLines(d.ours.additional, func(line string, owner dnsdata.Name) bool {
 				return !slices.Contains(d.theirs.additional, line) &&
 					(d.query.qtype.HasSVCBLayout() || d.zones.zoneOf(owner) != d.zones.zoneOf(last))
 			})
@@ -122,7 +124,7 @@ var toleratedDifferences = []toleratedDifference{
 	{"Knot adds addresses synthesized from a wildcard",
 		"RFC 1034 section 4.3.2 step 6: authd only adds exact matches", func(d *replyDiff) {
 			if d.otherServerName == "knotd" {
-				d.theirs.additional = d.filterLines(d.theirs.additional, func(line string, owner Name) bool {
+				d.theirs.additional = d.filterLines(d.theirs.additional, func(line string, owner dnsdata.Name) bool {
 					return !slices.Contains(d.ours.additional, line) && !slices.Contains(d.zones.ownerNames, owner)
 				})
 			}
@@ -130,8 +132,8 @@ var toleratedDifferences = []toleratedDifference{
 	{"Knot adds addresses that a zone cut or child zone occludes",
 		"RFC 2181 section 6.1: they are not authoritative, and only serve as glue", func(d *replyDiff) {
 			if d.otherServerName == "knotd" && len(d.ours.authority) == 0 {
-				d.theirs.additional = d.filterLines(d.theirs.additional, func(line string, owner Name) bool {
-					hidden := slices.ContainsFunc(d.zones.zoneCuts, func(cut Name) bool { return owner.In(cut) }) ||
+				d.theirs.additional = d.filterLines(d.theirs.additional, func(line string, owner dnsdata.Name) bool {
+					hidden := slices.ContainsFunc(d.zones.zoneCuts, func(cut dnsdata.Name) bool { return owner.In(cut) }) ||
 						d.zones.isShadowedByChildZone(owner) || d.zones.zoneOf(owner) != d.zones.zoneOf(d.query.name)
 					return !slices.Contains(d.ours.additional, line) && hidden
 				})
@@ -153,8 +155,8 @@ var toleratedDifferences = []toleratedDifference{
 }
 
 // cnameChain returns the names of the CNAME chain in authd's answer, starting with the query name.
-func (d *replyDiff) cnameChain() []Name {
-	chain := []Name{d.query.name}
+func (d *replyDiff) cnameChain() []dnsdata.Name {
+	chain := []dnsdata.Name{d.query.name}
 	for {
 		target := d.cnameTarget(chain[len(chain)-1])
 		if target == "" || slices.Contains(chain, target) {
@@ -165,11 +167,11 @@ func (d *replyDiff) cnameChain() []Name {
 }
 
 // cnameTarget returns the target of n's CNAME record in authd's answer, or "" if there is none.
-func (d *replyDiff) cnameTarget(n Name) Name {
+func (d *replyDiff) cnameTarget(n dnsdata.Name) dnsdata.Name {
 	for _, line := range d.ours.answer {
 		fields := strings.SplitN(line, " ", 5)
-		if owner, err := ParseName(fields[0]); err == nil && owner == n && fields[3] == "cname" {
-			target, _ := ParseName(fields[4])
+		if owner, err := dnsdata.ParseName(fields[0]); err == nil && owner == n && fields[3] == "cname" {
+			target, _ := dnsdata.ParseName(fields[4])
 			return target
 		}
 	}
@@ -177,16 +179,16 @@ func (d *replyDiff) cnameTarget(n Name) Name {
 }
 
 // filterLines returns a copy of lines without the records for which drop returns true.
-func (d *replyDiff) filterLines(lines []string, drop func(line string, owner Name) bool) []string {
+func (d *replyDiff) filterLines(lines []string, drop func(line string, owner dnsdata.Name) bool) []string {
 	return slices.DeleteFunc(slices.Clone(lines), func(line string) bool {
-		owner, err := ParseName(line[:strings.IndexByte(line, ' ')])
+		owner, err := dnsdata.ParseName(line[:strings.IndexByte(line, ' ')])
 		return err == nil && drop(line, owner)
 	})
 }
 
 // isShadowedByChildZone reports whether n lies in a child zone, at or below a name for which the
 // parent zone also has data.
-func (zs *randomZoneSet) isShadowedByChildZone(n Name) bool {
+func (zs *randomZoneSet) isShadowedByChildZone(n dnsdata.Name) bool {
 	inner := zs.zoneOf(n)
 	if inner == nil {
 		return false
@@ -222,17 +224,17 @@ func containsAll(list, part []string) bool {
 // splitChainAtZone follows the CNAME chain in authd's answer. It returns the records that belong to
 // the query name's zone and the last name reached, and reports whether that name is outside the
 // zone.
-func (d *replyDiff) splitChainAtZone() (inside []string, next Name, crossed bool) {
+func (d *replyDiff) splitChainAtZone() (inside []string, next dnsdata.Name, crossed bool) {
 	cur := d.query.name
 	first := d.zones.zoneOf(cur)
 	for range 2 * maxCNAMEHops {
 		if d.zones.zoneOf(cur) != first {
 			return inside, cur, true
 		}
-		target := Name("")
+		target := dnsdata.Name("")
 		for _, line := range d.ours.answer {
 			fields := strings.SplitN(line, " ", 5)
-			owner, err := ParseName(fields[0])
+			owner, err := dnsdata.ParseName(fields[0])
 			if err != nil || slices.Contains(inside, line) {
 				continue
 			}
@@ -240,7 +242,7 @@ func (d *replyDiff) splitChainAtZone() (inside []string, next Name, crossed bool
 				inside = append(inside, line)
 			}
 			if owner == cur && fields[3] == "cname" {
-				target, _ = ParseName(fields[4])
+				target, _ = dnsdata.ParseName(fields[4])
 			}
 		}
 		slices.Sort(inside)
@@ -276,7 +278,7 @@ func (d *replyDiff) crossesTenants() bool {
 }
 
 // zoneOf returns the closest zone that contains n, or nil if there is none.
-func (zs *randomZoneSet) zoneOf(n Name) *generatedZone {
+func (zs *randomZoneSet) zoneOf(n dnsdata.Name) *generatedZone {
 	var best *generatedZone
 	for i := range zs.zones {
 		if z := &zs.zones[i]; n.In(z.apex) && (best == nil || len(z.apex) > len(best.apex)) {

@@ -17,10 +17,11 @@ import (
 	"testing"
 	"time"
 
-	"authd/internal/testseed"
-	"authd/zone/zonetest"
-
 	"github.com/miekg/dns"
+
+	"authd/internal/testseed"
+	"authd/zone/dnsdata"
+	"authd/zone/zonetest"
 )
 
 // defaultZoneSeed is a seed whose zones trigger every rule in toleratedDifferences.
@@ -264,9 +265,9 @@ func (p *thirdPartyServer) waitUntilServing(zs *randomZoneSet) {
 	}
 }
 
-func (p *thirdPartyServer) servesZone(apex Name) bool {
+func (p *thirdPartyServer) servesZone(apex dnsdata.Name) bool {
 	packet := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, apex...)
-	packet = append(packet, 0, byte(TypeSOA), 0, classIN)
+	packet = append(packet, 0, byte(dnsdata.TypeSOA), 0, classIN)
 	buf := make([]byte, 65535)
 	if _, err := p.udp.Write(packet); err != nil {
 		return false // not listening yet
@@ -350,7 +351,7 @@ func summarizeReply(t *testing.T, reply []byte) *replySummary {
 	s := &replySummary{truncated: m.Truncated}
 	question := []byte{}
 	if len(m.Question) == 1 {
-		length := NameLength(reply[12:])
+		length := dnsdata.NameLength(reply[12:])
 		question = reply[12 : 12+length+4]
 	}
 	rcode := m.Rcode

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 // A randomZoneSet is a randomly generated [Index] together with the same data as plain zones, which
@@ -17,15 +19,15 @@ type randomZoneSet struct {
 	random     *rand.Rand
 	index      *Index
 	zones      []generatedZone
-	ownerNames []Name // all owner names and empty non-terminals
-	zoneCuts   []Name // names with NS records, other than zone apexes
+	ownerNames []dnsdata.Name // all owner names and empty non-terminals
+	zoneCuts   []dnsdata.Name // names with NS records, other than zone apexes
 }
 
 // A generatedZone holds the records of one zone in a randomZoneSet.
 type generatedZone struct {
-	apex   Name
+	apex   dnsdata.Name
 	tenant uint32 // 0 for a platform zone
-	rrsets []RRset
+	rrsets []dnsdata.RRset
 }
 
 // These set the size of a randomZoneSet. More zones would not find more bugs, which depend on how
@@ -55,14 +57,14 @@ func newRandomZoneSet(t *testing.T, seed uint64) *randomZoneSet {
 		p.Tenant = uint32(i%(zonesPerSet-2)%3) + 1
 		switch i {
 		case 0: // has a DS record for a child zone that is also served
-			p.Records = []RRset{uncheckedRRset(t, "b."+apex, TypeNS, 300, "ns1.p.example."),
-				uncheckedRRset(t, "b."+apex, TypeDS, 300, "1 13 2 "+strings.Repeat("ab", 32))}
+			p.Records = []dnsdata.RRset{uncheckedRRset(t, "b."+apex, dnsdata.TypeNS, 300, "ns1.p.example."),
+				uncheckedRRset(t, "b."+apex, dnsdata.TypeDS, 300, "1 13 2 "+strings.Repeat("ab", 32))}
 		case zonesPerSet - 2: // that child zone, with CNAMEs to its own apex
 			for _, alias := range []string{"d", "e", "f", "g"} {
-				p.Records = append(p.Records, uncheckedRRset(t, alias+"."+apex, TypeCNAME, 300, apex+"."))
+				p.Records = append(p.Records, uncheckedRRset(t, alias+"."+apex, dnsdata.TypeCNAME, 300, apex+"."))
 			}
 		}
-		p.Records = zs.randomRecords(p.Zone, p.Records, func(sets []RRset) bool {
+		p.Records = zs.randomRecords(p.Zone, p.Records, func(sets []dnsdata.RRset) bool {
 			candidate := p
 			candidate.Records = sets
 			_, err := Render(candidate)
@@ -104,7 +106,7 @@ func (zs *randomZoneSet) pick(from ...string) string { return from[zs.random.Int
 // randomPlatform returns a platform zone with random operator records.
 func (zs *randomZoneSet) randomPlatform() PlatformPlan {
 	p := testPlatform(zs.T)
-	p.Records = append(p.Records, zs.randomRecords(p.Apex, nil, func(sets []RRset) bool {
+	p.Records = append(p.Records, zs.randomRecords(p.Apex, nil, func(sets []dnsdata.RRset) bool {
 		candidate := p
 		candidate.Records = append(slices.Clone(p.Records), sets...)
 		_, err := RenderPlatform(candidate)
@@ -115,7 +117,7 @@ func (zs *randomZoneSet) randomPlatform() PlatformPlan {
 
 // randomRecords extends sets with random RRsets up to rrsetsPerZone, keeping only combinations that
 // isValid accepts.
-func (zs *randomZoneSet) randomRecords(apex Name, sets []RRset, isValid func([]RRset) bool) []RRset {
+func (zs *randomZoneSet) randomRecords(apex dnsdata.Name, sets []dnsdata.RRset, isValid func([]dnsdata.RRset) bool) []dnsdata.RRset {
 	for len(sets) < rrsetsPerZone {
 		more := zs.randomRRsets(apex)
 		if next := append(slices.Clone(sets), more...); isValid(next) {
@@ -128,7 +130,7 @@ func (zs *randomZoneSet) randomRecords(apex Name, sets []RRset, isValid func([]R
 var ownerLabels = []string{"a", "b", "c", "a.b", "*", "*.a", "www",
 	"_sip._tcp", "ent.deep", `o\.dd`, `n\000l.b`, `h\255h`, "xyz", "mail"}
 
-func (zs *randomZoneSet) randomOwner(apex Name) Name {
+func (zs *randomZoneSet) randomOwner(apex dnsdata.Name) dnsdata.Name {
 	text := zs.pick(ownerLabels...)
 	for zs.random.IntN(3) == 0 {
 		text = zs.pick("a", "b", "c", "x", "xyz") + "." + text
@@ -140,7 +142,7 @@ func (zs *randomZoneSet) randomOwner(apex Name) Name {
 }
 
 // randomTarget returns a random name in the same zone, in another zone, or outside all zones.
-func (zs *randomZoneSet) randomTarget(apex Name) string {
+func (zs *randomZoneSet) randomTarget(apex dnsdata.Name) string {
 	switch zs.random.IntN(8) {
 	case 0:
 		return "host.elsewhere.example."
@@ -159,98 +161,98 @@ func (zs *randomZoneSet) randomTarget(apex Name) string {
 	return zs.randomOwner(apex).String()
 }
 
-// uncheckedRRset is like mustRRset but skips [CheckRecord], because lookups must also be correct
+// uncheckedRRset is like mustRRset but skips [dnsdata.CheckRecord], because lookups must also be correct
 // for stored records that the API now rejects. Rendering still rejects records that no zone may
 // hold.
-func uncheckedRRset(t testing.TB, owner string, typ Type, ttl uint32, values ...string) RRset {
+func uncheckedRRset(t testing.TB, owner string, typ dnsdata.Type, ttl uint32, values ...string) dnsdata.RRset {
 	t.Helper()
-	s := RRset{Owner: mustParseName(t, owner), Type: typ, TTL: ttl}
+	s := dnsdata.RRset{Owner: mustParseName(t, owner), Type: typ, TTL: ttl}
 	for _, v := range values {
-		data, err := ParseRDATA(typ, v)
+		data, err := dnsdata.ParseRDATA(typ, v)
 		if err != nil {
 			t.Fatal(err)
 		}
 		s.Data = append(s.Data, data)
 	}
-	s.Data = SortRDATA(s.Data)
+	s.Data = dnsdata.SortRDATA(s.Data)
 	return s
 }
 
 // randomRRsets returns a random RRset, a CNAME loop, or a delegation with its glue.
-func (zs *randomZoneSet) randomRRsets(apex Name) []RRset {
+func (zs *randomZoneSet) randomRRsets(apex dnsdata.Name) []dnsdata.RRset {
 	owner := zs.randomOwner(apex)
 	text := owner.String()
 	ttl := []uint32{60, 300, 3600, 86400}[zs.random.IntN(4)]
-	single := func(typ Type, values ...string) []RRset {
-		return []RRset{uncheckedRRset(zs.T, text, typ, ttl, values...)}
+	single := func(typ dnsdata.Type, values ...string) []dnsdata.RRset {
+		return []dnsdata.RRset{uncheckedRRset(zs.T, text, typ, ttl, values...)}
 	}
 	address := fmt.Sprintf("192.0.2.%d", zs.random.IntN(250)+1)
 	switch zs.random.IntN(16) {
 	case 0, 1:
-		return single(TypeA, address, "192.0.2.251")
+		return single(dnsdata.TypeA, address, "192.0.2.251")
 	case 2:
-		return single(TypeAAAA, "2001:db8::1:"+fmt.Sprint(zs.random.IntN(99)))
+		return single(dnsdata.TypeAAAA, "2001:db8::1:"+fmt.Sprint(zs.random.IntN(99)))
 	case 3:
 		ttl = TTLMail
-		return single(TypeTXT, fmt.Sprintf(`"text %d" "and more"`, zs.random.IntN(1000)))
+		return single(dnsdata.TypeTXT, fmt.Sprintf(`"text %d" "and more"`, zs.random.IntN(1000)))
 	case 4:
-		return single(TypeMX, "10 "+zs.randomTarget(apex), "20 "+zs.randomTarget(apex))
+		return single(dnsdata.TypeMX, "10 "+zs.randomTarget(apex), "20 "+zs.randomTarget(apex))
 	case 5:
-		return single(TypeSRV, "1 2 5060 "+zs.randomTarget(apex))
+		return single(dnsdata.TypeSRV, "1 2 5060 "+zs.randomTarget(apex))
 	case 6, 7:
-		return single(TypeCNAME, zs.randomTarget(apex))
+		return single(dnsdata.TypeCNAME, zs.randomTarget(apex))
 	case 8: // a CNAME loop
 		other := zs.randomOwner(apex).String()
-		return append(single(TypeCNAME, other), uncheckedRRset(zs.T, other, TypeCNAME, ttl, text))
+		return append(single(dnsdata.TypeCNAME, other), uncheckedRRset(zs.T, other, dnsdata.TypeCNAME, ttl, text))
 	case 9, 10:
 		return zs.randomDelegation(text, ttl)
 	case 11:
-		return single(Type(dns.TypeCAA), `0 issue "ca.example"`)
+		return single(dnsdata.Type(dns.TypeCAA), `0 issue "ca.example"`)
 	case 12:
-		return single(TypeTLSA, "3 1 1 "+strings.Repeat("ab", 32))
+		return single(dnsdata.TypeTLSA, "3 1 1 "+strings.Repeat("ab", 32))
 	case 13:
-		return single(Type(dns.TypeHTTPS), "1 . alpn=h2")
+		return single(dnsdata.Type(dns.TypeHTTPS), "1 . alpn=h2")
 	case 14:
-		return single(TypePTR, zs.randomTarget(apex))
+		return single(dnsdata.TypePTR, zs.randomTarget(apex))
 	}
 	long := make([]string, 30) // too large for one datagram
 	for i := range long {
 		long[i] = fmt.Sprintf(`"%d %s"`, i, strings.Repeat("x", 50))
 	}
 	ttl = TTLMail
-	return single(TypeTXT, long...)
+	return single(dnsdata.TypeTXT, long...)
 }
 
 // randomDelegation returns the records of a zone cut, whose name servers are below it or elsewhere.
-func (zs *randomZoneSet) randomDelegation(owner string, ttl uint32) []RRset {
+func (zs *randomZoneSet) randomDelegation(owner string, ttl uint32) []dnsdata.RRset {
 	below := []string{"ns." + owner, "ns2." + owner}
 	switch zs.random.IntN(4) {
 	case 0:
-		return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, "ns.elsewhere.example.", "ns1.p.example.")}
+		return []dnsdata.RRset{uncheckedRRset(zs.T, owner, dnsdata.TypeNS, ttl, "ns.elsewhere.example.", "ns1.p.example.")}
 	case 1:
-		return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, below[0], "ns.elsewhere.example."),
-			uncheckedRRset(zs.T, below[0], TypeA, ttl, "192.0.2.53")}
+		return []dnsdata.RRset{uncheckedRRset(zs.T, owner, dnsdata.TypeNS, ttl, below[0], "ns.elsewhere.example."),
+			uncheckedRRset(zs.T, below[0], dnsdata.TypeA, ttl, "192.0.2.53")}
 	case 2:
-		return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, below...),
-			uncheckedRRset(zs.T, below[0], TypeA, ttl, "192.0.2.53"),
-			uncheckedRRset(zs.T, below[0], TypeAAAA, ttl, "2001:db8::53"),
-			uncheckedRRset(zs.T, below[1], TypeA, ttl, "192.0.2.54")}
+		return []dnsdata.RRset{uncheckedRRset(zs.T, owner, dnsdata.TypeNS, ttl, below...),
+			uncheckedRRset(zs.T, below[0], dnsdata.TypeA, ttl, "192.0.2.53"),
+			uncheckedRRset(zs.T, below[0], dnsdata.TypeAAAA, ttl, "2001:db8::53"),
+			uncheckedRRset(zs.T, below[1], dnsdata.TypeA, ttl, "192.0.2.54")}
 	}
-	return []RRset{uncheckedRRset(zs.T, owner, TypeNS, ttl, below[0]),
-		uncheckedRRset(zs.T, below[0], TypeA, ttl, "192.0.2.53"),
-		uncheckedRRset(zs.T, owner, TypeDS, ttl, "1 13 2 "+strings.Repeat("ab", 32))}
+	return []dnsdata.RRset{uncheckedRRset(zs.T, owner, dnsdata.TypeNS, ttl, below[0]),
+		uncheckedRRset(zs.T, below[0], dnsdata.TypeA, ttl, "192.0.2.53"),
+		uncheckedRRset(zs.T, owner, dnsdata.TypeDS, ttl, "1 13 2 "+strings.Repeat("ab", 32))}
 }
 
 // collectNames fills in zs.owners and zs.cuts.
 func (zs *randomZoneSet) collectNames() {
-	seen := map[Name]bool{}
+	seen := map[dnsdata.Name]bool{}
 	for _, z := range zs.zones {
 		for _, s := range z.rrsets {
 			for n := s.Owner; n.In(z.apex) && !seen[n]; n = n.Parent() {
 				seen[n] = true
 				zs.ownerNames = append(zs.ownerNames, n)
 			}
-			if s.Type == TypeNS && s.Owner != z.apex {
+			if s.Type == dnsdata.TypeNS && s.Owner != z.apex {
 				zs.zoneCuts = append(zs.zoneCuts, s.Owner)
 			}
 		}
@@ -270,8 +272,8 @@ func (z generatedZone) zoneFile() string {
 
 // A differentialQuery is a query that is sent to all servers under comparison.
 type differentialQuery struct {
-	name   Name
-	qtype  Type
+	name   dnsdata.Name
+	qtype  dnsdata.Type
 	tcp    bool
 	packet []byte
 }
@@ -336,10 +338,10 @@ func (zs *randomZoneSet) addRandomOPT(q differentialQuery) differentialQuery {
 
 // randomQueryName returns an existing name, a descendant or sibling of one, or occasionally a name
 // outside all zones.
-func (zs *randomZoneSet) randomQueryName() Name {
+func (zs *randomZoneSet) randomQueryName() dnsdata.Name {
 	n := zs.ownerNames[zs.random.IntN(len(zs.ownerNames))]
 	label := func() string { return zs.pick("nothing", "a", "b", "*", "ns", "xyz", `q\.q`, "0") }
-	below := func(n Name, labels ...string) Name {
+	below := func(n dnsdata.Name, labels ...string) dnsdata.Name {
 		for _, l := range labels {
 			if out, err := n.Child(mustParseName(zs.T, l).FirstLabel()); err == nil {
 				n = out
@@ -371,9 +373,9 @@ func (zs *randomZoneSet) randomQueryName() Name {
 	return n
 }
 
-func (zs *randomZoneSet) randomQueryType(n Name) Type {
+func (zs *randomZoneSet) randomQueryType(n dnsdata.Name) dnsdata.Type {
 	if zs.random.IntN(2) == 0 {
-		var existing []Type
+		var existing []dnsdata.Type
 		for _, z := range zs.zones {
 			for _, s := range z.rrsets {
 				if s.Owner == n {
@@ -385,9 +387,9 @@ func (zs *randomZoneSet) randomQueryType(n Name) Type {
 			return existing[zs.random.IntN(len(existing))]
 		}
 	}
-	types := []Type{TypeA, TypeA, TypeAAAA, TypeNS, TypeSOA, TypeCNAME,
-		TypeDS, TypeDS, TypeTXT, TypeMX, TypeSRV, TypePTR, TypeANY,
-		65280, TypeTLSA, Type(dns.TypeHTTPS), Type(dns.TypeCAA), Type(dns.TypeDNSKEY),
-		Type(dns.TypeNSEC), Type(dns.TypeRRSIG), Type(dns.TypeNULL)}
+	types := []dnsdata.Type{dnsdata.TypeA, dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeNS, dnsdata.TypeSOA, dnsdata.TypeCNAME,
+		dnsdata.TypeDS, dnsdata.TypeDS, dnsdata.TypeTXT, dnsdata.TypeMX, dnsdata.TypeSRV, dnsdata.TypePTR, dnsdata.TypeANY,
+		65280, dnsdata.TypeTLSA, dnsdata.Type(dns.TypeHTTPS), dnsdata.Type(dns.TypeCAA), dnsdata.Type(dns.TypeDNSKEY),
+		dnsdata.Type(dns.TypeNSEC), dnsdata.Type(dns.TypeRRSIG), dnsdata.Type(dns.TypeNULL)}
 	return types[zs.random.IntN(len(types))]
 }

@@ -2,7 +2,8 @@
 // small domains that send mail and share most of their records.
 //
 // The package knows nothing about key life cycles, Raft or HTTP: a DKIM key is only a name and a
-// text, and a tenant is only a number. It does not resolve recursively or write to disk.
+// text, and a tenant is only a number. It does not resolve recursively or write to disk. Package
+// [authd/zone/dnsdata] has the names and records that it serves.
 //
 // # From plans to answers
 //
@@ -29,13 +30,6 @@
 // Answering a query takes no lock and allocates no memory, and the clock is read per batch rather
 // than per query. The miekg/dns library parses record data and builds outgoing queries, but it is
 // not used to answer queries.
-//
-// # Names and records
-//
-// A [Name] is a domain name in lower-case wire format, and an [RRset] holds the records of one name
-// and [Type]. [ParseName] accepts any valid name. [ParseHostInput], [ParseOwner], [ParseRRset] and
-// [CheckDMARCPolicy] are for text from users: they also reject common mistakes, and their errors
-// suggest a correction.
 //
 // # Querying other servers
 //

@@ -7,12 +7,14 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+
+	"authd/zone/dnsdata"
 )
 
 // ServedRRsets returns, in canonical order, every RRset that b serves in combination with the given
 // pool and platform zones. The pool may be nil. Delegations and their glue are listed as they are
 // stored. It is meant for the API, exports and tests, and is too slow for the query path.
-func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []RRset {
+func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []dnsdata.RRset {
 	if b == "" {
 		return nil
 	}
@@ -32,20 +34,20 @@ func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []RRset {
 
 // RRsets returns the platform zone's own RRsets with the given serial, in canonical order. They do
 // not include the names of domains within the zone.
-func (p *Platform) RRsets(serial uint32) []RRset {
+func (p *Platform) RRsets(serial uint32) []dnsdata.RRset {
 	v := &zoneView{block: p.block, anchor: listAnchors(p.block)[0], platform: p.withSerial(serial)}
 	return blockRRsets(p.block, map[int]*zoneView{0: v})
 }
 
 // SOA returns the zone's SOA record with the given serial.
-func (p *Platform) SOA(serial uint32) RRset {
+func (p *Platform) SOA(serial uint32) dnsdata.RRset {
 	s := soaRecord{mname: p.mname, rname: p.soaContact, serial: serial}
 	return s.rrset(p.apex)
 }
 
 // VisitTargetRRsets calls yield for each RRset that b serves within the platform zone: its CNAME
 // targets and its name server names. If yield returns false, it stops and returns false.
-func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bool) bool {
+func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(dnsdata.RRset) bool) bool {
 	anchors := listAnchors(recordBlock(b))
 	entry := &platformEntry{Platform: p}
 	for i := range countNodes(recordBlock(b)) {
@@ -69,7 +71,7 @@ func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(RRset) bo
 
 // Zone returns the apex of the delegated zone that ans serves, or "" if the domain is in CNAME mode
 // or unproven.
-func (ans Answers) Zone() Name {
+func (ans Answers) Zone() dnsdata.Name {
 	if ans == "" {
 		return ""
 	}
@@ -77,7 +79,7 @@ func (ans Answers) Zone() Name {
 	if a.kind != anchorDelegatedZone {
 		return ""
 	}
-	return Name(a.name)
+	return dnsdata.Name(a.name)
 }
 
 // SameTargets reports whether both pools serve the same records at CNAME targets.
@@ -144,8 +146,8 @@ func (ans Answers) fingerprintsByPlatformZone() map[uint32][]byte {
 
 // blockRRsets returns, in canonical order, the RRsets of all nodes in b whose anchor has an entry
 // in views.
-func blockRRsets(b recordBlock, views map[int]*zoneView) []RRset {
-	var out []RRset
+func blockRRsets(b recordBlock, views map[int]*zoneView) []dnsdata.RRset {
+	var out []dnsdata.RRset
 	for i := range countNodes(b) {
 		n := nodeAt(b, i)
 		if v := views[n.anchorIndex()]; v != nil && v.nodeExists(n) {
@@ -157,20 +159,20 @@ func blockRRsets(b recordBlock, views map[int]*zoneView) []RRset {
 }
 
 // sortRRsets sorts sets by owner name in canonical order, and then by type.
-func sortRRsets(sets []RRset) {
-	keys := make(map[Name]string, len(sets))
+func sortRRsets(sets []dnsdata.RRset) {
+	keys := make(map[dnsdata.Name]string, len(sets))
 	for _, s := range sets {
 		keys[s.Owner] = s.Owner.SortKey()
 	}
-	slices.SortFunc(sets, func(x, y RRset) int {
+	slices.SortFunc(sets, func(x, y dnsdata.RRset) int {
 		return cmp.Or(strings.Compare(keys[x.Owner], keys[y.Owner]), cmp.Compare(x.Type, y.Type))
 	})
 }
 
 // nodeRRsets returns the RRsets that n serves, including shared ones.
-func (v *zoneView) nodeRRsets(n node) []RRset {
-	owner := Name(n.relativeName() + v.anchor.name)
-	types := []Type{TypeA, TypeAAAA, TypeCNAME, TypeMX, TypeTXT, TypeCAA} // the types that sharedRRset can return
+func (v *zoneView) nodeRRsets(n node) []dnsdata.RRset {
+	owner := dnsdata.Name(n.relativeName() + v.anchor.name)
+	types := []dnsdata.Type{dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeCNAME, dnsdata.TypeMX, dnsdata.TypeTXT, dnsdata.TypeCAA} // the types that sharedRRset can return
 	off := n.rrsetsOffset()
 	for range n.numRRsets() {
 		r, next := readRRset(n.block, off)
@@ -179,7 +181,7 @@ func (v *zoneView) nodeRRsets(n node) []RRset {
 		}
 		off = next
 	}
-	var out []RRset
+	var out []dnsdata.RRset
 	if n.hasFlag(nodeFlagApex) {
 		var s soaRecord
 		v.fillSOA(&s, TTLSOA)
@@ -189,7 +191,7 @@ func (v *zoneView) nodeRRsets(n node) []RRset {
 		set := v.sharedRRset(n, t).decode(owner)
 		own := n.findRRset(t).decode(owner)
 		if len(own.Data) > 0 {
-			set.Type, set.TTL, set.Data = t, own.TTL, SortRDATA(append(set.Data, own.Data...))
+			set.Type, set.TTL, set.Data = t, own.TTL, dnsdata.SortRDATA(append(set.Data, own.Data...))
 		}
 		if len(set.Data) > 0 {
 			out = append(out, set)

@@ -7,13 +7,15 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"authd/zone/dnsdata"
 )
 
 // ServedRRsets must list exactly the records that queries return.
 func TestServedRRsetsMatchQueryAnswers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := newPlanGenerator(t)
-		p := g.drawPlan(0, map[Name]bool{})
+		p := g.drawPlan(0, map[dnsdata.Name]bool{})
 		b := must(Render(*p))
 		idx := g.newIndex()
 		e := idx.Edit()
@@ -24,7 +26,7 @@ func TestServedRRsetsMatchQueryAnswers(t *testing.T) {
 			pool = must(RenderPool(*g.pools[p.Pool-1]))
 		}
 		var platforms []*Platform
-		var platformSets [][]RRset
+		var platformSets [][]dnsdata.RRset
 		for _, z := range g.platforms {
 			platforms = append(platforms, must(RenderPlatform(*z)))
 			platformSets = append(platformSets, platforms[len(platforms)-1].RRsets(platforms[len(platforms)-1].serial))

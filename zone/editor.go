@@ -6,17 +6,19 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+
+	"authd/zone/dnsdata"
 )
 
 // An Editor collects changes to an [Index] and publishes them on [Editor.Commit]. It is not safe
 // for concurrent use, and an index may have only one open editor at a time.
 type Editor struct {
 	index              *Index
-	shared             *sharedTables       // a private copy, which Commit publishes
-	sharedTablesCopied bool                // its pools and platform zones have been copied too
-	poolChanged        bool                // a pool was replaced; see recountENTs
-	modifiedShards     map[int]*indexShard // private copies of the modified shards
-	entCountDeltas     map[Name]int32      // pending changes to Index.entCounts
+	shared             *sharedTables          // a private copy, which Commit publishes
+	sharedTablesCopied bool                   // its pools and platform zones have been copied too
+	poolChanged        bool                   // a pool was replaced; see recountENTs
+	modifiedShards     map[int]*indexShard    // private copies of the modified shards
+	entCountDeltas     map[dnsdata.Name]int32 // pending changes to Index.entCounts
 	scratchName        hashedName
 }
 
@@ -27,7 +29,7 @@ func (idx *Index) Edit() *Editor {
 		index:          idx,
 		shared:         &c,
 		modifiedShards: make(map[int]*indexShard),
-		entCountDeltas: make(map[Name]int32),
+		entCountDeltas: make(map[dnsdata.Name]int32),
 	}
 }
 
@@ -264,7 +266,7 @@ func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
 	v := zoneView{block: recordBlock(b), pool: c.poolsByNumber[b.Pool()]}
 	for _, a := range b.servedAnchors() {
 		e.scratchName.setName(a.name)
-		parent := Name(a.name).Parent()
+		parent := dnsdata.Name(a.name).Parent()
 		if a.kind == anchorCNAMETarget {
 			n, ok := findNode(v.block, a.indexInBlock, e.scratchName.hash(), nil)
 			if !ok || n.hasFlag(nodeFlagNameServer) || !v.nodeExists(n) {
@@ -280,7 +282,7 @@ func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
 }
 
 // adjustAncestorCounts adds delta to the counts of n and its ancestors.
-func (e *Editor) adjustAncestorCounts(n Name, delta int32) {
+func (e *Editor) adjustAncestorCounts(n dnsdata.Name, delta int32) {
 	for suffix := range n.Suffixes() {
 		if suffix.NumLabels() >= minENTLabels {
 			e.entCountDeltas[suffix] += delta
@@ -331,7 +333,7 @@ func (e *Editor) recountENTs() {
 
 // commitENTCount adds delta to the count of n, and inserts or removes n's placeholder in the index
 // if the count changes from or to zero.
-func (e *Editor) commitENTCount(n Name, delta int32) {
+func (e *Editor) commitENTCount(n dnsdata.Name, delta int32) {
 	before := e.index.entCounts[n]
 	after := before + delta
 	if after == 0 {

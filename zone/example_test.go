@@ -8,12 +8,13 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // This example renders the plan of a delegated domain, adds it to an index, and answers queries.
 func Example() {
-	name := func(text string) zone.Name {
-		n, err := zone.ParseName(text)
+	name := func(text string) dnsdata.Name {
+		n, err := dnsdata.ParseName(text)
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -35,7 +36,7 @@ func Example() {
 		Number:  1,
 		Apex:    name("platform.example"),
 		Contact: name("hostmaster.platform.example"),
-		NS:      []zone.Name{name("ns1.platform.example")},
+		NS:      []dnsdata.Name{name("ns1.platform.example")},
 		Servers: []zone.NameServer{{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}}},
 	})
 	if err != nil {
@@ -73,7 +74,7 @@ func Example() {
 
 func ExampleParseHostInput() {
 	for _, text := range []string{"Customer.Example", "https://www.customer.example/shop", "info@bücher.example"} {
-		name, err := zone.ParseHostInput(text)
+		name, err := dnsdata.ParseHostInput(text)
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -86,11 +87,11 @@ func ExampleParseHostInput() {
 }
 
 func ExampleParseRRset() {
-	owner, err := zone.ParseName("customer.example")
+	owner, err := dnsdata.ParseName("customer.example")
 	if err != nil {
 		log.Fatal(err)
 	}
-	set, err := zone.ParseRRset(owner, zone.TypeMX, 3600, []string{"10 Mail.Customer.Example"})
+	set, err := dnsdata.ParseRRset(owner, dnsdata.TypeMX, 3600, []string{"10 Mail.Customer.Example"})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 // A floodConfig describes a flood of UDP queries from one /24, which is sent in bursts of a
@@ -235,7 +237,7 @@ func checkDistinctNamesNotLimited(t *testing.T, names int) {
 	idx, questions := newLargeIndex(t, names)
 	messages := make([][]byte, len(questions))
 	for i, q := range questions {
-		messages[i] = packTestQuery(t, Name(q.qname).String(), uint16(q.qtype), withEDNS(1232))
+		messages[i] = packTestQuery(t, dnsdata.Name(q.qname).String(), uint16(q.qtype), withEDNS(1232))
 	}
 	s := startFloodServer(t, idx)
 	// Each socket waits for the replies to one burst before it sends the next. The kernel would

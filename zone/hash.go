@@ -3,6 +3,8 @@ package zone
 import (
 	"encoding/binary"
 	"math/bits"
+
+	"authd/zone/dnsdata"
 )
 
 // A hashedName is a name prepared for lookup: it holds the offset and hash of every suffix. A
@@ -16,13 +18,13 @@ type hashedName struct {
 	// is none.
 	cachedIDDepth int
 	cachedIDKey   uint64
-	suffixOffsets [MaxLabels + 1]uint8
-	suffixHashes  [MaxLabels + 1]uint64
+	suffixOffsets [dnsdata.MaxLabels + 1]uint8
+	suffixHashes  [dnsdata.MaxLabels + 1]uint64
 }
 
-// setName sets hn to name, which must be a valid [Name].
+// setName sets hn to name, which must be a valid [dnsdata.Name].
 func (hn *hashedName) setName(name string) {
-	hn.length = copy(hn.name[:MaxNameLength], name)
+	hn.length = copy(hn.name[:dnsdata.MaxNameLength], name)
 	hn.splitLabels()
 }
 
@@ -36,7 +38,7 @@ func (hn *hashedName) setQueryName(name []byte) {
 
 func (hn *hashedName) splitLabels() {
 	hn.cachedIDDepth = 0
-	var starts [MaxLabels + 1]uint8
+	var starts [dnsdata.MaxLabels + 1]uint8
 	count, off := 0, uint8(0)
 	for hn.name[off] != 0 {
 		starts[count] = off

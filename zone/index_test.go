@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"authd/zone/dnsdata"
 )
 
 // A planGenerator generates random plans from a small set of labels, zones and tenants, so that
@@ -19,11 +21,11 @@ type planGenerator struct {
 	t              *rapid.T
 	platforms      []*PlatformPlan
 	pools          []*PoolPlan
-	candidateNames []Name // candidates for record targets and query names
+	candidateNames []dnsdata.Name // candidates for record targets and query names
 }
 
-func nameOrPanic(text string) Name {
-	n, err := ParseName(text)
+func nameOrPanic(text string) dnsdata.Name {
+	n, err := dnsdata.ParseName(text)
 	if err != nil {
 		panic(err)
 	}
@@ -58,7 +60,7 @@ func newPlanGenerator(t *rapid.T) *planGenerator {
 			Contact: nameOrPanic("hostmaster." + apex),
 			Serial:  rapid.Uint32().Draw(t, "serial"),
 			Servers: servers,
-			NS:      []Name{nameOrPanic("ns1." + apex), nameOrPanic("ns2." + apex)},
+			NS:      []dnsdata.Name{nameOrPanic("ns1." + apex), nameOrPanic("ns2." + apex)},
 		}
 		g.platforms = append(g.platforms, p)
 		for _, label := range []string{"", "ns1.", "www.", "mx.", "any.", "dkim.", "shop.", "b.shop.",
@@ -80,7 +82,7 @@ func newPlanGenerator(t *rapid.T) *planGenerator {
 	}
 	for _, p := range g.platforms {
 		p.Records = g.drawRecords(p.Apex, []string{"@", "www", "mx", "*", "x.shop",
-			"w.shop", "lab", "ns.lab", "leg", "x.www"}, func(s []RRset) bool {
+			"w.shop", "lab", "ns.lab", "leg", "x.www"}, func(s []dnsdata.RRset) bool {
 			p.Records = s
 			_, err := RenderPlatform(*p)
 			return err == nil
@@ -122,8 +124,8 @@ func (g *planGenerator) drawPool(number uint32) *PoolPlan {
 }
 
 // generateRRsets returns random RRsets whose combination is accepted.
-func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]RRset) bool) []RRset {
-	var sets []RRset
+func (g *planGenerator) drawRecords(apex dnsdata.Name, owners []string, accepted func([]dnsdata.RRset) bool) []dnsdata.RRset {
+	var sets []dnsdata.RRset
 	for range rapid.IntRange(0, 8).Draw(g.t, "records") {
 		owner := apex
 		if label := rapid.SampledFrom(owners).Draw(g.t, "owner"); label != "@" {
@@ -131,24 +133,24 @@ func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]
 		}
 		target := rapid.SampledFrom(g.candidateNames).Draw(g.t, "target").String()
 		kind := rapid.SampledFrom([]struct {
-			t Type
+			t dnsdata.Type
 			v string
 		}{
-			{TypeA, "192.0.2.9"},
-			{TypeAAAA, "2001:db8::9"},
-			{TypeTXT, `"text"`},
-			{TypeCNAME, target},
-			{TypeCNAME, target},
-			{TypeMX, "10 " + target},
-			{TypeNS, target},
-			{TypeNS, "ns." + owner.String()},
-			{TypeSRV, "0 0 25 " + target},
-			{TypeHTTPS, "1 " + target},
-			{TypeHTTPS, "1 ."},
-			{TypeHTTPS, "0 ."},
-			{TypeDS, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"},
+			{dnsdata.TypeA, "192.0.2.9"},
+			{dnsdata.TypeAAAA, "2001:db8::9"},
+			{dnsdata.TypeTXT, `"text"`},
+			{dnsdata.TypeCNAME, target},
+			{dnsdata.TypeCNAME, target},
+			{dnsdata.TypeMX, "10 " + target},
+			{dnsdata.TypeNS, target},
+			{dnsdata.TypeNS, "ns." + owner.String()},
+			{dnsdata.TypeSRV, "0 0 25 " + target},
+			{dnsdata.TypeHTTPS, "1 " + target},
+			{dnsdata.TypeHTTPS, "1 ."},
+			{dnsdata.TypeHTTPS, "0 ."},
+			{dnsdata.TypeDS, "1 13 1 00112233445566778899AABBCCDDEEFF00112233"},
 		}).Draw(g.t, "type")
-		s, err := ParseRRset(owner, kind.t, TTLMail, []string{kind.v})
+		s, err := dnsdata.ParseRRset(owner, kind.t, TTLMail, []string{kind.v})
 		if err != nil {
 			continue // such as a CNAME to itself, or plain text at _dmarc
 		}
@@ -162,7 +164,7 @@ func (g *planGenerator) drawRecords(apex Name, owners []string, accepted func([]
 
 // drawPlan returns a random plan for the i-th domain. It consults and updates used, so that no two
 // domains share a target or are both verified for the same zone.
-func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
+func (g *planGenerator) drawPlan(i int, used map[dnsdata.Name]bool) *Plan {
 	p := &Plan{
 		Mode:   ModeDelegated,
 		Tenant: rapid.Uint32Range(1, 2).Draw(g.t, "tenant"),
@@ -196,7 +198,7 @@ func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
 			})
 		}
 	}
-	p.Records = g.drawRecords(p.Zone, candidateOwnerNames, func(s []RRset) bool {
+	p.Records = g.drawRecords(p.Zone, candidateOwnerNames, func(s []dnsdata.RRset) bool {
 		p.Records = s
 		_, err := Render(*p)
 		return err == nil
@@ -204,7 +206,7 @@ func (g *planGenerator) drawPlan(i int, used map[Name]bool) *Plan {
 	return p
 }
 
-func (g *planGenerator) drawTargets(p *Plan, id string, used map[Name]bool) {
+func (g *planGenerator) drawTargets(p *Plan, id string, used map[dnsdata.Name]bool) {
 	pickTarget := func(generated string, platform uint32) Target {
 		n := nameOrPanic(rapid.SampledFrom(candidateCNAMETargets).Draw(g.t, "bound"))
 		if !used[n] && rapid.Bool().Draw(g.t, "bind") {
@@ -250,8 +252,8 @@ func must[T any](v T, err error) T {
 // plansByDomainNumber holds the current plan of each generated domain, by its number.
 type plansByDomainNumber map[int]*Plan
 
-func (c plansByDomainNumber) usedNames(except int) map[Name]bool {
-	used := map[Name]bool{}
+func (c plansByDomainNumber) usedNames(except int) map[dnsdata.Name]bool {
+	used := map[dnsdata.Name]bool{}
 	for i, p := range c {
 		if i == except {
 			continue
@@ -360,8 +362,8 @@ func (g *planGenerator) applyRandomChanges(idx *Index, current plansByDomainNumb
 
 // For random plans and queries, the index must give the same replies as the reference model.
 func TestLookupMatchesReferenceModel(t *testing.T) {
-	types := []Type{TypeA, TypeAAAA, TypeTXT, TypeMX, TypeNS, TypeSOA,
-		TypeCNAME, TypeDS, TypeANY, TypeSRV, TypeHTTPS, TypeHTTPS}
+	types := []dnsdata.Type{dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeTXT, dnsdata.TypeMX, dnsdata.TypeNS, dnsdata.TypeSOA,
+		dnsdata.TypeCNAME, dnsdata.TypeDS, dnsdata.TypeANY, dnsdata.TypeSRV, dnsdata.TypeHTTPS, dnsdata.TypeHTTPS}
 	rapid.Check(t, func(t *rapid.T) {
 		g := newPlanGenerator(t)
 		idx := g.newIndex()
@@ -446,14 +448,14 @@ func TestDepthSetIteratesInDescendingOrder(t *testing.T) {
 			s.add(d)
 		}
 		var got []int
-		for d := s.largestAtMost(MaxLabels); d > 0; d = s.largestAtMost(d - 1) {
+		for d := s.largestAtMost(dnsdata.MaxLabels); d > 0; d = s.largestAtMost(d - 1) {
 			got = append(got, d)
 		}
 		slices.Reverse(got)
 		if !slices.Equal(got, want) {
 			t.Errorf("iterating with largestAtMost = %v, want %v", got, want)
 		}
-		for d := range MaxLabels + 1 {
+		for d := range dnsdata.MaxLabels + 1 {
 			if s.has(d) != slices.Contains(want, d) {
 				t.Errorf("set %v: has(%d) = %v, want %v", want, d, s.has(d), slices.Contains(want, d))
 			}
@@ -465,11 +467,11 @@ func TestDepthSetIteratesInDescendingOrder(t *testing.T) {
 func TestLookupOfDeepNames(t *testing.T) {
 	chain := func(n int) string { return strings.Repeat("x.", n) }
 	p := delegatedPlan(t, "deep.test", testDomainID)
-	p.Records = []RRset{
-		mustRRset(t, chain(90)+"a.deep.test", TypeTXT, 300, `"end"`),
-		mustRRset(t, "*."+chain(70)+"a.deep.test", TypeTXT, 300, `"wild"`),
-		mustRRset(t, "cut."+chain(80)+"a.deep.test", TypeNS, 300, "ns."+chain(20)+"cut."+chain(80)+"a.deep.test"),
-		mustRRset(t, "ns."+chain(20)+"cut."+chain(80)+"a.deep.test", TypeA, 300, "192.0.2.9"),
+	p.Records = []dnsdata.RRset{
+		mustRRset(t, chain(90)+"a.deep.test", dnsdata.TypeTXT, 300, `"end"`),
+		mustRRset(t, "*."+chain(70)+"a.deep.test", dnsdata.TypeTXT, 300, `"wild"`),
+		mustRRset(t, "cut."+chain(80)+"a.deep.test", dnsdata.TypeNS, 300, "ns."+chain(20)+"cut."+chain(80)+"a.deep.test"),
+		mustRRset(t, "ns."+chain(20)+"cut."+chain(80)+"a.deep.test", dnsdata.TypeA, 300, "192.0.2.9"),
 	}
 	idx := newTestIndex(t, p)
 	for _, c := range []struct {
@@ -488,7 +490,7 @@ func TestLookupOfDeepNames(t *testing.T) {
 		{"below.ns." + chain(20) + "cut." + chain(80) + "a.deep.test", OutcomeReferral},
 	} {
 		var q parsedQuery
-		if v := q.parse(packTestQuery(t, c.name+".", uint16(TypeTXT))); v != verdictStandardQuery {
+		if v := q.parse(packTestQuery(t, c.name+".", uint16(dnsdata.TypeTXT))); v != verdictStandardQuery {
 			t.Fatalf("%s: verdict = %d, want verdictStandardQuery", c.name, v)
 		}
 		var res lookupResult
@@ -525,4 +527,14 @@ func TestShardRandomInsertAndRemove(t *testing.T) {
 			}
 		}
 	}
+}
+
+// mustParseName parses text as a name, and fails the test if it is invalid.
+func mustParseName(t testing.TB, text string) dnsdata.Name {
+	t.Helper()
+	n, err := dnsdata.ParseName(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return n
 }

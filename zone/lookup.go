@@ -2,6 +2,8 @@ package zone
 
 import (
 	"slices"
+
+	"authd/zone/dnsdata"
 )
 
 // A zoneView is the part of the [Index] in which a name is looked up: a delegated zone, a platform
@@ -36,7 +38,7 @@ func (idx *Index) lookup(q *parsedQuery, res *lookupResult) {
 	res.reset(q)
 	var v zoneView
 	for {
-		n, knownDepth, ok := idx.locateName(&v, res.currentName, q.qtype == TypeDS)
+		n, knownDepth, ok := idx.locateName(&v, res.currentName, q.qtype == dnsdata.TypeDS)
 		if ok && res.cnameHops == 0 {
 			res.authoritative = true
 		}
@@ -183,7 +185,7 @@ func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n n
 	if d > knownDepth && n.hasFlag(nodeFlagAtOrBelowCut) {
 		cutDepth := v.findCutDepth(p, knownDepth, d)
 		cut := v.nodeAtDepth(p, cutDepth)
-		wantsParentSide := cutDepth == p.numLabels && q.qtype == TypeDS
+		wantsParentSide := cutDepth == p.numLabels && q.qtype == dnsdata.TypeDS
 		if cut.isValid() && cut.hasFlag(nodeFlagZoneCut) && !wantsParentSide {
 			return v.addReferral(res, cut, cutDepth)
 		}
@@ -268,48 +270,48 @@ func (v *zoneView) nodeExists(n node) bool {
 
 // sharedRRset returns the records of type t that n serves without storing them: those of the pool,
 // a name server's addresses, or a platform zone's serial.
-func (v *zoneView) sharedRRset(n node, t Type) wireRRset {
+func (v *zoneView) sharedRRset(n node, t dnsdata.Type) wireRRset {
 	if n.hasFlag(nodeFlagNameServer) {
 		return v.nameServerRRset(n, t)
 	}
 	pool := v.pool
 	switch {
 	case pool == nil: // usually a platform zone
-		if n.hasFlag(nodeFlagSerialTXT) && t == TypeTXT {
+		if n.hasFlag(nodeFlagSerialTXT) && t == dnsdata.TypeTXT {
 			return v.platform.serialTXT
 		}
-	case n.hasFlag(nodeFlagApex) && t == TypeMX:
-		if n.findRRset(TypeMX).numRecords == 0 { // the domain's own records replace the pool's
+	case n.hasFlag(nodeFlagApex) && t == dnsdata.TypeMX:
+		if n.findRRset(dnsdata.TypeMX).numRecords == 0 { // the domain's own records replace the pool's
 			return pool.replyMX
 		}
-	case n.hasFlag(nodeFlagPoolMail) && t == TypeMX:
+	case n.hasFlag(nodeFlagPoolMail) && t == dnsdata.TypeMX:
 		return pool.bounceMX
-	case n.hasFlag(nodeFlagPoolMail) && t == TypeTXT && !n.hasFlag(nodeFlagNoPoolSPF):
+	case n.hasFlag(nodeFlagPoolMail) && t == dnsdata.TypeTXT && !n.hasFlag(nodeFlagNoPoolSPF):
 		return pool.spf
-	case n.hasFlag(nodeFlagPoolTracking) && t == TypeA:
+	case n.hasFlag(nodeFlagPoolTracking) && t == dnsdata.TypeA:
 		return pool.trackingA
-	case n.hasFlag(nodeFlagPoolTracking) && t == TypeAAAA:
+	case n.hasFlag(nodeFlagPoolTracking) && t == dnsdata.TypeAAAA:
 		return pool.trackingAAAA
-	case n.hasFlag(nodeFlagPoolTracking) && t == TypeCNAME:
+	case n.hasFlag(nodeFlagPoolTracking) && t == dnsdata.TypeCNAME:
 		return pool.trackingCNAME
-	case n.hasFlag(nodeFlagPoolTracking) && t == TypeCAA:
+	case n.hasFlag(nodeFlagPoolTracking) && t == dnsdata.TypeCAA:
 		return pool.trackingCAA
-	case n.hasFlag(nodeFlagPoolDMARC) && t == TypeTXT:
+	case n.hasFlag(nodeFlagPoolDMARC) && t == dnsdata.TypeTXT:
 		return pool.dmarc
 	}
 	return wireRRset{}
 }
 
-func (v *zoneView) nameServerRRset(n node, t Type) wireRRset {
+func (v *zoneView) nameServerRRset(n node, t dnsdata.Type) wireRRset {
 	if v.platform == nil {
 		return wireRRset{}
 	}
 	s := v.platform.findNameServer(n.nameServerLabel())
 	switch {
 	case s == nil:
-	case t == TypeA:
+	case t == dnsdata.TypeA:
 		return s.a
-	case t == TypeAAAA:
+	case t == dnsdata.TypeAAAA:
 		return s.aaaa
 	}
 	return wireRRset{}
@@ -317,19 +319,19 @@ func (v *zoneView) nameServerRRset(n node, t Type) wireRRset {
 
 // answerFromNode answers q from the matching node n (RFC 1034, section 4.3.2, step 3a).
 func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) lookupStep {
-	alias := n.findRRset(TypeCNAME)
+	alias := n.findRRset(dnsdata.TypeCNAME)
 	if alias.numRecords == 0 {
-		alias = v.sharedRRset(n, TypeCNAME)
+		alias = v.sharedRRset(n, dnsdata.TypeCNAME)
 	}
 	if res.add(alias, res.currentNameLocation) {
-		if q.qtype == TypeCNAME || q.qtype == TypeANY { // the CNAME is the answer (RFC 8482, section 4.2)
+		if q.qtype == dnsdata.TypeCNAME || q.qtype == dnsdata.TypeANY { // the CNAME is the answer (RFC 8482, section 4.2)
 			res.outcome = OutcomeFound
 			return lookupDone
 		}
 		res.currentName.setName(alias.wire[recordHeaderSize:])
 		return res.followCNAME()
 	}
-	if q.qtype == TypeANY {
+	if q.qtype == dnsdata.TypeANY {
 		if !v.hasData(n) {
 			return v.addNegativeAnswer(res, OutcomeNoData)
 		}
@@ -338,7 +340,7 @@ func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) loo
 		return lookupDone
 	}
 	found := false
-	if q.qtype == TypeSOA && n.hasFlag(nodeFlagApex) {
+	if q.qtype == dnsdata.TypeSOA && n.hasFlag(nodeFlagApex) {
 		v.addSOA(res, TTLSOA)
 		found = true
 	}
@@ -356,7 +358,7 @@ func (v *zoneView) hasData(n node) bool {
 	if n.numRRsets() > 0 || n.hasFlag(nodeFlagApex) {
 		return true
 	}
-	for _, t := range [...]Type{TypeA, TypeAAAA, TypeMX, TypeTXT, TypeCAA} {
+	for _, t := range [...]dnsdata.Type{dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeMX, dnsdata.TypeTXT, dnsdata.TypeCAA} {
 		if v.sharedRRset(n, t).numRecords > 0 {
 			return true
 		}
@@ -387,7 +389,7 @@ func (res *lookupResult) followCNAME() lookupStep {
 func (v *zoneView) addReferral(res *lookupResult, n node, d int) lookupStep {
 	res.numAnswerRefs = res.numRefs
 	res.setRateLimitKey(res.currentName.suffixHashes[d])
-	res.add(n.findRRset(TypeNS), res.suffixLocation(d))
+	res.add(n.findRRset(dnsdata.TypeNS), res.suffixLocation(d))
 	res.numAuthorityRefs = 1
 	res.labelsFollowed = 0 // checkReferralLimits guarantees that all glue fits within the limit
 	if res.cnameHops == 0 {
@@ -409,7 +411,7 @@ func (v *zoneView) addNegativeAnswer(res *lookupResult, o Outcome) lookupStep {
 
 func (v *zoneView) addSOA(res *lookupResult, ttl uint32) {
 	v.fillSOA(&res.soa, ttl)
-	res.add(wireRRset{rrtype: TypeSOA, numRecords: 1}, res.suffixLocation(v.apexDepth))
+	res.add(wireRRset{rrtype: dnsdata.TypeSOA, numRecords: 1}, res.suffixLocation(v.apexDepth))
 	res.rrsetRefs[res.numRefs-1].isSOA = true
 }
 
@@ -426,7 +428,7 @@ func (v *zoneView) fillSOA(s *soaRecord, ttl uint32) {
 		return
 	}
 	s.mname = v.primaryNameServer()
-	s.rname = Root
+	s.rname = dnsdata.Root
 	s.serial = readUint32(v.block, blockOffsetSerial)
 	s.mnamePrefixLen, s.rnamePrefixLen = 0, 0
 	if z != nil {
@@ -442,10 +444,10 @@ func (v *zoneView) fillSOA(s *soaRecord, ttl uint32) {
 
 // primaryNameServer returns the first name server of a delegated zone. Its anchor directly follows
 // that of the zone.
-func (v *zoneView) primaryNameServer() Name {
+func (v *zoneView) primaryNameServer() dnsdata.Name {
 	_, next := readAnchor(v.block, firstAnchorOffset(v.block))
 	s, _ := readAnchor(v.block, next)
-	return Name(s.name)
+	return dnsdata.Name(s.name)
 }
 
 // addAdditional fills the additional section with the addresses of the hosts named by MX, SRV, NS,
@@ -455,8 +457,8 @@ func (idx *Index) addAdditional(res *lookupResult) {
 	hosts := 0
 	for i := range firstAdditional {
 		r := &res.rrsetRefs[i]
-		offset, ok := TargetOffset(r.rrtype)
-		if !ok || r.rrtype == TypeCNAME || r.rrtype == TypePTR {
+		offset, ok := dnsdata.TargetOffset(r.rrtype)
+		if !ok || r.rrtype == dnsdata.TypeCNAME || r.rrtype == dnsdata.TypePTR {
 			continue
 		}
 		for off := 0; off < len(r.wire); {
@@ -466,7 +468,7 @@ func (idx *Index) addAdditional(res *lookupResult) {
 			owner := nameLocation{rrsetRefIndex: int16(i), offset: uint16(data + offset)}
 			switch target := r.wire[data+offset:]; {
 			case target[0] != 0:
-				p.setName(target[:NameLength(target)])
+				p.setName(target[:dnsdata.NameLength(target)])
 			case !r.rrtype.HasSVCBLayout() || r.wire[data:data+offset] == "\x00\x00":
 				continue // a root target means no such host or service (RFC 9460, section 2.5.1)
 			default:
@@ -485,7 +487,7 @@ func (idx *Index) addAdditional(res *lookupResult) {
 // addHostAddresses adds the addresses of host p, which a record of referrerType names, unless they
 // are already in the additional section or belong to another tenant.
 func (idx *Index) addHostAddresses(
-	res *lookupResult, firstAdditional int, p *hashedName, owner nameLocation, referrerType Type,
+	res *lookupResult, firstAdditional int, p *hashedName, owner nameLocation, referrerType dnsdata.Type,
 ) {
 	res.labelsFollowed += p.numLabels
 	host := p.hash()
@@ -503,7 +505,7 @@ func (idx *Index) addHostAddresses(
 	if !n.isValid() || n.hasFlag(nodeFlagAtOrBelowCut) && res.outcome != OutcomeReferral {
 		return // data below a zone cut is only served as glue in a referral
 	}
-	types := [maxRRsetsPerHost]Type{TypeA, TypeAAAA}
+	types := [maxRRsetsPerHost]dnsdata.Type{dnsdata.TypeA, dnsdata.TypeAAAA}
 	if referrerType.HasSVCBLayout() && host != res.currentName.hash() {
 		types[2] = referrerType // also add the target's own SVCB or HTTPS records (RFC 9460, section 4.1)
 	}
@@ -599,7 +601,7 @@ type rrsetRef struct {
 
 // An soaRecord holds the variable fields of the SOA record in a reply.
 type soaRecord struct {
-	mname, rname Name
+	mname, rname dnsdata.Name
 	serial, ttl  uint32
 	// These are the numbers of leading bytes of mname and rname that are written literally, before
 	// a compression pointer. The pointer in mname leads to the owner, and the one in rname to the

@@ -7,33 +7,35 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 // The query path must not allocate, whatever the outcome of the lookup.
 func TestLookupDoesNotAllocate(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
-	p.Records = []RRset{mustRRset(t, "www.send.customer.test", TypeCNAME, 300, "mx1.p.example."),
-		mustRRset(t, "*.w.send.customer.test", TypeTXT, 300, "x"),
-		mustRRset(t, "sub.send.customer.test", TypeNS, 300, "ns1.p.example.")}
+	p.Records = []dnsdata.RRset{mustRRset(t, "www.send.customer.test", dnsdata.TypeCNAME, 300, "mx1.p.example."),
+		mustRRset(t, "*.w.send.customer.test", dnsdata.TypeTXT, 300, "x"),
+		mustRRset(t, "sub.send.customer.test", dnsdata.TypeNS, 300, "ns1.p.example.")}
 	idx := newTestIndex(t, p, cnamePlan(t, otherDomainID))
 	for _, c := range []struct {
 		name    string
-		t       Type
+		t       dnsdata.Type
 		outcome Outcome
 	}{
-		{"2511-abcdef._domainkey.send.customer.test", TypeTXT, OutcomeFound},
-		{"k1." + otherDomainID + ".dkim.p.example", TypeTXT, OutcomeFound},
-		{"send.customer.test", TypeNS, OutcomeFound},
-		{"send.customer.test", TypeMX, OutcomeFound},
-		{"send.customer.test", TypeSOA, OutcomeFound},
-		{"www.send.customer.test", TypeA, OutcomeFound},
-		{"a.w.send.customer.test", TypeTXT, OutcomeFound},
-		{"bounce.old.send.customer.test", TypeMX, OutcomeNXDomain},
-		{"x.sub.send.customer.test", TypeA, OutcomeReferral},
-		{"_domainkey.send.customer.test", TypeTXT, OutcomeNoData},
-		{"nothing.send.customer.test", TypeA, OutcomeNXDomain},
-		{"x." + otherDomainID + ".dkim.p.example", TypeTXT, OutcomeNXDomain},
-		{"elsewhere.test", TypeA, OutcomeRefused},
+		{"2511-abcdef._domainkey.send.customer.test", dnsdata.TypeTXT, OutcomeFound},
+		{"k1." + otherDomainID + ".dkim.p.example", dnsdata.TypeTXT, OutcomeFound},
+		{"send.customer.test", dnsdata.TypeNS, OutcomeFound},
+		{"send.customer.test", dnsdata.TypeMX, OutcomeFound},
+		{"send.customer.test", dnsdata.TypeSOA, OutcomeFound},
+		{"www.send.customer.test", dnsdata.TypeA, OutcomeFound},
+		{"a.w.send.customer.test", dnsdata.TypeTXT, OutcomeFound},
+		{"bounce.old.send.customer.test", dnsdata.TypeMX, OutcomeNXDomain},
+		{"x.sub.send.customer.test", dnsdata.TypeA, OutcomeReferral},
+		{"_domainkey.send.customer.test", dnsdata.TypeTXT, OutcomeNoData},
+		{"nothing.send.customer.test", dnsdata.TypeA, OutcomeNXDomain},
+		{"x." + otherDomainID + ".dkim.p.example", dnsdata.TypeTXT, OutcomeNXDomain},
+		{"elsewhere.test", dnsdata.TypeA, OutcomeRefused},
 	} {
 		q := newParsedQuery(t, c.name, c.t)
 		res := new(lookupResult)
@@ -50,7 +52,7 @@ func TestLookupDoesNotAllocate(t *testing.T) {
 }
 
 // newParsedQuery returns a query for the given name and type, as the parser would produce it.
-func newParsedQuery(t testing.TB, text string, typ Type) *parsedQuery {
+func newParsedQuery(t testing.TB, text string, typ dnsdata.Type) *parsedQuery {
 	q := &parsedQuery{qname: []byte(mustParseName(t, text)), qtype: typ, class: classIN}
 	q.questionEnd = headerSize + len(q.qname) + 4
 	return q
@@ -80,7 +82,7 @@ func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 		readers.Add(1)
 		go func() {
 			defer readers.Done()
-			q := newParsedQuery(t, "2511-abcdef._domainkey.send.customer.test", TypeTXT)
+			q := newParsedQuery(t, "2511-abcdef._domainkey.send.customer.test", dnsdata.TypeTXT)
 			res := new(lookupResult)
 			for {
 				select {
@@ -93,7 +95,7 @@ func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 					t.Errorf("lookup outcome = %d, want OutcomeFound with one RRset", res.outcome)
 					return
 				}
-				text := JoinTXTStrings(res.rrsetRefs[0].wire[recordHeaderSize:])
+				text := dnsdata.JoinTXTStrings(res.rrsetRefs[0].wire[recordHeaderSize:])
 				if text != plans[0].Keys[0].Payload && text != plans[1].Keys[0].Payload {
 					t.Errorf("TXT = %q, want the old or the new payload", text)
 					return
@@ -125,11 +127,11 @@ func newLargeIndex(b testing.TB, n int) (*Index, []*parsedQuery) {
 		if i%2 == 0 {
 			zone := fmt.Sprintf("send.customer-%d.test", i)
 			e.Put("", mustRender(b, delegatedPlan(b, zone, id)))
-			questions = append(questions, newParsedQuery(b, "2511-abcdef._domainkey."+zone, TypeTXT))
+			questions = append(questions, newParsedQuery(b, "2511-abcdef._domainkey."+zone, dnsdata.TypeTXT))
 			continue
 		}
 		e.Put("", mustRender(b, cnamePlan(b, id)))
-		questions = append(questions, newParsedQuery(b, "k2."+id+".dkim.p.example", TypeTXT))
+		questions = append(questions, newParsedQuery(b, "k2."+id+".dkim.p.example", dnsdata.TypeTXT))
 	}
 	e.Commit()
 	return idx, questions
@@ -167,7 +169,7 @@ func BenchmarkPrefetchedQueryBatch(b *testing.B) {
 			idx, questions := newLargeIndex(b, n)
 			messages := make([][]byte, len(questions))
 			for i, q := range questions {
-				messages[i] = packTestQuery(b, Name(q.qname).String(), uint16(q.qtype), withEDNS(1232))
+				messages[i] = packTestQuery(b, dnsdata.Name(q.qname).String(), uint16(q.qtype), withEDNS(1232))
 			}
 			r := NewResponder(idx, "")
 			buffer := make([]byte, 0, MaxUDPSize)
@@ -231,11 +233,11 @@ func TestRFC9471ReferralIncludesAllGlue(t *testing.T) {
 		var names []string
 		for i := range c.servers {
 			names = append(names, fmt.Sprintf("%sns%d.cut.customer.test", strings.Repeat("x.", c.labels-4), i))
-			p.Records = append(p.Records, mustRRset(t, names[i], TypeA, 300, "192.0.2.1"),
-				mustRRset(t, names[i], TypeAAAA, 300, "2001:db8::1"))
+			p.Records = append(p.Records, mustRRset(t, names[i], dnsdata.TypeA, 300, "192.0.2.1"),
+				mustRRset(t, names[i], dnsdata.TypeAAAA, 300, "2001:db8::1"))
 		}
-		p.Records = append(p.Records, mustRRset(t, "cut.customer.test", TypeNS, 300, names...),
-			mustRRset(t, "alias.customer.test", TypeCNAME, 300, strings.Repeat("y.", 110)+"cut.customer.test"))
+		p.Records = append(p.Records, mustRRset(t, "cut.customer.test", dnsdata.TypeNS, 300, names...),
+			mustRRset(t, "alias.customer.test", dnsdata.TypeCNAME, 300, strings.Repeat("y.", 110)+"cut.customer.test"))
 		if _, err := Render(p); err != nil || c.wantRejected {
 			if !c.wantRejected || err == nil || !strings.Contains(err.Error(), "at most") {
 				t.Errorf("Render with %d name servers of %d labels: error = %v, want a limit error = %t",

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"authd/zone/dnsdata"
 )
 
 // A referenceModel answers queries directly from plans, by linear search. It shares no lookup code
@@ -15,13 +17,13 @@ type referenceModel struct {
 }
 
 type modelZone struct {
-	apex          Name
+	apex          dnsdata.Name
 	tenant        uint32 // 0 for a platform zone
 	soa           string // RDATA in presentation format
-	rrsetsByOwner map[Name][]RRset
-	alwaysExists  map[Name]bool   // names that exist even without records at or below them
-	targetTenants map[Name]uint32 // the tenant of each target in a platform zone
-	isTarget      map[Name]bool   // targets in a platform zone, which hide operator records at the same name
+	rrsetsByOwner map[dnsdata.Name][]dnsdata.RRset
+	alwaysExists  map[dnsdata.Name]bool   // names that exist even without records at or below them
+	targetTenants map[dnsdata.Name]uint32 // the tenant of each target in a platform zone
+	isTarget      map[dnsdata.Name]bool   // targets in a platform zone, which hide operator records at the same name
 }
 
 func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *referenceModel {
@@ -31,12 +33,12 @@ func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *refe
 	}
 	zonesByNumber := map[uint32]*modelZone{}
 	servers := map[string]NameServer{}
-	contact := map[uint32]Name{}
+	contact := map[uint32]dnsdata.Name{}
 	for _, p := range platforms {
 		z := m.newZone(p.Apex, 0, fmt.Sprintf("%s %s %d 7200 1800 1209600 300", p.NS[0], p.Contact, p.Serial))
 		zonesByNumber[p.Number] = z
 		contact[p.Number] = p.Contact
-		z.add(newNameRRset(p.Apex, TypeNS, TTLNS, p.NS))
+		z.add(newNameRRset(p.Apex, dnsdata.TypeNS, TTLNS, p.NS))
 		for _, s := range p.Servers {
 			servers[s.Label] = s
 			z.addAddresses(mustChild(p.Apex, s.Label), TTLNameServer, s)
@@ -44,11 +46,11 @@ func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *refe
 		for _, s := range p.Records {
 			z.add(s)
 		}
-		z.add(RRset{
+		z.add(dnsdata.RRset{
 			Owner: mustChild(p.Apex, "_serial", "dkim"),
-			Type:  TypeTXT,
+			Type:  dnsdata.TypeTXT,
 			TTL:   TTLSerial,
-			Data:  [][]byte{EncodeTXT(fmt.Sprint(p.Serial))},
+			Data:  [][]byte{dnsdata.EncodeTXT(fmt.Sprint(p.Serial))},
 		})
 	}
 	for _, p := range plans {
@@ -65,7 +67,7 @@ func newModel(platforms []*PlatformPlan, pools []*PoolPlan, plans []*Plan) *refe
 	return m
 }
 
-func mustChild(n Name, labels ...string) Name {
+func mustChild(n dnsdata.Name, labels ...string) dnsdata.Name {
 	c, err := n.Child(labels...)
 	if err != nil {
 		panic(err)
@@ -73,15 +75,15 @@ func mustChild(n Name, labels ...string) Name {
 	return c
 }
 
-func (m *referenceModel) newZone(apex Name, tenant uint32, soa string) *modelZone {
+func (m *referenceModel) newZone(apex dnsdata.Name, tenant uint32, soa string) *modelZone {
 	z := &modelZone{
 		apex:          apex,
 		tenant:        tenant,
 		soa:           soa,
-		rrsetsByOwner: map[Name][]RRset{},
-		alwaysExists:  map[Name]bool{apex: true},
-		targetTenants: map[Name]uint32{},
-		isTarget:      map[Name]bool{},
+		rrsetsByOwner: map[dnsdata.Name][]dnsdata.RRset{},
+		alwaysExists:  map[dnsdata.Name]bool{apex: true},
+		targetTenants: map[dnsdata.Name]uint32{},
+		isTarget:      map[dnsdata.Name]bool{},
 	}
 	m.zones = append(m.zones, z)
 	return z
@@ -89,7 +91,7 @@ func (m *referenceModel) newZone(apex Name, tenant uint32, soa string) *modelZon
 
 // addTarget calls fill to add the records of the target n. If there are any, they replace the
 // operator's records at n, and the name belongs to tenant.
-func (z *modelZone) addTarget(n Name, tenant uint32, fill func()) {
+func (z *modelZone) addTarget(n dnsdata.Name, tenant uint32, fill func()) {
 	operatorSets := z.rrsetsByOwner[n]
 	delete(z.rrsetsByOwner, n)
 	fill()
@@ -100,10 +102,10 @@ func (z *modelZone) addTarget(n Name, tenant uint32, fill func()) {
 	}
 }
 
-func (z *modelZone) add(s RRset) {
+func (z *modelZone) add(s dnsdata.RRset) {
 	for i, existing := range z.rrsetsByOwner[s.Owner] {
 		if existing.Type == s.Type { // merge the pool's SPF record with the domain's TXT records
-			existing.Data = SortRDATA(slices.Concat(existing.Data, s.Data))
+			existing.Data = dnsdata.SortRDATA(slices.Concat(existing.Data, s.Data))
 			z.rrsetsByOwner[s.Owner][i] = existing
 			return
 		}
@@ -113,47 +115,47 @@ func (z *modelZone) add(s RRset) {
 	}
 }
 
-func (z *modelZone) addAddresses(n Name, ttl uint32, s NameServer) {
+func (z *modelZone) addAddresses(n dnsdata.Name, ttl uint32, s NameServer) {
 	for _, a := range s.Addresses {
-		t := TypeA
+		t := dnsdata.TypeA
 		if a.Is6() {
-			t = TypeAAAA
+			t = dnsdata.TypeAAAA
 		}
-		z.add(RRset{Owner: n, Type: t, TTL: ttl, Data: [][]byte{a.AsSlice()}})
+		z.add(dnsdata.RRset{Owner: n, Type: t, TTL: ttl, Data: [][]byte{a.AsSlice()}})
 	}
 }
 
 func bounceMX(pool *PoolPlan) []MX { return pool.MX }
 
-func (z *modelZone) addMailRecords(n Name, pool *PoolPlan, hosts func(*PoolPlan) []MX) {
+func (z *modelZone) addMailRecords(n dnsdata.Name, pool *PoolPlan, hosts func(*PoolPlan) []MX) {
 	if pool == nil {
 		return
 	}
 	for _, mx := range hosts(pool) {
-		z.add(RRset{
+		z.add(dnsdata.RRset{
 			Owner: n,
-			Type:  TypeMX,
+			Type:  dnsdata.TypeMX,
 			TTL:   TTLMail,
 			Data:  [][]byte{append([]byte{byte(mx.Preference >> 8), byte(mx.Preference)}, mx.Host...)},
 		})
 	}
 	if len(pool.SPF) > 0 {
-		z.add(TextRRset(n, TTLMail, "v=spf1 "+strings.Join(pool.SPF, " ")+" "+pool.SPFAll))
+		z.add(dnsdata.TextRRset(n, TTLMail, "v=spf1 "+strings.Join(pool.SPF, " ")+" "+pool.SPFAll))
 	}
 }
 
-func (z *modelZone) addTrackingHost(n Name, pool *PoolPlan) {
+func (z *modelZone) addTrackingHost(n dnsdata.Name, pool *PoolPlan) {
 	if pool == nil {
 		return
 	}
 	if pool.TrackingCNAME != "" {
-		z.add(newNameRRset(n, TypeCNAME, TTLTracking, []Name{pool.TrackingCNAME}))
+		z.add(newNameRRset(n, dnsdata.TypeCNAME, TTLTracking, []dnsdata.Name{pool.TrackingCNAME}))
 	}
 	z.addAddresses(n, TTLTracking, NameServer{Addresses: pool.TrackingAddresses})
 	for _, ca := range pool.CAA {
-		z.add(RRset{
+		z.add(dnsdata.RRset{
 			Owner: n,
-			Type:  TypeCAA,
+			Type:  dnsdata.TypeCAA,
 			TTL:   TTLTracking,
 			Data:  [][]byte{append([]byte{0, 5, 'i', 's', 's', 'u', 'e'}, ca...)},
 		})
@@ -176,7 +178,7 @@ func (m *referenceModel) addTargets(zonesByNumber map[uint32]*modelZone, p *Plan
 			}
 			for _, k := range p.Keys {
 				if k.Owner == t.Name {
-					z.add(TextRRset(k.Owner, k.TTL, k.Payload))
+					z.add(dnsdata.TextRRset(k.Owner, k.TTL, k.Payload))
 				}
 			}
 		})
@@ -184,24 +186,24 @@ func (m *referenceModel) addTargets(zonesByNumber map[uint32]*modelZone, p *Plan
 	put(p.Targets.Bounce, func(z *modelZone) { z.addMailRecords(p.Targets.Bounce.Name, pool, bounceMX) })
 	put(p.Targets.Tracking, func(z *modelZone) { z.addTrackingHost(p.Targets.Tracking.Name, pool) })
 	if p.DMARC != "" {
-		put(p.Targets.DMARC, func(z *modelZone) { z.add(TextRRset(p.Targets.DMARC.Name, TTLDMARC, p.DMARC)) })
+		put(p.Targets.DMARC, func(z *modelZone) { z.add(dnsdata.TextRRset(p.Targets.DMARC.Name, TTLDMARC, p.DMARC)) })
 	}
 }
 
-func (m *referenceModel) addZone(p *Plan, contact Name) {
+func (m *referenceModel) addZone(p *Plan, contact dnsdata.Name) {
 	pool := m.pools[p.Pool]
 	serial := p.Serial
 	if pool != nil {
 		serial += pool.Serial
 	}
 	z := m.newZone(p.Zone, p.Tenant, fmt.Sprintf("%s %s %d 7200 1800 1209600 300", p.Servers[0].Name, contact, serial))
-	var ns []Name
+	var ns []dnsdata.Name
 	for _, s := range p.Servers {
 		ns = append(ns, s.Name)
 	}
-	z.add(newNameRRset(p.Zone, TypeNS, TTLNS, ns))
+	z.add(newNameRRset(p.Zone, dnsdata.TypeNS, TTLNS, ns))
 	z.addMailRecords(p.Zone, pool, func(pool *PoolPlan) []MX {
-		if slices.ContainsFunc(p.Records, func(s RRset) bool { return s.Owner == p.Zone && s.Type == TypeMX }) {
+		if slices.ContainsFunc(p.Records, func(s dnsdata.RRset) bool { return s.Owner == p.Zone && s.Type == dnsdata.TypeMX }) {
 			return nil
 		}
 		return pool.ReplyMX
@@ -211,12 +213,12 @@ func (m *referenceModel) addZone(p *Plan, contact Name) {
 	z.alwaysExists[mustChild(p.Zone, "_domainkey")] = true
 	switch {
 	case p.DMARC != "":
-		z.add(TextRRset(mustChild(p.Zone, "_dmarc"), TTLDMARC, p.DMARC))
+		z.add(dnsdata.TextRRset(mustChild(p.Zone, "_dmarc"), TTLDMARC, p.DMARC))
 	case pool != nil && pool.DMARC != "":
-		z.add(TextRRset(mustChild(p.Zone, "_dmarc"), TTLDMARC, pool.DMARC))
+		z.add(dnsdata.TextRRset(mustChild(p.Zone, "_dmarc"), TTLDMARC, pool.DMARC))
 	}
 	for _, k := range p.Keys {
-		z.add(TextRRset(k.Owner, k.TTL, k.Payload))
+		z.add(dnsdata.TextRRset(k.Owner, k.TTL, k.Payload))
 	}
 	for _, s := range p.Records {
 		z.add(s)
@@ -242,7 +244,7 @@ func (r *modelReply) lines() []string {
 }
 
 // formatRRset returns the lines that formatReply would produce for s in the given section.
-func formatRRset(section string, owner Name, s RRset) []string {
+func formatRRset(section string, owner dnsdata.Name, s dnsdata.RRset) []string {
 	var lines []string
 	for _, v := range s.Values() {
 		lines = append(lines, fmt.Sprintf("%s %s %d %s %s", section, owner, s.TTL, s.Type, v))
@@ -256,7 +258,7 @@ func (z *modelZone) formatSOA(section string, ttl int) string {
 
 // nameExists reports whether n exists in z, because it or a descendant has records or a child zone
 // lies below it (RFC 8020).
-func (m *referenceModel) nameExists(z *modelZone, n Name) bool {
+func (m *referenceModel) nameExists(z *modelZone, n dnsdata.Name) bool {
 	for existing := range z.rrsetsByOwner {
 		if existing.In(n) {
 			return true
@@ -275,18 +277,18 @@ func (m *referenceModel) nameExists(z *modelZone, n Name) bool {
 	return false
 }
 
-func (z *modelZone) findRRset(n Name, t Type) (RRset, bool) {
+func (z *modelZone) findRRset(n dnsdata.Name, t dnsdata.Type) (dnsdata.RRset, bool) {
 	for _, s := range z.rrsetsByOwner[n] {
 		if s.Type == t {
 			return s, true
 		}
 	}
-	return RRset{}, false
+	return dnsdata.RRset{}, false
 }
 
 // closestZone returns the zone with the longest apex at or above n. If skipApex is set, it ignores
 // a zone whose apex is n.
-func (m *referenceModel) closestZone(n Name, skipApex bool) *modelZone {
+func (m *referenceModel) closestZone(n dnsdata.Name, skipApex bool) *modelZone {
 	var best *modelZone
 	for _, z := range m.zones {
 		if n.In(z.apex) && (!skipApex || n != z.apex) && (best == nil || z.apex.NumLabels() > best.apex.NumLabels()) {
@@ -298,7 +300,7 @@ func (m *referenceModel) closestZone(n Name, skipApex bool) *modelZone {
 
 // descentPath returns the closest target at or above n, or else the apex, and the names from just
 // below it down to n. A target is reachable regardless of the operator's records above it.
-func (z *modelZone) descentPath(n Name) (start Name, list []Name) {
+func (z *modelZone) descentPath(n dnsdata.Name) (start dnsdata.Name, list []dnsdata.Name) {
 	for start = n; start != z.apex && !z.isTarget[start]; start = start.Parent() {
 		list = append(list, start)
 	}
@@ -307,15 +309,15 @@ func (z *modelZone) descentPath(n Name) (start Name, list []Name) {
 }
 
 // resolve returns the expected reply to a query for n and t.
-func (m *referenceModel) resolve(n Name, t Type) *modelReply {
+func (m *referenceModel) resolve(n dnsdata.Name, t dnsdata.Type) *modelReply {
 	r := &modelReply{rcode: "NOERROR"}
 	var tenant uint32
-	seen := map[Name]bool{n: true}
-	var hosts []Name
+	seen := map[dnsdata.Name]bool{n: true}
+	var hosts []dnsdata.Name
 	var referralZone *modelZone
 	for hops := 0; ; hops++ {
 		z := m.closestZone(n, false)
-		apexDS := t == TypeDS && z != nil && n == z.apex
+		apexDS := t == dnsdata.TypeDS && z != nil && n == z.apex
 		if apexDS {
 			if parent := m.closestZone(n, true); parent != nil {
 				z = parent
@@ -349,7 +351,7 @@ func (m *referenceModel) resolve(n Name, t Type) *modelReply {
 		}
 		n, seen[next] = next, true
 	}
-	types := []Type{TypeA, TypeAAAA}
+	types := []dnsdata.Type{dnsdata.TypeA, dnsdata.TypeAAAA}
 	if t.HasSVCBLayout() && referralZone == nil {
 		types = append(types, t)
 	}
@@ -360,14 +362,14 @@ func (m *referenceModel) resolve(n Name, t Type) *modelReply {
 // resolveInZone looks up n in z. It returns the CNAME target to continue with, or else the hosts
 // for the additional section.
 func (m *referenceModel) resolveInZone(r *modelReply, z *modelZone,
-	n Name, t Type, hops int, apexDS bool) (next Name, hosts []Name) {
+	n dnsdata.Name, t dnsdata.Type, hops int, apexDS bool) (next dnsdata.Name, hosts []dnsdata.Name) {
 	encloser, below := z.descentPath(n)
 	for _, s := range below {
 		if !m.nameExists(z, s) {
 			break
 		}
 		encloser = s
-		if cut, ok := z.findRRset(s, TypeNS); ok && (s != n || t != TypeDS) {
+		if cut, ok := z.findRRset(s, dnsdata.TypeNS); ok && (s != n || t != dnsdata.TypeDS) {
 			r.authority = formatRRset("authority", s, cut)
 			r.authoritative = r.authoritative && hops > 0
 			r.rcode = "referral"
@@ -376,7 +378,7 @@ func (m *referenceModel) resolveInZone(r *modelReply, z *modelZone,
 	}
 	source := n
 	if encloser != n {
-		source = Name("\x01*" + string(encloser))
+		source = dnsdata.Name("\x01*" + string(encloser))
 		if !m.nameExists(z, source) && !apexDS {
 			r.rcode = "NXDOMAIN"
 		}
@@ -388,19 +390,19 @@ func (m *referenceModel) resolveInZone(r *modelReply, z *modelZone,
 	return m.answerFromName(r, z, n, source, t)
 }
 
-func (m *referenceModel) answerFromName(r *modelReply, z *modelZone, n, source Name, t Type) (next Name, hosts []Name) {
-	if c, ok := z.findRRset(source, TypeCNAME); ok {
+func (m *referenceModel) answerFromName(r *modelReply, z *modelZone, n, source dnsdata.Name, t dnsdata.Type) (next dnsdata.Name, hosts []dnsdata.Name) {
+	if c, ok := z.findRRset(source, dnsdata.TypeCNAME); ok {
 		r.answer = append(r.answer, formatRRset("answer", n, c)...)
-		if t == TypeCNAME || t == TypeANY {
+		if t == dnsdata.TypeCNAME || t == dnsdata.TypeANY {
 			return "", nil
 		}
-		return Name(c.Data[0]), nil
+		return dnsdata.Name(c.Data[0]), nil
 	}
-	if t == TypeANY && (len(z.rrsetsByOwner[source]) > 0 || source == z.apex) {
+	if t == dnsdata.TypeANY && (len(z.rrsetsByOwner[source]) > 0 || source == z.apex) {
 		r.answer = append(r.answer, fmt.Sprintf("answer %s 3600 HINFO \"RFC8482\" \"\"", n))
 		return "", nil
 	}
-	if t == TypeSOA && source == z.apex {
+	if t == dnsdata.TypeSOA && source == z.apex {
 		r.answer = append(r.answer, z.formatSOA("answer", TTLSOA))
 		return "", nil
 	}
@@ -414,15 +416,15 @@ func (m *referenceModel) answerFromName(r *modelReply, z *modelZone, n, source N
 }
 
 // targetHosts returns the distinct hosts that the records in s refer to.
-func targetHosts(owner Name, s RRset) []Name {
-	off, ok := TargetOffset(s.Type)
-	if !ok || s.Type == TypeCNAME || s.Type == TypePTR {
+func targetHosts(owner dnsdata.Name, s dnsdata.RRset) []dnsdata.Name {
+	off, ok := dnsdata.TargetOffset(s.Type)
+	if !ok || s.Type == dnsdata.TypeCNAME || s.Type == dnsdata.TypePTR {
 		return nil
 	}
-	var list []Name
+	var list []dnsdata.Name
 	for _, d := range s.Data {
-		n, _ := ReadName(d[off:])
-		if n == Root && s.Type.HasSVCBLayout() && bigEndian16(d) > 0 {
+		n, _ := dnsdata.ReadName(d[off:])
+		if n == dnsdata.Root && s.Type.HasSVCBLayout() && bigEndian16(d) > 0 {
 			n = owner
 		}
 		if !slices.Contains(list, n) {
@@ -435,7 +437,7 @@ func targetHosts(owner Name, s RRset) []Name {
 // addAdditionalHosts adds the records of hosts to the additional section. referralZone is non-nil
 // if the reply is a referral, in which case glue is included.
 func (m *referenceModel) addAdditionalHosts(r *modelReply,
-	hosts []Name, types []Type, tenant uint32, referralZone *modelZone) {
+	hosts []dnsdata.Name, types []dnsdata.Type, tenant uint32, referralZone *modelZone) {
 	for _, h := range hosts {
 		z := m.closestZone(h, false)
 		if z == nil {
@@ -447,7 +449,7 @@ func (m *referenceModel) addAdditionalHosts(r *modelReply,
 		below := false
 		_, list := z.descentPath(h)
 		for _, s := range list {
-			_, cut := z.findRRset(s, TypeNS)
+			_, cut := z.findRRset(s, dnsdata.TypeNS)
 			below = below || cut
 		}
 		if below && referralZone == nil {

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 // newPacketTestIndex returns an index for the message and socket tests. It serves p-dns.test with
@@ -13,13 +15,13 @@ import (
 func newPacketTestIndex(t testing.TB) *Index {
 	t.Helper()
 	apex := mustParseName(t, "p-dns.test")
-	text := func(owner string, length int) RRset {
-		return TextRRset(mustParseName(t, owner), 300, strings.Repeat("x", length))
+	text := func(owner string, length int) dnsdata.RRset {
+		return dnsdata.TextRRset(mustParseName(t, owner), 300, strings.Repeat("x", length))
 	}
 	platform, err := RenderPlatform(PlatformPlan{
 		Number: 1, Apex: apex, Contact: mustParseName(t, "hostmaster.p-dns.test"), Serial: 1,
-		NS: []Name{mustParseName(t, "ns1.p-dns.test")},
-		Records: []RRset{
+		NS: []dnsdata.Name{mustParseName(t, "ns1.p-dns.test")},
+		Records: []dnsdata.RRset{
 			text("short.p-dns.test", 20), text("key.p-dns.test", 400), text("medium.p-dns.test", 800),
 			text("big.p-dns.test", 3000), text("huge.p-dns.test", 30_000),
 		},

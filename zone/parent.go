@@ -1,11 +1,15 @@
 package zone
 
-import "net/netip"
+import (
+	"net/netip"
+
+	"authd/zone/dnsdata"
+)
 
 // A ParentView describes the delegation of a zone, as reported by the authoritative servers of its
 // parent zone.
 type ParentView struct {
-	Parent        Name
+	Parent        dnsdata.Name
 	Servers       []ParentServer
 	Hosts         []ParentHost // replies from the addresses that the delegation leads to
 	OperatorHosts []ParentHost // replies from the operator's addresses that are missing from the delegation
@@ -28,7 +32,7 @@ type ParentServer struct {
 	Server string // "name/address"
 	// NS holds the sorted names of the delegated name servers. It is empty if there is no
 	// delegation.
-	NS   []Name
+	NS   []dnsdata.Name
 	Glue []Glue
 	DS   []string // data of the DS records
 	// ServesChildZone reports that the server is also authoritative for the child zone, which hides
@@ -40,17 +44,17 @@ type ParentServer struct {
 
 // Glue is the address that a parent zone publishes for a name server within the child zone.
 type Glue struct {
-	Name    Name
+	Name    dnsdata.Name
 	Address netip.Addr
 }
 
 // A ParentHost describes the reply to an SOA query at one address of a zone's name server.
 type ParentHost struct {
 	Address      netip.Addr
-	Primary      Name   // MNAME of the SOA record; empty if the host does not serve the zone
-	Serial       uint32 // of the SOA record; 0 if the host does not serve the zone
-	Answer       string // summary of the reply if the host does not serve the zone
-	QueryProblem string // why the host gave no usable reply
+	Primary      dnsdata.Name // MNAME of the SOA record; empty if the host does not serve the zone
+	Serial       uint32       // of the SOA record; 0 if the host does not serve the zone
+	Answer       string       // summary of the reply if the host does not serve the zone
+	QueryProblem string       // why the host gave no usable reply
 	// SignedUntil is the expiration of the SOA record's signature in Unix seconds, or 0 if the
 	// record is unsigned.
 	SignedUntil int64

@@ -2,6 +2,8 @@ package zone
 
 import (
 	"net/netip"
+
+	"authd/zone/dnsdata"
 )
 
 // A Mode is the way in which a customer's DNS refers to authd.
@@ -15,7 +17,7 @@ const (
 // A ServerName is a name server name that is specific to one delegated domain, such as
 // <id>.ns1.<platform zone>. It resolves to the addresses of the shared name server, here ns1.
 type ServerName struct {
-	Name     Name
+	Name     dnsdata.Name
 	Platform uint32 // number of the platform zone that contains Name
 	Server   string // label of the shared name server, such as "ns1"
 }
@@ -23,7 +25,7 @@ type ServerName struct {
 // A Target is a name in a platform zone to which a customer's CNAME record points. The zero value
 // means that there is no target.
 type Target struct {
-	Name     Name
+	Name     dnsdata.Name
 	Platform uint32 // number of the platform zone that contains Name
 }
 
@@ -38,9 +40,9 @@ type Targets struct {
 
 // A KeyRecord is a DKIM key record (RFC 6376, section 3.6.1) to be published.
 type KeyRecord struct {
-	Owner   Name   // <selector>._domainkey.<zone> (the selector may have dots), or a CNAME target
-	TTL     uint32 // in seconds; 0 forbids caching (RFC 1035, section 3.2.1)
-	Payload string // record text of any length, such as "v=DKIM1; p=..."
+	Owner   dnsdata.Name // <selector>._domainkey.<zone> (the selector may have dots), or a CNAME target
+	TTL     uint32       // in seconds; 0 forbids caching (RFC 1035, section 3.2.1)
+	Payload string       // record text of any length, such as "v=DKIM1; p=..."
 }
 
 // A Plan describes the DNS records of one domain. [Render] compiles it into [Answers].
@@ -54,7 +56,7 @@ type Plan struct {
 	Pool           uint32 // number of the pool that supplies the mail, tracking host and DMARC records
 	Serial         uint32 // the domain's part of the SOA serial, which is added to the pool's
 
-	Zone    Name         // zone apex (delegated mode only)
+	Zone    dnsdata.Name // zone apex (delegated mode only)
 	Servers []ServerName // the NS set that the customer delegates to (delegated mode only)
 	Proven  bool         // if false, only the names in platform zones are served (delegated mode only)
 
@@ -62,8 +64,8 @@ type Plan struct {
 	NoSPF   bool // the bounce target authorizes no address (CNAME mode only)
 
 	Keys    []KeyRecord
-	DMARC   string  // the domain's own policy; if empty, a delegated zone serves the pool's
-	Records []RRset // user-supplied records within Zone (delegated mode only)
+	DMARC   string          // the domain's own policy; if empty, a delegated zone serves the pool's
+	Records []dnsdata.RRset // user-supplied records within Zone (delegated mode only)
 }
 
 // A NameServer is a name server whose addresses are published under the same label in every
@@ -78,10 +80,10 @@ type NameServer struct {
 type PlatformPlan struct {
 	StorageVersion uint16 // see Plan.StorageVersion
 	Number         uint32
-	Apex           Name
-	Contact        Name // RNAME of the SOA record (RFC 1035, section 3.3.13)
+	Apex           dnsdata.Name
+	Contact        dnsdata.Name // RNAME of the SOA record (RFC 1035, section 3.3.13)
 	Serial         uint32
-	NS             []Name // the NS RRset at the apex
+	NS             []dnsdata.Name // the NS RRset at the apex
 	Servers        []NameServer
 	// Secondaries lists the name servers that run other software. They must not use reserved labels
 	// such as ns1, and domains have no names below them.
@@ -90,12 +92,12 @@ type PlatformPlan struct {
 	// domains. They are added to the addresses of every [ServerName], but not to those of the
 	// shared name servers.
 	DelegatedSecondaryAddrs []netip.Addr
-	Records                 []RRset // records supplied by the operator
-	Includes                []RRset // the pools' SPF records, from Pool.Includes
+	Records                 []dnsdata.RRset // records supplied by the operator
+	Includes                []dnsdata.RRset // the pools' SPF records, from Pool.Includes
 	// DefaultDMARCTarget is the name that holds the DMARC policy for domains without one of their
 	// own. The wildcard *.dmarc.<apex> is a CNAME to it, so that customers can point to their own
 	// target from the start. If it is empty, no wildcard is published.
-	DefaultDMARCTarget Name
+	DefaultDMARCTarget dnsdata.Name
 }
 
 // TTLs of the records that authd manages, in seconds. User-supplied records may have any TTL from

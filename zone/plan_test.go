@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 const (
@@ -18,9 +20,9 @@ const (
 var rsaPayload = "v=DKIM1; k=rsa; p=" + strings.Repeat("M", 392)
 
 // mustRRset parses an RRset, and fails the test if it is invalid.
-func mustRRset(t testing.TB, owner string, typ Type, ttl uint32, values ...string) RRset {
+func mustRRset(t testing.TB, owner string, typ dnsdata.Type, ttl uint32, values ...string) dnsdata.RRset {
 	t.Helper()
-	s, err := ParseRRset(mustParseName(t, owner), typ, ttl, values)
+	s, err := dnsdata.ParseRRset(mustParseName(t, owner), typ, ttl, values)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -30,14 +32,14 @@ func mustRRset(t testing.TB, owner string, typ Type, ttl uint32, values ...strin
 func testPlatform(t testing.TB) PlatformPlan {
 	return PlatformPlan{
 		Number: 1, Apex: mustParseName(t, "p.example"), Contact: mustParseName(t, "hostmaster.p.example"), Serial: 7,
-		NS: []Name{mustParseName(t, "ns1.p.example"), mustParseName(t, "ns2.p.example")},
+		NS: []dnsdata.Name{mustParseName(t, "ns1.p.example"), mustParseName(t, "ns2.p.example")},
 		Servers: []NameServer{
 			{"ns1", []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("2001:db8::1")}},
 			{"ns2", []netip.Addr{netip.MustParseAddr("192.0.2.2")}},
 		},
-		Records: []RRset{
-			mustRRset(t, "mx1.p.example", TypeA, 300, "192.0.2.25"),
-			mustRRset(t, "www.p.example", TypeCNAME, 300, "mx1.p.example"),
+		Records: []dnsdata.RRset{
+			mustRRset(t, "mx1.p.example", dnsdata.TypeA, 300, "192.0.2.25"),
+			mustRRset(t, "www.p.example", dnsdata.TypeCNAME, 300, "mx1.p.example"),
 		},
 	}
 }
@@ -120,7 +122,7 @@ func newTestIndex(t testing.TB, plans ...Plan) *Index {
 
 // sortedReplyLines returns the formatted reply to a TCP query for n and typ, with each section
 // sorted.
-func sortedReplyLines(t interface{ Fatalf(string, ...any) }, r *Responder, n Name, typ Type) []string {
+func sortedReplyLines(t interface{ Fatalf(string, ...any) }, r *Responder, n dnsdata.Name, typ dnsdata.Type) []string {
 	packet := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, n...)
 	packet = append(packet, byte(typ>>8), byte(typ), 0, classIN)
 	var reply dns.Msg

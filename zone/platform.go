@@ -5,16 +5,18 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+
+	"authd/zone/dnsdata"
 )
 
 // A Platform is a rendered platform zone, as returned by [RenderPlatform]. It is immutable.
 type Platform struct {
 	number     uint32
-	apex       Name
+	apex       dnsdata.Name
 	apexDepth  int // number of labels in apex
 	apexHash   uint64
-	soaContact Name
-	mname      Name
+	soaContact dnsdata.Name
+	mname      dnsdata.Name
 	// These are the numbers of bytes that precede the apex in mname and soaContact, or 0 if the
 	// name cannot be compressed.
 	mnamePrefixLen, contactPrefixLen int
@@ -65,7 +67,7 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 	apex.setName(string(p.Apex))
 	out.apexHash = apex.hash()
 
-	b := blockBuilder{serial: p.Serial, nodesByName: make(map[Name]*draftNode, len(p.Records)+len(p.Includes))}
+	b := blockBuilder{serial: p.Serial, nodesByName: make(map[dnsdata.Name]*draftNode, len(p.Records)+len(p.Includes))}
 	b.addAnchor(anchorPlatformZone, p.Number, p.Apex).flags |= nodeFlagApex
 	for _, step := range []func(*blockBuilder, *PlatformPlan) error{
 		renderSerialTXT, out.renderNameServers, renderSPFIncludes, renderDefaultDMARC, renderOperatorRecords,
@@ -94,14 +96,14 @@ func renderSerialTXT(b *blockBuilder, plan *PlatformPlan) error {
 // renderNameServers adds the apex NS RRset and the addresses of the name servers and secondaries.
 func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error {
 	if len(plan.NS) > 0 {
-		if err := b.nodesByName[plan.Apex].add(newNameRRset(plan.Apex, TypeNS, TTLNS, plan.NS)); err != nil {
+		if err := b.nodesByName[plan.Apex].add(newNameRRset(plan.Apex, dnsdata.TypeNS, TTLNS, plan.NS)); err != nil {
 			return err
 		}
 	}
 	for _, s := range plan.Servers {
 		if !isNameServerLabel(s.Label) || p.findNameServer(s.Label) != nil {
 			return fmt.Errorf("name server %s: the label must be unique and of the form ns1, ns2, …",
-				QuoteInput(s.Label))
+				dnsdata.QuoteInput(s.Label))
 		}
 		bn, err := b.addServerAddresses(plan.Apex, s)
 		if err != nil {
@@ -116,7 +118,7 @@ func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error 
 	}
 	for _, s := range plan.Secondaries {
 		if IsReservedLabel(s.Label) {
-			return fmt.Errorf("secondary %s: this label is reserved", QuoteInput(s.Label))
+			return fmt.Errorf("secondary %s: this label is reserved", dnsdata.QuoteInput(s.Label))
 		}
 		if _, err := b.addServerAddresses(plan.Apex, s); err != nil {
 			return fmt.Errorf("secondary %s: %w", s.Label, err)
@@ -126,7 +128,7 @@ func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error 
 }
 
 // addServerAddresses adds the A and AAAA records of s below apex, and returns their node.
-func (b *blockBuilder) addServerAddresses(apex Name, s NameServer) (*draftNode, error) {
+func (b *blockBuilder) addServerAddresses(apex dnsdata.Name, s NameServer) (*draftNode, error) {
 	n, err := apex.Child(s.Label)
 	if err != nil {
 		return nil, err
@@ -136,7 +138,10 @@ func (b *blockBuilder) addServerAddresses(apex Name, s NameServer) (*draftNode, 
 		return nil, err
 	}
 	bn := b.ensureNode(0, n)
-	return bn, cmp.Or(bn.add(RRset{n, TypeA, TTLNameServer, ipv4}), bn.add(RRset{n, TypeAAAA, TTLNameServer, ipv6}))
+	return bn, cmp.Or(
+		bn.add(dnsdata.RRset{Owner: n, Type: dnsdata.TypeA, TTL: TTLNameServer, Data: ipv4}),
+		bn.add(dnsdata.RRset{Owner: n, Type: dnsdata.TypeAAAA, TTL: TTLNameServer, Data: ipv6}),
+	)
 }
 
 func renderSPFIncludes(b *blockBuilder, plan *PlatformPlan) error {
@@ -165,7 +170,7 @@ func renderDefaultDMARC(b *blockBuilder, plan *PlatformPlan) error {
 	if err != nil {
 		return err
 	}
-	return b.addUserRRset(newNameRRset(n, TypeCNAME, TTLDMARC, []Name{plan.DefaultDMARCTarget}))
+	return b.addUserRRset(newNameRRset(n, dnsdata.TypeCNAME, TTLDMARC, []dnsdata.Name{plan.DefaultDMARCTarget}))
 }
 
 func renderOperatorRecords(b *blockBuilder, plan *PlatformPlan) error {
@@ -182,12 +187,12 @@ func renderOperatorRecords(b *blockBuilder, plan *PlatformPlan) error {
 
 // checkOperatorRecord returns an error if an operator's RRset is outside the zone or at a reserved
 // name.
-func checkOperatorRecord(apex Name, s RRset) error {
+func checkOperatorRecord(apex dnsdata.Name, s dnsdata.RRset) error {
 	if !s.Owner.In(apex) {
 		return fmt.Errorf("%s %s is outside %s", s.Owner, s.Type, apex)
 	}
 	if s.Owner == apex {
-		if s.Type == TypeNS || s.Type == TypeCNAME || s.Type == TypeDS {
+		if s.Type == dnsdata.TypeNS || s.Type == dnsdata.TypeCNAME || s.Type == dnsdata.TypeDS {
 			return fmt.Errorf("%s %s: not allowed at the apex of a platform zone", s.Owner, s.Type)
 		}
 		return nil
@@ -205,19 +210,19 @@ func checkOperatorRecord(apex Name, s RRset) error {
 
 // SerialName returns the name of the TXT record that holds the serial of the platform zone at apex.
 // Its label begins with an underscore, so that it cannot be the imported target of a customer.
-func SerialName(apex Name) (Name, error) { return apex.Child("_serial", "dkim") }
+func SerialName(apex dnsdata.Name) (dnsdata.Name, error) { return apex.Child("_serial", "dkim") }
 
 // SerialRRset returns the TXT RRset that publishes serial in the platform zone.
-func (p *Platform) SerialRRset(serial uint32) RRset {
+func (p *Platform) SerialRRset(serial uint32) dnsdata.RRset {
 	n, _ := SerialName(p.apex) // RenderPlatform has checked it
-	return TextRRset(n, TTLSerial, fmt.Sprint(serial))
+	return dnsdata.TextRRset(n, TTLSerial, fmt.Sprint(serial))
 }
 
 // ParseSerial parses the text of the TXT record that holds a zone's serial.
 func ParseSerial(text string) (uint32, error) {
 	serial, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
-		return 0, fmt.Errorf("invalid serial %s", QuoteInput(text))
+		return 0, fmt.Errorf("invalid serial %s", dnsdata.QuoteInput(text))
 	}
 	return uint32(serial), nil
 }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"authd/zone/dnsdata"
 )
 
 // A PoolPlan describes the records that all domains of a pool share. [RenderPool] compiles it into
@@ -21,19 +23,19 @@ type PoolPlan struct {
 	MX                []MX         // mail exchangers for bounce hosts
 	ReplyMX           []MX         // mail exchangers for the apex of a delegated zone, where replies arrive
 	TrackingAddresses []netip.Addr // IPv4 and IPv6 addresses of tracking hosts
-	TrackingCNAME     Name         // alternative to TrackingAddresses
+	TrackingCNAME     dnsdata.Name // alternative to TrackingAddresses
 	CAA               []string     // CAs that may issue certificates for tracking hosts; see CheckCAAIssuer
 	DMARC             string
 	// IncludeBase is the name in a platform zone at which the SPF record is published for customers
-	// to include. A record longer than [MaxSPFLength] is split into parts at 1.<IncludeBase>,
+	// to include. A record longer than [dnsdata.MaxSPFLength] is split into parts at 1.<IncludeBase>,
 	// 2.<IncludeBase> and so on.
-	IncludeBase Name
+	IncludeBase dnsdata.Name
 }
 
 // An MX is a mail exchanger (RFC 1035, section 3.3.9).
 type MX struct {
-	Preference uint16 `cbor:"1,keyasint"`
-	Host       Name   `cbor:"2,keyasint"`
+	Preference uint16       `cbor:"1,keyasint"`
+	Host       dnsdata.Name `cbor:"2,keyasint"`
 }
 
 // String returns mx as in a zone file.
@@ -46,7 +48,7 @@ type Pool struct {
 	serial uint32
 	targetRRsets
 	replyMX, dmarc wireRRset
-	spfIncludes    []RRset
+	spfIncludes    []dnsdata.RRset
 }
 
 // targetRRsets holds the records that a pool also serves at CNAME targets.
@@ -63,7 +65,7 @@ func RenderPool(p PoolPlan) (*Pool, error) {
 	}
 	for _, step := range steps {
 		if err := step(&p); err != nil {
-			return nil, fmt.Errorf("rendering pool %s: %w", QuoteInput(p.ID), err)
+			return nil, fmt.Errorf("rendering pool %s: %w", dnsdata.QuoteInput(p.ID), err)
 		}
 	}
 	return out, nil
@@ -78,17 +80,17 @@ func (p *Pool) hasTrackingHost() bool {
 // Includes returns the RRsets that must be published in the platform zone of
 // [PoolPlan.IncludeBase]: the SPF record for customers to include, and its parts if it had to be
 // split.
-func (p *Pool) Includes() []RRset { return p.spfIncludes }
+func (p *Pool) Includes() []dnsdata.RRset { return p.spfIncludes }
 
 // maxPoolSPFLookups leaves one lookup for a customer's SPF record that includes the pool's.
-const maxPoolSPFLookups = MaxSPFLookups - 1
+const maxPoolSPFLookups = dnsdata.MaxSPFLookups - 1
 
 func (p *Pool) renderSPF(plan *PoolPlan) error {
 	if len(plan.SPF) == 0 && plan.SPFAll == "" {
 		return nil // the pool publishes no SPF record
 	}
 	if plan.SPFAll != "~all" && plan.SPFAll != "-all" {
-		return fmt.Errorf(`spf_all %s: must be "~all" or "-all"`, QuoteInput(plan.SPFAll))
+		return fmt.Errorf(`spf_all %s: must be "~all" or "-all"`, dnsdata.QuoteInput(plan.SPFAll))
 	}
 	for _, m := range plan.SPF {
 		if err := checkPoolSPFMechanism(m); err != nil {
@@ -102,7 +104,7 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 		return CountSPFLookups([]string{a}) - CountSPFLookups([]string{b})
 	})
 	text := formatSPF(mechanisms, plan.SPFAll)
-	if len(text) > MaxSPFLength {
+	if len(text) > dnsdata.MaxSPFLength {
 		if plan.IncludeBase == "" {
 			return fmt.Errorf("spf: the record is too long (%d bytes) and cannot be split without a platform zone",
 				len(text))
@@ -113,14 +115,14 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 		}
 	}
 	lookups := CountSPFLookups(plan.SPF) + len(p.spfIncludes)
-	if lookups > maxPoolSPFLookups || len(text) > MaxSPFLength {
+	if lookups > maxPoolSPFLookups || len(text) > dnsdata.MaxSPFLength {
 		return fmt.Errorf("spf: %d mechanisms need %d includes, but the limit is %d (RFC 7208 section 4.6.4): "+
 			"merge address ranges, or use fewer includes",
 			len(plan.SPF), lookups, maxPoolSPFLookups)
 	}
 	p.spf = newWireTXT(TTLMail, text)
 	if plan.IncludeBase != "" {
-		p.spfIncludes = append(p.spfIncludes, TextRRset(plan.IncludeBase, TTLMail, text))
+		p.spfIncludes = append(p.spfIncludes, dnsdata.TextRRset(plan.IncludeBase, TTLMail, text))
 	}
 	return nil
 }
@@ -130,8 +132,8 @@ func (p *Pool) renderSPF(plan *PoolPlan) error {
 func checkPoolSPFMechanism(m string) error {
 	family, text, _ := strings.Cut(m, ":")
 	if family == "include" {
-		if n, err := ParseHost(text); err != nil || n.Host() != text {
-			return fmt.Errorf("spf mechanism %s: %s is not a valid host name", QuoteInput(m), QuoteInput(text))
+		if n, err := dnsdata.ParseHost(text); err != nil || n.Host() != text {
+			return fmt.Errorf("spf mechanism %s: %s is not a valid host name", dnsdata.QuoteInput(m), dnsdata.QuoteInput(text))
 		}
 		return nil
 	}
@@ -141,13 +143,13 @@ func checkPoolSPFMechanism(m string) error {
 	if err != nil || ip.Zone() != "" || !isOfFamily {
 		return fmt.Errorf(
 			"spf mechanism %s: must have the form ip4:192.0.2.0/24, ip6:2001:db8::/32 or include:relay.example",
-			QuoteInput(m))
+			dnsdata.QuoteInput(m))
 	}
 	if !hasPrefix {
 		return nil
 	}
-	if prefix == "0" || !IsValidPrefixLength(prefix, ip.BitLen()) {
-		return fmt.Errorf("spf mechanism %s: prefix length must be 1 to %d", QuoteInput(m), ip.BitLen())
+	if prefix == "0" || !dnsdata.IsValidPrefixLength(prefix, ip.BitLen()) {
+		return fmt.Errorf("spf mechanism %s: prefix length must be 1 to %d", dnsdata.QuoteInput(m), ip.BitLen())
 	}
 	return nil
 }
@@ -173,14 +175,14 @@ func (p *Pool) splitSPF(plan *PoolPlan, mechanisms []string) (string, error) {
 	var includes []string
 	for rest := mechanisms; len(rest) > 0; {
 		n := len(rest)
-		for len(formatSPF(rest[:n], "-all")) > MaxSPFLength {
+		for len(formatSPF(rest[:n], "-all")) > dnsdata.MaxSPFLength {
 			n--
 		}
 		owner, err := plan.IncludeBase.Child(strconv.Itoa(len(includes) + 1))
 		if err != nil {
 			return "", err
 		}
-		p.spfIncludes = append(p.spfIncludes, TextRRset(owner, TTLMail, formatSPF(rest[:n], "-all")))
+		p.spfIncludes = append(p.spfIncludes, dnsdata.TextRRset(owner, TTLMail, formatSPF(rest[:n], "-all")))
 		includes = append(includes, "include:"+owner.Host())
 		rest = rest[n:]
 	}
@@ -200,16 +202,16 @@ func newMXRRset(list []MX) (wireRRset, error) {
 		if !mx.Host.IsCanonical() {
 			return wireRRset{}, fmt.Errorf("mx: host %q is not a valid name", mx.Host)
 		}
-		if mx.Host == Root && len(list) > 1 {
+		if mx.Host == dnsdata.Root && len(list) > 1 {
 			return wireRRset{}, fmt.Errorf(
 				"mx: a null MX cannot be combined with other MX records (RFC 7505 section 3)")
 		}
 		data = append(data, append([]byte{byte(mx.Preference >> 8), byte(mx.Preference)}, mx.Host...))
 	}
-	if len(data) > MaxRRsetRecords {
-		return wireRRset{}, fmt.Errorf("mx: %d hosts exceed the limit of %d", len(data), MaxRRsetRecords)
+	if len(data) > dnsdata.MaxRRsetRecords {
+		return wireRRset{}, fmt.Errorf("mx: %d hosts exceed the limit of %d", len(data), dnsdata.MaxRRsetRecords)
 	}
-	return newWireRRset(TypeMX, TTLMail, SortRDATA(data)), nil
+	return newWireRRset(dnsdata.TypeMX, TTLMail, dnsdata.SortRDATA(data)), nil
 }
 
 func (p *Pool) renderTrackingHost(plan *PoolPlan) error {
@@ -217,10 +219,10 @@ func (p *Pool) renderTrackingHost(plan *PoolPlan) error {
 		if len(plan.TrackingAddresses) > 0 {
 			return fmt.Errorf("tracking: specify either addresses or a CNAME, not both (RFC 1034 section 3.6.2)")
 		}
-		if !plan.TrackingCNAME.IsCanonical() || plan.TrackingCNAME == Root {
+		if !plan.TrackingCNAME.IsCanonical() || plan.TrackingCNAME == dnsdata.Root {
 			return fmt.Errorf("tracking: CNAME %q is not a valid host name", plan.TrackingCNAME)
 		}
-		p.trackingCNAME = newWireRRset(TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})
+		p.trackingCNAME = newWireRRset(dnsdata.TypeCNAME, TTLTracking, [][]byte{[]byte(plan.TrackingCNAME)})
 		return nil
 	}
 	var err error
@@ -235,7 +237,7 @@ func (p *Pool) renderDMARC(plan *PoolPlan) error {
 	if plan.DMARC == "" {
 		return nil
 	}
-	if err := CheckDMARCLength(plan.DMARC); err != nil {
+	if err := dnsdata.CheckDMARCLength(plan.DMARC); err != nil {
 		return err
 	}
 	p.dmarc = newWireTXT(TTLDMARC, plan.DMARC)
@@ -243,7 +245,7 @@ func (p *Pool) renderDMARC(plan *PoolPlan) error {
 }
 
 func newWireTXT(ttl uint32, text string) wireRRset {
-	return newWireRRset(TypeTXT, ttl, [][]byte{EncodeTXT(text)})
+	return newWireRRset(dnsdata.TypeTXT, ttl, [][]byte{dnsdata.EncodeTXT(text)})
 }
 
 // addressesToRDATA converts addresses to the sorted RDATA of A and AAAA records.
@@ -258,10 +260,10 @@ func addressesToRDATA(addresses []netip.Addr) (ipv4, ipv6 [][]byte, err error) {
 			return nil, nil, fmt.Errorf("address %q: must be an IPv4 address or a plain IPv6 address", a)
 		}
 	}
-	if len(addresses) > MaxRRsetRecords {
-		return nil, nil, fmt.Errorf("%d addresses exceed the limit of %d", len(addresses), MaxRRsetRecords)
+	if len(addresses) > dnsdata.MaxRRsetRecords {
+		return nil, nil, fmt.Errorf("%d addresses exceed the limit of %d", len(addresses), dnsdata.MaxRRsetRecords)
 	}
-	return SortRDATA(ipv4), SortRDATA(ipv6), nil
+	return dnsdata.SortRDATA(ipv4), dnsdata.SortRDATA(ipv6), nil
 }
 
 func newAddressRRsets(ttl uint32, addresses []netip.Addr) (a, aaaa wireRRset, err error) {
@@ -269,7 +271,7 @@ func newAddressRRsets(ttl uint32, addresses []netip.Addr) (a, aaaa wireRRset, er
 	if err != nil {
 		return wireRRset{}, wireRRset{}, err
 	}
-	return newWireRRset(TypeA, ttl, ipv4), newWireRRset(TypeAAAA, ttl, ipv6), nil
+	return newWireRRset(dnsdata.TypeA, ttl, ipv4), newWireRRset(dnsdata.TypeAAAA, ttl, ipv6), nil
 }
 
 // A pool can list the CAs that may issue certificates for its tracking hosts. These CAA records
@@ -297,7 +299,7 @@ func (p *Pool) renderCAA(plan *PoolPlan) error {
 		}
 		data = append(data, caaIssueData(ca))
 	}
-	p.trackingCAA = newWireRRset(TypeCAA, TTLTracking, SortRDATA(data))
+	p.trackingCAA = newWireRRset(dnsdata.TypeCAA, TTLTracking, dnsdata.SortRDATA(data))
 	return nil
 }
 
@@ -305,11 +307,11 @@ func (p *Pool) renderCAA(plan *PoolPlan) error {
 func caaIssueData(issuer string) []byte { return append([]byte("\x00\x05issue"), issuer...) }
 
 // CheckCAAIssuer returns an error unless text is the issuer domain of a CA, optionally followed by
-// parameters, as in "ca.example; accounturi=https://ca.example/acct/1". Like [CheckRecord], it is
+// parameters, as in "ca.example; accounturi=https://ca.example/acct/1". Like [dnsdata.CheckRecord], it is
 // for the API only and must not be called by the state machine.
 func CheckCAAIssuer(text string) error {
 	if err := checkCAAIssuer(text); err != nil {
-		return fmt.Errorf("CA %s: %w", QuoteInput(text), err)
+		return fmt.Errorf("CA %s: %w", dnsdata.QuoteInput(text), err)
 	}
 	return nil
 }
@@ -327,7 +329,7 @@ func checkCAAIssuer(text string) error {
 	if strings.ContainsAny(strings.TrimSpace(issuer), ` "`) {
 		return fmt.Errorf("specify only the CA's domain, such as letsencrypt.org, not the whole record")
 	}
-	if err := CheckCAA(caaIssueData(text)); err != nil {
+	if err := dnsdata.CheckCAA(caaIssueData(text)); err != nil {
 		return err
 	}
 	if !hasParams {

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 // relevantCAA returns the CAA value that a CA would apply to host (RFC 8659, section 3). It queries
@@ -13,7 +15,7 @@ import (
 // customer's own records, by name and type.
 func relevantCAA(t *testing.T, r *Responder, customerDNS map[string]string, host string) string {
 	t.Helper()
-	for n := mustParseName(t, host); n != Root; n = n.Parent() {
+	for n := mustParseName(t, host); n != dnsdata.Root; n = n.Parent() {
 		if value := customerDNS[n.Host()+" CAA"]; value != "" {
 			return value
 		}

@@ -1,6 +1,10 @@
 package zone
 
-import "unsafe"
+import (
+	"unsafe"
+
+	"authd/zone/dnsdata"
+)
 
 // Answering a query takes about five dependent memory reads: the index slot, the block header, its
 // node index, the node and its records. With a million domains none of them is cached, and a worker
@@ -102,7 +106,7 @@ func (pq *queryPrefetchState) parseName(p *hashedName, message []byte, c *shared
 	if len(message) <= headerSize {
 		return
 	}
-	length := NameLength(message[headerSize:])
+	length := dnsdata.NameLength(message[headerSize:])
 	if length == 0 {
 		return
 	}

@@ -3,6 +3,8 @@ package zone
 import (
 	"bytes"
 	"encoding/binary"
+
+	"authd/zone/dnsdata"
 )
 
 // A parsedQuery holds the fields of a DNS query that the server uses. Its slices alias the message.
@@ -13,7 +15,7 @@ type parsedQuery struct {
 
 	prefetchedName *hashedName // the name as parsed by Responder.Prefetch, or nil; parse does not reset it
 	qname          []byte      // in wire format, in its original case
-	qtype          Type
+	qtype          dnsdata.Type
 	class          uint16
 	questionEnd    int // offset after the question, or headerSize if none was parsed
 
@@ -80,14 +82,14 @@ const (
 
 // Query types and meta-types, which never appear in a zone (RFC 6895, section 3.1).
 const (
-	typeOPT  Type = 41
-	typeTSIG Type = 250
-	typeIXFR Type = 251
-	typeAXFR Type = 252
+	typeOPT  dnsdata.Type = 41
+	typeTSIG dnsdata.Type = 250
+	typeIXFR dnsdata.Type = 251
+	typeAXFR dnsdata.Type = 252
 
 	// firstMetaType is the start of the range that RFC 6895 reserves for query types and
 	// meta-types.
-	firstMetaType Type = 128
+	firstMetaType dnsdata.Type = 128
 )
 
 // parse parses message into q and decides how to handle it. It accepts any input, and never follows
@@ -157,7 +159,7 @@ func (q *parsedQuery) findOPT(message []byte) {
 		if owner == 0 || end > len(rest) {
 			return
 		}
-		if i >= firstAdditional && Type(binary.BigEndian.Uint16(rest[owner:])) == typeOPT {
+		if i >= firstAdditional && dnsdata.Type(binary.BigEndian.Uint16(rest[owner:])) == typeOPT {
 			q.hasEDNS = true
 			q.parseOPT(rest[owner:end]) // the reply is NOTIMP even if an option is malformed
 			return
@@ -179,13 +181,13 @@ func (q *parsedQuery) classify(noQuestion bool) queryVerdict {
 		return verdictMalformed
 	case noQuestion:
 		return verdictCookieOnly
-	case q.class == classCH && q.qtype == TypeTXT && bytes.EqualFold(q.qname, []byte(serverIDName)):
+	case q.class == classCH && q.qtype == dnsdata.TypeTXT && bytes.EqualFold(q.qname, []byte(serverIDName)):
 		return verdictServerID
 	case q.class != classIN:
 		return verdictRefused
 	case q.qtype == typeOPT:
 		return verdictMalformed // OPT is a pseudo-record that no zone holds (RFC 6891, section 6.1.1)
-	case q.qtype < firstMetaType || q.qtype >= TypeANY:
+	case q.qtype < firstMetaType || q.qtype >= dnsdata.TypeANY:
 		return verdictStandardQuery
 	case q.qtype == typeAXFR || q.qtype == typeIXFR:
 		return verdictRefused // refused by policy rather than unimplemented (RFC 5936, section 2.2.1)
@@ -202,14 +204,14 @@ func (q *parsedQuery) parseQuestion(message []byte) bool {
 	if q.prefetchedName != nil {
 		length = q.prefetchedName.length
 	} else {
-		length = NameLength(message[headerSize:])
+		length = dnsdata.NameLength(message[headerSize:])
 	}
 	end := headerSize + length + 4
 	if length == 0 || end > len(message) {
 		return false
 	}
 	q.qname = message[headerSize : headerSize+length]
-	q.qtype = Type(binary.BigEndian.Uint16(message[end-4:]))
+	q.qtype = dnsdata.Type(binary.BigEndian.Uint16(message[end-4:]))
 	q.class = binary.BigEndian.Uint16(message[end-2:])
 	q.questionEnd = end
 	return true
@@ -228,7 +230,7 @@ func (q *parsedQuery) parseRecords(message []byte, authority, additional int) bo
 		}
 		data := fixed + recordFixedSize
 		off = data + bigEndian16(message[data-2:])
-		t := Type(binary.BigEndian.Uint16(message[fixed:]))
+		t := dnsdata.Type(binary.BigEndian.Uint16(message[fixed:]))
 		isLast := i == authority+additional-1
 		ok := off <= len(message)
 		switch {
@@ -304,7 +306,7 @@ func (q *parsedQuery) parseTSIG(key, record []byte) bool {
 		return false
 	}
 	data := record[recordFixedSize:]
-	algorithm := NameLength(data)
+	algorithm := dnsdata.NameLength(data)
 	rest := data[algorithm:]
 	if algorithm == 0 || len(rest) < timeAndFudgeSize+macSize+tailSize {
 		return false
@@ -330,14 +332,14 @@ func (q *parsedQuery) parseTSIG(key, record []byte) bool {
 // ownerNameLength is like NameLength, but allows the name to end in a compression pointer, which it
 // does not follow. It also reports whether the name is uncompressed.
 func ownerNameLength(b []byte) (length int, uncompressed bool) {
-	for off := 0; off < len(b) && off < MaxNameLength; {
+	for off := 0; off < len(b) && off < dnsdata.MaxNameLength; {
 		label := int(b[off])
 		switch {
 		case label == 0:
 			return off + 1, true
 		case label >= 0xc0 && off+2 <= len(b):
 			return off + 2, false
-		case label > MaxLabelLength:
+		case label > dnsdata.MaxLabelLength:
 			return 0, false
 		}
 		off += 1 + label
@@ -367,7 +369,7 @@ func copyNameLowercase(dst *[256]byte, name []byte) {
 		binary.LittleEndian.PutUint64(dst[i:], x|upper>>2)
 	}
 	for ; i < len(name); i++ {
-		dst[i] = ToLowerASCII(name[i])
+		dst[i] = dnsdata.ToLowerASCII(name[i])
 	}
 }
 

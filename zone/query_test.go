@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 // FuzzQuery compares authd's query parser with that of miekg/dns on arbitrary input. The corpus is
@@ -74,7 +76,7 @@ func compareParsers(message []byte) string {
 		}
 		return compareEDNS(&q, m)
 	}
-	name := make([]byte, MaxNameLength+1)
+	name := make([]byte, dnsdata.MaxNameLength+1)
 	length, err := dns.PackDomainName(m.Question[0].Name, name, 0, nil, false)
 	if err != nil || !bytes.Equal(q.qname, name[:length]) {
 		return fmt.Sprintf("name %q, want %q", q.qname, name[:length])
@@ -257,7 +259,7 @@ func stripPartsParserIgnores(message []byte) (readable bool, cleaned []byte) {
 		if err != nil || end+4 > len(message) {
 			return false, nil
 		}
-		uncompressed := make([]byte, MaxNameLength+1)
+		uncompressed := make([]byte, dnsdata.MaxNameLength+1)
 		if n, err := dns.PackDomainName(name, uncompressed, 0, nil, false); err != nil || n != end-headerSize {
 			return false, nil // difference 1
 		}

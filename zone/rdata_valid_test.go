@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"authd/zone/dnsdata"
 )
 
 // validRecords lists real-world records, many of them from RFCs. A line may begin with an owner
@@ -136,7 +138,7 @@ HTTPS 1 . alpn="a b"`)
 
 // parseValidRecords parses validRecords and boundaryRecords, and gives each record its own name
 // below apex.
-func parseValidRecords(t *testing.T, apex Name) (sets []RRset) {
+func parseValidRecords(t *testing.T, apex dnsdata.Name) (sets []dnsdata.RRset) {
 	t.Helper()
 	for i, line := range strings.Split(strings.TrimSpace(validRecords)+boundaryRecords(), "\n") {
 		owner, rest := fmt.Sprintf("v%d", i), line
@@ -145,20 +147,20 @@ func parseValidRecords(t *testing.T, apex Name) (sets []RRset) {
 			second, more, _ := strings.Cut(after, " ")
 			first, after = first+" "+second, more
 		}
-		if _, err := ParseType(first); err != nil {
+		if _, err := dnsdata.ParseType(first); err != nil {
 			owner, rest = first+"."+owner, after
 		}
-		n, err := ParseOwner(owner, apex)
+		n, err := dnsdata.ParseOwner(owner, apex)
 		if err != nil {
 			t.Errorf("ParseOwner for %q: %v", line, err)
 			continue
 		}
 		kind, value, _ := strings.Cut(rest, " ")
-		typ, err := ParseType(kind)
+		typ, err := dnsdata.ParseType(kind)
 		if err != nil {
 			t.Fatal(err)
 		}
-		s, err := ParseRRset(n, typ, TTLMail, []string{value})
+		s, err := dnsdata.ParseRRset(n, typ, TTLMail, []string{value})
 		if err != nil {
 			t.Errorf("ParseRRset for %q: %v", line, err)
 			continue
@@ -174,7 +176,7 @@ func TestRealWorldRecordsRoundTrip(t *testing.T) {
 		t.Errorf("parsed %d records, want at least 80", len(sets))
 	}
 	for _, s := range sets {
-		reparsed, err := ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
+		reparsed, err := dnsdata.ParseRRset(s.Owner, s.Type, s.TTL, s.Values())
 		if err != nil || string(reparsed.Data[0]) != string(s.Data[0]) {
 			t.Errorf("%s %s: Values() = %q, which parses as %q, %v; want the original data",
 				s.Owner, s.Type, s.Values(), reparsed.Data, err)

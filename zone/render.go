@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"authd/zone/dnsdata"
 )
 
 // Render validates a plan and compiles it into [Answers]. It rejects records that are outside the
@@ -17,7 +19,7 @@ import (
 // never reject more, and a new version must accept everything that older ones did. The same applies
 // to [RenderPool] and [RenderPlatform].
 //
-// Rules for user input belong in [CheckRecord] or [CheckDMARCPolicy], which the API calls before it
+// Rules for user input belong in [dnsdata.CheckRecord] or [dnsdata.CheckDMARCPolicy], which the API calls before it
 // proposes a command.
 func Render(p Plan) (Answers, error) {
 	b := blockBuilder{tenantNumber: p.Tenant, poolNumber: p.Pool, serial: p.Serial}
@@ -70,7 +72,7 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 	}
 	apex := b.addAnchor(kind, p.Servers[0].Platform, p.Zone)
 	apex.flags |= nodeFlagApex | nodeFlagPoolMail
-	names := make([]Name, 0, maxNameServersPerDelegation)
+	names := make([]dnsdata.Name, 0, maxNameServersPerDelegation)
 	for _, s := range p.Servers {
 		if s.Name == "" || s.Name.In(p.Zone) || !isNameServerLabel(s.Server) {
 			return fmt.Errorf("server name %q for %q: "+
@@ -84,7 +86,7 @@ func (b *blockBuilder) addDelegatedDomain(p *Plan) error {
 		bn.nameServerLabel = s.Server
 		names = append(names, s.Name)
 	}
-	if err := apex.add(newNameRRset(p.Zone, TypeNS, TTLNS, names)); err != nil {
+	if err := apex.add(newNameRRset(p.Zone, dnsdata.TypeNS, TTLNS, names)); err != nil {
 		return err
 	}
 	managed, err := b.addManagedNames(p)
@@ -106,22 +108,22 @@ const (
 )
 
 // managedNames holds the names in a delegated zone whose records authd manages.
-type managedNames struct{ bounce, tracking, dmarc, domainKeyParent Name }
+type managedNames struct{ bounce, tracking, dmarc, domainKeyParent dnsdata.Name }
 
 // newManagedNames returns the managed names of the zone at apex. A name that would be too long is
 // left empty; [Render] rejects such a zone.
-func newManagedNames(apex Name) (m managedNames) {
+func newManagedNames(apex dnsdata.Name) (m managedNames) {
 	m.bounce, _ = apex.Child(labelBounce)
 	m.tracking, _ = apex.Child(labelTracking)
-	m.dmarc, _ = apex.Child(LabelDMARC)
-	m.domainKeyParent, _ = apex.Child(LabelDomainKey)
+	m.dmarc, _ = apex.Child(dnsdata.LabelDMARC)
+	m.domainKeyParent, _ = apex.Child(dnsdata.LabelDomainKey)
 	return m
 }
 
 // addManagedNames adds the names that every delegated zone has: the bounce and tracking hosts, the
 // DMARC policy and the DKIM keys.
 func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
-	if _, err := p.Zone.Child(LabelDomainKey); err != nil { // the longest label
+	if _, err := p.Zone.Child(dnsdata.LabelDomainKey); err != nil { // the longest label
 		return m, err
 	}
 	m = newManagedNames(p.Zone)
@@ -147,20 +149,20 @@ func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
 
 // addDMARC publishes the domain's own DMARC policy at bn, instead of the pool's.
 func (b *blockBuilder) addDMARC(bn *draftNode, text string) error {
-	if err := CheckDMARCLength(text); err != nil {
+	if err := dnsdata.CheckDMARCLength(text); err != nil {
 		return err
 	}
 	bn.flags &^= nodeFlagPoolDMARC
-	return bn.add(TextRRset(bn.name, TTLDMARC, text))
+	return bn.add(dnsdata.TextRRset(bn.name, TTLDMARC, text))
 }
 
 // addDKIMKey publishes the DKIM key record k at bn.
 func (b *blockBuilder) addDKIMKey(bn *draftNode, k KeyRecord) error {
-	s := TextRRset(k.Owner, cmp.Or(k.TTL, MinTTL), k.Payload)
+	s := dnsdata.TextRRset(k.Owner, cmp.Or(k.TTL, dnsdata.MinTTL), k.Payload)
 	if k.Payload == "" {
 		return fmt.Errorf("key %s: no payload", k.Owner)
 	}
-	if err := CheckStoredRRset(s); err != nil {
+	if err := dnsdata.CheckStoredRRset(s); err != nil {
 		return err
 	}
 	s.TTL = k.TTL // Unlike other records, it may be 0.
@@ -204,7 +206,7 @@ func (b *blockBuilder) addCNAMEDomain(p *Plan) error {
 		if p.NoSPF && c.flags == nodeFlagPoolMail {
 			// Resolvers would cache the lack of a record, and fail the first message.
 			bn.flags |= nodeFlagNoPoolSPF
-			if err := bn.add(TextRRset(bn.name, 0, "v=spf1 ?all")); err != nil {
+			if err := bn.add(dnsdata.TextRRset(bn.name, 0, "v=spf1 ?all")); err != nil {
 				return err
 			}
 		}
@@ -244,8 +246,8 @@ func (b *blockBuilder) addTarget(t Target) (*draftNode, error) {
 
 // An RRsetError identifies the RRset that made [Render] or [RenderPlatform] reject a plan.
 type RRsetError struct {
-	Owner Name
-	Type  Type
+	Owner dnsdata.Name
+	Type  dnsdata.Type
 	Err   error
 }
 
@@ -270,19 +272,19 @@ func (b *blockBuilder) addPlanRecords(p *Plan, m managedNames) error {
 
 // CheckManagedConflict returns an error if s conflicts with the records that authd manages in the
 // delegated zone at apex.
-func CheckManagedConflict(apex Name, s RRset) error {
+func CheckManagedConflict(apex dnsdata.Name, s dnsdata.RRset) error {
 	return newManagedNames(apex).checkConflict(apex, s)
 }
 
 // checkConflict returns an error if s conflicts with the managed records of the zone at apex.
-func (m managedNames) checkConflict(apex Name, s RRset) error {
+func (m managedNames) checkConflict(apex dnsdata.Name, s dnsdata.RRset) error {
 	switch {
 	case m.isReserved(apex, s.Owner, s.Type):
 		return fmt.Errorf("%s %s is managed by authd, which generates it from the pool and the keys: "+
 			"change the pool, or choose another name", s.Owner, s.Type)
-	case s.Owner == apex && (s.Type == TypeCNAME || s.Type == TypeDS):
+	case s.Owner == apex && (s.Type == dnsdata.TypeCNAME || s.Type == dnsdata.TypeDS):
 		return fmt.Errorf("%s %s: not allowed at the apex of a zone", s.Owner, s.Type)
-	case s.Owner == apex && s.Type == TypeTXT:
+	case s.Owner == apex && s.Type == dnsdata.TypeTXT:
 		return checkTXTBesideSPF(s)
 	case s.Owner.In(m.domainKeyParent):
 		return m.checkThirdPartyDKIMRecord(s)
@@ -294,10 +296,10 @@ func (m managedNames) checkConflict(apex Name, s RRset) error {
 // services may publish their keys. It rejects a wildcard that could answer for a managed selector
 // that is not published yet, because resolvers would cache that answer. No label of a selector
 // begins with an underscore, so *._aprf._domainkey is allowed.
-func (m managedNames) checkThirdPartyDKIMRecord(s RRset) error {
-	if s.Type != TypeTXT && s.Type != TypeCNAME {
+func (m managedNames) checkThirdPartyDKIMRecord(s dnsdata.RRset) error {
+	if s.Type != dnsdata.TypeTXT && s.Type != dnsdata.TypeCNAME {
 		return fmt.Errorf("%s %s: only DKIM keys (TXT or CNAME records) are allowed below %s",
-			s.Owner, s.Type, LabelDomainKey)
+			s.Owner, s.Type, dnsdata.LabelDomainKey)
 	}
 	parent := s.Owner.Parent()
 	isBesideSelectors := parent != m.domainKeyParent && strings.HasPrefix(parent.FirstLabel(), "_")
@@ -309,25 +311,25 @@ func (m managedNames) checkThirdPartyDKIMRecord(s RRset) error {
 
 // isReserved reports whether the zone's managed records exclude user-supplied records of type t at
 // owner.
-func (m managedNames) isReserved(apex, owner Name, t Type) bool {
+func (m managedNames) isReserved(apex, owner dnsdata.Name, t dnsdata.Type) bool {
 	switch {
 	case owner == apex:
-		return t == TypeNS
+		return t == dnsdata.TypeNS
 	case owner == m.bounce:
-		return slices.Contains([]Type{TypeMX, TypeTXT, TypeCNAME, TypeNS}, t)
+		return slices.Contains([]dnsdata.Type{dnsdata.TypeMX, dnsdata.TypeTXT, dnsdata.TypeCNAME, dnsdata.TypeNS}, t)
 	}
 	return owner == m.tracking || owner == m.dmarc || owner == m.domainKeyParent
 }
 
 // checkTXTBesideSPF validates TXT records that will share an RRset with the pool's SPF record.
-func checkTXTBesideSPF(s RRset) error {
+func checkTXTBesideSPF(s dnsdata.RRset) error {
 	if s.TTL != TTLMail {
 		return fmt.Errorf("%s TXT: TTL %d must match the SPF record at the same name, "+
 			"whose TTL is %d (RFC 2181 section 5.2)", s.Owner, s.TTL, TTLMail)
 	}
 	for _, d := range s.Data {
 		// Receivers treat two SPF records as a permanent error (RFC 7208, section 4.5).
-		if IsSPF(JoinTXTStrings(string(d))) {
+		if dnsdata.IsSPF(dnsdata.JoinTXTStrings(string(d))) {
 			return fmt.Errorf("%s TXT: an SPF record already exists, and only one is allowed (RFC 7208 section 4.5)",
 				s.Owner)
 		}
@@ -337,28 +339,28 @@ func checkTXTBesideSPF(s RRset) error {
 
 // addUserRRset adds a user-supplied RRset, after the checks that do not need the complete zone. If
 // it returns an error, it may leave an empty node for the owner name.
-func (b *blockBuilder) addUserRRset(s RRset) error {
-	if err := CheckStoredRRset(s); err != nil {
+func (b *blockBuilder) addUserRRset(s dnsdata.RRset) error {
+	if err := dnsdata.CheckStoredRRset(s); err != nil {
 		return err
 	}
 	if err := b.checkNameLimit(); err != nil {
 		return fmt.Errorf("%s %s: %w", s.Owner, s.Type, err)
 	}
 	bn := b.ensureNode(0, s.Owner)
-	if s.Owner.FirstLabel() == "*" && (s.Type == TypeNS || s.Type == TypeDS) {
+	if s.Owner.FirstLabel() == "*" && (s.Type == dnsdata.TypeNS || s.Type == dnsdata.TypeDS) {
 		return fmt.Errorf("%s %s: a wildcard cannot be delegated (RFC 4592 sections 4.2 and 4.4)", s.Owner, s.Type)
 	}
 	if bn.flags&nodeFlagDKIMKey != 0 {
 		return fmt.Errorf("%s %s: conflicts with a DKIM key managed by authd: "+
 			"omit the record, or use another selector", s.Owner, s.Type)
 	}
-	if len(bn.rrsets) > 0 && (s.Type == TypeCNAME || bn.hasType(TypeCNAME)) && !bn.hasType(s.Type) {
+	if len(bn.rrsets) > 0 && (s.Type == dnsdata.TypeCNAME || bn.hasType(dnsdata.TypeCNAME)) && !bn.hasType(s.Type) {
 		return fmt.Errorf("%s: a CNAME cannot coexist with other records (RFC 1034 section 3.6.2)", s.Owner)
 	}
 	if err := bn.add(s); err != nil {
 		return err
 	}
-	if s.Type == TypeNS && string(s.Owner) != b.anchors[0].name {
+	if s.Type == dnsdata.TypeNS && string(s.Owner) != b.anchors[0].name {
 		bn.flags |= nodeFlagZoneCut
 		b.hasCuts = true
 	}
@@ -367,7 +369,7 @@ func (b *blockBuilder) addUserRRset(s RRset) error {
 
 // checkCuts returns an error if a zone cut occludes any record, or if a DS record is not at a cut.
 // All nodes must have been added.
-func (b *blockBuilder) checkCuts(sets []RRset) error {
+func (b *blockBuilder) checkCuts(sets []dnsdata.RRset) error {
 	for _, s := range sets {
 		if err := b.checkCut(s); err != nil {
 			return &RRsetError{s.Owner, s.Type, err}
@@ -387,15 +389,15 @@ func (b *blockBuilder) checkCuts(sets []RRset) error {
 }
 
 // checkCut validates s against the delegation at its owner name, if there is one.
-func (b *blockBuilder) checkCut(s RRset) error {
+func (b *blockBuilder) checkCut(s dnsdata.RRset) error {
 	bn := b.nodesByName[s.Owner]
-	isAddress := s.Type == TypeA || s.Type == TypeAAAA
+	isAddress := s.Type == dnsdata.TypeA || s.Type == dnsdata.TypeAAAA
 	switch {
-	case s.Type == TypeDS && bn.flags&nodeFlagZoneCut == 0:
+	case s.Type == dnsdata.TypeDS && bn.flags&nodeFlagZoneCut == 0:
 		return fmt.Errorf("%s DS: requires a delegation (NS records) at the same name (RFC 4035 section 2.4)", s.Owner)
-	case bn.flags&nodeFlagZoneCut != 0 && s.Type != TypeNS && s.Type != TypeDS && !isAddress:
+	case bn.flags&nodeFlagZoneCut != 0 && s.Type != dnsdata.TypeNS && s.Type != dnsdata.TypeDS && !isAddress:
 		return fmt.Errorf("%s %s: hidden by the delegation at the same name", s.Owner, s.Type)
-	case bn.flags&nodeFlagZoneCut != 0 && s.Type == TypeNS:
+	case bn.flags&nodeFlagZoneCut != 0 && s.Type == dnsdata.TypeNS:
 		return checkReferralLimits(s)
 	}
 	return nil
@@ -403,10 +405,10 @@ func (b *blockBuilder) checkCut(s RRset) error {
 
 // checkReferralLimits returns an error if the NS RRset s exceeds the lookup limits, because its
 // referral would then lack required glue (RFC 9471, section 3.1).
-func checkReferralLimits(s RRset) error {
+func checkReferralLimits(s dnsdata.RRset) error {
 	labels := 0
 	for _, d := range s.Data {
-		labels += Name(d).NumLabels()
+		labels += dnsdata.Name(d).NumLabels()
 	}
 	if len(s.Data) > maxAdditionalHosts || labels > maxFollowedLabels {
 		return fmt.Errorf("%s NS: too many name servers (%d) or labels in their names (%d): "+
@@ -418,10 +420,10 @@ func checkReferralLimits(s RRset) error {
 
 // checkNotHiddenByCut returns an error if s lies below a zone cut and is not glue. It considers
 // only s, so that the error can be attributed to one line of a zone file.
-func (b *blockBuilder) checkNotHiddenByCut(s RRset) error {
+func (b *blockBuilder) checkNotHiddenByCut(s dnsdata.RRset) error {
 	apex := b.anchors[b.nodesByName[s.Owner].anchorIndex].name
-	for ancestor := range s.Owner.Parent().SuffixesBelow(Name(apex)) {
-		if b.nodesByName[ancestor].flags&nodeFlagZoneCut != 0 && s.Type != TypeA && s.Type != TypeAAAA {
+	for ancestor := range s.Owner.Parent().SuffixesBelow(dnsdata.Name(apex)) {
+		if b.nodesByName[ancestor].flags&nodeFlagZoneCut != 0 && s.Type != dnsdata.TypeA && s.Type != dnsdata.TypeAAAA {
 			return fmt.Errorf("%s %s: hidden by the delegation at %s", s.Owner, s.Type, ancestor)
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"authd/zone/dnsdata"
 )
 
 // checkErrorContains checks that err is not nil and contains wantErr.
@@ -19,47 +21,47 @@ func TestRenderValidatesUserRecords(t *testing.T) {
 	long := strings.Repeat("x", 60)
 	for _, c := range []struct {
 		owner   string
-		typ     Type
+		typ     dnsdata.Type
 		values  []string
 		wantErr string
 	}{
-		{"customer.test", TypeA, []string{"192.0.2.1"}, "outside"},
-		{"xsend.customer.test", TypeA, []string{"192.0.2.1"}, "outside"},
-		{"send.customer.test", TypeNS, []string{"ns.test."}, "managed"},
-		{"send.customer.test", TypeMX, []string{"10 mx.test."}, ""},
-		{"send.customer.test", TypeCNAME, []string{"x.test."}, "apex"},
-		{"send.customer.test", TypeDS, []string{"1 13 1 00112233445566778899AABBCCDDEEFF00112233"}, "apex"},
-		{"send.customer.test", TypeTXT, []string{"v=spf1 -all"}, "SPF"},
-		{"send.customer.test", TypeTXT, []string{"V=SPF1"}, "SPF"},
-		{"bounce.send.customer.test", TypeMX, []string{"10 mx.test."}, "managed"},
-		{"bounce.send.customer.test", TypeTXT, []string{"x"}, "managed"},
-		{"bounce.send.customer.test", TypeCNAME, []string{"x.test."}, "managed"},
-		{"bounce.send.customer.test", TypeNS, []string{"x.test."}, "managed"},
-		{"click.send.customer.test", TypeTXT, []string{"x"}, "managed"},
-		{"click.send.customer.test", TypeA, []string{"192.0.2.1"}, "managed"},
-		{"_dmarc.send.customer.test", TypeTXT, []string{"v=DMARC1; p=none"}, "managed"},
-		{"_domainkey.send.customer.test", TypeNS, []string{"x.test."}, "managed"},
-		{"_domainkey.send.customer.test", TypeTXT, []string{"x"}, "managed"},
-		{"other._domainkey.send.customer.test", TypeTXT, []string{"x"}, ""},
-		{"other._domainkey.send.customer.test", TypeCNAME, []string{"other.esp.test."}, ""},
-		{"feb2009.other._domainkey.send.customer.test", TypeCNAME, []string{"other.esp.test."}, ""},
-		{"x.2511-abcdef._domainkey.send.customer.test", TypeTXT, []string{"x"}, ""},
-		{"2511-abcdef._domainkey.send.customer.test", TypeTXT, []string{"x"}, "DKIM key managed by authd"},
-		{"2511-abcdef._domainkey.send.customer.test", TypeCNAME,
+		{"customer.test", dnsdata.TypeA, []string{"192.0.2.1"}, "outside"},
+		{"xsend.customer.test", dnsdata.TypeA, []string{"192.0.2.1"}, "outside"},
+		{"send.customer.test", dnsdata.TypeNS, []string{"ns.test."}, "managed"},
+		{"send.customer.test", dnsdata.TypeMX, []string{"10 mx.test."}, ""},
+		{"send.customer.test", dnsdata.TypeCNAME, []string{"x.test."}, "apex"},
+		{"send.customer.test", dnsdata.TypeDS, []string{"1 13 1 00112233445566778899AABBCCDDEEFF00112233"}, "apex"},
+		{"send.customer.test", dnsdata.TypeTXT, []string{"v=spf1 -all"}, "SPF"},
+		{"send.customer.test", dnsdata.TypeTXT, []string{"V=SPF1"}, "SPF"},
+		{"bounce.send.customer.test", dnsdata.TypeMX, []string{"10 mx.test."}, "managed"},
+		{"bounce.send.customer.test", dnsdata.TypeTXT, []string{"x"}, "managed"},
+		{"bounce.send.customer.test", dnsdata.TypeCNAME, []string{"x.test."}, "managed"},
+		{"bounce.send.customer.test", dnsdata.TypeNS, []string{"x.test."}, "managed"},
+		{"click.send.customer.test", dnsdata.TypeTXT, []string{"x"}, "managed"},
+		{"click.send.customer.test", dnsdata.TypeA, []string{"192.0.2.1"}, "managed"},
+		{"_dmarc.send.customer.test", dnsdata.TypeTXT, []string{"v=DMARC1; p=none"}, "managed"},
+		{"_domainkey.send.customer.test", dnsdata.TypeNS, []string{"x.test."}, "managed"},
+		{"_domainkey.send.customer.test", dnsdata.TypeTXT, []string{"x"}, "managed"},
+		{"other._domainkey.send.customer.test", dnsdata.TypeTXT, []string{"x"}, ""},
+		{"other._domainkey.send.customer.test", dnsdata.TypeCNAME, []string{"other.esp.test."}, ""},
+		{"feb2009.other._domainkey.send.customer.test", dnsdata.TypeCNAME, []string{"other.esp.test."}, ""},
+		{"x.2511-abcdef._domainkey.send.customer.test", dnsdata.TypeTXT, []string{"x"}, ""},
+		{"2511-abcdef._domainkey.send.customer.test", dnsdata.TypeTXT, []string{"x"}, "DKIM key managed by authd"},
+		{"2511-abcdef._domainkey.send.customer.test", dnsdata.TypeCNAME,
 			[]string{"other.esp.test."}, "DKIM key managed by authd"},
-		{"other._domainkey.send.customer.test", TypeA, []string{"192.0.2.1"}, "only DKIM keys"},
-		{"other._domainkey.send.customer.test", TypeNS, []string{"x.test."}, "only DKIM keys"},
-		{"*._domainkey.send.customer.test", TypeTXT, []string{"x"}, "use a specific selector"},
-		{"*.other._domainkey.send.customer.test", TypeCNAME, []string{"x.test."}, "use a specific selector"},
-		{"*._domainkey._domainkey.send.customer.test", TypeTXT, []string{"x"}, ""},
-		{"*._aprf._domainkey.send.customer.test", TypeTXT, []string{"x"}, ""},
-		{"*.send.customer.test", TypeNS, []string{"ns.test."}, "wildcard"},
-		{"x.send.customer.test", TypeDS,
+		{"other._domainkey.send.customer.test", dnsdata.TypeA, []string{"192.0.2.1"}, "only DKIM keys"},
+		{"other._domainkey.send.customer.test", dnsdata.TypeNS, []string{"x.test."}, "only DKIM keys"},
+		{"*._domainkey.send.customer.test", dnsdata.TypeTXT, []string{"x"}, "use a specific selector"},
+		{"*.other._domainkey.send.customer.test", dnsdata.TypeCNAME, []string{"x.test."}, "use a specific selector"},
+		{"*._domainkey._domainkey.send.customer.test", dnsdata.TypeTXT, []string{"x"}, ""},
+		{"*._aprf._domainkey.send.customer.test", dnsdata.TypeTXT, []string{"x"}, ""},
+		{"*.send.customer.test", dnsdata.TypeNS, []string{"ns.test."}, "wildcard"},
+		{"x.send.customer.test", dnsdata.TypeDS,
 			[]string{"1 13 1 00112233445566778899AABBCCDDEEFF00112233"}, "requires a delegation"},
-		{long + "." + long + "." + long + ".send.customer.test", TypeTXT, []string{"fits"}, ""},
+		{long + "." + long + "." + long + ".send.customer.test", dnsdata.TypeTXT, []string{"fits"}, ""},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
-		p.Records = []RRset{mustRRset(t, c.owner, c.typ, TTLMail, c.values...)}
+		p.Records = []dnsdata.RRset{mustRRset(t, c.owner, c.typ, TTLMail, c.values...)}
 		_, err := Render(p)
 		if c.wantErr == "" {
 			if err != nil {
@@ -77,22 +79,22 @@ func TestRenderValidatesUserRecords(t *testing.T) {
 func TestRenderRejectsConflictingRecords(t *testing.T) {
 	const zone = ".send.customer.test"
 	for desc, c := range map[string]struct {
-		sets    []RRset
+		sets    []dnsdata.RRset
 		wantErr string
 	}{
-		"A added to a CNAME": {[]RRset{mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test."),
-			mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}, "CNAME"},
-		"CNAME added to a TXT": {[]RRset{mustRRset(t, "a"+zone, TypeTXT, 300, "x"),
-			mustRRset(t, "a"+zone, TypeCNAME, 300, "x.test.")}, "CNAME"},
-		"duplicate type": {[]RRset{mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1"),
-			mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.2")}, "twice"},
-		"TXT below a cut": {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."),
-			mustRRset(t, "b.c.a"+zone, TypeTXT, 300, "x")}, "hidden"},
-		"TXT at a cut": {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."),
-			mustRRset(t, "a"+zone, TypeTXT, 300, "x")}, "hidden"},
-		"cut below a cut": {[]RRset{mustRRset(t, "a"+zone, TypeNS, 300, "x.test."),
-			mustRRset(t, "b.a"+zone, TypeNS, 300, "x.test.")}, "hidden"},
-		"apex TXT with a different TTL": {[]RRset{mustRRset(t, "send.customer.test", TypeTXT, 300, "x")}, "TTL 300"},
+		"A added to a CNAME": {[]dnsdata.RRset{mustRRset(t, "a"+zone, dnsdata.TypeCNAME, 300, "x.test."),
+			mustRRset(t, "a"+zone, dnsdata.TypeA, 300, "192.0.2.1")}, "CNAME"},
+		"CNAME added to a TXT": {[]dnsdata.RRset{mustRRset(t, "a"+zone, dnsdata.TypeTXT, 300, "x"),
+			mustRRset(t, "a"+zone, dnsdata.TypeCNAME, 300, "x.test.")}, "CNAME"},
+		"duplicate type": {[]dnsdata.RRset{mustRRset(t, "a"+zone, dnsdata.TypeA, 300, "192.0.2.1"),
+			mustRRset(t, "a"+zone, dnsdata.TypeA, 300, "192.0.2.2")}, "twice"},
+		"TXT below a cut": {[]dnsdata.RRset{mustRRset(t, "a"+zone, dnsdata.TypeNS, 300, "x.test."),
+			mustRRset(t, "b.c.a"+zone, dnsdata.TypeTXT, 300, "x")}, "hidden"},
+		"TXT at a cut": {[]dnsdata.RRset{mustRRset(t, "a"+zone, dnsdata.TypeNS, 300, "x.test."),
+			mustRRset(t, "a"+zone, dnsdata.TypeTXT, 300, "x")}, "hidden"},
+		"cut below a cut": {[]dnsdata.RRset{mustRRset(t, "a"+zone, dnsdata.TypeNS, 300, "x.test."),
+			mustRRset(t, "b.a"+zone, dnsdata.TypeNS, 300, "x.test.")}, "hidden"},
+		"apex TXT with a different TTL": {[]dnsdata.RRset{mustRRset(t, "send.customer.test", dnsdata.TypeTXT, 300, "x")}, "TTL 300"},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
 		p.Records = c.sets
@@ -100,10 +102,10 @@ func TestRenderRejectsConflictingRecords(t *testing.T) {
 		checkErrorContains(t, desc, err, c.wantErr)
 	}
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
-	p.Records = []RRset{mustRRset(t, "a"+zone, TypeNS, 300, "ns.a"+zone),
-		mustRRset(t, "ns.a"+zone, TypeA, 300, "192.0.2.1"),
-		mustRRset(t, "ns.a"+zone, TypeAAAA, 300, "2001:db8::1"), mustRRset(t, "a"+zone, TypeDS, 300,
-			"1 13 1 00112233445566778899AABBCCDDEEFF00112233"), mustRRset(t, "a"+zone, TypeA, 300, "192.0.2.1")}
+	p.Records = []dnsdata.RRset{mustRRset(t, "a"+zone, dnsdata.TypeNS, 300, "ns.a"+zone),
+		mustRRset(t, "ns.a"+zone, dnsdata.TypeA, 300, "192.0.2.1"),
+		mustRRset(t, "ns.a"+zone, dnsdata.TypeAAAA, 300, "2001:db8::1"), mustRRset(t, "a"+zone, dnsdata.TypeDS, 300,
+			"1 13 1 00112233445566778899AABBCCDDEEFF00112233"), mustRRset(t, "a"+zone, dnsdata.TypeA, 300, "192.0.2.1")}
 	if _, err := Render(p); err != nil {
 		t.Errorf("Render with a delegation, glue and DS: error = %v, want nil", err)
 	}
@@ -112,23 +114,23 @@ func TestRenderRejectsConflictingRecords(t *testing.T) {
 // A replicated command can carry RRsets that no parser would produce.
 func TestRenderRejectsMalformedRRsets(t *testing.T) {
 	owner := mustParseName(t, "a.send.customer.test")
-	for desc, s := range map[string]RRset{
-		"no data":                     {owner, TypeA, 300, nil},
-		"A of 3 bytes":                {owner, TypeA, 300, [][]byte{{1, 2, 3}}},
-		"CNAME with a truncated name": {owner, TypeCNAME, 300, [][]byte{{3, 'a'}}},
-		"CNAME in upper case":         {owner, TypeCNAME, 300, [][]byte{{1, 'A', 0}}},
-		"CNAME with trailing data":    {owner, TypeCNAME, 300, [][]byte{{1, 'a', 0, 0}}},
-		"a pointer in a name":         {owner, TypeNS, 300, [][]byte{{0xc0, 0x0c}}},
-		"a short MX":                  {owner, TypeMX, 300, [][]byte{{1}}},
-		"TXT with a truncated string": {owner, TypeTXT, 300, [][]byte{{5, 'a'}}},
-		"TXT without strings":         {owner, TypeTXT, 300, [][]byte{{}}},
-		"data not sorted":             {owner, TypeA, 300, [][]byte{{2, 2, 2, 2}, {1, 1, 1, 1}}},
-		"duplicate data":              {owner, TypeA, 300, [][]byte{{1, 1, 1, 1}, {1, 1, 1, 1}}},
-		"TTL 0":                       {owner, TypeA, 0, [][]byte{{1, 1, 1, 1}}},
-		"oversized data":              {owner, 65400, 300, [][]byte{make([]byte, MaxRRsetSize+1)}},
+	for desc, s := range map[string]dnsdata.RRset{
+		"no data":                     {Owner: owner, Type: dnsdata.TypeA, TTL: 300, Data: nil},
+		"A of 3 bytes":                {Owner: owner, Type: dnsdata.TypeA, TTL: 300, Data: [][]byte{{1, 2, 3}}},
+		"CNAME with a truncated name": {Owner: owner, Type: dnsdata.TypeCNAME, TTL: 300, Data: [][]byte{{3, 'a'}}},
+		"CNAME in upper case":         {Owner: owner, Type: dnsdata.TypeCNAME, TTL: 300, Data: [][]byte{{1, 'A', 0}}},
+		"CNAME with trailing data":    {Owner: owner, Type: dnsdata.TypeCNAME, TTL: 300, Data: [][]byte{{1, 'a', 0, 0}}},
+		"a pointer in a name":         {Owner: owner, Type: dnsdata.TypeNS, TTL: 300, Data: [][]byte{{0xc0, 0x0c}}},
+		"a short MX":                  {Owner: owner, Type: dnsdata.TypeMX, TTL: 300, Data: [][]byte{{1}}},
+		"TXT with a truncated string": {Owner: owner, Type: dnsdata.TypeTXT, TTL: 300, Data: [][]byte{{5, 'a'}}},
+		"TXT without strings":         {Owner: owner, Type: dnsdata.TypeTXT, TTL: 300, Data: [][]byte{{}}},
+		"data not sorted":             {Owner: owner, Type: dnsdata.TypeA, TTL: 300, Data: [][]byte{{2, 2, 2, 2}, {1, 1, 1, 1}}},
+		"duplicate data":              {Owner: owner, Type: dnsdata.TypeA, TTL: 300, Data: [][]byte{{1, 1, 1, 1}, {1, 1, 1, 1}}},
+		"TTL 0":                       {Owner: owner, Type: dnsdata.TypeA, TTL: 0, Data: [][]byte{{1, 1, 1, 1}}},
+		"oversized data":              {Owner: owner, Type: 65400, TTL: 300, Data: [][]byte{make([]byte, dnsdata.MaxRRsetSize+1)}},
 	} {
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
-		p.Records = []RRset{s}
+		p.Records = []dnsdata.RRset{s}
 		if _, err := Render(p); err == nil {
 			t.Errorf("%s: Render succeeded, want an error", desc)
 		}
@@ -177,8 +179,8 @@ func TestRenderRejectsInvalidPlans(t *testing.T) {
 	}{
 		"a zone": {func(p *Plan) { p.Zone = mustParseName(t, "a.test") }, "cannot have a zone"},
 		"extra records": {func(p *Plan) {
-			p.Records = []RRset{mustRRset(t,
-				"a.test", TypeA, 300, "192.0.2.1")}
+			p.Records = []dnsdata.RRset{mustRRset(t,
+				"a.test", dnsdata.TypeA, 300, "192.0.2.1")}
 		}, "custom records"},
 		"a slot without target": {func(p *Plan) { p.Targets.Keys[1] = Target{} }, "has no CNAME target"},
 		"a target twice":        {func(p *Plan) { p.Targets.Bounce = p.Targets.Tracking }, "twice"},
@@ -202,7 +204,7 @@ func TestRenderRejectsInvalidPlans(t *testing.T) {
 // releases; see [Render].
 func TestRenderAcceptsRecordsThatAPIRejects(t *testing.T) {
 	for _, policy := range []string{"p=none", "v=DMARC1; p=drop", "v=DMARC1; p=none; psd=n"} {
-		if CheckDMARCPolicy(policy) == nil {
+		if dnsdata.CheckDMARCPolicy(policy) == nil {
 			t.Fatalf("CheckDMARCPolicy(%q) = nil, want an error; this test needs a policy that the API rejects", policy)
 		}
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
@@ -218,22 +220,22 @@ func TestRenderAcceptsRecordsThatAPIRejects(t *testing.T) {
 		}
 	}
 	const owner = "x.send.customer.test"
-	for desc, s := range map[string]RRset{
-		"invalid SPF record":   TextRRset(mustParseName(t, owner), 300, "v=spf1 192.0.2.1 -all"),
-		"truncated DKIM key":   TextRRset(mustParseName(t, "s._domainkey.send.customer.test"), 300, "v=DKIM1; p=AAA"),
-		"invalid DMARC policy": TextRRset(mustParseName(t, "_dmarc.x.send.customer.test"), 300, "v=DMARC1; p=drop"),
-		"obsolete type":        {mustParseName(t, owner), 10, 300, [][]byte{{1}}},
-		"CNAME to an address": {mustParseName(t, owner), TypeCNAME,
-			300, [][]byte{[]byte(mustParseName(t, "192.0.2.1"))}},
-		"MX with an address": {mustParseName(t, owner), TypeMX, 300,
-			[][]byte{append([]byte{0, 10}, mustParseName(t, "192.0.2.1")...)}},
-		"truncated CAA": {mustParseName(t, owner), 257, 300, [][]byte{{0}}},
+	for desc, s := range map[string]dnsdata.RRset{
+		"invalid SPF record":   dnsdata.TextRRset(mustParseName(t, owner), 300, "v=spf1 192.0.2.1 -all"),
+		"truncated DKIM key":   dnsdata.TextRRset(mustParseName(t, "s._domainkey.send.customer.test"), 300, "v=DKIM1; p=AAA"),
+		"invalid DMARC policy": dnsdata.TextRRset(mustParseName(t, "_dmarc.x.send.customer.test"), 300, "v=DMARC1; p=drop"),
+		"obsolete type":        {Owner: mustParseName(t, owner), Type: 10, TTL: 300, Data: [][]byte{{1}}},
+		"CNAME to an address": {Owner: mustParseName(t, owner), Type: dnsdata.TypeCNAME,
+			TTL: 300, Data: [][]byte{[]byte(mustParseName(t, "192.0.2.1"))}},
+		"MX with an address": {Owner: mustParseName(t, owner), Type: dnsdata.TypeMX, TTL: 300,
+			Data: [][]byte{append([]byte{0, 10}, mustParseName(t, "192.0.2.1")...)}},
+		"truncated CAA": {Owner: mustParseName(t, owner), Type: 257, TTL: 300, Data: [][]byte{{0}}},
 	} {
-		if CheckRecord(s.Owner, s.Type, s.Data[0]) == nil {
+		if dnsdata.CheckRecord(s.Owner, s.Type, s.Data[0]) == nil {
 			t.Fatalf("%s: CheckRecord = nil, want an error; this test needs a record that the API rejects", desc)
 		}
 		p := delegatedPlan(t, "send.customer.test", testDomainID)
-		p.Records = []RRset{s}
+		p.Records = []dnsdata.RRset{s}
 		if _, err := Render(p); err != nil {
 			t.Errorf("%s: Render error = %v, want nil", desc, err)
 		}
@@ -271,7 +273,7 @@ func TestRenderPoolRejectsInvalidPlans(t *testing.T) {
 		"too long without IncludeBase": {func(p *PoolPlan) { p.SPF, p.IncludeBase = ranges(40), "" },
 			"cannot be split"},
 		"MX without a host":      {func(p *PoolPlan) { p.MX[0].Host = "" }, "not a valid name"},
-		"a null MX among others": {func(p *PoolPlan) { p.MX = append(p.MX, MX{0, Root}) }, "null MX"},
+		"a null MX among others": {func(p *PoolPlan) { p.MX = append(p.MX, MX{0, dnsdata.Root}) }, "null MX"},
 		"click addresses and CNAME": {func(p *PoolPlan) { p.TrackingCNAME = mustParseName(t, "edge.test") },
 			"not both"},
 		"a mapped click address": {func(p *PoolPlan) { p.TrackingAddresses = []netip.Addr{netip.MustParseAddr("::ffff:192.0.2.1")} }, "plain IPv6 address"},
@@ -295,8 +297,8 @@ func TestRenderPlatformRejectsInvalidPlans(t *testing.T) {
 		"invalid server label": {func(p *PlatformPlan) { p.Servers[0].Label = "dns1" }, "ns1"},
 		"a server twice":       {func(p *PlatformPlan) { p.Servers[1].Label = "ns1" }, "must be unique"},
 		"an include elsewhere": {func(p *PlatformPlan) {
-			p.Includes = []RRset{mustRRset(t,
-				"x.p.example", TypeTXT, 300, "x")}
+			p.Includes = []dnsdata.RRset{mustRRset(t,
+				"x.p.example", dnsdata.TypeTXT, 300, "x")}
 		}, "not below"},
 	} {
 		p := testPlatform(t)
@@ -304,24 +306,24 @@ func TestRenderPlatformRejectsInvalidPlans(t *testing.T) {
 		_, err := RenderPlatform(p)
 		checkErrorContains(t, desc, err, c.wantErr)
 	}
-	for owner, typ := range map[string]Type{
-		"x.test":              TypeTXT,
-		"ns1.p.example":       TypeTXT,
-		"ns9.p.example":       TypeTXT,
-		"x.ns2.p.example":     TypeTXT,
-		"dkim.p.example":      TypeTXT,
-		"x.bounce.p.example":  TypeTXT,
-		"y.x.click.p.example": TypeTXT,
-		"dmarc.p.example":     TypeTXT,
-		"spf.p.example":       TypeTXT,
-		"p.example":           TypeNS,
+	for owner, typ := range map[string]dnsdata.Type{
+		"x.test":              dnsdata.TypeTXT,
+		"ns1.p.example":       dnsdata.TypeTXT,
+		"ns9.p.example":       dnsdata.TypeTXT,
+		"x.ns2.p.example":     dnsdata.TypeTXT,
+		"dkim.p.example":      dnsdata.TypeTXT,
+		"x.bounce.p.example":  dnsdata.TypeTXT,
+		"y.x.click.p.example": dnsdata.TypeTXT,
+		"dmarc.p.example":     dnsdata.TypeTXT,
+		"spf.p.example":       dnsdata.TypeTXT,
+		"p.example":           dnsdata.TypeNS,
 	} {
 		p := testPlatform(t)
 		value := "x"
-		if typ == TypeNS {
+		if typ == dnsdata.TypeNS {
 			value = "x.test."
 		}
-		p.Records = []RRset{mustRRset(t, owner, typ, 300, value)}
+		p.Records = []dnsdata.RRset{mustRRset(t, owner, typ, 300, value)}
 		if _, err := RenderPlatform(p); err == nil {
 			t.Errorf("RenderPlatform with an operator record at %s succeeded, want an error", owner)
 		}
@@ -346,15 +348,15 @@ func TestLongSPFRecordIsSplit(t *testing.T) {
 	pool := mustRenderPool(t, p)
 	var mechanisms []string
 	parts := pool.Includes()
-	top := JoinTXTStrings(string(parts[len(parts)-1].Data[0]))
+	top := dnsdata.JoinTXTStrings(string(parts[len(parts)-1].Data[0]))
 	parts = parts[:len(parts)-1]
 	if strings.Count(top, "include:") != len(parts) {
 		t.Errorf("top-level record = %q, want %d includes", top, len(parts))
 	}
 	for _, s := range parts {
-		text := JoinTXTStrings(string(s.Data[0]))
-		if len(text) > MaxSPFLength || !strings.HasSuffix(text, " -all") {
-			t.Errorf("part = %q (%d bytes), want at most %d bytes ending in -all", text, len(text), MaxSPFLength)
+		text := dnsdata.JoinTXTStrings(string(s.Data[0]))
+		if len(text) > dnsdata.MaxSPFLength || !strings.HasSuffix(text, " -all") {
+			t.Errorf("part = %q (%d bytes), want at most %d bytes ending in -all", text, len(text), dnsdata.MaxSPFLength)
 		}
 		fields := strings.Fields(text)
 		mechanisms = append(mechanisms, fields[1:len(fields)-1]...)
@@ -414,23 +416,23 @@ func TestTypicalDomainFitsMemoryBudget(t *testing.T) {
 func TestStoredRRsetSizeLimits(t *testing.T) {
 	owner := mustParseName(t, "a.send.customer.test")
 	var many, large [][]byte
-	for i := range MaxRRsetRecords + 1 {
+	for i := range dnsdata.MaxRRsetRecords + 1 {
 		many = append(many, []byte{192, 0, byte(i >> 8), byte(i)})
 	}
 	for i := range 3 {
-		large = append(large, append([]byte{byte(i)}, make([]byte, MaxRRsetSize/2)...))
+		large = append(large, append([]byte{byte(i)}, make([]byte, dnsdata.MaxRRsetSize/2)...))
 	}
 	for desc, c := range map[string]struct {
-		set RRset
+		set dnsdata.RRset
 		ok  bool
 	}{
-		"maximum number of records": {RRset{owner, TypeA, 300, many[:MaxRRsetRecords]}, true},
-		"too many records":          {RRset{owner, TypeA, 300, many}, false},
-		"maximum size": {RRset{owner, 65400, 300,
-			[][]byte{large[0][:MaxRRsetSize/2], large[1][:MaxRRsetSize/2]}}, true},
-		"too large": {RRset{owner, 65400, 300, large[:2]}, false},
+		"maximum number of records": {dnsdata.RRset{Owner: owner, Type: dnsdata.TypeA, TTL: 300, Data: many[:dnsdata.MaxRRsetRecords]}, true},
+		"too many records":          {dnsdata.RRset{Owner: owner, Type: dnsdata.TypeA, TTL: 300, Data: many}, false},
+		"maximum size": {dnsdata.RRset{Owner: owner, Type: 65400, TTL: 300,
+			Data: [][]byte{large[0][:dnsdata.MaxRRsetSize/2], large[1][:dnsdata.MaxRRsetSize/2]}}, true},
+		"too large": {dnsdata.RRset{Owner: owner, Type: 65400, TTL: 300, Data: large[:2]}, false},
 	} {
-		if err := CheckStoredRRset(c.set); (err == nil) != c.ok {
+		if err := dnsdata.CheckStoredRRset(c.set); (err == nil) != c.ok {
 			t.Errorf("%s: CheckStoredRRset = %v, want success = %t", desc, err, c.ok)
 		}
 	}
@@ -450,11 +452,11 @@ func TestRenderPoolLimitsSPFLookupsAndMX(t *testing.T) {
 	if pool, err := RenderPool(p); err != nil || len(pool.Includes()) < 2 {
 		t.Errorf("RenderPool with 50 mechanisms: error = %v, want a split record", err)
 	}
-	for n := range MaxRRsetRecords + 1 {
+	for n := range dnsdata.MaxRRsetRecords + 1 {
 		p.MX = append(p.MX, MX{Preference: uint16(n), Host: mustParseName(t, "mx.p.example")})
 	}
 	_, err := RenderPool(p)
-	if err == nil || !strings.Contains(err.Error(), fmt.Sprintf("exceed the limit of %d", MaxRRsetRecords)) {
+	if err == nil || !strings.Contains(err.Error(), fmt.Sprintf("exceed the limit of %d", dnsdata.MaxRRsetRecords)) {
 		t.Errorf("RenderPool with too many MX hosts: error = %v, want the record limit", err)
 	}
 }

@@ -1,6 +1,10 @@
 package zone
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+
+	"authd/zone/dnsdata"
+)
 
 // Record data is stored without compression pointers, because the position of a name in a reply
 // depends on the question. Replies therefore copy records as they are, and only the SOA record is
@@ -135,7 +139,7 @@ func (w *replyWriter) writeSOA(pointer uint16) bool {
 	if len(w.out)+recordHeaderSize+length > w.maxOutLen {
 		return false
 	}
-	w.out = appendRecordHeader(w.out, pointer, TypeSOA, s.ttl, length)
+	w.out = appendRecordHeader(w.out, pointer, dnsdata.TypeSOA, s.ttl, length)
 	w.writeName(s.mname, s.mnamePrefixLen, pointer)
 	w.writeName(s.rname, s.rnamePrefixLen, rnamePointer)
 	w.out = s.appendNumbers(w.out)
@@ -144,7 +148,7 @@ func (w *replyWriter) writeSOA(pointer uint16) bool {
 
 // writeName appends the first prefixLen bytes of n followed by a compression pointer. If prefixLen
 // is 0, it appends n in full.
-func (w *replyWriter) writeName(n Name, prefixLen int, pointer uint16) {
+func (w *replyWriter) writeName(n dnsdata.Name, prefixLen int, pointer uint16) {
 	if prefixLen == 0 {
 		w.out = append(w.out, n...)
 		return
@@ -154,9 +158,9 @@ func (w *replyWriter) writeName(n Name, prefixLen int, pointer uint16) {
 }
 
 // rrset returns s as the SOA RRset of the zone at apex.
-func (s *soaRecord) rrset(apex Name) RRset {
+func (s *soaRecord) rrset(apex dnsdata.Name) dnsdata.RRset {
 	data := s.appendNumbers([]byte(s.mname + s.rname))
-	return RRset{Owner: apex, Type: TypeSOA, TTL: TTLSOA, Data: [][]byte{data}}
+	return dnsdata.RRset{Owner: apex, Type: dnsdata.TypeSOA, TTL: TTLSOA, Data: [][]byte{data}}
 }
 
 func (s *soaRecord) appendNumbers(out []byte) []byte {

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"authd/zone/dnsdata"
 )
 
 // A Responder answers DNS messages from an [Index]. It holds the buffers for the current query and
@@ -365,7 +367,7 @@ func (q *parsedQuery) appendBadKeyTSIG(dst []byte, start int) []byte {
 // [MinUDPSize], even together with the NSID option.
 func (r *Responder) appendServerID(dst []byte, start int) []byte {
 	length := byte(len(r.nsid))
-	dst = append(dst, 0xc0, headerSize, 0, byte(TypeTXT), 0, classCH, 0, 0, 0, 0, 0, length+1, length)
+	dst = append(dst, 0xc0, headerSize, 0, byte(dnsdata.TypeTXT), 0, classCH, 0, 0, 0, 0, 0, length+1, length)
 	dst = append(dst, r.nsid...)
 	dst[start+2] |= flagAA
 	incrementSectionCount(dst[start:], offsetANCount)
@@ -381,7 +383,7 @@ func appendHINFO(dst []byte, start int) []byte {
 	return dst
 }
 
-const typeHINFO Type = 13
+const typeHINFO dnsdata.Type = 13
 
 const ttlHINFO = 3600
 

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 func TestQuestionAndFlagsAreEchoed(t *testing.T) {
@@ -273,16 +275,16 @@ func TestReplyDoesNotAllocate(t *testing.T) {
 // and its counts are zero.
 func TestTruncationAtExactSizeLimit(t *testing.T) {
 	p := delegatedPlan(t, "send.customer.test", testDomainID)
-	p.Records = []RRset{mustRRset(t, "old.send.customer.test", TypeCNAME, 300, "elsewhere.test."),
-		mustRRset(t, "t.send.customer.test", TypeTXT, 300, "x")}
+	p.Records = []dnsdata.RRset{mustRRset(t, "old.send.customer.test", dnsdata.TypeCNAME, 300, "elsewhere.test."),
+		mustRRset(t, "t.send.customer.test", dnsdata.TypeTXT, 300, "x")}
 	idx := newTestIndex(t, p)
 	for _, c := range []struct {
 		name    string
-		t       Type
+		t       dnsdata.Type
 		outcome Outcome
 	}{
-		{"t.send.customer.test", TypeTXT, OutcomeFound}, {"nothing.send.customer.test", TypeA, OutcomeNXDomain},
-		{"send.customer.test", TypeSOA, OutcomeFound}, {"old.send.customer.test", TypeA, OutcomeAlias},
+		{"t.send.customer.test", dnsdata.TypeTXT, OutcomeFound}, {"nothing.send.customer.test", dnsdata.TypeA, OutcomeNXDomain},
+		{"send.customer.test", dnsdata.TypeSOA, OutcomeFound}, {"old.send.customer.test", dnsdata.TypeA, OutcomeAlias},
 	} {
 		q := newParsedQuery(t, c.name, c.t)
 		res := new(lookupResult)
@@ -392,7 +394,7 @@ func TestSOANamesAreCompressed(t *testing.T) {
 	} {
 		qname := mustParseName(t, c.qname)
 		packet := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, qname...)
-		reply := r.Reply(nil, append(packet, 0, byte(TypeSRV), 0, classIN), false)
+		reply := r.Reply(nil, append(packet, 0, byte(dnsdata.TypeSRV), 0, classIN), false)
 		rdataStart := len(packet) + 4 + recordHeaderSize
 		if !bytes.HasPrefix(reply[rdataStart:], []byte(c.data)) || len(reply) != rdataStart+len(c.data)+soaNumbersSize {
 			t.Errorf("%s: SOA data = %q, want %q followed by the timers", c.qname, reply[rdataStart:], c.data)

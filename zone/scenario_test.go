@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"authd/zone/dnsdata"
 )
 
 // A scenario is a parsed file from testdata/answers: a set of plans, and queries with their
@@ -25,7 +27,7 @@ type scenario struct {
 type scenarioQuestion struct {
 	line       int
 	name       string
-	qtype      Type
+	qtype      dnsdata.Type
 	transports []string // "udp", "udp512" or "tcp"
 	wantLines  []string // in the format of formatReply
 }
@@ -113,7 +115,7 @@ func parseScenario(t *testing.T, text string) *scenario {
 }
 
 func parseQuestion(t *testing.T, line int, fields []string) scenarioQuestion {
-	typ, err := ParseType(fields[1])
+	typ, err := dnsdata.ParseType(fields[1])
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -159,24 +161,24 @@ func parseNumber(t *testing.T, text string) uint32 {
 
 // parseRecord parses a line of the form "owner TTL TYPE value", with the owner relative to apex,
 // and adds the record to sets.
-func parseRecord(t *testing.T, apex Name, sets []RRset, fields []string, line string) []RRset {
+func parseRecord(t *testing.T, apex dnsdata.Name, sets []dnsdata.RRset, fields []string, line string) []dnsdata.RRset {
 	t.Helper()
 	owner := apex
 	if fields[0] != "@" {
 		owner = mustParseName(t, fields[0]+"."+apex.String())
 	}
-	typ, err := ParseType(fields[2])
+	typ, err := dnsdata.ParseType(fields[2])
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, value, _ := strings.Cut(line, " "+fields[2]+" ")
 	var values []string
-	i := slices.IndexFunc(sets, func(s RRset) bool { return s.Owner == owner && s.Type == typ })
+	i := slices.IndexFunc(sets, func(s dnsdata.RRset) bool { return s.Owner == owner && s.Type == typ })
 	if i >= 0 {
 		values = sets[i].Values()
 		sets = slices.Delete(sets, i, i+1)
 	}
-	s, err := ParseRRset(owner, typ, parseNumber(t, fields[1]), append(values, strings.TrimSpace(value)))
+	s, err := dnsdata.ParseRRset(owner, typ, parseNumber(t, fields[1]), append(values, strings.TrimSpace(value)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/zone/dnsdata"
 	"authd/zone/zonetest"
 )
 
@@ -44,13 +45,13 @@ func TestSecondariesLoadAcceptedRecords(t *testing.T) {
 	checkZoneLoads(t, "as served", apex, digAll(t, apex, sets))
 }
 
-// generateRRsets generates random records until [ParseRRset] has accepted numGeneratedRRsets of
+// generateRRsets generates random records until [dnsdata.ParseRRset] has accepted numGeneratedRRsets of
 // them. It also returns the number that were rejected.
-func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, rejected int) {
+func generateRRsets(t *testing.T, g recordGenerator, apex dnsdata.Name) (sets []dnsdata.RRset, rejected int) {
 	t.Helper()
 	accepted := map[string]int{}
-	tryAdd := func(kind, value string) (s RRset, ok bool) {
-		typ, err := ParseType(kind)
+	tryAdd := func(kind, value string) (s dnsdata.RRset, ok bool) {
+		typ, err := dnsdata.ParseType(kind)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -58,14 +59,14 @@ func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, r
 		if err != nil {
 			t.Fatal(err)
 		}
-		if s, err = ParseRRset(owner, typ, TTLMail, []string{value}); err != nil {
+		if s, err = dnsdata.ParseRRset(owner, typ, TTLMail, []string{value}); err != nil {
 			rejected++
 			return s, false
 		}
-		if typ == TypeDS { // a DS record requires a delegation
-			sets = append(sets, RRset{
+		if typ == dnsdata.TypeDS { // a DS record requires a delegation
+			sets = append(sets, dnsdata.RRset{
 				Owner: owner,
-				Type:  TypeNS,
+				Type:  dnsdata.TypeNS,
 				TTL:   TTLMail,
 				Data:  [][]byte{[]byte(nameOrPanic("ns.other.example"))},
 			})
@@ -80,7 +81,7 @@ func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, r
 			tryAdd(kind, g.corrupt(s.Data[0]))
 		}
 	}
-	for _, kind := range SupportedTypes() {
+	for _, kind := range dnsdata.SupportedTypes() {
 		if n := accepted[kind.String()]; n < 20 {
 			t.Errorf("generated %d valid records of type %s, want at least 20; add values to valueTemplates", n, kind)
 		}
@@ -89,7 +90,7 @@ func generateRRsets(t *testing.T, g recordGenerator, apex Name) (sets []RRset, r
 }
 
 // checkZoneLoads checks that all four name servers load a zone with the given records.
-func checkZoneLoads(t *testing.T, desc string, apex Name, records string) {
+func checkZoneLoads(t *testing.T, desc string, apex dnsdata.Name, records string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "zone")
 	header := "$TTL 300\n@ SOA ns.other.example. hostmaster.other.example. 1 2 3 4 5\n@ NS ns.other.example.\n"
@@ -129,7 +130,7 @@ func checkZoneLoads(t *testing.T, desc string, apex Name, records string) {
 
 // digAll serves sets and queries each with dig, which parses the wire format as BIND does. It
 // returns the records that dig prints.
-func digAll(t *testing.T, apex Name, sets []RRset) string {
+func digAll(t *testing.T, apex dnsdata.Name, sets []dnsdata.RRset) string {
 	t.Helper()
 	plan := delegatedPlan(t, apex.Host(), strings.Repeat("a", domainIDLength))
 	plan.Records = sets

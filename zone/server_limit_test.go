@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"authd/zone/dnsdata"
 )
 
 // newTestLimiter returns a limiter with a fixed seed. By default it exempts no address, not even
@@ -151,10 +153,10 @@ func TestExemptPrefixesAreNotLimited(t *testing.T) {
 
 func TestRateLimitKeyGroupsEquivalentNames(t *testing.T) {
 	plan := delegatedPlan(t, "send.customer.test", testDomainID)
-	plan.Records = []RRset{
-		mustRRset(t, "*.wild.send.customer.test", TypeTXT, 300, `"x"`),
-		mustRRset(t, "below.send.customer.test", TypeNS, 300, "ns.elsewhere.test."),
-		mustRRset(t, "www.send.customer.test", TypeA, 300, "192.0.2.1"),
+	plan.Records = []dnsdata.RRset{
+		mustRRset(t, "*.wild.send.customer.test", dnsdata.TypeTXT, 300, `"x"`),
+		mustRRset(t, "below.send.customer.test", dnsdata.TypeNS, 300, "ns.elsewhere.test."),
+		mustRRset(t, "www.send.customer.test", dnsdata.TypeA, 300, "192.0.2.1"),
 	}
 	idx := newTestIndex(t, plan, cnamePlan(t, otherDomainID))
 	responder := NewResponder(idx, "")

@@ -4,6 +4,8 @@ import (
 	"math/bits"
 	"sync/atomic"
 	"time"
+
+	"authd/zone/dnsdata"
 )
 
 // Stats holds a server's counters since it started, summed over all workers.
@@ -81,27 +83,27 @@ func (c *socketCounters) observeDuration(n int, d time.Duration) {
 
 // queryTypeGroup returns the group in which queries of type t are counted. Common types have their
 // own group and all others share one, so that clients cannot create counters.
-func queryTypeGroup(t Type) int {
+func queryTypeGroup(t dnsdata.Type) int {
 	switch t {
-	case TypeA:
+	case dnsdata.TypeA:
 		return 1
-	case TypeNS:
+	case dnsdata.TypeNS:
 		return 2
-	case TypeCNAME:
+	case dnsdata.TypeCNAME:
 		return 3
-	case TypeSOA:
+	case dnsdata.TypeSOA:
 		return 4
-	case TypeMX:
+	case dnsdata.TypeMX:
 		return 5
-	case TypeTXT:
+	case dnsdata.TypeTXT:
 		return 6
-	case TypeAAAA:
+	case dnsdata.TypeAAAA:
 		return 7
-	case TypeHTTPS:
+	case dnsdata.TypeHTTPS:
 		return 8
-	case TypeDS:
+	case dnsdata.TypeDS:
 		return 9
-	case TypeANY:
+	case dnsdata.TypeANY:
 		return 10
 	case typeAXFR, typeIXFR:
 		return 11

@@ -3,6 +3,8 @@ package zone
 import (
 	"errors"
 	"fmt"
+
+	"authd/zone/dnsdata"
 )
 
 // An AnswersValidator checks [Answers] that were read from a file rather than produced by [Render].
@@ -37,7 +39,7 @@ func (v *AnswersValidator) Check(b Answers) error {
 		}
 		a, next := readAnchor(v.block, off)
 		isOfDomain := a.kind >= anchorDelegatedZone && a.kind <= anchorUnprovenZone
-		if !isOfDomain || NameLength(a.name) != len(a.name) || len(a.name) < 2 {
+		if !isOfDomain || dnsdata.NameLength(a.name) != len(a.name) || len(a.name) < 2 {
 			return fmt.Errorf("%w: anchor %d", errDamagedAnswers, k)
 		}
 		hasZone = hasZone || a.kind == anchorDelegatedZone
@@ -72,11 +74,11 @@ func (v *AnswersValidator) isValidNode(off, end int, anchors []string, hash uint
 	}
 	labels := n.relativeName()
 	anchor := anchors[n.anchorIndex()]
-	if size+len(anchor) > MaxNameLength || !isValidRelativeName(labels) {
+	if size+len(anchor) > dnsdata.MaxNameLength || !isValidRelativeName(labels) {
 		return false
 	}
-	v.scratchName.length = copy(v.scratchName.name[:MaxNameLength], labels)
-	v.scratchName.length += copy(v.scratchName.name[v.scratchName.length:MaxNameLength], anchor)
+	v.scratchName.length = copy(v.scratchName.name[:dnsdata.MaxNameLength], labels)
+	v.scratchName.length += copy(v.scratchName.name[v.scratchName.length:dnsdata.MaxNameLength], anchor)
 	v.scratchName.splitLabels()
 	if nodeHash(v.scratchName.hash()) != hash {
 		return false
@@ -110,8 +112,8 @@ func (v *AnswersValidator) hasValidRRsets(n node, off, end int) bool {
 // isValidWireRRset reports whether r holds exactly r.numRecords records of its type, and whether every
 // target name that a lookup follows is well formed.
 func isValidWireRRset(r wireRRset) bool {
-	offset, hasTarget := TargetOffset(r.rrtype)
-	if r.numRecords == 0 || r.rrtype == TypeCNAME && r.numRecords != 1 {
+	offset, hasTarget := dnsdata.TargetOffset(r.rrtype)
+	if r.numRecords == 0 || r.rrtype == dnsdata.TypeCNAME && r.numRecords != 1 {
 		return false
 	}
 	off := 0
@@ -126,7 +128,7 @@ func isValidWireRRset(r wireRRset) bool {
 		}
 		if hasTarget {
 			name := min(off+recordHeaderSize+offset, next)
-			length := NameLength(r.wire[name:next])
+			length := dnsdata.NameLength(r.wire[name:next])
 			if length == 0 || length != next-name && !r.rrtype.HasSVCBLayout() {
 				return false
 			}
@@ -140,7 +142,7 @@ func isValidWireRRset(r wireRRset) bool {
 func isValidRelativeName(s string) bool {
 	for len(s) > 0 {
 		size := int(s[0])
-		if size == 0 || size > MaxLabelLength || size >= len(s) {
+		if size == 0 || size > dnsdata.MaxLabelLength || size >= len(s) {
 			return false
 		}
 		s = s[size+1:]

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"authd/zone/dnsdata"
 )
 
 func TestValidatorAcceptsRenderedAnswers(t *testing.T) {
@@ -69,7 +71,7 @@ func TestCorruptAnswersAreRejectedOrSafe(t *testing.T) {
 func TestCorruptNodeFlagsAreRejectedOrSafe(t *testing.T) {
 	for _, plan := range []Plan{delegatedPlan(t, "mail.shop.example", "abc"), cnamePlan(t, "abc")} {
 		intact := must(Render(plan))
-		var names []Name
+		var names []dnsdata.Name
 		for _, set := range ServedRRsets(intact, mustRenderPool(t, testPool(t)),
 			[]*Platform{mustRenderPlatform(t, testPlatform(t))}) {
 			names = append(names, set.Owner)
@@ -100,14 +102,14 @@ func (g *planGenerator) queryAllNames(t *rapid.T, b Answers) {
 }
 
 // indexAndQuery adds b to idx, queries its anchors and the given names, and lists its records.
-func indexAndQuery(t interface{ Fatalf(string, ...any) }, idx *Index, b Answers, names []Name) {
+func indexAndQuery(t interface{ Fatalf(string, ...any) }, idx *Index, b Answers, names []dnsdata.Name) {
 	e := idx.Edit()
 	e.bulkLoadParallel(1, []Answers{b})
 	e.Commit()
 	r := NewResponder(idx, "")
 	buffer := make([]byte, 0, 4096)
 	for _, n := range append(b.Anchors(), names...) {
-		for _, typ := range []Type{TypeA, TypeTXT, TypeMX, TypeNS, TypeSOA, TypeCNAME, TypeDS, TypeANY} {
+		for _, typ := range []dnsdata.Type{dnsdata.TypeA, dnsdata.TypeTXT, dnsdata.TypeMX, dnsdata.TypeNS, dnsdata.TypeSOA, dnsdata.TypeCNAME, dnsdata.TypeDS, dnsdata.TypeANY} {
 			q := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, n...)
 			reply := r.Reply(buffer, append(q, byte(typ>>8), byte(typ), 0, 1), false)
 			if len(reply) > 0 && !bytes.Equal(reply[:2], q[:2]) {

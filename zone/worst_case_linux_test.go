@@ -11,6 +11,8 @@ import (
 
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
+
+	"authd/zone/dnsdata"
 )
 
 // A worstCaseQuery is a message that may be more expensive to answer than a typical DKIM query.
@@ -25,14 +27,14 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	idx, questions := newLargeIndex(t, domains)
 	typical := make([][]byte, len(questions))
 	for i, q := range questions {
-		typical[i] = packTestQuery(t, Name(q.qname).String(), uint16(q.qtype), withEDNS(1232))
+		typical[i] = packTestQuery(t, dnsdata.Name(q.qname).String(), uint16(q.qtype), withEDNS(1232))
 	}
 	e := idx.Edit()
 	// Build a CNAME chain through ten zones.
 	for i := range 10 {
 		p := delegatedPlan(t, fmt.Sprintf("hop%d.test", i), digitsToDomainID(fmt.Sprintf("%026d", 9_000_000+i)))
-		p.Records = []RRset{mustRRset(t, fmt.Sprintf("a.hop%d.test", i),
-			TypeCNAME, 300, fmt.Sprintf("a.hop%d.test", i+1))}
+		p.Records = []dnsdata.RRset{mustRRset(t, fmt.Sprintf("a.hop%d.test", i),
+			dnsdata.TypeCNAME, 300, fmt.Sprintf("a.hop%d.test", i+1))}
 		e.Put("", mustRender(t, p))
 	}
 	p := delegatedPlan(t, "worst.test", digitsToDomainID(fmt.Sprintf("%026d", 9_100_000)))
@@ -41,14 +43,14 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	for i := range 13 {
 		host := fmt.Sprintf("ns%d.cut.worst.test", i)
 		servers = append(servers, host)
-		p.Records = append(p.Records, mustRRset(t, host, TypeA, 300, "192.0.2.9"),
-			mustRRset(t, host, TypeAAAA, 300, "2001:db8::9"))
+		p.Records = append(p.Records, mustRRset(t, host, dnsdata.TypeA, 300, "192.0.2.9"),
+			mustRRset(t, host, dnsdata.TypeAAAA, 300, "2001:db8::9"))
 	}
 	for i := range 20 {
 		host := fmt.Sprintf("mx%d.worst.test", i)
 		exchangers = append(exchangers, "10 "+host)
-		p.Records = append(p.Records, mustRRset(t, host, TypeA, 300, "192.0.2.9", "192.0.2.10"),
-			mustRRset(t, host, TypeAAAA, 300, "2001:db8::9"))
+		p.Records = append(p.Records, mustRRset(t, host, dnsdata.TypeA, 300, "192.0.2.9", "192.0.2.10"),
+			mustRRset(t, host, dnsdata.TypeAAAA, 300, "2001:db8::9"))
 	}
 	// Add as many MX hosts without addresses as a reply can name, and the longest CNAME chain of
 	// the longest names, which ends at hosts with equally long names.
@@ -58,12 +60,12 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	}
 	for i := range 4 {
 		long = append(long, fmt.Sprintf("10 %s%d.l.worst.test", strings.Repeat("m.", 117), i))
-		p.Records = append(p.Records, mustRRset(t, long[i][3:], TypeA, 300, "192.0.2.9"),
-			mustRRset(t, long[i][3:], TypeAAAA, 300, "2001:db8::9"))
+		p.Records = append(p.Records, mustRRset(t, long[i][3:], dnsdata.TypeA, 300, "192.0.2.9"),
+			mustRRset(t, long[i][3:], dnsdata.TypeAAAA, 300, "2001:db8::9"))
 	}
 	link := func(i int) string { return fmt.Sprintf("%s%d.l.worst.test", strings.Repeat("c.", 117), i) }
 	for i := range maxCNAMEHops - 1 {
-		p.Records = append(p.Records, mustRRset(t, link(i), TypeCNAME, 300, link(i+1)))
+		p.Records = append(p.Records, mustRRset(t, link(i), dnsdata.TypeCNAME, 300, link(i+1)))
 	}
 	// Add a name with the maximum number of types, which an MX RRset names maxAdditionalHosts
 	// times, and the maximum number of names with the same hash.
@@ -73,20 +75,20 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 	}
 	for i := range maxTypesPerName {
 		p.Records = append(p.Records,
-			RRset{mustParseName(t, "types.worst.test"), privateUseRRType(i), 300, [][]byte{{0}}})
+			dnsdata.RRset{Owner: mustParseName(t, "types.worst.test"), Type: privateUseRRType(i), TTL: 300, Data: [][]byte{{0}}})
 	}
 	for _, label := range collidingLabels(t, p.Zone, maxHashCollisions) {
-		s := mustRRset(t, "x.test", TypeTXT, 300, `"alike"`)
+		s := mustRRset(t, "x.test", dnsdata.TypeTXT, 300, `"alike"`)
 		s.Owner = mustChild(p.Zone, label)
 		p.Records = append(p.Records, s)
 	}
-	p.Records = append(p.Records, mustRRset(t, "again.worst.test", TypeMX, 300, repeated...),
-		mustRRset(t, "bare.worst.test", TypeMX, 300, bare...), mustRRset(t, "long.worst.test", TypeMX, 300, long...),
-		mustRRset(t, link(maxCNAMEHops-1), TypeMX, 300, long[:2]...),
-		mustRRset(t, "cut.worst.test", TypeNS, 300, servers...),
-		mustRRset(t, "many.worst.test", TypeMX, 300, exchangers...),
-		mustRRset(t, "*.wild.worst.test", TypeTXT, 300, `"any"`),
-		mustRRset(t, deep, TypeTXT, 300, `"deep"`))
+	p.Records = append(p.Records, mustRRset(t, "again.worst.test", dnsdata.TypeMX, 300, repeated...),
+		mustRRset(t, "bare.worst.test", dnsdata.TypeMX, 300, bare...), mustRRset(t, "long.worst.test", dnsdata.TypeMX, 300, long...),
+		mustRRset(t, link(maxCNAMEHops-1), dnsdata.TypeMX, 300, long[:2]...),
+		mustRRset(t, "cut.worst.test", dnsdata.TypeNS, 300, servers...),
+		mustRRset(t, "many.worst.test", dnsdata.TypeMX, 300, exchangers...),
+		mustRRset(t, "*.wild.worst.test", dnsdata.TypeTXT, 300, `"any"`),
+		mustRRset(t, deep, dnsdata.TypeTXT, 300, `"deep"`))
 	e.Put("", mustRender(t, p))
 	e.Commit()
 	return idx, typical
@@ -94,7 +96,7 @@ func newWorstCaseIndex(t testing.TB, domains int) (*Index, [][]byte) {
 
 // privateUseRRType returns the i-th private-use type. Its data is opaque, and it sorts after all
 // common types.
-func privateUseRRType(i int) Type { return Type(65280 + i) }
+func privateUseRRType(i int) dnsdata.Type { return dnsdata.Type(65280 + i) }
 
 // worstCaseQueries returns the most expensive known queries for the index from newWorstCaseIndex.
 func worstCaseQueries(t testing.TB) []worstCaseQuery {

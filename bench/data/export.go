@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // exportZones writes every zone that authd serves as a zone file (RFC 1035, section 5). Domains'
@@ -66,7 +67,7 @@ func (g *generator) exportPlatformZone(out *bufio.Writer) error {
 
 // exportDomain writes a domain's RRsets. Those in its delegated zone go to a file of their own, and
 // all others go to platform.
-func (g *generator) exportDomain(apex zone.Name, sets []zone.RRset, platform *bufio.Writer, delegated bool) error {
+func (g *generator) exportDomain(apex dnsdata.Name, sets []dnsdata.RRset, platform *bufio.Writer, delegated bool) error {
 	if !delegated {
 		for _, s := range sets {
 			writeRRset(platform, s)
@@ -83,7 +84,7 @@ func (g *generator) exportDomain(apex zone.Name, sets []zone.RRset, platform *bu
 	for _, wantSOA := range []bool{true, false} {
 		for _, s := range sets {
 			switch {
-			case (s.Type == zone.TypeSOA) != wantSOA:
+			case (s.Type == dnsdata.TypeSOA) != wantSOA:
 			case s.Owner.In(apex):
 				writeRRset(zoneOut, s)
 			default:
@@ -94,7 +95,7 @@ func (g *generator) exportDomain(apex zone.Name, sets []zone.RRset, platform *bu
 	return errors.Join(zoneOut.Flush(), f.Close())
 }
 
-func writeRRset(out *bufio.Writer, s zone.RRset) {
+func writeRRset(out *bufio.Writer, s dnsdata.RRset) {
 	for _, v := range s.Values() {
 		fmt.Fprintf(out, "%s %d IN %s %s\n", s.Owner, s.TTL, s.Type, v)
 	}

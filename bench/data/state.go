@@ -22,6 +22,7 @@ import (
 	"authd/internal/lab"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // These constants describe the generated data set.
@@ -95,14 +96,14 @@ func (g *generator) bootstrap(token []byte) error {
 		},
 	}
 	for i, host := range []string{"mx1", "mx2"} {
-		set, err := zone.ParseRRset(mustParseName(host+"."+platformApex), zone.TypeA, 3600,
+		set, err := dnsdata.ParseRRset(mustParseName(host+"."+platformApex), dnsdata.TypeA, 3600,
 			[]string{fmt.Sprintf("198.51.100.%d", 11+i)})
 		if err != nil {
 			return err
 		}
 		commands = append(commands, state.SetRecords{
 			PlatformApex: mustParseName(platformApex),
-			RRsets:       []zone.RRset{set},
+			RRsets:       []dnsdata.RRset{set},
 		})
 	}
 	for i := range numPools {
@@ -136,8 +137,8 @@ func poolID(i int) string   { return fmt.Sprintf("pool%d", i%numPools) }
 func tenantID(i int) string { return fmt.Sprintf("tenant%d", i%numTenants) }
 
 // mustParseName parses a generated domain name. It panics if the name is invalid.
-func mustParseName(text string) zone.Name {
-	n, err := zone.ParseName(text)
+func mustParseName(text string) dnsdata.Name {
+	n, err := dnsdata.ParseName(text)
 	if err != nil {
 		panic(err)
 	}

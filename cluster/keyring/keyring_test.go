@@ -16,6 +16,7 @@ import (
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 var onlyRSA = []keys.Algorithm{keys.RSA}
@@ -58,8 +59,8 @@ func (n *testKeyring) addDomain(name string) *state.Domain {
 	must(n.t, err)
 	active, err := n.GenerateKeys(n.t.Context(), id, onlyRSA, false)
 	must(n.t, err)
-	parseName := func(text string) zone.Name {
-		name, err := zone.ParseName(text)
+	parseName := func(text string) dnsdata.Name {
+		name, err := dnsdata.ParseName(text)
 		must(n.t, err)
 		return name
 	}

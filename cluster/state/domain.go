@@ -9,6 +9,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A DomainState says whether the tenant may use a name, and nothing about health. The values are
@@ -49,7 +50,7 @@ func (s DomainState) String() string {
 // A Domain is a name from which one tenant sends mail. Times are in Unix seconds.
 type Domain struct {
 	ID     ID
-	Name   zone.Name
+	Name   dnsdata.Name
 	Mode   zone.Mode
 	State  DomainState
 	Tenant string // never changes
@@ -61,7 +62,7 @@ type Domain struct {
 	Servers       []zone.ServerName
 	Targets       zone.Targets
 	// FromNames lists the From: domains for which the domain signs, beside Name. See [SetFromNames].
-	FromNames []zone.Name
+	FromNames []dnsdata.Name
 	// strictPolicies is the result of hashStrictPolicies for which the From names are checked.
 	strictPolicies uint32
 	// SigningScopeLabelCount is the number of labels in the highest name for which the customer's
@@ -73,17 +74,17 @@ type Domain struct {
 	// [Domain.CustomerZoneApex].
 	ZoneApexLabelCount uint8
 	// Records holds the extra records of a delegated zone, in canonical order.
-	Records []zone.RRset
+	Records []dnsdata.RRset
 	// Rings holds the keys, by algorithm. There is at least one ring.
 	Rings  []Ring
 	Serial uint32
 	// RegisteredDomain is the registered domain of Name, according to the proposer's public suffix
 	// list.
-	RegisteredDomain zone.Name
+	RegisteredDomain dnsdata.Name
 	// PurchasedDomain is the enclosing domain for which a registry is paid. It usually equals
 	// RegisteredDomain, but some providers give away names under a public suffix of their own, and
 	// verifying a hundred of those costs nothing.
-	PurchasedDomain zone.Name
+	PurchasedDomain dnsdata.Name
 	// AllowApexDelegation is set if an admin allowed Name to be a public suffix or a delegated
 	// registered domain.
 	AllowApexDelegation bool

@@ -9,6 +9,7 @@ import (
 
 	"authd/cluster/state/health"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // newSilentCheck returns the command for a requested check that no name server answered.
@@ -85,7 +86,7 @@ func TestBlockedDomainKeepsItsName(t *testing.T) {
 			f.mustApply(newAddDomain(blocked, "customer.test", zone.ModeCNAME, "acme"))
 			f.verifyDomain(blocked)
 			add := newAddDomain(rival, "send.customer.test", zone.ModeDelegated, tenant)
-			add.FromNames = []zone.Name{from}
+			add.FromNames = []dnsdata.Name{from}
 			f.mustApply(add)
 			f.verifyDomain(rival)
 			f.mustApply(f.newSilentCheck(blocked, true))

@@ -5,6 +5,7 @@ import (
 
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestPoolCAAServedForTrackingHosts(t *testing.T) {
@@ -14,7 +15,7 @@ func TestPoolCAAServedForTrackingHosts(t *testing.T) {
 	s.CAA = []string{"other.example", "ca.example; accounturi=https://ca.example/1"}
 	f.mustApply(platform.PutPool{ID: "default", Spec: s})
 	target := f.domain(testID(1)).Targets.Tracking.Name.String()
-	if set, ok := f.servedRRset(testID(1), target, zone.TypeCAA); !ok || len(set.Data) != 2 {
+	if set, ok := f.servedRRset(testID(1), target, dnsdata.TypeCAA); !ok || len(set.Data) != 2 {
 		t.Errorf("CAA at the tracking host = %v, want two records", set)
 	}
 	if f.apply(platform.PutPool{ID: "default", Spec: s}).Changed {

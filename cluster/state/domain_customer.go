@@ -13,6 +13,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // CustomerNames holds the owner names of the CNAME records that a customer adds in CNAME mode,
@@ -128,7 +129,7 @@ func (st State) checkChosenHost(d *Domain, field, label, sibling string) *apply.
 		return apply.Invalid(field, "%v", err)
 	}
 	for _, other := range st.provenDomainsAtOrJustAbove(host) {
-		isAtHost := func(s zone.RRset) bool { return s.Owner == host }
+		isAtHost := func(s dnsdata.RRset) bool { return s.Owner == host }
 		isTaken := other.Name == host || other.ReturnPathDomain() == host || other.TrackingDomain() == host ||
 			slices.ContainsFunc(other.Records, isAtHost)
 		if isTaken && other.ID != d.ID && other.State == DomainVerified {
@@ -141,14 +142,14 @@ func (st State) checkChosenHost(d *Domain, field, label, sibling string) *apply.
 
 // provenDomainsAtOrJustAbove returns the domains named n or its parent to which the customer's DNS
 // leads. It reads no claims.
-func (st State) provenDomainsAtOrJustAbove(n zone.Name) []*Domain {
+func (st State) provenDomainsAtOrJustAbove(n dnsdata.Name) []*Domain {
 	list := append(st.OnceVerifiedDomainsNamed(n), st.OnceVerifiedDomainsNamed(n.Parent())...)
 	return slices.DeleteFunc(list, func(d *Domain) bool { return !d.health.HasProof() })
 }
 
 // RivalAtHost returns a domain other than d to which the mail or web records at n belong, or nil.
 // All domains of a pool have the same such records, so unlike a CNAME, they do not name their owner.
-func (st State) RivalAtHost(d *Domain, n zone.Name) *Domain {
+func (st State) RivalAtHost(d *Domain, n dnsdata.Name) *Domain {
 	for _, other := range st.provenDomainsAtOrJustAbove(n) {
 		isDelegated := other.Mode == zone.ModeDelegated
 		if other.ID == d.ID || !isDelegated && other.State != DomainVerified {
@@ -167,7 +168,7 @@ func (st State) RivalAtHost(d *Domain, n zone.Name) *Domain {
 
 // defaultRecordNameSuffix returns the suffix of the default record names for a domain and tenant.
 // It depends on nothing else, so that an import by ID gives the same names again.
-func defaultRecordNameSuffix(domain zone.Name, tenant string) string {
+func defaultRecordNameSuffix(domain dnsdata.Name, tenant string) string {
 	sum := sha256.Sum256([]byte(domain.Host() + " " + tenant))
 	return "-" + idEncoding.EncodeToString(sum[:])[:4]
 }
@@ -187,14 +188,14 @@ const (
 // A CustomerRecord is a record that a customer must add to their own DNS.
 type CustomerRecord struct {
 	// Owner is the name that receivers look up.
-	Owner   zone.Name
+	Owner   dnsdata.Name
 	Type    string
 	Value   string // in zone file syntax; names end with a dot
 	TTL     uint32
 	Purpose RecordPurpose
 	// Target is the name to which the record points. It is empty for the TXT record of a pasted
 	// key.
-	Target zone.Name
+	Target dnsdata.Name
 	// Subject identifies the record in checks and problems.
 	Subject health.Subject
 }
@@ -207,7 +208,7 @@ const CustomerRecordTTL = 3600
 // CustomerRecords returns a record for each name server or target of d, whether or not its pool
 // uses it.
 func (d *Domain) CustomerRecords() (records []CustomerRecord) {
-	add := func(p RecordPurpose, s health.Subject, typ string, owner, target zone.Name) {
+	add := func(p RecordPurpose, s health.Subject, typ string, owner, target dnsdata.Name) {
 		records = append(records, CustomerRecord{owner, typ, target.String(), CustomerRecordTTL, p, target, s})
 	}
 	for i, s := range d.Servers {
@@ -229,23 +230,23 @@ func (d *Domain) CustomerRecords() (records []CustomerRecord) {
 }
 
 // ReturnPathDomain returns the name of the bounce host of d, whether or not its record was found.
-func (d *Domain) ReturnPathDomain() zone.Name {
+func (d *Domain) ReturnPathDomain() dnsdata.Name {
 	return d.hostName(d.CustomerNames.Bounce, platform.BounceSubtreeLabel)
 }
 
 // TrackingDomain returns the name of the tracking host of d, whether or not its record was found.
-func (d *Domain) TrackingDomain() zone.Name {
+func (d *Domain) TrackingDomain() dnsdata.Name {
 	return d.hostName(d.CustomerNames.Tracking, platform.TrackingSubtreeLabel)
 }
 
-func (d *Domain) hostName(cnameLabel, delegatedLabel string) zone.Name {
+func (d *Domain) hostName(cnameLabel, delegatedLabel string) dnsdata.Name {
 	if d.Mode == zone.ModeDelegated {
 		return d.childName(delegatedLabel)
 	}
 	return d.childName(cnameLabel)
 }
 
-func (d *Domain) childName(relative string) zone.Name {
+func (d *Domain) childName(relative string) dnsdata.Name {
 	n, _ := d.Name.Child(strings.Split(relative, ".")...) // AddDomain rejects names that are too long
 	return n
 }
@@ -328,7 +329,7 @@ func (d *Domain) slotLabelAt(i int) string {
 }
 
 // DomainOfTarget returns the domain that owns n, a bound or generated name in a platform zone.
-func (st State) DomainOfTarget(n zone.Name) (*Domain, bool) {
+func (st State) DomainOfTarget(n dnsdata.Name) (*Domain, bool) {
 	if holders := st.indexes[indexByBoundTarget].lookup(n); len(holders) > 0 {
 		return st.Domain(holders[0])
 	}
@@ -339,7 +340,7 @@ func (st State) DomainOfTarget(n zone.Name) (*Domain, bool) {
 }
 
 // FindIDInName returns the first label of n that is a valid domain ID.
-func FindIDInName(n zone.Name) (ID, bool) {
+func FindIDInName(n dnsdata.Name) (ID, bool) {
 	for n := range n.Suffixes() {
 		if id, err := ParseID(n.FirstLabel()); err == nil {
 			return id, true
@@ -368,7 +369,7 @@ func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool)
 
 // DomainIDsInNSNames returns the distinct domain IDs in those name server names that have the form
 // ID.nsN.<platform zone>.
-func (st State) DomainIDsInNSNames(ns []zone.Name) []ID {
+func (st State) DomainIDsInNSNames(ns []dnsdata.Name) []ID {
 	var ids []ID
 	for _, n := range ns {
 		id, err := ParseID(n.FirstLabel())
@@ -441,9 +442,9 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 	if r != nil {
 		return r
 	}
-	var taken []zone.Name
+	var taken []dnsdata.Name
 	id := d.ID.label()
-	assign := func(field string, bound zone.Name, nth int, labels ...string) (zone.Target, *apply.Rejection) {
+	assign := func(field string, bound dnsdata.Name, nth int, labels ...string) (zone.Target, *apply.Rejection) {
 		if bound == "" {
 			p := zones[nth%min(len(zones), 2)]
 			n, err := id.generatedName(p.Apex, labels...)
@@ -463,7 +464,7 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 		return zone.Target{Name: bound, Platform: p.Number}, nil
 	}
 	for i := range slots * len(d.Rings) {
-		var bound zone.Name
+		var bound dnsdata.Name
 		if len(b.Keys) > 0 {
 			bound = b.Keys[i]
 		}
@@ -488,7 +489,7 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 
 // checkBindable verifies that an admin may bind n to a domain as a target, and returns the platform
 // zone that contains it.
-func (w *writer) checkBindable(field string, n zone.Name) (*platform.Zone, *apply.Rejection) {
+func (w *writer) checkBindable(field string, n dnsdata.Name) (*platform.Zone, *apply.Rejection) {
 	if !n.IsCanonical() {
 		return nil, apply.Invalid(field, "%s is not a domain name", apply.Quote(string(n)))
 	}
@@ -534,7 +535,7 @@ func (w *writer) checkBindable(field string, n zone.Name) (*platform.Zone, *appl
 				"%s has %s records in the platform zone: delete them first, "+
 					"or omit this target if other customers' CNAMEs also point there", apply.QuoteName(n), s.Type)
 		}
-		if s.Type == zone.TypeNS && n.In(s.Owner) {
+		if s.Type == dnsdata.TypeNS && n.In(s.Owner) {
 			return nil, apply.Conflict(field,
 				"%s is below the delegation (%s records) at %s", apply.QuoteName(n), s.Type, apply.QuoteName(s.Owner))
 		}
@@ -546,7 +547,7 @@ func (w *writer) checkBindable(field string, n zone.Name) (*platform.Zone, *appl
 // or "" if no policy is offered. The name is specific to d, so that it can later get its own policy
 // without another change by the customer. Domains with a bound DMARC target get the shared policy
 // instead.
-func (st State) OfferedDMARCTarget(d *Domain) zone.Name {
+func (st State) OfferedDMARCTarget(d *Domain) dnsdata.Name {
 	shared, _ := st.PlatformConfig().SharedDMARCPolicy()
 	if own := d.dmarcTarget().Name; shared != "" && strings.Contains(own.Host(), d.ID.String()) {
 		return own

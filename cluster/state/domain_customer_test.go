@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func (f *fixture) checkCustomerNames(id ID, want CustomerNames) {
@@ -189,7 +190,7 @@ func TestDomainAlreadyInUseStartsVerified(t *testing.T) {
 		c.SigningScope = mustName("a.test")
 		f.mustReject(c, apply.KindInvalid, "signing_scope", "a.test")
 		c.SigningScope = mustName("b.test")
-		c.FromNames = []zone.Name{c.SigningScope}
+		c.FromNames = []dnsdata.Name{c.SigningScope}
 		f.mustApply(c)
 		f.checkSending("acme", "b.test", "send")
 		f.checkInvariants()
@@ -208,7 +209,7 @@ func TestDomainAlreadyInUseReplacesLostDomain(t *testing.T) {
 	f.advanceClock(health.LostAfter)
 	f.mustApply(f.newDNSCheck(old, health.Bad))
 	f.mustApply(live)
-	if _, ok := f.servedRRset(old, "send.customer.test", zone.TypeMX); ok || f.domain(old).VerifiedAt != 0 {
+	if _, ok := f.servedRRset(old, "send.customer.test", dnsdata.TypeMX); ok || f.domain(old).VerifiedAt != 0 {
 		t.Error("lost domain still owns or serves the zone")
 	}
 	f.checkInvariants()

@@ -13,13 +13,14 @@ import (
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // SetFromNames is the command that replaces [Domain.FromNames]. The domain signs for a listed name
 // if that is within its signing scope.
 type SetFromNames struct {
-	ID    ID          `cbor:"1,keyasint"`
-	Names []zone.Name `cbor:"2,keyasint"`
+	ID    ID             `cbor:"1,keyasint"`
+	Names []dnsdata.Name `cbor:"2,keyasint"`
 }
 
 func (SetFromNames) Code() apply.Code { return 70 }
@@ -44,7 +45,7 @@ func (w *writer) setFromNames(c SetFromNames) Result {
 	return e.Result
 }
 
-func (d *Domain) replaceFromNames(names []zone.Name) {
+func (d *Domain) replaceFromNames(names []dnsdata.Name) {
 	former := make([]int, len(names))
 	for i, n := range names {
 		former[i] = slices.Index(d.FromNames, n)
@@ -53,7 +54,7 @@ func (d *Domain) replaceFromNames(names []zone.Name) {
 	d.FromNames = names
 }
 
-func (d *Domain) checkFromNames(names []zone.Name) *apply.Rejection {
+func (d *Domain) checkFromNames(names []dnsdata.Name) *apply.Rejection {
 	const field = "from_domains"
 	if len(names) == 0 || len(names) > health.MaxFromNames {
 		return apply.Invalid(field, "got %s, want 1 to %d", english.Count(len(names), "name"), health.MaxFromNames)
@@ -74,20 +75,20 @@ func (d *Domain) checkFromNames(names []zone.Name) *apply.Rejection {
 }
 
 // mayListFromName reports whether from is at or below domain, or above it in its registered domain.
-func mayListFromName(domain, registered, from zone.Name) bool {
+func mayListFromName(domain, registered, from dnsdata.Name) bool {
 	return from.In(domain) || registered != "" && domain.In(from) && from.In(registered)
 }
 
 // NeedsAdminToList reports whether only an admin may add a name to the From names of d. The customer
 // who set up promo.corp.example has not agreed to mail from corp.example, but the one who delegated
 // send.corp.example has. A [ChangeMode] keeps this true, because it turns send.X into X.
-func (d *Domain) NeedsAdminToList(from zone.Name) bool {
+func (d *Domain) NeedsAdminToList(from dnsdata.Name) bool {
 	wasSetUp := d.Mode == zone.ModeDelegated && from == platform.FromDomainOfDelegation(d.Name)
 	return d.Name.In(from) && !d.lists(from) && !wasSetUp
 }
 
 // AuthorizeFromNames rejects names unless a token with the given role may list them in d.
-func (d *Domain) AuthorizeFromNames(names []zone.Name, role accounts.Role) *apply.Rejection {
+func (d *Domain) AuthorizeFromNames(names []dnsdata.Name, role accounts.Role) *apply.Rejection {
 	if i := slices.IndexFunc(names, d.NeedsAdminToList); i >= 0 && role != accounts.RoleAdmin {
 		return apply.Forbidden("from_domains",
 			"only an admin can list %s, which is above %s: ask the operator, or add it as a domain of its own",
@@ -98,7 +99,7 @@ func (d *Domain) AuthorizeFromNames(names []zone.Name, role accounts.Role) *appl
 
 // fromNameRefusal returns the code of the reason why mail servers do not let d sign for a From name
 // other than its own, or "". It agrees with [State.CheckAlignment] while d has its records.
-func (st State) fromNameRefusal(d *Domain, from zone.Name) string {
+func (st State) fromNameRefusal(d *Domain, from dnsdata.Name) string {
 	switch {
 	case d.State != DomainVerified:
 	case !from.In(d.Name) && d.SigningScopeLabelCount == 0:
@@ -111,8 +112,8 @@ func (st State) fromNameRefusal(d *Domain, from zone.Name) string {
 
 // hashStrictPolicies returns a hash of the alignment tags in the DMARC policies that authd serves
 // for d, or 0 if there are none. It also returns the From names that they concern.
-func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []zone.Name) {
-	add := func(at zone.Name, policy string) {
+func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []dnsdata.Name) {
+	add := func(at dnsdata.Name, policy string) {
 		for _, tag := range AlignmentTags(policy) {
 			sum += uint32(xxhash.Sum64String(string(at) + tag))
 			for _, from := range d.FromNames {
@@ -123,7 +124,7 @@ func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []zone.Name)
 		}
 	}
 	policy := d.DMARC
-	isBelow := func(from zone.Name) bool { return !d.Name.In(from) }
+	isBelow := func(from dnsdata.Name) bool { return !d.Name.In(from) }
 	if d.Mode == zone.ModeDelegated && slices.ContainsFunc(d.FromNames, isBelow) {
 		pool, _ := st.platformConfig.Pool(d.Pool)
 		policy = cmp.Or(policy, pool.DMARC)

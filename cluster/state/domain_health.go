@@ -10,6 +10,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // This file connects package health to the rest of the state. A domain is assessed whenever it is
@@ -142,7 +143,7 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 
 // lacksReplyHost reports whether from is in the delegated zone of d, and the operator has chosen no
 // host for its replies. The pool's bounce hosts do not count, because they usually refuse replies.
-func (st State) lacksReplyHost(d *Domain, from zone.Name) bool {
+func (st State) lacksReplyHost(d *Domain, from dnsdata.Name) bool {
 	if d.Mode != zone.ModeDelegated || !from.In(d.Name) || d.HasOwnMX(from) {
 		return false
 	}
@@ -152,8 +153,8 @@ func (st State) lacksReplyHost(d *Domain, from zone.Name) bool {
 
 // HasOwnMX reports whether an extra record of d names the mail hosts of name. At the apex, such a
 // record replaces the pool's.
-func (d *Domain) HasOwnMX(name zone.Name) bool {
-	return slices.ContainsFunc(d.Records, func(s zone.RRset) bool { return s.Owner == name && s.Type == zone.TypeMX })
+func (d *Domain) HasOwnMX(name dnsdata.Name) bool {
+	return slices.ContainsFunc(d.Records, func(s dnsdata.RRset) bool { return s.Owner == name && s.Type == dnsdata.TypeMX })
 }
 
 // healthItems returns the subjects of d: its records, and then its From names.
@@ -374,7 +375,7 @@ func (w *writer) reassess(ids []ID) {
 // DNS check: an admin imports it, verification is off, or authd serves the parent zone for its
 // tenant.
 func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
-	d.FromNames = []zone.Name{d.Name}
+	d.FromNames = []dnsdata.Name{d.Name}
 	if len(c.FromNames) > 0 {
 		if r := d.checkFromNames(c.FromNames); r != nil {
 			return r

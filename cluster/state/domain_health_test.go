@@ -14,6 +14,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // checkHealth compares the domain's status and distinct problem codes with want.
@@ -248,7 +249,7 @@ func TestServedStrictPolicyNeedsNewCheck(t *testing.T) {
 		for _, change := range []Command{
 			PatchDomain{ID: id, DMARC: &policy},
 			platform.PutPool{ID: "default", Spec: spec},
-			SetRecords{Domain: id, RRsets: []zone.RRset{mustRRset("_dmarc."+from, zone.TypeTXT, 300, `"`+policy+`"`)}},
+			SetRecords{Domain: id, RRsets: []dnsdata.RRset{mustRRset("_dmarc."+from, dnsdata.TypeTXT, 300, `"`+policy+`"`)}},
 		} {
 			f := newFixtureRequiringVerification(t)
 			f.mustApply(newSetFromNames(f.addDelegatedDomain(1, "send.bank.test", "acme"), from, "bank.test"))
@@ -553,7 +554,7 @@ func TestDomainLostAfterThreeDaysWithoutRecords(t *testing.T) {
 			t.Errorf("lost domain = %+v, want it unable to sign and with no DeleteAt", d)
 		}
 		if mode == zone.ModeDelegated {
-			if _, ok := f.servedRRset(id, "send.customer.test", zone.TypeMX); !ok {
+			if _, ok := f.servedRRset(id, "send.customer.test", dnsdata.TypeMX); !ok {
 				t.Error("lost domain's zone is not served, although no other domain owns it")
 			}
 		}

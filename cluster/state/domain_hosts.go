@@ -7,6 +7,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // hostSubjects lists the bounce host and the link host of a domain in CNAME mode.
@@ -47,7 +48,7 @@ func (w *writer) initHosts(d *Domain, c AddDomain) {
 	}
 	isImport := c.Imported || len(c.ImportedKeys) > 0
 	labels := [...]string{c.CustomerNames.Bounce, c.CustomerNames.Tracking}
-	bound := [...]zone.Name{c.BoundTargets.Bounce, c.BoundTargets.Tracking}
+	bound := [...]dnsdata.Name{c.BoundTargets.Bounce, c.BoundTargets.Tracking}
 	for i, s := range hostSubjects {
 		d.hosts[i].use = hostUnused
 		if bound[i] != "" || isImport && (labels[i] != "" || w.requiresRecord(d, s)) {

@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/testseed"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestCopiedHostCount(t *testing.T) {
@@ -223,7 +224,7 @@ func TestRebasedCheckApprovesOnlyWhatItSaw(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	id := f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")).ID
 	kept, dropped, added := mustName("a.customer.test"), mustName("b.customer.test"), mustName("c.customer.test")
-	f.mustApply(SetFromNames{id, []zone.Name{kept, dropped}})
+	f.mustApply(SetFromNames{id, []dnsdata.Name{kept, dropped}})
 	checked := f.domain(id)
 	want := map[health.Subject]bool{
 		health.KeyRecord(0): true,
@@ -236,7 +237,7 @@ func TestRebasedCheckApprovesOnlyWhatItSaw(t *testing.T) {
 	for s := range want {
 		check.Findings = append(check.Findings, health.Finding{Subject: s, Result: health.Good})
 	}
-	f.mustApply(SetFromNames{id, []zone.Name{added, kept}})
+	f.mustApply(SetFromNames{id, []dnsdata.Name{added, kept}})
 	for _, label := range []string{"go", checked.CustomerNames.Tracking} {
 		f.mustApply(ChooseHosts{ID: id, Tracking: label})
 		f.mustApply(f.st.RebaseDNSCheck(checked, check))

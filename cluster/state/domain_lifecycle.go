@@ -9,17 +9,18 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // AddDomain is the command that creates a tenant's claim to a name.
 type AddDomain struct {
-	ID               ID        `cbor:"1,keyasint"`
-	Name             zone.Name `cbor:"2,keyasint"`
-	Mode             zone.Mode `cbor:"3,keyasint"`
-	Tenant           string    `cbor:"4,keyasint"`
-	Pool             string    `cbor:"5,keyasint"`
-	DMARC            string    `cbor:"8,keyasint"`
-	RegisteredDomain zone.Name `cbor:"9,keyasint"` // according to the proposer's public suffix list
+	ID               ID           `cbor:"1,keyasint"`
+	Name             dnsdata.Name `cbor:"2,keyasint"`
+	Mode             zone.Mode    `cbor:"3,keyasint"`
+	Tenant           string       `cbor:"4,keyasint"`
+	Pool             string       `cbor:"5,keyasint"`
+	DMARC            string       `cbor:"8,keyasint"`
+	RegisteredDomain dnsdata.Name `cbor:"9,keyasint"` // according to the proposer's public suffix list
 	// IsPublicSuffix is set if Name is itself a public suffix, which requires AllowApexDelegation.
 	IsPublicSuffix      bool `cbor:"10,keyasint"`
 	AllowApexDelegation bool `cbor:"11,keyasint"` // an admin allows a public suffix, or delegating a registered domain
@@ -32,7 +33,7 @@ type AddDomain struct {
 	// cannot replace it there, because its key waits for a DNS check and for the name servers.
 	Keys []keys.Key `cbor:"13,keyasint,omitempty"`
 	// FromNames sets [Domain.FromNames]. It defaults to Name.
-	FromNames []zone.Name `cbor:"14,keyasint,omitempty"`
+	FromNames []dnsdata.Name `cbor:"14,keyasint,omitempty"`
 	// CustomerNames are the owner names of the customer's records in CNAME mode. Empty fields get
 	// defaults.
 	CustomerNames CustomerNames `cbor:"15,keyasint,omitempty"`
@@ -40,10 +41,10 @@ type AddDomain struct {
 	// DNS already has their records. They are active, and the domain is verified until a DNS check
 	// shows otherwise. It may sign for names up to SigningScope.
 	ImportedKeys []ImportedKey `cbor:"16,keyasint,omitempty"`
-	SigningScope zone.Name     `cbor:"17,keyasint,omitempty"`
+	SigningScope dnsdata.Name  `cbor:"17,keyasint,omitempty"`
 	// PurchasedDomain sets [Domain.PurchasedDomain]. It comes from the same list as
 	// RegisteredDomain.
-	PurchasedDomain zone.Name `cbor:"19,keyasint,omitempty"`
+	PurchasedDomain dnsdata.Name `cbor:"19,keyasint,omitempty"`
 	// Imported sets [Domain.Imported].
 	Imported bool `cbor:"21,keyasint,omitempty"`
 	// Recovered is set if a lost cluster has served the domain under ID. Receivers may have cached its
@@ -56,10 +57,10 @@ func (AddDomain) Code() apply.Code { return 37 }
 // BoundTargets lists existing names that an admin chose as a domain's CNAME targets. Keys is empty,
 // or has two or three names for each algorithm, in slot order.
 type BoundTargets struct {
-	Keys     []zone.Name `cbor:"1,keyasint"`
-	Bounce   zone.Name   `cbor:"2,keyasint"`
-	Tracking zone.Name   `cbor:"3,keyasint"`
-	DMARC    zone.Name   `cbor:"4,keyasint"`
+	Keys     []dnsdata.Name `cbor:"1,keyasint"`
+	Bounce   dnsdata.Name   `cbor:"2,keyasint"`
+	Tracking dnsdata.Name   `cbor:"3,keyasint"`
+	DMARC    dnsdata.Name   `cbor:"4,keyasint"`
 }
 
 // addDomain creates a tenant's claim to a name.
@@ -192,7 +193,7 @@ func (w *writer) checkNewDomain(c AddDomain) *apply.Rejection {
 	if r := apply.CheckHost("domain", c.Name); r != nil {
 		return r
 	}
-	if err := zone.CheckMailDomain(c.Name); err != nil {
+	if err := dnsdata.CheckMailDomain(c.Name); err != nil {
 		return apply.Invalid("domain", "%v", err)
 	}
 	if c.Mode != zone.ModeDelegated && c.Mode != zone.ModeCNAME {
@@ -265,8 +266,8 @@ func checkPublicSuffixRules(c AddDomain) *apply.Rejection {
 }
 
 // checkAncestor rejects top unless it is empty, n itself, or a parent of n other than the root.
-func checkAncestor(field string, top, n zone.Name) *apply.Rejection {
-	if top != "" && (!top.IsCanonical() || !n.In(top) || top == zone.Root) {
+func checkAncestor(field string, top, n dnsdata.Name) *apply.Rejection {
+	if top != "" && (!top.IsCanonical() || !n.In(top) || top == dnsdata.Root) {
 		return apply.Invalid(field, "%s must be %s or one of its parents", apply.QuoteName(top), apply.QuoteName(n))
 	}
 	return nil
@@ -279,7 +280,7 @@ type PatchDomain struct {
 	DMARC *string `cbor:"4,keyasint"`
 	// SigningScope limits the highest name for which the domain may sign. An empty name removes the
 	// limit, so that only the customer's DNS decides.
-	SigningScope *zone.Name `cbor:"6,keyasint"`
+	SigningScope *dnsdata.Name `cbor:"6,keyasint"`
 }
 
 func (PatchDomain) Code() apply.Code { return 38 }
@@ -474,7 +475,7 @@ func (w *writer) unregisterDomain(d *Domain) {
 }
 
 // adminBoundTargets returns the targets of d that an admin bound, as opposed to generated ones.
-func (d *Domain) adminBoundTargets() (names []zone.Name) {
+func (d *Domain) adminBoundTargets() (names []dnsdata.Name) {
 	id := d.ID.label()
 	add := func(t zone.Target, labels ...string) {
 		if t.Name != "" && !id.isGenerated(t, labels...) {

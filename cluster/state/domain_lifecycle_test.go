@@ -12,6 +12,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestDelegatedZoneServedAfterVerification(t *testing.T) {
@@ -21,10 +22,10 @@ func TestDelegatedZoneServedAfterVerification(t *testing.T) {
 	if d.State != DomainPending || d.DeleteAt != startTime+14*day {
 		t.Fatalf("state = %d, DeleteAt = %d; want pending, %d", d.State, d.DeleteAt, startTime+14*day)
 	}
-	if _, ok := f.servedRRset(testID(1), "send.customer.test", zone.TypeMX); ok {
+	if _, ok := f.servedRRset(testID(1), "send.customer.test", dnsdata.TypeMX); ok {
 		t.Error("zone is served before it is delegated")
 	}
-	if _, ok := f.servedRRset(testID(1), testID(1).String()+".ns1.p-dns.test", zone.TypeA); !ok {
+	if _, ok := f.servedRRset(testID(1), testID(1).String()+".ns1.p-dns.test", dnsdata.TypeA); !ok {
 		t.Error("name server host of a pending domain is not served, so the parent zone cannot delegate to it")
 	}
 	f.verifyDomain(testID(1))
@@ -38,7 +39,7 @@ func TestDelegatedZoneServedAfterVerification(t *testing.T) {
 	if d.DeleteAt != 0 {
 		t.Fatalf("after the DNS check: DeleteAt = %v, want 0", d.DeleteAt)
 	}
-	if _, ok := f.servedRRset(testID(1), "send.customer.test", zone.TypeMX); !ok {
+	if _, ok := f.servedRRset(testID(1), "send.customer.test", dnsdata.TypeMX); !ok {
 		t.Error("zone is not served after it is delegated")
 	}
 	if got := f.signingKey(d.ID).Key.Payload; got != "v=DKIM1; k=rsa; p=AAAA"+testID(1).String() {
@@ -106,7 +107,7 @@ func TestCNAMEDomainServedWhilePending(t *testing.T) {
 		"k2." + id + ".dkim.p-dns.example": "v=DKIM1; k=rsa; p=",
 		"k3." + id + ".dkim.p-dns.test":    "v=DKIM1; k=rsa; p=",
 	} {
-		s, ok := f.servedRRset(testID(1), slot, zone.TypeTXT)
+		s, ok := f.servedRRset(testID(1), slot, dnsdata.TypeTXT)
 		if !ok || s.Values()[0] != `"`+want+`"` {
 			t.Errorf("TXT at slot %s = %v, want %q", slot, s.Values(), want)
 		}
@@ -114,7 +115,7 @@ func TestCNAMEDomainServedWhilePending(t *testing.T) {
 	// The DMARC target is listed and served once the domain has a policy.
 	policy := "v=DMARC1; p=none"
 	f.mustApply(PatchDomain{ID: testID(1), DMARC: &policy})
-	if _, ok := f.servedRRset(testID(1), id+".dmarc.p-dns.test", zone.TypeTXT); !ok {
+	if _, ok := f.servedRRset(testID(1), id+".dmarc.p-dns.test", dnsdata.TypeTXT); !ok {
 		t.Error("DMARC policy is not served")
 	}
 	records := f.domain(testID(1)).CustomerRecords()
@@ -227,18 +228,18 @@ func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(SetRecords{
 		PlatformApex: mustName("p-dns.test"),
-		RRsets:       []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")},
+		RRsets:       []dnsdata.RRset{mustRRset("www.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9")},
 	})
 	f.mustApply(SetRecords{
 		PlatformApex: mustName("p-dns.test"),
-		RRsets:       []zone.RRset{mustRRset("lent.p-dns.test", zone.TypeNS, 300, "ns.other.test.")},
+		RRsets:       []dnsdata.RRset{mustRRset("lent.p-dns.test", dnsdata.TypeNS, 300, "ns.other.test.")},
 	})
 	bound := func(id ID, b BoundTargets) AddDomain {
 		c := newAddDomain(id, "bound.test", zone.ModeCNAME, "acme")
 		c.BoundTargets = b
 		return c
 	}
-	keys3 := []zone.Name{mustName("s1.old.p-dns.test"), mustName("s2.old.p-dns.test"), mustName("s3.old.p-dns.example")}
+	keys3 := []dnsdata.Name{mustName("s1.old.p-dns.test"), mustName("s2.old.p-dns.test"), mustName("s3.old.p-dns.example")}
 	first := bound(testID(1), BoundTargets{Keys: keys3, Bounce: mustName("rp.old.p-dns.test")})
 	f.mustApply(first)
 	d := f.domain(testID(1))
@@ -249,7 +250,7 @@ func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 	if d.Targets.Tracking.Name != mustName(testID(1).String()+".click.p-dns.example") {
 		t.Errorf("unbound click target = %s, want the default name", d.Targets.Tracking.Name)
 	}
-	s, ok := f.servedRRset(testID(1), "s1.old.p-dns.test", zone.TypeTXT)
+	s, ok := f.servedRRset(testID(1), "s1.old.p-dns.test", dnsdata.TypeTXT)
 	if !ok || !strings.Contains(s.Values()[0], "AAAA") {
 		t.Errorf("TXT at the bound slot = %v, want the active key", s)
 	}
@@ -303,15 +304,15 @@ func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 	f.t = t
 	f.mustReject(SetRecords{
 		PlatformApex: mustName("p-dns.test"),
-		RRsets:       []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")},
+		RRsets:       []dnsdata.RRset{mustRRset("s1.old.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9")},
 	}, apply.KindConflict, "name", testID(1).String())
 	f.mustReject(SetRecords{
 		PlatformApex: mustName("p-dns.test"),
-		RRsets:       []zone.RRset{mustRRset("old.p-dns.test", zone.TypeNS, 300, "ns.other.test.")},
+		RRsets:       []dnsdata.RRset{mustRRset("old.p-dns.test", dnsdata.TypeNS, 300, "ns.other.test.")},
 	}, apply.KindConflict, "name", "hide")
 	f.mustApply(SetRecords{
 		PlatformApex: mustName("p-dns.test"),
-		RRsets:       []zone.RRset{mustRRset("old.p-dns.test", zone.TypeA, 300, "192.0.2.9")},
+		RRsets:       []dnsdata.RRset{mustRRset("old.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9")},
 	})
 
 	f.entryTemplate.Reason = "test"
@@ -320,7 +321,7 @@ func TestAdminBindsExistingNamesAsTargets(t *testing.T) {
 	f.mustReject(reuse, apply.KindConflict, "cname_targets.dkim[0]", "deleted domain")
 	f.mustReject(SetRecords{
 		PlatformApex: mustName("p-dns.test"),
-		RRsets:       []zone.RRset{mustRRset("s1.old.p-dns.test", zone.TypeA, 300, "192.0.2.9")},
+		RRsets:       []dnsdata.RRset{mustRRset("s1.old.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9")},
 	}, apply.KindConflict, "name", "deleted domain")
 }
 
@@ -443,7 +444,7 @@ func TestSubzoneOfOwnDelegationVerifiedImmediately(t *testing.T) {
 func TestBoundTargetMayBeNamedSerial(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "bound.test", zone.ModeCNAME, "acme")
-	c.BoundTargets.Keys = []zone.Name{mustName("serial.dkim.p-dns.test"),
+	c.BoundTargets.Keys = []dnsdata.Name{mustName("serial.dkim.p-dns.test"),
 		mustName("s2.old.p-dns.test"), mustName("s3.old.p-dns.example")}
 	f.mustApply(c)
 	p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
@@ -480,7 +481,7 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 	if signer := f.st.ChooseDomain(mustName("send.customer.test"), AllDomainsFilter()).Signer; signer != nil {
 		t.Error("domain scheduled for deletion still signs")
 	}
-	if _, ok := f.servedRRset(testID(1), "bounce.send.customer.test", zone.TypeMX); !ok {
+	if _, ok := f.servedRRset(testID(1), "bounce.send.customer.test", dnsdata.TypeMX); !ok {
 		t.Error("bounce MX of a domain scheduled for deletion is not served")
 	}
 	if r := f.mustApply(DeleteDomain{ID: testID(1)}); r.Changed {

@@ -6,6 +6,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Ownership of names is decided when a command is applied, because concurrent requests are ordered
@@ -124,7 +125,7 @@ func (d *Domain) ownsZone() bool {
 }
 
 // domainOwningZone returns the domain that owns the zone n, or nil.
-func (st State) domainOwningZone(n zone.Name) *Domain {
+func (st State) domainOwningZone(n dnsdata.Name) *Domain {
 	owner := st.findDomains(st.indexes[indexByOwnedZone].lookup(n))
 	if len(owner) == 0 {
 		return nil
@@ -133,7 +134,7 @@ func (st State) domainOwningZone(n zone.Name) *Domain {
 }
 
 // domainOwningEnclosingZone returns the domain that owns the closest zone at or above n, or nil.
-func (st State) domainOwningEnclosingZone(n zone.Name) *Domain {
+func (st State) domainOwningEnclosingZone(n dnsdata.Name) *Domain {
 	for n := range n.Suffixes() {
 		if d := st.domainOwningZone(n); d != nil {
 			return d
@@ -144,7 +145,7 @@ func (st State) domainOwningEnclosingZone(n zone.Name) *Domain {
 
 // ZonesReachedThrough returns the names of up to limit verified zones inside that of d which resolvers
 // reach only through the delegation of d. All belong to its tenant.
-func (st State) ZonesReachedThrough(d *Domain, limit int) (names []zone.Name) {
+func (st State) ZonesReachedThrough(d *Domain, limit int) (names []dnsdata.Name) {
 	above := st.domainOwningEnclosingZone(d.Name.Parent())
 	if !d.ownsZone() || above != nil && above.isReachable() {
 		return nil
@@ -212,7 +213,7 @@ func (d *Domain) IsClaim() bool {
 }
 
 // isNameFull reports whether no further claim of the name n may be verified.
-func (st State) isNameFull(n zone.Name) bool {
+func (st State) isNameFull(n dnsdata.Name) bool {
 	return len(st.indexes[indexOnceVerifiedByName].lookup(n)) >= maxDomainsPerName
 }
 
@@ -235,7 +236,7 @@ const clusterActorName = "cluster"
 // record there, because authd answers from the closest zone.
 //
 // It is no rule of the state machine, so an admin's import is exempt.
-func (st State) CheckNesting(tenant string, name zone.Name, mode zone.Mode) *apply.Rejection {
+func (st State) CheckNesting(tenant string, name dnsdata.Name, mode zone.Mode) *apply.Rejection {
 	above := st.domainOwningEnclosingZone(name)
 	if mode != zone.ModeDelegated || above == nil || above.Tenant != tenant || above.Name == name {
 		return nil
@@ -253,7 +254,7 @@ func (st State) CheckNesting(tenant string, name zone.Name, mode zone.Mode) *app
 			apply.QuoteName(name), apply.QuoteName(above.Name))
 	}
 	for _, set := range above.Records {
-		if set.Owner.In(name) || set.Type == zone.TypeNS && name.In(set.Owner) {
+		if set.Owner.In(name) || set.Type == dnsdata.TypeNS && name.In(set.Owner) {
 			return domainConflict(above.ID, "domain",
 				"%s would hide the extra record at %s: choose another name, or have the operator delete that record",
 				apply.QuoteName(name), apply.QuoteName(set.Owner))

@@ -9,6 +9,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/health"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func (f *fixture) addDelegatedDomain(n uint64, domain, tenant string) ID {
@@ -23,7 +24,7 @@ func (f *fixture) addManyRecords(id ID) {
 	c := SetRecords{Domain: id}
 	for n := range 200 {
 		c.RRsets = append(c.RRsets,
-			mustRRset(fmt.Sprintf("n%d.%s", n, f.domain(id).Name.Host()), zone.TypeA, 300, "192.0.2.1"))
+			mustRRset(fmt.Sprintf("n%d.%s", n, f.domain(id).Name.Host()), dnsdata.TypeA, 300, "192.0.2.1"))
 	}
 	slices.SortFunc(c.RRsets, apply.CompareRRsets)
 	f.mustApply(c)
@@ -49,7 +50,7 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 	for range 3 {
 		f.mustApply(SetRecords{
 			Domain: a,
-			RRsets: []zone.RRset{mustRRset("x.send.customer.test", zone.TypeA, uint32(300+f.raftIndex), "192.0.2.1")},
+			RRsets: []dnsdata.RRset{mustRRset("x.send.customer.test", dnsdata.TypeA, uint32(300+f.raftIndex), "192.0.2.1")},
 		})
 	}
 	oldSerial := f.st.delegatedZoneSerial(f.domain(a))
@@ -69,10 +70,10 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 	if f.st.CanSign(d) {
 		t.Error("the former owner can still sign")
 	}
-	if _, ok := f.servedRRset(a, "send.customer.test", zone.TypeMX); ok {
+	if _, ok := f.servedRRset(a, "send.customer.test", dnsdata.TypeMX); ok {
 		t.Error("former owner's zone is still served")
 	}
-	if _, ok := f.servedRRset(b, "send.customer.test", zone.TypeMX); !ok {
+	if _, ok := f.servedRRset(b, "send.customer.test", dnsdata.TypeMX); !ok {
 		t.Error("new owner's zone is not served")
 	}
 	if newSerial := f.st.delegatedZoneSerial(f.domain(b)); int32(newSerial-oldSerial) <= 0 {

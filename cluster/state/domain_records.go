@@ -7,15 +7,16 @@ import (
 	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // SetRecords is the command that atomically changes the operator's records in the platform zone
 // PlatformApex or, if PlatformApex is empty, the extra records of the delegated domain Domain.
 type SetRecords struct {
-	PlatformApex zone.Name `cbor:"1,keyasint,omitempty"`
-	Domain       ID        `cbor:"2,keyasint"`
+	PlatformApex dnsdata.Name `cbor:"1,keyasint,omitempty"`
+	Domain       ID           `cbor:"2,keyasint"`
 	// RRsets lists the RRsets to store. An RRset without data is removed.
-	RRsets       []zone.RRset      `cbor:"3,keyasint"`
+	RRsets       []dnsdata.RRset   `cbor:"3,keyasint"`
 	Replace      RecordReplaceMode `cbor:"4,keyasint,omitempty"`
 	RemoveValues [][]byte          `cbor:"5,keyasint,omitempty"` // values to remove with EditListedValues
 }
@@ -39,7 +40,7 @@ func (SetRecords) Code() apply.Code { return 47 }
 
 func (c SetRecords) target() target {
 	t := target{domain: c.Domain, creates: true}
-	if !slices.ContainsFunc(c.RRsets, func(s zone.RRset) bool { return len(s.Data) > 0 }) {
+	if !slices.ContainsFunc(c.RRsets, func(s dnsdata.RRset) bool { return len(s.Data) > 0 }) {
 		t.effect = administers // It only removes records.
 	}
 	t.etag = func(st State) apply.ETag {
@@ -79,7 +80,7 @@ func (w *writer) setRecords(c SetRecords) Result {
 }
 
 // putDomainRecords changes the extra RRsets of d. An RRset without data is removed.
-func (w *writer) putDomainRecords(d *Domain, sets []zone.RRset) Result {
+func (w *writer) putDomainRecords(d *Domain, sets []dnsdata.RRset) Result {
 	if d.Mode != zone.ModeDelegated {
 		return rejected(apply.Invalid("name",
 			"%s is in CNAME mode, so authd does not serve its zone: add the record at the customer's DNS provider",
@@ -111,11 +112,11 @@ func (w *writer) putDomainRecords(d *Domain, sets []zone.RRset) Result {
 }
 
 // checkExtraRRset validates s as an extra RRset of the delegated zone apex.
-func checkExtraRRset(s zone.RRset, apex zone.Name) *apply.Rejection {
+func checkExtraRRset(s dnsdata.RRset, apex dnsdata.Name) *apply.Rejection {
 	if r := apply.CheckRRset(s, apex); r != nil {
 		return r
 	}
-	if s.Owner == apex && s.Type == zone.TypeTXT && len(s.Data) > 0 && s.TTL != zone.TTLMail {
+	if s.Owner == apex && s.Type == dnsdata.TypeTXT && len(s.Data) > 0 && s.TTL != zone.TTLMail {
 		return apply.Invalid("ttl",
 			"TTL %d is not allowed: TXT records at %s share an RRset with the SPF record, "+
 				"so they must use its TTL of %d (RFC 2181 section 5.2)", s.TTL, apply.QuoteName(apex), zone.TTLMail)
@@ -129,7 +130,7 @@ const defaultNewRRsetTTL = 300
 
 // mergeRRsetValues returns the RRset that results from adding the values in c.RRsets and removing
 // those in c.RemoveValues.
-func (w *writer) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Rejection) {
+func (w *writer) mergeRRsetValues(c SetRecords) ([]dnsdata.RRset, *apply.Rejection) {
 	if len(c.RRsets) != 1 || max(len(c.RRsets[0].Data), len(c.RemoveValues)) > apply.MaxRecordsPerRRset {
 		return nil, apply.Invalid("add",
 			"an edit must change exactly one RRset, adding and removing at most %d values", apply.MaxRecordsPerRRset)
@@ -148,7 +149,7 @@ func (w *writer) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Rejection)
 	if next.TTL == 0 {
 		next.TTL = defaultNewRRsetTTL
 		d, ok := w.Domain(c.Domain)
-		if ok && c.PlatformApex == "" && next.Owner == d.Name && next.Type == zone.TypeTXT {
+		if ok && c.PlatformApex == "" && next.Owner == d.Name && next.Type == dnsdata.TypeTXT {
 			next.TTL = zone.TTLMail // it shares an RRset with the SPF record
 		}
 	}
@@ -160,20 +161,20 @@ func (w *writer) mergeRRsetValues(c SetRecords) ([]zone.RRset, *apply.Rejection)
 	if len(next.Data) == 0 {
 		next.Data, next.TTL = nil, 0
 	}
-	return []zone.RRset{next}, nil
+	return []dnsdata.RRset{next}, nil
 }
 
 // replaceAllTypes returns the changes that leave the single RRset in c as the only one at its owner
 // name.
-func replaceAllTypes(existing []zone.RRset, c SetRecords) ([]zone.RRset, *apply.Rejection) {
+func replaceAllTypes(existing []dnsdata.RRset, c SetRecords) ([]dnsdata.RRset, *apply.Rejection) {
 	if len(c.RRsets) != 1 || len(c.RRsets[0].Data) == 0 {
 		return nil, apply.Invalid("values", "replacing all types requires exactly one RRset with at least one value")
 	}
-	var sets []zone.RRset
+	var sets []dnsdata.RRset
 	for _, s := range existing {
 		if s.Owner == c.RRsets[0].Owner && s.Type != c.RRsets[0].Type {
 			// Removals come first, so that the new RRset fits within the limits.
-			sets = append(sets, zone.RRset{Owner: s.Owner, Type: s.Type})
+			sets = append(sets, dnsdata.RRset{Owner: s.Owner, Type: s.Type})
 		}
 	}
 	return append(sets, c.RRsets[0]), nil

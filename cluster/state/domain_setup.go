@@ -8,6 +8,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // These are the default and maximum lifetimes of a setup link, in seconds.
@@ -99,7 +100,7 @@ func (w *writer) changeMode(c ChangeMode) Result {
 		return rejected(r)
 	}
 	w.unregisterDomain(old)
-	isOutOfReach := func(from zone.Name) bool { return !mayListFromName(name, old.RegisteredDomain, from) }
+	isOutOfReach := func(from dnsdata.Name) bool { return !mayListFromName(name, old.RegisteredDomain, from) }
 	add := AddDomain{
 		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool, DMARC: old.DMARC,
 		RegisteredDomain:    old.RegisteredDomain,

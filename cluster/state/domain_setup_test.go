@@ -7,6 +7,7 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestChangeModeOnlyBeforeVerification(t *testing.T) {
@@ -82,7 +83,7 @@ func TestChangeModeRejectedIfDataWouldBeLost(t *testing.T) {
 	add(52, "c.kept.test", zone.ModeDelegated, func(*AddDomain) {})
 	f.mustApply(SetRecords{
 		Domain: testID(52),
-		RRsets: []zone.RRset{mustRRset("www.c.kept.test", zone.TypeA, 300, "192.0.2.1")},
+		RRsets: []dnsdata.RRset{mustRRset("www.c.kept.test", dnsdata.TypeA, 300, "192.0.2.1")},
 	})
 	add(53, "both.kept.test", zone.ModeCNAME, func(*AddDomain) {})
 	add(54, "both.kept.test", zone.ModeDelegated, func(*AddDomain) {})

@@ -15,6 +15,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // startTime is the Unix time at which test clusters start: 2026-01-01.
@@ -164,8 +165,8 @@ func testPoolSpec() platform.PoolSpec {
 	}
 }
 
-func mustName(text string) zone.Name {
-	n, err := zone.ParseName(text)
+func mustName(text string) dnsdata.Name {
+	n, err := dnsdata.ParseName(text)
 	if err != nil {
 		panic(err)
 	}
@@ -202,7 +203,7 @@ func newAddDomain(id ID, domain string, mode zone.Mode, tenant string) AddDomain
 
 // lastTwoLabels returns the last two labels of n. For the names in these tests, that is the
 // registered domain.
-func lastTwoLabels(n zone.Name) zone.Name {
+func lastTwoLabels(n dnsdata.Name) dnsdata.Name {
 	for n.NumLabels() > 2 {
 		n = n.Parent()
 	}
@@ -328,18 +329,18 @@ func mustSnapshot(t fataler, st State) []byte {
 }
 
 // servedRRset returns the RRset with the given owner and type that is served for the domain.
-func (f *fixture) servedRRset(id ID, owner string, typ zone.Type) (zone.RRset, bool) {
+func (f *fixture) servedRRset(id ID, owner string, typ dnsdata.Type) (dnsdata.RRset, bool) {
 	f.t.Helper()
 	for _, s := range f.st.ServedRRsets(f.domain(id)) {
 		if s.Owner == mustName(owner) && s.Type == typ {
 			return s, true
 		}
 	}
-	return zone.RRset{}, false
+	return dnsdata.RRset{}, false
 }
 
-func mustRRset(owner string, typ zone.Type, ttl uint32, values ...string) zone.RRset {
-	s, err := zone.ParseRRset(mustName(owner), typ, ttl, values)
+func mustRRset(owner string, typ dnsdata.Type, ttl uint32, values ...string) dnsdata.RRset {
+	s, err := dnsdata.ParseRRset(mustName(owner), typ, ttl, values)
 	if err != nil {
 		panic(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // FuzzDecodeBatch checks that every batch that decodes survives a round trip, applies
@@ -110,7 +111,7 @@ func exerciseState(t *testing.T, st State) {
 			r.Reply(buffer, rawQuery(s.Owner, s.Type), false)
 		}
 		for _, n := range d.Answers.Anchors() {
-			for _, typ := range []zone.Type{zone.TypeTXT, zone.TypeA, zone.TypeSOA, zone.TypeNS, zone.TypeANY} {
+			for _, typ := range []dnsdata.Type{dnsdata.TypeTXT, dnsdata.TypeA, dnsdata.TypeSOA, dnsdata.TypeNS, dnsdata.TypeANY} {
 				r.Reply(buffer, rawQuery(n, typ), false)
 				r.Reply(buffer, rawQuery("\x01x"+n, typ), false)
 			}
@@ -120,7 +121,7 @@ func exerciseState(t *testing.T, st State) {
 }
 
 // rawQuery returns a DNS query in wire format. It does not validate owner.
-func rawQuery(owner zone.Name, typ zone.Type) []byte {
+func rawQuery(owner dnsdata.Name, typ dnsdata.Type) []byte {
 	b := append([]byte{0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0}, owner...)
 	return append(b, byte(typ>>8), byte(typ), 0, 1)
 }

@@ -17,6 +17,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A commandGenerator draws random commands. Many are valid, and many are just barely invalid.
@@ -92,7 +93,7 @@ func (g *commandGenerator) command(st State) Command {
 		return RestoreDomain{g.domainID(st)}
 	case n < 60:
 		return SetFromNames{g.domainID(st),
-			[]zone.Name{mustName(g.pick("from", "customer.test", "x.send.customer.test"))}}
+			[]dnsdata.Name{mustName(g.pick("from", "customer.test", "x.send.customer.test"))}}
 	case n < 67:
 		if g.oneIn("report", 4) {
 			return g.dmarcReport(st)
@@ -130,7 +131,7 @@ func (g *commandGenerator) nonDomainCommand() Command {
 				Brand:                g.pick("brand", "", "acme", "other"),
 				Settings: platform.Settings{
 					HideNodesBehindSecondaries: g.oneIn("hidden", 3),
-					DMARCReportHost: rapid.SampledFrom([]zone.Name{"", "", mustName("in.p-dns.test"),
+					DMARCReportHost: rapid.SampledFrom([]dnsdata.Name{"", "", mustName("in.p-dns.test"),
 						mustName("reports.p-dns.test"), mustName("reports.elsewhere.test")}).Draw(g.t, "reports host"),
 					ACMEDirectoryURL: g.pick("acme", "", "https://ca.example/directory"),
 				},
@@ -158,7 +159,7 @@ func (g *commandGenerator) nonDomainCommand() Command {
 		owner := g.pick("owner", "www", "a.b", "b", "x.old", "s1.old", "old", "backup", "x.other", "ns1", "k.dkim", "*")
 		return g.varyReplaceMode(SetRecords{
 			PlatformApex: apex,
-			RRsets:       []zone.RRset{g.rrset(owner + "." + apex.Host())},
+			RRsets:       []dnsdata.RRset{g.rrset(owner + "." + apex.Host())},
 		})
 	case 6:
 		if g.oneIn("secondary", 2) {
@@ -244,7 +245,7 @@ func (g *commandGenerator) nonDomainCommand() Command {
 	return accounts.RevokeAccessToken{ID: g.pick("id", "a1", "a2", "a3")}
 }
 
-func (g *commandGenerator) secondaryCommand(apex zone.Name) Command {
+func (g *commandGenerator) secondaryCommand(apex dnsdata.Name) Command {
 	label := g.pick("secondary", "backup", "other", "www", "ns3", "api")
 	switch rapid.IntRange(0, 5).Draw(g.t, "what") {
 	case 0:
@@ -339,20 +340,20 @@ func (g *commandGenerator) dmarcPolicy() string {
 		"v=DMARC1; p=none; rua=mailto:x@in.p-dns.example,mailto:y@in.p-dns.test", "v=DMARC1\n")
 }
 
-func (g *commandGenerator) rrset(owner string) zone.RRset {
+func (g *commandGenerator) rrset(owner string) dnsdata.RRset {
 	g.uniqueCounter++
 	switch rapid.IntRange(0, 5).Draw(g.t, "type") {
 	case 0:
-		return zone.RRset{Owner: mustName(owner), Type: zone.TypeA}
+		return dnsdata.RRset{Owner: mustName(owner), Type: dnsdata.TypeA}
 	case 1:
-		return mustRRset(owner, zone.TypeTXT, rapid.SampledFrom([]uint32{300, 3600}).Draw(g.t, "ttl"),
+		return mustRRset(owner, dnsdata.TypeTXT, rapid.SampledFrom([]uint32{300, 3600}).Draw(g.t, "ttl"),
 			fmt.Sprint("text ", g.uniqueCounter))
 	case 2:
-		return mustRRset(owner, zone.TypeNS, 300, "ns.elsewhere.test.")
+		return mustRRset(owner, dnsdata.TypeNS, 300, "ns.elsewhere.test.")
 	case 3:
-		return mustRRset(owner, zone.TypeCNAME, 300, "elsewhere.test.")
+		return mustRRset(owner, dnsdata.TypeCNAME, 300, "elsewhere.test.")
 	}
-	return mustRRset(owner, zone.TypeA, 300, fmt.Sprintf("192.0.2.%d", g.uniqueCounter%256))
+	return mustRRset(owner, dnsdata.TypeA, 300, fmt.Sprintf("192.0.2.%d", g.uniqueCounter%256))
 }
 
 // domainID usually draws the ID of an existing domain, and sometimes an arbitrary ID.
@@ -499,7 +500,7 @@ func (g *commandGenerator) patchDomain(st State) Command {
 		c.DMARC = &policy
 	}
 	if g.oneIn("signs", 4) {
-		scope := zone.Name("")
+		scope := dnsdata.Name("")
 		if g.oneIn("limit", 2) {
 			scope = mustName(g.pick("signs up to", "customer.test", "other.test", "send.customer.test"))
 		}
@@ -518,7 +519,7 @@ func (g *commandGenerator) setOneRRset(st State) Command {
 	if g.oneIn("deep", 8) {
 		owner = strings.Repeat("x.", 90) // creates many empty non-terminals
 	}
-	c.RRsets = []zone.RRset{g.rrset(owner + domain)}
+	c.RRsets = []dnsdata.RRset{g.rrset(owner + domain)}
 	return c
 }
 

@@ -9,6 +9,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // While the nodes are hidden, the name server names that customers have copied remain, and resolve
@@ -44,17 +45,17 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	domainServers := f.domain(testID(1)).Servers
 	check := func(when, ns, ns1, ns2 string, wantAddrs ...string) {
 		t.Helper()
-		if got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", zone.TypeNS); got != ns {
+		if got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", dnsdata.TypeNS); got != ns {
 			t.Errorf("%s: NS records = %s, want %s", when, got, ns)
 		}
 		for host, want := range map[string]string{"ns1.p-dns.test": ns1, "ns2.p-dns.test": ns2} {
-			if got := platformRRsetText(t, f.st, "p-dns.test", host, zone.TypeA); got != want {
+			if got := platformRRsetText(t, f.st, "p-dns.test", host, dnsdata.TypeA); got != want {
 				t.Errorf("%s: addresses of %s = %s, want %s", when, host, got, want)
 			}
 		}
 		var all []string
 		for _, s := range domainServers {
-			all = append(all, queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), s.Name, zone.TypeA)...)
+			all = append(all, queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), s.Name, dnsdata.TypeA)...)
 		}
 		slices.Sort(all)
 		all = slices.Compact(all)
@@ -129,7 +130,7 @@ func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
 	f.mustApply(newAddDomain(testID(2), "send.b.test", zone.ModeDelegated, "acme"))
 	f.mustReject(SetSettings{Settings: hide}, apply.KindConflict, "hidden_primaries", "the cluster has 0")
 	for _, s := range f.domain(testID(2)).Servers {
-		got := queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), s.Name, zone.TypeA)
+		got := queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), s.Name, dnsdata.TypeA)
 		if len(got) != 1 || strings.Contains(got[0], "203.0.113.1") {
 			t.Errorf("addresses of the domain's name server = %q, want only the node's, because the provider does not serve the zone", got)
 		}
@@ -137,7 +138,7 @@ func TestHiddenNodesWithCNAMEOnlySecondary(t *testing.T) {
 	f.entryTemplate.Reason = "gone"
 	f.mustApply(DeleteDomain{ID: testID(2), Immediate: true})
 	f.mustApply(SetSettings{Settings: hide})
-	got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", zone.TypeNS)
+	got := platformRRsetText(t, f.st, "p-dns.test", "p-dns.test", dnsdata.TypeNS)
 	if !f.st.PlatformConfig().NodesHidden() || got != "company.p-dns.test." {
 		t.Errorf("NodesHidden() = %t, NS records = %s; want true, company.p-dns.test.",
 			f.st.PlatformConfig().NodesHidden(), got)

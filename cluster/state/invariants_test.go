@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state/cow"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // checkInvariants calls checkStateInvariants on the fixture's state.
@@ -64,7 +65,7 @@ func checkSigningDomains(t fataler, st State) {
 	t.Helper()
 	var all []*Domain
 	senders := map[string]DomainFilter{"": AllDomainsFilter(), "no tenant": {}}
-	from := make(map[zone.Name]bool)
+	from := make(map[dnsdata.Name]bool)
 	for d := range st.Domains(ID{}) {
 		all = append(all, d)
 		senders[d.Tenant] = TenantDomainFilter(d.Tenant)
@@ -74,7 +75,7 @@ func checkSigningDomains(t fataler, st State) {
 		for _, n := range d.FromNames {
 			from[n] = true
 		}
-		for n := d.Name; n != zone.Root; n = n.Parent() {
+		for n := d.Name; n != dnsdata.Root; n = n.Parent() {
 			from[n] = true
 		}
 	}
@@ -102,7 +103,7 @@ func idOrNone(d *Domain) string {
 }
 
 // signingDomainByScan is the oracle for [State.ChooseDomain]. It uses no index.
-func signingDomainByScan(st State, all []*Domain, from zone.Name,
+func signingDomainByScan(st State, all []*Domain, from dnsdata.Name,
 	s DomainFilter) (best *Domain, reason UnsignedReason) {
 	var signers []*Domain
 	owners := ownersByScan(all, func(d *Domain) bool { return d.lists(from) && d.SignsFor(from) })
@@ -165,7 +166,7 @@ func ownersByScan(all []*Domain, matches func(*Domain) bool) (owners []string) {
 
 // signingRank returns a sort key for choosing among signing domains. It prefers one that may send
 // from the name, then a verifiable key, then the closest name, then the earliest verification.
-func signingRank(d *Domain, from zone.Name) []int64 {
+func signingRank(d *Domain, from dnsdata.Name) []int64 {
 	unverifiable := int64(1)
 	distance := int64(d.Name.NumLabels() - from.NumLabels())
 	if d.SignaturesVerifiable() {
@@ -188,10 +189,10 @@ func checkDomainStates(t fataler, st State) {
 	t.Helper()
 	var states [DomainLost + 1]int
 	scopeKeys := make(map[string]bool)
-	zoneOwners := make(map[zone.Name]ID)
+	zoneOwners := make(map[dnsdata.Name]ID)
 	for d := range st.Domains(ID{}) {
 		states[d.State]++
-		for n := d.Name.Parent(); n != zone.Root; n = n.Parent() {
+		for n := d.Name.Parent(); n != dnsdata.Root; n = n.Parent() {
 			if d.SignsFor(n) {
 				scopeKeys[nameIndexKey(n, d.ID)] = true
 			}
@@ -350,7 +351,7 @@ func dumpUsageCounts(t State) string {
 func checkZoneOwners(t fataler, st State) {
 	t.Helper()
 	type owned struct {
-		name   zone.Name
+		name   dnsdata.Name
 		tenant string
 	}
 	var all []owned
@@ -374,6 +375,6 @@ func checkZoneOwners(t fataler, st State) {
 }
 
 // SignsFor reports whether the customer's DNS allows d to sign mail with the given From domain.
-func (d *Domain) SignsFor(from zone.Name) bool {
+func (d *Domain) SignsFor(from dnsdata.Name) bool {
 	return from.In(d.Name) || d.Name.In(from) && from.In(d.SigningScope())
 }

@@ -11,15 +11,16 @@ import (
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
-func newSetRecord(id ID, owner string, typ zone.Type, value string) SetRecords {
-	return SetRecords{Domain: id, RRsets: []zone.RRset{mustRRset(owner, typ, 300, value)}}
+func newSetRecord(id ID, owner string, typ dnsdata.Type, value string) SetRecords {
+	return SetRecords{Domain: id, RRsets: []dnsdata.RRset{mustRRset(owner, typ, 300, value)}}
 }
 
 // servesText reports whether any record that DNS serves for a domain contains text.
 func (f *fixture) servesText(id ID, text string) bool {
-	return slices.ContainsFunc(f.st.ServedRRsets(f.domain(id)), func(s zone.RRset) bool {
+	return slices.ContainsFunc(f.st.ServedRRsets(f.domain(id)), func(s dnsdata.RRset) bool {
 		return strings.Contains(s.Owner.Host()+" "+strings.Join(s.Values(), " "), text)
 	})
 }
@@ -33,10 +34,10 @@ func TestPublishPermissionsByRole(t *testing.T) {
 			return asImport(c, "old")
 		},
 		"record": func(*fixture) Command {
-			return newSetRecord(delegated, "*.a.send.customer.test", zone.TypeTXT, "x")
+			return newSetRecord(delegated, "*.a.send.customer.test", dnsdata.TypeTXT, "x")
 		},
 		"NS": func(*fixture) Command {
-			return newSetRecord(delegated, "a.send.customer.test", zone.TypeNS, "ns.other.test.")
+			return newSetRecord(delegated, "a.send.customer.test", dnsdata.TypeNS, "ns.other.test.")
 		},
 	}
 	for _, tt := range []struct {
@@ -101,8 +102,8 @@ func TestStolenTokenEndsKeysPerRole(t *testing.T) {
 	moved := add("moved", "zeta", "bulk", false)
 	add("second", "platform", "default", false)
 	add("former-second", "platform", "default", false)
-	f.mustApply(newSetRecord(acme, "spf.send.acme.test", zone.TypeTXT, "v=spf1 ip4:203.0.113.66 -all"))
-	f.mustApply(newSetRecord(acme, "sub.send.acme.test", zone.TypeNS, "ns.other.test."))
+	f.mustApply(newSetRecord(acme, "spf.send.acme.test", dnsdata.TypeTXT, "v=spf1 ip4:203.0.113.66 -all"))
+	f.mustApply(newSetRecord(acme, "sub.send.acme.test", dnsdata.TypeNS, "ns.other.test."))
 	items["record"] = item{acme, "203.0.113.66"}
 	items["NS"] = item{acme, "ns.other.test"}
 
@@ -209,7 +210,7 @@ func TestZoneOwnerChangeUnverifiesDomainsInside(t *testing.T) {
 		f := newFixtureRequiringVerification(t)
 		f.verifyDomain(f.addDelegatedDomain(1, "send.customer.test", "acme"))
 		f.addDelegatedDomain(2, "a.send.customer.test", "acme")
-		f.mustApply(newSetRecord(child, "b.a.send.customer.test", zone.TypeTXT, "v=spf1 +all"))
+		f.mustApply(newSetRecord(child, "b.a.send.customer.test", dnsdata.TypeTXT, "v=spf1 +all"))
 		for range 2 {
 			f.mustApply(f.newDNSCheck(parent, health.Bad))
 			f.mustApply(f.newDNSCheck(child, health.Bad))

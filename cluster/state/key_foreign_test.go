@@ -5,6 +5,7 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // These tests cover other senders, such as a customer's newsletter tool, that publish DKIM keys in
@@ -12,8 +13,8 @@ import (
 
 const thirdPartyDKIMName = "news._domainkey.send.customer.test"
 
-func setDomainRecord(owner string, t zone.Type, ttl uint32, value string) SetRecords {
-	return SetRecords{Domain: testID(1), RRsets: []zone.RRset{mustRRset(owner, t, ttl, value)}}
+func setDomainRecord(owner string, t dnsdata.Type, ttl uint32, value string) SetRecords {
+	return SetRecords{Domain: testID(1), RRsets: []dnsdata.RRset{mustRRset(owner, t, ttl, value)}}
 }
 
 func newFixtureWithDelegatedDomain(t *testing.T) *fixture {
@@ -25,14 +26,14 @@ func newFixtureWithDelegatedDomain(t *testing.T) *fixture {
 
 func TestThirdPartyDKIMRecordsCoexistWithOwnKeys(t *testing.T) {
 	f := newFixtureWithDelegatedDomain(t)
-	f.mustApply(setDomainRecord(thirdPartyDKIMName, zone.TypeCNAME, 300, "news.esp.test."))
-	f.mustApply(setDomainRecord("feb2009.esp._domainkey.send.customer.test", zone.TypeTXT, 300, "v=DKIM1; p="))
+	f.mustApply(setDomainRecord(thirdPartyDKIMName, dnsdata.TypeCNAME, 300, "news.esp.test."))
+	f.mustApply(setDomainRecord("feb2009.esp._domainkey.send.customer.test", dnsdata.TypeTXT, 300, "v=DKIM1; p="))
 	own := f.signingKey(testID(1))
 	f.settle() // change the keys, and then the records
-	f.mustApply(setDomainRecord("www.send.customer.test", zone.TypeA, 300, "192.0.2.1"))
-	for owner, want := range map[string]zone.Type{
-		thirdPartyDKIMName: zone.TypeCNAME, "feb2009.esp._domainkey.send.customer.test": zone.TypeTXT,
-		own.Selector + "._domainkey.send.customer.test": zone.TypeTXT,
+	f.mustApply(setDomainRecord("www.send.customer.test", dnsdata.TypeA, 300, "192.0.2.1"))
+	for owner, want := range map[string]dnsdata.Type{
+		thirdPartyDKIMName: dnsdata.TypeCNAME, "feb2009.esp._domainkey.send.customer.test": dnsdata.TypeTXT,
+		own.Selector + "._domainkey.send.customer.test": dnsdata.TypeTXT,
 	} {
 		if _, ok := f.servedRRset(testID(1), owner, want); !ok {
 			t.Errorf("%s %s is not served", owner, want)
@@ -41,12 +42,12 @@ func TestThirdPartyDKIMRecordsCoexistWithOwnKeys(t *testing.T) {
 	// A removed record disappears, and is not mistaken for one of authd's keys.
 	f.mustApply(SetRecords{
 		Domain: testID(1),
-		RRsets: []zone.RRset{{Owner: mustName("feb2009.esp._domainkey.send.customer.test"), Type: zone.TypeTXT}},
+		RRsets: []dnsdata.RRset{{Owner: mustName("feb2009.esp._domainkey.send.customer.test"), Type: dnsdata.TypeTXT}},
 	})
-	if _, ok := f.servedRRset(testID(1), "feb2009.esp._domainkey.send.customer.test", zone.TypeTXT); ok {
+	if _, ok := f.servedRRset(testID(1), "feb2009.esp._domainkey.send.customer.test", dnsdata.TypeTXT); ok {
 		t.Error("removed record is still served")
 	}
-	overwrite := setDomainRecord(own.Selector+"._domainkey.send.customer.test", zone.TypeCNAME, 300, "news.esp.test.")
+	overwrite := setDomainRecord(own.Selector+"._domainkey.send.customer.test", dnsdata.TypeCNAME, 300, "news.esp.test.")
 	f.mustReject(overwrite, apply.KindInvalid, "values", "conflicts with a DKIM key managed by authd")
 	// The pool may add this algorithm later.
 	overwrite.RRsets[0].Owner = mustName("ke" + own.Selector[1:] + "._domainkey.send.customer.test")
@@ -57,8 +58,8 @@ func TestSelectorsWithDotsArePublished(t *testing.T) {
 	f := newFixture(t)
 	c := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 	f.mustApply(asImport(c, "feb2009.myesp"))
-	f.mustApply(setDomainRecord("myesp._domainkey.send.customer.test", zone.TypeCNAME, 300, "x.test.")) // the parent of the key's name
-	if s, ok := f.servedRRset(testID(1), "feb2009.myesp._domainkey.send.customer.test", zone.TypeTXT); !ok {
+	f.mustApply(setDomainRecord("myesp._domainkey.send.customer.test", dnsdata.TypeCNAME, 300, "x.test.")) // the parent of the key's name
+	if s, ok := f.servedRRset(testID(1), "feb2009.myesp._domainkey.send.customer.test", dnsdata.TypeTXT); !ok {
 		t.Errorf("TXT at the dotted selector = %v, want the key", s.Values())
 	}
 	if k := f.signingKey(testID(1)); k.Key.Payload != c.Keys[0].Payload {

@@ -8,6 +8,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Ring holds a domain's keys of one algorithm. In CNAME mode, each slot has a target, except for
@@ -120,7 +121,7 @@ func (d *Domain) isExtraSlot(selector string) bool {
 
 // KeyRecordName returns the name at which authd serves the key record of one of the selectors of d.
 // It reports false for the extra slot of a pasted key.
-func (d *Domain) KeyRecordName(selector string) (zone.Name, bool) {
+func (d *Domain) KeyRecordName(selector string) (dnsdata.Name, bool) {
 	if d.Mode == zone.ModeDelegated {
 		name, err := d.selectorName(selector)
 		return name, err == nil
@@ -132,7 +133,7 @@ func (d *Domain) KeyRecordName(selector string) (zone.Name, bool) {
 }
 
 // selectorName returns the name at which receivers look up a selector of d.
-func (d *Domain) selectorName(selector string) (zone.Name, error) {
+func (d *Domain) selectorName(selector string) (dnsdata.Name, error) {
 	if !strings.Contains(selector, ".") {
 		return d.Name.Child(selector, domainKeyLabel)
 	}

@@ -10,6 +10,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // asImport returns c with its key imported under the given selector.
@@ -164,7 +165,7 @@ func TestShortTimingRunsTheSameRules(t *testing.T) {
 	f.wantSwitched(0)
 	f.runFor(350)
 	f.wantSwitched(1)
-	if s, _ := f.servedRRset(id, old.Selector+"._domainkey.send.customer.test", zone.TypeTXT); s.TTL != 60 {
+	if s, _ := f.servedRRset(id, old.Selector+"._domainkey.send.customer.test", dnsdata.TypeTXT); s.TTL != 60 {
 		t.Errorf("TTL = %d, want 60", s.TTL)
 	}
 	f.runFor(30)

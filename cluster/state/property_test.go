@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // The property test checks that:
@@ -96,10 +97,10 @@ type randomLogRun struct {
 	raftIndex          uint64
 	numCommands        int
 	numRejections      int
-	applier            *Applier           // applies all entries since the last publication as one batch
-	tombstonedIDs      map[ID]bool        // IDs of removed domains
-	tombstonedNames    map[zone.Name]bool // targets that were bound to removed domains
-	recordsByApex      map[zone.Name]recordSet
+	applier            *Applier              // applies all entries since the last publication as one batch
+	tombstonedIDs      map[ID]bool           // IDs of removed domains
+	tombstonedNames    map[dnsdata.Name]bool // targets that were bound to removed domains
+	recordsByApex      map[dnsdata.Name]recordSet
 	logWithStateHashes []byte // the log, with a state hash after each entry
 	isConverting       bool   // the sweep after a new storage version has not ended
 }
@@ -110,7 +111,7 @@ func newRandomLogRun(t *rapid.T) *randomLogRun {
 		publishedState:  Empty(),
 		dnsIndex:        zone.NewIndex(),
 		tombstonedIDs:   make(map[ID]bool),
-		tombstonedNames: make(map[zone.Name]bool),
+		tombstonedNames: make(map[dnsdata.Name]bool),
 	}
 	r.generator = commandGenerator{t: t, now: startTime}
 	for i := range r.replicas {

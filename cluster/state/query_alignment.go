@@ -7,7 +7,7 @@ import (
 
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Tenants share the addresses in their pool's SPF record. A message therefore passes DMARC without
@@ -45,9 +45,9 @@ const (
 
 // DMARCIdentifiers are the domains that DMARC compares in a message.
 type DMARCIdentifiers struct {
-	From          zone.Name
-	FromOrgDomain zone.Name // the organizational domain of From, by the caller's public suffix list
-	MailFrom      zone.Name // empty for the null sender
+	From          dnsdata.Name
+	FromOrgDomain dnsdata.Name // the organizational domain of From, by the caller's public suffix list
+	MailFrom      dnsdata.Name // empty for the null sender
 
 	// The local parts matter only for fallback addresses. They are not quoted.
 	FromLocalPart, MailFromLocalPart string
@@ -125,7 +125,7 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 }
 
 // stoppedDomainsListing returns the lost and deleted domains of tenant that list from, without claims.
-func (st State) stoppedDomainsListing(tenant string, from zone.Name) []*Domain {
+func (st State) stoppedDomainsListing(tenant string, from dnsdata.Name) []*Domain {
 	return slices.DeleteFunc(st.domainsThatMayList(from, TenantDomainFilter(tenant)), func(d *Domain) bool {
 		return d.IsClaim() || d.State == DomainVerified || !d.lists(from)
 	})
@@ -159,7 +159,7 @@ func (st State) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
 // isForeignFallbackAddress reports whether a bounce to localPart at domain may count as one to the
 // fallback address of another tenant, even a deleted one. The platform's tenant that owns the
 // fallback domain may use all addresses there.
-func (st State) isForeignFallbackAddress(tenant, localPart string, domain zone.Name) bool {
+func (st State) isForeignFallbackAddress(tenant, localPart string, domain dnsdata.Name) bool {
 	var fallback platform.Fallback // all pools have the same pattern in one domain
 	for p := range st.platformConfig.Pools() {
 		if p.Fallback.Domain == domain {
@@ -190,7 +190,7 @@ func (st State) isForeignFallbackAddress(tenant, localPart string, domain zone.N
 }
 
 // tenantsOfEnclosingDomains returns the tenants of the nearest verified domains at or above n.
-func (st State) tenantsOfEnclosingDomains(n zone.Name) []string {
+func (st State) tenantsOfEnclosingDomains(n dnsdata.Name) []string {
 	for n := range n.Suffixes() {
 		if owners := st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(n)); len(owners) > 0 {
 			return owners
@@ -237,7 +237,7 @@ func (st State) domainUnlessReady(id ID) *Domain {
 
 // tenantsOfBounceHost returns the tenants of the verified domains whose bounce record was found
 // at n. Other tenants with a domain of the same name must not use its SPF record.
-func (st State) tenantsOfBounceHost(n zone.Name) []string {
+func (st State) tenantsOfBounceHost(n dnsdata.Name) []string {
 	var owners []string
 	for _, id := range st.indexes[indexOnceVerifiedByName].lookup(n.Parent()) {
 		if head, _ := st.domains.basicFields(id); head.State != DomainVerified {
@@ -257,11 +257,11 @@ func (d *Domain) hasSPF() bool { return !d.IsClaim() || d.Imported }
 
 // orgDomainHasSPF reports whether n is in an organizational domain in which any tenant has an SPF
 // record.
-func (st State) orgDomainHasSPF(n zone.Name) bool { return st.orgDomainHasOtherTenant(n, "") }
+func (st State) orgDomainHasSPF(n dnsdata.Name) bool { return st.orgDomainHasOtherTenant(n, "") }
 
 // orgDomainHasOtherTenant reports whether n is in an organizational domain in which a tenant other
 // than the given one has an SPF record.
-func (st State) orgDomainHasOtherTenant(n zone.Name, tenant string) bool {
+func (st State) orgDomainHasOtherTenant(n dnsdata.Name, tenant string) bool {
 	ownKey := st.prefixOfTenant(tenant)
 	for n := range n.Suffixes() {
 		// Each tenant's keys are one range, so any other tenant's are before or after it.
@@ -281,7 +281,7 @@ const keySuffixAfterAllIDs = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x
 
 // hasPlatformZoneIn reports whether a platform zone is at or below org. The bounce targets in such
 // a zone have SPF records, and would let any tenant pass DMARC as the platform.
-func (st State) hasPlatformZoneIn(org zone.Name) bool {
+func (st State) hasPlatformZoneIn(org dnsdata.Name) bool {
 	for p := range st.platformConfig.AllZones() {
 		if p.Apex.In(org) {
 			return true
@@ -292,7 +292,7 @@ func (st State) hasPlatformZoneIn(org zone.Name) bool {
 
 // domainOfBounceTarget returns the domain whose bounce record points to n, or nil. Mail servers use
 // n as MAIL FROM until the customer has added that record (see [Domain.WorkingHostFor]).
-func (st State) domainOfBounceTarget(n zone.Name) *Domain {
+func (st State) domainOfBounceTarget(n dnsdata.Name) *Domain {
 	ids := st.indexes[indexByBoundTarget].lookup(n)
 	if id, err := ParseID(n.FirstLabel()); err == nil {
 		ids = append(ids, id)

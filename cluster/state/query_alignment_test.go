@@ -11,9 +11,10 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
-func newDMARCIdentifiers(from, mailFrom zone.Name) DMARCIdentifiers {
+func newDMARCIdentifiers(from, mailFrom dnsdata.Name) DMARCIdentifiers {
 	return DMARCIdentifiers{From: from, FromOrgDomain: lastTwoLabels(from), MailFrom: mailFrom}
 }
 
@@ -31,7 +32,7 @@ func TestCheckAlignment(t *testing.T) {
 	}
 	bank := testID(1)
 	f.mustApply(newAddDomain(bank, "send.bank.test", zone.ModeDelegated, "acme"))
-	f.mustApply(SetFromNames{bank, []zone.Name{mustName("bank.test")}})
+	f.mustApply(SetFromNames{bank, []dnsdata.Name{mustName("bank.test")}})
 	f.verifyDomain(bank)
 	shop := f.addVerifiedDomain(2, "shop.test", "zeta", "shop.test")
 
@@ -136,14 +137,14 @@ func TestCheckAlignmentDefersStoppedNames(t *testing.T) {
 			if got := f.domain(id).State; got != stop {
 				t.Fatalf("state = %s, want %s", got, stop)
 			}
-			check := func(from, mailFrom zone.Name, want AlignmentResult) {
+			check := func(from, mailFrom dnsdata.Name, want AlignmentResult) {
 				t.Helper()
 				if got := f.st.CheckAlignment("acme", newDMARCIdentifiers(from, mailFrom)); got != want {
 					t.Errorf("%s beside %s: From %s, MAIL FROM %s = %d, want %d",
 						stop, neighbor, from, mailFrom, got, want)
 				}
 			}
-			for _, mailFrom := range []zone.Name{"", from, f.domain(id).ReturnPathDomain()} {
+			for _, mailFrom := range []dnsdata.Name{"", from, f.domain(id).ReturnPathDomain()} {
 				check(from, mailFrom, AlignmentAwaitedFrom)
 			}
 			f.checkUnsigned(from.Host(), TenantDomainFilter("acme"), UnsignedAwaitingRecords)
@@ -165,8 +166,8 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 	} else if account.Suspended {
 		return AlignmentSuspended
 	}
-	org := func(d *Domain) zone.Name { return cmp.Or(d.RegisteredDomain, d.Name) }
-	spfAround := func(n zone.Name) (exists, isForeign bool) {
+	org := func(d *Domain) dnsdata.Name { return cmp.Or(d.RegisteredDomain, d.Name) }
+	spfAround := func(n dnsdata.Name) (exists, isForeign bool) {
 		for _, d := range all {
 			if (!d.IsClaim() || d.Imported) && n.In(org(d)) {
 				exists = true
@@ -175,11 +176,11 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 		}
 		return exists, isForeign
 	}
-	listing := func(n zone.Name) []string {
+	listing := func(n dnsdata.Name) []string {
 		return ownersByScan(all, func(d *Domain) bool { return d.lists(n) && d.SignsFor(n) })
 	}
-	enclosing := func(n zone.Name) (owners []string) {
-		for ; owners == nil && n != zone.Root; n = n.Parent() {
+	enclosing := func(n dnsdata.Name) (owners []string) {
+		for ; owners == nil && n != dnsdata.Root; n = n.Parent() {
 			owners = ownersByScan(all, func(d *Domain) bool { return d.Name == n })
 		}
 		return owners
@@ -254,7 +255,7 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 		})
 		all := slices.Collect(st.Domains(ID{}))
 		tenants := []string{"", "acme", "zeta", "debtor"}
-		names := []zone.Name{mustName("unknown.test")}
+		names := []dnsdata.Name{mustName("unknown.test")}
 		for _, d := range all {
 			tenants = append(tenants, d.Tenant)
 			if target := d.Targets.Bounce.Name; target != "" {

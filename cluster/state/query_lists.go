@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"authd/cluster/state/health"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // The cost of listing domains does not depend on their total number. Most domains are verified and
@@ -111,7 +111,7 @@ func filterDomains(all iter.Seq[*Domain], matches func(*Domain) bool) iter.Seq[*
 // DomainsSortedByName iterates over all domains, ordered by reversed name and then by ID, so that
 // names with a common suffix are adjacent. It starts at the given name and ID, or at the beginning
 // if name is empty.
-func (st State) DomainsSortedByName(name zone.Name, id ID) iter.Seq[*Domain] {
+func (st State) DomainsSortedByName(name dnsdata.Name, id ID) iter.Seq[*Domain] {
 	from := ""
 	if name != "" {
 		from = nameIndexKey(name, id)
@@ -204,12 +204,12 @@ func (st State) SearchDomains(text string, limit int) (found []*Domain, more boo
 // that of the name itself and the names below it.
 func (st State) searchPrefixes(text string) iter.Seq[string] {
 	return func(yield func(string) bool) {
-		if n, err := zone.ParseName(text); err == nil && !yield(n.SortKey()) {
+		if n, err := dnsdata.ParseName(text); err == nil && !yield(n.SortKey()) {
 			return
 		}
 		labels := strings.Split(text, ".")
 		slices.Reverse(labels)
-		partial := strings.Join(labels, "\x00") // the format of zone.Name.SortKey
+		partial := strings.Join(labels, "\x00") // the format of dnsdata.Name.SortKey
 		from := ""
 		for range maxSearchTLDs {
 			key := firstKey(&st.indexes[indexByName].Table, from, "")

@@ -10,6 +10,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A SendAction tells an application what to do with a message.
@@ -26,7 +27,7 @@ const (
 // A SendQuery describes a message that a tenant wants to send.
 type SendQuery struct {
 	Tenant string
-	From   zone.Name // the domain of the From address
+	From   dnsdata.Name // the domain of the From address
 }
 
 // A SendDecision is the answer to a [SendQuery].
@@ -104,19 +105,19 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 // homePool returns the ID of the pool that applies to addresses for which t has no domain.
 func homePool(t *accounts.Tenant) string { return cmp.Or(t.Pool, platform.DefaultPool) }
 
-func (d *Domain) lists(from zone.Name) bool {
+func (d *Domain) lists(from dnsdata.Name) bool {
 	return from == d.Name || slices.Contains(d.FromNames, from)
 }
 
 // canSendFrom reports whether d lists the name, and none of its problems stops mail from it.
-func (d *Domain) canSendFrom(from zone.Name) bool {
+func (d *Domain) canSendFrom(from dnsdata.Name) bool {
 	_, isBlocked := d.blocker(from, true)
 	return !isBlocked
 }
 
 // blocker returns the problem that keeps d, which may be nil, from sending mail from the given
 // name, and reports whether there is one. isOwner tells whether the name is its tenant's.
-func (d *Domain) blocker(from zone.Name, isOwner bool) (health.Problem, bool) {
+func (d *Domain) blocker(from dnsdata.Name, isOwner bool) (health.Problem, bool) {
 	if d == nil {
 		return health.OperatorProblem(health.CodeDomainNotFound, health.Blocking), true
 	}
@@ -200,7 +201,7 @@ func (st State) mailRecordsResolve(p *platform.Pool) bool {
 	}
 	for _, mechanism := range p.SPF {
 		if host, ok := strings.CutPrefix(mechanism, "include:"); ok {
-			if n, err := zone.ParseHost(host); err == nil && st.isInZoneDown(n) {
+			if n, err := dnsdata.ParseHost(host); err == nil && st.isInZoneDown(n) {
 				return false
 			}
 		}
@@ -209,7 +210,7 @@ func (st State) mailRecordsResolve(p *platform.Pool) bool {
 }
 
 // isInZoneDown reports whether n is in a platform zone that does not resolve.
-func (st State) isInZoneDown(n zone.Name) bool {
+func (st State) isInZoneDown(n dnsdata.Name) bool {
 	p := st.platformConfig.EnclosingZone(n)
 	return p != nil && p.UnresolvableSince != 0
 }

@@ -8,7 +8,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/platform"
 	"authd/keys"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A domain signs for exactly the names that it lists, if the customer's DNS allows them; see
@@ -76,7 +76,7 @@ func (st State) isDomainTenantSuspended(d *Domain) bool {
 }
 
 // SigningScope returns the highest name for which d may sign, which is its own name or an ancestor.
-func (d *Domain) SigningScope() zone.Name {
+func (d *Domain) SigningScope() dnsdata.Name {
 	top := max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount)
 	if d.SigningScopeLabelCount == 0 || d.VerifiedAt == 0 {
 		return d.Name
@@ -86,7 +86,7 @@ func (d *Domain) SigningScope() zone.Name {
 
 // CustomerZoneApex returns the apex of the DNS zone in which the customer adds the records for d.
 // It defaults to the registered domain.
-func (d *Domain) CustomerZoneApex() zone.Name {
+func (d *Domain) CustomerZoneApex() dnsdata.Name {
 	if d.ZoneApexLabelCount == 0 {
 		return cmp.Or(d.RegisteredDomain, d.Name)
 	}
@@ -95,7 +95,7 @@ func (d *Domain) CustomerZoneApex() zone.Name {
 
 // ExpectedSigningScope returns the signing scope that d will have once the customer has added its
 // records in the zone apex.
-func (d *Domain) ExpectedSigningScope(apex zone.Name) zone.Name {
+func (d *Domain) ExpectedSigningScope(apex dnsdata.Name) dnsdata.Name {
 	hasScope := d.VerifiedAt != 0 && d.State != DomainLost
 	if hasScope || !d.Name.In(apex) {
 		return d.SigningScope()
@@ -143,43 +143,43 @@ type Choice struct {
 }
 
 // ListedNames returns the domain's own name and its From names.
-func (d *Domain) ListedNames() []zone.Name {
+func (d *Domain) ListedNames() []dnsdata.Name {
 	if slices.Contains(d.FromNames, d.Name) {
 		return d.FromNames
 	}
-	return append([]zone.Name{d.Name}, d.FromNames...)
+	return append([]dnsdata.Name{d.Name}, d.FromNames...)
 }
 
 // hasProven reports whether the customer's DNS allows d to sign for from, a name at, above or below
 // it, or did so.
-func (d *Domain) hasProven(from zone.Name) bool { return !d.IsClaim() && d.mayProve(from) }
+func (d *Domain) hasProven(from dnsdata.Name) bool { return !d.IsClaim() && d.mayProve(from) }
 
 // mayProve reports whether the records of d would let it sign for from, a name at, above or below
 // it. A lost domain has forgotten its scope, so the zone of its records stands in for that.
-func (d *Domain) mayProve(from zone.Name) bool {
+func (d *Domain) mayProve(from dnsdata.Name) bool {
 	return from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
 }
 
 // awaitsScopeFor reports whether d was verified by a check that could not find its signing scope, and
 // the next check will probably let it sign for from, a name above it.
-func (d *Domain) awaitsScopeFor(from zone.Name) bool {
+func (d *Domain) awaitsScopeFor(from dnsdata.Name) bool {
 	return d.VerifiedAt != 0 && d.SigningScopeLabelCount == 0 && !from.In(d.Name) &&
 		from.In(d.CustomerZoneApex()) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
 }
 
 // listings returns the domains that list a name and have proven it.
-func (st State) listings(from zone.Name) []ID {
+func (st State) listings(from dnsdata.Name) []ID {
 	return append(st.indexes[indexOnceVerifiedByName].lookup(from),
 		st.indexes[indexByFromName].lookupN(from, maxSubdomainsScannedPerMessage)...)
 }
 
 // ProvenNames returns the names that d lists, and for which the customer's DNS lets it sign, or did.
-func (d *Domain) ProvenNames() []zone.Name {
-	return slices.DeleteFunc(slices.Clone(d.ListedNames()), func(n zone.Name) bool { return !d.hasProven(n) })
+func (d *Domain) ProvenNames() []dnsdata.Name {
+	return slices.DeleteFunc(slices.Clone(d.ListedNames()), func(n dnsdata.Name) bool { return !d.hasProven(n) })
 }
 
 // DomainsListing returns the domains that have n among their [Domain.ProvenNames].
-func (st State) DomainsListing(n zone.Name) []*Domain {
+func (st State) DomainsListing(n dnsdata.Name) []*Domain {
 	return st.candidates(st.listings(n), AllDomainsFilter())
 }
 
@@ -192,7 +192,7 @@ func (st State) candidates(ids []ID, s DomainFilter) []*Domain {
 // ChooseListed chooses among the verified domains in s that list the From: domain from. It prefers
 // one that can send, then one whose key receivers can find, the closest name, and the earliest
 // verified. No other domain affects the result, so the change feed can follow it name by name.
-func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
+func (st State) ChooseListed(from dnsdata.Name, s DomainFilter) (c Choice) {
 	ids := st.listings(from)
 	c.Owners = st.tenantsOf(ids)
 	isSuspended := false
@@ -216,7 +216,7 @@ func (st State) ChooseListed(from zone.Name, s DomainFilter) (c Choice) {
 // about which key signs derives from it. It agrees with [State.ChooseListed] if that finds a domain.
 // Otherwise the mail waits if a domain lists the name or could, so that it does not leave unsigned.
 // Only the platform's own domains sign for unlisted names below them.
-func (st State) ChooseDomain(from zone.Name, s DomainFilter) Choice {
+func (st State) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
 	c := st.ChooseListed(from, s)
 	if c.Intended != nil {
 		return c
@@ -246,7 +246,7 @@ func (st State) ChooseDomain(from zone.Name, s DomainFilter) Choice {
 
 // platformSigner returns the platform's domain in s that signs for an unlisted name, or nil. It must
 // be the nearest domain above the name, so that it never stands in for a customer's.
-func (st State) platformSigner(from zone.Name, s DomainFilter) (best *Domain) {
+func (st State) platformSigner(from dnsdata.Name, s DomainFilter) (best *Domain) {
 	if len(st.listings(from)) > 0 {
 		return nil
 	}
@@ -267,7 +267,7 @@ func (st State) platformSigner(from zone.Name, s DomainFilter) (best *Domain) {
 
 // domainsThatMayList returns the domains of the tenants in s that list a name, or could. It reads
 // only the claims of the tenant that s names.
-func (st State) domainsThatMayList(from zone.Name, s DomainFilter) []*Domain {
+func (st State) domainsThatMayList(from dnsdata.Name, s DomainFilter) []*Domain {
 	ids := append(st.incompleteDomainIDs(s.Tenant, from.SortKey()), st.listings(from)...)
 	for n := range from.Parent().Suffixes() {
 		ids = append(ids, st.indexes[indexOnceVerifiedByName].lookup(n)...)
@@ -279,12 +279,12 @@ func (st State) domainsThatMayList(from zone.Name, s DomainFilter) []*Domain {
 }
 
 // covers reports whether d, which is at, above or below from, is verified for that name.
-func (d *Domain) covers(from zone.Name) bool {
+func (d *Domain) covers(from dnsdata.Name) bool {
 	return d.State == DomainVerified && from.In(d.SigningScope())
 }
 
 // needsFewerSteps reports whether d needs fewer steps than other to send mail from the given name.
-func (d *Domain) needsFewerSteps(other *Domain, from zone.Name) bool {
+func (d *Domain) needsFewerSteps(other *Domain, from dnsdata.Name) bool {
 	order := cmp.Or(
 		compareBools(d.State != DomainDeleting, other.State != DomainDeleting),
 		compareBools(d.lists(from), other.lists(from)),
@@ -310,14 +310,14 @@ func (st State) SharesNameWithOtherTenant(d *Domain) bool {
 		other, _ := st.domains.basicFields(id)
 		return other.Tenant != d.Tenant && st.CanSign(&other)
 	}
-	return slices.ContainsFunc(d.ListedNames(), func(n zone.Name) bool {
+	return slices.ContainsFunc(d.ListedNames(), func(n dnsdata.Name) bool {
 		return n.In(d.SigningScope()) && slices.ContainsFunc(st.listings(n), isOtherSigner)
 	})
 }
 
 // isBetterSigner reports whether d is preferred over other for signing a message with the From:
 // domain from.
-func (d *Domain) isBetterSigner(other *Domain, from zone.Name) bool {
+func (d *Domain) isBetterSigner(other *Domain, from dnsdata.Name) bool {
 	return cmp.Or(
 		compareBools(other.canSendFrom(from), d.canSendFrom(from)),
 		compareBools(other.SignaturesVerifiable(), d.SignaturesVerifiable()),
@@ -339,7 +339,7 @@ func compareBools(a, b bool) int {
 }
 
 // labelCountDifference returns the difference between the numbers of labels in a and b.
-func labelCountDifference(a, b zone.Name) int {
+func labelCountDifference(a, b dnsdata.Name) int {
 	return max(a.NumLabels()-b.NumLabels(), b.NumLabels()-a.NumLabels())
 }
 

@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // addVerifiedDomain adds and verifies a CNAME domain whose signing scope extends up to the name
@@ -81,12 +82,12 @@ func TestDomainSignsListedNamesInScope(t *testing.T) {
 func TestTenantCanOnlyNarrowSigningScope(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	id := f.addVerifiedDomain(1, "a.b.c.customer.test", "acme", "c.customer.test", "c.customer.test")
-	setScope := func(scope zone.Name) { f.mustApply(PatchDomain{ID: id, SigningScope: &scope}) }
+	setScope := func(scope dnsdata.Name) { f.mustApply(PatchDomain{ID: id, SigningScope: &scope}) }
 	for _, c := range []struct{ limit, want string }{
 		{"b.c.customer.test", "b.c.customer.test"}, {"a.b.c.customer.test", "a.b.c.customer.test"},
 		{"customer.test", "c.customer.test"}, {"", "c.customer.test"},
 	} {
-		scope := zone.Name("")
+		scope := dnsdata.Name("")
 		if c.limit != "" {
 			scope = mustName(c.limit)
 		}
@@ -454,7 +455,7 @@ func TestClaimHasNoSPFUnlessImported(t *testing.T) {
 	check := func(when string, id ID, hasSPF bool) {
 		t.Helper()
 		d := f.domain(id)
-		set, _ := f.servedRRset(id, d.Targets.Bounce.Name.Host(), zone.TypeTXT)
+		set, _ := f.servedRRset(id, d.Targets.Bounce.Name.Host(), dnsdata.TypeTXT)
 		if len(set.Data) != 1 || (set.TTL == 0) == hasSPF || (string(set.Data[0][1:]) == "v=spf1 ?all") == hasSPF {
 			t.Errorf("%s: %s has %q with TTL %d, want the pool's record: %t", when, d.Name, set.Data, set.TTL, hasSPF)
 		}

@@ -7,6 +7,7 @@ import (
 	"math"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Web servers obtain certificates for customers' tracking hosts. A CA limits the certificates per
@@ -31,7 +32,7 @@ const (
 // verified, and the customer's DNS must still have the host's CNAME or the delegation. A deleted
 // domain counts until it is purged, because the links in its mail still resolve. Of several domains,
 // it returns the first to be allowed a certificate.
-func (st State) DomainOfTrackingHost(host zone.Name) (*Domain, bool) {
+func (st State) DomainOfTrackingHost(host dnsdata.Name) (*Domain, bool) {
 	var first *Domain
 	for _, id := range st.indexes[indexOnceVerifiedByName].lookup(host.Parent()) {
 		// The host is one label below its domain.

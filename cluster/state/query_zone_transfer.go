@@ -9,6 +9,7 @@ import (
 
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Secondaries get a platform zone either in full (AXFR), or as the changes since a state that this
@@ -25,8 +26,8 @@ const MaxDomainsPerIXFR = 20_000
 
 // PlatformZoneRecords iterates over all RRsets of a platform zone except its SOA, starting at the
 // apex and including those of domains. It does not buffer them, because a zone may have millions.
-func (st State) PlatformZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
-	return func(yield func(zone.RRset) bool) {
+func (st State) PlatformZoneRecords(p *platform.Zone) iter.Seq[dnsdata.RRset] {
+	return func(yield func(dnsdata.RRset) bool) {
 		current, ok := st.platformConfig.ZoneByNumber(p.Number)
 		if !ok {
 			return
@@ -42,8 +43,8 @@ func (st State) PlatformZoneRecords(p *platform.Zone) iter.Seq[zone.RRset] {
 }
 
 // nonDomainRecords returns the RRsets of p that do not belong to a domain, without the SOA.
-func nonDomainRecords(p *platform.Zone) []zone.RRset {
-	return slices.DeleteFunc(p.ServedRRsets(), func(s zone.RRset) bool { return s.Type == zone.TypeSOA })
+func nonDomainRecords(p *platform.Zone) []dnsdata.RRset {
+	return slices.DeleteFunc(p.ServedRRsets(), func(s dnsdata.RRset) bool { return s.Type == dnsdata.TypeSOA })
 }
 
 // A platformZoneScanner enumerates the records that domains have in one platform zone.
@@ -63,14 +64,14 @@ func (st State) newPlatformZoneScanner(p *platform.Zone) *platformZoneScanner {
 
 // yieldRecords calls yield for each RRset that the domain with the answers b has in the zone. It
 // reports false if yield did.
-func (c *platformZoneScanner) yieldRecords(b zone.Answers, yield func(zone.RRset) bool) bool {
+func (c *platformZoneScanner) yieldRecords(b zone.Answers, yield func(dnsdata.RRset) bool) bool {
 	return c.platformZone.Answers().VisitTargetRRsets(b, c.poolsByNumber[b.Pool()].Answers(), yield)
 }
 
 // PlatformZoneChanges returns the records that were removed from and added to the platform zone
 // apex since old, for IXFR. The returned RRsets may be partial. It reports false if the whole zone
 // should be sent instead, because shared data or too many domains changed.
-func (st State) PlatformZoneChanges(old State, apex zone.Name) (removed, added []zone.RRset, ok bool) {
+func (st State) PlatformZoneChanges(old State, apex dnsdata.Name) (removed, added []dnsdata.RRset, ok bool) {
 	curZone, ok := st.platformConfig.ZoneByApex(apex)
 	prevZone, existed := old.platformConfig.ZoneByApex(apex)
 	if !ok || !existed || curZone.Number != prevZone.Number {
@@ -91,8 +92,8 @@ func (st State) PlatformZoneChanges(old State, apex zone.Name) (removed, added [
 		curRecords.add(nonDomainRecords(curZone))
 		prevRecords.add(nonDomainRecords(prevZone))
 	} else {
-		curRecords.add([]zone.RRset{curZone.Answers().SerialRRset(curZone.Serial)})
-		prevRecords.add([]zone.RRset{prevZone.Answers().SerialRRset(prevZone.Serial)})
+		curRecords.add([]dnsdata.RRset{curZone.Answers().SerialRRset(curZone.Serial)})
+		prevRecords.add([]dnsdata.RRset{prevZone.Answers().SerialRRset(prevZone.Serial)})
 	}
 	return prevRecords.without(curRecords), curRecords.without(prevRecords), true
 }
@@ -125,14 +126,14 @@ func domainsWithChangedAnswers(cur, prev State) (ids map[ID]struct{}, ok bool) {
 }
 
 // An rrsetMap holds RRsets by owner and type.
-type rrsetMap map[recordKey]zone.RRset
+type rrsetMap map[recordKey]dnsdata.RRset
 
 type recordKey struct {
-	owner zone.Name
-	typ   zone.Type
+	owner dnsdata.Name
+	typ   dnsdata.Type
 }
 
-func (r rrsetMap) add(sets []zone.RRset) {
+func (r rrsetMap) add(sets []dnsdata.RRset) {
 	for _, s := range sets {
 		r[recordKey{s.Owner, s.Type}] = s
 	}
@@ -142,7 +143,7 @@ func (c *platformZoneScanner) rrsetsOfDomains(ids map[ID]struct{}) rrsetMap {
 	found := make(rrsetMap)
 	for id := range ids {
 		if r, ok := c.t.domains.Get(id.tableKey()); ok {
-			c.yieldRecords(r.answers, func(s zone.RRset) bool {
+			c.yieldRecords(r.answers, func(s dnsdata.RRset) bool {
 				found[recordKey{s.Owner, s.Type}] = s
 				return true
 			})
@@ -153,7 +154,7 @@ func (c *platformZoneScanner) rrsetsOfDomains(ids map[ID]struct{}) rrsetMap {
 
 // without returns the records in r that are not in others, sorted. An RRset whose TTL differs is
 // returned in full.
-func (r rrsetMap) without(others rrsetMap) (list []zone.RRset) {
+func (r rrsetMap) without(others rrsetMap) (list []dnsdata.RRset) {
 	for key, s := range r {
 		o, ok := others[key]
 		if ok && o.TTL == s.TTL {
@@ -166,7 +167,9 @@ func (r rrsetMap) without(others rrsetMap) (list []zone.RRset) {
 		}
 	}
 	slices.SortFunc(list,
-		func(a, b zone.RRset) int { return cmp.Or(cmp.Compare(a.Owner, b.Owner), cmp.Compare(a.Type, b.Type)) })
+		func(a, b dnsdata.RRset) int {
+			return cmp.Or(cmp.Compare(a.Owner, b.Owner), cmp.Compare(a.Type, b.Type))
+		})
 	return list
 }
 
@@ -174,8 +177,8 @@ func (r rrsetMap) without(others rrsetMap) (list []zone.RRset) {
 // add and remove customers' zones automatically.
 
 // CatalogRecords iterates over all RRsets of the catalog zone except its SOA.
-func (st State) CatalogRecords() iter.Seq[zone.RRset] {
-	return func(yield func(zone.RRset) bool) {
+func (st State) CatalogRecords() iter.Seq[dnsdata.RRset] {
+	return func(yield func(dnsdata.RRset) bool) {
 		for _, s := range zone.CatalogBaseRecords() {
 			if !yield(s) {
 				return
@@ -191,14 +194,14 @@ func (st State) CatalogRecords() iter.Seq[zone.RRset] {
 // catalogMemberRecord returns the catalog's record for the zone apex. Its label depends only on the
 // name, because a new label would make secondaries drop the zone and transfer it again, for example
 // when another tenant takes it over.
-func catalogMemberRecord(apex zone.Name) zone.RRset {
+func catalogMemberRecord(apex dnsdata.Name) dnsdata.RRset {
 	hash := truncatedSHA256(string(apex))
 	return zone.CatalogMember(hex.EncodeToString(hash[:]), apex)
 }
 
 // CatalogChanges returns the records that were removed from and added to the catalog zone since
 // old, for IXFR. It reports false if the whole zone should be sent instead.
-func (st State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool) {
+func (st State) CatalogChanges(old State) (removed, added []dnsdata.RRset, ok bool) {
 	ids, ok := domainsWithChangedAnswers(st, old)
 	if !ok {
 		return nil, nil, false
@@ -209,7 +212,7 @@ func (st State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool)
 		for version, sets := range map[State]rrsetMap{st: curRecords, old: prevRecords} {
 			r, _ := version.domains.Get(id.tableKey())
 			if apex := r.answers.Zone(); apex != "" {
-				sets.add([]zone.RRset{catalogMemberRecord(apex)})
+				sets.add([]dnsdata.RRset{catalogMemberRecord(apex)})
 			}
 		}
 	}
@@ -218,7 +221,7 @@ func (st State) CatalogChanges(old State) (removed, added []zone.RRset, ok bool)
 
 // DelegatedZone returns the records of the delegated zone apex as they are served. It reports false
 // if there is no such zone.
-func (st State) DelegatedZone(apex zone.Name) (soa zone.RRset, records []zone.RRset, ok bool) {
+func (st State) DelegatedZone(apex dnsdata.Name) (soa dnsdata.RRset, records []dnsdata.RRset, ok bool) {
 	for _, d := range st.OnceVerifiedDomainsNamed(apex) {
 		if d.Answers.Zone() != apex {
 			continue
@@ -226,7 +229,7 @@ func (st State) DelegatedZone(apex zone.Name) (soa zone.RRset, records []zone.RR
 		for _, s := range st.ServedRRsets(d) {
 			// The list also has the domain's names in the platform zones, which are filtered out.
 			switch {
-			case s.Owner == apex && s.Type == zone.TypeSOA:
+			case s.Owner == apex && s.Type == dnsdata.TypeSOA:
 				soa, ok = s, true
 			case s.Owner.In(apex):
 				records = append(records, s)

@@ -17,18 +17,19 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A recordSet is the set of records in a zone, each encoded by encodeRecord.
 type recordSet map[string]bool
 
-func (rs recordSet) add(s zone.RRset) {
+func (rs recordSet) add(s dnsdata.RRset) {
 	for _, data := range s.Data {
 		rs[encodeRecord(s, data)] = true
 	}
 }
 
-func encodeRecord(s zone.RRset, data []byte) string {
+func encodeRecord(s dnsdata.RRset, data []byte) string {
 	b := binary.BigEndian.AppendUint16([]byte(s.Owner), uint16(s.Type))
 	return string(append(binary.BigEndian.AppendUint32(b, s.TTL), data...))
 }
@@ -51,8 +52,8 @@ func platformZoneRecordSet(t fataler, st State, p *platform.Zone) recordSet {
 }
 
 // platformZoneRecordsByApex returns the records of all platform zones, by apex.
-func platformZoneRecordsByApex(t fataler, st State) map[zone.Name]recordSet {
-	all := make(map[zone.Name]recordSet)
+func platformZoneRecordsByApex(t fataler, st State) map[dnsdata.Name]recordSet {
+	all := make(map[dnsdata.Name]recordSet)
 	for p := range st.PlatformConfig().AllZones() {
 		all[p.Apex] = platformZoneRecordSet(t, st, p)
 	}
@@ -66,9 +67,9 @@ func checkZoneTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 	r := zone.NewResponder(index, "")
 	for p := range st.PlatformConfig().AllZones() {
 		sets := make(map[string][]string) // by name and type
-		names := map[zone.Name]bool{}
+		names := map[dnsdata.Name]bool{}
 		wildcard := false
-		add := func(s zone.RRset) {
+		add := func(s dnsdata.RRset) {
 			key := fmt.Sprint(s.Owner, s.Type)
 			for _, v := range s.Values() {
 				sets[key] = append(sets[key], fmt.Sprint(s.TTL, " ", v))
@@ -93,10 +94,10 @@ func checkZoneTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 			if isBelowZoneCut(p, n) {
 				continue
 			}
-			for _, typ := range []zone.Type{zone.TypeSOA, zone.TypeNS, zone.TypeA,
-				zone.TypeAAAA, zone.TypeTXT, zone.TypeMX, zone.TypeCNAME, zone.TypeCAA} {
+			for _, typ := range []dnsdata.Type{dnsdata.TypeSOA, dnsdata.TypeNS, dnsdata.TypeA,
+				dnsdata.TypeAAAA, dnsdata.TypeTXT, dnsdata.TypeMX, dnsdata.TypeCNAME, dnsdata.TypeCAA} {
 				want := sets[fmt.Sprint(n, typ)]
-				if want == nil && (wildcard || len(sets[fmt.Sprint(n, zone.TypeCNAME)]) > 0) {
+				if want == nil && (wildcard || len(sets[fmt.Sprint(n, dnsdata.TypeCNAME)]) > 0) {
 					continue
 				}
 				got := queryValues(t, r, n, typ)
@@ -112,15 +113,15 @@ func checkZoneTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 // checkNameExistence queries the given names, their ancestors, and an invented child of each. A
 // name must exist if and only if it or a descendant has a record (RFC 8020), or a wildcard covers
 // it (RFC 4592).
-func checkNameExistence(t fataler, r *zone.Responder, p *platform.Zone, names, owners map[zone.Name]bool) {
+func checkNameExistence(t fataler, r *zone.Responder, p *platform.Zone, names, owners map[dnsdata.Name]bool) {
 	t.Helper()
-	exists := map[zone.Name]bool{}
+	exists := map[dnsdata.Name]bool{}
 	for n := range owners {
 		for ; n.In(p.Apex); n = n.Parent() {
 			exists[n] = true
 		}
 	}
-	all := map[zone.Name]bool{}
+	all := map[dnsdata.Name]bool{}
 	for n := range names {
 		for ; n.In(p.Apex) && !all[n]; n = n.Parent() {
 			all[n], all["\x03not"+n] = true, true
@@ -138,7 +139,7 @@ func checkNameExistence(t fataler, r *zone.Responder, p *platform.Zone, names, o
 		if isBelowZoneCut(p, n) || len(n) > 255 {
 			continue
 		}
-		if got := queryResponder(t, r, n, zone.TypeCNAME).Rcode; got != want {
+		if got := queryResponder(t, r, n, dnsdata.TypeCNAME).Rcode; got != want {
 			t.Fatalf("%s: RCODE = %s, want %s as a secondary would answer",
 				n.Host(), dns.RcodeToString[got], dns.RcodeToString[want])
 		}
@@ -146,8 +147,8 @@ func checkNameExistence(t fataler, r *zone.Responder, p *platform.Zone, names, o
 }
 
 // candidateNamesIn returns the names in p at which domains could have records, and a child of each.
-func (st State) candidateNamesIn(p *platform.Zone) map[zone.Name]bool {
-	names := make(map[zone.Name]bool)
+func (st State) candidateNamesIn(p *platform.Zone) map[dnsdata.Name]bool {
+	names := make(map[dnsdata.Name]bool)
 	for d := range st.Domains(ID{}) {
 		for _, n := range d.Answers.Anchors() {
 			if n.In(p.Apex) {
@@ -160,11 +161,11 @@ func (st State) candidateNamesIn(p *platform.Zone) map[zone.Name]bool {
 
 // isBelowZoneCut reports whether n is at or below a name that the operator has delegated to other
 // servers.
-func isBelowZoneCut(p *platform.Zone, n zone.Name) bool {
-	return slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
+func isBelowZoneCut(p *platform.Zone, n dnsdata.Name) bool {
+	return slices.ContainsFunc(p.Records, func(s dnsdata.RRset) bool { return s.Type == dnsdata.TypeNS && n.In(s.Owner) })
 }
 
-func queryResponder(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) *dns.Msg {
+func queryResponder(t fataler, r *zone.Responder, n dnsdata.Name, typ dnsdata.Type) *dns.Msg {
 	t.Helper()
 	m := new(dns.Msg)
 	if err := m.Unpack(r.Reply(nil, rawQuery(n, typ), true)); err != nil {
@@ -175,7 +176,7 @@ func queryResponder(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) *d
 
 // queryValues returns the answer records for a name and type, sorted, each formatted as "TTL
 // value".
-func queryValues(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) (all []string) {
+func queryValues(t fataler, r *zone.Responder, n dnsdata.Name, typ dnsdata.Type) (all []string) {
 	t.Helper()
 	for _, rr := range queryResponder(t, r, n, typ).Answer {
 		if h := rr.Header(); h.Rrtype == uint16(typ) && strings.EqualFold(h.Name, n.String()) {
@@ -184,7 +185,7 @@ func queryValues(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) (all 
 			if err != nil {
 				t.Fatalf("%s: %v", rr, err)
 			}
-			set := zone.RRset{Type: typ, Data: [][]byte{wire[end-int(h.Rdlength) : end]}}
+			set := dnsdata.RRset{Type: typ, Data: [][]byte{wire[end-int(h.Rdlength) : end]}}
 			all = append(all, fmt.Sprint(h.Ttl, " ", set.Values()[0]))
 		}
 	}
@@ -196,7 +197,7 @@ func queryValues(t fataler, r *zone.Responder, n zone.Name, typ zone.Type) (all 
 // PlatformZoneChanges must turn the old zone into the new one, and the serial must rise exactly
 // when the records change.
 func checkPlatformZoneChanges(t fataler, before, after State,
-	oldData, newData map[zone.Name]recordSet, entries []Entry) {
+	oldData, newData map[dnsdata.Name]recordSet, entries []Entry) {
 	t.Helper()
 	for p := range after.PlatformConfig().AllZones() {
 		old, ok := before.PlatformConfig().ZoneByApex(p.Apex)
@@ -221,7 +222,7 @@ func checkPlatformZoneChanges(t fataler, before, after State,
 	}
 }
 
-func checkZoneDiff(t fataler, oldData, newData recordSet, removed, added []zone.RRset) {
+func checkZoneDiff(t fataler, oldData, newData recordSet, removed, added []dnsdata.RRset) {
 	t.Helper()
 	next := maps.Clone(oldData)
 	for _, s := range removed {
@@ -277,7 +278,7 @@ func serialMayRiseWithoutChange(before, after State, entries []Entry) bool {
 	return false
 }
 
-func stripSerial(st State, p *platform.Zone, all recordSet) (soa zone.RRset, records recordSet) {
+func stripSerial(st State, p *platform.Zone, all recordSet) (soa dnsdata.RRset, records recordSet) {
 	e, _ := st.platformConfig.ZoneByNumber(p.Number)
 	records = maps.Clone(all)
 	text := e.Answers().SerialRRset(p.Serial)
@@ -292,18 +293,18 @@ func TestDMARCReportAuthorizationHidesCustomerDomains(t *testing.T) {
 	pool := testPoolSpec()
 	pool.DMARC = "v=DMARC1; p=none; rua=mailto:x@in.p-dns.test,mailto:x@elsewhere.test"
 	f.mustApply(platform.PutPool{ID: "default", Spec: pool})
-	mx := func(host string) zone.RRset {
-		return zone.RRset{
+	mx := func(host string) dnsdata.RRset {
+		return dnsdata.RRset{
 			Owner: mustName(host),
-			Type:  zone.TypeMX,
+			Type:  dnsdata.TypeMX,
 			TTL:   300,
 			Data:  [][]byte{append([]byte{0, 5}, mustName("mx.example")...)},
 		}
 	}
 	f.mustApply(SetRecords{
 		PlatformApex: mustName("p-dns.test"),
-		RRsets: []zone.RRset{mx("own.p-dns.test"), mx("p-dns.test"),
-			mustRRset("_dmarc.cut.p-dns.test", zone.TypeNS, 300, "ns.elsewhere.test."), mx("cut.p-dns.test")},
+		RRsets: []dnsdata.RRset{mx("own.p-dns.test"), mx("p-dns.test"),
+			mustRRset("_dmarc.cut.p-dns.test", dnsdata.TypeNS, 300, "ns.elsewhere.test."), mx("cut.p-dns.test")},
 	})
 	domain := newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme")
 	domain.DMARC = "v=DMARC1; p=none; rua=mailto:x@own.p-dns.test"
@@ -344,8 +345,8 @@ func catalogRecordSet(st State) recordSet {
 }
 
 // delegatedZoneRecordsByApex returns the records of all delegated zones, by apex.
-func delegatedZoneRecordsByApex(st State) map[zone.Name]recordSet {
-	all := make(map[zone.Name]recordSet)
+func delegatedZoneRecordsByApex(st State) map[dnsdata.Name]recordSet {
+	all := make(map[dnsdata.Name]recordSet)
 	for d := range st.Domains(ID{}) {
 		apex := d.Answers.Zone()
 		if apex == "" {
@@ -380,7 +381,7 @@ func checkDelegatedZoneChanges(t fataler, before, after State) {
 		// No secondary served these zones before, and a new one transfers all of them.
 		return
 	}
-	notified := make(map[zone.Name]uint32)
+	notified := make(map[dnsdata.Name]uint32)
 	for _, z := range after.DelegatedZonesChangedSince(before) {
 		notified[z.Apex] = z.Serial
 	}
@@ -416,7 +417,7 @@ func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
 	}
 	server := f.domain(testID(1)).Servers[0].Name
 	addresses := func() []string {
-		return queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), server, zone.TypeA)
+		return queryValues(t, zone.NewResponder(f.st.BuildDNSIndex(), ""), server, dnsdata.TypeA)
 	}
 	if got := addresses(); slices.Contains(got, "3600 203.0.113.77") {
 		t.Errorf("addresses before the secondary is listed = %q, want only the node's", got)
@@ -425,7 +426,7 @@ func TestSecondaryServesDelegatedZonesViaCatalog(t *testing.T) {
 	if got := addresses(); len(got) != 2 || !slices.Contains(got, "3600 203.0.113.77") {
 		t.Errorf("addresses after the secondary is listed = %q, want the node's and the secondary's", got)
 	}
-	if got := platformRRsetText(t, f.st, "p-dns.test", "ns1.p-dns.test", zone.TypeA); got != "192.0.2.53" {
+	if got := platformRRsetText(t, f.st, "p-dns.test", "ns1.p-dns.test", dnsdata.TypeA); got != "192.0.2.53" {
 		t.Errorf("ns1 has the addresses %s, want only the node's, as in the registrar's glue", got)
 	}
 	checkZoneTransferMatchesAnswers(t, f.st, f.st.BuildDNSIndex())
@@ -497,7 +498,7 @@ func TestRestoreAdvancesDelegatedZoneSerials(t *testing.T) {
 	}
 }
 
-func soaSerial(soa zone.RRset) uint32 {
+func soaSerial(soa dnsdata.RRset) uint32 {
 	const fixedFieldsLen = 20 // bytes after MNAME and RNAME
 	return binary.BigEndian.Uint32(soa.Data[0][len(soa.Data[0])-fixedFieldsLen:])
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // BenchmarkReplica measures the cost of a change on each replica: decoding, applying and publishing
@@ -33,7 +34,7 @@ func BenchmarkReplica(b *testing.B) {
 	}
 	record := func(n int) Command {
 		n = n * 7919 % domains
-		return SetRecords{Domain: testID(uint64(n) + 1), RRsets: []zone.RRset{zone.TextRRset(
+		return SetRecords{Domain: testID(uint64(n) + 1), RRsets: []dnsdata.RRset{dnsdata.TextRRset(
 			mustName(fmt.Sprintf("note.send.customer%d.example", n)), 300, strings.Repeat("k", 400)+fmt.Sprint(n))}}
 	}
 	publish := func(n int) Command {

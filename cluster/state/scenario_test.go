@@ -16,6 +16,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // TestRotationScenarios runs the files in testdata/rotations, whose README describes them.
@@ -176,7 +177,7 @@ func (s *scenario) check(verb string, want []string) string {
 func (s *scenario) describeSlot(d *Domain, slot keys.Slot, isUsed bool) string {
 	record := slot.Key.Payload
 	if name, ok := d.KeyRecordName(slot.Selector); ok && !zoneAnswersRefused(d) {
-		set, _ := s.servedRRset(d.ID, name.Host(), zone.TypeTXT)
+		set, _ := s.servedRRset(d.ID, name.Host(), dnsdata.TypeTXT)
 		want := uint32(1800)
 		if slot.Stage == keys.Empty && !isUsed {
 			want = 0

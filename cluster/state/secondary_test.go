@@ -12,6 +12,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func fakeTSIGSecret(label string, fill byte) *nodes.Secret {
@@ -33,7 +34,7 @@ func newPutSecondary(label, address string) platform.PutSecondary {
 }
 
 // platformRRsetText returns the values of an RRset in a platform zone, separated by spaces.
-func platformRRsetText(t *testing.T, st State, apex, owner string, typ zone.Type) string {
+func platformRRsetText(t *testing.T, st State, apex, owner string, typ dnsdata.Type) string {
 	t.Helper()
 	p, ok := st.PlatformConfig().ZoneByApex(mustName(apex))
 	if !ok {
@@ -58,7 +59,7 @@ func TestRestoreKeepsSecondaries(t *testing.T) {
 	if got, ok := next.Nodes().Secret(want.Name); !ok || !slices.Equal(got.Sealed, want.Sealed) {
 		t.Errorf("TSIG secret after the restore = %v, want %v", got, want)
 	}
-	got := platformRRsetText(t, next, "p-dns.test", "p-dns.test", zone.TypeNS)
+	got := platformRRsetText(t, next, "p-dns.test", "p-dns.test", dnsdata.TypeNS)
 	if !strings.HasSuffix(got, " backup1.p-dns.test.") {
 		t.Errorf("NS records = %s, want backup1.p-dns.test. last", got)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // refreshResolverCaches has every resolver query its server for every key name.
@@ -53,9 +54,9 @@ func (n *simNode) numCachedNames(id ID, sim *simulation) (count int) {
 
 // fillResolverCache updates the cache behind n with the domain's key records in st.
 func (sim *simulation) fillResolverCache(n *simNode, st State, d *Domain) {
-	answers := map[zone.Name]resolverCacheEntry{}
+	answers := map[dnsdata.Name]resolverCacheEntry{}
 	for _, set := range st.ServedRRsets(d) {
-		if set.Type != zone.TypeTXT ||
+		if set.Type != dnsdata.TypeTXT ||
 			!strings.Contains(set.Owner.String(), "_domainkey") && !strings.Contains(set.Owner.String(), ".dkim.") {
 			continue
 		}
@@ -179,7 +180,7 @@ func (sim *simulation) checkSignature(k *simKey, payload string) {
 
 // checkVerifiable returns an error if a receiver behind server n may fail to verify a signature
 // made with the key whose record is payload.
-func (sim *simulation) checkVerifiable(n *simNode, name zone.Name, payload string) error {
+func (sim *simulation) checkVerifiable(n *simNode, name dnsdata.Name, payload string) error {
 	r := n.resolverCache[name]
 	if r == nil {
 		return fmt.Errorf("the cache behind server %d has no entry for the name", n.id)

@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // This file models secondaries. Each transfers the platform zones from a random node, and one also
@@ -78,7 +79,7 @@ func (sim *simulation) initSecondaries() {
 
 // clearCache empties the resolver cache behind s.
 func (s *simSecondary) clearCache() {
-	s.resolverCache = map[zone.Name]*resolverCacheEntry{}
+	s.resolverCache = map[dnsdata.Name]*resolverCacheEntry{}
 	s.cacheSources = map[ID]zone.Answers{}
 }
 
@@ -136,7 +137,7 @@ func (s *simSecondary) startEmpty(sim *simulation) {
 	s.up = true
 	s.transfersStalled = false
 	s.appliedIndex = sim.leader.appliedIndex
-	staleAnswers := make(map[zone.Name][]staleAnswer) // cached before it stopped
+	staleAnswers := make(map[dnsdata.Name][]staleAnswer) // cached before it stopped
 	for name, r := range s.resolverCache {
 		staleAnswers[name] = r.unexpiredOldAnswers
 	}

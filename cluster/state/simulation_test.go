@@ -11,6 +11,7 @@ import (
 	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // The simulation models these actors:
@@ -79,7 +80,7 @@ type simulation struct {
 	jumps                int64              // how far cluster time is ahead of true time
 	keys                 map[string]*simKey // by record
 	decoded              map[storedDomain]*Domain
-	keyNamesByDomain     map[ID][]zone.Name // every name at which the domain has had a key
+	keyNamesByDomain     map[ID][]dnsdata.Name // every name at which the domain has had a key
 	customerRecords      map[ID][]*simCustomerRecord
 	nsecTTLs             map[ID]int64   // negative TTL of each customer zone that is signed with NSEC
 	firstActivationIndex map[ID]uint64  // log index at which the first key became active
@@ -89,8 +90,8 @@ type simulation struct {
 
 // A simKey is what the simulation has seen of a key. It takes no time and no mark from the ring.
 type simKey struct {
-	domain         *Domain   // as it was at the publication
-	name           zone.Name // of its record
+	domain         *Domain      // as it was at the publication
+	name           dnsdata.Name // of its record
 	publishedAt    int64
 	publishedIndex uint64
 	verifyUntil    int64 // when its last possible message has been delivered; 0 if it never signed
@@ -108,7 +109,7 @@ type simNode struct {
 	durableIndex    uint64 // the index that survives a crash
 	up, partitioned bool
 	clockOffset     int64 // in seconds, relative to true time
-	resolverCache   map[zone.Name]*resolverCacheEntry
+	resolverCache   map[dnsdata.Name]*resolverCacheEntry
 	cacheSources    map[ID]zone.Answers // the data from which the cache was last filled
 }
 
@@ -157,7 +158,7 @@ func newSimulation(t *rapid.T, initial State) *simulation {
 		t:                    t,
 		trueTime:             startTime,
 		keys:                 map[string]*simKey{},
-		keyNamesByDomain:     map[ID][]zone.Name{},
+		keyNamesByDomain:     map[ID][]dnsdata.Name{},
 		customerRecords:      map[ID][]*simCustomerRecord{},
 		nsecTTLs:             map[ID]int64{},
 		firstActivationIndex: map[ID]uint64{},
@@ -213,7 +214,7 @@ func (sim *simulation) addNode() {
 	n := &simNode{
 		id:            sim.lastNodeID,
 		up:            true,
-		resolverCache: map[zone.Name]*resolverCacheEntry{},
+		resolverCache: map[dnsdata.Name]*resolverCacheEntry{},
 		cacheSources:  map[ID]zone.Answers{},
 	}
 	n.clockOffset = int64(rapid.IntRange(-maxAccurateClockOffset, maxAccurateClockOffset).Draw(sim.t, "clock"))

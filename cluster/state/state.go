@@ -14,6 +14,7 @@ import (
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A State is an immutable version of all replicated data, at one Raft index. Successive versions
@@ -72,17 +73,17 @@ func (st State) Domain(id ID) (*Domain, bool) {
 
 // DomainsNamed returns the domains with the name n, in any state. Anyone can add claims, so it
 // returns at most 256, and no decision may assume that the list is complete.
-func (st State) DomainsNamed(n zone.Name) []*Domain {
+func (st State) DomainsNamed(n dnsdata.Name) []*Domain {
 	return st.findDomains(st.indexes[indexByName].lookupN(n, maxDomainsPerName))
 }
 
 // OnceVerifiedDomainsNamed returns all domains with the name n that are not claims.
-func (st State) OnceVerifiedDomainsNamed(n zone.Name) []*Domain {
+func (st State) OnceVerifiedDomainsNamed(n dnsdata.Name) []*Domain {
 	return st.findDomains(st.indexes[indexOnceVerifiedByName].lookup(n))
 }
 
 // TenantDomainsNamed returns all domains of a tenant with the name n, in any state.
-func (st State) TenantDomainsNamed(tenant string, n zone.Name) []*Domain {
+func (st State) TenantDomainsNamed(tenant string, n dnsdata.Name) []*Domain {
 	ids := st.idsOfTenants(st.indexes[indexOnceVerifiedByName].lookup(n), TenantDomainFilter(tenant))
 	ids = append(ids, st.incompleteDomainIDs(tenant, n.SortKey()+exactNameSep)...)
 	slices.SortFunc(ids, compareIDs)
@@ -150,7 +151,7 @@ func (st State) WithoutSecrets() State {
 func (st State) AuditLog() *audit.Log { return &st.audit }
 
 // ServedRRsets returns all RRsets that are served for d, including those from its pool.
-func (st State) ServedRRsets(d *Domain) []zone.RRset {
+func (st State) ServedRRsets(d *Domain) []dnsdata.RRset {
 	pool, ok := st.platformConfig.Pool(d.Pool)
 	if !ok {
 		return nil // d belongs to another state

@@ -11,7 +11,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // outsideChecksum lists the fields that do not affect the checksum by themselves, with the reason.
@@ -96,7 +96,7 @@ var outsideETag = map[string]string{
 
 // TestEveryFieldChangesChecksumAndETag changes one field of a stored object at a time.
 func TestEveryFieldChangesChecksumAndETag(t *testing.T) {
-	withETag := map[reflect.Type]bool{reflect.TypeFor[zone.RRset](): true}
+	withETag := map[reflect.Type]bool{reflect.TypeFor[dnsdata.RRset](): true}
 	unused := maps.Clone(outsideChecksum)
 	for _, object := range append(snapshotObjects(), Domain{}) {
 		typ := reflect.TypeOf(object)
@@ -115,8 +115,8 @@ func TestEveryFieldChangesChecksumAndETag(t *testing.T) {
 	for typ := range withETag {
 		checkFieldsAffect(t, typ, "ETag", outsideETag, unused, func(v any) any {
 			switch v := v.(type) {
-			case *zone.RRset:
-				return apply.RRsetETag([]zone.RRset{*v}, v.Owner, v.Type)
+			case *dnsdata.RRset:
+				return apply.RRsetETag([]dnsdata.RRset{*v}, v.Owner, v.Type)
 			case *platform.Secondary: // its addresses count only while no newer ones are pending
 				settled := *v
 				settled.PendingAddresses = nil
@@ -269,7 +269,7 @@ func changeLeaf(v reflect.Value) {
 		*p = cmp.Or(*p, netip.MustParseAddr("192.0.2.0")).Next()
 	case *netip.Prefix:
 		*p = netip.PrefixFrom(netip.MustParseAddr("2001:db8::"), max(p.Bits(), 32)+1)
-	case *zone.Name:
+	case *dnsdata.Name:
 		*p = mustName("x." + cmp.Or(*p, mustName("test")).Host())
 	case *accounts.Role:
 		*p = map[accounts.Role]accounts.Role{"": accounts.RoleSigner, accounts.RoleSigner: accounts.RoleAdmin}[*p]

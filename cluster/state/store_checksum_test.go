@@ -9,6 +9,7 @@ import (
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Any difference between two states must show in their checksums.
@@ -25,7 +26,7 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 		accounts.PatchTenant{ID: "acme", Name: new("Renamed")},
 		SetRecords{
 			PlatformApex: mustName("p-dns.test"),
-			RRsets:       []zone.RRset{mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.1")},
+			RRsets:       []dnsdata.RRset{mustRRset("www.p-dns.test", dnsdata.TypeA, 300, "192.0.2.1")},
 		},
 		platform.PutPool{ID: "another", Spec: testPoolSpec()},
 		platform.PutPool{ID: "default", Spec: other},
@@ -35,7 +36,7 @@ func TestChecksumDistinguishesStates(t *testing.T) {
 		accounts.AddAccessToken{Token: accounts.AccessToken{ID: "a1", Hash: [32]byte{1}, Role: accounts.RoleAdmin}},
 		SetRecords{
 			Domain: testID(1),
-			RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1")},
+			RRsets: []dnsdata.RRset{mustRRset("www.send.customer.test", dnsdata.TypeA, 300, "192.0.2.1")},
 		},
 		DeleteDomain{ID: testID(1), Immediate: true},
 		CheckConsistency{}, // changes only the applied index, which is enough

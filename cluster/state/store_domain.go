@@ -9,6 +9,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A storedDomain is the in-memory representation of a domain. It consists of two strings, so that a
@@ -206,7 +207,7 @@ func (c *domainCodec) basicFields(d *Domain) {
 	// The fourth flag must not be used again, because backups may have it set.
 	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported, new(bool), &d.isUnused, &d.OldLinksEnded)
 	c.string((*string)(&d.Name))
-	for _, suffix := range [...]*zone.Name{&d.RegisteredDomain, &d.PurchasedDomain} {
+	for _, suffix := range [...]*dnsdata.Name{&d.RegisteredDomain, &d.PurchasedDomain} {
 		// Both are suffixes of the name, so only their lengths are stored.
 		size := uint32(len(*suffix))
 		c.uint32(&size)
@@ -319,7 +320,7 @@ func (c *domainCodec) target(t *zone.Target, labels ...string) {
 
 // generatedName returns the name that is derived from the domain's ID and labels in the platform
 // zone with the given number.
-func (c *domainCodec) generatedName(platform uint32, labels ...string) zone.Name {
+func (c *domainCodec) generatedName(platform uint32, labels ...string) dnsdata.Name {
 	p, ok := c.st.platformConfig.ZoneByNumber(platform)
 	if !ok || len(labels) == 0 || labels[0] == "" {
 		c.fail()
@@ -342,7 +343,7 @@ func (id ID) label() (text idLabel) {
 
 // generatedName returns a generated name below apex, with the ID inserted before the last label,
 // such as k1.ID.dkim.<apex> or ID.bounce.<apex>.
-func (l *idLabel) generatedName(apex zone.Name, labels ...string) (zone.Name, error) {
+func (l *idLabel) generatedName(apex dnsdata.Name, labels ...string) (dnsdata.Name, error) {
 	var buf [3]string
 	last := len(labels) - 1
 	return apex.Child(append(append(append(buf[:0], labels[:last]...), string(l[:])), labels[last])...)
@@ -491,14 +492,14 @@ func codeSliceLen[T any](c *domainCodec, list *[]T) []T {
 	return *list
 }
 
-func (c *domainCodec) rrsets(sets *[]zone.RRset) {
+func (c *domainCodec) rrsets(sets *[]dnsdata.RRset) {
 	list := codeSliceLen(c, sets)
 	for i := range list {
 		s := &list[i]
 		c.string((*string)(&s.Owner))
 		typ := uint32(s.Type)
 		c.uint32(&typ)
-		s.Type = zone.Type(typ)
+		s.Type = dnsdata.Type(typ)
 		c.uint32(&s.TTL)
 		data := codeSliceLen(c, &s.Data)
 		for j := range data {

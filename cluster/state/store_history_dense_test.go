@@ -13,6 +13,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/testseed"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A denseLog is a random log in which much happens to a few related domains. It reaches the rules
@@ -178,8 +179,8 @@ func (l *denseLog) randomChange(d *Domain) Command {
 		EmergencyForTheft(oneOf(l, "", "zeta")))
 	emergency.StopSigning = l.oneIn(4)
 	choices := []Command{
-		SetFromNames{d.ID, []zone.Name{from}},
-		SetFromNames{d.ID, oneOf(l, []zone.Name{d.Name, from}, longNamesBelow(d.Name))},
+		SetFromNames{d.ID, []dnsdata.Name{from}},
+		SetFromNames{d.ID, oneOf(l, []dnsdata.Name{d.Name, from}, longNamesBelow(d.Name))},
 		PatchDomain{ID: d.ID, Pool: new(oneOf(l, "default", "second"))},
 		PatchDomain{ID: d.ID, DMARC: new(oneOf(l, "", "v=DMARC1; p=none", "v=DMARC1; p=none; adkim=s"))},
 		platform.PutPool{ID: "second", Spec: oneOf(l, testPoolSpec(), poolSpecWithoutLinks())},
@@ -196,7 +197,7 @@ func (l *denseLog) randomChange(d *Domain) Command {
 }
 
 // longNamesBelow returns a list of From names that is too long for an ordinary field of an event.
-func longNamesBelow(n zone.Name) (names []zone.Name) {
+func longNamesBelow(n dnsdata.Name) (names []dnsdata.Name) {
 	label := strings.Repeat("x", 60)
 	for i := range health.MaxFromNames {
 		names = append(names, mustName(fmt.Sprintf("%s%d.%s.%s", label, i, label, n.Host())))
@@ -214,7 +215,7 @@ func (l *denseLog) applyRareCases() {
 		l.mustApply(l.newDNSCheck(c.ID, results...))
 		return c.ID
 	}
-	parent := []zone.Name{mustName("shop.test")}
+	parent := []dnsdata.Name{mustName("shop.test")}
 
 	// These domains precede the raise. The results are for three keys, the bounce host and the link host.
 	shop := add("shop.test", "acme", good, good, good, good, bad)

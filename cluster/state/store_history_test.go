@@ -19,6 +19,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 var updateHistoryFlag = flag.Bool("update", false, "rewrite the golden files of the newest storage version")
@@ -73,7 +74,7 @@ func readRecordedSnapshot(t *testing.T, name string) (State, error) {
 	if c.Reason != UnsignedNotListed || c.Awaited.ID != testID(5) {
 		t.Fatalf("ChooseDomain(brought.test) = %d, %s; want to wait for testID(5)", c.Reason, idOrNone(c.Awaited))
 	}
-	list := SetFromNames{testID(5), []zone.Name{mustName("brought.test")}}
+	list := SetFromNames{testID(5), []dnsdata.Name{mustName("brought.test")}}
 	listed, _, _ := loaded.Apply(loaded.Index()+1, []Entry{{Command: list}})
 	if d := listed.ChooseDomain(list.Names[0], AllDomainsFilter()).Signer; d == nil || d.ID != testID(5) {
 		t.Errorf("once it is listed, ChooseDomain(brought.test) = %s, want testID(5)", idOrNone(d))
@@ -125,7 +126,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 	return []Command{
 		PatchDomain{ID: testID(1), DMARC: new("v=DMARC1; p=none")},
 		Reschedule{},
-		SetFromNames{testID(2), []zone.Name{mustName("news.customer.test")}},
+		SetFromNames{testID(2), []dnsdata.Name{mustName("news.customer.test")}},
 		accounts.AddAccessToken{Token: signer},
 		accounts.MarkTokenPolling{ID: "mta"},
 		SetSettings{Settings: Settings{
@@ -141,18 +142,18 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
 		SetRecords{
 			Domain: testID(1),
-			RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.3")},
+			RRsets: []dnsdata.RRset{mustRRset("www.send.customer.test", dnsdata.TypeA, 300, "192.0.2.3")},
 		},
 		SetRecords{
 			PlatformApex: mustName("p-dns.test"),
 			Replace:      EditListedValues,
-			RRsets:       []zone.RRset{mustRRset("proof.p-dns.test", zone.TypeTXT, 300, "a", "b")},
+			RRsets:       []dnsdata.RRset{mustRRset("proof.p-dns.test", dnsdata.TypeTXT, 300, "a", "b")},
 			RemoveValues: [][]byte{{1, 'b'}},
 		},
 		SetRecords{
 			Domain:  testID(1),
 			Replace: ReplaceAllTypes,
-			RRsets:  []zone.RRset{mustRRset("www.send.customer.test", zone.TypeCNAME, 300, "cdn.example.")},
+			RRsets:  []dnsdata.RRset{mustRRset("www.send.customer.test", dnsdata.TypeCNAME, 300, "cdn.example.")},
 		},
 		RecordClusterEvent{Action: NodeMoved, Node: "node-3", Address: "192.0.2.13:7301", Voter: true},
 		nodes.SetCookieSecret{Secret: fakeCookieSecret(1)},
@@ -324,7 +325,7 @@ func writeHistory(t *testing.T, path string) {
 	f.entryTemplate.Precondition = Precondition{Absent: true}
 	f.mustApply(SetRecords{
 		Domain: testID(1),
-		RRsets: []zone.RRset{mustRRset("sub.send.customer.test", zone.TypeNS, 300, "ns.other.test.")},
+		RRsets: []dnsdata.RRset{mustRRset("sub.send.customer.test", dnsdata.TypeNS, 300, "ns.other.test.")},
 	})
 	for suffix, data := range map[string][]byte{".snapshot": mustSnapshot(t, f.st), ".log": log} {
 		if err := os.WriteFile(path+suffix, data, 0o644); err != nil {

@@ -12,6 +12,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // mustRestore returns the state of a cluster that is rebuilt from backup at the Unix time now, after
@@ -112,8 +113,8 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 		f.advanceClock(60)
 		for round := range 3 {
 			for n := range changes {
-				rrset := func(zoneName string) []zone.RRset {
-					return []zone.RRset{mustRRset(fmt.Sprintf("x%d.%s", n, zoneName), zone.TypeA, 300, "192.0.2.1")}
+				rrset := func(zoneName string) []dnsdata.RRset {
+					return []dnsdata.RRset{mustRRset(fmt.Sprintf("x%d.%s", n, zoneName), dnsdata.TypeA, 300, "192.0.2.1")}
 				}
 				f.mustApply(SetRecords{Domain: delegated, RRsets: rrset("send.customer1.example")})
 				f.mustApply(SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: rrset("p-dns.test")})
@@ -208,7 +209,7 @@ func TestFirstKeyWaitsFromRestore(t *testing.T) {
 			f.mustApply(f.newDNSCheck(id))
 			want := max(hour, delay)
 			owner, _ := f.domain(id).KeyRecordName(f.domain(id).Rings[0].Slots[0].Selector)
-			empty, ok := f.servedRRset(id, owner.Host(), zone.TypeTXT)
+			empty, ok := f.servedRRset(id, owner.Host(), dnsdata.TypeTXT)
 			if !ok || empty.TTL != 0 {
 				t.Errorf("%v: empty record = %v, want TTL 0", mode, empty)
 			}

@@ -12,6 +12,7 @@ import (
 	"authd/cluster/state/cow"
 	"authd/cluster/state/health"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A decodedDomainFrame is the result of decoding one frame of domains.
@@ -289,7 +290,7 @@ func (b *indexBuilder) storeCounts(w *writer) {
 
 // isValid reports whether the fields of a decoded domain satisfy the state's invariants.
 func (d *Domain) isValid() bool {
-	isOptionalName := func(n zone.Name) bool { return n == "" || n.IsCanonical() }
+	isOptionalName := func(n dnsdata.Name) bool { return n == "" || n.IsCanonical() }
 	ok := d.Name.IsCanonical() && isOptionalName(d.RegisteredDomain) && isOptionalName(d.PurchasedDomain)
 	ok = ok && (d.Mode == zone.ModeDelegated || d.Mode == zone.ModeCNAME)
 	ok = ok && d.State >= DomainPending && d.State <= DomainLost

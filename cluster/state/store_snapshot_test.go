@@ -19,6 +19,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // newFixtureWithEverything returns a fixture with at least one of everything that a snapshot
@@ -55,13 +56,13 @@ func commandsCreatingEverything() []Command {
 	return []Command{
 		SetRecords{
 			PlatformApex: apex,
-			RRsets:       []zone.RRset{mustRRset(`odd\200\000.p-dns.test`, zone.TypeTXT, 300, "x")},
+			RRsets:       []dnsdata.RRset{mustRRset(`odd\200\000.p-dns.test`, dnsdata.TypeTXT, 300, "x")},
 		},
 		platform.PutPool{ID: "second", Spec: long},
 		newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"),
 		SetRecords{
 			Domain: testID(1),
-			RRsets: []zone.RRset{mustRRset("www.send.customer.test", zone.TypeA, 300, "192.0.2.1", "192.0.2.2")},
+			RRsets: []dnsdata.RRset{mustRRset("www.send.customer.test", dnsdata.TypeA, 300, "192.0.2.1", "192.0.2.2")},
 		},
 		newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"),
 		RecordWatermarks{startTime, startTime},

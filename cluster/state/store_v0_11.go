@@ -7,7 +7,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/health"
 	"authd/keys"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // This release cannot run on the data directory of v0.11.0, but it reads that release's backups.
@@ -144,7 +144,7 @@ func (c *domainCodec) oldPoolChange() (changedAt keys.Time) {
 // An oldStolenToken is a token to whose keys v0.11.0 limited an emergency for all domains.
 type oldStolenToken struct {
 	Token            accounts.AccessToken `cbor:"1,keyasint"`
-	CosigningDomains []zone.Name          `cbor:"2,keyasint,omitempty"`
+	CosigningDomains []dnsdata.Name       `cbor:"2,keyasint,omitempty"`
 }
 
 // convertOldTokens gives an emergency for stolen tokens the narrowest scope that has all their keys.

@@ -9,7 +9,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Apply applies entries, the commands of the Raft log entry at index. It returns the new state, one
@@ -332,7 +332,7 @@ func (w *writer) IsDomainID(label string) bool {
 	return err == nil
 }
 
-func (w *writer) OverlappingDomains(apex zone.Name) []string {
+func (w *writer) OverlappingDomains(apex dnsdata.Name) []string {
 	ids := w.indexes[indexByName].inSubtree(apex, 1)
 	for parent := range apex.Parent().Suffixes() {
 		if ids != nil {
@@ -343,14 +343,14 @@ func (w *writer) OverlappingDomains(apex zone.Name) []string {
 	return idStrings(ids)
 }
 
-func (w *writer) DomainsBoundTo(n zone.Name, includeBelow bool) []string {
+func (w *writer) DomainsBoundTo(n dnsdata.Name, includeBelow bool) []string {
 	if includeBelow {
 		return idStrings(w.indexes[indexByBoundTarget].inSubtree(n, 1))
 	}
 	return idStrings(w.indexes[indexByBoundTarget].lookup(n))
 }
 
-func (w *writer) WasBound(n zone.Name) bool {
+func (w *writer) WasBound(n dnsdata.Name) bool {
 	return w.tombstones.names.Has(truncatedSHA256(string(n)))
 }
 

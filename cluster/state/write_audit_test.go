@@ -20,6 +20,7 @@ import (
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // allEvents returns all events in the audit log of st.
@@ -145,7 +146,7 @@ func secretsIn(v reflect.Value) (list []string) {
 			if strings.HasPrefix(field.Name, "Sealed") && value.Kind() == reflect.String {
 				value = reflect.ValueOf([]byte(value.String()))
 			}
-			if v.Type() != reflect.TypeFor[zone.RRset]() {
+			if v.Type() != reflect.TypeFor[dnsdata.RRset]() {
 				list = append(list, secretsIn(value)...)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // addToken stores a token and returns its ID.
@@ -130,7 +131,7 @@ func enablingCommands(id ID) []Command {
 		AddSetupLink{Domain: id},
 		ChangeMode{id, zone.ModeCNAME},
 		RequestRotation{id},
-		SetRecords{Domain: id, RRsets: []zone.RRset{{Data: [][]byte{{0}}}}},
+		SetRecords{Domain: id, RRsets: []dnsdata.RRset{{Data: [][]byte{{0}}}}},
 	}
 }
 
@@ -141,8 +142,8 @@ func TestSuspendedTenantGainsNothingEvenFromAdmin(t *testing.T) {
 	for _, c := range enablingCommands(id) {
 		f.mustReject(c, apply.KindSuspended, "tenant")
 	}
-	removal := zone.RRset{Owner: mustName("x.send.customer.example"), Type: zone.TypeTXT}
-	f.mustApply(SetRecords{Domain: id, RRsets: []zone.RRset{removal}})
+	removal := dnsdata.RRset{Owner: mustName("x.send.customer.example"), Type: dnsdata.TypeTXT}
+	f.mustApply(SetRecords{Domain: id, RRsets: []dnsdata.RRset{removal}})
 }
 
 // allowedWhileSuspended lists the commands that name a tenant or a domain, and yet cannot help a

@@ -16,6 +16,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // pinnedCommandNames lists every command code. A code must not change once it is released,
@@ -40,7 +41,7 @@ var pinnedCommandNames = map[apply.Code]string{
 // exampleCommands returns one command of each type, with every field set.
 func exampleCommands() []Command {
 	text := "x"
-	names := []zone.Name{mustName("customer.test")}
+	names := []dnsdata.Name{mustName("customer.test")}
 	customerNames := CustomerNames{[]string{"acme1", "acme2"}, "bounce", "links"}
 	m := fakeKey(keys.RSA, "AAAA")
 	m.Imported = true
@@ -133,7 +134,7 @@ func exampleCommands() []Command {
 		}, "a@b.test", 1},
 		RecordClusterEvent{NodeMoved, "node-4", "192.0.2.14:7301", true, []string{"node-3"}},
 		SetRecords{mustName("p-dns.test"), testID(1),
-			[]zone.RRset{mustRRset(`a\200\000b.p-dns.test`, zone.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
+			[]dnsdata.RRset{mustRRset(`a\200\000b.p-dns.test`, dnsdata.TypeTXT, 300, "x")}, ReplaceAllTypes, [][]byte{{1}}},
 		AdvanceDomain{testID(1), []keys.Key{m}, true},
 		RecordWatermarks{1, 2},
 		RequestRotation{testID(1)},
@@ -195,7 +196,7 @@ func exampleCommands() []Command {
 			MarkedDown:        new(true),
 			VerifiedAddresses: addresses,
 			LoadedZone:        mustName("p-dns.test"),
-			PendingZones:      []zone.Name{mustName("q-dns.test")},
+			PendingZones:      []dnsdata.Name{mustName("q-dns.test")},
 		},
 		RaiseSerial{mustName("p-dns.test"), 7},
 		accounts.AddAccessToken{

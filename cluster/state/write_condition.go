@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"authd/cluster/state/apply"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Precondition is a precondition on the object that a command changes, as in If-Match and
@@ -71,7 +71,7 @@ func (st State) ETag(c Command) apply.ETag {
 
 func settingsETag(st State) apply.ETag { return st.Settings().ETag() }
 
-func zoneETag(apex zone.Name) func(State) apply.ETag {
+func zoneETag(apex dnsdata.Name) func(State) apply.ETag {
 	return func(st State) apply.ETag { return etagOf(st.PlatformConfig().ZoneByApex(apex)) }
 }
 
@@ -104,7 +104,7 @@ func etagOf(object interface{ ETag() apply.ETag }, exists bool) apply.ETag {
 
 // extraRecords returns the operator's records in the platform zone apex or, if apex is empty, the
 // extra records of the domain id.
-func (st State) extraRecords(apex zone.Name, id ID) []zone.RRset {
+func (st State) extraRecords(apex dnsdata.Name, id ID) []dnsdata.RRset {
 	if apex == "" {
 		if d, ok := st.Domain(id); ok {
 			return d.Records

@@ -9,6 +9,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // If two clients read the same version of an object, the second conditional write is rejected. That
@@ -24,7 +25,9 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 	server := func(address string) Command {
 		return platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr(address)}}
 	}
-	txt := func(owner string, values ...string) zone.RRset { return mustRRset(owner, zone.TypeTXT, 300, values...) }
+	txt := func(owner string, values ...string) dnsdata.RRset {
+		return mustRRset(owner, dnsdata.TypeTXT, 300, values...)
+	}
 	const zoneOwner, domainOwner = "www.p-dns.test", "www.send.customer.test"
 	for name, c := range map[string]struct{ first, second, remove Command }{
 		"pool": {pool(policyNone), pool(policyReject), nil},
@@ -40,26 +43,26 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 			PatchDomain{ID: testID(1), DMARC: &policyReject}, nil},
 		"record of a zone": {SetRecords{
 			PlatformApex: mustName("p-dns.test"),
-			RRsets:       []zone.RRset{txt(zoneOwner, "a")},
-		}, SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []zone.RRset{txt(zoneOwner, "b")}}, SetRecords{
+			RRsets:       []dnsdata.RRset{txt(zoneOwner, "a")},
+		}, SetRecords{PlatformApex: mustName("p-dns.test"), RRsets: []dnsdata.RRset{txt(zoneOwner, "b")}}, SetRecords{
 			PlatformApex: mustName("p-dns.test"),
-			RRsets:       []zone.RRset{{Owner: mustName(zoneOwner), Type: zone.TypeTXT}},
+			RRsets:       []dnsdata.RRset{{Owner: mustName(zoneOwner), Type: dnsdata.TypeTXT}},
 		}},
-		"record of a domain": {SetRecords{Domain: testID(1), RRsets: []zone.RRset{txt(domainOwner, "a")}},
-			SetRecords{Domain: testID(1), RRsets: []zone.RRset{txt(domainOwner, "b")}}, SetRecords{
+		"record of a domain": {SetRecords{Domain: testID(1), RRsets: []dnsdata.RRset{txt(domainOwner, "a")}},
+			SetRecords{Domain: testID(1), RRsets: []dnsdata.RRset{txt(domainOwner, "b")}}, SetRecords{
 				Domain: testID(1),
-				RRsets: []zone.RRset{{Owner: mustName(domainOwner), Type: zone.TypeTXT}},
+				RRsets: []dnsdata.RRset{{Owner: mustName(domainOwner), Type: dnsdata.TypeTXT}},
 			}},
 		"values of a record": {SetRecords{
 			Domain:  testID(1),
 			Replace: EditListedValues,
-			RRsets:  []zone.RRset{txt(domainOwner, "a")},
-		}, SetRecords{Domain: testID(1), Replace: EditListedValues, RRsets: []zone.RRset{txt(domainOwner, "b")}}, nil},
+			RRsets:  []dnsdata.RRset{txt(domainOwner, "a")},
+		}, SetRecords{Domain: testID(1), Replace: EditListedValues, RRsets: []dnsdata.RRset{txt(domainOwner, "b")}}, nil},
 		"all types of a name": {SetRecords{
 			Domain:  testID(1),
 			Replace: ReplaceAllTypes,
-			RRsets:  []zone.RRset{txt(domainOwner, "a")},
-		}, SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{txt(domainOwner, "b")}}, nil},
+			RRsets:  []dnsdata.RRset{txt(domainOwner, "a")},
+		}, SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []dnsdata.RRset{txt(domainOwner, "b")}}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -121,7 +124,7 @@ func TestETagCoversOnlyWritableFields(t *testing.T) {
 	}
 	f.mustApply(SetRecords{
 		PlatformApex: mustName("p-dns.test"),
-		RRsets:       []zone.RRset{mustRRset("www.p-dns.test", zone.TypeTXT, 300, "a")},
+		RRsets:       []dnsdata.RRset{mustRRset("www.p-dns.test", dnsdata.TypeTXT, 300, "a")},
 	})
 	if after := tags(); after[3] == before[3] {
 		t.Error("adding a record did not change the zone's ETag, so a conditional delete could remove it unnoticed")

@@ -15,6 +15,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // emit appends an event to the audit log, with the time, actor and reason of the current entry.
@@ -95,12 +96,12 @@ func (w *writer) emitScopeChange(e domainEdit) {
 
 func (d *Domain) fields() apply.Fields {
 	mode := "delegated"
-	var bounce, tracking zone.Name
+	var bounce, tracking dnsdata.Name
 	if d.Mode == zone.ModeCNAME {
 		mode = "cname"
 		bounce, tracking = d.ReturnPathDomain(), d.TrackingDomain()
 	}
-	var scopeLimit zone.Name
+	var scopeLimit dnsdata.Name
 	if d.ScopeLimitLabelCount != 0 {
 		scopeLimit = d.Name.Suffix(int(d.ScopeLimitLabelCount))
 	}
@@ -111,7 +112,7 @@ func (d *Domain) fields() apply.Fields {
 		"delete_at":           apply.FormatTime(d.DeleteAt),
 		"pool":                d.Pool,
 		"dmarc_policy":        d.DMARC,
-		"from_domains":        apply.FormatList(d.FromNames, zone.Name.Host),
+		"from_domains":        apply.FormatList(d.FromNames, dnsdata.Name.Host),
 		"signing_scope":       d.SigningScope().Host(),
 		"signing_scope_limit": scopeLimit.Host(),
 		"dkim_selectors":      strings.Join(d.CustomerNames.DKIMSelectors, ", "),

@@ -10,7 +10,7 @@ import (
 
 	"authd/cluster/state/cow"
 	"authd/cluster/state/health"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // These are the secondary indexes of domains. Every key ends with the ID of its domain.
@@ -115,7 +115,7 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	if tenant, ok := st.accounts.Tenant(d.Tenant); ok {
 		tenantPrefix := tenantIndexPrefix(tenant.Number)
 		k.add(indexByTenant, tenantPrefix, d.ID)
-		if slices.ContainsFunc(d.FromNames, func(n zone.Name) bool { return !d.covers(n) }) {
+		if slices.ContainsFunc(d.FromNames, func(n dnsdata.Name) bool { return !d.covers(n) }) {
 			k.buf = append(k.buf, tenantPrefix...)
 			k.addName(indexIncompleteByTenant, d.Name, d.ID)
 		}
@@ -152,7 +152,7 @@ func (k *indexKeys) add(index int, prefix string, id ID) {
 	k.finishKey(index, id)
 }
 
-func (k *indexKeys) addName(index int, n zone.Name, id ID) {
+func (k *indexKeys) addName(index int, n dnsdata.Name, id ID) {
 	k.buf = append(n.AppendSortKey(k.buf), exactNameSep...)
 	k.finishKey(index, id)
 }
@@ -216,7 +216,7 @@ const (
 	subtreeSep   = "\x01" // after a reversed name, sorts at or before all keys of its subtree
 )
 
-func nameIndexKey(n zone.Name, id ID) string {
+func nameIndexKey(n dnsdata.Name, id ID) string {
 	var buf [300]byte
 	return string(append(append(n.AppendSortKey(buf[:0]), exactNameSep...), id[:]...))
 }
@@ -225,15 +225,15 @@ func nameIndexKey(n zone.Name, id ID) string {
 func idAtEndOfKey(key string) ID { return idFromTableKey(key[len(key)-len(ID{}):]) }
 
 // lookup returns the IDs indexed under exactly the name n, in order.
-func (x *domainIndex) lookup(n zone.Name) []ID { return x.lookupN(n, maxDomains) }
+func (x *domainIndex) lookup(n dnsdata.Name) []ID { return x.lookupN(n, maxDomains) }
 
 // lookupN is like lookup, but returns at most limit IDs.
-func (x *domainIndex) lookupN(n zone.Name, limit int) (list []ID) {
+func (x *domainIndex) lookupN(n dnsdata.Name, limit int) (list []ID) {
 	return x.withPrefix(n.SortKey()+exactNameSep, limit)
 }
 
 // inSubtree returns up to limit IDs that are indexed at or below n, those at n first.
-func (x *domainIndex) inSubtree(n zone.Name, limit int) (list []ID) {
+func (x *domainIndex) inSubtree(n dnsdata.Name, limit int) (list []ID) {
 	return x.withPrefix(n.SortKey(), limit)
 }
 
@@ -270,7 +270,7 @@ func firstKey[V any](t *cow.Table[string, V], from, prefix string) (first string
 
 // topZonesBelow iterates over the basic fields of the domains that own a zone below n. It skips the
 // subtree of each, in which all zones have the same tenant.
-func (st State) topZonesBelow(n zone.Name) iter.Seq[*Domain] {
+func (st State) topZonesBelow(n dnsdata.Name) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		index, prefix := &st.indexes[indexByOwnedZone].Table, n.SortKey()
 		for key := firstKey(index, prefix+subtreeSep, prefix); key != ""; {

@@ -7,12 +7,13 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/cluster/state/apply"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A recordLocation is an owner name in a platform zone (platformApex is set) or in a delegated
 // domain (domainID is set). SetRecords follows the same rules in both.
 type recordLocation struct {
-	platformApex zone.Name
+	platformApex dnsdata.Name
 	domainID     ID
 	owner        string
 }
@@ -31,14 +32,14 @@ func forEachRecordLocation(t *testing.T, run func(t *testing.T, f *fixture, site
 }
 
 // withoutTTL returns s with a zero TTL, which tells SetRecords to keep the existing TTL.
-func withoutTTL(s zone.RRset) zone.RRset {
+func withoutTTL(s dnsdata.RRset) dnsdata.RRset {
 	s.TTL = 0
 	return s
 }
 
-func (f *fixture) checkRecords(site recordLocation, want ...zone.RRset) {
+func (f *fixture) checkRecords(site recordLocation, want ...dnsdata.RRset) {
 	f.t.Helper()
-	var got []zone.RRset
+	var got []dnsdata.RRset
 	for _, s := range f.st.extraRecords(site.platformApex, site.domainID) {
 		if s.Owner == mustName(site.owner) {
 			got = append(got, s)
@@ -53,16 +54,16 @@ func (f *fixture) checkRecords(site recordLocation, want ...zone.RRset) {
 // 8555, section 8.4).
 func TestAddAndRemoveIndividualRRsetValues(t *testing.T) {
 	forEachRecordLocation(t, func(t *testing.T, f *fixture, site recordLocation) {
-		txt := func(ttl uint32, values ...string) zone.RRset {
-			return mustRRset(site.owner, zone.TypeTXT, ttl, values...)
+		txt := func(ttl uint32, values ...string) dnsdata.RRset {
+			return mustRRset(site.owner, dnsdata.TypeTXT, ttl, values...)
 		}
-		txtNoTTL := func(values ...string) zone.RRset { return withoutTTL(txt(300, values...)) }
-		add := func(s zone.RRset) SetRecords {
+		txtNoTTL := func(values ...string) dnsdata.RRset { return withoutTTL(txt(300, values...)) }
+		add := func(s dnsdata.RRset) SetRecords {
 			return SetRecords{
 				PlatformApex: site.platformApex,
 				Domain:       site.domainID,
 				Replace:      EditListedValues,
-				RRsets:       []zone.RRset{s},
+				RRsets:       []dnsdata.RRset{s},
 			}
 		}
 		drop := func(values ...string) SetRecords {
@@ -71,7 +72,7 @@ func TestAddAndRemoveIndividualRRsetValues(t *testing.T) {
 				PlatformApex: site.platformApex,
 				Domain:       site.domainID,
 				Replace:      EditListedValues,
-				RRsets:       []zone.RRset{{Owner: s.Owner, Type: s.Type}},
+				RRsets:       []dnsdata.RRset{{Owner: s.Owner, Type: s.Type}},
 				RemoveValues: s.Data,
 			}
 		}
@@ -90,7 +91,7 @@ func TestAddAndRemoveIndividualRRsetValues(t *testing.T) {
 		f.mustApply(drop("name"))
 		f.checkRecords(site, txt(60, "third", "wildcard"))
 		swap := drop("third")
-		swap.RRsets = []zone.RRset{txtNoTTL("fifth")}
+		swap.RRsets = []dnsdata.RRset{txtNoTTL("fifth")}
 		f.mustApply(swap)
 		f.checkRecords(site, txt(60, "fifth", "wildcard"))
 		if r := f.mustApply(drop("fifth", "wildcard")); r.ETag != 0 {
@@ -105,27 +106,27 @@ func TestAddAndRemoveIndividualRRsetValues(t *testing.T) {
 
 func TestAddedValuesAreValidatedWithTheirRRset(t *testing.T) {
 	forEachRecordLocation(t, func(t *testing.T, f *fixture, site recordLocation) {
-		change := func(s zone.RRset) SetRecords {
+		change := func(s dnsdata.RRset) SetRecords {
 			return SetRecords{
 				PlatformApex: site.platformApex,
 				Domain:       site.domainID,
 				Replace:      EditListedValues,
-				RRsets:       []zone.RRset{s},
+				RRsets:       []dnsdata.RRset{s},
 			}
 		}
-		full := zone.RRset{Owner: mustName(site.owner), Type: zone.TypeA, TTL: 300}
+		full := dnsdata.RRset{Owner: mustName(site.owner), Type: dnsdata.TypeA, TTL: 300}
 		for i := range apply.MaxRecordsPerRRset {
 			full.Data = append(full.Data, []byte{192, 0, 2, byte(i)})
 		}
 		f.mustApply(change(full))
-		f.mustReject(change(mustRRset(site.owner, zone.TypeA, 300, "198.51.100.1")),
+		f.mustReject(change(mustRRset(site.owner, dnsdata.TypeA, 300, "198.51.100.1")),
 			apply.KindInvalid, "values", "at most")
-		f.mustReject(change(mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")),
+		f.mustReject(change(mustRRset(site.owner, dnsdata.TypeCNAME, 300, "cdn.example.")),
 			apply.KindInvalid, "type", "CNAME cannot coexist", "--replace-all-types")
-		short := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
+		short := mustRRset(site.owner, dnsdata.TypeA, 300, "192.0.2.1")
 		short.TTL = 59
 		f.mustReject(change(short), apply.KindInvalid, "ttl", "59")
-		f.mustReject(change(mustRRset("www.elsewhere.test", zone.TypeA, 300, "192.0.2.1")),
+		f.mustReject(change(mustRRset("www.elsewhere.test", dnsdata.TypeA, 300, "192.0.2.1")),
 			apply.KindInvalid, "name", "not in")
 	})
 	f := newFixture(t)
@@ -133,33 +134,33 @@ func TestAddedValuesAreValidatedWithTheirRRset(t *testing.T) {
 	f.mustApply(SetRecords{
 		Domain:  testID(1),
 		Replace: EditListedValues,
-		RRsets:  []zone.RRset{withoutTTL(mustRRset("send.customer.test", zone.TypeTXT, 300, "site-proof"))},
+		RRsets:  []dnsdata.RRset{withoutTTL(mustRRset("send.customer.test", dnsdata.TypeTXT, 300, "site-proof"))},
 	})
 	f.checkRecords(recordLocation{domainID: testID(1), owner: "send.customer.test"},
-		mustRRset("send.customer.test", zone.TypeTXT, zone.TTLMail, "site-proof"))
+		mustRRset("send.customer.test", dnsdata.TypeTXT, zone.TTLMail, "site-proof"))
 	f.mustReject(SetRecords{
 		PlatformApex: mustName("p-dns.test"),
 		Replace:      EditListedValues,
-		RRsets:       []zone.RRset{withoutTTL(mustRRset("spf.p-dns.test", zone.TypeTXT, 300, "x"))},
+		RRsets:       []dnsdata.RRset{withoutTTL(mustRRset("spf.p-dns.test", dnsdata.TypeTXT, 300, "x"))},
 	}, apply.KindInvalid, "name", "managed")
 	f.mustReject(SetRecords{
 		PlatformApex: mustName("none.test"),
 		Replace:      EditListedValues,
-		RRsets:       []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))},
+		RRsets:       []dnsdata.RRset{withoutTTL(mustRRset("a.none.test", dnsdata.TypeTXT, 300, "x"))},
 	}, apply.KindNotFound, "zone")
 	f.mustReject(SetRecords{
 		Domain:  testID(9),
 		Replace: EditListedValues,
-		RRsets:  []zone.RRset{withoutTTL(mustRRset("a.none.test", zone.TypeTXT, 300, "x"))},
+		RRsets:  []dnsdata.RRset{withoutTTL(mustRRset("a.none.test", dnsdata.TypeTXT, 300, "x"))},
 	}, apply.KindNotFound, "domain")
 }
 
 // A host that switches between address records and a CNAME to a CDN is never without records.
 func TestReplaceAllTypesIsAtomic(t *testing.T) {
 	forEachRecordLocation(t, func(t *testing.T, f *fixture, site recordLocation) {
-		a := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
-		cname := mustRRset(site.owner, zone.TypeCNAME, 300, "cdn.example.")
-		set := func(sets ...zone.RRset) SetRecords {
+		a := mustRRset(site.owner, dnsdata.TypeA, 300, "192.0.2.1")
+		cname := mustRRset(site.owner, dnsdata.TypeCNAME, 300, "cdn.example.")
+		set := func(sets ...dnsdata.RRset) SetRecords {
 			return SetRecords{
 				PlatformApex: site.platformApex,
 				Domain:       site.domainID,
@@ -167,11 +168,11 @@ func TestReplaceAllTypesIsAtomic(t *testing.T) {
 				RRsets:       sets,
 			}
 		}
-		f.mustApply(SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, RRsets: []zone.RRset{a}})
+		f.mustApply(SetRecords{PlatformApex: site.platformApex, Domain: site.domainID, RRsets: []dnsdata.RRset{a}})
 		f.mustApply(SetRecords{
 			PlatformApex: site.platformApex,
 			Domain:       site.domainID,
-			RRsets:       []zone.RRset{mustRRset(site.owner, zone.TypeAAAA, 300, "2001:db8::1")},
+			RRsets:       []dnsdata.RRset{mustRRset(site.owner, dnsdata.TypeAAAA, 300, "2001:db8::1")},
 		})
 		f.mustApply(set(cname))
 		f.checkRecords(site, cname)
@@ -182,7 +183,7 @@ func TestReplaceAllTypesIsAtomic(t *testing.T) {
 		f.checkRecords(site, a)
 		f.mustReject(set(), apply.KindInvalid, "values")
 		f.mustReject(set(a, cname), apply.KindInvalid, "values")
-		f.mustReject(set(zone.RRset{Owner: a.Owner, Type: a.Type}), apply.KindInvalid, "values")
+		f.mustReject(set(dnsdata.RRset{Owner: a.Owner, Type: a.Type}), apply.KindInvalid, "values")
 	})
 }
 
@@ -191,10 +192,10 @@ func TestReplaceAllTypesAuthorizesEachChange(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
 	site := recordLocation{domainID: testID(1), owner: "sub.send.customer.test"}
-	ns := mustRRset(site.owner, zone.TypeNS, 300, "ns.other.test.")
-	a := mustRRset(site.owner, zone.TypeA, 300, "192.0.2.1")
-	set := func(set zone.RRset) SetRecords {
-		return SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []zone.RRset{set}}
+	ns := mustRRset(site.owner, dnsdata.TypeNS, 300, "ns.other.test.")
+	a := mustRRset(site.owner, dnsdata.TypeA, 300, "192.0.2.1")
+	set := func(set dnsdata.RRset) SetRecords {
+		return SetRecords{Domain: testID(1), Replace: ReplaceAllTypes, RRsets: []dnsdata.RRset{set}}
 	}
 	app := f.addToken("own", accounts.AccessToken{Role: accounts.RoleApp})
 	f.withActor(app, func() { f.mustReject(set(ns), apply.KindForbidden, "name", "admin") })

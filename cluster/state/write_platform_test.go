@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A platform zone must not take over a customer's names.
@@ -51,7 +52,7 @@ func TestPoolChangeRepublishesNoDomains(t *testing.T) {
 	d, _ := next.Domain(testID(1))
 	spf := ""
 	for _, set := range next.ServedRRsets(d) {
-		if set.Owner == d.Targets.Bounce.Name && set.Type == zone.TypeTXT {
+		if set.Owner == d.Targets.Bounce.Name && set.Type == dnsdata.TypeTXT {
 			spf = set.Values()[0]
 		}
 	}

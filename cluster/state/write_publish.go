@@ -8,6 +8,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // renderAnswers returns the DNS records of d in wire format. Rendering a domain from a snapshot
@@ -40,7 +41,7 @@ func (st State) renderAnswers(d *Domain) (zone.Answers, error) {
 			p.Targets.DMARC = d.dmarcTarget()
 		}
 	}
-	ttl := max(st.KeyTiming().TTL(), zone.MinTTL) // The demo's waits are shorter, but it has no cache.
+	ttl := max(st.KeyTiming().TTL(), dnsdata.MinTTL) // The demo's waits are shorter, but it has no cache.
 	for _, r := range d.Rings {
 		for _, s := range r.Slots {
 			if owner, ok := d.KeyRecordName(s.Selector); ok {

@@ -7,6 +7,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // The serial of a platform zone increases once for each log entry that changes any of its records,
@@ -82,7 +83,7 @@ func (w *writer) raiseChangedZoneSerials() {
 		}
 	}
 	// Count additions and removals, which cancel out if a zone only moved to another domain.
-	members := make(map[zone.Name]int)
+	members := make(map[dnsdata.Name]int)
 	for id, old := range w.beforeEntry.answers {
 		r, _ := w.domains.Get(id.tableKey())
 		if oldApex, newApex := old.Zone(), r.answers.Zone(); oldApex != newApex {
@@ -93,7 +94,7 @@ func (w *writer) raiseChangedZoneSerials() {
 			changed[number] = true
 		}
 	}
-	maps.DeleteFunc(members, func(apex zone.Name, n int) bool { return apex == "" || n == 0 })
+	maps.DeleteFunc(members, func(apex dnsdata.Name, n int) bool { return apex == "" || n == 0 })
 	if catalog := w.platformConfig.CatalogSerial(); catalog != 0 && len(members) > 0 {
 		w.platformConfig.SetCatalogSerial(nextSerial(catalog, w.beforeEntry.lastCommandAt))
 	}
@@ -150,8 +151,8 @@ func (w *writer) jumpSerials(at int64) {
 // ReportedSerial, a serial that a secondary reported. Otherwise the secondary would consider its
 // stale copy newer.
 type RaiseSerial struct {
-	Apex           zone.Name `cbor:"1,keyasint"`
-	ReportedSerial uint32    `cbor:"2,keyasint"`
+	Apex           dnsdata.Name `cbor:"1,keyasint"`
+	ReportedSerial uint32       `cbor:"2,keyasint"`
 }
 
 func (RaiseSerial) Code() apply.Code { return 25 }

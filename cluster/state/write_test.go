@@ -12,6 +12,7 @@ import (
 	"authd/cluster/state/cow"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Few real commands write before they are rejected, so this test inserts steps that apply several
@@ -103,7 +104,7 @@ func doomedStep(e Entry) func(*writer) Result {
 		for _, c := range []Command{
 			RaiseSerial{apex, uint32(w.time) + 1<<24},
 			CheckConsistency{},
-			SetRecords{PlatformApex: apex, RRsets: []zone.RRset{mustRRset("doomed.p-dns.test", zone.TypeTXT, 300, "x")}},
+			SetRecords{PlatformApex: apex, RRsets: []dnsdata.RRset{mustRRset("doomed.p-dns.test", dnsdata.TypeTXT, 300, "x")}},
 			platform.PutPool{ID: "default", Spec: spec},
 			newAddDomain(testID(1<<50), "doomed.test", zone.ModeCNAME, "acme"),
 		} {

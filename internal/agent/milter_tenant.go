@@ -13,7 +13,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"authd/api"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 const (
@@ -115,7 +115,7 @@ func envelopeDomain(address string) (domain string, ok bool) {
 	if strings.ContainsAny(domain, "ßẞς\u200c\u200d") {
 		return "", false
 	}
-	name, err := zone.ParseMailDomain(domain)
+	name, err := dnsdata.ParseMailDomain(domain)
 	if err != nil {
 		return "", false
 	}

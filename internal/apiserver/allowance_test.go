@@ -14,7 +14,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // useUpAllowance renames a tenant until that gets 429, and returns the number of changes.
@@ -113,7 +113,7 @@ func TestApplicationChangesAreLimitedByTenant(t *testing.T) {
 func TestOvertakenRemovalIsLimited(t *testing.T) {
 	env := servertest.New(t)
 	id := env.StoredDomain(env.AddDomain("acme", "shop.example", api.ModeCNAME).ID).ID
-	names := []zone.Name{servertest.MustName("a.shop.example"), servertest.MustName("b.shop.example")}
+	names := []dnsdata.Name{servertest.MustName("a.shop.example"), servertest.MustName("b.shop.example")}
 	env.MustApply(state.SetFromNames{ID: id, Names: names})
 	useUpAllowance(env, "acme")
 	env.CommandBeforeNextProposal = state.SetFromNames{ID: id, Names: names[1:]}

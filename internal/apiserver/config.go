@@ -21,6 +21,7 @@ import (
 	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Replica is the subset of [cluster.Node] that the API uses. The methods are documented there.
@@ -60,7 +61,7 @@ type DigestSigner interface {
 // Leader is the subset of [leader.Leader] that the API uses. The methods are documented there.
 type Leader interface {
 	domains.Leader
-	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
+	CheckParent(ctx context.Context, apex dnsdata.Name) leader.ParentCheck
 	PropagationWait() time.Duration
 	DNSCheckStats() leader.DNSCheckStats
 	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)

@@ -44,6 +44,7 @@ var deterministicPackages = map[string][]string{
 	"cluster/state/nodes":    nil,
 	"cluster/state/apply":    nil,
 	"cluster/state/platform": nil,
+	"zone/dnsdata":           nil,
 	"mailauth":               nil,
 	"zone": {"server.go", "client.go", "server_*.go",
 		"tcp*.go", "udp_*.go", "stats.go", "cookie*.go"},
@@ -53,8 +54,8 @@ var deterministicPackages = map[string][]string{
 
 // validatorsBannedInStateMachine are functions that validate user input. A later release may make
 // them stricter, so the state machine must not call them. See zone.Render.
-var validatorsBannedInStateMachine = []string{"zone.CheckDMARCPolicy", "zone.CheckRecord",
-	"zone.ParseRRset", "zone.CheckCAAIssuer", "zone.ParseHostInput", "zone.NormalizeHostInput"}
+var validatorsBannedInStateMachine = []string{"dnsdata.CheckDMARCPolicy", "dnsdata.CheckRecord",
+	"dnsdata.ParseRRset", "zone.CheckCAAIssuer", "dnsdata.ParseHostInput", "dnsdata.NormalizeHostInput"}
 
 // These are the imports and calls that deterministicPackages must not use.
 var (

@@ -18,6 +18,7 @@ import (
 	"authd/internal/cli/importfile"
 	"authd/mailauth"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // domainImportCmd implements "authd domain import", which adds many domains from a CSV file.
@@ -335,7 +336,7 @@ func (c *domainImportCmd) compareAnswers(s *session, rows []api.ImportItem) (out
 	out = answerComparison{NumQueries: len(questions), Differences: []answerDifference{}}
 	for _, d := range diffs {
 		q, r := questions[d.Index], questionRows[d.Index]
-		if q.Type == zone.TypeTXT && isCompatibleDKIMRecord(d.Old, d.New) {
+		if q.Type == dnsdata.TypeTXT && isCompatibleDKIMRecord(d.Old, d.New) {
 			continue
 		}
 		out.Differences = append(out.Differences,
@@ -371,12 +372,12 @@ func questionsForCNAMETargets(t *api.CNAMETargets) (list []zone.Question, err er
 	if t == nil {
 		return nil, nil
 	}
-	add := func(host string, types ...zone.Type) {
+	add := func(host string, types ...dnsdata.Type) {
 		if host == "" || err != nil {
 			return
 		}
-		var n zone.Name
-		if n, err = zone.ParseHost(host); err != nil {
+		var n dnsdata.Name
+		if n, err = dnsdata.ParseHost(host); err != nil {
 			err = fmt.Errorf("cname_targets: %w", err)
 			return
 		}
@@ -385,10 +386,10 @@ func questionsForCNAMETargets(t *api.CNAMETargets) (list []zone.Question, err er
 		}
 	}
 	for _, key := range t.DKIM {
-		add(key, zone.TypeTXT)
+		add(key, dnsdata.TypeTXT)
 	}
-	add(t.Bounce, zone.TypeMX, zone.TypeTXT)
-	add(t.Tracking, zone.TypeA, zone.TypeAAAA)
+	add(t.Bounce, dnsdata.TypeMX, dnsdata.TypeTXT)
+	add(t.Tracking, dnsdata.TypeA, dnsdata.TypeAAAA)
 	return list, err
 }
 

@@ -19,7 +19,7 @@ import (
 	"authd/internal/cmdenv"
 	"authd/internal/mail/dmarc"
 	"authd/internal/node"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // initClusterCmd implements "authd init".
@@ -149,7 +149,7 @@ func checkInitialZone(zones []api.Zone, name string) error {
 
 // confirmZone validates the zone name and, unless --yes is set, asks the user to confirm it.
 func (c *initClusterCmd) confirmZone(env *cmdenv.Env) error {
-	name, err := zone.ParseName(c.Zone)
+	name, err := dnsdata.ParseName(c.Zone)
 	if err != nil {
 		return cmdenv.Usagef("invalid zone name %q: %w", c.Zone, err)
 	}
@@ -196,7 +196,7 @@ func (c *initClusterCmd) chooseName(env *cmdenv.Env) (err error) {
 
 // isRegistrableDomain reports whether z is a registrable domain or a public suffix, as opposed to a
 // subdomain.
-func isRegistrableDomain(z zone.Name) bool {
+func isRegistrableDomain(z dnsdata.Name) bool {
 	registered, err := publicsuffix.EffectiveTLDPlusOne(z.Host())
 	return err != nil || registered == z.Host()
 }
@@ -379,7 +379,7 @@ func (ps *platformSetup) createDefaultPool(mailAddrs []netip.Addr) error {
 // parentDomain returns the domain that contains the platform zone, or "" if the zone is registered
 // itself.
 func (ps *platformSetup) parentDomain() string {
-	if name, err := zone.ParseName(ps.zoneName); err != nil || isRegistrableDomain(name) {
+	if name, err := dnsdata.ParseName(ps.zoneName); err != nil || isRegistrableDomain(name) {
 		return ""
 	}
 	_, parent, _ := strings.Cut(ps.zoneName, ".")

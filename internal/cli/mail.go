@@ -12,7 +12,7 @@ import (
 	"authd/api"
 	"authd/internal/cmdenv"
 	"authd/internal/mail/dkimdiag"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // mailCmd implements "authd mail".
@@ -69,7 +69,7 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 		}
 		address = message.From
 	}
-	from, err := zone.ParseHostInput(address)
+	from, err := dnsdata.ParseHostInput(address)
 	if err != nil {
 		return cmdenv.Usagef("%q is not an email address or a domain: %s", address, err)
 	}

@@ -11,7 +11,7 @@ import (
 	"authd/api"
 	"authd/api/english"
 	"authd/internal/cli/importfile"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // recordCmd implements "authd record".
@@ -87,7 +87,7 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 // isNameOrID reports whether text is d's own name or ID. The API also finds a domain by the name
 // that its customer entered.
 func isNameOrID(text string, d *api.Domain) bool {
-	n, _ := zone.ParseHostInput(text)
+	n, _ := dnsdata.ParseHostInput(text)
 	return d.ID == text || d.Name == n.Host()
 }
 

@@ -17,6 +17,7 @@ import (
 	"authd/api/english"
 	"authd/internal/cli/importfile"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // maxZoneFileSize leaves room for comments beside the records that fit into one request.
@@ -45,7 +46,7 @@ func (c *recordImportCmd) Run(s *session) error {
 	if loc.relativeName != "@" {
 		return fmt.Errorf("%s is not a platform zone or a domain: import into %s", importfile.Truncate(c.Name), loc.apex)
 	}
-	apex, err := zone.ParseName(loc.apex)
+	apex, err := dnsdata.ParseName(loc.apex)
 	if err != nil {
 		return err
 	}
@@ -97,7 +98,7 @@ type zoneFile struct {
 }
 
 // readZoneFile parses a zone file. It leaves it to the API to validate names, types and values.
-func readZoneFile(in io.Reader, apex zone.Name) (*zoneFile, error) {
+func readZoneFile(in io.Reader, apex dnsdata.Name) (*zoneFile, error) {
 	text, err := io.ReadAll(io.LimitReader(in, maxZoneFileSize+1))
 	if err != nil {
 		return nil, err
@@ -123,21 +124,21 @@ func readZoneFile(in io.Reader, apex zone.Name) (*zoneFile, error) {
 			ends = ends[1:]
 		}
 		h := rr.Header()
-		owner, err := zone.ParseName(h.Name)
-		key := zone.Question{Name: owner, Type: zone.Type(h.Rrtype)}
+		owner, err := dnsdata.ParseName(h.Name)
+		key := zone.Question{Name: owner, Type: dnsdata.Type(h.Rrtype)}
 		i, seen := index[key]
 		switch {
 		case err != nil:
 			return nil, fmt.Errorf("line %d: %w", r.lastByteLine, err)
 		case h.Class != dns.ClassINET:
 			return nil, fmt.Errorf("line %d: class %s is not supported, only IN", r.lastByteLine, dns.Class(h.Class))
-		case owner == apex && (key.Type == zone.TypeSOA || key.Type == zone.TypeNS):
+		case owner == apex && (key.Type == dnsdata.TypeSOA || key.Type == dnsdata.TypeNS):
 			file.skippedRecordNotes = append(file.skippedRecordNotes, fmt.Sprintf(
 				"line %d: skipped %s %s, which authd manages", r.lastByteLine, owner, key.Type))
 			continue
 		case h.Ttl == 0: // The API would substitute its default.
 			return nil, fmt.Errorf("line %d: the TTL is missing or 0: use a value from %d to %d",
-				r.lastByteLine, zone.MinTTL, zone.MaxTTL)
+				r.lastByteLine, dnsdata.MinTTL, dnsdata.MaxTTL)
 		case seen && h.Ttl != file.rrsets[i].TTL:
 			return nil, fmt.Errorf("line %d: TTL %d differs from TTL %d on line %s: "+
 				"records with the same name and type must have the same TTL",

@@ -8,10 +8,10 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
-const importApex zone.Name = "\x03old\x04test\x00"
+const importApex dnsdata.Name = "\x03old\x04test\x00"
 
 const sampleZoneFile = `$TTL 1h
 @ SOA ns1 hostmaster (

@@ -23,6 +23,7 @@ import (
 	"authd/internal/node"
 	"authd/internal/web/domainconnect"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // These constants describe the demo customer, whose records the user of authd dev adds at Example
@@ -40,8 +41,8 @@ const (
 	maxDemoZones          = 100
 )
 
-func mustParseName(text string) zone.Name {
-	name, err := zone.ParseName(text)
+func mustParseName(text string) dnsdata.Name {
+	name, err := dnsdata.ParseName(text)
 	if err != nil {
 		panic(err) // callers pass only constants
 	}
@@ -168,7 +169,7 @@ func recordsInZone(zoneName string, records []demoRecord) []demoRecord {
 
 // renderDemoZone compiles the records of one zone into answers for the name server.
 func renderDemoZone(name string, records []demoRecord) (*zone.Platform, error) {
-	apex, err := zone.ParseName(name)
+	apex, err := dnsdata.ParseName(name)
 	isExample := err == nil && apex.Host() == name && apex.Parent() == mustParseName(node.DemoParentZone)
 	if !isExample || name == silentZone {
 		return nil, fmt.Errorf("%q is not hosted at Example DNS, which accepts only domains such as %s", name, demoZone)
@@ -177,7 +178,7 @@ func renderDemoZone(name string, records []demoRecord) (*zone.Platform, error) {
 		Number:  1,
 		Apex:    apex,
 		Contact: mustParseName("hostmaster.example-dns.test"),
-		NS:      []zone.Name{mustParseName(node.DemoNameServer)},
+		NS:      []dnsdata.Name{mustParseName(node.DemoNameServer)},
 		Serial:  uint32(time.Now().Unix()),
 	}
 	values := map[zone.Question][]string{}
@@ -185,11 +186,11 @@ func renderDemoZone(name string, records []demoRecord) (*zone.Platform, error) {
 	for _, r := range records {
 		owner := apex
 		if r.Name != "@" {
-			if owner, err = zone.ParseOwner(r.Name+"."+name+".", apex); err != nil {
+			if owner, err = dnsdata.ParseOwner(r.Name+"."+name+".", apex); err != nil {
 				return nil, err
 			}
 		}
-		rrType, err := zone.ParseType(r.Type)
+		rrType, err := dnsdata.ParseType(r.Type)
 		if err != nil {
 			return nil, err
 		}
@@ -215,13 +216,13 @@ func renderDemoZone(name string, records []demoRecord) (*zone.Platform, error) {
 
 // buildDemoRRset builds an RRset from values entered in the control panel. Like most providers, it
 // stores TXT values literally, including any quotation marks.
-func buildDemoRRset(owner zone.Name, rrType zone.Type, values []string) (zone.RRset, error) {
-	if rrType != zone.TypeTXT {
-		return zone.ParseRRset(owner, rrType, demoTTL, values)
+func buildDemoRRset(owner dnsdata.Name, rrType dnsdata.Type, values []string) (dnsdata.RRset, error) {
+	if rrType != dnsdata.TypeTXT {
+		return dnsdata.ParseRRset(owner, rrType, demoTTL, values)
 	}
-	set := zone.RRset{Owner: owner, Type: rrType, TTL: demoTTL}
+	set := dnsdata.RRset{Owner: owner, Type: rrType, TTL: demoTTL}
 	for _, text := range values {
-		set.Data = append(set.Data, zone.TextRRset(owner, demoTTL, text).Data...)
+		set.Data = append(set.Data, dnsdata.TextRRset(owner, demoTTL, text).Data...)
 	}
 	slices.SortFunc(set.Data, bytes.Compare)
 	set.Data = slices.CompactFunc(set.Data, bytes.Equal)

@@ -12,6 +12,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A mailReceiver simulates a mail receiver with no DNS cache. It resolves each DKIM key from
@@ -104,13 +105,13 @@ func (r *mailReceiver) resolveTXT(ctx context.Context, name string) ([]string, e
 
 // queryTXT sends a TXT query for name to each server in turn, and returns the first reply.
 func (r *mailReceiver) queryTXT(ctx context.Context, servers []string, name string) (reply *dns.Msg, err error) {
-	qname, err := zone.ParseName(name)
+	qname, err := dnsdata.ParseName(name)
 	if err != nil {
 		return reply, err
 	}
 	for _, server := range servers {
 		var replies [][]byte
-		if replies, err = r.dns.Query(ctx, server, []zone.Question{{Name: qname, Type: zone.TypeTXT}}); err == nil {
+		if replies, err = r.dns.Query(ctx, server, []zone.Question{{Name: qname, Type: dnsdata.TypeTXT}}); err == nil {
 			reply = new(dns.Msg)
 			return reply, reply.Unpack(replies[0])
 		}

@@ -16,6 +16,7 @@ import (
 	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // diagnoseRegistration reports whether the registered domain may exist. If its parent zone denies
@@ -25,7 +26,7 @@ func (c *checker) diagnoseRegistration(ctx context.Context) (exists bool) {
 		return true
 	}
 	// Some registries keep a domain's records in their own zone.
-	apex := zone.Question{Name: c.domain.RegisteredDomain, Type: zone.TypeSOA}
+	apex := zone.Question{Name: c.domain.RegisteredDomain, Type: dnsdata.TypeSOA}
 	c.queryAdvice(ctx, false, []zone.Question{apex})
 	if v, _ := c.firstServerAnswer(apex.Name, apex.Type); v.Outcome != dnsprobe.OutcomeNXDomain || len(v.Aliases) > 0 {
 		return true
@@ -90,12 +91,12 @@ func (r *record) needsFix() bool {
 
 // conflictingRRTypes lists the record types that a CNAME or a delegation at the same name would
 // displace.
-var conflictingRRTypes = [...]zone.Type{zone.TypeMX, zone.TypeA, zone.TypeAAAA, zone.TypeTXT}
+var conflictingRRTypes = [...]dnsdata.Type{dnsdata.TypeMX, dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeTXT}
 
 // queryConflictingRecords queries the conflicting types at each name that exists but lacks its
 // required record.
 func (c *checker) queryConflictingRecords(ctx context.Context) {
-	var names []zone.Name
+	var names []dnsdata.Name
 	for _, r := range c.records {
 		exists := c.hasOutcome(r.question(), dnsprobe.OutcomeNoData)
 		if r.status == statusMissing && exists && !slices.Contains(names, r.Owner) {
@@ -107,7 +108,7 @@ func (c *checker) queryConflictingRecords(ctx context.Context) {
 
 // describeExistingRecords describes the records of conflicting types at n, and reports whether they
 // come from a wildcard.
-func (c *checker) describeExistingRecords(n zone.Name) (text string, wildcard bool) {
+func (c *checker) describeExistingRecords(n dnsdata.Name) (text string, wildcard bool) {
 	var parts []string
 	for _, t := range conflictingRRTypes {
 		for _, v := range c.views(n, t) {
@@ -374,7 +375,7 @@ func quoteTXT(text string) string {
 const maxTXTStringLen = 255 // RFC 1035, section 3.3
 
 // relativeToCustomerZone returns n relative to the customer's zone, as control panels expect it.
-func (c *checker) relativeToCustomerZone(n zone.Name) string { return n.RelativeHost(c.zone) }
+func (c *checker) relativeToCustomerZone(n dnsdata.Name) string { return n.RelativeHost(c.zone) }
 
 // addTip adds a tip, unless it is a duplicate. While the domain is unproven, it drops tips that tell the
 // customer to delete or edit a record.
@@ -498,7 +499,7 @@ func (c *checker) adviseKeepRecord(r *record) health.Advice {
 // isSetupAttempt reports whether the answer for n results from the customer's attempt, possibly
 // incorrect, to publish authd's records. Nothing else depends on such a record, so a check may
 // advise changing it.
-func (c *checker) isSetupAttempt(n zone.Name, v dnsprobe.ServerView) bool {
+func (c *checker) isSetupAttempt(n dnsdata.Name, v dnsprobe.ServerView) bool {
 	switch {
 	case len(v.Aliases) > 0:
 		return slices.ContainsFunc(v.Aliases, c.isPlatformName)
@@ -506,9 +507,9 @@ func (c *checker) isSetupAttempt(n zone.Name, v dnsprobe.ServerView) bool {
 		return false
 	}
 	switch v.Records[0].Type {
-	case zone.TypeMX:
+	case dnsdata.TypeMX:
 		return c.matchesAliasTarget(state.CustomerRecord{Purpose: state.PurposeBounce}, v.Records)
-	case zone.TypeTXT:
+	case dnsdata.TypeTXT:
 		return isDomainKeyName(n) || c.mentionsPoolSPF(v.Records) ||
 			!slices.ContainsFunc(v.Records, func(r dnsprobe.RR) bool { return !c.isPlatformName(nameFromTXT(r)) })
 	}
@@ -519,27 +520,27 @@ func (c *checker) isSetupAttempt(n zone.Name, v dnsprobe.ServerView) bool {
 func (c *checker) mentionsPoolSPF(records []dnsprobe.RR) bool {
 	include, ok := c.st.PlatformConfig().SPFIncludeName(c.domain.Pool)
 	return ok && slices.ContainsFunc(joinTXTRecords(records), func(text string) bool {
-		return zone.IsSPF(text) && strings.Contains(strings.ToLower(text), include.Host())
+		return dnsdata.IsSPF(text) && strings.Contains(strings.ToLower(text), include.Host())
 	})
 }
 
 // isDomainKeyName reports whether n is below a _domainkey label, where only DKIM keys belong.
-func isDomainKeyName(n zone.Name) bool { return strings.Contains(n.Host(), "._domainkey.") }
+func isDomainKeyName(n dnsdata.Name) bool { return strings.Contains(n.Host(), "._domainkey.") }
 
 // nameFromTXT parses the text of a TXT record as a domain name. It returns "" if the text is not a
 // name.
-func nameFromTXT(r dnsprobe.RR) zone.Name {
+func nameFromTXT(r dnsprobe.RR) dnsdata.Name {
 	return parseNameOrEmpty(strings.ToLower(strings.Trim(strings.Join(r.TXTStrings, ""), ` "`)))
 }
 
 // isPlatformName reports whether n is in a platform zone, even if a control panel has appended the
 // customer's zone to it.
-func (c *checker) isPlatformName(n zone.Name) bool {
+func (c *checker) isPlatformName(n dnsdata.Name) bool {
 	if n == "" {
 		return false
 	}
 	withoutZone := parseNameOrEmpty(strings.TrimSuffix(n.Host(), "."+c.zone.Host()))
-	return slices.ContainsFunc(c.platformZones, func(apex zone.Name) bool { return n.In(apex) || withoutZone.In(apex) })
+	return slices.ContainsFunc(c.platformZones, func(apex dnsdata.Name) bool { return n.In(apex) || withoutZone.In(apex) })
 }
 
 // isEnteredAsTXT reports whether the name of r has a TXT record that contains the value of r, or of
@@ -568,7 +569,7 @@ func (c *checker) mayBeProxied() bool {
 func (c *checker) keyHasProxyAddresses() bool {
 	var key, exactKey, bounce bool
 	for _, r := range c.records {
-		for _, v := range c.views(r.Owner, zone.TypeA) {
+		for _, v := range c.views(r.Owner, dnsdata.TypeA) {
 			switch {
 			case v.Outcome != dnsprobe.OutcomeRecords:
 			case r.Purpose == state.PurposeDKIM:

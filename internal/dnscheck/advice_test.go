@@ -6,13 +6,14 @@ import (
 	"authd/cluster/state"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestProxyDetection(t *testing.T) {
 	st, d := newTestDomain(t)
 	answers := dnsprobe.Trace{
 		Views: []dnsprobe.ServerView{
-			{Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: zone.TypeA, Value: "192.0.2.99"}}},
+			{Outcome: dnsprobe.OutcomeRecords, Records: []dnsprobe.RR{{Type: dnsdata.TypeA, Value: "192.0.2.99"}}},
 		},
 	}
 	for name, tt := range map[string]struct {
@@ -29,7 +30,7 @@ func TestProxyDetection(t *testing.T) {
 		for _, r := range d.CustomerRecords() {
 			c.records = append(c.records, record{CustomerRecord: r})
 			if r.Purpose == tt.purpose {
-				c.traces[zone.Question{Name: r.Owner, Type: zone.TypeA}] = answers
+				c.traces[zone.Question{Name: r.Owner, Type: dnsdata.TypeA}] = answers
 			}
 		}
 		if got := c.mayBeProxied(); got != tt.want {

@@ -18,16 +18,17 @@ import (
 	"authd/internal/dnscheck/dnsprovider"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Prober queries customers' DNS. It is implemented by [dnsprobe.Prober].
 type Prober interface {
-	StartAtTLD(ctx context.Context, requester dnsprobe.Requester, domain zone.Name) (context.Context, error)
+	StartAtTLD(ctx context.Context, requester dnsprobe.Requester, domain dnsdata.Name) (context.Context, error)
 	Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error)
-	ZoneCuts(ctx context.Context, requester dnsprobe.Requester, name, ancestor zone.Name) ([]zone.Name, error)
+	ZoneCuts(ctx context.Context, requester dnsprobe.Requester, name, ancestor dnsdata.Name) ([]dnsdata.Name, error)
 	IsBogus(ctx context.Context, q zone.Question) (bool, error)
-	ResolveTXT(ctx context.Context, name zone.Name) []dnsprobe.RR
-	NSECDenialTTL(ctx context.Context, requester dnsprobe.Requester, apex, name zone.Name) (time.Duration, error)
+	ResolveTXT(ctx context.Context, name dnsdata.Name) []dnsprobe.RR
+	NSECDenialTTL(ctx context.Context, requester dnsprobe.Requester, apex, name dnsdata.Name) (time.Duration, error)
 }
 
 // A checker holds the state of one running DNS check.
@@ -35,7 +36,7 @@ type checker struct {
 	prober        Prober
 	st            state.State
 	domain        *state.Domain
-	platformZones []zone.Name
+	platformZones []dnsdata.Name
 	traces        map[zone.Question]dnsprobe.Trace
 	// serversPerZone is how many servers are asked for required and DMARC records. Zero means all.
 	serversPerZone int
@@ -44,8 +45,8 @@ type checker struct {
 	// registryAnswered is set if a zone above the registered domain answered for it.
 	registryAnswered bool
 
-	zone         zone.Name // in which the customer adds records, or "" if unknown
-	signingScope zone.Name // the highest name that the domain may sign for, or "" if unknown
+	zone         dnsdata.Name // in which the customer adds records, or "" if unknown
+	signingScope dnsdata.Name // the highest name that the domain may sign for, or "" if unknown
 	records      []record
 	tips         []health.Advice
 	conflicts    []conflict
@@ -162,7 +163,7 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 	if _, wasSilent := problems.About(health.Servers); !wasSilent && slices.ContainsFunc(problems, isOutage) {
 		return true
 	}
-	name, err := zone.ParseName(slots[0].Selector + "._domainkey." + d.Name.String())
+	name, err := dnsdata.ParseName(slots[0].Selector + "._domainkey." + d.Name.String())
 	if err != nil {
 		return false
 	}
@@ -223,7 +224,7 @@ func HasOwnZone(ctx context.Context, prober Prober, st state.State, d *state.Dom
 // findZone finds the zone in which the customer adds records, if that may lie below the registered
 // domain. The records' own answers do not reveal a child zone on its parent's servers.
 func (c *checker) findZone(ctx context.Context) error {
-	q := zone.Question{Name: c.domain.Name, Type: zone.TypeSOA}
+	q := zone.Question{Name: c.domain.Name, Type: dnsdata.TypeSOA}
 	if c.domain.Mode == zone.ModeDelegated {
 		q.Name = q.Name.Parent()
 	}
@@ -242,7 +243,7 @@ func (c *checker) checkRecords(ctx context.Context) error {
 	required := c.st.CheckedRecords(c.domain)
 	questions := questionsFor(required)
 	if c.domain.Mode == zone.ModeDelegated {
-		questions = append(questions, zone.Question{Name: c.domain.Name, Type: zone.TypeDS})
+		questions = append(questions, zone.Question{Name: c.domain.Name, Type: dnsdata.TypeDS})
 	}
 	if err := c.trace(ctx, c.serversPerZone, questions...); err != nil {
 		return err
@@ -285,7 +286,7 @@ func (c *checker) isActiveKeyUnanswered(r record) bool {
 func (c *checker) queryBounceSPF(ctx context.Context, required []state.CustomerRecord) error {
 	for _, r := range required {
 		if r.Purpose == state.PurposeBounce && c.hasOutcome(questionFor(r), dnsprobe.OutcomeRecords) {
-			if err := c.trace(ctx, c.serversPerZone, zone.Question{Name: r.Owner, Type: zone.TypeTXT}); err != nil {
+			if err := c.trace(ctx, c.serversPerZone, zone.Question{Name: r.Owner, Type: dnsdata.TypeTXT}); err != nil {
 				return err
 			}
 			c.bounceSPF = c.evaluatePoolSPF(ctx, r.Owner)
@@ -294,9 +295,9 @@ func (c *checker) queryBounceSPF(ctx context.Context, required []state.CustomerR
 	return nil
 }
 
-func (c *checker) hasSPF(n zone.Name) bool {
-	return slices.ContainsFunc(c.views(n, zone.TypeTXT), func(v dnsprobe.ServerView) bool {
-		return slices.ContainsFunc(joinTXTRecords(v.Records), zone.IsSPF)
+func (c *checker) hasSPF(n dnsdata.Name) bool {
+	return slices.ContainsFunc(c.views(n, dnsdata.TypeTXT), func(v dnsprobe.ServerView) bool {
+		return slices.ContainsFunc(joinTXTRecords(v.Records), dnsdata.IsSPF)
 	})
 }
 
@@ -310,7 +311,7 @@ func (c *checker) queryTrackingHost(ctx context.Context, required []state.Custom
 	for _, r := range required {
 		flattened := c.hasOutcome(questionFor(r), dnsprobe.OutcomeRecords)
 		if r.Purpose == state.PurposeTracking && flattened {
-			return c.trace(ctx, 1, zone.Question{Name: pool.TrackingCNAME, Type: zone.TypeA})
+			return c.trace(ctx, 1, zone.Question{Name: pool.TrackingCNAME, Type: dnsdata.TypeA})
 		}
 	}
 	return nil
@@ -394,14 +395,14 @@ func questionsFor(records []state.CustomerRecord) (questions []zone.Question) {
 
 // questionFor returns the question that a mail receiver would ask at the record's name.
 func questionFor(r state.CustomerRecord) zone.Question {
-	q := zone.Question{Name: r.Owner, Type: zone.TypeTXT}
+	q := zone.Question{Name: r.Owner, Type: dnsdata.TypeTXT}
 	switch r.Purpose {
 	case state.PurposeDelegation:
-		q.Type = zone.TypeNS
+		q.Type = dnsdata.TypeNS
 	case state.PurposeBounce:
-		q.Type = zone.TypeMX
+		q.Type = dnsdata.TypeMX
 	case state.PurposeTracking:
-		q.Type = zone.TypeA
+		q.Type = dnsdata.TypeA
 	}
 	return q
 }
@@ -469,11 +470,11 @@ func (c *checker) checkDNSSEC(ctx context.Context) {
 // needs in order to resolve r.
 func (c *checker) questionsToValidate(r *record) []zone.Question {
 	if r.Purpose == state.PurposeDelegation {
-		return []zone.Question{{Name: r.Owner, Type: zone.TypeDS}}
+		return []zone.Question{{Name: r.Owner, Type: dnsdata.TypeDS}}
 	}
 	questions := c.questionsAlongAliases(r.question())
-	if n := len(questions); n > 0 && questions[n-1].Type == zone.TypeMX { // a bounce host also has SPF
-		questions = append(questions, zone.Question{Name: questions[n-1].Name, Type: zone.TypeTXT})
+	if n := len(questions); n > 0 && questions[n-1].Type == dnsdata.TypeMX { // a bounce host also has SPF
+		questions = append(questions, zone.Question{Name: questions[n-1].Name, Type: dnsdata.TypeTXT})
 	}
 	return questions
 }
@@ -483,7 +484,7 @@ func (c *checker) questionsToValidate(r *record) []zone.Question {
 func (c *checker) questionsAlongAliases(q zone.Question) (questions []zone.Question) {
 	v, _ := c.firstServerAnswer(q.Name, q.Type)
 	for _, target := range v.Aliases {
-		questions = append(questions, zone.Question{Name: q.Name, Type: zone.TypeCNAME})
+		questions = append(questions, zone.Question{Name: q.Name, Type: dnsdata.TypeCNAME})
 		q.Name = target
 	}
 	if v.Outcome == dnsprobe.OutcomeOwnZone {
@@ -522,7 +523,7 @@ func (c *checker) findHighestSignableName(ctx context.Context) {
 	if top != d.Name {
 		cuts, err := c.prober.ZoneCuts(ctx, c.requester(), r.Owner, top)
 		if d.Mode == zone.ModeDelegated { // the delegation itself is a record in the parent zone
-			cuts = slices.DeleteFunc(cuts, func(cut zone.Name) bool { return cut == d.Name })
+			cuts = slices.DeleteFunc(cuts, func(cut dnsdata.Name) bool { return cut == d.Name })
 		}
 		if err != nil {
 			cuts = append(cuts, c.traces[r.question()].Zone)
@@ -547,7 +548,7 @@ func (c *checker) findHighestSignableName(ctx context.Context) {
 // organizationalDomain returns the Organizational Domain found by the DNS Tree Walk (RFC 9989,
 // section 4.10), or "" if a query went unanswered. If no name has a DMARC Policy Record, the public
 // suffix list decides.
-func (c *checker) organizationalDomain(ctx context.Context) zone.Name {
+func (c *checker) organizationalDomain(ctx context.Context) dnsdata.Name {
 	policy, err := c.discoverCustomerDMARC(ctx)
 	switch {
 	case err != nil:
@@ -570,7 +571,7 @@ func sanitizeText(text string) string {
 }
 
 // childName returns the name label.n, or "" if that is not a valid name.
-func childName(n zone.Name, label string) zone.Name {
+func childName(n dnsdata.Name, label string) dnsdata.Name {
 	c, err := n.Child(label)
 	if err != nil {
 		return ""

@@ -15,6 +15,7 @@ import (
 	"authd/keys"
 	"authd/mailauth"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A misconfiguration identifies what is wrong with a record, and so selects the advice.
@@ -59,9 +60,9 @@ type classification struct {
 	ttl                    uint32         // of an incorrect answer or a copy, in seconds
 	answer                 string         // human-readable form of the answer
 	misplacementAdviceCode string         // advice code, if the record was found at a wrong name
-	misplacedAt            zone.Name      // that wrong name
+	misplacedAt            dnsdata.Name   // that wrong name
 	foreignServers         []string       // listed name servers that are not the domain's
-	ownServers             []zone.Name    // listed name servers that are the domain's
+	ownServers             []dnsdata.Name // listed name servers that are the domain's
 	pointsToDomainID       state.ID
 	hasWrongTags           bool // a corrupt key record has the right p= tag
 	isCopiedHost           bool // the pool's mail or web records are there in place of the CNAME
@@ -210,7 +211,7 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 	}
 	isHost := r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeTracking
 	if isHost && v.status == statusFound && view.Outcome == dnsprobe.OutcomeRecords {
-		for _, n := range append([]zone.Name{r.Owner}, view.Aliases...) {
+		for _, n := range append([]dnsdata.Name{r.Owner}, view.Aliases...) {
 			if rival := c.st.RivalAtHost(c.domain, n); rival != nil {
 				v.status = statusWrong
 				v.misconfig = misconfigOtherDomain
@@ -231,7 +232,7 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 
 // operatorTXTRecords returns the TXT records that an operator has set at n in a platform zone. Many
 // customers' CNAME records may point to one such name.
-func (c *checker) operatorTXTRecords(n zone.Name) (texts []dnsprobe.RR) {
+func (c *checker) operatorTXTRecords(n dnsdata.Name) (texts []dnsprobe.RR) {
 	p := c.st.PlatformConfig().EnclosingZone(n)
 	if p == nil {
 		return nil
@@ -240,9 +241,9 @@ func (c *checker) operatorTXTRecords(n zone.Name) (texts []dnsprobe.RR) {
 }
 
 // txtRecordsAt returns the TXT records in sets whose owner is n.
-func txtRecordsAt(sets []zone.RRset, n zone.Name) (texts []dnsprobe.RR) {
+func txtRecordsAt(sets []dnsdata.RRset, n dnsdata.Name) (texts []dnsprobe.RR) {
 	for _, set := range sets {
-		if set.Owner != n || set.Type != zone.TypeTXT {
+		if set.Owner != n || set.Type != dnsdata.TypeTXT {
 			continue
 		}
 		for _, data := range set.Data {
@@ -259,7 +260,7 @@ func txtRecordsAt(sets []zone.RRset, n zone.Name) (texts []dnsprobe.RR) {
 }
 
 // classifyPlatformAlias classifies an alias chain that ends at a name in a platform zone.
-func (c *checker) classifyPlatformAlias(v *classification, r state.CustomerRecord, end zone.Name) {
+func (c *checker) classifyPlatformAlias(v *classification, r state.CustomerRecord, end dnsdata.Name) {
 	if end == r.Target {
 		// The target is unique to this domain: it contains the domain's ID or is bound to the
 		// domain.
@@ -280,7 +281,7 @@ func (c *checker) classifyPlatformAlias(v *classification, r state.CustomerRecor
 
 // classifyDelegation classifies the NS records that the parent zone has for the domain.
 func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
-	var names []zone.Name
+	var names []dnsdata.Name
 	var others []string
 	for _, rr := range records {
 		names = append(names, rr.TargetName)
@@ -303,7 +304,7 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 		}
 		return
 	}
-	if c.hasOutcome(zone.Question{Name: c.domain.Name, Type: zone.TypeDS}, dnsprobe.OutcomeRecords) {
+	if c.hasOutcome(zone.Question{Name: c.domain.Name, Type: dnsdata.TypeDS}, dnsprobe.OutcomeRecords) {
 		v.misconfig = misconfigUnexpectedDS
 		return
 	}
@@ -395,7 +396,7 @@ func (c *checker) noteTestingKeys() {
 		if r.status != statusFound || r.copyOf == 0 {
 			continue
 		}
-		v, _ := c.firstServerAnswer(r.Owner, zone.TypeTXT)
+		v, _ := c.firstServerAnswer(r.Owner, dnsdata.TypeTXT)
 		if slices.ContainsFunc(joinTXTRecords(v.Records), isTestingKey) {
 			c.addTip("key-testing", "name", v.FinalName(r.Owner).Host())
 		}
@@ -443,7 +444,7 @@ func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.
 		return false
 	}
 	addresses := slices.Clone(pool.TrackingAddresses)
-	for _, view := range c.views(pool.TrackingCNAME, zone.TypeA) {
+	for _, view := range c.views(pool.TrackingCNAME, dnsdata.TypeA) {
 		for _, rr := range view.Records {
 			addresses = append(addresses, rr.Address)
 		}

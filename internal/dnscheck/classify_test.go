@@ -14,6 +14,7 @@ import (
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A fixedViewsProber is a Prober that returns the same views for every question.
@@ -27,21 +28,21 @@ func (a fixedViewsProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (tra
 	return traces, nil
 }
 
-func (fixedViewsProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+func (fixedViewsProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
 	return ctx, nil
 }
 
-func (fixedViewsProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (fixedViewsProber) ZoneCuts(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) ([]dnsdata.Name, error) {
 	return nil, nil
 }
 
 func (fixedViewsProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // ResolveTXT finds nothing.
-func (fixedViewsProber) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+func (fixedViewsProber) ResolveTXT(context.Context, dnsdata.Name) []dnsprobe.RR { return nil }
 
 func (fixedViewsProber) NSECDenialTTL(context.Context,
-	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+	dnsprobe.Requester, dnsdata.Name, dnsdata.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -110,7 +111,7 @@ func TestEachServerGetsOneVote(t *testing.T) {
 		hijacked = append(hijacked, dnsprobe.ServerView{
 			Server:  "d/192.0.2.4",
 			Outcome: dnsprobe.OutcomeOwnZone,
-			Aliases: []zone.Name{parseNameOrEmpty(fmt.Sprintf("x%d.other.test", i)), target},
+			Aliases: []dnsdata.Name{parseNameOrEmpty(fmt.Sprintf("x%d.other.test", i)), target},
 		})
 	}
 	nxdomain := func(server string) dnsprobe.ServerView {
@@ -120,7 +121,7 @@ func TestEachServerGetsOneVote(t *testing.T) {
 		return dnsprobe.ServerView{
 			Server:  server,
 			Outcome: dnsprobe.OutcomeUnknown,
-			Aliases: []zone.Name{parseNameOrEmpty("k1.sender.test")},
+			Aliases: []dnsdata.Name{parseNameOrEmpty("k1.sender.test")},
 		}
 	}
 	for name, tt := range map[string]struct {
@@ -177,7 +178,7 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 		{
 			Server:  "a/192.0.2.1",
 			Outcome: dnsprobe.OutcomeRecords,
-			Records: []dnsprobe.RR{{Type: zone.TypeTXT, TXTStrings: []string{pair.Payload()}}},
+			Records: []dnsprobe.RR{{Type: dnsdata.TypeTXT, TXTStrings: []string{pair.Payload()}}},
 		},
 	}
 	for i, name := range names {

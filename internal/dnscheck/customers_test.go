@@ -14,7 +14,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
-	"authd/zone"
+	"authd/zone/dnsdata"
 	"authd/zone/zonetest"
 )
 
@@ -256,8 +256,8 @@ func (s *scenario) expandPlaceholders(text string) string {
 
 var placeholderPattern = regexp.MustCompile(`\{[^}]+\}`)
 
-func mustName(text string) zone.Name {
-	n, err := zone.ParseName(text)
+func mustName(text string) dnsdata.Name {
+	n, err := dnsdata.ParseName(text)
 	if err != nil {
 		panic(err)
 	}

@@ -11,11 +11,12 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/mailauth"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // dmarcQuestion returns the question for the DMARC Policy Record of n.
-func dmarcQuestion(n zone.Name) zone.Question {
-	return zone.Question{Name: childName(n, "_dmarc"), Type: zone.TypeTXT}
+func dmarcQuestion(n dnsdata.Name) zone.Question {
+	return zone.Question{Name: childName(n, "_dmarc"), Type: dnsdata.TypeTXT}
 }
 
 // maxQuotedRecordLen limits the bytes that advice quotes from a TXT record.
@@ -28,7 +29,7 @@ func quoteRecord(text string) string {
 
 // dmarcTexts returns the TXT records at _dmarc below n. It does not query public suffixes: all
 // checks would share the rate limit of a few registries' servers.
-func (c *checker) dmarcTexts(ctx context.Context, n zone.Name) ([]string, error) {
+func (c *checker) dmarcTexts(ctx context.Context, n dnsdata.Name) ([]string, error) {
 	d, q := c.domain, dmarcQuestion(n)
 	if q.Name == "" || n.NumLabels() < max(2, d.RegisteredDomain.NumLabels()) {
 		return nil, nil
@@ -54,7 +55,7 @@ func (c *checker) dmarcTexts(ctx context.Context, n zone.Name) ([]string, error)
 
 // discoverDMARC returns the policy for mail from author. It assumes that the name without, which
 // may be empty, has no record.
-func (c *checker) discoverDMARC(ctx context.Context, author, without zone.Name) (mailauth.DMARCPolicy, error) {
+func (c *checker) discoverDMARC(ctx context.Context, author, without dnsdata.Name) (mailauth.DMARCPolicy, error) {
 	return mailauth.DiscoverDMARC(author.Host(), func(domain string) ([]string, error) {
 		n := parseNameOrEmpty(domain)
 		if n == "" || n == without {
@@ -85,7 +86,7 @@ func (c *checker) checkFromNames(ctx context.Context) (findings []health.Finding
 }
 
 // checkFromName evaluates DMARC for a From name with the answers of each name server in turn.
-func (c *checker) checkFromName(ctx context.Context, s health.Subject, from zone.Name) health.Finding {
+func (c *checker) checkFromName(ctx context.Context, s health.Subject, from dnsdata.Name) health.Finding {
 	f := health.Finding{Subject: s, Result: health.Good}
 	numServers, numRefusing := 1, 0
 	for view := *c; view.viewIndex < numServers; view.viewIndex++ {
@@ -107,7 +108,7 @@ func (c *checker) checkFromName(ctx context.Context, s health.Subject, from zone
 }
 
 // adviseAlignment returns advice unless DMARC accepts the domain's signature on mail from a name.
-func (c *checker) adviseAlignment(ctx context.Context, from zone.Name) health.Advice {
+func (c *checker) adviseAlignment(ctx context.Context, from dnsdata.Name) health.Advice {
 	policy, err := c.discoverDMARC(ctx, from, "")
 	switch {
 	case err != nil:
@@ -128,7 +129,7 @@ func (c *checker) adviseAlignment(ctx context.Context, from zone.Name) health.Ad
 }
 
 // checkDMARC adds tips about the DMARC policy for mail from the given name.
-func (c *checker) checkDMARC(ctx context.Context, from zone.Name) {
+func (c *checker) checkDMARC(ctx context.Context, from dnsdata.Name) {
 	policy, err := c.discoverDMARC(ctx, from, "")
 	if err != nil {
 		return
@@ -137,7 +138,7 @@ func (c *checker) checkDMARC(ctx context.Context, from zone.Name) {
 	if policy.Domain != "" {
 		owner = parseNameOrEmpty(policy.Domain)
 	}
-	names := slices.Compact([]zone.Name{c.domain.Name, from, owner})
+	names := slices.Compact([]dnsdata.Name{c.domain.Name, from, owner})
 	if top := c.domain.RegisteredDomain; from != c.domain.Name && !slices.Contains(names, top) {
 		c.noteBogusDMARC(ctx, top) // receivers read it to decide alignment
 	}
@@ -173,7 +174,7 @@ func (c *checker) checkDMARC(ctx context.Context, from zone.Name) {
 
 // noteBogusDMARC adds a tip if validating resolvers reject the DMARC record of n. If the whole zone
 // is bogus, nothing proves ownership, and the required records carry the advice.
-func (c *checker) noteBogusDMARC(ctx context.Context, n zone.Name) {
+func (c *checker) noteBogusDMARC(ctx context.Context, n dnsdata.Name) {
 	texts, _ := c.dmarcTexts(ctx, n) // there is nothing to note without an answer
 	_, isCustomers := c.traces[dmarcQuestion(n)]
 	if !isCustomers || len(mailauth.DMARCRecords(texts)) == 0 || !c.hasOwnershipProof() {
@@ -190,7 +191,7 @@ func (c *checker) noteBogusDMARC(ctx context.Context, n zone.Name) {
 }
 
 // noteBrokenDMARC adds a tip, and returns true, if n has DMARC records that receivers cannot follow.
-func (c *checker) noteBrokenDMARC(ctx context.Context, n zone.Name) bool {
+func (c *checker) noteBrokenDMARC(ctx context.Context, n dnsdata.Name) bool {
 	texts, _ := c.dmarcTexts(ctx, n) // there is nothing to note without an answer
 	records := mailauth.DMARCRecords(texts)
 	attempt := slices.IndexFunc(texts, isMeantAsDMARC)
@@ -216,7 +217,7 @@ func isMeantAsDMARC(text string) bool {
 }
 
 // noteMissingDMARC adds the advice for a name n that has no DMARC Policy Record.
-func (c *checker) noteMissingDMARC(ctx context.Context, n, offered zone.Name) {
+func (c *checker) noteMissingDMARC(ctx context.Context, n, offered dnsdata.Name) {
 	q := dmarcQuestion(n)
 	if q.Name == "" {
 		return
@@ -227,7 +228,7 @@ func (c *checker) noteMissingDMARC(ctx context.Context, n, offered zone.Name) {
 	}
 	name := c.relativeToCustomerZone(q.Name)
 	if doubled := parseNameOrEmpty(q.Name.Host() + "." + n.Host()); doubled != "" {
-		records, _ := c.lookup(ctx, zone.Question{Name: doubled, Type: zone.TypeTXT})
+		records, _ := c.lookup(ctx, zone.Question{Name: doubled, Type: dnsdata.TypeTXT})
 		if slices.ContainsFunc(joinTXTRecords(records), isMeantAsDMARC) {
 			c.addTip("dmarc-name-has-zone-twice", "zone", n.Host(), "wrong", q.Name.Host(), "name", "_dmarc")
 			return
@@ -245,7 +246,7 @@ func (c *checker) noteMissingDMARC(ctx context.Context, n, offered zone.Name) {
 
 // noteDMARCLocation adds a tip if the DMARC Policy Record of n must be edited somewhere other than
 // the zone in which the customer adds authd's records.
-func (c *checker) noteDMARCLocation(ctx context.Context, n zone.Name) {
+func (c *checker) noteDMARCLocation(ctx context.Context, n dnsdata.Name) {
 	q := dmarcQuestion(n)
 	if target := c.ownAliasTarget(ctx, q); target != "" {
 		c.addTip("dmarc-alias", "zone", n.Host(), "others", target.Host())
@@ -256,7 +257,7 @@ func (c *checker) noteDMARCLocation(ctx context.Context, n zone.Name) {
 
 // ownAliasTarget returns the target of the CNAME record that an earlier query for q found, or "" if
 // there was none or it came from a wildcard.
-func (c *checker) ownAliasTarget(ctx context.Context, q zone.Question) zone.Name {
+func (c *checker) ownAliasTarget(ctx context.Context, q zone.Question) dnsdata.Name {
 	v, _ := c.firstServerAnswer(q.Name, q.Type)
 	wildcard := zone.Question{Name: childName(q.Name.Parent(), "*"), Type: q.Type}
 	if len(v.Aliases) == 0 || c.trace(ctx, 1, wildcard) != nil || c.resolvesThrough(wildcard, v.Aliases[0]) {

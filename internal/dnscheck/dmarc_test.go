@@ -7,6 +7,7 @@ import (
 
 	"authd/cluster/state/health"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestFromNamesGetTheirOwnDMARCLookup(t *testing.T) {
@@ -14,7 +15,7 @@ func TestFromNamesGetTheirOwnDMARCLookup(t *testing.T) {
 	st, d := newTestDomain(t)
 	d.Name = parseNameOrEmpty("send.eu.customer.test")
 	d.RegisteredDomain = parseNameOrEmpty("customer.test")
-	d.FromNames = []zone.Name{d.RegisteredDomain, d.Name.Parent(), d.Name, childName(d.Name, "news")}
+	d.FromNames = []dnsdata.Name{d.RegisteredDomain, d.Name.Parent(), d.Name, childName(d.Name, "news")}
 	for _, tt := range []struct{ top, eu, send, unaligned string }{
 		{relaxed, "-", "-", ""},
 		{strict, "-", "-", "customer eu news"},

@@ -14,15 +14,16 @@ import (
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A faultyDNS serves news.bank.test from two servers, whose answers a test can change one by one.
 type faultyDNS struct {
 	*simulation
 	t        *testing.T
-	views    map[zone.Name][]dnsprobe.ServerView // an empty list means silence
-	apex     zone.Name
-	cuts     []zone.Name
+	views    map[dnsdata.Name][]dnsprobe.ServerView // an empty list means silence
+	apex     dnsdata.Name
+	cuts     []dnsdata.Name
 	cutsErr  error
 	nsecTTL  time.Duration
 	resolved []dnsprobe.RR // what the resolver finds at any name
@@ -44,7 +45,7 @@ func newFaultyDNS(t *testing.T, mode string, options ...string) *faultyDNS {
 	if err := f.addDomain(append([]string{"news.bank.test", mode, "shop"}, options...)); err != nil {
 		t.Fatal(err)
 	}
-	f.views = map[zone.Name][]dnsprobe.ServerView{}
+	f.views = map[dnsdata.Name][]dnsprobe.ServerView{}
 	f.publish(f.st.CheckedRecords(f.domain(0)))
 	f.verify()
 	f.advanceTime(6 * time.Hour)
@@ -57,12 +58,12 @@ func newFaultyDNS(t *testing.T, mode string, options ...string) *faultyDNS {
 func (f *faultyDNS) publish(records []state.CustomerRecord) {
 	delegation := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeRecords}
 	for _, r := range records {
-		v := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeOwnZone, Aliases: []zone.Name{r.Target}}
+		v := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeOwnZone, Aliases: []dnsdata.Name{r.Target}}
 		switch r.Type {
 		case "TXT":
 			v = txtView(r.Value)
 		case "NS":
-			delegation.Records = append(delegation.Records, dnsprobe.RR{Type: zone.TypeNS, TargetName: r.Target})
+			delegation.Records = append(delegation.Records, dnsprobe.RR{Type: dnsdata.TypeNS, TargetName: r.Target})
 			v = delegation
 		}
 		f.views[r.Owner] = onBothServers(v)
@@ -82,7 +83,7 @@ func (f *faultyDNS) verify() *state.Domain {
 func (f *faultyDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, _ error) {
 	for _, q := range r.Questions {
 		views, ok := f.views[q.Name]
-		if !ok || q.Type == zone.TypeDS {
+		if !ok || q.Type == dnsdata.TypeDS {
 			views = onBothServers(dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNXDomain})
 		}
 		if r.ServersPerZone == 1 {
@@ -93,19 +94,19 @@ func (f *faultyDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []
 	return traces, nil
 }
 
-func (f *faultyDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (f *faultyDNS) ZoneCuts(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) ([]dnsdata.Name, error) {
 	return f.cuts, f.cutsErr
 }
 
-func (*faultyDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+func (*faultyDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
 	return ctx, nil
 }
 
 func (*faultyDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
-func (f *faultyDNS) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return f.resolved }
+func (f *faultyDNS) ResolveTXT(context.Context, dnsdata.Name) []dnsprobe.RR { return f.resolved }
 
-func (f *faultyDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (f *faultyDNS) NSECDenialTTL(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) (time.Duration, error) {
 	return f.nsecTTL, f.cutsErr
 }
 
@@ -128,7 +129,7 @@ func TestChildZoneCannotKeepParentsName(t *testing.T) {
 	} {
 		f := newFaultyDNS(t, "cname")
 		f.apex = f.domain(0).Name
-		f.cuts = []zone.Name{f.apex}
+		f.cuts = []dnsdata.Name{f.apex}
 		sabotage(f)
 		if d := f.verify(); d.SigningScope() != d.Name {
 			t.Errorf("%s: signing scope = %s, want %s", name, d.SigningScope(), d.Name)
@@ -207,7 +208,7 @@ func TestFaultsStopOnlyApproval(t *testing.T) {
 		{"no aliases", "cname", false, func(f *faultyDNS) { clear(f.views) }},
 		{"no delegation", "delegated", false, func(f *faultyDNS) { clear(f.views) }},
 		{"aliases through a silent zone", "cname", false, func(f *faultyDNS) {
-			via := []zone.Name{mustName("bank.former.test")}
+			via := []dnsdata.Name{mustName("bank.former.test")}
 			for name := range f.views {
 				f.views[name] = onBothServers(dnsprobe.ServerView{Outcome: dnsprobe.OutcomeUnknown, Aliases: via})
 			}
@@ -247,7 +248,7 @@ func TestDelegationWorksAtHalfOfTheServers(t *testing.T) {
 		name := f.domain(0).Name
 		good := f.views[name][0]
 		extra := good
-		stranger := dnsprobe.RR{Type: zone.TypeNS, TargetName: mustName("ns.test")}
+		stranger := dnsprobe.RR{Type: dnsdata.TypeNS, TargetName: mustName("ns.test")}
 		extra.Records = append(slices.Clip(good.Records), stranger)
 		choices := []dnsprobe.ServerView{good, extra, {Outcome: dnsprobe.OutcomeNXDomain}}
 		picks, numWorking := []int{i % 3, i / 3 % 3, i / 9}, 0
@@ -272,7 +273,7 @@ func TestBlockedCheckOnlyNarrowsScope(t *testing.T) {
 	name, parent := f.domain(0).Name, f.apex
 	f.resolved = txtView(f.domain(0).SigningKeys()[0].Key.Payload).Records
 	f.views[mustName("letters1._domainkey.news.bank.test")] = nil
-	for _, cuts := range [][]zone.Name{{name}, nil} {
+	for _, cuts := range [][]dnsdata.Name{{name}, nil} {
 		f.cuts = cuts
 		if d := f.verify(); d.SigningScope() != name || d.Problems().Status() != health.NeedsOperator {
 			t.Errorf("with the zone cuts %v: scope = %s with %v, want %s and a block",

@@ -13,6 +13,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // unactionableAdvice lists the advice codes that a customer cannot act on by editing the zone.
@@ -36,7 +37,7 @@ func (s *scenario) followAdvice(n int) (err error) {
 	before := *s.simulation
 	zones := maps.Clone(s.zoneTextByApex)
 	parent := s.tldRecords
-	edited := map[zone.Name]bool{}
+	edited := map[dnsdata.Name]bool{}
 	defer func() {
 		s.servers.updateAuthdAnswers(s.st, before.st, s.simulation.deltaFromBase)
 		*s.simulation = before
@@ -99,7 +100,7 @@ func (s *scenario) followAdvice(n int) (err error) {
 }
 
 // applyAdvice edits the zone at apex as the advice for r instructs.
-func (s *scenario) applyAdvice(apex zone.Name, r finding) {
+func (s *scenario) applyAdvice(apex dnsdata.Name, r finding) {
 	v := r.Advice.Args.Values()
 	panel := &controlPanel{text: s.zoneTextByApex[apex.String()], apex: apex.Host()}
 	if apex.String() == sectionTLDRecords+"." {
@@ -129,14 +130,16 @@ func (s *scenario) applyAdvice(apex zone.Name, r finding) {
 }
 
 // applyDMARCNote replaces the DMARC Policy Record as note instructs.
-func (s *scenario) applyDMARCNote(apex zone.Name, note health.Advice) {
+func (s *scenario) applyDMARCNote(apex dnsdata.Name, note health.Advice) {
 	panel := &controlPanel{text: s.zoneTextByApex[apex.String()], apex: apex.Host()}
 	panel.delete(note.Args.Values()["name"], "", "")
 	panel.add(note.Args.Values()["name"], rrTypeByDMARCNoteCode[note.Code], note.Args.Values()["value"])
 	s.zoneTextByApex[apex.String()] = panel.text
 }
 
-func (s *scenario) publishZone(apex zone.Name) error { return s.servers.updateZone(s, apex.String()) }
+func (s *scenario) publishZone(apex dnsdata.Name) error {
+	return s.servers.updateZone(s, apex.String())
+}
 
 // A controlPanel edits zone text like a DNS provider's control panel. It stores input unchanged,
 // and treats names in values as fully qualified.

@@ -10,6 +10,7 @@ import (
 	"authd/api/english"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A wildcard answers only for names that do not exist, and a name exists as soon as there is a
@@ -17,8 +18,8 @@ import (
 // takes the records of *.brand.test away from that name and all names below it.
 
 // inheritedRRTypes lists the types that are looked for in a wildcard.
-var inheritedRRTypes = [...]zone.Type{
-	zone.TypeMX, zone.TypeA, zone.TypeAAAA, zone.TypeTXT, zone.TypeCAA, zone.TypeSRV, zone.TypeHTTPS,
+var inheritedRRTypes = [...]dnsdata.Type{
+	dnsdata.TypeMX, dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeTXT, dnsdata.TypeCAA, dnsdata.TypeSRV, dnsdata.TypeHTTPS,
 }
 
 // maxInheritingNames limits the ancestors of a domain that are tested for a wildcard match.
@@ -30,7 +31,7 @@ func (c *checker) noteInheritedRecords(ctx context.Context) error {
 	if apex == "" || d.Mode == zone.ModeDelegated && c.isDelegated(d.Name) {
 		return nil
 	}
-	var highest zone.Name
+	var highest dnsdata.Name
 	var copies []string
 	for _, n := range firstSuffixesBelow(d.Name, apex, maxInheritingNames) {
 		// Only a wildcard above n matches a name below *.n. Unlike a random name, this one tells
@@ -71,13 +72,13 @@ func (c *checker) noteLostWildcard(ctx context.Context) {
 		return
 	}
 	names := firstSuffixesBelow(c.domain.Name, apex, maxLostWildcardNames)
-	var highest zone.Name
+	var highest dnsdata.Name
 	var inherited, lines []string
 	for _, n := range slices.Backward(names) {
 		if len(inherited) == 0 {
 			inherited = c.siblingWildcardRecords(ctx, n)
 		}
-		for _, owner := range []zone.Name{n, childName(n, "*")} {
+		for _, owner := range []dnsdata.Name{n, childName(n, "*")} {
 			if len(inherited) == 0 || owner == "" {
 				break
 			}
@@ -105,10 +106,10 @@ func (c *checker) noteLostWildcard(ctx context.Context) {
 
 // siblingWildcardRecords returns the records of the wildcard beside n, if it is known to answer MX
 // or A queries.
-func (c *checker) siblingWildcardRecords(ctx context.Context, n zone.Name) []string {
+func (c *checker) siblingWildcardRecords(ctx context.Context, n dnsdata.Name) []string {
 	// Some providers never answer NXDOMAIN, so try two types before querying all of them.
 	wildcard := childName(n.Parent(), "*")
-	questions := []zone.Question{{Name: wildcard, Type: zone.TypeMX}, {Name: wildcard, Type: zone.TypeA}}
+	questions := []zone.Question{{Name: wildcard, Type: dnsdata.TypeMX}, {Name: wildcard, Type: dnsdata.TypeA}}
 	if c.trace(ctx, 1, questions...) != nil || !c.hasRecords(wildcard) {
 		return nil
 	}
@@ -137,7 +138,7 @@ func missingCopies(inherited, existing []string) (missing []string, isIndependen
 
 // wildcardRecords returns the type and value of each record at n, which is a wildcard, a match or
 // a copy. It does not follow aliases. An ellipsis marks each possible omission.
-func (c *checker) wildcardRecords(ctx context.Context, n zone.Name) (records []string, err error) {
+func (c *checker) wildcardRecords(ctx context.Context, n dnsdata.Name) (records []string, err error) {
 	if n == "" {
 		return nil, nil
 	}
@@ -148,7 +149,7 @@ func (c *checker) wildcardRecords(ctx context.Context, n zone.Name) (records []s
 		}
 		v, ok := c.firstServerAnswer(n, t)
 		switch {
-		case !ok && (t == zone.TypeMX || t == zone.TypeA),
+		case !ok && (t == dnsdata.TypeMX || t == dnsdata.TypeA),
 			!ok && len(records) == 0 && slices.Contains(conflictingRRTypes[:], t):
 			return nil, fmt.Errorf("%w: query for wildcard records", errNoResponse)
 		case !ok && len(records) > 0: // some servers drop queries for rarer types
@@ -178,7 +179,7 @@ func (c *checker) wildcardRecords(ctx context.Context, n zone.Name) (records []s
 const maxCopiesTextLen = 800
 
 // describeCopies lists the records that keep a wildcard's answers at and below n.
-func (c *checker) describeCopies(n zone.Name, records []string) string {
+func (c *checker) describeCopies(n dnsdata.Name, records []string) string {
 	var lines []string
 	for _, prefix := range []string{"", "*."} {
 		for _, r := range records {
@@ -194,7 +195,7 @@ func joinCopies(lines []string) string {
 }
 
 // firstSuffixesBelow returns n and its closest ancestors below apex, at most limit names in all.
-func firstSuffixesBelow(n, apex zone.Name, limit int) []zone.Name {
+func firstSuffixesBelow(n, apex dnsdata.Name, limit int) []dnsdata.Name {
 	names := slices.Collect(n.SuffixesBelow(apex))
 	return names[:min(len(names), limit)]
 }

@@ -9,6 +9,7 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/dnscheck/dnsprovider"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A recordLocation is where a customer must add a record: a zone, and the name to enter in that
@@ -19,7 +20,7 @@ import (
 // services often take over _domainkey or _dmarc with an NS or DNAME record. Records added to the
 // main zone then have no effect.
 type recordLocation struct {
-	Zone               zone.Name // empty if unknown
+	Zone               dnsdata.Name // empty if unknown
 	NameInControlPanel string
 	// Servers lists the names of the zone's name servers.
 	Servers []string
@@ -38,21 +39,21 @@ func (l recordLocation) providerName() string {
 // follows a DNAME record.
 func (c *checker) locateQuestion(ctx context.Context, q zone.Question) recordLocation {
 	if target := dnameTarget(c.traces[q]); target != "" {
-		q = zone.Question{Name: target, Type: zone.TypeTXT}
+		q = zone.Question{Name: target, Type: dnsdata.TypeTXT}
 		if err := c.trace(ctx, 0, q); err != nil {
 			return recordLocation{}
 		}
 	}
 	apex := c.editableZone(c.traces[q].Zone)
 	if apex != c.domain.RegisteredDomain && apex.In(c.domain.RegisteredDomain) {
-		c.queryAdvice(ctx, false, []zone.Question{{Name: apex, Type: zone.TypeNS}})
+		c.queryAdvice(ctx, false, []zone.Question{{Name: apex, Type: dnsdata.TypeNS}})
 	}
 	return c.locationInZone(apex, q.Name)
 }
 
 // editableZone returns apex, or the customer's registered domain if apex is above it. A registry
 // answers for domains that nobody has registered, but customers cannot edit its zone.
-func (c *checker) editableZone(apex zone.Name) zone.Name {
+func (c *checker) editableZone(apex dnsdata.Name) dnsdata.Name {
 	if c.domain.RegisteredDomain.In(apex) {
 		return c.domain.RegisteredDomain
 	}
@@ -60,9 +61,9 @@ func (c *checker) editableZone(apex zone.Name) zone.Name {
 }
 
 // locationInZone returns the location of n in the zone at apex.
-func (c *checker) locationInZone(apex, n zone.Name) recordLocation {
+func (c *checker) locationInZone(apex, n dnsdata.Name) recordLocation {
 	p := recordLocation{Zone: apex, NameInControlPanel: n.RelativeHost(apex)}
-	if v, _ := c.firstServerAnswer(apex, zone.TypeNS); len(v.Records) > 0 && apex != c.domain.RegisteredDomain {
+	if v, _ := c.firstServerAnswer(apex, dnsdata.TypeNS); len(v.Records) > 0 && apex != c.domain.RegisteredDomain {
 		// The parent's servers may have answered for this zone, under other names.
 		for _, r := range v.Records {
 			p.Servers = append(p.Servers, r.TargetName.Host())
@@ -83,7 +84,7 @@ func (c *checker) locationInZone(apex, n zone.Name) recordLocation {
 }
 
 // defaultLocation returns the location of n in the zone where the customer adds most records.
-func (c *checker) defaultLocation(n zone.Name) recordLocation {
+func (c *checker) defaultLocation(n dnsdata.Name) recordLocation {
 	return c.locationInZone(c.zone, n)
 }
 
@@ -92,7 +93,7 @@ func (c *checker) zoneServers() []string { return c.defaultLocation(c.domain.Nam
 
 // dnameTarget returns the name to which a DNAME record rewrites the traced name, or "" if there is
 // none. Unlike a wildcard, a DNAME record preserves the first label.
-func dnameTarget(t dnsprobe.Trace) zone.Name {
+func dnameTarget(t dnsprobe.Trace) dnsdata.Name {
 	for _, v := range t.Views {
 		if v.FromWildcardOrDNAME && len(v.Aliases) > 0 && v.Aliases[0].FirstLabel() == t.Question.Name.FirstLabel() {
 			return v.Aliases[0]

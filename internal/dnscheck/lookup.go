@@ -9,6 +9,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // lookup returns the records that a receiver gets for q from one server. For names in the platform
@@ -26,7 +27,7 @@ func (c *checker) lookup(ctx context.Context, q zone.Question) ([]dnsprobe.RR, e
 		}
 		name = t.Views[0].FinalName(q.Name)
 	}
-	if q.Type != zone.TypeTXT {
+	if q.Type != dnsdata.TypeTXT {
 		return nil, nil
 	}
 	return c.platformTXTRecords(name), nil
@@ -42,7 +43,7 @@ func recordsInTrace(q zone.Question, t dnsprobe.Trace) ([]dnsprobe.RR, error) {
 
 // platformTXTRecords returns the TXT records that authd serves at n in a platform zone. Of the
 // pools' SPF records, it knows only those of the domain's pool.
-func (c *checker) platformTXTRecords(n zone.Name) []dnsprobe.RR {
+func (c *checker) platformTXTRecords(n dnsdata.Name) []dnsprobe.RR {
 	if records := c.operatorTXTRecords(n); len(records) > 0 {
 		return records
 	}
@@ -68,7 +69,7 @@ func (c *checker) platformTXTRecords(n zone.Name) []dnsprobe.RR {
 
 // txtRRset returns a single TXT record with the given text.
 func txtRRset(text string) []dnsprobe.RR {
-	return []dnsprobe.RR{{Type: zone.TypeTXT, TXTStrings: []string{text}}}
+	return []dnsprobe.RR{{Type: dnsdata.TypeTXT, TXTStrings: []string{text}}}
 }
 
 // joinTXTRecords returns the concatenated strings of each TXT record.
@@ -80,7 +81,7 @@ func joinTXTRecords(records []dnsprobe.RR) (texts []string) {
 }
 
 // views returns the servers' answers to an earlier query.
-func (c *checker) views(n zone.Name, t zone.Type) []dnsprobe.ServerView {
+func (c *checker) views(n dnsdata.Name, t dnsdata.Type) []dnsprobe.ServerView {
 	return c.traces[zone.Question{Name: n, Type: t}].Views
 }
 

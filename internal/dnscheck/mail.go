@@ -8,6 +8,7 @@ import (
 	"authd/cluster/state"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // checkMailRecords looks for MX and DMARC problems in the customer's DNS that would harm mail
@@ -31,15 +32,15 @@ func (c *checker) checkMailRecords(ctx context.Context) {
 }
 
 // checkReplyDelivery adds a tip if replies to mail from a name cannot be delivered.
-func (c *checker) checkReplyDelivery(ctx context.Context, from zone.Name) {
-	isAbsent := func(t zone.Type) bool {
+func (c *checker) checkReplyDelivery(ctx context.Context, from dnsdata.Name) {
+	isAbsent := func(t dnsdata.Type) bool {
 		q := zone.Question{Name: from, Type: t}
 		return c.trace(ctx, 1, q) == nil && c.isNoDataOrNXDomain(q)
 	}
-	if isAbsent(zone.TypeMX) && isAbsent(zone.TypeA) && isAbsent(zone.TypeAAAA) {
+	if isAbsent(dnsdata.TypeMX) && isAbsent(dnsdata.TypeA) && isAbsent(dnsdata.TypeAAAA) {
 		c.addTip("mx-missing", "name", from.Host())
 	}
-	if v, _ := c.firstServerAnswer(from, zone.TypeMX); len(v.Records) > 0 && v.Records[0].TargetName == zone.Root {
+	if v, _ := c.firstServerAnswer(from, dnsdata.TypeMX); len(v.Records) > 0 && v.Records[0].TargetName == dnsdata.Root {
 		c.addTip("mx-null", "name", from.Host())
 	}
 }
@@ -72,7 +73,7 @@ func withRUAAddress(policy, address string) string {
 }
 
 // resolvesThrough reports whether the resolution of q passes through or ends at name.
-func (c *checker) resolvesThrough(q zone.Question, name zone.Name) bool {
+func (c *checker) resolvesThrough(q zone.Question, name dnsdata.Name) bool {
 	return slices.ContainsFunc(c.traces[q].Views, func(v dnsprobe.ServerView) bool {
 		return v.FinalName(q.Name) == name || slices.Contains(v.Aliases, name)
 	})

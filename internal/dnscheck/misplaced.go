@@ -8,6 +8,7 @@ import (
 	"authd/cluster/state"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A misplacement is a common way in which customers enter a correct record at the wrong name.
@@ -15,24 +16,24 @@ import (
 type misplacement struct {
 	// wrongName returns the name at which the record would end up, or "" if this misplacement
 	// cannot affect it.
-	wrongName  func(c *checker, correct zone.Name) zone.Name
+	wrongName  func(c *checker, correct dnsdata.Name) dnsdata.Name
 	adviceCode string
 }
 
 var commonMisplacements = [...]misplacement{
 	{(*checker).withZoneAppended, "name-has-zone-twice"},
 	{
-		func(_ *checker, n zone.Name) zone.Name { return parseNameOrEmpty(withoutUnderscore(n.Host())) },
+		func(_ *checker, n dnsdata.Name) dnsdata.Name { return parseNameOrEmpty(withoutUnderscore(n.Host())) },
 		"name-without-underscore",
 	},
-	{func(c *checker, n zone.Name) zone.Name { return parseNameOrEmpty(c.withoutSubdomain(n)) }, "name-too-short"},
-	{func(c *checker, n zone.Name) zone.Name {
+	{func(c *checker, n dnsdata.Name) dnsdata.Name { return parseNameOrEmpty(c.withoutSubdomain(n)) }, "name-too-short"},
+	{func(c *checker, n dnsdata.Name) dnsdata.Name {
 		if short := c.withoutSubdomain(n); short != n.Host() {
 			return parseNameOrEmpty(withoutUnderscore(short))
 		}
 		return ""
 	}, "name-too-short"},
-	{func(_ *checker, n zone.Name) zone.Name {
+	{func(_ *checker, n dnsdata.Name) dnsdata.Name {
 		if isDomainKeyName(n) {
 			return "" // a DKIM name is not mistaken for a website
 		}
@@ -42,7 +43,7 @@ var commonMisplacements = [...]misplacement{
 
 // withZoneAppended returns n followed by the customer's zone, as some control panels store a fully
 // qualified name. It returns "" if either is unknown.
-func (c *checker) withZoneAppended(n zone.Name) zone.Name {
+func (c *checker) withZoneAppended(n dnsdata.Name) dnsdata.Name {
 	if c.zone == "" || n == "" {
 		return ""
 	}
@@ -55,13 +56,13 @@ func withoutUnderscore(host string) string {
 
 // withoutSubdomain returns n without the labels between the record's own labels and the customer's
 // zone.
-func (c *checker) withoutSubdomain(n zone.Name) string {
+func (c *checker) withoutSubdomain(n dnsdata.Name) string {
 	return strings.TrimSuffix(n.Host(), c.domain.Name.Host()) + c.zone.Host()
 }
 
 // parseNameOrEmpty parses host as a domain name, or returns "" if it is invalid.
-func parseNameOrEmpty(host string) zone.Name {
-	n, err := zone.ParseName(host)
+func parseNameOrEmpty(host string) dnsdata.Name {
+	n, err := dnsdata.ParseName(host)
 	if err != nil {
 		return ""
 	}
@@ -177,9 +178,9 @@ func (c *checker) withMisplacedName(r *record, s misplacement) (moved state.Cust
 // swappedNameValueQuestion returns the question that finds r if the customer swapped its name and
 // value. The resulting name contains the domain's ID, so it cannot exist for another reason.
 func (c *checker) swappedNameValueQuestion(r *record) zone.Question {
-	q := zone.Question{Name: c.withZoneAppended(r.Target), Type: zone.TypeCNAME}
+	q := zone.Question{Name: c.withZoneAppended(r.Target), Type: dnsdata.TypeCNAME}
 	if r.Purpose == state.PurposeDelegation {
-		q.Type = zone.TypeNS
+		q.Type = dnsdata.TypeNS
 	}
 	return q
 }
@@ -227,7 +228,7 @@ func (c *checker) hasReplacedNameServers(ctx context.Context) bool {
 		return false
 	}
 	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{
-		Questions:      []zone.Question{{Name: c.domain.RegisteredDomain, Type: zone.TypeNS}},
+		Questions:      []zone.Question{{Name: c.domain.RegisteredDomain, Type: dnsdata.TypeNS}},
 		UnqueriedZones: c.platformZones,
 		Requester:      c.requester(),
 		ServersPerZone: 1,

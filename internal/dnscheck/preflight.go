@@ -11,6 +11,7 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/dnscheck/dnsprovider"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // preflight adds tips about what the records of an unproven domain would break. They precede all
@@ -67,14 +68,14 @@ var commonMailAndWebLabels = [...]string{"www", "mail", "smtp", "webmail", "auto
 // noteHiddenRecords adds tips about the records that delegating the domain's name would hide.
 func (c *checker) noteHiddenRecords(ctx context.Context) {
 	name := c.domain.Name
-	v, _ := c.firstServerAnswer(name, zone.TypeNS)
+	v, _ := c.firstServerAnswer(name, dnsdata.TypeNS)
 	v.Records = slices.DeleteFunc(slices.Clone(v.Records), c.isOwnDelegation)
 	if len(v.Records) > 0 && len(v.Aliases) == 0 {
 		c.conflicts = append(c.conflicts, conflict{name.Host(), []string{describeView(v)}})
 	}
 	c.addConflictsAt(ctx, name)
 	if !c.isNXDomain(name) {
-		var names []zone.Name
+		var names []dnsdata.Name
 		for _, label := range commonMailAndWebLabels {
 			names = append(names, childName(name, label))
 		}
@@ -105,15 +106,15 @@ func (c *checker) isOwnDelegation(r dnsprobe.RR) bool {
 
 // isNXDomain reports whether n does not exist, which means that no name below it exists either (RFC
 // 8020).
-func (c *checker) isNXDomain(n zone.Name) bool {
-	return slices.ContainsFunc(c.views(n, zone.TypeMX), func(v dnsprobe.ServerView) bool {
+func (c *checker) isNXDomain(n dnsdata.Name) bool {
+	return slices.ContainsFunc(c.views(n, dnsdata.TypeMX), func(v dnsprobe.ServerView) bool {
 		return v.Outcome == dnsprobe.OutcomeNXDomain && len(v.Aliases) == 0
 	})
 }
 
 // addConflictsAt adds the records at names to the conflicts. It ignores wildcard matches, which an
 // explicit record overrides, and the customer's attempts to publish authd's records.
-func (c *checker) addConflictsAt(ctx context.Context, names ...zone.Name) {
+func (c *checker) addConflictsAt(ctx context.Context, names ...dnsdata.Name) {
 	c.queryAdvice(ctx, true, conflictQuestions(names...))
 	for _, n := range names {
 		e := conflict{name: n.Host()}
@@ -142,7 +143,7 @@ func (c *checker) noteCAA(ctx context.Context) {
 	name := c.domain.Name
 	var records []dnsprobe.RR
 	for _, n := range firstSuffixesBelow(name, cmp.Or(c.domain.RegisteredDomain, name).Parent(), maxCAAAncestors) {
-		records, _ = c.lookup(ctx, zone.Question{Name: n, Type: zone.TypeCAA})
+		records, _ = c.lookup(ctx, zone.Question{Name: n, Type: dnsdata.TypeCAA})
 		if len(records) > 0 {
 			break // the closest RRset applies even without an "issue" (RFC 8659, section 3)
 		}
@@ -205,14 +206,14 @@ func (c *checker) detectSubdomains(ctx context.Context) (code string) {
 }
 
 // isDelegated reports whether the customer's zone delegates n.
-func (c *checker) isDelegated(n zone.Name) bool {
-	return slices.ContainsFunc(c.views(n, zone.TypeNS), func(v dnsprobe.ServerView) bool {
+func (c *checker) isDelegated(n dnsdata.Name) bool {
+	return slices.ContainsFunc(c.views(n, dnsdata.TypeNS), func(v dnsprobe.ServerView) bool {
 		return v.Outcome == dnsprobe.OutcomeRecords && len(v.Aliases) == 0
 	})
 }
 
 // conflictQuestions returns the questions for the conflicting types at each name.
-func conflictQuestions(names ...zone.Name) (questions []zone.Question) {
+func conflictQuestions(names ...dnsdata.Name) (questions []zone.Question) {
 	for _, n := range names {
 		for _, t := range conflictingRRTypes {
 			questions = append(questions, zone.Question{Name: n, Type: t})
@@ -222,7 +223,7 @@ func conflictQuestions(names ...zone.Name) (questions []zone.Question) {
 }
 
 // firstServerAnswer returns the first server's answer to an earlier query for n and t.
-func (c *checker) firstServerAnswer(n zone.Name, t zone.Type) (v dnsprobe.ServerView, ok bool) {
+func (c *checker) firstServerAnswer(n dnsdata.Name, t dnsdata.Type) (v dnsprobe.ServerView, ok bool) {
 	views := c.views(n, t)
 	if len(views) == 0 {
 		return v, false
@@ -232,8 +233,8 @@ func (c *checker) firstServerAnswer(n zone.Name, t zone.Type) (v dnsprobe.Server
 
 // haveSameAnswers reports whether a and b have the same answers for all conflicting types.
 // Unanswered queries are ignored.
-func (c *checker) haveSameAnswers(a, b zone.Name) bool {
-	return !slices.ContainsFunc(conflictingRRTypes[:], func(t zone.Type) bool {
+func (c *checker) haveSameAnswers(a, b dnsdata.Name) bool {
+	return !slices.ContainsFunc(conflictingRRTypes[:], func(t dnsdata.Type) bool {
 		viewA, ok := c.firstServerAnswer(a, t)
 		viewB, okB := c.firstServerAnswer(b, t)
 		return ok && okB && !viewA.Equivalent(viewB)
@@ -241,8 +242,8 @@ func (c *checker) haveSameAnswers(a, b zone.Name) bool {
 }
 
 // hasRecords reports whether earlier queries found records of a conflicting type at n.
-func (c *checker) hasRecords(n zone.Name) bool {
-	return slices.ContainsFunc(conflictingRRTypes[:], func(t zone.Type) bool {
+func (c *checker) hasRecords(n dnsdata.Name) bool {
+	return slices.ContainsFunc(conflictingRRTypes[:], func(t dnsdata.Type) bool {
 		v, _ := c.firstServerAnswer(n, t)
 		return describeView(v) != ""
 	})
@@ -250,7 +251,7 @@ func (c *checker) hasRecords(n zone.Name) bool {
 
 // addWildcardConflict adds a wildcard record directly below the name to the conflicts. It ignores a
 // wildcard higher up, which also matches randomSibling.
-func (c *checker) addWildcardConflict(randomSibling, randomChild zone.Name) {
+func (c *checker) addWildcardConflict(randomSibling, randomChild dnsdata.Name) {
 	e := conflict{name: "*." + c.domain.Name.Host()}
 	for _, t := range conflictingRRTypes {
 		inherited, _ := c.firstServerAnswer(randomSibling, t)
@@ -272,12 +273,12 @@ func (c *checker) addWildcardConflict(randomSibling, randomChild zone.Name) {
 func (c *checker) probeCommonSubdomains(ctx context.Context) {
 	var questions []zone.Question
 	for _, label := range commonSubdomainLabels {
-		questions = append(questions, zone.Question{Name: childName(c.domain.Name, label), Type: zone.TypeA})
+		questions = append(questions, zone.Question{Name: childName(c.domain.Name, label), Type: dnsdata.TypeA})
 	}
 	for _, label := range commonSelectors {
 		questions = append(questions, zone.Question{
 			Name: parseNameOrEmpty(label + "._domainkey." + c.domain.Name.Host()),
-			Type: zone.TypeTXT,
+			Type: dnsdata.TypeTXT,
 		})
 	}
 	c.queryAdvice(ctx, false, questions)

@@ -10,6 +10,7 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/dnscheck/dnsprovider"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A caaProber is a Prober for a zone that has only CAA records.
@@ -22,7 +23,7 @@ type caaProber struct {
 func (p caaProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, err error) {
 	for _, q := range r.Questions {
 		v := dnsprobe.ServerView{Server: "a/192.0.2.1", Outcome: dnsprobe.OutcomeNoData}
-		if q.Type == zone.TypeCAA {
+		if q.Type == dnsdata.TypeCAA {
 			for _, value := range p.values[q.Name.Host()] {
 				v.Outcome = dnsprobe.OutcomeRecords
 				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, Value: value})
@@ -60,7 +61,7 @@ func TestPreflightUsesRelevantCAARecords(t *testing.T) {
 // A typeDroppingProber is a Prober whose name servers never answer queries of one type.
 type typeDroppingProber struct {
 	fixedViewsProber
-	dropped zone.Type
+	dropped dnsdata.Type
 }
 
 // Trace implements Prober.

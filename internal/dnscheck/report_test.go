@@ -20,6 +20,7 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 	"authd/zone/zonetest"
 )
 
@@ -332,7 +333,7 @@ func (s *scenario) describeRotation(n int, label string, spec state.RotationSpec
 }
 
 // subjectName returns the From name or the owner of the record for which s stands, or else d.Name.
-func subjectName(st state.State, d *state.Domain, s health.Subject) zone.Name {
+func subjectName(st state.State, d *state.Domain, s health.Subject) dnsdata.Name {
 	if i, ok := s.FromIndex(); ok {
 		return d.FromNames[i]
 	}

@@ -20,6 +20,7 @@ import (
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // startTime is the initial time of every simulation, 2026-01-01 in Unix seconds.
@@ -141,7 +142,7 @@ func (sim *simulation) addDomain(words []string) error {
 		case "key": // as if the domain had been verified before
 			c.Keys = []keys.Key{sim.newKey()}
 		case "from":
-			c.FromNames = []zone.Name{mustName(options[1])}
+			c.FromNames = []dnsdata.Name{mustName(options[1])}
 		case "selectors":
 			c.CustomerNames.DKIMSelectors = strings.Split(options[1], ",")
 		case "bounce":
@@ -171,7 +172,7 @@ func (sim *simulation) addDomain(words []string) error {
 	}
 	c.AllowApexDelegation = c.Mode == zone.ModeDelegated && c.Name == c.RegisteredDomain
 	if c.FromNames == nil {
-		c.FromNames = []zone.Name{c.RegisteredDomain}
+		c.FromNames = []dnsdata.Name{c.RegisteredDomain}
 	}
 	for n := range sim.domains {
 		// A name can be added below the tenant's own delegated domain only after that domain is

@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A maxSizeAnswerProber is a Prober that answers every question with the most data that package
@@ -30,7 +31,7 @@ func (maxSizeAnswerProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (tr
 					TargetName: parseNameOrEmpty(fmt.Sprintf("%d-%d.%stest", i, n, long)),
 					Value:      fmt.Sprintf("%d %s", n, strings.Repeat("y", 290)),
 				}
-				if q.Type == zone.TypeTXT && n == 0 {
+				if q.Type == dnsdata.TypeTXT && n == 0 {
 					rr.TXTStrings = []string{"v=DMARC1; p=none; x=" + strings.Repeat("z", 8000)}
 				}
 				v.Records = append(v.Records, rr)

@@ -14,6 +14,7 @@ import (
 
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Receivers reject an SPF record that needs more DNS lookups, or more void lookups, than these
@@ -25,7 +26,7 @@ const (
 
 // An SPFCost counts the DNS lookups that receivers need to evaluate an included SPF record.
 type SPFCost struct {
-	Include zone.Name
+	Include dnsdata.Name
 	// Lookups is the number of lookups, including the one for the record itself. Counting stops
 	// once the others exceed MaxSPFLookups.
 	Lookups int
@@ -39,7 +40,7 @@ type SPFCost struct {
 
 // CountSPFLookups follows the SPF record at include and counts the DNS lookups that it causes. Its
 // queries count against the rate limit of requester.
-func CountSPFLookups(ctx context.Context, prober Prober, requester dnsprobe.Requester, include zone.Name) SPFCost {
+func CountSPFLookups(ctx context.Context, prober Prober, requester dnsprobe.Requester, include dnsdata.Name) SPFCost {
 	cache := map[zone.Question]dnsprobe.Trace{}
 	lookup := func(ctx context.Context, q zone.Question) ([]dnsprobe.RR, error) {
 		if _, ok := cache[q]; !ok {
@@ -87,7 +88,7 @@ func unlistedAddr() netip.Addr { return netip.AddrFrom4([4]byte{240, 0, 0, 1}) }
 // evaluateSPF returns the SPF result for mail from ip with the MAIL FROM domain n. The error gives
 // the reason for the result, which need not be a failure.
 func evaluateSPF(
-	ctx context.Context, lookup lookupFunc, ip netip.Addr, n zone.Name, options ...spf.Option,
+	ctx context.Context, lookup lookupFunc, ip netip.Addr, n dnsdata.Name, options ...spf.Option,
 ) (spf.Result, error) {
 	options = append(options, spf.WithContext(ctx), spf.WithResolver(spfResolver{lookup, ip}))
 	return spf.CheckHostWithSender(ip.AsSlice(), n.Host(), "postmaster@"+n.Host(), options...)
@@ -96,10 +97,10 @@ func evaluateSPF(
 // evaluateSPFInclude returns the SPF result at n for a server that only the given include mechanism
 // authorizes. It does not count the lookups within the included record.
 func evaluateSPFInclude(
-	ctx context.Context, lookup lookupFunc, include string, n zone.Name, options ...spf.Option,
+	ctx context.Context, lookup lookupFunc, include string, n dnsdata.Name, options ...spf.Option,
 ) spf.Result {
 	result, _ := evaluateSPF(ctx, func(ctx context.Context, q zone.Question) ([]dnsprobe.RR, error) {
-		if q.Type == zone.TypeTXT && "include:"+q.Name.Host() == include {
+		if q.Type == dnsdata.TypeTXT && "include:"+q.Name.Host() == include {
 			return txtRRset("v=spf1 +all"), nil
 		}
 		return lookup(ctx, q)
@@ -109,7 +110,7 @@ func evaluateSPFInclude(
 
 // evaluateSPFIncludeWithCost is like [evaluateSPFInclude], but counts the lookups that receivers need
 // to reach the last server in the included record.
-func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string, n zone.Name) spf.Result {
+func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string, n dnsdata.Name) spf.Result {
 	// A record that costs no more than including the pool's own needs no further queries.
 	const lookupsThroughPool = 2
 	result := evaluateSPFInclude(ctx, c.lookup, include, n, spf.OverrideLookupLimit(lookupsThroughPool))
@@ -129,7 +130,7 @@ func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string
 // evaluateIncludeOrCopy returns the SPF result at n for the servers of an include mechanism. The
 // record at n may have the mechanism itself, or a flattened copy. An error in the included record
 // is not the customer's to fix.
-func (c *checker) evaluateIncludeOrCopy(ctx context.Context, include string, n zone.Name) spf.Result {
+func (c *checker) evaluateIncludeOrCopy(ctx context.Context, include string, n dnsdata.Name) spf.Result {
 	result := c.evaluateSPFIncludeWithCost(ctx, include, n)
 	if result == spf.Pass {
 		return result
@@ -143,7 +144,7 @@ func (c *checker) evaluateIncludeOrCopy(ctx context.Context, include string, n z
 
 // evaluateFlattenedSPF returns Pass if the SPF record at n authorizes the addresses that the include
 // mechanism does, and otherwise the first other result. It returns None if either has no addresses.
-func (c *checker) evaluateFlattenedSPF(ctx context.Context, include string, n zone.Name) spf.Result {
+func (c *checker) evaluateFlattenedSPF(ctx context.Context, include string, n dnsdata.Name) spf.Result {
 	if own, _ := c.spfAddresses(ctx, n); len(own) == 0 {
 		return spf.None // without any queries for the included record
 	}
@@ -173,14 +174,14 @@ const maxSPFAddresses = 256
 
 // spfAddresses returns the hosts' addresses and the ends of the ranges that the SPF record at n
 // mentions, directly or through other records. It also reports whether all queries were answered.
-func (c *checker) spfAddresses(ctx context.Context, n zone.Name) (addresses []netip.Addr, answered bool) {
+func (c *checker) spfAddresses(ctx context.Context, n dnsdata.Name) (addresses []netip.Addr, answered bool) {
 	collect := func(ctx context.Context, q zone.Question) ([]dnsprobe.RR, error) {
 		records, err := c.lookup(ctx, q)
 		for _, rr := range records {
 			if rr.Address.IsValid() {
 				addresses = append(addresses, rr.Address)
 			}
-			if text := strings.Join(rr.TXTStrings, ""); zone.IsSPF(text) {
+			if text := strings.Join(rr.TXTStrings, ""); dnsdata.IsSPF(text) {
 				for term := range strings.FieldsSeq(text) {
 					_, value, _ := strings.Cut(term, ":")
 					addresses = append(addresses, rangeEnds(value)...)
@@ -195,7 +196,7 @@ func (c *checker) spfAddresses(ctx context.Context, n zone.Name) (addresses []ne
 
 // evaluatePoolSPF returns Pass if the SPF record at n authorizes the servers of the domain's pool,
 // and otherwise the first other result. It tests both ends of each address range.
-func (c *checker) evaluatePoolSPF(ctx context.Context, n zone.Name) spf.Result {
+func (c *checker) evaluatePoolSPF(ctx context.Context, n dnsdata.Name) spf.Result {
 	pool, ok := c.pool()
 	if !ok {
 		return spf.None
@@ -240,9 +241,9 @@ type spfResolver struct {
 	ip     netip.Addr
 }
 
-func (r spfResolver) records(ctx context.Context, name string, t zone.Type) ([]dnsprobe.RR, error) {
-	n, err := zone.ParseName(name)
-	if err != nil || n == zone.Root {
+func (r spfResolver) records(ctx context.Context, name string, t dnsdata.Type) ([]dnsprobe.RR, error) {
+	n, err := dnsdata.ParseName(name)
+	if err != nil || n == dnsdata.Root {
 		return nil, nil // such a name does not exist (RFC 7208, section 4.3)
 	}
 	var records []dnsprobe.RR
@@ -263,11 +264,11 @@ const maxSPFMacroTermLen = 300
 // checks the syntax, because the library stops reading at the first match, whereas receivers reject
 // a record with an error anywhere (RFC 7208, section 4.6).
 func (r spfResolver) LookupTXT(ctx context.Context, name string) ([]string, error) {
-	records, err := r.records(ctx, name, zone.TypeTXT)
+	records, err := r.records(ctx, name, dnsdata.TypeTXT)
 	if err != nil {
 		return nil, err
 	}
-	texts := slices.DeleteFunc(joinTXTRecords(records), func(text string) bool { return !zone.IsSPF(text) })
+	texts := slices.DeleteFunc(joinTXTRecords(records), func(text string) bool { return !dnsdata.IsSPF(text) })
 	if len(texts) == 0 {
 		return nil, fmt.Errorf("%.253s has no SPF record", name)
 	}
@@ -280,24 +281,24 @@ func (r spfResolver) LookupTXT(ctx context.Context, name string) ([]string, erro
 				maxSPFMacroTermLen)
 		}
 	}
-	if err := zone.CheckSPFSyntax(texts[0]); err != nil {
+	if err := dnsdata.CheckSPFSyntax(texts[0]); err != nil {
 		return nil, fmt.Errorf("the SPF record of %s is invalid: %w", name, err)
 	}
 	return texts, nil
 }
 
 func (r spfResolver) LookupMX(ctx context.Context, name string) (hosts []*net.MX, err error) {
-	records, err := r.records(ctx, name, zone.TypeMX)
+	records, err := r.records(ctx, name, dnsdata.TypeMX)
 	for _, rr := range records {
-		hosts = append(hosts, &net.MX{Host: cmp.Or(rr.TargetName, zone.Root).String()})
+		hosts = append(hosts, &net.MX{Host: cmp.Or(rr.TargetName, dnsdata.Root).String()})
 	}
 	return hosts, err
 }
 
 func (r spfResolver) LookupIPAddr(ctx context.Context, name string) (addresses []net.IPAddr, err error) {
-	t := zone.TypeA
+	t := dnsdata.TypeA
 	if r.ip.Is6() {
-		t = zone.TypeAAAA
+		t = dnsdata.TypeAAAA
 	}
 	records, err := r.records(ctx, name, t)
 	for _, rr := range records {

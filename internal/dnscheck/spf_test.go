@@ -16,6 +16,7 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/text/i18n"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A txtProber is a Prober that serves TXT records by name. All other names do not exist.
@@ -45,20 +46,20 @@ func (p txtProber) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []d
 	return traces, nil
 }
 
-func (txtProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+func (txtProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
 	return ctx, nil
 }
 
-func (txtProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (txtProber) ZoneCuts(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) ([]dnsdata.Name, error) {
 	return nil, nil
 }
 
 func (txtProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // ResolveTXT finds nothing.
-func (txtProber) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+func (txtProber) ResolveTXT(context.Context, dnsdata.Name) []dnsprobe.RR { return nil }
 
-func (txtProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (txtProber) NSECDenialTTL(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) (time.Duration, error) {
 	return 0, nil
 }
 

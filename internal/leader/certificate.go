@@ -20,7 +20,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // The nodes share one public certificate, for setup.P and api.P in the first platform zone P. If an
@@ -86,12 +86,12 @@ func PublicCertificate(secrets interface {
 
 // renewalWindow returns the time at which two thirds of the certificate's lifetime have passed, and
 // the time at which it expires. Both are zero if there is no certificate that covers all names.
-func (c *Certificate) renewalWindow(names []zone.Name) (renewAt, expiresAt time.Time) {
+func (c *Certificate) renewalWindow(names []dnsdata.Name) (renewAt, expiresAt time.Time) {
 	if len(c.Chain) == 0 {
 		return renewAt, expiresAt
 	}
 	leaf, err := x509.ParseCertificate(c.Chain[0])
-	isMissing := func(n zone.Name) bool { return leaf.VerifyHostname(n.Host()) != nil }
+	isMissing := func(n dnsdata.Name) bool { return leaf.VerifyHostname(n.Host()) != nil }
 	if err != nil || slices.ContainsFunc(names, isMissing) {
 		return renewAt, expiresAt
 	}
@@ -101,7 +101,7 @@ func (c *Certificate) renewalWindow(names []zone.Name) (renewAt, expiresAt time.
 // A CertificateRequest is the argument of [Config.ObtainCertificate].
 type CertificateRequest struct {
 	CA    string // ACME directory URL
-	Names []zone.Name
+	Names []dnsdata.Name
 	// PublishChallenges publishes the DNS-01 challenge values in texts, which is keyed by host
 	// name. It returns once all name servers serve them.
 	PublishChallenges func(ctx context.Context, texts map[string]string) error
@@ -206,7 +206,7 @@ func (c *certRenewer) renewIfDue() error {
 
 // requestCertificate makes one attempt to obtain a certificate. It records the attempt as failed
 // beforehand, so that the next leader does not retry at once if this one dies.
-func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.Name, names []zone.Name) error {
+func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex dnsdata.Name, names []dnsdata.Name) error {
 	now := c.Now()
 	if cert.AttemptedCA != ca {
 		cert.AttemptedCA, cert.NumFailures = ca, 0
@@ -223,7 +223,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, certAttemptTimeout)
 	defer cancel()
-	var challenges []zone.RRset
+	var challenges []dnsdata.RRset
 	publish := func(ctx context.Context, texts map[string]string) (err error) {
 		if challenges, err = acmeChallengeRRsets(texts); err == nil {
 			err = c.publishChallenges(ctx, apex, challenges)
@@ -258,16 +258,16 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex zone.
 
 // acmeChallengeRRsets returns the TXT records for the given DNS-01 challenges (RFC 8555, section
 // 8.4).
-func acmeChallengeRRsets(texts map[string]string) (list []zone.RRset, err error) {
+func acmeChallengeRRsets(texts map[string]string) (list []dnsdata.RRset, err error) {
 	for host, text := range texts {
-		name, err := zone.ParseHost(host)
+		name, err := dnsdata.ParseHost(host)
 		if err == nil {
 			name, err = name.Child("_acme-challenge")
 		}
 		if err != nil {
 			return nil, err
 		}
-		set, err := zone.ParseRRset(name, zone.TypeTXT, acmeChallengeTTLSeconds, []string{text})
+		set, err := dnsdata.ParseRRset(name, dnsdata.TypeTXT, acmeChallengeTTLSeconds, []string{text})
 		if err != nil {
 			return nil, err
 		}
@@ -278,7 +278,7 @@ func acmeChallengeRRsets(texts map[string]string) (list []zone.RRset, err error)
 
 // publishChallenges publishes the challenge records and waits until all nodes and secondaries serve
 // them.
-func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, challenges []zone.RRset) error {
+func (c *certRenewer) publishChallenges(ctx context.Context, apex dnsdata.Name, challenges []dnsdata.RRset) error {
 	index, err := c.commit(cluster.Actor{ID: certActor}, state.SetRecords{PlatformApex: apex, RRsets: challenges})
 	if err != nil {
 		return err
@@ -301,7 +301,7 @@ func (c *certRenewer) publishChallenges(ctx context.Context, apex zone.Name, cha
 }
 
 // checkServed returns an error for the first name server that lacks a platform zone as of st.
-func (c *certRenewer) checkServed(ctx context.Context, st state.State, apex zone.Name) error {
+func (c *certRenewer) checkServed(ctx context.Context, st state.State, apex dnsdata.Name) error {
 	serial, _ := st.PlatformConfig().SerialOf(apex)
 	for _, s := range c.secondaryMonitor.progress(st) {
 		if s.IsZonePending(apex) {

@@ -22,6 +22,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // These methods of fakeNode store the public certificate. They do not encrypt it.
@@ -78,7 +79,7 @@ func (c *fakeCA) setDirectoryURL(address string) {
 	c.apply(state.SetSettings{Settings: s})
 }
 
-func (c *fakeCA) issue(names []zone.Name) CertificateResult {
+func (c *fakeCA) issue(names []dnsdata.Name) CertificateResult {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(c.T, err)
 	now := c.now.Add(-c.clockLag)
@@ -186,7 +187,7 @@ func (s oneStaleServer) CheckServed(_ context.Context, m cluster.Member, _ state
 	return nil
 }
 
-func (s oneStaleServer) CheckSerial(_ context.Context, server string, apex zone.Name, want uint32) error {
+func (s oneStaleServer) CheckSerial(_ context.Context, server string, apex dnsdata.Name, want uint32) error {
 	if current, _ := s.State().PlatformConfig().SerialOf(apex); server == s.stale && want == current {
 		return errors.New("old serial")
 	}
@@ -216,11 +217,11 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 func TestNoCertificateRequestForUnresolvableZone(t *testing.T) {
 	c := newFakeCA(t)
 	tm := c.leader.term.Load()
-	tm.QueryParentZone = func(context.Context, zone.Name) (v zone.ParentView, err error) { return v, nil }
+	tm.QueryParentZone = func(context.Context, dnsdata.Name) (v zone.ParentView, err error) { return v, nil }
 	first := c.advanceAndCheckRenewal(0)
 	apex := parseName(t, "p-dns.test.")
 	z := &parentCheckHistory{}
-	tm.parentChecker.historyByZone = map[zone.Name]*parentCheckHistory{apex: z}
+	tm.parentChecker.historyByZone = map[dnsdata.Name]*parentCheckHistory{apex: z}
 	tm.parentChecker.recordCheck(ParentCheck{
 		Zone:       apex,
 		Status:     ParentStatusDiffers,

@@ -19,7 +19,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // ActorDNSChecks is the actor in the audit log for changes that result from a DNS check, regardless
@@ -122,7 +122,7 @@ func (c *dnsChecker) run() {
 		c.mu.Lock()
 		c.numVerified = st.DomainCountInState(state.DomainVerified) * max(1, c.checkScale)
 		c.mu.Unlock()
-		successors := map[zone.Name]state.ID{}
+		successors := map[dnsdata.Name]state.ID{}
 		st.ScanChangedDomains(seen, func(d *state.Domain) {
 			c.checkInnerZones(seen, st, d, now)
 			if isNewlyVerified(seen, d, now) {
@@ -180,7 +180,7 @@ func isNewlyVerified(seen state.State, d *state.Domain, now int64) bool {
 
 // checkPredecessors has the other domains that sign for n checked at once. The customer may have
 // replaced their records with those of the domain successor, and their keys must then stop signing.
-func (c *dnsChecker) checkPredecessors(st state.State, n zone.Name, successor state.ID, now int64) {
+func (c *dnsChecker) checkPredecessors(st state.State, n dnsdata.Name, successor state.ID, now int64) {
 	listing := st.DomainsListing(n)
 	c.mu.Lock()
 	defer c.mu.Unlock()

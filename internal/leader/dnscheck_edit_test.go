@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A tenant changes its domain during every check, which its allowance permits.
@@ -17,7 +17,7 @@ func TestEditsDoNotHideRemovedRecords(t *testing.T) {
 		},
 		"From name": func(d *state.Domain, label string) state.Command {
 			from := parseName(t, label+"."+d.Name.String())
-			return state.SetFromNames{ID: d.ID, Names: []zone.Name{d.Name, from}}
+			return state.SetFromNames{ID: d.ID, Names: []dnsdata.Name{d.Name, from}}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

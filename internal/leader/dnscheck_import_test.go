@@ -23,6 +23,7 @@ import (
 	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // These are the numbers of the name servers in useProviders. Server n is called nsN.host.test.
@@ -69,7 +70,7 @@ func (tc *testCluster) respond(question *dns.Msg, server int) *dns.Msg {
 	q := question.Question[0]
 	name := parseName(tc.t, q.Name)
 	apex := registrableDomainOf(name)
-	header := func(owner zone.Name, t uint16) dns.RR_Header {
+	header := func(owner dnsdata.Name, t uint16) dns.RR_Header {
 		return dns.RR_Header{Name: owner.String(), Rrtype: t, Class: dns.ClassINET, Ttl: 3600}
 	}
 	first := crowdedServer
@@ -85,7 +86,7 @@ func (tc *testCluster) respond(question *dns.Msg, server int) *dns.Msg {
 	for n := range 2 {
 		ns = append(ns, &dns.NS{Hdr: header(apex, dns.TypeNS), Ns: fmt.Sprintf("ns%d.host.test.", first+n)})
 	}
-	var target zone.Name
+	var target dnsdata.Name
 	tc.customerDNS.locked(func() { target = tc.customerDNS.cnameTargetByName[name] })
 	m.Authoritative = server >= crowdedServer
 	switch h := header(name, q.Qtype); {

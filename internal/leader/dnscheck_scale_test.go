@@ -27,6 +27,7 @@ import (
 	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // An oldInternet serves the zones KIND-N.test. The kinds are ok, nobounce, left (the records are
@@ -59,7 +60,7 @@ func (in *oldInternet) exchange(_ context.Context, _ string, question *dns.Msg, 
 		in.toServers.Add(1)
 	}
 	q := question.Question[0]
-	name, _ := zone.ParseName(q.Name)
+	name, _ := dnsdata.ParseName(q.Name)
 	apex := registrableDomainOf(name)
 	kind, number, _ := strings.Cut(apex.FirstLabel(), "-")
 	if role == silent || role == resolver && kind == "silent" {
@@ -67,7 +68,7 @@ func (in *oldInternet) exchange(_ context.Context, _ string, question *dns.Msg, 
 		return nil, os.ErrDeadlineExceeded
 	}
 	time.Sleep(20 * time.Millisecond)
-	header := func(owner zone.Name, t uint16) dns.RR_Header {
+	header := func(owner dnsdata.Name, t uint16) dns.RR_Header {
 		return dns.RR_Header{Name: owner.String(), Rrtype: t, Class: dns.ClassINET, Ttl: 3600}
 	}
 	servers := func() (ns []dns.RR) {
@@ -84,7 +85,7 @@ func (in *oldInternet) exchange(_ context.Context, _ string, question *dns.Msg, 
 		}
 		return ns
 	}
-	var target zone.Name
+	var target dnsdata.Name
 	in.customerDNS.locked(func() {
 		if !in.customerDNS.zonesWithRecordsRemoved[apex] {
 			target = in.customerDNS.cnameTargetByName[name]

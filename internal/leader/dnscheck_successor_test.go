@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"authd/cluster/state"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A customer opens a second account, and does various things with the records of the first.
@@ -31,7 +31,7 @@ func TestVerificationChecksOtherDomainsOfName(t *testing.T) {
 				paid := add("paid", true)
 				tc.customerDNS.locked(func() {
 					for i, r := range old.CustomerRecords() {
-						target, ok := map[string]zone.Name{
+						target, ok := map[string]dnsdata.Name{
 							"kept":                      r.Target,
 							"pointed to a claim":        claim.CustomerRecords()[i].Target,
 							"pointed to the new domain": paid.CustomerRecords()[i].Target,

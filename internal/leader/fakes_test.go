@@ -23,14 +23,15 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // fakeCustomerDNS simulates the DNS of all customers. Each zone is on two servers of one DNS
 // provider.
 type fakeCustomerDNS struct {
 	mu                      sync.Mutex
-	cnameTargetByName       map[zone.Name]zone.Name // target of each CNAME record
-	zonesWithRecordsRemoved map[zone.Name]bool      // zones whose records are removed, by registrable domain
+	cnameTargetByName       map[dnsdata.Name]dnsdata.Name // target of each CNAME record
+	zonesWithRecordsRemoved map[dnsdata.Name]bool         // zones whose records are removed, by registrable domain
 	random                  *rand.Rand
 	// timeoutPercent is the percentage of checks that get no answer. behaviorOfServer returns the
 	// behavior of each server.
@@ -39,7 +40,7 @@ type fakeCustomerDNS struct {
 	// hideAllRecords makes every record appear to be missing.
 	hideAllRecords bool
 	blocked        bool // a firewall drops all queries
-	queried        map[zone.Name]bool
+	queried        map[dnsdata.Name]bool
 	// The servers of tenants whose names start with "slow" take slowCheckTime for each check.
 	numSlowChecks atomic.Int32
 }
@@ -58,15 +59,15 @@ const numFakeProviders = 40
 
 func newFakeCustomerDNS(seed uint64) *fakeCustomerDNS {
 	return &fakeCustomerDNS{
-		cnameTargetByName: make(map[zone.Name]zone.Name), zonesWithRecordsRemoved: make(map[zone.Name]bool),
-		queried: make(map[zone.Name]bool),
+		cnameTargetByName: make(map[dnsdata.Name]dnsdata.Name), zonesWithRecordsRemoved: make(map[dnsdata.Name]bool),
+		queried: make(map[dnsdata.Name]bool),
 		random:  rand.New(rand.NewPCG(seed, 1)), behaviorOfServer: func(int) serverBehavior { return serverWorking },
 	}
 }
 
 // registrableDomainOf returns the last two labels of n, which is the registrable domain in these
 // tests.
-func registrableDomainOf(n zone.Name) zone.Name {
+func registrableDomainOf(n dnsdata.Name) dnsdata.Name {
 	for n.NumLabels() > 2 {
 		n = n.Parent()
 	}
@@ -75,7 +76,7 @@ func registrableDomainOf(n zone.Name) zone.Name {
 
 // firstProviderServerNumber returns the number of the first of a zone's two consecutive name
 // servers.
-func firstProviderServerNumber(z zone.Name) (first int) {
+func firstProviderServerNumber(z dnsdata.Name) (first int) {
 	sum := 0
 	for i := range len(z) {
 		sum = 31*sum + int(z[i])
@@ -116,10 +117,10 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 			hidden := c.zonesWithRecordsRemoved[z] || c.hideAllRecords || behavior == serverOutdated
 			if to, ok := c.cnameTargetByName[q.Name]; ok && !hidden {
 				v.Outcome = dnsprobe.OutcomeOwnZone
-				v.Aliases = []zone.Name{to}
+				v.Aliases = []dnsdata.Name{to}
 				v.TTL = 3600
 			}
-			if q.Name.Host() == "_dmarc."+z.Host() || q.Type == zone.TypeMX && q.Name.FirstLabel() == "send" {
+			if q.Name.Host() == "_dmarc."+z.Host() || q.Type == dnsdata.TypeMX && q.Name.FirstLabel() == "send" {
 				v.Outcome = dnsprobe.OutcomeRecords
 				v.Records = []dnsprobe.RR{{Type: q.Type, TargetName: z, TXTStrings: []string{"v=DMARC1; p=none"}}}
 			}
@@ -133,7 +134,7 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 }
 
 // StartAtTLD implements dnscheck.Prober.
-func (c *fakeCustomerDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+func (c *fakeCustomerDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.blocked {
@@ -143,7 +144,7 @@ func (c *fakeCustomerDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, 
 }
 
 // ZoneCuts implements dnscheck.Prober.
-func (c *fakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (c *fakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) ([]dnsdata.Name, error) {
 	return nil, nil
 }
 
@@ -151,11 +152,11 @@ func (c *fakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Nam
 func (c *fakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // ResolveTXT finds nothing.
-func (c *fakeCustomerDNS) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
+func (c *fakeCustomerDNS) ResolveTXT(context.Context, dnsdata.Name) []dnsprobe.RR { return nil }
 
 // NSECDenialTTL implements dnscheck.Prober.
 func (*fakeCustomerDNS) NSECDenialTTL(context.Context,
-	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+	dnsprobe.Requester, dnsdata.Name, dnsdata.Name) (time.Duration, error) {
 	return 0, nil
 }
 

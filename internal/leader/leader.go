@@ -23,6 +23,7 @@ import (
 	"authd/internal/leader/webhook"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Node is the part of [cluster.Node] that the leader's jobs use. See that type for the contracts.
@@ -42,7 +43,7 @@ type ServingNodes interface {
 	List() []cluster.Member
 	ConfirmApplied(ctx context.Context, m cluster.Member, index uint64) (server string, err error)
 	CheckServed(ctx context.Context, m cluster.Member, st state.State) error
-	CheckSerial(ctx context.Context, server string, apex zone.Name, want uint32) error
+	CheckSerial(ctx context.Context, server string, apex dnsdata.Name, want uint32) error
 }
 
 // Keyring is the part of [keyring.Keyring] that the leader's jobs use. See that type for the
@@ -71,23 +72,23 @@ type Config struct {
 	ResolverValidatesDNSSEC func(ctx context.Context) (bool, error)
 	// QueryParentZone fetches the delegation of a platform zone from its parent zone. It returns an
 	// error if no server could be queried. If it is nil, delegations are not checked.
-	QueryParentZone func(ctx context.Context, apex zone.Name) (zone.ParentView, error)
+	QueryParentZone func(ctx context.Context, apex dnsdata.Name) (zone.ParentView, error)
 	// QueryZoneHost queries the server at addr for a platform zone's SOA record. It may be nil.
-	QueryZoneHost func(ctx context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost
+	QueryZoneHost func(ctx context.Context, addr netip.Addr, apex dnsdata.Name) zone.ParentHost
 	// IsHiddenByNAT reports whether addr may be a public address of this node's own NAT router,
 	// which need not be reachable from behind it. It may be nil.
 	IsHiddenByNAT func(addr netip.Addr) bool
 	// QueryDS fetches a platform zone's DNSSEC keys from the server at addr. It returns the DS
 	// records that match them, and the one that the server wants the parent to publish. It may be
 	// nil.
-	QueryDS func(ctx context.Context, addr netip.Addr, apex zone.Name) (matching []string, requested string, err error)
+	QueryDS func(ctx context.Context, addr netip.Addr, apex dnsdata.Name) (matching []string, requested string, err error)
 	// DeliverWebhook sends an event to a webhook. It must return soon after ctx is done. If it is
 	// nil, no webhooks are delivered.
 	DeliverWebhook func(ctx context.Context, d WebhookDelivery) webhook.Result
 	// SendNotify tells a secondary that a zone has changed, and QuerySerial returns the zone's
 	// serial at one of the secondary's addresses. If either is nil, secondaries are not monitored.
-	SendNotify  func(ctx context.Context, s *platform.Secondary, apex zone.Name) error
-	QuerySerial func(ctx context.Context, server netip.Addr, s *platform.Secondary, apex zone.Name) (uint32, error)
+	SendNotify  func(ctx context.Context, s *platform.Secondary, apex dnsdata.Name) error
+	QuerySerial func(ctx context.Context, server netip.Addr, s *platform.Secondary, apex dnsdata.Name) (uint32, error)
 	// ObtainCertificate requests a certificate from an ACME CA. If it is nil, there is no public
 	// certificate.
 	ObtainCertificate func(ctx context.Context, r CertificateRequest) (CertificateResult, error)
@@ -334,7 +335,7 @@ func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error)
 	if err := cbor.Unmarshal(body, &name); err != nil {
 		return nil, err
 	}
-	apex, err := zone.ParseName(name)
+	apex, err := dnsdata.ParseName(name)
 	if err != nil {
 		return nil, err
 	}

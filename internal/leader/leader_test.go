@@ -16,6 +16,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys/keystest"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Package cluster tests the leader's jobs on complete nodes. The tests here need no cluster.
@@ -48,7 +49,7 @@ func (n *fakeNode) ConfirmApplied(context.Context, cluster.Member, uint64) (stri
 
 func (n *fakeNode) CheckServed(context.Context, cluster.Member, state.State) error { return nil }
 
-func (n *fakeNode) CheckSerial(context.Context, string, zone.Name, uint32) error { return nil }
+func (n *fakeNode) CheckSerial(context.Context, string, dnsdata.Name, uint32) error { return nil }
 
 // apply applies commands to the state, and fails the test if one is rejected.
 func (n *fakeNode) apply(commands ...state.Command) {
@@ -109,9 +110,9 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func parseName(t testing.TB, text string) zone.Name {
+func parseName(t testing.TB, text string) dnsdata.Name {
 	t.Helper()
-	n, err := zone.ParseName(text)
+	n, err := dnsdata.ParseName(text)
 	must(t, err)
 	return n
 }
@@ -146,7 +147,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 	// A machine was lost and its node removed, but a name server still has its address. Behind NAT,
 	// where no name server has a node's address, that cannot be detected.
 	checker := tm.parentChecker
-	checker.historyByZone = map[zone.Name]*parentCheckHistory{
+	checker.historyByZone = map[dnsdata.Name]*parentCheckHistory{
 		apex: {
 			lastAnsweredCheck: ParentCheck{
 				UnreachableServers: []unreachableServer{{Address: netip.MustParseAddr("192.0.2.53")}},
@@ -177,7 +178,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		"install_incomplete p-dns.test": nil,
 		"delegation_wrong p-dns.test":   {{Kind: DifferenceGlue, Name: apex}},
 	} {
-		checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {}}
+		checker.historyByZone = map[dnsdata.Name]*parentCheckHistory{apex: {}}
 		unreached.Differences = differences
 		checker.recordCheck(unreached, now)
 		checker.recordCheck(unreached, now)
@@ -204,7 +205,7 @@ func TestLeaderReportsItsIssues(t *testing.T) {
 		{true, false, true},
 		{true, true, false},
 	} {
-		checker.historyByZone = map[zone.Name]*parentCheckHistory{apex: {}}
+		checker.historyByZone = map[dnsdata.Name]*parentCheckHistory{apex: {}}
 		n.apply(platform.RecordParentStatus{Apex: apex, Resolvable: c.resolvedBefore})
 		down.resolvableFromOtherNode = c.elsewhere
 		checker.recordCheck(down, now)

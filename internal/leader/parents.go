@@ -15,6 +15,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Resolvers find each platform zone through its delegation in the parent zone, which the operator
@@ -44,7 +45,7 @@ const (
 // CheckParent compares a platform zone with its parent zone now. Concurrent calls for one zone
 // share a single check, so calling more often does not make the node send more queries. They also
 // share the result, which the caller must not modify.
-func (l *Leader) CheckParent(ctx context.Context, apex zone.Name) ParentCheck {
+func (l *Leader) CheckParent(ctx context.Context, apex dnsdata.Name) ParentCheck {
 	check := l.parentCheckFlights.DoChan(string(apex), func() (any, error) {
 		// The check continues if the first caller gives up, because others may be waiting.
 		c := l.runParentCheck(apex)
@@ -65,7 +66,7 @@ func (l *Leader) CheckParent(ctx context.Context, apex zone.Name) ParentCheck {
 	}
 }
 
-func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
+func (l *Leader) runParentCheck(apex dnsdata.Name) ParentCheck {
 	c := ParentCheck{Zone: apex, Status: ParentStatusNone}
 	switch {
 	case l.cfg.Node.State().Settings().VerificationDisabled:
@@ -92,7 +93,7 @@ func (l *Leader) runParentCheck(apex zone.Name) ParentCheck {
 // compareBehindNAT is like compareParentWithConfig, but draws no conclusion from the silence of a
 // name server that NAT may hide from this node. If a correct delegation leads there, the zone
 // counts as resolvable. Once an address has answered, it is evidently not hidden.
-func (l *Leader) compareBehindNAT(st state.State, apex zone.Name, view zone.ParentView) ParentCheck {
+func (l *Leader) compareBehindNAT(st state.State, apex dnsdata.Name, view zone.ParentView) ParentCheck {
 	own := nameServerAddresses(st)
 	for _, h := range view.Hosts {
 		if h.QueryProblem == "" && slices.Contains(own, h.Address) {
@@ -135,7 +136,7 @@ type parentChecker struct {
 	resolvedZones sync.Map
 
 	mu            sync.Mutex // guards historyByZone
-	historyByZone map[zone.Name]*parentCheckHistory
+	historyByZone map[dnsdata.Name]*parentCheckHistory
 }
 
 // A parentCheckHistory holds the recent results of checking one platform zone's parent.
@@ -172,11 +173,11 @@ func (pc *parentChecker) run() {
 
 // dueZones returns the zones that are due for a check. It also starts to track new zones and
 // forgets removed ones.
-func (pc *parentChecker) dueZones(now time.Time) (list []zone.Name) {
+func (pc *parentChecker) dueZones(now time.Time) (list []dnsdata.Name) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
 	old := pc.historyByZone
-	pc.historyByZone = make(map[zone.Name]*parentCheckHistory)
+	pc.historyByZone = make(map[dnsdata.Name]*parentCheckHistory)
 	for p := range pc.Node.State().PlatformConfig().AllZones() {
 		z := old[p.Apex]
 		if z == nil {
@@ -226,7 +227,7 @@ func (pc *parentChecker) recordCheck(c ParentCheck, now time.Time) {
 }
 
 // resolvesOnOtherNode reports whether another node can resolve the zone.
-func (pc *parentChecker) resolvesOnOtherNode(apex zone.Name) bool {
+func (pc *parentChecker) resolvesOnOtherNode(apex dnsdata.Name) bool {
 	ctx, cancel := context.WithTimeout(pc.ctx, parentCheckTimeout)
 	defer cancel()
 	var resolves bool
@@ -235,7 +236,7 @@ func (pc *parentChecker) resolvesOnOtherNode(apex zone.Name) bool {
 
 // checkNotListed returns an error if the parent zone of apex still lists server. Until the parent
 // has answered, the server is assumed to be listed.
-func (pc *parentChecker) checkNotListed(apex, server zone.Name) error {
+func (pc *parentChecker) checkNotListed(apex, server dnsdata.Name) error {
 	if pc.QueryParentZone == nil || pc.Node.State().Settings().VerificationDisabled {
 		return nil
 	}
@@ -298,7 +299,7 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 // none of its addresses answers or belongs to a node. If no name server has a node's address, as
 // behind NAT, that cannot be determined, and it returns nil.
 func (pc *parentChecker) deadAddressIssues(
-	st state.State, apex zone.Name, unreachable []unreachableServer,
+	st state.State, apex dnsdata.Name, unreachable []unreachableServer,
 ) (list []cluster.Issue) {
 	isNodeAddr := nodeAddresses(pc.Serving)
 	anyNodeAddr := false
@@ -431,7 +432,7 @@ func (h *parentCheckHistory) isDown(p *platform.Zone, now time.Time) bool {
 }
 
 // checkZoneUp returns an error if outside resolvers may be unable to resolve a platform zone.
-func (pc *parentChecker) checkZoneUp(apex zone.Name, now time.Time) error {
+func (pc *parentChecker) checkZoneUp(apex dnsdata.Name, now time.Time) error {
 	if pc.QueryParentZone == nil {
 		return nil
 	}
@@ -460,7 +461,7 @@ func (pc *parentChecker) zoneStatusChanges(st state.State, now time.Time) (list 
 	hasDomains := st.DomainCountInState(state.DomainVerified) > 0
 	// A zone can be the fallback for another only if it is not marked itself, and did not recover at
 	// about the same time.
-	hasFallback := func(except zone.Name, upSince time.Time) bool {
+	hasFallback := func(except dnsdata.Name, upSince time.Time) bool {
 		for apex, z := range pc.historyByZone {
 			p, ok := st.PlatformConfig().ZoneByApex(apex)
 			failedToo := z.health.failedAt.After(upSince.Add(-zoneHealthCheckValidity))

@@ -14,6 +14,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/state"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A ParentStatus summarizes a [ParentCheck].
@@ -34,8 +35,8 @@ const (
 // A ParentCheck is the result of comparing a platform zone's delegation in its parent zone with the
 // cluster's configuration.
 type ParentCheck struct {
-	Zone        zone.Name
-	Parent      zone.Name // empty if the parent zone was not found
+	Zone        dnsdata.Name
+	Parent      dnsdata.Name // empty if the parent zone was not found
 	Status      ParentStatus
 	Detail      string // the reason for "unknown" or "not_applicable"; otherwise the next step for DNSSEC
 	Servers     []zone.ParentServer
@@ -69,16 +70,16 @@ type ParentCheck struct {
 
 // An unreachableServer is an address of a name server that did not answer.
 type unreachableServer struct {
-	Name    zone.Name
+	Name    dnsdata.Name
 	Address netip.Addr
 }
 
 // A ParentDifference is one mismatch between a platform zone's delegation and the configuration.
 type ParentDifference struct {
 	Kind    DifferenceKind
-	Name    zone.Name // the name server concerned, or else the zone
-	Message string    // describes the parent's data and the expected data
-	Remedy  string    // the change to make, usually at the registrar
+	Name    dnsdata.Name // the name server concerned, or else the zone
+	Message string       // describes the parent's data and the expected data
+	Remedy  string       // the change to make, usually at the registrar
 }
 
 // A DifferenceKind classifies a [ParentDifference].
@@ -95,7 +96,7 @@ const (
 )
 
 // compareParentWithConfig compares the parent zone's view of apex with the configuration in st.
-func compareParentWithConfig(st state.State, apex zone.Name, view zone.ParentView, now time.Time) ParentCheck {
+func compareParentWithConfig(st state.State, apex dnsdata.Name, view zone.ParentView, now time.Time) ParentCheck {
 	c := ParentCheck{
 		Zone:          apex,
 		Parent:        view.Parent,
@@ -154,7 +155,7 @@ func (c *ParentCheck) compareDelegation(
 		}
 		return n
 	}
-	addDifference := func(kind DifferenceKind, name zone.Name, n int, text, remedy string) {
+	addDifference := func(kind DifferenceKind, name dnsdata.Name, n int, text, remedy string) {
 		if n == 0 {
 			return
 		}
@@ -190,7 +191,7 @@ func (c *ParentCheck) compareDelegation(
 			"the parent's glue has "+formatAddresses(parentGlue)+", but authd has "+want,
 			c.glueMismatchRemedy(st, view, s, parentGlue, "change its addresses to "+want))
 	}
-	var listed []zone.Name
+	var listed []dnsdata.Name
 	for _, s := range servers {
 		listed = append(listed, s.NS...)
 	}
@@ -212,7 +213,7 @@ func (c *ParentCheck) compareDelegation(
 
 // An expectedNameServer is a name server that the parent of a platform zone may list.
 type expectedNameServer struct {
-	name      zone.Name
+	name      dnsdata.Name
 	addresses []netip.Addr
 	required  bool // the parent must list it
 }
@@ -220,7 +221,7 @@ type expectedNameServer struct {
 // expectedNameServers returns the cluster's public name servers and the secondaries that are not
 // being removed. A secondary is required in the parent zone once it is in the zone's own NS
 // records.
-func expectedNameServers(st state.State, apex zone.Name) (servers []expectedNameServer) {
+func expectedNameServers(st state.State, apex dnsdata.Name) (servers []expectedNameServer) {
 	add := func(label string, addresses []netip.Addr, required bool) {
 		if name, err := apex.Child(label); err == nil {
 			// An invalid name is not served either.
@@ -238,7 +239,7 @@ func expectedNameServers(st state.State, apex zone.Name) (servers []expectedName
 	return servers
 }
 
-func glueAddresses(s zone.ParentServer, name zone.Name) (addrs []netip.Addr) {
+func glueAddresses(s zone.ParentServer, name dnsdata.Name) (addrs []netip.Addr) {
 	for _, g := range s.Glue {
 		if g.Name == name {
 			addrs = append(addrs, g.Address)
@@ -292,7 +293,7 @@ const (
 
 // querySOAAtAddresses queries each address for the SOA record of apex, and returns the results in
 // the same order.
-func (l *Leader) querySOAAtAddresses(ctx context.Context, apex zone.Name, addresses []netip.Addr) []zone.ParentHost {
+func (l *Leader) querySOAAtAddresses(ctx context.Context, apex dnsdata.Name, addresses []netip.Addr) []zone.ParentHost {
 	ctx, cancel := context.WithTimeout(ctx, ownServerQueryTimeout)
 	defer cancel()
 	hosts := make([]zone.ParentHost, len(addresses))
@@ -311,7 +312,7 @@ func (l *Leader) querySOAAtAddresses(ctx context.Context, apex zone.Name, addres
 // isOwnServer reports whether h serves the platform zone for this cluster: either its SOA record
 // names a server in the zone, or it is a configured secondary. DNS providers such as Amazon serve
 // an SOA record of their own.
-func isOwnServer(st state.State, apex zone.Name, h zone.ParentHost) bool {
+func isOwnServer(st state.State, apex dnsdata.Name, h zone.ParentHost) bool {
 	return h.Primary != "" && (h.Primary.In(apex) || isSecondaryAddress(st, h.Address))
 }
 
@@ -330,7 +331,7 @@ const maxSerialDistance = 24 * 60 * 60
 
 // checkOwnServer returns an error if another server answers at h.Address in place of this cluster's
 // name server.
-func checkOwnServer(st state.State, apex zone.Name, h zone.ParentHost) error {
+func checkOwnServer(st state.State, apex dnsdata.Name, h zone.ParentHost) error {
 	serial, _ := st.PlatformConfig().SerialOf(apex)
 	distance := int32(h.Serial - serial)
 	isDistant := h.Serial != 0 && (distance > maxSerialDistance || distance < -maxSerialDistance)
@@ -358,7 +359,7 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 	if l.cfg.QueryZoneHost == nil || st.Settings().VerificationDisabled {
 		return nil
 	}
-	apex := zone.Root
+	apex := dnsdata.Root
 	if p, ok := st.PlatformConfig().FirstZone(); ok {
 		apex = p.Apex
 	}
@@ -375,7 +376,7 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 		if h.QueryProblem != "" {
 			problems = append(problems, fmt.Sprintf("no name server responds at %s (%s)", h.Address,
 				oneLine(h.QueryProblem)))
-		} else if err := checkOwnServer(st, apex, h); err != nil && apex != zone.Root {
+		} else if err := checkOwnServer(st, apex, h); err != nil && apex != dnsdata.Root {
 			problems = append(problems, err.Error())
 		}
 	}
@@ -385,7 +386,7 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 // queryAddressesMissingFromGlue queries the configured name server addresses that are missing from
 // the parent's glue, and stores the results in view.
 func (l *Leader) queryAddressesMissingFromGlue(
-	ctx context.Context, st state.State, apex zone.Name, view *zone.ParentView,
+	ctx context.Context, st state.State, apex dnsdata.Name, view *zone.ParentView,
 ) {
 	if l.cfg.QueryZoneHost == nil {
 		return

@@ -12,6 +12,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // authd does not sign zones, but one of the secondaries may sign the platform zones. The parent
@@ -20,7 +21,7 @@ import (
 
 // querySigningSecondary fetches the zone's DNSSEC keys from the signing secondary, checks that the
 // other secondaries have them, and stores the results in view.
-func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex zone.Name, view *zone.ParentView) {
+func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex dnsdata.Name, view *zone.ParentView) {
 	signer, ok := st.PlatformConfig().DNSSECSigningSecondary()
 	if !ok || l.cfg.QueryDS == nil {
 		return
@@ -47,7 +48,7 @@ func (l *Leader) querySigningSecondary(ctx context.Context, st state.State, apex
 // checkSecondariesHaveKey returns an error if a secondary's copy of the zone lacks the key for ds,
 // so that validating resolvers would reject its answers.
 func (l *Leader) checkSecondariesHaveKey(
-	ctx context.Context, st state.State, apex zone.Name, ds string, view *zone.ParentView,
+	ctx context.Context, st state.State, apex dnsdata.Name, ds string, view *zone.ParentView,
 ) error {
 	for s := range st.PlatformConfig().Secondaries() {
 		for _, a := range effectiveAddresses(s.Addresses, unreachableAddrPredicate(view)) {
@@ -84,7 +85,7 @@ func hasOnlyStaleDS(st state.State, s zone.ParentServer, view *zone.ParentView) 
 // addDifference, and sets c.DS and the next step in c.Detail.
 func (c *ParentCheck) compareDS(
 	st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time,
-	addDifference func(kind DifferenceKind, name zone.Name, n int, text, remedy string),
+	addDifference func(kind DifferenceKind, name dnsdata.Name, n int, text, remedy string),
 ) {
 	signer, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
 	var numWithDS, numAllStale, numSomeStale int
@@ -219,7 +220,7 @@ func checkHostSigned(s *platform.Secondary, h zone.ParentHost, now time.Time) er
 // checkSignatures returns an error if validating resolvers would reject the secondary's answers for
 // apex. It returns nil if the answers are signed or if resolvers cannot have a DS record for the
 // zone.
-func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Secondary, apex zone.Name) error {
+func (w *secondaryWatcher) checkSignatures(st state.State, sec *platform.Secondary, apex dnsdata.Name) error {
 	now := w.Now()
 	_, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
 	if !isSigned || w.QueryZoneHost == nil || dsCachedUntil(st, apex, now).IsZero() {
@@ -282,7 +283,7 @@ func queriedHostAt(view *zone.ParentView, addr netip.Addr) zone.ParentHost {
 
 // findUnsignedServer returns a name server in the delegation that is not a secondary and therefore
 // serves no signatures, and reports whether there is one.
-func findUnsignedServer(st state.State, apex zone.Name, servers []zone.ParentServer) (zone.Name, bool) {
+func findUnsignedServer(st state.State, apex dnsdata.Name, servers []zone.ParentServer) (dnsdata.Name, bool) {
 	for _, s := range servers {
 		for _, name := range s.NS {
 			if _, ok := st.PlatformConfig().Secondary(name.FirstLabel()); !ok || name.Parent() != apex {
@@ -295,7 +296,7 @@ func findUnsignedServer(st state.State, apex zone.Name, servers []zone.ParentSer
 
 // dsCachedUntil returns the time until which resolvers may have a DS record of apex cached, even if
 // the parent has removed it. It returns the zero time if they cannot.
-func dsCachedUntil(st state.State, apex zone.Name, now time.Time) time.Time {
+func dsCachedUntil(st state.State, apex dnsdata.Name, now time.Time) time.Time {
 	p, ok := st.PlatformConfig().ZoneByApex(apex)
 	switch {
 	case !ok || p.DSChangedAt == 0:

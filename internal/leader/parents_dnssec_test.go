@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 const (
@@ -236,7 +237,7 @@ func TestNewDSWaitsForAllSecondaries(t *testing.T) {
 	keys := map[string][]string{"203.0.113.1": {currentDSRecord, otherDS}}
 	requestedDS := otherDS
 	l, n := newTestLeader(t, func(c *Config) {
-		c.QueryDS = func(_ context.Context, addr netip.Addr, _ zone.Name) ([]string, string, error) {
+		c.QueryDS = func(_ context.Context, addr netip.Addr, _ dnsdata.Name) ([]string, string, error) {
 			return keys[addr.String()], requestedDS, nil
 		}
 	})

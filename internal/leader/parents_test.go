@@ -22,6 +22,7 @@ import (
 	"authd/cluster/state/nodes"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // parentServerWith returns a server of the zone "test." with the given delegation. That is a list
@@ -213,7 +214,7 @@ func TestGlueMismatchBlamesUnreachableAddress(t *testing.T) {
 
 func TestCheckServerAddresses(t *testing.T) {
 	l, n := newTestLeader(t, func(c *Config) {
-		c.QueryZoneHost = func(_ context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost {
+		c.QueryZoneHost = func(_ context.Context, addr netip.Addr, apex dnsdata.Name) zone.ParentHost {
 			h := zone.ParentHost{Address: addr}
 			switch addr.String() {
 			case "192.0.2.1":
@@ -284,7 +285,7 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	var view zone.ParentView
 	var failure error
 	l, n := newTestLeader(t, func(c *Config) {
-		c.QueryParentZone = func(context.Context, zone.Name) (zone.ParentView, error) { return view, failure }
+		c.QueryParentZone = func(context.Context, dnsdata.Name) (zone.ParentView, error) { return view, failure }
 		c.Random = bytes.NewReader(bytes.Repeat([]byte{128}, 64)) // fixed jitter, so that the first check is never immediate
 	})
 	apex := parseName(t, "p-dns.test.")
@@ -294,7 +295,7 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 		t.Errorf("dueZones() at the start of a term = %v, want none", due)
 	}
 	now = now.Add(maxFirstParentCheckDelay)
-	if due := checker.dueZones(now); !slices.Equal(due, []zone.Name{apex}) {
+	if due := checker.dueZones(now); !slices.Equal(due, []dnsdata.Name{apex}) {
 		t.Fatalf("dueZones() after maxFirstParentCheckDelay = %v, want p-dns.test", due)
 	}
 	type summary struct {
@@ -352,7 +353,7 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 	apex := parseName(t, "p-dns.test.")
 	started := make(chan struct{}, 100)
 	release := make(chan struct{})
-	queryParent := func(ctx context.Context, _ zone.Name) (zone.ParentView, error) {
+	queryParent := func(ctx context.Context, _ dnsdata.Name) (zone.ParentView, error) {
 		started <- struct{}{}
 		select {
 		case <-release:
@@ -395,16 +396,16 @@ func TestConcurrentParentChecksAreDeduplicated(t *testing.T) {
 // delegate.
 type fakeParentZones struct {
 	mu        sync.Mutex
-	downZones map[zone.Name]bool
+	downZones map[dnsdata.Name]bool
 }
 
-func (f *fakeParentZones) setDown(apex zone.Name, down bool) {
+func (f *fakeParentZones) setDown(apex dnsdata.Name, down bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.downZones[apex] = down
 }
 
-func (f *fakeParentZones) queryParent(_ context.Context, apex zone.Name) (zone.ParentView, error) {
+func (f *fakeParentZones) queryParent(_ context.Context, apex dnsdata.Name) (zone.ParentView, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	v := zone.ParentView{Parent: apex.Parent(), Servers: []zone.ParentServer{{Server: "a.nic.test./192.0.2.11"}}}
@@ -416,7 +417,7 @@ func (f *fakeParentZones) queryParent(_ context.Context, apex zone.Name) (zone.P
 		return v, err
 	}
 	addr := netip.MustParseAddr("192.0.2.53")
-	v.Servers[0].NS = []zone.Name{ns}
+	v.Servers[0].NS = []dnsdata.Name{ns}
 	v.Servers[0].Glue = []zone.Glue{{Name: ns, Address: addr}}
 	v.Hosts = []zone.ParentHost{{Address: addr, Primary: ns}}
 	return v, nil
@@ -425,14 +426,14 @@ func (f *fakeParentZones) queryParent(_ context.Context, apex zone.Name) (zone.P
 // One log entry marks a zone, and a sweep then reaches its domains.
 func TestUnresolvableZoneIsMarked(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		f := &fakeParentZones{downZones: map[zone.Name]bool{}}
+		f := &fakeParentZones{downZones: map[dnsdata.Name]bool{}}
 		tc.leader.cfg.QueryParentZone = f.queryParent
 		tc.addDomains("acme", 1, true)
 		tc.startTerm()
 		first := parseName(t, "p-dns.test.")
 		second := parseName(t, "p-dns.example.")
 		for _, step := range []struct {
-			apex       zone.Name
+			apex       dnsdata.Name
 			down       bool
 			wait       time.Duration
 			wantMarked bool
@@ -480,7 +481,7 @@ func TestOutageOfAllPlatformZones(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		n := len(tc.addDomains("acme", numScaledDomains(), true))
 		time.Sleep(hour)
-		f := &fakeParentZones{downZones: map[zone.Name]bool{}}
+		f := &fakeParentZones{downZones: map[dnsdata.Name]bool{}}
 		log := &slowLog{fakeNode: tc.fakeNode, turn: make(chan struct{}, 1)}
 		tc.leader.cfg.QueryParentZone = f.queryParent
 		tc.leader.cfg.Node = log
@@ -525,7 +526,7 @@ func TestOutageOfAllPlatformZones(t *testing.T) {
 func TestZoneIsNotMarkedDownWithoutVerifiedDomains(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		second := parseName(t, "p-dns.example.")
-		tc.leader.cfg.QueryParentZone = (&fakeParentZones{downZones: map[zone.Name]bool{second: true}}).queryParent
+		tc.leader.cfg.QueryParentZone = (&fakeParentZones{downZones: map[dnsdata.Name]bool{second: true}}).queryParent
 		tc.startTerm()
 		time.Sleep(24 * time.Hour)
 		if z, ok := tc.State().PlatformConfig().ZoneByApex(second); !ok || z.UnresolvableSince != 0 {
@@ -538,7 +539,7 @@ func TestZoneIsNotMarkedDownWithoutVerifiedDomains(t *testing.T) {
 func TestLostZoneIsMarkedBeforeFirstDomain(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		second := parseName(t, "p-dns.example.")
-		f := &fakeParentZones{downZones: map[zone.Name]bool{}}
+		f := &fakeParentZones{downZones: map[dnsdata.Name]bool{}}
 		tc.leader.cfg.QueryParentZone = f.queryParent
 		tc.startTerm()
 		time.Sleep(time.Hour)
@@ -592,7 +593,7 @@ func TestSilenceBehindNAT(t *testing.T) {
 			delegation: defaultDelegation, acceptsOther: true},
 	} {
 		apex, answers := parseName(t, "p-dns.test."), c.answeredBefore
-		query := func(_ context.Context, a netip.Addr, _ zone.Name) zone.ParentHost {
+		query := func(_ context.Context, a netip.Addr, _ dnsdata.Name) zone.ParentHost {
 			if strings.Contains(answers, a.String()) {
 				return zone.ParentHost{Address: a, Primary: apex}
 			}
@@ -601,7 +602,7 @@ func TestSilenceBehindNAT(t *testing.T) {
 		l, n := newTestLeader(t, func(config *Config) {
 			config.IsHiddenByNAT = func(a netip.Addr) bool { return strings.Contains(c.hidden, a.String()) }
 			config.QueryZoneHost = query
-			config.QueryParentZone = func(ctx context.Context, _ zone.Name) (zone.ParentView, error) {
+			config.QueryParentZone = func(ctx context.Context, _ dnsdata.Name) (zone.ParentView, error) {
 				view := zone.ParentView{Servers: []zone.ParentServer{parentServerWith(t, c.delegation)}}
 				for _, g := range view.Servers[0].Glue {
 					view.Hosts = append(view.Hosts, query(ctx, g.Address, apex))

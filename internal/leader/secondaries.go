@@ -19,6 +19,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Secondaries are name servers that run other software and transfer the platform zones from the
@@ -60,8 +61,8 @@ var ErrUnsignedReply = errors.New("its responses are not signed with TSIG, so it
 // together with the delegated zones in it. If only a few delegated zones are stale, each has a
 // SecondaryState of its own. Times are in Unix seconds.
 type SecondaryState struct {
-	Name string    `cbor:"1,keyasint"`
-	Zone zone.Name `cbor:"2,keyasint"`
+	Name string       `cbor:"1,keyasint"`
+	Zone dnsdata.Name `cbor:"2,keyasint"`
 	// Serial is the secondary's serial, or 0 if it has never answered. If its addresses differ, the
 	// oldest counts. PrimarySerial is the serial on the nodes.
 	Serial        uint32 `cbor:"3,keyasint"`
@@ -136,14 +137,14 @@ func secondariesBySite(st state.State) map[secondarySite]*platform.Secondary {
 type secondaryWatcher struct {
 	*secondaryMonitor
 	secondarySite
-	zones map[zone.Name]*secondaryZone
+	zones map[dnsdata.Name]*secondaryZone
 	delegatedZoneSync
 
 	// aboutToJoinNS is set once the secondary serves all zones and is about to be added to the NS
 	// records. From then on, new keys wait for it. It must first reach serialsRequiredToJoin,
 	// because earlier keys did not wait for it.
 	aboutToJoinNS          bool
-	serialsRequiredToJoin  map[zone.Name]uint32
+	serialsRequiredToJoin  map[dnsdata.Name]uint32
 	logIndexRequiredToJoin uint64 // log index whose delegated zones it must have
 	// unreferencedSince is when the last server stopped referring to a secondary that is being
 	// removed.
@@ -188,7 +189,7 @@ func (s *secondaryMonitor) run() {
 				w := &secondaryWatcher{
 					secondaryMonitor: s,
 					secondarySite:    site,
-					zones:            make(map[zone.Name]*secondaryZone),
+					zones:            make(map[dnsdata.Name]*secondaryZone),
 				}
 				s.watchers[site] = w
 				s.wg.Go(w.run)
@@ -291,7 +292,7 @@ func (w *secondaryWatcher) runRound(st state.State, sec *platform.Secondary) {
 // ones.
 func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (list []platform.ZoneSerial) {
 	now, old := w.Now(), w.zones
-	w.zones = make(map[zone.Name]*secondaryZone)
+	w.zones = make(map[dnsdata.Name]*secondaryZone)
 	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
 		z := old[p.Apex]
 		if z == nil {
@@ -416,7 +417,7 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 
 // raiseSerialIfAhead raises a zone's serial if two consecutive polls have found a later one on the
 // secondary, which would otherwise never transfer the zone again.
-func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex zone.Name, serial uint32) {
+func (w *secondaryWatcher) raiseSerialIfAhead(z *secondaryZone, apex dnsdata.Name, serial uint32) {
 	ours, ok := w.Node.State().PlatformConfig().SerialOf(apex)
 	if !ok || !isLaterSerial(serial, ours) {
 		z.serialAheadOfPrimary = 0
@@ -475,7 +476,7 @@ func (w *secondaryWatcher) effectiveSecondary(sec *platform.Secondary) *platform
 	if w.effectiveAddrs != nil {
 		out.Addresses = w.effectiveAddrs
 	}
-	out.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(sec.ZonesNotYetLoaded), func(apex zone.Name) bool {
+	out.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(sec.ZonesNotYetLoaded), func(apex dnsdata.Name) bool {
 		return w.zones[apex] != nil && w.zones[apex].aboutToJoinNS
 	})
 	return &out
@@ -488,7 +489,7 @@ type serialResult struct {
 }
 
 // querySerials queries all addresses of a secondary concurrently for the serial of apex.
-func (w *secondaryWatcher) querySerials(sec *platform.Secondary, apex zone.Name) []serialResult {
+func (w *secondaryWatcher) querySerials(sec *platform.Secondary, apex dnsdata.Name) []serialResult {
 	results := make([]serialResult, len(sec.Addresses))
 	var wg sync.WaitGroup
 	for i, address := range sec.Addresses {
@@ -518,7 +519,7 @@ func oldestSerial(results []serialResult) (serial uint32, err error) {
 // queryEffectiveSerial returns the oldest serial at the addresses that count. It stores
 // those in w.effectiveAddrs, and returns the errors of the others in ignored.
 func (w *secondaryWatcher) queryEffectiveSerial(
-	sec *platform.Secondary, apex zone.Name,
+	sec *platform.Secondary, apex dnsdata.Name,
 ) (serial uint32, ignored string, err error) {
 	results := w.querySerials(sec, apex)
 	resultAt := func(a netip.Addr) serialResult { return results[slices.Index(sec.Addresses, a)] }
@@ -565,7 +566,7 @@ func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 	}
 	if !w.aboutToJoinNS {
 		w.aboutToJoinNS = true
-		w.serialsRequiredToJoin = make(map[zone.Name]uint32)
+		w.serialsRequiredToJoin = make(map[dnsdata.Name]uint32)
 		st := w.Node.State()
 		for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
 			w.serialsRequiredToJoin[p.Apex] = p.Serial
@@ -620,7 +621,7 @@ func (w *secondaryWatcher) addToPendingZonesNS(sec *platform.Secondary) {
 // rejectedZones returns the platform zones that the secondary has failed to serve for so long that
 // it must be rejecting them. The healthy result reports whether it serves all other zones,
 // including at least one platform zone.
-func (w *secondaryWatcher) rejectedZones() (list []zone.Name, healthy bool) {
+func (w *secondaryWatcher) rejectedZones() (list []dnsdata.Name, healthy bool) {
 	for apex, z := range w.zones {
 		switch {
 		case z.isServed():
@@ -685,8 +686,8 @@ func (w *secondaryWatcher) proposeRemoval(sec *platform.Secondary) {
 // findRemainingReferrals describes, for each zone, the server that still refers resolvers to a
 // secondary that is being removed. That is the parent zone, or another secondary whose copy
 // predates the removal.
-func (w *secondaryWatcher) findRemainingReferrals(st state.State, sec *platform.Secondary) map[zone.Name]string {
-	refs := make(map[zone.Name]string)
+func (w *secondaryWatcher) findRemainingReferrals(st state.State, sec *platform.Secondary) map[dnsdata.Name]string {
+	refs := make(map[dnsdata.Name]string)
 	for p := range st.PlatformConfig().AllZones() {
 		host, err := p.Apex.Child(w.name)
 		if err != nil {

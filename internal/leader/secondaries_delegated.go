@@ -13,6 +13,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/platform"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A secondary may also serve the delegated zones, of which there may be 100,000. The leader
@@ -40,10 +41,10 @@ type delegatedZoneSync struct {
 	// Every change up to lastDiffedState is either on the secondary or tracked in staleZones.
 	// Both are zero until addChangedZones first runs.
 	lastDiffedState state.State
-	staleZones      map[zone.Name]staleZone
+	staleZones      map[dnsdata.Name]staleZone
 	// zonesLeftInPass holds the stale zones that remain to be checked in the current pass. The next
 	// pass starts at nextPassAt, and passBackoff is the delay before the one after it.
-	zonesLeftInPass []zone.Name
+	zonesLeftInPass []dnsdata.Name
 	nextPassAt      time.Time
 	passBackoff     time.Duration
 	lastTransferAt  int64 // when a polled zone was last found up to date
@@ -75,7 +76,7 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 	first := w.staleZones == nil
 	if first {
 		w.lastDiffedState = state.Empty()
-		w.staleZones = make(map[zone.Name]staleZone)
+		w.staleZones = make(map[dnsdata.Name]staleZone)
 		w.passBackoff = minSerialPollInterval
 	}
 	for _, z := range st.DelegatedZonesChangedSince(w.lastDiffedState) {
@@ -143,7 +144,7 @@ func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 // checkCopies reports whether all secondaries that resolvers query are known to have the current
 // version of the delegated zone at apex. If that is not just for lack of a first poll, it also returns
 // the name of one that is behind.
-func (s *secondaryMonitor) checkCopies(st state.State, apex zone.Name) (areCurrent bool, behind string) {
+func (s *secondaryMonitor) checkCopies(st state.State, apex dnsdata.Name) (areCurrent bool, behind string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	areCurrent = true
@@ -217,7 +218,7 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 
 // checkDelegatedZone polls one stale zone, notifies the secondary if it is still behind, and
 // returns the updated entry. It returns the zero value if the zone no longer exists.
-func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex zone.Name, z staleZone) staleZone {
+func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsdata.Name, z staleZone) staleZone {
 	if _, _, ok := w.lastDiffedState.DelegatedZone(apex); !ok {
 		return staleZone{} // the domain is gone, even if the secondary still has an old copy
 	}
@@ -276,7 +277,7 @@ func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 	s.SyncedUntil = min(s.SyncedUntil+1, d.syncedUntil)
 	var numUnchecked, numStale int
 	var oldest staleZone
-	var oldestApex zone.Name
+	var oldestApex dnsdata.Name
 	for apex, z := range d.staleZones {
 		if d.isIndividuallyStale(z) {
 			continue

@@ -12,6 +12,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // withDelegatedZones is like withSecondary, but the secondary also serves ten delegated zones.
@@ -36,7 +37,7 @@ func withDelegatedZones(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeS
 	})
 }
 
-func (n *fakeNode) addDelegatedDomain(t *testing.T, i int) zone.Name {
+func (n *fakeNode) addDelegatedDomain(t *testing.T, i int) dnsdata.Name {
 	t.Helper()
 	apex := parseName(t, fmt.Sprintf("send.c%d.test.", i))
 	n.apply(state.AddDomain{

@@ -19,6 +19,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // StateChanged returns a channel that is closed after changeSignalInterval, as if the state had
@@ -43,21 +44,21 @@ type fakeSecondary struct {
 	node *fakeNode
 
 	mu               sync.Mutex // guards the fields below
-	serials          map[zone.Name]uint32
-	down             bool       // does not answer at all
-	failingAddr      netip.Addr // address at which queries fail
-	unreachableAddr  netip.Addr // address at which queries fail with ErrNoAnswer
-	transfersStuck   bool       // answers queries but transfers nothing
-	rejectedZone     zone.Name  // zone that it never transfers
-	refusesNotify    bool       // transfers from another secondary, and refuses NOTIFY from the nodes
-	pollsWithoutTSIG bool       // ignores NOTIFY and transfers the zones within 90 seconds
+	serials          map[dnsdata.Name]uint32
+	down             bool         // does not answer at all
+	failingAddr      netip.Addr   // address at which queries fail
+	unreachableAddr  netip.Addr   // address at which queries fail with ErrNoAnswer
+	transfersStuck   bool         // answers queries but transfers nothing
+	rejectedZone     dnsdata.Name // zone that it never transfers
+	refusesNotify    bool         // transfers from another secondary, and refuses NOTIFY from the nodes
+	pollsWithoutTSIG bool         // ignores NOTIFY and transfers the zones within 90 seconds
 	numNotifies      int
 	numQueries       int
 	parentDelegation string // the delegation in the parent zone
 	dnssecSigned     bool
 }
 
-func (s *fakeSecondary) queryHost(_ context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost {
+func (s *fakeSecondary) queryHost(_ context.Context, addr netip.Addr, apex dnsdata.Name) zone.ParentHost {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	host := zone.ParentHost{Address: addr, Primary: apex}
@@ -67,7 +68,7 @@ func (s *fakeSecondary) queryHost(_ context.Context, addr netip.Addr, apex zone.
 	return host
 }
 
-func (s *fakeSecondary) sendNotify(_ context.Context, sec *platform.Secondary, apex zone.Name) error {
+func (s *fakeSecondary) sendNotify(_ context.Context, sec *platform.Secondary, apex dnsdata.Name) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.numNotifies++
@@ -94,7 +95,7 @@ func (s *fakeSecondary) sendNotify(_ context.Context, sec *platform.Secondary, a
 	return nil
 }
 
-func serialInState(st state.State, apex zone.Name) uint32 {
+func serialInState(st state.State, apex dnsdata.Name) uint32 {
 	serial, _ := st.PlatformConfig().SerialOf(apex)
 	for _, z := range st.DelegatedZonesChangedSince(state.Empty()) {
 		if z.Apex == apex {
@@ -105,7 +106,7 @@ func serialInState(st state.State, apex zone.Name) uint32 {
 }
 
 func (s *fakeSecondary) querySerial(_ context.Context, addr netip.Addr,
-	_ *platform.Secondary, apex zone.Name) (uint32, error) {
+	_ *platform.Secondary, apex dnsdata.Name) (uint32, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.numQueries++
@@ -140,13 +141,13 @@ func (s *fakeSecondary) takeCounts() (notifies, queries int) {
 func withSecondary(t *testing.T, test func(l *Leader, n *fakeNode, s *fakeSecondary)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := &fakeSecondary{serials: make(map[zone.Name]uint32)}
+		s := &fakeSecondary{serials: make(map[dnsdata.Name]uint32)}
 		l, n := newTestLeader(t, func(c *Config) {
 			c.SendNotify = s.sendNotify
 			c.QuerySerial = s.querySerial
 			c.QueryZoneHost = s.queryHost
 			c.Now = time.Now
-			c.QueryParentZone = func(context.Context, zone.Name) (zone.ParentView, error) {
+			c.QueryParentZone = func(context.Context, dnsdata.Name) (zone.ParentView, error) {
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				return zone.ParentView{
@@ -218,7 +219,7 @@ func (n *staleOnceNode) State() state.State {
 // watcher, because the old one is still registered, so the old one must continue.
 func TestWatcherContinuesIfSecondaryIsAddedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &fakeSecondary{serials: make(map[zone.Name]uint32), down: true}
+		s := &fakeSecondary{serials: make(map[dnsdata.Name]uint32), down: true}
 		l, n := newTestLeader(t, func(c *Config) {
 			c.SendNotify = s.sendNotify
 			c.QuerySerial = s.querySerial

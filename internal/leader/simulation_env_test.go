@@ -24,6 +24,7 @@ import (
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A simulation runs a platform for years of virtual time without an operator. It has all the
@@ -41,22 +42,22 @@ type simulation struct {
 	stateChanged chan struct{} // closed at each state change; guarded by fakeNode.mu
 
 	envMu                    sync.Mutex // guards the fields below
-	customerTargetsByName    map[zone.Name][]zone.Name
-	isDelegation             map[zone.Name]bool // the targets are name servers, not aliases
-	unreachableCustomerZones map[zone.Name]bool
-	nodeDown                 [3]bool   // nodes that do not answer the leader, which is node 0
-	isFirewalled             bool      // the leader cannot reach any name server
-	overloadedCustomerZone   zone.Name // zone whose name servers are overloaded
+	customerTargetsByName    map[dnsdata.Name][]dnsdata.Name
+	isDelegation             map[dnsdata.Name]bool // the targets are name servers, not aliases
+	unreachableCustomerZones map[dnsdata.Name]bool
+	nodeDown                 [3]bool      // nodes that do not answer the leader, which is node 0
+	isFirewalled             bool         // the leader cannot reach any name server
+	overloadedCustomerZone   dnsdata.Name // zone whose name servers are overloaded
 	// removalTimeByTarget is when a customer removed the record that pointed to each target.
 	// lastVisibilityChangeAt is the last time at which the leader may have been unable to notice
 	// such a change.
-	removalTimeByTarget     map[zone.Name]time.Time
+	removalTimeByTarget     map[dnsdata.Name]time.Time
 	lastVisibilityChangeAt  time.Time
 	secondaryDown           bool
 	zoneTransferDelay       time.Duration // time that the secondary needs to transfer a zone
-	zoneRejectedBySecondary zone.Name
-	secondaryZones          map[zone.Name]*servedDNSData // the secondary's copy of each zone
-	primaryData             *servedDNSData               // the data that the nodes serve
+	zoneRejectedBySecondary dnsdata.Name
+	secondaryZones          map[dnsdata.Name]*servedDNSData // the secondary's copy of each zone
+	primaryData             *servedDNSData                  // the data that the nodes serve
 	keyGenFails             bool
 	backup                  state.State
 	numDomainsCreated       int
@@ -66,8 +67,8 @@ type simulation struct {
 // servedDNSData holds the DNS data that one version of the state produces.
 type servedDNSData struct {
 	logIndex   uint64
-	serials    map[zone.Name]uint32
-	keyRecords map[zone.Name]string // TXT values of DKIM keys
+	serials    map[dnsdata.Name]uint32
+	keyRecords map[dnsdata.Name]string // TXT values of DKIM keys
 }
 
 // servedByNodes returns the DNS data that the nodes serve. The caller must hold envMu.
@@ -75,7 +76,7 @@ func (sim *simulation) servedByNodes(st state.State) *servedDNSData {
 	if sim.primaryData != nil && sim.primaryData.logIndex >= st.Index() {
 		return sim.primaryData
 	}
-	sim.primaryData = &servedDNSData{st.Index(), map[zone.Name]uint32{}, map[zone.Name]string{}}
+	sim.primaryData = &servedDNSData{st.Index(), map[dnsdata.Name]uint32{}, map[dnsdata.Name]string{}}
 	for sec := range st.PlatformConfig().Secondaries() {
 		for _, z := range slices.AppendSeq(st.DelegatedZonesChangedSince(state.Empty()),
 			st.PlatformConfig().ZonesTransferredBy(sec)) {
@@ -94,7 +95,7 @@ func (sim *simulation) servedByNodes(st state.State) *servedDNSData {
 
 // secondaryCopyOf returns the secondary's copy of the zone that contains name, or nil if it has
 // none. The caller must hold envMu.
-func (sim *simulation) secondaryCopyOf(name zone.Name) *servedDNSData {
+func (sim *simulation) secondaryCopyOf(name dnsdata.Name) *servedDNSData {
 	for ; name.NumLabels() > 1; name = name.Parent() {
 		if data := sim.secondaryZones[name]; data != nil {
 			return data
@@ -106,7 +107,7 @@ func (sim *simulation) secondaryCopyOf(name zone.Name) *servedDNSData {
 // A simulatedProber is the leader's view of the customers' DNS.
 type simulatedProber struct{ *simulation }
 
-func (p simulatedProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+func (p simulatedProber) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
 	if !p.seesDNS() {
 		return ctx, dnsprobe.ErrTLDUnreachable
 	}
@@ -133,10 +134,10 @@ func (p simulatedProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]
 			if to := p.customerTargetsByName[q.Name]; len(to) > 0 {
 				v.TTL = 3600
 				switch {
-				case p.isDelegation[q.Name] && q.Type == zone.TypeNS:
+				case p.isDelegation[q.Name] && q.Type == dnsdata.TypeNS:
 					v.Outcome = dnsprobe.OutcomeRecords
 					for _, n := range to {
-						v.Records = append(v.Records, dnsprobe.RR{Type: zone.TypeNS, Value: n.String(), TargetName: n})
+						v.Records = append(v.Records, dnsprobe.RR{Type: dnsdata.TypeNS, Value: n.String(), TargetName: n})
 					}
 				case p.isDelegation[q.Name]:
 					v.Outcome = dnsprobe.OutcomeNoData
@@ -157,16 +158,16 @@ func (p simulatedProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]
 }
 
 // wrongTarget is the name to which customers point their records by mistake.
-var wrongTarget, _ = zone.ParseName("mail.elsewhere.test.")
+var wrongTarget, _ = dnsdata.ParseName("mail.elsewhere.test.")
 
-func (simulatedProber) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (simulatedProber) ZoneCuts(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) ([]dnsdata.Name, error) {
 	return nil, nil
 }
 func (simulatedProber) IsBogus(context.Context, zone.Question) (bool, error) { return false, nil }
 
 // ResolveTXT finds nothing.
-func (simulatedProber) ResolveTXT(context.Context, zone.Name) []dnsprobe.RR { return nil }
-func (simulatedProber) NSECDenialTTL(context.Context, dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+func (simulatedProber) ResolveTXT(context.Context, dnsdata.Name) []dnsprobe.RR { return nil }
+func (simulatedProber) NSECDenialTTL(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) (time.Duration, error) {
 	return 0, nil
 }
 
@@ -313,7 +314,7 @@ func (sim *simulation) GenerateKeys(
 	return []keys.Key{{Payload: "v=DKIM1; k=rsa; p=" + rand.Text(), SealedPrivateKey: []byte("sealed")}}, nil
 }
 
-func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex zone.Name) error {
+func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex dnsdata.Name) error {
 	st := sim.State()
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
@@ -331,7 +332,7 @@ func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex
 				if apex == zone.CatalogName {
 					// The secondary deletes the zones that have left the catalog (RFC 9432, section
 					// 5.3), except for the one that it rejects.
-					maps.DeleteFunc(sim.secondaryZones, func(name zone.Name, _ *servedDNSData) bool {
+					maps.DeleteFunc(sim.secondaryZones, func(name dnsdata.Name, _ *servedDNSData) bool {
 						return current.serials[name] == 0 && name != sim.zoneRejectedBySecondary
 					})
 				}
@@ -342,7 +343,7 @@ func (sim *simulation) sendNotify(_ context.Context, _ *platform.Secondary, apex
 }
 
 func (sim *simulation) querySerial(_ context.Context, _ netip.Addr,
-	_ *platform.Secondary, apex zone.Name) (uint32, error) {
+	_ *platform.Secondary, apex dnsdata.Name) (uint32, error) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
 	if sim.secondaryDown {
@@ -360,11 +361,11 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 		t:                        t,
 		rng:                      mrand.New(mrand.NewPCG(seed, 0)),
 		stateChanged:             make(chan struct{}),
-		customerTargetsByName:    map[zone.Name][]zone.Name{},
-		isDelegation:             map[zone.Name]bool{},
-		unreachableCustomerZones: map[zone.Name]bool{},
-		removalTimeByTarget:      map[zone.Name]time.Time{},
-		secondaryZones:           map[zone.Name]*servedDNSData{},
+		customerTargetsByName:    map[dnsdata.Name][]dnsdata.Name{},
+		isDelegation:             map[dnsdata.Name]bool{},
+		unreachableCustomerZones: map[dnsdata.Name]bool{},
+		removalTimeByTarget:      map[dnsdata.Name]time.Time{},
+		secondaryZones:           map[dnsdata.Name]*servedDNSData{},
 		eventCounts:              map[string]int{},
 	}
 	sim.leader = New(Config{
@@ -475,7 +476,7 @@ func (sim *simulation) pointRecordsAtWrongTarget(d *state.Domain) {
 	sim.setCustomerRecords(d, includeNoRecords)
 	sim.locked(func() {
 		for _, r := range d.CustomerRecords() {
-			sim.customerTargetsByName[r.Owner] = []zone.Name{wrongTarget}
+			sim.customerTargetsByName[r.Owner] = []dnsdata.Name{wrongTarget}
 		}
 	})
 }

@@ -17,6 +17,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/testseed"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 const (
@@ -391,7 +392,7 @@ func withSimulation(t *testing.T, domains int, test func(*testing.T, *simulation
 
 // addRejectingSecondary adds a secondary that rejects one zone. It returns a function that reports
 // whether the secondary is still missing from the NS records.
-func (sim *simulation) addRejectingSecondary(apex zone.Name) func() bool {
+func (sim *simulation) addRejectingSecondary(apex dnsdata.Name) func() bool {
 	sim.locked(func() { sim.zoneRejectedBySecondary = apex; delete(sim.secondaryZones, apex) })
 	add := putTestSecondaryCommand().(platform.PutSecondary)
 	add.Name = "backup2"
@@ -490,7 +491,7 @@ func TestPlannedRotationWaitsForRejectedZone(t *testing.T) {
 			return d.SigningKeys()[0].Selector
 		}
 		// unswitched returns the domains that keep their keys for three hours after act.
-		unswitched := func(act func()) (names []zone.Name) {
+		unswitched := func(act func()) (names []dnsdata.Name) {
 			var before []string
 			for _, d := range list {
 				before = append(before, activeKey(d))
@@ -515,7 +516,7 @@ func TestPlannedRotationWaitsForRejectedZone(t *testing.T) {
 			sim.mustApply(state.StartRotation{ID: state.ID{2}, RotationSpec: all})
 			sim.startTerm()
 		})
-		if !slices.Equal(got, []zone.Name{rejected.Name}) {
+		if !slices.Equal(got, []dnsdata.Name{rejected.Name}) {
 			t.Errorf("%v did not switch, want only %s", got, rejected.Name)
 		}
 		got = unswitched(func() { sim.locked(func() { sim.zoneRejectedBySecondary = "" }) })

@@ -22,6 +22,7 @@ import (
 	"authd/internal/text/tomlfile"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A nodeConfig is a node's configuration file. It holds only local settings; those on which nodes
@@ -273,7 +274,7 @@ func (c *nodeConfig) validate() error {
 		return fmt.Errorf("dns.propagation_check_address: %q is not an IP address and port, such as 192.0.2.10:53",
 			c.DNS.PropagationCheckAddress)
 	}
-	if _, err := zone.ParseName(c.DNSChecks.SignedZone); err != nil && c.DNSChecks.SignedZone != "" {
+	if _, err := dnsdata.ParseName(c.DNSChecks.SignedZone); err != nil && c.DNSChecks.SignedZone != "" {
 		return fmt.Errorf("dns_checks.dnssec_test_name: %w", err)
 	}
 	_, logErr := c.Log.newLogger(io.Discard)
@@ -309,8 +310,8 @@ func (c *nodeConfig) checkNumericRanges() error {
 }
 
 // signedZone returns the zone named by dns_checks.dnssec_test_name, or "" if it is not set.
-func (c *dnsCheckConfig) signedZone() zone.Name {
-	name, _ := zone.ParseName(c.SignedZone) // already validated
+func (c *dnsCheckConfig) signedZone() dnsdata.Name {
+	name, _ := dnsdata.ParseName(c.SignedZone) // already validated
 	return name
 }
 

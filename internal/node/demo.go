@@ -7,7 +7,7 @@ import (
 
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // The name server of the DNS provider that authd dev simulates, and the parent of the zones that it
@@ -38,8 +38,8 @@ func demoStubZone(addr netip.AddrPort) dnsprobe.Stub {
 	if !addr.IsValid() {
 		return dnsprobe.Stub{}
 	}
-	parent, _ := zone.ParseName(DemoParentZone)
-	server, _ := zone.ParseName(DemoNameServer)
+	parent, _ := dnsdata.ParseName(DemoParentZone)
+	server, _ := dnsdata.ParseName(DemoNameServer)
 	return dnsprobe.Stub{Parent: parent, Server: server, Address: addr}
 }
 

@@ -44,6 +44,7 @@ import (
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // oldBackupDir holds backups that v0.11.0 saved, and what its cluster answered at the time. Its
@@ -339,7 +340,7 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 		Now:              func() time.Time { return time.Now().Add(time.Duration(n.skipped.Load())) },
 		TrustWallClock:   true,
 		Random:           rand.Reader,
-		QuerySOA: func(_ context.Context, _ string, apex zone.Name) (uint32, error) {
+		QuerySOA: func(_ context.Context, _ string, apex dnsdata.Name) (uint32, error) {
 			return n.querySerial(apex.String()), nil
 		},
 	})

@@ -17,6 +17,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/leader"
 	"authd/zone"
+	"authd/zone/dnsdata"
 	"authd/zone/transfer"
 )
 
@@ -42,7 +43,7 @@ type cachedTSIGKey struct {
 }
 
 // Key returns the TSIG key with the given name. It implements [transfer.Source].
-func (s *zoneTransferSource) Key(name zone.Name) (transfer.Key, bool) {
+func (s *zoneTransferSource) Key(name dnsdata.Name) (transfer.Key, bool) {
 	if secondary, ok := secondaryByKeyName(s.node.State(), name); ok {
 		return s.tsigKey(secondary)
 	}
@@ -50,8 +51,8 @@ func (s *zoneTransferSource) Key(name zone.Name) (transfer.Key, bool) {
 }
 
 // secondaryByKeyName returns the secondary whose TSIG key has the given name.
-func secondaryByKeyName(st state.State, key zone.Name) (*platform.Secondary, bool) {
-	if key.Parent() == zone.Root {
+func secondaryByKeyName(st state.State, key dnsdata.Name) (*platform.Secondary, bool) {
+	if key.Parent() == dnsdata.Root {
 		for secondary := range st.PlatformConfig().Secondaries() {
 			if secondary.TSIGKeyName() == key.FirstLabel() {
 				return secondary, true
@@ -82,7 +83,7 @@ func (s *zoneTransferSource) tsigKey(secondary *platform.Secondary) (transfer.Ke
 		}
 		return transfer.Key{}, false
 	}
-	name, err := zone.Root.Child(secondary.TSIGKeyName())
+	name, err := dnsdata.Root.Child(secondary.TSIGKeyName())
 	if err != nil {
 		panic(err) // a secondary's name always fits in a label
 	}
@@ -94,7 +95,7 @@ func (s *zoneTransferSource) tsigKey(secondary *platform.Secondary) (transfer.Ke
 // Zone returns the current contents of the zone apex for the secondary that uses key. Every
 // secondary gets the platform zones. Those that serve delegated domains also get these and their
 // catalog.
-func (s *zoneTransferSource) Zone(apex, key zone.Name) (transfer.Zone, bool) {
+func (s *zoneTransferSource) Zone(apex, key dnsdata.Name) (transfer.Zone, bool) {
 	st := s.node.State()
 	if p, ok := st.PlatformConfig().ZoneByApex(apex); ok {
 		return transfer.Zone{
@@ -120,7 +121,7 @@ func (s *zoneTransferSource) Zone(apex, key zone.Name) (transfer.Zone, bool) {
 
 // changesSince returns a function that computes the changes to a platform zone or the catalog since
 // a serial, for IXFR.
-func (s *zoneTransferSource) changesSince(st state.State, apex zone.Name) func(serial uint32) (transfer.Changes, bool) {
+func (s *zoneTransferSource) changesSince(st state.State, apex dnsdata.Name) func(serial uint32) (transfer.Changes, bool) {
 	return func(serial uint32) (c transfer.Changes, ok bool) {
 		old, ok := s.node.StateAtSerial(apex, serial)
 		if !ok {
@@ -160,7 +161,7 @@ func (s *zoneTransferSource) hasSecondaries() bool {
 }
 
 // sendNotify sends a NOTIFY for the zone apex to each of the secondary's notify addresses.
-func (s *zoneTransferSource) sendNotify(ctx context.Context, secondary *platform.Secondary, apex zone.Name) error {
+func (s *zoneTransferSource) sendNotify(ctx context.Context, secondary *platform.Secondary, apex dnsdata.Name) error {
 	k, ok := s.tsigKey(secondary)
 	if !ok {
 		return keyring.ErrNoSecret
@@ -199,7 +200,7 @@ func notifyAll(addresses []netip.Addr, notify func(netip.Addr) error) error {
 
 // querySerial asks the secondary at addr for its serial of the zone apex.
 func (s *zoneTransferSource) querySerial(
-	ctx context.Context, addr netip.Addr, secondary *platform.Secondary, apex zone.Name,
+	ctx context.Context, addr netip.Addr, secondary *platform.Secondary, apex dnsdata.Name,
 ) (uint32, error) {
 	k, ok := s.tsigKey(secondary)
 	if !ok {

@@ -13,6 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // exchangeTimeout limits each exchange with another server.
@@ -25,7 +26,7 @@ const exchangeTimeout = 5 * time.Second
 // primaries lists the addresses from which the server transfers the zone. If one of them is local,
 // it is used as the source address, because PowerDNS refuses notifications from other addresses
 // even if they are signed.
-func Notify(ctx context.Context, server netip.AddrPort, k Key, soa zone.RRset, primaries []netip.Addr) error {
+func Notify(ctx context.Context, server netip.AddrPort, k Key, soa dnsdata.RRset, primaries []netip.Addr) error {
 	m := new(dns.Msg).SetNotify(soa.Owner.String())
 	m.Answer = []dns.RR{newRR(soa, soa.Data[0])}
 	m.Compress = true
@@ -38,7 +39,7 @@ func Notify(ctx context.Context, server netip.AddrPort, k Key, soa zone.RRset, p
 
 // QuerySerial returns the SOA serial of server's copy of the zone at apex. It queries the catalog
 // zone over TCP, because Knot does not answer for it otherwise.
-func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Name) (uint32, error) {
+func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex dnsdata.Name) (uint32, error) {
 	network := "udp"
 	if apex == zone.CatalogName {
 		network = "tcp"
@@ -49,7 +50,7 @@ func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Na
 	}
 	// A server that has only a parent zone replies with the parent's SOA record.
 	records := slices.DeleteFunc(slices.Concat(m.Answer, m.Ns), func(rr dns.RR) bool {
-		owner, _ := zone.ParseName(rr.Header().Name)
+		owner, _ := dnsdata.ParseName(rr.Header().Name)
 		return owner != apex
 	})
 	serial, ok := firstSerial(records)
@@ -62,7 +63,7 @@ func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Na
 // QuerySourceSerial returns the authd serial on which server's copy of a platform zone is based,
 // from the TXT record at [zone.SerialName]. The SOA serial would not do, because a signing
 // secondary assigns its own.
-func QuerySourceSerial(ctx context.Context, server netip.AddrPort, k Key, apex zone.Name) (serial uint32, err error) {
+func QuerySourceSerial(ctx context.Context, server netip.AddrPort, k Key, apex dnsdata.Name) (serial uint32, err error) {
 	name, err := zone.SerialName(apex)
 	if err != nil {
 		return 0, err
@@ -94,7 +95,7 @@ func UnreachableReason(err error) (reason string, unreachable bool) {
 }
 
 // newQuery returns a query that does not ask for recursion.
-func newQuery(name zone.Name, qtype uint16) *dns.Msg {
+func newQuery(name dnsdata.Name, qtype uint16) *dns.Msg {
 	m := new(dns.Msg).SetQuestion(name.String(), qtype)
 	m.RecursionDesired = false
 	return m
@@ -153,8 +154,8 @@ func isReplyTo(m, query *dns.Msg) bool {
 	if m.Id != query.Id || len(m.Question) != 1 {
 		return false
 	}
-	got, _ := zone.ParseName(m.Question[0].Name)
-	want, _ := zone.ParseName(query.Question[0].Name)
+	got, _ := dnsdata.ParseName(m.Question[0].Name)
+	want, _ := dnsdata.ParseName(query.Question[0].Name)
 	return got == want
 }
 
@@ -193,7 +194,7 @@ func (s *tsigSigner) checkReply(wire []byte, m *dns.Msg) error {
 
 // QuerySourceSerialUnsigned is like [QuerySourceSerial] for a DNS provider's name servers, which
 // share no TSIG key with authd. It uses TCP, so that an off-path attacker cannot forge the reply.
-func QuerySourceSerialUnsigned(ctx context.Context, server netip.AddrPort, apex zone.Name) (uint32, error) {
+func QuerySourceSerialUnsigned(ctx context.Context, server netip.AddrPort, apex dnsdata.Name) (uint32, error) {
 	name, err := zone.SerialName(apex)
 	if err != nil {
 		return 0, err

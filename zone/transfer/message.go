@@ -8,6 +8,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Sizes in bytes (RFC 1035, sections 3.3.13 and 4.1).
@@ -29,9 +30,9 @@ var errMalformed = errors.New("the message is malformed or truncated")
 // A request is a message with one question that ends in a TSIG record.
 type request struct {
 	dns.Msg
-	questionName zone.Name // the question name
+	questionName dnsdata.Name // the question name
 	qtype        uint16
-	tsigKeyName  zone.Name
+	tsigKeyName  dnsdata.Name
 }
 
 // parseRequest unpacks a request that is not yet authenticated.
@@ -42,8 +43,8 @@ func parseRequest(wire []byte) (*request, error) {
 		return nil, errMalformed
 	}
 	r.qtype = r.Question[0].Qtype
-	r.questionName, _ = zone.ParseName(r.Question[0].Name) // The library has checked both names.
-	r.tsigKeyName, _ = zone.ParseName(r.IsTsig().Hdr.Name)
+	r.questionName, _ = dnsdata.ParseName(r.Question[0].Name) // The library has checked both names.
+	r.tsigKeyName, _ = dnsdata.ParseName(r.IsTsig().Hdr.Name)
 	// Error replies repeat the question and the TSIG record, so compression would amplify them.
 	if len(r.questionName) != nameSize || dns.Len(r.IsTsig()) != tsigSize {
 		return nil, errMalformed
@@ -109,17 +110,17 @@ func firstSerial(section []dns.RR) (serial uint32, ok bool) {
 
 // newRR converts one record of set. Only the types whose data may be compressed (RFC 3597,
 // section 4) are decoded. All other data reach the secondary exactly as they are stored.
-func newRR(set zone.RRset, data []byte) dns.RR {
+func newRR(set dnsdata.RRset, data []byte) dns.RR {
 	h := dns.RR_Header{Name: set.Owner.String(), Rrtype: uint16(set.Type), Class: dns.ClassINET, Ttl: set.TTL}
 	switch set.Type {
-	case zone.TypeNS:
-		return &dns.NS{Hdr: h, Ns: zone.Name(data).String()}
-	case zone.TypeCNAME:
-		return &dns.CNAME{Hdr: h, Target: zone.Name(data).String()}
-	case zone.TypePTR:
-		return &dns.PTR{Hdr: h, Ptr: zone.Name(data).String()}
-	case zone.TypeMX:
-		return &dns.MX{Hdr: h, Preference: binary.BigEndian.Uint16(data), Mx: zone.Name(data[2:]).String()}
+	case dnsdata.TypeNS:
+		return &dns.NS{Hdr: h, Ns: dnsdata.Name(data).String()}
+	case dnsdata.TypeCNAME:
+		return &dns.CNAME{Hdr: h, Target: dnsdata.Name(data).String()}
+	case dnsdata.TypePTR:
+		return &dns.PTR{Hdr: h, Ptr: dnsdata.Name(data).String()}
+	case dnsdata.TypeMX:
+		return &dns.MX{Hdr: h, Preference: binary.BigEndian.Uint16(data), Mx: dnsdata.Name(data[2:]).String()}
 	}
 	return &dns.RFC3597{Hdr: h, Rdata: hex.EncodeToString(data)}
 }

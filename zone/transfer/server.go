@@ -12,22 +12,23 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Source provides the zones and TSIG keys for a [Server]. Both may change at any time.
 type Source interface {
 	// Key returns the TSIG key with the given name, and reports whether it exists.
-	Key(name zone.Name) (Key, bool)
+	Key(name dnsdata.Name) (Key, bool)
 	// Zone returns the current version of the zone at apex. It returns false if there is no such
 	// zone, or if the holder of the named key may not transfer it.
-	Zone(apex, key zone.Name) (Zone, bool)
+	Zone(apex, key dnsdata.Name) (Zone, bool)
 }
 
 // A Zone is a snapshot of one version of a zone.
 type Zone struct {
-	SOA zone.RRset
+	SOA dnsdata.RRset
 	// Records yields every RRset except the SOA record, once each.
-	Records iter.Seq[zone.RRset]
+	Records iter.Seq[dnsdata.RRset]
 	// ChangesSince returns the changes since the version with the given serial. If it is nil or
 	// returns false, the whole zone is sent.
 	ChangesSince func(serial uint32) (Changes, bool)
@@ -40,8 +41,8 @@ func (z Zone) serial() uint32 {
 
 // Changes holds the difference between an older version of a zone and the current one.
 type Changes struct {
-	SOA            zone.RRset // of the older version
-	Removed, Added []zone.RRset
+	SOA            dnsdata.RRset // of the older version
+	Removed, Added []dnsdata.RRset
 }
 
 // A Config holds the configuration for [New].
@@ -78,7 +79,7 @@ type Server struct {
 	throttle                         throttle
 
 	mu               sync.Mutex // guards transferSemByKey
-	transferSemByKey map[zone.Name]chan struct{}
+	transferSemByKey map[dnsdata.Name]chan struct{}
 }
 
 // New returns a server with the given configuration.
@@ -88,13 +89,13 @@ func New(c Config) *Server {
 		transferSem:         make(chan struct{}, maxConcurrentTransfers),
 		transferSlotTimeout: transferSlotTimeout,
 		throttle:            throttle{timePerRecord: throttleTimePerRecord},
-		transferSemByKey:    make(map[zone.Name]chan struct{}),
+		transferSemByKey:    make(map[dnsdata.Name]chan struct{}),
 	}
 }
 
 // HasKey reports whether the source has a key with the given wire-format name.
 func (s *Server) HasKey(key []byte) bool {
-	name, err := zone.ParseName(zone.Name(key).String()) // converts to lower case
+	name, err := dnsdata.ParseName(dnsdata.Name(key).String()) // converts to lower case
 	if err != nil {
 		return false
 	}
@@ -143,7 +144,7 @@ func (s *Server) Reply(dst, wire []byte, from netip.Addr, tcp bool) ([]byte, zon
 		switch {
 		case rcode != dns.RcodeSuccess:
 			s.reportRejectionf(from, "a signed request for %s of %s, which this server does not answer",
-				zone.Type(r.qtype), r.questionName)
+				dnsdata.Type(r.qtype), r.questionName)
 		case r.qtype == dns.TypeAXFR, r.qtype == dns.TypeIXFR && tcp && isNewerSerial(z.serial(), serial):
 			return dst, func(write func([]byte) error) error { return s.sendTransfer(r, signer, z, from, write) }
 		default:
@@ -213,7 +214,7 @@ func (z Zone) requestedChanges(r *request) (c Changes, ok bool) {
 
 // acquireTransferSlot waits until the limits allow another transfer for key, and returns a function
 // that releases the slot. It returns false after the queue timeout.
-func (s *Server) acquireTransferSlot(key zone.Name) (release func(), ok bool) {
+func (s *Server) acquireTransferSlot(key dnsdata.Name) (release func(), ok bool) {
 	s.mu.Lock()
 	keySlots := s.transferSemByKey[key]
 	if keySlots == nil {

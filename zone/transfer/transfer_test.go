@@ -21,6 +21,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 const (
@@ -30,8 +31,8 @@ const (
 
 var testSecretsByKeyName = map[string]string{"authd-far.": testTSIGSecret}
 
-func mustName(text string) zone.Name {
-	n, err := zone.ParseName(text)
+func mustName(text string) dnsdata.Name {
+	n, err := dnsdata.ParseName(text)
 	if err != nil {
 		panic(err)
 	}
@@ -42,32 +43,32 @@ func mustName(text string) zone.Name {
 type fakeSource struct {
 	mu                  sync.Mutex
 	serial              uint32
-	rrsets              []zone.RRset
+	rrsets              []dnsdata.RRset
 	changesBySerial     map[uint32]Changes
 	resumeTransfer      chan struct{} // if not nil, a full transfer waits on it after the first RRset
 	activeFullTransfers atomic.Int32  // full transfers in progress
 	peakFullTransfers   atomic.Int32
 }
 
-func (c *fakeSource) Key(n zone.Name) (Key, bool) {
+func (c *fakeSource) Key(n dnsdata.Name) (Key, bool) {
 	return Key{n, []byte("secret of thirty-two octets long")}, n == mustName("authd-far.")
 }
 
-func testSOA(serial uint32) zone.RRset {
+func testSOA(serial uint32) dnsdata.RRset {
 	data := []byte(mustName("ns1."+testZoneApex) + mustName("hostmaster."+testZoneApex))
 	for _, n := range []uint32{serial, 3600, 600, 86400, 300} {
 		data = binary.BigEndian.AppendUint32(data, n)
 	}
-	return zone.RRset{Owner: mustName(testZoneApex), Type: zone.TypeSOA, TTL: 300, Data: [][]byte{data}}
+	return dnsdata.RRset{Owner: mustName(testZoneApex), Type: dnsdata.TypeSOA, TTL: 300, Data: [][]byte{data}}
 }
 
-func (c *fakeSource) Zone(n, _ zone.Name) (Zone, bool) {
+func (c *fakeSource) Zone(n, _ dnsdata.Name) (Zone, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sets := c.rrsets
 	return Zone{
 		SOA: testSOA(c.serial),
-		Records: func(yield func(zone.RRset) bool) {
+		Records: func(yield func(dnsdata.RRset) bool) {
 			c.mu.Lock()
 			c.peakFullTransfers.Store(max(c.peakFullTransfers.Load(), c.activeFullTransfers.Add(1)))
 			c.mu.Unlock()
@@ -88,9 +89,9 @@ func (c *fakeSource) Zone(n, _ zone.Name) (Zone, bool) {
 	}, n == mustName(testZoneApex)
 }
 
-func mustRRset(t testing.TB, owner string, kind zone.Type, values ...string) zone.RRset {
+func mustRRset(t testing.TB, owner string, kind dnsdata.Type, values ...string) dnsdata.RRset {
 	t.Helper()
-	set, err := zone.ParseRRset(mustName(owner), kind, 300, values)
+	set, err := dnsdata.ParseRRset(mustName(owner), kind, 300, values)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,14 +100,14 @@ func mustRRset(t testing.TB, owner string, kind zone.Type, values ...string) zon
 
 // newSmallSource returns a source whose zone has one record of each type that contains a name.
 func newSmallSource(t testing.TB) *fakeSource {
-	return &fakeSource{serial: 7, changesBySerial: map[uint32]Changes{}, rrsets: []zone.RRset{
-		mustRRset(t, testZoneApex, zone.TypeNS, "ns1."+testZoneApex, "ns2.other.test."),
-		mustRRset(t, "ns1."+testZoneApex, zone.TypeA, "192.0.2.1", "192.0.2.2"),
-		mustRRset(t, "k1.abc."+testZoneApex, zone.TypeTXT, `"v=DKIM1; p=abc"`),
-		mustRRset(t, "b.abc."+testZoneApex, zone.TypeMX, "10 mx.abc."+testZoneApex),
-		mustRRset(t, "c.abc."+testZoneApex, zone.TypeCNAME, "k1.abc."+testZoneApex),
-		mustRRset(t, "_sip._tcp."+testZoneApex, zone.TypeSRV, "0 5 443 mx.abc."+testZoneApex),
-		mustRRset(t, "d."+testZoneApex, zone.TypePTR, "abc."+testZoneApex),
+	return &fakeSource{serial: 7, changesBySerial: map[uint32]Changes{}, rrsets: []dnsdata.RRset{
+		mustRRset(t, testZoneApex, dnsdata.TypeNS, "ns1."+testZoneApex, "ns2.other.test."),
+		mustRRset(t, "ns1."+testZoneApex, dnsdata.TypeA, "192.0.2.1", "192.0.2.2"),
+		mustRRset(t, "k1.abc."+testZoneApex, dnsdata.TypeTXT, `"v=DKIM1; p=abc"`),
+		mustRRset(t, "b.abc."+testZoneApex, dnsdata.TypeMX, "10 mx.abc."+testZoneApex),
+		mustRRset(t, "c.abc."+testZoneApex, dnsdata.TypeCNAME, "k1.abc."+testZoneApex),
+		mustRRset(t, "_sip._tcp."+testZoneApex, dnsdata.TypeSRV, "0 5 443 mx.abc."+testZoneApex),
+		mustRRset(t, "d."+testZoneApex, dnsdata.TypePTR, "abc."+testZoneApex),
 	}}
 }
 
@@ -188,7 +189,7 @@ func receiveZoneTransfer(t testing.TB, address string, m *dns.Msg) (records []st
 }
 
 // formatRRsets returns the records in sets as miekg/dns formats them.
-func formatRRsets(t testing.TB, sets ...zone.RRset) (lines []string) {
+func formatRRsets(t testing.TB, sets ...dnsdata.RRset) (lines []string) {
 	t.Helper()
 	for _, set := range sets {
 		for _, value := range set.Values() {
@@ -213,9 +214,9 @@ func TestAXFRSendsWholeZone(t *testing.T) {
 	c := newSmallSource(t)
 	long := strings.Repeat("x", 250)
 	for i := range 2000 {
-		c.rrsets = append(c.rrsets, mustRRset(t, fmt.Sprintf("k1.n%d.%s", i, testZoneApex), zone.TypeTXT, long))
+		c.rrsets = append(c.rrsets, mustRRset(t, fmt.Sprintf("k1.n%d.%s", i, testZoneApex), dnsdata.TypeTXT, long))
 	}
-	c.rrsets = append(c.rrsets, mustRRset(t, "longest."+testZoneApex, zone.TypeTXT, strings.Repeat("y", 16_000)))
+	c.rrsets = append(c.rrsets, mustRRset(t, "longest."+testZoneApex, dnsdata.TypeTXT, strings.Repeat("y", 16_000)))
 	address, _, _ := startServer(t, c)
 	got, messages := receiveZoneTransfer(t, address, signedRequest(dns.TypeAXFR))
 	checkRecords(t, got,
@@ -227,22 +228,22 @@ func TestAXFRSendsWholeZone(t *testing.T) {
 
 func TestIXFRSendsChangesSinceSerial(t *testing.T) {
 	c := newSmallSource(t)
-	removed := mustRRset(t, "k2.abc."+testZoneApex, zone.TypeTXT, "old")
-	added := mustRRset(t, "k2.abc."+testZoneApex, zone.TypeTXT, "new")
+	removed := mustRRset(t, "k2.abc."+testZoneApex, dnsdata.TypeTXT, "old")
+	added := mustRRset(t, "k2.abc."+testZoneApex, dnsdata.TypeTXT, "new")
 	c.changesBySerial[5] = Changes{
 		SOA:     testSOA(5),
-		Removed: []zone.RRset{removed},
-		Added:   []zone.RRset{added, c.rrsets[2]},
+		Removed: []dnsdata.RRset{removed},
+		Added:   []dnsdata.RRset{added, c.rrsets[2]},
 	}
 	address, _, _ := startServer(t, c)
 	for _, test := range []struct {
 		serial uint32
-		want   []zone.RRset
+		want   []dnsdata.RRset
 	}{
-		{5, []zone.RRset{testSOA(7), testSOA(5), removed, testSOA(7), added, c.rrsets[2], testSOA(7)}},
-		{7, []zone.RRset{testSOA(7)}}, // up to date
-		{8, []zone.RRset{testSOA(7)}}, // newer than the primary
-		{3, slices.Concat([]zone.RRset{testSOA(7)}, c.rrsets, []zone.RRset{testSOA(7)})}, // too old, so the whole zone is sent
+		{5, []dnsdata.RRset{testSOA(7), testSOA(5), removed, testSOA(7), added, c.rrsets[2], testSOA(7)}},
+		{7, []dnsdata.RRset{testSOA(7)}}, // up to date
+		{8, []dnsdata.RRset{testSOA(7)}}, // newer than the primary
+		{3, slices.Concat([]dnsdata.RRset{testSOA(7)}, c.rrsets, []dnsdata.RRset{testSOA(7)})}, // too old, so the whole zone is sent
 	} {
 		got, _ := receiveZoneTransfer(t, address, signedIXFR(test.serial))
 		checkRecords(t, got, formatRRsets(t, test.want...))
@@ -681,7 +682,7 @@ func BenchmarkAXFR(b *testing.B) {
 	c := newSmallSource(b)
 	for i := range 100_000 {
 		c.rrsets = append(c.rrsets,
-			mustRRset(b, fmt.Sprintf("k%d.n%026d.%s", i%3, i/3, testZoneApex), zone.TypeTXT, strings.Repeat("x", 400)))
+			mustRRset(b, fmt.Sprintf("k%d.n%026d.%s", i%3, i/3, testZoneApex), dnsdata.TypeTXT, strings.Repeat("x", 400)))
 	}
 	s := New(Config{Source: c, OnReject: func(netip.Addr, string) {}})
 	s.throttle.timePerRecord = 0

@@ -11,12 +11,12 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Key is a TSIG key that two name servers share. Its algorithm is always hmac-sha256.
 type Key struct {
-	Name   zone.Name
+	Name   dnsdata.Name
 	Secret []byte
 }
 
@@ -73,7 +73,7 @@ func (s *tsigSigner) pack(m *dns.Msg) (wire []byte, err error) {
 // verify checks the message wire, whose TSIG record is t, in the order of RFC 8945, section 5.2.
 // It returns the TSIG error code, which is 0 for a valid signature, or errMalformed.
 func (s *tsigSigner) verify(wire []byte, t *dns.TSIG) (code uint16, err error) {
-	name, err := zone.ParseName(t.Hdr.Name)
+	name, err := dnsdata.ParseName(t.Hdr.Name)
 	if err != nil || name != s.key.Name || dns.CanonicalName(t.Algorithm) != dns.HmacSHA256 {
 		return dns.RcodeBadKey, nil
 	}

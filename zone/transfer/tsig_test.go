@@ -11,7 +11,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func newTestServer(t testing.TB, c *fakeSource) *Server {
@@ -126,15 +126,15 @@ func TestTransferPreservesAllBytesInNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.rrsets = append(c.rrsets,
-			zone.RRset{Owner: owner, Type: zone.TypeCNAME, TTL: 300, Data: [][]byte{[]byte("\x01a" + owner)}})
+			dnsdata.RRset{Owner: owner, Type: dnsdata.TypeCNAME, TTL: 300, Data: [][]byte{[]byte("\x01a" + owner)}})
 	}
 	address, _, _ := startServer(t, c)
 	records, _ := receiveZoneTransfer(t, address, signedRequest(dns.TypeAXFR))
 	for i, set := range c.rrsets[len(c.rrsets)-256:] {
 		record := records[len(records)-257+i]
 		fields := strings.Split(record, "\t")
-		if mustName(fields[0]) != set.Owner || mustName(fields[4]) != zone.Name(set.Data[0]) {
-			t.Errorf("transferred %s, want %s CNAME %s", record, set.Owner, zone.Name(set.Data[0]))
+		if mustName(fields[0]) != set.Owner || mustName(fields[4]) != dnsdata.Name(set.Data[0]) {
+			t.Errorf("transferred %s, want %s CNAME %s", record, set.Owner, dnsdata.Name(set.Data[0]))
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // flushThreshold is the uncompressed size at which a message is sent. Compression pointers can only
@@ -24,7 +24,7 @@ type transferWriter struct {
 	pendingBytes   int // uncompressed size of pendingRecords, in bytes
 }
 
-func (w *transferWriter) writeRRsets(sets ...zone.RRset) error {
+func (w *transferWriter) writeRRsets(sets ...dnsdata.RRset) error {
 	for _, set := range sets {
 		for _, data := range set.Data {
 			size := len(set.Owner) + recordFixedSize + len(data)
@@ -77,7 +77,7 @@ func (w *transferWriter) writeFullZone(z Zone) error {
 // writeChanges writes c as an IXFR response with a single difference sequence (RFC 1995, section
 // 4).
 func (w *transferWriter) writeChanges(z Zone, c Changes) error {
-	for _, sets := range [][]zone.RRset{{z.SOA, c.SOA}, c.Removed, {z.SOA}, c.Added, {z.SOA}} {
+	for _, sets := range [][]dnsdata.RRset{{z.SOA, c.SOA}, c.Removed, {z.SOA}, c.Added, {z.SOA}} {
 		if err := w.writeRRsets(sets...); err != nil {
 			return err
 		}

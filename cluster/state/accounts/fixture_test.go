@@ -6,7 +6,7 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/apply/applytest"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A fixture is an Accounts with two tenants, acme and zeta.
@@ -47,8 +47,8 @@ func (f *fixture) apply(env *applytest.Env, c any) (changed bool, r *apply.Rejec
 	panic(fmt.Sprintf("unknown command type %T", c))
 }
 
-func nthRegisteredDomain(t testing.TB, n int) zone.Name {
-	name, err := zone.ParseHost(fmt.Sprintf("customer%d.example", n))
+func nthRegisteredDomain(t testing.TB, n int) dnsdata.Name {
+	name, err := dnsdata.ParseHost(fmt.Sprintf("customer%d.example", n))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 	"authd/api/english"
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Tenant is an account at the platform. Times are in Unix seconds.
@@ -250,7 +250,7 @@ func (a *Accounts) AdjustClaimCount(tenant string, delta int) {
 
 // MarkRegisteredDomainVerified records that a tenant has verified a name under the given registered
 // domain.
-func (a *Accounts) MarkRegisteredDomainVerified(tenant string, registered zone.Name) {
+func (a *Accounts) MarkRegisteredDomainVerified(tenant string, registered dnsdata.Name) {
 	hash := xxhash.Sum64String(string(registered))
 	pos, bit := hash/64%4, uint64(1)<<(hash%64)
 	if t, ok := a.tenants.Get(tenant); ok && t.RegisteredDomainBitmap[pos]&bit == 0 {

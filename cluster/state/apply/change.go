@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Fields describes an object for the audit log. It maps the API's names of the object's settings to
@@ -98,7 +98,7 @@ func FormatList[T any](list []T, format func(T) string) string {
 
 // RecordFields returns a field for each RRset in sets that is not in except. Both lists must be
 // sorted and valid.
-func RecordFields(sets, except []zone.RRset) Fields {
+func RecordFields(sets, except []dnsdata.RRset) Fields {
 	f := Fields{}
 	for _, s := range sets {
 		for len(except) > 0 && CompareRRsets(except[0], s) < 0 {
@@ -115,23 +115,23 @@ func RecordFields(sets, except []zone.RRset) Fields {
 }
 
 // formatRDATA formats the types that mail depends on as in a zone file, and the others in the
-// generic form (RFC 3597, section 5). Events are hashed, so they cannot use [zone.RRset.Values],
+// generic form (RFC 3597, section 5). Events are hashed, so they cannot use [dnsdata.RRset.Values],
 // whose text may change with a dependency.
-func formatRDATA(t zone.Type, data []byte) string {
+func formatRDATA(t dnsdata.Type, data []byte) string {
 	switch t {
-	case zone.TypeA, zone.TypeAAAA:
+	case dnsdata.TypeA, dnsdata.TypeAAAA:
 		if addr, ok := netip.AddrFromSlice(data); ok {
 			return addr.String()
 		}
-	case zone.TypeCNAME, zone.TypeNS, zone.TypePTR:
-		if zone.Name(data).IsCanonical() {
-			return zone.Name(data).String()
+	case dnsdata.TypeCNAME, dnsdata.TypeNS, dnsdata.TypePTR:
+		if dnsdata.Name(data).IsCanonical() {
+			return dnsdata.Name(data).String()
 		}
-	case zone.TypeMX:
-		if len(data) > 2 && zone.Name(data[2:]).IsCanonical() {
-			return fmt.Sprintf("%d %s", binary.BigEndian.Uint16(data), zone.Name(data[2:]))
+	case dnsdata.TypeMX:
+		if len(data) > 2 && dnsdata.Name(data[2:]).IsCanonical() {
+			return fmt.Sprintf("%d %s", binary.BigEndian.Uint16(data), dnsdata.Name(data[2:]))
 		}
-	case zone.TypeTXT:
+	case dnsdata.TypeTXT:
 		var text []byte
 		for rest := data; len(rest) > 0; {
 			end := min(1+int(rest[0]), len(rest))

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestLongFieldDoesNotHideShortOne(t *testing.T) {
@@ -22,23 +22,23 @@ func TestLongFieldDoesNotHideShortOne(t *testing.T) {
 // Each of four RRsets is absent or has one of two TTLs, in each of the two lists.
 func TestRecordFieldsAgreesWithLinearSearch(t *testing.T) {
 	long := strings.Repeat("x", 63) + ".test."
-	lists := [][]zone.RRset{nil}
+	lists := [][]dnsdata.RRset{nil}
 	for i, host := range []string{"z.a.test.", "z.a.test.", "z.a." + long, "b." + long} { // in canonical order
-		owner, err := zone.ParseName(host)
+		owner, err := dnsdata.ParseName(host)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, list := range lists {
 			for _, ttl := range []uint32{60, 300} {
-				set := zone.RRset{Owner: owner, Type: zone.Type(1000 + i), TTL: ttl, Data: [][]byte{{1}}}
+				set := dnsdata.RRset{Owner: owner, Type: dnsdata.Type(1000 + i), TTL: ttl, Data: [][]byte{{1}}}
 				lists = append(lists, append(slices.Clip(list), set))
 			}
 		}
 	}
 	for _, sets := range lists {
 		for _, except := range lists {
-			rest := slices.DeleteFunc(slices.Clone(sets), func(s zone.RRset) bool {
-				return slices.ContainsFunc(except, func(e zone.RRset) bool { return EqualRRsets(s, e) })
+			rest := slices.DeleteFunc(slices.Clone(sets), func(s dnsdata.RRset) bool {
+				return slices.ContainsFunc(except, func(e dnsdata.RRset) bool { return EqualRRsets(s, e) })
 			})
 			if got := RecordFields(sets, except); len(got) != len(rest) || !maps.Equal(got, RecordFields(rest, nil)) {
 				t.Fatalf("RecordFields(%v, %v) = %v, want the fields of %v", sets, except, got, rest)

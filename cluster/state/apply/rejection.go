@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Rejection is the reason why the state machine declined a command. It is identical on all nodes.
@@ -20,8 +20,8 @@ type Rejection struct {
 	// that is unknown.
 	RetryAt int64
 	// Owner and Type identify the rejected RRset, if the rejection concerns one.
-	Owner zone.Name
-	Type  zone.Type
+	Owner dnsdata.Name
+	Type  dnsdata.Type
 }
 
 // A RejectionKind classifies a Rejection, and determines the HTTP status of the API's response.
@@ -102,7 +102,7 @@ func Quote(text string) string {
 }
 
 // QuoteName is like [Quote] for a domain name, which may be malformed.
-func QuoteName(n zone.Name) string {
+func QuoteName(n dnsdata.Name) string {
 	if !n.IsCanonical() {
 		return Quote(string(n))
 	}

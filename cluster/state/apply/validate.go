@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 const (
@@ -25,12 +25,12 @@ const (
 	MaxDisplayTextLen = 255 // in bytes; for tenant names, token notes and cluster IDs
 )
 
-// CheckHost rejects n unless it is a host name that [zone.ParseHost] accepts.
-func CheckHost(field string, n zone.Name) *Rejection {
+// CheckHost rejects n unless it is a host name that [dnsdata.ParseHost] accepts.
+func CheckHost(field string, n dnsdata.Name) *Rejection {
 	if !n.IsCanonical() {
 		return Invalid(field, "%s is not a domain name", Quote(string(n)))
 	}
-	parsed, err := zone.ParseHost(n.Host())
+	parsed, err := dnsdata.ParseHost(n.Host())
 	if err != nil {
 		return Invalid(field, "%v", err)
 	}
@@ -109,12 +109,12 @@ func ValidAddresses(list []netip.Addr) bool {
 }
 
 // CheckDMARC validates the length and character set of a DMARC policy. Only the API checks its
-// syntax, with [zone.CheckDMARCPolicy], so that a later release can change those rules without
+// syntax, with [dnsdata.CheckDMARCPolicy], so that a later release can change those rules without
 // replicas diverging.
 func CheckDMARC(field, text string) *Rejection {
-	if len(text) > zone.MaxSPFLength || !IsPrintableASCII(text) {
+	if len(text) > dnsdata.MaxSPFLength || !IsPrintableASCII(text) {
 		return Invalid(field, "the DMARC policy has %d bytes; it must be printable ASCII of at most %d bytes",
-			len(text), zone.MaxSPFLength)
+			len(text), dnsdata.MaxSPFLength)
 	}
 	return nil
 }

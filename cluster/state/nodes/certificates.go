@@ -9,7 +9,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/state/apply"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A CA is the cluster's certificate authority: its certificate, and its private key sealed under
@@ -181,7 +181,7 @@ func ParseAPIHost(text string) (string, error) {
 		}
 		return ip.Unmap().String(), nil
 	}
-	name, err := zone.ParseHost(text)
+	name, err := dnsdata.ParseHost(text)
 	if err != nil {
 		return "", fmt.Errorf("want an IP address or a name such as api.example.com, without a port: %w", err)
 	}

@@ -5,21 +5,21 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // PutZone is the command that adds a platform zone or updates its settings.
 type PutZone struct {
-	Apex     zone.Name `cbor:"1,keyasint"`
-	Contact  zone.Name `cbor:"2,keyasint"`
-	Internal bool      `cbor:"3,keyasint,omitempty"` // see Zone.Internal
+	Apex     dnsdata.Name `cbor:"1,keyasint"`
+	Contact  dnsdata.Name `cbor:"2,keyasint"`
+	Internal bool         `cbor:"3,keyasint,omitempty"` // see Zone.Internal
 }
 
 func (PutZone) Code() apply.Code { return 17 }
 
 // RemoveZone is the command that removes an unused platform zone.
 type RemoveZone struct {
-	Apex zone.Name `cbor:"1,keyasint"`
+	Apex dnsdata.Name `cbor:"1,keyasint"`
 }
 
 func (RemoveZone) Code() apply.Code { return 18 }
@@ -96,10 +96,10 @@ type RecordSecondaryStatus struct {
 	VerifiedAddresses []netip.Addr `cbor:"4,keyasint,omitempty"`
 	// LoadedZone is a pending platform zone that the secondary now serves. The secondary is added
 	// to that zone's NS records.
-	LoadedZone zone.Name `cbor:"5,keyasint,omitempty"`
+	LoadedZone dnsdata.Name `cbor:"5,keyasint,omitempty"`
 	// PendingZones lists the platform zones that the secondary does not serve yet, and whose NS
 	// records must omit it. It accompanies ListedInNS or VerifiedAddresses.
-	PendingZones []zone.Name `cbor:"6,keyasint,omitempty"`
+	PendingZones []dnsdata.Name `cbor:"6,keyasint,omitempty"`
 }
 
 func (RecordSecondaryStatus) Code() apply.Code { return 24 }
@@ -107,8 +107,8 @@ func (RecordSecondaryStatus) Code() apply.Code { return 24 }
 // RecordZoneStatus is the command that stores whether a platform zone is unresolvable. While it is,
 // all domains switch to keys in the other platform zones.
 type RecordZoneStatus struct {
-	Apex         zone.Name `cbor:"1,keyasint"`
-	Unresolvable bool      `cbor:"2,keyasint"`
+	Apex         dnsdata.Name `cbor:"1,keyasint"`
+	Unresolvable bool         `cbor:"2,keyasint"`
 }
 
 func (RecordZoneStatus) Code() apply.Code { return 19 }
@@ -118,10 +118,10 @@ func (RecordZoneStatus) Code() apply.Code { return 19 }
 // the signed zone, and Resolvable that resolvers can reach the zone. The times of these changes
 // determine when DNSSEC can safely be turned on or off.
 type RecordParentStatus struct {
-	Apex           zone.Name `cbor:"1,keyasint"`
-	HasDS          bool      `cbor:"2,keyasint"`
-	AllServersSign bool      `cbor:"3,keyasint"`
-	Resolvable     bool      `cbor:"4,keyasint,omitempty"`
+	Apex           dnsdata.Name `cbor:"1,keyasint"`
+	HasDS          bool         `cbor:"2,keyasint"`
+	AllServersSign bool         `cbor:"3,keyasint"`
+	Resolvable     bool         `cbor:"4,keyasint,omitempty"`
 }
 
 func (RecordParentStatus) Code() apply.Code { return 58 }

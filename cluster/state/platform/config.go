@@ -18,6 +18,7 @@ import (
 	"authd/cluster/state/cow"
 	"authd/cluster/state/nodes"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Config is one version of the platform zones, name servers, secondaries and pools. Its objects
@@ -47,12 +48,12 @@ type Writer interface {
 	IsDomainID(label string) bool
 	// OverlappingDomains returns the IDs of some domains at, above or below apex, or nil if there
 	// are none.
-	OverlappingDomains(apex zone.Name) []string
+	OverlappingDomains(apex dnsdata.Name) []string
 	// DomainsBoundTo returns the ID of the domain to which an admin bound n, or nil. If
 	// includeBelow is set, names below n count too.
-	DomainsBoundTo(n zone.Name, includeBelow bool) []string
+	DomainsBoundTo(n dnsdata.Name, includeBelow bool) []string
 	// WasBound reports whether n was bound to a domain that has been deleted.
-	WasBound(n zone.Name) bool
+	WasBound(n dnsdata.Name) bool
 	// ZoneChanged is called when a platform zone's answers or resolvability change. If the zone is
 	// new, old is nil, and if it was removed, next is nil.
 	ZoneChanged(old, next *Zone)

@@ -14,6 +14,7 @@ import (
 	"authd/cluster/state/nodes"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A fixture is a Config together with a fake Writer. newFixture adds the zones p-dns.test and
@@ -24,15 +25,15 @@ type fixture struct {
 	secrets nodes.Nodes
 	// domainIDByName maps domain names to IDs, and domainIDByBoundName maps names in platform zones
 	// to the IDs of the domains to which they are bound.
-	domainIDByName, domainIDByBoundName map[zone.Name]string
+	domainIDByName, domainIDByBoundName map[dnsdata.Name]string
 	// tombstonedNames lists the names that were bound to deleted domains.
-	tombstonedNames []zone.Name
+	tombstonedNames []dnsdata.Name
 }
 
 // putRecordsCommand is a test command that calls Config.PutRecords.
 type putRecordsCommand struct {
-	apex zone.Name
-	sets []zone.RRset
+	apex dnsdata.Name
+	sets []dnsdata.RRset
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -46,7 +47,7 @@ func newFixture(t *testing.T) *fixture {
 }
 
 func newEmptyFixture(t *testing.T) *fixture {
-	f := &fixture{cfg: new(Config), domainIDByName: map[zone.Name]string{}, domainIDByBoundName: map[zone.Name]string{}}
+	f := &fixture{cfg: new(Config), domainIDByName: map[dnsdata.Name]string{}, domainIDByBoundName: map[dnsdata.Name]string{}}
 	f.Env = &applytest.Env{T: t, Now: applytest.StartTime, Apply: f.apply, Checksum: f.checksum}
 	return f
 }
@@ -97,10 +98,10 @@ func (f *fixture) apply(_ *applytest.Env, c any) (changed bool, r *apply.Rejecti
 func (f *fixture) HoldsPrivateKeys(string) bool { return true }
 func (f *fixture) Secrets() *nodes.Nodes        { return &f.secrets }
 func (f *fixture) IsDomainID(label string) bool { return len(label) == 26 }
-func (f *fixture) WasBound(n zone.Name) bool    { return slices.Contains(f.tombstonedNames, n) }
+func (f *fixture) WasBound(n dnsdata.Name) bool { return slices.Contains(f.tombstonedNames, n) }
 func (f *fixture) ZoneChanged(_, _ *Zone)       {}
 func (f *fixture) PoolChanged(_, _ *Pool)       {}
-func (f *fixture) OverlappingDomains(apex zone.Name) (ids []string) {
+func (f *fixture) OverlappingDomains(apex dnsdata.Name) (ids []string) {
 	for n, id := range f.domainIDByName {
 		if n.In(apex) || apex.In(n) {
 			ids = append(ids, id)
@@ -109,7 +110,7 @@ func (f *fixture) OverlappingDomains(apex zone.Name) (ids []string) {
 	return ids
 }
 
-func (f *fixture) DomainsBoundTo(n zone.Name, below bool) (ids []string) {
+func (f *fixture) DomainsBoundTo(n dnsdata.Name, below bool) (ids []string) {
 	for b, id := range f.domainIDByBoundName {
 		if b == n || below && b.In(n) {
 			ids = append(ids, id)
@@ -149,7 +150,7 @@ func (f *fixture) checkSnapshotRoundTrip() {
 }
 
 // lookup returns the space-separated values of an RRset in the platform zone apex.
-func (f *fixture) lookup(apex, owner string, typ zone.Type) string {
+func (f *fixture) lookup(apex, owner string, typ dnsdata.Type) string {
 	f.T.Helper()
 	p, ok := f.cfg.ZoneByApex(mustName(apex))
 	if !ok {
@@ -203,16 +204,16 @@ func mustAddresses(texts ...string) (list []netip.Addr) {
 	return list
 }
 
-func mustName(text string) zone.Name {
-	n, err := zone.ParseName(text)
+func mustName(text string) dnsdata.Name {
+	n, err := dnsdata.ParseName(text)
 	if err != nil {
 		panic(err)
 	}
 	return n
 }
 
-func mustRRset(owner string, typ zone.Type, ttl uint32, values ...string) zone.RRset {
-	s, err := zone.ParseRRset(mustName(owner), typ, ttl, values)
+func mustRRset(owner string, typ dnsdata.Type, ttl uint32, values ...string) dnsdata.RRset {
+	s, err := dnsdata.ParseRRset(mustName(owner), typ, ttl, values)
 	if err != nil {
 		panic(err)
 	}

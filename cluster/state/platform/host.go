@@ -5,6 +5,7 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A HostStatus describes the records that the platform zones have for a host name.
@@ -21,7 +22,7 @@ const (
 
 // LookupHost returns the status of host, and the apex of the platform zone that contains it. It
 // ignores the records of domains.
-func (cfg *Config) LookupHost(host zone.Name) (status HostStatus, apex zone.Name) {
+func (cfg *Config) LookupHost(host dnsdata.Name) (status HostStatus, apex dnsdata.Name) {
 	z := cfg.EnclosingZone(host)
 	if z == nil {
 		return hostOutsideZones, ""
@@ -37,7 +38,7 @@ const maxHostAliases = 8
 // ResolveHost follows the aliases of host through the platform zones. It reports whether they lead to
 // an address or leave those zones, and whether they need a zone that is down. It is fast enough to
 // call for each message.
-func (cfg *Config) ResolveHost(host zone.Name) (mayHaveAddress, isZoneDown bool) {
+func (cfg *Config) ResolveHost(host dnsdata.Name) (mayHaveAddress, isZoneDown bool) {
 	for range maxHostAliases + 1 {
 		z := cfg.EnclosingZone(host)
 		if z == nil {
@@ -54,17 +55,17 @@ func (cfg *Config) ResolveHost(host zone.Name) (mayHaveAddress, isZoneDown bool)
 }
 
 // lookupHostIn returns the status of host, which is in z, and its target if it is an alias.
-func (cfg *Config) lookupHostIn(z *Zone, host zone.Name) (status HostStatus, target zone.Name) {
-	find := func(owner zone.Name, t zone.Type) (int, bool) {
-		return slices.BinarySearchFunc(z.Records, zone.RRset{Owner: owner, Type: t}, apply.CompareRRsets)
+func (cfg *Config) lookupHostIn(z *Zone, host dnsdata.Name) (status HostStatus, target dnsdata.Name) {
+	find := func(owner dnsdata.Name, t dnsdata.Type) (int, bool) {
+		return slices.BinarySearchFunc(z.Records, dnsdata.RRset{Owner: owner, Type: t}, apply.CompareRRsets)
 	}
-	has := func(owner zone.Name, t zone.Type) bool {
+	has := func(owner dnsdata.Name, t dnsdata.Type) bool {
 		_, ok := find(owner, t)
 		return ok
 	}
 	owner := host
 	for n := range host.SuffixesBelow(z.Apex) {
-		if has(n, zone.TypeNS) {
+		if has(n, dnsdata.TypeNS) {
 			return hostOutsideZones, ""
 		}
 		// Only the wildcard of the closest existing name applies (RFC 4592, section 3.3.1). A reserved
@@ -76,17 +77,17 @@ func (cfg *Config) lookupHostIn(z *Zone, host zone.Name) (status HostStatus, tar
 			owner, _ = n.Parent().Child("*") // no longer than n
 		}
 	}
-	if i, ok := find(owner, zone.TypeCNAME); ok {
-		return HostIsAlias, zone.Name(z.Records[i].Data[0])
+	if i, ok := find(owner, dnsdata.TypeCNAME); ok {
+		return HostIsAlias, dnsdata.Name(z.Records[i].Data[0])
 	}
-	if has(owner, zone.TypeA) || has(owner, zone.TypeAAAA) || cfg.generatesAddress(z, host) {
+	if has(owner, dnsdata.TypeA) || has(owner, dnsdata.TypeAAAA) || cfg.generatesAddress(z, host) {
 		return hostHasAddress, ""
 	}
 	return HostNoAddress, ""
 }
 
 // generatesAddress reports whether n has an address in z without a record of the operator.
-func (cfg *Config) generatesAddress(z *Zone, n zone.Name) bool {
+func (cfg *Config) generatesAddress(z *Zone, n dnsdata.Name) bool {
 	if n.Parent() != z.Apex {
 		return false
 	}

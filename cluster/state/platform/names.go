@@ -6,6 +6,7 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // These are the labels directly below a platform zone's apex under which authd generates names.
@@ -29,7 +30,7 @@ func IsNameServerLabel(label string) bool {
 // isReservedName reports whether authd may generate records at n, a name in the platform zone apex.
 // That covers the subtrees nsN, dkim, bounce, click, dmarc and spf, and the names that authorize
 // DMARC reports or publish the Domain Connect key.
-func isReservedName(n, apex zone.Name) bool {
+func isReservedName(n, apex dnsdata.Name) bool {
 	top := n
 	for suffix := range n.SuffixesBelow(apex) {
 		if suffix.FirstLabel() == "_report" && suffix.Parent().FirstLabel() == "_dmarc" {
@@ -49,7 +50,7 @@ func isReservedName(n, apex zone.Name) bool {
 // domain as an existing CNAME target. Names below dkim, bounce, click and dmarc are allowed because
 // many platforms already use them, and they cannot collide with generated names, which contain an
 // ID.
-func IsBindableAsTarget(n, apex zone.Name) bool {
+func IsBindableAsTarget(n, apex dnsdata.Name) bool {
 	if !isReservedName(n, apex) {
 		return true
 	}
@@ -75,7 +76,7 @@ const delegatedSubdomainLabel = "send"
 
 // FromDomainOfDelegation returns the From: domain for which a customer delegated the given name. It
 // removes a leading "send" label.
-func FromDomainOfDelegation(delegated zone.Name) zone.Name {
+func FromDomainOfDelegation(delegated dnsdata.Name) dnsdata.Name {
 	if delegated.FirstLabel() == delegatedSubdomainLabel {
 		return delegated.Parent()
 	}
@@ -84,7 +85,7 @@ func FromDomainOfDelegation(delegated zone.Name) zone.Name {
 
 // DomainToSetUpFor returns the name that a customer must set up in the given mode to send mail as
 // the domain from, whose registered domain is registered.
-func DomainToSetUpFor(from, registered zone.Name, mode zone.Mode) (zone.Name, *apply.Rejection) {
+func DomainToSetUpFor(from, registered dnsdata.Name, mode zone.Mode) (dnsdata.Name, *apply.Rejection) {
 	if mode == zone.ModeCNAME || from != registered {
 		return from, nil
 	}

@@ -16,6 +16,7 @@ import (
 	"authd/cluster/state/cow"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A PoolSpec holds the settings of a pool. A new one is validated in normalize, audited in fields,
@@ -29,16 +30,16 @@ type PoolSpec struct {
 	MX     []zone.MX `cbor:"4,keyasint,omitempty"`
 	// ReplyHost receives replies to mail from delegated domains. See [PoolSpec.ReplyMX] for the
 	// default.
-	ReplyHost         zone.Name    `cbor:"5,keyasint,omitempty"`
+	ReplyHost         dnsdata.Name `cbor:"5,keyasint,omitempty"`
 	TrackingAddresses []netip.Addr `cbor:"6,keyasint,omitempty"`
-	TrackingCNAME     zone.Name    `cbor:"7,keyasint,omitempty"`
+	TrackingCNAME     dnsdata.Name `cbor:"7,keyasint,omitempty"`
 	// CAA is the sorted list of CAs that may issue certificates for tracking hosts. If it is empty,
 	// the customer's own CAA records apply.
 	CAA   []string `cbor:"8,keyasint,omitempty"`
 	DMARC string   `cbor:"9,keyasint,omitempty"`
 	// CosigningDomain, if not empty, is a domain of the platform that adds a second signature to
 	// all mail of the pool.
-	CosigningDomain zone.Name `cbor:"10,keyasint,omitempty"`
+	CosigningDomain dnsdata.Name `cbor:"10,keyasint,omitempty"`
 	// CosigningTenant is the tenant that had verified CosigningDomain when an admin chose it.
 	// Domains of other tenants with the same name never sign for the pool.
 	CosigningTenant string `cbor:"11,keyasint,omitempty"`
@@ -86,7 +87,7 @@ func (s *PoolSpec) isWellFormed() bool {
 	if len(s.SPF) > MaxSPFMechanisms {
 		return false // splitting the record would take too long
 	}
-	for _, n := range []zone.Name{s.ReplyHost, s.TrackingCNAME, s.CosigningDomain, s.Fallback.Domain} {
+	for _, n := range []dnsdata.Name{s.ReplyHost, s.TrackingCNAME, s.CosigningDomain, s.Fallback.Domain} {
 		if n != "" && !n.IsCanonical() {
 			return false
 		}
@@ -111,7 +112,7 @@ func (s *PoolSpec) isWellFormed() bool {
 	return len(algorithms) > 0 && s.RotationPolicy.Days() > 0 && apply.ValidAddresses(s.TrackingAddresses)
 }
 
-func checkOptionalHost(field string, n zone.Name) *apply.Rejection {
+func checkOptionalHost(field string, n dnsdata.Name) *apply.Rejection {
 	if n == "" {
 		return nil
 	}
@@ -124,7 +125,7 @@ func (s *PoolSpec) ReplyMX() []zone.MX {
 	switch {
 	case s.ReplyHost != "":
 		return []zone.MX{{Preference: 10, Host: s.ReplyHost}}
-	case len(s.MX) > 0 && s.MX[0].Host == zone.Root:
+	case len(s.MX) > 0 && s.MX[0].Host == dnsdata.Root:
 		return nil
 	}
 	return s.MX
@@ -224,7 +225,7 @@ func (cfg *Config) PoolByNumber(number uint32) (*Pool, bool) {
 
 // SPFIncludeName returns the name at which a pool's SPF record is published, for customers to
 // include in their own.
-func (cfg *Config) SPFIncludeName(pool string) (zone.Name, bool) {
+func (cfg *Config) SPFIncludeName(pool string) (dnsdata.Name, bool) {
 	base, ok := cfg.FirstZone()
 	if !ok {
 		return "", false
@@ -273,7 +274,7 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 }
 
 // render builds p.answers. The parts of a long SPF record are published in the platform zone base.
-func (p *Pool) render(base zone.Name, version uint16) *apply.Rejection {
+func (p *Pool) render(base dnsdata.Name, version uint16) *apply.Rejection {
 	include, err := base.Child(p.ID, LabelSPF)
 	if err != nil {
 		return apply.Invalid("pool", "%v", err)
@@ -326,8 +327,8 @@ func (cfg *Config) storePool(w Writer, old, next *Pool) *apply.Rejection {
 // rerenderZonesIfAffected renders the platform zones again if the change from old to next affects
 // their records. A nil pool does not exist.
 func (cfg *Config) rerenderZonesIfAffected(w Writer, old, next *Pool, field string) *apply.Rejection {
-	var oldIncludes, newIncludes []zone.RRset
-	var oldHosts, newHosts []zone.Name
+	var oldIncludes, newIncludes []dnsdata.RRset
+	var oldHosts, newHosts []dnsdata.Name
 	if old != nil {
 		oldIncludes = old.answers.Includes()
 		oldHosts = parseReportHosts(old.DMARC)
@@ -386,7 +387,7 @@ func checkSPF(in []string) ([]string, *apply.Rejection) {
 func checkSPFMechanism(field, mechanism string) (string, *apply.Rejection) {
 	kind, text, _ := strings.Cut(mechanism, ":")
 	if kind == "include" {
-		n, err := zone.ParseHost(text)
+		n, err := dnsdata.ParseHost(text)
 		if err != nil {
 			return "", apply.Invalid(field, "%v", err)
 		}
@@ -432,7 +433,7 @@ func checkMX(in []zone.MX) ([]zone.MX, *apply.Rejection) {
 	}
 	for i, mx := range in {
 		field := apply.IndexedField("mx", i)
-		if mx.Host == zone.Root {
+		if mx.Host == dnsdata.Root {
 			if len(in) > 1 || mx.Preference != 0 {
 				return nil, apply.Invalid(field,
 					"a null MX must be written as \"0 .\" and be the only MX record (RFC 7505 section 3)")
@@ -482,8 +483,8 @@ func checkCAAIssuers(s PoolSpec) ([]string, *apply.Rejection) {
 // unusable. The zero value means that there is none.
 type Fallback struct {
 	// LocalPart contains the placeholder {tenant} once, as in "via-{tenant}".
-	LocalPart string    `cbor:"1,keyasint,omitempty"`
-	Domain    zone.Name `cbor:"2,keyasint,omitempty"`
+	LocalPart string       `cbor:"1,keyasint,omitempty"`
+	Domain    dnsdata.Name `cbor:"2,keyasint,omitempty"`
 	// Owner is the tenant that had verified Domain when an admin chose it. Domains of other tenants
 	// with the same name never sign fallback mail.
 	Owner string `cbor:"3,keyasint,omitempty"`

@@ -9,6 +9,7 @@ import (
 	"authd/cluster/state/cow"
 	"authd/mailauth"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // renderZone renders and stores a platform zone whose records changed. A rejection names field as
@@ -113,7 +114,7 @@ const (
 )
 
 // SetupAndAPIHosts returns the host names of the setup pages and the API in the platform zone apex.
-func SetupAndAPIHosts(apex zone.Name) (names []zone.Name) {
+func SetupAndAPIHosts(apex dnsdata.Name) (names []dnsdata.Name) {
 	for _, label := range []string{setupHostLabel, apiHostLabel} {
 		if n, err := apex.Child(label); err == nil {
 			// PutZone ensures that the label fits.
@@ -124,21 +125,21 @@ func SetupAndAPIHosts(apex zone.Name) (names []zone.Name) {
 }
 
 // withSetupAndAPIRecords adds the address records of the [SetupAndAPIHosts] of p to sets.
-func (cfg *Config) withSetupAndAPIRecords(p *Zone, sets []zone.RRset) []zone.RRset {
+func (cfg *Config) withSetupAndAPIRecords(p *Zone, sets []dnsdata.RRset) []dnsdata.RRset {
 	if cfg.settings.ACMEDirectoryURL == "" || cfg.NodesHidden() {
 		return sets
 	}
 	a, aaaa := cfg.nodeAddresses()
 	for _, n := range SetupAndAPIHosts(p.Apex) {
-		overridden := slices.ContainsFunc(p.Records, func(s zone.RRset) bool {
-			return s.Owner == n && (s.Type == zone.TypeA || s.Type == zone.TypeAAAA || s.Type == zone.TypeCNAME)
+		overridden := slices.ContainsFunc(p.Records, func(s dnsdata.RRset) bool {
+			return s.Owner == n && (s.Type == dnsdata.TypeA || s.Type == dnsdata.TypeAAAA || s.Type == dnsdata.TypeCNAME)
 		})
 		if overridden || p.isBelowCut(n) {
 			continue
 		}
-		for _, s := range []zone.RRset{
-			{Owner: n, Type: zone.TypeA, TTL: setupAndAPIRecordTTL, Data: a},
-			{Owner: n, Type: zone.TypeAAAA, TTL: setupAndAPIRecordTTL, Data: aaaa},
+		for _, s := range []dnsdata.RRset{
+			{Owner: n, Type: dnsdata.TypeA, TTL: setupAndAPIRecordTTL, Data: a},
+			{Owner: n, Type: dnsdata.TypeAAAA, TTL: setupAndAPIRecordTTL, Data: aaaa},
 		} {
 			if len(s.Data) > 0 {
 				sets = append(sets, s)
@@ -179,7 +180,7 @@ func (cfg *Config) nodeAddresses() (a, aaaa [][]byte) {
 // SharedDMARCPolicy returns the name of the DMARC policy to which customers can point a CNAME, and
 // the email address that receives the reports. Both are empty if there is no report host or it
 // cannot receive mail.
-func (cfg *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
+func (cfg *Config) SharedDMARCPolicy() (policy dnsdata.Name, address string) {
 	host := cfg.settings.DMARCReportHost
 	if host == "" {
 		return "", ""
@@ -191,12 +192,12 @@ func (cfg *Config) SharedDMARCPolicy() (policy zone.Name, address string) {
 	return policy, dmarcReportAddress(host)
 }
 
-func dmarcReportAddress(host zone.Name) string { return "dmarc@" + host.Host() }
+func dmarcReportAddress(host dnsdata.Name) string { return "dmarc@" + host.Host() }
 
 // HasOperatorMailRecord reports whether the operator has added an MX or CNAME record at host.
-func (z *Zone) HasOperatorMailRecord(host zone.Name) bool {
-	return slices.ContainsFunc(z.Records, func(s zone.RRset) bool {
-		return s.Owner == host && (s.Type == zone.TypeMX || s.Type == zone.TypeCNAME)
+func (z *Zone) HasOperatorMailRecord(host dnsdata.Name) bool {
+	return slices.ContainsFunc(z.Records, func(s dnsdata.RRset) bool {
+		return s.Owner == host && (s.Type == dnsdata.TypeMX || s.Type == dnsdata.TypeCNAME)
 	})
 }
 
@@ -220,13 +221,13 @@ const dmarcReportRecordTTL = 3600
 
 // withDMARCReportRecords returns the operator's records of p together with those generated for
 // DMARC reports. An operator's MX or CNAME record takes precedence.
-func (cfg *Config) withDMARCReportRecords(p *Zone) []zone.RRset {
+func (cfg *Config) withDMARCReportRecords(p *Zone) []dnsdata.RRset {
 	sets := slices.Clone(p.Records)
 	for _, host := range cfg.authorizedReportHosts(p) {
 		if wildcard, err := host.Child("*", "_report", "_dmarc"); err == nil && !p.isBelowCut(wildcard) {
-			sets = append(sets, zone.RRset{
+			sets = append(sets, dnsdata.RRset{
 				Owner: wildcard,
-				Type:  zone.TypeTXT,
+				Type:  dnsdata.TypeTXT,
 				TTL:   dmarcReportRecordTTL,
 				Data:  [][]byte{[]byte("\x08v=DMARC1")},
 			})
@@ -240,22 +241,22 @@ func (cfg *Config) withDMARCReportRecords(p *Zone) []zone.RRset {
 		sets = append(sets, *policy)
 	}
 	if servers := cfg.reportHostMXData(p); len(servers) > 0 && !p.HasOperatorMailRecord(host) {
-		sets = append(sets, zone.RRset{Owner: host, Type: zone.TypeMX, TTL: dmarcReportRecordTTL, Data: servers})
+		sets = append(sets, dnsdata.RRset{Owner: host, Type: dnsdata.TypeMX, TTL: dmarcReportRecordTTL, Data: servers})
 	}
 	return sets
 }
 
 // authorizedReportHosts returns the hosts in p that accept DMARC reports about any domain: the
 // configured report host, hosts with an operator's MX record, and hosts named in pools' policies.
-func (cfg *Config) authorizedReportHosts(p *Zone) (hosts []zone.Name) {
-	add := func(host zone.Name) {
+func (cfg *Config) authorizedReportHosts(p *Zone) (hosts []dnsdata.Name) {
+	add := func(host dnsdata.Name) {
 		if host != "" && host.In(p.Apex) && !slices.Contains(hosts, host) {
 			hosts = append(hosts, host)
 		}
 	}
 	add(cfg.settings.DMARCReportHost)
 	for _, s := range p.Records {
-		if s.Type == zone.TypeMX && s.Owner.FirstLabel() != "*" {
+		if s.Type == dnsdata.TypeMX && s.Owner.FirstLabel() != "*" {
 			add(s.Owner)
 		}
 	}
@@ -269,15 +270,15 @@ func (cfg *Config) authorizedReportHosts(p *Zone) (hosts []zone.Name) {
 
 // sharedDMARCPolicyRRset returns the generated DMARC policy at _dmarc.<host>, or nil if the
 // operator has a record there.
-func sharedDMARCPolicyRRset(p *Zone, host zone.Name) *zone.RRset {
+func sharedDMARCPolicyRRset(p *Zone, host dnsdata.Name) *dnsdata.RRset {
 	owner, err := host.Child("_dmarc")
-	if err != nil || slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == owner }) {
+	if err != nil || slices.ContainsFunc(p.Records, func(s dnsdata.RRset) bool { return s.Owner == owner }) {
 		return nil
 	}
 	text := "v=DMARC1; p=none; rua=mailto:" + dmarcReportAddress(host)
-	return &zone.RRset{
+	return &dnsdata.RRset{
 		Owner: owner,
-		Type:  zone.TypeTXT,
+		Type:  dnsdata.TypeTXT,
 		TTL:   dmarcReportRecordTTL,
 		Data:  [][]byte{append([]byte{byte(len(text))}, text...)},
 	}
@@ -285,7 +286,7 @@ func sharedDMARCPolicyRRset(p *Zone, host zone.Name) *zone.RRset {
 
 // preserveSharedDMARCPolicy turns the generated policy of a former report host into an operator's
 // record, because unknown customers' CNAMEs may point to it. It does not render the zone.
-func (cfg *Config) preserveSharedDMARCPolicy(host zone.Name) *apply.Rejection {
+func (cfg *Config) preserveSharedDMARCPolicy(host dnsdata.Name) *apply.Rejection {
 	if host == "" {
 		return nil
 	}
@@ -304,7 +305,7 @@ func (cfg *Config) preserveSharedDMARCPolicy(host zone.Name) *apply.Rejection {
 
 // checkReportHost rejects a report host that is not below a platform zone, or whose names are in
 // use.
-func (cfg *Config) checkReportHost(w Writer, host zone.Name) *apply.Rejection {
+func (cfg *Config) checkReportHost(w Writer, host dnsdata.Name) *apply.Rejection {
 	if host == "" {
 		return nil
 	}
@@ -332,7 +333,7 @@ const maxReportHosts = 8
 
 // parseReportHosts returns the hosts of the mailto URIs in the rua and ruf tags of a DMARC policy,
 // in order and without duplicates.
-func parseReportHosts(policy string) (hosts []zone.Name) {
+func parseReportHosts(policy string) (hosts []dnsdata.Name) {
 	for _, tag := range mailauth.DMARCTags(policy) {
 		if tag.Name != "rua" && tag.Name != "ruf" {
 			continue
@@ -345,7 +346,7 @@ func parseReportHosts(policy string) (hosts []zone.Name) {
 			address, _, _ = strings.Cut(address, "?") // drop header fields (RFC 6068, section 2)
 			host := address[strings.LastIndexByte(address, '@')+1:]
 			host, _, _ = strings.Cut(host, "!")
-			n, err := zone.ParseHost(host)
+			n, err := dnsdata.ParseHost(host)
 			if err != nil || len(hosts) == maxReportHosts || slices.Contains(hosts, n) {
 				continue
 			}
@@ -357,7 +358,7 @@ func parseReportHosts(policy string) (hosts []zone.Name) {
 
 // UnauthorizedReportHost returns a report host of the DMARC policy that is in a platform zone but
 // does not accept reports. It reports false if there is none.
-func (cfg *Config) UnauthorizedReportHost(policy string) (host zone.Name, ok bool) {
+func (cfg *Config) UnauthorizedReportHost(policy string) (host dnsdata.Name, ok bool) {
 	for _, host := range parseReportHosts(policy) {
 		if p := cfg.EnclosingZone(host); p != nil && !slices.Contains(cfg.authorizedReportHosts(p), host) {
 			return host, true

@@ -9,39 +9,39 @@ import (
 
 	"authd/cluster/state/apply"
 	"authd/cluster/state/nodes"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestSetupAndAPIHostsResolveToNodes(t *testing.T) {
 	f := newFixture(t)
 	s := f.cfg.Settings()
-	expect := func(step, owner string, typ zone.Type, want string) {
+	expect := func(step, owner string, typ dnsdata.Type, want string) {
 		t.Helper()
 		if got := f.lookup("p-dns.test", owner, typ); got != want {
 			t.Errorf("%s: records of %s = %q, want %q", step, owner, got, want)
 		}
 	}
-	expect("without a CA", "api.p-dns.test", zone.TypeA, "")
+	expect("without a CA", "api.p-dns.test", dnsdata.TypeA, "")
 	s.ACMEDirectoryURL = "https://ca.example/directory"
 	f.MustApply(s)
 	for _, host := range []string{"setup.p-dns.test", "api.p-dns.test"} {
-		expect("with two name servers", host, zone.TypeA, "192.0.2.53 198.51.100.53")
-		expect("with two name servers", host, zone.TypeAAAA, "2001:db8::53")
+		expect("with two name servers", host, dnsdata.TypeA, "192.0.2.53 198.51.100.53")
+		expect("with two name servers", host, dnsdata.TypeAAAA, "2001:db8::53")
 	}
 	f.MustApply(PutNameServer{Label: "ns2", Addresses: mustAddresses("192.0.2.53")})
-	expect("two name servers with one address", "api.p-dns.test", zone.TypeA, "192.0.2.53")
-	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{
-		{Owner: mustName("setup.p-dns.test"), Type: zone.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 80}}},
-		{Owner: mustName("api.p-dns.test"), Type: zone.TypeTXT, TTL: 300, Data: [][]byte{[]byte("\x04text")}},
+	expect("two name servers with one address", "api.p-dns.test", dnsdata.TypeA, "192.0.2.53")
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []dnsdata.RRset{
+		{Owner: mustName("setup.p-dns.test"), Type: dnsdata.TypeA, TTL: 300, Data: [][]byte{{192, 0, 2, 80}}},
+		{Owner: mustName("api.p-dns.test"), Type: dnsdata.TypeTXT, TTL: 300, Data: [][]byte{[]byte("\x04text")}},
 	}})
-	expect("an operator's address", "setup.p-dns.test", zone.TypeA, "192.0.2.80")
-	expect("an operator's address", "setup.p-dns.test", zone.TypeAAAA, "")
-	expect("an operator's TXT record", "api.p-dns.test", zone.TypeA, "192.0.2.53")
+	expect("an operator's address", "setup.p-dns.test", dnsdata.TypeA, "192.0.2.80")
+	expect("an operator's address", "setup.p-dns.test", dnsdata.TypeAAAA, "")
+	expect("an operator's TXT record", "api.p-dns.test", dnsdata.TypeA, "192.0.2.53")
 	f.checkSnapshotRoundTrip()
 	s.ACMEDirectoryURL = ""
 	f.MustApply(s)
-	expect("without a CA again", "api.p-dns.test", zone.TypeA, "")
-	expect("without a CA again", "setup.p-dns.test", zone.TypeA, "192.0.2.80")
+	expect("without a CA again", "api.p-dns.test", dnsdata.TypeA, "")
+	expect("without a CA again", "setup.p-dns.test", dnsdata.TypeA, "192.0.2.80")
 }
 
 func TestSecondaryCannotUseSetupOrAPIHostName(t *testing.T) {
@@ -77,10 +77,10 @@ func TestReportHostRecords(t *testing.T) {
 	poolSpec := defaultPoolSpec()
 	poolSpec.DMARC = "v=DMARC1; p=none; rua=mailto:a@" + host
 	f.MustApply(PutPool{ID: "default", Spec: poolSpec})
-	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []dnsdata.RRset{
 		{
 			Owner: mustName(host),
-			Type:  zone.TypeMX,
+			Type:  dnsdata.TypeMX,
 			TTL:   300,
 			Data:  [][]byte{append([]byte{0, 5}, mustName("mx.example")...)},
 		},
@@ -113,7 +113,7 @@ func TestSharedPolicySurvivesReportHostChange(t *testing.T) {
 	}
 	f.checkSnapshotRoundTrip()
 	f.MustApply(putRecordsCommand{mustName("p-dns.test"),
-		[]zone.RRset{{Owner: mustName("_dmarc.reports.p-dns.test"), Type: zone.TypeTXT}}})
+		[]dnsdata.RRset{{Owner: mustName("_dmarc.reports.p-dns.test"), Type: dnsdata.TypeTXT}}})
 	if got := f.recordsAtOrBelow("reports.p-dns.test"); got != "" {
 		t.Errorf("records after the operator removed the policy:\n%s\nwant none", got)
 	}
@@ -124,10 +124,10 @@ func TestRejectedReportHostChangesNoRecords(t *testing.T) {
 	settings := f.cfg.Settings()
 	settings.DMARCReportHost = mustName("reports.p-dns.test")
 	f.MustApply(settings)
-	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []dnsdata.RRset{
 		{
 			Owner: mustName("others.p-dns.test"),
-			Type:  zone.TypeNS,
+			Type:  dnsdata.TypeNS,
 			TTL:   300,
 			Data:  [][]byte{[]byte(mustName("ns.example"))},
 		},
@@ -161,10 +161,10 @@ func TestSharedDMARCPolicyRequiresMX(t *testing.T) {
 	if policy, address := f.cfg.SharedDMARCPolicy(); policy != "" || address != "" {
 		t.Errorf("with hidden nodes: SharedDMARCPolicy() = %q, %q, want empty results", policy, address)
 	}
-	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{
+	f.MustApply(putRecordsCommand{mustName("p-dns.test"), []dnsdata.RRset{
 		{
 			Owner: mustName("reports.p-dns.test"),
-			Type:  zone.TypeMX,
+			Type:  dnsdata.TypeMX,
 			TTL:   300,
 			Data:  [][]byte{append([]byte{0, 5}, mustName("mx.example")...)},
 		},
@@ -188,7 +188,7 @@ func TestReportHostConflicts(t *testing.T) {
 // Each host that a policy names must authorize reports, or receivers send none.
 func TestParseReportHostsIgnoresURISuffixes(t *testing.T) {
 	got := parseReportHosts("v=DMARC1; p=none; rua=mailto:a@x.example?subject=to@other.example,mailto:b@y.example!10m")
-	if want := []zone.Name{mustName("x.example"), mustName("y.example")}; !slices.Equal(got, want) {
+	if want := []dnsdata.Name{mustName("x.example"), mustName("y.example")}; !slices.Equal(got, want) {
 		t.Errorf("parseReportHosts() = %v, want %v", got, want)
 	}
 }
@@ -205,6 +205,6 @@ func TestRemoveZoneKeepsDefaultDMARCPolicy(t *testing.T) {
 	f.MustApply(settings)
 	f.MustReject(RemoveZone{Apex: apex}, apply.KindConflict, "zone", "_dmarc.reports.other.example")
 
-	f.MustApply(putRecordsCommand{apex, []zone.RRset{{Owner: settings.DMARCPolicyName, Type: zone.TypeTXT}}})
+	f.MustApply(putRecordsCommand{apex, []dnsdata.RRset{{Owner: settings.DMARCPolicyName, Type: dnsdata.TypeTXT}}})
 	f.MustApply(RemoveZone{Apex: apex})
 }

@@ -11,6 +11,7 @@ import (
 	"authd/api"
 	"authd/cluster/state/apply"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Secondary is a name server, run by other software, that transfers the platform zones. Its host
@@ -42,7 +43,7 @@ type Secondary struct {
 	PendingAddresses []netip.Addr `cbor:"10,keyasint,omitempty"`
 	// ZonesNotYetLoaded lists the platform zones that were added after the secondary was listed and
 	// that it does not serve yet. Their NS records omit it.
-	ZonesNotYetLoaded []zone.Name `cbor:"11,keyasint,omitempty"`
+	ZonesNotYetLoaded []dnsdata.Name `cbor:"11,keyasint,omitempty"`
 }
 
 // DesiredAddresses returns the addresses that the operator last set, even if they are not published
@@ -91,7 +92,7 @@ func (s *Secondary) IsListedInNS() bool {
 }
 
 // IsZonePending reports whether s has yet to load the new platform zone apex.
-func (s *Secondary) IsZonePending(apex zone.Name) bool {
+func (s *Secondary) IsZonePending(apex dnsdata.Name) bool {
 	return slices.Contains(s.ZonesNotYetLoaded, apex)
 }
 
@@ -100,8 +101,8 @@ func (s *Secondary) IsZonePending(apex zone.Name) bool {
 func (s *Secondary) MayBeQueried() bool { return s.ListedInNSAt != 0 && !s.MarkedDown }
 
 // clearPendingZone removes apex from s.ZonesNotYetLoaded.
-func (s *Secondary) clearPendingZone(apex zone.Name) {
-	s.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(s.ZonesNotYetLoaded), func(a zone.Name) bool {
+func (s *Secondary) clearPendingZone(apex dnsdata.Name) {
+	s.ZonesNotYetLoaded = slices.DeleteFunc(slices.Clone(s.ZonesNotYetLoaded), func(a dnsdata.Name) bool {
 		return a == apex
 	})
 }
@@ -157,7 +158,7 @@ func (cfg *Config) findSecondary(name string) (int, bool) {
 
 // IsInNSRRset reports whether the NS records of the platform zone apex include s. If the nodes are
 // hidden, a new zone lists secondaries before they have loaded it, because it must have NS records.
-func (cfg *Config) IsInNSRRset(s *Secondary, apex zone.Name) bool {
+func (cfg *Config) IsInNSRRset(s *Secondary, apex dnsdata.Name) bool {
 	return s.IsListedInNS() && (cfg.NodesHidden() || !s.IsZonePending(apex))
 }
 
@@ -180,7 +181,7 @@ func (cfg *Config) HasSecondaryForDelegatedZones() bool {
 
 // SecondaryOwningName returns the secondary whose host name is at or above n, a name in the
 // platform zone apex, or nil.
-func (cfg *Config) SecondaryOwningName(n, apex zone.Name) *Secondary {
+func (cfg *Config) SecondaryOwningName(n, apex dnsdata.Name) *Secondary {
 	if n == apex {
 		return nil
 	}
@@ -492,7 +493,7 @@ func validSecondaries(list []Secondary) bool {
 
 // addPendingZone records that the listed secondaries have not loaded the new platform zone apex
 // yet.
-func (cfg *Config) addPendingZone(apex zone.Name) {
+func (cfg *Config) addPendingZone(apex dnsdata.Name) {
 	cfg.secondaries = slices.Clone(cfg.secondaries)
 	for i := range cfg.secondaries {
 		if s := &cfg.secondaries[i]; s.ListedInNSAt != 0 {
@@ -502,7 +503,7 @@ func (cfg *Config) addPendingZone(apex zone.Name) {
 }
 
 // removePendingZone removes a deleted platform zone from the ZonesNotYetLoaded of all secondaries.
-func (cfg *Config) removePendingZone(apex zone.Name) {
+func (cfg *Config) removePendingZone(apex dnsdata.Name) {
 	cfg.secondaries = slices.Clone(cfg.secondaries)
 	for i := range cfg.secondaries {
 		cfg.secondaries[i].clearPendingZone(apex)

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"authd/cluster/state/apply"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestSecondaryLifecycleUpdatesNSRecords(t *testing.T) {
@@ -14,11 +14,11 @@ func TestSecondaryLifecycleUpdatesNSRecords(t *testing.T) {
 	const nodeNS = "ns1.p-dns.test. ns2.p-dns.test."
 	check := func(step, ns, address string) {
 		t.Helper()
-		if got := f.lookup("p-dns.test", "p-dns.test", zone.TypeNS); got != ns {
+		if got := f.lookup("p-dns.test", "p-dns.test", dnsdata.TypeNS); got != ns {
 			t.Errorf("%s: NS records = %s, want %s", step, got, ns)
 		}
 		for _, apex := range []string{"p-dns.test", "p-dns.example"} {
-			if got := f.lookup(apex, "backup."+apex, zone.TypeA); got != address {
+			if got := f.lookup(apex, "backup."+apex, dnsdata.TypeA); got != address {
 				t.Errorf("%s: A record of backup.%s = %q, want %q", step, apex, got, address)
 			}
 		}
@@ -78,7 +78,7 @@ func TestNewZoneListsSecondaryOnceLoaded(t *testing.T) {
 	f := newFixture(t)
 	checkListed := func(step, apex string, want bool) {
 		t.Helper()
-		if ns := f.lookup(apex, apex, zone.TypeNS); strings.Contains(ns, "backup."+apex) != want {
+		if ns := f.lookup(apex, apex, dnsdata.TypeNS); strings.Contains(ns, "backup."+apex) != want {
 			t.Errorf("%s: NS records of %s = %s, want secondary listed = %t", step, apex, ns, want)
 		}
 	}
@@ -124,10 +124,10 @@ func TestSecondaryAddressChangeAwaitsVerification(t *testing.T) {
 	}
 	check := func(step, address string, listed bool) {
 		t.Helper()
-		if got := f.lookup("p-dns.test", "backup.p-dns.test", zone.TypeA); got != address {
+		if got := f.lookup("p-dns.test", "backup.p-dns.test", dnsdata.TypeA); got != address {
 			t.Errorf("%s: published address = %q, want %s", step, got, address)
 		}
-		if ns := f.lookup("p-dns.test", "p-dns.test", zone.TypeNS); strings.Contains(ns, "backup") != listed {
+		if ns := f.lookup("p-dns.test", "p-dns.test", dnsdata.TypeNS); strings.Contains(ns, "backup") != listed {
 			t.Errorf("%s: NS records = %s, want secondary listed = %t", step, ns, listed)
 		}
 	}
@@ -193,11 +193,11 @@ func TestNewSigningSecondaryResetsFullySigned(t *testing.T) {
 func TestSecondaryNameConflicts(t *testing.T) {
 	f := newFixture(t)
 	f.MustApply(putRecordsCommand{mustName("p-dns.example"),
-		[]zone.RRset{mustRRset("www.p-dns.example", zone.TypeA, 300, "192.0.2.1")}})
+		[]dnsdata.RRset{mustRRset("www.p-dns.example", dnsdata.TypeA, 300, "192.0.2.1")}})
 	f.MustApply(putRecordsCommand{mustName("p-dns.test"),
-		[]zone.RRset{mustRRset("a.b.p-dns.test", zone.TypeA, 300, "192.0.2.1")}})
+		[]dnsdata.RRset{mustRRset("a.b.p-dns.test", dnsdata.TypeA, 300, "192.0.2.1")}})
 	f.domainIDByBoundName[mustName("rp.mail.p-dns.test")] = "its-id"
-	f.tombstonedNames = []zone.Name{mustName("old.p-dns.test")}
+	f.tombstonedNames = []dnsdata.Name{mustName("old.p-dns.test")}
 	f.MustApply(newPutSecondary("backup", "203.0.113.53"))
 
 	for label, wantText := range map[string]string{
@@ -223,11 +223,11 @@ func TestSecondaryNameConflicts(t *testing.T) {
 			apply.KindConflict, "name", wantText, "choose another name")
 	}
 	for _, owner := range []string{"backup.p-dns.test", "x.y.backup.p-dns.test"} {
-		f.MustReject(putRecordsCommand{mustName("p-dns.test"), []zone.RRset{mustRRset(owner, zone.TypeTXT, 300, "x")}},
+		f.MustReject(putRecordsCommand{mustName("p-dns.test"), []dnsdata.RRset{mustRRset(owner, dnsdata.TypeTXT, 300, "x")}},
 			apply.KindConflict, "name", "secondary backup")
 	}
 	clear(f.domainIDByBoundName)
-	f.tombstonedNames = []zone.Name{mustName("rp.mail.p-dns.test")}
+	f.tombstonedNames = []dnsdata.Name{mustName("rp.mail.p-dns.test")}
 	f.MustApply(newPutSecondary("mail", "203.0.113.54")) // only rp.mail was bound, not mail itself
 }
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"authd/cluster/state/apply"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Settings holds the cluster settings that affect the records of the platform zones. It is embedded
@@ -16,11 +16,11 @@ type Settings struct {
 	// HideNodesBehindSecondaries makes resolvers query only secondaries. See [Config.NodesHidden].
 	HideNodesBehindSecondaries bool `cbor:"7,keyasint,omitempty"`
 	// DMARCReportHost, if not empty, is the mail host at which the nodes receive DMARC reports.
-	DMARCReportHost zone.Name `cbor:"8,keyasint,omitempty"`
+	DMARCReportHost dnsdata.Name `cbor:"8,keyasint,omitempty"`
 	// DMARCPolicyName is the owner of the default DMARC policy, _dmarc.<DMARCReportHost>. It is
 	// kept when DMARCReportHost is cleared, because customers' records point to it.
 	// [Settings.WithDerivedDMARCPolicyName] sets it.
-	DMARCPolicyName zone.Name `cbor:"10,keyasint,omitempty"`
+	DMARCPolicyName dnsdata.Name `cbor:"10,keyasint,omitempty"`
 	// ACMEDirectoryURL, if not empty, identifies the CA that issues the nodes' public certificate
 	// (RFC 8555, section 7.1.1).
 	ACMEDirectoryURL string        `cbor:"11,keyasint,omitempty"`
@@ -44,11 +44,11 @@ func (d DomainConnect) KeyLabel() string {
 	return fmt.Sprintf("%s%.4x", domainConnectKeyPrefix, sha256.Sum256([]byte(d.PublicKey)))
 }
 
-func (d DomainConnect) keyRecord(apex zone.Name) zone.RRset {
+func (d DomainConnect) keyRecord(apex dnsdata.Name) dnsdata.RRset {
 	owner, _ := apex.Child(d.KeyLabel()) // PutZone ensures that the label fits
-	set := zone.RRset{Owner: owner, Type: zone.TypeTXT, TTL: domainConnectKeyTTL}
+	set := dnsdata.RRset{Owner: owner, Type: dnsdata.TypeTXT, TTL: domainConnectKeyTTL}
 	for text := range strings.SplitSeq(d.PublicKey, " ") {
-		set.Data = append(set.Data, zone.TextRRset(owner, set.TTL, text).Data...)
+		set.Data = append(set.Data, dnsdata.TextRRset(owner, set.TTL, text).Data...)
 	}
 	slices.SortFunc(set.Data, slices.Compare)
 	return set

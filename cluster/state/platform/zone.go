@@ -10,16 +10,17 @@ import (
 	"authd/cluster/state/apply"
 	"authd/cluster/state/cow"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Zone is a platform zone: a DNS zone that the platform owns and authd serves. Times are in Unix
 // seconds.
 type Zone struct {
-	Number     uint32       `cbor:"1,keyasint"` // never reused
-	Apex       zone.Name    `cbor:"2,keyasint"`
-	SOAContact zone.Name    `cbor:"3,keyasint"` // RNAME of the SOA record
-	Serial     uint32       `cbor:"4,keyasint"`
-	Records    []zone.RRset `cbor:"5,keyasint"` // the operator's records, in canonical order
+	Number     uint32          `cbor:"1,keyasint"` // never reused
+	Apex       dnsdata.Name    `cbor:"2,keyasint"`
+	SOAContact dnsdata.Name    `cbor:"3,keyasint"` // RNAME of the SOA record
+	Serial     uint32          `cbor:"4,keyasint"`
+	Records    []dnsdata.RRset `cbor:"5,keyasint"` // the operator's records, in canonical order
 	// UnresolvableSince is when resolvers stopped being able to resolve the zone, or 0 if they can.
 	// Meanwhile, keys whose records are in the zone do not sign.
 	UnresolvableSince int64 `cbor:"6,keyasint,omitempty"`
@@ -49,7 +50,7 @@ func (z *Zone) Answers() *zone.Platform { return z.answers }
 func (z *Zone) DomainCount() int { return z.numDomains }
 
 // ServedRRsets returns the RRsets that the zone serves, excluding those of domains.
-func (z *Zone) ServedRRsets() []zone.RRset { return z.answers.RRsets(z.Serial) } // answers has no serial
+func (z *Zone) ServedRRsets() []dnsdata.RRset { return z.answers.RRsets(z.Serial) } // answers has no serial
 
 // Contact returns the mail address in the SOA record.
 func (z *Zone) Contact() string {
@@ -57,15 +58,15 @@ func (z *Zone) Contact() string {
 }
 
 // SOA returns the zone's SOA record.
-func (z *Zone) SOA() zone.RRset { return z.answers.SOA(z.Serial) }
+func (z *Zone) SOA() dnsdata.RRset { return z.answers.SOA(z.Serial) }
 
 // ETag returns the zone's ETag. It covers the operator's records as well as the settings, because
 // removing the zone removes both.
 func (z *Zone) ETag() apply.ETag { return apply.HashETag([]any{z.SOAContact, z.Internal, z.Records}) }
 
 // isBelowCut reports whether n is at or below a delegation in the operator's records.
-func (z *Zone) isBelowCut(n zone.Name) bool {
-	return slices.ContainsFunc(z.Records, func(s zone.RRset) bool { return s.Type == zone.TypeNS && n.In(s.Owner) })
+func (z *Zone) isBelowCut(n dnsdata.Name) bool {
+	return slices.ContainsFunc(z.Records, func(s dnsdata.RRset) bool { return s.Type == dnsdata.TypeNS && n.In(s.Owner) })
 }
 
 // AllZones iterates over the platform zones in order of number.
@@ -76,7 +77,7 @@ func (cfg *Config) AllZones() iter.Seq[*Zone] {
 }
 
 // ZoneByApex returns the platform zone with the given apex.
-func (cfg *Config) ZoneByApex(apex zone.Name) (*Zone, bool) {
+func (cfg *Config) ZoneByApex(apex dnsdata.Name) (*Zone, bool) {
 	if !apex.IsCanonical() {
 		// The name may come from a command that has not been validated.
 		return nil, false
@@ -92,7 +93,7 @@ func (cfg *Config) ZoneByApex(apex zone.Name) (*Zone, bool) {
 func (cfg *Config) ZoneByNumber(number uint32) (*Zone, bool) { return cfg.zones.Get(number) }
 
 // EnclosingZone returns the platform zone that contains n, or nil.
-func (cfg *Config) EnclosingZone(n zone.Name) *Zone {
+func (cfg *Config) EnclosingZone(n dnsdata.Name) *Zone {
 	// Platform zones never overlap, so no other zone contains n if one is below it.
 	if p := cfg.OverlappingZone(n); p != nil && n.In(p.Apex) {
 		return p
@@ -101,7 +102,7 @@ func (cfg *Config) EnclosingZone(n zone.Name) *Zone {
 }
 
 // OverlappingZone returns a platform zone whose apex is at, above or below n, or nil.
-func (cfg *Config) OverlappingZone(n zone.Name) *Zone {
+func (cfg *Config) OverlappingZone(n dnsdata.Name) *Zone {
 	for p := range cfg.AllZones() {
 		if n.In(p.Apex) || p.Apex.In(n) {
 			return p
@@ -173,7 +174,7 @@ func (cfg *Config) PutZone(w Writer, c PutZone) (changed bool, r *apply.Rejectio
 
 // checkNewZone rejects a new platform zone that exceeds a limit, or overlaps another platform zone
 // or a domain.
-func (cfg *Config) checkNewZone(w Writer, apex zone.Name) *apply.Rejection {
+func (cfg *Config) checkNewZone(w Writer, apex dnsdata.Name) *apply.Rejection {
 	if cfg.zones.Len() >= MaxZones {
 		return apply.Invalid("zone", "the cluster already has %d platform zones, and at most %d are allowed",
 			cfg.zones.Len(), MaxZones)
@@ -228,7 +229,7 @@ func (cfg *Config) RemoveZone(w Writer, c RemoveZone) (changed bool, r *apply.Re
 	}
 	// The default policy outlives the report host, as an operator's record.
 	policy := cfg.settings.DMARCPolicyName
-	if slices.ContainsFunc(p.Records, func(s zone.RRset) bool { return s.Owner == policy }) {
+	if slices.ContainsFunc(p.Records, func(s dnsdata.RRset) bool { return s.Owner == policy }) {
 		return false, apply.Conflict("zone", "%s cannot be deleted, "+
 			"because customers' records may point to its default DMARC policy: delete the record %s first",
 			c.Apex.Host(), policy.Host())
@@ -307,7 +308,7 @@ func (z *Zone) fields() apply.Fields {
 
 // PutRecords atomically stores the operator's RRsets in a platform zone. An RRset without data is
 // removed.
-func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (changed bool, r *apply.Rejection) {
+func (cfg *Config) PutRecords(w Writer, apex dnsdata.Name, sets ...dnsdata.RRset) (changed bool, r *apply.Rejection) {
 	if !apex.IsCanonical() {
 		return false, apply.Invalid("zone", "%s is not a domain name", apply.Quote(string(apex)))
 	}
@@ -356,7 +357,7 @@ func (cfg *Config) PutRecords(w Writer, apex zone.Name, sets ...zone.RRset) (cha
 
 // checkNameNeverBound rejects records at a name that is or was bound to a domain, because a
 // customer's CNAME may still point there. It also rejects a delegation above a bound name.
-func checkNameNeverBound(w Writer, set zone.RRset) *apply.Rejection {
+func checkNameNeverBound(w Writer, set dnsdata.RRset) *apply.Rejection {
 	if holders := w.DomainsBoundTo(set.Owner, false); holders != nil {
 		return apply.DomainConflict(holders, "name", "%s is a CNAME target of domain %s",
 			apply.QuoteName(set.Owner), apply.JoinTruncated(holders))
@@ -365,7 +366,7 @@ func checkNameNeverBound(w Writer, set zone.RRset) *apply.Rejection {
 		return apply.Conflict("name", "%s was a CNAME target of a deleted domain and cannot have records, "+
 			"because a customer's CNAME may still point there", apply.QuoteName(set.Owner))
 	}
-	if set.Type != zone.TypeNS {
+	if set.Type != dnsdata.TypeNS {
 		return nil
 	}
 	if below := w.DomainsBoundTo(set.Owner, true); below != nil {
@@ -377,7 +378,7 @@ func checkNameNeverBound(w Writer, set zone.RRset) *apply.Rejection {
 
 // A ZoneSerial is the apex and current SOA serial of a zone that secondaries transfer.
 type ZoneSerial struct {
-	Apex   zone.Name
+	Apex   dnsdata.Name
 	Serial uint32
 }
 
@@ -400,10 +401,10 @@ func (cfg *Config) ZonesTransferredBy(s *Secondary) iter.Seq[ZoneSerial] {
 func (cfg *Config) CatalogSerial() uint32 { return cfg.catalogSerial }
 
 // CatalogSOA returns the SOA record of the catalog zone.
-func (cfg *Config) CatalogSOA() zone.RRset { return zone.CatalogSOA(cfg.catalogSerial) }
+func (cfg *Config) CatalogSOA() dnsdata.RRset { return zone.CatalogSOA(cfg.catalogSerial) }
 
 // SerialOf returns the serial of the platform zone or catalog zone with the given apex.
-func (cfg *Config) SerialOf(apex zone.Name) (serial uint32, ok bool) {
+func (cfg *Config) SerialOf(apex dnsdata.Name) (serial uint32, ok bool) {
 	if apex == zone.CatalogName {
 		return cfg.catalogSerial, cfg.catalogSerial != 0
 	}

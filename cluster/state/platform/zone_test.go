@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"authd/cluster/state/apply"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestPutAndDropZone(t *testing.T) {
@@ -51,11 +51,11 @@ func TestPutAndDropZone(t *testing.T) {
 func TestPutRecordsValidation(t *testing.T) {
 	f := newFixture(t)
 	apex := mustName("p-dns.test")
-	put := func(s zone.RRset) putRecordsCommand { return putRecordsCommand{apex, []zone.RRset{s}} }
-	f.MustApply(put(mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9")))
-	f.MustApply(put(mustRRset("p-dns.test", zone.TypeTXT, 300, "x")))
-	f.MustApply(put(mustRRset("a.p-dns.test", zone.TypeCNAME, 300, "www.p-dns.test.")))
-	if f.MustApply(put(mustRRset("www.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) {
+	put := func(s dnsdata.RRset) putRecordsCommand { return putRecordsCommand{apex, []dnsdata.RRset{s}} }
+	f.MustApply(put(mustRRset("www.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9")))
+	f.MustApply(put(mustRRset("p-dns.test", dnsdata.TypeTXT, 300, "x")))
+	f.MustApply(put(mustRRset("a.p-dns.test", dnsdata.TypeCNAME, 300, "www.p-dns.test.")))
+	if f.MustApply(put(mustRRset("www.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9"))) {
 		t.Error("repeating PutRecords reported a change")
 	}
 	if p, _ := f.cfg.ZoneByApex(apex); len(p.Records) != 3 || p.Records[0].Owner != apex {
@@ -63,18 +63,18 @@ func TestPutRecordsValidation(t *testing.T) {
 	}
 	for _, c := range []struct {
 		desc  string
-		set   zone.RRset
+		set   dnsdata.RRset
 		field string
 	}{
-		{"outside the zone", mustRRset("www.p-dns.example", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"name server label", mustRRset("ns1.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"unused name server label", mustRRset("x.ns9.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
-		{"below dkim", mustRRset("x.y.dkim.p-dns.test", zone.TypeTXT, 300, "x"), "name"},
-		{"click", mustRRset("click.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "name"},
+		{"outside the zone", mustRRset("www.p-dns.example", dnsdata.TypeA, 300, "192.0.2.9"), "name"},
+		{"name server label", mustRRset("ns1.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9"), "name"},
+		{"unused name server label", mustRRset("x.ns9.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9"), "name"},
+		{"below dkim", mustRRset("x.y.dkim.p-dns.test", dnsdata.TypeTXT, 300, "x"), "name"},
+		{"click", mustRRset("click.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9"), "name"},
 		{"report authorization name",
-			mustRRset("c.test._report._dmarc.in.p-dns.test", zone.TypeTXT, 300, "v=DMARC1"), "name"},
-		{"NS at the apex", mustRRset("p-dns.test", zone.TypeNS, 300, "ns.test."), "values"},
-		{"beside a CNAME", mustRRset("a.p-dns.test", zone.TypeA, 300, "192.0.2.9"), "type"},
+			mustRRset("c.test._report._dmarc.in.p-dns.test", dnsdata.TypeTXT, 300, "v=DMARC1"), "name"},
+		{"NS at the apex", mustRRset("p-dns.test", dnsdata.TypeNS, 300, "ns.test."), "values"},
+		{"beside a CNAME", mustRRset("a.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9"), "type"},
 	} {
 		t.Run(c.desc, func(t *testing.T) {
 			f.T = t
@@ -82,10 +82,10 @@ func TestPutRecordsValidation(t *testing.T) {
 		})
 	}
 	f.T = t
-	f.MustApply(put(mustRRset("ns0.p-dns.test", zone.TypeA, 300, "192.0.2.9"))) // ns0 is not a name server label
+	f.MustApply(put(mustRRset("ns0.p-dns.test", dnsdata.TypeA, 300, "192.0.2.9"))) // ns0 is not a name server label
 	f.MustReject(putRecordsCommand{mustName("none.test"),
-		[]zone.RRset{mustRRset("x.none.test", zone.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
-	f.MustReject(putRecordsCommand{"\x09", []zone.RRset{mustRRset("x.none.test", zone.TypeA, 300, "192.0.2.9")}},
+		[]dnsdata.RRset{mustRRset("x.none.test", dnsdata.TypeA, 300, "192.0.2.9")}}, apply.KindNotFound, "zone")
+	f.MustReject(putRecordsCommand{"\x09", []dnsdata.RRset{mustRRset("x.none.test", dnsdata.TypeA, 300, "192.0.2.9")}},
 		apply.KindInvalid, "zone")
 }
 

@@ -14,6 +14,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Clients repeat the request that adds a domain when a response is lost and whenever the customer
@@ -78,7 +79,7 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 		return id, 0, explainNameError(request.FromRejection(r), api.ReasonInvalidName)
 	}
 	command := newAddCommand(name, body.Mode, body.Tenant, pool.ID)
-	command.FromNames = []zone.Name{from}
+	command.FromNames = []dnsdata.Name{from}
 	if err := setChosenHosts(&command, body.ChosenHosts); err != nil {
 		return id, 0, err
 	}
@@ -116,7 +117,7 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 }
 
 // newAddCommand returns a command that has no ID yet.
-func newAddCommand(name zone.Name, mode api.DomainMode, tenant, pool string) state.AddDomain {
+func newAddCommand(name dnsdata.Name, mode api.DomainMode, tenant, pool string) state.AddDomain {
 	registered, isSuffix := request.LookupRegistrableDomain(name)
 	return state.AddDomain{
 		Name:             name,
@@ -179,7 +180,7 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 
 // findExisting returns the tenant's domain that adding from would yield, or nil. Without a mode,
 // either one matches, because the customer may have changed it on the setup page.
-func findExisting(st state.State, tenant string, from zone.Name, mode api.DomainMode) *state.Domain {
+func findExisting(st state.State, tenant string, from dnsdata.Name, mode api.DomainMode) *state.Domain {
 	for _, m := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		name, r := platform.DomainToSetUpFor(from, request.RegisteredDomain(from), m)
 		isWanted := mode == "" || mode == ModeName(m)
@@ -194,7 +195,7 @@ func findExisting(st state.State, tenant string, from zone.Name, mode api.Domain
 }
 
 // findExact returns the tenant's domain with a name and mode, or nil. It ignores deleted ones.
-func findExact(st state.State, tenant string, name zone.Name, mode zone.Mode) *state.Domain {
+func findExact(st state.State, tenant string, name dnsdata.Name, mode zone.Mode) *state.Domain {
 	for _, d := range st.TenantDomainsNamed(tenant, name) {
 		if d.Mode == mode && d.State != state.DomainDeleting {
 			return d
@@ -249,7 +250,7 @@ var mailboxProviderDomains = []string{
 
 // parseFromDomain returns the mail domain in an address or name that a customer typed, without a
 // leading "www". It rejects the domains of public mailbox providers.
-func parseFromDomain(field, text string) (zone.Name, error) {
+func parseFromDomain(field, text string) (dnsdata.Name, error) {
 	n, err := request.ParseMailDomain(field, text)
 	if err != nil {
 		return "", err

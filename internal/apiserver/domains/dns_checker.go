@@ -16,6 +16,7 @@ import (
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A DNSChecker queries customers' DNS on behalf of requests, within each tenant's limit.
@@ -131,12 +132,12 @@ func (c *DNSChecker) LookupTXT(ctx context.Context, name string) ([]string, erro
 func (c *DNSChecker) LookupTXTChargedTo(
 	ctx context.Context, requester dnsprobe.Requester, name string,
 ) ([]string, error) {
-	n, err := zone.ParseName(name)
+	n, err := dnsdata.ParseName(name)
 	if err != nil {
 		return nil, err
 	}
 	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{
-		Questions:      []zone.Question{{Name: n, Type: zone.TypeTXT}},
+		Questions:      []zone.Question{{Name: n, Type: dnsdata.TypeTXT}},
 		ServersPerZone: 1,
 		Requester:      requester,
 	})
@@ -149,7 +150,7 @@ func (c *DNSChecker) LookupTXTChargedTo(
 	}
 	var texts []string
 	for _, r := range traces[0].Views[0].Records {
-		if r.Type == zone.TypeTXT {
+		if r.Type == dnsdata.TypeTXT {
 			texts = append(texts, strings.Join(r.TXTStrings, ""))
 		}
 	}

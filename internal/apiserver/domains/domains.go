@@ -9,7 +9,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 type (
@@ -118,8 +118,8 @@ const maxFromNamesLen = 490
 
 // checkFromNamesLen returns an error if names is too long to replace current. A list that is
 // already too long may stay as it is, or lose names.
-func checkFromNamesLen(names, current []zone.Name) error {
-	size := len(apply.FormatList(names, zone.Name.Host))
+func checkFromNamesLen(names, current []dnsdata.Name) error {
+	size := len(apply.FormatList(names, dnsdata.Name.Host))
 	if size <= maxFromNamesLen || request.KeepsOrRemovesNames(names, current) {
 		return nil
 	}
@@ -144,7 +144,7 @@ func (a *API) patchDomain(ctx context.Context, in *struct {
 		}
 	}
 	if in.Body.SigningScope != nil {
-		scope := zone.Name("")
+		scope := dnsdata.Name("")
 		if *in.Body.SigningScope != "" {
 			if scope, err = request.ParseHost("signing_scope", *in.Body.SigningScope); err != nil {
 				return nil, err
@@ -229,7 +229,7 @@ func (a *API) restoreDomain(ctx context.Context, in *struct {
 
 // checkDMARCPolicy validates a domain's own policy, which may be empty.
 func checkDMARCPolicy(st state.State, text string) error {
-	if err := zone.CheckDMARCPolicy(text); text != "" && err != nil {
+	if err := dnsdata.CheckDMARCPolicy(text); text != "" && err != nil {
 		return request.InvalidField("dmarc_policy", "%s", err)
 	}
 	if host, ok := st.PlatformConfig().UnauthorizedReportHost(text); ok {

@@ -12,7 +12,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
 	"authd/internal/text/i18n"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // listDomainsInput holds the query parameters of GET /v1/domains.
@@ -84,11 +84,11 @@ func (a *API) collectPage(ctx context.Context, in *listDomainsInput) (out api.Do
 		return out, err
 	}
 	var id state.ID
-	var name zone.Name
+	var name dnsdata.Name
 	if after != "" {
 		idText, host, _ := strings.Cut(after, " ")
 		if id, err = state.ParseID(idText); err == nil {
-			name, err = zone.ParseHost(host)
+			name, err = dnsdata.ParseHost(host)
 		}
 		if err != nil {
 			const format = "cursor %q is not valid for this list: use the value of next from the previous page"
@@ -122,7 +122,7 @@ func (a *API) collectPage(ctx context.Context, in *listDomainsInput) (out api.Do
 
 // candidates returns an iterator over the most selective index for the filters, beginning at the
 // domain with the given ID and name.
-func (in *listDomainsInput) candidates(st state.State, id state.ID, name zone.Name) iter.Seq[*state.Domain] {
+func (in *listDomainsInput) candidates(st state.State, id state.ID, name dnsdata.Name) iter.Seq[*state.Domain] {
 	switch {
 	case in.Tenant != "":
 		return st.DomainsOfTenant(in.Tenant, id)
@@ -167,7 +167,7 @@ func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 		return out, err
 	}
 	defer release()
-	text := strings.ToLower(strings.Trim(zone.NormalizeHostInput(cmp.Or(in.From, in.Query)), "."))
+	text := strings.ToLower(strings.Trim(dnsdata.NormalizeHostInput(cmp.Or(in.From, in.Query)), "."))
 	domains := searchByID(req.State, text)
 	for _, name := range searchTerms(text) {
 		if len(domains) > 0 {
@@ -206,7 +206,7 @@ func searchTerms(text string) []string {
 		return nil
 	}
 	terms := []string{text}
-	if n, err := zone.ParseHost(text); err == nil {
+	if n, err := dnsdata.ParseHost(text); err == nil {
 		for suffix := range n.SuffixesBelow(request.RegisteredDomain(n)) {
 			terms = append(terms, suffix.Parent().Host())
 		}
@@ -230,7 +230,7 @@ func searchByID(st state.State, text string) []*state.Domain {
 // chooseDomains returns the domain that the sender request uses for a tenant's mail from the given
 // name. If tenant is empty, it does so for each owner of the name. If there is none, it does so for
 // the tenants of the matches, where claims count only if there is nothing else.
-func chooseDomains(st state.State, from zone.Name, tenant string, matches []*state.Domain) (found []*state.Domain) {
+func chooseDomains(st state.State, from dnsdata.Name, tenant string, matches []*state.Domain) (found []*state.Domain) {
 	tenants := []string{tenant}
 	if tenant == "" {
 		c := st.ChooseDomain(from, state.AllDomainsFilter())

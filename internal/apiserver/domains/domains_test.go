@@ -16,7 +16,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestInvalidDomainNameHasReasonCode(t *testing.T) {
@@ -282,12 +282,12 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 	h.SetDNSVerification(true)
 	d := h.AddDomain("acme", "send.customer.example", api.ModeDelegated)
 	rival := h.AddDomain("globex", "send.customer.example", api.ModeDelegated)
-	server := func(id string) zone.Name { return servertest.MustName(id + ".ns1.p-dns.test") }
+	server := func(id string) dnsdata.Name { return servertest.MustName(id + ".ns1.p-dns.test") }
 	verify := func(id string) api.Domain {
 		h.AdvanceTime(time.Minute) // for the limit on queries
 		return servertest.Decode[api.Domain](h, h.MustDo(http.StatusOK, "POST", "/v1/domains/"+id+"/verify", ""))
 	}
-	for name, ns := range map[string][]zone.Name{
+	for name, ns := range map[string][]dnsdata.Name{
 		"nothing":                  nil,
 		"foreign name servers":     {servertest.MustName("ns1.customer.example")},
 		"another domain":           {server(rival.ID)},
@@ -304,7 +304,7 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 			t.Errorf("delegation to %s: verify = %+v, want a remedy", name, v)
 		}
 	}
-	h.DNS.NS = []zone.Name{server(d.ID), servertest.MustName(d.ID + ".ns2.p-dns.test")}
+	h.DNS.NS = []dnsdata.Name{server(d.ID), servertest.MustName(d.ID + ".ns2.p-dns.test")}
 	v := verify(d.ID)
 	h.RunKeyJobs()
 	if v.State != api.DomainVerified || !h.CanSend(v) {
@@ -314,7 +314,7 @@ func TestVerifyCommitsObservedDelegation(t *testing.T) {
 		t.Errorf("verify with the right delegation = %+v, want its record found", v)
 	}
 	// The customer switches tenants: the delegation now contains only the other domain's ID.
-	h.DNS.NS = []zone.Name{server(rival.ID)}
+	h.DNS.NS = []dnsdata.Name{server(rival.ID)}
 	if v := verify(rival.ID); v.State != api.DomainVerified || v.Tenant != "globex" {
 		t.Errorf("verify of the other tenant's domain = %+v, want it verified for globex", v)
 	}
@@ -488,12 +488,12 @@ func TestOwnerNameRoundTrip(t *testing.T) {
 		"@": "send.customer.example.", "a": "a.send.customer.example.", "a.b": "a.b.send.customer.example.",
 		"*.a": "*.a.send.customer.example.", "x.send.customer.example.": "x.send.customer.example.",
 	} {
-		n, err := zone.ParseOwner(text, apex)
+		n, err := dnsdata.ParseOwner(text, apex)
 		if err != nil || n.String() != want {
 			t.Errorf("ParseOwner(%q) = %s, %v, want %s", text, n, err, want)
 			continue
 		}
-		if again, err := zone.ParseOwner(request.RelativeName(n, apex), apex); err != nil || again != n {
+		if again, err := dnsdata.ParseOwner(request.RelativeName(n, apex), apex); err != nil || again != n {
 			t.Errorf("round trip of %s = %s, %v, want %s", text, again, err, n)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
 	"authd/keys"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
@@ -454,7 +454,7 @@ func (e *exposureScan) addExposedDomain(d *state.Domain) {
 		e.numPasted++
 	}
 	for _, set := range d.Records {
-		leadsToText := set.Type == zone.TypeTXT || set.Type == zone.TypeCNAME || set.Type == zone.TypeNS
+		leadsToText := set.Type == dnsdata.TypeTXT || set.Type == dnsdata.TypeCNAME || set.Type == dnsdata.TypeNS
 		if leadsToText && strings.Contains(set.Owner.Host(), "_domainkey.") {
 			e.add(set.Owner.Host(), api.ResponsibleOperator,
 				"This is an extra record. If its key was stolen too, remove it with authd record delete --yes.")

@@ -10,7 +10,7 @@ import (
 	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 	"authd/keys/keystest"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func tokenID(t *testing.T, h *servertest.Env, role string) string {
@@ -40,7 +40,7 @@ func TestOtherSendersKeyIsExtraRecord(t *testing.T) {
 				t.Helper()
 				id, _ := state.ParseID(d.ID)
 				domain, _ := h.State().Domain(id)
-				served := slices.ContainsFunc(h.State().ServedRRsets(domain), func(s zone.RRset) bool {
+				served := slices.ContainsFunc(h.State().ServedRRsets(domain), func(s dnsdata.RRset) bool {
 					return s.Owner.Host() == name &&
 						strings.Trim(strings.ReplaceAll(s.Values()[0], `" "`, ""), `"`) == value
 				})

@@ -5,7 +5,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/text/i18n"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // These are exported for the external tests.
@@ -17,7 +17,7 @@ const (
 )
 
 // OperatorProblems returns every problem of the operator, as d would have it for the From name.
-func OperatorProblems(d *state.Domain, from zone.Name) (list []api.DomainProblem) {
+func OperatorProblems(d *state.Domain, from dnsdata.Name) (list []api.DomainProblem) {
 	for code := range operatorTemplates {
 		p := health.OperatorProblem(code, health.Warning)
 		list = append(list, describeProblem(p, domainValues(d, from), i18n.English()))

@@ -15,6 +15,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // importBatchSize is the number of items proposed in one log entry. It is small enough that
@@ -260,7 +261,7 @@ func (row *importRow) differingFields(d *state.Domain) map[string]string {
 		compare("signing_scope", row.command.SigningScope.Host(), d.SigningScope().Host())
 	}
 	if len(row.FromDomains) > 0 {
-		join := func(names []zone.Name) string {
+		join := func(names []dnsdata.Name) string {
 			return strings.Join(slices.Sorted(slices.Values(hostNames(names))), " ")
 		}
 		compare("from_domains", join(row.command.FromNames), join(d.FromNames))
@@ -294,7 +295,7 @@ func (row *importRow) parse(st state.State) (err error) {
 	if r != nil {
 		return request.FromRejection(r)
 	}
-	var name zone.Name
+	var name dnsdata.Name
 	switch row.Mode {
 	case "":
 		name, err = parseFromDomain("domain", row.Domain)
@@ -313,7 +314,7 @@ func (row *importRow) parse(st state.State) (err error) {
 	c.DMARC = row.DMARCPolicy
 	c.AllowApexDelegation = row.AllowApexDelegation
 	if row.Mode == "" {
-		c.FromNames = []zone.Name{name}
+		c.FromNames = []dnsdata.Name{name}
 	}
 	c.CustomerNames.DKIMSelectors = row.DKIMSelectors
 	if err := setChosenHosts(c, row.ChosenHosts); err != nil {
@@ -351,7 +352,7 @@ func (row *importRow) parseFromNames() error {
 	c := &row.command
 	if len(row.FromDomains) == 0 {
 		if top := c.SigningScope; top != "" && top != c.Name && c.Name.In(top) && top.In(c.RegisteredDomain) {
-			c.FromNames = []zone.Name{c.Name, top}
+			c.FromNames = []dnsdata.Name{c.Name, top}
 		}
 		return nil
 	}
@@ -428,7 +429,7 @@ func (row *importRow) seal(keyring Keyring) (err error) {
 // parseTargets divides CNAME targets into those in a platform zone and foreign ones. authd cannot
 // serve the latter, so the domain gets new targets, and the customer must change those records.
 func parseTargets(st state.State, in api.CNAMETargets) (own, foreign state.BoundTargets, err error) {
-	parse := func(field, text string) (own, foreign zone.Name) {
+	parse := func(field, text string) (own, foreign dnsdata.Name) {
 		if text == "" || err != nil {
 			return "", ""
 		}
@@ -448,7 +449,7 @@ func parseTargets(st state.State, in api.CNAMETargets) (own, foreign state.Bound
 	return own, foreign, err
 }
 
-func inPlatformZone(st state.State, n zone.Name) bool {
+func inPlatformZone(st state.State, n dnsdata.Name) bool {
 	for n := range n.Suffixes() {
 		if _, ok := st.PlatformConfig().ZoneByApex(n); ok {
 			return true
@@ -460,7 +461,7 @@ func inPlatformZone(st state.State, n zone.Name) bool {
 // recordsToChange returns the customer's records that point to another provider's names.
 func recordsToChange(d *state.Domain, foreign state.BoundTargets, dryRun bool) (list []api.RecordToChange) {
 	for _, r := range d.CustomerRecords() {
-		var oldTarget zone.Name
+		var oldTarget dnsdata.Name
 		switch r.Purpose {
 		case state.PurposeDKIM:
 			if i := int(r.Subject - health.KeyRecord(0)); i < len(foreign.Keys) {

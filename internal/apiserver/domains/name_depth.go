@@ -7,7 +7,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // maxNameLabels limits the labels of a new name, because DNS checks and lookups do work for each
@@ -20,7 +20,7 @@ const maxNameLabels = 10
 
 // checkNameDepth rejects n if it has too many labels, unless one of the existing domains lists it or
 // lies at or below it.
-func checkNameDepth(field string, n zone.Name, existing ...*state.Domain) error {
+func checkNameDepth(field string, n dnsdata.Name, existing ...*state.Domain) error {
 	hasName := func(d *state.Domain) bool { return d.Name.In(n) || slices.Contains(d.FromNames, n) }
 	if n.NumLabels() <= maxNameLabels || slices.ContainsFunc(existing, hasName) {
 		return nil

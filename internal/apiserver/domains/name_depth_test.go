@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // deepName returns a name in shop.example with the given number of labels.
@@ -59,7 +60,7 @@ func (h *fixture) addOldDomain(name string) string {
 	h.MustApply(state.AddDomain{
 		ID: id, Name: n, Mode: zone.ModeCNAME, Tenant: "acme", Pool: "default",
 		RegisteredDomain: servertest.MustName("shop.example"),
-		FromNames:        []zone.Name{n, servertest.MustName("news." + name)},
+		FromNames:        []dnsdata.Name{n, servertest.MustName("news." + name)},
 		CustomerNames:    state.CustomerNames{Tracking: "go"},
 	})
 	return id.String()

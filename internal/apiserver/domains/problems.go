@@ -10,7 +10,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
 	"authd/internal/text/i18n"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // operatorTemplates holds the texts of each problem for which the operator is responsible. They are
@@ -154,7 +154,7 @@ func viewProblem(st state.State, d *state.Domain, p health.Problem, l *i18n.Lang
 }
 
 // domainValues returns the values of the placeholders for a problem of d that concerns name.
-func domainValues(d *state.Domain, name zone.Name) map[string]string {
+func domainValues(d *state.Domain, name dnsdata.Name) map[string]string {
 	listed := slices.DeleteFunc(hostNames(d.FromNames), func(host string) bool { return host == name.Host() })
 	if len(listed) == 0 {
 		listed = []string{d.Name.Host()}

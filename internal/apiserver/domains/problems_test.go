@@ -10,7 +10,7 @@ import (
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/cli"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // TestAppCanFollowEveryRemedy covers the problems of domains and senders, which webhooks have too.
@@ -32,7 +32,7 @@ func TestAppCanFollowEveryRemedy(t *testing.T) {
 func TestEveryRemedyCommandParses(t *testing.T) {
 	env := servertest.New(t)
 	d := *env.StoredDomain(env.AddDelegatedDomain("acme", "send.customer.example").ID)
-	d.FromNames = []zone.Name{d.Name, servertest.MustName("b.send.customer.example")}
+	d.FromNames = []dnsdata.Name{d.Name, servertest.MustName("b.send.customer.example")}
 	for _, p := range domains.OperatorProblems(&d, servertest.MustName("a.send.customer.example")) {
 		if p.Command == "" {
 			continue

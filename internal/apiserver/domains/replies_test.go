@@ -10,7 +10,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // Mail from a delegated name gets replies at that name.
@@ -31,7 +31,7 @@ func TestReplyMXOfDelegatedDomain(t *testing.T) {
 			added, _ := h.State().Domain(id)
 			got := ""
 			for _, r := range h.State().ServedRRsets(added) {
-				if r.Type == zone.TypeMX && r.Owner == added.Name {
+				if r.Type == dnsdata.TypeMX && r.Owner == added.Name {
 					got = strings.Join(r.Values(), ", ")
 				}
 			}

@@ -11,7 +11,7 @@ import (
 	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
 	"authd/internal/text/i18n"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 const (
@@ -57,7 +57,7 @@ type senderOutput struct {
 
 func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*senderOutput, error) {
 	// Parse strictly, because a receiver must find the same domain in the application's header.
-	from, err := zone.ParseMailDomain(in.Domain)
+	from, err := dnsdata.ParseMailDomain(in.Domain)
 	if err != nil {
 		const format = "%q is not the domain of an email address, such as customer.example: %s"
 		return nil, request.InvalidField("domain", format, request.TruncateInput(in.Domain), err)

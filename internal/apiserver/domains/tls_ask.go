@@ -7,7 +7,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/request"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A certPermissionHandler tells the web servers behind customers' tracking hosts for which names
@@ -29,7 +29,7 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 	request.Register(routes, op, func(ctx context.Context, in *struct {
 		Domain string `query:"domain" required:"true" maxLength:"1024" example:"links.customer.example" doc:"The host name that the browser requested."`
 	}) (*struct{}, error) {
-		n, err := zone.ParseHost(in.Domain)
+		n, err := dnsdata.ParseHost(in.Domain)
 		if err != nil {
 			return nil, request.Forbidden("domain", "%s", err)
 		}

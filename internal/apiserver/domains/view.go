@@ -15,6 +15,7 @@ import (
 	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // ViewDomain converts a domain to its API form, in English.
@@ -103,7 +104,7 @@ func hasProblem(d *state.Domain, code string) bool {
 	return slices.ContainsFunc(d.ShownProblems(), func(p health.Problem) bool { return p.Code == code })
 }
 
-func hostNames(names []zone.Name) []string {
+func hostNames(names []dnsdata.Name) []string {
 	hosts := make([]string, len(names))
 	for i, n := range names {
 		hosts[i] = n.Host()

@@ -13,7 +13,7 @@ import (
 	"authd/cluster/state"
 	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // An auditQuery holds the query parameters of GET /v1/audit.
@@ -70,7 +70,7 @@ func (in *auditQuery) candidates(log *audit.Log) iter.Seq[*audit.Event] {
 // filter returns a function that reports whether an event matches the query.
 func (in *auditQuery) filter() func(*audit.Event) bool {
 	var names []string
-	if n, err := zone.ParseHostInput(in.Domain); err == nil {
+	if n, err := dnsdata.ParseHostInput(in.Domain); err == nil {
 		for _, name := range request.CandidateDomainNames(n) {
 			names = append(names, name.Host())
 		}

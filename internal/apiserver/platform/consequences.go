@@ -16,6 +16,7 @@ import (
 	"authd/keys"
 	"authd/mailauth"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A change either harms no mail and bothers no customer, or has a consequence that says so.
@@ -128,7 +129,7 @@ type poolUse struct {
 func (u *poolUse) include(d *state.Domain) {
 	u.hasMail = true
 	if d.Mode == zone.ModeDelegated {
-		isBelow := func(from zone.Name) bool { return !d.Name.In(from) }
+		isBelow := func(from dnsdata.Name) bool { return !d.Name.In(from) }
 		u.isDelegated = true
 		u.usesReplyMX = u.usesReplyMX || !d.HasOwnMX(d.Name)
 		u.usesPolicy = u.usesPolicy || d.DMARC == ""
@@ -390,7 +391,7 @@ func (p *prediction) compareDomain(id state.ID) {
 // endsPolicy reports whether the DMARC target of old, a domain in CNAME mode, loses its record, now
 // or at the purge.
 func (p *prediction) endsPolicy(old, d *state.Domain) bool {
-	isPolicy := func(s zone.RRset) bool { return s.Owner == d.Targets.DMARC.Name }
+	isPolicy := func(s dnsdata.RRset) bool { return s.Owner == d.Targets.DMARC.Name }
 	isDeleted := d.State == state.DomainDeleting && old.State != state.DomainDeleting
 	return isDeleted || !slices.ContainsFunc(p.after.ServedRRsets(d), isPolicy)
 }

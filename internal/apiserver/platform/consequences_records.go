@@ -11,6 +11,7 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // compareDelegatedZone compares the extra records of a domain.
@@ -25,19 +26,19 @@ func (p *prediction) compareDelegatedZone(id state.ID) {
 }
 
 // replyMX returns the MX records at the apex of a delegated domain: its own, or else the pool's.
-func replyMX(st state.State, d *state.Domain) zone.RRset {
+func replyMX(st state.State, d *state.Domain) dnsdata.RRset {
 	for _, s := range st.ServedRRsets(d) {
-		if s.Owner == d.Name && s.Type == zone.TypeMX {
+		if s.Owner == d.Name && s.Type == dnsdata.TypeMX {
 			return s
 		}
 	}
-	return zone.RRset{}
+	return dnsdata.RRset{}
 }
 
 // replyHosts returns the hosts in [replyMX], without a null MX.
 func replyHosts(st state.State, d *state.Domain) (hosts []string) {
 	for _, data := range replyMX(st, d).Data {
-		if host := zone.Name(data[2:]); host != zone.Root { // after the preference
+		if host := dnsdata.Name(data[2:]); host != dnsdata.Root { // after the preference
 			hosts = append(hosts, host.Host())
 		}
 	}
@@ -46,7 +47,7 @@ func replyHosts(st state.State, d *state.Domain) (hosts []string) {
 
 // comparePlatformZone compares the records of a platform zone. It includes the generated ones,
 // because an extra record can take their place.
-func (p *prediction) comparePlatformZone(apex zone.Name) {
+func (p *prediction) comparePlatformZone(apex dnsdata.Name) {
 	old, ok := p.before.PlatformConfig().ZoneByApex(apex)
 	if !ok || len(surveyPools(p.before)) == 0 {
 		return
@@ -60,9 +61,9 @@ func (p *prediction) comparePlatformZone(apex zone.Name) {
 
 // compareRecords announces every answer that can change, because authd does not know what depends on
 // it. It spares ACME challenges, which programs edit, and new names on which nothing can depend yet.
-func (p *prediction) compareRecords(old, next []zone.RRset) {
+func (p *prediction) compareRecords(old, next []dnsdata.RRset) {
 	const risk = "Make sure that no mail, bounce or link depends on it"
-	added := map[zone.Question]zone.RRset{}
+	added := map[zone.Question]dnsdata.RRset{}
 	for _, set := range next {
 		added[zone.Question{Name: set.Owner, Type: set.Type}] = set
 	}
@@ -80,7 +81,7 @@ func (p *prediction) compareRecords(old, next []zone.RRset) {
 		case canOverride(set, old):
 			p.add(harmRecord, "%s %s: this can override a wildcard, a parent name or a default. %s",
 				set.Owner.Host(), set.Type, risk)
-		case set.Type != zone.TypeTXT && isPoolHost(p.before, set.Owner):
+		case set.Type != dnsdata.TypeTXT && isPoolHost(p.before, set.Owner):
 			p.add(harmRecord, "%s %s: a pool uses this host, so bounces, replies or links go to the new address "+
 				"as caches expire. Make sure that it is ready for them", set.Owner.Host(), set.Type)
 		}
@@ -88,7 +89,7 @@ func (p *prediction) compareRecords(old, next []zone.RRset) {
 }
 
 // isPoolHost reports whether a pool sends bounces, replies or links to host.
-func isPoolHost(st state.State, host zone.Name) bool {
+func isPoolHost(st state.State, host dnsdata.Name) bool {
 	for pool := range st.PlatformConfig().Pools() {
 		if host == pool.ReplyHost || host == pool.TrackingCNAME || slices.Contains(mxNames(pool.MX), host.Host()) {
 			return true
@@ -97,27 +98,27 @@ func isPoolHost(st state.State, host zone.Name) bool {
 	return false
 }
 
-func isChallenge(s zone.RRset) bool { return s.Owner.FirstLabel() == "_acme-challenge" }
+func isChallenge(s dnsdata.RRset) bool { return s.Owner.FirstLabel() == "_acme-challenge" }
 
 // canOverride reports whether a new RRset can change what receivers learn from a zone that had only
 // the RRsets in old.
-func canOverride(s zone.RRset, old []zone.RRset) bool {
+func canOverride(s dnsdata.RRset, old []dnsdata.RRset) bool {
 	name := s.Owner
 	switch {
 	case isChallenge(s):
 		name = name.Parent() // which exists from now on, even without records
-	case !slices.Contains([]zone.Type{zone.TypeA, zone.TypeAAAA, zone.TypeTXT, zone.TypeCNAME}, s.Type),
+	case !slices.Contains([]dnsdata.Type{dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeTXT, dnsdata.TypeCNAME}, s.Type),
 		strings.ContainsAny(name.FirstLabel()[:1], "_*"):
 		return true // such as MX, NS, CAA or _dmarc, whose absence has a meaning
 	}
 	// A wildcard matches only names that do not exist (RFC 4592, section 2.2.2).
-	exists := func(o zone.RRset) bool { return o.Owner.In(name) }
-	isWildcardAbove := func(o zone.RRset) bool { return o.Owner.FirstLabel() == "*" && name.In(o.Owner.Parent()) }
+	exists := func(o dnsdata.RRset) bool { return o.Owner.In(name) }
+	isWildcardAbove := func(o dnsdata.RRset) bool { return o.Owner.FirstLabel() == "*" && name.In(o.Owner.Parent()) }
 	return !slices.ContainsFunc(old, exists) && slices.ContainsFunc(old, isWildcardAbove)
 }
 
 // reportAddresses returns the addresses at which the nodes receive DMARC reports for host.
-func reportAddresses(st state.State, host zone.Name) (list []string) {
+func reportAddresses(st state.State, host dnsdata.Name) (list []string) {
 	z := st.PlatformConfig().EnclosingZone(host)
 	if host != st.Settings().DMARCReportHost || z.HasOperatorMailRecord(host) {
 		return nil
@@ -159,7 +160,7 @@ func mailHosts(list []zone.MX) []string {
 }
 
 // spfMechanisms returns the mechanisms in a part of a pool's SPF record.
-func spfMechanisms(part zone.RRset) []string {
+func spfMechanisms(part dnsdata.RRset) []string {
 	var text []byte
 	for data := part.Data[0]; len(data) > 0; data = data[1+int(data[0]):] {
 		text = append(text, data[1:1+int(data[0])]...)

@@ -20,7 +20,7 @@ import (
 	"authd/internal/dnscheck"
 	"authd/internal/leader"
 	"authd/internal/text/i18n"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // API serves the platform operations. Its fields are its dependencies.
@@ -36,7 +36,7 @@ type API struct {
 
 // Leader is the subset of [leader.Leader] that this package uses. That type documents the methods.
 type Leader interface {
-	CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck
+	CheckParent(ctx context.Context, apex dnsdata.Name) leader.ParentCheck
 	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)
 	ListSecondaryStates(ctx context.Context) ([]leader.SecondaryState, bool)
 }

@@ -14,6 +14,7 @@ import (
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A pool may refer to hosts that are added to a platform zone later, so a missing host is not a
@@ -31,7 +32,7 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 			"and many receivers reject mail from its domains. Run: authd pool set %s --mx HOST", p.ID))
 	}
 	for i, mx := range p.MX {
-		if mx.Host == zone.Root {
+		if mx.Host == dnsdata.Root {
 			list = append(list, apply.IndexedField("mx", i)+": a null MX declares that the domain accepts no "+
 				"bounces, so receivers may reject its mail (RFC 7505, section 4.2). Specify a mail host")
 			continue
@@ -114,7 +115,7 @@ func (a *API) checkSPFIncludes(ctx context.Context, id string, spec platform.Poo
 	var costliest dnscheck.SPFCost
 	for i, mechanism := range spec.SPF {
 		name, isInclude := strings.CutPrefix(mechanism, "include:")
-		n, err := zone.ParseHost(name)
+		n, err := dnsdata.ParseHost(name)
 		if !isInclude || err != nil {
 			continue // the state machine rejects malformed mechanisms
 		}
@@ -154,7 +155,7 @@ func (a *API) checkSPFIncludes(ctx context.Context, id string, spec platform.Poo
 
 // countOwnSPFLookups returns the lookups that the pool's record costs by itself: one for each part
 // of a long record, and one for the include in the customer's record.
-func countOwnSPFLookups(id string, includeName zone.Name, spec platform.PoolSpec) int {
+func countOwnSPFLookups(id string, includeName dnsdata.Name, spec platform.PoolSpec) int {
 	pool, err := zone.RenderPool(zone.PoolPlan{ID: id, SPF: spec.SPF, SPFAll: spec.SPFAll, IncludeBase: includeName})
 	if err != nil {
 		return 1 // the state machine rejects the pool

@@ -16,6 +16,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // PoolPath holds the path parameter that names a pool.
@@ -124,13 +125,13 @@ func patchPool(st state.State, old platform.PoolSpec, in api.PoolSettings) (plat
 	}
 	err := cmp.Or(
 		parseList("mx", &s.MX, in.MX, parseMX),
-		parseField("reply_host", &s.ReplyHost, in.ReplyHost, zone.ParseHostInput),
+		parseField("reply_host", &s.ReplyHost, in.ReplyHost, dnsdata.ParseHostInput),
 		parseTracking(&s, in.Tracking),
 		parseList("caa", &s.CAA, in.CAA, checked(zone.CheckCAAIssuer)),
-		parseField("dmarc_policy", &s.DMARC, in.DMARCPolicy, checked(zone.CheckDMARCPolicy)),
+		parseField("dmarc_policy", &s.DMARC, in.DMARCPolicy, checked(dnsdata.CheckDMARCPolicy)),
 		parseList("algorithms", &s.RotationPolicy.Algorithms, in.Algorithms, keys.ParseAlgorithm),
 		parseField("fallback_address", &s.Fallback, in.FallbackAddress, parseFallback),
-		parseField("cosigning_domain", &s.CosigningDomain, in.CosigningDomain, zone.ParseHostInput),
+		parseField("cosigning_domain", &s.CosigningDomain, in.CosigningDomain, dnsdata.ParseHostInput),
 	)
 	s.Fallback.Owner = old.Fallback.Owner
 	if err == nil && s.Fallback.Domain != old.Fallback.Domain {
@@ -171,9 +172,9 @@ func parseMX(text string) (mx zone.MX, err error) {
 		return mx, fmt.Errorf("%q must be a host, optionally after a preference from 0 to 65535",
 			request.TruncateInput(text))
 	}
-	mx = zone.MX{Preference: uint16(preference), Host: zone.Root}
+	mx = zone.MX{Preference: uint16(preference), Host: dnsdata.Root}
 	if words[0] != "." {
-		mx.Host, err = zone.ParseHostInput(words[0])
+		mx.Host, err = dnsdata.ParseHostInput(words[0])
 	}
 	return mx, err
 }
@@ -190,12 +191,12 @@ func parseTracking(s *platform.PoolSpec, texts []string) error {
 	case len(texts) > 1:
 		return request.InvalidField("tracking", "set either IP addresses or one host name (RFC 1034, section 3.6.2)")
 	}
-	return parseField("tracking[0]", &s.TrackingCNAME, &texts[0], zone.ParseHostInput)
+	return parseField("tracking[0]", &s.TrackingCNAME, &texts[0], dnsdata.ParseHostInput)
 }
 
 func parseFallback(text string) (platform.Fallback, error) {
 	localPart, host, ok := strings.Cut(text, "@")
-	domain, err := zone.ParseHostInput(host)
+	domain, err := dnsdata.ParseHostInput(host)
 	if !ok {
 		err = fmt.Errorf("%q is not an address such as via-{tenant}@notify.example", request.TruncateInput(text))
 	}
@@ -204,7 +205,7 @@ func parseFallback(text string) (platform.Fallback, error) {
 
 // findDomainOwner returns the only tenant that has verified the domain n, or "" if n is empty.
 // That domain signs the pool's mail, so the choice must not depend on later claims.
-func findDomainOwner(st state.State, field string, n zone.Name) (string, error) {
+func findDomainOwner(st state.State, field string, n dnsdata.Name) (string, error) {
 	if n == "" {
 		return "", nil
 	}

@@ -13,6 +13,7 @@ import (
 	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func (a *API) registerRecords(routes *request.Routes) {
@@ -29,10 +30,10 @@ func (a *API) registerRecords(routes *request.Routes) {
 
 // A recordZone is a platform zone or a delegated domain.
 type recordZone struct {
-	apex     zone.Name
+	apex     dnsdata.Name
 	domainID state.ID // zero for a platform zone
-	records  []zone.RRset
-	served   func() []zone.RRset // includes the records that authd generates
+	records  []dnsdata.RRset
+	served   func() []dnsdata.RRset // includes the records that authd generates
 }
 
 func findRecordZone(req *request.Request, text string) (recordZone, error) {
@@ -47,7 +48,7 @@ func findRecordZone(req *request.Request, text string) (recordZone, error) {
 	if err != nil {
 		return recordZone{}, err
 	}
-	return recordZone{d.Name, d.ID, d.Records, func() []zone.RRset { return st.ServedRRsets(d) }}, nil
+	return recordZone{d.Name, d.ID, d.Records, func() []dnsdata.RRset { return st.ServedRRsets(d) }}, nil
 }
 
 func listRecords(ctx context.Context, in *struct {
@@ -63,15 +64,15 @@ func listRecords(ctx context.Context, in *struct {
 	var want zone.Question
 	if err := cmp.Or(
 		parseField("name", &want.Name, &in.Name, z.parseOwner),
-		parseField("type", &want.Type, &in.Type, zone.ParseType),
+		parseField("type", &want.Type, &in.Type, dnsdata.ParseType),
 	); err != nil {
 		return nil, err
 	}
-	matches := func(s zone.RRset) bool {
+	matches := func(s dnsdata.RRset) bool {
 		return (in.Name == "" || s.Owner == want.Name) && (in.Type == "" || s.Type == want.Type)
 	}
 	if in.Served {
-		return newReply(0, viewRecords(z.served(), zone.Root, matches)), nil
+		return newReply(0, viewRecords(z.served(), dnsdata.Root, matches)), nil
 	}
 	var etag apply.ETag
 	if in.Name != "" {
@@ -80,7 +81,7 @@ func listRecords(ctx context.Context, in *struct {
 	return newReply(etag, viewRecords(z.records, z.apex, matches)), nil
 }
 
-func viewRecords(sets []zone.RRset, apex zone.Name, keep func(zone.RRset) bool) api.RecordList {
+func viewRecords(sets []dnsdata.RRset, apex dnsdata.Name, keep func(dnsdata.RRset) bool) api.RecordList {
 	items := []api.RRset{}
 	for _, s := range sets {
 		if keep(s) {
@@ -141,11 +142,13 @@ func (a *API) updateRecords(ctx context.Context, in *struct {
 	if z, err = findRecordZone(req, in.Zone); err != nil {
 		return nil, err
 	}
-	wasChanged := func(s zone.RRset) bool { return fields[zone.Question{Name: s.Owner, Type: s.Type}] != "" }
+	wasChanged := func(s dnsdata.RRset) bool { return fields[zone.Question{Name: s.Owner, Type: s.Type}] != "" }
 	return newReply(etag, viewRecords(z.records, z.apex, wasChanged)), nil
 }
 
-func (z recordZone) parseOwner(text string) (zone.Name, error) { return zone.ParseOwner(text, z.apex) }
+func (z recordZone) parseOwner(text string) (dnsdata.Name, error) {
+	return dnsdata.ParseOwner(text, z.apex)
+}
 
 // addChange appends the RRset of one item to c. The field names the item in errors.
 func (z recordZone) addChange(c *state.SetRecords, field string, item api.RecordChange) error {
@@ -164,11 +167,11 @@ func (z recordZone) addChange(c *state.SetRecords, field string, item api.Record
 	if err != nil {
 		return request.InvalidField(field+".name", "%s", err)
 	}
-	rrType, err := zone.ParseType(item.Type)
-	if err := cmp.Or(err, zone.CheckType(rrType)); err != nil {
+	rrType, err := dnsdata.ParseType(item.Type)
+	if err := cmp.Or(err, dnsdata.CheckType(rrType)); err != nil {
 		return request.InvalidField(field+".type", "%s", err)
 	}
-	set := zone.RRset{Owner: owner, Type: rrType}
+	set := dnsdata.RRset{Owner: owner, Type: rrType}
 	switch {
 	case len(item.Values) > 0:
 		set.TTL = cmp.Or(item.TTL, z.defaultTTL(set))
@@ -190,15 +193,15 @@ func (z recordZone) addChange(c *state.SetRecords, field string, item api.Record
 	return err
 }
 
-func (z recordZone) defaultTTL(set zone.RRset) uint32 {
-	if set.Owner == z.apex && set.Type == zone.TypeTXT {
+func (z recordZone) defaultTTL(set dnsdata.RRset) uint32 {
+	if set.Owner == z.apex && set.Type == dnsdata.TypeTXT {
 		return zone.TTLMail // shares its RRset with the domain's SPF record
 	}
 	return 300
 }
 
 // parseValues returns the RDATA of values, which have the owner and type of set.
-func (z recordZone) parseValues(field string, set zone.RRset, values []string) ([][]byte, error) {
+func (z recordZone) parseValues(field string, set dnsdata.RRset, values []string) ([][]byte, error) {
 	if len(values) == 0 {
 		return nil, nil
 	}
@@ -211,7 +214,7 @@ func (z recordZone) parseValues(field string, set zone.RRset, values []string) (
 		}
 	}
 	set.TTL = cmp.Or(set.TTL, z.defaultTTL(set))
-	parsed, err := zone.ParseRRset(set.Owner, set.Type, set.TTL, values)
+	parsed, err := dnsdata.ParseRRset(set.Owner, set.Type, set.TTL, values)
 	if err == nil {
 		return parsed.Data, nil
 	}
@@ -224,17 +227,17 @@ func (z recordZone) parseValues(field string, set zone.RRset, values []string) (
 
 // likelyRelativeTarget returns the target name in value if it must have been meant as relative to
 // the zone, because it is a single label or @. Otherwise it returns "".
-func likelyRelativeTarget(t zone.Type, value string) string {
+func likelyRelativeTarget(t dnsdata.Type, value string) string {
 	fields := strings.Fields(value)
 	i := len(fields) - 1
 	switch t {
-	case zone.TypeCNAME, zone.TypeNS, zone.TypeMX, zone.TypePTR, zone.TypeSRV:
-	case zone.TypeSVCB, zone.TypeHTTPS:
+	case dnsdata.TypeCNAME, dnsdata.TypeNS, dnsdata.TypeMX, dnsdata.TypePTR, dnsdata.TypeSRV:
+	case dnsdata.TypeSVCB, dnsdata.TypeHTTPS:
 		i = 1
 	default:
 		return ""
 	}
-	// Leave other invalid targets, such as IPv6 addresses, for zone.ParseRRset to reject.
+	// Leave other invalid targets, such as IPv6 addresses, for dnsdata.ParseRRset to reject.
 	const labelChars = "@-_0123456789abcdefghijklmnopqrstuvwxyz"
 	if i < 0 || i >= len(fields) || strings.Trim(strings.ToLower(fields[i]), labelChars) != "" {
 		return ""

@@ -18,7 +18,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/web/domainconnect"
 	"authd/internal/web/logo"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func (a *API) registerSettings(routes *request.Routes) {
@@ -80,7 +80,7 @@ func (a *API) patchSettings(old state.Settings, in api.SettingsChange) (state.Se
 	apply.SetIfPresent(&look.Tagline, in.Tagline)
 	apply.SetIfPresent(&look.TaglineLanguage, in.TaglineLanguage)
 	err := cmp.Or(
-		parseField("dmarc_report_host", &s.DMARCReportHost, in.DMARCReportHost, zone.ParseHostInput),
+		parseField("dmarc_report_host", &s.DMARCReportHost, in.DMARCReportHost, dnsdata.ParseHostInput),
 		parseField("acme_directory", &s.ACMEDirectoryURL, in.ACMEDirectory, checked(checkACMEDirectory)),
 		parseField("domain_connect_provider", &s.DomainConnect.Provider, in.DomainConnectProvider, parseProviderID),
 		parseField("name", &look.Name, in.Name, parsePlatformName),
@@ -118,7 +118,7 @@ func checkACMEDirectory(text string) error {
 
 func parseProviderID(text string) (string, error) {
 	const maxLen = 64 // the limit of the public template repository
-	n, err := zone.ParseHostInput(text)
+	n, err := dnsdata.ParseHostInput(text)
 	if err != nil {
 		return "", err
 	}

@@ -16,6 +16,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // ZonePath holds the path parameter that names a zone.
@@ -138,13 +139,13 @@ func viewZone(st state.State, p *platform.Zone) api.Zone {
 
 // parseZoneContact parses a mail address, in which a dot may replace the @, and returns it as an
 // RNAME (RFC 1035, section 8). The default is hostmaster at apex.
-func parseZoneContact(text string, apex zone.Name) (zone.Name, error) {
+func parseZoneContact(text string, apex dnsdata.Name) (dnsdata.Name, error) {
 	text = cmp.Or(text, "hostmaster@"+apex.Host())
 	local, domain, ok := strings.Cut(text, "@")
 	if !ok {
 		local, domain, _ = strings.Cut(text, ".")
 	}
-	n, err := zone.ParseHostInput(domain)
+	n, err := dnsdata.ParseHostInput(domain)
 	if err == nil {
 		n, err = n.Child(local)
 	}
@@ -190,14 +191,14 @@ func (a *API) checkDelegation(ctx context.Context, in *ZonePath) (*struct{ Body 
 // expectedDelegation returns the NS and glue records that the parent of z should have.
 func expectedDelegation(z api.Zone) api.ParentDelegation {
 	out := api.ParentDelegation{Zone: z.Zone, NS: z.NS, Records: []api.RRset{}}
-	ns := api.RRset{Name: z.Zone + ".", Type: zone.TypeNS.String(), TTL: zone.TTLNS}
+	ns := api.RRset{Name: z.Zone + ".", Type: dnsdata.TypeNS.String(), TTL: zone.TTLNS}
 	var glue []api.RRset
 	for _, s := range z.NS {
 		ns.Values = append(ns.Values, s.Name)
 		for _, addr := range s.Addresses {
-			rrType := zone.TypeA
+			rrType := dnsdata.TypeA
 			if strings.Contains(addr, ":") {
-				rrType = zone.TypeAAAA
+				rrType = dnsdata.TypeAAAA
 			}
 			i := slices.IndexFunc(glue, func(set api.RRset) bool {
 				return set.Name == s.Name && set.Type == rrType.String()

@@ -13,6 +13,7 @@ import (
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestCheckZoneParent(t *testing.T) {
@@ -23,7 +24,7 @@ func TestCheckZoneParent(t *testing.T) {
 		Servers: []zone.ParentServer{
 			{
 				Server: "a.nic.test./192.0.2.11",
-				NS:     []zone.Name{ns1},
+				NS:     []dnsdata.Name{ns1},
 				Glue:   []zone.Glue{{Name: ns1, Address: netip.MustParseAddr("192.0.2.9")}},
 				DS:     []string{"1 13 2 AA"},
 			},

@@ -19,7 +19,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/mail/dmarc"
 	"authd/keys"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 const duplicateReportReason = "the report was already counted"
@@ -113,7 +113,7 @@ func (a *API) chargeReportToSender(st state.State, address string) time.Duration
 // registryDomainOf returns the part of an address's domain that must be bought from a registry.
 func registryDomainOf(address string) string {
 	domain := address[strings.LastIndexByte(address, '@')+1:]
-	if n, err := zone.ParseHost(domain); err == nil {
+	if n, err := dnsdata.ParseHost(domain); err == nil {
 		return request.DomainBoughtFromRegistry(n).Host()
 	}
 	return domain
@@ -131,7 +131,7 @@ func reportHash(r *api.DMARCReport) uint32 {
 // It ignores a report about a public suffix such as co.uk, which would cover the customers of many
 // tenants.
 func reportedDomains(st state.State, r *api.DMARCReport) (domains []state.DMARCReportDomain, isPartial bool) {
-	policy, err := zone.ParseHost(r.Domain)
+	policy, err := dnsdata.ParseHost(r.Domain)
 	if _, suffixErr := publicsuffix.EffectiveTLDPlusOne(r.Domain); err != nil || suffixErr != nil {
 		return nil, false
 	}
@@ -165,7 +165,7 @@ func reportedDomains(st state.State, r *api.DMARCReport) (domains []state.DMARCR
 // A reportTotals accumulates the numbers in one report by domain.
 type reportTotals struct {
 	st                   state.State
-	policyDomain         zone.Name                  // the domain whose DMARC record requested the report
+	policyDomain         dnsdata.Name               // the domain whose DMARC record requested the report
 	domainsByName        map[string][]*state.Domain // candidates for the d= tag of a signature
 	signingDomainsByFrom map[string]*state.Domain   // by From domain; nil if no domain signs for it
 	failuresBySource     map[failingSource]uint64
@@ -206,7 +206,7 @@ func (t *reportTotals) totalsFor(d *state.Domain) *state.DMARCReportDomain {
 func (t *reportTotals) addKey(k *api.DMARCReportKeyCounts, end int64) {
 	domains, cached := t.domainsByName[k.Domain]
 	if !cached {
-		if n, err := zone.ParseHost(k.Domain); err == nil && (n.In(t.policyDomain) || t.policyDomain.In(n)) {
+		if n, err := dnsdata.ParseHost(k.Domain); err == nil && (n.In(t.policyDomain) || t.policyDomain.In(n)) {
 			domains = slices.DeleteFunc(t.st.OnceVerifiedDomainsNamed(n),
 				func(d *state.Domain) bool { return !t.st.CanSign(d) })
 			slices.SortStableFunc(domains, func(a, b *state.Domain) int {
@@ -255,7 +255,7 @@ func signingKeyID(st state.State, d *state.Domain, selector string, end int64) u
 func (t *reportTotals) addRow(row *api.DMARCReportRow) {
 	d, cached := t.signingDomainsByFrom[row.FromDomain]
 	if !cached {
-		if n, err := zone.ParseHost(row.FromDomain); err == nil && n.In(t.policyDomain) {
+		if n, err := dnsdata.ParseHost(row.FromDomain); err == nil && n.In(t.policyDomain) {
 			c := t.st.ChooseDomain(n, state.AllDomainsFilter())
 			if d = c.Signer; d == nil && c.Awaited != nil && t.st.CanSign(c.Awaited) {
 				d = c.Awaited // it does not list the name

@@ -21,7 +21,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/mail/dmarc/inbox"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A mailSimulation simulates customers' mail: mail servers sign it, and receivers verify it and
@@ -70,7 +70,7 @@ func newMailSimulation(t *testing.T) *mailSimulation {
 func (m *mailSimulation) lookupKey(name string) (texts []string, err error) {
 	selector, domain, _ := strings.Cut(name, "._domainkey.")
 	for _, s := range m.State().ServedRRsets(m.DomainByName(domain)) {
-		if s.Type != zone.TypeTXT || s.Owner.Host() != selector+"._domainkey."+domain {
+		if s.Type != dnsdata.TypeTXT || s.Owner.Host() != selector+"._domainkey."+domain {
 			continue
 		}
 		for _, data := range s.Data {

@@ -5,7 +5,7 @@ import (
 
 	"authd/cluster/state"
 	"authd/cluster/state/accounts"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 const applicationLimitKeyPrefix = "application for "
@@ -74,12 +74,12 @@ func isSuspension(t *accounts.Tenant, c accounts.PatchTenant) bool {
 
 // isRemoval reports whether setting names only removes From names of d, or repeats a request that
 // did. The list cannot be empty, so the way to remove the last name is to list that of d instead.
-func isRemoval(d *state.Domain, names []zone.Name) bool {
-	return KeepsOrRemovesNames(names, d.FromNames) || slices.Equal(names, []zone.Name{d.Name})
+func isRemoval(d *state.Domain, names []dnsdata.Name) bool {
+	return KeepsOrRemovesNames(names, d.FromNames) || slices.Equal(names, []dnsdata.Name{d.Name})
 }
 
 // KeepsOrRemovesNames reports whether names equals current, or has only some of its names.
-func KeepsOrRemovesNames(names, current []zone.Name) bool {
-	isNew := func(n zone.Name) bool { return !slices.Contains(current, n) }
+func KeepsOrRemovesNames(names, current []dnsdata.Name) bool {
+	isNew := func(n dnsdata.Name) bool { return !slices.Contains(current, n) }
 	return slices.Equal(names, current) || len(names) < len(current) && !slices.ContainsFunc(names, isNew)
 }

@@ -16,14 +16,15 @@ import (
 	"authd/cluster/state/platform"
 	"authd/internal/text/i18n"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // ParseHost parses a host name from a request. An error refers to field.
-func ParseHost(field, text string) (zone.Name, error) {
+func ParseHost(field, text string) (dnsdata.Name, error) {
 	if text == "" {
 		return "", InvalidField(field, "the DNS name is missing")
 	}
-	n, err := zone.ParseHostInput(text)
+	n, err := dnsdata.ParseHostInput(text)
 	if err != nil {
 		return "", InvalidField(field, "%s", err)
 	}
@@ -31,20 +32,20 @@ func ParseHost(field, text string) (zone.Name, error) {
 }
 
 // ParseMailDomain is like [ParseHost], but also checks that mail can be sent from the name.
-func ParseMailDomain(field, text string) (zone.Name, error) {
+func ParseMailDomain(field, text string) (dnsdata.Name, error) {
 	n, err := ParseHost(field, text)
 	if err != nil {
 		return "", err
 	}
-	if err := zone.CheckMailDomain(n); err != nil {
+	if err := dnsdata.CheckMailDomain(n); err != nil {
 		return "", InvalidField(field, "%s", err)
 	}
 	return n, nil
 }
 
 // RelativeName returns n relative to apex, or "@" for the apex itself. It is the inverse of
-// [zone.ParseOwner].
-func RelativeName(n, apex zone.Name) string {
+// [dnsdata.ParseOwner].
+func RelativeName(n, apex dnsdata.Name) string {
 	if n == apex {
 		return "@"
 	}
@@ -54,12 +55,12 @@ func RelativeName(n, apex zone.Name) string {
 // LookupRegistrableDomain returns the registrable domain of n according to this binary's public
 // suffix list. If n is itself a public suffix, it returns n and true. The result must travel in the
 // command, because nodes of different releases have different lists.
-func LookupRegistrableDomain(n zone.Name) (registrable zone.Name, isSuffix bool) {
+func LookupRegistrableDomain(n dnsdata.Name) (registrable dnsdata.Name, isSuffix bool) {
 	etldPlusOne, err := publicsuffix.EffectiveTLDPlusOne(n.Host())
 	if err != nil {
 		return n, true
 	}
-	registrable, err = zone.ParseName(etldPlusOne)
+	registrable, err = dnsdata.ParseName(etldPlusOne)
 	if err != nil {
 		return n, true
 	}
@@ -67,7 +68,7 @@ func LookupRegistrableDomain(n zone.Name) (registrable zone.Name, isSuffix bool)
 }
 
 // RegisteredDomain returns the registrable domain of n, or "" if n is a public suffix.
-func RegisteredDomain(n zone.Name) zone.Name {
+func RegisteredDomain(n dnsdata.Name) dnsdata.Name {
 	registrable, isSuffix := LookupRegistrableDomain(n)
 	if isSuffix {
 		return ""
@@ -78,7 +79,7 @@ func RegisteredDomain(n zone.Name) zone.Name {
 // DomainBoughtFromRegistry returns the domain that contains n and was bought from a registry.
 // Unlike [RegisteredDomain], it ignores private suffixes, such as those of free DNS providers: for
 // a name below one, it returns the provider's domain.
-func DomainBoughtFromRegistry(n zone.Name) zone.Name {
+func DomainBoughtFromRegistry(n dnsdata.Name) dnsdata.Name {
 	for parent := range n.Parent().Suffixes() {
 		publicSuffix, icann := publicsuffix.PublicSuffix(parent.Host())
 		if publicSuffix == parent.Host() && (icann || parent.NumLabels() == 1) {
@@ -120,7 +121,7 @@ func ParseWebURL(text string) *url.URL {
 	ip, err := netip.ParseAddr(u.Hostname())
 	loopback := ip.IsLoopback() || u.Hostname() == "localhost"
 	if err != nil && !loopback {
-		if _, err := zone.ParseHost(u.Hostname()); err != nil {
+		if _, err := dnsdata.ParseHost(u.Hostname()); err != nil {
 			return nil
 		}
 	}
@@ -143,7 +144,7 @@ func (r *Request) FindExactDomain(text string) (*state.Domain, error) {
 		return nil, err
 	}
 	isID := !strings.Contains(text, ".")
-	if n, _ := zone.ParseHostInput(text); !isID && n != d.Name {
+	if n, _ := dnsdata.ParseHostInput(text); !isID && n != d.Name {
 		const format = "domain %q not found. If you mean %s, give that name or its ID"
 		return nil, NotFound("domain", format, n.Host(), d.Name.Host())
 	}
@@ -219,8 +220,8 @@ func (r *Request) FindDomain(text string) (*state.Domain, error) {
 
 // CandidateDomainNames returns the names that a domain may have been given if its customer typed n,
 // with the closest match first.
-func CandidateDomainNames(n zone.Name) []zone.Name {
-	names := []zone.Name{n}
+func CandidateDomainNames(n dnsdata.Name) []dnsdata.Name {
+	names := []dnsdata.Name{n}
 	if RegisteredDomain(n) != n && n.FirstLabel() == "www" {
 		n = n.Parent()
 		names = append(names, n)

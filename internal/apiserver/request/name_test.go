@@ -3,7 +3,7 @@ package request
 import (
 	"testing"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestDomainBoughtFromRegistry(t *testing.T) {
@@ -14,7 +14,7 @@ func TestDomainBoughtFromRegistry(t *testing.T) {
 		"a.customer.github.io":     "github.io",
 		"co.uk":                    "co.uk",
 	} {
-		n, err := zone.ParseHost(name)
+		n, err := dnsdata.ParseHost(name)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,17 +7,18 @@ import (
 
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A FakeCustomerDNS is a fake prober whose fields determine what the customers' name servers
 // answer.
 type FakeCustomerDNS struct {
-	NS  []zone.Name // the answer to every NS query
-	Err error       // if not nil, no name server responds
+	NS  []dnsdata.Name // the answer to every NS query
+	Err error          // if not nil, no name server responds
 	// Blocked makes the top-level domains silent too, as a firewall around the node does.
 	Blocked bool
 	// Zone is the zone that answers. It defaults to the last two labels of the name.
-	Zone zone.Name
+	Zone dnsdata.Name
 	// ApexDelegated makes the NS query for the registered domain succeed despite Err, as if the
 	// customer had delegated the whole domain to NS.
 	ApexDelegated bool
@@ -27,7 +28,7 @@ type FakeCustomerDNS struct {
 	// CNAMEs maps names, which may be wildcards, to their targets.
 	CNAMEs map[string]string
 	// MX, if not empty, is the mail exchanger of every name.
-	MX zone.Name
+	MX dnsdata.Name
 	// TXT, if not nil, returns the TXT records of a name.
 	TXT func(name string) []string
 	// ResolvedTXT maps names to the TXT record that a resolver finds despite Err.
@@ -37,7 +38,7 @@ type FakeCustomerDNS struct {
 }
 
 // StartAtTLD returns ctx, with an error if d.Blocked is set.
-func (d *FakeCustomerDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+func (d *FakeCustomerDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
 	if d.Blocked {
 		return ctx, dnsprobe.ErrTLDUnreachable
 	}
@@ -56,7 +57,7 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 		if d.Blocked {
 			continue
 		}
-		if d.Err != nil && !(d.ApexDelegated && q.Type == zone.TypeNS && q.Name.NumLabels() == 2) {
+		if d.Err != nil && !(d.ApexDelegated && q.Type == dnsdata.TypeNS && q.Name.NumLabels() == 2) {
 			t.ServerFailures = []string{d.Err.Error()}
 			continue
 		}
@@ -66,17 +67,17 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 			TTL:     300,
 		}
 		if target := cmp.Or(d.CNAMEs[q.Name.Host()], d.CNAMEs["*."+q.Name.Parent().Host()]); target != "" {
-			v.Aliases = []zone.Name{MustName(target)}
+			v.Aliases = []dnsdata.Name{MustName(target)}
 			v.Outcome = dnsprobe.OutcomeOwnZone
 			v.FromWildcardOrDNAME = d.CNAMEs[q.Name.Host()] == ""
 		}
-		if q.Type == zone.TypeNS {
+		if q.Type == dnsdata.TypeNS {
 			for _, n := range d.NS {
 				v.Outcome = dnsprobe.OutcomeRecords
 				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, TargetName: n, Value: n.String()})
 			}
 		}
-		if q.Type == zone.TypeMX && d.MX != "" {
+		if q.Type == dnsdata.TypeMX && d.MX != "" {
 			v.Outcome = dnsprobe.OutcomeRecords
 			v.Records = []dnsprobe.RR{{Type: q.Type, TargetName: d.MX, Value: "10 " + d.MX.String()}}
 		}
@@ -87,14 +88,14 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 		if v.Outcome == dnsprobe.OutcomeNXDomain && len(texts) > 0 {
 			v.Outcome = dnsprobe.OutcomeNoData // the name exists
 		}
-		if q.Type == zone.TypeTXT {
+		if q.Type == dnsdata.TypeTXT {
 			for _, text := range texts {
 				v.Outcome = dnsprobe.OutcomeRecords
 				v.Records = append(v.Records, dnsprobe.RR{Type: q.Type, TXTStrings: []string{text}})
 			}
 		}
 		if d.CNAMETargetsUnreachable {
-			v.Aliases = []zone.Name{MustName("silent.example")}
+			v.Aliases = []dnsdata.Name{MustName("silent.example")}
 			v.Outcome = dnsprobe.OutcomeUnknown
 			v.Records = nil
 		}
@@ -104,7 +105,7 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 }
 
 // ZoneCuts returns no zone cuts, and d.Err.
-func (d *FakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Name, zone.Name) ([]zone.Name, error) {
+func (d *FakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) ([]dnsdata.Name, error) {
 	return nil, d.Err
 }
 
@@ -112,15 +113,15 @@ func (d *FakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, zone.Nam
 func (d *FakeCustomerDNS) IsBogus(context.Context, zone.Question) (bool, error) { return false, d.Err }
 
 // ResolveTXT answers from d.ResolvedTXT.
-func (d *FakeCustomerDNS) ResolveTXT(_ context.Context, name zone.Name) []dnsprobe.RR {
+func (d *FakeCustomerDNS) ResolveTXT(_ context.Context, name dnsdata.Name) []dnsprobe.RR {
 	if text, ok := d.ResolvedTXT[name.Host()]; ok {
-		return []dnsprobe.RR{{Type: zone.TypeTXT, TXTStrings: []string{text}}}
+		return []dnsprobe.RR{{Type: dnsdata.TypeTXT, TXTStrings: []string{text}}}
 	}
 	return nil
 }
 
 // NSECDenialTTL always returns zero.
 func (*FakeCustomerDNS) NSECDenialTTL(context.Context,
-	dnsprobe.Requester, zone.Name, zone.Name) (time.Duration, error) {
+	dnsprobe.Requester, dnsdata.Name, dnsdata.Name) (time.Duration, error) {
 	return 0, nil
 }

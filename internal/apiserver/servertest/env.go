@@ -31,6 +31,7 @@ import (
 	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // An Env is an API server for one test. [New] populates it with a platform zone, name servers,
@@ -330,8 +331,8 @@ func (e *Env) AddDelegatedDomain(tenant, domain string) api.Domain {
 }
 
 // MustName parses a DNS name, and panics if it is invalid.
-func MustName(text string) zone.Name {
-	n, err := zone.ParseName(text)
+func MustName(text string) dnsdata.Name {
+	n, err := dnsdata.ParseName(text)
 	if err != nil {
 		panic(err)
 	}

@@ -22,7 +22,7 @@ import (
 	"authd/internal/leader"
 	"authd/keys"
 	"authd/keys/keystest"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Replica is a fake node that applies commands directly to an in-memory state, without Raft. It
@@ -151,7 +151,7 @@ func (r *Replica) CheckServerAddresses(_ context.Context, addresses []netip.Addr
 }
 
 // CheckParent returns r.ParentCheck, and records the deadline of ctx.
-func (r *Replica) CheckParent(ctx context.Context, apex zone.Name) leader.ParentCheck {
+func (r *Replica) CheckParent(ctx context.Context, apex dnsdata.Name) leader.ParentCheck {
 	r.ParentCheckDeadline, _ = ctx.Deadline()
 	r.ParentZoneCheck.Zone = apex
 	return r.ParentZoneCheck

@@ -18,6 +18,7 @@ import (
 	"authd/internal/dnscheck/dnsprovider"
 	"authd/internal/text/i18n"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 type setupResponse struct{ Body api.Setup }
@@ -113,7 +114,7 @@ func (a *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, 
 
 // highestFromName returns the highest name that the customer lets the tenant use by adding the
 // records of d.
-func highestFromName(d *state.Domain) zone.Name {
+func highestFromName(d *state.Domain) dnsdata.Name {
 	top := d.Name
 	for n := range d.Name.SuffixesBelow(d.ExpectedSigningScope(d.CustomerZoneApex())) {
 		if !d.NeedsAdminToList(n.Parent()) {

@@ -18,7 +18,7 @@ import (
 	"authd/internal/apiserver/setup"
 	"authd/internal/web/logo"
 	"authd/internal/web/snippet"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // The registry answers for a mistyped domain. Its zone must not be taken for the customer's.
@@ -443,7 +443,7 @@ func TestCustomerChangesShareTenantLimit(t *testing.T) {
 // A customer who deletes a conflicting record and checks again must no longer see the conflict.
 func TestSetupCheckRefreshesConflicts(t *testing.T) {
 	h := newFixture(t)
-	h.DNS.NS = []zone.Name{servertest.MustName("ns1.old-host.example")}
+	h.DNS.NS = []dnsdata.Name{servertest.MustName("ns1.old-host.example")}
 	h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	s := h.GetSetup()
 	if len(s.Conflicts) != 1 {

@@ -8,7 +8,7 @@ import (
 	"authd/api"
 	"authd/cluster/state"
 	"authd/internal/apiserver/request"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // An alignmentHandler tells mail servers whether a tenant's message would pass DMARC as another
@@ -41,14 +41,14 @@ func (h *alignmentHandler) checkAlignment(
 	if localPart, domain, ok := strings.Cut(in.From, "@"); ok {
 		mail.FromLocalPart, fromDomain = localPart, domain
 	}
-	if mail.From, err = zone.ParseMailDomain(fromDomain); err != nil {
+	if mail.From, err = dnsdata.ParseMailDomain(fromDomain); err != nil {
 		return nil, request.InvalidField("from", "%s", err)
 	}
 	mail.FromOrgDomain, _ = request.LookupRegistrableDomain(mail.From)
 	if in.MailFrom != "" {
 		at := strings.LastIndexByte(in.MailFrom, '@')
 		mail.MailFromLocalPart = unquoteLocalPart(in.MailFrom[:max(0, at)])
-		if mail.MailFrom, err = zone.ParseMailDomain(in.MailFrom[at+1:]); err != nil {
+		if mail.MailFrom, err = dnsdata.ParseMailDomain(in.MailFrom[at+1:]); err != nil {
 			return nil, request.InvalidField("mail_from", "%s", err)
 		}
 	}

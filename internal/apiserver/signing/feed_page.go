@@ -11,7 +11,7 @@ import (
 	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
 	"authd/keys"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A feedPageBuilder builds one page of the feed for one client, from a single version of the state.
@@ -32,7 +32,7 @@ type feedPageBuilder struct {
 // A tenantFromDomain is a From: domain in the mail of one tenant, or of all tenants if tenant is
 // empty.
 type tenantFromDomain struct {
-	name   zone.Name
+	name   dnsdata.Name
 	tenant string
 }
 
@@ -141,7 +141,7 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 	if exists && d.IsClaim() || !exists && !f.st.IsTombstoned(id) {
 		return true // a claim has no items
 	}
-	var names []zone.Name
+	var names []dnsdata.Name
 	if exists {
 		names = d.ListedNames()
 	}
@@ -152,7 +152,7 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 
 // formerNames returns the names that a domain listed until e, or nil if e did not change them. It
 // returns false if e may have had no room for them.
-func formerNames(e *audit.Event) (names []zone.Name, ok bool) {
+func formerNames(e *audit.Event) (names []dnsdata.Name, ok bool) {
 	if e.Type != api.EventDomainUpdated && e.Type != api.EventDomainPurged {
 		return nil, true
 	}
@@ -162,7 +162,7 @@ func formerNames(e *audit.Event) (names []zone.Name, ok bool) {
 		return nil, change.OmittedFields == 0 || change.Updates("mode") // only a claim changes its mode
 	}
 	for host := range strings.SplitSeq(e.Domain+", "+list, ", ") {
-		if n, err := zone.ParseHost(host); err == nil {
+		if n, err := dnsdata.ParseHost(host); err == nil {
 			names = append(names, n)
 		}
 	}
@@ -209,7 +209,7 @@ func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
 }
 
 // addNames adds an item for each name that the page lacks. A full list omits the empty ones.
-func (f *feedPageBuilder) addNames(names []zone.Name, tenant string, isFullList bool) {
+func (f *feedPageBuilder) addNames(names []dnsdata.Name, tenant string, isFullList bool) {
 	sender := f.caller.ActsFor
 	if f.clientNamesTenant {
 		sender = sender.NarrowToTenant(tenant)
@@ -240,7 +240,7 @@ func (f *feedPageBuilder) addNames(names []zone.Name, tenant string, isFullList 
 }
 
 // setSigningDomain makes d sign in the item for n.
-func (f *feedPageBuilder) setSigningDomain(item *api.FromDomainKeys, n zone.Name, d *state.Domain) {
+func (f *feedPageBuilder) setSigningDomain(item *api.FromDomainKeys, n dnsdata.Name, d *state.Domain) {
 	item.SigningDomain = d.Name.Host()
 	if d.PurchasedDomain != "" && d.PurchasedDomain != n {
 		item.RegisteredDomain = d.PurchasedDomain.Host()

@@ -15,6 +15,7 @@ import (
 	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // TestFeedWithManyDomains reads the whole initial list, which has two From: domains per domain, and
@@ -88,7 +89,7 @@ func addManyDomains(env *testEnv, domains int) {
 				ID:               id,
 				Name:             servertest.MustName("send." + registered),
 				RegisteredDomain: servertest.MustName(registered),
-				FromNames:        []zone.Name{servertest.MustName(registered)},
+				FromNames:        []dnsdata.Name{servertest.MustName(registered)},
 				Mode:             zone.ModeDelegated,
 				Tenant:           "acme",
 				Pool:             "default",

@@ -25,6 +25,7 @@ import (
 	"authd/internal/testseed"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 var noiseKinds = [...]string{"claims", "many accounts", "many names", "own zones", "suspensions"}
@@ -83,15 +84,15 @@ var (
 	hostLabels = []string{"", "go", "rp", "bounce", "click", "news", "x"}
 )
 
-func name(text string) zone.Name {
-	n, err := zone.ParseName(text)
+func name(text string) dnsdata.Name {
+	n, err := dnsdata.ParseName(text)
 	if err != nil {
 		panic(err)
 	}
 	return n
 }
 
-func names(texts ...string) (list []zone.Name) {
+func names(texts ...string) (list []dnsdata.Name) {
 	for _, text := range texts {
 		list = append(list, name(text))
 	}
@@ -112,7 +113,7 @@ func fixed(list ...state.Command) func(*world) []state.Command {
 	return func(*world) []state.Command { return list }
 }
 
-func newClaim(r *rand.Rand, tenant string, n zone.Name) state.AddDomain {
+func newClaim(r *rand.Rand, tenant string, n dnsdata.Name) state.AddDomain {
 	sum := sha256.Sum256(fmt.Append(nil, r.Uint64()))
 	c := state.AddDomain{ID: state.ID(sum[:16]), Name: n, Mode: zone.ModeCNAME, Tenant: tenant, Pool: "default",
 		RegisteredDomain: n.Suffix(2)}
@@ -130,7 +131,7 @@ func newClaim(r *rand.Rand, tenant string, n zone.Name) state.AddDomain {
 }
 
 // check returns a check of a domain whose records are in the zone apex.
-func check(id state.ID, apex zone.Name, result health.Result, isTakenOver bool) func(*world) []state.Command {
+func check(id state.ID, apex dnsdata.Name, result health.Result, isTakenOver bool) func(*world) []state.Command {
 	return func(w *world) []state.Command {
 		d, ok := w.st.Domain(id)
 		if !ok {
@@ -155,7 +156,7 @@ func check(id state.ID, apex zone.Name, result health.Result, isTakenOver bool) 
 
 // findHosts returns a check that finds only the bounce and tracking records of a claim, as if it had
 // chosen hosts at which the name's owner has copies of the pool's records.
-func findHosts(id state.ID, apex zone.Name) func(*world) []state.Command {
+func findHosts(id state.ID, apex dnsdata.Name) func(*world) []state.Command {
 	return func(w *world) []state.Command {
 		list := check(id, apex, health.Bad, false)(w)
 		if list == nil {
@@ -173,7 +174,7 @@ func findHosts(id state.ID, apex zone.Name) func(*world) []state.Command {
 
 // chooseHosts returns a check that finds all records of a domain but its hosts, and then renames those.
 // If apex is empty, there is no check.
-func chooseHosts(r *rand.Rand, id state.ID, apex zone.Name) func(*world) []state.Command {
+func chooseHosts(r *rand.Rand, id state.ID, apex dnsdata.Name) func(*world) []state.Command {
 	rename := state.ChooseHosts{ID: id, Bounce: pick(r, hostLabels...), Tracking: pick(r, hostLabels...)}
 	return func(w *world) []state.Command {
 		list := check(id, apex, health.Good, false)(w)
@@ -266,7 +267,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 			addNoise(findHosts(old.ID, old.RegisteredDomain))
 			addNoise(pick(r, check(old.ID, old.RegisteredDomain, health.Bad, false),
 				fixed(state.DeleteDomain{ID: old.ID, Immediate: r.IntN(2) == 0}), fixed(state.RestoreDomain{ID: old.ID}),
-				fixed(state.SetFromNames{ID: old.ID, Names: []zone.Name{old.RegisteredDomain}}),
+				fixed(state.SetFromNames{ID: old.ID, Names: []dnsdata.Name{old.RegisteredDomain}}),
 				fixed(accounts.PatchTenant{ID: tenant, Suspended: new(r.IntN(2) == 0)}),
 				fixed(accounts.DeleteTenant{ID: stranger(3 + r.IntN(9))})))
 		case "many accounts":
@@ -288,7 +289,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 			addNoise(fixed(flood...))
 		case "own zones":
 			c := newClaim(r, tenant, pick(r, strangerZones...))
-			c.FromNames = []zone.Name{c.RegisteredDomain} // outside its scope
+			c.FromNames = []dnsdata.Name{c.RegisteredDomain} // outside its scope
 			c.Mode = zone.ModeCNAME
 			addNoise(fixed(c))
 			addNoise(chooseHosts(r, c.ID, c.Name))
@@ -301,7 +302,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 			addNoise(fixed(accounts.PatchTenant{ID: relative, Suspended: new(r.IntN(3) > 0)}))
 		}
 	}
-	apexOf := func(c state.AddDomain) zone.Name {
+	apexOf := func(c state.AddDomain) dnsdata.Name {
 		if lab := name("lab.corp.test"); c.Name.In(lab) && c.Name != lab {
 			return lab
 		}
@@ -324,7 +325,7 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 				}
 			}
 			c := newClaim(r, tenant, n)
-			c.FromNames = []zone.Name{pick(r, c.Name, apexOf(c), c.RegisteredDomain)}
+			c.FromNames = []dnsdata.Name{pick(r, c.Name, apexOf(c), c.RegisteredDomain)}
 			if below := pick(r, honestNames...); below.In(c.Name) && below != c.FromNames[0] {
 				c.FromNames = append(c.FromNames, below)
 			}
@@ -349,8 +350,8 @@ func newHistory(r *rand.Rand, noise string) (steps []step) {
 			add("delete", fixed(state.DeleteDomain{ID: c.ID, Immediate: r.IntN(4) == 0}))
 		case choice < 9 && c.Tenant != relative:
 			add("change", pick(r, fixed(state.RestoreDomain{ID: c.ID}), fixed(state.RequestRotation{Domain: c.ID}),
-				fixed(state.SetFromNames{ID: c.ID, Names: []zone.Name{apexOf(c)}}), chooseHosts(r, c.ID, ""),
-				fixed(state.SetFromNames{ID: c.ID, Names: []zone.Name{c.Name}})))
+				fixed(state.SetFromNames{ID: c.ID, Names: []dnsdata.Name{apexOf(c)}}), chooseHosts(r, c.ID, ""),
+				fixed(state.SetFromNames{ID: c.ID, Names: []dnsdata.Name{c.Name}})))
 		case choice < 11:
 			steps = append(steps, step{kind: "wait", wait: pick[int64](r, 60, 4000, 4000, 4*24*3600), do: fixed()})
 		case choice < 13:
@@ -401,7 +402,7 @@ func runHistory(t *testing.T, seed uint64, version uint16, reportAny reportFunc)
 }
 
 // checkMail checks the rules for mail from n in the world w, and returns the number of approvals.
-func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
+func checkMail(quiet, w *world, n dnsdata.Name, report reportFunc) (approved int) {
 	isShared := false
 	for _, tenant := range honestTenants {
 		d := w.st.DecideSending(state.SendQuery{Tenant: tenant, From: n}, w.now)
@@ -477,12 +478,12 @@ func checkMail(quiet, w *world, n zone.Name, report reportFunc) (approved int) {
 }
 
 // covers reports whether d is verified for the name n.
-func covers(d *state.Domain, n zone.Name) bool {
+func covers(d *state.Domain, n dnsdata.Name) bool {
 	return d.State == state.DomainVerified && (n == d.Name || slices.Contains(d.FromNames, n)) && n.In(d.SigningScope())
 }
 
 // reaches reports whether d, which has been verified, signs for n, did so, or could.
-func reaches(d *state.Domain, n zone.Name) bool {
+func reaches(d *state.Domain, n dnsdata.Name) bool {
 	return n.In(d.Name) || d.Name.In(n) && n.In(d.SigningScope()) ||
 		d.State != state.DomainVerified && slices.Contains(d.FromNames, n) && n.In(d.CustomerZoneApex())
 }
@@ -543,7 +544,7 @@ func TestSecurityPolicyListsLegitimateInterference(t *testing.T) {
 func TestFeedSkipsOtherTenantBetweenDomainAndParent(t *testing.T) {
 	w, r := newWorld(t), rand.New(rand.NewPCG(1, 1))
 	from := name("x.lab.corp.test")
-	add := func(tenant string, n zone.Name, fromNames ...zone.Name) state.ID {
+	add := func(tenant string, n dnsdata.Name, fromNames ...dnsdata.Name) state.ID {
 		c := newClaim(r, tenant, n)
 		c.Mode, c.FromNames, c.CustomerNames = zone.ModeCNAME, fromNames, state.CustomerNames{}
 		w.apply(c)
@@ -913,12 +914,12 @@ func filterFor(tenant string) state.DomainFilter {
 }
 
 // feedItem returns the item that applies to n, as docs/reference/signer-protocol.md describes.
-func (w *world) feedItem(tenant string, n zone.Name) api.FromDomainKeys {
+func (w *world) feedItem(tenant string, n dnsdata.Name) api.FromDomainKeys {
 	return w.followers[min(len(tenant), 1)].items[[2]string{tenant, n.Host()}]
 }
 
 // feedSigner returns the domain whose key the feed lists for n, or nil.
-func (w *world) feedSigner(tenant string, n zone.Name) *state.Domain {
+func (w *world) feedSigner(tenant string, n dnsdata.Name) *state.Domain {
 	return w.signerOf(w.feedItem(tenant, n))
 }
 
@@ -939,7 +940,7 @@ func (w *world) signerOf(item api.FromDomainKeys) (signer *state.Domain) {
 }
 
 // lookUp describes the domain that a caller with the given role finds by name, or the error.
-func lookUp(st state.State, role accounts.Role, n zone.Name) string {
+func lookUp(st state.State, role accounts.Role, n dnsdata.Name) string {
 	req := request.Request{State: st, Caller: request.Identity{Role: role}}
 	d, err := req.FindDomain(n.Host())
 	if p, ok := errors.AsType[*request.Error](err); ok {
@@ -950,7 +951,7 @@ func lookUp(st state.State, role accounts.Role, n zone.Name) string {
 
 type observation struct {
 	kind, tenant string
-	name         zone.Name
+	name         dnsdata.Name
 }
 
 // namesNoTenant reports whether o is what a mail server learns if it names no tenant.
@@ -977,7 +978,7 @@ func describe(d *state.Domain) string {
 // tenants observe.
 func (w *world) run(s step, isActive bool) map[observation]string {
 	seen := map[observation]string{}
-	note := func(kind, tenant string, n zone.Name, values ...any) {
+	note := func(kind, tenant string, n dnsdata.Name, values ...any) {
 		seen[observation{kind, tenant, n}] += fmt.Sprintln(values...)
 	}
 	w.now += s.wait
@@ -1022,7 +1023,7 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 		state.UnsignedNotListed:       api.NoKeyDeferMail,
 		state.UnsignedSuspended:       api.NoKeyRejectMail,
 	}
-	noteKeys := func(tenant string, n zone.Name) {
+	noteKeys := func(tenant string, n dnsdata.Name) {
 		c, item := st.ChooseDomain(n, filterFor(tenant)), w.feedItem(tenant, n)
 		note("key", tenant, n, actions[c.Reason], describe(c.Signer))
 		note("feed", tenant, n, item.NoKeyAction, item.Selectors)
@@ -1048,9 +1049,9 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 // Tenants share a name that both list, and a claim of it has no SPF record until it is verified.
 func TestListedNamesAreShared(t *testing.T) {
 	w, r, corp := newWorld(t), rand.New(rand.NewPCG(1, 1)), name("corp.test")
-	add := func(tenant string, n zone.Name) state.ID {
+	add := func(tenant string, n dnsdata.Name) state.ID {
 		c := newClaim(r, tenant, n)
-		c.Mode, c.FromNames, c.CustomerNames = zone.ModeCNAME, []zone.Name{corp}, state.CustomerNames{}
+		c.Mode, c.FromNames, c.CustomerNames = zone.ModeCNAME, []dnsdata.Name{corp}, state.CustomerNames{}
 		w.apply(c)
 		return c.ID
 	}

@@ -21,7 +21,7 @@ import (
 	"authd/internal/mail/vault"
 	"authd/keys"
 	"authd/mailauth"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A keyRequest is a request whose reply contains private keys.
@@ -82,7 +82,7 @@ const noSenderDetail = api.CodeSendingTenantRequired + ": the request does not i
 
 // deferralReason explains why mail from the given name waits for c.Awaited. The milter puts it into an
 // SMTP reply, so it must be short.
-func deferralReason(c state.Choice, from zone.Name) string {
+func deferralReason(c state.Choice, from dnsdata.Name) string {
 	d := c.Awaited
 	path := "/v1/domains/" + d.ID.String()
 	switch {
@@ -404,7 +404,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 	if !ok {
 		return
 	}
-	n, err := zone.ParseMailDomain(q.fromDomain)
+	n, err := dnsdata.ParseMailDomain(q.fromDomain)
 	if err != nil {
 		h.writeNoSigningDomain(w, state.UnsignedNoDomain)
 		return

@@ -13,7 +13,7 @@ import (
 	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
 	"authd/keys"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A mail server with a remote-signing token gets no private keys. It sends the digest of each
@@ -118,7 +118,7 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (p
 	if !ok {
 		return "", request.Forbidden("", "%s", noSenderDetail)
 	}
-	n, err := zone.ParseMailDomain(in.FromDomain)
+	n, err := dnsdata.ParseMailDomain(in.FromDomain)
 	if err != nil {
 		return "", request.InvalidField("from", "%s", err)
 	}

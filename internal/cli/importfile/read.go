@@ -16,7 +16,7 @@ import (
 
 	"authd/api"
 	"authd/api/english"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A BadLine is a line that cannot be imported, with the reason.
@@ -153,9 +153,9 @@ func (p *parser) validate(item *api.ImportItem) error {
 	case item.Domain == "":
 		return errors.New("domain: missing")
 	}
-	name, err := zone.ParseHostInput(item.Domain)
+	name, err := dnsdata.ParseHostInput(item.Domain)
 	if err == nil {
-		err = zone.CheckMailDomain(name)
+		err = dnsdata.CheckMailDomain(name)
 	}
 	if err != nil {
 		return fmt.Errorf("domain: %w", err)

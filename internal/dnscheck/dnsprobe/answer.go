@@ -12,11 +12,12 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // An RR holds the type and data of a resource record.
 type RR struct {
-	Type zone.Type
+	Type dnsdata.Type
 	// Value is the RDATA in presentation format, with names in lower case, truncated to 300 bytes.
 	// It is empty for a non-public address, which must not be disclosed.
 	Value string
@@ -24,7 +25,7 @@ type RR struct {
 	// was split. Only the first 32 are kept; no key or policy needs more.
 	TXTStrings []string
 	// TargetName is the target of an NS, CNAME or MX record.
-	TargetName zone.Name
+	TargetName dnsdata.Name
 	// Address is the address of an A or AAAA record, if that address is public.
 	Address netip.Addr
 }
@@ -58,8 +59,8 @@ type answer struct {
 	server        server
 	err           error
 	view          ServerView
-	enclosingZone zone.Name // zone that contains the query name, if the response identifies it
-	nextHop       *nextHop  // where resolution continues, or nil if view is complete
+	enclosingZone dnsdata.Name // zone that contains the query name, if the response identifies it
+	nextHop       *nextHop     // where resolution continues, or nil if view is complete
 }
 
 func (a answer) isUsable() bool { return a.err == nil }
@@ -85,9 +86,9 @@ func (a answer) hasRecords() bool {
 // A responseParser interprets the responses to one question from the servers of the zone at apex.
 type responseParser struct {
 	zone.Question
-	apex           zone.Name
-	visitedAliases []zone.Name // earlier names in the alias chain
-	ownZones       []zone.Name
+	apex           dnsdata.Name
+	visitedAliases []dnsdata.Name // earlier names in the alias chain
+	ownZones       []dnsdata.Name
 	prober         *Prober
 }
 
@@ -106,7 +107,7 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 			a.view.Records = found
 			a.setNameTTL(ttl)
 			a.view.FromWildcardOrDNAME = a.view.FromWildcardOrDNAME ||
-				p.Type == zone.TypeCNAME && hasCoveringDNAME(m.Answer, name)
+				p.Type == dnsdata.TypeCNAME && hasCoveringDNAME(m.Answer, name)
 			return a
 		}
 		target, ttl, synthesized := aliasTarget(m.Answer, name)
@@ -117,7 +118,7 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 			a.view.TTL, a.view.FromWildcardOrDNAME = ttl, synthesized
 		}
 		if isParentSideType(p.Type) { // an alias is not a delegation, whatever its target
-			a.view.Aliases = []zone.Name{target}
+			a.view.Aliases = []dnsdata.Name{target}
 			a.view.Outcome = OutcomeNoData
 			return a
 		}
@@ -152,7 +153,7 @@ func (a *answer) setNameTTL(ttl uint32) {
 }
 
 // parseNegative completes a for a response that has no records at name, the end of its alias chain.
-func (p responseParser) parseNegative(m *dns.Msg, name zone.Name, a answer) answer {
+func (p responseParser) parseNegative(m *dns.Msg, name dnsdata.Name, a answer) answer {
 	outcome := OutcomeNoData
 	if m.Rcode == dns.RcodeNameError {
 		outcome = OutcomeNXDomain
@@ -162,7 +163,7 @@ func (p responseParser) parseNegative(m *dns.Msg, name zone.Name, a answer) answ
 		if !ok {
 			continue
 		}
-		if apex, err := zone.ParseName(soa.Hdr.Name); err == nil && name.In(apex) {
+		if apex, err := dnsdata.ParseName(soa.Hdr.Name); err == nil && name.In(apex) {
 			if !apex.In(p.apex) {
 				return answer{err: fmt.Errorf("answers for %s instead of %s", apex, p.apex)}
 			}
@@ -218,7 +219,7 @@ func (p responseParser) parseReferral(m *dns.Msg) (a answer) {
 // there is none.
 func (p responseParser) childReferral(m *dns.Msg) *nextHop {
 	for _, rr := range m.Ns {
-		owner, err := zone.ParseName(rr.Header().Name)
+		owner, err := dnsdata.ParseName(rr.Header().Name)
 		if rr.Header().Rrtype != dns.TypeNS || err != nil || owner == p.apex || !owner.In(p.apex) || !p.Name.In(owner) {
 			continue
 		}
@@ -235,13 +236,13 @@ func (p responseParser) childReferral(m *dns.Msg) *nextHop {
 
 // matchingRecords returns the records of the query type that name owns, sorted, and their lowest
 // TTL.
-func (p responseParser) matchingRecords(section []dns.RR, name zone.Name) (found []RR, ttl uint32) {
+func (p responseParser) matchingRecords(section []dns.RR, name dnsdata.Name) (found []RR, ttl uint32) {
 	for _, rr := range section {
 		h := rr.Header()
-		if zone.Type(h.Rrtype) != p.Type {
+		if dnsdata.Type(h.Rrtype) != p.Type {
 			continue
 		}
-		if owner, err := zone.ParseName(h.Name); err != nil || owner != name {
+		if owner, err := dnsdata.ParseName(h.Name); err != nil || owner != name {
 			continue
 		}
 		if len(found) == 0 || h.Ttl < ttl {
@@ -255,7 +256,7 @@ func (p responseParser) matchingRecords(section []dns.RR, name zone.Name) (found
 	found = slices.CompactFunc(found, RR.equal)
 	if len(found) > maxRecordsPerAnswer {
 		// Many domains have dozens of verification records, which must not displace their SPF record.
-		isSPF := func(r RR) bool { return zone.IsSPF(strings.Join(r.TXTStrings, "")) }
+		isSPF := func(r RR) bool { return dnsdata.IsSPF(strings.Join(r.TXTStrings, "")) }
 		others := slices.DeleteFunc(slices.Clone(found), isSPF)
 		found = append(slices.DeleteFunc(found, func(r RR) bool { return !isSPF(r) }), others...)
 	}
@@ -284,7 +285,7 @@ func (p responseParser) convertRR(rr dns.RR) RR {
 		target = rr.Mx
 	}
 	if target != "" {
-		d.TargetName, _ = zone.ParseName(target) // cannot fail: the name came from wire format
+		d.TargetName, _ = dnsdata.ParseName(target) // cannot fail: the name came from wire format
 		d.Value = strings.ToLower(d.Value)
 	}
 	d.Value = d.Value[:min(len(d.Value), maxRDATATextLen)]
@@ -293,16 +294,16 @@ func (p responseParser) convertRR(rr dns.RR) RR {
 
 // aliasTarget returns the target of the CNAME record at name, or "" if there is none. The
 // synthesized result reports whether a DNAME record above name produced it.
-func aliasTarget(records []dns.RR, name zone.Name) (target zone.Name, ttl uint32, synthesized bool) {
+func aliasTarget(records []dns.RR, name dnsdata.Name) (target dnsdata.Name, ttl uint32, synthesized bool) {
 	for _, rr := range records {
-		owner, err := zone.ParseName(rr.Header().Name)
+		owner, err := dnsdata.ParseName(rr.Header().Name)
 		if err != nil {
 			continue
 		}
 		switch rr := rr.(type) {
 		case *dns.CNAME:
 			if owner == name && target == "" {
-				if target, err = zone.ParseName(rr.Target); err == nil {
+				if target, err = dnsdata.ParseName(rr.Target); err == nil {
 					ttl = max(ttl, rr.Hdr.Ttl)
 				}
 			}
@@ -317,15 +318,15 @@ func aliasTarget(records []dns.RR, name zone.Name) (target zone.Name, ttl uint32
 }
 
 // hasCoveringDNAME reports whether records contains a DNAME record at an ancestor of name.
-func hasCoveringDNAME(records []dns.RR, name zone.Name) bool {
+func hasCoveringDNAME(records []dns.RR, name dnsdata.Name) bool {
 	return slices.ContainsFunc(records, func(rr dns.RR) bool {
-		owner, err := zone.ParseName(rr.Header().Name)
+		owner, err := dnsdata.ParseName(rr.Header().Name)
 		return err == nil && rr.Header().Rrtype == dns.TypeDNAME && owner != name && name.In(owner)
 	})
 }
 
 // randomSibling returns a random, nonexistent name with the same parent as name.
-func randomSibling(name zone.Name) (zone.Name, error) {
+func randomSibling(name dnsdata.Name) (dnsdata.Name, error) {
 	return name.Parent().Child("x" + strings.ToLower(rand.Text()[:16]))
 }
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // BenchmarkDNSCheck traces the seven names of a customer's domain with a cold cache. A separate
@@ -40,7 +40,7 @@ func BenchmarkDNSCheck(b *testing.B) {
 				b.Fatal(err)
 			}
 		}
-		r := TraceRequest{UnqueriedZones: []zone.Name{mustName("p-dns.test")}}
+		r := TraceRequest{UnqueriedZones: []dnsdata.Name{mustName("p-dns.test")}}
 		for _, n := range names {
 			r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("%s.c%d.test", n, checks%customers)))
 		}

@@ -9,6 +9,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // maxCutSearchLabels limits the number of labels between the two names passed to [Prober.ZoneCuts].
@@ -20,7 +21,7 @@ const maxCutSearchLabels = 16
 //
 // ZoneCuts returns an error if no server of a zone answers, because a cut may then go unnoticed.
 // It still returns the cuts above that zone, whose owner could otherwise hide them.
-func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancestor zone.Name) ([]zone.Name, error) {
+func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancestor dnsdata.Name) ([]dnsdata.Name, error) {
 	if ancestor == "" || name == ancestor || !name.In(ancestor) ||
 		name.NumLabels()-ancestor.NumLabels() > maxCutSearchLabels {
 		return nil, fmt.Errorf("find zone cuts: %s is not 1 to %d labels below %s", name, maxCutSearchLabels, ancestor)
@@ -35,7 +36,7 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 		return nil, fmt.Errorf("find zone cuts below %s: %w", ancestor, err)
 	}
 	pending := slices.Collect(name.SuffixesBelow(ancestor)) // from name upward
-	var cuts []zone.Name
+	var cuts []dnsdata.Name
 	for referrals := 0; len(pending) > 0; {
 		at := pending[len(pending)-1]
 		child, err := p.findCutAt(ctx, requester, z, at)
@@ -67,7 +68,7 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 
 // findCutAt queries all servers of z for a child zone that begins at or above the given name. It
 // returns nil if there is none.
-func (p *Prober) findCutAt(ctx context.Context, requester Requester, z *zoneServers, at zone.Name) (*nextHop, error) {
+func (p *Prober) findCutAt(ctx context.Context, requester Requester, z *zoneServers, at dnsdata.Name) (*nextHop, error) {
 	type reply struct {
 		child *nextHop
 		err   error
@@ -95,9 +96,9 @@ func (p *Prober) findCutAt(ctx context.Context, requester Requester, z *zoneServ
 // child answers from the child zone, which its NS or SOA records reveal. Both types are tried,
 // because a zone may lack either.
 func (p *Prober) queryCutAt(
-	ctx context.Context, s server, requester Requester, z *zoneServers, at zone.Name,
+	ctx context.Context, s server, requester Requester, z *zoneServers, at dnsdata.Name,
 ) (*nextHop, error) {
-	for _, t := range []zone.Type{zone.TypeNS, zone.TypeSOA} {
+	for _, t := range []dnsdata.Type{dnsdata.TypeNS, dnsdata.TypeSOA} {
 		q := zone.Question{Name: at, Type: t}
 		m, err := p.queryServer(ctx, s, requester, q)
 		if errors.Is(err, errNotPublic) {
@@ -109,7 +110,7 @@ func (p *Prober) queryCutAt(
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", s, err)
 		}
-		q.Type = zone.TypeSOA // so that a referral to the name itself counts
+		q.Type = dnsdata.TypeSOA // so that a referral to the name itself counts
 		if child := (responseParser{Question: q, apex: z.apex}).childReferral(m); child != nil {
 			return child, nil
 		}
@@ -132,10 +133,10 @@ func (p *Prober) queryCutAt(
 }
 
 // isZoneApex reports whether m contains an NS or SOA record for the given name.
-func isZoneApex(m *dns.Msg, at zone.Name) bool {
+func isZoneApex(m *dns.Msg, at dnsdata.Name) bool {
 	return slices.ContainsFunc(slices.Concat(m.Answer, m.Ns), func(rr dns.RR) bool {
 		t := rr.Header().Rrtype
-		owner, err := zone.ParseName(rr.Header().Name)
+		owner, err := dnsdata.ParseName(rr.Header().Name)
 		return err == nil && owner == at && (t == dns.TypeNS || t == dns.TypeSOA)
 	})
 }
@@ -155,7 +156,7 @@ type startZoneContextKey struct{}
 //
 // If there is no such referral, it returns ctx, with which the resolvers find the servers. It also
 // does so with an error, which wraps [ErrTLDUnreachable].
-func (p *Prober) StartAtTLD(ctx context.Context, requester Requester, domain zone.Name) (context.Context, error) {
+func (p *Prober) StartAtTLD(ctx context.Context, requester Requester, domain dnsdata.Name) (context.Context, error) {
 	if domain.NumLabels() < 2 || isPrivateName(domain) || p.config.Stub.zoneOf(domain) != "" {
 		return ctx, nil
 	}
@@ -209,7 +210,7 @@ func (p *Prober) addApexServers(ctx context.Context, req Requester, z *zoneServe
 }
 
 // findAnyCutAt is like [Prober.findCutAt], but queries one server, and a few more if that fails.
-func (p *Prober) findAnyCutAt(ctx context.Context, req Requester, z *zoneServers, at zone.Name) (*nextHop, error) {
+func (p *Prober) findAnyCutAt(ctx context.Context, req Requester, z *zoneServers, at dnsdata.Name) (*nextHop, error) {
 	servers := p.pickServers(z.servers, maxReferralServers)
 	child, err := p.queryCutAt(ctx, servers[0], req, z, at)
 	if err == nil || len(servers) == 1 {

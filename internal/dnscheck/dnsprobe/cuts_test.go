@@ -6,7 +6,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A department runs its own child zone, whose server poses as part of the parent zone.
@@ -36,7 +36,7 @@ func TestChildCannotHideItsZoneCut(t *testing.T) {
 				}
 				return
 			}
-			if err != nil || !slices.Equal(cuts, []zone.Name{mustName("dept.customer.test")}) {
+			if err != nil || !slices.Equal(cuts, []dnsdata.Name{mustName("dept.customer.test")}) {
 				t.Errorf("ZoneCuts() = %q, %v, want [dept.customer.test.], nil", cuts, err)
 			}
 		})

@@ -13,6 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // IsBogus reports whether validating resolvers cannot resolve q even though its servers answer: a
@@ -122,7 +123,7 @@ const maxNSECProbeServers = 3
 // It also returns 0 if no server answers a query with the DO bit, because then no resolver has the
 // zone's signatures, and if the parent has no DS record, because then no resolver trusts them. An
 // error means that the query could not be sent.
-func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, name zone.Name) (time.Duration, error) {
+func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, name dnsdata.Name) (time.Duration, error) {
 	randomName, err := randomSibling(name)
 	if err != nil || apex == "" || !randomName.In(apex) || isPrivateName(apex) {
 		return 0, nil // name has no valid sibling that may be queried
@@ -163,7 +164,7 @@ func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, n
 
 // mayHaveDS reports whether the parent zone has a DS record for apex. It also returns true if the
 // lookup fails.
-func (p *Prober) mayHaveDS(ctx context.Context, apex zone.Name) bool {
+func (p *Prober) mayHaveDS(ctx context.Context, apex dnsdata.Name) bool {
 	if p.config.Stub.zoneOf(apex) != "" {
 		return true
 	}
@@ -178,7 +179,7 @@ const randomLabelPrefixLen = 12
 // nsecRangeTTL returns how long the NSEC records in m deny names other than randomName: the lowest
 // of their TTLs, the SOA record's TTL and its MINIMUM field (RFC 2308, section 5). It returns 0 if
 // they deny no other names.
-func nsecRangeTTL(m *dns.Msg, randomName zone.Name) time.Duration {
+func nsecRangeTTL(m *dns.Msg, randomName dnsdata.Name) time.Duration {
 	prefix := randomName.String()[:randomLabelPrefixLen]
 	ttl, found := ^uint32(0), false
 	for _, rr := range m.Ns {

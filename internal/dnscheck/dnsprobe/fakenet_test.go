@@ -12,6 +12,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 	"authd/zone/zonetest"
 )
 
@@ -64,8 +65,8 @@ func mustRR(text string) dns.RR {
 
 const soaTextAfterOwner = " 300 IN SOA ns.customer.test. mail.customer.test. 1 2 3 4 5"
 
-func mustName(text string) zone.Name {
-	n, err := zone.ParseName(text)
+func mustName(text string) dnsdata.Name {
+	n, err := dnsdata.ParseName(text)
 	if err != nil {
 		panic(err)
 	}
@@ -133,7 +134,7 @@ func (w *fakeNetwork) newProber(options ...func(*Config)) *Prober {
 // mustQuestion parses text such as "TXT k1._domainkey.customer.test".
 func mustQuestion(text string) zone.Question {
 	t, name, _ := strings.Cut(text, " ")
-	qtype, err := zone.ParseType(t)
+	qtype, err := dnsdata.ParseType(t)
 	if err != nil {
 		panic(err)
 	}

@@ -14,11 +14,12 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A zoneServers is a zone with the addresses of its name servers. It is immutable.
 type zoneServers struct {
-	apex      zone.Name
+	apex      dnsdata.Name
 	servers   []server
 	fromCache bool
 }
@@ -45,7 +46,7 @@ func (p *Prober) zoneToQuery(ctx context.Context, q zone.Question) (*zoneServers
 }
 
 // enclosingZone returns the zone that contains name. It uses the resolvers, except in a stub zone.
-func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServers, error) {
+func (p *Prober) enclosingZone(ctx context.Context, name dnsdata.Name) (*zoneServers, error) {
 	if s := p.config.Stub; s.zoneOf(name) != "" {
 		return &zoneServers{
 			apex:    s.zoneOf(name),
@@ -55,7 +56,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 	if z := startZone(ctx, zone.Question{Name: name}); z != nil && z.apex == name {
 		return z, nil
 	}
-	for _, at := range append(slices.Collect(name.Suffixes()), zone.Root) {
+	for _, at := range append(slices.Collect(name.Suffixes()), dnsdata.Root) {
 		if z, ok := p.cache.getZone(at); ok {
 			return z, nil
 		}
@@ -69,7 +70,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 		// The SOA record in a negative answer names the zone (RFC 2308, section 3), unless the
 		// answer followed an alias into another zone.
 		for _, rr := range m.Ns {
-			apex, err := zone.ParseName(rr.Header().Name)
+			apex, err := dnsdata.ParseName(rr.Header().Name)
 			if rr.Header().Rrtype != dns.TypeSOA || err != nil || apex == at || !at.In(apex) {
 				continue
 			}
@@ -90,7 +91,7 @@ func (p *Prober) enclosingZone(ctx context.Context, name zone.Name) (*zoneServer
 }
 
 // cacheZone resolves the name servers in a resolver's NS records for apex and caches the result.
-func (p *Prober) cacheZone(ctx context.Context, apex zone.Name, records []dns.RR) (*zoneServers, error) {
+func (p *Prober) cacheZone(ctx context.Context, apex dnsdata.Name, records []dns.RR) (*zoneServers, error) {
 	z, err := p.resolveServers(ctx, &nextHop{childZone: apex, childServerNames: nsTargets(records, apex)})
 	if err == nil {
 		p.cache.serversByZone.put(apex, z, cacheTTL(records))
@@ -99,8 +100,8 @@ func (p *Prober) cacheZone(ctx context.Context, apex zone.Name, records []dns.RR
 }
 
 // serverNames returns the distinct names of the zone's servers, sorted.
-func (z *zoneServers) serverNames() []zone.Name {
-	var names []zone.Name
+func (z *zoneServers) serverNames() []dnsdata.Name {
+	var names []dnsdata.Name
 	for _, s := range z.servers {
 		names = append(names, s.name)
 	}
@@ -119,7 +120,7 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 		addresses []netip.Addr
 		err       error
 	}
-	hosts := parallelMap(names, func(n zone.Name) (found hostResult) {
+	hosts := parallelMap(names, func(n dnsdata.Name) (found hostResult) {
 		var glue []netip.Addr
 		for _, g := range h.glue {
 			if g.Name == n && len(glue) < maxAddrsPerServer {
@@ -179,7 +180,7 @@ func (p *Prober) compareReachability(a, b server) int {
 }
 
 // lookupServerAddrs returns the addresses of a name server, from the cache if possible.
-func (p *Prober) lookupServerAddrs(ctx context.Context, name zone.Name) ([]netip.Addr, error) {
+func (p *Prober) lookupServerAddrs(ctx context.Context, name dnsdata.Name) ([]netip.Addr, error) {
 	if a, ok := p.cache.addrsByHost.get(name); ok {
 		return a, nil
 	}
@@ -239,12 +240,12 @@ func cacheTTL(records []dns.RR) time.Duration {
 
 // A serverCache caches the name servers of zones and the addresses of those servers.
 type serverCache struct {
-	serversByZone ttlCache[zone.Name, *zoneServers]
-	addrsByHost   ttlCache[zone.Name, []netip.Addr]
+	serversByZone ttlCache[dnsdata.Name, *zoneServers]
+	addrsByHost   ttlCache[dnsdata.Name, []netip.Addr]
 }
 
 // getZone returns a copy of the zone cached for name, with fromCache set.
-func (c *serverCache) getZone(name zone.Name) (*zoneServers, bool) {
+func (c *serverCache) getZone(name dnsdata.Name) (*zoneServers, bool) {
 	z, ok := c.serversByZone.get(name)
 	if !ok {
 		return nil, false

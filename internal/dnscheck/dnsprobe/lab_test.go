@@ -18,7 +18,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 	"authd/zone/zonetest"
 )
 
@@ -276,7 +276,7 @@ func (l *lab) checkTraces(p *Prober) {
 		{"DS plain.customer.test", fromAll("no data")},
 		{"TXT k1._domainkey.send.customer.test", []string{"records TXT \"there\""}},
 	}
-	r := TraceRequest{UnqueriedZones: []zone.Name{mustName("p-dns.test")}, DetectWildcards: true}
+	r := TraceRequest{UnqueriedZones: []dnsdata.Name{mustName("p-dns.test")}, DetectWildcards: true}
 	for _, w := range want {
 		r.Questions = append(r.Questions, mustQuestion(w.question))
 	}
@@ -296,7 +296,7 @@ func (l *lab) checkTraces(p *Prober) {
 }
 
 func (l *lab) checkZoneCuts(p *Prober) {
-	for name, want := range map[string][]zone.Name{
+	for name, want := range map[string][]dnsdata.Name{
 		"k1._domainkey.send.customer.test": {mustName("send.customer.test")},
 		"send.customer.test":               {mustName("send.customer.test")},
 		"k1._domainkey.dept.customer.test": {mustName("dept.customer.test")}, // hosted on the parent's servers

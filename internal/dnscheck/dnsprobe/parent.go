@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // maxGlueAddresses limits the glue addresses that are accepted from a parent zone and then queried.
@@ -20,7 +21,7 @@ const maxGlueAddresses = 32
 // CheckDelegation queries each server of the parent zone for the NS records, glue and DS records of
 // apex, and then queries each glue address for the zone itself. It returns an error only if the
 // parent zone or its servers cannot be found.
-func (p *Prober) CheckDelegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
+func (p *Prober) CheckDelegation(ctx context.Context, apex dnsdata.Name) (zone.ParentView, error) {
 	ctx, _, release := ensureBudget(ctx)
 	defer release()
 	view, err := p.lookupDelegation(ctx, apex)
@@ -41,8 +42,8 @@ func (p *Prober) CheckDelegation(ctx context.Context, apex zone.Name) (zone.Pare
 
 // lookupDelegation is like [Prober.CheckDelegation], but does not query the glue addresses and
 // leaves the result's Hosts empty.
-func (p *Prober) lookupDelegation(ctx context.Context, apex zone.Name) (zone.ParentView, error) {
-	q := zone.Question{Name: apex, Type: zone.TypeNS}
+func (p *Prober) lookupDelegation(ctx context.Context, apex dnsdata.Name) (zone.ParentView, error) {
+	q := zone.Question{Name: apex, Type: dnsdata.TypeNS}
 	if err := validateQuestion(q); err != nil {
 		return zone.ParentView{}, fmt.Errorf("query parent zone: %w", err)
 	}
@@ -82,9 +83,9 @@ func parallelMap[T, R any](items []T, f func(T) R) []R {
 }
 
 // queryDelegation returns the delegation of apex according to s, a server of the parent zone.
-func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex zone.Name) zone.ParentServer {
+func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex dnsdata.Name) zone.ParentServer {
 	result := zone.ParentServer{Server: s.String()}
-	lookup := func(t zone.Type) (*dns.Msg, answer) {
+	lookup := func(t dnsdata.Type) (*dns.Msg, answer) {
 		q := zone.Question{Name: apex, Type: t}
 		m, err := p.queryServer(ctx, s, Requester{}, q)
 		if err != nil {
@@ -96,7 +97,7 @@ func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex zon
 		}
 		return m, a
 	}
-	m, a := lookup(zone.TypeNS)
+	m, a := lookup(dnsdata.TypeNS)
 	if !a.isUsable() {
 		result.QueryProblem = a.err.Error()
 		return result
@@ -107,7 +108,7 @@ func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex zon
 		return result
 	}
 	// The DS record lives on the parent side of the zone cut (RFC 4035, section 3.1.4.1).
-	dsResponse, ds := lookup(zone.TypeDS)
+	dsResponse, ds := lookup(dnsdata.TypeDS)
 	if !ds.isUsable() {
 		result.QueryProblem = "DS query: " + ds.err.Error()
 		return result
@@ -134,14 +135,14 @@ func formatDS(ds *dns.DS) string {
 // because registrars expect those. The preferred result is the one that the server publishes as
 // CDS, or "" if there is none.
 func (p *Prober) ValidDSRecords(
-	ctx context.Context, addr netip.Addr, apex zone.Name,
+	ctx context.Context, addr netip.Addr, apex dnsdata.Name,
 ) (valid []string, preferred string, err error) {
 	s := server{name: apex, address: addr}
-	m, err := p.queryServer(ctx, s, Requester{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeDNSKEY)})
+	m, err := p.queryServer(ctx, s, Requester{}, zone.Question{Name: apex, Type: dnsdata.Type(dns.TypeDNSKEY)})
 	if err != nil {
 		return nil, "", err
 	}
-	cdsResponse, err := p.queryServer(ctx, s, Requester{}, zone.Question{Name: apex, Type: zone.Type(dns.TypeCDS)})
+	cdsResponse, err := p.queryServer(ctx, s, Requester{}, zone.Question{Name: apex, Type: dnsdata.Type(dns.TypeCDS)})
 	if err != nil {
 		return nil, "", err
 	}
@@ -167,10 +168,10 @@ func (p *Prober) ValidDSRecords(
 
 // extractGlue returns the addresses of the given name servers in records, sorted and without
 // duplicates.
-func extractGlue(records []dns.RR, servers []zone.Name) []zone.Glue {
+func extractGlue(records []dns.RR, servers []dnsdata.Name) []zone.Glue {
 	var all []zone.Glue
 	for _, rr := range records {
-		name, err := zone.ParseName(rr.Header().Name)
+		name, err := dnsdata.ParseName(rr.Header().Name)
 		if err != nil || !slices.Contains(servers, name) || len(all) == maxGlueAddresses {
 			continue
 		}
@@ -197,7 +198,7 @@ func addressOf(rr dns.RR) (address netip.Addr) {
 
 // QueryZoneHost queries addr for the SOA record of apex and reports its primary server, its serial,
 // and when its signature expires.
-func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex zone.Name) zone.ParentHost {
+func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex dnsdata.Name) zone.ParentHost {
 	host := zone.ParentHost{Address: addr}
 	if p.isForbiddenAddr(addr) {
 		host.QueryProblem = errNotPublic.Error()
@@ -230,7 +231,7 @@ func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex zone.N
 
 // parseSOA returns the primary server of the SOA record in m. If m is not an authoritative answer
 // with an SOA record, unexpected describes it.
-func parseSOA(m *dns.Msg) (primary zone.Name, unexpected string) {
+func parseSOA(m *dns.Msg) (primary dnsdata.Name, unexpected string) {
 	switch {
 	case m.Rcode != dns.RcodeSuccess:
 		return "", rcodeName(m.Rcode)
@@ -239,7 +240,7 @@ func parseSOA(m *dns.Msg) (primary zone.Name, unexpected string) {
 	}
 	for _, rr := range m.Answer {
 		if soa, ok := rr.(*dns.SOA); ok {
-			if name, err := zone.ParseName(soa.Ns); err == nil {
+			if name, err := dnsdata.ParseName(soa.Ns); err == nil {
 				return name, ""
 			}
 		}

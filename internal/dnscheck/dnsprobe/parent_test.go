@@ -12,6 +12,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // delegationHandler returns a handler that delegates send.customer.test to ns1 and ns2, at
@@ -72,7 +73,7 @@ func TestCheckDelegationReportsGlueAndDS(t *testing.T) {
 		{Name: ns1, Address: netip.MustParseAddr("127.0.0.5")},
 		{Name: ns2, Address: netip.MustParseAddr("127.0.0.6")},
 	}
-	if !slices.Equal(a.NS, []zone.Name{ns1, ns2}) || !slices.Equal(a.Glue, glue) {
+	if !slices.Equal(a.NS, []dnsdata.Name{ns1, ns2}) || !slices.Equal(a.Glue, glue) {
 		t.Errorf("referring server = %+v, want ns1 and ns2 with glue", a)
 	}
 	if len(a.DS) != 1 {
@@ -104,7 +105,7 @@ func TestCheckDelegationFailsOnlyWithoutParent(t *testing.T) {
 	if v, err := w.newProber().CheckDelegation(t.Context(), mustName("send.customer.test")); err == nil {
 		t.Errorf("CheckDelegation() = %+v with a failing resolver, want an error", v)
 	}
-	if _, err := w.newProber().CheckDelegation(t.Context(), zone.Root); err == nil {
+	if _, err := w.newProber().CheckDelegation(t.Context(), dnsdata.Root); err == nil {
 		t.Error("CheckDelegation(root) succeeded, want an error")
 	}
 	w = startServers(t, map[string]handler{

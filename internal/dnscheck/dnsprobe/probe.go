@@ -35,6 +35,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A Config configures a [Prober].
@@ -53,7 +54,7 @@ type Config struct {
 	AllowedNetworks []netip.Prefix
 	// DNSSECTestName is a name in a signed zone, with which the prober tests its resolvers.
 	// Empty means the root.
-	DNSSECTestName zone.Name
+	DNSSECTestName dnsdata.Name
 	// Exchange sends a query over "udp" or "tcp" and returns the response. If it is nil, queries go
 	// over the network, subject to Timeout.
 	Exchange func(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error)
@@ -64,12 +65,12 @@ type Config struct {
 // A Stub declares that every child of Parent is a zone whose only name server is Server, at
 // Address. The zero value declares no zones. "authd dev" uses a Stub for its simulated customers.
 type Stub struct {
-	Parent, Server zone.Name
+	Parent, Server dnsdata.Name
 	Address        netip.AddrPort
 }
 
 // zoneOf returns the apex of the stub zone that contains n, or "" if there is none.
-func (s Stub) zoneOf(n zone.Name) zone.Name {
+func (s Stub) zoneOf(n dnsdata.Name) dnsdata.Name {
 	if s.Parent == "" || n == s.Parent || !n.In(s.Parent) {
 		return ""
 	}
@@ -114,7 +115,7 @@ func New(c Config) (*Prober, error) {
 		}
 	}
 	c.Resolvers = slices.Clone(c.Resolvers[:min(len(c.Resolvers), maxResolvers)])
-	c.DNSSECTestName = cmp.Or(c.DNSSECTestName, zone.Root)
+	c.DNSSECTestName = cmp.Or(c.DNSSECTestName, dnsdata.Root)
 	if c.Exchange == nil {
 		c.Exchange = func(ctx context.Context, proto string, question *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
 			client := dns.Client{Net: proto, Timeout: c.Timeout}
@@ -160,7 +161,7 @@ func systemResolvers() ([]netip.AddrPort, error) {
 
 // A server is one address of an authoritative name server.
 type server struct {
-	name    zone.Name
+	name    dnsdata.Name
 	address netip.Addr
 	port    uint16 // 0 means Config.ServerPort
 }
@@ -169,7 +170,7 @@ func (s server) String() string { return s.name.String() + "/" + s.address.Strin
 
 // resolve looks up the records needed to find name servers and their addresses. Any RCODE other
 // than NOERROR and NXDOMAIN is an error.
-func (p *Prober) resolve(ctx context.Context, name zone.Name, t uint16) (*dns.Msg, error) {
+func (p *Prober) resolve(ctx context.Context, name dnsdata.Name, t uint16) (*dns.Msg, error) {
 	ctx, budget, release := ensureBudget(ctx)
 	defer release()
 	if budget.resolverQueriesLeft.Add(-1) < 0 {
@@ -191,7 +192,7 @@ const resolveTXTTimeout = 4 * time.Second
 // network, so the caller must not disclose them.
 //
 // It has a small budget of its own, because silent servers may have used up that of the check.
-func (p *Prober) ResolveTXT(ctx context.Context, name zone.Name) []RR {
+func (p *Prober) ResolveTXT(ctx context.Context, name dnsdata.Name) []RR {
 	isCanceled := ctx.Err() != nil && !errors.Is(context.Cause(ctx), ErrBudgetExhausted)
 	if isCanceled || isPrivateName(name) || p.config.Stub.zoneOf(name) != "" {
 		return nil
@@ -206,7 +207,7 @@ func (p *Prober) ResolveTXT(ctx context.Context, name zone.Name) []RR {
 		target, _, _ := aliasTarget(m.Answer, name)
 		name = cmp.Or(target, name)
 	}
-	parser := responseParser{Question: zone.Question{Name: name, Type: zone.TypeTXT}, prober: p}
+	parser := responseParser{Question: zone.Question{Name: name, Type: dnsdata.TypeTXT}, prober: p}
 	records, _ := parser.matchingRecords(m.Answer, name)
 	return records
 }
@@ -237,17 +238,17 @@ func (p *Prober) queryResolvers(ctx context.Context, c query) (*dns.Msg, error) 
 }
 
 // nsTargets returns the targets of owner's NS records in records.
-func nsTargets(records []dns.RR, owner zone.Name) []zone.Name {
-	var names []zone.Name
+func nsTargets(records []dns.RR, owner dnsdata.Name) []dnsdata.Name {
+	var names []dnsdata.Name
 	for _, rr := range records {
 		ns, ok := rr.(*dns.NS)
 		if !ok || len(names) == maxNSRecords {
 			continue
 		}
-		if at, err := zone.ParseName(ns.Hdr.Name); err != nil || at != owner {
+		if at, err := dnsdata.ParseName(ns.Hdr.Name); err != nil || at != owner {
 			continue
 		}
-		if name, err := zone.ParseName(ns.Ns); err == nil {
+		if name, err := dnsdata.ParseName(ns.Ns); err == nil {
 			names = append(names, name)
 		}
 	}
@@ -257,7 +258,7 @@ func nsTargets(records []dns.RR, owner zone.Name) []zone.Name {
 // A query describes one DNS query to one server.
 type query struct {
 	serverAddr netip.AddrPort
-	name       zone.Name
+	name       dnsdata.Name
 	qtype      uint16
 	requester  Requester // used for rate limiting, except at resolvers
 	// recursionDesired is the RD bit, which is set only for resolvers. checkingDisabled is the CD

@@ -11,6 +11,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func TestQueryIsRetried(t *testing.T) {
@@ -37,7 +38,7 @@ func TestQueryIsRetried(t *testing.T) {
 			p := w.newProber()
 			got := mustTrace(t, p, TraceRequest{
 				Questions:      []zone.Question{mustQuestion("TXT k1.customer.test")},
-				UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+				UnqueriedZones: []dnsdata.Name{mustName("p-dns.test")},
 			})[0]
 			if want := []string{"k1.p-dns.test. → ours"}; !slices.Equal(got.viewSummaries(), want) {
 				t.Errorf("Trace() views = %q (failures %q), want %q", got.viewSummaries(), got.ServerFailures, want)

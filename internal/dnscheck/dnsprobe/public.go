@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // errNotPublic deliberately omits the server's name and address, so that users cannot learn about
@@ -45,15 +46,15 @@ func isPrivateQuestion(q zone.Question) bool {
 	return isPrivateName(q.Name) && !(isParentSideType(q.Type) && q.Name.NumLabels() == 1)
 }
 
-func privateNameError(n zone.Name) error {
+func privateNameError(n dnsdata.Name) error {
 	return fmt.Errorf("%s is a private-use name and is not queried", n)
 }
 
 // isPrivateName reports whether n must not be queried because the node's resolvers might know it
 // from a private network.
-func isPrivateName(n zone.Name) bool {
+func isPrivateName(n dnsdata.Name) bool {
 	if n.NumLabels() < 2 {
-		return n != zone.Root
+		return n != dnsdata.Root
 	}
 	text := "." + n.String()
 	return slices.ContainsFunc(privateZones[:], func(apex string) bool { return strings.HasSuffix(text, "."+apex) })

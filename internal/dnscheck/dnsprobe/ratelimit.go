@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 const (
@@ -59,7 +59,7 @@ func (p Priority) cost() int64 { return [numPriorities]int64{1, 1, 8, 8, 64}[p] 
 // count as one, because subdomains are free. Those without one count by tenant.
 type Requester struct {
 	Tenant           string
-	RegisteredDomain zone.Name // empty if the domain has never been verified
+	RegisteredDomain dnsdata.Name // empty if the domain has never been verified
 }
 
 // A rateLimiter spaces the queries to each server address, and decides which goes next.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // All queries for a stub zone go to its configured server, and none to a resolver.
@@ -22,7 +22,7 @@ func TestStubZonesBypassResolvers(t *testing.T) {
 		c.AllowedNetworks = nil
 		c.Stub = Stub{mustName("test"), mustName("ns.host.test"), netip.MustParseAddrPort("127.0.0.2:53")}
 	})
-	r := TraceRequest{UnqueriedZones: []zone.Name{mustName("p-dns.example")}}
+	r := TraceRequest{UnqueriedZones: []dnsdata.Name{mustName("p-dns.example")}}
 	for _, q := range []string{"TXT k1.customer.test", "NS k2.customer.test", "MX customer.test"} {
 		r.Questions = append(r.Questions, mustQuestion(q))
 	}

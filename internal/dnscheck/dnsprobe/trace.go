@@ -14,6 +14,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A TraceRequest holds the parameters of [Prober.Trace].
@@ -24,7 +25,7 @@ type TraceRequest struct {
 	Questions []zone.Question
 	// UnqueriedZones lists zones that are not queried. An alias chain ends where it enters one of
 	// them.
-	UnqueriedZones []zone.Name
+	UnqueriedZones []dnsdata.Name
 	// Requester identifies on whose behalf the queries are sent, for fair queuing at busy servers.
 	Requester
 	// ServersPerZone is how many servers of each zone should answer. Zero means every address.
@@ -35,7 +36,7 @@ type TraceRequest struct {
 	DetectWildcards bool
 	// ZoneHint, if not empty, is the likely apex of the zone that contains the names. It saves
 	// queries to the resolvers.
-	ZoneHint zone.Name
+	ZoneHint dnsdata.Name
 }
 
 // A Trace is the result of resolving one question at authoritative servers.
@@ -44,7 +45,7 @@ type Trace struct {
 	// Zone is the zone that contains or delegates the name, or "" if none was found. If the name
 	// exists and the parent's servers also host a child zone that contains it, Zone may be the
 	// parent; [Prober.ZoneCuts] detects that case.
-	Zone zone.Name
+	Zone dnsdata.Name
 	// Views has at least one entry for each server that returned a usable answer, and several if
 	// the servers of a zone later in the chain disagree. It is empty if no server answered.
 	Views []ServerView
@@ -57,7 +58,7 @@ type Trace struct {
 type ServerView struct {
 	Server string // "name/address"
 	// Aliases lists the targets of the CNAME and DNAME records in the chain, in order, up to 8.
-	Aliases []zone.Name
+	Aliases []dnsdata.Name
 	Outcome Outcome
 	// Records holds up to 16 records at the end of the alias chain, sorted.
 	Records []RR
@@ -76,7 +77,7 @@ func (v ServerView) Equivalent(other ServerView) bool {
 }
 
 // FinalName returns the last name in the alias chain, or qname if there are no aliases.
-func (v ServerView) FinalName(qname zone.Name) zone.Name {
+func (v ServerView) FinalName(qname dnsdata.Name) dnsdata.Name {
 	if len(v.Aliases) == 0 {
 		return qname
 	}
@@ -85,11 +86,11 @@ func (v ServerView) FinalName(qname zone.Name) zone.Name {
 
 // chainWithoutFinalName returns the names in the alias chain that starts at qname, without the
 // final name.
-func (v ServerView) chainWithoutFinalName(qname zone.Name) []zone.Name {
+func (v ServerView) chainWithoutFinalName(qname dnsdata.Name) []dnsdata.Name {
 	if len(v.Aliases) == 0 {
 		return nil
 	}
-	return slices.Concat([]zone.Name{qname}, v.Aliases[:len(v.Aliases)-1])
+	return slices.Concat([]dnsdata.Name{qname}, v.Aliases[:len(v.Aliases)-1])
 }
 
 // An Outcome classifies the result at the end of an alias chain.
@@ -158,14 +159,14 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 
 // validateQuestion returns an error if q is incomplete or asks for the delegation of the root.
 func validateQuestion(q zone.Question) error {
-	if q.Name == "" || q.Type == 0 || q.Name == zone.Root && isParentSideType(q.Type) {
+	if q.Name == "" || q.Type == 0 || q.Name == dnsdata.Root && isParentSideType(q.Type) {
 		return fmt.Errorf("invalid question %s", q)
 	}
 	return nil
 }
 
 // isParentSideType reports whether records of type t are queried at the parent side of a zone cut.
-func isParentSideType(t zone.Type) bool { return t == zone.TypeNS || t == zone.TypeDS }
+func isParentSideType(t dnsdata.Type) bool { return t == dnsdata.TypeNS || t == dnsdata.TypeDS }
 
 // A traceSession holds the state shared by all questions in one call of [Prober.Trace].
 type traceSession struct {
@@ -207,7 +208,7 @@ func (tr *questionTracer) trace(ctx context.Context, q zone.Question) Trace {
 // traceAt resolves q starting at the servers of z. The visited names are those that precede q in
 // the alias chain.
 func (tr *questionTracer) traceAt(
-	ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name, referrals int,
+	ctx context.Context, z *zoneServers, q zone.Question, visited []dnsdata.Name, referrals int,
 ) Trace {
 	t := Trace{Question: q, Zone: z.apex}
 	answers := tr.queryServers(ctx, z, q, visited)
@@ -267,7 +268,7 @@ func (tr *questionTracer) traceAt(
 // too many, it returns a single unknown view instead of truncating, which would let the zone's
 // owner choose the views that are reported.
 func (tr *questionTracer) followHop(
-	ctx context.Context, h *nextHop, t zone.Type, visited []zone.Name, referrals int,
+	ctx context.Context, h *nextHop, t dnsdata.Type, visited []dnsdata.Name, referrals int,
 ) []ServerView {
 	var z *zoneServers
 	var err error
@@ -314,7 +315,7 @@ func commonReferral(answers []answer) (child *nextHop) {
 // queryServers queries the servers of z until ServersPerZone of them have answered or none are
 // left.
 func (tr *questionTracer) queryServers(
-	ctx context.Context, z *zoneServers, q zone.Question, visited []zone.Name,
+	ctx context.Context, z *zoneServers, q zone.Question, visited []dnsdata.Name,
 ) []answer {
 	var answers []answer
 	servers, wanted := z.servers, tr.ServersPerZone
@@ -343,7 +344,7 @@ func (tr *questionTracer) queryServers(
 // queryAndDetectWildcard queries one server. If the request asks for wildcard detection, it also
 // checks whether the server returns the same answer for a random sibling name.
 func (tr *questionTracer) queryAndDetectWildcard(
-	ctx context.Context, s server, apex zone.Name, q zone.Question, visited []zone.Name,
+	ctx context.Context, s server, apex dnsdata.Name, q zone.Question, visited []dnsdata.Name,
 ) answer {
 	m, err := tr.exchange(ctx, s, q)
 	if err != nil {
@@ -366,8 +367,8 @@ func (tr *questionTracer) queryAndDetectWildcard(
 // A wildcardProbeKey identifies a wildcard probe, so that each is sent only once per trace.
 type wildcardProbeKey struct {
 	server netip.Addr
-	parent zone.Name
-	qtype  zone.Type
+	parent dnsdata.Name
+	qtype  dnsdata.Type
 }
 
 // A wildcardProbe holds a server's answer for a random name, which only a wildcard can match.
@@ -379,7 +380,7 @@ type wildcardProbe struct {
 
 // probeWildcard queries s for a random sibling of q's name, or waits for an equivalent probe that
 // is already running.
-func (tr *questionTracer) probeWildcard(ctx context.Context, s server, apex zone.Name, q zone.Question) *wildcardProbe {
+func (tr *questionTracer) probeWildcard(ctx context.Context, s server, apex dnsdata.Name, q zone.Question) *wildcardProbe {
 	key := wildcardProbeKey{s.address, q.Name.Parent(), q.Type}
 	tr.mu.Lock()
 	b, started := tr.wildcardProbes[key]
@@ -452,9 +453,9 @@ func (p *Prober) queryServer(ctx context.Context, s server, requester Requester,
 
 // A nextHop is where resolution continues: at an alias target, or at the servers of a child zone.
 type nextHop struct {
-	name             zone.Name
-	childZone        zone.Name   // the child zone of a referral; empty for an alias
-	childServerNames []zone.Name // the child zone's servers, according to the parent
+	name             dnsdata.Name
+	childZone        dnsdata.Name   // the child zone of a referral; empty for an alias
+	childServerNames []dnsdata.Name // the child zone's servers, according to the parent
 	glue             []zone.Glue
 }
 

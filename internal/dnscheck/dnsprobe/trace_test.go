@@ -13,6 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // startCustomerZone serves customer.test on two servers, with the records first and second, and
@@ -64,13 +65,13 @@ func TestTraceFollowsAliasChains(t *testing.T) {
 		{"NS customer.test", "records NS a.dns.test. NS b.dns.test."},
 		{"DS customer.test", "no data"},
 	}
-	r := TraceRequest{UnqueriedZones: []zone.Name{mustName("p-dns.test")}, DetectWildcards: true}
+	r := TraceRequest{UnqueriedZones: []dnsdata.Name{mustName("p-dns.test")}, DetectWildcards: true}
 	for _, q := range want {
 		r.Questions = append(r.Questions, mustQuestion(q.question))
 	}
 	for i, got := range mustTrace(t, w.newProber(), r) {
 		views := 2
-		if q := got.Question.Type; q == zone.TypeNS || q == zone.TypeDS {
+		if q := got.Question.Type; q == dnsdata.TypeNS || q == dnsdata.TypeDS {
 			views = 1 // the parent zone has one server
 		}
 		if !slices.Equal(got.viewSummaries(), slices.Repeat([]string{want[i].view}, views)) {
@@ -85,7 +86,7 @@ func TestTraceShowsWhichServersDisagree(t *testing.T) {
 		[]string{"k1.customer.test. 300 IN CNAME theirs.p-dns.test."})
 	got := mustTrace(t, w.newProber(), TraceRequest{
 		Questions:      []zone.Question{mustQuestion("TXT k1.customer.test")},
-		UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+		UnqueriedZones: []dnsdata.Name{mustName("p-dns.test")},
 	})[0]
 	want := []string{"mine.p-dns.test. → ours", "theirs.p-dns.test. → ours"}
 	if !slices.Equal(got.viewSummaries(), want) {
@@ -135,7 +136,7 @@ func TestTraceReportsUnusableAnswers(t *testing.T) {
 			r := TraceRequest{
 				Questions: []zone.Question{mustQuestion("TXT k1.customer.test"),
 					mustQuestion("TXT k2.customer.test")},
-				UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+				UnqueriedZones: []dnsdata.Name{mustName("p-dns.test")},
 			}
 			for i, got := range mustTrace(t, w.newProber(), r) {
 				want := []string{[]string{"k1.p-dns.test. → ours", "NXDOMAIN"}[i]}
@@ -312,9 +313,9 @@ func TestTraceBoundsResolverQueries(t *testing.T) {
 func TestTraceRejectsInvalidRequests(t *testing.T) {
 	w := startServers(t, map[string]handler{"127.0.0.1": resolverHandler()})
 	for name, questions := range map[string][]zone.Question{
-		"no name":        {{Type: zone.TypeA}},
+		"no name":        {{Type: dnsdata.TypeA}},
 		"no type":        {{Name: mustName("customer.test")}},
-		"above the root": {{Name: zone.Root, Type: zone.TypeNS}},
+		"above the root": {{Name: dnsdata.Root, Type: dnsdata.TypeNS}},
 		"too many":       slices.Repeat([]zone.Question{mustQuestion("A customer.test")}, maxQuestionsPerTrace+1),
 	} {
 		if got, err := w.newProber().Trace(t.Context(), TraceRequest{Questions: questions}); err == nil {
@@ -338,7 +339,7 @@ func TestAliasIsNotADelegation(t *testing.T) {
 	w := startCustomerZone(t, records, records)
 	for _, got := range mustTrace(t, w.newProber(), TraceRequest{
 		Questions:      []zone.Question{mustQuestion("NS send.customer.test"), mustQuestion("DS send.customer.test")},
-		UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+		UnqueriedZones: []dnsdata.Name{mustName("p-dns.test")},
 	}) {
 		if want := slices.Repeat([]string{"ns1.p-dns.test. → no data"}, 2); !slices.Equal(got.viewSummaries(), want) {
 			t.Errorf("Trace(%s) views = %q, want %q", got.Question, got.viewSummaries(), want)
@@ -367,7 +368,7 @@ func TestStaleReferralAffectsOnlyItsServer(t *testing.T) {
 	for range 2 {
 		got := mustTrace(t, p, TraceRequest{
 			Questions:      []zone.Question{mustQuestion("TXT k1.dept.customer.test")},
-			UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+			UnqueriedZones: []dnsdata.Name{mustName("p-dns.test")},
 		})[0]
 		want := []string{"k1.p-dns.test. → ours", "stranger.p-dns.test. → ours"}
 		if !slices.Equal(got.viewSummaries(), want) {
@@ -375,7 +376,7 @@ func TestStaleReferralAffectsOnlyItsServer(t *testing.T) {
 		}
 	}
 	cuts, err := p.ZoneCuts(t.Context(), Requester{}, mustName("k1.dept.customer.test"), mustName("customer.test"))
-	if err != nil || !slices.Equal(cuts, []zone.Name{mustName("dept.customer.test")}) {
+	if err != nil || !slices.Equal(cuts, []dnsdata.Name{mustName("dept.customer.test")}) {
 		t.Errorf("ZoneCuts() = %q, %v, want [dept.customer.test.] from the stale server", cuts, err)
 	}
 }
@@ -404,7 +405,7 @@ func TestExcessViewsDoNotHideOtherServers(t *testing.T) {
 	w := startServers(t, handlers)
 	got := mustTrace(t, w.newProber(), TraceRequest{
 		Questions:      []zone.Question{mustQuestion("TXT k1.customer.test")},
-		UnqueriedZones: []zone.Name{mustName("p-dns.test")},
+		UnqueriedZones: []dnsdata.Name{mustName("p-dns.test")},
 	})[0]
 	if texts := got.viewSummaries(); !slices.Contains(texts, "NXDOMAIN") {
 		t.Errorf("got %d views %q, want the second server's NXDOMAIN among them", len(texts), texts)

@@ -21,7 +21,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // This file has the DNS and the mail receivers of the simulation in sending_test.go.
@@ -108,7 +108,7 @@ func (z *simDNS) isServedByAuthd(name string) bool {
 	return false
 }
 
-func (z *simDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ zone.Name) (context.Context, error) {
+func (z *simDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
 	if z.isBlocked.Load() {
 		return ctx, dnsprobe.ErrTLDUnreachable
 	}
@@ -124,7 +124,7 @@ func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 		authd, ok := z.platform.Load().(nameServer)
 		if ok && strings.HasSuffix(name, "."+simPlatformZone) {
 			answer = authd.query(question)
-		} else if ok && q.Type == zone.TypeNS && z.isServedByAuthd(q.Name.Parent().Host()) {
+		} else if ok && q.Type == dnsdata.TypeNS && z.isServedByAuthd(q.Name.Parent().Host()) {
 			answer = authd.query(question) // a domain below a delegated one
 			for i, host := range answer.values {
 				answer.values[i] = strings.TrimSuffix(host, ".")
@@ -137,14 +137,14 @@ func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 		}
 		if answer.alias != "" {
 			view.Outcome = dnsprobe.OutcomeOwnZone
-			view.Aliases = []zone.Name{servertest.MustName(answer.alias)}
+			view.Aliases = []dnsdata.Name{servertest.MustName(answer.alias)}
 		} else if z.isServedByAuthd(name) || name == organizationalDomain(name) {
 			view.Outcome = dnsprobe.OutcomeNoData
 		}
 		for _, value := range answer.values {
 			rr := dnsprobe.RR{Type: q.Type, Value: value, TXTStrings: []string{value}}
 			rr.Address, _ = netip.ParseAddr(value)
-			if q.Type == zone.TypeNS || q.Type == zone.TypeMX {
+			if q.Type == dnsdata.TypeNS || q.Type == dnsdata.TypeMX {
 				rr = dnsprobe.RR{Type: q.Type, Value: value + ".", TargetName: servertest.MustName(value)}
 			}
 			view.Outcome = dnsprobe.OutcomeRecords
@@ -155,7 +155,7 @@ func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 		switch {
 		case z.isBlocked.Load(), z.silentZone.Load() == apex.Host():
 			trace.Views, trace.ServerFailures = nil, []string{"timeout"}
-		case z.staleZone.Load() == apex.Host() && (answer.alias != "" || q.Type == zone.TypeNS):
+		case z.staleZone.Load() == apex.Host() && (answer.alias != "" || q.Type == dnsdata.TypeNS):
 			trace.Views = append(trace.Views, dnsprobe.ServerView{
 				Server:  "ns2.provider.example/192.0.2.2",
 				Outcome: dnsprobe.OutcomeNXDomain,
@@ -176,7 +176,7 @@ func organizationalDomain(name string) string {
 // A nameServer returns the reply to a query in wire format.
 type nameServer func(query []byte) []byte
 
-func (serve nameServer) querySOA(_ context.Context, _ string, apex zone.Name) (uint32, error) {
+func (serve nameServer) querySOA(_ context.Context, _ string, apex dnsdata.Name) (uint32, error) {
 	return serve.query(simQuestion{apex.Host(), "SOA"}).serial, nil
 }
 

@@ -29,6 +29,7 @@ import (
 	"authd/internal/leader"
 	"authd/keys"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // This file has the node and the mail server of the simulation in sending_test.go.
@@ -124,8 +125,8 @@ func (*simNode) ConfirmApplied(context.Context, cluster.Member, uint64) (string,
 }
 
 // A simNode answers DNS queries from its current state, so it is never behind.
-func (*simNode) CheckServed(context.Context, cluster.Member, state.State) error { return nil }
-func (*simNode) CheckSerial(context.Context, string, zone.Name, uint32) error   { return nil }
+func (*simNode) CheckServed(context.Context, cluster.Member, state.State) error  { return nil }
+func (*simNode) CheckSerial(context.Context, string, dnsdata.Name, uint32) error { return nil }
 
 func (*simNode) CallLeader(context.Context, any, any) bool     { return false }
 func (*simNode) CallHelperNode(context.Context, any, any) bool { return false }

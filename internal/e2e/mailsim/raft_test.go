@@ -21,6 +21,7 @@ import (
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // startRaftNode runs a real cluster of one node, with its log on disk. Its timers make a simulated
@@ -80,7 +81,7 @@ func (e *simEnv) createNode(t *testing.T, keks keys.KEKStore) *cluster.Node {
 		Logger:           e.logger,
 		Now:              time.Now,
 		Random:           rand.Reader,
-		QuerySOA: func(ctx context.Context, server string, apex zone.Name) (uint32, error) {
+		QuerySOA: func(ctx context.Context, server string, apex dnsdata.Name) (uint32, error) {
 			return e.authd.querySOA(ctx, server, apex)
 		},
 	}

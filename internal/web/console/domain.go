@@ -9,7 +9,7 @@ import (
 
 	"authd/api"
 	"authd/internal/web/webui"
-	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // A domainPage is the data of the page for one domain.
@@ -316,7 +316,7 @@ type mailCheckPage struct {
 func (req *request) serveMailCheck() error {
 	address := req.r.FormValue("from")
 	req.frame.SearchQuery = address
-	from, err := zone.ParseHostInput(address)
+	from, err := dnsdata.ParseHostInput(address)
 	if err != nil {
 		return badParamError("email address", address)
 	}

@@ -1,4 +1,4 @@
-package zone
+package dnsdata
 
 import (
 	"bytes"
@@ -119,8 +119,8 @@ func ParseRRset(owner Name, t Type, ttl uint32, values []string) (RRset, error) 
 }
 
 // CheckStoredRRset returns an error if s cannot be served. The state machine calls it through
-// [Render], so all releases must agree on it, and a stricter rule requires a new
-// [Plan.StorageVersion]. Rules for user input belong in [CheckRecord].
+// [authd/zone.Render], so all releases must agree on it, and a stricter rule requires a new
+// [authd/zone.Plan.StorageVersion]. Rules for user input belong in [CheckRecord].
 func CheckStoredRRset(s RRset) error {
 	size := 0
 	for i, d := range s.Data {
@@ -413,8 +413,8 @@ func JoinTXTStrings(data string) string {
 
 // checkRRsetConflicts returns an error if the records of s are invalid in combination, such as two
 // SPF records, or if s is a CNAME to itself. Two users may each add a record that is valid alone,
-// so the state machine has to check this, through [Render]. A new rule therefore requires a new
-// [Plan.StorageVersion].
+// so the state machine has to check this, through [authd/zone.Render]. A new rule therefore requires a new
+// [authd/zone.Plan.StorageVersion].
 func checkRRsetConflicts(s RRset) error {
 	switch s.Type {
 	case TypeMX:

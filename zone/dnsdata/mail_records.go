@@ -1,4 +1,4 @@
-package zone
+package dnsdata
 
 import (
 	"encoding/asn1"
@@ -337,7 +337,7 @@ func CheckDMARCPolicy(text string) error {
 }
 
 // CheckDMARCLength returns an error if the policy exceeds [MaxSPFLength]. It is the only check that
-// [Render] applies to a policy.
+// [authd/zone.Render] applies to a policy.
 func CheckDMARCLength(text string) error {
 	if len(text) > MaxSPFLength {
 		return fmt.Errorf("DMARC policy of %d bytes exceeds the limit of %d", len(text), MaxSPFLength)

@@ -1,4 +1,4 @@
-package zone
+package dnsdata
 
 import (
 	"slices"
@@ -16,6 +16,13 @@ func mustParseName(t testing.TB, text string) Name {
 		t.Fatal(err)
 	}
 	return n
+}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
 }
 
 func TestParsedNamesAreLowercaseAndAbsolute(t *testing.T) {
