@@ -184,7 +184,7 @@ test-all test-rest: programs
 
 # The first command fails if a release has pinned the storage version.
 record:
-	$(GO) test -vet=off ./cluster/state -run 'OldSnapshots|StoredFields' -update
+	$(GO) test -vet=off ./state -run 'OldSnapshots|StoredFields' -update
 	$(GO) test -vet=off ./cluster -run RecordedNodes -record
 
 screenshots: PROGRAMS += /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/jetbrains-mono:fonts-jetbrains-mono \

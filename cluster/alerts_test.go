@@ -21,10 +21,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck/dnsprobe"
@@ -32,6 +28,10 @@ import (
 	"authd/internal/leader/webhook"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"testing"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // An auditRecorder is a log handler that disables every level, and collects the hashes in the audit

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // A bootState is the result of reading a node's own disk, before Raft starts.

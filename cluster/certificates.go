@@ -22,9 +22,9 @@ import (
 
 	"authd/atomicfile"
 	"authd/cluster/keyring"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // CAFileName is the name of the file in which a node keeps a copy of the sealed CA, in its data

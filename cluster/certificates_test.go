@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
 )
 
 // newTestCertificates returns the unopened Certificates of a node without data.

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/keys"
+	"authd/state"
 )
 
 // This file implements the rule that a wrong clock does no lasting harm.

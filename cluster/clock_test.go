@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
 	"authd/keys"
+	"authd/state"
 )
 
 // The duration of an RPC must not count as clock skew.

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
+	"authd/state"
+	"authd/state/apply"
 )
 
 const (

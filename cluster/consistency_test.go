@@ -10,9 +10,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/apply"
 )
 
 // corruptState changes a node's state without a log entry, as faulty memory or a bug would. No

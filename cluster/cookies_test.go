@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state/nodes"
+	"authd/state/nodes"
 	"authd/zone"
 )
 

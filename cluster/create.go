@@ -10,8 +10,8 @@ import (
 
 	"authd/cluster/disk"
 	"authd/cluster/keyring"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // Create writes the data of a new cluster, whose only member is the node that c describes. It uses

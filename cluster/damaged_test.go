@@ -17,7 +17,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"authd/cluster/disk"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // bbolt does not detect a changed byte inside an entry. Without its own checksum, the node would

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/state/accounts"
+	"authd/state/accounts"
 )
 
 // fakeDisks simulates the free space of data directories. Each has 100 GiB, of which 10 GiB are

@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/state"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -11,7 +11,7 @@ import (
 	"authd/atomicfile"
 	"authd/cluster/disk"
 	"authd/cluster/peer"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // Recovering the cluster from a single node starts a new epoch. The epoch number is part of the

@@ -12,9 +12,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/state"
 	"authd/internal/dnscheck"
 	"authd/keys"
+	"authd/state"
 )
 
 // Tests of whole nodes need the leader's jobs, but internal/leader imports this package. TestMain,

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/state/accounts"
+	"authd/state/accounts"
 )
 
 func TestDiskErrorFencesLeader(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
-	"authd/cluster/state"
+	"authd/state"
 	"authd/zone"
 )
 

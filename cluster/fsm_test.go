@@ -8,8 +8,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
+	"authd/state"
+	"authd/state/accounts"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -21,10 +21,10 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/platform"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

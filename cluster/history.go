@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/peer"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // This file implements the rule that a node proves that its history is the cluster's.

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/peer"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // The first node is restored to a time before the second joined. The second has the only good copy,

@@ -14,8 +14,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // These tests cover the rules under "The index contract" in the package documentation.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state/nodes"
+	"authd/state/nodes"
 
 	"github.com/hashicorp/raft"
 )

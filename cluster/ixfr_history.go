@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"authd/cluster/state"
+	"authd/state"
 	"authd/zone/dnsdata"
 )
 

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/nodes"
-	"authd/cluster/state/platform"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/nodes"
+	"authd/state/platform"
 	"authd/zone/dnsdata"
 )
 

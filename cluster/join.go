@@ -22,9 +22,9 @@ import (
 
 	"authd/cluster/keyring"
 	"authd/cluster/peer"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // A new node starts with only a join token, and connects to the member that created it. The token

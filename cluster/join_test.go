@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"authd/cluster/keyring"
-	"authd/cluster/state/nodes"
 	"authd/keys/keystest"
+	"authd/state/nodes"
 )
 
 // installCA stores the test's CA in the cluster, so that nodes can join through any member.

@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
-	"authd/cluster/state/platform"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
+	"authd/state/platform"
 )
 
 const day = 24 * time.Hour

@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/peer"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // membershipChangeTimeout limits a change of membership or a leadership transfer.

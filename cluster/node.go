@@ -15,7 +15,7 @@ import (
 	"authd/cluster/disk"
 	"authd/cluster/keyring"
 	"authd/cluster/peer"
-	"authd/cluster/state"
+	"authd/state"
 	"authd/zone"
 )
 

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"authd/cluster/state"
+	"authd/state"
 )
 
 const (

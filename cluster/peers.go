@@ -12,7 +12,7 @@ import (
 
 	"authd/cluster/disk"
 	"authd/cluster/peer"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // statusRPCTimeout limits status requests and other short RPCs.

@@ -11,7 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/peer"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 const (

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/apply"
 )
 
 func TestFollowerReadsItsOwnWrites(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/peer"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // Each test in this file fails without one of the workarounds for defects in hashicorp/raft. The

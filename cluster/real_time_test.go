@@ -24,8 +24,8 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
+	"authd/state"
+	"authd/state/accounts"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/state"
+	"authd/state"
 )
 
 var recordFlag = flag.Bool("record", false, "record a node's files for the newest storage version")

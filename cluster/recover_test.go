@@ -19,10 +19,10 @@ import (
 	"time"
 
 	"authd/cluster/disk"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/nodes"
 	"authd/zone"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/cluster/disk"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // These are storage versions as they appear in file headers. Both have the same length.

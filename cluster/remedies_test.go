@@ -20,11 +20,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 var update = flag.Bool("update", false, "rewrite "+issuesFile)

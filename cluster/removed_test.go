@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/state/accounts"
+	"authd/state/accounts"
 )
 
 // pollMembership calls [Node.CheckMembership] once a second, as a node's process does, until it

@@ -8,10 +8,10 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/nodes"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -8,9 +8,9 @@ import (
 	"testing/iotest"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/nodes"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/nodes"
 )
 
 // saveBackup returns a backup of the state of n.

@@ -13,9 +13,9 @@ import (
 	"strings"
 
 	"authd/cluster/keyring"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // A backup ends with a seal, an HMAC of its snapshot that only a node with the KEK can compute.

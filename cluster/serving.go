@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"authd/cluster/state"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

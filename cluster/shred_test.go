@@ -12,9 +12,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/state"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
 )
 
 // filesContaining returns the relative paths of the files below dir that contain data.

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
 	"authd/keys"
+	"authd/state"
 )
 
 // hourScaleTuning returns the production settings for simulations that last hours. It raises Raft's

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
 	"authd/keys"
+	"authd/state"
+	"authd/state/apply"
 	"authd/zone"
 )
 

@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/nodes"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/nodes"
 )
 
 // defaultMembershipSimDays is the default minimum duration of the membership simulation. One round

@@ -14,9 +14,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/state"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
 )
 
 // TestClusterSurvivesWrongClocksAndDisks injects the faults that operators and hardware cause, each

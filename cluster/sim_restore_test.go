@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // The test rebuilds a cluster again and again, from its final backup or an older one. In between,

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // Old members that cannot reach the recovered node do not know of the recovery and continue as a

@@ -18,11 +18,11 @@ import (
 	"time"
 
 	"authd/cluster/peer"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/apply"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

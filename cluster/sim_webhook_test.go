@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
+	"authd/state"
+	"authd/state/accounts"
 	"authd/zone/dnsdata"
 )
 

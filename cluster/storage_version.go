@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"authd/cluster/peer"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // During a rolling upgrade, two releases run side by side, and either may be the leader. Commands

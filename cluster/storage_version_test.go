@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"authd/cluster/peer"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 func TestStorageVersionBlockedReason(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/state/accounts"
+	"authd/state/accounts"
 )
 
 // A countingLeaderJobs is a [LeaderJobs] that counts how often its jobs start and end.

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // Two voters are worse than one, because both must be running for any write. Likewise, four voters

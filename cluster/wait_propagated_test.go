@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
+	"authd/state"
+	"authd/state/platform"
 	"authd/zone/dnsdata"
 )
 

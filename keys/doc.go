@@ -31,5 +31,5 @@
 // every private key in a log, snapshot or backup. One who can only write the file can make new
 // private keys unreadable, but needs the old KEK to read or replace existing ones.
 //
-// Read [authd/cluster/state] next. It stores the rings, and supplies their facts.
+// Read [authd/state] next. It stores the rings, and supplies their facts.
 package keys

@@ -51,6 +51,6 @@
 //   - A differential test sends the same queries to authd, Knot and NSD. It lists every known
 //     difference with the RFC that allows it. Any other difference is a bug.
 //
-// Read [authd/cluster/state] next, which decides on the plans. [authd/zone/transfer] serves zone
+// Read [authd/state] next, which decides on the plans. [authd/zone/transfer] serves zone
 // transfers to secondaries.
 package zone

@@ -16,7 +16,7 @@ import (
 
 	"authd/cluster/disk"
 	"authd/cluster/peer"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // installSnapshots replaces the Raft data of every node with a snapshot of the generated state, so

@@ -16,11 +16,11 @@ import (
 	"path/filepath"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/platform"
 	"authd/internal/lab"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // The applied index file records how much of the log this node has applied. Raft's log does not

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"authd/cluster/state"
+	"authd/state"
 )
 
 func newTestAppliedFile(t *testing.T) (*appliedIndexFile, string) {

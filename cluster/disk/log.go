@@ -19,7 +19,7 @@ import (
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 
-	"authd/cluster/state"
+	"authd/state"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // A ReadOnlyStore reads as much as it can of a data directory, which may be damaged and may hold

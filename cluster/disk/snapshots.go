@@ -17,7 +17,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"authd/cluster/state"
+	"authd/state"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // storageVersionFile holds the storage version of a data directory. It is read before anything

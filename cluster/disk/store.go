@@ -17,7 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"authd/atomicfile"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // Config configures a [Store]. All fields are required unless noted otherwise.

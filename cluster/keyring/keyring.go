@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"authd/cluster/state"
 	"authd/keys"
+	"authd/state"
 )
 
 // A Config configures a [Keyring]. All fields are required.

@@ -10,11 +10,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/platform"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

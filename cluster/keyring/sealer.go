@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 const (

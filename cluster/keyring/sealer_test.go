@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // Each check opens a key of a different domain, so a key that cannot be opened is eventually found.

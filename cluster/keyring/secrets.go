@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"io"
 
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // ErrNoSecret indicates that the requested secret does not exist yet. The leader creates the root

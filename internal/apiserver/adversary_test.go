@@ -21,10 +21,10 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/testseed"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // These are the numbers of random steps in each phase of a run.

@@ -14,13 +14,13 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
 	"authd/zone"
 )
 

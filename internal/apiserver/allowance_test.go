@@ -11,9 +11,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/accounts"
 	"authd/zone/dnsdata"
 )
 

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 func TestInvalidTokensGetIdenticalResponses(t *testing.T) {

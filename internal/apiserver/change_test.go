@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
+	"authd/state/platform"
 )
 
 // lastChange returns the old and new values in the events of the last write, and their messages.

@@ -13,11 +13,11 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone"
 )
 

@@ -10,7 +10,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/listen"
@@ -20,6 +19,7 @@ import (
 	"authd/internal/leader"
 	"authd/internal/text/i18n"
 	"authd/keys"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/platform"
 )
 
 // A client that asks first is told the harm and the previous values. A harmless change and an

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
+	"authd/state/health"
 )
 
 // addDomainsOfEachStatus adds domains that are named after their condition.

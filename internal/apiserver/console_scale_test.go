@@ -9,11 +9,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone"
 )
 

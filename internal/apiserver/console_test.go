@@ -13,12 +13,12 @@ import (
 	"golang.org/x/net/html"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/web/console"
 	"authd/internal/web/setuppage"
 	"authd/internal/web/webui"
+	"authd/state/accounts"
+	"authd/state/health"
 )
 
 // A browser simulates a user of the console of a test environment. It keeps cookies and follows

@@ -7,8 +7,8 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
+	"authd/state/accounts"
 )
 
 // A failing webhook appears in the overview, and its page shows the cause and the remedy.

@@ -2,7 +2,7 @@
 // document for each audience at /openapi.json, and returns errors as problem documents (RFC 9457).
 //
 // The server authenticates the token, parses the input strictly, and proposes commands to the
-// cluster. It does not decide which domains, pools or records may exist. Package cluster/state
+// cluster. It does not decide which domains, pools or records may exist. Package state
 // does, because concurrent requests have an order only there. Reads are served from the local
 // replica, and every node accepts every request.
 //

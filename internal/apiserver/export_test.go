@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"authd/cluster/fairqueue"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/state"
 )
 
 // This file exports internals for the tests in package apiserver_test.

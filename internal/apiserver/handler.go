@@ -15,7 +15,6 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/fairqueue"
-	"authd/cluster/state"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/platform"
@@ -24,6 +23,7 @@ import (
 	"authd/internal/apiserver/setup"
 	"authd/internal/apiserver/signing"
 	"authd/internal/text/i18n"
+	"authd/state"
 )
 
 // maxURILen is the maximum length of a request URI. The HTTP server limits the size of the header.

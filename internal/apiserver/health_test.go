@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state/nodes"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
+	"authd/state/nodes"
 )
 
 func TestReadinessFollowsCondition(t *testing.T) {

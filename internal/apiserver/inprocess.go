@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
+	"authd/state/accounts"
 )
 
 // InProcessTransport returns a transport that calls h directly, without a network connection.

@@ -13,9 +13,9 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // A fieldSchema is the subset of JSON Schema that the OpenAPI document uses.

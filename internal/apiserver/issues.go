@@ -11,11 +11,11 @@ import (
 	"authd/api"
 	"authd/api/english"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
 	"authd/internal/text/i18n"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // nodeKinds lists the kinds that concern one machine. Only the first that applies is shown.

@@ -10,11 +10,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/platform"
 )
 
 // These tests cover combinations of facts. Those of package cluster cause the real faults.

@@ -11,11 +11,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
+	"authd/state/health"
 )
 
 // A yearCustomer is the test's own record of what a customer does, and on which day.

@@ -9,11 +9,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
+	"authd/state/accounts"
 )
 
 // staffOnlyStrings are strings that only the platform's staff may see. They reveal its network, its

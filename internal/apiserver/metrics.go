@@ -16,9 +16,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/state"
 	"authd/zone"
 )
 

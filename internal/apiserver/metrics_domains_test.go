@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver"
+	"authd/state"
 )
 
 // wantMetrics checks that /metrics contains each of the given lines.

@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/platform"
 )
 
 // doWithHeader sends a request as an admin, with one additional header.

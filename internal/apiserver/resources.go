@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/nodes"
@@ -15,6 +14,7 @@ import (
 	"authd/internal/apiserver/signing"
 	"authd/internal/apiserver/tokens"
 	"authd/internal/leader/webhook"
+	"authd/state"
 )
 
 // registerResources creates all resources of the API, and adds their operations.

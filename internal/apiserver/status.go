@@ -13,12 +13,12 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/signing"
+	"authd/state"
+	"authd/state/health"
 )
 
 // A statusHandler serves the status of the cluster, and the liveness and readiness of this node.

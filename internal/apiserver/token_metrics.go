@@ -7,9 +7,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/setup"
+	"authd/state"
 )
 
 // These are the values of the reason label for requests that are rejected because of their token.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
+	"authd/state/accounts"
 )
 
 // The reason for rejecting a token appears only in the log, because the response must not tell an

@@ -39,7 +39,7 @@ var importLayers = []packageSet{
 // clusterInternalPackages are the packages with access to replicated state.
 var clusterInternalPackages = packageSet{
 	"cluster", "cluster/disk", "cluster/peer", "cluster/keyring",
-	"cluster/state/...",
+	"state/...",
 	"internal/apiserver/...", "internal/leader", "internal/node",
 }
 
@@ -52,7 +52,7 @@ var forbiddenImports = []struct {
 	{packageSet{"zone/..."}, packageSet{"keys/...", "api/...", "atomicfile"}, "zone is self-contained"},
 	{packageSet{"keys/..."}, packageSet{"zone/...", "api/..."}, "keys is self-contained"},
 	{packageSet{"api/..."}, packageSet{"zone/...", "keys/...", "mailauth", "atomicfile"}, "api is self-contained"},
-	{packageSet{"cluster/state/..."}, packageSet{"cluster/...", "atomicfile"}, "the state machine does no I/O"},
+	{packageSet{"state/..."}, packageSet{"cluster/...", "atomicfile"}, "the state machine does no I/O"},
 	{
 		packageSet{"internal/apiserver/request"}, packageSet{"internal/apiserver/..."},
 		"code that all handlers share must not depend on any of them",
@@ -69,7 +69,7 @@ var forbiddenImports = []struct {
 
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
-	"cluster/state/apply/applytest", "internal/apiserver/servertest", "internal/e2e/guidetest", "internal/testseed",
+	"state/apply/applytest", "internal/apiserver/servertest", "internal/e2e/guidetest", "internal/testseed",
 	"internal/web/domainconnect/domainconnecttest", "internal/web/webui/webuitest", "keys/keystest", "zone/zonetest",
 }
 
@@ -96,7 +96,7 @@ var restrictedImports = []struct {
 	{"filippo.io/edwards25519/...", packageSet{"keys"}},
 	{"github.com/alecthomas/kong/...", packageSet{"internal/cli"}},
 	{"github.com/anishathalye/...", nil},
-	{"github.com/cespare/xxhash/...", packageSet{"cluster/state/..."}},
+	{"github.com/cespare/xxhash/...", packageSet{"state/..."}},
 	{"github.com/chromedp/...", nil},
 	{"github.com/coreos/go-oidc/...", packageSet{"internal/node/sso"}},
 	{"github.com/d--j/go-milter/...", packageSet{"internal/agent"}},
@@ -210,13 +210,13 @@ func TestCheckImport(t *testing.T) {
 		{"internal/leader", "a.go", "m/internal/dnscheck", true},
 		{"internal/dnscheck", "a.go", "m/internal/leader", false},
 		{"internal/dnscheck", "a.go", "m/internal/dnscheck/dnsprobe", true},
-		{"internal/web/console", "a.go", "m/cluster/state", false},
+		{"internal/web/console", "a.go", "m/state", false},
 		{"internal/apiserver/request", "a.go", "m/internal/apiserver/domains", false},
 		{"cluster", "a.go", "m/internal/text/i18n", false},
 		{"cluster", "a_test.go", "m/internal/text/i18n", false},
 		{"cluster", "leader_test.go", "m/internal/leader", true},
-		{"cluster/state", "a.go", "m/cluster/state/apply", true},
-		{"cluster/state", "a.go", "m/cluster/disk", false},
+		{"state", "a.go", "m/state/apply", true},
+		{"state", "a.go", "m/cluster/disk", false},
 		{"examples/helpdesk", "a.go", "m/api", true},
 		{"examples/helpdesk", "a.go", "m/internal/leader/webhook", false},
 		{"zone", "a.go", "m/keys", false},

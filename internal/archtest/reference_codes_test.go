@@ -71,7 +71,7 @@ func problemMessages(t *testing.T) (messages map[string]string) {
 	}
 	messages["record-missing"] = messages["record-not-found"] + "\n" + messages["record-missing"]
 	codes := map[string]string{}
-	for _, c := range codeConstants(t, "cluster/state/health/problem.go") {
+	for _, c := range codeConstants(t, "state/health/problem.go") {
 		codes[c.name] = c.code
 	}
 	for n := range ast.Preorder(sourceAt(t, "internal/apiserver/domains/problems.go")) {
@@ -97,7 +97,7 @@ func problemHeadings(t *testing.T, messages map[string]string) map[string]string
 			}
 		}
 	}
-	for _, c := range codeConstants(t, "cluster/state/health/problem.go") {
+	for _, c := range codeConstants(t, "state/health/problem.go") {
 		headings[c.code] = c.heading
 	}
 	return headings

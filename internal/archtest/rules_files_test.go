@@ -23,7 +23,7 @@ func TestOnlyAtomicfileRenamesIntoPlace(t *testing.T) {
 	renames := regexp.MustCompile(`^(Rename|Link)(at2?)?$`)
 	unused := maps.Clone(allowedRenames)
 	for _, s := range parsedSources(t) {
-		if !s.isProductionCode() || s.pkg == "cluster/state" { // it does no I/O, but renames hosts
+		if !s.isProductionCode() || s.pkg == "state" { // it does no I/O, but renames hosts
 			continue
 		}
 		for _, decl := range s.file.Decls {

@@ -119,7 +119,7 @@ var operatorMessages = []string{
 // An application has no shell, so the code that serves it must not suggest a command.
 func TestAppMessagesNameNoCommand(t *testing.T) {
 	k, unused := authdParser(t), slices.Clone(operatorMessages)
-	serveApps := packageSet{"cluster/state/...", "zone", "zone/dnsdata", "internal/dnscheck/...", "internal/apiserver/domains",
+	serveApps := packageSet{"state/...", "zone", "zone/dnsdata", "internal/dnscheck/...", "internal/apiserver/domains",
 		"internal/apiserver/request", "internal/apiserver/setup"}
 	for _, s := range parsedSources(t) {
 		if !s.isProductionCode() || !serveApps.contains(s.pkg) && s.path() != "internal/apiserver/platform/tenants.go" {

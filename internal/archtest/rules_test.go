@@ -36,16 +36,16 @@ func modulePath(t *testing.T) string {
 // not use the clock, randomness, the disk or the network, or replicas would diverge. The values are
 // patterns for exempt files, which the state machine does not call.
 var deterministicPackages = map[string][]string{
-	"cluster/state":          nil,
-	"cluster/state/accounts": nil,
-	"cluster/state/audit":    nil,
-	"cluster/state/cow":      nil,
-	"cluster/state/health":   nil,
-	"cluster/state/nodes":    nil,
-	"cluster/state/apply":    nil,
-	"cluster/state/platform": nil,
-	"zone/dnsdata":           nil,
-	"mailauth":               nil,
+	"state":              nil,
+	"state/accounts":     nil,
+	"state/audit":        nil,
+	"state/internal/cow": nil,
+	"state/health":       nil,
+	"state/nodes":        nil,
+	"state/apply":        nil,
+	"state/platform":     nil,
+	"zone/dnsdata":       nil,
+	"mailauth":           nil,
 	"zone": {"server.go", "client.go", "server_*.go",
 		"tcp*.go", "udp_*.go", "stats.go", "cookie*.go"},
 	"keys": {"pair*.go", "private.go", "weak.go", "seal*.go",
@@ -70,7 +70,7 @@ var vaguePackageNames = []string{"util", "utils", "common", "helper", "helpers",
 
 // A sourceFile is a parsed Go file of the repository.
 type sourceFile struct {
-	pkg, name string // such as "cluster/state" and "write.go"
+	pkg, name string // such as "state" and "write.go"
 	isTest    bool
 	text      []byte
 	file      *ast.File

@@ -14,7 +14,7 @@ import (
 	"testing"
 )
 
-// stateCallers lists the only functions of cluster/state that may call each step of storing a
+// stateCallers lists the only functions of state that may call each step of storing a
 // domain. The files that load a snapshot are exempt.
 var stateCallers = map[string][]string{
 	"storeDomain":                 {"editDomain", "insertDomain"},
@@ -37,7 +37,7 @@ var stateFieldWriters = map[string]string{
 	"keyCountsByKEK": "adjustCounter",
 }
 
-// In cluster/state, the receiver is the permission. A Domain touches its own fields, a State reads
+// In state, the receiver is the permission. A Domain touches its own fields, a State reads
 // everything, and a writer changes its fork, but domains only through editDomain and replace.
 func TestOnlyWriterChangesState(t *testing.T) {
 	for _, v := range findStateViolations(t, "package state") {
@@ -125,7 +125,7 @@ var takesState = regexp.MustCompile(`state\.(State|writer)\b`)
 
 // isNamed reports whether typ is the named type of package state, or a pointer to it.
 func isNamed(typ types.Type, name string) bool {
-	return typ != nil && strings.HasSuffix(typ.String(), "/cluster/state."+name)
+	return typ != nil && strings.HasSuffix(typ.String(), "/state."+name)
 }
 
 // isAssigned reports whether e is the whole left side of an assignment in fn.
@@ -138,7 +138,7 @@ func isAssigned(fn *ast.FuncDecl, e ast.Expr) bool {
 	return false
 }
 
-// A stateChecker finds the writes in cluster/state and its subpackages. It does not load other
+// A stateChecker finds the writes in state and its subpackages. It does not load other
 // packages, which do not get pointers into a state.
 type stateChecker struct {
 	fset     *token.FileSet
@@ -162,7 +162,7 @@ func newStateChecker(t *testing.T, extra string) *stateChecker {
 	}
 	module := modulePath(t)
 	for _, s := range parsedSources(t) {
-		if (packageSet{"cluster/state/..."}).contains(s.pkg) && !s.isTest {
+		if (packageSet{"state/..."}).contains(s.pkg) && !s.isTest {
 			c.fset = s.fset
 			c.files[module+"/"+s.pkg] = append(c.files[module+"/"+s.pkg], s.file)
 		}
@@ -171,7 +171,7 @@ func newStateChecker(t *testing.T, extra string) *stateChecker {
 	if err != nil {
 		t.Fatal(err)
 	}
-	root := module + "/cluster/state"
+	root := module + "/state"
 	c.files[root] = append(c.files[root], file)
 	if _, err := c.Import(root); err != nil {
 		t.Fatal(err)

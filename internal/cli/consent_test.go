@@ -15,8 +15,8 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
 )
 
 // destructiveCommands gives examples of the arguments with which each command destroys something.

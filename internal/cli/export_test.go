@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
+	"authd/state/health"
 )
 
 // Zone files are named after the domain, but several tenants can claim one name. The file must have

@@ -20,9 +20,9 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
+	"authd/state/platform"
 )
 
 // "authd mail check -" must print the verifier's verdict, and must not report success for a signature

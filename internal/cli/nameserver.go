@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/secondaryconf"
 	"authd/internal/cmdenv"
+	"authd/state/platform"
 	"authd/zone"
 )
 

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/cmdenv"
 	"authd/internal/node"
+	"authd/state"
 )
 
 // openCluster creates the cluster unless it exists, and loads its admin token.

@@ -9,12 +9,12 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/dnscheck/dnsprovider"
 	"authd/internal/text/i18n"
 	"authd/keys"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

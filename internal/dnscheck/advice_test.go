@@ -3,8 +3,8 @@ package dnscheck
 import (
 	"testing"
 
-	"authd/cluster/state"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -12,11 +12,11 @@ import (
 
 	"blitiri.com.ar/go/spf"
 
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/dnscheck/dnsprovider"
 	"authd/keys"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -9,11 +9,11 @@ import (
 	"blitiri.com.ar/go/spf"
 
 	"authd/api/english"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/mailauth"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

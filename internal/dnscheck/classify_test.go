@@ -6,13 +6,13 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
-	"authd/cluster/state/platform"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

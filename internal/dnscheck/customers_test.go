@@ -12,8 +12,8 @@ import (
 
 	"github.com/rogpeppe/go-internal/txtar"
 
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
+	"authd/state"
+	"authd/state/platform"
 	"authd/zone/dnsdata"
 	"authd/zone/zonetest"
 )

@@ -15,14 +15,14 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 	"github.com/miekg/dns"
 
-	"authd/cluster/state"
-	"authd/cluster/state/health"
-	"authd/cluster/state/platform"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/testseed"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/health"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/zonetest"
 )

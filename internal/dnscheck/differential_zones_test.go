@@ -14,8 +14,8 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/cluster/state"
-	"authd/cluster/state/health"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone"
 )
 

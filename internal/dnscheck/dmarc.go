@@ -7,9 +7,9 @@ import (
 	"strconv"
 	"strings"
 
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/mailauth"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state/health"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

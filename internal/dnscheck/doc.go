@@ -2,7 +2,7 @@
 // one for each From name and one for the name servers, with advice for whatever is wrong.
 //
 // The package forms no verdict about a domain. The leader stores what it saw, and package
-// cluster/state/health derives the domain's problems. Package dnsprobe sends the queries, and
+// state/health derives the domain's problems. Package dnsprobe sends the queries, and
 // package i18n has the text of the advice.
 //
 // The scenarios in testdata/customers show real customer mistakes and how authd responds.

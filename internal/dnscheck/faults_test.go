@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/dnscheck/dnsprovider"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state/platform"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

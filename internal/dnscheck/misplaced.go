@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

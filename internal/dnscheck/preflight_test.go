@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/dnscheck/dnsprovider"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

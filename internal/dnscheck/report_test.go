@@ -14,11 +14,11 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 	"authd/zone/zonetest"

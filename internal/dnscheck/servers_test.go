@@ -17,7 +17,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/cluster/state"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/zonetest"
 )

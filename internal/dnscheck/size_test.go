@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

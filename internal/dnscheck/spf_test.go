@@ -12,9 +12,9 @@ import (
 
 	"blitiri.com.ar/go/spf"
 
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/text/i18n"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -10,8 +10,8 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/cluster/state"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
 	"authd/zone/zonetest"
 )
 

@@ -16,9 +16,9 @@ import (
 
 	"authd/api"
 	backup "authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
 )
 
 // These constants configure the bulk emergency rotation test.

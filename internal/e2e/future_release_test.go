@@ -70,11 +70,11 @@ const nextStorageVersion = 5
 //
 // Unlike a build tag, edits leave no test-only code in the program.
 var nextReleaseSourceEdits = []sourceEdit{
-	{"cluster/state/store_version.go", "const MaxStorageVersion = 4", "const MaxStorageVersion = 5"},
+	{"state/store_version.go", "const MaxStorageVersion = 4", "const MaxStorageVersion = 5"},
 	// Add a command.
-	{"cluster/state/write_commands.go", "var commandsByCode = newCommandTable(\n",
+	{"state/write_commands.go", "var commandsByCode = newCommandTable(\n",
 		"var commandsByCode = newCommandTable(\n\tdefine(onAccounts((*accounts.Accounts).GreetTenant), noTenant),\n"},
-	{"cluster/state/accounts/command.go", "// AddTenant ", `// GreetTenant tells a tenant that it is welcome.
+	{"state/accounts/command.go", "// AddTenant ", `// GreetTenant tells a tenant that it is welcome.
 type GreetTenant struct {
 	ID string ` + "`cbor:\"1,keyasint\"`" + `
 }
@@ -96,7 +96,7 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	}
 	command := accounts.AddTenant{`},
 	// Add a field to PatchDomain and to Domain.
-	{"cluster/state/domain_lifecycle.go", "}\n\nfunc (PatchDomain)",
+	{"state/domain_lifecycle.go", "}\n\nfunc (PatchDomain)",
 		"\tColour string `cbor:\"90,keyasint,omitzero\" since:\"5\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n",
 		`	if in.ReasonParam.Reason == "blue" {
@@ -104,15 +104,15 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	}
 	if command.DMARC != nil {
 `},
-	{"cluster/state/domain_lifecycle.go", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
-	{"cluster/state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
-	{"cluster/state/store_domain.go", "const domainFormatVersion = 4", "const domainFormatVersion = 5"},
-	{"cluster/state/store_domain.go", "\tc.formatVersion = domainFormatVersion\n",
+	{"state/domain_lifecycle.go", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n", "func (w *writer) applyPatch(d *Domain, c PatchDomain) (r *apply.Rejection) {\n\tif c.Colour != \"\" {\n\t\td.Colour = c.Colour\n\t}\n"},
+	{"state/domain.go", "\ntype Domain struct {\n", "\ntype Domain struct {\n\tColour string\n"},
+	{"state/store_domain.go", "const domainFormatVersion = 4", "const domainFormatVersion = 5"},
+	{"state/store_domain.go", "\tc.formatVersion = domainFormatVersion\n",
 		"\tc.formatVersion = 4\n\tif d.Colour != \"\" {\n\t\tc.formatVersion = 5\n\t}\n"},
-	{"cluster/state/store_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
+	{"state/store_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
 		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 5 {\n\t\tc.string(&d.Colour)\n\t}\n"},
 	// Change behavior at storage version 5.
-	{"cluster/state/accounts/tenant.go", "\ta.storeTenant(added)\n",
+	{"state/accounts/tenant.go", "\ta.storeTenant(added)\n",
 		"\tif w.StorageVersion() >= 5 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
 	// Change the signature of setup links, which every node must be able to verify.
 	{"internal/apiserver/setup/links.go", "func linkMAC(",
@@ -128,7 +128,7 @@ func linkMAC(`},
 		"secret := signedLinkSecret(key, linkOwner(st, d), "},
 	{"internal/apiserver/setup/links.go", "linkMAC(key, raw[:linkMACOffset], d))\n",
 		"linkMAC(key, raw[:linkMACOffset], d)) || hmac.Equal(raw[linkMACOffset:], linkMAC(key, raw[:linkMACOffset], linkOwner(st, d)))\n"},
-	{"cluster/state/key_clock.go", "func (st State) KeyTiming() keys.Timing {\n",
+	{"state/key_clock.go", "func (st State) KeyTiming() keys.Timing {\n",
 		`func (st State) KeyTiming() keys.Timing {
 	timing := st.oldKeyTiming()
 	if st.storageVersion() >= 5 {
@@ -193,7 +193,7 @@ func TestReplicasAgreeAcrossVersionBump(t *testing.T) {
 	compileMu.Lock()
 	defer compileMu.Unlock()
 	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", writeGoBuildOverlay(t, t.TempDir(),
-		nextReleaseSourceEdits), "-run", "^TestReplicasAgreeOnRandomLogs$", "../../cluster/state")
+		nextReleaseSourceEdits), "-run", "^TestReplicasAgreeOnRandomLogs$", "../../state")
 	if out, err := c.CombinedOutput(); err != nil {
 		t.Errorf("determinism test on the next release: %v, want success\n%s", err, out)
 	}

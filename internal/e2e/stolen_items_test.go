@@ -33,10 +33,10 @@ import (
 	authdcluster "authd/cluster"
 	"authd/cluster/keyring"
 	"authd/cluster/peer"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/nodes"
 )
 
 // theftResults lists what a thief has achieved.

@@ -17,9 +17,9 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/keyring"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
-	"authd/cluster/state/platform"
+	"authd/state"
+	"authd/state/nodes"
+	"authd/state/platform"
 	"authd/zone/dnsdata"
 )
 

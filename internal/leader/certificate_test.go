@@ -17,10 +17,10 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/keyring"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
-	"authd/cluster/state/platform"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -15,10 +15,10 @@ import (
 	"authd/api/english"
 	"authd/cluster"
 	"authd/cluster/fairqueue"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone/dnsdata"
 )
 

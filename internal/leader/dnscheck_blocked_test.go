@@ -11,10 +11,10 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/cluster/state"
-	"authd/cluster/state/health"
-	"authd/cluster/state/platform"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
+	"authd/state/health"
+	"authd/state/platform"
 )
 
 // blockProviders makes all providers drop or refuse the leader's queries, but not its resolver's.

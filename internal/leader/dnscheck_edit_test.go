@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
+	"authd/state"
 	"authd/zone/dnsdata"
 )
 

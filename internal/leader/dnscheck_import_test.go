@@ -16,12 +16,12 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

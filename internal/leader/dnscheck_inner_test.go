@@ -7,11 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
-	"authd/cluster/state/platform"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
+	"authd/state/platform"
 	"authd/zone"
 )
 

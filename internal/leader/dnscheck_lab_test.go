@@ -13,10 +13,10 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/cluster/state"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/testseed"
+	"authd/state"
 	"authd/zone/zonetest"
 )
 

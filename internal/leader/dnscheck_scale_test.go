@@ -19,13 +19,13 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

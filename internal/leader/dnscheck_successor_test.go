@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
+	"authd/state"
 	"authd/zone/dnsdata"
 )
 

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 func (tc *testCluster) setSuspended(tenant string, isSuspended bool) {

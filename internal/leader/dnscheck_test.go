@@ -13,9 +13,9 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/testseed"
+	"authd/state"
+	"authd/state/health"
 )
 
 // withTestCluster runs test in virtual time.

@@ -15,13 +15,13 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
-	"authd/cluster/state/nodes"
-	"authd/cluster/state/platform"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
+	"authd/state/nodes"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -12,7 +12,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
+	"authd/state"
 	"authd/zone"
 )
 

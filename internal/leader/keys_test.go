@@ -13,10 +13,10 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/platform"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/platform"
 	"authd/zone"
 )
 

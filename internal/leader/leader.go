@@ -16,12 +16,12 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
-	"authd/cluster/state/platform"
 	"authd/internal/dnscheck"
 	"authd/internal/leader/webhook"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

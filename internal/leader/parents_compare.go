@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/cluster"
-	"authd/cluster/state"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
+	"authd/state"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
+	"authd/state"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -16,11 +16,11 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
-	"authd/cluster/state/nodes"
-	"authd/cluster/state/platform"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
+	"authd/state/nodes"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

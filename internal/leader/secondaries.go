@@ -15,9 +15,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
-	"authd/cluster/state/platform"
+	"authd/state"
+	"authd/state/apply"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

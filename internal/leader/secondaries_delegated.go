@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"authd/api/english"
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
+	"authd/state"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

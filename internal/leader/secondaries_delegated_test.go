@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/platform"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

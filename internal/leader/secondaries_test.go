@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
-	"authd/cluster/state/platform"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

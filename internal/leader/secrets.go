@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"authd/cluster/keyring"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // renewSecrets creates the secrets that are missing or due, and returns the time until the next

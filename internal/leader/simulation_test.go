@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
-	"authd/cluster/state/platform"
 	"authd/internal/testseed"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -12,10 +12,10 @@ import (
 
 	"authd/api"
 	"authd/cluster/fairqueue"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/audit"
 	"authd/internal/leader/webhook"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/audit"
 )
 
 const (

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/audit"
 	"authd/internal/leader/webhook"
+	"authd/state/accounts"
+	"authd/state/audit"
 )
 
 // A webhookFixture runs the sender of one webhook in simulated time, with a fake receiver.

@@ -21,9 +21,9 @@ import (
 	"authd/atomicfile"
 	"authd/cluster"
 	"authd/cluster/keyring"
-	"authd/cluster/state"
 	"authd/internal/cmdenv"
 	"authd/keys"
+	"authd/state"
 )
 
 // Backups can be encrypted to an age public key whose private key is neither on a node nor on the

@@ -12,9 +12,9 @@ import (
 
 	"filippo.io/age"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/cmdenv"
+	"authd/state"
+	"authd/state/accounts"
 	"authd/zone/zonetest"
 )
 

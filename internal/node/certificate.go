@@ -26,11 +26,11 @@ import (
 	"golang.org/x/crypto/acme"
 
 	"authd/cluster"
-	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/listen"
 	"authd/internal/leader"
 	"authd/internal/node/buildinfo"
 	"authd/internal/web/webui"
+	"authd/state/nodes"
 )
 
 // A publicCertCache holds the decrypted form of the publicly trusted certificate that all nodes

@@ -18,9 +18,9 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state/nodes"
 	"authd/internal/text/tomlfile"
 	"authd/keys"
+	"authd/state/nodes"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -17,11 +17,11 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/keyring"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
 	"authd/internal/node/buildinfo"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // InitFlags holds the flags of "authd init" that describe the new cluster.

@@ -17,11 +17,11 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
 	"authd/internal/text/tomlfile"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // Paths of a node that is installed from the packages.

@@ -12,9 +12,9 @@ import (
 	"sync"
 
 	"authd/cluster/keyring"
-	"authd/cluster/state"
 	"authd/internal/cmdenv"
 	"authd/keys"
+	"authd/state"
 )
 
 // AddKEKCmd implements "authd kek add", which appends a new version to a KEK file.

@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"authd/cluster/keyring"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 func TestKEKInUseCannotBeReplaced(t *testing.T) {

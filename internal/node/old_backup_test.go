@@ -35,7 +35,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver"
 	"authd/internal/cmdenv"
 	"authd/internal/leader"
@@ -43,6 +42,7 @@ import (
 	"authd/internal/text/i18n"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -17,10 +17,10 @@ import (
 
 	"authd/api/english"
 	"authd/cluster"
-	"authd/cluster/state/apply"
-	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
 	"authd/keys"
+	"authd/state/apply"
+	"authd/state/nodes"
 )
 
 // RecoverCmd implements "authd node recover", the last resort after a permanent loss of quorum. It

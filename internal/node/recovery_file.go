@@ -12,8 +12,8 @@ import (
 	"filippo.io/age"
 
 	"authd/cluster"
-	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/state/nodes"
 )
 
 // A recoveryFile holds all that a restore needs besides a backup, so that operators have only one

@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/internal/cmdenv"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // prepareRestore checks the backup in flags, and says what restoring it does. It asks before it

@@ -13,9 +13,9 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/keyring"
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
 	"authd/internal/leader"
+	"authd/state"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 	"authd/zone/transfer"

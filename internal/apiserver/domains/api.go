@@ -18,11 +18,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/leader"
 	"authd/keys"
+	"authd/state"
 )
 
 // Replica is the subset of [cluster.Node] that this package uses.

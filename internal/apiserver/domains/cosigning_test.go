@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
+	"authd/state/accounts"
 )
 
 func TestPlatformDomainCosignsPoolMail(t *testing.T) {

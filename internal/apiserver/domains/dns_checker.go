@@ -11,10 +11,10 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

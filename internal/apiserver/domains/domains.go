@@ -6,9 +6,9 @@ import (
 	"net/http"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
+	"authd/state"
+	"authd/state/apply"
 	"authd/zone/dnsdata"
 )
 

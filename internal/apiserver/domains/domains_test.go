@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
 	"authd/zone/dnsdata"
 )
 

@@ -11,13 +11,13 @@ import (
 
 	"authd/api"
 	"authd/api/english"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/apply"
+	"authd/state/health"
 	"authd/zone/dnsdata"
 )
 

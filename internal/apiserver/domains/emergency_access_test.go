@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 	"authd/keys/keystest"
+	"authd/state"
 	"authd/zone/dnsdata"
 )
 

@@ -12,12 +12,12 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
 )
 
 // startEmergency starts an emergency with the given JSON members and a reason.

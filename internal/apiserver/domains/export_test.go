@@ -2,9 +2,9 @@ package domains
 
 import (
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/text/i18n"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone/dnsdata"
 )
 

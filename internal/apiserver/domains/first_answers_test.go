@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
+	"authd/state/health"
 )
 
 // Customers copy the records from the first response, so they must be right and must never change.

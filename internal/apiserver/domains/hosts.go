@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/state"
 )
 
 func (a *API) chooseHosts(ctx context.Context, in *struct {

@@ -8,12 +8,12 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/apply"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

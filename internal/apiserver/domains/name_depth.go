@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"slices"
 
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
+	"authd/state"
+	"authd/state/apply"
 	"authd/zone/dnsdata"
 )
 

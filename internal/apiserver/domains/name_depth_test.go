@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -6,10 +6,10 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
 	"authd/internal/text/i18n"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone/dnsdata"
 )
 

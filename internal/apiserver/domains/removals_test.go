@@ -8,8 +8,8 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
+	"authd/state"
+	"authd/state/health"
 )
 
 // Deletions that can stop mail count toward the alert. None keeps another tenant from deleting.

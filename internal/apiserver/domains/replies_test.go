@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone/dnsdata"
 )
 

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
+	"authd/state"
+	"authd/state/apply"
 )
 
 type (

@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/servertest"
+	"authd/state/health"
 )
 
 func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {

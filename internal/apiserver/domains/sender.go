@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/request"
 	"authd/internal/text/i18n"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone/dnsdata"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
+	"authd/state/health"
 )
 
 // wantSending checks the action and the problem that the application gets for a domain of the

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
+	"authd/state/health"
 )
 
 func TestTLSAskAllowsOnlyTrackingHosts(t *testing.T) {

@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/request"
 	"authd/internal/text/i18n"
 	"authd/keys"
+	"authd/state"
+	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
+	"authd/state"
+	"authd/state/audit"
 	"authd/zone/dnsdata"
 )
 

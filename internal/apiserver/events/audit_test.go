@@ -12,11 +12,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/audit"
 )
 
 func TestAuditLogRecordsActorAndReason(t *testing.T) {

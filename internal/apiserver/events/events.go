@@ -15,8 +15,8 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/state"
 )
 
 // An API serves the operations for events and webhooks. Its fields are its dependencies.

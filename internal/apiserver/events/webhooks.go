@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
 	"authd/internal/leader/webhook"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/apply"
 )
 
 // Webhooks builds, signs and sends webhook messages. It is safe for concurrent use. All exported

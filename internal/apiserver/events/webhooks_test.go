@@ -9,12 +9,12 @@ import (
 	standard "github.com/standard-webhooks/standard-webhooks/libraries/go"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
 	"authd/internal/leader/webhook"
+	"authd/state"
+	"authd/state/health"
 )
 
 // hasValidSignature reports whether the Standard Webhooks reference library accepts r as signed

@@ -17,10 +17,10 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 func TestPlainHTTPRequiresLoopback(t *testing.T) {

@@ -14,10 +14,10 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/audit"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
+	"authd/state/audit"
 )
 
 // createTokenOverSocket requests a new admin token through the Unix socket at path, and returns the

@@ -12,8 +12,8 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/state"
 )
 
 // MaxConcurrentSnapshotSaves is the maximum number of snapshots that a node saves at once. Each

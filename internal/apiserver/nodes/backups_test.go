@@ -9,9 +9,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
 )
 
 // Downloading a snapshot does not count as a backup until the client confirms that it is stored.

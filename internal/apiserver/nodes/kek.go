@@ -7,9 +7,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/state"
 )
 
 func (a *API) registerKEK(routes *request.Routes) {

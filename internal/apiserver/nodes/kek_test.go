@@ -7,8 +7,8 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state/audit"
 	"authd/internal/apiserver/servertest"
+	"authd/state/audit"
 )
 
 func TestKEKRotationRequiresKeyOnAllNodes(t *testing.T) {

@@ -18,10 +18,10 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/fairqueue"
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
-	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/request"
+	"authd/state"
+	"authd/state/apply"
+	"authd/state/nodes"
 )
 
 // An API serves the operations that manage the cluster. Its fields are its dependencies.

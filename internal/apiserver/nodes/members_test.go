@@ -9,9 +9,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/audit"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/audit"
 )
 
 func TestListMoveAndRemoveMembers(t *testing.T) {

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"authd/api/english"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/keys"
 	"authd/mailauth"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
+	"authd/state"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

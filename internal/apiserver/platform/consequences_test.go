@@ -6,10 +6,10 @@ import (
 	"strings"
 	"testing"
 
-	"authd/cluster/state"
-	stateplatform "authd/cluster/state/platform"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	stateplatform "authd/state/platform"
 	"authd/zone"
 )
 

@@ -10,11 +10,11 @@ import (
 	"slices"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
+	"authd/state"
+	"authd/state/apply"
+	"authd/state/platform"
 	"authd/zone"
 )
 

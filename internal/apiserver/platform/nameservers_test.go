@@ -12,9 +12,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	platformstate "authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
+	platformstate "authd/state/platform"
 	"authd/zone"
 )
 

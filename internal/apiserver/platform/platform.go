@@ -4,7 +4,7 @@
 //
 // Start with [API], which has one file for each resource. The handlers parse requests and make
 // the checks that need the network, such as whether a name server answers. They leave all other
-// validation to the state machine (package cluster/state/platform).
+// validation to the state machine (package state/platform).
 package platform
 
 import (
@@ -13,13 +13,13 @@ import (
 	"net/netip"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
-	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/leader"
 	"authd/internal/text/i18n"
+	"authd/state"
+	"authd/state/apply"
+	"authd/state/nodes"
 	"authd/zone/dnsdata"
 )
 

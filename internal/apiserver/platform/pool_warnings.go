@@ -7,12 +7,12 @@ import (
 	"strings"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
+	"authd/state/apply"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"authd/cluster/state"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/leader"
+	"authd/state"
+	"authd/state/platform"
 )
 
 // The state machine only counts the name servers that resolvers can query. The checks in this file

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
+	"authd/state"
+	"authd/state/apply"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

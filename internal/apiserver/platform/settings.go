@@ -13,11 +13,11 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
 	"authd/internal/web/domainconnect"
 	"authd/internal/web/logo"
+	"authd/state"
+	"authd/state/apply"
 	"authd/zone/dnsdata"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
+	"authd/state/accounts"
 )
 
 // TenantPath holds the path parameter that names a tenant.

@@ -15,10 +15,10 @@ import (
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/mail/dmarc"
 	"authd/keys"
+	"authd/state"
 	"authd/zone/dnsdata"
 )
 

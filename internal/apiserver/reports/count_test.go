@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"authd/cluster/fairqueue"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/state"
 )
 
 func TestKeyVerdict(t *testing.T) {

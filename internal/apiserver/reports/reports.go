@@ -25,12 +25,12 @@ import (
 
 	"authd/api"
 	"authd/cluster/fairqueue"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/mail/dkimdiag"
 	"authd/internal/mail/dmarc"
 	"authd/internal/mail/dmarc/inbox"
+	"authd/state"
 )
 
 // An API accepts the DMARC reports that receivers send and adds them to the totals of the domains

@@ -5,9 +5,9 @@ import (
 	"slices"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/mail/dmarc"
+	"authd/state"
 )
 
 func showTotals(ctx context.Context, in *request.DomainPath) (*struct{ Body api.DMARCTotals }, error) {

@@ -17,12 +17,12 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/mail/dmarc/inbox"
+	"authd/state"
+	"authd/state/health"
 )
 
 // signedDailyReport returns a signed message with a report about the last day, and publishes the

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"testing"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // A request that is rejected for the size of its body must not keep its request slot.

@@ -3,8 +3,8 @@ package request
 import (
 	"slices"
 
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
+	"authd/state"
+	"authd/state/accounts"
 	"authd/zone/dnsdata"
 )
 

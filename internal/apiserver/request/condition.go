@@ -8,8 +8,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
+	"authd/state"
+	"authd/state/apply"
 )
 
 // OpenAPI descriptions of the headers for conditional writes.

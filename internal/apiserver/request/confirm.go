@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // A change can harm mail, so a client can ask for confirmation with [api.ConfirmHeader]. authd then

@@ -17,7 +17,7 @@ import (
 	"authd/api/english"
 	"authd/cluster"
 	"authd/cluster/keyring"
-	"authd/cluster/state/apply"
+	"authd/state/apply"
 )
 
 // An Error is an HTTP error response: an [api.Problem] and its headers.

@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/apply"
+	"authd/state"
+	"authd/state/apply"
 )
 
 const maxIdempotencyKeyLen = 255

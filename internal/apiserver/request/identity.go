@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // A SetupLink holds the authenticated contents of a setup link's secret.

@@ -11,10 +11,10 @@ import (
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/platform"
 	"authd/internal/text/i18n"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"authd/cluster/state/accounts"
+	"authd/state/accounts"
 )
 
 const (

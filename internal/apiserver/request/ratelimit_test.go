@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/cluster/state/accounts"
+	"authd/state/accounts"
 )
 
 // spendChanges attempts up to perSecond changes in each of the given seconds, and returns how many

@@ -11,9 +11,9 @@ import (
 	jsonv1 "github.com/go-json-experiment/json/v1"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/mail/vault"
 	"authd/internal/text/i18n"
+	"authd/state"
 )
 
 // A Request holds the data that handlers need about an API request. It is stored in the request's

@@ -16,8 +16,8 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/text/i18n"
+	"authd/state"
 )
 
 // Routes holds the API's operations and their OpenAPI documentation. Each resource package

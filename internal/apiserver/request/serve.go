@@ -12,7 +12,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 const openAPIHint = "see /openapi.json"

@@ -1,6 +1,6 @@
 package request
 
-import "authd/cluster/state/accounts"
+import "authd/state/accounts"
 
 // An access is the set of callers that an operation admits.
 type access uint16

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // This file holds conversions to API types that several resource packages use.

@@ -9,7 +9,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
+	"authd/state"
 )
 
 // WaitParam is embedded in the input of every write. It holds the query parameter "wait".

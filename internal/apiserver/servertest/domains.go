@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/keys"
+	"authd/state"
+	"authd/state/health"
 )
 
 // This file holds domain helpers that the tests of several packages share.

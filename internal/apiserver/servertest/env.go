@@ -23,13 +23,13 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/tokens"
 	"authd/internal/leader/webhook"
 	"authd/internal/text/i18n"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"authd/cluster/keyring"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/keys"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // The methods in this file replace the node's keyring, which generates IDs, keys and secrets.

@@ -15,13 +15,13 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/leader"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/nodes"
 	"authd/zone/dnsdata"
 )
 

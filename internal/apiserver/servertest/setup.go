@@ -4,8 +4,8 @@ import (
 	"net/http"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/internal/web/snippet"
+	"authd/state/accounts"
 )
 
 // AddSigningDomain adds a domain for the tenant acme, enables DNS verification, publishes the

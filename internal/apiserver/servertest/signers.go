@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state/accounts"
+	"authd/state/accounts"
 )
 
 // RecordSigner adds c to the status of the first member.

@@ -13,12 +13,12 @@ import (
 	"time"
 
 	"authd/cluster/fairqueue"
-	"authd/cluster/state"
-	"authd/cluster/state/nodes"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
 	"authd/internal/text/i18n"
 	"authd/internal/web/domainconnect"
+	"authd/state"
+	"authd/state/nodes"
 )
 
 // Keyring is the subset of [keyring.Keyring] that this package uses.

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
+	"authd/state"
 )
 
 // Setup links are not stored. The secret of a link contains the domain's ID and the expiry time,

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/setup"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 func TestLinkOpensItsPageUntilExpiry(t *testing.T) {

@@ -13,11 +13,11 @@ import (
 
 	"authd/api"
 	"authd/cluster/fairqueue"
-	"authd/cluster/state"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/web/domainconnect"
+	"authd/state"
 )
 
 // A oneClickHandler lets customers have their DNS provider add the records, using the Domain

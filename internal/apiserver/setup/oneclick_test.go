@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/web/domainconnect"
 	"authd/internal/web/domainconnect/domainconnecttest"
+	"authd/state"
+	"authd/state/health"
 )
 
 // A fakeDNSProvider is the fake DNS provider of customer.example. It supports one template.

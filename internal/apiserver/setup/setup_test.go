@@ -13,11 +13,11 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/setup"
 	"authd/internal/web/logo"
 	"authd/internal/web/snippet"
+	"authd/state"
 	"authd/zone/dnsdata"
 )
 

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/state"
 	"authd/zone/dnsdata"
 )
 

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
+	"authd/state/accounts"
 )
 
 func checkAlignment(t *testing.T, env *testEnv, tenant, from, mailFrom string, want api.AlignmentResult) {

@@ -9,8 +9,8 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
+	"authd/state"
 )
 
 // The feed lets mail servers follow changes to signing keys. Nodes keep no state about clients:

@@ -7,10 +7,10 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/audit"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/state"
+	"authd/state/audit"
 	"authd/zone/dnsdata"
 )
 

@@ -10,10 +10,10 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/signing"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
 )
 
 // A feedClient follows the feed as docs/reference/signer-protocol.md describes.

@@ -16,11 +16,11 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/health"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/testseed"
+	"authd/state"
+	"authd/state/health"
+	"authd/state/platform"
 	"authd/zone"
 )
 

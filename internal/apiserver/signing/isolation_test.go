@@ -17,13 +17,13 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/testseed"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

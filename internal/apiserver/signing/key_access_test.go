@@ -8,10 +8,10 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // addDomainWithImportedKey adds a verified domain that signs with an imported key under the

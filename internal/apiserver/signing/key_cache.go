@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/state"
 )
 
 const (

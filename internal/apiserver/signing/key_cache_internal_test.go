@@ -6,9 +6,9 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/state"
 )
 
 func TestKeyCacheMatchesDomainIDAndCiphertext(t *testing.T) {

@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
+	"authd/state/accounts"
 )
 
 // The log has one line for each private key that a token has found in a reply, and no other, even

@@ -16,11 +16,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/internal/mail/vault"
 	"authd/keys"
 	"authd/mailauth"
+	"authd/state"
 	"authd/zone/dnsdata"
 )
 

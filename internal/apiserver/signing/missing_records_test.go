@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/health"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/health"
 )
 
 // wantSigned checks that the feed and a key request both sign mail from a name, or both defer it.

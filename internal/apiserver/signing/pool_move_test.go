@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
+	"authd/state/accounts"
 )
 
 // Mail may reach the servers of either pool during a move, and for as long as it stays queued. Each

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
 	"authd/zone/dnsdata"
 )
 

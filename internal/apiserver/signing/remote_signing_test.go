@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
+	"authd/state/accounts"
 )
 
 // A mail server with a remote-signing token can have messages signed, but cannot obtain a private

@@ -4,7 +4,7 @@ import (
 	"net/http"
 	"testing"
 
-	"authd/cluster/state/accounts"
+	"authd/state/accounts"
 )
 
 // A sender can put any address in From:, so a token limit that covers several tenants does not

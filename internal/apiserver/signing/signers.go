@@ -8,9 +8,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/request"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // These limits say how long a mail server may be silent or behind before operators are told, in

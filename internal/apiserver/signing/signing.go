@@ -20,9 +20,9 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver/request"
 	"authd/keys"
+	"authd/state"
 )
 
 // API serves the signing operations. Its fields are its dependencies.

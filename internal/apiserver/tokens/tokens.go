@@ -17,10 +17,10 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/apply"
 	"authd/internal/apiserver/request"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/apply"
 )
 
 // DefaultAdminTokenTTL is how long an admin token is valid if the request specifies no expiry.

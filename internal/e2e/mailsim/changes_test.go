@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/platform"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/testseed"
+	"authd/state/platform"
 )
 
 // An ordinaryChange lists no expected result. The tests compare what authd announces with what

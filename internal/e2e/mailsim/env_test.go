@@ -21,13 +21,13 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
-	"authd/cluster/state/nodes"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
 	"authd/keys"
+	"authd/state"
+	"authd/state/accounts"
+	"authd/state/nodes"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

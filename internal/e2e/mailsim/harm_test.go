@@ -16,8 +16,8 @@ import (
 	"blitiri.com.ar/go/spf"
 
 	"authd/api"
-	"authd/cluster/state"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
 )
 
 // A harmObserver sends the customers' mail as authd says, keeps all of it queued, and notes what

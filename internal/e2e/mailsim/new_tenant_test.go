@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/e2e/guidetest"
+	"authd/state/accounts"
 )
 
 // TestGiveDomainToAnotherTenant follows both recipes of docs/how-to/customers.md with the real

@@ -13,13 +13,13 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/state"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
 	"authd/internal/leader/webhook"
 	"authd/keys"
 	"authd/keys/keystest"
+	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

@@ -17,14 +17,14 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/state"
-	"authd/cluster/state/accounts"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
 	"authd/internal/leader/webhook"
 	"authd/internal/testseed"
 	"authd/keys/keystest"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // A copiedObject is what an application keeps of a domain or a tenant.

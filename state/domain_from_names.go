@@ -1,0 +1,150 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/cespare/xxhash/v2"
+
+	"authd/api/english"
+	"authd/state/accounts"
+	"authd/state/apply"
+	"authd/state/health"
+	"authd/state/platform"
+	"authd/zone"
+	"authd/zone/dnsdata"
+)
+
+// SetFromNames is the command that replaces [Domain.FromNames]. The domain signs for a listed name
+// if that is within its signing scope.
+type SetFromNames struct {
+	ID    ID             `cbor:"1,keyasint"`
+	Names []dnsdata.Name `cbor:"2,keyasint"`
+}
+
+func (SetFromNames) Code() apply.Code { return 70 }
+
+func (w *writer) setFromNames(c SetFromNames) Result {
+	e := w.editDomain(c.ID, func(_, d *Domain) Result {
+		if slices.Equal(d.FromNames, c.Names) {
+			return resultUnchanged
+		}
+		if r := d.checkFromNames(c.Names); r != nil {
+			return rejected(r)
+		}
+		if r := d.AuthorizeFromNames(c.Names, w.actorRole()); r != nil {
+			return rejected(r)
+		}
+		d.replaceFromNames(slices.Clone(c.Names))
+		return resultChanged
+	})
+	if e.Changed {
+		w.emitDomainUpdated(e.old, e.next)
+	}
+	return e.Result
+}
+
+func (d *Domain) replaceFromNames(names []dnsdata.Name) {
+	former := make([]int, len(names))
+	for i, n := range names {
+		former[i] = slices.Index(d.FromNames, n)
+	}
+	d.health.MoveFromNames(former)
+	d.FromNames = names
+}
+
+func (d *Domain) checkFromNames(names []dnsdata.Name) *apply.Rejection {
+	const field = "from_domains"
+	if len(names) == 0 || len(names) > health.MaxFromNames {
+		return apply.Invalid(field, "got %s, want 1 to %d", english.Count(len(names), "name"), health.MaxFromNames)
+	}
+	for i, n := range names {
+		if r := apply.CheckHost(field, n); r != nil {
+			return r
+		}
+		if slices.Contains(names[:i], n) {
+			return apply.Invalid(field, "%s is listed twice", apply.QuoteName(n))
+		}
+		if !mayListFromName(d.Name, d.RegisteredDomain, n) {
+			return apply.Invalid(field, "%s cannot sign for %s: add that name as a domain of its own",
+				apply.QuoteName(d.Name), apply.QuoteName(n))
+		}
+	}
+	return nil
+}
+
+// mayListFromName reports whether from is at or below domain, or above it in its registered domain.
+func mayListFromName(domain, registered, from dnsdata.Name) bool {
+	return from.In(domain) || registered != "" && domain.In(from) && from.In(registered)
+}
+
+// NeedsAdminToList reports whether only an admin may add a name to the From names of d. The customer
+// who set up promo.corp.example has not agreed to mail from corp.example, but the one who delegated
+// send.corp.example has. A [ChangeMode] keeps this true, because it turns send.X into X.
+func (d *Domain) NeedsAdminToList(from dnsdata.Name) bool {
+	wasSetUp := d.Mode == zone.ModeDelegated && from == platform.FromDomainOfDelegation(d.Name)
+	return d.Name.In(from) && !d.lists(from) && !wasSetUp
+}
+
+// AuthorizeFromNames rejects names unless a token with the given role may list them in d.
+func (d *Domain) AuthorizeFromNames(names []dnsdata.Name, role accounts.Role) *apply.Rejection {
+	if i := slices.IndexFunc(names, d.NeedsAdminToList); i >= 0 && role != accounts.RoleAdmin {
+		return apply.Forbidden("from_domains",
+			"only an admin can list %s, which is above %s: ask the operator, or add it as a domain of its own",
+			apply.QuoteName(names[i]), apply.QuoteName(d.Name))
+	}
+	return nil
+}
+
+// fromNameRefusal returns the code of the reason why mail servers do not let d sign for a From name
+// other than its own, or "". It agrees with [State.CheckAlignment] while d has its records.
+func (st State) fromNameRefusal(d *Domain, from dnsdata.Name) string {
+	switch {
+	case d.State != DomainVerified:
+	case !from.In(d.Name) && d.SigningScopeLabelCount == 0:
+		return health.CodeNotCheckedYet
+	case !from.In(d.SigningScope()):
+		return health.CodeFromOutsideScope
+	}
+	return ""
+}
+
+// hashStrictPolicies returns a hash of the alignment tags in the DMARC policies that authd serves
+// for d, or 0 if there are none. It also returns the From names that they concern.
+func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []dnsdata.Name) {
+	add := func(at dnsdata.Name, policy string) {
+		for _, tag := range AlignmentTags(policy) {
+			sum += uint32(xxhash.Sum64String(string(at) + tag))
+			for _, from := range d.FromNames {
+				if from.In(at) || tag != "adkim=s" && at == d.Name {
+					affected = append(affected, from)
+				}
+			}
+		}
+	}
+	policy := d.DMARC
+	isBelow := func(from dnsdata.Name) bool { return !d.Name.In(from) }
+	if d.Mode == zone.ModeDelegated && slices.ContainsFunc(d.FromNames, isBelow) {
+		pool, _ := st.platformConfig.Pool(d.Pool)
+		policy = cmp.Or(policy, pool.DMARC)
+	}
+	add(d.Name, policy)
+	for _, set := range d.Records {
+		if set.Owner.FirstLabel() == "_dmarc" {
+			add(set.Owner.Parent(), string(slices.Concat(set.Data...)))
+		}
+	}
+	return sum, affected
+}
+
+// AlignmentTags returns the tags of a DMARC policy that can prevent relaxed alignment.
+func AlignmentTags(policy string) (tags []string) {
+	policy = strings.ToLower(strings.Join(strings.Fields(policy), ""))
+	for _, tag := range [...]string{"adkim=s", "psd=y", "psd=n"} {
+		if strings.Contains(policy, tag) {
+			tags = append(tags, tag)
+		}
+	}
+	return tags
+}

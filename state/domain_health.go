@@ -1,0 +1,563 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+
+	"authd/keys"
+	"authd/state/apply"
+	"authd/state/health"
+	"authd/zone"
+	"authd/zone/dnsdata"
+)
+
+// This file connects package health to the rest of the state. A domain is assessed whenever it is
+// stored, so a command that changes an input of healthEnv must store the domains concerned, or
+// queue a sweep.
+
+// Health returns what DNS checks have found out about d. The caller must not modify it.
+func (d *Domain) Health() *health.Health { return &d.health }
+
+// Problems returns what is wrong with the DNS and keys of d. The caller must not modify the list.
+func (d *Domain) Problems() health.Problems { return d.health.Problems() }
+
+// ShownProblems returns the problems of d that users see, which include a suspension. Decisions must
+// read [Domain.Problems] instead, so that a suspension changes nothing that outlasts it.
+func (d *Domain) ShownProblems() health.Problems { return d.health.ShownProblems() }
+
+// Status returns the summary of [Domain.ShownProblems].
+func (d *Domain) Status() health.Status { return d.ShownProblems().Status() }
+
+// NeedsRepair reports whether the customer should be asked to repair d.
+func (d *Domain) NeedsRepair() bool { return d.health.NeedsRepair() }
+
+// SignaturesVerifiable reports whether the last confirmed check lets receivers verify the mail from
+// the domain's own name.
+func (d *Domain) SignaturesVerifiable() bool {
+	_, isBlocked := d.Problems().Blocker(0)
+	return !isBlocked
+}
+
+// isKeyInDoubt reports whether the record of an active key has a problem that only another check, or
+// the expiry of caches, can settle. It reads only the problems, whose changes the feed can follow.
+func (d *Domain) isKeyInDoubt() bool {
+	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
+		awaitsCheck := p.Responsible != health.Customer && slices.Contains(d.activeKeySubjects(), p.Subject)
+		return awaitsCheck || p.Code == health.CodeOldAnswerCached
+	})
+}
+
+// isReachable reports whether receivers get from the customer's DNS to d, even if authd cannot see
+// that.
+func (d *Domain) isReachable() bool {
+	_, isSilent := d.Problems().About(health.Servers)
+	return d.health.HasProof() || isSilent && d.SignaturesVerifiable()
+}
+
+// activeKeySubjects returns the customer's records through which receivers find the active keys.
+func (d *Domain) activeKeySubjects() (subjects []health.Subject) {
+	for i := range d.Servers {
+		subjects = append(subjects, health.Delegation(i))
+	}
+	for i := range d.Rings {
+		if r := &d.Rings[i]; d.Mode == zone.ModeCNAME && r.Active() >= 0 {
+			subjects = append(subjects, d.keySubject(r, r.Active()))
+		}
+	}
+	return subjects
+}
+
+// maxResolverCacheTTL is the longest that resolvers are assumed to cache an answer, in seconds. It
+// matches BIND's default of a week.
+const maxResolverCacheTTL = 7 * 24 * 3600
+
+// healthEnv returns what package health must know about d at the Unix time now.
+func (st State) healthEnv(d *Domain, now int64) *health.Env {
+	timing := st.KeyTiming()
+	env := &health.Env{
+		Now:             now,
+		Jumps:           st.timeJumps.Total,
+		MaxTTL:          maxResolverCacheTTL,
+		Verified:        d.State == DomainVerified,
+		Deleting:        d.State == DomainDeleting,
+		DeleteAt:        d.DeleteAt,
+		Suspended:       st.isDomainTenantSuspended(d),
+		NeverChecked:    !st.Settings().RequiresVerification(d),
+		Keyless:         !d.hasKeys(),
+		Items:           st.healthItems(d),
+		Scope:           d.SigningScopeLabelCount,
+		LeakCachedUntil: d.LeakCachedUntil,
+	}
+	env.OffersNewRecords = d.VerifiedAt != 0
+	if timing != keys.DefaultTiming() {
+		env.MaxTTL = int64(timing.Cache)
+	}
+	needed := d.neededRing()
+	for _, s := range needed.Slots {
+		due := s.Since
+		switch {
+		case s.Stage == keys.Empty:
+		case s.Leaked:
+			due += timing.Grace
+		case s.Stage == keys.Standby && needed.Used:
+			due += timing.Cache
+		}
+		env.KeyDueAt = max(env.KeyDueAt, int64(due)+env.Jumps)
+	}
+	if len(d.leakedKeys().Selectors) > 0 {
+		env.LeakDeadline = st.UnixTime(d.exposedSince + timing.MaxExposure())
+	}
+	addTip := func(code string, until int64) {
+		tip := health.OperatorProblem(code, health.Tip)
+		tip.Until = until
+		env.Tips = append(env.Tips, tip)
+	}
+	if i := needed.Active(); i >= 0 && needed.Slots[i].Key.Imported && needed.Slots[i].Key.IsShort() {
+		addTip(health.CodeKeyShort, 0)
+	}
+	failingUntil := d.DMARCTotals.LastFailingDay + mailFailureTTL + secondsPerDay
+	if _, ok := d.keyWithFailingMail(); ok && now < failingUntil {
+		addTip(health.CodeDKIMFailing, failingUntil)
+	}
+	if env.NeverChecked {
+		addTip(health.CodeVerificationDisabled, 0)
+	}
+	for _, from := range d.FromNames {
+		if env.Verified && st.lacksReplyHost(d, from) {
+			// A subject would make the tip look like the result of checking that name.
+			tip := health.OperatorProblem(health.CodeRepliesUnrouted, health.Tip)
+			tip.Args = health.NewArgs(map[string]string{"name": from.Host()})
+			env.Tips = append(env.Tips, tip)
+		}
+	}
+	if d.State == DomainPending && d.Name != d.RegisteredDomain {
+		env.UncheckedTips = []string{health.CodeWildcardUnchecked}
+		if d.Mode == zone.ModeDelegated {
+			env.UncheckedTips = append(env.UncheckedTips, health.CodeSubdomainsUnknown)
+		}
+	}
+	return env
+}
+
+// lacksReplyHost reports whether from is in the delegated zone of d, and the operator has chosen no
+// host for its replies. The pool's bounce hosts do not count, because they usually refuse replies.
+func (st State) lacksReplyHost(d *Domain, from dnsdata.Name) bool {
+	if d.Mode != zone.ModeDelegated || !from.In(d.Name) || d.HasOwnMX(from) {
+		return false
+	}
+	pool, _ := st.platformConfig.Pool(d.Pool)
+	return from != d.Name || pool.ReplyHost == ""
+}
+
+// HasOwnMX reports whether an extra record of d names the mail hosts of name. At the apex, such a
+// record replaces the pool's.
+func (d *Domain) HasOwnMX(name dnsdata.Name) bool {
+	return slices.ContainsFunc(d.Records, func(s dnsdata.RRset) bool { return s.Owner == name && s.Type == dnsdata.TypeMX })
+}
+
+// healthItems returns the subjects of d: its records, and then its From names.
+func (st State) healthItems(d *Domain) []health.Item {
+	const typicalCount = 6
+	items := make([]health.Item, 0, typicalCount)
+	needed := d.neededRing()
+	signs := func(s keys.Slot) bool { return s.Stage == keys.Active && !s.Key.IsLost() }
+	for i, server := range d.Servers {
+		items = append(items, health.Item{
+			Subject:  health.Delegation(i),
+			Queried:  slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used }),
+			Needed:   true,
+			Active:   slices.ContainsFunc(needed.Slots, signs),
+			ZoneDown: st.isZoneDown(server.Platform),
+		})
+	}
+	if d.Mode == zone.ModeCNAME {
+		for i := range d.Rings {
+			r := &d.Rings[i]
+			for j, s := range r.Slots {
+				target := d.TargetIndex(r, j)
+				// The customer must never be asked to paste a stolen key again.
+				isWithdrawn := target < 0 && s.Leaked && !d.HasKeyCopy(r, j)
+				items = append(items, health.Item{
+					Subject:  d.keySubject(r, j),
+					Queried:  r.Used,
+					Key:      s.Key.Payload,
+					Needed:   r == needed,
+					Active:   signs(s) && !isWithdrawn,
+					Leaked:   s.Leaked,
+					Imported: s.Key.Imported,
+					Pasted:   target < 0,
+					ZoneDown: target >= 0 && st.isZoneDown(d.Targets.Keys[target].Platform),
+				})
+			}
+		}
+		for _, s := range [...]health.Subject{health.Bounce, health.Tracking, health.DMARC} {
+			if st.requiresRecord(d, s) {
+				items = append(items, health.Item{Subject: s, Queried: d.VerifiedAt != 0 && s != health.DMARC})
+			}
+		}
+	}
+	for i, from := range d.FromNames {
+		if from != d.Name {
+			items = append(items, health.Item{Subject: health.FromName(i), Refusal: st.fromNameRefusal(d, from)})
+		}
+	}
+	return items
+}
+
+// neededRing returns the ring on which delivery depends. Most receivers ignore Ed25519, so it
+// counts only if the domain does not sign with RSA, or is just adding it.
+func (d *Domain) neededRing() *Ring {
+	rsa, other := &d.Rings[0], &d.Rings[len(d.Rings)-1]
+	if other.Algorithm == keys.RSA {
+		rsa, other = other, rsa
+	}
+	hasSigned := slices.ContainsFunc(rsa.Slots, func(s keys.Slot) bool { return s.FirstSigned != 0 })
+	isAdding := d.Mode == zone.ModeDelegated && !hasSigned && other.Active() >= 0
+	if rsa.Active() < 0 && (rsa.Dropped || isAdding) {
+		return other
+	}
+	return rsa
+}
+
+func (st State) isZoneDown(number uint32) bool {
+	p, ok := st.platformConfig.ZoneByNumber(number)
+	return ok && p.UnresolvableSince != 0
+}
+
+// keySubject returns the subject for the record of a slot in CNAME mode. The last two are those of
+// pasted keys.
+func (d *Domain) keySubject(r *Ring, slot int) health.Subject {
+	switch i := d.TargetIndex(r, slot); {
+	case i >= 0:
+		return health.KeyRecord(i)
+	case r.Algorithm == keys.RSA:
+		return health.KeyRecord(health.MaxKeyRecords - 2)
+	}
+	return health.KeyRecord(health.MaxKeyRecords - 1)
+}
+
+// HasKeyCopy reports whether the customer's DNS has a TXT copy of a key at a slot of r.
+func (d *Domain) HasKeyCopy(r *Ring, slot int) bool {
+	return d.Mode == zone.ModeCNAME && d.health.CopyAt(d.keySubject(r, slot)) != 0
+}
+
+// links returns the link of each slot of r at the Unix time now, and the next time at which one
+// changes by itself, or 0.
+func (st State) links(d *Domain, r *Ring, now int64) (links []keys.Link, next int64) {
+	links = make([]keys.Link, len(r.Slots))
+	if d.State != DomainVerified {
+		return links, 0
+	}
+	isLinkedSoon := false
+	for i := range r.Slots {
+		link, from := st.link(d, r, i)
+		from += st.timeJumps.Total
+		if from <= now {
+			links[i] = link
+			continue
+		}
+		isLinkedSoon = isLinkedSoon || link == keys.Linked
+		next = min(cmp.Or(next, from), from)
+	}
+	for i := range links {
+		// Mail that waits for the better slot is only late, but mail that fails DKIM may be lost.
+		if isLinkedSoon && links[i] == keys.Partial && i != r.Active() {
+			links[i] = keys.Missing
+		}
+	}
+	return links, next
+}
+
+// link returns the link of a slot, as [health.Health.Link] does.
+func (st State) link(d *Domain, r *Ring, slot int) (link keys.Link, from int64) {
+	s := &r.Slots[slot]
+	if d.Mode == zone.ModeCNAME {
+		link, from = d.health.Link(d.keySubject(r, slot), s.Stage, s.Key.Payload)
+		target := d.TargetIndex(r, slot)
+		if link != keys.Pasted && (target < 0 || st.isZoneDown(d.Targets.Keys[target].Platform)) {
+			return keys.Missing, 0
+		}
+		return link, from
+	}
+	for i := range d.Servers {
+		l, at := d.health.Link(health.Delegation(i), s.Stage, "")
+		isBetter := link == keys.Missing || link == keys.Partial && l == keys.Linked
+		isSooner := l == link && at < from
+		if isBetter || isSooner {
+			link, from = l, at
+		}
+	}
+	return link, from
+}
+
+// A healthChange holds two versions of a domain that differ in problems or ownership. For a new
+// domain old is nil, and for a purged one next is nil.
+type healthChange struct{ old, next *Domain }
+
+// assess updates the problems of d, which is about to replace old.
+func (w *writer) assess(old, d *Domain) {
+	policies, affected := w.hashStrictPolicies(d)
+	if old != nil && policies != d.strictPolicies {
+		former := make([]int, len(d.FromNames))
+		for i, from := range d.FromNames {
+			former[i] = i
+			if slices.Contains(affected, from) {
+				former[i] = -1 // it must be checked again
+			}
+		}
+		d.health.MoveFromNames(former)
+	}
+	d.strictPolicies = policies
+	env := w.healthEnv(d, w.time)
+	d.health.Assess(env)
+	if old != nil && old.VerifiedAt != 0 {
+		d.health.NoteBreakage(old.Problems(), old.VerifiedAt)
+	}
+	d.isUnused = d.isUnused && d.IsClaim() && !slices.ContainsFunc(env.Items, func(item health.Item) bool {
+		_, isFromName := item.Subject.FromIndex()
+		_, isPresent := d.health.Present(item.Subject)
+		return !isFromName && isPresent || d.health.CopyAt(item.Subject) != 0
+	})
+	w.trackHosts(old, d)
+	c := healthChange{old, d}
+	if c.changesOwnership() || old.ShownProblems().Differs(d.ShownProblems()) {
+		w.healthChanges = append(w.healthChanges, c)
+	}
+}
+
+func (c healthChange) changesOwnership() bool {
+	old, d := c.old, c.next
+	return old == nil || d == nil || old.State != d.State ||
+		old.health.HasProof() != d.health.HasProof() || old.SigningScope() != d.SigningScope()
+}
+
+// finishHealth ends a command. It emits the events for each domain's net change.
+func (w *writer) finishHealth() {
+	last := map[ID]*Domain{}
+	for _, c := range w.healthChanges {
+		if c.next != nil {
+			last[c.next.ID] = c.next
+		} else {
+			delete(last, c.old.ID)
+		}
+	}
+	// The domains may belong to other tenants than the actor's.
+	w.withoutActor(func() {
+		for _, c := range w.healthChanges {
+			if c.next != nil && last[c.next.ID] != nil {
+				w.emitHealthEvents(c.old, last[c.next.ID])
+				delete(last, c.next.ID)
+			}
+		}
+	})
+}
+
+// maxReassessedAtOnce limits the domains that one change reassesses without a sweep.
+const maxReassessedAtOnce = 1000
+
+func (w *writer) reassess(ids []ID) {
+	if len(ids) > maxReassessedAtOnce {
+		w.queueReschedule(rescheduleAllPools)
+		return
+	}
+	for _, old := range w.findDomains(ids) {
+		next := old.health
+		next.Assess(w.healthEnv(old, w.time))
+		if next.ShownProblems().Differs(old.ShownProblems()) {
+			w.refreshDomain(old.ID)
+		}
+	}
+}
+
+// initHealth sets the From names of a new domain. It marks the domain as verified if it needs no
+// DNS check: an admin imports it, verification is off, or authd serves the parent zone for its
+// tenant.
+func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
+	d.FromNames = []dnsdata.Name{d.Name}
+	if len(c.FromNames) > 0 {
+		if r := d.checkFromNames(c.FromNames); r != nil {
+			return r
+		}
+		d.FromNames = slices.Clone(c.FromNames)
+	}
+	isImport := len(c.ImportedKeys) > 0
+	scope := d.Name
+	switch {
+	case isImport && c.SigningScope != "":
+		scope = c.SigningScope
+		if r := checkAncestor("signing_scope", scope, d.Name); r != nil {
+			return r
+		}
+	case isImport:
+	case !w.Settings().RequiresVerification(d):
+		scope = d.CustomerZoneApex()
+	case !w.tenantOwnsParentZone(d):
+		return nil
+	}
+	if d.Mode == zone.ModeDelegated {
+		if r := w.checkZoneOwnershipConflict(d); r != nil {
+			return r
+		}
+	}
+	d.State = DomainVerified
+	d.VerifiedAt = w.time
+	d.DeleteAt = 0
+	d.SigningScopeLabelCount = uint8(scope.NumLabels())
+	for _, item := range w.healthItems(d) {
+		_, isFromName := item.Subject.FromIndex()
+		switch {
+		case !isImport && !isFromName:
+			d.health.Trust(item.Subject)
+		case item.Pasted:
+			d.health.Assume(item.Subject, health.HashKey(item.Key), w.time)
+		case isImport && (item.Active || isFromName):
+			d.health.Assume(item.Subject, 0, w.time)
+		}
+		if isImport && !isFromName {
+			d.health.MarkImported(item.Subject)
+		}
+	}
+	if isImport {
+		d.health.MarkImported(health.Servers)
+	}
+	return nil
+}
+
+// RecordDNSCheck is the command that stores what a check saw in a customer's DNS. The leader
+// proposes it only if [State.PreviewDNSCheck] reports a change, so stable domains add nothing to
+// the log.
+type RecordDNSCheck struct {
+	ID ID `cbor:"1,keyasint"`
+	// Basis is a hash of the names and policies on which the check was based.
+	Basis uint64       `cbor:"2,keyasint"`
+	Check health.Check `cbor:"3,keyasint"`
+}
+
+func (RecordDNSCheck) Code() apply.Code { return 39 }
+
+// NewDNSCheck returns the command that records a check of d.
+func NewDNSCheck(d *Domain, check health.Check) RecordDNSCheck {
+	return RecordDNSCheck{ID: d.ID, Basis: d.checkBasis(), Check: check}
+}
+
+// RebaseDNSCheck is like [NewDNSCheck] for a domain that may have changed since it was checked. It
+// keeps the findings that still apply. If a new host or From name discarded them all, a tenant could
+// hide the removal of its records by making such a change during each check.
+func (st State) RebaseDNSCheck(checked *Domain, check health.Check) RecordDNSCheck {
+	d, ok := st.Domain(checked.ID)
+	if !ok || d.checkBasis() == checked.checkBasis() || d.Mode != checked.Mode || d.Name != checked.Name {
+		return NewDNSCheck(checked, check)
+	}
+	var outdated []health.Subject
+	current := d.CustomerRecords()
+	for _, r := range checked.CustomerRecords() {
+		if !slices.Contains(current, r) || d.RequiresCNAME(r.Subject) != checked.RequiresCNAME(r.Subject) {
+			outdated = append(outdated, r.Subject)
+		}
+	}
+	if slices.ContainsFunc(outdated, health.Subject.LeadsToKey) {
+		return NewDNSCheck(checked, check) // the domain was set up again
+	}
+	var kept []health.Finding
+	for _, f := range check.Findings {
+		if i, isFromName := f.Subject.FromIndex(); isFromName {
+			i = slices.Index(d.FromNames, checked.FromNames[i])
+			if i < 0 || d.strictPolicies != checked.strictPolicies {
+				continue
+			}
+			f.Subject = health.FromName(i)
+		}
+		if !slices.Contains(outdated, f.Subject) {
+			kept = append(kept, f)
+		}
+	}
+	check.Findings = kept
+	return NewDNSCheck(d, check)
+}
+
+func (d *Domain) checkBasis() uint64 {
+	var names []byte
+	for _, r := range d.CustomerRecords() {
+		names = append(append(names, r.Owner...), r.Target...)
+		if d.RequiresCNAME(r.Subject) { // The host may have been renamed, and renamed back.
+			names = append(names, r.Type...)
+		}
+	}
+	for _, from := range d.FromNames {
+		names = append(names, from...)
+	}
+	return xxhash.Sum64(names) + uint64(d.strictPolicies)
+}
+
+// PreviewDNSCheck reports whether c would change its domain at the Unix time now, and whether it
+// would confirm a failure.
+func (st State) PreviewDNSCheck(c RecordDNSCheck, now int64) (changes, confirmsFailure bool) {
+	old, ok := st.Domain(c.ID)
+	if !ok || c.Basis != old.checkBasis() {
+		return false, false
+	}
+	return st.applyDNSCheck(old, old.clone(), &c.Check, max(now, st.Time()))
+}
+
+// applyDNSCheck applies check to d, a clone of old. Its results are those of
+// [State.PreviewDNSCheck].
+func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (changes, confirmsFailure bool) {
+	env := st.healthEnv(d, now)
+	outcome := d.health.Record(check, env)
+
+	labels := uint8(d.Name.NumLabels())
+	d.SigningScopeLabelCount = min(outcome.Scope, labels)
+	if n := min(check.ZoneApexLabelCount, labels); n != 0 && int(n) != d.CustomerZoneApex().NumLabels() {
+		d.ZoneApexLabelCount = n
+	}
+	awaitsProof := d.State == DomainPending || d.State == DomainLost
+	switch {
+	case d.State == DomainVerified && outcome.Gone:
+		d.State = DomainLost
+	case awaitsProof && outcome.Proven && st.acceptsProof(d):
+		d.State = DomainVerified
+	}
+	if d.State == DomainPending || d.State == DomainLost {
+		d.SigningScopeLabelCount = 0 // the next proof may come from another zone
+	}
+
+	// What the passing of time alone changes is no reason to write.
+	with, without := d.health, old.health
+	with.Assess(env)
+	without.Assess(env)
+	hasSameNames := d.SigningScopeLabelCount == old.SigningScopeLabelCount &&
+		d.ZoneApexLabelCount == old.ZoneApexLabelCount
+	if d.State == old.State && hasSameNames && with.Equal(&without) {
+		return false, false
+	}
+	return true, outcome.ConfirmsFailure
+}
+
+// recordDNSCheck stores a check. A newly verified delegation may displace other tenants' domains.
+func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
+	e := w.editDomain(c.ID, func(old, d *Domain) Result {
+		switch name := apply.QuoteName(d.Name); {
+		case !c.Check.Valid():
+			return rejected(apply.Invalid("check", "the DNS check of %s is malformed", name))
+		case c.Basis != d.checkBasis():
+			return rejected(apply.Stale("domain", "%s changed during its DNS check: check again", name))
+		}
+		changes, _ := w.applyDNSCheck(old, d, &c.Check, w.time)
+		if d.State == DomainVerified && old.State != DomainVerified {
+			if d.VerifiedAt == 0 {
+				d.VerifiedAt, d.DeleteAt = w.time, 0
+			}
+			if d.Mode == zone.ModeDelegated {
+				displaced, _ := w.zonesDisplacedBy(d)
+				w.unverifyDomains(displaced)
+				w.unverifyOtherTenantsInZone(d)
+				w.unverifyDomains(w.takeOverZone(d))
+			}
+		}
+		return Result{Changed: changes}
+	})
+	w.emitScopeChange(e)
+	return e.Result
+}

@@ -1,0 +1,164 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+
+	"authd/state/apply"
+	"authd/state/health"
+	"authd/zone"
+	"authd/zone/dnsdata"
+)
+
+// hostSubjects lists the bounce host and the link host of a domain in CNAME mode.
+var hostSubjects = [...]health.Subject{health.Bounce, health.Tracking}
+
+// A hostState holds what a domain remembers about one of its hostSubjects.
+type hostState struct {
+	use hostUse
+	// isRenamed is set once [ChooseHosts] has changed the name. See [Domain.RequiresCNAME].
+	isRenamed bool
+}
+
+// A hostUse says whether mail may name a host. The values are stored.
+type hostUse uint8
+
+const (
+	hostUntracked hostUse = iota // the domain was always delegated, or its past is unknown
+	hostUnused                   // it was never found, and not imported
+	hostUsed
+)
+
+// isHostUnused reports whether no mail can name the host hostSubjects[i] of d.
+func (d *Domain) isHostUnused(i int) bool {
+	if _, isPresent := d.health.Present(hostSubjects[i]); isPresent || d.Mode != zone.ModeCNAME {
+		return false
+	}
+	if d.hosts[i].use == hostUntracked {
+		return d.IsClaim() && !d.Imported && len(d.adminBoundTargets()) == 0
+	}
+	return d.hosts[i].use == hostUnused
+}
+
+// initHosts begins to track the hosts of the new domain d. An import brings those that it names and
+// those that the pool uses, because earlier mail may depend on them.
+func (w *writer) initHosts(d *Domain, c AddDomain) {
+	if d.Mode != zone.ModeCNAME {
+		return
+	}
+	isImport := c.Imported || len(c.ImportedKeys) > 0
+	labels := [...]string{c.CustomerNames.Bounce, c.CustomerNames.Tracking}
+	bound := [...]dnsdata.Name{c.BoundTargets.Bounce, c.BoundTargets.Tracking}
+	for i, s := range hostSubjects {
+		d.hosts[i].use = hostUnused
+		if bound[i] != "" || isImport && (labels[i] != "" || w.requiresRecord(d, s)) {
+			d.hosts[i].use = hostUsed
+		}
+	}
+}
+
+// trackHosts remembers which hosts of d have been found. d is about to replace old, which may be nil.
+func (w *writer) trackHosts(old, d *Domain) {
+	if d.Mode != zone.ModeCNAME {
+		return
+	}
+	for i := range d.hosts {
+		h := &d.hosts[i]
+		if h.use == hostUntracked && old != nil && old.IsClaim() {
+			h.use = hostUsed
+			if old.isHostUnused(i) {
+				h.use = hostUnused
+			}
+		}
+		if h.use == hostUnused && !d.isHostUnused(i) {
+			h.use = hostUsed
+		}
+	}
+}
+
+// IsFixedHost reports whether s is a host of d that [ChooseHosts] cannot rename.
+func (st State) IsFixedHost(d *Domain, s health.Subject) bool {
+	i := slices.Index(hostSubjects[:], s)
+	return i >= 0 && !d.isHostUnused(i)
+}
+
+// RequiresCNAME reports whether s is a host of d for which a copy of the pool's records does not
+// count, because it was renamed. A copy does not name its owner, so a verified tenant could
+// otherwise take any such name below its domain, without the customer's consent.
+func (d *Domain) RequiresCNAME(s health.Subject) bool {
+	i := slices.Index(hostSubjects[:], s)
+	return i >= 0 && d.hosts[i].isRenamed
+}
+
+// ChooseHosts is the command that renames the bounce and link hosts of a domain in CNAME mode. It is
+// rejected for a host that was ever found, or was imported. An empty label leaves a host unchanged.
+type ChooseHosts struct {
+	ID       ID     `cbor:"1,keyasint"`
+	Bounce   string `cbor:"2,keyasint,omitempty"`
+	Tracking string `cbor:"3,keyasint,omitempty"`
+}
+
+func (ChooseHosts) Code() apply.Code { return 92 }
+
+func (w *writer) chooseHosts(c ChooseHosts) Result {
+	e := w.editDomain(c.ID, func(old, d *Domain) Result {
+		switch name := apply.QuoteName(d.Name); {
+		case d.Mode != zone.ModeCNAME:
+			return rejected(apply.Invalid("domain",
+				"%s is delegated: only a domain in CNAME mode can choose hosts", name))
+		case d.State == DomainDeleting:
+			return rejected(domainConflict(d.ID, "domain", "%s is scheduled for deletion: restore it first", name))
+		}
+		names := &d.CustomerNames
+		names.Bounce = cmp.Or(c.Bounce, names.Bounce)
+		names.Tracking = cmp.Or(c.Tracking, names.Tracking)
+		result := resultUnchanged
+		for i, h := range [...]struct{ field, former, label, sibling string }{
+			{"return_path_domain", old.CustomerNames.Bounce, names.Bounce, names.Tracking},
+			{"tracking_domain", old.CustomerNames.Tracking, names.Tracking, names.Bounce},
+		} {
+			if h.label == h.former {
+				continue
+			}
+			if !old.isHostUnused(i) {
+				return rejected(domainConflict(d.ID, h.field,
+					"%s cannot be renamed, because delivered mail may depend on it: keep that name",
+					apply.QuoteName(d.childName(h.former))))
+			}
+			if r := w.checkChosenHost(d, h.field, h.label, h.sibling); r != nil {
+				return rejected(r)
+			}
+			d.hosts[i].isRenamed = true
+			d.health.Rename(hostSubjects[i], w.time)
+			result = resultChanged
+		}
+		return result
+	})
+	if e.Changed {
+		w.emitDomainUpdated(e.old, e.next)
+	}
+	return e.Result
+}
+
+// HasCopiedHost reports whether d is verified, and its customer publishes a copy of the pool's
+// records in place of the CNAME s, which is [health.Bounce] or [health.Tracking]. A copy does not
+// follow changes of the pool.
+func (d *Domain) HasCopiedHost(s health.Subject) bool {
+	code := health.CodeBounceCopied
+	if s == health.Tracking {
+		code = health.CodeTrackingCopied
+	}
+	_, isPresent := d.health.Present(s)
+	return d.State == DomainVerified && isPresent && d.health.HasTip(code)
+}
+
+// CopiedHostCount returns the number of domains in a pool for which [Domain.HasCopiedHost] is true.
+// It decodes none of them.
+func (st State) CopiedHostCount(pool string, s health.Subject) (n int) {
+	for range st.indexes[indexByCopiedHost].scan(copiedHostPrefix(pool, s), "") {
+		n++
+	}
+	return n
+}
+
+func copiedHostPrefix(pool string, s health.Subject) string { return string(s) + pool + exactNameSep }

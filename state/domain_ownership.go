@@ -1,0 +1,264 @@
+package state
+
+import (
+	"slices"
+
+	"authd/state/apply"
+	"authd/state/health"
+	"authd/zone"
+	"authd/zone/dnsdata"
+)
+
+// Ownership of names is decided when a command is applied, because concurrent requests are ordered
+// only there. A verified delegated domain owns its name and all names below it.
+
+// takeOverZone prepares d, a newly verified delegated domain, to serve its zone. It returns the
+// domains that served the zone until now, which the caller must unverify, and raises the serial of
+// d past theirs.
+func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
+	if !d.ownsZone() {
+		return nil
+	}
+	for _, other := range w.OnceVerifiedDomainsNamed(d.Name) {
+		if other.ID == d.ID || other.Mode != zone.ModeDelegated || other.VerifiedAt == 0 {
+			continue
+		}
+		displaced = append(displaced, other)
+		if behind := w.delegatedZoneSerial(other) - w.delegatedZoneSerial(d); int32(behind) >= 0 {
+			d.Serial += behind + 1
+		}
+	}
+	return displaced
+}
+
+// zonesDisplacedBy returns the zones of other tenants that lose their verification because a DNS
+// check found the delegation of d.
+//
+// Zones below d are superseded, because the parent now delegates the whole subtree to d. A zone
+// above d is superseded if its own delegation is gone or it is scheduled for deletion, since its
+// tenant could otherwise block the name indefinitely. Any other zone above d makes ok false.
+//
+// The list is not limited, because the other tenant could then add zones faster than they are
+// superseded. Each was added by a command that cost as much as superseding it does.
+func (st State) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
+	for n := range d.Name.Parent().Suffixes() {
+		other := st.domainOwningZone(n)
+		if other == nil {
+			continue
+		}
+		if other.Tenant == d.Tenant {
+			break // no other tenant can own a zone above this one
+		}
+		if other.State != DomainDeleting && other.health.HasProof() {
+			return nil, false
+		}
+		list = append(list, other)
+	}
+	for top := range st.topZonesBelow(d.Name) {
+		if top.Tenant != d.Tenant {
+			list = append(list, st.findDomains(st.indexes[indexByOwnedZone].inSubtree(top.Name, maxDomains))...)
+		}
+	}
+	return list, true
+}
+
+// unverifyOtherTenantsInZone removes the verification of other tenants' domains inside the zone of
+// d, except for those that own a zone themselves.
+//
+// It is called when a tenant gets the zone. Such domains were verified by records that no longer
+// exist, but authd would keep serving a lost zone, and would let a domain in CNAME mode keep its
+// names for three more days. A DNS check can verify them again.
+func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
+	var list []*Domain
+	for id := range w.indexes[indexOnceVerifiedByName].scan(d.Name.SortKey(), "") {
+		r, _ := w.domains.Get(id.tableKey())
+		if id == d.ID || r.decodeBasicFields().Tenant == d.Tenant || r.verifiedAt() == 0 {
+			continue
+		}
+		other := w.decodeDomain(r)
+		// zonesDisplacedBy and takeOverZone handle the rivals.
+		isRival := other.Mode == zone.ModeDelegated && (other.ownsZone() || other.Name == d.Name)
+		if !isRival {
+			list = append(list, other)
+		}
+	}
+	w.unverifyDomains(list)
+}
+
+// acceptsProof reports whether the records of d verify it.
+func (st State) acceptsProof(d *Domain) bool {
+	if d.IsClaim() && st.isNameFull(d.Name) {
+		return false
+	}
+	if d.Mode != zone.ModeDelegated {
+		return true
+	}
+	_, ok := st.zonesDisplacedBy(d)
+	return ok
+}
+
+// checkZoneOwnershipConflict rejects d if another tenant owns a zone at, above or below its name,
+// so that every subtree has one owner. An application may show the rejection to its tenant, so it
+// names the conflicting domain but not its tenant.
+func (st State) checkZoneOwnershipConflict(d *Domain) *apply.Rejection {
+	conflict := func(relation string, other *Domain) *apply.Rejection {
+		return domainConflict(other.ID, "domain", "%s is %s %s, which another tenant has verified (domain %s)",
+			apply.QuoteName(d.Name), relation, apply.QuoteName(other.Name), other.ID)
+	}
+	above := st.domainOwningEnclosingZone(d.Name)
+	if above != nil && above.Tenant != d.Tenant {
+		return conflict("within", above)
+	}
+	for below := range st.topZonesBelow(d.Name) {
+		if below.Tenant != d.Tenant {
+			return conflict("a parent of", below)
+		}
+	}
+	return nil
+}
+
+// ownsZone reports whether d is the verified owner of a delegated zone. A domain that is scheduled
+// for deletion stays the owner until it is deleted or the parent delegates to another domain. A
+// lost domain owns nothing.
+func (d *Domain) ownsZone() bool {
+	return d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && d.State != DomainLost
+}
+
+// domainOwningZone returns the domain that owns the zone n, or nil.
+func (st State) domainOwningZone(n dnsdata.Name) *Domain {
+	owner := st.findDomains(st.indexes[indexByOwnedZone].lookup(n))
+	if len(owner) == 0 {
+		return nil
+	}
+	return owner[0]
+}
+
+// domainOwningEnclosingZone returns the domain that owns the closest zone at or above n, or nil.
+func (st State) domainOwningEnclosingZone(n dnsdata.Name) *Domain {
+	for n := range n.Suffixes() {
+		if d := st.domainOwningZone(n); d != nil {
+			return d
+		}
+	}
+	return nil
+}
+
+// ZonesReachedThrough returns the names of up to limit verified zones inside that of d which resolvers
+// reach only through the delegation of d. All belong to its tenant.
+func (st State) ZonesReachedThrough(d *Domain, limit int) (names []dnsdata.Name) {
+	above := st.domainOwningEnclosingZone(d.Name.Parent())
+	if !d.ownsZone() || above != nil && above.isReachable() {
+		return nil
+	}
+	for id := range st.indexes[indexByOwnedZone].scan(d.Name.SortKey(), "") {
+		if len(names) == limit {
+			break
+		}
+		if below, _ := st.domains.basicFields(id); id != d.ID && below.State == DomainVerified {
+			names = append(names, below.Name)
+		}
+	}
+	return names
+}
+
+// delegatedZoneSerial returns the SOA serial of the delegated zone of d.
+func (st State) delegatedZoneSerial(d *Domain) uint32 {
+	pool, _ := st.platformConfig.Pool(d.Pool)
+	return d.Serial + pool.Serial
+}
+
+// unverifyDomains calls unverifyDomain for each domain. The events omit the actor, because the
+// domains may belong to other tenants.
+func (w *writer) unverifyDomains(displaced []*Domain) {
+	w.withoutActor(func() {
+		for _, other := range displaced {
+			w.emitScopeChange(w.editDomain(other.ID, w.unverifyDomain))
+		}
+	})
+}
+
+// unverifyDomain removes the verification of a domain to which DNS no longer points, and stops
+// serving its zone if it is delegated. Unless it is scheduled for deletion, the domain is lost
+// until a DNS check verifies it again.
+func (w *writer) unverifyDomain(_, d *Domain) Result {
+	d.VerifiedAt, d.SigningScopeLabelCount = 0, 0
+	if d.State != DomainDeleting {
+		d.State = DomainLost
+	}
+	env := w.healthEnv(d, w.time)
+	var check health.Check
+	for _, item := range env.Items {
+		_, isFromName := item.Subject.FromIndex()
+		if _, isPresent := d.health.Present(item.Subject); isPresent && !isFromName {
+			check.Findings = append(check.Findings, health.Finding{
+				Subject: item.Subject,
+				Result:  health.Bad,
+				Advice:  health.Advice{Code: health.CodeRecordMissing},
+				TTL:     zone.TTLNS,
+			})
+		}
+	}
+	d.health.Record(&check, env)
+	return resultChanged
+}
+
+// A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim
+// any name from any number of accounts, so a claim never affects or blocks other tenants' domains.
+
+// IsClaim reports whether d has never been verified. A domain from a backup may lack wasVerified,
+// so a key that has signed is evidence too. A deleted domain keeps that key until it is purged.
+func (d *Domain) IsClaim() bool {
+	return d.VerifiedAt == 0 && d.State != DomainLost && !d.wasVerified &&
+		!slices.ContainsFunc(d.Rings, Ring.mayHaveMailInTransit)
+}
+
+// isNameFull reports whether no further claim of the name n may be verified.
+func (st State) isNameFull(n dnsdata.Name) bool {
+	return len(st.indexes[indexOnceVerifiedByName].lookup(n)) >= maxDomainsPerName
+}
+
+// withoutActor calls fn, and omits the actor, source and reason from the events that it emits. It
+// is for side effects that the actor did not ask for, as on another tenant's domains.
+func (w *writer) withoutActor(fn func()) {
+	saved := w.entry
+	w.entry.Actor = clusterActorName
+	w.entry.Source = ""
+	w.entry.Reason = ""
+	fn()
+	w.entry = saved
+}
+
+// clusterActorName is the actor of events whose real actor is withheld.
+const clusterActorName = "cluster"
+
+// CheckNesting validates a new domain that may be inside a zone of its tenant. If it is delegated, it
+// is verified at once, so the customer must still delegate that zone. It must hide no host or extra
+// record there, because authd answers from the closest zone.
+//
+// It is no rule of the state machine, so an admin's import is exempt.
+func (st State) CheckNesting(tenant string, name dnsdata.Name, mode zone.Mode) *apply.Rejection {
+	above := st.domainOwningEnclosingZone(name)
+	if mode != zone.ModeDelegated || above == nil || above.Tenant != tenant || above.Name == name {
+		return nil
+	}
+	// The checks of an inner zone notice later than those of an outer one that the delegation is gone.
+	for outer := above; outer != nil; outer = st.domainOwningEnclosingZone(outer.Name.Parent()) {
+		if outer.State == DomainVerified && !outer.health.HasProof() {
+			return domainConflict(outer.ID, "domain",
+				"%s is within %s, whose delegation is not confirmed: verify that domain, and repair it if necessary",
+				apply.QuoteName(name), apply.QuoteName(outer.Name))
+		}
+	}
+	if name == above.ReturnPathDomain() || name == above.TrackingDomain() {
+		return domainConflict(above.ID, "domain", "%s is the bounce or link host of %s: choose another name",
+			apply.QuoteName(name), apply.QuoteName(above.Name))
+	}
+	for _, set := range above.Records {
+		if set.Owner.In(name) || set.Type == dnsdata.TypeNS && name.In(set.Owner) {
+			return domainConflict(above.ID, "domain",
+				"%s would hide the extra record at %s: choose another name, or have the operator delete that record",
+				apply.QuoteName(name), apply.QuoteName(set.Owner))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,166 @@
+package state
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"authd/state/apply"
+	"authd/zone"
+	"authd/zone/dnsdata"
+)
+
+func TestExtraRecords(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeDelegated, "acme"))
+	f.mustApply(newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"))
+	put := func(s dnsdata.RRset) SetRecords { return SetRecords{Domain: testID(1), RRsets: []dnsdata.RRset{s}} }
+	f.mustApply(put(mustRRset("www.send.customer.test", dnsdata.TypeA, 300, "192.0.2.1")))
+	if r := f.mustApply(put(mustRRset("www.send.customer.test", dnsdata.TypeA, 300, "192.0.2.1"))); r.Changed {
+		t.Error("repeated SetRecords: Changed = true, want false")
+	}
+	before := f.domain(testID(1)).Serial
+	f.mustApply(put(mustRRset("send.customer.test", dnsdata.TypeTXT, 3600, "site-verification=1")))
+	if f.domain(testID(1)).Serial == before {
+		t.Error("adding a record did not change the serial")
+	}
+	if s, ok := f.servedRRset(testID(1), "send.customer.test", dnsdata.TypeTXT); !ok || len(s.Data) != 2 {
+		t.Errorf("TXT at the apex = %v, want the SPF record and the new value", s.Values())
+	}
+	ns := mustRRset("sub.send.customer.test", dnsdata.TypeNS, 300, "ns.other.test.")
+	for _, c := range []struct {
+		name     string
+		command  SetRecords
+		field    string
+		wantText string
+	}{
+		{"outside", put(mustRRset("customer.test", dnsdata.TypeA, 300, "192.0.2.1")), "name", "not in send.customer.test"},
+		{"managed key", put(mustRRset("k1-ty3xto._domainkey.send.customer.test", dnsdata.TypeTXT, 300, "x")),
+			"values", "managed"},
+		{"managed MX", put(mustRRset("bounce.send.customer.test", dnsdata.TypeMX, 300, "1 mx.test.")),
+			"values", "managed"},
+		{"beside a CNAME", put(mustRRset("www.send.customer.test", dnsdata.TypeCNAME, 300, "x.test.")), "type", "CNAME"},
+		{"TTL too low", put(dnsdata.RRset{
+			Owner: mustName("a.send.customer.test"),
+			Type:  dnsdata.TypeA,
+			TTL:   59,
+			Data:  [][]byte{{192, 0, 2, 1}},
+		}), "ttl", "60"},
+		{"TTL too high", put(dnsdata.RRset{
+			Owner: mustName("a.send.customer.test"),
+			Type:  dnsdata.TypeA,
+			TTL:   86401,
+			Data:  [][]byte{{192, 0, 2, 1}},
+		}), "ttl", "86400"},
+		{"TTL differs from SPF record", put(mustRRset("send.customer.test", dnsdata.TypeTXT, 300, "x")), "ttl", "3600"},
+		{"SOA", put(dnsdata.RRset{
+			Owner: mustName("send.customer.test"),
+			Type:  dnsdata.TypeSOA,
+			TTL:   300,
+			Data:  [][]byte{{0}},
+		}), "type", "SOA"},
+		{"invalid RDATA", put(dnsdata.RRset{
+			Owner: mustName("a.send.customer.test"),
+			Type:  dnsdata.TypeA,
+			TTL:   300,
+			Data:  [][]byte{{1}},
+		}), "values", ""},
+		{"duplicate value", put(dnsdata.RRset{
+			Owner: mustName("a.send.customer.test"),
+			Type:  dnsdata.TypeA,
+			TTL:   300,
+			Data:  [][]byte{{192, 0, 2, 1}, {192, 0, 2, 1}},
+		}), "values[1]", "unique"},
+		{"CNAME mode", SetRecords{
+			Domain: testID(2),
+			RRsets: []dnsdata.RRset{mustRRset("www.customer.test", dnsdata.TypeA, 300, "192.0.2.1")},
+		}, "name", "CNAME mode"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			f.t = t
+			f.mustReject(c.command, apply.KindInvalid, c.field, c.wantText)
+		})
+	}
+	f.t = t
+	f.mustApply(SetRecords{Domain: testID(1), RRsets: []dnsdata.RRset{ns}})
+	f.mustApply(put(dnsdata.RRset{Owner: mustName("www.send.customer.test"), Type: dnsdata.TypeA}))
+	if _, ok := f.servedRRset(testID(1), "www.send.customer.test", dnsdata.TypeA); ok {
+		t.Error("removed record is still served")
+	}
+	if r := f.mustApply(put(dnsdata.RRset{Owner: mustName("www.send.customer.test"), Type: dnsdata.TypeA})); r.Changed {
+		t.Error("repeated removal: Changed = true, want false")
+	}
+}
+
+func TestUpdateRRsetsLimits(t *testing.T) {
+	sets := []dnsdata.RRset{}
+	size := 0
+	long := make([]byte, 60000)
+	for i := range 10 {
+		owner := mustName(fmt.Sprintf("r%d.send.customer.test", i))
+		_, r := apply.UpdateRRsets(&sets, &size,
+			dnsdata.RRset{Owner: owner, Type: 99, TTL: 300, Data: [][]byte{long}}, 100, 300_000)
+		if r != nil {
+			if r.Field != "values" || i != 4 {
+				t.Fatalf("RRset %d was rejected with %v, want RRset 4 rejected at field values", i, r)
+			}
+			break
+		}
+	}
+	_, r := apply.UpdateRRsets(&sets, &size,
+		mustRRset("z.send.customer.test", dnsdata.TypeA, 300, "192.0.2.1"), len(sets), 300_000)
+	if r == nil || r.Field != "name" {
+		t.Errorf("UpdateRRsets beyond the count limit = %v, want a rejection at field name", r)
+	}
+	if size != apply.TotalRRsetSize(sets) {
+		t.Errorf("tracked size = %d, want %d", size, apply.TotalRRsetSize(sets))
+	}
+}
+
+func TestDomainRecordSizeLimit(t *testing.T) {
+	largeTXT := func(owner string) dnsdata.RRset {
+		var values []string
+		for i := range 7 {
+			values = append(values, fmt.Sprint(i, strings.Repeat("x", 4000)))
+		}
+		return mustRRset(owner, dnsdata.TypeTXT, 300, values...)
+	}
+	f := newFixture(t)
+	delegated := f.addDelegatedDomain(1, "send.customer1.example", "acme")
+	var sets []dnsdata.RRset
+	for n := range maxDomainRecordBytes / 28_000 {
+		sets = append(sets, largeTXT(fmt.Sprintf("x%02d.send.customer1.example", n)))
+	}
+	f.mustApply(SetRecords{Domain: delegated, RRsets: sets})
+	extra := largeTXT("y.send.customer1.example")
+	f.mustReject(SetRecords{Domain: delegated, RRsets: []dnsdata.RRset{extra}},
+		apply.KindInvalid, "values", "records would total")
+	f.mustApply(SetRecords{
+		Domain: delegated,
+		RRsets: []dnsdata.RRset{{Owner: mustName("x00.send.customer1.example"), Type: dnsdata.TypeTXT}},
+	}) // frees space
+	f.mustApply(SetRecords{Domain: delegated, RRsets: []dnsdata.RRset{extra}})
+}
+
+// Applying a command blocks every node, so the cost per RRset must stay small even for a command
+// that replaces the maximum number.
+func BenchmarkReplaceMaxRRsetsOfOneDomain(b *testing.B) {
+	f := newFixture(b)
+	d := f.addDelegatedDomain(1, "send.customer1.example", "acme")
+	var commands [2]SetRecords
+	for i := range commands {
+		commands[i] = SetRecords{Domain: d}
+		for n := range MaxDomainRRsets {
+			owner := fmt.Sprintf("s%03d._domainkey.send.customer1.example", n)
+			commands[i].RRsets = append(commands[i].RRsets,
+				mustRRset(owner, dnsdata.TypeCNAME, uint32(300+i), "key.other.example."))
+		}
+	}
+	f.mustApply(commands[0])
+	for b.Loop() {
+		_, results, _ := f.st.Apply(f.raftIndex+1, []Entry{{At: f.now, Command: commands[1]}})
+		if !results[0].Changed {
+			b.Fatalf("Changed = false, want true; rejection: %v", results[0].Rejection)
+		}
+	}
+}

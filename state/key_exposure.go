@@ -1,0 +1,292 @@
+package state
+
+import (
+	"slices"
+
+	"authd/keys"
+	"authd/state/health"
+)
+
+// markLeaked marks the keys of d that the emergency r covers.
+func (st State) markLeaked(r *Rotation, d *Domain) {
+	for i := range d.Rings {
+		ring := &d.Rings[i]
+		for j := range ring.Slots {
+			s := &ring.Slots[j]
+			isGone := s.Stage == keys.Empty && s.FirstSigned == 0
+			if isGone || !st.hasLeaked(r, d, s) {
+				continue
+			}
+			s.Leaked = true
+			d.exposedSince = st.KeyTime()
+			if r.StopSigning && ring.Active() == j {
+				ring.Apply(keys.Step{Slot: j, To: keys.Retired}, keys.Key{}, st.KeyTime())
+			}
+		}
+	}
+}
+
+// hasLeaked reports whether the emergency r covers s, a slot of d. The keys may have moved between
+// the start of r and its visit.
+func (st State) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
+	switch r.Leak {
+	case LeakOne:
+		return s.Selector == r.Selector || r.Scope.Key != 0 && s.Selector == d.selectorOfKey(r.Scope.Key)
+	case LeakAll:
+		return true // A standby may be older than it looks, because its wait can restart.
+	}
+	wasImported := s.Key.Imported || d.isExtraSlot(s.Selector) // also after its revocation
+	isSpared := r.Leak == LeakGenerated && wasImported
+	return s.FirstSigned != 0 && s.FirstSigned < r.Before && !isSpared
+}
+
+// selectorOfKey returns the selector at which d or its customer publishes key, or "".
+func (d *Domain) selectorOfKey(key health.KeyHash) string {
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		for j, s := range r.Slots {
+			hasCopy := d.HasKeyCopy(r, j) && d.health.CopyAt(d.keySubject(r, j)) == key
+			if health.HashKey(s.Key.Payload) == key || hasCopy {
+				return s.Selector
+			}
+		}
+	}
+	return ""
+}
+
+// isInEmergency reports whether d signs with a leaked key, is waiting for the successor of one, or
+// has a pasted copy of one.
+func (st State) isInEmergency(d *Domain) bool {
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		active := r.Active()
+		links, _ := st.links(d, r, int64(keys.Never))
+		hasLink := slices.Contains(links, keys.Linked) || slices.Contains(links, keys.Partial)
+		awaitsKey := hasLink && !d.isStopped(r) && !st.hasGoodKey(d, r)
+		if awaitsKey || active >= 0 && r.Slots[active].Leaked {
+			return true
+		}
+	}
+	return len(d.leakedKeys().Pasted) > 0
+}
+
+// hasGoodKey reports whether r, a ring of d, has an active key that is secret and that receivers
+// can find.
+func (st State) hasGoodKey(d *Domain, r *Ring) bool {
+	links, _ := st.links(d, r, st.time)
+	return !r.IsUrgent(&keys.Facts{Links: links})
+}
+
+// MailStopped reports whether d has lost its active key, although it may sign. It also returns the
+// Unix time at which the next key is expected to sign, as seen at now, or 0 if the customer must act.
+func (st State) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped bool) {
+	r := d.neededRing()
+	if !r.Used || r.Active() >= 0 || !st.CanSign(d) {
+		return 0, false
+	}
+	resumesAt, _ = st.NextSwitch(d, r, now)
+	return resumesAt, true
+}
+
+// goneFromCaches returns the Unix time at which a key that is revoked at the given one stops
+// verifying.
+func (st State) goneFromCaches(revokedAt int64) int64 {
+	timing := st.KeyTiming()
+	return revokedAt + int64(timing.PropagationTimeout+timing.Cache)
+}
+
+// An Exposure describes the leaked keys of a domain with which forged mail may verify.
+type Exposure struct {
+	Selectors []string // of the keys that authd has yet to revoke
+	Pasted    []string // of the copies in the customer's DNS, which only the customer can revoke
+	// Until is the Unix time at which all but the copies stop verifying. It is 0 if they have, or if
+	// a revocation waits for the customer.
+	Until int64
+}
+
+// Exposed reports whether any leaked key may verify.
+func (e Exposure) Exposed() bool { return len(e.Selectors) > 0 || len(e.Pasted) > 0 || e.Until != 0 }
+
+// isRevocable reports whether authd can end a part of e. Revoking a key does not affect its copy.
+func (e Exposure) isRevocable() bool {
+	return slices.ContainsFunc(e.Selectors, func(s string) bool { return !slices.Contains(e.Pasted, s) })
+}
+
+// leakedKeys returns the exposure of d without a time.
+func (d *Domain) leakedKeys() (e Exposure) {
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		for j, s := range r.Slots {
+			if s.Leaked && s.Stage != keys.Empty && !d.isExtraSlot(s.Selector) {
+				e.Selectors = append(e.Selectors, s.Selector)
+			}
+			if s.Leaked && d.HasKeyCopy(r, j) {
+				e.Pasted = append(e.Pasted, s.Selector)
+			}
+		}
+	}
+	return e
+}
+
+// updateExposure derives d.exposedSince, and remembers how long caches may hold the leaks of d.
+func (w *writer) updateExposure(old, d *Domain) {
+	for i := 0; old != nil && i < len(old.Rings); i++ {
+		r := &old.Rings[i]
+		for j, s := range r.Slots {
+			if s.Leaked && old.HasKeyCopy(r, j) && d.health.CopyAt(old.keySubject(r, j)) == 0 {
+				// The customer has deleted a copy, whose TTL may be longer than ours.
+				d.LeakCachedUntil = max(d.LeakCachedUntil, w.time+old.health.TTL(old.keySubject(r, j)))
+			}
+		}
+	}
+	switch e := d.leakedKeys(); {
+	case !e.Exposed():
+		d.exposedSince = 0
+	case d.exposedSince == 0:
+		d.exposedSince = w.KeyTime()
+	case e.isRevocable() && old != nil && !old.leakedKeys().isRevocable():
+		d.exposedSince = w.KeyTime() // authd is not late for the time that the customer took
+	}
+	w.leaksCachedUntil = max(w.leaksCachedUntil, d.LeakCachedUntil)
+}
+
+// WithPendingLeaks returns d with its keys marked by the emergencies that have yet to visit it.
+func (st State) WithPendingLeaks(d *Domain) *Domain {
+	for _, r := range st.rotations {
+		if r.IsEmergency() && r.mustVisit(d) {
+			d = d.clone()
+			st.markLeaked(r, d)
+		}
+	}
+	return d
+}
+
+// ExposureAfterRetiring returns the Unix time at which a stolen key stops verifying if it retires at
+// the given one.
+func (st State) ExposureAfterRetiring(at int64) int64 {
+	return st.goneFromCaches(at + int64(st.KeyTiming().Grace) + 1)
+}
+
+// Exposure returns the exposure of d at the Unix time now, including the keys that an emergency has
+// yet to mark. It allows for a dead name server, but not for queueing.
+//
+// It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
+// needs only the public key in DNS.
+func (st State) Exposure(d *Domain, now int64) Exposure {
+	d = st.WithPendingLeaks(d)
+	e := d.leakedKeys()
+	until := d.LeakCachedUntil
+	left := slices.Clone(e.Selectors)
+	for i := 0; i < len(d.Rings) && len(left) > 0; i++ {
+		r := &d.Rings[i]
+		for step := range st.forecast(d, r, st.keyTimeFor(now), st.KeyTiming().PropagationTimeout) {
+			if j := slices.Index(left, r.Slots[step.Slot].Selector); j >= 0 && step.To == keys.Empty {
+				left = slices.Delete(left, j, j+1)
+				until = max(until, st.goneFromCaches(step.At))
+			}
+		}
+	}
+	if len(left) == 0 && until > now {
+		e.Until = until
+	}
+	return e
+}
+
+// maxExposuresExamined limits the domains that each step of [State.RotationExposedUntil] decodes.
+const maxExposuresExamined = 1000
+
+// RotationExposedUntil returns the Unix time at which the keys that leaked in the emergency r stop
+// verifying, apart from pasted copies. Until r has finished, it is an estimate from a sample of the
+// domains, and moves while they are queued.
+func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
+	if r.FinishedAt != 0 {
+		return st.ExposureAfterRetiring(r.FinishedAt)
+	}
+	until := st.ExposureAfterRetiring(r.StartedAt)
+	examined, withKnownEnd := 0, 0
+	for d := range st.DomainsAwaiting(r, ID{}) {
+		if e := st.Exposure(d, now); e.Until != 0 {
+			until = max(until, e.Until)
+			withKnownEnd++
+		}
+		if examined++; examined == maxExposuresExamined {
+			break
+		}
+	}
+	if withKnownEnd >= r.Counts.Total && !r.Marking {
+		return until
+	}
+	// Another domain may have switched just now. Once only pasted copies keep r from finishing,
+	// which can take months, the time must stop moving.
+	latest := st.ExposureAfterRetiring(now)
+	if !r.Marking && !st.expectsRevocation(now) {
+		latest = min(latest, st.leaksCachedUntil)
+	}
+	return max(until, latest)
+}
+
+// expectsRevocation reports whether any domain may revoke a leaked key without its customer's help.
+// If too many are exposed to examine them, it assumes so, which can only make the estimate later.
+func (st State) expectsRevocation(now int64) bool {
+	ids := st.indexes[indexByKeyExposure].withPrefix("", maxExposuresExamined)
+	return len(ids) == maxExposuresExamined || slices.ContainsFunc(st.findDomains(ids), func(d *Domain) bool {
+		e := st.Exposure(d, now)
+		return len(e.Selectors) > 0 && e.Until != 0
+	})
+}
+
+// LeaksEndedBy reports whether all leaked keys but pasted copies had stopped verifying at the Unix
+// time at.
+func (st State) LeaksEndedBy(at int64) bool {
+	return st.indexes[indexByKeyExposure].Len() == 0 && st.leaksCachedUntil <= at && !st.isMarkingLeaks()
+}
+
+func (st State) isMarkingLeaks() bool {
+	return slices.ContainsFunc(st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
+}
+
+// DomainsWithLeakedCopies returns up to limit of the domains whose customers publish a copy of a
+// leaked key, which only they can delete.
+func (st State) DomainsWithLeakedCopies(limit int) []*Domain {
+	return st.findDomains(st.indexes[indexLeakedCopies].withPrefix("", limit))
+}
+
+// An ExposureSummary describes the leaked keys of all domains, apart from pasted copies.
+type ExposureSummary struct {
+	Domains []*Domain // those with a leaked key that authd has yet to revoke, oldest leak first
+	HasMore bool      // the limit cut Domains short
+	Marking bool      // an emergency has yet to visit some domains
+	Overdue bool      // one of Domains is exposed beyond [keys.Timing.MaxExposure]
+	Until   int64     // the Unix time at which the keys stop verifying, or 0 if unknown or past
+}
+
+// Exposed reports whether any of the keys may verify.
+func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking || s.Until != 0 }
+
+// SummarizeExposures summarizes [State.Exposure] over all domains, including purged ones. It
+// examines at most limit of them.
+func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
+	s.Marking = st.isMarkingLeaks()
+	until, isOpenEnded := st.leaksCachedUntil, s.Marking
+	// With hidden nodes, the wait for the first secondary has no timeout.
+	marks := st.watermarks
+	allBehind := marks.ServersBehind() && marks.FastestServer.UpTo() <= marks.LastPublished
+	newKeysWait := allBehind && st.platformConfig.NodesHidden()
+	st.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
+		if s.HasMore = len(s.Domains) == limit; s.HasMore {
+			return false
+		}
+		d, _ := st.Domain(idAtEndOfKey(key))
+		e := st.Exposure(d, now)
+		s.Domains = append(s.Domains, d)
+		s.Overdue = s.Overdue || st.keyTimeFor(now) > d.exposedSince+st.KeyTiming().MaxExposure()
+		isStalled := newKeysWait && st.isInEmergency(d)
+		isOpenEnded = isOpenEnded || e.Until == 0 || isStalled
+		until = max(until, e.Until)
+		return true
+	})
+	if until > now && !isOpenEnded && !s.HasMore {
+		s.Until = until
+	}
+	return s
+}

@@ -1,0 +1,595 @@
+package state
+
+import (
+	"iter"
+	"slices"
+
+	"authd/api"
+	"authd/keys"
+	"authd/state/apply"
+	"authd/state/health"
+)
+
+// A Rotation is an order to replace the keys of a set of domains. It moves no key. A cursor visits
+// the domains in order of ID, and leaves a request in each; an emergency also marks keys as leaked.
+// The rules of [keys.Ring.Next] do the rest, and the rotation finishes when no request is left.
+//
+// The set is fixed when the rotation starts. Times are in Unix seconds.
+type Rotation struct {
+	ID           ID `cbor:"1,keyasint"`
+	RotationSpec `cbor:"2,keyasint"`
+	Actor        string `cbor:"3,keyasint"`
+	Reason       string `cbor:"4,keyasint"`
+	StartedAt    int64  `cbor:"5,keyasint"`
+	FinishedAt   int64  `cbor:"6,keyasint,omitempty"` // also set if it was canceled
+	Canceled     bool   `cbor:"7,keyasint,omitempty"`
+	// Before is the key time from which keys are too new to be concerned.
+	Before keys.Time `cbor:"8,keyasint"`
+	// Marking is set while the domains from Cursor on have yet to be visited.
+	Marking bool `cbor:"9,keyasint,omitempty"`
+	Cursor  ID   `cbor:"10,keyasint"`
+	// Counts covers only the visited domains. Its Waiting is 0 unless the rotation was canceled. See
+	// [State.RotationProgress].
+	Counts Progress `cbor:"11,keyasint"`
+}
+
+// A RotationSpec holds the parameters of a [Rotation].
+type RotationSpec struct {
+	Scope    RotationScope `cbor:"1,keyasint"`
+	Leak     Leak          `cbor:"2,keyasint,omitempty"`
+	Selector string        `cbor:"3,keyasint,omitempty"` // for LeakOne, unless Scope has a Key
+	// StopSigning retires leaked keys at once, even if mail must then wait for their successors.
+	StopSigning bool `cbor:"4,keyasint,omitempty"`
+
+	// Only a backup of v0.11.0 has these fields, and loading clears them.
+	OldToken       *oldStolenToken  `cbor:"5,keyasint,omitempty"`
+	OldOtherTokens []oldStolenToken `cbor:"6,keyasint,omitzero"`
+}
+
+// IsEmergency reports whether keys have leaked.
+func (s *RotationSpec) IsEmergency() bool { return s.Leak != LeakNone }
+
+// A RotationScope selects the domains of a rotation. Exactly one field must be set.
+type RotationScope struct {
+	Tenant  string `cbor:"1,keyasint,omitempty"`
+	Pool    string `cbor:"2,keyasint,omitempty"`
+	Domains []ID   `cbor:"3,keyasint,omitempty"` // sorted, without duplicates
+	All     bool   `cbor:"4,keyasint,omitempty"`
+	// Key selects every domain that has a leaked key, or a copy of it.
+	Key health.KeyHash `cbor:"6,keyasint,omitempty"`
+
+	// Only a backup of v0.11.0 has this field, and loading clears it.
+	OldKey string `cbor:"5,keyasint,omitempty"`
+}
+
+// A Leak says which keys of a domain an attacker may have. The values are stored in the log.
+type Leak uint8
+
+const (
+	LeakNone      Leak = iota // the rotation is planned
+	LeakSigned                // the keys that signers have had
+	LeakAll                   // standbys too
+	LeakOne                   // one key
+	LeakGenerated             // like LeakSigned, but without imported keys
+)
+
+// EmergencyForTheft returns the emergency that follows the theft of a token for the keys of one
+// tenant, or of all tenants if tenant is empty.
+//
+// A tenant's token never gets an imported key. Sparing those keeps a tenant's false report from
+// revoking a key that other customers share.
+func EmergencyForTheft(tenant string) RotationSpec {
+	if tenant == "" {
+		return RotationSpec{Scope: RotationScope{All: true}, Leak: LeakSigned}
+	}
+	return RotationSpec{Scope: RotationScope{Tenant: tenant}, Leak: LeakGenerated}
+}
+
+// Progress counts the domains of a rotation.
+type Progress struct {
+	Total   int `cbor:"1,keyasint"`
+	Waiting int `cbor:"2,keyasint"`
+	// NeedCustomer counts the domains for which the rotation does not wait, because they lack a
+	// record for another key. They switch when they get one. In an emergency, these are all domains
+	// that are left without a good key, including deleted ones.
+	NeedCustomer int `cbor:"3,keyasint"`
+}
+
+// Rotations returns the unfinished and the most recent rotations, oldest first. The caller must not
+// modify them.
+func (st State) Rotations() []*Rotation { return st.rotations }
+
+// Rotation returns the rotation with the given ID.
+func (st State) Rotation(id ID) (*Rotation, bool) {
+	r := st.rotations.find(id)
+	return r, r != nil
+}
+
+// A rotationList is ordered by start. The slice and its elements are replaced, never modified.
+type rotationList []*Rotation
+
+func (l rotationList) find(id ID) *Rotation {
+	for _, r := range slices.Backward(l) {
+		if r.ID == id {
+			return r
+		}
+	}
+	return nil
+}
+
+// edit replaces the stored rotation id with a copy, and returns that for modification.
+func (l *rotationList) edit(id ID) *Rotation {
+	old := l.find(id)
+	r := *old
+	*l = slices.Clone(*l)
+	(*l)[slices.Index(*l, old)] = &r
+	return &r
+}
+
+func compareIDs(a, b ID) int { return slices.Compare(a[:], b[:]) }
+
+// contains reports whether d, of which only the basic fields are needed, is in s.
+func (s *RotationScope) contains(d *Domain) bool {
+	_, isListed := slices.BinarySearchFunc(s.Domains, d.ID, compareIDs)
+	return s.All || isListed || d.Tenant == s.Tenant || d.Pool == s.Pool
+}
+
+func (s *RotationSpec) selects(d *Domain) bool {
+	if s.Scope.Key != 0 {
+		return d.selectorOfKey(s.Scope.Key) != ""
+	}
+	return s.Scope.contains(d)
+}
+
+// mustVisit reports whether d belongs to r, and the cursor has yet to reach it.
+func (r *Rotation) mustVisit(d *Domain) bool {
+	joinedLater := d.CreatedAt > r.StartedAt || r.Scope.Pool != "" && d.PoolChangedAt >= r.Before
+	return r.Marking && compareIDs(d.ID, r.Cursor) >= 0 && !joinedLater && r.selects(d)
+}
+
+// scanScope iterates over the domains that spec may select, in order of ID and starting at from. It
+// yields a nil domain for each other one, so that the caller can limit its work.
+func (st State) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
+	s := &spec.Scope
+	return func(yield func(ID, *Domain) bool) {
+		if len(s.Domains) > 0 {
+			start, _ := slices.BinarySearchFunc(s.Domains, from, compareIDs)
+			for _, id := range s.Domains[start:] {
+				if d, _ := st.Domain(id); !yield(id, d) {
+					return
+				}
+			}
+			return
+		}
+		st.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool {
+			head := r.decodeBasicFields()
+			if !s.contains(&head) && s.Key == 0 {
+				return yield(head.ID, nil)
+			}
+			return yield(head.ID, st.decodeDomain(r))
+		})
+	}
+}
+
+// DomainsInScope iterates over the domains that a rotation would select if it started now.
+func (st State) DomainsInScope(s *RotationSpec) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		for _, d := range st.scanScope(s, ID{}) {
+			if d != nil && s.selects(d) && !yield(d) {
+				return
+			}
+		}
+	}
+}
+
+// Awaits reports whether r is waiting for d.
+func (r *Rotation) Awaits(d *Domain) bool {
+	return r.FinishedAt == 0 && d.requestIndex(r.ID) >= 0 || r.mustVisit(d)
+}
+
+// DomainsAwaiting iterates over the domains for which r is waiting, in order of ID and starting at
+// from.
+func (st State) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		if r.Marking {
+			for _, d := range st.scanScope(&r.RotationSpec, from) {
+				if d != nil && r.Awaits(d) && !yield(d) {
+					return
+				}
+			}
+			return
+		}
+		for id := range st.domainsWithRequest(r, from) {
+			if d, _ := st.Domain(id); !yield(d) {
+				return
+			}
+		}
+	}
+}
+
+// domainsWithRequest iterates over the domains that have an open request from r.
+func (st State) domainsWithRequest(r *Rotation, from ID) iter.Seq[ID] {
+	if r.FinishedAt != 0 {
+		return func(func(ID) bool) {}
+	}
+	return st.indexes[indexByRotation].scan(r.ID.tableKey(), from.tableKey())
+}
+
+// RotationProgress counts the domains of r. Its cost is proportional to the number that wait.
+func (st State) RotationProgress(r *Rotation) Progress {
+	p := st.visitedProgress(r)
+	if !r.Marking {
+		return p
+	}
+	for _, d := range st.scanScope(&r.RotationSpec, r.Cursor) {
+		if d != nil && r.mustVisit(d) {
+			p.Total++
+			p.Waiting++
+		}
+	}
+	return p
+}
+
+func (st State) visitedProgress(r *Rotation) Progress {
+	p := r.Counts
+	for range st.domainsWithRequest(r, ID{}) {
+		p.Waiting++
+	}
+	return p
+}
+
+// A rotationRequest asks one domain for other keys. The domain keeps it until it has them.
+type rotationRequest struct {
+	rotation ID        // zero for the domain's own request
+	before   keys.Time // keys that were activated earlier are due; 0 in an emergency
+}
+
+func (d *Domain) requestIndex(rotation ID) int {
+	return slices.IndexFunc(d.requests, func(q rotationRequest) bool { return q.rotation == rotation })
+}
+
+// requestRotation makes the keys of d due that are active, and were activated before the given
+// time.
+func (d *Domain) requestRotation(rotation ID, before keys.Time) {
+	i := d.requestIndex(rotation)
+	if i < 0 {
+		i = len(d.requests)
+		d.requests = append(d.requests, rotationRequest{rotation: rotation})
+	}
+	for s := range d.Slots() {
+		if s.Stage == keys.Active && s.Since < before {
+			d.requests[i].before = max(d.requests[i].before, s.Since+1)
+		}
+	}
+}
+
+// isOpen reports whether q has not been canceled.
+func (st State) isOpen(q rotationRequest) bool {
+	if q.rotation == (ID{}) {
+		return true
+	}
+	r := st.rotations.find(q.rotation)
+	return r != nil && r.FinishedAt == 0
+}
+
+// closeRequests removes the requests that d has fulfilled.
+func (w *writer) closeRequests(d *Domain) {
+	var postponed keys.Time
+	d.requests = slices.DeleteFunc(d.requests, func(q rotationRequest) bool {
+		if !w.isOpen(q) {
+			return true
+		}
+		order := w.rotations.find(q.rotation)
+		if order != nil && order.IsEmergency() {
+			if w.isInEmergency(d) {
+				return false
+			}
+			if !w.hasGoodKey(d, d.neededRing()) {
+				w.rotations.edit(order.ID).Counts.NeedCustomer++
+			}
+			return true
+		}
+		isDue, canRotate := false, false
+		for i := range d.Rings {
+			r := &d.Rings[i]
+			if active := r.Active(); active >= 0 && r.Slots[active].Since < q.before {
+				isDue = true
+				canRotate = canRotate || !w.needsCustomer(d, r)
+			}
+		}
+		if order != nil && isDue && !canRotate {
+			postponed = max(postponed, q.before)
+			w.rotations.edit(order.ID).Counts.NeedCustomer++
+			return true
+		}
+		return !isDue
+	})
+	if postponed != 0 {
+		d.requestRotation(ID{}, postponed)
+	}
+}
+
+// RequestRotation is the command that makes the active keys of one domain due.
+type RequestRotation struct {
+	Domain ID `cbor:"1,keyasint"`
+}
+
+func (RequestRotation) Code() apply.Code { return 50 }
+
+func (w *writer) requestRotation(c RequestRotation) Result {
+	return w.editDomain(c.Domain, func(old, d *Domain) Result {
+		switch name := apply.QuoteName(d.Name); {
+		case d.State == DomainDeleting:
+			return rejected(apply.Conflict("domain", "%s is scheduled for deletion and signs no mail: "+
+				"restore it first. If a key was stolen, the operator must start an emergency", name))
+		case len(d.SigningKeys()) == 0:
+			return rejected(apply.TooEarly("domain", 0, "%s has no active key to replace: its problems say why", name))
+		}
+		d.requestRotation(ID{}, keys.Never)
+		if slices.Equal(d.requests, old.requests) {
+			return resultUnchanged
+		}
+		for _, s := range d.SigningKeys() {
+			w.emitKey("", d, s, apply.Fields{}, apply.Fields{"rotation": "requested"})
+		}
+		return resultChanged
+	}).Result
+}
+
+// StartRotation is the command that creates a [Rotation]. It visits a single domain at once, and
+// leaves others to [AdvanceRotations].
+type StartRotation struct {
+	ID           ID `cbor:"1,keyasint"`
+	RotationSpec `cbor:"2,keyasint"`
+}
+
+func (StartRotation) Code() apply.Code { return 52 }
+
+func (c StartRotation) target() target {
+	t := target{effect: maintains} // A suspended tenant's keys can be stolen too.
+	if len(c.Scope.Domains) == 1 {
+		t.domain = c.Scope.Domains[0]
+	}
+	return t
+}
+
+func (w *writer) startRotation(c StartRotation) Result {
+	if w.rotations.find(c.ID) != nil {
+		return Result{ID: c.ID}
+	}
+	if r := w.checkStartRotation(c); r != nil {
+		return rejected(r)
+	}
+	if r := w.rotations.makeRoom(c.IsEmergency()); r != nil {
+		return rejected(r)
+	}
+	r := &Rotation{
+		ID:           c.ID,
+		RotationSpec: c.RotationSpec,
+		Actor:        sanitizeText(w.entry.Actor, maxActorLen),
+		Reason:       w.Reason(),
+		StartedAt:    w.time,
+		Before:       w.KeyTime() + 1,
+		Marking:      len(c.Scope.Domains) != 1,
+	}
+	w.rotations = append(slices.Clip(w.rotations), r)
+	w.emitRotation(api.EventRotationStarted, r)
+	if !r.Marking {
+		r.Counts.Total++
+		w.visitDomain(r, c.Scope.Domains[0])
+		w.finishRotations()
+	}
+	return Result{ID: c.ID, Changed: true}
+}
+
+func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
+	if r := w.checkRotationScope(&c.RotationSpec); r != nil {
+		return r
+	}
+	switch {
+	case c.ID == ID{}:
+		return apply.Invalid("id", "a rotation needs an ID")
+	case c.Leak > LeakGenerated:
+		return apply.Invalid("leaked", "unknown kind of theft %d", c.Leak)
+	case c.IsEmergency() && !w.actorIsAdminOrNode():
+		// Each report of a leaked standby lets the stolen key sign for another hour.
+		return apply.Forbidden("", "only an admin can start an emergency")
+	case c.StopSigning && !c.IsEmergency():
+		return apply.Invalid("stop_signing", "only an emergency can stop signing")
+	case c.Scope.Key != 0 && (c.Leak != LeakOne || c.Selector != ""):
+		return apply.Invalid("all_holders", "only an emergency for one key can select the domains that share it")
+	case c.Scope.Key != 0, c.Leak != LeakOne && c.Selector == "":
+		return nil
+	case c.Leak != LeakOne || len(c.Scope.Domains) != 1:
+		return apply.Invalid("selector", "a selector applies only to an emergency for one key of one domain")
+	}
+	d, _ := w.Domain(c.Scope.Domains[0])
+	if s, _ := d.SlotBySelector(c.Selector); s.Stage == keys.Empty && s.FirstSigned == 0 {
+		return apply.NotFound("selector", "%s has no key %s", apply.QuoteName(d.Name), apply.Quote(c.Selector))
+	}
+	return nil
+}
+
+func (w *writer) checkRotationScope(spec *RotationSpec) *apply.Rejection {
+	s := &spec.Scope
+	numSet := 0
+	for _, isSet := range []bool{s.Tenant != "", s.Pool != "", len(s.Domains) > 0, s.All, s.Key != 0} {
+		if isSet {
+			numSet++
+		}
+	}
+	if numSet != 1 {
+		const format = "specify exactly one of a tenant, a pool, a list of domains or all domains (got %d)"
+		return apply.Invalid("", format, numSet)
+	}
+	// A stolen token may outlive its tenant, whose keys a restore can bring back.
+	if _, ok := w.accounts.Tenant(s.Tenant); !ok && s.Tenant != "" && spec.Leak != LeakGenerated {
+		return apply.NotFound("tenant", "no tenant %s", apply.Quote(s.Tenant))
+	}
+	if _, ok := w.platformConfig.Pool(s.Pool); !ok && s.Pool != "" {
+		return apply.NotFound("pool", "no pool %s", apply.Quote(s.Pool))
+	}
+	if len(s.Domains) > maxRotationDomainList {
+		const format = "got %d domains, but at most %d are allowed for a list: select a tenant or a pool instead"
+		return apply.Invalid("domains", format, len(s.Domains), maxRotationDomainList)
+	}
+	for i, id := range s.Domains {
+		if _, ok := w.domains.Get(id.tableKey()); !ok {
+			return apply.NotFound("domains", "no domain %s", id)
+		}
+		if i > 0 && compareIDs(id, s.Domains[i-1]) <= 0 {
+			return apply.Invalid("domains", "domain %s is out of order: the list must be sorted and unique", id)
+		}
+	}
+	return nil
+}
+
+// makeRoom forgets a rotation if too many are stored, or rejects a new one.
+func (l *rotationList) makeRoom(isEmergency bool) *apply.Rejection {
+	planned := 0
+	for _, r := range *l {
+		if r.FinishedAt == 0 && !r.IsEmergency() {
+			planned++
+		}
+	}
+	if planned >= maxPlannedRotations && !isEmergency {
+		const format = "%d planned rotations are in progress, which is the limit: wait for one to finish, or cancel one"
+		return apply.Conflict("", format, planned)
+	}
+	if len(*l) < maxStoredRotations {
+		return nil
+	}
+	i := slices.IndexFunc(*l, func(r *Rotation) bool { return r.FinishedAt != 0 })
+	if i < 0 {
+		// Once the keys are marked, an emergency is needed only to report progress.
+		i = slices.IndexFunc(*l, func(r *Rotation) bool { return r.IsEmergency() && !r.Marking })
+	}
+	if i < 0 {
+		return apply.Conflict("", "too many emergencies are still marking keys: try again in a minute")
+	}
+	*l = slices.Delete(slices.Clone(*l), i, i+1)
+	return nil
+}
+
+// CancelRotation is the command that withdraws the requests of a planned [Rotation].
+type CancelRotation struct {
+	ID ID `cbor:"1,keyasint"`
+}
+
+func (CancelRotation) Code() apply.Code { return 54 }
+
+func (w *writer) cancelRotation(c CancelRotation) Result {
+	switch r := w.rotations.find(c.ID); {
+	case r == nil:
+		return rejected(apply.NotFound("id", "no rotation %s: only the last %d are retained", c.ID, maxStoredRotations))
+	case r.IsEmergency():
+		const format = "rotation %s is an emergency, which cannot be canceled, because its keys stay stolen"
+		return rejected(apply.Conflict("id", format, c.ID))
+	case r.Canceled:
+		return Result{ID: c.ID}
+	case r.FinishedAt != 0:
+		return rejected(apply.Conflict("id", "rotation %s has finished, so it cannot be canceled", c.ID))
+	}
+	r := w.rotations.edit(c.ID)
+	r.Counts = w.visitedProgress(r)
+	r.Canceled, r.Marking = true, false
+	r.FinishedAt = w.time
+	w.emitRotation(api.EventRotationFinished, r)
+	return Result{ID: c.ID, Changed: true}
+}
+
+// AdvanceRotations is the command that lets one rotation visit a batch of domains, emergencies
+// first, and finishes the rotations that wait for nothing. The leader proposes it while
+// [State.RotationsNeedAdvance] reports true.
+type AdvanceRotations struct{}
+
+func (AdvanceRotations) Code() apply.Code { return 53 }
+
+// RotationsNeedAdvance reports whether [AdvanceRotations] would change anything.
+func (st State) RotationsNeedAdvance() bool {
+	return slices.ContainsFunc(st.rotations, func(r *Rotation) bool { return r.Marking || st.canFinish(r) })
+}
+
+func (w *writer) advanceRotations(AdvanceRotations) Result {
+	result := Result{Changed: w.RotationsNeedAdvance()}
+	i := slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
+	if i < 0 {
+		i = slices.IndexFunc(w.rotations, func(r *Rotation) bool { return r.Marking })
+	}
+	if i >= 0 {
+		w.visitBatch(w.rotations[i])
+	}
+	w.finishRotations()
+	return result
+}
+
+// visitBatch moves the cursor of r.
+func (w *writer) visitBatch(r *Rotation) {
+	next := w.rotations.edit(r.ID)
+	next.Marking = false
+	var batch []ID
+	scanned := 0
+	for id, d := range w.scanScope(&r.RotationSpec, r.Cursor) {
+		if len(batch) == maxDomainsStoredPerSweep || scanned == maxDomainsScannedPerSweep {
+			next.Marking, next.Cursor = true, id
+			break
+		}
+		scanned++
+		if d != nil && r.mustVisit(d) {
+			batch = append(batch, id)
+		}
+	}
+	next.Counts.Total += len(batch)
+	for _, id := range batch {
+		w.visitDomain(r, id)
+	}
+}
+
+func (w *writer) visitDomain(r *Rotation, id ID) {
+	w.editDomain(id, func(_, d *Domain) Result {
+		w.visit(r, d)
+		return resultChanged
+	})
+}
+
+// visit applies r to d, which is being edited.
+func (w *writer) visit(r *Rotation, d *Domain) {
+	if !r.IsEmergency() {
+		d.requestRotation(r.ID, r.Before)
+		return
+	}
+	w.markLeaked(r, d)
+	w.rememberLeakedKeys(r, d)
+	d.requestRotation(r.ID, 0)
+}
+
+// visitBeforeLeaving applies those rotations to d that would miss it, because its pool is no longer
+// that of old.
+func (w *writer) visitBeforeLeaving(old, d *Domain) {
+	if d.Pool == old.Pool {
+		return
+	}
+	for _, r := range w.rotations {
+		if r.mustVisit(old) && !r.mustVisit(d) {
+			w.rotations.edit(r.ID).Counts.Total++
+			w.visit(r, d)
+		}
+	}
+}
+
+func (st State) canFinish(r *Rotation) bool {
+	if r.FinishedAt != 0 || r.Marking {
+		return false
+	}
+	return len(st.indexes[indexByRotation].withPrefix(r.ID.tableKey(), 1)) == 0
+}
+
+func (w *writer) finishRotations() {
+	for _, r := range w.rotations {
+		if w.canFinish(r) {
+			r = w.rotations.edit(r.ID)
+			r.FinishedAt = w.time
+			w.emitRotation(api.EventRotationFinished, r)
+		}
+	}
+}

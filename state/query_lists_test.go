@@ -1,0 +1,87 @@
+package state
+
+import (
+	"iter"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/state/health"
+	"authd/zone"
+)
+
+func joinDomainNames(domains iter.Seq[*Domain]) string {
+	var names []string
+	for d := range domains {
+		names = append(names, d.Name.Host())
+	}
+	return strings.Join(names, " ")
+}
+
+func TestListDomainsByStatusTenantAndName(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	for i, domain := range []string{"well.example", "waits.example", "lacks.example"} {
+		f.mustApply(newAddDomain(testID(uint64(i+1)), domain, zone.ModeCNAME, "acme"))
+	}
+	f.mustApply(newAddDomain(testID(4), "other.example", zone.ModeCNAME, "zeta"))
+	f.verifyDomain(testID(1))
+	f.mustApply(f.newDNSCheck(testID(3), health.Good, health.Good, health.Bad))
+	for s, want := range map[health.Status]int{health.Ready: 1, health.Waiting: 0, health.NeedsCustomer: 3} {
+		list := slices.Collect(f.st.DomainsWithStatus(s, ID{}))
+		if n := f.st.DomainCountWithStatus(s); n != want || len(list) != want || n > 0 && list[0].Status() != s {
+			t.Errorf("status %s: counted %d and listed %v, want %d", s, n, list, want)
+		}
+	}
+	for _, s := range []DomainState{DomainPending, DomainVerified} {
+		list := slices.Collect(f.st.DomainsInState(s, ID{}))
+		if n := f.st.DomainCountInState(s); n != 2 || len(list) != 2 || list[0].State != s {
+			t.Errorf("state %s: counted %d and listed %v, want 2", s, n, list)
+		}
+	}
+	if got := joinDomainNames(f.st.DomainsOfTenant("zeta", ID{})); got != "other.example" {
+		t.Errorf("DomainsOfTenant(zeta) = %q, want other.example", got)
+	}
+	if got := joinDomainNames(f.st.DomainsOfTenant("nobody", ID{})); got != "" {
+		t.Errorf("DomainsOfTenant(nobody) = %q, want none", got)
+	}
+	got := joinDomainNames(f.st.DomainsSortedByName("", ID{}))
+	if got != "lacks.example other.example waits.example well.example" {
+		t.Errorf("DomainsSortedByName = %q, want all four in order", got)
+	}
+	if got := joinDomainNames(f.st.DomainsSortedByName(mustName("waits.example"),
+		testID(2))); got != "waits.example well.example" {
+		t.Errorf("DomainsSortedByName from waits.example = %q, want the last two", got)
+	}
+}
+
+func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {
+	f := newFixture(t)
+	for i, domain := range []string{"send.initech.example",
+		"initech.co.uk", "mail.initrode.test", "send.globex.example"} {
+		f.mustApply(newAddDomain(testID(uint64(i+1)), domain, zone.ModeCNAME, "acme"))
+	}
+	for text, want := range map[string]string{
+		"initech":                "send.initech.example initech.co.uk",
+		"INIT":                   "send.initech.example mail.initrode.test initech.co.uk",
+		"send.initech":           "send.initech.example",
+		"initech.example":        "send.initech.example",
+		"send.initech.example":   "send.initech.example",
+		"example":                "send.globex.example send.initech.example",
+		"nitech":                 "",
+		".":                      "",
+		"\x00\x01\xff":           "",
+		strings.Repeat("a", 9e3): "",
+	} {
+		found, more := f.st.SearchDomains(text, 10)
+		var names []string
+		for _, d := range found {
+			names = append(names, d.Name.Host())
+		}
+		if got := strings.Join(names, " "); got != want || more {
+			t.Errorf("SearchDomains(%.40q) = %q, %t; want %q, false", text, got, more, want)
+		}
+	}
+	if found, more := f.st.SearchDomains("init", 1); len(found) != 1 || !more {
+		t.Errorf("SearchDomains with a limit of 1 = %d domains, more = %t; want 1, true", len(found), more)
+	}
+}

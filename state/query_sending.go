@@ -1,0 +1,277 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"authd/keys"
+	"authd/state/accounts"
+	"authd/state/health"
+	"authd/state/platform"
+	"authd/zone"
+	"authd/zone/dnsdata"
+)
+
+// A SendAction tells an application what to do with a message.
+type SendAction string
+
+// These values are part of the API.
+const (
+	ActionSend     SendAction = "send"     // send it from the customer's address
+	ActionFallback SendAction = "fallback" // send it from the pool's fallback address
+	ActionDefer    SendAction = "defer"    // keep it, and ask again later
+	ActionReject   SendAction = "reject"   // never send it
+)
+
+// A SendQuery describes a message that a tenant wants to send.
+type SendQuery struct {
+	Tenant string
+	From   dnsdata.Name // the domain of the From address
+}
+
+// A SendDecision is the answer to a [SendQuery].
+type SendDecision struct {
+	Action SendAction
+	// Route is how to send the message. It is zero unless Action is ActionSend or ActionFallback.
+	Route Route
+	// Domain is the tenant's domain that covers the From address, in any state, or nil.
+	Domain *Domain
+	// Problem is why mail cannot be sent from the customer's address. It is zero with ActionSend.
+	Problem health.Problem
+	// OwnsDomain is set if mail servers accept the From address as the tenant's. Only then may a
+	// fallback message direct replies there, because any tenant can claim any address.
+	OwnsDomain bool
+	// FallbackAddress is the tenant's fallback address, if the decision considered one. With
+	// ActionDefer, that address is unusable too.
+	FallbackAddress string
+}
+
+// A Route describes how to send mail so that it has an aligned DKIM signature that verifies.
+type Route struct {
+	Signer           *Domain
+	ReturnPathDomain string // the domain for MAIL FROM, or "" if none is known to work
+	SPFAligns        bool   // ReturnPathDomain is in the customer's domain (RFC 7489, section 3.1.2)
+	TrackingDomain   string // the host for links, or "" if none is known to work
+}
+
+// DecideSending decides how to send a message at the Unix time now. It follows the domain's stored
+// problems, but checks suspension and ownership directly, because authorization cannot wait for a
+// sweep. It uses only the replicated state, so every node can answer without a quorum.
+func (st State) DecideSending(q SendQuery, now int64) SendDecision {
+	out := SendDecision{Action: ActionDefer}
+	tenant, ok := st.Accounts().Tenant(q.Tenant)
+	if !ok && st.Accounts().IsDeletedTenant(q.Tenant) {
+		out.Action = ActionReject
+		out.Problem = health.OperatorProblem(health.CodeTenantDeleted, health.Blocking)
+		return out
+	}
+	if !ok { // this node may lag behind, so rejecting could lose mail
+		out.Problem = health.OperatorProblem(health.CodeTenantNotFound, health.Blocking)
+		return out
+	}
+	choice := st.ChooseDomain(q.From, TenantDomainFilter(q.Tenant))
+	out.Domain = choice.Intended
+	if tenant.Suspended {
+		out.Action = ActionReject
+		out.Problem = health.OperatorProblem(health.CodeTenantSuspended, health.Blocking)
+		return out
+	}
+	out.OwnsDomain = slices.Contains(choice.Owners, q.Tenant)
+	problem, isBlocked := out.Domain.blocker(q.From, out.OwnsDomain && out.Domain == choice.Signer)
+	if !isBlocked {
+		out.Action = ActionSend
+		out.Route = st.Route(out.Domain, now)
+		return out
+	}
+	out.Problem = problem
+
+	poolID := homePool(tenant)
+	if out.Domain != nil {
+		poolID = out.Domain.Pool
+	}
+	pool, ok := st.PlatformConfig().Pool(poolID)
+	if !ok || !pool.Fallback.IsSet() {
+		return out
+	}
+	out.FallbackAddress = pool.Fallback.AddressFor(q.Tenant)
+	out.Route = st.FallbackRoute(pool, now)
+	if out.Route.Signer != nil {
+		out.Action = ActionFallback
+	}
+	return out
+}
+
+// homePool returns the ID of the pool that applies to addresses for which t has no domain.
+func homePool(t *accounts.Tenant) string { return cmp.Or(t.Pool, platform.DefaultPool) }
+
+func (d *Domain) lists(from dnsdata.Name) bool {
+	return from == d.Name || slices.Contains(d.FromNames, from)
+}
+
+// canSendFrom reports whether d lists the name, and none of its problems stops mail from it.
+func (d *Domain) canSendFrom(from dnsdata.Name) bool {
+	_, isBlocked := d.blocker(from, true)
+	return !isBlocked
+}
+
+// blocker returns the problem that keeps d, which may be nil, from sending mail from the given
+// name, and reports whether there is one. isOwner tells whether the name is its tenant's.
+func (d *Domain) blocker(from dnsdata.Name, isOwner bool) (health.Problem, bool) {
+	if d == nil {
+		return health.OperatorProblem(health.CodeDomainNotFound, health.Blocking), true
+	}
+	var subject health.Subject
+	if i := slices.Index(d.FromNames, from); i >= 0 {
+		subject = health.FromName(i)
+	}
+	switch p, isBlocked := d.Problems().Blocker(subject); {
+	case isBlocked:
+		return p, true
+	case !d.lists(from):
+		return health.OperatorProblem(health.CodeFromNotListed, health.Blocking), true
+	case !isOwner:
+		return health.OperatorProblem(health.CodeFromOfAnotherTenant, health.Blocking), true
+	}
+	return health.Problem{}, false
+}
+
+// Route returns the route for mail that d signs at the Unix time now. It is the only source of the
+// hosts that applications and mail servers are told to use. Its return path resolves, and passes SPF
+// for the servers of d's pool. Its link host resolves, and is allowed a certificate.
+//
+// The passing of time can add a host, but never removes one. A route may therefore be cached for as
+// long as the state is the same.
+func (st State) Route(d *Domain, now int64) Route {
+	route := Route{Signer: d}
+	pool, _ := st.platformConfig.Pool(d.Pool)
+	if st.hostResolves(d, health.Bounce, d.Targets.Bounce, now) && st.mailRecordsResolve(pool) &&
+		!st.mayHaveOldSPFCached(d, now) {
+		route.ReturnPathDomain, route.SPFAligns = d.WorkingHostFor(PurposeBounce)
+	}
+	// Targets in a platform zone get no certificates, because they would share one quota at the CA.
+	host, isCustomers := d.WorkingHostFor(PurposeTracking)
+	if isCustomers && st.hasLinkAddress(pool) && st.hostResolves(d, health.Tracking, d.Targets.Tracking, now) &&
+		st.trackingCertTime(d, now) <= now {
+		route.TrackingDomain = host
+	}
+	return route
+}
+
+// hostResolves reports whether resolvers reach authd's records for the host that
+// [Domain.WorkingHostFor] names. In CNAME mode, s is the customer's record, which points to target.
+func (st State) hostResolves(d *Domain, s health.Subject, target zone.Target, now int64) bool {
+	if d.Mode == zone.ModeDelegated {
+		host := d.ReturnPathDomain
+		if s == health.Tracking {
+			host = d.TrackingDomain
+		}
+		if st.domainOwningZone(host()) != nil {
+			return false // that zone hides the host
+		}
+		for i, server := range d.Servers {
+			visibleAt, isPresent := d.health.Present(health.Delegation(i))
+			if isPresent && now >= visibleAt+st.timeJumps.Total && !st.isZoneDown(server.Platform) {
+				return true
+			}
+		}
+		return false
+	}
+	visibleAt, isPresent := d.health.Present(s)
+	isDeniedByCaches := isPresent && now < visibleAt+st.timeJumps.Total
+	// Some of the customer's servers lack the record, or its failure awaits confirmation.
+	isInDoubt := isPresent && d.health.Differs(health.Finding{Subject: s, Result: health.Good})
+	return !isDeniedByCaches && !isInDoubt && !st.isZoneDown(target.Platform)
+}
+
+// hasLinkAddress reports whether the link hosts of p lead to an address, as far as authd knows.
+func (st State) hasLinkAddress(p *platform.Pool) bool {
+	if p.TrackingCNAME == "" {
+		return len(p.TrackingAddresses) > 0
+	}
+	mayHaveAddress, isZoneDown := st.platformConfig.ResolveHost(p.TrackingCNAME)
+	return mayHaveAddress && !isZoneDown
+}
+
+// mailRecordsResolve reports whether p has an MX host and SPF mechanisms, and needs no platform zone
+// for them that is down.
+func (st State) mailRecordsResolve(p *platform.Pool) bool {
+	if parts := p.Answers().Includes(); len(parts) > 1 && st.isInZoneDown(parts[0].Owner) {
+		return false // the record is split
+	}
+	for _, mechanism := range p.SPF {
+		if host, ok := strings.CutPrefix(mechanism, "include:"); ok {
+			if n, err := dnsdata.ParseHost(host); err == nil && st.isInZoneDown(n) {
+				return false
+			}
+		}
+	}
+	return len(p.SPF) > 0 && slices.ContainsFunc(p.MX, func(mx zone.MX) bool { return !st.isInZoneDown(mx.Host) })
+}
+
+// isInZoneDown reports whether n is in a platform zone that does not resolve.
+func (st State) isInZoneDown(n dnsdata.Name) bool {
+	p := st.platformConfig.EnclosingZone(n)
+	return p != nil && p.UnresolvableSince != 0
+}
+
+// mayHaveOldSPFCached reports whether receivers may still have the SPF record of a pool that d has
+// left, which need not list the servers of its new pool.
+func (st State) mayHaveOldSPFCached(d *Domain, now int64) bool {
+	movedAt := st.UnixTime(d.PoolChangedAt)
+	hadSPF := d.VerifiedAt <= movedAt || d.Imported
+	return hadSPF && now < movedAt+zone.TTLMail+keys.ClockSkewMargin
+}
+
+// While a customer's address is unusable, its tenant can send from the fallback address of the
+// pool, such as via-acme@notify.platform.example. An ordinary domain of the platform signs that
+// mail. All tenants share its key, so only the local part tells them apart.
+
+// FallbackRoute returns the route for the fallback mail of p at the Unix time now. It is zero if
+// the address is unusable or not set.
+func (st State) FallbackRoute(p *platform.Pool, now int64) Route {
+	d := st.fallbackSigner(p)
+	if _, isBlocked := d.blocker(p.Fallback.Domain, true); isBlocked {
+		return Route{}
+	}
+	return st.Route(d, now)
+}
+
+// fallbackSigner returns the domain that signs the fallback mail of p, or nil.
+func (st State) fallbackSigner(p *platform.Pool) *Domain {
+	if !p.Fallback.IsSet() {
+		return nil
+	}
+	return st.ChooseDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner)).Signer
+}
+
+// signerOfFallbackAddress returns the domain that signs mail if its From address is a fallback
+// address of tenant, and otherwise nil.
+func (st State) signerOfFallbackAddress(tenant string, mail DMARCIdentifiers) *Domain {
+	for p := range st.PlatformConfig().Pools() {
+		isMatch := p.Fallback.Domain == mail.From && equalFoldASCII(p.Fallback.LocalPartFor(tenant), mail.FromLocalPart)
+		if isMatch && st.tenantUsesPool(tenant, p.ID) {
+			return st.fallbackSigner(p)
+		}
+	}
+	return nil
+}
+
+// equalFoldASCII reports whether s equals the ASCII string ascii, ignoring case. The lengths rule
+// out other characters that fold to ASCII, such as the Kelvin sign.
+func equalFoldASCII(ascii, s string) bool { return len(ascii) == len(s) && strings.EqualFold(ascii, s) }
+
+// tenantUsesPool reports whether the tenant, or one of its domains, is in the given pool.
+func (st State) tenantUsesPool(tenant, pool string) bool {
+	account, ok := st.accounts.Tenant(tenant)
+	if !ok {
+		return false
+	}
+	if homePool(account) == pool {
+		return true
+	}
+	return slices.ContainsFunc(st.domainIDsOfTenant(tenant, maxSubdomainsScannedPerMessage), func(id ID) bool {
+		d, _ := st.domains.basicFields(id)
+		return d.Pool == pool
+	})
+}

@@ -1,0 +1,365 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"authd/keys"
+	"authd/state/accounts"
+	"authd/state/platform"
+	"authd/zone/dnsdata"
+)
+
+// A domain signs for exactly the names that it lists, if the customer's DNS allows them; see
+// [Domain.SigningScope]. A signing request states whose domains may be used. Otherwise an attacker's
+// mail with a customer's From: address would get that customer's signature.
+
+// A DomainFilter is a set of domains: those that may sign a message, or those for which a token
+// acts. The zero DomainFilter allows nothing.
+type DomainFilter struct {
+	Tenant    string
+	AnyTenant bool // every tenant matches, and Tenant is empty
+}
+
+// AllDomainsFilter returns the filter that allows every domain.
+func AllDomainsFilter() DomainFilter { return DomainFilter{AnyTenant: true} }
+
+// TenantDomainFilter returns the filter that allows the domains of one tenant.
+func TenantDomainFilter(tenant string) DomainFilter {
+	return DomainFilter{Tenant: tenant}
+}
+
+// TokenDomainFilter returns the domains for which t acts. Its role decides what it may do with
+// them.
+func TokenDomainFilter(t *accounts.AccessToken) DomainFilter {
+	return DomainFilter{Tenant: t.Tenant, AnyTenant: t.Tenant == ""}
+}
+
+// NarrowToTenant returns the part of f that belongs to tenant. It never allows more than f does.
+func (f DomainFilter) NarrowToTenant(tenant string) DomainFilter {
+	if !f.AllowsTenant(tenant) {
+		return DomainFilter{}
+	}
+	return DomainFilter{Tenant: tenant}
+}
+
+// AllowsTenant reports whether tenant matches f. The empty tenant stands for the platform, and
+// matches only if every tenant does.
+func (f DomainFilter) AllowsTenant(tenant string) bool {
+	return f.AnyTenant || tenant != "" && tenant == f.Tenant
+}
+
+// CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it.
+// It is the whole policy, and denies whatever it does not list, including a nil token. It ignores
+// the key's stage, the domain's state and the token's expiry.
+//
+// A tenant's token never gets an imported key, because authd cannot know for which other domains
+// that key is published.
+func CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
+	if t == nil || t.Role != accounts.RoleAdmin && t.Role != accounts.RoleSigner {
+		return false
+	}
+	return t.Tenant == "" || t.Tenant == d.Tenant && !k.Imported
+}
+
+// CanSign reports whether signers may use the keys of d: it is verified, and its tenant is not
+// suspended.
+func (st State) CanSign(d *Domain) bool {
+	return d.State == DomainVerified && !st.isDomainTenantSuspended(d)
+}
+
+// isDomainTenantSuspended reports whether the tenant that owns d is suspended.
+func (st State) isDomainTenantSuspended(d *Domain) bool {
+	tenant, ok := st.accounts.Tenant(d.Tenant)
+	return ok && tenant.Suspended
+}
+
+// SigningScope returns the highest name for which d may sign, which is its own name or an ancestor.
+func (d *Domain) SigningScope() dnsdata.Name {
+	top := max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount)
+	if d.SigningScopeLabelCount == 0 || d.VerifiedAt == 0 {
+		return d.Name
+	}
+	return d.Name.Suffix(int(top))
+}
+
+// CustomerZoneApex returns the apex of the DNS zone in which the customer adds the records for d.
+// It defaults to the registered domain.
+func (d *Domain) CustomerZoneApex() dnsdata.Name {
+	if d.ZoneApexLabelCount == 0 {
+		return cmp.Or(d.RegisteredDomain, d.Name)
+	}
+	return d.Name.Suffix(int(d.ZoneApexLabelCount))
+}
+
+// ExpectedSigningScope returns the signing scope that d will have once the customer has added its
+// records in the zone apex.
+func (d *Domain) ExpectedSigningScope(apex dnsdata.Name) dnsdata.Name {
+	hasScope := d.VerifiedAt != 0 && d.State != DomainLost
+	if hasScope || !d.Name.In(apex) {
+		return d.SigningScope()
+	}
+	return d.Name.Suffix(max(apex.NumLabels(), int(d.ScopeLimitLabelCount)))
+}
+
+const (
+	// maxSigningCandidates limits the domains that are compared for one message. The owner of a
+	// zone can create any number of domains that sign for it.
+	maxSigningCandidates = 1000
+	// maxSubdomainsScannedPerMessage limits the verified domains below a name, of any tenant, that
+	// are examined for one message. A platform may have a million tenants' domains below one of its
+	// own names.
+	maxSubdomainsScannedPerMessage = 10_000
+	// maxIncompleteDomainsScanned limits a tenant's own domains below a name that are examined to
+	// find one that will sign for it later.
+	maxIncompleteDomainsScanned = 200
+)
+
+// An UnsignedReason explains why no domain can sign a message.
+type UnsignedReason uint8
+
+// UnsignedNoDomain is permanent, whereas UnsignedAwaitingRecords is temporary.
+const (
+	UnsignedNoDomain        UnsignedReason = iota // none of the sender's domains covers the name
+	UnsignedAwaitingRecords                       // [Choice.Awaited] lacks its records or was deleted
+	UnsignedSuspended                             // only suspended tenants could sign
+	UnsignedNotListed                             // [Choice.Awaited] could list the name, but does not
+)
+
+// A Choice is the result of [State.ChooseDomain].
+type Choice struct {
+	// Signer is the domain whose key signs the mail. If it is nil, Reason says why.
+	Signer *Domain
+	Reason UnsignedReason
+	// Awaited is a domain that may sign once it has its records, is restored or lists the name.
+	Awaited *Domain
+	// Intended is the named tenant's domain, in any state, that is closest to sending from the name.
+	// It is Signer if there is one.
+	Intended *Domain
+	// Owners lists the tenants to which the name belongs, including suspended ones. It may have
+	// duplicates.
+	Owners []string
+}
+
+// ListedNames returns the domain's own name and its From names.
+func (d *Domain) ListedNames() []dnsdata.Name {
+	if slices.Contains(d.FromNames, d.Name) {
+		return d.FromNames
+	}
+	return append([]dnsdata.Name{d.Name}, d.FromNames...)
+}
+
+// hasProven reports whether the customer's DNS allows d to sign for from, a name at, above or below
+// it, or did so.
+func (d *Domain) hasProven(from dnsdata.Name) bool { return !d.IsClaim() && d.mayProve(from) }
+
+// mayProve reports whether the records of d would let it sign for from, a name at, above or below
+// it. A lost domain has forgotten its scope, so the zone of its records stands in for that.
+func (d *Domain) mayProve(from dnsdata.Name) bool {
+	return from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+}
+
+// awaitsScopeFor reports whether d was verified by a check that could not find its signing scope, and
+// the next check will probably let it sign for from, a name above it.
+func (d *Domain) awaitsScopeFor(from dnsdata.Name) bool {
+	return d.VerifiedAt != 0 && d.SigningScopeLabelCount == 0 && !from.In(d.Name) &&
+		from.In(d.CustomerZoneApex()) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
+}
+
+// listings returns the domains that list a name and have proven it.
+func (st State) listings(from dnsdata.Name) []ID {
+	return append(st.indexes[indexOnceVerifiedByName].lookup(from),
+		st.indexes[indexByFromName].lookupN(from, maxSubdomainsScannedPerMessage)...)
+}
+
+// ProvenNames returns the names that d lists, and for which the customer's DNS lets it sign, or did.
+func (d *Domain) ProvenNames() []dnsdata.Name {
+	return slices.DeleteFunc(slices.Clone(d.ListedNames()), func(n dnsdata.Name) bool { return !d.hasProven(n) })
+}
+
+// DomainsListing returns the domains that have n among their [Domain.ProvenNames].
+func (st State) DomainsListing(n dnsdata.Name) []*Domain {
+	return st.candidates(st.listings(n), AllDomainsFilter())
+}
+
+// candidates returns the first of the given domains that belong to the tenants in s. It modifies ids.
+func (st State) candidates(ids []ID, s DomainFilter) []*Domain {
+	ids = st.idsOfTenants(ids, s)
+	return st.findDomains(ids[:min(len(ids), maxSigningCandidates)])
+}
+
+// ChooseListed chooses among the verified domains in s that list the From: domain from. It prefers
+// one that can send, then one whose key receivers can find, the closest name, and the earliest
+// verified. No other domain affects the result, so the change feed can follow it name by name.
+func (st State) ChooseListed(from dnsdata.Name, s DomainFilter) (c Choice) {
+	ids := st.listings(from)
+	c.Owners = st.tenantsOf(ids)
+	isSuspended := false
+	for _, d := range st.candidates(ids, s) {
+		switch {
+		case d.State != DomainVerified, s.AnyTenant && !slices.Contains(c.Owners, d.Tenant):
+		case st.isDomainTenantSuspended(d):
+			isSuspended = true
+		case c.Signer == nil || d.isBetterSigner(c.Signer, from):
+			c.Signer = d
+		}
+	}
+	c.Intended = c.Signer
+	if c.Signer == nil && isSuspended {
+		c.Reason = UnsignedSuspended
+	}
+	return c
+}
+
+// ChooseDomain chooses among the domains in s for mail with the From: domain from. Every answer
+// about which key signs derives from it. It agrees with [State.ChooseListed] if that finds a domain.
+// Otherwise the mail waits if a domain lists the name or could, so that it does not leave unsigned.
+// Only the platform's own domains sign for unlisted names below them.
+func (st State) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
+	c := st.ChooseListed(from, s)
+	if c.Intended != nil {
+		return c
+	}
+	if d := st.platformSigner(from, s); d != nil {
+		return Choice{Signer: d, Intended: d, Owners: []string{d.Tenant}}
+	}
+	for _, d := range st.domainsThatMayList(from, s) {
+		if c.Intended == nil || d.needsFewerSteps(c.Intended, from) {
+			c.Intended = d
+		}
+		switch isSuspended := st.isDomainTenantSuspended(d); {
+		case d.IsClaim() && (isSuspended || d.State == DomainDeleting):
+		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from):
+			c.Awaited = d
+		}
+	}
+	switch d := c.Awaited; {
+	case d == nil, c.Reason == UnsignedSuspended:
+	case d.State == DomainVerified && !d.lists(from):
+		c.Reason = UnsignedNotListed
+	default:
+		c.Reason = UnsignedAwaitingRecords
+	}
+	return c
+}
+
+// platformSigner returns the platform's domain in s that signs for an unlisted name, or nil. It must
+// be the nearest domain above the name, so that it never stands in for a customer's.
+func (st State) platformSigner(from dnsdata.Name, s DomainFilter) (best *Domain) {
+	if len(st.listings(from)) > 0 {
+		return nil
+	}
+	var nearest []ID
+	for n := range from.Suffixes() {
+		if nearest = st.indexes[indexOnceVerifiedByName].lookup(n); len(nearest) > 0 {
+			break
+		}
+	}
+	for _, d := range st.candidates(nearest, s) {
+		isUsable := st.CanSign(d) && st.isPlatformTenant(d.Tenant)
+		if isUsable && (best == nil || d.isBetterSigner(best, from)) {
+			best = d
+		}
+	}
+	return best
+}
+
+// domainsThatMayList returns the domains of the tenants in s that list a name, or could. It reads
+// only the claims of the tenant that s names.
+func (st State) domainsThatMayList(from dnsdata.Name, s DomainFilter) []*Domain {
+	ids := append(st.incompleteDomainIDs(s.Tenant, from.SortKey()), st.listings(from)...)
+	for n := range from.Parent().Suffixes() {
+		ids = append(ids, st.indexes[indexOnceVerifiedByName].lookup(n)...)
+		ids = append(ids, st.incompleteDomainIDs(s.Tenant, n.SortKey()+exactNameSep)...)
+	}
+	ids = append(ids, st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)...)
+	ids = append(ids, st.indexes[indexByAwaitedName].lookupN(from, maxSigningCandidates)...)
+	return slices.DeleteFunc(st.candidates(ids, s), func(d *Domain) bool { return !d.lists(from) && !d.mayProve(from) })
+}
+
+// covers reports whether d, which is at, above or below from, is verified for that name.
+func (d *Domain) covers(from dnsdata.Name) bool {
+	return d.State == DomainVerified && from.In(d.SigningScope())
+}
+
+// needsFewerSteps reports whether d needs fewer steps than other to send mail from the given name.
+func (d *Domain) needsFewerSteps(other *Domain, from dnsdata.Name) bool {
+	order := cmp.Or(
+		compareBools(d.State != DomainDeleting, other.State != DomainDeleting),
+		compareBools(d.lists(from), other.lists(from)),
+		compareBools(d.State == DomainVerified, other.State == DomainVerified),
+	)
+	return order > 0 || order == 0 && d.isBetterSigner(other, from)
+}
+
+// basicFields returns the domain id with only its basic fields decoded: the mode, state,
+// names, tenant and pool.
+func (t *domainTable) basicFields(id ID) (d Domain, ok bool) {
+	r, ok := t.Get(id.tableKey())
+	if !ok {
+		return d, false
+	}
+	return r.decodeBasicFields(), true
+}
+
+// SharesNameWithOtherTenant reports whether a domain of another tenant signs for a name that d lists.
+// It ignores names outside the signing scope of d, about which its tenant must learn nothing.
+func (st State) SharesNameWithOtherTenant(d *Domain) bool {
+	isOtherSigner := func(id ID) bool {
+		other, _ := st.domains.basicFields(id)
+		return other.Tenant != d.Tenant && st.CanSign(&other)
+	}
+	return slices.ContainsFunc(d.ListedNames(), func(n dnsdata.Name) bool {
+		return n.In(d.SigningScope()) && slices.ContainsFunc(st.listings(n), isOtherSigner)
+	})
+}
+
+// isBetterSigner reports whether d is preferred over other for signing a message with the From:
+// domain from.
+func (d *Domain) isBetterSigner(other *Domain, from dnsdata.Name) bool {
+	return cmp.Or(
+		compareBools(other.canSendFrom(from), d.canSendFrom(from)),
+		compareBools(other.SignaturesVerifiable(), d.SignaturesVerifiable()),
+		compareBools(d.isKeyInDoubt(), other.isKeyInDoubt()),
+		cmp.Compare(labelCountDifference(d.Name, from), labelCountDifference(other.Name, from)),
+		cmp.Compare(d.VerifiedAt, other.VerifiedAt),
+		compareIDs(d.ID, other.ID),
+	) < 0
+}
+
+func compareBools(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case b:
+		return -1
+	}
+	return 1
+}
+
+// labelCountDifference returns the difference between the numbers of labels in a and b.
+func labelCountDifference(a, b dnsdata.Name) int {
+	return max(a.NumLabels()-b.NumLabels(), b.NumLabels()-a.NumLabels())
+}
+
+// CosigningDomain returns the platform's domain that adds a second signature to all mail of the
+// pool p. If that domain cannot sign, it returns an error that names it and says why. Both
+// results are nil if p has no cosigning domain.
+func (st State) CosigningDomain(p *platform.Pool) (*Domain, error) {
+	if p.CosigningDomain == "" {
+		return nil, nil
+	}
+	reason := "does not belong to tenant " + p.CosigningTenant
+	for _, candidate := range st.TenantDomainsNamed(p.CosigningTenant, p.CosigningDomain) {
+		switch {
+		case st.CanSign(candidate):
+			return candidate, nil
+		case st.isDomainTenantSuspended(candidate):
+			reason = "belongs to a suspended tenant"
+		default:
+			reason = "is " + candidate.State.String()
+		}
+	}
+	return nil, fmt.Errorf("%s %s", p.CosigningDomain.Host(), reason)
+}

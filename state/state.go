@@ -1,0 +1,267 @@
+package state
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"iter"
+	"slices"
+
+	"authd/state/accounts"
+	"authd/state/apply"
+	"authd/state/audit"
+	"authd/state/internal/cow"
+	"authd/state/nodes"
+	"authd/state/platform"
+	"authd/zone"
+	"authd/zone/dnsdata"
+)
+
+// A State is an immutable version of all replicated data, at one Raft index. Successive versions
+// share most of their memory, so keeping an old one is cheap, and taking a snapshot only copies
+// this struct. It is safe for concurrent use. The zero State is not usable: start from [Empty].
+//
+// Its methods only read. To change anything, a rule needs the writer that fork returns.
+type State struct{ *tables }
+
+// A Result is the outcome of a command, which may be a rejection.
+type Result struct {
+	Rejection *apply.Rejection // nil on success
+	// ID identifies the domain or rotation that the command concerned, if any.
+	ID ID
+	// Changed is false if the state already was as requested.
+	Changed bool
+	// FirstAppliedIndex is the Raft index at which the same idempotent request was first applied,
+	// or 0 if the command was applied now.
+	FirstAppliedIndex uint64
+	// ETag is the ETag of the object after the command. It is 0 if there is none, or if
+	// FirstAppliedIndex is set.
+	ETag apply.ETag
+}
+
+// Empty returns the state before the first log entry.
+func Empty() State { return State{&tables{storedVersion: MinStorageVersion}} }
+
+// Index returns the Raft index of the last entry applied.
+func (st State) Index() uint64 { return st.raftIndex }
+
+// Version returns text that sorts after the version of every earlier state.
+//
+// The Raft index alone would not do: a recovery loses entries, and a cluster that is rebuilt from a
+// backup starts anew. Nor would a counter of those, because one backup may be restored twice. Only
+// the clock orders such clusters.
+func (st State) Version() string { return fmt.Sprintf("%012d-%016d", st.rewoundAt, st.raftIndex) }
+
+// Time returns the replicated time, which is the latest [Entry.At] applied, in Unix seconds.
+func (st State) Time() int64 { return st.time }
+
+// StorageVersion returns the storage version of st, which determines the releases that can read it.
+func (st State) StorageVersion() StorageVersion { return st.storedVersion }
+
+// IsRescheduling reports whether the due times of some domains have yet to be recomputed after a
+// change of policy. The leader proposes [Reschedule] until it is false.
+func (st State) IsRescheduling() bool { return len(st.rescheduleScans) > 0 }
+
+// Domain returns the domain with the given ID.
+func (st State) Domain(id ID) (*Domain, bool) {
+	r, ok := st.domains.Get(id.tableKey())
+	if !ok {
+		return nil, false
+	}
+	return st.decodeDomain(r), true
+}
+
+// DomainsNamed returns the domains with the name n, in any state. Anyone can add claims, so it
+// returns at most 256, and no decision may assume that the list is complete.
+func (st State) DomainsNamed(n dnsdata.Name) []*Domain {
+	return st.findDomains(st.indexes[indexByName].lookupN(n, maxDomainsPerName))
+}
+
+// OnceVerifiedDomainsNamed returns all domains with the name n that are not claims.
+func (st State) OnceVerifiedDomainsNamed(n dnsdata.Name) []*Domain {
+	return st.findDomains(st.indexes[indexOnceVerifiedByName].lookup(n))
+}
+
+// TenantDomainsNamed returns all domains of a tenant with the name n, in any state.
+func (st State) TenantDomainsNamed(tenant string, n dnsdata.Name) []*Domain {
+	ids := st.idsOfTenants(st.indexes[indexOnceVerifiedByName].lookup(n), TenantDomainFilter(tenant))
+	ids = append(ids, st.incompleteDomainIDs(tenant, n.SortKey()+exactNameSep)...)
+	slices.SortFunc(ids, compareIDs)
+	return st.findDomains(slices.Compact(ids))
+}
+
+// idsOfTenants deletes from ids the domains whose tenants s does not allow.
+func (st State) idsOfTenants(ids []ID, s DomainFilter) []ID {
+	return slices.DeleteFunc(ids, func(id ID) bool {
+		d, _ := st.domains.basicFields(id)
+		return !s.AllowsTenant(d.Tenant)
+	})
+}
+
+// findDomains returns the domains with the given IDs, skipping those that do not exist.
+func (st State) findDomains(list []ID) []*Domain {
+	out := make([]*Domain, 0, len(list))
+	for _, id := range list {
+		if d, ok := st.Domain(id); ok {
+			out = append(out, d)
+		}
+	}
+	return out
+}
+
+// Domains iterates over all domains in order of ID, starting at from.
+func (st State) Domains(from ID) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		st.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool { return yield(st.decodeDomain(r)) })
+	}
+}
+
+// ScanChangedDomains calls visit for each domain that was added or changed since old, and for a few
+// others. If st derives from old, its cost depends only on the number of changes.
+func (st State) ScanChangedDomains(old State, visit func(*Domain)) {
+	st.domains.scanChanged(&old.domains, func(_ string, r storedDomain) { visit(st.decodeDomain(r)) })
+}
+
+// DomainCount returns the number of domains.
+func (st State) DomainCount() int { return st.domains.Len() }
+
+// IsTombstoned reports whether id belonged to a domain that has been deleted.
+func (st State) IsTombstoned(id ID) bool { return st.tombstones.ids.Has(id) }
+
+// Accounts returns the tenants, access tokens and webhooks. The caller must not modify them.
+func (st State) Accounts() *accounts.Accounts { return &st.accounts }
+
+// Nodes returns the CA, joining nodes, down nodes and platform secrets. The caller must not
+// modify them.
+func (st State) Nodes() *nodes.Nodes { return &st.nodes }
+
+// PlatformConfig returns the platform zones, name servers, secondaries and pools. The caller must
+// not modify them.
+func (st State) PlatformConfig() *platform.Config { return &st.platformConfig }
+
+// WithoutSecrets returns a copy of st without the platform's secrets, for a cluster that cannot
+// unseal them. The leader then generates new ones.
+func (st State) WithoutSecrets() State {
+	w := st.fork()
+	w.nodes.RemoveAllSecrets()
+	return w.State
+}
+
+// AuditLog returns the most recent events. The caller must not modify the log.
+func (st State) AuditLog() *audit.Log { return &st.audit }
+
+// ServedRRsets returns all RRsets that are served for d, including those from its pool.
+func (st State) ServedRRsets(d *Domain) []dnsdata.RRset {
+	pool, ok := st.platformConfig.Pool(d.Pool)
+	if !ok {
+		return nil // d belongs to another state
+	}
+	var zones []*zone.Platform
+	for p := range st.platformConfig.AllZones() {
+		zones = append(zones, p.Answers())
+	}
+	return zone.ServedRRsets(d.Answers, pool.Answers(), zones)
+}
+
+// WithRaftIndex returns a copy of st with the given Raft index. Raft assigns the index of a
+// received snapshot, regardless of the one stored in it.
+func (st State) WithRaftIndex(index uint64) State {
+	w := st.fork()
+	w.raftIndex = index
+	return w.State
+}
+
+// RecoveryEpoch returns the number of times that the cluster has been recovered from a single node.
+// The logs of nodes in different epochs have diverged.
+func (st State) RecoveryEpoch() uint32 { return st.epoch }
+
+// WithNextEpoch returns the state with which the next epoch begins at the given time. It advances
+// the zones' serials by a large margin, because other nodes may have served changes that are now
+// lost.
+func (st State) WithNextEpoch(at int64) State {
+	w := st.fork()
+	w.epoch++
+	w.rewoundAt = max(w.rewoundAt+1, at)
+	w.accounts.AnnounceRestore()
+	w.jumpSerials(max(at, w.time))
+	return w.State
+}
+
+// tables holds the data of a State. It is never modified once Apply has returned it. Commands are
+// applied to a fork, so readers, snapshots and dry runs need no lock.
+type tables struct {
+	raftIndex uint64
+	clock
+	// nonPlatformSettings holds the settings without the part that platformConfig stores.
+	nonPlatformSettings Settings
+	// epoch counts the recoveries of the cluster from a single node.
+	epoch uint32
+	// rewoundAt is the Unix time of the cluster's creation. Each restore or recovery increases it.
+	rewoundAt     int64
+	watermarks    Watermarks
+	history       History
+	storedVersion StorageVersion
+
+	domains        domainTable
+	indexes        [numIndexes]domainIndex // secondary indexes of domains
+	domainCounts   domainCounts
+	tombstones     tombstones
+	keyCountsByKEK kekCounts
+	// kekVersion is the version of the KEK under which private keys should be sealed.
+	kekVersion uint16
+
+	accounts       accounts.Accounts
+	nodes          nodes.Nodes
+	platformConfig platform.Config
+
+	rotations rotationList
+	// leaksCachedUntil is the latest [Domain.LeakCachedUntil] of all domains, including purged ones.
+	leaksCachedUntil int64
+
+	audit             audit.Log
+	idempotentResults idempotencyCache // results of commands with an idempotency key
+
+	// rescheduleScans lists the pools whose domains must be rescheduled after a change of policy,
+	// oldest first.
+	rescheduleScans []rescheduleScan
+}
+
+// fork returns a writer for a copy of st, which may be modified while st is being read.
+func (st State) fork() *writer {
+	n, o := *st.tables, new(cow.ForkID)
+	n.domains.Table = st.domains.Fork(o)
+	for i := range n.indexes {
+		n.indexes[i].Table = st.indexes[i].Fork(o)
+	}
+	n.tombstones = st.tombstones.fork(o)
+	n.accounts = st.accounts.Fork(o)
+	n.platformConfig = st.platformConfig.Fork(o)
+	n.audit = st.audit.Fork(o)
+	n.idempotentResults = st.idempotentResults.fork(o)
+	return &writer{State: State{&n}}
+}
+
+// truncatedSHA256 returns the first 16 bytes of the SHA-256 hash of text.
+func truncatedSHA256(text string) [16]byte {
+	sum := sha256.Sum256([]byte(text))
+	return [16]byte(sum[:])
+}
+
+// timeIndexKey returns an index key that orders domains by time and then by ID.
+func timeIndexKey(at int64, id ID) string {
+	var b [24]byte
+	binary.BigEndian.PutUint64(b[:8], uint64(at))
+	copy(b[8:], id[:])
+	return string(b[:])
+}
+
+// decodeDomain decodes r, which must be stored in st, and fills in the derived fields.
+func (st State) decodeDomain(r storedDomain) *Domain {
+	d := new(Domain)
+	if err := st.decodeInto(d, r.encodedFields); err != nil {
+		panic("decode in-memory domain: " + err.Error() + ": stop this node and restore it from a snapshot")
+	}
+	d.Answers = r.answers
+	d.loadPublicKeys()
+	return d
+}

@@ -1,0 +1,75 @@
+package state
+
+import (
+	"slices"
+
+	"authd/keys"
+	"authd/state/accounts"
+)
+
+// ForNewCluster returns the state with which a cluster that is rebuilt from the backup st begins,
+// at the Unix time now. A backup never replaces the state of a running cluster, so nothing is
+// merged.
+//
+// The old cluster may have run for a while after the backup, and may still run. Therefore serials
+// jump, and every key's wait starts again. The result has no CA and no members yet.
+func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) {
+	w := st.fork()
+	w.epoch = 0
+	w.history = History{}
+	w.clock = clock{time: now}
+	w.advanceTime(AdvanceTime{To: st.time})
+	w.rewoundAt = max(w.rewoundAt+1, w.time)
+	w.watermarks = Watermarks{LastPublished: w.KeyTime()}
+	w.nonPlatformSettings.StorageVersionPinned = false
+	if version.Number > w.storageVersion() {
+		if r := w.raiseStorageVersion(version); r != nil {
+			return State{}, r
+		}
+	}
+	w.nodes.ForgetMembers()
+	// The platform's programs still hold their tokens. An admin's may have been revoked since, and
+	// root on a node needs none.
+	w.accounts.DropTokens(func(t *accounts.AccessToken) bool { return t.Role == accounts.RoleAdmin })
+	w.accounts.DisableWebhooks(w.LastEventSeq(), w.time)
+	for old := range st.Domains(ID{}) {
+		w.editDomain(old.ID, func(_, d *Domain) Result {
+			w.recoverKeys(d)
+			d.isUnused = false // It may have been verified since the backup.
+			return resultChanged
+		})
+		w.healthChanges = nil
+	}
+	w.jumpSerials(w.time)
+	w.queueReschedule(rescheduleAllPools) // A domain's problems also depend on other domains.
+	return w.State, nil
+}
+
+// recoverKeys restarts the waits of d, a domain of a backup.
+//
+// If d had no key yet, it may have got one after the backup, which resolvers still have. Its first
+// key waits for that answer alone, because an unused ring's empty records cannot be cached. But if
+// receivers query only secondaries, the time of the restore does not say when the answer changed.
+func (w *writer) recoverKeys(d *Domain) {
+	hadKeys := d.hasKeys() || slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used })
+	if hadKeys || w.platformConfig.NodesHidden() {
+		recoverRings(d, w.KeyTime())
+		return
+	}
+	for _, item := range w.healthItems(d) {
+		if item.Subject.LeadsToKey() {
+			d.health.DelayLink(item.Subject, w.goneFromCaches(w.time)-w.timeJumps.Total)
+		}
+	}
+}
+
+// recoverRings restarts the waits of d's rings. The backup's key clock may have been ahead of now.
+func recoverRings(d *Domain, now keys.Time) {
+	for i := range d.Rings {
+		d.Rings[i].Recover(now)
+	}
+	for s := range d.allSlots() {
+		s.Since = min(s.Since, now)
+		s.FirstSigned = min(s.FirstSigned, now)
+	}
+}

@@ -1,0 +1,74 @@
+package state
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/zone"
+)
+
+var (
+	sentencesPattern = regexp.MustCompile(`^[A-Z].* .*\.$`)
+	// fieldDumpPattern matches the names of fields, and the values of flags.
+	fieldDumpPattern = regexp.MustCompile(`[a-z]_[a-z]+:|\b(true|false|leaked|standby)\b|->|%!`)
+)
+
+// The recorded log has every type of command, and emits every type of event.
+func TestEveryEventHasSentences(t *testing.T) {
+	st := replayLog(t, filepath.Join(historyDir, fmt.Sprintf("state-%d.log", MaxStorageVersion)))
+	seen := map[string]bool{}
+	for _, stored := range allEvents(st) {
+		e := api.Event(*stored)
+		data, text := e.Decode(), e.Summary()
+		seen[e.Type], seen[string(data.Object)] = true, true
+		if !sentencesPattern.MatchString(text) || fieldDumpPattern.MatchString(text) {
+			t.Errorf("Summary() of %s %s = %q, want sentences", e.Type, e.Data, text)
+		}
+		// An operator undoes a mistake with the old values.
+		for name, old := range data.Before {
+			isFlag := old == "true" || data.After[name] == "true" || data.After[name] == "false"
+			isWorded := data.Key != nil || isFlag || name == "state"
+			if !isWorded && !(strings.Contains(text, old) && strings.Contains(text, data.After[name])) {
+				t.Errorf("Summary() of %s %s = %q, want both values of %s", e.Type, e.Data, text, name)
+			}
+		}
+	}
+	source, err := os.ReadFile("../api/event.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	declared := regexp.MustCompile(`(?m)^\t(?:Event\w+|Object\w+ +Object) += "(.+)"$`).FindAllSubmatch(source, -1)
+	if len(declared) <= len(api.EventTypes()) {
+		t.Fatalf("found only %d types of events and objects", len(declared))
+	}
+	for _, m := range declared {
+		if name := string(m[1]); !seen[name] && name != api.EventsMissed { // only webhooks get that
+			t.Errorf("the recorded log has no event for %s", name)
+		}
+	}
+}
+
+func TestHistoryOfTheft(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
+	before, _ := f.st.AuditLog().Head()
+	stolen := f.signingKey(testID(1)).Selector
+	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.runFor(day)
+	history := f.eventsAfter(testID(1), before)
+	for _, want := range []string{
+		"The stolen key " + stolen + " no longer signs.",
+		"The key " + f.signingKey(testID(1)).Selector + " began to sign.",
+		"The stolen key " + stolen + " was revoked.",
+	} {
+		if !slices.Contains(history, want) {
+			t.Errorf("history = %q, want %q", history, want)
+		}
+	}
+}
