@@ -146,9 +146,9 @@ test-race:
 LONG = $(GO) test -count=1 -vet=off -timeout 3h $(TESTFLAGS)
 
 # The packages that have property tests, simulations or long sizes. Of internal/e2e, which is slow,
-# only the tests that use testseed run.
+# only the tests that use testenv run.
 SEEDED = $(filter-out ./internal/e2e/, \
-  $(sort $(dir $(shell git grep -lE 'rapid\.(Make)?Check|testseed\.' -- '*_test.go' | sed 's,^,./,'))))
+  $(sort $(dir $(shell git grep -lE 'rapid\.(Make)?Check|testenv\.' -- '*_test.go' | sed 's,^,./,'))))
 
 # The test files that need the build tag lab.
 LAB_TESTS = $(shell git grep -l '^//go:build lab' -- '*_test.go')
@@ -162,7 +162,7 @@ test-long-race: seed packages
 
 test-long-samples: seed programs
 	AUTHD_LONG=1 $(LONG) $(SEEDED)
-	which=$$($(GO) run .ci/long.go -uses testseed -- internal/e2e/*_test.go) && AUTHD_LONG=1 $(LONG) $$which
+	which=$$($(GO) run .ci/long.go -uses testenv -- internal/e2e/*_test.go) && AUTHD_LONG=1 $(LONG) $$which
 	which=$$($(GO) run .ci/long.go -uses testing -- $(LAB_TESTS)) && $(LONG) -tags lab $$which
 
 # PROCEDURE selects subtests of TestRunbookUnderSystemd.

@@ -26,7 +26,7 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/leader"
 	"authd/internal/leader/webhook"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
@@ -254,7 +254,7 @@ func TestSilentMailServerAlwaysPages(t *testing.T) {
 	}
 	cluster.RunSim(t, 3, func(t *testing.T, sim *cluster.Sim) {
 		w := newWorld(t, sim, api.IssueSignerFailing)
-		random := mathrand.New(mathrand.NewPCG(testseed.Get(t, 1), 0))
+		random := mathrand.New(mathrand.NewPCG(testenv.Get(t, 1), 0))
 		type node struct {
 			id      string
 			handler *servertest.Handler // nil while it is down

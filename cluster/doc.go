@@ -52,7 +52,7 @@
 //   - [disk] stores the log, the snapshots and the applied index.
 //   - [peer] connects the nodes with mutual TLS.
 //   - [keyring] generates, encrypts and decrypts private keys and secrets.
-//   - [authd/cluster/fairqueue] divides scarce resources among customers.
+//   - [authd/internal/fairqueue] divides scarce resources among customers.
 //
 // # The index contract
 //

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"authd/cluster/disk"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 // The test measures how long the protocol blocks writes after the leader's process exits. Simulated
@@ -19,8 +19,8 @@ func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 	if testing.Short() {
 		kills = 5
 	}
-	count := testseed.Size(kills, 500)
-	rngSeed := testseed.Get(t, defaultSimSeed)
+	count := testenv.Size(kills, 500)
+	rngSeed := testenv.Get(t, defaultSimSeed)
 	for _, size := range []int{3, 5} {
 		t.Run(fmt.Sprintf("%d nodes", size), func(t *testing.T) {
 			runSimOfSize(t, size, hourScaleTuning(), func(t *testing.T, sim *simCluster) {

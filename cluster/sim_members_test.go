@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
@@ -24,8 +24,8 @@ const defaultMembershipSimDays = 1
 
 // The test adds and removes the members of a cluster of five voters while faults occur.
 func TestMembersComeAndGoThroughFaultsForAMonth(t *testing.T) {
-	duration := testseed.Size(defaultMembershipSimDays*day, 10*day)
-	rngSeed := testseed.Get(t, defaultSimSeed)
+	duration := testenv.Size(defaultMembershipSimDays*day, 10*day)
+	rngSeed := testenv.Get(t, defaultSimSeed)
 	const size = 5
 	runLongSimOfSize(t, size, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()

@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 )
@@ -27,8 +27,8 @@ func TestClusterSurvivesWrongClocksAndDisks(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping long simulation in short mode")
 	}
-	first := testseed.Get(t, 0)
-	for i := range testseed.Size[uint64](1, 10) {
+	first := testenv.Get(t, 0)
+	for i := range testenv.Size[uint64](1, 10) {
 		seed := first + i
 		for _, size := range []int{1, 2, 3, 5} {
 			t.Run(fmt.Sprintf("seed=%d/size=%d", seed, size), func(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 // These are the defaults for the fault simulation. A seed always yields the same schedule of
@@ -81,8 +81,8 @@ func TestFaultScheduleIsDeterministic(t *testing.T) {
 }
 
 func TestRotationsThroughFaultsForAMonth(t *testing.T) {
-	duration := testseed.Size(defaultSimDays*day, 120*day)
-	seed := testseed.Get(t, defaultSimSeed)
+	duration := testenv.Size(defaultSimDays*day, 120*day)
+	seed := testenv.Get(t, defaultSimSeed)
 	schedule := randomFaults(duration, seed, 3)
 	t.Logf("seed %d, %d faults", seed, len(schedule))
 	runLongSim(t, func(t *testing.T, sim *simCluster) {

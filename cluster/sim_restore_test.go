@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
@@ -20,8 +20,8 @@ import (
 // faults occur and keys rotate.
 func TestRestoresAmidFaultsForAWeek(t *testing.T) {
 	const phase = 2 * day
-	duration := testseed.Size(4*phase, 20*phase)
-	rngSeed := testseed.Get(t, defaultSimSeed)
+	duration := testenv.Size(4*phase, 20*phase)
+	rngSeed := testenv.Get(t, defaultSimSeed)
 	runLongSim(t, func(t *testing.T, sim *simCluster) {
 		sim.addRotatingDomains()
 		r := rand.New(rand.NewPCG(rngSeed, 1))

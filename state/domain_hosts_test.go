@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/state/accounts"
 	"authd/state/apply"
 	"authd/state/health"
@@ -67,8 +67,8 @@ func TestHostsCanBeRenamedUntilFound(t *testing.T) {
 	const good, bad = health.Good, health.Bad
 	id := testID(1)
 	outcomes := map[bool]int{}
-	first := testseed.Get(t, 0)
-	for seed := first; seed < first+testseed.Size[uint64](60, 1000); seed++ {
+	first := testenv.Get(t, 0)
+	for seed := first; seed < first+testenv.Size[uint64](60, 1000); seed++ {
 		r := rand.New(rand.NewPCG(seed, 0))
 		f := newFixtureRequiringVerification(t)
 		add := newAddDomain(id, "customer.test", zone.ModeCNAME, "acme")

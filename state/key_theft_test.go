@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/state/accounts"
 	"authd/state/platform"
 	"authd/zone"
@@ -79,8 +79,8 @@ func TestOldBackupContinuesEmergencyForTokens(t *testing.T) {
 // A thief fetches every key that a token reaches during a random history. Whenever the theft is
 // reported, DNS must in the end serve none of its keys. Seeds count up from AUTHD_SEED.
 func TestReportedTheftEndsEveryFetchedKey(t *testing.T) {
-	first, numKeys := testseed.Get(t, 0), 0
-	for seed := first; seed < first+testseed.Size[uint64](90, 600); seed++ {
+	first, numKeys := testenv.Get(t, 0), 0
+	for seed := first; seed < first+testenv.Size[uint64](90, 600); seed++ {
 		numKeys += runThefts(t, seed)
 	}
 	if numKeys == 0 {

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state/platform"
 	"authd/zone"
@@ -15,7 +15,7 @@ import (
 // TestZoneTransferCostWithManyDomains measures the cost of scanning a platform zone.
 // 100,000 CNAME domains make 600,000 RRsets in two zones.
 func TestZoneTransferCostWithManyDomains(t *testing.T) {
-	domains := testseed.Size(1000, 100_000)
+	domains := testenv.Size(1000, 100_000)
 	f := newFixture(t)
 	st := f.st
 	payload := make([]byte, 392) // the length of a 2048-bit RSA key in base64

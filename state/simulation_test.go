@@ -8,7 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/zone"
 	"authd/zone/dnsdata"
@@ -40,7 +40,7 @@ const (
 // jumps, membership changes, rotations and emergencies. It draws 100 histories, or 500 at its long
 // size.
 func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
-	if testseed.IsLong() {
+	if testenv.IsLong() {
 		checks := flag.Lookup("rapid.checks").Value // rapid has no setting for one test
 		defer checks.Set(checks.String())
 		checks.Set("500")

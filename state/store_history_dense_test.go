@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/state/accounts"
 	"authd/state/health"
 	"authd/state/platform"
@@ -31,8 +31,8 @@ const stepsPerDenseLog = 120
 // A node that loads a snapshot must agree with one that applied the log, also while the storage
 // version rises, and when a backup of the former version is restored.
 func TestSnapshotsAgreeWithDenseLogs(t *testing.T) {
-	first := int(testseed.Get(t, 0))
-	for seed := first; seed < first+testseed.Size(2, 100); seed++ {
+	first := int(testenv.Get(t, 0))
+	for seed := first; seed < first+testenv.Size(2, 100); seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			l := newDenseLog(t, seed, MinStorageVersion.Number)
 			for i := range stepsPerDenseLog {

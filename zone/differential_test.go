@@ -19,7 +19,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/zone/dnsdata"
 	"authd/zone/zonetest"
 )
@@ -39,7 +39,7 @@ const (
 func TestDifferentialAgainstKnotAndNSD(t *testing.T) {
 	zonetest.RequirePrograms(t, "knotd", "nsd")
 	c := &differentialRun{ruleHits: make([]int, len(toleratedDifferences))}
-	first := testseed.Get(t, defaultZoneSeed)
+	first := testenv.Get(t, defaultZoneSeed)
 	for seed := first; seed < first+numZoneSets; seed++ {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) { c.run(newRandomZoneSet(t, seed)) })
 	}

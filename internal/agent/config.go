@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/text/tomlfile"
+	"authd/internal/tomlfile"
 )
 
 // config is the contents of the agent's configuration file. deploy/agent.toml documents each key,

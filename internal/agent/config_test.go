@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/internal/text/tomlfile"
+	"authd/internal/tomlfile"
 )
 
 func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
-	"authd/cluster/fairqueue"
+	"authd/internal/fairqueue"
 )
 
 // A keyPrefetcher fetches the keys of all customers before the mail server requests them, so that a

@@ -22,7 +22,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/state"
 	"authd/state/accounts"
 )
@@ -73,8 +73,8 @@ func attackScenarios() []attackScenario {
 // AUTHD_SEED.
 func TestAdversaryCannotSendAsOthers(t *testing.T) {
 	all := attackScenarios()
-	first := testseed.Get(t, 0)
-	runs := testseed.Size(uint64(len(all)), 1000)
+	first := testenv.Get(t, 0)
+	runs := testenv.Size(uint64(len(all)), 1000)
 	cryptotest.SetGlobalRandom(t, 0)
 	f := newAdversaryFixture(t)
 	var calls, accepted int

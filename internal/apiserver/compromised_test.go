@@ -14,7 +14,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/health"
@@ -32,7 +32,7 @@ func TestCompromisedKeyIsReported(t *testing.T) {
 	}
 	exposures := map[string]int{}
 	waits := []time.Duration{time.Second, 15 * time.Minute, 50 * time.Minute, 3 * time.Hour, 9 * 24 * time.Hour}
-	first := testseed.Get(t, 0)
+	first := testenv.Get(t, 0)
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			w := newKeyTheftSimulation(t, seed, exposures)

@@ -10,7 +10,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/health"
@@ -79,7 +79,7 @@ func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
 	}
 	// Even the small case fills a page of every list.
 	const small, maxRatio = 1_000, 1.5
-	large := testseed.Size(5_000, 50_000)
+	large := testenv.Size(5_000, 50_000)
 	type cost struct {
 		allocations float64
 		minDuration time.Duration

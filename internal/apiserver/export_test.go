@@ -4,8 +4,8 @@ import (
 	"net/http"
 	"time"
 
-	"authd/cluster/fairqueue"
 	"authd/internal/apiserver/request"
+	"authd/internal/fairqueue"
 	"authd/state"
 )
 

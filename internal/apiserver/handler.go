@@ -14,7 +14,6 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/platform"
@@ -22,7 +21,8 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/setup"
 	"authd/internal/apiserver/signing"
-	"authd/internal/text/i18n"
+	"authd/internal/fairqueue"
+	"authd/internal/i18n"
 	"authd/state"
 )
 

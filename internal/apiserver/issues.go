@@ -13,7 +13,7 @@ import (
 	"authd/cluster"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/state"
 	"authd/state/accounts"
 )

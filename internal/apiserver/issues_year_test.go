@@ -12,7 +12,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/health"
@@ -56,7 +56,7 @@ func (c *yearCustomer) observe(env *testEnv) {
 func TestNothingPagesAfterAYear(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
-	random := rand.New(rand.NewPCG(testseed.Get(t, 1), 0))
+	random := rand.New(rand.NewPCG(testenv.Get(t, 1), 0))
 	clock := &keyTheftSimulation{testEnv: env}
 	fates := []string{
 		"leaves", "leaves", "leaves a dead zone", "leaves one record", "is suspended", "is suspended",
@@ -64,7 +64,7 @@ func TestNothingPagesAfterAYear(t *testing.T) {
 	}
 	const theftDay, moveDay = 200, 300
 	var customers []*yearCustomer
-	for i := range testseed.Size(6, 50) * len(fates) {
+	for i := range testenv.Size(6, 50) * len(fates) {
 		tenant := fmt.Sprint("t", i)
 		env.AddTenants(tenant)
 		d := env.AddDomain(tenant, tenant+".example", api.ModeCNAME)

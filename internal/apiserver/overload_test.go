@@ -15,10 +15,10 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/fairqueue"
 )
 
 // isSemaphoreIdle reports whether the semaphore's whole capacity is available.

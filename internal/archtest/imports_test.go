@@ -69,7 +69,7 @@ var forbiddenImports = []struct {
 
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
-	"state/apply/applytest", "internal/apiserver/servertest", "internal/e2e/guidetest", "internal/testseed",
+	"state/apply/applytest", "internal/apiserver/servertest", "internal/e2e/guidetest", "internal/testenv",
 	"internal/web/domainconnect/domainconnecttest", "internal/web/webui/webuitest", "keys/keystest", "zone/zonetest",
 }
 
@@ -106,7 +106,7 @@ var restrictedImports = []struct {
 	{"github.com/go-json-experiment/...", packageSet{"internal/apiserver/request"}},
 	{"github.com/hashicorp/...", packageSet{"cluster", "cluster/disk", "cluster/peer"}},
 	{"github.com/jotaen/kong-completion", packageSet{"internal/cli"}},
-	{"github.com/pelletier/go-toml/...", packageSet{"internal/node", "internal/text/tomlfile"}},
+	{"github.com/pelletier/go-toml/...", packageSet{"internal/node", "internal/tomlfile"}},
 	{"github.com/prometheus/procfs/...", packageSet{"internal/node"}},
 	{"github.com/prometheus/...", packageSet{"internal/apiserver/..."}},
 	{"github.com/santhosh-tekuri/...", nil},
@@ -175,9 +175,9 @@ func checkImport(s *sourceFile, module, path string) error {
 	case s.isProductionCode():
 		return checkExternalImport(s.pkg, path)
 	}
-	// Tests may import upward, except from the core. Package testseed imports nothing of authd.
+	// Tests may import upward, except from the core. Package testenv imports nothing of authd.
 	isCore := packageSet{"zone/...", "keys/...", "cluster/...", "api/..."}.contains(s.pkg)
-	if isCore && isOwn && strings.HasPrefix(own, "internal/") && own != "internal/testseed" &&
+	if isCore && isOwn && strings.HasPrefix(own, "internal/") && own != "internal/testenv" &&
 		!slices.Contains(coreTestsImportingInternal, s.path()) {
 		return fmt.Errorf("%s is outside the core", own)
 	}
@@ -212,8 +212,8 @@ func TestCheckImport(t *testing.T) {
 		{"internal/dnscheck", "a.go", "m/internal/dnscheck/dnsprobe", true},
 		{"internal/web/console", "a.go", "m/state", false},
 		{"internal/apiserver/request", "a.go", "m/internal/apiserver/domains", false},
-		{"cluster", "a.go", "m/internal/text/i18n", false},
-		{"cluster", "a_test.go", "m/internal/text/i18n", false},
+		{"cluster", "a.go", "m/internal/i18n", false},
+		{"cluster", "a_test.go", "m/internal/i18n", false},
 		{"cluster", "leader_test.go", "m/internal/leader", true},
 		{"state", "a.go", "m/state/apply", true},
 		{"state", "a.go", "m/cluster/disk", false},

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 )
 
 const codeReferenceIntro = `# Problem codes and error codes
@@ -66,7 +66,7 @@ func writeCodeReference(t *testing.T, page *markdown) {
 
 // problemMessages returns the English templates by code, with the remedy on a second line.
 func problemMessages(t *testing.T) (messages map[string]string) {
-	if err := json.Unmarshal([]byte(readText(t, "../text/i18n/en.json")), &messages); err != nil {
+	if err := json.Unmarshal([]byte(readText(t, "../i18n/en.json")), &messages); err != nil {
 		t.Fatal(err)
 	}
 	messages["record-missing"] = messages["record-not-found"] + "\n" + messages["record-missing"]

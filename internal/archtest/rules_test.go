@@ -183,7 +183,7 @@ func TestStateMachineHasNoClockRandomnessOrIO(t *testing.T) {
 // packagesWithoutUnusedExports lists the packages that must export only names that another package
 // or its tests use.
 var packagesWithoutUnusedExports = []string{"internal/apiserver/domains", "internal/apiserver/setup",
-	"cluster/disk", "internal/leader", "cluster/peer", "cluster/keyring", "cluster/fairqueue"}
+	"cluster/disk", "internal/leader", "cluster/peer", "cluster/keyring", "internal/fairqueue"}
 
 // The check compares names without resolving types, so an unused name passes if another package
 // uses the same name for something else.

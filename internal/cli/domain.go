@@ -16,7 +16,7 @@ import (
 	"authd/api"
 	"authd/api/english"
 	"authd/internal/cmdenv"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/internal/web/snippet"
 )
 

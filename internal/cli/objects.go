@@ -11,7 +11,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"authd/api"
-	"authd/internal/text/fields"
+	"authd/internal/fields"
 )
 
 // useDocTags lets request types serve as flags: the API's description of a field becomes its help.

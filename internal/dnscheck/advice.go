@@ -11,7 +11,7 @@ import (
 
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/dnscheck/dnsprovider"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/keys"
 	"authd/state"
 	"authd/state/health"

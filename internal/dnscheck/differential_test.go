@@ -17,7 +17,7 @@ import (
 
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/state"
@@ -42,11 +42,11 @@ func TestDifferential(t *testing.T) {
 	if l == nil {
 		return
 	}
-	numZones := testseed.Size(100, 2000)
+	numZones := testenv.Size(100, 2000)
 	w := &differential{Lab: l, counts: map[string]int{}}
 	servers := &labServers{lab: l}
 	servers.startAuthd()
-	first := int(testseed.Get(t, 0))
+	first := int(testenv.Get(t, 0))
 	const claimWithBounceHost = 118431873 // too rare to leave to chance
 	seeds := map[int]bool{claimWithBounceHost: true}
 	for seed := first; seed < first+numZones; seed++ {

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/state"

@@ -13,7 +13,7 @@ import (
 	"blitiri.com.ar/go/spf"
 
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"

@@ -16,7 +16,7 @@ import (
 
 	"authd/api"
 	backup "authd/cluster"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 )
@@ -41,7 +41,7 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 	if l == nil {
 		return
 	}
-	domains := testseed.Size(1000, 10_000)
+	domains := testenv.Size(1000, 10_000)
 	c := l.startAuthdDev(l.buildAuthd("lab"))
 	domainIDs := c.importCNAMEDomains(domains)
 	c.restartWithClockOffset(standbyReadyDelay)
@@ -52,7 +52,7 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		samplers = append(samplers, startLatencySampler(l, c.dnsAddr(node), domainIDs))
 	}
 	idleDuration := idleSampleDuration
-	if !testseed.IsLong() {
+	if !testenv.IsLong() {
 		idleDuration /= 10
 	}
 	time.Sleep(idleDuration) // measure the baseline latency under the same query load

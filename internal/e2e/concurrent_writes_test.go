@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 const (
@@ -35,7 +35,7 @@ const (
 // based.
 func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 	markLongParallel(t)
-	duration := testseed.Size(3*time.Second, time.Minute)
+	duration := testenv.Size(3*time.Second, time.Minute)
 	// An empty cluster starts without waiting for keys.
 	c := startDevClusterIn(t, filepath.Join(t.TempDir(), "live"), "--empty")
 	for _, r := range [][3]string{
@@ -64,7 +64,7 @@ func TestConcurrentWritesLoseNoUpdates(t *testing.T) {
 			wg.Go(func() { o.runWriter(ctx, w) })
 		}
 	}
-	if testseed.IsLong() {
+	if testenv.IsLong() {
 		time.Sleep(duration / 2)
 		env.killLeader()
 	}

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 // TestDNSSECRecoversFromLostSigningKeys follows docs/how-to/secondaries.md after the signing secondary
@@ -15,7 +15,7 @@ func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 }
 
 func TestDNSSECRecoversFromLostSigningKeysOfBIND(t *testing.T) {
-	if !testseed.IsLong() {
+	if !testenv.IsLong() {
 		t.Skip("make test-long runs it")
 	}
 	testRecoveryFromLostSigningKeys(t, "bind", "knot")

@@ -13,7 +13,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/zone/zonetest"
 )
 
@@ -37,7 +37,7 @@ func TestResolversValidateSignedZones(t *testing.T) {
 }
 
 func TestResolversValidateZonesSignedByBIND(t *testing.T) {
-	if !testseed.IsLong() {
+	if !testenv.IsLong() {
 		t.Skip("make test-long runs it")
 	}
 	testResolversValidate(t, "bind", "knot")
@@ -53,7 +53,7 @@ func testResolversValidate(t *testing.T, signerSoftware, replicaSoftware string)
 	if findings := env.runDNSSECCheckers(); findings != "" {
 		env.Errorf("DNSSEC checkers found errors:\n%s", findings)
 	}
-	if testseed.IsLong() {
+	if testenv.IsLong() {
 		ds = env.rollOverKSK(ds)
 		env.checkDayWithoutSigningSecondary()
 		env.moveSigningSecondary(ds)

@@ -10,7 +10,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 // TestImportDoesNotWaitForKeys imports many customers, whose keys are generated once they are
@@ -20,7 +20,7 @@ func TestImportDoesNotWaitForKeys(t *testing.T) {
 	if l == nil {
 		return
 	}
-	count := testseed.Size(2000, 20_000)
+	count := testenv.Size(2000, 20_000)
 	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
 	w.restartWithLabResolver()
 	w.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 // TestAwkwardMailVerifiesOrIsRefused sends random malformed messages through Postfix and the
@@ -19,7 +19,7 @@ func TestAwkwardMailVerifiesOrIsRefused(t *testing.T) {
 	if l == nil {
 		return
 	}
-	count := testseed.Size(300, 1000)
+	count := testenv.Size(300, 1000)
 	m := startMailLab(l, newMailCustomers(1)[:2], (*mailLab).startPostfixWithAgent)
 	c := m.customers[1]
 	m.verifyAndSend(c)

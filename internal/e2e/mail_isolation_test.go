@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/zone/zonetest"
 )
 
@@ -55,8 +55,8 @@ func TestApprovedMailIsSigned(t *testing.T) {
 	if l == nil {
 		return
 	}
-	count := testseed.Size(defaultArrangements, 100)
-	firstSeed := testseed.Get(t, 1)
+	count := testenv.Size(defaultArrangements, 100)
+	firstSeed := testenv.Get(t, 1)
 	m := &isolationLab{mailLab: startEmptyMailLab(l, nil, func(m *mailLab) []*mailHost {
 		opendkim := m.newMailHost("opendkim", "127.0.0.52", "opendkim", "postfix", "postdrop")
 		opendkim.startOpenDKIMWithPostfix()

@@ -16,7 +16,7 @@ import (
 
 	"authd/api"
 	"authd/internal/e2e/guidetest"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/zone"
 	"authd/zone/zonetest"
 )
@@ -45,7 +45,7 @@ func TestPoolMoveWithPostfix(t *testing.T) {
 	if harm := m.move("dedicated", ""); harm != "" {
 		t.Errorf("following the guide did harm:\n%s", harm)
 	}
-	for i, wait := range []string{"Wait", "Wait until _ has delivered its queue"}[:testseed.Size(0, 2)] {
+	for i, wait := range []string{"Wait", "Wait until _ has delivered its queue"}[:testenv.Size(0, 2)] {
 		harm := m.move(fmt.Sprint("hasty", i), wait)
 		if !strings.Contains(harm, "SPF is softfail") {
 			t.Errorf("harm without the step %q = %q, want SPF to fail", wait, harm)

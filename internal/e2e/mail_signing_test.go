@@ -14,7 +14,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 // A mailCustomer sends mail from fromDomain, which is signed with the keys of the authd domain
@@ -60,7 +60,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	if l == nil {
 		return
 	}
-	messages := testseed.Size(0, 500) // with 0, send only what the scenarios need
+	messages := testenv.Size(0, 500) // with 0, send only what the scenarios need
 	m := startMailLab(l, newMailCustomers(1+messages/500), (*mailLab).startAllMailServers)
 	m.checkDeletedMailDeferred()
 	m.checkUnknownSenders()

@@ -11,7 +11,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/zone/zonetest"
 )
 
@@ -27,7 +27,7 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	if l == nil {
 		return
 	}
-	steps := testseed.Size(60, 200)
+	steps := testenv.Size(60, 200)
 	f := startSecondaryLab(l)
 	f.addDelegatedAndCNAMECustomers("early", steps) // these zones exist before the secondaries do
 	for i, software := range []string{"knot", "bind", "powerdns"} {

@@ -18,7 +18,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/secondaryconf"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/zone/zonetest"
 )
 
@@ -53,7 +53,7 @@ func TestSecondariesMatchPrimary(t *testing.T) {
 	if l == nil {
 		return
 	}
-	steps := testseed.Size(200, 500)
+	steps := testenv.Size(200, 500)
 	f := startWithSecondaries(l)
 	f.waitPlatformZonesInSync("the initial transfer")
 	f.waitSecondariesServing()

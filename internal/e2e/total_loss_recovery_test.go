@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 // TestDomainRecoveryAfterTotalLoss deletes all nodes without a backup. Only the application's list
@@ -19,9 +19,9 @@ import (
 // keys, without any DNS change. Impostors on the list who copied a customer's records must get
 // nothing.
 func TestDomainRecoveryAfterTotalLoss(t *testing.T) {
-	count := testseed.Size(30, 200)
-	impostors := testseed.Size(4, 20)
-	fakeKeys := testseed.IsLong() // they are cheap, but cannot sign
+	count := testenv.Size(30, 200)
+	impostors := testenv.Size(4, 20)
+	fakeKeys := testenv.IsLong() // they are cheap, but cannot sign
 	requireDKIMPy(t)
 	l := enterLab(t)
 	if l == nil {

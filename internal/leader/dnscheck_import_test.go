@@ -17,7 +17,7 @@ import (
 
 	"authd/cluster"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
@@ -144,7 +144,7 @@ func importSize(t *testing.T) (domains int, goal time.Duration) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	domains = testseed.Size(400, 5000)
+	domains = testenv.Size(400, 5000)
 	return domains, 3*time.Minute + 17*time.Minute*time.Duration(domains)/5000
 }
 

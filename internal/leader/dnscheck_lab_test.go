@@ -15,7 +15,7 @@ import (
 
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/state"
 	"authd/zone/zonetest"
 )
@@ -30,7 +30,7 @@ const (
 // queries to real name servers. No customer's zone is cached beforehand. All records match the
 // state, so no full check may be needed.
 func TestRoutineChecksAgainstRealNameServers(t *testing.T) {
-	domains := testseed.Size(300, 3000)
+	domains := testenv.Size(300, 3000)
 	lab := zonetest.EnterLab(t)
 	if lab == nil {
 		return
@@ -60,7 +60,7 @@ func TestRoutineChecksAgainstRealNameServers(t *testing.T) {
 	took := time.Since(start)
 	runtime.GC()
 	runtime.ReadMemStats(&memAfter)
-	if testseed.IsLong() {
+	if testenv.IsLong() {
 		perCheck := used / time.Duration(domains)
 		t.Logf("%d checks in %s: %s of CPU time each; 100,000 an hour use %.1f %% of a core; %d bytes of extra memory per domain",
 			domains, took.Round(time.Millisecond), perCheck.Round(time.Microsecond), 100*perCheck.Seconds()*1e5/3600,

@@ -21,7 +21,7 @@ import (
 
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
@@ -227,7 +227,7 @@ func TestOldCustomerBase(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipping slow test in short mode")
 	}
-	domains, scale, hours := testseed.Size(200, 20_000), 50, 8
+	domains, scale, hours := testenv.Size(200, 20_000), 50, 8
 	if *million {
 		domains, scale, hours = 1_000_000, 1, 2
 	}

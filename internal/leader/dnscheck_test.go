@@ -13,7 +13,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"authd/cluster"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/state"
 	"authd/state/health"
 )
@@ -38,7 +38,7 @@ func numScaledDomains() int {
 	if testing.Short() {
 		quick = 1000
 	}
-	return testseed.Size(quick, 100_000)
+	return testenv.Size(quick, 100_000)
 }
 
 func (tc *testCluster) checker() *dnsChecker { return tc.leader.term.Load().dnsChecker }

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/health"
@@ -35,11 +35,11 @@ func TestLongSimulationWithoutOperator(t *testing.T) {
 	if testing.Short() {
 		days = 45
 	}
-	if testseed.IsLong() {
+	if testenv.IsLong() {
 		days, seeds = 365, 2
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(800)) // the heap is tiny, so the collector would otherwise run constantly
-	first := testseed.Get(t, 1)
+	first := testenv.Get(t, 1)
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { runSimulation(t, seed, time.Duration(days)*day) })

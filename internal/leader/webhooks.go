@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/fairqueue"
+	"authd/internal/fairqueue"
 	"authd/internal/leader/webhook"
 	"authd/state"
 	"authd/state/accounts"

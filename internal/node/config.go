@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"authd/cluster"
-	"authd/internal/text/tomlfile"
+	"authd/internal/tomlfile"
 	"authd/keys"
 	"authd/state/nodes"
 	"authd/zone"

@@ -18,7 +18,7 @@ import (
 
 	"authd/cluster"
 	"authd/internal/cmdenv"
-	"authd/internal/text/tomlfile"
+	"authd/internal/tomlfile"
 	"authd/keys"
 	"authd/state"
 	"authd/state/nodes"

@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"authd/internal/cmdenv"
-	"authd/internal/text/tomlfile"
+	"authd/internal/tomlfile"
 	"authd/keys"
 )
 

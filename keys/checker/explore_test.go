@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	. "authd/keys"
 )
 
@@ -221,7 +221,7 @@ func explore(sc *scenario) (int, error) {
 
 func TestExplore(t *testing.T) {
 	list := scenarios
-	if testseed.IsLong() {
+	if testenv.IsLong() {
 		list = slices.Concat(scenarios, longScenarios)
 	}
 	for _, sc := range list {
@@ -238,8 +238,8 @@ func TestExplore(t *testing.T) {
 // TestRandomWalks combines more faults than TestExplore can afford. It runs each
 // walk twice, to check that normalization changes no decision.
 func TestRandomWalks(t *testing.T) {
-	walks := testseed.Size[uint64](1000, 50_000)
-	first := testseed.Get(t, 0)
+	walks := testenv.Size[uint64](1000, 50_000)
+	first := testenv.Get(t, 0)
 	for seed := first; seed < first+walks; seed++ {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		sc := &scenario{links: three, faults: fault(rng.Uint32() | rng.Uint32()&^uint32(deadNode)), Timing: fine}

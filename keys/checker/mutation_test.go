@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 const (
@@ -74,7 +74,7 @@ func TestMutations(t *testing.T) {
 			if n := strings.Count(string(src), m.old); n != 1 {
 				t.Fatalf("%s contains %q %d times, want 1", m.file, m.old, n)
 			}
-			if !testseed.IsLong() {
+			if !testenv.IsLong() {
 				return
 			}
 			mutant := writeTemp(t, strings.Replace(string(src), m.old, m.new, 1))

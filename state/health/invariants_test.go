@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 // violation returns the first invariant that w breaks, or "".
@@ -145,7 +145,7 @@ func TestEveryInput(t *testing.T) {
 }
 
 func TestHistories(t *testing.T) {
-	r := rand.New(rand.NewPCG(testseed.Get(t, 1), 1))
+	r := rand.New(rand.NewPCG(testenv.Get(t, 1), 1))
 	runs := 1500
 	if testing.Short() {
 		runs = 150

@@ -9,7 +9,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/request"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/state"
 	"authd/state/health"
 	"authd/zone/dnsdata"

@@ -2,7 +2,7 @@ package domains
 
 import (
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/state"
 	"authd/state/health"
 	"authd/zone/dnsdata"

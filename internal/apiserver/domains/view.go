@@ -10,7 +10,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/reports"
 	"authd/internal/apiserver/request"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/keys"
 	"authd/state"
 	"authd/state/health"

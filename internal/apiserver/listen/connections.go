@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"authd/cluster/fairqueue"
+	"authd/internal/fairqueue"
 )
 
 // A connTracker tracks the open connections of all of a server's sockets. At a limit, it evicts a

@@ -17,8 +17,8 @@ import (
 
 	"authd/api"
 	"authd/cluster"
-	"authd/cluster/fairqueue"
 	"authd/internal/apiserver/request"
+	"authd/internal/fairqueue"
 	"authd/state"
 	"authd/state/apply"
 	"authd/state/nodes"

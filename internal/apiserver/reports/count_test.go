@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"authd/cluster/fairqueue"
 	"authd/internal/apiserver/request"
+	"authd/internal/fairqueue"
 	"authd/state"
 )
 

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 // Attackers send arbitrary messages as fast as the server accepts them. None may affect the totals,
@@ -35,7 +35,7 @@ func TestHostileReportsChangeNoTotals(t *testing.T) {
 	peakMemory := watchMemory(t)
 	attack := startAttack(t, config)
 
-	time.Sleep(testseed.Size(5*time.Second, time.Minute))
+	time.Sleep(testenv.Size(5*time.Second, time.Minute))
 	sendDuringAttack(t, m.inboxAddr, report)
 	stats, memory := attack.stop(), peakMemory()
 	t.Logf("attack sent %d messages and abandoned %d connections; peak heap %d MiB",

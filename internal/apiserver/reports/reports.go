@@ -24,9 +24,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"authd/api"
-	"authd/cluster/fairqueue"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/fairqueue"
 	"authd/internal/mail/dkimdiag"
 	"authd/internal/mail/dmarc"
 	"authd/internal/mail/dmarc/inbox"

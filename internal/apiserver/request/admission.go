@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"authd/cluster/fairqueue"
+	"authd/internal/fairqueue"
 )
 
 // Limits on the requests that are in progress on a node. Each write occupies one place in the

@@ -11,8 +11,8 @@ import (
 	jsonv1 "github.com/go-json-experiment/json/v1"
 
 	"authd/api"
+	"authd/internal/i18n"
 	"authd/internal/mail/vault"
-	"authd/internal/text/i18n"
 	"authd/state"
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/danielgtaylor/huma/v2/adapters/humago"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/state"
 )
 

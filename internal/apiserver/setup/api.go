@@ -12,10 +12,10 @@ import (
 	"net/netip"
 	"time"
 
-	"authd/cluster/fairqueue"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
-	"authd/internal/text/i18n"
+	"authd/internal/fairqueue"
+	"authd/internal/i18n"
 	"authd/internal/web/domainconnect"
 	"authd/state"
 	"authd/state/nodes"

@@ -3,7 +3,7 @@ package setup
 import (
 	"time"
 
-	"authd/cluster/fairqueue"
+	"authd/internal/fairqueue"
 )
 
 // These are exported for the external tests.

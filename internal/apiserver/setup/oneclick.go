@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/cluster/fairqueue"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
+	"authd/internal/fairqueue"
 	"authd/internal/web/domainconnect"
 	"authd/state"
 )

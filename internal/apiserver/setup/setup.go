@@ -14,7 +14,7 @@ import (
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck/dnsprovider"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/state"
 	"authd/state/health"
 	"authd/zone"

@@ -11,7 +11,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/zone"
@@ -21,7 +21,7 @@ import (
 // TestFeedWithManyDomains reads the whole initial list, which has two From: domains per domain, and
 // then follows one change.
 func TestFeedWithManyDomains(t *testing.T) {
-	domains := testseed.Size(1000, 100_000)
+	domains := testenv.Size(1000, 100_000)
 	env := newTestEnv(t)
 	addManyDomains(env, domains)
 	readPage := func(after string) (page api.SigningChanges, size int) {

@@ -17,7 +17,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/state"
 	"authd/state/health"
 	"authd/state/platform"
@@ -184,9 +184,9 @@ func TestEveryHostThatIsHandedOutWorks(t *testing.T) {
 		{"no-mx", "192.0.2.5", `"spf":["ip4:192.0.2.5"]`},
 		{"no-spf", "192.0.2.6", `"spf":[]` + mx},
 	}
-	for history := range testseed.Size(10, 200) {
+	for history := range testenv.Size(10, 200) {
 		t.Run(fmt.Sprint(history), func(t *testing.T) {
-			random := rand.New(rand.NewPCG(testseed.Get(t, 1), uint64(history)))
+			random := rand.New(rand.NewPCG(testenv.Get(t, 1), uint64(history)))
 			env := newTestEnv(t)
 			r := newHostResolver(env)
 			env.putZoneRecord("p-dns.test", "relays/TXT", `"v=spf1 ip4:192.0.2.4 -all"`)

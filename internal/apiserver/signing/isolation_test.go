@@ -18,7 +18,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/request"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
@@ -45,8 +45,8 @@ var noiseKinds = [...]string{"claims", "many accounts", "many names", "own zones
 // After each step, it also checks the rules in checkMail, and that the feed's followers know what a
 // new client is told. Seeds count up from AUTHD_SEED.
 func TestIsolation(t *testing.T) {
-	runs := testseed.Size[uint64](5, 600)
-	first, approved := testseed.Get(t, 0), 0
+	runs := testenv.Size[uint64](5, 600)
+	first, approved := testenv.Get(t, 0), 0
 	for seed := first; seed < first+runs; seed++ {
 		for version := state.MinStorageVersion.Number; version <= state.MaxStorageVersion; version++ {
 			seen := map[string]bool{}
@@ -594,8 +594,8 @@ func TestFeedFollowsRecordsOfSuspendedTenant(t *testing.T) {
 // Two tenants share a name, and their provider stops answering authd. Whatever happens next, the
 // owners are the same as without a suspension. Random histories are seldom this dense.
 func TestSuspensionChangesNoOwnerDuringSilence(t *testing.T) {
-	n, first := name("corp.test"), testseed.Get(t, 0)
-	for seed := first; seed < first+testseed.Size[uint64](30, 1000); seed++ {
+	n, first := name("corp.test"), testenv.Get(t, 0)
+	for seed := first; seed < first+testenv.Size[uint64](30, 1000); seed++ {
 		r := rand.New(rand.NewPCG(seed, 1))
 		quiet, noisy := newWorld(t), newWorld(t)
 		run := func(wait int64, do func(*world) []state.Command) {

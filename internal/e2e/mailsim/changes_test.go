@@ -15,7 +15,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/state/platform"
 )
 
@@ -275,7 +275,7 @@ func TestOrdinaryChanges(t *testing.T) {
 // TestChangesInRandomHistories mixes changes with the disturbances of TestSendingInRandomHistories.
 // Harm may begin only soon after it was announced, or while its customer is disturbed.
 func TestChangesInRandomHistories(t *testing.T) {
-	numSteps := testseed.Size(60, 120)
+	numSteps := testenv.Size(60, 120)
 	if testing.Short() {
 		numSteps = 10
 	}

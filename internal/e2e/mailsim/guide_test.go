@@ -18,7 +18,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/e2e/guidetest"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 const (
@@ -101,9 +101,9 @@ func TestEverydayChangesNeedEachStep(t *testing.T) {
 		t.Skip("skipping slow test in short mode")
 	}
 	guide := guidetest.Read(t, "../../..")
-	for _, heading := range testseed.Size([]string{"Send from a new address"}, slices.Sorted(maps.Keys(sequences))) {
+	for _, heading := range testenv.Size([]string{"Send from a new address"}, slices.Sorted(maps.Keys(sequences))) {
 		for i, step := range guide.Steps(heading) {
-			if !strings.HasPrefix(step.Action, testseed.Size("Wait", "")) {
+			if !strings.HasPrefix(step.Action, testenv.Size("Wait", "")) {
 				continue
 			}
 			t.Run(fmt.Sprint(heading, "/", i+1), func(t *testing.T) {
@@ -308,7 +308,7 @@ func (s *guideSim) wait(d time.Duration) {
 // watch observes for d. To save CPU time, the quick size runs the leader's jobs only in the first and
 // the last hours.
 func (s *guideSim) watch(d time.Duration) {
-	if pause := d - 2*recoveryBound; pause > 0 && testseed.Size(true, false) {
+	if pause := d - 2*recoveryBound; pause > 0 && testenv.Size(true, false) {
 		s.o.watch(recoveryBound)
 		s.stopLeader()
 		advanceTime(pause)

@@ -14,7 +14,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 )
 
 const (
@@ -84,8 +84,8 @@ func TestSendingAfterMissedChecks(t *testing.T) {
 
 // forEachSeed runs one history for each seed, counting up from AUTHD_SEED.
 func forEachSeed(t *testing.T, run func(t *testing.T, seed uint64)) {
-	first := testseed.Get(t, 0)
-	runs := testseed.Size[uint64](1, 10)
+	first := testenv.Get(t, 0)
+	runs := testenv.Size[uint64](1, 10)
 	for seed := first; seed < first+runs; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { run(t, seed) })
 	}

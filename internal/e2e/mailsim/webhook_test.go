@@ -21,7 +21,7 @@ import (
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
 	"authd/internal/leader/webhook"
-	"authd/internal/testseed"
+	"authd/internal/testenv"
 	"authd/keys/keystest"
 	"authd/state"
 	"authd/state/accounts"
@@ -154,7 +154,7 @@ func TestReceiverThatFollowsGuideKeepsExactCopy(t *testing.T) {
 	}
 	for i := range runs {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { simulateReceiver(t, testseed.Get(t, 1), uint64(i)) })
+			synctest.Test(t, func(t *testing.T) { simulateReceiver(t, testenv.Get(t, 1), uint64(i)) })
 		})
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 	"authd/api"
 	"authd/api/english"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/internal/web/webui"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"authd/api"
 	"authd/api/english"
-	"authd/internal/text/fields"
+	"authd/internal/fields"
 	"authd/internal/web/webui"
 )
 

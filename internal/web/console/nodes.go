@@ -7,7 +7,7 @@ import (
 
 	"authd/api"
 	"authd/api/english"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 )
 
 // A clusterPage is the data of the page that shows the nodes, name servers and mail servers.

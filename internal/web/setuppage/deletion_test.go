@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/internal/web/webui/webuitest"
 )
 
@@ -28,7 +28,7 @@ var deletionVerbs = map[string]*regexp.Regexp{
 // readTemplates returns the message templates of a language, keyed by code.
 func readTemplates(t *testing.T, language string) (templates map[string]string) {
 	t.Helper()
-	text, err := os.ReadFile("../../text/i18n/" + language + ".json")
+	text, err := os.ReadFile("../../i18n/" + language + ".json")
 	if err == nil {
 		err = json.Unmarshal(text, &templates)
 	}
@@ -49,7 +49,7 @@ func TestDeletionCodesAreComplete(t *testing.T) {
 			}
 			hasVerb[code] = true
 			if !i18n.AdvisesDeletingRecord(code) {
-				t.Errorf("%s.json: %q asks for a deletion: reword it, or add the code to internal/text/i18n/deletion.go: %q", language, code, text)
+				t.Errorf("%s.json: %q asks for a deletion: reword it, or add the code to internal/i18n/deletion.go: %q", language, code, text)
 			}
 		}
 	}

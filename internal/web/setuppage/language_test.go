@@ -12,7 +12,7 @@ import (
 	"golang.org/x/net/html/atom"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/internal/web/webui/webuitest"
 )
 

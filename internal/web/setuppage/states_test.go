@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/internal/web/webui/webuitest"
 )
 

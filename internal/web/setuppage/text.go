@@ -11,7 +11,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/internal/web/webui"
 )
 

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 )
 
 // The setup modes that a customer can choose.

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 )
 
 // renderInstructions returns step-by-step instructions for a DNS control panel. The reader may be a

@@ -10,7 +10,7 @@ import (
 	"unicode"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 )
 
 // Options configures [Render].

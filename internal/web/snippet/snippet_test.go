@@ -12,7 +12,7 @@ import (
 	"github.com/zclconf/go-cty/cty"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 	"authd/internal/web/snippet"
 )
 

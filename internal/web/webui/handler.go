@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/text/i18n"
+	"authd/internal/i18n"
 )
 
 //go:embed templates

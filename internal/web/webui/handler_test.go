@@ -130,6 +130,6 @@ func TestAssetsIncludeEverySite(t *testing.T) {
 func TestScriptContainsNoEnglishText(t *testing.T) {
 	text := webuitest.Browse(newHandler(t), "/static/pages.js", nil).Body.String()
 	for _, found := range regexp.MustCompile(`"[A-Z][a-z]+ [^"]*"`).FindAllString(text, -1) {
-		t.Errorf("pages.js contains the English text %s: move it to internal/text/i18n/en.json", found)
+		t.Errorf("pages.js contains the English text %s: move it to internal/i18n/en.json", found)
 	}
 }

@@ -25,7 +25,7 @@ import (
 
 	"github.com/emersion/go-smtp"
 
-	"authd/cluster/fairqueue"
+	"authd/internal/fairqueue"
 )
 
 // ErrTryLater is returned by [Config.HandleMessage] to make the sender retry the message later.

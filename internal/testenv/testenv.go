@@ -1,10 +1,10 @@
-// Package testseed chooses the seeds and sizes of tests. Each simulation has a fixed seed, so that
+// Package testenv chooses the seeds and sizes of tests. Each simulation has a fixed seed, so that
 // an ordinary run always tests the same cases. The environment variable AUTHD_SEED replaces all of
 // them, and AUTHD_LONG=1 selects the long sizes. "make test-long" sets both, with a new seed in
 // each run, and finds the tests by their use of this package.
 //
 // Property tests get their seed from rapid, which reads RAPID_SEED.
-package testseed
+package testenv
 
 import (
 	"os"

@@ -111,7 +111,7 @@ func (l *Language) dropInvalidTemplates() error {
 		want := placeholders(english)
 		if !ok {
 			errs = append(errs, fmt.Errorf("%s.json has the code %q, which this release does not use: "+
-				"internal/text/i18n/en.json has all codes", l.Tag, code))
+				"internal/i18n/en.json has all codes", l.Tag, code))
 		} else if !slices.Equal(placeholders(l.templates[code]), want) && code != "tagline" {
 			// An operator may replace the placeholder in "tagline" with fixed text.
 			errs = append(errs, fmt.Errorf("%s.json: template %q must have the placeholders %s, and no others",
