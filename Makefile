@@ -75,7 +75,7 @@ licence:
 	@.ci/licence '$(NAME)' '$(TEXT)'
 
 notices:
-	$(GO) test -count=1 -run ThirdPartyNotices ./internal/archtest -update
+	$(GO) test -count=1 -run ThirdPartyNotices ./test/archtest -update
 
 # The packages whose files depend on the build tag lab.
 LABS = $(sort $(dir $(shell git grep -l '^//go:build.*lab' -- '*.go' | sed 's,^,./,')))
@@ -126,7 +126,7 @@ seed:
 	@echo "The seed is $(LONG_SEED). To repeat this run: make $(MAKECMDGOALS) AUTHD_SEED=$(LONG_SEED)"
 
 # Many tests wait, so more run at once than there are processors, and the slowest start first.
-SLOW := ./zone ./keys ./internal/e2e ./cluster ./internal/leader
+SLOW := ./zone ./keys ./test/e2e ./cluster ./internal/leader
 test:
 	$(GO) test -short -vet=off -p 4 -parallel 8 -timeout 45m $(TESTFLAGS) $(SLOW) ./...
 	$(GO) -C examples test -vet=off $(TESTFLAGS) ./helpdesk ./keyfiles
@@ -145,9 +145,9 @@ test-race:
 # Go's test cache does not notice a change of RAPID_SEED, so LONG and RACE bypass it.
 LONG = $(GO) test -count=1 -vet=off -timeout 3h $(TESTFLAGS)
 
-# The packages that have property tests, simulations or long sizes. Of internal/e2e, which is slow,
+# The packages that have property tests, simulations or long sizes. Of test/e2e, which is slow,
 # only the tests that use testenv run.
-SEEDED = $(filter-out ./internal/e2e/, \
+SEEDED = $(filter-out ./test/e2e/, \
   $(sort $(dir $(shell git grep -lE 'rapid\.(Make)?Check|testenv\.' -- '*_test.go' | sed 's,^,./,'))))
 
 # The test files that need the build tag lab.
@@ -162,23 +162,23 @@ test-long-race: seed packages
 
 test-long-samples: seed programs
 	AUTHD_LONG=1 $(LONG) $(SEEDED)
-	which=$$($(GO) run .ci/long.go -uses testenv -- internal/e2e/*_test.go) && AUTHD_LONG=1 $(LONG) $$which
+	which=$$($(GO) run .ci/long.go -uses testenv -- test/e2e/*_test.go) && AUTHD_LONG=1 $(LONG) $$which
 	which=$$($(GO) run .ci/long.go -uses testing -- $(LAB_TESTS)) && $(LONG) -tags lab $$which
 
 # PROCEDURE selects subtests of TestRunbookUnderSystemd.
 test-long-systemd: programs $(TOOLS)/debian-systemd $(TOOLS)/v0.11.0
-	$(LONG) ./internal/e2e -run '$(if $(PROCEDURE),RunbookUnderSystemd/$(PROCEDURE),UnderSystemd)' -systemd
+	$(LONG) ./test/e2e -run '$(if $(PROCEDURE),RunbookUnderSystemd/$(PROCEDURE),UnderSystemd)' -systemd
 
 # The tests have no network, so the first command downloads what the Dockerfile's build needs.
 test-long-containers: $(TOOLS)/compose-5.5.1 $(TOOLS)/v0.11.0
 	GOTOOLCHAIN=$(TOOLCHAIN) $(GO) list -deps ./cmd/authd >/dev/null
 	@$(MAKE) --no-print-directory packages PROGRAMS='$(CONTAINER_PROGRAMS)'
-	$(LONG) ./internal/e2e -run WithPodman -compose $<
+	$(LONG) ./test/e2e -run WithPodman -compose $<
 
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy' ':!examples') && echo -skip $(BUILT)
 test-all test-rest: programs
-	which=$$($(WHICH)) && $(GO) test -vet=off -count=1 -timeout 60m -parallel 5 ./internal/e2e $$which
+	which=$$($(WHICH)) && $(GO) test -vet=off -count=1 -timeout 60m -parallel 5 ./test/e2e $$which
 	$(GO) -C deploy/release test -count=1 ./...
 	$(GO) -C examples test -vet=off ./...
 
@@ -190,7 +190,7 @@ record:
 screenshots: PROGRAMS += /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/jetbrains-mono:fonts-jetbrains-mono \
                          /usr/share/fonts/opentype/ipafont-gothic:fonts-ipafont-gothic
 screenshots: programs
-	$(GO) test -count=1 -v -run TestScreenshots ./internal/e2e -screenshots
+	$(GO) test -count=1 -v -run TestScreenshots ./test/e2e -screenshots
 
 fuzz-short:
 	.ci/fuzz
@@ -213,13 +213,13 @@ bench: packages $(TOOLS)/mailservers
 chaos:
 	@mkdir -p $(TOOLS)
 	$(GO) build -tags lab -o $(TOOLS)/chaos-authd ./cmd/authd
-	$(GO) build -o $(TOOLS)/chaos ./bench/chaos
+	$(GO) build -o $(TOOLS)/chaos ./test/chaos
 	$(TOOLS)/chaos -binary $(TOOLS)/chaos-authd -dir $(TOOLS)/chaos-run -faults '$(CHAOS)' -runs $(or $(RUNS),0) \
 	  -rate $(or $(RATE),1000) -queries $(or $(QUERIES),0) -seed $(or $(SEED),0) -limit $(or $(LIMIT),55m) \
 	  $(CHAOSFLAGS) -commit "$$(git describe --always --dirty)"
 
 rehearsal: build packages $(TOOLS)/mailservers
-	$(GO) test -count=1 -v -timeout 4h ./internal/e2e -run Rehearsal -rehearsal.release $(CURDIR)/authd -rehearsal.timed \
+	$(GO) test -count=1 -v -timeout 4h ./test/e2e -run Rehearsal -rehearsal.release $(CURDIR)/authd -rehearsal.timed \
 	  -rehearsal.customers 5000 -rehearsal.signups 300 -rehearsal.connections 100 -rehearsal.hostile 200 \
 	  -rehearsal.moves 500 -rehearsal.rate 10 $(TESTFLAGS)
 

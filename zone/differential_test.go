@@ -20,8 +20,8 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/internal/testenv"
+	"authd/test/testnet"
 	"authd/zone/dnsdata"
-	"authd/zone/zonetest"
 )
 
 // defaultZoneSeed is a seed whose zones trigger every rule in toleratedDifferences.
@@ -37,7 +37,7 @@ const (
 // three the same queries. Every difference must be explained by one of toleratedDifferences, and
 // every rule must explain at least one difference.
 func TestDifferentialAgainstKnotAndNSD(t *testing.T) {
-	zonetest.RequirePrograms(t, "knotd", "nsd")
+	testnet.RequirePrograms(t, "knotd", "nsd")
 	c := &differentialRun{ruleHits: make([]int, len(toleratedDifferences))}
 	first := testenv.Get(t, defaultZoneSeed)
 	for seed := first; seed < first+numZoneSets; seed++ {
@@ -210,7 +210,7 @@ func freeLoopbackAddr(t *testing.T) (addr, address, port string) {
 // startThirdPartyServer runs a name server until the test ends.
 func (zs *randomZoneSet) startThirdPartyServer(program, addr string, arguments ...string) *thirdPartyServer {
 	p := &thirdPartyServer{T: zs.T, name: program, addr: addr, log: &logBuffer{}, exited: make(chan struct{})}
-	file, err := zonetest.FindProgram(program)
+	file, err := testnet.FindProgram(program)
 	if err != nil {
 		zs.Fatal(err)
 	}

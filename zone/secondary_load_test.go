@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"authd/test/testnet"
 	"authd/zone/dnsdata"
-	"authd/zone/zonetest"
 )
 
 // numGeneratedRRsets is the number of random RRsets that the name servers load. Each has its own
@@ -27,7 +27,7 @@ const numGeneratedRRsets = 3000
 // PowerDNS must therefore load every record that authd accepts, both as authd formats it and as it
 // serves it. The test generates valid and invalid values from a fixed seed.
 func TestSecondariesLoadAcceptedRecords(t *testing.T) {
-	zonetest.RequirePrograms(t, "named-checkzone", "kzonecheck", "nsd-checkzone", "pdnsutil", "sqlite3", "dig")
+	testnet.RequirePrograms(t, "named-checkzone", "kzonecheck", "nsd-checkzone", "pdnsutil", "sqlite3", "dig")
 	apex := mustParseName(t, "judged.test")
 	sets, rejected := generateRRsets(t, recordGenerator{rand.New(rand.NewPCG(2026, 0))}, apex)
 	sets = append(sets, parseValidRecords(t, apex)...)
@@ -110,7 +110,7 @@ func checkZoneLoads(t *testing.T, desc string, apex dnsdata.Name, records string
 		{"pdnsutil", "--config-dir=" + dir, "load-zone", apex.Host(), file},
 		{"pdnsutil", "--config-dir=" + dir, "check-zone", apex.Host()},
 	} {
-		program, err := zonetest.FindProgram(command[0])
+		program, err := testnet.FindProgram(command[0])
 		if err != nil {
 			t.Fatal(err)
 		}

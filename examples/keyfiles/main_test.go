@@ -22,7 +22,7 @@ import (
 	"authd/api"
 )
 
-// These tests cover the faults. TestMailIsAlwaysSigned in internal/e2e runs the program with real
+// These tests cover the faults. TestMailIsAlwaysSigned in test/e2e runs the program with real
 // nodes and OpenDKIM.
 
 const lease = 10 * time.Minute

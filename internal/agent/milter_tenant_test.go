@@ -13,7 +13,7 @@ import (
 	"github.com/d--j/go-milter"
 
 	"authd/api"
-	"authd/zone/zonetest"
+	"authd/test/testnet"
 )
 
 func TestMilterChecksTenantLogins(t *testing.T) {
@@ -251,7 +251,7 @@ json.dump([[modern(v), legacy(v)] for v in json.load(sys.stdin)], sys.stdout)
 `
 
 func TestMailboxDomainAgreesWithPython(t *testing.T) {
-	python := zonetest.RequirePrograms(t, "python3")[0]
+	python := testnet.RequirePrograms(t, "python3")[0]
 	var accepted []string
 	seen := map[string]bool{}
 	r := rand.New(rand.NewPCG(1, 2))

@@ -98,7 +98,7 @@ func TestOnlyHarmRequiresConfirmation(t *testing.T) {
 	}
 }
 
-// TestOrdinaryChanges in internal/e2e/mailsim judges the codes. This test covers the advice.
+// TestOrdinaryChanges in test/mailsim judges the codes. This test covers the advice.
 func TestConsequencesGiveAdvice(t *testing.T) {
 	env := newTestEnv(t)
 	env.AddDelegatedDomain("acme", "send.a.example")

@@ -19,7 +19,7 @@ import (
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/web/snippet"
-	"authd/zone/zonetest"
+	"authd/test/testnet"
 )
 
 // customerZones maps the apex of each customer zone to its records, one per line. A single name
@@ -42,7 +42,7 @@ func (z customerZones) exchange(_ context.Context, proto string, query *dns.Msg,
 		}
 	}
 	m := new(dns.Msg).SetReply(query)
-	zonetest.AuthoritativeHandler(records...)(m, query.Question[0], proto == "tcp")
+	testnet.AuthoritativeHandler(records...)(m, query.Question[0], proto == "tcp")
 	m.RecursionAvailable = true
 	return m, nil
 }

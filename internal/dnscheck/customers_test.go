@@ -14,8 +14,8 @@ import (
 
 	"authd/state"
 	"authd/state/platform"
+	"authd/test/testnet"
 	"authd/zone/dnsdata"
-	"authd/zone/zonetest"
 )
 
 var update = flag.Bool("update", false, "rewrite the expected results in testdata/customers")
@@ -25,7 +25,7 @@ const scenariosDir = "../../testdata/customers"
 // TestCustomerDNSScenarios runs each scenario in testdata/customers against real name servers. The
 // README there describes the format.
 func TestCustomerDNSScenarios(t *testing.T) {
-	l := zonetest.EnterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}

@@ -23,8 +23,8 @@ import (
 	"authd/state"
 	"authd/state/health"
 	"authd/state/platform"
+	"authd/test/testnet"
 	"authd/zone"
-	"authd/zone/zonetest"
 )
 
 // TestDifferential generates customers' zones, and compares authd's view of them with that of
@@ -36,9 +36,9 @@ import (
 //
 // A zone depends only on the number in its name, which counts up from AUTHD_SEED.
 func TestDifferential(t *testing.T) {
-	zonetest.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py",
+	testnet.RequirePrograms(t, "/usr/lib/python3/dist-packages/dkim/__init__.py",
 		"/usr/lib/python3/dist-packages/spf.py", "/usr/share/perl5/Mail/DMARC.pm")
-	l := zonetest.EnterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -94,7 +94,7 @@ func TestDifferential(t *testing.T) {
 
 // A differential holds the state of [TestDifferential].
 type differential struct {
-	*zonetest.Lab
+	*testnet.Lab
 	customers []*customer
 	prober    *dnsprobe.Prober
 	counts    map[string]int // by outcome

@@ -19,9 +19,9 @@ import (
 	"authd/keys"
 	"authd/state"
 	"authd/state/health"
+	"authd/test/testnet"
 	"authd/zone"
 	"authd/zone/dnsdata"
-	"authd/zone/zonetest"
 )
 
 // newProber returns a Prober with an empty cache, as it would be after a few hours.
@@ -240,7 +240,7 @@ func (s *scenario) lookUpKeyAsReceiver(name, payload string) (string, error) {
 	verifiers := keyVisibleToAll
 	for apex := range s.outdatedZoneTextByApex {
 		for _, address := range s.servers.addressesByApex[apex] {
-			r, err := zonetest.Query(address+":53", name, dns.TypeTXT)
+			r, err := testnet.Query(address+":53", name, dns.TypeTXT)
 			if err != nil {
 				return "", err
 			}
@@ -255,10 +255,10 @@ func (s *scenario) lookUpKeyAsReceiver(name, payload string) (string, error) {
 				return "", err
 			}
 		}
-		r, err := zonetest.Query(resolverAddress+":53", name, dns.TypeTXT)
+		r, err := testnet.Query(resolverAddress+":53", name, dns.TypeTXT)
 		for i := 0; i < 3 && errors.Is(err, os.ErrDeadlineExceeded); i++ {
 			// Unbound drops an answer that took two seconds, as it may on a busy machine.
-			r, err = zonetest.Query(resolverAddress+":53", name, dns.TypeTXT)
+			r, err = testnet.Query(resolverAddress+":53", name, dns.TypeTXT)
 		}
 		if err != nil {
 			return "", err

@@ -18,8 +18,8 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/state"
+	"authd/test/testnet"
 	"authd/zone"
-	"authd/zone/zonetest"
 )
 
 // These are the addresses of the servers that all scenarios share.
@@ -32,9 +32,9 @@ const (
 
 // labServers holds the name servers and the resolver of the lab's simulated Internet.
 type labServers struct {
-	lab                                       *zonetest.Lab
-	tldServer, upToDateServer, outdatedServer *zonetest.Knot
-	resolver                                  *zonetest.Unbound
+	lab                                       *testnet.Lab
+	tldServer, upToDateServer, outdatedServer *testnet.Knot
+	resolver                                  *testnet.Unbound
 	// addressesByApex lists the addresses of each zone's servers, by apex.
 	addressesByApex map[string][]string
 
@@ -45,7 +45,7 @@ type labServers struct {
 
 // startServers starts the customers' name servers, those of their parent zones, an authd DNS server
 // and a resolver.
-func startServers(l *zonetest.Lab, all []*scenario) *labServers {
+func startServers(l *testnet.Lab, all []*scenario) *labServers {
 	l.Helper()
 	for _, network := range []string{"198.51.100.1/24", "203.0.113.1/24"} {
 		l.Run("ip", "addr", "add", network, "dev", "lo")
@@ -148,9 +148,9 @@ func (s *labServers) updateTLDZone(sc *scenario) string {
 }
 
 // queryDNSKEY returns the first DNSKEY record of the zone at apex.
-func queryDNSKEY(l *zonetest.Lab, address, apex string) *dns.DNSKEY {
+func queryDNSKEY(l *testnet.Lab, address, apex string) *dns.DNSKEY {
 	l.Helper()
-	r, err := zonetest.Query(address+":53", apex, dns.TypeDNSKEY)
+	r, err := testnet.Query(address+":53", apex, dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
 		l.Fatalf("query DNSKEY of %s = %v, %v, want a record", apex, r, err)
 	}
@@ -263,14 +263,14 @@ func exchangeInLab(ctx context.Context, proto string, q *dns.Msg, to netip.AddrP
 		for _, address := range []string{
 			rootAddress, tldAddress, authdServerAddress, "198.51.100.254", "203.0.113.254", resolverAddress,
 		} {
-			_, _ = zonetest.Query(address+":53", "test.", dns.TypeSOA) // any reply will do
+			_, _ = testnet.Query(address+":53", "test.", dns.TypeSOA) // any reply will do
 		}
 	}
 	return m, err
 }
 
 // startTCPProxy forwards TCP connections from address to another server. It does not serve UDP.
-func startTCPProxy(l *zonetest.Lab, address, to string) {
+func startTCPProxy(l *testnet.Lab, address, to string) {
 	l.Helper()
 	listener, err := net.Listen("tcp", address+":53")
 	if err != nil {
@@ -299,7 +299,7 @@ func startTCPProxy(l *zonetest.Lab, address, to string) {
 
 // startZoneCutHidingProxy forwards queries from address to another server and strips the SOA and NS
 // records from the responses, so that the zone appears to be part of its parent.
-func startZoneCutHidingProxy(l *zonetest.Lab, address, to string) {
+func startZoneCutHidingProxy(l *testnet.Lab, address, to string) {
 	l.Helper()
 	in, err := net.ListenPacket("udp", address+":53")
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/state"
-	"authd/zone/zonetest"
+	"authd/test/testnet"
 )
 
 // The operator's resolver and firewall must not be held against the customer.
@@ -56,7 +56,7 @@ func TestCheckStartsAtTLD(t *testing.T) {
 						return nil, errors.New("timeout")
 					}
 					m := new(dns.Msg).SetReply(q)
-					zonetest.AuthoritativeHandler(recordsByServer[to.Addr().String()]...)(m, q.Question[0], false)
+					testnet.AuthoritativeHandler(recordsByServer[to.Addr().String()]...)(m, q.Question[0], false)
 					return m, nil
 				},
 			})

@@ -17,7 +17,7 @@ import (
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/testenv"
 	"authd/state"
-	"authd/zone/zonetest"
+	"authd/test/testnet"
 )
 
 // These constants configure the lab.
@@ -31,7 +31,7 @@ const (
 // state, so no full check may be needed.
 func TestRoutineChecksAgainstRealNameServers(t *testing.T) {
 	domains := testenv.Size(300, 3000)
-	lab := zonetest.EnterLab(t)
+	lab := testnet.EnterLab(t)
 	if lab == nil {
 		return
 	}
@@ -76,7 +76,7 @@ const (
 )
 
 // startCustomerServers serves all customers' zones, and starts the parent zones and a resolver.
-func startCustomerServers(lab *zonetest.Lab, customerDNS *fakeCustomerDNS) {
+func startCustomerServers(lab *testnet.Lab, customerDNS *fakeCustomerDNS) {
 	lab.Helper()
 	zones := map[string]string{}
 	for owner, target := range customerDNS.cnameTargetByName {
@@ -109,13 +109,13 @@ func startCustomerServers(lab *zonetest.Lab, customerDNS *fakeCustomerDNS) {
 }
 
 // startRootAndResolver serves the root zone and the zone "test.", and starts a resolver.
-func startRootAndResolver(lab *zonetest.Lab, tldZone string) {
+func startRootAndResolver(lab *testnet.Lab, tldZone string) {
 	lab.Helper()
 	lab.StartKnot("root", []string{labRootAddr}, map[string]string{
 		".":     ". NS a.root.\na.root. A " + labRootAddr + "\ntest. NS a.root.\n",
 		"test.": tldZone,
 	}, "test.")
-	r, err := zonetest.Query(labRootAddr+":53", "test.", dns.TypeDNSKEY)
+	r, err := testnet.Query(labRootAddr+":53", "test.", dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
 		lab.Fatalf("DNSKEY query for test. = %v, %v; want an answer", r, err)
 	}

@@ -15,7 +15,7 @@ import (
 	"authd/internal/cmdenv"
 	"authd/state"
 	"authd/state/accounts"
-	"authd/zone/zonetest"
+	"authd/test/testnet"
 )
 
 // newAgeKey generates an age key pair, and returns the public key and a file with the private key.
@@ -67,7 +67,7 @@ func runInspect(c VerifyBackupCmd) (string, error) {
 }
 
 func TestEachRecipientCanDecryptBackup(t *testing.T) {
-	program := zonetest.RequirePrograms(t, "age")[0]
+	program := testnet.RequirePrograms(t, "age")[0]
 	first, firstKey := newAgeKey(t)
 	second, secondKey := newAgeKey(t)
 	path, _ := saveEncrypted(t, first, second)

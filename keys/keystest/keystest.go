@@ -1,6 +1,6 @@
 // Package keystest provides working key pairs for tests, without the 50 ms that generating an RSA
 // pair takes. The private keys are published in this repository, so only tests may import the
-// package; internal/archtest enforces that.
+// package; test/archtest enforces that.
 //
 // See [keys.PairSource] for the contract of [NewSource].
 package keystest

@@ -1,5 +1,5 @@
 // Runs the TypeScript code of docs/how-to/application.md, which is the argument. The type docApplication in
-// internal/e2e describes the protocol.
+// test/e2e describes the protocol.
 const page = {};
 const source = require("typescript").transpile(process.argv[2], { target: "ES2022", module: "CommonJS" });
 new Function("exports", "require", source)(page, require);

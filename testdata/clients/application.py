@@ -1,5 +1,5 @@
 # Runs the Python code of docs/how-to/application.md, which is the argument. The type docApplication in
-# internal/e2e describes the protocol.
+# test/e2e describes the protocol.
 import json, sys, httpx
 
 real_request = httpx.Client.request

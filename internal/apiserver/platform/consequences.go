@@ -20,7 +20,7 @@ import (
 )
 
 // A change either harms no mail and bothers no customer, or has a consequence that says so.
-// TestOrdinaryChanges in internal/e2e/mailsim compares these predictions with what receivers see.
+// TestOrdinaryChanges in test/mailsim compares these predictions with what receivers see.
 
 // A harm is the code with which a consequence begins. docs/reference/rules.md explains each.
 type harm string

@@ -11,7 +11,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/zone/zonetest"
+	"authd/test/testnet"
 )
 
 // knotPrimaryConfig configures a Knot that stands in for the nodes. Its arguments are the TSIG
@@ -38,7 +38,7 @@ zone:
 // In each of its roles, Knot must write little for a small change, and still have all zones after a
 // crash.
 func TestKnotKeepsZonesInJournal(t *testing.T) {
-	l := zonetest.EnterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -70,17 +70,17 @@ func TestKnotKeepsZonesInJournal(t *testing.T) {
 	follower.CatalogZone = ""
 	configs := []Config{plain, signing, follower}
 
-	waitFor := func(s *zonetest.Secondary, name string, qtype uint16) {
+	waitFor := func(s *testnet.Secondary, name string, qtype uint16) {
 		l.Helper()
 		l.Eventually(timeout, name+" at "+s.Address, func() error {
-			r, err := zonetest.Query(s.Address+":53", name, qtype)
+			r, err := testnet.Query(s.Address+":53", name, qtype)
 			if err == nil && len(r.Answer) == 0 {
 				err = fmt.Errorf("no answer: %s", dns.RcodeToString[r.Rcode])
 			}
 			return err
 		})
 	}
-	control := func(s *zonetest.Secondary, args ...string) {
+	control := func(s *testnet.Secondary, args ...string) {
 		l.Helper()
 		if err := s.Control(args...); err != nil {
 			l.Fatal(err)
@@ -90,7 +90,7 @@ func TestKnotKeepsZonesInJournal(t *testing.T) {
 	for _, name := range []string{"p-dns.test.", "send.shop.test."} {
 		waitFor(primary, name, dns.TypeSOA)
 	}
-	var servers []*zonetest.Secondary
+	var servers []*testnet.Secondary
 	waitForZones := func(i int) {
 		l.Helper()
 		waitFor(servers[i], "p-dns.test.", dns.TypeSOA)
@@ -153,7 +153,7 @@ func TestKnotKeepsZonesInJournal(t *testing.T) {
 
 // bytesWritten returns how much s has written. It searches for the process, because /proc has the
 // process IDs from outside the lab.
-func bytesWritten(l *zonetest.Lab, s *zonetest.Secondary) (written int) {
+func bytesWritten(l *testnet.Lab, s *testnet.Secondary) (written int) {
 	l.Helper()
 	dirs, _ := filepath.Glob("/proc/[0-9]*")
 	for _, dir := range dirs {

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"authd/api"
-	"authd/zone/zonetest"
+	"authd/test/testnet"
 )
 
 func testSecondaryConfig() Config {
@@ -59,7 +59,7 @@ func TestSecondaryConfigPassesServerCheckers(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			program := zonetest.RequirePrograms(t, command[0])[0]
+			program := testnet.RequirePrograms(t, command[0])[0]
 			file := filepath.Join(t.TempDir(), "conf")
 			if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 				t.Fatal(err)

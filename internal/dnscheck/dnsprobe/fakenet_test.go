@@ -11,9 +11,9 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/test/testnet"
 	"authd/zone"
 	"authd/zone/dnsdata"
-	"authd/zone/zonetest"
 )
 
 // A fakeNetwork is a resolver at 127.0.0.1 and a set of authoritative servers. It uses no sockets
@@ -82,7 +82,7 @@ func negativeAnswerHandler(rcode int) handler {
 
 // authoritativeHandler returns a handler that serves the given records authoritatively.
 func authoritativeHandler(records ...string) handler {
-	return zonetest.AuthoritativeHandler(records...)
+	return testnet.AuthoritativeHandler(records...)
 }
 
 // resolverHandler returns a handler that acts as a resolver with the given NS and address records.

@@ -18,8 +18,8 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/test/testnet"
 	"authd/zone/dnsdata"
-	"authd/zone/zonetest"
 )
 
 // A lab runs real DNS servers (Knot and Unbound) on loopback addresses, all on the same port.
@@ -32,7 +32,7 @@ type lab struct {
 // newLab returns a lab whose port is free on all the given addresses.
 func newLab(t testing.TB, addresses ...string) *lab {
 	t.Helper()
-	zonetest.RequirePrograms(t, "knotd", "unbound")
+	testnet.RequirePrograms(t, "knotd", "unbound")
 	l := &lab{TB: t, dir: t.TempDir()}
 	for range 50 {
 		l.port = freePort(addresses)
@@ -65,7 +65,7 @@ func freePort(addresses []string) (port int) {
 // startServer runs program until the test ends, and waits until it answers for names.
 func (l *lab) startServer(address, conf, program string, arguments []string, names ...string) {
 	l.Helper()
-	file, err := zonetest.FindProgram(program)
+	file, err := testnet.FindProgram(program)
 	if err != nil {
 		l.Fatal(err)
 	}
@@ -82,7 +82,7 @@ func (l *lab) startServer(address, conf, program string, arguments []string, nam
 	var log bytes.Buffer
 	c := exec.Command(file, append(arguments, "-c", filepath.Join(dir, "conf"))...)
 	c.Stdout, c.Stderr = &log, &log
-	c.SysProcAttr = zonetest.EndWithParent(syscall.SIGKILL)
+	c.SysProcAttr = testnet.EndWithParent(syscall.SIGKILL)
 	if err := c.Start(); err != nil {
 		l.Fatal(err)
 	}

@@ -1,7 +1,7 @@
 // Package domainconnecttest verifies signed Domain Connect URLs as a DNS provider does. It shares no
 // code with the package that signs them.
 //
-// Only tests may import this package; internal/archtest enforces that.
+// Only tests may import this package; test/archtest enforces that.
 package domainconnecttest
 
 import (

@@ -1,0 +1,139 @@
+package archtest
+
+import (
+	"encoding/json"
+	"go/ast"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/internal/i18n"
+)
+
+const codeReferenceIntro = `# Problem codes and error codes
+
+A domain, and the answer about a sender, can have [problems](#problems). A request that fails returns an [error](#errors).`
+
+const problemReferenceIntro = "## Problems\n\n" +
+	"More codes will be added, so branch on `severity` and `responsible`, and show `message` and `remedy`. Braces stand for values.\n\n" +
+	"The headings say who usually acts. Nobody is responsible for a new mistake in a working domain's DNS until a second check\n" +
+	"confirms it. An overdue `key_compromised` becomes the operator's, and `domain_not_found` is the customer's for an address\n" +
+	"at a mail provider. The holder of a setup link sees each of the operator's problems as `platform_problem`."
+
+func writeCodeReference(t *testing.T, page *markdown) {
+	page.paragraph(codeReferenceIntro)
+	page.paragraph(problemReferenceIntro)
+	messages := problemMessages(t)
+	headings := problemHeadings(t, messages)
+	rows := map[string][][]string{}
+	for _, code := range slices.Sorted(maps.Keys(headings)) {
+		if messages[code] == "" {
+			t.Errorf("problem %s has no message", code)
+		}
+		message, remedy, _ := strings.Cut(messages[code], "\n")
+		rows[headings[code]] = append(rows[headings[code]], []string{codeSpans(i18n.ProblemCode(code)), message, remedy})
+	}
+	for _, heading := range slices.Sorted(maps.Keys(rows)) {
+		page.paragraph("### " + heading)
+		page.table(rows[heading], "Code", "Meaning", "Remedy")
+	}
+	// This finds a code that the source spells in a way that problemHeadings overlooks.
+	isVariant := regexp.MustCompile(`^(many-|fixed-|mailbox-provider$|mail-body$)`).MatchString
+	for code, text := range messages {
+		if strings.Contains(text, "\n") && headings[code] == "" && !isVariant(code) {
+			t.Errorf("message %s has a remedy, but is not listed as a problem", code)
+		}
+	}
+
+	page.paragraph("## Errors")
+	clear(rows)
+	var order []string
+	for _, c := range codeConstants(t, "api/problem.go") {
+		status, meaning, ok := strings.Cut(c.comment, ": ")
+		if !ok {
+			t.Errorf("error code %s has the comment %q, want its status and meaning", c.code, c.comment)
+		}
+		order = append(order, c.heading)
+		rows[c.heading] = append(rows[c.heading], []string{codeSpans(c.code), status, i18n.ToSentence(meaning)})
+	}
+	for _, heading := range slices.Compact(order) {
+		page.paragraph("### " + heading)
+		page.table(rows[heading], "Code", "Status", "Meaning")
+	}
+}
+
+// problemMessages returns the English templates by code, with the remedy on a second line.
+func problemMessages(t *testing.T) (messages map[string]string) {
+	if err := json.Unmarshal([]byte(readText(t, "../../internal/i18n/en.json")), &messages); err != nil {
+		t.Fatal(err)
+	}
+	messages["record-missing"] = messages["record-not-found"] + "\n" + messages["record-missing"]
+	codes := map[string]string{}
+	for _, c := range codeConstants(t, "state/health/problem.go") {
+		codes[c.name] = c.code
+	}
+	for n := range ast.Preorder(sourceAt(t, "internal/apiserver/domains/problems.go")) {
+		if entry, ok := n.(*ast.KeyValueExpr); ok {
+			key, isConstant := entry.Key.(*ast.SelectorExpr)
+			if texts, ok := entry.Value.(*ast.CompositeLit); ok && isConstant && messages[codes[key.Sel.Name]] == "" {
+				messages[codes[key.Sel.Name]] = constantText(texts.Elts[0]) + "\n" + constantText(texts.Elts[1])
+			}
+		}
+	}
+	return messages
+}
+
+// problemHeadings returns the sentence that says who acts, by problem code.
+func problemHeadings(t *testing.T, messages map[string]string) map[string]string {
+	headings := map[string]string{"platform-problem": "The operator must act"}
+	for _, s := range parsedSources(t) {
+		if s.isProductionCode() && strings.HasPrefix(s.pkg, "internal/dnscheck") {
+			for _, text := range findStringLiterals(s.file) {
+				if strings.Contains(text.value, "-") && messages[text.value] != "" {
+					headings[text.value] = "The customer must act"
+				}
+			}
+		}
+	}
+	for _, c := range codeConstants(t, "state/health/problem.go") {
+		headings[c.code] = c.heading
+	}
+	return headings
+}
+
+// A codeConstant is a constant whose name begins with Code. Its heading is the first sentence of
+// the comment above its group.
+type codeConstant struct{ name, code, heading, comment string }
+
+func codeConstants(t *testing.T, path string) (list []codeConstant) {
+	heading := ""
+	for n := range ast.Preorder(sourceAt(t, path)) {
+		if spec, ok := n.(*ast.ValueSpec); ok && strings.HasPrefix(spec.Names[0].Name, "Code") {
+			if spec.Doc != nil {
+				heading, _, _ = strings.Cut(spec.Doc.Text(), ".")
+			}
+			code := strings.Replace(constantText(spec.Values[0]), "conflictPrefix", "preflight-", 1)
+			list = append(list, codeConstant{spec.Names[0].Name, code, heading, strings.TrimSpace(spec.Comment.Text())})
+		}
+	}
+	return list
+}
+
+// constantText is like [evalStringConcat], but puts the name of a constant in its place.
+func constantText(e ast.Expr) string {
+	switch e := e.(type) {
+	case *ast.BinaryExpr:
+		return constantText(e.X) + constantText(e.Y)
+	case *ast.Ident:
+		return e.Name
+	}
+	text, _ := evalStringConcat(e)
+	return text
+}
+
+func sourceAt(t *testing.T, path string) *ast.File {
+	sources := parsedSources(t)
+	return sources[slices.IndexFunc(sources, func(s *sourceFile) bool { return s.path() == path })].file
+}

@@ -1,0 +1,261 @@
+package archtest
+
+import (
+	"bytes"
+	"errors"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"authd/internal/cli"
+)
+
+// readRunbook returns all parts of the runbook.
+func readRunbook(t *testing.T) (text []byte) {
+	t.Helper()
+	for _, name := range []string{"runbook", "theft", "recovery"} {
+		page, err := os.ReadFile("../../docs/how-to/" + name + ".md")
+		if err != nil {
+			t.Fatal(err)
+		}
+		text = append(append(text, page...), '\n')
+	}
+	return text
+}
+
+// A message, comment or test that names a section of the runbook must name the part that has it.
+// Some of those tests run only under systemd.
+func TestSourceNamesRightPartOfRunbook(t *testing.T) {
+	const part = `(?P<part>runbook|theft|recovery)`
+	for _, pattern := range []*regexp.Regexp{
+		regexp.MustCompile(`"(?P<title>[A-Z][\w\s]+)\\?" in docs/how-to/` + part),
+		regexp.MustCompile(part + `Path, "[#]+ (?P<title>[^"]+)"`),
+	} {
+		found := 0
+		for _, s := range parsedSources(t) {
+			if !bytes.Contains(s.text, []byte(" in docs/how-to/")) && !bytes.Contains(s.text, []byte(`Path, "##`)) {
+				continue
+			}
+			for _, m := range pattern.FindAllStringSubmatch(string(s.text), -1) {
+				found++
+				name := m[pattern.SubexpIndex("part")] + ".md"
+				title := strings.Join(strings.Fields(m[pattern.SubexpIndex("title")]), " ")
+				page, err := os.ReadFile("../../docs/how-to/" + name)
+				if !bytes.Contains(page, []byte("# "+title+"\n")) {
+					t.Errorf("%s: %s has no section %q (error: %v)", s.name, name, title, err)
+				}
+			}
+		}
+		if found == 0 {
+			t.Errorf("no source matches %s", pattern)
+		}
+	}
+}
+
+// Every authd command line in the runbook, whether in a code block or in backquotes, must parse.
+func TestRunbookCommandsParse(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipping slow test in short mode")
+	}
+	pilot, err := os.ReadFile("../../docs/how-to/pilot.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	text := append(readRunbook(t), pilot...)
+	file := t.TempDir() + "/x.snapshot"
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(t.TempDir()) // create the files that the commands expect in the working directory
+	if err := errors.Join(os.WriteFile("kek", nil, 0o600), os.WriteFile("backup.key", nil, 0o600),
+		os.Mkdir("authd-cluster", 0o700), os.Mkdir("new-ca", 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	found := 0
+	for _, m := range regexp.MustCompile("(?m)(?:^    |`)(authd [a-z][^`\n]*)").FindAllStringSubmatch(string(text), -1) {
+		line, _, _ := strings.Cut(m[1], " >") // drop shell redirections
+		line, _, _ = strings.Cut(line, " </dev/null")
+		line = strings.TrimSuffix(line, " &&")
+		line = regexp.MustCompile(` <[^>]*$`).ReplaceAllString(line, "")
+		if line == "authd domain show" {
+			line += " send.customer.example" // prose omits the required argument
+		}
+		args := regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(line, -1)[1:]
+		for i, arg := range args {
+			if strings.HasSuffix(arg, ".snapshot") || strings.HasSuffix(arg, "authd-recovery.key") {
+				args[i] = file
+			}
+		}
+		found++
+		parser := cli.NewCommandParser(t.Context())
+		t.Setenv("AUTHD_ADDR", "http://127.0.0.1:8301")
+		t.Setenv("AUTHD_TOKEN", "authd_test")
+		if _, err := parser.Parse(args); err != nil {
+			t.Errorf("runbook command %s does not parse: %v", m[1], err)
+		}
+	}
+	if found < 15 {
+		t.Errorf("found %d commands in the runbook, want at least 15", found)
+	}
+}
+
+// Every metric that the runbook mentions must exist.
+func TestRunbookMetricsExist(t *testing.T) {
+	text := readRunbook(t)
+	source := readMetricsSource(t)
+	names := regexp.MustCompile(`authd_([a-z_]+)`).FindAllStringSubmatch(string(text), -1)
+	if len(names) == 0 {
+		t.Fatalf("found no metrics in the runbook")
+	}
+	for _, m := range names {
+		if !definesMetric(source, m[1]) {
+			t.Errorf("runbook mentions unknown metric %s", m[0])
+		}
+	}
+}
+
+// Every message that the runbook quotes must appear in the program's source.
+func TestRunbookQuotesAppearInSource(t *testing.T) {
+	text := readRunbook(t)
+	var program strings.Builder
+	for _, s := range parsedSources(t) {
+		if !s.isTest {
+			program.Write(s.text)
+		}
+	}
+	notOutputPattern := regexp.MustCompile(`^(authd|systemctl|journalctl|kill|dig|--config) |^authd_\w+ \d`) // commands and metric samples
+	found := 0
+	for paragraph := range strings.SplitSeq(string(text), "\n\n") {
+		if strings.HasPrefix(paragraph, "    ") {
+			continue
+		}
+		for i, quoted := range strings.Split(strings.ReplaceAll(paragraph, "\n", " "), "`") {
+			if i%2 == 0 || !strings.Contains(quoted, " ") || notOutputPattern.MatchString(quoted) {
+				continue
+			}
+			found++
+			if !strings.Contains(program.String(), quoted) {
+				t.Errorf("the runbook quotes %q, which is not in the source", quoted)
+			}
+		}
+	}
+	if found == 0 {
+		t.Error("found no quotes in the runbook")
+	}
+}
+
+func readMetricsSource(t *testing.T) string {
+	t.Helper()
+	var source strings.Builder
+	for _, s := range parsedSources(t) {
+		isMetricsFile := strings.Contains(s.name, "metrics") || strings.Contains(string(s.text), "prometheus.")
+		if isMetricsFile && !s.isTest {
+			source.Write(s.text)
+		}
+	}
+	return source.String()
+}
+
+// definesMetric reports whether source contains a metric with the given name, which excludes the
+// prefix "authd_".
+func definesMetric(source, name string) bool {
+	return strings.Contains(source, `"`+name+`"`) || strings.Contains(source, `"authd_`+name+`"`)
+}
+
+// Every alert must use existing metrics and refer to a section of the runbook. The number of alerts
+// is limited, because operators learn to ignore them if there are too many.
+func TestAlertsUseExistingMetricsAndRunbookSections(t *testing.T) {
+	rules, err := os.ReadFile("../../deploy/alerts.yml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	runbook, err := os.ReadFile("../../docs/how-to/runbook.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	source := readMetricsSource(t)
+	text := string(rules)
+	for _, m := range regexp.MustCompile(`expr:(?: >-\n)?[^:]*`).FindAllString(text, -1) {
+		for _, name := range regexp.MustCompile(`authd_([a-z_]+)`).FindAllStringSubmatch(m, -1) {
+			if !definesMetric(source, name[1]) {
+				t.Errorf("alert uses unknown metric %s", name[0])
+			}
+		}
+	}
+	alerts := strings.Count(text, "- alert:")
+	sections := regexp.MustCompile(`runbook: "([^"]+)"`).FindAllStringSubmatch(text, -1)
+	if alerts < 10 || alerts > 16 {
+		t.Errorf("found %d alerts, want 10 to 16", alerts)
+	}
+	if len(sections) != alerts {
+		t.Errorf("found %d runbook references, want one for each of %d alerts", len(sections), alerts)
+	}
+	for _, m := range sections {
+		if !strings.Contains(string(runbook), "## "+m[1]+"\n") {
+			t.Errorf("the runbook has no section %q", m[1])
+		}
+	}
+}
+
+// Every local user can read the arguments of a process, so no example in the documentation or in
+// the program's output may pass a token as an argument.
+func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
+	files := allDocs(t)
+	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md",
+		"../../internal/cli/*.go", "../../internal/node/*.go", "../../internal/dev/*.go"} {
+		found, err := filepath.Glob(pattern)
+		if err != nil {
+			t.Fatal(err)
+		}
+		files = append(files, found...)
+	}
+	tokenArgPattern := regexp.MustCompile(`--token[ =]["'$a]|--oauth2-bearer|(?:-H|--header) *\\?["'](?:Authorization|X-Vault-Token)`)
+	for _, example := range []string{`--token $T`, `--token "$(cat f)"`, `--token=authd_x`,
+		`curl -H "Authorization: Bearer $T"`, `curl -H \"X-Vault-Token: $T\"`} {
+		if !tokenArgPattern.MatchString(example) {
+			t.Errorf("the pattern does not match %s, want a match", example)
+		}
+	}
+	numRead := 0
+	for _, path := range files {
+		text, err := os.ReadFile(path)
+		if err != nil || strings.HasSuffix(path, "_test.go") {
+			continue // a directory or a test file
+		}
+		numRead++
+		for i, line := range strings.Split(string(text), "\n") {
+			if tokenArgPattern.MatchString(strings.ReplaceAll(line, `-H "X-Vault-Token: none"`, "")) { // the agent requires this header, but "none" is not a token
+				t.Errorf("%s:%d: token passed as an argument: %s", path, i+1, strings.TrimSpace(line))
+			}
+		}
+	}
+	if numRead < 50 {
+		t.Errorf("read %d files, want at least 50", numRead)
+	}
+}
+
+// Every command line in the systemd units must parse.
+func TestSystemdUnitCommandsParse(t *testing.T) {
+	units, err := filepath.Glob("../../deploy/*.service")
+	if err != nil || len(units) < 2 {
+		t.Fatalf("systemd units = %q, %v, want at least 2", units, err)
+	}
+	for _, path := range units {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		lines := regexp.MustCompile(`/usr/bin/authd ([^\n']+)`).FindAllStringSubmatch(string(text), -1)
+		if len(lines) == 0 {
+			t.Errorf("%s: no command found", path)
+		}
+		for _, m := range lines {
+			parser := cli.NewCommandParser(t.Context())
+			if _, err := parser.Parse(regexp.MustCompile(`"[^"]*"|\S+`).FindAllString(m[1], -1)); err != nil {
+				t.Errorf("%s: command %s does not parse: %v", path, m[0], err)
+			}
+		}
+	}
+}

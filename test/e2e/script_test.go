@@ -1,0 +1,406 @@
+package e2e
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/rogpeppe/go-internal/testscript"
+
+	"authd/api"
+	"authd/test/testnet"
+)
+
+// The scripts in testdata/scripts run the real binary. They share one cluster that authd dev runs,
+// so each uses its own tenants and domains. A script acts once, waits for a named state if the
+// effect comes later, and then asserts. Besides testscript's commands, it can use:
+//
+//	exits CODE PROGRAM ARGS…     run a program that must exit with that code
+//	await STATE ARGS…            wait for one of the states that states.sh defines
+//	capture NAME PATTERN         set $NAME to the pattern's group in the last output
+//	ports N                      set $DNS_i, $API_i and $LINK_i to free ports for N nodes
+//	mode WANT FILE               check a file's permissions, given in octal
+//	rsakey FILE [BITS]           write a new RSA private key
+//	signal NAME FILE             send a signal to the process named in a PID file
+//	receiver FILE                start a webhook receiver at $HOOK that logs events to a file
+
+// These are the timeouts and the cluster size for scripts and other tests that use authd dev.
+const (
+	scriptTimeout      = 4 * time.Minute // generous for busy machines; waits end as soon as they succeed
+	scriptPollInterval = 20 * time.Millisecond
+	numDevNodes        = 3
+
+	// maxScriptPollInterval limits the backoff of "await", which starts processes for each attempt.
+	maxScriptPollInterval = 500 * time.Millisecond
+)
+
+// shortModeScripts are the scripts that run with -short. Each start of authd costs CPU time, so
+// they cover only the main commands, and none of them starts a cluster of its own.
+var shortModeScripts = []string{
+	"../../testdata/scripts/add-and-set.txtar",
+	"../../testdata/scripts/agent-gives-keys.txtar",
+	"../../testdata/scripts/confirm.txtar",
+	"../../testdata/scripts/cname-customer.txtar",
+	"../../testdata/scripts/config-is-strict.txtar",
+	"../../testdata/scripts/delegated-customer.txtar",
+	"../../testdata/scripts/first-steps.txtar",
+	"../../testdata/scripts/import-many.txtar",
+	"../../testdata/scripts/key-emergency.txtar",
+	"../../testdata/scripts/shell-completion.txtar",
+	"../../testdata/scripts/token-compromised.txtar",
+}
+
+func TestScripts(t *testing.T) {
+	t.Parallel()
+	runScripts(t, shortModeScripts)
+}
+
+// TestSlowScripts runs every script that TestScripts does not.
+func TestSlowScripts(t *testing.T) {
+	markLongParallel(t)
+	files, err := filepath.Glob("../../testdata/scripts/*.txtar")
+	if err != nil {
+		t.Fatal(err)
+	}
+	runScripts(t, slices.DeleteFunc(files, func(file string) bool {
+		return slices.Contains(shortModeScripts, file)
+	}))
+}
+
+// runScripts starts the shared cluster, and runs each of the files as a parallel subtest.
+func runScripts(t *testing.T, files []string) {
+	t.Helper()
+	bin := filepath.Dir(buildAuthd(t))
+	installFakePrograms(t, bin)
+	dir, dnsPort, apiPort := startSharedCluster(t, filepath.Join(bin, "authd"))
+	token, err := os.ReadFile(filepath.Join(dir, "admin.token"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	states, err := os.ReadFile("../../testdata/scripts/states.sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	testscript.Run(t, testscript.Params{
+		Files: files,
+		Setup: func(e *testscript.Env) error {
+			e.Setenv("PATH", bin+string(os.PathListSeparator)+e.Getenv("PATH"))
+			e.Setenv("ADMIN", strings.TrimSpace(string(token)))
+			e.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
+			e.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
+			e.Setenv("PANEL", fmt.Sprintf("http://127.0.0.1:%d", apiPort+dnsPanelPortOffset))
+			for i := range numDevNodes {
+				e.Setenv(fmt.Sprintf("DNS%d", i+1), strconv.Itoa(dnsPort+i))
+				e.Setenv(fmt.Sprintf("API%d", i+1), fmt.Sprintf("http://127.0.0.1:%d", apiPort+i))
+			}
+			return os.WriteFile(filepath.Join(e.WorkDir, "states.sh"), states, 0o600)
+		},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){
+			"exits":    scriptCmdExitCode,
+			"await":    scriptCmdAwait,
+			"capture":  scriptCmdCapture,
+			"ports":    testPorts.scriptCmdAllocatePorts,
+			"mode":     scriptCmdFileMode,
+			"rsakey":   scriptCmdWriteRSAKey,
+			"signal":   scriptCmdSignal,
+			"receiver": scriptCmdWebhookReceiver,
+		},
+	})
+}
+
+// startSharedCluster starts the cluster that the scripts share. It stops when the test ends.
+func startSharedCluster(t *testing.T, binary string) (dir string, dnsPort, apiPort int) {
+	t.Helper()
+	dir = filepath.Join(t.TempDir(), "shared")
+	dnsPort, apiPort = startAuthdDev(t, binary, dir)
+	return dir, dnsPort, apiPort
+}
+
+// startAuthdDev starts "authd dev" with the given flags, waits until it is ready, and stops it when
+// the test ends. The cluster has the example customers unless flags include --empty.
+func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPort int) {
+	t.Helper()
+	dnsPort, apiPort, err := testPorts.allocate()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !slices.Contains(flags, "--empty") {
+		flags = append(flags, "--examples")
+	}
+	dev := exec.Command(binary, append([]string{"dev", "--data-dir", dir,
+		"--dns-port", strconv.Itoa(dnsPort), "--api-port", strconv.Itoa(apiPort)}, flags...)...)
+	out, err := dev.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Stop the cluster even if the test process is killed.
+	dev.SysProcAttr = testnet.EndWithParent(syscall.SIGTERM)
+	var stderr bytes.Buffer
+	dev.Stderr = &stderr
+	if err := dev.Start(); err != nil {
+		t.Fatal(err)
+	}
+	ready := make(chan error, 2)
+	go func() {
+		var stdout strings.Builder
+		lines := bufio.NewScanner(out)
+		for lines.Scan() {
+			fmt.Fprintln(&stdout, lines.Text())
+			if lines.Text() == "ready" {
+				ready <- nil
+			}
+		}
+		ready <- fmt.Errorf("authd dev exited:\n%s", stdout.String())
+	}()
+	t.Cleanup(func() {
+		if err := dev.Process.Signal(syscall.SIGTERM); err != nil {
+			t.Errorf("stopping authd dev: %v", err)
+		}
+		if err := dev.Wait(); err != nil {
+			t.Errorf("authd dev: %v\n%s", err, stderr.String())
+		}
+	})
+	select {
+	case err := <-ready:
+		if err != nil {
+			t.Fatal(err)
+		}
+	case <-time.After(scriptTimeout):
+		t.Fatalf("authd dev is not ready after %s", scriptTimeout)
+	}
+	return dnsPort, apiPort
+}
+
+// A portPool allocates ports to the clusters of a test run. The ports are below the kernel's
+// ephemeral range, so an outgoing connection cannot take one between its allocation and its use.
+//
+// Other processes have pools too, such as a test that re-executes itself in a mount namespace, or a
+// concurrent test run. A pool therefore claims each block of ports until its process exits. A claim
+// is an abstract Unix socket, which belongs to the network namespace, as ports do.
+type portPool struct {
+	mu                sync.Mutex // guards the fields below; scripts run in parallel
+	nextBlock         int
+	blockReservations [numPortBlocks]net.Listener
+}
+
+// These constants define the port ranges of a [portPool]. Peer ports lie at a fixed offset above
+// the DNS ports.
+const (
+	portPoolDNSBase = 12_000
+	portPoolAPIBase = 16_000
+	portsPerBlock   = 2 * webPagesPortOffset
+	numPortBlocks   = peerPortOffset / portsPerBlock
+)
+
+var testPorts portPool
+
+// allocate reserves a block of ports for one cluster, and returns its first DNS port and its first
+// API port. The peer ports and the page ports above them are free too.
+func (p *portPool) allocate() (dns, api int, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for range numPortBlocks {
+		block := p.nextBlock
+		p.nextBlock = (p.nextBlock + 1) % numPortBlocks
+		dns = portPoolDNSBase + block*portsPerBlock
+		api = portPoolAPIBase + block*portsPerBlock
+		if p.blockReservations[block] == nil {
+			if p.blockReservations[block], err = net.Listen("unix", fmt.Sprint("@authd-test-ports-", dns)); err != nil {
+				continue
+			}
+		}
+		allFree := true
+		for i := range portsPerBlock {
+			allFree = allFree && isPortFree(dns+i) && isPortFree(api+i) && isPortFree(dns+peerPortOffset+i)
+		}
+		if allFree {
+			return dns, api, nil
+		}
+	}
+	return 0, 0, errors.New("no free ports found")
+}
+
+// isPortFree reports whether port can be bound for both TCP and UDP. It blocks forks meanwhile,
+// because a child process would hold a copy of the socket until it calls exec.
+func isPortFree(port int) bool {
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	l, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
+	if err != nil {
+		return false
+	}
+	l.Close()
+	p, err := net.ListenPacket("udp", fmt.Sprintf(":%d", port))
+	if err != nil {
+		return false
+	}
+	p.Close()
+	return true
+}
+
+func scriptCmdExitCode(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 2 {
+		ts.Fatalf("usage: exits CODE PROGRAM ARGS…")
+	}
+	err := ts.Exec(args[1], args[2:]...)
+	code := 0
+	if exitErr, ok := errors.AsType[*exec.ExitError](err); ok {
+		code = exitErr.ExitCode()
+	} else if err != nil {
+		ts.Fatalf("%v", err)
+	}
+	if strconv.Itoa(code) != args[0] {
+		ts.Fatalf("exit code = %d, want %s", code, args[0])
+	}
+}
+
+func scriptCmdAwait(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 1 || !strings.Contains(ts.ReadFile("states.sh"), "\n"+args[0]+"() ") {
+		ts.Fatalf("usage: await STATE ARGS…, with a state from states.sh")
+	}
+	deadline := time.Now().Add(scriptTimeout)
+	for delay := scriptPollInterval; ; delay = min(2*delay, maxScriptPollInterval) {
+		err := ts.Exec("sh", append([]string{"states.sh"}, args...)...)
+		if err == nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			ts.Fatalf("timed out after %s; last result: %v", scriptTimeout, err)
+		}
+		time.Sleep(delay)
+	}
+}
+
+func scriptCmdCapture(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: capture NAME PATTERN")
+	}
+	pattern, err := regexp.Compile("(?m)" + args[1])
+	ts.Check(err)
+	found := pattern.FindStringSubmatch(ts.ReadFile("stdout"))
+	if len(found) != 2 {
+		ts.Fatalf("stdout does not match %s with exactly one group", args[1])
+	}
+	ts.Setenv(args[0], found[1])
+}
+
+func (p *portPool) scriptCmdAllocatePorts(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 1 {
+		ts.Fatalf("usage: ports N")
+	}
+	n, err := strconv.Atoi(args[0])
+	ts.Check(err)
+	dns, api, err := p.allocate()
+	ts.Check(err)
+	for i := range n {
+		suffix := strconv.Itoa(i + 1)
+		ts.Setenv("DNS_"+suffix, strconv.Itoa(dns+i))
+		ts.Setenv("API_"+suffix, strconv.Itoa(api+i))
+		ts.Setenv("LINK_"+suffix, strconv.Itoa(dns+peerPortOffset+i))
+	}
+}
+
+func scriptCmdFileMode(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: mode WANT FILE")
+	}
+	info, err := os.Stat(ts.MkAbs(args[1]))
+	ts.Check(err)
+	if got := fmt.Sprintf("%04o", info.Mode().Perm()); got != args[0] {
+		ts.Fatalf("mode of %s = %s, want %s", args[1], got, args[0])
+	}
+}
+
+func scriptCmdWriteRSAKey(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 1 || len(args) > 2 {
+		ts.Fatalf("usage: rsakey FILE [BITS]")
+	}
+	bits, err := strconv.Atoi(append(args, "2048")[1])
+	ts.Check(err)
+	key, err := rsa.GenerateKey(rand.Reader, bits)
+	ts.Check(err)
+	text := pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})
+	ts.Check(os.WriteFile(ts.MkAbs(args[0]), text, 0o600))
+}
+
+func scriptCmdSignal(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 2 {
+		ts.Fatalf("usage: signal NAME FILE")
+	}
+	signals := map[string]syscall.Signal{"TERM": syscall.SIGTERM, "INT": syscall.SIGINT, "KILL": syscall.SIGKILL}
+	pid, err := readPID(ts.MkAbs(args[1]))
+	ts.Check(err)
+	ts.Check(syscall.Kill(pid, signals[args[0]]))
+}
+
+func scriptCmdWebhookReceiver(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 1 {
+		ts.Fatalf("usage: receiver FILE")
+	}
+	file, err := os.Create(ts.MkAbs(args[0]))
+	ts.Check(err)
+	var mu sync.Mutex // events of different domains arrive concurrently
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var m api.WebhookMessage
+		if json.NewDecoder(r.Body).Decode(&m) != nil || r.Header.Get("webhook-signature") == "" {
+			w.WriteHeader(http.StatusBadRequest)
+			return
+		}
+		domain := ""
+		if m.Data.Domain != nil {
+			domain = " " + m.Data.Domain.Name + " " + string(m.Data.Domain.State)
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		fmt.Fprintln(file, m.Type+domain)
+	}))
+	ts.Defer(func() { s.Close(); file.Close() })
+	ts.Setenv("HOOK", s.URL)
+}
+
+// TestScriptsUseDistinctDomains checks that no two scripts add the same domain, because they run in
+// parallel on one cluster and look up domains by name.
+func TestScriptsUseDistinctDomains(t *testing.T) {
+	files, err := filepath.Glob("../../testdata/scripts/*.txtar")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("found no scripts: %v", err)
+	}
+	addPattern := regexp.MustCompile(`authd domain add (?:send\.)?([a-z0-9][a-z0-9.-]*)`)
+	owner := map[string]string{}
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.Contains(string(text), "\nports ") {
+			continue // the script starts its own cluster
+		}
+		for _, found := range addPattern.FindAllStringSubmatch(string(text), -1) {
+			if other := owner[found[1]]; other != "" && other != file {
+				t.Errorf("%s and %s both add %s, want distinct domains",
+					filepath.Base(other), filepath.Base(file), found[1])
+			}
+			owner[found[1]] = file
+		}
+	}
+}

@@ -1,0 +1,16 @@
+//go:build !linux
+
+package testnet
+
+import (
+	"syscall"
+	"testing"
+)
+
+// EndWithParent returns nil, because only Linux can signal a process when its parent ends.
+func EndWithParent(signal syscall.Signal) *syscall.SysProcAttr { return nil }
+
+func namespaceAttr(t testing.TB) *syscall.SysProcAttr {
+	FailUnlessShort(t, "a lab needs Linux")
+	return nil
+}
