@@ -32,6 +32,7 @@ var importLayers = []packageSet{
 	{"internal/leader"},
 	{"internal/..."}, // libraries
 	{"cluster/..."},
+	{"state/..."},
 	{"zone/...", "keys/...", "api/..."},
 	{"mailauth", "atomicfile"},
 }
@@ -52,7 +53,7 @@ var forbiddenImports = []struct {
 	{packageSet{"zone/..."}, packageSet{"keys/...", "api/...", "atomicfile"}, "zone is self-contained"},
 	{packageSet{"keys/..."}, packageSet{"zone/...", "api/..."}, "keys is self-contained"},
 	{packageSet{"api/..."}, packageSet{"zone/...", "keys/...", "mailauth", "atomicfile"}, "api is self-contained"},
-	{packageSet{"state/..."}, packageSet{"cluster/...", "atomicfile"}, "the state machine does no I/O"},
+	{packageSet{"state/..."}, packageSet{"atomicfile"}, "the state machine does no I/O"},
 	{
 		packageSet{"internal/apiserver/request"}, packageSet{"internal/apiserver/..."},
 		"code that all handlers share must not depend on any of them",
@@ -69,15 +70,12 @@ var forbiddenImports = []struct {
 
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
-	"state/apply/applytest", "internal/apiserver/servertest", "test/guidetest", "internal/testenv",
-	"internal/web/domainconnect/domainconnecttest", "internal/web/webui/webuitest", "keys/keystest", "test/testnet",
+	"state/apply/applytest", "internal/apiserver/servertest", "internal/testenv",
+	"internal/web/domainconnect/domainconnecttest", "internal/web/webui/webuitest", "keys/keystest",
 }
 
 // nonProductPackages contains the programs and test suites that are not part of the product.
-var nonProductPackages = packageSet{
-	"bench/...", "deploy/...", "examples/...", "test/archtest",
-	"test/e2e", "test/mailsim", "test/keymodel",
-}
+var nonProductPackages = packageSet{"bench/...", "deploy/...", "examples/...", "test/..."}
 
 // coreTestsImportingInternal are the only files of the core that may import internal packages. They
 // run the leader's jobs on a simulated cluster, which needs unexported parts of package cluster.
@@ -102,7 +100,7 @@ var restrictedImports = []struct {
 	{"github.com/d--j/go-milter/...", packageSet{"internal/agent"}},
 	{"github.com/danielgtaylor/huma/...", packageSet{"internal/apiserver/..."}},
 	{"github.com/emersion/go-smtp/...", packageSet{"internal/mail/dmarc/inbox"}},
-	{"github.com/fxamacker/cbor/...", packageSet{"cluster/...", "internal/leader"}},
+	{"github.com/fxamacker/cbor/...", packageSet{"cluster/...", "state/...", "internal/leader"}},
 	{"github.com/go-json-experiment/...", packageSet{"internal/apiserver/request"}},
 	{"github.com/hashicorp/...", packageSet{"cluster", "cluster/disk", "cluster/peer"}},
 	{"github.com/jotaen/kong-completion", packageSet{"internal/cli"}},
@@ -176,7 +174,7 @@ func checkImport(s *sourceFile, module, path string) error {
 		return checkExternalImport(s.pkg, path)
 	}
 	// Tests may import upward, except from the core. Package testenv imports nothing of authd.
-	isCore := packageSet{"zone/...", "keys/...", "cluster/...", "api/..."}.contains(s.pkg)
+	isCore := packageSet{"zone/...", "keys/...", "state/...", "cluster/...", "api/..."}.contains(s.pkg)
 	if isCore && isOwn && strings.HasPrefix(own, "internal/") && own != "internal/testenv" &&
 		!slices.Contains(coreTestsImportingInternal, s.path()) {
 		return fmt.Errorf("%s is outside the core", own)
