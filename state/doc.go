@@ -10,7 +10,7 @@
 //   - write: the path that every command takes. It begins in write.go, and write_commands.go lists
 //     all commands.
 //   - domain and key: the commands that change a domain or its keys, each beside the data that it
-//     concerns. Those for tenants and settings are in tenants.go and settings.go.
+//     concerns. Those for tenants and settings are in state.go and state.go.
 //   - query: questions that change nothing, such as who signs a message.
 //   - store: snapshots, restores, checksums and the versions of the stored form.
 //

@@ -2,12 +2,17 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
 
+	"authd/keys"
+	"authd/state/internal/cow"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -312,4 +317,369 @@ func (r *randomLogRun) finish() {
 		}
 	}
 	checkStateInvariants(r.t, r.replicas[0])
+}
+
+// checkInvariants calls checkStateInvariants on the fixture's state.
+func (f *fixture) checkInvariants() {
+	f.t.Helper()
+	checkStateInvariants(f.t, f.st)
+}
+
+// finishSweep ends the sweep that follows a new storage version. Until then, domains keep their old
+// answers, which checkStateInvariants would compare with newly rendered ones.
+func finishSweep(st State) State {
+	for st.IsRescheduling() {
+		st, _, _ = st.Apply(st.Index()+1, []Entry{{At: st.time, Actor: "admin-1", Command: Reschedule{}}})
+	}
+	return st
+}
+
+// checkStateInvariants checks that st survives a snapshot round trip, and that its incrementally
+// maintained indexes and counters equal those recomputed from its objects.
+func checkStateInvariants(t fataler, st State) {
+	t.Helper()
+	written := mustSnapshot(t, st)
+	reloaded, err := ReadUntrustedSnapshot(bytes.NewReader(written))
+	if err != nil {
+		t.Fatalf("ReadUntrustedSnapshot: %v", err)
+	}
+	if !bytes.Equal(mustSnapshot(t, reloaded), written) {
+		t.Fatal("snapshot changed after a round trip")
+	}
+	loaded, err := LoadTrustedSnapshot(bytes.NewReader(written), Empty())
+	if err != nil {
+		t.Fatalf("LoadTrustedSnapshot: %v", err)
+	}
+	sharing, err := LoadTrustedSnapshot(bytes.NewReader(written), st)
+	if err != nil {
+		t.Fatalf("LoadTrustedSnapshot with a base state: %v", err)
+	}
+	for _, other := range []State{reloaded, loaded, sharing} {
+		compareDerivedState(t, st, other)
+	}
+	checkZoneOwners(t, st)
+	checkRotationCounts(t, st)
+	checkQueues(t, st)
+	checkDomainStates(t, st)
+	checkSigningDomains(t, st)
+}
+
+// checkSigningDomains compares ChooseDomain with an oracle, for every sender and every name at,
+// above and directly below a domain.
+func checkSigningDomains(t fataler, st State) {
+	t.Helper()
+	var all []*Domain
+	senders := map[string]DomainFilter{"": AllDomainsFilter(), "no tenant": {}}
+	from := make(map[dnsdata.Name]bool)
+	for d := range st.Domains(ID{}) {
+		all = append(all, d)
+		senders[d.Tenant] = TenantDomainFilter(d.Tenant)
+		if below, err := d.Name.Child("below"); err == nil {
+			from[below] = true
+		}
+		for _, n := range d.FromNames {
+			from[n] = true
+		}
+		for n := d.Name; n != dnsdata.Root; n = n.Parent() {
+			from[n] = true
+		}
+	}
+	for n := range from {
+		for desc, sender := range senders {
+			want, wantReason := signingDomainByScan(st, all, n, sender)
+			c := st.ChooseDomain(n, sender)
+			got, gotReason := c.Signer, c.Reason
+			if gotReason == UnsignedNotListed {
+				gotReason = UnsignedAwaitingRecords // both defer
+			}
+			if wantReason != gotReason || (want == nil) != (got == nil) || want != nil && want.ID != got.ID {
+				t.Fatalf("ChooseDomain(%s, %q) = %s, %d; want %s, %d",
+					n, desc, idOrNone(got), gotReason, idOrNone(want), wantReason)
+			}
+		}
+	}
+}
+
+func idOrNone(d *Domain) string {
+	if d == nil {
+		return "none"
+	}
+	return d.ID.String()
+}
+
+// signingDomainByScan is the oracle for [State.ChooseDomain]. It uses no index.
+func signingDomainByScan(st State, all []*Domain, from dnsdata.Name,
+	s DomainFilter) (best *Domain, reason UnsignedReason) {
+	var signers []*Domain
+	owners := ownersByScan(all, func(d *Domain) bool { return d.lists(from) && d.SignsFor(from) })
+	isListed, nearest := false, 0
+	for _, d := range all {
+		tenant, _ := st.Accounts().Tenant(d.Tenant)
+		isInZone := from.In(d.Name) || d.Name.In(from) && from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+		hasListed := !d.IsClaim() && d.lists(from) && isInZone
+		isListed = isListed || hasListed
+		if !d.IsClaim() && from.In(d.Name) {
+			nearest = max(nearest, d.Name.NumLabels())
+		}
+		waits := hasListed || !d.IsClaim() && d.SignsFor(from) || d.lists(from) && d.awaitsScopeFor(from)
+		if !s.AnyTenant && (!d.IsClaim() || d.State == DomainPending && !tenant.Suspended) {
+			waits = waits || d.lists(from) || isInZone
+		}
+		if waits && s.AllowsTenant(d.Tenant) {
+			reason = max(reason, UnsignedAwaitingRecords)
+		}
+		switch {
+		case d.State != DomainVerified, !hasListed:
+		case !s.AllowsTenant(d.Tenant), s.AnyTenant && !slices.Contains(owners, d.Tenant):
+		case tenant.Suspended:
+			reason = UnsignedSuspended
+		default:
+			signers = append(signers, d)
+		}
+	}
+	for _, d := range all {
+		isNearest := from.In(d.Name) && d.Name.NumLabels() == nearest
+		if !isListed && isNearest && st.isPlatformTenant(d.Tenant) && st.CanSign(d) && s.AllowsTenant(d.Tenant) {
+			signers = append(signers, d)
+		}
+	}
+	if len(signers) == 0 {
+		return nil, reason
+	}
+	return slices.MinFunc(signers, func(a, b *Domain) int {
+		return cmp.Or(slices.Compare(signingRank(a, from), signingRank(b, from)),
+			cmp.Compare(a.ID.tableKey(), b.ID.tableKey()))
+	}), UnsignedNoDomain
+}
+
+// ownersByScan returns the tenants of the verified domains that match. Those that have their records
+// displace the others.
+func ownersByScan(all []*Domain, matches func(*Domain) bool) (owners []string) {
+	all = slices.DeleteFunc(slices.Clone(all), func(d *Domain) bool { return d.State != DomainVerified || !matches(d) })
+	for _, hasRecords := range []bool{true, false} {
+		for _, d := range all {
+			if hasRecords == d.health.HasProof() {
+				owners = append(owners, d.Tenant)
+			}
+		}
+		if owners != nil {
+			break
+		}
+	}
+	return owners
+}
+
+// signingRank returns a sort key for choosing among signing domains. It prefers one that may send
+// from the name, then a verifiable key, then the closest name, then the earliest verification.
+func signingRank(d *Domain, from dnsdata.Name) []int64 {
+	unverifiable := int64(1)
+	distance := int64(d.Name.NumLabels() - from.NumLabels())
+	if d.SignaturesVerifiable() {
+		unverifiable = 0
+	}
+	unapproved := int64(1)
+	if d.canSendFrom(from) {
+		unapproved = 0
+	}
+	inDoubt := int64(0)
+	if d.isKeyInDoubt() {
+		inDoubt = 1
+	}
+	return []int64{unapproved, unverifiable, inDoubt, max(distance, -distance), d.VerifiedAt}
+}
+
+// checkDomainStates checks each domain's timestamps against its state, and recomputes the counts
+// per state and the index of signing scopes.
+func checkDomainStates(t fataler, st State) {
+	t.Helper()
+	var states [DomainLost + 1]int
+	scopeKeys := make(map[string]bool)
+	zoneOwners := make(map[dnsdata.Name]ID)
+	for d := range st.Domains(ID{}) {
+		states[d.State]++
+		for n := d.Name.Parent(); n != dnsdata.Root; n = n.Parent() {
+			if d.SignsFor(n) {
+				scopeKeys[nameIndexKey(n, d.ID)] = true
+			}
+		}
+		expires := d.State == DomainPending && !d.Imported || d.State == DomainDeleting
+		if (d.DeleteAt != 0) != expires || (d.DeletingSince != 0) != (d.State == DomainDeleting) {
+			t.Fatalf("domain %s: state %s is inconsistent with DeletingSince %d, DeleteAt %d",
+				d.ID, d.State, d.DeletingSince, d.DeleteAt)
+		}
+		if canSign := d.State == DomainVerified; canSign && d.VerifiedAt == 0 ||
+			d.State == DomainPending && d.VerifiedAt != 0 {
+			t.Fatalf("domain %s: state %s is inconsistent with VerifiedAt %d", d.ID, d.State, d.VerifiedAt)
+		}
+		if d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 {
+			if other, ok := zoneOwners[d.Name]; ok {
+				t.Fatalf("domains %s and %s both own the zone %s", other, d.ID, d.Name)
+			}
+			zoneOwners[d.Name] = d.ID
+		}
+	}
+	for s, want := range states {
+		if got := st.DomainCountInState(DomainState(s)); got != want {
+			t.Fatalf("DomainCountInState(%s) = %d, want %d", DomainState(s), got, want)
+		}
+	}
+	st.indexes[indexBySigningScope].Scan(func(key string, _ struct{}) bool {
+		if !scopeKeys[key] {
+			t.Fatalf("signing scope index has an extra entry for domain %s: %q", idAtEndOfKey(key), key)
+		}
+		delete(scopeKeys, key)
+		return true
+	})
+	for key := range scopeKeys {
+		t.Fatalf("signing scope index is missing an entry for domain %s: %q", idAtEndOfKey(key), key)
+	}
+}
+
+// compareDerivedState checks that st and other have the same indexes, counters and DNS answers.
+func compareDerivedState(t fataler, st, other State) {
+	t.Helper()
+	for _, c := range []struct{ name, maintained, rebuilt string }{
+		{"indexes", dumpIndexes(st), dumpIndexes(other)},
+		{"groups", fmt.Sprint(st.domainCounts), fmt.Sprint(other.domainCounts)},
+		{"sealed", fmt.Sprint(st.keyCountsByKEK), fmt.Sprint(other.keyCountsByKEK)},
+		{"access hashes", dumpTokensByHash(st), dumpTokensByHash(other)},
+		{"domains", dumpTable(&st.domains.Table), dumpTable(&other.domains.Table)},
+		{"counts", dumpUsageCounts(st), dumpUsageCounts(other)},
+	} {
+		if c.maintained != c.rebuilt {
+			t.Fatalf("%s: maintained incrementally:\n%s\nrebuilt from the snapshot:\n%s",
+				c.name, c.maintained, c.rebuilt)
+		}
+	}
+	if diff := st.BuildDNSIndex().Diff(other.BuildDNSIndex()); diff != nil {
+		t.Fatalf("DNS answers differ after a snapshot round trip: %s", strings.Join(diff[:min(len(diff), 5)], "\n"))
+	}
+}
+
+// checkRotationCounts compares the progress of each unfinished rotation with a scan of all domains.
+func checkRotationCounts(t fataler, st State) {
+	t.Helper()
+	for _, r := range st.Rotations() {
+		want := 0
+		for d := range st.Domains(ID{}) {
+			if r.Awaits(d) {
+				want++
+			}
+		}
+		if r.Marking || r.Canceled {
+			continue
+		}
+		listed := len(slices.Collect(st.DomainsAwaiting(r, ID{})))
+		if p := st.RotationProgress(r); p.Waiting != want || listed != want {
+			t.Fatalf("rotation %s has the progress %+v and lists %d domains, want %d waiting", r.ID, p, listed, want)
+		}
+	}
+}
+
+// checkQueues checks that the leader would learn of every key step that is due, now or later, and of
+// every watermark that a key needs.
+func checkQueues(t fataler, st State) {
+	t.Helper()
+	if st.IsRescheduling() {
+		return
+	}
+	marks := st.Watermarks()
+	for d := range st.Domains(ID{}) {
+		for i := range d.Rings {
+			r := &d.Rings[i]
+			for _, later := range []keys.Time{0, 601, 3601, 23 * day, 100 * day} {
+				f, _ := st.keyFacts(d, r, &marks, st.KeyTime()+later)
+				if due := st.rotationDueAt(d, r); due <= f.Now {
+					f.RotateBefore = due
+				}
+				isQueued := slices.ContainsFunc(d.due[:], func(at keys.Time) bool { return at != 0 && at <= f.Now })
+				if step, ok := r.Next(&f, st.KeyTiming()); ok && !isQueued {
+					t.Fatalf("%s has the step %+v at %d, but is queued for %v", d.Name, step, f.Now, d.due)
+				}
+			}
+		}
+		for s := range d.Slots() {
+			needsServers := s.Stage == keys.Standby && s.Since >= marks.Servers.UpTo()
+			if needsServers && !marks.ServersBehind() {
+				t.Fatalf("%s waits for a watermark that the leader would not record: %+v", d.Name, s)
+			}
+		}
+	}
+}
+
+func dumpTable[K ~string | ~uint32, V any](m *cow.Table[K, V]) string {
+	var b strings.Builder
+	m.Scan(func(k K, v V) bool {
+		fmt.Fprintf(&b, "%q %q\n", fmt.Sprint(k), fmt.Sprint(v))
+		return true
+	})
+	return b.String()
+}
+
+func dumpIndexes(t State) string {
+	var b strings.Builder
+	for i := range t.indexes {
+		fmt.Fprintln(&b, "index", i, dumpTable(&t.indexes[i].Table))
+	}
+	return b.String()
+}
+
+func dumpTokensByHash(t State) (found string) {
+	for token := range t.accounts.Tokens() {
+		if byHash, ok := t.accounts.TokenByHash(token.Hash); ok {
+			found += byHash.ID + " "
+		}
+	}
+	return found
+}
+
+func dumpUsageCounts(t State) string {
+	var b strings.Builder
+	intField := func(ptr any, field string) int64 { return reflect.ValueOf(ptr).Elem().FieldByName(field).Int() }
+	for p := range t.platformConfig.Pools() {
+		fmt.Fprintln(&b, "pool", p.ID, p.DomainCount(), intField(p, "numCNAMEDomains"))
+	}
+	for s := range t.platformConfig.NameServers() {
+		fmt.Fprintln(&b, "server", s.Label, intField(s, "domains"))
+	}
+	for e := range t.accounts.Tenants("") {
+		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.ClaimCount)
+	}
+	for p := range t.platformConfig.AllZones() {
+		fmt.Fprintln(&b, "platform", p.Number, p.DomainCount())
+	}
+	return b.String()
+}
+
+// checkZoneOwners checks that each zone has one owner, and that nested zones belong to the same
+// tenant.
+func checkZoneOwners(t fataler, st State) {
+	t.Helper()
+	type owned struct {
+		name   dnsdata.Name
+		tenant string
+	}
+	var all []owned
+	for d := range st.Domains(ID{}) {
+		if d.ownsZone() {
+			all = append(all, owned{d.Name, d.Tenant})
+		}
+	}
+	slices.SortFunc(all, func(a, b owned) int { return strings.Compare(a.name.SortKey(), b.name.SortKey()) })
+	for i, a := range all {
+		for _, b := range all[i+1:] {
+			if !b.name.In(a.name) {
+				break
+			}
+			if a.name == b.name || a.tenant != b.tenant {
+				t.Fatalf("overlapping zones %s of %s and %s of %s are both verified",
+					a.name, a.tenant, b.name, b.tenant)
+			}
+		}
+	}
+}
+
+// SignsFor reports whether the customer's DNS allows d to sign mail with the given From domain.
+func (d *Domain) SignsFor(from dnsdata.Name) bool {
+	return from.In(d.Name) || d.Name.In(from) && from.In(d.SigningScope())
 }

@@ -1,11 +1,13 @@
 package state
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"maps"
 	"net/netip"
 	"reflect"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,7 +16,10 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/internal/testenv"
+	"authd/keys"
 	"authd/state/apply"
+	"authd/state/nodes"
 	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
@@ -535,4 +540,166 @@ func TestPoolChangeAdvancesSerialsOnlyIfVisible(t *testing.T) {
 			t.Errorf("%s: %d of 3 zones changed, want %d", c.name, len(list), c.wantChanged)
 		}
 	}
+}
+
+// TestZoneTransferCostWithManyDomains measures the cost of scanning a platform zone.
+// 100,000 CNAME domains make 600,000 RRsets in two zones.
+func TestZoneTransferCostWithManyDomains(t *testing.T) {
+	domains := testenv.Size(1000, 100_000)
+	f := newFixture(t)
+	st := f.st
+	payload := make([]byte, 392) // the length of a 2048-bit RSA key in base64
+	for i := range payload {
+		payload[i] = 'A'
+	}
+	for n := 0; n < domains; {
+		var entries []Entry
+		for ; len(entries) < MaxBatchCommands && n < domains; n++ {
+			c := newAddDomain(testID(uint64(n)+1), fmt.Sprintf("send.customer%d.example", n), zone.ModeCNAME, "acme")
+			standby := newStandby(c.ID)
+			for i, list := range [][]keys.Key{c.Keys, standby.Keys} {
+				list[0].Payload = fmt.Sprintf("v=DKIM1; k=rsa; p=%s%08d%d", payload[:383], n, i)
+			}
+			entries = append(entries, Entry{At: startTime, Command: c}, Entry{At: startTime, Command: standby})
+		}
+		next, results, _ := st.Apply(st.Index()+1, entries)
+		for _, r := range results {
+			if r.Rejection != nil {
+				t.Fatal(r.Rejection)
+			}
+		}
+		st = next
+	}
+	total := 0
+	for p := range st.PlatformConfig().AllZones() {
+		var before, after runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&before)
+		start := time.Now()
+		sets := 0
+		peakHeap := uint64(0)
+		for range st.PlatformZoneRecords(p) {
+			sets++
+			if sets%50_000 == 0 {
+				runtime.ReadMemStats(&after)
+				peakHeap = max(peakHeap, after.HeapAlloc)
+			}
+		}
+		runtime.ReadMemStats(&after)
+		total += sets
+		t.Logf("%s: %d RRsets in %s, %d MiB allocated, peak heap growth %d MiB", p.Apex.Host(), sets, time.Since(start),
+			(after.TotalAlloc-before.TotalAlloc)>>20, (max(peakHeap, before.HeapAlloc)-before.HeapAlloc)>>20)
+	}
+	if total < 5*domains {
+		t.Errorf("got %d RRsets for %d domains, want at least five each", total, domains)
+	}
+
+	pool := testPoolSpec()
+	pool.SPF = []string{"ip4:198.51.100.0/24"}
+	changed, _, _ := st.Apply(st.Index()+1,
+		[]Entry{{At: startTime, Actor: "admin", Command: platform.PutPool{ID: "default", Spec: pool}}})
+	start := time.Now()
+	if _, _, ok := changed.PlatformZoneChanges(st, mustName("p-dns.test")); ok {
+		t.Error("PlatformZoneChanges returned a diff for a pool change, want a full transfer")
+	}
+	t.Logf("ZoneChanges for a pool change took %s", time.Since(start))
+	policy := "v=DMARC1; p=none"
+	changed, _, _ = st.Apply(st.Index()+1,
+		[]Entry{{At: startTime, Actor: "admin", Command: PatchDomain{ID: testID(1), DMARC: &policy}}})
+	start = time.Now()
+	removed, added, ok := changed.PlatformZoneChanges(st, mustName("p-dns.test"))
+	if !ok || len(removed) != 1 || len(added) != 2 {
+		// One RRset in each list is the TXT record with the zone's serial.
+		t.Errorf("PlatformZoneChanges for a new DMARC policy = %v, %v, %t; want 1 removed, 2 added, true",
+			removed, added, ok)
+	}
+	t.Logf("ZoneChanges for a domain change took %s", time.Since(start))
+}
+
+func fakeTSIGSecret(label string, fill byte) *nodes.Secret {
+	return &nodes.Secret{
+		Name:   platform.SecondarySecretName(label),
+		Sealed: bytes.Repeat([]byte{fill}, keys.SealedOverhead+32),
+	}
+}
+
+func newPutSecondary(label, address string) platform.PutSecondary {
+	return platform.PutSecondary{
+		Name:                 label,
+		Addresses:            []netip.Addr{netip.MustParseAddr(address)},
+		Secret:               fakeTSIGSecret(label, 1),
+		ServesDelegatedZones: false,
+		SignsZones:           false,
+		NotifyTargets:        nil,
+	}
+}
+
+// platformRRsetText returns the values of an RRset in a platform zone, separated by spaces.
+func platformRRsetText(t *testing.T, st State, apex, owner string, typ dnsdata.Type) string {
+	t.Helper()
+	p, ok := st.PlatformConfig().ZoneByApex(mustName(apex))
+	if !ok {
+		t.Fatalf("platform zone %s not found", apex)
+	}
+	for _, s := range p.ServedRRsets() {
+		if s.Owner == mustName(owner) && s.Type == typ {
+			return strings.Join(s.Values(), " ")
+		}
+	}
+	return ""
+}
+
+// Secondaries change nothing after a restore.
+func TestRestoreKeepsSecondaries(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newPutSecondary("backup1", "203.0.113.53"))
+	f.mustApply(platform.RecordSecondaryStatus{Name: "backup1", ListedInNS: new(true)})
+	f.mustApply(platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true})
+	next := mustRestore(t, f.st, f.now)
+	want, _ := f.st.Nodes().Secret(platform.SecondarySecretName("backup1"))
+	if got, ok := next.Nodes().Secret(want.Name); !ok || !slices.Equal(got.Sealed, want.Sealed) {
+		t.Errorf("TSIG secret after the restore = %v, want %v", got, want)
+	}
+	got := platformRRsetText(t, next, "p-dns.test", "p-dns.test", dnsdata.TypeNS)
+	if !strings.HasSuffix(got, " backup1.p-dns.test.") {
+		t.Errorf("NS records = %s, want backup1.p-dns.test. last", got)
+	}
+	if p, _ := next.PlatformConfig().ZoneByApex(mustName("p-dns.test")); !p.HasDS || p.AllServersSignSince == 0 {
+		t.Errorf("zone after the restore = %+v, want its DNSSEC status kept", p)
+	}
+}
+
+func TestBoundTargetCannotOverlapSecondary(t *testing.T) {
+	f := newFixture(t)
+	f.mustApply(newPutSecondary("backup", "203.0.113.53"))
+	for _, owner := range []string{"backup.p-dns.test", "x.y.backup.p-dns.test"} {
+		c := newAddDomain(testID(1), "first.test", zone.ModeCNAME, "acme")
+		c.BoundTargets.Bounce = mustName(owner)
+		f.mustReject(c, apply.KindConflict, "cname_targets.bounce", "secondary backup")
+	}
+	bound := newAddDomain(testID(1), "first.test", zone.ModeCNAME, "acme")
+	bound.BoundTargets.Bounce = mustName("rp.mail.p-dns.test")
+	f.mustApply(bound)
+	f.mustReject(newPutSecondary("mail", "203.0.113.54"), apply.KindConflict, "name", testID(1).String())
+	f.mustReject(newPutSecondary(testID(7).String(), "203.0.113.54"), apply.KindInvalid, "name", "ID")
+}
+
+func TestRaiseSerial(t *testing.T) {
+	f := newFixture(t)
+	serial := func() uint32 { p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test")); return p.Serial }
+	initial := serial()
+	if f.mustApply(RaiseSerial{mustName("p-dns.test"), initial - 1}).Changed || serial() != initial {
+		t.Error("RaiseSerial with an older serial changed the zone")
+	}
+	f.mustApply(RaiseSerial{mustName("p-dns.test"), initial})
+	if serial() != initial+1 {
+		t.Errorf("serial = %d, want %d", serial(), initial+1)
+	}
+	far := serial() + 1<<31 - 1
+	f.mustApply(RaiseSerial{mustName("p-dns.test"), far})
+	f.mustApply(RaiseSerial{mustName("p-dns.test"), far})
+	if serial() != far+1 {
+		t.Errorf("serial = %d, want %d", serial(), far+1)
+	}
+	f.mustReject(RaiseSerial{mustName("nowhere.test"), 1}, apply.KindNotFound, "zone")
 }

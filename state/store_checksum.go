@@ -1,6 +1,8 @@
 package state
 
 import (
+	"slices"
+
 	"authd/state/apply"
 	"authd/state/internal/cow"
 )
@@ -90,3 +92,100 @@ func (t *tombstones) addName(h [16]byte) {
 		t.checksum += apply.HashStrings(apply.SeedNameTombstone, string(h[:]))
 	}
 }
+
+// Raft assumes that an index and a term identify a log entry. A node whose disk was rolled back can
+// reuse both for other entries. The state therefore remembers the entries from which it was built,
+// by IDs that package cluster derives from their contents.
+
+// A History describes the log from which a state was built. Its slices are never modified.
+type History struct {
+	position     LogPosition
+	earlierTerms []LogPosition // the last entry of each earlier term, oldest first
+	origin       Origin
+	allMemberIDs []string // current and former members, sorted
+}
+
+// History returns the log history of st.
+func (st State) History() *History { return &st.history }
+
+// A LogPosition identifies the last log entry that a state includes, and thereby its whole history.
+// The zero value is the position of the empty state.
+type LogPosition struct {
+	Index   uint64 `cbor:"1,keyasint,omitempty"`
+	Term    uint64 `cbor:"2,keyasint,omitempty"`
+	EntryID uint64 `cbor:"3,keyasint,omitempty"`
+	// TermID is the ID of the first entry of Term that the state includes.
+	TermID uint64 `cbor:"4,keyasint,omitempty"`
+}
+
+// maxEarlierTerms limits the terms that a state remembers.
+const maxEarlierTerms = 512
+
+// RecordEntry records the identity of the log entry at index. Call it before [Applier.Apply].
+func (a *Applier) RecordEntry(index, term, entryID uint64) {
+	a.do(func(w *writer) {
+		h := &w.history
+		if h.position.Term != term {
+			if h.position.Term != 0 {
+				kept := h.earlierTerms[max(0, len(h.earlierTerms)+1-maxEarlierTerms):]
+				h.earlierTerms = append(slices.Clip(kept), h.position)
+			}
+			h.position = LogPosition{Term: term, TermID: entryID}
+		}
+		h.position.Index, h.position.EntryID = index, entryID
+	})
+}
+
+// An Origin is a random secret that a cluster's first leader appends to the log. Unlike the cluster
+// ID and the CA, it is not inherited by a cluster that is rebuilt from a backup.
+type Origin [32]byte
+
+// IsZero reports whether o is unset.
+func (o Origin) IsZero() bool { return o == Origin{} }
+
+// RecordOrigin makes o the origin of the history, unless it already has one.
+func (a *Applier) RecordOrigin(o Origin) {
+	a.do(func(w *writer) {
+		if w.history.origin.IsZero() {
+			w.history.origin = o
+		}
+	})
+}
+
+// Origin returns the origin of h, or the zero value if it has none yet.
+func (h *History) Origin() Origin { return h.origin }
+
+// RecordMember records that a Raft configuration includes the node with the given ID.
+func (a *Applier) RecordMember(id string) {
+	a.do(func(w *writer) {
+		if i, found := slices.BinarySearch(w.history.allMemberIDs, id); !found {
+			w.history.allMemberIDs = slices.Insert(slices.Clone(w.history.allMemberIDs), i, id)
+		}
+	})
+}
+
+// WasEverMember reports whether the node with the given ID is or was a member in h.
+func (h *History) WasEverMember(id string) bool { return slices.Contains(h.allMemberIDs, id) }
+
+// Position identifies the last entry of h.
+func (h *History) Position() LogPosition { return h.position }
+
+// Contradicts reports whether p cannot be part of h. It reports false for a position after that of
+// h, and for one that is too old to tell.
+func (h *History) Contradicts(p LogPosition) bool {
+	if p.Index == 0 || p.Index > h.position.Index {
+		return false
+	}
+	if len(h.earlierTerms) == maxEarlierTerms && p.Term < h.earlierTerms[0].Term {
+		return false
+	}
+	for _, end := range append(slices.Clip(h.earlierTerms), h.position) {
+		if end.Term == p.Term {
+			return end.TermID != p.TermID || p.Index > end.Index || p.Index == end.Index && p.EntryID != end.EntryID
+		}
+	}
+	return true
+}
+
+// MemberIDs returns the IDs of all current and former members. The caller must not modify them.
+func (h *History) MemberIDs() []string { return h.allMemberIDs }

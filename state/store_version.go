@@ -27,7 +27,7 @@ import (
 //     cursors of lists and feeds, and the hashes of idempotent requests. Keep reading the old
 //     format for as long as clients may have it.
 //   - If new behavior has a threshold, add cases on both sides of it to the recorded history in
-//     store_history_random_test.go, so that a test fails if it changes without a new version.
+//     store_history_test.go, so that a test fails if it changes without a new version.
 //
 // Tests open the files of each version, which testdata/history holds.
 
