@@ -1,12 +1,22 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"maps"
+	"path/filepath"
 	"runtime"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
+
+	"authd/api"
+	"authd/cluster/disk"
 )
 
 // errFenced is returned to callers that wait for Raft on a fenced node.
@@ -101,4 +111,164 @@ func (f *diskFaultHook) inject() error {
 		return (*fn)()
 	}
 	return nil
+}
+
+// This file implements the rule that a node never destroys data by itself.
+//
+// A node that finds that its data is not the cluster's may hold the only good copy. It fences
+// itself, also across restarts, and keeps answering DNS queries. An operator then either replaces
+// it with a new node, or recovers the cluster from it.
+
+// divergedMarkerFile exists in the data directory of a diverged node, and holds the reason.
+const divergedMarkerFile = "diverged"
+
+// A divergedError is the reason why a node's data cannot be trusted to be the cluster's.
+type divergedError struct {
+	reason string
+}
+
+func (e *divergedError) Error() string { return e.reason }
+
+// divergence returns why this node is fenced as diverged, or nil if it is not.
+func (f *fence) divergence() *divergedError {
+	cause, _ := errors.AsType[*divergedError](f.err())
+	return cause
+}
+
+// markDiverged makes later processes of this node start fenced.
+func (f *fence) markDiverged(cause *divergedError) {
+	if f.err() != nil {
+		return // the first cause counts, and the node may no longer own the directory
+	}
+	path := filepath.Join(f.dataDir, divergedMarkerFile)
+	if err := disk.WriteCheckedFile(path, cause.reason+"\n"); err != nil {
+		f.logger.Error("marking this node's data as diverged", "error", err)
+	}
+}
+
+// tripAsDiverged takes this node out of the cluster until an operator decides about its data.
+func (f *fence) tripAsDiverged(cause *divergedError) {
+	f.markDiverged(cause)
+	f.trip(cause)
+}
+
+// handleDiskFailure fences the node after its stores have reported cause.
+func (f *fence) handleDiskFailure(cause error) {
+	if errors.Is(cause, disk.ErrApplied) {
+		f.tripAsDiverged(&divergedError{reason: "the leader's log contradicts entries that this node has applied"})
+		return
+	}
+	f.trip(cause)
+}
+
+// readDivergedMarker returns the cause that an earlier process recorded in dir, or nil.
+func readDivergedMarker(dir string) *divergedError {
+	text, err := disk.ReadCheckedFile(filepath.Join(dir, divergedMarkerFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return &divergedError{
+			reason: fmt.Sprintf("its data is marked as diverged, but the reason is unreadable (%v)", err),
+		}
+	}
+	return &divergedError{reason: strings.TrimSpace(text)}
+}
+
+// waitAppliedUnlessDiverged is like [Node.WaitApplied], but fails on a diverged node, whose indexes
+// do not refer to the cluster's entries. Other nodes then report it as one that may still serve or
+// deliver a revoked key.
+func (n *Node) waitAppliedUnlessDiverged(ctx context.Context, index uint64) error {
+	if n.fence.divergence() != nil {
+		return errors.New("its data has diverged")
+	}
+	return n.WaitApplied(ctx, index)
+}
+
+// fenceSelfAsDiverged takes this node out of the cluster because its checksum differs. A leader
+// first transfers leadership to a voter in the majority.
+func (c *consistencyChecker) fenceSelfAsDiverged(r consistencyReport) {
+	n := c.node
+	cause := &divergedError{
+		reason: fmt.Sprintf("consistency check at index %d: this node's state differs from the majority's (%s)",
+			r.index, r),
+	}
+	n.fence.markDiverged(cause)
+	if n.isLeader() {
+		agreeing, _ := r.split()
+		for _, m := range n.Members.list() {
+			if !m.Voter || !slices.Contains(agreeing, m.ID) {
+				continue
+			}
+			ctx, cancel := context.WithTimeout(n.ctx, leadershipTransferTimeout)
+			err := n.Members.transferOwnLeadership(ctx, m.ID)
+			cancel()
+			if err == nil {
+				break
+			}
+			n.logger.Warn("transferring leadership to a node with the majority's state", "peer", m.ID, "error", err)
+		}
+	}
+	n.fence.trip(cause)
+}
+
+// setDataAside moves everything that determines this node's view of the cluster from dir to path.
+func setDataAside(dir, path string) error {
+	if err := disk.MoveStore(dir, path, divergedMarkerFile, supersededMarkerFile, knownPeersFile); err != nil {
+		return fmt.Errorf("moving the data to %s: %w", path, err)
+	}
+	return nil
+}
+
+// divergenceReports holds the evidence from recent hellos that a machine has diverged. It is safe
+// for concurrent use.
+type divergenceReports struct {
+	mu        sync.Mutex
+	bySubject map[string]divergenceReport // keyed by [Issue.Subject]
+}
+
+type divergenceReport struct {
+	issue      Issue
+	recordedAt time.Time
+}
+
+func (d *divergenceReports) record(subject string, cause Cause, format string, args ...any) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.bySubject == nil {
+		d.bySubject = make(map[string]divergenceReport)
+	}
+	d.bySubject[subject] = divergenceReport{Issue{Cause: cause, Message: fmt.Sprintf(format, args...)}, time.Now()}
+}
+
+// recent returns a new map of the causes and messages that were recorded within peerConflictTTL,
+// by subject.
+func (d *divergenceReports) recent() map[string]Issue {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	reasons := make(map[string]Issue)
+	for subject, r := range d.bySubject {
+		if time.Since(r.recordedAt) <= peerConflictTTL {
+			reasons[subject] = r.issue
+		}
+	}
+	return reasons
+}
+
+// divergenceIssues returns one issue for each machine, including this one, whose data this node
+// has found not to be the cluster's.
+func (n *Node) divergenceIssues() (list []Issue) {
+	reasons := n.divergenceReports.recent()
+	maps.Copy(reasons, n.consistencyChecker.divergenceReasons())
+	if cause := n.fence.divergence(); cause != nil {
+		reasons[""] = Issue{Message: cause.reason + ". The node receives no updates, and may still serve revoked keys"}
+	} else if err := n.removal.checkNotDeleted(); err != nil {
+		reasons[""] = Issue{Cause: CauseDeleted, Message: err.Error()}
+	}
+	for _, subject := range slices.Sorted(maps.Keys(reasons)) {
+		issue := reasons[subject]
+		issue.Kind, issue.Subject = api.IssueNodeDiverged, subject
+		list = append(list, issue)
+	}
+	return list
 }

@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"crypto/x509/pkix"
+	"io"
 	"log/slog"
 	"math/big"
 	"net/netip"
@@ -15,6 +16,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -276,4 +278,70 @@ func addDomain(t testing.TB, n *Node, name string) state.ID {
 		RegisteredDomain: parseName(t, "customer.test."), Keys: newKeys(t, n, id),
 	})
 	return id
+}
+
+// A simLog keeps the most recent log lines of all nodes, and counts the lines that contain one of
+// countedLogMessages.
+type simLog struct {
+	mu              sync.Mutex
+	lines           []string
+	countsByMessage map[string]int
+}
+
+// countedLogMessages are the log messages that appear in a simulation's statistics.
+var countedLogMessages = []string{"this node is now the leader",
+	"state replaced by a snapshot", "certificate renewed", "node admitted"}
+
+func (l *simLog) writerFor(id string) io.Writer { return prefixWriter{l, id} }
+
+type prefixWriter struct {
+	log *simLog
+	id  string
+}
+
+func (w prefixWriter) Write(b []byte) (int, error) {
+	return w.log.Write([]byte(w.id + ": " + string(b)))
+}
+
+func (l *simLog) Write(b []byte) (int, error) {
+	const maxLines = 600
+	line := strings.TrimSpace(string(b))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.countsByMessage == nil {
+		l.countsByMessage = make(map[string]int)
+	}
+	for _, msg := range countedLogMessages {
+		if strings.Contains(line, msg) {
+			l.countsByMessage[msg]++
+		}
+	}
+	l.lines = append(l.lines, line)
+	l.lines = l.lines[max(0, len(l.lines)-maxLines):]
+	return len(b), nil
+}
+
+func (l *simLog) countOf(msg string) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.countsByMessage[msg]
+}
+
+func (l *simLog) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return strings.Join(l.lines, "\n")
+}
+
+// linesSince returns the lines that were logged at or after start.
+func (l *simLog) linesSince(start time.Time) string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	i := slices.IndexFunc(l.lines, func(line string) bool {
+		_, rest, _ := strings.Cut(line, "time=")
+		stamp, _, _ := strings.Cut(rest, " ")
+		loggedAt, err := time.Parse(time.RFC3339, stamp)
+		return err == nil && !loggedAt.Before(start.Truncate(time.Millisecond))
+	})
+	return strings.Join(l.lines[max(0, i):], "\n")
 }
