@@ -79,9 +79,7 @@ var nonProductPackages = packageSet{"bench/...", "deploy/...", "examples/...", "
 
 // coreTestsImportingInternal are the only files of the core that may import internal packages. They
 // run the leader's jobs on a simulated cluster, which needs unexported parts of package cluster.
-var coreTestsImportingInternal = []string{
-	"cluster/export_test.go", "cluster/alerts_test.go", "cluster/export_test.go", "cluster/alerts_test.go",
-}
+var coreTestsImportingInternal = []string{"cluster/export_test.go", "cluster/alerts_test.go"}
 
 // restrictedImports lists the packages that may import a third-party module, or a part of the
 // standard library that needs care. The first matching entry applies.
@@ -212,7 +210,7 @@ func TestCheckImport(t *testing.T) {
 		{"internal/apiserver/request", "a.go", "m/internal/apiserver/domains", false},
 		{"cluster", "a.go", "m/internal/i18n", false},
 		{"cluster", "a_test.go", "m/internal/i18n", false},
-		{"cluster", "leader_test.go", "m/internal/leader", true},
+		{"cluster", "alerts_test.go", "m/internal/leader", true},
 		{"state", "a.go", "m/state/apply", true},
 		{"state", "a.go", "m/cluster/disk", false},
 		{"examples/helpdesk", "a.go", "m/api", true},
