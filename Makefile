@@ -128,7 +128,7 @@ seed:
 # Many tests wait, so more run at once than there are processors, and the slowest start first.
 SLOW := ./zone ./keys ./test/e2e ./cluster ./internal/leader
 test:
-	$(GO) test -short -vet=off -p 4 -parallel 8 -timeout 45m $(TESTFLAGS) $(SLOW) ./...
+	$(GO) test -vet=off -p 4 -parallel 8 -timeout 45m $(TESTFLAGS) $(SLOW) ./...
 	$(GO) -C examples test -vet=off $(TESTFLAGS) ./helpdesk ./keyfiles
 
 # hashicorp/raft v1.7.3 has a race of its own when a member's address changes: updateLastAppended reads
@@ -140,10 +140,10 @@ RAFT_RACE := ^(TestMovedNodeAnnouncesItsAddress|TestClusterRecoversAfterNewAddre
 RACE = CGO_ENABLED=1 $(GO) test -race -count=1 -cpu 1 -vet=off -parallel 4 -timeout 60m $(TESTFLAGS)
 
 test-race:
-	$(RACE) -short -skip '$(RAFT_RACE)' ./cluster
+	$(RACE) -skip '$(RAFT_RACE)' ./cluster
 
 # Go's test cache does not notice a change of RAPID_SEED, so LONG and RACE bypass it.
-LONG = $(GO) test -count=1 -vet=off -timeout 3h $(TESTFLAGS)
+LONG = $(GO) test -tags integration -count=1 -vet=off -timeout 3h $(TESTFLAGS)
 
 # The packages that have property tests, simulations or long sizes. Of test/e2e, which is slow,
 # only the tests that use testenv run.
@@ -156,14 +156,14 @@ LAB_TESTS = $(shell git grep -l '^//go:build lab' -- '*_test.go')
 test-long: test-long-race test-long-samples test-long-systemd test-long-containers
 
 test-long-race: seed packages
-	$(RACE) -short -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -v '/internal/leader$$')
-	$(RACE) ./internal/leader
+	$(RACE) -skip $(BUILT)'|$(RAFT_RACE)' $$($(GO) list ./... | grep -v '/internal/leader$$')
+	$(RACE) -tags integration ./internal/leader
 	cd examples && $(RACE) ./...
 
 test-long-samples: seed programs
 	AUTHD_LONG=1 $(LONG) $(SEEDED)
 	which=$$($(GO) run .ci/long.go -uses testenv -- test/e2e/*_test.go) && AUTHD_LONG=1 $(LONG) $$which
-	which=$$($(GO) run .ci/long.go -uses testing -- $(LAB_TESTS)) && $(LONG) -tags lab $$which
+	which=$$($(GO) run .ci/long.go -uses testing -- $(LAB_TESTS)) && $(LONG) -tags integration,lab $$which
 
 # PROCEDURE selects subtests of TestRunbookUnderSystemd.
 test-long-systemd: programs $(TOOLS)/debian-systemd $(TOOLS)/v0.11.0
@@ -178,19 +178,19 @@ test-long-containers: $(TOOLS)/compose-5.5.1 $(TOOLS)/v0.11.0
 test-all: WHICH = echo ./...
 test-rest: WHICH = $(GO) run .ci/long.go -- $$(git ls-files '*_test.go' ':!deploy' ':!examples') && echo -skip $(BUILT)
 test-all test-rest: programs
-	which=$$($(WHICH)) && $(GO) test -vet=off -count=1 -timeout 60m -parallel 5 ./test/e2e $$which
+	which=$$($(WHICH)) && $(GO) test -tags integration -vet=off -count=1 -timeout 60m -parallel 5 ./test/e2e $$which
 	$(GO) -C deploy/release test -count=1 ./...
-	$(GO) -C examples test -vet=off ./...
+	$(GO) -C examples test -tags integration -vet=off ./...
 
 # The first command fails if a release has pinned the storage version.
 record:
-	$(GO) test -vet=off ./state -run 'OldSnapshots|StoredFields' -update
-	$(GO) test -vet=off ./cluster -run RecordedNodes -record
+	$(GO) test -tags integration -vet=off ./state -run 'OldSnapshots|StoredFields' -update
+	$(GO) test -tags integration -vet=off ./cluster -run RecordedNodes -record
 
 screenshots: PROGRAMS += /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/jetbrains-mono:fonts-jetbrains-mono \
                          /usr/share/fonts/opentype/ipafont-gothic:fonts-ipafont-gothic
 screenshots: programs
-	$(GO) test -count=1 -v -run TestScreenshots ./test/e2e -screenshots
+	$(GO) test -tags integration -count=1 -v -run TestScreenshots ./test/e2e -screenshots
 
 fuzz-short:
 	.ci/fuzz
@@ -219,7 +219,7 @@ chaos:
 	  $(CHAOSFLAGS) -commit "$$(git describe --always --dirty)"
 
 rehearsal: build packages $(TOOLS)/mailservers
-	$(GO) test -count=1 -v -timeout 4h ./test/e2e -run Rehearsal -rehearsal.release $(CURDIR)/authd -rehearsal.timed \
+	$(GO) test -tags integration -count=1 -v -timeout 4h ./test/e2e -run Rehearsal -rehearsal.release $(CURDIR)/authd -rehearsal.timed \
 	  -rehearsal.customers 5000 -rehearsal.signups 300 -rehearsal.connections 100 -rehearsal.hostile 200 \
 	  -rehearsal.moves 500 -rehearsal.rate 10 $(TESTFLAGS)
 

@@ -226,7 +226,7 @@ var faultScenarios = []faultScenario{
 func TestEachFaultGivesOneIssue(t *testing.T) {
 	scenarios := slices.Concat(faultScenarios, rareFaultScenarios)
 	numLeft := len(scenarios)
-	if testing.Short() {
+	if !testenv.Integration {
 		scenarios = faultScenarios
 	}
 	seen := map[string]bool{}
@@ -249,7 +249,7 @@ func TestEachFaultGivesOneIssue(t *testing.T) {
 // keeps checking the stopped servers. The test keeps its own record of who has been silent, and who
 // has been up, since when.
 func TestSilentMailServerAlwaysPages(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	cluster.RunSim(t, 3, func(t *testing.T, sim *cluster.Sim) {

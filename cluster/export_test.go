@@ -16,6 +16,7 @@ import (
 
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/zone"
@@ -278,7 +279,7 @@ func (p *fakeParentZone) takeQueryingNodes() []string {
 // A domain's delegation appears and disappears across a change of leader. Only the leader checks
 // it, even at the request of a follower.
 func TestDNSChecksFollowTheLeader(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	synctest.Test(t, func(t *testing.T) {

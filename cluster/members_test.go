@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"authd/internal/testenv"
 	"authd/state/accounts"
 )
 
@@ -333,7 +334,7 @@ func (v *simCluster) pollMembership(n *Node, timeout time.Duration) (err error) 
 }
 
 func TestRunningNodeLearnsOfRemoval(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
@@ -397,7 +398,7 @@ func TestJoinedNodeLearnsOfRemovalFromPeers(t *testing.T) {
 // A leader in a minority partition may append a removal that is never committed. A node that acted
 // on it would stop serving for no reason.
 func TestUncommittedRemovalIsIgnored(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {

@@ -20,7 +20,7 @@ import (
 // time excludes CPU load.
 func TestKilledLeadersAreReplacedWithinSeconds(t *testing.T) {
 	kills := 20
-	if testing.Short() {
+	if !testenv.Integration {
 		kills = 5
 	}
 	count := testenv.Size(kills, 500)
@@ -176,7 +176,7 @@ func TestLeadershipIsNotTransferredToAbstainingNode(t *testing.T) {
 // Nodes may be on different continents. A write then costs only the round trips, and no follower
 // mistakes a distant leader for a dead one. The results are in docs/reference/limits.md.
 func TestNodesMayBeFarApart(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	roundTrips := []time.Duration{160, 80, 40, 20, 2}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 )
@@ -47,7 +48,7 @@ func requestRotations(n *Node) {
 }
 
 func TestPartitionedLeaderIsReplacedAndRejoins(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
@@ -85,7 +86,7 @@ func TestPartitionedLeaderIsReplacedAndRejoins(t *testing.T) {
 
 func TestFlappingNetworkLosesNoWrites(t *testing.T) {
 	flaps := 60
-	if testing.Short() {
+	if !testenv.Integration {
 		flaps = 12 // the pattern repeats after six
 	}
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
@@ -129,7 +130,7 @@ func (sim *simCluster) partition(id string, outgoing, incoming bool) {
 }
 
 func TestSlowNetworkKeepsItsLeader(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	tuning := hourScaleTuning()
@@ -160,7 +161,7 @@ func TestSlowNetworkKeepsItsLeader(t *testing.T) {
 }
 
 func TestLaggingFollowerInstallsSnapshot(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	tuning := hourScaleTuning()
@@ -194,7 +195,7 @@ func TestLaggingFollowerInstallsSnapshot(t *testing.T) {
 // Raft's own backoff would make a returning node wait for up to ten seconds before it could open
 // its DNS listeners.
 func TestReturningNodeCatchesUpImmediately(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {

@@ -24,7 +24,7 @@ import (
 // nodes' issues and errors advise. Afterward the cluster must be healthy, every acknowledged write
 // that survived on some disk must be in the state or set aside, and no key may have been revoked.
 func TestClusterSurvivesWrongClocksAndDisks(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping long simulation in short mode")
 	}
 	first := testenv.Get(t, 0)

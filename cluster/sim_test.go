@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"authd/cluster/peer"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/state"
@@ -172,7 +173,7 @@ func runLongSim(t *testing.T, test func(t *testing.T, sim *simCluster)) {
 }
 
 func runLongSimOfSize(t *testing.T, size int, test func(t *testing.T, sim *simCluster)) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping long simulation in short mode")
 	}
 	runSimOfSize(t, size, monthScaleTuning(), test)

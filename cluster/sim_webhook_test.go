@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"authd/internal/testenv"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/zone/dnsdata"
@@ -44,7 +45,7 @@ func (r *webhookReceiver) setAvailable(available bool) (attempts int) {
 // leader crashes once during the outage and once while the receiver catches up. A repeated delivery
 // has the same ID.
 func TestWebhookOutageLosesNoEvent(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	const domains, rounds = 12, 8

@@ -18,6 +18,8 @@ import (
 	"math/big"
 	"strings"
 	"testing"
+
+	"authd/internal/testenv"
 )
 
 func mustGenerate(t testing.TB, a Algorithm) *Pair {
@@ -92,7 +94,7 @@ func TestPEMRoundTrip(t *testing.T) {
 }
 
 func TestImportedKeyOf4096BitsSigns(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	p := importedRSAPair(t, 4096)

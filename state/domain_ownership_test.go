@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"authd/internal/testenv"
 	"authd/state/accounts"
 	"authd/state/apply"
 	"authd/state/health"
@@ -306,7 +307,7 @@ func TestUndelegatedParentDoesNotBlockSubzone(t *testing.T) {
 }
 
 func TestSingleDNSCheckEvictsManySubzones(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	f := newFixture(t)

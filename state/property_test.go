@@ -11,6 +11,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state/internal/cow"
 	"authd/zone"
@@ -41,7 +42,7 @@ func TestReplicasAgreeOnRandomLogs(t *testing.T) {
 		rejections += run.numRejections
 	})
 	want := 10_000
-	if testing.Short() {
+	if !testenv.Integration {
 		want /= 5 // rapid also does a fifth of its runs
 	}
 	if commands < want {

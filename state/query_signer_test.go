@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/internal/testenv"
 	"authd/state/accounts"
 	"authd/state/apply"
 	"authd/state/health"
@@ -186,7 +187,7 @@ func TestFormerlyVerifiedDomainDefersMailUntilPurged(t *testing.T) {
 // An attacker may claim thousands of names below a customer's domain. The customer's mail must
 // still be deferred until the records exist, not rejected permanently.
 func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	f := newFixtureRequiringVerification(t)

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"authd/internal/testenv"
 	"authd/state/accounts"
 	"authd/state/health"
 	"authd/state/platform"
@@ -37,7 +38,7 @@ func mustRestore(t fataler, backup State, now int64) State {
 // An upgrade restores the final backup, so a restore must keep all that customers and mail servers
 // depend on.
 func TestRestoreKeepsRandomState(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	rapid.Check(t, func(t *rapid.T) {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/internal/testenv"
 	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
@@ -95,7 +96,7 @@ const (
 )
 
 func TestChangeCostIndependentOfDomainCount(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("adds 100,000 domains; run make test-all")
 	}
 	compareChangeCosts(t, largeDomainCount, maxAllocBytesGrowth, maxAllocCountGrowth)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"testing"
 
+	"authd/internal/testenv"
 	"authd/state/accounts"
 	"authd/state/apply"
 	"authd/state/platform"
@@ -72,7 +73,7 @@ func TestIdempotencyKeyExpires(t *testing.T) {
 }
 
 func TestCachedResultsAreBoundedAndExpire(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("caches 200,000 results; run make test-all")
 	}
 	st, index := newFixture(t).st, uint64(100)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/internal/testenv"
 	"authd/zone/dnsdata"
 )
 
@@ -165,7 +166,7 @@ func resolveDuringFlood(address, qname string) bool {
 
 // This is TestSpoofedFloodIsNotAmplified with real sockets.
 func TestClientResolvesDuringSpoofedFlood(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	checkClientResolvesDuringFlood(t, floodConfig{
@@ -227,7 +228,7 @@ func checkClientResolvesDuringFlood(t *testing.T, f floodConfig) *floodStats {
 // A large mail receiver queries the keys of thousands of customers, and must not be rate limited.
 func TestDistinctNamesAreNotTruncatedOverUDP(t *testing.T) {
 	names := 20_000
-	if testing.Short() {
+	if !testenv.Integration {
 		names = 4_000
 	}
 	checkDistinctNamesNotLimited(t, names)

@@ -19,6 +19,8 @@ import (
 
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
+
+	"authd/internal/testenv"
 )
 
 // startServerLimitingLoopback starts a server on loopback that applies its limits to all client
@@ -251,7 +253,7 @@ func TestAlreadyServedWaitingConnIsEvictedForNewConn(t *testing.T) {
 // A connection that is blocked in a write holds only its replies, and not the responder that built
 // them.
 func TestNonReadingClientsUseLittleMemory(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	const readers, maxBytesPerConn = 24, 64 << 10
@@ -295,7 +297,7 @@ func TestTCPAvailableDuringConnectionFlood(t *testing.T) {
 
 // Attackers that pipeline queries continuously are never idle, but must still be evicted.
 func TestTCPAvailableDuringPipelinedFlood(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	l := testLimits()

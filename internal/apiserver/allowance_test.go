@@ -12,6 +12,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/zone/dnsdata"
@@ -188,7 +189,7 @@ func TestNewTenantsAllowance(t *testing.T) {
 
 // In each simulated minute, the hostile accounts first make all the changes that they can.
 func TestNewAgencyAddsDomainsBesideHostileAccounts(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("makes 200,000 requests")
 	}
 	env := servertest.New(t)

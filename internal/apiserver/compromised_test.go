@@ -27,7 +27,7 @@ import (
 // time before the last acceptance.
 func TestCompromisedKeyIsReported(t *testing.T) {
 	seeds := uint64(40)
-	if testing.Short() {
+	if !testenv.Integration {
 		seeds = 2
 	}
 	exposures := map[string]int{}
@@ -55,7 +55,7 @@ func TestCompromisedKeyIsReported(t *testing.T) {
 		})
 	}
 	for _, kind := range []string{"published", "cached", "pasted", "deleted"} {
-		if exposures[kind] == 0 && !testing.Short() {
+		if exposures[kind] == 0 && testenv.Integration {
 			t.Errorf("no seed reached the exposure %q: %v", kind, exposures)
 		}
 	}

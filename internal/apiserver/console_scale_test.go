@@ -74,7 +74,7 @@ func (env *testEnv) addManyDomains(numDomains int) {
 
 // The cost of a page must not grow with the number of domains.
 func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	// Even the small case fills a page of every list.

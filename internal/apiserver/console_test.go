@@ -14,6 +14,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 	"authd/internal/web/console"
 	"authd/internal/web/setuppage"
 	"authd/internal/web/webui"
@@ -234,7 +235,7 @@ func TestOnlyAdminAndStaffCanUseConsole(t *testing.T) {
 }
 
 func TestConsoleHasNoBrokenLinks(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	for _, role := range []string{"admin", "staff"} {

@@ -12,6 +12,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 	"authd/internal/web/logo"
 )
 
@@ -179,7 +180,7 @@ func (env *testEnv) singleFieldChanges(pathPattern string, body any,
 // the node has read the resource for the first, as on a follower that lags. Both must survive if
 // they are acknowledged, so repeating either one changes nothing.
 func TestConcurrentEditsAreNotLost(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	for _, c := range patchableResources {

@@ -11,6 +11,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 )
 
 // nameSpellings returns the forms in which users type or paste a domain name.
@@ -34,7 +35,7 @@ var pathsRequiringExactName = []string{"/v1/dkim/", "/v1/tenants/{tenant}/sender
 // However a domain was added, every operation that takes a domain must find it by every spelling of
 // its name.
 func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	addMethods := map[string]struct{ path, body string }{

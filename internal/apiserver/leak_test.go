@@ -13,6 +13,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
+	"authd/internal/testenv"
 	"authd/state/accounts"
 )
 
@@ -58,7 +59,7 @@ func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) 
 // No response or error may reveal the platform's internals to an anonymous caller, a tenant's mail
 // server or the holder of a setup link.
 func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	internalErr := fmt.Errorf("asking fra-2 at 10.77.0.2:7301 for /var/lib: mx-inner")

@@ -18,6 +18,7 @@ import (
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/testenv"
 	"authd/internal/web/snippet"
 	"authd/test/testnet"
 )
@@ -82,7 +83,7 @@ func (z customerZones) zoneAndHostFor(name string) (apex, host string) {
 // and enters exactly that. All records must then be found. Every other view that names a zone or a
 // host must agree with the page.
 func TestSetupInstructionsNameCorrectZone(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	for _, c := range []struct {

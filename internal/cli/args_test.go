@@ -13,6 +13,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"authd/internal/cmdenv"
+	"authd/internal/testenv"
 )
 
 // dashPrefixedValues are values that begin with a dash, as random ACME challenges can. Two of them
@@ -23,7 +24,7 @@ var dashPrefixedValues = []string{"-KJ6lT5kz-tro2j4", "-hFHsHOWCADL7w",
 // Every positional argument and flag that takes a string must accept a value that begins with a
 // dash. The test enumerates the commands, so it covers new ones automatically.
 func TestValuesMayBeginWithDash(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	t.Setenv("AUTHD_TOKEN", "x")

@@ -17,12 +17,13 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 )
 
 // TestErrorsNameFlags gives bad values to each flag and argument of each command. Whenever the API
 // blames a field, the error must name something that the user can type, and no field.
 func TestErrorsNameFlags(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	env := servertest.New(t)

@@ -35,7 +35,7 @@ func withTestCluster(t *testing.T, test func(t *testing.T, tc *testCluster)) {
 // numScaledDomains returns the size of the tests with many domains.
 func numScaledDomains() int {
 	quick := 3000
-	if testing.Short() {
+	if !testenv.Integration {
 		quick = 1000
 	}
 	return testenv.Size(quick, 100_000)
@@ -110,7 +110,7 @@ func TestFlakyDNSCausesNoFalseOrMissedRemovals(t *testing.T) {
 		}
 		ids := tc.addDomains("acme", 60, true)
 		removed := ids[:20]
-		if testing.Short() {
+		if !testenv.Integration {
 			removed = ids[:5]
 		}
 		tc.startTerm()
@@ -255,7 +255,7 @@ func (tc *testCluster) wasQueried(apex string) func() bool {
 
 func TestChangingAnswersCauseFewLogEntries(t *testing.T) {
 	hours := 24
-	if testing.Short() {
+	if !testenv.Integration {
 		hours = 6
 	}
 	for _, verified := range []bool{false, true} {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/nodes"
@@ -556,7 +557,7 @@ func TestSerialIsRaisedWhenSecondaryIsAhead(t *testing.T) {
 }
 
 func TestRemovedSecondaryIsKeptUntilCachesExpire(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {

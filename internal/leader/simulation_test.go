@@ -32,7 +32,7 @@ const (
 // customer's DNS. Any anomaly that lasts long must have been reported.
 func TestLongSimulationWithoutOperator(t *testing.T) {
 	days, seeds := 180, uint64(1)
-	if testing.Short() {
+	if !testenv.Integration {
 		days = 45
 	}
 	if testenv.IsLong() {

@@ -3,10 +3,12 @@ package accounts
 import (
 	"encoding/binary"
 	"testing"
+
+	"authd/internal/testenv"
 )
 
 func TestEndSessionExpiryAndEviction(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	f := newFixture(t)

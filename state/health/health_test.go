@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/internal/testenv"
 	"authd/keys"
 )
 
@@ -266,7 +267,7 @@ func TestLink(t *testing.T) {
 func TestLinkWaitsForCaches(t *testing.T) {
 	const longestTTL = 9000
 	numChanges := 4
-	if testing.Short() {
+	if !testenv.Integration {
 		numChanges = 3
 	}
 	partialCopy, longMissing := partial, missing

@@ -95,7 +95,7 @@ func TestEveryInput(t *testing.T) {
 		Servers: {{Finding: good}, confirmed(silent), unconfirmed(silent)},
 	}
 	stride := 1
-	if testing.Short() {
+	if !testenv.Integration {
 		stride = 101
 	}
 	counts := map[Status]int{}
@@ -147,7 +147,7 @@ func TestEveryInput(t *testing.T) {
 func TestHistories(t *testing.T) {
 	r := rand.New(rand.NewPCG(testenv.Get(t, 1), 1))
 	runs := 1500
-	if testing.Short() {
+	if !testenv.Integration {
 		runs = 150
 	}
 	for i := range runs {

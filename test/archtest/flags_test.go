@@ -3,6 +3,8 @@ package archtest
 import (
 	"flag"
 	"testing"
+
+	"authd/internal/testenv"
 )
 
 var update = flag.Bool("update", false, "regenerate THIRD_PARTY_NOTICES and the generated pages in docs/reference")
@@ -10,7 +12,7 @@ var update = flag.Bool("update", false, "regenerate THIRD_PARTY_NOTICES and the 
 // markLongTest skips the test in short mode, and otherwise runs it in parallel.
 func markLongTest(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode; run make test-all")
 	}
 	t.Parallel()

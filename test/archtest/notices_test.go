@@ -13,6 +13,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"authd/internal/testenv"
 )
 
 const noticesFile = "../../THIRD_PARTY_NOTICES"
@@ -26,7 +28,7 @@ name, for example https://github.com/miekg/dns; the program contains them unchan
 
 // THIRD_PARTY_NOTICES must contain the licence of every linked module, and of no other.
 func TestThirdPartyNoticesAreComplete(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	want := generateNotices(t)

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"authd/internal/cli"
+	"authd/internal/testenv"
 )
 
 // readRunbook returns all parts of the runbook.
@@ -56,7 +57,7 @@ func TestSourceNamesRightPartOfRunbook(t *testing.T) {
 
 // Every authd command line in the runbook, whether in a code block or in backquotes, must parse.
 func TestRunbookCommandsParse(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	pilot, err := os.ReadFile("../../docs/how-to/pilot.md")

@@ -18,12 +18,14 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+
+	"authd/internal/testenv"
 )
 
 // This test injects a selection of the faults that need no loop mounts, once each, to detect lost
 // writes without the hour-long "make chaos".
 func TestClusterSurvivesFaults(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping in short mode: takes a minute and needs nft; run make test-all")
 	}
 	dir := t.TempDir()

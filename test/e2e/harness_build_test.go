@@ -10,6 +10,8 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"authd/internal/testenv"
 )
 
 // markLongParallel marks a test that takes minutes. The test is skipped in short mode and otherwise
@@ -24,7 +26,7 @@ func markLongParallel(t *testing.T) {
 // markLongParallel, because they cannot run in parallel.
 func skipIfShort(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping long test in short mode; make test-all runs it")
 	}
 }

@@ -236,7 +236,7 @@ func TestEveryFieldHasAnOrdinaryChange(t *testing.T) {
 // The short run tries a sample of the changes.
 func TestOrdinaryChanges(t *testing.T) {
 	for i, change := range ordinaryChanges() {
-		if testing.Short() && i%11 != 1 {
+		if !testenv.Integration && i%11 != 1 {
 			continue
 		}
 		t.Run(change.name, func(t *testing.T) {
@@ -276,7 +276,7 @@ func TestOrdinaryChanges(t *testing.T) {
 // Harm may begin only soon after it was announced, or while its customer is disturbed.
 func TestChangesInRandomHistories(t *testing.T) {
 	numSteps := testenv.Size(60, 120)
-	if testing.Short() {
+	if !testenv.Integration {
 		numSteps = 10
 	}
 	forEachSeed(t, func(t *testing.T, seed uint64) {

@@ -15,6 +15,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 	"authd/state/accounts"
 	"authd/test/guidetest"
 )
@@ -22,7 +23,7 @@ import (
 // TestGiveDomainToAnotherTenant follows both recipes of docs/how-to/customers.md with the real
 // command line. It also leaves out each step that is a precaution, which must do harm.
 func TestGiveDomainToAnotherTenant(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	guide := guidetest.ReadSections(t, "../../docs/how-to/customers.md", "###")

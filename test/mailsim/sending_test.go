@@ -34,7 +34,7 @@ func TestSendingAfterEachStep(t *testing.T) {
 		s := newSendingSim(t, (*simEnv).startFakeNode, 0)
 		steps := customerSteps()
 		kinds := []customerKind{withCNAMEs, delegated}
-		if testing.Short() {
+		if !testenv.Integration {
 			kinds = kinds[:1]
 		}
 		for range steps {
@@ -93,7 +93,7 @@ func forEachSeed(t *testing.T, run func(t *testing.T, seed uint64)) {
 
 func TestSendingInRandomHistories(t *testing.T) {
 	numSteps := 40
-	if testing.Short() {
+	if !testenv.Integration {
 		numSteps = 10
 	}
 	forEachSeed(t, func(t *testing.T, seed uint64) {

@@ -15,6 +15,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 )
 
 // TestViewsAgreeInRandomHistories disturbs a domain at random. After each step, all views must
@@ -22,7 +23,7 @@ import (
 // responsible party does only what the first problem says, which must end in the status ready.
 func TestViewsAgreeInRandomHistories(t *testing.T) {
 	rounds, startNode := 10, (*simEnv).startRaftNode
-	if testing.Short() {
+	if !testenv.Integration {
 		rounds, startNode = 2, (*simEnv).startFakeNode
 	}
 	forEachSeed(t, func(t *testing.T, seed uint64) {

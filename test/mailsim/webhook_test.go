@@ -149,7 +149,7 @@ func readPages(next func() *servertest.Env, visit func(version string, items map
 // on its own, and must end with the state that the API has.
 func TestReceiverThatFollowsGuideKeepsExactCopy(t *testing.T) {
 	runs := 5
-	if testing.Short() {
+	if !testenv.Integration {
 		runs = 1
 	}
 	for i := range runs {

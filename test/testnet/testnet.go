@@ -22,6 +22,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"authd/internal/testenv"
 )
 
 // Network is the documentation prefix (RFC 5737) whose addresses are all local within a lab.
@@ -61,7 +63,7 @@ func EnterLab(t *testing.T) *Lab {
 // only Go.
 func RequirePrograms(t testing.TB, programs ...string) (paths []string) {
 	t.Helper()
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("make test-all runs it")
 	}
 	for _, name := range programs {
@@ -78,7 +80,7 @@ func RequirePrograms(t testing.TB, programs ...string) (paths []string) {
 // fails it otherwise, so that a full run never omits a test unnoticed.
 func FailUnlessShort(t testing.TB, format string, args ...any) {
 	t.Helper()
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skipf(format, args...)
 	}
 	t.Fatalf(format, args...)

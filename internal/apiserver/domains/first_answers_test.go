@@ -13,12 +13,13 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 	"authd/state/health"
 )
 
 // Customers copy the records from the first response, so they must be right and must never change.
 func TestRequiredRecordsNeverChange(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	text, err := os.ReadFile("../../../testdata/first-answers.txt")

@@ -21,6 +21,7 @@ import (
 
 	"authd/api"
 	"authd/internal/cli/importfile"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/zone"
@@ -34,7 +35,7 @@ func TestRotationAfterImport(t *testing.T) {
 	// The first selector has the imported key.
 	shapes := []string{"o", "t"}
 	maxSelectors := 3
-	if testing.Short() {
+	if !testenv.Integration {
 		maxSelectors = 2
 	}
 	for i := 0; len(shapes[i]) < maxSelectors; i++ {

@@ -15,7 +15,7 @@ import (
 // Attackers send arbitrary messages as fast as the server accepts them. None may affect the totals,
 // and a genuine report must still be counted.
 func TestHostileReportsChangeNoTotals(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	m := newMailSimulation(t)

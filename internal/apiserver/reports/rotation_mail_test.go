@@ -21,6 +21,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/mail/dmarc/inbox"
+	"authd/internal/testenv"
 	"authd/zone/dnsdata"
 )
 
@@ -216,7 +217,7 @@ func TestManyWrongKeysPage(t *testing.T) {
 // The keys of 200 domains are rotated. For one domain, the mail server signs with the old key under
 // the new selector.
 func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	m := newMailSimulation(t)

@@ -14,6 +14,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/apiserver/signing"
+	"authd/internal/testenv"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/health"
@@ -488,7 +489,7 @@ func TestFeedFollowerAgreesWithFreshList(t *testing.T) {
 		for j, second := range changes {
 			// Some changes are accepted only without cosigning, or after the one that they undo.
 			isSampled := i == 0 || j == i+1
-			if testing.Short() && !isSampled {
+			if !testenv.Integration && !isSampled {
 				continue
 			}
 			t.Run("", func(t *testing.T) { check(t, first, second) })

@@ -671,7 +671,7 @@ func TestParentOfManyDomainsDoesNotDelayFeed(t *testing.T) {
 // Anyone can claim a name any number of times, so no request, command or check may read all claims.
 func TestCostIndependentOfClaims(t *testing.T) {
 	many := 100_000
-	if testing.Short() {
+	if !testenv.Integration {
 		many = 3000
 	}
 	w, r, n := newWorld(t), rand.New(rand.NewPCG(1, 1)), name("send.corp.test")

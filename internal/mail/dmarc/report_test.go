@@ -14,6 +14,7 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 
 	"authd/api"
+	"authd/internal/testenv"
 )
 
 // reportXMLPrefix and reportXMLSuffix together form a report without rows.
@@ -25,7 +26,7 @@ const (
 )
 
 func TestReadRejectsHostileReports(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	encode := func(text string, steps ...string) string {

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/testenv"
 )
 
 const testRedirectURL = "https://console.acme.test/login/return"
@@ -183,7 +184,7 @@ func (p *fakeIdentityProvider) logIn(groups map[string]string, claim string) (gr
 
 // Identity providers differ in how they report groups.
 func TestGroupClaimsOfCommonProviders(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	type claimSet = map[string]any

@@ -12,6 +12,7 @@ import (
 
 	"authd/api"
 	"authd/internal/i18n"
+	"authd/internal/testenv"
 	"authd/internal/web/webui/webuitest"
 )
 
@@ -63,7 +64,7 @@ func TestDeletionCodesAreComplete(t *testing.T) {
 // An attacker can claim any name and send its owner to the setup page. For an unproven domain, no
 // language and no output format may therefore ask for a deletion.
 func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	unproven := map[string]*api.Setup{"all advice": setupWithAllAdvice(t)}

@@ -13,6 +13,7 @@ import (
 
 	"authd/api"
 	"authd/internal/i18n"
+	"authd/internal/testenv"
 	"authd/internal/web/webui/webuitest"
 )
 
@@ -27,7 +28,7 @@ func getInLanguage(h http.Handler, path, language string) *httptest.ResponseReco
 
 // This test finds sentences that remain in English, and placeholders that are not expanded.
 func TestEveryPageIsFullyTranslated(t *testing.T) {
-	if testing.Short() {
+	if !testenv.Integration {
 		t.Skip("skipping slow test in short mode")
 	}
 	c, err := i18n.Load("")
