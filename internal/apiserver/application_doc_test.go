@@ -38,22 +38,21 @@ func matchesExcerpt(got, want any) bool {
 	return got == want || want == "…" && text != ""
 }
 
-// The examples must work, and they and the README must cover exactly the operations in
+// The examples must work. They and the list above them must cover exactly the operations in
 // /openapi.json.
 func TestApplicationReference(t *testing.T) {
-	findAll := func(file, pattern string) [][]string {
-		text, err := os.ReadFile("../../" + file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return regexp.MustCompile(pattern).FindAllStringSubmatch(string(text), -1)
+	page, err := os.ReadFile("../../docs/reference/application-api.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	findAll := func(pattern string) [][]string {
+		return regexp.MustCompile(pattern).FindAllStringSubmatch(string(page), -1)
 	}
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"setup_base_url":"https://setup.acme.example"}`)
 	var shown, listed, want []string
-	for _, m := range findAll("docs/reference/application-api.md",
-		"```http\n"+`(\w+) (\S+)(.*)\n(\d+)((?s).*?)`+"\n```") {
+	for _, m := range findAll("```http\n" + `(\w+) (\S+)(.*)\n(\d+)((?s).*?)` + "\n```") {
 		method, path, body := m[1], m[2], m[3]
 		status, excerpt := m[4], m[5]
 		if strings.HasSuffix(path, "/verify") {
@@ -76,7 +75,7 @@ func TestApplicationReference(t *testing.T) {
 			shown = append(shown, pattern)
 		}
 	}
-	for _, m := range findAll("README.md", `(?m)^([A-Z]+) +(/v1/\S+)`) {
+	for _, m := range findAll(`(?m)^([A-Z]+) {2,}(/v1/\S+)`) {
 		listed = append(listed, m[1]+" "+m[2])
 	}
 	for path, methods := range servertest.Decode[openAPIDoc](t, env.Do("GET", "/openapi.json", "")).Paths {
@@ -85,9 +84,9 @@ func TestApplicationReference(t *testing.T) {
 		}
 	}
 	slices.Sort(want)
-	for name, got := range map[string][]string{"reference": shown, "README": listed} {
+	for name, got := range map[string][]string{"examples": shown, "list": listed} {
 		if slices.Sort(got); !slices.Equal(got, want) {
-			t.Errorf("the %s has the operations %q, want %q", name, got, want)
+			t.Errorf("operations in the %s = %q, want %q", name, got, want)
 		}
 	}
 }
