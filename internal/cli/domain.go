@@ -211,7 +211,7 @@ send.customer.example. If several tenants have the name, use the domain's ID.
     authd domain show send.customer.example --records zone >> customer.example.zone
 
 The formats of --records are text (instructions), zone (a zone file), cloudflare and route53
-(Terraform), and domain-connect (a template; see docs/how-to/customers.md).
+(Terraform), and domain-connect (a template; see docs/how-to/setup-page.md).
 
 The next key is only published, the active key signs, and a retired key stays published for mail in
 transit until it is revoked.
@@ -279,7 +279,7 @@ func (c *domainShowCmd) printTemplate(s *session) error {
 	t := d.DomainConnectTemplate
 	if t == nil {
 		return errors.New("no template: one-click setup is off, or the domain has custom record names. " +
-			"See docs/how-to/customers.md")
+			"See docs/how-to/setup-page.md")
 	}
 	t.LogoURL = c.LogoURL
 	fmt.Fprintln(s.Stderr, "Save this template as", t.FileName())

@@ -71,8 +71,8 @@ To migrate customers who already have your CNAMEs without changing their DNS, pu
 If CNAMEs point into a zone that authd does not serve, the command lists them with their new values.
 If you own that zone, customers need not act. Either add the zone before the import, so that authd
 serves the old names, or keep it where it is and make each old name a CNAME for the new one (see
-docs/how-to/customers.md). Names that several customers share, such as a common DKIM name or link host,
-are left unchanged (see docs/how-to/customers.md).
+docs/how-to/migrate.md). Names that several customers share, such as a common DKIM name or link host,
+are left unchanged (see docs/how-to/migrate.md).
 
 Customers' DNS records are checked after the import, which can take hours. "authd domain show DOMAIN"
 shows the result.
@@ -171,7 +171,7 @@ func (r *importReport) print(w io.Writer) {
 	if r.Invalid > 0 {
 		fmt.Fprint(w, `
 authd does not sign mail from the domains on the skipped lines. Before you switch your mail servers, import these
-domains too, or keep signing for them with your own keys. See docs/how-to/customers.md, "List your customers".
+domains too, or keep signing for them with your own keys. See docs/how-to/migrate.md, "List your customers".
 `)
 	}
 	if len(r.SharedTargets) > 0 {
@@ -192,7 +192,7 @@ Rotation starts for each customer who adds their own CNAME records (authd domain
 	if len(r.Changes) > 0 {
 		fmt.Fprintf(w, `
 %s must change, because authd does not serve the old targets. If you own those names, customers need
-not act: make each old target a CNAME for the new one (see docs/how-to/customers.md).
+not act: make each old target a CNAME for the new one (see docs/how-to/migrate.md).
 `, english.Count(len(r.Changes), "record"))
 		if r.DryRun {
 			fmt.Fprintln(w, "Alternatively, have the nodes serve the old targets. "+

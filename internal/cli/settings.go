@@ -74,7 +74,7 @@ docs/reference/machines.md). By setting it, you agree to the CA's terms of servi
     authd settings set --acme-directory https://acme-v02.api.letsencrypt.org/directory
 
 With one-click setup (Domain Connect), the customer's DNS provider adds all records. See
-docs/how-to/customers.md for the procedure.
+docs/how-to/setup-page.md for the procedure.
 
     authd settings set --domain-connect-provider acme.example
 

@@ -39,7 +39,7 @@ type webhookAddCmd struct {
 func (webhookAddCmd) Help() string {
 	return `The leader posts each event as JSON, signed according to Standard Webhooks 1.0.0, so your endpoint
 can verify it with an existing library. The signing secret is printed only once. See
-docs/how-to/application.md for an example.
+docs/how-to/webhooks.md for how to handle events.
 
 A failed delivery is retried for five days, and delays no other event. So events arrive in any order,
 and perhaps more than once, with the same webhook-id. The endpoint must be reachable from the

@@ -54,13 +54,13 @@ func summarizeTenant(t *api.Tenant) string {
 	return "active"
 }
 
-// A guideReceiver follows "Keep a copy of the state" in docs/how-to/application.md to the letter.
+// A guideReceiver follows "Keep a copy of the state" in docs/how-to/webhooks.md to the letter.
 type guideReceiver struct {
 	// readPages calls visit with the summaries on each page of both lists, by ID.
 	readPages func(visit func(version string, items map[string]string))
 
 	mu      sync.Mutex // guards the fields below
-	floor   string
+	floor   string     // the guide's minimum version
 	objects map[string]copiedObject
 	// unblocked has, for each object that has ceased to be gone or suspended, the version in which it was.
 	unblocked map[string]string

@@ -83,7 +83,7 @@ func TestRotationAfterImport(t *testing.T) {
 
 // This test imports the guide's list with a key for each customer, and with one key for all.
 func TestMigrationGuideListKeepsMailSigned(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/how-to/customers.md")
+	page, err := os.ReadFile("../../../docs/how-to/migrate.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,7 +181,7 @@ func (h *fixture) checkMailVerifies(domain string) {
 	}
 }
 
-// canReplaceKeys points the operator's names to authd, as docs/how-to/customers.md describes. It
+// canReplaceKeys points the operator's names to authd, as docs/how-to/migrate.md describes. It
 // reports whether three rotations in a row succeed and remove the old keys from all of the domain's
 // selectors.
 func (h *fixture) canReplaceKeys(item api.ImportItem) bool {
