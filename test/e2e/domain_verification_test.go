@@ -14,9 +14,10 @@ import (
 )
 
 // restartWithLabResolver stops "authd dev" and restarts its nodes with "authd serve", configured to
-// use the lab's resolver for DNS checks.
-func (c *cluster) restartWithLabResolver() {
+// use the lab's resolver for DNS checks, and then any others.
+func (c *cluster) restartWithLabResolver(others ...string) {
 	c.Helper()
+	resolvers := strings.Join(append([]string{resolverAddress}, others...), `", "`)
 	c.authdDevProcess.SignalAndWait(syscall.SIGTERM)
 	for i := 1; i <= numLabNodes; i++ {
 		path := filepath.Join(c.dir, fmt.Sprintf("node-%d.toml", i))
@@ -27,7 +28,7 @@ func (c *cluster) restartWithLabResolver() {
 		if strings.Contains(string(text), "[dns_checks]") {
 			c.Fatalf("%s already has a [dns_checks] table", path)
 		}
-		text = append(text, fmt.Sprintf("\n[dns_checks]\nresolvers = [%q]\nallowed_private_networks = [\"192.0.2.0/24\", \"2001:db8::/32\"]\n", resolverAddress)...)
+		text = append(text, fmt.Sprintf("\n[dns_checks]\nresolvers = [\"%s\"]\nallowed_private_networks = [\"192.0.2.0/24\", \"2001:db8::/32\"]\n", resolvers)...)
 		if err := os.WriteFile(path, text, 0o600); err != nil {
 			c.Fatal(err)
 		}

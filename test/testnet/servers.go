@@ -111,8 +111,9 @@ type Unbound struct {
 }
 
 // StartUnbound starts Unbound on port 53 of address, with the given root hints. anchor is the
-// DNSKEY record to use as the trust anchor; if it is empty, DNSSEC validation is off.
-func (l *Lab) StartUnbound(address, hints, anchor string) *Unbound {
+// DNSKEY record to use as the trust anchor; if it is empty, DNSSEC validation is off. The extra lines
+// are added to the server clause.
+func (l *Lab) StartUnbound(address, hints, anchor string, extra ...string) *Unbound {
 	l.Helper()
 	u := &Unbound{control: filepath.Join(l.Dir, "unbound.sock")}
 	// Run a copy, which the distribution's AppArmor profile does not confine to /etc/unbound.
@@ -138,11 +139,12 @@ func (l *Lab) StartUnbound(address, hints, anchor string) *Unbound {
   val-log-level: 2
   root-hints: %q
   %s
+  %s
 remote-control:
   control-enable: yes
   control-use-cert: no
   control-interface: %q
-`, address, l.Dir, l.WriteFile("root.hints", hints), modules, u.control)
+`, address, l.Dir, l.WriteFile("root.hints", hints), modules, strings.Join(extra, "\n  "), u.control)
 	u.Process = l.Start("unbound", exec.Command(binary, "-d", "-c", l.WriteFile("unbound.conf", conf)))
 	l.Eventually(startTimeout, "unbound answering", func() error {
 		if !u.IsRunning() {
@@ -159,6 +161,9 @@ remote-control:
 // FlushZone removes the records at and below apex from the resolver's cache, as if their TTLs had
 // expired.
 func (u *Unbound) FlushZone(apex string) error { return u.sendCommand("flush_zone " + apex) }
+
+// FlushServers makes the resolver forget which name servers were silent or lame.
+func (u *Unbound) FlushServers() error { return u.sendCommand("flush_infra all") }
 
 // SetValidationTime makes the resolver validate signatures as of the given time. The zero time
 // restores the real clock.
