@@ -100,6 +100,9 @@ type PlatformPlan struct {
 	DefaultDMARCTarget dnsdata.Name
 }
 
+// NeutralSPF is the SPF record at the bounce target of a [Plan] with NoSPF.
+const NeutralSPF = "v=spf1 ?all"
+
 // TTLs of the records that authd manages, in seconds. User-supplied records may have any TTL from
 // MinTTL to MaxTTL.
 const (

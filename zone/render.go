@@ -206,7 +206,7 @@ func (b *blockBuilder) addCNAMEDomain(p *Plan) error {
 		if p.NoSPF && c.flags == nodeFlagPoolMail {
 			// Resolvers would cache the lack of a record, and fail the first message.
 			bn.flags |= nodeFlagNoPoolSPF
-			if err := bn.add(dnsdata.TextRRset(bn.name, 0, "v=spf1 ?all")); err != nil {
+			if err := bn.add(dnsdata.TextRRset(bn.name, 0, NeutralSPF)); err != nil {
 				return err
 			}
 		}

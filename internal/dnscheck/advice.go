@@ -510,7 +510,7 @@ func (c *checker) isSetupAttempt(n dnsdata.Name, v dnsprobe.ServerView) bool {
 	case dnsdata.TypeMX:
 		return c.matchesAliasTarget(state.CustomerRecord{Purpose: state.PurposeBounce}, v.Records)
 	case dnsdata.TypeTXT:
-		return isDomainKeyName(n) || c.mentionsPoolSPF(v.Records) ||
+		return isDomainKeyName(n) || c.mentionsPoolSPF(v.Records) || isNeutralSPF(v.Records) ||
 			!slices.ContainsFunc(v.Records, func(r dnsprobe.RR) bool { return !c.isPlatformName(nameFromTXT(r)) })
 	}
 	return c.mayBeProxied() || c.matchesAliasTarget(state.CustomerRecord{Purpose: state.PurposeTracking}, v.Records)

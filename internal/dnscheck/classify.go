@@ -39,7 +39,7 @@ const (
 	misconfigAliasLoop                            // the aliases form a loop
 	misconfigInconsistentServers                  // only some name servers have the record
 	misconfigMissingSPF                           // the pool's MX records without its SPF include
-	misconfigCopiedHost                           // the pool's records at a host that counts only with its CNAME
+	misconfigCopiedHost                           // a copy of authd's records at a host that needs the CNAME
 )
 
 // A recordStatus says what a record's name resolves to.
@@ -199,6 +199,14 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		c.classifyPastedKey(&v, r, view.Records)
 	case c.matchesAliasTarget(r, view.Records) && c.domain.RequiresCNAME(r.Subject):
 		v.misconfig = misconfigCopiedHost
+	case c.matchesAliasTarget(r, view.Records) && c.hasCopyOfNeutralSPF(r):
+		// The copy is right for as long as authd serves that record. Later it is out of date, which
+		// no SPF record of the customer's would repair if their provider flattens the alias.
+		v.misconfig = misconfigCopiedHost
+		if served, _ := c.domain.Answers.LookupTXT(r.Target); served == zone.NeutralSPF {
+			v.status = statusFound
+			v.misconfig = misconfigNone
+		}
 	case c.matchesAliasTarget(r, view.Records) && r.Purpose == state.PurposeBounce && c.bounceSPF != spf.Pass:
 		v.misconfig = misconfigMissingSPF
 		if c.bounceSPF == spf.TempError { // perhaps at a third party
@@ -228,6 +236,17 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		v.ttl = 0
 	}
 	return v
+}
+
+// hasCopyOfNeutralSPF reports whether r is the bounce host, and has the SPF record that authd serves
+// for a pending domain.
+func (c *checker) hasCopyOfNeutralSPF(r state.CustomerRecord) bool {
+	v, _ := c.firstServerAnswer(r.Owner, dnsdata.TypeTXT)
+	return r.Purpose == state.PurposeBounce && isNeutralSPF(v.Records)
+}
+
+func isNeutralSPF(records []dnsprobe.RR) bool {
+	return slices.Equal(joinTXTRecords(records), []string{zone.NeutralSPF})
 }
 
 // operatorTXTRecords returns the TXT records that an operator has set at n in a platform zone. Many
