@@ -30,6 +30,18 @@ func (d *Domain) ShownProblems() health.Problems { return d.health.ShownProblems
 // Status returns the summary of [Domain.ShownProblems].
 func (d *Domain) Status() health.Status { return d.ShownProblems().Status() }
 
+// CanSend reports whether mail from at least one of the From names of d is approved. A name that
+// awaits its first check, or has a problem of its own, thus does not speak for the others.
+func (d *Domain) CanSend() bool {
+	problems := d.ShownProblems()
+	for i := range d.FromNames {
+		if _, isBlocked := problems.Blocker(health.FromName(i)); !isBlocked {
+			return true
+		}
+	}
+	return false
+}
+
 // NeedsRepair reports whether the customer should be asked to repair d.
 func (d *Domain) NeedsRepair() bool { return d.health.NeedsRepair() }
 

@@ -142,7 +142,7 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 	}
 	isKnown := old != nil && old.NeedsRepair() && !d.health.AsksMoreThan(old.Problems())
 	if d.NeedsRepair() && !isKnown {
-		canSend := strconv.FormatBool(d.ShownProblems().CanSend())
+		canSend := strconv.FormatBool(d.CanSend())
 		w.emitDomain(api.EventDomainNeedsRepair, d, nil, apply.Fields{"can_send": canSend})
 	}
 }

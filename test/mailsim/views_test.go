@@ -122,10 +122,11 @@ func summarize(d *api.Domain) string {
 
 // findDisagreement describes the first view that contradicts d, or returns "".
 func (s *viewSim) findDisagreement(d api.Domain) string {
-	sendsAll := true
+	sendsAll, sendsAny := true, false
 	for _, from := range d.FromDomains {
 		answer := s.GetSender("app", d.Tenant, from)
 		sendsAll = sendsAll && answer.Action == api.ActionSend
+		sendsAny = sendsAny || answer.Action == api.ActionSend
 		if answer.Action != api.ActionSend && !d.HasProblem(answer.Problem.Code) {
 			return fmt.Sprintf("mail from %s is stopped by %s, which is not listed", from, answer.Problem.Code)
 		}
@@ -141,8 +142,8 @@ func (s *viewSim) findDisagreement(d api.Domain) string {
 		return p.Responsible == api.ResponsibleNone && (p.Until == nil || time.Since(*p.Until) > time.Minute)
 	}
 	switch {
-	case sendsAll != d.CanSend, isReady && !sendsAll:
-		return fmt.Sprintf("the sender request approves all From names: %t", sendsAll)
+	case sendsAny != d.CanSend, sendsAll != d.CanSendFromAll(), isReady && !sendsAll:
+		return fmt.Sprintf("the sender request approves all From names: %t, and any: %t", sendsAll, sendsAny)
 	case isReady && slices.ContainsFunc(d.Records, isNotFound):
 		return fmt.Sprintf("the records are %v", d.Records)
 	case slices.ContainsFunc(d.Problems, isEndless):

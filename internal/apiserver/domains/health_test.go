@@ -53,6 +53,38 @@ func TestVerifyTakesEffectAtOnce(t *testing.T) {
 	}
 }
 
+// TestFromNameDoesNotSpeakForOthers lists a second name, which cannot send at first, or for good.
+func TestFromNameDoesNotSpeakForOthers(t *testing.T) {
+	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
+		for policy, wantLater := range map[string]api.SendAction{"adkim=r": api.ActionSend, "adkim=s": api.ActionDefer} {
+			h := newFixture(t)
+			d := h.addDomain(http.StatusCreated, api.NewDomain{Tenant: "acme", FromAddress: "shop.example", Mode: mode})
+			h.SetDNSVerification(true)
+			h.SetCustomerRecords(d, "")
+			added := "news." + d.Name
+			policies := map[string][]string{"_dmarc.shop.example": {"v=DMARC1; p=reject; " + policy}}
+			h.DNS.TXT = func(name string) []string { return policies[name] }
+			list := func(names ...string) api.Domain {
+				body := `{"from_domains":["` + strings.Join(names, `","`) + `"]}`
+				resp := h.DoAs("app", "PUT", "/v1/domains/"+d.ID+"/from-domains", body)
+				return servertest.Decode[api.Domain](h, resp)
+			}
+			check := func(step string, d api.Domain, wantCanSend bool, want api.SendAction) {
+				t.Helper()
+				if got := h.GetSender("app", "acme", added).Action; d.CanSend != wantCanSend || got != want {
+					t.Errorf("%s, %s, %s: can_send = %t, and the new name gets %s; want %t and %s",
+						mode, policy, step, d.CanSend, got, wantCanSend, want)
+				}
+			}
+			list(d.Name)
+			check("before", h.mustVerify(d.ID), true, api.ActionDefer)
+			check("listed", list(added, d.Name), true, api.ActionDefer)
+			check("checked", h.mustVerify(d.ID), true, wantLater)
+			check("alone", list(added), wantLater == api.ActionSend, wantLater)
+		}
+	}
+}
+
 func TestSetFromDomainsRejectsBadLists(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomain("acme", "shop.example", api.ModeCNAME)

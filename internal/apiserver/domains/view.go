@@ -34,7 +34,7 @@ func ViewDomainIn(st state.State, d *state.Domain, l *i18n.Language) api.Domain 
 		Mode:        ModeName(d.Mode),
 		State:       api.DomainState(d.State.String()),
 		Status:      api.DomainStatus(d.Status().String()),
-		CanSend:     problems.CanSend(),
+		CanSend:     d.CanSend(),
 		NeedsRepair: d.NeedsRepair(),
 		FromDomains: hostNames(d.FromNames),
 		DMARCPolicy: d.DMARC,

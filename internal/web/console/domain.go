@@ -114,6 +114,8 @@ func (req *request) renderDomain(wasChecked bool) error {
 	}
 	if !d.CanSend {
 		p.Summary = strings.TrimSpace("A problem stops mail. " + deletionNotice(&d, req.now))
+	} else if !d.CanSendFromAll() {
+		p.Summary = "Mail can be sent, but not from all From domains."
 	}
 	for _, r := range d.Records {
 		p.Rows = append(p.Rows, recordRow{r, recordBadge(&r)})
