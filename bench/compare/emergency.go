@@ -75,7 +75,7 @@ func measureEmergency() {
 	})
 	logCPUTimes("at the end", servers)
 	printHeader("An emergency", fmt.Sprintf("The active keys of %d domains are stolen", *numDomains), "authd")
-	fmt.Printf("| Until all sign with their standby keys | %.0f s |\n", (<-switched).Seconds())
+	fmt.Printf("| Until all sign with their next keys | %.0f s |\n", (<-switched).Seconds())
 	fmt.Printf("| Until the milter uses them for %d sampled domains | %.0f s |\n", len(sample), milterTime.Seconds())
 	fmt.Printf("| Sampled messages until the revocations | %d |\n", numMessages)
 }
@@ -204,7 +204,7 @@ func measureStandbyKeys() {
 			return slices.ContainsFunc(keys, func(k api.Key) bool { return k.Stage == "standby" })
 		})
 	}
-	fmt.Printf("| Until all have new standby keys, extrapolated from %d domains | %.0f min |\n",
+	fmt.Printf("| Until all have new next keys, extrapolated from %d domains | %.0f min |\n",
 		n, scale*time.Since(began).Minutes())
 }
 

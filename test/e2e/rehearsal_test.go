@@ -273,7 +273,7 @@ func (r *rehearsal) revokeStolenToken() {
 }
 
 // replaceStolenKeys waits until all mail is signed with new keys, and every name server has revoked
-// the stolen ones. The times are those of "Guarantees" in docs/reference/rules.md.
+// the stolen ones. The times are those of docs/reference/guarantees.md.
 func (r *rehearsal) replaceStolenKeys(forgeries map[*customer]forgery, reportedAt time.Time) {
 	r.Helper()
 	elapsed := r.now().Sub(reportedAt)
@@ -293,7 +293,7 @@ func (r *rehearsal) replaceStolenKeys(forgeries map[*customer]forgery, reportedA
 }
 
 // checkForgeriesFail verifies the forgeries again, as a receiver does once its cache has expired.
-// It allows one of the "Exceptions" in docs/reference/rules.md: only the customer can revoke a pasted key.
+// It allows one exception in docs/reference/guarantees.md: only the customer can revoke a pasted key.
 func (r *rehearsal) checkForgeriesFail(forgeries map[*customer]forgery) {
 	r.Helper()
 	r.logf("The receiver's cache is flushed, and the thief tries again.")
