@@ -107,6 +107,12 @@ type Step struct {
 
 // Next returns the step that is due, and reports whether there is one. It prefers revoking a key to
 // switching keys, and that to publishing a standby.
+//
+// Even a leaked key signs until a successor is ready, so that the customer's mail does not stop. It
+// retires sooner only if no other slot can hold a successor, and not even then if it is pasted: the
+// thief's mail would verify all the same.
+//
+// Next never waits for a signer. It relies on each one to stop signing when its lease ends.
 func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
 	// If a key retired before this time, its leases have ended, and its last mail has arrived.
 	drained := f.Now - t.Transit - t.Lease
@@ -198,6 +204,12 @@ func (r *Ring) hasBetterThanPartial(f *Facts) bool {
 
 // visibleBefore returns the time before which a key must have been published
 // for all receivers to see it now.
+//
+// An urgent ring waits only for the propagation timeout, because its mail already fails or can be
+// forged. A name server that is cut off, but still answers receivers, then denies the new key.
+//
+// A first key does not wait for caches, because receivers have had no reason to ask for it. If a
+// customer's own test looked up the selector too early, the first mail can fail at that resolver.
 func (r *Ring) visibleBefore(f *Facts, t Timing, urgent bool) Time {
 	oldestAnswer := f.Now
 	if r.Used {
