@@ -20,8 +20,6 @@
 # make notices      Regenerates THIRD_PARTY_NOTICES.
 # make release      Writes packages and archives to dist/. SIGNING_KEY=FILE signs
 #                   their checksums with an SSH key. release-twice checks that they are reproducible.
-# make module-path PATH=example.com/authd  Changes the module path everywhere.
-# make licence NAME=Apache-2.0 TEXT=FILE   Records the project's licence.
 
 SHELL := bash
 GO    ?= go
@@ -29,7 +27,7 @@ TOOLS := $(CURDIR)/.tools
 
 TESTING := lint test test-all test-rest test-race test-long test-long-race test-long-samples \
            test-long-systemd test-long-containers seed programs fuzz-short
-.PHONY: $(TESTING) build vuln release release-twice module-path licence notices packages record screenshots fuzz bench chaos rehearsal clean
+.PHONY: $(TESTING) build vuln release release-twice notices packages record screenshots fuzz bench chaos rehearsal clean
 
 # The values that "authd version" prints. The date is that of the commit, so that builds are
 # reproducible. All three are empty outside a git repository.
@@ -66,14 +64,6 @@ release-twice:
 	done; \
 	diff $$tmp/{first,second}/dist/SHA256SUMS && echo "the two releases are identical"
 
-# PATH on make's command line overrides the shell's, so the recipe reads the original from /proc.
-module-path: SHELL := /bin/sh
-module-path:
-	@export PATH="$$(/usr/bin/tr '\0' '\n' </proc/$$PPID/environ | /usr/bin/sed -n 's/^PATH=//p')"; .ci/module-path '$(PATH)'
-
-licence:
-	@.ci/licence '$(NAME)' '$(TEXT)'
-
 notices:
 	$(GO) test -count=1 -run ThirdPartyNotices ./test/archtest -update
 
@@ -86,6 +76,7 @@ lint: $(TOOLS)/staticcheck-v0.8.2 $(TOOLS)/actionlint-v1.7.12
 	$(TOOLS)/actionlint-v1.7.12 -shellcheck= -pyflakes= .github/workflows/*.yml
 	$(GO) vet ./...
 	$(GO) vet -tags lab $(LABS)
+	GOOS=darwin GOARCH=arm64 $(GO) vet ./...
 	$(GO) -C deploy/release vet ./...
 	$(GO) -C examples vet ./...
 	cd examples && $(TOOLS)/staticcheck-v0.8.2 ./...

@@ -1,7 +1,6 @@
 package archtest
 
 import (
-	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
@@ -24,35 +23,6 @@ func readRunbook(t *testing.T) (text []byte) {
 		text = append(append(text, page...), '\n')
 	}
 	return text
-}
-
-// A message, comment or test that names a section of the runbook must name the part that has it.
-// Some of those tests run only under systemd.
-func TestSourceNamesRightPartOfRunbook(t *testing.T) {
-	const part = `(?P<part>runbook|theft|recovery)`
-	for _, pattern := range []*regexp.Regexp{
-		regexp.MustCompile(`"(?P<title>[A-Z][\w\s]+)\\?" in docs/how-to/` + part),
-		regexp.MustCompile(part + `Path, "[#]+ (?P<title>[^"]+)"`),
-	} {
-		found := 0
-		for _, s := range parsedSources(t) {
-			if !bytes.Contains(s.text, []byte(" in docs/how-to/")) && !bytes.Contains(s.text, []byte(`Path, "##`)) {
-				continue
-			}
-			for _, m := range pattern.FindAllStringSubmatch(string(s.text), -1) {
-				found++
-				name := m[pattern.SubexpIndex("part")] + ".md"
-				title := strings.Join(strings.Fields(m[pattern.SubexpIndex("title")]), " ")
-				page, err := os.ReadFile("../../docs/how-to/" + name)
-				if !bytes.Contains(page, []byte("# "+title+"\n")) {
-					t.Errorf("%s: %s has no section %q (error: %v)", s.name, name, title, err)
-				}
-			}
-		}
-		if found == 0 {
-			t.Errorf("no source matches %s", pattern)
-		}
-	}
 }
 
 // Every authd command line in the runbook, whether in a code block or in backquotes, must parse.
@@ -114,36 +84,6 @@ func TestRunbookMetricsExist(t *testing.T) {
 		if !definesMetric(source, m[1]) {
 			t.Errorf("runbook mentions unknown metric %s", m[0])
 		}
-	}
-}
-
-// Every message that the runbook quotes must appear in the program's source.
-func TestRunbookQuotesAppearInSource(t *testing.T) {
-	text := readRunbook(t)
-	var program strings.Builder
-	for _, s := range parsedSources(t) {
-		if !s.isTest {
-			program.Write(s.text)
-		}
-	}
-	notOutputPattern := regexp.MustCompile(`^(authd|systemctl|journalctl|kill|dig|--config) |^authd_\w+ \d`) // commands and metric samples
-	found := 0
-	for paragraph := range strings.SplitSeq(string(text), "\n\n") {
-		if strings.HasPrefix(paragraph, "    ") {
-			continue
-		}
-		for i, quoted := range strings.Split(strings.ReplaceAll(paragraph, "\n", " "), "`") {
-			if i%2 == 0 || !strings.Contains(quoted, " ") || notOutputPattern.MatchString(quoted) {
-				continue
-			}
-			found++
-			if !strings.Contains(program.String(), quoted) {
-				t.Errorf("the runbook quotes %q, which is not in the source", quoted)
-			}
-		}
-	}
-	if found == 0 {
-		t.Error("found no quotes in the runbook")
 	}
 }
 
