@@ -104,9 +104,6 @@ $(TESTING): export GOFLAGS := $(shell $(GO) env GOFLAGS) -trimpath '-gcflags=all
 $(TESTING): export GOGC ?= 300
 $(TESTING): export CGO_ENABLED := 0
 
-# A fixed seed makes property tests draw the same cases in each run. RAPID_SEED=0 draws new ones.
-$(TESTING): export RAPID_SEED ?= 1
-
 # A fixed seed never finds what it missed once, so the long tests draw a new one. It is the seed of
 # all property tests and simulations in the run.
 LONG_SEED := $(or $(AUTHD_SEED),$(shell od -An -N4 -tu4 /dev/urandom | tr -d ' '))

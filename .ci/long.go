@@ -23,7 +23,7 @@ import (
 )
 
 // shortCallers lists testing.Short and the functions and packages that call it for a test.
-var shortCallers = []string{"testenv.Integration", "testnet", "rapid.Check", "rapid.MakeCheck"}
+var shortCallers = []string{"testenv.Integration", "testenv.MarkSlow", "testnet", "rapid.Check", "rapid.MakeCheck"}
 
 // A symbol is an identifier or selector expression used in one directory.
 type symbol struct{ dir, name string }

@@ -249,9 +249,7 @@ func TestEachFaultGivesOneIssue(t *testing.T) {
 // keeps checking the stopped servers. The test keeps its own record of who has been silent, and who
 // has been up, since when.
 func TestSilentMailServerAlwaysPages(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	cluster.RunSim(t, 3, func(t *testing.T, sim *cluster.Sim) {
 		w := newWorld(t, sim, api.IssueSignerFailing)
 		random := mathrand.New(mathrand.NewPCG(testenv.Get(t, 1), 0))

@@ -279,9 +279,7 @@ func (p *fakeParentZone) takeQueryingNodes() []string {
 // A domain's delegation appears and disappears across a change of leader. Only the leader checks
 // it, even at the request of a follower.
 func TestDNSChecksFollowTheLeader(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	synctest.Test(t, func(t *testing.T) {
 		v := newSimCluster(t, 3, hourScaleTuning())
 		dns := &fakeParentZone{delegations: map[dnsdata.Name][]zone.ServerName{}, tracesByNode: map[string]int{}}

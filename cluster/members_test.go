@@ -334,9 +334,7 @@ func (v *simCluster) pollMembership(n *Node, timeout time.Duration) (err error) 
 }
 
 func TestRunningNodeLearnsOfRemoval(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		leader := v.settle()
 		id := v.memberIDsExcept(leader.config.ID)[0]
@@ -398,9 +396,7 @@ func TestJoinedNodeLearnsOfRemovalFromPeers(t *testing.T) {
 // A leader in a minority partition may append a removal that is never committed. A node that acted
 // on it would stop serving for no reason.
 func TestUncommittedRemovalIsIgnored(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	runSimOfSize(t, 5, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		leader := v.settle()
 		others := v.memberIDsExcept(leader.config.ID)

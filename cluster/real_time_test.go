@@ -115,9 +115,7 @@ const fullDiskEnv = "AUTHD_TEST_FULL_DISK"
 // disabled. The node must fence itself instead of panicking, and must have every acknowledged write
 // after a restart with more space. The test uses real time because it needs a process of its own.
 func TestFullDiskLosesNothing(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	if dir := os.Getenv(fullDiskEnv); dir != "" {
 		fillDisk(t, dir)
 		return

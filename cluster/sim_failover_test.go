@@ -176,9 +176,7 @@ func TestLeadershipIsNotTransferredToAbstainingNode(t *testing.T) {
 // Nodes may be on different continents. A write then costs only the round trips, and no follower
 // mistakes a distant leader for a dead one. The results are in bench/RESULTS.md.
 func TestNodesMayBeFarApart(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	roundTrips := []time.Duration{160, 80, 40, 20, 2}
 	if !testing.Verbose() {
 		// The shorter round trips only fill the table in bench/RESULTS.md.

@@ -48,9 +48,7 @@ func requestRotations(n *Node) {
 }
 
 func TestPartitionedLeaderIsReplacedAndRejoins(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		addDomain(t, sim.waitLeader(), "send.customer.test.")
 		for _, name := range []string{"isolated", "no-send", "no-receive"} {
@@ -130,9 +128,7 @@ func (sim *simCluster) partition(id string, outgoing, incoming bool) {
 }
 
 func TestSlowNetworkKeepsItsLeader(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	tuning := hourScaleTuning()
 	runSim(t, tuning, func(t *testing.T, sim *simCluster) {
 		// This is about the highest latency that works. Heartbeats are at most 400 ms apart, a
@@ -161,9 +157,7 @@ func TestSlowNetworkKeepsItsLeader(t *testing.T) {
 }
 
 func TestLaggingFollowerInstallsSnapshot(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	tuning := hourScaleTuning()
 	tuning.minTrailingLogs = 16
 	runSim(t, tuning, func(t *testing.T, sim *simCluster) {
@@ -195,9 +189,7 @@ func TestLaggingFollowerInstallsSnapshot(t *testing.T) {
 // Raft's own backoff would make a returning node wait for up to ten seconds before it could open
 // its DNS listeners.
 func TestReturningNodeCatchesUpImmediately(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	runSim(t, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
 		for round, downtime := range []time.Duration{3 * time.Second, 6 * time.Second, time.Minute, time.Hour} {
 			leader := sim.waitLeader()

@@ -24,9 +24,7 @@ import (
 // nodes' issues and errors advise. Afterward the cluster must be healthy, every acknowledged write
 // that survived on some disk must be in the state or set aside, and no key may have been revoked.
 func TestClusterSurvivesWrongClocksAndDisks(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping long simulation in short mode")
-	}
+	testenv.MarkSlow(t)
 	first := testenv.Get(t, 0)
 	for i := range testenv.Size[uint64](1, 10) {
 		seed := first + i

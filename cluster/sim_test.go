@@ -166,16 +166,14 @@ func monthScaleTuning() nodeTuning {
 	return t
 }
 
-// runLongSim runs test on a simulated cluster of three with monthScaleTuning. It skips the test in
-// short mode.
+// runLongSim runs test on a simulated cluster of three with monthScaleTuning. It marks the test as
+// slow.
 func runLongSim(t *testing.T, test func(t *testing.T, sim *simCluster)) {
 	runLongSimOfSize(t, 3, test)
 }
 
 func runLongSimOfSize(t *testing.T, size int, test func(t *testing.T, sim *simCluster)) {
-	if !testenv.Integration {
-		t.Skip("skipping long simulation in short mode")
-	}
+	testenv.MarkSlow(t)
 	runSimOfSize(t, size, monthScaleTuning(), test)
 }
 

@@ -45,9 +45,7 @@ func (r *webhookReceiver) setAvailable(available bool) (attempts int) {
 // leader crashes once during the outage and once while the receiver catches up. A repeated delivery
 // has the same ID.
 func TestWebhookOutageLosesNoEvent(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	const domains, rounds = 12, 8
 	synctest.Test(t, func(t *testing.T) {
 		sim := newSimCluster(t, 3, hourScaleTuning())

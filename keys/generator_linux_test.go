@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"authd/internal/testenv"
 )
 
 // TestMain lets the test binary act as a child process. An argument selects the behavior, because a
@@ -26,6 +28,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && strings.HasPrefix(os.Args[1], "generator-") {
 		os.Exit(runTestChild(os.Args[1], os.Args[2:]))
 	}
+	testenv.ConfigureRapid()
 	os.Exit(m.Run())
 }
 

@@ -94,9 +94,7 @@ func TestPEMRoundTrip(t *testing.T) {
 }
 
 func TestImportedKeyOf4096BitsSigns(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	p := importedRSAPair(t, 4096)
 	if err := p.SelfTest(); err != nil {
 		t.Error(err)

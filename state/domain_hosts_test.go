@@ -300,9 +300,7 @@ func TestTrackingHostRequiresObservedRecord(t *testing.T) {
 // One customer may have many names under a registered domain, while all customers of the platform
 // share the CA's rate limits.
 func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("adds 20,000 claims; run make test-all")
-	}
+	testenv.MarkSlow(t) // it adds 20,000 claims
 	f := newFixtureRequiringVerification(t)
 	addVerified := func(n uint64, domain string) *Domain {
 		t.Helper()

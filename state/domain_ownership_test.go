@@ -307,9 +307,7 @@ func TestUndelegatedParentDoesNotBlockSubzone(t *testing.T) {
 }
 
 func TestSingleDNSCheckEvictsManySubzones(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	f := newFixture(t)
 	for n := range uint64(310) {
 		f.addDelegatedDomain(n+10, fmt.Sprintf("n%d.send.customer.test", n), "zeta")

@@ -43,7 +43,7 @@ func TestReplicasAgreeOnRandomLogs(t *testing.T) {
 	})
 	want := 10_000
 	if !testenv.Integration {
-		want /= 5 // rapid also does a fifth of its runs
+		want /= 5 // the quick size has a fifth of the checks
 	}
 	if commands < want {
 		t.Errorf("ran %d commands, want at least %d", commands, want)

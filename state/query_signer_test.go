@@ -187,9 +187,7 @@ func TestFormerlyVerifiedDomainDefersMailUntilPurged(t *testing.T) {
 // An attacker may claim thousands of names below a customer's domain. The customer's mail must
 // still be deferred until the records exist, not rejected permanently.
 func TestManyClaimsDoNotCausePermanentFailure(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "send.customer.test", zone.ModeCNAME, "acme"))
 	var unproven []Entry

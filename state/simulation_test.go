@@ -39,8 +39,7 @@ const (
 )
 
 // TestEverySignatureVerifiesThroughEveryCache runs the simulation with crashes, partitions, clock
-// jumps, membership changes, rotations and emergencies. It draws 100 histories, or 500 at its long
-// size.
+// jumps, membership changes, rotations and emergencies. It draws 500 histories at its long size.
 func TestEverySignatureVerifiesThroughEveryCache(t *testing.T) {
 	if testenv.IsLong() {
 		checks := flag.Lookup("rapid.checks").Value // rapid has no setting for one test

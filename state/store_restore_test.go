@@ -38,9 +38,7 @@ func mustRestore(t fataler, backup State, now int64) State {
 // An upgrade restores the final backup, so a restore must keep all that customers and mail servers
 // depend on.
 func TestRestoreKeepsRandomState(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	rapid.Check(t, func(t *rapid.T) {
 		run := newRandomLogRun(t)
 		for range rapid.IntRange(0, 15).Draw(t, "batches") {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state/accounts"
 	"authd/state/apply"
@@ -222,8 +223,9 @@ func exampleCommands() []Command {
 	}
 }
 
-// Many tests apply the examples, and would panic on one that has no row.
 func TestMain(m *testing.M) {
+	testenv.ConfigureRapid()
+	// Many tests apply the examples, and would panic on one that has no row.
 	for _, c := range exampleCommands() {
 		if _, ok := lookupCommand(c.Code()); !ok {
 			log.Fatalf("%T has no row in commandsByCode: add one with define", c)

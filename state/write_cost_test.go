@@ -96,9 +96,7 @@ const (
 )
 
 func TestChangeCostIndependentOfDomainCount(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("adds 100,000 domains; run make test-all")
-	}
+	testenv.MarkSlow(t) // it adds 100,000 domains
 	compareChangeCosts(t, largeDomainCount, maxAllocBytesGrowth, maxAllocCountGrowth)
 }
 

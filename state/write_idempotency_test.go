@@ -73,9 +73,7 @@ func TestIdempotencyKeyExpires(t *testing.T) {
 }
 
 func TestCachedResultsAreBoundedAndExpire(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("caches 200,000 results; run make test-all")
-	}
+	testenv.MarkSlow(t) // it caches 200,000 results
 	st, index := newFixture(t).st, uint64(100)
 	applyMany := func(at int64, n, from int) {
 		for n > 0 {

@@ -19,12 +19,18 @@ import (
 	"github.com/miekg/dns"
 	"pgregory.net/rapid"
 
+	"authd/internal/testenv"
 	"authd/zone/dnsdata"
 )
 
 var update = flag.Bool("update", false, "rewrite the expected replies in testdata/answers")
 
 const scenarioDir = "../testdata/answers"
+
+func TestMain(m *testing.M) {
+	testenv.ConfigureRapid()
+	m.Run()
+}
 
 // TestAnswers runs every scenario in testdata/answers over UDP and TCP, both directly against a
 // Responder and through real sockets.

@@ -166,9 +166,7 @@ func resolveDuringFlood(address, qname string) bool {
 
 // This is TestSpoofedFloodIsNotAmplified with real sockets.
 func TestClientResolvesDuringSpoofedFlood(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	checkClientResolvesDuringFlood(t, floodConfig{
 		numSockets:           8,
 		queriesPerSecond:     lightFloodQPS,

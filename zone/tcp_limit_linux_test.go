@@ -253,9 +253,7 @@ func TestAlreadyServedWaitingConnIsEvictedForNewConn(t *testing.T) {
 // A connection that is blocked in a write holds only its replies, and not the responder that built
 // them.
 func TestNonReadingClientsUseLittleMemory(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	const readers, maxBytesPerConn = 24, 64 << 10
 	l := testLimits()
 	l.evictionGracePeriod = 20 * time.Millisecond
@@ -297,9 +295,7 @@ func TestTCPAvailableDuringConnectionFlood(t *testing.T) {
 
 // Attackers that pipeline queries continuously are never idle, but must still be evicted.
 func TestTCPAvailableDuringPipelinedFlood(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	l := testLimits()
 	l.maxConns = 64
 	l.maxConnsPerPrefix = 16

@@ -162,10 +162,7 @@ func TestDocumentedFileNamesExist(t *testing.T) {
 func TestPackagingToolsAcceptRelease(t *testing.T) {
 	for _, program := range []string{"dpkg-deb", "lintian", "rpm"} {
 		if _, err := exec.LookPath(program); err != nil {
-			if testing.Short() {
-				t.Skip("make test-all installs it: ", err)
-			}
-			t.Fatal(err)
+			t.Fatalf("%v: make programs installs it", err)
 		}
 	}
 	chdirRoot(t)

@@ -189,9 +189,7 @@ func TestNewTenantsAllowance(t *testing.T) {
 
 // In each simulated minute, the hostile accounts first make all the changes that they can.
 func TestNewAgencyAddsDomainsBesideHostileAccounts(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("makes 200,000 requests")
-	}
+	testenv.MarkSlow(t) // it makes 200,000 requests
 	env := servertest.New(t)
 	env.SetDNSVerification(true)
 	hostileChanges := 0

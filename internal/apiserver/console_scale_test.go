@@ -74,9 +74,7 @@ func (env *testEnv) addManyDomains(numDomains int) {
 
 // The cost of a page must not grow with the number of domains.
 func TestConsolePageCostIsIndependentOfDomainCount(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	// Even the small case fills a page of every list.
 	const small, maxRatio = 1_000, 1.5
 	large := testenv.Size(5_000, 50_000)

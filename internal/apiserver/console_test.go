@@ -235,9 +235,7 @@ func TestOnlyAdminAndStaffCanUseConsole(t *testing.T) {
 }
 
 func TestConsoleHasNoBrokenLinks(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	for _, role := range []string{"admin", "staff"} {
 		t.Run(role, func(t *testing.T) {
 			env := newTestEnv(t)

@@ -180,9 +180,7 @@ func (env *testEnv) singleFieldChanges(pathPattern string, body any,
 // the node has read the resource for the first, as on a follower that lags. Both must survive if
 // they are acknowledged, so repeating either one changes nothing.
 func TestConcurrentEditsAreNotLost(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	for _, c := range patchableResources {
 		env, expandPath := newPatchableResourcesEnv(t)
 		path := expandPath(c.path)

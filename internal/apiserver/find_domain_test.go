@@ -35,9 +35,7 @@ var pathsRequiringExactName = []string{"/v1/dkim/", "/v1/tenants/{tenant}/sender
 // However a domain was added, every operation that takes a domain must find it by every spelling of
 // its name.
 func TestOperationsAcceptAllDomainSpellings(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	addMethods := map[string]struct{ path, body string }{
 		"as the customer typed it": {"/v1/domains", `{"tenant":"acme","from":%q}`},
 		"with CNAMEs":              {"/v1/domains", `{"tenant":"acme","from":%q,"mode":"cname"}`},

@@ -59,9 +59,7 @@ func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) 
 // No response or error may reveal the platform's internals to an anonymous caller, a tenant's mail
 // server or the holder of a setup link.
 func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	internalErr := fmt.Errorf("asking fra-2 at 10.77.0.2:7301 for /var/lib: mx-inner")
 	for fault, inject := range map[string]func(env *testEnv){
 		"none":    func(*testEnv) {},

@@ -83,9 +83,7 @@ func (z customerZones) zoneAndHostFor(name string) (apex, host string) {
 // and enters exactly that. All records must then be found. Every other view that names a zone or a
 // host must agree with the page.
 func TestSetupInstructionsNameCorrectZone(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	for _, c := range []struct {
 		name, domain, mode string
 		zones              customerZones

@@ -24,9 +24,7 @@ var dashPrefixedValues = []string{"-KJ6lT5kz-tro2j4", "-hFHsHOWCADL7w",
 // Every positional argument and flag that takes a string must accept a value that begins with a
 // dash. The test enumerates the commands, so it covers new ones automatically.
 func TestValuesMayBeginWithDash(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	t.Setenv("AUTHD_TOKEN", "x")
 	env := &cmdenv.Env{Ctx: t.Context(), Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
 	tested := 0

@@ -23,9 +23,7 @@ import (
 // TestErrorsNameFlags gives bad values to each flag and argument of each command. Whenever the API
 // blames a field, the error must name something that the user can type, and no field.
 func TestErrorsNameFlags(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	env := servertest.New(t)
 	d := env.AddSigningDomain("send.customer.example", api.ModeDelegated)
 	var blamed atomic.Value // the field of the last response

@@ -141,9 +141,7 @@ func (tc *testCluster) importCustomers(count int) (ids []state.ID) {
 // importSize returns the number of domains to import, and the time in which they must be checked:
 // 20 minutes for 5,000.
 func importSize(t *testing.T) (domains int, goal time.Duration) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	domains = testenv.Size(400, 5000)
 	return domains, 3*time.Minute + 17*time.Minute*time.Duration(domains)/5000
 }

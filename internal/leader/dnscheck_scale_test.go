@@ -224,9 +224,7 @@ var million = flag.Bool("million", false, "run TestOldCustomerBase at full size,
 // for 50. Some customers remove their records, and every ten minutes one signs up, and adds the
 // records five minutes later. None of them asks for a check.
 func TestOldCustomerBase(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	domains, scale, hours := testenv.Size(200, 20_000), 50, 8
 	if *million {
 		domains, scale, hours = 1_000_000, 1, 2

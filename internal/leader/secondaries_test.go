@@ -557,9 +557,7 @@ func TestSerialIsRaisedWhenSecondaryIsAhead(t *testing.T) {
 }
 
 func TestRemovedSecondaryIsKeptUntilCachesExpire(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	withSecondary(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
 		time.Sleep(time.Minute)
 		n.mu.Lock()

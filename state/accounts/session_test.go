@@ -8,9 +8,7 @@ import (
 )
 
 func TestEndSessionExpiryAndEviction(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	f := newFixture(t)
 	session := func(n int, ttl int64) EndedSession {
 		s := EndedSession{ExpiresAt: f.Now + ttl}

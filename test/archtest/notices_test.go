@@ -28,9 +28,7 @@ name, for example https://github.com/miekg/dns; the program contains them unchan
 
 // THIRD_PARTY_NOTICES must contain the licence of every linked module, and of no other.
 func TestThirdPartyNoticesAreComplete(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	want := generateNotices(t)
 	if *update {
 		if err := os.WriteFile(noticesFile, []byte(want), 0o644); err != nil {

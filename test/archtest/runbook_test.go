@@ -27,9 +27,7 @@ func readRunbook(t *testing.T) (text []byte) {
 
 // Every authd command line in the runbook, whether in a code block or in backquotes, must parse.
 func TestRunbookCommandsParse(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	pilot, err := os.ReadFile("../../docs/how-to/pilot.md")
 	if err != nil {
 		t.Fatal(err)

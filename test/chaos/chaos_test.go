@@ -25,9 +25,7 @@ import (
 // This test injects a selection of the faults that need no loop mounts, once each, to detect lost
 // writes without the hour-long "make chaos".
 func TestClusterSurvivesFaults(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping in short mode: takes a minute and needs nft; run make test-all")
-	}
+	testenv.MarkSlow(t)
 	dir := t.TempDir()
 	authd := filepath.Join(dir, "authd")
 	chaos := filepath.Join(dir, "chaos")

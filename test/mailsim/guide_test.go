@@ -75,9 +75,7 @@ var sequences = map[string]sequence{
 // TestEverydayChanges follows each sequence of the guide with the real command line. It must reach
 // its goal without harm and with at most one DNS edit, and print the warnings that the guide names.
 func TestEverydayChanges(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	guide := guidetest.Read(t, "../..")
 	for heading := range guide {
 		if _, ok := sequences[heading]; !ok && guide.Steps(heading) != nil {
@@ -97,9 +95,7 @@ func TestEverydayChanges(t *testing.T) {
 // TestEverydayChangesNeedEachStep leaves out one step at a time, which must do harm or miss the goal.
 // The quick size leaves out only the waits of the first sequence.
 func TestEverydayChangesNeedEachStep(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	guide := guidetest.Read(t, "../..")
 	for _, heading := range testenv.Size([]string{"Send from a new address"}, slices.Sorted(maps.Keys(sequences))) {
 		for i, step := range guide.Steps(heading) {

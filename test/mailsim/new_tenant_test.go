@@ -23,9 +23,7 @@ import (
 // TestGiveDomainToAnotherTenant follows both recipes of docs/how-to/customers.md with the real
 // command line. It also leaves out each step that is a precaution, which must do harm.
 func TestGiveDomainToAnotherTenant(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	guide := guidetest.ReadSections(t, "../../docs/how-to/customers.md", "###")
 	for _, tt := range []struct {
 		heading, from string

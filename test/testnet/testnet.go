@@ -59,12 +59,12 @@ func EnterLab(t *testing.T) *Lab {
 }
 
 // RequirePrograms returns the paths of the given programs or files, which "make programs" installs,
-// and fails the test if one is missing. In short mode it skips the test, so that short runs need
-// only Go.
+// and fails the test if one is missing. Without the build tag integration it skips the test, so
+// that the quick tests need only Go.
 func RequirePrograms(t testing.TB, programs ...string) (paths []string) {
 	t.Helper()
 	if !testenv.Integration {
-		t.Skip("make test-all runs it")
+		t.Skip("needs other programs; run it with -tags integration")
 	}
 	for _, name := range programs {
 		path, err := FindProgram(name)
@@ -76,8 +76,8 @@ func RequirePrograms(t testing.TB, programs ...string) (paths []string) {
 	return paths
 }
 
-// FailUnlessShort ends a test that cannot run on this machine. It skips the test in short mode and
-// fails it otherwise, so that a full run never omits a test unnoticed.
+// FailUnlessShort ends a test that cannot run on this machine. With the build tag integration it
+// fails the test, so that a full run never omits one unnoticed. Otherwise it skips the test.
 func FailUnlessShort(t testing.TB, format string, args ...any) {
 	t.Helper()
 	if !testenv.Integration {

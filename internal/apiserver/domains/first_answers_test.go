@@ -19,9 +19,7 @@ import (
 
 // Customers copy the records from the first response, so they must be right and must never change.
 func TestRequiredRecordsNeverChange(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	text, err := os.ReadFile("../../../testdata/first-answers.txt")
 	if err != nil {
 		t.Fatal(err)

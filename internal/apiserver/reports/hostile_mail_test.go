@@ -15,9 +15,7 @@ import (
 // Attackers send arbitrary messages as fast as the server accepts them. None may affect the totals,
 // and a genuine report must still be counted.
 func TestHostileReportsChangeNoTotals(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	m := newMailSimulation(t)
 	d := m.AddDelegatedDomain("acme", "send.customer.example")
 	key := m.signingKey(d.Name)

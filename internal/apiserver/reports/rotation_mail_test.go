@@ -217,9 +217,7 @@ func TestManyWrongKeysPage(t *testing.T) {
 // The keys of 200 domains are rotated. For one domain, the mail server signs with the old key under
 // the new selector.
 func TestReportsDetectWrongKeyAfterRotation(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	m := newMailSimulation(t)
 	var domains []string
 	old := map[string]api.SigningKey{}

@@ -26,9 +26,7 @@ const (
 )
 
 func TestReadRejectsHostileReports(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	encode := func(text string, steps ...string) string {
 		return string(encodePart(t, map[string][]byte{"x": []byte(text)}, append([]string{"x"}, steps...)))
 	}

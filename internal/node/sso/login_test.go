@@ -184,9 +184,7 @@ func (p *fakeIdentityProvider) logIn(groups map[string]string, claim string) (gr
 
 // Identity providers differ in how they report groups.
 func TestGroupClaimsOfCommonProviders(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	type claimSet = map[string]any
 	list := func(names ...any) []any { return names }
 	const admins = "8f1c7a52-3d0e-4b6f-9a51-0c2d7e9b1f34"

@@ -64,9 +64,7 @@ func TestDeletionCodesAreComplete(t *testing.T) {
 // An attacker can claim any name and send its owner to the setup page. For an unproven domain, no
 // language and no output format may therefore ask for a deletion.
 func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	unproven := map[string]*api.Setup{"all advice": setupWithAllAdvice(t)}
 	for name, s := range goldenPageStates() {
 		if s.Domain.State == api.DomainPending {

@@ -28,9 +28,7 @@ func getInLanguage(h http.Handler, path, language string) *httptest.ResponseReco
 
 // This test finds sentences that remain in English, and placeholders that are not expanded.
 func TestEveryPageIsFullyTranslated(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("skipping slow test in short mode")
-	}
+	testenv.MarkSlow(t)
 	c, err := i18n.Load("")
 	if err != nil {
 		t.Fatal(err)

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"authd/internal/testenv"
 )
 
 // A tableVersion is one fork of a table, with the contents that it must keep.
@@ -97,6 +99,11 @@ func checkNode(t *rapid.T, n *node[string, int], low, end string) {
 		}
 		checkNode(t, child, n.lowerBound, childEnd)
 	}
+}
+
+func TestMain(m *testing.M) {
+	testenv.ConfigureRapid()
+	m.Run()
 }
 
 // Modifying a fork must not affect any earlier version, even if two forks of one version diverge.
