@@ -227,7 +227,7 @@ func TestEachFaultGivesOneIssue(t *testing.T) {
 	scenarios := slices.Concat(faultScenarios, rareFaultScenarios)
 	numLeft := len(scenarios)
 	if !testenv.Integration {
-		scenarios = faultScenarios
+		scenarios = scenarios[:3]
 	}
 	seen := map[string]bool{}
 	for _, s := range scenarios {

@@ -33,7 +33,7 @@ var update = flag.Bool("update", false, "rewrite "+issuesFile)
 // whether each remedy fits its message.
 const issuesFile = "testdata/issues.txt"
 
-// rareFaultScenarios has the causes that [faultScenarios] lacks. The quick tests omit them.
+// rareFaultScenarios has the causes that [faultScenarios] lacks.
 var rareFaultScenarios = []faultScenario{
 	{api.IssueNodeDown, 3, func(w *world) {
 		w.SetDNSVerification(true) // a demo has its own remedy
@@ -230,7 +230,8 @@ func compareWithIssuesFile(t *testing.T, seen map[string]bool, isComplete bool) 
 	want := readFile(t, issuesFile)
 	for issue := range seen {
 		if !strings.Contains(want, issue) {
-			t.Errorf("%s lacks this issue; if it is right, run the test with -update:\n%s", issuesFile, issue)
+			t.Errorf("%s lacks this issue; if it is right, run the test with -tags integration -update:\n%s",
+				issuesFile, issue)
 		}
 	}
 	if isComplete && !t.Failed() && all != want {

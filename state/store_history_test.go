@@ -19,6 +19,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state/accounts"
 	"authd/state/apply"
@@ -354,6 +355,7 @@ const (
 // answers. Each storage version has random logs and the log of writeHistory, with a stateHash after
 // each entry. It also has dense logs; see [denseLog].
 func TestOldRandomLogsReplayIdentically(t *testing.T) {
+	testenv.MarkSlow(t)
 	for version := MinStorageVersion.Number; version <= MaxStorageVersion; version++ {
 		path := filepath.Join(historyDir, fmt.Sprintf("drawn-%d.gz", version))
 		t.Run(filepath.Base(path), func(t *testing.T) {

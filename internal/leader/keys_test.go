@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
@@ -219,7 +220,10 @@ func TestSwitchesSlowDownAfterBurst(t *testing.T) {
 
 // A customer signs up behind a crowd, on a machine that needs a second for each key.
 func TestFirstKeyDoesNotQueueBehindCrowd(t *testing.T) {
-	const crowdSize = 5000
+	crowdSize := 5000
+	if !testenv.Integration {
+		crowdSize = 500 // its keys still take longer than the customer may wait
+	}
 	for name, addCrowd := range map[string]func(*keyTest){
 		"import": func(k *keyTest) {
 			for i := range crowdSize {

@@ -31,10 +31,8 @@ const (
 // After each healthy month nothing may be waiting, and each domain's state must match its
 // customer's DNS. Any anomaly that lasts long must have been reported.
 func TestLongSimulationWithoutOperator(t *testing.T) {
+	testenv.MarkSlow(t)
 	days, seeds := 180, uint64(1)
-	if !testenv.Integration {
-		days = 45
-	}
 	if testenv.IsLong() {
 		days, seeds = 365, 2
 	}

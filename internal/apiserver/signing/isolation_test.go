@@ -45,10 +45,14 @@ var noiseKinds = [...]string{"claims", "many accounts", "many names", "own zones
 // After each step, it also checks the rules in checkMail, and that the feed's followers know what a
 // new client is told. Seeds count up from AUTHD_SEED.
 func TestIsolation(t *testing.T) {
-	runs := testenv.Size[uint64](5, 600)
+	runs, oldest := uint64(5), state.MinStorageVersion.Number
+	if !testenv.Integration {
+		runs, oldest = 1, state.MaxStorageVersion
+	}
+	runs = testenv.Size(runs, 600)
 	first, approved := testenv.Get(t, 0), 0
 	for seed := first; seed < first+runs; seed++ {
-		for version := state.MinStorageVersion.Number; version <= state.MaxStorageVersion; version++ {
+		for version := oldest; version <= state.MaxStorageVersion; version++ {
 			seen := map[string]bool{}
 			approved += runHistory(t, seed, version, func(class, format string, args ...any) {
 				if !seen[class] {
