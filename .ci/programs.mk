@@ -1,5 +1,9 @@
 # Installs the programs that the slow tests need. The Makefile includes this file.
 
+TOOLS := $(CURDIR)/.tools
+
+.PHONY: programs system-images bench-programs fonts packages
+
 # An accessibility checker for the pages (MPL 2.0). Only tests use it.
 AXE     := axe-core@4.14.1
 AXE_SUM := 29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c
@@ -14,9 +18,16 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
             rpm:rpm lintian:lintian debootstrap:debootstrap /usr/share/perl5/Mail/DMARC.pm:libmail-dmarc-perl \
             /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring age:age rclone:rclone glewlwyd:glewlwyd jq:jq
 
-# What "make test-long-containers" needs.
+# What the tests with podman need.
 CONTAINER_PROGRAMS := podman:podman runc:runc /usr/lib/podman/netavark:netavark iptables:iptables nft:nftables sysctl:procps ip:iproute2 \
                       dig:bind9-dnsutils knotd:knot unbound:unbound curl:curl openssl:openssl
+
+# What the benchmarks need.
+BENCH_PROGRAMS := knotd:knot nsd:nsd opendkim:opendkim dnsperf:dnsperf wrk:wrk ip:iproute2 pgrep:procps
+
+# What the screenshots need.
+FONTS := /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/jetbrains-mono:fonts-jetbrains-mono \
+         /usr/share/fonts/opentype/ipafont-gothic:fonts-ipafont-gothic
 
 # Debian's mail servers. They are unpacked instead of installed, because the machine may run its own
 # mail server, and because the Postfix and Exim packages conflict.
@@ -25,11 +36,23 @@ MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
 # This fails if a program cannot be installed. With -j2, Go compiles while apt installs.
 programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oapi-codegen-v2.9.0
 	@$(MAKE) --no-print-directory $(TOOLS)/debian $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
-	@$(GO) -C deploy/release mod download # tests build a release without network access
-	@$(GO) -C examples mod download
-	@$(GO) -C testdata/clients/with-oapi-codegen mod download
+	@go -C deploy/release mod download # tests build a release without network access
+	@go -C examples mod download
+	@go -C testdata/clients/with-oapi-codegen mod download
 
-# The temporary policy-rc.d keeps Debian from starting the installed servers.
+# The tests have no network, so the first command downloads what the Dockerfile's build needs.
+system-images: $(TOOLS)/debian-systemd $(TOOLS)/v0.11.0 $(TOOLS)/compose-5.5.1
+	GOTOOLCHAIN=$(TOOLCHAIN) go list -deps ./cmd/authd >/dev/null
+	@$(MAKE) --no-print-directory packages PROGRAMS='$(CONTAINER_PROGRAMS)'
+
+bench-programs:
+	@$(MAKE) --no-print-directory packages $(TOOLS)/mailservers PROGRAMS='$(BENCH_PROGRAMS)'
+
+fonts:
+	@$(MAKE) --no-print-directory packages PROGRAMS='$(FONTS)'
+
+# This installs those of PROGRAMS that are missing. The temporary policy-rc.d keeps Debian from
+# starting the installed servers.
 packages:
 	@missing=; for pair in $(PROGRAMS); do \
 	  program=$${pair%%:*}; \
@@ -68,10 +91,10 @@ $(TOOLS)/debian $(TOOLS)/debian-systemd:
 $(TOOLS)/v0.11.0:
 	@rm -rf $@.new && mkdir -p $@.new/programs/arm64
 	git archive -o $@.new/source.tar ddb389b0e && tar -xf $@.new/source.tar -C $@.new
-	CGO_ENABLED=0 $(GO) -C $@.new build -buildvcs=false -tags timetzdata -o programs/amd64/ \
-	  -ldflags "-s -w -X $$($(GO) -C $@.new list ./internal/node/buildinfo).release=v0.11.0" ./cmd/authd
+	CGO_ENABLED=0 go -C $@.new build -buildvcs=false -tags timetzdata -o programs/amd64/ \
+	  -ldflags "-s -w -X $$(go -C $@.new list ./internal/node/buildinfo).release=v0.11.0" ./cmd/authd
 	echo 'no test runs this' >$@.new/programs/arm64/authd
-	$(GO) -C $@.new/deploy/release build -buildvcs=false -o $@.new/release .
+	go -C $@.new/deploy/release build -buildvcs=false -o $@.new/release .
 	cd $@.new && ./release -version v0.11.0 -time 1 -programs programs -out dist -only packages
 	mv $@.new/dist $@ && rm -rf $@.new
 
@@ -95,15 +118,12 @@ $(TOOLS)/axe-core.js: .ci/programs.mk
 	echo '$(AXE_SUM)  $(TOOLS)/axe-core.new' | sha256sum --check --quiet
 	mv $(TOOLS)/axe-core.new $@
 
-# Three checkers, an ACME server (MPL 2.0), a client generator and an S3 server (both Apache 2.0). The
-# last is large and does little work in tests, so it is built without optimization.
-$(TOOLS)/govulncheck-v1.10.0: PACKAGE := golang.org/x/vuln/cmd/govulncheck
-$(TOOLS)/staticcheck-v0.8.2:  PACKAGE := honnef.co/go/tools/cmd/staticcheck
-$(TOOLS)/actionlint-v1.7.12:  PACKAGE := github.com/rhysd/actionlint/cmd/actionlint
+# An ACME server (MPL 2.0), a client generator and an S3 server (both Apache 2.0). The last is large
+# and does little work in tests, so it is built without optimization.
 $(TOOLS)/pebble-v2.10.1:      PACKAGE := github.com/letsencrypt/pebble/v2/cmd/pebble
 $(TOOLS)/oapi-codegen-v2.9.0: PACKAGE := github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen
 $(TOOLS)/versitygw-v1.8.0:    PACKAGE := github.com/versity/versitygw/cmd/versitygw
 $(TOOLS)/versitygw-v1.8.0:    INSTALLFLAGS := -gcflags='github.com/...=-N -l -dwarf=false'
-$(addprefix $(TOOLS)/,govulncheck-v1.10.0 staticcheck-v0.8.2 actionlint-v1.7.12 pebble-v2.10.1 oapi-codegen-v2.9.0 versitygw-v1.8.0):
-	GOBIN=$(TOOLS) $(GO) install $(INSTALLFLAGS) $(PACKAGE)@$(lastword $(subst -, ,$@))
+$(addprefix $(TOOLS)/,pebble-v2.10.1 oapi-codegen-v2.9.0 versitygw-v1.8.0):
+	GOBIN=$(TOOLS) go install $(INSTALLFLAGS) $(PACKAGE)@$(lastword $(subst -, ,$@))
 	mv $(TOOLS)/$(notdir $(PACKAGE)) $@

@@ -3,7 +3,7 @@
 version: 2
 updates:
   - package-ecosystem: gomod
-    directories: [/, /examples, /deploy/release]
+    directories: [/, /examples, /deploy/release, /.ci/tools]
     schedule:
       interval: weekly
     groups:

@@ -109,7 +109,7 @@ func TestDocGoTestCommandsMatchTests(t *testing.T) {
 			}
 		}
 	}
-	commandPattern := regexp.MustCompile(`(?:go\s+test|\$\(GO\) test|\$\(LONG\)) ` + "[^`\n]*")
+	commandPattern := regexp.MustCompile(`(?:go\s+test|\$\(FULL\)) ` + "[^`\n]*")
 	pkgPattern := regexp.MustCompile(` \./([a-z0-9/]+)`)
 	selectorPattern := regexp.MustCompile(`-(?:run|bench) '?([A-Z][\w|]+)`)
 	found := 0

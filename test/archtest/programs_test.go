@@ -11,17 +11,15 @@ import (
 )
 
 // The linker ignores an -X flag that names no variable, so a stale one would silently leave a
-// release without its version.
+// release without its version. The Makefile builds with the script .ci/build.
 func TestMakefileSetsVersion(t *testing.T) {
-	makefile, err := os.ReadFile("../../Makefile")
+	script, err := os.ReadFile("../../.ci/build")
 	if err != nil {
 		t.Fatal(err)
 	}
 	const pkg = "internal/node/buildinfo"
-	for _, m := range regexp.MustCompile(`info=\$\$\(\$\(GO\) list \./(\S+)\)`).FindAllSubmatch(makefile, -1) {
-		if string(m[1]) != pkg {
-			t.Errorf("the Makefile sets variables in %s, want %s", m[1], pkg)
-		}
+	if want := "info=$(go list ./" + pkg + ")"; !strings.Contains(string(script), want) {
+		t.Errorf(".ci/build has no line %s", want)
 	}
 	variables := map[string]bool{}
 	for _, s := range parsedSources(t) {
@@ -29,20 +27,20 @@ func TestMakefileSetsVersion(t *testing.T) {
 			if d, ok := decl.(*ast.GenDecl); ok && d.Tok == token.VAR && s.pkg == pkg && !s.isTest {
 				for _, spec := range d.Specs {
 					for _, name := range spec.(*ast.ValueSpec).Names {
-						variables["$$info."+name.Name] = true
+						variables["$info."+name.Name] = true
 					}
 				}
 			}
 		}
 	}
-	flags := regexp.MustCompile(`-X (\S+?)=`).FindAllSubmatch(makefile, -1)
+	flags := regexp.MustCompile(`-X (\S+?)=`).FindAllSubmatch(script, -1)
 	if len(flags) == 0 || len(flags) != len(variables) {
-		t.Errorf("the Makefile has %d -X flags, want one for each of the %d variables in %s",
+		t.Errorf(".ci/build has %d -X flags, want one for each of the %d variables in %s",
 			len(flags), len(variables), pkg)
 	}
 	for _, m := range flags {
 		if !variables[string(m[1])] {
-			t.Errorf("the Makefile sets %s, which is not a variable in %s", m[1], pkg)
+			t.Errorf(".ci/build sets %s, which is not a variable in %s", m[1], pkg)
 		}
 	}
 	list := exec.Command("go", "list", "-deps", "../../cmd/authd")

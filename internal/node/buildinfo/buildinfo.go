@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// The Makefile sets these with the linker's -X flag. Other builds leave them empty and report what
-// the go command recorded.
+// The script .ci/build sets these with the linker's -X flag. Other builds leave them empty and
+// report what the go command recorded.
 var release, commit, date string
 
 // Toolchain is the version of Go that builds releases. It repeats the toolchain line of go.mod,
@@ -44,7 +44,7 @@ func Release() string {
 	return name
 }
 
-// describeBuild formats the version string. It takes values that the Makefile did not set from
+// describeBuild formats the version string. It takes values that the linker did not set from
 // info.
 func describeBuild(info *debug.BuildInfo, release, commit, date string) string {
 	if commit == "" {
