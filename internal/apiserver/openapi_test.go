@@ -15,12 +15,13 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
+//go:generate go test -run OpenAPIDocumentsMatchGoldenFiles -update
+
 var updateGolden = flag.Bool("update", false, "rewrite the OpenAPI documents")
 
 // The documents are generated from the handlers' types. Those from which others generate clients are
 // committed, so that changes are visible in review.
 func TestOpenAPIDocumentsMatchGoldenFiles(t *testing.T) {
-	const updateCommand = "go test ./internal/apiserver -run OpenAPI -update"
 	env := newTestEnv(t)
 	for file, target := range map[string]string{
 		"../../api/openapi.json":         "/openapi.json",
@@ -37,7 +38,7 @@ func TestOpenAPIDocumentsMatchGoldenFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(want, served) {
-			t.Errorf("%s differs from GET %s; if the change is intended, run: %s", file, target, updateCommand)
+			t.Errorf("%s differs from GET %s; if the change is intended, run: go generate ./...", file, target)
 		}
 	}
 }

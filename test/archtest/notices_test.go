@@ -23,7 +23,7 @@ const noticesHeader = `The program authd contains the Go modules below. Each lic
 the modules that it is for, with the file that it was read from. The source of a module is at its
 name, for example https://github.com/miekg/dns; the program contains them unchanged.
 
-"make notices" writes this file.
+"go generate ./..." writes this file.
 `
 
 // THIRD_PARTY_NOTICES must contain the licence of every linked module, and of no other.
@@ -37,7 +37,7 @@ func TestThirdPartyNoticesAreComplete(t *testing.T) {
 	}
 	got, err := os.ReadFile(noticesFile)
 	if err != nil {
-		t.Fatalf("%v: run make notices", err)
+		t.Fatalf("%v: run go generate ./...", err)
 	}
 	for line := range strings.Lines(want) {
 		if strings.HasPrefix(line, "* ") && !strings.Contains(string(got), line) {
@@ -45,7 +45,7 @@ func TestThirdPartyNoticesAreComplete(t *testing.T) {
 		}
 	}
 	if string(got) != want {
-		t.Errorf("%s does not match the licences of the linked modules; run make notices", filepath.Base(noticesFile))
+		t.Errorf("%s does not match the licences of the linked modules; run go generate ./...", filepath.Base(noticesFile))
 	}
 }
 

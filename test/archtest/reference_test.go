@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	updateReferenceCommand = "go test ./test/archtest -run ReferenceIsCurrent -update"
+	updateReferenceCommand = "go generate ./..."
 )
 
 // referenceGenerators maps the path of each generated page to the function that writes it.

@@ -12,10 +12,10 @@ import (
 	"testing"
 )
 
+//go:generate go test -run CustomersFile -update
+
 // update makes [TestCustomersFileMatchesGenerator] rewrite testdata/customers.csv, which holds a
 // thousand varied customers under .test and .example (RFC 2606). The output is deterministic.
-//
-//	go test ./test/e2e -run TestCustomersFile -update
 var update = flag.Bool("update", false, "rewrite generated files in testdata")
 
 const (
@@ -38,7 +38,7 @@ func TestCustomersFileMatchesGenerator(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !bytes.Equal(got, want) {
-		t.Fatalf("%s differs from the generator's output; run this test with -update and review the diff",
+		t.Fatalf("%s differs from the generator's output; run go generate ./... and review the diff",
 			customersFile)
 	}
 }
