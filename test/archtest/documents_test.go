@@ -49,7 +49,7 @@ func TestDocReferencesExist(t *testing.T) {
 	documents := []string{"../../README.md", "../../ARCHITECTURE.md",
 		"../../CHANGELOG.md", "../../CONTRIBUTING.md", "../../SECURITY.md"}
 	documents = append(documents, allDocs(t)...)
-	for _, pattern := range []string{"bench/*.md", "examples/*/*.md", "testdata/README.md", "testdata/*/README.md"} {
+	for _, pattern := range []string{"bench/*.md", "examples/*/*.md", "test*/README.md", "testdata/*/README.md"} {
 		found, err := filepath.Glob(filepath.Join(repoRoot, pattern))
 		if err != nil {
 			t.Fatal(err)
@@ -114,7 +114,7 @@ func TestDocGoTestCommandsMatchTests(t *testing.T) {
 	selectorPattern := regexp.MustCompile(`-(?:run|bench) '?([A-Z][\w|]+)`)
 	found := 0
 	for _, path := range []string{"Makefile", "ARCHITECTURE.md",
-		"CONTRIBUTING.md", "bench/RESULTS.md", "testdata/README.md"} {
+		"CONTRIBUTING.md", "bench/RESULTS.md", "test/README.md", "testdata/README.md", "test/rehearsal/run"} {
 		text, err := os.ReadFile(filepath.Join(repoRoot, path))
 		if err != nil {
 			t.Fatal(err)
