@@ -31,6 +31,7 @@ var testOnlyConfigFields = map[string]string{
 var allowedDefaultedConfigFields = []string{"cluster/peer.Network", "internal/dnscheck/dnsprobe.Exchange"}
 
 func TestProductionCodeSetsEveryConfigField(t *testing.T) {
+	module := modulePath(t)
 	fields := map[string]bool{}
 	set := map[string]bool{}
 	for _, s := range parsedSources(t) {
@@ -44,7 +45,7 @@ func TestProductionCodeSetsEveryConfigField(t *testing.T) {
 					fields[s.pkg+"."+n.Name.Name+"."+field] = true
 				}
 			case *ast.CompositeLit:
-				name := s.qualifiedTypeName(n.Type)
+				name := s.qualifiedTypeName(module, n.Type)
 				for _, e := range n.Elts {
 					if pair, ok := e.(*ast.KeyValueExpr); ok {
 						set[fmt.Sprintf("%s.%s", name, pair.Key)] = true
@@ -93,13 +94,13 @@ func exportedConfigFields(n *ast.TypeSpec) (names []string) {
 
 // qualifiedTypeName returns the type name e qualified with its package path, or "" if e is not a
 // type name.
-func (s *sourceFile) qualifiedTypeName(e ast.Expr) string {
+func (s *sourceFile) qualifiedTypeName(module string, e ast.Expr) string {
 	switch e := e.(type) {
 	case *ast.Ident:
 		return s.pkg + "." + e.Name
 	case *ast.SelectorExpr:
 		for _, i := range s.file.Imports {
-			path := strings.TrimPrefix(strings.Trim(i.Path.Value, `"`), "authd/")
+			path := strings.TrimPrefix(strings.Trim(i.Path.Value, `"`), module+"/")
 			pkgIdent, ok := e.X.(*ast.Ident)
 			if ok && (i.Name != nil && i.Name.Name == pkgIdent.Name ||
 				i.Name == nil && path[strings.LastIndex(path, "/")+1:] == pkgIdent.Name) {
