@@ -79,7 +79,7 @@ var nonProductPackages = packageSet{"bench/...", "deploy/...", "examples/...", "
 
 // coreTestsImportingInternal are the only files of the core that may import internal packages. They
 // run the leader's jobs on a simulated cluster, which needs unexported parts of package cluster.
-var coreTestsImportingInternal = []string{"cluster/export_test.go", "cluster/alerts_test.go"}
+var coreTestsImportingInternal = []string{"cluster/export_test.go", "cluster/alerts_test.go", "cluster/remedies_test.go"}
 
 // restrictedImports lists the packages that may import a third-party module, or a part of the
 // standard library that needs care. The first matching entry applies.

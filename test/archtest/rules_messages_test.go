@@ -110,7 +110,7 @@ var operatorMessages = []string{
 	"CheckCNAMEExclusive", "checkCanHideNodes", "checkReportHost", "RemoveZone", "setStorageVersion",
 	"checkOldBackup", "checkTokenOfV011",
 	"removePool", "checkDMARCPolicy", "revokeCompromisedToken", "impliedCreatedSince", "describeOtherAccess",
-	"viewExposure", "addExposedDomain", "selectByKey", "AllHoldersCommand", "findRotation",
+	"viewExposure", "describeStillSigning", "addExposedDomain", "selectByKey", "AllHoldersCommand", "findRotation",
 
 	// Its table has a column of commands. TestAppCanFollowEveryRemedy checks the other columns.
 	"internal/apiserver/domains/problems.go",

@@ -406,21 +406,22 @@ func (e *exposureScan) describeStillSigning(r *state.Rotation) (paragraphs []str
 		return paragraphs
 	}
 
-	text := "With --stop-signing, the stolen key stops at once, and mail is deferred until another key can sign. " +
-		"If you use it now, forged mail may pass only until " + format(e.st.ExposureAfterRetiring(e.now))
+	text := "You can stop the stolen key at once. Mail is then deferred until another key can sign. " +
+		"If you stop it now, forged mail may pass only until " + format(e.st.ExposureAfterRetiring(e.now))
 	if e.numPasted > 0 {
 		text += ", except where the customer publishes a copy of the key"
 	}
-	const command = "authd rotation start-emergency %s --stop-signing --reason REASON"
 	if g := e.signing[0]; e.numSigning == 1 {
 		// The selector spares the new key, should the domain switch before the operator acts.
 		var commands []string
 		for _, selector := range g.selectors {
-			commands = append(commands, fmt.Sprintf(command, g.first.ID.String()+" --selector "+selector))
+			commands = append(commands, fmt.Sprintf(
+				"authd rotation start-emergency %s --selector %s --stop-signing --reason REASON", g.first.ID, selector))
 		}
 		return append(paragraphs, text+". To do that, run: "+strings.Join(commands, " && "))
 	}
-	return append(paragraphs, text+". To do that, run: "+fmt.Sprintf(command, "DOMAIN..."),
+	return append(paragraphs,
+		text+". To do that, run: authd rotation start-emergency DOMAIN... --stop-signing --reason REASON",
 		"Name only domains that have not switched, or their new keys count as stolen too. "+
 			"Find them with: authd domain list --rotation "+r.ID.String())
 }
