@@ -1,4 +1,4 @@
-package apiserver_test
+package adversary
 
 // The adversary test checks that only a domain's owner, and principals that the operator
 // authorized, can make mail pass DMARC as that domain.

@@ -1,4 +1,4 @@
-package apiserver_test
+package adversary
 
 // This file generates the adversary's calls from the OpenAPI document. The generator knows the
 // names of fields, but not the effects of operations.

@@ -1,4 +1,4 @@
-package apiserver_test
+package adversary
 
 // This file defines the platform that the adversary attacks: its domains, its customers' DNS, and a
 // fake leader.

@@ -1,4 +1,4 @@
-package apiserver_test
+package adversary
 
 // This file defines the oracle of the adversary test. It shares no code with authorization: it
 // resolves names through the customers' DNS and authd's responder, and leaves the verdict to
