@@ -13,3 +13,13 @@ func TestParseRecordSizeLimit(t *testing.T) {
 		}
 	}
 }
+
+// Users sometimes paste a private key instead of a public one, and errors end up in logs.
+func TestParseRecordErrorsDoNotQuoteKey(t *testing.T) {
+	const seed = "nWGxne/9WmC6hEr0kuwsxERJxWl7MmkZcDusAxyuf2A="
+	for _, text := range []string{"k=rsa; p=" + seed, seed + ";", strings.TrimSuffix(seed, "=") + ";"} {
+		if _, err := ParseRecord(text); err == nil || strings.Contains(err.Error(), seed[:12]) {
+			t.Errorf("ParseRecord() = %v, want an error that does not quote the key", err)
+		}
+	}
+}

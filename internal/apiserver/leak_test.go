@@ -1,7 +1,9 @@
 package apiserver_test
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -110,5 +112,80 @@ func TestResponsesDoNotLeakInternalDetails(t *testing.T) {
 				t.Errorf("%d calls succeeded, want at least 10", numOK)
 			}
 		})
+	}
+}
+
+func TestMessagesHoldNoSecretButTheSetupLink(t *testing.T) {
+	env := newTestEnv(t)
+	url, nextRequest := servertest.NewWebhookReceiver(t, http.StatusNoContent)
+	resp := env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"`+url+`/hunter2?key=hunter2"}`)
+	created := servertest.Decode[api.CreatedWebhook](env, resp)
+	d := env.AddDelegatedDomain("acme", "send.customer.example")
+	env.RunKeyJobs()
+	_, pem, ok := strings.Cut(env.MustDo(http.StatusOK, "GET", "/v1/dkim/"+d.Name, "").Body.String(), "PRIVATE KEY")
+	if !ok {
+		t.Fatal("the domain has no private key")
+	}
+	keyLines := strings.Split(strings.Split(pem, `\n-----END`)[0], `\n`)
+	secrets := []string{"hunter2", string(created.Secret), env.AddSetupLink(d.ID), keyLines[len(keyLines)-2]}
+	secrets = append(secrets, env.Tokens["admin"], env.Tokens["app"])
+	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"leaked"}`)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+
+	text := env.MustDo(http.StatusOK, "GET", "/v1/audit?limit=1000", "").Body.String()
+	st := env.State()
+	hook, _ := st.Accounts().Webhook(created.Webhook.ID)
+	for e := range st.AuditLog().EventsAfter(0) {
+		if !hook.SubscribesToType(e.Type) {
+			continue
+		}
+		env.Config.Webhooks.Deliver(t.Context(), leader.WebhookDelivery{Webhook: hook, ID: "m", State: st, Event: e})
+		m := nextRequest().Message(t)
+		if m.Data.Tenant != "acme" || strings.HasPrefix(m.Type, "rotation.") != (m.Data.Rotation != nil) {
+			t.Errorf("data of %s = %+v, want its subject", m.Type, m.Data)
+		}
+		m.Data.SetupURL = ""
+		text += servertest.MustJSON(t, m)
+	}
+	for _, secret := range secrets {
+		if strings.Contains(text, secret) {
+			t.Errorf("the audit log or a message contains the secret %q", secret)
+		}
+	}
+}
+
+// TestAppGetsNoShellCommand calls every operation in every situation. TestAppMessagesNameNoCommand
+// in archtest covers the errors that no situation provokes.
+func TestAppGetsNoShellCommand(t *testing.T) {
+	fault := func(err error) func(*testEnv, api.Domain) {
+		return func(env *testEnv, _ api.Domain) { env.ProposeErr = fmt.Errorf("%w; run: authd status", err) }
+	}
+	for name, prepare := range map[string]func(*testEnv, api.Domain){
+		"ready":     func(*testEnv, api.Domain) {},
+		"deleted":   func(env *testEnv, d api.Domain) { env.Do("DELETE", "/v1/domains/"+d.ID, "") },
+		"purged":    func(env *testEnv, d api.Domain) { env.Do("POST", "/v1/domains/"+d.ID+"/purge?reason=x", "") },
+		"suspended": func(env *testEnv, _ api.Domain) { env.Do("PATCH", "/v1/tenants/acme", `{"suspended":true}`) },
+		"keyless": func(env *testEnv, _ api.Domain) {
+			env.Do("POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"x","stop_signing":true}`)
+		},
+		"stopped": fault(cluster.ErrWritesStopped),
+		"old":     fault(cluster.ErrStorageVersionTooLow),
+		"lost":    fault(cluster.ErrNotCommitted),
+		"unknown": fault(cluster.ErrOutcomeUnknown),
+	} {
+		env := newTestEnv(t)
+		d := env.AddDelegatedDomain("acme", "send.customer.example")
+		prepare(env, d)
+		calls := env.routeCases()
+		for _, pattern := range slices.Backward(slices.Sorted(maps.Keys(calls))) { // deletions come last
+			method, path, body := calls[pattern].buildRequest(pattern, d, "x")
+			resp := env.callAs("app", method, path, body)
+			// The request in a refusal is the refused one, and the OpenAPI documents are for all roles.
+			text := strings.Replace(cmp.Or(resp.Problem.Detail, resp.Body.String()), "does not allow "+method, "", 1)
+			if strings.HasPrefix(path, "/v1/") {
+				text, _, _ = strings.Cut(text, `"problem`) // TestAppCanFollowEveryRemedy covers those
+				env.CheckAdvice(name+": "+pattern, text)
+			}
+		}
 	}
 }

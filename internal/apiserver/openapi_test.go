@@ -2,16 +2,23 @@ package apiserver_test
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"flag"
+	"io"
 	"maps"
 	"net/http"
+	"net/http/httptest"
 	"os"
+	"reflect"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 
+	"authd/api"
 	"authd/internal/apiserver/servertest"
 )
 
@@ -171,5 +178,149 @@ func TestOpenAPIDocumentsListEveryRoute(t *testing.T) {
 	}
 	if len(routes) > 0 {
 		t.Errorf("routes %v are in no OpenAPI document", routes)
+	}
+}
+
+// operationsWithoutClientMethod lists the operations that the test does not expect [api.Client] to
+// call. They are for third-party programs, such as Caddy and Prometheus.
+var operationsWithoutClientMethod = []string{"GET /v1/tls/certificate-allowed", "GET /metrics", "GET /openapi.json"}
+
+// Each API operation must have a method in [api.Client], and each method must call an existing
+// operation.
+func TestClientCoversEveryOperation(t *testing.T) {
+	env := newTestEnv(t)
+	var mu sync.Mutex
+	requested := map[string]bool{}
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		pattern, _ := env.Handler.Routes().Match(r)
+		mu.Lock()
+		requested[pattern] = true
+		mu.Unlock()
+		w.WriteHeader(http.StatusTeapot)
+	}))
+	defer node.Close()
+	c, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{node.URL}, RetryTimeout: -1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	methods := reflect.ValueOf(c)
+	for i := range methods.NumMethod() {
+		m := methods.Method(i)
+		if m.Type().NumIn() == 0 {
+			// Skip Close.
+			continue
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), servertest.EventuallyTimeout)
+		var args []reflect.Value
+		for k := range m.Type().NumIn() {
+			switch paramType := m.Type().In(k); {
+			case paramType == reflect.TypeFor[context.Context]():
+				args = append(args, reflect.ValueOf(ctx))
+			case paramType == reflect.TypeFor[io.Reader]():
+				args = append(args, reflect.ValueOf(strings.NewReader("x")))
+			case paramType.Kind() == reflect.String:
+				args = append(args, reflect.ValueOf("x").Convert(paramType))
+			case m.Type().IsVariadic() && k == m.Type().NumIn()-1:
+			default:
+				args = append(args, reflect.Zero(paramType))
+			}
+		}
+		if out := m.Call(args); out[0].Kind() == reflect.Func {
+			// The method returned an iterator, which sends its request only when it is run.
+			out[0].Call([]reflect.Value{reflect.MakeFunc(out[0].Type().In(0), func([]reflect.Value) []reflect.Value {
+				return []reflect.Value{reflect.ValueOf(false)}
+			})})
+		}
+		cancel()
+	}
+	if requested[""] {
+		t.Error("a client method requested a path that matches no route")
+	}
+	for _, pattern := range env.Handler.Routes().Patterns() {
+		covered := requested[pattern]
+		for _, part := range operationsWithoutClientMethod {
+			covered = covered || strings.Contains(pattern, part)
+		}
+		if !covered {
+			t.Errorf("api.Client has no method for %s", pattern)
+		}
+	}
+}
+
+// matchesExcerpt reports whether the JSON value got has all members and elements of want. In want,
+// "…" stands for any string that is not empty.
+func matchesExcerpt(got, want any) bool {
+	switch want := want.(type) {
+	case map[string]any:
+		object, _ := got.(map[string]any)
+		for name := range want {
+			if value, ok := object[name]; !ok || !matchesExcerpt(value, want[name]) {
+				return false
+			}
+		}
+		return true
+	case []any:
+		list, _ := got.([]any)
+		for _, element := range want {
+			if !slices.ContainsFunc(list, func(v any) bool { return matchesExcerpt(v, element) }) {
+				return false
+			}
+		}
+		return true
+	}
+	text, _ := got.(string)
+	return got == want || want == "…" && text != ""
+}
+
+// The examples must work. They and the list above them must cover exactly the operations in
+// /openapi.json.
+func TestApplicationReference(t *testing.T) {
+	page, err := os.ReadFile("../../docs/reference/application-api.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	findAll := func(pattern string) [][]string {
+		return regexp.MustCompile(pattern).FindAllStringSubmatch(string(page), -1)
+	}
+	env := newTestEnv(t)
+	env.SetDNSVerification(true)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"setup_base_url":"https://setup.acme.example"}`)
+	var shown, listed, want []string
+	for _, m := range findAll("```http\n" + `(\w+) (\S+)(.*)\n(\d+)((?s).*?)` + "\n```") {
+		method, path, body := m[1], m[2], m[3]
+		status, excerpt := m[4], m[5]
+		if strings.HasSuffix(path, "/verify") {
+			env.SetCustomerRecords(env.GetDomainAs("app", "vandelay.example"), "")
+		}
+		resp := env.DoAs("app", method, path, body)
+		var got, fields any
+		if excerpt != "" {
+			got = servertest.Decode[any](t, resp)
+			if err := json.Unmarshal([]byte(excerpt), &fields); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if strconv.Itoa(resp.Code) != status || !matchesExcerpt(got, fields) {
+			t.Errorf("%s %s = %d %s, want %s%s", method, path, resp.Code, resp.Body, status, excerpt)
+		}
+		env.RunKeyJobs()
+		if resp.Code < 400 {
+			pattern, _ := env.Handler.Routes().Match(servertest.NewRequest(method, path, ""))
+			shown = append(shown, pattern)
+		}
+	}
+	for _, m := range findAll(`(?m)^([A-Z]+) {2,}(/v1/\S+)`) {
+		listed = append(listed, m[1]+" "+m[2])
+	}
+	for path, methods := range servertest.Decode[openAPIDoc](t, env.Do("GET", "/openapi.json", "")).Paths {
+		for method := range methods {
+			want = append(want, strings.ToUpper(method)+" "+path)
+		}
+	}
+	slices.Sort(want)
+	for name, got := range map[string][]string{"examples": shown, "list": listed} {
+		if slices.Sort(got); !slices.Equal(got, want) {
+			t.Errorf("operations in the %s = %q, want %q", name, got, want)
+		}
 	}
 }

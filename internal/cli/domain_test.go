@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
 	"strings"
@@ -70,5 +71,48 @@ func TestDomainRestoreRejectsNonPositiveWithin(t *testing.T) {
 		if want := "--within must be positive"; !strings.Contains(out, want) {
 			t.Errorf("authd domain restore %s printed %q, want %q in it", flag, out, want)
 		}
+	}
+}
+
+func TestDomainAddRequiresTenantOnceThereIsAnother(t *testing.T) {
+	for _, other := range []string{"aaa", "zzz"} { // listed before and after default
+		env := servertest.New(t)
+		run := startAPI(t, env)
+		for _, row := range strings.Split(strings.TrimSpace(run(ExitOK, "tenant", "list")), "\n")[1:] {
+			run(ExitOK, "tenant", "delete", strings.Fields(row)[0], "--yes")
+		}
+		run(ExitOK, "domain", "add", "first.example")
+		run(ExitOK, "domain", "add", "second.example")
+
+		run(ExitOK, "tenant", "add", other)
+		before := env.EncodedState()
+		if out := run(ExitUsage, "domain", "add", "third.example"); !strings.Contains(out, "--tenant is required") {
+			t.Errorf("domain add printed %q, want it to ask for --tenant", out)
+		}
+		if !bytes.Equal(env.EncodedState(), before) {
+			t.Error("the refused domain add changed the state")
+		}
+		run(ExitOK, "domain", "add", "third.example", "--tenant", "default")
+		run(ExitOK, "domain", "add", "fourth.example", "--tenant", other)
+		if out := run(ExitOK, "domain", "list", "--tenant", "default"); strings.Count(out, ".example") != 3 {
+			t.Errorf("the tenant default has these domains, want the first three:\n%s", out)
+		}
+	}
+}
+
+func TestClaimDoesNotCaptureRecordEdits(t *testing.T) {
+	fixture := servertest.New(t)
+	owner := fixture.AddDelegatedDomain("acme", "send.a.example")
+	fixture.SetDNSVerification(true)
+	claim := fixture.AddDomain("globex", "shop.send.a.example", api.ModeDelegated)
+	pending := fixture.AddDomain("globex", "send.b.example", api.ModeDelegated)
+	run := startAPI(t, fixture)
+	for _, tt := range []struct{ name, value, wantDomain, wantPrefix string }{
+		{claim.Name, "192.0.2.101", owner.ID, ""},
+		{claim.ID, "192.0.2.102", claim.ID, "; not served: "},
+		{pending.Name, "192.0.2.103", pending.ID, "; not served: "},
+	} {
+		run(ExitOK, "record", "set", "www."+tt.name, "A", tt.value)
+		wantOutput(t, run(ExitOK, "record", "list", tt.wantDomain), `(?m)^`+tt.wantPrefix+`www\..* `+tt.value+`$`)
 	}
 }

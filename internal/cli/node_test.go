@@ -1,10 +1,13 @@
 package cli
 
 import (
+	"fmt"
+	"net"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"authd/api"
@@ -63,6 +66,17 @@ func TestNodeAddNamesReplacedMember(t *testing.T) {
 	for address, want := range map[string]bool{"192.0.2.13": true, "192.0.2.14": false} {
 		if out := run(ExitOK, "node", "add", address); strings.Contains(out, "replaces node-3") != want {
 			t.Errorf("authd node add %s printed %q, want a warning: %t", address, out, want)
+		}
+	}
+}
+
+// When the first node's firewall blocks the joining machine, the hint must name the port to open.
+func TestJoinDialErrorHintsAtFirewall(t *testing.T) {
+	for _, cause := range []error{syscall.ETIMEDOUT, syscall.ECONNREFUSED} {
+		err := fmt.Errorf("joining by way of 192.0.2.11:7301: %w", &net.OpError{Op: "dial", Net: "tcp", Err: cause})
+		hint := errorHint(addInstallHint(err))
+		if !strings.Contains(hint, "TCP port 7301. Then run the same command again") {
+			t.Errorf("errorHint(%v) = %q, want advice to open TCP port 7301 and retry", err, hint)
 		}
 	}
 }

@@ -1,10 +1,13 @@
 package domains_test
 
 import (
+	"bytes"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
 	"authd/cluster"
@@ -361,4 +364,186 @@ func TestRejectedImportItemLeavesTenantUnchanged(t *testing.T) {
 			t.Errorf("name of tenant %s = %q, want %q", id, got, want)
 		}
 	}
+}
+
+const lostID = "snhw5kq2dj3zt6mfx4cpeb7rua"
+
+func itemWithID(tenant, domain, id string) api.ImportItem {
+	return api.ImportItem{Tenant: tenant, Domain: domain, Mode: api.ModeCNAME, ID: id}
+}
+
+// A new cluster must ask for the records that the customer has copied from the lost one. It must
+// not sign while a resolver may still have the lost cluster's key under the same selector.
+func TestImportByIDKeepsRecordsAndWaitsForCaches(t *testing.T) {
+	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
+		lost := newFixture(t)
+		lost.NumGeneratedIDs += 1000
+		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", FromAddress: "customer.example", Mode: mode})
+		old := servertest.Decode[api.Domain](t, lost.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
+
+		h := newFixture(t)
+		h.SetDNSVerification(true)
+		d := h.MustImport(api.ImportItem{Tenant: "acme", Domain: old.Name, Mode: mode, ID: old.ID})
+		if got, want := requiredRecords(d), requiredRecords(old); !slices.Equal(got, want) {
+			t.Errorf("%s: records = %q, want %q", mode, got, want)
+		}
+		h.ObserveAllRecords(d.Name, "acme")
+		h.runFor(59 * time.Minute)
+		h.wantStages(d.ID, "standby")
+		h.runFor(10 * time.Minute)
+		if d := h.GetDomainAs("admin", d.ID); !h.CanSend(d) {
+			t.Errorf("%s: the domain cannot send after the caches have expired: %+v", mode, d.Problems)
+		}
+	}
+}
+
+func TestImportRefusesID(t *testing.T) {
+	h := newFixture(t)
+	live := h.AddDomain("acme", "live.example", api.ModeCNAME)
+	deleted := h.AddDomain("acme", "deleted.example", api.ModeCNAME)
+	purged := h.AddDomain("acme", "purged.example", api.ModeCNAME)
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleted.ID, "")
+	h.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+purged.ID+"/purge?reason=gone", "")
+	before := h.EncodedState()
+	for _, tt := range []struct{ tenant, domain, id, want string }{
+		{"globex", "live.example", live.ID, "already in use"},
+		{"acme", "other.example", live.ID, "already in use"},
+		{"acme", "deleted.example", deleted.ID, "already in use"},
+		{"globex", "deleted.example", deleted.ID, "already in use"},
+		{"acme", "purged.example", purged.ID, "cannot be reused"},
+		{"newcomer", "purged.example", purged.ID, "cannot be reused"},
+		{"acme", "live.example", lostID, "exists with the ID " + live.ID},
+		{"acme", "new.example", strings.Repeat("a", len(lostID)), "not zero"},
+		{"acme", "new.example", lostID[1:], "26 characters"},
+		{"acme", "new.example", strings.ToUpper(lostID), "26 characters"},
+		{"acme", "new.example", strings.Repeat(lostID, 10_000), "26 characters"},
+		{"acme", "new.example", lostID[:25] + "b", "last character"},
+	} {
+		r := h.Import(itemWithID(tt.tenant, tt.domain, tt.id))
+		if p := r.Problem; p == nil || p.Field != "id" || !strings.Contains(p.Detail, tt.want) || len(p.Detail) > 500 {
+			t.Errorf("import of %s for %s with the ID %.30s = %s, %.500v, want a short rejection of id with %q",
+				tt.domain, tt.tenant, tt.id, r.Status, p, tt.want)
+		}
+	}
+	if r := h.Import(itemWithID("acme", "live.example", live.ID)); r.Status != "exists" {
+		t.Errorf("import of a domain with its own ID = %s, %v, want exists", r.Status, r.Problem)
+	}
+	if !bytes.Equal(h.EncodedState(), before) {
+		t.Error("the imports changed the state")
+	}
+}
+
+func TestImportGivesIDToOneItem(t *testing.T) {
+	for _, dryRun := range []bool{true, false} {
+		h := newFixture(t)
+		body := servertest.MustJSON(t, api.ImportRequest{DryRun: dryRun, Items: []api.ImportItem{
+			itemWithID("acme", "a.example", lostID),
+			itemWithID("globex", "a.example", lostID),
+		}})
+		out := servertest.Decode[api.ImportBatchResult](t, h.MustDo(http.StatusOK, "POST", "/v1/import", body))
+		if out.Results[0].Status != "added" || out.Results[1].Status != "rejected" {
+			t.Errorf("dry run %t: results = %+v, want only the first added", dryRun, out.Results)
+		}
+	}
+}
+
+// An application that could choose an ID would let a tenant take over the records of a lost domain.
+func TestOnlyAdminSuppliesID(t *testing.T) {
+	h := newFixture(t)
+	body := servertest.MustJSON(t, api.ImportRequest{Items: []api.ImportItem{itemWithID("acme", "a.example", lostID)}})
+	if resp := h.DoAs("app", "POST", "/v1/import", body); resp.Code != http.StatusForbidden {
+		t.Errorf("import by the application = %d %s, want 403", resp.Code, resp.Body)
+	}
+	resp := h.DoAs("app", "POST", "/v1/domains", `{"tenant":"acme","from":"a.example","id":"`+lostID+`"}`)
+	if resp.Code != http.StatusUnprocessableEntity {
+		t.Errorf("adding a domain with an ID = %d %s, want 422", resp.Code, resp.Body)
+	}
+	h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+lostID, "")
+}
+
+// A tenant can add one name in both modes, so it must be able to get both back.
+func TestImportByIDRecoversBothModes(t *testing.T) {
+	cname := itemWithID("acme", "send.a.example", lostID)
+	delegated := itemWithID("acme", "send.a.example", "b6yt3xw7gq2lhd5ufr4kmz2jce")
+	delegated.Mode = api.ModeDelegated
+	orders := [][][]api.ImportItem{{{cname, delegated}}, {{cname}, {delegated}}, {{delegated}, {cname}}}
+	for _, requests := range orders {
+		h := newFixture(t)
+		for _, want := range []string{"added", "exists"} {
+			for _, items := range requests {
+				body := servertest.MustJSON(t, api.ImportRequest{Items: items})
+				resp := h.MustDo(http.StatusOK, "POST", "/v1/import", body)
+				for i, r := range servertest.Decode[api.ImportBatchResult](t, resp).Results {
+					if string(r.Status) != want || r.DomainID != items[i].ID {
+						t.Errorf("import of %+v = %+v, want %s with that ID", items[i], r, want)
+					}
+				}
+			}
+		}
+	}
+}
+
+// All customers of a help desk have the same CNAME from hd1._domainkey to
+// hd1._domainkey.helpdesk.test, and the help desk moves that zone to authd. The shared key keeps
+// signing for each customer until they add their own CNAMEs.
+func TestImportDomainsWithSharedCNAMETarget(t *testing.T) {
+	const name = "hd1._domainkey.helpdesk.test"
+	h := newFixture(t)
+	h.SetDNSVerification(true)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/zones/helpdesk.test",
+		`{"contact":"host.master@helpdesk.test","used_for_new_domains":false}`)
+	h.MustDo(http.StatusOK, "PATCH", "/v1/records/helpdesk.test",
+		servertest.RecordPatch("hd1._domainkey/TXT", `{"values":["`+keystest.Pair(61).Payload()+`"]}`))
+	var items []api.ImportItem
+	for _, tenant := range []string{"acme", "globex"} {
+		items = append(items, api.ImportItem{
+			Tenant:        tenant,
+			Domain:        tenant + ".example",
+			Mode:          api.ModeCNAME,
+			DKIMSelectors: []string{"hd1", "hd2"},
+			ExistingKeys: []api.ExistingPrivateKey{
+				{Selector: "hd1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())},
+			},
+		})
+	}
+	out := servertest.Decode[api.ImportBatchResult](h,
+		h.MustDo(http.StatusOK, "POST", "/v1/import", servertest.MustJSON(t, api.ImportRequest{Items: items})))
+	if out.AddedCount != 2 {
+		t.Fatalf("import = %+v, want 2 domains added", out)
+	}
+	cnames := map[string]string{
+		"hd1._domainkey.acme.example":   name,
+		"hd1._domainkey.globex.example": name,
+		"hd1._domainkey.victim.example": name,
+	}
+	h.DNS.CNAMEs = cnames
+	stateAndSlot := func(domain string) string {
+		t.Helper()
+		h.mustVerify(domain)
+		d := h.DomainByName(domain)
+		return d.State.String() + " " + strings.Join(h.SelectorsByStage(domain)[api.KeyActive], " ")
+	}
+	for _, domain := range []string{"acme.example", "globex.example"} {
+		if got := stateAndSlot(domain); got != "verified hd1" {
+			t.Errorf("state and active slot of %s = %q, want \"verified hd1\"", domain, got)
+		}
+	}
+
+	// An attacker claims another customer's domain with the shared selector, which proves nothing.
+	h.AddDomainWithSelectors(api.NewDomain{Tenant: "globex", FromAddress: "victim.example"}, "hd1", "hd2")
+	if got := stateAndSlot("victim.example"); got != "pending " {
+		t.Errorf("state and active slot of the attacker's claim = %q, want pending without a key", got)
+	}
+
+	// Now acme adds its own CNAME. The next key signs as soon as receivers can see it.
+	for _, r := range h.GetDomainAs("admin", "acme.example").Records {
+		if r.Name == "hd2._domainkey.acme.example" {
+			cnames[r.Name] = r.Value
+		}
+	}
+	h.mustVerify("acme.example")
+	h.runFor(2 * time.Hour)
+	h.runFor(2 * time.Hour)
+	h.wantStages("acme.example", "retired active")
+	h.wantStages("globex.example", "active")
 }

@@ -1,14 +1,20 @@
 package domains_test
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"net/http"
 	"net/url"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/keys/keystest"
+	"authd/state/accounts"
 	"authd/state/health"
 )
 
@@ -202,5 +208,139 @@ func TestOnlyCurrentNodeRejectsMail(t *testing.T) {
 		if got := h.GetSender("app", "acme", "send.customer.example").Action; got != tt.want {
 			t.Errorf("action with lag %v and NoLeader %t = %s, want %s", tt.lag, tt.noLeader, got, tt.want)
 		}
+	}
+}
+
+func (h *fixture) signingDocument(from string) api.SigningDocument {
+	h.Helper()
+	return servertest.Decode[api.VaultSigningReply](h, h.MustDo(http.StatusOK, "GET", "/v1/dkim/"+from, "")).Data
+}
+
+// The refusal of an unlisted name says which request lists it, and who may send that.
+func TestUnlistedNameWaitsUntilListed(t *testing.T) {
+	for _, tt := range []struct {
+		domain     string
+		mode       api.DomainMode
+		from       string
+		needsAdmin bool
+	}{
+		{"corp.example", api.ModeCNAME, "news.corp.example", false},
+		{"send.corp.example", api.ModeDelegated, "corp.example", false},
+		{"send.corp.example", api.ModeCNAME, "corp.example", true},
+		{"promo.corp.example", api.ModeDelegated, "corp.example", true},
+		{"send.promo.corp.example", api.ModeDelegated, "corp.example", true},
+	} {
+		h := newFixture(t)
+		h.AddDomain("acme", tt.domain, tt.mode)
+		doc := h.signingDocument(tt.from)
+		request := regexp.MustCompile(`PUT (\S+)`).FindStringSubmatch(doc.NoKeyReason)
+		if len(doc.Selectors) > 0 || request == nil {
+			t.Fatalf("%+v: document = %+v, want no key, and a request", tt, doc)
+		}
+		sender := servertest.Decode[api.Sender](t, h.DoAs("app", "GET", "/v1/tenants/acme/senders/"+tt.from, ""))
+		for _, text := range []string{doc.NoKeyReason, sender.Problem.Text()} {
+			if !strings.Contains(text, request[0]) || strings.Contains(text, "an admin") != tt.needsAdmin {
+				t.Errorf("%+v: refusal = %q, want it to say who can send %s", tt, text, request[0])
+			}
+		}
+		body := fmt.Sprintf(`{"from_domains":[%q]}`, tt.from)
+		if resp := h.DoAs("app", "PUT", request[1], body); (resp.Code == http.StatusForbidden) != tt.needsAdmin {
+			t.Errorf("%+v: the application's request = %d %s", tt, resp.Code, resp.Body)
+		}
+		if tt.needsAdmin {
+			h.MustDo(http.StatusOK, "PUT", request[1], body)
+		}
+		if doc := h.signingDocument(tt.from); len(doc.Selectors) == 0 {
+			t.Errorf("%+v: document once listed = %+v, want a key", tt, doc)
+		}
+		body = fmt.Sprintf(`{"from_domains":["more.%s",%q]}`, tt.domain, tt.from)
+		if resp := h.DoAs("app", "PUT", request[1], body); resp.Code != http.StatusOK {
+			t.Errorf("%+v: keeping the name = %d %s, want 200", tt, resp.Code, resp.Body)
+		}
+	}
+}
+
+func TestImportListsFromNames(t *testing.T) {
+	for fields, signed := range map[string][]string{
+		`"signing_scope":"corp.example"`:                                        {"corp.example"},
+		`"from_domains":["corp.example","x.mail.corp.example"]`:                 {"corp.example", "x.mail.corp.example"},
+		`"from_domains":["x.mail.corp.example"],"signing_scope":"corp.example"`: {"x.mail.corp.example"},
+	} {
+		h := newFixture(t)
+		h.SetDNSVerification(true)
+		h.MustDo(http.StatusOK, "POST", "/v1/import", fmt.Sprintf(`{"items":[{"tenant":"acme",%s,
+			"domain":"mail.corp.example","existing_keys":[{"selector":"s1","private_key":%q}]}]}`,
+			fields, keystest.Pair(61).PKCS8()))
+		for _, from := range []string{"corp.example", "x.mail.corp.example"} {
+			if got, want := len(h.signingDocument(from).Selectors) > 0, slices.Contains(signed, from); got != want {
+				t.Errorf("import with %s signs %s: %t, want %t", fields, from, got, want)
+			}
+		}
+	}
+}
+
+func TestPlatformDomainCosignsPoolMail(t *testing.T) {
+	h := newFixture(t)
+	h.AddDelegatedDomain("acme", "send.customer.example")
+	setCosigner := func(domain string) api.Pool {
+		t.Helper()
+		p := servertest.Decode[api.Pool](h, h.MustDo(http.StatusOK, "GET", "/v1/pools/default", ""))
+		p.CosigningDomain = &domain
+		return servertest.Decode[api.Pool](h,
+			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", servertest.MustJSON(t, p.PoolSettings)))
+	}
+	signingDomains := func(role string) (list []string) {
+		t.Helper()
+		for _, s := range servertest.Decode[api.VaultSigningReply](h,
+			h.DoAs(role, "GET", "/v1/dkim/send.customer.example", "")).Data.Selectors {
+			list = append(list, s.Domain)
+		}
+		return list
+	}
+	a := h.Do("PATCH", "/v1/pools/default", `{"cosigning_domain":"platform.example"}`)
+	if a.Code != http.StatusUnprocessableEntity {
+		t.Errorf("cosigning_domain with an unknown domain = %d %s, want 422", a.Code, a.Body)
+	}
+	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example"}) {
+		t.Errorf("signing domains without a cosigner = %s, want only send.customer.example", got)
+	}
+	h.AddDomain("globex", "platform.example", api.ModeCNAME)
+	if p := setCosigner("platform.example"); slices.ContainsFunc(p.Warnings,
+		func(w string) bool { return strings.Contains(w, "cosigning_domain") }) {
+		t.Errorf("pool warnings = %s, want none about cosigning_domain", p.Warnings)
+	}
+	if got := signingDomains("signer"); !slices.Equal(got, []string{"send.customer.example", "platform.example"}) {
+		t.Errorf("signing domains = %s, want send.customer.example and platform.example", got)
+	}
+	// Mail servers for all tenants cosign as the platform, but those of a single tenant do not.
+	key := h.DomainByName("platform.example").SigningKeys()[0]
+	digest := sha256.Sum256([]byte("a message"))
+	asPlatform := api.SignRequest{
+		FromDomain:    "send.customer.example",
+		SigningDomain: "platform.example",
+		Digest:        digest[:],
+	}
+	asPlatform.Fingerprint = key.Key.Fingerprint()
+	for _, allTenants := range []bool{false, true} {
+		token := accounts.AccessToken{Role: accounts.RoleSigner, SignerEnforcesFromDomains: true}
+		if !allTenants {
+			token.Tenant = "acme"
+		}
+		h.Tokens["limited"] = h.AddToken(token)
+		token.RemoteSigningOnly = true
+		h.Tokens["keyless"] = h.AddToken(token)
+		feed := h.DoAs("limited", "GET", "/v1/dkim/changes", "").Body.String()
+		got := slices.Contains(signingDomains("limited"), "platform.example")
+		if got != allTenants || strings.Contains(feed, "platform.example") != allTenants {
+			t.Errorf("token gets the platform's key = %v with feed %s, want the key and a feed entry = %v",
+				got, feed, allTenants)
+		}
+		if a := h.DoAs("keyless", "POST", "/v1/signatures",
+			servertest.MustJSON(t, asPlatform)); (a.Code == http.StatusOK) != allTenants {
+			t.Errorf("remote signing as the platform = %d %s, want success = %v", a.Code, a.Body, allTenants)
+		}
+	}
+	if a := h.Do("PATCH", "/v1/pools/default", `{"cosigning_domain":"no name"}`); a.Code != http.StatusUnprocessableEntity || a.Problem.Field != "cosigning_domain" {
+		t.Errorf("cosigning_domain with an invalid name = %d %s, want 422", a.Code, a.Body)
 	}
 }
