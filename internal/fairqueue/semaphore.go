@@ -46,12 +46,21 @@ func (s *Semaphore) TryAcquireLeavingReserve(reserve int64, bucket string, n int
 	return true
 }
 
-// fits reports whether bucket may acquire n more units. A bucket that holds nothing yet may acquire
-// any amount that is free.
+// fits reports whether bucket may acquire n more units.
 func (s *Semaphore) fits(reserve int64, bucket string, n int64) bool {
 	limit, held := s.limit-reserve, s.heldByBucket[bucket]
 	free := limit - s.used
-	return n == 0 || n <= free && (held == 0 || s.used+n <= limit/2 || fairShareDivisor*(held+n) <= free)
+	switch {
+	case n == 0:
+		return true
+	case n > free:
+		return false
+	case held == 0: // a bucket's first request may take all that is free
+		return true
+	case s.used+n <= limit/2: // the first half is first come, first served
+		return true
+	}
+	return fairShareDivisor*(held+n) <= free
 }
 
 // ForceAcquire records that bucket holds n more units, even if that exceeds the capacity.
