@@ -74,21 +74,22 @@ type releasePolicy struct {
 	idleIntervals      int
 }
 
-// shouldRelease reports whether the process is idle and has enough garbage for a release. The
-// caller passes the total of all allocations and the size of the live heap once per gcTuneInterval.
-func (p *releasePolicy) shouldRelease(allocatedBytes, liveBytes uint64) bool {
+// observe records the total of all allocations. The caller calls it once per gcTuneInterval.
+func (p *releasePolicy) observe(allocatedBytes uint64) {
 	p.idleIntervals++
 	if allocatedBytes-p.allocatedAtSample > maxIdleAllocBytes {
 		p.idleIntervals = 0
 	}
 	p.allocatedAtSample = allocatedBytes
-	garbage := allocatedBytes - p.allocatedAtRelease
-	if p.idleIntervals < minIdleIntervals || garbage < max(minReleaseBytes, liveBytes*minReleasePercent/100) {
-		return false
-	}
-	p.allocatedAtRelease = allocatedBytes
-	return true
 }
+
+// isDue reports whether the process is idle and has enough garbage for a release.
+func (p *releasePolicy) isDue(liveBytes uint64) bool {
+	garbage := p.allocatedAtSample - p.allocatedAtRelease
+	return p.idleIntervals >= minIdleIntervals && garbage >= max(minReleaseBytes, liveBytes*minReleasePercent/100)
+}
+
+func (p *releasePolicy) recordRelease() { p.allocatedAtRelease = p.allocatedAtSample }
 
 // tuneGC adjusts the GC percentage to the size of the live heap, and releases unused memory while
 // the node is idle, until ctx is done.
@@ -107,8 +108,12 @@ func tuneGC(ctx context.Context, isStarting func() bool) {
 		interval := gcTuneInterval
 		if starting {
 			interval = startupGCTuneInterval
-		} else if release.shouldRelease(allocated, live) {
-			debug.FreeOSMemory()
+		} else {
+			release.observe(allocated)
+			if release.isDue(live) {
+				debug.FreeOSMemory()
+				release.recordRelease()
+			}
 		}
 		if !sleep(ctx, interval) {
 			return

@@ -48,7 +48,9 @@ func TestIdleNodeReleasesMemory(t *testing.T) {
 		got := 0
 		for range phase.intervals {
 			allocated += phase.rate
-			if p.shouldRelease(allocated, phase.live) {
+			p.observe(allocated)
+			if p.isDue(phase.live) {
+				p.recordRelease()
 				got++
 			}
 		}
