@@ -35,23 +35,18 @@ type watermarkJob struct {
 // record proposes the marks that st lacks, and returns the time until the next round.
 func (j *watermarkJob) record(st state.State) time.Duration {
 	marks := st.Watermarks()
-	var c state.RecordWatermarks
+	var servers, fastest keys.Time
 	var blocker error
 	if marks.ServersBehind() && st.KeyTime() > marks.Servers.UpTo() {
-		c.Servers, c.FastestServer, blocker = j.serversUpTo(st)
+		servers, fastest, blocker = j.serversUpTo(st)
 	}
-	serversMoved := c.Servers > marks.Servers.UpTo()
-	if serversMoved {
+	if servers > marks.Servers.UpTo() {
 		blocker = nil
 	}
 	j.setBlocker(blocker)
 
-	// A state vouches only for the seconds before its own, so the last change needs a later entry.
-	needsTick := marks.ServersBehind() && st.KeyTime() <= marks.LastPublished
 	now := j.Now()
-	canTick := st.KeyTimeAt(now.Unix()) > st.KeyTime()
-	fastestMoved := c.FastestServer > marks.FastestServer.UpTo() && marks.FastestServer.UpTo() <= marks.LastPublished
-	if serversMoved || fastestMoved || needsTick && canTick {
+	if c, ok := nextMarks(st, servers, fastest, now); ok {
 		j.propose(keyActor, c)
 	} else if !marks.ServersBehind() {
 		return j.MaxRoundInterval
@@ -59,6 +54,18 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	// A server can be down for weeks, so ask less and less often.
 	waited, _ := j.wait()
 	return waited/10 + time.Second - time.Duration(now.Nanosecond())
+}
+
+// nextMarks returns the command that records the servers' progress, and whether a key needs it.
+func nextMarks(st state.State, servers, fastest keys.Time, now time.Time) (state.RecordWatermarks, bool) {
+	marks := st.Watermarks()
+	serversMoved := servers > marks.Servers.UpTo()
+	fastestMoved := fastest > marks.FastestServer.UpTo() && marks.FastestServer.UpTo() <= marks.LastPublished
+	// A state vouches only for the seconds before its own, so the last change needs a later entry.
+	needsTick := marks.ServersBehind() && st.KeyTime() <= marks.LastPublished
+	canTick := st.KeyTimeAt(now.Unix()) > st.KeyTime()
+	c := state.RecordWatermarks{Servers: servers, FastestServer: fastest}
+	return c, serversMoved || fastestMoved || needsTick && canTick
 }
 
 // serversUpTo returns the key time before which all name servers have every change in st, and an
