@@ -22,8 +22,6 @@ import (
 	"authd/zone/dnsdata"
 )
 
-const duplicateReportReason = "the report was already counted"
-
 // recordReportCommand returns the command that adds r to the DMARC totals of the domains in it,
 // and reports whether it omits some domains because there are too many.
 func recordReportCommand(st state.State, r *api.DMARCReport) (c state.RecordDMARCReport, isPartial bool) {
@@ -36,42 +34,48 @@ func recordReportCommand(st state.State, r *api.DMARCReport) (c state.RecordDMAR
 	return c, isPartial
 }
 
-// countReport adds a report to the totals of the domains in it. If the report is not counted,
-// reason explains why to the caller.
-func (a *API) countReport(
-	ctx context.Context, c state.RecordDMARCReport, saveMessage func() bool,
-) (outcome reportResult, reason string, err error) {
+// A reportOutcome says what became of a report.
+type reportOutcome struct {
+	result reportResult
+	reason string // why the report was not counted, or "" if it was
+}
+
+// countReport adds a report to the totals of its domains. After an error, the sender must retry.
+func (a *API) countReport(ctx context.Context, c state.RecordDMARCReport, save func() bool) (reportOutcome, error) {
+	duplicate := reportOutcome{reportDuplicate, "the report was already counted"}
 	st := request.FromContext(ctx).State
 	now := st.Time()
 	switch {
 	case len(c.Domains) == 0:
-		return reportNoVerifiedDomain, "the report covers no verified domain", nil
+		return reportOutcome{reportNoVerifiedDomain, "the report covers no verified domain"}, nil
 	case c.End < now-state.MaxDMARCReportAge:
 		day := time.Unix(c.End, 0).UTC().Format("2 January 2006")
-		return reportTooOld, fmt.Sprintf("the report covers %s, and reports older than %d days are ignored", day,
-			state.MaxDMARCReportAge/(24*60*60)), nil
+		return reportOutcome{reportTooOld, fmt.Sprintf(
+			"the report covers %s, and reports older than %d days are ignored",
+			day, state.MaxDMARCReportAge/(24*60*60))}, nil
 	case st.HasCountedDMARCReport(&c):
 		// Anyone can replay a genuine report.
-		return reportDuplicate, duplicateReportReason, nil
+		return duplicate, nil
 	}
 	if wait := a.chargeReportToSender(st, c.Sender); wait > 0 {
-		return reportDeferred, "", request.TooManyRequests(wait,
-			"%s has sent too many reports; resubmit this one later",
-			request.TruncateInput(c.Sender))
+		return reportOutcome{}, request.TooManyRequests(wait,
+			"%s has sent too many reports; resubmit this one later", request.TruncateInput(c.Sender))
 	}
 	// Save the message before the write. If the leader changes now, the outcome is unknown, and a
 	// second delivery may be dropped as a duplicate.
-	saved := saveMessage()
+	saved := save()
 	result, err := a.Write(ctx, request.WaitParam{}, "", c)
 	switch {
+	case isTemporary(err):
+		return reportOutcome{}, err
 	case err != nil:
-		return reportUnreadable, "", err
+		return reportOutcome{reportUnreadable, err.Error()}, nil
 	case !result.Changed:
-		return reportDuplicate, duplicateReportReason, nil
+		return duplicate, nil
 	case !saved:
-		return reportCountedNotSaved, "", nil
+		return reportOutcome{result: reportCountedNotSaved}, nil
 	}
-	return reportCounted, "", nil
+	return reportOutcome{result: reportCounted}, nil
 }
 
 // These constants limit the reports per hour. Anyone with a registered domain can send

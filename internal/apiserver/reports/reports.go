@@ -177,18 +177,19 @@ func (a *API) processMessage(
 	save := sync.OnceValue(func() bool { return a.saveMessage(message) })
 	numValid := len(m.reports)
 	for _, r := range m.reports {
-		switch result, reason, err := a.countReport(ctx, r.command, save); {
-		case isTemporary(err):
+		outcome, err := a.countReport(ctx, r.command, save)
+		if err != nil {
 			return out, err
-		case err != nil:
-			numValid--
-			reject(result, r.name+": "+err.Error())
-		case reason != "":
-			reject(result, r.name+": "+reason)
-		default:
-			a.ResultCounter.WithLabelValues(string(result)).Inc()
-			out.Counted = true
 		}
+		if outcome.result == reportUnreadable {
+			numValid--
+		}
+		if outcome.reason != "" {
+			reject(outcome.result, r.name+": "+outcome.reason)
+			continue
+		}
+		a.ResultCounter.WithLabelValues(string(outcome.result)).Inc()
+		out.Counted = true
 	}
 	out.Sender = m.sender
 	out.NotCountedReason = strings.Join(slices.Compact(reasons), "; ")
