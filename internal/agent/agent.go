@@ -57,7 +57,7 @@ func Run(ctx context.Context, opts Options) error {
 	if a.store.prefetcher != nil {
 		wg.Go(func() { a.store.prefetcher.run(ctx) })
 	}
-	wg.Go(func() { a.nodes.FollowChanges(ctx, a.store.applyChanges, a.store.handleFeedError) })
+	wg.Go(func() { a.nodes.FollowChanges(ctx, a.store) })
 	ballast := make([]byte, minHeapHeadroom) // never touched, so it occupies no memory itself
 	defer runtime.KeepAlive(ballast)
 	return a.serve(ctx, c)

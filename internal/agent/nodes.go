@@ -205,16 +205,21 @@ func (fc *failoverClient) NextChanges(ctx context.Context, after string, wait in
 	return page, err
 }
 
-// FollowChanges passes each page of the feed to apply, from its beginning until ctx is done. Each
-// time the feed cannot be read, it calls onError instead.
-func (fc *failoverClient) FollowChanges(ctx context.Context, apply func(api.SigningChanges), onError func(error)) {
+// A feedHandler gets each page of the change feed, and each failure to read one.
+type feedHandler interface {
+	applyChanges(api.SigningChanges)
+	handleFeedError(error)
+}
+
+// FollowChanges passes the feed to h, from its beginning until ctx is done.
+func (fc *failoverClient) FollowChanges(ctx context.Context, h feedHandler) {
 	var after, lastError string
 	for ctx.Err() == nil {
 		page, err := fc.NextChanges(ctx, after, feedWaitSeconds)
 		if err == nil {
 			applying, stopPolling := context.WithCancel(ctx)
 			go fc.keepPolling(applying, after)
-			apply(page)
+			h.applyChanges(page)
 			stopPolling()
 			after = page.NextCursor
 			if lastError != "" {
@@ -223,7 +228,7 @@ func (fc *failoverClient) FollowChanges(ctx context.Context, apply func(api.Sign
 			lastError = ""
 			continue
 		}
-		onError(err)
+		h.handleFeedError(err)
 		if ctx.Err() != nil {
 			return
 		}

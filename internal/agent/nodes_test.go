@@ -65,6 +65,16 @@ func TestAgentPollsWhileItAppliesChanges(t *testing.T) {
 				cancel()
 			}
 		}
-		nodes.FollowChanges(ctx, apply, func(err error) { t.Fatal(err) })
+		nodes.FollowChanges(ctx, testFeedHandler{t, apply})
 	})
 }
+
+// A testFeedHandler passes each page to apply, and fails the test if the feed cannot be read.
+type testFeedHandler struct {
+	t     *testing.T
+	apply func(api.SigningChanges)
+}
+
+func (h testFeedHandler) applyChanges(page api.SigningChanges) { h.apply(page) }
+
+func (h testFeedHandler) handleFeedError(err error) { h.t.Fatal(err) }
