@@ -36,7 +36,8 @@ const (
 // no snapshots, and a leader transfers leadership to a voter that has space. If too few voters have
 // space, the leader accepts no writes. DNS queries and key reads keep working.
 type diskMonitor struct {
-	node *Node
+	config *Config
+	statfs func(dir string) (free, total uint64, err error)
 
 	// mu guards the fields below.
 	mu        sync.Mutex
@@ -63,20 +64,21 @@ func statfs(dir string) (free, total uint64, err error) {
 	return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize), nil
 }
 
-// run periodically measures the free disk space until the node closes.
-func (d *diskMonitor) run() {
-	tick := time.NewTicker(d.node.tuning.diskCheckInterval)
+// runDiskChecks periodically measures the free disk space until the node closes.
+func (n *Node) runDiskChecks() {
+	d := n.diskMonitor
+	tick := time.NewTicker(n.tuning.diskCheckInterval)
 	defer tick.Stop()
 	for countdown := 0; ; countdown-- {
 		wasLow := d.isLow()
 		d.measure()
-		if becameLow := d.isLow() && !wasLow; d.node.isLeader() && (becameLow || countdown <= 0) {
-			d.checkVoterDisks()
+		if becameLow := d.isLow() && !wasLow; n.isLeader() && (becameLow || countdown <= 0) {
+			n.checkVoterDisks()
 			countdown = diskChecksPerPeerPoll
 		}
 		select {
 		case <-tick.C:
-		case <-d.node.ctx.Done():
+		case <-n.ctx.Done():
 			return
 		}
 	}
@@ -84,19 +86,18 @@ func (d *diskMonitor) run() {
 
 // measure updates the free space and logs when it becomes low or recovers.
 func (d *diskMonitor) measure() {
-	free, total, err := d.node.tuning.statfs(d.node.config.DataDir)
+	free, total, err := d.statfs(d.config.DataDir)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err != nil {
 		if d.statErr == nil {
-			d.node.logger.Error("reading the free space of the data directory",
-				"path", d.node.config.DataDir, "error", err)
+			d.config.Logger.Error("reading the free space of the data directory", "path", d.config.DataDir, "error", err)
 		}
 		d.statErr = err
 		return
 	}
 	d.statErr = nil
-	reserve := d.node.config.DiskReserveBytes
+	reserve := d.config.DiskReserveBytes
 	if reserve == 0 {
 		reserve = min(total/defaultDiskReserveDivisor, maxDefaultDiskReserve)
 	}
@@ -110,23 +111,23 @@ func (d *diskMonitor) measure() {
 	if d.space.Low {
 		d.localErr = fmt.Errorf(
 			"%s has only %s free, which is below the minimum of %s. DNS and key delivery still work",
-			d.node.config.DataDir, formatBytes(free), formatBytes(reserve))
+			d.config.DataDir, formatBytes(free), formatBytes(reserve))
 	}
 	switch {
 	case d.space.Low && !wasLow:
-		d.node.logger.Error("disk is nearly full: snapshots are paused, "+
+		d.config.Logger.Error("disk is nearly full: snapshots are paused, "+
 			"and leadership moves to a node with space if there is one",
-			"path", d.node.config.DataDir, "free", free, "reserve", reserve)
+			"path", d.config.DataDir, "free", free, "reserve", reserve)
 	case !d.space.Low && wasLow:
-		d.node.logger.Info("disk has enough space again", "path", d.node.config.DataDir, "free", free)
+		d.config.Logger.Info("disk has enough space again", "path", d.config.DataDir, "free", free)
 	}
 }
 
 // checkVoterDisks polls the voters' disk space on the leader. If the leader's own disk is low and
 // another voter's is not, it transfers leadership. If no majority of the voters has space, it stops
 // writes, because their disks would otherwise fill up and fail together.
-func (d *diskMonitor) checkVoterDisks() {
-	n := d.node
+func (n *Node) checkVoterDisks() {
+	d := n.diskMonitor
 	replies := n.Members.pollStatus(n.ctx, n.Members.listOthers())
 	voters, withSpace := 0, 0
 	var target string
@@ -189,17 +190,17 @@ func (d *diskMonitor) checkWritable() error {
 }
 
 // issues describes any lack of space.
-func (d *diskMonitor) issues() (list []Issue) {
+func (d *diskMonitor) issues(isLeader bool) (list []Issue) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.localErr != nil {
 		list = append(list, Issue{Kind: api.IssueDiskFailing, Message: d.localErr.Error()})
 	}
-	if d.quorumErr != nil && d.node.isLeader() {
+	if d.quorumErr != nil && isLeader {
 		list = append(list, Issue{Kind: api.IssueDiskFailing, Message: d.quorumErr.Error()})
 	}
 	if d.statErr != nil {
-		message := fmt.Sprintf("cannot determine the free space of %s: %v", d.node.config.DataDir, d.statErr)
+		message := fmt.Sprintf("cannot determine the free space of %s: %v", d.config.DataDir, d.statErr)
 		list = append(list, Issue{Kind: api.IssueDiskFailing, Cause: CauseDiskDamaged, Message: message})
 	}
 	return list
@@ -214,7 +215,7 @@ func (d *diskMonitor) checkSpace(size int64) error {
 	}
 	if need := uint64(max(size, 0)) + d.space.Reserve; d.statErr == nil && d.space.Total > 0 && d.space.Free < need {
 		return fmt.Errorf("%s has %s free, but a snapshot and the minimum free space require %s",
-			d.node.config.DataDir, formatBytes(d.space.Free), formatBytes(need))
+			d.config.DataDir, formatBytes(d.space.Free), formatBytes(need))
 	}
 	return nil
 }

@@ -81,7 +81,7 @@ func TestCanResumeAfterFullDisk(t *testing.T) {
 	} {
 		n := &Node{config: Config{DataDir: t.TempDir(), DiskReserveBytes: reserve}, fence: &fence{cause: tt.cause}}
 		n.tuning.statfs = func(string) (free, total uint64, err error) { return tt.free, 10 * reserve, nil }
-		n.diskMonitor = &diskMonitor{node: n}
+		n.diskMonitor = &diskMonitor{config: &n.config, statfs: n.tuning.statfs}
 		n.diskMonitor.measure()
 		if tt.writeFails {
 			must(t, os.Remove(n.config.DataDir))

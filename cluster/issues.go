@@ -134,7 +134,7 @@ func (n *Node) Issues() (list []Issue) {
 		add(api.IssueNodeFenced, "", fmt.Sprintf(format, n.fence.err()))
 	}
 
-	list = append(list, n.diskMonitor.issues()...)
+	list = append(list, n.diskMonitor.issues(n.isLeader())...)
 	if n.isDiskStalled() {
 		add(api.IssueDiskFailing, CauseDiskStalled, "a disk write in "+n.config.DataDir+" is stalled")
 	} else if _, index := n.disk.Log.CorruptReads(); index > 0 {

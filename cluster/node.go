@@ -128,7 +128,6 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	n.invitations = invitations{node: n, sem: make(chan struct{}, 1), byHash: make(map[[32]byte]invitation)}
 	n.duplicates.node = n
 	n.leaderJobRunner.node = n
-	n.leaderObserver.node = n
 	n.reachability.node = n
 	n.removal.node = n
 	n.storageVersions.node = n
@@ -214,7 +213,7 @@ func (n *Node) openStores() (err error) {
 	if err := CheckDataDir(dir); err != nil {
 		return err
 	}
-	n.diskMonitor = &diskMonitor{node: n}
+	n.diskMonitor = &diskMonitor{config: &n.config, statfs: n.tuning.statfs}
 	if n.disk, err = disk.Open(disk.Config{
 		Dir: dir, ID: n.config.ID, NoSync: n.tuning.noSync, Logger: n.logger, RaftLogger: newRaftLogger(n.logger),
 		OnFailure: n.fence.handleDiskFailure, ExitGoroutine: n.fence.parkUntilClosed,

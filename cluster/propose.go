@@ -224,27 +224,25 @@ type leaderTenure struct {
 
 // A leaderObserver tracks the tenure of the most recently known leader.
 type leaderObserver struct {
-	node       *Node
 	tenure     atomic.Pointer[leaderTenure]
 	numChanges atomic.Uint64
 }
 
 // run keeps l.tenure up to date, and cancels the old tenure when a different leader becomes known.
-func (l *leaderObserver) run() {
-	n := l.node
+func (l *leaderObserver) run(ctx context.Context, r *raft.Raft, currentLeader func() string) {
 	// A dropped observation is harmless, because the loop rereads the leader.
 	observations := make(chan raft.Observation, 1)
 	observer := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
 	})
-	n.raft().RegisterObserver(observer)
-	defer n.raft().DeregisterObserver(observer)
+	r.RegisterObserver(observer)
+	defer r.DeregisterObserver(observer)
 	for {
-		old, leader := l.tenure.Load(), n.Leader()
+		old, leader := l.tenure.Load(), currentLeader()
 		if leader != "" && (old == nil || old.leader != leader) {
-			ctx, cancel := context.WithCancel(n.ctx)
-			l.tenure.Store(&leaderTenure{leader, ctx, cancel})
+			tenureCtx, cancel := context.WithCancel(ctx)
+			l.tenure.Store(&leaderTenure{leader, tenureCtx, cancel})
 			if old != nil {
 				old.cancel()
 				l.numChanges.Add(1)
@@ -252,7 +250,7 @@ func (l *leaderObserver) run() {
 		}
 		select {
 		case <-observations:
-		case <-n.ctx.Done():
+		case <-ctx.Done():
 			return
 		}
 	}

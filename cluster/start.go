@@ -50,7 +50,7 @@ func (n *Node) Start() error {
 		return fmt.Errorf("starting node %s: %w", n.config.ID, err)
 	}
 	n.wg.Go(n.runElectionWatcher)
-	n.wg.Go(n.leaderObserver.run)
+	n.wg.Go(func() { n.leaderObserver.run(n.ctx, n.raft(), n.Leader) })
 	n.wg.Go(n.Members.runHeartbeatObserver)
 	n.wg.Go(n.raftTransport.detector.run)
 	n.wg.Go(n.proposalBatcher.run)
@@ -62,7 +62,7 @@ func (n *Node) Start() error {
 	n.wg.Go(n.reachability.run)
 	n.wg.Go(n.runCertificateRenewal)
 	n.wg.Go(n.consistencyChecker.run)
-	n.wg.Go(n.diskMonitor.run)
+	n.wg.Go(n.runDiskChecks)
 	n.wg.Go(n.consistencyChecker.runCheckpointProposer)
 	return nil
 }
