@@ -48,7 +48,7 @@ func (c *checker) diagnose(ctx context.Context) {
 	for i := range c.records {
 		r := &c.records[i]
 		if r.answer == "" {
-			r.answer, r.fromWildcard = c.describeExistingRecords(r.Owner)
+			c.observeConflictingRecords(r)
 		}
 		if r.Purpose == state.PurposeDelegation {
 			c.omitOtherOwnServers(r)
@@ -77,11 +77,15 @@ func (r *record) isListedNS() bool { return slices.Contains(r.ownServers, r.Targ
 
 // omitOtherOwnServers removes the domain's other name servers from the answer of the NS record r.
 func (c *checker) omitOtherOwnServers(r *record) {
-	r.answer = strings.Join(slices.DeleteFunc(strings.Split(r.answer, ", "), func(part string) bool {
+	isOther := func(rr dnsprobe.RR) bool {
 		return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool {
-			return s.Name != r.Target && part == "NS "+s.Name.String()
+			return s.Name != r.Target && rr.Type == dnsdata.TypeNS && rr.Value == s.Name.String()
 		})
-	}), ", ")
+	}
+	if slices.ContainsFunc(r.observed, isOther) {
+		r.observed = slices.DeleteFunc(r.observed, isOther)
+		r.answer = describeRecords(r.observed)
+	}
 }
 
 // needsFix reports whether the customer must add or change the record.
@@ -106,23 +110,24 @@ func (c *checker) queryConflictingRecords(ctx context.Context) {
 	c.queryAdvice(ctx, true, conflictQuestions(names...))
 }
 
-// describeExistingRecords describes the records of conflicting types at n, and reports whether they
-// come from a wildcard.
-func (c *checker) describeExistingRecords(n dnsdata.Name) (text string, wildcard bool) {
+// observeConflictingRecords makes the records of conflicting types at the name of r its answer.
+func (c *checker) observeConflictingRecords(r *record) {
 	var parts []string
+	r.fromWildcard = false
 	for _, t := range conflictingRRTypes {
-		for _, v := range c.views(n, t) {
+		for _, v := range c.views(r.Owner, t) {
 			if v.Outcome == dnsprobe.OutcomeOwnZone && v.FromWildcardOrDNAME {
 				// Synthesized from the customer's *._domainkey record.
 				continue
 			}
 			if text := describeView(v); text != "" && !slices.Contains(parts, text) {
 				parts = append(parts, text)
-				wildcard = wildcard || v.FromWildcardOrDNAME
+				r.observed = append(r.observed, recordsOfView(v)...)
+				r.fromWildcard = r.fromWildcard || v.FromWildcardOrDNAME
 			}
 		}
 	}
-	return strings.Join(parts, ", "), wildcard
+	r.answer = strings.Join(parts, ", ")
 }
 
 // nonDestructiveAdvice returns what the customer should do about r, or a message without a code if
@@ -156,9 +161,9 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 		return c.messageAboutRecord(r, "value-unresolvable")
 	case r.status == statusUnknown:
 		return newAdvice("nameservers-unreachable")
-	case strings.HasSuffix(r.answer, "CNAME "+strings.TrimSuffix(r.Value, ".")+"."+c.zone.String()):
+	case r.endsAtAlias(strings.TrimSuffix(r.Value, ".") + "." + c.zone.String()):
 		return c.messageAboutRecord(r, "value-without-trailing-dot", "zone", zone)
-	case c.isEnteredAsTXT(r) && !strings.Contains(r.answer, r.valueAsTXT()):
+	case c.isEnteredAsTXT(r) && !r.hasTXTWithValueOf(r):
 		// The advice for the other record at this name fixes the TXT record.
 		return c.messageAboutRecord(r, "record-missing")
 	case c.isEnteredAsTXT(r):
@@ -168,7 +173,7 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 		return msg
 	}
 	// The customer may already have a wildcard there and want to keep it.
-	if r.fromWildcard && !(strings.HasPrefix(r.answer, "A") && c.keyHasProxyAddresses()) {
+	if r.fromWildcard && !(r.beginsWith(dnsdata.TypeA, dnsdata.TypeAAAA) && c.keyHasProxyAddresses()) {
 		return c.messageAboutRecord(r, "record-answered-by-wildcard")
 	}
 	if r.misconfig == misconfigCopiedHost {
@@ -334,10 +339,10 @@ func (c *checker) findMistypedNS(r *record) string {
 
 // adviseNameInUse returns the advice for a record whose name has other records, or none at all.
 func (c *checker) adviseNameInUse(r *record) health.Advice {
-	hasMX := strings.HasPrefix(r.answer, "MX ")
+	hasMX := r.beginsWith(dnsdata.TypeMX)
 	delegated := r.Purpose == state.PurposeDelegation
 	switch {
-	case r.answer == "" || r.status == statusMissing && delegated && strings.HasPrefix(r.answer, "NS "):
+	case r.answer == "" || r.status == statusMissing && delegated && r.beginsWith(dnsdata.TypeNS):
 		return c.messageAboutRecord(r, "record-missing")
 	case hasMX && delegated:
 		return newAdvice("conflict-delegation-mx", "host", r.Owner.Host())
@@ -345,7 +350,7 @@ func (c *checker) adviseNameInUse(r *record) health.Advice {
 		return c.messageAboutRecord(r, "conflict-bounce-mx", "host", r.Owner.Host())
 	case delegated:
 		return newAdvice("conflict-delegation", "host", r.Owner.Host())
-	case strings.HasPrefix(r.answer, "A") && c.mayBeProxied():
+	case r.beginsWith(dnsdata.TypeA, dnsdata.TypeAAAA) && c.mayBeProxied():
 		return c.messageAboutRecord(r, "record-proxied")
 	}
 	return c.messageAboutRecord(r, "conflict-other-records")
@@ -439,7 +444,7 @@ func (c *checker) isForeignRecord(r *record) bool {
 	case misconfigForeignNS:
 		return !c.hasOnlyStaleServers(r)
 	}
-	return r.Purpose != state.PurposeDelegation || r.status != statusMissing || !strings.HasPrefix(r.answer, "NS ")
+	return r.Purpose != state.PurposeDelegation || r.status != statusMissing || !r.beginsWith(dnsdata.TypeNS)
 }
 
 // mayReplaceService reports whether r has a name such as www, which answers in a way that would be
@@ -486,11 +491,11 @@ func (c *checker) adviseKeepRecord(r *record) health.Advice {
 	switch {
 	case r.Purpose == state.PurposeDMARC:
 		return newAdvice("dmarc-exists", "name", r.Owner.Host())
-	case r.Purpose == state.PurposeDelegation && strings.HasPrefix(r.answer, "MX "):
+	case r.Purpose == state.PurposeDelegation && r.beginsWith(dnsdata.TypeMX):
 		return newAdvice("conflict-delegation-mx", "host", r.Owner.Host())
-	case r.Purpose == state.PurposeDelegation && !strings.HasPrefix(r.answer, "NS "):
+	case r.Purpose == state.PurposeDelegation && !r.beginsWith(dnsdata.TypeNS):
 		return newAdvice("conflict-delegation", "host", r.Owner.Host())
-	case strings.HasPrefix(r.answer, "A") && c.mayBeProxied():
+	case r.beginsWith(dnsdata.TypeA, dnsdata.TypeAAAA) && c.mayBeProxied():
 		return c.messageAboutRecord(r, "record-proxied")
 	}
 	return newAdvice("name-in-use", "name", r.Owner.Host())
@@ -546,15 +551,24 @@ func (c *checker) isPlatformName(n dnsdata.Name) bool {
 // isEnteredAsTXT reports whether the name of r has a TXT record that contains the value of r, or of
 // another required record at that name.
 func (c *checker) isEnteredAsTXT(r *record) bool {
-	if r.Type == "TXT" || strings.HasPrefix(r.answer, "MX ") {
+	if r.Type == "TXT" || r.beginsWith(dnsdata.TypeMX) {
 		return false
 	}
-	return slices.ContainsFunc(c.records, func(o record) bool {
-		return o.Owner == r.Owner && strings.Contains(r.answer, o.valueAsTXT())
+	return slices.ContainsFunc(c.records, func(o record) bool { return o.Owner == r.Owner && r.hasTXTWithValueOf(&o) })
+}
+
+// hasTXTWithValueOf reports whether an observed TXT record begins with the value of required.
+func (r *record) hasTXTWithValueOf(required *record) bool {
+	return slices.ContainsFunc(r.observed, func(rr dnsprobe.RR) bool {
+		return rr.Type == dnsdata.TypeTXT && strings.HasPrefix(rr.Value, `"`+strings.TrimSuffix(required.Value, "."))
 	})
 }
 
-func (r *record) valueAsTXT() string { return `TXT "` + strings.TrimSuffix(r.Value, ".") }
+// endsAtAlias reports whether the last observed record is an alias to target.
+func (r *record) endsAtAlias(target string) bool {
+	n := len(r.observed)
+	return n > 0 && r.observed[n-1].Type == dnsdata.TypeCNAME && r.observed[n-1].Value == target
+}
 
 // mayBeProxied reports whether the customer's DNS provider may be answering with proxy addresses
 // instead of the required aliases.

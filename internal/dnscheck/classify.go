@@ -58,6 +58,7 @@ type classification struct {
 	misconfig              misconfiguration
 	copyOf                 health.KeyHash // the key that a TXT record holds in place of the CNAME
 	ttl                    uint32         // of an incorrect answer or a copy, in seconds
+	observed               []dnsprobe.RR  // the aliases and records in the answer
 	answer                 string         // human-readable form of the answer
 	misplacementAdviceCode string         // advice code, if the record was found at a wrong name
 	misplacedAt            dnsdata.Name   // that wrong name
@@ -77,6 +78,11 @@ func (c classification) works() bool { return c.status == statusFound || c.leads
 
 // isGood reports whether all servers that answer have the record.
 func (c classification) isGood() bool { return c.status == statusFound && c.misconfig == misconfigNone }
+
+// beginsWith reports whether the first observed record has one of the given types.
+func (c classification) beginsWith(types ...dnsdata.Type) bool {
+	return len(c.observed) > 0 && slices.Contains(types, c.observed[0].Type)
+}
 
 // classifyRecord classifies r by the answers of all servers that were queried.
 func (c *checker) classifyRecord(r state.CustomerRecord) record {
@@ -105,7 +111,7 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 	}
 	merged := mergeClassifications(votes)
 	if merged.misconfig == misconfigInconsistentServers {
-		merged.answer = describeHosts(lacking)
+		merged.observed, merged.answer = nil, describeHosts(lacking)
 	}
 	return record{CustomerRecord: r, classification: merged}
 }
@@ -167,6 +173,7 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		status:       statusWrong,
 		misconfig:    misconfigUnrelatedOrAbsent,
 		ttl:          view.TTL,
+		observed:     recordsOfView(view),
 		answer:       describeView(view),
 		fromWildcard: view.FromWildcardOrDNAME,
 	}
@@ -492,14 +499,20 @@ func (c *checker) pointsTo(matches func(*state.Domain) bool) bool {
 	return found
 }
 
-// describeView returns the aliases and records of v in human-readable form, truncated to
-// maxAnswerTextLen.
-func describeView(v dnsprobe.ServerView) string {
-	var parts []string
+// recordsOfView returns the aliases of v as CNAME records, followed by its records.
+func recordsOfView(v dnsprobe.ServerView) (list []dnsprobe.RR) {
 	for _, n := range v.Aliases {
-		parts = append(parts, "CNAME "+n.String())
+		list = append(list, dnsprobe.RR{Type: dnsdata.TypeCNAME, Value: n.String(), TargetName: n})
 	}
-	for _, r := range v.Records {
+	return append(list, v.Records...)
+}
+
+func describeView(v dnsprobe.ServerView) string { return describeRecords(recordsOfView(v)) }
+
+// describeRecords returns records in human-readable form, truncated to maxAnswerTextLen.
+func describeRecords(records []dnsprobe.RR) string {
+	var parts []string
+	for _, r := range records {
 		parts = append(parts, r.String())
 	}
 	return english.Truncate(decodeUTF8Escapes(strings.Join(parts, ", ")), maxAnswerTextLen)

@@ -111,6 +111,9 @@ func (c *checker) locateMissingRecords(ctx context.Context) {
 		}
 		r.whereToAdd = c.locateQuestion(ctx, r.question())
 		if r.whereToAdd.Zone == r.Owner && r.answer == "" { // a CNAME record cannot be added at a zone apex
+			for _, server := range r.whereToAdd.Servers {
+				r.observed = append(r.observed, dnsprobe.RR{Type: dnsdata.TypeNS, Value: server})
+			}
 			r.answer = "NS " + strings.Join(r.whereToAdd.Servers, ", NS ")
 		}
 	}
