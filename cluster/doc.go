@@ -46,13 +46,11 @@
 //
 // # Subpackages
 //
-// Package [state] is the state machine, and the one to read next. The others need no running
-// cluster:
+// Read package [state] next. These packages need no running cluster:
 //
 //   - [disk] stores the log, the snapshots and the applied index.
 //   - [peer] connects the nodes with mutual TLS.
 //   - [keyring] generates, encrypts and decrypts private keys and secrets.
-//   - [authd/internal/fairqueue] divides scarce resources among customers.
 //
 // # The index contract
 //

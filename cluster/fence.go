@@ -113,11 +113,9 @@ func (f *diskFaultHook) inject() error {
 	return nil
 }
 
-// This file implements the rule that a node never destroys data by itself.
-//
-// A node that finds that its data is not the cluster's may hold the only good copy. It fences
-// itself, also across restarts, and keeps answering DNS queries. An operator then either replaces
-// it with a new node, or recovers the cluster from it.
+// A node never destroys data by itself. One that finds that its data is not the cluster's may hold
+// the only good copy. It fences itself, also across restarts, and keeps answering DNS queries. An
+// operator then either replaces it with a new node, or recovers the cluster from it.
 
 // divergedMarkerFile exists in the data directory of a diverged node, and holds the reason.
 const divergedMarkerFile = "diverged"

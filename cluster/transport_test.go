@@ -160,8 +160,8 @@ func TestInstallSnapshotRejectsOlderState(t *testing.T) {
 	}
 }
 
-// Each test in this file fails without one of the workarounds for defects in hashicorp/raft. The
-// tests of the fence are in fence_test.go.
+// Each test below fails without one of the workarounds for defects in hashicorp/raft. The tests of
+// the fence are in fence_test.go.
 
 // A plainStreamLayer is a [raft.StreamLayer] without TLS.
 type plainStreamLayer struct {

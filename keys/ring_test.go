@@ -6,7 +6,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Package checker explores the rules themselves.
+// The tests in test/keymodel explore the rules themselves.
 
 func TestDueAgreesWithNext(t *testing.T) {
 	timing := Timing{Cache: 7, PropagationTimeout: 2, Grace: 3, Lease: 5, Transit: 11}

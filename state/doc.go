@@ -10,7 +10,7 @@
 //   - write: the path that every command takes. It begins in write.go, and write_commands.go lists
 //     all commands.
 //   - domain and key: the commands that change a domain or its keys, each beside the data that it
-//     concerns. Those for tenants and settings are in state.go and state.go.
+//     concerns. Those for tenants and settings are in state.go.
 //   - query: questions that change nothing, such as who signs a message.
 //   - store: snapshots, restores, checksums and the versions of the stored form.
 //
@@ -45,10 +45,10 @@
 //
 // # The write path
 //
-// Each command has a row in the table in write_commands.go, with its rule and its target. The target
-// says which tenant the command affects, so suspensions and preconditions are checked before the
-// rule runs. A rule may write before it validates, because the [Applier] discards what a rejected
-// command wrote.
+// Each command has a row in the table in write_commands.go, with its rule and its target. The
+// target says which tenant the command affects, so suspensions and preconditions are checked before
+// the rule runs. A rule may write before it validates, because the [Applier] discards what a
+// rejected command wrote.
 //
 // The receiver of a method says what it may touch, which a test enforces:
 //
@@ -85,9 +85,9 @@
 //  4. Command codes are never changed or reused.
 //
 // During an upgrade, nodes of two releases apply the same commands. Once a release has pinned the
-// [StorageVersion], a command that it accepts must therefore be accepted by the next. New validation
-// of user input then belongs in the API, which runs before the proposal, and new commands, fields
-// and behavior must be conditional on the next version.
+// [StorageVersion], a command that it accepts must therefore be accepted by the next. New
+// validation of user input then belongs in the API, which runs before the proposal, and new
+// commands, fields and behavior must be conditional on the next version.
 //
 // The package starts goroutines only to read a snapshot on all CPUs, and waits for them.
 //

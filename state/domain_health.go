@@ -166,7 +166,9 @@ func (st State) lacksReplyHost(d *Domain, from dnsdata.Name) bool {
 // HasOwnMX reports whether an extra record of d names the mail hosts of name. At the apex, such a
 // record replaces the pool's.
 func (d *Domain) HasOwnMX(name dnsdata.Name) bool {
-	return slices.ContainsFunc(d.Records, func(s dnsdata.RRset) bool { return s.Owner == name && s.Type == dnsdata.TypeMX })
+	return slices.ContainsFunc(d.Records, func(s dnsdata.RRset) bool {
+		return s.Owner == name && s.Type == dnsdata.TypeMX
+	})
 }
 
 // healthItems returns the subjects of d: its records, and then its From names.

@@ -288,8 +288,8 @@ func (sim *simulation) checkSwitchPlanned(d *Domain) {
 	}
 }
 
-// This file models secondaries. Each transfers the platform zones from a random node, and one also
-// transfers the delegated zones. Secondaries stall, stop, and restart with their old data.
+// The simulation also has secondaries. Each transfers the platform zones from a random node, and
+// one also transfers the delegated zones. Secondaries stall, stop, and restart with their old data.
 // Operators mark them down, remove them and add them again. Resolvers query a secondary for as long
 // as they may have cached an NS record that names it, from any server.
 

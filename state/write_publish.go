@@ -211,10 +211,10 @@ func (st State) BuildDNSIndex() *zone.Index {
 }
 
 // The serial of a platform zone increases once for each log entry that changes any of its records,
-// and only this file decides that. A secondary transfers a zone only if its serial increased, and a
-// needless increase costs every secondary a transfer request. The catalog's serial follows the set
-// of delegated zones in the same way. For the serials of the delegated zones themselves, see
-// storeDomain.
+// and only raiseChangedZoneSerials decides that. A secondary transfers a zone only if its serial
+// increased, and a needless increase costs every secondary a transfer request. The catalog's serial
+// follows the set of delegated zones in the same way. For the serials of the delegated zones
+// themselves, see storeDomain.
 
 // serialJumpAfterRestore is added to serials after a restore or recovery, when it is unknown which
 // ones have been served. Serials track Unix time, so it corresponds to twelve days.

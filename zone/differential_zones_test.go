@@ -161,9 +161,9 @@ func (zs *randomZoneSet) randomTarget(apex dnsdata.Name) string {
 	return zs.randomOwner(apex).String()
 }
 
-// uncheckedRRset is like mustRRset but skips [dnsdata.CheckRecord], because lookups must also be correct
-// for stored records that the API now rejects. Rendering still rejects records that no zone may
-// hold.
+// uncheckedRRset is like mustRRset but skips [dnsdata.CheckRecord], because lookups must also be
+// correct for stored records that the API now rejects. Rendering still rejects records that no zone
+// may hold.
 func uncheckedRRset(t testing.TB, owner string, typ dnsdata.Type, ttl uint32, values ...string) dnsdata.RRset {
 	t.Helper()
 	s := dnsdata.RRset{Owner: mustParseName(t, owner), Type: typ, TTL: ttl}

@@ -172,7 +172,9 @@ func sortRRsets(sets []dnsdata.RRset) {
 // nodeRRsets returns the RRsets that n serves, including shared ones.
 func (v *zoneView) nodeRRsets(n node) []dnsdata.RRset {
 	owner := dnsdata.Name(n.relativeName() + v.anchor.name)
-	types := []dnsdata.Type{dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeCNAME, dnsdata.TypeMX, dnsdata.TypeTXT, dnsdata.TypeCAA} // the types that sharedRRset can return
+	types := []dnsdata.Type{ // the types that sharedRRset can return
+		dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeCNAME, dnsdata.TypeMX, dnsdata.TypeTXT, dnsdata.TypeCAA,
+	}
 	off := n.rrsetsOffset()
 	for range n.numRRsets() {
 		r, next := readRRset(n.block, off)

@@ -358,7 +358,9 @@ func (v *zoneView) hasData(n node) bool {
 	if n.numRRsets() > 0 || n.hasFlag(nodeFlagApex) {
 		return true
 	}
-	for _, t := range [...]dnsdata.Type{dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeMX, dnsdata.TypeTXT, dnsdata.TypeCAA} {
+	for _, t := range [...]dnsdata.Type{
+		dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeMX, dnsdata.TypeTXT, dnsdata.TypeCAA,
+	} {
 		if v.sharedRRset(n, t).numRecords > 0 {
 			return true
 		}

@@ -307,8 +307,8 @@ func (p *Pool) renderCAA(plan *PoolPlan) error {
 func caaIssueData(issuer string) []byte { return append([]byte("\x00\x05issue"), issuer...) }
 
 // CheckCAAIssuer returns an error unless text is the issuer domain of a CA, optionally followed by
-// parameters, as in "ca.example; accounturi=https://ca.example/acct/1". Like [dnsdata.CheckRecord], it is
-// for the API only and must not be called by the state machine.
+// parameters, as in "ca.example; accounturi=https://ca.example/acct/1". Like [dnsdata.CheckRecord],
+// it is for the API only and must not be called by the state machine.
 func CheckCAAIssuer(text string) error {
 	if err := checkCAAIssuer(text); err != nil {
 		return fmt.Errorf("CA %s: %w", dnsdata.QuoteInput(text), err)

@@ -19,8 +19,8 @@ import (
 // never reject more, and a new version must accept everything that older ones did. The same applies
 // to [RenderPool] and [RenderPlatform].
 //
-// Rules for user input belong in [dnsdata.CheckRecord] or [dnsdata.CheckDMARCPolicy], which the API calls before it
-// proposes a command.
+// Rules for user input belong in [dnsdata.CheckRecord] or [dnsdata.CheckDMARCPolicy], which the API
+// calls before it proposes a command.
 func Render(p Plan) (Answers, error) {
 	b := blockBuilder{tenantNumber: p.Tenant, poolNumber: p.Pool, serial: p.Serial}
 	var err error

@@ -48,8 +48,8 @@ func TestSecondariesLoadAcceptedRecords(t *testing.T) {
 	checkZoneLoads(t, "as served", apex, digAll(t, apex, sets))
 }
 
-// generateRRsets generates random records until [dnsdata.ParseRRset] has accepted numGeneratedRRsets of
-// them. It also returns the number that were rejected.
+// generateRRsets generates random records until [dnsdata.ParseRRset] has accepted
+// numGeneratedRRsets of them. It also returns the number that were rejected.
 func generateRRsets(t *testing.T, g recordGenerator, apex dnsdata.Name) (sets []dnsdata.RRset, rejected int) {
 	t.Helper()
 	accepted := map[string]int{}

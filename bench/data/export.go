@@ -67,7 +67,9 @@ func (g *generator) exportPlatformZone(out *bufio.Writer) error {
 
 // exportDomain writes a domain's RRsets. Those in its delegated zone go to a file of their own, and
 // all others go to platform.
-func (g *generator) exportDomain(apex dnsdata.Name, sets []dnsdata.RRset, platform *bufio.Writer, delegated bool) error {
+func (g *generator) exportDomain(
+	apex dnsdata.Name, sets []dnsdata.RRset, platform *bufio.Writer, delegated bool,
+) error {
 	if !delegated {
 		for _, s := range sets {
 			writeRRset(platform, s)

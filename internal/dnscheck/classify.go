@@ -245,8 +245,8 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 	return v
 }
 
-// hasCopyOfNeutralSPF reports whether r is the bounce host, and has the SPF record that authd serves
-// for a pending domain.
+// hasCopyOfNeutralSPF reports whether r is the bounce host, and has the SPF record that authd
+// serves for a pending domain.
 func (c *checker) hasCopyOfNeutralSPF(r state.CustomerRecord) bool {
 	v, _ := c.firstServerAnswer(r.Owner, dnsdata.TypeTXT)
 	return r.Purpose == state.PurposeBounce && isNeutralSPF(v.Records)

@@ -121,7 +121,9 @@ func (s *zoneTransferSource) Zone(apex, key dnsdata.Name) (transfer.Zone, bool) 
 
 // changesSince returns a function that computes the changes to a platform zone or the catalog since
 // a serial, for IXFR.
-func (s *zoneTransferSource) changesSince(st state.State, apex dnsdata.Name) func(serial uint32) (transfer.Changes, bool) {
+func (s *zoneTransferSource) changesSince(
+	st state.State, apex dnsdata.Name,
+) func(serial uint32) (transfer.Changes, bool) {
 	return func(serial uint32) (c transfer.Changes, ok bool) {
 		old, ok := s.node.StateAtSerial(apex, serial)
 		if !ok {

@@ -3,7 +3,8 @@
 //
 //   - Signed mail verifies for 15 days, unless its key leaks or the customer removes its record.
 //   - After the last report of a leak, a good key signs within 75 minutes. The leaked keys are
-//     revoked within 85 minutes, and have left all caches within 150. No other key is revoked early.
+//     revoked within 85 minutes, and have left all caches within 150. No other key is revoked
+//     early.
 //   - A dead node delays a first key or an emergency by at most five minutes.
 //   - Once the faults have ended, deletions finish, and every ring with two linked slots rotates.
 //

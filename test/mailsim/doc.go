@@ -1,5 +1,5 @@
-// Package mailsim tests the sending decision against independent DKIM and SPF verifiers. It contains
-// only tests.
+// Package mailsim tests the sending decision against independent DKIM and SPF verifiers. It
+// contains only tests.
 //
 // They run the API, the leader's jobs and a mail server in simulated time, with random faults.
 // Customers send only as GET /v1/tenants/{tenant}/senders/{domain} says. Two receivers judge the

@@ -111,8 +111,8 @@ type Unbound struct {
 }
 
 // StartUnbound starts Unbound on port 53 of address, with the given root hints. anchor is the
-// DNSKEY record to use as the trust anchor; if it is empty, DNSSEC validation is off. The extra lines
-// are added to the server clause.
+// DNSKEY record to use as the trust anchor; if it is empty, DNSSEC validation is off. The extra
+// lines are added to the server clause.
 func (l *Lab) StartUnbound(address, hints, anchor string, extra ...string) *Unbound {
 	l.Helper()
 	u := &Unbound{control: filepath.Join(l.Dir, "unbound.sock")}

@@ -244,7 +244,8 @@ func checkTLSA(data []byte) error {
 	return checkDigestLength("a digest of matching type", len(data)-3, map[byte]int{1: 32, 2: 64}, data[2])
 }
 
-// CheckCAA validates the RDATA of a CAA record (RFC 8659, section 4).
+// CheckCAA returns an error if the tag or value of a CAA record is invalid (RFC 8659, section 4).
+// It panics unless data has the layout of that type, as the result of [ParseRDATA] does.
 func CheckCAA(data []byte) error {
 	size := int(data[1])
 	tag := strings.ToLower(string(data[2 : 2+size]))

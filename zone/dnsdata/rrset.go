@@ -304,7 +304,7 @@ func checkSingleRecord(text string) error {
 	return nil
 }
 
-// SortRDATA sorts data in canonical order (RFC 4034, section 6.3) and removes duplicates.
+// SortRDATA puts data in canonical order (RFC 4034, section 6.3) without duplicates, in place.
 func SortRDATA(data [][]byte) [][]byte {
 	slices.SortFunc(data, bytes.Compare)
 	return slices.CompactFunc(data, bytes.Equal)
@@ -413,8 +413,8 @@ func JoinTXTStrings(data string) string {
 
 // checkRRsetConflicts returns an error if the records of s are invalid in combination, such as two
 // SPF records, or if s is a CNAME to itself. Two users may each add a record that is valid alone,
-// so the state machine has to check this, through [authd/zone.Render]. A new rule therefore requires a new
-// [authd/zone.Plan.StorageVersion].
+// so the state machine has to check this, through [authd/zone.Render]. A new rule therefore
+// requires a new [authd/zone.Plan.StorageVersion].
 func checkRRsetConflicts(s RRset) error {
 	switch s.Type {
 	case TypeMX:

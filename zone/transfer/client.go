@@ -63,7 +63,9 @@ func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex dnsdata
 // QuerySourceSerial returns the authd serial on which server's copy of a platform zone is based,
 // from the TXT record at [zone.SerialName]. The SOA serial would not do, because a signing
 // secondary assigns its own.
-func QuerySourceSerial(ctx context.Context, server netip.AddrPort, k Key, apex dnsdata.Name) (serial uint32, err error) {
+func QuerySourceSerial(
+	ctx context.Context, server netip.AddrPort, k Key, apex dnsdata.Name,
+) (serial uint32, err error) {
 	name, err := zone.SerialName(apex)
 	if err != nil {
 		return 0, err

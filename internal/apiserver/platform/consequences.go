@@ -22,8 +22,8 @@ import (
 // A change either harms no mail and bothers no customer, or has a consequence that says so.
 // TestOrdinaryChanges in test/mailsim compares these predictions with what receivers see.
 
-// A harm is the code with which a consequence begins. The text that follows it must say what breaks,
-// and how to avoid that, because no page of the documentation does.
+// A harm is the code with which a consequence begins. The text that follows it must say what
+// breaks, and how to avoid that, because no page of the documentation does.
 type harm string
 
 const (

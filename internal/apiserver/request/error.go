@@ -146,7 +146,8 @@ func FromProposeError(err error) *Error {
 	case errors.Is(err, cluster.ErrNoLeader):
 		return NoLeader(time.Second, "the cluster has no leader, so this attempt changed nothing; try again")
 	case errors.Is(err, cluster.ErrWritesStopped):
-		return Errorf(http.StatusServiceUnavailable, api.CodeWritesStopped, "", "this attempt changed nothing: %s", err).WithHeader("Retry-After", "60")
+		return Errorf(http.StatusServiceUnavailable, api.CodeWritesStopped, "",
+			"this attempt changed nothing: %s", err).WithHeader("Retry-After", "60")
 	case errors.Is(err, cluster.ErrBusy):
 		return TooManyRequests(time.Second, "this attempt changed nothing: %s", err)
 	case errors.Is(err, cluster.ErrStorageVersionTooLow):
@@ -156,7 +157,8 @@ func FromProposeError(err error) *Error {
 			"the write was not committed, so this attempt changed nothing; try again").withRetryAfter(time.Second)
 	}
 	return Errorf(http.StatusServiceUnavailable, api.CodeOutcomeUnknown, "",
-		"the change may or may not have been applied. If the request had an Idempotency-Key, retry with the same key, and the change is applied only once. Otherwise, check the resource before you retry")
+		"the change may or may not have been applied. If the request had an Idempotency-Key, "+
+			"retry with the same key, and the change is applied only once. Otherwise, check the resource before you retry")
 }
 
 // AsClientError converts an error from a handler to an [Error]. It returns nil for an internal
@@ -317,7 +319,8 @@ func toFieldError(e *huma.ErrorDetail) api.FieldError {
 		return api.FieldError{Detail: TruncateInput(e.Message)}
 	}
 	if e.Message == "expected string" {
-		return api.FieldError{Field: field, Detail: fmt.Sprintf("%q must be a string, in quotation marks", TruncateInput(field))}
+		detail := fmt.Sprintf("%q must be a string, in quotation marks", TruncateInput(field))
+		return api.FieldError{Field: field, Detail: detail}
 	}
 	return api.FieldError{Field: field, Detail: fmt.Sprintf("%q: %s", TruncateInput(field), TruncateInput(e.Message))}
 }
@@ -330,5 +333,6 @@ func TruncateInput(text string) string { return english.Truncate(text, maxQuoted
 
 // InternalServerError returns the 500 error for a bug. The caller must log the cause.
 func InternalServerError() *Error {
-	return Errorf(http.StatusInternalServerError, api.CodeInternal, "", "internal error in authd; see the node's log for details")
+	return Errorf(http.StatusInternalServerError, api.CodeInternal, "",
+		"internal error in authd; see the node's log for details")
 }

@@ -145,8 +145,6 @@ func EncodeJSON(v any) []byte {
 	return append(body, '\n')
 }
 
-// This file holds conversions to API types that several resource packages use.
-
 // UnixTime converts Unix seconds from the state to a time in UTC.
 func UnixTime(seconds int64) time.Time { return time.Unix(seconds, 0).UTC() }
 

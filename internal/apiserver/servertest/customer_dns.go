@@ -38,7 +38,9 @@ type FakeCustomerDNS struct {
 }
 
 // StartAtTLD returns ctx, with an error if d.Blocked is set.
-func (d *FakeCustomerDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
+func (d *FakeCustomerDNS) StartAtTLD(
+	ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name,
+) (context.Context, error) {
 	if d.Blocked {
 		return ctx, dnsprobe.ErrTLDUnreachable
 	}
@@ -105,7 +107,9 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 }
 
 // ZoneCuts returns no zone cuts, and d.Err.
-func (d *FakeCustomerDNS) ZoneCuts(context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name) ([]dnsdata.Name, error) {
+func (d *FakeCustomerDNS) ZoneCuts(
+	context.Context, dnsprobe.Requester, dnsdata.Name, dnsdata.Name,
+) ([]dnsdata.Name, error) {
 	return nil, d.Err
 }
 

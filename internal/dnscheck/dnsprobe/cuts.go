@@ -21,7 +21,9 @@ const maxCutSearchLabels = 16
 //
 // ZoneCuts returns an error if no server of a zone answers, because a cut may then go unnoticed.
 // It still returns the cuts above that zone, whose owner could otherwise hide them.
-func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancestor dnsdata.Name) ([]dnsdata.Name, error) {
+func (p *Prober) ZoneCuts(
+	ctx context.Context, requester Requester, name, ancestor dnsdata.Name,
+) ([]dnsdata.Name, error) {
 	if ancestor == "" || name == ancestor || !name.In(ancestor) ||
 		name.NumLabels()-ancestor.NumLabels() > maxCutSearchLabels {
 		return nil, fmt.Errorf("find zone cuts: %s is not 1 to %d labels below %s", name, maxCutSearchLabels, ancestor)
@@ -68,7 +70,9 @@ func (p *Prober) ZoneCuts(ctx context.Context, requester Requester, name, ancest
 
 // findCutAt queries all servers of z for a child zone that begins at or above the given name. It
 // returns nil if there is none.
-func (p *Prober) findCutAt(ctx context.Context, requester Requester, z *zoneServers, at dnsdata.Name) (*nextHop, error) {
+func (p *Prober) findCutAt(
+	ctx context.Context, requester Requester, z *zoneServers, at dnsdata.Name,
+) (*nextHop, error) {
 	type reply struct {
 		child *nextHop
 		err   error

@@ -123,7 +123,9 @@ const maxNSECProbeServers = 3
 // It also returns 0 if no server answers a query with the DO bit, because then no resolver has the
 // zone's signatures, and if the parent has no DS record, because then no resolver trusts them. An
 // error means that the query could not be sent.
-func (p *Prober) NSECDenialTTL(ctx context.Context, requester Requester, apex, name dnsdata.Name) (time.Duration, error) {
+func (p *Prober) NSECDenialTTL(
+	ctx context.Context, requester Requester, apex, name dnsdata.Name,
+) (time.Duration, error) {
 	randomName, err := randomSibling(name)
 	if err != nil || apex == "" || !randomName.In(apex) || isPrivateName(apex) {
 		return 0, nil // name has no valid sibling that may be queried

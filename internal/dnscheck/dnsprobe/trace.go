@@ -380,7 +380,9 @@ type wildcardProbe struct {
 
 // probeWildcard queries s for a random sibling of q's name, or waits for an equivalent probe that
 // is already running.
-func (tr *questionTracer) probeWildcard(ctx context.Context, s server, apex dnsdata.Name, q zone.Question) *wildcardProbe {
+func (tr *questionTracer) probeWildcard(
+	ctx context.Context, s server, apex dnsdata.Name, q zone.Question,
+) *wildcardProbe {
 	key := wildcardProbeKey{s.address, q.Name.Parent(), q.Type}
 	tr.mu.Lock()
 	b, started := tr.wildcardProbes[key]
