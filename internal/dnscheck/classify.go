@@ -88,6 +88,7 @@ func (c classification) beginsWith(types ...dnsdata.Type) bool {
 func (c *checker) classifyRecord(r state.CustomerRecord) record {
 	var votes []classification
 	var lacking []string
+	var successor state.ID // another tenant's domain, through whose delegation authd was reached
 	for views := c.traces[questionFor(r)].Views; len(views) > 0; {
 		// Each server gets one vote, because the owner of a zone later in the alias chain controls
 		// how many views it produces.
@@ -100,9 +101,11 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 			continue // the customer listed authd's servers at the apex
 		}
 		vote := mergeClassifications(answers)
-		if r.Purpose == state.PurposeDelegation && vote.works() && c.isOtherTenantsServer(server) {
+		other, isOther := c.otherTenantsDomainOf(server)
+		if r.Purpose == state.PurposeDelegation && vote.works() && isOther {
 			// authd answers from the domain's own zone, which proves nothing.
 			vote = classification{isInconclusive: true}
+			successor = other.ID
 		}
 		votes = append(votes, vote)
 		if !vote.isGood() {
@@ -110,21 +113,37 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 		}
 	}
 	merged := mergeClassifications(votes)
+	if successor != (state.ID{}) && !merged.works() && !c.hasOuterDelegation() {
+		// The customer has given the enclosing zone to that tenant, who may never get it verified.
+		merged = classification{status: statusWrong, misconfig: misconfigOtherDomain, pointsToDomainID: successor}
+	}
 	if merged.misconfig == misconfigInconsistentServers {
 		merged.observed, merged.answer = nil, describeHosts(lacking)
 	}
 	return record{CustomerRecord: r, classification: merged}
 }
 
-// isOtherTenantsServer reports whether server is authd itself, reached through the delegation of
-// another tenant's domain.
-func (c *checker) isOtherTenantsServer(server string) bool {
+// otherTenantsDomainOf reports whether server is authd itself, reached through the delegation of
+// another tenant's domain, and returns that domain.
+func (c *checker) otherTenantsDomainOf(server string) (*state.Domain, bool) {
 	name := parseNameOrEmpty(serverHost(server))
 	if !c.isPlatformName(name) {
-		return false
+		return nil, false
 	}
 	d, ok := c.st.DomainOfTarget(name)
-	return ok && d.Tenant != c.domain.Tenant
+	return d, ok && d.Tenant != c.domain.Tenant
+}
+
+// hasOuterDelegation reports whether the customer still delegates a zone above the domain to its
+// tenant.
+func (c *checker) hasOuterDelegation() bool {
+	isDelegated := func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated && d.Health().HasProof() }
+	for n := range c.domain.Name.Parent().Suffixes() {
+		if slices.ContainsFunc(c.st.TenantDomainsNamed(c.domain.Tenant, n), isDelegated) {
+			return true
+		}
+	}
+	return false
 }
 
 // mergeClassifications combines the answers of a zone's servers. A record counts as found if at least

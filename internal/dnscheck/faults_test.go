@@ -324,3 +324,42 @@ func TestExtraNSRecordDoesNotEndOwnership(t *testing.T) {
 		t.Errorf("with only the stranger's records, the domain is %s, want lost", d.State)
 	}
 }
+
+// authd answers for an inner zone whichever tenant's delegation leads there. The successor's domain
+// stays pending here, as it does beside an extra NS record, so it displaces nothing.
+func TestInnerZoneIsLostWithDelegationToOtherTenant(t *testing.T) {
+	f := newFaultyDNS(t, "delegated")
+	for _, words := range [][]string{
+		{"news.bank.test", "delegated", "stranger"},
+		{"in.news.bank.test", "delegated", "shop"},
+	} {
+		if err := f.addDomain(words); err != nil {
+			t.Fatal(err)
+		}
+	}
+	successor, inner := f.domain(1), f.domain(2)
+	f.publish(inner.CustomerRecords())
+	for i := range f.views[inner.Name] {
+		f.views[inner.Name][i].Server = successor.Servers[i].Name.String() + "/192.0.2.53"
+	}
+	checkInner := func() state.DomainState {
+		check, err := dnscheck.Check(t.Context(), f, f.st, f.domain(2), state.ID{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		check.Requested = true
+		f.mustApply(state.NewDNSCheck(f.domain(2), check))
+		return f.domain(2).State
+	}
+
+	f.publish(append(f.domain(0).CustomerRecords(), successor.CustomerRecords()...))
+	f.verify()
+	if got := checkInner(); got != state.DomainVerified {
+		t.Errorf("with both tenants' records, the inner domain is %s, want verified", got)
+	}
+	f.publish(successor.CustomerRecords())
+	f.verify()
+	if got := checkInner(); got != state.DomainLost {
+		t.Errorf("with only the successor's records, the inner domain is %s, want lost", got)
+	}
+}
