@@ -339,8 +339,7 @@ func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error)
 	if err != nil {
 		return nil, err
 	}
-	c := l.CheckParent(ctx, apex)
-	return c.resolvable && !c.isAssumed, nil
+	return l.CheckParent(ctx, apex).wasAnswered(), nil
 }
 
 // Issues implements [cluster.LeaderJobs]. It returns nil unless this node is the leader.

@@ -49,7 +49,7 @@ func (l *Leader) CheckParent(ctx context.Context, apex dnsdata.Name) ParentCheck
 	check := l.parentCheckFlights.DoChan(string(apex), func() (any, error) {
 		// The check continues if the first caller gives up, because others may be waiting.
 		c := l.runParentCheck(apex)
-		if t := l.term.Load(); t != nil && c.resolvable {
+		if t := l.term.Load(); t != nil && c.wasAnswered() {
 			t.parentChecker.resolvedZones.Store(apex, true)
 		}
 		return c, nil
@@ -131,7 +131,7 @@ func nameServerAddresses(st state.State) (list []netip.Addr) {
 // leader starts over within maxFirstParentCheckDelay.
 type parentChecker struct {
 	*term
-	// resolvedZones holds the zones that any check has found resolvable, including checks on
+	// resolvedZones holds the zones for which any check has had an answer, including checks on
 	// request, such as those of "authd init".
 	resolvedZones sync.Map
 
@@ -149,6 +149,7 @@ type parentCheckHistory struct {
 	unansweredReason     string    // why the last check got no answer, or ""
 	unansweredSince      time.Time // when checks stopped getting answers
 	health               zoneHealth
+	wasAssumed           bool // a check has found a correct delegation to addresses that NAT may hide
 }
 
 func (pc *parentChecker) run() {
@@ -224,6 +225,7 @@ func (pc *parentChecker) recordCheck(c ParentCheck, now time.Time) {
 		}
 	}
 	z.lastAnsweredCheck = c
+	z.wasAssumed = z.wasAssumed || c.isAssumed
 }
 
 // resolvesOnOtherNode reports whether another node can resolve the zone.
@@ -273,7 +275,7 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 		case z.isDown(p, now):
 			issue.Message = "receivers cannot resolve " + apex + ": " + check.downReason
 			issue.Cause = check.downCause
-			issue.BreaksMail = p.HasEverResolved && !check.resolvableFromOtherNode
+			issue.BreaksMail = (p.HasEverResolved || z.wasAssumed) && !check.resolvableFromOtherNode
 		case z.unansweredReason != "" && now.Sub(z.unansweredSince) >= parentUnreachableIssueDelay:
 			issue.Message = "cannot check the delegation of " + apex +
 				", because no server of the parent zone has responded for a day: " + z.unansweredReason
@@ -287,6 +289,11 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 			issue.Kind = api.IssueInstallIncomplete
 			issue.Message = "no node has ever reached the public addresses of " + apex + ". Open port 53 " +
 				"there, and then run on a machine outside your network: dig +trace SOA " + apex
+		case check.isAssumed:
+			issue.Kind = api.IssueInstallIncomplete
+			issue.Message = "the leader cannot reach the public addresses of " + apex + ". That is normal " +
+				"behind some NAT routers, but a closed port 53 looks the same. To tell them apart, run on a " +
+				"machine outside your network: dig +trace SOA " + apex
 		default:
 			continue
 		}

@@ -68,6 +68,9 @@ type ParentCheck struct {
 	resolvableFromOtherNode bool
 }
 
+// wasAnswered reports whether the zone is resolvable, and an answer has shown that.
+func (c ParentCheck) wasAnswered() bool { return c.resolvable && !c.isAssumed }
+
 // An unreachableServer is an address of a name server that did not answer.
 type unreachableServer struct {
 	Name    dnsdata.Name

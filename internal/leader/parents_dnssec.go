@@ -332,7 +332,7 @@ func (pc *parentChecker) parentStatusChanges(st state.State) (list []platform.Re
 			Apex:           apex,
 			HasDS:          isSigned && ds,
 			AllServersSign: isSigned && st.PlatformConfig().NodesHidden() && !hasUnsigned,
-			Resolvable:     check.resolvable || resolved,
+			Resolvable:     check.wasAnswered() || resolved,
 		}
 		signingChanged := status.HasDS != p.HasDS || status.AllServersSign != (p.AllServersSignSince != 0)
 		if signingChanged || status.Resolvable && !p.HasEverResolved {

@@ -569,6 +569,48 @@ func TestZoneIsNotMarkedForLeadersOwnFault(t *testing.T) {
 	})
 }
 
+// Silence behind NAT proves nothing either way. The operator must learn of it, and it must not stop
+// mail while the registrar still has the name servers' former addresses.
+func TestAssumptionBehindNATIsNoEvidence(t *testing.T) {
+	apex, delegation := parseName(t, "p-dns.test."), defaultDelegation
+	l, n := newTestLeader(t, func(config *Config) {
+		config.IsHiddenByNAT = func(netip.Addr) bool { return true }
+		config.QueryParentZone = func(context.Context, dnsdata.Name) (zone.ParentView, error) {
+			view := zone.ParentView{Servers: []zone.ParentServer{parentServerWith(t, delegation)}}
+			for _, g := range view.Servers[0].Glue {
+				view.Hosts = append(view.Hosts, zone.ParentHost{Address: g.Address, QueryProblem: "query timed out"})
+			}
+			return view, nil
+		}
+	})
+	checker, now := l.term.Load().parentChecker, time.Now()
+	checker.dueZones(now)
+	check := func() []cluster.Issue {
+		for range failedChecksUntilZoneDown {
+			checker.recordCheck(l.CheckParent(t.Context(), apex), now)
+		}
+		for _, c := range checker.parentStatusChanges(n.State()) {
+			n.apply(c)
+		}
+		return checker.issues(now)
+	}
+
+	if got, want := issueKinds(check()), "install_incomplete p-dns.test"; got != want {
+		t.Errorf("issues without any answer = %q, want %q", got, want)
+	}
+	delegation = "ns1=192.0.2.99 ns2=192.0.2.99"
+	if got := check(); issueKinds(got) != "delegation_wrong p-dns.test" || got[0].BreaksMail {
+		t.Errorf("issues with the former addresses = %+v, want delegation_wrong without BreaksMail", got)
+	}
+	if got := checker.zoneStatusChanges(n.State(), now); len(got) > 0 {
+		t.Errorf("zoneStatusChanges() with the former addresses = %+v, want none", got)
+	}
+	delegation = ""
+	if got := check(); issueKinds(got) != "delegation_wrong p-dns.test" || !got[0].BreaksMail {
+		t.Errorf("issues without a delegation = %+v, want delegation_wrong with BreaksMail", got)
+	}
+}
+
 // A NAT router may hide the name servers from the nodes behind it, and only those.
 func TestSilenceBehindNAT(t *testing.T) {
 	const ns1, ns2, other = "192.0.2.53", "192.0.2.54", "192.0.2.99"
