@@ -191,6 +191,7 @@ func (o *harmObserver) send(c *simCustomer, m *sentMail) {
 	}
 	if !canSend {
 		o.note("stopped", c, c.from, a.Problem.Code)
+		o.checkKeysOfStoppedMail(c)
 		m.workedAt = time.Now()
 		return
 	}
@@ -259,6 +260,20 @@ func (o *harmObserver) sign(c *simCustomer, m *sentMail, canSend bool) {
 		return
 	}
 	o.note("dkim", c, "no RSA signature for "+c.from)
+}
+
+// checkKeysOfStoppedMail notes that a domain has ceased to sign with RSA while its customer's address
+// cannot send. That harm begins with the change of the keys, and not when the mail resumes.
+func (o *harmObserver) checkKeysOfStoppedMail(c *simCustomer) {
+	resp := o.s.DoAs("signer", "GET", "/v1/dkim/"+c.domain, "")
+	if resp.Code == http.StatusNotFound {
+		return
+	}
+	keys := servertest.Decode[api.VaultSigningReply](o.s, resp).Data.Selectors
+	isOwnRSA := func(k api.SigningKey) bool { return k.Algorithm == "rsa" && k.Domain == c.domain }
+	if len(keys) > 0 && !slices.ContainsFunc(keys, isOwnRSA) {
+		o.note("dkim", c, "no RSA signature for "+c.from)
+	}
 }
 
 // listedAddresses returns one address for each ip4 mechanism of a pool and of its includes.
