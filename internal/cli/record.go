@@ -11,6 +11,7 @@ import (
 	"authd/api"
 	"authd/api/english"
 	"authd/internal/cli/importfile"
+	"authd/internal/cmdenv"
 	"authd/zone/dnsdata"
 )
 
@@ -138,6 +139,7 @@ func (c *recordListCmd) Run(s *session) error {
 		return err
 	}
 	list := newZoneListing(served.Items, extra.Items, loc.apex)
+	s.Stdout = cmdenv.Unwrapped(s.Stdout) // a wrapped comment would make the zone file invalid
 	return s.printTableOrJSON(list, func(w io.Writer) {
 		for _, set := range list.Items {
 			for i, v := range set.Values {
