@@ -10,8 +10,8 @@ release vuln bench rehearsal: export GOTOOLCHAIN := $(TOOLCHAIN)
 .PHONY: build test test-all test-long test-race test-system fuzz lint vuln record screenshots release bench chaos rehearsal
 build: # ./authd, with its version
 	.ci/build . ./cmd/authd
-test: # needs only Go; many tests wait, so more run at once than there are processors
-	go test -timeout 45m -p 4 -parallel 8 $(ARGS) ./...
+test: # needs only Go; many tests wait, so several run on each processor, and the slowest start first
+	go test -timeout 45m -p 4 -parallel 8 $(ARGS) ./state ./test/... ./...
 	go -C examples test $(ARGS) ./helpdesk ./keyfiles
 test-all: programs # adds slow tests and real servers, which it installs; those that wait start first
 	$(FULL) $(ARGS) ./test/... ./...

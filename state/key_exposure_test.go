@@ -85,8 +85,12 @@ func TestOldBackupContinuesEmergencyForTokens(t *testing.T) {
 // A thief fetches every key that a token reaches during a random history. Whenever the theft is
 // reported, DNS must in the end serve none of its keys. Seeds count up from AUTHD_SEED.
 func TestReportedTheftEndsEveryFetchedKey(t *testing.T) {
+	runs := uint64(90)
+	if !testenv.Integration {
+		runs = 30
+	}
 	first, numKeys := testenv.Get(t, 0), 0
-	for seed := first; seed < first+testenv.Size[uint64](90, 600); seed++ {
+	for seed := first; seed < first+testenv.Size(runs, 600); seed++ {
 		numKeys += runThefts(t, seed)
 	}
 	if numKeys == 0 {

@@ -233,7 +233,7 @@ func TestEveryFieldHasAnOrdinaryChange(t *testing.T) {
 
 // TestOrdinaryChanges requires that a change does exactly the harm that authd announced before it.
 // Editing a record may do less, because authd does not know whether anything depends on it.
-// The short run tries a sample of the changes.
+// The quick size is a sample of the changes.
 func TestOrdinaryChanges(t *testing.T) {
 	for i, change := range ordinaryChanges() {
 		if !testenv.Integration && i%11 != 1 {
