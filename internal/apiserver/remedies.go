@@ -24,9 +24,9 @@ var usualRemedies = map[api.IssueKind]string{
 		"mode 600. The node notices it by itself",
 	api.IssueNodeFenced: "Fix the cause, which is usually the disk, and run on SUBJECT: systemctl restart authd-dns. " +
 		"If that must wait, stop the node and run: authd node set SUBJECT --down --reason REASON",
-	api.IssueConfigNotApplied: "On SUBJECT, correct what this reports: authd serve --check --config " +
-		"/etc/authd-dns/authd.toml. If another program has a port, stop it. Then run: systemctl restart authd-dns. " +
-		"A web server may instead keep port 443, and proxy the setup page",
+	api.IssueConfigNotApplied: "If a web server has port 443 on SUBJECT, have it proxy the setup page. " +
+		"Otherwise, stop the program that has a port of the node, or correct what this reports there: " +
+		"authd serve --check --config /etc/authd-dns/authd.toml. Then run: systemctl restart authd-dns",
 	api.IssueNodeNotServing: "On SUBJECT, stop the program that has the DNS port. If there is none, correct " +
 		"dns.listen in authd.toml, and run: systemctl restart authd-dns",
 	api.IssueNoLeader: "First check the status on each node. If one has a leader, repair the network between them. " +
