@@ -103,6 +103,23 @@ func TestLocalizeTimes(t *testing.T) {
 	}
 }
 
+func TestClusterPageDoesNotJudgeSilentNode(t *testing.T) {
+	for want, other := range map[string]api.Member{
+		"DNS is served by 1 of 2 nodes.":          {ID: "node-2", Healthy: true, AppliedIndex: 7},
+		"DNS is served by at least 1 of 2 nodes.": {ID: "node-2"},
+	} {
+		serving := api.Member{ID: "node-1", Healthy: true, ServesDNS: true, AppliedIndex: 7}
+		responses := map[string]any{
+			"GET /v1/status":      api.Status{Nodes: []api.Member{serving, other}},
+			"GET /v1/zones":       struct{}{},
+			"GET /v1/nameservers": struct{}{},
+		}
+		if text := webuitest.Text(pageAsAdmin(t, responses, "/cluster", "")); !strings.Contains(text, want) {
+			t.Errorf("with %+v, /cluster does not contain %q:\n%s", other, want, text)
+		}
+	}
+}
+
 func TestPagesNameCommands(t *testing.T) {
 	responses := map[string]any{
 		"GET /v1/domains":      api.DomainList{},

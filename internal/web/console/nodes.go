@@ -141,13 +141,15 @@ func (req *request) serveCluster() error {
 		return err
 	}
 	p := clusterPage{Leader: c.LeaderID, Rows: nodeRows(&c), Todo: req.issueItems(&c)}
-	numServing := 0
+	numServing, qualifier := 0, ""
 	for _, n := range c.Nodes {
 		if n.ServesDNS {
 			numServing++
+		} else if !n.Healthy && n.AppliedIndex == 0 {
+			qualifier = "at least " // it did not respond, but may still answer DNS
 		}
 	}
-	p.Text = fmt.Sprintf("DNS is served by %d of %s.", numServing, english.Count(len(c.Nodes), "node"))
+	p.Text = fmt.Sprintf("DNS is served by %s%d of %s.", qualifier, numServing, english.Count(len(c.Nodes), "node"))
 	p.Zones, err = req.zoneRows(false)
 	if err != nil {
 		return err
