@@ -21,7 +21,8 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	b := newBrowser(env)
 	b.signIn(env.Tokens["staff"])
 	for address, want := range map[string][]string{
-		"orders@customer.example": {"Mail from orders@customer.example can be sent", "View customer.example"},
+		"orders@customer.example": {"Mail from orders@customer.example can be sent", "View customer.example",
+			"an earlier check of the customer’s DNS, as of "},
 		"orders@waits.example": {"Mail from orders@waits.example is deferred",
 			"Add this record", "Add a setup link"},
 		"orders@stranger.example":           {"No results for “stranger.example”"},

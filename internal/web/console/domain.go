@@ -312,7 +312,8 @@ type mailCheckPage struct {
 	api.MailCheck
 	Title          string
 	Problems       []problemRow
-	OfferSetupLink bool // the customer must act
+	OfferSetupLink bool   // the customer must act
+	KnownAsOf      string // when the customer's DNS was last seen, or "" if that is unknown
 }
 
 func (req *request) serveMailCheck() error {
@@ -332,5 +333,11 @@ func (req *request) serveMailCheck() error {
 	p := mailCheckPage{MailCheck: check, Title: "Mail from " + address + " " + check.Sender.Action.Summary()}
 	p.Problems = req.problemRows(check.Problems())
 	p.OfferSetupLink = check.Domain != nil && check.Domain.Status == api.StatusNeedsCustomer
+	if check.Domain != nil {
+		details, err := req.GetDomainDetails(req.ctx, check.Domain.ID, api.WithAge())
+		if err == nil && details.DNSKnownAsOf != nil {
+			p.KnownAsOf = formatDayWithTimeIfToday(req.now, *details.DNSKnownAsOf)
+		}
+	}
 	return req.render("/domains", "mail-check", p)
 }
