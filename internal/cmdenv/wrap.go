@@ -57,12 +57,14 @@ var (
 )
 
 // wrapLine breaks line if it is prose, and gives the new lines its indentation. A gap between
-// columns marks a table, and an indented line without a full stop is a command or a record.
+// columns marks a table, and an indented line without a full stop is a command or a record,
+// unless it is a warning.
 func wrapLine(line string, width int) string {
 	rest := strings.TrimLeft(line, " ")
 	indent := line[:len(line)-len(rest)]
 	isTable := strings.Contains(rest, "  ") || strings.Contains(rest, "\t")
-	if utf8.RuneCountInString(line) <= width || isTable || indent != "" && !sentenceEnd.MatchString(rest) {
+	isProse := indent == "" || sentenceEnd.MatchString(rest) || strings.HasPrefix(rest, "warning: ")
+	if utf8.RuneCountInString(line) <= width || isTable || !isProse {
 		return line
 	}
 	var b strings.Builder

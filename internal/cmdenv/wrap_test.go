@@ -20,6 +20,7 @@ func TestWrappingWriter(t *testing.T) {
 	for _, tt := range []struct{ format, copied string }{
 		{"% Type yes to continue: ", ""},
 		{"  %\n\n%\n", ""},
+		{"  warning: stopped: tenant acme can no longer send from acme.example\n", ""},
 		{"% Run: @\n", ". authd-dev/env"},
 		{"% Use @. % %\n", "authd pool set default --tracking edge.p-dns.test. --dry-run"},
 		{"  % Use @ first. %\n", "systemctl restart authd-dns"},
