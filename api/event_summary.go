@@ -70,7 +70,7 @@ var eventWords = map[string]string{
 	"dmarc_policy":          "DMARC policy",
 	"dkim_selectors":        "DKIM selectors",
 	"kek_version":           "KEK version",
-	"from_domains":          "From names",
+	"from_domains":          "From domains",
 	"return_path_domain":    "bounce host",
 	"tracking_domain":       "link host",
 	"tracking":              "link targets",

@@ -55,7 +55,7 @@ type MailCheck struct {
 	Tenant string  `json:"tenant"`
 	Sender Sender  `json:"sender"`
 	Domain *Domain `json:"domain"` // the tenant's domain for that name, or nil
-	Issues []Issue `json:"issues"` // the cluster's urgent issues; empty if the token may not read them
+	Issues []Issue `json:"issues"` // the cluster's critical issues; empty if the token may not read them
 }
 
 // Problems returns the reason why mail is not sent, if there is one, and then the domain's problems,
@@ -70,7 +70,7 @@ func (c *MailCheck) Problems() (list []DomainProblem) {
 	return list
 }
 
-// CheckMail combines [Client.GetSender] with the sending domain and the cluster's urgent issues. It
+// CheckMail combines [Client.GetSender] with the sending domain and the cluster's critical issues. It
 // causes no DNS check. from is a domain name in lower-case ASCII.
 //
 // If tenant is empty, it is the tenant that owns the name or waits for it. The error then has

@@ -114,7 +114,7 @@ func probeNodes(
 		domains = items
 		took := time.Since(start).Round(time.Millisecond)
 		_, err = fmt.Fprintf(w, "%s responded in %s: %s\n", n.address, took,
-			english.Count(len(items), "From: domain"))
+			english.Count(len(items), "From domain"))
 		if err != nil {
 			return domains, problems, err
 		}

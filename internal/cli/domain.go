@@ -238,7 +238,7 @@ func (c *domainShowCmd) Run(s *session) error {
 	return s.printTableOrJSON(d, func(w io.Writer) {
 		printDomain(w, &d.Domain)
 		if len(d.Keys) > 0 {
-			fmt.Fprintf(w, "\nKeys, which sign for the listed names up to %s:\n\n", d.SigningScope)
+			fmt.Fprintf(w, "\nKeys, which can sign for From domains at or below %s:\n\n", d.SigningScope)
 			printKeys(w, d.Keys)
 		}
 		printDMARCResults(w, &d)

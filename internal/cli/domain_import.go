@@ -47,7 +47,7 @@ rejected. To ignore a column, prefix its name with #.
     pool              pool ID (default: the tenant's)
     from_domains      up to ten domains of From: addresses, separated by spaces
                       (default: the domain itself, and its signing_scope)
-    signing_scope     with key_file, the highest From: domain that the key may sign for
+    signing_scope     with key_file, the highest From domain that the key may sign for
                       (default: the highest of from_domains and the domain itself)
     cname_targets     in CNAME mode, the customer's existing CNAMEs and their targets;
                       empty if the key is published as a TXT record

@@ -43,7 +43,7 @@ type tokenAddCmd struct {
 	NeverExpires bool   `xor:"ttl" help:"Keep an admin token valid until it is revoked."`
 
 	Tenant       string `placeholder:"ID" help:"Restrict a mail server to this tenant's keys."`
-	EnforcesFrom bool   `help:"Declare that the mail server restricts each tenant to its own From: domains."`
+	EnforcesFrom bool   `help:"Declare that the mail server restricts each tenant to its own From domains."`
 	KeyLocation  string `placeholder:"nodes" enum:"nodes," default:"" help:"Let the nodes sign, and keep the keys."`
 
 	MaxSignaturesPerMinute uint32 `placeholder:"N" help:"With --key-location nodes, the limit on each node."`

@@ -273,7 +273,7 @@ func describeSnapshot(st state.State) string {
 	fmt.Fprintf(&b, " highest serial %d\n", serial)
 	fmt.Fprintf(&b, "keys: %d", numKeys)
 	for _, stage := range slices.Sorted(maps.Keys(stages)) {
-		fmt.Fprintf(&b, ", %d %s", stages[stage], stage)
+		fmt.Fprintf(&b, ", %d %s", stages[stage], strings.Replace(stage, "standby", "next", 1))
 	}
 	b.WriteString("\n")
 	for p := range st.PlatformConfig().AllZones() {
