@@ -363,7 +363,10 @@ type domainSetCmd struct {
 }
 
 func (domainSetCmd) Help() string {
-	return `A domain signs only for its own name and its From domains. Only an admin can list a name above it,
+	return `Another address at one of the From domains needs no change. For one at a subdomain, list that name
+in --from-domains, together with the present ones. For an unrelated name, use "authd domain add".
+
+A domain signs only for its own name and its From domains. Only an admin can list a name above it,
 except X for a delegated send.X. An empty --signing-scope permits the highest name that the customer's
 DNS allows. If the change can harm mail, the command says how, and asks for confirmation.
 
@@ -405,6 +408,9 @@ func (c *domainSetCmd) set(s *session) (err error) {
 		fmt.Fprintf(w, "%s updated\n", d.Name)
 		if len(c.FromDomains) > 0 || renamesHost {
 			printProblems(w, d.Problems)
+			if d.HasProblem("not_checked_yet") {
+				fmt.Fprintf(w, "\nTo check now, run: authd domain verify %s\n", d.ID)
+			}
 		}
 		setsPolicy := c.DMARCPolicy != nil && *c.DMARCPolicy != ""
 		if parent := registeredDomain(d.Name); setsPolicy && d.Mode == api.ModeDelegated && parent != d.Name {
