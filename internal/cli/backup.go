@@ -16,7 +16,9 @@ type backupCmd struct {
 }
 
 func (backupCmd) Help() string {
-	return `    authd backup save authd-2026-11-21.snapshot
+	return `To restore a backup, see --restore in "authd init --help".
+
+    authd backup save authd-2026-11-21.snapshot
     authd backup verify authd-2026-11-21.snapshot
 `
 }

@@ -38,7 +38,7 @@ func finishInstallation(env *cmdenv.Env, in *node.Installer, finish func(*sessio
 		err = hintError{err, "Fix the cause, and repeat the command."}
 	}
 	if err != nil && env.Ctx.Err() != nil {
-		return errors.New("interrupted: the node keeps running. To resume, repeat the command")
+		return errors.New("interrupted: nothing was undone. To resume, repeat the command")
 	}
 	return err
 }

@@ -111,6 +111,8 @@ command shows the required records, the published records, and the changes to ma
 make resolvers wait for servers that no longer exist. A DS record that matches none of the zone's
 keys makes validating resolvers reject all answers.
 
+The exit status is 0 even if the delegation is incorrect. For monitoring, use "authd status".
+
     authd zone check
     authd zone check p-dns.test
 `
