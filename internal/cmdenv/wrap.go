@@ -64,7 +64,8 @@ func wrapLine(line string, width int) string {
 	indent := line[:len(line)-len(rest)]
 	isTable := strings.Contains(rest, "  ") || strings.Contains(rest, "\t")
 	isProse := indent == "" || sentenceEnd.MatchString(rest) || strings.HasPrefix(rest, "warning: ")
-	if utf8.RuneCountInString(line) <= width || isTable || !isProse {
+	isZoneComment := strings.HasPrefix(rest, "; ") // its second line would be read as a record
+	if utf8.RuneCountInString(line) <= width || isTable || isZoneComment || !isProse {
 		return line
 	}
 	var b strings.Builder
