@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -24,45 +25,45 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	if _, err := os.Stat(pebblePath); err != nil {
 		testnet.FailUnlessShort(t, "%v: make programs", err)
 	}
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
 	// Make the nodes trust Pebble's own TLS certificate.
-	l.Setenv("SSL_CERT_FILE", filepath.Join(l.dir, "pebble.pem"))
-	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
-	env.startResolver()
-	roots := env.startPebble("127.0.0.1", 60)
-	env.restartWithLabResolver()
+	l.Setenv("SSL_CERT_FILE", filepath.Join(l.Dir, "pebble.pem"))
+	env := testbed.StartInternet(testbed.StartCluster(l, testbed.Build(l, "")))
+	testbed.StartResolver(env.Lab)
+	roots := startPebble(env.Lab, "127.0.0.1", 60)
+	env.RestartWithResolver()
 	patchSettings := func(change map[string]any) {
-		env.mustRequest(1, "PATCH", "/v1/settings?wait=propagated", change, nil)
+		env.Request(1, "PATCH", "/v1/settings?wait=propagated", change, nil)
 	}
 	const directory = "https://127.0.0.1:14000/dir"
-	if resp, err := env.tryRequest(1, "PATCH", "/v1/settings",
-		map[string]any{"acme_directory": directory}); err != nil || resp.status != http.StatusUnprocessableEntity {
+	if resp, err := env.TryRequest(1, "PATCH", "/v1/settings",
+		map[string]any{"acme_directory": directory}); err != nil || resp.Status != http.StatusUnprocessableEntity {
 		t.Errorf("enabling ACME with verification off = %v, %v; want status 422", resp, err)
 	}
-	env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	env.Request(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 	start := time.Now()
 	patchSettings(map[string]any{"acme_directory": directory})
 
 	var first *x509.Certificate
-	env.eventually(labSettleTimeout, "a public certificate", func() (err error) {
+	env.Eventually(testbed.Timeout, "a public certificate", func() (err error) {
 		first, err = fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css")
 		return err
 	})
 	t.Logf("%s after enabling ACME, the nodes serve a certificate for %s",
 		time.Since(start).Round(time.Second), strings.Join(first.DNSNames, " and "))
-	for i := 1; i <= numLabNodes; i++ {
-		addr := strings.TrimPrefix(env.apiURL(i), "https://")
-		env.eventually(labSettleTimeout, fmt.Sprint("the certificate at node ", i), func() error {
+	for i := 1; i <= testbed.NumNodes; i++ {
+		addr := strings.TrimPrefix(env.APIURL(i), "https://")
+		env.Eventually(testbed.Timeout, fmt.Sprint("the certificate at node ", i), func() error {
 			cert, err := fetchServedCertificate(roots, addr, "api.p-dns.test", "/health", "application/json")
 			if err == nil && !cert.Equal(first) {
 				err = errors.New("node serves a different certificate than the first one")
 			}
 			return err
 		})
-		env.mustRequest(i, "GET", "/health", nil, nil) // clients that trust only ca.pem still work
+		env.Request(i, "GET", "/health", nil, nil) // clients that trust only ca.pem still work
 	}
 	for _, host := range []string{"api.p-dns.test", "setup.p-dns.test"} {
 		for _, path := range []string{"/health", "/v1/status", "/login"} {
@@ -72,7 +73,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 			}
 		}
 	}
-	env.eventually(labSettleTimeout, "the renewed certificate", func() error {
+	env.Eventually(testbed.Timeout, "the renewed certificate", func() error {
 		next, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css")
 		if err == nil && next.Equal(first) {
 			err = errors.New("node still serves the first certificate")
@@ -80,7 +81,7 @@ func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 		return err
 	})
 	patchSettings(map[string]any{"acme_directory": ""})
-	env.eventually(labSettleTimeout, "the public certificate to be withdrawn", func() error {
+	env.Eventually(testbed.Timeout, "the public certificate to be withdrawn", func() error {
 		_, err := fetchServedCertificate(roots, "127.0.0.1:443", "setup.p-dns.test", "/static/pages.css", "text/css")
 		if err == nil {
 			return errors.New("node still serves a public certificate")
@@ -98,7 +99,7 @@ func fetchServedCertificate(roots *x509.CertPool, addr, host, path, contentType 
 			return new(net.Dialer).DialContext(ctx, network, addr)
 		},
 	}
-	resp, err := (&http.Client{Timeout: labSettleTimeout, Transport: transport}).Get("https://" + host + path)
+	resp, err := (&http.Client{Timeout: testbed.Timeout, Transport: transport}).Get("https://" + host + path)
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,9 @@ package e2e_test
 import (
 	"strings"
 	"testing"
+
+	"authd/test/guidetest"
+	"authd/test/testnet"
 )
 
 // hasNoAgentScript fails if the machine has an agent's token.
@@ -55,9 +58,9 @@ if $check >/etc/owned.out 2>&1; then exit 1; fi
 grep 'token.*permission denied' /etc/owned.out`
 
 // protectAgentFilesCommands returns the guide's commands that set who may access the agent's files.
-func protectAgentFilesCommands(l *lab) string {
+func protectAgentFilesCommands(l *testnet.Lab) string {
 	l.Helper()
-	commands, _, _ := strings.Cut(signingDocExample(l, "chown -R"), "systemctl")
+	commands, _, _ := strings.Cut(guidetest.Example(l, "../../docs/how-to/mail-servers.md", "chown -R"), "systemctl")
 	return commands
 }
 
@@ -66,11 +69,11 @@ func (env *freshHostEnv) startAgentOnNode() {
 	env.Helper()
 	env.runOnMachine(env.adaptCommands(`apt-get install -y /root/authd-dns-agent_*_amd64.deb
 cd /etc/authd-dns-agent
-` + commandsInSection(env.lab, "../../docs/how-to/mail-servers.md", "## 1. Create a token")[0] + `
+` + commandsInSection(env.Lab, "../../docs/how-to/mail-servers.md", "## 1. Create a token")[0] + `
 cp /etc/authd-dns/ca.pem .
 sed -i 's|^nodes = .*|nodes = ["https://` + env.address + `:8301"]|' agent.toml
 printf '[milter]\nlisten = ["127.0.0.1:8891"]\n' >>agent.toml
-` + protectAgentFilesCommands(env.lab) + `mv signer.token token
+` + protectAgentFilesCommands(env.Lab) + `mv signer.token token
 systemctl enable --now authd-dns-agent`))
 	env.runOnMachine(checkAgentIsolationScript)
 	env.runOnMachine(agentCannotEditScript)
@@ -78,11 +81,11 @@ systemctl enable --now authd-dns-agent`))
 
 func TestInitWaitsForAgentPackageUnderSystemd(t *testing.T) {
 	requireSystemd(t)
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	l.makeReleaseWithTags("packages", "")
+	makeReleaseWithTags(l, "packages", "")
 	env := newSystemdEnv(l)
 	env.startFreshMachine(env.address)
 	const create = "authd init p.acme.example --yes --no-wait"
@@ -100,10 +103,10 @@ func TestInitWaitsForAgentPackageUnderSystemd(t *testing.T) {
 // which "authd init" has set up. The agent and the backups must keep working.
 func (env *freshHostEnv) addOwnCertificate() {
 	env.Helper()
-	commands := commandsInSection(env.lab, "../../docs/reference/machines.md", "## Certificates")
+	commands := commandsInSection(env.Lab, "../../docs/reference/machines.md", "## Certificates")
 	install, configure := commands[0], commands[1]
 	issue := func(names string) {
-		env.runProgram("sh", "-ec", `cd $0
+		env.Run("sh", "-ec", `cd $0
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj '/CN=Public CA' -addext subjectAltName=$1 \
     -keyout privkey.pem -out fullchain.pem`, env.rootHomeDir(env.address), names)
 		env.runOnMachine("cd /root; " + install + "\n" + stopNodeScript)

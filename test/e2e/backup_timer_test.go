@@ -5,6 +5,9 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // fullDiskScript runs the backup service on a small file system. $1 is the directory of its
@@ -49,26 +52,26 @@ want 9
 
 // TestBackupServiceOnFullDisk runs the commands of deploy/authd-dns-backup.service.
 func TestBackupServiceOnFullDisk(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	c := l.startAuthdDev(l.buildAuthd("lab"))
+	c := testbed.StartCluster(l, testbed.Build(l, "lab"))
 	unit, err := os.ReadFile("../../deploy/authd-dns-backup.service")
 	if err != nil {
 		t.Fatal(err)
 	}
-	text := strings.NewReplacer("\\\n", " ", "%%", "%", "/usr/bin/authd", c.binary).Replace(string(unit))
+	text := strings.NewReplacer("\\\n", " ", "%%", "%", "/usr/bin/authd", c.Binary).Replace(string(unit))
 	var commands []string
 	for _, match := range regexp.MustCompile(`(?m)^ExecStart\w*=(.*)`).FindAllStringSubmatch(text, -1) {
 		commands = append(commands, match[1])
 	}
-	l.writeFile("backup/service", strings.Join(commands, "\n"))
+	l.WriteFile("backup/service", strings.Join(commands, "\n"))
 	var token struct{ Secret string }
-	c.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]string{"role": "backup"}, &token)
-	l.runProgram("chmod", "600", l.writeFile("backup/token", token.Secret))
-	dir := l.dir + "/backup"
-	l.runProgram("cp", c.caFile(), dir+"/ca.pem")
-	script := "export AUTHD_ADDR=" + c.apiURL(1) + strings.ReplaceAll(fullDiskScript, "authd ", c.binary+" ")
-	l.runProgram("unshare", "--mount", "bash", "-exc", script, "bash", dir)
+	c.Request(1, "POST", "/v1/tokens?wait=propagated", map[string]string{"role": "backup"}, &token)
+	l.Run("chmod", "600", l.WriteFile("backup/token", token.Secret))
+	dir := l.Dir + "/backup"
+	l.Run("cp", c.CAFile(), dir+"/ca.pem")
+	script := "export AUTHD_ADDR=" + c.APIURL(1) + strings.ReplaceAll(fullDiskScript, "authd ", c.Binary+" ")
+	l.Run("unshare", "--mount", "bash", "-exc", script, "bash", dir)
 }

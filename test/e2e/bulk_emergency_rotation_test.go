@@ -1,7 +1,6 @@
 package e2e_test
 
 import (
-	"bytes"
 	"fmt"
 	"net"
 	"os"
@@ -15,10 +14,11 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	backup "authd/cluster"
 	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // These constants configure the bulk emergency rotation test.
@@ -37,19 +37,19 @@ const (
 // while it queries three nodes for a sample of the names every 10 ms. After the grace period, it
 // checks all names on all nodes. It only logs the timings, which depend on the machine.
 func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
 	domains := testenv.Size(1000, 10_000)
-	c := l.startAuthdDev(l.buildAuthd("lab"))
-	domainIDs := c.importCNAMEDomains(domains)
-	c.restartWithClockOffset(standbyReadyDelay)
-	before := c.fetchSnapshot()
+	c := testbed.StartCluster(l, testbed.Build(l, "lab"))
+	domainIDs := importCNAMEDomains(c, domains)
+	c.RestartWithClockOffset(standbyReadyDelay)
+	before := c.State()
 
 	var samplers []*latencySampler
-	for node := 1; node <= numLabNodes; node++ {
-		samplers = append(samplers, startLatencySampler(l, c.dnsAddr(node), domainIDs))
+	for node := 1; node <= testbed.NumNodes; node++ {
+		samplers = append(samplers, startLatencySampler(l, c.DNSAddr(node), domainIDs))
 	}
 	idleDuration := idleSampleDuration
 	if !testenv.IsLong() {
@@ -61,11 +61,11 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		s.markRotationStart(start)
 	}
 	request := api.StartEmergencyRequest{Selection: api.Selection{Pool: "default"}, Reason: "leaked"}
-	c.mustRequest(1, "POST", "/v1/rotations/emergency", request, nil)
-	for node := 1; node <= numLabNodes; node++ {
-		c.eventually(bulkRotationSettleTimeout, "the emergency to finish", func() error {
+	c.Request(1, "POST", "/v1/rotations/emergency", request, nil)
+	for node := 1; node <= testbed.NumNodes; node++ {
+		c.Eventually(bulkRotationSettleTimeout, "the emergency to finish", func() error {
 			var list api.RotationList
-			c.mustRequest(node, "GET", "/v1/rotations", nil, &list)
+			c.Request(node, "GET", "/v1/rotations", nil, &list)
 			if len(list.Items) != 1 || list.Items[0].FinishedAt == nil || list.Items[0].DoneDomains != domains {
 				return fmt.Errorf("node %d has the rotations %+v, want %d domains done", node, list.Items, domains)
 			}
@@ -79,19 +79,19 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 		idle = append(idle, s.latenciesBeforeRotation...)
 		busy = append(busy, s.latenciesDuringRotation...)
 	}
-	c.checkSecondKeysSign(c.decodeSnapshot(c.fetchSnapshot()))
+	checkSecondKeysSign(c, c.State())
 
 	grace := time.Duration(keys.DefaultTiming().Grace) * time.Second
-	c.restartWithClockOffset(standbyReadyDelay + grace)
-	for node := 1; node <= numLabNodes; node++ {
-		c.eventually(bulkRotationSettleTimeout, "the leaked keys to be revoked", func() error {
-			if wrong := c.checkRotatedKeys(node, c.decodeSnapshot(before)); len(wrong) > 0 {
+	c.RestartWithClockOffset(standbyReadyDelay + grace)
+	for node := 1; node <= testbed.NumNodes; node++ {
+		c.Eventually(bulkRotationSettleTimeout, "the leaked keys to be revoked", func() error {
+			if wrong := checkRotatedKeys(c, node, before); len(wrong) > 0 {
 				return fmt.Errorf("node %d gives %d wrong answers, among them %s", node, len(wrong), wrong[0])
 			}
 			return nil
 		})
 	}
-	applyDuration := c.timeEmergencyApply(c.decodeSnapshot(before))
+	applyDuration := timeEmergencyApply(c, before)
 	busyP99 := p99(busy)
 	t.Logf("%d domains switched after %s; Apply alone takes %s; p99 latency was %s before and %s meanwhile",
 		domains, switchDuration.Round(time.Millisecond), applyDuration.Round(time.Millisecond), p99(idle), busyP99)
@@ -99,70 +99,35 @@ func TestBulkEmergencyRotationReachesAllNodes(t *testing.T) {
 
 // importCNAMEDomains imports n domains in CNAME mode, waits until all have a confirmed standby key,
 // and returns their IDs.
-func (c *cluster) importCNAMEDomains(n int) (domainIDs []string) { return c.importDomains(n, "cname") }
+func importCNAMEDomains(c *testbed.Cluster, n int) (domainIDs []string) {
+	return importDomains(c, n, "cname")
+}
 
 // importDomains is like importCNAMEDomains, but takes the mode.
-func (c *cluster) importDomains(n int, mode string) (domainIDs []string) {
+func importDomains(c *testbed.Cluster, n int, mode string) (domainIDs []string) {
 	c.Helper()
-	c.createPoolsAndTenant("default")
+	c.AddPoolsAndTenant("default")
 	var b strings.Builder
 	b.WriteString("tenant,domain,mode,pool\n")
 	for i := range n {
 		fmt.Fprintf(&b, "acme,c%d.fleet.test,%s,default\n", i, mode)
 	}
-	file := filepath.Join(c.dir, "fleet.csv")
+	file := filepath.Join(c.DataDir, "fleet.csv")
 	if err := os.WriteFile(file, []byte(b.String()), 0o600); err != nil {
 		c.Fatal(err)
 	}
-	if out, err := c.runCLI(1, "domain", "import", file); err != nil {
+	if out, err := c.TryCLI(1, "domain", "import", file); err != nil {
 		c.Fatalf("authd domain import: %v\n%s", err, out)
 	}
-	c.waitForStandbyKeys(n)
-	for d := range c.decodeSnapshot(c.fetchSnapshot()).Domains(state.ID{}) {
+	c.WaitForAllStandbys(n)
+	for d := range c.State().Domains(state.ID{}) {
 		domainIDs = append(domainIDs, d.ID.String())
 	}
 	return domainIDs
 }
 
-// waitForStandbyKeys waits until every domain has a standby key that all nodes are confirmed to
-// serve. After that, the leader makes no changes of its own for days.
-func (c *cluster) waitForStandbyKeys(domains int) {
-	c.Helper()
-	c.eventually(max(bulkRotationSettleTimeout,
-		time.Duration(domains)*time.Second/10), "all standby keys to be confirmed", func() error {
-		// Poll slowly, because reading a snapshot costs more than confirming the keys.
-		time.Sleep(time.Duration(domains) * 100 * time.Microsecond)
-		st := c.decodeSnapshot(c.fetchSnapshot())
-		served := st.Watermarks().Servers.UpTo()
-		isServedStandby := func(s keys.Slot) bool { return s.Stage == keys.Standby && s.Since < served }
-		for d := range st.Domains(state.ID{}) {
-			// The standby of an unused ring is its first key.
-			if r := d.Rings[0]; !r.Used || !slices.ContainsFunc(r.Slots, isServedStandby) {
-				return fmt.Errorf("%s has no confirmed standby key", d.Name.Host())
-			}
-		}
-		return nil
-	})
-	c.waitForReplication(1, 2, 3)
-}
-
-// fetchSnapshot downloads a snapshot of the cluster's state from node 1.
-func (c *cluster) fetchSnapshot() []byte {
-	c.Helper()
-	return c.mustRequest(1, "GET", "/v1/cluster/backup", nil, nil).body
-}
-
-func (c *cluster) decodeSnapshot(data []byte) state.State {
-	c.Helper()
-	st, err := state.ReadUntrustedSnapshot(backup.NewSealStrippingReader(bytes.NewReader(data)))
-	if err != nil {
-		c.Fatal(err)
-	}
-	return st
-}
-
 // timeEmergencyApply returns how long the state machine alone takes to switch the domains of st.
-func (c *cluster) timeEmergencyApply(st state.State) time.Duration {
+func timeEmergencyApply(c *testbed.Cluster, st state.State) time.Duration {
 	c.Helper()
 	at := time.Now().Add(standbyReadyDelay).Unix()
 	apply := func(commands ...state.Command) {
@@ -184,12 +149,12 @@ func (c *cluster) timeEmergencyApply(st state.State) time.Duration {
 	}
 	apply(switches...)
 	elapsed := time.Since(start)
-	c.checkSecondKeysSign(st)
+	checkSecondKeysSign(c, st)
 	return elapsed
 }
 
 // checkSecondKeysSign checks that every domain of st has switched exactly once.
-func (c *cluster) checkSecondKeysSign(st state.State) {
+func checkSecondKeysSign(c *testbed.Cluster, st state.State) {
 	c.Helper()
 	for d := range st.Domains(state.ID{}) {
 		if active := d.Rings[0].Active(); active != 1 {
@@ -200,18 +165,18 @@ func (c *cluster) checkSecondKeysSign(st state.State) {
 
 // checkRotatedKeys queries a node for the keys that the domains had before an emergency. It returns
 // the answers that still have the active key, or lack the standby key.
-func (c *cluster) checkRotatedKeys(node int, before state.State) (mismatches []string) {
+func checkRotatedKeys(c *testbed.Cluster, node int, before state.State) (mismatches []string) {
 	c.Helper()
 	const domainsPerConn = 100 // far below the server's limit of queries per connection
 	for batch := range slices.Chunk(slices.Collect(before.Domains(state.ID{})), domainsPerConn) {
-		mismatches = append(mismatches, c.checkRotatedKeysBatch(node, batch)...)
+		mismatches = append(mismatches, checkRotatedKeysBatch(c, node, batch)...)
 	}
 	return mismatches
 }
 
-func (c *cluster) checkRotatedKeysBatch(node int, domains []*state.Domain) (mismatches []string) {
+func checkRotatedKeysBatch(c *testbed.Cluster, node int, domains []*state.Domain) (mismatches []string) {
 	c.Helper()
-	conn, err := dns.DialTimeout("tcp", c.dnsAddr(node), dnsTimeout)
+	conn, err := dns.DialTimeout("tcp", c.DNSAddr(node), testbed.QueryTimeout)
 	if err != nil {
 		c.Fatal(err)
 	}
@@ -219,7 +184,7 @@ func (c *cluster) checkRotatedKeysBatch(node int, domains []*state.Domain) (mism
 	for _, d := range domains {
 		for slot := range d.Slots() {
 			name, _ := d.KeyRecordName(slot.Selector)
-			_ = conn.SetDeadline(time.Now().Add(dnsTimeout))
+			_ = conn.SetDeadline(time.Now().Add(testbed.QueryTimeout))
 			if err := conn.WriteMsg(new(dns.Msg).SetQuestion(name.Host()+".", dns.TypeTXT)); err != nil {
 				c.Fatal(err)
 			}
@@ -252,7 +217,7 @@ type latencySampler struct {
 	latenciesBeforeRotation, latenciesDuringRotation []time.Duration
 }
 
-func startLatencySampler(l *lab, server string, domainIDs []string) *latencySampler {
+func startLatencySampler(l *testnet.Lab, server string, domainIDs []string) *latencySampler {
 	l.Helper()
 	s := &latencySampler{quit: make(chan struct{}), stopped: make(chan struct{})}
 	for i := range numSampledKeyNames {

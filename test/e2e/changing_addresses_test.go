@@ -5,31 +5,32 @@ import (
 	"strings"
 	"testing"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
 // An orchestrator gives a node a fixed name, but a new address at each start.
 func TestNamedNodesSurviveNewAddresses(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	(&installGuideEnv{lab: l}).createNetwork()
-	authd := l.buildAuthd("")
+	(&installGuideEnv{Lab: l}).createNetwork()
+	authd := testbed.Build(l, "")
 	l.Setenv("AUTHD_ADDR", "unix:data/api.sock")
 	var (
-		machines [numLabNodes]*bareMachine
-		nodes    [numLabNodes]*testnet.Process
+		machines [testbed.NumNodes]*bareMachine
+		nodes    [testbed.NumNodes]*testnet.Process
 	)
 	for i := range machines {
-		machines[i] = l.startBareMachine(fmt.Sprintf("192.0.2.%d", 11+i))
+		machines[i] = startBareMachine(l, fmt.Sprintf("192.0.2.%d", 11+i))
 	}
 	startNode := func(i int) {
 		hosts := ""
 		for j, m := range machines {
 			hosts += fmt.Sprintf("%s n%d.test\n", m.address, j)
 		}
-		machines[i].run("ln -sf " + l.writeFile("hosts", hosts) + " /etc/hosts")
+		machines[i].run("ln -sf " + l.WriteFile("hosts", hosts) + " /etc/hosts")
 		nodes[i] = machines[i].start("authd", "echo $$ >pid; exec "+authd+" serve --config config/authd.toml")
 	}
 	waitUntilReady := func() {

@@ -22,6 +22,7 @@ import (
 
 	"authd/api"
 	"authd/internal/testenv"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -32,10 +33,9 @@ import (
 // The milter must sign every message. The sender request must approve exactly the mail whose
 // aligned signature verifies, and a customer whose signature fails must be told.
 func TestMistakesStopOnlyFailingMail(t *testing.T) {
-	requireDKIMPy(t)
 	testnet.RequirePrograms(t, "nft", "/usr/lib/python3/dist-packages/spf.py")
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -88,10 +88,10 @@ type mistake struct {
 	wantVerdict        string // of the receiver, after the edit
 	exception          string // "silent", "unowned" or ""
 
-	from     string              // the domain of the From address
-	domains  []string            // IDs; the customer has records for the first, and the last signs
-	servers  [2]string           // the addresses of the customer's name servers
-	backends [2]*dnsRelayBackend // what answers there
+	from     string            // the domain of the From address
+	domains  []string          // IDs; the customer has records for the first, and the last signs
+	servers  [2]string         // the addresses of the customer's name servers
+	backends [2]*testbed.Relay // what answers there
 	good     customerDNS
 	current  customerDNS
 
@@ -112,7 +112,7 @@ type customerDNS struct {
 }
 
 // readMistakes returns the rows with a star, or all rows.
-func readMistakes(l *lab, all bool) (rows []*mistake) {
+func readMistakes(l *testnet.Lab, all bool) (rows []*mistake) {
 	l.Helper()
 	text, err := os.ReadFile("../../testdata/mistakes.txt")
 	if err != nil {
@@ -152,30 +152,29 @@ const (
 // A mistakeLab is a mail platform whose customers each have their own name servers. The top-level
 // domain test is signed, and all resolvers validate.
 type mistakeLab struct {
-	*internetEnv
+	*testbed.Internet
 	rows                 []*mistake
 	sender               *mailSender
 	tld, current, signed *testnet.Knot
 	resolver, receiver   *testnet.Unbound
-	secondResolver       *dnsRelayBackend
+	secondResolver       *testbed.Relay
 }
 
 // startMistakeLab returns once all customers have signed up and can send.
-func startMistakeLab(l *lab, rows []*mistake) *mistakeLab {
+func startMistakeLab(l *testnet.Lab, rows []*mistake) *mistakeLab {
 	l.Helper()
 	l.Setenv("AUTHD_LAB_SIGNING", "1")
-	l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
-	m := &mistakeLab{internetEnv: startInternetEnv(l.startAuthdDev(l.buildAuthd("lab"))), rows: rows}
+	l.Setenv("AUTHD_LAB_CLOCK", l.WriteFile("clock", "0"))
+	m := &mistakeLab{Internet: testbed.StartInternet(testbed.StartCluster(l, testbed.Build(l, "lab"))), rows: rows}
 	m.startResolvers()
-	m.restartWithLabResolver(secondResolverAddress + ":53")
-	m.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	m.RestartWithResolver(secondResolverAddress + ":53")
+	m.Request(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 
 	zones, vendorZones := map[string]string{}, map[string]string{}
 	for i, r := range rows {
 		for j := range r.servers {
 			r.servers[j] = fmt.Sprintf("192.0.2.%d", firstCustomerNSAddress+2*i+j)
-			r.backends[j] = newDNSRelayBackend(currentZonesAddress + ":53")
-			m.startDNSRelay(&m.relayedQueries, r.name, r.backends[j], r.servers[j])
+			r.backends[j] = testbed.StartRelay(m.Lab, currentZonesAddress+":53", r.servers[j])
 		}
 		m.signUp(r)
 		zones[r.apex()] = r.zoneFile()
@@ -184,10 +183,9 @@ func startMistakeLab(l *lab, rows []*mistake) *mistakeLab {
 			vendorZones["_domainkey."+r.apex()] = "@ NS old." + r.apex() + "\n"
 		}
 	}
-	knots := l.zonetestLab()
-	m.current = knots.StartKnot("current", []string{currentZonesAddress}, zones)
-	knots.StartKnot("stale", []string{staleZonesAddress}, zones)
-	knots.StartKnot("vendor", []string{vendorZonesAddress}, vendorZones)
+	m.current = l.StartKnot("current", []string{currentZonesAddress}, zones)
+	l.StartKnot("stale", []string{staleZonesAddress}, zones)
+	l.StartKnot("vendor", []string{vendorZonesAddress}, vendorZones)
 	signedZones := map[string]string{}
 	var apexes []string
 	for _, r := range rows {
@@ -196,35 +194,33 @@ func startMistakeLab(l *lab, rows []*mistake) *mistakeLab {
 			apexes = append(apexes, r.apex())
 		}
 	}
-	m.signed = knots.StartKnot("signed", []string{signedZonesAddress}, signedZones, apexes...)
+	m.signed = l.StartKnot("signed", []string{signedZonesAddress}, signedZones, apexes...)
 	m.publish(rows, false)
 	if err := m.resolver.FlushZone("."); err != nil { // the nodes have asked for zones that did not exist yet
 		m.Fatal(err)
 	}
 
-	inbox := l.startInbox()
-	inbox.verify = func([]byte, string) error { return nil } // see [mistakeLab.receive]
-	host := m.newMailHost("milter", "127.0.0.54", "authd-dns-agent", "postfix", "postdrop")
-	host.startMilterWithPostfix()
-	m.sender = &mailSender{mailHost: host, inbox: inbox}
+	inbox := testbed.StartInbox(l, testbed.InboxAddress) // see [mistakeLab.receive]
+	host := testbed.StartMailHost(m.Cluster, "milter", "127.0.0.54")
+	m.sender = &mailSender{MailHost: host, inbox: inbox}
 
 	m.requestChecks(rows)
 	for _, r := range rows {
 		if r.before == "inner" {
 			r.from = "news.send." + r.from
 			r.domains = append(r.domains, m.addDomainOf(r, "delegated").ID)
-			m.verifyDomain(r.domains[1], api.DomainVerified)
+			m.VerifyDomain(r.domains[1], api.DomainVerified)
 		}
 	}
-	m.skipTimeAndWait(10 * time.Minute) // the first key in a signed zone waits for cached denials
+	skipTimeAndWait(m.Cluster, 10*time.Minute) // the first key in a signed zone waits for cached denials
 	for _, r := range rows {
-		m.eventually(labSettleTimeout, r.name+" to send", func() error {
+		m.Eventually(testbed.Timeout, r.name+" to send", func() error {
 			if s := m.getSender(r); s.Action != api.ActionSend || s.ReturnPathDomain == nil {
 				return fmt.Errorf("sender = %+v, problem = %+v", s, s.Problem)
 			}
 			return nil
 		})
-		m.waitForStandbyOf(r.domains[len(r.domains)-1])
+		m.WaitForStandby(r.domains[len(r.domains)-1])
 	}
 	return m
 }
@@ -232,20 +228,19 @@ func startMistakeLab(l *lab, rows []*mistake) *mistakeLab {
 // startResolvers starts the signed top-level domain, and the resolvers that trust its key.
 func (m *mistakeLab) startResolvers() {
 	m.Helper()
-	m.tld = m.zonetestLab().StartKnot("signed-tld", []string{mistakeTLDAddress},
+	m.tld = m.StartKnot("signed-tld", []string{mistakeTLDAddress},
 		map[string]string{"test.": m.tldZoneFile()}, "test.")
-	m.tldBackends[0].set(mistakeTLDAddress + ":53")
+	m.TLDs[0].Forward(mistakeTLDAddress + ":53")
 	anchor := m.zoneKey(mistakeTLDAddress, "test.").String()
 	start := func(address, anchor string, extra ...string) *testnet.Unbound {
-		own := &testnet.Lab{T: m.T, Dir: filepath.Dir(m.writeFile(address+"/root.hints", ""))}
-		return own.StartUnbound(address, rootHints, anchor, append(extra, "outgoing-interface: "+address)...)
+		own := &testnet.Lab{T: m.T, Dir: filepath.Dir(m.WriteFile(address+"/root.hints", ""))}
+		return own.StartUnbound(address, testbed.RootHints, anchor, append(extra, "outgoing-interface: "+address)...)
 	}
-	host, _, _ := net.SplitHostPort(resolverAddress)
+	host, _, _ := net.SplitHostPort(testbed.ResolverAddress)
 	m.resolver = start(host, anchor)
 	m.receiver = start(receiverAddress, anchor, "cache-max-ttl: 0", "cache-max-negative-ttl: 0")
 	start(brokenResolverAddress, ". DS 1 13 2 "+unmatchedDigest)
-	m.secondResolver = newDNSRelayBackend(resolverAddress)
-	m.startDNSRelay(&m.relayedQueries, "second resolver", m.secondResolver, secondResolverAddress)
+	m.secondResolver = testbed.StartRelay(m.Lab, testbed.ResolverAddress, secondResolverAddress)
 }
 
 // unmatchedDigest is the digest of a DS record that matches no key.
@@ -265,7 +260,7 @@ func (m *mistakeLab) zoneKey(address, apex string) *dns.DNSKEY {
 func (m *mistakeLab) signUp(r *mistake) {
 	m.Helper()
 	r.from = r.name + ".test"
-	m.mustRequest(1, "POST", "/v1/tenants", map[string]any{"id": r.name}, nil)
+	m.Request(1, "POST", "/v1/tenants", map[string]any{"id": r.name}, nil)
 	mode := "cname"
 	if strings.HasPrefix(r.name, "ns-") {
 		mode = "delegated"
@@ -286,7 +281,7 @@ func (m *mistakeLab) signUp(r *mistake) {
 func (m *mistakeLab) addDomainOf(r *mistake, mode string) (d api.Domain) {
 	m.Helper()
 	request := map[string]any{"tenant": r.name, "from": r.from, "mode": mode}
-	m.mustRequest(1, "POST", "/v1/domains?wait=propagated", request, &d)
+	m.Request(1, "POST", "/v1/domains?wait=propagated", request, &d)
 	return d
 }
 
@@ -338,7 +333,7 @@ func (m *mistakeLab) flatten(line string) (records string) {
 	fields := strings.Fields(line)
 	name, target := fields[1], fields[3]
 	for _, qtype := range []uint16{dns.TypeTXT, dns.TypeMX, dns.TypeA} {
-		reply, err := testnet.Query(m.dnsAddr(1), target, qtype)
+		reply, err := testnet.Query(m.DNSAddr(1), target, qtype)
 		if err != nil {
 			m.Fatal(err)
 		}
@@ -376,8 +371,8 @@ func (r *mistake) zoneFile() string {
 // tldZoneFile returns the zone test, which delegates the platform's zone and those of the customers
 // who have signed up.
 func (m *mistakeLab) tldZoneFile() string {
-	text := "@ NS a.nic\na.nic A 192.0.2.11\n" + nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) +
-		hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 32)
+	text := "@ NS a.nic\na.nic A 192.0.2.11\n" + testbed.NSRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) +
+		testbed.AddressRecords("ns1.p-dns", 31) + testbed.AddressRecords("ns2.p-dns", 32)
 	for _, r := range m.rows {
 		if r.current.isExpired {
 			continue
@@ -402,9 +397,9 @@ func (m *mistakeLab) publish(rows []*mistake, isEdited bool) {
 		"blocking": currentZonesAddress + ":53",
 		"silent":   currentZonesAddress + ":53",
 	}
-	resolver, _, _ := net.SplitHostPort(resolverAddress)
+	resolver, _, _ := net.SplitHostPort(testbed.ResolverAddress)
 	firewall := "flush ruleset; add table ip lab; add chain ip lab in { type filter hook input priority 0; }"
-	m.secondResolver.set(resolverAddress)
+	m.secondResolver.Forward(testbed.ResolverAddress)
 	var err error
 	for _, r := range rows {
 		old := r.current
@@ -419,7 +414,7 @@ func (m *mistakeLab) publish(rows []*mistake, isEdited bool) {
 			}
 		}
 		for i, behavior := range r.current.servers {
-			r.backends[i].set(backends[behavior])
+			r.backends[i].Forward(backends[behavior])
 			rule := "; add rule ip lab in ip daddr " + r.servers[i] + " th dport 53"
 			switch behavior {
 			case "silent":
@@ -429,10 +424,10 @@ func (m *mistakeLab) publish(rows []*mistake, isEdited bool) {
 			}
 		}
 		if r.current.breaksResolver {
-			m.secondResolver.set(brokenResolverAddress + ":53")
+			m.secondResolver.Forward(brokenResolverAddress + ":53")
 		}
 	}
-	m.runProgram("nft", firewall)
+	m.Run("nft", firewall)
 	err = errors.Join(err, m.tld.UpdateZone("test.", m.tldZoneFile()),
 		m.resolver.FlushServers(), m.receiver.FlushServers(), m.receiver.FlushZone("."))
 	for _, r := range rows {
@@ -450,13 +445,13 @@ func (m *mistakeLab) publish(rows []*mistake, isEdited bool) {
 func (m *mistakeLab) requestChecks(rows []*mistake) {
 	m.Helper()
 	check := func(r *mistake) error {
-		reply, err := m.tryRequest(1, "POST", "/v1/domains/"+r.domains[0]+"/verify?wait=propagated", nil)
+		reply, err := m.TryRequest(1, "POST", "/v1/domains/"+r.domains[0]+"/verify?wait=propagated", nil)
 		if err != nil {
 			return err
 		}
 		var d api.Domain
-		if reply.status != http.StatusOK || json.Unmarshal(reply.body, &d) != nil {
-			return fmt.Errorf("check %s: status %d: %s", r.name, reply.status, reply.body)
+		if reply.Status != http.StatusOK || json.Unmarshal(reply.Body, &d) != nil {
+			return fmt.Errorf("check %s: status %d: %s", r.name, reply.Status, reply.Body)
 		}
 		answers := !slices.Contains([]string{"silent", "blocking", "refusing"}, r.current.servers[0])
 		if answers && (d.HasProblem("nameservers_unreachable") || d.HasProblem("outbound_dns_blocked")) {
@@ -464,7 +459,7 @@ func (m *mistakeLab) requestChecks(rows []*mistake) {
 		}
 		return nil
 	}
-	m.eventually(labSettleTimeout, "the requested checks", func() error {
+	m.Eventually(testbed.Timeout, "the requested checks", func() error {
 		errs := make([]error, len(rows))
 		var g errgroup.Group
 		g.SetLimit(8)
@@ -490,10 +485,10 @@ func (m *mistakeLab) awaitInnerDomains(rows []*mistake) {
 		if len(r.domains) == 1 {
 			continue
 		}
-		m.eventually(labSettleTimeout, "a check of "+r.from, func() error {
+		m.Eventually(testbed.Timeout, "a check of "+r.from, func() error {
 			var outer, inner api.Domain
-			m.mustRequest(1, "GET", "/v1/domains/"+r.domains[0], nil, &outer)
-			m.mustRequest(1, "GET", "/v1/domains/"+r.domains[1], nil, &inner)
+			m.Request(1, "GET", "/v1/domains/"+r.domains[0], nil, &outer)
+			m.Request(1, "GET", "/v1/domains/"+r.domains[1], nil, &inner)
 			if inner.CanSend != outer.CanSend {
 				return fmt.Errorf("can_send = %t, unlike that of %s", inner.CanSend, outer.Name)
 			}
@@ -508,8 +503,8 @@ var finishedChecksPattern = regexp.MustCompile(`(?m)^authd_dns_checks_total\{.*\
 func (m *mistakeLab) awaitScheduledChecks(d time.Duration) {
 	m.Helper()
 	count := func() (sum int) {
-		for node := 1; node <= numLabNodes; node++ {
-			metrics := m.mustRequest(node, "GET", "/metrics", nil, nil).body
+		for node := 1; node <= testbed.NumNodes; node++ {
+			metrics := m.Request(node, "GET", "/metrics", nil, nil).Body
 			for _, match := range finishedChecksPattern.FindAllSubmatch(metrics, -1) {
 				n, _ := strconv.Atoi(string(match[1]))
 				sum += n
@@ -521,13 +516,13 @@ func (m *mistakeLab) awaitScheduledChecks(d time.Duration) {
 	for _, r := range m.rows {
 		want += len(r.domains)
 	}
-	m.skipTime(d + time.Minute)
+	m.SkipTime(d + time.Minute)
 	skippedAt := time.Now()
-	m.eventually(labSettleTimeout, "the scheduled checks", func() error {
+	m.Eventually(testbed.Timeout, "the scheduled checks", func() error {
 		if got := count(); got < want {
 			if time.Since(skippedAt) > time.Minute { // a new leader spreads its checks over an hour
 				m.Logf("%d checks are late; skipping another hour", want-got)
-				m.skipTime(time.Hour)
+				m.SkipTime(time.Hour)
 				skippedAt = time.Now()
 			}
 			time.Sleep(500 * time.Millisecond) // reading all metrics costs more than a check
@@ -539,7 +534,7 @@ func (m *mistakeLab) awaitScheduledChecks(d time.Duration) {
 
 func (m *mistakeLab) getSender(r *mistake) (s api.Sender) {
 	m.Helper()
-	m.mustRequest(1, "GET", "/v1/tenants/"+r.name+"/senders/"+r.from, nil, &s)
+	m.Request(1, "GET", "/v1/tenants/"+r.name+"/senders/"+r.from, nil, &s)
 	return s
 }
 
@@ -629,22 +624,22 @@ func (m *mistakeLab) send(r *mistake) (o mailOutcome) {
 	m.Helper()
 	// The milter learns of a change later than the node, so the key request has the last word.
 	activeSelector := func() string {
-		var keys signingKeysReply
-		reply, err := m.tryRequest(1, "GET", "/v1/dkim/"+r.from, nil)
+		var keys api.VaultSigningReply
+		reply, err := m.TryRequest(1, "GET", "/v1/dkim/"+r.from, nil)
 		if err != nil {
 			m.Fatal(err)
 		}
-		if json.Unmarshal(reply.body, &keys) != nil || len(keys.Data.Selectors) == 0 {
-			o.refusal = fmt.Errorf("key request: status %d: %s", reply.status, reply.body)
+		if json.Unmarshal(reply.Body, &keys) != nil || len(keys.Data.Selectors) == 0 {
+			o.refusal = fmt.Errorf("key request: status %d: %s", reply.Status, reply.Body)
 			return ""
 		}
 		return keys.Data.Selectors[0].Selector
 	}
-	m.eventually(labSettleTimeout, "the milter to sign for "+r.from, func() error {
+	m.Eventually(testbed.Timeout, "the milter to sign for "+r.from, func() error {
 		o = mailOutcome{}
 		selector := activeSelector()
 		o.sender = m.getSender(r)
-		m.mustRequest(1, "GET", "/v1/domains/"+r.domains[len(r.domains)-1], nil, &o.domain)
+		m.Request(1, "GET", "/v1/domains/"+r.domains[len(r.domains)-1], nil, &o.domain)
 		if o.sender.ReturnPathDomain != nil {
 			r.bounceHost = *o.sender.ReturnPathDomain
 		}
@@ -652,24 +647,24 @@ func (m *mistakeLab) send(r *mistake) (o mailOutcome) {
 			return nil
 		}
 		err := m.sender.composeAndSend(r.from, func(mailFrom string, text []byte) error {
-			return submitSMTP("127.0.0.1", m.sender.address+":25", "", mailFrom, text)
+			return testbed.Submit("127.0.0.1", m.sender.Address+":25", "", mailFrom, text)
 		})
 		if err != nil {
 			return err
 		}
-		var received receivedMessage
-		m.eventually(labSettleTimeout, "the message to arrive", func() error {
+		var received testbed.Message
+		m.Eventually(testbed.Timeout, "the message to arrive", func() error {
 			var ok bool
 			ids := m.sender.acceptedMessageIDs
-			if received, ok = m.sender.inbox.lookupMessage(ids[len(ids)-1]); !ok {
+			if received, ok = m.sender.inbox.Lookup(ids[len(ids)-1]); !ok {
 				return errors.New("it is not in the inbox")
 			}
 			return nil
 		})
-		r.message = received.text
-		isCurrent := slices.Equal(received.signingKeyNames, []string{selector + "." + o.domain.Name})
+		r.message = received.Text
+		isCurrent := slices.Equal(received.KeyNames, []string{selector + "." + o.domain.Name})
 		if !isCurrent || activeSelector() != selector {
-			return fmt.Errorf("it is signed by %q, but the active key has changed", received.signingKeyNames)
+			return fmt.Errorf("it is signed by %q, but the active key has changed", received.KeyNames)
 		}
 		return nil
 	})

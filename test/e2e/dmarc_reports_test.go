@@ -20,6 +20,8 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // mailReceiverDomain is the domain of a mail receiver that sends DMARC aggregate reports.
@@ -51,16 +53,16 @@ begin retry
 // Exim finds them in DNS and mails them reports, as large receivers do. The test then checks the
 // totals that an operator sees.
 func TestDMARCReportsArriveByMail(t *testing.T) {
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("")), "receiver")
-	savedReportsDir := filepath.Join(l.dir, "reports")
+	env := testbed.StartInternet(testbed.StartCluster(l, testbed.Build(l, "")), "receiver")
+	savedReportsDir := filepath.Join(l.Dir, "reports")
 	for i := 1; i <= 2; i++ {
 		// These two nodes are behind the public name server addresses.
-		path := filepath.Join(env.dir, fmt.Sprintf("node-%d.toml", i))
+		path := filepath.Join(env.DataDir, fmt.Sprintf("node-%d.toml", i))
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -71,27 +73,27 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	env.restartWithLabResolver()
-	env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
-	env.mustRunCLI("settings", "set", "--dmarc-report-host", "reports.p-dns.test")
-	d := env.addDomain(cnameDomain, "cname")
-	h := env.newMailHost("receiver", "127.0.0.53", "Debian-exim")
-	env.startCustomerZones(map[string]string{
-		"customer2.test.": d.customerRecords() + "_dmarc CNAME " +
+	env.RestartWithResolver()
+	env.Request(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	env.CLI("settings", "set", "--dmarc-report-host", "reports.p-dns.test")
+	d := env.AddDomain(testbed.CNAMEDomain, "cname")
+	h := testbed.StartMailHost(env.Cluster, "idle", "127.0.0.53")
+	env.ServeCustomerZones(map[string]string{
+		"customer2.test.": testbed.CustomerRecords(d) + "_dmarc CNAME " +
 			strings.ToLower(d.ID) + ".dmarc.p-dns.test.\n",
-		mailReceiverDomain + ".": h.installReceiverDKIMKey(),
+		mailReceiverDomain + ".": installReceiverDKIMKey(h),
 	})
-	env.startResolver()
-	env.verifyDomain(d.ID, api.DomainVerified)
-	env.checkDMARCReportAuthorization(cnameDomain)
-	selector := strings.TrimSuffix(env.waitActiveKeyRecordName(cnameDomain), "._domainkey."+cnameDomain+".")
+	testbed.StartResolver(env.Lab)
+	env.VerifyDomain(d.ID, api.DomainVerified)
+	checkDMARCReportAuthorization(env, testbed.CNAMEDomain)
+	selector := strings.TrimSuffix(env.WaitForActiveKey(testbed.CNAMEDomain), "._domainkey."+testbed.CNAMEDomain+".")
 
-	h.writeHostFile("/etc/exim4/exim4.conf", fmt.Sprintf(reportingEximConfig, h.address))
-	h.runShell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4; chown Debian-exim /etc/exim4/dkim.key`)
-	h.startProcess("exim", h.hostCommand("exim4", "-bdf", "-q1s"))
-	h.sendDMARCReport("gz", selector, 12000)
-	h.sendDMARCReport("zip", selector, 345)
-	env.waitForDMARCTotals("12,345 messages passed and none failed")
+	h.WriteHostFile("/etc/exim4/exim4.conf", fmt.Sprintf(reportingEximConfig, h.Address))
+	h.Shell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4; chown Debian-exim /etc/exim4/dkim.key`)
+	h.Start("exim", h.Command("exim4", "-bdf", "-q1s"))
+	sendDMARCReport(h, "gz", selector, 12000)
+	sendDMARCReport(h, "zip", selector, 345)
+	waitForDMARCTotals(env, "12,345 messages passed and none failed")
 
 	files, err := filepath.Glob(filepath.Join(savedReportsDir, "*.eml"))
 	if err != nil || len(files) != 2 {
@@ -99,11 +101,11 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 	}
 	// Another mail server forwards the same report over HTTP. The node verifies it, but does not
 	// count it again.
-	token := filepath.Join(l.dir, "signer.token")
-	env.mustRunCLI("token", "add", "--role", "signer", "--save", token, "--wait")
-	upload := h.hostCommand("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
+	token := filepath.Join(l.Dir, "signer.token")
+	env.CLI("token", "add", "--role", "signer", "--save", token, "--wait")
+	upload := h.Command("bash", "-ec", `echo "Authorization: Bearer $(cat $TOKEN)" |
   curl -sS --fail --cacert $CA -H @- -H "Content-Type: message/rfc822" --data-binary @$REPORT $NODE/v1/dmarc-reports`)
-	upload.Env = append(os.Environ(), "TOKEN="+token, "CA="+env.caFile(), "REPORT="+files[0], "NODE="+env.apiURL(2))
+	upload.Env = append(os.Environ(), "TOKEN="+token, "CA="+env.CAFile(), "REPORT="+files[0], "NODE="+env.APIURL(2))
 	if out, err := upload.CombinedOutput(); err != nil || !strings.Contains(string(out), `"counted":false`) ||
 		!strings.Contains(string(out), mailReceiverDomain) {
 		t.Errorf("posting a duplicate report: %v; want it to name the receiver and not be counted:\n%s", err, out)
@@ -112,7 +114,7 @@ func TestDMARCReportsArriveByMail(t *testing.T) {
 
 // installReceiverDKIMKey generates the receiver's DKIM key, installs it for Exim, and returns its
 // DNS record.
-func (h *mailHost) installReceiverDKIMKey() (record string) {
+func installReceiverDKIMKey(h *testbed.MailHost) (record string) {
 	h.Helper()
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
@@ -122,7 +124,7 @@ func (h *mailHost) installReceiverDKIMKey() (record string) {
 	if err != nil {
 		h.Fatal(err)
 	}
-	h.writeHostFile("/etc/exim4/dkim.key",
+	h.WriteHostFile("/etc/exim4/dkim.key",
 		string(pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(key)})))
 	text := base64.StdEncoding.EncodeToString(public)
 	return fmt.Sprintf("mail._domainkey TXT \"v=DKIM1; k=rsa; p=%s\" %q\n", text[:200], text[200:])
@@ -131,16 +133,16 @@ func (h *mailHost) installReceiverDKIMKey() (record string) {
 // checkDMARCReportAuthorization checks that the domain's DMARC record names the platform's report
 // host, and that the host publishes the record that authorizes reports about external domains (RFC
 // 7489, section 7.1).
-func (env *internetEnv) checkDMARCReportAuthorization(domain string) {
+func checkDMARCReportAuthorization(env *testbed.Internet, domain string) {
 	env.Helper()
-	env.eventually(labSettleTimeout, "the report authorization record", func() error {
-		texts, err := lookupTXT(domain + "._report._dmarc.reports.p-dns.test")
+	env.Eventually(testbed.Timeout, "the report authorization record", func() error {
+		texts, err := testbed.LookupTXT(domain + "._report._dmarc.reports.p-dns.test")
 		if err == nil && (len(texts) != 1 || texts[0] != "v=DMARC1") {
 			err = fmt.Errorf("TXT records = %q, want only v=DMARC1", texts)
 		}
 		return err
 	})
-	r, err := queryDNS("udp", resolverAddress, "_dmarc."+domain, dns.TypeTXT)
+	r, err := testbed.Query("udp", testbed.ResolverAddress, "_dmarc."+domain, dns.TypeTXT)
 	if err != nil || !strings.Contains(fmt.Sprint(r.Answer), "rua=mailto:dmarc@reports.p-dns.test") {
 		env.Errorf("query for the customer's DMARC record = %v, %v; want a record with the platform's rua address", r, err)
 	}
@@ -148,10 +150,10 @@ func (env *internetEnv) checkDMARCReportAuthorization(domain string) {
 
 // sendDMARCReport mails an aggregate report in which the given number of messages passed. The
 // compression is "gz" or "zip".
-func (h *mailHost) sendDMARCReport(compression, selector string, messages int) {
+func sendDMARCReport(h *testbed.MailHost, compression, selector string, messages int) {
 	h.Helper()
 	end := time.Now().Unix()
-	name := fmt.Sprintf("%s!%s!%d!%d.xml", mailReceiverDomain, cnameDomain, end-86400, end)
+	name := fmt.Sprintf("%s!%s!%d!%d.xml", mailReceiverDomain, testbed.CNAMEDomain, end-86400, end)
 	text := fmt.Sprintf(`<?xml version="1.0" encoding="UTF-8"?>
 <feedback><report_metadata><org_name>Receiver</org_name><email>dmarc@receiver.test</email><report_id>%[1]s</report_id>
 <date_range><begin>%[2]d</begin><end>%[3]d</end></date_range></report_metadata>
@@ -160,7 +162,7 @@ func (h *mailHost) sendDMARCReport(compression, selector string, messages int) {
 <policy_evaluated><disposition>none</disposition><dkim>pass</dkim><spf>pass</spf></policy_evaluated></row>
 <identifiers><header_from>%[4]s</header_from></identifiers>
 <auth_results><dkim><domain>%[4]s</domain><selector>%[6]s</selector><result>pass</result></dkim></auth_results></record></feedback>
-`, compression, end-86400, end, cnameDomain, messages, selector)
+`, compression, end-86400, end, testbed.CNAMEDomain, messages, selector)
 	var file bytes.Buffer
 	contentType := "application/gzip"
 	var err error
@@ -183,11 +185,11 @@ func (h *mailHost) sendDMARCReport(compression, selector string, messages int) {
 	if err != nil {
 		h.Fatal(err)
 	}
-	send := h.hostCommand("exim4", "-f", "dmarc@"+mailReceiverDomain, "dmarc@reports.p-dns.test")
+	send := h.Command("exim4", "-f", "dmarc@"+mailReceiverDomain, "dmarc@reports.p-dns.test")
 	send.Stdin = strings.NewReader(fmt.Sprintf("From: DMARC reports <dmarc@%[1]s>\nTo: dmarc@reports.p-dns.test\nSubject: Report Domain: %[2]s Submitter: %[1]s Report-ID: <%[3]s>\n"+
 		"MIME-Version: 1.0\nContent-Type: multipart/mixed; boundary=part\n\n--part\nContent-Type: text/plain\n\nThis is a DMARC report.\n"+
 		"--part\nContent-Type: %[4]s\nContent-Transfer-Encoding: base64\nContent-Disposition: attachment; filename=%[5]q\n\n%[6]s\n--part--\n",
-		mailReceiverDomain, cnameDomain, compression, contentType, name,
+		mailReceiverDomain, testbed.CNAMEDomain, compression, contentType, name,
 		wrapBase64(base64.StdEncoding.EncodeToString(file.Bytes()))))
 	if out, err := send.CombinedOutput(); err != nil {
 		h.Fatalf("exim4: %v\n%s", err, out)
@@ -206,21 +208,21 @@ func wrapBase64(text string) string {
 
 // waitForDMARCTotals waits until "authd domain show" prints want. It then checks
 // that the metrics count two reports.
-func (env *internetEnv) waitForDMARCTotals(want string) {
+func waitForDMARCTotals(env *testbed.Internet, want string) {
 	env.Helper()
-	env.eventually(labSettleTimeout, "the reports in authd domain show", func() error {
-		out, err := env.runCLI(3, "domain", "show", cnameDomain) // node 3 did not receive a report itself
+	env.Eventually(testbed.Timeout, "the reports in authd domain show", func() error {
+		out, err := env.TryCLI(3, "domain", "show", testbed.CNAMEDomain) // node 3 did not receive a report itself
 		if err != nil || !strings.Contains(out, want) {
 			return fmt.Errorf("error = %v, want output containing %q:\n%s", err, want, out)
 		}
 		return nil
 	})
 	// The node that received a report may apply it later than node 3.
-	env.eventually(labSettleTimeout, "the reports in the metrics", func() error {
+	env.Eventually(testbed.Timeout, "the reports in the metrics", func() error {
 		results := ""
 		for i := 1; i <= 2; i++ {
-			r := env.mustRequest(i, "GET", "/metrics", nil, nil)
-			for line := range strings.Lines(string(r.body)) {
+			r := env.Request(i, "GET", "/metrics", nil, nil)
+			for line := range strings.Lines(string(r.Body)) {
 				if strings.HasPrefix(line, "authd_dmarc_reports_total{") && !strings.HasSuffix(line, " 0\n") {
 					results += line
 				}

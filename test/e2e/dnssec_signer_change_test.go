@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"authd/internal/testenv"
+	"authd/test/integration/testbed"
 )
 
 // TestDNSSECRecoversFromLostSigningKeys follows docs/how-to/secondaries.md after the signing secondary
@@ -40,9 +41,9 @@ func testRecoveryFromLostSigningKeys(t *testing.T, first, next string) {
 	env.waitForUnsignedZones(replica, "after a change without DNSSEC")
 
 	env.signingSecondaryAddr = "192.0.2.63"
-	env.mustRunCLI("nameserver", "set", "signer1", env.signingSecondaryAddr, "--signs-zones")
+	env.CLI("nameserver", "set", "signer1", env.signingSecondaryAddr, "--signs-zones")
 	signer.software = next
-	signer.Secondary = env.zonetestLab().StartSecondary(next, env.signingSecondaryAddr, env.secondaryConfig(signer))
+	signer.Secondary = env.StartSecondary(next, env.signingSecondaryAddr, env.secondaryConfig(signer))
 	replica.Reconfigure(env.secondaryConfig(replica))
 	env.checkResolves("after starting the new signing secondary", false)
 	env.makeRandomChange()
@@ -64,7 +65,7 @@ func testRecoveryFromLostSigningKeys(t *testing.T, first, next string) {
 func (env *dnssecEnv) waitForUnsignedZones(f *labSecondary, phase string) {
 	env.Helper()
 	for _, apex := range transferredZones {
-		env.eventually(labSettleTimeout, phase+": "+apex, func() error {
+		env.Eventually(testbed.Timeout, phase+": "+apex, func() error {
 			if err := env.compareZone(1, f, apex); err != nil {
 				// Unwrap the error to keep waiting even if the serials match, because a full zone
 				// transfer is pending.

@@ -14,6 +14,7 @@ import (
 
 	"authd/api"
 	"authd/internal/testenv"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -61,8 +62,8 @@ func testResolversValidate(t *testing.T, signerSoftware, replicaSoftware string)
 	for _, command := range [][]string{{"domain", "rotate"}, {"rotation", "start-emergency", "--yes"}} {
 		before := env.activeSelector()
 		env.advanceClock(3 * time.Hour) // let the standby key become ready
-		env.eventually(labSettleTimeout, "authd "+strings.Join(command, " "), func() error {
-			out, err := env.runCLI(1, append(command, cnameDomain, "--reason", "lab")...)
+		env.Eventually(testbed.Timeout, "authd "+strings.Join(command, " "), func() error {
+			out, err := env.TryCLI(1, append(command, testbed.CNAMEDomain, "--reason", "lab")...)
 			if err != nil {
 				return errors.New(out)
 			}
@@ -91,7 +92,7 @@ func testResolversValidate(t *testing.T, signerSoftware, replicaSoftware string)
 	env.checkRejectedWhileDSExists("settings", "set", "--no-hidden-primaries")
 	env.eventuallyAdvancingClock(2*time.Minute, "an issue about the mismatched DS record", func() error {
 		for i := 1; i <= 3; i++ {
-			for line := range strings.Lines(string(env.mustRequest(i, "GET", "/metrics", nil, nil).body)) {
+			for line := range strings.Lines(string(env.Request(i, "GET", "/metrics", nil, nil).Body)) {
 				if strings.HasPrefix(line, "authd_issue{") && strings.Contains(line, `subject="p-dns.test"`) {
 					return nil
 				}
@@ -100,38 +101,39 @@ func testResolversValidate(t *testing.T, signerSoftware, replicaSoftware string)
 		return errors.New("no node reports an issue for p-dns.test")
 	})
 	env.disableDNSSEC()
-	env.mustRunCLI("settings", "set", "--no-hidden-primaries")
+	env.CLI("settings", "set", "--no-hidden-primaries")
 }
 
 // mismatchedDS is the RDATA of a DS record that matches no key.
 var mismatchedDS = "12345 13 2 " + strings.Repeat("AB", 32)
 
 // startDNSSECEnv starts a cluster with hidden nodes, a signing secondary, and a second secondary
-// that transfers the signed zone from the first. Like enterLab, it returns nil in the original test
-// process.
+// that transfers the signed zone from the first. Like testnet.EnterLab, it returns nil in the
+// original test process.
 func startDNSSECEnv(t *testing.T, signerSoftware, replicaSoftware string) *dnssecEnv {
 	t.Helper()
 	testnet.RequirePrograms(t, append([]string{"dnsviz", "zonemaster-cli"}, testnet.SecondaryPrograms...)...)
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return nil
 	}
 	env := &dnssecEnv{secondaryLab: startSecondaryLab(l), signingSecondaryAddr: "192.0.2.61"}
-	customer := env.cluster.addDomain(cnameDomain, "cname")
-	env.zonetestLab().StartKnot("customer", []string{"192.0.2.21"},
-		map[string]string{cnameDomain + ".": "@ NS ns1\nns1 A 192.0.2.21\n" + customer.customerRecords()})
+	customer := env.Cluster.AddDomain(testbed.CNAMEDomain, "cname")
+	env.StartKnot("customer", []string{"192.0.2.21"},
+		map[string]string{testbed.CNAMEDomain + ".": "@ NS ns1\nns1 A 192.0.2.21\n" +
+			testbed.CustomerRecords(customer)})
 	// The signing secondary's configuration must already list this server.
-	env.mustRunCLI("nameserver", "add", "face1", "192.0.2.62", "--serves-delegated-zones")
+	env.CLI("nameserver", "add", "face1", "192.0.2.62", "--serves-delegated-zones")
 	env.secondaries = append(env.secondaries,
 		env.addSecondary("signer1", signerSoftware, env.signingSecondaryAddr,
 			"--serves-delegated-zones", "--signs-zones"),
 		env.startSecondary("face1", replicaSoftware, "192.0.2.62", "--serves-delegated-zones"))
 	env.waitSecondariesServing()
-	env.mustRunCLI("settings", "set", "--hidden-primaries")
+	env.CLI("settings", "set", "--hidden-primaries")
 	env.updateDelegation()
-	env.restartWithLabResolver()
-	env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
-	env.waitForReplication(1, 2, 3)
+	env.RestartWithResolver()
+	env.Request(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	env.WaitForReplication(1, 2, 3)
 	return env
 }
 
@@ -153,7 +155,7 @@ func (env *dnssecEnv) disableDNSSEC() {
 	env.Helper()
 	env.updateDelegation()
 	env.eventuallyAdvancingClock(24*time.Hour, "authd to allow disabling DNSSEC", func() error {
-		out, err := env.runCLI(1, "nameserver", "set", "signer1", env.signingSecondaryAddr, "--no-signs-zones")
+		out, err := env.TryCLI(1, "nameserver", "set", "signer1", env.signingSecondaryAddr, "--no-signs-zones")
 		if err != nil {
 			return errors.New(out)
 		}
@@ -165,7 +167,7 @@ func (env *dnssecEnv) disableDNSSEC() {
 func (env *dnssecEnv) advanceClock(step time.Duration) {
 	env.Helper()
 	env.clockOffset += int(step.Seconds())
-	env.writeFile("clock", fmt.Sprint(env.clockOffset))
+	env.WriteFile("clock", fmt.Sprint(env.clockOffset))
 }
 
 // eventuallyAdvancingClock calls condition until it returns nil, and advances the nodes' clocks by
@@ -174,7 +176,7 @@ func (env *dnssecEnv) advanceClock(step time.Duration) {
 func (env *dnssecEnv) eventuallyAdvancingClock(step time.Duration, description string, condition func() error) {
 	env.Helper()
 	var lastAdvance time.Time
-	env.eventually(labSettleTimeout, description, func() error {
+	env.Eventually(testbed.Timeout, description, func() error {
 		if time.Since(lastAdvance) > 6*time.Second {
 			env.advanceClock(step)
 			lastAdvance = time.Now()
@@ -189,15 +191,15 @@ func (env *dnssecEnv) eventuallyAdvancingClock(step time.Duration, description s
 func (env *dnssecEnv) updateDelegation(dsRecords ...string) {
 	env.Helper()
 	const test = "test."
-	text := "@ NS a.nic\na.nic A 192.0.2.11\n" + nsRecords("p-dns", []string{"signer1.p-dns", "face1.p-dns"}) +
+	text := "@ NS a.nic\na.nic A 192.0.2.11\n" + testbed.NSRecords("p-dns", []string{"signer1.p-dns", "face1.p-dns"}) +
 		"signer1.p-dns A " + env.signingSecondaryAddr + "\nface1.p-dns A 192.0.2.62\n" +
 		"customer2 NS ns1.customer2\nns1.customer2 A 192.0.2.21\n" + strings.Join(dsRecords, "\n") + "\n"
 	if env.parentZoneServer != nil {
 		if err := env.parentZoneServer.UpdateZone(test, text); err != nil {
 			env.Fatal(err)
 		}
-		env.eventually(labSettleTimeout, "the parent zone to be updated", func() error {
-			r, err := queryDNS("tcp", "192.0.2.11:53", "p-dns.test.", dns.TypeDS)
+		env.Eventually(testbed.Timeout, "the parent zone to be updated", func() error {
+			r, err := testbed.Query("tcp", "192.0.2.11:53", "p-dns.test.", dns.TypeDS)
 			if err == nil && len(r.Answer) != len(dsRecords) {
 				err = fmt.Errorf("got %d DS records, want %d", len(r.Answer), len(dsRecords))
 			}
@@ -208,15 +210,15 @@ func (env *dnssecEnv) updateDelegation(dsRecords ...string) {
 		}
 		return
 	}
-	env.zonetestLab().StartKnot("root", []string{"192.0.2.10"},
+	env.StartKnot("root", []string{"192.0.2.10"},
 		map[string]string{".": "@ NS a.root.\na.root. A 192.0.2.10\ntest. NS a.nic.test.\na.nic.test. A 192.0.2.11\n"})
-	env.parentZoneServer = env.zonetestLab().StartKnot("test",
+	env.parentZoneServer = env.StartKnot("test",
 		[]string{"192.0.2.11"}, map[string]string{test: text}, test)
-	r, err := queryDNS("tcp", "192.0.2.11:53", test, dns.TypeDNSKEY)
+	r, err := testbed.Query("tcp", "192.0.2.11:53", test, dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
 		env.Fatalf("DNSKEY query for test. = %v, %v; want an answer", r, err)
 	}
-	env.resolver = env.zonetestLab().StartUnbound("192.0.2.100",
+	env.resolver = env.StartUnbound("192.0.2.100",
 		". NS a.root.\na.root. A 192.0.2.10\n", r.Answer[0].String())
 }
 
@@ -227,22 +229,22 @@ var dnssecFindingPattern = regexp.MustCompile(`^ *[EW]:|^ *[0-9.]+ (ERROR|CRITIC
 // both and the warnings of dnsviz, or "" if there are none.
 func (env *dnssecEnv) runDNSSECCheckers() (findings string) {
 	env.Helper()
-	r, err := queryDNS("tcp", "192.0.2.11:53", "test.", dns.TypeDNSKEY)
+	r, err := testbed.Query("tcp", "192.0.2.11:53", "test.", dns.TypeDNSKEY)
 	if err != nil || len(r.Answer) == 0 {
 		env.Fatalf("DNSKEY query for test. = %v, %v; want an answer", r, err)
 	}
-	probeFile := filepath.Join(env.lab.dir, "dnsviz.json")
-	anchor := env.writeFile("anchor", r.Answer[0].String()+"\n")
-	env.runProgram("dnsviz", "probe", "-A", "-4", "-a", "test", "-x",
+	probeFile := filepath.Join(env.Dir, "dnsviz.json")
+	anchor := env.WriteFile("anchor", r.Answer[0].String()+"\n")
+	env.Run("dnsviz", "probe", "-A", "-4", "-a", "test", "-x",
 		"test+:a.nic.test=192.0.2.11", "-o", probeFile, "p-dns.test")
 	// "dnsviz grok" would produce machine-readable output, but it fails to start on Debian 12.
-	output := env.runProgram("dnsviz", "print", "-P", "-t", anchor, "-r", probeFile)
+	output := env.Run("dnsviz", "print", "-P", "-t", anchor, "-r", probeFile)
 	if !strings.Contains(output, "RRSIG: p-dns.test/") {
 		env.Fatalf("dnsviz found no RRSIG for p-dns.test:\n%s", output)
 	}
-	output += env.runProgram("zonemaster-cli", "p-dns.test", "--no-ipv6",
+	output += env.Run("zonemaster-cli", "p-dns.test", "--no-ipv6",
 		"--no-progress", "--show-testcase", "--level", "ERROR", "--hints",
-		env.writeFile("hints", ". 3600 IN NS a.root.\na.root. 3600 IN A 192.0.2.10\n"))
+		env.WriteFile("hints", ". 3600 IN NS a.root.\na.root. 3600 IN A 192.0.2.10\n"))
 	for line := range strings.Lines(output) {
 		if dnssecFindingPattern.MatchString(line) && !strings.Contains(line, "ADDRESS01") {
 			// ADDRESS01 objects to the lab's use of documentation addresses.
@@ -279,8 +281,8 @@ func (env *dnssecEnv) rollOverKSK(old string) (ds string) {
 		control("dnssec", "-checkds", "-key", keyTag, "withdrawn", "p-dns.test")
 	} else {
 		control("zone-ksk-submitted", "p-dns.test")
-		env.eventually(labSettleTimeout, "the old key to be removed", func() error {
-			r, err := queryDNS("tcp", env.secondaries[1].Address+":53", "p-dns.test.", dns.TypeDNSKEY)
+		env.Eventually(testbed.Timeout, "the old key to be removed", func() error {
+			r, err := testbed.Query("tcp", env.secondaries[1].Address+":53", "p-dns.test.", dns.TypeDNSKEY)
 			if err == nil && len(r.Answer) != 1 {
 				err = fmt.Errorf("got %d DNSKEY records, want 1", len(r.Answer))
 			}
@@ -315,22 +317,22 @@ func (env *dnssecEnv) moveSigningSecondary(ds string) {
 	old := signer.Secondary
 	env.signingSecondaryAddr = "192.0.2.63"
 	serverPath := func(address, name string) string {
-		return filepath.Join(env.lab.dir, signer.software+"-"+address, name)
+		return filepath.Join(env.Dir, signer.software+"-"+address, name)
 	}
 	keys := map[string]string{"knot": "keys", "bind": "zones/K*"}[signer.software]
-	env.runProgram("mkdir", "-p", serverPath(env.signingSecondaryAddr, "zones"))
-	env.runProgram("sh", "-c",
+	env.Run("mkdir", "-p", serverPath(env.signingSecondaryAddr, "zones"))
+	env.Run("sh", "-c",
 		"cp -r "+serverPath(old.Address, keys)+" "+filepath.Dir(serverPath(env.signingSecondaryAddr, keys)))
-	signer.Secondary = env.zonetestLab().StartSecondary(signer.software,
+	signer.Secondary = env.StartSecondary(signer.software,
 		env.signingSecondaryAddr, env.secondaryConfig(signer))
-	env.eventually(labSettleTimeout, "the new server to sign the whole zone", func() error {
-		r, err := queryDNS("tcp", env.signingSecondaryAddr+":53", "p-dns.test.", dns.TypeNSEC3PARAM)
+	env.Eventually(testbed.Timeout, "the new server to sign the whole zone", func() error {
+		r, err := testbed.Query("tcp", env.signingSecondaryAddr+":53", "p-dns.test.", dns.TypeNSEC3PARAM)
 		if err == nil && len(r.Answer) == 0 {
 			err = errors.New("zone has no NSEC3PARAM record yet")
 		}
 		return err
 	})
-	env.mustRunCLI("nameserver", "set", "signer1", env.signingSecondaryAddr)
+	env.CLI("nameserver", "set", "signer1", env.signingSecondaryAddr)
 	env.checkResolverValidates("with two servers signing with the same key")
 	replica.Reconfigure(env.secondaryConfig(replica))
 	env.updateDelegation("p-dns DS " + ds)
@@ -346,7 +348,7 @@ func (env *dnssecEnv) waitSecondariesIdentical() {
 	env.Helper()
 	signer := env.secondaries[0]
 	replica := env.secondaries[1]
-	env.eventually(labSettleTimeout, "an identical copy of the signed zone", func() error {
+	env.Eventually(testbed.Timeout, "an identical copy of the signed zone", func() error {
 		serial, signed, err := testnet.TransferZone(signer.Address+":53",
 			"p-dns.test", signer.tsigKeyName, signer.tsigSecret)
 		if err != nil {
@@ -385,7 +387,7 @@ func diffRecords(verb string, a, b map[string]bool) error {
 func (env *dnssecEnv) waitForZoneShowOutput(text string) (ds string) {
 	env.Helper()
 	env.eventuallyAdvancingClock(2*time.Minute, "authd zone check to print "+text, func() error {
-		out, err := env.runCLI(2, "zone", "check", "p-dns.test")
+		out, err := env.TryCLI(2, "zone", "check", "p-dns.test")
 		_, after, ok := strings.Cut(out, text)
 		if err != nil || !ok {
 			return errors.New(out)
@@ -398,7 +400,7 @@ func (env *dnssecEnv) waitForZoneShowOutput(text string) (ds string) {
 
 func (env *dnssecEnv) checkRejectedWhileDSExists(command ...string) {
 	env.Helper()
-	if out, err := env.runCLI(1, command...); err == nil || !strings.Contains(out, "delete it at the registrar") {
+	if out, err := env.TryCLI(1, command...); err == nil || !strings.Contains(out, "delete it at the registrar") {
 		env.Errorf("authd %s: error = %v, want a rejection because the DS record exists:\n%s",
 			strings.Join(command, " "), err, out)
 	}
@@ -407,7 +409,7 @@ func (env *dnssecEnv) checkRejectedWhileDSExists(command ...string) {
 // activeSelector returns the selector of the customer's active DKIM key, or "" if there is none.
 func (env *dnssecEnv) activeSelector() string {
 	env.Helper()
-	for _, k := range env.getDomain(1, cnameDomain).Keys {
+	for _, k := range env.GetDomain(1, testbed.CNAMEDomain).Keys {
 		if k.Stage == api.KeyActive {
 			return k.Selector
 		}
@@ -429,7 +431,7 @@ func (env *dnssecEnv) checkResolves(phase string, wantAD bool) {
 		env.Fatal(err)
 	}
 	names := map[string]int{"made-up.p-dns.test.": dns.RcodeNameError, "_serial.dkim.p-dns.test.": dns.RcodeSuccess}
-	for _, r := range env.getDomain(1, cnameDomain).Records {
+	for _, r := range env.GetDomain(1, testbed.CNAMEDomain).Records {
 		if strings.Contains(r.Value, ".dkim.p-dns.test") {
 			names[dns.Fqdn(r.Value)] = dns.RcodeSuccess
 		}
@@ -438,11 +440,11 @@ func (env *dnssecEnv) checkResolves(phase string, wantAD bool) {
 		env.Fatalf("domain has no key record in the platform zone; names to query: %v", names)
 	}
 	for name, rcode := range names {
-		env.eventually(labSettleTimeout, phase+", "+name, func() error {
+		env.Eventually(testbed.Timeout, phase+", "+name, func() error {
 			m := new(dns.Msg).SetQuestion(name, dns.TypeTXT)
 			m.SetEdns0(1232, true)
 			m.AuthenticatedData = true
-			r, _, err := (&dns.Client{Net: "tcp", Timeout: dnsTimeout}).Exchange(m, resolverAddress)
+			r, _, err := (&dns.Client{Net: "tcp", Timeout: testbed.QueryTimeout}).Exchange(m, testbed.ResolverAddress)
 			if err == nil && (r.Rcode != rcode || r.AuthenticatedData != wantAD) {
 				err = fmt.Errorf("want RCODE %s and AD=%v, got: %v", dns.RcodeToString[rcode], wantAD, r)
 			}

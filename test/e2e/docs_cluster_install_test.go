@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -24,7 +25,7 @@ const debianRootFSDir = "../../.tools/debian"
 // and fresh Debian servers. Each machine has its own overlay file system, and each server also has
 // its own network namespace.
 type installGuideEnv struct {
-	*lab
+	*testnet.Lab
 	sourceDir             string            // the operator's working directory, a stand-in for authd's source tree
 	namespacePIDByAddress map[string]string // process that holds each machine's namespaces, by address
 	docPath               string            // the guide being followed
@@ -37,7 +38,7 @@ type installGuideEnv struct {
 // order, on fresh machines. The test also acts for the other parties: as the registrars, it enters
 // the glue that authd prints, and as the customer, it publishes the required records.
 func TestClusterGuideCommands(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -56,14 +57,14 @@ func TestClusterGuideCommands(t *testing.T) {
 	if out, err := env.runOperatorShell("haproxy -D -f /etc/haproxy/haproxy.cfg"); err != nil {
 		t.Fatalf("start HAProxy: %v\n%s", err, out)
 	}
-	env.eventually(labSettleTimeout, "the API behind the load balancer", func() error {
+	env.Eventually(testbed.Timeout, "the API behind the load balancer", func() error {
 		out, err := env.runOperatorShell(`curl -sSk https://192.0.2.1:8443/ready`)
 		if err == nil && !strings.Contains(out, `"status":"ok"`) {
 			err = fmt.Errorf("unexpected response: %s", out)
 		}
 		return err
 	})
-	env.eventually(labSettleTimeout, "the web pages behind the load balancer", func() error {
+	env.Eventually(testbed.Timeout, "the web pages behind the load balancer", func() error {
 		out, err := env.runOperatorShell(`curl -sSk https://192.0.2.1/static/pages.css`)
 		if err == nil && !strings.Contains(out, "--accent") {
 			err = fmt.Errorf("unexpected response: %s", out)
@@ -155,33 +156,33 @@ func (env *installGuideEnv) testPackageRemoval(address string) {
 	env.runOnNode(address, `apt-get install -y /root/authd-dns.deb; echo "authd-dns authd-dns/delete-data boolean true" | debconf-set-selections; apt-get purge -y authd-dns; `+filesRemoved)
 }
 
-func newInstallGuideEnv(l *lab) *installGuideEnv {
+func newInstallGuideEnv(l *testnet.Lab) *installGuideEnv {
 	l.Helper()
 	text, err := os.ReadFile(clusterDocPath)
 	if err != nil {
 		l.Fatal(err)
 	}
 	env := &installGuideEnv{
-		lab:                   l,
-		sourceDir:             filepath.Join(l.dir, "source"),
+		Lab:                   l,
+		sourceDir:             filepath.Join(l.Dir, "source"),
 		namespacePIDByAddress: map[string]string{},
 		docPath:               clusterDocPath,
 	}
 	for _, m := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
 		env.pendingCodeBlocks = append(env.pendingCodeBlocks, m[1])
 	}
-	l.makeRelease("packages")
-	env.writeFile("source/env", "")
-	l.runProgram("cp", "-r", "../../deploy", env.sourceDir)
-	env.writeFile("bin/make", "#!/bin/sh\ncp -r "+l.dir+"/dist dist\n")
-	env.writeFile("bin/ssh", "#!/bin/sh\nhost=${1#root@}; shift\n"+
-		"exec nsenter --target=$(cat "+l.dir+"/$host) --net --mount --root --wd bash -c \"unset \\${!AUTHD_*}; cd /root; export PATH=$PATH:/usr/sbin:/sbin; $*\"\n")
-	env.writeFile("bin/scp", "#!/bin/bash\nto=${@: -1}; host=${to%%:*}; host=${host#root@}\n"+
-		"cp \"${@:1:$#-1}\" /proc/$(cat "+l.dir+"/$host)/root/${to#*:}\n")
+	makeRelease(l, "packages")
+	env.WriteFile("source/env", "")
+	l.Run("cp", "-r", "../../deploy", env.sourceDir)
+	env.WriteFile("bin/make", "#!/bin/sh\ncp -r "+l.Dir+"/dist dist\n")
+	env.WriteFile("bin/ssh", "#!/bin/sh\nhost=${1#root@}; shift\n"+
+		"exec nsenter --target=$(cat "+l.Dir+"/$host) --net --mount --root --wd bash -c \"unset \\${!AUTHD_*}; cd /root; export PATH=$PATH:/usr/sbin:/sbin; $*\"\n")
+	env.WriteFile("bin/scp", "#!/bin/bash\nto=${@: -1}; host=${to%%:*}; host=${host#root@}\n"+
+		"cp \"${@:1:$#-1}\" /proc/$(cat "+l.Dir+"/$host)/root/${to#*:}\n")
 	env.createNetwork()
 	env.startMachine("192.0.2.1")
 	env.startS3BackupServer()
-	for n := range numLabNodes {
+	for n := range testbed.NumNodes {
 		env.startMachine(fmt.Sprintf("192.0.2.%d", 11+n))
 	}
 	return env
@@ -195,12 +196,12 @@ const bridgeAddress = "02:00:00:00:00:01"
 // loopback interface to the bridge, because the machines have addresses in it too.
 func (env *installGuideEnv) createNetwork() {
 	env.Helper()
-	env.runProgram("ip", "addr", "del", testnet.Network, "dev", "lo")
-	env.runProgram("ip", "link", "add", "lan", "address", bridgeAddress, "type", "bridge")
-	env.runProgram("ip", "link", "set", "lan", "up")
+	env.Run("ip", "addr", "del", testnet.Network, "dev", "lo")
+	env.Run("ip", "link", "add", "lan", "address", bridgeAddress, "type", "bridge")
+	env.Run("ip", "link", "set", "lan", "up")
 	for _, addr := range []string{testnet.Network, "192.0.2.10/32", "192.0.2.21/32",
 		"192.0.2.41/32", "192.0.2.42/32", s3Address + "/32", "192.0.2.100/32"} {
-		env.runProgram("ip", "addr", "add", addr, "dev", "lan")
+		env.Run("ip", "addr", "add", addr, "dev", "lan")
 	}
 }
 
@@ -235,10 +236,10 @@ read -r pid rest </proc/self/stat; echo $pid >$lab/$address.new
 mv $lab/$address.new $lab/$address
 exec chroot . sleep infinity`
 	flags = append(flags, "--mount", "--propagation", "private",
-		"bash", "-c", setup, "machine", env.dir, lowerDir, address)
-	p := env.startProcess("machine-"+address, exec.Command(env.requiredProgramPath("unshare"), flags...))
-	env.eventually(labSettleTimeout, "the machine "+address, func() error {
-		pid, err := os.ReadFile(filepath.Join(env.dir, address))
+		"bash", "-c", setup, "machine", env.Dir, lowerDir, address)
+	p := env.Start("machine-"+address, exec.Command(env.ProgramPath("unshare"), flags...))
+	env.Eventually(testbed.Timeout, "the machine "+address, func() error {
+		pid, err := os.ReadFile(filepath.Join(env.Dir, address))
 		if err != nil && !p.IsRunning() {
 			return fmt.Errorf("process exited: %w", testnet.ErrStopWaiting)
 		}
@@ -252,16 +253,16 @@ exec chroot . sleep infinity`
 	port := "node" + address[strings.LastIndex(address, ".")+1:]
 	for _, command := range []string{"link add eth0 type veth peer name " + port + " netns 1",
 		"link set lo up", "link set eth0 up", "addr add " + address + "/24 dev eth0"} {
-		env.runProgram("nsenter", append([]string{"--net=/proc/" + env.namespacePIDByAddress[address] + "/ns/net",
+		env.Run("nsenter", append([]string{"--net=/proc/" + env.namespacePIDByAddress[address] + "/ns/net",
 			"ip"}, strings.Fields(command)...)...)
 	}
-	env.runProgram("ip", "link", "set", port, "master", "lan", "up")
+	env.Run("ip", "link", "set", port, "master", "lan", "up")
 	if env.systemdMachines != nil {
 		env.bootSystemd(address)
 		return
 	}
 	host := &freshHostEnv{installGuideEnv: env, address: address}
-	env.startProcess("authd-"+address, host.machineCommand("bash", "-c", runWithoutSystemdScript))
+	env.Start("authd-"+address, host.machineCommand("bash", "-c", runWithoutSystemdScript))
 }
 
 // runWithoutSystemdScript runs a machine's node and agent as "Without systemd" in
@@ -309,7 +310,7 @@ func (env *installGuideEnv) adaptCommands(commands string) string {
 // Exported variables persist between calls, as in a terminal session.
 func (env *installGuideEnv) runOperatorShell(commands string) (string, error) {
 	script := "set -e; cd " + env.sourceDir + "; . ./env\n" + commands + "\nexport -p >env\n"
-	cmd := exec.Command(env.requiredProgramPath("nsenter"),
+	cmd := exec.Command(env.ProgramPath("nsenter"),
 		"--target="+env.namespacePIDByAddress["192.0.2.1"], "--mount", "--root", "--wd", "bash", "-c", script)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
@@ -355,18 +356,20 @@ func (env *installGuideEnv) registerDelegations(zoneShowOutput string) {
 	root := "@ NS a.root.example.\na.root.example. A 192.0.2.10\n" +
 		"test. NS a.nic.test.\na.nic.test. A 192.0.2.41\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n"
 	zones := map[string]string{
-		"test.":    soaRecord + "@ NS a.nic\na.nic A 192.0.2.41\ncustomer NS ns1.customer\nns1.customer A 192.0.2.21\n",
-		"example.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.42\n",
+		"test.": testbed.SOA + "@ NS a.nic\na.nic A 192.0.2.41\n" +
+			"customer NS ns1.customer\nns1.customer A 192.0.2.21\n",
+		"example.": testbed.SOA + "@ NS a.nic\na.nic A 192.0.2.42\n",
 	}
 	for line := range strings.Lines(extractRecords(zoneShowOutput)) {
 		_, registry, _ := strings.Cut(strings.Fields(line)[0], "p-dns.")
 		zones[registry] += line
 	}
-	env.startKnot("root", "192.0.2.10:53", map[string]string{".": soaRecord + root})
-	env.startKnot("registry-test", "192.0.2.41:53", map[string]string{"test.": zones["test."]})
-	env.startKnot("registry-example", "192.0.2.42:53", map[string]string{"example.": zones["example."]})
+	testbed.StartNameServer(env.Lab, "root", "192.0.2.10:53", map[string]string{".": testbed.SOA + root})
+	testbed.StartNameServer(env.Lab, "registry-test", "192.0.2.41:53", map[string]string{"test.": zones["test."]})
+	testbed.StartNameServer(env.Lab, "registry-example", "192.0.2.42:53",
+		map[string]string{"example.": zones["example."]})
 	// The TTLs are short because the customer's name server starts only after it has been queried.
-	env.startUnbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 1", "infra-host-ttl: 2")
+	testbed.StartResolver(env.Lab, "do-ip6: no", "cache-max-negative-ttl: 1", "infra-host-ttl: 2")
 }
 
 // publishCustomerRecords serves the customer's zone with the records in authd's output.
@@ -376,10 +379,10 @@ func (env *installGuideEnv) publishCustomerRecords(output string) {
 	if strings.Count(records, " NS ") != 2 {
 		env.Fatalf("records for the customer = %q, want two NS records among them", records)
 	}
-	env.startKnot("customer", "192.0.2.21:53",
-		map[string]string{"customer.test.": soaRecord + "@ NS ns1\nns1 A 192.0.2.21\n" + records})
+	testbed.StartNameServer(env.Lab, "customer", "192.0.2.21:53",
+		map[string]string{"customer.test.": testbed.SOA + "@ NS ns1\nns1 A 192.0.2.21\n" + records})
 	// Unbound remembers an unresponsive server for a few seconds.
-	env.eventually(labSettleTimeout, "the resolver to reach the customer's name server", func() error {
+	env.Eventually(testbed.Timeout, "the resolver to reach the customer's name server", func() error {
 		out, err := env.runOperatorShell("dig +short customer.test NS; dig +short customer.test SOA; dig +short ns1.customer.test A")
 		if strings.Count(out, "\n") != 3 {
 			return fmt.Errorf("dig printed %q (error: %v), want three lines", out, err)

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"authd/internal/node/buildinfo"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -26,13 +27,13 @@ type containerLab struct {
 	workstation *bareMachine // has the source in its working directory
 }
 
-// enterContainerLab is like [enterLab], but skips the test without the flag -compose.
+// enterContainerLab is like [testnet.EnterLab], but skips the test without the flag -compose.
 func enterContainerLab(t *testing.T) *containerLab {
 	t.Helper()
 	if *composeFlag == "" {
 		t.Skip("make test-long runs it")
 	}
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return nil
 	}
@@ -43,7 +44,7 @@ func enterContainerLab(t *testing.T) *containerLab {
 	l.Setenv("PATH", repoDir+"/testdata/containers:"+os.Getenv("PATH")+":/usr/sbin")
 	l.Setenv("CONTAINERS_CONF", repoDir+"/testdata/containers/containers.conf")
 	l.Setenv("COMPOSE", *composeFlag)
-	c := &containerLab{freshHostEnv: &freshHostEnv{installGuideEnv: &installGuideEnv{lab: l}}}
+	c := &containerLab{freshHostEnv: &freshHostEnv{installGuideEnv: &installGuideEnv{Lab: l}}}
 	c.createNetwork()
 	c.workstation = c.startPodmanMachine("192.0.2.9")
 	c.workstation.run("cd " + repoDir + "; git ls-files -co --exclude-standard | " +
@@ -53,7 +54,7 @@ func enterContainerLab(t *testing.T) *containerLab {
 
 func (c *containerLab) startPodmanMachine(address string) *bareMachine {
 	c.Helper()
-	m := c.startBareMachine(address)
+	m := startBareMachine(c.Lab, address)
 	m.run("mount -t tmpfs tmpfs /var/lib; mkdir -p /etc/cron.daily; ip route add default via 192.0.2.1")
 	m.start("podman", "podman system service --time 0 unix:///run/podman.sock")
 	m.waitFor("test -S /run/podman.sock")
@@ -103,7 +104,7 @@ func (c *containerLab) block(heading string) string {
 func (c *containerLab) waitForOutput(p *testnet.Process, pattern string) string {
 	c.Helper()
 	var match []string
-	c.eventually(labStartTimeout, "output that matches "+pattern, func() error {
+	c.Eventually(testbed.Timeout, "output that matches "+pattern, func() error {
 		wasRunning := p.IsRunning()
 		if match = regexp.MustCompile(pattern).FindStringSubmatch(testnet.TailFile(p.LogFile, 1000)); match != nil {
 			return nil
@@ -145,7 +146,7 @@ func TestDemoWithPodman(t *testing.T) {
 	m.run("! curl -sS http://" + m.address + ":8310")
 
 	// The application's webhook is at a private address outside the container.
-	c.runProgram("ip", "addr", "add", "10.1.0.1/32", "dev", "lan")
+	c.Run("ip", "addr", "add", "10.1.0.1/32", "dev", "lan")
 	listener, err := net.Listen("tcp", "10.1.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -161,7 +162,7 @@ func TestDemoWithPodman(t *testing.T) {
 	c.waitForOutput(demo, `receivers now reject the forged mail`)
 	m.run(alias + "authd domain add wonka.example --tenant acme; " +
 		"curl -sSf http://127.0.0.1:8310/all -d domain=wonka.example")
-	c.eventually(labSettleTimeout, "the webhook", func() error {
+	c.Eventually(testbed.Timeout, "the webhook", func() error {
 		if !hasEvent.Load() {
 			return errors.New("it has received no event")
 		}
@@ -194,7 +195,7 @@ func (c *containerLab) startComposeMachine(address string, files ...string) *bar
 	m := c.startPodmanMachine(address)
 	files = append(files, "authd-image.tar", "deploy/compose.yml", "testdata/containers/compose.override.yml")
 	for _, name := range files {
-		c.runProgram("cp", c.workstation.path(name), m.path(""))
+		c.Run("cp", c.workstation.path(name), m.path(""))
 	}
 	return m
 }
@@ -243,7 +244,7 @@ func (c *containerLab) startComposeCluster(version string) *composeCluster {
 	c.publishPrintedRecords(c.waitForOutput(first.start("init", create), `(?s).*Waiting for the delegation`))
 	first.run(allowLabNetworkScript)
 	first.run(create, "confirmed in public DNS")
-	c.runProgram("mv", first.path("files/authd-recovery.key"), c.workstation.path(""))
+	c.Run("mv", first.path("files/authd-recovery.key"), c.workstation.path(""))
 
 	records := first.run(composeAuthd + " domain add news.acme.example")
 	c.publishPrintedRecords(records)
@@ -298,7 +299,7 @@ func TestComposeGuideWithPodman(t *testing.T) {
 	backups := c.blocks("6. Set up backups", 2)
 	_, recipient, _ := strings.Cut(first.run(backups[0]), "=")
 	second.run(strings.Replace(backups[1], "age1…", recipient, 1))
-	c.runProgram("cp", second.path(second.run("ls files/*.snapshot")), c.workstation.path("last.snapshot"))
+	c.Run("cp", second.path(second.run("ls files/*.snapshot")), c.workstation.path("last.snapshot"))
 
 	const callAPI = "curl -sSf --cacert config/ca.pem --connect-to ::192.0.2.12: https://api.acme.example:8301/ready"
 	second.run("! "+callAPI, "certificate")
@@ -308,7 +309,7 @@ func TestComposeGuideWithPodman(t *testing.T) {
 
 	c.buildImage("v1.3.0")
 	for _, m := range cluster.machines {
-		c.runProgram("cp", c.workstation.path("authd-image.tar"), m.path(""))
+		c.Run("cp", c.workstation.path("authd-image.tar"), m.path(""))
 		m.run(c.block("Upgrade"))
 		cluster.check()
 	}
@@ -344,7 +345,7 @@ func TestComposeUpgradeWithPodman(t *testing.T) {
 dpkg-deb --extract %s/authd-dns_*_amd64.deb old
 printf 'FROM authd:v1.2.0\nCOPY usr/bin/authd /usr/bin/\n' >old/Dockerfile
 podman build --pull-never --network none -t authd:%s old
-docker save authd:%[2]s >authd-image.tar`, c.oldPackageDir(), oldRelease))
+docker save authd:%[2]s >authd-image.tar`, oldPackageDir(c.Lab), oldRelease))
 	cluster := c.startComposeCluster(oldRelease)
 	machines := map[string]*bareMachine{}
 	restore := c.blocks("Restore a backup", 9)
@@ -352,15 +353,15 @@ docker save authd:%[2]s >authd-image.tar`, c.oldPackageDir(), oldRelease))
 	index, save, replace, join, goBack := restore[4], restore[5], restore[6], restore[7], restore[8]
 	upgrade := c.blocks("Come from v0.11.0", 3)
 	load, verifyWithNew, choose := upgrade[0], upgrade[1], upgrade[2]
-	guide := c.readRestoreGuide()
+	guide := readRestoreGuide(c.Lab)
 
 	for _, m := range cluster.machines {
 		machines[m.address] = m
-		c.runProgram("cp", c.workstation.path("new-image.tar"), m.path("authd-image.tar"))
+		c.Run("cp", c.workstation.path("new-image.tar"), m.path("authd-image.tar"))
 		m.run(load+" || true", "storage version 3")
 	}
 	for _, m := range cluster.machines[:2] {
-		c.runProgram("cp", c.workstation.path("authd-recovery.key"), m.path(""))
+		c.Run("cp", c.workstation.path("authd-recovery.key"), m.path(""))
 		m.run(composeAuthd + " backup save last.snapshot; mv files/last.snapshot .\n" + place)
 		m.run(verify, "intact")
 		m.run(verifyWithNew, "intact")
@@ -369,17 +370,17 @@ docker save authd:%[2]s >authd-image.tar`, c.oldPackageDir(), oldRelease))
 	m.run(composeAuthd + " tenant add acme")
 	m.run(composeAuthd + " token add --role app --save app.token")
 	token, ca := m.run("cat files/app.token"), m.run("cat config/ca.pem")
-	traffic := c.startRestoreTraffic([]string{machine1, machine2, machine3}, token, ca, cluster.keyName)
+	traffic := startRestoreTraffic(c.Lab, []string{machine1, machine2, machine3}, token, ca, cluster.keyName)
 
 	var oldLeader, first *bareMachine
 	statusJSON, third := status+" -o json 2>/dev/null || true", machines[machine3]
 	for attempt := 1; ; attempt++ {
 		third.run(stop)
-		leader, follower := c.awaitLeadingNameServer(func() string { return m.run(statusJSON) })
+		leader, follower := awaitLeadingNameServer(c.Lab, func() string { return m.run(statusJSON) })
 		oldLeader, first = machines[leader], machines[follower]
 		first.run(stop)
 		printed := []string{first.run(index), third.run(index)}
-		if !c.lacksChanges(oldLeader.run(statusJSON), printed...) {
+		if !lacksChanges(c.Lab, oldLeader.run(statusJSON), printed...) {
 			break
 		}
 		if attempt == maxStopAttempts {
@@ -389,8 +390,8 @@ docker save authd:%[2]s >authd-image.tar`, c.oldPackageDir(), oldRelease))
 		third.run("docker compose up -d")
 		cluster.check()
 	}
-	c.checkFinalBackup(oldLeader.run(save + " || true"))
-	c.runProgram("cp", "-p", oldLeader.path("files/final.snapshot"), first.path("files/last.snapshot"))
+	checkFinalBackup(c.Lab, oldLeader.run(save+" || true"))
+	c.Run("cp", "-p", oldLeader.path("files/final.snapshot"), first.path("files/last.snapshot"))
 	confirmed := traffic.confirmedDomains()
 	printed := map[*bareMachine]string{first: first.run(guide.closePorts + choose + "\n" + replace)}
 	first.waitFor(status+" -o json || true", `"serves_dns": true`)

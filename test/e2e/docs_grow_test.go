@@ -5,6 +5,9 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // The parts of the runbook.
@@ -18,8 +21,8 @@ const (
 // three, with the packaged firewall rules, and saves backups on the second. Then it stops all three
 // and restores the backup on a fourth machine, following docs/how-to/recovery.md.
 func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -75,7 +78,7 @@ func (env *freshHostEnv) followGrowGuide() {
 		env.runOnMachine("cp /usr/share/doc/authd-dns/deploy/authd.nft /etc/nftables.conf; nft -f /etc/nftables.conf")
 	}
 	added, join := "", ""
-	for _, line := range readInstallTranscript(env.lab, "## Grow to three machines") {
+	for _, line := range readInstallTranscript(env.Lab, "## Grow to three machines") {
 		if address, ok := strings.CutPrefix(line.command, "authd node add "); ok {
 			env.address, added = first, address
 			printed, _ := env.runTranscriptCommand(line)
@@ -92,11 +95,11 @@ func (env *freshHostEnv) followGrowGuide() {
 	env.startAgentOnNode()
 
 	env.address = first
-	tell := commandsInSection(env.lab, installDocPath, "### Tell the agent about the new nodes")
+	tell := commandsInSection(env.Lab, installDocPath, "### Tell the agent about the new nodes")
 	if out := env.runOnMachine(env.adaptCommands(strings.Join(tell, "\n"))); strings.Count(out, "responded") != 3 {
 		env.Errorf("the agent does not reach three nodes:\n%s", out)
 	}
-	backup := commandsInSection(env.lab, installDocPath, "### Backups on a second machine")
+	backup := commandsInSection(env.Lab, installDocPath, "### Backups on a second machine")
 	key := regexp.MustCompile("age1.*").FindString(env.runOnMachine(backup[0]))
 	env.address = "192.0.2.12"
 	env.runOnMachine(strings.ReplaceAll(env.adaptCommands(strings.Join(backup[1:], "\n")), "age1…", key))
@@ -106,8 +109,8 @@ func (env *freshHostEnv) followGrowGuide() {
 // newest backup from backupHost on 192.0.2.14.
 func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string) {
 	env.startFreshMachine("192.0.2.14")
-	env.runProgram("cp", env.rootHomeDir(nodes[0])+"/authd-recovery.key", env.rootHomeDir("192.0.2.14"))
-	env.runProgram("sh", "-c", "cp $(ls "+env.rootHomeDir(backupHost)+
+	env.Run("cp", env.rootHomeDir(nodes[0])+"/authd-recovery.key", env.rootHomeDir("192.0.2.14"))
+	env.Run("sh", "-c", "cp $(ls "+env.rootHomeDir(backupHost)+
 		"/../var/lib/authd-dns-backup/*.snapshot | tail -1) "+env.rootHomeDir("192.0.2.14")+"/last.snapshot")
 	for _, env.address = range nodes {
 		env.runOnMachine(stopNodeScript)
@@ -120,14 +123,14 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 		}
 		return printed
 	}
-	restore := commandsToRestoreOnNewMachine(env.lab)
+	restore := commandsToRestoreOnNewMachine(env.Lab)
 	if printed := run(restore); !strings.Contains(printed, "is correct") {
 		env.Errorf("last restore command did not confirm the delegation:\n%s", printed)
 	}
 	// The mail server may have survived its node, so only the operator may replace it.
 	env.runOnMachine("authd pool show default | grep ip4:192.0.2.11; " +
 		"authd record list p.acme.example | grep 'mx1.*192.0.2.11'; " + hasNoAgentScript)
-	run(commandsInSection(env.lab, recoveryPath, "### If a lost machine sent mail"))
+	run(commandsInSection(env.Lab, recoveryPath, "### If a lost machine sent mail"))
 	env.startAgentOnNode()
 	// The backup has the last error from the unreachable CA, which may name the old address.
 	out := env.runOnMachine("authd record list p.acme.example; authd pool show default; " +
@@ -142,7 +145,7 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 
 // commandsToRestoreOnNewMachine returns the runbook's commands that restore a backup after all nodes
 // are lost, and check the delegation.
-func commandsToRestoreOnNewMachine(l *lab) []string {
+func commandsToRestoreOnNewMachine(l *testnet.Lab) []string {
 	commands := commandsInSection(l, recoveryPath, "#### 5. Start the new cluster")
 	return commands[len(commands)-2:]
 }
@@ -150,7 +153,7 @@ func commandsToRestoreOnNewMachine(l *lab) []string {
 const canSendScript = "authd mail check hello@news.acme.example | grep ') can be sent'"
 
 // commandsInSection returns the indented lines below a heading of the Markdown file at path.
-func commandsInSection(l *lab, path, heading string) (commands []string) {
+func commandsInSection(l *testnet.Lab, path, heading string) (commands []string) {
 	l.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {

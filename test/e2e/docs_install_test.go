@@ -14,11 +14,15 @@ import (
 	"testing"
 	"time"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
 // installDocPath is the guide to installing authd on one machine after another.
 const installDocPath = "../../docs/how-to/install.md"
+
+// mailPackagesDir is where "make programs" unpacks Debian's mail server packages.
+const mailPackagesDir = "../../.tools/mailservers"
 
 // installSteps are the sections of that guide that lead to signed mail. The last one needs Postfix.
 var installSteps = []string{
@@ -43,9 +47,8 @@ type freshHostEnv struct {
 // machine and compares the output. It publishes the printed records at the DNS provider. Then it
 // sends a customer's message through Postfix and verifies it with a key resolved from the root.
 func TestInstallGuideLeadsToSignedMail(t *testing.T) {
-	requireDKIMPy(t)
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -67,11 +70,11 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 		}
 	}
 	t.Logf("authd commands took %v", elapsed.Round(10*time.Millisecond))
-	if elapsed > labStartTimeout {
-		t.Errorf("authd commands took %v, want at most %v", elapsed, labStartTimeout)
+	if elapsed > testbed.Timeout {
+		t.Errorf("authd commands took %v, want at most %v", elapsed, testbed.Timeout)
 	}
 	message := env.sendAndCaptureMail("hello@news.acme.example")
-	if err := l.verifyDKIM("the first mail", message); err != nil {
+	if err := testbed.VerifyOnlySignature(l, "the first mail", message); err != nil {
 		t.Errorf("verify the first message: %v\n%s", err, message)
 	}
 	env.sendFromApplication()
@@ -109,31 +112,29 @@ func checkNextSteps(t *testing.T, printed string, next []transcriptCommand) {
 // the customer's domain, its link must resolve, and the bounce must arrive.
 func (env *freshHostEnv) sendFromApplication() {
 	const bouncesHeading, heading = "## 5. Have Postfix accept bounces", "## 6. Send from an application"
-	recipe := commandsInSection(env.lab, installDocPath, bouncesHeading)
-	if !slices.Equal(recipe, commandsInSection(env.lab, "../../docs/how-to/mail-servers.md", "### Receive bounces")) {
+	recipe := commandsInSection(env.Lab, installDocPath, bouncesHeading)
+	if !slices.Equal(recipe, commandsInSection(env.Lab, "../../docs/how-to/mail-servers.md", "### Receive bounces")) {
 		env.Error("the recipe for bounces differs from the one that is tested against relaying")
 	}
 	env.runOnMachine("postsuper -d ALL\n" + strings.Join(recipe, "\n"))
-	for _, line := range readInstallTranscript(env.lab, bouncesHeading) {
+	for _, line := range readInstallTranscript(env.Lab, bouncesHeading) {
 		env.runTranscriptCommand(line)
 	}
-	env.runProgram("sh", "-c", "cp -a --parents /usr/bin/python3* /usr/lib/python3.* $0/..", env.rootHomeDir(env.address))
-	env.runOnMachine("cat >/root/send.py <<'END'\n" + readInstallBlocks(env.lab, heading, "python") + "END")
-	lines := readInstallTranscript(env.lab, heading)
+	env.Run("sh", "-c", "cp -a --parents /usr/bin/python3* /usr/lib/python3.* $0/..", env.rootHomeDir(env.address))
+	env.runOnMachine("cat >/root/send.py <<'END'\n" + readInstallBlocks(env.Lab, heading, "python") + "END")
+	lines := readInstallTranscript(env.Lab, heading)
 	addToken, send, sendToNobody, findBounce := lines[0], lines[1], lines[2], lines[3]
 	returnPathIn := regexp.MustCompile(`\S+@\S+`).FindString
 
 	env.runTranscriptCommand(addToken)
 	printed, _ := env.runTranscriptCommand(send)
 	message := env.captureMail()
-	if err := env.verifyDKIM("the application's mail", message); err != nil {
+	if err := testbed.VerifyOnlySignature(env.Lab, "the application's mail", message); err != nil {
 		env.Errorf("%v\n%s", err, message)
 	}
-	resolver, _, _ := strings.Cut(resolverAddress, ":")
 	for _, returnPath := range []string{returnPathIn(printed), "mailer-b@bounces.p.acme.example"} {
-		spf, err := exec.Command(debianPython, "-c", pyspfScript, resolver, env.address, returnPath).Output()
-		if string(spf) != "pass\n" {
-			env.Errorf("SPF of %s = %q, %v, want pass", returnPath, spf, err)
+		if got := testbed.CheckSPF(env.T, env.address, returnPath); got != "pass" {
+			env.Errorf("SPF of %s = %q, want pass", returnPath, got)
 		}
 	}
 	link := regexp.MustCompile(`links-[^/]*`).Find(message)
@@ -150,7 +151,7 @@ type transcriptCommand struct{ command, wantOutput string }
 
 // readInstallTranscript returns the commands after a root prompt ("# ") in the console blocks of
 // the given second-level sections of the installation guide.
-func readInstallTranscript(l *lab, headings ...string) (lines []transcriptCommand) {
+func readInstallTranscript(l *testnet.Lab, headings ...string) (lines []transcriptCommand) {
 	l.Helper()
 	for _, heading := range headings {
 		for line := range strings.Lines(readInstallBlocks(l, heading, "console")) {
@@ -165,7 +166,7 @@ func readInstallTranscript(l *lab, headings ...string) (lines []transcriptComman
 }
 
 // readInstallBlocks returns the text of a section's code blocks in the given language.
-func readInstallBlocks(l *lab, heading, language string) (code string) {
+func readInstallBlocks(l *testnet.Lab, heading, language string) (code string) {
 	l.Helper()
 	text, err := os.ReadFile(installDocPath)
 	if err != nil {
@@ -204,15 +205,15 @@ func (t transcriptCommand) outputPattern() *regexp.Regexp {
 	return regexp.MustCompile("(?s)^" + ellipsisPattern.ReplaceAllString(regexp.QuoteMeta(words), ".*") + "$")
 }
 
-func newFreshHostEnv(l *lab) *freshHostEnv {
+func newFreshHostEnv(l *testnet.Lab) *freshHostEnv {
 	l.Helper()
 	base := &installGuideEnv{
-		lab:                   l,
-		sourceDir:             filepath.Join(l.dir, "source"),
+		Lab:                   l,
+		sourceDir:             filepath.Join(l.Dir, "source"),
 		namespacePIDByAddress: map[string]string{},
 		docPath:               installDocPath,
 	}
-	l.makeReleaseWithTags("packages", "")
+	makeReleaseWithTags(l, "packages", "")
 	base.createNetwork()
 	env := &freshHostEnv{installGuideEnv: base, address: "192.0.2.11"}
 	env.startFreshMachine(env.address)
@@ -224,11 +225,12 @@ func newFreshHostEnv(l *lab) *freshHostEnv {
 // startPublicDNS starts the root, the registry, the DNS provider and a resolver.
 func (env *freshHostEnv) startPublicDNS() {
 	env.Helper()
-	env.startKnot("root", "192.0.2.10:53", map[string]string{
-		".": soaRecord + "@ NS a.root.example.\na.root.example. A 192.0.2.10\nexample. NS a.nic.example.\na.nic.example. A 192.0.2.42\n",
+	testbed.StartNameServer(env.Lab, "root", "192.0.2.10:53", map[string]string{
+		".": testbed.SOA + "@ NS a.root.example.\na.root.example. A 192.0.2.10\n" +
+			"example. NS a.nic.example.\na.nic.example. A 192.0.2.42\n",
 	})
-	env.startKnot("registry", "192.0.2.42:53", map[string]string{
-		"example.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.42\nacme NS ns.acme\nns.acme A 192.0.2.21\n",
+	testbed.StartNameServer(env.Lab, "registry", "192.0.2.42:53", map[string]string{
+		"example.": testbed.SOA + "@ NS a.nic\na.nic A 192.0.2.42\nacme NS ns.acme\nns.acme A 192.0.2.21\n",
 	})
 	env.publishAtDNSProvider("")
 	env.startResolver()
@@ -236,7 +238,7 @@ func (env *freshHostEnv) startPublicDNS() {
 
 func (env *freshHostEnv) startResolver() {
 	env.Helper()
-	env.resolver = env.startUnbound(rootHints, "do-ip6: no", "cache-max-negative-ttl: 0")
+	env.resolver = testbed.StartResolver(env.Lab, "do-ip6: no", "cache-max-negative-ttl: 0")
 }
 
 // startFreshMachine starts a machine and copies authd's Debian packages to it, without installing
@@ -244,7 +246,7 @@ func (env *freshHostEnv) startResolver() {
 func (env *freshHostEnv) startFreshMachine(address string) {
 	env.Helper()
 	env.startMachine(address)
-	env.runProgram("sh", "-c", "cp $0/dist/*_amd64.deb $1", env.dir, env.rootHomeDir(address))
+	env.Run("sh", "-c", "cp $0/dist/*_amd64.deb $1", env.Dir, env.rootHomeDir(address))
 }
 
 // rootHomeDir returns the path through which the test can access /root on the machine with the
@@ -262,7 +264,7 @@ func (env *freshHostEnv) installPostfix() {
 		env.Fatal(err)
 	}
 	root := "/proc/" + env.namespacePIDByAddress[env.address] + "/root"
-	env.runProgram("sh", "-ec", `cd "$1"; for d in etc usr var; do cp -a "$2/$d/." "$d/"; done
+	env.Run("sh", "-ec", `cd "$1"; for d in etc usr var; do cp -a "$2/$d/." "$d/"; done
 cp -an /usr/lib/x86_64-linux-gnu/lib*.so.* usr/lib/x86_64-linux-gnu/`, "sh", root, packages)
 	env.runOnMachine(`for user in postfix postdrop; do useradd --system --user-group --no-create-home --home-dir /nonexistent $user; done
 cat >/etc/postfix/main.cf <<'END'
@@ -279,7 +281,7 @@ mkdir -p active bounce corrupt defer deferred flush hold incoming maildrop pid p
 chown postfix /var/lib/postfix active bounce corrupt defer deferred flush hold incoming maildrop private public saved trace
 chgrp postdrop maildrop public; chmod 730 maildrop; chmod 710 public
 chmod 700 active bounce corrupt defer deferred flush hold incoming private saved trace`)
-	env.startProcess("postfix", env.machineCommand("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
+	env.Start("postfix", env.machineCommand("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
 }
 
 // machineCommand returns a command that runs on the current machine.
@@ -288,7 +290,7 @@ func (env *freshHostEnv) machineCommand(args ...string) *exec.Cmd {
 	if env.systemdMachines != nil {
 		flags = append(flags, "--pid", "--uts", "--ipc", "--cgroup")
 	}
-	return exec.Command(env.requiredProgramPath("nsenter"), append(flags, args...)...)
+	return exec.Command(env.ProgramPath("nsenter"), append(flags, args...)...)
 }
 
 // runOnMachine runs shell commands on the current machine and returns their combined output. It
@@ -340,7 +342,7 @@ func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, t
 	}
 	done := make(chan error, 1)
 	go func() { done <- cmd.Wait() }()
-	timeout := time.After(labStartTimeout)
+	timeout := time.After(testbed.Timeout)
 	for running := true; running; {
 		select {
 		case err := <-done:
@@ -408,23 +410,23 @@ func (env *freshHostEnv) publishAtDNSProvider(records string) {
 		}
 	}
 	env.providerRecords = kept + records
-	env.dnsProvider = env.startKnot("provider", "192.0.2.21:53",
-		map[string]string{"acme.example.": soaRecord + "@ NS ns\nns A 192.0.2.21\n" + env.providerRecords})
+	env.dnsProvider = testbed.StartNameServer(env.Lab, "provider", "192.0.2.21:53",
+		map[string]string{"acme.example.": testbed.SOA + "@ NS ns\nns A 192.0.2.21\n" + env.providerRecords})
 }
 
 // sendAndCaptureMail submits a message from the given address and returns it as it appears in
 // Postfix's queue, after signing.
 func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
 	env.Helper()
-	env.runOnMachine("printf 'From: " + from + "\\nTo: " + recipientAddress +
-		"\\nSubject: First\\n\\nHello\\n' | /usr/sbin/sendmail -f " + from + " " + recipientAddress)
+	env.runOnMachine("printf 'From: " + from + "\\nTo: " + testbed.Recipient +
+		"\\nSubject: First\\n\\nHello\\n' | /usr/sbin/sendmail -f " + from + " " + testbed.Recipient)
 	return env.captureMail()
 }
 
 // captureMail waits for the only message in Postfix's queue, and returns it.
 func (env *freshHostEnv) captureMail() (message []byte) {
 	env.Helper()
-	env.eventually(labSettleTimeout, "the message in Postfix's queue", func() error {
+	env.Eventually(testbed.Timeout, "the message in Postfix's queue", func() error {
 		out, err := env.machineCommand("bash", "-ec", `id=$(/usr/sbin/postqueue -j | sed -n 's/.*"queue_name": "deferred", "queue_id": "\([^"]*\)".*/\1/p'); [ -n "$id" ]; /usr/sbin/postcat -hb -q $id`).Output()
 		message = bytes.ReplaceAll(out, []byte("\n"), []byte("\r\n"))
 		return err
@@ -439,7 +441,8 @@ func (env *freshHostEnv) checkStartIsIdempotent() {
 	const printState = "ls -lR --full-time /etc/authd-dns* /root; authd audit list --manual -o json"
 	env.runOnMachine("authd nameserver delete ns2 --yes")
 	before := env.runOnMachine(printState)
-	out := env.runOnMachine(strings.Join(commandsInSection(env.lab, installDocPath, "## Repeat it from a script"), "\n"))
+	out := env.runOnMachine(strings.Join(commandsInSection(env.Lab, installDocPath, "## Repeat it from a script"),
+		"\n"))
 	if after := env.runOnMachine(printState); after != before || !strings.Contains(out, "Nothing was changed") {
 		env.Errorf("repeated authd init printed %q, and changed\n%s\nto\n%s", out, before, after)
 	}

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -28,9 +29,8 @@ func followGuideBehindNAT(t *testing.T, isShared bool) {
 	if _, err := os.Stat(pebblePath); err != nil {
 		testnet.FailUnlessShort(t, "%v: make programs", err)
 	}
-	requireDKIMPy(t)
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -38,8 +38,8 @@ func followGuideBehindNAT(t *testing.T, isShared bool) {
 	l.Setenv("SSL_CERT_FILE", "/etc/pebble.pem")
 	env := newFreshHostEnv(l)
 	first := env.address
-	roots := l.startPebble("192.0.2.100", 3600)
-	l.runProgram("cp", filepath.Join(l.dir, "pebble.pem"), env.rootHomeDir(first)+"/../etc")
+	roots := startPebble(l, "192.0.2.100", 3600)
+	l.Run("cp", filepath.Join(l.Dir, "pebble.pem"), env.rootHomeDir(first)+"/../etc")
 
 	peer := map[string]string{first: env.moveBehindNAT(isShared)}
 	for _, line := range readInstallTranscript(l, installSteps...) {
@@ -51,7 +51,8 @@ func followGuideBehindNAT(t *testing.T, isShared bool) {
 		}
 		env.runTranscriptCommand(line)
 	}
-	if err := l.verifyDKIM("the first mail", env.sendAndCaptureMail("hello@news.acme.example")); err != nil {
+	if err := testbed.VerifyOnlySignature(l, "the first mail",
+		env.sendAndCaptureMail("hello@news.acme.example")); err != nil {
 		t.Error(err)
 	}
 	env.runOnMachine("authd settings set --acme-directory https://192.0.2.100:14000/dir --yes")
@@ -62,7 +63,7 @@ func followGuideBehindNAT(t *testing.T, isShared bool) {
 			env.startFreshMachine(address)
 			env.address = address
 			peer[address] = env.moveBehindNAT(isShared)
-			l.runProgram("cp", filepath.Join(l.dir, "pebble.pem"), env.rootHomeDir(address)+"/../etc")
+			l.Run("cp", filepath.Join(l.Dir, "pebble.pem"), env.rootHomeDir(address)+"/../etc")
 			env.runOnMachine("apt-get install -y /root/authd-dns_*_amd64.deb")
 			if address == "192.0.2.12" {
 				env.startWebServerOnMachine("127.0.0.53:53", "respond 404") // anything that has the port
@@ -84,7 +85,7 @@ func followGuideBehindNAT(t *testing.T, isShared bool) {
 	// Keys wait for the same confirmation as --wait does.
 	for _, env.address = range []string{"192.0.2.13", "192.0.2.12", first} {
 		env.runOnMachine("authd tenant add t$RANDOM --wait")
-		l.eventually(labSettleTimeout, "the setup page at "+env.address, func() error {
+		l.Eventually(testbed.Timeout, "the setup page at "+env.address, func() error {
 			_, err := fetchServedCertificate(roots, env.address+":443", "setup.p.acme.example",
 				"/static/pages.css", "text/css")
 			return err
@@ -106,10 +107,10 @@ func (env *freshHostEnv) moveBehindNAT(isShared bool) (peer string) {
 		network = "10.0.0"
 	}
 	private := network + "." + host
-	env.runProgram("sh", "-ec", `echo 1 >/proc/sys/net/ipv4/ip_forward; ip addr replace $1.1/24 dev lan
+	env.Run("sh", "-ec", `echo 1 >/proc/sys/net/ipv4/ip_forward; ip addr replace $1.1/24 dev lan
 nsenter --target=$3 --net sh -ec "ip addr flush dev eth0; ip addr add $2/24 dev eth0; ip route add default via $1.1"`,
 		"sh", network, private, env.namespacePIDByAddress[env.address])
-	env.runProgram("sh", "-c", `PATH=$PATH:/usr/sbin nft "$0"`, fmt.Sprintf(`table ip router%[4]s {
+	env.Run("sh", "-c", `PATH=$PATH:/usr/sbin nft "$0"`, fmt.Sprintf(`table ip router%[4]s {
 	chain block { type filter hook prerouting priority -200;
 		ip saddr %[3]s.0/24 ip daddr %[1]s drop; ip saddr 10.0.0.0/8 ip saddr != %[3]s.0/24 ip daddr %[2]s drop; }
 	chain in { type nat hook prerouting priority -100; ip daddr %[1]s dnat to %[2]s; }
@@ -125,8 +126,8 @@ nsenter --target=$3 --net sh -ec "ip addr flush dev eth0; ip addr add $2/24 dev 
 // TestInstallGuideBesideWebServer installs two nodes on machines whose port 443 is taken. It then
 // does what the commands advise, which must repair the setup link and end the issue.
 func TestInstallGuideBesideWebServer(t *testing.T) {
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -157,7 +158,7 @@ transport http {
 tls_trusted_ca_certs `+env.rootHomeDir(first)+`/../etc/authd-dns/ca.pem
 }
 }`)
-	page := l.runProgram("curl", "-sSk", "--noproxy", "*", "--resolve", "setup.p.acme.example:443:"+first, link)
+	page := l.Run("curl", "-sSk", "--noproxy", "*", "--resolve", "setup.p.acme.example:443:"+first, link)
 	if !strings.Contains(page, "news.acme.example") {
 		t.Errorf("the setup link %q shows %q, want the domain's page", link, page)
 	}
@@ -183,17 +184,17 @@ func (env *freshHostEnv) startWebServerOnMachine(address, directives string) *te
 	env.Helper()
 	host, port, _ := strings.Cut(address, ":")
 	name := fmt.Sprint("caddy-", env.address, "-", len(directives))
-	env.runProgram("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
+	env.Run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
 		"-subj", "/CN=web", "-addext", "subjectAltName=DNS:setup.p.acme.example",
-		"-keyout", filepath.Join(env.dir, name+".key"), "-out", filepath.Join(env.dir, name+".pem"))
+		"-keyout", filepath.Join(env.Dir, name+".key"), "-out", filepath.Join(env.Dir, name+".pem"))
 	const format = "{\nadmin off\nauto_https off\n}\n:%s {\nbind %s\ntls %[3]s.pem %[3]s.key\n%[4]s\n}\n"
-	config := env.writeFile(name, fmt.Sprintf(format, port, host, filepath.Join(env.dir, name), directives))
+	config := env.WriteFile(name, fmt.Sprintf(format, port, host, filepath.Join(env.Dir, name), directives))
 	caddy, err := testnet.FindProgram("caddy")
 	if err != nil {
 		env.Fatalf("%v: apt-get install caddy", err)
 	}
-	p := env.startProcess(name, exec.Command("nsenter", "--target="+env.namespacePIDByAddress[env.address], "--net",
-		"env", "HOME="+env.dir, caddy, "run", "--adapter", "caddyfile", "--config", config))
+	p := env.Start(name, exec.Command("nsenter", "--target="+env.namespacePIDByAddress[env.address], "--net",
+		"env", "HOME="+env.Dir, caddy, "run", "--adapter", "caddyfile", "--config", config))
 	env.waitOnMachine(": </dev/tcp/" + strings.Replace(host, "0.0.0.0", "127.0.0.1", 1) + "/" + port)
 	return p
 }

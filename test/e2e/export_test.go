@@ -1,80 +1,79 @@
 package e2e_test
 
 import (
-	"bytes"
 	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
-	"github.com/emersion/go-msgauth/dkim"
 	"github.com/miekg/dns"
+
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // TestExportWorksWithKnotAndOpenDKIM exports one domain in each mode. With the exported files, Knot
 // must give the same answers as the nodes, and OpenDKIM must produce valid signatures.
 func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	c := l.startAuthdDev(l.buildAuthd(""))
-	c.createPoolsAndTenant("default")
-	c.addDomainWithStandby("send.one.test", "delegated", "default")
-	c.addDomainWithStandby("two.test", "cname", "default")
-	dir := filepath.Join(l.dir, "export")
-	if out, err := c.runCLI(1, "export", dir); err != nil ||
+	c := testbed.StartCluster(l, testbed.Build(l, ""))
+	c.AddPoolsAndTenant("default")
+	c.WaitForStandby(c.AddDomain("send.one.test", "delegated").Name)
+	c.WaitForStandby(c.AddDomain("two.test", "cname").Name)
+	dir := filepath.Join(l.Dir, "export")
+	if out, err := c.TryCLI(1, "export", dir); err != nil ||
 		!strings.Contains(out, "Wrote 2 zone files and the private keys of 2 domains") {
 		t.Fatalf("authd export: error = %v, want 2 zone files and 2 domains written:\n%s", err, out)
 	}
-	if out, err := c.runCLI(1, "export", dir); err == nil || !strings.Contains(out, "is not empty") {
+	if out, err := c.TryCLI(1, "export", dir); err == nil || !strings.Contains(out, "is not empty") {
 		t.Errorf("second export to the same directory: error = %v, want a rejection:\n%s", err, out)
 	}
 	checkOwnerOnlyPermissions(t, dir)
 
-	records, err := c.runCLI(1, "domain", "show", "two.test", "--records", "zone")
+	records, err := c.TryCLI(1, "domain", "show", "two.test", "--records", "zone")
 	if err != nil {
 		t.Fatalf("authd domain show: %v\n%s", err, records)
 	}
 	// This is the customer's own zone.
-	l.writeFile("export/zones/two.test.zone", "$ORIGIN two.test.\n"+soaRecord+"@ NS ns.invalid.\n"+records)
+	l.WriteFile("export/zones/two.test.zone", "$ORIGIN two.test.\n"+testbed.SOA+"@ NS ns.invalid.\n"+records)
 	zones, queries := readExportedZones(t, dir)
-	knotAddr := l.startKnotWithExport(dir, zones)
-	if err := compareReplies(c.dnsAddr(1), knotAddr, queries); err != nil {
+	knotAddr := startKnotWithExport(l, dir, zones)
+	if err := compareReplies(c.DNSAddr(1), knotAddr, queries); err != nil {
 		t.Errorf("Knot's answers differ from the node's: %v", err)
 	}
+	verifier := testbed.NewVerifier(t, testbed.Msgauth, func(name string) ([]string, error) {
+		return lookupTXTFollowingCNAMEs(knotAddr, name)
+	})
 	for _, from := range []string{"send.one.test", "two.test"} {
-		message := l.signWithOpenDKIM(dir, from)
-		results, err := dkim.VerifyWithOptions(bytes.NewReader(message), &dkim.VerifyOptions{
-			LookupTXT: func(name string) ([]string, error) { return lookupTXTFollowingCNAMEs(knotAddr, name) },
-		})
-		if err != nil || len(results) != 1 {
-			t.Fatalf("verifying mail from %s = %+v, %v; want one signature:\n%s", from, results, err, message)
-		}
-		if results[0].Err != nil || results[0].Domain != from {
-			t.Errorf("signature = %+v, want a valid one by %s:\n%s", results[0], from, message)
+		message := signWithOpenDKIM(l, dir, from)
+		if signers, err := verifier.Verify(message); err != nil || !slices.Equal(signers, []string{from}) {
+			t.Errorf("Verify = %q, %v; want one valid signature, by %s:\n%s", signers, err, from, message)
 		}
 	}
 }
 
 // startKnotWithExport starts Knot on the unmodified zone files in the export directory dir, and
 // returns its address.
-func (l *lab) startKnotWithExport(dir string, zones []string) (address string) {
+func startKnotWithExport(l *testnet.Lab, dir string, zones []string) (address string) {
 	l.Helper()
 	const ip = "127.0.0.60"
 	config := fmt.Sprintf("server:\n  rundir: %[1]s\n  listen: %[2]s@53\ndatabase:\n  storage: %[1]s\ntemplate:\n  - id: default\n    storage: %[3]s\n    zonefile-sync: -1\nzone:\n",
-		l.dir, ip, filepath.Join(dir, "zones"))
+		l.Dir, ip, filepath.Join(dir, "zones"))
 	for _, apex := range zones {
 		config += fmt.Sprintf("  - domain: %s\n    file: %[1]s.zone\n", apex)
 	}
-	l.startProcess("knot", exec.Command(l.requiredProgramPath("knotd"), "-c", l.writeFile("knot.conf", config)))
+	l.Start("knot", exec.Command(l.ProgramPath("knotd"), "-c", l.WriteFile("knot.conf", config)))
 	for _, apex := range zones {
-		l.eventually(labSettleTimeout, "Knot to answer for "+apex, func() error {
-			r, err := queryDNS("udp", ip+":53", apex, dns.TypeSOA)
+		l.Eventually(testbed.Timeout, "Knot to answer for "+apex, func() error {
+			r, err := testbed.Query("udp", ip+":53", apex, dns.TypeSOA)
 			if err == nil && len(r.Answer) == 0 {
 				err = fmt.Errorf("SOA query returned %s without an answer", dns.RcodeToString[r.Rcode])
 			}
@@ -88,7 +87,7 @@ func (l *lab) startKnotWithExport(dir string, zones []string) (address string) {
 // records for up to four queries.
 func lookupTXTFollowingCNAMEs(server, name string) (texts []string, err error) {
 	for aliases := 0; len(texts) == 0 && aliases < 4; aliases++ {
-		r, err := queryDNS("udp", server, name, dns.TypeTXT)
+		r, err := testbed.Query("udp", server, name, dns.TypeTXT)
 		if err != nil {
 			return nil, err
 		}
@@ -163,7 +162,7 @@ var (
 
 // signWithOpenDKIM signs a message with the configuration in the export's README.txt. It turns off
 // RequireSafeKeys, because the parents of a test's directory are accessible to other users.
-func (l *lab) signWithOpenDKIM(dir, from string) []byte {
+func signWithOpenDKIM(l *testnet.Lab, dir, from string) []byte {
 	l.Helper()
 	guide, err := os.ReadFile(filepath.Join(dir, "README.txt"))
 	if err != nil {
@@ -174,8 +173,8 @@ func (l *lab) signWithOpenDKIM(dir, from string) []byte {
 		config += line[1] + "\n"
 	}
 	message := fmt.Sprintf("From: hello@%s\r\nTo: somebody@receiver.test\r\nSubject: News\r\n\r\nGood news!\r\n", from)
-	out := l.runProgram("opendkim", "-x", l.writeFile("opendkim.conf", config),
-		"-vvv", "-t", l.writeFile("message", message))
+	out := l.Run("opendkim", "-x", l.WriteFile("opendkim.conf", config),
+		"-vvv", "-t", l.WriteFile("message", message))
 	header := openDKIMInsertedHeaderPattern.FindStringSubmatch(out)
 	if header == nil {
 		l.Fatalf("opendkim added no signature:\n%s", out)

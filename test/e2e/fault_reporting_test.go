@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // faultEnvClockSpeedup is how many times faster than real time the cluster's clock runs. At a much
@@ -27,7 +29,7 @@ const faultEnvClockSpeedup = 20
 // long each takes to appear in the API's list of issues. "authd status", the console and the
 // metrics must then show the same issue.
 func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -36,12 +38,12 @@ func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
 	for _, fault := range slices.Concat(env.signingFaults(), env.nodeFaults(), env.zoneFaults(), env.nodeLossFaults()) {
 		start := time.Now()
 		fault.inject()
-		env.eventually(labStartTimeout, fault.description, func() error {
+		env.Eventually(testbed.Timeout, fault.description, func() error {
 			_, err := env.findIssue(fault.want)
 			return err
 		})
 		fmt.Fprintf(&table, "| %s | `%s` | %.1f s |\n", fault.description, fault.want, time.Since(start).Seconds())
-		env.eventually(labSettleTimeout, "all views to show "+fault.want, func() error {
+		env.Eventually(testbed.Timeout, "all views to show "+fault.want, func() error {
 			return env.checkIssueShownEverywhere(fault.want)
 		})
 	}
@@ -51,9 +53,9 @@ func TestInjectedFaultsAreReportedAsIssues(t *testing.T) {
 // A faultEnv is an initially healthy cluster, with a correctly delegated platform zone and a
 // secondary, into which a test injects faults.
 type faultEnv struct {
-	*internetEnv
-	parentZoneBackend *dnsRelayBackend
-	secondary         *labSecondary
+	*testbed.Cluster
+	parentZoneBackend *testbed.Relay
+	secondary         *testnet.Secondary
 	clockStart        time.Time // when the cluster's clock matched real time
 	browser           *http.Client
 }
@@ -65,59 +67,59 @@ type injectedFault struct {
 
 const (
 	numFaultEnvCustomers = 24 // enough for the leader to distrust a simultaneous loss of their records
-	faultEnvParentZone   = soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n"
+	faultEnvParentZone   = testbed.SOA + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n"
 	faultEnvConsoleURL   = "https://127.0.0.1:8311"
 )
 
-func startFaultEnv(l *lab) *faultEnv {
-	binary := l.buildAuthd("lab")
+func startFaultEnv(l *testnet.Lab) *faultEnv {
+	binary := testbed.Build(l, "lab")
 	now := time.Now()
 	l.Setenv("AUTHD_LAB_TIME", fmt.Sprintf("%d,%d,%d", now.Unix(), now.UnixNano(), faultEnvClockSpeedup))
 	env := &faultEnv{
-		internetEnv:       &internetEnv{cluster: l.startAuthdDev(binary)},
-		parentZoneBackend: newDNSRelayBackend("127.0.0.11:5400"),
-		clockStart:        now,
+		Cluster:    testbed.StartCluster(l, binary),
+		clockStart: now,
 	}
 	jar, err := cookiejar.New(nil)
 	if err != nil {
 		l.Fatal(err)
 	}
-	env.browser = &http.Client{Jar: jar, Timeout: labSettleTimeout, Transport: env.client.Transport}
-	env.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
-	env.startDNSRelay(&env.relayedQueries, "root", newDNSRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
-	delegation := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns", "copy.p-dns"}) +
+	env.browser = &http.Client{Jar: jar, Timeout: testbed.Timeout, Transport: env.Client.Transport}
+	testbed.StartNameServer(l, "root", "127.0.0.10:5353", map[string]string{".": testbed.SOA + testbed.RootZone})
+	testbed.StartRelay(l, "127.0.0.10:5353", "192.0.2.10", "2001:db8::10")
+	delegation := testbed.NSRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns", "copy.p-dns"}) +
 		"ns1.p-dns A 192.0.2.31\nns2.p-dns A 192.0.2.32\ncopy.p-dns A 192.0.2.33\n"
-	env.startKnot("test", env.parentZoneBackend.get(), map[string]string{"test.": faultEnvParentZone + delegation})
-	env.startKnot("test-lost", "127.0.0.11:5402",
+	testbed.StartNameServer(l, "test", "127.0.0.11:5400", map[string]string{"test.": faultEnvParentZone + delegation})
+	testbed.StartNameServer(l, "test-lost", "127.0.0.11:5402",
 		map[string]string{"test.": faultEnvParentZone + strings.Replace(delegation, "192.0.2.32", "192.0.2.99", 1)})
-	env.startKnot("test-without", "127.0.0.11:5401", map[string]string{"test.": faultEnvParentZone})
-	env.startDNSRelay(&env.relayedQueries, "test.", env.parentZoneBackend, "192.0.2.11", "2001:db8::11")
-	env.startDNSRelay(&env.relayedQueries, "platform", newDNSRelayBackend(env.dnsAddr(1)), "192.0.2.31", "192.0.2.32")
-	env.startResolver()
+	testbed.StartNameServer(l, "test-without", "127.0.0.11:5401", map[string]string{"test.": faultEnvParentZone})
+	env.parentZoneBackend = testbed.StartRelay(l, "127.0.0.11:5400", "192.0.2.11", "2001:db8::11")
+	testbed.StartRelay(l, env.DNSAddr(1), "192.0.2.31", "192.0.2.32")
+	testbed.StartResolver(env.Lab)
 	// Give the API of node 3 its own certificate file.
-	env.runProgram("sh", "-ec", `cd "$0"
+	env.Run("sh", "-ec", `cd "$0"
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=api -addext subjectAltName=IP:127.0.0.1 -keyout node-3/api.key -out node-3/api.pem
 cat node-3/api.pem >>ca.pem
-sed -i '/^\[api\]/a cert_file = "node-3/api.pem"\nkey_file = "node-3/api.key"' node-3.toml`, env.dir)
-	env.client.Transport = &http.Transport{TLSClientConfig: env.clientTLSConfig(), ForceAttemptHTTP2: true}
-	env.restartWithLabResolver()
+sed -i '/^\[api\]/a cert_file = "node-3/api.pem"\nkey_file = "node-3/api.key"' node-3.toml`, env.DataDir)
+	env.Client.Transport = &http.Transport{TLSClientConfig: env.TLSConfig(), ForceAttemptHTTP2: true}
+	env.RestartWithResolver()
 	env.runCommandLine("nameserver set ns1 192.0.2.31 --force")
 	env.runCommandLine("nameserver set ns2 192.0.2.32 --force")
-	env.secondary = (&secondaryLab{cluster: env.cluster}).addSecondary("copy", "knot", "192.0.2.33")
-	env.runCommandLine("backup save " + filepath.Join(l.dir, "first.snapshot"))
+	env.CLI("nameserver", "add", "copy", "192.0.2.33")
+	env.secondary = l.StartSecondary("knot", "192.0.2.33", env.CLI("nameserver", "show", "copy", "--software", "knot"))
+	env.runCommandLine("backup save " + filepath.Join(l.Dir, "first.snapshot"))
 	return env
 }
 
 func (env *faultEnv) signingFaults() []injectedFault {
 	return []injectedFault{
 		{"Customers come, and no mail server asks for keys", "install_incomplete No mail server", func() {
-			env.mustRequest(1, "POST", "/v1/tenants", map[string]any{"id": "default"}, nil)
+			env.Request(1, "POST", "/v1/tenants", map[string]any{"id": "default"}, nil)
 			for i := range numFaultEnvCustomers {
-				env.mustRequest(1, "POST", "/v1/domains",
+				env.Request(1, "POST", "/v1/domains",
 					map[string]any{"from": fmt.Sprintf("c%d.test", i), "tenant": "default", "mode": "cname"}, nil)
 			}
 			for i := range numFaultEnvCustomers {
-				env.waitActiveKeyRecordName(fmt.Sprintf("c%d.test", i))
+				env.WaitForActiveKey(fmt.Sprintf("c%d.test", i))
 			}
 		}},
 		{"A key is stolen", "compromised_keys", func() {
@@ -125,11 +127,11 @@ func (env *faultEnv) signingFaults() []injectedFault {
 		}},
 		{"A mail server falls silent", "signer_failing silent", func() {
 			var created struct{ Secret string }
-			env.mustRequest(1, "POST", "/v1/tokens", api.AddTokenRequest{Role: "signer", EnforcesFrom: true}, &created)
-			adminToken := env.token
-			env.token = created.Secret
-			env.mustRequest(1, "GET", "/v1/dkim/changes?wait=1", nil, nil)
-			env.token = adminToken
+			env.Request(1, "POST", "/v1/tokens", api.AddTokenRequest{Role: "signer", EnforcesFrom: true}, &created)
+			adminToken := env.Token
+			env.Token = created.Secret
+			env.Request(1, "GET", "/v1/dkim/changes?wait=1", nil, nil)
+			env.Token = adminToken
 		}},
 		{"A webhook's receiver is gone", "webhook_failing", func() {
 			env.runCommandLine("webhook add https://hooks.nowhere.test/authd")
@@ -143,13 +145,13 @@ func (env *faultEnv) signingFaults() []injectedFault {
 }
 
 func (env *faultEnv) nodeFaults() []injectedFault {
-	kek := filepath.Join(env.dir, "kek")
+	kek := filepath.Join(env.DataDir, "kek")
 	return []injectedFault{
 		{"The key-encryption key is replaced after the last backup", "backup_overdue", func() {
 			env.runCommandLine("tenant set default --no-suspended")
 			env.runCommandLine("kek add " + kek)
-			env.eventually(labSettleTimeout, "all nodes have version 2", func() error {
-				_, err := env.runCLI(1, "kek", "rotate", "--target-version", "2")
+			env.Eventually(testbed.Timeout, "all nodes have version 2", func() error {
+				_, err := env.TryCLI(1, "kek", "rotate", "--target-version", "2")
 				return err
 			})
 		}},
@@ -169,13 +171,13 @@ func (env *faultEnv) nodeFaults() []injectedFault {
 func (env *faultEnv) zoneFaults() []injectedFault {
 	return []injectedFault{
 		{"The records of all customers are gone", "dns_checks_failing many customers", func() {
-			env.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+			env.Request(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 			for i := range numFaultEnvCustomers { // opening the setup page saves the wait for the hourly check
 				var link struct{ Secret string }
-				env.mustRequest(1, "POST", fmt.Sprintf("/v1/domains/c%d.test/setup-links", i), map[string]any{}, &link)
-				customer := *env.cluster
-				customer.token = link.Secret
-				customer.mustRequest(1, "GET", "/v1/setup", nil, nil)
+				env.Request(1, "POST", fmt.Sprintf("/v1/domains/c%d.test/setup-links", i), map[string]any{}, &link)
+				customer := *env.Cluster
+				customer.Token = link.Secret
+				customer.Request(1, "GET", "/v1/setup", nil, nil)
 			}
 		}},
 		{"The parent zone lacks an address of a name server", "delegation_wrong", func() {
@@ -183,10 +185,10 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 		}},
 		{"A name server has the address of a lost machine", "delegation_wrong points to", func() {
 			env.runCommandLine("nameserver set ns2 192.0.2.99 --force")
-			env.parentZoneBackend.set("127.0.0.11:5402")
+			env.parentZoneBackend.Forward("127.0.0.11:5402")
 		}},
 		{"The parent zone no longer delegates the platform zone", "delegation_wrong cannot resolve", func() {
-			env.parentZoneBackend.set("127.0.0.11:5401")
+			env.parentZoneBackend.Forward("127.0.0.11:5401")
 		}},
 		{"A secondary stops", "secondary_behind", func() {
 			env.secondary.Stop()
@@ -197,15 +199,15 @@ func (env *faultEnv) zoneFaults() []injectedFault {
 
 func (env *faultEnv) nodeLossFaults() []injectedFault {
 	return []injectedFault{
-		{"A node is killed", "node_down", func() { env.killNode(3) }},
-		{"A second node is killed", "no_leader", func() { env.killNode(2) }},
+		{"A node is killed", "node_down", func() { env.KillNode(3) }},
+		{"A second node is killed", "no_leader", func() { env.KillNode(2) }},
 	}
 }
 
 // runCommandLine runs authd against node 1 with the space-separated arguments in line.
 func (env *faultEnv) runCommandLine(line string) {
 	env.Helper()
-	if out, err := env.runCLI(1, strings.Fields(line)...); err != nil {
+	if out, err := env.TryCLI(1, strings.Fields(line)...); err != nil {
 		env.Errorf("authd %s: %v\n%s", line, err, out)
 	}
 }
@@ -214,11 +216,11 @@ func (env *faultEnv) runCommandLine(line string) {
 // clock. No issue is raised for tokens with a lifetime of two weeks or less.
 func (env *faultEnv) createExpiringToken() {
 	const twoWeeks = 14 * 24 * time.Hour
-	env.eventually(labSettleTimeout, "a token for more than two weeks", func() error {
+	env.Eventually(testbed.Timeout, "a token for more than two weeks", func() error {
 		expiresAt := env.clockStart.Add(time.Since(env.clockStart)*faultEnvClockSpeedup +
 			twoWeeks + time.Minute).Truncate(time.Second)
 		var created struct{ Details api.Token }
-		env.mustRequest(1, "POST", "/v1/tokens",
+		env.Request(1, "POST", "/v1/tokens",
 			api.AddTokenRequest{Role: "signer", Note: "mx-2", ExpiresAt: &expiresAt}, &created)
 		if expiresAt.Sub(created.Details.CreatedAt) <= twoWeeks {
 			return errors.New("request took so long that the token's lifetime is under two weeks")
@@ -230,7 +232,7 @@ func (env *faultEnv) createExpiringToken() {
 // overwriteFile replaces the content of a file in the cluster's directory.
 func (env *faultEnv) overwriteFile(name, text string) {
 	env.Helper()
-	if err := os.WriteFile(filepath.Join(env.dir, name), []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(env.DataDir, name), []byte(text), 0o600); err != nil {
 		env.Fatal(err)
 	}
 }
@@ -239,7 +241,7 @@ func (env *faultEnv) overwriteFile(name, text string) {
 // part of the message.
 func (env *faultEnv) findIssue(want string) (api.Issue, error) {
 	var status api.Status
-	env.mustRequest(1, "GET", "/v1/status", nil, &status)
+	env.Request(1, "GET", "/v1/status", nil, &status)
 	kind, text, _ := strings.Cut(want, " ")
 	for _, issue := range status.Issues {
 		if string(issue.Kind) == kind && strings.Contains(issue.Message, text) {
@@ -257,7 +259,7 @@ func (env *faultEnv) checkIssueShownEverywhere(want string) error {
 		return err
 	}
 	text := issue.Message + " " + issue.Remedy
-	if status, err := env.runCLI(1, "status"); !strings.Contains(strings.ReplaceAll(status, "\n    ", " "), text) {
+	if status, err := env.TryCLI(1, "status"); !strings.Contains(strings.ReplaceAll(status, "\n    ", " "), text) {
 		return fmt.Errorf("authd status (error: %v) does not contain %q:\n%s", err, text, status)
 	}
 	if issue.Severity == api.IssueInfo {
@@ -275,8 +277,8 @@ func (env *faultEnv) checkIssueShownEverywhere(want string) error {
 	}
 	const format = "\nauthd_issue{kind=%q,remedy=%q,severity=%q,subject=%q} "
 	line := fmt.Sprintf(format, issue.Kind, issue.Remedy, issue.Severity, issue.Subject)
-	for i := 1; i <= numLabNodes; i++ {
-		if r, err := env.tryRequest(i, "GET", "/metrics", nil); err == nil && strings.Contains(string(r.body), line) {
+	for i := 1; i <= testbed.NumNodes; i++ {
+		if r, err := env.TryRequest(i, "GET", "/metrics", nil); err == nil && strings.Contains(string(r.Body), line) {
 			return nil
 		}
 	}
@@ -286,7 +288,7 @@ func (env *faultEnv) checkIssueShownEverywhere(want string) error {
 // fetchConsoleOverview logs in to the console and returns the overview page, with HTML entities
 // decoded.
 func (env *faultEnv) fetchConsoleOverview() (string, error) {
-	r, err := env.browser.PostForm(faultEnvConsoleURL+"/login", url.Values{"token": {env.token}})
+	r, err := env.browser.PostForm(faultEnvConsoleURL+"/login", url.Values{"token": {env.Token}})
 	if err != nil {
 		return "", err
 	}

@@ -9,13 +9,14 @@ import (
 	"strings"
 	"time"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
 // A bareMachine has its own network, processes, /etc, /run and /srv, and otherwise sees the host's
 // files. Its commands run in [bareMachineDir].
 type bareMachine struct {
-	*lab
+	*testnet.Lab
 	address string
 	pid     string // of its first process, as the host sees it
 	process *testnet.Process
@@ -35,17 +36,17 @@ sleep infinity & wait # process 1 must reap orphans
 `
 
 // startBareMachine starts a machine on the bridge of [installGuideEnv.createNetwork].
-func (l *lab) startBareMachine(address string) *bareMachine {
+func startBareMachine(l *testnet.Lab, address string) *bareMachine {
 	l.Helper()
-	m := &bareMachine{lab: l, address: address}
-	pidFile := l.writeFile(address+".pid", "")
+	m := &bareMachine{Lab: l, address: address}
+	pidFile := l.WriteFile(address+".pid", "")
 	port := "node" + address[strings.LastIndex(address, ".")+1:]
 	// The test is process 1, so "netns 1" is the lab's network namespace.
 	network := fmt.Sprintf(`ip link add eth0 type veth peer name %s netns 1
 ip link set lo up; ip link set eth0 up; ip addr add %s/24 dev eth0; exec "$@"`, port, address)
-	m.process = l.startProcess("machine-"+address, exec.Command("unshare", "--net", "sh", "-ec", network, "sh",
+	m.process = l.Start("machine-"+address, exec.Command("unshare", "--net", "sh", "-ec", network, "sh",
 		"unshare", "--mount", "--pid", "--kill-child", "bash", "-ec", bootBareMachineScript, pidFile))
-	l.eventually(labStartTimeout, "the boot of "+address, func() error {
+	l.Eventually(testbed.Timeout, "the boot of "+address, func() error {
 		if !m.process.IsRunning() {
 			return testnet.ErrStopWaiting
 		}
@@ -55,7 +56,7 @@ ip link set lo up; ip link set eth0 up; ip addr add %s/24 dev eth0; exec "$@"`, 
 		}
 		return nil
 	})
-	l.runProgram("ip", "link", "set", port, "master", "lan", "up")
+	l.Run("ip", "link", "set", port, "master", "lan", "up")
 	return m
 }
 
@@ -74,7 +75,7 @@ func (m *bareMachine) command(ctx context.Context, script string) *exec.Cmd {
 // start runs a shell script in the background.
 func (m *bareMachine) start(name, script string) *testnet.Process {
 	m.Helper()
-	return m.startProcess(name+"-"+m.address, m.command(context.Background(), script))
+	return m.Start(name+"-"+m.address, m.command(context.Background(), script))
 }
 
 // try runs a shell script. It returns an error unless that succeeds, and prints all of want.
@@ -108,7 +109,7 @@ func (m *bareMachine) run(script string, want ...string) string {
 // waitFor is like run, but repeats the script until it succeeds.
 func (m *bareMachine) waitFor(script string, want ...string) (out string) {
 	m.Helper()
-	m.eventually(labSettleTimeout, "a command", func() (err error) {
+	m.Eventually(testbed.Timeout, "a command", func() (err error) {
 		if out, err = m.try(script, want...); err != nil {
 			time.Sleep(time.Second) // each attempt starts several programs
 		}

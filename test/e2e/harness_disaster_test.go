@@ -1,13 +1,11 @@
 package e2e_test
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -17,10 +15,11 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/emersion/go-msgauth/dkim"
 	"github.com/miekg/dns"
 
 	"authd/api"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // The machines and the customers of a [disasterLab]. The addresses are those in the runbook.
@@ -39,8 +38,8 @@ type disasterLab struct {
 	*freshHostEnv
 	mailFrom   map[string]string // the bounce address of each customer
 	isMailHeld bool              // whether the mail server must defer all mail after each step
-	inbox      *smtpInbox
-	dkimpy     *dkimpyVerifier
+	inbox      *testbed.Inbox
+	dkimpy     *testbed.Verifier
 
 	// mu guards the fields below. It is held while a message is in transit, so that no time is
 	// skipped between its signature and its verification.
@@ -51,7 +50,7 @@ type disasterLab struct {
 }
 
 // startDisasterLab installs the packages in the lab's directory dist. The first node is machine1.
-func startDisasterLab(l *lab, nodes ...string) *disasterLab {
+func startDisasterLab(l *testnet.Lab, nodes ...string) *disasterLab {
 	d := &disasterLab{freshHostEnv: newSystemdEnv(l)}
 	d.flushResolver()
 	for _, address := range append([]string{mailMachine}, nodes...) {
@@ -81,7 +80,8 @@ mv signer.token /etc/authd-dns-agent/token; mv ca.pem /etc/authd-dns-agent
 printf '[milter]\nlisten = ["127.0.0.1:8891"]\ntrusted_networks = ["192.0.2.0/24"]\n' >>/etc/authd-dns-agent/agent.toml
 `+protectAgentFilesCommands(l)+`systemctl enable --now authd-dns-agent
 `+startRelayScript)
-	d.startReceiver()
+	d.inbox = testbed.StartInbox(l, "192.0.2.1") // sendMail verifies the mail
+	d.dkimpy = testbed.NewVerifier(l, testbed.DKIMPy, nil)
 	d.checkMail()
 	return d
 }
@@ -104,8 +104,8 @@ func (d *disasterLab) addMachine(address string) {
 // copyPackages copies the packages in the lab's directory dist to /root on a machine.
 func (d *disasterLab) copyPackages(address string) {
 	d.Helper()
-	d.runProgram("sh", "-ec", `for name in authd-dns authd-dns-agent; do cp $0/${name}_*amd64.deb $1/$name.deb; done`,
-		filepath.Join(d.dir, "dist"), d.rootHomeDir(address))
+	d.Run("sh", "-ec", `for name in authd-dns authd-dns-agent; do cp $0/${name}_*amd64.deb $1/$name.deb; done`,
+		filepath.Join(d.Dir, "dist"), d.rootHomeDir(address))
 }
 
 // diskPath returns the path through which the test can access a machine's file, even without power.
@@ -121,7 +121,7 @@ func (d *disasterLab) diskPath(address, path string) string {
 func (d *disasterLab) copyFiles(from, to string, paths ...string) {
 	d.Helper()
 	for _, path := range paths {
-		d.runProgram("cp", d.diskPath(from, path), d.diskPath(to, ""))
+		d.Run("cp", d.diskPath(from, path), d.diskPath(to, ""))
 	}
 }
 
@@ -159,13 +159,13 @@ func (d *disasterLab) updateRegistrar(printed string) {
 
 // A procedure holds the code blocks of a section of the docs that have not run yet.
 type procedure struct {
-	*lab
+	*testnet.Lab
 	blocks []string
 }
 
 // openProcedure reads the section below heading, with its numbered steps. The test fails unless it
 // takes all the code blocks. Each pair in oldNew replaces an example value.
-func (l *lab) openProcedure(path, heading string, oldNew ...string) *procedure {
+func openProcedure(l *testnet.Lab, path, heading string, oldNew ...string) *procedure {
 	l.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -174,7 +174,7 @@ func (l *lab) openProcedure(path, heading string, oldNew ...string) *procedure {
 	_, section, _ := strings.Cut(string(text), "\n"+heading+"\n")
 	section = regexp.MustCompile(`\n#+ \D`).Split(section, 2)[0]
 	oldNew = append(oldNew, "send.customer.example", delegatedCustomer, "customer.example", cnameCustomer, "\n    ", "\n")
-	p := &procedure{lab: l}
+	p := &procedure{Lab: l}
 	for _, block := range regexp.MustCompile(`\n(\n    .*)+`).FindAllString(section, -1) {
 		p.blocks = append(p.blocks, strings.TrimSpace(strings.NewReplacer(oldNew...).Replace(block))+"\n")
 	}
@@ -223,7 +223,7 @@ func (d *disasterLab) skipTime(by time.Duration) {
 func (d *disasterLab) flushResolver() {
 	d.Helper()
 	d.resolver.SignalAndWait(syscall.SIGKILL)
-	d.resolver = d.startUnbound(rootHints, "do-ip6: no", "infra-host-ttl: 2")
+	d.resolver = testbed.StartResolver(d.Lab, "do-ip6: no", "infra-host-ttl: 2")
 }
 
 // skipUntil skips time until shell commands succeed on a machine. Each skip is shorter than the ten
@@ -231,7 +231,7 @@ func (d *disasterLab) flushResolver() {
 func (d *disasterLab) skipUntil(address, commands string) {
 	d.Helper()
 	d.address = address
-	d.eventually(labStartTimeout, commands, func() error {
+	d.Eventually(testbed.Timeout, commands, func() error {
 		out, err := d.machineCommand("bash", "-ec", commands).CombinedOutput()
 		if err != nil {
 			d.skipTime(9 * time.Minute)
@@ -242,23 +242,6 @@ func (d *disasterLab) skipUntil(address, commands string) {
 	})
 }
 
-// startReceiver starts the SMTP server to which Postfix delivers. [disasterLab.sendMail] verifies the mail.
-func (d *disasterLab) startReceiver() {
-	d.Helper()
-	d.dkimpy = d.startDKIMPyVerifier()
-	d.inbox = &smtpInbox{verify: func([]byte, string) error { return nil }, messagesByID: map[string]*receivedMessage{}}
-	listener, err := net.Listen("tcp", "192.0.2.1:25")
-	if err != nil {
-		d.Fatal(err)
-	}
-	d.Cleanup(func() { listener.Close() })
-	go func() {
-		for c, err := listener.Accept(); err == nil; c, err = listener.Accept() {
-			go d.inbox.serveSMTP(c)
-		}
-	}()
-}
-
 // runWithMail calls f while the application sends mail.
 func (d *disasterLab) runWithMail(f func(*disasterLab)) {
 	var wg sync.WaitGroup
@@ -266,7 +249,7 @@ func (d *disasterLab) runWithMail(f func(*disasterLab)) {
 	wg.Go(func() {
 		for {
 			for domain := range d.mailFrom {
-				if _, err := d.sendMail(domain); err != nil && !isTemporarySMTPError(err) {
+				if _, err := d.sendMail(domain); err != nil && !testbed.IsDeferral(err) {
 					d.Errorf("send mail from %s: %v", domain, err)
 					return
 				}
@@ -291,44 +274,40 @@ func (d *disasterLab) runWithMail(f func(*disasterLab)) {
 
 // sendMail submits a message, and returns it as it has arrived. The test fails unless dkimpy accepts
 // it, with the resolver's cache, and go-msgauth does with the key of each name server that is up.
-func (d *disasterLab) sendMail(domain string) (r receivedMessage, err error) {
+func (d *disasterLab) sendMail(domain string) (r testbed.Message, err error) {
 	mailFrom := d.mailFrom[domain]
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	id := fmt.Sprintf("<%d@%s>", d.numDelivered, domain)
-	text := "From: hello@" + domain + "\r\nTo: " + recipientAddress + "\r\nSubject: Test\r\nMessage-ID: " + id + "\r\n\r\nHello\r\n"
-	if err := submitSMTP("192.0.2.1", mailMachine+":25", "", mailFrom, []byte(text)); err != nil {
+	text := "From: hello@" + domain + "\r\nTo: " + testbed.Recipient + "\r\nSubject: Test\r\nMessage-ID: " +
+		id + "\r\n\r\nHello\r\n"
+	if err := testbed.Submit("192.0.2.1", mailMachine+":25", "", mailFrom, []byte(text)); err != nil {
 		d.numDeferred++
 		return r, err
 	}
 	d.numDelivered++
-	for deadline := time.Now().Add(labSettleTimeout); r.text == nil; time.Sleep(20 * time.Millisecond) {
+	for deadline := time.Now().Add(testbed.Timeout); r.Text == nil; time.Sleep(20 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			return r, fmt.Errorf("the mail server accepted %s, but did not deliver it", id)
 		}
-		r, _ = d.inbox.lookupMessage(id)
+		r, _ = d.inbox.Lookup(id)
 	}
-	if err := d.dkimpy.verify(r.text); err != nil {
-		d.Errorf("dkimpy rejects %s, signed with %s: %v", id, r.signingKeyNames, err)
+	if _, err := d.dkimpy.Verify(r.Text); err != nil {
+		d.Errorf("dkimpy rejects %s, signed with %s: %v", id, r.KeyNames, err)
 	}
 	for _, server := range delegatedAddresses() {
 		isDown := false
-		results, err := dkim.VerifyWithOptions(bytes.NewReader(r.text), &dkim.VerifyOptions{
-			LookupTXT: func(name string) ([]string, error) {
-				texts, err := lookupKeyAt(server, name)
-				dnsErr, ok := errors.AsType[*net.DNSError](err)
-				// After no answer, SERVFAIL or REFUSED, a resolver asks another name server.
-				isDown = err != nil && !(ok && dnsErr.IsNotFound)
-				return texts, err
-			},
-		})
-		for _, result := range results {
-			err = errors.Join(err, result.Err)
+		lookup := func(name string) ([]string, error) {
+			texts, err := lookupKeyAt(server, name)
+			dnsErr, ok := errors.AsType[*net.DNSError](err)
+			// After no answer, SERVFAIL or REFUSED, a resolver asks another name server.
+			isDown = err != nil && !(ok && dnsErr.IsNotFound)
+			return texts, err
 		}
-		if err == nil {
+		if _, err := testbed.NewVerifier(d.T, testbed.Msgauth, lookup).Verify(r.Text); err == nil {
 			d.numVerifiedAtServer++
 		} else if !isDown {
-			d.Errorf("%s, signed with %s, fails with the key at %s: %v", id, r.signingKeyNames, server, err)
+			d.Errorf("%s, signed with %s, fails with the key at %s: %v", id, r.KeyNames, server, err)
 		}
 	}
 	return r, nil
@@ -338,7 +317,7 @@ const dnsProviderAddress = "192.0.2.21:53"
 
 // delegatedAddresses returns the glue of the platform zone, or nil while the DNS provider restarts.
 func delegatedAddresses() (addresses []string) {
-	r, err := queryDNS("udp", dnsProviderAddress, "p.acme.example.", dns.TypeNS)
+	r, err := testbed.Query("udp", dnsProviderAddress, "p.acme.example.", dns.TypeNS)
 	if err != nil {
 		return nil
 	}
@@ -352,7 +331,7 @@ func delegatedAddresses() (addresses []string) {
 
 // lookupKeyAt asks one node for the key at name, after following any CNAME of the customer's.
 func lookupKeyAt(address, name string) ([]string, error) {
-	r, err := queryDNS("udp", dnsProviderAddress, name, dns.TypeCNAME)
+	r, err := testbed.Query("udp", dnsProviderAddress, name, dns.TypeCNAME)
 	if err != nil {
 		return nil, err
 	}
@@ -362,21 +341,21 @@ func lookupKeyAt(address, name string) ([]string, error) {
 	if len(r.Answer) > 0 {
 		name = r.Answer[0].(*dns.CNAME).Target
 	}
-	return lookupTXTAt(address+":53", name)
+	return testbed.LookupTXTAt(address+":53", name)
 }
 
 // checkMail waits until mail from each customer arrives, and returns it. While mail is held, it
 // waits until the mail server defers it instead.
-func (d *disasterLab) checkMail() map[string]receivedMessage {
+func (d *disasterLab) checkMail() map[string]testbed.Message {
 	d.Helper()
-	messages := map[string]receivedMessage{}
+	messages := map[string]testbed.Message{}
 	for domain := range d.mailFrom {
-		d.eventually(labSettleTimeout, "mail from "+domain, func() (err error) {
+		d.Eventually(testbed.Timeout, "mail from "+domain, func() (err error) {
 			messages[domain], err = d.sendMail(domain)
 			switch {
 			case !d.isMailHeld:
 				return err
-			case isTemporarySMTPError(err):
+			case testbed.IsDeferral(err):
 				return nil
 			}
 			return fmt.Errorf("submission = %v, want a deferral", err)
@@ -390,11 +369,9 @@ func (d *disasterLab) checkPlatform(nodes ...string) {
 	d.Helper()
 	d.isMailHeld = false
 	d.skipTime(time.Hour) // so that no cache hides a fault
-	resolver, _, _ := strings.Cut(resolverAddress, ":")
 	for _, r := range d.checkMail() {
-		out, err := exec.Command(debianPython, "-c", pyspfScript, resolver, mailMachine, r.mailFrom).CombinedOutput()
-		if err != nil || string(out) != "pass\n" {
-			d.Errorf("SPF of %s = %q, %v; want pass", r.mailFrom, out, err)
+		if got := testbed.CheckSPF(d.T, mailMachine, r.MailFrom); got != "pass" {
+			d.Errorf("SPF of %s = %q, want pass", r.MailFrom, got)
 		}
 	}
 	delegated := delegatedAddresses()
@@ -403,11 +380,11 @@ func (d *disasterLab) checkPlatform(nodes ...string) {
 	}
 	d.checkOutput(d.shell(nodes[0], "authd zone check; systemctl start authd-dns-backup"), " is correct")
 	for domain := range d.mailFrom {
-		d.eventually(labSettleTimeout, "the same keys of "+domain+" on all nodes", func() error {
+		d.Eventually(testbed.Timeout, "the same keys of "+domain+" on all nodes", func() error {
 			return d.compareKeys(domain, nodes)
 		})
 	}
-	d.eventually(labStartTimeout, "a clean status", func() error {
+	d.Eventually(testbed.Timeout, "a clean status", func() error {
 		var status api.Status
 		out, _ := d.machineCommand("authd", "status", "-o", "json").Output() // it fails if there are issues
 		if err := json.Unmarshal(out, &status); err != nil {
@@ -427,7 +404,7 @@ func (d *disasterLab) checkPlatform(nodes ...string) {
 
 // compareKeys returns an error unless all nodes publish the same keys for a domain.
 func (d *disasterLab) compareKeys(domain string, nodes []string) error {
-	var shown domainResponse
+	var shown struct{ Keys []struct{ Selector string } }
 	out, _ := d.machineCommand("authd", "domain", "show", domain, "-o", "json").Output() // checked below
 	if err := json.Unmarshal(out, &shown); err != nil || len(shown.Keys) == 0 {
 		return fmt.Errorf("authd domain show = %s, want keys", out)

@@ -3,18 +3,20 @@ package e2e_test
 import (
 	"fmt"
 	"slices"
-	"sort"
 	"strings"
 	"sync"
 
 	"github.com/miekg/dns"
+
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // An expectedAnswer is an RRset that the nodes must serve, according to the API.
 type expectedAnswer struct {
 	owner   string
 	qtype   uint16
-	records string // as formatted by canonicalRRset
+	records string // as formatted by testbed.FormatRRset
 }
 
 // newExpectedAnswer parses an RRset in the presentation format that the API uses.
@@ -28,27 +30,8 @@ func newExpectedAnswer(name, qtype string, ttl uint32, values []string) (expecte
 		}
 		rrs = append(rrs, rr)
 	}
-	a.records = canonicalRRset(rrs)
+	a.records = testbed.FormatRRset(rrs)
 	return a, nil
-}
-
-// canonicalRRset formats records as sorted lines that include the TTL, so that equal sets yield
-// equal strings. It concatenates the strings of a TXT record, because their boundaries carry no
-// meaning (RFC 7208, section 3.3).
-func canonicalRRset(rrs []dns.RR) string {
-	lines := make([]string, 0, len(rrs))
-	for _, rr := range rrs {
-		h := *rr.Header()
-		line := fmt.Sprintf("%s %d %s ", dns.CanonicalName(h.Name), h.Ttl, dns.TypeToString[h.Rrtype])
-		if txt, ok := rr.(*dns.TXT); ok {
-			line += strings.Join(txt.Txt, "")
-		} else {
-			line += strings.ToLower(strings.TrimPrefix(rr.String(), h.String()))
-		}
-		lines = append(lines, line)
-	}
-	sort.Strings(lines)
-	return strings.Join(lines, "\n")
 }
 
 // maxQueriesPerConn is the number of queries sent over one TCP connection or UDP socket.
@@ -56,7 +39,7 @@ const maxQueriesPerConn = 500
 
 // requireAnswers queries each server for every answer, over both UDP and TCP, and fails the test if
 // a response differs. Messages are prefixed with phase.
-func (l *lab) requireAnswers(phase string, answers []expectedAnswer, servers ...string) {
+func requireAnswers(l *testnet.Lab, phase string, answers []expectedAnswer, servers ...string) {
 	l.Helper()
 	if len(answers) == 0 {
 		l.Fatalf("%s: no expected answers to check", phase)
@@ -99,7 +82,7 @@ func compareAllAnswers(answers []expectedAnswer, servers ...string) (numQueries 
 // compareAnswers queries server for the answers over a single connection, and returns a description
 // of each response that differs.
 func compareAnswers(network, server string, answers []expectedAnswer) (mismatches []string) {
-	c := dns.Client{Net: network, Timeout: dnsTimeout, UDPSize: 1232}
+	c := dns.Client{Net: network, Timeout: testbed.QueryTimeout, UDPSize: 1232}
 	conn, err := c.Dial(server)
 	if err != nil {
 		return []string{fmt.Sprintf("%s %s: %v", network, server, err)}
@@ -122,7 +105,7 @@ func compareAnswers(network, server string, answers []expectedAnswer) (mismatche
 
 // checkResponse returns an error unless r is a complete, authoritative response with a's records.
 func (a expectedAnswer) checkResponse(r *dns.Msg) error {
-	got := canonicalRRset(r.Answer)
+	got := testbed.FormatRRset(r.Answer)
 	if got != a.records || r.Rcode != dns.RcodeSuccess || !r.Authoritative || r.Truncated {
 		return fmt.Errorf("%s %s: %s aa=%v tc=%v\n got %s\nwant %s",
 			a.owner, dns.TypeToString[a.qtype], dns.RcodeToString[r.Rcode],
@@ -132,17 +115,17 @@ func (a expectedAnswer) checkResponse(r *dns.Msg) error {
 }
 
 // requireAnswerWithDig checks an answer with dig, which serves as an independent client.
-func (l *lab) requireAnswerWithDig(server string, a expectedAnswer) {
+func requireAnswerWithDig(l *testnet.Lab, server string, a expectedAnswer) {
 	l.Helper()
 	host, port, _ := strings.Cut(server, ":")
-	out := l.runProgram("dig", "@"+host, "-p", port, "+noall", "+answer",
+	out := l.Run("dig", "@"+host, "-p", port, "+noall", "+answer",
 		"+norecurse", "+tries=1", "-q", a.owner, "-t", dns.TypeToString[a.qtype])
 	var rrs []dns.RR
 	zp := dns.NewZoneParser(strings.NewReader(out), ".", "")
 	for rr, ok := zp.Next(); ok; rr, ok = zp.Next() {
 		rrs = append(rrs, rr)
 	}
-	if got := canonicalRRset(rrs); got != a.records || zp.Err() != nil {
+	if got := testbed.FormatRRset(rrs); got != a.records || zp.Err() != nil {
 		l.Fatalf("dig %s %s at %s (%v):\n got %s\nwant %s",
 			a.owner, dns.TypeToString[a.qtype], server, zp.Err(), got, a.records)
 	}

@@ -16,6 +16,8 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // oldRelease is the release from which tests upgrade. "make test-long" builds its packages from the
@@ -23,7 +25,7 @@ import (
 const oldRelease = "v0.11.0"
 
 // oldPackageDir returns the directory that has the packages of [oldRelease].
-func (l *lab) oldPackageDir() string {
+func oldPackageDir(l *testnet.Lab) string {
 	l.Helper()
 	dir, err := filepath.Abs("../../.tools/" + oldRelease)
 	if err == nil {
@@ -37,9 +39,9 @@ func (l *lab) oldPackageDir() string {
 
 // awaitLeadingNameServer waits until machine1 or machine2 leads, and returns that one and the
 // other. status returns the output of "authd status -o json".
-func (l *lab) awaitLeadingNameServer(status func() string) (leader, follower string) {
+func awaitLeadingNameServer(l *testnet.Lab, status func() string) (leader, follower string) {
 	l.Helper()
-	l.eventually(labSettleTimeout, "a name server to lead", func() error {
+	l.Eventually(testbed.Timeout, "a name server to lead", func() error {
 		var s api.Status
 		out := status()
 		if err := json.Unmarshal([]byte(out), &s); err != nil {
@@ -60,7 +62,7 @@ func (l *lab) awaitLeadingNameServer(status func() string) (leader, follower str
 
 // lacksChanges compares the numbers of step 3 of a restore. status is the output of "authd status
 // -o json" on the running node, and printed holds that of the guide's command on each stopped one.
-func (l *lab) lacksChanges(status string, printed ...string) bool {
+func lacksChanges(l *testnet.Lab, status string, printed ...string) bool {
 	l.Helper()
 	var running api.Status
 	if err := json.Unmarshal([]byte(status), &running); err != nil {
@@ -81,7 +83,7 @@ const maxStopAttempts = 3
 
 // checkFinalBackup checks the output of "authd backup save" on a node without a majority. The
 // command succeeds only if the node has not yet noticed that.
-func (l *lab) checkFinalBackup(printed string) {
+func checkFinalBackup(l *testnet.Lab, printed string) {
 	l.Helper()
 	if strings.Contains(printed, "authd: ") && !strings.Contains(printed, "was saved, but the backup may lack changes") {
 		l.Errorf("authd backup save printed an error that the guide does not expect:\n%s", printed)
@@ -98,7 +100,7 @@ func fillInSetAside(commands, printed string) string {
 // A restoreTraffic probes the name servers and adds domains while a cluster is rebuilt. The test
 // fails if a name server gives a wrong answer.
 type restoreTraffic struct {
-	*lab
+	*testnet.Lab
 	nameServers []string
 	keys        map[string]string // the TXT records that must never change, by name
 	clients     []*api.Client     // one for each node
@@ -117,9 +119,9 @@ const probeInterval = 100 * time.Millisecond
 
 // startRestoreTraffic starts the probes for the given keys. It adds domains to the tenant acme,
 // through each node. The first two nodes must be the name servers.
-func (l *lab) startRestoreTraffic(nodes []string, appToken, caPEM string, keyNames ...string) *restoreTraffic {
+func startRestoreTraffic(l *testnet.Lab, nodes []string, appToken, caPEM string, keyNames ...string) *restoreTraffic {
 	l.Helper()
-	r := &restoreTraffic{lab: l, nameServers: nodes[:min(2, len(nodes))], keys: map[string]string{}}
+	r := &restoreTraffic{Lab: l, nameServers: nodes[:min(2, len(nodes))], keys: map[string]string{}}
 	for _, name := range keyNames {
 		if r.keys[name], _ = probeTXT(nodes[0], name); !strings.Contains(r.keys[name], "p=MII") {
 			l.Fatalf("%s = %q, want a key", name, r.keys[name])
@@ -154,15 +156,15 @@ func (l *lab) startRestoreTraffic(nodes []string, appToken, caPEM string, keyNam
 			}
 		})
 	}
-	r.stopWrites = l.repeat(time.Duration(len(nodes))*200*time.Millisecond, writers...)
-	r.stopProbes = l.repeat(probeInterval, r.newProbe())
+	r.stopWrites = repeat(l, time.Duration(len(nodes))*200*time.Millisecond, writers...)
+	r.stopProbes = repeat(l, probeInterval, r.newProbe())
 	r.awaitTraffic()
 	return r
 }
 
 // repeat calls each function again and again in a goroutine of its own, until the caller stops it
 // or the test ends.
-func (l *lab) repeat(pause time.Duration, functions ...func()) (stop func()) {
+func repeat(l *testnet.Lab, pause time.Duration, functions ...func()) (stop func()) {
 	var stopped atomic.Bool
 	var wg sync.WaitGroup
 	for _, f := range functions {
@@ -188,7 +190,7 @@ func probeTXT(address, name string) (text string, isUp bool) {
 	c := dns.Client{Timeout: 200 * time.Millisecond}
 	r, _, err := c.Exchange(new(dns.Msg).SetQuestion(dns.Fqdn(name), dns.TypeTXT).SetEdns0(1232, false), address+":53")
 	if err != nil || r.Truncated {
-		r, err = queryDNS("tcp", address+":53", name, dns.TypeTXT)
+		r, err = testbed.Query("tcp", address+":53", name, dns.TypeTXT)
 	}
 	if err != nil || r.Rcode == dns.RcodeServerFailure || r.Rcode == dns.RcodeRefused {
 		return "", false
@@ -267,7 +269,7 @@ func (r *restoreTraffic) awaitTraffic() {
 		return r.numProbes, len(r.confirmed)
 	}
 	oldProbes, oldWrites := count()
-	r.eventually(labSettleTimeout, "probes and writes", func() error {
+	r.Eventually(testbed.Timeout, "probes and writes", func() error {
 		if probes, writes := count(); probes < oldProbes+enough || writes < oldWrites+enough {
 			r.mu.Lock()
 			defer r.mu.Unlock()
@@ -297,7 +299,7 @@ func (r *restoreTraffic) checkConfirmedWrites() {
 	sameRecord := func(a, b api.Record) bool { return a.Name == b.Name && a.Type == b.Type && a.Value == b.Value }
 	for i, c := range r.clients {
 		for _, want := range r.confirmedDomains() {
-			r.eventually(labSettleTimeout, fmt.Sprintf("%s on machine %d", want.Name, i+1), func() error {
+			r.Eventually(testbed.Timeout, fmt.Sprintf("%s on machine %d", want.Name, i+1), func() error {
 				got, err := c.GetDomain(r.Context(), want.ID)
 				if err == nil && !slices.EqualFunc(got.Records, want.Records, sameRecord) {
 					err = fmt.Errorf("records = %v, want %v", got.Records, want.Records)
@@ -313,7 +315,7 @@ func (r *restoreTraffic) forgetDomains() {
 	r.stopProbes()
 	r.Logf("forgetting %d confirmed domains", len(r.confirmed))
 	r.confirmed = nil
-	r.stopProbes = r.repeat(probeInterval, r.newProbe())
+	r.stopProbes = repeat(r.Lab, probeInterval, r.newProbe())
 }
 
 // finish ends the probes. Of two name servers, one must have answered each.

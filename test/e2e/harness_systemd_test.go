@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -20,15 +21,14 @@ func requireSystemd(t *testing.T) {
 	if !*systemdFlag {
 		t.Skip("make test-long runs it")
 	}
-	requireDKIMPy(t)
 	testnet.RequirePrograms(t, debianRootFSDir+systemdRootFSSuffix)
 }
 
 // newSystemdEnv starts the network and the public DNS for machines that boot systemd.
-func newSystemdEnv(l *lab) *freshHostEnv {
+func newSystemdEnv(l *testnet.Lab) *freshHostEnv {
 	l.Helper()
 	env := &freshHostEnv{address: "192.0.2.11", installGuideEnv: &installGuideEnv{
-		lab:                   l,
+		Lab:                   l,
 		docPath:               installDocPath,
 		namespacePIDByAddress: map[string]string{},
 		systemdMachines:       map[string]*systemdMachine{},
@@ -91,12 +91,12 @@ func (env *installGuideEnv) bootSystemd(address string) {
 		m = &systemdMachine{holderPID: env.namespacePIDByAddress[address]}
 		env.systemdMachines[address] = m
 	}
-	m.cgroup = strings.TrimSpace(env.runProgram("sh", "-ec",
+	m.cgroup = strings.TrimSpace(env.Run("sh", "-ec",
 		`mktemp -d "$(findmnt -nft cgroup2 -o TARGET)$(sed -n 's/^0:://p' /proc/self/cgroup)/authd-test-XXXXXX"`))
-	pidFile := env.writeFile(address+".systemd", "")
-	env.startProcess("systemd-"+address, exec.Command("nsenter", "--target="+m.holderPID, "--net", "--mount",
+	pidFile := env.WriteFile(address+".systemd", "")
+	env.Start("systemd-"+address, exec.Command("nsenter", "--target="+m.holderPID, "--net", "--mount",
 		"sh", "-ec", `chmod 755 $0; echo 0 >$0/cgroup.procs; cd $1; shift; exec "$@"`,
-		m.cgroup, filepath.Join(env.dir, "layers-"+address, "root"),
+		m.cgroup, filepath.Join(env.Dir, "layers-"+address, "root"),
 		"unshare", "--mount", "--uts", "--ipc", "--cgroup", "--pid",
 		"--kill-child", "bash", "-ec", bootSystemdScript, "boot", pidFile))
 	host := &freshHostEnv{installGuideEnv: env, address: address}
@@ -107,7 +107,7 @@ func (env *installGuideEnv) bootSystemd(address string) {
 		}
 		env.cutPower(address)
 	})
-	env.eventually(labStartTimeout, "the boot of "+address, func() error {
+	env.Eventually(testbed.Timeout, "the boot of "+address, func() error {
 		pid, err := os.ReadFile(pidFile)
 		if err != nil {
 			return err
@@ -127,7 +127,7 @@ func (env *installGuideEnv) cutPower(address string) {
 	if m.cgroup == "" {
 		return
 	}
-	env.runProgram("sh", "-ec", `echo 1 >$0/cgroup.kill
+	env.Run("sh", "-ec", `echo 1 >$0/cgroup.kill
 while grep -q 'populated 1' $0/cgroup.events; do sleep 0.1; done
 find $0 -depth -type d -delete`, m.cgroup)
 	m.cgroup = ""

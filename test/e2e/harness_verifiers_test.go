@@ -10,30 +10,24 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/emersion/go-msgauth/dkim"
-
-	"authd/test/testnet"
+	"authd/test/integration/testbed"
 )
 
 // dkimVerifiers are three independent DKIM verifiers of the kind that mail receivers run: OpenDKIM,
 // rspamd and go-msgauth. They look up keys through a caching resolver.
-type dkimVerifiers struct{ *mailHost }
+type dkimVerifiers struct{ *testbed.MailHost }
 
-// startDKIMVerifiers starts the verifiers on h, which must have the users _rspamd and opendkim. It
-// checks that each of them rejects an unsigned message.
-func (h *mailHost) startDKIMVerifiers() *dkimVerifiers {
-	h.Helper()
+// startDKIMVerifiers starts the verifiers on a host of their own. It checks that each of them
+// rejects an unsigned message.
+func startDKIMVerifiers(c *testbed.Cluster) *dkimVerifiers {
+	c.Helper()
+	h := testbed.StartMailHost(c, "verifier", "127.0.0.52")
 	v := &dkimVerifiers{h}
-	h.writeHostFile("/etc/opendkim.conf",
+	h.WriteHostFile("/etc/opendkim.conf",
 		"Mode v\nNameservers 192.0.2.100\nResolverConfiguration /etc/opendkim.resolver\n")
 	// Without this, OpenDKIM's built-in resolver answers NXDOMAIN for every name below test.
-	h.writeHostFile("/etc/opendkim.resolver", "server:\n  local-zone: \"test.\" nodefault\n")
-	h.writeHostFile("/etc/rspamd/local.d/dkim_signing.conf", "enabled = false;")
-	h.startRspamd()
-	h.eventually(labStartTimeout, "rspamd", func() error {
-		if !h.externalMilter.IsRunning() {
-			return fmt.Errorf("process exited: %w", testnet.ErrStopWaiting)
-		}
+	h.WriteHostFile("/etc/opendkim.resolver", "server:\n  local-zone: \"test.\" nodefault\n")
+	h.Eventually(testbed.Timeout, "rspamd", func() error {
 		_, err := v.scanWithRspamd(nil)
 		return err
 	})
@@ -49,11 +43,11 @@ func (h *mailHost) startDKIMVerifiers() *dkimVerifiers {
 // verify returns an error for each verifier that does not find a valid signature by exactly the
 // given domain.
 func (v *dkimVerifiers) verify(text []byte, domain string) error {
-	var errs error
-	if err := verifyWithMsgauth(text, domain); err != nil {
-		errs = fmt.Errorf("go-msgauth: %w", err)
+	signers, errs := testbed.NewVerifier(v.T, testbed.Msgauth, testbed.LookupTXT).Verify(text)
+	if errs == nil && !slices.Contains(signers, domain) {
+		errs = fmt.Errorf("go-msgauth: signed by %q", signers)
 	}
-	cmd := v.hostCommand("opendkim", "-x", "/etc/opendkim.conf", "-vvv", "-t", "-")
+	cmd := v.Command("opendkim", "-x", "/etc/opendkim.conf", "-vvv", "-t", "-")
 	cmd.Stdin = bytes.NewReader(text)
 	out, err := cmd.CombinedOutput()
 	output := string(out)
@@ -73,26 +67,6 @@ func (v *dkimVerifiers) verify(text []byte, domain string) error {
 	return errs
 }
 
-// verifyWithMsgauth verifies a message with go-msgauth. All signatures must be valid, and one
-// must be by domain.
-func verifyWithMsgauth(text []byte, domain string) error {
-	results, err := dkim.VerifyWithOptions(bytes.NewReader(text), &dkim.VerifyOptions{LookupTXT: lookupTXT})
-	if err != nil {
-		return err
-	}
-	aligned := false
-	for _, result := range results {
-		if result.Err != nil {
-			return result.Err
-		}
-		aligned = aligned || result.Domain == domain
-	}
-	if !aligned {
-		return fmt.Errorf("%w by %s", errUnsigned, domain)
-	}
-	return nil
-}
-
 // An rspamdResult holds the part of rspamd's scan result that the tests use.
 type rspamdResult struct {
 	Symbols map[string]struct{ Options []string }
@@ -103,7 +77,7 @@ func (v *dkimVerifiers) scanWithRspamd(text []byte) (result rspamdResult, err er
 	if err != nil {
 		return result, err
 	}
-	req.Header.Set("IP", remoteClientAddress) // rspamd does not verify mail from a loopback address
+	req.Header.Set("IP", testbed.RemoteClient) // rspamd does not verify mail from a loopback address
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return result, err

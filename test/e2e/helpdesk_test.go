@@ -17,8 +17,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"authd/api"
+	"authd/test/guidetest"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -31,11 +34,13 @@ const (
 type helpdeskLab struct {
 	*mailLab
 	app          *api.Client
-	dkimpy       *dkimpyVerifier
+	dkimpy       *testbed.Verifier
 	environ      []string
 	helpdesk     *testnet.Process
 	customerDNS  *testnet.Process
 	addedRecords map[string]string // by zone
+
+	forgottenUntil time.Time // findMail ignores earlier messages
 }
 
 // A helpdeskCustomer sends from help@ and its zone.
@@ -49,9 +54,8 @@ type helpdeskCustomer struct {
 func (c *helpdeskCustomer) address() string { return "help@" + c.zone }
 
 func TestHelpdeskStory(t *testing.T) {
-	requireDKIMPy(t)
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -62,45 +66,45 @@ func TestHelpdeskStory(t *testing.T) {
 
 	t.Log("The mailed link leads to the account, also after a crash. Mail uses the fallback address.")
 	for _, c := range customers {
-		l.signUpAtHelpdesk(c)
+		signUpAtHelpdesk(l, c)
 		h.receive(c.address(), "Confirm your address")
 	}
 	h.restartHelpdesk()
 	for _, c := range customers {
-		l.confirmAtHelpdesk(c, h.linkIn(h.receive(c.address(), "Confirm your address")))
-		l.sendFromHelpdesk(c, "early@receiver.example", http.StatusSeeOther)
+		confirmAtHelpdesk(l, c, h.linkIn(h.receive(c.address(), "Confirm your address")))
+		sendFromHelpdesk(l, c, "early@receiver.example", http.StatusSeeOther)
 		m := h.receive("early@receiver.example", c.name)
 		h.checkAddress(m, "From", c.name+" via Helpdesk", "via-"+c.tenant+"@notify.test")
 		h.checkAddress(m, "Reply-To", c.name, c.address())
-		l.sendFromHelpdesk(c, "gone0@receiver.example", http.StatusSeeOther)
-		l.waitForPage(c.accountURL, "Bounces: 1 (50.0%)")
+		sendFromHelpdesk(l, c, "gone0@receiver.example", http.StatusSeeOther)
+		waitForPage(l, c.accountURL, "Bounces: 1 (50.0%)")
 	}
 
 	t.Log("The customers set up their domains, and send from them. Bounces follow their MX records.")
 	for _, c := range customers {
 		h.setUpDomain(c)
-		l.sendFromHelpdesk(c, "angry@receiver.example", http.StatusSeeOther)
+		sendFromHelpdesk(l, c, "angry@receiver.example", http.StatusSeeOther)
 		m := h.receive("angry@receiver.example", c.name)
 		h.checkAddress(m, "From", c.name, c.address())
-		if !strings.HasSuffix(m.mailFrom, "."+c.zone) {
-			t.Fatalf("MAIL FROM = %s, want a domain below %s", m.mailFrom, c.zone)
+		if !strings.HasSuffix(m.MailFrom, "."+c.zone) {
+			t.Fatalf("MAIL FROM = %s, want a domain below %s", m.MailFrom, c.zone)
 		}
-		l.sendFromHelpdesk(c, "gone1@receiver.example", http.StatusSeeOther)
-		l.waitForPage(c.accountURL, "Bounces: 2 (50.0%)")
-		l.sendFromHelpdesk(c, "gone1@receiver.example", http.StatusUnprocessableEntity)
+		sendFromHelpdesk(l, c, "gone1@receiver.example", http.StatusSeeOther)
+		waitForPage(l, c.accountURL, "Bounces: 2 (50.0%)")
+		sendFromHelpdesk(l, c, "gone1@receiver.example", http.StatusUnprocessableEntity)
 
-		token, _, _ := strings.Cut(m.mailFrom, "@")
-		h.complain(strings.ReplaceAll(string(m.text), token, token[:len(token)-8]+"00000000"))
-		l.waitForPage(c.accountURL, "Complaints: 0")
+		token, _, _ := strings.Cut(m.MailFrom, "@")
+		h.complain(strings.ReplaceAll(string(m.Text), token, token[:len(token)-8]+"00000000"))
+		waitForPage(l, c.accountURL, "Complaints: 0")
 		tooLongLine := strings.Repeat("x", 10_000)
-		h.complain(string(m.text) + tooLongLine)
-		h.complain(string(m.text))
-		l.waitForPage(c.accountURL, "Complaints: 1 (25.0%)")
-		l.sendFromHelpdesk(c, "angry@receiver.example", http.StatusUnprocessableEntity)
+		h.complain(string(m.Text) + tooLongLine)
+		h.complain(string(m.Text))
+		waitForPage(l, c.accountURL, "Complaints: 1 (25.0%)")
+		sendFromHelpdesk(l, c, "angry@receiver.example", http.StatusUnprocessableEntity)
 	}
 
 	t.Log("A customer deletes the records, and is told.")
-	h.forgetMail()
+	h.forgottenUntil = time.Now()
 	h.publish(globex.zone, "")
 	h.checkUntil(globex, "a request for repair", func() bool {
 		_, ok := h.findMail(globex.address(), "Your domain needs your attention")
@@ -111,98 +115,99 @@ func TestHelpdeskStory(t *testing.T) {
 	t.Log("Mail flows while all nodes hang, even after a restart.")
 	h.signalNodes(syscall.SIGSTOP)
 	h.restartHelpdesk()
-	l.sendFromHelpdesk(wonka, "outage@receiver.example", http.StatusSeeOther)
+	sendFromHelpdesk(l, wonka, "outage@receiver.example", http.StatusSeeOther)
 	h.waitForMail("outage@receiver.example", wonka.name)
 	h.signalNodes(syscall.SIGCONT)
 	h.checkAddress(h.receive("outage@receiver.example", wonka.name), "From", wonka.name, wonka.address())
 
 	t.Log("Too many bounces suspend one tenant.")
 	for i := 2; i < 5; i++ {
-		l.sendFromHelpdesk(wonka, fmt.Sprintf("gone%d@receiver.example", i), http.StatusSeeOther)
+		sendFromHelpdesk(l, wonka, fmt.Sprintf("gone%d@receiver.example", i), http.StatusSeeOther)
 	}
 	h.receive(wonka.address(), "Your account is suspended")
-	l.sendFromHelpdesk(wonka, "late@receiver.example", http.StatusUnprocessableEntity)
+	sendFromHelpdesk(l, wonka, "late@receiver.example", http.StatusUnprocessableEntity)
 	h.waitForAction(wonka.tenant, wonka.zone, api.ActionReject)
-	l.waitForPage(l.waitForMatch(h.helpdesk, `http\S+/operator/\S+`), "Bounces: 5 (62.5%)")
-	l.sendFromHelpdesk(globex, "late@receiver.example", http.StatusSeeOther)
+	waitForPage(l, waitForMatch(l, h.helpdesk, `http\S+/operator/\S+`), "Bounces: 5 (62.5%)")
+	sendFromHelpdesk(l, globex, "late@receiver.example", http.StatusSeeOther)
 	h.receive("late@receiver.example", globex.name)
 }
 
 // TestHelpdeskRunsAgainstDev follows the example's README, with no other programs in PATH.
 func TestHelpdeskRunsAgainstDev(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	dir := filepath.Join(l.dir, "authd-dev")
+	dir := filepath.Join(l.Dir, "authd-dev")
 	l.Setenv("AUTHD_LAB_SIGNING", "1")
-	dev := l.startProcess("dev", exec.Command(l.buildAuthd("lab"), "dev", "--data-dir", dir))
+	dev := l.Start("dev", exec.Command(testbed.Build(l, "lab"), "dev", "--data-dir", dir))
 	l.Cleanup(func() { dev.SignalAndWait(syscall.SIGTERM) })
-	l.waitForMatch(dev, "To test your application")
-	line := docExample(l, "../../examples/helpdesk/README.md", " -dev ")
-	args := strings.Fields(replaceOnce(l, line, "../authd-dev", dir))
+	waitForMatch(l, dev, "To test your application")
+	line := guidetest.Example(l, "../../examples/helpdesk/README.md", " -dev ")
+	args := strings.Fields(guidetest.ReplaceOnce(l, line, "../authd-dev", dir))
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = "../.."
 	cmd.Env = append(os.Environ(), "PATH=")
-	helpdesk := l.startProcess("helpdesk", cmd)
-	l.waitForMatch(helpdesk, "Sign up")
+	helpdesk := l.Start("helpdesk", cmd)
+	waitForMatch(l, helpdesk, "Sign up")
 
 	c := &helpdeskCustomer{name: "Wonka", zone: "wonka.example"}
-	l.signUpAtHelpdesk(c)
-	l.confirmAtHelpdesk(c, l.waitForMatch(helpdesk, `http\S+/confirm/\S+`))
-	l.sendFromHelpdesk(c, "bounce1@a.example", http.StatusSeeOther)
-	l.waitForMatch(helpdesk, `From: "Wonka via Helpdesk"`)
-	l.waitForPage(l.submitForm(c.accountURL+"/setup", nil, http.StatusSeeOther), c.zone)
+	signUpAtHelpdesk(l, c)
+	confirmAtHelpdesk(l, c, waitForMatch(l, helpdesk, `http\S+/confirm/\S+`))
+	sendFromHelpdesk(l, c, "bounce1@a.example", http.StatusSeeOther)
+	waitForMatch(l, helpdesk, `From: "Wonka via Helpdesk"`)
+	waitForPage(l, submitForm(l, c.accountURL+"/setup", nil, http.StatusSeeOther), c.zone)
 	readme, err := os.ReadFile("../../examples/helpdesk/README.md")
 	step := regexp.MustCompile(`(http\S+), press\s+"(.+?)"`).FindStringSubmatch(string(readme))
 	if step == nil {
 		t.Fatalf("README.md names no page and button that add the records (error %v)", err)
 	}
-	l.waitForPage(step[1], step[2])
-	l.submitForm("http://127.0.0.1:8310/all", url.Values{"domain": {c.zone}}, http.StatusOK)
-	l.waitForPage(c.accountURL, "comes from "+c.address())
-	l.sendFromHelpdesk(c, "complain1@a.example", http.StatusSeeOther)
-	l.waitForMatch(helpdesk, `From: "Wonka" <help@wonka.example>`)
-	l.waitForPage(c.accountURL, "Bounces: 1 (50.0%)")
-	l.waitForPage(c.accountURL, "Complaints: 1 (50.0%)")
+	waitForPage(l, step[1], step[2])
+	submitForm(l, "http://127.0.0.1:8310/all", url.Values{"domain": {c.zone}}, http.StatusOK)
+	waitForPage(l, c.accountURL, "comes from "+c.address())
+	sendFromHelpdesk(l, c, "complain1@a.example", http.StatusSeeOther)
+	waitForMatch(l, helpdesk, `From: "Wonka" <help@wonka.example>`)
+	waitForPage(l, c.accountURL, "Bounces: 1 (50.0%)")
+	waitForPage(l, c.accountURL, "Complaints: 1 (50.0%)")
 }
 
-func startHelpdeskLab(l *lab) *helpdeskLab {
+func startHelpdeskLab(l *testnet.Lab) *helpdeskLab {
 	l.Helper()
-	l.runProgram("go", "-C", "../../examples", "build", "-buildvcs=false", "-o", l.dir, "./helpdesk")
+	l.Run("go", "-C", "../../examples", "build", "-buildvcs=false", "-o", l.Dir, "./helpdesk")
 	l.Setenv("AUTHD_LAB_SIGNING", "1")
-	env := startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), "notify")
+	env := testbed.StartInternet(testbed.StartCluster(l, testbed.Build(l, "lab")), "notify")
 	h := &helpdeskLab{
-		mailLab:      &mailLab{internetEnv: env, inbox: l.startInbox()},
+		mailLab:      &mailLab{Internet: env, inbox: startInbox(l)},
 		addedRecords: map[string]string{"customer.test.": "", "customer2.test.": ""},
 	}
-	h.startUnbound(rootHints, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
-	h.restartWithLabResolver()
-	h.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
-	h.dkimpy = l.startDKIMPyVerifier()
+	testbed.StartResolver(h.Lab, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
+	h.RestartWithResolver()
+	h.Request(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	h.dkimpy = testbed.NewVerifier(l, testbed.DKIMPy, nil)
 
 	var token, webhook struct{ Secret string }
-	h.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"role": "app"}, &token)
+	h.Request(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"role": "app"}, &token)
 	h.app = h.newClient(token.Secret)
-	own := h.addDomain("notify.test", "cname")
-	h.publish("notify.test", own.customerRecords())
-	h.verifyDomain(own.ID, api.DomainVerified)
+	own := h.AddDomain("notify.test", "cname")
+	h.publish("notify.test", testbed.CustomerRecords(own))
+	h.VerifyDomain(own.ID, api.DomainVerified)
 	h.waitForAction("acme", "notify.test", api.ActionSend)
-	h.mustRunCLI("pool", "set", "default", "--fallback-address", "via-{tenant}@notify.test", "--wait")
+	h.CLI("pool", "set", "default", "--fallback-address", "via-{tenant}@notify.test", "--wait")
 
 	// Postfix relays only the people's mail to the inbox, and looks up the MX record for the rest.
 	postfix := h.startPostfixWithAgent()[0]
-	postfix.writeHostFile("/etc/postfix/routes", `/@(receiver\.example|customer2?\.test)$/ smtp:[`+inboxAddress+"]\n")
-	postfix.runShell("postconf relayhost= transport_maps=regexp:/etc/postfix/routes")
-	postfix.restartPostfix()
+	postfix.WriteHostFile("/etc/postfix/routes",
+		`/@(receiver\.example|customer2?\.test)$/ smtp:[`+testbed.InboxAddress+"]\n")
+	postfix.Shell("postconf relayhost= transport_maps=regexp:/etc/postfix/routes")
+	postfix.RestartPostfix()
 
 	hook := map[string]any{"url": helpdeskURL + "/webhook", "event_types": []string{"domain.*"}}
-	h.mustRequest(1, "POST", "/v1/webhooks", hook, &webhook)
+	h.Request(1, "POST", "/v1/webhooks", hook, &webhook)
 	h.environ = []string{
-		"AUTHD_ADDR=" + h.apiURL(1) + "," + h.apiURL(2) + "," + h.apiURL(3),
+		"AUTHD_ADDR=" + h.APIURL(1) + "," + h.APIURL(2) + "," + h.APIURL(3),
 		"AUTHD_TOKEN=" + token.Secret,
 		"WEBHOOK_SECRET=" + webhook.Secret,
-		"SSL_CERT_FILE=" + h.caFile(),
+		"SSL_CERT_FILE=" + h.CAFile(),
 	}
 	h.restartHelpdesk()
 	return h
@@ -216,15 +221,15 @@ func (h *helpdeskLab) restartHelpdesk() {
 	// The bounce domain does not exist, so only those that authd names can work.
 	cmd := exec.Command("./helpdesk", "-url", helpdeskURL, "-mx", helpdeskMX+":25", "-relay", "127.0.0.54:25",
 		"-tenant", "acme", "-from", "hello@notify.test", "-bounce-domain", "unused.test")
-	cmd.Dir = h.lab.dir
+	cmd.Dir = h.Dir
 	cmd.Env = h.environ
-	h.helpdesk = h.startProcess("helpdesk", cmd)
-	h.waitForPage(helpdeskURL, "Sign up")
+	h.helpdesk = h.Start("helpdesk", cmd)
+	waitForPage(h.Lab, helpdeskURL, "Sign up")
 }
 
 func (h *helpdeskLab) newClient(token string) *api.Client {
 	h.Helper()
-	config := api.ClientConfig{NodeAddresses: []string{h.apiURL(1)}, Token: token, Transport: h.client.Transport}
+	config := api.ClientConfig{NodeAddresses: []string{h.APIURL(1)}, Token: token, Transport: h.Client.Transport}
 	c, err := api.NewClient(config)
 	if err != nil {
 		h.Fatal(err)
@@ -234,7 +239,7 @@ func (h *helpdeskLab) newClient(token string) *api.Client {
 
 func (h *helpdeskLab) signalNodes(signal syscall.Signal) {
 	h.Helper()
-	for _, p := range h.nodeProcesses {
+	for _, p := range h.Nodes {
 		if err := p.Cmd.Process.Signal(signal); err != nil {
 			h.Fatal(err)
 		}
@@ -248,13 +253,14 @@ func (h *helpdeskLab) publish(zone, records string) {
 	h.addedRecords[zone+"."] = records
 	zones := map[string]string{}
 	for apex, added := range h.addedRecords {
-		zones[apex] = replaceOnce(h.lab, soaRecord, " 300\n", " 0\n") + nsRecords("@", []string{"ns1", "ns2"}) +
-			hostAddressRecords("ns1", 21) + hostAddressRecords("ns2", 22) + added
+		zones[apex] = guidetest.ReplaceOnce(h.Lab, testbed.SOA, " 300\n", " 0\n") +
+			testbed.NSRecords("@", []string{"ns1", "ns2"}) +
+			testbed.AddressRecords("ns1", 21) + testbed.AddressRecords("ns2", 22) + added
 	}
 	if h.customerDNS != nil {
 		h.customerDNS.SignalAndWait(syscall.SIGTERM)
 	}
-	h.customerDNS = h.startKnot("customers", "127.0.0.21:5353", zones)
+	h.customerDNS = testbed.StartNameServer(h.Lab, "customers", "127.0.0.21:5353", zones)
 }
 
 // openSetupLink checks that link works, and returns a client with the rights of its page.
@@ -270,43 +276,43 @@ func (h *helpdeskLab) openSetupLink(link string) *api.Client {
 // setUpDomain does what c would do with its setup link.
 func (h *helpdeskLab) setUpDomain(c *helpdeskCustomer) {
 	h.Helper()
-	page := h.openSetupLink(h.submitForm(c.accountURL+"/setup", nil, http.StatusSeeOther))
+	page := h.openSetupLink(submitForm(h.Lab, c.accountURL+"/setup", nil, http.StatusSeeOther))
 	setup, err := page.UpdateSetupMode(h.Context(), api.SetSetupModeRequest{Mode: c.mode})
 	if err != nil || setup.Domain.Mode != c.mode {
 		h.Fatalf("mode of %s = %q, %v, want %s", c.zone, setup.Domain.Mode, err, c.mode)
 	}
 	c.domainID = setup.Domain.ID
-	h.openSetupLink(h.submitForm(c.accountURL+"/setup", nil, http.StatusSeeOther))
+	h.openSetupLink(submitForm(h.Lab, c.accountURL+"/setup", nil, http.StatusSeeOther))
 	if tenant, err := h.app.GetTenant(h.Context(), c.tenant); err != nil || tenant.DomainCount != 1 {
 		h.Fatalf("tenant after a second setup link = %+v, %v, want one domain", tenant, err)
 	}
-	d := h.getDomain(1, c.domainID)
-	h.publish(c.zone, d.customerRecords())
+	d := h.GetDomain(1, c.domainID)
+	h.publish(c.zone, testbed.CustomerRecords(d))
 	h.checkUntil(c, "the status ready", func() bool {
 		d, err := h.app.GetDomain(h.Context(), c.domainID)
 		return err == nil && d.Status == api.StatusReady
 	})
-	h.waitForPage(c.accountURL, "comes from "+c.address())
+	waitForPage(h.Lab, c.accountURL, "comes from "+c.address())
 }
 
 // checkUntil has authd check c's records until isDone returns true.
 func (h *helpdeskLab) checkUntil(c *helpdeskCustomer, what string, isDone func() bool) {
 	h.Helper()
-	h.eventually(labSettleTimeout, what, func() error {
+	h.Eventually(testbed.Timeout, what, func() error {
 		if isDone() {
 			return nil
 		}
-		r, err := h.tryRequest(1, "POST", "/v1/domains/"+c.domainID+"/verify", nil)
+		r, err := h.TryRequest(1, "POST", "/v1/domains/"+c.domainID+"/verify", nil)
 		if err != nil {
 			return err
 		}
-		return fmt.Errorf("last check: %s", r.body)
+		return fmt.Errorf("last check: %s", r.Body)
 	})
 }
 
 func (h *helpdeskLab) waitForAction(tenant, domain string, want api.SendAction) {
 	h.Helper()
-	h.eventually(labSettleTimeout, "the action "+string(want), func() error {
+	h.Eventually(testbed.Timeout, "the action "+string(want), func() error {
 		sender, err := h.app.GetSender(h.Context(), tenant, domain)
 		if err == nil && sender.Action != want {
 			err = fmt.Errorf("action = %s: %+v", sender.Action, sender.Problem)
@@ -315,26 +321,22 @@ func (h *helpdeskLab) waitForAction(tenant, domain string, want api.SendAction) 
 	})
 }
 
-func (h *helpdeskLab) findMail(to, subject string) (receivedMessage, bool) {
-	h.inbox.mu.Lock()
-	defer h.inbox.mu.Unlock()
-	for _, m := range h.inbox.messagesByID {
-		if headerValues(m.text, "To")[0] == "<"+to+">" && headerValues(m.text, "Subject")[0] == subject {
-			return *m, true
+func (h *helpdeskLab) findMail(to, subject string) (testbed.Message, bool) {
+	for _, m := range h.inbox.Messages() {
+		if m.ArrivedAt.Before(h.forgottenUntil) {
+			continue
+		}
+		if testbed.HeaderValues(m.Text, "To")[0] == "<"+to+">" &&
+			testbed.HeaderValues(m.Text, "Subject")[0] == subject {
+			return m, true
 		}
 	}
-	return receivedMessage{}, false
+	return testbed.Message{}, false
 }
 
-func (h *helpdeskLab) forgetMail() {
-	h.inbox.mu.Lock()
-	defer h.inbox.mu.Unlock()
-	clear(h.inbox.messagesByID)
-}
-
-func (h *helpdeskLab) waitForMail(to, subject string) (m receivedMessage) {
+func (h *helpdeskLab) waitForMail(to, subject string) (m testbed.Message) {
 	h.Helper()
-	h.eventually(labSettleTimeout, "mail to "+to, func() error {
+	h.Eventually(testbed.Timeout, "mail to "+to, func() error {
 		var ok bool
 		if m, ok = h.findMail(to, subject); !ok {
 			return fmt.Errorf("none has the subject %q", subject)
@@ -345,31 +347,31 @@ func (h *helpdeskLab) waitForMail(to, subject string) (m receivedMessage) {
 }
 
 // receive waits for a message, which must have an aligned signature that dkimpy accepts.
-func (h *helpdeskLab) receive(to, subject string) receivedMessage {
+func (h *helpdeskLab) receive(to, subject string) testbed.Message {
 	h.Helper()
 	m := h.waitForMail(to, subject)
-	err := verifyAlignedDKIM(m.text, headerValues(m.text, "From")[0])
+	err := verifyAlignedDKIM(h.T, m.Text, testbed.HeaderValues(m.Text, "From")[0])
 	if err == nil {
-		err = h.dkimpy.verify(m.text)
+		_, err = h.dkimpy.Verify(m.Text)
 	}
 	if err != nil {
-		h.Fatalf("verify message: %v\n%s", err, m.text)
+		h.Fatalf("verify message: %v\n%s", err, m.Text)
 	}
 	return m
 }
 
-func (h *helpdeskLab) checkAddress(m receivedMessage, field, name, address string) {
+func (h *helpdeskLab) checkAddress(m testbed.Message, field, name, address string) {
 	h.Helper()
-	value := strings.ReplaceAll(strings.Join(headerValues(m.text, field), ","), "\r\n", "")
+	value := strings.ReplaceAll(strings.Join(testbed.HeaderValues(m.Text, field), ","), "\r\n", "")
 	if got, err := mail.ParseAddress(value); err != nil || got.Name != name || got.Address != address {
 		h.Fatalf("%s = %s, want %q <%s>", field, value, name, address)
 	}
 }
 
 // linkIn returns the link with which m ends.
-func (h *helpdeskLab) linkIn(m receivedMessage) string {
+func (h *helpdeskLab) linkIn(m testbed.Message) string {
 	h.Helper()
-	_, body, _ := bytes.Cut(m.text, []byte("\r\n\r\n"))
+	_, body, _ := bytes.Cut(m.Text, []byte("\r\n\r\n"))
 	body, err := io.ReadAll(quotedprintable.NewReader(bytes.NewReader(body)))
 	if err != nil {
 		h.Fatal(err)
@@ -410,27 +412,27 @@ Content-Type: message/rfc822
 	}
 }
 
-func (l *lab) signUpAtHelpdesk(c *helpdeskCustomer) {
+func signUpAtHelpdesk(l *testnet.Lab, c *helpdeskCustomer) {
 	l.Helper()
 	form := url.Values{"name": {c.name}, "address": {c.address()}}
-	l.submitForm(helpdeskURL, form, http.StatusOK)
+	submitForm(l, helpdeskURL, form, http.StatusOK)
 }
 
-func (l *lab) confirmAtHelpdesk(c *helpdeskCustomer, link string) {
+func confirmAtHelpdesk(l *testnet.Lab, c *helpdeskCustomer, link string) {
 	l.Helper()
-	c.accountURL = l.submitForm(link, nil, http.StatusSeeOther)
+	c.accountURL = submitForm(l, link, nil, http.StatusSeeOther)
 	c.tenant, _, _ = strings.Cut(path.Base(c.accountURL), ".")
 }
 
 // sendFromHelpdesk submits a message with c's name as its subject, and a body that needs encoding.
-func (l *lab) sendFromHelpdesk(c *helpdeskCustomer, to string, wantStatus int) {
+func sendFromHelpdesk(l *testnet.Lab, c *helpdeskCustomer, to string, wantStatus int) {
 	l.Helper()
 	body := strings.Repeat("schön ", 200) + "\n.\n"
-	l.submitForm(c.accountURL, url.Values{"to": {to}, "subject": {c.name}, "body": {body}}, wantStatus)
+	submitForm(l, c.accountURL, url.Values{"to": {to}, "subject": {c.name}, "body": {body}}, wantStatus)
 }
 
 // submitForm posts a form, and returns the URL to which the response redirects.
-func (l *lab) submitForm(target string, form url.Values, wantStatus int) string {
+func submitForm(l *testnet.Lab, target string, form url.Values, wantStatus int) string {
 	l.Helper()
 	client := http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	resp, err := client.PostForm(target, form)
@@ -444,9 +446,9 @@ func (l *lab) submitForm(target string, form url.Values, wantStatus int) string 
 	return resp.Header.Get("Location")
 }
 
-func (l *lab) waitForPage(target, want string) {
+func waitForPage(l *testnet.Lab, target, want string) {
 	l.Helper()
-	l.eventually(labSettleTimeout, "a page with "+want, func() error {
+	l.Eventually(testbed.Timeout, "a page with "+want, func() error {
 		resp, err := http.Get(target)
 		if err != nil {
 			return err
@@ -460,9 +462,9 @@ func (l *lab) waitForPage(target, want string) {
 }
 
 // waitForMatch returns the first match of pattern in p's output.
-func (l *lab) waitForMatch(p *testnet.Process, pattern string) (match string) {
+func waitForMatch(l *testnet.Lab, p *testnet.Process, pattern string) (match string) {
 	l.Helper()
-	l.eventually(labStartTimeout, "the output "+pattern, func() error {
+	l.Eventually(testbed.Timeout, "the output "+pattern, func() error {
 		if !p.IsRunning() {
 			return fmt.Errorf("process exited: %w", testnet.ErrStopWaiting)
 		}

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // A secretFragment is a piece of a private key in one of the encodings in which it might leak.
@@ -56,7 +58,7 @@ func secretFragments(desc string, secret []byte) (fragments []secretFragment) {
 
 // privateKeyFragments returns fragments of the secret components of a private key. The key is in
 // the format that signers fetch: PEM, or an Ed25519 seed in base64.
-func privateKeyFragments(l *lab, text string) (fragments []secretFragment) {
+func privateKeyFragments(l *testnet.Lab, text string) (fragments []secretFragment) {
 	l.Helper()
 	block, _ := pem.Decode([]byte(text))
 	if block == nil {
@@ -88,7 +90,7 @@ func privateKeyFragments(l *lab, text string) (fragments []secretFragment) {
 
 // findFragmentsInFile returns a description of each fragment that occurs in a file, even if line
 // breaks interrupt it.
-func findFragmentsInFile(l *lab, path string, fragments []secretFragment) (found []string) {
+func findFragmentsInFile(l *testnet.Lab, path string, fragments []secretFragment) (found []string) {
 	l.Helper()
 	content, err := os.ReadFile(path)
 	if err != nil {
@@ -106,14 +108,14 @@ func findFragmentsInFile(l *lab, path string, fragments []secretFragment) (found
 // TestNoPlaintextPrivateKeysOnDisk adds domains and algorithms, and saves a backup. It then searches
 // every file that the cluster wrote for every private key that it delivered.
 func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
 	t.Setenv("AUTHD_LAB_SIGNING", "1")
-	c := l.startAuthdDev(l.buildAuthd("lab"))
-	c.createPoolsAndTenant("default")
-	c.mustRequest(1, "PATCH", "/v1/pools/other?wait=propagated", map[string]any{
+	c := testbed.StartCluster(l, testbed.Build(l, "lab"))
+	c.AddPoolsAndTenant("default")
+	c.Request(1, "PATCH", "/v1/pools/other?wait=propagated", map[string]any{
 		"spf": []string{"ip4:198.51.100.0/24"}, "spf_all": "~all",
 		"mx":         []string{"10 mx1.p-dns.test."},
 		"tracking":   []string{"192.0.2.80"},
@@ -122,34 +124,36 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	var secrets []secretFragment
 	keys := map[string]bool{}
 	collect := func(domain string) {
-		for _, k := range c.fetchSigningKeys(1, domain) {
-			if !keys[k.PrivateKey] {
-				keys[k.PrivateKey] = true
-				secrets = append(secrets, privateKeyFragments(l, k.PrivateKey)...)
+		for _, k := range c.SigningKeys(1, domain) {
+			if !keys[string(k.PrivateKey)] {
+				keys[string(k.PrivateKey)] = true
+				secrets = append(secrets, privateKeyFragments(l, string(k.PrivateKey))...)
 			}
 		}
 	}
 	for i, pool := range []string{"default", "default", "other", "other"} {
 		mode := []string{"delegated", "cname"}[i%2]
 		domain := fmt.Sprintf("send%d.customer.test", i)
-		c.addDomainWithStandby(domain, mode, pool)
+		body := map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": pool}
+		c.Request(1, "POST", "/v1/domains?wait=propagated", body, nil)
+		c.WaitForStandby(domain)
 		collect(domain)
 	}
 	// The leader generates the keys that delegated domains get for another algorithm.
 	delegated := map[string]string{"default": "send0.customer.test", "other": "send2.customer.test"}
 	for pool, domain := range delegated {
-		c.mustRequest(1, "PATCH", "/v1/pools/"+pool, map[string]any{"algorithms": []string{"rsa", "ed25519"}}, nil)
-		c.eventually(labSettleTimeout, "two standby keys of "+domain, func() error {
-			if n := len(c.keysInStage(1, domain, api.KeyStandby)); n != 2 {
+		c.Request(1, "PATCH", "/v1/pools/"+pool, map[string]any{"algorithms": []string{"rsa", "ed25519"}}, nil)
+		c.Eventually(testbed.Timeout, "two standby keys of "+domain, func() error {
+			if n := len(c.KeysInStage(1, domain, api.KeyStandby)); n != 2 {
 				return fmt.Errorf("got %d", n)
 			}
 			return nil
 		})
 	}
-	c.restartWithClockOffset(2 * time.Hour) // the new keys wait for DNS caches
+	c.RestartWithClockOffset(2 * time.Hour) // the new keys wait for DNS caches
 	for _, domain := range delegated {
-		c.eventually(labSettleTimeout, "two signing keys of "+domain, func() error {
-			if n := len(c.fetchSigningKeys(1, domain)); n != 2 {
+		c.Eventually(testbed.Timeout, "two signing keys of "+domain, func() error {
+			if n := len(c.SigningKeys(1, domain)); n != 2 {
 				return fmt.Errorf("got %d", n)
 			}
 			return nil
@@ -160,14 +164,14 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	if len(keys) != wantKeys {
 		l.Fatalf("fetched %d distinct private keys, want %d", len(keys), wantKeys)
 	}
-	backup := filepath.Join(l.dir, "saved.snapshot")
-	if out, err := c.runCLI(1, "backup", "save", backup); err != nil {
+	backup := filepath.Join(l.Dir, "saved.snapshot")
+	if out, err := c.TryCLI(1, "backup", "save", backup); err != nil {
 		l.Fatalf("saving a snapshot: %v\n%s", err, out)
 	}
 
 	// As a positive control, check that the search finds a key that is present.
 	for key := range keys {
-		controlFile := filepath.Join(l.dir, "decoy")
+		controlFile := filepath.Join(l.Dir, "decoy")
 		if err := os.WriteFile(controlFile, []byte("x"+key), 0o600); err != nil {
 			l.Fatal(err)
 		}
@@ -180,15 +184,15 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 	}
 
 	// Restart, so that logs are compacted, markers are written and child processes have exited.
-	for i := 1; i <= numLabNodes; i++ {
-		c.nodeProcesses[i].SignalAndWait(syscall.SIGTERM)
-		c.startNodeAndWait(i)
+	for i := 1; i <= testbed.NumNodes; i++ {
+		c.Nodes[i].SignalAndWait(syscall.SIGTERM)
+		c.StartNode(i)
 	}
-	c.waitForLeader(1, 2, 3)
-	for i := 1; i <= numLabNodes; i++ {
-		c.nodeProcesses[i].SignalAndWait(syscall.SIGKILL) // a running node may rename a listed file
+	c.WaitForLeader(1, 2, 3)
+	for i := 1; i <= testbed.NumNodes; i++ {
+		c.Nodes[i].SignalAndWait(syscall.SIGKILL) // a running node may rename a listed file
 	}
-	files := c.dataFiles()
+	files := dataFiles(c)
 	var found []string
 	logs := 0
 	for _, path := range files {
@@ -197,12 +201,27 @@ func TestNoPlaintextPrivateKeysOnDisk(t *testing.T) {
 		}
 		found = append(found, findFragmentsInFile(l, path, secrets)...)
 	}
-	if logs != numLabNodes {
-		l.Fatalf("searched %d Raft logs, want %d", logs, numLabNodes)
+	if logs != testbed.NumNodes {
+		l.Fatalf("searched %d Raft logs, want %d", logs, testbed.NumNodes)
 	}
 	if len(found) > 0 {
 		l.Fatalf("found plaintext private keys, want none:\n%s", strings.Join(found, "\n"))
 	}
 	t.Logf("found no fragment of %d private keys in %d files (%d fragments searched)",
 		len(keys), len(files), len(secrets))
+}
+
+// dataFiles returns the paths of all files that the cluster wrote, including its processes' output.
+func dataFiles(c *testbed.Cluster) (files []string) {
+	c.Helper()
+	err := filepath.WalkDir(c.Dir, func(path string, d os.DirEntry, err error) error {
+		if err == nil && d.Type().IsRegular() {
+			files = append(files, path)
+		}
+		return err
+	})
+	if err != nil {
+		c.Fatal(err)
+	}
+	return files
 }

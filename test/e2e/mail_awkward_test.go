@@ -7,15 +7,16 @@ import (
 	"testing"
 
 	"authd/internal/testenv"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // TestAwkwardMailVerifiesOrIsRefused sends random malformed messages through Postfix and the
 // agent's milter. Each must verify with dkimpy, or be refused with the reason if it is beyond
 // repair.
 func TestAwkwardMailVerifiesOrIsRefused(t *testing.T) {
-	requireDKIMPy(t)
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -24,8 +25,11 @@ func TestAwkwardMailVerifiesOrIsRefused(t *testing.T) {
 	c := m.customers[1]
 	m.verifyAndSend(c)
 	m.waitForAllMail()
-	v := l.startDKIMPyVerifier()
-	m.inbox.verify = func(text []byte, _ string) error { return v.verify(text) }
+	v := testbed.NewVerifier(l, testbed.DKIMPy, nil)
+	m.inbox.Verify = func(text []byte, _ string) error {
+		_, err := v.Verify(text)
+		return err
+	}
 
 	streams := m.newMailStreams()
 	accepted := map[string]*awkwardMessage{}
@@ -40,19 +44,19 @@ func TestAwkwardMailVerifiesOrIsRefused(t *testing.T) {
 		switch {
 		case err == nil:
 			accepted[id] = message
-		case !message.mayBeRefused || !isPermanentSMTPError(err) || !strings.Contains(err.Error(), " bytes"):
+		case !message.mayBeRefused || !testbed.IsRejection(err) || !strings.Contains(err.Error(), " bytes"):
 			t.Errorf("sending %s %q: %v", id, message.parts, err)
 		}
 	}
 	for id, message := range accepted {
-		if err := m.inbox.waitForMessage(id); err != nil {
+		if err := m.inbox.WaitFor(id); err != nil {
 			t.Fatalf("%s %q: %v", id, message.parts, err)
 		}
 	}
-	m.inbox.pendingVerifications.Wait()
+	m.inbox.WaitUntilVerified()
 	for id, message := range accepted {
-		if r, _ := m.inbox.lookupMessage(id); r.verifyErr != nil {
-			t.Errorf("verifying %s %q: %.100v", id, message.parts, r.verifyErr)
+		if r, _ := m.inbox.Lookup(id); r.VerifyErr != nil {
+			t.Errorf("verifying %s %q: %.100v", id, message.parts, r.VerifyErr)
 		}
 	}
 	t.Logf("%d of %d messages were accepted", len(accepted), count)

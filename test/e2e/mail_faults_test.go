@@ -1,13 +1,13 @@
 package e2e_test
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"authd/api"
+	"authd/test/integration/testbed"
 )
 
 // This file holds the fault scenarios of TestMailIsAlwaysSigned.
@@ -17,16 +17,16 @@ import (
 // OpenDKIM defers it.
 func (m *mailLab) checkUnknownSenders() {
 	m.Helper()
-	m.addDomain("claimed.test", "cname") // a claim makes no difference
+	m.AddDomain("claimed.test", "cname") // a claim makes no difference
 	for _, from := range []string{"stranger.test", "claimed.test", "bücher.test", "xn--bcher-kva.test"} {
 		m.forEachSender(func(s *mailSender) error {
-			switch s.name {
+			switch s.Software {
 			case "milter":
 				return s.sendExpectUnsigned(from)
 			case "rspamd", "exim":
-				return s.sendUntilReplyMatches(from, isPermanentSMTPError)
+				return s.sendUntilReplyMatches(from, testbed.IsRejection)
 			}
-			return s.sendUntilReplyMatches(from, isTemporarySMTPError)
+			return s.sendUntilReplyMatches(from, testbed.IsDeferral)
 		})
 	}
 }
@@ -39,11 +39,11 @@ func (s *mailSender) sendExpectUnsigned(from string) error {
 	last := len(s.acceptedMessageIDs) - 1
 	id := s.acceptedMessageIDs[last]
 	s.acceptedMessageIDs = s.acceptedMessageIDs[:last]
-	if err := s.inbox.waitForMessage(id); err != nil {
+	if err := s.inbox.WaitFor(id); err != nil {
 		return err
 	}
-	if r, _ := s.inbox.lookupMessage(id); len(r.signingKeyNames) > 0 {
-		return fmt.Errorf("%s is signed with %v, want no signature", id, r.signingKeyNames)
+	if r, _ := s.inbox.Lookup(id); len(r.KeyNames) > 0 {
+		return fmt.Errorf("%s is signed with %v, want no signature", id, r.KeyNames)
 	}
 	return nil
 }
@@ -52,22 +52,22 @@ func (s *mailSender) sendExpectUnsigned(from string) error {
 // that the customer must publish.
 func (m *mailLab) addOtherTenantSubdomain(parent string) (records string) {
 	m.Helper()
-	m.mustRunCLI("tenant", "add", "other")
+	m.CLI("tenant", "add", "other")
 	m.otherTenantSubdomain = "team." + parent
-	var d domainResponse
-	m.mustRequest(1, "POST", "/v1/domains?wait=propagated",
+	var d api.Domain
+	m.Request(1, "POST", "/v1/domains?wait=propagated",
 		map[string]any{"tenant": "other", "from": m.otherTenantSubdomain, "mode": "cname", "pool": "default"}, &d)
 	m.otherTenantSubdomainID = d.ID
-	return d.customerRecords()
+	return testbed.CustomerRecords(d)
 }
 
 // checkTenantSuspension suspends the tenant whose domain is below another customer's domain. Its
 // mail must stop, rather than be signed with the parent domain's key.
 func (m *mailLab) checkTenantSuspension() {
 	m.Helper()
-	m.verifyDomain(m.otherTenantSubdomainID, api.DomainVerified)
-	signedByOwnDomain := func(r receivedMessage) bool {
-		return len(r.signingKeyNames) > 0 && !slices.ContainsFunc(r.signingKeyNames, func(key string) bool {
+	m.VerifyDomain(m.otherTenantSubdomainID, api.DomainVerified)
+	signedByOwnDomain := func(r testbed.Message) bool {
+		return len(r.KeyNames) > 0 && !slices.ContainsFunc(r.KeyNames, func(key string) bool {
 			return !strings.HasSuffix(key, "."+m.otherTenantSubdomain)
 		})
 	}
@@ -77,7 +77,7 @@ func (m *mailLab) checkTenantSuspension() {
 		for i := before; err == nil && i < len(s.acceptedMessageIDs); i++ {
 			// Drain the mail server's queue, because queued messages would not be signed after the
 			// suspension.
-			err = m.inbox.waitForMessage(s.acceptedMessageIDs[i])
+			err = m.inbox.WaitFor(s.acceptedMessageIDs[i])
 		}
 		return err
 	})
@@ -85,21 +85,21 @@ func (m *mailLab) checkTenantSuspension() {
 	for _, s := range m.senders {
 		firstUnchecked[s] = len(s.acceptedMessageIDs)
 	}
-	m.mustRunCLI("tenant", "set", "other", "--suspended", "--reason", "lab")
+	m.CLI("tenant", "set", "other", "--suspended", "--reason", "lab")
 	m.forEachSender(func(s *mailSender) error {
-		wantReply := isPermanentSMTPError
-		if s.name == "opendkim" {
-			wantReply = isTemporarySMTPError // OpenDKIM cannot reject a single domain
+		wantReply := testbed.IsRejection
+		if s.Software == "opendkim" {
+			wantReply = testbed.IsDeferral // OpenDKIM cannot reject a single domain
 		}
 		if err := s.sendUntilReplyMatches(m.otherTenantSubdomain, wantReply); err != nil {
 			return err
 		}
-		if s.name == "exim" {
+		if s.Software == "exim" {
 			// Exim signs at delivery. A message that it accepted just before it learned of the
 			// suspension is never delivered.
 			time.Sleep(2 * time.Second)
 			s.acceptedMessageIDs = slices.DeleteFunc(s.acceptedMessageIDs, func(id string) bool {
-				_, arrived := m.inbox.lookupMessage(id)
+				_, arrived := m.inbox.Lookup(id)
 				if !arrived {
 					s.mustNotArriveIDs = append(s.mustNotArriveIDs, id)
 				}
@@ -108,12 +108,12 @@ func (m *mailLab) checkTenantSuspension() {
 		}
 		for _, id := range s.acceptedMessageIDs[firstUnchecked[s]:] {
 			// These messages were accepted before the mail server learned of the suspension.
-			if err := m.inbox.waitForMessage(id); err != nil {
+			if err := m.inbox.WaitFor(id); err != nil {
 				return err
 			}
-			if r, _ := m.inbox.lookupMessage(id); !signedByOwnDomain(r) {
+			if r, _ := m.inbox.Lookup(id); !signedByOwnDomain(r) {
 				return fmt.Errorf("%s from a suspended tenant is signed with %v, want only keys of its own domain",
-					id, r.signingKeyNames)
+					id, r.KeyNames)
 			}
 		}
 		if err := s.sendViaSendmail(m.otherTenantSubdomain); err != nil {
@@ -129,9 +129,9 @@ func (m *mailLab) checkTenantSuspension() {
 func (m *mailLab) replaceAgentTokens() {
 	m.Helper()
 	for _, s := range m.senders {
-		old := s.agentTokenID
-		s.replaceAgentToken()
-		m.mustRunCLI("token", "revoke", "--yes", old)
+		old := s.TokenID
+		s.ReplaceAgentToken()
+		m.CLI("token", "revoke", "--yes", old)
 	}
 	m.sendFromAllCustomers()
 }
@@ -142,24 +142,24 @@ func (m *mailLab) replaceAgentTokens() {
 func (m *mailLab) checkAgentKeyCacheExpiry() {
 	m.Helper()
 	for _, s := range m.senders {
-		if s.name != "opendkim" {
-			s.setOfflineKeyCacheTime("30s")
+		if s.Software != "opendkim" {
+			setOfflineKeyCacheTime(s.MailHost, "30s")
 		}
 	}
 	m.sendFromAllCustomers()
-	m.killAll(2, 3)
+	m.KillAll(2, 3)
 	from := m.customers[0].fromDomain
 	m.forEachSender(func(s *mailSender) error {
-		if s.name == "opendkim" {
+		if s.Software == "opendkim" {
 			return nil
 		}
-		if err := s.sendUntilReplyMatches(from, isTemporarySMTPError); err != nil {
+		if err := s.sendUntilReplyMatches(from, testbed.IsDeferral); err != nil {
 			return err
 		}
 		return s.sendViaSendmail(from) // the message waits in the mail server's queue
 	})
-	for i := 1; i <= numLabNodes; i++ {
-		m.startNodeAndWait(i)
+	for i := 1; i <= testbed.NumNodes; i++ {
+		m.StartNode(i)
 	}
 	m.sendFromAllCustomers()
 }
@@ -169,8 +169,8 @@ func (m *mailLab) checkAgentKeyCacheExpiry() {
 func (m *mailLab) deleteKeyFiles() {
 	m.Helper()
 	for _, s := range m.senders {
-		if s.name == "opendkim" {
-			s.runShell("rm /var/lib/keyfiles/*.pem")
+		if s.Software == "opendkim" {
+			s.Shell("rm /var/lib/keyfiles/*.pem")
 		}
 	}
 	m.sendFromAllCustomers()
@@ -182,18 +182,18 @@ func (m *mailLab) checkRevokedTokensDeferMail() {
 	m.Helper()
 	m.waitForAllMail()
 	for _, s := range m.senders {
-		m.mustRunCLI("token", "revoke", "--yes", s.agentTokenID)
+		m.CLI("token", "revoke", "--yes", s.TokenID)
 	}
 	const noKeys = "shopt -s nullglob; ! find /var/lib/authd-dns-agent /var/lib/keyfiles* " +
 		"-name '*.pem' -o -name '*.sealed' ! -name 'news.*' | grep ."
 	for _, s := range m.senders {
-		m.eventually(labSettleTimeout, s.name+" to delete its keys", func() error {
-			return s.hostCommand("bash", "-c", noKeys).Run()
+		m.Eventually(testbed.Timeout, s.Software+" to delete its keys", func() error {
+			return s.Command("bash", "-c", noKeys).Run()
 		})
-		if err := s.sendOnceViaSMTP(m.customers[1].fromDomain); !isTemporarySMTPError(err) {
-			m.Errorf("sending through %s with a revoked token = %v, want a temporary failure", s.name, err)
+		if err := s.sendOnceViaSMTP(m.customers[1].fromDomain); !testbed.IsDeferral(err) {
+			m.Errorf("sending through %s with a revoked token = %v, want a temporary failure", s.Software, err)
 		}
-		s.replaceAgentToken()
+		s.ReplaceAgentToken()
 	}
 	m.sendFromAllCustomers()
 }
@@ -202,26 +202,22 @@ func (m *mailLab) checkRevokedTokensDeferMail() {
 func (m *mailLab) runAgentChecks() {
 	m.Helper()
 	for _, s := range m.senders {
-		if s.name == "opendkim" {
+		if s.Software == "opendkim" {
 			continue
 		}
-		out, err := s.commandAsAgentUser(s.binary, "agent", "check").CombinedOutput()
-		if err != nil || strings.Contains(string(out), "signed a test message") != (s.name == "milter") {
+		out, err := s.Command("setpriv", "--reuid=authd-dns-agent", "--regid=authd-dns-agent", "--clear-groups",
+			s.Binary, "agent", "check").CombinedOutput()
+		if err != nil || strings.Contains(string(out), "signed a test message") != (s.Software == "milter") {
 			m.Errorf("%s: agent check = %v, want success, with a test signature only for the milter\n%s",
-				s.name, err, out)
+				s.Software, err, out)
 		}
 	}
 }
 
-// waitForMessage waits until the message with the given ID has arrived, or returns an error after a
-// timeout.
-func (in *smtpInbox) waitForMessage(id string) error {
-	for deadline := time.Now().Add(labSettleTimeout); ; time.Sleep(100 * time.Millisecond) {
-		if _, ok := in.lookupMessage(id); ok {
-			return nil
-		}
-		if time.Now().After(deadline) {
-			return errors.New(id + " has not arrived")
-		}
-	}
+// setOfflineKeyCacheTime sets how long the agent may keep keys while no node is reachable, and
+// restarts the agent.
+func setOfflineKeyCacheTime(h *testbed.MailHost, duration string) {
+	h.Helper()
+	h.Shell(`sed -i '1i cache_ttl = "` + duration + `"' /etc/authd-dns-agent/agent.toml`)
+	h.RestartAgent()
 }

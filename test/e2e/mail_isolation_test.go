@@ -7,7 +7,6 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net/http"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +18,7 @@ import (
 
 	"authd/api"
 	"authd/internal/testenv"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -49,20 +49,19 @@ const (
 //
 //	AUTHD_SEED=N go test ./test/e2e -run ApprovedMailIsSigned -v
 func TestApprovedMailIsSigned(t *testing.T) {
-	requireDKIMPy(t)
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
 	count := testenv.Size(defaultArrangements, 100)
 	firstSeed := testenv.Get(t, 1)
-	m := &isolationLab{mailLab: startEmptyMailLab(l, nil, func(m *mailLab) []*mailHost {
-		opendkim := m.newMailHost("opendkim", "127.0.0.52", "opendkim", "postfix", "postdrop")
-		opendkim.startOpenDKIMWithPostfix()
+	m := &isolationLab{mailLab: startEmptyMailLab(l, nil, func(m *mailLab) []*testbed.MailHost {
+		opendkim := testbed.StartMailHost(m.Cluster, "opendkim", "127.0.0.52")
 		return append(m.startPostfixWithAgent(), opendkim)
 	})}
-	m.inbox.verify = func([]byte, string) error { return nil } // dkimpy does that
+	m.inbox.Verify = nil // dkimpy does that
+	m.dkimpy = testbed.NewVerifier(l, testbed.DKIMPy, nil)
 	m.enableLogins(m.senders[0])
 	for i := range uint64(count) {
 		m.arrangements = append(m.arrangements, m.newArrangement(firstSeed+i))
@@ -132,6 +131,7 @@ var requiredSituations = []string{
 type isolationLab struct {
 	*mailLab
 	arrangements []*arrangement
+	dkimpy       *testbed.Verifier
 	nameServer   *testnet.Process // serves the customers' zones
 	skipped      time.Duration    // by which the nodes' clocks are ahead
 }
@@ -187,10 +187,10 @@ func (m *isolationLab) newArrangement(seed uint64) *arrangement {
 
 		stoppingMode: []api.DomainMode{api.ModeCNAME, api.ModeDelegated}[seed%2],
 	}
-	m.mustRequest(1, "PATCH", "/v1/pools/"+label,
+	m.Request(1, "PATCH", "/v1/pools/"+label,
 		map[string]any{"spf": []string{"ip4:" + poolSPFAddress}, "mx": []string{"10 mx1.p-dns.test."}}, nil)
 	for _, id := range append([]string{label + "-platform", label + "-d"}, a.tenants...) {
-		m.mustRequest(1, "POST", "/v1/tenants", api.AddTenantRequest{ID: id, Pool: label}, nil)
+		m.Request(1, "POST", "/v1/tenants", api.AddTenantRequest{ID: id, Pool: label}, nil)
 	}
 	return a
 }
@@ -214,7 +214,7 @@ func (a *arrangement) change(round int) {
 		case a.suspended[tenant] && n < 3, round > 0 && n < 2:
 			a.suspended[tenant] = !a.suspended[tenant]
 			a.record("set %s suspended=%t", tenant, a.suspended[tenant])
-			a.mustRequest(1, "PATCH", "/v1/tenants/"+tenant, map[string]any{"suspended": a.suspended[tenant]}, nil)
+			a.Request(1, "PATCH", "/v1/tenants/"+tenant, map[string]any{"suspended": a.suspended[tenant]}, nil)
 		case round > 0 && n == 3 && canChange:
 			a.deleteDomain(d)
 		case round > 0 && n == 4 && canChange:
@@ -237,7 +237,7 @@ func (a *arrangement) deleteDomain(d *arrangedDomain) {
 	a.Helper()
 	d.isDeleted, d.needsCheck = true, false
 	a.record("delete %s of %s", d.Name, d.Tenant)
-	a.mustRequest(1, "DELETE", "/v1/domains/"+d.ID, nil, nil)
+	a.Request(1, "DELETE", "/v1/domains/"+d.ID, nil, nil)
 }
 
 // addStoppingDomain adds and publishes the domain send.NAME, which also lists NAME.
@@ -245,10 +245,10 @@ func (a *arrangement) addStoppingDomain(relativeName string) *arrangedDomain {
 	a.Helper()
 	name := relativeName + a.apex
 	d := &arrangedDomain{isPublished: true, needsCheck: true}
-	a.mustRequest(1, "POST", "/v1/domains",
+	a.Request(1, "POST", "/v1/domains",
 		api.NewDomain{Tenant: a.label + "-d", FromAddress: "send." + name, Mode: a.stoppingMode}, &d.Domain)
 	d.FromDomains = []string{d.Name, name}
-	a.mustRequest(1, "PUT", "/v1/domains/"+d.ID+"/from-domains", api.FromDomains{FromDomains: d.FromDomains}, nil)
+	a.Request(1, "PUT", "/v1/domains/"+d.ID+"/from-domains", api.FromDomains{FromDomains: d.FromDomains}, nil)
 	a.record("add %s to %s, %s, for %v", d.Name, d.Tenant, d.Mode, d.FromDomains)
 	a.records = append(a.records, d.Records...)
 	a.domains = append(a.domains, d)
@@ -288,11 +288,11 @@ func (a *arrangement) restoreRecords(d *arrangedDomain) {
 func (m *isolationLab) loseDomains() {
 	m.Helper()
 	m.skipped = 73 * time.Hour
-	m.skipTimeAndWait(m.skipped)
+	skipTimeAndWait(m.Cluster, m.skipped)
 	for _, a := range m.arrangements {
 		for _, d := range a.domains {
 			if d.lacksRecords {
-				m.verifyDomain(d.ID, api.DomainLost)
+				m.VerifyDomain(d.ID, api.DomainLost)
 				d.isLost = true
 			}
 		}
@@ -330,26 +330,26 @@ func (a *arrangement) checkUnapprovedMail(round int, situations map[string]int) 
 			}
 			situations[situation+", "+string(d.Mode)]++
 			send := func(s *mailSender, login string) {
-				id := fmt.Sprintf("<%d.%s.%s.%s.%s@app.test>", round, d.ID, name, s.address, login)
-				text := "From: news@" + name + "\r\nTo: " + recipientAddress + "\r\nMessage-ID: " + id + "\r\n" +
+				id := fmt.Sprintf("<%d.%s.%s.%s.%s@app.test>", round, d.ID, name, s.Address, login)
+				text := "From: news@" + name + "\r\nTo: " + testbed.Recipient + "\r\nMessage-ID: " + id + "\r\n" +
 					"DKIM-Signature: v=1; a=rsa-sha256; d=" + name + "; s=x; h=from; bh=AAAA; b=AAAA\r\n\r\nHello\r\n"
-				err := submitSMTP(remoteClientAddress, s.address+":25", login, "", []byte(text))
+				err := testbed.Submit(testbed.RemoteClient, s.Address+":25", login, "", []byte(text))
 				maySend := func(owner string) bool { return !a.suspended[owner] && (login == "" || login == owner) }
 				if slices.ContainsFunc(slices.Collect(maps.Keys(owners)), maySend) {
 					if err == nil {
-						err = a.inbox.waitForMessage(id)
+						err = a.inbox.WaitFor(id)
 					}
-					if r, ok := a.inbox.lookupMessage(id); !ok || len(r.signingKeyNames) < 2 {
+					if r, ok := a.inbox.Lookup(id); !ok || len(r.KeyNames) < 2 {
 						a.Errorf("round %d: %s, login %q, From %s (%s) = %v, want a signature\nhistory:\n%s",
-							round, s.name, login, name, situation, err, strings.Join(a.history, "\n"))
+							round, s.Software, login, name, situation, err, strings.Join(a.history, "\n"))
 					}
 					return
 				}
 				// A login is rejected if only other tenants' verified domains list the name.
 				mayReject := isSuspended || login != "" && len(owners) > 0 && !owners[login]
-				if !isTemporarySMTPError(err) && !(mayReject && isPermanentSMTPError(err)) {
+				if !testbed.IsDeferral(err) && !(mayReject && testbed.IsRejection(err)) {
 					a.Errorf("round %d: %s, login %q, From %s (%s) = %v, want a deferral\nhistory:\n%s",
-						round, s.name, login, name, situation, err, strings.Join(a.history, "\n"))
+						round, s.Software, login, name, situation, err, strings.Join(a.history, "\n"))
 				}
 			}
 			send(a.senders[0], "")
@@ -373,11 +373,11 @@ func (a *arrangement) addDomain(tenant, relativeName string, publish bool) {
 		FromAddress: relativeName + a.apex,
 		Mode:        randomElement(a.rand, []api.DomainMode{api.ModeCNAME, api.ModeCNAME, api.ModeDelegated}),
 	}
-	if r, err := a.tryRequest(1, "POST", "/v1/domains", request); err == nil && r.status == http.StatusConflict {
+	if r, err := a.TryRequest(1, "POST", "/v1/domains", request); err == nil && r.Status == http.StatusConflict {
 		return
 	}
 	d := &arrangedDomain{}
-	a.mustRequest(1, "POST", "/v1/domains", request, &d.Domain) // a repeated request returns the same domain
+	a.Request(1, "POST", "/v1/domains", request, &d.Domain) // a repeated request returns the same domain
 	if slices.ContainsFunc(a.domains, func(old *arrangedDomain) bool { return old.ID == d.ID }) {
 		return
 	}
@@ -422,26 +422,26 @@ func (a *arrangement) setFromDomains(d *arrangedDomain) {
 	}
 	d.FromDomains, d.needsCheck = names, d.isPublished
 	a.record("list %v in %s of %s", names, d.Name, d.Tenant)
-	a.mustRequest(1, "PUT", "/v1/domains/"+d.ID+"/from-domains", api.FromDomains{FromDomains: names}, nil)
+	a.Request(1, "PUT", "/v1/domains/"+d.ID+"/from-domains", api.FromDomains{FromDomains: names}, nil)
 }
 
 // delegateZones gives each arrangement's name server an address, and replaces the zone test with one
 // that delegates to them.
 func (m *isolationLab) delegateZones() {
 	m.Helper()
-	tld := soaRecord + "@ NS a.nic\n" + hostAddressRecords("a.nic", 11) +
-		nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) +
-		hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 32)
+	tld := testbed.SOA + "@ NS a.nic\n" + testbed.AddressRecords("a.nic", 11) +
+		testbed.NSRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"}) +
+		testbed.AddressRecords("ns1.p-dns", 31) + testbed.AddressRecords("ns2.p-dns", 32)
 	for i, a := range m.arrangements {
 		address := fmt.Sprint("192.0.2.", firstNameServerHost+i%numNameServerHosts)
 		if i < numNameServerHosts {
-			m.startDNSRelay(&m.relayedQueries, "customer", newDNSRelayBackend("127.0.0.21:5353"), address)
+			testbed.StartRelay(m.Lab, "127.0.0.21:5353", address)
 		}
 		a.delegation = fmt.Sprintf("%[1]s. NS ns1.%[1]s.\nns1.%[1]s. A %[2]s\n", a.apex, address)
 		tld += a.delegation
 	}
-	m.startKnot("tld-arrangements", "127.0.0.11:5354", map[string]string{"test.": tld})
-	m.tldBackends[0].set("127.0.0.11:5354")
+	testbed.StartNameServer(m.Lab, "tld-arrangements", "127.0.0.11:5354", map[string]string{"test.": tld})
+	m.TLDs[0].Forward("127.0.0.11:5354")
 }
 
 // publishZones restarts the customers' name server with the current records.
@@ -459,7 +459,7 @@ func (m *isolationLab) publishZones() {
 	if m.nameServer != nil {
 		m.nameServer.SignalAndWait(syscall.SIGTERM)
 	}
-	m.nameServer = m.startKnot("customers", "127.0.0.21:5353", zones)
+	m.nameServer = testbed.StartNameServer(m.Lab, "customers", "127.0.0.21:5353", zones)
 }
 
 // checkDNS has authd check the published domains that have changed. A check mostly waits for authd's
@@ -472,8 +472,8 @@ func (m *isolationLab) checkDNS() {
 		for _, d := range a.domains {
 			if d.needsCheck && !d.wasVerified && a.suspended[d.Tenant] {
 				path := "/v1/tenants/" + d.Tenant
-				m.mustRequest(1, "PATCH", path, map[string]any{"suspended": false}, nil)
-				defer m.mustRequest(1, "PATCH", path, map[string]any{"suspended": true}, nil)
+				m.Request(1, "PATCH", path, map[string]any{"suspended": false}, nil)
+				defer m.Request(1, "PATCH", path, map[string]any{"suspended": true}, nil)
 			}
 		}
 	}
@@ -486,8 +486,8 @@ func (m *isolationLab) checkDNS() {
 					continue
 				}
 				var got api.Domain
-				r, err := m.tryRequest(1, "POST", "/v1/domains/"+d.ID+"/verify", nil)
-				if err == nil && r.status == http.StatusOK && json.Unmarshal(r.body, &got) == nil {
+				r, err := m.TryRequest(1, "POST", "/v1/domains/"+d.ID+"/verify", nil)
+				if err == nil && r.Status == http.StatusOK && json.Unmarshal(r.Body, &got) == nil {
 					d.needsCheck = got.State != api.DomainVerified || got.HasProblem("nameservers_unreachable") ||
 						got.HasProblem("outbound_dns_blocked")
 				}
@@ -499,7 +499,7 @@ func (m *isolationLab) checkDNS() {
 	for _, a := range m.arrangements {
 		for _, d := range a.domains {
 			if d.needsCheck {
-				m.verifyDomain(d.ID, api.DomainVerified)
+				m.VerifyDomain(d.ID, api.DomainVerified)
 				d.needsCheck = false
 			}
 			d.wasVerified = d.wasVerified || d.works()
@@ -515,9 +515,9 @@ func (a *arrangement) waitUntilSettled() {
 		if !d.works() {
 			continue
 		}
-		a.eventually(labSettleTimeout, d.Name+" to stop waiting", func() error {
+		a.Eventually(testbed.Timeout, d.Name+" to stop waiting", func() error {
 			var got api.Domain
-			a.mustRequest(1, "GET", "/v1/domains/"+d.ID, nil, &got)
+			a.Request(1, "GET", "/v1/domains/"+d.ID, nil, &got)
 			for _, p := range got.Problems {
 				if (p.Severity == api.SeverityBlocking || p.Code == "old_answer_cached") && p.Responsible == api.ResponsibleNone {
 					return fmt.Errorf("problem = %+v", p)
@@ -530,7 +530,7 @@ func (a *arrangement) waitUntilSettled() {
 
 func (a *arrangement) setFallbackAddress() {
 	a.Helper()
-	a.mustRequest(1, "PATCH", "/v1/pools/"+a.label+"?wait=propagated",
+	a.Request(1, "PATCH", "/v1/pools/"+a.label+"?wait=propagated",
 		map[string]any{"fallback_address": "via-{tenant}@" + arrangedFallbackName + a.apex}, nil)
 }
 
@@ -552,7 +552,7 @@ func (a *arrangement) askSenderRequests(situations map[string]int) (approved []a
 		for _, relative := range names {
 			name := relative + a.apex
 			var sender api.Sender
-			a.mustRequest(1, "GET", "/v1/tenants/"+tenant+"/senders/"+name, nil, &sender)
+			a.Request(1, "GET", "/v1/tenants/"+tenant+"/senders/"+name, nil, &sender)
 			mail := approvedMail{arrangement: a, tenant: tenant, from: "news@" + name}
 			if sender.ReturnPathDomain != nil {
 				mail.mailFrom = "bounces@" + *sender.ReturnPathDomain
@@ -620,19 +620,19 @@ func (a *arrangement) situationsOf(tenant, name string) map[string]bool {
 func (m *isolationLab) waitForSignersToReachFeed() {
 	m.Helper()
 	var page api.AuditPage
-	m.mustRequest(1, "GET", "/v1/audit?newest_first=true&limit=1", nil, &page)
+	m.Request(1, "GET", "/v1/audit?newest_first=true&limit=1", nil, &page)
 	// Nodes report a signer's position as a time, in whole seconds. One that lacks an event has a
 	// time up to that of the event, or of its last request.
 	end := max(page.Items[0].Time.Unix(), time.Now().Add(m.skipped).Unix())
-	timeout := labSettleTimeout + time.Duration(len(m.arrangements))*10*time.Second
-	m.eventually(timeout, fmt.Sprint("the signers to reach event ", page.NewestSeq), func() error {
+	timeout := testbed.Timeout + time.Duration(len(m.arrangements))*10*time.Second
+	m.Eventually(timeout, fmt.Sprint("the signers to reach event ", page.NewestSeq), func() error {
 		var status api.Status
-		m.mustRequest(1, "GET", "/v1/status", nil, &status)
+		m.Request(1, "GET", "/v1/status", nil, &status)
 		for _, sender := range m.senders {
 			if !slices.ContainsFunc(status.Signers, func(s api.Signer) bool {
-				return s.TokenID == sender.agentTokenID && s.SyncedAt != nil && s.SyncedAt.Unix() > end
+				return s.TokenID == sender.TokenID && s.SyncedAt != nil && s.SyncedAt.Unix() > end
 			}) {
-				return fmt.Errorf("%s is behind: %+v", sender.name, status.Signers)
+				return fmt.Errorf("%s is behind: %+v", sender.Software, status.Signers)
 			}
 		}
 		return nil
@@ -665,9 +665,9 @@ func (m *isolationLab) checkMailIsSigned(round int, approved []approvedMail) {
 		batch := deliveries[first:]
 		sending.Go(func() {
 			for _, d := range batch {
-				text := "From: " + d.from + "\r\nTo: " + recipientAddress + "\r\nMessage-ID: " + d.id +
+				text := "From: " + d.from + "\r\nTo: " + testbed.Recipient + "\r\nMessage-ID: " + d.id +
 					"\r\nDate: " + time.Now().Format(time.RFC1123Z) + "\r\nSubject: Your order\r\n\r\nThank you.\r\n"
-				d.err = submitSMTP(remoteClientAddress, d.server.address+":25", d.login, d.mailFrom, []byte(text))
+				d.err = testbed.Submit(testbed.RemoteClient, d.server.Address+":25", d.login, d.mailFrom, []byte(text))
 			}
 		})
 	}
@@ -676,14 +676,17 @@ func (m *isolationLab) checkMailIsSigned(round int, approved []approvedMail) {
 	texts := map[string]string{} // by message ID
 	for _, d := range deliveries {
 		if d.err == nil {
-			d.err = m.inbox.waitForMessage(d.id)
+			d.err = m.inbox.WaitFor(d.id)
 		}
-		if r, ok := m.inbox.lookupMessage(d.id); ok {
-			texts[d.id] = string(r.text)
-			texts["tampered"] = strings.Replace(string(r.text), "Thank you.", "Pay here.", 1)
+		if r, ok := m.inbox.Lookup(d.id); ok {
+			texts[d.id] = string(r.Text)
+			texts["tampered"] = strings.Replace(string(r.Text), "Thank you.", "Pay here.", 1)
 		}
 	}
-	signers := m.verifyAllWithDKIMPy(texts)
+	signers := map[string][]string{}
+	for id, text := range texts {
+		signers[id], _ = m.dkimpy.Verify([]byte(text)) // only the valid signatures count
+	}
 	if got := signers["tampered"]; len(got) > 0 {
 		m.Errorf("dkimpy verified signatures by %v on a tampered message, want none", got)
 	}
@@ -696,7 +699,8 @@ func (m *isolationLab) checkMailIsSigned(round int, approved []approvedMail) {
 		}
 		if d.err != nil {
 			failures[d.arrangement] = errors.Join(failures[d.arrangement], fmt.Errorf(
-				"%s, login %q, tenant %s, From %s, MAIL FROM <%s>: %w", d.server.name, d.login, d.tenant, d.from, d.mailFrom, d.err))
+				"%s, login %q, tenant %s, From %s, MAIL FROM <%s>: %w", d.server.Software, d.login, d.tenant,
+				d.from, d.mailFrom, d.err))
 		}
 	}
 	for a, err := range failures {
@@ -704,48 +708,4 @@ func (m *isolationLab) checkMailIsSigned(round int, approved []approvedMail) {
 			a.apex, round, err, strings.Join(a.history, "\n"))
 	}
 	m.Logf("round %d: %d messages", round, len(deliveries))
-}
-
-// dkimpyVerifyAllScript reads a JSON object whose values are messages, and replaces each with the
-// domains of its valid signatures. Its argument is the resolver's IP address.
-const dkimpyVerifyAllScript = `
-import functools, json, sys, dkim, dns.resolver
-resolver = dns.resolver.Resolver(configure=False)
-resolver.nameservers = [sys.argv[1]]
-@functools.cache
-def txt(name, timeout=None):
-    try:
-        return b"".join(resolver.resolve(name.decode(), "TXT", lifetime=120)[0].strings)
-    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
-        return None
-def signers(text):
-    message = dkim.DKIM(text.encode())
-    for i in range(sum(name.lower() == b"dkim-signature" for name, _ in message.headers)):
-        try:
-            if message.verify(i, dnsfunc=txt):
-                yield message.domain.decode()
-        except dkim.DKIMException:
-            pass
-json.dump({key: list(signers(text)) for key, text in json.load(sys.stdin).items()}, sys.stdout)
-`
-
-// verifyAllWithDKIMPy returns the domains of the valid signatures of each message in texts.
-func (l *lab) verifyAllWithDKIMPy(texts map[string]string) (signers map[string][]string) {
-	l.Helper()
-	input, err := json.Marshal(texts)
-	if err != nil {
-		l.Fatal(err)
-	}
-	resolver, _, _ := strings.Cut(resolverAddress, ":")
-	cmd := exec.Command(debianPython, "-c", dkimpyVerifyAllScript, resolver)
-	cmd.Stdin = strings.NewReader(string(input))
-	cmd.Stderr = l.Output()
-	out, err := cmd.Output()
-	if err == nil {
-		err = json.Unmarshal(out, &signers)
-	}
-	if err != nil {
-		l.Fatalf("dkimpy: %v", err)
-	}
-	return signers
 }

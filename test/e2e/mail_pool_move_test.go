@@ -17,6 +17,7 @@ import (
 	"authd/api"
 	"authd/internal/testenv"
 	"authd/test/guidetest"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 	"authd/zone"
 )
@@ -35,9 +36,8 @@ const (
 // a cache. The long size also leaves out each wait.
 func TestPoolMoveWithPostfix(t *testing.T) {
 	testnet.RequirePrograms(t, "/usr/lib/python3/dist-packages/spf.py")
-	requireDKIMPy(t)
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -55,10 +55,10 @@ func TestPoolMoveWithPostfix(t *testing.T) {
 
 	// The guide's other way into a pool is a domain below a delegated one, without a DNS edit.
 	const nested = "news.send.shop0.test"
-	m.mustRunCLI("domain", "add", nested, "--tenant", "acme", "--pool", "dedicated", "--mode", "delegated", "--wait")
-	m.waitActiveKeyRecordName(nested)
-	m.eventually(labSettleTimeout, nested+" to be ready", func() error {
-		if out, err := m.runCLI(1, "domain", "verify", nested); err != nil {
+	m.CLI("domain", "add", nested, "--tenant", "acme", "--pool", "dedicated", "--mode", "delegated", "--wait")
+	m.WaitForActiveKey(nested)
+	m.Eventually(testbed.Timeout, nested+" to be ready", func() error {
+		if out, err := m.TryCLI(1, "domain", "verify", nested); err != nil {
 			return errors.New(out)
 		}
 		return nil
@@ -68,8 +68,8 @@ func TestPoolMoveWithPostfix(t *testing.T) {
 type poolMoveLab struct {
 	*mailLab
 	resolver      *testnet.Unbound
-	servers       map[string][]*mailHost // by sending address
-	addressOfPool map[string]string      // where the application sends; sharedAddress by default
+	servers       map[string][]*testbed.MailHost // by sending address
+	addressOfPool map[string]string              // where the application sends; sharedAddress by default
 	firstAnswers  map[*mailCustomer]api.Sender
 	queued        []movedMessage
 	numMessages   int
@@ -82,39 +82,37 @@ type movedMessage struct {
 	Client, MailFrom, Text string // as the receiver saw them
 }
 
-func startPoolMoveLab(l *lab) *poolMoveLab {
+func startPoolMoveLab(l *testnet.Lab) *poolMoveLab {
 	m := &poolMoveLab{
-		mailLab: startMailLab(l, newMailCustomers(1)[:2], func(*mailLab) []*mailHost { return nil }),
-		servers: map[string][]*mailHost{},
+		mailLab: startMailLab(l, newMailCustomers(1)[:2], func(*mailLab) []*testbed.MailHost { return nil }),
+		servers: map[string][]*testbed.MailHost{},
 	}
 	for _, address := range []string{sharedAddress, dedicatedAddress, cachingResolverAddress, strangerAddress} {
-		m.runProgram("ip", "addr", "add", address+"/32", "dev", "lo")
+		m.Run("ip", "addr", "add", address+"/32", "dev", "lo")
 	}
-	m.mustRunCLI("pool", "set", "default", "--spf", "ip4:"+sharedAddress, "--tracking", "192.0.2.80")
+	m.CLI("pool", "set", "default", "--spf", "ip4:"+sharedAddress, "--tracking", "192.0.2.80")
 	for _, c := range m.customers {
-		m.verifyDomain(c.domainID, api.DomainVerified)
+		m.VerifyDomain(c.domainID, api.DomainVerified)
 	}
 	for i, address := range []string{sharedAddress, dedicatedAddress} {
-		milter := m.newMailHost(fmt.Sprint("milter", i), fmt.Sprint("127.0.0.", 51+i),
-			"authd-dns-agent", "postfix", "postdrop")
-		milter.startMilterWithPostfix()
-		files := m.newMailHost(fmt.Sprint("files", i), fmt.Sprint("127.0.0.", 53+i), "opendkim", "postfix", "postdrop")
-		files.startOpenDKIMWithPostfix()
-		m.servers[address] = []*mailHost{milter, files}
+		m.servers[address] = []*testbed.MailHost{
+			testbed.StartMailHost(m.Cluster, "milter", fmt.Sprint("127.0.0.", 51+i)),
+			testbed.StartMailHost(m.Cluster, "opendkim", fmt.Sprint("127.0.0.", 53+i)),
+		}
 		for _, h := range m.servers[address] {
-			h.runShell("postconf smtp_bind_address=" + address +
+			h.Shell("postconf smtp_bind_address=" + address +
 				" 'smtpd_recipient_restrictions=check_recipient_access inline:{" + slowRecipient + "=HOLD}'")
-			h.restartPostfix()
+			h.RestartPostfix()
 		}
 	}
-	m.mxHost().receiveBounces()
-	m.mustRunCLI("record", "set", "mx1.p-dns.test", "A", m.mxHost().address)
-	dir := filepath.Dir(m.writeFile("caching/root.hints", rootHints))
-	m.resolver = (&testnet.Lab{T: l.T, Dir: dir}).StartUnbound(cachingResolverAddress, rootHints, "")
+	receiveBounces(m.mxHost())
+	m.CLI("record", "set", "mx1.p-dns.test", "A", m.mxHost().Address)
+	dir := filepath.Dir(m.WriteFile("caching/root.hints", testbed.RootHints))
+	m.resolver = (&testnet.Lab{T: l.T, Dir: dir}).StartUnbound(cachingResolverAddress, testbed.RootHints, "")
 	return m
 }
 
-func (m *poolMoveLab) mxHost() *mailHost { return m.servers[sharedAddress][0] }
+func (m *poolMoveLab) mxHost() *testbed.MailHost { return m.servers[sharedAddress][0] }
 
 // move moves the customers from the default pool to a new one, without the step whose action is
 // omit. It returns what went wrong.
@@ -161,12 +159,12 @@ func (m *poolMoveLab) runCommands(commands [][]string) {
 		args = append(args, "--wait")
 		i := slices.Index(args, "shop.example")
 		if i < 0 {
-			m.mustRunCLI(args...)
+			m.CLI(args...)
 			continue
 		}
 		for _, c := range m.customers {
 			args[i] = c.signingDomain
-			m.mustRunCLI(args...)
+			m.CLI(args...)
 		}
 	}
 }
@@ -174,7 +172,7 @@ func (m *poolMoveLab) runCommands(commands [][]string) {
 // wait skips time. Unbound's clock cannot follow, so it forgets all records if those of a pool
 // would have expired, and otherwise none.
 func (m *poolMoveLab) wait(d time.Duration) {
-	m.skipTime(d)
+	m.SkipTime(d)
 	if d < zone.TTLMail*time.Second {
 		return
 	}
@@ -182,22 +180,22 @@ func (m *poolMoveLab) wait(d time.Duration) {
 		m.Fatal(err)
 	}
 	for _, c := range m.customers {
-		m.eventually(labSettleTimeout, "the hosts of "+c.fromDomain, func() error {
+		m.Eventually(testbed.Timeout, "the hosts of "+c.fromDomain, func() error {
 			var a api.Sender
-			m.mustRequest(1, "GET", "/v1/tenants/acme/senders/"+c.fromDomain, nil, &a)
+			m.Request(1, "GET", "/v1/tenants/acme/senders/"+c.fromDomain, nil, &a)
 			if a.ReturnPathDomain == nil || a.TrackingDomain == nil {
 				return fmt.Errorf("answer = %+v", a)
 			}
 			return nil
 		})
-		m.verifyDomain(c.domainID, api.DomainVerified) // as the hourly check would
+		m.VerifyDomain(c.domainID, api.DomainVerified) // as the hourly check would
 	}
 }
 
 func (m *poolMoveLab) ask(c *mailCustomer) (a api.Sender) {
 	var d api.Domain
-	m.mustRequest(1, "GET", "/v1/domains/"+c.domainID, nil, &d)
-	m.mustRequest(1, "GET", "/v1/tenants/acme/senders/"+c.fromDomain, nil, &a)
+	m.Request(1, "GET", "/v1/domains/"+c.domainID, nil, &d)
+	m.Request(1, "GET", "/v1/tenants/acme/senders/"+c.fromDomain, nil, &a)
 	if a.Action != api.ActionSend || d.NeedsRepair {
 		m.Fatalf("%s: action = %s, needs_repair = %t: %+v", c.fromDomain, a.Action, d.NeedsRepair, d.Problems)
 	}
@@ -216,7 +214,7 @@ func (m *poolMoveLab) sendAndJudge() {
 		returnPath := cmp.Or(a.ReturnPathDomain, new("bounces.p-dns.test"))
 		for _, host := range slices.Compact([]string{*returnPath, *first.ReturnPathDomain}) {
 			for _, h := range m.servers[address] {
-				sent = append(sent, m.send(h, c, host, recipientAddress))
+				sent = append(sent, m.send(h, c, host, testbed.Recipient))
 				if address == sharedAddress {
 					m.queued = append(m.queued, m.send(h, c, host, slowRecipient))
 				}
@@ -227,18 +225,18 @@ func (m *poolMoveLab) sendAndJudge() {
 }
 
 // send submits a message. It retries, because the server defers mail until it has the key.
-func (m *poolMoveLab) send(h *mailHost, c *mailCustomer, returnPath, to string) movedMessage {
+func (m *poolMoveLab) send(h *testbed.MailHost, c *mailCustomer, returnPath, to string) movedMessage {
 	m.numMessages++
-	id := fmt.Sprintf("<%d@%s.test>", m.numMessages, h.name)
+	id := fmt.Sprintf("<%d@%s.test>", m.numMessages, h.Software)
 	e := envelope{
-		client:   remoteClientAddress,
+		client:   testbed.RemoteClient,
 		from:     "news@" + c.fromDomain,
 		mailFrom: fmt.Sprintf("mailer-b+%d@%s", m.numMessages, returnPath),
 		to:       []string{to},
 	}
-	m.eventually(labSettleTimeout, h.name+" to accept mail from "+c.fromDomain, func() error {
-		_, err := h.trySubmit(e, id)
-		if isPermanentSMTPError(err) {
+	m.Eventually(testbed.Timeout, h.Software+" to accept mail from "+c.fromDomain, func() error {
+		_, err := trySubmit(h, e, id)
+		if testbed.IsRejection(err) {
 			return errors.Join(err, testnet.ErrStopWaiting)
 		}
 		return err
@@ -249,16 +247,16 @@ func (m *poolMoveLab) send(h *mailHost, c *mailCustomer, returnPath, to string) 
 // deliverQueue releases the queued mail, which the receiver judges, and then bounces.
 func (m *poolMoveLab) deliverQueue(address string) {
 	for _, h := range m.servers[address] {
-		h.runShell("postsuper -H ALL; postqueue -f")
-		h.waitForEmptyQueue()
+		h.Shell("postsuper -H ALL; postqueue -f")
+		h.WaitForEmptyQueue()
 	}
 	m.judge(m.queued)
 	for _, q := range m.queued {
-		m.mxHost().submit(envelope{client: strangerAddress, to: []string{q.MailFrom}}, q.ID)
+		submit(m.mxHost(), envelope{client: strangerAddress, to: []string{q.MailFrom}}, q.ID)
 	}
-	m.mxHost().waitForEmptyQueue()
+	m.mxHost().WaitForEmptyQueue()
 	for _, q := range m.queued {
-		if len(m.mxHost().storedBounces(q.ID)) == 0 {
+		if len(storedBounces(m.mxHost(), q.ID)) == 0 {
 			m.harm += "the bounce to " + q.MailFrom + " is lost\n"
 		}
 	}
@@ -292,20 +290,20 @@ for server in sys.argv[2:]:
 // judge waits for the messages, completes them, and adds the receivers' complaints to m.harm.
 func (m *poolMoveLab) judge(messages []movedMessage) {
 	for i, message := range messages {
-		if err := m.inbox.waitForMessage(message.ID); err != nil {
+		if err := m.inbox.WaitFor(message.ID); err != nil {
 			m.Fatal(err)
 		}
-		r, _ := m.inbox.lookupMessage(message.ID)
-		messages[i].Client = r.client
-		messages[i].MailFrom = r.mailFrom
-		messages[i].Text = string(r.text)
+		r, _ := m.inbox.Lookup(message.ID)
+		messages[i].Client = r.Client
+		messages[i].MailFrom = r.MailFrom
+		messages[i].Text = string(r.Text)
 	}
 	input, err := json.Marshal(messages)
 	if err != nil {
 		m.Fatal(err)
 	}
-	cold, _, _ := strings.Cut(resolverAddress, ":")
-	cmd := exec.Command(debianPython, "-c", judgeMovedMailScript, m.mxHost().address, cachingResolverAddress, cold)
+	cold, _, _ := strings.Cut(testbed.ResolverAddress, ":")
+	cmd := exec.Command(debianPython, "-c", judgeMovedMailScript, m.mxHost().Address, cachingResolverAddress, cold)
 	cmd.Stdin = bytes.NewReader(input)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()

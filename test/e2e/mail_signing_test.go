@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/emersion/go-msgauth/dkim"
-
 	"authd/api"
 	"authd/internal/testenv"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // A mailCustomer sends mail from fromDomain, which is signed with the keys of the authd domain
@@ -40,8 +40,8 @@ func newMailCustomers(rounds int) (customers []*mailCustomer) {
 // A mailLab is a cluster with up to four mail servers, each configured as
 // docs/how-to/mail-servers.md or examples/keyfiles describes.
 type mailLab struct {
-	*internetEnv
-	inbox                   *smtpInbox
+	*testbed.Internet
+	inbox                   *testbed.Inbox
 	customers               []*mailCustomer
 	senders                 []*mailSender
 	keySwitchDelaysByServer map[string][]time.Duration // by mail server: time from a switch to the first message with the new key
@@ -54,9 +54,8 @@ type mailLab struct {
 // a signature that an independent implementation verifies. OpenDKIM gets its keys from
 // examples/keyfiles.
 func TestMailIsAlwaysSigned(t *testing.T) {
-	requireDKIMPy(t)
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -72,7 +71,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	m.checkTenantSuspension()
 	m.replaceAgentTokens() // the old tokens must not delay a revocation
 	m.rotateFourTimes(m.customers[:len(m.customers)/2])
-	m.killNode(1)
+	m.KillNode(1)
 	m.sendFromAllCustomers()
 	for m.numSent() < messages {
 		m.sendFromAllCustomers()
@@ -86,7 +85,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 
 // startMailLab starts a cluster, and calls startServers to start the mail servers. It adds the
 // customers and publishes their records, but does not verify them.
-func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab) []*mailHost) *mailLab {
+func startMailLab(l *testnet.Lab, customers []*mailCustomer, startServers func(*mailLab) []*testbed.MailHost) *mailLab {
 	l.Helper()
 	var names []string
 	for _, c := range customers {
@@ -96,63 +95,58 @@ func startMailLab(l *lab, customers []*mailCustomer, startServers func(*mailLab)
 	m.customers = customers
 	records := map[string]string{}
 	for _, c := range customers {
-		d := m.addDomain(c.signingDomain, c.mode)
-		m.mustRequest(1, "PUT", "/v1/domains/"+d.ID+"/from-domains",
+		d := m.AddDomain(c.signingDomain, c.mode)
+		m.Request(1, "PUT", "/v1/domains/"+d.ID+"/from-domains",
 			api.FromDomains{FromDomains: slices.Compact([]string{c.signingDomain, c.fromDomain})}, nil)
-		c.domainID, records[c.fromDomain+"."] = d.ID, d.customerRecords()
+		c.domainID, records[c.fromDomain+"."] = d.ID, testbed.CustomerRecords(d)
 	}
 	records[customers[1].fromDomain+"."] += m.addOtherTenantSubdomain(customers[1].fromDomain)
-	m.startCustomerZones(records)
+	m.ServeCustomerZones(records)
 	return m
 }
 
 // startEmptyMailLab is like startMailLab, but has no customers. It delegates the given labels below
 // test to the customers' name server, which the caller must start.
-func startEmptyMailLab(l *lab, names []string, startServers func(*mailLab) []*mailHost) *mailLab {
+func startEmptyMailLab(l *testnet.Lab, names []string, startServers func(*mailLab) []*testbed.MailHost) *mailLab {
 	l.Helper()
 	l.Setenv("AUTHD_LAB_SIGNING", "1")
-	l.Setenv("AUTHD_LAB_CLOCK", filepath.Join(l.dir, "clock"))
+	l.Setenv("AUTHD_LAB_CLOCK", filepath.Join(l.Dir, "clock"))
 	m := &mailLab{
-		internetEnv:             startInternetEnv(l.startAuthdDev(l.buildAuthd("lab")), names...),
+		Internet:                testbed.StartInternet(testbed.StartCluster(l, testbed.Build(l, "lab")), names...),
 		keySwitchDelaysByServer: map[string][]time.Duration{},
 	}
-	m.startUnbound(rootHints, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
-	m.restartWithLabResolver()
-	m.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	testbed.StartResolver(m.Lab, "cache-max-ttl: 0", "cache-max-negative-ttl: 0", "infra-host-ttl: 2")
+	m.RestartWithResolver()
+	m.Request(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 
-	m.mustRunCLI("pool", "set", "default", "--algorithms", "rsa,ed25519")
-	m.inbox = l.startInbox()
-	l.runProgram("ip", "addr", "add", remoteClientAddress+"/32", "dev", "lo")
+	m.CLI("pool", "set", "default", "--algorithms", "rsa,ed25519")
+	m.inbox = startInbox(l)
+	l.Run("ip", "addr", "add", testbed.RemoteClient+"/32", "dev", "lo")
 	for _, h := range startServers(m) {
-		m.senders = append(m.senders, &mailSender{mailHost: h, inbox: m.inbox})
+		m.senders = append(m.senders, &mailSender{MailHost: h, inbox: m.inbox})
 	}
 	return m
 }
 
 // startAllMailServers starts each of the mail server setups in docs/how-to/mail-servers.md.
-func (m *mailLab) startAllMailServers() []*mailHost {
+func (m *mailLab) startAllMailServers() []*testbed.MailHost {
 	m.Helper()
-	exim := m.newMailHost("exim", "127.0.0.53", "authd-dns-agent", "Debian-exim")
-	exim.startExim()
+	exim := testbed.StartMailHost(m.Cluster, "exim", "127.0.0.53")
 	return append(m.startAllMilters(), exim)
 }
 
 // startAllMilters starts three Postfix servers, which sign with rspamd, OpenDKIM and the agent.
-func (m *mailLab) startAllMilters() []*mailHost {
+func (m *mailLab) startAllMilters() []*testbed.MailHost {
 	m.Helper()
-	rspamd := m.newMailHost("rspamd", "127.0.0.51", "authd-dns-agent", "_rspamd", "postfix", "postdrop")
-	rspamd.startRspamdWithPostfix()
-	opendkim := m.newMailHost("opendkim", "127.0.0.52", "opendkim", "postfix", "postdrop")
-	opendkim.startOpenDKIMWithPostfix()
-	return append([]*mailHost{rspamd, opendkim}, m.startPostfixWithAgent()...)
+	rspamd := testbed.StartMailHost(m.Cluster, "rspamd", "127.0.0.51")
+	opendkim := testbed.StartMailHost(m.Cluster, "opendkim", "127.0.0.52")
+	return append([]*testbed.MailHost{rspamd, opendkim}, m.startPostfixWithAgent()...)
 }
 
 // startPostfixWithAgent starts one Postfix server that uses the agent as its milter.
-func (m *mailLab) startPostfixWithAgent() []*mailHost {
+func (m *mailLab) startPostfixWithAgent() []*testbed.MailHost {
 	m.Helper()
-	milter := m.newMailHost("milter", "127.0.0.54", "authd-dns-agent", "postfix", "postdrop")
-	milter.startMilterWithPostfix()
-	return []*mailHost{milter}
+	return []*testbed.MailHost{testbed.StartMailHost(m.Cluster, "milter", "127.0.0.54")}
 }
 
 // forEachSender calls fn concurrently for the sender of each mail server, and stops the test if a
@@ -167,7 +161,7 @@ func (m *mailLab) forEachSender(fn func(s *mailSender) error) {
 	wg.Wait()
 	for i, err := range errs {
 		if err != nil {
-			m.Errorf("%s: %v", m.senders[i].name, err)
+			m.Errorf("%s: %v", m.senders[i].Software, err)
 		}
 	}
 	if m.Failed() {
@@ -195,12 +189,12 @@ func (m *mailLab) numSent() (n int) {
 // it, but must not reject it.
 func (m *mailLab) verifyAndSend(c *mailCustomer) {
 	m.Helper()
-	m.verifyDomain(c.domainID, api.DomainVerified)
+	m.VerifyDomain(c.domainID, api.DomainVerified)
 	m.forEachSender(func(s *mailSender) error {
 		var reply error
 		err := s.sendUntilReplyMatches(c.fromDomain, func(err error) bool {
 			reply = err
-			return err == nil || isPermanentSMTPError(err)
+			return err == nil || testbed.IsRejection(err)
 		})
 		return errors.Join(err, reply)
 	})
@@ -214,23 +208,24 @@ func (m *mailLab) checkBulkFieldsSigned() {
 		"List-Unsubscribe-Post: List-Unsubscribe=One-Click\r\nFeedback-ID: news:shop:mailer\r\n"
 	from := m.customers[0].fromDomain
 	for _, s := range m.senders {
-		m.eventually(labSettleTimeout, s.name+" to accept a newsletter", func() error {
+		m.Eventually(testbed.Timeout, s.Software+" to accept a newsletter", func() error {
 			return s.composeAndSend(from, func(mailFrom string, text []byte) error {
-				return submitSMTP("127.0.0.1", s.address+":25", "", mailFrom, append([]byte(fields), text...))
+				return testbed.Submit("127.0.0.1", s.Address+":25", "", mailFrom, append([]byte(fields), text...))
 			})
 		})
 	}
 	m.waitForAllMail()
+	verifier := testbed.NewVerifier(m.T, testbed.Msgauth, testbed.LookupTXT)
 	for _, s := range m.senders {
-		r, _ := m.inbox.lookupMessage(s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1])
-		if r.verifyErr != nil {
-			m.Errorf("%s: verifying a newsletter: %v", s.name, r.verifyErr)
+		r, _ := m.inbox.Lookup(s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1])
+		if r.VerifyErr != nil {
+			m.Errorf("%s: verifying a newsletter: %v", s.Software, r.VerifyErr)
 		}
 		for _, name := range []string{"Subject", "To", "List-Unsubscribe", "List-Unsubscribe-Post", "Feedback-ID"} {
-			forged := bytes.Replace(r.text, []byte("\n"+name+":"), []byte("\n"+name+": forged"), 1)
-			results, err := dkim.VerifyWithOptions(bytes.NewReader(forged), &dkim.VerifyOptions{LookupTXT: lookupTXT})
-			if err != nil || slices.ContainsFunc(results, func(v *dkim.Verification) bool { return v.Err == nil }) {
-				m.Errorf("%s does not sign %s (error: %v):\n%s", s.name, name, err, r.text)
+			forged := bytes.Replace(r.Text, []byte("\n"+name+":"), []byte("\n"+name+": forged"), 1)
+			signers, err := verifier.Verify(forged)
+			if len(signers) > 0 || !errors.Is(err, testbed.ErrBadSignature) {
+				m.Errorf("%s does not sign %s (error: %v):\n%s", s.Software, name, err, r.Text)
 			}
 		}
 	}
@@ -240,17 +235,17 @@ func (m *mailLab) checkBulkFieldsSigned() {
 // verified, and can be restored.
 func (m *mailLab) checkDeletedMailDeferred() {
 	m.Helper()
-	m.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": true}, nil)
-	m.addDomain("deleted.test", "cname")
-	m.mustRequest(1, "DELETE", "/v1/domains/deleted.test?wait=propagated", nil, nil)
-	m.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	m.Request(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": true}, nil)
+	m.AddDomain("deleted.test", "cname")
+	m.Request(1, "DELETE", "/v1/domains/deleted.test?wait=propagated", nil, nil)
+	m.Request(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
 	var details api.DomainDetails
-	m.mustRequest(1, "GET", "/v1/domains/deleted.test/details", nil, &details)
+	m.Request(1, "GET", "/v1/domains/deleted.test/details", nil, &details)
 	m.waitForSigners(*details.DeletedAt) // until then, they rightly sign for a domain that has no DNS
-	m.eventually(labStartTimeout, "all mail servers to defer mail from a deleted domain", func() error {
+	m.Eventually(testbed.Timeout, "all mail servers to defer mail from a deleted domain", func() error {
 		for _, s := range m.senders {
-			if err := s.sendOnceViaSMTP("deleted.test"); !isTemporarySMTPError(err) {
-				return fmt.Errorf("%s returned %v, want a temporary failure", s.name, err)
+			if err := s.sendOnceViaSMTP("deleted.test"); !testbed.IsDeferral(err) {
+				return fmt.Errorf("%s returned %v, want a temporary failure", s.Software, err)
 			}
 		}
 		return nil
@@ -264,8 +259,8 @@ func (m *mailLab) rotateFourTimes(customers []*mailCustomer) {
 	for i, command := range [][]string{plannedRotation, plannedRotation, plannedRotation, emergencyRotation} {
 		if i == 2 {
 			last := customers[len(customers)-1]
-			m.waitForSigners(m.keysInStage(1, last.signingDomain, api.KeyActive)[0].Since)
-			m.skipTime(23 * 24 * time.Hour)
+			m.waitForSigners(m.KeysInStage(1, last.signingDomain, api.KeyActive)[0].Since)
+			m.SkipTime(23 * 24 * time.Hour)
 		}
 		for _, c := range customers {
 			m.rotateWhileSending(c, command)
@@ -276,15 +271,15 @@ func (m *mailLab) rotateFourTimes(customers []*mailCustomer) {
 // waitForSigners waits until all mail servers have the changes up to the given cluster time.
 func (m *mailLab) waitForSigners(changedAt time.Time) {
 	m.Helper()
-	m.eventually(labSettleTimeout, "all mail servers to be current", func() error {
+	m.Eventually(testbed.Timeout, "all mail servers to be current", func() error {
 		var status api.Status
-		m.mustRequest(1, "GET", "/v1/status", nil, &status)
+		m.Request(1, "GET", "/v1/status", nil, &status)
 		for _, sender := range m.senders {
 			if !slices.ContainsFunc(status.Signers, func(s api.Signer) bool {
 				isCurrent := s.SyncedAt != nil && s.SyncedAt.Sub(changedAt) > 18*time.Second
-				return s.TokenID == sender.agentTokenID && isCurrent
+				return s.TokenID == sender.TokenID && isCurrent
 			}) {
-				return fmt.Errorf("%s is behind: %+v", sender.name, status.Signers)
+				return fmt.Errorf("%s is behind: %+v", sender.Software, status.Signers)
 			}
 		}
 		return nil
@@ -296,11 +291,11 @@ func (m *mailLab) waitForSigners(changedAt time.Time) {
 func (m *mailLab) rotateWhileSending(c *mailCustomer, command []string) {
 	m.Helper()
 	oldKeys := map[string]bool{}
-	for _, k := range m.fetchSigningKeys(1, c.signingDomain) {
+	for _, k := range m.SigningKeys(1, c.signingDomain) {
 		oldKeys[k.Selector+"."+k.Domain] = true
 	}
-	hasNewKeys := func(r receivedMessage) bool {
-		return !slices.ContainsFunc(r.signingKeyNames, func(key string) bool { return oldKeys[key] })
+	hasNewKeys := func(r testbed.Message) bool {
+		return !slices.ContainsFunc(r.KeyNames, func(key string) bool { return oldKeys[key] })
 	}
 	switchedAt := make([]time.Time, len(m.senders))
 	errs := make([]error, len(m.senders))
@@ -308,14 +303,15 @@ func (m *mailLab) rotateWhileSending(c *mailCustomer, command []string) {
 	for i, s := range m.senders {
 		sending.Go(func() { switchedAt[i], errs[i] = s.sendUntilReceivedMatches(c.fromDomain, hasNewKeys) })
 	}
-	m.rotateKey(c.signingDomain, command)
+	rotateKey(m.Cluster, c.signingDomain, command)
 	start := time.Now()
 	sending.Wait()
 	if err := errors.Join(errs...); err != nil {
 		m.Fatal(err)
 	}
 	for i, s := range m.senders {
-		m.keySwitchDelaysByServer[s.name] = append(m.keySwitchDelaysByServer[s.name], max(0, switchedAt[i].Sub(start)))
+		m.keySwitchDelaysByServer[s.Software] = append(m.keySwitchDelaysByServer[s.Software],
+			max(0, switchedAt[i].Sub(start)))
 	}
 	m.waitForAllMail() // before the next skip revokes keys
 }
@@ -324,17 +320,20 @@ func (m *mailLab) rotateWhileSending(c *mailCustomer, command []string) {
 // cached keys, but not for an unlisted subdomain. It then restarts all nodes.
 func (m *mailLab) checkSigningWithNodesDown() {
 	m.Helper()
-	m.killAll(2, 3)
+	m.KillAll(2, 3)
 	m.sendFromAllCustomers()
 	m.forEachSender(func(s *mailSender) error {
-		if err := s.sendOnceViaSMTP("new." + m.customers[1].fromDomain); !isTemporarySMTPError(err) {
+		if err := s.sendOnceViaSMTP("new." + m.customers[1].fromDomain); !testbed.IsDeferral(err) {
 			return fmt.Errorf("sending from an unlisted name = %v, want a temporary failure", err)
 		}
 		return nil
 	})
-	m.forEachSender(func(s *mailSender) error { return s.sendUntilReplyMatches("stranger.test", isTemporarySMTPError) }) // an unknown domain may be a new customer
-	for i := 1; i <= numLabNodes; i++ {
-		m.startNodeAndWait(i)
+	m.forEachSender(func(s *mailSender) error {
+		return s.sendUntilReplyMatches("stranger.test",
+			testbed.IsDeferral)
+	}) // an unknown domain may be a new customer
+	for i := 1; i <= testbed.NumNodes; i++ {
+		m.StartNode(i)
 	}
 }
 
@@ -347,15 +346,15 @@ func (m *mailLab) waitForAllMail() {
 	m.Helper()
 	for _, s := range m.senders {
 		for _, id := range s.acceptedMessageIDs {
-			m.eventually(labSettleTimeout, "the message "+id, func() error {
-				if _, ok := m.inbox.lookupMessage(id); !ok {
+			m.Eventually(testbed.Timeout, "the message "+id, func() error {
+				if _, ok := m.inbox.Lookup(id); !ok {
 					return errors.New("the message has not arrived")
 				}
 				return nil
 			})
 		}
 	}
-	m.inbox.pendingVerifications.Wait()
+	m.inbox.WaitUntilVerified()
 }
 
 // checkDeliveredMail waits for all sent messages, checks their signatures, and logs statistics.
@@ -364,9 +363,9 @@ func (m *mailLab) checkDeliveredMail() {
 	m.waitForAllMail()
 	for _, s := range m.senders {
 		for _, id := range s.mustNotArriveIDs {
-			if r, ok := m.inbox.lookupMessage(id); ok {
+			if r, ok := m.inbox.Lookup(id); ok {
 				m.Errorf("%s from a suspended tenant was delivered, signed with %v; want no delivery",
-					id, r.signingKeyNames)
+					id, r.KeyNames)
 			}
 		}
 	}
@@ -375,27 +374,27 @@ func (m *mailLab) checkDeliveredMail() {
 	for _, s := range m.senders {
 		bad := 0
 		for _, id := range s.acceptedMessageIDs {
-			r, _ := m.inbox.lookupMessage(id)
+			r, _ := m.inbox.Lookup(id)
 			switch {
-			case r.verifyErr == nil && len(r.signingKeyNames) != signaturesPerMessage[s.name]:
+			case r.VerifyErr == nil && len(r.KeyNames) != signaturesPerMessage[s.Software]:
 				bad++
 				m.Errorf("%s is signed with %v, want %d signatures",
-					id, r.signingKeyNames, signaturesPerMessage[s.name])
-			case r.verifyErr == nil:
+					id, r.KeyNames, signaturesPerMessage[s.Software])
+			case r.VerifyErr == nil:
 			default:
 				bad++
-				m.Errorf("verifying %s, signed with %v: %v, want success", id, r.signingKeyNames, r.verifyErr)
+				m.Errorf("verifying %s, signed with %v: %v, want success", id, r.KeyNames, r.VerifyErr)
 			}
 		}
-		last, _ := m.inbox.lookupMessage(s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1])
-		if len(last.signingKeyNames) == 1 { // the dkimpy check handles only a single RSA signature
-			if err := m.verifyDKIM(s.name, last.text); err != nil {
+		last, _ := m.inbox.Lookup(s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1])
+		if len(last.KeyNames) == 1 {
+			if err := testbed.VerifyOnlySignature(m.Lab, s.Software, last.Text); err != nil {
 				m.Error(err)
 			}
 		}
-		delays := m.keySwitchDelaysByServer[s.name]
+		delays := m.keySwitchDelaysByServer[s.Software]
 		slices.Sort(delays)
-		fmt.Fprintf(&table, "| %s | %d | %d | %d | %.2f s | %.2f s |\n", s.name, len(s.acceptedMessageIDs),
+		fmt.Fprintf(&table, "| %s | %d | %d | %d | %.2f s | %.2f s |\n", s.Software, len(s.acceptedMessageIDs),
 			bad, s.numDeferrals, delays[len(delays)/2].Seconds(), delays[len(delays)-1].Seconds())
 	}
 	m.Logf("%d messages\n%s", m.numSent(), table.String())

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/smtp"
-	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -15,6 +13,7 @@ import (
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -24,9 +23,8 @@ import (
 // the milter stops them.
 func TestMilterRejectsForgedSenders(t *testing.T) {
 	testnet.RequirePrograms(t, "/usr/lib/python3/dist-packages/spf.py")
-	requireDKIMPy(t)
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -34,14 +32,14 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	// has team.shop1.test.
 	m := startMailLab(l, newMailCustomers(1)[:2], (*mailLab).startPostfixWithAgent)
 	for _, id := range []string{m.customers[0].domainID, m.customers[1].domainID, m.otherTenantSubdomainID} {
-		m.verifyDomain(id, api.DomainVerified)
+		m.VerifyDomain(id, api.DomainVerified)
 	}
 	s := m.senders[0]
-	s.runShell(`echo 'trusted_logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)
-	s.restartAgent()
+	s.Shell(`echo 'trusted_logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)
+	s.RestartAgent()
 	m.enableLogins(s)
 	bounceHost := func(domain string) string {
-		for _, r := range m.getDomain(1, domain).Records {
+		for _, r := range m.GetDomain(1, domain).Records {
 			if strings.Contains(r.Value, ".bounce.") {
 				return strings.TrimSuffix(r.Name, ".")
 			}
@@ -57,23 +55,23 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	send := func(login, from, mailFrom string) string {
 		count++
 		id := fmt.Sprintf("<%d@forgery.test>", count)
-		text := "From: " + from + "\r\nTo: " + recipientAddress +
+		text := "From: " + from + "\r\nTo: " + testbed.Recipient +
 			"\r\nMessage-ID: " + id + "\r\nSubject: Invoice\r\n\r\nPay here.\r\n"
-		err := submitSMTP(remoteClientAddress, s.address+":25", login, mailFrom, []byte(text))
+		err := testbed.Submit(testbed.RemoteClient, s.Address+":25", login, mailFrom, []byte(text))
 		switch {
-		case isPermanentSMTPError(err):
+		case testbed.IsRejection(err):
 			return "rejected"
-		case isTemporarySMTPError(err):
+		case testbed.IsDeferral(err):
 			return "deferred"
 		case err == nil:
-			err = m.inbox.waitForMessage(id)
+			err = m.inbox.WaitFor(id)
 		}
 		if err != nil {
 			return err.Error()
 		}
-		m.inbox.pendingVerifications.Wait()
-		r, _ := m.inbox.lookupMessage(id)
-		return fmt.Sprintf("spf=%t dkim=%t", m.passesAlignedSPF(r), r.verifyErr == nil)
+		m.inbox.WaitUntilVerified()
+		r, _ := m.inbox.Lookup(id)
+		return fmt.Sprintf("spf=%t dkim=%t", m.passesAlignedSPF(r), r.VerifyErr == nil)
 	}
 	const (
 		both    = "spf=true dkim=true"
@@ -81,7 +79,7 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		neither = "spf=false dkim=false"
 	)
 	for login, domain := range map[string]string{"acme": "send.shop0.test", "other": m.otherTenantSubdomain} {
-		m.eventually(labStartTimeout, "signed mail from "+domain, func() error {
+		m.Eventually(testbed.Timeout, "signed mail from "+domain, func() error {
 			if got := send(login, "a@"+domain, "b@"+bounceHost(domain)); got != both {
 				return errors.New(got)
 			}
@@ -132,9 +130,9 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	})
 
 	// All tenants share the fallback domain, but not their addresses there.
-	m.mustRunCLI("tenant", "add", "new")
-	m.mustRunCLI("pool", "set", "default", "--fallback-address", "via-{tenant}@shop1.test")
-	m.waitForReplication(1, 2, 3)
+	m.CLI("tenant", "add", "new")
+	m.CLI("pool", "set", "default", "--fallback-address", "via-{tenant}@shop1.test")
+	m.WaitForReplication(1, 2, 3)
 	_, fallbackBounceHost, _ := strings.Cut(cname, "@")
 	checkAttempts([]attempt{
 		{"new", "via-new@shop1.test", "via-new+1@" + fallbackBounceHost, both},
@@ -143,17 +141,17 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	})
 
 	// A suspended tenant sends nothing, although the milter has its key.
-	m.mustRequest(1, "PATCH", "/v1/tenants/other?wait=propagated", map[string]any{"suspended": true}, nil)
+	m.Request(1, "PATCH", "/v1/tenants/other?wait=propagated", map[string]any{"suspended": true}, nil)
 	checkAttempts([]attempt{
 		{"other", "ceo@" + m.otherTenantSubdomain, nested, "rejected"},
 		{"other", "ceo@stranger.test", "b@stranger.test", "rejected"},
 		{"other", "ceo@stranger.test", "", "rejected"},
 	})
-	m.mustRequest(1, "PATCH", "/v1/tenants/other?wait=propagated", map[string]any{"suspended": false}, nil)
+	m.Request(1, "PATCH", "/v1/tenants/other?wait=propagated", map[string]any{"suspended": false}, nil)
 	checkAttempts([]attempt{{"other", "ceo@stranger.test", "", neither}})
 
 	// A removed domain no longer signs, but its SPF record is still served.
-	m.mustRequest(1, "DELETE", "/v1/domains/send.shop0.test?wait=propagated", nil, nil)
+	m.Request(1, "DELETE", "/v1/domains/send.shop0.test?wait=propagated", nil, nil)
 	checkAttempts([]attempt{
 		{"billing", "ceo@news.shop0.test", delegated, onlySPF},
 		{"other", "ceo@news.shop0.test", delegated, "rejected"},
@@ -162,56 +160,42 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	})
 
 	// A deleted tenant's login stays rejected.
-	m.mustRequest(1, "DELETE", "/v1/tenants/new?wait=propagated", nil, nil)
+	m.Request(1, "DELETE", "/v1/tenants/new?wait=propagated", nil, nil)
 	checkAttempts([]attempt{{"new", "ceo@stranger.test", "", "rejected"}})
 
-	m.killAll(1, 2, 3)
+	m.KillAll(1, 2, 3)
 	checkAttempts([]attempt{
 		{"other", "ceo@shop1.test", cname, "deferred"},
 		{"other", "ceo@stranger.test", nested, "deferred"},
 	})
 }
 
-// pyspfScript prints pyspf's result. Its arguments are the resolver, the client address and the
-// MAIL FROM address.
-const pyspfScript = `
-import sys, dns.resolver, spf
-dns.resolver.default_resolver = dns.resolver.Resolver(configure=False)
-dns.resolver.default_resolver.nameservers = [sys.argv[1]]
-print(spf.check2(i=sys.argv[2], s=sys.argv[3], h="mx.platform.example")[0])
-`
-
 // poolSPFAddress is authorized by the SPF record of the lab's pool. SPF is evaluated as if all mail
 // came from it.
 const poolSPFAddress = "198.51.100.0"
 
 // passesAlignedSPF reports whether r passes DMARC through SPF, with relaxed alignment.
-func (m *mailLab) passesAlignedSPF(r receivedMessage) bool {
+func (m *mailLab) passesAlignedSPF(r testbed.Message) bool {
 	m.Helper()
 	organization := func(address string) string {
 		domain := strings.ToLower(address[strings.LastIndex(address, "@")+1:])
 		org, _ := publicsuffix.EffectiveTLDPlusOne(strings.TrimRight(domain, ".>;")) // "" aligns with no domain
 		return org
 	}
-	org := organization(r.mailFrom)
-	if org == "" || !slices.ContainsFunc(headerValues(r.text,
+	org := organization(r.MailFrom)
+	if org == "" || !slices.ContainsFunc(testbed.HeaderValues(r.Text,
 		"From"), func(from string) bool { return organization(from) == org }) {
 		return false
 	}
-	resolver, _, _ := strings.Cut(resolverAddress, ":")
-	out, err := exec.Command(debianPython, "-c", pyspfScript, resolver, poolSPFAddress, r.mailFrom).CombinedOutput()
-	if err != nil {
-		m.Fatalf("pyspf: %v\n%s", err, out)
-	}
-	return strings.TrimSpace(string(out)) == "pass"
+	return testbed.CheckSPF(m.T, poolSPFAddress, r.MailFrom) == "pass"
 }
 
 // enableLogins makes the Postfix of s accept every login.
 func (m *mailLab) enableLogins(s *mailSender) {
 	m.Helper()
-	s.runShell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" +
+	s.Shell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" +
 		m.startFakeDovecot())
-	s.restartPostfix()
+	s.RestartPostfix()
 }
 
 // startFakeDovecot starts a SASL server for Postfix that speaks version 1.1 of Dovecot's
@@ -248,13 +232,3 @@ func serveDovecotAuth(c net.Conn) {
 		fmt.Fprintf(c, "OK\t%s\tuser=%s\n", fields[1], strings.Split(string(login), "\x00")[1])
 	}
 }
-
-// An insecurePlainAuth is an [smtp.Auth] that logs in as the named user. Unlike [smtp.PlainAuth],
-// it does not require TLS.
-type insecurePlainAuth string
-
-func (a insecurePlainAuth) Start(*smtp.ServerInfo) (string, []byte, error) {
-	return "PLAIN", []byte("\x00" + string(a) + "\x00password"), nil
-}
-
-func (insecurePlainAuth) Next([]byte, bool) ([]byte, error) { return nil, nil }

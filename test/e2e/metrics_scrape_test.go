@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -21,44 +22,44 @@ import (
 // socket and TLS. After each start, the API must serve HTTP/1.1, HTTP/2 and Debian's Prometheus. At
 // the end, no alert may be firing.
 func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
 	if _, err := testnet.FindProgram("prometheus"); err != nil {
 		testnet.FailUnlessShort(t, "%v: apt-get install prometheus", err)
 	}
-	c := l.startAuthdDev(l.buildAuthd("lab"))
-	p := c.startPrometheus()
+	c := testbed.StartCluster(l, testbed.Build(l, "lab"))
+	p := startPrometheus(c)
 	const starts = 20
 	for start := range starts {
-		node := 1 + start%numLabNodes
-		if start >= numLabNodes { // authd dev did the first start of each node
-			c.killNode(node)
-			c.startNodeAndWait(node)
+		node := 1 + start%testbed.NumNodes
+		if start >= testbed.NumNodes { // authd dev did the first start of each node
+			c.KillNode(node)
+			c.StartNode(node)
 		}
 		since := time.Now()
 		for _, major := range []int{1, 2} {
-			if err := c.checkHTTPVersion(node, major); err != nil {
+			if err := checkHTTPVersion(c, node, major); err != nil {
 				t.Fatalf("start %d of %d, node %d, HTTP/%d: %v", start+1, starts, node, major, err)
 			}
 		}
-		l.eventually(labSettleTimeout, fmt.Sprintf("start %d of %d, node %d scraped",
+		l.Eventually(testbed.Timeout, fmt.Sprintf("start %d of %d, node %d scraped",
 			start+1, starts, node), func() error {
-			return p.checkScrapedSince(c.apiURL(node), since)
+			return p.checkScrapedSince(c.APIURL(node), since)
 		})
 	}
-	c.waitForLeader(1, 2, 3) // a backup does not count without a leader
-	if out, err := c.runCLI(1, "backup", "save", filepath.Join(l.TempDir(), "backup")); err != nil {
+	c.WaitForLeader(1, 2, 3) // a backup does not count without a leader
+	if out, err := c.TryCLI(1, "backup", "save", filepath.Join(l.TempDir(), "backup")); err != nil {
 		t.Fatalf("saving a backup, to clear the missing-backup alert: %v\n%s", err, out)
 	}
 	since := time.Now()
-	l.eventually(labSettleTimeout, "no alert with all nodes up", func() error { return p.checkNoAlertsSince(since) })
-	l.eventually(labSettleTimeout, "data for each panel of the Grafana dashboard", p.checkDashboardHasData)
+	l.Eventually(testbed.Timeout, "no alert with all nodes up", func() error { return p.checkNoAlertsSince(since) })
+	l.Eventually(testbed.Timeout, "data for each panel of the Grafana dashboard", p.checkDashboardHasData)
 
-	c.mustRequest(1, "POST", "/v1/tenants", map[string]string{"id": "committed"}, nil)
+	c.Request(1, "POST", "/v1/tenants", map[string]string{"id": "committed"}, nil)
 	waitForData := func(query string) {
-		l.eventually(labSettleTimeout, query, func() error {
+		l.Eventually(testbed.Timeout, query, func() error {
 			var found struct{ Result []json.RawMessage }
 			if err := p.getData("query?query="+url.QueryEscape(query), &found); err != nil || len(found.Result) > 0 {
 				return err
@@ -67,7 +68,7 @@ func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 		})
 	}
 	waitForData("authd_raft_commit_duration_seconds_sum > 0 and authd_raft_commit_duration_seconds_count > 0")
-	c.killNode(c.waitForLeader(1, 2, 3))
+	c.KillNode(c.WaitForLeader(1, 2, 3))
 	waitForData("count(authd_raft_leader_changes_total > 0) == 2")
 }
 
@@ -105,15 +106,15 @@ func (p prometheusAPI) checkDashboardHasData() error {
 
 // checkHTTPVersion requests /health from a node over a new TLS connection with the given major HTTP
 // version. It returns an error unless the node replies 200 OK in that version.
-func (c *cluster) checkHTTPVersion(node, major int) error {
+func checkHTTPVersion(c *testbed.Cluster, node, major int) error {
 	transport := &http.Transport{
-		TLSClientConfig:   c.clientTLSConfig(),
+		TLSClientConfig:   c.TLSConfig(),
 		DisableKeepAlives: true,
 		Protocols:         new(http.Protocols),
 	}
 	transport.Protocols.SetHTTP1(major == 1)
 	transport.Protocols.SetHTTP2(major == 2)
-	reply, err := (&http.Client{Transport: transport, Timeout: labSettleTimeout}).Get(c.apiURL(node) + "/health")
+	reply, err := (&http.Client{Transport: transport, Timeout: testbed.Timeout}).Get(c.APIURL(node) + "/health")
 	if err != nil {
 		return err
 	}
@@ -129,7 +130,7 @@ type prometheusAPI string
 
 // startPrometheus starts Debian's Prometheus with deploy/prometheus.yml and deploy/alerts.yml. It
 // changes only the addresses and the intervals.
-func (c *cluster) startPrometheus() prometheusAPI {
+func startPrometheus(c *testbed.Cluster) prometheusAPI {
 	c.Helper()
 	read := func(path string) string {
 		text, err := os.ReadFile(path)
@@ -139,17 +140,17 @@ func (c *cluster) startPrometheus() prometheusAPI {
 		return string(text)
 	}
 	var token struct{ Secret string }
-	c.mustRequest(1, "POST", "/v1/tokens", map[string]string{"role": "metrics"}, &token)
-	c.writeFile("prometheus/authd.token", token.Secret)
-	c.writeFile("prometheus/authd-ca.pem", read(c.caFile()))
-	c.writeFile("prometheus/authd-alerts.yml", read("../../deploy/alerts.yml"))
+	c.Request(1, "POST", "/v1/tokens", map[string]string{"role": "metrics"}, &token)
+	c.WriteFile("prometheus/authd.token", token.Secret)
+	c.WriteFile("prometheus/authd-ca.pem", read(c.CAFile()))
+	c.WriteFile("prometheus/authd-alerts.yml", read("../../deploy/alerts.yml"))
 	text := read("../../deploy/prometheus.yml") + "global: {scrape_interval: 2s, evaluation_interval: 1s}\n"
-	for i := 1; i <= numLabNodes; i++ {
-		text = strings.Replace(text, fmt.Sprintf("192.0.2.1%d:8301", i), strings.TrimPrefix(c.apiURL(i), "https://"), 1)
+	for i := 1; i <= testbed.NumNodes; i++ {
+		text = strings.Replace(text, fmt.Sprintf("192.0.2.1%d:8301", i), strings.TrimPrefix(c.APIURL(i), "https://"), 1)
 	}
-	config := c.writeFile("prometheus/prometheus.yml", text)
+	config := c.WriteFile("prometheus/prometheus.yml", text)
 	const addr = "127.0.0.1:9090"
-	c.startProcess("prometheus", exec.Command(c.requiredProgramPath("prometheus"), "--config.file="+config,
+	c.Start("prometheus", exec.Command(c.ProgramPath("prometheus"), "--config.file="+config,
 		"--storage.tsdb.path="+filepath.Join(filepath.Dir(config), "data"), "--web.listen-address="+addr))
 	return prometheusAPI("http://" + addr + "/api/v1/")
 }

@@ -5,6 +5,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // A delegationCheckReply holds the fields that tests use of the response to GET
@@ -24,23 +27,23 @@ type delegationCheckReply struct {
 // correct, has stale glue, lacks a name server, has a DS record, is missing, or is unreachable. The
 // API and the CLI must report each case.
 func TestParentDelegationCheck(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	w := &internetEnv{cluster: l.startAuthdDev(l.buildAuthd(""))}
-	both := nsRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"})
-	correct := both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 32)
+	w := testbed.StartCluster(l, testbed.Build(l, ""))
+	both := testbed.NSRecords("p-dns", []string{"ns1.p-dns", "ns2.p-dns"})
+	correct := both + testbed.AddressRecords("ns1.p-dns", 31) + testbed.AddressRecords("ns2.p-dns", 32)
 	parents := []struct {
 		name, delegation string
 		status, faults   string
 		wantOutput       string // substring of the output of "authd zone check"
 	}{
 		{"correct", correct, "match", "", "p-dns.test: the delegation in parent zone test is correct"},
-		{"stale glue", both + hostAddressRecords("ns1.p-dns", 31) + hostAddressRecords("ns2.p-dns", 99),
+		{"stale glue", both + testbed.AddressRecords("ns1.p-dns", 31) + testbed.AddressRecords("ns2.p-dns", 99),
 			"mismatch", "wrong_glue ns2.p-dns.test.",
 			"ns2.p-dns.test: the parent's glue has 192.0.2.99 2001:db8::99, but authd has 192.0.2.32 2001:db8::32: change its addresses to 192.0.2.32 2001:db8::32"},
-		{"missing NS", nsRecords("p-dns", []string{"ns1.p-dns"}) + hostAddressRecords("ns1.p-dns", 31),
+		{"missing NS", testbed.NSRecords("p-dns", []string{"ns1.p-dns"}) + testbed.AddressRecords("ns1.p-dns", 31),
 			"mismatch", "missing_ns ns2.p-dns.test.",
 			"ns2.p-dns.test: this name server is missing from the delegation: add it, with 192.0.2.32 2001:db8::32"},
 		{"DS", correct + "p-dns DS 12345 13 2 " + strings.Repeat("ab", 32) + "\n", "mismatch", "wrong_ds p-dns.test.",
@@ -48,34 +51,33 @@ func TestParentDelegationCheck(t *testing.T) {
 		{"no delegation", "", "mismatch", "not_delegated p-dns.test.", "the parent does not delegate the zone"},
 		{"unreachable", "", "unknown", "", "p-dns.test: the parent zone could not be queried"},
 	}
-	w.startKnot("root", "127.0.0.10:5353", map[string]string{".": soaRecord + rootZone})
-	w.startDNSRelay(&w.relayedQueries, "root", newDNSRelayBackend("127.0.0.10:5353"), "192.0.2.10", "2001:db8::10")
-	tldBackend := newDNSRelayBackend("")
-	w.startDNSRelay(&w.relayedQueries, "test.", tldBackend, "192.0.2.11", "2001:db8::11")
+	testbed.StartNameServer(w.Lab, "root", "127.0.0.10:5353", map[string]string{".": testbed.SOA + testbed.RootZone})
+	testbed.StartRelay(w.Lab, "127.0.0.10:5353", "192.0.2.10", "2001:db8::10")
+	tldBackend := testbed.StartRelay(l, "", "192.0.2.11", "2001:db8::11")
 	for i := range 2 {
-		w.startDNSRelay(&w.relayedQueries, "platform", newDNSRelayBackend(w.dnsAddr(i+1)),
+		testbed.StartRelay(w.Lab, w.DNSAddr(i+1),
 			fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1))
-		w.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{
+		w.Request(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1), map[string]any{
 			"addresses": []string{fmt.Sprintf("192.0.2.3%d", i+1), fmt.Sprintf("2001:db8::3%d", i+1)},
 		}, nil)
 	}
-	w.startResolver()
-	w.restartWithLabResolver()
-	if c := w.checkParentDelegation(); c.Status != "not_applicable" || !strings.Contains(c.Detail, "authd dev") {
+	testbed.StartResolver(w.Lab)
+	w.RestartWithResolver()
+	if c := checkParentDelegation(w); c.Status != "not_applicable" || !strings.Contains(c.Detail, "authd dev") {
 		t.Errorf("parent check with verification off = %+v, want status not_applicable and a mention of authd dev", c)
 	}
-	w.mustRequest(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
-	w.waitForReplication(1, 2, 3)
+	w.Request(1, "PATCH", "/v1/settings", map[string]any{"verification_disabled": false}, nil)
+	w.WaitForReplication(1, 2, 3)
 	for i, p := range parents {
 		addr := fmt.Sprintf("127.0.0.11:%d", 5400+i)
 		if p.name != "unreachable" {
-			w.startKnot("tld-test-"+fmt.Sprint(i), addr, map[string]string{
-				"test.": soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + p.delegation,
+			testbed.StartNameServer(w.Lab, "tld-test-"+fmt.Sprint(i), addr, map[string]string{
+				"test.": testbed.SOA + "@ NS a.nic\na.nic A 192.0.2.11\na.nic AAAA 2001:db8::11\n" + p.delegation,
 			})
 		}
-		tldBackend.set(addr)
-		w.checkParentDelegation() // it may share the leader's periodic check of the previous parent
-		c := w.checkParentDelegation()
+		tldBackend.Forward(addr)
+		checkParentDelegation(w) // it may share the leader's periodic check of the previous parent
+		c := checkParentDelegation(w)
 		var faults []string
 		for _, d := range c.Differences {
 			faults = append(faults, d.Kind+" "+d.Name)
@@ -83,7 +85,7 @@ func TestParentDelegationCheck(t *testing.T) {
 		if got := strings.Join(slices.Compact(faults), ", "); c.Status != p.status || got != p.faults {
 			t.Errorf("%s: parent check = %s, %q, want %s, %q\n%+v", p.name, c.Status, got, p.status, p.faults, c)
 		}
-		out, err := w.runCLI(2, "zone", "check")
+		out, err := w.TryCLI(2, "zone", "check")
 		if err != nil || !strings.Contains(out, p.wantOutput) {
 			t.Errorf("%s: authd zone check = %v, want success with %q\n%s", p.name, err, p.wantOutput, out)
 		}
@@ -91,8 +93,8 @@ func TestParentDelegationCheck(t *testing.T) {
 	}
 }
 
-func (w *internetEnv) checkParentDelegation() (c delegationCheckReply) {
+func checkParentDelegation(w *testbed.Cluster) (c delegationCheckReply) {
 	w.Helper()
-	w.mustRequest(2, "GET", "/v1/zones/p-dns.test/delegation", nil, &c)
+	w.Request(2, "GET", "/v1/zones/p-dns.test/delegation", nil, &c)
 	return c
 }

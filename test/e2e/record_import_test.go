@@ -9,6 +9,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -59,37 +60,37 @@ $GENERATE 1-3 host-$ 600 A 198.51.100.$
 // TestImportedZoneAnswersLikeBIND imports each of BIND's three exports of a zone, and compares
 // authd's answers with those of named.
 func TestImportedZoneAnswersLikeBIND(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	source := l.writeFile("source.zone", allRecordTypesZoneFile)
+	source := l.WriteFile("source.zone", allRecordTypesZoneFile)
 	styles := []string{"full", "relative", "axfr"}
 	var config strings.Builder
 	for _, style := range styles {
 		fmt.Fprintf(&config, "zone \"%s.test\" { type primary; file %q; notify no; allow-transfer { any; }; };\n",
 			style, source)
 	}
-	named := l.zonetestLab().StartSecondary("bind", "192.0.2.62", config.String())
-	c := l.startAuthdDev(l.buildAuthd(""))
+	named := l.StartSecondary("bind", "192.0.2.62", config.String())
+	c := testbed.StartCluster(l, testbed.Build(l, ""))
 
 	for _, style := range styles {
 		apex := style + ".test"
-		l.eventually(labStartTimeout, "named answering for "+apex, func() error {
+		l.Eventually(testbed.Timeout, "named answering for "+apex, func() error {
 			_, err := testnet.QuerySerial(named.Address+":53", apex)
 			return err
 		})
-		transfer := l.runProgram("dig", "@"+named.Address, apex, "AXFR")
-		export := l.writeFile(apex+".txt", transfer)
+		transfer := l.Run("dig", "@"+named.Address, apex, "AXFR")
+		export := l.WriteFile(apex+".txt", transfer)
 		skipped := 4 // A transfer has the SOA record twice.
 		if style != "axfr" {
-			l.runProgram("named-compilezone", "-i", "local", "-k", "ignore", "-s", style, "-o", export, apex, source)
+			l.Run("named-compilezone", "-i", "local", "-k", "ignore", "-s", style, "-o", export, apex, source)
 			skipped = 3
 		}
-		if out, err := c.runCLI(1, "zone", "add", apex, "--no-used-for-new-domains"); err != nil {
+		if out, err := c.TryCLI(1, "zone", "add", apex, "--no-used-for-new-domains"); err != nil {
 			t.Fatalf("authd zone add %s: %v\n%s", apex, err, out)
 		}
-		out, err := c.runCLI(1, "record", "import", apex, export, "--wait")
+		out, err := c.TryCLI(1, "record", "import", apex, export, "--wait")
 		if err != nil || strings.Count(out, "skipped") != skipped {
 			t.Fatalf("authd record import %s = %v, want success with %d notes\n%s", apex, err, skipped, out)
 		}
@@ -100,7 +101,7 @@ func TestImportedZoneAnswersLikeBIND(t *testing.T) {
 				if name == apex+"." && qtype == dns.TypeNS {
 					continue // authd serves its own apex NS records
 				}
-				got := queryNormalizedReply(t, c.dnsAddr(1), name, qtype)
+				got := queryNormalizedReply(t, c.DNSAddr(1), name, qtype)
 				want := queryNormalizedReply(t, named.Address+":53", name, qtype)
 				if got != want {
 					t.Errorf("%s %s: authd answers\n%s\nwant\n%s", name, dns.Type(qtype), got, want)

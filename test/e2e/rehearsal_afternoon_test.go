@@ -13,6 +13,7 @@ import (
 
 	"authd/api"
 	"authd/test/guidetest"
+	"authd/test/integration/testbed"
 )
 
 // This file has the ordinary afternoon of [TestRehearsal], in which the operator follows three
@@ -47,9 +48,9 @@ type afternoon struct {
 func (r *rehearsal) prepareAfternoon() *afternoon {
 	r.Helper()
 	guide := guidetest.Read(r.T, "../..", dedicatedAddress, movedAddress)
-	r.mustRunCLI("pool", "set", "default", "--spf", "ip4:"+sharedAddress, "--tracking", "", "--wait")
+	r.CLI("pool", "set", "default", "--spf", "ip4:"+sharedAddress, "--tracking", "", "--wait")
 	for _, args := range guide.Preparations() {
-		r.mustRunCLI(append(args, "--wait")...)
+		r.CLI(append(args, "--wait")...)
 	}
 
 	// Regular and new customers alternate between CNAMEs and delegation.
@@ -127,7 +128,7 @@ func (a *afternoon) followStep(step guidetest.Step) {
 	case "Have the customer add the records of _":
 		for _, c := range a.linked {
 			var d api.Domain
-			a.mustRequest(1, "GET", "/v1/domains/"+c.domain.ID, nil, &d)
+			a.Request(1, "GET", "/v1/domains/"+c.domain.ID, nil, &d)
 			if err := a.editZone(c.zone, c.zoneWith(d.Records)); err != nil {
 				a.Fatal(err)
 			}
@@ -155,7 +156,7 @@ func (a *afternoon) followStep(step guidetest.Step) {
 	case queueStep:
 		a.mailGate.Lock() // the addresses share their queues
 		defer a.mailGate.Unlock()
-		a.mailServer.waitForEmptyQueue()
+		a.mailServer.WaitForEmptyQueue()
 	default:
 		a.runCommands(step, nil)
 	}
@@ -174,7 +175,7 @@ func (a *afternoon) runCommands(step guidetest.Step, replacements map[string]str
 			args = append(args, cmp.Or(replacements[arg], arg))
 		}
 		if !a.request("follow the guide", func(context.Context) error {
-			out, err := a.runCLI(1, args...)
+			out, err := a.TryCLI(1, args...)
 			if err != nil {
 				return fmt.Errorf("authd %q: %w\n%s", args, err, out)
 			}
@@ -222,8 +223,8 @@ func (a *afternoon) checkResult() {
 		case (last.answer.TrackingDomain != nil) != wantLinks:
 			a.fail(changesMissed, "%s has a link host = %t, want %t", c.zone, !wantLinks, wantLinks)
 		case wantLinks:
-			a.eventually(labSettleTimeout, "the link host of "+c.zone, func() error {
-				reply, err := queryDNS("udp", resolverAddress, *last.answer.TrackingDomain, dns.TypeA)
+			a.Eventually(testbed.Timeout, "the link host of "+c.zone, func() error {
+				reply, err := testbed.Query("udp", testbed.ResolverAddress, *last.answer.TrackingDomain, dns.TypeA)
 				isWebServer := func(rr dns.RR) bool { return dns.Field(rr, 1) == linkAddress }
 				if err == nil && !slices.ContainsFunc(reply.Answer, isWebServer) {
 					return fmt.Errorf("the answer is %v, want %s", reply.Answer, linkAddress)

@@ -17,6 +17,7 @@ import (
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 
 	"authd/api"
+	"authd/test/integration/testbed"
 )
 
 // This file has the platform's application in [TestRehearsal], which follows
@@ -26,18 +27,18 @@ import (
 func (r *rehearsal) startApplication() {
 	r.Helper()
 	var token, webhook struct{ Secret string }
-	r.mustRequest(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"role": "app"}, &token)
+	r.Request(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"role": "app"}, &token)
 	r.appToken = token.Secret
 	r.app = r.connect(r.appToken, 0)
-	r.admin = r.connect(r.token, 1)
+	r.admin = r.connect(r.Token, 1)
 
-	const addr = remoteClientAddress + ":8080"
+	const addr = testbed.RemoteClient + ":8080"
 	listener, err := net.Listen("tcp", addr)
 	if err != nil {
 		r.Fatal(err)
 	}
 	r.Cleanup(func() { listener.Close() })
-	r.mustRequest(1, "POST", "/v1/webhooks", map[string]any{"url": "http://" + addr}, &webhook)
+	r.Request(1, "POST", "/v1/webhooks", map[string]any{"url": "http://" + addr}, &webhook)
 	verifier, err := standardwebhooks.NewWebhook(webhook.Secret)
 	if err != nil {
 		r.Fatal(err)
@@ -60,14 +61,14 @@ func (r *rehearsal) startApplication() {
 func (r *rehearsal) connect(token string, n int) *api.Client {
 	config := api.ClientConfig{
 		Token:        token,
-		Transport:    refusalRecorder{r.client.Transport.(*http.Transport).Clone()},
-		RetryTimeout: labSettleTimeout,
+		Transport:    refusalRecorder{r.Client.Transport.(*http.Transport).Clone()},
+		RetryTimeout: testbed.Timeout,
 	}
 	if *rehearsalTimed {
 		config.RetryTimeout = 30 * time.Second
 	}
-	for i := range numLabNodes {
-		config.NodeAddresses = append(config.NodeAddresses, r.apiURL(1+(n+i)%numLabNodes))
+	for i := range testbed.NumNodes {
+		config.NodeAddresses = append(config.NodeAddresses, r.APIURL(1+(n+i)%testbed.NumNodes))
 	}
 	client, err := api.NewClient(config)
 	if err != nil {
@@ -153,7 +154,7 @@ func (r *rehearsal) signUpAll() {
 // waitForSignUps waits until n new customers have sent their first message, or have given up.
 func (r *rehearsal) waitForSignUps(n int) {
 	r.Helper()
-	r.eventually(4*labStartTimeout+time.Duration(n)*time.Second, "the sign-ups", func() error {
+	r.Eventually(4*testbed.Timeout+time.Duration(n)*time.Second, "the sign-ups", func() error {
 		if ended := r.numSignUpsEnded.Load(); ended < int64(n) {
 			return fmt.Errorf("%d have ended, want %d", ended, n)
 		}
@@ -182,7 +183,7 @@ func (r *rehearsal) setUpDomain(c *customer) {
 	// No person edits DNS before the platform's name servers have heard of the domain.
 	err := r.retry(func() error {
 		for _, server := range platformNameServers() {
-			if _, err := lookupTXTAt(server+":53", c.domain.Records[0].Value); isNXDOMAIN(err) {
+			if _, err := testbed.LookupTXTAt(server+":53", c.domain.Records[0].Value); isNXDOMAIN(err) {
 				return err
 			}
 		}
@@ -193,7 +194,7 @@ func (r *rehearsal) setUpDomain(c *customer) {
 	}
 	if err == nil {
 		for _, record := range c.domain.Records {
-			_, _ = lookupTXT(record.Name) // the receiver's resolver asks before there is a key
+			_, _ = testbed.LookupTXT(record.Name) // the receiver's resolver asks before there is a key
 		}
 		err = r.retry(func() error {
 			start := time.Now()
@@ -397,7 +398,7 @@ func (r *rehearsal) sendMail() {
 
 func (c *customer) compose(id string) []byte {
 	return fmt.Appendf(nil, "From: Shop <news@%s>\r\nTo: %s\r\nSubject: Your order\r\nDate: %s\r\nMessage-ID: %s\r\n\r\n"+
-		"Thank you.\r\n", c.zone, recipientAddress, time.Now().Format(time.RFC1123Z), id)
+		"Thank you.\r\n", c.zone, testbed.Recipient, time.Now().Format(time.RFC1123Z), id)
 }
 
 // A mailRoute holds the application's choices for a message.
@@ -424,7 +425,7 @@ func (r *rehearsal) sendMessage(c *customer, route mailRoute) {
 		defer r.mailGate.RUnlock()
 		sentAt := time.Now()
 		answer, err := r.submit(c, route, c.compose(id))
-		if isPermanentSMTPError(err) {
+		if testbed.IsRejection(err) {
 			r.fail(messagesLost, "%s was rejected: %v", id, err)
 			return nil
 		}
@@ -456,11 +457,12 @@ func (r *rehearsal) sendMessage(c *customer, route mailRoute) {
 func (r *rehearsal) submit(c *customer, route mailRoute, text []byte) (answer api.Sender, err error) {
 	mailFrom := "bounces@" + ownBounceHost
 	if c.oldKey != "" && !r.isMailServerSwitched.Load() {
-		text, err = (&signingKey{Domain: c.zone, Selector: "mk1", PrivateKey: c.oldKey}).sign(text)
+		text, err = testbed.Sign(api.SigningKey{Domain: c.zone, Selector: "mk1",
+			PrivateKey: api.SecretString(c.oldKey)}, text)
 		if err != nil {
 			return answer, err
 		}
-		return answer, submitSMTP(sharedAddress, inboxAddress+":25", "", mailFrom, text)
+		return answer, testbed.Submit(sharedAddress, testbed.InboxAddress+":25", "", mailFrom, text)
 	}
 	if answer, err = r.askSender(c); err != nil {
 		return answer, err
@@ -469,8 +471,8 @@ func (r *rehearsal) submit(c *customer, route mailRoute, text []byte) (answer ap
 		mailFrom = "bounces@" + *answer.ReturnPathDomain
 	}
 	port := submissionPort(r.sendingAddress(*answer.Pool))
-	err = submitSMTP(remoteClientAddress, fmt.Sprint(r.mailServer.address, ":", port), "", mailFrom, text)
-	if isTemporarySMTPError(err) {
+	err = testbed.Submit(testbed.RemoteClient, fmt.Sprint(r.mailServer.Address, ":", port), "", mailFrom, text)
+	if testbed.IsDeferral(err) {
 		r.numMilterDeferrals.Add(1)
 	}
 	return answer, err
@@ -478,7 +480,7 @@ func (r *rehearsal) submit(c *customer, route mailRoute, text []byte) (answer ap
 
 // receiveMail passes a message from the inbox to the goroutine that sent it.
 func (r *rehearsal) receiveMail(text []byte, _ string) error {
-	if arrival, ok := r.inTransit.LoadAndDelete(strings.Join(headerValues(text, "Message-ID"), " ")); ok {
+	if arrival, ok := r.inTransit.LoadAndDelete(strings.Join(testbed.HeaderValues(text, "Message-ID"), " ")); ok {
 		arrival.(chan []byte) <- text
 	}
 	return nil
@@ -487,25 +489,26 @@ func (r *rehearsal) receiveMail(text []byte, _ string) error {
 // judge requires that SPF passes, and a signature of the customer's own domain. It excuses nothing,
 // because no customer removes a record, and no name server stays behind. It completes and stores d.
 func (r *rehearsal) judge(c *customer, id string, text []byte, d delivery) {
-	received, _ := r.inbox.lookupMessage(id)
-	if err := r.pyspf.verify([]byte(received.client + " " + received.mailFrom)); err != nil {
-		r.fail(messagesFailedSPF, "%s, from %s and %s: %v", id, received.client, received.mailFrom, err)
+	received, _ := r.inbox.Lookup(id)
+	if err := r.pyspf.check(received.Client, received.MailFrom); err != nil {
+		r.fail(messagesFailedSPF, "%s, from %s and %s: %v", id, received.Client, received.MailFrom, err)
 	}
-	signature := strings.Join(headerValues(text, "DKIM-Signature"), ";")
-	selector := signatureTagPatterns["s"].FindStringSubmatch(signature)
-	domain := signatureTagPatterns["d"].FindStringSubmatch(signature)
-	if selector == nil || domain == nil || !strings.HasSuffix("."+domain[1], "."+c.zone) {
-		r.fail(messagesUnsigned, "%s has the signature %q", id, signature)
+	var selector, domain string
+	if len(received.KeyNames) > 0 {
+		selector, domain, _ = strings.Cut(received.KeyNames[0], ".")
+	}
+	if !strings.HasSuffix("."+domain, "."+c.zone) {
+		r.fail(messagesUnsigned, "%s is signed with %q", id, received.KeyNames)
 		return
 	}
-	if err := r.dkimpy.verify(text); err != nil {
-		r.fail(messagesFailed, "%s, signed with %s: %v", id, selector[1], err)
+	if _, err := r.dkimpy.Verify(text); err != nil {
+		r.fail(messagesFailed, "%s, signed with %s: %v", id, selector, err)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if d.sentAt.After(c.lastDelivery.sentAt) {
-		d.address = received.client
-		d.selector = selector[1]
+		d.address = received.Client
+		d.selector = selector
 		c.lastDelivery = d
 	}
 }

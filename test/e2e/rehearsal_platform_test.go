@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"bufio"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
@@ -8,6 +9,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -17,12 +19,12 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -38,15 +40,16 @@ import (
 //	198.51.100.25    the address of the pool to which customers move
 //	203.0.113.0/24   the name servers of hostile accounts, which never answer
 type rehearsal struct {
-	*cluster
+	*testbed.Cluster
 	*scorecard
 	admin, app *api.Client
 	appToken   string
 	resolver   *testnet.Process
 
-	mailServer    *mailHost // signs with the milter
-	inbox         *smtpInbox
-	dkimpy, pyspf *dkimpyVerifier
+	mailServer *testbed.MailHost // signs with the milter
+	inbox      *testbed.Inbox
+	dkimpy     *testbed.Verifier
+	pyspf      *spfChecker
 
 	regulars, signUps, migrated, hostile []*customer
 	byTenant                             map[string]*customer
@@ -110,13 +113,13 @@ func platformNameServers() []string {
 }
 
 // startRehearsal starts everything, but adds no customer. If the test fails, its files are kept.
-func startRehearsal(l *lab) *rehearsal {
+func startRehearsal(l *testnet.Lab) *rehearsal {
 	l.Helper()
 	dir, err := os.MkdirTemp("", "authd-rehearsal-")
 	if err != nil {
 		l.Fatal(err)
 	}
-	l.dir = dir
+	l.Dir = dir
 	r := &rehearsal{scorecard: newScorecard(l.T), byTenant: map[string]*customer{}, addressOfPool: map[string]string{}}
 	r.logf("Setting up. Logs and data are in %s, and stay there if the rehearsal fails.", dir)
 	l.Cleanup(func() { // this runs last, when all programs have stopped
@@ -153,45 +156,89 @@ func startRehearsal(l *lab) *rehearsal {
 	r.startInternet(l)
 	r.startNodes(l)
 	r.startApplication()
-	r.runProgram("ip", "addr", "add", remoteClientAddress+"/32", "dev", "lo")
-	r.inbox = r.startInbox()
-	r.inbox.verify = r.receiveMail
-	r.dkimpy = r.startDKIMPyVerifier()
-	r.pyspf = r.startVerifierScript(checkSPFStreamScript)
+	r.Run("ip", "addr", "add", testbed.RemoteClient+"/32", "dev", "lo")
+	r.inbox = testbed.StartInbox(l, testbed.InboxAddress)
+	r.inbox.Verify = r.receiveMail
+	r.dkimpy = testbed.NewVerifier(r.T, testbed.DKIMPy, nil)
+	r.pyspf = startSPFChecker(l)
 	r.startMailServer()
 	return r
 }
 
-// checkSPFStreamScript is like [dkimpyVerifyStreamScript], but each input is a client's address and
-// its MAIL FROM. A receiver answers a temporary error with 451, so the check is repeated (RFC 7208,
+// checkSPFScript reads a client's address and its MAIL FROM from each line, and prints pyspf's
+// result. A receiver answers a temporary error with 451, so the check is repeated (RFC 7208,
 // section 8.6).
-const checkSPFStreamScript = `
+const checkSPFScript = `
 import sys, time, dns.resolver, spf
 dns.resolver.default_resolver = dns.resolver.Resolver(configure=False)
 dns.resolver.default_resolver.nameservers = [sys.argv[1]]
-while size := sys.stdin.readline():
-    client, mail_from = sys.stdin.read(int(size)).split()
+while line := sys.stdin.readline():
+    client, mail_from = line.split()
     end = time.time() + 120
     while (result := spf.check2(client, mail_from, "mx.test"))[0] == "temperror" and time.time() < end:
         time.sleep(0.5)
-    print("verified" if result[0] == "pass" else result, flush=True)
+    print("pass" if result[0] == "pass" else result, flush=True)
 `
+
+// An spfChecker is a running [checkSPFScript], because [testbed.CheckSPF] would start Python for
+// each message. It is safe for concurrent use.
+type spfChecker struct {
+	mu  sync.Mutex // guards the pipes
+	in  io.Writer
+	out *bufio.Reader
+}
+
+func startSPFChecker(l *testnet.Lab) *spfChecker {
+	l.Helper()
+	resolver, _, _ := strings.Cut(testbed.ResolverAddress, ":")
+	cmd := exec.Command("/usr/bin/python3", "-c", checkSPFScript, resolver)
+	cmd.Stderr = os.Stderr
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		l.Fatal(err)
+	}
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		l.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		l.Fatal(err)
+	}
+	l.Cleanup(func() {
+		in.Close()
+		_ = cmd.Wait() // check has reported any failure
+	})
+	return &spfChecker{in: in, out: bufio.NewReader(out)}
+}
+
+// check returns an error unless SPF passes.
+func (c *spfChecker) check(client, mailFrom string) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, err := fmt.Fprintln(c.in, client, mailFrom); err != nil {
+		return err
+	}
+	result, err := c.out.ReadString('\n')
+	if err == nil && result != "pass\n" {
+		err = errors.New(strings.TrimSpace(result))
+	}
+	return err
+}
 
 // startMailServer starts one Postfix with the milter. It stands for a server at every sending
 // address, which the application chooses with [submissionPort].
 func (r *rehearsal) startMailServer() {
 	r.Helper()
-	m := &mailLab{internetEnv: &internetEnv{cluster: r.cluster}}
-	r.mailServer = m.startPostfixWithAgent()[0]
+	r.mailServer = testbed.StartMailHost(r.Cluster, "milter", "127.0.0.54")
 	var services strings.Builder
 	for _, address := range sendingAddresses() {
-		r.runProgram("ip", "addr", "add", address+"/32", "dev", "lo")
+		r.Run("ip", "addr", "add", address+"/32", "dev", "lo")
 		port := submissionPort(address)
-		fmt.Fprintf(&services, "%d inet n - n - - smtpd -o content_filter=out%[1]d:[%s]\n", port, inboxAddress)
+		fmt.Fprintf(&services, "%d inet n - n - - smtpd -o content_filter=out%[1]d:[%s]\n", port, testbed.InboxAddress)
 		fmt.Fprintf(&services, "out%d unix - - n - - smtp -o smtp_bind_address=%s\n", port, address)
 	}
-	r.mailServer.runShell("echo '" + services.String() + "' >>/etc/postfix/master.cf")
-	r.mailServer.restartPostfix()
+	r.mailServer.Shell("echo '" + services.String() + "' >>/etc/postfix/master.cf")
+	r.mailServer.RestartPostfix()
 }
 
 // submissionPort returns the port at which the mail server accepts the mail for a sending address.
@@ -255,7 +302,7 @@ func providerNameServers(provider int) []string {
 
 // hostedZone returns the records with which a zone at the given DNS provider begins.
 func hostedZone(provider int) string {
-	return soaRecord + nsRecords("@", providerNameServers(provider)) + "_dmarc TXT \"v=DMARC1; p=reject\"\n"
+	return testbed.SOA + testbed.NSRecords("@", providerNameServers(provider)) + "_dmarc TXT \"v=DMARC1; p=reject\"\n"
 }
 
 // zoneWith returns the zone of c with the records that authd asks for.
@@ -268,14 +315,15 @@ func (c *customer) zoneWith(records []api.Record) string {
 }
 
 // startInternet starts the name servers of everyone but the platform, and the resolver.
-func (r *rehearsal) startInternet(l *lab) {
+func (r *rehearsal) startInternet(l *testnet.Lab) {
 	l.Helper()
 	var test, example, old strings.Builder
-	test.WriteString(soaRecord + "@ NS a.nic\na.nic A 192.0.2.11\n")
+	test.WriteString(testbed.SOA + "@ NS a.nic\na.nic A 192.0.2.11\n")
 	for i, label := range []string{"ns1", "ns2", "ns3", "backup1"} {
 		fmt.Fprintf(&test, "p-dns NS %s.p-dns\n%[1]s.p-dns A %s\n", label, platformNameServers()[i])
 	}
-	example.WriteString(soaRecord + "@ NS a.nic\na.nic A 192.0.2.12\n" + nsRecords(oldZone+".", providerNameServers(1)))
+	example.WriteString(testbed.SOA + "@ NS a.nic\na.nic A 192.0.2.12\n" +
+		testbed.NSRecords(oldZone+".", providerNameServers(1)))
 	var addrs []string
 	for provider := range numDNSProviders {
 		for _, host := range providerNameServers(provider) {
@@ -286,7 +334,7 @@ func (r *rehearsal) startInternet(l *lab) {
 	}
 	zones := map[string]string{}
 	for _, c := range slices.Concat(r.regulars, r.signUps, r.migrated) {
-		test.WriteString(nsRecords(c.zone+".", providerNameServers(c.provider)))
+		test.WriteString(testbed.NSRecords(c.zone+".", providerNameServers(c.provider)))
 		text := hostedZone(c.provider)
 		if c.hasPastedKey {
 			text += "mk1._domainkey " + c.oldKeyRecord
@@ -304,22 +352,23 @@ func (r *rehearsal) startInternet(l *lab) {
 		fmt.Fprintf(&test, "%s. NS ns.%s.example.\n", c.zone, c.tenant)
 		fmt.Fprintf(&example, "ns.%s A 203.0.113.%d\n", c.tenant, 1+i%250)
 	}
-	l.runProgram("ip", "addr", "add", "203.0.113.1/24", "dev", "lo")
-	l.runProgram("nft", "add table ip lab; add chain ip lab in { type filter hook input priority 0; };"+
+	l.Run("ip", "addr", "add", "203.0.113.1/24", "dev", "lo")
+	l.Run("nft", "add table ip lab; add chain ip lab in { type filter hook input priority 0; };"+
 		"add rule ip lab in ip daddr 203.0.113.0/24 drop")
 
-	l.startKnot("root", "192.0.2.10:53", map[string]string{".": soaRecord + rootZone})
-	l.startKnot("tlds", "192.0.2.11:53", map[string]string{"test.": test.String(), "example.": example.String()},
+	testbed.StartNameServer(l, "root", "192.0.2.10:53", map[string]string{".": testbed.SOA + testbed.RootZone})
+	testbed.StartNameServer(l, "tlds", "192.0.2.11:53",
+		map[string]string{"test.": test.String(), "example.": example.String()},
 		"192.0.2.12:53")
-	l.startKnot("customers", addrs[0], zones, addrs[1:]...)
+	testbed.StartNameServer(l, "customers", addrs[0], zones, addrs[1:]...)
 	// The default caches are too small for all keys, and would forget what a receiver remembers.
-	r.resolver = l.startUnbound(rootHints, "do-ip6: no", "msg-cache-size: 128m", "rrset-cache-size: 256m",
+	r.resolver = testbed.StartResolver(l, "do-ip6: no", "msg-cache-size: 128m", "rrset-cache-size: 256m",
 		"remote-control:", "control-enable: yes", "control-interface: 127.0.0.1", "control-use-cert: no")
 }
 
 // editZone replaces a zone at the customers' DNS providers.
 func (r *rehearsal) editZone(apex, text string) error {
-	dir := filepath.Join(r.lab.dir, "customers")
+	dir := filepath.Join(r.Dir, "customers")
 	serial := fmt.Sprintf("invalid. %d ", 1+r.numZoneEdits.Add(1))
 	text = "$TTL 3600\n$ORIGIN " + apex + ".\n" + strings.Replace(text, "invalid. 1 ", serial, 1)
 	if err := os.WriteFile(filepath.Join(dir, apex+".zone"), []byte(text), 0o644); err != nil {
@@ -327,7 +376,7 @@ func (r *rehearsal) editZone(apex, text string) error {
 	}
 	args := []string{"-b", "-s", filepath.Join(dir, "knot.sock"), "zone-reload", apex}
 	return r.retry(func() error {
-		if out, err := exec.Command(r.requiredProgramPath("knotc"), args...).CombinedOutput(); err != nil {
+		if out, err := exec.Command(r.ProgramPath("knotc"), args...).CombinedOutput(); err != nil {
 			return fmt.Errorf("reload %s: %w: %s", apex, err, out)
 		}
 		return nil
@@ -337,7 +386,7 @@ func (r *rehearsal) editZone(apex, text string) error {
 func (r *rehearsal) flushResolver() {
 	r.Helper()
 	args := r.resolver.Cmd.Args
-	r.runProgram("unbound-control", "-c", args[len(args)-1], "flush_zone", ".")
+	r.Run("unbound-control", "-c", args[len(args)-1], "flush_zone", ".")
 }
 
 // rehearsalNodeConfig differs from the defaults only in addresses and paths. Its arguments are the
@@ -350,39 +399,42 @@ web.listen = ["127.0.0.1:831%[1]d"]
 peer.listen = "127.0.0.1:730%[1]d"
 peer.encrypted_ca_file = "authority.pem"
 keys.kek_file = "kek"
-dns_checks.resolvers = ["` + resolverAddress + `"]
+dns_checks.resolvers = ["` + testbed.ResolverAddress + `"]
 dns_checks.allowed_private_networks = ["192.0.2.0/24", "203.0.113.0/24"]
 webhooks.allowed_private_networks = ["192.0.2.0/24"]
 `
 
 // startNodes starts three nodes and a secondary. "authd dev" only creates the cluster: none of its
 // shortcuts remains.
-func (r *rehearsal) startNodes(l *lab) {
+func (r *rehearsal) startNodes(l *testnet.Lab) {
 	l.Helper()
-	binary := filepath.Join(l.dir, "authd")
+	binary := filepath.Join(l.Dir, "authd")
 	if *rehearsalRelease != "" {
-		l.runProgram("cp", *rehearsalRelease, binary)
+		l.Run("cp", *rehearsalRelease, binary)
 	} else {
 		l.Setenv("AUTHD_LAB_SIGNING", "1")
-		l.Setenv("AUTHD_LAB_CLOCK", l.writeFile("clock", "0"))
-		binary = l.buildAuthd("lab")
+		l.Setenv("AUTHD_LAB_CLOCK", l.WriteFile("clock", "0"))
+		binary = testbed.Build(l, "lab")
 	}
-	r.cluster = l.startAuthdDev(binary)
-	r.mustRequest(1, "PATCH", "/v1/settings?wait=propagated", map[string]any{"verification_disabled": false}, nil)
-	r.authdDevProcess.SignalAndWait(syscall.SIGTERM)
-	for i, address := range platformNameServers()[:numLabNodes] {
-		l.writeFile(fmt.Sprintf("cluster/node-%d.toml", i+1), fmt.Sprintf(rehearsalNodeConfig, i+1, address))
-		r.startNodeAndWait(i + 1)
+	r.Cluster = testbed.StartCluster(l, binary)
+	r.Request(1, "PATCH", "/v1/settings?wait=propagated", map[string]any{"verification_disabled": false}, nil)
+	if err := r.Stop(); err != nil {
+		r.Fatal(err)
 	}
-	for i, address := range platformNameServers()[:numLabNodes] {
+	for i, address := range platformNameServers()[:testbed.NumNodes] {
+		l.WriteFile(fmt.Sprintf("cluster/node-%d.toml", i+1), fmt.Sprintf(rehearsalNodeConfig, i+1, address))
+		r.StartNode(i + 1)
+	}
+	for i, address := range platformNameServers()[:testbed.NumNodes] {
 		path := fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1)
-		r.mustRequest(1, "PATCH", path, map[string]any{"addresses": []string{address}}, nil)
+		r.Request(1, "PATCH", path, map[string]any{"addresses": []string{address}}, nil)
 	}
-	r.createPoolsAndTenant("default")
-	(&secondaryLab{cluster: r.cluster}).addSecondary("backup1", "knot", secondaryAddress, "--serves-delegated-zones")
-	r.eventually(labStartTimeout, "the secondary to serve", func() error {
+	r.AddPoolsAndTenant("default")
+	r.CLI("nameserver", "add", "backup1", secondaryAddress, "--serves-delegated-zones")
+	l.StartSecondary("knot", secondaryAddress, r.CLI("nameserver", "show", "backup1", "--software", "knot"))
+	r.Eventually(testbed.Timeout, "the secondary to serve", func() error {
 		var s api.NameServer
-		r.mustRequest(1, "GET", "/v1/nameservers/backup1", nil, &s)
+		r.Request(1, "GET", "/v1/nameservers/backup1", nil, &s)
 		if s.State != "serving" {
 			return fmt.Errorf("its state is %s", s.State)
 		}
@@ -403,8 +455,8 @@ func (r *rehearsal) skip(d time.Duration) {
 	d = d.Truncate(time.Second) // the unit of the lab's clock
 	r.mailGate.Lock()
 	defer r.mailGate.Unlock()
-	r.eventually(labStartTimeout, "all name servers to have all keys", func() error {
-		marks := r.decodeSnapshot(r.fetchSnapshot()).Watermarks()
+	r.Eventually(testbed.Timeout, "all name servers to have all keys", func() error {
+		marks := r.State().Watermarks()
 		if marks.ServersBehind() {
 			time.Sleep(time.Second)
 			return fmt.Errorf("a watermark is behind: %+v", marks)
@@ -412,7 +464,7 @@ func (r *rehearsal) skip(d time.Duration) {
 		return nil
 	})
 	r.flushResolver()
-	r.skipTime(d)
+	r.SkipTime(d)
 	r.skipped += d
 }
 
@@ -461,7 +513,7 @@ func (r *rehearsal) await(what string, customers []*customer, timers, step time.
 func (r *rehearsal) listDomains() map[string]*api.Domain {
 	r.Helper()
 	domains := map[string]*api.Domain{}
-	r.eventually(labSettleTimeout, "the list of domains", func() error {
+	r.Eventually(testbed.Timeout, "the list of domains", func() error {
 		for d, err := range r.admin.ListDomains(r.ctx, api.DomainFilter{}) {
 			if err != nil {
 				return err
@@ -474,7 +526,7 @@ func (r *rehearsal) listDomains() map[string]*api.Domain {
 }
 
 // retry calls try each second until it succeeds, and returns its error if that takes minutes. Unlike
-// [lab.eventually], any goroutine can call it.
+// [testnet.Lab.Eventually], any goroutine can call it.
 func (r *rehearsal) retry(try func() error) error {
 	for deadline := time.Now().Add(maxRehearsalWait); ; {
 		if err := try(); err == nil || time.Now().After(deadline) || !r.sleep(time.Second) {

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/api"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -41,9 +42,8 @@ var (
 // the lab build, and [rehearsal.skip] advances the clock. The two forms differ in nothing else.
 func TestRehearsal(t *testing.T) {
 	testnet.RequirePrograms(t, "/usr/lib/python3/dist-packages/spf.py")
-	requireDKIMPy(t)
-	requireMailServers(t)
-	l := enterLab(t)
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -74,9 +74,9 @@ func TestRehearsal(t *testing.T) {
 	r.logf("While their DNS is checked, %d new customers sign up.", len(r.signUps))
 	r.signUpAll()
 	r.waitForSignUps(len(r.signUps) / 3)
-	r.stopAndRestart(r.waitForLeader(1, 2, 3), syscall.SIGKILL)
+	r.stopAndRestart(r.WaitForLeader(1, 2, 3), syscall.SIGKILL)
 	r.waitForSignUps(len(r.signUps) * 2 / 3)
-	for node := 1; node <= numLabNodes; node++ {
+	for node := 1; node <= testbed.NumNodes; node++ {
 		r.stopAndRestart(node, syscall.SIGTERM)
 	}
 	r.waitForSignUps(len(r.signUps))
@@ -133,12 +133,12 @@ func (r *rehearsal) importCustomers() []api.RecordToChange {
 		}
 		fmt.Fprintf(&list, "%s,%s,cname,%s,%s,mk1\n", c.tenant, c.zone, targets, c.oldKeyFile)
 	}
-	file := r.writeFile("import.csv", list.String())
-	if out, err := r.runCLI(1, "domain", "import", file, "--dry-run"); err != nil {
+	file := r.WriteFile("import.csv", list.String())
+	if out, err := r.TryCLI(1, "domain", "import", file, "--dry-run"); err != nil {
 		r.Fatalf("authd domain import --dry-run: %v\n%.2000s", err, out)
 	}
 	r.logf("The dry run has found no error.")
-	out, err := r.runCLI(1, "domain", "import", file, "-o", "json")
+	out, err := r.TryCLI(1, "domain", "import", file, "-o", "json")
 	var report struct {
 		Targets []api.RecordToChange `json:"records_to_change"`
 	}
@@ -195,16 +195,16 @@ func (r *rehearsal) stopAndRestart(node int, s syscall.Signal) {
 	r.Helper()
 	r.logf("Node %d is %s, and restarts.", node, s)
 	r.recordNodeStop()
-	r.nodeProcesses[node].SignalAndWait(s)
-	r.eventually(labSettleTimeout, "another leader", func() error {
-		if r.waitForLeader(1+node%numLabNodes) == node {
+	r.Nodes[node].SignalAndWait(s)
+	r.Eventually(testbed.Timeout, "another leader", func() error {
+		if r.WaitForLeader(1+node%testbed.NumNodes) == node {
 			return errors.New("the stopped node still counts as the leader")
 		}
 		return nil
 	})
-	r.startNodeAndWait(node)
-	r.mustRequest(node, "GET", "/ready", nil, nil)
-	r.waitForReplication(1, 2, 3)
+	r.StartNode(node)
+	r.Request(node, "GET", "/ready", nil, nil)
+	r.WaitForReplication(1, 2, 3)
 }
 
 // A forgery is a message that the thief has signed with a customer's key.
@@ -218,24 +218,25 @@ type forgery struct {
 // stealKeys fetches every customer's key with the mail server's token, and forges mail that verifies.
 func (r *rehearsal) stealKeys() map[*customer]forgery {
 	r.Helper()
-	token, err := os.ReadFile(r.mailServer.pathFromOutside("/etc/authd-dns-agent/token"))
+	token, err := os.ReadFile(r.mailServer.Path("/etc/authd-dns-agent/token"))
 	if err != nil {
 		r.Fatal(err)
 	}
-	thief := *r.cluster
-	thief.token = string(token)
+	thief := *r.Cluster
+	thief.Token = string(token)
 	forgeries := map[*customer]forgery{}
 	for _, c := range r.senders() {
-		key := thief.fetchSigningKeys(1, c.zone)[0]
+		key := thief.SigningKeys(1, c.zone)[0]
 		f := forgery{selector: key.Selector}
-		if f.message, err = key.sign(c.compose("<forged@thief.example>")); err == nil {
-			err = r.dkimpy.verify(f.message)
+		if f.message, err = testbed.Sign(key, c.compose("<forged@thief.example>")); err == nil {
+			_, err = r.dkimpy.Verify(f.message)
 		}
 		if err != nil {
 			r.Fatalf("forge mail from %s: %v", c.zone, err)
 		}
-		r.eventually(labSettleTimeout, "the key record of "+c.zone, func() error {
-			reply, err := queryDNS("udp", resolverAddress, key.Selector+"._domainkey."+key.Domain, dns.TypeTXT)
+		r.Eventually(testbed.Timeout, "the key record of "+c.zone, func() error {
+			reply, err := testbed.Query("udp", testbed.ResolverAddress,
+				key.Selector+"._domainkey."+key.Domain, dns.TypeTXT)
 			for i := 0; err == nil && i < len(reply.Answer); i++ {
 				if txt, ok := reply.Answer[i].(*dns.TXT); ok {
 					f.keyName, f.keyRecord = txt.Hdr.Name, strings.Join(txt.Txt, "")
@@ -257,19 +258,19 @@ func (r *rehearsal) revokeStolenToken() {
 	r.isTheftReported.Store(true)
 	deferred := r.numMilterDeferrals.Load()
 	if !r.request("revoke the token", func(ctx context.Context) error {
-		_, err := r.admin.RevokeCompromisedToken(ctx, r.mailServer.agentTokenID, api.CompromisedTokenOptions{},
+		_, err := r.admin.RevokeCompromisedToken(ctx, r.mailServer.TokenID, api.CompromisedTokenOptions{},
 			api.WithReason("break-in"))
 		return err
 	}) {
 		r.FailNow()
 	}
-	r.eventually(labSettleTimeout, "the mail server to defer mail", func() error {
+	r.Eventually(testbed.Timeout, "the mail server to defer mail", func() error {
 		if r.numMilterDeferrals.Load() == deferred {
 			return errors.New("it still signs")
 		}
 		return nil
 	})
-	r.mailServer.replaceAgentToken()
+	r.mailServer.ReplaceAgentToken()
 }
 
 // replaceStolenKeys waits until all mail is signed with new keys, and every name server has revoked
@@ -285,7 +286,7 @@ func (r *rehearsal) replaceStolenKeys(forgeries map[*customer]forgery, reportedA
 	isRevoked := map[*customer]bool{}
 	r.await("revocation at every name server", r.rotatable(), 10*time.Minute, 0, func(c *customer, _ *api.Domain) bool {
 		isRevoked[c] = isRevoked[c] || !slices.ContainsFunc(platformNameServers(), func(server string) bool {
-			records, err := lookupTXTAt(server+":53", forgeries[c].keyName)
+			records, err := testbed.LookupTXTAt(server+":53", forgeries[c].keyName)
 			return err != nil && !isNXDOMAIN(err) || slices.Contains(records, forgeries[c].keyRecord)
 		})
 		return isRevoked[c]
@@ -299,8 +300,8 @@ func (r *rehearsal) checkForgeriesFail(forgeries map[*customer]forgery) {
 	r.logf("The receiver's cache is flushed, and the thief tries again.")
 	r.flushResolver()
 	for c, f := range forgeries {
-		switch err := r.dkimpy.verify(f.message); {
-		case isKeyRejection(err):
+		switch _, err := r.dkimpy.Verify(f.message); {
+		case errors.Is(err, testbed.ErrBadSignature):
 			r.add(forgeriesFailed, "")
 		case err != nil:
 			r.Fatalf("dkimpy cannot judge the forgery from %s: %v", c.zone, err)
@@ -333,7 +334,7 @@ func selectorIn(d *api.Domain, stage api.KeyStage) string {
 	return ""
 }
 
-// isNXDOMAIN reports whether an error of [lookupTXTAt] says that the name does not exist.
+// isNXDOMAIN reports whether an error of [testbed.LookupTXTAt] says that the name does not exist.
 func isNXDOMAIN(err error) bool {
 	dnsErr, ok := errors.AsType[*net.DNSError](err)
 	return ok && dnsErr.IsNotFound

@@ -1,8 +1,6 @@
 package e2e_test
 
 import (
-	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -10,7 +8,8 @@ import (
 
 	"github.com/miekg/dns"
 
-	"authd/api"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // maxColdCacheQueries limits the queries that a resolver may send to resolve one customer's key. It
@@ -22,14 +21,14 @@ var coldCacheCustomers = []string{"customer.test.", "customer2.test."}
 // TestColdResolverUpstreamQueries counts the queries that unbound sends, with an empty cache, to
 // resolve a DKIM record in each mode, and then that of a second customer.
 func TestColdResolverUpstreamQueries(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	binary := l.buildAuthd("lab")
+	binary := testbed.Build(l, "lab")
 	for _, mode := range []string{"delegated", "cname"} {
-		l.Run(mode, func(t *testing.T) {
-			world := startInternetEnv((&lab{T: t, dir: t.TempDir()}).startAuthdDev(binary))
+		t.Run(mode, func(t *testing.T) {
+			world := testbed.StartInternet(testbed.StartCluster(&testnet.Lab{T: t, Dir: t.TempDir()}, binary))
 			var names []string
 			var zones []string
 			for _, c := range coldCacheCustomers {
@@ -37,17 +36,20 @@ func TestColdResolverUpstreamQueries(t *testing.T) {
 				if mode == "delegated" {
 					domain = "send." + domain
 				}
-				d := world.addDomain(domain, mode)
-				zones = append(zones, d.customerRecords())
-				names = append(names, world.waitActiveKeyRecordName(domain))
+				d := world.AddDomain(domain, mode)
+				zones = append(zones, testbed.CustomerRecords(d))
+				names = append(names, world.WaitForActiveKey(domain))
 			}
-			world.startDefaultCustomerZones(zones[0], zones[1])
-			world.waitForReplication(1, 2, 3)
-			world.startUnbound(rootHints, "qname-minimisation: yes")
+			world.ServeCustomerZones(map[string]string{
+				"customer.test.":  zones[0],
+				"customer2.test.": zones[1],
+			})
+			world.WaitForReplication(1, 2, 3)
+			testbed.StartResolver(world.Lab, "qname-minimisation: yes")
 			for _, name := range names {
-				world.relayedQueries.reset()
-				r, err := queryDNS("udp", resolverAddress, name, dns.TypeTXT)
-				queries := world.relayedQueries.snapshot()
+				world.TakeQueries()
+				r, err := testbed.Query("udp", testbed.ResolverAddress, name, dns.TypeTXT)
+				queries := world.TakeQueries()
 				isTXT := func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeTXT }
 				if err != nil || !slices.ContainsFunc(r.Answer, isTXT) {
 					t.Fatalf("query for %s = %v, %v; want a TXT record\nupstream queries: %v", name, r, err, queries)
@@ -56,56 +58,19 @@ func TestColdResolverUpstreamQueries(t *testing.T) {
 					t.Errorf("resolver sent %d queries for %s, want at most %d: %v",
 						len(queries), name, maxColdCacheQueries, queries)
 				}
-				world.relayedQueries.waitUntilIdle(200 * time.Millisecond) // it goes on in the background
+				waitUntilIdle(world)
 			}
 		})
 	}
 }
 
-// waitActiveKeyRecordName waits until domain has an active key, which can take a while on a busy
-// machine, and returns the DNS name of its TXT record.
-func (c *cluster) waitActiveKeyRecordName(domain string) (name string) {
-	c.Helper()
-	c.eventually(labSettleTimeout, "a key of "+domain, func() error {
-		for _, k := range c.getDomain(1, domain).Keys {
-			if k.Stage == api.KeyActive {
-				name = k.Selector + "._domainkey." + domain + "."
-				return nil
-			}
+// waitUntilIdle waits until the name servers have had no query for a moment, but at most five
+// seconds. Resolvers keep sending queries in the background after they have answered.
+func waitUntilIdle(world *testbed.Internet) {
+	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); {
+		time.Sleep(200 * time.Millisecond)
+		if len(world.TakeQueries()) == 0 {
+			return
 		}
-		return errors.New("the domain has no active key")
-	})
-	return name
-}
-
-// rootZone is the lab's root zone without its SOA record. It delegates two top-level domains.
-const rootZone = `@ NS a.root.example.
-a.root.example. A 192.0.2.10
-a.root.example. AAAA 2001:db8::10
-test. NS a.nic.test.
-a.nic.test. A 192.0.2.11
-a.nic.test. AAAA 2001:db8::11
-example. NS a.nic.example.
-a.nic.example. A 192.0.2.12
-a.nic.example. AAAA 2001:db8::12
-`
-
-// rootHints is the root hints file for the lab's resolvers.
-const rootHints = `. 3600 NS a.root.example.
-a.root.example. 3600 A 192.0.2.10
-a.root.example. 3600 AAAA 2001:db8::10
-`
-
-// nsRecords returns an NS RRset with a TTL of one day, in zone file format.
-func nsRecords(owner string, targets []string) (text string) {
-	for _, t := range targets {
-		text += fmt.Sprintf("%s 86400 NS %s\n", owner, t)
 	}
-	return text
-}
-
-// hostAddressRecords returns A and AAAA records for host number n in the lab's networks, in zone
-// file format.
-func hostAddressRecords(owner string, n int) string {
-	return fmt.Sprintf("%s A 192.0.2.%d\n%s AAAA 2001:db8::%d\n", owner, n, owner, n)
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -33,24 +34,24 @@ const s3Policy = `{"Statement": [
 func (i *installGuideEnv) startS3BackupServer() {
 	i.Helper()
 	i.Setenv("AWS_CA_BUNDLE", "") // rclone fails if it inherits the host's value
-	dir := filepath.Join(i.dir, "store")
+	dir := filepath.Join(i.Dir, "store")
 	for _, d := range []string{"buckets/authd-backups", "users"} {
 		if err := os.MkdirAll(filepath.Join(dir, d), 0o700); err != nil {
 			i.Fatal(err)
 		}
 	}
-	i.runProgram("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days",
+	i.Run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days",
 		"2", "-subj", "/CN="+s3Hostname, "-addext", "subjectAltName=DNS:"+s3Hostname,
 		"-keyout", dir+"/key", "-out", dir+"/certificate")
-	i.startProcess("store",
+	i.Start("store",
 		exec.Command(s3ServerPath, "--port", s3Address+":7070", "--cert", dir+"/certificate", "--key", dir+"/key",
 			"--access", "owner", "--secret", "of the store", "--iam-dir", dir+"/users", "posix", dir+"/buckets"))
-	i.writeFile("store/policy", s3Policy)
+	i.WriteFile("store/policy", s3Policy)
 	program, err := filepath.Abs(s3ServerPath)
 	if err != nil {
 		i.Fatal(err)
 	}
-	i.eventually(labSettleTimeout, "the S3 server", func() error {
+	i.Eventually(testbed.Timeout, "the S3 server", func() error {
 		_, err := i.runOperatorShell("curl -sSk -o /dev/null https://" + s3Address + ":7070")
 		return err
 	})
@@ -86,15 +87,15 @@ func runbookCommandBlocks(t *testing.T, title string) (blocks []string) {
 // of the keys and the S3 bucket remain. Following the runbook, a node with a new address must serve
 // all customers' records and decrypt their keys.
 func TestRestoreOnNewMachine(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
 	requireInstallPrograms(t)
 	i := newInstallGuideEnv(l)
 	i.runInstallSteps()
-	safeDir := filepath.Join(i.dir, "safe")
-	i.eventually(labSettleTimeout, "the records of "+extraCNAMEDomain, func() error {
+	safeDir := filepath.Join(i.Dir, "safe")
+	i.Eventually(testbed.Timeout, "the records of "+extraCNAMEDomain, func() error {
 		// On a busy machine, a query can time out.
 		if out, err := i.runOperatorShell("authd domain verify " + extraCNAMEDomain); err != nil {
 			return fmt.Errorf("%w\n%s", err, out)
@@ -106,7 +107,7 @@ func TestRestoreOnNewMachine(t *testing.T) {
 	}
 	for _, domain := range []string{"send.customer.test", extraCNAMEDomain} {
 		// Wait, so that the backup includes the standby keys.
-		i.eventually(labSettleTimeout, "the standby key of "+domain, func() error {
+		i.Eventually(testbed.Timeout, "the standby key of "+domain, func() error {
 			out, err := i.runOperatorShell("authd domain show " + domain)
 			if !regexp.MustCompile(`(?ms)^\S+ +rsa +2048 +active .*^\S+ +rsa +2048 +next `).MatchString(out) {
 				return fmt.Errorf("authd domain show printed no standby key:\n%s (error: %v)", out, err)
@@ -145,7 +146,7 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 		t.Fatalf("wiping the operator's machine: %v\n%s", err, out)
 	}
 	i.sourceDir, i.docPath = safeDir, "the runbook"
-	i.writeFile("safe/env", "")
+	i.WriteFile("safe/env", "")
 	i.startMachine("192.0.2.14")
 
 	i.pendingCodeBlocks = runbookCommandBlocks(t, "**Verify your backups.**")[:1]

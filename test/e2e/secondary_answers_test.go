@@ -8,6 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -41,7 +42,7 @@ func (f *secondaryLab) compareSampledNames(node int, s *labSecondary, apex strin
 		}
 		addWithAncestors(r[:strings.IndexByte(r, '\t')])
 	}
-	return compareReplies(f.dnsAddr(node), s.Address+":53", questions)
+	return compareReplies(f.DNSAddr(node), s.Address+":53", questions)
 }
 
 type dnsQuestion struct {
@@ -83,7 +84,7 @@ func collectReplies(server string, questions map[dnsQuestion]bool) (map[dnsQuest
 }
 
 func collectReplyBatch(server string, questions []dnsQuestion, replies map[dnsQuestion]string) error {
-	c := dns.Client{Net: "tcp", Timeout: dnsTimeout}
+	c := dns.Client{Net: "tcp", Timeout: testbed.QueryTimeout}
 	conn, err := c.Dial(server)
 	if err != nil {
 		return err
@@ -96,7 +97,7 @@ func collectReplyBatch(server string, questions []dnsQuestion, replies map[dnsQu
 		}
 		r.Ns = slices.DeleteFunc(r.Ns, func(rr dns.RR) bool { return rr.Header().Rrtype != dns.TypeSOA })
 		replies[q] = fmt.Sprintf("%s aa=%v\n%s\n%s",
-			dns.RcodeToString[r.Rcode], r.Authoritative, canonicalRRset(r.Answer), canonicalRRset(r.Ns))
+			dns.RcodeToString[r.Rcode], r.Authoritative, testbed.FormatRRset(r.Answer), testbed.FormatRRset(r.Ns))
 	}
 	return nil
 }

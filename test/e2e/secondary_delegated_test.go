@@ -12,6 +12,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/internal/testenv"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -23,7 +24,7 @@ const catalogZone = "catalog.authd.invalid"
 // answering when all nodes are down.
 func TestSecondariesServeDelegatedZones(t *testing.T) {
 	testnet.RequirePrograms(t, testnet.SecondaryPrograms...)
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -41,11 +42,11 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 		f.makeRandomChange()
 	}
 	deleted := "late-delegated1.customer.test"
-	f.mustRequest(1, "POST", "/v1/domains/"+deleted+"/purge?reason=lab", nil, nil)
+	f.Request(1, "POST", "/v1/domains/"+deleted+"/purge?reason=lab", nil, nil)
 	f.waitDelegatedZonesInSync("random changes")
 	for _, s := range f.secondaries {
-		f.eventually(labSettleTimeout, s.software+" to drop a deleted zone", func() error {
-			r, err := queryDNS("udp", s.Address+":53", deleted, dns.TypeSOA)
+		f.Eventually(testbed.Timeout, s.software+" to drop a deleted zone", func() error {
+			r, err := testbed.Query("udp", s.Address+":53", deleted, dns.TypeSOA)
 			if err == nil && r.Rcode != dns.RcodeRefused {
 				err = fmt.Errorf("%s answers %s, want REFUSED", s.software, dns.RcodeToString[r.Rcode])
 			}
@@ -57,11 +58,11 @@ func TestSecondariesServeDelegatedZones(t *testing.T) {
 	f.waitDelegatedZonesInSync("a pool change")
 	leader := f.killLeaderAndWrite()
 	f.waitDelegatedZonesInSync("killing the leader")
-	f.startNodeAndWait(leader)
+	f.StartNode(leader)
 	offline := f.secondaries[f.random.IntN(len(f.secondaries))]
 	offline.Stop()
 	f.clockOffset += 24 * 3600
-	f.writeFile("clock", fmt.Sprint(f.clockOffset))
+	f.WriteFile("clock", fmt.Sprint(f.clockOffset))
 	for range 10 {
 		f.makeRandomChange()
 	}
@@ -82,7 +83,7 @@ func (f *secondaryLab) addDelegatedAndCNAMECustomers(prefix string, count int) {
 	for i := range count {
 		for _, mode := range []string{"delegated", "cname"} {
 			domain := fmt.Sprintf("%s-%s%d.customer.test", prefix, mode, i)
-			f.mustRequest(1, "POST", "/v1/domains",
+			f.Request(1, "POST", "/v1/domains",
 				map[string]any{"tenant": "acme", "from": domain, "mode": mode, "pool": "default"}, nil)
 		}
 	}
@@ -92,8 +93,8 @@ func (f *secondaryLab) addDelegatedAndCNAMECustomers(prefix string, count int) {
 // From then on, customers' name server names also resolve to the secondaries.
 func (f *secondaryLab) waitSecondariesServing() {
 	f.Helper()
-	f.eventually(labSettleTimeout, "all secondaries serve", func() error {
-		list, err := f.runCLI(1, "nameserver", "list")
+	f.Eventually(testbed.Timeout, "all secondaries serve", func() error {
+		list, err := f.TryCLI(1, "nameserver", "list")
 		// The nodes' own name servers are always serving, but their rows have no zone.
 		serving := regexp.MustCompile(` serving +\w`).FindAllString(list, -1)
 		if err == nil && len(serving) < len(f.secondaries)*len(transferredZones) {
@@ -109,13 +110,13 @@ func (f *secondaryLab) waitDelegatedZonesInSync(after string) {
 	f.Helper()
 	f.waitPlatformZonesInSync(after)
 	for _, s := range f.secondaries {
-		f.eventually(labSettleTimeout, fmt.Sprintf("after %s, the delegated zones of %s",
+		f.Eventually(testbed.Timeout, fmt.Sprintf("after %s, the delegated zones of %s",
 			after, s.software), func() error {
 			questions, err := f.delegatedZoneQuestions(s)
 			if err != nil {
 				return err
 			}
-			err = compareReplies(f.dnsAddr(f.runningNodes()[0]), s.Address+":53", questions)
+			err = compareReplies(f.DNSAddr(f.runningNodes()[0]), s.Address+":53", questions)
 			if err != nil {
 				// Drop the wrapped error and keep waiting, because the secondary may not have the
 				// last change yet.
@@ -129,7 +130,7 @@ func (f *secondaryLab) waitDelegatedZonesInSync(after string) {
 // delegatedZoneQuestions returns a question for every RRset in every delegated zone, and for a
 // nonexistent name below each owner.
 func (f *secondaryLab) delegatedZoneQuestions(s *labSecondary) (map[dnsQuestion]bool, error) {
-	node := f.dnsAddr(f.runningNodes()[0])
+	node := f.DNSAddr(f.runningNodes()[0])
 	_, members, err := testnet.TransferZone(node, catalogZone, s.tsigKeyName, s.tsigSecret)
 	if err != nil {
 		return nil, err
@@ -177,12 +178,12 @@ func (f *secondaryLab) checkSecondariesWithoutNodes() {
 					s.software, q.name, dns.TypeToString[q.qtype], answers[q], want)
 			}
 		}
-		r, err := queryDNS("tcp", s.Address+":53", "early-delegated0.customer.test", dns.TypeNS)
+		r, err := testbed.Query("tcp", s.Address+":53", "early-delegated0.customer.test", dns.TypeNS)
 		if err != nil || len(r.Answer) < 2 {
 			f.Fatalf("%s: NS query = %v, %v, want at least 2 records", s.software, r, err)
 		}
 		for _, ns := range r.Answer {
-			r, err := queryDNS("tcp", s.Address+":53", ns.(*dns.NS).Ns, dns.TypeA)
+			r, err := testbed.Query("tcp", s.Address+":53", ns.(*dns.NS).Ns, dns.TypeA)
 			if err != nil {
 				f.Fatal(err)
 			}
@@ -209,7 +210,7 @@ func (f *secondaryLab) killNodesWhenInSync() (questions map[dnsQuestion]bool, an
 	read := func(node int) map[dnsQuestion]string {
 		var err error
 		if questions, err = f.delegatedZoneQuestions(f.secondaries[0]); err == nil {
-			answers, err = collectReplies(f.dnsAddr(node), questions)
+			answers, err = collectReplies(f.DNSAddr(node), questions)
 		}
 		if err != nil {
 			f.Fatal(err)
@@ -217,19 +218,19 @@ func (f *secondaryLab) killNodesWhenInSync() (questions map[dnsQuestion]bool, an
 		return answers
 	}
 	for range 5 {
-		last := f.waitForLeader(1, 2, 3)
+		last := f.WaitForLeader(1, 2, 3)
 		others := slices.DeleteFunc(f.runningNodes(), func(i int) bool { return i == last })
 		before := read(last)
 		f.waitDelegatedZonesInSync("the last change")
 		for _, i := range others { // without a quorum, the last node cannot change anything
-			f.killNode(i)
+			f.KillNode(i)
 		}
 		if maps.Equal(read(last), before) {
-			f.killAll(last)
+			f.KillAll(last)
 			return questions, answers
 		}
 		for _, i := range others {
-			f.startNodeAndWait(i)
+			f.StartNode(i)
 		}
 	}
 	f.Fatal("the delegated zones changed during each of 5 attempts, want them stable")

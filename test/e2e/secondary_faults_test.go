@@ -6,11 +6,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/miekg/dns"
 
+	"authd/api"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -20,7 +21,7 @@ import (
 // all nodes are down.
 func TestSecondariesSurviveFaults(t *testing.T) {
 	testnet.RequirePrograms(t, testnet.SecondaryPrograms...)
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -36,7 +37,7 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 	f.checkWithIPFamilyBlocked("ip", "192.0.2.0/24", "192.0.2.6")
 
 	signer := f.secondaries[0]
-	out, err := f.runCLI(1, "nameserver", "set", signer.name, signer.Address, signer.Address6, "--signs-zones")
+	out, err := f.TryCLI(1, "nameserver", "set", signer.name, signer.Address, signer.Address6, "--signs-zones")
 	if err != nil {
 		f.Fatalf("authd nameserver set --signs-zones: %v\n%s", err, out)
 	}
@@ -44,7 +45,7 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 		s.Reconfigure(f.secondaryConfig(s))
 	}
 	for _, s := range f.secondaries {
-		f.eventually(labSettleTimeout, s.software+" has signatures", func() error {
+		f.Eventually(testbed.Timeout, s.software+" has signatures", func() error {
 			return checkHasRRSIG(s.Address+":53", "ns1.p-dns.test.")
 		})
 	}
@@ -55,34 +56,36 @@ func TestSecondariesSurviveFaults(t *testing.T) {
 // enableIPv6 restarts the nodes so that they also serve DNS over IPv6.
 func (f *secondaryLab) enableIPv6() {
 	f.Helper()
-	f.authdDevProcess.SignalAndWait(syscall.SIGTERM)
-	f.runProgram("nft", "add table ip6 lab; add chain ip6 lab out { type nat hook output priority -100; }")
-	for i := 1; i <= numLabNodes; i++ {
+	if err := f.Stop(); err != nil {
+		f.Fatal(err)
+	}
+	f.Run("nft", "add table ip6 lab; add chain ip6 lab out { type nat hook output priority -100; }")
+	for i := 1; i <= testbed.NumNodes; i++ {
 		address := fmt.Sprintf("2001:db8::%d", 30+i)
-		f.runProgram("ip", "addr", "add", address+"/128", "dev", "lo", "nodad")
-		_, port, _ := strings.Cut(f.dnsAddr(i), ":")
+		f.Run("ip", "addr", "add", address+"/128", "dev", "lo", "nodad")
+		_, port, _ := strings.Cut(f.DNSAddr(i), ":")
 		for _, protocol := range []string{"udp", "tcp"} {
-			f.runProgram("nft",
+			f.Run("nft",
 				fmt.Sprintf("add rule ip6 lab out ip6 daddr %s %s dport 53 dnat to [::1]:%s", address, protocol, port))
 		}
-		path := filepath.Join(f.dir, fmt.Sprintf("node-%d.toml", i))
+		path := filepath.Join(f.DataDir, fmt.Sprintf("node-%d.toml", i))
 		text, err := os.ReadFile(path)
 		if err != nil {
 			f.Fatal(err)
 		}
-		edited := strings.Replace(string(text), fmt.Sprintf("%q", f.dnsAddr(i)),
-			fmt.Sprintf("%q, \"[::1]:%s\"", f.dnsAddr(i), port), 1)
+		edited := strings.Replace(string(text), fmt.Sprintf("%q", f.DNSAddr(i)),
+			fmt.Sprintf("%q, \"[::1]:%s\"", f.DNSAddr(i), port), 1)
 		if edited == string(text) {
-			f.Fatalf("%s does not contain the listen address %s:\n%s", path, f.dnsAddr(i), text)
+			f.Fatalf("%s does not contain the listen address %s:\n%s", path, f.DNSAddr(i), text)
 		}
-		f.writeFile(filepath.Join(filepath.Base(f.dir), filepath.Base(path)), edited)
+		f.WriteFile(filepath.Join(filepath.Base(f.DataDir), filepath.Base(path)), edited)
 	}
-	for i := 1; i <= numLabNodes; i++ {
-		f.startNodeAndWait(i)
+	for i := 1; i <= testbed.NumNodes; i++ {
+		f.StartNode(i)
 	}
-	f.waitForLeader(1, 2, 3)
-	for i := 1; i <= numLabNodes; i++ {
-		f.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i), map[string]any{
+	f.WaitForLeader(1, 2, 3)
+	for i := 1; i <= testbed.NumNodes; i++ {
+		f.Request(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i), map[string]any{
 			"addresses": []string{fmt.Sprintf("192.0.2.%d", 30+i), fmt.Sprintf("2001:db8::%d", 30+i)},
 		}, nil)
 	}
@@ -95,8 +98,8 @@ func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 	f.Helper()
 	var ids []string
 	for i := range count {
-		var created domainResponse
-		f.mustRequest(1, "POST", "/v1/domains", map[string]any{
+		var created api.Domain
+		f.Request(1, "POST", "/v1/domains", map[string]any{
 			"tenant": "acme",
 			"from":   fmt.Sprintf("%s%d.customer.test", prefix, i),
 			"mode":   "cname",
@@ -105,7 +108,7 @@ func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 		ids = append(ids, created.ID)
 	}
 	for _, id := range ids {
-		f.waitActiveKeyRecordName(id)
+		f.WaitForActiveKey(id)
 	}
 	questions := map[dnsQuestion]bool{}
 	for _, id := range ids {
@@ -116,12 +119,12 @@ func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 			}
 		}
 	}
-	nodeReplies, err := collectReplies(f.dnsAddr(1), questions)
+	nodeReplies, err := collectReplies(f.DNSAddr(1), questions)
 	if err != nil {
 		f.Fatal(err)
 	}
 	for _, s := range f.secondaries {
-		f.eventually(labSettleTimeout, "after "+prefix+", "+s.software+" answers as a node", func() error {
+		f.Eventually(testbed.Timeout, "after "+prefix+", "+s.software+" answers as a node", func() error {
 			secondaryReplies, err := collectReplies(f.reachableAddr(s), questions)
 			if err != nil {
 				return err
@@ -141,7 +144,7 @@ func (f *secondaryLab) addCustomersAndCompare(prefix string, count int) {
 // reachableAddr returns the IPv4 address and port of s if it answers there, and otherwise its IPv6
 // address and port.
 func (f *secondaryLab) reachableAddr(s *labSecondary) string {
-	if _, err := queryDNS("tcp", s.Address+":53", "p-dns.test.", dns.TypeSOA); err != nil {
+	if _, err := testbed.Query("tcp", s.Address+":53", "p-dns.test.", dns.TypeSOA); err != nil {
 		return "[" + s.Address6 + "]:53"
 	}
 	return s.Address + ":53"
@@ -154,25 +157,25 @@ func (f *secondaryLab) checkWithIPFamilyBlocked(family, network, addrPrefix stri
 	f.Helper()
 	// The ICMP errors must get through. Otherwise each primary's address costs BIND a timeout of one
 	// minute, and NSD one of two.
-	f.runProgram("nft", fmt.Sprintf(`add table %[1]s off
+	f.Run("nft", fmt.Sprintf(`add table %[1]s off
 		add chain %[1]s off in { type filter hook input priority 0; }
 		add rule %[1]s off in meta l4proto { tcp, udp } %[1]s daddr %[2]s reject
 		add rule %[1]s off in meta l4proto { tcp, udp } %[1]s saddr %[2]s reject`, family, network))
 	f.addCustomersAndCompare("without-"+family+"-", 2)
-	f.eventually(labSettleTimeout, "authd nameserver list to name the unreachable addresses", func() error {
-		list, err := f.runCLI(1, "nameserver", "list")
+	f.Eventually(testbed.Timeout, "authd nameserver list to name the unreachable addresses", func() error {
+		list, err := f.TryCLI(1, "nameserver", "list")
 		if err == nil && strings.Count(list, ": no response at "+addrPrefix) != len(f.secondaries) {
 			err = errors.New(list)
 		}
 		return err
 	})
-	f.runProgram("nft", "delete table "+family+" off")
+	f.Run("nft", "delete table "+family+" off")
 }
 
 // checkHasRRSIG returns an error unless server answers an A query for name with an RRSIG record.
 func checkHasRRSIG(server, name string) error {
 	m := new(dns.Msg).SetQuestion(name, dns.TypeA).SetEdns0(4096, true)
-	r, _, err := (&dns.Client{Net: "tcp", Timeout: dnsTimeout}).Exchange(m, server)
+	r, _, err := (&dns.Client{Net: "tcp", Timeout: testbed.QueryTimeout}).Exchange(m, server)
 	if err != nil {
 		return err
 	}
@@ -189,19 +192,19 @@ func checkHasRRSIG(server, name string) error {
 func (f *secondaryLab) checkPowerFailure() {
 	f.Helper()
 	nsd := f.secondaries[2]
-	f.eventually(labSettleTimeout, "NSD writing the zone to its disk", func() error {
+	f.Eventually(testbed.Timeout, "NSD writing the zone to its disk", func() error {
 		// Standby keys may still arrive, and NSD writes only the latest version.
 		serial, err := testnet.QuerySerial(nsd.Address+":53", "p-dns.test.")
 		if err != nil {
 			return err
 		}
-		text, err := os.ReadFile(filepath.Join(f.lab.dir, "nsd-"+nsd.Address, "zones", "p-dns.test.authd"))
+		text, err := os.ReadFile(filepath.Join(f.Dir, "nsd-"+nsd.Address, "zones", "p-dns.test.authd"))
 		if err == nil && !strings.Contains(string(text), fmt.Sprint(serial)) {
 			err = errors.New("the zone file has an old serial")
 		}
 		return err
 	})
-	f.killAll(1, 2, 3)
+	f.KillAll(1, 2, 3)
 	for _, s := range f.secondaries {
 		s.Crash()
 	}
@@ -209,7 +212,7 @@ func (f *secondaryLab) checkPowerFailure() {
 		s.Start()
 	}
 	for _, s := range f.secondaries {
-		f.eventually(labSettleTimeout, s.software+" answers after a power failure, without nodes", func() error {
+		f.Eventually(testbed.Timeout, s.software+" answers after a power failure, without nodes", func() error {
 			return checkHasRRSIG(s.Address+":53", "ns1.p-dns.test.")
 		})
 	}

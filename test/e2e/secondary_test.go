@@ -19,6 +19,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/secondaryconf"
 	"authd/internal/testenv"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -28,7 +29,7 @@ var transferredZones = []string{"p-dns.test", "p-dns.example"}
 // A secondaryLab is a cluster with real secondaries (Knot, BIND, NSD or PowerDNS) that transfer its
 // zones.
 type secondaryLab struct {
-	*cluster
+	*testbed.Cluster
 	secondaries     []*labSecondary
 	random          *rand.Rand
 	domains         []string
@@ -49,7 +50,7 @@ type labSecondary struct {
 // must have the same records as the nodes, and agree on which names do not exist.
 func TestSecondariesMatchPrimary(t *testing.T) {
 	testnet.RequirePrograms(t, testnet.SecondaryPrograms...)
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
@@ -71,7 +72,7 @@ func TestSecondariesMatchPrimary(t *testing.T) {
 
 	leader := f.killLeaderAndWrite()
 	f.waitPlatformZonesInSync("killing the leader")
-	f.startNodeAndWait(leader)
+	f.StartNode(leader)
 
 	f.rebuildFromBackup()
 	f.waitPlatformZonesInSync("a restore")
@@ -93,7 +94,7 @@ func TestSecondariesMatchPrimary(t *testing.T) {
 // changeDefaultPool edits the default pool, which changes the records of every domain.
 func (f *secondaryLab) changeDefaultPool() {
 	f.Helper()
-	f.mustRequest(f.runningNodes()[0], "PATCH", "/v1/pools/default?wait=propagated", map[string]any{
+	f.Request(f.runningNodes()[0], "PATCH", "/v1/pools/default?wait=propagated", map[string]any{
 		"spf": []string{"ip4:198.51.100.77"}, "spf_all": "-all",
 		"mx": []string{"5 mx2.p-dns.test."}, "tracking": []string{},
 		"dmarc_policy": "v=DMARC1; p=none; rua=mailto:dmarc@" + dmarcReportHost,
@@ -107,11 +108,11 @@ func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 	// Node 1 must stay up. All addresses are local in the lab, so every NOTIFY appears to come from
 	// node 1, and PowerDNS then queries only that node. In production, each node has its own
 	// address.
-	for leader = f.waitForLeader(1, 2); leader != 3; leader = f.waitForLeader(1, 2) {
-		f.killNode(leader)
-		f.startNodeAndWait(leader)
+	for leader = f.WaitForLeader(1, 2); leader != 3; leader = f.WaitForLeader(1, 2) {
+		f.KillNode(leader)
+		f.StartNode(leader)
 	}
-	f.killNode(leader)
+	f.KillNode(leader)
 	for range 10 {
 		f.makeRandomChange()
 	}
@@ -119,7 +120,7 @@ func (f *secondaryLab) killLeaderAndWrite() (leader int) {
 }
 
 // startWithSecondaries starts a cluster and one secondary of each supported implementation.
-func startWithSecondaries(l *lab) *secondaryLab {
+func startWithSecondaries(l *testnet.Lab) *secondaryLab {
 	f := startSecondaryLab(l)
 	for i, software := range secondaryconf.Software {
 		f.secondaries = append(f.secondaries,
@@ -129,24 +130,24 @@ func startWithSecondaries(l *lab) *secondaryLab {
 }
 
 // startSecondaryLab starts a cluster that has no secondaries yet.
-func startSecondaryLab(l *lab) *secondaryLab {
+func startSecondaryLab(l *testnet.Lab) *secondaryLab {
 	l.Helper()
-	f := &secondaryLab{random: rand.New(rand.NewPCG(1, 0)), clockOffsetFile: l.writeFile("clock", "0")}
+	f := &secondaryLab{random: rand.New(rand.NewPCG(1, 0)), clockOffsetFile: l.WriteFile("clock", "0")}
 	l.Setenv("AUTHD_LAB_CLOCK", f.clockOffsetFile)
-	f.cluster = l.startAuthdDev(l.buildAuthd("lab"))
-	f.runProgram("nft", "add table ip lab; add chain ip lab out { type nat hook output priority -100; }")
-	for i := range numLabNodes {
+	f.Cluster = testbed.StartCluster(l, testbed.Build(l, "lab"))
+	f.Run("nft", "add table ip lab; add chain ip lab out { type nat hook output priority -100; }")
+	for i := range testbed.NumNodes {
 		address := fmt.Sprintf("192.0.2.%d", 31+i)
 		for _, protocol := range []string{"udp", "tcp"} {
-			f.runProgram("nft", fmt.Sprintf("add rule ip lab out ip daddr %s %s dport 53 dnat to %s",
-				address, protocol, f.dnsAddr(i+1)))
+			f.Run("nft", fmt.Sprintf("add rule ip lab out ip daddr %s %s dport 53 dnat to %s",
+				address, protocol, f.DNSAddr(i+1)))
 		}
-		f.mustRequest(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1),
+		f.Request(1, "PATCH", fmt.Sprintf("/v1/nameservers/ns%d?force=true", i+1),
 			map[string]any{"addresses": []string{address}}, nil)
 	}
-	f.mustRequest(1, "PATCH", "/v1/zones/p-dns.example?wait=propagated",
+	f.Request(1, "PATCH", "/v1/zones/p-dns.example?wait=propagated",
 		map[string]any{"contact": "hostmaster.p-dns.example"}, nil)
-	f.createPoolsAndTenant("default")
+	f.AddPoolsAndTenant("default")
 	return f
 }
 
@@ -156,7 +157,7 @@ var tsigSecretPattern = regexp.MustCompile(`[A-Za-z0-9+/]{43}=`)
 // that authd prints. The options are further addresses or flags for that command.
 func (f *secondaryLab) addSecondary(name, software, address string, options ...string) *labSecondary {
 	f.Helper()
-	if out, err := f.runCLI(1, append([]string{"nameserver", "add", name, address}, options...)...); err != nil {
+	if out, err := f.TryCLI(1, append([]string{"nameserver", "add", name, address}, options...)...); err != nil {
 		f.Fatalf("adding %s: %v\n%s", name, err, out)
 	}
 	return f.startSecondary(name, software, address, options...)
@@ -165,19 +166,19 @@ func (f *secondaryLab) addSecondary(name, software, address string, options ...s
 // startSecondary starts a secondary that was already added with the given address and options.
 func (f *secondaryLab) startSecondary(name, software, address string, options ...string) *labSecondary {
 	f.Helper()
-	config, err := f.runCLI(1, "nameserver", "show", name, "--software", software)
+	config, err := f.TryCLI(1, "nameserver", "show", name, "--software", software)
 	secret := tsigSecretPattern.FindString(config)
 	if err != nil || secret == "" {
 		f.Fatalf("authd nameserver show %s = %v, want a configuration with a TSIG secret\n%s", name, err, config)
 	}
-	return &labSecondary{f.zonetestLab().StartSecondary(software, address, config),
+	return &labSecondary{f.StartSecondary(software, address, config),
 		name, software, "authd-" + name, secret}
 }
 
 // secondaryConfig returns the configuration that authd currently prints for s.
 func (f *secondaryLab) secondaryConfig(s *labSecondary) string {
 	f.Helper()
-	config, err := f.runCLI(1, "nameserver", "show", s.name, "--software", s.software)
+	config, err := f.TryCLI(1, "nameserver", "show", s.name, "--software", s.software)
 	if err != nil {
 		f.Fatalf("authd nameserver show %s: %v\n%s", s.name, err, config)
 	}
@@ -186,8 +187,8 @@ func (f *secondaryLab) secondaryConfig(s *labSecondary) string {
 
 // runningNodes returns the numbers of the nodes whose API responds.
 func (f *secondaryLab) runningNodes() (nodes []int) {
-	for i := 1; i <= numLabNodes; i++ {
-		if _, err := f.tryRequest(i, "GET", "/health", nil); err == nil {
+	for i := 1; i <= testbed.NumNodes; i++ {
+		if _, err := f.TryRequest(i, "GET", "/health", nil); err == nil {
 			nodes = append(nodes, i)
 		}
 	}
@@ -215,7 +216,7 @@ func (f *secondaryLab) makeRandomChange() {
 			f.tryChange("DELETE", "/v1/domains/"+f.popRandom(&f.domains)+"?reason=lab", nil)
 		case n < 5:
 			f.clockOffset += 3 * 3600
-			f.writeFile("clock", fmt.Sprint(f.clockOffset)) // so that keys become ready or expire
+			f.WriteFile("clock", fmt.Sprint(f.clockOffset)) // so that keys become ready or expire
 			f.tryChange("POST", "/v1/domains/"+f.domains[f.random.IntN(len(f.domains))]+"/rotate", nil)
 		case n < 6:
 			leak := api.StartEmergencyRequest{AllKeys: true, Reason: "lab"}
@@ -224,12 +225,12 @@ func (f *secondaryLab) makeRandomChange() {
 		case n < 9 || len(f.addedRecords) == 0:
 			name := fmt.Sprintf("r%d", f.random.IntN(40))
 			values := []string{fmt.Sprintf("text %d", f.random.Int()), `"two" "strings"`}[:1+f.random.IntN(2)]
-			if f.tryChange("PATCH", "/v1/records/"+apex, txtRecordBody(name, 60+f.random.IntN(1000), values...)) {
+			if f.tryChange("PATCH", "/v1/records/"+apex, testbed.SetTXTBody(name, 60+f.random.IntN(1000), values...)) {
 				f.addedRecords = append(f.addedRecords, name+" "+apex)
 			}
 		default:
 			name, apex, _ := strings.Cut(f.popRandom(&f.addedRecords), " ")
-			f.tryChange("PATCH", "/v1/records/"+apex+"?reason=lab", txtRecordBody(name, 60))
+			f.tryChange("PATCH", "/v1/records/"+apex+"?reason=lab", testbed.SetTXTBody(name, 60))
 		}
 	}
 }
@@ -245,19 +246,19 @@ func (f *secondaryLab) popRandom(list *[]string) string {
 // tryChange sends a write, retrying on server errors, and reports whether the API accepted it.
 func (f *secondaryLab) tryChange(method, path string, body any) bool {
 	f.Helper()
-	var r *apiResponse
+	var r *testbed.Response
 	key := fmt.Sprintf("change %d", f.random.Uint64()) // makes retries safe, even if a killed node received the request
-	f.eventually(labSettleTimeout, method+" "+path, func() (err error) {
-		r, err = f.tryRequestWithIdempotencyKey(f.runningNodes()[0], key, method, path, body)
-		if err == nil && r.status >= 500 {
-			err = errors.New(string(r.body)) // probably no leader
+	f.Eventually(testbed.Timeout, method+" "+path, func() (err error) {
+		r, err = f.TryRequest(f.runningNodes()[0], method, path, body, "Idempotency-Key", key)
+		if err == nil && r.Status >= 500 {
+			err = errors.New(string(r.Body)) // probably no leader
 		}
 		return err
 	})
-	if r.status/100 == 2 {
+	if r.Status/100 == 2 {
 		f.numChanges++
 	}
-	return r.status/100 == 2
+	return r.Status/100 == 2
 }
 
 // waitPlatformZonesInSync waits until every secondary has the nodes' serials, and compares the
@@ -268,7 +269,7 @@ func (f *secondaryLab) waitPlatformZonesInSync(after string) {
 	node := f.runningNodes()[0]
 	for _, s := range f.secondaries {
 		for _, apex := range transferredZones {
-			f.eventually(labSettleTimeout, fmt.Sprintf("after %s, %s of %s", after, apex, s.software), func() error {
+			f.Eventually(testbed.Timeout, fmt.Sprintf("after %s, %s of %s", after, apex, s.software), func() error {
 				return f.compareZone(node, s, apex)
 			})
 		}
@@ -282,14 +283,14 @@ func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error
 	if !s.IsRunning() {
 		return fmt.Errorf("the secondary exited: %w", testnet.ErrStopWaiting)
 	}
-	want, err := testnet.QuerySerial(f.dnsAddr(node), apex)
+	want, err := testnet.QuerySerial(f.DNSAddr(node), apex)
 	serial, err2 := testnet.QuerySerial(s.Address+":53", apex)
 	if err := errors.Join(err, err2); err != nil {
 		return err
 	}
 	var nodeRecords, secondaryRecords map[string]bool
 	if serial == want {
-		want, nodeRecords, err = testnet.TransferZone(f.dnsAddr(node), apex, s.tsigKeyName, s.tsigSecret)
+		want, nodeRecords, err = testnet.TransferZone(f.DNSAddr(node), apex, s.tsigKeyName, s.tsigSecret)
 		serial, secondaryRecords, err2 = testnet.TransferZone(s.Address+":53", apex, s.tsigKeyName, s.tsigSecret)
 		if err := errors.Join(err, err2); err != nil {
 			return err
@@ -300,7 +301,7 @@ func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error
 	}
 	if maps.Equal(nodeRecords, secondaryRecords) {
 		err := f.compareSampledNames(node, s, apex, nodeRecords)
-		current, serialErr := testnet.QuerySerial(f.dnsAddr(node), apex)
+		current, serialErr := testnet.QuerySerial(f.DNSAddr(node), apex)
 		if err != nil && (current != want || serialErr != nil) {
 			return fmt.Errorf("the serial changed from %d to %d during the comparison (%v)", want, current, serialErr)
 		}
@@ -326,15 +327,15 @@ func (f *secondaryLab) compareZone(node int, s *labSecondary, apex string) error
 func (f *secondaryLab) checkSeparateNotifyAddress() {
 	f.Helper()
 	s := f.secondaries[0]
-	f.runProgram("nft", "add rule ip lab out ip daddr 192.0.2.99 udp dport 53 counter dnat to "+s.Address)
-	if out, err := f.runCLI(1, "nameserver", "set", s.name, s.Address, "--notify-addresses", "192.0.2.99"); err != nil {
+	f.Run("nft", "add rule ip lab out ip daddr 192.0.2.99 udp dport 53 counter dnat to "+s.Address)
+	if out, err := f.TryCLI(1, "nameserver", "set", s.name, s.Address, "--notify-addresses", "192.0.2.99"); err != nil {
 		f.Fatalf("authd nameserver set --notify-addresses: %v\n%s", err, out)
 	}
 	f.makeRandomChange()
 	f.waitPlatformZonesInSync("a NOTIFY to the separate address of " + s.software)
 	// An earlier NOTIFY may have made the secondary transfer the change already.
-	f.eventually(labSettleTimeout, "a packet at the notify address", func() error {
-		rules := f.runProgram("nft", "list", "chain", "ip", "lab", "out")
+	f.Eventually(testbed.Timeout, "a packet at the notify address", func() error {
+		rules := f.Run("nft", "list", "chain", "ip", "lab", "out")
 		if strings.Contains(rules, "counter packets 0 ") {
 			return fmt.Errorf("the notify address received 0 packets, want at least 1:\n%s", rules)
 		}
@@ -347,12 +348,12 @@ func (f *secondaryLab) checkSeparateNotifyAddress() {
 func (f *secondaryLab) checkUnsignedAXFRLoggedOnce() {
 	f.Helper()
 	for range 5 {
-		r, err := queryDNS("tcp", f.dnsAddr(1), transferredZones[0], dns.TypeAXFR)
+		r, err := testbed.Query("tcp", f.DNSAddr(1), transferredZones[0], dns.TypeAXFR)
 		if err != nil || r.Rcode != dns.RcodeRefused {
 			f.Fatalf("unsigned AXFR = %v, %v, want REFUSED", r, err)
 		}
 	}
-	log, err := os.ReadFile(filepath.Join(f.dir, "node-1", "log"))
+	log, err := os.ReadFile(filepath.Join(f.DataDir, "node-1", "log"))
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -366,7 +367,7 @@ func (f *secondaryLab) overflowIXFRHistory() {
 	f.Helper()
 	const history = 1000 // the limit in package cluster
 	for i := range history + 10 {
-		f.mustRequest(1, "PATCH", "/v1/records/p-dns.test", txtRecordBody("busy", 60, fmt.Sprint(i)), nil)
+		f.Request(1, "PATCH", "/v1/records/p-dns.test", testbed.SetTXTBody("busy", 60, fmt.Sprint(i)), nil)
 	}
 }
 
@@ -374,29 +375,29 @@ func (f *secondaryLab) overflowIXFRHistory() {
 // machines.
 func (f *secondaryLab) rebuildFromBackup() {
 	f.Helper()
-	backup := filepath.Join(f.lab.dir, "backup")
-	if out, err := f.runCLI(1, "backup", "save", backup); err != nil {
+	backup := filepath.Join(f.Dir, "backup")
+	if out, err := f.TryCLI(1, "backup", "save", backup); err != nil {
 		f.Fatalf("saving: %v\n%s", err, out)
 	}
 	f.makeRandomChange() // not in the backup
 	f.waitPlatformZonesInSync("the last change before a restore")
-	f.killAll(1, 2, 3)
+	f.KillAll(1, 2, 3)
 	run := func(args ...string) string { // as root on the first node
 		f.Helper()
-		cmd := exec.Command(f.binary, args...)
+		cmd := exec.Command(f.Binary, args...)
 		cmd.Env = append(os.Environ(), "AUTHD_YES=true", "AUTHD_ADDR=unix:node-1/api.sock")
-		cmd.Dir = f.dir
+		cmd.Dir = f.DataDir
 		out, err := cmd.CombinedOutput()
 		if err != nil {
 			f.Fatalf("authd %s: %v\n%s", strings.Join(args, " "), err, out)
 		}
 		return string(out)
 	}
-	config := func(i int) string { return filepath.Join(f.dir, fmt.Sprintf("node-%d.toml", i)) }
+	config := func(i int) string { return filepath.Join(f.DataDir, fmt.Sprintf("node-%d.toml", i)) }
 	run("init", "--restore", backup, "--replace", "--no-start",
-		"--config", config(1), "--recovery-file", filepath.Join(f.dir, "recovery.key"))
-	f.startNodeAndWait(1)
-	f.token = regexp.MustCompile(`authd_\S+`).FindString(run("token", "add", "--role", "admin", "--never-expires"))
+		"--config", config(1), "--recovery-file", filepath.Join(f.DataDir, "recovery.key"))
+	f.StartNode(1)
+	f.Token = regexp.MustCompile(`authd_\S+`).FindString(run("token", "add", "--role", "admin", "--never-expires"))
 	for _, i := range []int{2, 3} {
 		text, err := os.ReadFile(config(i))
 		if err != nil {
@@ -405,7 +406,7 @@ func (f *secondaryLab) rebuildFromBackup() {
 		address := regexp.MustCompile(`\[peer\]\nlisten = "(.*)"`).FindStringSubmatch(string(text))[1]
 		join := strings.Fields(regexp.MustCompile(`authd join .*`).FindString(run("node", "add", address)))[1:]
 		run(append(join, "--replace", "--no-start", "--config", config(i))...)
-		f.startNodeAndWait(i)
+		f.StartNode(i)
 	}
 }
 
@@ -413,11 +414,11 @@ func (f *secondaryLab) rebuildFromBackup() {
 // recover".
 func (f *secondaryLab) recoverFromNode1() {
 	f.Helper()
-	f.killAll(1, 2, 3)
-	out, err := exec.Command(f.binary, "node", "recover", "--config", filepath.Join(f.dir, "node-1.toml"),
+	f.KillAll(1, 2, 3)
+	out, err := exec.Command(f.Binary, "node", "recover", "--config", filepath.Join(f.DataDir, "node-1.toml"),
 		"--reason", "lab", "--confirm-dns-moved", "--yes").CombinedOutput()
 	if err != nil {
 		f.Fatalf("recovering: %v\n%s", err, out)
 	}
-	f.startNodeAndWait(1)
+	f.StartNode(1)
 }

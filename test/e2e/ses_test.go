@@ -12,24 +12,26 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // TestSESExampleFollowsRealFeed runs examples/ses against real nodes. The example's own tests have
 // a stricter SES, and the cases that take days.
 func TestSESExampleFollowsRealFeed(t *testing.T) {
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	l.runProgram("go", "-C", "../../examples", "build", "-buildvcs=false", "-o", l.dir, "./ses")
+	l.Run("go", "-C", "../../examples", "build", "-buildvcs=false", "-o", l.Dir, "./ses")
 	l.Setenv("AUTHD_LAB_SIGNING", "1")
-	c := l.startAuthdDev(l.buildAuthd("lab"))
-	c.createPoolsAndTenant("default")
-	c.addDomain(delegatedDomain, "delegated")
-	c.addDomain(cnameDomain, "cname")
+	c := testbed.StartCluster(l, testbed.Build(l, "lab"))
+	c.AddPoolsAndTenant("default")
+	c.AddDomain(testbed.DelegatedDomain, "delegated")
+	c.AddDomain(testbed.CNAMEDomain, "cname")
 	var token struct{ Secret string }
 	request := map[string]any{"role": "signer", "enforces_from": true}
-	c.mustRequest(1, "POST", "/v1/tokens?wait=propagated", request, &token)
+	c.Request(1, "POST", "/v1/tokens?wait=propagated", request, &token)
 
 	var mu sync.Mutex // guards signs
 	signs := map[string]bool{}
@@ -58,18 +60,18 @@ func TestSESExampleFollowsRealFeed(t *testing.T) {
 	}))
 	defer ses.Close()
 	cmd := exec.Command("./ses")
-	cmd.Dir = l.dir
+	cmd.Dir = l.Dir
 	cmd.Env = []string{
-		"HOME=" + l.dir, "AUTHD_ADDR=" + c.apiURL(1), "AUTHD_TOKEN=" + token.Secret, "SSL_CERT_FILE=" + c.caFile(),
+		"HOME=" + l.Dir, "AUTHD_ADDR=" + c.APIURL(1), "AUTHD_TOKEN=" + token.Secret, "SSL_CERT_FILE=" + c.CAFile(),
 		"AWS_ENDPOINT_URL=" + ses.URL, "AWS_REGION=eu-central-1", "AWS_ACCESS_KEY_ID=a", "AWS_SECRET_ACCESS_KEY=b",
 	}
-	l.startProcess("ses", cmd)
+	l.Start("ses", cmd)
 	waitForSigning := func(want bool) {
 		t.Helper()
-		l.eventually(labSettleTimeout, "SES to follow", func() error {
+		l.Eventually(testbed.Timeout, "SES to follow", func() error {
 			mu.Lock()
 			defer mu.Unlock()
-			if len(signs) != 2 || signs[delegatedDomain] != want || signs[cnameDomain] != want {
+			if len(signs) != 2 || signs[testbed.DelegatedDomain] != want || signs[testbed.CNAMEDomain] != want {
 				return fmt.Errorf("signing = %v, want %t for two domains", signs, want)
 			}
 			return nil
@@ -77,10 +79,10 @@ func TestSESExampleFollowsRealFeed(t *testing.T) {
 	}
 	waitForSigning(true)
 	var status api.Status
-	c.mustRequest(1, "GET", "/v1/status", nil, &status)
+	c.Request(1, "GET", "/v1/status", nil, &status)
 	if len(status.Signers) != 1 || status.Signers[0].State != api.SignerCurrent {
 		t.Errorf("signers = %+v, want one that follows the feed, so that its silence would page", status.Signers)
 	}
-	c.mustRequest(1, "PATCH", "/v1/tenants/acme", map[string]any{"suspended": true}, nil)
+	c.Request(1, "PATCH", "/v1/tenants/acme", map[string]any{"suspended": true}, nil)
 	waitForSigning(false)
 }

@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -31,8 +33,8 @@ func TestRunbookUnderSystemd(t *testing.T) {
 	requireSystemd(t)
 	testnet.RequirePrograms(t, "prometheus", "/usr/lib/python3/dist-packages/spf.py")
 	t.Run("OnlyNodeMoves", func(t *testing.T) {
-		if l := enterLab(t); l != nil {
-			l.makeRelease("packages")
+		if l := testnet.EnterLab(t); l != nil {
+			makeRelease(l, "packages")
 			startDisasterLab(l, machine1).runWithMail((*disasterLab).moveOnlyNode)
 		}
 	})
@@ -53,11 +55,11 @@ func TestRunbookUnderSystemd(t *testing.T) {
 		{"KEKLost", (*disasterLab).loseKEK},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			l := enterLab(t)
+			l := testnet.EnterLab(t)
 			if l == nil {
 				return
 			}
-			l.makeRelease("packages")
+			makeRelease(l, "packages")
 			startDisasterLab(l, machine1, machine2, machine3).runWithMail(test.run)
 		})
 	}
@@ -69,13 +71,13 @@ func (d *disasterLab) silenceMailServer() {
 	d.step(mailMachine, `sed -i 's/^# metrics_listen/metrics_listen/' /etc/authd-dns-agent/agent.toml
 systemctl restart authd-dns-agent`)
 	d.shell(machine1, "authd token add --role metrics --save metrics.token")
-	d.runProgram("sh", "-ec", `cp $1 $0/authd.token; cp $2 $0/authd-ca.pem; cp ../../deploy/alerts.yml $0/authd-alerts.yml
+	d.Run("sh", "-ec", `cp $1 $0/authd.token; cp $2 $0/authd-ca.pem; cp ../../deploy/alerts.yml $0/authd-alerts.yml
 { echo 'global: {scrape_interval: 10s, evaluation_interval: 10s}'; cat ../../deploy/prometheus.yml; } >$0/prometheus.yml`,
-		d.dir, d.diskPath(machine1, "metrics.token"), d.diskPath(machine1, "/etc/authd-dns/ca.pem"))
-	prometheus := exec.Command(d.requiredProgramPath("prometheus"),
+		d.Dir, d.diskPath(machine1, "metrics.token"), d.diskPath(machine1, "/etc/authd-dns/ca.pem"))
+	prometheus := exec.Command(d.ProgramPath("prometheus"),
 		"--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", "--web.listen-address=127.0.0.1:9090")
-	prometheus.Dir = d.dir
-	d.startProcess("prometheus", prometheus)
+	prometheus.Dir = d.Dir
+	d.Start("prometheus", prometheus)
 	d.awaitSeries("up == 1", 4)
 
 	d.isMailHeld = true
@@ -89,7 +91,8 @@ systemctl restart authd-dns-agent`)
 	d.awaitSeries(`count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h])`, 1)
 
 	d.isMailHeld = false
-	d.step(mailMachine, d.openProcedure(runbookPath, "### Postfix defers all mail").next("restart authd-dns-agent"))
+	d.step(mailMachine, openProcedure(d.Lab, runbookPath,
+		"### Postfix defers all mail").next("restart authd-dns-agent"))
 	d.awaitSeries("up == 1", 4)
 	d.awaitSeries(`authd_issue{severity="critical"} > 0`, 0)
 	d.checkPlatform(machine1, machine2, machine3)
@@ -98,7 +101,7 @@ systemctl restart authd-dns-agent`)
 // awaitSeries waits until Prometheus answers a query with n time series.
 func (d *disasterLab) awaitSeries(query string, n int) {
 	d.Helper()
-	d.eventually(15*time.Minute, query, func() error {
+	d.Eventually(15*time.Minute, query, func() error {
 		time.Sleep(time.Second) // Prometheus has new results only every few seconds
 		resp, err := http.Get("http://127.0.0.1:9090/api/v1/query?query=" + url.QueryEscape(query))
 		if err != nil {
@@ -123,7 +126,7 @@ func (d *disasterLab) awaitSeries(query string, n int) {
 // burst of changes must arrive in full, although journald's own limit is far lower.
 func (d *disasterLab) keepAuditLog() {
 	nodes := []string{machine1, machine2, machine3}
-	p := d.openProcedure(operationsDocPath, "## Keep the audit log")
+	p := openProcedure(d.Lab, operationsDocPath, "## Keep the audit log")
 	p.next("msg=audit") // sample output
 	configure, check := p.next("journald.conf.d"), p.next("--disk-usage")
 	for _, address := range nodes {
@@ -135,7 +138,7 @@ systemctl restart systemd-journald
 for i in $(seq 200); do authd tenant add burst-$i >/dev/null; done`)
 	d.waitOnMachine(`n=$(journalctl -D /var/log/journal -u authd-dns -o cat | grep -c 'msg=audit .* tenant=burst-'); [ $n = 200 ]`)
 
-	p = d.openProcedure(operationsDocPath, "### Ask which token fetched a key")
+	p = openProcedure(d.Lab, operationsDocPath, "### Ask which token fetched a key")
 	query := p.next("grep")
 	p.next("msg=") // sample output
 	p.next("jq")   // TestGuideFindsKeyDeliveries runs it
@@ -149,7 +152,7 @@ for i in $(seq 200); do authd tenant add burst-$i >/dev/null; done`)
 // stealKeys runs each case of "A key was stolen".
 func (d *disasterLab) stealKeys() {
 	stolen := d.checkMail()
-	p := d.openProcedure(theftPath, "### The key of one domain")
+	p := openProcedure(d.Lab, theftPath, "### The key of one domain")
 	rotate, rotateShared := p.next("start-emergency "+delegatedCustomer), p.next("--all-holders")
 	d.step(machine1, rotate)
 	d.step(machine2, strings.ReplaceAll(rotate, delegatedCustomer, cnameCustomer))
@@ -157,7 +160,7 @@ func (d *disasterLab) stealKeys() {
 
 	stolen = d.checkMail()
 	d.shell(machine1, "authd token add --role signer --enforces-from --note mx-2 --save second.token")
-	p = d.openProcedure(theftPath, "### A mail server or its token",
+	p = openProcedure(d.Lab, theftPath, "### A mail server or its token",
 		exampleTokenID, d.tokenID(machine1, "mx-1"), "7d41e6b09c2a35f8", d.tokenID(machine1, "mx-2"))
 	d.isMailHeld = true
 	d.step(machine1, p.next("revoke-compromised"))
@@ -170,7 +173,7 @@ func (d *disasterLab) stealKeys() {
 	d.shell(machine1, `authd token add --role admin --note stolen --save admin.token
 AUTHD_ADDR=https://127.0.0.1:8301 AUTHD_CA_FILE=/etc/authd-dns/ca.pem AUTHD_TOKEN_FILE=admin.token \
     authd token add --role signer --enforces-from --note thief --save thief.token`)
-	p = d.openProcedure(theftPath, "### An admin token",
+	p = openProcedure(d.Lab, theftPath, "### An admin token",
 		exampleTokenID, d.tokenID(machine1, "stolen"), "2027-01-31T08:00:00Z", theft.UTC().Format(time.RFC3339))
 	d.checkOutput(d.step(machine1, p.next("authd token list")), "thief")
 	d.step(machine1, p.next("--created-since")+"authd token list >tokens; ! grep -E 'stolen|thief' tokens")
@@ -178,7 +181,7 @@ AUTHD_ADDR=https://127.0.0.1:8301 AUTHD_CA_FILE=/etc/authd-dns/ca.pem AUTHD_TOKE
 	d.checkPlatform(machine1, machine2, machine3)
 
 	// Two more domains share an imported key. Only their customers could revoke it, so this comes last.
-	d.runProgram("openssl", "genrsa", "-out", d.diskPath(machine1, "shared.pem"), "2048")
+	d.Run("openssl", "genrsa", "-out", d.diskPath(machine1, "shared.pem"), "2048")
 	d.shell(machine1, `printf '%s\n' tenant,domain,mode,key_file,selector acme,{one,two}.acme.example,cname,shared.pem,s1 >shared.csv
 authd domain import shared.csv`)
 	d.checkOutput(d.step(machine1, strings.ReplaceAll(rotateShared, cnameCustomer, "one.acme.example")), " of 2 domains")
@@ -192,7 +195,7 @@ func (d *disasterLab) tokenID(node, note string) string {
 
 func (d *disasterLab) replaceSignerToken(node string) {
 	d.Helper()
-	p := d.openProcedure(theftPath, "### Replace a mail server's token")
+	p := openProcedure(d.Lab, theftPath, "### Replace a mail server's token")
 	d.shell(node, p.next("authd token add"))
 	d.copyFiles(node, mailMachine, "signer.token", "/etc/authd-dns/ca.pem")
 	d.step(mailMachine, p.next("authd agent check"))
@@ -203,13 +206,13 @@ const noRotationRunsScript = `list=$(authd rotation list); echo "$list"; [[ $lis
 
 // awaitNewKeys skips time until all rotations have finished, and waits until the mail server has
 // stopped using the keys of the old messages.
-func (d *disasterLab) awaitNewKeys(old map[string]receivedMessage) {
+func (d *disasterLab) awaitNewKeys(old map[string]testbed.Message) {
 	d.Helper()
 	d.skipUntil(machine1, noRotationRunsScript)
-	d.eventually(labSettleTimeout, "mail with new keys", func() error {
+	d.Eventually(testbed.Timeout, "mail with new keys", func() error {
 		for domain, r := range d.checkMail() {
-			if slices.Equal(r.signingKeyNames, old[domain].signingKeyNames) {
-				return fmt.Errorf("%s still signs", r.signingKeyNames)
+			if slices.Equal(r.KeyNames, old[domain].KeyNames) {
+				return fmt.Errorf("%s still signs", r.KeyNames)
 			}
 		}
 		return nil
@@ -218,20 +221,20 @@ func (d *disasterLab) awaitNewKeys(old map[string]receivedMessage) {
 
 // checkKeysAreRevoked skips time until the status says that an emergency is over. Receivers must then
 // reject the messages that were signed with the stolen keys.
-func (d *disasterLab) checkKeysAreRevoked(stolen map[string]receivedMessage) {
+func (d *disasterLab) checkKeysAreRevoked(stolen map[string]testbed.Message) {
 	d.Helper()
 	d.awaitNewKeys(stolen)
 	d.skipUntil(machine1, `status=$(authd status || [ $? = 3 ]); echo "$status"; [[ $status != *compromised_keys* ]]`)
 	for _, r := range stolen {
-		if err := d.dkimpy.verify(r.text); !isKeyRejection(err) {
-			d.Errorf("dkimpy's error for the stolen key %s = %v, want an invalid signature", r.signingKeyNames, err)
+		if _, err := d.dkimpy.Verify(r.Text); !errors.Is(err, testbed.ErrBadSignature) {
+			d.Errorf("dkimpy's error for the stolen key %s = %v, want an invalid signature", r.KeyNames, err)
 		}
 	}
 }
 
 func (d *disasterLab) compromiseNode() {
 	stolen := d.checkMail()
-	p := d.openProcedure(theftPath, "## A node was compromised")
+	p := openProcedure(d.Lab, theftPath, "## A node was compromised")
 	stop := p.next("systemctl stop")
 	for _, address := range []string{machine3, machine2, machine1} {
 		d.step(address, stop)
@@ -261,7 +264,7 @@ func (d *disasterLab) checkOutput(out, want string) {
 // tellClients gives the mail server the addresses of three nodes.
 func (d *disasterLab) tellClients(first, second, third string) {
 	d.Helper()
-	p := d.openProcedure(recoveryPath, "### Tell the clients about new nodes",
+	p := openProcedure(d.Lab, recoveryPath, "### Tell the clients about new nodes",
 		machine1, first, machine3, second, machine5, third)
 	d.step(mailMachine, p.next("agent.toml"))
 }
@@ -279,7 +282,7 @@ func (d *disasterLab) growFrom(node string) (nodes []string) {
 
 func (d *disasterLab) loseNode() {
 	d.cutPower(machine2)
-	p := d.openProcedure(recoveryPath, "## A node is lost")
+	p := openProcedure(d.Lab, recoveryPath, "## A node is lost")
 	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")))
 	d.addMachine(machine5)
 	d.join(machine5, d.step(machine1, p.next("authd node add")))
@@ -291,7 +294,7 @@ func (d *disasterLab) loseNode() {
 func (d *disasterLab) loseQuorum() {
 	d.cutPower(machine2)
 	d.cutPower(machine3)
-	p := d.openProcedure(recoveryPath, "## Quorum is lost")
+	p := openProcedure(d.Lab, recoveryPath, "## Quorum is lost")
 	d.step(machine1, strings.Replace(p.next("authd node recover"), "recover", "recover --yes", 1))
 	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")))
 	d.growAndCheck(machine1)
@@ -306,7 +309,7 @@ func (d *disasterLab) growAndCheck(node string) {
 }
 
 func (d *disasterLab) moveNode() {
-	p := d.openProcedure(recoveryPath, "## A node moves to another address")
+	p := openProcedure(d.Lab, recoveryPath, "## A node moves to another address")
 	d.addMachine(machine5)
 	d.join(machine5, d.step(machine1, p.next("authd node add")))
 	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")+"authd zone check"))
@@ -318,13 +321,13 @@ func (d *disasterLab) moveNode() {
 }
 
 func (d *disasterLab) moveOnlyNode() {
-	p := d.openProcedure(recoveryPath, "### The only node moves")
+	p := openProcedure(d.Lab, recoveryPath, "### The only node moves")
 	d.addMachine(machine4)
 	d.join(machine4, d.step(machine1, p.next("authd node add")))
 	d.updateRegistrar(d.step(machine1, "set +e\n"+p.next("authd nameserver set")+"true"))
-	d.runAgentCommands(d.readRestoreGuide().pointAgent + "systemctl restart authd-dns-agent\nauthd agent check")
+	d.runAgentCommands(readRestoreGuide(d.Lab).pointAgent + "systemctl restart authd-dns-agent\nauthd agent check")
 	d.copyFiles(machine1, machine4, "authd-recovery.key")
-	backup := commandsInSection(d.lab, installDocPath, "### Backups on a second machine")
+	backup := commandsInSection(d.Lab, installDocPath, "### Backups on a second machine")
 	key := regexp.MustCompile("age1.*").FindString(d.shell(machine4, backup[0]))
 	d.shell(machine4, strings.ReplaceAll(strings.Join(backup[1:], "\n"), "age1…", key))
 	d.skipTime(48 * time.Hour)
@@ -333,7 +336,7 @@ func (d *disasterLab) moveOnlyNode() {
 	for attempt := 1; ; attempt++ {
 		d.shell(machine1, fmt.Sprint("authd tenant add last-", attempt))
 		index := regexp.MustCompile("applied index.*").FindString(d.shell(machine1, stop))
-		if !d.lacksChanges(d.statusJSON(machine4), index) {
+		if !lacksChanges(d.Lab, d.statusJSON(machine4), index) {
 			break
 		}
 		if attempt == maxStopAttempts {
@@ -372,9 +375,9 @@ type restoreGuide struct {
 	pointAgent, startAgent, add, check                         string
 }
 
-func (l *lab) readRestoreGuide() restoreGuide {
+func readRestoreGuide(l *testnet.Lab) restoreGuide {
 	l.Helper()
-	p := l.openProcedure(recoveryPath, "### Restore a backup")
+	p := openProcedure(l, recoveryPath, "### Restore a backup")
 	return restoreGuide{
 		verify:           p.next("authd backup verify"),
 		stop:             p.next("systemctl disable"),
@@ -400,14 +403,14 @@ func (d *disasterLab) stopAllButLeader(g restoreGuide) (leader, stopped string) 
 	d.Helper()
 	for range maxStopAttempts {
 		d.step(machine3, g.stop)
-		leader, stopped = d.awaitLeadingNameServer(func() string {
+		leader, stopped = awaitLeadingNameServer(d.Lab, func() string {
 			return d.on(machine1).runOnMachine(strings.TrimSpace(g.status) + " -o json 2>/dev/null || true")
 		})
 		d.shell(stopped, g.stop)
 		d.checkStaysStopped(stopped)
 		printed := []string{d.shell(stopped, g.index), d.shell(machine3, g.index)}
-		if !d.lacksChanges(d.statusJSON(leader), printed...) {
-			d.checkFinalBackup(d.step(leader, "set +e\n"+g.save))
+		if !lacksChanges(d.Lab, d.statusJSON(leader), printed...) {
+			checkFinalBackup(d.Lab, d.step(leader, "set +e\n"+g.save))
 			return leader, stopped
 		}
 		d.shell(stopped, "systemctl enable --now authd-dns")
@@ -440,7 +443,7 @@ nft add chain inet calls input '{ type filter hook input priority 0; }'
 nft add rule inet calls input ip saddr `+oldNode+` tcp dport 7301 counter`)
 	d.waitOnMachine("nft list table inet calls | grep -E 'packets [0-9]{3,}'")
 	d.runOnMachine("nft delete table inet calls; authd tenant add beside-old")
-	if r, err := queryDNS("tcp", oldNode+":53", "p.acme.example.", dns.TypeSOA); err != nil || len(r.Answer) != 1 {
+	if r, err := testbed.Query("tcp", oldNode+":53", "p.acme.example.", dns.TypeSOA); err != nil || len(r.Answer) != 1 {
 		d.Errorf("SOA at the old node = %v, %v; want one record", r, err)
 	}
 }
@@ -461,7 +464,7 @@ func (d *disasterLab) restore() {
 	d.saveBackupAndRotate()
 	d.step(machine1, "authd record set mistake.p.acme.example TXT oops")
 	d.copyFiles(machine1, machine2, "last.snapshot", "authd-recovery.key")
-	g := d.readRestoreGuide()
+	g := readRestoreGuide(d.Lab)
 	d.checkOutput(d.step(machine2, g.verify), "intact")
 	oldLeader, first := d.stopAllButLeader(g)
 	d.isMailHeld = true
@@ -494,7 +497,7 @@ func (d *disasterLab) restore() {
 // too.
 func (d *disasterLab) goBack(g restoreGuide, printed map[string]string, nodes ...string) {
 	d.Helper()
-	p := d.openProcedure(recoveryPath, "### Go back to the old data")
+	p := openProcedure(d.Lab, recoveryPath, "### Go back to the old data")
 	swap, downgrade, start := p.next("set-aside"), p.next("--allow-downgrades"), p.next("systemctl enable")
 	d.isMailHeld = true
 	d.step(mailMachine, g.hold)
@@ -525,7 +528,7 @@ func (d *disasterLab) loseAllNodes(holdMail string) {
 // checkMessage saves a message on a node, and runs the command that checks it.
 func (d *disasterLab) checkMessage(node, command string) {
 	d.Helper()
-	if err := os.WriteFile(d.diskPath(node, "message.eml"), d.checkMail()[cnameCustomer].text, 0o600); err != nil {
+	if err := os.WriteFile(d.diskPath(node, "message.eml"), d.checkMail()[cnameCustomer].Text, 0o600); err != nil {
 		d.Fatal(err)
 	}
 	d.address = node
@@ -534,7 +537,7 @@ func (d *disasterLab) checkMessage(node, command string) {
 
 func (d *disasterLab) restoreAfterLosingNodes() {
 	d.saveBackupAndRotate()
-	g := d.readRestoreGuide()
+	g := readRestoreGuide(d.Lab)
 	d.loseAllNodes(g.hold)
 	d.copyFiles(machine1, machine4, "last.snapshot")
 	d.checkOutput(d.step(machine4, g.verify), "intact")
@@ -548,7 +551,7 @@ func (d *disasterLab) loseEverything() {
 	idOf := func(domain string) string {
 		return regexp.MustCompile(`[a-z2-7]{26}`).FindString(d.shell(machine1, "authd domain show "+domain))
 	}
-	p := d.openProcedure(recoveryPath, "### Everything is lost",
+	p := openProcedure(d.Lab, recoveryPath, "### Everything is lost",
 		"snhw5kq2dj3zt6mfx4cpeb7rua", idOf(delegatedCustomer), "b6yt3xw7gq2lhd5ufr4kmz2jce", idOf(cnameCustomer),
 		"default,customer.example", "default,"+delegatedCustomer)
 	d.loseAllNodes(p.next("systemctl stop"))
@@ -572,7 +575,7 @@ func (d *disasterLab) loseKEK() {
 	for _, address := range old {
 		d.step(address, "rm /etc/authd-dns/kek")
 	}
-	p := d.openProcedure(operationsDocPath, "### If every copy is lost")
+	p := openProcedure(d.Lab, operationsDocPath, "### If every copy is lost")
 	d.step(machine1, p.next("authd backup save"))
 	d.addMachine(machine4)
 	d.copyFiles(machine1, machine4, "last.snapshot")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -20,11 +21,11 @@ import (
 // [TestRunbookUnderSystemd] has a separate mail server instead.
 func TestPackageUnderSystemd(t *testing.T) {
 	requireSystemd(t)
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	l.makeReleaseWithTags("packages", "")
+	makeReleaseWithTags(l, "packages", "")
 	env := newSystemdEnv(l)
 	env.startFreshMachine(env.address)
 	env.runOnMachine(holdOutgoingMailScript)
@@ -66,7 +67,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 // recoverFromCompromise follows the runbook on the current machine, and joins the others again. It
 // returns the last command instead of running it, because new DKIM keys wait for caches to expire.
 func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string) {
-	commands := commandsInSection(env.lab, theftPath, "### 1. Recover one node")
+	commands := commandsInSection(env.Lab, theftPath, "### 1. Recover one node")
 	stop, rebuild, start := commands[0], commands[1], commands[2]
 	for _, address := range others {
 		env.on(address).runOnMachine(stop)
@@ -78,11 +79,11 @@ func (env *freshHostEnv) recoverFromCompromise(others ...string) (rotate string)
 		env.on(address).runOnMachine(hasNoAgentScript)
 	}
 	env.waitForThreeHealthyVoters()
-	replace := strings.Join(commandsInSection(env.lab, theftPath, "### Replace a mail server's token"), "\n")
+	replace := strings.Join(commandsInSection(env.Lab, theftPath, "### Replace a mail server's token"), "\n")
 	env.runOnMachine("cd /root; cp /etc/authd-dns/ca.pem .\n" + strings.ReplaceAll(replace, "192.0.2.25", env.address))
-	env.runOnMachine(strings.Join(commandsInSection(env.lab, theftPath, "### 4. Replace the other credentials"), "\n"))
+	env.runOnMachine(strings.Join(commandsInSection(env.Lab, theftPath, "### 4. Replace the other credentials"), "\n"))
 	env.checkMailIsSigned()
-	return commandsInSection(env.lab, theftPath, "### 5. Rotate all keys")[0]
+	return commandsInSection(env.Lab, theftPath, "### 5. Rotate all keys")[0]
 }
 
 // on returns a copy of env whose current machine has the given address.
@@ -95,7 +96,7 @@ func (env *freshHostEnv) on(address string) *freshHostEnv {
 // waitOnMachine repeats shell commands on the current machine until they succeed.
 func (env *freshHostEnv) waitOnMachine(commands string) {
 	env.Helper()
-	env.eventually(labSettleTimeout, commands, func() error {
+	env.Eventually(testbed.Timeout, commands, func() error {
 		if out, err := env.machineCommand("bash", "-ec", commands).CombinedOutput(); err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
@@ -118,7 +119,8 @@ func (env *freshHostEnv) waitForHealthyVoters(n int) {
 const holdOutgoingMailScript = "postconf -e myhostname=mail.acme.example inet_protocols=ipv4 defer_transports=smtp; " +
 	"systemctl restart postfix postfix@-"
 
-const submitMailScript = `printf 'From: hello@news.acme.example\nSubject: Test\n\nHello\n' | sendmail -f hello@news.acme.example ` + recipientAddress
+const submitMailScript = `printf 'From: hello@news.acme.example\nSubject: Test\n\nHello\n' | ` +
+	`sendmail -f hello@news.acme.example ` + testbed.Recipient
 
 func (env *freshHostEnv) checkMailIsSigned() {
 	env.Helper()
@@ -134,7 +136,7 @@ func (env *freshHostEnv) verifyAndEmptyMailQueue(n int) {
 	env.waitOnMachine(fmt.Sprintf("postkick public pickup W; postqueue -p; [ $(%s | wc -l) = %d ]", listIDs, n))
 	for id := range strings.FieldsSeq(env.runOnMachine(listIDs)) {
 		message := strings.ReplaceAll(env.runOnMachine("postcat -hb -q "+id), "\n", "\r\n")
-		if err := env.verifyDKIM("message "+id, []byte(message)); err != nil {
+		if err := testbed.VerifyOnlySignature(env.Lab, "message "+id, []byte(message)); err != nil {
 			env.Errorf("%v\n%s", err, message)
 		}
 	}
@@ -142,14 +144,14 @@ func (env *freshHostEnv) verifyAndEmptyMailQueue(n int) {
 }
 
 // makeNewerPackages writes copies of the packages with a higher version to the lab's directory newer.
-func (l *lab) makeNewerPackages() {
+func makeNewerPackages(l *testnet.Lab) {
 	l.Helper()
-	l.runProgram("sh", "-ec", `mkdir $0/newer; cd $0/newer
+	l.Run("sh", "-ec", `mkdir $0/newer; cd $0/newer
 for name in authd-dns authd-dns-agent; do
     dpkg-deb --raw-extract ../dist/${name}_*_amd64.deb $name
     sed -i "s/^Version: .*/&.1/" $name/DEBIAN/control
     dpkg-deb --build -Znone $name ${name}_amd64.deb
-done`, l.dir)
+done`, l.Dir)
 }
 
 // runsInstalledProgramScript fails if the unit that replaces %s runs a program that was since replaced.
@@ -158,7 +160,7 @@ const runsInstalledProgramScript = "test /proc/$(systemctl show --value -p MainP
 // checkUpgrade upgrades the nodes as the runbook says, and takes one back for a moment. Meanwhile the
 // resolver asks for names that it has not cached, and the current machine sends mail.
 func (env *freshHostEnv) checkUpgrade(nodes ...string) {
-	env.makeNewerPackages()
+	makeNewerPackages(env.Lab)
 	env.runOnMachine("authd record set '*.load.p.acme.example' TXT up --wait --yes")
 	// A new resolver simulates the expiry of the second name server's old address.
 	env.resolver.SignalAndWait(syscall.SIGKILL)
@@ -178,7 +180,7 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 		for ; !stopped.Load(); time.Sleep(20 * time.Millisecond) {
 			queries++
 			name := fmt.Sprintf("q%d.load.p.acme.example.", queries)
-			if r, err := testnet.Query(resolverAddress, name, dns.TypeTXT); err != nil || len(r.Answer) != 1 {
+			if r, err := testnet.Query(testbed.ResolverAddress, name, dns.TypeTXT); err != nil || len(r.Answer) != 1 {
 				env.Errorf("resolving %s during the upgrade = %v, %v; want one record", name, r, err)
 				return
 			}
@@ -193,13 +195,13 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 			messages++
 		}
 	})
-	commands := commandsInSection(env.lab, runbookPath, "## Upgrade")
+	commands := commandsInSection(env.Lab, runbookPath, "## Upgrade")
 	backup, install, restart := commands[0], commands[1], commands[2]
-	pinning := commandsInSection(env.lab, runbookPath, "### Keep the way back open")
+	pinning := commandsInSection(env.Lab, runbookPath, "### Keep the way back open")
 	env.runOnMachine(pinning[0])
 	env.runOnMachine(backup)
 	for _, address := range nodes {
-		env.runProgram("cp", env.dir+"/newer/authd-dns_amd64.deb", env.rootHomeDir(address)+"/authd-dns.deb")
+		env.Run("cp", env.Dir+"/newer/authd-dns_amd64.deb", env.rootHomeDir(address)+"/authd-dns.deb")
 		m := env.on(address)
 		if out := m.runOnMachine(install); !strings.Contains(out, "this node still runs the old one") {
 			env.Errorf("%s does not ask for a restart:\n%s", install, out)
@@ -210,8 +212,8 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 		m.waitForThreeHealthyVoters()
 	}
 	last := nodes[len(nodes)-1]
-	env.runProgram("sh", "-c", "cp $0/dist/authd-dns_*_amd64.deb $1/authd-dns-old.deb", env.dir, env.rootHomeDir(last))
-	goBack := commandsInSection(env.lab, runbookPath, "### Go back to the old release")
+	env.Run("sh", "-c", "cp $0/dist/authd-dns_*_amd64.deb $1/authd-dns-old.deb", env.Dir, env.rootHomeDir(last))
+	goBack := commandsInSection(env.Lab, runbookPath, "### Go back to the old release")
 	for _, step := range [][]string{goBack, {install, restart}} {
 		m := env.on(last)
 		m.runOnMachine(strings.Join(step, "\n"))
@@ -219,7 +221,7 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 		m.waitForThreeHealthyVoters()
 	}
 	env.runOnMachine(strings.Join(pinning[1:], "\n"))
-	env.runProgram("cp", env.dir+"/newer/authd-dns-agent_amd64.deb", env.rootHomeDir(env.address)+"/authd-dns-agent.deb")
+	env.Run("cp", env.Dir+"/newer/authd-dns-agent_amd64.deb", env.rootHomeDir(env.address)+"/authd-dns-agent.deb")
 	env.runOnMachine(strings.Join(commands[4:], "\n"))
 	env.waitOnMachine(fmt.Sprintf(runsInstalledProgramScript, "authd-dns-agent"))
 	stop()
@@ -247,8 +249,8 @@ func (env *freshHostEnv) checkReinstallation() {
 	env.runOnMachine("apt-get install -y /root/authd-dns.deb /root/authd-dns-agent.deb")
 	// This machine has never saved backups.
 	env.on("192.0.2.13").runOnMachine("apt-get remove -y authd-dns; apt-get install -y /root/authd-dns.deb; ! systemctl is-enabled authd-dns-backup.timer")
-	env.runProgram("sh", "-c", "cp $0/dist/authd-dns-agent_*_amd64.deb $1/agent.deb",
-		env.dir, env.rootHomeDir("192.0.2.13"))
+	env.Run("sh", "-c", "cp $0/dist/authd-dns-agent_*_amd64.deb $1/agent.deb",
+		env.Dir, env.rootHomeDir("192.0.2.13"))
 	env.on("192.0.2.13").runOnMachine(`apt-get install -y /root/agent.deb; systemctl enable authd-dns-agent
 apt-get remove -y authd-dns-agent; apt-get install -y /root/agent.deb; systemctl is-enabled authd-dns-agent
 apt-get purge -y authd-dns-agent; apt-get install -y /root/agent.deb; ! systemctl is-enabled authd-dns-agent`)

@@ -9,6 +9,10 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	"authd/api"
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // TestUpgradeUnderSystemd follows "Come from v0.11.0" with that release's packages, while DNS is
@@ -24,12 +28,12 @@ func TestUpgradeUnderSystemd(t *testing.T) {
 		{"OneNode", []string{machine1}, (*upgradeLab).upgradeOneNode},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			l := enterLab(t)
+			l := testnet.EnterLab(t)
 			if l == nil {
 				return
 			}
-			l.makeReleaseWithTags("packages", "")
-			l.runProgram("sh", "-ec", "cd $0; mv dist new; ln -s $1 dist", l.dir, l.oldPackageDir())
+			makeReleaseWithTags(l, "packages", "")
+			l.Run("sh", "-ec", "cd $0; mv dist new; ln -s $1 dist", l.Dir, oldPackageDir(l))
 			u := &upgradeLab{disasterLab: startDisasterLab(l, test.nodes...), nodes: test.nodes}
 			u.prepare()
 			u.runWithMail(func(*disasterLab) { test.run(u) })
@@ -45,7 +49,7 @@ type upgradeLab struct {
 	install string // the guide's command that installs the new package
 	traffic *restoreTraffic
 	records string                     // what the customers had to publish at first
-	signed  map[string]receivedMessage // a message of each customer from that time
+	signed  map[string]testbed.Message // a message of each customer from that time
 }
 
 // knotAddress is the address of the secondary.
@@ -56,16 +60,16 @@ func (u *upgradeLab) prepare() {
 	u.startSecondary()
 	u.records = u.customerRecords(machine1)
 	u.signed = u.checkMail()
-	u.guide = u.readRestoreGuide()
-	p := u.openProcedure(recoveryPath, "### Come from v0.11.0")
+	u.guide = readRestoreGuide(u.Lab)
+	p := openProcedure(u.Lab, recoveryPath, "### Come from v0.11.0")
 	unpack := p.next("dpkg-deb --extract")
 	u.install = p.next("apt-get install")
 
 	u.checkOutput(u.shell(machine1, "authd settings show"), "storage version 3")
 	for _, address := range append([]string{mailMachine}, u.nodes...) {
-		u.runProgram("sh", "-ec", `for name in authd-dns authd-dns-agent; do
+		u.Run("sh", "-ec", `for name in authd-dns authd-dns-agent; do
     mv $1/$name.deb $1/$name-old.deb; cp $0/new/${name}_*amd64.deb $1/$name.deb
-done`, u.dir, u.rootHomeDir(address))
+done`, u.Dir, u.rootHomeDir(address))
 	}
 	for _, address := range u.nodes {
 		u.checkOutput(u.shell(address, strings.TrimSpace(unpack)+" || true"), "storage version 3")
@@ -76,15 +80,16 @@ done`, u.dir, u.rootHomeDir(address))
 
 	var keyNames []string
 	for _, r := range u.signed {
-		name := strings.Replace(r.signingKeyNames[0], ".", "._domainkey.", 1)
-		if cname, err := queryDNS("udp", dnsProviderAddress, name, dns.TypeCNAME); err == nil && len(cname.Answer) > 0 {
+		name := strings.Replace(r.KeyNames[0], ".", "._domainkey.", 1)
+		if cname, err := testbed.Query("udp", dnsProviderAddress, name, dns.TypeCNAME); err == nil &&
+			len(cname.Answer) > 0 {
 			name = cname.Answer[0].(*dns.CNAME).Target
 		}
 		keyNames = append(keyNames, name)
 	}
 	u.shell(machine1, "authd token add --role app --save app.token")
 	token, ca := u.runOnMachine("cat /root/app.token"), u.runOnMachine("cat /etc/authd-dns/ca.pem")
-	u.traffic = u.startRestoreTraffic(u.nodes, token, ca, keyNames...)
+	u.traffic = startRestoreTraffic(u.Lab, u.nodes, token, ca, keyNames...)
 }
 
 // checkEarlyInstallationIsRefused installs the package on a running node, as an unattended upgrade
@@ -106,7 +111,7 @@ func (u *upgradeLab) installPackage(address string) {
 func (u *upgradeLab) upgradeThreeNodes() {
 	u.copyFiles(machine1, machine2, "authd-recovery.key")
 	oldLeader, first := u.stopAllButLeader(u.guide)
-	u.runProgram("cp", u.diskPath(oldLeader, "final.snapshot"), u.diskPath(first, "last.snapshot"))
+	u.Run("cp", u.diskPath(oldLeader, "final.snapshot"), u.diskPath(first, "last.snapshot"))
 	u.installPackage(first)
 	confirmed := u.traffic.confirmedDomains()
 	printed := map[string]string{first: u.shell(first, u.guide.closePorts+u.guide.replace)}
@@ -132,7 +137,7 @@ func (u *upgradeLab) upgradeThreeNodes() {
 }
 
 func (u *upgradeLab) upgradeOneNode() {
-	p := u.openProcedure(recoveryPath, "### If you have only one node")
+	p := openProcedure(u.Lab, recoveryPath, "### If you have only one node")
 	u.step(machine1, u.guide.closePorts+"sleep 10") // as the guide says
 	u.step(machine1, u.guide.save+"mv final.snapshot last.snapshot")
 	stop, restore, _ := strings.Cut(p.next("--replace"), "\n")
@@ -159,12 +164,12 @@ func (u *upgradeLab) checkUpgraded() {
 	u.withoutMail(func() { u.shell(machine1, "authd domain add --tenant acme "+late) })
 	u.waitOnMachine(fmt.Sprintf("authd domain verify %s; authd domain show %[1]s | grep -E '[0-9] +next '", late))
 	u.checkOutput(u.shell(mailMachine, "authd version"), oldRelease)
-	u.eventually(labSettleTimeout, "mail from "+late, func() error {
+	u.Eventually(testbed.Timeout, "mail from "+late, func() error {
 		r, err := u.sendMail(late)
 		if err != nil {
 			return err
 		}
-		_, err = lookupKeyAt(knotAddress, strings.Replace(r.signingKeyNames[0], ".", "._domainkey.", 1))
+		_, err = lookupKeyAt(knotAddress, strings.Replace(r.KeyNames[0], ".", "._domainkey.", 1))
 		return err
 	})
 	u.awaitSecondary()
@@ -185,7 +190,7 @@ func (u *upgradeLab) withoutMail(f func()) {
 
 // agentUpgradeCommands returns step 4 of the runbook's upgrade.
 func (u *upgradeLab) agentUpgradeCommands() string {
-	return strings.Join(commandsInSection(u.lab, runbookPath, "## Upgrade")[4:], "\n")
+	return strings.Join(commandsInSection(u.Lab, runbookPath, "## Upgrade")[4:], "\n")
 }
 
 // checkCustomers checks that the customers have their first records and keys.
@@ -196,7 +201,7 @@ func (u *upgradeLab) checkCustomers() {
 	}
 	u.withoutMail(u.flushResolver)
 	for domain, r := range u.checkMail() {
-		if got, want := fmt.Sprint(r.signingKeyNames), fmt.Sprint(u.signed[domain].signingKeyNames); got != want {
+		if got, want := fmt.Sprint(r.KeyNames), fmt.Sprint(u.signed[domain].KeyNames); got != want {
 			u.Errorf("mail from %s is signed with %s, want %s", domain, got, want)
 		}
 	}
@@ -205,12 +210,14 @@ func (u *upgradeLab) checkCustomers() {
 func (u *upgradeLab) customerRecords(node string) (records string) {
 	u.Helper()
 	for _, domain := range []string{delegatedCustomer, cnameCustomer} {
-		var shown struct{ Domain domainResponse }
+		var shown struct {
+			Domain struct{ Records []api.Record }
+		} // what all releases have
 		out := u.on(node).runOnMachine("authd domain show -o json " + domain)
 		if err := json.Unmarshal([]byte(out), &shown); err != nil || len(shown.Domain.Records) == 0 {
 			u.Fatalf("authd domain show = %s, %v; want records", out, err)
 		}
-		records += shown.Domain.customerRecords()
+		records += testbed.CustomerRecords(api.Domain{Records: shown.Domain.Records})
 	}
 	return records
 }
@@ -222,7 +229,7 @@ func (u *upgradeLab) downgrade(printed map[string]string, nodes ...string) {
 	old := strings.NewReplacer(".deb", "-old.deb", "apt-get install", "apt-get install --allow-downgrades")
 	u.runAgentCommands(old.Replace(u.agentUpgradeCommands()))
 	u.checkCustomers()
-	u.runProgram("knotc", "--config", filepath.Join(u.dir, "secondary/knot.conf"), "zone-retransfer")
+	u.Run("knotc", "--config", filepath.Join(u.Dir, "secondary/knot.conf"), "zone-retransfer")
 	u.awaitSecondary()
 }
 
@@ -238,20 +245,20 @@ database:
 template:
   - id: default
     storage: %[2]s
-`, knotAddress, filepath.Join(u.dir, "secondary"))
+`, knotAddress, filepath.Join(u.Dir, "secondary"))
 	config += u.on(machine1).runOnMachine("authd nameserver show backup1 --software knot | sed -n '/^key:/,$p'")
-	path := u.writeFile("secondary/knot.conf", config)
-	u.startProcess("secondary", exec.Command(u.requiredProgramPath("knotd"), "-c", path))
+	path := u.WriteFile("secondary/knot.conf", config)
+	u.Start("secondary", exec.Command(u.ProgramPath("knotd"), "-c", path))
 	u.awaitSecondary()
 }
 
 // awaitSecondary waits until the secondary has the nodes' version of the platform zone.
 func (u *upgradeLab) awaitSecondary() {
 	u.Helper()
-	u.eventually(labSettleTimeout, "the secondary", func() error {
+	u.Eventually(testbed.Timeout, "the secondary", func() error {
 		var serials []uint32
 		for _, server := range []string{knotAddress, machine1} {
-			r, err := queryDNS("tcp", server+":53", "p.acme.example.", dns.TypeSOA)
+			r, err := testbed.Query("tcp", server+":53", "p.acme.example.", dns.TypeSOA)
 			if err != nil || len(r.Answer) == 0 {
 				return fmt.Errorf("SOA at %s = %v, %v", server, r, err)
 			}

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"authd/api"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -30,7 +32,7 @@ const pebbleConfig = `{"pebble": {"listenAddress": "%[3]s:14000", "managementLis
 
 // findTrackingHost returns the name of the tracking host among the records of a domain in CNAME
 // mode.
-func findTrackingHost(d *domainResponse) string {
+func findTrackingHost(d *api.Domain) string {
 	for _, r := range d.Records {
 		if strings.HasPrefix(r.Name, "links") {
 			return r.Name
@@ -48,55 +50,59 @@ func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	if _, err := os.Stat(pebblePath); err != nil {
 		testnet.FailUnlessShort(t, "%v: make programs", err)
 	}
-	l := enterLab(t)
+	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
-	w := startInternetEnv(l.startAuthdDev(l.buildAuthd("")))
-	d := w.addDomain(cnameDomain, "cname")
-	w.startDefaultCustomerZones("", d.customerRecords())
-	w.startResolver()
-	w.runProgram("ip", "-6", "addr", "replace", "2001:db8::80/128", "dev", "lo", "nodad") // the pool's IPv6 address for tracking hosts
-	roots := w.startPebble("127.0.0.1", 90*24*3600)
-	w.startCaddy()
+	w := testbed.StartInternet(testbed.StartCluster(l, testbed.Build(l, "")))
+	d := w.AddDomain(testbed.CNAMEDomain, "cname")
+	w.ServeCustomerZones(map[string]string{
+		"customer.test.":  "",
+		"customer2.test.": testbed.CustomerRecords(d),
+	})
+	testbed.StartResolver(w.Lab)
+	w.Run("ip", "-6", "addr", "replace", "2001:db8::80/128", "dev", "lo",
+		"nodad") // the pool's IPv6 address for tracking hosts
+	roots := startPebble(w.Lab, "127.0.0.1", 90*24*3600)
+	startCaddy(w)
 
 	subject, trackingHost := "", findTrackingHost(&d)
-	w.eventually(labSettleTimeout, "a certificate for the first visitor", func() (err error) {
+	w.Eventually(testbed.Timeout, "a certificate for the first visitor", func() (err error) {
 		subject, err = visitTrackingHost(roots, trackingHost)
 		return err
 	})
 	if subject != trackingHost {
 		t.Errorf("certificate is for %q, want %q", subject, trackingHost)
 	}
-	for _, host := range []string{"links.stranger.test", "www." + trackingHost, cnameDomain} {
+	for _, host := range []string{"links.stranger.test", "www." + trackingHost, testbed.CNAMEDomain} {
 		if subject, err := visitTrackingHost(roots, host); err == nil {
 			t.Errorf("%s got a certificate for %q, want none", host, subject)
 		}
 	}
-	w.checkOnDemandTLSDuringNodeKill(trackingHost)
+	checkOnDemandTLSDuringNodeKill(w, trackingHost)
 
-	w.mustRequest(1, "DELETE", "/v1/domains/"+d.ID+"?reason=lab", nil, nil)
-	w.mustRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+trackingHost, nil, nil)
-	w.mustRequest(1, "POST", "/v1/domains/"+d.ID+"/purge?reason=lab", nil, nil)
-	if r, err := w.tryRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+trackingHost, nil); err != nil ||
-		r.status != http.StatusForbidden {
+	w.Request(1, "DELETE", "/v1/domains/"+d.ID+"?reason=lab", nil, nil)
+	w.Request(1, "GET", "/v1/tls/certificate-allowed?domain="+trackingHost, nil, nil)
+	w.Request(1, "POST", "/v1/domains/"+d.ID+"/purge?reason=lab", nil, nil)
+	if r, err := w.TryRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+trackingHost, nil); err != nil ||
+		r.Status != http.StatusForbidden {
 		t.Errorf("TLS ask for a purged domain's host = %v, %v, want status 403", r, err)
 	}
 }
 
 // startPebble starts the CA at host, and returns the root certificates with which clients verify
 // the certificates that it issues.
-func (l *lab) startPebble(host string, validitySeconds int) *x509.CertPool {
+func startPebble(l *testnet.Lab, host string, validitySeconds int) *x509.CertPool {
 	l.Helper()
-	l.runProgram("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt",
+	l.Run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt",
 		"ec_paramgen_curve:P-256", "-nodes", "-days", "2", "-subj", "/CN=pebble",
 		"-addext", "subjectAltName=IP:"+host, "-keyout",
-		filepath.Join(l.dir, "pebble.key"), "-out", filepath.Join(l.dir, "pebble.pem"))
-	c := exec.Command(pebblePath, "-dnsserver", resolverAddress, "-config",
-		l.writeFile("pebble.json", fmt.Sprintf(pebbleConfig, l.dir, validitySeconds, host)))
+		filepath.Join(l.Dir, "pebble.key"), "-out", filepath.Join(l.Dir, "pebble.pem"))
+	c := exec.Command(pebblePath, "-dnsserver", testbed.ResolverAddress, "-config",
+		l.WriteFile("pebble.json", fmt.Sprintf(pebbleConfig, l.Dir, validitySeconds, host)))
 	c.Env = append(os.Environ(), "PEBBLE_VA_NOSLEEP=1", "PEBBLE_WFE_NONCEREJECT=0")
-	l.startProcess("pebble", c)
-	serverCert, err := os.ReadFile(filepath.Join(l.dir, "pebble.pem"))
+	l.Start("pebble", c)
+	serverCert, err := os.ReadFile(filepath.Join(l.Dir, "pebble.pem"))
 	if err != nil {
 		l.Fatal(err)
 	}
@@ -104,10 +110,10 @@ func (l *lab) startPebble(host string, validitySeconds int) *x509.CertPool {
 	roots := x509.NewCertPool()
 	trusted.AppendCertsFromPEM(serverCert)
 	client := &http.Client{
-		Timeout:   labSettleTimeout,
+		Timeout:   testbed.Timeout,
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}},
 	}
-	l.eventually(labSettleTimeout, "the CA's root certificate", func() error {
+	l.Eventually(testbed.Timeout, "the CA's root certificate", func() error {
 		r, err := client.Get("https://" + host + ":15000/roots/0")
 		if err != nil {
 			return err
@@ -122,35 +128,35 @@ func (l *lab) startPebble(host string, validitySeconds int) *x509.CertPool {
 }
 
 // startCaddy starts Caddy with deploy/Caddyfile, adapted to the lab's nodes and CA.
-func (w *internetEnv) startCaddy() {
+func startCaddy(w *testbed.Internet) {
 	w.Helper()
 	text, err := os.ReadFile("../../deploy/Caddyfile")
 	if err != nil {
 		w.Fatal(err)
 	}
 	var created struct{ Secret string }
-	w.mustRequest(1, "POST", "/v1/tokens?wait=propagated",
+	w.Request(1, "POST", "/v1/tokens?wait=propagated",
 		map[string]any{"role": "tls_proxy", "allowed_subnets": []string{"127.0.0.0/8"}}, &created)
 	config := string(text)
 	for from, to := range map[string]string{
-		"https://192.0.2.11:8301":      w.apiURL(1),
-		"https://192.0.2.12:8301":      w.apiURL(2),
-		"https://192.0.2.13:8301":      w.apiURL(3),
-		"/etc/caddy/authd-ca.pem":      w.caFile(),
+		"https://192.0.2.11:8301":      w.APIURL(1),
+		"https://192.0.2.12:8301":      w.APIURL(2),
+		"https://192.0.2.13:8301":      w.APIURL(3),
+		"/etc/caddy/authd-ca.pem":      w.CAFile(),
 		"reverse_proxy 127.0.0.1:8080": `respond "counted"`,
 		"	on_demand_tls {": "	admin off\n	acme_ca https://127.0.0.1:14000/dir\n	acme_ca_root " +
-			filepath.Join(w.lab.dir, "pebble.pem") + "\n	on_demand_tls {",
+			filepath.Join(w.Dir, "pebble.pem") + "\n	on_demand_tls {",
 	} {
 		if strings.Count(config, from) != 1 {
 			w.Fatalf("deploy/Caddyfile contains %q %d times, want exactly once", from, strings.Count(config, from))
 		}
 		config = strings.Replace(config, from, to, 1)
 	}
-	c := exec.Command(w.zonetestLab().ProgramPath("caddy"), "run",
-		"--adapter", "caddyfile", "--config", w.writeFile("Caddyfile", config))
+	c := exec.Command(w.ProgramPath("caddy"), "run",
+		"--adapter", "caddyfile", "--config", w.WriteFile("Caddyfile", config))
 	c.Env = append(os.Environ(), "AUTHD_TOKEN="+created.Secret,
-		"XDG_DATA_HOME="+w.lab.dir, "XDG_CONFIG_HOME="+w.lab.dir)
-	w.startProcess("caddy", c)
+		"XDG_DATA_HOME="+w.Dir, "XDG_CONFIG_HOME="+w.Dir)
+	w.Start("caddy", c)
 }
 
 // visitTrackingHost requests host from Caddy over HTTPS, and returns the DNS names in the
@@ -162,7 +168,7 @@ func visitTrackingHost(roots *x509.CertPool, host string) (subject string, err e
 			return new(net.Dialer).DialContext(ctx, network, "192.0.2.80:443")
 		},
 	}
-	r, err := (&http.Client{Timeout: labSettleTimeout, Transport: transport}).Get("https://" + host + "/")
+	r, err := (&http.Client{Timeout: testbed.Timeout, Transport: transport}).Get("https://" + host + "/")
 	if err != nil {
 		return "", err
 	}
@@ -175,13 +181,13 @@ func visitTrackingHost(roots *x509.CertPool, host string) (subject string, err e
 
 // checkOnDemandTLSDuringNodeKill sends on-demand TLS permission requests to one node while another
 // node is killed. Every response must be correct. It logs the latencies.
-func (w *internetEnv) checkOnDemandTLSDuringNodeKill(trackingHost string) {
+func checkOnDemandTLSDuringNodeKill(w *testbed.Internet, trackingHost string) {
 	w.Helper()
 	const numRequests = 5000
 	took := make([]time.Duration, numRequests)
 	for i := range took {
 		if i == numRequests/5 {
-			w.killNode(3)
+			w.KillNode(3)
 		}
 		host, want := trackingHost, http.StatusOK
 		if i%2 == 1 {
@@ -189,9 +195,9 @@ func (w *internetEnv) checkOnDemandTLSDuringNodeKill(trackingHost string) {
 			want = http.StatusForbidden
 		}
 		start := time.Now()
-		r, err := w.tryRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+host, nil)
+		r, err := w.TryRequest(1, "GET", "/v1/tls/certificate-allowed?domain="+host, nil)
 		took[i] = time.Since(start)
-		if err != nil || r.status != want {
+		if err != nil || r.Status != want {
 			w.Fatalf("TLS ask %d for %s = %v, %v, want status %d", i, host, r, err, want)
 		}
 	}

@@ -238,7 +238,8 @@ func (l *Lab) Start(name string, c *exec.Cmd) *Process {
 	}
 	defer log.Close()
 	c.Stdout, c.Stderr = log, log
-	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	c.SysProcAttr = cmp.Or(c.SysProcAttr, &syscall.SysProcAttr{})
+	c.SysProcAttr.Setpgid = true
 	if err := c.Start(); err != nil {
 		l.Fatalf("starting %s: %v", name, err)
 	}

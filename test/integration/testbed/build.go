@@ -1,0 +1,58 @@
+package testbed
+
+import (
+	"fmt"
+	"hash/crc32"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+)
+
+// Build returns the path of a private copy of authd, built with the given tags. With the tag "lab",
+// keys cost almost nothing but cannot sign, unless AUTHD_LAB_SIGNING is 1, and a test can move the
+// clock; see package lab.
+func Build(t testing.TB, tags string) (binary string) {
+	t.Helper()
+	// Linking takes seconds, so the tests of a package build to one shared file, which go build
+	// leaves alone if it is up to date. Each lab is a process of its own, hence the file lock.
+	variant := crc32.ChecksumIEEE([]byte(tags + os.Getenv("GOFLAGS") + os.Getenv("CGO_ENABLED")))
+	shared := filepath.Join(filepath.Dir(os.Args[0]), fmt.Sprintf("authd-%08x", variant))
+	lock, err := os.Create(shared + ".lock")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
+		t.Fatal(err)
+	}
+	// The flag -buildvcs=false is needed because, in a user namespace, the repository may appear to
+	// belong to another user.
+	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-tags", tags, "-o", shared, "./cmd/authd")
+	build.Dir = sourcePath(t, ".")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build authd: %v\n%s", err, out)
+	}
+	binary = filepath.Join(t.TempDir(), "authd")
+	if out, err := exec.Command("cp", shared, binary).CombinedOutput(); err != nil {
+		t.Fatalf("copy authd: %v: %s", err, out)
+	}
+	return binary
+}
+
+// sourcePath returns the absolute path of a file in the repository, whichever package is tested.
+func sourcePath(t testing.TB, name string) string {
+	t.Helper()
+	dir, err := os.Getwd()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
+			return filepath.Join(dir, name)
+		}
+	}
+	t.Fatal("the working directory is not in a Go module")
+	return ""
+}
