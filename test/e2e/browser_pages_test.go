@@ -5,8 +5,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -39,7 +37,7 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 	markLongParallel(t)
 	b := startChromium(t)
 	env := &browserEnv{devCluster: startDevCluster(t), browser: b}
-	env.admin = env.newAPIClient(env.adminToken())
+	env.admin = env.newAPIClient(env.Token)
 	type scenario struct {
 		name string
 		run  func(*browserEnv, *testing.T)
@@ -78,18 +76,7 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 
 // forSubtest returns a copy of env that reports failures to t.
 func (env *browserEnv) forSubtest(t *testing.T) *browserEnv {
-	c := *env.devCluster
-	c.T = t
-	return &browserEnv{devCluster: &c, browser: env.browser, admin: env.admin}
-}
-
-func (env *browserEnv) adminToken() string {
-	env.Helper()
-	text, err := os.ReadFile(filepath.Join(env.dir, "admin.token"))
-	if err != nil {
-		env.Fatal(err)
-	}
-	return strings.TrimSpace(string(text))
+	return &browserEnv{devCluster: env.devCluster.forSubtest(t), browser: env.browser, admin: env.admin}
 }
 
 func (env *browserEnv) newAPIClient(token string) *api.Client {
@@ -305,7 +292,7 @@ func (env *browserEnv) testWithoutJavaScript(t *testing.T) {
 	for _, mode := range []struct{ label, wantText string }{{"CNAME records", ".bounce."}, {"NS records", ".ns1."}} {
 		// Retry, because a switch may have to wait for a key from the idle-priority generator, and
 		// frequent switches are rate limited.
-		env.waitForWithin(3*time.Minute, mode.label, func() error {
+		env.Eventually(3*time.Minute, mode.label, func() error {
 			p.navigate(link)
 			if !p.hasClickable(mode.label) {
 				p.click("Choose another kind of records")
@@ -391,7 +378,7 @@ func consolePageKind(path string) string { return variablePathPart.ReplaceAllStr
 // testRecordsAreNotWrapped checks that a laptop's screen shows each name and value of a domain with
 // CNAMEs on one line.
 func (env *browserEnv) testRecordsAreNotWrapped(t *testing.T) {
-	p := env.signIn(t, 2, env.adminToken())
+	p := env.signIn(t, 2, env.Token)
 	p.setViewport(1280, false)
 	p.navigate("/domains/globex.example")
 	lines := evalJS[[]int](p, `[...document.querySelectorAll("#records code")].map(
@@ -407,7 +394,7 @@ func (env *browserEnv) testTenantSearch(t *testing.T) {
 	if _, err := env.admin.AddTenant(t.Context(), api.AddTenantRequest{ID: "7731", Name: "Corner Bakery"}); err != nil {
 		t.Fatal(err)
 	}
-	p := env.signIn(t, 2, env.adminToken())
+	p := env.signIn(t, 2, env.Token)
 	callCDP(p, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Asia/Tokyo"})
 	p.navigate("/search?q=er+bak")
 	p.waitForText("Corner Bakery", "7731")
@@ -419,7 +406,7 @@ func (env *browserEnv) testTenantSearch(t *testing.T) {
 // testCSRFProtection submits a form as it is, with a wrong CSRF token, and from a different site.
 // Only the first may take effect.
 func (env *browserEnv) testCSRFProtection(t *testing.T) {
-	p := env.signIn(t, 2, env.adminToken())
+	p := env.signIn(t, 2, env.Token)
 	const page = "/domains/send.acme.example"
 	p.navigate(page)
 	p.click("Add a setup link")

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -19,6 +18,7 @@ import (
 
 	"authd/api"
 	"authd/internal/testenv"
+	"authd/test/integration/testbed"
 )
 
 const (
@@ -119,12 +119,8 @@ type contendedObject struct {
 
 func (env *contentionEnv) addObject(o *contendedObject) {
 	env.Helper()
-	token, err := os.ReadFile(filepath.Join(env.dir, "admin.token"))
-	if err != nil {
-		env.Fatal(err)
-	}
-	config := api.ClientConfig{Token: strings.TrimSpace(string(token)), RetryTimeout: scriptTimeout}
-	for i := range numDevNodes {
+	config := api.ClientConfig{Token: env.Token, RetryTimeout: scriptTimeout}
+	for i := range testbed.NumNodes {
 		config.NodeAddresses = append(config.NodeAddresses, loopbackAddr(env.apiPort+i))
 		c, err := api.NewClient(api.ClientConfig{
 			NodeAddresses: config.NodeAddresses[i:],
@@ -137,6 +133,7 @@ func (env *contentionEnv) addObject(o *contendedObject) {
 		env.Cleanup(c.Close)
 		o.nodeClients = append(o.nodeClients, c)
 	}
+	var err error
 	if o.failoverClient, err = api.NewClient(config); err != nil {
 		env.Fatal(err)
 	}
@@ -194,7 +191,7 @@ func (o *contendedObject) lostUpdates(t *testing.T) (problems []string) {
 
 func (env *contentionEnv) killLeader() {
 	env.Helper()
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		text, err := env.adminRequest(i, http.MethodGet, "/v1/status", "")
 		var status api.Status
 		if err := errors.Join(err, json.Unmarshal([]byte(text), &status)); err != nil {

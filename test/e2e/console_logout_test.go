@@ -6,10 +6,10 @@ import (
 	"net/http"
 	"net/http/cookiejar"
 	"net/url"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
+
+	"authd/test/integration/testbed"
 )
 
 // TestLogoutEndsSessionOnAllNodes checks that a session cookie copied before the logout stops
@@ -17,10 +17,6 @@ import (
 func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
-	token, err := os.ReadFile(filepath.Join(c.dir, "admin.token"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	pageURL := func(node int, path string) string {
 		return "http://" + loopbackAddr(c.apiPort+webPagesPortOffset+node-1) + path
 	}
@@ -32,7 +28,7 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 	logIn := func() (page string, cookie *http.Cookie) {
 		t.Helper()
 		resp, err := owner.PostForm(pageURL(1, "/login"),
-			url.Values{"token": {strings.TrimSpace(string(token))}, "next": {"/domains"}})
+			url.Values{"token": {c.Token}, "next": {"/domains"}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -68,7 +64,7 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 
 	page, copied := logIn()
 	_, other := logIn() // the same user in another browser
-	for node := 1; node <= numDevNodes; node++ {
+	for node := 1; node <= testbed.NumNodes; node++ {
 		if statusWithCookie(copied, node, "/domains", nil) != http.StatusOK ||
 			statusWithCookie(other, node, "/domains", nil) != http.StatusOK {
 			t.Fatalf("%s rejects a session before the logout", nodeName(node))
@@ -78,7 +74,7 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 		url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther {
 		t.Fatalf("POST /logout: status %d, want 303", status)
 	}
-	for node := 1; node <= numDevNodes; node++ {
+	for node := 1; node <= testbed.NumNodes; node++ {
 		c.waitFor(nodeName(node)+" to reject the copied cookie", func() error {
 			if status := statusWithCookie(copied, node, "/domains", nil); status != http.StatusSeeOther {
 				return fmt.Errorf("status %d, want 303", status)

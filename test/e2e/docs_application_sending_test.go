@@ -1,21 +1,18 @@
 package e2e
 
 import (
-	"bytes"
-	"encoding/json"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/emersion/go-msgauth/dkim"
 	"github.com/miekg/dns"
 
 	"authd/api"
+	"authd/test/integration/testbed"
 )
 
 // These are the customer that docs/how-to/application.md adds, and the fallback domain of "authd dev".
@@ -31,6 +28,7 @@ const (
 type sendingSession struct {
 	*tourSession
 	nodes    []string
+	verifier *testbed.Verifier
 	apps     []*docApplication
 	messages []relayedMessage // all that the applications have sent
 }
@@ -115,6 +113,7 @@ func startSendingSession(t *testing.T) *sendingSession {
 	bin := filepath.Dir(buildAuthd(t))
 	installFakePrograms(t, bin)
 	s := &sendingSession{tourSession: startTourSession(t, bin)}
+	s.verifier = testbed.NewVerifier(t, testbed.Msgauth|testbed.DKIMPy, s.resolver(dns.TypeTXT))
 	s.nodes = strings.Split(s.mustRun("echo $AUTHD_ADDR"), ",")
 	s.mustRun("cd authd-dev && " + s.findInDoc(apiDocPath, `authd token add --role signer .*`)[0][0] + " --wait")
 	s.startApplications()
@@ -302,51 +301,21 @@ func (s *sendingSession) checkHosts(spf, mx, linkAddr string) {
 	check(sender.TrackingDomain, dns.TypeA, linkAddr)
 }
 
-// dkimpyVerifyScript reads messages and the TXT records of their keys as JSON. It fails unless all
-// signatures are valid.
-const dkimpyVerifyScript = `
-import base64, json, sys, dkim
-given = json.load(sys.stdin)
-for text in map(base64.b64decode, given["Texts"]):
-    message = dkim.DKIM(text)
-    for i in range(sum(name.lower() == b"dkim-signature" for name, _ in message.headers)):
-        if not message.verify(i, dnsfunc=lambda name, timeout: given["Records"][name.decode().rstrip(".")].encode()):
-            sys.exit(f"signature {i} is invalid: {text}")
-`
-
 // verify checks that each message is signed, and that go-msgauth and dkimpy accept all signatures.
 // They must be by the From domain or a subdomain of it.
 func (s *sendingSession) verify(messages []relayedMessage) {
 	s.Helper()
-	var texts [][]byte
-	records := map[string]string{}
 	for _, m := range messages {
-		results, err := dkim.VerifyWithOptions(bytes.NewReader(m.text),
-			&dkim.VerifyOptions{LookupTXT: s.resolver(dns.TypeTXT)})
-		if err != nil || len(results) == 0 {
-			s.Fatalf("message has no signature, error %v:\n%s", err, m.text)
+		signers, err := s.verifier.Verify(m.text)
+		if err != nil {
+			s.Fatalf("verify message: %v\n%s", err, m.text)
 		}
 		_, from, _ := strings.Cut(m.address("From"), "@")
-		for _, r := range results {
-			if r.Err != nil || !dns.IsSubDomain(from+".", r.Domain+".") {
-				s.Fatalf("signature by %s: %v, want a valid one that aligns with %s:\n%s", r.Domain, r.Err, from, m.text)
+		for _, signer := range signers {
+			if !dns.IsSubDomain(from+".", signer+".") {
+				s.Fatalf("signature by %s, want one that aligns with %s:\n%s", signer, from, m.text)
 			}
 		}
-		for _, selector := range m.signatureTags("s") {
-			name := selector + "._domainkey." + results[0].Domain
-			values, _ := s.resolver(dns.TypeTXT)(name) // dkimpy fails without the record
-			records[name] = strings.Join(values, "")
-		}
-		texts = append(texts, m.text)
-	}
-	input, err := json.Marshal(map[string]any{"Texts": texts, "Records": records})
-	if err != nil {
-		s.Fatal(err)
-	}
-	cmd := exec.Command(systemPython, "-c", dkimpyVerifyScript)
-	cmd.Stdin = bytes.NewReader(input)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		s.Fatalf("dkimpy: %v\n%s", err, out)
 	}
 }
 

@@ -27,7 +27,7 @@ func TestNodeFilesArePrivateWithZeroUmask(t *testing.T) {
 	t.Run("cluster", func(t *testing.T) {
 		// The cluster stops at the end of the subtest, so the files written at shutdown are checked
 		// too.
-		startAuthdDev(t, zeroUmaskAuthd, filepath.Join(outDir, "dev"))
+		startDevClusterWithBinary(t, zeroUmaskAuthd, filepath.Join(outDir, "dev"))
 		socket := "unix:" + filepath.Join(outDir, "dev", "node-1", "api.sock")
 		for _, args := range [][]string{
 			{"export", filepath.Join(outDir, "export")},

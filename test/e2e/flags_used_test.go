@@ -10,7 +10,6 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -103,16 +102,10 @@ var flagsAllowedNoEffect = map[string]string{
 // cluster.
 func TestNoFlagIsIgnored(t *testing.T) {
 	skipIfShort(t)
-	binary := buildAuthd(t)
-	dir := filepath.Join(t.TempDir(), "dev")
-	_, apiPort := startAuthdDev(t, binary, dir)
-	token, err := os.ReadFile(filepath.Join(dir, "admin.token"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := startDevCluster(t)
 	rec := &cliRequestRecorder{T: t, timeout: scriptTimeout}
-	t.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
-	t.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
+	t.Setenv("AUTHD_ADDR", c.APIURL(1))
+	t.Setenv("AUTHD_TOKEN", c.Token)
 	for _, command := range []string{
 		"tenant add default",
 		"domain add gone.example --tenant acme", "domain delete gone.example --yes",
@@ -124,7 +117,7 @@ func TestNoFlagIsIgnored(t *testing.T) {
 		}
 	}
 	rec.timeout = 5 * time.Second
-	apiProxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", apiPort)})
+	apiProxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: loopbackAddr(c.apiPort)})
 	frontend := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		body := rec.recordRequest(r)
 		if r.Method == http.MethodGet || bytes.Contains(body, []byte(`"dry_run":true`)) {

@@ -96,7 +96,7 @@ func runFullDiskScenario(t *testing.T, dir string) {
 		}
 		return nil
 	})
-	must(querySOA("udp", c.dnsAddr(2), 1))
+	must(querySOA("udp", c.DNSAddr(2), 1))
 	l.stopAndCount()
 	must(os.Remove(filler))
 	c.waitForExit(pid)
@@ -113,7 +113,7 @@ func runFullDiskScenario(t *testing.T, dir string) {
 	fill()
 	pid = c.nodePID(2)
 	must(syscall.Kill(pid, syscall.SIGKILL))
-	restarted := exec.Command(c.binary, "serve", "--config", filepath.Join(dir, "node-2.toml"))
+	restarted := exec.Command(c.Binary, "serve", "--config", filepath.Join(dir, "node-2.toml"))
 	restarted.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	restarted.Stdout = t.Output()
 	restarted.Stderr = t.Output()
@@ -121,5 +121,5 @@ func runFullDiskScenario(t *testing.T, dir string) {
 	must(restarted.Start())
 	defer restarted.Wait()
 	defer restarted.Process.Signal(syscall.SIGTERM)
-	c.waitFor("node-2 answering from a full disk", func() error { return querySOA("udp", c.dnsAddr(2), 1) })
+	c.waitFor("node-2 answering from a full disk", func() error { return querySOA("udp", c.DNSAddr(2), 1) })
 }

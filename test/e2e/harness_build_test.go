@@ -1,8 +1,6 @@
 package e2e
 
 import (
-	"fmt"
-	"hash/crc32"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +10,7 @@ import (
 	"testing"
 
 	"authd/internal/testenv"
+	"authd/test/integration/testbed"
 )
 
 // markLongParallel marks a test that takes minutes. The test is skipped in short mode and otherwise
@@ -31,36 +30,15 @@ func skipIfShort(t *testing.T) {
 	}
 }
 
-// builtPrograms records the paths of the programs that this test process has already built.
-var builtPrograms struct {
-	sync.Mutex
-	done map[string]bool
-}
+// tieTestCacheOnce guards [tieTestCacheToSources], whose effect lasts for the whole process.
+var tieTestCacheOnce sync.Once
 
-// buildAuthd returns the path of a private copy of the authd binary. Linking takes seconds, so the
-// program is built only once for each value of GOFLAGS.
+// buildAuthd returns the path of a private copy of authd. Unlike lab tests, the quick tests run
+// without -count=1, so their cached results must depend on the program.
 func buildAuthd(t *testing.T) (binary string) {
 	t.Helper()
-	binary = filepath.Join(t.TempDir(), "authd")
-	sharedPath := filepath.Join(filepath.Dir(os.Args[0]),
-		fmt.Sprintf("authd-%08x", crc32.ChecksumIEEE([]byte(os.Getenv("GOFLAGS")))))
-	builtPrograms.Lock()
-	defer builtPrograms.Unlock()
-	if !builtPrograms.done[sharedPath] {
-		tieTestCacheToSources(t)
-		out, err := exec.Command("go", "build", "-ldflags=-w", "-o", sharedPath, "../../cmd/authd").CombinedOutput()
-		if err != nil {
-			t.Fatalf("build authd: %v\n%s", err, out)
-		}
-		if builtPrograms.done == nil {
-			builtPrograms.done = map[string]bool{}
-		}
-		builtPrograms.done[sharedPath] = true
-	}
-	if out, err := exec.Command("cp", sharedPath, binary).CombinedOutput(); err != nil {
-		t.Fatalf("copy binary: %v: %s", err, out)
-	}
-	return binary
+	tieTestCacheOnce.Do(func() { tieTestCacheToSources(t) })
+	return testbed.Build(t, "")
 }
 
 // writeProgram writes an executable file. It blocks forks meanwhile, because a child of another test

@@ -8,6 +8,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"authd/test/integration/testbed"
 )
 
 // TestRemovedNodeStopsServingDNS removes a running node. The node receives no more updates, so it
@@ -22,7 +24,7 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 		removed = 2
 	}
 	checkListening := func() error {
-		l, err := net.ListenPacket("udp", c.dnsAddr(removed)) // binding succeeds only if the node has closed its socket
+		l, err := net.ListenPacket("udp", c.DNSAddr(removed)) // binding succeeds only if the node has closed its socket
 		if err != nil {
 			return nil
 		}
@@ -55,7 +57,7 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 	if err != nil || strings.Count(string(text), "this node was removed from the cluster and does not serve DNS") != 1 {
 		t.Errorf("node log (read error: %v) does not report the removal exactly once:\n%s", err, text)
 	}
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		if i != removed {
 			c.waitFor(nodeName(i)+" ready", func() error { return c.checkReady(i) })
 		}

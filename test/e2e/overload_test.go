@@ -6,14 +6,14 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"authd/test/testnet"
 )
 
 // Parameters of the floods in [TestAPIAndDNSSurviveEachOthersFlood].
@@ -30,10 +30,6 @@ const (
 // election can happen at any time.
 func (c *devCluster) newAdminRequester() func(method, path, body string) (int, error) {
 	c.Helper()
-	token, err := os.ReadFile(filepath.Join(c.dir, "admin.token"))
-	if err != nil {
-		c.Fatal(err)
-	}
 	client := &http.Client{Timeout: scriptTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: floodWriters}}
 	c.Cleanup(client.CloseIdleConnections)
 	once := func(method, path, body string) (int, error) {
@@ -41,7 +37,7 @@ func (c *devCluster) newAdminRequester() func(method, path, body string) (int, e
 		if err != nil {
 			return 0, err
 		}
-		r.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
+		r.Header.Set("Authorization", "Bearer "+c.Token)
 		reply, err := client.Do(r)
 		if err != nil {
 			return 0, err
@@ -113,16 +109,16 @@ func TestAPIAndDNSSurviveEachOthersFlood(t *testing.T) {
 
 // forSubtest returns a copy of c that reports failures to t.
 func (c *devCluster) forSubtest(t *testing.T) *devCluster {
-	sub := *c
-	sub.T = t
-	return &sub
+	cluster := *c.Cluster
+	cluster.Lab = &testnet.Lab{T: t, Dir: c.Dir}
+	return &devCluster{Cluster: &cluster, dnsPort: c.dnsPort, apiPort: c.apiPort}
 }
 
 // checkAPIDuringDNSFlood floods node 1 with UDP queries, finally at full speed, and checks that the
 // API and DNS over TCP keep working. The socket buffer overflows, so the kernel drops queries,
 // possibly including the first ones after the flood. The node must answer all others.
 func (c *devCluster) checkAPIDuringDNSFlood(t *testing.T, request func(method, path, body string) (int, error)) {
-	queries := &udpProber{t: t, addr: c.dnsAddr(1), start: time.Now()}
+	queries := &udpProber{t: t, addr: c.DNSAddr(1), start: time.Now()}
 	defer queries.close()
 	stopFlood := c.startDNSFlood(t, queries.start.Add(floodDuration*2/3))
 	var probing atomic.Bool
@@ -140,7 +136,7 @@ func (c *devCluster) checkAPIDuringDNSFlood(t *testing.T, request func(method, p
 			t.Errorf("write %d: status %d, error %v; want 201", numWrites, code, err)
 			break
 		}
-		if err := errors.Join(c.checkReady(1), querySOA("tcp", c.dnsAddr(1), 7)); err != nil {
+		if err := errors.Join(c.checkReady(1), querySOA("tcp", c.DNSAddr(1), 7)); err != nil {
 			t.Errorf("/ready or a TCP query failed during the flood: %v", err)
 			break
 		}
@@ -182,7 +178,7 @@ func (c *devCluster) startDNSFlood(t *testing.T, fullSpeedAt time.Time) (stopFlo
 	var senders sync.WaitGroup
 	query := newSOAQuery(1)
 	for range 4 {
-		conn, err := net.Dial("udp", c.dnsAddr(1))
+		conn, err := net.Dial("udp", c.DNSAddr(1))
 		if err != nil {
 			t.Fatal(err)
 		}

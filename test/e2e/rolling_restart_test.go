@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
@@ -20,13 +19,15 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
-// A devCluster is a three-node cluster that "authd dev" runs on loopback ports for one test.
+// A devCluster is a cluster on free loopback ports, whose API does not use TLS.
 type devCluster struct {
-	*testing.T
-	binary, dir      string
-	dnsPort, apiPort int
+	*testbed.Cluster
+	dnsPort, apiPort int // of node 1
 }
 
 func startDevCluster(t *testing.T) *devCluster {
@@ -40,24 +41,38 @@ func startDevClusterIn(t *testing.T, dir string, flags ...string) *devCluster {
 	return startDevClusterWithBinary(t, binary, dir, flags...)
 }
 
-// startDevClusterWithBinary is like [startDevClusterIn], but runs the given binary.
+// startDevClusterWithBinary is like [startDevClusterIn], but runs the given binary. The cluster has
+// the example customers unless flags include --empty, and must stop cleanly when the test ends.
 func startDevClusterWithBinary(t *testing.T, binary, dir string, flags ...string) *devCluster {
 	t.Helper()
-	c := &devCluster{T: t, binary: binary, dir: dir}
-	c.dnsPort, c.apiPort = startAuthdDev(t, binary, dir, flags...)
+	dnsPort, apiPort, err := testPorts.allocate()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !slices.Contains(flags, "--empty") {
+		flags = append(flags, "--examples")
+	}
+	flags = append(flags, "--data-dir="+dir, fmt.Sprint("--dns-port=", dnsPort), fmt.Sprint("--api-port=", apiPort))
+	c := &devCluster{
+		Cluster: testbed.StartCluster(&testnet.Lab{T: t, Dir: t.TempDir()}, binary, flags...),
+		dnsPort: dnsPort,
+		apiPort: apiPort,
+	}
 	t.Cleanup(func() {
-		for i := 1; t.Failed() && i <= numDevNodes; i++ {
+		for i := 1; t.Failed() && i <= testbed.NumNodes; i++ {
 			text, _ := os.ReadFile(c.nodePath(i, "log"))
 			t.Logf("node-%d:\n%s", i, text)
+		}
+		if err := c.Stop(); err != nil {
+			t.Error(err)
 		}
 	})
 	return c
 }
 
 func (c *devCluster) nodePath(i int, name string) string {
-	return filepath.Join(c.dir, nodeName(i), name)
+	return filepath.Join(c.DataDir, nodeName(i), name)
 }
-func (c *devCluster) dnsAddr(i int) string { return loopbackAddr(c.dnsPort + i - 1) }
 
 func (c *devCluster) nodePID(i int) int {
 	c.Helper()
@@ -71,19 +86,7 @@ func (c *devCluster) nodePID(i int) int {
 // waitFor polls check until it returns nil, and fails the test after [scriptTimeout].
 func (c *devCluster) waitFor(desc string, check func() error) {
 	c.Helper()
-	c.waitForWithin(scriptTimeout, desc, check)
-}
-
-// waitForWithin is like waitFor with the given timeout.
-func (c *devCluster) waitForWithin(timeout time.Duration, desc string, check func() error) {
-	c.Helper()
-	var err error
-	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
-		if err = check(); err == nil {
-			return
-		}
-	}
-	c.Fatalf("waiting for %s: timed out after %s: %v", desc, timeout, err)
+	c.Eventually(scriptTimeout, desc, check)
 }
 
 func (c *devCluster) checkReady(i int) error {
@@ -110,37 +113,23 @@ var retryableErrorPattern = regexp.MustCompile(`"code":"(no_leader|not_committed
 // idempotentRequest sends one request to node i with the admin token. It sets the Idempotency-Key
 // header unless key is empty.
 func (c *devCluster) idempotentRequest(i int, key, method, path, body string) (string, error) {
-	token, err := os.ReadFile(filepath.Join(c.dir, "admin.token"))
-	if err != nil {
-		return "", err
-	}
-	return c.requestWithToken(i, strings.TrimSpace(string(token)), key, method, path, body)
+	return c.requestWithToken(i, c.Token, key, method, path, body)
 }
 
 // requestWithToken is like idempotentRequest with the given token.
 func (c *devCluster) requestWithToken(i int, token, key, method, path, body string) (string, error) {
-	req, err := http.NewRequest(method,
-		fmt.Sprintf("http://%s%s", loopbackAddr(c.apiPort+i-1), path), strings.NewReader(body))
-	if err != nil {
-		return "", err
-	}
-	req.Header.Set("Authorization", "Bearer "+token)
+	var content any
 	if body != "" {
-		req.Header.Set("Content-Type", "application/json")
+		content = json.RawMessage(body)
 	}
-	if key != "" {
-		req.Header.Set("Idempotency-Key", key)
-	}
-	reply, err := http.DefaultClient.Do(req)
+	r, err := c.TryRequest(i, method, path, content, "Authorization", "Bearer "+token, "Idempotency-Key", key)
 	if err != nil {
 		return "", err
 	}
-	defer reply.Body.Close()
-	text, err := io.ReadAll(reply.Body)
-	if err == nil && reply.StatusCode/100 != 2 {
-		err = fmt.Errorf("%s: %s", reply.Status, text)
+	if r.Status/100 != 2 {
+		err = fmt.Errorf("%d %s: %s", r.Status, http.StatusText(r.Status), r.Body)
 	}
-	return string(text), err
+	return string(r.Body), err
 }
 
 // stopNode sends SIGTERM to node i and waits until it has exited.
@@ -156,7 +145,7 @@ func (c *devCluster) stopNode(i int) {
 func (c *devCluster) waitForExit(pid int) {
 	c.Helper()
 	// A node may wait for a minute after its disk was full.
-	c.waitForWithin(time.Minute+scriptTimeout, fmt.Sprint("the exit of process ", pid), func() error {
+	c.Eventually(time.Minute+scriptTimeout, fmt.Sprint("the exit of process ", pid), func() error {
 		if processExists(pid) {
 			return errors.New("the process is still running")
 		}
@@ -173,7 +162,7 @@ func (c *devCluster) startUnsupervisedNode(config, log string) *exec.Cmd {
 		c.Fatal(err)
 	}
 	defer file.Close()
-	serve := exec.Command(c.binary, "serve", "--config", config)
+	serve := exec.Command(c.Binary, "serve", "--config", config)
 	serve.Stdout, serve.Stderr = file, file
 	if err := serve.Start(); err != nil {
 		c.Fatal(err)
@@ -190,7 +179,7 @@ func (c *devCluster) startUnsupervisedNode(config, log string) *exec.Cmd {
 // startNode starts node i, which must have exited, and waits until it is ready.
 func (c *devCluster) startNode(i int) {
 	c.Helper()
-	c.startUnsupervisedNode(filepath.Join(c.dir, nodeName(i)+".toml"), c.nodePath(i, "log"))
+	c.startUnsupervisedNode(filepath.Join(c.DataDir, nodeName(i)+".toml"), c.nodePath(i, "log"))
 	c.waitFor(nodeName(i)+" to be ready", func() error { return c.checkReady(i) })
 }
 
@@ -220,7 +209,7 @@ func (c *devCluster) startQueryLoad(nodes ...int) *queryLoad {
 	l := &queryLoad{t: c.T}
 	for _, i := range nodes {
 		for _, network := range []string{"udp", "tcp"} {
-			l.wg.Go(func() { l.queryLoop(network, c.dnsAddr(i)) })
+			l.wg.Go(func() { l.queryLoop(network, c.DNSAddr(i)) })
 		}
 	}
 	c.Cleanup(func() { l.stopAndCount() })
@@ -285,9 +274,9 @@ func validateSOAReply(reply []byte) error {
 func TestOtherNodesAnswerDuringRestart(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		// The signal must not stop the next node.
-		if err := syscall.Kill(c.nodePID(i%numDevNodes+1), syscall.SIGHUP); err != nil {
+		if err := syscall.Kill(c.nodePID(i%testbed.NumNodes+1), syscall.SIGHUP); err != nil {
 			t.Fatal(err)
 		}
 		c.restartNode(i)
@@ -326,7 +315,7 @@ func TestLeaderShutdownTransfersLeadershipAndDrains(t *testing.T) {
 	for range 8 {
 		wg.Go(func() {
 			for id := uint16(1); ; id++ {
-				err := querySOA("udp", c.dnsAddr(i), id)
+				err := querySOA("udp", c.DNSAddr(i), id)
 				if errors.Is(err, syscall.ECONNREFUSED) {
 					return
 				}
@@ -349,7 +338,7 @@ func TestLeaderShutdownTransfersLeadershipAndDrains(t *testing.T) {
 	}
 	wg.Wait()
 	c.waitForExit(pid)
-	if newLeader := waitForLeader(i%numDevNodes + 1); newLeader == leader {
+	if newLeader := waitForLeader(i%testbed.NumNodes + 1); newLeader == leader {
 		t.Errorf("leader after shutdown = %s, want another node", newLeader)
 	}
 	text, err := os.ReadFile(c.nodePath(i, "log"))
@@ -366,7 +355,7 @@ func TestDuplicateNodeProcessIsRejected(t *testing.T) {
 	markLongParallel(t)
 	c := startDevCluster(t)
 	pid := c.nodePID(3)
-	out, err := exec.Command(c.binary, "serve", "--config", filepath.Join(c.dir, "node-3.toml")).CombinedOutput()
+	out, err := exec.Command(c.Binary, "serve", "--config", filepath.Join(c.DataDir, "node-3.toml")).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "process "+strconv.Itoa(pid)) {
 		t.Errorf("second authd serve = %v, want an error that names process %d:\n%s", err, pid, out)
 	}

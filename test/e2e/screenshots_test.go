@@ -46,7 +46,7 @@ func TestScreenshots(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &browserEnv{browser: startChromium(t, chromedp.Env("FONTCONFIG_FILE="+conf)), devCluster: startDevCluster(t)}
-	s.admin = s.newAPIClient(s.adminToken())
+	s.admin = s.newAPIClient(s.Token)
 	s.removeExampleProblems(t)
 	s.importDemoCustomers(t)
 	s.setDemoBrand(t)
@@ -102,7 +102,7 @@ func (s *browserEnv) waitForStandby(t *testing.T) {
 // captureConsolePages captures the console's pages for a domain, a running bulk rotation, and the
 // overview with open issues.
 func (s *browserEnv) captureConsolePages(t *testing.T) {
-	p := s.signIn(t, 1, s.adminToken())
+	p := s.signIn(t, 1, s.Token)
 	if _, err := s.admin.RotateKey(t.Context(), demoDomain); err != nil {
 		t.Fatal(err)
 	}

@@ -1,8 +1,6 @@
 package e2e
 
 import (
-	"bufio"
-	"bytes"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
@@ -28,7 +26,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"authd/api"
-	"authd/test/testnet"
+	"authd/test/integration/testbed"
 )
 
 // The scripts in testdata/scripts run the real binary. They share one cluster that authd dev runs,
@@ -44,19 +42,18 @@ import (
 //	signal NAME FILE             send a signal to the process named in a PID file
 //	receiver FILE                start a webhook receiver at $HOOK that logs events to a file
 
-// These are the timeouts and the cluster size for scripts and other tests that use authd dev.
+// These are the timeouts of scripts and other tests that use authd dev.
 const (
-	scriptTimeout      = 4 * time.Minute // generous for busy machines; waits end as soon as they succeed
+	scriptTimeout      = testbed.Timeout
 	scriptPollInterval = 20 * time.Millisecond
-	numDevNodes        = 3
 
 	// maxScriptPollInterval limits the backoff of "await", which starts processes for each attempt.
 	maxScriptPollInterval = 500 * time.Millisecond
 )
 
-// shortModeScripts are the scripts that run with -short. Each start of authd costs CPU time, so
-// they cover only the main commands, and none of them starts a cluster of its own.
-var shortModeScripts = []string{
+// quickScripts are the scripts that run without the tag integration. Each start of authd costs CPU
+// time, so they cover only the main commands, and none of them starts a cluster of its own.
+var quickScripts = []string{
 	"../../testdata/scripts/add-and-set.txtar",
 	"../../testdata/scripts/agent-gives-keys.txtar",
 	"../../testdata/scripts/confirm.txtar",
@@ -72,7 +69,7 @@ var shortModeScripts = []string{
 
 func TestScripts(t *testing.T) {
 	t.Parallel()
-	runScripts(t, shortModeScripts)
+	runScripts(t, quickScripts)
 }
 
 // TestSlowScripts runs every script that TestScripts does not.
@@ -83,7 +80,7 @@ func TestSlowScripts(t *testing.T) {
 		t.Fatal(err)
 	}
 	runScripts(t, slices.DeleteFunc(files, func(file string) bool {
-		return slices.Contains(shortModeScripts, file)
+		return slices.Contains(quickScripts, file)
 	}))
 }
 
@@ -92,11 +89,7 @@ func runScripts(t *testing.T, files []string) {
 	t.Helper()
 	bin := filepath.Dir(buildAuthd(t))
 	installFakePrograms(t, bin)
-	dir, dnsPort, apiPort := startSharedCluster(t, filepath.Join(bin, "authd"))
-	token, err := os.ReadFile(filepath.Join(dir, "admin.token"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := startDevClusterWithBinary(t, filepath.Join(bin, "authd"), filepath.Join(t.TempDir(), "shared"))
 	states, err := os.ReadFile("../../testdata/scripts/states.sh")
 	if err != nil {
 		t.Fatal(err)
@@ -105,13 +98,13 @@ func runScripts(t *testing.T, files []string) {
 		Files: files,
 		Setup: func(e *testscript.Env) error {
 			e.Setenv("PATH", bin+string(os.PathListSeparator)+e.Getenv("PATH"))
-			e.Setenv("ADMIN", strings.TrimSpace(string(token)))
-			e.Setenv("AUTHD_TOKEN", strings.TrimSpace(string(token)))
-			e.Setenv("AUTHD_ADDR", fmt.Sprintf("http://127.0.0.1:%d", apiPort))
-			e.Setenv("PANEL", fmt.Sprintf("http://127.0.0.1:%d", apiPort+dnsPanelPortOffset))
-			for i := range numDevNodes {
-				e.Setenv(fmt.Sprintf("DNS%d", i+1), strconv.Itoa(dnsPort+i))
-				e.Setenv(fmt.Sprintf("API%d", i+1), fmt.Sprintf("http://127.0.0.1:%d", apiPort+i))
+			e.Setenv("ADMIN", c.Token)
+			e.Setenv("AUTHD_TOKEN", c.Token)
+			e.Setenv("AUTHD_ADDR", c.APIURL(1))
+			e.Setenv("PANEL", fmt.Sprintf("http://127.0.0.1:%d", c.apiPort+dnsPanelPortOffset))
+			for i := range testbed.NumNodes {
+				e.Setenv(fmt.Sprintf("DNS%d", i+1), strconv.Itoa(c.dnsPort+i))
+				e.Setenv(fmt.Sprintf("API%d", i+1), c.APIURL(i+1))
 			}
 			return os.WriteFile(filepath.Join(e.WorkDir, "states.sh"), states, 0o600)
 		},
@@ -126,69 +119,6 @@ func runScripts(t *testing.T, files []string) {
 			"receiver": scriptCmdWebhookReceiver,
 		},
 	})
-}
-
-// startSharedCluster starts the cluster that the scripts share. It stops when the test ends.
-func startSharedCluster(t *testing.T, binary string) (dir string, dnsPort, apiPort int) {
-	t.Helper()
-	dir = filepath.Join(t.TempDir(), "shared")
-	dnsPort, apiPort = startAuthdDev(t, binary, dir)
-	return dir, dnsPort, apiPort
-}
-
-// startAuthdDev starts "authd dev" with the given flags, waits until it is ready, and stops it when
-// the test ends. The cluster has the example customers unless flags include --empty.
-func startAuthdDev(t *testing.T, binary, dir string, flags ...string) (dnsPort, apiPort int) {
-	t.Helper()
-	dnsPort, apiPort, err := testPorts.allocate()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !slices.Contains(flags, "--empty") {
-		flags = append(flags, "--examples")
-	}
-	dev := exec.Command(binary, append([]string{"dev", "--data-dir", dir,
-		"--dns-port", strconv.Itoa(dnsPort), "--api-port", strconv.Itoa(apiPort)}, flags...)...)
-	out, err := dev.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	// Stop the cluster even if the test process is killed.
-	dev.SysProcAttr = testnet.EndWithParent(syscall.SIGTERM)
-	var stderr bytes.Buffer
-	dev.Stderr = &stderr
-	if err := dev.Start(); err != nil {
-		t.Fatal(err)
-	}
-	ready := make(chan error, 2)
-	go func() {
-		var stdout strings.Builder
-		lines := bufio.NewScanner(out)
-		for lines.Scan() {
-			fmt.Fprintln(&stdout, lines.Text())
-			if lines.Text() == "ready" {
-				ready <- nil
-			}
-		}
-		ready <- fmt.Errorf("authd dev exited:\n%s", stdout.String())
-	}()
-	t.Cleanup(func() {
-		if err := dev.Process.Signal(syscall.SIGTERM); err != nil {
-			t.Errorf("stopping authd dev: %v", err)
-		}
-		if err := dev.Wait(); err != nil {
-			t.Errorf("authd dev: %v\n%s", err, stderr.String())
-		}
-	})
-	select {
-	case err := <-ready:
-		if err != nil {
-			t.Fatal(err)
-		}
-	case <-time.After(scriptTimeout):
-		t.Fatalf("authd dev is not ready after %s", scriptTimeout)
-	}
-	return dnsPort, apiPort
 }
 
 // A portPool allocates ports to the clusters of a test run. The ports are below the kernel's

@@ -20,6 +20,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"authd/test/integration/testbed"
+	"authd/test/testnet"
 )
 
 // An upgradeCluster is a cluster whose nodes switch between two releases while clients query and
@@ -47,10 +50,10 @@ func startNextReleaseUpgrade(t *testing.T) *upgradeCluster {
 	}
 	buildWithEdits(t, u.oldBinary, fastUpgradeSourceEdits)
 	buildWithEdits(t, u.newBinary, slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
-	u.devCluster = &devCluster{T: t, binary: filepath.Join(dir, "authd")}
+	u.devCluster = &devCluster{Cluster: &testbed.Cluster{Lab: &testnet.Lab{T: t}, Binary: filepath.Join(dir, "authd")}}
 	u.replaceBinary(u.oldBinary)
 	u.logStep("built")
-	u.devCluster = startDevClusterWithBinary(t, u.binary, filepath.Join(dir, "live"))
+	u.devCluster = startDevClusterWithBinary(t, u.Binary, filepath.Join(dir, "live"))
 	var list struct{ Items []struct{ ID string } }
 	text, err := u.adminRequest(1, http.MethodGet, "/v1/domains", "")
 	if err == nil {
@@ -75,10 +78,10 @@ func (u *upgradeCluster) replaceBinary(binary string) {
 	u.Helper()
 	text, err := os.ReadFile(binary)
 	if err == nil {
-		err = writeProgram(u.binary+".new", text)
+		err = writeProgram(u.Binary+".new", text)
 	}
 	if err == nil {
-		err = os.Rename(u.binary+".new", u.binary)
+		err = os.Rename(u.Binary+".new", u.Binary)
 	}
 	if err != nil {
 		u.Fatal(err)
@@ -112,7 +115,7 @@ func (u *upgradeCluster) makeLeader(i int) {
 // each time. It then compares snapshots and audit logs.
 func (u *upgradeCluster) checkConsistencyUnderEachLeader() {
 	u.Helper()
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		u.makeLeader(i)
 		u.checkConsistency(i)
 	}
@@ -146,7 +149,7 @@ func (u *upgradeCluster) checkSnapshotsEqual() {
 	defer u.writeMu.Unlock()
 	u.waitFor("equal backups", func() error {
 		var snapshots []string
-		for i := 1; i <= numDevNodes; i++ {
+		for i := 1; i <= testbed.NumNodes; i++ {
 			text, err := u.adminRequest(i, http.MethodGet, "/v1/cluster/backup", "")
 			if err != nil {
 				return err
@@ -189,7 +192,7 @@ func (u *upgradeCluster) addTenantAndRepeatRequest() {
 	name, accepted := "t"+strconv.Itoa(u.numWrites), 0
 	var err error
 	for start, attempt := time.Now(), u.numWrites; accepted < 2; attempt++ {
-		_, err = u.idempotentRequest(attempt%numDevNodes+1, name,
+		_, err = u.idempotentRequest(attempt%testbed.NumNodes+1, name,
 			http.MethodPost, "/v1/tenants", fmt.Sprintf(`{"id":%q}`, name))
 		if err == nil {
 			accepted++
@@ -262,7 +265,7 @@ func (u *upgradeCluster) checkNewFeatures(wantEnabled bool, nodes ...int) {
 // storage version.
 func (u *upgradeCluster) checkSPFRenderingVersion(version int) {
 	u.Helper()
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		text, err := u.adminRequest(i, http.MethodGet, "/v1/records/"+u.domainID+"?include_generated=true", "")
 		wantAll := map[int]string{nextStorageVersion - 1: "~all", nextStorageVersion: "-all"}[version]
 		if err != nil || !strings.Contains(text, wantAll) {
@@ -316,15 +319,15 @@ type joiningNode struct {
 
 func (u *upgradeCluster) inviteNode(id string) *joiningNode {
 	u.Helper()
-	j := &joiningNode{id: id, dir: filepath.Join(u.dir, id+"-etc")}
+	j := &joiningNode{id: id, dir: filepath.Join(u.DataDir, id+"-etc")}
 	var err error
 	if j.dnsPort, j.apiPort, err = testPorts.allocate(); err != nil {
 		u.Fatal(err)
 	}
-	j.tokenFile = filepath.Join(u.dir, id+".token")
+	j.tokenFile = filepath.Join(u.DataDir, id+".token")
 	add := exec.Command(u.oldBinary, "node", "add", loopbackAddr(j.dnsPort+peerPortOffset),
 		"--id", id, "--non-voter", "--save", j.tokenFile,
-		"--addr", "unix:"+filepath.Join(u.dir, nodeName(1), "api.sock"))
+		"--addr", "unix:"+filepath.Join(u.DataDir, nodeName(1), "api.sock"))
 	if out, err := add.CombinedOutput(); err != nil {
 		u.Fatalf("authd node add: %v\n%s", err, out)
 	}
@@ -340,7 +343,7 @@ func (u *upgradeCluster) joinNode(j *joiningNode, binary string) error {
 		return err
 	}
 	out, err := exec.Command(binary, "join", loopbackAddr(u.dnsPort+peerPortOffset),
-		strings.TrimSpace(string(token)), "--kek-file", filepath.Join(u.dir, "kek"), "--no-start",
+		strings.TrimSpace(string(token)), "--kek-file", filepath.Join(u.DataDir, "kek"), "--no-start",
 		"--config", filepath.Join(j.dir, "authd.toml"),
 		"--dns-listen", loopbackAddr(j.dnsPort), "--api-port", strconv.Itoa(j.apiPort),
 		"--data-dir", filepath.Join(j.dir, "data")).CombinedOutput()
@@ -400,7 +403,7 @@ func (u *upgradeCluster) runRunbookBlock(i int, substr string) {
 		// Stub apt-get with a copy of the binary, the only part of the package that matters here.
 		// Retry "authd status", which on a busy machine may briefly report a node as unreachable.
 		c := exec.Command("bash", "-ec", "apt-get() { install -m 755 "+u.newBinary+" "+
-			u.binary+"; }\nsystemctl() { kill $(cat "+u.nodePath(i, "pid")+"); }\n"+
+			u.Binary+"; }\nsystemctl() { kill $(cat "+u.nodePath(i, "pid")+"); }\n"+
 			"authd() { until "+u.oldBinary+
 			" \"$@\"; do [ $1 = status ] && [ $SECONDS -lt 60 ] || return; sleep 0.2; done; }\n"+block)
 		c.Env, c.Dir = u.cliEnv(i), u.TempDir()
@@ -415,7 +418,7 @@ func (u *upgradeCluster) runRunbookBlock(i int, substr string) {
 // cliEnv returns the environment for an admin command that talks to node i.
 func (u *upgradeCluster) cliEnv(i int) []string {
 	u.Helper()
-	token, err := os.ReadFile(filepath.Join(u.dir, "admin.token"))
+	token, err := os.ReadFile(filepath.Join(u.DataDir, "admin.token"))
 	if err != nil {
 		u.Fatal(err)
 	}
@@ -484,7 +487,7 @@ func (u *upgradeCluster) createSetupLink(i int) (secret string) {
 // checkSetupLinkOnAllNodes waits until every node accepts the setup link with the given secret.
 func (u *upgradeCluster) checkSetupLinkOnAllNodes(secret string) {
 	u.Helper()
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		u.waitFor("the setup page at "+nodeName(i), func() error {
 			_, err := u.requestWithToken(i, secret, "", http.MethodGet, "/v1/setup", "")
 			return err
@@ -495,7 +498,7 @@ func (u *upgradeCluster) checkSetupLinkOnAllNodes(secret string) {
 // checkNeverFenced fails the test if any node has logged that it was fenced.
 func (u *upgradeCluster) checkNeverFenced() {
 	u.Helper()
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		if u.countInLog(i, "node is fenced") > 0 {
 			u.Errorf("%s was fenced, want no fenced node", nodeName(i))
 		}
@@ -575,7 +578,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	u := startNextReleaseUpgrade(t)
 	u.storageVersionRequest(`{"storage_version_pinned":true}`)
 	u.runRunbookBlock(1, "backup save")
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		pid := u.nodePID(i)
 		u.runRunbookBlock(i, "systemctl restart")
 		u.waitForExit(pid)
@@ -625,7 +628,8 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 // storage version.
 func (u *upgradeCluster) checkRestore(binary, backup string, version int) {
 	u.Helper()
-	node := startSingleNode(u.T, binary, "--restore "+backup+" --recovery-file "+filepath.Join(u.dir, "recovery.key"))
+	node := startSingleNode(u.T, binary,
+		"--restore "+backup+" --recovery-file "+filepath.Join(u.DataDir, "recovery.key"))
 	if d := node.showDomain(u.domainID).Domain; d.ID != u.domainID {
 		u.Errorf("restored domain = %+v, want ID %s", d, u.domainID)
 	}
@@ -663,8 +667,8 @@ func (u *upgradeCluster) checkNewerBackupRejected() {
 func (u *upgradeCluster) checkOutdatedNodeExits() {
 	u.Helper()
 	u.replaceBinary(u.oldBinary)
-	config := filepath.Join(u.dir, "node-3.toml")
-	out, err := exec.Command(u.binary, "serve", "--config", config).CombinedOutput()
+	config := filepath.Join(u.DataDir, "node-3.toml")
+	out, err := exec.Command(u.Binary, "serve", "--config", config).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "install authd") {
 		u.Errorf("authd serve with the old binary = %v, want an error that names the release to install\n%s", err, out)
 	}
@@ -677,9 +681,9 @@ func (u *upgradeCluster) checkOutdatedNodeExits() {
 		}
 		defer syscall.Kill(pid, syscall.SIGCONT)
 	}
-	log := filepath.Join(u.dir, "too-old.log")
+	log := filepath.Join(u.DataDir, "too-old.log")
 	u.startUnsupervisedNode(config, log)
-	u.waitFor("an answer of node-3", func() error { return querySOA("udp", u.dnsAddr(3), 1) })
+	u.waitFor("an answer of node-3", func() error { return querySOA("udp", u.DNSAddr(3), 1) })
 	for _, i := range []int{1, 2} {
 		if err := syscall.Kill(u.nodePID(i), syscall.SIGCONT); err != nil {
 			u.Fatal(err)
@@ -707,9 +711,9 @@ func (u *upgradeCluster) checkOutdatedNodeExits() {
 func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 	u.Helper()
 	for op, args := range map[string][]string{
-		"check":    {"serve", "--check", "--config", filepath.Join(u.dir, "node-2.toml")},
-		"start":    {"serve", "--config", filepath.Join(u.dir, "node-2.toml")},
-		"recovery": {"node", "recover", "--yes", "--config", filepath.Join(u.dir, "node-2.toml")},
+		"check":    {"serve", "--check", "--config", filepath.Join(u.DataDir, "node-2.toml")},
+		"start":    {"serve", "--config", filepath.Join(u.DataDir, "node-2.toml")},
+		"recovery": {"node", "recover", "--yes", "--config", filepath.Join(u.DataDir, "node-2.toml")},
 		"backup":   {"backup", "verify", u.saveBackup(2)},
 	} {
 		out, err := exec.Command(binary, args...).CombinedOutput()
@@ -717,16 +721,16 @@ func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 			u.Errorf("%s with the old binary = %v, want an error that names the release to install\n%s", op, err, out)
 		}
 	}
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		u.waitFor(nodeName(i)+" to stay ready", func() error { return u.checkReady(i) })
 	}
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		u.stopNode(i)
 	}
-	for i := 1; i <= numDevNodes; i++ {
+	for i := 1; i <= testbed.NumNodes; i++ {
 		before := checksumFiles(u.T, filepath.Dir(u.nodePath(i, "log")))
 		out, err := exec.Command(binary, "serve", "--config",
-			filepath.Join(u.dir, nodeName(i)+".toml")).CombinedOutput()
+			filepath.Join(u.DataDir, nodeName(i)+".toml")).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), "install authd") {
 			u.Errorf("authd serve with the old binary = %v, want an error that names the release to install\n%s",
 				err, out)
@@ -736,8 +740,8 @@ func (u *upgradeCluster) checkBinaryRejectsData(binary string) {
 		}
 	}
 	u.replaceBinary(u.newBinary)
-	for i := 1; i <= numDevNodes; i++ {
-		u.startUnsupervisedNode(filepath.Join(u.dir, nodeName(i)+".toml"), u.nodePath(i, "log"))
+	for i := 1; i <= testbed.NumNodes; i++ {
+		u.startUnsupervisedNode(filepath.Join(u.DataDir, nodeName(i)+".toml"), u.nodePath(i, "log"))
 	}
 	u.waitFor("all nodes back", func() error { return errors.Join(u.checkReady(1), u.checkReady(2), u.checkReady(3)) })
 	u.checkConsistency(1)
