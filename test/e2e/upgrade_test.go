@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"authd/test/integration/testbed"
+	"authd/test/nextrelease"
 	"authd/test/testnet"
 )
 
@@ -48,8 +49,8 @@ func startNextReleaseUpgrade(t *testing.T) *upgradeCluster {
 		newBinary: filepath.Join(dir, "tomorrow"),
 		startTime: time.Now(),
 	}
-	buildWithEdits(t, u.oldBinary, fastUpgradeSourceEdits)
-	buildWithEdits(t, u.newBinary, slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
+	nextrelease.BuildCurrent(t, u.oldBinary)
+	nextrelease.BuildNext(t, u.newBinary)
 	u.devCluster = &devCluster{Cluster: &testbed.Cluster{Lab: &testnet.Lab{T: t}, Binary: filepath.Join(dir, "authd")}}
 	u.replaceBinary(u.oldBinary)
 	u.logStep("built")
@@ -267,7 +268,7 @@ func (u *upgradeCluster) checkSPFRenderingVersion(version int) {
 	u.Helper()
 	for i := 1; i <= testbed.NumNodes; i++ {
 		text, err := u.adminRequest(i, http.MethodGet, "/v1/records/"+u.domainID+"?include_generated=true", "")
-		wantAll := map[int]string{nextStorageVersion - 1: "~all", nextStorageVersion: "-all"}[version]
+		wantAll := map[int]string{nextrelease.StorageVersion - 1: "~all", nextrelease.StorageVersion: "-all"}[version]
 		if err != nil || !strings.Contains(text, wantAll) {
 			u.Errorf("%s serves no SPF record with %s (error: %v): %s", nodeName(i), wantAll, err, text)
 		}
@@ -531,7 +532,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 	u.restartWithBinary(u.newBinary, 2)
 	l = u.startQueryLoad()
 	u.checkNewFeatures(false, 1, 2, 3)
-	u.checkSPFRenderingVersion(nextStorageVersion - 1)
+	u.checkSPFRenderingVersion(nextrelease.StorageVersion - 1)
 	u.waitFor("a storage version that waits for node-4", func() error {
 		if text := u.storageVersionRequest(""); !strings.Contains(text, "an older release is running on node-4") {
 			return errors.New(text)
@@ -553,7 +554,7 @@ func TestRollingUpgradeAndRollback(t *testing.T) {
 // the version that node 3 last reported, but only until the next election. If an election comes
 // first, it restarts node 3 and returns an error so that the caller retries.
 func (u *upgradeCluster) unpinStorageVersionWithoutNode3() error {
-	raised := fmt.Sprintf(`"storage_version":%d`, nextStorageVersion)
+	raised := fmt.Sprintf(`"storage_version":%d`, nextrelease.StorageVersion)
 	u.stopNode(3)
 	u.storageVersionRequest(`{"storage_version_pinned":false}`)
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(scriptPollInterval) {
@@ -608,11 +609,11 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	u.startNode(3)
 	u.checkConsistencyUnderEachLeader()
 	u.checkNewFeatures(true, 1, 2, 3)
-	u.checkSPFRenderingVersion(nextStorageVersion)
+	u.checkSPFRenderingVersion(nextrelease.StorageVersion)
 	u.checkClientsWork(u.oldBinary, 3)
 	u.checkSetupLinkOnAllNodes(link)
 	u.createSetupLink(2)
-	u.checkRestore(u.newBinary, before, nextStorageVersion)
+	u.checkRestore(u.newBinary, before, nextrelease.StorageVersion)
 	fifth := u.inviteNode("node-5")
 	if err := u.joinNode(fifth, u.oldBinary); err == nil || !strings.Contains(err.Error(), "install authd") {
 		t.Errorf("joining with the old binary = %v, want an error that names the release to install", err)
@@ -621,7 +622,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 		t.Errorf("joining with the new binary: %v", err)
 	}
 	u.checkBinaryRejectsData(u.oldBinary)
-	u.checkRestore(u.oldBinary, before, nextStorageVersion-1)
+	u.checkRestore(u.oldBinary, before, nextrelease.StorageVersion-1)
 }
 
 // checkRestore restores a backup into a new cluster that runs binary, and must have the given
@@ -646,7 +647,7 @@ func (u *upgradeCluster) checkNewerBackupRejected() {
 	backup := filepath.Join(u.TempDir(), "later")
 	u.waitFor("a backup of the next storage version", func() error {
 		out := newer.mustRunCLI("settings", "show")
-		if !strings.Contains(out, fmt.Sprintf("storage version %d.", nextStorageVersion)) {
+		if !strings.Contains(out, fmt.Sprintf("storage version %d.", nextrelease.StorageVersion)) {
 			return errors.New(out)
 		}
 		return nil

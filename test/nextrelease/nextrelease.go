@@ -1,4 +1,6 @@
-package e2e
+// Package nextrelease edits authd's source to simulate its next release, so that an upgrade can be
+// tested before that release exists. The upgrade tests are in test/e2e.
+package nextrelease
 
 import (
 	"encoding/json"
@@ -61,8 +63,8 @@ func (n *Node) Compare(ctx context.Context) (string, error) {
 }
 `
 
-// nextStorageVersion is the storage version of the release that [nextReleaseSourceEdits] simulates.
-const nextStorageVersion = 5
+// StorageVersion is the storage version of the release that [BuildNext] simulates.
+const StorageVersion = 5
 
 // nextReleaseSourceEdits turn the current source into a simulated next release, as a maintainer
 // would. They add a command with a new event, add a field to an existing command and to the stored
@@ -181,27 +183,22 @@ func writeGoBuildOverlay(t *testing.T, dir string, edits []sourceEdit) string {
 	return path
 }
 
-func TestSimulatedReleaseEditsMatchSource(t *testing.T) {
-	writeGoBuildOverlay(t, t.TempDir(), slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
-}
-
-// TestReplicasAgreeAcrossVersionBump runs the state machine's determinism test on the simulated
-// next release, whose behavior changes when the log raises the storage version. Replicas must agree
-// whether they applied the log live, replayed it or loaded a snapshot.
-func TestReplicasAgreeAcrossVersionBump(t *testing.T) {
-	markLongParallel(t)
-	compileMu.Lock()
-	defer compileMu.Unlock()
-	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", writeGoBuildOverlay(t, t.TempDir(),
-		nextReleaseSourceEdits), "-run", "^TestReplicasAgreeOnRandomLogs$", "../../state")
-	if out, err := c.CombinedOutput(); err != nil {
-		t.Errorf("determinism test on the next release: %v, want success\n%s", err, out)
-	}
-}
-
 // compileMu serializes builds of edited source. Later builds then find the packages in Go's build
 // cache, which saves minutes.
 var compileMu sync.Mutex
+
+// BuildCurrent writes a binary of the current source to path. It takes snapshots and raises the
+// storage version early, and lets a test choose the leader and run a consistency check.
+func BuildCurrent(t *testing.T, path string) {
+	t.Helper()
+	buildWithEdits(t, path, fastUpgradeSourceEdits)
+}
+
+// BuildNext is like [BuildCurrent], for the simulated next release.
+func BuildNext(t *testing.T, path string) {
+	t.Helper()
+	buildWithEdits(t, path, slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
+}
 
 // buildWithEdits builds authd with edits applied, and writes the binary to path.
 func buildWithEdits(t *testing.T, path string, edits []sourceEdit) {
