@@ -24,7 +24,7 @@ import (
 )
 
 // A fixture runs a helpdesk with one customer in simulated time. It plays three nodes and the mail
-// server. The tests in test/e2e use real ones.
+// server. The tests in test/integration/mail use real ones.
 type fixture struct {
 	*testing.T
 	h               *helpdesk

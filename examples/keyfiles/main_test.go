@@ -22,8 +22,8 @@ import (
 	"authd/api"
 )
 
-// These tests cover the faults. TestMailIsAlwaysSigned in test/e2e runs the program with real
-// nodes and OpenDKIM.
+// These tests cover the faults. TestMailIsAlwaysSigned in test/integration/mail runs the program
+// with real nodes and OpenDKIM.
 
 const lease = 10 * time.Minute
 

@@ -1,8 +1,7 @@
-// Package e2e tests the built program, alone and together with real name servers, mail servers and
-// a browser. It contains only tests and exports nothing.
+// Package e2e tests the built program on free loopback ports: its commands, its pages in a browser,
+// and restarts, restores and upgrades. The tests that need a network of their own are in
+// test/integration.
 //
-// Tests in package e2e run authd on free loopback ports. Tests in package e2e_test are lab tests:
-// each runs in its own network namespace, where it can use port 53 and simulate the public DNS. The
-// files named harness_*_test.go contain the shared fixtures; read lab, cluster and internetEnv
-// first.
+// It contains only tests. Package testbed builds the program and starts its clusters, and the files
+// named harness_*_test.go have the fixtures that only this package needs.
 package e2e
