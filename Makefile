@@ -23,7 +23,7 @@ test-long: programs # searches with a new seed: make test-long PKG=./state/...
 test-race: packages # the race detector, on all packages or on PKG
 	.ci/race $(PKG)
 test-system: programs system-images # systemd and podman, as root
-	$(FULL) ./test/integration/deploy -run 'UnderSystemd|WithPodman' -systemd -compose $(TOOLS)/compose-5.5.1 $(ARGS)
+	$(FULL) ./test/integration/deploy -run 'UnderSystemd|WithPodman' -system $(ARGS)
 fuzz: # every fuzz target, for FUZZTIME
 	.ci/fuzz-all $(FUZZTIME)
 lint:

@@ -2,7 +2,6 @@ package deploy
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"net"
 	"net/http"
@@ -19,7 +18,8 @@ import (
 	"authd/test/testnet"
 )
 
-var composeFlag = flag.String("compose", "", "absolute path of Docker Compose, for the tests that need podman and root")
+// composePath is where "make test-system" installs Docker Compose.
+const composePath = ".tools/compose-5.5.1"
 
 // A containerLab follows docs/how-to/containers.md on machines that each run their own podman.
 type containerLab struct {
@@ -27,11 +27,11 @@ type containerLab struct {
 	workstation *bareMachine // has the source in its working directory
 }
 
-// enterContainerLab is like [testnet.EnterLab], but skips the test without the flag -compose.
+// enterContainerLab is like [testnet.EnterLab], but skips the test without the flag -system.
 func enterContainerLab(t *testing.T) *containerLab {
 	t.Helper()
-	if *composeFlag == "" {
-		t.Skip("make test-long runs it")
+	if !*systemFlag {
+		t.Skip("make test-system runs it")
 	}
 	l := testnet.EnterLab(t)
 	if l == nil {
@@ -43,7 +43,7 @@ func enterContainerLab(t *testing.T) *containerLab {
 	}
 	l.Setenv("PATH", repoDir+"/testdata/containers:"+os.Getenv("PATH")+":/usr/sbin")
 	l.Setenv("CONTAINERS_CONF", repoDir+"/testdata/containers/containers.conf")
-	l.Setenv("COMPOSE", *composeFlag)
+	l.Setenv("COMPOSE", testnet.RequirePrograms(t, filepath.Join(repoDir, composePath))[0])
 	c := &containerLab{freshHostEnv: &freshHostEnv{installGuideEnv: &installGuideEnv{Lab: l}}}
 	c.createNetwork()
 	c.workstation = c.startPodmanMachine("192.0.2.9")

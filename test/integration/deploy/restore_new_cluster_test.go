@@ -168,7 +168,7 @@ dig +short @` + address + ` send.customer.test MX; dig +short @` + address + ` s
 }
 
 // requireInstallPrograms fails the test if a program that docs/how-to/install.md uses is missing,
-// and skips it with -short.
+// and skips it without the tag integration.
 func requireInstallPrograms(t *testing.T) {
 	t.Helper()
 	for program, pkg := range map[string]string{

@@ -20,8 +20,8 @@ import (
 	"authd/test/testnet"
 )
 
-// oldRelease is the release from which tests upgrade. "make test-long" builds its packages from the
-// git history.
+// oldRelease is the release from which tests upgrade. "make test-system" builds its packages from
+// the git history.
 const oldRelease = "v0.11.0"
 
 // oldPackageDir returns the directory that has the packages of [oldRelease].
@@ -32,7 +32,7 @@ func oldPackageDir(l *testnet.Lab) string {
 		_, err = os.Stat(dir)
 	}
 	if err != nil {
-		l.Fatalf("%v; make test-long builds it", err)
+		l.Fatalf("%v; make test-system builds it", err)
 	}
 	return dir
 }

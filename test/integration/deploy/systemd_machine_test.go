@@ -13,13 +13,13 @@ import (
 	"authd/test/testnet"
 )
 
-var systemdFlag = flag.Bool("systemd", false, "run the tests that boot systemd, which need root and writable cgroups")
+var systemFlag = flag.Bool("system", false, "run the tests with systemd and podman, which need root and cgroups")
 
-// requireSystemd skips the test without the flag -systemd, and fails it if programs are missing.
+// requireSystemd skips the test without the flag -system, and fails it if programs are missing.
 func requireSystemd(t *testing.T) {
 	t.Helper()
-	if !*systemdFlag {
-		t.Skip("make test-long runs it")
+	if !*systemFlag {
+		t.Skip("make test-system runs it")
 	}
 	testnet.RequirePrograms(t, debianRootFSDir+systemdRootFSSuffix)
 }
@@ -39,7 +39,7 @@ func newSystemdEnv(l *testnet.Lab) *freshHostEnv {
 }
 
 // systemdRootFSSuffix follows debianRootFSDir in the path of a Debian installation with systemd and
-// Postfix. "make test-long" creates it.
+// Postfix. "make test-system" creates it.
 const systemdRootFSSuffix = "-systemd"
 
 // A systemdMachine is a machine whose process 1 is systemd. It shares the host's kernel and clock.
