@@ -1,7 +1,10 @@
 package dig
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -34,6 +37,9 @@ func newExpectedAnswer(name, qtype string, ttl uint32, values []string) (expecte
 	return a, nil
 }
 
+// digAnswersPerServer limits the answers that dig repeats, because each costs a process.
+const digAnswersPerServer = 10
+
 // maxQueriesPerConn is the number of queries sent over one TCP connection or UDP socket.
 const maxQueriesPerConn = 500
 
@@ -52,8 +58,8 @@ func requireAnswers(l *testnet.Lab, phase string, answers []expectedAnswer, serv
 	l.Logf("%s: %d correct answers from %d nodes over UDP and TCP", phase, numQueries, len(servers))
 }
 
-// compareAllAnswers queries each server for every answer, over both UDP and TCP. It returns the
-// number of queries and a description of each response that differs.
+// compareAllAnswers queries each server for every answer, over both UDP and TCP, and for some of
+// them with dig. It returns the number of queries and a description of each response that differs.
 func compareAllAnswers(answers []expectedAnswer, servers ...string) (numQueries int, mismatches []string) {
 	var (
 		wg sync.WaitGroup
@@ -76,6 +82,14 @@ func compareAllAnswers(answers []expectedAnswer, servers ...string) (numQueries 
 		}
 	}
 	wg.Wait()
+	for _, server := range servers {
+		for batch := range slices.Chunk(answers, 1+len(answers)/digAnswersPerServer) {
+			numQueries++
+			if err := compareWithDig(server, batch[0]); err != nil {
+				mismatches = append(mismatches, err.Error())
+			}
+		}
+	}
 	return numQueries, mismatches
 }
 
@@ -114,19 +128,21 @@ func (a expectedAnswer) checkResponse(r *dns.Msg) error {
 	return nil
 }
 
-// requireAnswerWithDig checks an answer with dig, which serves as an independent client.
-func requireAnswerWithDig(l *testnet.Lab, server string, a expectedAnswer) {
-	l.Helper()
+// compareWithDig returns an error unless dig, which serves as an independent client, gets a from
+// server.
+func compareWithDig(server string, a expectedAnswer) error {
 	host, port, _ := strings.Cut(server, ":")
-	out := l.Run("dig", "@"+host, "-p", port, "+noall", "+answer",
-		"+norecurse", "+tries=1", "-q", a.owner, "-t", dns.TypeToString[a.qtype])
+	out, err := exec.Command("dig", "@"+host, "-p", port, "+noall", "+answer", "+norecurse", "+tries=1",
+		fmt.Sprint("+time=", testbed.QueryTimeout.Seconds()), "-q", a.owner, "-t", dns.TypeToString[a.qtype]).Output()
 	var rrs []dns.RR
-	zp := dns.NewZoneParser(strings.NewReader(out), ".", "")
+	zp := dns.NewZoneParser(bytes.NewReader(out), ".", "")
 	for rr, ok := zp.Next(); ok; rr, ok = zp.Next() {
 		rrs = append(rrs, rr)
 	}
-	if got := testbed.FormatRRset(rrs); got != a.records || zp.Err() != nil {
-		l.Fatalf("dig %s %s at %s (%v):\n got %s\nwant %s",
-			a.owner, dns.TypeToString[a.qtype], server, zp.Err(), got, a.records)
+	err = errors.Join(err, zp.Err())
+	if got := testbed.FormatRRset(rrs); got != a.records || err != nil {
+		return fmt.Errorf("dig %s %s at %s (%v):\n got %s\nwant %s",
+			a.owner, dns.TypeToString[a.qtype], server, err, got, a.records)
 	}
+	return nil
 }

@@ -1,6 +1,7 @@
 package dig
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -114,6 +115,7 @@ func TestResolverResolvesDelegatedAndCNAMEDomains(t *testing.T) {
 	}
 	// In CNAME mode, receivers query the names in the customer's zone.
 	targets := expectedDomainAnswers(env, cname.ID)
+	requireAnswers(l, "at the node", slices.Concat(answers, targets), env.DNSAddr(1))
 	for _, record := range cname.Records {
 		if record.Type != "CNAME" {
 			l.Fatalf("required record in CNAME mode has type %s, want CNAME", record.Type)

@@ -232,7 +232,9 @@ func checkSampleWithDig(c *testbed.Cluster, all []expectedAnswer) {
 	c.Helper()
 	random := rand.New(rand.NewPCG(1, 2)) // the same sample in every run
 	for i, index := range random.Perm(len(all))[:min(digSampleSize, len(all))] {
-		requireAnswerWithDig(c.Lab, c.DNSAddr(1+i%testbed.NumNodes), all[index])
+		if err := compareWithDig(c.DNSAddr(1+i%testbed.NumNodes), all[index]); err != nil {
+			c.Fatal(err)
+		}
 	}
 	c.Logf("dig confirmed a sample of %d answers", min(digSampleSize, len(all)))
 }

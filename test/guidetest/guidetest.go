@@ -1,5 +1,5 @@
-// Package guidetest reads the sequences of steps in the how-to guides, so that tests can follow
-// them in a simulation and with real servers. It runs nothing itself.
+// Package guidetest reads the steps and examples in the guides, so that tests can follow them in a
+// simulation and with real servers. It runs only the README's transcript itself.
 package guidetest
 
 import (
