@@ -227,9 +227,6 @@ func (f *feedPageBuilder) addNames(names []dnsdata.Name, tenant string, isFullLi
 		switch c := f.st.ChooseListed(n, sender); {
 		case c.Signer != nil:
 			f.setSigningDomain(&item, n, c.Signer)
-		case c.Awaited != nil:
-			item.SigningDomain = c.Awaited.Name.Host()
-			item.NoKeyAction = api.NoKeyDeferMail
 		case c.Reason == state.UnsignedSuspended:
 			item.NoKeyAction = api.NoKeyRejectMail
 		case isFullList:
