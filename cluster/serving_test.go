@@ -138,6 +138,47 @@ func TestWaitPropagatedWithManyZonesAndDistantNodes(t *testing.T) {
 	})
 }
 
+// Behind a router that does not loop back, only the others reach a node at its public address. Keys
+// wait for the same check as WaitPropagated, so rotations would stall if a node used that address.
+func TestWaitPropagatedBehindNAT(t *testing.T) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		seedPlatform(t, leader)
+		c.settle()
+		private := netip.MustParseAddrPort("10.0.0.2:53")
+		for _, n := range c.nodes {
+			public, querySOA := n.ServingNodes.dnsAddress(), n.config.QuerySOA
+			n.ServingNodes.SetDNSAddresses(netip.MustParseAddrPort(public), private)
+			n.config.QuerySOA = func(ctx context.Context, server string, apex dnsdata.Name) (uint32, error) {
+				switch server {
+				case public:
+					return 0, fmt.Errorf("%s cannot reach its own address %s", n.config.ID, public)
+				case private.String():
+					server = public
+				}
+				return querySOA(ctx, server, apex)
+			}
+		}
+		index := leader.State().Index()
+		for id, n := range c.nodes {
+			if err := n.ServingNodes.WaitPropagated(timeoutContext(t, testTimeout), index); err != nil {
+				t.Errorf("%s: WaitPropagated() = %v, want nil", id, err)
+			}
+		}
+
+		// A node that used another's private address would reach itself, and miss this.
+		stale := c.follower().config.ID
+		c.setStaleListener(stale, true)
+		zone := platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "dns.p-dns.test.")}
+		_, index = mustCommit(t, leader, zone)
+		msg := errorText(leader.ServingNodes.WaitPropagated(timeoutContext(t, time.Second), index))
+		if !strings.Contains(msg, stale+" (") || !strings.Contains(msg, "returns serial") {
+			t.Errorf("WaitPropagated() = %q, want an error about the serial of %s", msg, stale)
+		}
+	})
+}
+
 // A node that is ahead no longer serves a zone that a later change removed.
 func TestCheckServedIgnoresRemovedZone(t *testing.T) {
 	runCluster(t, 1, func(t *testing.T, c *simCluster) {
