@@ -61,13 +61,6 @@ func (d *Domain) isKeyInDoubt() bool {
 	})
 }
 
-// isReachable reports whether receivers get from the customer's DNS to d, even if authd cannot see
-// that.
-func (d *Domain) isReachable() bool {
-	_, isSilent := d.Problems().About(health.Servers)
-	return d.health.HasProof() || isSilent && d.SignaturesVerifiable()
-}
-
 // activeKeySubjects returns the customer's records through which receivers find the active keys.
 func (d *Domain) activeKeySubjects() (subjects []health.Subject) {
 	for i := range d.Servers {

@@ -147,7 +147,7 @@ func (st State) domainOwningEnclosingZone(n dnsdata.Name) *Domain {
 // reach only through the delegation of d. All belong to its tenant.
 func (st State) ZonesReachedThrough(d *Domain, limit int) (names []dnsdata.Name) {
 	above := st.domainOwningEnclosingZone(d.Name.Parent())
-	if !d.ownsZone() || above != nil && above.isReachable() {
+	if !d.ownsZone() || above != nil && above.health.HasProof() {
 		return nil
 	}
 	for id := range st.indexes[indexByOwnedZone].scan(d.Name.SortKey(), "") {
