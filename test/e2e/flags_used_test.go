@@ -21,6 +21,7 @@ import (
 
 	"authd/api"
 	"authd/internal/cli"
+	"authd/internal/testenv"
 )
 
 // A cliRequestRecorder runs authd commands in this process and records the API requests that they
@@ -101,7 +102,7 @@ var flagsAllowedNoEffect = map[string]string{
 // change the requests or the output, or be rejected. A proxy keeps the commands from changing the
 // cluster.
 func TestNoFlagIsIgnored(t *testing.T) {
-	skipIfShort(t)
+	testenv.MarkSlow(t)
 	c := startDevCluster(t)
 	rec := &cliRequestRecorder{T: t, timeout: scriptTimeout}
 	t.Setenv("AUTHD_ADDR", c.APIURL(1))

@@ -12,6 +12,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 	"authd/test/testnet"
 )
 
@@ -45,7 +46,7 @@ const apiDocPath = "../../docs/how-to/application.md"
 // docs/how-to/application.md. Linting is not enough, because a valid OpenAPI document can still
 // yield unusable clients.
 func TestGeneratedClientsWork(t *testing.T) {
-	skipIfShort(t)
+	testenv.MarkSlow(t)
 	testnet.RequirePrograms(t, "node", filepath.Join(clientGeneratorDir, "installed"),
 		oapiCodegenPath, "/usr/lib/python3/dist-packages/httpx/__init__.py")
 	dir := t.TempDir()
@@ -157,7 +158,7 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 
 // TestAPIDocExamplesWork runs the shell and Python examples in docs/how-to/application.md.
 func TestAPIDocExamplesWork(t *testing.T) {
-	skipIfShort(t)
+	testenv.MarkSlow(t)
 	dir := filepath.Dir(startNodeForAPIClients(t))
 	run := func(name string, args ...string) string {
 		t.Helper()

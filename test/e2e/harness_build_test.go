@@ -13,21 +13,12 @@ import (
 	"authd/test/integration/testbed"
 )
 
-// markLongParallel marks a test that takes minutes. The test is skipped in short mode and otherwise
-// runs in parallel with others, as in "make test-all".
+// markLongParallel marks a test that takes minutes. It runs only with the build tag
+// integration, and then in parallel with others.
 func markLongParallel(t *testing.T) {
 	t.Helper()
-	skipIfShort(t)
+	testenv.MarkSlow(t)
 	t.Parallel()
-}
-
-// skipIfShort skips a long test in short mode. Tests that change the environment use it instead of
-// markLongParallel, because they cannot run in parallel.
-func skipIfShort(t *testing.T) {
-	t.Helper()
-	if !testenv.Integration {
-		t.Skip("skipping long test in short mode; make test-all runs it")
-	}
 }
 
 // tieTestCacheOnce guards [tieTestCacheToSources], whose effect lasts for the whole process.

@@ -373,7 +373,7 @@ func (f *startupFixture) checkStartWithFault(fault startupFault, ip string) {
 	mounts := ""
 	if fault.needsMount {
 		if os.Getuid() != 0 {
-			testnet.FailUnlessShort(f.T, "%s needs root to mount a file system", fault.name)
+			testnet.SkipOrFail(f.T, "%s needs root to mount a file system", fault.name)
 		}
 		mounts = fault.injectScript
 	} else {

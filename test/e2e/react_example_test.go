@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 	"authd/test/testnet"
 )
 
@@ -154,7 +155,7 @@ const render = () => (index = 0, scope.exports.default().flat(Infinity).filter(B
 })();`
 
 func TestReactExampleShowsEachState(t *testing.T) {
-	skipIfShort(t)
+	testenv.MarkSlow(t)
 	testnet.RequirePrograms(t, "node", filepath.Join(clientGeneratorDir, "installed"))
 	source, err := os.ReadFile("../../examples/nextjs/app/page.tsx")
 	if err != nil {

@@ -16,10 +16,8 @@ func TestSimulatedReleaseEditsMatchSource(t *testing.T) {
 // next release, whose behavior changes when the log raises the storage version. Replicas must agree
 // whether they applied the log live, replayed it or loaded a snapshot.
 func TestReplicasAgreeAcrossVersionBump(t *testing.T) {
-	if !testenv.Integration {
-		t.Skip("make test-all runs it")
-	}
-	c := exec.Command("go", "test", "-short", "-vet=off", "-overlay", writeGoBuildOverlay(t, t.TempDir(),
+	testenv.MarkSlow(t)
+	c := exec.Command("go", "test", "-vet=off", "-overlay", writeGoBuildOverlay(t, t.TempDir(),
 		nextReleaseSourceEdits), "-run", "^TestReplicasAgreeOnRandomLogs$", "../../state")
 	if out, err := c.CombinedOutput(); err != nil {
 		t.Errorf("determinism test on the next release: %v, want success\n%s", err, out)

@@ -11,6 +11,6 @@ import (
 func EndWithParent(signal syscall.Signal) *syscall.SysProcAttr { return nil }
 
 func namespaceAttr(t testing.TB) *syscall.SysProcAttr {
-	FailUnlessShort(t, "a lab needs Linux")
+	SkipOrFail(t, "a lab needs Linux")
 	return nil
 }

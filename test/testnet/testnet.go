@@ -69,16 +69,16 @@ func RequirePrograms(t testing.TB, programs ...string) (paths []string) {
 	for _, name := range programs {
 		path, err := FindProgram(name)
 		if err != nil {
-			FailUnlessShort(t, "%v: make programs installs it", err)
+			SkipOrFail(t, "%v: make programs installs it", err)
 		}
 		paths = append(paths, path)
 	}
 	return paths
 }
 
-// FailUnlessShort ends a test that cannot run on this machine. With the build tag integration it
+// SkipOrFail ends a test that cannot run on this machine. With the build tag integration it
 // fails the test, so that a full run never omits one unnoticed. Otherwise it skips the test.
-func FailUnlessShort(t testing.TB, format string, args ...any) {
+func SkipOrFail(t testing.TB, format string, args ...any) {
 	t.Helper()
 	if !testenv.Integration {
 		t.Skipf(format, args...)
@@ -111,7 +111,7 @@ func runInNamespace(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := c.Start(); err != nil {
-		FailUnlessShort(t, "starting a process in new network and process namespaces: %v: run as root", err)
+		SkipOrFail(t, "starting a process in new network and process namespaces: %v: run as root", err)
 		return
 	}
 	// Pass each line on at once, so that "go test -v" shows the progress of a long test.

@@ -27,7 +27,7 @@ func TestScrapeAndHTTP2AfterEveryRestart(t *testing.T) {
 		return
 	}
 	if _, err := testnet.FindProgram("prometheus"); err != nil {
-		testnet.FailUnlessShort(t, "%v: apt-get install prometheus", err)
+		testnet.SkipOrFail(t, "%v: apt-get install prometheus", err)
 	}
 	c := testbed.StartCluster(l, testbed.Build(l, "lab"))
 	p := startPrometheus(c)

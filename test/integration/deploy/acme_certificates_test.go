@@ -23,7 +23,7 @@ import (
 // certificate is valid for one minute, so it is renewed after about 40 seconds.
 func TestACMEIssuesAndRenewsNodeCertificate(t *testing.T) {
 	if _, err := os.Stat(pebblePath); err != nil {
-		testnet.FailUnlessShort(t, "%v: make programs", err)
+		testnet.SkipOrFail(t, "%v: make programs", err)
 	}
 	l := testnet.EnterLab(t)
 	if l == nil {

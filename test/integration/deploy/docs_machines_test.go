@@ -27,7 +27,7 @@ func TestInstallGuideBehindOneNAT(t *testing.T) { followGuideBehindNAT(t, true) 
 // customer are outside.
 func followGuideBehindNAT(t *testing.T, isShared bool) {
 	if _, err := os.Stat(pebblePath); err != nil {
-		testnet.FailUnlessShort(t, "%v: make programs", err)
+		testnet.SkipOrFail(t, "%v: make programs", err)
 	}
 	testbed.RequireMailServers(t)
 	l := testnet.EnterLab(t)

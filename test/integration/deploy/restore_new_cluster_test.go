@@ -180,7 +180,7 @@ func requireInstallPrograms(t *testing.T) {
 		s3ServerPath: "",
 	} {
 		if _, err := testnet.FindProgram(program); err != nil {
-			testnet.FailUnlessShort(t, "%v: apt-get install %s", err, pkg)
+			testnet.SkipOrFail(t, "%v: apt-get install %s", err, pkg)
 		}
 	}
 }

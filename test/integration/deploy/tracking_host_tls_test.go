@@ -45,10 +45,10 @@ func findTrackingHost(d *api.Domain) string {
 // docs/how-to/operations.md. The CA resolves the tracking host through the customer's own DNS.
 func TestCaddyGetsTrackingHostCertificates(t *testing.T) {
 	if _, err := testnet.FindProgram("caddy"); err != nil {
-		testnet.FailUnlessShort(t, "%v: apt-get install caddy", err)
+		testnet.SkipOrFail(t, "%v: apt-get install caddy", err)
 	}
 	if _, err := os.Stat(pebblePath); err != nil {
-		testnet.FailUnlessShort(t, "%v: make programs", err)
+		testnet.SkipOrFail(t, "%v: make programs", err)
 	}
 	l := testnet.EnterLab(t)
 	if l == nil {

@@ -17,7 +17,7 @@ func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {
 
 func TestDNSSECRecoversFromLostSigningKeysOfBIND(t *testing.T) {
 	if !testenv.IsLong() {
-		t.Skip("make test-long runs it")
+		t.Skip("very slow test; run it with AUTHD_LONG=1 and -tags integration")
 	}
 	testRecoveryFromLostSigningKeys(t, "bind", "knot")
 }

@@ -39,7 +39,7 @@ func TestResolversValidateSignedZones(t *testing.T) {
 
 func TestResolversValidateZonesSignedByBIND(t *testing.T) {
 	if !testenv.IsLong() {
-		t.Skip("make test-long runs it")
+		t.Skip("very slow test; run it with AUTHD_LONG=1 and -tags integration")
 	}
 	testResolversValidate(t, "bind", "knot")
 }

@@ -63,10 +63,10 @@ exec sleep infinity
 func RequireMailServers(t *testing.T) {
 	t.Helper()
 	if _, err := os.Stat(sourcePath(t, mailPackagesDir)); err != nil {
-		testnet.FailUnlessShort(t, "%v: make programs", err)
+		testnet.SkipOrFail(t, "%v: make programs", err)
 	}
 	if os.Getuid() != 0 {
-		testnet.FailUnlessShort(t, "mail servers need several users: run as root")
+		testnet.SkipOrFail(t, "mail servers need several users: run as root")
 	}
 }
 
