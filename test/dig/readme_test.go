@@ -39,7 +39,7 @@ func TestREADMETranscriptWithRealTools(t *testing.T) {
 	guidetest.RunTranscript(t, "../..", l.Dir, filepath.Dir(l.ProgramPath("dig")), strings.NewReplacer())
 
 	// The demo's receiver confirms that the second key is the one that now signs.
-	waitForOutput(`globex\.example: mail is signed with .* mailer2-iegg and verifies`)
+	waitForOutput(`acme\.example: mail is signed with .* k2-\w+ and verifies`)
 	l.Run("curl", "-sSfL", "--noproxy", "*", "-d", "domain=wonka.example", "http://127.0.0.1:8310/all")
 	waitForOutput(`wonka\.example: mail is signed with key .* and verifies`)
 	if demo.SignalAndWait(syscall.SIGINT); demo.Err != nil {

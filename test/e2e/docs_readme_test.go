@@ -19,7 +19,7 @@ func TestREADMETranscript(t *testing.T) {
 	guidetest.RunTranscript(t, "../..", s.dir, tools, s.portReplacer)
 
 	// The demo's receiver confirms that the second key is the one that now signs.
-	signed := regexp.MustCompile(`globex\.example: mail is signed with .* mailer2-iegg and verifies`)
+	signed := regexp.MustCompile(`acme\.example: mail is signed with .* k2-\w+ and verifies`)
 	s.waitUntil("mail is verified with the second key", func() bool { return signed.MatchString(s.devOutput()) })
 
 	s.submitForm("/all", s.suggestionByTitle["Delete a record"], url.Values{"domain": {"wonka.example"}})

@@ -17,8 +17,8 @@ var (
 	transcriptBlocksPattern = regexp.MustCompile("(?s)\n## Try it\n.*?```sh\n(.*?)```.*?```text\n(.*?)```")
 
 	// rotationPattern matches both answers to a rotation: it is done, or it follows by itself. The
-	// table of keys may already have the next standby key.
-	rotationPattern = regexp.MustCompile(`globex\.example (?:rotated|will rotate .*)\n\nSELECTOR .*\n(?:mailer.*\n)+`)
+	// table of keys may already have a new next key.
+	rotationPattern = regexp.MustCompile(`send\.acme\.example (?:rotated|will rotate .*)\n\nSELECTOR .*\n(?:k\d-.*\n)+`)
 )
 
 // transcriptTimeout limits the transcript's commands. It allows for a busy machine.
