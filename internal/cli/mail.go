@@ -271,7 +271,7 @@ func checkBulkFields(message *dkimdiag.Message, d *api.DomainDetails) (warning s
 		return "", nil
 	}
 	return "\nwarning: the signature does not cover " + strings.Join(unsigned, ", ") + ".\n" +
-		`Extend the mail server's list of signed fields: see "Bulk mail" in docs/how-to/mail-servers.md`, err
+		`Extend the mail server's list of signed fields: see "Bulk mail" in docs/how-to/other-signers.md`, err
 }
 
 // checkSPF compares the return path of message with the bounce host in c. Only the receiver's own

@@ -171,8 +171,8 @@ func (s *sendingSession) checkExampleNamesAreFree() {
 	taken := s.mustRun("authd domain list")
 	const added = `(?:domain add |"from": "(?:\w+@)?|\n    \w+,)(?:\w+\.)*(\w+\.example)`
 	for _, page := range []string{
-		"how-to/application.md", "how-to/customers.md", "how-to/mail-servers.md",
-		"reference/application-api.md", "reference/commands.md",
+		"how-to/application.md", "how-to/customers.md", "how-to/migrate.md", "how-to/other-signers.md",
+		"how-to/subdomains.md", "reference/application-api.md", "reference/commands.md",
 	} {
 		for _, match := range s.findInDoc("../../docs/"+page, added) {
 			if strings.Contains(taken, match[1]) {

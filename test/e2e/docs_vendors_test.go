@@ -16,11 +16,11 @@ import (
 	"github.com/miekg/dns"
 )
 
-// TestVendorGuide runs the commands of "Mail vendors" in docs/how-to/mail-servers.md, and looks up
+// TestVendorGuide runs the commands of "Mail vendors" in docs/how-to/other-signers.md, and looks up
 // the records that each vendor asks for.
 func TestVendorGuide(t *testing.T) {
 	markLongParallel(t)
-	page, err := os.ReadFile("../../docs/how-to/mail-servers.md")
+	page, err := os.ReadFile("../../docs/how-to/other-signers.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 // This file checks the effect of platform-wide settings that an operator makes with "authd
 // settings".
 
-// checkBranding sets the platform's appearance, as docs/how-to/customers.md describes, and checks
+// checkBranding sets the platform's appearance, as docs/how-to/setup-page.md describes, and checks
 // that the setup page shows it.
 func (o *singleNode) checkBranding(domain, tenant string) {
 	o.Helper()
@@ -60,7 +60,7 @@ func (o *singleNode) checkBranding(domain, tenant string) {
 }
 
 // checkFallbackAddress checks that a tenant is offered the pool's fallback address while a
-// customer's records are missing, as docs/how-to/mail-servers.md describes.
+// customer's records are missing, as docs/how-to/customers.md describes.
 func (o *singleNode) checkFallbackAddress(tenant string) {
 	o.Helper()
 	o.mustRunCLI("tenant", "add", "platform")

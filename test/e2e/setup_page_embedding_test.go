@@ -17,7 +17,7 @@ import (
 )
 
 // embeddingPageHTML is a platform's page that embeds the setup page in a dialog, as
-// docs/how-to/customers.md describes. Its format arguments are the setup link and that link's
+// docs/how-to/setup-page.md describes. Its format arguments are the setup link and that link's
 // origin.
 const embeddingPageHTML = `<!doctype html><title>Acme</title>
 <dialog><iframe src="%s" style="width: 600px; height: 100px"></iframe></dialog>

@@ -120,7 +120,7 @@ func TestRehearsal(t *testing.T) {
 	r.mailGate.Unlock()
 }
 
-// importCustomers follows steps 1 and 2 of "Migrate existing customers" in docs/how-to/customers.md.
+// importCustomers follows steps 1 and 2 of docs/how-to/migrate.md.
 // It returns the targets for step 4.
 func (r *rehearsal) importCustomers() []api.RecordToChange {
 	r.Helper()

@@ -17,8 +17,9 @@ import (
 )
 
 const (
-	customersDocPath = "../../../docs/how-to/customers.md"
-	changesDocPath   = "../../../docs/how-to/everyday-changes.md"
+	customersDocPath  = "../../../docs/how-to/customers.md"
+	subdomainsDocPath = "../../../docs/how-to/subdomains.md"
+	changesDocPath    = "../../../docs/how-to/everyday-changes.md"
 )
 
 // A recipeLab is a mail lab with one Postfix. The tenant acme has [testbed.DelegatedDomain], and
@@ -42,7 +43,7 @@ func TestCustomerRecipes(t *testing.T) {
 	r.Run("ip", "addr", "add", strangerAddress+"/32", "dev", "lo")
 	r.enableLogins(r.postfix)
 	customer := r.AddDomain(testbed.DelegatedDomain, "delegated")
-	r.runOnNode(customersDocPath, "authd pool add subdomains")
+	r.runOnNode(subdomainsDocPath, "authd pool add subdomains")
 	parent := r.GetDomain(1, "mail.desk.test")
 	r.ServeCustomerZones(map[string]string{
 		"customer.test.": testbed.CustomerRecords(customer),
@@ -66,8 +67,8 @@ func (r *recipeLab) checkReplies() {
 
 func (r *recipeLab) checkImagesAndServerName() {
 	const server = "mta1." + testbed.DelegatedDomain
-	r.runOnNode(customersDocPath, "A 203.0.113.25")
-	r.runOnPostfix(customersDocPath, "smtp_helo_name")
+	r.runOnNode(subdomainsDocPath, "A 203.0.113.25")
+	r.runOnPostfix(subdomainsDocPath, "smtp_helo_name")
 	if got := r.receive(r.send("acme", testbed.DelegatedDomain), testbed.DelegatedDomain); got.Helo != server {
 		r.Errorf("Postfix calls itself %q, want %q", got.Helo, server)
 	}
@@ -88,7 +89,7 @@ func (r *recipeLab) checkImagesAndServerName() {
 func (r *recipeLab) checkSubdomains() {
 	var token struct{ Secret string }
 	r.Request(1, "POST", "/v1/tokens?wait=propagated", map[string]any{"role": "app"}, &token)
-	request := strings.SplitN(r.example(customersDocPath, `POST /v1/domains {"tenant": "_subdomains"`), " ", 3)
+	request := strings.SplitN(r.example(subdomainsDocPath, `POST /v1/domains {"tenant": "_subdomains"`), " ", 3)
 	signUp := func(account string) (d api.Domain) {
 		application := *r.Cluster
 		application.Token = token.Secret

@@ -38,7 +38,7 @@ func newMailCustomers(rounds int) (customers []*mailCustomer) {
 }
 
 // A mailLab is a cluster with up to four mail servers, each configured as
-// docs/how-to/mail-servers.md or examples/keyfiles describes.
+// docs/how-to or examples/keyfiles describes.
 type mailLab struct {
 	*testbed.Internet
 	inbox                   *testbed.Inbox
@@ -128,7 +128,8 @@ func startEmptyMailLab(l *testnet.Lab, names []string, startServers func(*mailLa
 	return m
 }
 
-// startAllMailServers starts each of the mail server setups in docs/how-to/mail-servers.md.
+// startAllMailServers starts each of the mail server setups in docs/how-to/mail-servers.md and
+// other-signers.md.
 func (m *mailLab) startAllMailServers() []*testbed.MailHost {
 	m.Helper()
 	exim := testbed.StartMailHost(m.Cluster, "exim", "127.0.0.53")

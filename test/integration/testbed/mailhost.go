@@ -71,7 +71,7 @@ func RequireMailServers(t *testing.T) {
 }
 
 // StartMailHost starts a machine at an address in 127.0.0.0/8. Its mail server is configured as
-// docs/how-to/mail-servers.md or examples/keyfiles describes, and relays all mail to
+// docs/how-to or examples/keyfiles describes, and relays all mail to
 // [InboxAddress]. The software is one of these:
 //
 //	milter    Postfix, with the agent as its milter

@@ -16,14 +16,21 @@ import (
 // These documents show how to configure each mail server. Mail hosts take their configurations from
 // them.
 const (
-	signingDocPath  = "docs/how-to/mail-servers.md"
-	keyFilesDocPath = "examples/keyfiles/README.md"
+	signingDocPath      = "docs/how-to/mail-servers.md"
+	otherSignersDocPath = "docs/how-to/other-signers.md"
+	keyFilesDocPath     = "examples/keyfiles/README.md"
 )
 
 // example returns the only example in docs/how-to/mail-servers.md that contains substr.
 func (h *MailHost) example(substr string) string {
 	h.Helper()
 	return guidetest.Example(h.T, sourcePath(h.T, signingDocPath), substr)
+}
+
+// otherExample is like [MailHost.example] for docs/how-to/other-signers.md.
+func (h *MailHost) otherExample(substr string) string {
+	h.Helper()
+	return guidetest.Example(h.T, sourcePath(h.T, otherSignersDocPath), substr)
 }
 
 // startPostfix starts a Postfix that passes mail through the given milter, configured as in
@@ -97,12 +104,12 @@ func (h *MailHost) startRspamdWithPostfix() {
 	h.Helper()
 	h.startAgent("")
 	for _, file := range []string{"dkim_signing.conf", "force_actions.conf"} {
-		config := h.example("# local.d/" + file)
+		config := h.otherExample("# local.d/" + file)
 		config = strings.Replace(config, "127.0.0.1:8200", h.Address+":8200", 1)
 		h.WriteHostFile("/etc/rspamd/local.d/"+file, config)
 	}
 	h.WriteHostFile("/etc/rspamd/rspamd.local.lua",
-		strings.Replace(h.example("-- /etc/rspamd/rspamd.local.lua"), "127.0.0.1:8200", h.Address+":8200", 1))
+		strings.Replace(h.otherExample("-- /etc/rspamd/rspamd.local.lua"), "127.0.0.1:8200", h.Address+":8200", 1))
 	h.startRspamd()
 	h.startPostfix("inet:127.0.0.1:11332")
 }
@@ -172,7 +179,7 @@ func (h *MailHost) startOpenDKIMWithPostfix() {
 
 // eximConfig is the format string for an Exim configuration that relays all mail to the lab's
 // inbox. Its arguments are the host's address, the inbox's address, and four examples from
-// docs/how-to/mail-servers.md.
+// docs/how-to/other-signers.md.
 const eximConfig = `primary_hostname = mx.platform.example
 local_interfaces = %[1]s
 smtp_accept_max = 0
@@ -204,11 +211,11 @@ begin retry
 func (h *MailHost) startExim() {
 	h.Helper()
 	h.startAgent("")
-	macros := guidetest.ReplaceOnce(h.T, h.example("# at the top"), "127.0.0.1", h.Address)
+	macros := guidetest.ReplaceOnce(h.T, h.otherExample("# at the top"), "127.0.0.1", h.Address)
 	h.WriteHostFile("/etc/exim4/exim4.conf",
 		fmt.Sprintf(eximConfig, h.Address, InboxAddress, macros,
-			h.example("# in the ACL of"), h.example("# the first router"),
-			h.example("# in the transport")))
+			h.otherExample("# in the ACL of"), h.otherExample("# the first router"),
+			h.otherExample("# in the transport")))
 	h.Shell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4`)
 	h.Start("exim", h.Command("exim4", "-bdf", "-q1s"))
 	h.Cleanup(func() {
