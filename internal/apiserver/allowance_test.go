@@ -200,7 +200,7 @@ func TestNewAgencyAddsDomainsBesideHostileAccounts(t *testing.T) {
 			hostileChanges += useUpAllowance(env, tenant)
 		}
 		for i := range 50 {
-			// These are the two requests of addCustomer in docs/how-to/application.md.
+			// These are the two requests of addCustomer in examples/typescript.
 			tenant := env.DoAs("app", "POST", "/v1/tenants", `{"id":"agency"}`)
 			body := fmt.Sprintf(`{"tenant":"agency","from":"mail.client%d-%d.example"}`, minute, i)
 			domain := env.DoAs("app", "POST", "/v1/domains", body)

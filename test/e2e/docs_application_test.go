@@ -19,6 +19,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,14 +33,40 @@ import (
 	"authd/test/testnet"
 )
 
-// docLanguages are the languages in which docs/how-to/application.md shows the application.
+// docLanguages are the languages in which the examples have the application.
 var docLanguages = []string{"ts", "python"}
+
+// applicationSource returns the code that docs/how-to/application.md offers to copy.
+func applicationSource(t *testing.T, language string) string {
+	t.Helper()
+	file := "../../examples/python/authd.py"
+	if language == "ts" {
+		file = "../../examples/typescript/authd.ts"
+	}
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// sourceWithoutSigning is like [applicationSource], but omits the last part, which users delete if
+// their mail servers sign.
+func sourceWithoutSigning(t *testing.T, language string) string {
+	t.Helper()
+	text := applicationSource(t, language)
+	heading := regexp.MustCompile(`(?m)^(//|#) Signing in the application$`).FindStringIndex(text)
+	if heading == nil {
+		t.Fatalf("the %s example has no part for signing", language)
+	}
+	return text[:heading[0]]
+}
 
 // systemPython is the interpreter for which Debian installs dkimpy and httpx.
 const systemPython = "/usr/bin/python3"
 
-// A docApplication runs the unmodified code of docs/how-to/application.md under a driver from
-// testdata/clients. The test writes each call as a line of JSON, and the driver writes its result.
+// A docApplication runs the unmodified [applicationSource] under a driver from testdata/clients.
+// The test writes each call as a line of JSON, and the driver writes its result.
 //
 // The driver disables the timeout of requests to all nodes but hungNode, so that a slow machine
 // does not look like an outage.
@@ -64,7 +91,7 @@ func startDocApplication(t *testing.T, language string, nodes []string, appToken
 	relay, relayAddr := startMailRelay(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*scriptTimeout)
 	t.Cleanup(cancel)
-	cmd := exec.CommandContext(ctx, program, driver, strings.Join(fencedCodeBlocks(t, apiDocPath, language), ""))
+	cmd := exec.CommandContext(ctx, program, driver, applicationSource(t, language))
 	cmd.Env = append(os.Environ(),
 		"AUTHD_NODES="+strings.Join(nodes, ","),
 		"AUTHD_APP_TOKEN="+appToken,
@@ -309,7 +336,7 @@ func newScriptedCluster(t *testing.T) *scriptedCluster {
 	}}
 }
 
-// TestDocumentedApplicationChoosesAnswers checks what the code in docs/how-to/application.md does
+// TestDocumentedApplicationChoosesAnswers checks what examples/typescript and examples/python do
 // if nodes fail, lag or disagree.
 func TestDocumentedApplicationChoosesAnswers(t *testing.T) {
 	markLongParallel(t)

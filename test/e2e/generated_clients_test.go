@@ -42,9 +42,8 @@ func fencedCodeBlocks(t *testing.T, document, language string) (blocks []string)
 const apiDocPath = "../../docs/how-to/application.md"
 
 // TestGeneratedClientsWork generates API clients with common generators, compiles a small program
-// with each, and runs it against a node. It also type-checks the code in
-// docs/how-to/application.md. Linting is not enough, because a valid OpenAPI document can still
-// yield unusable clients.
+// with each, and runs it against a node. It also type-checks examples/typescript. Linting is not
+// enough, because a valid OpenAPI document can still yield unusable clients.
 func TestGeneratedClientsWork(t *testing.T) {
 	testenv.MarkSlow(t)
 	testnet.RequirePrograms(t, "node", filepath.Join(clientGeneratorDir, "installed"),
@@ -60,9 +59,13 @@ func TestGeneratedClientsWork(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "page.ts"),
-		[]byte(strings.Join(fencedCodeBlocks(t, apiDocPath, "ts"), "")), 0o600); err != nil {
-		t.Fatal(err)
+	for name, source := range map[string]string{
+		"example.ts":                 applicationSource(t, "ts"),
+		"example-without-signing.ts": sourceWithoutSigning(t, "ts"),
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(source), 0o600); err != nil {
+			t.Fatal(err)
+		}
 	}
 	specDir, err := filepath.Abs("../../api")
 	if err != nil {
@@ -156,7 +159,8 @@ func startNodeForAPIClients(t *testing.T) (tokenFile string) {
 	return tokenFile
 }
 
-// TestAPIDocExamplesWork runs the shell and Python examples in docs/how-to/application.md.
+// TestAPIDocExamplesWork runs the shell examples in docs/how-to/application.md, and
+// examples/python.
 func TestAPIDocExamplesWork(t *testing.T) {
 	testenv.MarkSlow(t)
 	dir := filepath.Dir(startNodeForAPIClients(t))
@@ -190,7 +194,7 @@ func TestAPIDocExamplesWork(t *testing.T) {
 	}
 	t.Setenv("AUTHD_NODES", os.Getenv("AUTHD_ADDR"))
 	t.Setenv("AUTHD_APP_TOKEN", os.Getenv("AUTHD_TOKEN"))
-	out := run(systemPython, "-c", strings.Join(fencedCodeBlocks(t, apiDocPath, "python")[:2], "")+`
+	out := run(systemPython, "-c", sourceWithoutSigning(t, "python")+`
 print(add_customer("python", "Snake Ltd", "python.example")["setup_url"], end=" ")
 while (action := get_sender("python", "help@python.example")["action"]) == "defer":
     time.sleep(0.1)

@@ -1,8 +1,8 @@
-// Runs the TypeScript code of docs/how-to/application.md, which is the argument. The type docApplication in
+// Runs examples/typescript/authd.ts, whose text is the argument. The type docApplication in
 // test/e2e describes the protocol.
-const page = {};
+const example = {};
 const source = require("typescript").transpile(process.argv[2], { target: "ES2022", module: "CommonJS" });
-new Function("exports", "require", source)(page, require);
+new Function("exports", "require", source)(example, require);
 
 async function main() {
   const realFetch = fetch;
@@ -10,7 +10,7 @@ async function main() {
     const call = JSON.parse(line);
     const isHung = (url) => call.HungNode && url.startsWith(call.HungNode);
     globalThis.fetch = (url, options) => realFetch(url, isHung(url) ? options : { ...options, signal: null });
-    const result = await page[call.Function](...call.Args).catch((error) => "error: " + error.message);
+    const result = await example[call.Function](...call.Args).catch((error) => "error: " + error.message);
     console.log(JSON.stringify(result.setup_url ? result.id : result));
   }
 }

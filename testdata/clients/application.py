@@ -1,4 +1,4 @@
-# Runs the Python code of docs/how-to/application.md, which is the argument. The type docApplication in
+# Runs examples/python/authd.py, whose text is the argument. The type docApplication in
 # test/e2e describes the protocol.
 import json, sys, httpx
 
@@ -9,9 +9,9 @@ def request(client, method, url, timeout, **options):
     return real_request(client, method, url, timeout=timeout if is_hung else None, **options)
 
 httpx.Client.request = request
-page = {}
-exec(sys.argv[1], page)
-functions = {"addCustomer": lambda *args: page["add_customer"](*args)["id"], "sendMail": page["send_mail"]}
+example = {}
+exec(sys.argv[1], example)
+functions = {"addCustomer": lambda *args: example["add_customer"](*args)["id"], "sendMail": example["send_mail"]}
 
 for line in sys.stdin:
     call = json.loads(line)
