@@ -120,12 +120,17 @@ func TestDocGoTestCommandsMatchTests(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, line := range commandPattern.FindAllString(string(text), -1) {
-			pkg := pkgPattern.FindStringSubmatch(line)
+			pkgs := pkgPattern.FindAllStringSubmatch(line, -1)
+			var names []string
+			for _, pkg := range pkgs {
+				names = append(names, tests[pkg[1]]...)
+			}
 			for _, m := range selectorPattern.FindAllStringSubmatch(line, -1) {
 				for part := range strings.SplitSeq(m[1], "|") {
 					found++
-					if part != "XXX" && pkg != nil && !slices.ContainsFunc(tests[pkg[1]], func(name string) bool { return strings.Contains(name, part) }) {
-						t.Errorf("%s: %s: %s has no test with %s in its name", path, line, pkg[1], part)
+					hasPart := func(name string) bool { return strings.Contains(name, part) }
+					if part != "XXX" && pkgs != nil && !slices.ContainsFunc(names, hasPart) {
+						t.Errorf("%s: %s: no test of those packages has %s in its name", path, line, part)
 					}
 				}
 			}
