@@ -16,7 +16,7 @@ type backupCmd struct {
 }
 
 func (backupCmd) Help() string {
-	return `To restore a backup, see --restore in "authd init --help".
+	return `To restore a backup, use "authd init --restore".
 
     authd backup save authd-2026-11-21.snapshot
     authd backup verify authd-2026-11-21.snapshot
