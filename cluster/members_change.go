@@ -151,7 +151,7 @@ func (ms *Members) checkQuorumWithout(ctx context.Context, id string) error {
 	if len(otherVoters) == 0 {
 		return fmt.Errorf("%s cannot be deleted, because no other node votes. Either add nodes with "+
 			"\"authd node add\" until three vote, or let a second node take over with \"authd node recover\": "+
-			"see \"The only node moves\" in docs/how-to/recovery.md", id)
+			"see \"The only node moves\" in docs/how-to/move-node.md", id)
 	}
 	replies := ms.pollStatus(ctx, otherVoters)
 	var down []string

@@ -27,7 +27,7 @@ const (
 func oldDataError(v StorageVersion) error {
 	return fmt.Errorf("%w: it has storage version %d, which is that of v0.11.0 or older, and this program "+
 		"cannot run on it. Save a backup with v0.11.0, and rebuild the cluster from that, on the same machines: "+
-		`see "Come from v0.11.0" in docs/how-to/recovery.md. To start this node again, install v0.11.0 again`,
+		`see "Come from v0.11.0" in docs/how-to/upgrade.md. To start this node again, install v0.11.0 again`,
 		ErrIncompatibleRelease, v.Number)
 }
 

@@ -42,7 +42,7 @@ rejected. To ignore a column, prefix its name with #.
 
     tenant, domain    required
     id                the ID that this tenant's domain had, if no backup has the domain;
-                      take it only from your own database (see docs/how-to/recovery.md)
+                      take it only from your own database (see docs/how-to/rebuild.md)
     mode              cname or delegated (default: the same as for "authd domain add")
     pool              pool ID (default: the tenant's)
     from_domains      up to ten domains of From: addresses, separated by spaces

@@ -27,10 +27,10 @@ func TestDataOfV011IsRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	runbook, err := os.ReadFile("../../docs/how-to/recovery.md")
+	guide, err := os.ReadFile("../../docs/how-to/upgrade.md")
 	check(err)
-	if !bytes.Contains(runbook, []byte("\n### "+procedure+"\n")) {
-		t.Errorf("the runbook has no section %q", procedure)
+	if !bytes.Contains(guide, []byte("\n## "+procedure+"\n")) {
+		t.Errorf("upgrade.md has no section %q", procedure)
 	}
 	archive, err := zip.OpenReader("../../testdata/history/node-3.zip")
 	check(err)

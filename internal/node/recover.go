@@ -187,7 +187,7 @@ It ends all access tokens, sessions and setup links, and deletes the public cert
 Domain Connect key. If it is interrupted, run it again.
 
 The intruder can sign mail until you have also rotated the DKIM keys. For all steps, see
-docs/how-to/theft.md#a-node-was-compromised.
+docs/how-to/theft.md#a-node-was-stolen.
 
     systemctl stop authd-dns
     authd node recover-compromised
@@ -230,7 +230,7 @@ func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
 		}
 		_, err = fmt.Fprintf(env.Stdout, `Copy %s to a safe place. Keep all previous recovery files permanently: only
 they may have the keys that decrypt older backups and prove who owns each domain.
-The stolen DKIM keys still work. Start %s, and continue with docs/how-to/theft.md#a-node-was-compromised.
+The stolen DKIM keys still work. Start %s, and continue with docs/how-to/theft.md#a-node-was-stolen.
 `, c.RecoveryFile, config.ID)
 		return err
 	})

@@ -12,10 +12,10 @@ import (
 	"authd/internal/testenv"
 )
 
-// readRunbook returns all parts of the runbook.
+// readRunbook returns the runbook, and the pages to which it sends the operator.
 func readRunbook(t *testing.T) (text []byte) {
 	t.Helper()
-	for _, name := range []string{"runbook", "theft", "recovery"} {
+	for _, name := range []string{"runbook", "troubleshooting", "theft", "recovery", "rebuild", "move-node", "upgrade"} {
 		page, err := os.ReadFile("../../docs/how-to/" + name + ".md")
 		if err != nil {
 			t.Fatal(err)

@@ -387,15 +387,15 @@ func (u *upgradeCluster) runCLI(binary string, i int, args ...string) string {
 	return string(out)
 }
 
-// runRunbookBlock runs the first code block that contains substr in the Upgrade section of
-// docs/how-to/runbook.md, as if on the machine of node i.
-func (u *upgradeCluster) runRunbookBlock(i int, substr string) {
+// runGuideBlock runs the first code block that contains substr in "Install a new release" in
+// docs/how-to/upgrade.md, as if on the machine of node i.
+func (u *upgradeCluster) runGuideBlock(i int, substr string) {
 	u.Helper()
-	runbook, err := os.ReadFile("../../docs/how-to/runbook.md")
+	guide, err := os.ReadFile("../../docs/how-to/upgrade.md")
 	if err != nil {
 		u.Fatal(err)
 	}
-	_, page, _ := strings.Cut(string(runbook), "\n## Upgrade\n")
+	_, page, _ := strings.Cut(string(guide), "\n## Install a new release\n")
 	page, _, _ = strings.Cut(page, "\n## ")
 	for block := range strings.SplitSeq(page, "\n\n") {
 		if !strings.HasPrefix(block, "    ") || !strings.Contains(block, substr) {
@@ -409,11 +409,11 @@ func (u *upgradeCluster) runRunbookBlock(i int, substr string) {
 			" \"$@\"; do [ $1 = status ] && [ $SECONDS -lt 60 ] || return; sleep 0.2; done; }\n"+block)
 		c.Env, c.Dir = u.cliEnv(i), u.TempDir()
 		if out, err := c.CombinedOutput(); err != nil {
-			u.Errorf("runbook commands:\n%s\nfailed: %v\n%s", block, err, out)
+			u.Errorf("the guide's commands:\n%s\nfailed: %v\n%s", block, err, out)
 		}
 		return
 	}
-	u.Errorf("the Upgrade section of the runbook has no commands with %q", substr)
+	u.Errorf("the upgrade guide has no commands with %q", substr)
 }
 
 // cliEnv returns the environment for an admin command that talks to node i.
@@ -578,10 +578,10 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	markLongParallel(t)
 	u := startNextReleaseUpgrade(t)
 	u.storageVersionRequest(`{"storage_version_pinned":true}`)
-	u.runRunbookBlock(1, "backup save")
+	u.runGuideBlock(1, "backup save")
 	for i := 1; i <= testbed.NumNodes; i++ {
 		pid := u.nodePID(i)
-		u.runRunbookBlock(i, "systemctl restart")
+		u.runGuideBlock(i, "systemctl restart")
 		u.waitForExit(pid)
 		u.startNode(i)
 		u.waitFor(nodeName(i)+" to see a leader", func() error { // a new process briefly knows no leader
@@ -591,9 +591,9 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 			}
 			return err
 		})
-		u.runRunbookBlock(i, "authd status")
+		u.runGuideBlock(i, "authd status")
 	}
-	u.logStep("upgraded as the runbook says")
+	u.logStep("upgraded as the guide says")
 	before := u.saveBackup(1)
 	link := u.createSetupLink(1)
 	l := u.startQueryLoad(1, 2)

@@ -190,7 +190,7 @@ func (r *rehearsal) switchNames(targets []api.RecordToChange) {
 }
 
 // stopAndRestart stops a node with a signal, starts it again once the others have a leader, and
-// waits until it is ready, as "Upgrade" in docs/how-to/runbook.md says.
+// waits until it is ready, as docs/how-to/upgrade.md says.
 func (r *rehearsal) stopAndRestart(node int, s syscall.Signal) {
 	r.Helper()
 	r.logf("Node %d is %s, and restarts.", node, s)

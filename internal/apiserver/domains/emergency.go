@@ -220,7 +220,7 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 		return "Token " + t.ID + " could add setup links." + review
 	case accounts.RoleBackup:
 		return "Token " + t.ID + " could download backups. If the key-encryption key was stolen too, see " +
-			"docs/how-to/theft.md#a-node-was-compromised."
+			"docs/how-to/theft.md#a-node-was-stolen."
 	}
 	return ""
 }

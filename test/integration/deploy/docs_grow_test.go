@@ -10,11 +10,14 @@ import (
 	"authd/test/testnet"
 )
 
-// The parts of the runbook.
+// The guides to repairs and upgrades.
 const (
-	runbookPath  = "../../../docs/how-to/runbook.md"
-	theftPath    = "../../../docs/how-to/theft.md"
-	recoveryPath = "../../../docs/how-to/recovery.md"
+	troubleshootingPath = "../../../docs/how-to/troubleshooting.md"
+	theftPath           = "../../../docs/how-to/theft.md"
+	recoveryPath        = "../../../docs/how-to/recovery.md"
+	rebuildPath         = "../../../docs/how-to/rebuild.md"
+	moveNodePath        = "../../../docs/how-to/move-node.md"
+	upgradePath         = "../../../docs/how-to/upgrade.md"
 )
 
 // TestGrowGuideAndRestoreOnNewMachine follows docs/how-to/install.md: it extends one machine to
@@ -146,8 +149,7 @@ func (env *freshHostEnv) restoreOnNewMachine(backupHost string, nodes ...string)
 // commandsToRestoreOnNewMachine returns the runbook's commands that restore a backup after all nodes
 // are lost, and check the delegation.
 func commandsToRestoreOnNewMachine(l *testnet.Lab) []string {
-	commands := commandsInSection(l, recoveryPath, "#### 5. Start the new cluster")
-	return commands[len(commands)-2:]
+	return commandsInSection(l, recoveryPath, "### If all nodes are lost")[:2]
 }
 
 const canSendScript = "authd mail check hello@news.acme.example | grep ') can be sent'"

@@ -91,8 +91,8 @@ systemctl restart authd-dns-agent`)
 	d.awaitSeries(`count_over_time(ALERTS{alertstate="firing", severity="critical"}[1h])`, 1)
 
 	d.isMailHeld = false
-	d.step(mailMachine, openProcedure(d.Lab, runbookPath,
-		"### Postfix defers all mail").next("restart authd-dns-agent"))
+	d.step(mailMachine, openProcedure(d.Lab, troubleshootingPath,
+		"## Postfix defers all mail").next("restart authd-dns-agent"))
 	d.awaitSeries("up == 1", 4)
 	d.awaitSeries(`authd_issue{severity="critical"} > 0`, 0)
 	d.checkPlatform(machine1, machine2, machine3)
@@ -153,7 +153,7 @@ for i in $(seq 200); do authd tenant add burst-$i >/dev/null; done`)
 func (d *disasterLab) stealKeys() {
 	stolen := d.checkMail()
 	p := openProcedure(d.Lab, theftPath, "### The key of one domain")
-	rotate, rotateShared := p.next("start-emergency "+delegatedCustomer), p.next("--all-holders")
+	rotate := p.next("start-emergency " + delegatedCustomer)
 	d.step(machine1, rotate)
 	d.step(machine2, strings.ReplaceAll(rotate, delegatedCustomer, cnameCustomer))
 	d.checkKeysAreRevoked(stolen)
@@ -184,7 +184,8 @@ AUTHD_ADDR=https://127.0.0.1:8301 AUTHD_CA_FILE=/etc/authd-dns/ca.pem AUTHD_TOKE
 	d.Run("openssl", "genrsa", "-out", d.diskPath(machine1, "shared.pem"), "2048")
 	d.shell(machine1, `printf '%s\n' tenant,domain,mode,key_file,selector acme,{one,two}.acme.example,cname,shared.pem,s1 >shared.csv
 authd domain import shared.csv`)
-	d.checkOutput(d.step(machine1, strings.ReplaceAll(rotateShared, cnameCustomer, "one.acme.example")), " of 2 domains")
+	const rotateShared = "authd rotation start-emergency one.acme.example --selector s1 --all-holders --reason stolen"
+	d.checkOutput(d.step(machine1, rotateShared), " of 2 domains")
 }
 
 // tokenID returns the ID of the token with the given note.
@@ -234,7 +235,7 @@ func (d *disasterLab) checkKeysAreRevoked(stolen map[string]testbed.Message) {
 
 func (d *disasterLab) compromiseNode() {
 	stolen := d.checkMail()
-	p := openProcedure(d.Lab, theftPath, "## A node was compromised")
+	p := openProcedure(d.Lab, theftPath, "## A node was stolen")
 	stop := p.next("systemctl stop")
 	for _, address := range []string{machine3, machine2, machine1} {
 		d.step(address, stop)
@@ -264,7 +265,7 @@ func (d *disasterLab) checkOutput(out, want string) {
 // tellClients gives the mail server the addresses of three nodes.
 func (d *disasterLab) tellClients(first, second, third string) {
 	d.Helper()
-	p := openProcedure(d.Lab, recoveryPath, "### Tell the clients about new nodes",
+	p := openProcedure(d.Lab, moveNodePath, "## Tell the clients about new nodes",
 		machine1, first, machine3, second, machine5, third)
 	d.step(mailMachine, p.next("agent.toml"))
 }
@@ -309,7 +310,7 @@ func (d *disasterLab) growAndCheck(node string) {
 }
 
 func (d *disasterLab) moveNode() {
-	p := openProcedure(d.Lab, recoveryPath, "## A node moves to another address")
+	p := openProcedure(d.Lab, moveNodePath, "## A node moves to another address")
 	d.addMachine(machine5)
 	d.join(machine5, d.step(machine1, p.next("authd node add")))
 	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")+"authd zone check"))
@@ -321,7 +322,7 @@ func (d *disasterLab) moveNode() {
 }
 
 func (d *disasterLab) moveOnlyNode() {
-	p := openProcedure(d.Lab, recoveryPath, "### The only node moves")
+	p := openProcedure(d.Lab, moveNodePath, "## The only node moves")
 	d.addMachine(machine4)
 	d.join(machine4, d.step(machine1, p.next("authd node add")))
 	d.updateRegistrar(d.step(machine1, "set +e\n"+p.next("authd nameserver set")+"true"))
@@ -368,7 +369,8 @@ func (d *disasterLab) saveBackupAndRotate() {
 	}
 }
 
-// A restoreGuide holds the code blocks of "Restore a backup". Each purpose skips some of them.
+// A restoreGuide holds the code blocks of "Restore a backup" and "If all nodes are lost". Each
+// purpose skips some of them.
 type restoreGuide struct {
 	verify, stop, status, index, save, hold                    string
 	closePorts, replace, restoreElsewhere, stopLast, openPorts string
@@ -378,6 +380,7 @@ type restoreGuide struct {
 func readRestoreGuide(l *testnet.Lab) restoreGuide {
 	l.Helper()
 	p := openProcedure(l, recoveryPath, "### Restore a backup")
+	allLost := openProcedure(l, recoveryPath, "### If all nodes are lost")
 	return restoreGuide{
 		verify:           p.next("authd backup verify"),
 		stop:             p.next("systemctl disable"),
@@ -387,10 +390,10 @@ func readRestoreGuide(l *testnet.Lab) restoreGuide {
 		hold:             p.next("systemctl stop authd-dns-agent"),
 		closePorts:       p.next("nft add"),
 		replace:          p.next("--replace"),
-		restoreElsewhere: p.next("authd zone check"),
+		restoreElsewhere: allLost.next("authd zone check"),
 		stopLast:         p.next("systemctl disable"),
 		openPorts:        p.next("nft delete"),
-		pointAgent:       p.next("agent.toml"),
+		pointAgent:       allLost.next("agent.toml"),
 		startAgent:       p.next("authd agent check"),
 		add:              p.next("authd node add " + machine1),
 		check:            p.next("authd mail check"),
@@ -551,7 +554,7 @@ func (d *disasterLab) loseEverything() {
 	idOf := func(domain string) string {
 		return regexp.MustCompile(`[a-z2-7]{26}`).FindString(d.shell(machine1, "authd domain show "+domain))
 	}
-	p := openProcedure(d.Lab, recoveryPath, "### Everything is lost",
+	p := openProcedure(d.Lab, rebuildPath, "## 1. Take the old keys from the mail servers",
 		"snhw5kq2dj3zt6mfx4cpeb7rua", idOf(delegatedCustomer), "b6yt3xw7gq2lhd5ufr4kmz2jce", idOf(cnameCustomer),
 		"default,customer.example", "default,"+delegatedCustomer)
 	d.loseAllNodes(p.next("systemctl stop"))

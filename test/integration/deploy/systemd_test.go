@@ -42,7 +42,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env.checkReinstallation()
 
 	// The second node moves, and the third machine dies and is replaced.
-	move := commandsInSection(l, recoveryPath, "## A node moves to another address")
+	move := commandsInSection(l, moveNodePath, "## A node moves to another address")
 	env.joinNewMachine("192.0.2.15", move[0])
 	env.runOnMachine(move[1])
 	env.publishAtDNSProvider("ns2.p.acme.example. A 192.0.2.15\n")
@@ -54,7 +54,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env.joinNewMachine("192.0.2.16", "authd node add 192.0.2.16")
 	env.runTranscriptCommand(transcriptCommand{"authd node delete node-3 --yes", "…node-3 deleted…"})
 	env.waitForThreeHealthyVoters()
-	tell := commandsInSection(l, recoveryPath, "### Tell the clients about new nodes")
+	tell := commandsInSection(l, moveNodePath, "## Tell the clients about new nodes")
 	env.runOnMachine(strings.ReplaceAll(strings.Join(tell, "\n"), "192.0.2.13", "192.0.2.16"))
 	env.checkMailIsSigned()
 
@@ -157,7 +157,7 @@ done`, l.Dir)
 // runsInstalledProgramScript fails if the unit that replaces %s runs a program that was since replaced.
 const runsInstalledProgramScript = "test /proc/$(systemctl show --value -p MainPID %s)/exe -ef /usr/bin/authd"
 
-// checkUpgrade upgrades the nodes as the runbook says, and takes one back for a moment. Meanwhile the
+// checkUpgrade upgrades the nodes as the guide says, and takes one back for a moment. Meanwhile the
 // resolver asks for names that it has not cached, and the current machine sends mail.
 func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 	makeNewerPackages(env.Lab)
@@ -195,9 +195,9 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 			messages++
 		}
 	})
-	commands := commandsInSection(env.Lab, runbookPath, "## Upgrade")
+	commands := commandsInSection(env.Lab, upgradePath, "## Install a new release")
 	backup, install, restart := commands[0], commands[1], commands[2]
-	pinning := commandsInSection(env.Lab, runbookPath, "### Keep the way back open")
+	pinning := commandsInSection(env.Lab, upgradePath, "## Keep the way back open")
 	env.runOnMachine(pinning[0])
 	env.runOnMachine(backup)
 	for _, address := range nodes {
@@ -213,7 +213,7 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 	}
 	last := nodes[len(nodes)-1]
 	env.Run("sh", "-c", "cp $0/dist/authd-dns_*_amd64.deb $1/authd-dns-old.deb", env.Dir, env.rootHomeDir(last))
-	goBack := commandsInSection(env.Lab, runbookPath, "### Go back to the old release")
+	goBack := commandsInSection(env.Lab, upgradePath, "## Go back to the old release")
 	for _, step := range [][]string{goBack, {install, restart}} {
 		m := env.on(last)
 		m.runOnMachine(strings.Join(step, "\n"))

@@ -61,7 +61,7 @@ func (u *upgradeLab) prepare() {
 	u.records = u.customerRecords(machine1)
 	u.signed = u.checkMail()
 	u.guide = readRestoreGuide(u.Lab)
-	p := openProcedure(u.Lab, recoveryPath, "### Come from v0.11.0")
+	p := openProcedure(u.Lab, upgradePath, "## Come from v0.11.0")
 	unpack := p.next("dpkg-deb --extract")
 	u.install = p.next("apt-get install")
 
@@ -188,9 +188,9 @@ func (u *upgradeLab) withoutMail(f func()) {
 	f()
 }
 
-// agentUpgradeCommands returns step 4 of the runbook's upgrade.
+// agentUpgradeCommands returns step 4 of "Install a new release".
 func (u *upgradeLab) agentUpgradeCommands() string {
-	return strings.Join(commandsInSection(u.Lab, runbookPath, "## Upgrade")[4:], "\n")
+	return strings.Join(commandsInSection(u.Lab, upgradePath, "## Install a new release")[4:], "\n")
 }
 
 // checkCustomers checks that the customers have their first records and keys.
