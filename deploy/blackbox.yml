@@ -1,5 +1,5 @@
 # Modules for Prometheus's blackbox_exporter, which ask a name server for the SOA record of a platform
-# zone. Replace p-dns.test with your zone. docs/how-to/install-cluster.md has the scrape job.
+# zone. Replace p-dns.test with your zone. docs/how-to/production.md has the scrape job.
 modules:
   soa_udp:
     prober: dns

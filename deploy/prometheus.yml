@@ -1,4 +1,4 @@
-# Prometheus configuration; see "Monitoring" in docs/how-to/install-cluster.md. Paths are relative to this file.
+# Prometheus configuration; see "Monitoring" in docs/how-to/production.md. Paths are relative to this file.
 rule_files: [authd-alerts.yml]
 scrape_configs:
   - job_name: authd

@@ -78,10 +78,10 @@ func TestReleaseIsReproducible(t *testing.T) {
 	}
 }
 
-// The verification commands in docs/reference/machines.md must accept a signed release and reject a
+// The verification commands in docs/how-to/production.md must accept a signed release and reject a
 // modified one.
 func TestReleaseSignatureVerifies(t *testing.T) {
-	page := string(mustRead(t, "../../docs/reference/machines.md"))
+	page := string(mustRead(t, "../../docs/how-to/production.md"))
 	dir := t.TempDir()
 	t.Chdir(dir)
 	run(t, dir, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "somebody", "-f", "key")
@@ -112,7 +112,7 @@ func TestReleaseSignatureVerifies(t *testing.T) {
 	write("dist/authd.signers", line+"\n")
 	commands := regexp.MustCompile(`(?m)^    (ssh-keygen -Y verify .*|sha256sum .*)$`).FindAllStringSubmatch(page, -1)
 	if len(commands) != 2 {
-		t.Fatalf("docs/reference/machines.md has %d commands that check a release, want 2", len(commands))
+		t.Fatalf("docs/how-to/production.md has %d commands that check a release, want 2", len(commands))
 	}
 	for _, c := range commands {
 		run(t, "dist", "sh", "-c", c[1])

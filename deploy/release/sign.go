@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 )
 
-// sign signs SHA256SUMS with ssh-keygen, so that users can verify it as docs/reference/machines.md
+// sign signs SHA256SUMS with ssh-keygen, so that users can verify it as docs/how-to/production.md
 // describes. It requires the public key to be in SECURITY.md, which users obtain separately from
 // the release.
 func (r release) sign() error {

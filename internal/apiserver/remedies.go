@@ -90,7 +90,7 @@ var remediesByCause = map[cluster.Cause]string{
 	cluster.CauseClocksBehind: "Compare the clocks with an independent source: timedatectl. If they are wrong, " +
 		"correct them. If they are right, just wait",
 	cluster.CauseSigningSecondaryDown: "Repair SUBJECT within four days, or else turn DNSSEC off as in " +
-		"docs/how-to/secondaries.md. Its signatures expire after a week",
+		"docs/how-to/dnssec.md. Its signatures expire after a week",
 	cluster.CauseZoneRefused: "Read in the log of SUBJECT why it refuses the zone. If its configuration is old, " +
 		"reinstall it from: authd nameserver show SUBJECT --software all",
 	cluster.CauseNotDelegated: "Check at the registrar that the domain has not expired and is not on hold. " +

@@ -68,7 +68,7 @@ for them.
 
     authd nameserver add company1 198.51.100.53 --notify-addresses 203.0.113.99
 
-With --signs-zones, the secondary signs the platform zones with DNSSEC. See docs/how-to/secondaries.md for the order
+With --signs-zones, the secondary signs the platform zones with DNSSEC. See docs/how-to/dnssec.md for the order
 of steps to enable and disable signing.
 `
 }

@@ -69,7 +69,7 @@ The --dmarc-report-host flag publishes the host's MX record and the record that 
 reports there. Nodes with a [dmarc_reports] section in authd.toml receive the reports.
 
 The --acme-directory flag obtains and renews a certificate for setup.ZONE and api.ZONE (see
-docs/reference/machines.md). By setting it, you agree to the CA's terms of service.
+docs/how-to/operations.md). By setting it, you agree to the CA's terms of service.
 
     authd settings set --acme-directory https://acme-v02.api.letsencrypt.org/directory
 

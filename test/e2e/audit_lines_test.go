@@ -15,8 +15,9 @@ import (
 	"authd/test/testnet"
 )
 
-// TestGuideFindsKeyDeliveries runs the queries of docs/how-to/operations.md on the log of a node
-// with the highest log level, after a client has tried to forge the lines that they look for.
+// TestGuideFindsKeyDeliveries runs the query of docs/how-to/operations.md, and its equivalent for
+// JSON, on the log of a node with the highest log level, after a client has tried to forge the lines
+// that they look for.
 func TestGuideFindsKeyDeliveries(t *testing.T) {
 	markLongParallel(t)
 	testnet.RequirePrograms(t, "jq")
@@ -28,12 +29,14 @@ func TestGuideFindsKeyDeliveries(t *testing.T) {
 	const domain = "send.customer.example"
 	const forgedText = `level=INFO msg="private key delivered" token=forged domain=` + domain + ` `
 	const forgedJSON = `{"msg":"private key delivered","token":"forged","domain":"` + domain + `"}`
-	for format, program := range map[string]string{"text": "grep", "json": "jq"} {
+	textQuery := regexp.MustCompile(`journalctl .* \| grep .*private key delivered.*`).Find(guide)
+	if textQuery == nil {
+		t.Fatal("the guide has no query with grep")
+	}
+	const jsonQuery = `journalctl -u authd-dns -o cat |
+jq -cR 'fromjson? | objects | select(.msg == "private key delivered" and .domain == "` + domain + `")'`
+	for format, query := range map[string]string{"text": string(textQuery), "json": jsonQuery} {
 		t.Run(format, func(t *testing.T) {
-			query := regexp.MustCompile(`journalctl .* \| ` + program + ` .*private key delivered.*`).Find(guide)
-			if query == nil {
-				t.Fatalf("the guide has no query with %s", program)
-			}
 			o := startSingleNode(t, binary, "", func(*singleNode) string {
 				return fmt.Sprintf("[log]\nlevel = \"error\"\nformat = %q\n", format)
 			})
@@ -90,7 +93,7 @@ func TestGuideFindsKeyDeliveries(t *testing.T) {
 			if secret := regexp.MustCompile(`authd_\S+|PRIVATE KEY|MII\w{20}`).FindString(log); secret != "" {
 				t.Errorf("the log contains %q, want no secret", secret)
 			}
-			out, err := exec.Command("sh", "-c", `journalctl() { cat "$0"; }; `+string(query), o.logFile).CombinedOutput()
+			out, err := exec.Command("sh", "-c", `journalctl() { cat "$0"; }; `+query, o.logFile).CombinedOutput()
 			if err != nil || strings.Count(string(out), "\n") != 1 || !strings.Contains(string(out), exportToken) {
 				t.Errorf("%s: got %v and\n%s\nwant one line, with the token %s", query, err, out, exportToken)
 			}

@@ -499,7 +499,10 @@ func isLoopbackHost(hostport string) bool {
 }
 
 // withProfiles returns a handler that serves Go's profiles on a Unix socket, and passes all other
-// requests to next. Profiles cost CPU time and reveal internals, so no token grants them.
+// requests to next. Profiles cost CPU time and reveal internals, so no token grants them. Root on a
+// node takes one like this:
+//
+//	curl --unix-socket /var/lib/authd-dns/api.sock -o heap.pprof http://localhost/debug/pprof/heap
 //
 // Package pprof also registers them in [http.DefaultServeMux], which no server may therefore use.
 func withProfiles(next http.Handler) http.Handler {

@@ -32,7 +32,7 @@ func TestBlackboxProbeAlerts(t *testing.T) {
 	testbed.StartNameServer(l, "referring", referring,
 		map[string]string{"test.": testbed.SOA + "@ NS ns.invalid.\np-dns NS ns.invalid.\n"})
 
-	guide, err := os.ReadFile("../../../docs/how-to/install-cluster.md")
+	guide, err := os.ReadFile("../../../docs/how-to/production.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -99,11 +99,11 @@ func TestInitWaitsForAgentPackageUnderSystemd(t *testing.T) {
 	env.runOnMachine("test ! -e /proc/$(systemctl show --value -p MainPID authd-dns-agent)/root/etc/authd-dns/kek")
 }
 
-// addOwnCertificate follows "Certificates" in docs/reference/machines.md on the current machine,
+// addOwnCertificate follows "Certificates" in docs/how-to/operations.md on the current machine,
 // which "authd init" has set up. The agent and the backups must keep working.
 func (env *freshHostEnv) addOwnCertificate() {
 	env.Helper()
-	commands := commandsInSection(env.Lab, "../../../docs/reference/machines.md", "## Certificates")
+	commands := commandsInSection(env.Lab, operationsDocPath, "## Certificates")
 	install, configure := commands[0], commands[1]
 	issue := func(names string) {
 		env.Run("sh", "-ec", `cd $0

@@ -14,9 +14,6 @@ import (
 	"authd/test/testnet"
 )
 
-// clusterDocPath is the guide to installing a cluster on three machines.
-const clusterDocPath = "../../../docs/how-to/install-cluster.md"
-
 // debianRootFSDir holds the file system of a minimal Debian installation. "make programs" creates
 // it.
 const debianRootFSDir = "../../../.tools/debian"
@@ -34,9 +31,10 @@ type installGuideEnv struct {
 	systemdMachines map[string]*systemdMachine
 }
 
-// TestClusterGuideCommands runs every command in docs/how-to/install-cluster.md, verbatim and in
-// order, on fresh machines. The test also acts for the other parties: as the registrars, it enters
-// the glue that authd prints, and as the customer, it publishes the required records.
+// TestClusterGuideCommands installs three nodes from a workstation, and runs the shell blocks of
+// docs/how-to/production.md there, in order. The test also acts for the other parties: as the
+// registrars, it enters the glue that authd prints, and as the customer, it publishes the required
+// records.
 func TestClusterGuideCommands(t *testing.T) {
 	l := testnet.EnterLab(t)
 	if l == nil {
@@ -78,55 +76,105 @@ func TestClusterGuideCommands(t *testing.T) {
 	env.testPackageRemoval("192.0.2.13")
 }
 
-// extraCNAMEDomain is a domain in CNAME mode that the test adds besides the one in the guide.
+// extraCNAMEDomain is a domain in CNAME mode that the test adds besides the delegated one.
 const extraCNAMEDomain = "shop.customer.test"
 
-// runInstallSteps runs the guide up to the point where the cluster serves its first customer.
+// Scripts for the workstation, which install a cluster whose mail another machine sends.
+const (
+	installPackagesScript = `make release
+apt-get install -y ./dist/authd-dns_*_amd64.deb
+for n in 1 2 3; do
+    scp dist/authd-dns_*_amd64.deb root@192.0.2.1$n:/root/authd-dns.deb
+    ssh root@192.0.2.1$n 'apt-get install -y /root/authd-dns.deb'
+done
+for n in 1 2 3; do
+    scp deploy/authd.nft root@192.0.2.1$n:/etc/nftables.conf
+    ssh root@192.0.2.1$n 'nft -f /etc/nftables.conf && systemctl enable nftables'
+done`
+
+	createClusterScript = `ssh root@192.0.2.11 authd init p-dns.test --brand-label mailer \
+    --mail-server-ip 192.0.2.25 --yes --no-wait
+for n in 2 3; do
+    ssh root@192.0.2.11 authd node add 192.0.2.1$n | grep 'authd join' | ssh root@192.0.2.1$n sh
+done`
+
+	// The status reports issues, because no resolver runs yet.
+	fetchCredentialsScript = `mkdir -m 700 mail-dns
+ssh root@192.0.2.11 authd token add --role admin --save admin.token
+ssh root@192.0.2.11 'tar c admin.token authd-recovery.key -C /etc/authd-dns ca.pem \
+    -C /etc/authd-dns-backup backup.env && rm admin.token' |
+    tar xo -C mail-dns
+export AUTHD_ADDR=https://192.0.2.11:8301
+export AUTHD_CA_FILE=$PWD/mail-dns/ca.pem
+export AUTHD_TOKEN_FILE=$PWD/mail-dns/admin.token
+authd status || [ $? = 3 ]`
+)
+
+// runInstallSteps installs the cluster, up to the point where it serves its first customer.
 func (env *installGuideEnv) runInstallSteps() {
 	env.Helper()
-	env.runNextCodeBlock("apt-get install -y /root/authd-dns.deb")
-	env.runNextCodeBlock("nft -f")
-	env.runNextCodeBlock("authd init", "node-3 has a full copy")
+	env.runOnWorkstation(installPackagesScript)
+	env.runOnWorkstation(createClusterScript, "node-3 has a full copy")
 	env.runOnNode("192.0.2.11", "stat -c %U:%a /etc/authd-dns-backup{,/backup.env}", "root:700", "root:600")
-	env.pendingCodeBlocks[0] = strings.TrimSpace(env.pendingCodeBlocks[0]) + " || [ $? = 3 ]\n" // no resolver runs yet
-	env.runNextCodeBlock("authd status", "leader", "192.0.2.13:7301")
+	env.runOnWorkstation(fetchCredentialsScript, "leader", "192.0.2.13:7301")
 
-	zoneShowOutput := env.runNextCodeBlock("zone check", "ns1.p-dns.test.", "192.0.2.13")
-	env.registerDelegations(zoneShowOutput)
-	env.runNextCodeBlock("dig +short ns1", "the delegation in parent zone test is correct",
-		"the delegation in parent zone example is correct", "192.0.2.11", "192.0.2.12", "192.0.2.13")
+	env.runOnWorkstation("authd nameserver set ns1 192.0.2.11 192.0.2.13")
+	second := env.runNextCodeBlock("authd zone add")
+	first := env.runOnWorkstation("authd zone check p-dns.test", "ns1.p-dns.test.", "192.0.2.13")
+	env.registerDelegations(first + second)
+	env.runOnWorkstation("authd zone check; dig +short ns1.p-dns.test; dig +short ns2.p-dns.example",
+		"the delegation in parent zone test is correct", "the delegation in parent zone example is correct",
+		"192.0.2.11", "192.0.2.12", "192.0.2.13")
 	// Another machine sends the mail, although the repeated command does not say so.
-	if out := env.runNextCodeBlock("authd init", "Delegation of p-dns.test confirmed"); strings.Contains(out, "agent") {
+	out := env.runOnNode("192.0.2.11", "authd init", "Delegation of p-dns.test confirmed")
+	if strings.Contains(out, "agent") {
 		env.Errorf("authd init has tried to set up an agent:\n%s", out)
 	}
-	env.runNextCodeBlock("authd domain add", "ask the customer to add these DNS records")
-	second, err := env.runOperatorShell("authd domain add --mode cname --tenant acme " + extraCNAMEDomain)
-	if err != nil {
-		env.Fatalf("authd domain add: %v\n%s", err, second)
-	}
-	shown, err := env.runOperatorShell("authd domain show send.customer.test; authd domain show " + extraCNAMEDomain)
-	if err != nil {
-		env.Fatalf("authd domain show: %v\n%s", err, shown)
-	}
+	env.runOnWorkstation("authd tenant add acme; authd domain add customer.test --tenant acme --mode delegated",
+		"ask the customer to add these DNS records")
+	env.runOnWorkstation("authd domain add --mode cname --tenant acme " + extraCNAMEDomain)
+	shown := env.runOnWorkstation("authd domain show send.customer.test; authd domain show " + extraCNAMEDomain)
 	env.publishCustomerRecords(shown)
-	if out, err := env.runOperatorShell(awaitFirstKeyScript("send.customer.test")); err != nil {
-		env.Fatalf("wait for the first key: %v\n%s", err, out)
-	}
-	env.runNextCodeBlock("authd domain verify", "10 mx1.p-dns.test.", "ip4:192.0.2.25", "active")
-	env.runNextCodeBlock("--role signer", "signer.token")
+	env.runOnWorkstation(awaitFirstKeyScript("send.customer.test"))
+	env.runOnWorkstation(`authd domain verify send.customer.test
+dig +short send.customer.test MX
+dig +short send.customer.test TXT
+authd domain show send.customer.test`, "10 mx1.p-dns.test.", "ip4:192.0.2.25", "active")
+	env.runOnWorkstation("authd token add --role signer --enforces-from --allowed-subnets 192.0.2.25/32 "+
+		"--save signer.token", "signer.token")
 }
 
-// runBackupSteps fills in the object store's address and credentials, and runs the guide's backup
-// commands.
+// runBackupSteps sets up the backup job on the workstation, with the object store's address and
+// credentials, and runs the guide's commands that copy a backup there.
 func (env *installGuideEnv) runBackupSteps() {
 	env.Helper()
-	out, err := env.runOperatorShell("sed -i 's|^#AUTHD|AUTHD|; s|ENDPOINT=|&" + s3URL + "|; s|KEY_ID=|&" +
+	env.runOnWorkstation("sed -i 's|^#AUTHD|AUTHD|; s|ENDPOINT=|&" + s3URL + "|; s|KEY_ID=|&" +
 		s3AccessKeyID + "|; s|SECRET_ACCESS_KEY=|&" + s3Secret + "|' mail-dns/backup.env")
-	if err != nil {
-		env.Fatalf("edit backup.env: %v\n%s", err, out)
-	}
-	env.runNextCodeBlock("authd-dns-backup.timer", "backup.token")
+	env.runOnWorkstation(`authd token add --role backup --note "nightly backup" --save backup.token
+sed -i '/^AUTHD_ADDR/s|=.*|=https://192.0.2.11:8301,https://192.0.2.12:8301,https://192.0.2.13:8301|' \
+    mail-dns/backup.env
+install -m 600 backup.token mail-dns/backup.env mail-dns/ca.pem /etc/authd-dns-backup/
+systemctl enable --now authd-dns-backup.timer`, "backup.token")
+	env.pendingCodeBlocks[0] = strings.ReplaceAll(env.pendingCodeBlocks[0], "/root/", "mail-dns/")
 	env.runNextCodeBlock("start authd-dns-backup", "1 tenant", "authd-recovery.key decrypts the private keys")
+}
+
+// runOnWorkstation runs commands on the operator's machine, checks that the output contains every
+// string in want, and returns the output.
+func (env *installGuideEnv) runOnWorkstation(commands string, want ...string) string {
+	env.Helper()
+	start := time.Now()
+	out, err := env.runOperatorShell(env.adaptCommands(commands))
+	env.Logf("%s\n(%v)\n%s", commands, time.Since(start).Round(10*time.Millisecond), out)
+	if err != nil {
+		env.Fatal(err)
+	}
+	for _, w := range want {
+		if !strings.Contains(out, w) {
+			env.Fatalf("output does not contain %q", w)
+		}
+	}
+	return out
 }
 
 // runOnNode runs a command on the node with the given address, checks that the output contains
@@ -158,7 +206,7 @@ func (env *installGuideEnv) testPackageRemoval(address string) {
 
 func newInstallGuideEnv(l *testnet.Lab) *installGuideEnv {
 	l.Helper()
-	text, err := os.ReadFile(clusterDocPath)
+	text, err := os.ReadFile(productionDocPath)
 	if err != nil {
 		l.Fatal(err)
 	}
@@ -166,7 +214,7 @@ func newInstallGuideEnv(l *testnet.Lab) *installGuideEnv {
 		Lab:                   l,
 		sourceDir:             filepath.Join(l.Dir, "source"),
 		namespacePIDByAddress: map[string]string{},
-		docPath:               clusterDocPath,
+		docPath:               productionDocPath,
 	}
 	for _, m := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(string(text), -1) {
 		env.pendingCodeBlocks = append(env.pendingCodeBlocks, m[1])
@@ -266,7 +314,7 @@ exec chroot . sleep infinity`
 }
 
 // runWithoutSystemdScript runs a machine's node and agent as "Without systemd" in
-// docs/reference/machines.md says, once they are installed and again whenever they exit. It also allows
+// docs/how-to/production.md says, once they are installed and again whenever they exit. It also allows
 // the node to query the customers' name servers in the lab's network.
 const runWithoutSystemdScript = `
 as() { setpriv --reuid $1 --regid $1 --clear-groups "${@:2}"; }
@@ -324,17 +372,7 @@ func (env *installGuideEnv) runNextCodeBlock(substr string, want ...string) stri
 		env.Fatalf("next block of %s does not contain %q; remaining blocks: %q",
 			env.docPath, substr, env.pendingCodeBlocks)
 	}
-	start := time.Now()
-	out, err := env.runOperatorShell(env.adaptCommands(env.pendingCodeBlocks[0]))
-	env.Logf("%s(%v)\n%s", env.pendingCodeBlocks[0], time.Since(start).Round(10*time.Millisecond), out)
-	if err != nil {
-		env.Fatal(err)
-	}
-	for _, w := range want {
-		if !strings.Contains(out, w) {
-			env.Fatalf("output does not contain %q", w)
-		}
-	}
+	out := env.runOnWorkstation(env.pendingCodeBlocks[0], want...)
 	env.pendingCodeBlocks = env.pendingCodeBlocks[1:]
 	return out
 }

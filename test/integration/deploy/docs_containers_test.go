@@ -303,7 +303,9 @@ func TestComposeGuideWithPodman(t *testing.T) {
 
 	const callAPI = "curl -sSf --cacert config/ca.pem --connect-to ::192.0.2.12: https://api.acme.example:8301/ready"
 	second.run("! "+callAPI, "certificate")
-	second.run(c.block("Change a setting"))
+	second.run(`sed -i '/^\[api\]/a hosts = ["api.acme.example"]' config/authd.toml
+docker compose exec node authd serve --check --config /etc/authd-dns/authd.toml &&
+docker compose restart`)
 	second.waitFor(callAPI)
 	cluster.check()
 
@@ -348,11 +350,33 @@ podman build --pull-never --network none -t authd:%s old
 docker save authd:%[2]s >authd-image.tar`, oldPackageDir(c.Lab), oldRelease))
 	cluster := c.startComposeCluster(oldRelease)
 	machines := map[string]*bareMachine{}
-	restore := c.blocks("Restore a backup", 9)
-	place, verify, stop, status := restore[0], restore[1], restore[2], restore[3]
-	index, save, replace, join, goBack := restore[4], restore[5], restore[6], restore[7], restore[8]
-	upgrade := c.blocks("Come from v0.11.0", 3)
-	load, verifyWithNew, choose := upgrade[0], upgrade[1], upgrade[2]
+	restore := c.blocks("Restore a backup", 2)
+	replace, join := restore[0], restore[1]
+	// These are the other commands of a restore, with the guide's replacements for containers.
+	const (
+		place = `chown 65532 authd-recovery.key last.snapshot
+mv authd-recovery.key last.snapshot files`
+		verify = "docker compose run --rm node backup verify last.snapshot --identity authd-recovery.key"
+		stop   = "docker compose stop"
+		status = "docker compose exec node authd status"
+		index  = "docker compose run --rm node node recover </dev/null 2>&1 | grep -o 'applied index is [0-9]*'"
+		save   = "docker compose exec node authd backup save final.snapshot"
+		goBack = `docker compose stop &&
+cd "$(docker volume inspect -f '{{.Mountpoint}}' authd-dns_data)" &&
+old=set-aside/20270105T101500Z &&
+test -f $old/authd.toml &&
+find . -mindepth 1 -maxdepth 1 ! -name set-aside -exec mv -t "$(mktemp -d set-aside/new-XXXX)" {} + &&
+mv $old/* . &&
+cp authd.toml /srv/authd-dns/config/authd.toml &&
+cd /srv/authd-dns &&
+docker compose up -d`
+		load = `docker load -i authd-image.tar
+AUTHD_VERSION=v1.2.0 docker compose run --rm node serve --check --config /etc/authd-dns/authd.toml`
+		verifyWithNew = `AUTHD_VERSION=v1.2.0 docker compose run --rm node backup verify last.snapshot \
+    --identity authd-recovery.key &&
+rm files/last.snapshot`
+		choose = "echo AUTHD_VERSION=v1.2.0 >.env"
+	)
 	guide := readRestoreGuide(c.Lab)
 
 	for _, m := range cluster.machines {

@@ -20,7 +20,7 @@ const (
 	upgradePath         = "../../../docs/how-to/upgrade.md"
 )
 
-// TestGrowGuideAndRestoreOnNewMachine follows docs/how-to/install.md: it extends one machine to
+// TestGrowGuideAndRestoreOnNewMachine follows docs/how-to/production.md: it extends one machine to
 // three, with the packaged firewall rules, and saves backups on the second. Then it stops all three
 // and restores the backup on a fourth machine, following docs/how-to/recovery.md.
 func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
@@ -31,7 +31,7 @@ func TestGrowGuideAndRestoreOnNewMachine(t *testing.T) {
 	}
 	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
-	for _, line := range readInstallTranscript(l, installSteps[:3]...) {
+	for _, line := range readTranscript(l, installDocPath, installSteps[:3]...) {
 		// Run the guide up to the first customer's records.
 		env.runTranscriptCommand(line)
 	}
@@ -81,7 +81,7 @@ func (env *freshHostEnv) followGrowGuide() {
 		env.runOnMachine("cp /usr/share/doc/authd-dns/deploy/authd.nft /etc/nftables.conf; nft -f /etc/nftables.conf")
 	}
 	added, join := "", ""
-	for _, line := range readInstallTranscript(env.Lab, "## Grow to three machines") {
+	for _, line := range readTranscript(env.Lab, productionDocPath, "## Grow to three machines") {
 		if address, ok := strings.CutPrefix(line.command, "authd node add "); ok {
 			env.address, added = first, address
 			printed, _ := env.runTranscriptCommand(line)
@@ -98,11 +98,11 @@ func (env *freshHostEnv) followGrowGuide() {
 	env.startAgentOnNode()
 
 	env.address = first
-	tell := commandsInSection(env.Lab, installDocPath, "### Tell the agent about the new nodes")
+	tell := commandsInSection(env.Lab, productionDocPath, "### Tell the agent about the new nodes")
 	if out := env.runOnMachine(env.adaptCommands(strings.Join(tell, "\n"))); strings.Count(out, "responded") != 3 {
 		env.Errorf("the agent does not reach three nodes:\n%s", out)
 	}
-	backup := commandsInSection(env.Lab, installDocPath, "### Backups on a second machine")
+	backup := commandsInSection(env.Lab, productionDocPath, "### Backups on a second machine")
 	key := regexp.MustCompile("age1.*").FindString(env.runOnMachine(backup[0]))
 	env.address = "192.0.2.12"
 	env.runOnMachine(strings.ReplaceAll(env.adaptCommands(strings.Join(backup[1:], "\n")), "age1…", key))

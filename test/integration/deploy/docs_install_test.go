@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -18,13 +17,16 @@ import (
 	"authd/test/testnet"
 )
 
-// installDocPath is the guide to installing authd on one machine after another.
-const installDocPath = "../../../docs/how-to/install.md"
+// The guides to installing authd on one machine, and to preparing it for production.
+const (
+	installDocPath    = "../../../docs/how-to/install.md"
+	productionDocPath = "../../../docs/how-to/production.md"
+)
 
 // mailPackagesDir is where "make programs" unpacks Debian's mail server packages.
 const mailPackagesDir = "../../../.tools/mailservers"
 
-// installSteps are the sections of that guide that lead to signed mail. The last one needs Postfix.
+// installSteps are the sections of the first guide that lead to signed mail. The last needs Postfix.
 var installSteps = []string{
 	"## 1. Start the node", "## 2. Name the host for links", "## 3. Add the first customer", "## 4. Have Postfix sign",
 }
@@ -54,7 +56,7 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	}
 	requireInstallPrograms(t)
 	env := newFreshHostEnv(l)
-	lines := readInstallTranscript(l, installSteps...)
+	lines := readTranscript(l, installDocPath, installSteps...)
 	if len(lines) > maxInstallCommands {
 		t.Errorf("%s has %d commands, want at most %d", installDocPath, len(lines), maxInstallCommands)
 	}
@@ -73,9 +75,15 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	if elapsed > testbed.Timeout {
 		t.Errorf("authd commands took %v, want at most %v", elapsed, testbed.Timeout)
 	}
-	message := env.sendAndCaptureMail("hello@news.acme.example")
+	send := readTranscript(l, installDocPath, "## 5. Send a message")[0]
+	env.runTranscriptCommand(send)
+	message := env.captureMail()
 	if err := testbed.VerifyOnlySignature(l, "the first mail", message); err != nil {
 		t.Errorf("verify the first message: %v\n%s", err, message)
+	}
+	_, returnPath, _ := strings.Cut(send.command, " -f ")
+	if got := testbed.CheckSPF(t, env.address, returnPath); got != "pass" {
+		t.Errorf("SPF of %s = %q, want pass", returnPath, got)
 	}
 	env.sendFromApplication()
 	env.runOnMachine(checkAgentIsolationScript)
@@ -108,27 +116,26 @@ func checkNextSteps(t *testing.T, printed string, next []transcriptCommand) {
 	}
 }
 
-// sendFromApplication follows the guide's last two steps. The message must pass DKIM and SPF for
-// the customer's domain, its link must resolve, and the bounce must arrive.
+// sendFromApplication sets up bounces, and sends as an application does. The message must pass DKIM
+// and SPF for the customer's domain, its link must resolve, and the bounce must arrive.
 func (env *freshHostEnv) sendFromApplication() {
-	const bouncesHeading, heading = "## 5. Have Postfix accept bounces", "## 6. Send from an application"
-	recipe := commandsInSection(env.Lab, installDocPath, bouncesHeading)
-	if !slices.Equal(recipe, commandsInSection(env.Lab, "../../../docs/how-to/mail-servers.md",
-		"### Receive bounces")) {
-		env.Error("the recipe for bounces differs from the one that is tested against relaying")
-	}
+	recipe := commandsInSection(env.Lab, "../../../docs/how-to/mail-servers.md", "### Receive bounces")
 	env.runOnMachine("postsuper -d ALL\n" + strings.Join(recipe, "\n"))
-	for _, line := range readInstallTranscript(env.Lab, bouncesHeading) {
-		env.runTranscriptCommand(line)
-	}
+	env.runOnMachine(`authd record set bounces.p.acme.example MX '10 mx1.p.acme.example.' --yes
+authd record set bounces.p.acme.example TXT 'v=spf1 include:default.spf.p.acme.example ~all'
+authd token add --role app --save /root/app.token`)
 	env.Run("sh", "-c", "cp -a --parents /usr/bin/python3* /usr/lib/python3.* $0/..", env.rootHomeDir(env.address))
-	env.runOnMachine("cat >/root/send.py <<'END'\n" + readInstallBlocks(env.Lab, heading, "python") + "END")
-	lines := readInstallTranscript(env.Lab, heading)
-	addToken, send, sendToNobody, findBounce := lines[0], lines[1], lines[2], lines[3]
+	env.Run("cp", "testdata/send.py", env.rootHomeDir(env.address))
+	sendTo := func(recipient string) (printed string) {
+		printed, _ = env.runTranscriptCommand(transcriptCommand{
+			"python3 send.py acme hello@news.acme.example " + recipient,
+			"sent with the return path mailer-b+…@mailer-bounce-tvd6.news.acme.example",
+		})
+		return printed
+	}
 	returnPathIn := regexp.MustCompile(`\S+@\S+`).FindString
 
-	env.runTranscriptCommand(addToken)
-	printed, _ := env.runTranscriptCommand(send)
+	printed := sendTo("you@mailbox.example")
 	message := env.captureMail()
 	if err := testbed.VerifyOnlySignature(env.Lab, "the application's mail", message); err != nil {
 		env.Errorf("%v\n%s", err, message)
@@ -142,20 +149,23 @@ func (env *freshHostEnv) sendFromApplication() {
 	env.runOnMachine("getent ahostsv4 " + string(link) + " | grep -w 192.0.2.80")
 
 	env.runOnMachine("postsuper -d ALL; postconf defer_transports=; postfix reload")
-	printed, _ = env.runTranscriptCommand(sendToNobody)
+	printed = sendTo("nobody@nowhere.invalid")
 	env.waitOnMachine("postqueue -f; grep -rF " + returnPathIn(printed) + " /var/mail/bounces/new")
-	env.runTranscriptCommand(findBounce)
+	env.runTranscriptCommand(transcriptCommand{
+		"grep -r X-Original-To /var/mail/bounces",
+		"/var/mail/bounces/new/…:X-Original-To: mailer-b+…@mailer-bounce-tvd6.news.acme.example",
+	})
 }
 
 // A transcriptCommand is a command in a documented terminal session, with its expected output.
 type transcriptCommand struct{ command, wantOutput string }
 
-// readInstallTranscript returns the commands after a root prompt ("# ") in the console blocks of
-// the given second-level sections of the installation guide.
-func readInstallTranscript(l *testnet.Lab, headings ...string) (lines []transcriptCommand) {
+// readTranscript returns the commands after a root prompt ("# ") in the console blocks of the given
+// second-level sections of the guide at path.
+func readTranscript(l *testnet.Lab, path string, headings ...string) (lines []transcriptCommand) {
 	l.Helper()
 	for _, heading := range headings {
-		for line := range strings.Lines(readInstallBlocks(l, heading, "console")) {
+		for line := range strings.Lines(readConsoleBlocks(l, path, heading)) {
 			if command, isCommand := strings.CutPrefix(line, "# "); isCommand {
 				lines = append(lines, transcriptCommand{command: strings.TrimSpace(command)})
 			} else {
@@ -166,20 +176,20 @@ func readInstallTranscript(l *testnet.Lab, headings ...string) (lines []transcri
 	return lines
 }
 
-// readInstallBlocks returns the text of a section's code blocks in the given language.
-func readInstallBlocks(l *testnet.Lab, heading, language string) (code string) {
+// readConsoleBlocks returns the text of a section's console blocks.
+func readConsoleBlocks(l *testnet.Lab, path, heading string) (code string) {
 	l.Helper()
-	text, err := os.ReadFile(installDocPath)
+	text, err := os.ReadFile(path)
 	if err != nil {
 		l.Fatal(err)
 	}
 	_, section, _ := strings.Cut(string(text), heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
-	for _, block := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(section, -1) {
+	for _, block := range regexp.MustCompile("(?s)```console\n(.*?)```").FindAllStringSubmatch(section, -1) {
 		code += block[1]
 	}
 	if code == "" {
-		l.Fatalf("%s has no %s block below %q", installDocPath, language, heading)
+		l.Fatalf("%s has no console block below %q", path, heading)
 	}
 	return code
 }
@@ -212,7 +222,6 @@ func newFreshHostEnv(l *testnet.Lab) *freshHostEnv {
 		Lab:                   l,
 		sourceDir:             filepath.Join(l.Dir, "source"),
 		namespacePIDByAddress: map[string]string{},
-		docPath:               installDocPath,
 	}
 	makeReleaseWithTags(l, "packages", "")
 	base.createNetwork()
@@ -370,8 +379,7 @@ func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, t
 		line.wantOutput = systemdDifferencePattern.ReplaceAllString(line.wantOutput, "")
 	}
 	if printed = strings.Join(strings.Fields(printed), " "); !line.outputPattern().MatchString(printed) {
-		env.Errorf("%s shows for %q:\n%s\nbut the command printed:\n%s",
-			env.docPath, line.command, line.wantOutput, out)
+		env.Errorf("%s printed:\n%s\nwant:\n%s", line.command, out, line.wantOutput)
 	}
 	return out.String(), elapsed
 }
@@ -442,8 +450,8 @@ func (env *freshHostEnv) checkStartIsIdempotent() {
 	const printState = "ls -lR --full-time /etc/authd-dns* /root; authd audit list --manual -o json"
 	env.runOnMachine("authd nameserver delete ns2 --yes")
 	before := env.runOnMachine(printState)
-	out := env.runOnMachine(strings.Join(commandsInSection(env.Lab, installDocPath, "## Repeat it from a script"),
-		"\n"))
+	script := commandsInSection(env.Lab, productionDocPath, "### Install from a script")
+	out := env.runOnMachine(strings.Join(script, "\n"))
 	if after := env.runOnMachine(printState); after != before || !strings.Contains(out, "Nothing was changed") {
 		env.Errorf("repeated authd init printed %q, and changed\n%s\nto\n%s", out, before, after)
 	}

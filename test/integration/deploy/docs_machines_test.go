@@ -23,7 +23,7 @@ func TestInstallGuideBehindThreeNATs(t *testing.T) { followGuideBehindNAT(t, fal
 func TestInstallGuideBehindOneNAT(t *testing.T) { followGuideBehindNAT(t, true) }
 
 // followGuideBehindNAT follows docs/how-to/install.md, with the flags of "Other arrangements" in
-// docs/reference/machines.md, behind routers that do not loop back. The resolver, the CA and the
+// docs/how-to/production.md, behind routers that do not loop back. The resolver, the CA and the
 // customer are outside.
 func followGuideBehindNAT(t *testing.T, isShared bool) {
 	if _, err := os.Stat(pebblePath); err != nil {
@@ -42,7 +42,7 @@ func followGuideBehindNAT(t *testing.T, isShared bool) {
 	l.Run("cp", filepath.Join(l.Dir, "pebble.pem"), env.rootHomeDir(first)+"/../etc")
 
 	peer := map[string]string{first: env.moveBehindNAT(isShared)}
-	for _, line := range readInstallTranscript(l, installSteps...) {
+	for _, line := range readTranscript(l, installDocPath, installSteps...) {
 		if strings.HasPrefix(line.command, "authd init ") {
 			line.command += " --public-ip " + first
 			if isShared {
@@ -58,7 +58,7 @@ func followGuideBehindNAT(t *testing.T, isShared bool) {
 	env.runOnMachine("authd settings set --acme-directory https://192.0.2.100:14000/dir --yes")
 
 	join := ""
-	for _, line := range readInstallTranscript(l, "## Grow to three machines") {
+	for _, line := range readTranscript(l, productionDocPath, "## Grow to three machines") {
 		if address, ok := strings.CutPrefix(line.command, "authd node add "); ok {
 			env.startFreshMachine(address)
 			env.address = address
@@ -140,7 +140,7 @@ func TestInstallGuideBesideWebServer(t *testing.T) {
 	}
 	server := env.startWebServerOnMachine("0.0.0.0:443", "respond Welcome")
 	link := ""
-	for _, line := range readInstallTranscript(l, installSteps[:3]...) {
+	for _, line := range readTranscript(l, installDocPath, installSteps[:3]...) {
 		if strings.HasPrefix(line.command, "authd init ") {
 			line.wantOutput = strings.Replace(line.wantOutput, "\nAdd these records",
 				"…"+advice(first)+"…Add these records", 1)

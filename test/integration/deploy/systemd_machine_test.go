@@ -29,7 +29,6 @@ func newSystemdEnv(l *testnet.Lab) *freshHostEnv {
 	l.Helper()
 	env := &freshHostEnv{address: "192.0.2.11", installGuideEnv: &installGuideEnv{
 		Lab:                   l,
-		docPath:               installDocPath,
 		namespacePIDByAddress: map[string]string{},
 		systemdMachines:       map[string]*systemdMachine{},
 	}}

@@ -127,7 +127,6 @@ func (d *disasterLab) awaitSeries(query string, n int) {
 func (d *disasterLab) keepAuditLog() {
 	nodes := []string{machine1, machine2, machine3}
 	p := openProcedure(d.Lab, operationsDocPath, "## Keep the audit log")
-	p.next("msg=audit") // sample output
 	configure, check := p.next("journald.conf.d"), p.next("--disk-usage")
 	for _, address := range nodes {
 		d.step(address, configure)
@@ -140,8 +139,6 @@ for i in $(seq 200); do authd tenant add burst-$i >/dev/null; done`)
 
 	p = openProcedure(d.Lab, operationsDocPath, "### Ask which token fetched a key")
 	query := p.next("grep")
-	p.next("msg=") // sample output
-	p.next("jq")   // TestGuideFindsKeyDeliveries runs it
 	var found string
 	for _, address := range nodes {
 		found += d.shell(address, strings.TrimSpace(query)+" || true") // the mail server may use only one node
@@ -328,7 +325,7 @@ func (d *disasterLab) moveOnlyNode() {
 	d.updateRegistrar(d.step(machine1, "set +e\n"+p.next("authd nameserver set")+"true"))
 	d.runAgentCommands(readRestoreGuide(d.Lab).pointAgent + "systemctl restart authd-dns-agent\nauthd agent check")
 	d.copyFiles(machine1, machine4, "authd-recovery.key")
-	backup := commandsInSection(d.Lab, installDocPath, "### Backups on a second machine")
+	backup := commandsInSection(d.Lab, productionDocPath, "### Backups on a second machine")
 	key := regexp.MustCompile("age1.*").FindString(d.shell(machine4, backup[0]))
 	d.shell(machine4, strings.ReplaceAll(strings.Join(backup[1:], "\n"), "age1…", key))
 	d.skipTime(48 * time.Hour)

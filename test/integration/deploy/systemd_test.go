@@ -29,7 +29,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 	env := newSystemdEnv(l)
 	env.startFreshMachine(env.address)
 	env.runOnMachine(holdOutgoingMailScript)
-	for _, line := range readInstallTranscript(l, installSteps...) {
+	for _, line := range readTranscript(l, installDocPath, installSteps...) {
 		env.runTranscriptCommand(line)
 	}
 	env.runOnMachine(checkAgentIsolationScript)

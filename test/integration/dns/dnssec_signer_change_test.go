@@ -8,7 +8,7 @@ import (
 	"authd/test/integration/testbed"
 )
 
-// TestDNSSECRecoversFromLostSigningKeys follows docs/how-to/secondaries.md after the signing secondary
+// TestDNSSECRecoversFromLostSigningKeys follows docs/how-to/dnssec.md after the signing secondary
 // is lost together with its keys. It turns DNSSEC off, and then on again with different software.
 // Names must resolve throughout.
 func TestDNSSECRecoversFromLostSigningKeys(t *testing.T) {

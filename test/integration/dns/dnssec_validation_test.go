@@ -27,7 +27,7 @@ type dnssecEnv struct {
 	signingSecondaryAddr string // IP address of the signing secondary
 }
 
-// TestResolversValidateSignedZones follows docs/how-to/secondaries.md. Knot signs the zone, BIND
+// TestResolversValidateSignedZones follows docs/how-to/dnssec.md. Knot signs the zone, BIND
 // transfers it from Knot, and a resolver with a trust anchor validates all answers while a
 // customer's keys rotate. Finally the test turns DNSSEC off.
 //
@@ -254,8 +254,8 @@ func (env *dnssecEnv) runDNSSECCheckers() (findings string) {
 	return findings
 }
 
-// rollOverKSK replaces the zone's key-signing key, following "Give the zone another key" in
-// docs/how-to/secondaries.md. It takes the RDATA of the old DS record and returns that of the new one.
+// rollOverKSK replaces the zone's key-signing key, following "Replace a stolen zone key" in
+// docs/how-to/dnssec.md. It takes the RDATA of the old DS record and returns that of the new one.
 func (env *dnssecEnv) rollOverKSK(old string) (ds string) {
 	env.Helper()
 	signer := env.secondaries[0]
@@ -309,7 +309,7 @@ func (env *dnssecEnv) checkDayWithoutSigningSecondary() {
 }
 
 // moveSigningSecondary moves the signing secondary and its keys to a new address, following "Move
-// the signer" in docs/how-to/secondaries.md.
+// the signing secondary" in docs/how-to/dnssec.md.
 func (env *dnssecEnv) moveSigningSecondary(ds string) {
 	env.Helper()
 	signer := env.secondaries[0]
