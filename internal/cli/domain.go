@@ -449,7 +449,10 @@ func (c *domainRotateCmd) Run(s *session) error {
 			fmt.Fprintf(w, "%s will rotate later: %s\n", r.Name, r.WaitReason)
 		}
 		fmt.Fprintln(w)
-		writeObjects(w, r.Keys, "selector", "algorithm", "bits", "stage", "since")
+		writeRow(w, "SELECTOR", "ALGORITHM", "BITS", "STAGE", "SINCE")
+		for _, k := range r.Keys {
+			writeRow(w, k.Selector, k.Algorithm, k.Bits, k.Stage.Text(), formatTime(&k.Since))
+		}
 	})
 }
 
