@@ -93,10 +93,10 @@ func TestResolverResolvesDelegatedAndCNAMEDomains(t *testing.T) {
 	}
 	env := testbed.StartInternet(testbed.StartCluster(l, testbed.Build(l, "lab")))
 	delegated := env.AddDomain(testbed.DelegatedDomain, "delegated")
-	cname := env.AddDomain(testbed.CNAMEDomain, "cname")
+	env.AddDomain(testbed.CNAMEDomain, "cname")
 	env.Request(1, "PATCH", "/v1/domains/"+testbed.CNAMEDomain,
 		map[string]any{"dmarc_policy": "v=DMARC1; p=reject"}, nil)
-	cname = env.GetDomain(1, testbed.CNAMEDomain)
+	cname := env.GetDomain(1, testbed.CNAMEDomain)
 	env.Request(1, "PATCH", "/v1/records/"+testbed.DelegatedDomain+"?wait=propagated",
 		testbed.SetTXTBody("a.b.deep", 300, "extra"), nil)
 	env.ServeCustomerZones(map[string]string{
