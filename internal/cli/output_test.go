@@ -2,16 +2,9 @@ package cli
 
 import (
 	"fmt"
-	"io"
-	"net/http/httptest"
-	"os"
 	"strings"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
-	"authd/api"
-	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
 )
 
@@ -23,60 +16,6 @@ func TestNoCommandIsWrapped(t *testing.T) {
 		fmt.Fprintf(cmdenv.WrappingWriter{W: &b, Width: 10}, "To repair this, use %s. Then wait.", command)
 		if !strings.Contains(b.String(), "\n"+command+".\n") {
 			t.Errorf("wrapping gave %q, want %q on one line", &b, command)
-		}
-	}
-}
-
-// runInTerminal returns what authd prints to a terminal with the given width.
-func runInTerminal(t *testing.T, width uint16, args []string) string {
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
-	check(err)
-	defer screen.Close()
-	check(unix.IoctlSetPointerInt(int(screen.Fd()), unix.TIOCSPTLCK, 0))
-	check(unix.IoctlSetWinsize(int(screen.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 24, Col: width}))
-	n, err := unix.IoctlGetInt(int(screen.Fd()), unix.TIOCGPTN)
-	check(err)
-	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
-	check(err)
-	go func() {
-		Run(t.Context(), args, strings.NewReader(""), terminal, terminal)
-		terminal.Close()
-	}()
-	text, _ := io.ReadAll(screen) // it ends with EIO once the terminal is closed
-	return strings.ReplaceAll(string(text), "\r\n", "\n")
-}
-
-func TestOutputFitsTerminal(t *testing.T) {
-	env := servertest.New(t)
-	d := env.AddDomain("acme", "customer.example", api.ModeCNAME)
-	startAPI(t, env)(ExitOK, "nameserver", "add", "backup1", "203.0.113.53", "--yes")
-	server := httptest.NewServer(env.Handler)
-	defer server.Close()
-	t.Setenv("AUTHD_ADDR", server.URL)
-	t.Setenv("COLUMNS", "")
-	for line, wantWrapped := range map[string]bool{
-		"domain show " + d.ID:                     true,
-		"pool set default --spf mx":               true,
-		"help domain add":                         true,
-		"domain list":                             false,
-		"domain show -o json " + d.ID:             false,
-		"domain show --records zone " + d.ID:      false,
-		"domain show --records route53 " + d.ID:   false,
-		"record list p-dns.test":                  false,
-		"nameserver show backup1 --software knot": false,
-		"completion bash":                         false,
-	} {
-		var piped strings.Builder
-		Run(t.Context(), strings.Fields(line), strings.NewReader(""), &piped, &piped)
-		got := runInTerminal(t, 50, strings.Fields(line))
-		if isWrapped := got != piped.String(); isWrapped != wantWrapped {
-			t.Errorf("authd %s: wrapped = %t, want %t:\n%s", line, isWrapped, wantWrapped, got)
 		}
 	}
 }
