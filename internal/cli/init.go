@@ -71,11 +71,12 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 		return c.replaceNode(env)
 	case c.Restore != "" && c.IsFinished():
 		return fmt.Errorf("nothing was restored: this machine is already %s. %s", c.ID(), replaceAdvice)
-	case c.Restore != "" && c.IsNode():
-		return fmt.Errorf("nothing was restored: this machine is already %s. "+
-			"To finish its installation, omit --restore. %s", c.ID(), replaceAdvice)
 	case c.IsFinished():
 		return c.reportFinished(env)
+	case c.Restore != "" && c.IsNode():
+		// The operator may be repeating the command to finish a restore.
+		fmt.Fprintf(env.Stdout, "This run restores nothing: the backup was not read, because this machine is "+
+			"already %s. It only finishes that installation.\n%s\n", c.ID(), replaceAdvice)
 	case c.Zone != "":
 		if err := c.confirmZone(env); err != nil {
 			return err
@@ -89,11 +90,7 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 	if err := c.Init(env, c.InitFlags); err != nil {
 		return addInstallHint(err)
 	}
-	err := finishInstallation(env, &c.Installer, c.setUpPlatform)
-	if err != nil && c.Restore != "" {
-		return hintError{err, "The backup is restored, so omit --restore from now on."}
-	}
-	return err
+	return finishInstallation(env, &c.Installer, c.setUpPlatform)
 }
 
 const missingZone = "missing zone: specify a subdomain of a domain that you own, for example: " +

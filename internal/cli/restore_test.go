@@ -163,8 +163,6 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 
 		before = hashWorkingDir(t)
 		wantRefusal("backup.snapshot --yes --replace=false", "--replace")
-		// The other node's installation is unfinished.
-		wantRefusal("backup.snapshot --yes --replace=false --config other/authd.toml", "nothing was restored")
 	})
 }
 
