@@ -1,11 +1,14 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"os/user"
 	"path/filepath"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -30,6 +33,7 @@ func asOwner(paths []string, f func() error) (err error) {
 			uid, gid = ownerOf(info)
 		}
 	}
+	gid = groupOf(uid, gid)
 	oldUID, oldGID := os.Geteuid(), os.Getegid()
 	if uid == oldUID {
 		return f()
@@ -42,6 +46,18 @@ func asOwner(paths []string, f func() error) (err error) {
 		return fmt.Errorf("%v: user %d, who controls the configuration, needs access", err, uid)
 	}
 	return err
+}
+
+// groupOf returns the group in which to act as the user uid, who owns a file of the group fileGID.
+// The user need not be in that group, because "chown USER" leaves root's. It serves only for a user
+// whom the system does not list, as in a container.
+func groupOf(uid, fileGID int) int {
+	u, err := user.LookupId(strconv.Itoa(uid))
+	if err != nil {
+		return cmp.Or(fileGID, uid)
+	}
+	gid, _ := strconv.Atoi(u.Gid) // always a number on Unix
+	return gid
 }
 
 // asRoot is for the operator's own files and programs within a call of [asOwner].

@@ -4,7 +4,9 @@ import (
 	"errors"
 	"net/netip"
 	"os"
+	"os/user"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -51,14 +53,59 @@ func TestCheckListenAddrs(t *testing.T) {
 	}
 }
 
-// The node's user can point links, and the paths in the configuration, at root's files.
-func TestRootDoesNotLendItsRightsToNode(t *testing.T) {
+func requireRoot(t *testing.T) {
+	t.Helper()
 	if os.Getuid() != 0 {
 		if os.Getenv("CI") == "true" {
 			t.Fatal("only root can act as another user: run CI as root")
 		}
 		t.Skip("only root can act as another user")
 	}
+}
+
+// "chown USER" leaves a directory with root's group. The kernel decides what its owner can read.
+func TestRootDoesNotLendItsGroup(t *testing.T) {
+	requireRoot(t)
+	nobody, err := user.Lookup("nobody")
+	if err != nil {
+		t.Fatal(err)
+	}
+	nobodyUID, _ := strconv.Atoi(nobody.Uid)
+	nobodyGID, _ := strconv.Atoi(nobody.Gid)
+	const unlisted, other = 4321, 4322
+	for _, tt := range []struct {
+		uid, dirGID, fileGID int
+		canRead              bool
+	}{
+		{nobodyUID, 0, 0, false},
+		{nobodyUID, other, other, false},
+		{nobodyUID, 0, nobodyGID, true},
+		{unlisted, 0, 0, false},
+		{unlisted, other, other, true},
+	} {
+		dir := t.TempDir()
+		token := dir + "/token"
+		err := errors.Join(
+			os.Chmod(filepath.Dir(dir), 0o711), os.Chown(dir, tt.uid, tt.dirGID),
+			os.WriteFile(token, nil, 0o600), os.Chown(token, 0, tt.fileGID), os.Chmod(token, 0o640),
+		)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = AsConfigOwner(dir+"/agent.toml", func() error {
+			_, err := os.ReadFile(token)
+			return err
+		})
+		if (err == nil) != tt.canRead {
+			t.Errorf("reading a file of 0:%d as the owner of a directory of %d:%d = %v, want success: %t",
+				tt.fileGID, tt.uid, tt.dirGID, err, tt.canRead)
+		}
+	}
+}
+
+// The node's user can point links, and the paths in the configuration, at root's files.
+func TestRootDoesNotLendItsRightsToNode(t *testing.T) {
+	requireRoot(t)
 	const user, secret = 4321, "only for root"
 	for _, name := range []string{"", "data/lock", "data/set-aside", "backup.env", "authd.toml"} {
 		dir, private := t.TempDir(), t.TempDir()
