@@ -61,14 +61,18 @@ func (c *auditListCmd) Run(s *session) error {
 	case c.Within < 0:
 		return cmdenv.Usagef("--within must be a positive duration such as 2h, but is %s", c.Within)
 	}
-	items, err := c.fetchEvents(s)
+	items, warning, err := c.fetchEvents(s)
 	if err != nil {
 		return err
 	}
 	if s.outputJSON {
-		return printJSON(s.Stdout, items)
+		err = printJSON(s.Stdout, items)
+	} else {
+		_, err = io.WriteString(s.Stdout, formatEvents(items, terminalWidth(s.Stdout)))
 	}
-	_, err = io.WriteString(s.Stdout, formatEvents(items, terminalWidth(s.Stdout)))
+	if warning != "" {
+		fmt.Fprintln(s.Stderr, "authd: warning:", warning)
+	}
 	return err
 }
 
@@ -102,35 +106,52 @@ func (c *auditListCmd) auditFilter() api.AuditFilter {
 }
 
 // fetchEvents returns the audit events that follow --after, or else the most recent ones, oldest
-// first.
-func (c *auditListCmd) fetchEvents(s *session) ([]api.Event, error) {
+// first. It returns a warning if others may match, because a thief could otherwise hide a change
+// behind harmless ones.
+func (c *auditListCmd) fetchEvents(s *session) (items []api.Event, warning string, err error) {
 	const maxPageSize = 1000
 	f := c.auditFilter()
-	items := []api.Event{}
+	items = []api.Event{}
 	after := c.After
 	before := uint64(0)
+	var page api.AuditPage
 	for {
-		var page api.AuditPage
-		var err error
-		limit := min(c.Limit-len(items), maxPageSize)
+		limit := min(c.Limit-len(items), maxPageSize-1) + 1 // one more shows whether the list is complete
 		if c.After >= 0 {
 			page, err = s.api.ListAuditEvents(s.Ctx, f, after, limit)
 		} else {
 			page, err = s.api.ListLatestAuditEvents(s.Ctx, f, before, limit)
 		}
 		if err != nil {
-			return nil, err
+			return nil, "", err
 		}
 		items = append(items, page.Items...)
-		if page.NextCursor == nil || len(items) >= c.Limit {
+		if page.NextCursor == nil || len(items) > c.Limit {
 			break
 		}
 		after, before = int64(*page.NextCursor), *page.NextCursor
 	}
+	if len(items) > c.Limit {
+		items = items[:c.Limit]
+		warning = "more changes match. To see them, raise --limit."
+	} else if c.After < 0 && page.OldestSeq > 1 {
+		warning, err = describeDroppedEvents(s, f.Since)
+	}
 	if c.After < 0 {
 		slices.Reverse(items)
 	}
-	return items, nil
+	return items, warning, err
+}
+
+// describeDroppedEvents says where to find the events that the cluster no longer retains, or returns
+// "" if they are all older than since.
+func describeDroppedEvents(s *session, since time.Time) (string, error) {
+	page, err := s.api.ListAuditEvents(s.Ctx, api.AuditFilter{}, -1, 1)
+	if err != nil || len(page.Items) == 0 || page.Items[0].Time.Before(since) {
+		return "", err
+	}
+	return "the cluster has dropped changes up to " + formatTime(&page.Items[0].Time) + ". To find them, " +
+		"run this on each node: journalctl -u authd-dns | grep msg=audit", nil
 }
 
 // A dateFlag is a flag value of the form YYYY-MM-DD. It holds midnight UTC of that day.
