@@ -367,7 +367,7 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 			!st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.MailFrom) {
 			return result
 		}
-	case c.Signer == nil && len(c.Owners) == 0 && slices.Contains(st.tenantsOfEnclosingDomains(mail.From), tenant):
+	case c.Signer == nil && len(c.Owners) == 0 && slices.Contains(st.tenantsOf(st.enclosingDomains(mail.From)), tenant):
 		result = AlignmentAwaitedFrom // the tenant can list the name, whoever its neighbors are
 	case st.orgDomainHasOtherTenant(mail.From, tenant), st.hasPlatformZoneIn(mail.FromOrgDomain):
 		return AlignmentForeignFrom
@@ -407,7 +407,9 @@ func (st State) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
 	}
 	owners := st.tenantsOfBounceHost(n)
 	if len(owners) == 0 {
-		owners = append(st.tenantsOfEnclosingDomains(n), st.tenantsOf(st.listings(n))...)
+		// A domain that lists n can displace an enclosing one, but not the reverse.
+		listings := st.listings(n)
+		owners = append(st.tenantsOf(listings), st.tenantsOf(append(st.enclosingDomains(n), listings...))...)
 	}
 	switch {
 	case len(owners) > 0:
@@ -456,11 +458,11 @@ func (st State) isForeignFallbackAddress(tenant, localPart string, domain dnsdat
 	return false
 }
 
-// tenantsOfEnclosingDomains returns the tenants of the nearest verified domains at or above n.
-func (st State) tenantsOfEnclosingDomains(n dnsdata.Name) []string {
+// enclosingDomains returns the domains of the nearest name at or above n that has a verified one.
+func (st State) enclosingDomains(n dnsdata.Name) []ID {
 	for n := range n.Suffixes() {
-		if owners := st.tenantsOf(st.indexes[indexOnceVerifiedByName].lookup(n)); len(owners) > 0 {
-			return owners
+		if ids := st.indexes[indexOnceVerifiedByName].lookup(n); len(st.tenantsOf(ids)) > 0 {
+			return ids
 		}
 	}
 	return nil

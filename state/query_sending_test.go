@@ -144,6 +144,41 @@ func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
 	check("removed and restored", "zeta", AlignmentOwnFrom)
 }
 
+// The customer's own SPF record may include the pool, and then aligns with all of their names. A
+// former tenant must lose that name in MAIL FROM as it does in From, or it could list a sibling
+// and send as that.
+func TestFormerTenantLosesMailFromThatSuccessorLists(t *testing.T) {
+	for _, c := range []struct{ successor, mailFrom string }{
+		{"bank.test", "bank.test"},
+		{"send.bank.test", "bank.test"},
+		{"mail.bank.test", "mail.bank.test"},
+		{"send.mail.bank.test", "mail.bank.test"},
+	} {
+		f := newFixtureRequiringVerification(t)
+		former := f.addVerifiedDomain(1, "bank.test", "acme", "bank.test", "hr.bank.test")
+		successor := f.addVerifiedDomain(2, c.successor, "zeta", "bank.test", c.mailFrom)
+		check := func(when, tenant, from string, want AlignmentResult) {
+			t.Helper()
+			mail := newDMARCIdentifiers(mustName(from), mustName(c.mailFrom))
+			if got := f.st.CheckAlignment(tenant, mail); got != want {
+				t.Errorf("beside %s, %s: CheckAlignment(%q, From %s, MAIL FROM %s) = %d, want %d",
+					c.successor, when, tenant, from, c.mailFrom, got, want)
+			}
+		}
+		f.mustApply(f.newDNSCheck(former, health.Bad, health.Bad, health.Bad, health.Bad, health.Bad))
+		f.mustHaveState(former, DomainVerified)
+		check("only the successor has records", "acme", "hr.bank.test", AlignmentForeignMailFrom)
+		check("only the successor has records", "zeta", c.mailFrom, AlignmentOwnFrom)
+
+		f.mustApply(f.newDNSCheck(successor, health.Bad, health.Bad, health.Bad, health.Bad, health.Bad))
+		check("neither has records", "zeta", c.mailFrom, AlignmentOwnFrom)
+		if c.mailFrom != "bank.test" { // A parent does not stop mail from a name that it does not list.
+			f.verifyDomain(former)
+			check("only the parent has records", "zeta", c.mailFrom, AlignmentOwnFrom)
+		}
+	}
+}
+
 // A stopped domain's mail waits even among other tenants' domains, until one of those lists its name.
 func TestCheckAlignmentDefersStoppedNames(t *testing.T) {
 	for _, neighbor := range []string{"corp.test", "hr.corp.test"} {
@@ -204,12 +239,15 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 	listing := func(n dnsdata.Name) []string {
 		return ownersByScan(all, func(d *Domain) bool { return d.lists(n) && d.SignsFor(n) })
 	}
-	enclosing := func(n dnsdata.Name) (owners []string) {
-		for ; owners == nil && n != dnsdata.Root; n = n.Parent() {
-			owners = ownersByScan(all, func(d *Domain) bool { return d.Name == n })
+	nearest := func(n dnsdata.Name) (list []*Domain) {
+		for ; len(list) == 0 && n != dnsdata.Root; n = n.Parent() {
+			list = slices.DeleteFunc(slices.Clone(all), func(d *Domain) bool {
+				return d.State != DomainVerified || d.Name != n
+			})
 		}
-		return owners
+		return list
 	}
+	enclosing := func(n dnsdata.Name) []string { return ownersByScan(nearest(n), func(*Domain) bool { return true }) }
 
 	owners := listing(mail.From)
 	signer, reason := signingDomainByScan(st, all, mail.From, TenantDomainFilter(tenant))
@@ -247,7 +285,15 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 			isWithinOwn = isWithinOwn || d.Tenant == tenant && n.In(d.Name) && (!d.IsClaim() || d.Imported)
 		}
 		if users == nil && !(isStopped && n == mail.From) {
-			users = append(enclosing(n), listing(n)...)
+			users = listing(n)
+			isDisplacing := slices.ContainsFunc(all, func(d *Domain) bool {
+				return d.State == DomainVerified && d.lists(n) && d.SignsFor(n) && d.health.HasProof()
+			})
+			for _, d := range nearest(n) {
+				if slices.Contains(enclosing(n), d.Tenant) && (d.health.HasProof() || !isDisplacing) {
+					users = append(users, d.Tenant)
+				}
+			}
 		}
 		hasSPF, foreign = spfAround(n)
 		isFree := len(users) == 0 && (n == mail.From || !hasSPF || isWithinOwn && !foreign)
