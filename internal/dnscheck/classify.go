@@ -89,6 +89,7 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 	var votes []classification
 	var lacking []string
 	var successor state.ID // another tenant's domain, through whose delegation authd was reached
+	lacksID := false       // authd was reached through a delegation that names no domain
 	for views := c.traces[questionFor(r)].Views; len(views) > 0; {
 		// Each server gets one vote, because the owner of a zone later in the alias chain controls
 		// how many views it produces.
@@ -101,11 +102,16 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 			continue // the customer listed authd's servers at the apex
 		}
 		vote := mergeClassifications(answers)
-		other, isOther := c.otherTenantsDomainOf(server)
-		if r.Purpose == state.PurposeDelegation && vote.works() && isOther {
-			// authd answers from the domain's own zone, which proves nothing.
+		// authd answers from the domain's own zone, which proves nothing unless the way there names
+		// the tenant.
+		switch other, isOther := c.otherTenantsDomainOf(server); {
+		case r.Purpose != state.PurposeDelegation || !vote.works():
+		case isOther:
 			vote = classification{isInconclusive: true}
 			successor = other.ID
+		case c.isServerWithoutID(server) && !c.hasOuterDelegation():
+			lacksID = true
+			continue
 		}
 		votes = append(votes, vote)
 		if !vote.isGood() {
@@ -113,6 +119,9 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 		}
 	}
 	merged := mergeClassifications(votes)
+	if lacksID && len(votes) == 0 {
+		merged.status = statusMissing
+	}
 	if successor != (state.ID{}) && !merged.works() && !c.hasOuterDelegation() {
 		// The customer has given the enclosing zone to that tenant, who may never get it verified.
 		merged = classification{status: statusWrong, misconfig: misconfigOtherDomain, pointsToDomainID: successor}
@@ -134,10 +143,23 @@ func (c *checker) otherTenantsDomainOf(server string) (*state.Domain, bool) {
 	return d, ok && d.Tenant != c.domain.Tenant
 }
 
+// isServerWithoutID reports whether server is one of authd's name servers under its plain name,
+// such as ns1 in a platform zone.
+func (c *checker) isServerWithoutID(server string) bool {
+	name := parseNameOrEmpty(serverHost(server))
+	if !c.isPlatformName(name) {
+		return false
+	}
+	_, isNameServer := c.st.PlatformConfig().NameServer(name.FirstLabel())
+	return isNameServer && slices.Contains(c.platformZones, name.Parent())
+}
+
 // hasOuterDelegation reports whether the customer still delegates a zone above the domain to its
-// tenant.
+// tenant. A deleted domain does not count, because no check would end its proof.
 func (c *checker) hasOuterDelegation() bool {
-	isDelegated := func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated && d.Health().HasProof() }
+	isDelegated := func(d *state.Domain) bool {
+		return d.Mode == zone.ModeDelegated && d.State == state.DomainVerified && d.Health().HasProof()
+	}
 	for n := range c.domain.Name.Parent().Suffixes() {
 		if slices.ContainsFunc(c.st.TenantDomainsNamed(c.domain.Tenant, n), isDelegated) {
 			return true

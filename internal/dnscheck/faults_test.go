@@ -325,41 +325,70 @@ func TestExtraNSRecordDoesNotEndOwnership(t *testing.T) {
 	}
 }
 
-// authd answers for an inner zone whichever tenant's delegation leads there. The successor's domain
-// stays pending here, as it does beside an extra NS record, so it displaces nothing.
-func TestInnerZoneIsLostWithDelegationToOtherTenant(t *testing.T) {
-	f := newFaultyDNS(t, "delegated")
-	for _, words := range [][]string{
-		{"news.bank.test", "delegated", "stranger"},
-		{"in.news.bank.test", "delegated", "shop"},
+// authd answers for an inner zone whichever NS records lead there, so those must name its tenant.
+// The successor's domain stays pending here, as it does beside an extra NS record, so it displaces
+// nothing.
+func TestInnerZoneIsLostWithItsDelegation(t *testing.T) {
+	for _, c := range []struct {
+		name                  string
+		omitsID, deletesOuter bool
+	}{
+		{name: "another tenant's ID"},
+		{name: "another tenant's ID, outer domain deleted", deletesOuter: true},
+		{name: "no ID", omitsID: true},
+		{name: "no ID, outer domain deleted", omitsID: true, deletesOuter: true},
 	} {
-		if err := f.addDomain(words); err != nil {
-			t.Fatal(err)
-		}
-	}
-	successor, inner := f.domain(1), f.domain(2)
-	f.publish(inner.CustomerRecords())
-	for i := range f.views[inner.Name] {
-		f.views[inner.Name][i].Server = successor.Servers[i].Name.String() + "/192.0.2.53"
-	}
-	checkInner := func() state.DomainState {
-		check, err := dnscheck.Check(t.Context(), f, f.st, f.domain(2), state.ID{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		check.Requested = true
-		f.mustApply(state.NewDNSCheck(f.domain(2), check))
-		return f.domain(2).State
-	}
+		t.Run(c.name, func(t *testing.T) {
+			f := newFaultyDNS(t, "delegated")
+			for _, words := range [][]string{
+				{"news.bank.test", "delegated", "stranger"},
+				{"in.news.bank.test", "delegated", "shop"},
+			} {
+				if err := f.addDomain(words); err != nil {
+					t.Fatal(err)
+				}
+			}
+			outer, inner := f.domain(0), f.domain(2)
+			newRecords := f.domain(1).CustomerRecords()
+			f.publish(inner.CustomerRecords())
+			for i := range newRecords {
+				if c.omitsID {
+					newRecords[i].Target = newRecords[i].Target.Parent()
+				}
+				f.views[inner.Name][i].Server = newRecords[i].Target.String() + "/192.0.2.53"
+			}
+			checkInner := func() *state.Domain {
+				check, err := dnscheck.Check(t.Context(), f, f.st, f.domain(2), state.ID{})
+				if err != nil {
+					t.Fatal(err)
+				}
+				check.Requested = true
+				f.mustApply(state.NewDNSCheck(f.domain(2), check))
+				return f.domain(2)
+			}
 
-	f.publish(append(f.domain(0).CustomerRecords(), successor.CustomerRecords()...))
-	f.verify()
-	if got := checkInner(); got != state.DomainVerified {
-		t.Errorf("with both tenants' records, the inner domain is %s, want verified", got)
-	}
-	f.publish(successor.CustomerRecords())
-	f.verify()
-	if got := checkInner(); got != state.DomainLost {
-		t.Errorf("with only the successor's records, the inner domain is %s, want lost", got)
+			f.publish(append(outer.CustomerRecords(), newRecords...))
+			f.verify()
+			if d := checkInner(); d.State != state.DomainVerified || !d.Health().HasProof() {
+				t.Errorf("with the old and new records, the inner domain is %s with proof = %t, want verified with",
+					d.State, d.Health().HasProof())
+			}
+			f.publish(newRecords)
+			if c.deletesOuter {
+				f.mustApply(state.DeleteDomain{ID: outer.ID}) // which gets no more checks
+			} else {
+				f.verify()
+			}
+			if c.omitsID {
+				checkInner()
+				f.advanceTime(health.LostAfter * time.Second)
+			}
+			if d := checkInner(); d.State != state.DomainLost {
+				t.Errorf("with only the new records, the inner domain is %s, want lost", d.State)
+			}
+			if d := checkInner(); d.State != state.DomainLost {
+				t.Errorf("after another check, the inner domain is %s, want lost", d.State)
+			}
+		})
 	}
 }
