@@ -229,7 +229,7 @@ func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
 				slices.Max(keks.Versions()))
 		}
 		_, err = fmt.Fprintf(env.Stdout, `Copy %s to a safe place. Keep all previous recovery files permanently: only
-they may have the keys that decrypt older backups and prove who owns each domain.
+they may have the keys that decrypt older backups.
 The stolen DKIM keys still work. Start %s, and continue with docs/how-to/theft.md#a-node-was-stolen.
 `, c.RecoveryFile, config.ID)
 		return err
