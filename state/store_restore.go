@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"authd/keys"
-	"authd/state/accounts"
 )
 
 // ForNewCluster returns the state with which a cluster that is rebuilt from the backup st begins,
@@ -30,7 +29,7 @@ func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) 
 	w.nodes.ForgetMembers()
 	// The platform's programs still hold their tokens. An admin's may have been revoked since, and
 	// root on a node needs none.
-	w.accounts.DropTokens(func(t *accounts.AccessToken) bool { return t.Role == accounts.RoleAdmin })
+	w.accounts.RevokeAdminTokens()
 	w.accounts.DisableWebhooks(w.LastEventSeq(), w.time)
 	for old := range st.Domains(ID{}) {
 		w.editDomain(old.ID, func(_, d *Domain) Result {

@@ -65,7 +65,7 @@ func (w *writer) convertFromV011() error {
 	w.watermarks.OldSigners = nil
 	w.watermarks.OldLastRetired = 0
 	tokens := slices.Collect(w.accounts.Tokens())
-	w.accounts.DropTokens(func(*accounts.AccessToken) bool { return true })
+	w.accounts.DropTokens()
 	for _, old := range tokens {
 		if err := checkTokenOfV011(old, w.time); err != nil {
 			return err

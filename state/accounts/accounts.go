@@ -109,14 +109,19 @@ func (a *Accounts) LoadToken(t *AccessToken) bool {
 	return t.Role.isKnown() && isLimitEnforced && a.storeToken(t)
 }
 
-// DropTokens removes the access tokens for which drop returns true from a, which was read from a
-// backup. Unlike revoked tokens, they are not remembered.
-func (a *Accounts) DropTokens(drop func(*AccessToken) bool) {
+// DropTokens removes all access tokens from a, which was read from a backup. Unlike revoked tokens,
+// they are not remembered.
+func (a *Accounts) DropTokens() {
 	for _, t := range slices.Collect(a.Tokens()) {
-		if drop(t) {
-			a.dropToken(t)
-		}
+		a.dropToken(t)
 	}
+}
+
+// RevokeAdminTokens revokes the admin tokens of a, which was read from a backup. The operator can
+// still report one as stolen, which ends the tokens that its thief has added.
+func (a *Accounts) RevokeAdminTokens() {
+	isOtherRole := func(t *AccessToken) bool { return t.Role != RoleAdmin }
+	a.revoke(slices.DeleteFunc(slices.Collect(a.Tokens()), isOtherRole)...)
 }
 
 // DisableWebhooks disables the webhooks of a, which was read from a backup, so that a copy of a

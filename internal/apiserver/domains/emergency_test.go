@@ -3,6 +3,7 @@ package domains_test
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"fmt"
 	"net/http"
 	"slices"
@@ -225,7 +226,7 @@ func (h *fixture) isTokenValid(name string) bool {
 // time of the report. Afterward, no token of the thief may work, and no fetched key may be published.
 func TestStolenAdminTokenLeavesThiefNothing(t *testing.T) {
 	const signer = `"role":"signer","enforces_from":true`
-	for _, fate := range []string{"valid", "revoked", "forgotten"} {
+	for _, fate := range []string{"valid", "revoked", "forgotten", "restored"} {
 		h := newFixture(t)
 		d := h.addWithStandby("acme", "a.example", api.ModeCNAME)
 		stolen := h.addToken("admin", "stolen", `"role":"admin"`)
@@ -235,7 +236,7 @@ func TestStolenAdminTokenLeavesThiefNothing(t *testing.T) {
 		between := h.addToken("stolen", "between", `"role":"admin"`)
 		h.addToken("between", "hidden", signer)
 		h.addToken("between", "expired", signer+`,"ttl":"3h"`)
-		if fate != "valid" {
+		if fate == "revoked" || fate == "forgotten" {
 			h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+stolen, "")
 		}
 		h.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+between, "")
@@ -251,6 +252,12 @@ func TestStolenAdminTokenLeavesThiefNothing(t *testing.T) {
 			token := accounts.AccessToken{ID: "churn", Hash: [32]byte{1}, Role: accounts.RoleMetrics}
 			h.MustApply(accounts.AddAccessToken{Token: token})
 			h.MustApply(accounts.RevokeAccessToken{ID: token.ID})
+		}
+		if fate == "restored" { // The restore ends the stolen token, but not those that the thief added.
+			h.Rebuild(t, h.State())
+			hash := sha256.Sum256([]byte(h.Tokens["admin"]))
+			token := accounts.AccessToken{ID: "new", Hash: hash, Role: accounts.RoleAdmin}
+			h.MustApply(accounts.AddAccessToken{Token: token})
 		}
 
 		path, before := "/v1/tokens/"+stolen+"/revoke-compromised", h.State().Index()
