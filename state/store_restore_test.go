@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"reflect"
+	"slices"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -155,6 +156,52 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 			t.Error("Checksum() differs after a snapshot round trip")
 		}
 	}
+}
+
+// A zone's serial includes that of its pool, which a restore raises by hundreds of millions. Whichever
+// pools the domain has visited since, a secondary must take the restored zone for newer (RFC 1982).
+func TestRestoreAdvancesSerialAfterPoolMoves(t *testing.T) {
+	// The steps add a pool and move there, move back, save a backup, restore the first or the last
+	// backup, and recover from one node.
+	const steps, length = "amsflr", 4
+	var explore func(f fixture, backups []State, history string)
+	explore = func(start fixture, backups []State, history string) {
+		for _, step := range steps {
+			f, backups := start, backups
+			history := history + string(step)
+			before := f.st.delegatedZoneSerial(f.domain(testID(1)))
+			f.advanceClock(60)
+			pool := "default"
+			switch step {
+			case 'a':
+				pool = history
+				f.mustApply(platform.PutPool{ID: pool, Spec: testPoolSpec()})
+				fallthrough
+			case 'm':
+				if !f.mustApply(PatchDomain{ID: testID(1), Pool: &pool}).Changed {
+					continue
+				}
+			case 's':
+				backups = append(slices.Clip(backups), f.st)
+			case 'f':
+				f.st = mustRestore(t, backups[0], f.now)
+			case 'l':
+				f.st = mustRestore(t, backups[len(backups)-1], f.now)
+			case 'r':
+				f.st = f.st.WithNextEpoch(f.now)
+			}
+			if got := f.st.delegatedZoneSerial(f.domain(testID(1))); step != 's' && int32(got-before) <= 0 {
+				t.Errorf("steps %s: the serial went from %d to %d, want an increase", history, before, got)
+			}
+			if len(history) < length {
+				explore(f, backups, history)
+			}
+		}
+	}
+	f := newFixture(t)
+	f.verifyDomain(f.addDelegatedDomain(1, "send.customer.example", "acme"))
+	f.st = mustRestore(t, f.st, f.now) // as in an upgrade from v0.11.0
+	explore(*f, []State{f.st}, "")
 }
 
 // A backup from before an emergency has the stolen keys, and the operator must end them again. The

@@ -253,6 +253,11 @@ func (cfg *Config) PutPool(w Writer, c PutPool) (changed bool, r *apply.Rejectio
 	}
 	spec.Open = spec.Open || c.ID == DefaultPool
 	next := &Pool{Number: cfg.lastPoolNumber + 1, ID: c.ID, Serial: 1, PoolSpec: spec}
+	for p := range cfg.Pools() {
+		// A move between pools can raise a zone's serial by their difference, which must stay smaller
+		// than the jump at a restore.
+		next.Serial = max(next.Serial, p.Serial)
+	}
 	if exists {
 		if bytes.Equal(old.marshal(), spec.marshal()) {
 			return false, nil
