@@ -317,25 +317,11 @@ func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 	if err != nil {
 		return nodes.CA{}, err
 	}
-	commands := []state.Command{state.SetKEK{Version: version}, nodes.SetCA{CA: ca}}
-	if s := st.Settings(); s.DomainConnect != (platform.DomainConnect{}) {
-		s.DomainConnect = platform.DomainConnect{} // withdraws the stolen key from DNS
-		commands = append(commands, state.SetSettings{Settings: s})
+	secrets, err := newSecrets(st, keks, version)
+	if err != nil {
+		return nodes.CA{}, err
 	}
-	names := []string{nodes.RootSecretName}
-	for s := range st.PlatformConfig().Secondaries() {
-		names = append(names, platform.SecondarySecretName(s.Name))
-	}
-	for _, name := range names {
-		plain := make([]byte, replacedSecretSize)
-		rand.Read(plain)
-		sealed, err := keks.SealWithVersion(rand.Reader, version, keyring.SecretSealBinding(name), plain)
-		clear(plain)
-		if err != nil {
-			return nodes.CA{}, fmt.Errorf("sealing the secret %q: %w", name, err)
-		}
-		commands = append(commands, nodes.PutSecret{Secret: nodes.Secret{Name: name, Sealed: sealed}})
-	}
+	commands := append([]state.Command{state.SetKEK{Version: version}, nodes.SetCA{CA: ca}}, secrets...)
 	for t := range st.Accounts().Tokens() {
 		commands = append(commands, accounts.RevokeAccessToken{ID: t.ID})
 	}
@@ -358,6 +344,30 @@ func (r *Recovery) ReplaceCredentials(keks keys.KEKStore) (nodes.CA, error) {
 	}
 	r.state, _ = a.Finish()
 	return ca, nil
+}
+
+// newSecrets returns the commands that make st usable without its old secrets. They add a root
+// secret and TSIG keys, sealed under the given KEK version, and disable Domain Connect.
+func newSecrets(st state.State, keks keys.KEKStore, version uint16) (commands []state.Command, err error) {
+	if s := st.Settings(); s.DomainConnect != (platform.DomainConnect{}) {
+		s.DomainConnect = platform.DomainConnect{} // withdraws the old key from DNS
+		commands = append(commands, state.SetSettings{Settings: s})
+	}
+	names := []string{nodes.RootSecretName}
+	for s := range st.PlatformConfig().Secondaries() {
+		names = append(names, platform.SecondarySecretName(s.Name))
+	}
+	for _, name := range names {
+		plain := make([]byte, replacedSecretSize)
+		rand.Read(plain)
+		sealed, err := keks.SealWithVersion(rand.Reader, version, keyring.SecretSealBinding(name), plain)
+		clear(plain)
+		if err != nil {
+			return nil, fmt.Errorf("sealing the secret %q: %w", name, err)
+		}
+		commands = append(commands, nodes.PutSecret{Secret: nodes.Secret{Name: name, Sealed: sealed}})
+	}
+	return commands, nil
 }
 
 // If a majority of the old members is still running, it remains a cluster, and no log entry can

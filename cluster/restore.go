@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"crypto/hmac"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -14,6 +13,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -73,15 +73,14 @@ func (c Config) newestStorageVersion() state.StorageVersion {
 	return state.StorageVersion{Number: state.MaxStorageVersion, Release: c.Release}
 }
 
-// create applies commands to st, adds the CA and any missing root secret, and writes the store.
+// create applies commands to st, adds the CA and any missing secrets, and writes the store.
 func create(c Config, st state.State, ca nodes.CA, install func() error, commands ...state.Command) error {
 	if _, ok := st.Nodes().Secret(nodes.RootSecretName); !ok {
-		kr := keyring.New(keyring.Config{State: state.Empty, KEKs: c.KEKs, Random: rand.Reader})
-		rootSecret, err := kr.NewRootSecret(rand.Reader)
+		secrets, err := newSecrets(st, c.KEKs, slices.Max(c.KEKs.Versions()))
 		if err != nil {
 			return err
 		}
-		commands = append(commands, rootSecret)
+		commands = append(commands, secrets...)
 	}
 	// The log continues that of a backup, whose idempotent results name its entries.
 	index := st.Index() + 1

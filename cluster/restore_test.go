@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"net/netip"
 	"os"
 	"strings"
 	"testing"
@@ -11,6 +13,7 @@ import (
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/nodes"
+	"authd/state/platform"
 )
 
 // saveBackup returns a backup of the state of n.
@@ -86,6 +89,34 @@ func TestVerifySealRejectsForgedBackup(t *testing.T) {
 			}
 		}
 		must(t, verify(sealed))
+	})
+}
+
+// After a restore without keys, no setting may depend on a secret that is gone. A secondary without a
+// TSIG key could never transfer the new DKIM keys.
+func TestRestoreReplacesLostSecrets(t *testing.T) {
+	runSimOfSize(t, 1, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		old := sim.waitLeader()
+		tsigKey, err := old.Keyring.SealSecret(platform.SecondarySecretName("backup"), []byte("old TSIG key"))
+		must(t, err)
+		linkKey, err := old.Keyring.SealSecret(state.DomainConnectSecretName, []byte("old private key"))
+		must(t, err)
+		settings := old.State().Settings()
+		settings.DomainConnect = platform.DomainConnect{Provider: "acme.example", PublicKey: "AAAA"}
+		addresses := []netip.Addr{netip.MustParseAddr("203.0.113.53")}
+		mustCommit(t, old, platform.PutSecondary{Name: "backup", Addresses: addresses, Secret: &tsigKey},
+			state.SetSettings{Settings: settings, DomainConnectKey: linkKey.Sealed})
+		var backup bytes.Buffer
+		must(t, old.State().WithoutSecrets().WriteSnapshot(&backup))
+		sim.stop(old.config.ID)
+
+		n := sim.restoreOn(old.config.ID, backup.Bytes())
+		if key, err := n.Keyring.OpenSecret(tsigKey.Name); err != nil || len(key) != sha256.Size {
+			t.Errorf("OpenSecret(%q) = %q, %v, want a new key", tsigKey.Name, key, err)
+		}
+		if got := n.State().Settings().DomainConnect; got != (platform.DomainConnect{}) {
+			t.Errorf("Domain Connect = %+v, want it disabled, because its key is lost", got)
+		}
 	})
 }
 
