@@ -10,6 +10,7 @@ import (
 	"log"
 	"os"
 	"os/exec"
+	"runtime/debug"
 	"syscall"
 	"time"
 )
@@ -82,6 +83,10 @@ func startAndWaitForAnswer(node server, value string) server {
 // restoreBackup makes a stopped node the first of a new cluster. It returns the peak memory of
 // "authd init" in MiB.
 func restoreBackup(node server, backup, recoveryFile string) float64 {
+	// A child's peak begins at its parent's, which earlier tables have raised, so reset that.
+	debug.FreeOSMemory()
+	writeFile("/proc/self/clear_refs", "5")
+
 	cmd := exec.Command("taskset", "-c", bothCPUs, *binDir+"/authd", "init", "--restore", backup,
 		"--replace", "--yes", "--no-start", "--config", node.name+".toml", "--recovery-file", recoveryFile)
 	if output, err := cmd.CombinedOutput(); err != nil {
