@@ -4,7 +4,7 @@
 // which describes the method, and draws the README's chart. "make bench" builds the programs and
 // runs it.
 //
-//	compare [flags] [dns] [writes] [emergency] [signing] [sender] [growth]
+//	compare [flags] [dns] [throughput] [writes] [emergency] [signing] [sender] [growth]
 //
 // It runs in its own network and PID namespaces, so its ports are free, no packet leaves the
 // machine, and all servers end with it. Any error is fatal.
@@ -33,6 +33,7 @@ var (
 	numRounds   = flag.Int("rounds", 30, "rounds of each comparison")
 	numDomains  = flag.Int("domains", 100_000, "domains in CNAME mode; a tenth as many are delegated")
 	maxDomains  = flag.Int("max-domains", 1_000_000, "largest of the three sizes at which growth is measured")
+	isReflector = flag.Bool("reflect", false, "run only the reflector, which the table throughput starts")
 )
 
 //go:embed peers
@@ -44,7 +45,10 @@ const serverCPU, clientCPU, bothCPUs = "0", "1", "0,1"
 func main() {
 	log.SetFlags(log.Ltime | log.Lshortfile)
 	flag.Parse()
-	all := []string{"dns", "writes", "emergency", "signing", "sender", "growth"}
+	if *isReflector {
+		runReflector()
+	}
+	all := []string{"dns", "throughput", "writes", "emergency", "signing", "sender", "growth"}
 	for _, name := range flag.Args() {
 		if !slices.Contains(all, name) {
 			log.Fatalf("unknown table %q: want one of %q", name, all)
@@ -77,6 +81,8 @@ func main() {
 		switch name {
 		case "dns":
 			panels = append(panels, measureDNS())
+		case "throughput":
+			measureThroughput()
 		case "writes":
 			measureWrites()
 		case "emergency":

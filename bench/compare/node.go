@@ -18,24 +18,13 @@ import (
 // measureDNS compares the CPU time per query at a fixed rate, and then the memory. It returns
 // the CPU times for the chart.
 func measureDNS() panel {
-	const rate, perRound, numCompared = 50_000, 25_000, 3000
-	node, _ := startLargeNode()
-	node.name = "authd"
-	node.address = nodeDNSPort
-	knot := start(withVersion("Knot", "knotd", "-V"), "5501", serverCPU, "knotd", "-c", "large/conf/knot.conf")
-	nsd := start(withVersion("NSD", "nsd", "-v"), "5502", serverCPU, "nsd", "-d", "-c", "large/conf/nsd.conf")
-	defer stop(node, knot, nsd)
+	const rate, perRound = 50_000, 25_000
+	servers := startNameServers()
+	defer stop(servers...)
 
 	queries := slices.Collect(strings.Lines(readFile("large/queries")))
-	for _, peer := range []server{knot, nsd} {
-		peer.waitUntilIdle()
-		for _, q := range queries[:numCompared] {
-			if ours, theirs := lookUp(node, q), lookUp(peer, q); !slices.Equal(ours, theirs) {
-				log.Fatalf("%q: authd answers %q, but %s answers %q", q, ours, peer.name, theirs)
-			}
-		}
-	}
-	cpu := interleave([]server{node, knot, nsd}, func(s server) float64 {
+	compareAnswers(servers, queries)
+	cpu := interleave(servers, func(s server) float64 {
 		first := rand.N(len(queries) - perRound)
 		writeFile("queries", strings.Join(queries[first:first+perRound], ""))
 		// The queries in flight must fit into every server's receive buffer.
@@ -47,17 +36,48 @@ func measureDNS() panel {
 	})
 	printHeader("DNS queries", "Lower is better", comparisonColumns)
 	printComparison("CPU time per query", "%.1f µs", cpu[0], cpu[1:]...)
-	printComparison("Memory", "%.0f MiB", node.memory(), knot.memory(), nsd.memory())
+	printComparison("Memory", "%.0f MiB", servers[0].memory(), servers[1].memory(), servers[2].memory())
 	return panel{"Answering a DNS query", "%.1f µs", cpu}
+}
+
+// startNameServers starts authd, Knot and NSD with the same zones, and returns them in that order.
+func startNameServers() []server {
+	node, _ := startLargeNode()
+	node.name = "authd"
+	node.address = nodeDNSPort
+	knot := start(withVersion("Knot", "knotd", "-V"), "5501", serverCPU, "knotd", "-c", "large/conf/knot.conf")
+	nsd := start(withVersion("NSD", "nsd", "-v"), "5502", serverCPU, "nsd", "-d", "-c", "large/conf/nsd.conf")
+	knot.waitUntilIdle()
+	nsd.waitUntilIdle()
+	return []server{node, knot, nsd}
+}
+
+// compareAnswers checks that the peers answer the first queries as authd, the first server, does.
+func compareAnswers(servers []server, queries []string) {
+	const numCompared = 3000
+	for _, peer := range servers[1:] {
+		for _, q := range queries[:numCompared] {
+			if ours, theirs := lookUp(servers[0], q), lookUp(peer, q); !slices.Equal(ours, theirs) {
+				log.Fatalf("%q: authd answers %q, but %s answers %q", q, ours, peer.name, theirs)
+			}
+		}
+	}
+}
+
+// missingPrefix begins the names that do not exist.
+const missingPrefix = "nx-"
+
+// newQuery returns the message for a query of bench/data, which has the form "name TYPE".
+func newQuery(query string) *dns.Msg {
+	name, qtype, _ := strings.Cut(strings.TrimSpace(query), " ")
+	return new(dns.Msg).SetQuestion(name+".", dns.StringToType[qtype]).SetEdns0(1232, false)
 }
 
 // lookUp returns the sorted answers to a query of bench/data, or the SOA record if there are none.
 func lookUp(s server, query string) (records []string) {
-	name, qtype, _ := strings.Cut(strings.TrimSpace(query), " ")
-	m := new(dns.Msg).SetQuestion(name+".", dns.StringToType[qtype]).SetEdns0(1232, false)
-	r := must(dns.Exchange(m, "127.0.0.1:"+s.address))
+	r := must(dns.Exchange(newQuery(query), "127.0.0.1:"+s.address))
 	section, rcode := r.Answer, dns.RcodeSuccess
-	if strings.HasPrefix(name, "nx-") {
+	if strings.HasPrefix(query, missingPrefix) {
 		section, rcode = r.Ns, dns.RcodeNameError
 	}
 	if r.Rcode != rcode || !r.Authoritative || len(section) == 0 {
