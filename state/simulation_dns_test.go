@@ -489,13 +489,15 @@ func (sim *simulation) manageSecondaries() {
 			s.unlistedSince = 0
 		}
 		config, exists := sim.latestState().PlatformConfig().Secondary(s.name)
+		if exists && config.DeletingSince == 0 {
+			s.unlistedSince = 0 // it may be that of an earlier secondary with this name
+		}
 		switch {
 		case !exists || config.MarkedDown:
 			s.indexNeededForListing, s.unlistedSince = 0, 0
 		case config.DeletingSince != 0:
 			sim.finishSecondaryRemoval(s, config)
 		case config.ListedInNSAt != 0:
-			s.unlistedSince = 0
 		case !s.up:
 			s.indexNeededForListing = 0
 		case s.indexNeededForListing == 0:
