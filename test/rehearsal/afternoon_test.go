@@ -107,7 +107,7 @@ func (a *afternoon) followSequences() {
 			}
 			numSteps++
 			a.sequences[i] = a.sequences[i][1:]
-			a.logf("The guide says: %s", strings.Split(step.Text, "**")[1])
+			a.beginPhase("The guide says: %s", strings.Split(step.Text, "**")[1])
 			if step.Action == "Wait" {
 				if end := a.now().Add(step.Wait); end.After(a.waitEnd) {
 					a.waitEnd = end
@@ -202,7 +202,7 @@ func (a *afternoon) sendSample() {
 	var wg sync.WaitGroup
 	for _, c := range a.sample {
 		for _, route := range []mailRoute{{}, {usesOwnBounceHost: true}} {
-			wg.Go(func() { a.sendMessage(c, route) })
+			wg.Go(func() { a.send(a.newMessage(c), route) })
 		}
 	}
 	wg.Wait()

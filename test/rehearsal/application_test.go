@@ -118,14 +118,17 @@ func (r *rehearsal) verify(what, id string) (d api.Domain, ok bool) {
 
 // askSender makes the request that precedes each message. It returns an error unless c may send.
 func (r *rehearsal) askSender(c *customer) (s api.Sender, err error) {
-	r.request("ask how to send", func(ctx context.Context) (err error) {
+	r.request("ask how to send", func(ctx context.Context) error {
 		s, err = r.app.GetSender(ctx, c.tenant, c.zone)
 		return err
 	})
-	if s.Problem != nil {
-		return s, fmt.Errorf("the sender request reports %s", s.Problem.Code)
-	}
-	if s.Action != api.ActionSend {
+	switch {
+	case err != nil:
+		return s, fmt.Errorf("the sender request failed: %w", err)
+	case s.Problem != nil:
+		return s, fmt.Errorf("the sender request says %q, because of %s\n%s",
+			s.Action, s.Problem.Code, s.Problem.Summary())
+	case s.Action != api.ActionSend:
 		return s, fmt.Errorf("the sender request says %q", s.Action)
 	}
 	return s, nil
@@ -206,20 +209,23 @@ func (r *rehearsal) setUpDomain(c *customer) {
 			return nil
 		})
 	}
+	first := r.newMessage(c)
 	if err == nil {
 		r.expectEvent(c, api.EventDomainVerified)
-		start := time.Now()
 		err = r.retry(func() error {
 			_, err := r.askSender(c)
+			if err != nil {
+				r.recordDeferral(first.id, bySetUp, err.Error())
+			}
 			return err
 		})
-		r.recordWait(waitForFirstKey, start, time.Now())
+		r.recordWait(waitForFirstKey, first.createdAt, time.Now())
 	}
 	if err != nil {
 		r.fail(signUpsFailed, "%s: %v", c.zone, err)
 		return
 	}
-	r.sendMessage(c, mailRoute{})
+	r.send(first, mailRoute{})
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.sending = append(r.sending, c)
@@ -390,10 +396,25 @@ func (r *rehearsal) sendMail() {
 		c := senders[i]
 		queue <- struct{}{}
 		r.background.Go(func() {
-			r.sendMessage(c, mailRoute{})
+			r.send(r.newMessage(c), mailRoute{})
 			<-queue
 		})
 	}
+}
+
+// A message is one that a customer wants to send.
+type message struct {
+	id        string
+	from      *customer
+	createdAt time.Time
+}
+
+func (r *rehearsal) newMessage(c *customer) message {
+	return message{fmt.Sprintf("<%d@%s>", r.numMessages.Add(1), c.zone), c, time.Now()}
+}
+
+func messageIDOf(text []byte) string {
+	return strings.Join(testbed.HeaderValues(text, "Message-ID"), " ")
 }
 
 func (c *customer) compose(id string) []byte {
@@ -413,34 +434,29 @@ func (r *rehearsal) sendingAddress(pool string) string {
 	return cmp.Or(r.addressOfPool[pool], sharedAddress)
 }
 
-// sendMessage sends one message from c, retries it while it is deferred, and judges what arrives.
-func (r *rehearsal) sendMessage(c *customer, route mailRoute) {
-	id := fmt.Sprintf("<%d@%s>", r.numMessages.Add(1), c.zone)
+// send sends m, retries it while it is deferred, and judges what arrives.
+func (r *rehearsal) send(m message, route mailRoute) {
+	id, c := m.id, m.from
 	arrival := make(chan []byte, 1)
 	r.inTransit.Store(id, arrival)
 	defer r.inTransit.Delete(id)
-	isDeferred := false
 	err := r.retry(func() error {
 		r.mailGate.RLock()
 		defer r.mailGate.RUnlock()
 		sentAt := time.Now()
-		answer, err := r.submit(c, route, c.compose(id))
+		answer, err := r.submit(m, route)
 		if testbed.IsRejection(err) {
 			r.fail(messagesLost, "%s was rejected: %v", id, err)
 			return nil
 		}
 		if err != nil {
-			if !isDeferred {
-				reason, _, _ := strings.Cut(strings.ReplaceAll(err.Error(), c.zone, "DOMAIN"), "\n")
-				r.add(messagesDeferred, reason)
-			}
-			isDeferred = true
 			return err
 		}
 		r.add(messagesSent, "")
 		select {
 		case text := <-arrival:
 			r.judge(c, id, text, delivery{sentAt: sentAt, answer: answer})
+			r.recordDelay(id, time.Since(m.createdAt))
 		case <-time.After(maxRehearsalWait):
 			r.fail(messagesLost, "%s was accepted, but did not arrive", id)
 		case <-r.ctx.Done():
@@ -454,9 +470,18 @@ func (r *rehearsal) sendMessage(c *customer, route mailRoute) {
 
 // submit passes a message to Postfix. Until the operator switches the mail servers, it plays the
 // old one for migrated customers, so the resolver has their old records in its cache.
-func (r *rehearsal) submit(c *customer, route mailRoute, text []byte) (answer api.Sender, err error) {
+func (r *rehearsal) submit(m message, route mailRoute) (answer api.Sender, err error) {
+	var lastParty party
+	defer func() {
+		if err != nil && !testbed.IsRejection(err) { // the caller tries again
+			r.recordDeferral(m.id, lastParty, err.Error())
+		}
+	}()
+	c := m.from
+	text := c.compose(m.id)
 	mailFrom := "bounces@" + ownBounceHost
 	if c.oldKey != "" && !r.isMailServerSwitched.Load() {
+		lastParty = byReceiver
 		text, err = testbed.Sign(api.SigningKey{Domain: c.zone, Selector: "mk1",
 			PrivateKey: api.SecretString(c.oldKey)}, text)
 		if err != nil {
@@ -464,12 +489,14 @@ func (r *rehearsal) submit(c *customer, route mailRoute, text []byte) (answer ap
 		}
 		return answer, testbed.Submit(sharedAddress, testbed.InboxAddress+":25", "", mailFrom, text)
 	}
+	lastParty = byApplication
 	if answer, err = r.askSender(c); err != nil {
 		return answer, err
 	}
 	if answer.ReturnPathDomain != nil && !route.usesOwnBounceHost {
 		mailFrom = "bounces@" + *answer.ReturnPathDomain
 	}
+	lastParty = byMailServer
 	port := submissionPort(r.sendingAddress(*answer.Pool))
 	err = testbed.Submit(testbed.RemoteClient, fmt.Sprint(r.mailServer.Address, ":", port), "", mailFrom, text)
 	if testbed.IsDeferral(err) {
@@ -480,7 +507,7 @@ func (r *rehearsal) submit(c *customer, route mailRoute, text []byte) (answer ap
 
 // receiveMail passes a message from the inbox to the goroutine that sent it.
 func (r *rehearsal) receiveMail(text []byte, _ string) error {
-	if arrival, ok := r.inTransit.LoadAndDelete(strings.Join(testbed.HeaderValues(text, "Message-ID"), " ")); ok {
+	if arrival, ok := r.inTransit.LoadAndDelete(messageIDOf(text)); ok {
 		arrival.(chan []byte) <- text
 	}
 	return nil
@@ -490,7 +517,16 @@ func (r *rehearsal) receiveMail(text []byte, _ string) error {
 // because no customer removes a record, and no name server stays behind. It completes and stores d.
 func (r *rehearsal) judge(c *customer, id string, text []byte, d delivery) {
 	received, _ := r.inbox.Lookup(id)
-	if err := r.pyspf.check(received.Client, received.MailFrom); err != nil {
+	// A receiver defers mail after a temporary error (RFC 7208, section 8.6).
+	var err error
+	_ = r.retry(func() error { // err has the last result
+		if err = r.pyspf.check(received.Client, received.MailFrom); !errors.Is(err, errSPFTemporary) {
+			return nil
+		}
+		r.recordDeferral(id, byReceiver, "SPF: "+err.Error())
+		return err
+	})
+	if err != nil {
 		r.fail(messagesFailedSPF, "%s, from %s and %s: %v", id, received.Client, received.MailFrom, err)
 	}
 	var selector, domain string

@@ -19,6 +19,9 @@
 //     webhook, not counting the 15 seconds after a node stops;
 //   - the first checks of the import take more than 20 minutes, or the whole run more than 130.
 //
+// Below the table, it lists the deferrals by cause: who deferred, for what reason, and in which
+// phase of the day. A message that was deferred several times can appear under several causes.
+//
 // A failed run keeps the logs and the nodes' data, and prints where.
 //
 // It contains only tests, which need the tag integration. Package testbed is their harness.

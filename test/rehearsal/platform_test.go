@@ -121,9 +121,10 @@ func startRehearsal(l *testnet.Lab) *rehearsal {
 	}
 	l.Dir = dir
 	r := &rehearsal{scorecard: newScorecard(l.T), byTenant: map[string]*customer{}, addressOfPool: map[string]string{}}
-	r.logf("Setting up. Logs and data are in %s, and stay there if the rehearsal fails.", dir)
+	r.beginPhase("Setting up. Logs and data are in %s, and stay there if the rehearsal fails.", dir)
 	l.Cleanup(func() { // this runs last, when all programs have stopped
 		r.background.Wait()
+		r.readMailServerLogs(dir)
 		r.printTable()
 		if l.Failed() {
 			l.Logf("logs and data are in %s", dir)
@@ -160,24 +161,26 @@ func startRehearsal(l *testnet.Lab) *rehearsal {
 	r.inbox = testbed.StartInbox(l, testbed.InboxAddress)
 	r.inbox.Verify = r.receiveMail
 	r.dkimpy = testbed.NewVerifier(r.T, testbed.DKIMPy, nil)
+	r.dkimpy.OnTemporaryError = func(message []byte, reason string) {
+		if id := messageIDOf(message); id != forgedMessageID {
+			r.recordDeferral(id, byReceiver, "DKIM: "+reason)
+		}
+	}
 	r.pyspf = startSPFChecker(l)
 	r.startMailServer()
 	return r
 }
 
 // checkSPFScript reads a client's address and its MAIL FROM from each line, and prints pyspf's
-// result. A receiver answers a temporary error with 451, so the check is repeated (RFC 7208,
-// section 8.6).
+// result and its explanation.
 const checkSPFScript = `
-import sys, time, dns.resolver, spf
+import sys, dns.resolver, spf
 dns.resolver.default_resolver = dns.resolver.Resolver(configure=False)
 dns.resolver.default_resolver.nameservers = [sys.argv[1]]
 while line := sys.stdin.readline():
     client, mail_from = line.split()
-    end = time.time() + 120
-    while (result := spf.check2(client, mail_from, "mx.test"))[0] == "temperror" and time.time() < end:
-        time.sleep(0.5)
-    print("pass" if result[0] == "pass" else result, flush=True)
+    result, explanation = spf.check2(client, mail_from, "mx.test")
+    print(result, repr(explanation), flush=True)
 `
 
 // An spfChecker is a running [checkSPFScript], because [testbed.CheckSPF] would start Python for
@@ -211,18 +214,27 @@ func startSPFChecker(l *testnet.Lab) *spfChecker {
 	return &spfChecker{in: in, out: bufio.NewReader(out)}
 }
 
-// check returns an error unless SPF passes.
+var errSPFTemporary = errors.New("temperror")
+
+// check returns an error unless SPF passes. It wraps [errSPFTemporary] if a DNS lookup failed.
 func (c *spfChecker) check(client, mailFrom string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, err := fmt.Fprintln(c.in, client, mailFrom); err != nil {
 		return err
 	}
-	result, err := c.out.ReadString('\n')
-	if err == nil && result != "pass\n" {
-		err = errors.New(strings.TrimSpace(result))
+	line, err := c.out.ReadString('\n')
+	if err != nil {
+		return err
 	}
-	return err
+	result, explanation, _ := strings.Cut(strings.TrimSpace(line), " ")
+	switch result {
+	case "pass":
+		return nil
+	case "temperror":
+		return fmt.Errorf("%w\n%s", errSPFTemporary, explanation)
+	}
+	return fmt.Errorf("%s: %s", result, explanation)
 }
 
 // startMailServer starts one Postfix with the milter. It stands for a server at every sending

@@ -50,7 +50,7 @@ func TestRehearsal(t *testing.T) {
 	r := startRehearsal(l)
 	afternoon := r.prepareAfternoon()
 
-	r.logf("A few customers have been here since yesterday. From now on, mail flows.")
+	r.beginPhase("A few customers have been here since yesterday. From now on, mail flows.")
 	for _, c := range r.regulars {
 		if r.addCustomer(r.app, c) {
 			r.background.Go(func() { r.setUpDomain(c) })
@@ -63,15 +63,15 @@ func TestRehearsal(t *testing.T) {
 	r.background.Go(r.sendMail)
 	r.background.Go(r.pressCheckNow)
 
-	r.logf("%d hostile accounts arrive, and stay all day.", len(r.hostile))
+	r.beginPhase("%d hostile accounts arrive, and stay all day.", len(r.hostile))
 	r.startHostileAccounts()
 
-	r.logf("The operator imports %d customers.", len(r.migrated))
+	r.beginPhase("The operator imports %d customers.", len(r.migrated))
 	migrationStart := r.now()
 	targets := r.importCustomers()
 	importedAt := time.Now()
 
-	r.logf("While their DNS is checked, %d new customers sign up.", len(r.signUps))
+	r.beginPhase("While their DNS is checked, %d new customers sign up.", len(r.signUps))
 	r.signUpAll()
 	r.waitForSignUps(len(r.signUps) / 3)
 	r.stopAndRestart(r.WaitForLeader(1, 2, 3), syscall.SIGKILL)
@@ -85,30 +85,33 @@ func TestRehearsal(t *testing.T) {
 	})
 	r.recordDuration(timeToCheckImport, time.Since(importedAt))
 
-	r.logf("The operator switches the mail servers, and then the names.")
+	r.beginPhase("The operator switches the mail servers, and then the names.")
 	r.isMailServerSwitched.Store(true)
 	r.switchNames(targets)
+	r.beginPhase("The names are switched, and authd adds standby keys.")
 	r.await("a standby key", r.rotatable(), time.Hour, 5*time.Minute, func(_ *customer, d *api.Domain) bool {
 		return selectorIn(d, api.KeyStandby) != ""
 	})
 	r.recordDuration(timeToMigrate, r.now().Sub(migrationStart))
 
-	r.logf("A thief takes the mail server's token, and forges mail from every customer.")
+	r.beginPhase("A thief takes the mail server's token, and forges mail from every customer.")
 	forgeries := r.stealKeys()
 	theftStart := r.now()
 	r.revokeStolenToken()
 
 	// The new keys and the new addresses must both wait an hour for caches, and share that hour.
-	r.logf("Meanwhile, the operator turns on links, replaces the address, and moves %d customers.", len(afternoon.moved))
+	r.beginPhase("Meanwhile, the operator turns on links, replaces the address, and moves %d customers.",
+		len(afternoon.moved))
 	afternoon.begin()
 	r.waitForMailRound() // the stolen keys sign until receivers can see their successors
 	afternoon.finish()
 
+	r.beginPhase("The operator waits for the theft to end.")
 	r.replaceStolenKeys(forgeries, theftStart)
 	r.recordDuration(timeToEndTheft, r.now().Sub(theftStart))
 	r.checkForgeriesFail(forgeries)
 
-	r.logf("The day ends with one more message from every customer.")
+	r.beginPhase("The day ends with one more message from every customer.")
 	r.waitForMailRound()
 	r.await("the last events", r.senders(), 0, 0, func(c *customer, d *api.Domain) bool {
 		return r.hasAllEvents(c) && d.CanSend && d.NeedsRepair == c.hasPastedKey
@@ -193,7 +196,7 @@ func (r *rehearsal) switchNames(targets []api.RecordToChange) {
 // waits until it is ready, as docs/how-to/upgrade.md says.
 func (r *rehearsal) stopAndRestart(node int, s syscall.Signal) {
 	r.Helper()
-	r.logf("Node %d is %s, and restarts.", node, s)
+	r.beginPhase("Node %d is %s, and restarts.", node, s)
 	r.recordNodeStop()
 	r.Nodes[node].SignalAndWait(s)
 	r.Eventually(testbed.Timeout, "another leader", func() error {
@@ -205,7 +208,10 @@ func (r *rehearsal) stopAndRestart(node int, s syscall.Signal) {
 	r.StartNode(node)
 	r.Request(node, "GET", "/ready", nil, nil)
 	r.WaitForReplication(1, 2, 3)
+	r.beginPhase("Node %d is ready again.", node)
 }
+
+const forgedMessageID = "<forged@thief.example>"
 
 // A forgery is a message that the thief has signed with a customer's key.
 type forgery struct {
@@ -228,7 +234,7 @@ func (r *rehearsal) stealKeys() map[*customer]forgery {
 	for _, c := range r.senders() {
 		key := thief.SigningKeys(1, c.zone)[0]
 		f := forgery{selector: key.Selector}
-		if f.message, err = testbed.Sign(key, c.compose("<forged@thief.example>")); err == nil {
+		if f.message, err = testbed.Sign(key, c.compose(forgedMessageID)); err == nil {
 			_, err = r.dkimpy.Verify(f.message)
 		}
 		if err != nil {
@@ -254,7 +260,7 @@ func (r *rehearsal) stealKeys() map[*customer]forgery {
 // the mail server has a new token.
 func (r *rehearsal) revokeStolenToken() {
 	r.Helper()
-	r.logf("The operator revokes the token as stolen, and replaces it.")
+	r.beginPhase("The operator revokes the token as stolen.")
 	r.isTheftReported.Store(true)
 	deferred := r.numMilterDeferrals.Load()
 	if !r.request("revoke the token", func(ctx context.Context) error {
@@ -270,7 +276,9 @@ func (r *rehearsal) revokeStolenToken() {
 		}
 		return nil
 	})
+	r.beginPhase("The operator gives the agent a new token, and restarts it.")
 	r.mailServer.ReplaceAgentToken()
+	r.send(r.newMessage(r.regulars[0]), mailRoute{}) // the phase lasts until the agent signs
 }
 
 // replaceStolenKeys waits until all mail is signed with new keys, and every name server has revoked
@@ -297,7 +305,7 @@ func (r *rehearsal) replaceStolenKeys(forgeries map[*customer]forgery, reportedA
 // It allows one exception in docs/reference/guarantees.md: only the customer can revoke a pasted key.
 func (r *rehearsal) checkForgeriesFail(forgeries map[*customer]forgery) {
 	r.Helper()
-	r.logf("The receiver's cache is flushed, and the thief tries again.")
+	r.beginPhase("The receiver's cache is flushed, and the thief tries again.")
 	r.flushResolver()
 	for c, f := range forgeries {
 		switch _, err := r.dkimpy.Verify(f.message); {

@@ -76,6 +76,10 @@ type scorecard struct {
 	waits     map[figure][]interval
 	durations map[figure]time.Duration
 	nodeStops []interval // disjoint, in order
+	phases    []phase    // in order
+	deferrals []deferral
+	delays    map[string]time.Duration // by Message-ID
+	agentLog  []string
 }
 
 type interval struct{ start, end time.Time }
@@ -88,6 +92,7 @@ func newScorecard(t *testing.T) *scorecard {
 		reasons:   map[figure]map[string]int{messagesDeferred: {}, requestsRefusedAtFirst: {}},
 		waits:     map[figure][]interval{},
 		durations: map[figure]time.Duration{},
+		delays:    map[string]time.Duration{},
 	}
 	s.ctx, s.cancel = context.WithCancel(t.Context())
 	return s
@@ -159,10 +164,12 @@ func (s *scorecard) outsideNodeStops(wait interval) time.Duration {
 	return outside
 }
 
-// printTable prints all figures. With -rehearsal.timed, it fails the test if one misses its goal.
+// printTable prints all figures, and the causes of deferrals. With -rehearsal.timed, it fails the
+// test if a figure misses its goal.
 func (s *scorecard) printTable() {
 	s.figuresMu.Lock()
 	defer s.figuresMu.Unlock()
+	s.countDeferrals()
 	var table strings.Builder
 	w := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0)
 	for _, f := range []figure{
@@ -222,5 +229,6 @@ func (s *scorecard) printTable() {
 	if *rehearsalRelease == "" {
 		table.WriteString("This is the lab build. The migration and the theft include the time that it skipped.\n")
 	}
+	s.printDeferrals(&table)
 	fmt.Fprintf(s.t.Output(), "\n%s\n", table.String())
 }

@@ -38,6 +38,10 @@ var ErrBadSignature = errors.New("the first signature does not match its key")
 
 // A Verifier verifies DKIM signatures as a receiver does. It is safe for concurrent use.
 type Verifier struct {
+	// OnTemporaryError, if not nil, is told afterward if dkimpy had to ask the resolver again for a
+	// key. A receiver would have deferred the message. It must be set before the first use.
+	OnTemporaryError func(message []byte, reason string)
+
 	libraries Library
 	lookup    func(name string) ([]string, error) // nil for the lab's resolver
 
@@ -148,6 +152,7 @@ const dkimpyScript = `
 import base64, json, sys, time, dkim, dns.resolver
 resolver = dns.resolver.Resolver(configure=False)
 resolver.nameservers = [sys.argv[1]]
+temporary = {}
 def txt(name, timeout=5):
     if request["Keys"] is not None:
         return request["Keys"][name.decode().rstrip(".")].encode()
@@ -155,11 +160,13 @@ def txt(name, timeout=5):
     while True:
         try:
             return b"".join(resolver.resolve(name.decode("ascii"), "TXT", lifetime=timeout)[0].strings)
-        except (dns.resolver.NoNameservers, dns.resolver.Timeout):
+        except (dns.resolver.NoNameservers, dns.resolver.Timeout) as e:
+            temporary.setdefault("TemporaryError", f"the key lookup failed with {type(e).__name__}\n{e}")
             if time.time() > end:
                 raise
             time.sleep(0.5)
 def verify(message, i):
+    temporary.clear()
     try:
         return {"IsValid": True, "Domain": message.domain.decode()} if message.verify(i, dnsfunc=txt) else {}
     except Exception as e:
@@ -169,7 +176,7 @@ while line := sys.stdin.readline():
     try:
         message = dkim.DKIM(base64.b64decode(request["Message"] or ""))
         count = sum(name.lower() == b"dkim-signature" for name, _ in message.headers)
-        results = [verify(message, i) for i in range(count)]
+        results = [verify(message, i) | temporary for i in range(count)]
     except Exception as e:
         results = [{"Exception": repr(e)}]
     print(json.dumps(results), flush=True)
@@ -189,6 +196,7 @@ func (v *Verifier) verifyWithDKIMPy(message []byte) (signers []string, err error
 	var results []struct {
 		IsValid           bool
 		Domain, Exception string
+		TemporaryError    string
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -202,6 +210,9 @@ func (v *Verifier) verifyWithDKIMPy(message []byte) (signers []string, err error
 		return nil, errors.New("dkimpy: the message is not signed")
 	}
 	for i, r := range results {
+		if r.TemporaryError != "" && v.OnTemporaryError != nil {
+			v.OnTemporaryError(message, r.TemporaryError)
+		}
 		switch {
 		case r.IsValid:
 			signers = append(signers, r.Domain)
