@@ -143,15 +143,16 @@ func (c *checker) otherTenantsDomainOf(server string) (*state.Domain, bool) {
 	return d, ok && d.Tenant != c.domain.Tenant
 }
 
-// isServerWithoutID reports whether server is one of authd's name servers under its plain name,
-// such as ns1 in a platform zone.
+// isServerWithoutID reports whether server is one of authd's name servers or secondaries under its
+// plain name, such as ns1 in a platform zone.
 func (c *checker) isServerWithoutID(server string) bool {
 	name := parseNameOrEmpty(serverHost(server))
 	if !c.isPlatformName(name) {
 		return false
 	}
 	_, isNameServer := c.st.PlatformConfig().NameServer(name.FirstLabel())
-	return isNameServer && slices.Contains(c.platformZones, name.Parent())
+	_, isSecondary := c.st.PlatformConfig().Secondary(name.FirstLabel())
+	return (isNameServer || isSecondary) && slices.Contains(c.platformZones, name.Parent())
 }
 
 // hasOuterDelegation reports whether the customer still delegates a zone above the domain to its

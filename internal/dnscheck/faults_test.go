@@ -4,15 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"testing"
 	"time"
 
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/health"
+	"authd/state/nodes"
+	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -330,13 +334,14 @@ func TestExtraNSRecordDoesNotEndOwnership(t *testing.T) {
 // nothing.
 func TestInnerZoneIsLostWithItsDelegation(t *testing.T) {
 	for _, c := range []struct {
-		name                  string
-		omitsID, deletesOuter bool
+		name                                 string
+		omitsID, usesSecondary, deletesOuter bool
 	}{
 		{name: "another tenant's ID"},
 		{name: "another tenant's ID, outer domain deleted", deletesOuter: true},
 		{name: "no ID", omitsID: true},
 		{name: "no ID, outer domain deleted", omitsID: true, deletesOuter: true},
+		{name: "no ID, a secondary", omitsID: true, usesSecondary: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFaultyDNS(t, "delegated")
@@ -348,12 +353,23 @@ func TestInnerZoneIsLostWithItsDelegation(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+			f.mustApply(platform.PutSecondary{
+				Name:      "backup1",
+				Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
+				Secret: &nodes.Secret{
+					Name:   platform.SecondarySecretName("backup1"),
+					Sealed: make([]byte, keys.SealedOverhead+32),
+				},
+			})
 			outer, inner := f.domain(0), f.domain(2)
 			newRecords := f.domain(1).CustomerRecords()
 			f.publish(inner.CustomerRecords())
 			for i := range newRecords {
 				if c.omitsID {
 					newRecords[i].Target = newRecords[i].Target.Parent()
+				}
+				if c.usesSecondary {
+					newRecords[i].Target, _ = newRecords[i].Target.Parent().Child("backup1")
 				}
 				f.views[inner.Name][i].Server = newRecords[i].Target.String() + "/192.0.2.53"
 			}
