@@ -64,6 +64,10 @@ type Facts struct {
 	RotateBefore Time      // a key that was activated earlier is due for rotation
 	Stopped      bool      // the domain or algorithm is being deleted
 
+	// AwaitLinkUntil is how long a leaked key may wait for the link of a standby that is only in
+	// doubt, before it retires to free its own slot. It is 0 if there is no such standby.
+	AwaitLinkUntil Time
+
 	// Hidden is set if receivers query only secondaries. Even an urgent key must then reach one of
 	// them, whose progress is FastestServer.
 	Hidden        bool
@@ -156,6 +160,8 @@ func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
 		// The successor exists.
 	case empty >= 0:
 		return Step{empty, Standby}, true
+	case f.Now < f.AwaitLinkUntil && active >= 0 && !r.Slots[active].Key.IsLost():
+		// The successor probably exists.
 	case unusable && f.Links[active] != Pasted && !r.freesSlotSoon(f, link):
 		// No other slot can hold a successor, so mail must wait for this one.
 		return Step{active, Retired}, true

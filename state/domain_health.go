@@ -259,7 +259,7 @@ func (st State) links(d *Domain, r *Ring, now int64) (links []keys.Link, next in
 	}
 	isLinkedSoon := false
 	for i := range r.Slots {
-		link, from := st.link(d, r, i)
+		link, from := st.link(d, r, i, r.Slots[i].Stage)
 		from += st.timeJumps.Total
 		if from <= now {
 			links[i] = link
@@ -277,11 +277,11 @@ func (st State) links(d *Domain, r *Ring, now int64) (links []keys.Link, next in
 	return links, next
 }
 
-// link returns the link of a slot, as [health.Health.Link] does.
-func (st State) link(d *Domain, r *Ring, slot int) (link keys.Link, from int64) {
+// link returns the link of a slot for a key in the given stage, as [health.Health.Link] does.
+func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.Link, from int64) {
 	s := &r.Slots[slot]
 	if d.Mode == zone.ModeCNAME {
-		link, from = d.health.Link(d.keySubject(r, slot), s.Stage, s.Key.Payload)
+		link, from = d.health.Link(d.keySubject(r, slot), stage, s.Key.Payload)
 		target := d.TargetIndex(r, slot)
 		if link != keys.Pasted && (target < 0 || st.isZoneDown(d.Targets.Keys[target].Platform)) {
 			return keys.Missing, 0
@@ -289,7 +289,7 @@ func (st State) link(d *Domain, r *Ring, slot int) (link keys.Link, from int64) 
 		return link, from
 	}
 	for i := range d.Servers {
-		l, at := d.health.Link(health.Delegation(i), s.Stage, "")
+		l, at := d.health.Link(health.Delegation(i), stage, "")
 		isBetter := link == keys.Missing || link == keys.Partial && l == keys.Linked
 		isSooner := l == link && at < from
 		if isBetter || isSooner {

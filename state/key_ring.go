@@ -163,13 +163,36 @@ func (st State) rotationPolicy(d *Domain) keys.Policy {
 func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys.Facts, keys.Time) {
 	links, next := st.links(d, r, st.UnixTime(now))
 	return keys.Facts{
-		Now:           now,
-		Servers:       m.Servers,
-		Links:         links,
-		Stopped:       d.isStopped(r),
-		Hidden:        st.platformConfig.NodesHidden(),
-		FastestServer: m.FastestServer,
+		Now:            now,
+		Servers:        m.Servers,
+		Links:          links,
+		Stopped:        d.isStopped(r),
+		AwaitLinkUntil: st.awaitLinkUntil(d, r),
+		Hidden:         st.platformConfig.NodesHidden(),
+		FastestServer:  m.FastestServer,
 	}, st.keyDeadline(next)
+}
+
+// awaitLinkUntil returns [keys.Facts.AwaitLinkUntil] for r, a ring of d. One unanswered query puts a
+// link in doubt, until the next check and then until caches expire. That must not stop mail, but the
+// wait must leave time to end the theft within [keys.Timing.MaxExposure].
+func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
+	if d.exposedSince == 0 || d.State != DomainVerified {
+		return 0
+	}
+	timing := st.KeyTiming()
+	deadline := d.exposedSince + timing.PropagationTimeout + timing.Cache
+	for i, s := range r.Slots {
+		if s.Stage != keys.Standby || s.Leaked {
+			continue
+		}
+		confirmed, _ := st.link(d, r, i, keys.Active) // which ignores an unconfirmed failure
+		_, from := st.link(d, r, i, keys.Standby)
+		if confirmed == keys.Linked && keys.Time(from) <= deadline {
+			return deadline
+		}
+	}
+	return 0
 }
 
 func (d *Domain) isStopped(r *Ring) bool { return r.Dropped || d.State == DomainDeleting }

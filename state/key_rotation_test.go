@@ -180,6 +180,45 @@ func TestOnlyEmergenciesWaitForCustomers(t *testing.T) {
 	}
 }
 
+// A stolen key signs until its successor is ready, even if one check cannot see the successor's
+// record. The theft ends in time, even if no check ever settles the doubt.
+func TestStolenKeyOutlastsOneFailedCheck(t *testing.T) {
+	const minute = 60
+	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
+		for _, isRepeated := range []bool{true, false} {
+			f := newFixtureRequiringVerification(t)
+			id := f.mustApply(newAddDomain(testID(1), "send.customer.test", mode, "acme")).ID
+			f.verifyDomain(id)
+			f.runFor(2 * minute) // the standby is published, and needs an hour
+			stolen := f.signingKey(id)
+			f.startRotation(emergencyFor(id, LeakSigned))
+			reportedAt := f.now
+			f.runFor(minute)
+
+			failed := f.newDNSCheck(id, health.Good, health.Bad)
+			if mode == zone.ModeDelegated {
+				failed = f.newDNSCheck(id, health.Bad)
+			}
+			failed.Check.Requested = false
+			f.mustApply(failed)
+			f.runFor(minute)
+			if isRepeated {
+				f.mustApply(f.newDNSCheck(id))
+			}
+			for f.now < reportedAt+85*minute {
+				elapsed := f.now - reportedAt
+				if len(f.domain(id).SigningKeys()) == 0 && (isRepeated || elapsed < 60*minute) {
+					t.Fatalf("mode %v, repeated %t: no key signs %d s after the report", mode, isRepeated, elapsed)
+				}
+				f.runFor(minute)
+			}
+			if slot, _ := f.domain(id).SlotBySelector(stolen.Selector); slot.Key.Payload == stolen.Key.Payload {
+				t.Errorf("mode %v, repeated %t: the stolen key is still served after 85 minutes", mode, isRepeated)
+			}
+		}
+	}
+}
+
 func TestSummaryHasEndDespitePastedKey(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(asImport(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"), "old"))
