@@ -497,8 +497,8 @@ func (r *rehearsal) await(what string, customers []*customer, timers, step time.
 	if *rehearsalRelease != "" {
 		deadline = deadline.Add(timers)
 	}
-	if end, ok := r.Deadline(); ok && end.Add(-5*time.Minute).Before(deadline) {
-		deadline = end.Add(-5 * time.Minute) // leave time for the table
+	if end, ok := r.Deadline(); ok && end.Add(-time.Minute).Before(deadline) {
+		deadline = end.Add(-time.Minute) // leave time for the table
 	}
 	for nextLog := time.Now(); ; r.skip(step) {
 		domains := r.listDomains()
