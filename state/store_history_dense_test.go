@@ -283,8 +283,19 @@ func (l *denseLog) applyRareCases() {
 		l.runFor(day)
 	}
 
-	// After a restore, the first keys of claims wait.
+	// A stolen key outlasts an unconfirmed failure at its successor's record, but not for long.
+	robbed := l.addDelegatedDomain(l.raftIndex, "send.robbed.test", "acme")
+	l.verifyDomain(robbed)
+	l.runFor(2 * health.ConfirmAfter)
+	l.startRotation(emergencyFor(robbed, LeakSigned))
+	doubt := l.newDNSCheck(robbed, bad)
+	doubt.Check.Requested = false
+	l.mustApply(doubt)
+	l.runFor(2 * hour)
+
+	// After a restore, the first keys of claims wait, and a new pool begins at a high serial.
 	l.restore()
 	l.mustApply(l.newDNSCheck(claim))
+	l.mustApply(platform.PutPool{ID: "third", Spec: testPoolSpec()})
 	l.runFor(2 * hour)
 }
