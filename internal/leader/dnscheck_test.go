@@ -407,3 +407,34 @@ func TestRequestedChecksAreBoundedAndDoNotOverlap(t *testing.T) {
 		wg.Wait()
 	})
 }
+
+// A new leader does not know when a domain was last checked. That must not double the time for which
+// the mail of a repaired domain stays stopped.
+func TestElectionDoesNotPostponeCheckOfLostDomain(t *testing.T) {
+	for _, c := range []struct{ age, interval time.Duration }{{6 * day, 4 * time.Hour}, {30 * day, day}} {
+		withTestCluster(t, func(t *testing.T, tc *testCluster) {
+			tc.leader.cfg.minRoundInterval = time.Minute
+			ids := tc.addDomains("acme", 10, true)
+			tc.startTerm()
+			for _, id := range ids {
+				tc.removeCustomerRecords(id)
+			}
+			time.Sleep(c.age)
+			for _, id := range ids {
+				if _, err := tc.leader.VerifyDomain(t.Context(), id); err != nil || tc.stateOf(id) != state.DomainLost {
+					t.Fatalf("VerifyDomain() = %v, and the domain is %s; want nil, and lost", err, tc.stateOf(id))
+				}
+				tc.addCustomerRecords(id)
+			}
+			time.Sleep(c.interval - 10*time.Minute)
+			tc.endTerm()
+			tc.startTerm()
+			time.Sleep(20 * time.Minute)
+			for _, id := range ids {
+				if got := tc.stateOf(id); got != state.DomainVerified {
+					t.Errorf("over %s after its repair, a domain is %s, want verified", c.interval, got)
+				}
+			}
+		})
+	}
+}
