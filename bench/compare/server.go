@@ -66,13 +66,14 @@ func (s server) waitForExit() {
 	waitFor(s.name+" to exit", func() bool { return unix.Kill(s.pids[0], 0) != nil })
 }
 
-// waitUntilIdle waits for the end of the work that follows a start.
+// waitUntilIdle waits for the end of the work that follows a start. Heartbeats alone can take
+// several percent of a virtual core.
 func (s server) waitUntilIdle() {
 	waitFor(s.name+" to become idle", func() bool {
 		pids := s.processes()
 		before := cpuTime(pids)
 		time.Sleep(time.Second)
-		return cpuTime(pids)-before < 20*time.Millisecond
+		return cpuTime(pids)-before < 150*time.Millisecond
 	})
 }
 
