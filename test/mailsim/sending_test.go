@@ -134,6 +134,7 @@ type simCustomer struct {
 	ownReturnPath        string // a name whose SPF record the customer wrote
 
 	disturbedAt       time.Time
+	awaitsProof       bool // was deleted, and has not had approval since
 	detectionDeadline time.Time
 	linkHosts         map[string]bool // from all mail that the domain has signed
 	forgeries         [][]byte        // messages signed with stolen keys
@@ -328,9 +329,11 @@ func (s *sendingSim) checkMail(c *simCustomer, a api.Sender, isOutdated bool) {
 }
 
 // checkMailServerSigns checks that missing records do not stop the mail of an application that never
-// asks. Only an emergency may leave the domain without a key.
+// asks. Only an emergency may leave the domain without a key, or a deletion until a check has found
+// the records again.
 func (s *sendingSim) checkMailServerSigns(c *simCustomer) {
-	isBarred := s.hasFault(c, faultSuspended) || c.view.State != api.DomainVerified
+	c.awaitsProof = s.hasFault(c, faultDeleted) || c.awaitsProof && c.answer.Action != api.ActionSend
+	isBarred := s.hasFault(c, faultSuspended) || c.view.State != api.DomainVerified || c.awaitsProof
 	if isBarred || !s.hasFault(c, faultRecords) || c.answer.Action == api.ActionSend || len(c.forgeries) > 0 {
 		return
 	}
