@@ -185,7 +185,7 @@ func (w *differential) resolve(name string, qtype uint16) (values []string) {
 		}
 	}
 	slices.Sort(values)
-	return values
+	return slices.Compact(values) // Unbound may repeat a record, which means nothing (RFC 2181, section 5)
 }
 
 // existingAnswers returns the nonempty answers for names that the customer may be using.
