@@ -389,8 +389,12 @@ func (a *arrangement) addDomain(tenant, relativeName string, publish bool) {
 	d.needsCheck = d.isPublished
 	for _, r := range d.Records {
 		hasCNAME := func(old api.Record) bool { return old.Type == "CNAME" && old.Name == r.Name }
-		if d.isPublished && !slices.ContainsFunc(a.records, hasCNAME) { // domains of one name share _dmarc
+		switch i := slices.IndexFunc(a.records, hasCNAME); {
+		case !d.isPublished:
+		case i < 0:
 			a.records = append(a.records, r)
+		case r.Purpose != "dmarc": // domains of one name share _dmarc
+			a.records[i] = r // the tenant deleted an earlier domain before its records were found
 		}
 	}
 	if i := slices.IndexFunc(a.domains, d.isVerifiedThrough); i >= 0 {
