@@ -308,6 +308,7 @@ func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 func TestLastDNSCheckIgnoresBlindChecks(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		id := tc.addDomains("acme", 1, true)[0]
+		tc.customerDNS.blocked = true // before the leader's first check
 		tc.startTerm()
 		var want int64
 		for _, isBlocked := range []bool{true, false, true, false} {
