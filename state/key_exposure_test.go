@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -415,6 +416,36 @@ func TestRevokedTokensAreBounded(t *testing.T) {
 	} {
 		if _, got := st.Accounts().RevokedToken(id); got != want {
 			t.Errorf("RevokedToken(%q) found = %t, want %t", id, got, want)
+		}
+	}
+}
+
+// A mail server whose token is forgotten would go on signing with the stolen keys.
+func TestThiefsTokensDoNotDisplaceMailServers(t *testing.T) {
+	for _, c := range []struct {
+		thiefsRole accounts.Role
+		polls      bool
+	}{{accounts.RoleMetrics, false}, {accounts.RoleAdmin, true}, {accounts.RoleSigner, true}} {
+		f := newFixture(t)
+		add := func(id string, role accounts.Role) [32]byte {
+			token := accounts.AccessToken{ID: id, Hash: sha256.Sum256([]byte(id)), Role: role}
+			f.mustApply(accounts.AddAccessToken{Token: token})
+			return token.Hash
+		}
+		add("stolen", accounts.RoleAdmin)
+		mailServer := add("a-mail-server", accounts.RoleSigner)
+		if c.polls {
+			f.mustApply(accounts.MarkTokenPolling{ID: "a-mail-server"})
+		}
+		for i := range accounts.MaxRememberedRevokedTokens {
+			add(fmt.Sprint("thief", i), c.thiefsRole)
+		}
+		f.mustApply(accounts.RevokeAccessToken{ID: "stolen", CreatedSince: 1})
+		if !f.st.Accounts().IsRevokedSigner(mailServer) {
+			t.Errorf("%+v: the mail server's token is forgotten", c)
+		}
+		if _, ok := f.st.Accounts().RevokedToken("stolen"); !ok {
+			t.Errorf("%+v: the stolen token is forgotten", c)
 		}
 	}
 }

@@ -197,7 +197,9 @@ func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (chang
 			}
 		}
 	}
-	// The named tokens come last, so that they are remembered however many a thief has created.
+	// A thief may have created more tokens than are remembered. The named ones therefore come last,
+	// after those of mail servers, which must learn that they are revoked.
+	slices.SortStableFunc(list, func(t, u *AccessToken) int { return t.mailServerRank() - u.mailServerRank() })
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(named))) {
 		if t, ok := a.Token(id); ok {
 			list = append(list, t)
@@ -211,6 +213,17 @@ func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (chang
 		w.Audit(api.ObjectToken, t.ID, t.fields(), nil)
 	}
 	return true, nil
+}
+
+// mailServerRank is higher the more certain it is that a mail server has t.
+func (t *AccessToken) mailServerRank() int {
+	switch {
+	case t.Polls:
+		return 2
+	case t.Role == RoleSigner:
+		return 1
+	}
+	return 0
 }
 
 func (a *Accounts) revoke(list ...*AccessToken) {
