@@ -3,6 +3,7 @@ package dnscheck
 import (
 	"cmp"
 	"crypto/ed25519"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -144,10 +145,17 @@ func (c *checker) otherTenantsDomainOf(server string) (*state.Domain, bool) {
 }
 
 // isServerWithoutID reports whether server is one of authd's name servers or secondaries under its
-// plain name, such as ns1 in a platform zone.
+// plain name, such as ns1 in a platform zone, or a name server under a name of the customer's.
 func (c *checker) isServerWithoutID(server string) bool {
 	name := parseNameOrEmpty(serverHost(server))
 	if !c.isPlatformName(name) {
+		// A secondary's address says nothing, because it may host the customer's zones too.
+		hasAddress := func(a netip.Addr) bool { return strings.HasSuffix(server, "/"+a.String()) }
+		for s := range c.st.PlatformConfig().NameServers() {
+			if slices.ContainsFunc(s.Addresses, hasAddress) {
+				return true
+			}
+		}
 		return false
 	}
 	_, isNameServer := c.st.PlatformConfig().NameServer(name.FirstLabel())

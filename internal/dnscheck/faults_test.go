@@ -329,19 +329,48 @@ func TestExtraNSRecordDoesNotEndOwnership(t *testing.T) {
 	}
 }
 
+// addSecondary adds a secondary that serves the delegated zones, and returns its address.
+func (f *faultyDNS) addSecondary(name string) netip.Addr {
+	address := netip.MustParseAddr("203.0.113.53")
+	f.mustApply(platform.PutSecondary{
+		Name:                 name,
+		Addresses:            []netip.Addr{address},
+		ServesDelegatedZones: true,
+		Secret: &nodes.Secret{
+			Name:   platform.SecondarySecretName(name),
+			Sealed: make([]byte, keys.SealedOverhead+32),
+		},
+	})
+	return address
+}
+
+func TestSecondaryMayHostCustomersZone(t *testing.T) {
+	f := newFaultyDNS(t, "delegated")
+	address := f.addSecondary("backup1")
+	views := f.views[f.domain(0).Name]
+	for i := range views {
+		views[i].Server = fmt.Sprintf("ns%d.provider.test./%s", i, address)
+	}
+	if problems := f.verify().Problems(); !problems.CanSend() {
+		t.Errorf("problems = %v, want none that stops mail", problems)
+	}
+}
+
 // authd answers for an inner zone whichever NS records lead there, so those must name its tenant.
 // The successor's domain stays pending here, as it does beside an extra NS record, so it displaces
 // nothing.
 func TestInnerZoneIsLostWithItsDelegation(t *testing.T) {
 	for _, c := range []struct {
-		name                                 string
-		omitsID, usesSecondary, deletesOuter bool
+		name                                              string
+		omitsID, usesOwnName, usesSecondary, deletesOuter bool
 	}{
 		{name: "another tenant's ID"},
 		{name: "another tenant's ID, outer domain deleted", deletesOuter: true},
 		{name: "no ID", omitsID: true},
 		{name: "no ID, outer domain deleted", omitsID: true, deletesOuter: true},
 		{name: "no ID, a secondary", omitsID: true, usesSecondary: true},
+		{name: "the customer's name for a server", omitsID: true, usesOwnName: true},
+		{name: "the customer's name, outer domain deleted", omitsID: true, usesOwnName: true, deletesOuter: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFaultyDNS(t, "delegated")
@@ -353,25 +382,24 @@ func TestInnerZoneIsLostWithItsDelegation(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			f.mustApply(platform.PutSecondary{
-				Name:      "backup1",
-				Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")},
-				Secret: &nodes.Secret{
-					Name:   platform.SecondarySecretName("backup1"),
-					Sealed: make([]byte, keys.SealedOverhead+32),
-				},
-			})
+			secondary := f.addSecondary("backup1")
 			outer, inner := f.domain(0), f.domain(2)
 			newRecords := f.domain(1).CustomerRecords()
 			f.publish(inner.CustomerRecords())
 			for i := range newRecords {
+				server, _ := f.st.PlatformConfig().NameServer(newRecords[i].Target.Parent().FirstLabel())
+				address := server.Addresses[0]
 				if c.omitsID {
 					newRecords[i].Target = newRecords[i].Target.Parent()
 				}
 				if c.usesSecondary {
 					newRecords[i].Target, _ = newRecords[i].Target.Parent().Child("backup1")
+					address = secondary
 				}
-				f.views[inner.Name][i].Server = newRecords[i].Target.String() + "/192.0.2.53"
+				if c.usesOwnName {
+					newRecords[i].Target = mustName(fmt.Sprintf("dns%d.bank.test", i))
+				}
+				f.views[inner.Name][i].Server = newRecords[i].Target.String() + "/" + address.String()
 			}
 			checkInner := func() *state.Domain {
 				check, err := dnscheck.Check(t.Context(), f, f.st, f.domain(2), state.ID{})

@@ -84,7 +84,7 @@ func firstProviderServerNumber(z dnsdata.Name) (first int) {
 	return sum & 0xffff % numFakeProviders * 2
 }
 
-func fakeNameServerName(n int) string { return fmt.Sprintf("ns%d.host.test./192.0.2.%d", n, n+1) }
+func fakeNameServerName(n int) string { return fmt.Sprintf("ns%d.host.test./203.0.113.%d", n, n+1) }
 
 // Trace implements dnscheck.Prober.
 func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]dnsprobe.Trace, error) {

@@ -30,7 +30,7 @@ type customerZones map[string]string
 
 func (z customerZones) exchange(_ context.Context, proto string, query *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
 	records := []string{". SOA a.root. h.root. 1 3600 600 86400 60",
-		"ns.host.example. A 192.0.2.53", "kiki.ns.cloudflare.com. A 192.0.2.54"}
+		"ns.host.example. A 192.0.2.63", "kiki.ns.cloudflare.com. A 192.0.2.64"}
 	for apex, text := range z {
 		server := "ns.host.example."
 		if strings.HasPrefix(apex, "shoes") {
