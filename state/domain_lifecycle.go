@@ -224,7 +224,8 @@ func (w *writer) checkNewDomain(c AddDomain) *apply.Rejection {
 			"%s already exists in tenant %s as domain %s", apply.QuoteName(c.Name), apply.Quote(c.Tenant), other.ID)
 	}
 	if w.isNameFull(c.Name) {
-		return apply.Conflict("domain", "%s has been verified in too many domains: at most %d are allowed",
+		return apply.Conflict("domain",
+			"%s has been verified in too many domains: at most %d are allowed, so have the operator purge a lost one",
 			apply.QuoteName(c.Name), maxDomainsPerName)
 	}
 	return nil
