@@ -373,7 +373,7 @@ func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, t
 		}
 	}
 	elapsed := time.Since(start) - providerTime
-	printed := out.String()
+	printed := slowJoinHintPattern.ReplaceAllString(out.String(), "")
 	if env.systemdMachines == nil {
 		printed = systemdDifferencePattern.ReplaceAllString(printed, "")
 		line.wantOutput = systemdDifferencePattern.ReplaceAllString(line.wantOutput, "")
@@ -390,6 +390,9 @@ func awaitFirstKeyScript(domain string) string {
 	return "authd domain verify " + domain + " ||\n" +
 		"while authd domain show " + domain + " | grep 'Status: waiting'; do sleep 1; done"
 }
+
+// slowJoinHintPattern matches the output that depends on the machine's speed.
+var slowJoinHintPattern = regexp.MustCompile(`Still waiting for the cluster's data\. .*`)
 
 // systemdDifferencePattern matches the output that depends on whether systemd runs.
 var systemdDifferencePattern = regexp.MustCompile(`(Without systemd,|Nightly backups) .*`)
