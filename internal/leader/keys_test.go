@@ -26,6 +26,7 @@ import (
 type keyTest struct {
 	*fakeNode
 	term       *term
+	stopJobs   func()
 	nodeDown   atomic.Bool
 	keyDelay   atomic.Int64 // a time.Duration
 	badKeys    atomic.Bool  // makes the state machine reject new keys
@@ -66,17 +67,26 @@ func withKeyJobs(t *testing.T, test func(*testing.T, *keyTest)) {
 		n.apply(platform.PutPool{ID: "default", Spec: spec})
 		tm := l.term.Load()
 		k := &keyTest{fakeNode: n, term: tm}
-		ctx, cancel := context.WithCancel(t.Context())
-		defer tm.wg.Wait()
-		defer cancel()
-		tm.ctx = ctx
 		tm.Keyring = k
 		tm.Serving = k
-		tm.repeat(tm.keyJob.takeSteps)
-		tm.repeat(tm.keyJob.publishKeys)
-		tm.repeat(tm.watermarkJob.record)
+		k.startJobs(t.Context())
+		defer func() { k.stopJobs() }()
 		test(t, k)
 	})
+}
+
+// startJobs runs the jobs until k.stopJobs is called. Their settings must not change meanwhile.
+func (k *keyTest) startJobs(ctx context.Context) {
+	tm := k.term
+	ctx, cancel := context.WithCancel(ctx)
+	tm.ctx = ctx
+	k.stopJobs = func() {
+		cancel()
+		tm.wg.Wait()
+	}
+	tm.repeat(tm.keyJob.takeSteps)
+	tm.repeat(tm.keyJob.publishKeys)
+	tm.repeat(tm.watermarkJob.record)
 }
 
 // add adds a verified domain. Tenants whose names differ only in a number share a registered domain.
@@ -163,10 +173,11 @@ func TestOldKeyIsRevokedAfter22DaysDespiteSilentSigner(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		k.apply(state.RequestRotation{Domain: id})
 		time.Sleep(time.Minute)
-		synctest.Wait()
 		// From now on, the leader must wake up for the revocation by itself.
+		k.stopJobs()
 		k.term.MaxRoundInterval = 24 * time.Hour
 		k.changeSignalInterval = 24 * time.Hour
+		k.startJobs(t.Context())
 		time.Sleep(22*24*time.Hour - 2*time.Minute)
 		if !k.hasStage(id, keys.Retired) {
 			t.Error("the old key is not retired a minute before 22 days have passed")
