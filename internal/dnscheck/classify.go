@@ -110,7 +110,7 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 		case isOther:
 			vote = classification{isInconclusive: true}
 			successor = other.ID
-		case c.isServerWithoutID(server) && !c.hasOuterDelegation():
+		case c.isServerWithoutID(server, c.traces[questionFor(r)].Zone) && !c.hasOuterDelegation():
 			lacksID = true
 			continue
 		}
@@ -144,23 +144,35 @@ func (c *checker) otherTenantsDomainOf(server string) (*state.Domain, bool) {
 	return d, ok && d.Tenant != c.domain.Tenant
 }
 
-// isServerWithoutID reports whether server is one of authd's name servers or secondaries under its
-// plain name, such as ns1 in a platform zone, or a name server under a name of the customer's.
-func (c *checker) isServerWithoutID(server string) bool {
+// isServerWithoutID reports whether server, which answers for the zone apex, is one of authd's name
+// servers or secondaries under a name without an ID: a plain one such as ns1 in a platform zone, or
+// one of the customer's.
+func (c *checker) isServerWithoutID(server string, apex dnsdata.Name) bool {
 	name := parseNameOrEmpty(serverHost(server))
 	if !c.isPlatformName(name) {
-		// A secondary's address says nothing, because it may host the customer's zones too.
-		hasAddress := func(a netip.Addr) bool { return strings.HasSuffix(server, "/"+a.String()) }
-		for s := range c.st.PlatformConfig().NameServers() {
-			if slices.ContainsFunc(s.Addresses, hasAddress) {
-				return true
-			}
-		}
-		return false
+		return c.hasAuthdAddress(server, apex)
 	}
 	_, isNameServer := c.st.PlatformConfig().NameServer(name.FirstLabel())
 	_, isSecondary := c.st.PlatformConfig().Secondary(name.FirstLabel())
 	return (isNameServer || isSecondary) && slices.Contains(c.platformZones, name.Parent())
+}
+
+// hasAuthdAddress reports whether the address of server is that of a name server or a secondary. A
+// secondary may host the customer's zones too, so it counts only for a zone of the domain's tenant.
+func (c *checker) hasAuthdAddress(server string, apex dnsdata.Name) bool {
+	var addresses []netip.Addr
+	for s := range c.st.PlatformConfig().NameServers() {
+		addresses = append(addresses, s.Addresses...)
+	}
+	wasDelegated := func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated && !d.IsClaim() }
+	if slices.ContainsFunc(c.st.TenantDomainsNamed(c.domain.Tenant, apex), wasDelegated) {
+		for s := range c.st.PlatformConfig().Secondaries() {
+			if s.ServesDelegatedZones {
+				addresses = append(addresses, s.Addresses...)
+			}
+		}
+	}
+	return slices.ContainsFunc(addresses, func(a netip.Addr) bool { return strings.HasSuffix(server, "/"+a.String()) })
 }
 
 // hasOuterDelegation reports whether the customer still delegates a zone above the domain to its

@@ -347,6 +347,9 @@ func (f *faultyDNS) addSecondary(name string) netip.Addr {
 func TestSecondaryMayHostCustomersZone(t *testing.T) {
 	f := newFaultyDNS(t, "delegated")
 	address := f.addSecondary("backup1")
+	if err := f.addDomain([]string{"bank.test", "delegated", "shop"}); err != nil { // which stays pending
+		t.Fatal(err)
+	}
 	views := f.views[f.domain(0).Name]
 	for i := range views {
 		views[i].Server = fmt.Sprintf("ns%d.provider.test./%s", i, address)
@@ -371,6 +374,7 @@ func TestInnerZoneIsLostWithItsDelegation(t *testing.T) {
 		{name: "no ID, a secondary", omitsID: true, usesSecondary: true},
 		{name: "the customer's name for a server", omitsID: true, usesOwnName: true},
 		{name: "the customer's name, outer domain deleted", omitsID: true, usesOwnName: true, deletesOuter: true},
+		{name: "the customer's name for a secondary", omitsID: true, usesOwnName: true, usesSecondary: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFaultyDNS(t, "delegated")
@@ -402,6 +406,8 @@ func TestInnerZoneIsLostWithItsDelegation(t *testing.T) {
 				f.views[inner.Name][i].Server = newRecords[i].Target.String() + "/" + address.String()
 			}
 			checkInner := func() *state.Domain {
+				defer func(apex dnsdata.Name) { f.apex = apex }(f.apex)
+				f.apex = outer.Name
 				check, err := dnscheck.Check(t.Context(), f, f.st, f.domain(2), state.ID{})
 				if err != nil {
 					t.Fatal(err)
