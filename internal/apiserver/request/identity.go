@@ -120,9 +120,7 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	// No key changes without a log entry.
 	isExpiredSigner := ok && t.Role == accounts.RoleSigner && t.IsExpired(st.Time())
 	if isExpiredSigner || !ok && st.Accounts().IsRevokedSigner(hash) {
-		p := unauthorizedError("the token was revoked or has expired: delete its keys, and get a new one")
-		p.Code = api.CodeTokenRevoked
-		return Identity{}, p
+		return Identity{}, tokenRevokedError()
 	}
 	if !ok || !isTokenUsable(t, source, now) {
 		return Identity{}, Unauthorized()
@@ -137,12 +135,16 @@ func localRoot() Identity {
 
 // Reauthenticate replaces the request's state with st, and returns an error if the token is no
 // longer valid in it. A client can delay its request body, so the first authentication may be old.
-func (r *Request) Reauthenticate(st state.State, now time.Time) error {
+func (r *Request) Reauthenticate(st state.State, now time.Time) *Error {
+	isNewer := st.Index() > r.State.Index()
 	r.State = st
 	if r.Caller.Token == nil {
 		return nil
 	}
 	token, ok := st.Accounts().TokenByHash(r.Caller.Token.Hash)
+	if !ok && isNewer && r.Caller.Role == accounts.RoleSigner {
+		return tokenRevokedError() // even if it was revoked with more tokens than are remembered
+	}
 	if !ok || !isTokenUsable(token, r.Caller.ClientAddr, now) {
 		return Unauthorized()
 	}
@@ -153,6 +155,12 @@ func (r *Request) Reauthenticate(st state.State, now time.Time) error {
 func Unauthorized() *Error {
 	return unauthorizedError("invalid token or setup link: it is unknown, expired, " +
 		"revoked or not allowed from your IP address. Ask the operator for a new one")
+}
+
+func tokenRevokedError() *Error {
+	p := unauthorizedError("the token was revoked or has expired: delete its keys, and get a new one")
+	p.Code = api.CodeTokenRevoked
+	return p
 }
 
 func unauthorizedError(detail string) *Error {

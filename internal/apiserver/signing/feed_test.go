@@ -1,6 +1,7 @@
 package signing_test
 
 import (
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -373,6 +374,30 @@ func TestFeedLongPollWaitsForChange(t *testing.T) {
 	time.AfterFunc(10*time.Millisecond, env.Handler.EndLongPolls)
 	if resp := f.get(f.cursor, "wait=20"); resp.Code != http.StatusOK {
 		t.Errorf("long poll during shutdown = %d %s, want 200", resp.Code, resp.Body)
+	}
+}
+
+// A thief can add more tokens than are remembered after a revocation. A mail server that took the
+// refusal for a fault would go on signing with the stolen keys.
+func TestLongPollReportsRevocationOfForgottenToken(t *testing.T) {
+	env := newTestEnv(t)
+	f := env.newFeedClient(tenantToken)
+	f.catchUp()
+	env.OnWaitApplied = func() {
+		env.OnWaitApplied = nil
+		for i := range accounts.MaxRememberedRevokedTokens {
+			id := fmt.Sprint("thief", i)
+			token := accounts.AccessToken{ID: id, Hash: sha256.Sum256([]byte(id)), Role: accounts.RoleSigner}
+			env.MustApply(accounts.AddAccessToken{Token: token})
+			env.MustApply(accounts.MarkTokenPolling{ID: id})
+		}
+		env.MustApply(accounts.RevokeAccessToken{ID: "thief0", CreatedSince: 1})
+	}
+	if resp := f.get(f.cursor, "wait=20"); !strings.Contains(resp.Body.String(), api.CodeTokenRevoked) {
+		t.Errorf("long poll = %d %s, want token_revoked", resp.Code, resp.Body)
+	}
+	if env.State().Accounts().IsRevokedSigner(sha256.Sum256([]byte(f.token))) {
+		t.Error("the token is remembered, so the test proves nothing")
 	}
 }
 

@@ -73,8 +73,8 @@ func (a *API) newLease(ctx context.Context) (api.Lease, *request.Error) {
 	defer cancel()
 	caughtUpAt := a.Replica.LastCaughtUp(ctx) // before the state, which is then at least as new
 	st := a.Replica.State()
-	if req.Reauthenticate(st, a.Now()) != nil {
-		return api.Lease{}, request.Unauthorized()
+	if err := req.Reauthenticate(st, a.Now()); err != nil {
+		return api.Lease{}, err
 	}
 	age := int64(time.Since(caughtUpAt) / time.Second)
 	if age > maxUnrefinedAge {
