@@ -137,6 +137,14 @@ func (h *MailHost) startMilterWithPostfix() {
 	h.startPostfix("inet:" + h.Address + ":8891")
 }
 
+// openDKIMScript starts OpenDKIM again after a crash, as Debian's service does. Version 2.11.0 can
+// crash if connections arrive while it reloads.
+const openDKIMScript = `while :; do
+    opendkim -f; status=$?
+    [ $status -gt 128 ] || exit $status
+    echo "OpenDKIM died of signal $((status - 128))"; sleep 0.1
+done`
+
 // startOpenDKIMWithPostfix starts examples/keyfiles, OpenDKIM and Postfix, as the example's README
 // says. The example takes the place of the agent, and shares the paths of its token and CA.
 func (h *MailHost) startOpenDKIMWithPostfix() {
@@ -164,7 +172,7 @@ func (h *MailHost) startOpenDKIMWithPostfix() {
 	}
 	h.WriteHostFile("/etc/opendkim.conf", string(config)+
 		guidetest.ReplaceOnce(h.T, example("# /etc/opendkim.conf"), "@127.0.0.1", "@"+h.Address))
-	h.externalMilter = h.Start("opendkim-"+h.name(), h.Command("opendkim", "-f"))
+	h.externalMilter = h.Start("opendkim-"+h.name(), h.Command("sh", "-c", openDKIMScript))
 	h.startPostfix("inet:" + h.Address + ":8891")
 	h.Eventually(Timeout, "OpenDKIM to load its table", func() error {
 		c, err := net.Dial("tcp", h.Address+":8891")
