@@ -5,8 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -200,22 +198,6 @@ func TestStoppingNodeLogsRemainingEvents(t *testing.T) {
 			c.stop("node-1")
 			r.check(t, "node-1", n.State())
 		})
-	}
-}
-
-// An operator who goes back to v0.11.0 moves only the set-aside directory's contents back.
-func TestDirectoriesOfV011AreSetAside(t *testing.T) {
-	dir := t.TempDir()
-	names := []string{"audit", "reads"}
-	for _, name := range names {
-		must(t, os.Mkdir(filepath.Join(dir, name), 0o700))
-	}
-	aside, err := SetNodeAside(dir)
-	must(t, err)
-	for _, name := range names {
-		if _, err := os.Stat(filepath.Join(aside, name)); err != nil {
-			t.Errorf("SetNodeAside did not move %s: %v", name, err)
-		}
 	}
 }
 

@@ -122,9 +122,7 @@ func HasStore(dir string) bool { return disk.HasStore(dir) }
 // node's data and the extra files to the returned directory.
 func SetNodeAside(dir string, extra ...string) (string, error) {
 	path := disk.NewSetAsidePath(dir, time.Now())
-	// v0.11.0 has the two directories, and needs them if the operator goes back.
-	extra = append(extra, CAFileName, "audit", "reads")
-	if err := disk.MoveStore(dir, path, extra...); err != nil {
+	if err := disk.MoveStore(dir, path, append(extra, CAFileName)...); err != nil {
 		return "", fmt.Errorf("moving the data to %s: %w", path, err)
 	}
 	return path, setDataAside(dir, path)

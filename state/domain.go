@@ -90,9 +90,10 @@ type Domain struct {
 	AllowApexDelegation bool
 	// Imported is set if an admin's import added the domain, and not a customer's sign-up.
 	Imported bool
-	// OldLinksEnded is set if v0.11.0 had ended the domain's setup links, which must stay invalid.
-	OldLinksEnded bool
-	CreatedAt     int64
+	// LinkVariant changes the signature of the domain's setup links, so that links which were ended
+	// stay invalid. No command sets it, but data of storage version 4 may have it.
+	LinkVariant bool
+	CreatedAt   int64
 	// VerifiedAt is when the customer's DNS first pointed to the domain. It is 0 if that never
 	// happened, if another tenant's zone displaced the domain, or if it was scheduled for deletion
 	// while lost.

@@ -605,7 +605,7 @@ func (w *writer) changeMode(c ChangeMode) Result {
 		if d.State == DomainPending {
 			d.DeleteAt = old.DeleteAt
 		}
-		d.OldLinksEnded = old.OldLinksEnded
+		d.LinkVariant = old.LinkVariant
 		d.Serial = max(d.Serial, old.Serial+1)
 		d.ScopeLimitLabelCount = min(old.ScopeLimitLabelCount, uint8(d.Name.NumLabels())) // it may be shorter now
 		r = w.insertDomain(d, add)

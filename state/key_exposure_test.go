@@ -39,50 +39,6 @@ func TestTheftOfDeletedTenantsToken(t *testing.T) {
 	}
 }
 
-// The backup was saved before the emergency had marked a key. Only a token without limits could get
-// the imported one.
-func TestOldBackupContinuesEmergencyForTokens(t *testing.T) {
-	type token = accounts.AccessToken
-	pools := []string{"default"}
-	for _, tt := range []struct {
-		stolen   []token
-		wantGone string
-	}{
-		{[]token{{}}, "acme zeta imported"},
-		{[]token{{Tenant: "acme"}, {}}, "acme zeta imported"},
-		{[]token{{Tenant: "acme"}}, "acme"},
-		{[]token{{Tenant: "acme"}, {Tenant: "acme", OldPools: pools}}, "acme"},
-		{[]token{{Tenant: "acme"}, {Tenant: "zeta"}, {Tenant: "acme"}}, "acme zeta"},
-		{[]token{{OldPools: pools}}, "acme zeta"},
-		{[]token{{Tenant: "acme"}, {OldPools: pools}}, "acme zeta"},
-	} {
-		f := newFixture(t)
-		f.verifyDomain(f.mustApply(newImport(1, "acme", "SHARED")).ID)
-		f.mustApply(newAddDomain(testID(2), "send.acme.test", zone.ModeDelegated, "acme"))
-		f.mustApply(newAddDomain(testID(3), "send.zeta.test", zone.ModeDelegated, "zeta"))
-		payloads := map[ID]string{}
-		for d := range f.st.Domains(ID{}) {
-			payloads[d.ID] = f.signingKey(d.ID).Key.Payload
-		}
-		spec := rotationOfAll(LeakSigned)
-		spec.OldToken = &oldStolenToken{Token: tt.stolen[0]}
-		for _, other := range tt.stolen[1:] {
-			spec.OldOtherTokens = append(spec.OldOtherTokens, oldStolenToken{Token: other})
-		}
-		f.startRotation(spec)
-		f.reloadFromSnapshot()
-		if r := f.st.Rotations()[0]; r.OldToken != nil || r.OldOtherTokens != nil {
-			t.Errorf("the loaded emergency still has tokens: %+v", r)
-		}
-		f.runFor(4 * hour)
-		for name, id := range map[string]ID{"imported": testID(1), "acme": testID(2), "zeta": testID(3)} {
-			if isGone := !f.servesText(id, payloads[id]+`"`); isGone != strings.Contains(tt.wantGone, name) {
-				t.Errorf("tokens %+v: the key %q is gone = %t, want only %s", tt.stolen, name, isGone, tt.wantGone)
-			}
-		}
-	}
-}
-
 // A thief fetches every key that a token reaches during a random history. Whenever the theft is
 // reported, DNS must in the end serve none of its keys. Seeds count up from AUTHD_SEED.
 func TestReportedTheftEndsEveryFetchedKey(t *testing.T) {

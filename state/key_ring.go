@@ -400,10 +400,6 @@ type Watermarks struct {
 	Servers       keys.Watermark `cbor:"1,keyasint,omitempty"`
 	FastestServer keys.Watermark `cbor:"2,keyasint,omitempty"`
 	LastPublished keys.Time      `cbor:"4,keyasint,omitempty"` // when a standby last began to wait
-
-	// Only a backup of v0.11.0 has these fields, and loading clears them.
-	OldSigners     keys.Watermark `cbor:"3,keyasint,omitempty"`
-	OldLastRetired keys.Time      `cbor:"5,keyasint,omitempty"`
 }
 
 // Watermarks returns the cluster's watermarks. The caller must not modify them.

@@ -6,8 +6,10 @@ import (
 
 	"authd/api"
 	"authd/keys"
+	"authd/state/accounts"
 	"authd/state/apply"
 	"authd/state/health"
+	"authd/zone/dnsdata"
 )
 
 // A Rotation is an order to replace the keys of a set of domains. It moves no key. A cursor visits
@@ -41,7 +43,7 @@ type RotationSpec struct {
 	// StopSigning retires leaked keys at once, even if mail must then wait for their successors.
 	StopSigning bool `cbor:"4,keyasint,omitempty"`
 
-	// Only a backup of v0.11.0 has these fields, and loading clears them.
+	// These fields are unused. They stay because the commands of storage version 4 declare them.
 	OldToken       *oldStolenToken  `cbor:"5,keyasint,omitempty"`
 	OldOtherTokens []oldStolenToken `cbor:"6,keyasint,omitzero"`
 }
@@ -58,7 +60,7 @@ type RotationScope struct {
 	// Key selects every domain that has a leaked key, or a copy of it.
 	Key health.KeyHash `cbor:"6,keyasint,omitempty"`
 
-	// Only a backup of v0.11.0 has this field, and loading clears it.
+	// This field is unused. It stays because the commands of storage version 4 declare it.
 	OldKey string `cbor:"5,keyasint,omitempty"`
 }
 
@@ -456,7 +458,7 @@ func (l *rotationList) makeRoom(isEmergency bool) *apply.Rejection {
 		const format = "%d planned rotations are in progress, which is the limit: wait for one to finish, or cancel one"
 		return apply.Conflict("", format, planned)
 	}
-	if len(*l) < maxStoredRotations {
+	if len(*l) < MaxStoredRotations {
 		return nil
 	}
 	i := slices.IndexFunc(*l, func(r *Rotation) bool { return r.FinishedAt != 0 })
@@ -481,7 +483,7 @@ func (CancelRotation) Code() apply.Code { return 54 }
 func (w *writer) cancelRotation(c CancelRotation) Result {
 	switch r := w.rotations.find(c.ID); {
 	case r == nil:
-		return rejected(apply.NotFound("id", "no rotation %s: only the last %d are retained", c.ID, maxStoredRotations))
+		return rejected(apply.NotFound("id", "no rotation %s: only the last %d are retained", c.ID, MaxStoredRotations))
 	case r.IsEmergency():
 		const format = "rotation %s is an emergency, which cannot be canceled, because its keys stay stolen"
 		return rejected(apply.Conflict("id", format, c.ID))
@@ -592,4 +594,9 @@ func (w *writer) finishRotations() {
 			w.emitRotation(api.EventRotationFinished, r)
 		}
 	}
+}
+
+type oldStolenToken struct {
+	Token            accounts.AccessToken `cbor:"1,keyasint"`
+	CosigningDomains []dnsdata.Name       `cbor:"2,keyasint,omitempty"`
 }

@@ -417,11 +417,11 @@ func TestThereIsAlwaysRoomForAnEmergency(t *testing.T) {
 		f.startRotation(rotationOfAll(LeakNone))
 	}
 	f.mustReject(StartRotation{testID(99), rotationOfAll(LeakNone)}, apply.KindConflict, "", "cancel one")
-	for range maxStoredRotations {
+	for range MaxStoredRotations {
 		f.startRotation(emergencyFor(testID(1), LeakAll))
 	}
-	if n := len(f.st.Rotations()); n != maxStoredRotations {
-		t.Errorf("%d rotations are stored, want %d", n, maxStoredRotations)
+	if n := len(f.st.Rotations()); n != MaxStoredRotations {
+		t.Errorf("%d rotations are stored, want %d", n, MaxStoredRotations)
 	}
 	f.checkInvariants()
 }

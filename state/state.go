@@ -300,9 +300,9 @@ const (
 	MaxDomainRRsets      = 1000
 	maxDomainRecordBytes = 256 << 10
 
-	// maxStoredRotations limits the rotations that are stored. The limit for unfinished planned ones
+	// MaxStoredRotations limits the rotations that are stored. The limit for unfinished planned ones
 	// leaves room for emergencies.
-	maxStoredRotations  = 64
+	MaxStoredRotations  = 64
 	maxPlannedRotations = 16
 	// maxRotationDomainList limits the explicit list of domains in a rotation, which is stored at 16
 	// bytes for each.

@@ -38,7 +38,7 @@ func TestDocumentedLimitsMatchCode(t *testing.T) {
 		"A domain's own records":                                   MaxDomainRRsets,
 		"Access tokens":                                            accounts.MaxTokens,
 		"Webhooks":                                                 accounts.MaxWebhooks,
-		"Rotations of many domains at once":                        maxStoredRotations,
+		"Rotations of many domains at once":                        MaxStoredRotations,
 		"Entries that `authd audit list` shows":                    audit.MaxEvents,
 		"Values with one name and type, which count as one record": apply.MaxRecordsPerRRset,
 	} {

@@ -108,9 +108,8 @@ func BenchmarkChecksum(b *testing.B) {
 // outsideChecksum lists the fields that do not affect the checksum by themselves, with the reason.
 // An entry also covers all fields below it.
 var outsideChecksum = map[string]string{
-	"snapshotCore.Audit":                   "it is derived from the events; see TestChecksumDistinguishesStates",
-	"snapshotCore.Nodes.OldKeyAccessHeads": "loading drops it",
-	"snapshotCore.Settings.Settings":       "it is stored in PlatformConfig",
+	"snapshotCore.Audit":             "it is derived from the events; see TestChecksumDistinguishesStates",
+	"snapshotCore.Settings.Settings": "it is stored in PlatformConfig",
 
 	"Domain.CustomerNames.DKIMSelectors":  "it is derived from the rings",
 	"Domain.Rings.Ring.Slots.Key.Payload": "it is stored in Answers, unless the slot is an extra one",
@@ -156,7 +155,7 @@ var outsideETag = map[string]string{
 	"Domain.PurchasedDomain":             fixedAtCreation,
 	"Domain.AllowApexDelegation":         fixedAtCreation,
 	"Domain.Imported":                    fixedAtCreation,
-	"Domain.OldLinksEnded":               fixedAtCreation,
+	"Domain.LinkVariant":                 fixedAtCreation,
 	"Domain.CreatedAt":                   fixedAtCreation,
 	"Domain.CustomerNames.DKIMSelectors": followsMode,
 	"Domain.Servers":                     followsMode,

@@ -66,11 +66,7 @@ func (c *domainCodec) domain(d *Domain) {
 	}
 	c.health(d)
 	c.time(&d.LeakCachedUntil)
-	if c.formatVersion <= lastDomainFormatOfV011 {
-		d.PoolChangedAt = c.oldPoolChange()
-	} else {
-		c.keyTime(&d.PoolChangedAt)
-	}
+	c.keyTime(&d.PoolChangedAt)
 	c.keys(d)
 	c.dnsNames(d)
 	c.rrsets(&d.Records)
@@ -130,9 +126,7 @@ func (c *domainCodec) keys(d *Domain) {
 	}
 	c.keyTime(&d.exposedSince)
 	for q := range NumQueues {
-		if q < QueueFirstKey || c.formatVersion >= 2 {
-			c.keyTime(&d.due[q])
-		}
+		c.keyTime(&d.due[q])
 	}
 }
 
@@ -196,16 +190,15 @@ func (d *Domain) validRings() bool {
 func (c *domainCodec) basicFields(d *Domain) {
 	c.formatVersion = domainFormatVersion
 	c.byte(&c.formatVersion)
-	if (c.formatVersion == 0 || c.formatVersion > domainFormatVersion) && c.err == nil {
-		c.err = incompatibleReleaseError("unsupported format version %d, want at most %d",
-			c.formatVersion, domainFormatVersion)
+	if c.formatVersion != domainFormatVersion && c.err == nil {
+		c.err = incompatibleReleaseError("unsupported format version %d, want %d", c.formatVersion, domainFormatVersion)
 		c.in = ""
 		return
 	}
 	c.byte((*byte)(&d.Mode))
 	c.byte((*byte)(&d.State))
-	// The fourth flag must not be used again, because backups may have it set.
-	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported, new(bool), &d.isUnused, &d.OldLinksEnded)
+	// The fourth flag is unused.
+	c.flags(&d.AllowApexDelegation, &d.wasVerified, &d.Imported, new(bool), &d.isUnused, &d.LinkVariant)
 	c.string((*string)(&d.Name))
 	for _, suffix := range [...]*dnsdata.Name{&d.RegisteredDomain, &d.PurchasedDomain} {
 		// Both are suffixes of the name, so only their lengths are stored.
@@ -225,14 +218,11 @@ func (c *domainCodec) basicFields(d *Domain) {
 func (c *domainCodec) lifecycle(d *Domain) {
 	c.string(&d.DMARC)
 	c.uint32(&d.Serial)
-	c.oldLinkGeneration(d)
 	c.time(&d.CreatedAt)
 	c.time(&d.VerifiedAt)
 	c.time(&d.DeletingSince)
 	c.time(&d.DeleteAt)
-	if c.formatVersion >= 2 {
-		c.time(&d.linksExpireAt)
-	}
+	c.time(&d.linksExpireAt)
 }
 
 // dnsNames encodes or decodes the names of d in the platform zones and, in CNAME mode, in the
@@ -251,11 +241,9 @@ func (c *domainCodec) dnsNames(d *Domain) {
 	for i := range targets {
 		c.target(&targets[i], d.slotLabelAt(i), platform.DKIMSubtreeLabel)
 	}
-	if d.Mode == zone.ModeCNAME || c.formatVersion >= 2 {
-		c.string(&d.CustomerNames.Bounce)
-		c.string(&d.CustomerNames.Tracking)
-	}
-	for i := 0; i < len(d.hosts) && c.formatVersion >= 3; i++ {
+	c.string(&d.CustomerNames.Bounce)
+	c.string(&d.CustomerNames.Tracking)
+	for i := range d.hosts {
 		h := &d.hosts[i]
 		c.byte((*byte)(&h.use))
 		c.flags(&h.isRenamed)

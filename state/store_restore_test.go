@@ -200,7 +200,7 @@ func TestRestoreAdvancesSerialAfterPoolMoves(t *testing.T) {
 	}
 	f := newFixture(t)
 	f.verifyDomain(f.addDelegatedDomain(1, "send.customer.example", "acme"))
-	f.st = mustRestore(t, f.st, f.now) // as in an upgrade from v0.11.0
+	f.st = mustRestore(t, f.st, f.now)
 	explore(*f, []State{f.st}, "")
 }
 
@@ -268,5 +268,22 @@ func TestFirstKeyWaitsFromRestore(t *testing.T) {
 					mode, delay, got, want)
 			}
 		}
+	}
+}
+
+func TestLinkVariantIsKept(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	id := f.addDelegatedDomain(1, "send.customer.test", "acme")
+	w := f.st.fork()
+	w.editDomain(id, func(_, d *Domain) Result {
+		d.LinkVariant = true
+		return resultChanged
+	})
+	f.st = w.State
+	f.mustApply(ChangeMode{id, zone.ModeCNAME})
+	f.reloadFromSnapshot()
+	f.st = mustRestore(t, f.st, f.now)
+	if !f.domain(id).LinkVariant {
+		t.Error("after a change of mode, a restart and a restore, LinkVariant = false, want true")
 	}
 }

@@ -73,8 +73,6 @@ const (
 	sectionAudit             = 10 // the retained events
 	sectionIdempotentResults = 11 // cached results of idempotent requests
 	sectionRotations         = 12
-	_                        = 13
-	_                        = 14
 	sectionEnd               = 255
 )
 
@@ -274,8 +272,7 @@ func (sw *snapshotWriter) writeTrailer() {
 
 // ReadUntrustedSnapshot reads a snapshot from an untrusted source, written by this or an earlier
 // release. It renders every answer again, so that DNS serves nothing that [zone.Render] would not
-// produce. It fails on any corruption, and returns no partial state. The result has at least
-// [MinStorageVersion].
+// produce. It fails on any corruption, and returns no partial state.
 func ReadUntrustedSnapshot(r io.Reader) (State, error) {
 	return readState(&snapshotReader{rerender: true, shareMemoryWith: Empty()}, r)
 }
@@ -319,17 +316,9 @@ func (r *snapshotReader) readTables() (*writer, error) {
 	if w.State.StorageVersion() != r.version {
 		return nil, fmt.Errorf("storage version in the header does not match the data: %w", apply.ErrCorrupt)
 	}
-	if r.version.Number == storageVersionOfV011 {
-		if err := w.convertFromV011(); err != nil {
-			return nil, err
-		}
-	}
 	indexes, next, err := r.readDomains(w, next)
 	if err != nil {
 		return nil, err
-	}
-	for _, key := range indexes.oldLeakedKeys {
-		w.tombstones.addName(keyTombstone(key))
 	}
 	indexing := indexes.startIndexing(w)
 	err = r.readSectionsAfterDomains(w, next)
@@ -350,11 +339,7 @@ func (r *snapshotReader) readHeader() error {
 		return err
 	}
 	version, err := SnapshotStorageVersion(head)
-	switch {
-	case err != nil:
-	case r.rerender && version.Number < MinStorageVersion.Number:
-		err = checkOldBackup(version)
-	default:
+	if err == nil {
 		err = version.Check()
 	}
 	if err != nil {
@@ -609,9 +594,6 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 			case sectionRotations:
 				return decodeObject(item, w.loadRotation)
 			}
-			if isObsoleteSection(r.version, f.section) {
-				return nil
-			}
 			return errUnknownSection
 		})
 		if err != nil {
@@ -628,11 +610,10 @@ func (r *snapshotReader) readSectionsAfterDomains(w *writer, f snapshotFrame) er
 }
 
 func (w *writer) loadRotation(r Rotation) bool {
-	r.convertOldTokens()
-	r.Scope.convertOldKey()
 	isNew := r.ID != ID{} && w.rotations.find(r.ID) == nil
 	w.rotations = append(w.rotations, &r)
-	return isNew && r.Leak <= LeakGenerated && len(w.rotations) <= maxRotationsInSnapshot
+	// Storage version 4 allows twice as many as commands can add, and the list never shrinks.
+	return isNew && r.Leak <= LeakGenerated && len(w.rotations) <= 2*MaxStoredRotations
 }
 
 func (c *idempotencyCache) load(v snapshotIdempotentResult) bool {

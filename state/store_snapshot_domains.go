@@ -31,7 +31,6 @@ type indexBuilder struct {
 	counts   map[counter]int
 	checksum apply.Checksum // of the stored domains
 
-	oldLeakedKeys []health.KeyHash // see addOldLeakedKeys
 }
 
 // A frameDecodeJob is a frame to decode, with the channel for its result.
@@ -165,9 +164,6 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 		return r, err
 	}
 	dec.metadataBuf = d.appendTo(dec.metadataBuf[:0])
-	if r.encodedFields[len(d.ID)] <= lastDomainFormatOfV011 {
-		r.encodedFields = string(dec.metadataBuf)
-	}
 	if !d.isValid() || string(dec.metadataBuf) != r.encodedFields {
 		return r, fmt.Errorf("domain %s: %w", d.ID, apply.ErrCorrupt)
 	}
@@ -191,7 +187,6 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 		return r, fmt.Errorf("domain %s: answers do not match its tenant, pool or serial: %w", d.ID, apply.ErrCorrupt)
 	}
 	dec.add(dec.st, d)
-	dec.addOldLeakedKeys(d, meta)
 	dec.checksum += r.checksum()
 	return r, nil
 }
@@ -257,7 +252,6 @@ func (b *indexBuilder) merge(other *indexBuilder) {
 		b.counts[c] += n
 	}
 	b.checksum += other.checksum
-	b.oldLeakedKeys = append(b.oldLeakedKeys, other.oldLeakedKeys...)
 }
 
 // startIndexing fills the domain indexes in the background. The caller may read other sections

@@ -60,7 +60,9 @@ var ErrReleaseTooOld = fmt.Errorf("%w", ErrIncompatibleRelease)
 // wraps [ErrReleaseTooOld].
 func (v StorageVersion) Check() error {
 	if v.Number < MinStorageVersion.Number {
-		return oldDataError(v)
+		return fmt.Errorf("%w: the data has storage version %d, but this program needs at least %d: "+
+			"upgrade one release at a time, as CHANGELOG.md describes",
+			ErrIncompatibleRelease, v.Number, MinStorageVersion.Number)
 	}
 	if v.Number <= MaxStorageVersion {
 		return nil

@@ -18,7 +18,6 @@ license: "" # when one is chosen: its short name, and its text in the file LICEN
 
 depends: ["debconf (>= 0.5) | debconf-2.0", passwd]
 scripts:
-  preinstall: deploy/package/authd-dns.preinst
   postinstall: deploy/package/authd-dns.postinst
   preremove: deploy/package/authd-dns.prerm
   postremove: deploy/package/authd-dns.postrm

@@ -57,7 +57,7 @@ docs/how-to/recovery.md, because the order of the steps matters.
 
 func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 	c.Zone = strings.ToLower(strings.TrimSuffix(c.Zone, "."))
-	if err := c.Open(c.Replace); err != nil {
+	if err := c.Open(); err != nil {
 		return addInstallHint(err)
 	}
 	switch {

@@ -55,7 +55,7 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) (err error) {
 			return fmt.Errorf("reading the join token: %w", err)
 		}
 	}
-	if err := c.Open(c.Replace); err != nil {
+	if err := c.Open(); err != nil {
 		return addInstallHint(err)
 	}
 	if c.Replace && !c.Yes {

@@ -1,10 +1,8 @@
 package cli
 
 import (
-	"archive/zip"
 	"bytes"
 	"io"
-	"io/fs"
 	"os"
 	"regexp"
 	"runtime"
@@ -16,9 +14,9 @@ import (
 	"authd/internal/node"
 )
 
-// TestRestoreReplacesNodeOfV011 gives "authd init --restore --replace" a data directory of v0.11.0,
-// first with everything that it must refuse, and then with that release's backup.
-func TestRestoreReplacesNodeOfV011(t *testing.T) {
+// TestRestoreReplacesNode runs "authd init --restore --replace", first with everything that it must
+// refuse, and then with a backup of the previous release.
+func TestRestoreReplacesNode(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("authd init needs Linux")
 	}
@@ -28,13 +26,8 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	archive, err := zip.OpenReader("../../testdata/history/node-3.zip")
-	check(err)
-	defer archive.Close()
-	oldData, err := fs.Sub(archive, "node-1")
-	check(err)
 	dir := t.TempDir()
-	check(os.CopyFS(dir, os.DirFS("../../testdata/history/v0.11.0")))
+	check(os.CopyFS(dir, os.DirFS("../../testdata/history/v0.12.0")))
 	t.Chdir(dir)
 	check(os.Chmod("recovery.key", 0o600))
 
@@ -47,8 +40,6 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 			t.Fatalf("authd %s = %d, want success", command, code)
 		}
 	}
-	check(os.RemoveAll("data"))
-	check(os.CopyFS("data", oldData))
 	config, err := os.ReadFile("authd.toml")
 	check(err)
 	check(os.WriteFile("outdated.toml", append(config, "[unknown]\nkey = 1\n"...), 0o644))
@@ -72,7 +63,8 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 		"flipped":   flipped,
 		"unsealed":  unsealed,
 		"forged":    append(bytes.Clone(unsealed), "authd-seal "+strings.Repeat("0", 64)+"\n"...),
-		"newer":     bytes.Replace(plain, []byte("storage version 3"), []byte("storage version 9"), 1),
+		"newer":     bytes.Replace(plain, []byte("storage version 4"), []byte("storage version 9"), 1),
+		"older":     bytes.Replace(plain, []byte("storage version 4"), []byte("storage version 3"), 1),
 	} {
 		check(os.WriteFile(name, data, 0o600))
 	}
@@ -86,7 +78,7 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 
 	synctest.Test(t, func(t *testing.T) {
 		restore := func(args string) (code int, output string) {
-			for _, flag := range []string{"--config authd.toml", "--recovery-file recovery.key"} {
+			for _, flag := range []string{"--config authd.toml", "--recovery-file recovery.key", "--public-ip 192.0.2.53"} {
 				if !strings.Contains(args, strings.Fields(flag)[0]) {
 					args += " " + flag
 				}
@@ -109,16 +101,14 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 		wantRefusal("backup.snapshot --yes", "more than a day ahead") // simulated time begins in 2000
 		time.Sleep(time.Until(time.Date(2026, time.December, 28, 19, 0, 0, 0, time.UTC)))
 		for args, want := range map[string]string{
-			"empty":                      "reading snapshot",
-			"truncated":                  "truncated",
-			"flipped":                    "reading snapshot",
-			"flipped --without-keys":     "reading snapshot",
-			"unsealed":                   "no integrity seal",
-			"forged":                     "seal is invalid",
-			"newer":                      "another release",
-			"refused-version-2.snapshot": "restore it with v0.11.0",
-			"refused-pools.snapshot":     "limited to pools",
-			"refused-tracked.snapshot":   "tracked",
+			"empty":                  "reading snapshot",
+			"truncated":              "truncated",
+			"flipped":                "reading snapshot",
+			"flipped --without-keys": "reading snapshot",
+			"unsealed":               "no integrity seal",
+			"forged":                 "seal is invalid",
+			"newer":                  "another release",
+			"older":                  "one release at a time",
 
 			"backup.snapshot --recovery-file other.key":   "does not decrypt",
 			"backup.snapshot --recovery-file missing.key": "recovery file is required",
@@ -150,7 +140,8 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 		setAside := regexp.MustCompile(`data/set-aside/\w+`).FindString(out)
 		for line := range strings.Lines(before) {
 			moved := strings.Replace(line, " data/", " "+setAside+"/", 1)
-			if moved != line && !strings.Contains(hashWorkingDir(t), moved) {
+			stays := strings.HasSuffix(line, "/lock\n") || strings.HasSuffix(line, "/installing\n")
+			if moved != line && !stays && !strings.Contains(hashWorkingDir(t), moved) {
 				t.Errorf("%s lacks the old file %s", setAside, line)
 			}
 		}
@@ -167,7 +158,7 @@ func TestRestoreReplacesNodeOfV011(t *testing.T) {
 }
 
 // checkRestoreNotice compares what the restore of backup.snapshot has printed with the tokens that
-// v0.11.0 listed.
+// v0.12.0 listed.
 func checkRestoreNotice(t *testing.T, out string) {
 	answers, err := os.ReadFile("answers.txt")
 	if err != nil {

@@ -147,7 +147,7 @@ func (lc *localCluster) createCluster() error {
 // installNode writes the files of node i, unless it has them. root is a client of node 1.
 func (lc *localCluster) installNode(ctx context.Context, root *api.Client, i int) error {
 	in := node.Installer{Config: lc.path(nodeID(i) + ".toml")}
-	if err := in.Open(false); err != nil || in.IsNode() {
+	if err := in.Open(); err != nil || in.IsNode() {
 		return err
 	}
 	if i == 1 {

@@ -170,18 +170,10 @@ func decodeConfig(path string, text []byte, configPath string) (*nodeConfig, err
 
 // parseConfig parses text and applies defaults. It does not resolve paths or validate values.
 func parseConfig(path string, text []byte) (*nodeConfig, error) {
-	file := struct {
-		nodeConfig
-		OldAudit any `toml:"audit"`
-	}{nodeConfig: nodeConfig{Keys: keysConfig{BufferedPairs: keys.DefaultBufferedPairs}}}
-	if err := tomlfile.Parse(path, text, &file); err != nil {
+	c := &nodeConfig{Keys: keysConfig{BufferedPairs: keys.DefaultBufferedPairs}}
+	if err := tomlfile.Parse(path, text, c); err != nil {
 		return nil, err
 	}
-	if file.OldAudit != nil {
-		return nil, fmt.Errorf("%s: audit: delete this section. The node writes audit events to its log: "+
-			`see "Keep the audit log" in docs/how-to/operations.md`, path)
-	}
-	c := &file.nodeConfig
 	c.setDefaultPorts()
 	return c, nil
 }

@@ -173,10 +173,6 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 			"up to 36500"},
 		"days without a unit": {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"400\"\n"},
 			"dns.catch_up_timeout: "},
-		"audit section": {[]string{"[dns]\n", "[audit]\nretention = \"400d\"\n[dns]\n"},
-			"FILE: audit: delete this section"},
-		"empty audit section": {[]string{"[dns]\n", "[audit]\n[dns]\n"},
-			"FILE: audit: delete this section"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := writeTestConfig(t, c.edits...)

@@ -20,7 +20,6 @@ import (
 	"authd/internal/cmdenv"
 	"authd/internal/tomlfile"
 	"authd/keys"
-	"authd/state"
 	"authd/state/nodes"
 )
 
@@ -67,9 +66,9 @@ type Installer struct {
 // IsInstalled reports whether this machine has a node's configuration file at the default path.
 func IsInstalled() bool { return fileExists(defaultConfigPath) }
 
-// Open checks the flags and the data directory, and reads the configuration file if there is one.
-// It changes nothing. With replace, the directory may have data that is too old for this release.
-func (in *Installer) Open(replace bool) (err error) {
+// Open checks the flags, and reads the configuration file if there is one.
+// It changes nothing.
+func (in *Installer) Open() (err error) {
 	var command kekCommand
 	if in.KEKCommand != "" {
 		command, err = parseKEKCommandFlag(in.KEKCommand)
@@ -83,7 +82,7 @@ func (in *Installer) Open(replace bool) (err error) {
 	}
 	in.text, err = tomlfile.Read(in.Config)
 	if errors.Is(err, fs.ErrNotExist) {
-		return cmp.Or(requireLinux(), in.checkOldData(replace))
+		return requireLinux()
 	}
 	if err != nil {
 		return err
@@ -96,16 +95,6 @@ func (in *Installer) Open(replace bool) (err error) {
 	otherFile := in.KEKFile != "" && in.KEKFile != in.config.Keys.KEKFile
 	if otherCommand || otherFile {
 		return fmt.Errorf("%s names another source of the key-encryption key: change it, or omit the flag", in.Config)
-	}
-	return in.checkOldData(replace)
-}
-
-// checkOldData returns an error if the data directory is too old for this release, unless the
-// caller will replace its data. It ignores other faults, which "authd join --replace" repairs.
-func (in *Installer) checkOldData(replace bool) error {
-	err := in.inDataDir(func() error { return cluster.CheckDataDir(in.DataDir) })
-	if !replace && errors.Is(err, state.ErrIncompatibleRelease) && !errors.Is(err, state.ErrReleaseTooOld) {
-		return err
 	}
 	return nil
 }

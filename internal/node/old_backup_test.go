@@ -30,7 +30,6 @@ import (
 	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
-	"github.com/fxamacker/cbor/v2"
 	"github.com/miekg/dns"
 
 	"authd/api"
@@ -47,9 +46,9 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// oldBackupDir holds backups that v0.11.0 saved, and what its cluster answered at the time. Its
+// oldBackupDir holds a backup that v0.12.0 saved, and what its cluster answered at the time. Its
 // README describes the files.
-const oldBackupDir = "../../testdata/history/v0.11.0/"
+const oldBackupDir = "../../testdata/history/v0.12.0/"
 
 // sleepUntilOldBackup advances a synctest bubble's clock to just after the backup was saved, when
 // its tokens and setup links had not expired.
@@ -57,14 +56,13 @@ func sleepUntilOldBackup() {
 	time.Sleep(time.Until(time.Date(2026, time.December, 28, 19, 0, 0, 0, time.UTC)))
 }
 
-// TestRestoreOldBackup restores a backup of v0.11.0 into a new cluster, as "authd init --restore"
+// TestRestoreOldBackup restores a backup of v0.12.0 into a new cluster, as "authd init --restore"
 // does.
 func TestRestoreOldBackup(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("authd init needs Linux")
 	}
 	exchanges := readExchanges(t, "answers.txt")
-	applyChanges(t, exchanges, readExchanges(t, "changes.txt"))
 	synctest.Test(t, func(t *testing.T) {
 		sleepUntilOldBackup()
 		n := restoreOnNewNode(t, oldBackupDir+"backup.snapshot", oldBackupDir+"recovery.key")
@@ -122,129 +120,6 @@ func TestRestoreOldBackup(t *testing.T) {
 	})
 }
 
-// A cluster that was restored from a backup of v0.11.0 saves backups that have none of that
-// release's removed data, and that restore with the same answers.
-func TestNextBackupAfterOldBackup(t *testing.T) {
-	if runtime.GOOS != "linux" {
-		t.Skip("authd init needs Linux")
-	}
-	exchanges := readExchanges(t, "answers.txt")
-	applyChanges(t, exchanges, readExchanges(t, "changes.txt"))
-	oldData := removedDataIn(t, decryptOldBackup(t, "backup.snapshot"))
-	wantOld := []string{
-		"domain format 1", "domain format 2", "domain format 3", "revoked token field 9",
-		"rotation field 5", "rotation field 6", "section 13", "section 14", "token field 16",
-		"watermarks field 3", "watermarks field 5",
-	}
-	if !slices.Equal(oldData, wantOld) {
-		t.Fatalf("removed data in the backup of v0.11.0 = %q, want %q", oldData, wantOld)
-	}
-
-	next := filepath.Join(t.TempDir(), "next.snapshot")
-	synctest.Test(t, func(t *testing.T) {
-		sleepUntilOldBackup()
-		n := restoreOnNewNode(t, oldBackupDir+"backup.snapshot", oldBackupDir+"recovery.key")
-		snapshot := n.saveBackup()
-		if found := removedDataIn(t, snapshot); len(found) > 0 {
-			t.Errorf("the next backup still has %q", found)
-		}
-		must(t, os.WriteFile(next, snapshot, 0o600))
-	})
-	synctest.Test(t, func(t *testing.T) {
-		sleepUntilOldBackup()
-		n := restoreOnNewNode(t, next, oldBackupDir+"recovery.key")
-		n.checkAnswers(exchanges, "")
-		n.checkSignatures(exchanges)
-	})
-}
-
-// removedDataIn returns the sorted kinds of data in a snapshot that only v0.11.0 writes. It reads
-// the frames itself, because package state drops that data.
-func removedDataIn(t *testing.T, snapshot []byte) (found []string) {
-	type object = map[int]cbor.RawMessage
-	decode := func(data []byte) (o object) {
-		must(t, cbor.Unmarshal(data, &o))
-		return o
-	}
-	find := func(kind string, o object, fields ...int) {
-		for _, field := range fields {
-			if o[field] != nil {
-				found = append(found, fmt.Sprint(kind, " field ", field))
-			}
-		}
-	}
-	const core, tokens, domains, rotations, keyIndex, sharedKeys, end = 1, 6, 9, 12, 13, 14, 255
-	const frameHeaderSize = 9 // the section, the length and a checksum
-	tokenFields := []int{9, 13, 14, 15, 16}
-
-	_, rest, _ := bytes.Cut(snapshot, []byte("\n"))
-	for rest[0] != end {
-		section := rest[0]
-		frame := rest[frameHeaderSize:][:binary.BigEndian.Uint32(rest[1:])]
-		rest = rest[frameHeaderSize+len(frame):]
-		nextItem := func() []byte {
-			size, n := binary.Uvarint(frame)
-			item := frame[n:][:size]
-			frame = frame[n+len(item):]
-			return item
-		}
-		for len(frame) > 0 {
-			switch item := nextItem(); section {
-			case core:
-				find("watermarks", decode(decode(item)[12]), 3, 5)
-				var revoked []object
-				must(t, cbor.Unmarshal(decode(decode(item)[9])[5], &revoked))
-				for _, token := range revoked {
-					find("revoked token", token, tokenFields...)
-				}
-			case tokens:
-				find("token", decode(item), tokenFields...)
-			case domains:
-				if format := item[len(state.ID{})]; format <= 3 {
-					found = append(found, fmt.Sprint("domain format ", format))
-				}
-				nextItem() // the domain's answers
-			case rotations:
-				find("rotation", decode(decode(item)[2]), 5, 6)
-			case keyIndex, sharedKeys:
-				found = append(found, fmt.Sprint("section ", section))
-			}
-		}
-	}
-	slices.Sort(found)
-	return slices.Compact(found)
-}
-
-func decryptOldBackup(t *testing.T, name string) []byte {
-	backup, err := AgeIdentityFlag{Identity: oldBackupDir + "recovery.key"}.FindBackup(oldBackupDir + name)
-	must(t, err)
-	r, err := backup.Open()
-	must(t, err)
-	defer r.Close()
-	snapshot, err := io.ReadAll(r)
-	must(t, err)
-	return snapshot
-}
-
-// Files that later code has written would make the restore succeed, and prove nothing.
-func TestOldBackupIsUnchanged(t *testing.T) {
-	for name, want := range map[string]string{
-		"answers.txt":                "b386530cd597de08d16e22a70f08000847ea326f0055ad4ac76211f7698ed04e",
-		"backup.snapshot":            "e16602361e65e16a80831204907c9ff2795a6271109fb5ba200ca063ddcf4b89",
-		"pasted.zone":                "4e5120bdaf9f914066c5a5284889870f4c5284103615fa330abea6f17623a966",
-		"recovery.key":               "7c441f3a9fb8cae2e05c216b0ad5f62ab6cf875e85f9bc362bc76865ca48b75e",
-		"refused-pools.snapshot":     "0fc4c89230cff5e46b46001b5ecd68932cf4766ad73f99a2aa866b7e870fa35d",
-		"refused-tracked.snapshot":   "dfd1e3033bc8b5d23807e3aaa7ea9d0763da3f4fffbee2ba2bf22b2c853ae798",
-		"refused-version-2.snapshot": "4535beaea8120c2baecd74f50ea1b0378e10938da3724fdd8391f6ef55a3e810",
-	} {
-		data, err := os.ReadFile(oldBackupDir + name)
-		must(t, err)
-		if got := fmt.Sprintf("%x", sha256.Sum256(data)); got != want {
-			t.Errorf("SHA-256 of %s = %s, want %s; restore the file, and read the README beside it", name, got, want)
-		}
-	}
-}
-
 // An exchange is a question to a node, and the lines of its answer.
 type exchange struct {
 	question string
@@ -263,28 +138,6 @@ func readExchanges(t *testing.T, name string) (list []exchange) {
 		}
 	}
 	return list
-}
-
-// applyChanges edits the answers in exchanges. Each line of a change begins with "- " or "+ ".
-func applyChanges(t *testing.T, exchanges, changes []exchange) {
-	for _, c := range changes {
-		i := slices.IndexFunc(exchanges, func(e exchange) bool { return e.question == c.question })
-		if i < 0 {
-			t.Fatalf("changes.txt has the question %q, but answers.txt does not", c.question)
-		}
-		e := &exchanges[i]
-		for _, line := range c.answer {
-			old := slices.IndexFunc(e.answer, func(old string) bool { return "- "+old == line })
-			if added, ok := strings.CutPrefix(line, "+ "); ok {
-				e.answer = append(e.answer, added)
-			} else if old >= 0 {
-				e.answer = slices.Delete(e.answer, old, old+1)
-			} else {
-				t.Fatalf("changes.txt has %q, which neither adds nor removes a line of %q", line, c.question)
-			}
-		}
-		slices.Sort(e.answer)
-	}
 }
 
 // A simulatedNode is the only node of a cluster in a synctest bubble. It has no sockets, does not
@@ -319,7 +172,7 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 		DNSListen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:53")},
 		APIPort:   apiPort,
 	}
-	must(t, in.Open(false))
+	must(t, in.Open())
 	must(t, in.Init(&cmdenv.Env{Ctx: t.Context(), Stdout: t.Output(), Stderr: t.Output()}, flags))
 	keks, err := keys.OpenKEKFile(in.config.Keys.KEKFile)
 	must(t, err)
@@ -692,9 +545,8 @@ func (n *simulatedNode) detailsPath(tenant, name string) string {
 	return ""
 }
 
-// checkFirstSetupLinks signs links as v0.11.0 did for a domain that it had never transferred. The
-// present tenant of a transferred domain has such links if it was also the first, and they must stay
-// ended. New links must work for both.
+// checkFirstSetupLinks signs links without [state.Domain.LinkVariant]. They must stay ended for a
+// domain that has it. New links must work for both.
 func (n *simulatedNode) checkFirstSetupLinks() {
 	n.t.Helper()
 	key, err := n.node.Keyring.DerivedKey("set-up links")

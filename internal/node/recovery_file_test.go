@@ -32,7 +32,7 @@ func initNode(t *testing.T, dir, recoveryFile, kekCommand string) error {
 		APIPort:    apiPort,
 		KEKCommand: kekCommand,
 	}
-	if err := in.Open(false); err != nil {
+	if err := in.Open(); err != nil {
 		return err
 	}
 	env := &cmdenv.Env{Ctx: t.Context(), Stdout: t.Output()}

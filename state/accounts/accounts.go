@@ -109,14 +109,6 @@ func (a *Accounts) LoadToken(t *AccessToken) bool {
 	return t.Role.isKnown() && isLimitEnforced && a.storeToken(t)
 }
 
-// DropTokens removes all access tokens from a, which was read from a backup. Unlike revoked tokens,
-// they are not remembered.
-func (a *Accounts) DropTokens() {
-	for _, t := range slices.Collect(a.Tokens()) {
-		a.dropToken(t)
-	}
-}
-
 // RevokeAdminTokens revokes the admin tokens of a, which was read from a backup. The operator can
 // still report one as stolen, which ends the tokens that its thief has added.
 func (a *Accounts) RevokeAdminTokens() {

@@ -51,7 +51,7 @@ type AccessToken struct {
 	// agent does. From then on, its silence means that mail has stopped.
 	Polls bool `cbor:"17,keyasint,omitempty"`
 
-	// Only a backup of v0.11.0 has these fields, and loading clears them.
+	// These fields are unused. They stay because the commands of storage version 4 declare them.
 	OldPools     []string `cbor:"9,keyasint,omitempty"`
 	OldTracked   bool     `cbor:"13,keyasint,omitempty"`
 	OldSigner    string   `cbor:"14,keyasint,omitempty"`

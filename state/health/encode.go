@@ -29,13 +29,8 @@ const maxTime = 1 << 62
 // code encodes or decodes h.
 func (h *Health) code(c *codec) {
 	hasDetails := len(h.facts)+len(h.tips)+len(h.problems)+len(h.provider) > 0
-	var hasOldTime, oldFlag bool
-	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasBroken, &hasOldTime, &oldFlag, &h.isSuspended)
-	if hasOldTime {
-		var at int64
-		codeNumber(c, &at, maxTime)
-		defer h.convertSilenceOfV011(at)
-	}
+	// The fifth and sixth flags are unused.
+	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasBroken, new(bool), new(bool), &h.isSuspended)
 	codeNumber(c, &h.good, 1<<numSubjects-1)
 	codeNumber(c, &h.changedAt, maxTime)
 	if !hasDetails {

@@ -360,7 +360,7 @@ func (h *Health) AsksMoreThan(old Problems) bool {
 // verified at the given time.
 func (h *Health) NoteBreakage(old Problems, verifiedAt int64) {
 	hidesOthers := func(p Problem) bool {
-		return p.Code == CodeDomainDeleting || p.Code == CodeOutboundDNSBlocked || p.hidOthersInV011()
+		return p.Code == CodeDomainDeleting || p.Code == CodeOutboundDNSBlocked
 	}
 	if slices.ContainsFunc(old, hidesOthers) {
 		// An unfinished setup that reappears is no breakage.

@@ -32,18 +32,6 @@ type SnapshotHeader struct {
 	Cookies            *CookieSecrets `cbor:"5,keyasint,omitempty"` // nil if not set
 	PermanentNonvoters []string       `cbor:"7,keyasint,omitempty"`
 	HighestNodeNumber  uint32         `cbor:"8,keyasint,omitempty"`
-
-	// OldKeyAccessHeads is only in backups of v0.11.0. Loading ignores it.
-	OldKeyAccessHeads []oldKeyAccessHead `cbor:"6,keyasint,omitempty"`
-}
-
-// An oldKeyAccessHead has the fields that the decoder must know to read such a backup.
-type oldKeyAccessHead struct {
-	Node    string   `cbor:"1,keyasint"`
-	Seq     uint64   `cbor:"2,keyasint"`
-	Hash    [32]byte `cbor:"3,keyasint"`
-	Repeats uint64   `cbor:"4,keyasint"`
-	Time    int64    `cbor:"5,keyasint"`
 }
 
 // SnapshotHeader returns the contents of n for a snapshot.

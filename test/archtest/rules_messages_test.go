@@ -108,7 +108,6 @@ func TestCommandsInMessagesExist(t *testing.T) {
 // operatorMessages lists the declarations whose messages no operation for applications returns.
 var operatorMessages = []string{
 	"CheckCNAMEExclusive", "checkCanHideNodes", "checkReportHost", "RemoveZone", "setStorageVersion",
-	"checkOldBackup", "checkTokenOfV011",
 	"removePool", "checkDMARCPolicy", "revokeCompromisedToken", "impliedCreatedSince", "describeOtherAccess",
 	"viewExposure", "describeStillSigning", "addExposedDomain", "selectByKey", "AllHoldersCommand", "findRotation",
 

@@ -1,13 +1,11 @@
 package e2e
 
 import (
-	"archive/zip"
 	"bytes"
 	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"io/fs"
 	"net"
 	"os"
 	"os/exec"
@@ -326,7 +324,6 @@ func TestRestoreAndGoBack(t *testing.T) {
 	encrypted := filepath.Join(saveEncryptedBackup(t, first, keyless, filepath.Join(files, "new.key")), "x.snapshot")
 	restored := startSingleNode(t, binary, "--restore "+encrypted+" --recovery-file "+identity)
 	check(restored, serials)
-	restored.joinWithDataOfV011()
 
 	for i := range 5 {
 		first.mustRunCLI("pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", i))
@@ -335,7 +332,8 @@ func TestRestoreAndGoBack(t *testing.T) {
 	first.mustRunCLI("tenant", "add", "since")
 	serials = [2]uint32{first.querySerial(customerApexWire), first.querySerial(platformApexWire)}
 	config := filepath.Join(first.dir, "authd.toml")
-	replace := []string{"init", "--restore", backup, "--replace", "--recovery-file", identity, "--config", config, "--no-start"}
+	replace := []string{"init", "--restore", backup, "--replace", "--recovery-file", identity, "--config", config, "--no-start",
+		"--public-ip", "192.0.2.53"}
 	if out, err := first.runCLI(replace...); err == nil {
 		t.Fatalf("replacing a running node succeeded, want an error:\n%s", out)
 	}
@@ -378,40 +376,6 @@ func TestRestoreAndGoBack(t *testing.T) {
 }
 
 var setAsideDirPattern = regexp.MustCompile(`set-aside/\w+`)
-
-// joinWithDataOfV011 checks that a machine with the data of v0.11.0 can join with --replace.
-func (node *singleNode) joinWithDataOfV011() {
-	node.Helper()
-	must := func(err error) {
-		node.Helper()
-		if err != nil {
-			node.Fatal(err)
-		}
-	}
-	archive, err := zip.OpenReader("../../testdata/history/node-3.zip")
-	must(err)
-	defer archive.Close()
-	oldData, err := fs.Sub(archive, "node-1")
-	must(err)
-	dir := node.TempDir()
-	must(os.CopyFS(filepath.Join(dir, "data"), oldData))
-	dnsPort, apiPort, err := testPorts.allocate()
-	must(err)
-	config := filepath.Join(dir, "authd.toml")
-	must(os.WriteFile(config, loopbackNodeConfig(dnsPort, apiPort, `kek_file = "kek"`), 0o600))
-
-	node.extraCLIEnv = []string{"AUTHD_ADDR=unix:" + filepath.Join(node.dir, "data", "api.sock"), "AUTHD_TOKEN="}
-	printed := node.mustRunCLI("node", "add", loopbackAddr(dnsPort+peerPortOffset))
-	join := strings.Fields(regexp.MustCompile(`authd join .*`).FindString(printed))[1:]
-	out := node.mustRunCLI(append(join, "--replace", "--no-start", "--config", config)...)
-	want, err := fs.ReadFile(oldData, "raft.db")
-	must(err)
-	got, err := os.ReadFile(filepath.Join(dir, "data", setAsideDirPattern.FindString(out), "raft.db"))
-	if err != nil || !bytes.Equal(got, want) {
-		node.Errorf("reading the log that was set aside = %v, want that of v0.11.0:\n%s", err, out)
-	}
-	node.mustRunCLI("serve", "--check", "--config", config)
-}
 
 // saveEncryptedBackup saves a backup that is encrypted to the key from "authd init", and
 // returns the directory that holds its copy. It also checks the errors of "backup save" and "backup

@@ -44,7 +44,7 @@ func linkMAC(key [32]byte, signed []byte, d *state.Domain) []byte {
 	mac := hmac.New(sha256.New, key[:])
 	mac.Write(signed)
 	var separator [4]byte // part of the signature of the links that customers have
-	if d.OldLinksEnded {
+	if d.LinkVariant {
 		separator[0] = 0xff
 	}
 	mac.Write(separator[:])

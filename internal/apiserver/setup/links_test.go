@@ -233,24 +233,24 @@ func TestPendingDomainOutlivesRequestedLinks(t *testing.T) {
 				after, s.Domain.DeleteAt, s.LinkExpiresAt, start.Add(want), onPage)
 		}
 	}
-	check("the sign-up", 30*day)
+	check("the sign-up", 90*day)
 	h.advanceClocks(20 * day)
-	check("20 days", 30*day)
+	check("20 days", 90*day)
 	if a := h.DoAs("link", "PUT", "/v1/setup/mode", `{"mode":"cname"}`); a.Code != http.StatusOK {
 		t.Fatalf("change of mode = %d %s, want 200", a.Code, a.Body)
 	}
-	check("a change of mode", 30*day)
-	addLink(80 * day)
+	check("a change of mode", 90*day)
+	addLink(100 * day)
 	addLink(21 * day)
-	check("a long link and a short one", 80*day)
+	check("a long link and a short one", 100*day)
 	h.AddSetupLink(imported)
 	for _, d := range []string{id, imported} {
 		h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d, "")
 		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d+"/restore", "")
 	}
-	check("a deletion was undone", 80*day)
+	check("a deletion was undone", 100*day)
 
-	h.advanceClocks(60*day - time.Minute)
+	h.advanceClocks(80*day - time.Minute)
 	h.RunKeyJobs()
 	h.MustDo(http.StatusOK, "GET", path, "")
 	h.advanceClocks(day)
