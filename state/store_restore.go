@@ -12,6 +12,8 @@ import (
 //
 // The old cluster may have run for a while after the backup, and may still run. Therefore serials
 // jump, and every key's wait starts again. The result has no CA and no members yet.
+//
+// Every domain is rewritten, so a caller that uses st afterward keeps two copies in memory.
 func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) {
 	w := st.fork()
 	w.epoch = 0
@@ -31,8 +33,13 @@ func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) 
 	// root on a node needs none.
 	w.accounts.RevokeAdminTokens()
 	w.accounts.DisableWebhooks(w.LastEventSeq(), w.time)
-	for old := range st.Domains(ID{}) {
-		w.editDomain(old.ID, func(_, d *Domain) Result {
+	var ids []ID
+	st.domains.Scan(func(key string, _ storedDomain) bool {
+		ids = append(ids, idFromTableKey(key))
+		return true
+	})
+	for _, id := range ids {
+		w.editDomain(id, func(_, d *Domain) Result {
 			w.recoverKeys(d)
 			d.isUnused = false // It may have been verified since the backup.
 			return resultChanged

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
@@ -311,6 +312,7 @@ seal, which detects a forged backup:
 // Run prints a description of the backup. It fails if the backup is damaged, too old, or not
 // decrypted by the given KEK.
 func (c *VerifyBackupCmd) Run(env *cmdenv.Env) error {
+	defer debug.SetGCPercent(debug.SetGCPercent(backupGCPercent))
 	_, err := c.Verify(env)
 	return err
 }

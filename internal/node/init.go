@@ -68,6 +68,7 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 	var neededKEKs []uint16
 	if flags.Restore != "" {
 		defer debug.FreeOSMemory() // the backup uses as much memory as the node needs
+		defer debug.SetGCPercent(debug.SetGCPercent(backupGCPercent))
 		if restore, err = in.prepareRestore(env, flags, config); err != nil {
 			return err
 		}

@@ -21,6 +21,7 @@ const (
 	minGCPercent     = 12        // fits a million changing domains in 3.5 GiB
 	maxGCPercent     = 400       // a small node's allocations are mostly short-lived
 	defaultGCPercent = 100       // the runtime's default, used until the first sample
+	backupGCPercent  = 30        // for commands that hold a whole backup, where tuneGC does not run
 	gcTuneInterval   = time.Second
 )
 
