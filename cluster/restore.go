@@ -45,6 +45,22 @@ type Restore struct {
 	// have the same CA. One that took the new node for its peer would hear that it is no member, and
 	// stop answering.
 	NodeID string
+	// NameServers holds the addresses that replace those in State.
+	NameServers []state.Command
+}
+
+// ReadStoppedNode returns the last state in the data directory of a stopped node. It shares memory
+// with similar where it can.
+func ReadStoppedNode(id, dir string, similar state.State) (_ state.State, err error) {
+	defer func() {
+		if p := recover(); p != nil { // an entry that cannot be applied must not prevent a restore
+			err = fmt.Errorf("applying the log: %v", p)
+		}
+	}()
+	r := Recovery{state: state.Empty(), storeConfig: offlineStoreConfig(id, dir, slog.New(slog.DiscardHandler))}
+	r.storeConfig.Similar = &similar
+	err = r.readStore()
+	return r.state, err
 }
 
 // PrepareRestore converts a verified backup, or returns an error if it cannot be used. It uses
@@ -60,13 +76,15 @@ func PrepareRestore(c Config, backup state.State) (Restore, error) {
 	if known, err := openKnownPeers(filepath.Join(c.DataDir, knownPeersFile)); err == nil { // the disk may be damaged
 		used = append(used, known.listExcept(c.ID)...)
 	}
+	ca, id := backup.Nodes().CA(), backup.Nodes().NextNodeID(used)
 	st, err := backup.ForNewCluster(c.Now().Unix(), c.newestStorageVersion())
-	return Restore{State: st, CA: backup.Nodes().CA(), NodeID: backup.Nodes().NextNodeID(used)}, err
+	return Restore{State: st, CA: ca, NodeID: id}, err
 }
 
 // Commit is like [Create], but the cluster begins with r.State. c.ID should be r.NodeID.
 func (r Restore) Commit(c Config, ca nodes.CA, install func() error) error {
-	return create(c, r.State, ca, install, state.RecordClusterEvent{Action: state.ClusterRestored})
+	restored := state.RecordClusterEvent{Action: state.ClusterRestored}
+	return create(c, r.State, ca, install, append(r.NameServers, restored)...)
 }
 
 func (c Config) newestStorageVersion() state.StorageVersion {

@@ -88,7 +88,8 @@ func restoreBackup(node server, backup, recoveryFile string) float64 {
 	writeFile("/proc/self/clear_refs", "5")
 
 	cmd := exec.Command("taskset", "-c", bothCPUs, *binDir+"/authd", "init", "--restore", backup,
-		"--replace", "--yes", "--no-start", "--config", node.name+".toml", "--recovery-file", recoveryFile)
+		"--replace", "--yes", "--no-start", "--config", node.name+".toml", "--recovery-file", recoveryFile,
+		"--public-ip", "198.51.100.1")
 	if output, err := cmd.CombinedOutput(); err != nil {
 		log.Fatalf("%s: %v\n%s", cmd, err, output)
 	}

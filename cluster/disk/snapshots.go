@@ -117,6 +117,9 @@ func (s *Snapshots) load(meta *raft.SnapshotMeta, maxIndex uint64) (state.State,
 		return state.State{}, err
 	}
 	defer r.Close()
+	if s.cfg.Similar != nil {
+		return loadSnapshot(r, meta.Index, *s.cfg.Similar)
+	}
 	return loadSnapshot(r, meta.Index, state.Empty())
 }
 

@@ -47,6 +47,8 @@ type Config struct {
 
 	// Faults lets tests fail or delay disk operations. It is optional.
 	Faults Faults
+	// Similar, if not nil, is a state with which a loaded snapshot shares memory.
+	Similar *state.State
 }
 
 // Faults holds test hooks that run before each log operation, before each write of the applied

@@ -69,14 +69,10 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 		return cmdenv.Usagef("--replace and --without-keys require --restore")
 	case c.Replace:
 		return c.replaceNode(env)
-	case c.Restore != "" && c.IsFinished():
+	case c.Restore != "" && c.IsNode() && !c.IsRestoring(c.InitFlags):
 		return fmt.Errorf("nothing was restored: this machine is already %s. %s", c.ID(), replaceAdvice)
 	case c.IsFinished():
 		return c.reportFinished(env)
-	case c.Restore != "" && c.IsNode():
-		// The operator may be repeating the command to finish a restore.
-		fmt.Fprintf(env.Stdout, "This run restores nothing: the backup was not read, because this machine is "+
-			"already %s. It only finishes that installation.\n%s\n", c.ID(), replaceAdvice)
 	case c.Zone != "":
 		if err := c.confirmZone(env); err != nil {
 			return err
@@ -96,7 +92,7 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 const missingZone = "missing zone: specify a subdomain of a domain that you own, for example: " +
 	"authd init p.acme.example. To restore a lost cluster, run: authd init --restore BACKUP"
 
-const replaceAdvice = `To replace its data, you need --replace: see "Restore a backup" in docs/how-to/recovery.md.`
+const replaceAdvice = `To replace its data, stop it, and add --replace. To finish its installation, run "authd init"`
 
 // replaceNode makes this machine the first node of a restored cluster. The platform is already set
 // up, so it returns as soon as the node answers, and the operator can stop the last old one.

@@ -112,6 +112,7 @@ func TestRestoreReplacesNode(t *testing.T) {
 
 			"backup.snapshot --recovery-file other.key":   "does not decrypt",
 			"backup.snapshot --recovery-file missing.key": "recovery file is required",
+			"plain --public-ip 192.0.2.99":                "no resolver would ask",
 			"plain --recovery-file stale.key":             "another CA",
 			"plain --config other/authd.toml":             "key-encryption key",
 			"backup.snapshot --config outdated.toml":      "unknown",

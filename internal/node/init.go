@@ -112,6 +112,7 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 		return errors.Join(
 			in.setMarker(restoreFile, flags.Restore != "" && !flags.Replace),
 			asNodeUser(in.Config, func() error { return in.writeFiles(env, secrets.ca, secrets.kek) }),
+			replaceFile(filepath.Join(in.DataDir, unfinishedFile), backupStamp(flags), 0o600),
 		)
 	}
 	return asNodeUser(in.Config, func() error {

@@ -33,13 +33,13 @@ const (
 	LocalAPISocket = "unix:" + defaultDataDir + "/api.sock"
 )
 
-// Empty files in the data directory record the progress of an installation.
+// Files in the data directory record the progress of an installation.
 const (
 	// joinedFile lets a node that has just joined start without data, once.
 	joinedFile = "joined"
 	// restoreFile exists until [Installer.MarkNameServersMoved].
 	restoreFile = "restoring"
-	// unfinishedFile exists until [Installer.Finish].
+	// unfinishedFile exists until [Installer.Finish]. It holds any [backupStamp].
 	unfinishedFile = "installing"
 )
 

@@ -1,20 +1,27 @@
 package node
 
 import (
+	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 
 	"authd/cluster"
 	"authd/internal/cmdenv"
 	"authd/state"
 	"authd/state/nodes"
+	"authd/state/platform"
 )
 
 // prepareRestore checks the backup in flags, and says what restoring it does. It asks before it
-// allows a node's data to be replaced. It writes no file.
+// allows a node's data to be replaced. It writes no file before that.
 func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.Config) (r cluster.Restore, err error) {
 	if err := in.checkListenAddrs(); err != nil {
 		return r, err
@@ -31,20 +38,101 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 	if in.config != nil {
 		c.ID = in.ID()
 	}
-	if r, err = cluster.PrepareRestore(c, backup); err != nil {
+	summary := summarizeSnapshot(backup)
+	var moves []state.Command
+	var undone string
+	if flags.Replace {
+		moves, undone, err = in.compareWithOldData(env, backup, cmp.Or(in.PublicIP, hostIP(c.Advertise)))
+	}
+	if err == nil {
+		r, err = cluster.PrepareRestore(c, backup)
+	}
+	if err != nil {
 		return r, fmt.Errorf("nothing was changed: %w", err)
 	}
+	r.NameServers = moves
 	keysAdvice, warning := replacedKeysAdvice, ""
 	if flags.WithoutKeys {
 		r.CA = nodes.CA{}
 		keysAdvice, warning = "", withoutKeysWarning
 	}
 	// Standard output may carry the recovery file.
-	fmt.Fprintf(env.Stderr, restoreNotice, summarizeSnapshot(backup), listValidTokens(r.State), keysAdvice, warning)
+	fmt.Fprintf(env.Stderr, restoreNotice, summary, listValidTokens(r.State), keysAdvice, warning)
 	if flags.Replace && !flags.Yes {
 		err = env.Confirm("this machine's data will be set aside, and a new cluster will start from the backup.", "yes")
 	}
+	if err == nil && undone != "" {
+		// Root runs the file, so it must not be in a directory of the node's user.
+		path := filepath.Join(filepath.Dir(flags.RecoveryFile), "undone-"+r.NodeID+".sh")
+		if replaceFile(path, []byte(undone), 0o600) == nil {
+			undone = "The commands that repeat the urgent changes are in " + path + ". Read them first.\n"
+		}
+		fmt.Fprint(env.Stderr, undone)
+	}
 	return r, err
+}
+
+// compareWithOldData returns the commands that keep the name servers where this machine last knew
+// them, and the result of [listUndone]. Both are empty unless its data is newer than the backup. It
+// fails if this machine would be no name server, because it will soon be the only one that runs.
+func (in *Installer) compareWithOldData(env *cmdenv.Env, backup state.State, public netip.Addr) (
+	moves []state.Command, undone string, err error,
+) {
+	var old state.State
+	err = fs.ErrNotExist
+	if in.IsNode() {
+		err = in.inDataDir(func() error {
+			lock, err := lockDataDir(in.DataDir)
+			if err == nil {
+				defer lock.Close()
+				old, err = cluster.ReadStoppedNode(in.ID(), in.DataDir, backup)
+			}
+			return err
+		})
+	}
+	if errors.Is(err, errDataDirLocked) {
+		return nil, "", err
+	}
+	if err != nil || old.Settings().ClusterID != backup.Settings().ClusterID || old.Time() < backup.Time() {
+		old = state.Empty()
+	}
+	seq, hash := backup.AuditLog().Head()
+	if h, ok := old.AuditLog().HashAt(seq); ok && h == hash || old.AuditLog().LastEvicted() > seq {
+		undone = listUndone(backup, old)
+	} else {
+		fmt.Fprintln(env.Stderr, "This machine has no data that continues the backup, so it cannot list later changes.")
+	}
+	var addrs []netip.Addr
+	for s := range backup.PlatformConfig().NameServers() {
+		if now, ok := old.PlatformConfig().NameServer(s.Label); ok && !slices.Equal(now.Addresses, s.Addresses) {
+			fmt.Fprintf(env.Stderr, "%s stays at %s, although the backup has %s. If you did not move it, "+
+				"correct that afterward with: authd nameserver set\n", s.Label, now.Addresses, s.Addresses)
+			moves = append(moves, platform.PutNameServer{Label: s.Label, Addresses: now.Addresses})
+			s = now
+		}
+		addrs = append(addrs, s.Addresses...)
+	}
+	if len(addrs) > 0 && !slices.Contains(addrs, public) {
+		return nil, "", fmt.Errorf("the name servers would be at %s, so no resolver would ask this machine. "+
+			"Restore on one of them. If one leads here, or you will move it here at once, name it with --public-ip. "+
+			"On a new machine, omit --replace", addrs)
+	}
+	return moves, undone, nil
+}
+
+// backupStamp distinguishes the backup in flags from other files. It is empty if there is none.
+func backupStamp(flags InitFlags) []byte {
+	info, err := os.Stat(flags.Restore)
+	if err != nil {
+		return nil
+	}
+	return fmt.Appendln(nil, info.Size(), info.ModTime().UnixNano(), flags.WithoutKeys)
+}
+
+// IsRestoring reports whether the installation is an unfinished restore of the backup in flags.
+func (in *Installer) IsRestoring(flags InitFlags) bool {
+	stamp, _ := readRegularFile(filepath.Join(in.DataDir, unfinishedFile))
+	return len(stamp) > 0 && bytes.Equal(stamp, backupStamp(flags))
 }
 
 const restoreNotice = `The backup contains %s.

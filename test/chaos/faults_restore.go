@@ -132,7 +132,7 @@ func (t *trial) startNewCluster(ctx context.Context, old *node, backup string) (
 		return nil, err
 	}
 	out, err := t.runAuthd(ctx, n, "init", "--restore", backup, "--replace", "--yes", "--no-start",
-		"--config", n.configPath, "--recovery-file", t.recoveryFile())
+		"--config", n.configPath, "--recovery-file", t.recoveryFile(), "--public-ip", "192.0.2.53")
 	if err != nil {
 		return nil, err
 	}

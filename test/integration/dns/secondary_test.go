@@ -394,7 +394,7 @@ func (f *secondaryLab) rebuildFromBackup() {
 		return string(out)
 	}
 	config := func(i int) string { return filepath.Join(f.DataDir, fmt.Sprintf("node-%d.toml", i)) }
-	run("init", "--restore", backup, "--replace", "--no-start",
+	run("init", "--restore", backup, "--replace", "--no-start", "--public-ip", "192.0.2.31",
 		"--config", config(1), "--recovery-file", filepath.Join(f.DataDir, "recovery.key"))
 	f.StartNode(1)
 	f.Token = regexp.MustCompile(`authd_\S+`).FindString(run("token", "add", "--role", "admin", "--never-expires"))
