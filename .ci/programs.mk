@@ -41,7 +41,7 @@ programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oa
 	@go -C testdata/clients/with-oapi-codegen mod download
 
 # The tests have no network, so the first command downloads what the Dockerfile's build needs.
-system-images: $(TOOLS)/debian-systemd $(TOOLS)/v0.11.0 $(TOOLS)/compose-5.5.1
+system-images: $(TOOLS)/debian-systemd $(TOOLS)/v0.12.0 $(TOOLS)/compose-5.5.1
 	GOTOOLCHAIN=$(TOOLCHAIN) go list -deps ./cmd/authd >/dev/null
 	@$(MAKE) --no-print-directory packages PROGRAMS='$(CONTAINER_PROGRAMS)'
 
@@ -86,16 +86,16 @@ $(TOOLS)/debian $(TOOLS)/debian-systemd:
 	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
 	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
 
-# The packages of v0.11.0, from which tests upgrade. They are built from its unedited source in the
+# The packages of v0.12.0, from which tests upgrade. They are built from its unedited source in the
 # git history.
-$(TOOLS)/v0.11.0:
+$(TOOLS)/v0.12.0:
 	@rm -rf $@.new && mkdir -p $@.new/programs/arm64
-	git archive -o $@.new/source.tar ddb389b0e && tar -xf $@.new/source.tar -C $@.new
+	git archive -o $@.new/source.tar 8d952ead5 && tar -xf $@.new/source.tar -C $@.new
 	CGO_ENABLED=0 go -C $@.new build -buildvcs=false -tags timetzdata -o programs/amd64/ \
-	  -ldflags "-s -w -X $$(go -C $@.new list ./internal/node/buildinfo).release=v0.11.0" ./cmd/authd
+	  -ldflags "-s -w -X $$(go -C $@.new list ./internal/node/buildinfo).release=v0.12.0" ./cmd/authd
 	echo 'no test runs this' >$@.new/programs/arm64/authd
 	go -C $@.new/deploy/release build -buildvcs=false -o $@.new/release .
-	cd $@.new && ./release -version v0.11.0 -time 1 -programs programs -out dist -only packages
+	cd $@.new && ./release -version v0.12.0 -time 1 -programs programs -out dist -only packages
 	mv $@.new/dist $@ && rm -rf $@.new
 
 # Debian 12 has only the first version of Docker Compose, which is no longer maintained.

@@ -334,111 +334,27 @@ docker compose restart`)
 	m.run("docker compose stop; docker compose run --rm node serve --check --config /etc/authd-dns/authd.toml")
 }
 
-// TestComposeUpgradeWithPodman restores the backup of a cluster of [oldRelease] on the same
-// machines, while DNS is probed and a client keeps adding domains.
-func TestComposeUpgradeWithPodman(t *testing.T) {
+// TestComposeRestoreWithPodman restores a backup on the same machines.
+func TestComposeRestoreWithPodman(t *testing.T) {
 	c := enterContainerLab(t)
 	if c == nil {
 		return
 	}
 	c.buildImage("v1.2.0")
-	// The old image differs only in its program.
-	c.workstation.run(fmt.Sprintf(`mv authd-image.tar new-image.tar
-dpkg-deb --extract %s/authd-dns_*_amd64.deb old
-printf 'FROM authd:v1.2.0\nCOPY usr/bin/authd /usr/bin/\n' >old/Dockerfile
-podman build --pull-never --network none -t authd:%s old
-docker save authd:%[2]s >authd-image.tar`, oldPackageDir(c.Lab), oldRelease))
-	cluster := c.startComposeCluster(oldRelease)
-	machines := map[string]*bareMachine{}
+	cluster := c.startComposeCluster("v1.2.0")
 	restore := c.blocks("Restore a backup", 2)
-	replace, join := restore[0], restore[1]
-	// These are the other commands of a restore, with the guide's replacements for containers.
-	const (
-		place = `chown 65532 authd-recovery.key last.snapshot
-mv authd-recovery.key last.snapshot files`
-		verify = "docker compose run --rm node backup verify last.snapshot --identity authd-recovery.key"
-		stop   = "docker compose stop"
-		status = "docker compose exec node authd status"
-		index  = "docker compose run --rm node node recover </dev/null 2>&1 | grep -o 'applied index is [0-9]*'"
-		save   = "docker compose exec node authd backup save final.snapshot"
-		goBack = `docker compose stop &&
-cd "$(docker volume inspect -f '{{.Mountpoint}}' authd-dns_data)" &&
-old=set-aside/20270105T101500Z &&
-test -f $old/authd.toml &&
-find . -mindepth 1 -maxdepth 1 ! -name set-aside -exec mv -t "$(mktemp -d set-aside/new-XXXX)" {} + &&
-mv $old/* . &&
-cp authd.toml /srv/authd-dns/config/authd.toml &&
-cd /srv/authd-dns &&
-docker compose up -d`
-		load = `docker load -i authd-image.tar
-AUTHD_VERSION=v1.2.0 docker compose run --rm node serve --check --config /etc/authd-dns/authd.toml`
-		verifyWithNew = `AUTHD_VERSION=v1.2.0 docker compose run --rm node backup verify last.snapshot \
-    --identity authd-recovery.key &&
-rm files/last.snapshot`
-		choose = "echo AUTHD_VERSION=v1.2.0 >.env"
-	)
-	guide := readRestoreGuide(c.Lab)
-
-	for _, m := range cluster.machines {
-		machines[m.address] = m
-		c.Run("cp", c.workstation.path("new-image.tar"), m.path("authd-image.tar"))
-		m.run(load+" || true", "storage version 3")
+	first, second, third := cluster.machines[0], cluster.machines[1], cluster.machines[2]
+	c.Run("cp", c.workstation.path("authd-recovery.key"), first.path("files"))
+	first.run("chown 65532 files/authd-recovery.key; " + composeAuthd + " backup save last.snapshot")
+	third.run("docker compose stop")
+	first.run("docker compose stop\n" + restore[0])
+	first.waitFor(composeAuthd+" status -o json || true", `"serves_dns": true`)
+	second.run("docker compose stop")
+	for _, m := range cluster.machines[1:] {
+		m.run(fillInJoin(restore[1], first.run(composeAuthd+" node add "+m.address)))
 	}
-	for _, m := range cluster.machines[:2] {
-		c.Run("cp", c.workstation.path("authd-recovery.key"), m.path(""))
-		m.run(composeAuthd + " backup save last.snapshot; mv files/last.snapshot .\n" + place)
-		m.run(verify, "intact")
-		m.run(verifyWithNew, "intact")
-	}
-	m := machines[machine1]
-	m.run(composeAuthd + " tenant add acme")
-	m.run(composeAuthd + " token add --role app --save app.token")
-	token, ca := m.run("cat files/app.token"), m.run("cat config/ca.pem")
-	traffic := startRestoreTraffic(c.Lab, []string{machine1, machine2, machine3}, token, ca, cluster.keyName)
-
-	var oldLeader, first *bareMachine
-	statusJSON, third := status+" -o json 2>/dev/null || true", machines[machine3]
-	for attempt := 1; ; attempt++ {
-		third.run(stop)
-		leader, follower := awaitLeadingNameServer(c.Lab, func() string { return m.run(statusJSON) })
-		oldLeader, first = machines[leader], machines[follower]
-		first.run(stop)
-		printed := []string{first.run(index), third.run(index)}
-		if !lacksChanges(c.Lab, oldLeader.run(statusJSON), printed...) {
-			break
-		}
-		if attempt == maxStopAttempts {
-			t.Fatal("the running node lacks changes after each attempt")
-		}
-		first.run("docker compose up -d")
-		third.run("docker compose up -d")
-		cluster.check()
-	}
-	checkFinalBackup(c.Lab, oldLeader.run(save+" || true"))
-	c.Run("cp", "-p", oldLeader.path("files/final.snapshot"), first.path("files/last.snapshot"))
-	confirmed := traffic.confirmedDomains()
-	printed := map[*bareMachine]string{first: first.run(guide.closePorts + choose + "\n" + replace)}
-	first.waitFor(status+" -o json || true", `"serves_dns": true`)
-	traffic.checkServed(first.address, confirmed)
-	traffic.checkServed(oldLeader.address, traffic.confirmedDomains()) // its answers are not out of date
-	oldLeader.run(stop)
-	first.run(guide.openPorts)
-	traffic.awaitTraffic()
-	for _, m := range []*bareMachine{oldLeader, machines[machine3]} {
-		printed[m] = m.run(choose + "\n" + fillInJoin(join, first.run(composeAuthd+" node add "+m.address)))
-	}
-
 	cluster.check()
-	first.waitFor(status + " | grep -c '^node-.* v1.2.0' | grep -x 3")
 	first.run(composeAuthd + " mail check hello@news.acme.example")
-	traffic.checkConfirmedWrites()
-	traffic.finish()
-
-	for _, m := range []*bareMachine{oldLeader, first, machines[machine3]} {
-		m.run(strings.Replace(choose, "v1.2.0", oldRelease, 1) + "\n" + fillInSetAside(goBack, printed[m]))
-	}
-	cluster.check()
-	first.waitFor(status + " | grep -c '^node-[123] .* " + oldRelease + "' | grep -x 3")
 }
 
 // A node that a full disk has fenced exits once there is space, and compose.yml must restart it.

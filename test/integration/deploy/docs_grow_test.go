@@ -60,8 +60,8 @@ authd init --no-start
 authd init other.acme.example --yes --no-wait 2>&1 | grep "already has an agent's files"
 authd settings show -o json | grep '"name": "Acme"'
 diff -r /root/agent /etc/authd-dns-agent`)
-	out := env.runOnMachine("authd init --restore /root/last.snapshot --no-wait")
-	if !strings.Contains(out, "the backup was not read") {
+	out := env.runOnMachine("! authd init --restore /root/last.snapshot --no-wait")
+	if !strings.Contains(out, "nothing was restored") {
 		t.Errorf("a restore on a node does not report that the existing data is kept: %s", out)
 	}
 	env.runOnMachine(stopNodeScript + `authd init --restore /root/last.snapshot --replace --yes --no-start

@@ -2,7 +2,6 @@ package deploy
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -22,7 +21,7 @@ import (
 
 // oldRelease is the release from which tests upgrade. "make test-system" builds its packages from
 // the git history.
-const oldRelease = "v0.11.0"
+const oldRelease = "v0.12.0"
 
 // oldPackageDir returns the directory that has the packages of [oldRelease].
 func oldPackageDir(l *testnet.Lab) string {
@@ -37,30 +36,7 @@ func oldPackageDir(l *testnet.Lab) string {
 	return dir
 }
 
-// awaitLeadingNameServer waits until machine1 or machine2 leads, and returns that one and the
-// other. status returns the output of "authd status -o json".
-func awaitLeadingNameServer(l *testnet.Lab, status func() string) (leader, follower string) {
-	l.Helper()
-	l.Eventually(testbed.Timeout, "a name server to lead", func() error {
-		var s api.Status
-		out := status()
-		if err := json.Unmarshal([]byte(out), &s); err != nil {
-			return err
-		}
-		leader, follower = machine1, machine2
-		switch s.LeaderID {
-		case "node-1":
-		case "node-2":
-			leader, follower = follower, leader
-		default:
-			return errors.New(out)
-		}
-		return nil
-	})
-	return leader, follower
-}
-
-// lacksChanges compares the numbers of step 3 of a restore. status is the output of "authd status
+// lacksChanges compares the numbers of "The only node moves". status is the output of "authd status
 // -o json" on the running node, and printed holds that of the guide's command on each stopped one.
 func lacksChanges(l *testnet.Lab, status string, printed ...string) bool {
 	l.Helper()
@@ -78,17 +54,8 @@ func lacksChanges(l *testnet.Lab, status string, printed ...string) bool {
 	})
 }
 
-// maxStopAttempts limits how often a test repeats step 2 of a restore.
+// maxStopAttempts limits how often a test repeats step 2 of "The only node moves".
 const maxStopAttempts = 3
-
-// checkFinalBackup checks the output of "authd backup save" on a node without a majority. The
-// command succeeds only if the node has not yet noticed that.
-func checkFinalBackup(l *testnet.Lab, printed string) {
-	l.Helper()
-	if strings.Contains(printed, "authd: ") && !strings.Contains(printed, "was saved, but the backup may lack changes") {
-		l.Errorf("authd backup save printed an error that the guide does not expect:\n%s", printed)
-	}
-}
 
 // fillInSetAside gives the guide's commands the directory of the old data, from the output of the
 // command that has set it aside.
@@ -280,16 +247,6 @@ func (r *restoreTraffic) awaitTraffic() {
 	})
 }
 
-// checkServed checks that a node serves the given domains now.
-func (r *restoreTraffic) checkServed(address string, domains []api.Domain) {
-	r.Helper()
-	for _, d := range domains {
-		if got, isUp := probeTXT(address, spfName(d)); !strings.HasPrefix(got, "v=spf1") {
-			r.Errorf("the SPF record of the confirmed domain %s at %s = %q (up: %t)", d.Name, address, got, isUp)
-		}
-	}
-}
-
 // checkConfirmedWrites ends the writes. Each node must have every confirmed domain, with the
 // records that its customer was given.
 func (r *restoreTraffic) checkConfirmedWrites() {
@@ -308,14 +265,6 @@ func (r *restoreTraffic) checkConfirmedWrites() {
 			})
 		}
 	}
-}
-
-// forgetDomains makes the probes ask only for the keys, because the caller will undo the writes.
-func (r *restoreTraffic) forgetDomains() {
-	r.stopProbes()
-	r.Logf("forgetting %d confirmed domains", len(r.confirmed))
-	r.confirmed = nil
-	r.stopProbes = repeat(r.Lab, probeInterval, r.newProbe())
 }
 
 // finish ends the probes. Of two name servers, one must have answered each.

@@ -369,9 +369,8 @@ func (d *disasterLab) saveBackupAndRotate() {
 // A restoreGuide holds the code blocks of "Restore a backup" and "If all nodes are lost". Each
 // purpose skips some of them.
 type restoreGuide struct {
-	verify, stop, status, index, save, hold                    string
-	closePorts, replace, restoreElsewhere, stopLast, openPorts string
-	pointAgent, startAgent, add, check                         string
+	verify, audit, hold, stop, replace, restoreElsewhere, stopLast, repeat string
+	pointAgent, startAgent, add, check                                     string
 }
 
 func readRestoreGuide(l *testnet.Lab) restoreGuide {
@@ -380,45 +379,18 @@ func readRestoreGuide(l *testnet.Lab) restoreGuide {
 	allLost := openProcedure(l, recoveryPath, "### If all nodes are lost")
 	return restoreGuide{
 		verify:           p.next("authd backup verify"),
-		stop:             p.next("systemctl disable"),
-		status:           p.next("authd status"),
-		index:            p.next("applied index"),
-		save:             p.next("authd backup save"),
+		audit:            p.next("authd audit list"),
 		hold:             p.next("systemctl stop authd-dns-agent"),
-		closePorts:       p.next("nft add"),
+		stop:             p.next("systemctl disable"),
 		replace:          p.next("--replace"),
 		restoreElsewhere: allLost.next("authd zone check"),
 		stopLast:         p.next("systemctl disable"),
-		openPorts:        p.next("nft delete"),
+		repeat:           p.next("undone"),
+		add:              p.next("authd node add " + machine2),
 		pointAgent:       allLost.next("agent.toml"),
 		startAgent:       p.next("authd agent check"),
-		add:              p.next("authd node add " + machine1),
 		check:            p.next("authd mail check"),
 	}
-}
-
-// stopAllButLeader runs steps 2 and 3 of a restore. It returns the name server that still runs and
-// has the final backup, and the other one.
-func (d *disasterLab) stopAllButLeader(g restoreGuide) (leader, stopped string) {
-	d.Helper()
-	for range maxStopAttempts {
-		d.step(machine3, g.stop)
-		leader, stopped = awaitLeadingNameServer(d.Lab, func() string {
-			return d.on(machine1).runOnMachine(strings.TrimSpace(g.status) + " -o json 2>/dev/null || true")
-		})
-		d.shell(stopped, g.stop)
-		d.checkStaysStopped(stopped)
-		printed := []string{d.shell(stopped, g.index), d.shell(machine3, g.index)}
-		if !lacksChanges(d.Lab, d.statusJSON(leader), printed...) {
-			checkFinalBackup(d.Lab, d.step(leader, "set +e\n"+g.save))
-			return leader, stopped
-		}
-		d.shell(stopped, "systemctl enable --now authd-dns")
-		d.shell(machine3, "systemctl enable --now authd-dns")
-		d.waitForThreeHealthyVoters()
-	}
-	d.Fatal("the running node lacks changes after each attempt")
-	return "", ""
 }
 
 func (d *disasterLab) statusJSON(address string) string {
@@ -466,45 +438,46 @@ func (d *disasterLab) restore() {
 	d.copyFiles(machine1, machine2, "last.snapshot", "authd-recovery.key")
 	g := readRestoreGuide(d.Lab)
 	d.checkOutput(d.step(machine2, g.verify), "intact")
-	oldLeader, first := d.stopAllButLeader(g)
+	lastOld, first := machine1, machine2
+	d.step(first, g.audit)
 	d.isMailHeld = true
 	d.step(mailMachine, g.hold)
-	printed := map[string]string{first: d.shell(first, g.closePorts+g.replace)}
+	d.step(machine3, g.stop)
+	printed := map[string]string{first: d.shell(first, g.stop+g.replace)}
 	d.checkOutput(printed[first], "mx-1") // the agent's token
-	d.checkClustersCoexist(oldLeader, first)
-	d.step(oldLeader, g.stopLast)
-	d.checkStaysStopped(oldLeader)
-	d.shell(first, g.openPorts)
-	d.runAgentCommands(g.startAgent)
-	for _, address := range []string{oldLeader, machine3} {
-		printed[address] = d.join(address, d.step(first, strings.ReplaceAll(g.add, machine1, address)), "--replace")
+	d.checkClustersCoexist(lastOld, first)
+	d.step(lastOld, g.stopLast)
+	d.checkStaysStopped(lastOld)
+	d.shell(first, g.repeat)
+	for _, address := range []string{lastOld, machine3} {
+		printed[address] = d.join(address, d.step(first, strings.ReplaceAll(g.add, machine2, address)), "--replace")
 	}
 	for address := range printed {
 		d.shell(address, "systemctl is-enabled authd-dns")
 	}
+	d.runAgentCommands(g.startAgent)
 	d.checkMessage(first, g.check)
-	d.shell(oldLeader, "authd record list p.acme.example >records; ! grep mistake records")
+	d.shell(lastOld, "authd record list p.acme.example >records; ! grep mistake records")
 	d.checkPlatform(machine1, machine2, machine3)
 
-	d.goBack(g, printed, oldLeader, first, machine3)
+	d.goBack(g, printed, lastOld, first, machine3)
 	d.runAgentCommands(g.startAgent)
 	d.shell(machine1, "authd record list p.acme.example | grep mistake")
 	d.checkPlatform(machine1, machine2, machine3)
 }
 
 // goBack holds the mail, and returns to the old data on one node after another. printed holds the
-// output of the command that replaced each node. A machine that has the old package gets that again
-// too.
+// output of the command that replaced each node.
 func (d *disasterLab) goBack(g restoreGuide, printed map[string]string, nodes ...string) {
 	d.Helper()
 	p := openProcedure(d.Lab, recoveryPath, "### Go back to the old data")
-	swap, downgrade, start := p.next("set-aside"), p.next("--allow-downgrades"), p.next("systemctl enable")
+	swap, start := p.next("set-aside"), p.next("systemctl enable")
 	d.isMailHeld = true
 	d.step(mailMachine, g.hold)
 	for _, address := range nodes {
 		// The shell's option -e ignores a failure before the last &&.
 		d.shell(address, fillInSetAside(strings.TrimSpace(swap), printed[address])+" || exit")
-		d.shell(address, "if [ -e authd-dns-old.deb ]; then "+downgrade+"fi\n"+start)
+		d.shell(address, start)
 	}
 	d.waitForHealthyVoters(len(nodes))
 	d.shell(machine1, `authd status -o json | grep '"node-1"'; authd tenant add back`)

@@ -15,30 +15,25 @@ import (
 	"authd/test/testnet"
 )
 
-// TestUpgradeUnderSystemd follows "Come from v0.11.0" with that release's packages, while DNS is
+// TestUpgradeUnderSystemd upgrades from the packages of [oldRelease], and goes back, while DNS is
 // probed, mail flows, and a client keeps adding domains. Both programs are release builds.
 func TestUpgradeUnderSystemd(t *testing.T) {
 	requireSystemd(t)
-	for _, test := range []struct {
-		name  string
-		nodes []string
-		run   func(*upgradeLab)
-	}{
-		{"ThreeNodes", []string{machine1, machine2, machine3}, (*upgradeLab).upgradeThreeNodes},
-		{"OneNode", []string{machine1}, (*upgradeLab).upgradeOneNode},
-	} {
-		t.Run(test.name, func(t *testing.T) {
-			l := testnet.EnterLab(t)
-			if l == nil {
-				return
-			}
-			makeReleaseWithTags(l, "packages", "")
-			l.Run("sh", "-ec", "cd $0; mv dist new; ln -s $1 dist", l.Dir, oldPackageDir(l))
-			u := &upgradeLab{disasterLab: startDisasterLab(l, test.nodes...), nodes: test.nodes}
-			u.prepare()
-			u.runWithMail(func(*disasterLab) { test.run(u) })
-		})
+	l := testnet.EnterLab(t)
+	if l == nil {
+		return
 	}
+	makeReleaseWithTags(l, "packages", "")
+	l.Run("sh", "-ec", "cd $0; mv dist new; ln -s $1 dist", l.Dir, oldPackageDir(l))
+	nodes := []string{machine1, machine2, machine3}
+	u := &upgradeLab{disasterLab: startDisasterLab(l, nodes...), nodes: nodes}
+	u.prepare()
+	u.runWithMail(func(*disasterLab) {
+		u.roll(commandsInSection(l, upgradePath, "## Install a new release")[1:3])
+		u.checkUpgraded()
+		u.downgrade()
+		u.traffic.finish()
+	})
 }
 
 // An upgradeLab is a [disasterLab] that begins with [oldRelease], and has a secondary.
@@ -46,7 +41,6 @@ type upgradeLab struct {
 	*disasterLab
 	nodes   []string
 	guide   restoreGuide
-	install string // the guide's command that installs the new package
 	traffic *restoreTraffic
 	records string                     // what the customers had to publish at first
 	signed  map[string]testbed.Message // a message of each customer from that time
@@ -55,28 +49,17 @@ type upgradeLab struct {
 // knotAddress is the address of the secondary.
 const knotAddress = "192.0.2.41"
 
-// prepare does all that precedes step 2 of the restore, and starts the traffic.
+// prepare copies the packages, and starts the traffic.
 func (u *upgradeLab) prepare() {
 	u.startSecondary()
 	u.records = u.customerRecords(machine1)
 	u.signed = u.checkMail()
 	u.guide = readRestoreGuide(u.Lab)
-	p := openProcedure(u.Lab, upgradePath, "## Come from v0.11.0")
-	unpack := p.next("dpkg-deb --extract")
-	u.install = p.next("apt-get install")
-
-	u.checkOutput(u.shell(machine1, "authd settings show"), "storage version 3")
 	for _, address := range append([]string{mailMachine}, u.nodes...) {
 		u.Run("sh", "-ec", `for name in authd-dns authd-dns-agent; do
     mv $1/$name.deb $1/$name-old.deb; cp $0/new/${name}_*amd64.deb $1/$name.deb
 done`, u.Dir, u.rootHomeDir(address))
 	}
-	for _, address := range u.nodes {
-		u.checkOutput(u.shell(address, strings.TrimSpace(unpack)+" || true"), "storage version 3")
-	}
-	verify := copyNightlyBackupScript + "\nnew/usr/bin/" + u.guide.verify
-	u.checkOutput(u.shell(machine1, strings.ReplaceAll(verify, "last.snapshot", "recent.snapshot")), "intact")
-	u.checkEarlyInstallationIsRefused(u.nodes[len(u.nodes)-1])
 
 	var keyNames []string
 	for _, r := range u.signed {
@@ -92,66 +75,19 @@ done`, u.Dir, u.rootHomeDir(address))
 	u.traffic = startRestoreTraffic(u.Lab, u.nodes, token, ca, keyNames...)
 }
 
-// checkEarlyInstallationIsRefused installs the package on a running node, as an unattended upgrade
-// would. The node must still survive a crash.
-func (u *upgradeLab) checkEarlyInstallationIsRefused(address string) {
-	u.checkOutput(u.shell(address, "if "+u.install+"then exit 1; fi"), "Nothing was installed")
-	u.checkOutput(u.shell(address, "dpkg-query -Wf '${Status} v${Version}' authd-dns"), "ok installed "+oldRelease)
-	u.shell(address, "systemctl kill --signal=KILL authd-dns")
-	u.waitOnMachine("[ $(systemctl show --value -p NRestarts authd-dns) = 1 ]; systemctl is-active authd-dns")
-	u.waitForHealthyVoters(len(u.nodes))
-}
-
-// installPackage installs the new package on a stopped node, which must stay stopped.
-func (u *upgradeLab) installPackage(address string) {
-	u.Helper()
-	u.checkOutput(u.shell(address, u.install+"[ $(systemctl is-active authd-dns) = inactive ]"), "with --replace")
-}
-
-func (u *upgradeLab) upgradeThreeNodes() {
-	u.copyFiles(machine1, machine2, "authd-recovery.key")
-	oldLeader, first := u.stopAllButLeader(u.guide)
-	u.Run("cp", u.diskPath(oldLeader, "final.snapshot"), u.diskPath(first, "last.snapshot"))
-	u.installPackage(first)
-	confirmed := u.traffic.confirmedDomains()
-	printed := map[string]string{first: u.shell(first, u.guide.closePorts+u.guide.replace)}
-	u.traffic.checkServed(first, confirmed)
-	u.checkClustersCoexist(oldLeader, first)
-	u.traffic.checkServed(oldLeader, u.traffic.confirmedDomains()) // its answers are not out of date
-	u.shell(oldLeader, u.guide.stopLast)
-	u.step(first, u.guide.openPorts)
-	u.traffic.awaitTraffic()
-	// After a removal, a package normally starts the services again that were enabled.
-	u.shell(machine3, "systemctl enable authd-dns; apt-get remove -y authd-dns")
-	for _, address := range []string{oldLeader, machine3} {
-		invitation := u.shell(first, strings.ReplaceAll(u.guide.add, machine1, address))
-		u.installPackage(address)
-		confirmed = u.traffic.confirmedDomains()
-		printed[address] = u.join(address, invitation, "--replace")
-		u.traffic.checkServed(address, confirmed)
+// roll runs the commands on one node at a time.
+func (u *upgradeLab) roll(commands []string) {
+	for _, address := range u.nodes {
+		u.shell(address, strings.Join(commands, "\n"))
+		u.waitForHealthyVoters(len(u.nodes))
 	}
-	u.checkUpgraded()
-	u.traffic.forgetDomains()
-	u.downgrade(printed, oldLeader, first, machine3)
-	u.traffic.finish()
-}
-
-func (u *upgradeLab) upgradeOneNode() {
-	p := openProcedure(u.Lab, recoveryPath, "### If you have only one node")
-	u.step(machine1, u.guide.closePorts+"sleep 10") // as the guide says
-	u.step(machine1, u.guide.save+"mv final.snapshot last.snapshot")
-	stop, restore, _ := strings.Cut(p.next("--replace"), "\n")
-	printed := u.step(machine1, stop+"\n"+u.install+restore)
-	u.checkUpgraded()
-	u.traffic.finish()
-	u.downgrade(map[string]string{machine1: printed}, machine1)
 }
 
 // checkUpgraded checks that nothing was lost, and that the customers, the old agent, the secondary
 // and the backup job work as they are. It then upgrades the agent.
 func (u *upgradeLab) checkUpgraded() {
 	for _, address := range u.nodes {
-		u.shell(address, fmt.Sprintf(runsInstalledProgramScript, "authd-dns")+"; cmp new/usr/bin/authd /usr/bin/authd")
+		u.shell(address, fmt.Sprintf(runsInstalledProgramScript, "authd-dns")+"; ! authd version | grep "+oldRelease)
 		u.shell(address, "systemctl is-enabled authd-dns")
 		u.waitForHealthyVoters(len(u.nodes))
 	}
@@ -222,14 +158,13 @@ func (u *upgradeLab) customerRecords(node string) (records string) {
 	return records
 }
 
-// downgrade returns to the old data and the old release. It takes the arguments of
-// [disasterLab.goBack].
-func (u *upgradeLab) downgrade(printed map[string]string, nodes ...string) {
-	u.goBack(u.guide, printed, nodes...)
+// downgrade returns to the old release.
+func (u *upgradeLab) downgrade() {
 	old := strings.NewReplacer(".deb", "-old.deb", "apt-get install", "apt-get install --allow-downgrades")
 	u.runAgentCommands(old.Replace(u.agentUpgradeCommands()))
+	u.roll(commandsInSection(u.Lab, upgradePath, "## Go back to the old release"))
+	u.traffic.checkConfirmedWrites()
 	u.checkCustomers()
-	u.Run("knotc", "--config", filepath.Join(u.Dir, "secondary/knot.conf"), "zone-retransfer")
 	u.awaitSecondary()
 }
 
