@@ -33,6 +33,9 @@ func encodeDomain(d *Domain) storedDomain {
 // former version, so that nodes of both releases encode it alike.
 const domainFormatVersion = 4
 
+// minDomainFormatVersion is the oldest version that data of [MinStorageVersion] can have.
+const minDomainFormatVersion = 4
+
 // appendTo appends the encoding of d that storedDomain.encodedFields holds.
 func (d *Domain) appendTo(b []byte) []byte {
 	c := domainCodec{out: append(b, d.ID[:]...), domainIDLabel: d.ID.label()}
@@ -190,8 +193,9 @@ func (d *Domain) validRings() bool {
 func (c *domainCodec) basicFields(d *Domain) {
 	c.formatVersion = domainFormatVersion
 	c.byte(&c.formatVersion)
-	if c.formatVersion != domainFormatVersion && c.err == nil {
-		c.err = incompatibleReleaseError("unsupported format version %d, want %d", c.formatVersion, domainFormatVersion)
+	if (c.formatVersion < minDomainFormatVersion || c.formatVersion > domainFormatVersion) && c.err == nil {
+		c.err = incompatibleReleaseError("unsupported format version %d, want %d to %d",
+			c.formatVersion, minDomainFormatVersion, domainFormatVersion)
 		c.in = ""
 		return
 	}
