@@ -76,6 +76,47 @@ func TestOpenAPIDocumentsHaveOnlyWhatTheirAudienceNeeds(t *testing.T) {
 	}
 }
 
+// A client that validates what it receives must survive a new field, and one that validates what it
+// sends must notice a mistyped field. No schema can therefore serve both directions.
+func TestOpenAPIDocumentsForbidUnknownFieldsOnlyInRequests(t *testing.T) {
+	var doc struct {
+		Paths      map[string]map[string]struct{ RequestBody, Responses any }
+		Webhooks   any
+		Components struct{ Responses, Schemas map[string]any }
+	}
+	if err := json.Unmarshal(servertest.MergedOpenAPIDocument(), &doc); err != nil {
+		t.Fatal(err)
+	}
+	var check func(where string, v any, wantStrict bool)
+	check = func(where string, v any, wantStrict bool) {
+		switch v := v.(type) {
+		case string:
+			if name, ok := strings.CutPrefix(v, "#/components/schemas/"); ok {
+				check(where+": "+name, doc.Components.Schemas[name], wantStrict)
+			}
+		case []any:
+			for _, element := range v {
+				check(where, element, wantStrict)
+			}
+		case map[string]any:
+			if isStrict := v["additionalProperties"] == false; v["properties"] != nil && isStrict != wantStrict {
+				t.Errorf("%s forbids unknown fields = %t, want %t", where, isStrict, wantStrict)
+			}
+			for _, member := range v {
+				check(where, member, wantStrict)
+			}
+		}
+	}
+	check("webhooks", doc.Webhooks, false)
+	check("errors", doc.Components.Responses, false)
+	for path, methods := range doc.Paths {
+		for method, op := range methods {
+			check("request to "+method+" "+path, op.RequestBody, true)
+			check("response to "+method+" "+path, op.Responses, false)
+		}
+	}
+}
+
 func TestOpenAPIErrorNamesEveryAudience(t *testing.T) {
 	p := newTestEnv(t).MustDo(http.StatusUnprocessableEntity, "GET", "/openapi.json?for=admins", "").Problem
 	for _, want := range append([]string{`"admins"`}, servertest.Audiences...) {

@@ -117,7 +117,20 @@ func (rs *Routes) buildOpenAPI(tag string) []byte {
 			}
 		}
 	}
+	for _, item := range doc["paths"].(object) {
+		for _, op := range item.(object) {
+			visit(op.(object)["requestBody"])
+		}
+	}
+	inRequests := maps.Clone(used)
 	visit(doc)
+	for name, schema := range used {
+		if inRequests[name] == nil {
+			// Later releases add fields to responses and webhook messages. An explicit "true"
+			// would make client generators add a map to each type.
+			delete(schema.(object), "additionalProperties")
+		}
+	}
 	components["schemas"] = used
 	data, _ = json.MarshalIndent(doc, "", "  ") // doc came from JSON
 	return append(data, '\n')

@@ -203,6 +203,10 @@ var sharedValidator = sync.OnceValue(func() *validator {
 	for _, audience := range Audiences {
 		url := "https://api.example/" + audience
 		document := location{url + "#", parseDocument(audience)}
+		// Clients must accept unknown fields, but this release must document all that it sends.
+		for _, schema := range document.at("components", "schemas").value {
+			schema.(jsonObject)["additionalProperties"] = false
+		}
 		if err := v.compiler.AddResource(url, document.value); err != nil {
 			panic(err)
 		}
