@@ -334,7 +334,7 @@ docker compose restart`)
 	m.run("docker compose stop; docker compose run --rm node serve --check --config /etc/authd-dns/authd.toml")
 }
 
-// TestComposeRestoreWithPodman restores a backup on the same machines.
+// TestComposeRestoreWithPodman restores a backup on the same machines, and goes back to the old data.
 func TestComposeRestoreWithPodman(t *testing.T) {
 	c := enterContainerLab(t)
 	if c == nil {
@@ -347,14 +347,30 @@ func TestComposeRestoreWithPodman(t *testing.T) {
 	c.Run("cp", c.workstation.path("authd-recovery.key"), first.path("files"))
 	first.run("chown 65532 files/authd-recovery.key; " + composeAuthd + " backup save last.snapshot")
 	third.run("docker compose stop")
-	first.run("docker compose stop\n" + restore[0])
+	printed := map[*bareMachine]string{first: first.run("docker compose stop\n" + restore[0])}
 	first.waitFor(composeAuthd+" status -o json || true", `"serves_dns": true`)
 	second.run("docker compose stop")
 	for _, m := range cluster.machines[1:] {
-		m.run(fillInJoin(restore[1], first.run(composeAuthd+" node add "+m.address)))
+		printed[m] = m.run(fillInJoin(restore[1], first.run(composeAuthd+" node add "+m.address)))
 	}
 	cluster.check()
 	first.run(composeAuthd + " mail check hello@news.acme.example")
+
+	// These are the commands of the recovery guide, with the replacements for containers.
+	const goBack = `docker compose stop &&
+cd "$(docker volume inspect -f '{{.Mountpoint}}' authd-dns_data)" &&
+old=set-aside/20270105T101500Z &&
+test -f $old/authd.toml &&
+find . -mindepth 1 -maxdepth 1 ! -name set-aside -exec mv -t "$(mktemp -d set-aside/new-XXXX)" {} + &&
+mv $old/* . &&
+cp authd.toml /srv/authd-dns/config/authd.toml &&
+cd /srv/authd-dns &&
+docker compose up -d`
+	for _, m := range []*bareMachine{second, first, third} {
+		m.run(fillInSetAside(goBack, printed[m]))
+	}
+	cluster.check()
+	first.waitFor(composeAuthd + " status | grep -c '^node-[123] ' | grep -x 3")
 }
 
 // A node that a full disk has fenced exits once there is space, and compose.yml must restart it.

@@ -28,7 +28,7 @@ const (
 // TestRunbookUnderSystemd runs each disaster procedure from the text of the runbook, on a platform of
 // its own, while a separate mail server sends mail. To run only one:
 //
-//	go test ./test/integration/deploy -run RunbookUnderSystemd/NodeLost -systemd -v
+//	make test-system ARGS='-v -run RunbookUnderSystemd/NodeLost'
 func TestRunbookUnderSystemd(t *testing.T) {
 	requireSystemd(t)
 	testnet.RequirePrograms(t, "prometheus", "/usr/lib/python3/dist-packages/spf.py")
