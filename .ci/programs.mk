@@ -2,6 +2,10 @@
 
 TOOLS := $(CURDIR)/.tools
 
+# The version and the commit of the previous release.
+PREVIOUS         := $(shell sed -n 's/^const PreviousRelease, previousCommit = //p' test/integration/testbed/build.go | tr -d '",')
+PREVIOUS_RELEASE := $(firstword $(PREVIOUS))
+
 .PHONY: programs system-images bench-programs fonts packages
 
 # An accessibility checker for the pages (MPL 2.0). Only tests use it.
@@ -34,14 +38,14 @@ FONTS := /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/j
 MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
 
 # This fails if a program cannot be installed. With -j2, Go compiles while apt installs.
-programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oapi-codegen-v2.9.0
+programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oapi-codegen-v2.9.0 $(TOOLS)/oasdiff-v1.39.0
 	@$(MAKE) --no-print-directory $(TOOLS)/debian $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
 	@go -C deploy/release mod download # tests build a release without network access
 	@go -C examples mod download
 	@go -C testdata/clients/with-oapi-codegen mod download
 
 # The tests have no network, so the first command downloads what the Dockerfile's build needs.
-system-images: $(TOOLS)/debian-systemd $(TOOLS)/v0.12.0 $(TOOLS)/compose-5.5.1
+system-images: $(TOOLS)/debian-systemd $(TOOLS)/$(PREVIOUS_RELEASE) $(TOOLS)/compose-5.5.1
 	GOTOOLCHAIN=$(TOOLCHAIN) go list -deps ./cmd/authd >/dev/null
 	@$(MAKE) --no-print-directory packages PROGRAMS='$(CONTAINER_PROGRAMS)'
 
@@ -86,16 +90,16 @@ $(TOOLS)/debian $(TOOLS)/debian-systemd:
 	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
 	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
 
-# The packages of v0.12.0, from which tests upgrade. They are built from its unedited source in the
-# git history.
-$(TOOLS)/v0.12.0:
+# The packages of the previous release, from which tests upgrade. They are built from its unedited
+# source in the git history.
+$(TOOLS)/$(PREVIOUS_RELEASE):
 	@rm -rf $@.new && mkdir -p $@.new/programs/arm64
-	git archive -o $@.new/source.tar 8d952ead5 && tar -xf $@.new/source.tar -C $@.new
+	git archive -o $@.new/source.tar $(lastword $(PREVIOUS)) && tar -xf $@.new/source.tar -C $@.new
 	CGO_ENABLED=0 go -C $@.new build -buildvcs=false -tags timetzdata -o programs/amd64/ \
-	  -ldflags "-s -w -X $$(go -C $@.new list ./internal/node/buildinfo).release=v0.12.0" ./cmd/authd
+	  -ldflags "-s -w -X $$(go -C $@.new list ./internal/node/buildinfo).release=$(PREVIOUS_RELEASE)" ./cmd/authd
 	echo 'no test runs this' >$@.new/programs/arm64/authd
 	go -C $@.new/deploy/release build -buildvcs=false -o $@.new/release .
-	cd $@.new && ./release -version v0.12.0 -time 1 -programs programs -out dist -only packages
+	cd $@.new && ./release -version $(PREVIOUS_RELEASE) -time 1 -programs programs -out dist -only packages
 	mv $@.new/dist $@ && rm -rf $@.new
 
 # Debian 12 has only the first version of Docker Compose, which is no longer maintained.
@@ -118,12 +122,13 @@ $(TOOLS)/axe-core.js: .ci/programs.mk
 	echo '$(AXE_SUM)  $(TOOLS)/axe-core.new' | sha256sum --check --quiet
 	mv $(TOOLS)/axe-core.new $@
 
-# An ACME server (MPL 2.0), a client generator and an S3 server (both Apache 2.0). The last is large
-# and does little work in tests, so it is built without optimization.
+# An ACME server (MPL 2.0), a client generator, a comparer of OpenAPI documents and an S3 server (all
+# Apache 2.0). The last is large and does little work in tests, so it is built without optimization.
 $(TOOLS)/pebble-v2.10.1:      PACKAGE := github.com/letsencrypt/pebble/v2/cmd/pebble
 $(TOOLS)/oapi-codegen-v2.9.0: PACKAGE := github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen
+$(TOOLS)/oasdiff-v1.39.0:     PACKAGE := github.com/oasdiff/oasdiff
 $(TOOLS)/versitygw-v1.8.0:    PACKAGE := github.com/versity/versitygw/cmd/versitygw
 $(TOOLS)/versitygw-v1.8.0:    INSTALLFLAGS := -gcflags='github.com/...=-N -l -dwarf=false'
-$(addprefix $(TOOLS)/,pebble-v2.10.1 oapi-codegen-v2.9.0 versitygw-v1.8.0):
+$(addprefix $(TOOLS)/,pebble-v2.10.1 oapi-codegen-v2.9.0 oasdiff-v1.39.0 versitygw-v1.8.0):
 	GOBIN=$(TOOLS) go install $(INSTALLFLAGS) $(PACKAGE)@$(lastword $(subst -, ,$@))
 	mv $(TOOLS)/$(notdir $(PACKAGE)) $@

@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # .ci/version reads the history
+          fetch-depth: 0 # .ci/version and the upgrade tests read the history
           persist-credentials: false
       # The tests need Debian's packages, root and namespaces. They mount overlays, so their files
       # are in volumes instead of the container's own overlay.

@@ -39,18 +39,18 @@ type upgradeCluster struct {
 	numWrites int
 }
 
-// startNextReleaseUpgrade starts a cluster that runs the current source and can be upgraded to the
-// simulated next release.
-func startNextReleaseUpgrade(t *testing.T) *upgradeCluster {
+// startUpgradeCluster builds two releases, and starts a cluster that runs the old one. Its storage
+// version is pinned.
+func startUpgradeCluster(t *testing.T, buildOld, buildNew func(t *testing.T, path string)) *upgradeCluster {
 	t.Helper()
 	dir := t.TempDir()
 	u := &upgradeCluster{
-		oldBinary: filepath.Join(dir, "today"),
-		newBinary: filepath.Join(dir, "tomorrow"),
+		oldBinary: filepath.Join(dir, "authd-old"),
+		newBinary: filepath.Join(dir, "authd-new"),
 		startTime: time.Now(),
 	}
-	nextrelease.BuildCurrent(t, u.oldBinary)
-	nextrelease.BuildNext(t, u.newBinary)
+	buildOld(t, u.oldBinary)
+	buildNew(t, u.newBinary)
 	u.devCluster = &devCluster{Cluster: &testbed.Cluster{Lab: &testnet.Lab{T: t}, Binary: filepath.Join(dir, "authd")}}
 	u.replaceBinary(u.oldBinary)
 	u.logStep("built")
@@ -64,6 +64,7 @@ func startNextReleaseUpgrade(t *testing.T) *upgradeCluster {
 		t.Fatalf("listing domains: error %v, response %s; want at least one domain", err, text)
 	}
 	u.domainID = list.Items[0].ID
+	u.storageVersionRequest(`{"storage_version_pinned":true}`)
 	u.logStep("started")
 	return u
 }
@@ -135,6 +136,9 @@ func (u *upgradeCluster) waitConsistencyResult(node int, want string) {
 	u.Helper()
 	u.waitFor("a successful consistency check", func() error {
 		text, err := u.adminRequest(node, http.MethodPost, "/v1/cluster/compare", "{}")
+		if strings.Contains(text, `"diverged"`) || strings.Contains(text, `"no_majority"`) {
+			u.Fatalf("consistency check = %s: the releases compute different data from the same log", text)
+		}
 		if err == nil && !strings.Contains(text, strconv.Quote(want)) {
 			err = fmt.Errorf("consistency check = %s, want the result %s", text, want)
 		}
@@ -235,9 +239,12 @@ func (u *upgradeCluster) catchUpFromSnapshot(leader int, binary string) {
 	restoredBefore := u.countInLog(node, "state replaced by a snapshot")
 	u.replaceBinary(binary)
 	u.startNode(node)
-	if u.countInLog(node, "state replaced by a snapshot") == restoredBefore {
-		u.Errorf("%s caught up without a snapshot, want the logs compacted", nodeName(node))
-	}
+	u.waitFor(nodeName(node)+" to log the snapshot", func() error {
+		if u.countInLog(node, "state replaced by a snapshot") == restoredBefore {
+			return errors.New("it caught up without a snapshot, want the logs compacted")
+		}
+		return nil
+	})
 	u.checkConsistency(leader)
 	u.logStep("%s caught up and runs %s", nodeName(node), filepath.Base(binary))
 }
@@ -433,7 +440,7 @@ func (u *upgradeCluster) checkClientsWork(binary string, i int) {
 	dir := u.TempDir()
 	for _, args := range [][]string{
 		{"domain", "set", u.domainID, "--dmarc-policy", "v=DMARC1; p=none"},
-		{"pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", u.numWrites%256)},
+		{"pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", i)},
 		{"audit", "list"},
 		{"token", "add", "--role", "signer", "--enforces-from", "--save", filepath.Join(dir, "token")},
 	} {
@@ -506,19 +513,16 @@ func (u *upgradeCluster) checkNeverFenced() {
 	}
 }
 
-// TestRollingUpgradeAndRollback checks that, while the storage version is pinned, nodes of two
-// releases work together in every role and each can be rolled back.
-func TestRollingUpgradeAndRollback(t *testing.T) {
+// TestUpgradeWithPinnedStorageVersion checks that a release with a new storage version keeps to the
+// old rules while the version is pinned, so that it can be rolled back.
+func TestUpgradeWithPinnedStorageVersion(t *testing.T) {
 	markLongParallel(t)
-	u := startNextReleaseUpgrade(t)
-	u.storageVersionRequest(`{"storage_version_pinned":true}`)
+	u := startUpgradeCluster(t, nextrelease.BuildCurrent, nextrelease.BuildNext)
 	stopWriter := u.startWriter()
 	u.restartWithBinary(u.newBinary, 1)
 	l := u.startQueryLoad(1, 2)
 	u.checkConsistencyUnderEachLeader()
 	u.checkNewFeatures(false, 1)
-	u.checkClientsWork(u.oldBinary, 1)
-	u.checkClientsWork(u.newBinary, 2)
 	u.createSetupLink(1)
 	u.createSetupLink(2)
 	u.catchUpFromSnapshot(1, u.oldBinary)
@@ -576,24 +580,8 @@ func (u *upgradeCluster) unpinStorageVersionWithoutNode3() error {
 // support it. The old binary must then leave the data untouched and name the release to install.
 func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	markLongParallel(t)
-	u := startNextReleaseUpgrade(t)
-	u.storageVersionRequest(`{"storage_version_pinned":true}`)
-	u.runGuideBlock(1, "backup save")
-	for i := 1; i <= testbed.NumNodes; i++ {
-		pid := u.nodePID(i)
-		u.runGuideBlock(i, "systemctl restart")
-		u.waitForExit(pid)
-		u.startNode(i)
-		u.waitFor(nodeName(i)+" to see a leader", func() error { // a new process briefly knows no leader
-			text, err := u.adminRequest(i, http.MethodGet, "/v1/status", "")
-			if err == nil && !strings.Contains(text, `"leader_id":"node-`) {
-				err = errors.New(text)
-			}
-			return err
-		})
-		u.runGuideBlock(i, "authd status")
-	}
-	u.logStep("upgraded as the guide says")
+	u := startUpgradeCluster(t, nextrelease.BuildCurrent, nextrelease.BuildNext)
+	u.restartWithBinary(u.newBinary, 1, 2, 3)
 	before := u.saveBackup(1)
 	link := u.createSetupLink(1)
 	l := u.startQueryLoad(1, 2)
@@ -627,7 +615,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 
 // checkRestore restores a backup into a new cluster that runs binary, and must have the given
 // storage version.
-func (u *upgradeCluster) checkRestore(binary, backup string, version int) {
+func (u *upgradeCluster) checkRestore(binary, backup string, version int) *singleNode {
 	u.Helper()
 	node := startSingleNode(u.T, binary,
 		"--restore "+backup+" --recovery-file "+filepath.Join(u.DataDir, "recovery.key"))
@@ -638,6 +626,7 @@ func (u *upgradeCluster) checkRestore(binary, backup string, version int) {
 		u.Errorf("settings after the restore:\n%s\nwant storage version %d", out, version)
 	}
 	u.logStep("restored with storage version %d", version)
+	return node
 }
 
 // checkNewerBackupRejected checks that the old binary rejects a backup of the next storage version.

@@ -1,5 +1,6 @@
-// Package nextrelease edits authd's source to simulate its next release, so that an upgrade can be
-// tested before that release exists. The upgrade tests are in test/e2e.
+// Package nextrelease builds the programs for the upgrade tests in test/e2e. It edits authd's source
+// to simulate the next release, so that a new storage version can be tested before one exists. All
+// else is tested against the real previous release.
 package nextrelease
 
 import (
@@ -11,6 +12,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"authd/test/integration/testbed"
 )
 
 // A sourceEdit replaces a string that occurs exactly once in a source file.
@@ -145,13 +148,17 @@ func (st State) oldKeyTiming() keys.Timing {
 		"	if p.StorageVersion >= 5 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
 }
 
-// writeGoBuildOverlay writes edited copies of source files to dir, and returns the path of a file
-// for "go build -overlay" that lists them.
-func writeGoBuildOverlay(t *testing.T, dir string, edits []sourceEdit) string {
+// currentSource is the root of the repository, as seen from a package in test.
+const currentSource = "../.."
+
+// writeGoBuildOverlay writes edited copies of files below the directory source, and returns the
+// path of a file for "go build -overlay" that lists them.
+func writeGoBuildOverlay(t *testing.T, source string, edits []sourceEdit) string {
 	t.Helper()
+	dir := t.TempDir()
 	replace := map[string]string{}
 	for _, e := range edits {
-		path, err := filepath.Abs(filepath.Join("../..", e.file))
+		path, err := filepath.Abs(filepath.Join(source, e.file))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -164,7 +171,7 @@ func writeGoBuildOverlay(t *testing.T, dir string, edits []sourceEdit) string {
 			t.Fatal(err)
 		}
 		if n := strings.Count(string(text), e.old); n != 1 {
-			t.Errorf("%s contains %q %d times, want exactly once", e.file, e.old, n)
+			t.Errorf("%s contains %q %d times, want exactly once", path, e.old, n)
 		}
 		replace[path] = filepath.Join(dir, strings.ReplaceAll(e.file, "/", "-"))
 		if err := os.WriteFile(replace[path],
@@ -191,23 +198,33 @@ var compileMu sync.Mutex
 // storage version early, and lets a test choose the leader and run a consistency check.
 func BuildCurrent(t *testing.T, path string) {
 	t.Helper()
-	buildWithEdits(t, path, fastUpgradeSourceEdits)
+	buildWithEdits(t, path, currentSource, "", fastUpgradeSourceEdits)
+}
+
+// BuildPrevious is like [BuildCurrent], for [testbed.PreviousRelease]. It needs the git history.
+func BuildPrevious(t *testing.T, path string) {
+	t.Helper()
+	buildWithEdits(t, path, testbed.PreviousSource(t), testbed.PreviousRelease, fastUpgradeSourceEdits)
 }
 
 // BuildNext is like [BuildCurrent], for the simulated next release.
 func BuildNext(t *testing.T, path string) {
 	t.Helper()
-	buildWithEdits(t, path, slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
+	buildWithEdits(t, path, currentSource, "", slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
 }
 
-// buildWithEdits builds authd with edits applied, and writes the binary to path.
-func buildWithEdits(t *testing.T, path string, edits []sourceEdit) {
+// buildWithEdits builds authd from the directory source with edits applied, and writes the binary to
+// path. The binary reports release as its version, unless that is empty.
+func buildWithEdits(t *testing.T, path, source, release string, edits []sourceEdit) {
 	t.Helper()
 	compileMu.Lock()
 	defer compileMu.Unlock()
-	out, err := exec.Command("go", "build", "-ldflags=-w", "-overlay",
-		writeGoBuildOverlay(t, t.TempDir(), edits), "-o", path, "../../cmd/authd").CombinedOutput()
-	if err != nil {
+	// With -trimpath, the build cache also works for source in a temporary directory.
+	build := exec.Command("go", "build", "-trimpath", "-buildvcs=false",
+		"-ldflags=-w -X authd/internal/node/buildinfo.release="+release,
+		"-overlay", writeGoBuildOverlay(t, source, edits), "-o", path, "./cmd/authd")
+	build.Dir = source
+	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("building %s: %v\n%s", filepath.Base(path), err, out)
 	}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestSimulatedReleaseEditsMatchSource(t *testing.T) {
-	writeGoBuildOverlay(t, t.TempDir(), slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
+	writeGoBuildOverlay(t, currentSource, slices.Concat(fastUpgradeSourceEdits, nextReleaseSourceEdits))
 }
 
 // TestReplicasAgreeAcrossVersionBump runs the state machine's determinism test on the simulated
@@ -17,7 +17,7 @@ func TestSimulatedReleaseEditsMatchSource(t *testing.T) {
 // whether they applied the log live, replayed it or loaded a snapshot.
 func TestReplicasAgreeAcrossVersionBump(t *testing.T) {
 	testenv.MarkSlow(t)
-	c := exec.Command("go", "test", "-vet=off", "-overlay", writeGoBuildOverlay(t, t.TempDir(),
+	c := exec.Command("go", "test", "-vet=off", "-overlay", writeGoBuildOverlay(t, currentSource,
 		nextReleaseSourceEdits), "-run", "^TestReplicasAgreeOnRandomLogs$", "../../state")
 	if out, err := c.CombinedOutput(); err != nil {
 		t.Errorf("determinism test on the next release: %v, want success\n%s", err, out)

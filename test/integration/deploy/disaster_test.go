@@ -68,8 +68,7 @@ func startDisasterLab(l *testnet.Lab, nodes ...string) *disasterLab {
 		cnameCustomer:     "bounces@" + regexp.MustCompile(`mailer-bounce\S*example`).FindString(d.providerRecords),
 	}
 	for domain := range d.mailFrom {
-		// The nodes may run [oldRelease], which has another word for the next key.
-		const hasNextKey = "grep -E '[0-9] +(next|standby) '"
+		const hasNextKey = "grep -E '[0-9] +next '"
 		d.waitOnMachine(fmt.Sprintf("authd domain verify %s; authd domain show %[1]s | "+hasNextKey, domain))
 	}
 

@@ -27,7 +27,7 @@ func makeReleaseWithTags(l *testnet.Lab, part, tags string) (binary string) {
 }
 
 // labRelease is the version of the packages that tests build from the current source.
-const labRelease = oldRelease + "+1.g0"
+const labRelease = testbed.PreviousRelease + "+1.g0"
 
 // packageProgram builds one part of a release of binary in the lab's dist directory.
 func packageProgram(l *testnet.Lab, part, binary string) {

@@ -19,14 +19,10 @@ import (
 	"authd/test/testnet"
 )
 
-// oldRelease is the release from which tests upgrade. "make test-system" builds its packages from
-// the git history.
-const oldRelease = "v0.12.0"
-
-// oldPackageDir returns the directory that has the packages of [oldRelease].
+// oldPackageDir returns the directory that has the packages of [testbed.PreviousRelease].
 func oldPackageDir(l *testnet.Lab) string {
 	l.Helper()
-	dir, err := filepath.Abs("../../../.tools/" + oldRelease)
+	dir, err := filepath.Abs("../../../.tools/" + testbed.PreviousRelease)
 	if err == nil {
 		_, err = os.Stat(dir)
 	}
@@ -64,7 +60,7 @@ func fillInSetAside(commands, printed string) string {
 	return directory.ReplaceAllLiteralString(commands, directory.FindString(printed))
 }
 
-// A restoreTraffic probes the name servers and adds domains while a cluster is rebuilt. The test
+// A restoreTraffic probes the name servers and adds domains while a cluster changes. The test
 // fails if a name server gives a wrong answer.
 type restoreTraffic struct {
 	*testnet.Lab

@@ -15,8 +15,8 @@ import (
 	"authd/test/testnet"
 )
 
-// TestUpgradeUnderSystemd upgrades from the packages of [oldRelease], and goes back, while DNS is
-// probed, mail flows, and a client keeps adding domains. Both programs are release builds.
+// TestUpgradeUnderSystemd upgrades from the packages of the previous release, and goes back, while
+// DNS is probed, mail flows, and a client keeps adding domains. Both programs are release builds.
 func TestUpgradeUnderSystemd(t *testing.T) {
 	requireSystemd(t)
 	l := testnet.EnterLab(t)
@@ -36,7 +36,7 @@ func TestUpgradeUnderSystemd(t *testing.T) {
 	})
 }
 
-// An upgradeLab is a [disasterLab] that begins with [oldRelease], and has a secondary.
+// An upgradeLab is a [disasterLab] that begins with the previous release, and has a secondary.
 type upgradeLab struct {
 	*disasterLab
 	nodes   []string
@@ -87,19 +87,20 @@ func (u *upgradeLab) roll(commands []string) {
 // and the backup job work as they are. It then upgrades the agent.
 func (u *upgradeLab) checkUpgraded() {
 	for _, address := range u.nodes {
-		u.shell(address, fmt.Sprintf(runsInstalledProgramScript, "authd-dns")+"; ! authd version | grep "+oldRelease)
+		u.shell(address, fmt.Sprintf(runsInstalledProgramScript, "authd-dns"))
+		u.shell(address, "! authd version | grep "+testbed.PreviousRelease)
 		u.shell(address, "systemctl is-enabled authd-dns")
 		u.waitForHealthyVoters(len(u.nodes))
 	}
-	u.traffic.checkConfirmedWrites()
+	u.traffic.awaitTraffic()
 	u.checkCustomers()
 	u.shell(machine1, "systemctl is-active authd-dns-backup.timer\n"+copyNightlyBackupScript+"\n"+u.guide.verify)
 
-	// Only the new cluster can have given this customer's key to the agent and to the secondary.
+	// Only the new release can have given this customer's key to the agent and to the secondary.
 	const late = "late.acme.example"
 	u.withoutMail(func() { u.shell(machine1, "authd domain add --tenant acme "+late) })
 	u.waitOnMachine(fmt.Sprintf("authd domain verify %s; authd domain show %[1]s | grep -E '[0-9] +next '", late))
-	u.checkOutput(u.shell(mailMachine, "authd version"), oldRelease)
+	u.checkOutput(u.shell(mailMachine, "authd version"), testbed.PreviousRelease)
 	u.Eventually(testbed.Timeout, "mail from "+late, func() error {
 		r, err := u.sendMail(late)
 		if err != nil {

@@ -41,6 +41,24 @@ func Build(t testing.TB, tags string) (binary string) {
 	return binary
 }
 
+// PreviousRelease is the release beside which this one must run, and previousCommit is its commit.
+// The file .ci/programs.mk reads this line too.
+const PreviousRelease, previousCommit = "v0.12.0", "8d952ead5"
+
+// PreviousSource copies the source of [PreviousRelease] from the git history, and returns its
+// directory. Only slow tests may call it, because the quick ones must work without that history.
+func PreviousSource(t testing.TB) (dir string) {
+	t.Helper()
+	dir = t.TempDir()
+	extract := exec.Command("bash", "-o", "pipefail", "-c", `git archive "$0" | tar -xC "$1"`, previousCommit, dir)
+	extract.Dir = sourcePath(t, ".")
+	if out, err := extract.CombinedOutput(); err != nil {
+		t.Fatalf("read %s from the git history: %v\n%sIn a shallow clone, run: git fetch --unshallow",
+			PreviousRelease, err, out)
+	}
+	return dir
+}
+
 // sourcePath returns the absolute path of a file in the repository, whichever package is tested.
 func sourcePath(t testing.TB, name string) string {
 	t.Helper()
