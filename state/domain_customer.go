@@ -342,6 +342,9 @@ func (st State) DomainOfTarget(n dnsdata.Name) (*Domain, bool) {
 // FindIDInName returns the first label of n that is a valid domain ID.
 func FindIDInName(n dnsdata.Name) (ID, bool) {
 	for n := range n.Suffixes() {
+		if len(n.FirstLabel()) != IDTextLength {
+			continue // a name from a query may have 127 labels, and each error allocates
+		}
 		if id, err := ParseID(n.FirstLabel()); err == nil {
 			return id, true
 		}

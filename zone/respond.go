@@ -19,6 +19,7 @@ type Responder struct {
 	result      lookupResult
 	batchStats  batchCounts // drained by the worker that owns the responder
 	tsigHandler TSIGHandler // nil if there are no TSIG keys
+	queryQueue  *queryQueue // nil if queries are not logged
 
 	// beginBatch derives the fields after shared from it, once per batch.
 	shared        *responderShared // nil disables rate limits and cookies
@@ -176,6 +177,9 @@ func (r *Responder) reply(dst, message []byte, from *querySource) []byte {
 	r.batchStats[firstRcodeCounter+rcode]++
 	if q.questionEnd > headerSize {
 		r.batchStats[firstTypeCounter+queryTypeGroup(q.qtype)]++
+		if r.queryQueue != nil {
+			r.logQuery(v, from, rcode, dst[start:])
+		}
 	}
 	q.clearPrefetched()
 	return dst

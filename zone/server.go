@@ -34,7 +34,9 @@ type ServerConfig struct {
 	RateLimit RateLimit
 	// TSIGHandler, if not nil, answers messages that are signed with a shared key.
 	TSIGHandler TSIGHandler
-	// Logger receives operational errors; queries are not logged. It is required.
+	// LogQueries makes the server keep queries for [Server.TakeQueries].
+	LogQueries bool
+	// Logger receives operational errors. It is required.
 	Logger *slog.Logger
 }
 
@@ -115,6 +117,7 @@ type Server struct {
 	// Without it, thousands of busy connections could starve Raft and the API of CPU time.
 	activeConnSem chan struct{}
 	shared        *responderShared
+	queryQueue    *queryQueue // nil unless config.LogQueries is set
 	// responders holds *Responder values for the active connections. replyBuffers holds *[]byte
 	// values, which stay in use until a possibly slow client has accepted the replies.
 	responders, replyBuffers sync.Pool
@@ -182,6 +185,9 @@ func newServer(c ServerConfig, l serverLimits) *Server {
 			keepaliveTimeout: uint16(l.idleTimeout / (time.Second / 10)),
 		},
 	}
+	if c.LogQueries {
+		s.queryQueue = new(queryQueue)
+	}
 	s.responders.New = func() any { return s.makeResponder() }
 	s.replyBuffers.New = func() any {
 		out := make([]byte, 0, 2*tcpFlushThreshold) // grows for larger replies
@@ -194,6 +200,7 @@ func newServer(c ServerConfig, l serverLimits) *Server {
 func (s *Server) makeResponder() *Responder {
 	r := newResponder(s.config.Index, s.config.NSID, s.shared)
 	r.tsigHandler = s.config.TSIGHandler
+	r.queryQueue = s.queryQueue
 	return r
 }
 

@@ -34,7 +34,8 @@ const (
 	firstRcodeCounter     = firstTypeCounter + numQueryTypeGroups
 	firstRateLimitCounter = firstRcodeCounter + numRcodeCounters
 	droppedCounterIndex   = firstRateLimitCounter + numRateLimitCounters
-	numCounters           = droppedCounterIndex + 1
+	unloggedCounterIndex  = droppedCounterIndex + 1 // reset by Server.TakeQueries
+	numCounters           = unloggedCounterIndex + 1
 
 	numQueryTypeGroups   = 12
 	numRcodeCounters     = 24                           // NOERROR through BADCOOKIE
