@@ -115,6 +115,9 @@ func createCluster(dir string, flags ...string) {
 	waitFor("authd dev", func() bool { return strings.Contains(readFile("dev.log"), "\nready\n") })
 	check(unix.Kill(dev.pids[0], unix.SIGINT))
 	dev.waitForExit()
+	for _, file := range must(filepath.Glob(dir + "/authd/node-*.toml")) {
+		run("sed", "-i", "/^query_log_size/d", file) // it is off by default, as at the peers
+	}
 }
 
 // generateCluster creates a cluster with the domains of bench/data, unless dir exists. The flags

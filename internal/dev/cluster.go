@@ -55,6 +55,7 @@ pid_file = "%[1]s/pid"
 
 [dns]
 listen = [%[2]q]
+query_log_size = "8MiB"
 
 [api]
 listen = [%[3]q]

@@ -68,7 +68,7 @@ found.
     DIR/admin.token     admin token
     DIR/app.token       token for your application, except with --empty; see docs/how-to/application.md
     DIR/node-N.toml     configuration of node N
-    DIR/node-N/         data, log and process ID (in "pid") of node N
+    DIR/node-N/         data, log, queries.log and process ID (in "pid") of node N
     DIR/leader/         the same files for the current leader
 
 Press Ctrl-C to stop all nodes. Rerun the command to restart them with their data, or remove the

@@ -53,6 +53,7 @@ type dnsConfig struct {
 	NSID                    string          `toml:"nsid"`
 	CatchUpTimeout          duration        `toml:"catch_up_timeout"`
 	PropagationCheckAddress string          `toml:"propagation_check_address"`
+	QueryLogSize            byteSize        `toml:"query_log_size"`
 	RateLimit               rateLimitConfig `toml:"rate_limit"`
 }
 
@@ -289,6 +290,8 @@ func (c *nodeConfig) checkNumericRanges() error {
 	case c.Keys.BufferedPairs < 1 || c.Keys.BufferedPairs > keys.MaxBufferedPairs:
 		return fmt.Errorf("keys.pregenerated_keys: %d is not between 1 and %d; the default is %d",
 			c.Keys.BufferedPairs, keys.MaxBufferedPairs, keys.DefaultBufferedPairs)
+	case c.DNS.QueryLogSize > 0 && c.DNS.QueryLogSize < minQueryLogSize:
+		return fmt.Errorf(`dns.query_log_size: must be at least %dMiB, or "" for no log`, minQueryLogSize>>20)
 	case c.DNS.CatchUpTimeout < 0:
 		return fmt.Errorf("dns.catch_up_timeout: %s is negative", time.Duration(c.DNS.CatchUpTimeout))
 	case c.DNSChecks.Timeout < 0:

@@ -156,6 +156,8 @@ func TestLoadConfigRejectsInvalidSettings(t *testing.T) {
 			"api.hosts[0]: "},
 		"plain HTTP with a certificate": {[]string{"[api]",
 			"[api]\nplain_http = true\ncert_file = 'c'\nkey_file = 'k'"}, "set only one"},
+		"small query log": {[]string{"[dns]\n", "[dns]\nquery_log_size = \"1MiB\"\n"},
+			"dns.query_log_size: must be at least 8MiB"},
 		"negative catch-up": {[]string{"[dns]\n", "[dns]\ncatch_up_timeout = \"-1s\"\n"},
 			"dns.catch_up_timeout: -1s is negative"},
 		"negative timeout": {[]string{"[dns]\n", "[dns_checks]\ntimeout = \"-1s\"\n[dns]\n"},

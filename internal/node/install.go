@@ -192,6 +192,7 @@ data_dir = %q
 
 [dns]
 listen = %s
+# query_log_size = "256MiB"
 
 [api]
 listen = %s

@@ -164,6 +164,7 @@ type process struct {
 	dmarcInbox         *inbox.Server // nil if not configured
 	zoneTransferSource *zoneTransferSource
 	dns                atomic.Pointer[zone.Server] // nil until its listeners are open
+	stopQueryLog       func()                      // nil if not configured
 	tasks              sync.WaitGroup              // background goroutines, such as tuneGC
 
 	dnsListenFailure atomic.Pointer[string] // why the last attempt to open the DNS listeners failed
@@ -299,6 +300,7 @@ func (p *process) startDNS(ctx context.Context) error {
 		Logger:      p.logger,
 		RateLimit:   zone.RateLimit(p.config.DNS.RateLimit),
 		TSIGHandler: transfers,
+		LogQueries:  p.config.DNS.QueryLogSize > 0,
 	}
 	var dns *zone.Server
 	var err error
@@ -317,6 +319,9 @@ func (p *process) startDNS(ctx context.Context) error {
 		}
 	}
 	p.syncDNSCookieSecrets(ctx, dns)
+	if config.LogQueries {
+		p.stopQueryLog = p.startQueryLog(dns)
+	}
 	p.dns.Store(dns)
 	p.node.ServingNodes.SetDNSAddresses(p.config.propagationCheckAddresses(dns.Addresses()[0]))
 	p.node.ServingNodes.SetListening(true)
@@ -425,6 +430,9 @@ func (p *process) stop() error {
 	}
 	if dns := p.dns.Load(); dns != nil {
 		errs = append(errs, withTimeout(drainTimeout, dns.Close))
+		if p.stopQueryLog != nil {
+			p.stopQueryLog()
+		}
 	}
 	if p.keyGenerator != nil {
 		errs = append(errs, p.keyGenerator.Close())

@@ -14,6 +14,7 @@ var allowedRenames = map[string]string{
 	"cluster/disk.quarantine":                    "it sets a damaged snapshot aside",
 	"cluster/disk.removeOld":                     "it hides a snapshot while deleting it",
 	"internal/apiserver/listen.listenUnixSocket": "a socket does not outlive its process",
+	"internal/node.appendLines":                  "it sets a full query log aside",
 	"internal/node.renewSecretFile":              "it sets the old file aside, and then writes atomically",
 	"internal/node.replaceKeepingOriginal":       "it sets the old file aside, and then writes atomically",
 }

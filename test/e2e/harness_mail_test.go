@@ -167,17 +167,20 @@ func signWithMilter(socket, domain string) (message string, err error) {
 
 // verifyWithDig returns an error unless message verifies with the keys that dig gets from server.
 func verifyWithDig(t *testing.T, message, server string) error {
-	lookup := func(name string) ([]string, error) {
-		texts, err := dig(server, "+short", name, "TXT")
-		for i, text := range texts {
-			texts[i] = strings.NewReplacer(`" "`, "", `"`, "").Replace(text)
-		}
-		return texts, err
-	}
+	lookup := func(name string) ([]string, error) { return digTXT(server, name) }
 	if _, err := testbed.NewVerifier(t, testbed.Msgauth, lookup).Verify([]byte(message)); err != nil {
 		return fmt.Errorf("with the key from %s: %w", server, err)
 	}
 	return nil
+}
+
+// digTXT returns the text of each TXT record that dig gets for name from server.
+func digTXT(server, name string) ([]string, error) {
+	texts, err := dig(server, "+short", name, "TXT")
+	for i, text := range texts {
+		texts[i] = strings.NewReplacer(`" "`, "", `"`, "").Replace(text)
+	}
+	return texts, err
 }
 
 // dig asks server with the real dig, and returns the records in the answers. It never retries.
