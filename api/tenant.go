@@ -63,6 +63,7 @@ func (c *Client) UpdateTenant(
 }
 
 // DeleteTenant deletes a tenant that no domain, token or pool names. Its ID is never reused.
+// With an app token, the tenant must have been suspended for seven days.
 func (c *Client) DeleteTenant(ctx context.Context, tenant string, options ...RequestOption) error {
 	return doDelete(ctx, c, v1Path("tenants", tenant), options)
 }

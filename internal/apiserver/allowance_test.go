@@ -81,6 +81,7 @@ func TestApplicationChangesAreLimitedByTenant(t *testing.T) {
 		tenant := "acme"
 		if step.operation == "delete-tenant" {
 			tenant = "empty"
+			suspendForWeek(env, tenant)
 		}
 		fill := strings.NewReplacer("{domain}", d.ID, "{tenant}", tenant).Replace
 		method, path, _ := strings.Cut(fill(patterns[step.operation]), " ")

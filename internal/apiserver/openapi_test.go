@@ -333,6 +333,9 @@ func TestApplicationReference(t *testing.T) {
 		if strings.HasSuffix(path, "/verify") {
 			env.SetCustomerRecords(env.GetDomainAs("app", "vandelay.example"), "")
 		}
+		if method == "DELETE" && strings.HasPrefix(path, "/v1/tenants/") {
+			env.AdvanceTime(week)
+		}
 		resp := env.DoAs("app", method, path, body)
 		var got, fields any
 		if excerpt != "" {

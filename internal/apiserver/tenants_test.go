@@ -5,9 +5,12 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/state"
+	"authd/state/accounts"
 )
 
 // A tenant's ID means nothing to customers, so the setup page shows its name, which may be set or
@@ -25,6 +28,15 @@ func TestSetupPageShowsCurrentTenantName(t *testing.T) {
 		}
 	}
 	env.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/tenants/7731", `{"name":""}`)
+}
+
+const week = 7 * 24 * time.Hour
+
+// suspendForWeek prepares a tenant for its deletion by the application.
+func suspendForWeek(env *servertest.Env, tenant string) {
+	env.Helper()
+	env.MustApply(accounts.PatchTenant{ID: tenant, Suspended: new(true)})
+	env.AdvanceTime(week)
 }
 
 func TestDeleteTenant(t *testing.T) {
@@ -57,6 +69,10 @@ func TestDeleteTenant(t *testing.T) {
 	token := servertest.Decode[api.CreatedToken](t, env.Do("POST", "/v1/tokens", `{"role":"signer","tenant":"Shop"}`))
 	expect("app", "DELETE tenants/Shop", "", 409, token.Details.ID)
 	expect("admin", "DELETE tokens/"+token.Details.ID, "", 204, "")
+	expect("app", "DELETE tenants/Shop", "", 409, "suspend it and wait")
+	expect("app", "PATCH tenants/Shop", `{"suspended":true}`, 200, "")
+	expect("app", "DELETE tenants/Shop", "", 409, env.Now.Add(week).UTC().Format(time.RFC3339))
+	env.AdvanceTime(week)
 	expect("app", "DELETE tenants/Shop", "", 204, "")
 
 	expectAction(api.ActionReject)
@@ -72,6 +88,69 @@ func TestDeleteTenant(t *testing.T) {
 	expect("admin", "POST domains/"+fallback.ID+"/purge?reason=left", "", 204, "")
 	expect("app", "DELETE tenants/platform", "", 403, "only an admin")
 	expect("admin", "DELETE tenants/platform", "", 409, "change the pool")
+}
+
+// The test tries every history of five steps. Only the current suspension counts.
+func TestApplicationDeletesOnlyLongSuspendedTenants(t *testing.T) {
+	env := newTestEnv(t)
+	steps := []string{"suspend", "resume", "almost a week", "a second"}
+	waits := map[string]time.Duration{"almost a week": week - time.Second, "a second": time.Second}
+	for n := range 1 << 10 {
+		id := fmt.Sprint("t", n)
+		env.MustApply(accounts.AddTenant{ID: id, Name: id})
+		var history []string
+		var suspendedFor time.Duration
+		isSuspended := false
+		for i := range 5 {
+			step := steps[n>>(2*i)%len(steps)]
+			history = append(history, step)
+			if waits[step] == 0 {
+				isSuspended = step == "suspend"
+				env.MustApply(accounts.PatchTenant{ID: id, Suspended: new(isSuspended)})
+			}
+			env.AdvanceTime(waits[step])
+			suspendedFor += waits[step]
+			if !isSuspended {
+				suspendedFor = 0
+			}
+		}
+		want, wantForAdmin := http.StatusConflict, http.StatusNoContent
+		if suspendedFor >= week {
+			want, wantForAdmin = http.StatusNoContent, http.StatusNotFound
+		}
+		if got := env.DoAs("app", "DELETE", "/v1/tenants/"+id, ""); got.Code != want {
+			t.Fatalf("DELETE after %q = %d %s, want %d", history, got.Code, got.Body, want)
+		}
+		env.MustDo(wantForAdmin, "DELETE", "/v1/tenants/"+id, "")
+	}
+}
+
+func TestLaggingNodeDeletesNoActiveTenant(t *testing.T) {
+	env := servertest.New(t)
+	suspendForWeek(env, "acme")
+	for id, missed := range map[string]state.Command{
+		"acme": accounts.PatchTenant{ID: "acme", Suspended: new(false)},
+		"new":  accounts.AddTenant{ID: "new", Name: "New"},
+	} {
+		env.CommandBeforeNextProposal = missed
+		if got := env.DoAs("app", "DELETE", "/v1/tenants/"+id, ""); got.Code != http.StatusConflict {
+			t.Errorf("DELETE at a node that has missed %T = %d %s, want 409", missed, got.Code, got.Body)
+		}
+		env.MustDo(http.StatusOK, "GET", "/v1/tenants/"+id, "")
+	}
+}
+
+func TestApplicationCanRetryDeletionOfTenant(t *testing.T) {
+	env := servertest.New(t)
+	suspendForWeek(env, "acme")
+	for attempt := range 2 {
+		r := servertest.NewRequest("DELETE", "/v1/tenants/acme", "")
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["app"])
+		r.Header.Set(state.IdempotencyKeyHeader, "delete-tenant-acme")
+		if got := env.Send(r); got.Code != http.StatusNoContent {
+			t.Errorf("DELETE number %d = %d %s, want 204", attempt+1, got.Code, got.Body)
+		}
+	}
 }
 
 // Ignoring a limit would give a token more rights than the client has asked for, and ignoring a dry

@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/http"
 	"strings"
+	"time"
 
 	"authd/api"
 	"authd/internal/apiserver/request"
@@ -31,8 +32,9 @@ func (a *API) registerTenants(routes *request.Routes) {
 	request.Register(routes, request.Op("delete-tenant", "DELETE /v1/tenants/{tenant}", "Delete a tenant",
 		"Fails while a domain, token or pool names the tenant. Deleted domains count until they are purged, so",
 		"suspend it first. Those that were not imported, and whose records were never found, are purged with it.",
+		"An application can delete only a tenant that has been suspended for seven days.",
 		"The ID is never reused, and asking before a message gets `reject`.",
-	), a.deleteTenant)
+	), request.Edit(a.Writer, a.deleteTenant))
 }
 
 // maxScannedTenants limits the tenants that are examined for one page of a search.
@@ -121,12 +123,41 @@ func (a *API) patchTenant(ctx context.Context, in *struct {
 	return out, err
 }
 
+// deleteTenant must run within [request.Edit], because a node that lags may not know that the tenant
+// exists, or that its suspension has ended.
 func (a *API) deleteTenant(ctx context.Context, in *struct {
 	TenantPath
 	WriteParams
 }) (*struct{}, error) {
-	_, err := a.write(ctx, in.WriteParams, accounts.DeleteTenant{ID: in.Tenant})
+	req := request.FromContext(ctx)
+	command := accounts.DeleteTenant{ID: in.Tenant}
+	if t, ok := req.State.Accounts().Tenant(in.Tenant); ok && req.Caller.Role == accounts.RoleApp {
+		if err := checkLongSuspended(t, request.ClusterTime(req.State, a.Writer.Clock())); err != nil {
+			if _, r := req.Preview(command); r != nil {
+				return nil, request.FromRejection(r) // waiting seven days would not be enough
+			}
+			return nil, err
+		}
+	}
+	_, err := a.write(ctx, in.WriteParams, command)
 	return nil, err
+}
+
+// minSuspensionBeforeDeletion is how many seconds a tenant must have been suspended before an
+// application may delete it. A deletion is final, so an operator needs time to notice a faulty job.
+const minSuspensionBeforeDeletion = 7 * 24 * 3600
+
+// checkLongSuspended returns an error unless an application may delete t at the Unix time now.
+func checkLongSuspended(t *accounts.Tenant, now int64) error {
+	const rule = "deleting tenant %s cannot be undone, so it must have been suspended for seven days: "
+	switch allowedAt := t.SuspendedAt + minSuspensionBeforeDeletion; {
+	case !t.Suspended:
+		return request.Conflict("tenant", rule+"suspend it and wait, or ask an admin", t.ID)
+	case now < allowedAt:
+		return request.Conflict("tenant", rule+"try again at %s, or ask an admin",
+			t.ID, request.UnixTime(allowedAt).Format(time.RFC3339))
+	}
+	return nil
 }
 
 // currentTenant returns the tenant from the latest state, which includes this request's write.

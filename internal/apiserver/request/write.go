@@ -10,6 +10,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/state"
+	"authd/state/apply"
 )
 
 // WaitParam is embedded in the input of every write. It holds the query parameter "wait".
@@ -134,6 +135,13 @@ func stateAfter(st state.State, actor cluster.Actor, commands []state.Command) (
 	}
 	after, results, _ := st.Apply(st.Index()+1, entries) // a rejected command changes nothing
 	return after, results
+}
+
+// Preview returns what the caller's command would make of r.State, or its rejection. It changes
+// nothing.
+func (r *Request) Preview(c state.Command) (state.State, *apply.Rejection) {
+	after, results := stateAfter(r.State, r.Caller.Actor(""), []state.Command{c})
+	return after, results[0].Rejection
 }
 
 // Write replicates one command, and waits for propagation if the caller requested that. It returns
