@@ -84,10 +84,11 @@ groups:
           runbook: "signer_failing"
       # Actions by people and programs.
       - alert: AuthdManyDomainsDeleted
-        expr: sum(increase(authd_api_domains_deleted_total[1h])) > 90
+        # The limit is a tenth of the verified domains, between 9 and 90. It is 90 if their number is unknown.
+        expr: sum(increase(authd_api_domains_deleted_total[1h])) > (clamp(max(authd_domains{state="verified"}) / 10, 9, 90) or vector(90))
         labels: {severity: critical}
         annotations:
-          summary: "more than 90 domains were deleted within an hour: their mail is deferred"
+          summary: "many domains were deleted within an hour: their mail is deferred"
           runbook: "A change was a mistake"
       - alert: AuthdAdminTokenAdded
         expr: sum by (instance) (increase(authd_api_admin_tokens_added_total[15m])) > 0

@@ -85,7 +85,58 @@ tests:
               runbook: signer_failing
       - {eval_time: 18m, alertname: AuthdAgentTokenRefused, exp_alerts: []}
 
-  - name: deleting ten domains does not fire, and deleting 100 does
+  - name: of 30 domains, deleting 8 does not fire, and deleting 10 does
+    interval: 1m
+    input_series:
+      - {series: 'authd_api_domains_deleted_total{instance="a"}', values: '0x70 8x70 18x20'}
+      - {series: 'authd_domains{instance="a",state="verified"}', values: '38x70 30x70 20x20'}
+      - {series: 'authd_domains{instance="b",state="verified"}', values: '38x70 30x70 20x20'}
+      - {series: 'authd_domains{instance="a",state="pending"}', values: '5000x160'}
+    alert_rule_test:
+      - {eval_time: 80m, alertname: AuthdManyDomainsDeleted, exp_alerts: []}
+      - eval_time: 150m
+        alertname: AuthdManyDomainsDeleted
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "many domains were deleted within an hour: their mail is deferred"
+              runbook: A change was a mistake
+
+  - name: of 500 domains, deleting 45 does not fire, and deleting 55 does
+    interval: 1m
+    input_series:
+      - {series: 'authd_api_domains_deleted_total{instance="a"}', values: '0x70 45x70 100x20'}
+      - {series: 'authd_domains{instance="a",state="verified"}', values: '545x70 500x70 445x20'}
+      - {series: 'authd_domains{instance="b",state="verified"}', values: '545x70 500x70 445x20'}
+      - {series: 'authd_domains{instance="a",state="pending"}', values: '5000x160'}
+    alert_rule_test:
+      - {eval_time: 80m, alertname: AuthdManyDomainsDeleted, exp_alerts: []}
+      - eval_time: 150m
+        alertname: AuthdManyDomainsDeleted
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "many domains were deleted within an hour: their mail is deferred"
+              runbook: A change was a mistake
+
+  - name: of 100000 domains, deleting 85 does not fire, and deleting 95 does
+    interval: 1m
+    input_series:
+      - {series: 'authd_api_domains_deleted_total{instance="a"}', values: '0x70 85x70 180x20'}
+      - {series: 'authd_domains{instance="a",state="verified"}', values: '100085x70 100000x70 99905x20'}
+      - {series: 'authd_domains{instance="b",state="verified"}', values: '100085x70 100000x70 99905x20'}
+      - {series: 'authd_domains{instance="a",state="pending"}', values: '5000x160'}
+    alert_rule_test:
+      - {eval_time: 80m, alertname: AuthdManyDomainsDeleted, exp_alerts: []}
+      - eval_time: 150m
+        alertname: AuthdManyDomainsDeleted
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "many domains were deleted within an hour: their mail is deferred"
+              runbook: A change was a mistake
+
+  - name: without the number of domains, deleting ten does not fire, and deleting 100 does
     interval: 1m
     input_series:
       - {series: 'authd_api_domains_deleted_total{instance="a"}', values: '0x10 10x100 70x60'}
@@ -97,7 +148,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: "more than 90 domains were deleted within an hour: their mail is deferred"
+              summary: "many domains were deleted within an hour: their mail is deferred"
               runbook: A change was a mistake
 
   - name: rejected requests
