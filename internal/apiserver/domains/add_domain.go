@@ -156,9 +156,11 @@ func setChosenHosts(c *state.AddDomain, hosts api.ChosenHosts) error {
 }
 
 // createDomain completes c with an ID, and proposes it. The leader generates the first key once the
-// customer's records are found.
+// customer's records are found. If c only repeats a deleted claim, createDomain restores that one,
+// because the customer may have copied its records.
 func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddDomain) (id state.ID, err error) {
-	st := request.FromContext(ctx).State
+	req := request.FromContext(ctx)
+	st := req.State
 	if err := checkNewDomainDepth(st, c); err != nil {
 		return id, err
 	}
@@ -169,14 +171,55 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 	if _, err := a.keyring.SealingKEKVersion(); err != nil {
 		return id, err
 	}
+	expiresAt := claimExpiry(st, a.Clock())
+	if old := findDeletedClaim(req, c); old != nil {
+		_, err := a.WriteAll(ctx, in.WaitParam, in.Reason,
+			state.RestoreDomain{ID: old.ID}, state.AddSetupLink{Domain: old.ID, ExpiresAt: expiresAt})
+		if p := request.AsClientError(err); p == nil || p.Code != api.CodeNotFound {
+			return old.ID, err
+		}
+		// The claim has been purged in the meantime.
+	}
 	if c.ID, err = a.keyring.NewID(); err != nil {
 		return id, fmt.Errorf("generate domain ID: %w", err)
 	}
-	results, err := a.WriteAll(ctx, in.WaitParam, in.Reason, c, state.AddSetupLink{Domain: c.ID})
+	results, err := a.WriteAll(ctx, in.WaitParam, in.Reason, c, state.AddSetupLink{Domain: c.ID, ExpiresAt: expiresAt})
 	if err != nil {
 		return id, err
 	}
 	return results[0].ID, nil
+}
+
+// claimExpiry returns the [state.AddSetupLink.ExpiresAt] that keeps a new claim for as long as
+// possible, because customers can take months to enter their records.
+//
+// It counts from the last write, which is normally at most an hour old, so that a wrong clock cannot
+// get the command rejected. If the default expiry would be later, as after a long outage, it returns 0.
+func claimExpiry(st state.State, now time.Time) int64 {
+	if at := st.Time() + state.MaxSetupLinkTTL; at > now.Unix()+state.DefaultSetupLinkTTL {
+		return at
+	}
+	return 0
+}
+
+// findDeletedClaim returns the deleted claim that c would replace by one that differs only in its ID,
+// or nil.
+func findDeletedClaim(req *request.Request, c state.AddDomain) *state.Domain {
+	for _, old := range req.State.TenantDomainsNamed(c.Tenant, c.Name) {
+		c.ID = old.ID // which is free only if c replaces old
+		afterAdding, addRejection := req.Preview(c)
+		afterRestoring, restoreRejection := req.Preview(state.RestoreDomain{ID: old.ID})
+		if addRejection != nil || restoreRejection != nil {
+			continue
+		}
+		added, _ := afterAdding.Domain(old.ID)
+		restored, _ := afterRestoring.Domain(old.ID)
+		if added.State == restored.State && added.ETag() == restored.ETag() &&
+			slices.Equal(added.CustomerRecords(), restored.CustomerRecords()) {
+			return old
+		}
+	}
+	return nil
 }
 
 // findExisting returns the tenant's domain that adding from would yield, or nil. Without a mode,

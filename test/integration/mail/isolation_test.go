@@ -378,7 +378,7 @@ func (a *arrangement) addDomain(tenant, relativeName string, publish bool) {
 	}
 	d := &arrangedDomain{}
 	a.Request(1, "POST", "/v1/domains", request, &d.Domain) // a repeated request returns the same domain
-	if slices.ContainsFunc(a.domains, func(old *arrangedDomain) bool { return old.ID == d.ID }) {
+	if slices.ContainsFunc(a.domains, func(old *arrangedDomain) bool { return old.ID == d.ID && !old.isDeleted }) {
 		return
 	}
 	overlaps := func(old api.Record) bool {
@@ -396,6 +396,9 @@ func (a *arrangement) addDomain(tenant, relativeName string, publish bool) {
 		case r.Purpose != "dmarc": // domains of one name share _dmarc
 			a.records[i] = r // the tenant deleted an earlier domain before its records were found
 		}
+	}
+	if slices.ContainsFunc(a.domains, func(old *arrangedDomain) bool { return old.ID == d.ID && old.isPublished }) {
+		d.isPublished, d.needsCheck = true, true // the records of a restored claim are still there
 	}
 	if i := slices.IndexFunc(a.domains, d.isVerifiedThrough); i >= 0 {
 		d.outer, d.isPublished = a.domains[i], true

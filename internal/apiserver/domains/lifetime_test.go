@@ -1,0 +1,115 @@
+package domains_test
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"authd/api"
+	"authd/internal/apiserver/servertest"
+	"authd/state"
+)
+
+const day = 24 * time.Hour
+
+// signUpShop adds shop.example as the application does, with further fields of the request.
+func (h *fixture) signUpShop(fields string) api.Domain {
+	h.Helper()
+	resp := h.DoAs("app", "POST", "/v1/domains", `{"from":"shop.example",`+fields+`}`)
+	if resp.Code != http.StatusCreated {
+		h.Fatalf("POST /v1/domains with %s = %d %s, want 201", fields, resp.Code, resp.Body)
+	}
+	return servertest.Decode[api.Domain](h, resp)
+}
+
+// verifiesWith enters the records of copied in the customer's DNS, and reports whether they verify d.
+func (h *fixture) verifiesWith(d, copied api.Domain) bool {
+	h.Helper()
+	h.SetCustomerRecords(copied, "")
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
+	return h.GetDomainAs("app", d.ID).State == api.DomainVerified
+}
+
+func TestCopiedRecordsLast90Days(t *testing.T) {
+	for _, choice := range []string{`"mode":"cname"`, `"mode":"delegated"`, `"tracking_domain":"go.shop.example"`} {
+		for restarts := range 3 {
+			t.Run(fmt.Sprint(choice, "/", restarts), func(t *testing.T) {
+				h := newFixture(t)
+				h.SetDNSVerification(true)
+				copied := h.signUpShop(`"tenant":"acme",` + choice)
+				d := copied
+				for range restarts {
+					h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
+					h.AdvanceTime(15 * day)
+					h.RunKeyJobs()
+					d = h.signUpShop(`"tenant":"acme",` + choice)
+				}
+				h.AdvanceTime(90*day - time.Minute)
+				h.RunKeyJobs()
+				if !h.verifiesWith(d, copied) {
+					t.Errorf("the records of the first day do not verify the domain: %+v", copied.Records)
+				}
+			})
+		}
+	}
+}
+
+// Starting over must neither ignore a field of the request, nor bring back an earlier setting.
+func TestStartingOverReplacesDifferentClaim(t *testing.T) {
+	const cname, delegated = `"tenant":"acme"`, `"tenant":"acme","mode":"delegated"`
+	for name, tt := range map[string]struct{ first, change, second string }{
+		"tenant":      {first: cname, second: `"tenant":"globex"`},
+		"mode":        {first: cname, second: delegated},
+		"new host":    {first: cname, second: cname + `,"tracking_domain":"go.shop.example"`},
+		"former host": {first: cname + `,"return_path_domain":"em.shop.example"`, second: cname},
+		"pool":        {first: delegated, change: `PATCH domains/ID {"pool":"both"}`},
+		"policy":      {first: cname, change: `PATCH domains/ID {"dmarc_policy":"v=DMARC1; p=none"}`},
+		"scope":       {first: delegated, change: `PATCH domains/ID {"signing_scope":"send.shop.example"}`},
+		"From names":  {first: cname, change: `PUT domains/ID/from-domains {"from_domains":["a.shop.example"]}`},
+		"algorithms":  {first: cname, change: `PATCH pools/default {"algorithms":["rsa","ed25519"]}`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newFixture(t)
+			h.SetDNSVerification(true)
+			old := h.signUpShop(tt.first)
+			if tt.change != "" {
+				call := strings.SplitN(strings.Replace(tt.change, "ID", old.ID, 1), " ", 3)
+				h.MustDo(http.StatusOK, call[0], "/v1/"+call[1], call[2])
+			}
+			h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+old.ID, "")
+			if d := h.signUpShop(cmp.Or(tt.second, tt.first)); d.ID == old.ID {
+				t.Errorf("starting over restored %s, want a new domain", old.ID)
+			}
+		})
+	}
+}
+
+func TestStartingOverDuringPurgeAddsNewClaim(t *testing.T) {
+	h := newFixture(t)
+	h.SetDNSVerification(true)
+	old := h.signUpShop(`"tenant":"acme"`)
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+old.ID, "")
+	h.AdvanceTime(30 * day)
+	h.CommandBeforeNextProposal = state.AdvanceDomain{ID: h.StoredDomain(old.ID).ID}
+	if d := h.signUpShop(`"tenant":"acme"`); h.verifiesWith(d, old) {
+		t.Errorf("the records of the purged claim %s verify %s, want them void", old.ID, d.ID)
+	}
+}
+
+func TestClaimLasts30DaysDespiteWrongClockOrOutage(t *testing.T) {
+	for _, tt := range []struct{ skew, outage time.Duration }{
+		{skew: -400 * day}, {skew: -80 * day}, {skew: day}, {skew: 400 * day}, {outage: 80 * day}, {outage: 400 * day},
+	} {
+		h := newFixture(t)
+		h.SetDNSVerification(true)
+		h.AdvanceTime(tt.outage)
+		now := h.Now
+		h.SetTime(now.Add(tt.skew))
+		if got := h.signUpShop(`"tenant":"acme"`).DeleteAt.Sub(now); got < 30*day || got > 90*day {
+			t.Errorf("skew %v, outage %v: the claim lasts %v, want 30 to 90 days", tt.skew, tt.outage, got)
+		}
+	}
+}
