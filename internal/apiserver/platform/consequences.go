@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -185,6 +186,7 @@ func (p *prediction) comparePlatform() {
 			}
 			if uses[old.ID].usesPolicy {
 				p.comparePolicies("pool "+old.ID, old.DMARC, next.DMARC)
+				p.compareEnforcement("pool "+old.ID, old.DMARC, next.DMARC)
 			}
 		} else if len(old.SPF) > 0 {
 			include, _ := p.before.PlatformConfig().SPFIncludeName(old.ID)
@@ -306,6 +308,46 @@ func (p *prediction) comparePolicies(subject, old, next string) {
 	}
 }
 
+// compareEnforcement announces that a pool's DMARC policy, next, protects customers less than old did.
+func (p *prediction) compareEnforcement(subject, old, next string) {
+	if isMoreLenient(next, old) {
+		p.add(harmRecord, "%s: the pool's DMARC policy overrides a customer's stricter one for their delegated name, "+
+			"so receivers may accept forged mail. Reject all mail that fails, or set a policy for single domains", subject)
+	}
+}
+
+// isMoreLenient reports whether the DMARC policy a treats some failing mail more leniently than b.
+func isMoreLenient(a, b string) bool {
+	x, y := enforcement(a), enforcement(b)
+	return x[0] < y[0] || x[1] < y[1] || x[2] < y[2]
+}
+
+// enforcement rates how a valid DMARC policy treats failing mail from its domain, from subdomains, and
+// from subdomains that do not exist. An empty policy gets the highest rating, because it leaves the
+// customer's own in force.
+func enforcement(policy string) (ratings [3]int) {
+	tags := map[string]string{"p": "reject", "pct": "100"}
+	for _, tag := range mailauth.DMARCTags(strings.ToLower(policy)) {
+		tags[tag.Name] = tag.Value
+	}
+	// Mail that pct or t exempts gets the next milder treatment (RFC 7489, section 6.6.4).
+	percent, _ := strconv.Atoi(tags["pct"])
+	if tags["t"] == "y" {
+		percent = 0
+	}
+	treatment := ""
+	for i, name := range []string{"p", "sp", "np"} {
+		treatment = cmp.Or(tags[name], treatment)
+		switch treatment {
+		case "quarantine":
+			ratings[i] = percent
+		case "reject":
+			ratings[i] = 100 + percent
+		}
+	}
+	return ratings
+}
+
 // reportURIs returns the entries of a DMARC policy's rua tag, in lower case.
 func reportURIs(policy string) (uris []string) {
 	for _, tag := range mailauth.DMARCTags(strings.ToLower(policy)) {
@@ -357,6 +399,9 @@ func (p *prediction) compareDomain(id state.ID) {
 	name := old.Name.Host()
 	d, exists := p.after.Domain(id)
 	p.compareSending(old)
+	if exists && d.Mode == zone.ModeDelegated && d.DMARC == "" {
+		p.compareEnforcement(name, delegatedPolicy(p.before, old), delegatedPolicy(p.after, d))
+	}
 	switch _, isUsed := old.Health().Present(health.DMARC); {
 	case isUsed && (!exists || p.endsPolicy(old, d)):
 		p.add(harmReports, "%s: the customer's _dmarc record points to a DMARC policy that ends, and so do its "+

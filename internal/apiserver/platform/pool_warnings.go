@@ -70,6 +70,45 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 	return list
 }
 
+// hostCheckTimeout limits the DNS queries for a pool's new hosts.
+const hostCheckTimeout = 2 * time.Second
+
+// checkOutsideHosts warns of the hosts that next adds to old, if they are outside the platform zones
+// and their name servers deny that they exist.
+func (a *API) checkOutsideHosts(ctx context.Context, old, next platform.PoolSpec) (warnings []string) {
+	config := request.FromContext(ctx).State.PlatformConfig()
+	oldHosts := poolHosts(old)
+	r := dnsprobe.TraceRequest{ServersPerZone: 1}
+	for _, n := range poolHosts(next) {
+		if config.EnclosingZone(n) == nil && !slices.Contains(oldHosts, n) {
+			r.Questions = append(r.Questions, zone.Question{Name: n, Type: dnsdata.TypeA})
+		}
+	}
+	if len(r.Questions) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, hostCheckTimeout)
+	defer cancel()
+	traces, _ := a.CustomerDNS.Trace(ctx, r) // fails only for more hosts than a pool may have
+	for _, t := range traces {
+		if len(t.Views) > 0 && t.Views[0].Outcome == dnsprobe.OutcomeNXDomain {
+			warnings = append(warnings, t.Question.Name.Host()+" does not exist in DNS, "+
+				"so no mail or link reaches it. Check its spelling, or give it an address")
+		}
+	}
+	return warnings
+}
+
+// poolHosts returns the distinct names to which a pool directs bounces, replies and links.
+func poolHosts(p platform.PoolSpec) []dnsdata.Name {
+	names := []dnsdata.Name{p.ReplyHost, p.TrackingCNAME}
+	for _, mx := range p.MX {
+		names = append(names, mx.Host)
+	}
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(n dnsdata.Name) bool { return n == "" || n == dnsdata.Root })
+}
+
 // introducedPoolWarnings returns the pool warnings that commands introduced between the states
 // before and after. It skips pools that the commands changed directly, because the reply already
 // has their warnings.

@@ -83,6 +83,13 @@ func (a *API) setPool(ctx context.Context, in *struct {
 			return nil, err
 		}
 	}
+	// Only the change gets these warnings, because a client cannot send back a pool that has any.
+	warnings = append(warnings, a.checkOutsideHosts(ctx, old, spec)...)
+	if isMoreLenient(spec.DMARC, old.DMARC) {
+		warnings = append(warnings, "dmarc_policy: this lenient DMARC policy will override the policies "+
+			"of delegated customers who join the pool later, without another warning")
+	}
+	req.PreviewWarnings = warnings
 	etag, err := a.write(ctx, in.WriteParams, platform.PutPool{ID: in.Pool, Spec: spec})
 	if err != nil {
 		return nil, err

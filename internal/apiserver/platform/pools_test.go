@@ -24,6 +24,7 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 		env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test",
 			servertest.RecordPatch(record[0], fmt.Sprintf(`{"ttl":300,"values":[%q]}`, record[1])))
 	}
+	env.DNS.CNAMEs = map[string]string{"mx.elsewhere.example": "mx1.p-dns.test"}
 	for _, tt := range []struct{ host, message string }{
 		{"mx1.p-dns.test.", ""},
 		{"six.p-dns.test.", ""},
@@ -32,6 +33,7 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 		{"a.b.wild.p-dns.test.", ""},
 		{"mx.cut.p-dns.test.", ""},
 		{"mx.elsewhere.example.", ""},
+		{"typo.elsewhere.example.", "does not exist"},
 		{"mx9.p-dns.test.", "mx[0]: mx9.p-dns.test has no address in platform zone p-dns.test"},
 		{"words.p-dns.test.", "has no address"},
 		{"p-dns.test.", "has no address"},
@@ -66,6 +68,7 @@ func TestPoolWarnsOfHostsWithoutAddress(t *testing.T) {
 // A pool may include a mail vendor's SPF record as long as receivers would accept the whole record.
 func TestPoolSPFIncludesAreChecked(t *testing.T) {
 	env := newTestEnv(t)
+	env.DNS.CNAMEs = map[string]string{"mx.example": "mx1.p-dns.test"}
 	env.DNS.TXT = func(name string) []string {
 		return map[string][]string{
 			"amazonses.com":       {"v=spf1 ip4:199.255.192.0/22 -all"},

@@ -85,7 +85,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 		}
 		lines = append(lines, api.Event(*e).Describe())
 	}
-	for _, text := range warnings {
+	for _, text := range slices.Concat(warnings, req.PreviewWarnings) {
 		lines = append(lines, "warning: "+text)
 	}
 	summary := "this change has these effects:"

@@ -24,6 +24,8 @@ type Request struct {
 	// Consequences, if a handler sets it, returns the harm that the state cannot show, in the form
 	// of [Effects.Consequences]. It is called only if the request has [api.ConfirmHeader].
 	Consequences func() []string
+	// PreviewWarnings appear in a dry run and in a request for confirmation, but do not cause one.
+	PreviewWarnings []string
 
 	Caller         Identity
 	State          state.State // the state when the request arrived, or when Edit retried it
