@@ -131,6 +131,10 @@ func (c *domainImportCmd) Run(s *session) error {
 			"fix the errors, or import the valid lines with --skip-invalid"
 		return fmt.Errorf(format, len(bad), english.Count(len(bad)+len(result.Accepted), "line"))
 	}
+	if result.Added > 0 && mayOmitChosenHosts(result.Accepted) {
+		fmt.Fprintln(s.Stderr, "warning: no line has a tracking_domain or a return_path_domain. If your application "+
+			"has chosen such names, add those columns, because an imported domain's hosts cannot be renamed")
+	}
 	r.Invalid = len(bad)
 	r.Differences = result.Differences
 	r.SharedTargets = result.SharedTargets
@@ -153,6 +157,13 @@ func (c *domainImportCmd) Run(s *session) error {
 		return fmt.Errorf("%s passed validation but could not be imported", english.Count(r.Rejected, "line"))
 	}
 	return err
+}
+
+// mayOmitChosenHosts reports whether items bring back domains in CNAME mode, and name none of their hosts.
+func mayOmitChosenHosts(items []api.ImportItem) bool {
+	isRecovered := func(item api.ImportItem) bool { return item.ID != "" && item.Mode != api.ModeDelegated }
+	namesHost := func(item api.ImportItem) bool { return item.ChosenHosts != api.ChosenHosts{} }
+	return slices.ContainsFunc(items, isRecovered) && !slices.ContainsFunc(items, namesHost)
 }
 
 func (r *importReport) print(w io.Writer) {

@@ -1,9 +1,13 @@
 package cli
 
 import (
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"authd/api"
+	"authd/internal/apiserver/servertest"
 	"authd/zone"
 )
 
@@ -65,5 +69,36 @@ func TestTargetQuestions(t *testing.T) {
 	}
 	if _, err := questionsForCNAMETargets(&api.CNAMETargets{DKIM: []string{"s1..old.test"}}); err == nil {
 		t.Error("questionsForCNAMETargets with an invalid name succeeded, want an error")
+	}
+}
+
+func TestImportByIDWarnsOfOmittedHosts(t *testing.T) {
+	const id = "b6yt3xw7gq2lhd5ufr4kmz2jce"
+	for _, tt := range []struct {
+		columns, values string
+		want            bool
+	}{
+		{"id", id, true},
+		{"id,mode", id + ",cname", true},
+		{"id,tracking_domain", id + ",", true},
+		{"id,tracking_domain", id + ",go.news.shop.example", false},
+		{"id,return_path_domain", id + ",em.news.shop.example", false},
+		{"id,mode", id + ",delegated", false},
+		{"mode", "cname", false},
+	} {
+		file := filepath.Join(t.TempDir(), "customers.csv")
+		text := "tenant,domain," + tt.columns + "\nacme,news.shop.example," + tt.values + "\n"
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		run := startAPI(t, servertest.New(t))
+		check := func(step, out string, want bool) {
+			if strings.Contains(out, "warning: no line has a tracking_domain") != want {
+				t.Errorf("%s of %q printed %q, want a warning = %t", step, text, out, want)
+			}
+		}
+		check("dry run", run(ExitOK, "domain", "import", file, "--dry-run"), tt.want)
+		check("import", run(ExitOK, "domain", "import", file), tt.want)
+		check("repetition", run(ExitOK, "domain", "import", file), false)
 	}
 }
