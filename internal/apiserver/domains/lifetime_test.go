@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
+	"os"
+	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -110,6 +113,40 @@ func TestClaimLasts30DaysDespiteWrongClockOrOutage(t *testing.T) {
 		h.SetTime(now.Add(tt.skew))
 		if got := h.signUpShop(`"tenant":"acme"`).DeleteAt.Sub(now); got < 30*day || got > 90*day {
 			t.Errorf("skew %v, outage %v: the claim lasts %v, want 30 to 90 days", tt.skew, tt.outage, got)
+		}
+	}
+}
+
+// An application that follows the guide lets readers unsubscribe for 60 days after the last message.
+func TestLinksOutliveCustomer(t *testing.T) {
+	guide, err := os.ReadFile("../../../docs/how-to/application.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := regexp.MustCompile(`When a customer leaves, suspend .*Wait (\d+) days`).FindSubmatch(guide)
+	if m == nil {
+		t.Fatal("the guide does not say how long to wait after a customer has left")
+	}
+	for _, mode := range []string{"cname", "delegated"} {
+		h := newFixture(t)
+		h.SetDNSVerification(true)
+		d := h.signUpShop(`"tenant":"acme","mode":"` + mode + `"`)
+		h.ObserveAllRecords(d.Name, "acme")
+		h.RunKeyJobs()
+		host, _ := h.StoredDomain(d.ID).WorkingHostFor(state.PurposeTracking)
+		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+		for n := range 61 {
+			if strconv.Itoa(n) == string(m[1]) {
+				h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
+			}
+			if resp := h.DoAs("tls_proxy", "GET", "/v1/tls/certificate-allowed?domain="+host, ""); resp.Code != http.StatusOK {
+				t.Fatalf("day %d: certificate for %s = %d %s, want 200", n, host, resp.Code, resp.Body)
+			}
+			if got := h.GetSender("app", "acme", "shop.example").Action; got != api.ActionReject {
+				t.Fatalf("day %d: action for %s = %s, want reject", n, d.Name, got)
+			}
+			h.AdvanceTime(day)
+			h.RunKeyJobs()
 		}
 	}
 }
