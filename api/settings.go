@@ -41,7 +41,7 @@ type SettingsChange struct {
 
 	DMARCReportHost *string `json:"dmarc_report_host,omitzero" doc:"Host in a platform zone that gets DMARC reports."`
 
-	ACMEDirectory *string `json:"acme_directory,omitzero" doc:"CA for setup.ZONE and api.ZONE. Accepts its terms."`
+	ACMEDirectory *string `json:"acme_directory,omitzero" doc:"CA for setup.ZONE and api.ZONE, which are in DNS only while it is set. Accepts its terms."`
 
 	DomainConnectProvider *string `json:"domain_connect_provider,omitzero" doc:"Your domain. Enables one-click setup."`
 

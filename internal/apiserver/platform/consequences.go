@@ -173,6 +173,7 @@ func surveyPools(st state.State) map[string]poolUse {
 
 // comparePlatform compares all that domains share.
 func (p *prediction) comparePlatform() {
+	p.compareWebHosts() // setup links matter before any domain has mail
 	uses := surveyPools(p.before)
 	if len(uses) == 0 {
 		return
@@ -201,6 +202,24 @@ func (p *prediction) comparePlatform() {
 	if host := p.before.Settings().DMARCReportHost; host != "" {
 		p.compareHosts(harmReports, host.Host(),
 			reportAddresses(p.before, host), reportAddresses(p.after, host), zone.TTLMail)
+	}
+}
+
+// compareWebHosts announces that the names of the setup pages and the API lose their addresses.
+func (p *prediction) compareWebHosts() {
+	var lost []string
+	for z := range p.before.PlatformConfig().AllZones() {
+		for _, host := range platform.SetupAndAPIHosts(z.Apex) {
+			before, _ := p.before.PlatformConfig().LookupHost(host)
+			after, _ := p.after.PlatformConfig().LookupHost(host)
+			if after == platform.HostNoAddress && after != before {
+				lost = append(lost, host.Host())
+			}
+		}
+	}
+	if len(lost) > 0 {
+		p.add(harmDNS, "%s will leave DNS, so setup links and API clients that use them fail. To keep a name, "+
+			"first give it an address record of its own, and a certificate that its clients trust", joinFew(lost))
 	}
 }
 

@@ -2,10 +2,15 @@ package platform_test
 
 import (
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/miekg/dns"
+
+	"authd/api"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/servertest"
 	"authd/state"
@@ -54,5 +59,40 @@ func TestPredictionReadsNoDomainsOfLargeCluster(t *testing.T) {
 	}
 	if allocs >= numDomains {
 		t.Errorf("allocations = %v, want fewer than the %d domains", allocs, numDomains)
+	}
+}
+
+// Clearing the CA asks about exactly the names that then leave DNS, even before any domain sends.
+func TestClearingACMEDirectoryAsks(t *testing.T) {
+	for _, owners := range [][]string{nil, {"api"}, {"setup"}, {"api", "setup"}, {"*"}} {
+		env := servertest.New(t)
+		env.SetDNSVerification(true)
+		env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"acme_directory":"https://ca.example/directory"}`)
+		for _, owner := range owners {
+			env.MustDo(http.StatusOK, "PATCH", "/v1/records/p-dns.test",
+				servertest.RecordPatch(owner+"/A", `{"values":["192.0.2.80"]}`))
+		}
+		const change = `{"acme_directory":""}`
+		r := httptest.NewRequest("PATCH", "/v1/settings", strings.NewReader(change))
+		r.Header.Set("Content-Type", "application/json")
+		r.Header.Set("Authorization", "Bearer "+env.Tokens["admin"])
+		r.Header.Set(api.ConfirmHeader, "ask")
+		question := env.Send(r).Problem.Detail
+		env.MustDo(http.StatusOK, "PATCH", "/v1/settings", change)
+
+		responder := zone.NewResponder(env.State().BuildDNSIndex(), "")
+		for _, host := range []string{"api.p-dns.test", "setup.p-dns.test"} {
+			var m dns.Msg
+			query, err := m.SetQuestion(host+".", dns.TypeA).Pack()
+			if err == nil {
+				err = m.Unpack(responder.Reply(nil, query, true))
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			if isGone := len(m.Answer) == 0; strings.Contains(question, host) != isGone {
+				t.Errorf("with records for %q, %s is gone: %t, but the question was %q", owners, host, isGone, question)
+			}
+		}
 	}
 }
