@@ -384,8 +384,8 @@ func TestRestoresAmidFaultsForAWeek(t *testing.T) {
 	})
 }
 
-// rebuild follows "Restore a backup" in docs/how-to/recovery.md, while clients write to all nodes.
-// It restores the backup older, or the final one if that is nil.
+// rebuild moves all nodes to a new cluster, while clients write to them. It restores the backup
+// older. If that is nil, it restores the final one, and must lose no change.
 func (sim *simCluster) rebuild(older []byte) {
 	t := sim.t
 	var stopWriting atomic.Bool

@@ -36,8 +36,7 @@ func mustRestore(t fataler, backup State, now int64) State {
 	return next
 }
 
-// An upgrade restores the final backup, so a restore must keep all that customers and mail servers
-// depend on.
+// A restore must keep all that customers and mail servers depend on.
 func TestRestoreKeepsRandomState(t *testing.T) {
 	testenv.MarkSlow(t)
 	rapid.Check(t, func(t *rapid.T) {

@@ -120,6 +120,22 @@ func TestRestoreOldBackup(t *testing.T) {
 	})
 }
 
+// Files that later code has written would make the restore succeed, and prove nothing.
+func TestOldBackupIsUnchanged(t *testing.T) {
+	for name, want := range map[string]string{
+		"answers.txt":     "f0678fac45da548df13c9fdb93b12880c8ec06ca51ca29031a9d80edd70c21ff",
+		"backup.snapshot": "233874f408e43f3e785d7a4a138b3a3797c8314e25ea30074970a9313eaac215",
+		"pasted.zone":     "4e5120bdaf9f914066c5a5284889870f4c5284103615fa330abea6f17623a966",
+		"recovery.key":    "7c441f3a9fb8cae2e05c216b0ad5f62ab6cf875e85f9bc362bc76865ca48b75e",
+	} {
+		data, err := os.ReadFile(oldBackupDir + name)
+		must(t, err)
+		if got := fmt.Sprintf("%x", sha256.Sum256(data)); got != want {
+			t.Errorf("SHA-256 of %s = %s, want %s; restore the file, and read the README beside it", name, got, want)
+		}
+	}
+}
+
 // An exchange is a question to a node, and the lines of its answer.
 type exchange struct {
 	question string

@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// restoreCluster moves all machines to a new cluster that begins with the old one's final backup,
-// as described in docs/how-to/recovery.md, "Restore a backup". With three nodes or more, the
+// restoreCluster moves all machines to a new cluster that begins with the old one's final backup.
+// Unlike an ordinary restore, it must therefore lose no change. With three nodes or more, the
 // clients keep writing, and one node is always without a fault, so it must answer every query.
 func restoreCluster(ctx context.Context, t *trial) error {
 	if t.numVoters() == 1 {
@@ -45,8 +45,7 @@ func restoreCluster(ctx context.Context, t *trial) error {
 		return err
 	}
 
-	// The restore has ended the clients' token. That shuts them out as the guide's firewall does, so
-	// none of them can yet have overwritten a lost value.
+	// The restore has ended the clients' token, so none of them can have overwritten a lost value.
 	t.workload.requireLatestValues()
 	t.findings, _ = t.workload.verifyOnlyRunningNode(first, nil)
 	if err := t.addAdminToken(ctx, first); err != nil {

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster/disk"
 	"authd/test/testnet"
 )
 
@@ -324,6 +325,7 @@ func TestRestoreAndGoBack(t *testing.T) {
 	encrypted := filepath.Join(saveEncryptedBackup(t, first, keyless, filepath.Join(files, "new.key")), "x.snapshot")
 	restored := startSingleNode(t, binary, "--restore "+encrypted+" --recovery-file "+identity)
 	check(restored, serials)
+	restored.joinWithOldData()
 
 	for i := range 5 {
 		first.mustRunCLI("pool", "set", "default", "--spf", fmt.Sprintf("ip4:192.0.2.%d", i))
@@ -376,6 +378,36 @@ func TestRestoreAndGoBack(t *testing.T) {
 }
 
 var setAsideDirPattern = regexp.MustCompile(`set-aside/\w+`)
+
+// joinWithOldData checks that a machine whose data is too old can join with --replace.
+func (node *singleNode) joinWithOldData() {
+	node.Helper()
+	must := func(err error) {
+		node.Helper()
+		if err != nil {
+			node.Fatal(err)
+		}
+	}
+	dir := node.TempDir()
+	want := []byte("a log that this release cannot read")
+	must(os.Mkdir(filepath.Join(dir, "data"), 0o700))
+	must(os.WriteFile(filepath.Join(dir, "data", "raft.db"), want, 0o600))
+	must(disk.WriteCheckedFile(filepath.Join(dir, "data", "storage-version"), "storage version 3\n"))
+	dnsPort, apiPort, err := testPorts.allocate()
+	must(err)
+	config := filepath.Join(dir, "authd.toml")
+	must(os.WriteFile(config, loopbackNodeConfig(dnsPort, apiPort, `kek_file = "kek"`), 0o600))
+
+	node.extraCLIEnv = []string{"AUTHD_ADDR=unix:" + filepath.Join(node.dir, "data", "api.sock"), "AUTHD_TOKEN="}
+	printed := node.mustRunCLI("node", "add", loopbackAddr(dnsPort+peerPortOffset))
+	join := strings.Fields(regexp.MustCompile(`authd join .*`).FindString(printed))[1:]
+	out := node.mustRunCLI(append(join, "--replace", "--no-start", "--config", config)...)
+	got, err := os.ReadFile(filepath.Join(dir, "data", setAsideDirPattern.FindString(out), "raft.db"))
+	if err != nil || !bytes.Equal(got, want) {
+		node.Errorf("reading the log that was set aside = %v, want it unchanged:\n%s", err, out)
+	}
+	node.mustRunCLI("serve", "--check", "--config", config)
+}
 
 // saveEncryptedBackup saves a backup that is encrypted to the key from "authd init", and
 // returns the directory that holds its copy. It also checks the errors of "backup save" and "backup
