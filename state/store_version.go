@@ -61,7 +61,8 @@ var ErrReleaseTooOld = fmt.Errorf("%w", ErrIncompatibleRelease)
 func (v StorageVersion) Check() error {
 	if v.Number < MinStorageVersion.Number {
 		return fmt.Errorf("%w: the data has storage version %d, but this program needs at least %d: "+
-			"upgrade one release at a time, as CHANGELOG.md describes",
+			"upgrade one release at a time. To convert a backup of storage version 3, "+
+			"restore it with authd v0.12.0, and save a new one",
 			ErrIncompatibleRelease, v.Number, MinStorageVersion.Number)
 	}
 	if v.Number <= MaxStorageVersion {

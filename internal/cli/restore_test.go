@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"authd/cluster/disk"
 	"authd/internal/node"
 )
 
@@ -108,7 +109,7 @@ func TestRestoreReplacesNode(t *testing.T) {
 			"unsealed":               "no integrity seal",
 			"forged":                 "seal is invalid",
 			"newer":                  "another release",
-			"older":                  "one release at a time",
+			"older":                  "restore it with authd v0.12.0",
 
 			"backup.snapshot --recovery-file other.key":   "does not decrypt",
 			"backup.snapshot --recovery-file missing.key": "recovery file is required",
@@ -155,6 +156,27 @@ func TestRestoreReplacesNode(t *testing.T) {
 
 		before = hashWorkingDir(t)
 		wantRefusal("backup.snapshot --yes --replace=false", "--replace")
+
+		// An unfinished restore onto an empty machine resumes only with the same file.
+		const onEmpty = " --replace=false --config new/authd.toml --data-dir new/data --dns-listen 127.0.0.1:53"
+		for range 2 {
+			if code, out := restore("backup.snapshot" + onEmpty); code != ExitOK {
+				t.Fatalf("restoring onto an empty machine = %d, want success:\n%s", code, out)
+			}
+		}
+		before = hashWorkingDir(t)
+		wantRefusal("plain"+onEmpty, "nothing was restored")
+		wantRefusal("backup.snapshot --without-keys"+onEmpty, "nothing was restored")
+
+		// Unreadable data yields no script, but does not prevent the restore.
+		for _, version := range []string{"4", "3"} {
+			check(disk.WriteCheckedFile("data/storage-version", "storage version "+version+"\n"))
+			code, out := restore("backup.snapshot --yes")
+			_, err := os.Stat(regexp.MustCompile(`undone-\S+\.sh`).FindString(out))
+			if hasScript := err == nil; code != ExitOK || hasScript != (version == "4") {
+				t.Errorf("restoring over version %s = %d, and a script: %t\n%s", version, code, hasScript, out)
+			}
+		}
 	})
 }
 
