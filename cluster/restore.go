@@ -45,13 +45,13 @@ type Restore struct {
 	// have the same CA. One that took the new node for its peer would hear that it is no member, and
 	// stop answering.
 	NodeID string
-	// NameServers holds the addresses that replace those in State.
-	NameServers []state.Command
+	// NameServerMoves is applied before the first snapshot, so that no resolver sees an old address.
+	NameServerMoves []state.Command
 }
 
-// ReadStoppedNode returns the last state in the data directory of a stopped node. It shares memory
-// with similar where it can.
-func ReadStoppedNode(id, dir string, similar state.State) (_ state.State, err error) {
+// ReadStoppedNode returns the last state in the data directory of a stopped node, and whether damage
+// has cost it any changes. The state shares memory with similar where it can.
+func ReadStoppedNode(id, dir string, similar state.State) (_ state.State, isDamaged bool, err error) {
 	defer func() {
 		if p := recover(); p != nil { // an entry that cannot be applied must not prevent a restore
 			err = fmt.Errorf("applying the log: %v", p)
@@ -60,12 +60,14 @@ func ReadStoppedNode(id, dir string, similar state.State) (_ state.State, err er
 	r := Recovery{state: state.Empty(), storeConfig: offlineStoreConfig(id, dir, slog.New(slog.DiscardHandler))}
 	r.storeConfig.Similar = &similar
 	err = r.readStore()
-	return r.state, err
+	return r.state, r.IndexBeforeDataLoss > 0 || len(r.SkippedEntries) > 0, err
 }
 
 // PrepareRestore converts a verified backup, or returns an error if it cannot be used. It uses
 // c.Release and c.Now. c.ID and c.DataDir describe the node that this machine has been so far,
 // which may have joined after the backup, like the last leader that it followed.
+//
+// A caller that uses backup afterward keeps two copies of every domain in memory.
 func PrepareRestore(c Config, backup state.State) (Restore, error) {
 	if isFarAhead(backup, c.Now()) {
 		return Restore{}, fmt.Errorf("the backup's time, %s, is more than a day ahead, and cluster time never "+
@@ -84,7 +86,7 @@ func PrepareRestore(c Config, backup state.State) (Restore, error) {
 // Commit is like [Create], but the cluster begins with r.State. c.ID should be r.NodeID.
 func (r Restore) Commit(c Config, ca nodes.CA, install func() error) error {
 	restored := state.RecordClusterEvent{Action: state.ClusterRestored}
-	return create(c, r.State, ca, install, append(r.NameServers, restored)...)
+	return create(c, r.State, ca, install, append(r.NameServerMoves, restored)...)
 }
 
 func (c Config) newestStorageVersion() state.StorageVersion {

@@ -431,9 +431,9 @@ func (w *writer) checkRotationScope(spec *RotationSpec) *apply.Rejection {
 	if _, ok := w.platformConfig.Pool(s.Pool); !ok && s.Pool != "" {
 		return apply.NotFound("pool", "no pool %s", apply.Quote(s.Pool))
 	}
-	if len(s.Domains) > maxRotationDomainList {
+	if len(s.Domains) > MaxRotationDomainList {
 		const format = "got %d domains, but at most %d are allowed for a list: select a tenant or a pool instead"
-		return apply.Invalid("domains", format, len(s.Domains), maxRotationDomainList)
+		return apply.Invalid("domains", format, len(s.Domains), MaxRotationDomainList)
 	}
 	for i, id := range s.Domains {
 		if _, ok := w.domains.Get(id.tableKey()); !ok {
@@ -596,6 +596,7 @@ func (w *writer) finishRotations() {
 	}
 }
 
+// An oldStolenToken is the type of two unused fields of [RotationSpec].
 type oldStolenToken struct {
 	Token            accounts.AccessToken `cbor:"1,keyasint"`
 	CosigningDomains []dnsdata.Name       `cbor:"2,keyasint,omitempty"`

@@ -395,7 +395,7 @@ func TestStartRotationValidation(t *testing.T) {
 		"no pool":            {Scope: RotationScope{Pool: "nowhere"}},
 		"no domain":          emergencyFor(testID(9), LeakAll),
 		"out of order":       {Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}},
-		"at most 5000":       {Scope: RotationScope{Domains: make([]ID, maxRotationDomainList+1)}},
+		"at most 5000":       {Scope: RotationScope{Domains: make([]ID, MaxRotationDomainList+1)}},
 		"unknown kind":       {Scope: all, Leak: 9},
 		"only an emergency":  {Scope: all, StopSigning: true},
 		"of one domain":      {Scope: all, Leak: LeakOne, Selector: "k1"},

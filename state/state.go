@@ -304,9 +304,9 @@ const (
 	// leaves room for emergencies.
 	MaxStoredRotations  = 64
 	maxPlannedRotations = 16
-	// maxRotationDomainList limits the explicit list of domains in a rotation, which is stored at 16
+	// MaxRotationDomainList limits the explicit list of domains in a rotation, which is stored at 16
 	// bytes for each.
-	maxRotationDomainList = 5000
+	MaxRotationDomainList = 5000
 
 	// idempotencyTTL is how long the result of a request with an Idempotency-Key is cached, in
 	// seconds. At most maxCachedResults are kept.

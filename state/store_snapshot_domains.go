@@ -30,7 +30,6 @@ type indexBuilder struct {
 
 	counts   map[counter]int
 	checksum apply.Checksum // of the stored domains
-
 }
 
 // A frameDecodeJob is a frame to decode, with the channel for its result.

@@ -66,8 +66,7 @@ type Installer struct {
 // IsInstalled reports whether this machine has a node's configuration file at the default path.
 func IsInstalled() bool { return fileExists(defaultConfigPath) }
 
-// Open checks the flags, and reads the configuration file if there is one.
-// It changes nothing.
+// Open checks the flags, and reads the configuration file if there is one. It changes nothing.
 func (in *Installer) Open() (err error) {
 	var command kekCommand
 	if in.KEKCommand != "" {

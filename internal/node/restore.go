@@ -38,19 +38,20 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 	if in.config != nil {
 		c.ID = in.ID()
 	}
-	summary := summarizeSnapshot(backup)
 	var moves []state.Command
-	var undone string
+	var script string
 	if flags.Replace {
-		moves, undone, err = in.compareWithOldData(env, backup, cmp.Or(in.PublicIP, hostIP(c.Advertise)))
+		moves, script, err = in.compareWithOldData(env, backup, cmp.Or(in.PublicIP, hostIP(c.Advertise)))
+		if err != nil {
+			return r, fmt.Errorf("nothing was changed: %w", err)
+		}
 	}
-	if err == nil {
-		r, err = cluster.PrepareRestore(c, backup)
-	}
-	if err != nil {
+	summary := summarizeSnapshot(backup)
+	// Any later use of backup would keep a second copy of every domain in memory.
+	if r, err = cluster.PrepareRestore(c, backup); err != nil {
 		return r, fmt.Errorf("nothing was changed: %w", err)
 	}
-	r.NameServers = moves
+	r.NameServerMoves = moves
 	keysAdvice, warning := replacedKeysAdvice, ""
 	if flags.WithoutKeys {
 		r.CA = nodes.CA{}
@@ -61,63 +62,122 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 	if flags.Replace && !flags.Yes {
 		err = env.Confirm("this machine's data will be set aside, and a new cluster will start from the backup.", "yes")
 	}
-	if err == nil && undone != "" {
-		// Root runs the file, so it must not be in a directory of the node's user.
+	if err == nil && script != "" {
 		path := filepath.Join(filepath.Dir(flags.RecoveryFile), "undone-"+r.NodeID+".sh")
-		if replaceFile(path, []byte(undone), 0o600) == nil {
-			undone = "The commands that repeat the urgent changes are in " + path + ". Read them first.\n"
+		if err := in.saveScript(path, script); err != nil {
+			fmt.Fprintf(cmdenv.Unwrapped(env.Stderr), "Copy this script, which could not be saved: %v\n%s", err, script)
+		} else {
+			fmt.Fprintf(env.Stderr, "The script %s does the urgent part of that list. Read it before you run it.\n", path)
 		}
-		fmt.Fprint(env.Stderr, undone)
 	}
 	return r, err
 }
 
-// compareWithOldData returns the commands that keep the name servers where this machine last knew
-// them, and the result of [listUndone]. Both are empty unless its data is newer than the backup. It
-// fails if this machine would be no name server, because it will soon be the only one that runs.
+// saveScript writes a file that root will run, and that the node's user must therefore not control.
+func (in *Installer) saveScript(path, script string) error {
+	dir, err := os.Stat(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	data, err := os.Stat(in.DataDir)
+	if err != nil {
+		return err
+	}
+	nodeUser, _ := ownerOf(data)
+	if owner, _ := ownerOf(dir); owner == nodeUser && owner != os.Geteuid() {
+		return fmt.Errorf("%s belongs to the node's user", filepath.Dir(path))
+	}
+	_ = os.Remove(path) // a failed attempt may have left it; if it stays, the next call fails
+	return CreateSecretFile(path, []byte(script))
+}
+
+// compareWithOldData returns the results of [keepNameServers] and [listUndone] for this machine's
+// data. Unusable data gives neither, but does not prevent the restore.
 func (in *Installer) compareWithOldData(env *cmdenv.Env, backup state.State, public netip.Addr) (
-	moves []state.Command, undone string, err error,
+	moves []state.Command, script string, err error,
 ) {
-	var old state.State
-	err = fs.ErrNotExist
-	if in.IsNode() {
-		err = in.inDataDir(func() error {
-			lock, err := lockDataDir(in.DataDir)
-			if err == nil {
-				defer lock.Close()
-				old, err = cluster.ReadStoppedNode(in.ID(), in.DataDir, backup)
-			}
-			return err
-		})
-	}
-	if errors.Is(err, errDataDirLocked) {
+	old, err := in.readOldData(env, backup)
+	switch {
+	case errors.Is(err, errDataDirLocked):
 		return nil, "", err
-	}
-	if err != nil || old.Settings().ClusterID != backup.Settings().ClusterID || old.Time() < backup.Time() {
+	case err != nil:
+		fmt.Fprintf(env.Stderr, "This machine's data is unusable: %v\n"+
+			"The name servers get the backup's addresses, and no script lists later changes.\n", err)
 		old = state.Empty()
+	case continuesBackup(old, backup):
+		script = listUndone(backup, old)
+	default:
+		fmt.Fprintln(env.Stderr, "This machine's data does not continue the backup, so no script lists later changes.")
 	}
-	seq, hash := backup.AuditLog().Head()
-	if h, ok := old.AuditLog().HashAt(seq); ok && h == hash || old.AuditLog().LastEvicted() > seq {
-		undone = listUndone(backup, old)
-	} else {
-		fmt.Fprintln(env.Stderr, "This machine has no data that continues the backup, so it cannot list later changes.")
+	moves, err = keepNameServers(env.Stderr, backup, old, public)
+	return moves, script, err
+}
+
+// readOldData returns the state of this machine's stopped node. It fails if that is not a later one
+// of the backup's cluster.
+func (in *Installer) readOldData(env *cmdenv.Env, backup state.State) (old state.State, err error) {
+	if !in.IsNode() {
+		return old, errors.New("there is none")
 	}
+	var isDamaged bool
+	err = in.inDataDir(func() error {
+		lock, err := lockDataDir(in.DataDir)
+		if err != nil {
+			return err
+		}
+		defer lock.Close()
+		old, isDamaged, err = cluster.ReadStoppedNode(in.ID(), in.DataDir, backup)
+		return err
+	})
+	if isDamaged {
+		fmt.Fprintln(env.Stderr, "WARNING: this machine's data is damaged, so the name servers' addresses and "+
+			"the script may miss later changes. If you can, restore on another name server.")
+	}
+	switch {
+	case err != nil:
+	case old.Settings().ClusterID != backup.Settings().ClusterID:
+		err = errors.New("it is that of another cluster")
+	case old.Time() < backup.Time():
+		err = errors.New("it is older than the backup")
+	}
+	return old, err
+}
+
+// continuesBackup reports whether old, a later state of the same cluster, has all of the backup's
+// changes. After the restore of an earlier backup it does not, and the tokens that it lacks would
+// look revoked. If its audit log no longer reaches back to the backup, it is assumed to have them.
+func continuesBackup(old, backup state.State) bool {
+	seq, want := backup.AuditLog().Head()
+	hash, ok := old.AuditLog().HashAt(seq)
+	return ok && hash == want || old.AuditLog().LastEvicted() > seq
+}
+
+// keepNameServers returns the commands that give the backup's name servers their addresses in old,
+// and describes them on w. It fails if none would have the address public, because this machine
+// will soon be the only node that runs.
+func keepNameServers(w io.Writer, backup, old state.State, public netip.Addr) (moves []state.Command, err error) {
 	var addrs []netip.Addr
 	for s := range backup.PlatformConfig().NameServers() {
 		if now, ok := old.PlatformConfig().NameServer(s.Label); ok && !slices.Equal(now.Addresses, s.Addresses) {
-			fmt.Fprintf(env.Stderr, "%s stays at %s, although the backup has %s. If you did not move it, "+
-				"correct that afterward with: authd nameserver set\n", s.Label, now.Addresses, s.Addresses)
-			moves = append(moves, platform.PutNameServer{Label: s.Label, Addresses: now.Addresses})
-			s = now
+			move := platform.PutNameServer{Label: s.Label, Addresses: now.Addresses}
+			_, results, _ := backup.Apply(backup.Index()+1, []state.Entry{{Command: move}})
+			if r := results[0].Rejection; r != nil {
+				fmt.Fprintf(w, "WARNING: %s moves back to %s, because in the backup, %v\n", s.Label, s.Addresses, r)
+			} else {
+				fmt.Fprintf(w, "%s stays at %s, although the backup has %s. If you did not move it, "+
+					"correct that afterward with: authd nameserver set\n", s.Label, now.Addresses, s.Addresses)
+				moves = append(moves, move)
+				s = now
+			}
 		}
 		addrs = append(addrs, s.Addresses...)
 	}
 	if len(addrs) > 0 && !slices.Contains(addrs, public) {
-		return nil, "", fmt.Errorf("the name servers would be at %s, so no resolver would ask this machine. "+
-			"Restore on one of them. If one leads here, or you will move it here at once, name it with --public-ip. "+
-			"On a new machine, omit --replace", addrs)
+		return nil, fmt.Errorf("the name servers would be at %s, so no resolver would ask this machine. "+
+			"Restore on one of them. If one of those addresses leads here, as behind NAT, or you will move its "+
+			"name server here at once, give it as --public-ip. On a new machine, omit --replace", addrs)
 	}
-	return moves, undone, nil
+	return moves, nil
 }
 
 // backupStamp distinguishes the backup in flags from other files. It is empty if there is none.
