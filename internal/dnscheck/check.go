@@ -264,7 +264,7 @@ func (c *checker) checkRecords(ctx context.Context) error {
 	if slices.ContainsFunc(c.records, c.isActiveKeyUnanswered) {
 		return errNoResponse
 	}
-	return nil
+	return c.confirmDelegation(ctx)
 }
 
 // isActiveKeyUnanswered reports whether r leads to a key that signs, and no server answered for it.
@@ -375,6 +375,8 @@ func (c *checker) addTrace(t dnsprobe.Trace) {
 	case c.zone == "":
 		c.zone = c.editableZone(t.Zone)
 		c.registryAnswered = c.zone != t.Zone
+	case t.Question.Name == c.zone && (t.Question.Type == dnsdata.TypeNS || t.Question.Type == dnsdata.TypeDS):
+		// These records belong to the parent.
 	case t.Question.Name.In(c.zone) && c.zone.In(t.Zone):
 		t.Zone = c.zone // the parent's servers also host this zone
 	}

@@ -3,7 +3,6 @@ package dnscheck
 import (
 	"cmp"
 	"crypto/ed25519"
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -89,8 +88,6 @@ func (c classification) beginsWith(types ...dnsdata.Type) bool {
 func (c *checker) classifyRecord(r state.CustomerRecord) record {
 	var votes []classification
 	var lacking []string
-	var successor state.ID // another tenant's domain, through whose delegation authd was reached
-	lacksID := false       // authd was reached through a delegation that names no domain
 	for views := c.traces[questionFor(r)].Views; len(views) > 0; {
 		// Each server gets one vote, because the owner of a zone later in the alias chain controls
 		// how many views it produces.
@@ -103,90 +100,16 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 			continue // the customer listed authd's servers at the apex
 		}
 		vote := mergeClassifications(answers)
-		// authd answers from the domain's own zone, which proves nothing unless the way there names
-		// the tenant.
-		switch other, isOther := c.otherTenantsDomainOf(server); {
-		case r.Purpose != state.PurposeDelegation || !vote.works():
-		case isOther:
-			vote = classification{isInconclusive: true}
-			successor = other.ID
-		case c.isServerWithoutID(server, c.traces[questionFor(r)].Zone) && !c.hasOuterDelegation():
-			lacksID = true
-			continue
-		}
 		votes = append(votes, vote)
 		if !vote.isGood() {
 			lacking = append(lacking, serverHost(server))
 		}
 	}
 	merged := mergeClassifications(votes)
-	if lacksID && len(votes) == 0 {
-		merged.status = statusMissing
-	}
-	if successor != (state.ID{}) && !merged.works() && !c.hasOuterDelegation() {
-		// The customer has given the enclosing zone to that tenant, who may never get it verified.
-		merged = classification{status: statusWrong, misconfig: misconfigOtherDomain, pointsToDomainID: successor}
-	}
 	if merged.misconfig == misconfigInconsistentServers {
 		merged.observed, merged.answer = nil, describeHosts(lacking)
 	}
 	return record{CustomerRecord: r, classification: merged}
-}
-
-// otherTenantsDomainOf reports whether server is authd itself, reached through the delegation of
-// another tenant's domain, and returns that domain.
-func (c *checker) otherTenantsDomainOf(server string) (*state.Domain, bool) {
-	name := parseNameOrEmpty(serverHost(server))
-	if !c.isPlatformName(name) {
-		return nil, false
-	}
-	d, ok := c.st.DomainOfTarget(name)
-	return d, ok && d.Tenant != c.domain.Tenant
-}
-
-// isServerWithoutID reports whether server, which answers for the zone apex, is one of authd's name
-// servers or secondaries under a name without an ID: a plain one such as ns1 in a platform zone, or
-// one of the customer's.
-func (c *checker) isServerWithoutID(server string, apex dnsdata.Name) bool {
-	name := parseNameOrEmpty(serverHost(server))
-	if !c.isPlatformName(name) {
-		return c.hasAuthdAddress(server, apex)
-	}
-	_, isNameServer := c.st.PlatformConfig().NameServer(name.FirstLabel())
-	_, isSecondary := c.st.PlatformConfig().Secondary(name.FirstLabel())
-	return (isNameServer || isSecondary) && slices.Contains(c.platformZones, name.Parent())
-}
-
-// hasAuthdAddress reports whether the address of server is that of a name server or a secondary. A
-// secondary may host the customer's zones too, so it counts only for a zone of the domain's tenant.
-func (c *checker) hasAuthdAddress(server string, apex dnsdata.Name) bool {
-	var addresses []netip.Addr
-	for s := range c.st.PlatformConfig().NameServers() {
-		addresses = append(addresses, s.Addresses...)
-	}
-	wasDelegated := func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated && !d.IsClaim() }
-	if slices.ContainsFunc(c.st.TenantDomainsNamed(c.domain.Tenant, apex), wasDelegated) {
-		for s := range c.st.PlatformConfig().Secondaries() {
-			if s.ServesDelegatedZones {
-				addresses = append(addresses, s.Addresses...)
-			}
-		}
-	}
-	return slices.ContainsFunc(addresses, func(a netip.Addr) bool { return strings.HasSuffix(server, "/"+a.String()) })
-}
-
-// hasOuterDelegation reports whether the customer still delegates a zone above the domain to its
-// tenant. A deleted domain does not count, because no check would end its proof.
-func (c *checker) hasOuterDelegation() bool {
-	isDelegated := func(d *state.Domain) bool {
-		return d.Mode == zone.ModeDelegated && d.State == state.DomainVerified && d.Health().HasProof()
-	}
-	for n := range c.domain.Name.Parent().Suffixes() {
-		if slices.ContainsFunc(c.st.TenantDomainsNamed(c.domain.Tenant, n), isDelegated) {
-			return true
-		}
-	}
-	return false
 }
 
 // mergeClassifications combines the answers of a zone's servers. A record counts as found if at least

@@ -4,19 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"testing"
 	"time"
 
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/health"
-	"authd/state/nodes"
-	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -26,6 +22,7 @@ type faultyDNS struct {
 	*simulation
 	t        *testing.T
 	views    map[dnsdata.Name][]dnsprobe.ServerView // an empty list means silence
+	dsViews  map[dnsdata.Name][]dnsprobe.ServerView
 	apex     dnsdata.Name
 	cuts     []dnsdata.Name
 	cutsErr  error
@@ -87,7 +84,10 @@ func (f *faultyDNS) verify() *state.Domain {
 func (f *faultyDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dnsprobe.Trace, _ error) {
 	for _, q := range r.Questions {
 		views, ok := f.views[q.Name]
-		if !ok || q.Type == dnsdata.TypeDS {
+		if q.Type == dnsdata.TypeDS {
+			views, ok = f.dsViews[q.Name]
+		}
+		if !ok {
 			views = onBothServers(dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNXDomain})
 		}
 		if r.ServersPerZone == 1 {
@@ -329,33 +329,55 @@ func TestExtraNSRecordDoesNotEndOwnership(t *testing.T) {
 	}
 }
 
-// addSecondary adds a secondary that serves the delegated zones, and returns its address.
-func (f *faultyDNS) addSecondary(name string) netip.Addr {
-	address := netip.MustParseAddr("203.0.113.53")
-	f.mustApply(platform.PutSecondary{
-		Name:                 name,
-		Addresses:            []netip.Addr{address},
-		ServesDelegatedZones: true,
-		Secret: &nodes.Secret{
-			Name:   platform.SecondarySecretName(name),
-			Sealed: make([]byte, keys.SealedOverhead+32),
-		},
-	})
-	return address
+// echo makes the servers answer from authd's zone of d, and for its DS record with parent.
+func (f *faultyDNS) echo(d *state.Domain, parent dnsprobe.ServerView) {
+	f.publish(d.CustomerRecords())
+	for i := range f.views[d.Name] {
+		f.views[d.Name][i].Authoritative = true
+	}
+	f.dsViews = map[dnsdata.Name][]dnsprobe.ServerView{d.Name: onBothServers(parent)}
+}
+
+// Some providers answer for a delegation's NS records, and some fail for DS.
+func TestUnansweredDSQueryDoesNotStopMail(t *testing.T) {
+	f := newFaultyDNS(t, "delegated")
+	f.echo(f.domain(0), dnsprobe.ServerView{})
+	f.dsViews[f.domain(0).Name] = nil
+	if problems := f.verify().Problems(); !problems.CanSend() {
+		t.Errorf("problems = %v, want none that stops mail", problems)
+	}
 }
 
 func TestSecondaryMayHostCustomersZone(t *testing.T) {
+	for outcome, want := range map[dnsprobe.Outcome]bool{dnsprobe.OutcomeNoData: true, dnsprobe.OutcomeNXDomain: false} {
+		f := newFaultyDNS(t, "delegated")
+		f.echo(f.domain(0), dnsprobe.ServerView{Outcome: outcome, Primary: mustName("ns1.bank.test")})
+		if problems := f.verify().Problems(); problems.CanSend() != want {
+			t.Errorf("with %s in the customer's zone, problems = %v, want CanSend = %t", outcome, problems, want)
+		}
+	}
+}
+
+// A quick check may ask one server for NS, and another for DS. That must not cause a full check.
+func TestQuickCheckConfirmsDelegationAtAnyServer(t *testing.T) {
 	f := newFaultyDNS(t, "delegated")
-	address := f.addSecondary("backup1")
-	if err := f.addDomain([]string{"bank.test", "delegated", "shop"}); err != nil { // which stays pending
-		t.Fatal(err)
+	f.echo(f.domain(0), dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNoData})
+	slices.Reverse(f.dsViews[f.domain(0).Name])
+	if !dnscheck.CheckQuick(t.Context(), f, f.st, f.domain(0)) {
+		t.Error("CheckQuick() = false, want true")
 	}
-	views := f.views[f.domain(0).Name]
-	for i := range views {
-		views[i].Server = fmt.Sprintf("ns%d.provider.test./%s", i, address)
+	f.echo(f.domain(0), dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNXDomain})
+	if dnscheck.CheckQuick(t.Context(), f, f.st, f.domain(0)) {
+		t.Error("without the customer's records, CheckQuick() = true, want false")
 	}
-	if problems := f.verify().Problems(); !problems.CanSend() {
-		t.Errorf("problems = %v, want none that stops mail", problems)
+}
+
+func TestSilenceAboveInnerZoneOnlyWarns(t *testing.T) {
+	f := newFaultyDNS(t, "delegated")
+	f.echo(f.domain(0), dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNoData, Primary: f.domain(0).Servers[0].Name})
+	f.views[f.apex] = nil
+	if p, _ := f.verify().Problems().About(health.Servers); p.Severity != health.Warning {
+		t.Errorf("problems = %v, want a warning about the servers", f.domain(0).Problems())
 	}
 }
 
@@ -386,24 +408,19 @@ func TestInnerZoneIsLostWithItsDelegation(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			secondary := f.addSecondary("backup1")
 			outer, inner := f.domain(0), f.domain(2)
 			newRecords := f.domain(1).CustomerRecords()
-			f.publish(inner.CustomerRecords())
+			f.echo(inner, dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNoData, Primary: outer.Servers[0].Name})
 			for i := range newRecords {
-				server, _ := f.st.PlatformConfig().NameServer(newRecords[i].Target.Parent().FirstLabel())
-				address := server.Addresses[0]
 				if c.omitsID {
 					newRecords[i].Target = newRecords[i].Target.Parent()
 				}
 				if c.usesSecondary {
 					newRecords[i].Target, _ = newRecords[i].Target.Parent().Child("backup1")
-					address = secondary
 				}
 				if c.usesOwnName {
 					newRecords[i].Target = mustName(fmt.Sprintf("dns%d.bank.test", i))
 				}
-				f.views[inner.Name][i].Server = newRecords[i].Target.String() + "/" + address.String()
 			}
 			checkInner := func() *state.Domain {
 				defer func(apex dnsdata.Name) { f.apex = apex }(f.apex)

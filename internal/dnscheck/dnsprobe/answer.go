@@ -24,7 +24,7 @@ type RR struct {
 	// TXTStrings holds the character-strings of a TXT record as received, which shows where a key
 	// was split. Only the first 32 are kept; no key or policy needs more.
 	TXTStrings []string
-	// TargetName is the target of an NS, CNAME or MX record.
+	// TargetName is the target of an NS, CNAME or MX record, or the MNAME of an SOA record.
 	TargetName dnsdata.Name
 	// Address is the address of an A or AAAA record, if that address is public.
 	Address netip.Addr
@@ -105,6 +105,7 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 		if found, ttl := p.matchingRecords(m.Answer, name); len(found) > 0 {
 			a.view.Outcome = OutcomeRecords
 			a.view.Records = found
+			a.view.Authoritative = true
 			a.setNameTTL(ttl)
 			a.view.FromWildcardOrDNAME = a.view.FromWildcardOrDNAME ||
 				p.Type == dnsdata.TypeCNAME && hasCoveringDNAME(m.Answer, name)
@@ -168,6 +169,7 @@ func (p responseParser) parseNegative(m *dns.Msg, name dnsdata.Name, a answer) a
 				return answer{err: fmt.Errorf("answers for %s instead of %s", apex, p.apex)}
 			}
 			a.view.Outcome = outcome
+			a.view.Primary, _ = dnsdata.ParseName(soa.Ns) // cannot fail: the name came from wire format
 			a.setNameTTL(min(soa.Hdr.Ttl, soa.Minttl))
 			if name == p.Name && !isParentSideType(p.Type) {
 				a.enclosingZone = apex
@@ -283,6 +285,8 @@ func (p responseParser) convertRR(rr dns.RR) RR {
 		target = rr.Target
 	case *dns.MX:
 		target = rr.Mx
+	case *dns.SOA:
+		target = rr.Ns
 	}
 	if target != "" {
 		d.TargetName, _ = dnsdata.ParseName(target) // cannot fail: the name came from wire format

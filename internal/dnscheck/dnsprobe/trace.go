@@ -20,8 +20,8 @@ import (
 // A TraceRequest holds the parameters of [Prober.Trace].
 type TraceRequest struct {
 	// Questions lists at most 32 questions. NS and DS questions go to the parent zone, so they show
-	// the delegation regardless of the child's data. For these two types an alias at the name is
-	// reported but not followed.
+	// the delegation, unless its servers also host the child (see [ServerView.Authoritative]). For
+	// these two types an alias at the name is reported but not followed.
 	Questions []zone.Question
 	// UnqueriedZones lists zones that are not queried. An alias chain ends where it enters one of
 	// them.
@@ -62,6 +62,10 @@ type ServerView struct {
 	Outcome Outcome
 	// Records holds up to 16 records at the end of the alias chain, sorted.
 	Records []RR
+	// Authoritative is set if Records were an answer, and not the NS records of a referral.
+	Authoritative bool
+	// Primary is the MNAME of the SOA record in a negative answer, or "".
+	Primary dnsdata.Name
 	// TTL is how many seconds caches keep the records at the query name, or the negative answer
 	// (RFC 2308, section 5).
 	TTL uint32
@@ -254,6 +258,7 @@ func (tr *questionTracer) traceAt(
 			v := a.view
 			v.Aliases = slices.Concat(v.Aliases, r.Aliases)
 			v.Outcome, v.Records = r.Outcome, r.Records
+			v.Authoritative, v.Primary = r.Authoritative, r.Primary
 			if len(a.view.Aliases) == 0 { // after a referral, the child zone describes the name itself
 				v.TTL, v.FromWildcardOrDNAME = r.TTL, r.FromWildcardOrDNAME
 			}

@@ -1,0 +1,224 @@
+package dnscheck_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+	"golang.org/x/sync/errgroup"
+
+	"authd/internal/dnscheck"
+	"authd/state"
+	"authd/state/health"
+	"authd/test/testnet"
+	"authd/zone/dnsdata"
+)
+
+// These servers can host a customer's zone in TestApprovalFollowsCustomersNSRecords.
+const (
+	providerAddress  = "192.0.2.21"
+	secondaryAddress = "192.0.2.22" // also has a copy of each delegated zone
+	withoutDSAddress = "192.0.2.23" // see startProviderWithoutDS
+)
+
+// A nestedCustomer has the delegated domain "send" in its zone, and three more inside that one. The
+// tenant "stranger" has a claim of "send".
+type nestedCustomer struct {
+	*simulation
+	apex    dnsdata.Name // of the zone
+	address string       // of its server
+	records []string
+}
+
+// TestApprovalFollowsCustomersNSRecords combines the places of a customer's zone, its NS records,
+// and the fates of the outer domain. authd and a secondary keep answering for the domains in all of
+// them. The customer's zone file decides which domains may send, and Unbound must find their keys.
+func TestApprovalFollowsCustomersNSRecords(t *testing.T) {
+	l := testnet.EnterLab(t)
+	if l == nil {
+		return
+	}
+	var customers []*nestedCustomer
+	for _, records := range []string{
+		"",
+		"{outer}",
+		"{inner}",
+		"{stranger}",
+		"{outer}{stranger}",
+		"send NS ns1.letters.test.\n",
+		"send NS dns\ndns A " + authdServerAddress + "\n",
+		"send NS dns\ndns A " + secondaryAddress + "\n",
+		"send CNAME www\nwww A 192.0.2.80\n",
+	} {
+		for _, address := range []string{providerAddress, secondaryAddress, withoutDSAddress} {
+			for _, fate := range []string{"kept", "deleted", "purged"} {
+				for _, prefix := range []string{"", "dept."} {
+					apex := fmt.Sprintf("%s%s%d.test", prefix, fate, len(customers))
+					customers = append(customers, newNestedCustomer(t, apex, address, records, fate))
+				}
+			}
+		}
+	}
+	serveNestedCustomers(l, customers)
+	var g errgroup.Group
+	g.SetLimit(24) // the checks mostly wait for their rate limits
+	for _, c := range customers {
+		g.Go(func() error {
+			for _, n := range []int{4, 3, 2, 0} { // the outer domain last, so that its result cannot help
+				if d := c.domain(n); d != nil && d.State != state.DomainDeleting {
+					if err := c.checkApproval(t.Context(), d); err != nil {
+						t.Errorf("%s, with %q at %s: %v", d.Name, c.records, c.address, err)
+					}
+				}
+			}
+			return nil
+		})
+	}
+	g.Wait()
+}
+
+func newNestedCustomer(t *testing.T, apex, address, records, fate string) *nestedCustomer {
+	c := &nestedCustomer{simulation: newSimulation(apex), apex: mustName(apex), address: address}
+	for _, text := range []string{
+		"send shop", "send stranger", "in.send shop", "deep.in.send shop", "far.below.send shop",
+	} {
+		label, tenant, _ := strings.Cut(text, " ")
+		name := label + "." + apex
+		if err := c.addDomain([]string{name, "delegated", tenant, "from", name}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for n, placeholder := range []string{"{outer}", "{stranger}", "{inner}"} {
+		text := ""
+		for _, r := range c.domain(n).CustomerRecords() {
+			text += r.Owner.RelativeHost(c.apex) + " NS " + r.Value + "\n"
+		}
+		records = strings.ReplaceAll(records, placeholder, text)
+	}
+	c.records = slices.Collect(strings.Lines(records))
+	c.advanceTime(6 * time.Hour)
+	if fate != "kept" {
+		c.mustApply(state.DeleteDomain{ID: c.domains[0], Immediate: fate == "purged"})
+	}
+	return c
+}
+
+// delegatesTo reports whether the zone file has an NS record at or above name with the ID of an
+// existing domain of the tenant.
+func (c *nestedCustomer) delegatesTo(tenant string, name dnsdata.Name) bool {
+	for d := range c.st.DomainsOfTenant(tenant, state.ID{}) {
+		if name.In(d.Name) && strings.Contains(strings.Join(c.records, ""), d.ID.String()) {
+			return true
+		}
+	}
+	return false
+}
+
+func (c *nestedCustomer) checkApproval(ctx context.Context, d *state.Domain) error {
+	want := c.delegatesTo("shop", d.Name)
+	hasNS := strings.Contains(strings.Join(c.records, ""), " NS ")
+	if !want && hasNS && c.address == secondaryAddress && c.domain(0) != nil {
+		return nil // docs/reference/guarantees.md: the secondary's copy of the outer zone hides those records
+	}
+	prober := newProber()
+	check, err := dnscheck.Check(ctx, prober, c.st, d, state.ID{})
+	if err != nil {
+		return err
+	}
+	check.Requested = true
+	c.mustApply(state.NewDNSCheck(d, check))
+	d, _ = c.st.Domain(d.ID)
+	if check.Blind || check.Findings[0].Result != health.Good {
+		c.advanceTime(25 * time.Hour) // a lame delegation is silence, which ends approval after a day
+		c.mustApply(state.NewDNSCheck(d, check))
+		d, _ = c.st.Domain(d.ID)
+	}
+	if got := d.Problems().CanSend(); got != want {
+		return fmt.Errorf("approved = %t, want %t; problems = %v", got, want, d.Problems())
+	}
+	if !want {
+		if c.delegatesTo("stranger", d.Name) && d.State != state.DomainLost {
+			return fmt.Errorf("the domain is %s, want lost", d.State)
+		}
+		return nil
+	}
+	key := d.SigningKeys()[0].Selector + "._domainkey." + d.Name.Host()
+	if m, err := testnet.Query(resolverAddress+":53", key, dns.TypeTXT); err != nil || len(m.Answer) == 0 {
+		return fmt.Errorf("resolve %s = %v, %v, want the key", key, m, err)
+	}
+	return nil
+}
+
+// serveNestedCustomers starts all name servers and the resolver.
+func serveNestedCustomers(l *testnet.Lab, customers []*nestedCustomer) {
+	authd := &labServers{lab: l}
+	authd.startAuthd()
+	delegate := func(apex dnsdata.Name, address string) string {
+		return fmt.Sprintf("%s NS ns.%[1]s\nns.%[1]s A %s\n", apex, address)
+	}
+	tld := delegate(mustName("test"), tldAddress) + "letters NS ns1.letters\nns1.letters A " + authdServerAddress + "\n"
+	atProvider, atSecondary, atRegistrar := map[string]string{}, map[string]string{}, map[string]string{}
+	const registrarAddress = "192.0.2.24" // has the zones above those of departments
+	for _, c := range customers {
+		authd.updateAuthdAnswers(baseState(), c.st, c.deltaFromBase)
+		delegation := delegate(c.apex, c.address)
+		zones := atProvider
+		if c.address == secondaryAddress {
+			zones = atSecondary
+		}
+		zones[c.apex.String()] = delegation + strings.Join(c.records, "")
+		if registered := c.apex.Suffix(2); registered != c.apex {
+			atRegistrar[registered.String()] = delegate(registered, registrarAddress) + delegation
+			delegation = delegate(registered, registrarAddress)
+		}
+		tld += delegation
+		for d := range c.st.DomainsOfTenant("shop", state.ID{}) {
+			soa, sets, ok := c.st.DelegatedZone(d.Name)
+			if !ok {
+				l.Fatalf("authd does not serve %s", d.Name)
+			}
+			for _, set := range append([]dnsdata.RRset{soa}, sets...) {
+				for _, value := range set.Values() {
+					atSecondary[d.Name.String()] += fmt.Sprintln(set.Owner, set.Type, value)
+				}
+			}
+		}
+	}
+	hints := ". NS a.root.\na.root. A " + rootAddress + "\n"
+	root := hints + delegate(mustName("test"), tldAddress) + "letters.example. NS ns1.letters.test.\n"
+	l.StartKnot("root", []string{rootAddress}, map[string]string{".": root})
+	l.StartKnot("tld", []string{tldAddress}, map[string]string{"test.": tld})
+	l.StartKnot("registrar", []string{registrarAddress}, atRegistrar)
+	l.StartKnot("provider", []string{providerAddress}, atProvider)
+	l.StartKnot("secondary", []string{secondaryAddress}, atSecondary)
+	startProviderWithoutDS(l)
+	l.StartUnbound(resolverAddress, hints, "")
+}
+
+// startProviderWithoutDS starts a proxy of the provider that fails for DS, and that gives a
+// delegation's NS records as an authoritative answer.
+func startProviderWithoutDS(l *testnet.Lab) {
+	in, err := net.ListenPacket("udp", withoutDSAddress+":53")
+	if err != nil {
+		l.Fatal(err)
+	}
+	server := &dns.Server{PacketConn: in, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, m *dns.Msg) {
+		client, q := dns.Client{Timeout: time.Minute}, m.Question[0]
+		r, _, err := client.Exchange(m, providerAddress+":53")
+		switch {
+		case err != nil || q.Qtype == dns.TypeDS:
+			r = new(dns.Msg).SetRcode(m, dns.RcodeServerFailure)
+		case q.Qtype == dns.TypeNS && len(r.Ns) > 0 && r.Ns[0].Header().Name == q.Name:
+			r.Authoritative = true
+			r.Answer, r.Ns = r.Ns, nil
+		}
+		w.WriteMsg(r)
+	})}
+	l.Cleanup(func() { server.Shutdown() })
+	go server.ActivateAndServe()
+}
