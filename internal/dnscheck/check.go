@@ -121,12 +121,16 @@ func Check(
 	if exists {
 		c.noteCopiedHosts() // first, because the state drops the last tips if there are too many
 		c.diagnose(ctx)
-		if d.VerifiedAt == 0 && !c.hasOwnershipProof() {
+		isUnproven := d.VerifiedAt == 0 && !c.hasOwnershipProof()
+		if isUnproven {
 			c.preflight(ctx, fromFindings)
 		}
 		c.noteTestingKeys()
 		c.noteLostWildcard(ctx)
 		c.checkMailRecords(ctx)
+		if pool, ok := c.pool(); ok && !isUnproven && len(pool.Tracking()) > 0 {
+			c.noteCAA(ctx)
+		}
 	}
 
 	check := health.Check{

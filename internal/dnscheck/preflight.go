@@ -1,7 +1,6 @@
 package dnscheck
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"slices"
@@ -30,9 +29,7 @@ func (c *checker) preflight(ctx context.Context, fromFindings []health.Finding) 
 	if slices.ContainsFunc(fromFindings, isStrict) {
 		c.addTip("preflight-strict-alignment", "name", name)
 	}
-	if pool, ok := c.pool(); ok && len(pool.CAA) == 0 {
-		c.noteCAA(ctx) // the pool's CAA records would take precedence
-	}
+	c.noteCAA(ctx)
 	if p := dnsprovider.Detect(c.zoneServers()); p != nil {
 		c.notePanelQuirks(p)
 	}
@@ -132,30 +129,6 @@ func (c *checker) addConflictsAt(ctx context.Context, names ...dnsdata.Name) {
 		if len(e.records) > 0 {
 			c.conflicts = append(c.conflicts, e)
 		}
-	}
-}
-
-// maxCAAAncestors limits the names at which CAA records are looked for.
-const maxCAAAncestors = 8
-
-// noteCAA adds a tip if CAA records restrict the certificates for the domain's name.
-func (c *checker) noteCAA(ctx context.Context) {
-	name := c.domain.Name
-	var records []dnsprobe.RR
-	for _, n := range firstSuffixesBelow(name, cmp.Or(c.domain.RegisteredDomain, name).Parent(), maxCAAAncestors) {
-		records, _ = c.lookup(ctx, zone.Question{Name: n, Type: dnsdata.TypeCAA})
-		if len(records) > 0 {
-			break // the closest RRset applies even without an "issue" (RFC 8659, section 3)
-		}
-	}
-	var issuers []string
-	for _, r := range records {
-		if fields := strings.Fields(r.Value); len(fields) > 2 && strings.EqualFold(fields[1], "issue") {
-			issuers = append(issuers, strings.Trim(fields[2], `";`))
-		}
-	}
-	if len(issuers) > 0 {
-		c.addTip("preflight-caa-restricted", "name", name.Host(), "others", describeHosts(issuers))
 	}
 }
 

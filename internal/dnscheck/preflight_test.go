@@ -45,7 +45,8 @@ func TestPreflightUsesRelevantCAARecords(t *testing.T) {
 		{[]string{`0 iodef "mailto:a@customer.test"`}, []string{`0 issue "a.test"`}, nil},
 	} {
 		prober := caaProber{values: map[string][]string{"send.customer.test": tt.atName, "customer.test": tt.atParent}}
-		c := newChecker(prober, state.Empty(), &state.Domain{Name: parseNameOrEmpty("send.customer.test")})
+		st, d := newTestDomain(t)
+		c := newChecker(prober, st, &state.Domain{Name: parseNameOrEmpty("send.customer.test"), Pool: d.Pool})
 		c.domain.RegisteredDomain = c.domain.Name.Parent()
 		c.noteCAA(t.Context())
 		var got []string
