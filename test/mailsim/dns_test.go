@@ -21,6 +21,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/test/fakedns"
 	"authd/zone/dnsdata"
 )
 
@@ -124,11 +125,6 @@ func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 		authd, ok := z.platform.Load().(nameServer)
 		if ok && strings.HasSuffix(name, "."+simPlatformZone) {
 			answer = authd.query(question)
-		} else if ok && q.Type == dnsdata.TypeNS && z.isServedByAuthd(q.Name.Parent().Host()) {
-			answer = authd.query(question) // a domain below a delegated one
-			for i, host := range answer.values {
-				answer.values[i] = strings.TrimSuffix(host, ".")
-			}
 		}
 		view := dnsprobe.ServerView{
 			Server:  "ns.provider.example/192.0.2.1",
@@ -152,6 +148,12 @@ func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 		}
 		apex := servertest.MustName(organizationalDomain(name))
 		trace := dnsprobe.Trace{Question: q, Zone: apex, Views: []dnsprobe.ServerView{view}}
+		isAboutDelegation := q.Type == dnsdata.TypeNS || q.Type == dnsdata.TypeDS
+		for n := range q.Name.Parent().Suffixes() {
+			if ok && isAboutDelegation && z.get(n.Host(), "NS") != nil { // a name below a delegated one
+				trace = fakedns.TraceAtAuthd(authd, n, q)
+			}
+		}
 		switch {
 		case z.isBlocked.Load(), z.silentZone.Load() == apex.Host():
 			trace.Views, trace.ServerFailures = nil, []string{"timeout"}

@@ -18,12 +18,14 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/request"
+	"authd/internal/dnscheck"
 	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/health"
 	"authd/state/platform"
+	"authd/test/fakedns"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -42,8 +44,8 @@ var noiseKinds = [...]string{"claims", "many accounts", "many names", "own zones
 // Meanwhile the operator moves domains between pools, starts emergencies and changes a cosigning
 // domain, and DNS providers block the checks.
 //
-// After each step, it also checks the rules in checkMail, and that the feed's followers know what a
-// new client is told. Seeds count up from AUTHD_SEED.
+// After each step, it also checks the rules in checkMail and checkDelegations, and that the feed's
+// followers know what a new client is told. Seeds count up from AUTHD_SEED.
 func TestIsolation(t *testing.T) {
 	runs, oldest := uint64(5), state.MinStorageVersion.Number
 	if !testenv.Integration {
@@ -400,6 +402,7 @@ func runHistory(t *testing.T, seed uint64, version uint16, reportAny reportFunc)
 		}
 		if isFlooded := noisy.st.DomainCount() > 200; !isFlooded || i == len(steps)-1 {
 			noisy.checkFollowers(report)
+			noisy.checkDelegations(report)
 		}
 	}
 	return approved
@@ -479,6 +482,38 @@ func checkMail(quiet, w *world, n dnsdata.Name, report reportFunc) (approved int
 		}
 	}
 	return approved
+}
+
+// checkDelegations runs real DNS checks for each zone that authd serves, as if its customer had
+// delegated the parent name instead. That may count only if the NS record has an ID of its tenant.
+func (w *world) checkDelegations(report reportFunc) {
+	var served []*state.Domain
+	tenantOf := map[dnsdata.Name]string{name("ns1.p-dns.test"): ""}
+	for id := range w.proven {
+		server := name(id.String() + ".ns1.p-dns.test")
+		tenantOf[server] = "" // if the domain was purged
+		if d, ok := w.st.Domain(id); ok {
+			tenantOf[server] = d.Tenant
+			if d.Answers.Zone() == d.Name && d.State != state.DomainDeleting {
+				served = append(served, d)
+			}
+		}
+	}
+	if len(served) == 0 {
+		return
+	}
+	authd := zone.NewResponder(w.st.BuildDNSIndex(), "")
+	isProof := func(f health.Finding) bool { return f.Subject.LeadsToKey() && f.Result != health.Bad }
+	for _, d := range served {
+		for server, tenant := range tenantOf {
+			prober := fakedns.Delegation{Apex: d.Name.Parent(), Server: server, Authd: authd}
+			seen, err := dnscheck.Check(w.t.Context(), prober, w.st, d, state.ID{})
+			if got := slices.ContainsFunc(seen.Findings, isProof); err != nil || got != (tenant == d.Tenant) {
+				report("a delegation is misjudged", "%s of %s, through an ID of %q: proof = %t, error = %v",
+					d.Name, d.Tenant, tenant, got, err)
+			}
+		}
+	}
 }
 
 // covers reports whether d is verified for the name n.
