@@ -48,21 +48,21 @@ type fsm struct {
 	stateChanged chan struct{}
 }
 
-// newFSM returns an fsm that continues from the state that was built from disk.
-func newFSM(n *Node) *fsm {
+// newFSM returns an fsm that continues from st, the state that was built from disk.
+func newFSM(n *Node, st state.State) *fsm {
 	boot, start := n.boot, time.Now()
 	f := &fsm{
 		node:         n,
-		zoneIndex:    boot.state.BuildDNSIndex(),
-		bootIndex:    boot.state.Index(),
+		zoneIndex:    st.BuildDNSIndex(),
+		bootIndex:    st.Index(),
 		stateChanged: make(chan struct{}),
 	}
-	n.logger.Info("state loaded", "index", boot.state.Index(), "domains", boot.state.DomainCount(),
+	n.logger.Info("state loaded", "index", st.Index(), "domains", st.DomainCount(),
 		"read", boot.snapshotReadDuration, "tail", boot.logTailEntries, "replay", boot.replayDuration,
 		"published", time.Since(start))
 	f.committedConfig.Store(&boot.committedConfig)
-	f.currentState.Store(&boot.state)
-	f.ixfrHistory.reset(boot.state)
+	f.currentState.Store(&st)
+	f.ixfrHistory.reset(st)
 	return f
 }
 

@@ -144,7 +144,7 @@ func openWithTuning(c Config, t nodeTuning) (n *Node, err error) {
 	}
 	if n.boot.minServingIndex > 0 {
 		n.logger.Warn("state on disk is older than what this node had served; it must catch up first",
-			"index", n.boot.state.Index(), "need", n.boot.minServingIndex)
+			"index", n.State().Index(), "need", n.boot.minServingIndex)
 	}
 	return n, nil
 }
@@ -174,7 +174,6 @@ func (n *Node) open() (err error) {
 	if err := n.openStores(); err != nil {
 		return err
 	}
-	n.fsm = newFSM(n)
 	n.peerChecker = newPeerChecker(n)
 	n.clock = newClusterClock(n)
 	n.Members = &Members{node: n, changeSem: make(chan struct{}, 1)}
@@ -240,7 +239,7 @@ func (n *Node) openStores() (err error) {
 	if n.boot, err = b.build(); err != nil {
 		return err
 	}
-	if err := n.disk.SetStorageVersion(n.boot.state.StorageVersion()); err != nil {
+	if err := n.disk.SetStorageVersion(b.state.StorageVersion()); err != nil {
 		return err
 	}
 	if n.knownPeers.wasCorrupt {
@@ -251,6 +250,7 @@ func (n *Node) openStores() (err error) {
 			}
 		}
 	}
+	n.fsm = newFSM(n, b.state)
 	return nil
 }
 

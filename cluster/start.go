@@ -282,9 +282,9 @@ func ticks(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
 	}
 }
 
-// A bootState is the result of reading a node's own disk, before Raft starts.
+// A bootState is the result of reading a node's own disk, before Raft starts. The node keeps it for
+// its whole life, so it must not refer to the state, whose domains could then never be freed.
 type bootState struct {
-	state state.State
 	// latestConfig is the last Raft configuration on disk. It is empty on a new node.
 	latestConfig raft.Configuration
 	// committedConfig is the last Raft configuration that is known to be committed.
@@ -315,7 +315,8 @@ type bootStateBuilder struct {
 	nodeID     string // this node's ID
 	knownPeers *knownPeers
 
-	snapshotIndex uint64 // index of the snapshot that was used, or 0
+	state         state.State // complete once build has returned
+	snapshotIndex uint64      // index of the snapshot that was used, or 0
 	firstIndex    uint64
 	lastIndex     uint64
 }
@@ -337,10 +338,10 @@ func (b *bootStateBuilder) build() (bootState, error) {
 	if err != nil {
 		return s, err
 	}
-	s.state = state.Empty()
+	b.state = state.Empty()
 	s.snapshotReadDuration = time.Since(start)
 	if hasSnapshot {
-		s.state = st
+		b.state = st
 		s.latestConfig = meta.Configuration
 		s.committedConfig = meta.Configuration
 		b.snapshotIndex = meta.Index
@@ -361,7 +362,7 @@ func (b *bootStateBuilder) build() (bootState, error) {
 	if err != nil {
 		return s, err
 	}
-	s.minServingIndex = b.minServingIndex(s, hasSnapshot, position.AppliedIndex)
+	s.minServingIndex = b.minServingIndex(hasSnapshot, position.AppliedIndex)
 	if !contiguous || max(b.snapshotIndex, b.lastIndex) < position.AppliedIndex {
 		config := s.latestConfig
 		if !contiguous && hasSnapshot {
@@ -452,9 +453,9 @@ func (b *bootStateBuilder) replayLog(s *bootState, appliedIndex uint64) (contigu
 	batches := make(chan []replayEntry, 4)
 	done := make(chan struct{})
 	var a applier
-	a.beginBatch(s.state)
+	a.beginBatch(b.state)
 	defer func() {
-		s.state = a.endBatch()
+		b.state = a.endBatch()
 		close(done)
 		for range batches { // wait until the reader no longer uses the store
 		}
@@ -558,12 +559,12 @@ func (b *bootStateBuilder) abstainUntilCaughtUp(contiguous bool) error {
 
 // minServingIndex returns the index that the state must reach before the node may answer DNS
 // queries, or 0 if it has reached it.
-func (b *bootStateBuilder) minServingIndex(s bootState, hasSnapshot bool, applied uint64) uint64 {
+func (b *bootStateBuilder) minServingIndex(hasSnapshot bool, applied uint64) uint64 {
 	if applied == 0 && (hasSnapshot || b.lastIndex > 0) {
 		// The applied index was lost, so the node may have served any entry in the log.
 		applied = max(b.lastIndex, b.snapshotIndex)
 	}
-	if applied > s.state.Index() {
+	if applied > b.state.Index() {
 		return applied
 	}
 	return 0

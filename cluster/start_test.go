@@ -2,10 +2,14 @@ package cluster
 
 import (
 	"context"
+	"runtime"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/hashicorp/raft"
+
+	"authd/state/accounts"
 )
 
 // A slowFuture is a Raft future that resolves half of futureDrainTimeout after the node begins to
@@ -39,6 +43,30 @@ func TestCloseDrainsPendingFutures(t *testing.T) {
 		if err := n.waitFuture(context.Background(), nil); err == nil || n.pendingFutures.Load() != 0 {
 			t.Errorf("waitFuture on a closed node = %v with %d pending futures, want an error and 0",
 				err, n.pendingFutures.Load())
+		}
+	})
+}
+
+// Rotations rewrite every domain, so a node that kept its first state would hold each one twice.
+func TestStateFromDiskIsFreed(t *testing.T) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.enableLeaderJobs()
+		c.startAll()
+		addTenant(t, c.settle(), "before")
+		must(t, c.settle().takeSnapshot()) // the other nodes will replay their logs
+		c.stopAll()
+		c.startAll()
+		first := map[string]weak.Pointer[accounts.Accounts]{}
+		for id, n := range c.nodes {
+			first[id] = weak.Make(n.State().Accounts())
+		}
+		addTenant(t, c.settle(), "after")
+		c.settle()
+		runtime.GC()
+		for id, p := range first {
+			if p.Value() != nil {
+				t.Errorf("%s still refers to the state that it read from disk", id)
+			}
 		}
 	})
 }
