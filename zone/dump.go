@@ -29,12 +29,18 @@ func ServedRRsets(b Answers, pool *Pool, platforms []*Platform) []dnsdata.RRset 
 			views[a.indexInBlock] = v
 		}
 	}
-	return blockRRsets(recordBlock(b), views)
+	return sortRRsets(blockRRsets(recordBlock(b), views))
 }
 
 // RRsets returns the platform zone's own RRsets with the given serial, in canonical order. They do
 // not include the names of domains within the zone.
 func (p *Platform) RRsets(serial uint32) []dnsdata.RRset {
+	return sortRRsets(p.rrsetsByHash(serial))
+}
+
+// rrsetsByHash is like RRsets, but keeps the order of the block. That too depends only on the
+// records: names are ordered by an unkeyed hash and then by name, and types have a fixed order.
+func (p *Platform) rrsetsByHash(serial uint32) []dnsdata.RRset {
 	v := &zoneView{block: p.block, anchor: listAnchors(p.block)[0], platform: p.withSerial(serial)}
 	return blockRRsets(p.block, map[int]*zoneView{0: v})
 }
@@ -91,10 +97,10 @@ func (p *Pool) SameAnswers(other *Pool) bool {
 }
 
 // SameRecords reports whether both platform zones have the same records, ignoring their serials and
-// the names of domains.
+// the names of domains. The result decides whether a serial rises, so all releases must agree.
 func (p *Platform) SameRecords(other *Platform) bool {
 	sameSOA := p.mname == other.mname && p.soaContact == other.soaContact
-	return sameSOA && (p.block == other.block || reflect.DeepEqual(p.RRsets(0), other.RRsets(0)))
+	return sameSOA && (p.block == other.block || reflect.DeepEqual(p.rrsetsByHash(0), other.rrsetsByHash(0)))
 }
 
 // ChangedPlatformZones returns the numbers of the platform zones in which old and new have
@@ -144,8 +150,7 @@ func (ans Answers) fingerprintsByPlatformZone() map[uint32][]byte {
 	return fingerprints
 }
 
-// blockRRsets returns, in canonical order, the RRsets of all nodes in b whose anchor has an entry
-// in views.
+// blockRRsets returns the RRsets of all nodes in b whose anchor has an entry in views.
 func blockRRsets(b recordBlock, views map[int]*zoneView) []dnsdata.RRset {
 	var out []dnsdata.RRset
 	for i := range countNodes(b) {
@@ -154,12 +159,11 @@ func blockRRsets(b recordBlock, views map[int]*zoneView) []dnsdata.RRset {
 			out = append(out, v.nodeRRsets(n)...)
 		}
 	}
-	sortRRsets(out)
 	return out
 }
 
-// sortRRsets sorts sets by owner name in canonical order, and then by type.
-func sortRRsets(sets []dnsdata.RRset) {
+// sortRRsets sorts sets by owner name in canonical order, and then by type. It returns sets.
+func sortRRsets(sets []dnsdata.RRset) []dnsdata.RRset {
 	keys := make(map[dnsdata.Name]string, len(sets))
 	for _, s := range sets {
 		keys[s.Owner] = s.Owner.SortKey()
@@ -167,6 +171,7 @@ func sortRRsets(sets []dnsdata.RRset) {
 	slices.SortFunc(sets, func(x, y dnsdata.RRset) int {
 		return cmp.Or(strings.Compare(keys[x.Owner], keys[y.Owner]), cmp.Compare(x.Type, y.Type))
 	})
+	return sets
 }
 
 // nodeRRsets returns the RRsets that n serves, including shared ones.

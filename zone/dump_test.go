@@ -2,6 +2,7 @@ package zone
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -90,4 +91,43 @@ func TestServedRRsetsWithMissingInputs(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("ServedRRsets = %q, want %q", got, want)
 	}
+}
+
+// SameRecords decides whether a serial rises, so every release must agree with the sorted records.
+func TestSameRecordsMatchesSortedRRsets(t *testing.T) {
+	base := testPlatform(t)
+	a := mustChild(base.Apex, "a")
+	owners := []dnsdata.Name{a, mustChild(a, "b"), mustChild(a, "*")}
+	for _, label := range collidingLabels(t, base.Apex, 2) {
+		owners = append(owners, mustChild(base.Apex, label))
+	}
+	var sets []dnsdata.RRset
+	for _, s := range []dnsdata.RRset{
+		mustRRset(t, "x.test", dnsdata.TypeA, 300, "192.0.2.1"),
+		mustRRset(t, "x.test", dnsdata.TypeSRV, 300, "0 0 1 x.test"),
+		mustRRset(t, "x.test", dnsdata.TypePTR, 300, "x.test"),
+	} {
+		for _, owner := range owners {
+			s.Owner = owner
+			sets = append(sets, s)
+		}
+	}
+	rapid.Check(t, func(t *rapid.T) {
+		draw := func(serial uint32) *Platform {
+			plan := base
+			plan.Serial, plan.Number = serial, serial // so that the blocks differ
+			plan.Records = rapid.Permutation(sets).Draw(t, "records")
+			switch rapid.SampledFrom([]string{"none", "none", "omit", "ttl"}).Draw(t, "change") {
+			case "omit":
+				plan.Records = plan.Records[1:]
+			case "ttl":
+				plan.Records[0].TTL++
+			}
+			return must(RenderPlatform(plan))
+		}
+		p, q := draw(1), draw(2)
+		if got, want := p.SameRecords(q), reflect.DeepEqual(p.RRsets(0), q.RRsets(0)); got != want {
+			t.Fatalf("SameRecords = %t, want %t", got, want)
+		}
+	})
 }
