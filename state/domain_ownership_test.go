@@ -367,6 +367,8 @@ func TestOnlyUnusedDeletedClaimGivesWay(t *testing.T) {
 		}
 	}
 	nothing := func(*fixture) {}
+	// The old cluster may have verified the claim after the backup.
+	restore := func(f *fixture) { f.st = mustRestore(t, f.st, f.now) }
 	for _, c := range []struct {
 		name             string
 		history          func(*fixture)
@@ -377,6 +379,8 @@ func TestOnlyUnusedDeletedClaimGivesWay(t *testing.T) {
 		{"mode changed", changeModeAfter(nothing), false, true},
 		{"imported", nothing, true, false},
 		{"imported, and mode changed", changeModeAfter(nothing), true, false},
+		{"restored from a backup", restore, false, false},
+		{"restored from a backup, and mode changed", changeModeAfter(restore), false, false},
 		{"bounce record", see(health.Bounce, health.Good), false, false},
 		{"tracking record, and mode changed", changeModeAfter(see(health.Tracking, health.Good)), false, false},
 		{"key record on some servers", see(health.KeyRecord(0), health.Partial), false, false},
