@@ -15,6 +15,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/keys"
 	"authd/state/accounts"
 )
 
@@ -165,6 +166,51 @@ func TestNodesSignForMailServersWithoutKeys(t *testing.T) {
 	}
 	if resp := sign("keyless", unchanged); resp.Code != http.StatusUnauthorized {
 		t.Errorf("signing with a revoked token = %d %s, want 401", resp.Code, resp.Body)
+	}
+}
+
+// A key that has just retired still signs the messages that are under way. A stolen one must not,
+// because it leaves DNS within minutes.
+func TestNodesRefuseStolenKeyThatJustRetired(t *testing.T) {
+	for _, tt := range []struct {
+		name                string
+		isRotated, isStolen bool
+		want                int
+	}{
+		{"rotation", true, false, http.StatusOK},
+		{"theft", false, true, http.StatusConflict},
+		{"rotation, then theft", true, true, http.StatusConflict},
+	} {
+		env := newTestEnv(t)
+		d := env.AddDelegatedDomain("acme", "customer.example")
+		env.Tokens["keyless"] = env.AddToken(accounts.AccessToken{
+			Role:              accounts.RoleSigner,
+			Tenant:            "acme",
+			RemoteSigningOnly: true,
+		})
+		env.RunKeyJobs()
+		env.AdvanceTime(2 * time.Hour) // the standby key becomes ready
+		if tt.isRotated {
+			env.rotate(d)
+		}
+		if tt.isStolen {
+			env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"stolen"}`)
+			env.RunKeyJobs()
+		}
+		first := env.StoredDomain(d.ID).Rings[0].Slots[0]
+		if first.Stage != keys.Retired {
+			t.Fatalf("%s: the first key is %v, want retired", tt.name, first.Stage)
+		}
+		env.SetTime(time.Unix(env.State().Time(), 0))
+		resp := env.DoAs("keyless", "POST", "/v1/signatures", servertest.MustJSON(t, api.SignRequest{
+			FromDomain:    d.Name,
+			SigningDomain: d.Name,
+			Fingerprint:   first.Key.Fingerprint(),
+			Digest:        make([]byte, sha256.Size),
+		}))
+		if resp.Code != tt.want {
+			t.Errorf("%s: POST /v1/signatures = %d %s, want %d", tt.name, resp.Code, resp.Body, tt.want)
+		}
 	}
 }
 
