@@ -58,6 +58,8 @@ func TestPostfixReceivesBounces(t *testing.T) {
 	var attempts []attempt
 	for _, to := range []string{
 		bounce, "mailer-b@" + host, "MAILER-B+a=B_c-9@Mailer-Bounce-x.shop1.test", "mailer-b+1@mx.platform.example",
+		// A variable envelope return path (VERP) contains the recipient's address.
+		"mailer-b+first.last=receiver.example@" + host, "mailer-b+1-user+tag=r.test@mx.platform.example",
 	} {
 		for _, client := range []string{strangerAddress, testbed.RemoteClient} {
 			attempts = append(attempts, attempt{envelope{client: client, to: []string{to}}, []string{to}, false})
@@ -100,13 +102,15 @@ func TestPostfixReceivesBounces(t *testing.T) {
 		for _, route := range []string{
 			"mailer-b+1%r.test@VIA", "r.test!mailer-b+1@VIA", "mailer-b+1@r.test@VIA", `"mailer-b+1@r.test"@VIA`,
 			"@VIA:mailer-b+1@r.test", "@r.test:mailer-b+1@VIA", "mailer-b+1!someone@VIA", "mailer-b+1/../x@VIA",
+			"mailer-b+someone=r.test@VIA", "mailer-b+.r.test!someone@VIA", "mailer-b+a.b%r.test@VIA",
+			"mailer-b+..@VIA", `"mailer-b+.."@VIA`, "mailer-b++.@VIA",
 		} {
 			hostile = append(hostile, strings.Replace(route, "VIA", via, 1))
 		}
 	}
 	many := []string{bounce}
 	for i := range 999 { // Postfix accepts 1,000 recipients
-		many = append(many, fmt.Sprintf("mailer-b+%d@shop%d.test", i, i%10))
+		many = append(many, fmt.Sprintf("mailer-b+%d=r.test@shop%d.test", i, i%10))
 	}
 	lists := [][]string{many, append([]string{bounce}, hostile...)}
 	for _, to := range hostile {
