@@ -9,7 +9,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"authd/api"
 	"authd/test/testnet"
@@ -63,12 +62,7 @@ jq -cR 'fromjson? | objects | select(.msg == "private key delivered" and .domain
 			if err := json.Unmarshal([]byte(list), &events); err != nil {
 				t.Fatal(err)
 			}
-			deadline := time.Now().Add(scriptTimeout)
-			for ; !strings.Contains(o.readLog(), events[len(events)-1].Hash); time.Sleep(scriptPollInterval) {
-				if time.Now().After(deadline) {
-					t.Fatal("the node does not log the last event")
-				}
-			}
+			o.waitForLog(events[len(events)-1].Hash)
 
 			log := o.readLog()
 			var exportToken string

@@ -157,11 +157,7 @@ group_roles = { dns-admins = "admin", helpdesk = "staff" }
 	eve := o.newConsoleUser()
 	_, target := eve.mustGetPage("/login/account", http.StatusSeeOther, "")
 	eve.mustGetPage(provider.logIn("eve", target), http.StatusForbidden, "you are in &#34;sales&#34;")
-	nodeLog := o.readLog()
-	if !strings.Contains(nodeLog, "identity provider login denied") ||
-		!strings.Contains(nodeLog, "web.oidc.group_roles lists only") {
-		t.Error("node log does not explain why Eve's login was denied")
-	}
+	o.waitForLog("identity provider login denied", "web.oidc.group_roles lists only")
 
 	_, target = eve.mustGetPage("/login/account", http.StatusSeeOther, "")
 	callbackURL := provider.logIn("ada", target)

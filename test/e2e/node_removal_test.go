@@ -53,10 +53,13 @@ func TestRemovedNodeStopsServingDNS(t *testing.T) {
 		}
 		return nil
 	})
-	text, err := os.ReadFile(c.nodePath(removed, "log"))
-	if err != nil || strings.Count(string(text), "this node was removed from the cluster and does not serve DNS") != 1 {
-		t.Errorf("node log (read error: %v) does not report the removal exactly once:\n%s", err, text)
-	}
+	c.waitFor("the log to report the removal exactly once", func() error {
+		text, err := os.ReadFile(c.nodePath(removed, "log"))
+		if strings.Count(string(text), "this node was removed from the cluster and does not serve DNS") != 1 {
+			return fmt.Errorf("node log (read error: %v):\n%s", err, text)
+		}
+		return nil
+	})
 	for i := 1; i <= testbed.NumNodes; i++ {
 		if i != removed {
 			c.waitFor(nodeName(i)+" ready", func() error { return c.checkReady(i) })

@@ -89,10 +89,7 @@ func (o *singleNode) checkOIDCRolesClaim() {
 	if status != http.StatusForbidden || !strings.Contains(page, "because you are in too many") {
 		o.Errorf("login of eve: status %d, want 403 for too many groups\n%s", status, page)
 	}
-	if log := o.readLog(); !strings.Contains(log, `omitted claim \"roles\"`) ||
-		!strings.Contains(log, "Groups assigned to the application") {
-		o.Errorf("node log does not explain why eve's login was denied:\n%s", log)
-	}
+	o.waitForLog(`omitted claim \"roles\"`, "Groups assigned to the application")
 }
 
 // checkCustomTranslation checks that the setup page shows the platform's own Dutch text.

@@ -168,6 +168,19 @@ func (node *singleNode) readLog() string {
 	return string(text)
 }
 
+// waitForLog waits until the node's log, which it writes in the background, contains all the texts.
+func (node *singleNode) waitForLog(texts ...string) {
+	node.Helper()
+	deadline := time.Now().Add(scriptTimeout)
+	for _, text := range texts {
+		for ; !strings.Contains(node.readLog(), text); time.Sleep(scriptPollInterval) {
+			if time.Now().After(deadline) {
+				node.Fatalf("the node's log lacks %q", text)
+			}
+		}
+	}
+}
+
 // runCLI runs an authd command against the node with the admin token, and returns its combined
 // output.
 func (node *singleNode) runCLI(args ...string) (string, error) {

@@ -17,7 +17,9 @@ func TestNodeWarnsIfOlderGoBuiltIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := version.Compare(strings.Fields(info.GoVersion)[0], release.Toolchain) < 0
-	log := startSingleNode(t, binary, "").readLog()
+	node := startSingleNode(t, binary, "")
+	node.waitForLog("msg=ready")
+	log := node.readLog()
 	if got := strings.Contains(log, "an old Go built this program"); got != want {
 		t.Errorf("a node that %s built warns: %t, want %t\n%s", info.GoVersion, got, want, log)
 	}

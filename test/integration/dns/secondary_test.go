@@ -353,13 +353,13 @@ func (f *secondaryLab) checkUnsignedAXFRLoggedOnce() {
 			f.Fatalf("unsigned AXFR = %v, %v, want REFUSED", r, err)
 		}
 	}
-	log, err := os.ReadFile(filepath.Join(f.DataDir, "node-1", "log"))
-	if err != nil {
-		f.Fatal(err)
-	}
-	if n := strings.Count(string(log), "zone transfer refused"); n != 1 {
-		f.Errorf("log has %d lines about the refused transfers, want 1", n)
-	}
+	f.Eventually(testbed.Timeout, "one log line about the refused transfers", func() error {
+		log, err := os.ReadFile(filepath.Join(f.DataDir, "node-1", "log"))
+		if n := strings.Count(string(log), "zone transfer refused"); err == nil && n != 1 {
+			return fmt.Errorf("the log has %d", n)
+		}
+		return err
+	})
 }
 
 // overflowIXFRHistory makes more changes than a node keeps for incremental zone transfers.
