@@ -113,8 +113,8 @@ func (s raftLogSink) Accept(name string, level hclog.Level, msg string, args ...
 }
 
 // runEventLogger copies new audit events to this node's log until the node closes. The state
-// retains only the latest events, so the log is their archive. It runs beside the FSM, so that a
-// slow reader of the log delays no write.
+// retains only the latest events, so the log is their archive. It runs beside the FSM, so that
+// formatting them delays no write.
 func (n *Node) runEventLogger() {
 	for {
 		changed := n.StateChanged()

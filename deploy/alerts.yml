@@ -44,6 +44,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will be low on disk space within a day"
           runbook: "disk_failing"
+      - alert: AuthdLogLinesDropped
+        expr: increase(authd_log_lines_dropped_total[1h]) > 0 or increase(authd_agent_log_lines_dropped_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is losing log lines"
+          runbook: "Log lines are lost"
       # These two alerts use blackbox_exporter with blackbox.yml and job="authd-probe", so they do not
       # depend on what the nodes report. Resolvers begin with UDP, so TCP alone is not enough.
       - alert: AuthdDNSDown

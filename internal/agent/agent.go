@@ -17,6 +17,8 @@ import (
 
 	"golang.org/x/net/netutil"
 	"golang.org/x/sync/errgroup"
+
+	"authd/internal/cmdenv"
 )
 
 // Options holds the command-line options of the agent.
@@ -24,6 +26,8 @@ type Options struct {
 	// ConfigPath is the path of the configuration file.
 	ConfigPath string
 	Logger     *slog.Logger
+	// LogQueue, if not nil, is the output of Logger. The metrics count the lines that it drops.
+	LogQueue *cmdenv.LogQueue
 }
 
 const (
@@ -49,6 +53,7 @@ func Run(ctx context.Context, opts Options) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
+	a.logQueue = opts.LogQueue
 	defer a.nodes.Close()
 	ctx, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -65,11 +70,12 @@ func Run(ctx context.Context, opts Options) error {
 
 // An agent holds the running components.
 type agent struct {
-	nodes   *failoverClient
-	store   *keyStore
-	handler *vaultHandler
-	filter  *mailFilter // nil if the milter is disabled
-	logger  *slog.Logger
+	nodes    *failoverClient
+	store    *keyStore
+	handler  *vaultHandler
+	filter   *mailFilter // nil if the milter is disabled
+	logger   *slog.Logger
+	logQueue *cmdenv.LogQueue
 }
 
 func newAgent(c *config, logger *slog.Logger) (*agent, error) {

@@ -39,6 +39,8 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	}
 	writeMetric("authd_agent_key_unavailable_total", "counter",
 		"Key requests that failed and messages that were deferred because no node was reachable.", unavailable)
+	writeMetric("authd_agent_log_lines_dropped_total", "counter",
+		"Log lines that were lost because their reader had stalled or died.", a.logQueue.Dropped())
 	refused := 0
 	if a.nodes.isTokenRefused() {
 		refused = 1

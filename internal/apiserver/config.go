@@ -15,6 +15,7 @@ import (
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/nodes"
 	"authd/internal/apiserver/setup"
+	"authd/internal/cmdenv"
 	"authd/internal/dnscheck"
 	"authd/internal/i18n"
 	"authd/internal/leader"
@@ -98,6 +99,8 @@ type Config struct {
 	SaveDMARCReport func(message []byte) error
 	// Logger receives the server's own errors. Requests are counted but not logged. It is required.
 	Logger *slog.Logger
+	// LogQueue, if not nil, is the output of Logger. /metrics counts the lines that it drops.
+	LogQueue *cmdenv.LogQueue
 	// NodeID and Version appear in /health and in the metrics.
 	NodeID, Version string
 	// DNSStats, if not nil, returns the DNS server's counters for /metrics.

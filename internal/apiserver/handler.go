@@ -78,7 +78,8 @@ func New(c Config) *Handler {
 		OnReject:             h.RecordRejection,
 		Logger:               c.Logger,
 	})
-	h.metrics = newMetrics(h.status, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated)
+	h.metrics = newMetrics(h.status, h.tokenMetrics.authFailures, h.tokenMetrics.adminTokensCreated,
+		newDroppedLinesCounter(c.LogQueue.Dropped))
 	h.scanLimiter = &request.ScanLimiter{Queue: fairqueue.New(c.MaxProcs), OnReject: h.RecordRejection}
 	h.endLongPolls = sync.OnceFunc(func() { close(h.shutdown) })
 	h.registerResources(&c)

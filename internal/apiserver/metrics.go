@@ -78,6 +78,13 @@ func newMetrics(status *statusHandler, extra ...prometheus.Collector) *metrics {
 	return m
 }
 
+func newDroppedLinesCounter(dropped func() uint64) prometheus.Collector {
+	return prometheus.NewCounterFunc(prometheus.CounterOpts{
+		Name: "authd_log_lines_dropped_total",
+		Help: "Log lines that were lost because their reader had stalled or died.",
+	}, func() float64 { return float64(dropped()) })
+}
+
 func (m *metrics) Register(routes *request.Routes) {
 	op := request.Op("get-metrics", "GET /metrics", "Get metrics in the Prometheus text format",
 		"Requires a token with the `metrics` role, because the metrics name nodes, mail servers and secondaries.",

@@ -46,10 +46,13 @@ type agentRunCmd struct{}
 func (agentRunCmd) Help() string { return "    authd agent run --config agent.toml\n" }
 
 func (c *agentRunCmd) Run(env *cmdenv.Env, parent *agentCmd) error {
+	logQueue := env.QueueStderr()
 	if err := node.HardenProcess(); err != nil {
 		return err
 	}
-	return agent.Run(env.Ctx, parent.options(env))
+	options := parent.options(env)
+	options.LogQueue = logQueue
+	return agent.Run(env.Ctx, options)
 }
 
 type agentCheckCmd struct{}

@@ -163,6 +163,7 @@ func Run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		Stdout: cmdenv.WrappingWriter{W: cmdenv.SanitizingWriter{W: stdout}, Width: terminalWidth(stdout)},
 		Stderr: cmdenv.WrappingWriter{W: cmdenv.SanitizingWriter{W: stderr}, Width: terminalWidth(stderr)},
 	}
+	defer env.FlushStderr()
 	return execute(env, args)
 }
 

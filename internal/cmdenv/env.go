@@ -23,7 +23,8 @@ type Env struct {
 	Stdout io.Writer
 	Stderr io.Writer
 
-	answers *bufio.Reader // shared by all prompts, because it reads ahead in Stdin
+	answers  *bufio.Reader // shared by all prompts, because it reads ahead in Stdin
+	logQueue *LogQueue     // nil before QueueStderr
 }
 
 // RunShell runs command with sh -c, adding the NAME=value pairs in extraEnv to its environment. All

@@ -47,6 +47,7 @@ func (p *process) startAPI(ctx context.Context) error {
 		CustomerDNS:     p.prober,
 		AllowedNetworks: p.config.withDemoNetworks(p.config.DNSChecks.AllowedPrivateNetworks),
 		Logger:          p.logger,
+		LogQueue:        p.logQueue,
 		NodeID:          p.config.ID,
 		Version:         buildinfo.String(),
 		Now:             p.node.Now,

@@ -81,6 +81,7 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 		return c.runCheck(env)
 	}
 	signal.Ignore(syscall.SIGHUP)
+	logQueue := env.QueueStderr()
 	if c.StopOnEOF {
 		env.Ctx = cancelOnEOF(env.Ctx, env.Stdin)
 	}
@@ -98,7 +99,7 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 	if err != nil {
 		return err
 	}
-	logger, err := config.Log.newLogger(cmdenv.Unwrapped(env.Stderr))
+	logger, err := config.Log.newLogger(logQueue)
 	if err != nil {
 		return err
 	}
@@ -115,6 +116,7 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 		now:               now,
 		numCPUs:           raiseGOMAXPROCS(),
 		logger:            logger,
+		logQueue:          logQueue,
 		mayServeStaleData: c.StaleOK,
 		exitErr:           make(chan error, 2),
 		hadDataAtStartup:  cluster.HasData(config.DataDir),
@@ -139,6 +141,7 @@ type process struct {
 	now               func() time.Time // the wall clock; a lab build may scale it
 	numCPUs           int              // number of processors that the node may use
 	logger            *slog.Logger
+	logQueue          *cmdenv.LogQueue // the output of logger
 	mayServeStaleData bool
 	cancelTasks       context.CancelFunc // stops the goroutines in tasks
 

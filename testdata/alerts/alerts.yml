@@ -19,6 +19,22 @@ tests:
           - exp_labels: {severity: warning, instance: a, job: authd}
             exp_annotations: {summary: a will be low on disk space within a day, runbook: disk_failing}
 
+  - name: a node and an agent lose log lines for a moment
+    interval: 1m
+    input_series:
+      - {series: 'authd_log_lines_dropped_total{instance="a"}', values: '0x10 1x70'}
+      - {series: 'authd_log_lines_dropped_total{instance="b"}', values: '0x81'}
+      - {series: 'authd_agent_log_lines_dropped_total{instance="mx1"}', values: '0x10 1x70'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: AuthdLogLinesDropped
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a is losing log lines", runbook: Log lines are lost}
+          - exp_labels: {severity: warning, instance: mx1}
+            exp_annotations: {summary: "mx1 is losing log lines", runbook: Log lines are lost}
+      - {eval_time: 75m, alertname: AuthdLogLinesDropped, exp_alerts: []}
+
   - name: an admin token is added on one of two nodes
     interval: 1m
     input_series:
