@@ -91,6 +91,8 @@ func allFaults() []fault {
 		{"disk-error", "the leader's disk returns EIO", onLeader((*trial).failDisk), 3},
 		{"follower-disk-error", "a follower's disk returns EIO", onFollower((*trial).failDisk), 2},
 		{"sync-error", "fsync returns EIO on a follower (strace)", failFsync, 2},
+		{"log-stall", "the readers of all logs hang, then the leader crashes", breakLogReaders(logPipe.stallReader), 2},
+		{"log-gone", "the readers of all logs exit, then the leader crashes", breakLogReaders(logPipe.closeReader), 2},
 		{"wiped", "a follower comes back with an empty disk", wipeFollower, 3},
 		{"restore", "a new cluster starts from the final backup, and the machines join it", restoreCluster, 2},
 		{"rolling-restart", "each node in turn gets SIGTERM and restarts", rollingRestart, 3},

@@ -129,11 +129,19 @@ func suspendNode(minDuration, maxDuration time.Duration) nodeFault {
 // rollingRestart restarts the nodes one at a time, as during an upgrade.
 func rollingRestart(ctx context.Context, t *trial) error {
 	t.workload.markFaultStart()
+	if err := t.restartInTurn(ctx, (*node).start); err != nil {
+		return err
+	}
+	return t.waitForWriteAfterFault(ctx)
+}
+
+// restartInTurn stops one node at a time, calls start, and waits until the cluster is healthy.
+func (t *trial) restartInTurn(ctx context.Context, start func(*node) error) error {
 	for _, n := range t.nodes {
 		if err := n.stop(); err != nil {
 			return err
 		}
-		if err := n.start(); err != nil {
+		if err := start(n); err != nil {
 			return err
 		}
 		if err := t.waitRecovered(ctx, n); err != nil {
@@ -143,5 +151,5 @@ func rollingRestart(ctx context.Context, t *trial) error {
 			return err
 		}
 	}
-	return t.waitForWriteAfterFault(ctx)
+	return nil
 }

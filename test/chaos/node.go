@@ -64,15 +64,24 @@ func (n *node) start() error { return n.startUnder() }
 
 // startUnder is like start, but wraps authd in a command such as strace.
 func (n *node) startUnder(prefix ...string) error {
-	logFile, err := os.OpenFile(n.logPath(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	logFile, err := n.openLog()
 	if err != nil {
 		return err
 	}
 	defer logFile.Close()
+	return n.startWithOutput(logFile, prefix...)
+}
+
+func (n *node) openLog() (*os.File, error) {
+	return os.OpenFile(n.logPath(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+}
+
+// startWithOutput is like startUnder, but the node prints to output instead of its log file.
+func (n *node) startWithOutput(output *os.File, prefix ...string) error {
 	args := append([]string{"--net=/run/netns/" + netnsName(n.num), "--"}, prefix...)
 	args = append(args, n.cluster.binary, "serve", "--config", n.configPath)
 	c := exec.Command("nsenter", args...)
-	c.Stdout, c.Stderr = logFile, logFile
+	c.Stdout, c.Stderr = output, output
 	c.Env = append(os.Environ(),
 		"STATE_DIRECTORY="+n.dataDir(), // as systemd does
 		"AUTHD_LAB_CLOCK_ERROR="+n.clockOffsetFile())
