@@ -85,22 +85,57 @@ func wordsFor(name string) string {
 	return cmp.Or(eventWords[name], strings.ReplaceAll(name, "_", " "))
 }
 
+// conditionalForms has pairs of a phrase in this file's sentences and its conditional. The first
+// pair that matches at a position applies.
+var conditionalForms = []string{
+	" is no longer ", " would no longer be ",
+	" are now ", " would be ",
+	" is ", " would be ",
+	" are ", " would be ",
+	" was ", " would be ",
+	" were ", " would be ",
+	" has left ", " would leave ",
+	" has ", " would have ",
+	"It had ", "It now has ", // an object that would be deleted
+	" had ", " would have ",
+	" cannot ", " could not ",
+	" can ", " could ",
+	" may ", " could ",
+	" must ", " would have to ",
+	" until it is ", " until it is ",
+	" no longer signs", " would no longer sign",
+	" began ", " would begin ",
+	" changed", " would change",
+	" covers ", " would cover ",
+	" finished", " would finish",
+	" needs ", " would need ",
+	" removed ", " would remove ",
+	" started", " would start",
+	" stop ", " would stop ",
+}
+
+// A phraser is like [fmt.Sprintf], but may put the verbs of format into another mood. It leaves the
+// arguments alone.
+type phraser func(format string, args ...any) string
+
 // Summary describes the change in sentences, as in "Tenant acme was updated. It is suspended." It
 // does not name the event's domain.
-func (e Event) Summary() string {
+func (e Event) Summary() string { return e.summarize(fmt.Sprintf) }
+
+func (e Event) summarize(say phraser) string {
 	data := e.Decode()
 	if data.Key != nil {
-		return summarizeKeyEvent(data)
+		return summarizeKeyEvent(say, data)
 	}
 	c := data.Change
 	if c.Object == ObjectDKIMFailure {
 		return summarizeDKIMFailure(c.After)
 	}
-	sentences := []string{e.headline(data)}
+	sentences := []string{e.headline(say, data)}
 	var properties []string // of an object that was added or deleted
-	values, verb := c.After, "It has "
+	values, verb := c.After, say("It has ")
 	if values == nil {
-		values, verb = c.Before, "It had "
+		values, verb = c.Before, say("It had ")
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		value, label := values[name], wordsFor(name)
@@ -111,20 +146,20 @@ func (e Event) Summary() string {
 		isOption := value == "true" || value == "false"
 		switch {
 		case hasSentence && c.After != nil:
-			sentences = append(sentences, sentence)
+			sentences = append(sentences, say(sentence))
 		case fieldSentences[name] != "":
-			sentences = append(sentences, fmt.Sprintf(fieldSentences[name], value))
+			sentences = append(sentences, say(fieldSentences[name], value))
 		case name == "verified_at": // the verification has an event of its own
 		case isOption && c.Updates(name):
 			state := map[string]string{"true": "on", "false": "off"}[value]
-			sentences = append(sentences, fmt.Sprintf("The option %q was turned %s", label, state))
+			sentences = append(sentences, say("The option %q was turned %s", label, state))
 		case isOption:
 			properties = append(properties, fmt.Sprintf("the option %q", label))
 		case c.Updates(name) && c.Before[name] == "":
-			sentences = append(sentences, fmt.Sprintf("The %s changed to %s", label, quoteValue(value)))
+			sentences = append(sentences, say("The %s changed to %s", label, quoteValue(value)))
 		case c.Updates(name):
 			from, to := quoteValue(c.Before[name]), quoteValue(value)
-			sentences = append(sentences, fmt.Sprintf("The %s changed from %s to %s", label, from, to))
+			sentences = append(sentences, say("The %s changed from %s to %s", label, from, to))
 		default:
 			properties = append(properties, "the "+label+" "+quoteValue(value))
 		}
@@ -135,16 +170,16 @@ func (e Event) Summary() string {
 		sentences = append(sentences, verb+properties[0])
 	}
 	if c.OmittedFields > 0 {
-		sentences = append(sentences, "The log had no room for "+english.Count(c.OmittedFields, "more change"))
+		sentences = append(sentences, say("The log had no room for %s", english.Count(c.OmittedFields, "more change")))
 	}
 	return strings.Join(slices.DeleteFunc(sentences, func(s string) bool { return s == "" }), ". ") + "."
 }
 
 // headline returns the sentence that says what happened to which object, without a period.
-func (e Event) headline(data EventData) string {
+func (e Event) headline(say phraser, data EventData) string {
 	c := data.Change
 	if text, ok := eventHeadlines[e.Type]; ok && c.ID == "" {
-		return text
+		return say(text)
 	}
 	object, _, _ := strings.Cut(e.Type, ".")
 	subject := "The " + wordsFor(object)
@@ -156,21 +191,21 @@ func (e Event) headline(data EventData) string {
 	}
 	switch {
 	case c.Object == ObjectRecords:
-		return "Records in " + c.ID + " were updated"
+		return say("Records in %s were updated", c.ID)
 	case data.Rotation != nil && data.Rotation.Canceled:
-		return subject + " was canceled"
+		return say("%s was canceled", subject)
 	case e.Type == EventRotationStarted:
-		return subject + " started"
+		return say("%s started", subject)
 	case e.Type == EventRotationFinished:
-		return subject + " finished"
+		return say("%s finished", subject)
 	case c.Before == nil:
-		return subject + " was added"
+		return say("%s was added", subject)
 	case c.After == nil && c.Object == ObjectToken:
-		return subject + " was revoked"
+		return say("%s was revoked", subject)
 	case c.After == nil:
-		return subject + " was deleted"
+		return say("%s was deleted", subject)
 	}
-	return subject + " was updated"
+	return say("%s was updated", subject)
 }
 
 // quoteValue marks where a value of several words begins and ends.
@@ -181,7 +216,7 @@ func quoteValue(value string) string {
 	return cmp.Or(value, "none")
 }
 
-func summarizeKeyEvent(data EventData) string {
+func summarizeKeyEvent(say phraser, data EventData) string {
 	key := "key " + data.Key.Selector
 	if data.Key.Leaked {
 		key = "stolen " + key
@@ -190,15 +225,15 @@ func summarizeKeyEvent(data EventData) string {
 	}
 	switch stage := KeyStage(data.After["stage"]); {
 	case data.After == nil:
-		return "The " + key + " was revoked."
+		return say("The %s was revoked.", key)
 	case stage == KeyStandby:
-		return "The " + key + " was published as the next key."
+		return say("The %s was published as the next key.", key)
 	case stage == KeyActive:
-		return "The " + key + " began to sign."
+		return say("The %s began to sign.", key)
 	case stage == KeyRetired:
-		return "The " + key + " no longer signs."
+		return say("The %s no longer signs.", key)
 	}
-	return "A rotation of the " + key + " was requested."
+	return say("A rotation of the %s was requested.", key)
 }
 
 func summarizeDKIMFailure(report map[string]string) string {
@@ -211,9 +246,20 @@ func summarizeDKIMFailure(report map[string]string) string {
 }
 
 // Describe is like [Event.Summary], but begins with the event's domain, if it has one.
-func (e Event) Describe() string {
+func (e Event) Describe() string { return e.describe(fmt.Sprintf) }
+
+// Preview is like [Event.Describe] for a change that has not been made, as in "The tenant acme
+// would be deleted."
+func (e Event) Preview() string {
+	conditional := strings.NewReplacer(conditionalForms...)
+	return e.describe(func(format string, args ...any) string {
+		return fmt.Sprintf(conditional.Replace(format), args...)
+	})
+}
+
+func (e Event) describe(say phraser) string {
 	if e.Domain == "" {
-		return e.Summary()
+		return e.summarize(say)
 	}
-	return e.Domain + ": " + e.Summary()
+	return e.Domain + ": " + e.summarize(say)
 }

@@ -54,6 +54,32 @@ func TestEveryEventHasSentences(t *testing.T) {
 	}
 }
 
+// Every sentence of a preview is in the conditional, unless it describes an object that still exists.
+func TestEveryEventHasPreview(t *testing.T) {
+	isConditional := regexp.MustCompile(`\b[wc]ould\b|^It now has `).MatchString
+	sentenceBreak := regexp.MustCompile(`\. ([A-Z])`)
+	quoted := regexp.MustCompile(`"[^"]*"`)
+	st := replayLog(t, filepath.Join(historyDir, fmt.Sprintf("state-%d.log", MaxStorageVersion)))
+	events := []api.Event{{Type: "tenant", Data: []byte(`{"before":{},"after":{"name":"It was what it is now"}}`)}}
+	for _, e := range allEvents(st) {
+		if e.Type != string(api.ObjectDKIMFailure) { // a receiver's report, which has already happened
+			events = append(events, api.Event(*e))
+		}
+	}
+	for _, e := range events {
+		text := e.Preview()
+		if want := quoted.FindAllString(e.Describe(), -1); !slices.Equal(quoted.FindAllString(text, -1), want) {
+			t.Errorf("Preview() = %q, want the values %q", text, want)
+		}
+		lines := sentenceBreak.ReplaceAllString(quoted.ReplaceAllString(text, "x"), "\n$1")
+		for sentence := range strings.Lines(lines) {
+			if !isConditional(sentence) {
+				t.Errorf("Preview() = %q, want %q in the conditional", text, sentence)
+			}
+		}
+	}
+}
+
 func TestHistoryOfTheft(t *testing.T) {
 	f := newFixture(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))

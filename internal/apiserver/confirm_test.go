@@ -41,19 +41,19 @@ func TestOnlyHarmRequiresConfirmation(t *testing.T) {
 		method, path, body string
 		message            string // empty if no confirmation is needed
 	}{
-		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, "SPF list changed from ip4:192.0.2.0/24 to "},
+		{"PATCH", "/v1/pools/default", `{"spf":["ip4:10.0.0.1"]}`, "SPF list would change from ip4:192.0.2.0/24 to "},
 		{"PATCH", records, servertest.RecordPatch("mx1/A", `{"ttl":300,"values":["192.0.2.26"]}`),
-			`mx1.p-dns.test A changed from "192.0.2.25 (TTL 300)" to "192.0.2.26 (TTL 300)"`},
+			`mx1.p-dns.test A would change from "192.0.2.25 (TTL 300)" to "192.0.2.26 (TTL 300)"`},
 		{"PATCH", records, servertest.RecordDeletion("mx1/A"),
 			"warning: record: mx1.p-dns.test A: "},
 		{"PATCH", records, servertest.RecordPatch("*.edge/A", `{"ttl":300,"values":["192.0.2.82"]}`), "192.0.2.82"},
 		{"PATCH", records, servertest.RecordPatch("mx1/AAAA", `{"values":["2001:db8::25"]}`), "a pool uses this host"},
 		{"PATCH", records, servertest.RecordDeletion("_spf/TXT"), "192.0.2.1 ~all"},
 		{"PATCH", "/v1/nameservers/ns1?force=true", `{"addresses":["192.0.2.99"]}`,
-			`addresses changed from "192.0.2.53, 2001:db8::53" to 192.0.2.99`},
+			`addresses would change from "192.0.2.53, 2001:db8::53" to 192.0.2.99`},
 
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.99"]}`, "from 203.0.113.53 to "},
-		{"DELETE", "/v1/nameservers/copy", "", "It has left the NS records"},
+		{"DELETE", "/v1/nameservers/copy", "", "It would leave the NS records"},
 
 		{"PATCH", "/v1/nameservers/copy", `{"addresses":["203.0.113.53"],"notify_addresses":["203.0.113.97"]}`, ""},
 		{"PATCH", records, servertest.RecordPatch("_acme-challenge/TXT", `{"values":["proof"]}`), ""},

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -96,6 +97,9 @@ func TestDestructiveCommandsNeedConsent(t *testing.T) {
 	}
 }
 
+// claimPattern matches a statement that a change has been made.
+var claimPattern = regexp.MustCompile(`\b(was|were|has been) [a-z]+ed\.| changed (from|to) |It had |has these effects`)
+
 // checkNeedsConsent checks that a command line does nothing without --yes, even if a pipe supplies
 // the answer, and that it goes ahead with that flag.
 func checkNeedsConsent(t *testing.T, line string) {
@@ -117,6 +121,9 @@ func checkNeedsConsent(t *testing.T, line string) {
 		_, advice, _ := strings.Cut(out.String(), "nothing was changed")
 		if status != ExitFailure || !strings.Contains(advice, "--yes") {
 			t.Errorf("authd %s with input %q = %d, %q, want a refusal that names --yes", line, answer, status, &out)
+		}
+		if claim := claimPattern.FindString(advice); claim != "" {
+			t.Errorf("authd %s changed nothing, but says %q:%s", line, claim, advice)
 		}
 		if hasActed() {
 			t.Fatalf("authd %s with input %q changed something without consent", line, answer)

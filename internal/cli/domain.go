@@ -502,7 +502,7 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 		for _, d := range list {
 			tenants[d.Tenant] = true
 		}
-		effect := fmt.Sprintf("This deletes %s of %s. Signing stops immediately.\n"+
+		effect := fmt.Sprintf("This would delete %s of %s. Signing would stop immediately.\n"+
 			"Links in delivered mail stop working when a domain is purged.",
 			count, english.Count(len(tenants), "tenant"))
 		if err := s.Confirm(effect, strconv.Itoa(n)); err != nil {

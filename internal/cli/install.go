@@ -20,7 +20,8 @@ const (
 
 // confirmReplace asks before --replace sets a node's data aside.
 func confirmReplace(env *cmdenv.Env, in *node.Installer) error {
-	return env.Confirm("the data in "+in.DataDir+" will be set aside, and this machine will become a new node.", "yes")
+	return env.Confirm("the data in "+in.DataDir+" would be set aside, and this machine would become a new node.",
+		"yes")
 }
 
 // finishInstallation starts the node whose files "authd init" or "authd join" has written, and

@@ -108,7 +108,7 @@ A rotation does not lock out a thief of the old version. See "authd node recover
 }
 
 func (c *kekRotateCmd) Run(s *session) error {
-	const effect = "all private keys, and so all later backups, will need KEK version %d. You cannot go back."
+	const effect = "all private keys, and so all later backups, would need KEK version %d. You cannot go back."
 	if err := s.confirm(fmt.Sprintf(effect, c.TargetVersion)); err != nil {
 		return err
 	}

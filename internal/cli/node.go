@@ -53,7 +53,7 @@ runs an agent too, that agent keeps receiving keys until you revoke its token.
 }
 
 func (c *nodeDeleteCmd) Run(s *session) error {
-	if err := s.confirm(c.ID + " will leave the cluster for good, and stop serving DNS."); err != nil {
+	if err := s.confirm(c.ID + " would leave the cluster for good, and stop serving DNS."); err != nil {
 		return err
 	}
 	err := s.api.DeleteNode(s.Ctx, c.ID)
@@ -191,7 +191,7 @@ the time from a source other than the nodes.
 }
 
 func (c *nodeConfirmTimeCmd) Run(s *session) error {
-	if err := s.confirm("cluster time will follow the nodes' clocks, and can never move back."); err != nil {
+	if err := s.confirm("cluster time would follow the nodes' clocks, and can never move back."); err != nil {
 		return err
 	}
 	if err := s.api.ConfirmTime(s.Ctx, api.TimeConfirmation{CurrentTime: c.Time}); err != nil {

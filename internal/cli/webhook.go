@@ -173,7 +173,7 @@ type webhookDeleteCmd struct {
 func (webhookDeleteCmd) Help() string { return "    authd webhook delete 3f9a0c1211a5d0be\n" }
 
 func (c *webhookDeleteCmd) Run(s *session) error {
-	if err := s.confirm("webhook " + c.ID + " will lose its secret and its undelivered events."); err != nil {
+	if err := s.confirm("webhook " + c.ID + " would lose its secret and its undelivered events."); err != nil {
 		return err
 	}
 	if err := s.api.DeleteWebhook(s.Ctx, c.ID); err != nil {

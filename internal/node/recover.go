@@ -166,7 +166,8 @@ func (c *RecoverCmd) confirm(env *cmdenv.Env, r *cluster.Recovery) error {
 }
 
 func confirmSurvivor(env *cmdenv.Env, r *cluster.Recovery) error {
-	return env.Confirm("this node will become a cluster of its own, and its old data will be set aside.", r.Survivor.ID)
+	return env.Confirm("this node would become a cluster of its own, and its old data would be set aside.",
+		r.Survivor.ID)
 }
 
 // RecoverCompromisedCmd implements "authd node recover-compromised".

@@ -60,7 +60,8 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 	// Standard output may carry the recovery file.
 	fmt.Fprintf(env.Stderr, restoreNotice, summary, listValidTokens(r.State), keysAdvice, warning)
 	if flags.Replace && !flags.Yes {
-		err = env.Confirm("this machine's data will be set aside, and a new cluster will start from the backup.", "yes")
+		err = env.Confirm("this machine's data would be set aside, and a new cluster would start from the backup.",
+			"yes")
 	}
 	if err == nil && script != "" {
 		path := filepath.Join(filepath.Dir(flags.RecoveryFile), "undone-"+r.NodeID+".sh")

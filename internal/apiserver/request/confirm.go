@@ -83,14 +83,14 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 		if len(lines) == maxConfirmationPreviewEvents {
 			break
 		}
-		lines = append(lines, api.Event(*e).Describe())
+		lines = append(lines, api.Event(*e).Preview())
 	}
 	for _, text := range slices.Concat(warnings, req.PreviewWarnings) {
 		lines = append(lines, "warning: "+text)
 	}
-	summary := "this change has these effects:"
+	summary := "this change would have these effects:"
 	if len(lines) == 0 {
-		summary = "this change has no effect"
+		summary = "this change would have no effect"
 	}
 	p := Errorf(http.StatusConflict, api.CodeConfirmationRequired, api.ConfirmHeader,
 		"%s", strings.Join(slices.Insert(lines, 0, summary), "\n  "))
