@@ -25,12 +25,13 @@ failed_at = dict.fromkeys(os.environ["AUTHD_NODES"].split(","), 0)
 def ask_nodes(method, path, body=None, token=os.environ["AUTHD_APP_TOKEN"]):
     """Yield the reply of one node after another. Nodes that failed recently come last."""
     headers = {"Authorization": "Bearer " + token}
+    timeout = 2 if method == "GET" else 30
     for node in sorted(failed_at, key=failed_at.get):
         try:
-            reply = client.request(method, node + path, headers=headers, json=body, timeout=30 if body else 2)
+            reply = client.request(method, node + path, headers=headers, json=body, timeout=timeout)
             if not reply.is_success:
                 logging.warning("%s: %s", node, reply.text)
-            yield reply, reply.json()
+            yield reply, None if reply.status_code == 204 else reply.json()
         except (httpx.HTTPError, ValueError) as error:
             logging.warning("%s: %r", node, error)
         failed_at[node] = time.monotonic()  # no reply, or the caller wants a better one
@@ -88,7 +89,12 @@ def add_customer(tenant, name, typed):
     except AuthdError as error:
         if error.problem["code"] != "conflict":
             raise
-        change("PATCH", f"/v1/tenants/{quote(tenant, '')}", {"name": name})  # the company has a new name
+        try:
+            change("PATCH", f"/v1/tenants/{quote(tenant, '')}", {"name": name})  # the company has a new name
+        except AuthdError as rename_error:
+            if rename_error.problem["code"] != "not_found":
+                raise
+            raise error from None  # it says why the ID cannot be used
     return change("POST", "/v1/domains", {"tenant": tenant, "from": typed})
 
 

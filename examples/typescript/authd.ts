@@ -23,9 +23,9 @@ async function* askNodes(method: string, path: string, body?: object, token = pr
   const headers = { Authorization: `Bearer ${token}`, "Content-Type": "application/json" };
   for (const node of [...nodes].sort((a, b) => a.failedAt - b.failedAt)) {
     try {
-      const signal = AbortSignal.timeout(body ? 30_000 : 2_000);
+      const signal = AbortSignal.timeout(method === "GET" ? 2_000 : 30_000);
       const reply = await fetch(node.url + path, { method, headers, body: JSON.stringify(body), signal });
-      const json: any = await reply.json();
+      const json: any = reply.status === 204 ? undefined : await reply.json();
       if (!reply.ok) console.warn(node.url, json);
       yield { reply, json };
     } catch (error) {
@@ -53,7 +53,7 @@ export async function getSender(tenant: string, address: string): Promise<Schema
 }
 
 // Makes a change at the first node that can. If authd refuses it, the error has the response's fields.
-async function change(method: string, path: string, body: object) {
+export async function change(method: string, path: string, body?: object) {
   for await (const { reply, json } of askNodes(method, path, body)) {
     if (reply.ok) return json;
     if (reply.status < 500 && ![401, 429].includes(reply.status)) throw Object.assign(new Error(json.detail), json);
@@ -66,7 +66,10 @@ async function change(method: string, path: string, body: object) {
 export async function addCustomer(tenant: string, name: string, typed: string): Promise<Schemas["AddDomainResult"]> {
   await change("POST", "/v1/tenants", { id: tenant, name }).catch((error) => {
     if (error.code !== "conflict") throw error;
-    return change("PATCH", `/v1/tenants/${encodeURIComponent(tenant)}`, { name }); // the company has a new name
+    // The company has a new name. If there is no such tenant, the first error says why the ID cannot be used.
+    return change("PATCH", `/v1/tenants/${encodeURIComponent(tenant)}`, { name }).catch((renameError) => {
+      throw renameError.code === "not_found" ? error : renameError;
+    });
   });
   return change("POST", "/v1/domains", { tenant, from: typed });
 }

@@ -411,6 +411,9 @@ func TestDocumentedApplicationChoosesAnswers(t *testing.T) {
 			add := func() string { return app.addCustomer("acme", "Acme", "acme.example") }
 			check("sign-up in an outage", "down, 503", "error: no node accepted the request", add)
 			check("sign-up is refused", "401, 422 invalid", "error: invalid", add)
+			check("ID cannot be used", "409 conflict, 404 not_found", "error: conflict", add)
+			check("new name is refused", "409 conflict, 422 invalid", "error: invalid", add)
+			check("reply has no body", "204", "", func() string { return app.call("change", "DELETE", "/v1/tenants/a") })
 		})
 	}
 }

@@ -11,7 +11,7 @@ async function main() {
     const isHung = (url) => call.HungNode && url.startsWith(call.HungNode);
     globalThis.fetch = (url, options) => realFetch(url, isHung(url) ? options : { ...options, signal: null });
     const result = await example[call.Function](...call.Args).catch((error) => "error: " + error.message);
-    console.log(JSON.stringify(result.setup_url ? result.id : result));
+    console.log(JSON.stringify(result?.setup_url ? result.id : result ?? null));
   }
 }
 

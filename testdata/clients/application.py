@@ -11,7 +11,8 @@ def request(client, method, url, timeout, **options):
 httpx.Client.request = request
 example = {}
 exec(sys.argv[1], example)
-functions = {"addCustomer": lambda *args: example["add_customer"](*args)["id"], "sendMail": example["send_mail"]}
+functions = {"addCustomer": lambda *args: example["add_customer"](*args)["id"], "sendMail": example["send_mail"],
+             "change": lambda method, path: example["change"](method, path, None)}
 
 for line in sys.stdin:
     call = json.loads(line)
