@@ -114,6 +114,15 @@ const (
 	ObjectRotation    Object = "rotation"
 )
 
+// Objects returns all the objects in the audit log.
+func Objects() []Object {
+	return []Object{
+		ObjectCluster, ObjectSettings, ObjectSecret, ObjectNode, ObjectJoinToken, ObjectZone, ObjectNameServer,
+		ObjectPool, ObjectToken, ObjectWebhook, ObjectTenant, ObjectDomain, ObjectRecords, ObjectSetupLink,
+		ObjectDKIMFailure, ObjectKey, ObjectRotation,
+	}
+}
+
 // A Change holds the old and new values of an object's changed fields, as text for people. It
 // contains no secrets.
 type Change struct {

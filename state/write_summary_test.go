@@ -44,8 +44,8 @@ func TestEveryEventHasSentences(t *testing.T) {
 		t.Fatal(err)
 	}
 	declared := regexp.MustCompile(`(?m)^\t(?:Event\w+|Object\w+ +Object) += "(.+)"$`).FindAllSubmatch(source, -1)
-	if len(declared) <= len(api.EventTypes()) {
-		t.Fatalf("found only %d types of events and objects", len(declared))
+	if listed := len(api.EventTypes()) + len(api.Objects()); len(declared) != listed {
+		t.Fatalf("found %d types of events and objects, but EventTypes and Objects list %d", len(declared), listed)
 	}
 	for _, m := range declared {
 		if name := string(m[1]); !seen[name] && name != api.EventsMissed { // only webhooks get that

@@ -129,20 +129,45 @@ func checkFlagCombinations(parsed *kong.Context) error {
 // would count as omitted, and so widen a filter or a token to all tenants. A flag of a set command
 // may be empty to clear a field, and a list of arguments may hold a record's empty value.
 func checkNoEmptyArgs(parsed *kong.Context) error {
-	command := parsed.Selected()
-	checkFlags := command.Name != "set" && command.Parent.Type == kong.CommandNode
+	canClear := func(f *kong.Flag) bool {
+		return parsed.Selected().Name == "set" && (f.Target.Kind() != reflect.String || f.Name == "reason")
+	}
 	for _, p := range parsed.Path {
 		if arg := p.Positional; arg != nil && isEmpty(arg.Target) {
 			return cmdenv.Usagef("the argument <%s> is empty", arg.Name)
 		}
-		if checkFlags && p.Flag != nil && len(p.Flag.Envs) == 0 && isEmpty(p.Flag.Target) {
+		if p.Flag != nil && !canClear(p.Flag) && len(p.Flag.Envs) == 0 && isEmpty(p.Flag.Target) {
 			return cmdenv.Usagef("--%s is empty: specify a value, or omit the flag", p.Flag.Name)
 		}
 	}
 	return nil
 }
 
+// checkFlagValues rejects values that a command would not see: all but the last of a repeated flag,
+// and a number that looks as if it was omitted. A flag for which 0 has a meaning must be a pointer.
+// The flags of the API may be repeated, so that the user can override those in a shell alias.
+func checkFlagValues(parsed *kong.Context) error {
+	seen := map[*kong.Flag]bool{}
+	for _, p := range parsed.Path {
+		f := p.Flag
+		if f == nil || f.Tag.Group == "api" {
+			continue
+		}
+		switch v := f.Target; {
+		case seen[f] && v.Kind() != reflect.Slice && v.Kind() != reflect.Bool:
+			return cmdenv.Usagef("--%s takes only one value: specify it once", f.Name)
+		case v.CanInt() && v.Int() <= 0, v.CanUint() && v.Uint() == 0:
+			return cmdenv.Usagef("--%s must be positive, but is %v", f.Name, v)
+		}
+		seen[f] = true
+	}
+	return nil
+}
+
 func isEmpty(v reflect.Value) bool {
+	if v.Kind() == reflect.Struct { // such as an IP address
+		return v.IsZero()
+	}
 	return (v.Kind() == reflect.String || v.Kind() == reflect.Slice) && v.Len() == 0
 }
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -33,7 +34,7 @@ type auditListCmd struct {
 	Within time.Duration `xor:"since" placeholder:"DURATION" help:"Show only changes within this period, such as 2h."`
 	Since  dateFlag      `xor:"since" placeholder:"DATE" help:"Show only changes on or after this date (UTC), such as 2027-01-31."`
 	Until  dateFlag      `placeholder:"DATE" help:"Show only changes on or before this date (UTC)."`
-	After  int64         `with:"follow," default:"-1" placeholder:"N" help:"Show the changes after change N, instead of the most recent ones."`
+	After  *int64        `with:"follow," placeholder:"N" help:"Show the changes after change N, instead of the most recent ones."`
 	Limit  int           `default:"50" help:"Maximum number of changes to show (default: ${default})."`
 	Follow bool          `alone:"" short:"f" help:"Stream changes as they happen, starting now or at --after."`
 }
@@ -54,14 +55,17 @@ reconnects without missing changes.
 
 func (c *auditListCmd) Run(s *session) error {
 	switch {
+	case c.After != nil && *c.After < 0:
+		return cmdenv.Usagef("--after must be 0 or the number of a change, but is %d", *c.After)
+	case !c.Until.IsZero() && !c.auditFilter().Since.Before(c.auditFilter().Until):
+		return cmdenv.Usagef("--until is before the start of the period: specify a later date")
 	case c.Follow:
 		return c.followEvents(s)
-	case c.Limit < 1:
-		return cmdenv.Usagef("--limit must be at least 1, but is %d", c.Limit)
-	case c.Within < 0:
-		return cmdenv.Usagef("--within must be a positive duration such as 2h, but is %s", c.Within)
 	}
 	items, warning, err := c.fetchEvents(s)
+	if err == nil && len(items) == 0 {
+		err = cmp.Or(checkEventType(c.Type), s.checkActor(c.Actor), s.checkAuditedDomain(c.Domain))
+	}
 	if err != nil {
 		return err
 	}
@@ -105,19 +109,29 @@ func (c *auditListCmd) auditFilter() api.AuditFilter {
 	return f
 }
 
+// maxAuditPageSize is the most events that the API returns at once.
+const maxAuditPageSize = 1000
+
+// startSeq returns the value of --after, or -1 without that flag.
+func (c *auditListCmd) startSeq() int64 {
+	if c.After == nil {
+		return -1
+	}
+	return *c.After
+}
+
 // fetchEvents returns the audit events that follow --after, or else the most recent ones, oldest
 // first. It returns a warning if others may match, because a thief could otherwise hide a change
 // behind harmless ones.
 func (c *auditListCmd) fetchEvents(s *session) (items []api.Event, warning string, err error) {
-	const maxPageSize = 1000
 	f := c.auditFilter()
 	items = []api.Event{}
-	after := c.After
+	after := c.startSeq()
 	before := uint64(0)
 	var page api.AuditPage
 	for {
-		limit := min(c.Limit-len(items), maxPageSize-1) + 1 // one more shows whether the list is complete
-		if c.After >= 0 {
+		limit := min(c.Limit-len(items), maxAuditPageSize-1) + 1 // one more shows whether the list is complete
+		if c.After != nil {
 			page, err = s.api.ListAuditEvents(s.Ctx, f, after, limit)
 		} else {
 			page, err = s.api.ListLatestAuditEvents(s.Ctx, f, before, limit)
@@ -134,10 +148,10 @@ func (c *auditListCmd) fetchEvents(s *session) (items []api.Event, warning strin
 	if len(items) > c.Limit {
 		items = items[:c.Limit]
 		warning = "more changes match. To see them, raise --limit."
-	} else if c.After < 0 && page.OldestSeq > 1 {
+	} else if c.After == nil && page.OldestSeq > 1 {
 		warning, err = describeDroppedEvents(s, f.Since)
 	}
-	if c.After < 0 {
+	if c.After == nil {
 		slices.Reverse(items)
 	}
 	return items, warning, err
@@ -166,7 +180,7 @@ func (d *dateFlag) UnmarshalText(text []byte) (err error) {
 
 // followEvents prints audit events as they occur, one per line, until the command is interrupted.
 func (c *auditListCmd) followEvents(s *session) error {
-	for e, err := range s.api.Events(s.Ctx, c.After) {
+	for e, err := range s.api.Events(s.Ctx, c.startSeq()) {
 		if s.Ctx.Err() != nil {
 			return nil
 		}

@@ -105,7 +105,8 @@ func execute(env *cmdenv.Env, args []string) int {
 	command := parser.Model.Node
 	if err == nil {
 		command = parsed.Selected()
-		if err = cmp.Or(checkNoEmptyArgs(parsed), checkFlagCombinations(parsed)); err == nil {
+		err = cmp.Or(checkNoEmptyArgs(parsed), checkFlagValues(parsed), checkFlagCombinations(parsed))
+		if err == nil {
 			err = parsed.Run()
 		}
 	} else if parseErr, ok := errors.AsType[*kong.ParseError](err); ok {

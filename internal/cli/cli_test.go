@@ -145,9 +145,10 @@ func TestGroupHelpSectionOrder(t *testing.T) {
 
 func TestEmptyArgumentIsUsageError(t *testing.T) {
 	for want, args := range map[string][]string{
-		"<domain>": {"domain", "show", ""},
-		"<id>":     {"tenant", "show", ""},
-		"<file>":   {"record", "import", "p-dns.test", ""},
+		"<domain>":    {"domain", "show", ""},
+		"--public-ip": {"join", "127.0.0.1", "x", "--public-ip", ""},
+		"<id>":        {"tenant", "show", ""},
+		"<file>":      {"record", "import", "p-dns.test", ""},
 	} {
 		var stderr strings.Builder
 		env := &cmdenv.Env{Ctx: t.Context(), Stdout: &stderr, Stderr: &stderr}

@@ -172,14 +172,14 @@ Examples:
 }
 
 func (c *domainListCmd) Run(s *session) error {
-	items, err := collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{
+	items, err := s.listDomains(api.DomainFilter{
 		Tenant:   c.Tenant,
 		Pool:     c.Pool,
 		State:    c.State,
 		Status:   c.Status,
 		Problem:  c.Problem,
 		Rotation: c.Rotation,
-	}))
+	})
 	if err != nil {
 		return err
 	}
@@ -220,6 +220,8 @@ transit until it is revoked.
 
 func (c *domainShowCmd) Run(s *session) error {
 	switch {
+	case c.Records == "domain-connect" && c.Language != "":
+		return cmdenv.Usagef("--language has no effect with --records domain-connect")
 	case c.Records == "domain-connect":
 		return c.printTemplate(s)
 	case c.LogoURL != "":
@@ -387,6 +389,8 @@ func (c *domainSetCmd) set(s *session) (err error) {
 	renamesHost := hosts != api.ChosenHosts{}
 	var d api.Domain
 	switch {
+	case c.FromDomains != nil && len(c.FromDomains) == 0:
+		return cmdenv.Usagef("--from-domains is empty: list at least one name, or omit the flag")
 	case renamesHost && (len(c.FromDomains) > 0 || body != api.DomainPatch{}):
 		return cmdenv.Usagef("--return-path-domain and --tracking-domain cannot be combined with other changes")
 	case renamesHost:
@@ -460,7 +464,7 @@ func (c *domainRotateCmd) Run(s *session) error {
 type deletionArgs struct {
 	Domains      []string `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
 	Tenant       string   `help:"Select all domains of this tenant."`
-	ConfirmCount int      `placeholder:"N" help:"With --yes, confirm in advance that N domains will be deleted."`
+	ConfirmCount *int     `placeholder:"N" help:"With --yes, confirm in advance that N domains will be deleted."`
 }
 
 func (a *deletionArgs) find(s *session) (list []api.Domain, err error) {
@@ -468,7 +472,7 @@ func (a *deletionArgs) find(s *session) (list []api.Domain, err error) {
 		return nil, cmdenv.Usagef("specify either domains or --tenant")
 	}
 	if a.Tenant != "" {
-		return collectAll(s.api.ListDomains(s.Ctx, api.DomainFilter{Tenant: a.Tenant}))
+		return s.listDomains(api.DomainFilter{Tenant: a.Tenant})
 	}
 	for _, name := range a.Domains {
 		d, err := s.api.GetDomain(s.Ctx, name)
@@ -488,12 +492,12 @@ func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id stri
 	count := english.Count(n, "domain")
 	switch {
 	case n == 0:
-	case a.ConfirmCount != n && a.ConfirmCount != 0:
+	case a.ConfirmCount != nil && *a.ConfirmCount != n:
 		const format = "nothing was changed: --confirm-count is %d, but the command would delete %s"
-		return "", fmt.Errorf(format, a.ConfirmCount, count)
+		return "", fmt.Errorf(format, *a.ConfirmCount, count)
 	case len(a.Domains) == 1:
 		return list[0].Name, del(list[0].ID)
-	case a.ConfirmCount == n && s.hasConsent():
+	case a.ConfirmCount != nil && s.hasConsent():
 	case !s.IsInteractive():
 		const format = "nothing was changed: to delete %s, repeat the command with --yes --confirm-count %d"
 		return "", fmt.Errorf(format, count, n)
@@ -595,10 +599,10 @@ func (c *domainPurgeCmd) Run(s *session) error {
 }
 
 type domainRestoreCmd struct {
-	Domains []string       `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
-	Tenant  string         `help:"Restore the domains of this tenant."`
-	Actor   string         `placeholder:"TOKEN" help:"Restore the domains that this token ID deleted."`
-	Within  *time.Duration `placeholder:"DURATION" help:"Restore the domains deleted within this period, such as 2h."`
+	Domains []string      `arg:"" optional:"" name:"domain" help:"Domain names or IDs."`
+	Tenant  string        `help:"Restore the domains of this tenant."`
+	Actor   string        `placeholder:"TOKEN" help:"Restore the domains that this token ID deleted."`
+	Within  time.Duration `placeholder:"DURATION" help:"Restore the domains deleted within this period, such as 2h."`
 }
 
 func (domainRestoreCmd) Help() string {
@@ -617,10 +621,7 @@ given flags.
 }
 
 func (c *domainRestoreCmd) Run(s *session) error {
-	if c.Within != nil && *c.Within <= 0 {
-		return cmdenv.Usagef("--within must be positive: specify a duration such as 2h, or omit the flag")
-	}
-	hasFilter := c.Tenant != "" || c.Actor != "" || c.Within != nil
+	hasFilter := c.Tenant != "" || c.Actor != "" || c.Within != 0
 	if (len(c.Domains) == 0) != hasFilter {
 		return cmdenv.Usagef("specify either domains or at least one of --tenant, --actor and --within")
 	}
@@ -674,18 +675,24 @@ func hasActiveKey(d api.Domain) bool {
 
 // findDeletingDomains returns the IDs of the deleted domains that match the command's flags.
 func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err error) {
-	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{State: api.DomainDeleting, Tenant: c.Tenant}) {
+	list, err := s.listDomains(api.DomainFilter{State: api.DomainDeleting, Tenant: c.Tenant})
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range list {
 		var details api.DomainDetails
-		if err == nil && (c.Within != nil || c.Actor != "") {
-			details, err = s.api.GetDomainDetails(s.Ctx, d.ID)
+		if c.Within != 0 || c.Actor != "" {
+			if details, err = s.api.GetDomainDetails(s.Ctx, d.ID); err != nil {
+				return nil, err
+			}
 		}
-		if err != nil {
-			return nil, err
-		}
-		inWindow := c.Within == nil || details.DeletedAt != nil && time.Since(*details.DeletedAt) <= *c.Within
+		inWindow := c.Within == 0 || details.DeletedAt != nil && time.Since(*details.DeletedAt) <= c.Within
 		if inWindow && (c.Actor == "" || details.DeletedBy == c.Actor) {
 			ids = append(ids, d.ID)
 		}
+	}
+	if len(ids) == 0 {
+		return nil, s.checkActor(c.Actor)
 	}
 	return ids, nil
 }

@@ -35,7 +35,7 @@ func TestDomainRestoreRejectsEmptyFilter(t *testing.T) {
 			t.Errorf("authd domain restore with an empty %s printed %q, want %q in it", flag, out, want)
 		}
 	}
-	run(ExitOK, "domain", "restore", "--actor", "4be0643f1d98573b", "--tenant", "acme")
+	run(ExitOK, "domain", "restore", "--actor", "local", "--tenant", "acme")
 	run(ExitOK, "domain", "restore", "--within", "2h")
 }
 

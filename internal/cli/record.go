@@ -299,9 +299,21 @@ func (s *session) changeRecord(name, recordType string, change api.RecordChange)
 		return err
 	}
 	change.Name, change.Type = loc.relativeName, recordType
+	var before api.RRset
+	if len(change.Remove) > 0 {
+		before, err = s.api.GetRecord(s.Ctx, loc.zone, loc.relativeName, recordType)
+		if err != nil && !api.HasCode(err, api.CodeNotFound) {
+			return err
+		}
+	}
 	rrset, err := s.api.UpdateRecord(s.Ctx, loc.zone, change)
 	if err != nil {
 		return err
+	}
+	// A missing value may be a typo. It is no error, because an ACME client may clean up twice.
+	if n := len(change.Remove) - len(without(before.Values, rrset.Values)); n > 0 {
+		fmt.Fprintf(s.Stderr, "warning: %s did not exist. To see the records, run: authd record list %s\n",
+			english.Count(n, "value"), loc.apex)
 	}
 	return s.printLineOrJSON(rrset, "%s %s now has %s", name, strings.ToUpper(recordType),
 		english.Count(len(rrset.Values), "value"))
