@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -47,7 +49,9 @@ command says so, and how old its knowledge is. The exit status is 0 if mail can 
 With -, it also examines a received message, without sending that to the cluster. It verifies the
 signature, and compares Return-Path with the domain's bounce host. The command then also fails if the
 signature is missing or invalid, if authd cannot find its key in the customer's DNS, if it omits the
-fields for one-click unsubscribe, or if the receiver noted that SPF did not pass.
+fields for one-click unsubscribe, or if the last receiver noted that SPF, DMARC or authd's signature
+failed. A failed Ed25519 signature does not count if the RSA signature passed. If the signature or its
+time identifies a key that was stolen or revoked, the command says so.
 `
 }
 
@@ -58,6 +62,13 @@ type mailReport struct {
 	PoolWarnings []string `json:"pool_warnings,omitempty"`
 	Signature    string   `json:"signature,omitempty"`
 	SPF          string   `json:"spf,omitempty"`
+
+	KeyHistory string            `json:"key_history,omitempty"` // thefts and revocations of the keys that signed
+	Receiver   dkimdiag.Receiver `json:"receiver,omitzero"`
+	DKIM       string            `json:"dkim,omitempty"` // explains the receiver's results
+	DMARC      string            `json:"dmarc,omitempty"`
+
+	cosigningDomain string // of the pool
 }
 
 func (c *mailCheckCmd) Run(s *session) (err error) {
@@ -69,13 +80,24 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 		}
 		address = message.From
 	}
+	var reply mailReport
 	from, err := dnsdata.ParseHostInput(address)
 	if err != nil {
-		return cmdenv.Usagef("%q is not an email address or a domain: %s", address, err)
+		err = cmdenv.Usagef("%q is not an email address or a domain: %s", address, err)
+	} else {
+		reply, err = s.checkMailNow(from.Host(), c.Tenant)
 	}
-	reply, err := s.checkMailNow(from.Host(), c.Tenant)
+	if message == nil && reply.Domain == nil && isFileName(address) {
+		return hintError{
+			cmp.Or(err, fmt.Errorf("tenant %s has no domain for %s", c.Tenant, address)),
+			fmt.Sprintf("To check a message in a file, run: authd mail check - <%q", address),
+		}
+	}
 	if err != nil {
 		return err
+	}
+	if message != nil {
+		reply.Receiver = message.Receiver
 	}
 	var messageErr error
 	if message != nil && reply.Domain != nil {
@@ -83,12 +105,11 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 		if err != nil {
 			return err
 		}
-		verdict, verdictErr := checkSignature(message, &details, reply.NotChecked == "")
-		warnings, fieldsErr := checkBulkFields(message, &details)
-		reply.Signature = verdict + warnings
-		var spfErr error
-		reply.SPF, spfErr = checkSPF(message, &reply.MailCheck)
-		messageErr = cmp.Or(verdictErr, fieldsErr, spfErr)
+		fates, err := s.findKeyFates(message, &details)
+		if err != nil {
+			return fmt.Errorf("read the history of the keys: %w", err)
+		}
+		messageErr = reply.examine(message, &details, fates)
 	}
 
 	err = s.printTableOrJSON(reply, func(w io.Writer) { printMailReport(w, from.Host(), &reply, messageErr) })
@@ -96,6 +117,51 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 		return fmt.Errorf("applications must not send from %s", from.Host())
 	}
 	return cmp.Or(err, messageErr)
+}
+
+// isFileName reports whether arg, which names no known domain, is probably meant as a file.
+func isFileName(arg string) bool {
+	info, err := os.Stat(arg)
+	return err == nil && !info.IsDir() || slices.Contains([]string{".eml", ".txt"}, strings.ToLower(filepath.Ext(arg)))
+}
+
+// examine adds the verdicts on message to r, and returns the first fault. The signatures in fates
+// were made with keys that are stolen or revoked. It removes later keys with their selectors from d.
+func (r *mailReport) examine(message *dkimdiag.Message, d *api.DomainDetails, fates []keyFate) error {
+	ours := keyRecords(message, d)
+	var history []string
+	for _, fate := range fates {
+		history = append(history, fate.describe())
+		if !fate.revokedAt.IsZero() { // another key may have its selector now
+			ours[fate.signature.KeyName()] = ""
+			isSuccessor := func(k api.KeyDetails) bool { return k.Selector == fate.signature.Selector }
+			d.Keys = slices.DeleteFunc(d.Keys, isSuccessor)
+		}
+	}
+	r.KeyHistory = strings.Join(history, "\n")
+
+	verdict, verdictErr := checkSignature(message, d, r.NotChecked == "")
+	records := keyRecords(message, d)
+	if len(records) == 0 && len(fates) > 0 {
+		verdict = "The signature can no longer be verified, because its key is revoked. Check a newer message."
+	}
+	warnings, fieldsErr := checkBulkFields(message, d)
+	r.Signature = verdict + warnings
+
+	own := signatureUnchecked
+	switch matches, _, failed := message.Check(records); {
+	case matches && verdictErr == nil:
+		own = signatureValid
+	case failed:
+		own = signatureBroken
+	case verdictErr != nil:
+		own = signatureLacksKey
+	}
+	var dkimErr, spfErr, dmarcErr error
+	r.DKIM, dkimErr = r.compareDKIM(message, ours, own)
+	r.SPF, spfErr = checkSPF(message, &r.MailCheck)
+	r.DMARC, dmarcErr = compareDMARC(message, cmp.Or(verdictErr, dkimErr) != nil)
+	return cmp.Or(verdictErr, dkimErr, fieldsErr, spfErr, dmarcErr)
 }
 
 // checkMailNow is like [api.Client.CheckMail], but first has the customer's DNS checked.
@@ -122,6 +188,9 @@ func (s *session) checkMailNow(from, tenant string) (r mailReport, err error) {
 		return r, err
 	}
 	r.PoolWarnings = pool.Warnings
+	if pool.CosigningDomain != nil {
+		r.cosigningDomain = *pool.CosigningDomain
+	}
 	return r, nil
 }
 
@@ -161,7 +230,7 @@ func printMailReport(w io.Writer, from string, c *mailReport, messageErr error) 
 	for _, text := range c.PoolWarnings {
 		fmt.Fprintf(w, "\nwarning: pool %s: %s\n", c.Domain.Pool, text)
 	}
-	for _, text := range []string{c.Signature, c.SPF} {
+	for _, text := range []string{c.Signature, c.KeyHistory, formatResults(c.Receiver), c.DKIM, c.SPF, c.DMARC} {
 		if text != "" {
 			fmt.Fprintf(w, "\n%s\n", text)
 		}
@@ -277,7 +346,7 @@ func checkBulkFields(message *dkimdiag.Message, d *api.DomainDetails) (warning s
 // checkSPF compares the return path of message with the bounce host in c. Only the receiver's own
 // verdict is an error, because the SPF record of another host may list the mail server too.
 func checkSPF(message *dkimdiag.Message, c *api.MailCheck) (text string, err error) {
-	host, result := message.ReturnPathDomain(), message.SPFResult()
+	host, result := message.ReturnPathDomain(), message.Receiver.Verdict("spf")
 	switch result {
 	case "pass":
 		return "The receiver noted that SPF passed.", nil

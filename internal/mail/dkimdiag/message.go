@@ -1,5 +1,5 @@
 // Package dkimdiag verifies the DKIM signatures of a sent message with go-msgauth. Start with
-// [ReadMessage] and [Message.Check].
+// [ReadMessage] and [Message.Check]. A [Receiver] has the verdicts of the server that got the message.
 //
 // It sends no DNS queries: the caller supplies the key records.
 //
@@ -16,9 +16,10 @@ import (
 	"iter"
 	"mime"
 	"net/mail"
-	"regexp"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
 )
@@ -28,19 +29,28 @@ type Message struct {
 	From string   // the address in the From field
 	Keys []string // DNS names of the keys that its signatures use
 
+	Signatures []Signature
+	Receiver   Receiver
+
 	headers           []string // whole fields, with continuation lines
 	body              []byte
 	tooCostlyToVerify bool
-	signatures        []signature
 }
 
-// A signature is a parsed DKIM-Signature field.
-type signature struct {
+// A Signature is a parsed DKIM-Signature field.
+type Signature struct {
+	Domain    string // in lower case
+	Selector  string // in lower case
+	IsEd25519 bool
+	Time      time.Time // when the signer claims to have signed, or zero
+
 	headerIndex  int    // in Message.headers
-	keyDNSName   string // DNS name of the key record
-	selector     string
 	signedFields string // the h= tag, in lower case
+	data         string // the b= tag
 }
+
+// KeyName returns the DNS name of the signature's key record.
+func (s Signature) KeyName() string { return s.Selector + "._domainkey." + s.Domain }
 
 const (
 	maxMessageSize = 16 << 20 // in bytes
@@ -80,14 +90,15 @@ func ReadMessage(in io.Reader) (*Message, error) {
 		case strings.EqualFold(name, signatureFieldName) && len(m.Keys) < maxSignatures:
 			if s, ok := parseSignature(value); ok {
 				s.headerIndex = len(m.headers)
-				m.signatures = append(m.signatures, s)
-				m.Keys = append(m.Keys, s.keyDNSName)
+				m.Signatures = append(m.Signatures, s)
+				m.Keys = append(m.Keys, s.KeyName())
 			}
 		}
 		if !m.tooCostlyToVerify {
 			m.headers = append(m.headers, header)
 		}
 	}
+	m.Receiver = lastReceiver(string(head))
 	m.From, err = FromAddress(from)
 	return m, err
 }
@@ -144,7 +155,7 @@ func cutField(header string) (name, value string) {
 
 // parseSignature parses the value of a DKIM-Signature field (RFC 6376, section 3.2). It reports
 // whether the signature names a key that can be looked up.
-func parseSignature(value string) (s signature, ok bool) {
+func parseSignature(value string) (s Signature, ok bool) {
 	tags := map[string]string{}
 	for tag := range strings.SplitSeq(value, ";") {
 		name, value, _ := strings.Cut(tag, "=")
@@ -155,9 +166,14 @@ func parseSignature(value string) (s signature, ok bool) {
 	if tags["s"] == "" || tags["d"] == "" || len(key) > maxKeyNameLen || strings.ContainsFunc(key, invalid) {
 		return s, false
 	}
-	s.selector = tags["s"]
+	s.Domain = strings.ToLower(tags["d"])
+	s.Selector = strings.ToLower(tags["s"])
+	s.IsEd25519 = strings.EqualFold(tags["a"], "ed25519-sha256")
+	if seconds, err := strconv.ParseUint(tags["t"], 10, 40); err == nil { // RFC 6376, section 3.5
+		s.Time = time.Unix(int64(seconds), 0)
+	}
 	s.signedFields = strings.ToLower(tags["h"])
-	s.keyDNSName = strings.ToLower(key)
+	s.data = tags["b"]
 	return s, true
 }
 
@@ -171,20 +187,20 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 	}
 	explanation = "No signature in the message could be verified."
 	hasBody := len(bytes.TrimSpace(m.body)) > 0
-	for _, s := range m.signatures {
-		record, ok := records[s.keyDNSName]
+	for _, s := range m.Signatures {
+		record, ok := records[s.KeyName()]
 		if !ok || len(record) > maxKeyRecordLen {
 			continue
 		}
 		switch err := m.verify(s, record); {
 		case err == nil:
-			return true, "The signature with the key " + s.selector +
+			return true, "The signature with the key " + s.Selector +
 				" is valid: the message has not changed since it was signed.", false
 		case failed:
 		case !hasBody && strings.Contains(err.Error(), "body hash did not verify"):
 			explanation = "The signature was not verified because only the message headers were provided."
 		default:
-			explanation = fmt.Sprintf("The signature with the key %s is not valid: %s.", s.selector,
+			explanation = fmt.Sprintf("The signature with the key %s is not valid: %s.", s.Selector,
 				SanitizedErrorText(err))
 			failed = true
 		}
@@ -221,27 +237,11 @@ func (m *Message) ReturnPathDomain() string {
 	return strings.ToLower(Sanitize(domain))
 }
 
-// spfResultPattern matches a result in an Authentication-Results field. A parser for RFC 8601 would
-// reject Outlook's, which lacks the server's name.
-var spfResultPattern = regexp.MustCompile(`(?i)(?:^|;)\s*spf\s*=\s*([a-z]{1,9})`)
-
-// SPFResult returns the last result of SPF that a receiver recorded, such as "pass", or "".
-func (m *Message) SPFResult() string {
-	for _, header := range m.headers {
-		if name, value := cutField(header); strings.EqualFold(name, "Authentication-Results") {
-			if match := spfResultPattern.FindStringSubmatch(value); match != nil {
-				return strings.ToLower(match[1])
-			}
-		}
-	}
-	return ""
-}
-
 // OmitsField reports whether the message has the named field, and a signature by a key in records
 // does not cover it.
 func (m *Message) OmitsField(records map[string]string, name string) bool {
-	return m.HasField(name) && slices.ContainsFunc(m.signatures, func(s signature) bool {
-		_, ok := records[s.keyDNSName]
+	return m.HasField(name) && slices.ContainsFunc(m.Signatures, func(s Signature) bool {
+		_, ok := records[s.KeyName()]
 		return ok && !strings.Contains(":"+s.signedFields+":", ":"+strings.ToLower(name)+":")
 	})
 }
@@ -249,7 +249,7 @@ func (m *Message) OmitsField(records map[string]string, name string) bool {
 // verify checks one signature as receivers do. It copies the signature to the top, so that the
 // library can skip all others. That does not change the result, because signed fields are
 // selected from the bottom (RFC 6376, section 5.4.2).
-func (m *Message) verify(s signature, record string) error {
+func (m *Message) verify(s Signature, record string) error {
 	headers := slices.Concat(m.headers[s.headerIndex:s.headerIndex+1], m.headers)
 	message := io.MultiReader(strings.NewReader(strings.Join(headers, "\n")+"\n\n"), bytes.NewReader(m.body))
 	results, err := dkim.VerifyWithOptions(message, &dkim.VerifyOptions{
