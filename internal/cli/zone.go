@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -111,7 +112,7 @@ command shows the required records, the published records, and the changes to ma
 make resolvers wait for servers that no longer exist. A DS record that matches none of the zone's
 keys makes validating resolvers reject all answers.
 
-The exit status is 0 even if the delegation is incorrect. For monitoring, use "authd status".
+The exit status is 1 if a delegation is incorrect, or if its parent zone could not be queried.
 
     authd zone check
     authd zone check p-dns.test
@@ -141,7 +142,7 @@ func (c *zoneCheckCmd) Run(s *session) error {
 	if c.Zone != "" {
 		reply = checks[0]
 	}
-	return s.printTableOrJSON(reply, func(w io.Writer) {
+	err := s.printTableOrJSON(reply, func(w io.Writer) {
 		for i, check := range checks {
 			if i > 0 {
 				fmt.Fprintln(w)
@@ -149,6 +150,25 @@ func (c *zoneCheckCmd) Run(s *session) error {
 			printParentZoneCheck(w, check)
 		}
 	})
+	return cmp.Or(err, delegationError(checks))
+}
+
+// delegationError returns an error that names each zone whose delegation is wrong or unknown, or
+// nil if there is none.
+func delegationError(checks []api.ParentDelegationCheck) error {
+	var faults []string
+	for _, c := range checks {
+		switch c.Status {
+		case "mismatch":
+			faults = append(faults, "the delegation of "+c.Zone+" is incorrect")
+		case "unknown":
+			faults = append(faults, "the delegation of "+c.Zone+" could not be checked")
+		}
+	}
+	if len(faults) == 0 {
+		return nil
+	}
+	return errors.New(strings.Join(faults, "; "))
 }
 
 func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {

@@ -150,9 +150,11 @@ func (d *disasterLab) join(address, printed string, flags ...string) string {
 	return d.shell(address, regexp.MustCompile("authd join .*").FindString(printed)+" "+strings.Join(flags, " "))
 }
 
-// updateRegistrar enters the records that "authd zone check" has printed at the DNS provider.
-func (d *disasterLab) updateRegistrar(printed string) {
+// moveNameServer runs commands on machine1 that end with "authd zone check", which must fail. It
+// enters the printed records at the DNS provider.
+func (d *disasterLab) moveNameServer(commands string) {
 	d.Helper()
+	printed := d.step(machine1, expectFailure(commands))
 	d.publishAtDNSProvider(regexp.MustCompile(` \d+ IN `).ReplaceAllString(extractRecords(printed), " "))
 }
 

@@ -119,8 +119,9 @@ func (env *installGuideEnv) runInstallSteps() {
 	env.runOnWorkstation(fetchCredentialsScript, "leader", "192.0.2.13:7301")
 
 	env.runOnWorkstation("authd nameserver set ns1 192.0.2.11 192.0.2.13")
+	env.pendingCodeBlocks[0] = expectFailure(env.pendingCodeBlocks[0]) // no zone is delegated yet
 	second := env.runNextCodeBlock("authd zone add")
-	first := env.runOnWorkstation("authd zone check p-dns.test", "ns1.p-dns.test.", "192.0.2.13")
+	first := env.runOnWorkstation(expectFailure("authd zone check p-dns.test"), "ns1.p-dns.test.", "192.0.2.13")
 	env.registerDelegations(first + second)
 	env.runOnWorkstation("authd zone check; dig +short ns1.p-dns.test; dig +short ns2.p-dns.example",
 		"the delegation in parent zone test is correct", "the delegation in parent zone example is correct",
@@ -375,6 +376,11 @@ func (env *installGuideEnv) runNextCodeBlock(substr string, want ...string) stri
 	out := env.runOnWorkstation(env.pendingCodeBlocks[0], want...)
 	env.pendingCodeBlocks = env.pendingCodeBlocks[1:]
 	return out
+}
+
+// expectFailure returns a script that succeeds only if the last of commands has the exit status 1.
+func expectFailure(commands string) string {
+	return strings.TrimSpace(commands) + " && exit 1 || [ $? = 1 ]"
 }
 
 // extractRecords returns the lines of a command's output that are resource records.

@@ -77,7 +77,7 @@ func followGuideBehindNAT(t *testing.T, isShared bool) {
 		}
 	}
 	env.runOnMachine("authd nameserver set ns1 192.0.2.11 192.0.2.13")
-	out := env.runOnMachine("authd zone check || true")
+	out := env.runOnMachine(expectFailure("authd zone check"))
 	if !strings.Contains(out, "change its addresses to 192.0.2.11 192.0.2.13") {
 		t.Errorf("authd zone check does not ask for the new glue:\n%s", out)
 	}

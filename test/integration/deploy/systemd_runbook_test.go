@@ -281,7 +281,7 @@ func (d *disasterLab) growFrom(node string) (nodes []string) {
 func (d *disasterLab) loseNode() {
 	d.cutPower(machine2)
 	p := openProcedure(d.Lab, recoveryPath, "## A node is lost")
-	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")))
+	d.moveNameServer(p.next("authd nameserver set"))
 	d.addMachine(machine5)
 	d.join(machine5, d.step(machine1, p.next("authd node add")))
 	d.step(machine1, p.next("authd node delete"))
@@ -294,7 +294,7 @@ func (d *disasterLab) loseQuorum() {
 	d.cutPower(machine3)
 	p := openProcedure(d.Lab, recoveryPath, "## Quorum is lost")
 	d.step(machine1, strings.Replace(p.next("authd node recover"), "recover", "recover --yes", 1))
-	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")))
+	d.moveNameServer(p.next("authd nameserver set"))
 	d.growAndCheck(machine1)
 }
 
@@ -310,7 +310,7 @@ func (d *disasterLab) moveNode() {
 	p := openProcedure(d.Lab, moveNodePath, "## A node moves to another address")
 	d.addMachine(machine5)
 	d.join(machine5, d.step(machine1, p.next("authd node add")))
-	d.updateRegistrar(d.step(machine1, p.next("authd nameserver set")+"authd zone check"))
+	d.moveNameServer(p.next("authd nameserver set") + "authd zone check")
 	d.tellClients(machine1, machine3, machine5)
 	d.skipTime(48 * time.Hour)
 	d.step(machine1, p.next("authd node delete"))
@@ -322,7 +322,7 @@ func (d *disasterLab) moveOnlyNode() {
 	p := openProcedure(d.Lab, moveNodePath, "## The only node moves")
 	d.addMachine(machine4)
 	d.join(machine4, d.step(machine1, p.next("authd node add")))
-	d.updateRegistrar(d.step(machine1, "set +e\n"+p.next("authd nameserver set")+"true"))
+	d.moveNameServer(p.next("authd nameserver set"))
 	d.runAgentCommands(readRestoreGuide(d.Lab).pointAgent + "systemctl restart authd-dns-agent\nauthd agent check")
 	d.copyFiles(machine1, machine4, "authd-recovery.key")
 	backup := commandsInSection(d.Lab, productionDocPath, "### Backups on a second machine")

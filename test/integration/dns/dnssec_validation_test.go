@@ -383,13 +383,13 @@ func diffRecords(verb string, a, b map[string]bool) error {
 }
 
 // waitForZoneShowOutput waits until the output of "authd zone check" contains text, and returns the
-// rest of that line, which may be a DS record.
+// rest of that line, which may be a DS record. The command must succeed only for a correct zone.
 func (env *dnssecEnv) waitForZoneShowOutput(text string) (ds string) {
 	env.Helper()
 	env.eventuallyAdvancingClock(2*time.Minute, "authd zone check to print "+text, func() error {
 		out, err := env.TryCLI(2, "zone", "check", "p-dns.test")
 		_, after, ok := strings.Cut(out, text)
-		if err != nil || !ok {
+		if !ok || (err == nil) != strings.Contains(out, " is correct") {
 			return errors.New(out)
 		}
 		ds, _, _ = strings.Cut(after, "\n")

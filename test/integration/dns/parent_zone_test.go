@@ -2,6 +2,7 @@ package dns
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -86,8 +87,12 @@ func TestParentDelegationCheck(t *testing.T) {
 			t.Errorf("%s: parent check = %s, %q, want %s, %q\n%+v", p.name, c.Status, got, p.status, p.faults, c)
 		}
 		out, err := w.TryCLI(2, "zone", "check")
-		if err != nil || !strings.Contains(out, p.wantOutput) {
-			t.Errorf("%s: authd zone check = %v, want success with %q\n%s", p.name, err, p.wantOutput, out)
+		if (err == nil) != (p.status == "match") {
+			t.Errorf("%s: authd zone check = %v, want success only for a match", p.name, err)
+		}
+		records := regexp.MustCompile(`\d +IN `).FindAllString(out, -1)
+		if !strings.Contains(out, p.wantOutput) || len(records) != 6 {
+			t.Errorf("%s: authd zone check does not print all six records and %q", p.name, p.wantOutput)
 		}
 		t.Logf("%s:\n%s", p.name, out)
 	}
