@@ -22,8 +22,8 @@ import (
 // mailInterval is the time between two messages to one agent.
 const mailInterval = 500 * time.Millisecond
 
-// A mailFlow has agents sign messages in the background. It fails the test unless each message
-// verifies at the first attempt, with the key from each name server.
+// A mailFlow has agents sign messages in the background. It fails the test if one is rejected,
+// or does not verify at once with the key from each name server. Deferrals are only counted.
 type mailFlow struct {
 	cluster *devCluster
 	milters []string // the agents' sockets

@@ -23,7 +23,7 @@ import (
 
 const (
 	queueLifetime = 5 * 24 * time.Hour  // Postfix's default
-	linkLifetime  = 30 * 24 * time.Hour // how long the guide's platform wants links to work
+	linkLifetime  = 60 * 24 * time.Hour // how long the guide's platform wants links to work
 	ownBounceHost = "bounces.p-dns.test"
 )
 

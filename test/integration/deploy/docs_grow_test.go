@@ -64,7 +64,8 @@ diff -r /root/agent /etc/authd-dns-agent`)
 	if !strings.Contains(out, "nothing was restored") {
 		t.Errorf("a restore on a node does not report that the existing data is kept: %s", out)
 	}
-	env.runOnMachine(stopNodeScript + `authd init --restore /root/last.snapshot --replace --yes --no-start
+	env.runOnMachine(stopNodeScript + `authd init --restore /root/last.snapshot --replace --yes --no-start \
+    --public-ip 192.0.2.11
 rm /run/stopped`)
 	env.waitOnMachine(canSendScript)
 }

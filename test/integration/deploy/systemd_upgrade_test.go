@@ -88,7 +88,7 @@ func (u *upgradeLab) roll(commands []string) {
 func (u *upgradeLab) checkUpgraded() {
 	for _, address := range u.nodes {
 		u.shell(address, fmt.Sprintf(runsInstalledProgramScript, "authd-dns"))
-		u.shell(address, "! authd version | grep "+testbed.PreviousRelease)
+		u.shell(address, "dpkg-deb --extract authd-dns.deb new; cmp new/usr/bin/authd /usr/bin/authd")
 		u.shell(address, "systemctl is-enabled authd-dns")
 		u.waitForHealthyVoters(len(u.nodes))
 	}
