@@ -97,16 +97,16 @@ func runRecovery(env *cmdenv.Env, config *nodeConfig, finish func(*nodeConfig, *
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(env.Stdout, "%s will become a single-node cluster at %s, with %s.\n",
+	fmt.Fprintf(env.Stdout, "%s would become a single-node cluster at %s, with %s.\n",
 		r.Survivor.ID, r.Survivor.Address, english.Count(r.NumDomains, "domain"))
 	fmt.Fprintf(env.Stdout, "Its applied index is %d, and its log is kept up to index %d. "+
-		"Changes that other nodes committed after index %d will be lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
+		"Changes that other nodes committed after index %d would be lost.\n", r.AppliedIndex, r.LastIndex, r.LastIndex)
 	if r.IndexBeforeDataLoss > 0 {
 		fmt.Fprintf(env.Stdout, "WARNING: This node's disk has lost changes. It had previously reached index %d. "+
 			"Look for another surviving node first.\n", r.IndexBeforeDataLoss)
 	}
 	for _, e := range r.SkippedEntries {
-		fmt.Fprintf(env.Stdout, "WARNING: Log entry %d is unreadable, so its changes will be lost. "+
+		fmt.Fprintf(env.Stdout, "WARNING: Log entry %d is unreadable, so its changes would be lost. "+
 			"They were made after %s. Cause: %v\n", e.Index, e.After.UTC().Format(time.RFC3339), e.Err)
 	}
 	for _, m := range r.LostMembers {
@@ -212,9 +212,9 @@ func (c *RecoverCompromisedCmd) Run(env *cmdenv.Env) error {
 			return fmt.Errorf("nothing was changed: %w", err)
 		}
 		fmt.Fprintln(env.Stdout, "All access tokens, webhook secrets, TSIG keys, "+
-			"setup links and copies of ca.pem will stop working.")
+			"setup links and copies of ca.pem would stop working.")
 		if c.KEKCommand != "" {
-			fmt.Fprintf(env.Stdout, "WARNING: KEK version %d will protect all keys. You must have added it after the "+
+			fmt.Fprintf(env.Stdout, "WARNING: KEK version %d would protect all keys. You must have added it after the "+
 				"theft: the intruder has every version that a node had loaded.\n", slices.Max(keks.Versions()))
 		}
 		if !c.Yes {

@@ -218,8 +218,9 @@ func (p *prediction) compareWebHosts() {
 		}
 	}
 	if len(lost) > 0 {
-		p.add(harmDNS, "%s will leave DNS, so setup links and API clients that use them fail. To keep a name, "+
-			"first give it an address record of its own, and a certificate that its clients trust", joinFew(lost))
+		p.add(harmDNS, "%s would leave DNS, so setup links and API clients that use them would fail. "+
+			"To keep a name, first give it an address record of its own, and a certificate that its clients trust",
+			joinFew(lost))
 	}
 }
 

@@ -86,7 +86,7 @@ func (a *API) setPool(ctx context.Context, in *struct {
 	// Only the change gets these warnings, because a client cannot send back a pool that has any.
 	warnings = append(warnings, a.checkOutsideHosts(ctx, old, spec)...)
 	if isMoreLenient(spec.DMARC, old.DMARC) {
-		warnings = append(warnings, "dmarc_policy: this lenient DMARC policy will override the policies "+
+		warnings = append(warnings, "dmarc_policy: this lenient DMARC policy overrides the policies "+
 			"of delegated customers who join the pool later, without another warning")
 	}
 	req.PreviewWarnings = warnings
