@@ -105,7 +105,7 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 	case passed && own == signatureLacksKey:
 		lines = append(lines, "The receiver found the key when the message arrived. "+
 			"That does not show that it is in DNS now.")
-	case !passed && slices.ContainsFunc(m.Receiver.Results, isPass):
+	case len(hasPassed) == 0 && slices.ContainsFunc(m.Receiver.Results, isPass):
 		lines = append(lines, "The result dkim=pass is not about a signature that authd knows.")
 	}
 	return strings.Join(slices.Compact(lines), "\n"), err
