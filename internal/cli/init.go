@@ -45,8 +45,8 @@ Without systemd, as in a container, run "authd serve" beside this command.
 
 With --restore, the new cluster begins with the data of a backup, and all name servers move to this
 machine. With --replace too, the machine was a node before. Its old data moves to set-aside in the
-data directory, and the name servers stay where they are. First read "Restore a backup" in
-docs/how-to/recovery.md, because the order of the steps matters.
+data directory, and the name servers keep their addresses if that data is usable. First read
+"Restore a backup" in docs/how-to/recovery.md, because the order of the steps matters.
 
     authd init p.acme.example
     authd init p.acme.example --name Acme --mail-server-ip 192.0.2.25 --yes --no-wait

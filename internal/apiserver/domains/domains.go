@@ -26,7 +26,8 @@ type (
 func (a *API) registerDomains(routes *request.Routes) {
 	const path = " /v1/domains/{domain}"
 	add := request.Op("add-domain", "POST /v1/domains", "Add a domain and create its setup link",
-		"Send the link to the customer. Repeating the request returns the same domain with a new link.")
+		"Send the link to the customer. Repeating the request returns the same domain with a new link.",
+		"A pending domain that was deleted comes back with its ID and links, if its settings are the same.")
 	add.DefaultStatus = http.StatusCreated
 	add.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResult{})
 	request.Register(routes, add, a.addDomain)
