@@ -321,7 +321,7 @@ func metricRow(n ast.Node) []string {
 	switch types.ExprString(call.Fun) {
 	case "newDesc":
 		return []string{codeSpans("authd_" + args[0]), codeSpans(args[2:]...), args[1]}
-	case "prometheus.NewCounter", "prometheus.NewCounterVec", "prometheus.NewHistogramVec":
+	case "prometheus.NewCounter", "prometheus.NewCounterFunc", "prometheus.NewCounterVec", "prometheus.NewHistogramVec":
 		return []string{codeSpans(args[0]), codeSpans(args[2:]...), args[1]}
 	case "writeMetric", "writeMetricHeader":
 		return []string{codeSpans(args[0]), "", args[2]}
