@@ -86,8 +86,10 @@ func (c *checker) isInCustomersZone(ctx context.Context, ns dnsprobe.Trace, serv
 		// referred out of the customer's zone.
 		return c.isCustomersZone(ctx, ns.Zone) && c.isCustomersZone(ctx, ds.Zone)
 	}
+	// A quick check picks a server for each query, and a referral leads to the servers of a subzone.
+	hasOtherServers := c.serversPerZone == 1 || ds.Zone != ns.Zone && ds.Zone.In(ns.Zone)
 	return slices.ContainsFunc(ds.Views, func(v dnsprobe.ServerView) bool {
-		isRelevant := v.Server == server || c.serversPerZone == 1 // a quick check picks a server for each query
+		isRelevant := v.Server == server || hasOtherServers
 		exists := v.Outcome == dnsprobe.OutcomeNoData || v.Outcome == dnsprobe.OutcomeRecords
 		return isRelevant && exists && len(v.Aliases) == 0 && !c.hasDomainID(v.Primary)
 	})

@@ -26,6 +26,9 @@ const (
 	withoutDSAddress = "192.0.2.23" // see startProviderWithoutDS
 )
 
+// belowSecondary is the first label of a customer's subzone whose parent is hosted at the secondary.
+const belowSecondary = "branch"
+
 // A nestedCustomer has the delegated domain "send" in its zone, and three more inside that one. The
 // tenant "stranger" has a claim of "send".
 type nestedCustomer struct {
@@ -57,7 +60,11 @@ func TestApprovalFollowsCustomersNSRecords(t *testing.T) {
 	} {
 		for _, address := range []string{providerAddress, secondaryAddress, withoutDSAddress} {
 			for _, fate := range []string{"kept", "deleted", "purged"} {
-				for _, prefix := range []string{"", "dept."} {
+				prefixes := []string{"", "dept."}
+				if address == providerAddress {
+					prefixes = append(prefixes, belowSecondary+".")
+				}
+				for _, prefix := range prefixes {
 					apex := fmt.Sprintf("%s%s%d.test", prefix, fate, len(customers))
 					customers = append(customers, newNestedCustomer(t, apex, address, records, fate))
 				}
@@ -122,7 +129,8 @@ func (c *nestedCustomer) delegatesTo(tenant string, name dnsdata.Name) bool {
 func (c *nestedCustomer) checkApproval(ctx context.Context, d *state.Domain) error {
 	want := c.delegatesTo("shop", d.Name)
 	hasNS := strings.Contains(strings.Join(c.records, ""), " NS ")
-	if !want && hasNS && c.address == secondaryAddress && c.domain(0) != nil {
+	usesSecondary := c.address == secondaryAddress || c.apex.FirstLabel() == belowSecondary
+	if !want && hasNS && usesSecondary && c.domain(0) != nil {
 		return nil // docs/reference/guarantees.md: the secondary's copy of the outer zone hides those records
 	}
 	prober := newProber()
@@ -173,8 +181,12 @@ func serveNestedCustomers(l *testnet.Lab, customers []*nestedCustomer) {
 		}
 		zones[c.apex.String()] = delegation + strings.Join(c.records, "")
 		if registered := c.apex.Suffix(2); registered != c.apex {
-			atRegistrar[registered.String()] = delegate(registered, registrarAddress) + delegation
-			delegation = delegate(registered, registrarAddress)
+			parents, address := atRegistrar, registrarAddress
+			if c.apex.FirstLabel() == belowSecondary {
+				parents, address = atSecondary, secondaryAddress
+			}
+			parents[registered.String()] = delegate(registered, address) + delegation
+			delegation = delegate(registered, address)
 		}
 		tld += delegation
 		for d := range c.st.DomainsOfTenant("shop", state.ID{}) {
