@@ -59,6 +59,7 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 		_, ok := ours[s.KeyName()]
 		return ok || s.Domain == r.cosigningDomain
 	}
+	isForeign := func(s dkimdiag.Signature) bool { return !isOurs(s) }
 	isEd25519 := func(s dkimdiag.Signature) bool { return s.IsEd25519 }
 	hasPassed := map[string]bool{} // by the domain of our signature
 	for _, result := range m.Receiver.Results {
@@ -83,7 +84,7 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 				result.Value, result.Domain))
 		case hasPassed[signatures[i].Domain] && slices.ContainsFunc(signatures, isEd25519):
 			lines = append(lines, "Many receivers cannot verify Ed25519. That does no harm, because RSA passed.")
-		case hasPassed[signatures[i].Domain] && len(signatures) > 1:
+		case hasPassed[signatures[i].Domain] && slices.ContainsFunc(signatures, isForeign):
 			lines = append(lines, "One signature passed and another did not. "+
 				"The receiver does not say which is authd's.")
 		case signatures[i].Domain != r.Domain.Name:
