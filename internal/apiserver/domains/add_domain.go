@@ -171,17 +171,17 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 	if _, err := a.keyring.SealingKEKVersion(); err != nil {
 		return id, err
 	}
+	if c.ID, err = a.keyring.NewID(); err != nil {
+		return id, fmt.Errorf("generate domain ID: %w", err)
+	}
 	expiresAt := claimExpiry(st, a.Clock())
-	if old := findDeletedClaim(req, c); old != nil {
+	if old := findDeletedClaim(req, c, in.Body.Mode); old != nil {
 		_, err := a.WriteAll(ctx, in.WaitParam, in.Reason,
 			state.RestoreDomain{ID: old.ID}, state.AddSetupLink{Domain: old.ID, ExpiresAt: expiresAt})
 		if p := request.AsClientError(err); p == nil || p.Code != api.CodeNotFound {
 			return old.ID, err
 		}
 		// The claim has been purged in the meantime.
-	}
-	if c.ID, err = a.keyring.NewID(); err != nil {
-		return id, fmt.Errorf("generate domain ID: %w", err)
 	}
 	results, err := a.WriteAll(ctx, in.WaitParam, in.Reason, c, state.AddSetupLink{Domain: c.ID, ExpiresAt: expiresAt})
 	if err != nil {
@@ -202,20 +202,20 @@ func claimExpiry(st state.State, now time.Time) int64 {
 	return 0
 }
 
-// findDeletedClaim returns the deleted claim that c would replace by one that differs only in its ID,
-// or nil.
-func findDeletedClaim(req *request.Request, c state.AddDomain) *state.Domain {
-	for _, old := range req.State.TenantDomainsNamed(c.Tenant, c.Name) {
-		c.ID = old.ID // which is free only if c replaces old
-		afterAdding, addRejection := req.Preview(c)
+// findDeletedClaim returns the deleted claim that c would replace by one with the same settings, or
+// nil. The request's mode counts as in [findExisting].
+func findDeletedClaim(req *request.Request, c state.AddDomain, mode api.DomainMode) *state.Domain {
+	for _, old := range listCandidates(req.State, c.Tenant, c.FromNames[0], mode) {
+		afterAdding, addRejection := req.Preview(c, state.ChangeMode{Domain: c.ID, Mode: old.Mode})
 		afterRestoring, restoreRejection := req.Preview(state.RestoreDomain{ID: old.ID})
-		if addRejection != nil || restoreRejection != nil {
+		if _, isKept := afterAdding.Domain(old.ID); isKept || addRejection != nil || restoreRejection != nil {
 			continue
 		}
-		added, _ := afterAdding.Domain(old.ID)
+		added, _ := afterAdding.Domain(c.ID)
 		restored, _ := afterRestoring.Domain(old.ID)
-		if added.State == restored.State && added.ETag() == restored.ETag() &&
-			slices.Equal(added.CustomerRecords(), restored.CustomerRecords()) {
+		want := *added
+		want.ID = old.ID
+		if restored.State == want.State && restored.ETag() == want.ETag() {
 			return old
 		}
 	}
@@ -225,17 +225,30 @@ func findDeletedClaim(req *request.Request, c state.AddDomain) *state.Domain {
 // findExisting returns the tenant's domain that adding from would yield, or nil. Without a mode,
 // either one matches, because the customer may have changed it on the setup page.
 func findExisting(st state.State, tenant string, from dnsdata.Name, mode api.DomainMode) *state.Domain {
+	for _, d := range listCandidates(st, tenant, from, mode) {
+		if d.State != state.DomainDeleting {
+			return d
+		}
+	}
+	return nil
+}
+
+// listCandidates returns the tenant's domains for from, including deleted ones. An empty mode
+// matches both.
+func listCandidates(st state.State, tenant string, from dnsdata.Name, mode api.DomainMode) (list []*state.Domain) {
 	for _, m := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		name, r := platform.DomainToSetUpFor(from, request.RegisteredDomain(from), m)
 		isWanted := mode == "" || mode == ModeName(m)
 		if r != nil || !isWanted {
 			continue
 		}
-		if d := findExact(st, tenant, name, m); d != nil {
-			return d
+		for _, d := range st.TenantDomainsNamed(tenant, name) {
+			if d.Mode == m {
+				list = append(list, d)
+			}
 		}
 	}
-	return nil
+	return list
 }
 
 // findExact returns the tenant's domain with a name and mode, or nil. It ignores deleted ones.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
+	"net/netip"
 	"os"
 	"regexp"
 	"strconv"
@@ -14,6 +15,8 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/servertest"
 	"authd/state"
+	"authd/state/platform"
+	"authd/zone"
 )
 
 const day = 24 * time.Hour
@@ -60,6 +63,26 @@ func TestCopiedRecordsLast90Days(t *testing.T) {
 	}
 }
 
+// What the customer chose on the setup page is not in the application's request, and neither are the
+// platform's changes.
+func TestStartingOverKeepsRecordsAfterOtherChanges(t *testing.T) {
+	for _, fields := range []string{`"tenant":"acme"`, `"tenant":"acme","tracking_domain":"go.shop.example"`} {
+		for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
+			h := newFixture(t)
+			h.SetDNSVerification(true)
+			id := h.signUpShop(fields).ID
+			h.MustApply(state.ChangeMode{Domain: h.StoredDomain(id).ID, Mode: mode})
+			copied := h.GetDomainAs("app", id)
+			h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+id, "")
+			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"algorithms":["rsa","ed25519"]}`)
+			h.MustApply(platform.PutNameServer{Label: "ns3", Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.53")}})
+			if !h.verifiesWith(h.signUpShop(fields), copied) {
+				t.Errorf("after starting over with %s, these records are void: %+v", fields, copied.Records)
+			}
+		}
+	}
+}
+
 // Starting over must neither ignore a field of the request, nor bring back an earlier setting.
 func TestStartingOverReplacesDifferentClaim(t *testing.T) {
 	const cname, delegated = `"tenant":"acme"`, `"tenant":"acme","mode":"delegated"`
@@ -72,7 +95,6 @@ func TestStartingOverReplacesDifferentClaim(t *testing.T) {
 		"policy":      {first: cname, change: `PATCH domains/ID {"dmarc_policy":"v=DMARC1; p=none"}`},
 		"scope":       {first: delegated, change: `PATCH domains/ID {"signing_scope":"send.shop.example"}`},
 		"From names":  {first: cname, change: `PUT domains/ID/from-domains {"from_domains":["a.shop.example"]}`},
-		"algorithms":  {first: cname, change: `PATCH pools/default {"algorithms":["rsa","ed25519"]}`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newFixture(t)

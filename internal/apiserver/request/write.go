@@ -137,11 +137,16 @@ func stateAfter(st state.State, actor cluster.Actor, commands []state.Command) (
 	return after, results
 }
 
-// Preview returns what the caller's command would make of r.State, or its rejection. It changes
-// nothing.
-func (r *Request) Preview(c state.Command) (state.State, *apply.Rejection) {
-	after, results := stateAfter(r.State, r.Caller.Actor(""), []state.Command{c})
-	return after, results[0].Rejection
+// Preview returns what the caller's commands would make of r.State, and the first rejection. It
+// changes nothing.
+func (r *Request) Preview(commands ...state.Command) (state.State, *apply.Rejection) {
+	after, results := stateAfter(r.State, r.Caller.Actor(""), commands)
+	for _, result := range results {
+		if result.Rejection != nil {
+			return after, result.Rejection
+		}
+	}
+	return after, nil
 }
 
 // Write replicates one command, and waits for propagation if the caller requested that. It returns
