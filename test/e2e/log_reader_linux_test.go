@@ -96,9 +96,14 @@ func TestFatalErrorWithAnyLogReader(t *testing.T) {
 			r.Close()
 			var healthy strings.Builder
 			for reader, w := range map[string]io.Writer{"stalled": stalled, "dead": dead, "healthy": &healthy} {
+				start := time.Now()
 				cmd := startWithOutput(t, w, binary, append(strings.Fields(command), "--config", config)...)
 				if err := cmd.Wait(); cmd.ProcessState.ExitCode() != cli.ExitFailure {
 					t.Errorf("%s reader: got %v, want exit status %d", reader, err, cli.ExitFailure)
+				}
+				// A healthy reader often gets the error by luck, so check that the process waits.
+				if waited := time.Since(start); reader == "stalled" && waited < 5*time.Second {
+					t.Errorf("the process gave its reader %s, want 5s", waited)
 				}
 			}
 			if !strings.Contains(healthy.String(), "no_such_setting") {
