@@ -18,7 +18,7 @@ func (st State) markLeaked(r *Rotation, d *Domain) {
 		for j := range ring.Slots {
 			s := &ring.Slots[j]
 			isGone := s.Stage == keys.Empty && s.FirstSigned == 0
-			if isGone || !st.hasLeaked(r, d, s) {
+			if isGone || !st.HasLeaked(r, d, s) {
 				continue
 			}
 			s.Leaked = true
@@ -30,9 +30,9 @@ func (st State) markLeaked(r *Rotation, d *Domain) {
 	}
 }
 
-// hasLeaked reports whether the emergency r covers s, a slot of d. The keys may have moved between
+// HasLeaked reports whether the emergency r covers s, a slot of d. The keys may have moved between
 // the start of r and its visit.
-func (st State) hasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
+func (st State) HasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	switch r.Leak {
 	case LeakOne:
 		return s.Selector == r.Selector || r.Scope.Key != 0 && s.Selector == d.selectorOfKey(r.Scope.Key)
@@ -345,7 +345,7 @@ func (st State) DomainsSharingKey(key health.KeyHash) iter.Seq2[*Domain, keys.Sl
 // domain may revoke such a key within a second, and other domains may still have it.
 func (w *writer) rememberLeakedKeys(r *Rotation, d *Domain) {
 	for s, key := range d.ImportedKeys() {
-		if r.Leak != LeakGenerated && w.hasLeaked(r, d, &s) {
+		if r.Leak != LeakGenerated && w.HasLeaked(r, d, &s) {
 			w.tombstones.addName(keyTombstone(key))
 		}
 	}

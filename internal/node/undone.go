@@ -2,13 +2,13 @@ package node
 
 import (
 	"fmt"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 	"unicode"
 
+	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/zone"
@@ -17,9 +17,22 @@ import (
 const undoneHeader = `# These commands repeat the most urgent changes between the backup and %s.
 # First delete the lines that would repeat a mistake, or the work of an attacker.
 # Other changes, as to pools, records, From domains and signing scopes, are only in the audit log.
-# Run this once, because a second emergency would replace the new keys. If a command fails, repeat only that one.
-# If this restore replaces an earlier one, the script of that one still applies too.
+# Repeat those only afterward, or the domains below may get other records than their customers have.
+# Run this once, because a second emergency would replace the new keys. It asks no questions.
+export AUTHD_YES=true
+failed=
+authd() { command authd "$@" || failed="$failed
+  authd $*"; }
+
 `
+
+const undoneFooter = `
+[ -z "$failed" ] || { printf '%s\n' "These commands FAILED or need attention. Repeat no others:$failed" >&2; exit 1; }
+`
+
+const postponedWarning = `WARNING: the domains marked "Postponed" in this script were not imported, ` +
+	`because they would not get their records back. First repeat the changes to zones, name servers, pools ` +
+	`and the brand label that preceded each of them. Then import it as in docs/how-to/rebuild.md.`
 
 // listUndone returns a shell script that repeats the urgent changes that led from backup to old.
 // A restore never applies them by itself, because one of them may be its reason.
@@ -32,14 +45,18 @@ func listUndone(backup, old state.State) string {
 	s.updateDomains()
 	s.importDomains()
 	s.suspendTenants() // last, because a suspended tenant gets no domain
-	return s.text.String()
+	if s.hasPostponed {
+		s.addLine("echo %s", quoteShell(postponedWarning))
+	}
+	return s.text.String() + undoneFooter
 }
 
 // An undoneScript builds the result of [listUndone]. Root runs it, while customers and the node's
 // user control the states, so none of their text may reach the shell unquoted.
 type undoneScript struct {
-	backup, old state.State
-	text        strings.Builder
+	backup, old  state.State
+	text         strings.Builder
+	hasPostponed bool // a domain must wait for changes that the script does not repeat
 }
 
 // addLine adds one line. It drops control characters, which could end a comment or a here-document,
@@ -84,12 +101,14 @@ func (s *undoneScript) revokeTokens() {
 	}
 }
 
-// repeatEmergencies starts at most one emergency for each domain, because a second would count its
-// new key as stolen. It covers all keys, because the backup's next key may have signed since.
+const emergencyCommand = "authd rotation start-emergency --reason 'stolen before the restore'"
+
+// repeatEmergencies covers each key at most once, because a second emergency would count its
+// successor as stolen. It includes the backup's next keys, because they may have signed since.
 func (s *undoneScript) repeatEmergencies() {
 	isComplete := len(s.old.Rotations()) < state.MaxStoredRotations
 	isForAll := false
-	ids := map[string]bool{}
+	emergencies := map[state.ID][]*state.Rotation{} // by domain
 	for _, r := range s.old.Rotations() {
 		was, isKnown := s.backup.Rotation(r.ID)
 		isComplete = isComplete || isKnown && was.FinishedAt != 0 // the oldest finished one is dropped first
@@ -103,23 +122,49 @@ func (s *undoneScript) repeatEmergencies() {
 		}
 		for _, st := range []state.State{s.backup, s.old} { // a domain may have changed its pool
 			for d := range st.DomainsInScope(&r.RotationSpec) {
-				if _, ok := s.backup.Domain(d.ID); ok {
-					ids[d.ID.String()] = true
-				}
+				emergencies[d.ID] = append(emergencies[d.ID], r)
 			}
 		}
 	}
-	selection := slices.Sorted(maps.Keys(ids))
+	var selection []string
 	if isForAll {
 		selection = []string{"--all"}
+	} else if len(emergencies) > 0 {
+		for d := range s.backup.Domains(state.ID{}) {
+			if list := emergencies[d.ID]; list != nil && !s.spareImportedKeys(d, list) {
+				selection = append(selection, d.ID.String())
+			}
+		}
 	}
 	for args := range slices.Chunk(selection, state.MaxRotationDomainList) {
-		s.addLine("authd rotation start-emergency --all-keys --reason 'stolen before the restore' %s",
-			strings.Join(args, " "))
+		s.addLine("%s --all-keys %s", emergencyCommand, strings.Join(args, " "))
 	}
 	if !isComplete {
 		s.addLine("echo 'WARNING: earlier emergencies may be missing here. Look for them in the audit log.'")
 	}
+}
+
+// spareImportedKeys reports whether the emergencies spared an imported key of d, which other tenants
+// may share. If so, it repeats them for each of the other keys.
+func (s *undoneScript) spareImportedKeys(d *state.Domain, emergencies []*state.Rotation) bool {
+	var spared []string
+	for slot := range d.ImportedKeys() {
+		if !slices.ContainsFunc(emergencies, func(r *state.Rotation) bool { return s.backup.HasLeaked(r, d, &slot) }) {
+			spared = append(spared, slot.Selector)
+		}
+	}
+	if len(spared) == 0 {
+		return false
+	}
+	for _, ring := range d.Rings {
+		for _, slot := range ring.Slots {
+			hadKey := slot.Stage != keys.Empty || slot.FirstSigned != 0
+			if hadKey && !slices.Contains(spared, slot.Selector) {
+				s.addLine("%s --selector=%s %s", emergencyCommand, quoteShell(slot.Selector), d.ID)
+			}
+		}
+	}
+	return true
 }
 
 // admitTenants adds the newer tenants, and ends suspensions. An ID may begin with a hyphen.
@@ -154,61 +199,108 @@ func (s *undoneScript) suspendTenants() {
 	}
 }
 
-// updateDomains deletes, restores or checks the backup's domains whose state has changed.
+// updateDomains restores, changes, deletes or checks the backup's domains.
 func (s *undoneScript) updateDomains() {
 	for was := range s.backup.Domains(state.ID{}) {
 		d, exists := s.old.Domain(was.ID)
-		if exists && modeAndHosts(d) != modeAndHosts(was) {
-			s.addLine("# Choose this domain's mode and hosts again: %s", importRow(d))
-		}
 		isDeleted := !exists || d.State == state.DomainDeleting
 		wasDeleted := was.State == state.DomainDeleting
-		switch {
-		case isDeleted && !wasDeleted:
-			s.addLine("authd domain delete %s # %s", was.ID, was.Name.Host())
-		case wasDeleted && !isDeleted:
+		if wasDeleted && isDeleted {
+			continue
+		}
+		if wasDeleted {
 			s.addLine("authd domain restore %s # %s", was.ID, was.Name.Host())
-		case !isDeleted && d.State != was.State:
-			s.addLine("authd domain verify %s # %s", was.ID, was.Name.Host())
+		}
+		if exists {
+			s.repeatSettings(was, d)
+		}
+		if isDeleted {
+			s.addLine("authd domain delete %s # %s", was.ID, was.Name.Host())
+		} else if !wasDeleted && d.State != was.State {
+			// This bypasses the list of failures, because a domain that awaits its first key is not ready.
+			s.addLine("command authd domain verify %s # %s", was.ID, was.Name.Host())
 		}
 	}
 }
 
+// repeatSettings gives was those settings of d on which the customer's records depend.
+func (s *undoneScript) repeatSettings(was, d *state.Domain) {
+	if d.Mode != was.Mode || d.Name != was.Name {
+		s.addLine("# Choose this domain's mode and hosts again: %s", importRow(d))
+	} else if modeAndHosts(d) != modeAndHosts(was) {
+		s.addLine("authd domain set %s --return-path-domain=%s --tracking-domain=%s",
+			d.ID, quoteShell(d.ReturnPathDomain().Host()), quoteShell(d.TrackingDomain().Host()))
+	}
+	if d.DMARC != was.DMARC {
+		s.addLine("%s", policyCommand(d))
+	}
+}
+
+func policyCommand(d *state.Domain) string {
+	return fmt.Sprintf("authd domain set %s --dmarc-policy=%s # %s", d.ID, quoteShell(d.DMARC), d.Name.Host())
+}
+
 // importDomains adds the newer domains with their IDs, so that their customers' records stay valid.
 func (s *undoneScript) importDomains() {
-	var rows []string
+	var rows, policies []string
 	for d := range s.old.Domains(state.ID{}) {
+		prefix := "# After its import: "
 		switch _, existed := s.backup.Domain(d.ID); {
 		case existed || d.State == state.DomainDeleting:
+			continue
 		case d.Imported:
 			s.addLine("# Import this from its original file, with its ID: %s", importRow(d))
 		case d.IsClaim():
 			s.addLine("# Never verified: %s", importRow(d))
 		default:
-			rows = append(rows, importRow(d))
-			s.purgePredecessor(d)
+			if purges := s.purgePredecessor(d); s.importKeepsRecords(d, purges) {
+				rows = append(rows, importRow(d))
+				prefix = ""
+			} else {
+				s.addLine("# Postponed: %s", importRow(d))
+				s.hasPostponed = true
+			}
+		}
+		if d.DMARC != "" {
+			policies = append(policies, prefix+policyCommand(d))
 		}
 	}
-	if len(rows) == 0 {
-		return
+	if len(rows) > 0 {
+		rows = slices.Concat([]string{"authd domain import - <<'END'", importColumns}, rows, []string{"END"})
+	} else if s.hasPostponed {
+		s.addLine("# The columns are: %s", importColumns)
 	}
-	// A row whose pool is newer than the backup must not hold up the others.
-	s.addLine("authd domain import --skip-invalid - <<'END'")
-	s.addLine(importColumns)
-	for _, row := range rows {
-		s.addLine("%s", row)
+	for _, line := range append(rows, policies...) {
+		s.addLine("%s", line)
 	}
-	s.addLine("END")
 }
 
-// purgePredecessor repeats the purge that made room for d. Other purges become mere deletions, which
-// the operator can still undo.
-func (s *undoneScript) purgePredecessor(d *state.Domain) {
+// importKeepsRecords reports whether the backup, after purges, would give d the same records. Wrong
+// ones could not be corrected, because a domain's records never change and its ID is never reused.
+func (s *undoneScript) importKeepsRecords(d *state.Domain, purges []state.Entry) bool {
+	add := state.AddDomain{ID: d.ID, Name: d.Name, Mode: d.Mode, Tenant: d.Tenant, Pool: d.Pool, DMARC: d.DMARC}
+	if d.Mode == zone.ModeCNAME {
+		add.CustomerNames = state.CustomerNames{Bounce: d.CustomerNames.Bounce, Tracking: d.CustomerNames.Tracking}
+	}
+	after, _, _ := s.backup.Apply(s.backup.Index()+1, append(purges,
+		state.Entry{Command: accounts.AddTenant{ID: d.Tenant, Name: d.Tenant}}, // rejected if it exists
+		state.Entry{Command: accounts.PatchTenant{ID: d.Tenant, Suspended: new(false)}},
+		state.Entry{Command: add}))
+	added, ok := after.Domain(d.ID)
+	return ok && slices.Equal(added.CustomerRecords(), d.CustomerRecords())
+}
+
+// purgePredecessor repeats and returns the purge that made room for d. Other purges become mere
+// deletions, which the operator can still undo.
+func (s *undoneScript) purgePredecessor(d *state.Domain) (purges []state.Entry) {
 	for _, was := range s.backup.TenantDomainsNamed(d.Tenant, d.Name) {
 		if _, exists := s.old.Domain(was.ID); !exists && was.Mode == d.Mode {
 			s.addLine("authd domain purge --reason 'replaced by %s' %s # %s", d.ID, was.ID, was.Name.Host())
+			purge := state.DeleteDomain{ID: was.ID, Immediate: true}
+			purges = append(purges, state.Entry{Command: purge, Reason: "replaced"})
 		}
 	}
+	return purges
 }
 
 const importColumns = "tenant,domain,id,pool,mode,return_path_domain,tracking_domain,from_domains,allow_apex_delegation"

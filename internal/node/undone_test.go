@@ -6,7 +6,10 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -17,6 +20,7 @@ import (
 	"authd/internal/cli"
 	"authd/internal/node"
 	"authd/internal/testenv"
+	"authd/keys/keystest"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/health"
@@ -26,7 +30,8 @@ import (
 const hostileText = "it's \"$(echo a >&2)\" `echo b >&2`; \\"
 
 // After a random history, a restore and the script, clients must see what they saw before the
-// restore, and no stolen key may be left. A real shell reads the script.
+// restore, no stolen key may be left, and no other imported key may count as stolen. Only a domain
+// that is newer than a change of the platform may be postponed. A real shell reads the script.
 func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 	seeds := uint64(2)
 	if testenv.Integration {
@@ -45,24 +50,37 @@ func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 			h.AddFallbackAddress("default", "send.notify.example")
 			h.SetDNSVerification(true)
 			h.ObserveAllRecords("send.notify.example", "platform")
-			h.makeChanges()
+			h.makeChanges(30)
+			h.importSharedKey()
 			backup := h.State()
 			tokens := h.tokens // newer ones are lost
-			h.makeChanges()
+			h.makeChanges(20)
+			older := len(h.domains)
+			h.changePlatform(seed)
+			h.makeChanges(20)
 			want := h.observe(tokens)
+			spared := h.listSafeImportedKeys()
 
 			script := node.ListUndone(backup, h.State())
 			t.Log(script)
 			h.Rebuild(t, backup)
 			h.run(script)
-			for i, got := range h.observe(tokens) {
-				if got != want[i] {
-					t.Errorf("after the script, %s\nwant %s", got, want[i])
+			for subject, got := range h.observe(tokens) {
+				mayWait := slices.ContainsFunc(h.domains[older:], func(d api.Domain) bool { return d.ID == subject })
+				isAnnounced := regexp.MustCompile(`# Postponed: .*` + subject + `(?s:.*)echo 'WARNING`).MatchString(script)
+				isPostponed := mayWait && isAnnounced && h.Do("GET", "/v1/domains/"+subject, "").Code == http.StatusNotFound
+				if got != want[subject] && !isPostponed {
+					t.Errorf("after the script, %s %s\nwant %s", subject, got, want[subject])
+				}
+			}
+			for _, key := range spared {
+				if !slices.Contains(h.listSafeImportedKeys(), key) {
+					t.Errorf("the script condemned the imported key %s", key)
 				}
 			}
 			for d := range h.State().Domains(state.ID{}) {
 				for _, key := range h.GetDetails(d.ID.String()).Keys {
-					if slices.Contains(h.stolen, key.PublicKey) && !key.Leaked {
+					if slices.Contains(h.stolen, d.ID.String()+key.PublicKey) && !key.Leaked {
 						t.Errorf("the stolen key %s of %s counts as safe", key.Selector, d.ID)
 					}
 				}
@@ -79,13 +97,13 @@ type history struct {
 	tokens  []string // secrets
 	domains []api.Domain
 	entered map[string]api.Domain // by name, the domain whose records the customer has copied
-	stolen  []string              // public keys
+	stolen  []string              // a domain's ID, followed by a public key
 }
 
 func pick[T any](h *history, list ...T) T { return list[h.rand.IntN(len(list))] }
 
-func (h *history) makeChanges() {
-	for range 30 {
+func (h *history) makeChanges(n int) {
+	for range n {
 		h.AdvanceTime(time.Minute)
 		h.changeAccount(pick(h, h.tenants...))
 		if len(h.domains) > 0 {
@@ -93,6 +111,44 @@ func (h *history) makeChanges() {
 		}
 		h.RunKeyJobs()
 	}
+}
+
+// changePlatform changes the records that new domains get.
+func (h *history) changePlatform(seed uint64) {
+	changes := [][2]string{
+		{"/v1/zones/q-dns.test", `{"contact":"dns@p-dns.test"}`},
+		{"/v1/settings", `{"brand_label":"other"}`},
+		{"/v1/nameservers/ns3", `{"addresses":["192.0.2.3"]}`},
+		{"/v1/pools/default", `{"algorithms":["rsa","ed25519"]}`},
+	}
+	change := changes[seed%uint64(len(changes))]
+	h.MustDo(http.StatusOK, "PATCH", change[0], change[1])
+}
+
+// importSharedKey adds two tenants' domains that sign with the same key.
+func (h *history) importSharedKey() {
+	for _, tenant := range []string{"acme", "globex"} {
+		d := h.MustImport(api.ImportItem{
+			Tenant:       tenant,
+			Domain:       "send." + tenant + ".example",
+			Mode:         api.ModeDelegated,
+			ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
+		})
+		h.domains = append(h.domains, d)
+		h.enterRecords(d)
+	}
+	h.RunKeyJobs()
+}
+
+func (h *history) listSafeImportedKeys() (list []string) {
+	for d := range h.State().Domains(state.ID{}) {
+		for s := range d.Slots() {
+			if s.Key.Imported && !s.Leaked {
+				list = append(list, s.Selector+" of "+d.ID.String())
+			}
+		}
+	}
+	return list
 }
 
 func (h *history) changeAccount(tenant string) {
@@ -144,7 +200,7 @@ func (h *history) enterRecords(d api.Domain) {
 	}
 }
 
-// currentRecords returns the records that d asks for, or nil if it is deleted.
+// currentRecords returns the records that d asks for and its DMARC policy, or nil if it is deleted.
 func (h *history) currentRecords(d api.Domain) (records []string) {
 	resp := h.Do("GET", "/v1/domains/"+d.ID, "")
 	if resp.Code != http.StatusOK || h.StoredDomain(d.ID).State == state.DomainDeleting {
@@ -153,7 +209,7 @@ func (h *history) currentRecords(d api.Domain) (records []string) {
 	for _, r := range servertest.Decode[api.Domain](h, resp).Records {
 		records = append(records, r.Name+" "+r.Value)
 	}
-	return records
+	return append(records, h.StoredDomain(d.ID).DMARC)
 }
 
 func (h *history) changeDomain(d api.Domain) {
@@ -161,27 +217,47 @@ func (h *history) changeDomain(d api.Domain) {
 	if h.Do("GET", path, "").Code != http.StatusOK {
 		return
 	}
-	switch h.rand.IntN(10) {
+	switch h.rand.IntN(12) {
 	case 0, 1:
 		h.Do("DELETE", path, "")
 	case 2, 3:
 		h.Do("POST", path+"/restore", "")
 	case 4:
-		h.runCommand("", "domain", "purge", d.ID, "--reason", "test")
+		h.runCommand("", "domain", "purge", d.ID, "--reason", "test", "--yes")
 		h.addDomain(d.Tenant, d.Name, d.Mode)
 	case 5:
 		for _, key := range h.GetDetails(d.ID).Keys {
-			h.stolen = append(h.stolen, key.PublicKey)
+			h.stolen = append(h.stolen, d.ID+key.PublicKey)
 		}
 		scope := pick(h, d.ID, d.ID, d.ID, "--tenant="+d.Tenant, "--pool=default", "--all")
-		h.runCommand("", "rotation", "start-emergency", scope, "--all-keys", "--reason", hostileText)
+		h.runCommand("", "rotation", "start-emergency", scope, "--all-keys", "--reason", hostileText, "--yes")
 	case 6:
 		h.enterRecords(d)
+	case 7, 8:
+		h.Do("PATCH", path, fmt.Sprintf(`{"dmarc_policy":%q}`, pick(h, "", "v=DMARC1; p=none", "v=DMARC1; p=reject")))
+	case 9, 10:
+		field := pick(h, "return_path_domain", "tracking_domain")
+		resp := h.Do("PATCH", path+"/hosts", fmt.Sprintf(`{%q:"h%d.%s"}`, field, h.rand.IntN(100), d.Name))
+		if resp.Code == http.StatusOK {
+			h.enterRecords(servertest.Decode[api.Domain](h, resp))
+		}
+	case 11:
+		h.Do("POST", path+"/rotate", "") // so that a generated key may succeed an imported one
+		h.AdvanceTime(2 * time.Hour)
+		h.RunKeyJobs()
+		for _, key := range h.GetDetails(d.ID).Keys {
+			if s, _ := h.StoredDomain(d.ID).SlotBySelector(key.Selector); s.FirstSigned != 0 && !s.Key.Imported {
+				h.stolen = append(h.stolen, d.ID+key.PublicKey)
+			}
+		}
+		id, _ := h.NewID()
+		h.MustApply(state.StartRotation{ID: id, RotationSpec: state.EmergencyForTheft(d.Tenant)})
 	}
 }
 
-// observe lets DNS checks and key jobs settle, and returns what clients then see.
-func (h *history) observe(tokens []string) (facts []string) {
+// observe lets DNS checks and key jobs settle, and returns what clients then see, by subject.
+func (h *history) observe(tokens []string) map[string]string {
+	facts := map[string]string{}
 	names := slices.Sorted(maps.Keys(h.entered))
 	for range 4 {
 		for _, name := range names {
@@ -191,16 +267,16 @@ func (h *history) observe(tokens []string) (facts []string) {
 		h.RunKeyJobs()
 	}
 	for i, secret := range tokens {
-		facts = append(facts, fmt.Sprintf("token %d gets %d", i, h.useToken(secret).Code))
+		facts[fmt.Sprint("token ", i)] = fmt.Sprint("gets ", h.useToken(secret).Code)
 	}
 	for _, tenant := range h.tenants {
 		action := h.GetSender("admin", tenant, "other.example").Action
-		facts = append(facts, fmt.Sprintf("%s may use the fallback: %t", tenant, action == api.ActionFallback))
+		facts[tenant] = fmt.Sprint("may use the fallback: ", action == api.ActionFallback)
 	}
 	for _, name := range names {
 		d := h.entered[name]
 		sends := h.GetSender("admin", d.Tenant, name).Action == api.ActionSend
-		facts = append(facts, fmt.Sprintf("%s sends from %s: %t, with %q", d.Tenant, name, sends, h.currentRecords(d)))
+		facts[d.ID] = fmt.Sprintf("of %s sends from %s: %t, with %q", d.Tenant, name, sends, h.currentRecords(d))
 	}
 	return facts
 }
@@ -209,7 +285,8 @@ func (h *history) observe(tokens []string) (facts []string) {
 func (h *history) run(script string) {
 	h.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
 	for _, words := range parseScript(h.T, script) {
-		stdin, args := words[0], words[1:]
+		stdin, args := words[0], words[2:]
+		h.Setenv("AUTHD_YES", words[1])
 		for _, d := range h.entered {
 			if slices.Contains(args, d.ID) {
 				h.SetCustomerRecords(d, "")
@@ -224,7 +301,6 @@ func (h *history) runCommand(stdin string, args ...string) {
 	defer server.Close()
 	h.Setenv("AUTHD_ADDR", server.URL)
 	h.Setenv("AUTHD_TOKEN", h.Tokens["admin"])
-	h.Setenv("AUTHD_YES", "true")
 	var out strings.Builder
 	status := cli.Run(h.Context(), args, strings.NewReader(stdin), &out, &out)
 	isNotReady := args[1] == "verify" && status == cli.ExitFailure // it has no key yet
@@ -233,11 +309,23 @@ func (h *history) runCommand(stdin string, args ...string) {
 	}
 }
 
-// parseScript returns the standard input and the arguments of each call that a shell makes to authd.
+// shellWith returns a command that runs script, with the given shell code in place of authd.
+func shellWith(t *testing.T, authd, script string) *exec.Cmd {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "authd"), []byte("#!/bin/sh\n"+authd), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", script)
+	cmd.Env = []string{"PATH=" + dir + ":" + os.Getenv("PATH")}
+	return cmd
+}
+
+// parseScript returns the standard input, AUTHD_YES and the arguments of each call that a shell
+// makes to authd.
 func parseScript(t *testing.T, script string) (calls [][]string) {
-	const recorder = `authd() { cat; printf '\0%s' "$@"; printf '\1'; }` + "\n"
+	const recorder = `exec >&3; cat; printf '\0%s' "${AUTHD_YES-false}" "$@"; printf '\1'`
 	var stderr strings.Builder
-	cmd := exec.CommandContext(t.Context(), "sh", "-c", recorder+script)
+	cmd := shellWith(t, recorder, "exec 3>&1 >/dev/null\n"+script)
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil || stderr.Len() > 0 {
@@ -247,6 +335,14 @@ func parseScript(t *testing.T, script string) (calls [][]string) {
 		calls = append(calls, strings.Split(call, "\x00"))
 	}
 	return calls
+}
+
+func TestScriptContinuesAfterFailureAndReportsIt(t *testing.T) {
+	script := node.ListUndone(state.Empty(), servertest.New(t).State())
+	out, err := shellWith(t, `case "$*" in *acme) exit 1;; esac; echo "did $*"`, script).CombinedOutput()
+	if want := `^did .*globex\n.*FAILED.*\n.*acme\n$`; err == nil || !regexp.MustCompile(want).Match(out) {
+		t.Errorf("sh = %v, %q, want a failure and %s", err, out, want)
+	}
 }
 
 // The node's user can write text into the data that no command would accept.
