@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io"
 	"os"
+	"path/filepath"
 	"regexp"
 	"runtime"
 	"strings"
@@ -171,8 +172,15 @@ func TestRestoreReplacesNode(t *testing.T) {
 		// Unreadable data yields no script, but does not prevent the restore.
 		for _, version := range []string{"4", "3"} {
 			check(disk.WriteCheckedFile("data/storage-version", "storage version "+version+"\n"))
+			earlier, _ := filepath.Glob("undone-*.sh")
 			code, out := restore("backup.snapshot --yes")
-			_, err := os.Stat(regexp.MustCompile(`undone-\S+\.sh`).FindString(out))
+			for _, name := range earlier {
+				if !strings.Contains(out, name) {
+					t.Errorf("restoring over version %s does not name the earlier %s:\n%s", version, name, out)
+				}
+			}
+			_, announcement, _ := strings.Cut(out, "The script")
+			_, err := os.Stat(regexp.MustCompile(`undone-\S+\.sh`).FindString(announcement))
 			if hasScript := err == nil; code != ExitOK || hasScript != (version == "4") {
 				t.Errorf("restoring over version %s = %d, and a script: %t\n%s", version, code, hasScript, out)
 			}

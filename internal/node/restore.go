@@ -63,8 +63,13 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 		err = env.Confirm("this machine's data would be set aside, and a new cluster would start from the backup.",
 			"yes")
 	}
+	dir := filepath.Dir(flags.RecoveryFile)
+	if earlier, _ := filepath.Glob(filepath.Join(dir, "undone-*.sh")); err == nil && len(earlier) > 0 {
+		fmt.Fprintf(env.Stderr, "Earlier restores left %q. No new script includes their commands, unless you "+
+			"have run them. Read them first.\n", earlier)
+	}
 	if err == nil && script != "" {
-		path := filepath.Join(filepath.Dir(flags.RecoveryFile), "undone-"+r.NodeID+".sh")
+		path := filepath.Join(dir, "undone-"+r.NodeID+".sh")
 		if err := in.saveScript(path, script); err != nil {
 			fmt.Fprintf(cmdenv.Unwrapped(env.Stderr), "Copy this script, which could not be saved: %v\n%s", err, script)
 		} else {
@@ -146,11 +151,14 @@ func (in *Installer) readOldData(env *cmdenv.Env, backup state.State) (old state
 
 // continuesBackup reports whether old, a later state of the same cluster, has all of the backup's
 // changes. After the restore of an earlier backup it does not, and the tokens that it lacks would
-// look revoked. If its audit log no longer reaches back to the backup, it is assumed to have them.
+// look revoked. If its audit log no longer reaches back to the backup, it is assumed to have them
+// unless a restore or a recovery lies between the two.
 func continuesBackup(old, backup state.State) bool {
 	seq, want := backup.AuditLog().Head()
 	hash, ok := old.AuditLog().HashAt(seq)
-	return ok && hash == want || old.AuditLog().LastEvicted() > seq
+	rewoundAt, _, _ := strings.Cut(backup.Version(), "-")
+	wasRewound := !strings.HasPrefix(old.Version(), rewoundAt+"-")
+	return ok && hash == want || !wasRewound && old.AuditLog().LastEvicted() > seq
 }
 
 // keepNameServers returns the commands that give the backup's name servers their addresses in old,

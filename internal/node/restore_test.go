@@ -17,6 +17,7 @@ import (
 	"authd/keys/keystest"
 	"authd/state"
 	"authd/state/accounts"
+	"authd/state/audit"
 )
 
 func TestKeepNameServers(t *testing.T) {
@@ -57,6 +58,22 @@ func TestRestoredClusterDoesNotContinueLaterBackup(t *testing.T) {
 	}
 	if continuesBackup(env.State(), later) {
 		t.Error("continuesBackup(restored, a later backup) = true, want false")
+	}
+
+	restored := env.State()
+	renames := make([]state.Entry, 1000)
+	for i := range renames {
+		renames[i].Command = accounts.PatchTenant{ID: "acme", Name: new(fmt.Sprint(i))}
+	}
+	busy := restored
+	for range audit.MaxEvents/len(renames) + 2 {
+		busy, _, _ = busy.Apply(busy.Index()+1, renames)
+	}
+	if seq, _ := restored.AuditLog().Head(); busy.AuditLog().LastEvicted() <= seq {
+		t.Fatal("the audit log still reaches back to the restore")
+	}
+	if own, other := continuesBackup(busy, restored), continuesBackup(busy, later); !own || other {
+		t.Errorf("after eviction, continuesBackup = %t for its own past and %t for another, want true, false", own, other)
 	}
 }
 
