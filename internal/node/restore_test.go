@@ -73,7 +73,7 @@ func TestRestoredClusterDoesNotContinueLaterBackup(t *testing.T) {
 		t.Fatal("the audit log still reaches back to the restore")
 	}
 	if own, other := continuesBackup(busy, restored), continuesBackup(busy, later); !own || other {
-		t.Errorf("after eviction, continuesBackup = %t for its own past and %t for another, want true, false", own, other)
+		t.Errorf("continuesBackup = %t for its own past and %t for another, want true, false", own, other)
 	}
 }
 

@@ -67,8 +67,8 @@ func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 			h.run(script)
 			for subject, got := range h.observe(tokens) {
 				mayWait := slices.ContainsFunc(h.domains[older:], func(d api.Domain) bool { return d.ID == subject })
-				isAnnounced := regexp.MustCompile(`# Postponed: .*` + subject + `(?s:.*)echo 'WARNING`).MatchString(script)
-				isPostponed := mayWait && isAnnounced && h.Do("GET", "/v1/domains/"+subject, "").Code == http.StatusNotFound
+				isNamed := regexp.MustCompile(`# Postponed: .*` + subject + `(?s:.*)echo 'WARNING`).MatchString(script)
+				isPostponed := mayWait && isNamed && h.Do("GET", "/v1/domains/"+subject, "").Code == http.StatusNotFound
 				if got != want[subject] && !isPostponed {
 					t.Errorf("after the script, %s %s\nwant %s", subject, got, want[subject])
 				}
@@ -127,12 +127,13 @@ func (h *history) changePlatform(seed uint64) {
 
 // importSharedKey adds two tenants' domains that sign with the same key.
 func (h *history) importSharedKey() {
+	key := api.SecretString(keystest.Pair(61).PKCS8())
 	for _, tenant := range []string{"acme", "globex"} {
 		d := h.MustImport(api.ImportItem{
 			Tenant:       tenant,
 			Domain:       "send." + tenant + ".example",
 			Mode:         api.ModeDelegated,
-			ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: api.SecretString(keystest.Pair(61).PKCS8())}},
+			ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: key}},
 		})
 		h.domains = append(h.domains, d)
 		h.enterRecords(d)
