@@ -342,14 +342,16 @@ func TestComposeRestoreWithPodman(t *testing.T) {
 	}
 	c.buildImage("v1.2.0")
 	cluster := c.startComposeCluster("v1.2.0")
-	restore := c.blocks("Restore a backup", 2)
+	restore := c.blocks("Restore a backup", 3)
 	first, second, third := cluster.machines[0], cluster.machines[1], cluster.machines[2]
 	c.Run("cp", c.workstation.path("authd-recovery.key"), first.path("files"))
 	first.run("chown 65532 files/authd-recovery.key; " + composeAuthd + " backup save last.snapshot")
+	first.run(composeAuthd + " tenant add newer")
 	third.run("docker compose stop")
 	printed := map[*bareMachine]string{first: first.run("docker compose stop\n" + restore[0])}
 	first.waitFor(composeAuthd+" status -o json || true", `"serves_dns": true`)
 	second.run("docker compose stop")
+	first.run(restore[2] + "\nsh undone.sh\n" + composeAuthd + " tenant show newer")
 	for _, m := range cluster.machines[1:] {
 		printed[m] = m.run(fillInJoin(restore[1], first.run(composeAuthd+" node add "+m.address)))
 	}
