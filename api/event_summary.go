@@ -196,6 +196,8 @@ func (e Event) headline(say phraser, data EventData) string {
 		return say("%s was canceled", subject)
 	case e.Type == EventRotationStarted:
 		return say("%s started", subject)
+	case e.Type == EventRotationFinished && data.Rotation != nil && data.Rotation.Emergency:
+		return say("%s has no more keys to replace", subject) // the stolen ones may still be in DNS
 	case e.Type == EventRotationFinished:
 		return say("%s finished", subject)
 	case c.Before == nil:

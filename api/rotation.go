@@ -53,6 +53,7 @@ type Rotation struct {
 	StartedAt  time.Time  `json:"started_at"`
 	FinishedAt *time.Time `json:"finished_at" doc:"Null while the rotation runs."`
 	Canceled   bool       `json:"canceled"`
+	Revoking   bool       `json:"revoking,omitempty" doc:"Whether an emergency has finished, but name servers or caches may still have the stolen keys. Lists assume that changes reach all name servers."`
 
 	TotalDomains     int `json:"total_domains"`
 	DoneDomains      int `json:"done_domains" doc:"Number of domains that have switched. In an emergency, a good key signs there."`

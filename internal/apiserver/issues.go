@@ -596,7 +596,8 @@ func (l *issueList) addCompromisedKeys() {
 	if !s.Exposed() {
 		return
 	}
-	if isShared {
+	awaitsLeader := l.self.NoLeader && len(s.Domains) > 0
+	if isShared || awaitsLeader {
 		s.Until = 0
 	}
 	var names, owners []string

@@ -11,8 +11,10 @@ import (
 
 	"authd/api"
 	"authd/api/english"
+	"authd/cluster"
 	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/request"
+	"authd/internal/apiserver/signing"
 	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
@@ -278,7 +280,8 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 		}
 		until = max(until, d.LeakCachedUntil)
 	}
-	stale := h.staleServers(ctx, st, scan.now, until)
+	members := h.MemberStatus(ctx)
+	stale := h.staleServers(ctx, st, members, scan.now, until)
 	hasPasted := scan.numPasted > 0
 	hasOthers := scan.numPasted < max(scan.numDomains, total)
 	if hasPasted && !hasOthers || len(stale) > 0 {
@@ -286,6 +289,12 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 	}
 	out := scan.Exposure
 	out.StillSigning = scan.describeStillSigning(r)
+	if names := staleSigners(st, members, r, scan.now); len(names) > 0 {
+		const format = "The emergency has not reached %s (%s). The stolen keys may still sign there, and that " +
+			"mail fails DKIM once they are revoked. For the remedy, run: authd status"
+		count := english.Count(len(names), "mail server")
+		out.StillSigning = append(out.StillSigning, fmt.Sprintf(format, count, strings.Join(names, ", ")))
+	}
 	out.EndsAt = request.UnixTimeOrNil(until)
 	out.Message = DescribeExposureEnd(until, hasPasted)
 	if until != 0 && until <= scan.now {
@@ -489,12 +498,30 @@ func (e *exposureScan) hasLeaked(d *state.Domain, s keys.Slot) bool {
 	return slices.Contains(exposure.Selectors, s.Selector) || slices.Contains(exposure.Pasted, s.Selector)
 }
 
+// staleSigners names the platform's mail servers that stopped following changes before the
+// emergency r had replaced its keys, and whose leases for those may still run.
+func staleSigners(st state.State, members []cluster.MemberStatus, r *state.Rotation, now int64) (names []string) {
+	replacedAt := cmp.Or(r.FinishedAt, now)
+	if now-replacedAt > int64(st.KeyTiming().Lease) {
+		return nil
+	}
+	for _, s := range signing.ListSigners(st, members, now) {
+		isFailing := s.State == api.SignerSilent || s.State == api.SignerBehind
+		if s.Tenant == "" && isFailing && (s.SyncedAt == nil || s.SyncedAt.Unix() <= replacedAt) {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
 // staleServers names the machines that may answer DNS queries without the changes that were made
 // before the Unix time until. It ignores an unreachable node that is marked down.
-func (h *rotationHandler) staleServers(ctx context.Context, st state.State, now, until int64) []string {
+func (h *rotationHandler) staleServers(
+	ctx context.Context, st state.State, members []cluster.MemberStatus, now, until int64,
+) []string {
 	secondaries, _ := h.Leader.ListSecondaryStates(ctx)
 	names := platform.LaggingSecondaries(st, secondaries, now, until)
-	for _, m := range h.MemberStatus(ctx) {
+	for _, m := range members {
 		_, isMarkedDown := st.Nodes().MarkedDown(m.ID)
 		mayAnswer := m.ServingDNS || !isMarkedDown && !m.Joining
 		if mayAnswer && !m.Healthy {

@@ -230,7 +230,7 @@ func (h *rotationHandler) listRotations(ctx context.Context, _ *struct{}) (*stru
 	st := request.FromContext(ctx).State
 	list := api.RotationList{Items: []api.Rotation{}}
 	for _, r := range slices.Backward(st.Rotations()) {
-		list.Items = append(list.Items, viewRotation(st, r))
+		list.Items = append(list.Items, h.viewRotation(st, r))
 	}
 	return request.Reply(list), nil
 }
@@ -276,14 +276,16 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 	if err != nil {
 		return nil, err
 	}
-	out := viewRotation(st, r)
+	out := h.viewRotation(st, r)
 	if r.IsEmergency() {
 		out.Exposure = new(h.viewExposure(ctx, st, r, out.TotalDomains))
+		end := out.Exposure.EndsAt
+		out.Revoking = out.Revoking || r.FinishedAt != 0 && (end == nil || end.After(h.Now()))
 	}
 	return &rotationResponse{out}, nil
 }
 
-func viewRotation(st state.State, r *state.Rotation) api.Rotation {
+func (h *rotationHandler) viewRotation(st state.State, r *state.Rotation) api.Rotation {
 	progress := st.RotationProgress(r)
 	out := api.Rotation{
 		ID:               r.ID.String(),
@@ -299,6 +301,13 @@ func viewRotation(st state.State, r *state.Rotation) api.Rotation {
 		TotalDomains:     progress.Total,
 		DoneDomains:      progress.Total - progress.Waiting - progress.NeedCustomer,
 		PostponedDomains: progress.NeedCustomer,
+	}
+	if r.IsEmergency() && r.FinishedAt != 0 {
+		now := request.ClusterTime(st, h.Now())
+		until := st.RotationExposedUntil(r, now)
+		// Without a quorum, the time passes, but the log stands still and nothing is revoked.
+		isStalled := st.Time() < until && !st.LeaksEndedBy(now)
+		out.Revoking = now < until || isStalled
 	}
 	out.Domains = request.Strings(r.Scope.Domains)
 	if len(out.Domains) == 1 {
