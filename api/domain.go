@@ -70,10 +70,15 @@ type Domain struct {
 	Problems       []DomainProblem `json:"problems" doc:"Everything that is wrong, most severe first."`
 }
 
-// WorstProblem returns the summary of d's first problem, or "" if d has only tips.
+// WorstProblem returns the summary of d's first problem, or "" if d has only tips. If that
+// problem ends by itself, the first one for which a person must act comes before it.
 func (d *Domain) WorstProblem() string {
 	if len(d.Problems) == 0 || d.Problems[0].Severity == SeverityTip {
 		return ""
+	}
+	needsPerson := func(p DomainProblem) bool { return p.Responsible != ResponsibleNone && p.Severity != SeverityTip }
+	if i := slices.IndexFunc(d.Problems, needsPerson); i > 0 {
+		return d.Problems[i].Summary() + " " + d.Problems[0].Summary()
 	}
 	return d.Problems[0].Summary()
 }

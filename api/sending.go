@@ -56,6 +56,8 @@ type MailCheck struct {
 	Sender Sender  `json:"sender"`
 	Domain *Domain `json:"domain"` // the tenant's domain for that name, or nil
 	Issues []Issue `json:"issues"` // the cluster's critical issues; empty if the token may not read them
+
+	Warnings []Issue `json:"warnings,omitempty"` // its other issues that can affect domains
 }
 
 // Problems returns the reason why mail is not sent, if there is one, and then the domain's problems,
@@ -101,5 +103,10 @@ func (c *Client) CheckMail(ctx context.Context, from, tenant string) (MailCheck,
 		return out, err
 	}
 	out.Issues = append(out.Issues, status.IssuesOf(IssueCritical)...)
+	for _, i := range status.IssuesOf(IssueWarning) {
+		if status.AffectsDomains(i) {
+			out.Warnings = append(out.Warnings, i)
+		}
+	}
 	return out, nil
 }

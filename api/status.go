@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"time"
 )
@@ -24,6 +25,24 @@ type Status struct {
 	KEK            KEKStatus      `json:"kek"`
 
 	Signers []Signer `json:"signers" doc:"Mail servers, those with problems first."`
+}
+
+// DelaysKeys reports whether i, one of the issues of s, can make new keys and revocations later
+// than planned.
+func (s *Status) DelaysKeys(i Issue) bool {
+	switch i.Kind {
+	case IssueNoLeader, IssueSecondaryBehind, IssueRotationStalled:
+		return true
+	case IssueNodeDown, IssueNodeDiverged, IssueNodeFenced, IssueNodeNotServing:
+		return !slices.ContainsFunc(s.Nodes, func(m Member) bool { return m.ID == i.Subject && m.MarkedDown != nil })
+	}
+	return false
+}
+
+// AffectsDomains reports whether i, one of the issues of s, can make a domain's mail fail or its
+// keys late, although the domain itself has no problem.
+func (s *Status) AffectsDomains(i Issue) bool {
+	return i.Severity == IssueCritical || i.Kind == IssueDelegationWrong || s.DelaysKeys(i)
 }
 
 // A Member is the status of one node of the cluster.

@@ -77,6 +77,7 @@ func (c *auditListCmd) Run(s *session) error {
 	if warning != "" {
 		fmt.Fprintln(s.Stderr, "authd: warning:", warning)
 	}
+	s.warnIfLeaderless()
 	return err
 }
 

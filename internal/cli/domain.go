@@ -184,6 +184,7 @@ func (c *domainListCmd) Run(s *session) error {
 		return err
 	}
 	slices.SortStableFunc(items, api.Domain.CompareNames)
+	defer s.warnIfLeaderless()
 	return s.printTableOrJSON(items, func(w io.Writer) {
 		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "STATUS", "ID", "PROBLEM")
 		for _, d := range items {
@@ -229,7 +230,11 @@ func (c *domainShowCmd) Run(s *session) error {
 	case c.Records != "":
 		return c.printRecordSnippet(s)
 	}
-	d, err := s.api.GetDomainDetails(s.Ctx, c.Domain)
+	var options []api.RequestOption
+	if !s.outputJSON {
+		options = append(options, api.WithAge())
+	}
+	d, err := s.api.GetDomainDetails(s.Ctx, c.Domain, options...)
 	if api.HasCode(err, api.CodeForbidden) {
 		// An application's token may read only the domain itself.
 		d.Domain, err = s.api.GetDomain(s.Ctx, c.Domain)
@@ -237,11 +242,20 @@ func (c *domainShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
+	status := s.backgroundStatus()
+	defer s.warnOf(status.Issues, status.AffectsDomains)
 	return s.printTableOrJSON(d, func(w io.Writer) {
 		printDomain(w, &d.Domain)
+		if d.DNSKnownAsOf != nil && d.Domain.VerifiedAt != nil && !d.Domain.HasProblem("verification_disabled") {
+			fmt.Fprintf(w, "\nauthd knows the customer's DNS as of %s.\n", formatTime(d.DNSKnownAsOf))
+		}
 		if len(d.Keys) > 0 {
-			fmt.Fprintf(w, "\nKeys, which can sign for From domains at or below %s:\n\n", d.SigningScope)
+			fmt.Fprintf(w, "\nKeys, which sign only for the domain and its listed From domains, up to %s:\n\n",
+				d.SigningScope)
 			printKeys(w, d.Keys)
+			if slices.ContainsFunc(status.Issues, status.DelaysKeys) {
+				fmt.Fprintln(w, "A fault of the cluster can delay the times under UNTIL.")
+			}
 		}
 		printDMARCResults(w, &d)
 	})
@@ -443,14 +457,22 @@ func (c *domainRotateCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
+	status := new(api.Status)
+	if !r.Rotated {
+		status = s.backgroundStatus()
+	}
+	defer s.warnOf(status.Issues, status.DelaysKeys)
 	return s.printTableOrJSON(r, func(w io.Writer) {
-		switch {
+		// The planned time assumes that all name servers work.
+		switch at := formatTime(r.NextRotationAt); {
 		case r.Rotated:
 			fmt.Fprintf(w, "%s rotated\n", r.Name)
-		case r.NextRotationAt != nil:
-			fmt.Fprintf(w, "%s will rotate at %s: %s\n", r.Name, formatTime(r.NextRotationAt), r.WaitReason)
-		default:
+		case at == "" || slices.ContainsFunc(status.Issues, status.DelaysKeys):
 			fmt.Fprintf(w, "%s will rotate later: %s\n", r.Name, r.WaitReason)
+		case len(status.Nodes) == 0:
+			fmt.Fprintf(w, "%s will rotate no earlier than %s: %s\n", r.Name, at, r.WaitReason)
+		default:
+			fmt.Fprintf(w, "%s will rotate at %s: %s\n", r.Name, at, r.WaitReason)
 		}
 		fmt.Fprintln(w)
 		writeRow(w, "SELECTOR", "ALGORITHM", "BITS", "STAGE", "SINCE")

@@ -39,7 +39,7 @@ type mailCheckCmd struct {
 
 func (mailCheckCmd) Help() string {
 	return `Checks the customer's DNS now. Then prints the answer that your application gets for the address, the
-problems of its domain and its pool, and the cluster's critical issues. If the check is not possible, the
+problems of its domain and its pool, and the cluster's related issues. If the check is not possible, the
 command says so, and how old its knowledge is. The exit status is 0 if mail can be sent from the address.
 
     authd mail check orders@customer.example
@@ -224,8 +224,8 @@ func printMailReport(w io.Writer, from string, c *mailReport, messageErr error) 
 		fmt.Fprintf(w, "%s: %s\n", d.Name, d.Status)
 	}
 	printProblems(w, c.Problems())
-	for _, issue := range c.Issues {
-		fmt.Fprintf(w, "\ncritical: %s\n  %s\n", issue.Message, issue.Remedy)
+	for _, issue := range slices.Concat(c.Issues, c.Warnings) {
+		fmt.Fprintf(w, "\n%s: %s\n  %s\n", issue.Severity, issue.Message, issue.Remedy)
 	}
 	for _, text := range c.PoolWarnings {
 		fmt.Fprintf(w, "\nwarning: pool %s: %s\n", c.Domain.Pool, text)

@@ -356,7 +356,7 @@ func TestCommandsPresentProblems(t *testing.T) {
 	remedy := "domain set " + d.ID + " --from-domains shop.example,news.shop.example"
 	expect(ExitFailure, "mail check a@news.shop.example", remedy)
 	expect(ExitOK, remedy, "No action needed before", "To check now, run: authd domain verify "+d.ID)
-	expect(ExitOK, "domain show "+d.ID, "From domains at or below shop.example")
+	expect(ExitOK, "domain show "+d.ID, "listed From domains, up to shop.example")
 	expect(ExitOK, "audit list", "The From domains changed")
 	expect(ExitOK, "domain list --status waiting", d.ID)
 	expect(ExitOK, "domain verify "+d.ID)

@@ -1,8 +1,10 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -278,7 +280,8 @@ type nameServerListCmd struct{}
 
 func (nameServerListCmd) Help() string {
 	return `Lists the nodes' public names, followed by the secondaries. A new secondary is added to the NS
-records, and its state becomes serving, once it serves all platform zones.
+records, and its state becomes serving, once it serves all platform zones. The state configured means
+that no node is known to have the address, which is normal behind NAT.
 
     authd nameserver list
 `
@@ -289,15 +292,51 @@ func (c *nameServerListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	return s.printTableOrJSON(servers, func(w io.Writer) { printNameServers(w, servers...) })
+	status := s.backgroundStatus()
+	defer s.warnOf(status.Issues, concernsNameServers)
+	return s.printTableOrJSON(servers, func(w io.Writer) { printNameServers(w, status.Nodes, servers...) })
 }
 
-func printNameServers(w io.Writer, items ...api.NameServer) {
+func concernsNameServers(i api.Issue) bool {
+	return i.Kind == api.IssueDelegationWrong || i.Kind == api.IssueNoLeader
+}
+
+// nodesAt returns the nodes whose peer address is one of server's. Behind NAT or anycast, or with a
+// private network between the nodes, it finds none.
+func nodesAt(server api.NameServer, nodes []api.Member) []api.Member {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n api.Member) bool {
+		peer, err := netip.ParseAddrPort(n.PeerAddress)
+		return err != nil || !slices.Contains(server.Addresses, peer.Addr().String())
+	})
+}
+
+// describeOwnServer returns the state of one of ns1 to ns99, according to the nodes at its addresses.
+// The API's state says only that it is configured.
+func describeOwnServer(server api.NameServer, nodes []api.Member) string {
+	nodes = nodesAt(server, nodes)
+	if len(nodes) == 0 {
+		return "configured"
+	}
+	var faults []string
+	for _, n := range nodes {
+		switch {
+		case n.MarkedDown != nil:
+			faults = append(faults, n.ID+" is marked down")
+		case !n.Healthy && n.AppliedIndex == 0:
+			faults = append(faults, n.ID+" is unreachable")
+		case !n.ServesDNS:
+			faults = append(faults, n.ID+" answers no queries")
+		}
+	}
+	return cmp.Or(strings.Join(faults, ", "), "serving")
+}
+
+func printNameServers(w io.Writer, nodes []api.Member, items ...api.NameServer) {
 	writeRow(w, "NAME", "ADDRESSES", "STATE", "ZONE", "SERIAL", "OUT OF DATE", "LAST RESPONSE")
 	for _, s := range items {
 		addresses := strings.Join(s.Addresses, " ")
 		if !s.IsSecondary {
-			writeRow(w, s.Name, addresses, s.State, "", "", "", "")
+			writeRow(w, s.Name, addresses, describeOwnServer(s, nodes), "", "", "", "")
 		} else if len(s.Zones) == 0 {
 			writeRow(w, s.Name, addresses, s.State, "", "", "unknown", "")
 		}
@@ -309,6 +348,8 @@ func printNameServers(w io.Writer, items ...api.NameServer) {
 			state := s.State
 			if z.AwaitsFirstTransfer {
 				state = api.SecondaryPending
+			} else if state == api.SecondaryServing && z.Problem != "" {
+				state = "unconfirmed" // the problem follows below the table
 			}
 			writeRow(w, s.Name, addresses, state, z.Zone, z.Serial, lag, formatTime(z.LastResponseAt))
 		}
@@ -366,10 +407,12 @@ func (c *nameServerShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
+	status := s.backgroundStatus()
+	defer s.warnOf(status.Issues, concernsNameServers)
 	return s.printTableOrJSON(server, func(w io.Writer) {
-		printNameServers(w, server)
+		printNameServers(w, status.Nodes, server)
 		if !server.IsSecondary {
-			fmt.Fprintf(w, "\nThe nodes serve it as %s\n", strings.Join(server.Hostnames, " and "))
+			fmt.Fprintf(w, "\nHost names: %s\n", strings.Join(server.Hostnames, " "))
 			return
 		}
 		switch server.State {

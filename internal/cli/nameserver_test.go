@@ -39,3 +39,22 @@ func TestNameServerAddAndSetReportTheirAction(t *testing.T) {
 		}
 	}
 }
+
+func TestNameServerIsServingOnlyIfKnown(t *testing.T) {
+	nodes := []api.Member{
+		{ID: "node-1", PeerAddress: "[2001:db8::1]:7301", Healthy: true, ServesDNS: true},
+		{ID: "node-2", PeerAddress: "192.0.2.2:7301", Healthy: true},
+	}
+	silent := []api.SecondaryZone{{Zone: "p-dns.test", Problem: "no response"}}
+	for want, server := range map[string]api.NameServer{
+		"serving":                   {Addresses: []string{"192.0.2.1", "2001:db8::1"}},
+		"node-2 answers no queries": {Addresses: []string{"192.0.2.2", "2001:db8::1"}},
+		"configured":                {Addresses: []string{"203.0.113.1"}},
+		"unconfirmed":               {IsSecondary: true, Zones: silent},
+	} {
+		server.State = api.SecondaryServing
+		var out strings.Builder
+		printNameServers(&out, nodes, server)
+		wantOutput(t, out.String(), "\t"+want+"\t")
+	}
+}

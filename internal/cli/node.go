@@ -3,6 +3,8 @@ package cli
 import (
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"authd/api"
@@ -53,6 +55,9 @@ runs an agent too, that agent keeps receiving keys until you revoke its token.
 }
 
 func (c *nodeDeleteCmd) Run(s *session) error {
+	if err := s.warnIfNameServer(c.ID); err != nil {
+		return err
+	}
 	if err := s.confirm(c.ID + " would leave the cluster for good, and stop serving DNS."); err != nil {
 		return err
 	}
@@ -65,6 +70,28 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 		"If its machine ran an agent, that token still reads keys. "+
 		"Find it with \"authd token list\", and run: authd token revoke ID",
 		c.ID, node.AgentConfigPath)
+}
+
+// warnIfNameServer prints a warning for each name server that points to the node id, or may do so.
+func (s *session) warnIfNameServer(id string) error {
+	status, err := s.api.GetStatus(s.Ctx)
+	isNode := func(n api.Member) bool { return n.ID == id }
+	if err != nil || !slices.ContainsFunc(status.Nodes, isNode) {
+		return err
+	}
+	servers, err := s.ownNameServers()
+	for _, server := range servers {
+		verb := "points"
+		if nodes := nodesAt(server, status.Nodes); len(nodes) == 0 {
+			verb = "may point"
+		} else if !slices.ContainsFunc(nodes, isNode) {
+			continue
+		}
+		fmt.Fprintf(s.Stderr, "warning: name server %s (%s) %s to %s. While nothing answers there, lookups of "+
+			"customers' keys are slow or fail.\n  To move it, run: authd nameserver set %[1]s ADDRESS\n",
+			server.Name, strings.Join(server.Addresses, " "), verb, id)
+	}
+	return err
 }
 
 type nodeAddCmd struct {
@@ -161,7 +188,8 @@ func (c *nodeSetCmd) Run(s *session) (err error) {
 	default:
 		err = s.api.SetNodeDown(s.Ctx, c.ID, *c.Down, api.WithReason(c.Reason))
 		result = c.ID + " marked up. Changes wait for it again."
-		if *c.Down {
+		if *c.Down && err == nil {
+			_ = s.warnIfNameServer(c.ID) // the change is made, so the command must not fail
 			result = c.ID + " marked down. Changes no longer wait for it."
 		}
 	}

@@ -50,7 +50,7 @@ func (a selectionArgs) selection() (api.Selection, error) {
 
 // followFlag is shared by the commands that print a rotation.
 type followFlag struct {
-	Follow bool `short:"f" help:"Show a progress bar until the rotation has finished."`
+	Follow bool `short:"f" help:"Show a progress bar until all domains have switched."`
 }
 
 type rotationStartCmd struct {
@@ -138,6 +138,7 @@ func (c *rotationListCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
+	defer s.warnIfLeaderless()
 	return s.printTableOrJSON(items, func(w io.Writer) {
 		writeRow(w, "ID", "STATE", "EMERGENCY", "SELECTION", "SWITCHED", "STARTED", "REASON")
 		for _, r := range items {
@@ -154,7 +155,11 @@ type rotationShowCmd struct {
 }
 
 func (rotationShowCmd) Help() string {
-	return "    authd rotation show k4vq2m5zr3w7ndax6ehtbc2yfi --follow\n"
+	return `An emergency is running until its domains have switched, and then revoking until the stolen keys
+have left DNS and caches.
+
+    authd rotation show k4vq2m5zr3w7ndax6ehtbc2yfi --follow
+`
 }
 
 func (c *rotationShowCmd) Run(s *session) error {
@@ -162,6 +167,7 @@ func (c *rotationShowCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
+	defer s.warnIfLeaderless()
 	return c.show(s, r)
 }
 
@@ -223,6 +229,8 @@ func rotationState(r *api.Rotation) string {
 	switch {
 	case r.Canceled:
 		return "canceled"
+	case r.Revoking:
+		return "revoking"
 	case r.FinishedAt != nil:
 		return "finished"
 	}

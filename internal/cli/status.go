@@ -40,6 +40,36 @@ func (c *statusCmd) Run(s *session) error {
 	return nil
 }
 
+// backgroundStatus returns the cluster's status for a command that reports on something else. It is
+// empty if the output is JSON, or if the request fails, as it does with an application's token.
+func (s *session) backgroundStatus() *api.Status {
+	if !s.outputJSON {
+		if status, err := s.api.GetStatus(s.Ctx); err == nil {
+			return &status
+		}
+	}
+	return new(api.Status)
+}
+
+// warnOf prints a warning for each of the issues that matters to the command's output.
+func (s *session) warnOf(issues []api.Issue, matters func(api.Issue) bool) {
+	for _, i := range issues {
+		if matters(i) {
+			fmt.Fprintf(s.Stderr, "\nwarning: %s\n  For the remedy, run: authd status\n", i.Message)
+		}
+	}
+}
+
+// warnIfLeaderless prints a warning if the node has no leader, and so may lack changes.
+func (s *session) warnIfLeaderless() {
+	if s.outputJSON {
+		return
+	}
+	if h, err := s.api.GetHealth(s.Ctx); err == nil && h.Node != "" && h.LeaderID == "" {
+		fmt.Fprintf(s.Stderr, "\nwarning: %s knows no leader, so this may be out of date. Run: authd status\n", h.Node)
+	}
+}
+
 // countIssues counts all that [printStatus] lists, as in "2 warnings, 1 unfinished step".
 func countIssues(s *api.Status) string {
 	var counts []string

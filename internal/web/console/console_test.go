@@ -131,6 +131,7 @@ func TestPagesNameCommands(t *testing.T) {
 		"GET /v1/rotations/e": api.Rotation{Emergency: true, PostponedDomains: 1, Exposure: &api.Exposure{
 			Stopped: []api.StoppedDomain{{Domain: "a.example"}, {Domain: "b.example", ResumesAt: new(time.Now())}},
 		}},
+		"GET /v1/status": api.Status{},
 		"GET /v1/domains/x/details": api.DomainDetails{
 			Domain: api.Domain{ID: "x", Tenant: "acme", FromDomains: []string{"initech.example"}},
 		},

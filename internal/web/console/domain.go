@@ -25,7 +25,8 @@ type domainPage struct {
 	Tenant     api.Tenant
 	History    []eventRow
 	Commands   []command
-	WasChecked bool // the page answers a request for a DNS check
+	Issues     []string // the platform's issues that can affect the domain
+	WasChecked bool     // the page answers a request for a DNS check
 }
 
 type recordRow struct {
@@ -90,7 +91,7 @@ const (
 )
 
 func (req *request) renderDomain(wasChecked bool) error {
-	details, err := req.GetDomainDetails(req.ctx, req.r.PathValue("domain"))
+	details, err := req.GetDomainDetails(req.ctx, req.r.PathValue("domain"), api.WithAge())
 	if err != nil {
 		return err
 	}
@@ -116,6 +117,15 @@ func (req *request) renderDomain(wasChecked bool) error {
 		p.Summary = strings.TrimSpace("A problem stops mail. " + deletionNotice(&d, req.now))
 	} else if !d.CanSendFromAll() {
 		p.Summary = "Mail can be sent, but not from all From domains."
+	}
+	status, err := req.GetStatus(req.ctx)
+	if err != nil {
+		return err
+	}
+	for _, i := range status.Issues {
+		if status.AffectsDomains(i) {
+			p.Issues = append(p.Issues, localizeTimes(req.now, i.Message))
+		}
 	}
 	for _, r := range d.Records {
 		p.Rows = append(p.Rows, recordRow{r, recordBadge(&r)})
@@ -262,6 +272,9 @@ func (c *keyChart) newRow(k api.KeyDetails, canSign bool, now time.Time) keyRow 
 	if k.Until != nil {
 		end = *k.Until
 		row.NextStep = fmt.Sprintf("Will be %s %s", next, formatOnDay(now, end))
+		if end.Before(now) {
+			row.NextStep = fmt.Sprintf("Was due to be %s %s", next, formatOnDay(now, end))
+		}
 	}
 	if k.Stage == api.KeyActive && !canSign {
 		row.NextStep = "Unused until the domain can sign"

@@ -87,6 +87,7 @@ type consoleFrame struct {
 	Sections         []navSection
 	TokenDescription string // the token's owner and permissions
 	SearchQuery      string // text in the search box
+	IsLeaderless     bool   // the node may lack changes
 }
 
 // A navSection is an entry in the console's navigation bar.
@@ -168,6 +169,9 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 			TimeZone:         req.now.Location(),
 			TokenDescription: describeToken(req.token),
 			Sections:         navSections,
+		}
+		if health, err := req.GetHealth(req.ctx); err == nil {
+			req.frame.IsLeaderless = health.Node != "" && health.LeaderID == ""
 		}
 		if err == nil {
 			err = serve(req)

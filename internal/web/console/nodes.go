@@ -58,6 +58,8 @@ func nodeRows(status *api.Status) (rows []nodeRow) {
 		case lag > maxNormalLagEntries:
 			row.DataBadge = badge{"warn", "Lagging"}
 			row.Note = english.Count(int(lag), "change") + " behind"
+		case status.LeaderID == "":
+			row.DataBadge = badge{"", "Unknown"} // the unreachable nodes may have newer data
 		}
 		rows = append(rows, row)
 	}
@@ -120,6 +122,10 @@ func newSecondaryRow(s api.NameServer, issues []api.Issue) secondaryRow {
 	default:
 		row.Badge = badge{"good", "Serving"}
 		row.Message = "Up to date."
+		if len(s.Zones) == 0 {
+			row.Badge = badge{"", "Unknown"}
+			row.Message = "No leader has reported on it."
+		}
 	}
 	for _, issue := range issues {
 		if issue.Kind == api.IssueSecondaryBehind && issue.Subject == s.Name {
@@ -219,6 +225,9 @@ func (z zoneRow) Badge() badge {
 func (z zoneRow) Message() string {
 	if z.Check == nil {
 		return "The parent zone’s name servers could not be queried."
+	}
+	if z.Check.Status == "unknown" {
+		return i18n.ToSentence("the parent zone could not be queried: " + z.Check.Detail)
 	}
 	return i18n.ToSentence(z.Check.Detail)
 }

@@ -86,7 +86,7 @@ func (req *request) serveOverview() error {
 		return err
 	}
 	for _, r := range rotations {
-		if r.FinishedAt == nil {
+		if r.FinishedAt == nil || r.Revoking {
 			p.NumRunning++
 		}
 		if len(p.Rotations) < 5 {

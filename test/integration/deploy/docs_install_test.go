@@ -468,7 +468,7 @@ func (env *freshHostEnv) checkStartIsIdempotent() {
 // that the operator has changed since the first.
 func (env *freshHostEnv) checkResumeKeepsChoices() {
 	env.Helper()
-	const printState = "authd settings show -o json; authd pool list; authd nameserver list | cut -d' ' -f1"
+	const printState = "authd settings show -o json; authd pool list; authd nameserver list 2>/dev/null | cut -d' ' -f1"
 	env.runOnMachine("authd settings set --name Renamed --acme-directory https://ca.acme.example/ --yes")
 	want := env.runOnMachine(printState)
 	env.runOnMachine("authd settings set --setup-base-url '' --yes; touch /var/lib/authd-dns/installing")

@@ -95,7 +95,7 @@ func (f *secondaryLab) waitSecondariesServing() {
 	f.Helper()
 	f.Eventually(testbed.Timeout, "all secondaries serve", func() error {
 		list, err := f.TryCLI(1, "nameserver", "list")
-		// The nodes' own name servers are always serving, but their rows have no zone.
+		// The nodes' own name servers may be serving too, but their rows have no zone.
 		serving := regexp.MustCompile(` serving +\w`).FindAllString(list, -1)
 		if err == nil && len(serving) < len(f.secondaries)*len(transferredZones) {
 			err = errors.New(list)
