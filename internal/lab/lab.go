@@ -26,6 +26,9 @@ const (
 	// clockErrorFileEnv is similar, but simulates a wrong wall clock. The node polls the file.
 	skippedTimeFileEnv = "AUTHD_LAB_CLOCK"
 	clockErrorFileEnv  = "AUTHD_LAB_CLOCK_ERROR"
+	// skipIntervalsEnv, if not empty, makes skipped time count also for the intervals that a node
+	// measures with the monotonic clock, such as that between two checks of a parent zone.
+	skipIntervalsEnv = "AUTHD_LAB_SKIP_INTERVALS"
 	// signingEnv, if not empty, selects RSA keys that can sign, and take little time to generate.
 	signingEnv = "AUTHD_LAB_SIGNING"
 )
@@ -33,7 +36,11 @@ const (
 // NewClock returns the node's clock, which the environment may skew or speed up.
 func NewClock() (func() time.Time, error) {
 	if path := cmp.Or(os.Getenv(skippedTimeFileEnv), os.Getenv(clockErrorFileEnv)); path != "" {
-		return newSkewedClock(path)
+		now, err := newSkewedClock(path)
+		if err != nil || os.Getenv(skipIntervalsEnv) == "" {
+			return now, err
+		}
+		return func() time.Time { return now().Round(0) }, nil // without the monotonic reading
 	}
 	text := os.Getenv(clockSpeedEnv)
 	if text == "" {
