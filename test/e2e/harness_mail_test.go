@@ -37,7 +37,8 @@ type mailFlow struct {
 	numDeferred int
 }
 
-// startMailFlow starts an agent of each binary, and sends mail for an example customer.
+// startMailFlow starts an agent of each binary, and sends mail for an example customer until stop is
+// called.
 func startMailFlow(c *devCluster, binaries ...string) *mailFlow {
 	c.Helper()
 	f := &mailFlow{cluster: c, nameServers: []int{1, 2, 3}}
@@ -67,7 +68,6 @@ func startMailFlow(c *devCluster, binaries ...string) *mailFlow {
 		}
 	})
 	f.stop = func() { cancel(); wg.Wait() }
-	c.Cleanup(f.stop)
 	return f
 }
 

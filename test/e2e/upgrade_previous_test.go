@@ -30,7 +30,9 @@ func TestUpgradeFromPreviousRelease(t *testing.T) {
 	u := &rollingUpgrade{upgradeCluster: startUpgradeCluster(t, nextrelease.BuildPrevious, nextrelease.BuildCurrent)}
 	previous, current := u.oldBinary, u.newBinary
 	u.mail = startMailFlow(u.devCluster, previous, current)
+	defer u.mail.stop() // before the cleanup stops the nodes
 	stopWriter := u.startWriter()
+	defer stopWriter()
 
 	// Go forward as the guide says.
 	u.runGuideBlock(1, "backup save")
