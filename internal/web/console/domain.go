@@ -29,6 +29,11 @@ type domainPage struct {
 	WasChecked bool     // the page answers a request for a DNS check
 }
 
+// HasDNSChecks reports whether the domain's records were found by a real check.
+func (p domainPage) HasDNSChecks() bool {
+	return p.VerifiedAt != nil && !p.HasProblem("verification_disabled")
+}
+
 type recordRow struct {
 	api.Record
 	Badge badge
