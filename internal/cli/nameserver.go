@@ -281,7 +281,8 @@ type nameServerListCmd struct{}
 func (nameServerListCmd) Help() string {
 	return `Lists the nodes' public names, followed by the secondaries. A new secondary is added to the NS
 records, and its state becomes serving, once it serves all platform zones. The state configured means
-that no node is known to have the address, which is normal behind NAT.
+that no node is known to have the address, which is normal behind NAT. A secondary is unconfirmed
+while the leader cannot tell that it is up to date.
 
     authd nameserver list
 `

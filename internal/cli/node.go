@@ -81,15 +81,15 @@ func (s *session) warnIfNameServer(id string) error {
 	}
 	servers, err := s.ownNameServers()
 	for _, server := range servers {
-		verb := "points"
+		verb, advice := "points", "To move it"
 		if nodes := nodesAt(server, status.Nodes); len(nodes) == 0 {
-			verb = "may point"
+			verb, advice = "may point", "If it does"
 		} else if !slices.ContainsFunc(nodes, isNode) {
 			continue
 		}
 		fmt.Fprintf(s.Stderr, "warning: name server %s (%s) %s to %s. While nothing answers there, lookups of "+
-			"customers' keys are slow or fail.\n  To move it, run: authd nameserver set %[1]s ADDRESS\n",
-			server.Name, strings.Join(server.Addresses, " "), verb, id)
+			"customers' keys are slow or fail.\n  %s, run: authd nameserver set %[1]s ADDRESS\n",
+			server.Name, strings.Join(server.Addresses, " "), verb, id, advice)
 	}
 	return err
 }

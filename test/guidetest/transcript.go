@@ -17,8 +17,9 @@ var (
 	transcriptBlocksPattern = regexp.MustCompile("(?s)\n## Try it\n.*?```sh\n(.*?)```.*?```text\n(.*?)```")
 
 	// rotationPattern matches both answers to a rotation: it is done, or it follows by itself. The
-	// table of keys may already have a new next key.
-	rotationPattern = regexp.MustCompile(`send\.acme\.example (?:rotated|will rotate .*)\n\nSELECTOR .*\n(?:k\d-.*\n)+`)
+	// table of keys may already have a new next key. A node that is too busy to respond causes a warning.
+	rotationPattern = regexp.MustCompile(`send\.acme\.example (?:rotated|will rotate .*)\n\nSELECTOR .*\n(?:k\d-.*\n)+` +
+		`(?:\nwarning: node-\d .*\n.*\n)*`)
 )
 
 // transcriptTimeout limits the transcript's commands. It allows for a busy machine.
