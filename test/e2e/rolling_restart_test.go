@@ -216,13 +216,18 @@ func (c *devCluster) startQueryLoad(nodes ...int) *queryLoad {
 	return l
 }
 
+// queryInterval keeps a queryLoad from taking all processors away from other tests.
+const queryInterval = 10 * time.Millisecond
+
 func (l *queryLoad) queryLoop(network, addr string) {
+	tick := time.Tick(queryInterval)
 	for id := uint16(1); !l.stopped.Load(); id++ {
 		if err := querySOA(network, addr, id); err != nil {
 			l.t.Errorf("%s query to %s failed after %d answers: %v", network, addr, l.answered.Load(), err)
 			return
 		}
 		l.answered.Add(1)
+		<-tick
 	}
 }
 

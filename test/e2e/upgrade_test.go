@@ -168,13 +168,16 @@ func (u *upgradeCluster) checkSnapshotsEqual() {
 	})
 }
 
+// writeInterval keeps the state small, because the nodes take a snapshot after every few writes.
+const writeInterval = 100 * time.Millisecond
+
 // startWriter adds tenants in the background until the returned function is called. Each request
 // goes to one node after another until one accepts it. It is then repeated, with the same
 // idempotency key, on the next node, which often runs the other release and must recognize it.
 func (u *upgradeCluster) startWriter() (stopWriter func()) {
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
-	tick := time.NewTicker(scriptPollInterval)
+	tick := time.NewTicker(writeInterval)
 	wg.Go(func() {
 		for {
 			select {
