@@ -86,8 +86,11 @@ func (c *checker) isInCustomersZone(ctx context.Context, ns dnsprobe.Trace, serv
 		// referred out of the customer's zone.
 		return c.isCustomersZone(ctx, ns.Zone) && c.isCustomersZone(ctx, ds.Zone)
 	}
+	answeredNS := func(v dnsprobe.ServerView) bool {
+		return slices.ContainsFunc(ns.Views, func(w dnsprobe.ServerView) bool { return w.Server == v.Server })
+	}
 	// A quick check picks a server for each query, and a referral leads to the servers of a subzone.
-	hasOtherServers := c.serversPerZone == 1 || ds.Zone != ns.Zone && ds.Zone.In(ns.Zone)
+	hasOtherServers := !slices.ContainsFunc(ds.Views, answeredNS)
 	return slices.ContainsFunc(ds.Views, func(v dnsprobe.ServerView) bool {
 		isRelevant := v.Server == server || hasOtherServers
 		exists := v.Outcome == dnsprobe.OutcomeNoData || v.Outcome == dnsprobe.OutcomeRecords
