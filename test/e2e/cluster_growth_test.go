@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"authd/test/integration/testbed"
 )
 
 // A clusterGrowthEnv is a cluster that starts with one node and is extended with "authd join". Node
@@ -101,7 +103,7 @@ func (env *clusterGrowthEnv) mustRunCLI(n int, args ...string) string {
 func (env *clusterGrowthEnv) initCluster() {
 	env.Helper()
 	var err error
-	if env.dnsPort, env.apiPort, err = testPorts.allocate(); err != nil {
+	if env.dnsPort, env.apiPort, err = testbed.AllocatePorts(); err != nil {
 		env.Fatal(err)
 	}
 	args := []string{"init", "--no-start", "--address", loopbackAddr(env.dnsPort + peerPortOffset)}

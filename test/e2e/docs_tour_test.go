@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -146,7 +147,7 @@ func startTourSession(t *testing.T, bin string) *tourSession {
 		t.Fatal(err)
 	}
 	command := regexp.MustCompile(`(?m)^go run \./cmd/authd dev\b`).Find(readme)
-	dns, api, err := testPorts.allocate()
+	dns, api, err := testbed.AllocatePorts()
 	if command == nil || err != nil {
 		t.Fatalf("dev command in README.md = %q, port allocation error = %v; want a command and no error", command, err)
 	}

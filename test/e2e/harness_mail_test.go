@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -167,33 +166,9 @@ func signWithMilter(socket, domain string) (message string, err error) {
 
 // verifyWithDig returns an error unless message verifies with the keys that dig gets from server.
 func verifyWithDig(t *testing.T, message, server string) error {
-	lookup := func(name string) ([]string, error) { return digTXT(server, name) }
+	lookup := func(name string) ([]string, error) { return testbed.DigTXT(server, name) }
 	if _, err := testbed.NewVerifier(t, testbed.Msgauth, lookup).Verify([]byte(message)); err != nil {
 		return fmt.Errorf("with the key from %s: %w", server, err)
 	}
 	return nil
-}
-
-// digTXT returns the text of each TXT record that dig gets for name from server.
-func digTXT(server, name string) ([]string, error) {
-	texts, err := dig(server, "+short", name, "TXT")
-	for i, text := range texts {
-		texts[i] = strings.NewReplacer(`" "`, "", `"`, "").Replace(text)
-	}
-	return texts, err
-}
-
-// dig asks server with the real dig, and returns the records in the answers. It never retries.
-func dig(server string, args ...string) (records []string, err error) {
-	host, port, _ := net.SplitHostPort(server)
-	options := []string{"-r", "@" + host, "-p", port, "+noall", "+answer", "+tries=1",
-		fmt.Sprint("+time=", scriptTimeout.Seconds())}
-	out, err := exec.Command("dig", append(options, args...)...).CombinedOutput()
-	if err != nil {
-		return nil, fmt.Errorf("dig at %s: %w\n%s", server, err, out)
-	}
-	for line := range strings.Lines(string(out)) {
-		records = append(records, strings.Join(strings.Fields(line), " "))
-	}
-	return records, nil
 }

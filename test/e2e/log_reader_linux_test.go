@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"authd/internal/cli"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -48,7 +49,7 @@ func TestBrokenLogReaderStopsNothing(t *testing.T) {
 			o.waitForReply("\nauthd_log_lines_dropped_total "+wantDropped,
 				"--unix-socket", "data/api.sock", "http://localhost/metrics")
 
-			metricsPort, milterPort, err := testPorts.allocate()
+			metricsPort, milterPort, err := testbed.AllocatePorts()
 			if err != nil {
 				t.Fatal(err)
 			}

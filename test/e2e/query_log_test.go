@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -17,14 +18,14 @@ func TestQueryLogNamesCustomerAndKey(t *testing.T) {
 	testnet.RequirePrograms(t, "dig")
 	c := startDevCluster(t)
 	wants := []string{"name=typo._domainkey.send.acme.example type=TXT rcode=NXDOMAIN answers=0\n"}
-	if _, err := dig(c.DNSAddr(1), "TYPO._domainkey.send.acme.example", "TXT"); err != nil {
+	if _, err := testbed.Dig(c.DNSAddr(1), "TYPO._domainkey.send.acme.example", "TXT"); err != nil {
 		t.Fatal(err)
 	}
 	for _, r := range c.GetDomain(1, "globex.example").Records {
 		if r.Purpose != api.PurposeDKIM {
 			continue
 		}
-		texts, err := digTXT(c.DNSAddr(1), r.Value)
+		texts, err := testbed.DigTXT(c.DNSAddr(1), r.Value)
 		if len(texts) != 1 {
 			t.Fatalf("TXT of %s = %q, %v; want one record", r.Value, texts, err)
 		}

@@ -20,6 +20,7 @@ import (
 
 	"authd/api"
 	"authd/cluster/disk"
+	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
@@ -62,7 +63,7 @@ func startSingleNode(t *testing.T, binary, initFlags string, extraConfig ...func
 	t.Helper()
 	node := &singleNode{T: t, binary: binary, dir: t.TempDir()}
 	var err error
-	if node.dnsPort, node.apiPort, err = testPorts.allocate(); err != nil {
+	if node.dnsPort, node.apiPort, err = testbed.AllocatePorts(); err != nil {
 		t.Fatal(err)
 	}
 	config := filepath.Join(node.dir, "authd.toml")
@@ -406,7 +407,7 @@ func (node *singleNode) joinWithOldData() {
 	must(os.Mkdir(filepath.Join(dir, "data"), 0o700))
 	must(os.WriteFile(filepath.Join(dir, "data", "raft.db"), want, 0o600))
 	must(disk.WriteCheckedFile(filepath.Join(dir, "data", "storage-version"), "storage version 3\n"))
-	dnsPort, apiPort, err := testPorts.allocate()
+	dnsPort, apiPort, err := testbed.AllocatePorts()
 	must(err)
 	config := filepath.Join(dir, "authd.toml")
 	must(os.WriteFile(config, loopbackNodeConfig(dnsPort, apiPort, `kek_file = "kek"`), 0o600))

@@ -45,7 +45,7 @@ func startDevClusterIn(t *testing.T, dir string, flags ...string) *devCluster {
 // the example customers unless flags include --empty, and must stop cleanly when the test ends.
 func startDevClusterWithBinary(t *testing.T, binary, dir string, flags ...string) *devCluster {
 	t.Helper()
-	dnsPort, apiPort, err := testPorts.allocate()
+	dnsPort, apiPort, err := testbed.AllocatePorts()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -112,80 +111,13 @@ func runScripts(t *testing.T, files []string) {
 			"exits":    scriptCmdExitCode,
 			"await":    scriptCmdAwait,
 			"capture":  scriptCmdCapture,
-			"ports":    testPorts.scriptCmdAllocatePorts,
+			"ports":    scriptCmdAllocatePorts,
 			"mode":     scriptCmdFileMode,
 			"rsakey":   scriptCmdWriteRSAKey,
 			"signal":   scriptCmdSignal,
 			"receiver": scriptCmdWebhookReceiver,
 		},
 	})
-}
-
-// A portPool allocates ports to the clusters of a test run. The ports are below the kernel's
-// ephemeral range, so an outgoing connection cannot take one between its allocation and its use.
-//
-// Other processes have pools too, such as a test that re-executes itself in a mount namespace, or a
-// concurrent test run. A pool therefore claims each block of ports until its process exits. A claim
-// is an abstract Unix socket, which belongs to the network namespace, as ports do.
-type portPool struct {
-	mu                sync.Mutex // guards the fields below; scripts run in parallel
-	nextBlock         int
-	blockReservations [numPortBlocks]net.Listener
-}
-
-// These constants define the port ranges of a [portPool]. Peer ports lie at a fixed offset above
-// the DNS ports.
-const (
-	portPoolDNSBase = 12_000
-	portPoolAPIBase = 16_000
-	portsPerBlock   = 2 * webPagesPortOffset
-	numPortBlocks   = peerPortOffset / portsPerBlock
-)
-
-var testPorts portPool
-
-// allocate reserves a block of ports for one cluster, and returns its first DNS port and its first
-// API port. The peer ports and the page ports above them are free too.
-func (p *portPool) allocate() (dns, api int, err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for range numPortBlocks {
-		block := p.nextBlock
-		p.nextBlock = (p.nextBlock + 1) % numPortBlocks
-		dns = portPoolDNSBase + block*portsPerBlock
-		api = portPoolAPIBase + block*portsPerBlock
-		if p.blockReservations[block] == nil {
-			if p.blockReservations[block], err = net.Listen("unix", fmt.Sprint("@authd-test-ports-", dns)); err != nil {
-				continue
-			}
-		}
-		allFree := true
-		for i := range portsPerBlock {
-			allFree = allFree && isPortFree(dns+i) && isPortFree(api+i) && isPortFree(dns+peerPortOffset+i)
-		}
-		if allFree {
-			return dns, api, nil
-		}
-	}
-	return 0, 0, errors.New("no free ports found")
-}
-
-// isPortFree reports whether port can be bound for both TCP and UDP. It blocks forks meanwhile,
-// because a child process would hold a copy of the socket until it calls exec.
-func isPortFree(port int) bool {
-	syscall.ForkLock.RLock()
-	defer syscall.ForkLock.RUnlock()
-	l, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
-	if err != nil {
-		return false
-	}
-	l.Close()
-	p, err := net.ListenPacket("udp", fmt.Sprintf(":%d", port))
-	if err != nil {
-		return false
-	}
-	p.Close()
-	return true
 }
 
 func scriptCmdExitCode(ts *testscript.TestScript, neg bool, args []string) {
@@ -234,13 +166,13 @@ func scriptCmdCapture(ts *testscript.TestScript, neg bool, args []string) {
 	ts.Setenv(args[0], found[1])
 }
 
-func (p *portPool) scriptCmdAllocatePorts(ts *testscript.TestScript, neg bool, args []string) {
+func scriptCmdAllocatePorts(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: ports N")
 	}
 	n, err := strconv.Atoi(args[0])
 	ts.Check(err)
-	dns, api, err := p.allocate()
+	dns, api, err := testbed.AllocatePorts()
 	ts.Check(err)
 	for i := range n {
 		suffix := strconv.Itoa(i + 1)

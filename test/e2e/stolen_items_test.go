@@ -37,6 +37,7 @@ import (
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/nodes"
+	"authd/test/integration/testbed"
 )
 
 // theftResults lists what a thief has achieved.
@@ -112,7 +113,7 @@ func newTheftEnv(t *testing.T, binary string) *theftEnv {
 	e := &theftEnv{T: t, binary: binary, dir: t.TempDir(), deliveries: make(chan webhookDeliveryCheck, 1)}
 	e.loot = loot{keks: keys.EmptyKEKStore(), state: state.Empty()}
 	var err error
-	e.dnsPort, e.apiPort, err = testPorts.allocate()
+	e.dnsPort, e.apiPort, err = testbed.AllocatePorts()
 	e.must(err)
 	e.root, err = api.NewClient(api.ClientConfig{NodeAddresses: []string{"unix:" + e.path("node-1/data/api.sock")}})
 	e.must(err)

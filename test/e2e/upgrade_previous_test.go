@@ -204,12 +204,12 @@ func (u *rollingUpgrade) compareNodes() {
 	u.checkConsistencyUnderEachLeader()
 	u.waitFor("equal DNS answers", func() error {
 		questions := u.listQuestions()
-		want, err := dig(u.DNSAddr(1), questions...)
+		want, err := testbed.Dig(u.DNSAddr(1), questions...)
 		if !slices.ContainsFunc(want, func(record string) bool { return strings.Contains(record, " SOA ") }) {
 			return fmt.Errorf("dig = %q, %v; want an SOA record", want, err)
 		}
 		for i := 2; i <= testbed.NumNodes; i++ {
-			got, digErr := dig(u.DNSAddr(i), questions...)
+			got, digErr := testbed.Dig(u.DNSAddr(i), questions...)
 			err = errors.Join(err, digErr, compareRecords(got, want))
 		}
 		return err

@@ -332,7 +332,7 @@ func (u *upgradeCluster) inviteNode(id string) *joiningNode {
 	u.Helper()
 	j := &joiningNode{id: id, dir: filepath.Join(u.DataDir, id+"-etc")}
 	var err error
-	if j.dnsPort, j.apiPort, err = testPorts.allocate(); err != nil {
+	if j.dnsPort, j.apiPort, err = testbed.AllocatePorts(); err != nil {
 		u.Fatal(err)
 	}
 	j.tokenFile = filepath.Join(u.DataDir, id+".token")

@@ -1,11 +1,14 @@
 package testbed
 
 import (
+	"flag"
 	"fmt"
 	"hash/crc32"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
+	"sync"
 	"syscall"
 	"testing"
 )
@@ -15,6 +18,7 @@ import (
 // clock; see package lab.
 func Build(t testing.TB, tags string) (binary string) {
 	t.Helper()
+	tieTestCacheOnce.Do(func() { tieTestCacheToSources(t) })
 	// Linking takes seconds, so the tests of a package build to one shared file, which go build
 	// leaves alone if it is up to date. Each lab is a process of its own, hence the file lock.
 	variant := crc32.ChecksumIEEE([]byte(tags + os.Getenv("GOFLAGS") + os.Getenv("CGO_ENABLED")))
@@ -39,6 +43,41 @@ func Build(t testing.TB, tags string) (binary string) {
 		t.Fatalf("copy authd: %v: %s", err, out)
 	}
 	return binary
+}
+
+// tieTestCacheOnce guards [tieTestCacheToSources], whose effect lasts for the whole process.
+var tieTestCacheOnce sync.Once
+
+// tieTestCacheToSources makes a cached test result depend on the sources of cmd/authd. The go
+// command records only the files that the test process itself opens or stats, not those that a
+// compiler started by the test reads. Directories are included so that a new file counts as a
+// change.
+func tieTestCacheToSources(t testing.TB) {
+	t.Helper()
+	if log := flag.Lookup("test.testlogfile"); log != nil && log.Value.String() == "" {
+		return // the go command will not cache this result
+	}
+	const format = `{{if and .Module .Module.Main}}
+		{{- range .GoFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
+		{{- range .SFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
+		{{- range .EmbedFiles}}{{printf "%s/%s\n" $.Dir .}}{{end}}
+	{{- end}}`
+	list := exec.Command("go", "list", "-buildvcs=false", "-deps", "-f", format, sourcePath(t, "cmd/authd"))
+	list.Stderr = os.Stderr
+	out, err := list.Output()
+	if err != nil {
+		t.Fatalf("list sources of authd: %v", err)
+	}
+	paths := []string{sourcePath(t, "go.mod")}
+	for line := range strings.Lines(string(out)) {
+		file := strings.TrimSuffix(line, "\n")
+		paths = append(paths, file, filepath.Dir(file))
+	}
+	for _, path := range paths {
+		if _, err := os.Stat(path); err != nil {
+			t.Fatal(err)
+		}
+	}
 }
 
 // PreviousRelease is the release beside which this one must run, and previousCommit is its commit.
