@@ -1,7 +1,10 @@
 // Package dig starts a cluster on this machine, and asks it with the real dig, so that a client
-// that shares no code with authd judges its answers:
+// that shares no code with authd judges its answers.
 //
-//	go test -tags integration ./test/dig
+// Read TestStory first. It follows one customer through a rotation, the loss of a node and a theft,
+// and runs wherever dig is installed:
 //
-// It contains only tests, which need the tag integration. Package testbed is their harness.
+//	go test -v ./test/dig -run Story
+//
+// The other tests need the tag integration. Package testbed is their harness.
 package dig

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -45,7 +46,10 @@ type Cluster struct {
 	scheme           string
 }
 
-// StartCluster runs "authd dev" with the given flags, and waits until it prints "ready". A flag
+// readyPattern matches what "authd dev" prints once it is ready, without or with its mail server.
+var readyPattern = regexp.MustCompile(`(?m)^ready$|: mail is signed `)
+
+// StartCluster runs "authd dev" with the given flags, and waits until it is ready. A flag
 // with a value must have the form --name=value.
 //
 // Without flags, the cluster is empty, and its API uses TLS, as in production. It then has the
@@ -82,12 +86,12 @@ func StartCluster(l *testnet.Lab, binary string, flags ...string) *Cluster {
 	c.dev = dev
 	// Shut down gracefully, so that the ports are free when the cleanup returns.
 	l.Cleanup(func() { dev.SignalAndWait(syscall.SIGTERM) })
-	l.Eventually(Timeout, "authd dev to print ready", func() error {
+	l.Eventually(Timeout, "authd dev to be ready", func() error {
 		if !dev.IsRunning() {
 			return fmt.Errorf("process exited: %w", testnet.ErrStopWaiting)
 		}
 		text, err := os.ReadFile(dev.LogFile)
-		if err == nil && !strings.Contains("\n"+string(text), "\nready\n") {
+		if err == nil && !readyPattern.Match(text) {
 			err = errors.New("log has no ready line")
 		}
 		return err
