@@ -35,13 +35,8 @@ func TestREADMETranscriptWithRealTools(t *testing.T) {
 			return err
 		})
 	}
-	waitForOutput(`acme\.example: mail is signed with key .* and verifies`)
-	guidetest.RunTranscript(t, "../..", l.Dir, filepath.Dir(l.ProgramPath("dig")), strings.NewReplacer())
-
-	// The demo's receiver confirms that the second key is the one that now signs.
-	waitForOutput(`acme\.example: mail is signed with .* k2-\w+ and verifies`)
-	l.Run("curl", "-sSfL", "--noproxy", "*", "-d", "domain=wonka.example", "http://127.0.0.1:8310/all")
-	waitForOutput(`wonka\.example: mail is signed with key .* and verifies`)
+	terminal := guidetest.Terminal{Dir: l.Dir, Tools: filepath.Dir(l.ProgramPath("dig")), Ports: strings.NewReplacer()}
+	terminal.FollowREADME(t, "../..", waitForOutput)
 	if demo.SignalAndWait(syscall.SIGINT); demo.Err != nil {
 		t.Errorf("the demo exited with %v, want success", demo.Err)
 	}

@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"net/url"
 	"path/filepath"
 	"regexp"
 	"testing"
@@ -16,12 +15,9 @@ func TestREADMETranscript(t *testing.T) {
 	tools := t.TempDir()
 	installFakePrograms(t, tools)
 	s := startTourSession(t, filepath.Dir(buildAuthd(t)))
-	guidetest.RunTranscript(t, "../..", s.dir, tools, s.portReplacer)
-
-	// The demo's receiver confirms that the second key is the one that now signs.
-	signed := regexp.MustCompile(`acme\.example: mail is signed with .* k2-\w+ and verifies`)
-	s.waitUntil("mail is verified with the second key", func() bool { return signed.MatchString(s.devOutput()) })
-
-	s.submitForm("/all", s.suggestionByTitle["Delete a record"], url.Values{"domain": {"wonka.example"}})
-	s.waitForDevOutputLine("wonka.example: mail is signed with key … and verifies")
+	terminal := guidetest.Terminal{Dir: s.dir, Tools: tools, Ports: s.portReplacer}
+	terminal.FollowREADME(t, "../..", func(pattern string) {
+		line := regexp.MustCompile(pattern)
+		s.waitUntil("authd dev prints "+pattern, func() bool { return line.MatchString(s.devOutput()) })
+	})
 }

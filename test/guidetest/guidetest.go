@@ -1,5 +1,5 @@
 // Package guidetest reads the steps and examples in the guides, so that tests can follow them in a
-// simulation and with real servers. It runs only the README's transcript itself.
+// simulation and with real servers. It runs only a [Transcript] itself.
 package guidetest
 
 import (

@@ -3,6 +3,7 @@ package guidetest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,61 +14,121 @@ import (
 )
 
 var (
-	// transcriptBlocksPattern matches the commands below "Try it", and the output that follows them.
-	transcriptBlocksPattern = regexp.MustCompile("(?s)\n## Try it\n.*?```sh\n(.*?)```.*?```text\n(.*?)```")
+	// blockPattern matches a block of commands, and the block of their output if it follows directly.
+	blockPattern = regexp.MustCompile("```sh\n([^`]*)```\n+(?:```text\n([^`]*)```)?")
 
-	// rotationPattern matches both answers to a rotation: it is done, or it follows by itself. The
-	// table of keys may already have a new next key. A node that is too busy to respond causes a warning.
-	rotationPattern = regexp.MustCompile(`send\.acme\.example (?:rotated|will rotate .*)\n\nSELECTOR .*\n(?:k\d-.*\n)+` +
-		`(?:\nwarning: node-\d .*\n.*\n)*`)
+	// postponedPattern matches the answer to a rotation that follows by itself, as it may on a busy
+	// machine. The pages show the other answer, and explain this one.
+	postponedPattern = regexp.MustCompile(`"rotated":false,"wait_reason":`)
 )
 
-// transcriptTimeout limits the transcript's commands. It allows for a busy machine.
-const transcriptTimeout = 4 * time.Minute
+const (
+	blockTimeout  = 4 * time.Minute // allows for a busy machine
+	retryInterval = 500 * time.Millisecond
+)
 
-// RunTranscript gives the transcript in the README.md below root to one shell, once, and checks its
-// output. "authd dev" must be running in dir, and the directory tools must have curl and dig. It
-// changes only what ports replaces, and does not put authd on the PATH.
-func RunTranscript(t *testing.T, root, dir, tools string, ports *strings.Replacer) {
+// A Terminal is where a reader pastes commands while "authd dev" runs.
+type Terminal struct {
+	Dir   string            // in which "authd dev" was started
+	Tools string            // a directory with curl and dig
+	Ports *strings.Replacer // replaces the demo's default ports
+}
+
+// A Transcript pastes a page's blocks of commands into a [Terminal], in their order. The output
+// must equal what the page shows, in which "…" stands for any text within a line.
+type Transcript struct {
+	t        *testing.T
+	terminal Terminal
+	home     string     // has the shell's state between blocks, and no settings for curl or dig
+	blocks   [][]string // the remaining matches of blockPattern
+}
+
+// Open returns the transcript of the Markdown file, from the given heading on. The test fails
+// unless it runs all those blocks.
+func (terminal Terminal) Open(t *testing.T, file, heading string) *Transcript {
 	t.Helper()
-	readme, err := os.ReadFile(filepath.Join(root, "README.md"))
+	page, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	blocks := transcriptBlocksPattern.FindStringSubmatch(string(readme))
-	if blocks == nil {
-		t.Fatal(`README.md has no commands and output below "Try it"`)
+	_, text, _ := strings.Cut(string(page), "# "+heading+"\n")
+	s := &Transcript{t, terminal, t.TempDir(), blockPattern.FindAllStringSubmatch(text, -1)}
+	if err := os.WriteFile(filepath.Join(s.home, "state"), nil, 0o600); err != nil {
+		t.Fatal(err)
 	}
-	commands, want := blocks[1], blocks[2]
-	got := pasteIntoShell(t, dir, tools, ports.Replace(commands))
-	if !transcriptPattern(want).MatchString(got) {
-		t.Fatalf("the transcript printed\n%s\nwant\n%s", got, want)
+	t.Cleanup(func() {
+		if len(s.blocks) > 0 && !t.Failed() {
+			t.Errorf("the test did not run this block of %s:\n%s", file, s.blocks[0][1])
+		}
+	})
+	return s
+}
+
+// Run pastes the next block once. The block must contain substr.
+func (s *Transcript) Run(substr string) {
+	s.t.Helper()
+	if err := s.paste(s.next(substr)); err != nil {
+		s.t.Fatal(err)
 	}
 }
 
-// pasteIntoShell writes commands to the standard input of a shell in dir, with tools first on the
-// PATH. It returns all that a terminal would show.
-func pasteIntoShell(t *testing.T, dir, tools, commands string) string {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), transcriptTimeout)
+// Await is like [Transcript.Run], but repeats the block until it prints what the page shows. It is
+// for blocks that change nothing.
+func (s *Transcript) Await(substr string) {
+	s.t.Helper()
+	commands, want := s.next(substr)
+	for deadline := time.Now().Add(blockTimeout); ; time.Sleep(retryInterval) {
+		err := s.paste(commands, want)
+		if err == nil {
+			return
+		}
+		if time.Now().After(deadline) {
+			s.t.Fatal(err)
+		}
+	}
+}
+
+func (s *Transcript) next(substr string) (commands, want string) {
+	s.t.Helper()
+	if len(s.blocks) == 0 || !strings.Contains(s.blocks[0][1], substr) {
+		s.t.Fatalf("the next block does not contain %q; the remaining ones are %q", substr, s.blocks)
+	}
+	block := s.blocks[0]
+	s.blocks = s.blocks[1:]
+	return s.terminal.Ports.Replace(block[1]), block[2]
+}
+
+// paste gives commands to a shell, which has the variables and the directory that the previous
+// block left, and compares their output with want. It does not compare the standard error, on
+// which curl shows its progress unless it writes to a terminal.
+func (s *Transcript) paste(commands, want string) error {
+	ctx, cancel := context.WithTimeout(s.t.Context(), blockTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "sh")
-	cmd.Dir = dir
-	cmd.Env = []string{"PATH=" + tools + ":" + os.Getenv("PATH")}
-	cmd.Stdin = strings.NewReader(commands)
-	out, err := cmd.CombinedOutput()
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, "sh", "-ae")
+	cmd.Dir = s.terminal.Dir
+	cmd.Env = []string{"HOME=" + s.home, "PATH=" + s.terminal.Tools + ":" + os.Getenv("PATH")}
+	cmd.Stdin = strings.NewReader(". ~/state; cd \"$PWD\"\n" + commands + "export PWD; export -p >~/state\n")
+	cmd.Stderr = &stderr
+	got, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("the transcript failed: %v\n%s", errors.Join(err, ctx.Err()), out)
+		return fmt.Errorf("the block\n%sfailed: %w\n%s%s", commands, errors.Join(err, ctx.Err()), got, &stderr)
 	}
-	return string(out)
+	pattern := regexp.MustCompile("^" + strings.ReplaceAll(regexp.QuoteMeta(want), "…", ".*") + "$")
+	if !pattern.Match(postponedPattern.ReplaceAll(got, []byte(`"rotated":true,`))) {
+		return fmt.Errorf("the block\n%sprinted\n%swant\n%s", commands, got, want)
+	}
+	return nil
 }
 
-// transcriptPattern returns a pattern for the whole output of the transcript. The output must equal
-// shown, except that "…" stands for any text within a line, and for the parts that vary by run.
-func transcriptPattern(shown string) *regexp.Regexp {
-	parts := rotationPattern.Split(shown, -1)
-	for i, part := range parts {
-		parts[i] = strings.ReplaceAll(regexp.QuoteMeta(part), "…", ".*")
-	}
-	return regexp.MustCompile("^" + strings.Join(parts, rotationPattern.String()) + "$")
+// FollowREADME follows "Try it" in the README.md below root. The function awaitLine must wait until
+// "authd dev" has printed a line that matches a regular expression.
+func (terminal Terminal) FollowREADME(t *testing.T, root string, awaitLine func(pattern string)) {
+	t.Helper()
+	readme := terminal.Open(t, filepath.Join(root, "README.md"), "Try it")
+	awaitLine(`mail is signed`)
+	readme.Run("/v1/domains")
+	awaitLine(`wonka\.example: mail is signed with key mailer1-ojoj and verifies`)
+	readme.Run("/rotate")
+	awaitLine(`wonka\.example: mail is signed with the new key mailer2-ojoj and verifies`)
 }
