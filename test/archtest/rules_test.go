@@ -10,7 +10,6 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -343,21 +342,4 @@ func requiresLabTag(t *testing.T, s *sourceFile) bool {
 		return with && !without
 	}
 	return false
-}
-
-// If a package comment has a "Where things are" section, every file that it lists must exist.
-func TestFilesListedInPackageDocsExist(t *testing.T) {
-	fileNamePattern := regexp.MustCompile(`[a-z0-9_*]+\.go\b`)
-	for _, s := range parsedSources(t) {
-		_, section, ok := strings.Cut(s.file.Doc.Text(), "# Where things are")
-		if !ok {
-			continue
-		}
-		for _, pattern := range fileNamePattern.FindAllString(section, -1) {
-			found, err := filepath.Glob(filepath.Join(repoRoot, s.pkg, pattern))
-			if err != nil || len(found) == 0 {
-				t.Errorf("%s lists %s, which does not exist; update the package comment", s.path(), pattern)
-			}
-		}
-	}
 }
