@@ -75,7 +75,7 @@ var testSupportPackages = packageSet{
 }
 
 // nonProductPackages contains the programs and test suites that are not part of the product.
-var nonProductPackages = packageSet{"bench/...", "deploy/...", "examples/...", "test/..."}
+var nonProductPackages = packageSet{"bench/...", "deploy/...", "examples/...", "internal/refgen", "test/..."}
 
 // coreTestsImportingInternal are the only files of the core that may import internal packages. They
 // run the leader's jobs on a simulated cluster, which needs unexported parts of package cluster.

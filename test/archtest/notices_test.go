@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -16,6 +17,10 @@ import (
 
 	"authd/internal/testenv"
 )
+
+//go:generate go test -tags integration -run ThirdPartyNotices -update
+
+var update = flag.Bool("update", false, "regenerate THIRD_PARTY_NOTICES")
 
 const noticesFile = "../../THIRD_PARTY_NOTICES"
 

@@ -1,13 +1,14 @@
-package archtest
+package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"go/ast"
+	"io/fs"
 	"maps"
 	"regexp"
 	"slices"
 	"strings"
-	"testing"
 
 	"authd/internal/i18n"
 )
@@ -22,15 +23,25 @@ const problemReferenceIntro = "## Problems\n\n" +
 	"confirms it. An overdue `key_compromised` becomes the operator's, and `domain_not_found` is the customer's for an address\n" +
 	"at a mail provider. The holder of a setup link sees each of the operator's problems as `platform_problem`."
 
-func writeCodeReference(t *testing.T, page *markdown) {
+func writeCodeReference(page *markdown, repo fs.FS) error {
 	page.paragraph(codeReferenceIntro)
 	page.paragraph(problemReferenceIntro)
-	messages := problemMessages(t)
-	headings := problemHeadings(t, messages)
+	problems, err := codeConstants(repo, "state/health/problem.go")
+	if err != nil {
+		return err
+	}
+	messages, err := problemMessages(repo, problems)
+	if err != nil {
+		return err
+	}
+	headings, err := problemHeadings(repo, problems, messages)
+	if err != nil {
+		return err
+	}
 	rows := map[string][][]string{}
 	for _, code := range slices.Sorted(maps.Keys(headings)) {
 		if messages[code] == "" {
-			t.Errorf("problem %s has no message", code)
+			return fmt.Errorf("problem %s has no message", code)
 		}
 		message, remedy, _ := strings.Cut(messages[code], "\n")
 		rows[headings[code]] = append(rows[headings[code]], []string{codeSpans(i18n.ProblemCode(code)), message, remedy})
@@ -43,17 +54,21 @@ func writeCodeReference(t *testing.T, page *markdown) {
 	isVariant := regexp.MustCompile(`^(many-|fixed-|mailbox-provider$|mail-body$)`).MatchString
 	for code, text := range messages {
 		if strings.Contains(text, "\n") && headings[code] == "" && !isVariant(code) {
-			t.Errorf("message %s has a remedy, but is not listed as a problem", code)
+			return fmt.Errorf("message %s has a remedy, but is not listed as a problem", code)
 		}
 	}
 
 	page.paragraph("## Errors")
+	errorCodes, err := codeConstants(repo, "api/problem.go")
+	if err != nil {
+		return err
+	}
 	clear(rows)
 	var order []string
-	for _, c := range codeConstants(t, "api/problem.go") {
+	for _, c := range errorCodes {
 		status, meaning, ok := strings.Cut(c.comment, ": ")
 		if !ok {
-			t.Errorf("error code %s has the comment %q, want its status and meaning", c.code, c.comment)
+			return fmt.Errorf("error code %s has the comment %q, want its status and meaning", c.code, c.comment)
 		}
 		order = append(order, c.heading)
 		rows[c.heading] = append(rows[c.heading], []string{codeSpans(c.code), status, i18n.ToSentence(meaning)})
@@ -62,19 +77,29 @@ func writeCodeReference(t *testing.T, page *markdown) {
 		page.paragraph("### " + heading)
 		page.table(rows[heading], "Code", "Status", "Meaning")
 	}
+	return nil
 }
 
 // problemMessages returns the English templates by code, with the remedy on a second line.
-func problemMessages(t *testing.T) (messages map[string]string) {
-	if err := json.Unmarshal([]byte(readText(t, "../../internal/i18n/en.json")), &messages); err != nil {
-		t.Fatal(err)
+func problemMessages(repo fs.FS, problems []codeConstant) (map[string]string, error) {
+	english, err := fs.ReadFile(repo, "internal/i18n/en.json")
+	if err != nil {
+		return nil, err
+	}
+	var messages map[string]string
+	if err := json.Unmarshal(english, &messages); err != nil {
+		return nil, fmt.Errorf("parse en.json: %w", err)
 	}
 	messages["record-missing"] = messages["record-not-found"] + "\n" + messages["record-missing"]
 	codes := map[string]string{}
-	for _, c := range codeConstants(t, "state/health/problem.go") {
+	for _, c := range problems {
 		codes[c.name] = c.code
 	}
-	for n := range ast.Preorder(sourceAt(t, "internal/apiserver/domains/problems.go")) {
+	s, err := parseFile(repo, "internal/apiserver/domains/problems.go")
+	if err != nil {
+		return nil, err
+	}
+	for n := range ast.Preorder(s.file) {
 		if entry, ok := n.(*ast.KeyValueExpr); ok {
 			key, isConstant := entry.Key.(*ast.SelectorExpr)
 			if texts, ok := entry.Value.(*ast.CompositeLit); ok && isConstant && messages[codes[key.Sel.Name]] == "" {
@@ -82,34 +107,41 @@ func problemMessages(t *testing.T) (messages map[string]string) {
 			}
 		}
 	}
-	return messages
+	return messages, nil
 }
 
 // problemHeadings returns the sentence that says who acts, by problem code.
-func problemHeadings(t *testing.T, messages map[string]string) map[string]string {
+func problemHeadings(repo fs.FS, problems []codeConstant, messages map[string]string) (map[string]string, error) {
+	sources, err := parseTree(repo, "internal/dnscheck")
+	if err != nil {
+		return nil, err
+	}
 	headings := map[string]string{"platform-problem": "The operator must act"}
-	for _, s := range parsedSources(t) {
-		if s.isProductionCode() && strings.HasPrefix(s.pkg, "internal/dnscheck") {
-			for _, text := range findStringLiterals(s.file) {
-				if strings.Contains(text.value, "-") && messages[text.value] != "" {
-					headings[text.value] = "The customer must act"
-				}
+	for _, s := range sources {
+		for _, text := range stringLiterals(s.file) {
+			if strings.Contains(text, "-") && messages[text] != "" {
+				headings[text] = "The customer must act"
 			}
 		}
 	}
-	for _, c := range codeConstants(t, "state/health/problem.go") {
+	for _, c := range problems {
 		headings[c.code] = c.heading
 	}
-	return headings
+	return headings, nil
 }
 
 // A codeConstant is a constant whose name begins with Code. Its heading is the first sentence of
 // the comment above its group.
 type codeConstant struct{ name, code, heading, comment string }
 
-func codeConstants(t *testing.T, path string) (list []codeConstant) {
+func codeConstants(repo fs.FS, path string) ([]codeConstant, error) {
+	s, err := parseFile(repo, path)
+	if err != nil {
+		return nil, err
+	}
+	var list []codeConstant
 	heading := ""
-	for n := range ast.Preorder(sourceAt(t, path)) {
+	for n := range ast.Preorder(s.file) {
 		if spec, ok := n.(*ast.ValueSpec); ok && strings.HasPrefix(spec.Names[0].Name, "Code") {
 			if spec.Doc != nil {
 				heading, _, _ = strings.Cut(spec.Doc.Text(), ".")
@@ -118,7 +150,7 @@ func codeConstants(t *testing.T, path string) (list []codeConstant) {
 			list = append(list, codeConstant{spec.Names[0].Name, code, heading, strings.TrimSpace(spec.Comment.Text())})
 		}
 	}
-	return list
+	return list, nil
 }
 
 // constantText is like [evalStringConcat], but puts the name of a constant in its place.
@@ -131,9 +163,4 @@ func constantText(e ast.Expr) string {
 	}
 	text, _ := evalStringConcat(e)
 	return text
-}
-
-func sourceAt(t *testing.T, path string) *ast.File {
-	sources := parsedSources(t)
-	return sources[slices.IndexFunc(sources, func(s *sourceFile) bool { return s.path() == path })].file
 }

@@ -1,15 +1,15 @@
-package archtest
+package main
 
 import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"io/fs"
 	"maps"
 	"path"
 	"reflect"
 	"slices"
 	"strings"
-	"testing"
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
@@ -105,16 +105,10 @@ func listItem(name string, s referenceSchema, description string) string {
 	return strings.TrimSuffix(name+": "+description, ": ")
 }
 
-func (page *markdown) list(items []string) {
-	if len(items) > 0 {
-		page.paragraph("- " + strings.Join(items, "\n- "))
-	}
-}
-
-func writeAPIReference(t *testing.T, page *markdown) {
+func writeAPIReference(page *markdown, _ fs.FS) error {
 	var doc referenceDocument
 	if err := json.Unmarshal(servertest.MergedOpenAPIDocument(), &doc); err != nil {
-		t.Fatal(err)
+		return fmt.Errorf("parse OpenAPI document: %w", err)
 	}
 	page.paragraph("# HTTP API")
 	page.paragraph("This page lists all operations, [events](#events) and [types](#types). " +
@@ -171,6 +165,7 @@ func writeAPIReference(t *testing.T, page *markdown) {
 	for _, name := range slices.Sorted(maps.Keys(doc.Components.Schemas)) {
 		writeType(page, name, doc.Components.Schemas)
 	}
+	return nil
 }
 
 // writeType describes a schema. It refers to other schemas whose fields this one includes.
