@@ -2,6 +2,8 @@ package archtest
 
 import (
 	"fmt"
+	"go/build"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -228,6 +230,27 @@ func TestCheckImport(t *testing.T) {
 		if err := checkImport(s, "m", tt.imported); (err == nil) != tt.allowed {
 			t.Errorf("checkImport(%s, %q) = %v, want allowed = %t", s.path(), tt.imported, err, tt.allowed)
 		}
+	}
+}
+
+// A test that skips itself is still compiled, and the browser's driver has dozens of packages.
+func TestQuickTestsDoNotImportBrowserDriver(t *testing.T) {
+	driver, found := packageSet{"github.com/chromedp/..."}, false
+	for _, s := range parsedSources(t) {
+		if !slices.ContainsFunc(s.imports(), driver.contains) {
+			continue
+		}
+		found = true
+		isBuiltWithoutTags, err := build.Default.MatchFile(filepath.Join(repoRoot, s.pkg), s.name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if isBuiltWithoutTags {
+			t.Errorf("%s imports chromedp, so it must begin with //go:build integration", s.path())
+		}
+	}
+	if !found {
+		t.Errorf("found no import of %v, want at least one", driver)
 	}
 }
 
