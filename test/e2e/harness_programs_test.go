@@ -18,12 +18,14 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"authd/test/testnet"
 )
 
 // fakePrograms are minimal implementations of the tools that documents and test scripts run besides
 // authd, so that those tests need only Go. The test binary is linked into PATH under each name. A
-// fake supports the options that the tests use and rejects all others. Lab tests use the real
-// tools.
+// fake supports the options that the tests use and rejects all others. With the tag
+// integration, scripts use the real tools, as lab tests do.
 var fakePrograms = map[string]func(args []string) (code int, err error){"curl": fakeCurl, "dig": fakeDig}
 
 // TestMain runs the tests, unless the binary was invoked under the name of one of the fakePrograms.
@@ -50,6 +52,20 @@ func installFakePrograms(t *testing.T, dir string) {
 	}
 	for name := range fakePrograms {
 		if err := os.Symlink(self, filepath.Join(dir, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// installRealPrograms is like [installFakePrograms], but writes wrappers that run the real tools
+// without ~/.curlrc, ~/.digrc and proxies. Changing HOME would not be enough, because curl also
+// finds the home directory in the user database.
+func installRealPrograms(t *testing.T, dir string) {
+	t.Helper()
+	for name, options := range map[string]string{"curl": "-q --noproxy '*'", "dig": "-r"} {
+		path := testnet.RequirePrograms(t, name)[0]
+		wrapper := fmt.Appendf(nil, "#!/bin/sh\nexec '%s' %s \"$@\"\n", path, options)
+		if err := writeProgram(filepath.Join(dir, name), wrapper); err != nil {
 			t.Fatal(err)
 		}
 	}

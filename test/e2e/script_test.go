@@ -25,6 +25,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"authd/api"
+	"authd/internal/testenv"
 	"authd/test/integration/testbed"
 )
 
@@ -87,7 +88,11 @@ func TestSlowScripts(t *testing.T) {
 func runScripts(t *testing.T, files []string) {
 	t.Helper()
 	bin := filepath.Dir(buildAuthd(t))
-	installFakePrograms(t, bin)
+	if testenv.Integration {
+		installRealPrograms(t, bin)
+	} else {
+		installFakePrograms(t, bin)
+	}
 	c := startDevClusterWithBinary(t, filepath.Join(bin, "authd"), filepath.Join(t.TempDir(), "shared"))
 	states, err := os.ReadFile("../../testdata/scripts/states.sh")
 	if err != nil {
