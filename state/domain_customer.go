@@ -147,25 +147,6 @@ func (st State) provenDomainsAtOrJustAbove(n dnsdata.Name) []*Domain {
 	return slices.DeleteFunc(list, func(d *Domain) bool { return !d.health.HasProof() })
 }
 
-// RivalAtHost returns a domain other than d to which the mail or web records at n belong, or nil.
-// All domains of a pool have the same such records, so unlike a CNAME, they do not name their owner.
-func (st State) RivalAtHost(d *Domain, n dnsdata.Name) *Domain {
-	for _, other := range st.provenDomainsAtOrJustAbove(n) {
-		isDelegated := other.Mode == zone.ModeDelegated
-		if other.ID == d.ID || !isDelegated && other.State != DomainVerified {
-			continue
-		}
-		bounce, _ := other.WorkingHostFor(PurposeBounce)
-		tracking, _ := other.WorkingHostFor(PurposeTracking)
-		// A host of d must not take MAIL FROM from a domain of that name, but it may be an alias for it.
-		hasName := other.Name == n && (isDelegated || n.Parent() == d.Name)
-		if hasName || bounce == n.Host() || tracking == n.Host() {
-			return other
-		}
-	}
-	return nil
-}
-
 // defaultRecordNameSuffix returns the suffix of the default record names for a domain and tenant.
 // It depends on nothing else, so that an import by ID gives the same names again.
 func defaultRecordNameSuffix(domain dnsdata.Name, tenant string) string {
@@ -251,13 +232,6 @@ func (d *Domain) childName(relative string) dnsdata.Name {
 	return n
 }
 
-// RequiredRecords returns the records that the customer must add to set up d.
-func (st State) RequiredRecords(d *Domain) []CustomerRecord {
-	return slices.DeleteFunc(d.CustomerRecords(), func(r CustomerRecord) bool {
-		return !st.requiresRecord(d, r.Subject)
-	})
-}
-
 func (st State) requiresRecord(d *Domain, s health.Subject) bool {
 	pool, ok := st.platformConfig.Pool(d.Pool)
 	switch s {
@@ -277,47 +251,6 @@ func usesTrackingHost(p *platform.Pool) bool {
 	return len(p.TrackingAddresses) > 0 || p.TrackingCNAME != ""
 }
 
-// CheckedRecords returns the required records of d, and the TXT records of its pasted keys. The
-// value of those is the unquoted key record, or "" once the key is revoked.
-func (st State) CheckedRecords(d *Domain) []CustomerRecord {
-	records := st.RequiredRecords(d)
-	for i := range d.Rings {
-		r := &d.Rings[i]
-		for j, s := range r.Slots {
-			if d.Mode == zone.ModeCNAME && d.TargetIndex(r, j) < 0 {
-				records = append(records, CustomerRecord{
-					Owner:   d.childName(s.Selector + "." + domainKeyLabel),
-					Type:    "TXT",
-					Value:   s.Key.Payload,
-					TTL:     CustomerRecordTTL,
-					Purpose: PurposeDKIM,
-					Subject: d.keySubject(r, j),
-				})
-			}
-		}
-	}
-	return records
-}
-
-// SlotOf returns the slot to which the key record r belongs, and reports whether there is one.
-func (d *Domain) SlotOf(r CustomerRecord) (keys.Slot, bool) {
-	for i := range d.Rings {
-		for j, s := range d.Rings[i].Slots {
-			if d.keySubject(&d.Rings[i], j) == r.Subject {
-				return s, true
-			}
-		}
-	}
-	return keys.Slot{}, false
-}
-
-// IsKeyCopy reports whether a TXT record at r with the given key is a copy of the slot's key, or
-// the copy of a former key that was seen there before.
-func (d *Domain) IsKeyCopy(r CustomerRecord, key health.KeyHash) bool {
-	s, _ := d.SlotOf(r)
-	return key != 0 && (key == health.HashKey(s.Key.Payload) || key == d.health.CopyAt(r.Subject))
-}
-
 // slotLabelAt returns the label, such as "k1", that a generated target has at index i in
 // d.Targets.Keys. It returns "" if d is corrupt.
 func (d *Domain) slotLabelAt(i int) string {
@@ -326,64 +259,6 @@ func (d *Domain) slotLabelAt(i int) string {
 		return ""
 	}
 	return keys.SlotLabel(d.Rings[i/slots].Algorithm, uint8(i%slots)+1)
-}
-
-// DomainOfTarget returns the domain that owns n, a bound or generated name in a platform zone.
-func (st State) DomainOfTarget(n dnsdata.Name) (*Domain, bool) {
-	if holders := st.indexes[indexByBoundTarget].lookup(n); len(holders) > 0 {
-		return st.Domain(holders[0])
-	}
-	if id, ok := FindIDInName(n); ok {
-		return st.Domain(id)
-	}
-	return nil, false
-}
-
-// FindIDInName returns the first label of n that is a valid domain ID.
-func FindIDInName(n dnsdata.Name) (ID, bool) {
-	for n := range n.Suffixes() {
-		if len(n.FirstLabel()) != IDTextLength {
-			continue // a name from a query may have 127 labels, and each error allocates
-		}
-		if id, err := ParseID(n.FirstLabel()); err == nil {
-			return id, true
-		}
-	}
-	return ID{}, false
-}
-
-// WorkingHostFor returns the bounce host or tracking host that leads to d's records. If the
-// customer's record was found, that is the customer's name and isCustomers is true. Otherwise it is
-// the target in the platform zone, or "" for a delegated domain. Only [State.Route] says whether
-// new mail may use the host.
-func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool) {
-	subject, name, target := health.Bounce, d.ReturnPathDomain, d.Targets.Bounce
-	if p == PurposeTracking {
-		subject, name, target = health.Tracking, d.TrackingDomain, d.Targets.Tracking
-	}
-	if _, isPresent := d.health.Present(subject); isPresent || d.Mode == zone.ModeDelegated && d.health.HasProof() {
-		return name().Host(), true
-	}
-	if d.Mode == zone.ModeCNAME {
-		return target.Name.Host(), false
-	}
-	return "", false
-}
-
-// DomainIDsInNSNames returns the distinct domain IDs in those name server names that have the form
-// ID.nsN.<platform zone>.
-func (st State) DomainIDsInNSNames(ns []dnsdata.Name) []ID {
-	var ids []ID
-	for _, n := range ns {
-		id, err := ParseID(n.FirstLabel())
-		if err != nil || slices.Contains(ids, id) {
-			continue
-		}
-		if _, isPlatformZone := st.PlatformConfig().ZoneByApex(n.Parent().Parent()); isPlatformZone {
-			ids = append(ids, id)
-		}
-	}
-	return ids
 }
 
 // assignNameServers chooses the NS names of a delegated domain, which never change afterward. There
@@ -544,18 +419,6 @@ func (w *writer) checkBindable(field string, n dnsdata.Name) (*platform.Zone, *a
 		}
 	}
 	return p, nil
-}
-
-// OfferedDMARCTarget returns the name to which a customer without a DMARC record can point a CNAME,
-// or "" if no policy is offered. The name is specific to d, so that it can later get its own policy
-// without another change by the customer. Domains with a bound DMARC target get the shared policy
-// instead.
-func (st State) OfferedDMARCTarget(d *Domain) dnsdata.Name {
-	shared, _ := st.PlatformConfig().SharedDMARCPolicy()
-	if own := d.dmarcTarget().Name; shared != "" && strings.Contains(own.Host(), d.ID.String()) {
-		return own
-	}
-	return shared
 }
 
 // dmarcTarget returns the name in a platform zone that holds the DMARC policy of d. A delegated

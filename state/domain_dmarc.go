@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
-	"iter"
 	"math"
 	"net/netip"
 	"slices"
@@ -278,18 +277,6 @@ func (m *DMARCTotals) markReportSeen(c *RecordDMARCReport, now int64) bool {
 	return true
 }
 
-// HasCountedDMARCReport reports whether all domains in c have already counted the report.
-func (st State) HasCountedDMARCReport(c *RecordDMARCReport) bool {
-	return !slices.ContainsFunc(c.Domains, func(reported DMARCReportDomain) bool {
-		d, ok := st.Domain(reported.Domain)
-		if !ok {
-			return false
-		}
-		totals := d.DMARCTotals
-		return totals.markReportSeen(c, st.Time())
-	})
-}
-
 func startOfDay(t int64) int64 { return t - t%secondsPerDay }
 
 // saturatingAdd returns a+b, or math.MaxUint32 if that would overflow.
@@ -470,45 +457,12 @@ func (d *Domain) keyWithFailingMail() (key keys.Slot, ok bool) {
 	return key, false
 }
 
-// KeyWithFailingMail returns the active key of d whose mail fails at a large receiver, and whether
-// the failure began with that key. If no mail fails, ok is false.
-func (st State) KeyWithFailingMail(d *Domain) (key keys.Slot, isNew, ok bool) {
-	key, ok = d.keyWithFailingMail()
-	if !ok || d.DMARCTotals.LastFailingDay < startOfDay(st.Time())-mailFailureTTL {
-		return keys.Slot{}, false, false
-	}
-	return key, d.DMARCTotals.FailingKeyIsNew, true
-}
-
 // These are the key prefixes of the index indexByFailingMail. It has two keys for each domain: one
 // ordered by ID, and one by whether the key is new and then by the last failing day.
 const failingMailPrefixByID, failingMailPrefixNewKey, failingMailPrefixOldKey = "i", "n", "o"
 
 func failingIndexPrefix(kind string, until int64) string {
 	return string(binary.BigEndian.AppendUint64([]byte(kind), uint64(until)))
-}
-
-// DomainsWithFailingMail iterates over the domains whose mail fails in order of ID, starting at
-// from. It includes failures that have expired; [State.KeyWithFailingMail] filters those out.
-func (st State) DomainsWithFailingMail(from ID) iter.Seq[*Domain] {
-	return st.indexedDomains(indexByFailingMail, failingMailPrefixByID, from.tableKey())
-}
-
-// CountDomainsWithFailingMail returns the number of domains whose mail fails, up to limit. It
-// counts either the failures that began with a new key, or the others.
-func (st State) CountDomainsWithFailingMail(isNew bool, limit int) (n int) {
-	kind := failingMailPrefixOldKey
-	if isNew {
-		kind = failingMailPrefixNewKey
-	}
-	from := failingIndexPrefix("", max(0, startOfDay(st.Time())-mailFailureTTL))
-	for range st.indexes[indexByFailingMail].scan(kind, from) {
-		if n == limit {
-			break
-		}
-		n++
-	}
-	return n
 }
 
 func (w *writer) emitMailFailure(d *Domain, reported *receiverReport, k keys.Slot) {

@@ -1,8 +1,6 @@
 package state
 
 import (
-	"encoding/binary"
-	"iter"
 	"slices"
 
 	"authd/keys"
@@ -27,68 +25,10 @@ const (
 	NumQueues
 )
 
-// A Task asks the leader to propose an [AdvanceDomain].
-type Task struct {
-	Domain     *Domain
-	Algorithms []keys.Algorithm // those that need a fresh key
-	Rotate     bool             // a planned switch is due
-}
-
-// minRequeueDelay is the shortest delay, in seconds, for which it is worth a log entry to queue a
-// domain again. A first key waits for a watermark that may arrive at any moment.
-const minRequeueDelay = 60
-
-// Tasks iterates over the tasks in q that are due at the Unix time now, oldest first. It starts
-// behind after, which is the zero Task or one from the same queue.
-func (st State) Tasks(q Queue, after Task, now int64) iter.Seq[Task] {
-	at := st.keyTimeFor(now)
-	from := timeIndexKey(q.position(0), ID{})
-	if d := after.Domain; d != nil {
-		from = timeIndexKey(q.position(d.due[q]), d.ID) + "\x00"
-	}
-	return func(yield func(Task) bool) {
-		st.indexes[indexByDueTime].Ascend(from, func(key string, _ struct{}) bool {
-			if timeFromIndexKey(key) > q.position(at) {
-				return false
-			}
-			d, _ := st.Domain(idAtEndOfKey(key))
-			task := Task{Domain: d}
-			due, fresh := st.dueTimes(d, at)
-			switch {
-			case due[q] == 0 || due[q] > at+minRequeueDelay:
-				// The command will only queue the domain again.
-			case due[q] > at:
-				return true
-			case q == QueueFirstKey || q == QueueUrgentKey || q == QueueKey:
-				task.Algorithms = fresh
-			case q == QueueRotation:
-				task.Rotate = true
-			}
-			return yield(task)
-		})
-	}
-}
-
-// NextTaskAt returns a Unix time before which [State.Tasks] yields nothing, or 0 if all queues are
-// empty. It stays in the past while a domain expects a watermark.
-func (st State) NextTaskAt() int64 {
-	first := keys.Never
-	for q := range NumQueues {
-		st.indexes[indexByDueTime].Ascend(timeIndexKey(q.position(0), ID{}), func(key string, _ struct{}) bool {
-			first = min(first, keys.Time(timeFromIndexKey(key)%queueSpan))
-			return false
-		})
-	}
-	return st.UnixTime(first)
-}
-
 // queueSpan is the distance between two queues in indexByDueTime. It exceeds any real time.
 const queueSpan = 1 << 56
 
 func (q Queue) position(at keys.Time) int64 { return int64(q)*queueSpan + int64(at) }
-
-// timeFromIndexKey returns the time at the start of an index key.
-func timeFromIndexKey(key string) int64 { return int64(binary.BigEndian.Uint64([]byte(key[:8]))) }
 
 // dueTimes returns when d is due in each queue, as seen at now, or 0 if it is not. It also returns
 // the algorithms that need a fresh key.

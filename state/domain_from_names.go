@@ -148,3 +148,57 @@ func AlignmentTags(policy string) (tags []string) {
 	}
 	return tags
 }
+
+// SigningScope returns the highest name for which d may sign, which is its own name or an ancestor.
+func (d *Domain) SigningScope() dnsdata.Name {
+	top := max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount)
+	if d.SigningScopeLabelCount == 0 || d.VerifiedAt == 0 {
+		return d.Name
+	}
+	return d.Name.Suffix(int(top))
+}
+
+// CustomerZoneApex returns the apex of the DNS zone in which the customer adds the records for d.
+// It defaults to the registered domain.
+func (d *Domain) CustomerZoneApex() dnsdata.Name {
+	if d.ZoneApexLabelCount == 0 {
+		return cmp.Or(d.RegisteredDomain, d.Name)
+	}
+	return d.Name.Suffix(int(d.ZoneApexLabelCount))
+}
+
+// ExpectedSigningScope returns the signing scope that d will have once the customer has added its
+// records in the zone apex.
+func (d *Domain) ExpectedSigningScope(apex dnsdata.Name) dnsdata.Name {
+	hasScope := d.VerifiedAt != 0 && d.State != DomainLost
+	if hasScope || !d.Name.In(apex) {
+		return d.SigningScope()
+	}
+	return d.Name.Suffix(max(apex.NumLabels(), int(d.ScopeLimitLabelCount)))
+}
+
+// hasProven reports whether the customer's DNS allows d to sign for from, a name at, above or below
+// it, or did so.
+func (d *Domain) hasProven(from dnsdata.Name) bool { return !d.IsClaim() && d.mayProve(from) }
+
+// mayProve reports whether the records of d would let it sign for from, a name at, above or below
+// it. A lost domain has forgotten its scope, so the zone of its records stands in for that.
+func (d *Domain) mayProve(from dnsdata.Name) bool {
+	return from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+}
+
+// awaitsScopeFor reports whether d was verified by a check that could not find its signing scope, and
+// the next check will probably let it sign for from, a name above it.
+func (d *Domain) awaitsScopeFor(from dnsdata.Name) bool {
+	return d.VerifiedAt != 0 && d.SigningScopeLabelCount == 0 && !from.In(d.Name) &&
+		from.In(d.CustomerZoneApex()) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
+}
+
+// covers reports whether d, which is at, above or below from, is verified for that name.
+func (d *Domain) covers(from dnsdata.Name) bool {
+	return d.State == DomainVerified && from.In(d.SigningScope())
+}
+
+func (d *Domain) lists(from dnsdata.Name) bool {
+	return from == d.Name || slices.Contains(d.FromNames, from)
+}

@@ -45,35 +45,6 @@ func (d *Domain) CanSend() bool {
 // NeedsRepair reports whether the customer should be asked to repair d.
 func (d *Domain) NeedsRepair() bool { return d.health.NeedsRepair() }
 
-// SignaturesVerifiable reports whether the last confirmed check lets receivers verify the mail from
-// the domain's own name.
-func (d *Domain) SignaturesVerifiable() bool {
-	_, isBlocked := d.Problems().Blocker(0)
-	return !isBlocked
-}
-
-// isKeyInDoubt reports whether the record of an active key has a problem that only another check, or
-// the expiry of caches, can settle. It reads only the problems, whose changes the feed can follow.
-func (d *Domain) isKeyInDoubt() bool {
-	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
-		awaitsCheck := p.Responsible != health.Customer && slices.Contains(d.activeKeySubjects(), p.Subject)
-		return awaitsCheck || p.Code == health.CodeOldAnswerCached
-	})
-}
-
-// activeKeySubjects returns the customer's records through which receivers find the active keys.
-func (d *Domain) activeKeySubjects() (subjects []health.Subject) {
-	for i := range d.Servers {
-		subjects = append(subjects, health.Delegation(i))
-	}
-	for i := range d.Rings {
-		if r := &d.Rings[i]; d.Mode == zone.ModeCNAME && r.Active() >= 0 {
-			subjects = append(subjects, d.keySubject(r, r.Active()))
-		}
-	}
-	return subjects
-}
-
 // maxResolverCacheTTL is the longest that resolvers are assumed to cache an answer, in seconds. It
 // matches BIND's default of a week.
 const maxResolverCacheTTL = 7 * 24 * 3600
@@ -444,46 +415,6 @@ type RecordDNSCheck struct {
 
 func (RecordDNSCheck) Code() apply.Code { return 39 }
 
-// NewDNSCheck returns the command that records a check of d.
-func NewDNSCheck(d *Domain, check health.Check) RecordDNSCheck {
-	return RecordDNSCheck{ID: d.ID, Basis: d.checkBasis(), Check: check}
-}
-
-// RebaseDNSCheck is like [NewDNSCheck] for a domain that may have changed since it was checked. It
-// keeps the findings that still apply. If a new host or From name discarded them all, a tenant could
-// hide the removal of its records by making such a change during each check.
-func (st State) RebaseDNSCheck(checked *Domain, check health.Check) RecordDNSCheck {
-	d, ok := st.Domain(checked.ID)
-	if !ok || d.checkBasis() == checked.checkBasis() || d.Mode != checked.Mode || d.Name != checked.Name {
-		return NewDNSCheck(checked, check)
-	}
-	var outdated []health.Subject
-	current := d.CustomerRecords()
-	for _, r := range checked.CustomerRecords() {
-		if !slices.Contains(current, r) || d.RequiresCNAME(r.Subject) != checked.RequiresCNAME(r.Subject) {
-			outdated = append(outdated, r.Subject)
-		}
-	}
-	if slices.ContainsFunc(outdated, health.Subject.LeadsToKey) {
-		return NewDNSCheck(checked, check) // the domain was set up again
-	}
-	var kept []health.Finding
-	for _, f := range check.Findings {
-		if i, isFromName := f.Subject.FromIndex(); isFromName {
-			i = slices.Index(d.FromNames, checked.FromNames[i])
-			if i < 0 || d.strictPolicies != checked.strictPolicies {
-				continue
-			}
-			f.Subject = health.FromName(i)
-		}
-		if !slices.Contains(outdated, f.Subject) {
-			kept = append(kept, f)
-		}
-	}
-	check.Findings = kept
-	return NewDNSCheck(d, check)
-}
-
 func (d *Domain) checkBasis() uint64 {
 	var names []byte
 	for _, r := range d.CustomerRecords() {
@@ -496,16 +427,6 @@ func (d *Domain) checkBasis() uint64 {
 		names = append(names, from...)
 	}
 	return xxhash.Sum64(names) + uint64(d.strictPolicies)
-}
-
-// PreviewDNSCheck reports whether c would change its domain at the Unix time now, and whether it
-// would confirm a failure.
-func (st State) PreviewDNSCheck(c RecordDNSCheck, now int64) (changes, confirmsFailure bool) {
-	old, ok := st.Domain(c.ID)
-	if !ok || c.Basis != old.checkBasis() {
-		return false, false
-	}
-	return st.applyDNSCheck(old, old.clone(), &c.Check, max(now, st.Time()))
 }
 
 // applyDNSCheck applies check to d, a clone of old. Its results are those of

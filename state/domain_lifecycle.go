@@ -535,12 +535,6 @@ func (w *writer) addSetupLink(c AddSetupLink) Result {
 	return e.Result
 }
 
-// SetupLinkEnd returns when a link to the setup page of d that expires at the given Unix time stops
-// working. That is earlier if d is deleted first.
-func (d *Domain) SetupLinkEnd(expiresAt int64) int64 {
-	return min(expiresAt, cmp.Or(d.DeleteAt, expiresAt))
-}
-
 // setupLinkMaxClockSkew is the difference between two nodes' clocks that is tolerated in a setup
 // link's expiry, in seconds.
 const setupLinkMaxClockSkew = 3600
@@ -646,26 +640,4 @@ func checkModeChange(d *Domain) *apply.Rejection {
 			"%s has custom records, which only a delegated domain can have: delete them first", apply.QuoteName(d.Name))
 	}
 	return nil
-}
-
-// CheckNestingInMode calls [State.CheckNesting] for the domain into which a [ChangeMode] turns d.
-func (st State) CheckNestingInMode(d *Domain, mode zone.Mode) *apply.Rejection {
-	name, r := platform.DomainToSetUpFor(d.Name, d.RegisteredDomain, mode)
-	if r != nil {
-		return r
-	}
-	return st.CheckNesting(d.Tenant, name, mode)
-}
-
-// AvailableModes returns the modes that a customer can choose for d, including its current one.
-func (st State) AvailableModes(d *Domain) []zone.Mode {
-	modes := make([]zone.Mode, 0, 2)
-	for _, mode := range [...]zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
-		change := Entry{ActorKind: ActorSetupLink, Command: ChangeMode{d.ID, mode}}
-		_, results, _ := st.Apply(st.Index()+1, []Entry{change})
-		if mode == d.Mode || results[0].Rejection == nil && st.CheckNestingInMode(d, mode) == nil {
-			modes = append(modes, mode)
-		}
-	}
-	return modes
 }

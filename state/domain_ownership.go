@@ -143,24 +143,6 @@ func (st State) domainOwningEnclosingZone(n dnsdata.Name) *Domain {
 	return nil
 }
 
-// ZonesReachedThrough returns the names of up to limit verified zones inside that of d which resolvers
-// reach only through the delegation of d. All belong to its tenant.
-func (st State) ZonesReachedThrough(d *Domain, limit int) (names []dnsdata.Name) {
-	above := st.domainOwningEnclosingZone(d.Name.Parent())
-	if !d.ownsZone() || above != nil && above.health.HasProof() {
-		return nil
-	}
-	for id := range st.indexes[indexByOwnedZone].scan(d.Name.SortKey(), "") {
-		if len(names) == limit {
-			break
-		}
-		if below, _ := st.domains.basicFields(id); id != d.ID && below.State == DomainVerified {
-			names = append(names, below.Name)
-		}
-	}
-	return names
-}
-
 // delegatedZoneSerial returns the SOA serial of the delegated zone of d.
 func (st State) delegatedZoneSerial(d *Domain) uint32 {
 	pool, _ := st.platformConfig.Pool(d.Pool)
@@ -230,35 +212,3 @@ func (w *writer) withoutActor(fn func()) {
 
 // clusterActorName is the actor of events whose real actor is withheld.
 const clusterActorName = "cluster"
-
-// CheckNesting validates a new domain that may be inside a zone of its tenant. If it is delegated, it
-// is verified at once, so the customer must still delegate that zone. It must hide no host or extra
-// record there, because authd answers from the closest zone.
-//
-// It is no rule of the state machine, so an admin's import is exempt.
-func (st State) CheckNesting(tenant string, name dnsdata.Name, mode zone.Mode) *apply.Rejection {
-	above := st.domainOwningEnclosingZone(name)
-	if mode != zone.ModeDelegated || above == nil || above.Tenant != tenant || above.Name == name {
-		return nil
-	}
-	// The checks of an inner zone notice later than those of an outer one that the delegation is gone.
-	for outer := above; outer != nil; outer = st.domainOwningEnclosingZone(outer.Name.Parent()) {
-		if outer.State == DomainVerified && !outer.health.HasProof() {
-			return domainConflict(outer.ID, "domain",
-				"%s is within %s, whose delegation is not confirmed: verify that domain, and repair it if necessary",
-				apply.QuoteName(name), apply.QuoteName(outer.Name))
-		}
-	}
-	if name == above.ReturnPathDomain() || name == above.TrackingDomain() {
-		return domainConflict(above.ID, "domain", "%s is the bounce or link host of %s: choose another name",
-			apply.QuoteName(name), apply.QuoteName(above.Name))
-	}
-	for _, set := range above.Records {
-		if set.Owner.In(name) || set.Type == dnsdata.TypeNS && name.In(set.Owner) {
-			return domainConflict(above.ID, "domain",
-				"%s would hide the extra record at %s: choose another name, or have the operator delete that record",
-				apply.QuoteName(name), apply.QuoteName(set.Owner))
-		}
-	}
-	return nil
-}

@@ -81,17 +81,6 @@ func (st State) hasGoodKey(d *Domain, r *Ring) bool {
 	return !r.IsUrgent(&keys.Facts{Links: links})
 }
 
-// MailStopped reports whether d has lost its active key, although it may sign. It also returns the
-// Unix time at which the next key is expected to sign, as seen at now, or 0 if the customer must act.
-func (st State) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped bool) {
-	r := d.neededRing()
-	if !r.Used || r.Active() >= 0 || !st.CanSign(d) {
-		return 0, false
-	}
-	resumesAt, _ = st.NextSwitch(d, r, now)
-	return resumesAt, true
-}
-
 // goneFromCaches returns the Unix time at which a key that is revoked at the given one stops
 // verifying.
 func (st State) goneFromCaches(revokedAt int64) int64 {
@@ -165,12 +154,6 @@ func (st State) WithPendingLeaks(d *Domain) *Domain {
 	return d
 }
 
-// ExposureAfterRetiring returns the Unix time at which a stolen key stops verifying if it retires at
-// the given one.
-func (st State) ExposureAfterRetiring(at int64) int64 {
-	return st.goneFromCaches(at + int64(st.KeyTiming().Grace) + 1)
-}
-
 // Exposure returns the exposure of d at the Unix time now, including the keys that an emergency has
 // yet to mark. It allows for a dead name server, but not for queueing.
 //
@@ -194,105 +177,6 @@ func (st State) Exposure(d *Domain, now int64) Exposure {
 		e.Until = until
 	}
 	return e
-}
-
-// maxExposuresExamined limits the domains that each step of [State.RotationExposedUntil] decodes.
-const maxExposuresExamined = 1000
-
-// RotationExposedUntil returns the Unix time at which the keys that leaked in the emergency r stop
-// verifying, apart from pasted copies. Until r has finished, it is an estimate from a sample of the
-// domains, and moves while they are queued.
-func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
-	if r.FinishedAt != 0 {
-		return st.ExposureAfterRetiring(r.FinishedAt)
-	}
-	until := st.ExposureAfterRetiring(r.StartedAt)
-	examined, withKnownEnd := 0, 0
-	for d := range st.DomainsAwaiting(r, ID{}) {
-		if e := st.Exposure(d, now); e.Until != 0 {
-			until = max(until, e.Until)
-			withKnownEnd++
-		}
-		if examined++; examined == maxExposuresExamined {
-			break
-		}
-	}
-	if withKnownEnd >= r.Counts.Total && !r.Marking {
-		return until
-	}
-	// Another domain may have switched just now. Once only pasted copies keep r from finishing,
-	// which can take months, the time must stop moving.
-	latest := st.ExposureAfterRetiring(now)
-	if !r.Marking && !st.expectsRevocation(now) {
-		latest = min(latest, st.leaksCachedUntil)
-	}
-	return max(until, latest)
-}
-
-// expectsRevocation reports whether any domain may revoke a leaked key without its customer's help.
-// If too many are exposed to examine them, it assumes so, which can only make the estimate later.
-func (st State) expectsRevocation(now int64) bool {
-	ids := st.indexes[indexByKeyExposure].withPrefix("", maxExposuresExamined)
-	return len(ids) == maxExposuresExamined || slices.ContainsFunc(st.findDomains(ids), func(d *Domain) bool {
-		e := st.Exposure(d, now)
-		return len(e.Selectors) > 0 && e.Until != 0
-	})
-}
-
-// LeaksEndedBy reports whether all leaked keys but pasted copies had stopped verifying at the Unix
-// time at.
-func (st State) LeaksEndedBy(at int64) bool {
-	return st.indexes[indexByKeyExposure].Len() == 0 && st.leaksCachedUntil <= at && !st.isMarkingLeaks()
-}
-
-func (st State) isMarkingLeaks() bool {
-	return slices.ContainsFunc(st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
-}
-
-// DomainsWithLeakedCopies returns up to limit of the domains whose customers publish a copy of a
-// leaked key, which only they can delete.
-func (st State) DomainsWithLeakedCopies(limit int) []*Domain {
-	return st.findDomains(st.indexes[indexLeakedCopies].withPrefix("", limit))
-}
-
-// An ExposureSummary describes the leaked keys of all domains, apart from pasted copies.
-type ExposureSummary struct {
-	Domains []*Domain // those with a leaked key that authd has yet to revoke, oldest leak first
-	HasMore bool      // the limit cut Domains short
-	Marking bool      // an emergency has yet to visit some domains
-	Overdue bool      // one of Domains is exposed beyond [keys.Timing.MaxExposure]
-	Until   int64     // the Unix time at which the keys stop verifying, or 0 if unknown or past
-}
-
-// Exposed reports whether any of the keys may verify.
-func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking || s.Until != 0 }
-
-// SummarizeExposures summarizes [State.Exposure] over all domains, including purged ones. It
-// examines at most limit of them.
-func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
-	s.Marking = st.isMarkingLeaks()
-	until, isOpenEnded := st.leaksCachedUntil, s.Marking
-	// With hidden nodes, the wait for the first secondary has no timeout.
-	marks := st.watermarks
-	allBehind := marks.ServersBehind() && marks.FastestServer.UpTo() <= marks.LastPublished
-	newKeysWait := allBehind && st.platformConfig.NodesHidden()
-	st.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
-		if s.HasMore = len(s.Domains) == limit; s.HasMore {
-			return false
-		}
-		d, _ := st.Domain(idAtEndOfKey(key))
-		e := st.Exposure(d, now)
-		s.Domains = append(s.Domains, d)
-		s.Overdue = s.Overdue || st.keyTimeFor(now) > d.exposedSince+st.KeyTiming().MaxExposure()
-		isStalled := newKeysWait && st.isInEmergency(d)
-		isOpenEnded = isOpenEnded || e.Until == 0 || isStalled
-		until = max(until, e.Until)
-		return true
-	})
-	if until > now && !isOpenEnded && !s.HasMore {
-		s.Until = until
-	}
-	return s
 }
 
 // importedKeyPrefix returns the prefix of a key's entries in indexByImportedKey.
@@ -327,20 +211,6 @@ func (d *Domain) ImportedKeys() iter.Seq2[keys.Slot, health.KeyHash] {
 	}
 }
 
-// DomainsSharingKey iterates over the domains that have an imported key or a copy of it, and in
-// which it is not marked as leaked. It also yields the key's slot.
-func (st State) DomainsSharingKey(key health.KeyHash) iter.Seq2[*Domain, keys.Slot] {
-	return func(yield func(*Domain, keys.Slot) bool) {
-		for d := range st.indexedDomains(indexByImportedKey, importedKeyPrefix(key), "") {
-			for s, k := range d.ImportedKeys() {
-				if k == key && !yield(d, s) {
-					return
-				}
-			}
-		}
-	}
-}
-
 // rememberLeakedKeys adds a tombstone for each imported key of d that the emergency r covers. The
 // domain may revoke such a key within a second, and other domains may still have it.
 func (w *writer) rememberLeakedKeys(r *Rotation, d *Domain) {
@@ -354,26 +224,6 @@ func (w *writer) rememberLeakedKeys(r *Rotation, d *Domain) {
 // isLeakedKey reports whether an emergency has ever covered the imported key with the given record.
 func (st State) isLeakedKey(payload string) bool {
 	return st.tombstones.names.Has(keyTombstone(health.HashKey(payload)))
-}
-
-// LeakedSharedKeys iterates over the imported keys that an emergency has covered in some domains,
-// but not in all. It decodes no domain, and skips ahead in the tombstones and in the index by turns,
-// so the shorter of the two limits its cost.
-func (st State) LeakedSharedKeys() iter.Seq[health.KeyHash] {
-	return func(yield func(health.KeyHash) bool) {
-		index := &st.indexes[indexByImportedKey].Table
-		for entry := firstKey(index, "", ""); entry != ""; {
-			key := health.KeyHash(binary.BigEndian.Uint64([]byte(entry)))
-			if st.tombstones.names.Has(keyTombstone(key)) && !yield(key) {
-				return
-			}
-			next, ok := st.tombstones.names.HighHalfAfter(uint64(key))
-			if !ok {
-				return
-			}
-			entry = firstKey(index, importedKeyPrefix(health.KeyHash(next)), "")
-		}
-	}
 }
 
 // checkFreshKeys validates generated keys that are offered to d.
@@ -430,20 +280,6 @@ func (c *kekCounts) add(version uint16, delta int) {
 	counts[version] += delta
 	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
 	*c = counts
-}
-
-// SealedCountByKEK returns the number of sealed private keys and secrets, including the CA's key,
-// by KEK version.
-func (st State) SealedCountByKEK() map[uint16]int {
-	out := make(map[uint16]int)
-	maps.Copy(out, st.keyCountsByKEK)
-	if ca := st.nodes.CA(); len(ca.SealedKey) > 0 {
-		out[keys.SealingKEKVersion(ca.SealedKey)]++
-	}
-	for _, s := range st.nodes.Secrets() {
-		out[keys.SealingKEKVersion(s.Sealed)]++
-	}
-	return out
 }
 
 func (d *Domain) hasImportedKey() bool {

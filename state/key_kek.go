@@ -15,20 +15,6 @@ const MaxResealBatch = 200
 // has been chosen.
 func (st State) KEKVersion() uint16 { return st.kekVersion }
 
-// NumKeysToReseal returns the number of private keys and secrets that are not sealed under the
-// current KEK version.
-func (st State) NumKeysToReseal() (backlog int) {
-	if st.kekVersion == 0 {
-		return 0
-	}
-	for v, count := range st.SealedCountByKEK() {
-		if v != st.kekVersion {
-			backlog += count
-		}
-	}
-	return backlog
-}
-
 // SetKEK is the command that selects the version of the KEK under which private keys are sealed.
 // The leader then converts the existing keys with [Reseal].
 type SetKEK struct {

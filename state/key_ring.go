@@ -209,12 +209,6 @@ func (st State) needsCustomer(d *Domain, r *Ring) bool {
 	return true
 }
 
-// RotationDueAt returns the Unix time from which the active key of r, a ring of d, is due for
-// rotation by the period, a request or a [Rotation]. It returns 0 if no key is active.
-func (st State) RotationDueAt(d *Domain, r *Ring) int64 {
-	return st.UnixTime(st.rotationDueAt(d, r))
-}
-
 // rotationDueAt is like [State.RotationDueAt], but returns [keys.Never] if no key is active.
 func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
 	active := r.Active()
@@ -239,13 +233,6 @@ func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
 type PlannedStep struct {
 	keys.Step
 	At int64
-}
-
-// Forecast returns the steps that r, a ring of d, takes from the Unix time now on, up to the next
-// switch and the revocations after it. It assumes that name servers and the leader keep up, and
-// that the customer changes nothing.
-func (st State) Forecast(d *Domain, r *Ring, now int64) []PlannedStep {
-	return slices.Collect(st.forecast(d, r, st.keyTimeFor(now), 0))
 }
 
 // forecast implements [State.Forecast], for name servers that get each change after lag.
@@ -278,46 +265,6 @@ func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[P
 			}
 		}
 	}
-}
-
-// A Wait says why a ring does not switch to its next key now.
-type Wait uint8
-
-const (
-	WaitNone     Wait = iota
-	WaitSchedule      // the active key is not due
-	WaitCustomer      // the customer's DNS leads to no other slot
-	WaitSlot          // a key must be revoked before the next one can be published
-	WaitServers       // not all name servers have the next key
-	WaitCaches        // resolvers may still have an older answer
-	WaitStopped       // the domain or the algorithm is being deleted
-)
-
-// NextSwitch returns the Unix time at which [State.Forecast] expects r, a ring of d, to activate a
-// key, or 0 if it does not. It also returns what r is waiting for.
-func (st State) NextSwitch(d *Domain, r *Ring, now int64) (int64, Wait) {
-	keyNow := st.keyTimeFor(now)
-	if d.isStopped(r) {
-		return 0, WaitStopped
-	}
-	for step := range st.forecast(d, r, keyNow, 0) {
-		if step.To != keys.Active {
-			continue
-		}
-		at, s := st.KeyTimeAt(step.At), &r.Slots[step.Slot]
-		switch {
-		case at <= keyNow:
-			return st.UnixTime(at), WaitNone
-		case at == st.rotationDueAt(d, r):
-			return st.UnixTime(at), WaitSchedule
-		case s.Stage >= keys.Active:
-			return st.UnixTime(at), WaitSlot
-		case s.Stage == keys.Standby && s.Since >= st.watermarks.Servers.UpTo():
-			return st.UnixTime(at), WaitServers
-		}
-		return st.UnixTime(at), WaitCaches
-	}
-	return 0, WaitCustomer
 }
 
 // Cluster time normally advances with the leader's monotonic clock. It jumps when the cluster
@@ -695,16 +642,4 @@ func (w *writer) rotateSharedKeys(d *Domain) {
 			})
 		}
 	}
-}
-
-// SyncedAt returns the Unix time before which a reader of the events up to seq knows every change
-// in st. That is now if there is no later event, and 0 if the time is unknown.
-func (st State) SyncedAt(seq uint64, now int64) int64 {
-	if head, _ := st.AuditLog().Head(); seq == head {
-		return now
-	}
-	if next, ok := st.AuditLog().Event(seq + 1); ok && seq != 0 {
-		return next.Time.Unix()
-	}
-	return 0
 }

@@ -173,63 +173,12 @@ func (st State) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
 	}
 }
 
-// DomainsInScope iterates over the domains that a rotation would select if it started now.
-func (st State) DomainsInScope(s *RotationSpec) iter.Seq[*Domain] {
-	return func(yield func(*Domain) bool) {
-		for _, d := range st.scanScope(s, ID{}) {
-			if d != nil && s.selects(d) && !yield(d) {
-				return
-			}
-		}
-	}
-}
-
-// Awaits reports whether r is waiting for d.
-func (r *Rotation) Awaits(d *Domain) bool {
-	return r.FinishedAt == 0 && d.requestIndex(r.ID) >= 0 || r.mustVisit(d)
-}
-
-// DomainsAwaiting iterates over the domains for which r is waiting, in order of ID and starting at
-// from.
-func (st State) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
-	return func(yield func(*Domain) bool) {
-		if r.Marking {
-			for _, d := range st.scanScope(&r.RotationSpec, from) {
-				if d != nil && r.Awaits(d) && !yield(d) {
-					return
-				}
-			}
-			return
-		}
-		for id := range st.domainsWithRequest(r, from) {
-			if d, _ := st.Domain(id); !yield(d) {
-				return
-			}
-		}
-	}
-}
-
 // domainsWithRequest iterates over the domains that have an open request from r.
 func (st State) domainsWithRequest(r *Rotation, from ID) iter.Seq[ID] {
 	if r.FinishedAt != 0 {
 		return func(func(ID) bool) {}
 	}
 	return st.indexes[indexByRotation].scan(r.ID.tableKey(), from.tableKey())
-}
-
-// RotationProgress counts the domains of r. Its cost is proportional to the number that wait.
-func (st State) RotationProgress(r *Rotation) Progress {
-	p := st.visitedProgress(r)
-	if !r.Marking {
-		return p
-	}
-	for _, d := range st.scanScope(&r.RotationSpec, r.Cursor) {
-		if d != nil && r.mustVisit(d) {
-			p.Total++
-			p.Waiting++
-		}
-	}
-	return p
 }
 
 func (st State) visitedProgress(r *Rotation) Progress {

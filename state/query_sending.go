@@ -1,13 +1,12 @@
 package state
 
 import (
-	"cmp"
+	"encoding/binary"
+	"math"
 	"slices"
 	"strings"
-	"unicode"
 
 	"authd/keys"
-	"authd/state/accounts"
 	"authd/state/health"
 	"authd/state/platform"
 	"authd/zone"
@@ -101,13 +100,6 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 		out.Action = ActionFallback
 	}
 	return out
-}
-
-// homePool returns the ID of the pool that applies to addresses for which t has no domain.
-func homePool(t *accounts.Tenant) string { return cmp.Or(t.Pool, platform.DefaultPool) }
-
-func (d *Domain) lists(from dnsdata.Name) bool {
-	return from == d.Name || slices.Contains(d.FromNames, from)
 }
 
 // canSendFrom reports whether d lists the name, and none of its problems stops mail from it.
@@ -277,299 +269,62 @@ func (st State) tenantUsesPool(tenant, pool string) bool {
 	})
 }
 
-// Tenants share the addresses in their pool's SPF record. A message therefore passes DMARC without
-// a signature if its MAIL FROM is a customer's bounce host and its From: is anywhere in the same
-// organizational domain (RFC 7489, section 3.1.2; CERT VU#244112). Only the mail server can prevent
-// that, and CheckAlignment tells it how.
-
-// An AlignmentResult is the result of [State.CheckAlignment].
-type AlignmentResult uint8
-
 const (
-	// AlignmentForeignFrom means that the From: domain aligns with a domain that the tenant may not
-	// use.
-	AlignmentForeignFrom AlignmentResult = iota
-	// AlignmentForeignMailFrom means that the MAIL FROM domain aligns with a domain that the tenant
-	// may not use.
-	AlignmentForeignMailFrom
-	// AlignmentOwnFrom means that neither domain is foreign, and that the tenant owns the From: domain.
-	AlignmentOwnFrom
-	// AlignmentAwaitedFrom means that neither domain is foreign, and that the message must wait until a
-	// domain of the tenant signs for the From: domain.
-	AlignmentAwaitedFrom
-	// AlignmentUnknownFrom means that neither domain is foreign, and that no SPF record of a domain
-	// aligns with the From: domain.
-	AlignmentUnknownFrom
-	// AlignmentFallbackFrom means that the From: address is a fallback address of the tenant, and
-	// that the MAIL FROM domain is not foreign.
-	AlignmentFallbackFrom
-	// AlignmentForeignFallback means that neither domain is foreign, but that MAIL FROM may be
-	// another tenant's fallback address.
-	AlignmentForeignFallback
-	// AlignmentSuspended means that the tenant is suspended or deleted.
-	AlignmentSuspended
+	// maxWeeklyCertsPerRegisteredDomain limits the new tracking hosts under one registered domain
+	// that get certificates in a week. It matches the limit of Let's Encrypt.
+	maxWeeklyCertsPerRegisteredDomain = 50
+	certRateLimitPeriod               = 7 * 24 * 3600 // in seconds
+	// maxTrackingHostScan limits the verified domains under one registered domain that are counted,
+	// because anyone can make a web server ask for a certificate.
+	maxTrackingHostScan = 20_000
 )
 
-// DMARCIdentifiers are the domains that DMARC compares in a message.
-type DMARCIdentifiers struct {
-	From          dnsdata.Name
-	FromOrgDomain dnsdata.Name // the organizational domain of From, by the caller's public suffix list
-	MailFrom      dnsdata.Name // empty for the null sender
-
-	// The local parts matter only for fallback addresses. They are not quoted.
-	FromLocalPart, MailFromLocalPart string
+// DomainOfTrackingHost returns the domain whose tracking host is host. The domain must have been
+// verified, and the customer's DNS must still have the host's CNAME or the delegation. A deleted
+// domain counts until it is purged, because the links in its mail still resolve. Of several domains,
+// it returns the first to be allowed a certificate.
+func (st State) DomainOfTrackingHost(host dnsdata.Name) (*Domain, bool) {
+	var first *Domain
+	for _, id := range st.indexes[indexOnceVerifiedByName].lookup(host.Parent()) {
+		// The host is one label below its domain.
+		d, ok := st.Domain(id)
+		if !ok || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
+			continue
+		}
+		used, isCustomers := d.WorkingHostFor(PurposeTracking)
+		if isCustomers && used == host.Host() && (first == nil || d.VerifiedAt < first.VerifiedAt) {
+			first = d
+		}
+	}
+	return first, first != nil
 }
 
-// CheckAlignment decides whether tenant may send a message with the given domains. A tenant that
-// never existed owns nothing, and a suspended or deleted one may send nothing.
-//
-// In an organizational domain in which authd serves an SPF record, From must be a name that the
-// tenant lists, and MAIL FROM must be that, or be within one of its domains.
-//
-// The cost does not depend on the total number of domains.
-func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentResult {
-	switch account, ok := st.accounts.Tenant(tenant); {
-	case !ok && st.accounts.IsDeletedTenant(tenant):
-		return AlignmentSuspended
-	case !ok:
-		tenant = ""
-	case account.Suspended:
-		return AlignmentSuspended
-	}
-
-	result := AlignmentOwnFrom
-	fallback := st.signerOfFallbackAddress(tenant, mail)
-	c := st.ChooseDomain(mail.From, TenantDomainFilter(tenant))
-	var stopped []*Domain
-	if c.Signer == nil && len(c.Owners) == 0 {
-		stopped = st.stoppedDomainsListing(tenant, mail.From)
-	}
-	switch {
-	case slices.Contains(c.Owners, tenant):
-	case fallback != nil:
-		result = AlignmentFallbackFrom
-		host, _ := fallback.WorkingHostFor(PurposeBounce)
-		// Mail may still name a bounce host whose record is gone. It is signed all the same.
-		isFormerHost := mail.MailFrom == fallback.ReturnPathDomain() && len(st.tenantsOfBounceHost(mail.MailFrom)) == 0
-		if mail.MailFrom == mail.From || mail.MailFrom.Host() == host || isFormerHost {
-			// The bounce host receives mail for the same tenants as the fallback domain.
-			if st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.From) {
-				return AlignmentForeignFallback
-			}
-			return result
-		}
-	case len(stopped) > 0:
-		// The tenant gets no key, so the mail cannot leave and use a neighbor's SPF record.
-		result = AlignmentAwaitedFrom
-		usesHostOf := func(d *Domain) bool { return mail.MailFrom == d.ReturnPathDomain() }
-		isUsual := mail.MailFrom == mail.From || slices.ContainsFunc(stopped, usesHostOf)
-		if isUsual && len(st.tenantsOfBounceHost(mail.MailFrom)) == 0 &&
-			!st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.MailFrom) {
-			return result
-		}
-	case c.Signer == nil && len(c.Owners) == 0 && slices.Contains(st.tenantsOf(st.enclosingDomains(mail.From)), tenant):
-		result = AlignmentAwaitedFrom // the tenant can list the name, whoever its neighbors are
-	case st.orgDomainHasOtherTenant(mail.From, tenant), st.hasPlatformZoneIn(mail.FromOrgDomain):
-		return AlignmentForeignFrom
-	case c.Awaited != nil:
-		result = AlignmentAwaitedFrom
-	case st.orgDomainHasSPF(mail.From):
-		return AlignmentForeignFrom // even the tenant's own SPF record must not vouch for an unlisted name
-	default:
-		result = AlignmentUnknownFrom
-	}
-
-	if mail.MailFrom == "" {
-		return result
-	}
-	if st.isForeignMailFrom(tenant, mail) {
-		return AlignmentForeignMailFrom
-	}
-	if st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.MailFrom) {
-		return AlignmentForeignFallback
-	}
-	return result
+// TrackingCertAllowedAt returns the time, in Unix seconds, from which web servers may obtain a
+// certificate for the tracking host of d, a verified domain. Domains that were verified later affect
+// neither the result nor its cost.
+func (st State) TrackingCertAllowedAt(d *Domain) int64 {
+	return st.trackingCertTime(d, math.MaxInt64)
 }
 
-// stoppedDomainsListing returns the lost and deleted domains of tenant that list from, without claims.
-func (st State) stoppedDomainsListing(tenant string, from dnsdata.Name) []*Domain {
-	return slices.DeleteFunc(st.domainsThatMayList(from, TenantDomainFilter(tenant)), func(d *Domain) bool {
-		return d.IsClaim() || d.State == DomainVerified || !d.lists(from)
+// trackingCertTime is like [State.TrackingCertAllowedAt], but if the result is after horizon, it may
+// return any time after horizon. It reads no further than the first host that must wait so long, so
+// a tenant cannot make each of its messages expensive by verifying many names.
+func (st State) trackingCertTime(d *Domain, horizon int64) int64 {
+	// Hosts take turns at the week's slots. Domains that are scheduled for deletion count too, because
+	// they have had their certificates.
+	var freeAt [maxWeeklyCertsPerRegisteredDomain]int64
+	count := 0
+	prefix := string(d.appendCertQuotaKey(nil))
+	own := string(binary.BigEndian.AppendUint64([]byte(prefix), uint64(d.VerifiedAt))) + string(d.ID[:])
+	st.indexes[indexByVerification].Ascend(prefix, func(key string, _ struct{}) bool {
+		if key >= own {
+			return false
+		}
+		verifiedAt := int64(binary.BigEndian.Uint64([]byte(key[len(prefix):])))
+		slot := &freeAt[count%len(freeAt)]
+		*slot = max(*slot, verifiedAt) + certRateLimitPeriod
+		count++
+		return count < maxTrackingHostScan && freeAt[count%len(freeAt)] <= horizon
 	})
-}
-
-// isForeignMailFrom reports whether tenant, which may use the From: domain of mail, may not use its
-// MAIL FROM domain.
-func (st State) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
-	n := mail.MailFrom
-	if d := st.domainOfBounceTarget(n); d != nil {
-		return d.Tenant != tenant
-	}
-	owners := st.tenantsOfBounceHost(n)
-	if len(owners) == 0 {
-		// A domain that lists n can displace an enclosing one, but not the reverse.
-		listings := st.listings(n)
-		owners = append(st.tenantsOf(listings), st.tenantsOf(append(st.enclosingDomains(n), listings...))...)
-	}
-	switch {
-	case len(owners) > 0:
-		return !slices.Contains(owners, tenant)
-	case n == mail.From, !st.orgDomainHasSPF(n):
-		return false
-	}
-	// Mail that waits for a domain must not bounce because it uses that domain's hosts.
-	isHostOfOwn := func(d *Domain) bool {
-		return n.In(d.Name) && (d.hasSPF() || mail.From.In(d.Name) || d.lists(mail.From))
-	}
-	return st.orgDomainHasOtherTenant(n, tenant) ||
-		!slices.ContainsFunc(st.domainsThatMayList(n, TenantDomainFilter(tenant)), isHostOfOwn)
-}
-
-// isForeignFallbackAddress reports whether a bounce to localPart at domain may count as one to the
-// fallback address of another tenant, even a deleted one. The platform's tenant that owns the
-// fallback domain may use all addresses there.
-func (st State) isForeignFallbackAddress(tenant, localPart string, domain dnsdata.Name) bool {
-	var fallback platform.Fallback // all pools have the same pattern in one domain
-	for p := range st.platformConfig.Pools() {
-		if p.Fallback.Domain == domain {
-			fallback = p.Fallback
-			if fallback.Owner == tenant {
-				return false
-			}
-		}
-	}
-	if !fallback.IsSet() {
-		return false
-	}
-	// A mail server may remove a route before the name, or fold other letters to ASCII.
-	if strings.ContainsFunc(localPart, func(r rune) bool { return r == '!' || r == ':' || r > unicode.MaxASCII }) {
-		return true
-	}
-	// Any punctuation may begin a subaddress (RFC 5233), but IDs contain punctuation too. The
-	// longest match decides, so that the tenants a and a-b can each use their own address.
-	isPunctuation := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
-	for name := strings.ToLower(localPart); name != ""; name = name[:max(0, strings.LastIndexFunc(name, isPunctuation))] {
-		if id, ok := fallback.TenantOf(name); ok {
-			if id, exists := st.accounts.TenantIDIgnoringCase(id); exists {
-				return id != tenant
-			}
-		}
-	}
-	return false
-}
-
-// enclosingDomains returns the domains of the nearest name at or above n that has a verified one.
-func (st State) enclosingDomains(n dnsdata.Name) []ID {
-	for n := range n.Suffixes() {
-		if ids := st.indexes[indexOnceVerifiedByName].lookup(n); len(st.tenantsOf(ids)) > 0 {
-			return ids
-		}
-	}
-	return nil
-}
-
-// tenantsOf returns the tenants of the verified domains among ids. A domain that has its records
-// displaces one that does not, whose customer may have changed tenants.
-func (st State) tenantsOf(ids []ID) []string {
-	var proven, others []string
-	for _, id := range ids {
-		head, _ := st.domains.basicFields(id)
-		if head.State != DomainVerified {
-			continue
-		}
-		if len(ids) == 1 {
-			return []string{head.Tenant}
-		}
-		switch d := st.domainUnlessReady(id); {
-		case d == nil || d.health.HasProof():
-			proven = append(proven, head.Tenant)
-		default:
-			others = append(others, head.Tenant)
-		}
-	}
-	if len(proven) == 0 {
-		return others
-	}
-	return proven
-}
-
-// domainUnlessReady returns the domain id, or nil if it is ready, which saves decoding it.
-func (st State) domainUnlessReady(id ID) *Domain {
-	for s := health.Waiting; s < health.NumStatuses; s++ {
-		if _, ok := st.indexes[indexByStatus].Get(string(s) + id.tableKey()); ok {
-			d, _ := st.Domain(id)
-			return d
-		}
-	}
-	return nil
-}
-
-// tenantsOfBounceHost returns the tenants of the verified domains whose bounce record was found
-// at n. Other tenants with a domain of the same name must not use its SPF record.
-func (st State) tenantsOfBounceHost(n dnsdata.Name) []string {
-	var owners []string
-	for _, id := range st.indexes[indexOnceVerifiedByName].lookup(n.Parent()) {
-		if head, _ := st.domains.basicFields(id); head.State != DomainVerified {
-			continue
-		}
-		d, _ := st.Domain(id)
-		if host, isFound := d.WorkingHostFor(PurposeBounce); isFound && host == n.Host() {
-			owners = append(owners, d.Tenant)
-		}
-	}
-	return owners
-}
-
-// hasSPF reports whether authd serves the pool's SPF record for d. A claim has none, unless an admin
-// imported it: the customer's mail may already depend on its target.
-func (d *Domain) hasSPF() bool { return !d.IsClaim() || d.Imported }
-
-// orgDomainHasSPF reports whether n is in an organizational domain in which any tenant has an SPF
-// record.
-func (st State) orgDomainHasSPF(n dnsdata.Name) bool { return st.orgDomainHasOtherTenant(n, "") }
-
-// orgDomainHasOtherTenant reports whether n is in an organizational domain in which a tenant other
-// than the given one has an SPF record.
-func (st State) orgDomainHasOtherTenant(n dnsdata.Name, tenant string) bool {
-	ownKey := st.prefixOfTenant(tenant)
-	for n := range n.Suffixes() {
-		// Each tenant's keys are one range, so any other tenant's are before or after it.
-		prefix := n.SortKey() + exactNameSep
-		index := &st.indexes[indexByOrgDomain].Table
-		first := firstKey(index, prefix, prefix)
-		isFirstOther := first != "" && !strings.HasPrefix(first, prefix+ownKey)
-		if isFirstOther || firstKey(index, prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {
-			return true
-		}
-	}
-	return false
-}
-
-// keySuffixAfterAllIDs sorts after the 16 bytes of every ID.
-const keySuffixAfterAllIDs = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff"
-
-// hasPlatformZoneIn reports whether a platform zone is at or below org. The bounce targets in such
-// a zone have SPF records, and would let any tenant pass DMARC as the platform.
-func (st State) hasPlatformZoneIn(org dnsdata.Name) bool {
-	for p := range st.platformConfig.AllZones() {
-		if p.Apex.In(org) {
-			return true
-		}
-	}
-	return false
-}
-
-// domainOfBounceTarget returns the domain whose bounce record points to n, or nil. Mail servers use
-// n as MAIL FROM until the customer has added that record (see [Domain.WorkingHostFor]).
-func (st State) domainOfBounceTarget(n dnsdata.Name) *Domain {
-	ids := st.indexes[indexByBoundTarget].lookup(n)
-	if id, err := ParseID(n.FirstLabel()); err == nil {
-		ids = append(ids, id)
-	}
-	for _, id := range ids {
-		if d, ok := st.Domain(id); ok && d.Targets.Bounce.Name == n {
-			return d
-		}
-	}
-	return nil
+	return max(d.VerifiedAt, freeAt[count%len(freeAt)])
 }

@@ -7,48 +7,15 @@ import (
 
 	"authd/keys"
 	"authd/state/accounts"
+	"authd/state/health"
 	"authd/state/platform"
+	"authd/zone"
 	"authd/zone/dnsdata"
 )
 
 // A domain signs for exactly the names that it lists, if the customer's DNS allows them; see
 // [Domain.SigningScope]. A signing request states whose domains may be used. Otherwise an attacker's
 // mail with a customer's From: address would get that customer's signature.
-
-// A DomainFilter is a set of domains: those that may sign a message, or those for which a token
-// acts. The zero DomainFilter allows nothing.
-type DomainFilter struct {
-	Tenant    string
-	AnyTenant bool // every tenant matches, and Tenant is empty
-}
-
-// AllDomainsFilter returns the filter that allows every domain.
-func AllDomainsFilter() DomainFilter { return DomainFilter{AnyTenant: true} }
-
-// TenantDomainFilter returns the filter that allows the domains of one tenant.
-func TenantDomainFilter(tenant string) DomainFilter {
-	return DomainFilter{Tenant: tenant}
-}
-
-// TokenDomainFilter returns the domains for which t acts. Its role decides what it may do with
-// them.
-func TokenDomainFilter(t *accounts.AccessToken) DomainFilter {
-	return DomainFilter{Tenant: t.Tenant, AnyTenant: t.Tenant == ""}
-}
-
-// NarrowToTenant returns the part of f that belongs to tenant. It never allows more than f does.
-func (f DomainFilter) NarrowToTenant(tenant string) DomainFilter {
-	if !f.AllowsTenant(tenant) {
-		return DomainFilter{}
-	}
-	return DomainFilter{Tenant: tenant}
-}
-
-// AllowsTenant reports whether tenant matches f. The empty tenant stands for the platform, and
-// matches only if every tenant does.
-func (f DomainFilter) AllowsTenant(tenant string) bool {
-	return f.AnyTenant || tenant != "" && tenant == f.Tenant
-}
 
 // CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it.
 // It is the whole policy, and denies whatever it does not list, including a nil token. It ignores
@@ -69,40 +36,6 @@ func (st State) CanSign(d *Domain) bool {
 	return d.State == DomainVerified && !st.isDomainTenantSuspended(d)
 }
 
-// isDomainTenantSuspended reports whether the tenant that owns d is suspended.
-func (st State) isDomainTenantSuspended(d *Domain) bool {
-	tenant, ok := st.accounts.Tenant(d.Tenant)
-	return ok && tenant.Suspended
-}
-
-// SigningScope returns the highest name for which d may sign, which is its own name or an ancestor.
-func (d *Domain) SigningScope() dnsdata.Name {
-	top := max(d.SigningScopeLabelCount, d.ScopeLimitLabelCount)
-	if d.SigningScopeLabelCount == 0 || d.VerifiedAt == 0 {
-		return d.Name
-	}
-	return d.Name.Suffix(int(top))
-}
-
-// CustomerZoneApex returns the apex of the DNS zone in which the customer adds the records for d.
-// It defaults to the registered domain.
-func (d *Domain) CustomerZoneApex() dnsdata.Name {
-	if d.ZoneApexLabelCount == 0 {
-		return cmp.Or(d.RegisteredDomain, d.Name)
-	}
-	return d.Name.Suffix(int(d.ZoneApexLabelCount))
-}
-
-// ExpectedSigningScope returns the signing scope that d will have once the customer has added its
-// records in the zone apex.
-func (d *Domain) ExpectedSigningScope(apex dnsdata.Name) dnsdata.Name {
-	hasScope := d.VerifiedAt != 0 && d.State != DomainLost
-	if hasScope || !d.Name.In(apex) {
-		return d.SigningScope()
-	}
-	return d.Name.Suffix(max(apex.NumLabels(), int(d.ScopeLimitLabelCount)))
-}
-
 const (
 	// maxSigningCandidates limits the domains that are compared for one message. The owner of a
 	// zone can create any number of domains that sign for it.
@@ -111,9 +44,6 @@ const (
 	// are examined for one message. A platform may have a million tenants' domains below one of its
 	// own names.
 	maxSubdomainsScannedPerMessage = 10_000
-	// maxIncompleteDomainsScanned limits a tenant's own domains below a name that are examined to
-	// find one that will sign for it later.
-	maxIncompleteDomainsScanned = 200
 )
 
 // An UnsignedReason explains why no domain can sign a message.
@@ -150,32 +80,15 @@ func (d *Domain) ListedNames() []dnsdata.Name {
 	return append([]dnsdata.Name{d.Name}, d.FromNames...)
 }
 
-// hasProven reports whether the customer's DNS allows d to sign for from, a name at, above or below
-// it, or did so.
-func (d *Domain) hasProven(from dnsdata.Name) bool { return !d.IsClaim() && d.mayProve(from) }
-
-// mayProve reports whether the records of d would let it sign for from, a name at, above or below
-// it. A lost domain has forgotten its scope, so the zone of its records stands in for that.
-func (d *Domain) mayProve(from dnsdata.Name) bool {
-	return from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
-}
-
-// awaitsScopeFor reports whether d was verified by a check that could not find its signing scope, and
-// the next check will probably let it sign for from, a name above it.
-func (d *Domain) awaitsScopeFor(from dnsdata.Name) bool {
-	return d.VerifiedAt != 0 && d.SigningScopeLabelCount == 0 && !from.In(d.Name) &&
-		from.In(d.CustomerZoneApex()) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
+// ProvenNames returns the names that d lists, and for which the customer's DNS lets it sign, or did.
+func (d *Domain) ProvenNames() []dnsdata.Name {
+	return slices.DeleteFunc(slices.Clone(d.ListedNames()), func(n dnsdata.Name) bool { return !d.hasProven(n) })
 }
 
 // listings returns the domains that list a name and have proven it.
 func (st State) listings(from dnsdata.Name) []ID {
 	return append(st.indexes[indexOnceVerifiedByName].lookup(from),
 		st.indexes[indexByFromName].lookupN(from, maxSubdomainsScannedPerMessage)...)
-}
-
-// ProvenNames returns the names that d lists, and for which the customer's DNS lets it sign, or did.
-func (d *Domain) ProvenNames() []dnsdata.Name {
-	return slices.DeleteFunc(slices.Clone(d.ListedNames()), func(n dnsdata.Name) bool { return !d.hasProven(n) })
 }
 
 // DomainsListing returns the domains that have n among their [Domain.ProvenNames].
@@ -278,11 +191,6 @@ func (st State) domainsThatMayList(from dnsdata.Name, s DomainFilter) []*Domain 
 	return slices.DeleteFunc(st.candidates(ids, s), func(d *Domain) bool { return !d.lists(from) && !d.mayProve(from) })
 }
 
-// covers reports whether d, which is at, above or below from, is verified for that name.
-func (d *Domain) covers(from dnsdata.Name) bool {
-	return d.State == DomainVerified && from.In(d.SigningScope())
-}
-
 // needsFewerSteps reports whether d needs fewer steps than other to send mail from the given name.
 func (d *Domain) needsFewerSteps(other *Domain, from dnsdata.Name) bool {
 	order := cmp.Or(
@@ -291,16 +199,6 @@ func (d *Domain) needsFewerSteps(other *Domain, from dnsdata.Name) bool {
 		compareBools(d.State == DomainVerified, other.State == DomainVerified),
 	)
 	return order > 0 || order == 0 && d.isBetterSigner(other, from)
-}
-
-// basicFields returns the domain id with only its basic fields decoded: the mode, state,
-// names, tenant and pool.
-func (t *domainTable) basicFields(id ID) (d Domain, ok bool) {
-	r, ok := t.Get(id.tableKey())
-	if !ok {
-		return d, false
-	}
-	return r.decodeBasicFields(), true
 }
 
 // SharesNameWithOtherTenant reports whether a domain of another tenant signs for a name that d lists.
@@ -326,6 +224,35 @@ func (d *Domain) isBetterSigner(other *Domain, from dnsdata.Name) bool {
 		cmp.Compare(d.VerifiedAt, other.VerifiedAt),
 		compareIDs(d.ID, other.ID),
 	) < 0
+}
+
+// SignaturesVerifiable reports whether the last confirmed check lets receivers verify the mail from
+// the domain's own name.
+func (d *Domain) SignaturesVerifiable() bool {
+	_, isBlocked := d.Problems().Blocker(0)
+	return !isBlocked
+}
+
+// isKeyInDoubt reports whether the record of an active key has a problem that only another check, or
+// the expiry of caches, can settle. It reads only the problems, whose changes the feed can follow.
+func (d *Domain) isKeyInDoubt() bool {
+	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
+		awaitsCheck := p.Responsible != health.Customer && slices.Contains(d.activeKeySubjects(), p.Subject)
+		return awaitsCheck || p.Code == health.CodeOldAnswerCached
+	})
+}
+
+// activeKeySubjects returns the customer's records through which receivers find the active keys.
+func (d *Domain) activeKeySubjects() (subjects []health.Subject) {
+	for i := range d.Servers {
+		subjects = append(subjects, health.Delegation(i))
+	}
+	for i := range d.Rings {
+		if r := &d.Rings[i]; d.Mode == zone.ModeCNAME && r.Active() >= 0 {
+			subjects = append(subjects, d.keySubject(r, r.Active()))
+		}
+	}
+	return subjects
 }
 
 func compareBools(a, b bool) int {
@@ -362,4 +289,16 @@ func (st State) CosigningDomain(p *platform.Pool) (*Domain, error) {
 		}
 	}
 	return nil, fmt.Errorf("%s %s", p.CosigningDomain.Host(), reason)
+}
+
+// SyncedAt returns the Unix time before which a reader of the events up to seq knows every change
+// in st. That is now if there is no later event, and 0 if the time is unknown.
+func (st State) SyncedAt(seq uint64, now int64) int64 {
+	if head, _ := st.AuditLog().Head(); seq == head {
+		return now
+	}
+	if next, ok := st.AuditLog().Event(seq + 1); ok && seq != 0 {
+		return next.Time.Unix()
+	}
+	return 0
 }

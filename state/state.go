@@ -2,22 +2,16 @@ package state
 
 import (
 	"crypto/sha256"
-	"encoding/binary"
 	"fmt"
 	"iter"
-	"maps"
 	"slices"
-	"strconv"
 
-	"authd/api"
-	"authd/keys"
 	"authd/state/accounts"
 	"authd/state/apply"
 	"authd/state/audit"
 	"authd/state/internal/cow"
 	"authd/state/nodes"
 	"authd/state/platform"
-	"authd/zone"
 	"authd/zone/dnsdata"
 )
 
@@ -75,12 +69,6 @@ func (st State) Domain(id ID) (*Domain, bool) {
 	return st.decodeDomain(r), true
 }
 
-// DomainsNamed returns the domains with the name n, in any state. Anyone can add claims, so it
-// returns at most 256, and no decision may assume that the list is complete.
-func (st State) DomainsNamed(n dnsdata.Name) []*Domain {
-	return st.findDomains(st.indexes[indexByName].lookupN(n, maxDomainsPerName))
-}
-
 // OnceVerifiedDomainsNamed returns all domains with the name n that are not claims.
 func (st State) OnceVerifiedDomainsNamed(n dnsdata.Name) []*Domain {
 	return st.findDomains(st.indexes[indexOnceVerifiedByName].lookup(n))
@@ -120,12 +108,6 @@ func (st State) Domains(from ID) iter.Seq[*Domain] {
 	}
 }
 
-// ScanChangedDomains calls visit for each domain that was added or changed since old, and for a few
-// others. If st derives from old, its cost depends only on the number of changes.
-func (st State) ScanChangedDomains(old State, visit func(*Domain)) {
-	st.domains.scanChanged(&old.domains, func(_ string, r storedDomain) { visit(st.decodeDomain(r)) })
-}
-
 // DomainCount returns the number of domains.
 func (st State) DomainCount() int { return st.domains.Len() }
 
@@ -153,19 +135,6 @@ func (st State) WithoutSecrets() State {
 
 // AuditLog returns the most recent events. The caller must not modify the log.
 func (st State) AuditLog() *audit.Log { return &st.audit }
-
-// ServedRRsets returns all RRsets that are served for d, including those from its pool.
-func (st State) ServedRRsets(d *Domain) []dnsdata.RRset {
-	pool, ok := st.platformConfig.Pool(d.Pool)
-	if !ok {
-		return nil // d belongs to another state
-	}
-	var zones []*zone.Platform
-	for p := range st.platformConfig.AllZones() {
-		zones = append(zones, p.Answers())
-	}
-	return zone.ServedRRsets(d.Answers, pool.Answers(), zones)
-}
 
 // WithRaftIndex returns a copy of st with the given Raft index. Raft assigns the index of a
 // received snapshot, regardless of the one stored in it.
@@ -251,14 +220,6 @@ func truncatedSHA256(text string) [16]byte {
 	return [16]byte(sum[:])
 }
 
-// timeIndexKey returns an index key that orders domains by time and then by ID.
-func timeIndexKey(at int64, id ID) string {
-	var b [24]byte
-	binary.BigEndian.PutUint64(b[:8], uint64(at))
-	copy(b[8:], id[:])
-	return string(b[:])
-}
-
 // decodeDomain decodes r, which must be stored in st, and fills in the derived fields.
 func (st State) decodeDomain(r storedDomain) *Domain {
 	d := new(Domain)
@@ -330,270 +291,3 @@ const (
 	// It equals the time between two routine checks.
 	undoDeletionPeriod = 3600
 )
-
-// Settings holds the cluster-wide configuration on which all nodes must agree.
-type Settings struct {
-	// VerificationDisabled treats all customers' records as found. Only authd dev sets it.
-	VerificationDisabled bool `cbor:"1,keyasint,omitempty"`
-	// ClusterID identifies the cluster. It never changes once it is set.
-	ClusterID string `cbor:"2,keyasint"`
-	// Brand is the prefix of the record names that customers add, which keeps them distinct from
-	// other senders' records. It defaults to the first label of the first platform zone.
-	Brand string `cbor:"3,keyasint,omitempty"`
-
-	// The embedded settings affect the platform zones, and are stored in [platform.Config].
-	platform.Settings
-
-	// AlwaysVerifyTenant names a tenant whose domains are verified despite VerificationDisabled. It
-	// may be empty or VerifyAllTenants.
-	AlwaysVerifyTenant string `cbor:"9,keyasint,omitempty"`
-	// KeyTiming replaces [keys.DefaultTiming], unless it is zero. Only authd dev sets it.
-	KeyTiming keys.Timing `cbor:"20,keyasint,omitzero"`
-	// StorageVersionPinned keeps the leader from raising the storage version.
-	StorageVersionPinned bool       `cbor:"4,keyasint,omitempty"`
-	Appearance           Appearance `cbor:"5,keyasint,omitzero"`
-}
-
-// An Appearance is the branding of the pages that customers see. The fields are documented at
-// api.Appearance, and the API validates their contents.
-type Appearance struct {
-	Name            string `cbor:"1,keyasint,omitempty"`
-	Color           string `cbor:"2,keyasint,omitempty"`
-	Logo            string `cbor:"3,keyasint,omitempty"`
-	HomeURL         string `cbor:"4,keyasint,omitempty"`
-	ReturnURL       string `cbor:"5,keyasint,omitempty"`
-	HelpContact     string `cbor:"6,keyasint,omitempty"`
-	Tagline         string `cbor:"7,keyasint,omitempty"`
-	TaglineLanguage string `cbor:"8,keyasint,omitempty"`
-	SetupBaseURL    string `cbor:"9,keyasint,omitempty"`
-}
-
-const (
-	maxLogoSize   = 50_000 // in bytes; every page inlines the logo
-	maxSettingLen = 1000   // in bytes, for all other text
-)
-
-// DomainConnectSecretName names the secret that signs Domain Connect URLs: an RSA key in PKCS #1.
-const DomainConnectSecretName = "domain-connect"
-
-// VerifyAllTenants is the AlwaysVerifyTenant of a cluster in which authd dev simulates the DNS of
-// all customers.
-const VerifyAllTenants = "*"
-
-// RequiresVerification reports whether d must be verified by a check of the customer's DNS.
-func (s Settings) RequiresVerification(d *Domain) bool {
-	isNamed := s.AlwaysVerifyTenant != "" && d.Tenant == s.AlwaysVerifyTenant
-	return !s.VerificationDisabled || s.AlwaysVerifyTenant == VerifyAllTenants || isNamed
-}
-
-// ETag returns the ETag of s.
-func (s Settings) ETag() apply.ETag { return apply.HashETag(s) }
-
-// Settings returns the cluster's settings.
-func (st State) Settings() Settings {
-	s := st.nonPlatformSettings
-	s.Settings = st.platformConfig.Settings()
-	return s
-}
-
-// Bootstrapped reports whether st includes the cluster's initial state. Until a joining node has
-// received that, it has no tokens or domains. A bootstrapped cluster may also have no tokens,
-// because root on a node needs none.
-func (st State) Bootstrapped() bool { return st.nonPlatformSettings.ClusterID != "" }
-
-// storeNonPlatformSettings stores s without the part that platform.Config holds.
-func (w *writer) storeNonPlatformSettings(s Settings) {
-	s.Settings = platform.Settings{}
-	w.nonPlatformSettings = s
-}
-
-// SetSettings is the command that updates the cluster's settings. ClusterID can be set only once.
-type SetSettings struct {
-	Settings Settings `cbor:"1,keyasint"`
-	// DomainConnectKey, if not nil, is a new private key, sealed as [DomainConnectSecretName].
-	DomainConnectKey []byte `cbor:"2,keyasint,omitempty"`
-}
-
-func (SetSettings) Code() apply.Code { return 1 }
-
-// setSettings validates and stores the cluster's settings.
-func (w *writer) setSettings(c SetSettings) Result {
-	old := w.Settings()
-	s := c.Settings
-	if r := apply.CheckDisplayText("cluster_id", s.ClusterID); r != nil {
-		return rejected(r)
-	}
-	if old.ClusterID != "" && s.ClusterID != old.ClusterID {
-		return rejected(apply.Conflict("cluster_id", "the cluster ID is %s and cannot be changed to %s",
-			apply.Quote(old.ClusterID), apply.Quote(s.ClusterID)))
-	}
-	if s.Brand != "" && (!isValidLabel(s.Brand) || len(s.Brand) > maxBrandLen) {
-		return rejected(apply.Invalid("brand_label",
-			"%s must be a single label of at most %d letters, digits and hyphens", apply.Quote(s.Brand), maxBrandLen))
-	}
-	if s.KeyTiming != old.KeyTiming && w.domains.Len() > 0 {
-		return rejected(apply.Conflict("", "the timing of keys cannot change while there are domains"))
-	}
-	fields := s.fields()
-	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		if text := fields[name]; len(text) > maxSettingLen || apply.HasControlChars(text) {
-			return rejected(apply.Invalid(name, "%s must be at most %d bytes long and contain no control characters",
-				apply.Quote(text), maxSettingLen))
-		}
-	}
-	if logo := s.Appearance.Logo; len(logo) > maxLogoSize || !apply.IsPrintableASCII(logo) {
-		return rejected(apply.Invalid("logo", "the logo must be an ASCII data URL of at most %d bytes", maxLogoSize))
-	}
-	if s.DomainConnect.Provider == "" {
-		w.nodes.RemoveSecret(DomainConnectSecretName)
-	} else if c.DomainConnectKey != nil {
-		key := nodes.Secret{Name: DomainConnectSecretName, Sealed: c.DomainConnectKey}
-		if _, r := w.nodes.StoreSecret(key, true); r != nil {
-			return rejected(r)
-		}
-	}
-	s.Settings = s.Settings.WithDerivedDMARCPolicyName(old.Settings)
-	if s == old {
-		return resultUnchanged
-	}
-	if r := w.platformConfig.SetSettings(w, s.Settings); r != nil {
-		return rejected(r)
-	}
-	w.storeNonPlatformSettings(s)
-	if old.ClusterID == "" {
-		w.rewoundAt = w.time // This cluster may replace one of which nothing is left.
-	}
-	checksSameDomains := s.VerificationDisabled == old.VerificationDisabled &&
-		s.AlwaysVerifyTenant == old.AlwaysVerifyTenant
-	if !checksSameDomains && w.domains.Len() > 0 {
-		w.queueReschedule(rescheduleAllPools)
-	}
-	w.Audit(api.ObjectSettings, "", old.fields(), fields)
-	return resultChanged
-}
-
-func (s Settings) fields() apply.Fields {
-	logo := "" // the audit log has room only for a hash
-	if s.Appearance.Logo != "" {
-		logo = fmt.Sprintf("image %.4x", sha256.Sum256([]byte(s.Appearance.Logo)))
-	}
-	return apply.Fields{
-		"verification_disabled":   strconv.FormatBool(s.VerificationDisabled),
-		"brand_label":             s.Brand,
-		"hidden_primaries":        strconv.FormatBool(s.HideNodesBehindSecondaries),
-		"dmarc_report_host":       s.DMARCReportHost.Host(),
-		"acme_directory":          s.ACMEDirectoryURL,
-		"domain_connect_provider": s.DomainConnect.Provider,
-		"storage_version_pinned":  strconv.FormatBool(s.StorageVersionPinned),
-		"logo":                    logo,
-		"name":                    s.Appearance.Name,
-		"color":                   s.Appearance.Color,
-		"home_url":                s.Appearance.HomeURL,
-		"return_url":              s.Appearance.ReturnURL,
-		"help_contact":            s.Appearance.HelpContact,
-		"tagline":                 s.Appearance.Tagline,
-		"tagline_language":        s.Appearance.TaglineLanguage,
-		"setup_base_url":          s.Appearance.SetupBaseURL,
-	}
-}
-
-// TenantPool returns the ID of the pool for a tenant's new domains. The tenant need not exist.
-func (st State) TenantPool(tenant string) string {
-	if t, ok := st.Accounts().Tenant(tenant); ok {
-		return homePool(t)
-	}
-	return platform.DefaultPool
-}
-
-// ChoosePool returns the pool with the given ID if a token with the given role may place tenant,
-// or one of its domains, there. An admin may choose any pool, the application any open pool
-// unless the tenant is in a closed one, and every caller the tenant's pool.
-// Only an admin learns whether a rejected pool exists.
-//
-// An attacker who could move a domain into a pool with their own address would pass DMARC for it.
-func (st State) ChoosePool(id, tenant string, role accounts.Role) (*platform.Pool, *apply.Rejection) {
-	pool, ok := st.PlatformConfig().Pool(id)
-	isOpenToRole := ok && pool.Open && role == accounts.RoleApp && !st.isInClosedPool(tenant)
-	switch {
-	case ok && (role == accounts.RoleAdmin || isOpenToRole || id == st.TenantPool(tenant)):
-		return pool, nil
-	case role == accounts.RoleAdmin:
-		return nil, apply.Invalid("pool", "no pool %s: add it first", apply.Quote(id))
-	}
-	return nil, apply.Invalid("pool",
-		"there is no pool %s that this token can choose for tenant %s: omit the pool, "+
-			"or ask an admin to place the tenant in it", apply.Quote(id), apply.Quote(tenant))
-}
-
-// isInClosedPool reports whether an admin has placed tenant in a closed pool.
-func (st State) isInClosedPool(tenant string) bool {
-	t, ok := st.Accounts().Tenant(tenant)
-	if !ok {
-		return false
-	}
-	p, ok := st.PlatformConfig().Pool(t.Pool)
-	return ok && !p.Open
-}
-
-// choosePool calls [State.ChoosePool] for the actor of the current entry.
-func (w *writer) choosePool(id, tenant string) (*platform.Pool, *apply.Rejection) {
-	return w.ChoosePool(id, tenant, w.actorRole())
-}
-
-func (w *writer) addTenant(c accounts.AddTenant) Result {
-	if c.Pool != "" {
-		if _, r := w.choosePool(c.Pool, c.ID); r != nil {
-			return rejected(r)
-		}
-	}
-	return newResult(w.accounts.AddTenant(w, c))
-}
-
-func (w *writer) patchTenant(c accounts.PatchTenant) Result {
-	if c.Pool != nil && *c.Pool != "" {
-		if _, r := w.choosePool(*c.Pool, c.ID); r != nil {
-			return rejected(r)
-		}
-	}
-	if c.Pool != nil && *c.Pool == "" && w.isInClosedPool(c.ID) && !w.actorIsAdminOrNode() {
-		return rejected(apply.Forbidden("pool", "only an admin can take tenant %s out of its closed pool", c.ID))
-	}
-	changed, r := w.accounts.PatchTenant(w, c)
-	if changed && c.Suspended != nil {
-		w.reassess(w.domainIDsOfTenant(c.ID, maxReassessedAtOnce+1))
-	}
-	return Result{Changed: changed, Rejection: r}
-}
-
-// removePool rejects a pool that a tenant still names, because the tenant could otherwise use a
-// later pool with the same ID.
-func (w *writer) removePool(c platform.RemovePool) Result {
-	for t := range w.accounts.Tenants("") {
-		if t.Pool != "" && t.Pool == c.ID {
-			return rejected(apply.Conflict("pool",
-				"pool %s cannot be deleted while it is the pool of tenant %s. Run: authd tenant set %s --pool OTHER",
-				c.ID, t.ID, t.ID))
-		}
-	}
-	return newResult(w.platformConfig.RemovePool(w, c))
-}
-
-func (w *writer) deleteTenant(c accounts.DeleteTenant) Result {
-	if c.ID != "" && w.isPlatformTenant(c.ID) {
-		const format = "tenant %s owns the domain of a pool's fallback address or second signature: " +
-			"change the pool first"
-		return rejected(apply.Conflict("tenant", format, c.ID))
-	}
-	var claims []ID
-	for d := range w.DomainsOfTenant(c.ID, ID{}) {
-		if !d.isDisposable() {
-			claims = nil // The command is rejected below.
-			break
-		}
-		claims = append(claims, d.ID)
-	}
-	for _, d := range w.findDomains(claims) {
-		w.purgeDomain(d)
-	}
-	return newResult(w.accounts.DeleteTenant(w, c))
-}

@@ -532,3 +532,13 @@ func (c *domainCodec) readString() string {
 	c.in = c.in[n:]
 	return s
 }
+
+// basicFields returns the domain id with only its basic fields decoded: the mode, state,
+// names, tenant and pool.
+func (t *domainTable) basicFields(id ID) (d Domain, ok bool) {
+	r, ok := t.Get(id.tableKey())
+	if !ok {
+		return d, false
+	}
+	return r.decodeBasicFields(), true
+}

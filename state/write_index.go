@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 
@@ -216,11 +217,6 @@ const (
 	subtreeSep   = "\x01" // after a reversed name, sorts at or before all keys of its subtree
 )
 
-func nameIndexKey(n dnsdata.Name, id ID) string {
-	var buf [300]byte
-	return string(append(append(n.AppendSortKey(buf[:0]), exactNameSep...), id[:]...))
-}
-
 // idAtEndOfKey returns the domain ID with which an index key ends.
 func idAtEndOfKey(key string) ID { return idFromTableKey(key[len(key)-len(ID{}):]) }
 
@@ -286,3 +282,68 @@ func (st State) topZonesBelow(n dnsdata.Name) iter.Seq[*Domain] {
 // afterSubtree returns a key that sorts directly after all keys of a reversed name and the names
 // below it. It increments the zero byte that ends the name.
 func afterSubtree(reversed string) string { return reversed[:len(reversed)-1] + "\x01" }
+
+// hasSPF reports whether authd serves the pool's SPF record for d. A claim has none, unless an admin
+// imported it: the customer's mail may already depend on its target.
+func (d *Domain) hasSPF() bool { return !d.IsClaim() || d.Imported }
+
+// attentionPeriod is how long the platform's staff are reminded of a customer's broken records, in
+// seconds. After that, the customer has probably left.
+const attentionPeriod = 7 * secondsPerDay
+
+// needsAttentionUntil returns the Unix time at which [Domain.NeedsAttention] ends, or 0.
+func (d *Domain) needsAttentionUntil() int64 {
+	switch {
+	case d.State == DomainDeleting || d.health.IsSuspended():
+	case d.State == DomainLost, d.State == DomainVerified && d.Status() == health.NeedsCustomer:
+		return d.health.ChangedAt() + attentionPeriod
+	case d.Status() == health.NeedsOperator:
+		return math.MaxInt64
+	}
+	return 0
+}
+
+// DomainsOfTenant iterates over a tenant's domains in order of ID, starting at from.
+func (st State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
+	return st.indexedDomains(indexByTenant, st.prefixOfTenant(tenant), from.tableKey())
+}
+
+// maxIncompleteDomainsScanned limits a tenant's own domains below a name that are examined to
+// find one that will sign for it later.
+const maxIncompleteDomainsScanned = 200
+
+// incompleteDomainIDs returns the first of a tenant's domains in indexIncompleteByTenant whose reversed
+// names begin with prefix.
+func (st State) incompleteDomainIDs(tenant, prefix string) []ID {
+	return st.indexes[indexIncompleteByTenant].withPrefix(st.prefixOfTenant(tenant)+prefix, maxIncompleteDomainsScanned)
+}
+
+// domainIDsOfTenant returns the IDs of up to limit domains of a tenant.
+func (st State) domainIDsOfTenant(tenant string, limit int) (list []ID) {
+	return st.indexes[indexByTenant].withPrefix(st.prefixOfTenant(tenant), limit)
+}
+
+// indexedDomains iterates over the domains whose keys in an index begin with prefix, starting at
+// prefix+from.
+func (st State) indexedDomains(index int, prefix, from string) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		for id := range st.indexes[index].scan(prefix, from) {
+			if d, ok := st.Domain(id); ok && !yield(d) {
+				return
+			}
+		}
+	}
+}
+
+// prefixOfTenant returns the prefix of a tenant's keys in an index. If the tenant does not exist, no
+// key has that prefix.
+func (st State) prefixOfTenant(tenant string) string {
+	if t, ok := st.accounts.Tenant(tenant); ok {
+		return tenantIndexPrefix(t.Number)
+	}
+	return tenantIndexPrefix(math.MaxUint32)
+}
+
+func tenantIndexPrefix(number uint32) string {
+	return string(binary.BigEndian.AppendUint32(nil, number))
+}

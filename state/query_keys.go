@@ -1,0 +1,264 @@
+package state
+
+import (
+	"encoding/binary"
+	"iter"
+	"slices"
+
+	"authd/keys"
+	"authd/state/health"
+)
+
+// MailStopped reports whether d has lost its active key, although it may sign. It also returns the
+// Unix time at which the next key is expected to sign, as seen at now, or 0 if the customer must act.
+func (st State) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped bool) {
+	r := d.neededRing()
+	if !r.Used || r.Active() >= 0 || !st.CanSign(d) {
+		return 0, false
+	}
+	resumesAt, _ = st.NextSwitch(d, r, now)
+	return resumesAt, true
+}
+
+// ExposureAfterRetiring returns the Unix time at which a stolen key stops verifying if it retires at
+// the given one.
+func (st State) ExposureAfterRetiring(at int64) int64 {
+	return st.goneFromCaches(at + int64(st.KeyTiming().Grace) + 1)
+}
+
+// maxExposuresExamined limits the domains that each step of [State.RotationExposedUntil] decodes.
+const maxExposuresExamined = 1000
+
+// RotationExposedUntil returns the Unix time at which the keys that leaked in the emergency r stop
+// verifying, apart from pasted copies. Until r has finished, it is an estimate from a sample of the
+// domains, and moves while they are queued.
+func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
+	if r.FinishedAt != 0 {
+		return st.ExposureAfterRetiring(r.FinishedAt)
+	}
+	until := st.ExposureAfterRetiring(r.StartedAt)
+	examined, withKnownEnd := 0, 0
+	for d := range st.DomainsAwaiting(r, ID{}) {
+		if e := st.Exposure(d, now); e.Until != 0 {
+			until = max(until, e.Until)
+			withKnownEnd++
+		}
+		if examined++; examined == maxExposuresExamined {
+			break
+		}
+	}
+	if withKnownEnd >= r.Counts.Total && !r.Marking {
+		return until
+	}
+	// Another domain may have switched just now. Once only pasted copies keep r from finishing,
+	// which can take months, the time must stop moving.
+	latest := st.ExposureAfterRetiring(now)
+	if !r.Marking && !st.expectsRevocation(now) {
+		latest = min(latest, st.leaksCachedUntil)
+	}
+	return max(until, latest)
+}
+
+// expectsRevocation reports whether any domain may revoke a leaked key without its customer's help.
+// If too many are exposed to examine them, it assumes so, which can only make the estimate later.
+func (st State) expectsRevocation(now int64) bool {
+	ids := st.indexes[indexByKeyExposure].withPrefix("", maxExposuresExamined)
+	return len(ids) == maxExposuresExamined || slices.ContainsFunc(st.findDomains(ids), func(d *Domain) bool {
+		e := st.Exposure(d, now)
+		return len(e.Selectors) > 0 && e.Until != 0
+	})
+}
+
+// LeaksEndedBy reports whether all leaked keys but pasted copies had stopped verifying at the Unix
+// time at.
+func (st State) LeaksEndedBy(at int64) bool {
+	return st.indexes[indexByKeyExposure].Len() == 0 && st.leaksCachedUntil <= at && !st.isMarkingLeaks()
+}
+
+func (st State) isMarkingLeaks() bool {
+	return slices.ContainsFunc(st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
+}
+
+// DomainsWithLeakedCopies returns up to limit of the domains whose customers publish a copy of a
+// leaked key, which only they can delete.
+func (st State) DomainsWithLeakedCopies(limit int) []*Domain {
+	return st.findDomains(st.indexes[indexLeakedCopies].withPrefix("", limit))
+}
+
+// An ExposureSummary describes the leaked keys of all domains, apart from pasted copies.
+type ExposureSummary struct {
+	Domains []*Domain // those with a leaked key that authd has yet to revoke, oldest leak first
+	HasMore bool      // the limit cut Domains short
+	Marking bool      // an emergency has yet to visit some domains
+	Overdue bool      // one of Domains is exposed beyond [keys.Timing.MaxExposure]
+	Until   int64     // the Unix time at which the keys stop verifying, or 0 if unknown or past
+}
+
+// Exposed reports whether any of the keys may verify.
+func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking || s.Until != 0 }
+
+// SummarizeExposures summarizes [State.Exposure] over all domains, including purged ones. It
+// examines at most limit of them.
+func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
+	s.Marking = st.isMarkingLeaks()
+	until, isOpenEnded := st.leaksCachedUntil, s.Marking
+	// With hidden nodes, the wait for the first secondary has no timeout.
+	marks := st.watermarks
+	allBehind := marks.ServersBehind() && marks.FastestServer.UpTo() <= marks.LastPublished
+	newKeysWait := allBehind && st.platformConfig.NodesHidden()
+	st.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
+		if s.HasMore = len(s.Domains) == limit; s.HasMore {
+			return false
+		}
+		d, _ := st.Domain(idAtEndOfKey(key))
+		e := st.Exposure(d, now)
+		s.Domains = append(s.Domains, d)
+		s.Overdue = s.Overdue || st.keyTimeFor(now) > d.exposedSince+st.KeyTiming().MaxExposure()
+		isStalled := newKeysWait && st.isInEmergency(d)
+		isOpenEnded = isOpenEnded || e.Until == 0 || isStalled
+		until = max(until, e.Until)
+		return true
+	})
+	if until > now && !isOpenEnded && !s.HasMore {
+		s.Until = until
+	}
+	return s
+}
+
+// DomainsSharingKey iterates over the domains that have an imported key or a copy of it, and in
+// which it is not marked as leaked. It also yields the key's slot.
+func (st State) DomainsSharingKey(key health.KeyHash) iter.Seq2[*Domain, keys.Slot] {
+	return func(yield func(*Domain, keys.Slot) bool) {
+		for d := range st.indexedDomains(indexByImportedKey, importedKeyPrefix(key), "") {
+			for s, k := range d.ImportedKeys() {
+				if k == key && !yield(d, s) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// LeakedSharedKeys iterates over the imported keys that an emergency has covered in some domains,
+// but not in all. It decodes no domain, and skips ahead in the tombstones and in the index by turns,
+// so the shorter of the two limits its cost.
+func (st State) LeakedSharedKeys() iter.Seq[health.KeyHash] {
+	return func(yield func(health.KeyHash) bool) {
+		index := &st.indexes[indexByImportedKey].Table
+		for entry := firstKey(index, "", ""); entry != ""; {
+			key := health.KeyHash(binary.BigEndian.Uint64([]byte(entry)))
+			if st.tombstones.names.Has(keyTombstone(key)) && !yield(key) {
+				return
+			}
+			next, ok := st.tombstones.names.HighHalfAfter(uint64(key))
+			if !ok {
+				return
+			}
+			entry = firstKey(index, importedKeyPrefix(health.KeyHash(next)), "")
+		}
+	}
+}
+
+// RotationDueAt returns the Unix time from which the active key of r, a ring of d, is due for
+// rotation by the period, a request or a [Rotation]. It returns 0 if no key is active.
+func (st State) RotationDueAt(d *Domain, r *Ring) int64 {
+	return st.UnixTime(st.rotationDueAt(d, r))
+}
+
+// Forecast returns the steps that r, a ring of d, takes from the Unix time now on, up to the next
+// switch and the revocations after it. It assumes that name servers and the leader keep up, and
+// that the customer changes nothing.
+func (st State) Forecast(d *Domain, r *Ring, now int64) []PlannedStep {
+	return slices.Collect(st.forecast(d, r, st.keyTimeFor(now), 0))
+}
+
+// A Wait says why a ring does not switch to its next key now.
+type Wait uint8
+
+const (
+	WaitNone     Wait = iota
+	WaitSchedule      // the active key is not due
+	WaitCustomer      // the customer's DNS leads to no other slot
+	WaitSlot          // a key must be revoked before the next one can be published
+	WaitServers       // not all name servers have the next key
+	WaitCaches        // resolvers may still have an older answer
+	WaitStopped       // the domain or the algorithm is being deleted
+)
+
+// NextSwitch returns the Unix time at which [State.Forecast] expects r, a ring of d, to activate a
+// key, or 0 if it does not. It also returns what r is waiting for.
+func (st State) NextSwitch(d *Domain, r *Ring, now int64) (int64, Wait) {
+	keyNow := st.keyTimeFor(now)
+	if d.isStopped(r) {
+		return 0, WaitStopped
+	}
+	for step := range st.forecast(d, r, keyNow, 0) {
+		if step.To != keys.Active {
+			continue
+		}
+		at, s := st.KeyTimeAt(step.At), &r.Slots[step.Slot]
+		switch {
+		case at <= keyNow:
+			return st.UnixTime(at), WaitNone
+		case at == st.rotationDueAt(d, r):
+			return st.UnixTime(at), WaitSchedule
+		case s.Stage >= keys.Active:
+			return st.UnixTime(at), WaitSlot
+		case s.Stage == keys.Standby && s.Since >= st.watermarks.Servers.UpTo():
+			return st.UnixTime(at), WaitServers
+		}
+		return st.UnixTime(at), WaitCaches
+	}
+	return 0, WaitCustomer
+}
+
+// DomainsInScope iterates over the domains that a rotation would select if it started now.
+func (st State) DomainsInScope(s *RotationSpec) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		for _, d := range st.scanScope(s, ID{}) {
+			if d != nil && s.selects(d) && !yield(d) {
+				return
+			}
+		}
+	}
+}
+
+// Awaits reports whether r is waiting for d.
+func (r *Rotation) Awaits(d *Domain) bool {
+	return r.FinishedAt == 0 && d.requestIndex(r.ID) >= 0 || r.mustVisit(d)
+}
+
+// DomainsAwaiting iterates over the domains for which r is waiting, in order of ID and starting at
+// from.
+func (st State) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		if r.Marking {
+			for _, d := range st.scanScope(&r.RotationSpec, from) {
+				if d != nil && r.Awaits(d) && !yield(d) {
+					return
+				}
+			}
+			return
+		}
+		for id := range st.domainsWithRequest(r, from) {
+			if d, _ := st.Domain(id); !yield(d) {
+				return
+			}
+		}
+	}
+}
+
+// RotationProgress counts the domains of r. Its cost is proportional to the number that wait.
+func (st State) RotationProgress(r *Rotation) Progress {
+	p := st.visitedProgress(r)
+	if !r.Marking {
+		return p
+	}
+	for _, d := range st.scanScope(&r.RotationSpec, r.Cursor) {
+		if d != nil && r.mustVisit(d) {
+			p.Total++
+			p.Waiting++
+		}
+	}
+	return p
+}

@@ -1,0 +1,109 @@
+package state
+
+import (
+	"slices"
+
+	"authd/keys"
+	"authd/state/health"
+	"authd/zone"
+)
+
+// domainCounts holds the number of domains with each state and status.
+type domainCounts struct {
+	byState  [DomainLost + 1]int
+	byStatus [health.NumStatuses]int
+}
+
+// A counterKind says by what a counter groups the domains or their keys.
+type counterKind uint8
+
+const (
+	countByState counterKind = iota
+	countByStatus
+	countByTenant
+	countClaimsByTenant
+	countByPool
+	countCNAMEByPool
+	countByNameServer
+	countByPlatformZone
+	countKeysByKEK
+)
+
+// A counter identifies one count by its kind, and the name or number of the object that has it.
+type counter struct {
+	kind   counterKind
+	number uint32
+	name   string
+}
+
+// appendCounters appends the counters that include d, which may be nil, once for each time that they
+// count it. It alone defines the counters, both for storing a domain and for loading a snapshot.
+func appendCounters(list []counter, d *Domain) []counter {
+	if d == nil {
+		return list
+	}
+	list = append(list,
+		counter{kind: countByState, number: uint32(d.State)},
+		counter{kind: countByStatus, number: uint32(d.Status())},
+		counter{kind: countByTenant, name: d.Tenant},
+		counter{kind: countByPool, name: d.Pool})
+	if d.IsClaim() {
+		list = append(list, counter{kind: countClaimsByTenant, name: d.Tenant})
+	}
+	if d.Mode == zone.ModeCNAME {
+		list = append(list, counter{kind: countCNAMEByPool, name: d.Pool})
+	}
+	for _, s := range d.Servers {
+		list = append(list, counter{kind: countByNameServer, name: s.Server})
+	}
+	for _, number := range d.platformZoneNumbers() {
+		list = append(list, counter{kind: countByPlatformZone, number: number})
+	}
+	for s := range d.allSlots() {
+		if sealed := s.Key.SealedPrivateKey; s.Stage != keys.Empty && len(sealed) > 0 {
+			list = append(list, counter{kind: countKeysByKEK, number: uint32(keys.SealingKEKVersion(sealed))})
+		}
+	}
+	return list
+}
+
+// typicalCounters is a capacity for appendCounters that suffices for most domains.
+const typicalCounters = 16
+
+// recount updates the counters for the change from old to d. Either may be nil.
+func (w *writer) recount(old, d *Domain) {
+	added := appendCounters(make([]counter, 0, typicalCounters), d)
+	for _, c := range appendCounters(make([]counter, 0, typicalCounters), old) {
+		if i := slices.Index(added, c); i >= 0 {
+			added = slices.Delete(added, i, i+1)
+		} else {
+			w.adjustCounter(c, -1)
+		}
+	}
+	for _, c := range added {
+		w.adjustCounter(c, 1)
+	}
+}
+
+func (w *writer) adjustCounter(c counter, n int) {
+	switch c.kind {
+	case countByState:
+		w.domainCounts.byState[c.number] += n
+	case countByStatus:
+		w.domainCounts.byStatus[c.number] += n
+	case countByTenant:
+		w.accounts.AdjustDomainCount(c.name, n)
+	case countClaimsByTenant:
+		w.accounts.AdjustClaimCount(c.name, n)
+	case countByPool:
+		w.platformConfig.AdjustPoolDomainCounts(c.name, n, 0)
+	case countCNAMEByPool:
+		w.platformConfig.AdjustPoolDomainCounts(c.name, 0, n)
+	case countByNameServer:
+		w.platformConfig.AdjustNameServerDomainCount(c.name, n)
+	case countByPlatformZone:
+		w.platformConfig.AdjustZoneDomainCount(c.number, n)
+	case countKeysByKEK:
+		w.keyCountsByKEK.add(uint16(c.number), n)
+	}
+}
