@@ -51,7 +51,7 @@ func TestStateAtSerial(t *testing.T) {
 		if !ok {
 			t.Fatalf("StateAtSerial(%d) found no state, want one", oldSerial)
 		}
-		removed, added, ok := n.State().PlatformZoneChanges(st, apex)
+		removed, added, ok := n.State().Transfers().PlatformZoneChanges(st, apex)
 		isSerialRecord := func(r dnsdata.RRset) bool { return strings.HasPrefix(r.Owner.String(), "_serial.") } // changes with every serial
 		removed = slices.DeleteFunc(removed, isSerialRecord)
 		added = slices.DeleteFunc(added, isSerialRecord)

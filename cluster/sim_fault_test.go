@@ -40,7 +40,7 @@ func requestRotations(n *Node) {
 	st, now := n.State(), n.Now().Unix()
 	for d := range st.Domains(state.ID{}) {
 		for _, s := range d.SigningKeys() {
-			if st.KeyTimeAt(now)-s.Since > 5*24*3600 && st.RotationDueAt(d, &d.Rings[0]) > now {
+			if st.KeyTimeAt(now)-s.Since > 5*24*3600 && st.KeyStatus().RotationDueAt(d, &d.Rings[0]) > now {
 				n.Propose(n.ctx, Actor{ID: "test"}, state.RequestRotation{Domain: d.ID}) // or in an hour
 			}
 		}

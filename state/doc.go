@@ -10,8 +10,9 @@
 //   - write: the path that every command takes. It begins in write.go, and write_commands.go lists
 //     all commands.
 //   - domain and key: the commands that change a domain or its keys, each beside the data that it
-//     concerns. Those for tenants and settings are in state.go.
-//   - query: questions that change nothing, such as who signs a message.
+//     concerns. Those for tenants and settings are in tenant.go and settings.go.
+//   - query: questions that no command asks. Most belong to the views [Sending], [KeyStatus],
+//     [Lists] and [Transfers].
 //   - store: snapshots, restores, checksums and the versions of the stored form.
 //
 // # States and commands
@@ -36,8 +37,8 @@
 //   - Setup. [AddDomain] creates it, and [State.RequiredRecords] lists the records that the
 //     customer must add. [RecordDNSCheck] stores which of them were found, which determines the
 //     [DomainState] and [Domain.Problems].
-//   - Signing. [State.ChooseDomain] chooses the domain whose key signs a [DomainFilter]'s mail.
-//     [State.DecideSending] tells an application whether to send or defer it.
+//   - Signing. [Sending.ChooseDomain] chooses the domain whose key signs a [DomainFilter]'s mail.
+//     [Sending.Decide] tells an application whether to send or defer it.
 //   - Rotation. Package [keys] defines the life cycle of a key. [State.Tasks] lists the domains
 //     that have a step due, and the leader proposes an [AdvanceDomain] for each. [RequestRotation]
 //     makes the keys of one domain due, and a [Rotation] those of all domains in a scope.
@@ -102,7 +103,7 @@
 //   - The customer's DNS determines a domain's signing scope. It has the names below the domain, and
 //     those above it up to the apex of the DNS zone that holds its records. The domain signs for its
 //     own name, and for the names in that scope that it lists. A mail server states which tenant is
-//     sending, so that an attacker's mail cannot get a customer's signature. See [State.ChooseDomain].
+//     sending, so that an attacker's mail cannot get a customer's signature. See [Sending.ChooseDomain].
 //   - Ownership of names is decided when a command is applied, because concurrent requests are
 //     ordered only there.
 //   - A snapshot contains the rendered answers. Rendering a million domains takes over 30 seconds,

@@ -98,7 +98,7 @@ func (d *Domain) AuthorizeFromNames(names []dnsdata.Name, role accounts.Role) *a
 }
 
 // fromNameRefusal returns the code of the reason why mail servers do not let d sign for a From name
-// other than its own, or "". It agrees with [State.CheckAlignment] while d has its records.
+// other than its own, or "". It agrees with [Sending.CheckAlignment] while d has its records.
 func (st State) fromNameRefusal(d *Domain, from dnsdata.Name) string {
 	switch {
 	case d.State != DomainVerified:

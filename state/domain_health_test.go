@@ -30,9 +30,9 @@ func (f *fixture) checkHealth(id ID, want string) {
 // checkSending compares the action and the problem's code in the sender's answer with want.
 func (f *fixture) checkSending(tenant, from, want string) SendDecision {
 	f.t.Helper()
-	s := f.st.DecideSending(SendQuery{Tenant: tenant, From: mustName(from)}, f.now)
+	s := f.st.Sending().Decide(SendQuery{Tenant: tenant, From: mustName(from)}, f.now)
 	if got := strings.TrimSpace(string(s.Action) + " " + s.Problem.Code); got != want {
-		f.t.Errorf("DecideSending(%s, %s) = %q, want %q", tenant, from, got, want)
+		f.t.Errorf("Decide(%s, %s) = %q, want %q", tenant, from, got, want)
 	}
 	return s
 }
@@ -133,9 +133,9 @@ func checkDomainHealth(st State, d *Domain) error {
 		return fmt.Errorf("stored problems = %v, want %v", d.Problems(), fresh.Problems())
 	}
 	for _, from := range append(slices.Clip(d.FromNames), d.Name, d.Name.Parent()) {
-		s := st.DecideSending(SendQuery{Tenant: d.Tenant, From: from}, st.Time())
-		signer := st.ChooseDomain(from, TenantDomainFilter(d.Tenant)).Signer
-		isOwn := st.CheckAlignment(d.Tenant, newDMARCIdentifiers(from, "")) == AlignmentOwnFrom
+		s := st.Sending().Decide(SendQuery{Tenant: d.Tenant, From: from}, st.Time())
+		signer := st.Sending().ChooseDomain(from, TenantDomainFilter(d.Tenant)).Signer
+		isOwn := st.Sending().CheckAlignment(d.Tenant, newDMARCIdentifiers(from, "")) == AlignmentOwnFrom
 		switch {
 		case s.Action == ActionSend && (!isOwn || signer == nil || len(signer.SigningKeys()) == 0):
 			return fmt.Errorf("mail from %s is sent, but the milter refuses it or has no key", from)
@@ -550,7 +550,7 @@ func TestDomainLostAfterThreeDaysWithoutRecords(t *testing.T) {
 		f.advanceClock(1)
 		f.mustApply(f.newDNSCheck(id, health.Bad))
 		f.mustHaveState(id, DomainLost)
-		if d := f.domain(id); f.st.CanSign(d) || d.DeleteAt != 0 {
+		if d := f.domain(id); f.st.Sending().CanSign(d) || d.DeleteAt != 0 {
 			t.Errorf("lost domain = %+v, want it unable to sign and with no DeleteAt", d)
 		}
 		if mode == zone.ModeDelegated {
@@ -744,9 +744,9 @@ func TestUndoOfRecentDeletion(t *testing.T) {
 				f.entryTemplate = Entry{Actor: token.ID, ActorKind: ActorToken}
 				f.mustApply(RestoreDomain{ID: id})
 				f.checkInvariants()
-				decision := f.st.DecideSending(SendQuery{Tenant: "acme", From: mustName(name)}, f.now)
+				decision := f.st.Sending().Decide(SendQuery{Tenant: "acme", From: mustName(name)}, f.now)
 				if got := decision.Action == ActionSend; got != c.wantSend {
-					t.Errorf("DecideSending = %s (%s), want send: %t", decision.Action, decision.Problem.Code, c.wantSend)
+					t.Errorf("Decide = %s (%s), want send: %t", decision.Action, decision.Problem.Code, c.wantSend)
 				}
 				if got := len(f.domain(id).SigningKeys()) > 0; got != c.wantSend {
 					t.Errorf("domain has an active key: %t, want %t", got, c.wantSend)

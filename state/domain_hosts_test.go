@@ -257,7 +257,7 @@ func TestTrackingHostRequiresObservedRecord(t *testing.T) {
 	check := func(when string, want bool, hosts ...string) {
 		t.Helper()
 		for _, host := range hosts {
-			if _, got := f.st.DomainOfTrackingHost(mustName(host)); got != want {
+			if _, got := f.st.Sending().DomainOfTrackingHost(mustName(host)); got != want {
 				t.Errorf("%s: DomainOfTrackingHost(%s) found = %t, want %t", when, host, got, want)
 			}
 		}
@@ -315,14 +315,14 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	}
 	checkAllowedAt := func(d *Domain, want int64, desc string) {
 		t.Helper()
-		if got := f.st.TrackingCertAllowedAt(d); got != want {
+		if got := f.st.Sending().TrackingCertAllowedAt(d); got != want {
 			t.Errorf("%s: TrackingCertAllowedAt is %d s after verification, want %d",
 				desc, got-d.VerifiedAt, want-d.VerifiedAt)
 		}
-		if f.st.Route(d, want).TrackingDomain == "" {
+		if f.st.Sending().Route(d, want).TrackingDomain == "" {
 			t.Errorf("%s: the route has no link host once its certificate is allowed", desc)
 		}
-		if want > d.VerifiedAt && f.st.Route(d, want-1).TrackingDomain != "" {
+		if want > d.VerifiedAt && f.st.Sending().Route(d, want-1).TrackingDomain != "" {
 			t.Errorf("%s: the route has a link host before its certificate is allowed", desc)
 		}
 	}
@@ -365,7 +365,7 @@ func TestCertificatesRateLimitedPerRegisteredDomain(t *testing.T) {
 	for n := range uint64(1000) {
 		d := f.domain(testID(n + 10_000))
 		for _, now := range []int64{f.now, f.now + 3*certRateLimitPeriod} {
-			got, exact := f.st.trackingCertTime(d, now), f.st.TrackingCertAllowedAt(d)
+			got, exact := f.st.Sending().trackingCertTime(d, now), f.st.Sending().TrackingCertAllowedAt(d)
 			if (got <= now) != (exact <= now) || got > now+certRateLimitPeriod {
 				t.Fatalf("trackingCertTime(%s, %d) = %d, want the verdict of %d, and at most a week's wait",
 					d.Name, now, got, exact)
@@ -387,7 +387,7 @@ func TestOperatorCanFreeCertificateQuota(t *testing.T) {
 		f.advanceClock(hour)
 		late := f.addDelegatedDomain(100, "send.customer.test", "acme")
 		f.verifyDomain(late)
-		waits := func() bool { return f.st.TrackingCertAllowedAt(f.domain(late)) > f.now }
+		waits := func() bool { return f.st.Sending().TrackingCertAllowedAt(f.domain(late)) > f.now }
 		if !waits() {
 			t.Fatal("the flood has not used up the quota")
 		}

@@ -450,7 +450,7 @@ func TestBoundTargetMayBeNamedSerial(t *testing.T) {
 	f.mustApply(c)
 	p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
 	var texts []string
-	for s := range f.st.PlatformZoneRecords(p) {
+	for s := range f.st.Transfers().PlatformZoneRecords(p) {
 		if s.Owner == c.BoundTargets.Keys[0] {
 			texts = append(texts, s.Values()...)
 		}
@@ -479,7 +479,7 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 	if d.State != DomainDeleting || d.DeleteAt != f.now+22*day+1 {
 		t.Fatalf("domain after DeleteDomain = %+v, want deleting with DeleteAt at the end of the grace period", d)
 	}
-	if signer := f.st.ChooseDomain(mustName("send.customer.test"), AllDomainsFilter()).Signer; signer != nil {
+	if signer := f.st.Sending().ChooseDomain(mustName("send.customer.test"), AllDomainsFilter()).Signer; signer != nil {
 		t.Error("domain scheduled for deletion still signs")
 	}
 	if _, ok := f.servedRRset(testID(1), "bounce.send.customer.test", dnsdata.TypeMX); !ok {

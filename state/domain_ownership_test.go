@@ -72,7 +72,7 @@ func TestZoneOwnershipFollowsDelegation(t *testing.T) {
 	if d.DeleteAt != 0 {
 		t.Errorf("former owner: DeleteAt = %v, want 0", d.DeleteAt)
 	}
-	if f.st.CanSign(d) {
+	if f.st.Sending().CanSign(d) {
 		t.Error("the former owner can still sign")
 	}
 	if _, ok := f.servedRRset(a, "send.customer.test", dnsdata.TypeMX); ok {
@@ -432,7 +432,7 @@ func TestBlindCheckOnlyEndsSilenceAndNarrowsScope(t *testing.T) {
 		f := newFixtureRequiringVerification(t)
 		f.mustApply(newAddDomain(id, "send.customer.test", mode, "acme"))
 		decide := func() SendDecision {
-			return f.st.DecideSending(SendQuery{Tenant: "acme", From: mustName("send.customer.test")}, f.now)
+			return f.st.Sending().Decide(SendQuery{Tenant: "acme", From: mustName("send.customer.test")}, f.now)
 		}
 		steps := rapid.SampledFrom([]string{"found", "silent", "no bounce", "gone", "lost"})
 		for range 10 {
@@ -500,7 +500,7 @@ func TestBlockedDomainKeepsItsName(t *testing.T) {
 				f.mustApply(f.newDNSCheck(rival, health.Bad))
 				owners = []string{"acme"}
 			}
-			c := f.st.ChooseDomain(from, AllDomainsFilter())
+			c := f.st.Sending().ChooseDomain(from, AllDomainsFilter())
 			slices.Sort(c.Owners)
 			if c.Signer == nil || c.Signer.ID != blocked || !slices.Equal(c.Owners, owners) {
 				t.Errorf("rival of %s is %s: signer %s, owners %v; want %s, %v",

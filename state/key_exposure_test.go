@@ -86,7 +86,7 @@ func runThefts(t *testing.T, seed uint64) (numKeys int) {
 	for step := range numSteps {
 		for d := range f.st.Domains(ID{}) {
 			for _, s := range d.SigningKeys() {
-				if step <= reportAt && f.st.CanSign(d) && CanUseKey(stolen, d, s.Key) {
+				if step <= reportAt && f.st.Sending().CanSign(d) && CanUseKey(stolen, d, s.Key) {
 					fetched[s.Key.Payload] = true
 					if !f.servesText(d.ID, s.Key.Payload+`"`) {
 						t.Fatalf("AUTHD_SEED=%d: %s does not serve its active key", seed, d.Name)
@@ -162,7 +162,7 @@ func TestIndexOfImportedKeysFollowsDomains(t *testing.T) {
 		f.reloadFromSnapshot()
 		f.checkInvariants()
 		var got []ID
-		for d := range f.st.DomainsSharingKey(health.HashKey(payload)) {
+		for d := range f.st.KeyStatus().DomainsSharingKey(health.HashKey(payload)) {
 			got = append(got, d.ID)
 		}
 		if !slices.Equal(got, want) {
@@ -194,7 +194,7 @@ func TestLeakedSharedKeysAmongOthers(t *testing.T) {
 		}
 	}
 	slices.Sort(want)
-	if got := slices.Collect(f.st.LeakedSharedKeys()); !slices.Equal(got, want) {
+	if got := slices.Collect(f.st.KeyStatus().LeakedSharedKeys()); !slices.Equal(got, want) {
 		t.Errorf("LeakedSharedKeys() = %v, want %v", got, want)
 	}
 }
@@ -465,7 +465,7 @@ func TestLostDomainAfterRemoval(t *testing.T) {
 
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	f.reloadFromSnapshot()
-	if !f.st.SummarizeExposures(f.now, 10).Exposed() {
+	if !f.st.KeyStatus().SummarizeExposures(f.now, 10).Exposed() {
 		t.Error("removing the domain hides its compromised key")
 	}
 	f.mustApply(RestoreDomain{ID: testID(1)})
@@ -478,7 +478,7 @@ func TestLostDomainAfterRemoval(t *testing.T) {
 // maySend reports whether the milter would let tenant use domain in From: and MAIL FROM.
 func (f *fixture) maySend(tenant, domain string) bool {
 	n := mustName(domain)
-	return f.st.CheckAlignment(tenant, DMARCIdentifiers{From: n,
+	return f.st.Sending().CheckAlignment(tenant, DMARCIdentifiers{From: n,
 		FromOrgDomain: lastTwoLabels(n), MailFrom: n}) == AlignmentOwnFrom
 }
 
@@ -546,7 +546,7 @@ func TestHiddenNodesAppearInNoAnswer(t *testing.T) {
 	before := f.st
 	f.mustApply(SetSettings{Settings: hide})
 	check("hidden", secondaryNS, "203.0.113.1", "203.0.113.2", addr1, addr2)
-	if _, _, ok := f.st.PlatformZoneChanges(before, mustName("p-dns.test")); ok {
+	if _, _, ok := f.st.Transfers().PlatformZoneChanges(before, mustName("p-dns.test")); ok {
 		t.Error("PlatformZoneChanges returned a diff, want a full transfer because the domains' name servers changed")
 	}
 	f.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1")}})
@@ -576,7 +576,7 @@ func TestExposureHasNoEndUntilASecondaryHasNewKeys(t *testing.T) {
 	f.startRotation(emergencyFor(testID(1), LeakSigned))
 	f.applyTasks(dueTasks(f.st, f.now))
 	for _, hasKeys := range []bool{false, true} {
-		if until := f.st.SummarizeExposures(f.now, 10).Until; (until != 0) != hasKeys {
+		if until := f.st.KeyStatus().SummarizeExposures(f.now, 10).Until; (until != 0) != hasKeys {
 			t.Errorf("secondary has the keys = %t: Until = %d", hasKeys, until)
 		}
 		f.recordWatermarks()

@@ -209,7 +209,7 @@ func (st State) needsCustomer(d *Domain, r *Ring) bool {
 	return true
 }
 
-// rotationDueAt is like [State.RotationDueAt], but returns [keys.Never] if no key is active.
+// rotationDueAt is like [KeyStatus.RotationDueAt], but returns [keys.Never] if no key is active.
 func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
 	active := r.Active()
 	if active < 0 {
@@ -235,7 +235,7 @@ type PlannedStep struct {
 	At int64
 }
 
-// forecast implements [State.Forecast], for name servers that get each change after lag.
+// forecast implements [KeyStatus.Forecast], for name servers that get each change after lag.
 func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[PlannedStep] {
 	const maxRounds = 32 // steps and waits; replacing every key of a ring takes about 20
 	return func(yield func(PlannedStep) bool) {

@@ -31,7 +31,7 @@ type Rotation struct {
 	Marking bool `cbor:"9,keyasint,omitempty"`
 	Cursor  ID   `cbor:"10,keyasint"`
 	// Counts covers only the visited domains. Its Waiting is 0 unless the rotation was canceled. See
-	// [State.RotationProgress].
+	// [KeyStatus.RotationProgress].
 	Counts Progress `cbor:"11,keyasint"`
 }
 

@@ -80,7 +80,7 @@ func (f *fixture) startRotation(spec RotationSpec) ID {
 func (f *fixture) wantProgress(id ID, want Progress, isFinished bool) {
 	f.t.Helper()
 	r, _ := f.st.Rotation(id)
-	if got := f.st.RotationProgress(r); got != want || isFinished != (r.FinishedAt != 0) {
+	if got := f.st.KeyStatus().RotationProgress(r); got != want || isFinished != (r.FinishedAt != 0) {
 		f.t.Fatalf("progress = %+v, FinishedAt = %d; want %+v, finished = %t", got, r.FinishedAt, want, isFinished)
 	}
 }
@@ -130,7 +130,7 @@ func TestRotationCountsItsDomains(t *testing.T) {
 		f.wantProgress(id, Progress{Total: n}, true)
 		f.wantSwitched(n)
 		r, _ := f.st.Rotation(id)
-		got, want := f.st.RotationExposedUntil(r, f.now), f.st.SummarizeExposures(f.now, n).Until
+		got, want := f.st.KeyStatus().RotationExposedUntil(r, f.now), f.st.KeyStatus().SummarizeExposures(f.now, n).Until
 		if r.IsEmergency() && got != want {
 			t.Errorf("RotationExposedUntil() = %d, want %d as for its last domain", got, want)
 		}
@@ -175,7 +175,8 @@ func TestOnlyEmergenciesWaitForCustomers(t *testing.T) {
 	id := f.startRotation(rotationOfAll(LeakSigned))
 	f.runFor(day)
 	f.wantProgress(id, Progress{Total: 1, Waiting: 1}, false)
-	if s, n := f.st.SummarizeExposures(f.now, 10), len(f.st.DomainsWithLeakedCopies(10)); s.Exposed() || n != 1 {
+	status := f.st.KeyStatus()
+	if s, n := status.SummarizeExposures(f.now, 10), len(status.DomainsWithLeakedCopies(10)); s.Exposed() || n != 1 {
 		t.Errorf("SummarizeExposures() = %+v, with %d copies, want only one copy", s, n)
 	}
 }
@@ -226,8 +227,8 @@ func TestSummaryHasEndDespitePastedKey(t *testing.T) {
 	f.startRotation(rotationOfAll(LeakSigned))
 	f.mustApply(AdvanceRotations{})
 	want := f.st.Exposure(f.domain(testID(2)), f.now).Until
-	s := f.st.SummarizeExposures(f.now, 10)
-	if len(f.st.DomainsWithLeakedCopies(10)) == 0 || s.Until != want || want == 0 {
+	s := f.st.KeyStatus().SummarizeExposures(f.now, 10)
+	if len(f.st.KeyStatus().DomainsWithLeakedCopies(10)) == 0 || s.Until != want || want == 0 {
 		t.Errorf("SummarizeExposures() = %+v, want a copy, and the other domain's end %d", s, want)
 	}
 }
@@ -269,7 +270,7 @@ func TestEmergencyMarksKeysAsOfItsStart(t *testing.T) {
 	}
 	f.entryTemplate.Reason = "gone"
 	f.mustApply(DeleteDomain{ID: id, Immediate: true})
-	if got := f.st.SummarizeExposures(f.now, 1).Until - f.now; got != 65*60 {
+	if got := f.st.KeyStatus().SummarizeExposures(f.now, 1).Until - f.now; got != 65*60 {
 		t.Errorf("the key of the purged domain verifies for %d s, want 65 minutes", got)
 	}
 }
@@ -358,8 +359,8 @@ func TestEmergencyRemembersSharedKey(t *testing.T) {
 func (f *fixture) wantSharingLeakedKey(want ...ID) {
 	f.t.Helper()
 	var got []ID
-	for key := range f.st.LeakedSharedKeys() {
-		for d := range f.st.DomainsSharingKey(key) {
+	for key := range f.st.KeyStatus().LeakedSharedKeys() {
+		for d := range f.st.KeyStatus().DomainsSharingKey(key) {
 			got = append(got, d.ID)
 		}
 	}

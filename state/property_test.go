@@ -388,7 +388,7 @@ func checkSigningDomains(t fataler, st State) {
 	for n := range from {
 		for desc, sender := range senders {
 			want, wantReason := signingDomainByScan(st, all, n, sender)
-			c := st.ChooseDomain(n, sender)
+			c := st.Sending().ChooseDomain(n, sender)
 			got, gotReason := c.Signer, c.Reason
 			if gotReason == UnsignedNotListed {
 				gotReason = UnsignedAwaitingRecords // both defer
@@ -408,7 +408,7 @@ func idOrNone(d *Domain) string {
 	return d.ID.String()
 }
 
-// signingDomainByScan is the oracle for [State.ChooseDomain]. It uses no index.
+// signingDomainByScan is the oracle for [Sending.ChooseDomain]. It uses no index.
 func signingDomainByScan(st State, all []*Domain, from dnsdata.Name,
 	s DomainFilter) (best *Domain, reason UnsignedReason) {
 	var signers []*Domain
@@ -440,7 +440,7 @@ func signingDomainByScan(st State, all []*Domain, from dnsdata.Name,
 	}
 	for _, d := range all {
 		isNearest := from.In(d.Name) && d.Name.NumLabels() == nearest
-		if !isListed && isNearest && st.isPlatformTenant(d.Tenant) && st.CanSign(d) && s.AllowsTenant(d.Tenant) {
+		if !isListed && isNearest && st.isPlatformTenant(d.Tenant) && st.Sending().CanSign(d) && s.AllowsTenant(d.Tenant) {
 			signers = append(signers, d)
 		}
 	}
@@ -520,7 +520,7 @@ func checkDomainStates(t fataler, st State) {
 		}
 	}
 	for s, want := range states {
-		if got := st.DomainCountInState(DomainState(s)); got != want {
+		if got := st.Lists().DomainCountInState(DomainState(s)); got != want {
 			t.Fatalf("DomainCountInState(%s) = %d, want %d", DomainState(s), got, want)
 		}
 	}
@@ -570,8 +570,8 @@ func checkRotationCounts(t fataler, st State) {
 		if r.Marking || r.Canceled {
 			continue
 		}
-		listed := len(slices.Collect(st.DomainsAwaiting(r, ID{})))
-		if p := st.RotationProgress(r); p.Waiting != want || listed != want {
+		listed := len(slices.Collect(st.KeyStatus().DomainsAwaiting(r, ID{})))
+		if p := st.KeyStatus().RotationProgress(r); p.Waiting != want || listed != want {
 			t.Fatalf("rotation %s has the progress %+v and lists %d domains, want %d waiting", r.ID, p, listed, want)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 // organizational domain (RFC 7489, section 3.1.2; CERT VU#244112). Only the mail server can prevent
 // that, and CheckAlignment tells it how.
 
-// An AlignmentResult is the result of [State.CheckAlignment].
+// An AlignmentResult is the result of [Sending.CheckAlignment].
 type AlignmentResult uint8
 
 const (
@@ -60,9 +60,9 @@ type DMARCIdentifiers struct {
 // tenant lists, and MAIL FROM must be that, or be within one of its domains.
 //
 // The cost does not depend on the total number of domains.
-func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentResult {
-	switch account, ok := st.accounts.Tenant(tenant); {
-	case !ok && st.accounts.IsDeletedTenant(tenant):
+func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentResult {
+	switch account, ok := v.st.accounts.Tenant(tenant); {
+	case !ok && v.st.accounts.IsDeletedTenant(tenant):
 		return AlignmentSuspended
 	case !ok:
 		tenant = ""
@@ -71,11 +71,11 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 	}
 
 	result := AlignmentOwnFrom
-	fallback := st.signerOfFallbackAddress(tenant, mail)
-	c := st.ChooseDomain(mail.From, TenantDomainFilter(tenant))
+	fallback := v.signerOfFallbackAddress(tenant, mail)
+	c := v.ChooseDomain(mail.From, TenantDomainFilter(tenant))
 	var stopped []*Domain
 	if c.Signer == nil && len(c.Owners) == 0 {
-		stopped = st.stoppedDomainsListing(tenant, mail.From)
+		stopped = v.stoppedDomainsListing(tenant, mail.From)
 	}
 	switch {
 	case slices.Contains(c.Owners, tenant):
@@ -83,10 +83,10 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 		result = AlignmentFallbackFrom
 		host, _ := fallback.WorkingHostFor(PurposeBounce)
 		// Mail may still name a bounce host whose record is gone. It is signed all the same.
-		isFormerHost := mail.MailFrom == fallback.ReturnPathDomain() && len(st.tenantsOfBounceHost(mail.MailFrom)) == 0
+		isFormerHost := mail.MailFrom == fallback.ReturnPathDomain() && len(v.tenantsOfBounceHost(mail.MailFrom)) == 0
 		if mail.MailFrom == mail.From || mail.MailFrom.Host() == host || isFormerHost {
 			// The bounce host receives mail for the same tenants as the fallback domain.
-			if st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.From) {
+			if v.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.From) {
 				return AlignmentForeignFallback
 			}
 			return result
@@ -96,17 +96,17 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 		result = AlignmentAwaitedFrom
 		usesHostOf := func(d *Domain) bool { return mail.MailFrom == d.ReturnPathDomain() }
 		isUsual := mail.MailFrom == mail.From || slices.ContainsFunc(stopped, usesHostOf)
-		if isUsual && len(st.tenantsOfBounceHost(mail.MailFrom)) == 0 &&
-			!st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.MailFrom) {
+		if isUsual && len(v.tenantsOfBounceHost(mail.MailFrom)) == 0 &&
+			!v.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.MailFrom) {
 			return result
 		}
-	case c.Signer == nil && len(c.Owners) == 0 && slices.Contains(st.tenantsOf(st.enclosingDomains(mail.From)), tenant):
+	case c.Signer == nil && len(c.Owners) == 0 && slices.Contains(v.tenantsOf(v.enclosingDomains(mail.From)), tenant):
 		result = AlignmentAwaitedFrom // the tenant can list the name, whoever its neighbors are
-	case st.orgDomainHasOtherTenant(mail.From, tenant), st.hasPlatformZoneIn(mail.FromOrgDomain):
+	case v.orgDomainHasOtherTenant(mail.From, tenant), v.hasPlatformZoneIn(mail.FromOrgDomain):
 		return AlignmentForeignFrom
 	case c.Awaited != nil:
 		result = AlignmentAwaitedFrom
-	case st.orgDomainHasSPF(mail.From):
+	case v.orgDomainHasSPF(mail.From):
 		return AlignmentForeignFrom // even the tenant's own SPF record must not vouch for an unlisted name
 	default:
 		result = AlignmentUnknownFrom
@@ -115,55 +115,55 @@ func (st State) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentRe
 	if mail.MailFrom == "" {
 		return result
 	}
-	if st.isForeignMailFrom(tenant, mail) {
+	if v.isForeignMailFrom(tenant, mail) {
 		return AlignmentForeignMailFrom
 	}
-	if st.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.MailFrom) {
+	if v.isForeignFallbackAddress(tenant, mail.MailFromLocalPart, mail.MailFrom) {
 		return AlignmentForeignFallback
 	}
 	return result
 }
 
 // stoppedDomainsListing returns the lost and deleted domains of tenant that list from, without claims.
-func (st State) stoppedDomainsListing(tenant string, from dnsdata.Name) []*Domain {
-	return slices.DeleteFunc(st.domainsThatMayList(from, TenantDomainFilter(tenant)), func(d *Domain) bool {
+func (v Sending) stoppedDomainsListing(tenant string, from dnsdata.Name) []*Domain {
+	return slices.DeleteFunc(v.domainsThatMayList(from, TenantDomainFilter(tenant)), func(d *Domain) bool {
 		return d.IsClaim() || d.State == DomainVerified || !d.lists(from)
 	})
 }
 
 // isForeignMailFrom reports whether tenant, which may use the From: domain of mail, may not use its
 // MAIL FROM domain.
-func (st State) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
+func (v Sending) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
 	n := mail.MailFrom
-	if d := st.domainOfBounceTarget(n); d != nil {
+	if d := v.domainOfBounceTarget(n); d != nil {
 		return d.Tenant != tenant
 	}
-	owners := st.tenantsOfBounceHost(n)
+	owners := v.tenantsOfBounceHost(n)
 	if len(owners) == 0 {
 		// A domain that lists n can displace an enclosing one, but not the reverse.
-		listings := st.listings(n)
-		owners = append(st.tenantsOf(listings), st.tenantsOf(append(st.enclosingDomains(n), listings...))...)
+		listings := v.listings(n)
+		owners = append(v.tenantsOf(listings), v.tenantsOf(append(v.enclosingDomains(n), listings...))...)
 	}
 	switch {
 	case len(owners) > 0:
 		return !slices.Contains(owners, tenant)
-	case n == mail.From, !st.orgDomainHasSPF(n):
+	case n == mail.From, !v.orgDomainHasSPF(n):
 		return false
 	}
 	// Mail that waits for a domain must not bounce because it uses that domain's hosts.
 	isHostOfOwn := func(d *Domain) bool {
 		return n.In(d.Name) && (d.hasSPF() || mail.From.In(d.Name) || d.lists(mail.From))
 	}
-	return st.orgDomainHasOtherTenant(n, tenant) ||
-		!slices.ContainsFunc(st.domainsThatMayList(n, TenantDomainFilter(tenant)), isHostOfOwn)
+	return v.orgDomainHasOtherTenant(n, tenant) ||
+		!slices.ContainsFunc(v.domainsThatMayList(n, TenantDomainFilter(tenant)), isHostOfOwn)
 }
 
 // isForeignFallbackAddress reports whether a bounce to localPart at domain may count as one to the
 // fallback address of another tenant, even a deleted one. The platform's tenant that owns the
 // fallback domain may use all addresses there.
-func (st State) isForeignFallbackAddress(tenant, localPart string, domain dnsdata.Name) bool {
+func (v Sending) isForeignFallbackAddress(tenant, localPart string, domain dnsdata.Name) bool {
 	var fallback platform.Fallback // all pools have the same pattern in one domain
-	for p := range st.platformConfig.Pools() {
+	for p := range v.st.platformConfig.Pools() {
 		if p.Fallback.Domain == domain {
 			fallback = p.Fallback
 			if fallback.Owner == tenant {
@@ -183,7 +183,7 @@ func (st State) isForeignFallbackAddress(tenant, localPart string, domain dnsdat
 	isPunctuation := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 	for name := strings.ToLower(localPart); name != ""; name = name[:max(0, strings.LastIndexFunc(name, isPunctuation))] {
 		if id, ok := fallback.TenantOf(name); ok {
-			if id, exists := st.accounts.TenantIDIgnoringCase(id); exists {
+			if id, exists := v.st.accounts.TenantIDIgnoringCase(id); exists {
 				return id != tenant
 			}
 		}
@@ -192,9 +192,9 @@ func (st State) isForeignFallbackAddress(tenant, localPart string, domain dnsdat
 }
 
 // enclosingDomains returns the domains of the nearest name at or above n that has a verified one.
-func (st State) enclosingDomains(n dnsdata.Name) []ID {
+func (v Sending) enclosingDomains(n dnsdata.Name) []ID {
 	for n := range n.Suffixes() {
-		if ids := st.indexes[indexOnceVerifiedByName].lookup(n); len(st.tenantsOf(ids)) > 0 {
+		if ids := v.st.indexes[indexOnceVerifiedByName].lookup(n); len(v.tenantsOf(ids)) > 0 {
 			return ids
 		}
 	}
@@ -203,17 +203,17 @@ func (st State) enclosingDomains(n dnsdata.Name) []ID {
 
 // tenantsOf returns the tenants of the verified domains among ids. A domain that has its records
 // displaces one that does not, whose customer may have changed tenants.
-func (st State) tenantsOf(ids []ID) []string {
+func (v Sending) tenantsOf(ids []ID) []string {
 	var proven, others []string
 	for _, id := range ids {
-		head, _ := st.domains.basicFields(id)
+		head, _ := v.st.domains.basicFields(id)
 		if head.State != DomainVerified {
 			continue
 		}
 		if len(ids) == 1 {
 			return []string{head.Tenant}
 		}
-		switch d := st.domainUnlessReady(id); {
+		switch d := v.domainUnlessReady(id); {
 		case d == nil || d.health.HasProof():
 			proven = append(proven, head.Tenant)
 		default:
@@ -227,10 +227,10 @@ func (st State) tenantsOf(ids []ID) []string {
 }
 
 // domainUnlessReady returns the domain id, or nil if it is ready, which saves decoding it.
-func (st State) domainUnlessReady(id ID) *Domain {
+func (v Sending) domainUnlessReady(id ID) *Domain {
 	for s := health.Waiting; s < health.NumStatuses; s++ {
-		if _, ok := st.indexes[indexByStatus].Get(string(s) + id.tableKey()); ok {
-			d, _ := st.Domain(id)
+		if _, ok := v.st.indexes[indexByStatus].Get(string(s) + id.tableKey()); ok {
+			d, _ := v.st.Domain(id)
 			return d
 		}
 	}
@@ -239,13 +239,13 @@ func (st State) domainUnlessReady(id ID) *Domain {
 
 // tenantsOfBounceHost returns the tenants of the verified domains whose bounce record was found
 // at n. Other tenants with a domain of the same name must not use its SPF record.
-func (st State) tenantsOfBounceHost(n dnsdata.Name) []string {
+func (v Sending) tenantsOfBounceHost(n dnsdata.Name) []string {
 	var owners []string
-	for _, id := range st.indexes[indexOnceVerifiedByName].lookup(n.Parent()) {
-		if head, _ := st.domains.basicFields(id); head.State != DomainVerified {
+	for _, id := range v.st.indexes[indexOnceVerifiedByName].lookup(n.Parent()) {
+		if head, _ := v.st.domains.basicFields(id); head.State != DomainVerified {
 			continue
 		}
-		d, _ := st.Domain(id)
+		d, _ := v.st.Domain(id)
 		if host, isFound := d.WorkingHostFor(PurposeBounce); isFound && host == n.Host() {
 			owners = append(owners, d.Tenant)
 		}
@@ -255,16 +255,16 @@ func (st State) tenantsOfBounceHost(n dnsdata.Name) []string {
 
 // orgDomainHasSPF reports whether n is in an organizational domain in which any tenant has an SPF
 // record.
-func (st State) orgDomainHasSPF(n dnsdata.Name) bool { return st.orgDomainHasOtherTenant(n, "") }
+func (v Sending) orgDomainHasSPF(n dnsdata.Name) bool { return v.orgDomainHasOtherTenant(n, "") }
 
 // orgDomainHasOtherTenant reports whether n is in an organizational domain in which a tenant other
 // than the given one has an SPF record.
-func (st State) orgDomainHasOtherTenant(n dnsdata.Name, tenant string) bool {
-	ownKey := st.prefixOfTenant(tenant)
+func (v Sending) orgDomainHasOtherTenant(n dnsdata.Name, tenant string) bool {
+	ownKey := v.st.prefixOfTenant(tenant)
 	for n := range n.Suffixes() {
 		// Each tenant's keys are one range, so any other tenant's are before or after it.
 		prefix := n.SortKey() + exactNameSep
-		index := &st.indexes[indexByOrgDomain].Table
+		index := &v.st.indexes[indexByOrgDomain].Table
 		first := firstKey(index, prefix, prefix)
 		isFirstOther := first != "" && !strings.HasPrefix(first, prefix+ownKey)
 		if isFirstOther || firstKey(index, prefix+ownKey+keySuffixAfterAllIDs, prefix) != "" {
@@ -279,8 +279,8 @@ const keySuffixAfterAllIDs = "\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\x
 
 // hasPlatformZoneIn reports whether a platform zone is at or below org. The bounce targets in such
 // a zone have SPF records, and would let any tenant pass DMARC as the platform.
-func (st State) hasPlatformZoneIn(org dnsdata.Name) bool {
-	for p := range st.platformConfig.AllZones() {
+func (v Sending) hasPlatformZoneIn(org dnsdata.Name) bool {
+	for p := range v.st.platformConfig.AllZones() {
 		if p.Apex.In(org) {
 			return true
 		}
@@ -290,13 +290,13 @@ func (st State) hasPlatformZoneIn(org dnsdata.Name) bool {
 
 // domainOfBounceTarget returns the domain whose bounce record points to n, or nil. Mail servers use
 // n as MAIL FROM until the customer has added that record (see [Domain.WorkingHostFor]).
-func (st State) domainOfBounceTarget(n dnsdata.Name) *Domain {
-	ids := st.indexes[indexByBoundTarget].lookup(n)
+func (v Sending) domainOfBounceTarget(n dnsdata.Name) *Domain {
+	ids := v.st.indexes[indexByBoundTarget].lookup(n)
 	if id, err := ParseID(n.FirstLabel()); err == nil {
 		ids = append(ids, id)
 	}
 	for _, id := range ids {
-		if d, ok := st.Domain(id); ok && d.Targets.Bounce.Name == n {
+		if d, ok := v.st.Domain(id); ok && d.Targets.Bounce.Name == n {
 			return d
 		}
 	}

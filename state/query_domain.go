@@ -78,7 +78,7 @@ func (st State) OfferedDMARCTarget(d *Domain) dnsdata.Name {
 
 // WorkingHostFor returns the bounce host or tracking host that leads to d's records. If the
 // customer's record was found, that is the customer's name and isCustomers is true. Otherwise it is
-// the target in the platform zone, or "" for a delegated domain. Only [State.Route] says whether
+// the target in the platform zone, or "" for a delegated domain. Only [Sending.Route] says whether
 // new mail may use the host.
 func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool) {
 	subject, name, target := health.Bounce, d.ReturnPathDomain, d.Targets.Bounce

@@ -11,35 +11,35 @@ import (
 
 // MailStopped reports whether d has lost its active key, although it may sign. It also returns the
 // Unix time at which the next key is expected to sign, as seen at now, or 0 if the customer must act.
-func (st State) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped bool) {
+func (v KeyStatus) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped bool) {
 	r := d.neededRing()
-	if !r.Used || r.Active() >= 0 || !st.CanSign(d) {
+	if !r.Used || r.Active() >= 0 || !v.st.Sending().CanSign(d) {
 		return 0, false
 	}
-	resumesAt, _ = st.NextSwitch(d, r, now)
+	resumesAt, _ = v.NextSwitch(d, r, now)
 	return resumesAt, true
 }
 
 // ExposureAfterRetiring returns the Unix time at which a stolen key stops verifying if it retires at
 // the given one.
-func (st State) ExposureAfterRetiring(at int64) int64 {
-	return st.goneFromCaches(at + int64(st.KeyTiming().Grace) + 1)
+func (v KeyStatus) ExposureAfterRetiring(at int64) int64 {
+	return v.st.goneFromCaches(at + int64(v.st.KeyTiming().Grace) + 1)
 }
 
-// maxExposuresExamined limits the domains that each step of [State.RotationExposedUntil] decodes.
+// maxExposuresExamined limits the domains that each step of [KeyStatus.RotationExposedUntil] decodes.
 const maxExposuresExamined = 1000
 
 // RotationExposedUntil returns the Unix time at which the keys that leaked in the emergency r stop
 // verifying, apart from pasted copies. Until r has finished, it is an estimate from a sample of the
 // domains, and moves while they are queued.
-func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
+func (v KeyStatus) RotationExposedUntil(r *Rotation, now int64) int64 {
 	if r.FinishedAt != 0 {
-		return st.ExposureAfterRetiring(r.FinishedAt)
+		return v.ExposureAfterRetiring(r.FinishedAt)
 	}
-	until := st.ExposureAfterRetiring(r.StartedAt)
+	until := v.ExposureAfterRetiring(r.StartedAt)
 	examined, withKnownEnd := 0, 0
-	for d := range st.DomainsAwaiting(r, ID{}) {
-		if e := st.Exposure(d, now); e.Until != 0 {
+	for d := range v.DomainsAwaiting(r, ID{}) {
+		if e := v.st.Exposure(d, now); e.Until != 0 {
 			until = max(until, e.Until)
 			withKnownEnd++
 		}
@@ -52,37 +52,37 @@ func (st State) RotationExposedUntil(r *Rotation, now int64) int64 {
 	}
 	// Another domain may have switched just now. Once only pasted copies keep r from finishing,
 	// which can take months, the time must stop moving.
-	latest := st.ExposureAfterRetiring(now)
-	if !r.Marking && !st.expectsRevocation(now) {
-		latest = min(latest, st.leaksCachedUntil)
+	latest := v.ExposureAfterRetiring(now)
+	if !r.Marking && !v.expectsRevocation(now) {
+		latest = min(latest, v.st.leaksCachedUntil)
 	}
 	return max(until, latest)
 }
 
 // expectsRevocation reports whether any domain may revoke a leaked key without its customer's help.
 // If too many are exposed to examine them, it assumes so, which can only make the estimate later.
-func (st State) expectsRevocation(now int64) bool {
-	ids := st.indexes[indexByKeyExposure].withPrefix("", maxExposuresExamined)
-	return len(ids) == maxExposuresExamined || slices.ContainsFunc(st.findDomains(ids), func(d *Domain) bool {
-		e := st.Exposure(d, now)
+func (v KeyStatus) expectsRevocation(now int64) bool {
+	ids := v.st.indexes[indexByKeyExposure].withPrefix("", maxExposuresExamined)
+	return len(ids) == maxExposuresExamined || slices.ContainsFunc(v.st.findDomains(ids), func(d *Domain) bool {
+		e := v.st.Exposure(d, now)
 		return len(e.Selectors) > 0 && e.Until != 0
 	})
 }
 
 // LeaksEndedBy reports whether all leaked keys but pasted copies had stopped verifying at the Unix
 // time at.
-func (st State) LeaksEndedBy(at int64) bool {
-	return st.indexes[indexByKeyExposure].Len() == 0 && st.leaksCachedUntil <= at && !st.isMarkingLeaks()
+func (v KeyStatus) LeaksEndedBy(at int64) bool {
+	return v.st.indexes[indexByKeyExposure].Len() == 0 && v.st.leaksCachedUntil <= at && !v.isMarkingLeaks()
 }
 
-func (st State) isMarkingLeaks() bool {
-	return slices.ContainsFunc(st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
+func (v KeyStatus) isMarkingLeaks() bool {
+	return slices.ContainsFunc(v.st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
 }
 
 // DomainsWithLeakedCopies returns up to limit of the domains whose customers publish a copy of a
 // leaked key, which only they can delete.
-func (st State) DomainsWithLeakedCopies(limit int) []*Domain {
-	return st.findDomains(st.indexes[indexLeakedCopies].withPrefix("", limit))
+func (v KeyStatus) DomainsWithLeakedCopies(limit int) []*Domain {
+	return v.st.findDomains(v.st.indexes[indexLeakedCopies].withPrefix("", limit))
 }
 
 // An ExposureSummary describes the leaked keys of all domains, apart from pasted copies.
@@ -99,22 +99,22 @@ func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking
 
 // SummarizeExposures summarizes [State.Exposure] over all domains, including purged ones. It
 // examines at most limit of them.
-func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
-	s.Marking = st.isMarkingLeaks()
-	until, isOpenEnded := st.leaksCachedUntil, s.Marking
+func (v KeyStatus) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
+	s.Marking = v.isMarkingLeaks()
+	until, isOpenEnded := v.st.leaksCachedUntil, s.Marking
 	// With hidden nodes, the wait for the first secondary has no timeout.
-	marks := st.watermarks
+	marks := v.st.watermarks
 	allBehind := marks.ServersBehind() && marks.FastestServer.UpTo() <= marks.LastPublished
-	newKeysWait := allBehind && st.platformConfig.NodesHidden()
-	st.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
+	newKeysWait := allBehind && v.st.platformConfig.NodesHidden()
+	v.st.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
 		if s.HasMore = len(s.Domains) == limit; s.HasMore {
 			return false
 		}
-		d, _ := st.Domain(idAtEndOfKey(key))
-		e := st.Exposure(d, now)
+		d, _ := v.st.Domain(idAtEndOfKey(key))
+		e := v.st.Exposure(d, now)
 		s.Domains = append(s.Domains, d)
-		s.Overdue = s.Overdue || st.keyTimeFor(now) > d.exposedSince+st.KeyTiming().MaxExposure()
-		isStalled := newKeysWait && st.isInEmergency(d)
+		s.Overdue = s.Overdue || v.st.keyTimeFor(now) > d.exposedSince+v.st.KeyTiming().MaxExposure()
+		isStalled := newKeysWait && v.st.isInEmergency(d)
 		isOpenEnded = isOpenEnded || e.Until == 0 || isStalled
 		until = max(until, e.Until)
 		return true
@@ -127,9 +127,9 @@ func (st State) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
 
 // DomainsSharingKey iterates over the domains that have an imported key or a copy of it, and in
 // which it is not marked as leaked. It also yields the key's slot.
-func (st State) DomainsSharingKey(key health.KeyHash) iter.Seq2[*Domain, keys.Slot] {
+func (v KeyStatus) DomainsSharingKey(key health.KeyHash) iter.Seq2[*Domain, keys.Slot] {
 	return func(yield func(*Domain, keys.Slot) bool) {
-		for d := range st.indexedDomains(indexByImportedKey, importedKeyPrefix(key), "") {
+		for d := range v.st.indexedDomains(indexByImportedKey, importedKeyPrefix(key), "") {
 			for s, k := range d.ImportedKeys() {
 				if k == key && !yield(d, s) {
 					return
@@ -142,15 +142,15 @@ func (st State) DomainsSharingKey(key health.KeyHash) iter.Seq2[*Domain, keys.Sl
 // LeakedSharedKeys iterates over the imported keys that an emergency has covered in some domains,
 // but not in all. It decodes no domain, and skips ahead in the tombstones and in the index by turns,
 // so the shorter of the two limits its cost.
-func (st State) LeakedSharedKeys() iter.Seq[health.KeyHash] {
+func (v KeyStatus) LeakedSharedKeys() iter.Seq[health.KeyHash] {
 	return func(yield func(health.KeyHash) bool) {
-		index := &st.indexes[indexByImportedKey].Table
+		index := &v.st.indexes[indexByImportedKey].Table
 		for entry := firstKey(index, "", ""); entry != ""; {
 			key := health.KeyHash(binary.BigEndian.Uint64([]byte(entry)))
-			if st.tombstones.names.Has(keyTombstone(key)) && !yield(key) {
+			if v.st.tombstones.names.Has(keyTombstone(key)) && !yield(key) {
 				return
 			}
-			next, ok := st.tombstones.names.HighHalfAfter(uint64(key))
+			next, ok := v.st.tombstones.names.HighHalfAfter(uint64(key))
 			if !ok {
 				return
 			}
@@ -161,15 +161,15 @@ func (st State) LeakedSharedKeys() iter.Seq[health.KeyHash] {
 
 // RotationDueAt returns the Unix time from which the active key of r, a ring of d, is due for
 // rotation by the period, a request or a [Rotation]. It returns 0 if no key is active.
-func (st State) RotationDueAt(d *Domain, r *Ring) int64 {
-	return st.UnixTime(st.rotationDueAt(d, r))
+func (v KeyStatus) RotationDueAt(d *Domain, r *Ring) int64 {
+	return v.st.UnixTime(v.st.rotationDueAt(d, r))
 }
 
 // Forecast returns the steps that r, a ring of d, takes from the Unix time now on, up to the next
 // switch and the revocations after it. It assumes that name servers and the leader keep up, and
 // that the customer changes nothing.
-func (st State) Forecast(d *Domain, r *Ring, now int64) []PlannedStep {
-	return slices.Collect(st.forecast(d, r, st.keyTimeFor(now), 0))
+func (v KeyStatus) Forecast(d *Domain, r *Ring, now int64) []PlannedStep {
+	return slices.Collect(v.st.forecast(d, r, v.st.keyTimeFor(now), 0))
 }
 
 // A Wait says why a ring does not switch to its next key now.
@@ -185,37 +185,37 @@ const (
 	WaitStopped       // the domain or the algorithm is being deleted
 )
 
-// NextSwitch returns the Unix time at which [State.Forecast] expects r, a ring of d, to activate a
+// NextSwitch returns the Unix time at which [KeyStatus.Forecast] expects r, a ring of d, to activate a
 // key, or 0 if it does not. It also returns what r is waiting for.
-func (st State) NextSwitch(d *Domain, r *Ring, now int64) (int64, Wait) {
-	keyNow := st.keyTimeFor(now)
+func (v KeyStatus) NextSwitch(d *Domain, r *Ring, now int64) (int64, Wait) {
+	keyNow := v.st.keyTimeFor(now)
 	if d.isStopped(r) {
 		return 0, WaitStopped
 	}
-	for step := range st.forecast(d, r, keyNow, 0) {
+	for step := range v.st.forecast(d, r, keyNow, 0) {
 		if step.To != keys.Active {
 			continue
 		}
-		at, s := st.KeyTimeAt(step.At), &r.Slots[step.Slot]
+		at, s := v.st.KeyTimeAt(step.At), &r.Slots[step.Slot]
 		switch {
 		case at <= keyNow:
-			return st.UnixTime(at), WaitNone
-		case at == st.rotationDueAt(d, r):
-			return st.UnixTime(at), WaitSchedule
+			return v.st.UnixTime(at), WaitNone
+		case at == v.st.rotationDueAt(d, r):
+			return v.st.UnixTime(at), WaitSchedule
 		case s.Stage >= keys.Active:
-			return st.UnixTime(at), WaitSlot
-		case s.Stage == keys.Standby && s.Since >= st.watermarks.Servers.UpTo():
-			return st.UnixTime(at), WaitServers
+			return v.st.UnixTime(at), WaitSlot
+		case s.Stage == keys.Standby && s.Since >= v.st.watermarks.Servers.UpTo():
+			return v.st.UnixTime(at), WaitServers
 		}
-		return st.UnixTime(at), WaitCaches
+		return v.st.UnixTime(at), WaitCaches
 	}
 	return 0, WaitCustomer
 }
 
 // DomainsInScope iterates over the domains that a rotation would select if it started now.
-func (st State) DomainsInScope(s *RotationSpec) iter.Seq[*Domain] {
+func (v KeyStatus) DomainsInScope(s *RotationSpec) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		for _, d := range st.scanScope(s, ID{}) {
+		for _, d := range v.st.scanScope(s, ID{}) {
 			if d != nil && s.selects(d) && !yield(d) {
 				return
 			}
@@ -230,18 +230,18 @@ func (r *Rotation) Awaits(d *Domain) bool {
 
 // DomainsAwaiting iterates over the domains for which r is waiting, in order of ID and starting at
 // from.
-func (st State) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
+func (v KeyStatus) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		if r.Marking {
-			for _, d := range st.scanScope(&r.RotationSpec, from) {
+			for _, d := range v.st.scanScope(&r.RotationSpec, from) {
 				if d != nil && r.Awaits(d) && !yield(d) {
 					return
 				}
 			}
 			return
 		}
-		for id := range st.domainsWithRequest(r, from) {
-			if d, _ := st.Domain(id); !yield(d) {
+		for id := range v.st.domainsWithRequest(r, from) {
+			if d, _ := v.st.Domain(id); !yield(d) {
 				return
 			}
 		}
@@ -249,12 +249,12 @@ func (st State) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
 }
 
 // RotationProgress counts the domains of r. Its cost is proportional to the number that wait.
-func (st State) RotationProgress(r *Rotation) Progress {
-	p := st.visitedProgress(r)
+func (v KeyStatus) RotationProgress(r *Rotation) Progress {
+	p := v.st.visitedProgress(r)
 	if !r.Marking {
 		return p
 	}
-	for _, d := range st.scanScope(&r.RotationSpec, r.Cursor) {
+	for _, d := range v.st.scanScope(&r.RotationSpec, r.Cursor) {
 		if d != nil && r.mustVisit(d) {
 			p.Total++
 			p.Waiting++

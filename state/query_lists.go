@@ -14,33 +14,33 @@ import (
 // ready, and the others are indexed by state and status. Another index has each tenant's domains.
 
 // DomainCountInState returns the number of domains in the state s.
-func (st State) DomainCountInState(s DomainState) int { return st.domainCounts.byState[s] }
+func (v Lists) DomainCountInState(s DomainState) int { return v.st.domainCounts.byState[s] }
 
 // DomainCountWithStatus returns the number of domains with the status s.
-func (st State) DomainCountWithStatus(s health.Status) int {
-	return st.domainCounts.byStatus[s]
+func (v Lists) DomainCountWithStatus(s health.Status) int {
+	return v.st.domainCounts.byStatus[s]
 }
 
 // DomainsInState iterates over the domains in the state s in order of ID, starting at from.
-func (st State) DomainsInState(s DomainState, from ID) iter.Seq[*Domain] {
+func (v Lists) DomainsInState(s DomainState, from ID) iter.Seq[*Domain] {
 	if s == DomainVerified {
-		return filterDomains(st.Domains(from), func(d *Domain) bool { return d.State == s })
+		return filterDomains(v.st.Domains(from), func(d *Domain) bool { return d.State == s })
 	}
-	return st.indexedDomains(indexByState, string(s), from.tableKey())
+	return v.st.indexedDomains(indexByState, string(s), from.tableKey())
 }
 
 // VerifiedDomainsNeedingCustomer iterates over the verified domains whose customer must act, in
 // order of ID, starting at from. Any number of claims can have the same status.
-func (st State) VerifiedDomainsNeedingCustomer(from ID) iter.Seq[*Domain] {
-	return st.indexedDomains(indexByState, string(DomainVerified), from.tableKey())
+func (v Lists) VerifiedDomainsNeedingCustomer(from ID) iter.Seq[*Domain] {
+	return v.st.indexedDomains(indexByState, string(DomainVerified), from.tableKey())
 }
 
 // DomainsWithStatus iterates over the domains with the status s in order of ID, starting at from.
-func (st State) DomainsWithStatus(s health.Status, from ID) iter.Seq[*Domain] {
+func (v Lists) DomainsWithStatus(s health.Status, from ID) iter.Seq[*Domain] {
 	if s == health.Ready {
-		return filterDomains(st.Domains(from), func(d *Domain) bool { return d.Status() == s })
+		return filterDomains(v.st.Domains(from), func(d *Domain) bool { return d.Status() == s })
 	}
-	return st.indexedDomains(indexByStatus, string(s), from.tableKey())
+	return v.st.indexedDomains(indexByStatus, string(s), from.tableKey())
 }
 
 // NeedsAttention reports whether the platform's staff should look at d at the Unix time now: either
@@ -51,7 +51,7 @@ func (d *Domain) NeedsAttention(now int64) bool { return now < d.needsAttentionU
 // DomainsNeedingAttention iterates over the domains that need attention at the Unix time now, and
 // whose state and status match. It does so in order of ID, starting at from. Its cost does not depend
 // on the number of other domains.
-func (st State) DomainsNeedingAttention(
+func (v Lists) DomainsNeedingAttention(
 	now int64, match func(DomainState, health.Status) bool, from ID,
 ) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
@@ -61,14 +61,14 @@ func (st State) DomainsNeedingAttention(
 			for status := range health.NumStatuses {
 				if match(state, status) {
 					prefix := string([]byte{byte(state), byte(status)})
-					ids = slices.AppendSeq(ids, st.indexes[indexByAttention].scan(prefix, later))
+					ids = slices.AppendSeq(ids, v.st.indexes[indexByAttention].scan(prefix, later))
 				}
 			}
 		}
 		slices.SortFunc(ids, compareIDs)
 		start, _ := slices.BinarySearchFunc(ids, from, compareIDs)
 		for _, id := range ids[start:] {
-			if d, _ := st.Domain(id); !yield(d) {
+			if d, _ := v.st.Domain(id); !yield(d) {
 				return
 			}
 		}
@@ -100,12 +100,12 @@ func (st State) ScanChangedDomains(old State, visit func(*Domain)) {
 // DomainsSortedByName iterates over all domains, ordered by reversed name and then by ID, so that
 // names with a common suffix are adjacent. It starts at the given name and ID, or at the beginning
 // if name is empty.
-func (st State) DomainsSortedByName(name dnsdata.Name, id ID) iter.Seq[*Domain] {
+func (v Lists) DomainsSortedByName(name dnsdata.Name, id ID) iter.Seq[*Domain] {
 	from := ""
 	if name != "" {
 		from = nameIndexKey(name, id)
 	}
-	return st.indexedDomains(indexByName, "", from)
+	return v.st.indexedDomains(indexByName, "", from)
 }
 
 func nameIndexKey(n dnsdata.Name, id ID) string {
@@ -130,15 +130,15 @@ var secondLevelLabels = [...]string{"", "co", "com", "net", "org", "ac", "edu", 
 //
 // It probes the name index for each top-level domain, so its cost does not depend on the number of
 // domains.
-func (st State) SearchDomains(text string, limit int) (found []*Domain, more bool) {
+func (v Lists) SearchDomains(text string, limit int) (found []*Domain, more bool) {
 	text = strings.Trim(strings.ToLower(text), ".")
 	if text == "" || len(text) > maxSearchTextLen {
 		return nil, false
 	}
 	seen := map[ID]bool{}
 	for _, index := range [...]int{indexOnceVerifiedByName, indexByName} {
-		for prefix := range st.searchPrefixes(text) {
-			for d := range st.indexedDomains(index, prefix, "") {
+		for prefix := range v.searchPrefixes(text) {
+			for d := range v.st.indexedDomains(index, prefix, "") {
 				if seen[d.ID] {
 					continue
 				}
@@ -155,7 +155,7 @@ func (st State) SearchDomains(text string, limit int) (found []*Domain, more boo
 
 // searchPrefixes iterates over the prefixes of the reversed names that match text. The first is
 // that of the name itself and the names below it.
-func (st State) searchPrefixes(text string) iter.Seq[string] {
+func (v Lists) searchPrefixes(text string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		if n, err := dnsdata.ParseName(text); err == nil && !yield(n.SortKey()) {
 			return
@@ -165,7 +165,7 @@ func (st State) searchPrefixes(text string) iter.Seq[string] {
 		partial := strings.Join(labels, "\x00") // the format of dnsdata.Name.SortKey
 		from := ""
 		for range maxSearchTLDs {
-			key := firstKey(&st.indexes[indexByName].Table, from, "")
+			key := firstKey(&v.st.indexes[indexByName].Table, from, "")
 			if key == "" {
 				return
 			}

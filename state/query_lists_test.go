@@ -27,14 +27,14 @@ func TestListDomainsByStatusTenantAndName(t *testing.T) {
 	f.verifyDomain(testID(1))
 	f.mustApply(f.newDNSCheck(testID(3), health.Good, health.Good, health.Bad))
 	for s, want := range map[health.Status]int{health.Ready: 1, health.Waiting: 0, health.NeedsCustomer: 3} {
-		list := slices.Collect(f.st.DomainsWithStatus(s, ID{}))
-		if n := f.st.DomainCountWithStatus(s); n != want || len(list) != want || n > 0 && list[0].Status() != s {
+		list := slices.Collect(f.st.Lists().DomainsWithStatus(s, ID{}))
+		if n := f.st.Lists().DomainCountWithStatus(s); n != want || len(list) != want || n > 0 && list[0].Status() != s {
 			t.Errorf("status %s: counted %d and listed %v, want %d", s, n, list, want)
 		}
 	}
 	for _, s := range []DomainState{DomainPending, DomainVerified} {
-		list := slices.Collect(f.st.DomainsInState(s, ID{}))
-		if n := f.st.DomainCountInState(s); n != 2 || len(list) != 2 || list[0].State != s {
+		list := slices.Collect(f.st.Lists().DomainsInState(s, ID{}))
+		if n := f.st.Lists().DomainCountInState(s); n != 2 || len(list) != 2 || list[0].State != s {
 			t.Errorf("state %s: counted %d and listed %v, want 2", s, n, list)
 		}
 	}
@@ -44,11 +44,11 @@ func TestListDomainsByStatusTenantAndName(t *testing.T) {
 	if got := joinDomainNames(f.st.DomainsOfTenant("nobody", ID{})); got != "" {
 		t.Errorf("DomainsOfTenant(nobody) = %q, want none", got)
 	}
-	got := joinDomainNames(f.st.DomainsSortedByName("", ID{}))
+	got := joinDomainNames(f.st.Lists().DomainsSortedByName("", ID{}))
 	if got != "lacks.example other.example waits.example well.example" {
 		t.Errorf("DomainsSortedByName = %q, want all four in order", got)
 	}
-	if got := joinDomainNames(f.st.DomainsSortedByName(mustName("waits.example"),
+	if got := joinDomainNames(f.st.Lists().DomainsSortedByName(mustName("waits.example"),
 		testID(2))); got != "waits.example well.example" {
 		t.Errorf("DomainsSortedByName from waits.example = %q, want the last two", got)
 	}
@@ -72,7 +72,7 @@ func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {
 		"\x00\x01\xff":           "",
 		strings.Repeat("a", 9e3): "",
 	} {
-		found, more := f.st.SearchDomains(text, 10)
+		found, more := f.st.Lists().SearchDomains(text, 10)
 		var names []string
 		for _, d := range found {
 			names = append(names, d.Name.Host())
@@ -81,7 +81,7 @@ func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {
 			t.Errorf("SearchDomains(%.40q) = %q, %t; want %q, false", text, got, more, want)
 		}
 	}
-	if found, more := f.st.SearchDomains("init", 1); len(found) != 1 || !more {
+	if found, more := f.st.Lists().SearchDomains("init", 1); len(found) != 1 || !more {
 		t.Errorf("SearchDomains with a limit of 1 = %d domains, more = %t; want 1, true", len(found), more)
 	}
 }

@@ -55,13 +55,13 @@ type Route struct {
 	TrackingDomain   string // the host for links, or "" if none is known to work
 }
 
-// DecideSending decides how to send a message at the Unix time now. It follows the domain's stored
+// Decide decides how to send a message at the Unix time now. It follows the domain's stored
 // problems, but checks suspension and ownership directly, because authorization cannot wait for a
 // sweep. It uses only the replicated state, so every node can answer without a quorum.
-func (st State) DecideSending(q SendQuery, now int64) SendDecision {
+func (v Sending) Decide(q SendQuery, now int64) SendDecision {
 	out := SendDecision{Action: ActionDefer}
-	tenant, ok := st.Accounts().Tenant(q.Tenant)
-	if !ok && st.Accounts().IsDeletedTenant(q.Tenant) {
+	tenant, ok := v.st.Accounts().Tenant(q.Tenant)
+	if !ok && v.st.Accounts().IsDeletedTenant(q.Tenant) {
 		out.Action = ActionReject
 		out.Problem = health.OperatorProblem(health.CodeTenantDeleted, health.Blocking)
 		return out
@@ -70,7 +70,7 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 		out.Problem = health.OperatorProblem(health.CodeTenantNotFound, health.Blocking)
 		return out
 	}
-	choice := st.ChooseDomain(q.From, TenantDomainFilter(q.Tenant))
+	choice := v.ChooseDomain(q.From, TenantDomainFilter(q.Tenant))
 	out.Domain = choice.Intended
 	if tenant.Suspended {
 		out.Action = ActionReject
@@ -81,7 +81,7 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 	problem, isBlocked := out.Domain.blocker(q.From, out.OwnsDomain && out.Domain == choice.Signer)
 	if !isBlocked {
 		out.Action = ActionSend
-		out.Route = st.Route(out.Domain, now)
+		out.Route = v.Route(out.Domain, now)
 		return out
 	}
 	out.Problem = problem
@@ -90,12 +90,12 @@ func (st State) DecideSending(q SendQuery, now int64) SendDecision {
 	if out.Domain != nil {
 		poolID = out.Domain.Pool
 	}
-	pool, ok := st.PlatformConfig().Pool(poolID)
+	pool, ok := v.st.PlatformConfig().Pool(poolID)
 	if !ok || !pool.Fallback.IsSet() {
 		return out
 	}
 	out.FallbackAddress = pool.Fallback.AddressFor(q.Tenant)
-	out.Route = st.FallbackRoute(pool, now)
+	out.Route = v.FallbackRoute(pool, now)
 	if out.Route.Signer != nil {
 		out.Action = ActionFallback
 	}
@@ -135,17 +135,17 @@ func (d *Domain) blocker(from dnsdata.Name, isOwner bool) (health.Problem, bool)
 //
 // The passing of time can add a host, but never removes one. A route may therefore be cached for as
 // long as the state is the same.
-func (st State) Route(d *Domain, now int64) Route {
+func (v Sending) Route(d *Domain, now int64) Route {
 	route := Route{Signer: d}
-	pool, _ := st.platformConfig.Pool(d.Pool)
-	if st.hostResolves(d, health.Bounce, d.Targets.Bounce, now) && st.mailRecordsResolve(pool) &&
-		!st.mayHaveOldSPFCached(d, now) {
+	pool, _ := v.st.platformConfig.Pool(d.Pool)
+	if v.hostResolves(d, health.Bounce, d.Targets.Bounce, now) && v.mailRecordsResolve(pool) &&
+		!v.mayHaveOldSPFCached(d, now) {
 		route.ReturnPathDomain, route.SPFAligns = d.WorkingHostFor(PurposeBounce)
 	}
 	// Targets in a platform zone get no certificates, because they would share one quota at the CA.
 	host, isCustomers := d.WorkingHostFor(PurposeTracking)
-	if isCustomers && st.hasLinkAddress(pool) && st.hostResolves(d, health.Tracking, d.Targets.Tracking, now) &&
-		st.trackingCertTime(d, now) <= now {
+	if isCustomers && v.hasLinkAddress(pool) && v.hostResolves(d, health.Tracking, d.Targets.Tracking, now) &&
+		v.trackingCertTime(d, now) <= now {
 		route.TrackingDomain = host
 	}
 	return route
@@ -153,65 +153,65 @@ func (st State) Route(d *Domain, now int64) Route {
 
 // hostResolves reports whether resolvers reach authd's records for the host that
 // [Domain.WorkingHostFor] names. In CNAME mode, s is the customer's record, which points to target.
-func (st State) hostResolves(d *Domain, s health.Subject, target zone.Target, now int64) bool {
+func (v Sending) hostResolves(d *Domain, s health.Subject, target zone.Target, now int64) bool {
 	if d.Mode == zone.ModeDelegated {
 		host := d.ReturnPathDomain
 		if s == health.Tracking {
 			host = d.TrackingDomain
 		}
-		if st.domainOwningZone(host()) != nil {
+		if v.st.domainOwningZone(host()) != nil {
 			return false // that zone hides the host
 		}
 		for i, server := range d.Servers {
 			visibleAt, isPresent := d.health.Present(health.Delegation(i))
-			if isPresent && now >= visibleAt+st.timeJumps.Total && !st.isZoneDown(server.Platform) {
+			if isPresent && now >= visibleAt+v.st.timeJumps.Total && !v.st.isZoneDown(server.Platform) {
 				return true
 			}
 		}
 		return false
 	}
 	visibleAt, isPresent := d.health.Present(s)
-	isDeniedByCaches := isPresent && now < visibleAt+st.timeJumps.Total
+	isDeniedByCaches := isPresent && now < visibleAt+v.st.timeJumps.Total
 	// Some of the customer's servers lack the record, or its failure awaits confirmation.
 	isInDoubt := isPresent && d.health.Differs(health.Finding{Subject: s, Result: health.Good})
-	return !isDeniedByCaches && !isInDoubt && !st.isZoneDown(target.Platform)
+	return !isDeniedByCaches && !isInDoubt && !v.st.isZoneDown(target.Platform)
 }
 
 // hasLinkAddress reports whether the link hosts of p lead to an address, as far as authd knows.
-func (st State) hasLinkAddress(p *platform.Pool) bool {
+func (v Sending) hasLinkAddress(p *platform.Pool) bool {
 	if p.TrackingCNAME == "" {
 		return len(p.TrackingAddresses) > 0
 	}
-	mayHaveAddress, isZoneDown := st.platformConfig.ResolveHost(p.TrackingCNAME)
+	mayHaveAddress, isZoneDown := v.st.platformConfig.ResolveHost(p.TrackingCNAME)
 	return mayHaveAddress && !isZoneDown
 }
 
 // mailRecordsResolve reports whether p has an MX host and SPF mechanisms, and needs no platform zone
 // for them that is down.
-func (st State) mailRecordsResolve(p *platform.Pool) bool {
-	if parts := p.Answers().Includes(); len(parts) > 1 && st.isInZoneDown(parts[0].Owner) {
+func (v Sending) mailRecordsResolve(p *platform.Pool) bool {
+	if parts := p.Answers().Includes(); len(parts) > 1 && v.isInZoneDown(parts[0].Owner) {
 		return false // the record is split
 	}
 	for _, mechanism := range p.SPF {
 		if host, ok := strings.CutPrefix(mechanism, "include:"); ok {
-			if n, err := dnsdata.ParseHost(host); err == nil && st.isInZoneDown(n) {
+			if n, err := dnsdata.ParseHost(host); err == nil && v.isInZoneDown(n) {
 				return false
 			}
 		}
 	}
-	return len(p.SPF) > 0 && slices.ContainsFunc(p.MX, func(mx zone.MX) bool { return !st.isInZoneDown(mx.Host) })
+	return len(p.SPF) > 0 && slices.ContainsFunc(p.MX, func(mx zone.MX) bool { return !v.isInZoneDown(mx.Host) })
 }
 
 // isInZoneDown reports whether n is in a platform zone that does not resolve.
-func (st State) isInZoneDown(n dnsdata.Name) bool {
-	p := st.platformConfig.EnclosingZone(n)
+func (v Sending) isInZoneDown(n dnsdata.Name) bool {
+	p := v.st.platformConfig.EnclosingZone(n)
 	return p != nil && p.UnresolvableSince != 0
 }
 
 // mayHaveOldSPFCached reports whether receivers may still have the SPF record of a pool that d has
 // left, which need not list the servers of its new pool.
-func (st State) mayHaveOldSPFCached(d *Domain, now int64) bool {
-	movedAt := st.UnixTime(d.PoolChangedAt)
+func (v Sending) mayHaveOldSPFCached(d *Domain, now int64) bool {
+	movedAt := v.st.UnixTime(d.PoolChangedAt)
 	hadSPF := d.VerifiedAt <= movedAt || d.Imported
 	return hadSPF && now < movedAt+zone.TTLMail+keys.ClockSkewMargin
 }
@@ -222,29 +222,29 @@ func (st State) mayHaveOldSPFCached(d *Domain, now int64) bool {
 
 // FallbackRoute returns the route for the fallback mail of p at the Unix time now. It is zero if
 // the address is unusable or not set.
-func (st State) FallbackRoute(p *platform.Pool, now int64) Route {
-	d := st.fallbackSigner(p)
+func (v Sending) FallbackRoute(p *platform.Pool, now int64) Route {
+	d := v.fallbackSigner(p)
 	if _, isBlocked := d.blocker(p.Fallback.Domain, true); isBlocked {
 		return Route{}
 	}
-	return st.Route(d, now)
+	return v.Route(d, now)
 }
 
 // fallbackSigner returns the domain that signs the fallback mail of p, or nil.
-func (st State) fallbackSigner(p *platform.Pool) *Domain {
+func (v Sending) fallbackSigner(p *platform.Pool) *Domain {
 	if !p.Fallback.IsSet() {
 		return nil
 	}
-	return st.ChooseDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner)).Signer
+	return v.ChooseDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner)).Signer
 }
 
 // signerOfFallbackAddress returns the domain that signs mail if its From address is a fallback
 // address of tenant, and otherwise nil.
-func (st State) signerOfFallbackAddress(tenant string, mail DMARCIdentifiers) *Domain {
-	for p := range st.PlatformConfig().Pools() {
+func (v Sending) signerOfFallbackAddress(tenant string, mail DMARCIdentifiers) *Domain {
+	for p := range v.st.PlatformConfig().Pools() {
 		isMatch := p.Fallback.Domain == mail.From && equalFoldASCII(p.Fallback.LocalPartFor(tenant), mail.FromLocalPart)
-		if isMatch && st.tenantUsesPool(tenant, p.ID) {
-			return st.fallbackSigner(p)
+		if isMatch && v.tenantUsesPool(tenant, p.ID) {
+			return v.fallbackSigner(p)
 		}
 	}
 	return nil
@@ -255,16 +255,16 @@ func (st State) signerOfFallbackAddress(tenant string, mail DMARCIdentifiers) *D
 func equalFoldASCII(ascii, s string) bool { return len(ascii) == len(s) && strings.EqualFold(ascii, s) }
 
 // tenantUsesPool reports whether the tenant, or one of its domains, is in the given pool.
-func (st State) tenantUsesPool(tenant, pool string) bool {
-	account, ok := st.accounts.Tenant(tenant)
+func (v Sending) tenantUsesPool(tenant, pool string) bool {
+	account, ok := v.st.accounts.Tenant(tenant)
 	if !ok {
 		return false
 	}
 	if homePool(account) == pool {
 		return true
 	}
-	return slices.ContainsFunc(st.domainIDsOfTenant(tenant, maxSubdomainsScannedPerMessage), func(id ID) bool {
-		d, _ := st.domains.basicFields(id)
+	return slices.ContainsFunc(v.st.domainIDsOfTenant(tenant, maxSubdomainsScannedPerMessage), func(id ID) bool {
+		d, _ := v.st.domains.basicFields(id)
 		return d.Pool == pool
 	})
 }
@@ -283,11 +283,11 @@ const (
 // verified, and the customer's DNS must still have the host's CNAME or the delegation. A deleted
 // domain counts until it is purged, because the links in its mail still resolve. Of several domains,
 // it returns the first to be allowed a certificate.
-func (st State) DomainOfTrackingHost(host dnsdata.Name) (*Domain, bool) {
+func (v Sending) DomainOfTrackingHost(host dnsdata.Name) (*Domain, bool) {
 	var first *Domain
-	for _, id := range st.indexes[indexOnceVerifiedByName].lookup(host.Parent()) {
+	for _, id := range v.st.indexes[indexOnceVerifiedByName].lookup(host.Parent()) {
 		// The host is one label below its domain.
-		d, ok := st.Domain(id)
+		d, ok := v.st.Domain(id)
 		if !ok || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
 			continue
 		}
@@ -302,21 +302,21 @@ func (st State) DomainOfTrackingHost(host dnsdata.Name) (*Domain, bool) {
 // TrackingCertAllowedAt returns the time, in Unix seconds, from which web servers may obtain a
 // certificate for the tracking host of d, a verified domain. Domains that were verified later affect
 // neither the result nor its cost.
-func (st State) TrackingCertAllowedAt(d *Domain) int64 {
-	return st.trackingCertTime(d, math.MaxInt64)
+func (v Sending) TrackingCertAllowedAt(d *Domain) int64 {
+	return v.trackingCertTime(d, math.MaxInt64)
 }
 
-// trackingCertTime is like [State.TrackingCertAllowedAt], but if the result is after horizon, it may
+// trackingCertTime is like [Sending.TrackingCertAllowedAt], but if the result is after horizon, it may
 // return any time after horizon. It reads no further than the first host that must wait so long, so
 // a tenant cannot make each of its messages expensive by verifying many names.
-func (st State) trackingCertTime(d *Domain, horizon int64) int64 {
+func (v Sending) trackingCertTime(d *Domain, horizon int64) int64 {
 	// Hosts take turns at the week's slots. Domains that are scheduled for deletion count too, because
 	// they have had their certificates.
 	var freeAt [maxWeeklyCertsPerRegisteredDomain]int64
 	count := 0
 	prefix := string(d.appendCertQuotaKey(nil))
 	own := string(binary.BigEndian.AppendUint64([]byte(prefix), uint64(d.VerifiedAt))) + string(d.ID[:])
-	st.indexes[indexByVerification].Ascend(prefix, func(key string, _ struct{}) bool {
+	v.st.indexes[indexByVerification].Ascend(prefix, func(key string, _ struct{}) bool {
 		if key >= own {
 			return false
 		}

@@ -22,7 +22,7 @@ func TestReturnPathWaitsAfterEachMove(t *testing.T) {
 	id := f.addVerifiedDomain(1, "shop.test", "acme", "shop.test")
 	check := func(when string, want bool) {
 		t.Helper()
-		if host := f.st.Route(f.domain(id), f.now).ReturnPathDomain; (host != "") != want {
+		if host := f.st.Sending().Route(f.domain(id), f.now).ReturnPathDomain; (host != "") != want {
 			t.Errorf("%s: return path = %q, want one: %t", when, host, want)
 		}
 	}
@@ -51,7 +51,7 @@ func TestCheckAlignment(t *testing.T) {
 		if mailFrom != "" {
 			mail.MailFrom = mustName(mailFrom)
 		}
-		if got := f.st.CheckAlignment(tenant, mail); got != want {
+		if got := f.st.Sending().CheckAlignment(tenant, mail); got != want {
 			t.Errorf("CheckAlignment(%q, From %s, MAIL FROM %q) = %d, want %d", tenant, from, mailFrom, got, want)
 		}
 	}
@@ -132,7 +132,7 @@ func TestCheckAlignmentAfterChangeOfTenant(t *testing.T) {
 	mail := newDMARCIdentifiers(mustName("shop.test"), mustName(bounce))
 	check := func(when, tenant string, want AlignmentResult) {
 		t.Helper()
-		if got := f.st.CheckAlignment(tenant, mail); got != want {
+		if got := f.st.Sending().CheckAlignment(tenant, mail); got != want {
 			t.Errorf("%s: CheckAlignment(%q) with the new tenant's bounce host = %d, want %d", when, tenant, got, want)
 		}
 	}
@@ -160,7 +160,7 @@ func TestFormerTenantLosesMailFromThatSuccessorLists(t *testing.T) {
 		check := func(when, tenant, from string, want AlignmentResult) {
 			t.Helper()
 			mail := newDMARCIdentifiers(mustName(from), mustName(c.mailFrom))
-			if got := f.st.CheckAlignment(tenant, mail); got != want {
+			if got := f.st.Sending().CheckAlignment(tenant, mail); got != want {
 				t.Errorf("beside %s, %s: CheckAlignment(%q, From %s, MAIL FROM %s) = %d, want %d",
 					c.successor, when, tenant, from, c.mailFrom, got, want)
 			}
@@ -199,7 +199,7 @@ func TestCheckAlignmentDefersStoppedNames(t *testing.T) {
 			}
 			check := func(from, mailFrom dnsdata.Name, want AlignmentResult) {
 				t.Helper()
-				if got := f.st.CheckAlignment("acme", newDMARCIdentifiers(from, mailFrom)); got != want {
+				if got := f.st.Sending().CheckAlignment("acme", newDMARCIdentifiers(from, mailFrom)); got != want {
 					t.Errorf("%s beside %s: From %s, MAIL FROM %s = %d, want %d",
 						stop, neighbor, from, mailFrom, got, want)
 				}
@@ -346,7 +346,7 @@ func TestCheckAlignmentMatchesScan(t *testing.T) {
 			for _, n := range names {
 				for _, mail := range []DMARCIdentifiers{newDMARCIdentifiers(n, ""),
 					newDMARCIdentifiers(n, n), newDMARCIdentifiers(mustName("unknown.test"), n)} {
-					got := st.CheckAlignment(tenant, mail)
+					got := st.Sending().CheckAlignment(tenant, mail)
 					want := alignmentByScan(st, all, tenant, mail)
 					if got != want {
 						t.Fatalf("CheckAlignment(%q, From %s, MAIL FROM %q) = %d, want %d",
@@ -370,12 +370,12 @@ func TestAlignmentFindsForeignDomainAmongManyOwn(t *testing.T) {
 		f.addVerifiedDomain(i+1, domain, "acme", "uni.test")
 	}
 	mail := newDMARCIdentifiers(mustName("uni.test"), "")
-	if got := f.st.CheckAlignment("acme", mail); got != AlignmentAwaitedFrom {
+	if got := f.st.Sending().CheckAlignment("acme", mail); got != AlignmentAwaitedFrom {
 		t.Errorf("CheckAlignment as the only tenant = %d, want %d", got, AlignmentAwaitedFrom)
 	}
 	f.addVerifiedDomain(9, "law.uni.test", "zeta", "law.uni.test")
 	for _, tenant := range []string{"acme", "zeta"} {
-		if got := f.st.CheckAlignment(tenant, mail); got != AlignmentForeignFrom {
+		if got := f.st.Sending().CheckAlignment(tenant, mail); got != AlignmentForeignFrom {
 			t.Errorf("CheckAlignment(%q) = %d, want %d", tenant, got, AlignmentForeignFrom)
 		}
 	}

@@ -32,8 +32,8 @@ func CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
 
 // CanSign reports whether signers may use the keys of d: it is verified, and its tenant is not
 // suspended.
-func (st State) CanSign(d *Domain) bool {
-	return d.State == DomainVerified && !st.isDomainTenantSuspended(d)
+func (v Sending) CanSign(d *Domain) bool {
+	return d.State == DomainVerified && !v.st.isDomainTenantSuspended(d)
 }
 
 const (
@@ -57,7 +57,7 @@ const (
 	UnsignedNotListed                             // [Choice.Awaited] could list the name, but does not
 )
 
-// A Choice is the result of [State.ChooseDomain].
+// A Choice is the result of [Sending.ChooseDomain].
 type Choice struct {
 	// Signer is the domain whose key signs the mail. If it is nil, Reason says why.
 	Signer *Domain
@@ -86,33 +86,33 @@ func (d *Domain) ProvenNames() []dnsdata.Name {
 }
 
 // listings returns the domains that list a name and have proven it.
-func (st State) listings(from dnsdata.Name) []ID {
-	return append(st.indexes[indexOnceVerifiedByName].lookup(from),
-		st.indexes[indexByFromName].lookupN(from, maxSubdomainsScannedPerMessage)...)
+func (v Sending) listings(from dnsdata.Name) []ID {
+	return append(v.st.indexes[indexOnceVerifiedByName].lookup(from),
+		v.st.indexes[indexByFromName].lookupN(from, maxSubdomainsScannedPerMessage)...)
 }
 
 // DomainsListing returns the domains that have n among their [Domain.ProvenNames].
-func (st State) DomainsListing(n dnsdata.Name) []*Domain {
-	return st.candidates(st.listings(n), AllDomainsFilter())
+func (v Sending) DomainsListing(n dnsdata.Name) []*Domain {
+	return v.candidates(v.listings(n), AllDomainsFilter())
 }
 
 // candidates returns the first of the given domains that belong to the tenants in s. It modifies ids.
-func (st State) candidates(ids []ID, s DomainFilter) []*Domain {
-	ids = st.idsOfTenants(ids, s)
-	return st.findDomains(ids[:min(len(ids), maxSigningCandidates)])
+func (v Sending) candidates(ids []ID, s DomainFilter) []*Domain {
+	ids = v.st.idsOfTenants(ids, s)
+	return v.st.findDomains(ids[:min(len(ids), maxSigningCandidates)])
 }
 
 // ChooseListed chooses among the verified domains in s that list the From: domain from. It prefers
 // one that can send, then one whose key receivers can find, the closest name, and the earliest
 // verified. No other domain affects the result, so the change feed can follow it name by name.
-func (st State) ChooseListed(from dnsdata.Name, s DomainFilter) (c Choice) {
-	ids := st.listings(from)
-	c.Owners = st.tenantsOf(ids)
+func (v Sending) ChooseListed(from dnsdata.Name, s DomainFilter) (c Choice) {
+	ids := v.listings(from)
+	c.Owners = v.tenantsOf(ids)
 	isSuspended := false
-	for _, d := range st.candidates(ids, s) {
+	for _, d := range v.candidates(ids, s) {
 		switch {
 		case d.State != DomainVerified, s.AnyTenant && !slices.Contains(c.Owners, d.Tenant):
-		case st.isDomainTenantSuspended(d):
+		case v.st.isDomainTenantSuspended(d):
 			isSuspended = true
 		case c.Signer == nil || d.isBetterSigner(c.Signer, from):
 			c.Signer = d
@@ -126,22 +126,22 @@ func (st State) ChooseListed(from dnsdata.Name, s DomainFilter) (c Choice) {
 }
 
 // ChooseDomain chooses among the domains in s for mail with the From: domain from. Every answer
-// about which key signs derives from it. It agrees with [State.ChooseListed] if that finds a domain.
+// about which key signs derives from it. It agrees with [Sending.ChooseListed] if that finds a domain.
 // Otherwise the mail waits if a domain lists the name or could, so that it does not leave unsigned.
 // Only the platform's own domains sign for unlisted names below them.
-func (st State) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
-	c := st.ChooseListed(from, s)
+func (v Sending) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
+	c := v.ChooseListed(from, s)
 	if c.Intended != nil {
 		return c
 	}
-	if d := st.platformSigner(from, s); d != nil {
+	if d := v.platformSigner(from, s); d != nil {
 		return Choice{Signer: d, Intended: d, Owners: []string{d.Tenant}}
 	}
-	for _, d := range st.domainsThatMayList(from, s) {
+	for _, d := range v.domainsThatMayList(from, s) {
 		if c.Intended == nil || d.needsFewerSteps(c.Intended, from) {
 			c.Intended = d
 		}
-		switch isSuspended := st.isDomainTenantSuspended(d); {
+		switch isSuspended := v.st.isDomainTenantSuspended(d); {
 		case d.IsClaim() && (isSuspended || d.State == DomainDeleting):
 		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from):
 			c.Awaited = d
@@ -159,18 +159,18 @@ func (st State) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
 
 // platformSigner returns the platform's domain in s that signs for an unlisted name, or nil. It must
 // be the nearest domain above the name, so that it never stands in for a customer's.
-func (st State) platformSigner(from dnsdata.Name, s DomainFilter) (best *Domain) {
-	if len(st.listings(from)) > 0 {
+func (v Sending) platformSigner(from dnsdata.Name, s DomainFilter) (best *Domain) {
+	if len(v.listings(from)) > 0 {
 		return nil
 	}
 	var nearest []ID
 	for n := range from.Suffixes() {
-		if nearest = st.indexes[indexOnceVerifiedByName].lookup(n); len(nearest) > 0 {
+		if nearest = v.st.indexes[indexOnceVerifiedByName].lookup(n); len(nearest) > 0 {
 			break
 		}
 	}
-	for _, d := range st.candidates(nearest, s) {
-		isUsable := st.CanSign(d) && st.isPlatformTenant(d.Tenant)
+	for _, d := range v.candidates(nearest, s) {
+		isUsable := v.CanSign(d) && v.st.isPlatformTenant(d.Tenant)
 		if isUsable && (best == nil || d.isBetterSigner(best, from)) {
 			best = d
 		}
@@ -180,15 +180,15 @@ func (st State) platformSigner(from dnsdata.Name, s DomainFilter) (best *Domain)
 
 // domainsThatMayList returns the domains of the tenants in s that list a name, or could. It reads
 // only the claims of the tenant that s names.
-func (st State) domainsThatMayList(from dnsdata.Name, s DomainFilter) []*Domain {
-	ids := append(st.incompleteDomainIDs(s.Tenant, from.SortKey()), st.listings(from)...)
+func (v Sending) domainsThatMayList(from dnsdata.Name, s DomainFilter) []*Domain {
+	ids := append(v.st.incompleteDomainIDs(s.Tenant, from.SortKey()), v.listings(from)...)
 	for n := range from.Parent().Suffixes() {
-		ids = append(ids, st.indexes[indexOnceVerifiedByName].lookup(n)...)
-		ids = append(ids, st.incompleteDomainIDs(s.Tenant, n.SortKey()+exactNameSep)...)
+		ids = append(ids, v.st.indexes[indexOnceVerifiedByName].lookup(n)...)
+		ids = append(ids, v.st.incompleteDomainIDs(s.Tenant, n.SortKey()+exactNameSep)...)
 	}
-	ids = append(ids, st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)...)
-	ids = append(ids, st.indexes[indexByAwaitedName].lookupN(from, maxSigningCandidates)...)
-	return slices.DeleteFunc(st.candidates(ids, s), func(d *Domain) bool { return !d.lists(from) && !d.mayProve(from) })
+	ids = append(ids, v.st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)...)
+	ids = append(ids, v.st.indexes[indexByAwaitedName].lookupN(from, maxSigningCandidates)...)
+	return slices.DeleteFunc(v.candidates(ids, s), func(d *Domain) bool { return !d.lists(from) && !d.mayProve(from) })
 }
 
 // needsFewerSteps reports whether d needs fewer steps than other to send mail from the given name.
@@ -203,13 +203,13 @@ func (d *Domain) needsFewerSteps(other *Domain, from dnsdata.Name) bool {
 
 // SharesNameWithOtherTenant reports whether a domain of another tenant signs for a name that d lists.
 // It ignores names outside the signing scope of d, about which its tenant must learn nothing.
-func (st State) SharesNameWithOtherTenant(d *Domain) bool {
+func (v Sending) SharesNameWithOtherTenant(d *Domain) bool {
 	isOtherSigner := func(id ID) bool {
-		other, _ := st.domains.basicFields(id)
-		return other.Tenant != d.Tenant && st.CanSign(&other)
+		other, _ := v.st.domains.basicFields(id)
+		return other.Tenant != d.Tenant && v.CanSign(&other)
 	}
 	return slices.ContainsFunc(d.ListedNames(), func(n dnsdata.Name) bool {
-		return n.In(d.SigningScope()) && slices.ContainsFunc(st.listings(n), isOtherSigner)
+		return n.In(d.SigningScope()) && slices.ContainsFunc(v.listings(n), isOtherSigner)
 	})
 }
 
@@ -273,16 +273,16 @@ func labelCountDifference(a, b dnsdata.Name) int {
 // CosigningDomain returns the platform's domain that adds a second signature to all mail of the
 // pool p. If that domain cannot sign, it returns an error that names it and says why. Both
 // results are nil if p has no cosigning domain.
-func (st State) CosigningDomain(p *platform.Pool) (*Domain, error) {
+func (v Sending) CosigningDomain(p *platform.Pool) (*Domain, error) {
 	if p.CosigningDomain == "" {
 		return nil, nil
 	}
 	reason := "does not belong to tenant " + p.CosigningTenant
-	for _, candidate := range st.TenantDomainsNamed(p.CosigningTenant, p.CosigningDomain) {
+	for _, candidate := range v.st.TenantDomainsNamed(p.CosigningTenant, p.CosigningDomain) {
 		switch {
-		case st.CanSign(candidate):
+		case v.CanSign(candidate):
 			return candidate, nil
-		case st.isDomainTenantSuspended(candidate):
+		case v.st.isDomainTenantSuspended(candidate):
 			reason = "belongs to a suspended tenant"
 		default:
 			reason = "is " + candidate.State.String()

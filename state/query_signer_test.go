@@ -37,7 +37,7 @@ func (f *fixture) addVerifiedDomain(n uint64, domain, tenant, scope string, from
 // means that none does.
 func (f *fixture) checkSigningDomain(from string, s DomainFilter, want ID) {
 	f.t.Helper()
-	got := f.st.ChooseDomain(mustName(from), s).Signer
+	got := f.st.Sending().ChooseDomain(mustName(from), s).Signer
 	if got == nil && want != (ID{}) || got != nil && got.ID != want {
 		f.t.Errorf("ChooseDomain(%s, %v) = %s, want %s", from, s, idOrNone(got), want)
 	}
@@ -47,7 +47,7 @@ func (f *fixture) checkSigningDomain(from string, s DomainFilter, want ID) {
 // want.
 func (f *fixture) checkUnsigned(from string, s DomainFilter, want UnsignedReason) {
 	f.t.Helper()
-	if c := f.st.ChooseDomain(mustName(from), s); c.Signer != nil || c.Reason != want {
+	if c := f.st.Sending().ChooseDomain(mustName(from), s); c.Signer != nil || c.Reason != want {
 		f.t.Errorf("ChooseDomain(%s, %v) = %s, %d; want none, %d", from, s, idOrNone(c.Signer), c.Reason, want)
 	}
 }
@@ -170,7 +170,7 @@ func TestFormerlyVerifiedDomainDefersMailUntilPurged(t *testing.T) {
 				f.checkUnsigned("customer.test", AllDomainsFilter(), UnsignedNoDomain)
 				f.checkUnsigned("send.customer.test", TenantDomainFilter("zeta"), UnsignedNoDomain)
 				mail := DMARCIdentifiers{From: mustName("customer.test"), FromOrgDomain: mustName("customer.test")}
-				if got := f.st.CheckAlignment("zeta", mail); got != AlignmentForeignFrom {
+				if got := f.st.Sending().CheckAlignment("zeta", mail); got != AlignmentForeignFrom {
 					t.Errorf("after %T, CheckAlignment(zeta, %s) = %d, want AlignmentForeignFrom", c, mail.From, got)
 				}
 			}
@@ -377,7 +377,7 @@ func TestSuspendedTenantStaysStoppedWhenDeleted(t *testing.T) {
 	f.entryTemplate.Reason = "abuse"
 	f.mustApply(DeleteDomain{ID: id, Immediate: true})
 	f.mustApply(accounts.DeleteTenant{ID: "acme"})
-	if got := f.st.CheckAlignment("acme", newDMARCIdentifiers(mustName("unknown.test"), "")); got != AlignmentSuspended {
+	if got := f.st.Sending().CheckAlignment("acme", newDMARCIdentifiers(mustName("unknown.test"), "")); got != AlignmentSuspended {
 		t.Errorf("CheckAlignment for a deleted tenant = %d, want AlignmentSuspended", got)
 	}
 }
@@ -458,7 +458,7 @@ func TestClaimHasNoSPFUnlessImported(t *testing.T) {
 		if len(set.Data) != 1 || (set.TTL == 0) == hasSPF || (string(set.Data[0][1:]) == "v=spf1 ?all") == hasSPF {
 			t.Errorf("%s: %s has %q with TTL %d, want the pool's record: %t", when, d.Name, set.Data, set.TTL, hasSPF)
 		}
-		if got := f.st.CheckAlignment("zeta", newDMARCIdentifiers(d.Name, "")); (got == AlignmentForeignFrom) != hasSPF {
+		if got := f.st.Sending().CheckAlignment("zeta", newDMARCIdentifiers(d.Name, "")); (got == AlignmentForeignFrom) != hasSPF {
 			t.Errorf("%s: another login gets %d for %s, want a refusal: %t", when, got, d.Name, hasSPF)
 		}
 		f.checkInvariants()

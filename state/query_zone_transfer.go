@@ -26,9 +26,9 @@ const MaxDomainsPerIXFR = 20_000
 
 // PlatformZoneRecords iterates over all RRsets of a platform zone except its SOA, starting at the
 // apex and including those of domains. It does not buffer them, because a zone may have millions.
-func (st State) PlatformZoneRecords(p *platform.Zone) iter.Seq[dnsdata.RRset] {
+func (v Transfers) PlatformZoneRecords(p *platform.Zone) iter.Seq[dnsdata.RRset] {
 	return func(yield func(dnsdata.RRset) bool) {
-		current, ok := st.platformConfig.ZoneByNumber(p.Number)
+		current, ok := v.st.platformConfig.ZoneByNumber(p.Number)
 		if !ok {
 			return
 		}
@@ -37,8 +37,8 @@ func (st State) PlatformZoneRecords(p *platform.Zone) iter.Seq[dnsdata.RRset] {
 				return
 			}
 		}
-		c := st.newPlatformZoneScanner(current)
-		st.domains.Scan(func(_ string, r storedDomain) bool { return c.yieldRecords(r.answers, yield) })
+		c := v.newPlatformZoneScanner(current)
+		v.st.domains.Scan(func(_ string, r storedDomain) bool { return c.yieldRecords(r.answers, yield) })
 	}
 }
 
@@ -54,9 +54,9 @@ type platformZoneScanner struct {
 	poolsByNumber map[uint32]*platform.Pool // by pool number
 }
 
-func (st State) newPlatformZoneScanner(p *platform.Zone) *platformZoneScanner {
-	c := &platformZoneScanner{st, p, make(map[uint32]*platform.Pool)}
-	for pool := range st.platformConfig.Pools() {
+func (v Transfers) newPlatformZoneScanner(p *platform.Zone) *platformZoneScanner {
+	c := &platformZoneScanner{v.st, p, make(map[uint32]*platform.Pool)}
+	for pool := range v.st.platformConfig.Pools() {
 		c.poolsByNumber[pool.Number] = pool
 	}
 	return c
@@ -71,18 +71,18 @@ func (c *platformZoneScanner) yieldRecords(b zone.Answers, yield func(dnsdata.RR
 // PlatformZoneChanges returns the records that were removed from and added to the platform zone
 // apex since old, for IXFR. The returned RRsets may be partial. It reports false if the whole zone
 // should be sent instead, because shared data or too many domains changed.
-func (st State) PlatformZoneChanges(old State, apex dnsdata.Name) (removed, added []dnsdata.RRset, ok bool) {
-	curZone, ok := st.platformConfig.ZoneByApex(apex)
+func (v Transfers) PlatformZoneChanges(old State, apex dnsdata.Name) (removed, added []dnsdata.RRset, ok bool) {
+	curZone, ok := v.st.platformConfig.ZoneByApex(apex)
 	prevZone, existed := old.platformConfig.ZoneByApex(apex)
 	if !ok || !existed || curZone.Number != prevZone.Number {
 		return nil, nil, false
 	}
-	content := st.newPlatformZoneScanner(curZone)
-	before := old.newPlatformZoneScanner(prevZone)
+	content := v.newPlatformZoneScanner(curZone)
+	before := old.Transfers().newPlatformZoneScanner(prevZone)
 	if !content.sameSharedData(before) {
 		return nil, nil, false
 	}
-	ids, ok := domainsWithChangedAnswers(st, old)
+	ids, ok := domainsWithChangedAnswers(v.st, old)
 	if !ok {
 		return nil, nil, false
 	}
@@ -177,14 +177,14 @@ func (r rrsetMap) without(others rrsetMap) (list []dnsdata.RRset) {
 // add and remove customers' zones automatically.
 
 // CatalogRecords iterates over all RRsets of the catalog zone except its SOA.
-func (st State) CatalogRecords() iter.Seq[dnsdata.RRset] {
+func (v Transfers) CatalogRecords() iter.Seq[dnsdata.RRset] {
 	return func(yield func(dnsdata.RRset) bool) {
 		for _, s := range zone.CatalogBaseRecords() {
 			if !yield(s) {
 				return
 			}
 		}
-		st.domains.Scan(func(_ string, r storedDomain) bool {
+		v.st.domains.Scan(func(_ string, r storedDomain) bool {
 			apex := r.answers.Zone()
 			return apex == "" || yield(catalogMemberRecord(apex))
 		})
@@ -201,15 +201,15 @@ func catalogMemberRecord(apex dnsdata.Name) dnsdata.RRset {
 
 // CatalogChanges returns the records that were removed from and added to the catalog zone since
 // old, for IXFR. It reports false if the whole zone should be sent instead.
-func (st State) CatalogChanges(old State) (removed, added []dnsdata.RRset, ok bool) {
-	ids, ok := domainsWithChangedAnswers(st, old)
+func (v Transfers) CatalogChanges(old State) (removed, added []dnsdata.RRset, ok bool) {
+	ids, ok := domainsWithChangedAnswers(v.st, old)
 	if !ok {
 		return nil, nil, false
 	}
 	curRecords := make(rrsetMap)
 	prevRecords := make(rrsetMap)
 	for id := range ids {
-		for version, sets := range map[State]rrsetMap{st: curRecords, old: prevRecords} {
+		for version, sets := range map[State]rrsetMap{v.st: curRecords, old: prevRecords} {
 			r, _ := version.domains.Get(id.tableKey())
 			if apex := r.answers.Zone(); apex != "" {
 				sets.add([]dnsdata.RRset{catalogMemberRecord(apex)})
@@ -221,12 +221,12 @@ func (st State) CatalogChanges(old State) (removed, added []dnsdata.RRset, ok bo
 
 // DelegatedZone returns the records of the delegated zone apex as they are served. It reports false
 // if there is no such zone.
-func (st State) DelegatedZone(apex dnsdata.Name) (soa dnsdata.RRset, records []dnsdata.RRset, ok bool) {
-	for _, d := range st.OnceVerifiedDomainsNamed(apex) {
+func (v Transfers) DelegatedZone(apex dnsdata.Name) (soa dnsdata.RRset, records []dnsdata.RRset, ok bool) {
+	for _, d := range v.st.OnceVerifiedDomainsNamed(apex) {
 		if d.Answers.Zone() != apex {
 			continue
 		}
-		for _, s := range st.ServedRRsets(d) {
+		for _, s := range v.st.ServedRRsets(d) {
 			// The list also has the domain's names in the platform zones, which are filtered out.
 			switch {
 			case s.Owner == apex && s.Type == dnsdata.TypeSOA:
@@ -242,10 +242,10 @@ func (st State) DelegatedZone(apex dnsdata.Name) (soa dnsdata.RRset, records []d
 
 // DelegatedZonesChangedSince returns the delegated zones that have changed since old, with their
 // new serials.
-func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSerial) {
+func (v Transfers) DelegatedZonesChangedSince(old State) (list []platform.ZoneSerial) {
 	pools := make(map[uint32]*platform.Pool) // by pool number
 	raised := make(map[uint32]bool)          // pools whose serial changed, and with it those of all their zones
-	for p := range st.platformConfig.Pools() {
+	for p := range v.st.platformConfig.Pools() {
 		pools[p.Number] = p
 		if before, ok := old.platformConfig.Pool(p.ID); ok && before.Serial != p.Serial {
 			raised[p.Number] = true
@@ -263,9 +263,9 @@ func (st State) DelegatedZonesChangedSince(old State) (list []platform.ZoneSeria
 		}
 	}
 	if len(raised) > 0 {
-		st.domains.Scan(func(id string, r storedDomain) bool { visit(id, r); return true })
+		v.st.domains.Scan(func(id string, r storedDomain) bool { visit(id, r); return true })
 	} else {
-		st.domains.scanChanged(&old.domains, visit)
+		v.st.domains.scanChanged(&old.domains, visit)
 	}
 	return list
 }

@@ -43,7 +43,7 @@ func platformZoneRecordSet(t fataler, st State, p *platform.Zone) recordSet {
 	t.Helper()
 	all := make(recordSet)
 	seen := make(map[recordKey]bool)
-	for s := range st.PlatformZoneRecords(p) {
+	for s := range st.Transfers().PlatformZoneRecords(p) {
 		if seen[recordKey{s.Owner, s.Type}] {
 			t.Fatalf("PlatformZoneRecords yielded %s %s twice", s.Owner, s.Type)
 		}
@@ -83,7 +83,7 @@ func checkZoneTransferMatchesAnswers(t fataler, st State, index *zone.Index) {
 			names[s.Owner] = true
 		}
 		add(p.SOA())
-		for s := range st.PlatformZoneRecords(p) {
+		for s := range st.Transfers().PlatformZoneRecords(p) {
 			add(s)
 		}
 		owners := maps.Clone(names)
@@ -209,7 +209,7 @@ func checkPlatformZoneChanges(t fataler, before, after State,
 		if !ok || old.Number != p.Number {
 			continue
 		}
-		if removed, added, ok := after.PlatformZoneChanges(before, p.Apex); ok {
+		if removed, added, ok := after.Transfers().PlatformZoneChanges(before, p.Apex); ok {
 			checkZoneDiff(t, oldData[p.Apex], newData[p.Apex], removed, added)
 		}
 		oldSOA, oldRecords := stripSerial(before, old, oldData[p.Apex])
@@ -317,7 +317,7 @@ func TestDMARCReportAuthorizationHidesCustomerDomains(t *testing.T) {
 	f.mustApply(newAddDomain(testID(2), "x.send.customer.test", zone.ModeDelegated, "acme"))
 	p, _ := f.st.PlatformConfig().ZoneByApex(mustName("p-dns.test"))
 	var hosts []string
-	for s := range f.st.PlatformZoneRecords(p) {
+	for s := range f.st.Transfers().PlatformZoneRecords(p) {
 		if host, ok := strings.CutPrefix(s.Owner.Host(), "*._report._dmarc."); ok {
 			hosts = append(hosts, host)
 		} else if strings.Contains(s.Owner.Host(), "customer") {
@@ -343,7 +343,7 @@ func addSecondaryForDelegatedZones(f *fixture) {
 
 func catalogRecordSet(st State) recordSet {
 	all := make(recordSet)
-	for s := range st.CatalogRecords() {
+	for s := range st.Transfers().CatalogRecords() {
 		all.add(s)
 	}
 	return all
@@ -357,7 +357,7 @@ func delegatedZoneRecordsByApex(st State) map[dnsdata.Name]recordSet {
 		if apex == "" {
 			continue
 		}
-		_, records, _ := st.DelegatedZone(apex)
+		_, records, _ := st.Transfers().DelegatedZone(apex)
 		all[apex] = make(recordSet)
 		for _, s := range records {
 			all[apex].add(s)
@@ -373,7 +373,7 @@ func checkDelegatedZoneChanges(t fataler, before, after State) {
 	t.Helper()
 	oldCatalog := catalogRecordSet(before)
 	newCatalog := catalogRecordSet(after)
-	if removed, added, ok := after.CatalogChanges(before); ok {
+	if removed, added, ok := after.Transfers().CatalogChanges(before); ok {
 		checkZoneDiff(t, oldCatalog, newCatalog, removed, added)
 	}
 	increase := int32(after.PlatformConfig().CatalogSerial() - before.PlatformConfig().CatalogSerial())
@@ -387,13 +387,13 @@ func checkDelegatedZoneChanges(t fataler, before, after State) {
 		return
 	}
 	notified := make(map[dnsdata.Name]uint32)
-	for _, z := range after.DelegatedZonesChangedSince(before) {
+	for _, z := range after.Transfers().DelegatedZonesChangedSince(before) {
 		notified[z.Apex] = z.Serial
 	}
 	old := delegatedZoneRecordsByApex(before)
 	for apex, records := range delegatedZoneRecordsByApex(after) {
-		soa, _, _ := after.DelegatedZone(apex)
-		oldSOA, _, existed := before.DelegatedZone(apex)
+		soa, _, _ := after.Transfers().DelegatedZone(apex)
+		oldSOA, _, existed := before.Transfers().DelegatedZone(apex)
 		if existed && maps.Equal(old[apex], records) {
 			continue
 		}
@@ -493,9 +493,9 @@ func TestRestoreAdvancesDelegatedZoneSerials(t *testing.T) {
 		f.mustApply(platform.PutPool{ID: "default", Spec: pool})
 	}
 	f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeDelegated, "acme"))
-	lost, _, _ := f.st.DelegatedZone(mustName("send.customer.test"))
+	lost, _, _ := f.st.Transfers().DelegatedZone(mustName("send.customer.test"))
 	next := mustRestore(t, backup, f.now)
-	restored, _, _ := next.DelegatedZone(mustName("send.customer.test"))
+	restored, _, _ := next.Transfers().DelegatedZone(mustName("send.customer.test"))
 	if int32(soaSerial(restored)-soaSerial(lost)) <= 0 ||
 		int32(next.PlatformConfig().CatalogSerial()-f.st.PlatformConfig().CatalogSerial()) <= 0 {
 		t.Errorf("zone serial went from %d to %d, catalog serial from %d to %d; want both to increase", soaSerial(lost),
@@ -536,7 +536,7 @@ func TestPoolChangeAdvancesSerialsOnlyIfVisible(t *testing.T) {
 		before := f.st
 		f.advanceClock(60)
 		f.mustApply(c.command)
-		if list := f.st.DelegatedZonesChangedSince(before); len(list) != c.wantChanged {
+		if list := f.st.Transfers().DelegatedZonesChangedSince(before); len(list) != c.wantChanged {
 			t.Errorf("%s: %d of 3 zones changed, want %d", c.name, len(list), c.wantChanged)
 		}
 	}
@@ -578,7 +578,7 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 		start := time.Now()
 		sets := 0
 		peakHeap := uint64(0)
-		for range st.PlatformZoneRecords(p) {
+		for range st.Transfers().PlatformZoneRecords(p) {
 			sets++
 			if sets%50_000 == 0 {
 				runtime.ReadMemStats(&after)
@@ -599,7 +599,7 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 	changed, _, _ := st.Apply(st.Index()+1,
 		[]Entry{{At: startTime, Actor: "admin", Command: platform.PutPool{ID: "default", Spec: pool}}})
 	start := time.Now()
-	if _, _, ok := changed.PlatformZoneChanges(st, mustName("p-dns.test")); ok {
+	if _, _, ok := changed.Transfers().PlatformZoneChanges(st, mustName("p-dns.test")); ok {
 		t.Error("PlatformZoneChanges returned a diff for a pool change, want a full transfer")
 	}
 	t.Logf("ZoneChanges for a pool change took %s", time.Since(start))
@@ -607,7 +607,7 @@ func TestZoneTransferCostWithManyDomains(t *testing.T) {
 	changed, _, _ = st.Apply(st.Index()+1,
 		[]Entry{{At: startTime, Actor: "admin", Command: PatchDomain{ID: testID(1), DMARC: &policy}}})
 	start = time.Now()
-	removed, added, ok := changed.PlatformZoneChanges(st, mustName("p-dns.test"))
+	removed, added, ok := changed.Transfers().PlatformZoneChanges(st, mustName("p-dns.test"))
 	if !ok || len(removed) != 1 || len(added) != 2 {
 		// One RRset in each list is the TXT record with the zone's serial.
 		t.Errorf("PlatformZoneChanges for a new DMARC policy = %v, %v, %t; want 1 removed, 2 added, true",

@@ -154,13 +154,13 @@ func (s *scenario) check(verb string, want []string) string {
 			}
 		}
 	case verb == "switch":
-		at, wait := s.st.NextSwitch(d, &d.Rings[0], s.now)
+		at, wait := s.st.KeyStatus().NextSwitch(d, &d.Rings[0], s.now)
 		got = []string{remaining(at, "never"),
 			strings.Fields("none schedule customer slot servers caches stopped")[wait]}
 	case verb == "exposed":
 		e := s.st.Exposure(d, s.now)
 		got = append([]string{remaining(e.Until, "no")}, e.Pasted...)
-		all, hasCopy := s.st.SummarizeExposures(s.now, 1), len(s.st.DomainsWithLeakedCopies(1)) > 0
+		all, hasCopy := s.st.KeyStatus().SummarizeExposures(s.now, 1), len(s.st.KeyStatus().DomainsWithLeakedCopies(1)) > 0
 		if hasCopy != (len(e.Pasted) > 0) || (all.Exposed() || hasCopy) != e.Exposed() || all.Until != e.Until {
 			return fmt.Sprintf("the summary %+v for %+v", all, e)
 		}

@@ -283,7 +283,7 @@ func (sim *simulation) checkSwitchPlanned(d *Domain) {
 			v.value == customerRecordPartial && d.State == DomainVerified
 	}
 	now := sim.trueTime + sim.jumps
-	if at, wait := sim.latestState().NextSwitch(d, &d.Rings[0], now); isLinked && (at == 0 || at > now+day+2*hour) {
+	if at, wait := sim.latestState().KeyStatus().NextSwitch(d, &d.Rings[0], now); isLinked && (at == 0 || at > now+day+2*hour) {
 		sim.t.Fatalf("%s has no good key, and plans no switch soon: at %d, wait %d, %+v", d.Name, at, wait, d.Rings)
 	}
 }

@@ -78,13 +78,13 @@ func readRecordedSnapshot(t *testing.T, name string) (State, error) {
 		return State{}, err
 	}
 	// This import signs for its own name. Its scope includes the parent, which it has not listed.
-	c := loaded.ChooseDomain(mustName("brought.test"), AllDomainsFilter())
+	c := loaded.Sending().ChooseDomain(mustName("brought.test"), AllDomainsFilter())
 	if c.Reason != UnsignedNotListed || c.Awaited.ID != testID(5) {
 		t.Fatalf("ChooseDomain(brought.test) = %d, %s; want to wait for testID(5)", c.Reason, idOrNone(c.Awaited))
 	}
 	list := SetFromNames{testID(5), []dnsdata.Name{mustName("brought.test")}}
 	listed, _, _ := loaded.Apply(loaded.Index()+1, []Entry{{Command: list}})
-	if d := listed.ChooseDomain(list.Names[0], AllDomainsFilter()).Signer; d == nil || d.ID != testID(5) {
+	if d := listed.Sending().ChooseDomain(list.Names[0], AllDomainsFilter()).Signer; d == nil || d.ID != testID(5) {
 		t.Errorf("once it is listed, ChooseDomain(brought.test) = %s, want testID(5)", idOrNone(d))
 	}
 	d, ok := loaded.Domain(testID(1))

@@ -332,7 +332,8 @@ func (w *keyTheftSimulation) readWarnings(v *theftVictim, f *forgedMail) {
 	}
 	w.exposures[kind]++
 	// A domain that does not sign has a more basic problem, and a sweep may not have reached d yet.
-	mustWarn := code != "" && w.State().CanSign(d) && !w.State().RotationsNeedAdvance() && !w.State().IsRescheduling()
+	mustWarn := code != "" && w.State().Sending().CanSign(d) &&
+		!w.State().RotationsNeedAdvance() && !w.State().IsRescheduling()
 	if mustWarn && !details.Domain.HasProblem(code) {
 		w.Fatalf("%s is %s, but the problems %+v lack %s", f.key.owner, kind, details.Domain.Problems, code)
 	}

@@ -491,7 +491,7 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 
 // hasCustomers reports whether real mail depends on the cluster.
 func (f *facts) hasCustomers() bool {
-	return f.st.DomainCountInState(state.DomainVerified) > 0 && !f.st.Settings().VerificationDisabled
+	return f.st.Lists().DomainCountInState(state.DomainVerified) > 0 && !f.st.Settings().VerificationDisabled
 }
 
 // hasLease reports whether s may still sign with the keys that it has cached.
@@ -504,7 +504,7 @@ func (f *facts) hasLease(s api.Signer) bool {
 func (f *facts) hasMissedEmergency(s api.Signer) bool {
 	return s.SyncedAt != nil && slices.ContainsFunc(f.st.Rotations(), func(r *state.Rotation) bool {
 		synced := s.SyncedAt.Unix()
-		missed := synced <= max(r.StartedAt, r.FinishedAt) || r.FinishedAt == 0 && !f.st.LeaksEndedBy(synced)
+		missed := synced <= max(r.StartedAt, r.FinishedAt) || r.FinishedAt == 0 && !f.st.KeyStatus().LeaksEndedBy(synced)
 		isPastGrace := f.now.Unix()-r.StartedAt > int64(f.st.KeyTiming().Grace)
 		return r.IsEmergency() && missed && isPastGrace
 	})
@@ -516,11 +516,11 @@ func (l *issueList) addPools() {
 		return
 	}
 	for p := range l.st.PlatformConfig().Pools() {
-		if p.Fallback.IsSet() && l.st.FallbackRoute(p, request.ClusterTime(l.st, l.now)).Signer == nil {
+		if p.Fallback.IsSet() && l.st.Sending().FallbackRoute(p, request.ClusterTime(l.st, l.now)).Signer == nil {
 			const format = "the fallback address %s of pool %s is unusable, so mail that needs it is deferred"
 			l.add(api.IssueFallbackUnusable, p.ID, format, p.Fallback, p.ID).Severity = api.IssueCritical
 		}
-		if _, err := l.st.CosigningDomain(p); err != nil {
+		if _, err := l.st.Sending().CosigningDomain(p); err != nil {
 			const format = "mail of pool %s gets no second signature: %v"
 			l.add(api.IssueFallbackUnusable, p.ID, format, p.ID, err).Remedy = remedySecondSignature
 		}
@@ -529,7 +529,7 @@ func (l *issueList) addPools() {
 
 // addFailingDomains adds suspensions and failing keys that are too many to be the customers' fault.
 func (l *issueList) addFailingDomains() {
-	many := max(minManyDomains, l.st.DomainCountInState(state.DomainVerified)/10)
+	many := max(minManyDomains, l.st.Lists().DomainCountInState(state.DomainVerified)/10)
 	l.addSuspensions(many)
 	if n := l.st.CountDomainsWithFailingMail(true, maxCountedDomains); n >= min(many, maxCountedDomains) {
 		const format = "mail from at least %d domains has been failing DKIM at receivers since new keys were activated"
@@ -574,7 +574,7 @@ func (l *issueList) addSuspensions(many int) {
 // neither pages nor shares an issue with the next theft.
 func (l *issueList) addStolenKeyCopies() {
 	var names []string
-	for _, d := range l.st.DomainsWithLeakedCopies(maxCountedDomains) {
+	for _, d := range l.st.KeyStatus().DomainsWithLeakedCopies(maxCountedDomains) {
 		names = append(names, d.Name.Host())
 	}
 	if len(names) == 0 {
@@ -590,7 +590,7 @@ func (l *issueList) addStolenKeyCopies() {
 
 // addCompromisedKeys adds the leaked keys that authd revokes.
 func (l *issueList) addCompromisedKeys() {
-	s := l.st.SummarizeExposures(request.ClusterTime(l.st, l.now), maxCountedDomains)
+	s := l.st.KeyStatus().SummarizeExposures(request.ClusterTime(l.st, l.now), maxCountedDomains)
 	// An emergency that is still marking keys may be about to cover the shared ones.
 	isShared := !s.Marking && l.addLeakedSharedKey()
 	if !s.Exposed() {
@@ -625,8 +625,8 @@ func (l *issueList) addCompromisedKeys() {
 // addLeakedSharedKey adds the first domain that has a leaked key which no emergency covers there,
 // and reports whether there is one. That pages, because only the operator can end it.
 func (l *issueList) addLeakedSharedKey() bool {
-	for key := range l.st.LeakedSharedKeys() {
-		for d, s := range l.st.DomainsSharingKey(key) {
+	for key := range l.st.KeyStatus().LeakedSharedKeys() {
+		for d, s := range l.st.KeyStatus().DomainsSharingKey(key) {
 			const format = "no emergency covers %s, which shares a stolen key, and more domains may. " +
 				`Forged mail passes DKIM until you run "%s"`
 			command := domains.AllHoldersCommand(d, s.Selector)

@@ -312,9 +312,9 @@ func (sink metricSink) addDomainStats(st state.State) {
 		switch {
 		case r.FinishedAt != 0:
 		case r.IsEmergency():
-			emergency += st.RotationProgress(r).Waiting
+			emergency += st.KeyStatus().RotationProgress(r).Waiting
 		default:
-			planned += st.RotationProgress(r).Waiting
+			planned += st.KeyStatus().RotationProgress(r).Waiting
 		}
 	}
 	remaining := newDesc("rotation_domains_remaining", "Domains that unfinished rotations wait for.", "kind")

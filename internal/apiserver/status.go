@@ -136,11 +136,11 @@ func viewStorageVersion(s cluster.StorageVersionStatus) api.StorageVersion {
 func countDomains(st state.State) api.DomainCounts {
 	out := api.DomainCounts{ByStatus: map[api.DomainStatus]int{}, ByState: map[api.DomainState]int{}}
 	for s := range health.NumStatuses {
-		out.ByStatus[api.DomainStatus(s.String())] = st.DomainCountWithStatus(s)
-		out.Total += st.DomainCountWithStatus(s)
+		out.ByStatus[api.DomainStatus(s.String())] = st.Lists().DomainCountWithStatus(s)
+		out.Total += st.Lists().DomainCountWithStatus(s)
 	}
 	for _, s := range domains.States() {
-		out.ByState[api.DomainState(s.String())] = st.DomainCountInState(s)
+		out.ByState[api.DomainState(s.String())] = st.Lists().DomainCountInState(s)
 	}
 	return out
 }

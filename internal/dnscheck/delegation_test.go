@@ -190,7 +190,7 @@ func serveNestedCustomers(l *testnet.Lab, customers []*nestedCustomer) {
 		}
 		tld += delegation
 		for d := range c.st.DomainsOfTenant("shop", state.ID{}) {
-			soa, sets, ok := c.st.DelegatedZone(d.Name)
+			soa, sets, ok := c.st.Transfers().DelegatedZone(d.Name)
 			if !ok {
 				l.Fatalf("authd does not serve %s", d.Name)
 			}

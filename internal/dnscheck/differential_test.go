@@ -377,7 +377,7 @@ func (w *differential) compareRecords(c *customer, messages []message) {
 	if m.DMARC != "none" && (isBroken || hasNote("dmarc-missing")) {
 		w.failf(c, "receivers accept the DMARC record, but the notes are %v", c.check.Tips)
 	}
-	if c.hasDMARCTypo && (hasNote("dmarc-missing") || !isBroken && c.st.CanSign(c.domain(0))) {
+	if c.hasDMARCTypo && (hasNote("dmarc-missing") || !isBroken && c.st.Sending().CanSign(c.domain(0))) {
 		w.failf(c, "the DMARC record has a mistake, but the notes are %v", c.check.Tips)
 	}
 }
@@ -415,7 +415,7 @@ func (w *differential) compareNotes(c *customer, messages []message) {
 // compareDecision checks properties 1 and 2 for the decision that follows from the stored check.
 func (w *differential) compareDecision(c *customer, messages []message) {
 	d, from := c.domain(0), mustName(c.from)
-	decision := c.st.DecideSending(state.SendQuery{Tenant: d.Tenant, From: from}, c.now)
+	decision := c.st.Sending().Decide(state.SendQuery{Tenant: d.Tenant, From: from}, c.now)
 	sends := decision.Action == state.ActionSend
 	verifies := slices.ContainsFunc(messages, func(m message) bool { return m.DKIM && (m.IsActive || !sends) })
 	aligns := messages[0].DMARC != "fail"

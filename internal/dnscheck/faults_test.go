@@ -236,7 +236,7 @@ func TestFaultsStopOnlyApproval(t *testing.T) {
 		f := newFaultyDNS(t, tt.mode)
 		tt.sabotage(f)
 		d := f.verify()
-		isSigned := f.st.ChooseDomain(d.Name, state.AllDomainsFilter()).Signer != nil
+		isSigned := f.st.Sending().ChooseDomain(d.Name, state.AllDomainsFilter()).Signer != nil
 		if !isSigned || d.Problems().CanSend() != tt.isApproved {
 			t.Errorf("%s: signed = %t with %v, want true, and approved = %t",
 				tt.name, isSigned, d.Problems(), tt.isApproved)

@@ -82,7 +82,7 @@ func (s *scenario) renderReport() (string, error) {
 		}
 		d := s.domain(n)
 		fmt.Fprintf(&b, "%s", d.State)
-		if s.st.CanSign(d) {
+		if s.st.Sending().CanSign(d) {
 			fmt.Fprintf(&b, ", signs for %s", d.SigningScope().Host())
 		}
 		b.WriteString("\n")
@@ -111,7 +111,7 @@ func (s *scenario) renderReport() (string, error) {
 		for _, tip := range slices.DeleteFunc(slices.Clone(r.Tips), isPreflight) {
 			fmt.Fprintf(&b, "tip: %s: %s\n", tip.Code, english(tip))
 		}
-		if !s.st.CanSign(d) {
+		if !s.st.Sending().CanSign(d) {
 			continue
 		}
 		s.advanceTime(6 * time.Hour)
@@ -159,7 +159,7 @@ func (s *scenario) activeKey(n int) keys.Slot {
 // registrable domain, which must hold in every scenario.
 func (s *scenario) assertStrangerCannotSign() {
 	for apex := range s.zoneTextByApex {
-		d := s.st.ChooseDomain(mustName(apex), state.TenantDomainFilter("stranger")).Signer
+		d := s.st.Sending().ChooseDomain(mustName(apex), state.TenantDomainFilter("stranger")).Signer
 		if d != nil && strings.Count(apex, ".") == 2 {
 			s.failures = append(s.failures, "domain takeover: tenant stranger can sign for "+apex)
 		}

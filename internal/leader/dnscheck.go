@@ -120,7 +120,7 @@ func (c *dnsChecker) run() {
 			seen = state.Empty()
 		}
 		c.mu.Lock()
-		c.numVerified = st.DomainCountInState(state.DomainVerified) * max(1, c.checkScale)
+		c.numVerified = st.Lists().DomainCountInState(state.DomainVerified) * max(1, c.checkScale)
 		c.mu.Unlock()
 		successors := map[dnsdata.Name]state.ID{}
 		st.ScanChangedDomains(seen, func(d *state.Domain) {
@@ -181,7 +181,7 @@ func isNewlyVerified(seen state.State, d *state.Domain, now int64) bool {
 // checkPredecessors has the other domains that sign for n checked at once. The customer may have
 // replaced their records with those of the domain successor, and their keys must then stop signing.
 func (c *dnsChecker) checkPredecessors(st state.State, n dnsdata.Name, successor state.ID, now int64) {
-	listing := st.DomainsListing(n)
+	listing := st.Sending().DomainsListing(n)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, d := range listing {
@@ -526,7 +526,7 @@ func (c *dnsChecker) verify(ctx context.Context, id state.ID) verifyReply {
 	switch {
 	case d.State == state.DomainVerified:
 		priority = dnsprobe.PriorityProvenInteractive
-	case isSilent || st.SharesNameWithOtherTenant(d):
+	case isSilent || st.Sending().SharesNameWithOtherTenant(d):
 		priority, reserve = dnsprobe.PriorityLow, maxRequestedChecks*3/4
 	default:
 		priority, reserve = dnsprobe.PriorityUnprovenInteractive, maxRequestedChecks/4

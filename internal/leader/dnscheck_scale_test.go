@@ -238,7 +238,7 @@ func TestOldCustomerBase(t *testing.T) {
 		}
 		byKind := in.age(mix)
 		t.Logf("%d domains, %d of them verified", tc.State().DomainCount(),
-			tc.State().DomainCountInState(state.DomainVerified))
+			tc.State().Lists().DomainCountInState(state.DomainVerified))
 		unnoticed := slices.Concat(byKind["ok"][:20], byKind["nobounce"][:10])
 		for _, id := range unnoticed {
 			tc.removeCustomerRecords(id)

@@ -196,7 +196,7 @@ func TestVerificationChecksOtherDomainsOfName(t *testing.T) {
 					}
 				})
 				time.Sleep(2 * time.Second)
-				signer := tc.State().ChooseDomain(old.Name, state.AllDomainsFilter()).Signer
+				signer := tc.State().Sending().ChooseDomain(old.Name, state.AllDomainsFilter()).Signer
 				if (signer.ID == old.ID) != tt.oldSigns || tc.canSend(old.ID) != tt.oldSends {
 					t.Errorf("%s signs, and the old domain can send: %t; want %+v",
 						signer.Tenant, tc.canSend(old.ID), tt)

@@ -465,7 +465,7 @@ var errParentNotChecked = errors.New("the parent zone has not been checked yet, 
 func (pc *parentChecker) zoneStatusChanges(st state.State, now time.Time) (list []platform.RecordZoneStatus) {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
-	hasDomains := st.DomainCountInState(state.DomainVerified) > 0
+	hasDomains := st.Lists().DomainCountInState(state.DomainVerified) > 0
 	// A zone can be the fallback for another only if it is not marked itself, and did not recover at
 	// about the same time.
 	hasFallback := func(except dnsdata.Name, upSince time.Time) bool {

@@ -506,7 +506,7 @@ func TestOutageOfAllPlatformZones(t *testing.T) {
 				slowest = max(slowest, time.Since(start))
 				time.Sleep(time.Second / 2)
 			}
-			got, entries, events := tc.State().DomainCountWithStatus(want), log.entries.Load(), log.events.Load()
+			got, entries, events := tc.State().Lists().DomainCountWithStatus(want), log.entries.Load(), log.events.Load()
 			t.Logf("%d of %d domains became %s: %d log entries, %d webhook events; other writes took up to %s",
 				got, n, want, entries, events, slowest)
 			if got != n {

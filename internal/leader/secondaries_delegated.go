@@ -79,7 +79,7 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 		w.staleZones = make(map[dnsdata.Name]staleZone)
 		w.passBackoff = minSerialPollInterval
 	}
-	for _, z := range st.DelegatedZonesChangedSince(w.lastDiffedState) {
+	for _, z := range st.Transfers().DelegatedZonesChangedSince(w.lastDiffedState) {
 		stale, known := w.staleZones[z.Apex]
 		if !known {
 			stale.syncedLogIndex = w.lastDiffedState.Index()
@@ -219,7 +219,7 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 // checkDelegatedZone polls one stale zone, notifies the secondary if it is still behind, and
 // returns the updated entry. It returns the zero value if the zone no longer exists.
 func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsdata.Name, z staleZone) staleZone {
-	if _, _, ok := w.lastDiffedState.DelegatedZone(apex); !ok {
+	if _, _, ok := w.lastDiffedState.Transfers().DelegatedZone(apex); !ok {
 		return staleZone{} // the domain is gone, even if the secondary still has an old copy
 	}
 	if z.staleSince == 0 || z.problem != "" {

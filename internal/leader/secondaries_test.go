@@ -98,7 +98,7 @@ func (s *fakeSecondary) sendNotify(_ context.Context, sec *platform.Secondary, a
 
 func serialInState(st state.State, apex dnsdata.Name) uint32 {
 	serial, _ := st.PlatformConfig().SerialOf(apex)
-	for _, z := range st.DelegatedZonesChangedSince(state.Empty()) {
+	for _, z := range st.Transfers().DelegatedZonesChangedSince(state.Empty()) {
 		if z.Apex == apex {
 			serial = z.Serial
 		}

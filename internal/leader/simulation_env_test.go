@@ -78,7 +78,7 @@ func (sim *simulation) servedByNodes(st state.State) *servedDNSData {
 	}
 	sim.primaryData = &servedDNSData{st.Index(), map[dnsdata.Name]uint32{}, map[dnsdata.Name]string{}}
 	for sec := range st.PlatformConfig().Secondaries() {
-		for _, z := range slices.AppendSeq(st.DelegatedZonesChangedSince(state.Empty()),
+		for _, z := range slices.AppendSeq(st.Transfers().DelegatedZonesChangedSince(state.Empty()),
 			st.PlatformConfig().ZonesTransferredBy(sec)) {
 			sim.primaryData.serials[z.Apex] = z.Serial
 		}
@@ -181,7 +181,7 @@ func (sim *simulation) apply(actor string, commands ...state.Command) []state.Re
 	st, results, _ := sim.st.Apply(sim.st.Index()+1, entries)
 	sim.numProposed += len(commands)
 	for old := range sim.st.Domains(state.ID{}) {
-		if d, ok := st.Domain(old.ID); ok && st.CanSign(d) {
+		if d, ok := st.Domain(old.ID); ok && st.Sending().CanSign(d) {
 			sim.assertKeySwitchSafe(old, d)
 		} else if !ok && actor == keyActor {
 			sim.assertExpiryJustified(st, old.ID)

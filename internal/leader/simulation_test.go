@@ -345,7 +345,7 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 			add("domain is "+d.State.String(), "%s, %d of %d records, dead %t: %+v",
 				d.Name, found, total, dead, d.Problems())
 		case found == total && !dead:
-			if due := st.RotationDueAt(d, &d.Rings[0]); due < now-3600 {
+			if due := st.KeyStatus().RotationDueAt(d, &d.Rings[0]); due < now-3600 {
 				add("rotation is overdue", "%s %+v", d.Name, d.Rings)
 			}
 		}

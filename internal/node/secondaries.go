@@ -100,7 +100,7 @@ func (s *zoneTransferSource) Zone(apex, key dnsdata.Name) (transfer.Zone, bool) 
 	if p, ok := st.PlatformConfig().ZoneByApex(apex); ok {
 		return transfer.Zone{
 			SOA:          p.SOA(),
-			Records:      st.PlatformZoneRecords(p),
+			Records:      st.Transfers().PlatformZoneRecords(p),
 			ChangesSince: s.changesSince(st, apex),
 		}, true
 	}
@@ -111,11 +111,11 @@ func (s *zoneTransferSource) Zone(apex, key dnsdata.Name) (transfer.Zone, bool) 
 	case apex == zone.CatalogName:
 		return transfer.Zone{
 			SOA:          st.PlatformConfig().CatalogSOA(),
-			Records:      st.CatalogRecords(),
+			Records:      st.Transfers().CatalogRecords(),
 			ChangesSince: s.changesSince(st, apex),
 		}, true
 	}
-	soa, records, ok := st.DelegatedZone(apex)
+	soa, records, ok := st.Transfers().DelegatedZone(apex)
 	return transfer.Zone{SOA: soa, Records: slices.Values(records)}, ok // too small to benefit from IXFR
 }
 
@@ -131,7 +131,7 @@ func (s *zoneTransferSource) changesSince(
 		}
 		if apex == zone.CatalogName {
 			c.SOA = old.PlatformConfig().CatalogSOA()
-			c.Removed, c.Added, ok = st.CatalogChanges(old)
+			c.Removed, c.Added, ok = st.Transfers().CatalogChanges(old)
 			return c, ok
 		}
 		before, ok := old.PlatformConfig().ZoneByApex(apex)
@@ -139,7 +139,7 @@ func (s *zoneTransferSource) changesSince(
 			return c, false
 		}
 		c.SOA = before.SOA()
-		c.Removed, c.Added, ok = st.PlatformZoneChanges(old, apex)
+		c.Removed, c.Added, ok = st.Transfers().PlatformZoneChanges(old, apex)
 		return c, ok
 	}
 }

@@ -121,7 +121,7 @@ func (s *undoneScript) repeatEmergencies() {
 			continue
 		}
 		for _, st := range []state.State{s.backup, s.old} { // a domain may have changed its pool
-			for d := range st.DomainsInScope(&r.RotationSpec) {
+			for d := range st.KeyStatus().DomainsInScope(&r.RotationSpec) {
 				emergencies[d.ID] = append(emergencies[d.ID], r)
 			}
 		}

@@ -170,7 +170,7 @@ func (o *harmObserver) sendFallbackMail(c *simCustomer, m *sentMail) {
 			FromOrgDomain: servertest.MustName(organizationalDomain(host)),
 			FromLocalPart: localPart,
 		}
-		if o.s.State().CheckAlignment(c.tenant, mail) == state.AlignmentForeignFrom {
+		if o.s.State().Sending().CheckAlignment(c.tenant, mail) == state.AlignmentForeignFrom {
 			o.note("stopped", c, m.fallback)
 		}
 	}
@@ -198,7 +198,7 @@ func (o *harmObserver) send(c *simCustomer, m *sentMail) {
 	m.pool, m.askedAt = *a.Pool, time.Now()
 	o.sign(c, m, canSend)
 
-	d := o.s.State().ChooseDomain(servertest.MustName(c.from), state.TenantDomainFilter(c.tenant)).Signer
+	d := o.s.State().Sending().ChooseDomain(servertest.MustName(c.from), state.TenantDomainFilter(c.tenant)).Signer
 	m.domain = d.ID
 	if view := o.s.GetDomainAs("app", d.ID.String()); view.NeedsRepair || view.Status != api.StatusReady {
 		code := "customer_bothered"

@@ -127,26 +127,26 @@ func (in *listDomainsInput) candidates(st state.State, id state.ID, name dnsdata
 	case in.Tenant != "":
 		return st.DomainsOfTenant(in.Tenant, id)
 	case in.order != nil:
-		return st.DomainsAwaiting(in.order, id)
+		return st.KeyStatus().DomainsAwaiting(in.order, id)
 	case in.NeedsAttention:
-		return st.DomainsNeedingAttention(in.now, in.matchesState, id)
+		return st.Lists().DomainsNeedingAttention(in.now, in.matchesState, id)
 	case in.Problem == i18n.ProblemCode(health.CodeDKIMFailing):
 		return st.DomainsWithFailingMail(id)
 	case in.Status == api.StatusWaiting:
-		return st.DomainsWithStatus(health.Waiting, id)
+		return st.Lists().DomainsWithStatus(health.Waiting, id)
 	case in.Status == api.StatusNeedsOperator:
-		return st.DomainsWithStatus(health.NeedsOperator, id)
+		return st.Lists().DomainsWithStatus(health.NeedsOperator, id)
 	case in.Status == api.StatusNeedsCustomer && in.State == api.DomainVerified:
-		return st.VerifiedDomainsNeedingCustomer(id)
+		return st.Lists().VerifiedDomainsNeedingCustomer(id)
 	case in.NeedsRepair, in.Status == api.StatusNeedsCustomer && in.State == "":
-		return st.DomainsWithStatus(health.NeedsCustomer, id)
+		return st.Lists().DomainsWithStatus(health.NeedsCustomer, id)
 	}
 	for _, s := range States() {
 		if s != state.DomainVerified && s.String() == string(in.State) {
-			return st.DomainsInState(s, id)
+			return st.Lists().DomainsInState(s, id)
 		}
 	}
-	return st.DomainsSortedByName(name, id)
+	return st.Lists().DomainsSortedByName(name, id)
 }
 
 // States returns the states that a domain can be in.
@@ -176,7 +176,7 @@ func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 		if in.Tenant != "" {
 			domains, out.Truncated = searchTenantDomains(req.State, in.Tenant, name)
 		} else {
-			domains, out.Truncated = req.State.SearchDomains(name, maxSearchResults)
+			domains, out.Truncated = req.State.Lists().SearchDomains(name, maxSearchResults)
 		}
 	}
 	if in.From != "" {
@@ -233,7 +233,7 @@ func searchByID(st state.State, text string) []*state.Domain {
 func chooseDomains(st state.State, from dnsdata.Name, tenant string, matches []*state.Domain) (found []*state.Domain) {
 	tenants := []string{tenant}
 	if tenant == "" {
-		c := st.ChooseDomain(from, state.AllDomainsFilter())
+		c := st.Sending().ChooseDomain(from, state.AllDomainsFilter())
 		if tenants = c.Owners; len(tenants) == 0 && c.Awaited != nil {
 			tenants = []string{c.Awaited.Tenant}
 		}
@@ -245,7 +245,7 @@ func chooseDomains(st state.State, from dnsdata.Name, tenant string, matches []*
 	}
 	tenants = slices.Compact(slices.Sorted(slices.Values(tenants)))
 	for _, tenant := range tenants[:min(len(tenants), maxSearchResults)] {
-		if d := st.ChooseDomain(from, state.TenantDomainFilter(tenant)).Intended; d != nil {
+		if d := st.Sending().ChooseDomain(from, state.TenantDomainFilter(tenant)).Intended; d != nil {
 			found = append(found, d)
 		}
 	}

@@ -231,13 +231,13 @@ func describeOtherAccess(t *accounts.AccessToken) string {
 func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domain] {
 	return func(yield func(*state.Domain) bool) {
 		seen := map[state.ID]bool{}
-		for d := range st.DomainsInScope(&r.RotationSpec) {
+		for d := range st.KeyStatus().DomainsInScope(&r.RotationSpec) {
 			seen[d.ID] = true
 			if !yield(d) {
 				return
 			}
 		}
-		for d := range st.DomainsAwaiting(r, state.ID{}) {
+		for d := range st.KeyStatus().DomainsAwaiting(r, state.ID{}) {
 			if !seen[d.ID] && !yield(d) {
 				return
 			}
@@ -248,8 +248,8 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 		}
 		// Nothing ties a domain to r once it has revoked a shared key, or left the pool.
 		// Listing another emergency's domain is better than omitting this one.
-		for d := range st.VerifiedDomainsNeedingCustomer(state.ID{}) {
-			if _, isStopped := st.MailStopped(d, st.Time()); isStopped && !seen[d.ID] && !yield(d) {
+		for d := range st.Lists().VerifiedDomainsNeedingCustomer(state.ID{}) {
+			if _, isStopped := st.KeyStatus().MailStopped(d, st.Time()); isStopped && !seen[d.ID] && !yield(d) {
 				return
 			}
 		}
@@ -264,10 +264,10 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 	scan.Remaining = []api.RemainingAccess{}
 	// These come first, so that the limit does not hide them. Nothing ties a key to its emergency once
 	// it is revoked, so every emergency lists them.
-	for key := range st.LeakedSharedKeys() {
+	for key := range st.KeyStatus().LeakedSharedKeys() {
 		scan.addImportedKey(key)
 	}
-	until := st.RotationExposedUntil(r, scan.now)
+	until := st.KeyStatus().RotationExposedUntil(r, scan.now)
 	for d := range domainsOfEmergency(st, r) {
 		scan.addExposedDomain(d)
 		if r.Awaits(d) {
@@ -373,7 +373,7 @@ func (e *exposureScan) addIfStillSigning(d *state.Domain) {
 		return // a forecast for each would delay the response
 	}
 	for _, r := range rings {
-		at, wait := e.st.NextSwitch(d, r, e.now)
+		at, wait := e.st.KeyStatus().NextSwitch(d, r, e.now)
 		if at >= g.until || wait == state.WaitCustomer {
 			g.reason, g.until = describeWait(wait), at
 		}
@@ -416,7 +416,7 @@ func (e *exposureScan) describeStillSigning(r *state.Rotation) (paragraphs []str
 	}
 
 	text := "You can stop the stolen key at once. Mail is then deferred until another key can sign. " +
-		"If you stop it now, forged mail may pass only until " + format(e.st.ExposureAfterRetiring(e.now))
+		"If you stop it now, forged mail may pass only until " + format(e.st.KeyStatus().ExposureAfterRetiring(e.now))
 	if e.numPasted > 0 {
 		text += ", except where the customer publishes a copy of the key"
 	}
@@ -444,7 +444,7 @@ func (e *exposureScan) add(record string, responsible api.ResponsibleParty, reme
 }
 
 func (e *exposureScan) addExposedDomain(d *state.Domain) {
-	if at, isStopped := e.st.MailStopped(d, e.now); isStopped && len(e.Stopped) == maxListed {
+	if at, isStopped := e.st.KeyStatus().MailStopped(d, e.now); isStopped && len(e.Stopped) == maxListed {
 		e.OmittedStopped++
 	} else if isStopped {
 		e.Stopped = append(e.Stopped, api.StoppedDomain{Domain: d.Name.Host(), ResumesAt: request.UnixTimeOrNil(at)})
@@ -477,7 +477,7 @@ func (e *exposureScan) addImportedKey(key health.KeyHash) {
 	const maxDomains = 64 // The remedy for any of them covers all.
 	e.importedKeys[key] = true
 	numDomains := 0
-	for d, s := range e.st.DomainsSharingKey(key) {
+	for d, s := range e.st.KeyStatus().DomainsSharingKey(key) {
 		if !e.hasLeaked(d, s) {
 			const text = "This domain shares a stolen key, and more may. To replace it in all of them, run: "
 			e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, text+AllHoldersCommand(d, s.Selector))

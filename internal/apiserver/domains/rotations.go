@@ -96,7 +96,7 @@ func (h *rotationHandler) rotate(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	if req.State.Settings().RequiresVerification(d) && req.State.CanSign(d) {
+	if req.State.Settings().RequiresVerification(d) && req.State.Sending().CanSign(d) {
 		// The customer may have removed the next key's record since the last check.
 		checkCtx, cancel := context.WithTimeout(ctx, checkBeforeRotateTimeout)
 		_ = h.dnsChecker.Verify(checkCtx, d) // the leader also requires a recent check
@@ -141,10 +141,10 @@ func pendingSwitch(st state.State, d *state.Domain, now int64) (at int64, reason
 	for i := range d.Rings {
 		r := &d.Rings[i]
 		// A key that was activated in this second becomes due in the next.
-		if r.Active() < 0 || st.RotationDueAt(d, r) > now+1 {
+		if r.Active() < 0 || st.KeyStatus().RotationDueAt(d, r) > now+1 {
 			continue
 		}
-		at, wait := st.NextSwitch(d, r, now)
+		at, wait := st.KeyStatus().NextSwitch(d, r, now)
 		return at, cmp.Or(describeWait(wait), "the switch is queued, or waits for a check of the customer's DNS")
 	}
 	return 0, ""
@@ -286,7 +286,7 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 }
 
 func (h *rotationHandler) viewRotation(st state.State, r *state.Rotation) api.Rotation {
-	progress := st.RotationProgress(r)
+	progress := st.KeyStatus().RotationProgress(r)
 	out := api.Rotation{
 		ID:               r.ID.String(),
 		Selection:        api.Selection{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
@@ -304,9 +304,9 @@ func (h *rotationHandler) viewRotation(st state.State, r *state.Rotation) api.Ro
 	}
 	if r.IsEmergency() && r.FinishedAt != 0 {
 		now := request.ClusterTime(st, h.Now())
-		until := st.RotationExposedUntil(r, now)
+		until := st.KeyStatus().RotationExposedUntil(r, now)
 		// Without a quorum, the time passes, but the log stands still and nothing is revoked.
-		isStalled := st.Time() < until && !st.LeaksEndedBy(now)
+		isStalled := st.Time() < until && !st.KeyStatus().LeaksEndedBy(now)
 		out.Revoking = now < until || isStalled
 	}
 	out.Domains = request.Strings(r.Scope.Domains)

@@ -64,7 +64,7 @@ func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*sender
 	}
 	st, age := h.stateAndAge(ctx)
 	query := state.SendQuery{Tenant: in.Tenant, From: from}
-	decision := st.DecideSending(query, request.ClusterTime(st, h.now()))
+	decision := st.Sending().Decide(query, request.ClusterTime(st, h.now()))
 	if decision.Action == state.ActionReject && h.mayBeOutdated(age) {
 		decision.Action = state.ActionDefer // an outdated rejection would lose mail
 	}

@@ -34,13 +34,13 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 			return nil, request.Forbidden("domain", "%s", err)
 		}
 		st := request.FromContext(ctx).State
-		d, ok := st.DomainOfTrackingHost(n)
+		d, ok := st.Sending().DomainOfTrackingHost(n)
 		if !ok {
 			return nil, request.Forbidden("domain",
 				"%s is not the link host of a verified domain, or its record was not found in the customer's DNS",
 				n.Host())
 		}
-		if at := st.TrackingCertAllowedAt(d); at > request.ClusterTime(st, h.now()) {
+		if at := st.Sending().TrackingCertAllowedAt(d); at > request.ClusterTime(st, h.now()) {
 			p := request.Errorf(http.StatusForbidden, api.CodeTooEarly, "domain",
 				"too many new link hosts under %s this week: a certificate for %s is allowed from %s",
 				d.RegisteredDomain.Host(), n.Host(), request.UnixTime(at).Format(time.RFC3339))

@@ -167,7 +167,7 @@ func viewKeys(st state.State, d *state.Domain) (list []api.Key, nextRotationAt *
 		if r.Active() < 0 {
 			continue
 		}
-		at, _ := st.NextSwitch(d, r, st.Time())
+		at, _ := st.KeyStatus().NextSwitch(d, r, st.Time())
 		if at != 0 && (next == 0 || at < next) {
 			next = at
 		}
@@ -193,7 +193,7 @@ func viewKey(st state.State, s keys.Slot) api.Key {
 func viewKeyDetails(st state.State, d *state.Domain) []api.KeyDetails {
 	list := []api.KeyDetails{}
 	for i := range d.Rings {
-		plan := st.Forecast(d, &d.Rings[i], st.Time())
+		plan := st.KeyStatus().Forecast(d, &d.Rings[i], st.Time())
 		for slot, s := range d.Rings[i].Slots {
 			if s.Stage == keys.Empty {
 				continue

@@ -447,7 +447,7 @@ func (p *prediction) compareDomain(id state.ID) {
 		if from.In(d.SigningScope()) || !from.In(old.SigningScope()) {
 			continue
 		}
-		if c := p.after.ChooseDomain(from, state.AllDomainsFilter()); c.Signer == nil && c.Awaited == nil {
+		if c := p.after.Sending().ChooseDomain(from, state.AllDomainsFilter()); c.Signer == nil && c.Awaited == nil {
 			p.add(harmDKIM, "%s: mail from %s that still reaches a mail server leaves unsigned. "+
 				"Stop sending from there first", name, from.Host())
 		}
@@ -467,11 +467,11 @@ func (p *prediction) compareSending(d *state.Domain) {
 	var stopped []string
 	for _, from := range d.ListedNames() {
 		sends := func(st state.State) bool {
-			return st.DecideSending(state.SendQuery{Tenant: d.Tenant, From: from}, st.Time()).Action == state.ActionSend
+			return st.Sending().Decide(state.SendQuery{Tenant: d.Tenant, From: from}, st.Time()).Action == state.ActionSend
 		}
 		// Mail that now waits for a repair would have resumed.
 		isListed := func(st state.State) bool {
-			return st.ChooseListed(from, state.TenantDomainFilter(d.Tenant)).Intended != nil
+			return st.Sending().ChooseListed(from, state.TenantDomainFilter(d.Tenant)).Intended != nil
 		}
 		if sends(p.before) && !sends(p.after) || isListed(p.before) && !isListed(p.after) {
 			stopped = append(stopped, from.Host())

@@ -58,7 +58,7 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 				"so the link hosts do not work. Correct the alias, or give its target an address", n.Host()))
 		}
 	}
-	switch cosigner, err := st.CosigningDomain(p); {
+	switch cosigner, err := st.Sending().CosigningDomain(p); {
 	case err != nil:
 		list = append(list, fmt.Sprintf("cosigning_domain: %v, so mail gets no second signature. Fix that domain, "+
 			"or clear cosigning_domain and set it again", err))

@@ -104,7 +104,7 @@ func hourlyReportLimit(verified int, isLarge bool) int {
 // long the sender must wait.
 func (a *API) chargeReportToSender(st state.State, address string) time.Duration {
 	isLarge := largeReceiverID(address) != 0
-	limit := hourlyReportLimit(st.DomainCountInState(state.DomainVerified), isLarge)
+	limit := hourlyReportLimit(st.Lists().DomainCountInState(state.DomainVerified), isLarge)
 	if !isLarge {
 		key := "reports at " + registryDomainOf(address)
 		if wait := a.limiter.Spend(key, addressLimitsPerSenderDomain*limit, a.now()); wait > 0 {
@@ -212,7 +212,7 @@ func (t *reportTotals) addKey(k *api.DMARCReportKeyCounts, end int64) {
 	if !cached {
 		if n, err := dnsdata.ParseHost(k.Domain); err == nil && (n.In(t.policyDomain) || t.policyDomain.In(n)) {
 			domains = slices.DeleteFunc(t.st.OnceVerifiedDomainsNamed(n),
-				func(d *state.Domain) bool { return !t.st.CanSign(d) })
+				func(d *state.Domain) bool { return !t.st.Sending().CanSign(d) })
 			slices.SortStableFunc(domains, func(a, b *state.Domain) int {
 				return cmp.Compare(verifiableRank(b), verifiableRank(a))
 			})
@@ -260,8 +260,8 @@ func (t *reportTotals) addRow(row *api.DMARCReportRow) {
 	d, cached := t.signingDomainsByFrom[row.FromDomain]
 	if !cached {
 		if n, err := dnsdata.ParseHost(row.FromDomain); err == nil && n.In(t.policyDomain) {
-			c := t.st.ChooseDomain(n, state.AllDomainsFilter())
-			if d = c.Signer; d == nil && c.Awaited != nil && t.st.CanSign(c.Awaited) {
+			c := t.st.Sending().ChooseDomain(n, state.AllDomainsFilter())
+			if d = c.Signer; d == nil && c.Awaited != nil && t.st.Sending().CanSign(c.Awaited) {
 				d = c.Awaited // it does not list the name
 			}
 			if d != nil && !slices.ContainsFunc(d.ProvenNames(), n.In) {

@@ -147,7 +147,7 @@ func TestFailuresOfUnprovenParentAreNotCounted(t *testing.T) {
 		check.Findings = append(check.Findings, health.Finding{Subject: r.Subject, Result: health.Good})
 	}
 	h.MustApply(state.NewDNSCheck(h.StoredDomain(id), check))
-	if d := h.StoredDomain(id); !h.State().CanSign(d) || d.SigningScope() != d.Name {
+	if d := h.StoredDomain(id); !h.State().Sending().CanSign(d) || d.SigningScope() != d.Name {
 		t.Fatalf("the domain is %v with the scope %v, want it verified for itself", d.State, d.SigningScope())
 	}
 	row := api.DMARCReportRow{SourceIP: "203.0.113.9", MessageCount: 1, FromDomain: "customer.test"}

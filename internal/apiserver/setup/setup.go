@@ -209,7 +209,7 @@ func viewConflicts(d *state.Domain) (list []api.ExistingRecord) {
 // Tenants can open the setup page too, so it reports true only after the customer's DNS has
 // authorized d. A mere claim reveals nothing about other tenants.
 func isSharedWithOtherTenant(st state.State, d *state.Domain) bool {
-	return d.VerifiedAt != 0 && st.SharesNameWithOtherTenant(d)
+	return d.VerifiedAt != 0 && st.Sending().SharesNameWithOtherTenant(d)
 }
 
 // checkDNSNow checks the customer's DNS and returns the setup page's data. It succeeds even if no

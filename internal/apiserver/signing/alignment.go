@@ -64,7 +64,7 @@ func (h *alignmentHandler) checkAlignment(
 		tenant = ""
 	}
 	out := api.AlignmentResponse{Result: api.AlignmentForeignFrom}
-	switch req.State.CheckAlignment(tenant, mail) {
+	switch req.State.Sending().CheckAlignment(tenant, mail) {
 	case state.AlignmentForeignFrom:
 	case state.AlignmentForeignMailFrom:
 		out.Result = api.AlignmentForeignMailFrom

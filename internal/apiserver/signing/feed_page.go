@@ -224,7 +224,7 @@ func (f *feedPageBuilder) addNames(names []dnsdata.Name, tenant string, isFullLi
 		f.listedNames[key] = true
 		item := api.FromDomainKeys{From: n.Host(), Tenant: tenant}
 		item.Selectors = []api.SigningSelector{}
-		switch c := f.st.ChooseListed(n, sender); {
+		switch c := f.st.Sending().ChooseListed(n, sender); {
 		case c.Signer != nil:
 			f.setSigningDomain(&item, n, c.Signer)
 		case c.Reason == state.UnsignedSuspended:

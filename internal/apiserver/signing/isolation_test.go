@@ -412,7 +412,7 @@ func runHistory(t *testing.T, seed uint64, version uint16, reportAny reportFunc)
 func checkMail(quiet, w *world, n dnsdata.Name, report reportFunc) (approved int) {
 	isShared := false
 	for _, tenant := range honestTenants {
-		d := w.st.DecideSending(state.SendQuery{Tenant: tenant, From: n}, w.now)
+		d := w.st.Sending().Decide(state.SendQuery{Tenant: tenant, From: n}, w.now)
 		isShared = isShared || d.OwnsDomain
 		if d.Action != state.ActionSend && d.Action != state.ActionFallback {
 			continue
@@ -423,7 +423,7 @@ func checkMail(quiet, w *world, n dnsdata.Name, report reportFunc) (approved int
 			from = fallbackName
 		}
 		for _, named := range []string{d.Route.Signer.Tenant, ""} {
-			signer := w.st.ChooseDomain(from, filterFor(named)).Signer
+			signer := w.st.Sending().ChooseDomain(from, filterFor(named)).Signer
 			if signer == nil || len(signer.SigningKeys()) == 0 || named != "" && signer.ID != d.Route.Signer.ID {
 				report("approved mail has no key", "%s from %s, naming %q", tenant, from, named)
 			}
@@ -433,8 +433,8 @@ func checkMail(quiet, w *world, n dnsdata.Name, report reportFunc) (approved int
 		}
 	}
 
-	c, item := w.st.ChooseDomain(n, state.AllDomainsFilter()), w.feedItem("", n)
-	wouldSend := quiet.st.DecideSending(state.SendQuery{Tenant: relative, From: n}, quiet.now).Action == state.ActionSend
+	c, item := w.st.Sending().ChooseDomain(n, state.AllDomainsFilter()), w.feedItem("", n)
+	wouldSend := quiet.st.Sending().Decide(state.SendQuery{Tenant: relative, From: n}, quiet.now).Action == state.ActionSend
 	// isShared is the exception for suspended co-owners.
 	if w.isSuspended(relative) && wouldSend && !isShared && (c.Signer != nil || len(item.Selectors) > 0) {
 		report("suspended mail is signed", "from %s, by %s and in the feed by %q", n, describe(c.Signer), item.SigningDomain)
@@ -443,7 +443,7 @@ func checkMail(quiet, w *world, n dnsdata.Name, report reportFunc) (approved int
 		report("a sibling signs in the feed", "from %s, by %s", n, d.Name)
 	}
 	for _, tenant := range []string{"", "acme", "zeta"} {
-		c := w.st.ChooseDomain(n, filterFor(tenant))
+		c := w.st.Sending().ChooseDomain(n, filterFor(tenant))
 		if c.Signer != nil && !covers(c.Signer, n) {
 			report("an unlisted name is signed", "from %s, by %s", n, describe(c.Signer))
 		}
@@ -456,17 +456,17 @@ func checkMail(quiet, w *world, n dnsdata.Name, report reportFunc) (approved int
 			report("the feed and the key request disagree",
 				"%q from %s: %s, %s", tenant, n, describe(d), describe(c.Signer))
 		}
-		result := w.st.CheckAlignment(tenant, state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2)})
+		result := w.st.Sending().CheckAlignment(tenant, state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2)})
 		if result == state.AlignmentUnknownFrom &&
 			w.anyProven(func(d *state.Domain) bool { return n.In(d.RegisteredDomain) }) {
 			report("a login may rely on SPF alone", "%q from %s", tenant, n)
 		}
-		if d := w.st.DecideSending(state.SendQuery{Tenant: tenant, From: n}, w.now); d.Action == state.ActionSend {
+		if d := w.st.Sending().Decide(state.SendQuery{Tenant: tenant, From: n}, w.now); d.Action == state.ActionSend {
 			mail := state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2)}
 			if d.Route.ReturnPathDomain != "" {
 				mail.MailFrom = name(d.Route.ReturnPathDomain)
 			}
-			if got := w.st.CheckAlignment(tenant, mail); got != state.AlignmentOwnFrom {
+			if got := w.st.Sending().CheckAlignment(tenant, mail); got != state.AlignmentOwnFrom {
 				report("a login's approved mail is refused", "%s %+v: %d", tenant, mail, got)
 			}
 		}
@@ -477,7 +477,7 @@ func checkMail(quiet, w *world, n dnsdata.Name, report reportFunc) (approved int
 	}
 	if w.anyProven(func(d *state.Domain) bool { return n.In(d.RegisteredDomain) }) {
 		mail := state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2)}
-		if got := w.st.CheckAlignment(outsider, mail); got != state.AlignmentForeignFrom {
+		if got := w.st.Sending().CheckAlignment(outsider, mail); got != state.AlignmentForeignFrom {
 			report("a login may use another tenant's SPF record", "from %s: %d", n, got)
 		}
 	}
@@ -548,7 +548,7 @@ var legitimateInterference = []interference{
 	{"Neighbors' SPF records", func(o observation, _ string, w *world) bool {
 		q := state.SendQuery{Tenant: o.tenant, From: o.name}
 		isNeighbor := func(d *state.Domain) bool { return isStranger(d.Tenant) && o.name.In(d.RegisteredDomain) }
-		return o.kind == "alignment" && !w.st.DecideSending(q, w.now).OwnsDomain && w.anyProven(isNeighbor)
+		return o.kind == "alignment" && !w.st.Sending().Decide(q, w.now).OwnsDomain && w.anyProven(isNeighbor)
 	}},
 	{"Similar tenant IDs", nil},
 	{"Chosen host names", nil}, // no stranger verifies one of hostLabels
@@ -599,7 +599,7 @@ func TestFeedSkipsOtherTenantBetweenDomainAndParent(t *testing.T) {
 		w.now += 24 * 3600
 		w.settle()
 		w.checkFollowers(func(class, format string, args ...any) { t.Errorf(class+": "+format, args...) })
-		if d := w.st.DecideSending(state.SendQuery{Tenant: "acme", From: from}, w.now); d.Action != state.ActionSend {
+		if d := w.st.Sending().Decide(state.SendQuery{Tenant: "acme", From: from}, w.now); d.Action != state.ActionSend {
 			t.Fatalf("sender request = %v, want send", d.Action)
 		}
 		if d := w.feedSigner("", from); d == nil || d.ID != parent {
@@ -657,7 +657,7 @@ func TestSuspensionChangesNoOwnerDuringSilence(t *testing.T) {
 			id := pick(r, ids...)
 			run(pick[int64](r, 0, 4000, 13*3600), pick(r, block(id, true), block(id, true), block(id, false), fixed(),
 				check(id, n, pick(r, health.Good, health.Good, health.Bad), false)))
-			owners := func(w *world) []string { return w.st.ChooseDomain(n, state.AllDomainsFilter()).Owners }
+			owners := func(w *world) []string { return w.st.Sending().ChooseDomain(n, state.AllDomainsFilter()).Owners }
 			if got, want := owners(noisy), owners(quiet); !slices.Equal(got, want) {
 				t.Fatalf("AUTHD_SEED=%d, step %d: owners = %q, want %q", seed, i, got, want)
 			}
@@ -729,12 +729,14 @@ func TestCostIndependentOfClaims(t *testing.T) {
 		"verify":        func(st state.State) { try(w.st, verify) },
 		"delete":        func(st state.State) { try(st, state.DeleteDomain{ID: own.ID}) },
 		"platform zone": func(st state.State) { try(st, platform.PutZone{Apex: below, Contact: below}) },
-		"key":           func(st state.State) { st.ChooseDomain(below, state.AllDomainsFilter()) },
-		"sender":        func(st state.State) { st.DecideSending(state.SendQuery{Tenant: "zeta", From: n.Parent()}, w.now) },
-		"alignment":     func(st state.State) { st.CheckAlignment("zeta", state.DMARCIdentifiers{From: n, MailFrom: below}) },
-		"lookup":        func(st state.State) { lookUp(st, accounts.RoleAdmin, n); lookUp(st, accounts.RoleApp, n) },
-		"search":        func(st state.State) { st.SearchDomains(n.Host(), 20) },
-		"zone":          func(st state.State) { st.DelegatedZone(n); st.DomainOfTrackingHost(below) },
+		"key":           func(st state.State) { st.Sending().ChooseDomain(below, state.AllDomainsFilter()) },
+		"sender":        func(st state.State) { st.Sending().Decide(state.SendQuery{Tenant: "zeta", From: n.Parent()}, w.now) },
+		"alignment": func(st state.State) {
+			st.Sending().CheckAlignment("zeta", state.DMARCIdentifiers{From: n, MailFrom: below})
+		},
+		"lookup": func(st state.State) { lookUp(st, accounts.RoleAdmin, n); lookUp(st, accounts.RoleApp, n) },
+		"search": func(st state.State) { st.Lists().SearchDomains(n.Host(), 20) },
+		"zone":   func(st state.State) { st.Transfers().DelegatedZone(n); st.Sending().DomainOfTrackingHost(below) },
 	}
 	claims := 0
 	measure := func(count int) map[string]uint64 {
@@ -747,7 +749,7 @@ func TestCostIndependentOfClaims(t *testing.T) {
 			t.Fatal(rejections[0])
 		}
 		st, bytes := try(w.st, verify), map[string]uint64{}
-		if found, _ := st.SearchDomains(n.Host(), 1); found[0].ID != own.ID || found[0].State != state.DomainVerified {
+		if found, _ := st.Lists().SearchDomains(n.Host(), 1); found[0].ID != own.ID || found[0].State != state.DomainVerified {
 			t.Fatalf("search finds %s, want the verified domain", describe(found[0]))
 		}
 		for what, do := range operations {
@@ -1035,14 +1037,14 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 			note("domain", tenant, d.Name, d.ID, d.State, d.ShownProblems())
 			note("DNS", tenant, d.Name, st.ServedRRsets(d))
 			if w.proven[d.ID] {
-				certified, _ := st.DomainOfTrackingHost(d.TrackingDomain())
+				certified, _ := st.Sending().DomainOfTrackingHost(d.TrackingDomain())
 				note("certificate", tenant, d.Name, describe(certified))
 				note("rival", tenant, d.Name, describe(st.RivalAtHost(d, d.ReturnPathDomain())))
 				for _, sender := range honestTenants {
 					mail := state.DMARCIdentifiers{From: d.Name, FromOrgDomain: d.RegisteredDomain, MailFrom: d.ReturnPathDomain()}
 					// A host that does not work has no owner, so "Neighbors' SPF records" applies to it.
 					if _, works := d.WorkingHostFor(state.PurposeBounce); works && d.State == state.DomainVerified {
-						note("alignment", sender, d.Name, st.CheckAlignment(sender, mail))
+						note("alignment", sender, d.Name, st.Sending().CheckAlignment(sender, mail))
 					}
 				}
 				note("lookup by an admin", tenant, d.Name, lookUp(st, accounts.RoleAdmin, d.Name))
@@ -1050,11 +1052,11 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 			}
 		}
 		for _, n := range observedNames {
-			d := st.DecideSending(state.SendQuery{Tenant: tenant, From: n}, w.now)
+			d := st.Sending().Decide(state.SendQuery{Tenant: tenant, From: n}, w.now)
 			note("sender", tenant, n, d.Action, d.Problem.Code, describe(d.Domain), d.OwnsDomain, d.FallbackAddress,
 				describe(d.Route.Signer), d.Route.ReturnPathDomain, d.Route.TrackingDomain)
 			note("alignment", tenant, n,
-				st.CheckAlignment(tenant, state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2), MailFrom: n}))
+				st.Sending().CheckAlignment(tenant, state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2), MailFrom: n}))
 		}
 	}
 	actions := map[state.UnsignedReason]string{
@@ -1063,7 +1065,7 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 		state.UnsignedSuspended:       api.NoKeyRejectMail,
 	}
 	noteKeys := func(tenant string, n dnsdata.Name) {
-		c, item := st.ChooseDomain(n, filterFor(tenant)), w.feedItem(tenant, n)
+		c, item := st.Sending().ChooseDomain(n, filterFor(tenant)), w.feedItem(tenant, n)
 		note("key", tenant, n, actions[c.Reason], describe(c.Signer))
 		note("feed", tenant, n, item.NoKeyAction, item.Selectors)
 	}
@@ -1071,7 +1073,7 @@ func (w *world) run(s step, isActive bool) map[observation]string {
 		noteKeys("", n)
 	}
 	for _, n := range observedNames {
-		soa, records, _ := st.DelegatedZone(n)
+		soa, records, _ := st.Transfers().DelegatedZone(n)
 		note("DNS", "", n, soa, records)
 		for _, tenant := range honestTenants {
 			noteKeys(tenant, n)
@@ -1102,8 +1104,8 @@ func TestListedNamesAreShared(t *testing.T) {
 		w.settle()
 		w.checkFollowers(func(class, format string, args ...any) { t.Errorf(class+": "+format, args...) })
 		d, _ := w.st.Domain(claim)
-		got := fmt.Sprintln(w.st.DecideSending(state.SendQuery{Tenant: "acme", From: corp}, w.now).Action,
-			w.st.CheckAlignment("acme", state.DMARCIdentifiers{From: corp, FromOrgDomain: corp}),
+		got := fmt.Sprintln(w.st.Sending().Decide(state.SendQuery{Tenant: "acme", From: corp}, w.now).Action,
+			w.st.Sending().CheckAlignment("acme", state.DMARCIdentifiers{From: corp, FromOrgDomain: corp}),
 			!strings.Contains(string(d.Answers), "v=spf1 ?all"))
 		if want := fmt.Sprintln(action, login, hasSPF); got != want {
 			t.Errorf("got %s, want %s", got, want)

@@ -133,7 +133,7 @@ func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocume
 		}
 	}
 	h.addCosigningKeys(req, out, d)
-	route := req.State.Route(d, request.ClusterTime(req.State, h.Now()))
+	route := req.State.Sending().Route(d, request.ClusterTime(req.State, h.Now()))
 	out.ReturnPathDomain, out.SPFAligns = route.ReturnPathDomain, route.SPFAligns
 	out.TrackingDomain = route.TrackingDomain
 	out.UsesImportedKey = signsWithImportedKey(d)
@@ -326,7 +326,7 @@ func cosigningDomain(st state.State, caller request.Identity, d *state.Domain) *
 	if !ok || pool.CosigningDomain == d.Name || !caller.ActsFor.AnyTenant {
 		return nil
 	}
-	cosigner, _ := st.CosigningDomain(pool) // a missing domain is reported in the pool's warnings
+	cosigner, _ := st.Sending().CosigningDomain(pool) // a missing domain is reported in the pool's warnings
 	return cosigner
 }
 
@@ -410,7 +410,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	doc := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
-	switch c := req.State.ChooseDomain(n, sender); {
+	switch c := req.State.Sending().ChooseDomain(n, sender); {
 	case c.Signer != nil:
 		if err := h.fillSigningDocument(req, &doc, c.Signer); err != nil {
 			writeKeyError(w)

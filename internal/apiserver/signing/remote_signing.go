@@ -122,7 +122,7 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (p
 	if err != nil {
 		return "", request.InvalidField("from", "%s", err)
 	}
-	d := req.State.ChooseDomain(n, sender).Signer
+	d := req.State.Sending().ChooseDomain(n, sender).Signer
 	candidates := []*state.Domain{d}
 	if d != nil {
 		candidates = append(candidates, cosigningDomain(req.State, req.Caller, d))
