@@ -15,6 +15,29 @@
 //     [Lists] and [Transfers].
 //   - store: snapshots, restores, checksums and the versions of the stored form.
 //
+// # Which code is replicated
+//
+// Code is replicated if a node runs it to apply a command, or to save or load a snapshot. Two
+// releases must agree on what such code accepts and stores, so a change to either needs the next
+// [StorageVersion]. In this package, the name of the file tells:
+//
+//   - A file whose name begins with "query" is not replicated. A test keeps all other files from
+//     using anything that it declares. Put a new question there.
+//   - Treat every other file as replicated, even a function that only reads: a command asks
+//     [State.Exposure], for example. The exceptions stay beside their data. They are mostly
+//     accessors, constructors, and the code that copies answers to the DNS index.
+//
+// Elsewhere, file names do not tell. The subpackages mix rules with questions, so treat them as
+// replicated. Commands also use parts of these packages:
+//
+//   - [keys], for the life cycle of a key, its timing, its selector and its record;
+//   - [zone], to render, check and read the stored answers;
+//   - [authd/zone/dnsdata] and [authd/mailauth], for names and records;
+//   - [authd/api], for the events in the audit log.
+//
+// Before you change something there, look at its callers. Tests replay the logs of the last
+// release, but they notice a change only if those logs have a case for it.
+//
 // # States and commands
 //
 // A [State] is one immutable version of the data, starting from [Empty]. The only way to change the
