@@ -39,6 +39,7 @@ type Members struct {
 	reportedByPeers    peerReportedMembers
 	withoutCertificate sync.Map      // IDs of the members that last presented a placeholder
 	changeSem          chan struct{} // allows one configuration change at a time
+	transferTerms      sync.Map      // by ID, the last term in which a member was offered leadership
 }
 
 // list returns the members in Raft's latest configuration. Before Raft starts, it uses the

@@ -299,11 +299,41 @@ func (ms *Members) transferOwnLeadership(ctx context.Context, to string) error {
 	if target.ID == "" {
 		return fmt.Errorf("transferring leadership to %q: not a member", to)
 	}
-	transfer := ms.node.raft().LeadershipTransferToServer(raft.ServerID(target.ID), toRaftServer(target).Address)
-	if err := ms.node.waitFuture(ctx, transfer); err != nil {
+	if err := ms.transferTo(ctx, target); err != nil {
 		return fmt.Errorf("transferring leadership to %s: %w", target.ID, err)
 	}
 	return nil
+}
+
+// transferTo asks target to take over, and waits until this node has stepped down.
+//
+// It uses Raft's transfer only once per target and term. One that times out can leave its request
+// in the target's replication queue, which holds only one. The next would block on that queue, and
+// Raft would reject all writes meanwhile, even in later terms (hashicorp/raft issue 696). Further
+// attempts therefore send TimeoutNow directly. They do not pause writes, so the target can lose the
+// election.
+func (ms *Members) transferTo(ctx context.Context, target Member) error {
+	n, to := ms.node, toRaftServer(target)
+	term := n.raft().CurrentTerm()
+	if last, _ := ms.transferTerms.Swap(target.ID, term); last != term {
+		return n.waitFuture(ctx, n.raft().LeadershipTransferToServer(to.ID, to.Address))
+	}
+	if !n.raftTransport.hasCommittedEntries(to.ID, term) {
+		return errors.New("it has not caught up")
+	}
+	go func() {
+		if err := n.raftTransport.sendTimeoutNow(target); err != nil {
+			n.logger.Warn("asking a node to start an election", "peer", target.ID, "error", err)
+		}
+	}()
+	ctx, cancel := context.WithTimeout(ctx, n.tuning.electionTimeout)
+	defer cancel()
+	for range ticks(ctx, proposeRetryDelay) {
+		if n.raft().CurrentTerm() != term {
+			return nil
+		}
+	}
+	return ctx.Err()
 }
 
 // Two voters are worse than one, because both must be running for any write. Likewise, four voters

@@ -517,3 +517,45 @@ func TestRemovalKeepsQuorum(t *testing.T) {
 		})
 	}
 }
+
+// Raft's second transfer to a follower whose replication is blocked never ends, and the leader
+// rejects all writes meanwhile (hashicorp/raft issue 696).
+func TestFailedTransfersDoNotBlockWrites(t *testing.T) {
+	for name, fail := range map[string]func(*simCluster, *Node) (repair func()){
+		"dead target": func(c *simCluster, n *Node) func() {
+			c.kill(n.config.ID)
+			return func() { c.start(n.config.ID) }
+		},
+		"stalled target": func(c *simCluster, n *Node) func() {
+			_, resume := stallDisk(c.t, &n.diskFaultHooks.log)
+			return resume
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, 3, func(t *testing.T, c *simCluster) {
+				c.startAll()
+				leader := c.settle()
+				term := leader.raft().CurrentTerm()
+				to := c.follower().config.ID
+				repair := fail(c, c.nodes[to])
+				addTenant(t, leader, "before")
+				time.Sleep(time.Second) // until replication to the target is blocked
+				for range 2 {
+					if err := leader.Members.TransferLeadership(t.Context(), to); err == nil {
+						t.Fatal("TransferLeadership to a failed node succeeded, want an error")
+					}
+				}
+				must(t, c.trackedWrite(leader, "during", time.Second))
+
+				repair()
+				if got := c.settle().raft().CurrentTerm(); got != term {
+					t.Fatalf("term after the failed transfers = %d, want %d", got, term)
+				}
+				must(t, leader.Members.TransferLeadership(t.Context(), to))
+				if got := c.settle().config.ID; got != to {
+					t.Errorf("leader after a transfer to the repaired node = %s, want %s", got, to)
+				}
+			})
+		})
+	}
+}
