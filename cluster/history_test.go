@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -159,5 +161,85 @@ func TestOriginIsRandomAndPermanent(t *testing.T) {
 func reportsDiverged(n *Node, subject string) bool {
 	return slices.ContainsFunc(n.Issues(), func(i Issue) bool {
 		return i.Kind == "node_diverged" && i.Subject == subject
+	})
+}
+
+// A follower has applied an entry that the leader lacks, as if the leader's disk had been rolled
+// back. The leader must notice before it replicates, and not only in its next periodic check.
+func TestLeaderVerifiesFollowerBeforeReplicating(t *testing.T) {
+	for name, replicate := range map[string]func(c *simCluster, to Member){
+		"entries": func(c *simCluster, to Member) {
+			c.kill(to.ID)
+			c.start(to.ID)
+		},
+		"snapshot": func(c *simCluster, to Member) {
+			leader, s := c.leader(), toRaftServer(to)
+			req := &raft.InstallSnapshotRequest{Term: leader.raft().CurrentTerm()}
+			leader.raftTransport.InstallSnapshot(s.ID, s.Address, req,
+				new(raft.InstallSnapshotResponse), strings.NewReader(""))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runCluster(t, 3, func(t *testing.T, c *simCluster) {
+				c.tuning.peerCheckInterval = time.Hour
+				c.startAll()
+				leader := c.settle()
+				sender := newDelayedRPCSender(leader)
+				sender.recipient = c.follower()
+				last := leader.raft().LastIndex()
+				sender.appendEntries(t, last, sender.term, last+1, &raft.Log{Index: last + 1, Term: sender.term})
+				must(t, sender.recipient.WaitApplied(timeoutContext(t, time.Second), last+1))
+				replicate(c, c.member(sender.recipient.config.ID))
+				time.Sleep(time.Second)
+				if leader.fence.divergence() == nil {
+					t.Errorf("leader's fence = %v, want it diverged", leader.fence.err())
+				}
+			})
+		})
+	}
+}
+
+// A leader whose disk was rolled back can contradict committed entries, which Raft would replace.
+func TestFollowerKeepsAppliedEntries(t *testing.T) {
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		index := addTenant(t, n, "acme")
+		sender := newDelayedRPCSender(n)
+		sender.recipient = n
+		sender.header.ID = []byte("node-2")
+		go sender.deliver(&raft.AppendEntriesRequest{ // a fenced node does not respond
+			RPCHeader:    sender.header,
+			Term:         sender.term + 1,
+			PrevLogEntry: index - 1,
+			PrevLogTerm:  sender.term,
+			Entries:      []*raft.Log{{Index: index, Term: sender.term + 1}},
+		}, nil)
+		synctest.Wait()
+		if n.fence.divergence() == nil {
+			t.Errorf("fence = %v, want the node diverged", n.fence.err())
+		}
+		c.stop("node-1")
+		wantTenants(t, c.openNode("node-1"), "acme")
+	})
+}
+
+// The log begins with a configuration in which the first node is the only voter. If that node has
+// lost its disk and then receives just that entry, it needs no votes to lead a second cluster.
+func TestEmptiedNodeThatElectsItselfIsFenced(t *testing.T) {
+	runCluster(t, 0, func(t *testing.T, c *simCluster) {
+		n := c.openNode("node-1")
+		must(t, n.Start())
+		sender := delayedRPCSender{
+			header:    raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("node-2")},
+			term:      5,
+			recipient: n,
+		}
+		alone := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{toRaftServer(c.member("node-1"))}})
+		sender.appendEntries(t, 0, 0, 1, &raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: alone})
+		time.Sleep(3 * c.tuning.heartbeatTimeout)
+		if n.isLeader() || n.fence.divergence() == nil {
+			t.Errorf("isLeader() = %t with fence %v, want false and diverged", n.isLeader(), n.fence.err())
+		}
 	})
 }

@@ -627,3 +627,57 @@ func TestPersistFailsAfterSnapshotInstall(t *testing.T) {
 		}
 	})
 }
+
+// Raft's no-op entry never reaches the FSM, so a wait for the end of the log would last until the
+// next write.
+func TestStateReachesEndOfLogAfterElection(t *testing.T) {
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		for range 2 { // the first term also logs the origin
+			c.startAll()
+			n := c.settle()
+			if got, want := n.State().Index(), n.raft().LastIndex(); got != want {
+				t.Errorf("state index = %d, want the log's last index %d", got, want)
+			}
+			c.stopAll()
+		}
+	})
+}
+
+// Raft stores a snapshot's index without a checksum. A node that believed a lower one would apply
+// entries twice.
+func TestSnapshotWithDamagedIndexIsNotUsed(t *testing.T) {
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		n := c.settle()
+		index := addTenant(t, n, "acme")
+		must(t, n.takeSnapshot())
+		c.stopAll()
+		path := filepath.Join(c.dataDir("node-1"), "snapshots", c.snapshotIDs("node-1")[0], "meta.json")
+		text, err := os.ReadFile(path)
+		must(t, err)
+		text = bytes.Replace(text, fmt.Appendf(nil, `"Index":%d`, index), fmt.Appendf(nil, `"Index":%d`, index-1), 1)
+		must(t, os.WriteFile(path, text, 0o600))
+		restarted := c.openNode("node-1")
+		if listed, err := restarted.disk.Snapshots.List(); err != nil || len(listed) != 0 {
+			t.Errorf("Snapshots.List() = %v, %v, want none", listed, err)
+		}
+		wantSameState(t, n, restarted)
+	})
+}
+
+// By default, Raft keeps the end of the old log, whose entries may never have been committed.
+func TestInstalledSnapshotClearsLog(t *testing.T) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		sender := newDelayedRPCSender(leader)
+		sender.recipient = c.follower()
+		c.isolate(sender.recipient.config.ID)
+		addTenant(t, leader, "acme")
+		must(t, leader.takeSnapshot())
+		must(t, sender.installSnapshot(newestSnapshot(t, leader)))
+		if last, err := sender.recipient.disk.Log.LastIndex(); err != nil || last != 0 {
+			t.Errorf("LastIndex() = %d, %v, want an empty log", last, err)
+		}
+	})
+}

@@ -70,3 +70,15 @@ func TestStateFromDiskIsFreed(t *testing.T) {
 		}
 	})
 }
+
+// Raft does not export the key under which it stores its term.
+func TestRaftStartsInStoredTerm(t *testing.T) {
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		n := c.openNode("node-1")
+		must(t, n.disk.Log.SetCurrentTerm(70))
+		must(t, n.Start())
+		if got := n.raft().CurrentTerm(); got != 70 {
+			t.Errorf("CurrentTerm() = %d, want 70", got)
+		}
+	})
+}
