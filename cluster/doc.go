@@ -98,9 +98,8 @@
 //   - Raft assumes that no disk is rolled back or cloned. A leader therefore fences itself if its
 //     log lacks or contradicts an entry that a member has applied, and nodes reject a second
 //     process that uses a peer's identity.
-//   - authd works around several weaknesses of hashicorp/raft. The type raftTransport lists
-//     each workaround with its reason. For example, followers learn that an entry is committed
-//     after 0.9 ms instead of 93 ms (medians).
+//   - authd works around several weaknesses of hashicorp/raft. The table in this package's
+//     README.md lists each workaround with its test.
 //   - Writes are batched while an entry is in flight, because each entry costs a disk sync and two
 //     messages on every node.
 //   - A removed node stops answering DNS queries, because its answers would never be updated again

@@ -215,7 +215,7 @@ func (d *failureDetector) outranksCandidate(req *raft.RequestPreVoteRequest) boo
 }
 
 // A leader whose disk has stalled cannot use Raft's leadership transfer, because Raft's main
-// goroutine is blocked on the disk. It stops sending heartbeats instead (see [raftTransport]). The
+// goroutine is blocked on the disk. [raftTransport.AppendEntries] stops its heartbeats instead. The
 // followers would notice that only after the heartbeat timeout, so the leader also sends TimeoutNow
 // to the voter with the longest log (Raft dissertation, section 3.10). This is safe, because a
 // voter that lacks a committed entry cannot be elected. If the RPC is lost, the missing heartbeats

@@ -482,7 +482,8 @@ type nodeTuning struct {
 }
 
 // defaultTuning returns the production settings. The Raft timeouts are twice the defaults of
-// hashicorp/raft, because heartbeats can queue behind an fsync (see [raftTransport]).
+// hashicorp/raft, because heartbeats can queue behind an fsync (see
+// [raftTransport.SetHeartbeatHandler]).
 func defaultTuning() nodeTuning {
 	return nodeTuning{
 		heartbeatTimeout:           2 * time.Second,

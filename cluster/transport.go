@@ -12,33 +12,7 @@ import (
 )
 
 // A raftTransport wraps [raft.NetworkTransport] to work around weaknesses of hashicorp/raft.
-//
-//   - Heartbeats go through Raft's main goroutine. The heartbeat fast path changes the term and
-//     state concurrently with an append, so nodes can commit different entries (hashicorp/raft
-//     issue 695).
-//   - A leader whose disk has stalled stops sending heartbeats, so that the others elect a new
-//     leader. Raft sends heartbeats from separate goroutines, which would continue forever
-//     (hashicorp/raft issue 503).
-//   - Replication is not pipelined; see [raftTransport.AppendEntriesPipeline].
-//   - A node that lost entries that it had acknowledged takes no part in elections.
-//   - Followers are notified of a commit immediately. Raft notifies them only with the next entries
-//     or after CommitTimeout. A short timeout would use CPU time permanently, and an extra entry
-//     would cost an fsync on every node.
-//   - A follower applies only entries that the leader has sent (Raft dissertation, figure 3.1), and
-//     never old ones that a snapshot has replaced; see [raftTransport.limitCommitIndex].
-//   - A leader verifies a follower's history before it replicates to it; see
-//     [peerChecker.verifyFollower].
-//   - A snapshot that is older than this node's state is rejected.
-//   - TimeoutNow is accepted only from the current leader. Raft accepts it from any node, because
-//     the RPC has no term.
-//   - While this node suspects that its leader is gone, pre-vote requests are delayed briefly; see
-//     [failureDetector].
-//   - Replication resumes as soon as an unreachable peer returns; see [unreachablePeers].
-//   - A node can send RPCs only under the ID in its certificate, which package peer enforces.
-//   - A candidate that is a voter only in entries that this node lacks can get its vote; see
-//     [raftTransport.admitCandidate].
-//   - Election RPCs are retried if the pooled connection was broken, as after a peer's restart.
-//     Raft tries only once, and the candidate would then wait for two to four seconds.
+// The table in this package's README.md lists the workarounds and their tests.
 type raftTransport struct {
 	*raft.NetworkTransport
 	node             *Node
@@ -96,7 +70,9 @@ func wrapRaftTransport(t *raft.NetworkTransport, n *Node) *raftTransport {
 	}
 }
 
-// SetHeartbeatHandler does nothing, which disables Raft's heartbeat fast path; see [raftTransport].
+// SetHeartbeatHandler does nothing, which disables Raft's heartbeat fast path, so heartbeats go
+// through its main goroutine. The fast path changes the term and state concurrently with an append,
+// so nodes can commit different entries (hashicorp/raft issue 695).
 func (t *raftTransport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // AppendEntriesPipeline reports that pipelining is not supported. Pipelined replication never
@@ -105,7 +81,9 @@ func (t *raftTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress)
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// AppendEntries implements raft.Transport.
+// AppendEntries implements raft.Transport. It withholds heartbeats while the disk is stalled, so
+// that the others elect a new leader. Raft sends them from separate goroutines, which would
+// continue forever (hashicorp/raft issue 503).
 func (t *raftTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
@@ -200,7 +178,9 @@ func (t *raftTransport) recordReplication(
 }
 
 // advanceCommitIndex records that the entries up to index are committed, and notifies the
-// followers.
+// followers. Raft notifies them only with the next entries or after CommitTimeout, which took 93 ms
+// instead of 0.9 ms (medians). A short timeout would use CPU time permanently, and an extra entry
+// would cost an fsync on every node.
 func (t *raftTransport) advanceCommitIndex(index uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -297,6 +277,9 @@ func (t *raftTransport) sendTimeoutNow(target Member) error {
 
 // retryOnBrokenConn calls send again while it fails because a pooled connection was broken. Each
 // attempt removes one such connection from Raft's pool. The request must be safe to deliver twice.
+//
+// A peer's restart breaks the connections. Raft tries an election RPC only once, and the candidate
+// would then wait for two to four seconds.
 func (t *raftTransport) retryOnBrokenConn(send func() error) (err error) {
 	for range maxPooledConns + 1 {
 		before := t.node.peerTransport.ConnErrors()
@@ -336,8 +319,8 @@ func (t *raftTransport) run() {
 }
 
 // limitCommitIndex keeps a follower from applying entries that are not the leader's, by lowering
-// the commit index in req to the last entry that req covers. It reports whether it has already
-// responded to the RPC.
+// the commit index in req to the last entry that req covers (Raft dissertation, figure 3.1). It
+// reports whether it has already responded to the RPC.
 //
 // Raft applies entries up to the leader's commit index or the end of its own log, whichever is
 // lower. After a snapshot has replaced the end of the log, Raft still assumes the old end. It would
@@ -406,8 +389,8 @@ func (t *raftTransport) checkRPC(rpc raft.RPC) error {
 		if t.node.mustAbstainFromElections() {
 			return errAbstainingFromElections
 		}
-		// TimeoutNow has no term. Without this check, a former leader whose process was suspended
-		// could depose the new leader as soon as it resumes.
+		// TimeoutNow has no term, so Raft accepts it from any node. A former leader whose process
+		// was suspended could depose the new leader as soon as it resumes.
 		if leader := t.node.Leader(); leader != "" && leader != string(c.ID) {
 			return fmt.Errorf("rejecting TimeoutNow from %s: the leader is %s", c.ID, leader)
 		}
