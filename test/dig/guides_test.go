@@ -24,7 +24,7 @@ func openGuide(t *testing.T, file, title string) (*demo, *guidetest.Transcript) 
 
 func TestRotationGuide(t *testing.T) {
 	c, guide := openGuide(t, "rotate.md", "Rotate keys")
-	guide.Run("admin.token")
+	guide.Run("admin.header")
 	guide.Run("/rotate")
 	guide.Await("/v1/domains/")
 	guide.Run("dig")

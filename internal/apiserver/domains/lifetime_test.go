@@ -141,11 +141,11 @@ func TestClaimLasts30DaysDespiteWrongClockOrOutage(t *testing.T) {
 
 // An application that follows the guide lets readers unsubscribe for 60 days after the last message.
 func TestLinksOutliveCustomer(t *testing.T) {
-	guide, err := os.ReadFile("../../../docs/how-to/application.md")
+	guide, err := os.ReadFile("../../../docs/how-to/remove-customer.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := regexp.MustCompile(`When a customer leaves, suspend .*Wait (\d+) days`).FindSubmatch(guide)
+	m := regexp.MustCompile(`Suspend the tenant, and wait (\d+) days`).FindSubmatch(guide)
 	if m == nil {
 		t.Fatal("the guide does not say how long to wait after a customer has left")
 	}
