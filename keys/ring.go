@@ -83,7 +83,8 @@ type Timing struct {
 	Transit            Time // how long a signature must verify
 }
 
-// DefaultTiming returns the waits of a production cluster.
+// DefaultTiming returns the waits of a production cluster. Replicated commands depend on them, so a
+// change needs a storage version.
 func DefaultTiming() Timing {
 	const minute, day = 60, 24 * 3600
 	return Timing{

@@ -105,7 +105,8 @@
 //  1. Apply depends only on the state and the command. It uses no clock, randomness, disk or
 //     network. A test enforces that.
 //  2. Times, new keys and random IDs are chosen before a command is proposed, and are part of it.
-//  3. A rejection is an ordinary result, and is identical on all nodes.
+//  3. A rejection is an ordinary result, and all nodes reject the same commands. Its wording is not
+//     stored, so a release may change it.
 //  4. Command codes are never changed or reused.
 //
 // During an upgrade, nodes of two releases apply the same commands. Once a release has pinned the

@@ -235,7 +235,7 @@ func (st State) decodeDomain(r storedDomain) *Domain {
 // overload a node. The rejection of a command that exceeds one states the limit.
 const (
 	// MaxBatchCommands is the maximum number of commands in one log entry. At 50 µs each, an entry
-	// is applied within 20 ms.
+	// is applied within 20 ms. It is part of the log's format, because a node refuses a larger entry.
 	MaxBatchCommands = 256
 	// maxBatchBytes is the maximum size of an encoded log entry.
 	maxBatchBytes = 4 << 20

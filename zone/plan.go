@@ -104,7 +104,7 @@ type PlatformPlan struct {
 const NeutralSPF = "v=spf1 ?all"
 
 // TTLs of the records that authd manages, in seconds. User-supplied records may have any TTL from
-// MinTTL to MaxTTL.
+// MinTTL to MaxTTL. Replicated commands store or check TTLs, so a change needs a storage version.
 const (
 	TTLSOA        = 3600
 	TTLNS         = 86400

@@ -8,7 +8,7 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// A Rejection is the reason why the state machine declined a command. It is identical on all nodes.
+// A Rejection is the reason why the state machine declined a command. It is not stored.
 type Rejection struct {
 	Kind  RejectionKind
 	Field string // API name of the offending field, or empty
