@@ -12,9 +12,11 @@ release vuln bench rehearsal: export GOTOOLCHAIN := $(TOOLCHAIN)
 .PHONY: build test test-all test-long test-race test-system fuzz lint vuln record screenshots release bench chaos rehearsal
 build: # ./authd, with its version
 	.ci/build . ./cmd/authd
+# Fewer garbage collections save CPU time, and the compiled packages are still those of "go run".
+test: export GOGC ?= 400
 test: # needs only Go; many tests wait, so several run on each processor, and the slowest start first
-	go test -timeout 45m -p 4 -parallel 8 $(ARGS) ./state ./test/... ./...
-	go -C examples test $(ARGS) ./helpdesk ./keyfiles
+	go test -vet=off -timeout 45m -p 4 -parallel 8 $(ARGS) ./state ./test/... ./...
+	go -C examples test -vet=off $(ARGS) ./helpdesk ./keyfiles
 	@command -v dig >/dev/null || echo "dig is not installed, so TestStory in test/dig did not run"
 test-all: programs # adds slow tests and real servers, which it installs; those that wait start first
 	$(FULL) -p 3 -parallel 3 $(ARGS) ./test/... ./...

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state/accounts"
 	"authd/state/apply"
@@ -70,6 +71,7 @@ func lastEventSeq(st State) uint64 {
 // Whichever command is the cause, the stored problems are current, each change has one event, and
 // the sender's answer agrees with the problems and with the milter.
 func TestHealthAfterRandomCommands(t *testing.T) {
+	testenv.MarkSlow(t)
 	counts := map[string]int{}
 	rapid.Check(t, func(t *rapid.T) {
 		st := Empty()

@@ -378,6 +378,7 @@ func TestRevokedTokensAreBounded(t *testing.T) {
 
 // A mail server whose token is forgotten would go on signing with the stolen keys.
 func TestThiefsTokensDoNotDisplaceMailServers(t *testing.T) {
+	testenv.MarkSlow(t)
 	for _, c := range []struct {
 		thiefsRole accounts.Role
 		polls      bool

@@ -13,6 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state/accounts"
 	"authd/state/apply"
@@ -83,6 +84,7 @@ func TestParseIDRejectsInvalidText(t *testing.T) {
 // these limits must grow, update docs/reference/limits.md. The figures include each domain's
 // events, and indexes that are still sparse, so they exceed those of a large cluster.
 func TestMemoryPerLoadedDomain(t *testing.T) {
+	testenv.MarkSlow(t)
 	const (
 		domains    = 4096
 		maxBytes   = 4200

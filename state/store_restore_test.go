@@ -160,6 +160,7 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 // A zone's serial includes that of its pool, which a restore raises by hundreds of millions. Whichever
 // pools the domain has visited since, a secondary must take the restored zone for newer (RFC 1982).
 func TestRestoreAdvancesSerialAfterPoolMoves(t *testing.T) {
+	testenv.MarkSlow(t)
 	// The steps add a pool and move there, move back, save a backup, restore the first or the last
 	// backup, and recover from one node.
 	const steps, length = "amsflr", 4

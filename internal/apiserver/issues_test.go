@@ -431,6 +431,7 @@ func (c *yearCustomer) observe(env *testEnv) {
 // operator only follows the runbook for the theft. Nothing may page on any day, and new trouble must
 // still do so at the end.
 func TestNothingPagesAfterAYear(t *testing.T) {
+	testenv.MarkSlow(t)
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
 	random := rand.New(rand.NewPCG(testenv.Get(t, 1), 0))

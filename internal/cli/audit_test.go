@@ -9,6 +9,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/audit"
@@ -16,6 +17,7 @@ import (
 
 // A thief can bury a change under harmless ones, and so can the emergency that follows the theft.
 func TestAuditListSaysWhenItIsIncomplete(t *testing.T) {
+	testenv.MarkSlow(t)
 	fixture := servertest.New(t)
 	run := startAPI(t, fixture)
 	numChanges := 0

@@ -3,7 +3,6 @@ package cli
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"io"
 	"io/fs"
@@ -12,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cespare/xxhash/v2"
 
 	"authd/cluster/disk"
 )
@@ -65,7 +66,7 @@ func hashWorkingDir(t *testing.T) (list string) {
 		if err == nil && e.Type().IsRegular() {
 			data, err = os.ReadFile(path)
 		}
-		list += fmt.Sprintf("%x %s\n", sha256.Sum256(data), path)
+		list += fmt.Sprintf("%016x %s\n", xxhash.Sum64(data), path)
 		return err
 	})
 	if err != nil {

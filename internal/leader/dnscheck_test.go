@@ -174,6 +174,7 @@ func TestFailureIsConfirmedAndEndsOwnership(t *testing.T) {
 }
 
 func TestMassFailureStopsOldestDomainsFirst(t *testing.T) {
+	testenv.MarkSlow(t)
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := tc.addDomains("acme", 100, true)
 		time.Sleep(day)
@@ -218,6 +219,7 @@ func TestFailureBudgetCountsRegisteredDomains(t *testing.T) {
 
 // Hostile domains fill every worker of their lane, with one bucket or many.
 func TestSlowNameServersDoNotStarveOthers(t *testing.T) {
+	testenv.MarkSlow(t)
 	for _, verified := range []bool{false, true} {
 		for _, buckets := range []int{1, 100} {
 			withTestCluster(t, func(t *testing.T, tc *testCluster) {

@@ -211,6 +211,7 @@ func TestEmergencyWaitsForNeitherGeneratorNorDeadNode(t *testing.T) {
 }
 
 func TestSwitchesSlowDownAfterBurst(t *testing.T) {
+	testenv.MarkSlow(t)
 	withKeyJobs(t, func(t *testing.T, k *keyTest) {
 		var last state.ID
 		for range 4 * maxStepsPerRound {

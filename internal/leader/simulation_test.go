@@ -463,6 +463,7 @@ func TestOnlyFailingRotationRaisesIssue(t *testing.T) {
 }
 
 func TestDeletedZoneClearsSecondaryIssue(t *testing.T) {
+	testenv.MarkSlow(t)
 	withSimulation(t, numSimDomains, func(t *testing.T, sim *simulation, list []*state.Domain) {
 		d := list[slices.IndexFunc(list, func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated })]
 		sim.locked(func() { sim.zoneRejectedBySecondary = d.Name })

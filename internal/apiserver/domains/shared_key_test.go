@@ -11,6 +11,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/testenv"
 	"authd/keys/keystest"
 )
 
@@ -189,6 +190,7 @@ func TestStatusReportsLeakedSharedKey(t *testing.T) {
 // A platform may have given one key to all its customers. An emergency for one of them must cost
 // the same however many they are, and its command must reach those that it does not name.
 func TestEmergencyOnSharedKeyHasBoundedCost(t *testing.T) {
+	testenv.MarkSlow(t)
 	measure := func(n int) (size int, allocs float64) {
 		h := newFixture(t)
 		var req api.ImportRequest
