@@ -245,7 +245,13 @@ func (d *failureDetector) stepDownIfStalled() {
 		return
 	}
 	n.wg.Go(func() {
-		if err := n.raftTransport.sendTimeoutNow(target); err != nil {
+		req := raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
+			ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.config.ID),
+			Addr: n.raftTransport.EncodePeer(raft.ServerID(n.config.ID), n.raftTransport.LocalAddr()),
+		}}
+		err := n.raftTransport.TimeoutNow(raft.ServerID(target.ID), toRaftServer(target).Address, &req,
+			new(raft.TimeoutNowResponse))
+		if err != nil {
 			n.logger.Warn("leadership transfer after disk stall failed", "to", target.ID, "error", err)
 		}
 	})

@@ -307,33 +307,33 @@ func (ms *Members) transferOwnLeadership(ctx context.Context, to string) error {
 
 // transferTo asks target to take over, and waits until this node has stepped down.
 //
-// It uses Raft's transfer only once per target and term. One that times out can leave its request
-// in the target's replication queue, which holds only one. The next would block on that queue, and
-// Raft would reject all writes meanwhile, even in later terms (hashicorp/raft issue 696). Further
-// attempts therefore send TimeoutNow directly. They do not pause writes, so the target can lose the
-// election.
+// A transfer that times out can leave its request in the target's replication queue, which holds
+// only one. The next would block on that queue, and Raft would reject all writes meanwhile, even in
+// later terms (hashicorp/raft issue 696). A repeated transfer therefore first waits until
+// replication to the target works again, which empties the queue.
 func (ms *Members) transferTo(ctx context.Context, target Member) error {
 	n, to := ms.node, toRaftServer(target)
 	term := n.raft().CurrentTerm()
-	if last, _ := ms.transferTerms.Swap(target.ID, term); last != term {
-		return n.waitFuture(ctx, n.raft().LeadershipTransferToServer(to.ID, to.Address))
-	}
-	if !n.raftTransport.hasCommittedEntries(to.ID, term) {
-		return errors.New("it has not caught up")
-	}
-	go func() {
-		if err := n.raftTransport.sendTimeoutNow(target); err != nil {
-			n.logger.Warn("asking a node to start an election", "peer", target.ID, "error", err)
+	if last, _ := ms.transferTerms.Swap(target.ID, term); last == term {
+		if err := ms.waitCaughtUp(ctx, to.ID, term); err != nil {
+			return err
 		}
-	}()
-	ctx, cancel := context.WithTimeout(ctx, n.tuning.electionTimeout)
+	}
+	return n.waitFuture(ctx, n.raft().LeadershipTransferToServer(to.ID, to.Address))
+}
+
+// waitCaughtUp waits until a follower has the entries that this leader has now. It allows as much
+// time as Raft does for a transfer.
+func (ms *Members) waitCaughtUp(ctx context.Context, id raft.ServerID, term uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, ms.node.tuning.electionTimeout)
 	defer cancel()
+	index := ms.node.raft().LastIndex()
 	for range ticks(ctx, proposeRetryDelay) {
-		if n.raft().CurrentTerm() != term {
+		if ms.node.raftTransport.hasReplicated(id, term, index) {
 			return nil
 		}
 	}
-	return ctx.Err()
+	return fmt.Errorf("waiting for it to catch up: %w", ctx.Err())
 }
 
 // Two voters are worse than one, because both must be running for any write. Likewise, four voters

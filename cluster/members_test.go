@@ -3,10 +3,12 @@ package cluster
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -551,7 +553,21 @@ func TestFailedTransfersDoNotBlockWrites(t *testing.T) {
 				if got := c.settle().raft().CurrentTerm(); got != term {
 					t.Fatalf("term after the failed transfers = %d, want %d", got, term)
 				}
-				must(t, leader.Members.TransferLeadership(t.Context(), to))
+				// A transfer must still succeed while the target always lacks the latest write.
+				c.network.setLatency(10 * time.Millisecond)
+				var writers sync.WaitGroup
+				for i := range 100 {
+					writers.Go(func() {
+						time.Sleep(time.Duration(i) * 3 * time.Millisecond)
+						if err := c.trackedWrite(leader, fmt.Sprint("busy", i), time.Minute); err != nil {
+							t.Errorf("write %d during the transfer: %v", i, err)
+						}
+					})
+				}
+				time.Sleep(50 * time.Millisecond)
+				err := leader.Members.TransferLeadership(t.Context(), to)
+				writers.Wait()
+				must(t, err)
 				if got := c.settle().config.ID; got != to {
 					t.Errorf("leader after a transfer to the repaired node = %s, want %s", got, to)
 				}

@@ -190,12 +190,12 @@ func (t *raftTransport) advanceCommitIndex(index uint64) {
 	}
 }
 
-// hasCommittedEntries reports whether a follower is known, in term, to have all committed entries.
-func (t *raftTransport) hasCommittedEntries(id raft.ServerID, term uint64) bool {
+// hasReplicated reports whether a follower is known, in term, to have the entries up to index.
+func (t *raftTransport) hasReplicated(id raft.ServerID, term, index uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	f := t.followers[id]
-	return f != nil && f.term == term && f.matchIndex >= t.commitIndex
+	return f != nil && f.term == term && f.matchIndex >= index
 }
 
 // commitIndexToSend returns the commit index to send to the follower, or 0 if it already has it.
@@ -262,17 +262,6 @@ func (t *raftTransport) TimeoutNow(
 	id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse,
 ) error {
 	return t.retryOnBrokenConn(func() error { return t.NetworkTransport.TimeoutNow(id, target, args, resp) })
-}
-
-// sendTimeoutNow asks target to start an election, without involving the local Raft instance.
-func (t *raftTransport) sendTimeoutNow(target Member) error {
-	id, to := t.node.config.ID, toRaftServer(target)
-	req := raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{
-		ProtocolVersion: raft.ProtocolVersionMax,
-		ID:              []byte(id),
-		Addr:            t.EncodePeer(raft.ServerID(id), t.LocalAddr()),
-	}}
-	return t.TimeoutNow(to.ID, to.Address, &req, new(raft.TimeoutNowResponse))
 }
 
 // retryOnBrokenConn calls send again while it fails because a pooled connection was broken. Each
