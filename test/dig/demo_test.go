@@ -62,8 +62,8 @@ func (c *demo) enterRecords(zone string) {
 	}
 }
 
-// resolve returns what "dig +short" prints for a customer's name at a node. Like a resolver, it
-// first asks the customer's name server, and follows any CNAME.
+// resolve returns what "dig +short" prints for a customer's name at a node. If the customer's name
+// server has a CNAME there, it asks for the target.
 func (c *demo) resolve(node int, name, qtype string) string {
 	c.Helper()
 	dig := func(server, name, qtype string) string {

@@ -2,6 +2,7 @@ package dig
 
 import (
 	"fmt"
+	"net/http"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -50,7 +51,7 @@ func TestRemovalGuide(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.Status/100 != 4 {
-		t.Errorf("adding the deleted tenant again: status %d, want a refusal\n%s", r.Status, r.Body)
+	if r.Status != http.StatusConflict {
+		t.Errorf("adding the deleted tenant again: status %d, want 409\n%s", r.Status, r.Body)
 	}
 }

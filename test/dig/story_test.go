@@ -92,8 +92,15 @@ func TestStory(t *testing.T) {
 	}
 }
 
-// checkHosts checks the bounce host and the tracking host that an application is told to use for d.
+// checkHosts checks the name servers of d, and the hosts that an application is told to use for it.
 func (c *demo) checkHosts(nodes []int, d api.Domain) {
+	for _, r := range d.Records {
+		for _, node := range nodes {
+			if r.Type == "NS" && !strings.Contains(c.resolve(node, r.Name, "NS"), r.Value) {
+				c.Fatalf("node %d does not confirm the delegation of %s to %s", node, r.Name, r.Value)
+			}
+		}
+	}
 	var s api.Sender
 	c.await("the hosts of "+d.Name, func() error {
 		r := c.Request(nodes[0], "GET", "/v1/tenants/"+d.Tenant+"/senders/"+d.Name, nil, &s)

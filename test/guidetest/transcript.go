@@ -15,7 +15,7 @@ import (
 
 var (
 	// blockPattern matches a block of commands, and the block of their output if it follows directly.
-	blockPattern = regexp.MustCompile("```sh\n([^`]*)```\n+(?:```text\n([^`]*)```)?")
+	blockPattern = regexp.MustCompile("(?s)```sh\n(.*?)```\n+(?:```text\n(.*?)```)?")
 
 	// postponedPattern matches the answer to a rotation that follows by itself, as it may on a busy
 	// machine. The pages show the other answer, and explain this one.

@@ -213,8 +213,9 @@ func (c *Cluster) KillAll(nodes ...int) {
 // requests.
 func (c *Cluster) StartNode(i int) {
 	c.Helper()
-	p := c.Start(fmt.Sprintf("node-%d", i),
-		exec.Command(c.Binary, "serve", "--config", filepath.Join(c.DataDir, fmt.Sprintf("node-%d.toml", i))))
+	cmd := exec.Command(c.Binary, "serve", "--config", filepath.Join(c.DataDir, fmt.Sprintf("node-%d.toml", i)))
+	cmd.SysProcAttr = testnet.EndWithParent(syscall.SIGKILL)
+	p := c.Start(fmt.Sprintf("node-%d", i), cmd)
 	c.Nodes[i] = p
 	c.Eventually(Timeout, fmt.Sprintf("node %d to answer", i), func() error {
 		if !p.IsRunning() {

@@ -20,9 +20,11 @@ func DigTXT(server, name string) ([]string, error) {
 // and ignores ~/.digrc.
 func Dig(server string, args ...string) (records []string, err error) {
 	host, port, _ := net.SplitHostPort(server)
-	options := []string{"-r", "@" + host, "-p", port, "+noall", "+answer", "+tries=1",
+	options := []string{"@" + host, "-p", port, "+noall", "+answer", "+tries=1",
 		fmt.Sprint("+time=", Timeout.Seconds())}
-	out, err := exec.Command("dig", append(options, args...)...).CombinedOutput()
+	cmd := exec.Command("dig", append(options, args...)...)
+	cmd.Env = append(cmd.Environ(), "HOME=/nonexistent") // older versions lack the flag -r
+	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return nil, fmt.Errorf("dig at %s: %w\n%s", server, err, out)
 	}
