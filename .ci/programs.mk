@@ -27,7 +27,8 @@ CONTAINER_PROGRAMS := podman:podman runc:runc /usr/lib/podman/netavark:netavark 
                       dig:bind9-dnsutils knotd:knot unbound:unbound curl:curl openssl:openssl
 
 # What the benchmarks need.
-BENCH_PROGRAMS := knotd:knot nsd:nsd opendkim:opendkim dnsperf:dnsperf wrk:wrk ip:iproute2 pgrep:procps
+BENCH_PROGRAMS := opendkim:opendkim dnsperf:dnsperf wrk:wrk ip:iproute2 pgrep:procps \
+                  /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring
 
 # What the screenshots need.
 FONTS := /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/jetbrains-mono:fonts-jetbrains-mono \
@@ -50,7 +51,11 @@ system-images: $(TOOLS)/debian-systemd $(TOOLS)/$(PREVIOUS_RELEASE) $(TOOLS)/com
 	@$(MAKE) --no-print-directory packages PROGRAMS='$(CONTAINER_PROGRAMS)'
 
 bench-programs:
-	@$(MAKE) --no-print-directory packages $(TOOLS)/mailservers PROGRAMS='$(BENCH_PROGRAMS)'
+	@$(MAKE) --no-print-directory packages PROGRAMS='$(BENCH_PROGRAMS)'
+	@$(MAKE) --no-print-directory $(TOOLS)/peers/versions
+
+$(TOOLS)/peers/versions: bench/install-peers
+	bench/install-peers
 
 fonts:
 	@$(MAKE) --no-print-directory packages PROGRAMS='$(FONTS)'

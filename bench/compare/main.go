@@ -28,7 +28,7 @@ import (
 
 var (
 	binDir      = flag.String("bin", ".tools/bench", "`directory` with the programs authd, lab/authd and lab/data")
-	mailServers = flag.String("mailservers", ".tools/mailservers", "`directory` with the unpacked rspamd package")
+	peersDir    = flag.String("peers", ".tools/peers", "`directory` that bench/install-peers has filled")
 	chartFile   = flag.String("chart", "docs/pictures/benchmark.svg", "`file` for the chart, which needs dns and signing")
 	numRounds   = flag.Int("rounds", 30, "rounds of each comparison")
 	numDomains  = flag.Int("domains", 100_000, "domains in CNAME mode; a tenth as many are delegated")
@@ -61,10 +61,10 @@ func main() {
 		}, os.Args...)
 		log.Fatal(syscall.Exec(must(exec.LookPath("unshare")), command, os.Environ()))
 	}
-	check(os.Setenv("PATH", os.Getenv("PATH")+":/usr/sbin:/sbin"))
+	*peersDir = must(filepath.Abs(*peersDir))
+	check(os.Setenv("PATH", *peersDir+"/bin:"+os.Getenv("PATH")+":/usr/sbin:/sbin"))
 	run("ip", "link", "set", "lo", "up")
 	*binDir = must(filepath.Abs(*binDir))
-	*mailServers = must(filepath.Abs(*mailServers))
 	*chartFile = must(filepath.Abs(*chartFile))
 	dir := must(os.MkdirTemp("", "authd-bench"))
 	log.Print("data and logs are in ", dir)

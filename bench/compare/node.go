@@ -36,20 +36,28 @@ func measureDNS() panel {
 	})
 	printHeader("DNS queries", "Lower is better", comparisonColumns)
 	printComparison("CPU time per query", "%.1f µs", cpu[0], cpu[1:]...)
-	printComparison("Memory", "%.0f MiB", servers[0].memory(), servers[1].memory(), servers[2].memory())
+	var memory []series
+	for _, s := range servers {
+		memory = append(memory, s.memory())
+	}
+	printComparison("Memory", "%.0f MiB", memory[0], memory[1:]...)
 	return panel{"Answering a DNS query", "%.1f µs", cpu}
 }
 
-// startNameServers starts authd, Knot and NSD with the same zones, and returns them in that order.
+// startNameServers starts authd and its peers with the same zones. It returns authd first.
 func startNameServers() []server {
 	node, _ := startLargeNode()
 	node.name = "authd"
 	node.address = nodeDNSPort
 	knot := start(withVersion("Knot", "knotd", "-V"), "5501", serverCPU, "knotd", "-c", "large/conf/knot.conf")
 	nsd := start(withVersion("NSD", "nsd", "-v"), "5502", serverCPU, "nsd", "-d", "-c", "large/conf/nsd.conf")
+	// gdnsd has no option that prints its version.
+	name := withVersion("gdnsd", "grep", "^gdnsd", *peersDir+"/versions")
+	gdnsd := start(name, "5504", serverCPU, "gdnsd", "-c", "large/conf/gdnsd", "start")
 	knot.waitUntilIdle()
 	nsd.waitUntilIdle()
-	return []server{node, knot, nsd}
+	gdnsd.waitUntilIdle()
+	return []server{node, knot, nsd, gdnsd}
 }
 
 // compareAnswers checks that the peers answer the first queries as authd, the first server, does.

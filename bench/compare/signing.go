@@ -112,11 +112,9 @@ func startAgent(client *api.Client, name, keyLocation string) server {
 }
 
 func startRspamd() server {
-	usr := *mailServers + "/usr"
-	libraries := append(must(filepath.Glob(usr+"/lib/*")), usr+"/lib")
-	env, program := "LD_LIBRARY_PATH="+strings.Join(libraries, ":"), usr+"/bin/rspamd"
-	return start(withVersion("rspamd", "env", env, program, "--version"), "rspamd.sock", serverCPU,
-		"env", env, program, "--no-fork", "--insecure", "--config=peers/rspamd.conf", "--var=DBDIR=.",
+	usr := *peersDir + "/usr"
+	return start(withVersion("rspamd", "rspamd", "--version"), "rspamd.sock", serverCPU,
+		"rspamd", "--no-fork", "--insecure", "--config=peers/rspamd.conf", "--var=DBDIR=.",
 		"--var=SHAREDIR="+usr+"/share/rspamd", "--var=LUALIBDIR="+usr+"/share/rspamd/lualib")
 }
 

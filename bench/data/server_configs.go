@@ -9,7 +9,7 @@ import (
 	"text/template"
 )
 
-// writeServerConfigs configures the other name servers. Both have the same zones, one worker,
+// writeServerConfigs configures the other name servers. All have the same zones, one worker,
 // minimal responses, no rate limiting and no query log. The ports must match bench/compare.
 func (g *generator) writeServerConfigs() error {
 	zones := make([]string, g.numDelegatedDomains)
@@ -20,8 +20,14 @@ func (g *generator) writeServerConfigs() error {
 		Dir, Apex string
 		Zones     []string
 	}{g.outputDir, platformApex, zones}
-	for _, dir := range []string{"conf", "run/knot", "run/nsd"} {
+	for _, dir := range []string{"conf/gdnsd/zones", "run/knot", "run/nsd"} {
 		if err := os.MkdirAll(filepath.Join(g.outputDir, filepath.FromSlash(dir)), 0o755); err != nil {
+			return err
+		}
+	}
+	// gdnsd loads every file of one directory, and takes a file's name for that of the zone.
+	for _, z := range append(zones, platformApex) {
+		if err := os.Link(g.zoneFilePath(z), filepath.Join(g.outputDir, "conf", "gdnsd", "zones", z)); err != nil {
 			return err
 		}
 	}
@@ -38,6 +44,15 @@ func (g *generator) writeServerConfigs() error {
 }
 
 var serverConfigTemplates = map[string]string{
+	"gdnsd/config": `options => {
+  listen => 127.0.0.1:5504
+  udp_threads => 1
+  tcp_threads => 1
+  min_ttl => 1
+  run_dir => "{{.Dir}}/run/gdnsd"
+  state_dir => "{{.Dir}}/run/gdnsd"
+}
+`,
 	"knot.conf": `server:
   listen: 127.0.0.1@5501
   rundir: {{.Dir}}/run/knot
