@@ -89,8 +89,9 @@ func main() {
 			measureEmergency()
 			measureStandbyKeys()
 		case "signing":
-			panels = append(panels, measureSigning())
-			if len(panels) == 2 {
+			hasDNS := len(panels) > 0
+			panels = append(panels, measureSigning()...)
+			if hasDNS {
 				release, _, _ := strings.Cut(build, " commit ")
 				writeFile(*chartFile, drawChart(release, panels...))
 				log.Print("the chart is in ", *chartFile)

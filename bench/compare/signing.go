@@ -48,9 +48,20 @@ func newBody(size int) []byte {
 	return append(body, "--part--\r\n"...)
 }
 
+// newHTMLBody returns a newsletter of about size bytes. Unlike an attachment, rspamd parses it.
+func newHTMLBody(size int) []byte {
+	const row = "<tr>\r\n  <td style=\"padding: 12px 24px; font-family: Arial, sans-serif; color: #333333\">\r\n" +
+		"    <p>Item %d is back in stock, and we thought that you would like to know.</p>\r\n  </td>\r\n</tr>\r\n"
+	body := []byte("--part\r\nContent-Type: text/html; charset=utf-8\r\n\r\n<html><body><table>\r\n")
+	for i := 0; len(body) < size; i++ {
+		body = fmt.Appendf(body, row, i)
+	}
+	return append(body, "</table></body></html>\r\n--part--\r\n"...)
+}
+
 // measureSigning compares the CPU time per message. All signers use the same RSA-2048 key. It
-// returns the times for a small message, for the chart.
-func measureSigning() panel {
+// returns the times for a small message and a newsletter, for the chart.
+func measureSigning() []panel {
 	ctx := context.Background()
 	createCluster("signing", "--nodes=1", "--tls")
 	nodes, client := startCluster("signing", "authd", "https", serverCPU)
@@ -75,8 +86,7 @@ func measureSigning() panel {
 	keyless.waitUntilIdle()
 	rspamd.waitUntilIdle()
 
-	compare := func(title string, size, perRound int, signers ...server) []series {
-		body := newBody(size)
+	compare := func(title string, body []byte, perRound int, signers ...server) []series {
 		for _, s := range signers {
 			verify(s, key, signWithMilter(s, header, body)+header+"\r\n"+string(body))
 		}
@@ -90,11 +100,15 @@ func measureSigning() panel {
 		return cpu
 	}
 	printHeader("Signing", "CPU time per message; lower is better", comparisonColumns)
-	small := compare("4 kB", 4000, 60, agent, openDKIM, rspamd)
-	compare("100 kB", 100_000, 40, agent, openDKIM, rspamd)
-	compare("2 MB", 2_000_000, 6, agent, openDKIM, rspamd)
-	compare("4 kB, with keys on the nodes", 4000, 60, keyless, openDKIM)
-	return panel{"Signing a message of 4 kB", "%.0f µs", small}
+	small := compare("4 kB", newBody(4000), 60, agent, openDKIM, rspamd)
+	newsletter := compare("50 kB of HTML", newHTMLBody(50_000), 40, agent, openDKIM, rspamd)
+	compare("100 kB", newBody(100_000), 40, agent, openDKIM, rspamd)
+	compare("2 MB", newBody(2_000_000), 6, agent, openDKIM, rspamd)
+	compare("4 kB, with keys on the nodes", newBody(4000), 60, keyless, openDKIM)
+	return []panel{
+		{"Signing a message of 4 kB", "%.0f µs", small},
+		{"Signing a newsletter with 50 kB of HTML", "%.0f µs", newsletter},
+	}
 }
 
 const agentConfig = `nodes = ["https://` + nodeAPI + `"]
