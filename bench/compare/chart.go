@@ -5,6 +5,7 @@ package main
 import (
 	"fmt"
 	"html"
+	"slices"
 	"strings"
 )
 
@@ -30,6 +31,7 @@ text { font: 14px system-ui, sans-serif; fill: #1f2328 } .heading { font-weight:
 `
 
 // drawChart returns a bar chart of CPU times in SVG. The caption names the build that was measured.
+// The baseline gets no bars.
 func drawChart(caption string, panels ...panel) string {
 	const barX, maxBarWidth, lineHeight = 160, 390, 24
 	var b strings.Builder
@@ -40,12 +42,13 @@ func drawChart(caption string, panels ...panel) string {
 	for _, p := range panels {
 		y += lineHeight * 3 / 2
 		text("heading", 20, p.title)
+		bars := slices.DeleteFunc(slices.Clone(p.bars), func(s series) bool { return s.name == baselineName })
 		longest := 0.0
-		for _, bar := range p.bars {
+		for _, bar := range bars {
 			longest = max(longest, bar.mean())
 		}
 		class := "authd"
-		for _, bar := range p.bars {
+		for _, bar := range bars {
 			y += lineHeight
 			width := maxBarWidth * bar.mean() / longest
 			text("name", 20, bar.name)

@@ -23,25 +23,36 @@ import (
 const (
 	numSampledDomains = 200
 	sampleInterval    = 10 * time.Second
+	standbyScale      = 100 // measureStandbyKeys has this many times fewer domains
 	secondaryAddress  = "203.0.113.53"
 )
 
-// measureEmergency reports how soon three nodes switch all domains to their standbys, and how soon
-// a milter follows. Until the stolen keys are revoked, the milter signs mail of a sample of the
-// domains. A signature that does not verify against a node and a Knot secondary is fatal.
+// measureEmergency prints a table for each build. They run one after the other.
 func measureEmergency() {
-	check(os.Setenv("AUTHD_LAB_SIGNING", "1"))
+	small := generateClusters("standby", 3, *numDomains/standbyScale-1, 1)
+	check(os.Setenv("AUTHD_LAB_SIGNING", "1")) // for bench/data and the lab programs
 	defer os.Unsetenv("AUTHD_LAB_SIGNING")
 	delegated := *numDomains / 10
-	generateCluster("emergency", 3, *numDomains-delegated, delegated, "-q=1")
-	nodes, client := startCluster("emergency", "lab/authd", "http", bothCPUs)
+	for i, c := range generateClusters("emergency", 3, *numDomains-delegated, delegated, "-q=1") {
+		measureSwitch(c)
+		check(os.RemoveAll(c.dir))
+		measureStandbyKeys(small[i])
+	}
+}
+
+// measureSwitch reports how soon three nodes switch all domains to their standbys, and how soon
+// a milter follows. Until the stolen keys are revoked, the milter signs mail of a sample of the
+// domains. A signature that does not verify against a node and a Knot secondary is fatal.
+func measureSwitch(c *cluster) {
+	c.start(c.labProgram(), "http", bothCPUs)
+	client := c.clients[0]
 	log.Print("the nodes run")
-	knot := startSecondary(client)
-	milter := startMilter(client)
-	servers := append([]server{milter, knot}, nodes...)
+	knot := startSecondary(c)
+	milter := startMilter(c)
+	servers := append([]server{milter, knot}, c.nodes...)
 	defer stop(servers...)
 
-	sample := sampleDomains(client)
+	sample := sampleDomains(c)
 	for _, d := range sample {
 		d.stolen = must(d.signAndVerify(milter))
 	}
@@ -74,7 +85,7 @@ func measureEmergency() {
 		return inDNS+inMilter == 0
 	})
 	logCPUTimes("at the end", servers)
-	printHeader("An emergency", fmt.Sprintf("The active keys of %d domains are stolen", *numDomains), "authd")
+	printHeader("An emergency", fmt.Sprintf("The active keys of %d domains are stolen", *numDomains), c.name)
 	fmt.Printf("| Until all sign with their next keys | %.0f s |\n", (<-switched).Seconds())
 	fmt.Printf("| Until the milter uses them for %d sampled domains | %.0f s |\n", len(sample), milterTime.Seconds())
 	fmt.Printf("| Sampled messages until the revocations | %d |\n", numMessages)
@@ -88,16 +99,17 @@ func logCPUTimes(when string, servers []server) {
 
 // startSecondary starts Knot with the configuration that authd prints, and waits until it serves
 // the platform zone.
-func startSecondary(client *api.Client) server {
+func startSecondary(c *cluster) server {
 	const name = "backup1"
+	client := c.clients[0]
 	ctx := context.Background()
-	run("ip", "address", "add", secondaryAddress, "dev", "lo")
+	run("ip", "address", "replace", secondaryAddress, "dev", "lo")
 	must(client.SetNameserver(ctx, name, api.NameServerSettings{Addresses: []string{secondaryAddress}}))
 	config := secondaryconf.Config(must(client.GetSecondaryConfig(ctx, name)))
 	config.Primaries = []string{"127.0.0.1"}
-	dir := must(filepath.Abs("secondary"))
+	dir := must(filepath.Abs(c.dir + "/secondary"))
 	check(os.Mkdir(dir, 0o700))
-	local := strings.NewReplacer("127.0.0.1", "127.0.0.1@"+nodeDNSPort,
+	local := strings.NewReplacer("127.0.0.1", "127.0.0.1@"+c.nodes[0].address,
 		"    master:", "    storage: "+dir+"\n    master:")
 	writeFile("secondary.conf", fmt.Sprintf("server:\n  listen: %s\n  rundir: %s\ndatabase:\n  storage: %[2]s\n%s",
 		secondaryAddress, dir, local.Replace(must(config.Render("knot")))))
@@ -107,17 +119,14 @@ func startSecondary(client *api.Client) server {
 }
 
 // startMilter starts an agent with a milter, and waits until it has all keys.
-func startMilter(client *api.Client) server {
+func startMilter(c *cluster) server {
+	socket := must(filepath.Abs(c.dir + "/milter.sock"))
 	request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true}
-	writeFile("milter.token", string(must(client.AddToken(context.Background(), request)).Secret))
+	writeFile("milter.token", string(must(c.clients[0].AddToken(context.Background(), request)).Secret))
 	writeFile("milter.toml", fmt.Sprintf("nodes = [%q]\ntoken_file = %q\nmilter.listen = [%q]\n",
-		"http://"+nodeAPI, "milter.token", "unix:"+must(filepath.Abs("milter.sock"))))
-	milter := start("milter", "milter.sock", bothCPUs, *binDir+"/authd", "agent", "run", "--config", "milter.toml")
-	waitFor("the milter", func() bool {
-		_, err := os.Stat(milter.address)
-		return err == nil
-	})
-	milter.waitUntilIdle()
+		c.urls[0], "milter.token", "unix:"+socket))
+	milter := start("milter", socket, bothCPUs, c.program, "agent", "run", "--config", "milter.toml")
+	milter.waitForSocket()
 	return milter
 }
 
@@ -131,7 +140,8 @@ type sampledDomain struct {
 // A publishedKey is the name and the text of a DKIM key record.
 type publishedKey struct{ name, record string }
 
-func sampleDomains(client *api.Client) (sample []*sampledDomain) {
+func sampleDomains(c *cluster) (sample []*sampledDomain) {
+	client := c.clients[0]
 	ctx := context.Background()
 	var ids []string
 	for d, err := range client.ListDomains(ctx, api.DomainFilter{}) {
@@ -143,7 +153,7 @@ func sampleDomains(client *api.Client) (sample []*sampledDomain) {
 		if d.Mode == api.ModeCNAME {
 			d.nameServers = []string{secondaryAddress + ":53"}
 		}
-		d.nameServers = append(d.nameServers, "127.0.0.1:"+nodeDNSPort)
+		d.nameServers = append(d.nameServers, "127.0.0.1:"+c.nodes[0].address)
 		sample = append(sample, d)
 	}
 	return sample
@@ -188,13 +198,11 @@ func (d *sampledDomain) signAndVerify(s server) (key publishedKey, err error) {
 
 // measureStandbyKeys reports how soon real keys replace the standbys that an emergency has used. It
 // extrapolates from a hundredth of the domains.
-func measureStandbyKeys() {
-	const scale = 100
+func measureStandbyKeys(c *cluster) {
 	ctx := context.Background()
-	n := *numDomains / scale
-	generateCluster("standby", 3, n-1, 1)
-	nodes, client := startCluster("standby", "authd", "http", bothCPUs)
-	defer stop(nodes...)
+	c.start(c.program, "http", bothCPUs)
+	defer stop(c.nodes...)
+	client := c.clients[0]
 	began := time.Now()
 	runEmergency(client)
 	for d, err := range client.ListDomains(ctx, api.DomainFilter{}) {
@@ -205,7 +213,7 @@ func measureStandbyKeys() {
 		})
 	}
 	fmt.Printf("| Until all have new next keys, extrapolated from %d domains | %.0f min |\n",
-		n, scale*time.Since(began).Minutes())
+		*numDomains/standbyScale, standbyScale*time.Since(began).Minutes())
 }
 
 // runEmergency reports all active keys as leaked, and waits until other keys sign.

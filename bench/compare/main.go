@@ -28,6 +28,7 @@ import (
 
 var (
 	binDir      = flag.String("bin", ".tools/bench", "`directory` with the programs authd, lab/authd and lab/data")
+	baseline    = flag.String("baseline", "", "another authd `program` to measure; emergency needs lab/authd beside it")
 	peersDir    = flag.String("peers", ".tools/peers", "`directory` that bench/install-peers has filled")
 	chartFile   = flag.String("chart", "docs/pictures/benchmark.svg", "`file` for the chart, which needs dns and signing")
 	numRounds   = flag.Int("rounds", 30, "rounds of each comparison")
@@ -54,6 +55,9 @@ func main() {
 			log.Fatalf("unknown table %q: want one of %q", name, all)
 		}
 	}
+	if *numRounds < 1 || *numDomains < 200 || *maxDomains < 1000 {
+		log.Fatal("-rounds must be at least 1, -domains 200, and -max-domains 1000")
+	}
 	if os.Getpid() != 1 {
 		command := append([]string{
 			"unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc",
@@ -66,16 +70,28 @@ func main() {
 	run("ip", "link", "set", "lo", "up")
 	*binDir = must(filepath.Abs(*binDir))
 	*chartFile = must(filepath.Abs(*chartFile))
+	if *baseline != "" {
+		*baseline = must(filepath.Abs(*baseline))
+	}
+	isSelected := func(name string) bool { return flag.NArg() == 0 || slices.Contains(flag.Args(), name) }
+	for _, b := range builds() {
+		if _, err := os.Stat(b.labProgram()); err != nil && isSelected("emergency") {
+			log.Fatalf("%v; build it with -tags lab, or name other tables than emergency", err)
+		}
+	}
 	dir := must(os.MkdirTemp("", "authd-bench"))
 	log.Print("data and logs are in ", dir)
 	check(os.Chdir(dir))
 	check(os.CopyFS(".", peerFiles))
 
-	build, _, _ := strings.Cut(run(*binDir+"/authd", "version"), "\n")
-	fmt.Printf("Measured on %s with %s.\n", time.Now().Format(time.DateOnly), build)
+	version := builds()[0].version()
+	fmt.Printf("Measured on %s with %s.\n", time.Now().Format(time.DateOnly), version)
+	for _, b := range builds()[1:] {
+		fmt.Printf("The baseline is %s.\n", b.version())
+	}
 	var panels []panel
 	for _, name := range all {
-		if flag.NArg() > 0 && !slices.Contains(flag.Args(), name) {
+		if !isSelected(name) {
 			continue
 		}
 		switch name {
@@ -87,12 +103,11 @@ func main() {
 			measureWrites()
 		case "emergency":
 			measureEmergency()
-			measureStandbyKeys()
 		case "signing":
 			hasDNS := len(panels) > 0
 			panels = append(panels, measureSigning()...)
 			if hasDNS {
-				release, _, _ := strings.Cut(build, " commit ")
+				release, _, _ := strings.Cut(version, " commit ")
 				writeFile(*chartFile, drawChart(release, panels...))
 				log.Print("the chart is in ", *chartFile)
 			}
@@ -165,6 +180,9 @@ func printHeader(heading, first, columns string) {
 // printComparison prints a row of the table for each peer. The format is that of one value.
 func printComparison(title, format string, authd series, peers ...series) {
 	own := fmt.Sprintf(format, authd.mean())
+	if len(peers) == 0 {
+		fmt.Printf("| %s | %s | | | |\n", title, own)
+	}
 	for _, peer := range peers {
 		r, margin := ratio(authd, peer)
 		decimals := 2

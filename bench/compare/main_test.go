@@ -26,7 +26,7 @@ func TestRatio(t *testing.T) {
 func TestChartBarsAreProportional(t *testing.T) {
 	svg := drawChart("<build>",
 		panel{"First", "%.1f µs", []series{{"authd", []float64{1, 3}}, {"A & B", []float64{6}}}},
-		panel{"Second", "%.0f µs", []series{{"authd", []float64{800}}, {"C", []float64{400}}}})
+		panel{"Second", "%.0f µs", []series{{"authd", []float64{800}}, {baselineName, []float64{900}}, {"C", []float64{400}}}})
 	var chart struct {
 		Texts []string `xml:"text"`
 		Rects []struct {

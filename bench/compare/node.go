@@ -19,10 +19,9 @@ import (
 // the CPU times for the chart.
 func measureDNS() panel {
 	const rate, perRound = 50_000, 25_000
-	servers := startNameServers()
+	servers, queries := startNameServers(startLargeNodes("large"))
 	defer stop(servers...)
 
-	queries := slices.Collect(strings.Lines(readFile("large/queries")))
 	compareAnswers(servers, queries)
 	cpu := interleave(servers, func(s server) float64 {
 		first := rand.N(len(queries) - perRound)
@@ -44,20 +43,31 @@ func measureDNS() panel {
 	return panel{"Answering a DNS query", "%.1f µs", cpu}
 }
 
-// startNameServers starts authd and its peers with the same zones. It returns authd first.
-func startNameServers() []server {
-	node, _ := startLargeNode()
-	node.name = "authd"
-	node.address = nodeDNSPort
-	knot := start(withVersion("Knot", "knotd", "-V"), "5501", serverCPU, "knotd", "-c", "large/conf/knot.conf")
-	nsd := start(withVersion("NSD", "nsd", "-v"), "5502", serverCPU, "nsd", "-d", "-c", "large/conf/nsd.conf")
+// startNameServers starts the peers with the zones of the clusters. It returns the clusters' nodes
+// followed by Knot, NSD and gdnsd, and the queries of bench/data.
+func startNameServers(clusters []*cluster) (servers []server, queries []string) {
+	for _, c := range clusters {
+		servers = append(servers, c.firstNode())
+	}
+	dir := clusters[0].dir
+	knot := start(withVersion("Knot", "knotd", "-V"), "5501", serverCPU, "knotd", "-c", dir+"/conf/knot.conf")
+	nsd := start(withVersion("NSD", "nsd", "-v"), "5502", serverCPU, "nsd", "-d", "-c", dir+"/conf/nsd.conf")
 	// gdnsd has no option that prints its version.
 	name := withVersion("gdnsd", "grep", "^gdnsd", *peersDir+"/versions")
-	gdnsd := start(name, "5504", serverCPU, "gdnsd", "-c", "large/conf/gdnsd", "start")
-	knot.waitUntilIdle()
-	nsd.waitUntilIdle()
-	gdnsd.waitUntilIdle()
-	return []server{node, knot, nsd, gdnsd}
+	gdnsd := start(name, "5504", serverCPU, "gdnsd", "-c", dir+"/conf/gdnsd", "start")
+	knot.waitForZone()
+	nsd.waitForZone()
+	gdnsd.waitForZone()
+	return append(servers, knot, nsd, gdnsd), slices.Collect(strings.Lines(readFile(dir + "/queries")))
+}
+
+// waitForZone waits until the name server s answers for platformZone, and is idle.
+func (s server) waitForZone() {
+	waitFor(s.name+" to load its zones", func() bool {
+		reply, err := dns.Exchange(new(dns.Msg).SetQuestion(platformZone, dns.TypeSOA), "127.0.0.1:"+s.address)
+		return err == nil && len(reply.Answer) > 0
+	})
+	s.waitUntilIdle()
 }
 
 // compareAnswers checks that the peers answer the first queries as authd, the first server, does.
@@ -101,22 +111,32 @@ func lookUp(s server, query string) (records []string) {
 // measureSender reports the cost of the sender request, on a node that it saturates.
 func measureSender() {
 	ctx := context.Background()
-	node, client := startLargeNode()
-	defer stop(node)
-	token := must(client.AddToken(ctx, api.AddTokenRequest{Role: "app"})).Secret
-	sender := must(client.GetSender(ctx, "tenant0", "k0000000.test"))
-	if sender.Action != "send" {
-		log.Fatalf("the domains cannot send: %+v", sender)
+	var nodes []server
+	tokens := map[string]string{} // by the name of the node
+	for _, c := range startLargeNodes("large") {
+		nodes = append(nodes, server{c.name, c.urls[0], c.nodes[0].pids})
+		tokens[c.name] = string(must(c.clients[0].AddToken(ctx, api.AddTokenRequest{Role: "app"})).Secret)
+		sender := must(c.clients[0].GetSender(ctx, "tenant0", "k0000000.test"))
+		if sender.Action != "send" {
+			log.Fatalf("the domains cannot send: %+v", sender)
+		}
 	}
-	cpu := interleave([]server{node}, func(s server) float64 {
-		output := run("wrk", "-t1", "-c16", "-d2s", "-H", "Authorization: Bearer "+string(token),
+	defer stop(nodes...)
+	memory := map[string]series{}
+	cpu := interleave(nodes, func(s server) float64 {
+		output := run("wrk", "-t1", "-c16", "-d2s", "-H", "Authorization: Bearer "+tokens[s.name],
 			"-s", "peers/sender.lua", s.address, fmt.Sprint(*numDomains))
 		if numberAfter("failed:", output) > 0 {
 			log.Fatalf("requests to %s failed:\n%s", s.name, output)
 		}
+		memory[s.name] = s.memory() // now, because an idle node releases some
 		return numberAfter("requests:", output)
 	})
-	printHeader("The sender request", "One node on one core", "authd")
-	fmt.Printf("| CPU time per request | %.0f µs |\n", cpu[0].mean())
-	fmt.Printf("| Memory under full load | %.0f MiB |\n", node.memory().values[0])
+	printHeader("The sender request", "One node on one core", comparisonColumns)
+	printComparison("CPU time per request", "%.0f µs", cpu[0], cpu[1:]...)
+	var last []series
+	for _, s := range nodes {
+		last = append(last, memory[s.name])
+	}
+	printComparison("Memory under full load", "%.0f MiB", last[0], last[1:]...)
 }

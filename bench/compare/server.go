@@ -3,12 +3,10 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"log"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -16,17 +14,11 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"authd/api"
 )
 
 const (
 	waitTimeout  = 30 * time.Minute
 	pollInterval = 250 * time.Millisecond
-
-	// These are the addresses of the first node of "authd dev".
-	nodeDNSPort = "5301"
-	nodeAPI     = "127.0.0.1:8301"
 )
 
 // A server is a running program.
@@ -77,6 +69,15 @@ func (s server) waitUntilIdle() {
 	})
 }
 
+// waitForSocket waits until s has created its Unix socket, and is idle.
+func (s server) waitForSocket() {
+	waitFor("the socket of "+s.name, func() bool {
+		_, err := os.Stat(s.address)
+		return err == nil
+	})
+	s.waitUntilIdle()
+}
+
 // processes returns s.pids and their descendants.
 func (s server) processes() []int {
 	pids := slices.Clone(s.pids)
@@ -106,61 +107,6 @@ func cpuTime(pids []int) (sum time.Duration) {
 		sum += time.Duration(t.Nano())
 	}
 	return sum
-}
-
-// createCluster leaves a stopped cluster in DIR/authd. The flags are those of "authd dev".
-func createCluster(dir string, flags ...string) {
-	command := []string{*binDir + "/authd", "dev", "--empty", "--data-dir", dir + "/authd"}
-	dev := start("dev", "", bothCPUs, append(command, flags...)...)
-	waitFor("authd dev", func() bool { return strings.Contains(readFile("dev.log"), "\nready\n") })
-	check(unix.Kill(dev.pids[0], unix.SIGINT))
-	dev.waitForExit()
-	for _, file := range must(filepath.Glob(dir + "/authd/node-*.toml")) {
-		run("sed", "-i", "/^query_log_size/d", file) // it is off by default, as at the peers
-	}
-}
-
-// generateCluster creates a cluster with the domains of bench/data, unless dir exists. The flags
-// are those of bench/data.
-func generateCluster(dir string, nodes, cnames, delegated int, flags ...string) {
-	if _, err := os.Stat(dir); err == nil {
-		return
-	}
-	createCluster(dir, "--nodes", strconv.Itoa(nodes))
-	run("taskset", append([]string{"-c", bothCPUs, *binDir + "/lab/data", "-dir", dir,
-		fmt.Sprint("-n=", cnames), fmt.Sprint("-m=", delegated)}, flags...)...)
-	run("sync", "-f", dir)
-}
-
-// startCluster starts the nodes in dir. It returns them, and an admin's client for the first.
-func startCluster(dir, program, scheme, cpus string) ([]server, *api.Client) {
-	url := scheme + "://" + nodeAPI
-	var nodes []server
-	for _, file := range must(filepath.Glob(dir + "/authd/node-*.toml")) {
-		name := strings.TrimSuffix(file, ".toml")
-		nodes = append(nodes, start(name, url, cpus, *binDir+"/"+program, "serve", "--config", file))
-	}
-	token := strings.TrimSpace(readFile(dir + "/authd/admin.token"))
-	config := api.ClientConfig{NodeAddresses: []string{url}, Token: token}
-	if scheme == "https" {
-		config.RootCAsPEM = []byte(readFile(dir + "/authd/ca.pem"))
-	}
-	client := must(api.NewClient(config))
-	waitFor("the API", func() bool {
-		_, err := client.ListRotations(context.Background())
-		return err == nil
-	})
-	for _, n := range nodes {
-		n.waitUntilIdle()
-	}
-	return nodes, client
-}
-
-// startLargeNode starts a cluster of one node with many domains, in the directory "large".
-func startLargeNode() (server, *api.Client) {
-	generateCluster("large", 1, *numDomains, *numDomains/10)
-	nodes, client := startCluster("large", "authd", "http", serverCPU)
-	return nodes[0], client
 }
 
 func waitFor(what string, isDone func() bool) {

@@ -59,36 +59,38 @@ func newHTMLBody(size int) []byte {
 	return append(body, "</table></body></html>\r\n--part--\r\n"...)
 }
 
-// measureSigning compares the CPU time per message. All signers use the same RSA-2048 key. It
+// measureSigning compares the CPU time per message. The peers use authd's RSA-2048 key. It
 // returns the times for a small message and a newsletter, for the chart.
 func measureSigning() []panel {
-	ctx := context.Background()
-	createCluster("signing", "--nodes=1", "--tls")
-	nodes, client := startCluster("signing", "authd", "https", serverCPU)
-	must(client.AddTenant(ctx, api.AddTenantRequest{ID: "shop"}))
-	must(client.AddDomain(ctx, api.NewDomain{Tenant: "shop", FromAddress: fromDomain, Mode: "cname"}))
-	waitFor("the first key", func() bool {
-		keys, err := client.GetSigningKeys(ctx, "shop", fromDomain)
-		return err == nil && len(keys.Selectors) > 0
-	})
-	keyPEM := must(client.GetSigningKeys(ctx, "shop", fromDomain)).Selectors[0].PrivateKey
-	writeFile("key.pem", string(keyPEM))
-	block, _ := pem.Decode([]byte(keyPEM))
-	key := must(x509.ParsePKCS8PrivateKey(block.Bytes)).(*rsa.PrivateKey)
-
-	agent := startAgent(client, "authd", "")
-	keyless := startAgent(client, "keyless", "nodes")
-	keyless.pids = append(keyless.pids, nodes[0].pids...)
+	var agents, keyless []server
+	keys := map[string][]byte{} // in PEM, by the address of the signer
+	for _, b := range builds() {
+		c, key := startSigningNode(b)
+		agent := startAgent(c, "agent", "")
+		remote := startAgent(c, "keyless", "nodes")
+		remote.pids = append(remote.pids, c.nodes[0].pids...)
+		defer stop(agent, remote, c.nodes[0])
+		remote.waitUntilIdle()
+		agents = append(agents, agent)
+		keyless = append(keyless, remote)
+		keys[agent.address] = key
+		keys[remote.address] = key
+	}
+	key := keys[agents[0].address]
+	writeFile("key.pem", string(key))
 	openDKIM := start(withVersion("OpenDKIM", "opendkim", "-V"), "opendkim.sock", serverCPU,
 		"opendkim", "-f", "-x", "peers/opendkim.conf")
 	rspamd := startRspamd()
-	defer stop(agent, keyless, openDKIM, rspamd, nodes[0])
-	keyless.waitUntilIdle()
-	rspamd.waitUntilIdle()
+	defer stop(openDKIM, rspamd)
+	for _, peer := range []server{openDKIM, rspamd} {
+		keys[peer.address] = key
+		peer.waitForSocket()
+	}
+	all := append(agents, openDKIM, rspamd)
 
 	compare := func(title string, body []byte, perRound int, signers ...server) []series {
 		for _, s := range signers {
-			verify(s, key, signWithMilter(s, header, body)+header+"\r\n"+string(body))
+			verify(s, keys[s.address], signWithMilter(s, header, body)+header+"\r\n"+string(body))
 		}
 		cpu := interleave(signers, func(s server) float64 {
 			for range perRound {
@@ -100,29 +102,51 @@ func measureSigning() []panel {
 		return cpu
 	}
 	printHeader("Signing", "CPU time per message; lower is better", comparisonColumns)
-	small := compare("4 kB", newBody(4000), 60, agent, openDKIM, rspamd)
-	newsletter := compare("50 kB of HTML", newHTMLBody(50_000), 40, agent, openDKIM, rspamd)
-	compare("100 kB", newBody(100_000), 40, agent, openDKIM, rspamd)
-	compare("2 MB", newBody(2_000_000), 6, agent, openDKIM, rspamd)
-	compare("4 kB, with keys on the nodes", newBody(4000), 60, keyless, openDKIM)
+	small := compare("4 kB", newBody(4000), 60, all...)
+	newsletter := compare("50 kB of HTML", newHTMLBody(50_000), 40, all...)
+	compare("100 kB", newBody(100_000), 40, all...)
+	compare("2 MB", newBody(2_000_000), 6, all...)
+	compare("4 kB, with keys on the nodes", newBody(4000), 60, append(keyless, openDKIM)...)
 	return []panel{
 		{"Signing a message of 4 kB", "%.0f µs", small},
 		{"Signing a newsletter with 50 kB of HTML", "%.0f µs", newsletter},
 	}
 }
 
-const agentConfig = `nodes = ["https://` + nodeAPI + `"]
-ca_file = "signing/authd/ca.pem"
+// startSigningNode starts a node that has only fromDomain, and returns its private key in PEM.
+func startSigningNode(b build) (*cluster, []byte) {
+	ctx := context.Background()
+	c := &cluster{build: b, dir: "signing-" + b.name}
+	c.create("--nodes=1", "--tls")
+	c.start(c.program, "https", serverCPU)
+	client := c.clients[0]
+	must(client.AddTenant(ctx, api.AddTenantRequest{ID: "shop"}))
+	must(client.AddDomain(ctx, api.NewDomain{Tenant: "shop", FromAddress: fromDomain, Mode: "cname"}))
+	waitFor("the first key", func() bool {
+		keys, err := client.GetSigningKeys(ctx, "shop", fromDomain)
+		return err == nil && len(keys.Selectors) > 0
+	})
+	return c, []byte(must(client.GetSigningKeys(ctx, "shop", fromDomain)).Selectors[0].PrivateKey)
+}
+
+const agentConfig = `nodes = [%q]
+ca_file = "%s/authd/ca.pem"
 token_file = "%s.token"
 milter.listen = ["unix:%s"]
 `
 
-func startAgent(client *api.Client, name, keyLocation string) server {
+// startAgent starts a milter for c, and returns it under the name of the build. The label
+// distinguishes its files.
+func startAgent(c *cluster, label, keyLocation string) server {
+	name := label + "-" + c.name
 	request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true, KeyLocation: keyLocation}
-	writeFile(name+".token", string(must(client.AddToken(context.Background(), request)).Secret))
+	writeFile(name+".token", string(must(c.clients[0].AddToken(context.Background(), request)).Secret))
 	socket := must(filepath.Abs(name + ".sock"))
-	writeFile(name+".toml", fmt.Sprintf(agentConfig, name, socket))
-	return start(name, socket, serverCPU, *binDir+"/authd", "agent", "run", "--config", name+".toml")
+	writeFile(name+".toml", fmt.Sprintf(agentConfig, c.urls[0], c.dir, name, socket))
+	agent := start(name, socket, serverCPU, c.program, "agent", "run", "--config", name+".toml")
+	agent.waitForSocket()
+	agent.name = c.name
+	return agent
 }
 
 func startRspamd() server {
@@ -132,8 +156,10 @@ func startRspamd() server {
 		"--var=SHAREDIR="+usr+"/share/rspamd", "--var=LUALIBDIR="+usr+"/share/rspamd/lualib")
 }
 
-// verify checks that message has one signature, which is valid for key.
-func verify(s server, key *rsa.PrivateKey, message string) {
+// verify checks that message has one signature, which is valid for the private key.
+func verify(s server, keyPEM []byte, message string) {
+	block, _ := pem.Decode(keyPEM)
+	key := must(x509.ParsePKCS8PrivateKey(block.Bytes)).(*rsa.PrivateKey)
 	record := "p=" + base64.StdEncoding.EncodeToString(must(x509.MarshalPKIXPublicKey(key.Public())))
 	options := &dkim.VerifyOptions{LookupTXT: func(string) ([]string, error) { return []string{record}, nil }}
 	results := must(dkim.VerifyWithOptions(strings.NewReader(message), options))

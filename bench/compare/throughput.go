@@ -18,7 +18,7 @@ import (
 // measureThroughput compares the highest rates of queries that the name servers answer on one core
 // with little loss. A reflector takes part like a server, to show what the generator can do.
 func measureThroughput() {
-	servers := startNameServers()
+	servers, mix := startNameServers(startLargeNodes("large"))
 	reflector := start("Reflector", strconv.Itoa(reflectorPort), serverCPU, must(os.Executable()), "-reflect")
 	reflector.waitUntilIdle()
 	all := append(slices.Clone(servers), reflector)
@@ -28,7 +28,7 @@ func measureThroughput() {
 	}
 
 	var existing, missing []string
-	for query := range strings.Lines(readFile("large/queries")) {
+	for _, query := range mix {
 		if !strings.HasPrefix(query, missingPrefix) {
 			existing = append(existing, query)
 			missing = append(missing, fmt.Sprintf("%s%08x.%s", missingPrefix, rand.Uint32(), query))

@@ -28,7 +28,8 @@ type options struct {
 	numDelegatedDomains int
 	numQueries          int
 	seed                uint64
-	skipAuxiliaryFiles  bool // write only the snapshots
+	endTime             int64 // Unix time of the last log entry
+	skipAuxiliaryFiles  bool  // write only the snapshots
 }
 
 func main() {
@@ -38,6 +39,7 @@ func main() {
 	flag.IntVar(&o.numDelegatedDomains, "m", 10_000, "number of delegated zones")
 	flag.IntVar(&o.numQueries, "q", 1_000_000, "number of queries")
 	flag.Uint64Var(&o.seed, "seed", 1, "random seed")
+	flag.Int64Var(&o.endTime, "time", time.Now().Unix(), "Unix time of the state; the same time and seed give the same records")
 	flag.BoolVar(&o.skipAuxiliaryFiles, "bare", false,
 		"write only the snapshots, without zone files or queries")
 	flag.Parse()

@@ -14,7 +14,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"time"
 
 	"authd/internal/lab"
 	"authd/keys"
@@ -57,7 +56,7 @@ func newGenerator(o options) (*generator, error) {
 	var seed [32]byte
 	binary.LittleEndian.PutUint64(seed[:], o.seed)
 	g := &generator{options: o, st: state.Empty(), entropy: rand.NewChaCha8(seed)}
-	g.now = time.Now().Unix() - simulatedSeconds
+	g.now = o.endTime - simulatedSeconds
 	g.random = rand.New(g.entropy)
 	var err error
 	if g.keks, err = keys.OpenKEKFile(filepath.Join(o.clusterDir, "kek")); err != nil {
