@@ -115,7 +115,7 @@ func (w workload) runTrial(s server, rate float64) trial {
 		}
 		receive()
 		if due > time.Since(began) {
-			sleepBriefly()
+			sleep(sendInterval)
 		}
 	}
 	elapsed := time.Since(began).Seconds()
@@ -124,7 +124,7 @@ func (w workload) runTrial(s server, rate float64) trial {
 		generatorLoad: (cpuTime(generatorPIDs) - generatorTime).Seconds() / elapsed,
 	}
 	for receive(); numReplies < numQueries && time.Since(began) < lastActivity+replyTimeout; receive() {
-		sleepBriefly()
+		sleep(sendInterval)
 	}
 
 	if numAnswers < numReplies {
@@ -140,10 +140,18 @@ func sendBurst(fd int, burst []byte) {
 	must(unix.Write(fd, burst))
 }
 
-// sleepBriefly sleeps for sendInterval, which [time.Sleep] would extend to a millisecond.
-func sleepBriefly() {
-	duration := unix.NsecToTimespec(sendInterval.Nanoseconds())
-	unix.Nanosleep(&duration, nil) // a signal may end it early
+// sleep is like [time.Sleep], which would extend a short pause to a millisecond.
+func sleep(d time.Duration) {
+	if d > 0 {
+		duration := unix.NsecToTimespec(d.Nanoseconds())
+		unix.Nanosleep(&duration, nil) // a signal may end it early
+	}
+}
+
+func startReflector() server {
+	reflector := start("Reflector", strconv.Itoa(reflectorPort), serverCPU, must(os.Executable()), "-reflect")
+	reflector.waitUntilIdle()
+	return reflector
 }
 
 // runReflector returns each query with the header of an answer, forever. It does little but the

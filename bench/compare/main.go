@@ -4,7 +4,7 @@
 // which describes the method, and draws the README's chart. "make bench" builds the programs and
 // runs it.
 //
-//	compare [flags] [dns] [throughput] [writes] [emergency] [signing] [sender] [growth]
+//	compare [flags] [dns] [throughput] [latency] [writes] [emergency] [signing] [sender] [growth]
 //
 // It runs in its own network and PID namespaces, so its ports are free, no packet leaves the
 // machine, and all servers end with it. Any error is fatal.
@@ -15,7 +15,6 @@ import (
 	"flag"
 	"fmt"
 	"log"
-	"math"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -34,7 +33,7 @@ var (
 	numRounds   = flag.Int("rounds", 30, "rounds of each comparison")
 	numDomains  = flag.Int("domains", 100_000, "domains in CNAME mode; a tenth as many are delegated")
 	maxDomains  = flag.Int("max-domains", 1_000_000, "largest of the three sizes at which growth is measured")
-	isReflector = flag.Bool("reflect", false, "run only the reflector, which the table throughput starts")
+	isReflector = flag.Bool("reflect", false, "run only the reflector, which throughput and latency start")
 )
 
 //go:embed peers
@@ -49,7 +48,7 @@ func main() {
 	if *isReflector {
 		runReflector()
 	}
-	all := []string{"dns", "throughput", "writes", "emergency", "signing", "sender", "growth"}
+	all := []string{"dns", "throughput", "latency", "writes", "emergency", "signing", "sender", "growth"}
 	for _, name := range flag.Args() {
 		if !slices.Contains(all, name) {
 			log.Fatalf("unknown table %q: want one of %q", name, all)
@@ -96,9 +95,11 @@ func main() {
 		}
 		switch name {
 		case "dns":
-			panels = append(panels, measureDNS())
+			panels = measureDNS()
 		case "throughput":
 			measureThroughput()
+		case "latency":
+			measureLatency()
 		case "writes":
 			measureWrites()
 		case "emergency":
@@ -118,34 +119,6 @@ func main() {
 		}
 	}
 	check(os.RemoveAll(dir))
-}
-
-// A series holds a program's result in each round.
-type series struct {
-	name   string
-	values []float64
-}
-
-func (s *series) add(value float64) { s.values = append(s.values, value) }
-
-func (s *series) mean() float64 {
-	sum := 0.0
-	for _, v := range s.values {
-		sum += v
-	}
-	return sum / float64(len(s.values))
-}
-
-// ratio returns the ratio of the means of a and b, and twice its standard error. Noise that affects
-// both in the same round cancels. Medians would hide rare costs, such as garbage collections.
-func ratio(a, b series) (r, margin float64) {
-	r = a.mean() / b.mean()
-	squares := 0.0
-	for i := range a.values {
-		squares += math.Pow(a.values[i]-r*b.values[i], 2)
-	}
-	n := float64(len(a.values))
-	return r, 2 * math.Sqrt(squares/(n-1)/n) / b.mean()
 }
 
 // interleave calls load for each server in each round, in random order, after a round that warms
@@ -184,16 +157,8 @@ func printComparison(title, format string, authd series, peers ...series) {
 		fmt.Printf("| %s | %s | | | |\n", title, own)
 	}
 	for _, peer := range peers {
-		r, margin := ratio(authd, peer)
-		decimals := 2
-		if r < 0.1 {
-			decimals = 4
-		}
-		fmt.Printf("| %s | %s | %s | %s | %.*f", title, own, peer.name, fmt.Sprintf(format, peer.mean()), decimals, r)
-		if len(peer.values) > 1 {
-			fmt.Printf(" ± %.*f", decimals, margin)
-		}
-		fmt.Println(" |")
+		fmt.Printf("| %s | %s | %s | %s | %s |\n",
+			title, own, peer.name, fmt.Sprintf(format, peer.mean()), formatRatio(ratio(authd, peer)))
 		title, own = "", ""
 	}
 }

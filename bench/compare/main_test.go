@@ -8,21 +8,6 @@ import (
 	"testing"
 )
 
-func TestRatio(t *testing.T) {
-	for _, tt := range []struct {
-		a, b          []float64
-		ratio, margin float64
-	}{
-		{[]float64{2, 20}, []float64{1, 10}, 2, 0}, // shared noise cancels
-		{[]float64{4, 8}, []float64{2, 2}, 3, 2},
-	} {
-		r, margin := ratio(series{values: tt.a}, series{values: tt.b})
-		if r != tt.ratio || margin != tt.margin {
-			t.Errorf("ratio(%v, %v) = %v ± %v, want %v ± %v", tt.a, tt.b, r, margin, tt.ratio, tt.margin)
-		}
-	}
-}
-
 func TestChartBarsAreProportional(t *testing.T) {
 	svg := drawChart("<build>",
 		panel{"First", "%.1f µs", []series{{"authd", []float64{1, 3}}, {"A & B", []float64{6}}}},

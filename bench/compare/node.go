@@ -9,15 +9,16 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/miekg/dns"
 
 	"authd/api"
 )
 
-// measureDNS compares the CPU time per query at a fixed rate, and then the memory. It returns
+// measureDNS compares the CPU time per query at two rates, and then the memory. It returns
 // the CPU times for the chart.
-func measureDNS() panel {
+func measureDNS() []panel {
 	const rate, perRound = 50_000, 25_000
 	servers, queries := startNameServers(startLargeNodes("large"))
 	defer stop(servers...)
@@ -33,14 +34,26 @@ func measureDNS() panel {
 		}
 		return numberAfter("Queries completed:", output)
 	})
+	paced := interleave(servers, func(s server) float64 {
+		latencies := queryDuring(s, queries, func() { time.Sleep(time.Second) })
+		answered := slices.DeleteFunc(latencies, func(d time.Duration) bool { return d == maxLatency })
+		if len(answered) < 0.9*pacedRate {
+			log.Printf("%s answered only %d queries a second", s.name, len(answered))
+		}
+		return float64(len(answered))
+	})
 	printHeader("DNS queries", "Lower is better", comparisonColumns)
-	printComparison("CPU time per query", "%.1f µs", cpu[0], cpu[1:]...)
+	printComparison("CPU time per query, at 50,000 a second", "%.1f µs", cpu[0], cpu[1:]...)
+	printComparison("CPU time per query, at 5,000 a second", "%.1f µs", paced[0], paced[1:]...)
 	var memory []series
 	for _, s := range servers {
 		memory = append(memory, s.memory())
 	}
 	printComparison("Memory", "%.0f MiB", memory[0], memory[1:]...)
-	return panel{"Answering a DNS query", "%.1f µs", cpu}
+	return []panel{
+		{"Answering a DNS query, at 50,000 a second", "%.1f µs", cpu},
+		{"Answering a DNS query, at 5,000 a second", "%.1f µs", paced},
+	}
 }
 
 // startNameServers starts the peers with the zones of the clusters. It returns the clusters' nodes

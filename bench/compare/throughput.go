@@ -19,9 +19,7 @@ import (
 // with little loss. A reflector takes part like a server, to show what the generator can do.
 func measureThroughput() {
 	servers, mix := startNameServers(startLargeNodes("large"))
-	reflector := start("Reflector", strconv.Itoa(reflectorPort), serverCPU, must(os.Executable()), "-reflect")
-	reflector.waitUntilIdle()
-	all := append(slices.Clone(servers), reflector)
+	all := append(slices.Clone(servers), startReflector())
 	defer stop(all...)
 	for _, s := range all {
 		s.setReceiveBuffer()

@@ -64,6 +64,10 @@ log:
     any: error
 database:
   storage: {{.Dir}}/run/knot
+acl:
+  - id: local
+    address: 127.0.0.1
+    action: update
 template:
   - id: default
     storage: {{.Dir}}/zones/d
@@ -72,6 +76,9 @@ template:
 zone:
   - domain: {{.Apex}}
     file: {{.Dir}}/zones/{{.Apex}}.zone
+    acl: local
+    zonefile-sync: -1
+    journal-max-depth: 1000000
 {{- range .Zones}}
   - domain: {{.}}
 {{- end}}
