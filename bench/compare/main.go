@@ -4,7 +4,7 @@
 // which describes the method, and draws the README's chart. "make bench" builds the programs and
 // runs it.
 //
-//	compare [flags] [dns] [throughput] [latency] [writes] [emergency] [signing] [sender] [growth]
+//	compare [flags] [dns] [throughput] [latency] [writes] [emergency] [signing] [sender] [memory] [growth]
 //
 // It runs in its own network and PID namespaces, so its ports are free, no packet leaves the
 // machine, and all servers end with it. Any error is fatal.
@@ -48,7 +48,7 @@ func main() {
 	if *isReflector {
 		runReflector()
 	}
-	all := []string{"dns", "throughput", "latency", "writes", "emergency", "signing", "sender", "growth"}
+	all := []string{"dns", "throughput", "latency", "writes", "emergency", "signing", "sender", "memory", "growth"}
 	for _, name := range flag.Args() {
 		if !slices.Contains(all, name) {
 			log.Fatalf("unknown table %q: want one of %q", name, all)
@@ -114,6 +114,8 @@ func main() {
 			}
 		case "sender":
 			measureSender()
+		case "memory":
+			measureMemory()
 		case "growth":
 			measureGrowth()
 		}
