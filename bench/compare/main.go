@@ -1,13 +1,5 @@
 //go:build linux
 
-// Command compare measures authd beside other programs. It prints the tables of bench/RESULTS.md,
-// which describes the method, and draws the README's chart. "make bench" builds the programs and
-// runs it.
-//
-//	compare [flags] [dns] [throughput] [latency] [writes] [emergency] [signing] [sender] [memory] [growth]
-//
-// It runs in its own network and PID namespaces, so its ports are free, no packet leaves the
-// machine, and all servers end with it. Any error is fatal.
 package main
 
 import (
