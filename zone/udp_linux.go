@@ -33,6 +33,9 @@ const (
 	// maxDrainBatches limits the batches that a closing worker answers. It exceeds the capacity of
 	// the receive buffer. The socket may never become empty if stopReceiving has failed.
 	maxDrainBatches = 1024
+	// A worker yields after each yieldInterval in which it served minBatchesToYield batches or more.
+	yieldInterval     = 8 * time.Millisecond
+	minBatchesToYield = 3
 
 	// supportsReusePort reports whether each worker can have its own socket on the same port.
 	supportsReusePort = true
@@ -86,6 +89,7 @@ type udpWorker struct {
 	counters            *socketCounters
 	boundToWildcardAddr bool
 	lastBatchSize       int // size of the last batch, whose headers must be reset
+	yield               yieldPolicy
 
 	recvHeaders, sendHeaders [udpBatchSize]mmsghdr
 	recvIovecs, sendIovecs   [udpBatchSize]unix.Iovec
@@ -199,7 +203,29 @@ func (w *udpWorker) serveBatch(fd, flags uintptr) bool {
 	w.sendBatch(fd, w.answerBatch(n))
 	w.counters.observeDuration(n, time.Since(start))
 	w.counters.addAndResetBatch(&w.responder.batchStats)
+	if w.yield.recordBatch(start) {
+		runtime.Gosched()
+	}
 	return true
+}
+
+// A yieldPolicy lets a worker pass through Go's scheduler before the runtime forces that, which it
+// does after 10 ms even if a goroutine mostly waits in system calls. The runtime's monitor thread
+// would then wake thousands of times a second. A nearly idle worker saves less than yielding costs.
+type yieldPolicy struct {
+	intervalStart time.Time
+	numBatches    int
+}
+
+// recordBatch counts a batch, and reports whether the worker should yield after it.
+func (p *yieldPolicy) recordBatch(now time.Time) bool {
+	p.numBatches++
+	if now.Sub(p.intervalStart) < yieldInterval {
+		return false
+	}
+	isBusy := p.numBatches >= minBatchesToYield
+	*p = yieldPolicy{intervalStart: now}
+	return isBusy
 }
 
 // receiveBatch reads up to udpBatchSize datagrams and returns their number.

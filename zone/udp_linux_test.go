@@ -9,6 +9,7 @@ import (
 	"runtime"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/miekg/dns"
 	"golang.org/x/sys/unix"
@@ -231,5 +232,32 @@ func TestKernelDropsAreCounted(t *testing.T) {
 	w.close()
 	if n := w.server.Stats().KernelDropped; n != 0 {
 		t.Errorf("KernelDropped = %d for a closed socket, want 0", n)
+	}
+}
+
+func TestOnlyBusyWorkerYields(t *testing.T) {
+	// One policy sees all the loads in turn, each for a second. A busy worker must yield more than
+	// 100 times, or the runtime preempts it.
+	var p yieldPolicy
+	now := time.Unix(0, 0)
+	p.recordBatch(now)
+	for _, tt := range []struct{ batches, want int }{
+		{50_000, 125},
+		{20, 0},
+		{5000, 125},
+		{250, 0},
+		{1, 0},
+		{333, 111},
+	} {
+		got := 0
+		for range tt.batches {
+			now = now.Add(time.Second / time.Duration(tt.batches))
+			if p.recordBatch(now) {
+				got++
+			}
+		}
+		if got != tt.want {
+			t.Errorf("%d batches in a second caused %d yields, want %d", tt.batches, got, tt.want)
+		}
 	}
 }
