@@ -104,6 +104,11 @@ func (k *Knot) UpdateZone(apex, text string) error {
 	return nil
 }
 
+// UnboundTCPLimit is a line for the server clause of Unbound's configuration. By default, Unbound
+// accepts ten TCP connections. Once half are in use, it closes a new one after 300 ms, even while
+// it resolves that connection's query. A busy machine needs longer.
+const UnboundTCPLimit = "incoming-num-tcp: 200"
+
 // An Unbound is a running Unbound resolver.
 type Unbound struct {
 	*Process
@@ -140,11 +145,13 @@ func (l *Lab) StartUnbound(address, hints, anchor string, extra ...string) *Unbo
   root-hints: %q
   %s
   %s
+  %s
 remote-control:
   control-enable: yes
   control-use-cert: no
   control-interface: %q
-`, address, l.Dir, l.WriteFile("root.hints", hints), modules, strings.Join(extra, "\n  "), u.control)
+`, address, l.Dir, l.WriteFile("root.hints", hints), modules, UnboundTCPLimit,
+		strings.Join(extra, "\n  "), u.control)
 	u.Process = l.Start("unbound", exec.Command(binary, "-d", "-c", l.WriteFile("unbound.conf", conf)))
 	l.Eventually(startTimeout, "unbound answering", func() error {
 		if !u.IsRunning() {

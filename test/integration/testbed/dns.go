@@ -91,9 +91,9 @@ const ResolverAddress = resolverIP + ":53"
 const resolverIP = "192.0.2.100"
 
 // StartResolver starts a resolver with an empty cache. It uses Debian's defaults, except that it
-// does not validate DNSSEC (the lab's zones are unsigned), uses [RootHints], and has no
-// built-in zone for "test." (RFC 6761). The extra lines are added to the server clause. Without
-// any, it uses strict QNAME minimization (RFC 9156).
+// does not validate DNSSEC (the lab's zones are unsigned), uses [RootHints] and
+// [testnet.UnboundTCPLimit], and has no built-in zone for "test." (RFC 6761). The extra lines are
+// added to the server clause. Without any, it uses strict QNAME minimization (RFC 9156).
 func StartResolver(l *testnet.Lab, extra ...string) *testnet.Process {
 	l.Helper()
 	if len(extra) == 0 {
@@ -124,8 +124,9 @@ server:
   local-zone: "test." nodefault
   root-hints: %q
   %s
+  %s
 `, resolverIP, dir, l.WriteFile(filepath.Join(filepath.Base(dir), "root.hints"), RootHints),
-		strings.Join(extra, "\n  "))
+		testnet.UnboundTCPLimit, strings.Join(extra, "\n  "))
 	p := l.Start("unbound",
 		exec.Command(binary, "-d", "-c", l.WriteFile(filepath.Join(filepath.Base(dir), "unbound.conf"), conf)))
 	l.Eventually(Timeout, "unbound to answer", func() error {
