@@ -278,7 +278,7 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 				scan.addImportedKey(key)
 			}
 		}
-		until = max(until, d.LeakCachedUntil)
+		until = max(until, d.LeakCachedUntil, scan.retiredKeysExposedUntil(d))
 	}
 	members := h.MemberStatus(ctx)
 	stale := h.staleServers(ctx, st, members, scan.now, until)
@@ -496,6 +496,19 @@ func (e *exposureScan) hasLeaked(d *state.Domain, s keys.Slot) bool {
 	}
 	exposure := e.st.Exposure(d, e.now)
 	return slices.Contains(exposure.Selectors, s.Selector) || slices.Contains(exposure.Pasted, s.Selector)
+}
+
+// retiredKeysExposedUntil returns the Unix time at which the stolen keys that d still publishes, but
+// does not sign with, stop verifying, or 0. After an outage or a restore, that is later than planned.
+func (e *exposureScan) retiredKeysExposedUntil(d *state.Domain) (until int64) {
+	overdue := e.now - int64(e.st.KeyTiming().Grace) - 1 // a key that retired by then is revoked now at best
+	for s := range d.Slots() {
+		if s.Leaked && s.Stage != keys.Active {
+			retiredAt := max(e.st.UnixTime(s.Since), overdue)
+			until = max(until, e.st.KeyStatus().ExposureAfterRetiring(retiredAt))
+		}
+	}
+	return until
 }
 
 // staleSigners names the platform's mail servers that stopped following changes before the

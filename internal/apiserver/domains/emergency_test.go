@@ -109,6 +109,59 @@ func TestEmergenciesNamePastedKey(t *testing.T) {
 	}
 }
 
+// The cluster stops for hours between replacing a stolen key and revoking it.
+func TestEmergencyOutlastsDelayedRevocation(t *testing.T) {
+	for name, resume := range map[string]func(*fixture){
+		"lost quorum":    func(*fixture) {},
+		"all nodes down": func(h *fixture) { h.jumpToPresent() },
+		"restore":        func(h *fixture) { h.Rebuild(h.T, h.State()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newFixture(t)
+			h.addWithStandby("acme", "b.example", api.ModeCNAME)
+			h.startEmergency(`"domains":["b.example"]`)
+			d := h.addWithStandby("acme", "a.example", api.ModeCNAME)
+			h.runFor(2 * time.Hour)
+			h.runFor(2 * time.Hour)
+			stolen := h.GetDetails(d.ID).Keys[0].PublicKey
+			id := h.startEmergency(`"domains":["a.example"]`).ID
+			h.RunKeyJobs()
+			h.AdvanceTime(3 * time.Hour)
+			resume(h)
+			h.Tokens["admin"] = h.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin}) // a restore ends them
+
+			check := func(want bool) {
+				t.Helper()
+				r := h.GetRotation(id)
+				list := servertest.Decode[api.RotationList](h, h.Do("GET", "/v1/rotations", "")).Items
+				if r.Revoking != want || list[0].Revoking != want || r.Exposure.EndsAt.After(h.Now) != want {
+					t.Fatalf("at %v: revoking = %t, in the list %t, exposure ends at %v; want revoking = %t",
+						h.Now, r.Revoking, list[0].Revoking, r.Exposure.EndsAt, want)
+				}
+				if list[1].Revoking {
+					t.Fatal("the earlier emergency is revoking again")
+				}
+			}
+			for cachedUntil := h.Now.Add(time.Hour); h.Now.Before(cachedUntil); h.runFor(4 * time.Minute) {
+				check(true)
+				if strings.Contains(servertest.MustJSON(t, h.GetDetails(d.ID).Keys), stolen) {
+					cachedUntil = h.Now.Add(time.Hour)
+				}
+			}
+			h.runFor(15 * time.Minute)
+			check(false)
+		})
+	}
+}
+
+// jumpToPresent records the time since the last write as a jump, which the key clock omits.
+func (h *fixture) jumpToPresent() {
+	now := h.ClusterTime
+	h.ClusterTime = h.State().Time()
+	h.MustApply(state.AdvanceTime{To: now})
+	h.ClusterTime = now
+}
+
 func TestExposureHasNoEndWithStaleNodes(t *testing.T) {
 	h := newFixture(t)
 	h.addWithStandby("acme", "a.example", api.ModeCNAME)

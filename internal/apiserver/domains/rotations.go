@@ -305,9 +305,11 @@ func (h *rotationHandler) viewRotation(st state.State, r *state.Rotation) api.Ro
 	if r.IsEmergency() && r.FinishedAt != 0 {
 		now := request.ClusterTime(st, h.Now())
 		until := st.KeyStatus().RotationExposedUntil(r, now)
-		// Without a quorum, the time passes, but the log stands still and nothing is revoked.
-		isStalled := st.Time() < until && !st.KeyStatus().LeaksEndedBy(now)
-		out.Revoking = now < until || isStalled
+		// An outage or a restore delays revocations. Nothing ties a key to its emergency, so any that
+		// still verifies counts, unless a later emergency explains it.
+		isLater := func(other *state.Rotation) bool { return other.IsEmergency() && other.StartedAt >= until }
+		isDelayed := !st.KeyStatus().LeaksEndedBy(now) && !slices.ContainsFunc(st.Rotations(), isLater)
+		out.Revoking = now < until || isDelayed
 	}
 	out.Domains = request.Strings(r.Scope.Domains)
 	if len(out.Domains) == 1 {
