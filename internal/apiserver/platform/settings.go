@@ -97,6 +97,8 @@ func (a *API) patchSettings(old state.Settings, in api.SettingsChange) (state.Se
 			"to try authd without it, start a new cluster with authd dev")
 	case s.VerificationDisabled && in.ACMEDirectory != nil && *in.ACMEDirectory != "":
 		err = request.InvalidField("acme_directory", "authd dev does not support ACME")
+	case look.Tagline == "" && in.Tagline == nil && look.TaglineLanguage != old.Appearance.TaglineLanguage:
+		err = request.InvalidField("tagline_language", "tagline_language has no effect without a tagline: set both")
 	case look.Tagline == "":
 		look.TaglineLanguage = ""
 	case language != nil:

@@ -336,6 +336,7 @@ func TestAppearanceIsValidated(t *testing.T) {
 	if got != good {
 		t.Errorf("appearance after removing the tagline = %+v, want %+v", got, good)
 	}
+	h.MustDo(http.StatusUnprocessableEntity, "PATCH", "/v1/settings", `{"tagline_language":"de"}`)
 	d := h.AddDelegatedDomain("acme", "send.customer.example")
 	link := servertest.Decode[map[string]any](h,
 		h.MustDo(http.StatusCreated, "POST", "/v1/domains/"+d.ID+"/setup-links", `{}`))
