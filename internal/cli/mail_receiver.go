@@ -77,14 +77,19 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 		}
 		signatures := m.SignaturesOf(result)
 		i := slices.IndexFunc(signatures, isOurs)
+		// Anyone can add a signature with our selector, so none excuses a result that names our RSA key.
+		isNamedRSA := func(s dkimdiag.Signature) bool {
+			return isOurs(s) && !s.IsEd25519 && s.Selector == result.Selector
+		}
+		isExcusable := i >= 0 && hasPassed[signatures[i].Domain] && !slices.ContainsFunc(signatures, isNamedRSA)
 		switch {
 		case i < 0 && result.Domain == "":
 		case i < 0:
 			lines = append(lines, fmt.Sprintf("The result dkim=%s for %s is not about a signature that authd knows.",
 				result.Value, result.Domain))
-		case hasPassed[signatures[i].Domain] && slices.ContainsFunc(signatures, isEd25519):
+		case isExcusable && slices.ContainsFunc(signatures, isEd25519):
 			lines = append(lines, "Many receivers cannot verify Ed25519. That does no harm, because RSA passed.")
-		case hasPassed[signatures[i].Domain] && slices.ContainsFunc(signatures, isForeign):
+		case isExcusable && slices.ContainsFunc(signatures, isForeign):
 			lines = append(lines, "One signature passed and another did not. "+
 				"The receiver does not say which is authd's.")
 		case signatures[i].Domain != r.Domain.Name:

@@ -107,6 +107,8 @@ func TestMailCheckTellsSignaturesApart(t *testing.T) {
 		{vendor, "dkim=fail header.d=DOMAIN; dkim=fail header.d=DOMAIN", "valid now", ExitFailure},
 		{vendor, "dkim=pass header.s=vendor; dkim=temperror header.i=@a.DOMAIN header.s=RSA", "no answer", ExitFailure},
 		{"d=DOMAIN; s=RSA", "dkim=fail header.s=RSA; dkim=pass header.d=DOMAIN", "valid now", ExitFailure},
+		{"a=ed25519-sha256; d=DOMAIN; s=RSA", "dkim=fail header.s=RSA; dkim=pass", "valid now", ExitFailure},
+		{"d=example; s=RSA", "dkim=fail header.i=@DOMAIN header.s=RSA; dkim=pass", "valid now", ExitFailure},
 		{"d=send.notify.example; s=k1", "dkim=fail header.d=send.notify.example", "second signature", ExitFailure},
 		{"", "dkim=none (message not signed) header.d=none", "another text", ExitFailure},
 		{"", "dkim=pass; dmarc=fail", "adkim=s", ExitFailure},
