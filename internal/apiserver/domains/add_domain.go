@@ -175,9 +175,9 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 		return id, fmt.Errorf("generate domain ID: %w", err)
 	}
 	expiresAt := claimExpiry(st, a.Clock())
-	if old := findDeletedClaim(req, c, in.Body.Mode); old != nil {
-		_, err := a.WriteAll(ctx, in.WaitParam, in.Reason,
-			state.RestoreDomain{ID: old.ID}, state.AddSetupLink{Domain: old.ID, ExpiresAt: expiresAt})
+	if old, commands := findDeletedClaim(req, c, in.Body.Mode); old != nil {
+		commands = append(commands, state.AddSetupLink{Domain: old.ID, ExpiresAt: expiresAt})
+		_, err := a.WriteAll(ctx, in.WaitParam, in.Reason, commands...)
 		if p := request.AsClientError(err); p == nil || p.Code != api.CodeNotFound {
 			return old.ID, err
 		}
@@ -202,12 +202,18 @@ func claimExpiry(st state.State, now time.Time) int64 {
 	return 0
 }
 
-// findDeletedClaim returns the deleted claim that c would replace by one with the same settings, or
-// nil. The request's mode counts as in [findExisting].
-func findDeletedClaim(req *request.Request, c state.AddDomain, mode api.DomainMode) *state.Domain {
+// findDeletedClaim returns the deleted claim that c would replace by one with the same mode, pool
+// and hosts, or nil. The request's mode counts as in [findExisting].
+//
+// The commands restore the claim with the From names of c. It keeps what only an admin can set.
+func findDeletedClaim(req *request.Request, c state.AddDomain, mode api.DomainMode) (*state.Domain, []state.Command) {
 	for _, old := range listCandidates(req.State, c.Tenant, c.FromNames[0], mode) {
+		commands := []state.Command{state.RestoreDomain{ID: old.ID}}
+		if !slices.Equal(old.FromNames, c.FromNames) {
+			commands = append(commands, state.SetFromNames{ID: old.ID, Names: c.FromNames})
+		}
 		afterAdding, addRejection := req.Preview(c, state.ChangeMode{Domain: c.ID, Mode: old.Mode})
-		afterRestoring, restoreRejection := req.Preview(state.RestoreDomain{ID: old.ID})
+		afterRestoring, restoreRejection := req.Preview(commands...)
 		if _, isKept := afterAdding.Domain(old.ID); isKept || addRejection != nil || restoreRejection != nil {
 			continue
 		}
@@ -215,11 +221,14 @@ func findDeletedClaim(req *request.Request, c state.AddDomain, mode api.DomainMo
 		restored, _ := afterRestoring.Domain(old.ID)
 		want := *added
 		want.ID = old.ID
+		want.DMARC = old.DMARC
+		want.ScopeLimitLabelCount = old.ScopeLimitLabelCount
+		want.Records = old.Records
 		if restored.State == want.State && restored.ETag() == want.ETag() {
-			return old
+			return old, commands
 		}
 	}
-	return nil
+	return nil, nil
 }
 
 // findExisting returns the tenant's domain that adding from would yield, or nil. Without a mode,

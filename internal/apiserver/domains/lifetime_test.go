@@ -83,7 +83,32 @@ func TestStartingOverKeepsRecordsAfterOtherChanges(t *testing.T) {
 	}
 }
 
-// Starting over must neither ignore a field of the request, nor bring back an earlier setting.
+func TestStartingOverKeepsRecordsAfterEdits(t *testing.T) {
+	for _, tt := range []struct{ mode, method, path, body string }{
+		{"cname", "PUT", "domains/ID/from-domains", `{"from_domains":["a.shop.example"]}`},
+		{"cname", "PUT", "domains/ID/from-domains", `{"from_domains":["shop.example","a.shop.example"]}`},
+		{"delegated", "PUT", "domains/ID/from-domains", `{"from_domains":["send.shop.example"]}`},
+		{"cname", "PATCH", "domains/ID", `{"dmarc_policy":"v=DMARC1; p=none"}`},
+		{"delegated", "PATCH", "domains/ID", `{"signing_scope":"send.shop.example"}`},
+		{"delegated", "PATCH", "records/ID", servertest.RecordPatch("www/A", `{"values":["192.0.2.80"]}`)},
+	} {
+		h := newFixture(t)
+		h.SetDNSVerification(true)
+		fields := `"tenant":"acme","mode":"` + tt.mode + `"`
+		copied := h.signUpShop(fields)
+		h.MustDo(http.StatusOK, tt.method, "/v1/"+strings.Replace(tt.path, "ID", copied.ID, 1), tt.body)
+		h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+copied.ID, "")
+		d := h.signUpShop(fields)
+		if got := h.StoredDomain(d.ID).FromNames; len(got) != 1 || got[0].Host() != "shop.example" {
+			t.Errorf("after %s and starting over, From names = %v, want only shop.example", tt.body, got)
+		}
+		if !h.verifiesWith(d, copied) {
+			t.Errorf("after %s and starting over, the copied records are void", tt.body)
+		}
+	}
+}
+
+// Starting over must neither ignore a field of the request, nor bring back an earlier pool or host.
 func TestStartingOverReplacesDifferentClaim(t *testing.T) {
 	const cname, delegated = `"tenant":"acme"`, `"tenant":"acme","mode":"delegated"`
 	for name, tt := range map[string]struct{ first, change, second string }{
@@ -92,9 +117,6 @@ func TestStartingOverReplacesDifferentClaim(t *testing.T) {
 		"new host":    {first: cname, second: cname + `,"tracking_domain":"go.shop.example"`},
 		"former host": {first: cname + `,"return_path_domain":"em.shop.example"`, second: cname},
 		"pool":        {first: delegated, change: `PATCH domains/ID {"pool":"both"}`},
-		"policy":      {first: cname, change: `PATCH domains/ID {"dmarc_policy":"v=DMARC1; p=none"}`},
-		"scope":       {first: delegated, change: `PATCH domains/ID {"signing_scope":"send.shop.example"}`},
-		"From names":  {first: cname, change: `PUT domains/ID/from-domains {"from_domains":["a.shop.example"]}`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newFixture(t)
