@@ -20,7 +20,7 @@ func (c *checker) confirmDelegation(ctx context.Context) error {
 	if !slices.ContainsFunc(c.views(c.domain.Name, dnsdata.TypeNS), mayBeFromOwnZone) {
 		return nil
 	}
-	servers, err := c.closestDelegation(ctx)
+	servers, err := c.findDelegation(ctx)
 	if err != nil {
 		return err
 	}
@@ -44,11 +44,47 @@ func (c *checker) confirmDelegation(ctx context.Context) error {
 	return nil
 }
 
-// closestDelegation returns the targets of the customer's closest NS records at or above the domain.
+// findDelegation calls closestDelegation for the domain. A full check starts each query at the
+// registered domain's servers, so it first walks down from there to find a better start.
+func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
+	d := c.domain
+	if c.serversPerZone != 0 || d.RegisteredDomain == "" {
+		return c.closestDelegation(ctx, d.Name)
+	}
+	mayShowCustomersZone := func(v dnsprobe.ServerView) bool {
+		return !v.Authoritative || !c.hasDomainID(v.Records[0].TargetName)
+	}
+	atDomain := c.views(d.Name, dnsdata.TypeNS)
+	isSkippedReferral := func(v dnsprobe.ServerView) bool {
+		answeredBelow := func(w dnsprobe.ServerView) bool { return w.Authoritative && w.Server == v.Server }
+		return !v.Authoritative && len(v.Records) > 0 && slices.ContainsFunc(atDomain, answeredBelow)
+	}
+	for _, n := range slices.Backward(slices.Collect(d.Name.Parent().SuffixesBelow(d.RegisteredDomain))) {
+		q := zone.Question{Name: n, Type: dnsdata.TypeNS}
+		err := c.trace(ctx, 0, q)
+		switch t := c.traces[q]; {
+		case err != nil:
+			return nil, err
+		case len(t.Views) > 0 && !slices.ContainsFunc(t.Views, mayShowCustomersZone):
+			// All names below n are authd's, and a tenant can nest enough zones to use up the queries.
+			return c.closestDelegation(ctx, n)
+		case slices.ContainsFunc(t.Views, isSkippedReferral):
+			// A secondary hosts the zone above the subzone n, and has answered in place of its servers.
+			if ctx, err = c.prober.StartAtTLD(ctx, c.requester(), n); err != nil {
+				return nil, errNoResponse
+			}
+			c = newChecker(c.prober, c.st, d) // without those answers
+			c.traces[q] = t
+		}
+	}
+	return c.closestDelegation(ctx, d.Name)
+}
+
+// closestDelegation returns the targets of the customer's closest NS records at or above name.
 // It returns errNoResponse if the customer's servers leave that open.
-func (c *checker) closestDelegation(ctx context.Context) ([]dnsdata.Name, error) {
+func (c *checker) closestDelegation(ctx context.Context, name dnsdata.Name) ([]dnsdata.Name, error) {
 	var servers []dnsdata.Name
-	for n := c.domain.Name; len(servers) == 0 && n.NumLabels() > 1; n = n.Parent() {
+	for n := name; len(servers) == 0 && n.NumLabels() > 1; n = n.Parent() {
 		q := zone.Question{Name: n, Type: dnsdata.TypeNS}
 		if err := c.trace(ctx, c.serversPerZone, q); err != nil {
 			return nil, err
@@ -94,7 +130,8 @@ func (c *checker) isInCustomersZone(ctx context.Context, ns dnsprobe.Trace, serv
 	return slices.ContainsFunc(ds.Views, func(v dnsprobe.ServerView) bool {
 		isRelevant := v.Server == server || hasOtherServers
 		exists := v.Outcome == dnsprobe.OutcomeNoData || v.Outcome == dnsprobe.OutcomeRecords
-		return isRelevant && exists && len(v.Aliases) == 0 && !c.hasDomainID(v.Primary)
+		isAuthds := v.Apex == ns.Question.Name || c.hasDomainID(v.Primary) // a secondary may rewrite the MNAME
+		return isRelevant && exists && len(v.Aliases) == 0 && !isAuthds
 	})
 }
 

@@ -42,10 +42,32 @@ type nestedCustomer struct {
 // and the fates of the outer domain. authd and a secondary keep answering for the domains in all of
 // them. The customer's zone file decides which domains may send, and Unbound must find their keys.
 func TestApprovalFollowsCustomersNSRecords(t *testing.T) {
+	if l := testnet.EnterLab(t); l != nil {
+		customers := listNestedCustomers(t)
+		serveNestedCustomers(l, customers, "")
+		checkNestedCustomers(t, customers)
+	}
+}
+
+func TestSecondaryMayRewriteMNAME(t *testing.T) {
 	l := testnet.EnterLab(t)
 	if l == nil {
 		return
 	}
+	var customers []*nestedCustomer
+	for _, records := range []string{"", "{outer}", "send NS dns\ndns A " + secondaryAddress + "\n"} {
+		for _, address := range []string{providerAddress, secondaryAddress} {
+			for _, fate := range []string{"kept", "purged"} {
+				apex := fmt.Sprintf("%s%d.test", fate, len(customers))
+				customers = append(customers, newNestedCustomer(t, apex, address, records, fate))
+			}
+		}
+	}
+	serveNestedCustomers(l, customers, "ns.vendor.example.")
+	checkNestedCustomers(t, customers)
+}
+
+func listNestedCustomers(t *testing.T) []*nestedCustomer {
 	var customers []*nestedCustomer
 	for _, records := range []string{
 		"",
@@ -56,6 +78,8 @@ func TestApprovalFollowsCustomersNSRecords(t *testing.T) {
 		"send NS ns1.letters.test.\n",
 		"send NS dns\ndns A " + authdServerAddress + "\n",
 		"send NS dns\ndns A " + secondaryAddress + "\n",
+		"send TXT left\n",
+		"www.send A 192.0.2.80\n",
 		"send CNAME www\nwww A 192.0.2.80\n",
 	} {
 		for _, address := range []string{providerAddress, secondaryAddress, withoutDSAddress} {
@@ -71,7 +95,10 @@ func TestApprovalFollowsCustomersNSRecords(t *testing.T) {
 			}
 		}
 	}
-	serveNestedCustomers(l, customers)
+	return customers
+}
+
+func checkNestedCustomers(t *testing.T, customers []*nestedCustomer) {
 	var g errgroup.Group
 	g.SetLimit(24) // the checks mostly wait for their rate limits
 	for _, c := range customers {
@@ -128,9 +155,8 @@ func (c *nestedCustomer) delegatesTo(tenant string, name dnsdata.Name) bool {
 
 func (c *nestedCustomer) checkApproval(ctx context.Context, d *state.Domain) error {
 	want := c.delegatesTo("shop", d.Name)
-	hasNS := strings.Contains(strings.Join(c.records, ""), " NS ")
-	usesSecondary := c.address == secondaryAddress || c.apex.FirstLabel() == belowSecondary
-	if !want && hasNS && usesSecondary && c.domain(0) != nil {
+	looksDelegated := len(c.records) > 0 && !strings.Contains(c.records[0], " CNAME ")
+	if !want && looksDelegated && c.address == secondaryAddress && c.domain(0) != nil {
 		return nil // docs/reference/guarantees.md: the secondary's copy of the outer zone hides those records
 	}
 	prober := newProber()
@@ -162,8 +188,9 @@ func (c *nestedCustomer) checkApproval(ctx context.Context, d *state.Domain) err
 	return nil
 }
 
-// serveNestedCustomers starts all name servers and the resolver.
-func serveNestedCustomers(l *testnet.Lab, customers []*nestedCustomer) {
+// serveNestedCustomers starts all name servers and the resolver. If mname is not empty, the secondary
+// puts it into the SOA records of authd's zones.
+func serveNestedCustomers(l *testnet.Lab, customers []*nestedCustomer, mname string) {
 	authd := &labServers{lab: l}
 	authd.startAuthd()
 	delegate := func(apex dnsdata.Name, address string) string {
@@ -196,6 +223,9 @@ func serveNestedCustomers(l *testnet.Lab, customers []*nestedCustomer) {
 			}
 			for _, set := range append([]dnsdata.RRset{soa}, sets...) {
 				for _, value := range set.Values() {
+					if set.Type == dnsdata.TypeSOA && mname != "" {
+						value = mname + value[strings.Index(value, " "):]
+					}
 					atSecondary[d.Name.String()] += fmt.Sprintln(set.Owner, set.Type, value)
 				}
 			}

@@ -28,6 +28,7 @@ type faultyDNS struct {
 	cutsErr  error
 	nsecTTL  time.Duration
 	resolved []dnsprobe.RR // what the resolver finds at any name
+	numAsked int           // NS and DS questions that went to all servers
 }
 
 func onBothServers(v dnsprobe.ServerView) []dnsprobe.ServerView {
@@ -89,6 +90,9 @@ func (f *faultyDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []
 		}
 		if !ok {
 			views = onBothServers(dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNXDomain})
+		}
+		if r.ServersPerZone == 0 && (q.Type == dnsdata.TypeNS || q.Type == dnsdata.TypeDS) {
+			f.numAsked++
 		}
 		if r.ServersPerZone == 1 {
 			views = views[:min(1, len(views))]
@@ -369,6 +373,32 @@ func TestQuickCheckConfirmsDelegationAtAnyServer(t *testing.T) {
 	f.echo(f.domain(0), dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNXDomain})
 	if dnscheck.CheckQuick(t.Context(), f, f.st, f.domain(0)) {
 		t.Error("without the customer's records, CheckQuick() = true, want false")
+	}
+}
+
+// A check that runs out of queries sees nothing, so a former tenant would keep its deepest domain.
+func TestDeepNestingCostsNoMoreQueries(t *testing.T) {
+	f := newFaultyDNS(t, "delegated")
+	outer := f.domain(0)
+	f.publish([]state.CustomerRecord{{Owner: outer.Name, Type: "NS", Target: mustName("dns.bank.test")}})
+	dsViews := map[dnsdata.Name][]dnsprobe.ServerView{}
+	var costs []int
+	for n := range 7 {
+		if err := f.addDomain([]string{"in." + f.domain(n).Name.Host(), "delegated", "shop"}); err != nil {
+			t.Fatal(err)
+		}
+		d := f.domain(n + 1)
+		f.echo(d, dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNoData, Primary: outer.Servers[0].Name})
+		dsViews[d.Name] = f.dsViews[d.Name]
+		f.dsViews = dsViews
+		f.numAsked = 0
+		if _, err := dnscheck.Check(t.Context(), f, f.st, d, state.ID{}); err != nil {
+			t.Fatal(err)
+		}
+		costs = append(costs, f.numAsked)
+	}
+	if slices.Max(costs) > costs[1] {
+		t.Errorf("questions by depth = %v, want none above the second", costs)
 	}
 }
 

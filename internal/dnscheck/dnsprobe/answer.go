@@ -169,6 +169,7 @@ func (p responseParser) parseNegative(m *dns.Msg, name dnsdata.Name, a answer) a
 				return answer{err: fmt.Errorf("answers for %s instead of %s", apex, p.apex)}
 			}
 			a.view.Outcome = outcome
+			a.view.Apex = apex
 			a.view.Primary, _ = dnsdata.ParseName(soa.Ns) // cannot fail: the name came from wire format
 			a.setNameTTL(min(soa.Hdr.Ttl, soa.Minttl))
 			if name == p.Name && !isParentSideType(p.Type) {

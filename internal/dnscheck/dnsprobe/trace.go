@@ -64,8 +64,8 @@ type ServerView struct {
 	Records []RR
 	// Authoritative is set if Records were an answer, and not the NS records of a referral.
 	Authoritative bool
-	// Primary is the MNAME of the SOA record in a negative answer, or "".
-	Primary dnsdata.Name
+	// Apex and Primary are the owner and the MNAME of the SOA record in a negative answer, or "".
+	Apex, Primary dnsdata.Name
 	// TTL is how many seconds caches keep the records at the query name, or the negative answer
 	// (RFC 2308, section 5).
 	TTL uint32
@@ -258,7 +258,8 @@ func (tr *questionTracer) traceAt(
 			v := a.view
 			v.Aliases = slices.Concat(v.Aliases, r.Aliases)
 			v.Outcome, v.Records = r.Outcome, r.Records
-			v.Authoritative, v.Primary = r.Authoritative, r.Primary
+			v.Authoritative = r.Authoritative
+			v.Apex, v.Primary = r.Apex, r.Primary
 			if len(a.view.Aliases) == 0 { // after a referral, the child zone describes the name itself
 				v.TTL, v.FromWildcardOrDNAME = r.TTL, r.FromWildcardOrDNAME
 			}
