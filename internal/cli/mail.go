@@ -241,7 +241,8 @@ func printMailReport(w io.Writer, from string, c *mailReport, messageErr error) 
 func keyRecords(message *dkimdiag.Message, d *api.DomainDetails) map[string]string {
 	records := map[string]string{}
 	for _, k := range d.Keys {
-		if name := k.Selector + "._domainkey." + d.Domain.Name; slices.Contains(message.Keys, name) {
+		name := k.Selector + "._domainkey." + d.Domain.Name
+		if slices.ContainsFunc(message.Signatures, func(s dkimdiag.Signature) bool { return s.KeyName() == name }) {
 			records[name] = k.PublicKey
 		}
 	}
@@ -287,10 +288,10 @@ func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, isChecked b
 // describeUnknownSigner explains why message has no signature by a current key of domain.
 func describeUnknownSigner(message *dkimdiag.Message, domain string) string {
 	const checkAgent = "On the mail server, run: authd agent check"
-	for _, name := range message.Keys {
-		if selector, ok := strings.CutSuffix(name, "._domainkey."+domain); ok {
+	for _, s := range message.Signatures {
+		if s.Domain == domain {
 			const format = "The message is signed with key %s, which authd has revoked or never had.\n%s"
-			return fmt.Sprintf(format, selector, checkAgent)
+			return fmt.Sprintf(format, s.Selector, checkAgent)
 		}
 	}
 	return "The message has no DKIM signature from " + domain + ".\n" +

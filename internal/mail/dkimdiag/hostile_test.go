@@ -112,7 +112,7 @@ func TestCheckAllocatesLinearlyInMessageSize(t *testing.T) {
 func TestReadMessageLimits(t *testing.T) {
 	for _, selector := range []string{"a,b", "\x1b[2J", "\u0130", strings.Repeat("a", maxKeyNameLen)} {
 		m, err := ReadMessage(strings.NewReader("DKIM-Signature: d=bank.example; s=" + selector + "\r\n" + testHeader))
-		if err != nil || len(m.Keys) != 0 {
+		if err != nil || len(m.Signatures) != 0 {
 			t.Errorf("ReadMessage(s=%.20q) = %+v, %v, want no keys", selector, m, err)
 		}
 	}

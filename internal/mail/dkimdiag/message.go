@@ -26,9 +26,7 @@ import (
 
 // A Message is a parsed mail message whose DKIM signatures can be checked.
 type Message struct {
-	From string   // the address in the From field
-	Keys []string // DNS names of the keys that its signatures use
-
+	From       string // the address in the From field
 	Signatures []Signature
 	Receiver   Receiver
 
@@ -77,7 +75,7 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	if bytes.IndexAny(head, " \t") == 0 {
 		return nil, errors.New("first line of message is indented: want a header field such as From")
 	}
-	m := &Message{Keys: []string{}, body: raw[len(head):], tooCostlyToVerify: TooCostlyToVerify(raw)}
+	m := &Message{body: raw[len(head):], tooCostlyToVerify: TooCostlyToVerify(raw)}
 	from := mail.Header{}
 	for header := range headerFields(string(head)) {
 		// Names are compared as the DKIM library compares them. strings.ToLower differs outside
@@ -87,11 +85,10 @@ func ReadMessage(in io.Reader) (*Message, error) {
 			return nil, errBounce
 		case strings.EqualFold(name, "From"):
 			from["From"] = append(from["From"], strings.Join(strings.Fields(value), " "))
-		case strings.EqualFold(name, signatureFieldName) && len(m.Keys) < maxSignatures:
+		case strings.EqualFold(name, signatureFieldName) && len(m.Signatures) < maxSignatures:
 			if s, ok := parseSignature(value); ok {
 				s.headerIndex = len(m.headers)
 				m.Signatures = append(m.Signatures, s)
-				m.Keys = append(m.Keys, s.KeyName())
 			}
 		}
 		if !m.tooCostlyToVerify {
@@ -177,7 +174,7 @@ func parseSignature(value string) (s Signature, ok bool) {
 	return s, true
 }
 
-// Check verifies the message's signatures against records, which maps the names in m.Keys to their
+// Check verifies the message's signatures against records, which maps the keys' DNS names to their
 // TXT records. One valid signature is enough. If there is none, failed reports whether any could be
 // checked, and explanation has the library's verdict on the first.
 func (m *Message) Check(records map[string]string) (valid bool, explanation string, failed bool) {

@@ -22,8 +22,9 @@ func TestReadMessageExtractsKeyNames(t *testing.T) {
 			"From: a@a.example\n\n", "a@a.example", slices.Repeat([]string{"b._domainkey.a.example"}, maxSignatures)},
 	} {
 		m, err := ReadMessage(strings.NewReader(c.message))
-		if err != nil || m.From != c.address || !slices.Equal(m.Keys, c.keys) {
-			t.Errorf("%s: ReadMessage() = %+v, %v, want From %s and Keys %q", name, m, err, c.address, c.keys)
+		hasKey := func(s Signature, key string) bool { return s.KeyName() == key }
+		if err != nil || m.From != c.address || !slices.EqualFunc(m.Signatures, c.keys, hasKey) {
+			t.Errorf("%s: ReadMessage() = %+v, %v, want From %s and keys %q", name, m, err, c.address, c.keys)
 		}
 	}
 	for _, bad := range []string{"", "no headers at all", "To: a@b.example\n\n",
