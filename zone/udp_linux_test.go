@@ -261,3 +261,15 @@ func TestOnlyBusyWorkerYields(t *testing.T) {
 		}
 	}
 }
+
+func TestWorkerConsultsYieldPolicy(t *testing.T) {
+	w := newUnstartedWorker(t, "127.0.0.1")
+	w.yield.intervalStart = time.Now().Add(24 * time.Hour) // so that the interval outlasts the test
+	conn := mustDial(t, "udp", w.socket.address)
+	for range udpBatchSize + 1 {
+		conn.Write(packTestQuery(t, "short.p-dns.test.", dns.TypeTXT))
+	}
+	if n := w.serveQueuedBatches(); n == 0 || w.yield.numBatches != n {
+		t.Errorf("the policy counted %d of %d batches, want all, and at least one", w.yield.numBatches, n)
+	}
+}
