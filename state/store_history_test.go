@@ -423,9 +423,10 @@ func (r *restorer) apply(t testing.TB, st State, step byte) State {
 		r.backup = st
 		return st
 	}
-	next, err := r.backup.ForNewCluster(st.Time(), st.StorageVersion())
+	// The logs were recorded without restorePurgeDelay. Only one node restores, so releases may differ.
+	next, err := r.backup.forNewCluster(st.Time(), 0, st.StorageVersion())
 	if err != nil {
-		t.Fatalf("ForNewCluster: %v", err)
+		t.Fatalf("forNewCluster: %v", err)
 	}
 	return next
 }

@@ -6,6 +6,10 @@ import (
 	"authd/keys"
 )
 
+// restorePurgeDelay is how long a restored cluster lets no domain expire, in seconds. The operator
+// must first repeat the changes since the backup, which may name or revive any of its domains.
+const restorePurgeDelay = 24 * 3600
+
 // ForNewCluster returns the state with which a cluster that is rebuilt from the backup st begins,
 // at the Unix time now. A backup never replaces the state of a running cluster, so nothing is
 // merged.
@@ -15,6 +19,11 @@ import (
 //
 // Every domain is rewritten, so a caller that uses st afterward keeps two copies in memory.
 func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) {
+	return st.forNewCluster(now, now+restorePurgeDelay, version)
+}
+
+// forNewCluster keeps all domains at least until the Unix time keepUntil.
+func (st State) forNewCluster(now, keepUntil int64, version StorageVersion) (State, error) {
 	w := st.fork()
 	w.epoch = 0
 	w.history = History{}
@@ -42,6 +51,9 @@ func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) 
 		w.editDomain(id, func(_, d *Domain) Result {
 			w.recoverKeys(d)
 			d.isUnused = false // It may have been verified since the backup.
+			if d.DeleteAt != 0 {
+				d.DeleteAt = max(d.DeleteAt, keepUntil)
+			}
 			return resultChanged
 		})
 		w.healthChanges = nil

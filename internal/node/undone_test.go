@@ -89,6 +89,43 @@ func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 	}
 }
 
+// The new leader runs before the script does. If it purged the domains whose time has run out since
+// the backup, the script could not restore them, and any emergency that lists one would fail.
+func TestScriptFindsDomainsThatExpiredSinceBackup(t *testing.T) {
+	h := &history{Env: servertest.New(t), entered: map[string]api.Domain{}}
+	h.SetDNSVerification(true)
+	add := func(name string) api.Domain {
+		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", FromAddress: name})
+		return servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
+	}
+	robbed, revived, abandoned := add("robbed.example"), add("revived.example"), add("abandoned.example")
+	h.enterRecords(robbed)
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+revived.ID, "")
+	h.RunKeyJobs()
+	backup := h.State()
+	stolen := h.StoredDomain(robbed.ID).SigningKeys()[0].Key.Payload
+
+	h.MustDo(http.StatusOK, "POST", "/v1/domains/"+revived.ID+"/restore", "")
+	h.enterRecords(revived)
+	h.runCommand("", "rotation", "start-emergency", "--pool=default", "--reason=test")
+	h.AdvanceTime(abandoned.DeleteAt.Sub(time.Unix(h.State().Time(), 0)))
+	want := h.observe(nil)
+
+	script := node.ListUndone(backup, h.State())
+	h.Rebuild(t, backup)
+	h.AdvanceTime(12 * time.Hour)
+	h.RunKeyJobs()
+	h.run(script)
+	if got := h.observe(nil); !maps.Equal(got, want) {
+		t.Errorf("after the script, clients see %v\nwant %v", got, want)
+	}
+	for s := range h.StoredDomain(robbed.ID).Slots() {
+		if s.Key.Payload == stolen {
+			t.Errorf("after the script, the stolen key is %v, want it revoked", s.Stage)
+		}
+	}
+}
+
 // A history makes random changes through the API, which may refuse them.
 type history struct {
 	*servertest.Env
