@@ -21,8 +21,9 @@ const undoneHeader = `# These commands repeat the most urgent changes between th
 # Run this once, because a second emergency would replace the new keys. It asks no questions.
 export AUTHD_YES=true
 failed=
+quote() { printf '%%s\n' "$@" | sed "/[^[:alnum:]._=-]/ { s/'/'\\\\''/g; s/.*/'&'/; }" | paste -sd ' ' -; }
 authd() { command authd "$@" || failed="$failed
-  authd $*"; }
+  authd $(quote "$@")"; }
 
 `
 

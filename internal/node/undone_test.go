@@ -383,6 +383,19 @@ func TestScriptContinuesAfterFailureAndReportsIt(t *testing.T) {
 	}
 }
 
+// Root pastes the commands that failed, and customers choose the names in them.
+func TestScriptQuotesFailedCommands(t *testing.T) {
+	env := servertest.New(t)
+	env.MustApply(accounts.AddTenant{ID: "hostile", Name: hostileText})
+	script := node.ListUndone(state.Empty(), env.State())
+	out, _ := shellWith(t, "exit 1", script).CombinedOutput()
+	_, failed, _ := strings.Cut(string(out), "\n")
+	got, want := parseScript(t, "export AUTHD_YES=true\n"+failed), parseScript(t, script)
+	if !slices.EqualFunc(got, want, slices.Equal) {
+		t.Errorf("pasting the failed commands runs %q, want %q", got, want)
+	}
+}
+
 // The node's user can write text into the data that no command would accept.
 func TestScriptQuotesForgedData(t *testing.T) {
 	const text = "x\necho c >&2\n" + hostileText
