@@ -227,7 +227,7 @@ func (s *undoneScript) updateDomains() {
 // repeatSettings gives was those settings of d on which the customer's records depend.
 func (s *undoneScript) repeatSettings(was, d *state.Domain) {
 	if d.Mode != was.Mode || d.Name != was.Name {
-		s.addLine("# Choose this domain's mode and hosts again: %s", importRow(d))
+		s.addLine("# Choose the mode again on this domain's setup page, and then its hosts: %s", importRow(d))
 	} else if modeAndHosts(d) != modeAndHosts(was) {
 		s.addLine("authd domain set %s --return-path-domain=%s --tracking-domain=%s",
 			d.ID, quoteShell(d.ReturnPathDomain().Host()), quoteShell(d.TrackingDomain().Host()))
