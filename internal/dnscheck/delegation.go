@@ -129,10 +129,18 @@ func (c *checker) isInCustomersZone(ctx context.Context, ns dnsprobe.Trace, serv
 	hasOtherServers := !slices.ContainsFunc(ds.Views, answeredNS)
 	return slices.ContainsFunc(ds.Views, func(v dnsprobe.ServerView) bool {
 		isRelevant := v.Server == server || hasOtherServers
-		exists := v.Outcome == dnsprobe.OutcomeNoData || v.Outcome == dnsprobe.OutcomeRecords
+		exists := v.Outcome == dnsprobe.OutcomeNoData || v.Outcome == dnsprobe.OutcomeRecords ||
+			v.Outcome == dnsprobe.OutcomeNXDomain && c.isReferredAt(ctx, ns.Question.Name)
 		isAuthds := v.Apex == ns.Question.Name || c.hasDomainID(v.Primary) // a secondary may rewrite the MNAME
 		return isRelevant && exists && len(v.Aliases) == 0 && !isAuthds
 	})
+}
+
+// isReferredAt reports whether the servers above name refer queries to a zone there. That disproves
+// a provider's NXDOMAIN for DS. A secondary would answer from its copy of the zone instead.
+func (c *checker) isReferredAt(ctx context.Context, name dnsdata.Name) bool {
+	q := zone.Question{Name: name, Type: dnsdata.TypeSOA}
+	return c.trace(ctx, 1, q) == nil && c.traces[q].ReferredTo == name
 }
 
 // isCustomersZone reports whether the zone at apex is neither one of authd's nor a lame delegation.

@@ -24,6 +24,7 @@ const (
 	providerAddress  = "192.0.2.21"
 	secondaryAddress = "192.0.2.22" // also has a copy of each delegated zone
 	withoutDSAddress = "192.0.2.23" // see startProviderWithoutDS
+	denyingDSAddress = "192.0.2.25" // the same, but with NXDOMAIN
 )
 
 // belowSecondary is the first label of a customer's subzone whose parent is hosted at the secondary.
@@ -82,7 +83,7 @@ func listNestedCustomers(t *testing.T) []*nestedCustomer {
 		"www.send A 192.0.2.80\n",
 		"send CNAME www\nwww A 192.0.2.80\n",
 	} {
-		for _, address := range []string{providerAddress, secondaryAddress, withoutDSAddress} {
+		for _, address := range []string{providerAddress, secondaryAddress, withoutDSAddress, denyingDSAddress} {
 			for _, fate := range []string{"kept", "deleted", "purged"} {
 				prefixes := []string{"", "dept."}
 				if address == providerAddress {
@@ -238,14 +239,15 @@ func serveNestedCustomers(l *testnet.Lab, customers []*nestedCustomer, mname str
 	l.StartKnot("registrar", []string{registrarAddress}, atRegistrar)
 	l.StartKnot("provider", []string{providerAddress}, atProvider)
 	l.StartKnot("secondary", []string{secondaryAddress}, atSecondary)
-	startProviderWithoutDS(l)
+	startProviderWithoutDS(l, withoutDSAddress, dns.RcodeServerFailure)
+	startProviderWithoutDS(l, denyingDSAddress, dns.RcodeNameError)
 	l.StartUnbound(resolverAddress, hints, "")
 }
 
-// startProviderWithoutDS starts a proxy of the provider that fails for DS, and that gives a
-// delegation's NS records as an authoritative answer.
-func startProviderWithoutDS(l *testnet.Lab) {
-	in, err := net.ListenPacket("udp", withoutDSAddress+":53")
+// startProviderWithoutDS starts a proxy of the provider that answers DS with rcode, and that gives
+// a delegation's NS records as an authoritative answer.
+func startProviderWithoutDS(l *testnet.Lab, address string, rcode int) {
+	in, err := net.ListenPacket("udp", address+":53")
 	if err != nil {
 		l.Fatal(err)
 	}
@@ -253,8 +255,11 @@ func startProviderWithoutDS(l *testnet.Lab) {
 		client, q := dns.Client{Timeout: time.Minute}, m.Question[0]
 		r, _, err := client.Exchange(m, providerAddress+":53")
 		switch {
-		case err != nil || q.Qtype == dns.TypeDS:
+		case err != nil:
 			r = new(dns.Msg).SetRcode(m, dns.RcodeServerFailure)
+		case q.Qtype == dns.TypeDS:
+			r = new(dns.Msg).SetRcode(m, rcode)
+			r.Authoritative = true
 		case q.Qtype == dns.TypeNS && len(r.Ns) > 0 && r.Ns[0].Header().Name == q.Name:
 			r.Authoritative = true
 			r.Answer, r.Ns = r.Ns, nil

@@ -46,6 +46,8 @@ type Trace struct {
 	// exists and the parent's servers also host a child zone that contains it, Zone may be the
 	// parent; [Prober.ZoneCuts] detects that case.
 	Zone dnsdata.Name
+	// ReferredTo is the last zone to which all servers that answered referred the question, or "".
+	ReferredTo dnsdata.Name
 	// Views has at least one entry for each server that returned a usable answer, and several if
 	// the servers of a zone later in the chain disagree. It is empty if no server answered.
 	Views []ServerView
@@ -225,7 +227,9 @@ func (tr *questionTracer) traceAt(
 	}
 	if child := commonReferral(answers); child != nil && referrals < maxReferrals {
 		if z, err := tr.prober.resolveServers(ctx, child); err == nil {
-			return tr.traceAt(ctx, z, q, visited, referrals+1)
+			t = tr.traceAt(ctx, z, q, visited, referrals+1)
+			t.ReferredTo = cmp.Or(t.ReferredTo, z.apex)
+			return t
 		}
 	}
 	answered := slices.ContainsFunc(answers, answer.isUsable)
