@@ -5,7 +5,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -68,16 +67,12 @@ func (c *cluster) create(flags ...string) {
 func (c *cluster) configFiles() []string { return must(filepath.Glob(c.dir + "/authd/node-*.toml")) }
 
 // generateClusters returns a stopped cluster for each build, all with the same domains of
-// bench/data. It reuses the files of an earlier call with that name. The flags are those of
-// bench/data.
+// bench/data. The flags are those of bench/data.
 func generateClusters(name string, nodes, cnames, delegated int, flags ...string) (clusters []*cluster) {
 	now := time.Now().Unix()
 	for _, b := range builds() {
 		c := &cluster{build: b, dir: name + "-" + b.name}
 		clusters = append(clusters, c)
-		if _, err := os.Stat(c.dir); err == nil {
-			continue
-		}
 		c.create("--nodes", strconv.Itoa(nodes))
 		run("taskset", append([]string{"-c", bothCPUs, *binDir + "/lab/data", "-dir", c.dir,
 			fmt.Sprint("-time=", now), fmt.Sprint("-n=", cnames), fmt.Sprint("-m=", delegated)}, flags...)...)
@@ -116,8 +111,8 @@ func (c *cluster) firstNode() server {
 }
 
 // startLargeNodes starts a cluster of one node with many domains for each build.
-func startLargeNodes(name string) []*cluster {
-	clusters := generateClusters(name, 1, *numDomains, *numDomains/10)
+func startLargeNodes() []*cluster {
+	clusters := generateClusters("large", 1, *numDomains, *numDomains/10)
 	for _, c := range clusters {
 		c.start(c.program, "http", serverCPU)
 	}

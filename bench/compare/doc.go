@@ -4,11 +4,13 @@
 // and draws the README's chart from the same figures. "make bench" builds the programs, unpacks
 // Debian 13's Knot, NSD, gdnsd and rspamd, and runs it.
 //
-//	compare [flags] [dns] [throughput] [latency] [writes] [emergency] [signing] [sender] [memory] [growth]
+//	compare [flags] [dns] [signing] [throughput] [latency] [writes] [sender] [memory] [emergency] [growth]
 //
-// It needs two idle processors, 10 GB of memory, and "sysctl -w net.core.rmem_max=4194304". It runs
-// in its own network and PID namespaces, so its ports are free, no packet leaves the machine, and
-// all servers end with it. Any error is fatal.
+// It needs two idle processors, 10 GB of memory, 20 GB of disk, and
+// "sysctl -w net.core.rmem_max=4194304". A test runs in its own network and PID namespaces, so its
+// ports are free, no packet leaves the machine, and all servers end with it. Any error ends the
+// test. The others still run, and the exit status is then 1. Only dns and signing run as one,
+// because the chart needs both.
 //
 // # Method
 //
@@ -40,8 +42,8 @@
 //     but the newsletter are a short text with an attachment. rspamd loads only its DKIM modules,
 //     but still parses HTML. OpenDKIM is the machine's own package.
 //   - sender asks about random domains with wrk, over 16 connections.
-//   - memory changes the DMARC policy of each of 100,000 domains through the API. It prints MISSED
-//     if the live heap is then more than 10% above that of the freshly started node.
+//   - memory changes the DMARC policy of each of 100,000 domains through the API. It fails
+//     if authd's live heap is then more than 10% above that of the freshly started node.
 //   - growth gives one node both cores. As in memory, three in ten domains are delegated, and each
 //     has three fake keys.
 //

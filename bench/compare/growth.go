@@ -10,7 +10,6 @@ import (
 	"log"
 	"os"
 	"os/exec"
-	"runtime/debug"
 	"syscall"
 	"time"
 )
@@ -95,10 +94,6 @@ func (b build) startAndWaitForAnswer(node server, value string) server {
 // restoreBackup makes a stopped node the first of a new cluster. It returns the peak memory of
 // "authd init" in MiB.
 func (b build) restoreBackup(node server, backup, recoveryFile string) float64 {
-	// A child's peak begins at its parent's, which earlier tables have raised, so reset that.
-	debug.FreeOSMemory()
-	writeFile("/proc/self/clear_refs", "5")
-
 	cmd := exec.Command("taskset", "-c", bothCPUs, b.program, "init", "--restore", backup,
 		"--replace", "--yes", "--no-start", "--config", node.name+".toml", "--recovery-file", recoveryFile,
 		"--public-ip", "198.51.100.1")

@@ -30,7 +30,7 @@ type latencySubject struct {
 // measureLatency compares the times until replies arrive. The reflector is always at rest, and shows
 // how much of them is the machine's. NSD and gdnsd accept no dynamic updates.
 func measureLatency() {
-	clusters := startLargeNodes("latency")
+	clusters := startLargeNodes()
 	servers, queries := startNameServers(clusters)
 	compareAnswers(servers, queries)
 	reflector := startReflector()

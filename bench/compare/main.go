@@ -40,51 +40,81 @@ func main() {
 	if *isReflector {
 		runReflector()
 	}
-	all := []string{"dns", "throughput", "latency", "writes", "emergency", "signing", "sender", "memory", "growth"}
+	*binDir = must(filepath.Abs(*binDir))
+	*peersDir = must(filepath.Abs(*peersDir))
+	*chartFile = must(filepath.Abs(*chartFile))
+	if *baseline != "" {
+		*baseline = must(filepath.Abs(*baseline))
+	}
+	if os.Getpid() == 1 {
+		measure(flag.Args())
+		return
+	}
+	// The tests of a group share a process. The chart needs both of the first.
+	groups := [][]string{
+		{"dns", "signing"}, {"throughput"}, {"latency"}, {"writes"}, {"sender"}, {"memory"}, {"emergency"}, {"growth"},
+	}
+	all := slices.Concat(groups...)
 	for _, name := range flag.Args() {
 		if !slices.Contains(all, name) {
-			log.Fatalf("unknown table %q: want one of %q", name, all)
+			log.Fatalf("unknown test %q: want one of %q", name, all)
 		}
 	}
 	if *numRounds < 1 || *numDomains < 200 || *maxDomains < 1000 {
 		log.Fatal("-rounds must be at least 1, -domains 200, and -max-domains 1000")
 	}
-	if os.Getpid() != 1 {
-		command := append([]string{
-			"unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc",
-			"env", "-u", "GOGC", "-u", "GOMAXPROCS", "-u", "GOMEMLIMIT", "taskset", "-c", clientCPU,
-		}, os.Args...)
-		log.Fatal(syscall.Exec(must(exec.LookPath("unshare")), command, os.Environ()))
-	}
-	*peersDir = must(filepath.Abs(*peersDir))
-	check(os.Setenv("PATH", *peersDir+"/bin:"+os.Getenv("PATH")+":/usr/sbin:/sbin"))
-	run("ip", "link", "set", "lo", "up")
-	*binDir = must(filepath.Abs(*binDir))
-	*chartFile = must(filepath.Abs(*chartFile))
-	if *baseline != "" {
-		*baseline = must(filepath.Abs(*baseline))
-	}
-	isSelected := func(name string) bool { return flag.NArg() == 0 || slices.Contains(flag.Args(), name) }
+	isSkipped := func(name string) bool { return flag.NArg() > 0 && !slices.Contains(flag.Args(), name) }
 	for _, b := range builds() {
-		if _, err := os.Stat(b.labProgram()); err != nil && isSelected("emergency") {
-			log.Fatalf("%v; build it with -tags lab, or name other tables than emergency", err)
+		if _, err := os.Stat(b.labProgram()); err != nil && !isSkipped("emergency") {
+			log.Fatalf("%v; build it with -tags lab, or name other tests than emergency", err)
 		}
 	}
-	dir := must(os.MkdirTemp("", "authd-bench"))
-	log.Print("data and logs are in ", dir)
-	check(os.Chdir(dir))
-	check(os.CopyFS(".", peerFiles))
 
-	version := builds()[0].version()
-	fmt.Printf("Measured on %s with %s.\n", time.Now().Format(time.DateOnly), version)
+	fmt.Printf("Measured on %s with %s.\n", time.Now().Format(time.DateOnly), builds()[0].version())
 	for _, b := range builds()[1:] {
 		fmt.Printf("The baseline is %s.\n", b.version())
 	}
-	var panels []panel
-	for _, name := range all {
-		if !isSelected(name) {
+	var failed []string
+	for _, group := range groups {
+		names := slices.DeleteFunc(group, isSkipped)
+		if len(names) == 0 {
 			continue
 		}
+		if err := measureInNamespaces(names); err != nil {
+			log.Printf("%s: %v", names, err)
+			failed = append(failed, names...)
+		}
+	}
+	if len(failed) > 0 {
+		log.Fatal("FAILED: ", strings.Join(failed, " "))
+	}
+}
+
+// measureInNamespaces runs this program again as process 1, which calls [measure].
+func measureInNamespaces(names []string) error {
+	wrapper := []string{
+		"--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc",
+		"env", "-u", "GOGC", "-u", "GOMAXPROCS", "-u", "GOMEMLIMIT", "taskset", "-c", clientCPU,
+	}
+	programAndFlags := os.Args[:len(os.Args)-flag.NArg()]
+	cmd := exec.Command("unshare", slices.Concat(wrapper, programAndFlags, names)...)
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return cmd.Run()
+}
+
+// measure runs the named tests in a temporary directory, which remains if one fails.
+func measure(names []string) {
+	check(os.Setenv("PATH", *peersDir+"/bin:"+os.Getenv("PATH")+":/usr/sbin:/sbin"))
+	run("ip", "link", "set", "lo", "up")
+	dir := must(os.MkdirTemp("", "authd-bench"))
+	log.Printf("%s: data and logs are in %s", names, dir)
+	check(os.Chdir(dir))
+	check(os.CopyFS(".", peerFiles))
+
+	var panels []panel
+	for _, name := range names {
 		switch name {
 		case "dns":
 			panels = measureDNS()
@@ -100,7 +130,7 @@ func main() {
 			hasDNS := len(panels) > 0
 			panels = append(panels, measureSigning()...)
 			if hasDNS {
-				release, _, _ := strings.Cut(version, " commit ")
+				release, _, _ := strings.Cut(builds()[0].version(), " commit ")
 				writeFile(*chartFile, drawChart(release, panels...))
 				log.Print("the chart is in ", *chartFile)
 			}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log"
 	"net"
 	"net/http"
 	"sync"
@@ -24,6 +25,7 @@ const (
 // measureMemory compares a freshly started node with the same node after each domain has changed.
 // It then restarts the node, which shows how much of any growth is stored data.
 func measureMemory() {
+	hasMissed := false
 	for _, c := range generateRotatedClusters("memory", *numDomains) {
 		printHeader(fmt.Sprintf("Memory with %d domains", *numDomains), c.name,
 			"Live heap after a collection | Resident memory")
@@ -35,18 +37,15 @@ func measureMemory() {
 		node, _ = c.crashAndRestart(node, recordWriter(c.clients[0]))
 		printMemory("After a restart with those changes", node)
 		stop(node)
-		fmt.Printf("\n%s\n", describeHeapGrowth(fresh, changed))
+		percent := 100 * (changed - fresh) / fresh
+		fmt.Printf("\nThe live heap differs from the fresh node's by %+.1f%%.\n", percent)
+		if percent > maxHeapGrowthPercent && c.name != baselineName {
+			hasMissed = true
+		}
 	}
-}
-
-// describeHeapGrowth says whether the live heap has stayed within maxHeapGrowthPercent.
-func describeHeapGrowth(fresh, changed float64) string {
-	percent := 100 * (changed - fresh) / fresh
-	format := "The live heap differs from the fresh node's by %+.1f%%, which is within the limit of %d%%."
-	if percent > maxHeapGrowthPercent {
-		format = "**MISSED: the live heap exceeds the fresh node's by %.1f%%, and the limit is %d%%.**"
+	if hasMissed {
+		log.Fatalf("authd's live heap has grown by more than %d%%", maxHeapGrowthPercent)
 	}
-	return fmt.Sprintf(format, percent, maxHeapGrowthPercent)
 }
 
 // changeAllDomains gives each domain of bench/data another DMARC policy of the same length. That

@@ -20,7 +20,7 @@ import (
 // the CPU times for the chart.
 func measureDNS() []panel {
 	const rate, perRound = 50_000, 25_000
-	servers, queries := startNameServers(startLargeNodes("large"))
+	servers, queries := startNameServers(startLargeNodes())
 	defer stop(servers...)
 
 	compareAnswers(servers, queries)
@@ -126,7 +126,7 @@ func measureSender() {
 	ctx := context.Background()
 	var nodes []server
 	tokens := map[string]string{} // by the name of the node
-	for _, c := range startLargeNodes("large") {
+	for _, c := range startLargeNodes() {
 		nodes = append(nodes, server{c.name, c.urls[0], c.nodes[0].pids})
 		tokens[c.name] = string(must(c.clients[0].AddToken(ctx, api.AddTokenRequest{Role: "app"})).Secret)
 		sender := must(c.clients[0].GetSender(ctx, "tenant0", "k0000000.test"))

@@ -18,7 +18,7 @@ import (
 // measureThroughput compares the highest rates of queries that the name servers answer on one core
 // with little loss. A reflector takes part like a server, to show what the generator can do.
 func measureThroughput() {
-	servers, mix := startNameServers(startLargeNodes("large"))
+	servers, mix := startNameServers(startLargeNodes())
 	all := append(slices.Clone(servers), startReflector())
 	defer stop(all...)
 	for _, s := range all {
