@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -86,6 +87,9 @@ func (c *cluster) start(program, scheme, cpus string) {
 	config := api.ClientConfig{Token: strings.TrimSpace(readFile(c.dir + "/authd/admin.token"))}
 	if scheme == "https" {
 		config.RootCAsPEM = []byte(readFile(c.dir + "/authd/ca.pem"))
+	} else {
+		// Each writer keeps its connection. The client's own pool is too small for that.
+		config.Transport = &http.Transport{MaxIdleConnsPerHost: numWriters}
 	}
 	for i, file := range c.configFiles() {
 		name := strings.TrimSuffix(file, ".toml")
