@@ -81,7 +81,7 @@ func compareLatency(heading string, subjects []latencySubject, queries []string)
 	for _, s := range subjects {
 		s.runRound(queries) // warms it up
 	}
-	for range *numRounds {
+	for range reducedRounds(3) {
 		for _, i := range rand.Perm(len(subjects)) {
 			round, writeRate := subjects[i].runRound(queries)
 			latencies[i].add(round)
@@ -104,12 +104,12 @@ func compareLatency(heading string, subjects []latencySubject, queries []string)
 	}
 }
 
-// runRound queries s during one backup, or else for a second. It returns the latencies, and the rate
-// of the writes that began meanwhile.
+// runRound queries s during one backup, or else for three seconds. It returns the latencies, and
+// the rate of the writes that began meanwhile.
 func (s latencySubject) runRound(queries []string) (latencies []time.Duration, writeRate float64) {
 	work := s.backUp
 	if work == nil {
-		work = func() { time.Sleep(time.Second) }
+		work = func() { time.Sleep(3 * time.Second) }
 	}
 	if s.write == nil {
 		return queryDuring(s.server, queries, work), 0
@@ -140,5 +140,6 @@ func (s latencySubject) runRound(queries []string) (latencies []time.Duration, w
 	})
 	writers.Wait()
 	s.waitUntilIdle()
+	time.Sleep(releaseDelay)
 	return latencies, float64(numWrites.Load()) / elapsed.Seconds()
 }

@@ -22,7 +22,7 @@ var (
 	baseline    = flag.String("baseline", "", "another authd `program` to measure; emergency needs lab/authd beside it")
 	peersDir    = flag.String("peers", ".tools/peers", "`directory` that bench/install-peers has filled")
 	chartFile   = flag.String("chart", "docs/pictures/benchmark.svg", "`file` for the chart, which needs dns and signing")
-	numRounds   = flag.Int("rounds", 30, "rounds of each comparison")
+	numRounds   = flag.Int("rounds", 30, "rounds of a comparison; the slow ones run a fraction of them")
 	numDomains  = flag.Int("domains", 100_000, "domains in CNAME mode; a tenth as many are delegated")
 	maxDomains  = flag.Int("max-domains", 1_000_000, "largest of the three sizes at which growth is measured")
 	isReflector = flag.Bool("reflect", false, "run only the reflector, which throughput and latency start")
@@ -144,6 +144,9 @@ func measure(names []string) {
 	}
 	check(os.RemoveAll(dir))
 }
+
+// reducedRounds returns the number of rounds for a test that can afford only one in n.
+func reducedRounds(n int) int { return (*numRounds + n - 1) / n }
 
 // interleave calls load for each server in each round, in random order, after a round that warms
 // them up. The function load returns its number of operations, and interleave returns the servers'

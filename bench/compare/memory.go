@@ -15,12 +15,8 @@ import (
 	"authd/api"
 )
 
-const (
-	// maxHeapGrowthPercent is by how much a node's live heap may exceed that of a fresh node.
-	maxHeapGrowthPercent = 10
-	// releaseDelay is long enough for an idle node to return its unused memory to the kernel.
-	releaseDelay = 15 * time.Second
-)
+// maxHeapGrowthPercent is by how much a node's live heap may exceed that of a fresh node.
+const maxHeapGrowthPercent = 10
 
 // measureMemory compares a freshly started node with the same node after each domain has changed.
 // It then restarts the node, which shows how much of any growth is stored data.
@@ -73,7 +69,7 @@ func changeAllDomains(client *api.Client) {
 // printMemory prints a row once the node is idle, and returns its live heap in MiB.
 func printMemory(title string, node server) float64 {
 	node.waitUntilIdle()
-	time.Sleep(releaseDelay)
+	time.Sleep(2 * releaseDelay)
 	resident := numberAfter("VmRSS:", readFile(fmt.Sprintf("/proc/%d/status", node.pids[0]))) / 1024
 	collectGarbage(node) // the contents of a sync.Pool survive one collection
 	heap := collectGarbage(node)

@@ -19,6 +19,9 @@ import (
 const (
 	waitTimeout  = 30 * time.Minute
 	pollInterval = 250 * time.Millisecond
+	// releaseDelay is long enough for an idle node to collect its garbage and release the memory. With
+	// many domains, that would slow the server whose turn is next.
+	releaseDelay = 7 * time.Second
 )
 
 // A server is a running program.

@@ -39,7 +39,7 @@ func measureThroughput() {
 		rates := make([]series, len(all))
 		serverLoad := make([]series, len(all))
 		generatorLoad := make([]series, len(all))
-		for range (*numRounds + roundsPerSearch - 1) / roundsPerSearch {
+		for range reducedRounds(roundsPerSearch) {
 			for i, best := range searchInTurns(all, w.runTrial) {
 				log.Printf("%s: %s answered %.0f a second", title, all[i].name, best.rate)
 				rates[i].add(best.rate)

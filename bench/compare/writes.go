@@ -44,14 +44,15 @@ type replicaSet struct {
 // and notifies two secondaries. authd acknowledges a write that two disks hold, and Knot one that
 // the primary's disk holds.
 func measureWrites() {
-	compareWrites("Writes to a small zone", 1, time.Second)
+	compareWrites("Writes to a small zone", 1, *numRounds, time.Second, 0)
 	// A round must last for many of Knot's batches; see peers/knot-replica.conf.
-	compareWrites(fmt.Sprintf("Writes to a zone with %d customers", *numDomains), *numDomains, 3*time.Second)
+	heading := fmt.Sprintf("Writes to a zone with %d customers", *numDomains)
+	compareWrites(heading, *numDomains, reducedRounds(3), 3*time.Second, releaseDelay)
 }
 
 // compareWrites prints the table for one size of zone. Concurrent clients write for the given
-// duration in each round.
-func compareWrites(heading string, customers int, duration time.Duration) {
+// duration in each round, and a pause precedes each turn.
+func compareWrites(heading string, customers, rounds int, duration, pause time.Duration) {
 	var sets []replicaSet
 	clusters := generateClusters(fmt.Sprint("writes-", customers), 3, customers, 1, "-q=1")
 	for _, c := range clusters {
@@ -71,8 +72,9 @@ func compareWrites(heading string, customers int, duration time.Duration) {
 
 	delay, alone := slices.Clone(empty), slices.Clone(empty)
 	toLeader, toFollower := slices.Clone(empty), slices.Clone(empty)
-	for range *numRounds {
+	for range rounds {
 		for _, i := range rand.Perm(len(sets)) {
+			time.Sleep(pause)
 			leader, follower := sets[i].writers()
 			delay[i].add(sets[i].timeUntilServed().Seconds() * 1000)
 			alone[i].add(writesPerSecond(leader, 1, duration/4))
@@ -83,7 +85,7 @@ func compareWrites(heading string, customers int, duration time.Duration) {
 	}
 	printHeader(heading, "Three servers", comparisonColumns)
 	printComparison("Time until all serve a write (lower is better)", "%.1f ms", delay[0], delay[1:]...)
-	printComparison("Writes a second from one client (higher is better)", "%.0f", alone[0], alone[1:]...)
+	printComparison("Writes a second from one client (higher is better)", "%.1f", alone[0], alone[1:]...)
 	title := fmt.Sprintf("From %d clients, to ", numWriters)
 	printComparison(title+"the leader", "%.0f", toLeader[0], toLeader[1:]...)
 	printComparison(title+"a follower (for Knot, the primary)", "%.0f", toFollower[0], toFollower[1:]...)
