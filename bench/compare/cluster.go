@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -70,16 +71,37 @@ func (c *cluster) configFiles() []string { return must(filepath.Glob(c.dir + "/a
 // generateClusters returns a stopped cluster for each build, all with the same domains of
 // bench/data. The flags are those of bench/data.
 func generateClusters(name string, nodes, cnames, delegated int, flags ...string) (clusters []*cluster) {
-	now := time.Now().Unix()
+	flags = append(flags, fmt.Sprint("-time=", time.Now().Unix()))
 	for _, b := range builds() {
-		c := &cluster{build: b, dir: name + "-" + b.name}
-		clusters = append(clusters, c)
-		c.create("--nodes", strconv.Itoa(nodes))
-		run("taskset", append([]string{"-c", bothCPUs, *binDir + "/lab/data", "-dir", c.dir,
-			fmt.Sprint("-time=", now), fmt.Sprint("-n=", cnames), fmt.Sprint("-m=", delegated)}, flags...)...)
-		run("sync", "-f", c.dir)
+		clusters = append(clusters, b.generateCluster(name+"-"+b.name, nodes, cnames, delegated, flags...))
 	}
 	return clusters
+}
+
+func (b build) generateCluster(dir string, nodes, cnames, delegated int, flags ...string) *cluster {
+	c := &cluster{build: b, dir: dir}
+	c.create("--nodes", strconv.Itoa(nodes))
+	run("taskset", append([]string{"-c", bothCPUs, *binDir + "/lab/data", "-dir", dir,
+		fmt.Sprint("-n=", cnames), fmt.Sprint("-m=", delegated)}, flags...)...)
+	run("sync", "-f", dir)
+	return c
+}
+
+// generateTemplate is like [generateClusters], but returns one cluster, for [cluster.copyFor]. Any
+// baseline creates it, because a newer build can read an older one's configuration.
+func generateTemplate(name string, nodes, cnames, delegated int, flags ...string) *cluster {
+	all := builds()
+	return all[len(all)-1].generateCluster(name, nodes, cnames, delegated, flags...)
+}
+
+// copyFor returns a copy of the stopped cluster c for b to run. It replaces the previous copy, whose
+// nodes must have stopped.
+func (c *cluster) copyFor(b build) *cluster {
+	const dir = "copy"
+	check(os.RemoveAll(dir))
+	run("cp", "-a", c.dir, dir)
+	run("sync", "-f", dir)
+	return &cluster{build: build{b.name, b.program, c.firstDNSPort, c.firstAPIPort}, dir: dir}
 }
 
 // start starts the nodes with the given program, and waits until they are idle.

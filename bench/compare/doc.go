@@ -17,7 +17,11 @@
 // In a comparison, the programs take turns in short rounds, in random order, so that a slow moment
 // affects all alike. The tables show means, and ± is twice the standard error of their ratio. CPU
 // time includes the kernel and child processes. Memory is the proportional set size, unless a table
-// says otherwise. Memory, the emergency and growth are measured once.
+// says otherwise.
+//
+// Most comparisons have 30 rounds. Latency and writes to the large zone have ten. The highest rate
+// has four, and growth and the new keys after an emergency have three, so their ± is rough. A
+// figure without ± is measured once.
 //
 //   - dns has 100,000 domains in CNAME mode and 10,000 delegated ones, with fake keys of real size.
 //     Each server has one UDP worker on one core, and must give the same answers as authd. Queries

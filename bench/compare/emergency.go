@@ -27,16 +27,17 @@ const (
 	secondaryAddress  = "203.0.113.53"
 )
 
-// measureEmergency prints a table for each build. They run one after the other.
+// measureEmergency compares how soon the builds generate keys, and then prints a table for each.
 func measureEmergency() {
-	small := generateClusters("standby", 3, *numDomains/standbyScale-1, 1)
+	small := *numDomains / standbyScale
+	printHeader("New keys after an emergency", fmt.Sprintf("Extrapolated from %d domains", small), comparisonColumns)
+	compareBuilds(generateTemplate("standby", 3, small-1, 1, "-q=1"), measureStandbyKeys)
+
 	check(os.Setenv("AUTHD_LAB_SIGNING", "1")) // for bench/data and the lab programs
-	defer os.Unsetenv("AUTHD_LAB_SIGNING")
 	delegated := *numDomains / 10
-	for i, c := range generateClusters("emergency", 3, *numDomains-delegated, delegated, "-q=1") {
-		measureSwitch(c)
-		check(os.RemoveAll(c.dir))
-		measureStandbyKeys(small[i])
+	template := generateTemplate("emergency", 3, *numDomains-delegated, delegated, "-q=1")
+	for _, b := range builds() {
+		measureSwitch(template.copyFor(b))
 	}
 }
 
@@ -196,9 +197,9 @@ func (d *sampledDomain) signAndVerify(s server) (key publishedKey, err error) {
 	return key, nil
 }
 
-// measureStandbyKeys reports how soon real keys replace the standbys that an emergency has used. It
+// measureStandbyKeys returns how soon real keys replace the standbys that an emergency has used. It
 // extrapolates from a hundredth of the domains.
-func measureStandbyKeys(c *cluster) {
+func measureStandbyKeys(c *cluster) []figure {
 	ctx := context.Background()
 	c.start(c.program, "http", bothCPUs)
 	defer stop(c.nodes...)
@@ -212,8 +213,8 @@ func measureStandbyKeys(c *cluster) {
 			return slices.ContainsFunc(keys, func(k api.Key) bool { return k.Stage == "standby" })
 		})
 	}
-	fmt.Printf("| Until all have new next keys, extrapolated from %d domains | %.0f min |\n",
-		*numDomains/standbyScale, standbyScale*time.Since(began).Minutes())
+	title := fmt.Sprintf("Until %d domains have new next keys", *numDomains)
+	return []figure{{title, "%.0f min", standbyScale * time.Since(began).Minutes()}}
 }
 
 // runEmergency reports all active keys as leaked, and waits until other keys sign.

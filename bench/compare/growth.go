@@ -16,23 +16,20 @@ import (
 
 // measureGrowth reports the costs of one node at three sizes.
 func measureGrowth() {
-	printHeader("Growth", "Domains", "Build | Memory | Writes a second | First answer after a crash when quiet | "+
-		"After a burst | One backup | Time to restore it | Peak memory in the restore | Disk after the restore")
 	for _, n := range []int{*maxDomains / 100, *maxDomains / 10, *maxDomains} {
-		for _, c := range generateRotatedClusters(fmt.Sprint("growth-", n), n) {
-			measureSize(c, n)
-		}
+		printHeader(fmt.Sprintf("Growth: %d domains", n), "One node", comparisonColumns)
+		compareBuilds(generateRotatedTemplate(n), func(c *cluster) []figure { return measureSize(c, n) })
 	}
 }
 
-// generateRotatedClusters returns a stopped node with n domains for each build. Three in ten
-// domains are delegated, and each has three fake keys, as after its first rotation.
-func generateRotatedClusters(name string, n int) []*cluster {
-	return generateClusters(name, 1, n-n*3/10, n*3/10, "-bare")
+// generateRotatedTemplate returns a stopped node with n domains. Three in ten domains are
+// delegated, and each has three fake keys, as after its first rotation.
+func generateRotatedTemplate(n int) *cluster {
+	return generateTemplate(fmt.Sprint("rotated-", n), 1, n-n*3/10, n*3/10, "-bare")
 }
 
-// measureSize prints the row for a stopped cluster with n domains, and removes its files.
-func measureSize(c *cluster, n int) {
+// measureSize returns the figures for a stopped cluster with n domains.
+func measureSize(c *cluster, n int) []figure {
 	c.start(c.program, "http", bothCPUs)
 	client := c.clients[0]
 	memory := c.nodes[0].memory().values[0]
@@ -53,18 +50,24 @@ func measureSize(c *cluster, n int) {
 	check(backup.Close())
 	stop(node)
 
-	began := time.Now()
-	peak := c.restoreBackup(node, backup.Name(), c.dir+"/authd/recovery.key")
-	node = c.startAndWaitForAnswer(node, value)
-	restore := time.Since(began)
-	node.waitUntilIdle()
-	peak = max(peak, numberAfter("VmHWM:", readFile(fmt.Sprintf("/proc/%d/status", node.pids[0])))/1024)
+	restore, peak := c.restoreBackup(backup.Name(), value, "--replace")
 	disk := numberAfter("^", " "+run("du", "-sm", node.name)) // includes the data that was set aside
-	stop(node)
-	check(os.RemoveAll(c.dir))
-	fmt.Printf("| %d | %s | %.0f MiB | %.0f | %.1f s | %.1f s | %d MiB | %.1f s | %.0f MiB | %.0f MiB |\n",
-		n, c.name, memory, rate.mean(), quietStartup.Seconds(), burstStartup.Seconds(),
-		size>>20, restore.Seconds(), peak, disk)
+	figures := []figure{
+		{"Memory", "%.0f MiB", memory},
+		{"Writes a second (higher is better)", "%.0f", rate.mean()},
+		{"First answer after a crash in a quiet period", "%.1f s", quietStartup.Seconds()},
+		{"First answer after a crash in a burst of writes", "%.1f s", burstStartup.Seconds()},
+		{"One backup", "%.0f MiB", float64(size) / (1 << 20)},
+		{"First answer after the start of a restore with `--replace`", "%.1f s", restore.Seconds()},
+		{"Peak memory in that restore", "%.0f MiB", peak},
+		{"Disk after that restore", "%.0f MiB", disk},
+	}
+	if n < *maxDomains { // at the largest size, another restore takes too long
+		check(os.RemoveAll(node.name))
+		_, peak := c.restoreBackup(backup.Name(), value)
+		figures = append(figures, figure{"Peak memory in a restore without old data", "%.0f MiB", peak})
+	}
+	return figures
 }
 
 // probeName is the record whose value shows that a node has the latest write.
@@ -91,14 +94,24 @@ func (b build) startAndWaitForAnswer(node server, value string) server {
 	return node
 }
 
-// restoreBackup makes a stopped node the first of a new cluster. It returns the peak memory of
-// "authd init" in MiB.
-func (b build) restoreBackup(node server, backup, recoveryFile string) float64 {
-	cmd := exec.Command("taskset", "-c", bothCPUs, b.program, "init", "--restore", backup,
-		"--replace", "--yes", "--no-start", "--config", node.name+".toml", "--recovery-file", recoveryFile,
+// restoreBackup runs "authd init --restore" with the flags for the stopped node of c, and then starts
+// and stops the node. It returns the time until that served value at probeName, and the peak memory
+// of either program in MiB.
+func (c *cluster) restoreBackup(backup, value string, flags ...string) (time.Duration, float64) {
+	node := c.nodes[0]
+	cmd := exec.Command("taskset", "-c", bothCPUs, c.program, "init", "--restore", backup,
+		"--yes", "--no-start", "--config", node.name+".toml", "--recovery-file", c.dir+"/authd/recovery.key",
 		"--public-ip", "198.51.100.1")
+	cmd.Args = append(cmd.Args, flags...)
+	began := time.Now()
 	if output, err := cmd.CombinedOutput(); err != nil {
 		log.Fatalf("%s: %v\n%s", cmd, err, output)
 	}
-	return float64(cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss) / 1024
+	node = c.startAndWaitForAnswer(node, value)
+	defer stop(node)
+	elapsed := time.Since(began)
+	node.waitUntilIdle()
+	initKiB := float64(cmd.ProcessState.SysUsage().(*syscall.Rusage).Maxrss)
+	nodeKiB := numberAfter("VmHWM:", readFile(fmt.Sprintf("/proc/%d/status", node.pids[0])))
+	return elapsed, max(initKiB, nodeKiB) / 1024
 }

@@ -168,6 +168,35 @@ func interleave(servers []server, load func(server) float64) (cpu []series) {
 	return cpu
 }
 
+// A figure is one round's result for a row of a table.
+type figure struct {
+	title, format string
+	value         float64
+}
+
+// compareBuilds prints a row for each figure of runRound. The builds take turns, each time with a
+// new copy of template.
+func compareBuilds(template *cluster, runRound func(*cluster) []figure) {
+	all := builds()
+	results := make([][][]figure, len(all)) // by build, round and row
+	for range reducedRounds(10) {
+		for _, i := range rand.Perm(len(all)) {
+			figures := runRound(template.copyFor(all[i]))
+			results[i] = append(results[i], figures)
+		}
+	}
+	for row, f := range results[0][0] {
+		columns := make([]series, len(all))
+		for i, b := range all {
+			columns[i].name = b.name
+			for _, figures := range results[i] {
+				columns[i].add(figures[row].value)
+			}
+		}
+		printComparison(f.title, f.format, columns[0], columns[1:]...)
+	}
+}
+
 // comparisonColumns are the columns that [printComparison] fills.
 const comparisonColumns = "authd | Peer | Its result | authd ÷ peer"
 

@@ -22,7 +22,9 @@ const maxHeapGrowthPercent = 10
 // It then restarts the node, which shows how much of any growth is stored data.
 func measureMemory() {
 	hasMissed := false
-	for _, c := range generateRotatedClusters("memory", *numDomains) {
+	template := generateRotatedTemplate(*numDomains)
+	for _, b := range builds() {
+		c := template.copyFor(b)
 		printHeader(fmt.Sprintf("Memory with %d domains", *numDomains), c.name,
 			"Live heap after a collection | Resident memory")
 		c.start(c.program, "http", bothCPUs)

@@ -135,21 +135,21 @@ func measureSender() {
 		}
 	}
 	defer stop(nodes...)
-	memory := map[string]series{}
+	memory := map[string][]float64{}
 	cpu := interleave(nodes, func(s server) float64 {
 		output := run("wrk", "-t1", "-c16", "-d2s", "-H", "Authorization: Bearer "+tokens[s.name],
 			"-s", "peers/sender.lua", s.address, fmt.Sprint(*numDomains))
 		if numberAfter("failed:", output) > 0 {
 			log.Fatalf("requests to %s failed:\n%s", s.name, output)
 		}
-		memory[s.name] = s.memory() // now, because an idle node releases some
+		memory[s.name] = append(memory[s.name], s.memory().values...) // now, because an idle node releases some
 		return numberAfter("requests:", output)
 	})
 	printHeader("The sender request", "One node on one core", comparisonColumns)
 	printComparison("CPU time per request", "%.0f µs", cpu[0], cpu[1:]...)
-	var last []series
+	var loaded []series
 	for _, s := range nodes {
-		last = append(last, memory[s.name])
+		loaded = append(loaded, series{s.name, memory[s.name][1:]}) // without the round that warms up
 	}
-	printComparison("Memory under full load", "%.0f MiB", last[0], last[1:]...)
+	printComparison("Memory under full load", "%.0f MiB", loaded[0], loaded[1:]...)
 }
