@@ -59,5 +59,7 @@ func drawChart(caption string, panels ...panel) string {
 	}
 	y += lineHeight * 3 / 2
 	text("note", 20, "Each group has its own scale. Measured with "+caption+".")
+	y += lineHeight * 3 / 4
+	text("note", 20, "Debian builds NSD without recvmmsg, which puts it at a disadvantage.")
 	return fmt.Sprintf(chartTemplate, y+20, "CPU time in microseconds (µs). Shorter is better.", b.String())
 }
