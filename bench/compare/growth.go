@@ -32,6 +32,7 @@ func generateRotatedTemplate(n int) *cluster {
 func measureSize(c *cluster, n int) []figure {
 	c.start(c.program, "http", bothCPUs)
 	client := c.clients[0]
+	time.Sleep(releaseDelay)
 	memory := c.nodes[0].memory().values[0]
 	write := recordWriter(client)
 	node, quietStartup := c.crashAndRestart(c.nodes[0], write)
@@ -53,7 +54,7 @@ func measureSize(c *cluster, n int) []figure {
 	restore, peak := c.restoreBackup(backup.Name(), value, "--replace")
 	disk := numberAfter("^", " "+run("du", "-sm", node.name)) // includes the data that was set aside
 	figures := []figure{
-		{"Memory", "%.0f MiB", memory},
+		{"Memory when idle", "%.0f MiB", memory},
 		{"Writes a second (higher is better)", "%.0f", rate.mean()},
 		{"First answer after a crash in a quiet period", "%.1f s", quietStartup.Seconds()},
 		{"First answer after a crash in a burst of writes", "%.1f s", burstStartup.Seconds()},
