@@ -523,8 +523,9 @@ func covers(d *state.Domain, n dnsdata.Name) bool {
 
 // reaches reports whether d, which has been verified, signs for n, did so, or could.
 func reaches(d *state.Domain, n dnsdata.Name) bool {
+	hasLostScope := d.State == state.DomainLost || d.VerifiedAt == 0 // a deletion alone keeps it
 	return n.In(d.Name) || d.Name.In(n) && n.In(d.SigningScope()) ||
-		d.State != state.DomainVerified && slices.Contains(d.FromNames, n) && n.In(d.CustomerZoneApex())
+		hasLostScope && slices.Contains(d.FromNames, n) && n.In(d.CustomerZoneApex())
 }
 
 // An interference is a way in which one tenant may affect another.
