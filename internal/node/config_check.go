@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -43,6 +44,19 @@ func (p *process) reportConfigProblem(component string, err error) {
 		p.logger.Error("node is degraded but still serves DNS", "error", err)
 	}
 	p.problems.Store(component, err)
+}
+
+// applyOrRetry calls apply. If that fails, it reports the error as the problem of component, and
+// retries in the background until apply succeeds or ctx is done.
+func (p *process) applyOrRetry(ctx context.Context, component string, apply func() error) {
+	err := apply()
+	p.reportConfigProblem(component, err)
+	p.tasks.Go(func() {
+		for err != nil && sleep(ctx, configRetryInterval) {
+			err = apply()
+			p.problems.Store(component, err)
+		}
+	})
 }
 
 // checkResolvers returns an error if the node has no resolvers with which to find customers' name

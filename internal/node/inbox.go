@@ -18,28 +18,13 @@ import (
 	"authd/internal/mail/dmarc/inbox"
 )
 
-const inboxRetryInterval = 10 * time.Second
-
 // startDMARCInbox starts the SMTP server for DMARC reports, if it is configured. If it cannot
 // listen, it retries in the background until ctx is done.
 func (p *process) startDMARCInbox(ctx context.Context, handler *apiserver.Handler) {
 	if len(p.config.DMARCReports.Listen) == 0 {
 		return
 	}
-	err := p.openDMARCInbox(handler)
-	p.reportConfigProblem("reports", err)
-	if err == nil {
-		return
-	}
-	p.tasks.Go(func() {
-		for err != nil {
-			if !sleep(ctx, inboxRetryInterval) {
-				return
-			}
-			err = p.openDMARCInbox(handler)
-		}
-		p.problems.Store("reports", nil)
-	})
+	p.applyOrRetry(ctx, "reports", func() error { return p.openDMARCInbox(handler) })
 }
 
 func (p *process) openDMARCInbox(handler *apiserver.Handler) (err error) {

@@ -73,6 +73,7 @@ const (
 	drainTimeout               = 5 * time.Second  // for running requests and TCP exchanges
 	storeCloseTimeout          = 10 * time.Second // for closing the stores
 	dnsListenRetryInterval     = time.Second
+	configRetryInterval        = 10 * time.Second
 )
 
 // Run runs the node until it is stopped. With --check it only validates the configuration.
@@ -189,7 +190,7 @@ func (p *process) run(ctx context.Context) error {
 		p.tasks.Go(func() { p.watchRemoval(taskCtx) })
 		p.tasks.Go(func() { p.watchFence(taskCtx) })
 		if p.config.loadErr == nil {
-			p.reportConfigProblem("copy", p.config.saveAsLastGood())
+			p.applyOrRetry(taskCtx, "copy", p.config.saveAsLastGood)
 		}
 		select {
 		case err = <-p.exitErr:

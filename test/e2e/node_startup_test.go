@@ -200,6 +200,34 @@ func TestNodeServesDNSDespiteStartupFaults(t *testing.T) {
 	})
 }
 
+// A node starts while a port is in use, and cannot save the copy of its configuration. A directory
+// blocks that copy, because a full disk might also fence the node.
+func TestStartupIssuesEndWithTheirCauses(t *testing.T) {
+	markLongParallel(t)
+	const ip = "127.0.79.4"
+	f := newStartupFixture(t, ip)
+	f.runShell(f.dir, ip, "rm data/authd.toml; mkdir data/authd.toml")
+	busy, err := net.Listen("tcp", ip+":20025")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer busy.Close()
+	f.startNode(f.dir, "")
+	f.waitForStatus(f.dir, ip, func(h api.Status) error {
+		for _, want := range []string{"fallback copy", "DMARC reports"} {
+			if !strings.Contains(fmt.Sprint(h.Issues), want) {
+				return fmt.Errorf("want an issue that contains %q, got %v", want, h.Issues)
+			}
+		}
+		return nil
+	})
+
+	f.runShell(f.dir, ip, "rmdir data/authd.toml")
+	busy.Close()
+	f.waitForStatus(f.dir, ip, checkNoIssues)
+	f.runShell(f.dir, ip, "cmp node/authd.toml data/authd.toml; exec 3<>/dev/tcp/$IP/20025")
+}
+
 // TestCheckFindsErrorsBeforeRestart runs "authd serve --check" beside a running node.
 func TestCheckFindsErrorsBeforeRestart(t *testing.T) {
 	markLongParallel(t)
