@@ -84,7 +84,8 @@ var remediesByCause = map[cluster.Cause]string{
 	cluster.CauseSealedCA: "If SUBJECT lacks the other nodes' KEK, copy /etc/authd-dns/kek from one of them. " +
 		"Otherwise, copy their /var/lib/authd-dns/authority.pem to its /etc/authd-dns, with the owner authd-dns",
 	cluster.CauseCatchingUp: "Wait while the applied index of SUBJECT rises. If it does not, start the other " +
-		"nodes, and check the firewalls between them",
+		"nodes, and check the firewalls between them. Only if all reach each other and still elect no leader, " +
+		"choose which data to keep. Then see: authd node recover --help",
 	cluster.CauseClocksAhead: "Compare the clocks with an independent source: timedatectl. If they are wrong, " +
 		"correct them. Only if they are right, save a backup, and see: authd node confirm-time --help",
 	cluster.CauseClocksBehind: "Compare the clocks with an independent source: timedatectl. If they are wrong, " +
