@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	cryptorand "crypto/rand"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -20,7 +21,7 @@ import (
 	"authd/internal/cli"
 	"authd/internal/node"
 	"authd/internal/testenv"
-	"authd/keys/keystest"
+	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/health"
@@ -164,7 +165,11 @@ func (h *history) changePlatform(seed uint64) {
 
 // importSharedKey adds two tenants' domains that sign with the same key.
 func (h *history) importSharedKey() {
-	key := api.SecretString(keystest.Pair(61).PKCS8())
+	pair, err := keys.Generate(cryptorand.Reader, keys.RSA) // a long history uses all pregenerated pairs
+	if err != nil {
+		h.Fatal(err)
+	}
+	key := api.SecretString(pair.PKCS8())
 	for _, tenant := range []string{"acme", "globex"} {
 		d := h.MustImport(api.ImportItem{
 			Tenant:       tenant,
