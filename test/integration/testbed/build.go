@@ -82,7 +82,7 @@ func tieTestCacheToSources(t testing.TB) {
 
 // PreviousRelease is the release beside which this one must run, and previousCommit is its commit.
 // The file .ci/programs.mk reads this line too.
-const PreviousRelease, previousCommit = "v0.12.0", "8d952ead5"
+const PreviousRelease, previousCommit = "v0.13.0", "7bb32bc2c"
 
 // PreviousSource copies the source of [PreviousRelease] from the git history, and returns its
 // directory. Only slow tests may call it, because the quick ones must work without that history.
