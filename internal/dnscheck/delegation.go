@@ -51,22 +51,26 @@ func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
 	if c.serversPerZone != 0 || d.RegisteredDomain == "" {
 		return c.closestDelegation(ctx, d.Name)
 	}
-	mayShowCustomersZone := func(v dnsprobe.ServerView) bool {
-		return !v.Authoritative || !c.hasDomainID(v.Records[0].TargetName)
-	}
 	atDomain := c.views(d.Name, dnsdata.TypeNS)
+	showsAuthdsZone := func(v dnsprobe.ServerView) bool {
+		return v.Authoritative && c.hasDomainID(v.Records[0].TargetName)
+	}
 	isSkippedReferral := func(v dnsprobe.ServerView) bool {
 		answeredBelow := func(w dnsprobe.ServerView) bool { return w.Authoritative && w.Server == v.Server }
 		return !v.Authoritative && len(v.Records) > 0 && slices.ContainsFunc(atDomain, answeredBelow)
 	}
 	for _, n := range slices.Backward(slices.Collect(d.Name.Parent().SuffixesBelow(d.RegisteredDomain))) {
+		mayDelegateBelow := func(v dnsprobe.ServerView) bool {
+			deniedFromAbove := func(w dnsprobe.ServerView) bool { return w.Server == v.Server && n.Parent().In(w.Apex) }
+			return !showsAuthdsZone(v) && !slices.ContainsFunc(atDomain, deniedFromAbove)
+		}
 		q := zone.Question{Name: n, Type: dnsdata.TypeNS}
 		err := c.trace(ctx, 0, q)
 		switch t := c.traces[q]; {
 		case err != nil:
 			return nil, err
-		case len(t.Views) > 0 && !slices.ContainsFunc(t.Views, mayShowCustomersZone):
-			// All names below n are authd's, and a tenant can nest enough zones to use up the queries.
+		case slices.ContainsFunc(t.Views, showsAuthdsZone) && !slices.ContainsFunc(t.Views, mayDelegateBelow):
+			// No server can show a closer delegation, and a tenant can nest zones to use up the queries.
 			return c.closestDelegation(ctx, n)
 		case slices.ContainsFunc(t.Views, isSkippedReferral):
 			// A secondary hosts the zone above the subzone n, and has answered in place of its servers.
@@ -131,16 +135,18 @@ func (c *checker) isInCustomersZone(ctx context.Context, ns dnsprobe.Trace, serv
 		isRelevant := v.Server == server || hasOtherServers
 		exists := v.Outcome == dnsprobe.OutcomeNoData || v.Outcome == dnsprobe.OutcomeRecords ||
 			v.Outcome == dnsprobe.OutcomeNXDomain && c.isReferredAt(ctx, ns.Question.Name)
-		isAuthds := v.Apex == ns.Question.Name || c.hasDomainID(v.Primary) // a secondary may rewrite the MNAME
+		isAuthds := c.hasDomainID(v.Primary) ||
+			v.Apex == ns.Question.Name && !c.isReferredAt(ctx, v.Apex) // a secondary may rewrite the MNAME
 		return isRelevant && exists && len(v.Aliases) == 0 && !isAuthds
 	})
 }
 
 // isReferredAt reports whether the servers above name refer queries to a zone there. That disproves
-// a provider's NXDOMAIN for DS. A secondary would answer from its copy of the zone instead.
+// a provider's faulty answer for DS. A secondary would answer from its copy of the zone instead.
 func (c *checker) isReferredAt(ctx context.Context, name dnsdata.Name) bool {
-	q := zone.Question{Name: name, Type: dnsdata.TypeSOA}
-	return c.trace(ctx, 1, q) == nil && c.traces[q].ReferredTo == name
+	q := zone.Question{Name: childName(name, "_domainkey"), Type: dnsdata.TypeSOA} // some refer only below the cut
+	r := dnsprobe.TraceRequest{Questions: []zone.Question{q}, ServersPerZone: c.serversPerZone, ZoneHint: name.Parent()}
+	return c.traceUnresolvedQuestions(ctx, r) == nil && c.traces[q].ReferredTo == name
 }
 
 // isCustomersZone reports whether the zone at apex is neither one of authd's nor a lame delegation.

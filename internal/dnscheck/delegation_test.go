@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/internal/dnscheck"
+	"authd/internal/dnscheck/dnsprobe"
 	"authd/state"
 	"authd/state/health"
 	"authd/test/testnet"
@@ -23,9 +24,23 @@ import (
 const (
 	providerAddress  = "192.0.2.21"
 	secondaryAddress = "192.0.2.22" // also has a copy of each delegated zone
-	withoutDSAddress = "192.0.2.23" // see startProviderWithoutDS
-	denyingDSAddress = "192.0.2.25" // the same, but with NXDOMAIN
 )
+
+// A faultyProvider is a proxy of the provider that gives a delegation's NS records as an
+// authoritative answer, and mishandles DS queries.
+type faultyProvider struct {
+	address    string
+	rcode      int  // of its answers for DS
+	inventsSOA bool // those answers have an SOA record at the query name
+	hidesCut   bool // at a delegated name, every type but NS gets that answer
+}
+
+var faultyProviders = []faultyProvider{
+	{address: "192.0.2.30", rcode: dns.RcodeServerFailure},
+	{address: "192.0.2.31", rcode: dns.RcodeNameError},
+	{address: "192.0.2.32", rcode: dns.RcodeNameError, hidesCut: true},
+	{address: "192.0.2.33", rcode: dns.RcodeSuccess, inventsSOA: true},
+}
 
 // belowSecondary is the first label of a customer's subzone whose parent is hosted at the secondary.
 const belowSecondary = "branch"
@@ -69,6 +84,10 @@ func TestSecondaryMayRewriteMNAME(t *testing.T) {
 }
 
 func listNestedCustomers(t *testing.T) []*nestedCustomer {
+	addresses := []string{providerAddress, secondaryAddress}
+	for _, p := range faultyProviders {
+		addresses = append(addresses, p.address)
+	}
 	var customers []*nestedCustomer
 	for _, records := range []string{
 		"",
@@ -83,7 +102,7 @@ func listNestedCustomers(t *testing.T) []*nestedCustomer {
 		"www.send A 192.0.2.80\n",
 		"send CNAME www\nwww A 192.0.2.80\n",
 	} {
-		for _, address := range []string{providerAddress, secondaryAddress, withoutDSAddress, denyingDSAddress} {
+		for _, address := range addresses {
 			for _, fate := range []string{"kept", "deleted", "purged"} {
 				prefixes := []string{"", "dept."}
 				if address == providerAddress {
@@ -186,7 +205,22 @@ func (c *nestedCustomer) checkApproval(ctx context.Context, d *state.Domain) err
 	if m, err := testnet.Query(resolverAddress+":53", key, dns.TypeTXT); err != nil || len(m.Answer) == 0 {
 		return fmt.Errorf("resolve %s = %v, %v, want the key", key, m, err)
 	}
+	if check, err = dnscheck.Check(ctx, withoutTLD{newProber()}, c.st, d, state.ID{}); err != nil {
+		return err
+	}
+	check.Requested = true
+	c.mustApply(state.NewDNSCheck(d, check))
+	if d, _ = c.st.Domain(d.ID); !d.Problems().CanSend() {
+		return fmt.Errorf("without the TLD, problems = %v, want none that stops mail", d.Problems())
+	}
 	return nil
+}
+
+// withoutTLD is a prober that must find the customer's servers through the resolver.
+type withoutTLD struct{ dnscheck.Prober }
+
+func (withoutTLD) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
+	return ctx, dnsprobe.ErrTLDUnreachable
 }
 
 // serveNestedCustomers starts all name servers and the resolver. If mname is not empty, the secondary
@@ -239,30 +273,34 @@ func serveNestedCustomers(l *testnet.Lab, customers []*nestedCustomer, mname str
 	l.StartKnot("registrar", []string{registrarAddress}, atRegistrar)
 	l.StartKnot("provider", []string{providerAddress}, atProvider)
 	l.StartKnot("secondary", []string{secondaryAddress}, atSecondary)
-	startProviderWithoutDS(l, withoutDSAddress, dns.RcodeServerFailure)
-	startProviderWithoutDS(l, denyingDSAddress, dns.RcodeNameError)
+	for _, p := range faultyProviders {
+		p.start(l)
+	}
 	l.StartUnbound(resolverAddress, hints, "")
 }
 
-// startProviderWithoutDS starts a proxy of the provider that answers DS with rcode, and that gives
-// a delegation's NS records as an authoritative answer.
-func startProviderWithoutDS(l *testnet.Lab, address string, rcode int) {
-	in, err := net.ListenPacket("udp", address+":53")
+func (p faultyProvider) start(l *testnet.Lab) {
+	in, err := net.ListenPacket("udp", p.address+":53")
 	if err != nil {
 		l.Fatal(err)
 	}
 	server := &dns.Server{PacketConn: in, Handler: dns.HandlerFunc(func(w dns.ResponseWriter, m *dns.Msg) {
 		client, q := dns.Client{Timeout: time.Minute}, m.Question[0]
 		r, _, err := client.Exchange(m, providerAddress+":53")
+		isAtCut := err == nil && !r.Authoritative && len(r.Ns) > 0 && r.Ns[0].Header().Name == q.Name
 		switch {
 		case err != nil:
 			r = new(dns.Msg).SetRcode(m, dns.RcodeServerFailure)
-		case q.Qtype == dns.TypeDS:
-			r = new(dns.Msg).SetRcode(m, rcode)
-			r.Authoritative = true
-		case q.Qtype == dns.TypeNS && len(r.Ns) > 0 && r.Ns[0].Header().Name == q.Name:
+		case q.Qtype == dns.TypeNS && isAtCut:
 			r.Authoritative = true
 			r.Answer, r.Ns = r.Ns, nil
+		case q.Qtype == dns.TypeDS, p.hidesCut && isAtCut:
+			r = new(dns.Msg).SetRcode(m, p.rcode)
+			r.Authoritative = true
+			if p.inventsSOA {
+				header := dns.RR_Header{Name: q.Name, Rrtype: dns.TypeSOA, Class: dns.ClassINET}
+				r.Ns = []dns.RR{&dns.SOA{Hdr: header, Ns: "ns.vendor.example.", Mbox: "dns.vendor.example."}}
+			}
 		}
 		w.WriteMsg(r)
 	})}

@@ -29,6 +29,7 @@ type faultyDNS struct {
 	nsecTTL  time.Duration
 	resolved []dnsprobe.RR // what the resolver finds at any name
 	numAsked int           // NS and DS questions that went to all servers
+	referral dnsdata.Name  // a zone to which only the first server refers
 }
 
 func onBothServers(v dnsprobe.ServerView) []dnsprobe.ServerView {
@@ -94,10 +95,12 @@ func (f *faultyDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []
 		if r.ServersPerZone == 0 && (q.Type == dnsdata.TypeNS || q.Type == dnsdata.TypeDS) {
 			f.numAsked++
 		}
+		trace := dnsprobe.Trace{Question: q, Zone: f.apex, Views: views}
 		if r.ServersPerZone == 1 {
-			views = views[:min(1, len(views))]
+			trace.Views = views[:min(1, len(views))]
+			trace.ReferredTo = f.referral
 		}
-		traces = append(traces, dnsprobe.Trace{Question: q, Zone: f.apex, Views: views})
+		traces = append(traces, trace)
 	}
 	return traces, nil
 }
@@ -378,6 +381,18 @@ func TestQuickCheckConfirmsDelegationAtAnyServer(t *testing.T) {
 
 // A check that runs out of queries sees nothing, so a former tenant would keep its deepest domain.
 func TestDeepNestingCostsNoMoreQueries(t *testing.T) {
+	server, apex := "c.test./192.0.2.3", mustName("bank.test")
+	for name, others := range map[string][]dnsprobe.ServerView{
+		"one provider":             nil,
+		"another denies the names": {{Server: server, Outcome: dnsprobe.OutcomeNXDomain, Apex: apex}},
+		"another has a wildcard":   {{Server: server, Outcome: dnsprobe.OutcomeNoData, Apex: apex}},
+	} {
+		t.Run(name, func(t *testing.T) { testCostOfNesting(t, others) })
+	}
+}
+
+// testCostOfNesting adds the answers of other servers to those from each nested zone.
+func testCostOfNesting(t *testing.T, others []dnsprobe.ServerView) {
 	f := newFaultyDNS(t, "delegated")
 	outer := f.domain(0)
 	f.publish([]state.CustomerRecord{{Owner: outer.Name, Type: "NS", Target: mustName("dns.bank.test")}})
@@ -389,6 +404,7 @@ func TestDeepNestingCostsNoMoreQueries(t *testing.T) {
 		}
 		d := f.domain(n + 1)
 		f.echo(d, dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNoData, Primary: outer.Servers[0].Name})
+		f.views[d.Name] = append(f.views[d.Name], others...)
 		dsViews[d.Name] = f.dsViews[d.Name]
 		f.dsViews = dsViews
 		f.numAsked = 0
@@ -399,6 +415,43 @@ func TestDeepNestingCostsNoMoreQueries(t *testing.T) {
 	}
 	if slices.Max(costs) > costs[1] {
 		t.Errorf("questions by depth = %v, want none above the second", costs)
+	}
+}
+
+// The first server is a secondary with a former tenant's outer zone. The second refers to the inner
+// zone, one of whose servers lacks the deepest.
+func TestLaggingServerDoesNotHideInnerDelegation(t *testing.T) {
+	f := newFaultyDNS(t, "delegated")
+	for _, name := range []string{"in.news.bank.test", "deep.in.news.bank.test"} {
+		if err := f.addDomain([]string{name, "delegated", "stranger"}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	outer, inner, deep := f.domain(0), f.domain(1), f.domain(2)
+	f.echo(deep, dnsprobe.ServerView{})
+	f.echo(inner, dnsprobe.ServerView{})
+	f.echo(outer, dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNoData, Apex: f.apex})
+	f.views[outer.Name][1] = f.dsViews[outer.Name][1]
+	f.views[inner.Name][1].Authoritative = false
+	lagging := onBothServers(dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNXDomain, Apex: inner.Name})[1]
+	f.views[deep.Name] = append(f.views[deep.Name], lagging)
+	if check, err := dnscheck.Check(t.Context(), f, f.st, deep, state.ID{}); err != nil || check.PointsToOtherTenant {
+		t.Errorf("Check() = %+v, %v, want the domain to stay with its tenant", check, err)
+	}
+}
+
+// The first server refers to another platform. The second has only a copy of authd's zone.
+func TestReferralDoesNotVouchForAnotherServer(t *testing.T) {
+	f := newFaultyDNS(t, "delegated")
+	d := f.domain(0)
+	f.echo(d, dnsprobe.ServerView{Outcome: dnsprobe.OutcomeNoData, Apex: d.Name})
+	f.views[d.Name][0].Authoritative = false
+	f.views[d.Name][0].Records = []dnsprobe.RR{{Type: dnsdata.TypeNS, TargetName: mustName("ns.rival.test")}}
+	f.referral = d.Name
+	f.verify()
+	f.advanceTime(4 * 24 * time.Hour)
+	if got := f.verify().State; got != state.DomainLost {
+		t.Errorf("after four days, the domain is %s, want lost", got)
 	}
 }
 
