@@ -1,7 +1,7 @@
 # The image of a node, and of the demo; see docs/how-to/containers.md.
 
-# This version of Go is the toolchain in go.mod, which builds releases.
-FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.27.3 AS build
+# This is the minor version of the toolchain in go.mod. Build with --pull to get its latest patch.
+FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.27 AS build
 WORKDIR /src
 COPY . .
 ARG TARGETARCH

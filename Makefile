@@ -5,9 +5,10 @@
 FULL := CGO_ENABLED=0 go test -tags integration -count=1 -timeout 3h
 SEED ?= $(shell od -An -N4 -tu4 /dev/urandom | tr -d ' ')
 
-# Releases are built, checked and measured with the toolchain that go.mod names.
+# Measurements use exactly the toolchain that go.mod names. For a release, that is only the minimum.
 TOOLCHAIN := $(shell sed -n 's/^toolchain //p' go.mod)
-release vuln bench rehearsal: export GOTOOLCHAIN := $(TOOLCHAIN)
+bench rehearsal: export GOTOOLCHAIN := $(TOOLCHAIN)
+SELECT_GO := GOTOOLCHAIN=$$(.ci/toolchain) && export GOTOOLCHAIN
 
 .PHONY: build test test-all test-long test-race test-system fuzz lint vuln record screenshots release bench chaos rehearsal
 build: # ./authd, with its version
@@ -34,14 +35,15 @@ fuzz: # every fuzz target, for FUZZTIME
 lint:
 	.ci/lint
 vuln: # govulncheck ignores GOTOOLCHAIN, so the toolchain must come first in PATH
-	PATH="$$(go env GOROOT)/bin:$$PATH" CGO_ENABLED=0 GOOS=linux go tool -modfile=.ci/tools/go.mod govulncheck $(ARGS) ./cmd/authd
+	$(SELECT_GO) && PATH="$$(go env GOROOT)/bin:$$PATH" CGO_ENABLED=0 GOOS=linux \
+	  go tool -modfile=.ci/tools/go.mod govulncheck $(ARGS) ./cmd/authd
 record: # after a change to stored data
 	go test -tags integration ./state -run 'OldSnapshots|StoredFields' -update
 	go test -tags integration ./cluster -run RecordedNodes -record
 screenshots: programs fonts # in docs/pictures
 	$(FULL) -v ./test/e2e -run Screenshots -screenshots
 release: # packages and archives, in dist
-	deploy/release/run $(SIGNING_KEY)
+	$(SELECT_GO) && deploy/release/run $(SIGNING_KEY)
 bench: bench-programs # the tables of bench/RESULTS.md, and the README's chart
 	bench/run $(ARGS)
 chaos: # an hour of faults, as root

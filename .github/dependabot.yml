@@ -1,5 +1,5 @@
-# Dependabot has never run with this file. It leaves out the Dockerfile, whose version of Go must
-# change together with the toolchain in go.mod.
+# Dependabot has never run with this file. It leaves out the Dockerfile, whose minor version of Go
+# must change together with the toolchain in go.mod.
 version: 2
 updates:
   - package-ecosystem: gomod

@@ -37,7 +37,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: docker build -t authd .
+      - run: docker build --pull -t authd .
       - run: docker run --rm authd version
 
   vuln:
@@ -51,5 +51,5 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version-file: go.mod
+          go-version: stable # operators build with the current Go
       - run: make vuln

@@ -12,8 +12,8 @@ import (
 // report what the go command recorded.
 var release, commit, date string
 
-// Toolchain is the version of Go that builds releases. It repeats the toolchain line of go.mod,
-// which the go command does not record in a program.
+// Toolchain is the oldest version of Go that may build a release. It repeats the toolchain line of
+// go.mod, which the go command does not record in a program.
 const Toolchain = "go1.27.3"
 
 // IsOlderThanToolchain reports whether goVersion, a result of [runtime.Version], precedes

@@ -1,6 +1,7 @@
 package buildinfo
 
 import (
+	"go/version"
 	"os"
 	"runtime/debug"
 	"strings"
@@ -41,14 +42,14 @@ func TestVersionIncludesReleaseCommitAndDate(t *testing.T) {
 func TestToolchainMatchesGoModAndDockerfile(t *testing.T) {
 	for name, want := range map[string]string{
 		"go.mod":     "\ntoolchain " + Toolchain + "\n",
-		"Dockerfile": "/golang:" + strings.TrimPrefix(Toolchain, "go") + " ",
+		"Dockerfile": "/golang:" + strings.TrimPrefix(version.Lang(Toolchain), "go") + " ",
 	} {
 		text, err := os.ReadFile("../../../" + name)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if !strings.Contains(string(text), want) {
-			t.Errorf("Toolchain = %s, but %s names another", Toolchain, name)
+			t.Errorf("Toolchain = %s, but %s lacks %q", Toolchain, name, want)
 		}
 	}
 }
