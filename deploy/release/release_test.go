@@ -286,17 +286,13 @@ func TestNoUserDirectoryOrUnitNamedAuthd(t *testing.T) {
 	}
 }
 
-// The version of a commit must sort after the previous release and before the next one. The test
-// uses dpkg; rpm orders these versions in the same way.
-func TestVersionsSortInCommitOrder(t *testing.T) {
-	script, err := filepath.Abs("../../.ci/version")
-	if err != nil {
-		t.Fatal(err)
-	}
+// newVersionedRepo returns a new git repository that has the script .ci/version. Each call of step
+// adds a commit, which is the given release unless that is empty, and returns what the script prints.
+func newVersionedRepo(t *testing.T) (repo string, step func(release string) string) {
 	repo, changelog := t.TempDir(), "# Changelog\n"
 	run(t, repo, "git", "init", "-q")
-	run(t, repo, "install", "-D", script, ".ci/version")
-	step := func(release string) string {
+	run(t, "../..", "cp", "--parents", ".ci/version", repo)
+	return repo, func(release string) string {
 		if release != "" {
 			changelog = strings.Replace(changelog, "\n", "\n\n## "+release+" (1 February 2027)\n", 1)
 		}
@@ -308,6 +304,37 @@ func TestVersionsSortInCommitOrder(t *testing.T) {
 			"commit", "-q", "--allow-empty", "-m", "x")
 		return run(t, repo, ".ci/version")
 	}
+}
+
+// However little history a clone has, only the release may have the release's version.
+func TestVersionInShallowClones(t *testing.T) {
+	repo, step := newVersionedRepo(t)
+	check := func(commit, wantPattern string, depths ...string) {
+		t.Helper()
+		for _, depth := range depths {
+			clone := t.TempDir()
+			run(t, clone, "git", "clone", "-q", "--depth", depth, "file://"+repo, ".")
+			if got := run(t, clone, ".ci/version"); !regexp.MustCompile(wantPattern).MatchString(got) {
+				t.Errorf("%s, at depth %s: .ci/version = %s, want %s", commit, depth, got, wantPattern)
+			}
+		}
+	}
+	const release, other = `^v1\.0\.0$`, `^v1\.0\.0\+\d\.g[0-9a-f]{12}$`
+	step("")
+	step("v1.0.0")
+	check("the release", release, "2")
+	run(t, repo, "git", "tag", "v1.0.0")
+	check("the tagged release", release, "1", "2")
+	step("")
+	check("the next commit", other, "1", "2", "3")
+	run(t, repo, "git", "tag", "v1.0.0-pilot")
+	check("the next commit, with another tag", other, "1")
+}
+
+// The version of a commit must sort after the previous release and before the next one. The test
+// uses dpkg; rpm orders these versions in the same way.
+func TestVersionsSortInCommitOrder(t *testing.T) {
+	repo, step := newVersionedRepo(t)
 	var versions []string
 	for _, release := range []string{"", "", "v1.0.0-rc.1", "", "v1.0.0", "", "", "v1.0.1", "v1.1.0"} {
 		version := step(release)
@@ -316,8 +343,8 @@ func TestVersionsSortInCommitOrder(t *testing.T) {
 		}
 		versions = append(versions, version)
 	}
-	if err := os.WriteFile(filepath.Join(repo, ".ci/version"),
-		append([]byte("#!/bin/sh\n\n"), mustRead(t, script)...), 0o755); err != nil {
+	script := filepath.Join(repo, ".ci/version")
+	if err := os.WriteFile(script, append([]byte("#!/bin/sh\n\n"), mustRead(t, script)...), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	versions = append(versions, run(t, repo, ".ci/version"))
