@@ -219,9 +219,14 @@ func buildWithEdits(t *testing.T, path, source, release string, edits []sourceEd
 	t.Helper()
 	compileMu.Lock()
 	defer compileMu.Unlock()
+	// The source of an earlier release may have another module path.
+	module, err := exec.Command("go", "-C", source, "list", "-m").Output()
+	if err != nil {
+		t.Fatalf("read the module path in %s: %v", source, err)
+	}
 	// With -trimpath, the build cache also works for source in a temporary directory.
 	build := exec.Command("go", "build", "-trimpath", "-buildvcs=false",
-		"-ldflags=-w -X authd/internal/node/buildinfo.release="+release,
+		"-ldflags=-w -X "+strings.TrimSpace(string(module))+"/internal/node/buildinfo.release="+release,
 		"-overlay", writeGoBuildOverlay(t, source, edits), "-o", path, "./cmd/authd")
 	build.Dir = source
 	if out, err := build.CombinedOutput(); err != nil {
