@@ -13,7 +13,7 @@ import (
 //
 // Other processes have pools too, such as a test that re-executes itself in a mount namespace, or a
 // concurrent test run. A pool therefore claims each block of ports until its process exits. A claim
-// is an abstract Unix socket, which belongs to the network namespace, as ports do.
+// is a listener on one more port, which the kernel frees however the process ends.
 type portPool struct {
 	mu                sync.Mutex // guards the fields below
 	nextBlock         int
@@ -23,11 +23,12 @@ type portPool struct {
 // These constants define the port ranges of a [portPool]. Peer ports lie at a fixed offset above
 // the DNS ports.
 const (
-	portPoolDNSBase = 12_000
-	portPoolAPIBase = 16_000
-	portsPerBlock   = 20
-	peerPortOffset  = 2000
-	numPortBlocks   = peerPortOffset / portsPerBlock
+	portPoolClaimBase = 11_900 // one port for each block
+	portPoolDNSBase   = 12_000
+	portPoolAPIBase   = 16_000
+	portsPerBlock     = 20
+	peerPortOffset    = 2000
+	numPortBlocks     = peerPortOffset / portsPerBlock
 )
 
 var testPorts portPool
@@ -44,7 +45,8 @@ func AllocatePorts() (dns, api int, err error) {
 		dns = portPoolDNSBase + block*portsPerBlock
 		api = portPoolAPIBase + block*portsPerBlock
 		if p.blockReservations[block] == nil {
-			if p.blockReservations[block], err = net.Listen("unix", fmt.Sprint("@authd-test-ports-", dns)); err != nil {
+			claim := fmt.Sprint("127.0.0.1:", portPoolClaimBase+block)
+			if p.blockReservations[block], err = net.Listen("tcp", claim); err != nil {
 				continue
 			}
 		}
