@@ -114,11 +114,13 @@ $(TOOLS)/compose-5.5.1:
 	cp $@.new/bin/docker-compose $@ && rm -rf $@.new
 
 # Client generators and a linter for api/openapi.json, and nodemailer. Only tests use them. They
-# must run on Debian's Node.js 18.
-$(TOOLS)/clients/installed: testdata/clients/package.json
+# must run on Debian's Node.js 18. After a change to package.json, run this in its directory:
+#
+#	npm install --package-lock-only --omit-lockfile-registry-resolved
+$(TOOLS)/clients/installed: testdata/clients/package.json testdata/clients/package-lock.json
 	@mkdir -p $(TOOLS)/clients
-	cp $< $(TOOLS)/clients
-	cd $(TOOLS)/clients && npm install --silent --no-audit --no-fund --no-package-lock --ignore-scripts
+	cp $^ $(TOOLS)/clients
+	cd $(TOOLS)/clients && npm ci --loglevel=error --no-audit --no-fund --ignore-scripts
 	touch $@
 
 $(TOOLS)/axe-core.js: .ci/programs.mk
