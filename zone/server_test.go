@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -15,6 +16,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"authd/internal/testenv"
 )
 
 // startTestServer starts a server on free ports of the given addresses, and closes it when the test
@@ -43,6 +46,31 @@ func startTestServer(t testing.TB, l serverLimits, addresses ...string) *Server 
 		s.Close(ctx)
 	})
 	return s
+}
+
+// hasIPv6 reports whether the machine has the IPv6 loopback address, which many containers lack.
+// With the build tag integration, it fails the test instead of returning false.
+func hasIPv6(t testing.TB) bool {
+	t.Helper()
+	conn, err := net.ListenPacket("udp6", "[::1]:0")
+	if err != nil {
+		if testenv.Integration {
+			t.Fatalf("the full tests need IPv6: %v", err)
+		}
+		t.Logf("testing only IPv4: %v", err)
+		return false
+	}
+	conn.Close()
+	return true
+}
+
+// usableAddresses returns its arguments, but omits those of IPv6 unless [hasIPv6] reports true.
+func usableAddresses(t testing.TB, addresses ...string) []string {
+	t.Helper()
+	if hasIPv6(t) {
+		return addresses
+	}
+	return slices.DeleteFunc(addresses, func(a string) bool { return netip.MustParseAddr(a).Is6() })
 }
 
 // testTimeout limits how long tests wait for an expected event.
@@ -85,7 +113,7 @@ func exchangeUDP(t testing.TB, conn net.Conn, message []byte) []byte {
 }
 
 func TestServerAnswersOverBothFamilies(t *testing.T) {
-	s := startTestServer(t, testLimits(), "127.0.0.1", "::1")
+	s := startTestServer(t, testLimits(), usableAddresses(t, "127.0.0.1", "::1")...)
 	for _, address := range s.Addresses() {
 		for _, network := range []string{"udp", "tcp"} {
 			t.Run(network+" "+address.Addr().String(), func(t *testing.T) {
@@ -109,20 +137,14 @@ func TestWildcardListenerRepliesFromQueriedAddress(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux has more than one IPv4 loopback address")
 	}
-	s := startTestServer(t, testLimits(), "0.0.0.0", "::")
-	for _, c := range []struct {
-		queried string
-		port    uint16
-	}{
-		{"127.0.0.2", s.Addresses()[0].Port()},
-		{"127.0.0.3", s.Addresses()[0].Port()},
-		{"::1", s.Addresses()[1].Port()},
-	} {
-		t.Run(c.queried, func(t *testing.T) {
-			addr := netip.AddrPortFrom(netip.MustParseAddr(c.queried), c.port)
-			from := netip.IPv6Loopback()
-			if addr.Addr().Is4() {
-				from = netip.MustParseAddr("127.0.0.1")
+	s := startTestServer(t, testLimits(), usableAddresses(t, "0.0.0.0", "::")...)
+	for _, queried := range usableAddresses(t, "127.0.0.2", "127.0.0.3", "::1") {
+		t.Run(queried, func(t *testing.T) {
+			addr := netip.AddrPortFrom(netip.MustParseAddr(queried), s.Addresses()[0].Port())
+			from := netip.MustParseAddr("127.0.0.1")
+			if addr.Addr().Is6() {
+				addr = netip.AddrPortFrom(addr.Addr(), s.Addresses()[1].Port())
+				from = netip.IPv6Loopback()
 			}
 			// Use an unconnected socket, which also receives replies from the wrong address.
 			conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(from, 0)))
@@ -250,17 +272,23 @@ func waitFor(t testing.TB, cond func() bool) {
 }
 
 func TestStatsCountQueriesAndResponses(t *testing.T) {
-	s := startTestServer(t, testLimits(), "127.0.0.1", "::1")
-	ipv4 := mustDial(t, "udp", s.Addresses()[0])
-	ipv6 := mustDial(t, "udp", s.Addresses()[1])
-	for range 3 {
-		exchangeUDP(t, ipv4, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT))
+	secondAddress, secondFamily := "::1", "ipv6"
+	if !hasIPv6(t) {
+		secondAddress, secondFamily = "127.0.0.1", "ipv4"
 	}
-	exchangeUDP(t, ipv4, packTestQuery(t, "big.p-dns.test.", dns.TypeTXT))
-	exchangeUDP(t, ipv6, packTestQuery(t, "none.p-dns.test.", dns.TypeAAAA))
-	exchangeUDP(t, ipv6, rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 0, "")))
-	exchangeUDP(t, ipv6, packTestQuery(t, "elsewhere.test.", 65280))
-	ipv6.Write([]byte("short"))
+	s := startTestServer(t, testLimits(), "127.0.0.1", secondAddress)
+	txtQueries := map[string]uint64{"ipv4": 4}
+	txtQueries[secondFamily]++
+	first := mustDial(t, "udp", s.Addresses()[0])
+	second := mustDial(t, "udp", s.Addresses()[1])
+	for range 3 {
+		exchangeUDP(t, first, packTestQuery(t, "short.p-dns.test.", dns.TypeTXT))
+	}
+	exchangeUDP(t, first, packTestQuery(t, "big.p-dns.test.", dns.TypeTXT))
+	exchangeUDP(t, second, packTestQuery(t, "none.p-dns.test.", dns.TypeAAAA))
+	exchangeUDP(t, second, rawMessage(0, 1, 0, 0, 1, txtQuestion, rawOPT("\x00", 1, 0, "")))
+	exchangeUDP(t, second, packTestQuery(t, "elsewhere.test.", 65280))
+	second.Write([]byte("short"))
 	_, _, err := (&dns.Client{Net: "tcp", Timeout: testTimeout}).Exchange(new(dns.Msg).SetQuestion("short.p-dns.test.",
 		dns.TypeMX), s.Addresses()[0].String())
 	if err != nil {
@@ -276,11 +304,11 @@ func TestStatsCountQueriesAndResponses(t *testing.T) {
 		key    string
 		want   uint64
 	}{
-		{got.Queries, "udp/ipv4/TXT", 4},
-		{got.Queries, "udp/ipv6/AAAA", 1},
-		{got.Queries, "udp/ipv6/TXT", 1},
-		{got.Queries, "udp/ipv6/other", 1},
-		{got.Queries, "udp/ipv6/MX", 0},
+		{got.Queries, "udp/ipv4/TXT", txtQueries["ipv4"]},
+		{got.Queries, "udp/" + secondFamily + "/AAAA", 1},
+		{got.Queries, "udp/" + secondFamily + "/TXT", txtQueries[secondFamily]},
+		{got.Queries, "udp/" + secondFamily + "/other", 1},
+		{got.Queries, "udp/" + secondFamily + "/MX", 0},
 		{got.Responses, "udp/NOERROR", 4},
 		{got.Responses, "udp/NXDOMAIN", 1},
 		{got.Responses, "udp/BADVERS", 1},
@@ -341,8 +369,12 @@ func TestDurationHistogramCountsEveryMessage(t *testing.T) {
 }
 
 func TestServerAppliesRateLimitsAndCookies(t *testing.T) {
+	addresses := []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0")}
+	if hasIPv6(t) {
+		addresses = append(addresses, netip.MustParseAddrPort("[::1]:0"))
+	}
 	s, err := Listen(ServerConfig{
-		Listen:    []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:0"), netip.MustParseAddrPort("[::1]:0")},
+		Listen:    addresses,
 		Index:     newPacketTestIndex(t),
 		RateLimit: RateLimit{Answers: 1, NXDomains: 1, Errors: 1, Exempt: []netip.Prefix{}},
 		Logger:    slog.New(slog.DiscardHandler),
@@ -368,7 +400,7 @@ func TestServerAppliesRateLimitsAndCookies(t *testing.T) {
 			t.Errorf("%s: reply with a valid cookie = %s, want the answer and the same cookie", address, m)
 		}
 	}
-	waitFor(t, func() bool { return s.Stats().RateLimited["answer"] >= 20 })
+	waitFor(t, func() bool { return s.Stats().RateLimited["answer"] >= uint64(10*len(addresses)) })
 }
 
 func TestCloseReleasesPort(t *testing.T) {
@@ -398,7 +430,7 @@ func TestCloseDropsNoQuerySilently(t *testing.T) {
 	query := packTestQuery(t, "short.p-dns.test.", dns.TypeTXT)
 	l := testLimits()
 	l.udpDrainDuration *= 2
-	for _, addrStr := range []string{"127.0.0.1", "0.0.0.0", "::1", "::"} {
+	for _, addrStr := range usableAddresses(t, "127.0.0.1", "0.0.0.0", "::1", "::") {
 		var answered atomic.Int64
 		for range rounds {
 			s := startTestServer(t, l, addrStr)

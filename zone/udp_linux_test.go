@@ -44,7 +44,7 @@ func (w *udpWorker) serveQueuedBatches() (n int) {
 
 // The batches mix clients, replies of different lengths, and messages that get no reply.
 func TestBatchRepliesReachTheirSenders(t *testing.T) {
-	for _, address := range []string{"127.0.0.1", "0.0.0.0", "::1", "::"} {
+	for _, address := range usableAddresses(t, "127.0.0.1", "0.0.0.0", "::1", "::") {
 		t.Run(address, func(t *testing.T) { checkBatchRepliesReachSenders(t, address) })
 	}
 }
