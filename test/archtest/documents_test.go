@@ -1,7 +1,9 @@
 package archtest
 
 import (
+	"bytes"
 	"go/ast"
+	"go/types"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -14,6 +16,7 @@ var (
 	markdownLinkPattern  = regexp.MustCompile(`\]\(([^)\s#]*)(?:#([^)\s]+))?\)`)
 	filePathPattern      = regexp.MustCompile("`([a-z]+/[a-z0-9_/.]*\\.(?:go|md|toml|yml))`")
 	testNamePattern      = regexp.MustCompile(`\b(?:Test|Fuzz)[A-Z]\w+`)
+	testFuncPattern      = regexp.MustCompile(`^(?:Test|Fuzz|Benchmark)`)
 	nonAnchorCharPattern = regexp.MustCompile(`[^\p{L}\p{N}\s_-]`)
 )
 
@@ -42,10 +45,9 @@ func allTestSourceText(t *testing.T) string {
 	return b.String()
 }
 
-// Every link in the documentation must resolve, and every file and test that it mentions must
-// exist.
-func TestDocReferencesExist(t *testing.T) {
-	tests := allTestSourceText(t)
+// markdownFiles returns the paths of the documents for users and for contributors.
+func markdownFiles(t *testing.T) []string {
+	t.Helper()
 	documents := []string{"../../README.md", "../../ARCHITECTURE.md",
 		"../../CHANGELOG.md", "../../CONTRIBUTING.md", "../../SECURITY.md"}
 	documents = append(documents, allDocs(t)...)
@@ -56,8 +58,15 @@ func TestDocReferencesExist(t *testing.T) {
 		}
 		documents = append(documents, found...)
 	}
+	return documents
+}
+
+// Every link in the documentation must resolve, and every file and test that it mentions must
+// exist.
+func TestDocReferencesExist(t *testing.T) {
+	tests := allTestSourceText(t)
 	links, files := 0, 0
-	for _, path := range documents {
+	for _, path := range markdownFiles(t) {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
@@ -98,28 +107,32 @@ func TestDocReferencesExist(t *testing.T) {
 	}
 }
 
-// A go test command whose pattern matches no test in the package runs nothing and prints "ok", so a
-// stale command in a document would go unnoticed.
-func TestDocGoTestCommandsMatchTests(t *testing.T) {
+// A go test command prints "ok" if its pattern matches no test, and also if the test skips itself for
+// lack of the tag integration. A wrong command in a document or a comment would thus go unnoticed.
+func TestDocGoTestCommandsRunTests(t *testing.T) {
+	texts := map[string]string{}
+	for _, path := range append(markdownFiles(t), repoRoot+"/Makefile", repoRoot+"/test/rehearsal/run") {
+		texts[path] = readText(t, path)
+	}
 	tests := map[string][]string{}
 	for _, s := range parsedSources(t) {
 		for _, d := range s.file.Decls {
-			if f, ok := d.(*ast.FuncDecl); ok && s.isTest && f.Recv == nil {
-				tests[s.pkg] = append(tests[s.pkg], f.Name.Name)
+			if f, ok := d.(*ast.FuncDecl); ok && s.isTest && testFuncPattern.MatchString(f.Name.Name) {
+				tests[s.pkg] = append(tests[s.pkg], s.file.Name.Name+"."+f.Name.Name)
 			}
 		}
+		for _, c := range s.file.Comments {
+			texts[s.pkg+"/"+s.name] += c.Text()
+		}
 	}
+	needsTag := funcsThatNeedIntegrationTag(t)
 	commandPattern := regexp.MustCompile(`(?:go\s+test|\$\(FULL\)) ` + "[^`\n]*")
 	pkgPattern := regexp.MustCompile(` \./([a-z0-9/]+)`)
 	selectorPattern := regexp.MustCompile(`-(?:run|bench) '?([A-Z][\w|]+)`)
 	found := 0
-	for _, path := range []string{"Makefile", "ARCHITECTURE.md",
-		"CONTRIBUTING.md", "bench/RESULTS.md", "test/README.md", "testdata/README.md", "test/rehearsal/run"} {
-		text, err := os.ReadFile(filepath.Join(repoRoot, path))
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, line := range commandPattern.FindAllString(string(text), -1) {
+	for path, text := range texts {
+		for _, line := range commandPattern.FindAllString(text, -1) {
+			hasTag := strings.Contains(line, "-tags integration") || strings.HasPrefix(line, "$(FULL)")
 			pkgs := pkgPattern.FindAllStringSubmatch(line, -1)
 			var names []string
 			for _, pkg := range pkgs {
@@ -129,8 +142,13 @@ func TestDocGoTestCommandsMatchTests(t *testing.T) {
 				for part := range strings.SplitSeq(m[1], "|") {
 					found++
 					hasPart := func(name string) bool { return strings.Contains(name, part) }
-					if part != "XXX" && pkgs != nil && !slices.ContainsFunc(names, hasPart) {
+					runsWithoutTag := func(name string) bool { return hasPart(name) && !needsTag[name] }
+					switch {
+					case pkgs == nil:
+					case !slices.ContainsFunc(names, hasPart):
 						t.Errorf("%s: %s: no test of those packages has %s in its name", path, line, part)
+					case !hasTag && !slices.ContainsFunc(names, runsWithoutTag):
+						t.Errorf("%s: %s: %s runs only with -tags integration", path, line, part)
 					}
 				}
 			}
@@ -139,4 +157,42 @@ func TestDocGoTestCommandsMatchTests(t *testing.T) {
 	if found < 10 {
 		t.Errorf("found %d test patterns in go test commands, want at least 10", found)
 	}
+}
+
+// funcsThatNeedIntegrationTag returns the functions, as in "testenv.MarkSlow", that are absent without
+// the tag integration, or that call for a skip outside any nested block.
+func funcsThatNeedIntegrationTag(t *testing.T) map[string]bool {
+	queue := []string{"testenv.MarkSlow", "testnet.RequirePrograms"}
+	callers := map[string][]string{}
+	for _, s := range parsedSources(t) {
+		prefix := s.file.Name.Name + "."
+		for _, d := range s.file.Decls {
+			f, ok := d.(*ast.FuncDecl)
+			if !ok || f.Recv != nil {
+				continue
+			}
+			if bytes.HasPrefix(s.text, []byte("//go:build integration")) {
+				queue = append(queue, prefix+f.Name.Name)
+			}
+			ast.Inspect(f, func(n ast.Node) bool {
+				if call, ok := n.(*ast.CallExpr); ok {
+					callee := types.ExprString(call.Fun)
+					if !strings.Contains(callee, ".") {
+						callee = prefix + callee
+					}
+					callers[callee] = append(callers[callee], prefix+f.Name.Name)
+				}
+				block, isBlock := n.(*ast.BlockStmt)
+				return !isBlock || block == f.Body
+			})
+		}
+	}
+	needsTag := map[string]bool{}
+	for ; len(queue) > 0; queue = queue[1:] {
+		if name := queue[0]; !needsTag[name] {
+			needsTag[name] = true
+			queue = append(queue, callers[name]...)
+		}
+	}
+	return needsTag
 }

@@ -47,7 +47,7 @@ const (
 //
 // The arrangement with seed N is the zone corpN.test. To begin with that one:
 //
-//	AUTHD_SEED=N go test ./test/integration/mail -run ApprovedMailIsSigned -v
+//	AUTHD_SEED=N go test -tags integration ./test/integration/mail -run ApprovedMailIsSigned -v
 func TestApprovedMailIsSigned(t *testing.T) {
 	testbed.RequireMailServers(t)
 	l := testnet.EnterLab(t)
