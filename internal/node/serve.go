@@ -107,7 +107,7 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 	logger = logger.With("node", config.ID)
 	if buildinfo.IsOlderThanToolchain(runtime.Version()) {
 		logger.Warn("an old Go built this program, so a client of the API may be able to crash the node; "+
-			"install a release, or build one with: make release", "go", runtime.Version(), "want", buildinfo.Toolchain)
+			"install the current Go, and build it with: make release", "go", runtime.Version(), "want", buildinfo.Toolchain)
 	}
 	if err := HardenProcess(); err != nil {
 		return err
