@@ -160,7 +160,8 @@ func TestDocGoTestCommandsRunTests(t *testing.T) {
 }
 
 // funcsThatNeedIntegrationTag returns the functions, as in "testenv.MarkSlow", that are absent without
-// the tag integration, or that call for a skip outside any nested block.
+// the tag integration, or that skip the test, directly or through others. It ignores calls in nested
+// blocks, because those may skip only a part of the test.
 func funcsThatNeedIntegrationTag(t *testing.T) map[string]bool {
 	queue := []string{"testenv.MarkSlow", "testnet.RequirePrograms"}
 	callers := map[string][]string{}

@@ -80,8 +80,8 @@ func tieTestCacheToSources(t testing.TB) {
 	}
 }
 
-// PreviousRelease is the release beside which this one must run, and previousCommit is its commit.
-// The file .ci/programs.mk reads this line too.
+// PreviousRelease is the last minor release, beside which this one must run, and previousCommit is
+// its commit. The file .ci/programs.mk reads this line too.
 const PreviousRelease, previousCommit = "v0.13.0", "7bb32bc2c"
 
 // PreviousSource copies the source of [PreviousRelease] from the git history, and returns its
