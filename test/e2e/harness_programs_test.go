@@ -182,7 +182,8 @@ func fakeDig(args []string) (code int, err error) {
 	var (
 		server, port, tries = "", "53", 3
 		client              = dns.Client{Timeout: 5 * time.Second}
-		short, answerOnly   bool
+		short               bool
+		section             string // the only one to print
 		q                   = new(dns.Msg)
 		name, qtype         = ".", dns.TypeA
 	)
@@ -197,9 +198,9 @@ func fakeDig(args []string) (code int, err error) {
 			port = args[i]
 		case option == "+short":
 			short = true
-		case option == "+noall": // always used together with +answer
-		case option == "+answer":
-			answerOnly = true
+		case option == "+noall": // always used together with one section
+		case option == "+answer", option == "+authority":
+			section = option
 		case option == "+tcp":
 			client.Net = "tcp"
 		case option == "+tries" && number > 0:
@@ -232,11 +233,15 @@ func fakeDig(args []string) (code int, err error) {
 			tries++
 		}
 	}
-	if !short && !answerOnly {
+	if !short && section == "" {
 		fmt.Println(resp)
 		return 0, nil
 	}
-	for _, r := range resp.Answer {
+	records := resp.Answer
+	if section == "+authority" {
+		records = resp.Ns
+	}
+	for _, r := range records {
 		text := r.String()
 		if short {
 			text = strings.TrimPrefix(text, r.Header().String())

@@ -131,4 +131,5 @@ func (terminal Terminal) FollowREADME(t *testing.T, root string, awaitLine func(
 	awaitLine(`wonka\.example: mail is signed with key mailer1-ojoj and verifies`)
 	readme.Run("/rotate")
 	awaitLine(`wonka\.example: mail is signed with the new key mailer2-ojoj and verifies`)
+	readme.Run("NS send.acme.example")
 }
