@@ -5,6 +5,27 @@ import (
 	"sort"
 )
 
+// This file decides when a DKIM key is published, signs, and is revoked.
+//
+// A key cannot simply be overwritten. Receivers cache its record, and verify mail days after it was
+// signed. So the next key must be in DNS early, and the previous one must stay. The customer edits
+// their DNS only once, so the keys take turns in fixed selectors, called slots. This is how the
+// three slots of shop.example go through a rotation and a theft:
+//
+//	                                    k1       k2       k3
+//	day 0                               active   standby  empty
+//	day 90: a rotation is due           retired  active   standby
+//	day 112: k1's mail has arrived      empty    active   standby
+//	day 170: k2 is reported as stolen   standby  retired  active
+//	ten minutes later                   standby  empty    active
+//
+// A signer is a program that fetches the active key, such as a mail server. It may go on signing
+// for a while without asking again, which is its lease. Durations in comments are those of
+// [DefaultTiming].
+//
+// Every node must take the same steps, so a change to the rules needs a storage version.
+// test/keymodel explores the rules, and testdata/rotations has more examples.
+
 // A Time is a reading of the key clock, in seconds. The key clock is cluster
 // time minus all its jumps, so it may stop, but never outruns real time.
 // Readings are positive.
@@ -18,7 +39,7 @@ type Stage uint8
 
 const (
 	Empty   Stage = iota // the record has an empty p= tag
-	Standby              // the key is published, and has not signed
+	Standby              // the key is published, and has not signed; users read "next"
 	Active               // signers get the key
 	Retired              // the key stays published for mail in transit
 )
@@ -31,11 +52,17 @@ type Slot struct {
 	Selector string
 	Key      Key
 	Stage    Stage
-	Since    Time // when the stage began; 0 for a key that is active again
-	Leaked   bool // outlasts the key, because a pasted copy may do so too
+	Since    Time // when the stage began; 0 for a retired key that is active again
 
-	// FirstSigned is when signers may first have got the key, or 0. It outlasts the key too. No rule
-	// reads it: it tells an emergency whether a thief can have the key.
+	// Leaked is set when the key is reported as stolen, and stays set until the slot gets a new
+	// key. Users read "stolen". The owner of shop.example may have pasted the public key into a TXT
+	// record instead of adding the CNAME. Revoking the key does not remove that copy, so authd must
+	// go on warning about it.
+	Leaked bool
+
+	// FirstSigned is when signers may first have got the key, or 0. It too stays until the slot
+	// gets a new key. [Ring.Next] does not read it, but replicated code in package state does, for
+	// example to decide whether a thief can have fetched the key.
 	FirstSigned Time
 }
 
@@ -45,31 +72,35 @@ type Ring struct {
 	Used  bool // a key may have signed, so receivers may have cached the records
 }
 
-// A Link is what the customer's DNS has at a selector. A new record counts only
-// when the answer that it replaced has expired from caches.
+// A Link is what the customer's DNS has at a selector, and so says whether receivers find the
+// slot's key. A new record counts only when the answer that it replaced has expired from caches.
 type Link uint8
 
 const (
 	Missing Link = iota // nothing that verifies
 	Linked              // a CNAME or delegation that leads to the slot
-	Pasted              // a TXT copy of the key
+	Pasted              // a TXT copy of the slot's key, which authd cannot replace or revoke
 	Partial             // like Linked, but only at half or more of the customer's name servers
 )
 
 // Facts is all that the rules know about the world outside a ring.
 type Facts struct {
 	Now          Time
-	Servers      Watermark // of all nodes and secondaries
+	Servers      Watermark // since when all nodes and secondaries have served each change
 	Links        []Link    // by slot
-	RotateBefore Time      // a key that was activated earlier is due for rotation
+	RotateBefore Time      // a key that was activated earlier is due for rotation; 0 if none is
 	Stopped      bool      // the domain or algorithm is being deleted
 
-	// AwaitLinkUntil is how long a leaked key may wait for the link of a standby that is only in
-	// doubt, before it retires to free its own slot. It is 0 if there is no such standby.
+	// One unanswered query makes the link of a standby count as Missing, although the record is
+	// probably still there. The link is then "in doubt", until a check confirms the failure, or
+	// until one finds the record and caches have expired. Retiring a leaked key meanwhile could
+	// stop mail for nothing, so rule 6 of [Ring.Next] waits until AwaitLinkUntil. It is 0 if no
+	// standby is worth waiting for.
 	AwaitLinkUntil Time
 
-	// Hidden is set if receivers query only secondaries. Even an urgent key must then reach one of
-	// them, whose progress is FastestServer.
+	// Hidden is set if receivers query only secondaries, and not the nodes. No receiver can then
+	// find a new key before a secondary has it. So even an urgent ring waits for FastestServer, the
+	// watermark of the secondary that is furthest ahead.
 	Hidden        bool
 	FastestServer Watermark
 }
@@ -101,7 +132,12 @@ func DefaultTiming() Timing {
 func (t Timing) TTL() uint32 { return uint32(t.Cache / 2) }
 
 // MaxExposure returns how long after the last report of a leak a key may verify, unless it is
-// pasted.
+// pasted. In the worst case, the same 75 minutes pass twice:
+//
+//   - Another leaked key must leave its slot (Grace). The successor that is published there must
+//     reach the name servers (PropagationTimeout) and the caches (Cache) before it signs.
+//   - Signers must then drop the leaked key (Grace), and its revocation must reach the name servers
+//     and the caches too.
 func (t Timing) MaxExposure() Time { return 2 * (t.Grace + t.PropagationTimeout + t.Cache) }
 
 // A Step moves a slot to another stage.
@@ -110,16 +146,33 @@ type Step struct {
 	To   Stage
 }
 
-// Next returns the step that is due, and reports whether there is one. It prefers revoking a key to
-// switching keys, and that to publishing a standby.
+// Next returns the step that is due, and reports whether there is one. The caller applies the step,
+// and asks again.
 //
-// Even a leaked key signs until a successor is ready, so that the customer's mail does not stop. It
-// retires sooner only if no other slot can hold a successor, and not even then if it is pasted: the
-// thief's mail would verify all the same.
+// A ring is urgent if it has no active key, or if that key is leaked, has lost its private half, or
+// has a Missing link. A successor must be neither leaked nor lost, and must have a link. The first
+// rule that applies wins:
+//
+//  1. Revoke a key that is not active: a leaked one after 10 minutes in its stage, any other
+//     retired one after 22 days, and a lost standby at once.
+//  2. If the ring is stopped, retire the active key. No later rule applies.
+//  3. If the ring is urgent or a rotation is due, activate the newest standby that receivers can
+//     see. That normally takes an hour; see [Ring.visibleBefore]. The old key retires.
+//  4. If the ring is urgent, activate the key that retired last among the possible successors.
+//  5. If no standby has a link, publish a fresh key in the first empty slot that has one.
+//     A pasted copy does not count here, because it would not lead to the fresh key.
+//  6. If no other slot can hold a successor soon, retire a leaked or lost active key to free its
+//     own slot, unless it is pasted. The ring then has no key to sign with.
+//
+// So even a leaked key normally signs until a successor is ready, and the customer's mail does not
+// stop. But if shop.example has only the CNAME for k1, rule 6 retires a leaked key at once. The
+// slot gets a fresh key 10 minutes later, which signs after another hour.
 //
 // Next never waits for a signer. It relies on each one to stop signing when its lease ends.
 func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
-	// If a key retired before this time, its leases have ended, and its last mail has arrived.
+	// Rule 1. If a key retired before drained, its leases have ended, and its last mail has
+	// arrived. Grace counts from the start of the stage, and not from the report of the leak. So a
+	// key that retired yesterday is revoked as soon as it is reported.
 	drained := f.Now - t.Transit - t.Lease
 	for i, s := range r.Slots {
 		if s.Stage == Empty || s.Stage == Active {
@@ -135,21 +188,24 @@ func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
 
 	active := r.Active()
 	if f.Stopped {
+		// Rule 2.
 		return Step{active, Retired}, active >= 0
 	}
 
 	urgent := r.IsUrgent(f)
-	// Mail through a partial link fails at some receivers, so it is the last resort.
+	// The remaining rules look for slots with this link. Mail through a partial link fails at some
+	// receivers, so only an urgent ring uses one, and only as the last resort.
 	link := Linked
 	if urgent && !r.hasBetterThanPartial(f) {
 		link = Partial
 	}
+	// Rule 3. A ring that is not urgent has an active key.
 	if urgent || r.Slots[active].Since < f.RotateBefore {
 		if i := r.newest(f, Standby, link, r.visibleBefore(f, t, urgent)); i >= 0 {
 			return Step{i, Active}, true
 		}
 	}
-	// No standby is ready, but receivers can still find a retired key.
+	// Rule 4. No standby is ready, but a retired key is still in DNS, so it needs no wait.
 	if i := r.newest(f, Retired, link, f.Now+1); urgent && i >= 0 {
 		return Step{i, Active}, true
 	}
@@ -158,13 +214,16 @@ func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
 	unusable := active >= 0 && !r.Slots[active].isUsable()
 	switch {
 	case r.first(f, Standby, link) >= 0:
-		// The successor exists.
+		// The successor exists. If it is leaked too, rule 1 soon frees its slot.
 	case empty >= 0:
+		// Rule 5.
 		return Step{empty, Standby}, true
 	case f.Now < f.AwaitLinkUntil && active >= 0 && !r.Slots[active].Key.IsLost():
-		// The successor probably exists.
+		// The successor's link is only in doubt, so the active key goes on signing. A lost key
+		// cannot sign, so it gains nothing by waiting.
 	case unusable && f.Links[active] != Pasted && !r.freesSlotSoon(f, link):
-		// No other slot can hold a successor, so mail must wait for this one.
+		// Rule 6. Retiring a pasted key would not help: the customer's copy would still verify a
+		// thief's mail, and would not lead to a new key in this slot.
 		return Step{active, Retired}, true
 	}
 	return Step{}, false
@@ -186,10 +245,11 @@ func (r *Ring) Due(f Facts, t Timing) Time {
 	case !isDue(horizon):
 		return Never
 	}
+	// The binary search requires that once a step is due, one is also due at every later time.
 	return start + Time(sort.Search(horizon, isDue))
 }
 
-// IsUrgent reports whether r lacks a good active key.
+// IsUrgent reports whether r has no active key, or one that is leaked, lost or without a link.
 func (r *Ring) IsUrgent(f *Facts) bool {
 	active := r.Active()
 	return active < 0 || !r.Slots[active].isUsable() || f.Links[active] == Missing
@@ -198,10 +258,12 @@ func (r *Ring) IsUrgent(f *Facts) bool {
 // isUsable reports whether authd, and no thief, has the private key.
 func (s *Slot) isUsable() bool { return !s.Leaked && !s.Key.IsLost() }
 
-// hasBetterThanPartial reports whether an urgent ring can get a key that all receivers find.
+// hasBetterThanPartial reports whether an urgent ring can get a key that all receivers find. That
+// takes a Linked slot, or a good retired key that is pasted. A Linked slot does not count if a lost
+// key is draining there: that key cannot sign, but keeps the slot for 22 days after it retires.
 func (r *Ring) hasBetterThanPartial(f *Facts) bool {
 	for i, s := range r.Slots {
-		isDraining := s.Stage >= Active && s.Key.IsLost() && !s.Leaked // for weeks
+		isDraining := s.Stage >= Active && s.Key.IsLost() && !s.Leaked
 		if f.Links[i] == Linked && !isDraining || f.Links[i] == Pasted && s.Stage == Retired && s.isUsable() {
 			return true
 		}
@@ -209,11 +271,15 @@ func (r *Ring) hasBetterThanPartial(f *Facts) bool {
 	return false
 }
 
-// visibleBefore returns the time before which a key must have been published
-// for all receivers to see it now.
+// visibleBefore returns the time before which a standby must have been published to sign now.
 //
-// An urgent ring waits only for the propagation timeout, because its mail already fails or can be
-// forged. A name server that is cut off, but still answers receivers, then denies the new key.
+// A receiver may use an answer that any name server gave an hour ago. So all name servers must have
+// had the key by then, and a planned rotation waits indefinitely for one that is behind.
+//
+// An urgent ring cannot afford that, because its mail already fails or can be forged. It assumes
+// that the servers have a key after the propagation timeout, so it waits 65 minutes at most, unless
+// f.Hidden is set. The price is that a name server that is cut off, but still answers receivers,
+// denies the new key.
 //
 // A first key does not wait for caches, because receivers have had no reason to ask for it. If a
 // customer's own test looked up the selector too early, the first mail can fail at that resolver.
@@ -279,8 +345,8 @@ func (r *Ring) Active() int {
 	return -1
 }
 
-// Apply performs a step that [Ring.Next] has just returned.
-// Only a step to [Standby] uses the fresh key.
+// Apply performs a step that [Ring.Next] has just returned. A step to [Active] also retires the key
+// that was active. Only a step to [Standby] uses the fresh key.
 func (r *Ring) Apply(step Step, fresh Key, now Time) {
 	s, since := &r.Slots[step.Slot], now
 	switch step.To {
@@ -293,7 +359,7 @@ func (r *Ring) Apply(step Step, fresh Key, now Time) {
 			r.Apply(Step{old, Retired}, Key{}, now)
 		}
 		if s.Stage == Retired {
-			since = 0 // it was replaced for a reason, so it is due again
+			since = 0 // it was replaced for a reason, so its next rotation is due at once
 		} else {
 			s.FirstSigned = cmp.Or(s.FirstSigned, now)
 		}
@@ -302,8 +368,9 @@ func (r *Ring) Apply(step Step, fresh Key, now Time) {
 	s.Stage, s.Since = step.To, since
 }
 
-// Recover restarts the waits of a ring from a backup, because any of its keys may have signed or
-// been replaced since.
+// Recover adjusts a ring that was restored from a backup. The old cluster may have run on after the
+// backup, so any key may have signed or been replaced in DNS since. Standbys and retired keys
+// therefore start their waits again, and a standby counts as a key that signers have fetched.
 func (r *Ring) Recover(now Time) {
 	for i := range r.Slots {
 		s := &r.Slots[i]
