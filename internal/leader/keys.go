@@ -16,6 +16,26 @@ import (
 	"authd/zone"
 )
 
+// This file decides in which order, and how fast, the keys of all domains move.
+//
+// The state machine has no timer and cannot generate keys. It only queues each domain for the time
+// at which something is due. A due entry of such a [state.Queue] is a task. The leader proposes
+// [state.AdvanceDomain] for it, and the state machine then chooses the steps. One of those is the
+// switch, in which another key starts to sign.
+//
+// An import or an emergency can make 100,000 domains due at once, and generating their keys takes
+// hours. That must not delay a switch away from a stolen key, or a new customer. So two goroutines
+// divide the queues, and work in short rounds, with at most one log entry for each queue:
+//
+//   - takeSteps needs no fresh keys. It serves QueueUrgent (as for a stolen key), QueueRotation
+//     (planned switches) and QueueRoutine (first switches, ordinary revocations and deadlines).
+//   - publishKeys generates keys. It serves QueueFirstKey (new customers) and QueueUrgentKey (other
+//     domains without a good key). QueueKey (ordinary standbys) gets the time that is left.
+//
+// When shop.example is due for a planned rotation, takeSteps has its DNS checked, and proposes the
+// switch in a later round. The domain then lacks a standby, which publishKeys supplies. If its key
+// is stolen instead, the switch comes first, and the DNS check afterward.
+
 const (
 	// maxTasksExamined limits the tasks of one queue that a round looks at, and maxStepsPerRound
 	// those that it proposes.
@@ -29,8 +49,11 @@ const (
 	// minTasksPerRound gives a second tenant its turn even if one key takes the whole time.
 	minTasksPerRound = 2
 
-	// Signers must fetch each new key within the grace period of the one that it replaces. One that
-	// needs switchInterval for each is about two minutes behind after a burst.
+	// Signers, such as mail servers, must fetch the new key after each switch. A stolen key is
+	// revoked ten minutes later, so a signer that falls further behind signs mail that fails. The
+	// job does not ask the signers, but assumes that they need switchInterval for each key. It lets
+	// them fall behind by maxSwitchBurst switches, or about two minutes. After that burst, it makes
+	// 200 switches a second.
 	switchInterval = time.Second / 200
 	maxSwitchBurst = 25_000
 
@@ -40,18 +63,17 @@ const (
 	maxTaskFailure = time.Hour
 )
 
-// A keyJob proposes [state.AdvanceDomain] for the domains that are due. It only sets the pace: the
-// state machine decides which steps a domain takes.
-//
-// Tasks that need fresh keys have a goroutine of their own, so that no switch waits for the key
-// generator.
+// A keyJob proposes [state.AdvanceDomain] for the domains that are due. It only sets the pace, so a
+// new leader can start with an empty one.
 type keyJob struct {
 	*term
 	// cursors holds the task after which each queue continues. Only one goroutine uses each queue.
 	cursors [state.NumQueues]state.Task
-	// signersBusyUntil is when a signer has all switches so far. Only takeSteps uses it.
+	// signersBusyUntil estimates when signers will have fetched the keys of all switches so far.
+	// Only the goroutine of takeSteps uses it.
 	signersBusyUntil time.Time
-	// hasUrgentBacklog is set while urgent steps fill whole rounds. Routine keys then wait.
+	// hasUrgentBacklog is set while QueueUrgent fills whole rounds. QueueRotation and QueueKey then
+	// wait.
 	hasUrgentBacklog atomic.Bool
 
 	mu       sync.Mutex // guards failures
@@ -75,6 +97,8 @@ func newKeyJob(t *term) *keyJob {
 // takeSteps advances bulk rotations, and the domains that need no fresh key. It returns the time
 // until the next round.
 func (j *keyJob) takeSteps(st state.State) time.Duration {
+	// A bulk rotation or a change of policy can affect too many domains for one command. Each of
+	// these sweeps visits the next batch of them.
 	var sweeps []state.Command
 	if st.RotationsNeedAdvance() {
 		sweeps = append(sweeps, state.AdvanceRotations{})
@@ -84,6 +108,8 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 	}
 	swept := len(j.propose(keyActor, sweeps...)) > 0
 	advanced, hasBacklog := 0, false
+	// While signers are a whole burst behind, these two queues pause, even for the revocation of a
+	// stolen key. QueueRoutine goes on, so a new customer can still start to sign.
 	if time.Until(j.signersBusyUntil) < maxSwitchBurst*switchInterval {
 		advanced = j.advance(state.QueueUrgent)
 		hasBacklog = advanced == maxStepsPerRound
@@ -97,7 +123,7 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 	case swept || advanced > 0:
 		return 0
 	case len(sweeps) > 0:
-		return time.Second
+		return time.Second // the proposal failed
 	}
 	return j.untilNextTask(st)
 }
@@ -114,7 +140,8 @@ func (j *keyJob) publishKeys(st state.State) time.Duration {
 	return j.untilNextTask(st)
 }
 
-// untilNextTask returns the time until a task is due, or until the next second if one is already.
+// untilNextTask returns the time until a task is due. A task that is due already is waiting for
+// something else, such as a DNS check, so the job looks again at the next second.
 func (j *keyJob) untilNextTask(st state.State) time.Duration {
 	at := st.NextTaskAt()
 	if at == 0 {
@@ -155,20 +182,25 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 		j.mu.Lock()
 		delete(j.failures, failedTask{q, d.ID})
 		j.mu.Unlock()
+		// d is the domain before the command, and the result does not say which steps it took. So
+		// any urgent step during the replacement of a leaked key counts as a switch.
 		isEmergency := q == state.QueueUrgent && slices.ContainsFunc(d.Rings, isReplacingLeakedKey)
 		if isEmergency || proposed[i].Rotate {
 			backlog := max(0, j.signersBusyUntil.Sub(start))
 			j.signersBusyUntil = start.Add(backlog + switchInterval)
 		}
 		if isEmergency {
-			j.dnsChecker.checkSoon(d.ID) // the switch has relied on the last check
+			// An emergency does not wait for a DNS check, so the new key's record may have been
+			// deleted since the last one.
+			j.dnsChecker.checkSoon(d.ID)
 		}
 	}
 	return changed
 }
 
-// isReplacingLeakedKey reports whether r signs with a leaked key, or has stopped signing because of
-// one. It may have been revoked by now, which leaves only a ring that has been used.
+// isReplacingLeakedKey reports whether r signs with a leaked key, or may have stopped signing
+// because of one. In the second case, a fresh key may already have taken the slot, which clears
+// Leaked. So every ring that has been used and has no active key counts.
 func isReplacingLeakedKey(r state.Ring) bool {
 	if active := r.Active(); active >= 0 {
 		return r.Slots[active].Leaked
@@ -176,29 +208,35 @@ func isReplacingLeakedKey(r state.Ring) bool {
 	return r.Used
 }
 
-// readyTasks returns the first tasks in q that need not wait. If all that it examines must wait,
-// the next call continues after them.
+// readyTasks returns the tasks of q for one round, normally the oldest first. It skips those that
+// must wait, and requests the DNS checks that they need.
+//
+// Fresh keys are scarce, so tenants take turns. A bucket stands for one tenant, or for several new
+// ones that share a quota. Each bucket gets one task before any gets a second. If an agency needs
+// 500 keys, and shop.example is queued behind them for one, shop.example goes first.
 func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 	st := j.Node.State()
 	now := j.Now().Unix()
 	after := j.cursors[q]
 	j.cursors[q] = state.Task{}
 	keysByBucket := make(map[string]int)
-	var moreKeys []state.Task
+	var moreKeys []state.Task // tasks after their bucket's first
 	examined := 0
 	for task := range st.Tasks(q, after, now) {
 		d := task.Domain
-		// The customer may have just removed the next key's record, or added those of a claim.
+		// Two steps need a recent DNS check. Before a planned switch, the customer may have deleted
+		// the next key's record. And before a pending domain expires, they may have added its
+		// records at the last moment.
 		isExpiring := d.State == state.DomainPending && d.DeleteAt != 0 && d.DeleteAt <= now
 		needsCheck := task.Rotate || isExpiring
 		switch {
 		case j.isPostponed(q, d):
 		case task.Rotate && j.awaitsSecondary(st, d):
 		case needsCheck && !j.dnsChecker.checkedRecently(d):
+			// In these three cases, the task stays in its queue for a later round.
 		case len(task.Algorithms) == 0:
 			ready = append(ready, task)
 		default:
-			// Each tenant gets a key before any gets two, so that a flood delays no one else.
 			bucket := st.Accounts().QuotaBucket(d.Tenant)
 			keysByBucket[bucket]++
 			if keysByBucket[bucket] == 1 {
@@ -208,8 +246,11 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 			}
 		}
 		examined++
+		// The next call normally starts at the head of the queue. But it would never see past
+		// maxTasksExamined tasks that all wait, and would be slow to get past one tenant's demand
+		// for keys. In those cases, it continues from here.
 		if examined == maxTasksExamined && (len(ready) == 0 || len(task.Algorithms) > 0) {
-			j.cursors[q] = task // for keys too, to reach other tenants
+			j.cursors[q] = task
 		}
 		if examined == maxTasksExamined || len(ready) == maxStepsPerRound || len(keysByBucket) == maxKeysPerRound {
 			break
@@ -222,8 +263,10 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 	return ready[:min(len(ready), maxStepsPerRound)]
 }
 
-// awaitsSecondary reports whether a secondary may lack the next key of d. The watermark does not show
-// that, because it ignores a delegated zone that a secondary rejects.
+// awaitsSecondary reports whether a secondary may lack the next key of d. The state machine
+// normally learns that from the watermark. But the watermark ignores a delegated zone that a
+// secondary rejects (see [secondaryWatcher.allZonesSyncedUntil]), so the leader must hold back that
+// domain's planned switch. If the secondary is known to be behind, the task counts as failed.
 func (j *keyJob) awaitsSecondary(st state.State, d *state.Domain) bool {
 	if d.Mode != zone.ModeDelegated {
 		return false
@@ -244,11 +287,13 @@ func (j *keyJob) newCommand(q state.Queue, task state.Task) (c state.AdvanceDoma
 	}
 	ctx, cancel := context.WithTimeout(j.ctx, keyGenTimeout)
 	defer cancel()
+	// Only an ordinary standby can afford to wait for idle CPUs.
 	c.Keys, err = j.Keyring.GenerateKeys(ctx, d.ID, task.Algorithms, q != state.QueueKey)
 	return c, err
 }
 
-// postpone keeps a task that has failed from blocking its queue.
+// postpone records that a task has failed, so that rounds skip it for a while and it does not block
+// its queue. It logs only the first failure of a series.
 func (j *keyJob) postpone(q state.Queue, d *state.Domain, reason string) {
 	if j.ctx.Err() != nil {
 		return
@@ -267,7 +312,8 @@ func (j *keyJob) postpone(q state.Queue, d *state.Domain, reason string) {
 	j.failures[key] = f
 }
 
-// hasEnded reports whether the task has had time to fail again, and has not.
+// hasEnded reports whether the task has had time to fail again, and has not. It may have left its
+// queue without a success, as when its domain is purged. The zero taskFailure has ended too.
 func (f taskFailure) hasEnded(now time.Time) bool { return now.Sub(f.retryAt) > 10*maxTaskBackoff }
 
 func (j *keyJob) isPostponed(q state.Queue, d *state.Domain) bool {

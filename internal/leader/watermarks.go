@@ -15,6 +15,29 @@ import (
 	"authd/state/platform"
 )
 
+// This file finds out when all name servers have a new key.
+//
+// A key that signs before a name server has it fails at the receivers that ask that server. But the
+// state machine, which activates keys, cannot query servers. So the leader asks the nodes and the
+// secondaries, and writes the answer to the log as a mark: "all servers now have every change made
+// before this time". A [keys.Watermark] is the history of such marks. Its times are whole seconds
+// of the key clock, which is cluster time without its jumps.
+//
+// Suppose that shop.example publishes its next key in second 100, in an otherwise idle cluster:
+//
+//  1. The state's time is that of its last log entry, so it is 100. More keys may follow in the
+//     same second, so a server with this state is only known to have the changes before 100.
+//  2. In second 101, the leader proposes a tick: an entry whose purpose is to advance that time.
+//  3. Once all servers have the new state, the leader records a mark up to 101. That covers the
+//     key, whose wait for caches begins. The job then rests until another key is published.
+//
+// If a server is down, step 3 waits until it returns or the operator marks it as down. So do the
+// planned rotations to all keys that no mark covers. After 30 seconds, the leader reports an issue.
+// First keys and emergencies wait for that server for only five minutes.
+//
+// The nodes can be hidden, so that resolvers query only secondaries. Even those urgent keys must
+// then reach one secondary. A second watermark, FastestServer, follows the one furthest ahead.
+
 const (
 	// nodeCheckTimeout limits the wait for the nodes to confirm that they serve a change.
 	nodeCheckTimeout = 2 * time.Second
@@ -32,16 +55,19 @@ type watermarkJob struct {
 	blockedSince time.Time
 }
 
-// record proposes the marks that st lacks, and returns the time until the next round.
+// record runs one round of the job. It proposes the marks that st lacks, and returns the time until
+// the next round.
 func (j *watermarkJob) record(st state.State) time.Duration {
 	marks := st.Watermarks()
 	var servers, fastest keys.Time
 	var blocker error
+	// Ask the servers only if no mark covers the newest key, and their answer could be news. A mark
+	// cannot pass the state's time, so one that has reached it needs a tick first.
 	if marks.ServersBehind() && st.KeyTime() > marks.Servers.UpTo() {
 		servers, fastest, blocker = j.serversUpTo(st)
 	}
 	if servers > marks.Servers.UpTo() {
-		blocker = nil
+		blocker = nil // a server that lags, but makes progress, is no issue
 	}
 	j.setBlocker(blocker)
 
@@ -51,7 +77,8 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	} else if !marks.ServersBehind() {
 		return j.MaxRoundInterval
 	}
-	// A server can be down for weeks, so ask less and less often.
+	// Continue at the start of the next second, when a tick is possible. A server can be down for
+	// weeks, so add a tenth of the wait so far. [term.repeat] caps that at MaxRoundInterval.
 	waited, _ := j.wait()
 	return waited/10 + time.Second - time.Duration(now.Nanosecond())
 }
@@ -60,17 +87,23 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 func nextMarks(st state.State, servers, fastest keys.Time, now time.Time) (state.RecordWatermarks, bool) {
 	marks := st.Watermarks()
 	serversMoved := servers > marks.Servers.UpTo()
+	// While one secondary is down, the fastest keeps advancing, and each mark advances the time
+	// again. To let the log rest, its progress counts only until it covers the newest key.
 	fastestMoved := fastest > marks.FastestServer.UpTo() && marks.FastestServer.UpTo() <= marks.LastPublished
-	// A state vouches only for the seconds before its own, so the last change needs a later entry.
+	// No mark can cover the newest key while the state is still in the second of its publication. A
+	// tick helps only once the clock has left that second.
 	needsTick := marks.ServersBehind() && st.KeyTime() <= marks.LastPublished
 	canTick := st.KeyTimeAt(now.Unix()) > st.KeyTime()
 	c := state.RecordWatermarks{Servers: servers, FastestServer: fastest}
 	return c, serversMoved || fastestMoved || needsTick && canTick
 }
 
-// serversUpTo returns the key time before which all name servers have every change in st, and an
-// error that names a server that is behind. If the nodes are hidden, it also returns that time for
-// the best secondary.
+// serversUpTo returns in all the key time before which all name servers have every change in st. It
+// is 0 if a node does not confirm st, or if nothing is known about a secondary yet. If a server is
+// behind, blocker names it.
+//
+// If the nodes are hidden, fastest is the same time for the secondary that is furthest ahead.
+// Otherwise it is 0.
 func (t *term) serversUpTo(st state.State) (all, fastest keys.Time, blocker error) {
 	if blocker = t.checkNodes(t.ctx, st); blocker == nil {
 		all = st.KeyTime()
@@ -78,12 +111,15 @@ func (t *term) serversUpTo(st state.State) (all, fastest keys.Time, blocker erro
 	secondaries := t.secondaryMonitor.progress(st)
 	hasDelegated := slices.ContainsFunc(secondaries, func(s secondaryProgress) bool { return s.ServesDelegatedZones })
 	for _, s := range secondaries {
-		// A later jump of the clock can only make the result earlier.
+		// KeyTimeAt subtracts all jumps of cluster time, even those after syncedUntil. The result
+		// can thus be too early, which is safe: keys only wait longer.
 		upTo := max(0, st.KeyTimeAt(s.syncedUntil))
 		if upTo < all {
 			all = upTo
 			blocker = fmt.Errorf("secondary %s has not transferred them", s.Name)
 		}
+		// The fastest secondary vouches for the keys of all domains. So resolvers must already use
+		// it, and if any secondary serves the zones that customers have delegated, it must too.
 		servesAllKeys := s.MayBeQueried() && s.ServesDelegatedZones == hasDelegated
 		if servesAllKeys && st.PlatformConfig().NodesHidden() {
 			fastest = max(fastest, upTo)
@@ -110,14 +146,16 @@ func (t *term) checkNodes(ctx context.Context, st state.State) error {
 	return cmp.Or(errs...)
 }
 
-// A secondaryProgress describes a secondary that resolvers may query now or soon. It has only the
-// addresses that count.
+// A secondaryProgress describes a secondary that resolvers may query now or soon. Its Secondary
+// comes from [secondaryWatcher.effectiveSecondary].
 type secondaryProgress struct {
 	*platform.Secondary
 	syncedUntil int64 // cluster time before which it has all changes, or 0
 }
 
-// progress returns the secondaries that keys must wait for. One that is moving may appear twice.
+// progress returns the secondaries that keys must wait for, as of their last polls. Those are the
+// ones that resolvers may query, and the ones about to join the NS records, which must not arrive
+// there without a key that signs. One that is moving to new addresses may appear twice.
 func (s *secondaryMonitor) progress(st state.State) (list []secondaryProgress) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,7 +168,9 @@ func (s *secondaryMonitor) progress(st state.State) (list []secondaryProgress) {
 		p := secondaryProgress{Secondary: w.effectiveSecondary(sec)}
 		if w != nil {
 			if st.PlatformConfig().NodesHidden() {
-				p.ZonesNotYetLoaded = nil // a new zone has no other name servers
+				// Keys normally do not wait for a secondary to load a new platform zone, because
+				// the nodes serve it meanwhile. Hidden nodes do not, so every zone counts.
+				p.ZonesNotYetLoaded = nil
 			}
 			p.syncedUntil = w.allZonesSyncedUntil(st, p.Secondary)
 		}
@@ -139,13 +179,18 @@ func (s *secondaryMonitor) progress(st state.State) (list []secondaryProgress) {
 	return list
 }
 
-// allZonesSyncedUntil returns the cluster time before which sec has all changes in st. It ignores
-// delegated zones that sec rejects, or one customer could hold up the keys of all.
+// allZonesSyncedUntil returns the cluster time before which sec has all changes in st, or 0 if that
+// is unknown. The zone that is furthest behind decides. The caller must hold w.mu.
+//
+// A secondary may reject one delegated zone, such as send.shop.example, and transfer the rest. That
+// customer would hold up the keys of all others, so the zone stops counting after five minutes.
+// [keyJob.awaitsSecondary] still holds back that domain's own planned rotation.
 func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Secondary) int64 {
 	until := st.Time()
 	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
 		switch z := w.zones[p.Apex]; {
 		case sec.IsZonePending(p.Apex):
+			// The secondary is not in this new zone's NS records yet, so no resolver asks it.
 		case z == nil:
 			return 0
 		case z.Serial != p.Serial:
@@ -156,8 +201,11 @@ func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Sec
 		if w.staleZones == nil {
 			return 0
 		}
+		// staleZones lists the zones that sec may lack, but knows no change after lastDiffedState.
 		until = min(until, w.lastDiffedState.Time())
 		for _, z := range w.staleZones {
+			// Blame the zone only if the server works: it answers for the catalog zone, lacks few
+			// zones, and has transferred another since this one fell behind.
 			isRejected := !w.catalogUnreachable && w.isIndividuallyStale(z) && w.isOverdue(z.staleSince)
 			if !isRejected {
 				until = min(until, z.syncedUntil)
