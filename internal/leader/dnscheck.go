@@ -22,6 +22,23 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// This file runs the checks of customers' DNS, and decides which results reach the log.
+//
+// A check can stop a domain's mail, but it may have met only a brief fault. So if shop.example
+// deletes a working record, the first scheduled check stores an unconfirmed failure. Another check
+// confirms it, at least five minutes later. The state machine applies that rule. The leader adds
+// limits, in case its own network is at fault or a domain's answers keep changing.
+//
+//   - A scheduled check waits for its turn in a lane of the [checkSchedule]. A requested check, as
+//     from the setup page's button, bypasses the lanes, and its result counts at once.
+//   - A quick check asks one of the customer's name servers, and stores nothing. If the answers
+//     differ from the state, it becomes a full check.
+//   - A check is blind if a firewall or the customer's provider blocks the leader's queries. It
+//     says nothing about the records.
+//
+// A claim is a pending domain. Anyone can add one for any name, so claims must not be able to use
+// up the capacity that verified domains need.
+
 // ActorDNSChecks is the actor in the audit log for changes that result from a DNS check, regardless
 // of who triggered the check.
 const ActorDNSChecks = "dns-checks"
@@ -122,6 +139,7 @@ func (c *dnsChecker) run() {
 		c.mu.Lock()
 		c.numVerified = st.Lists().DomainCountInState(state.DomainVerified) * max(1, c.checkScale)
 		c.mu.Unlock()
+		// For each name, find the newest domain that has just been verified for it.
 		successors := map[dnsdata.Name]state.ID{}
 		st.ScanChangedDomains(seen, func(d *state.Domain) {
 			c.checkInnerZones(seen, st, d, now)
@@ -160,8 +178,8 @@ func (c *dnsChecker) isScheduled(st state.State, d *state.Domain) bool {
 // direct queries at any name server, and the operator must be able to stop that. The last check
 // before a claim expires still runs, because the customer may have added the records.
 func (c *dnsChecker) isPaused(d *state.Domain) bool {
-	// The domain's mark may lag behind the tenant. But its end changes the domain, which is what makes
-	// run schedule it again.
+	// The domain's copy of the suspension may lag behind the tenant's. We read it all the same,
+	// because run schedules only domains that change, and clearing the copy is such a change.
 	isExpiring := d.DeleteAt != 0 && d.DeleteAt <= c.Now().Unix()
 	return d.IsClaim() && !isExpiring && d.Health().IsSuspended()
 }
@@ -194,7 +212,9 @@ func (c *dnsChecker) checkPredecessors(st state.State, n dnsdata.Name, successor
 }
 
 // checkInnerZones has the zones inside that of d checked at once if its delegation has gone or
-// returned since the state seen. That is already confirmed, so their results count at once.
+// returned since the state seen. For example, resolvers reach eu.send.shop.example through the
+// delegation of send.shop.example. The outer change is already confirmed, so the results for the
+// inner zones count at once.
 func (c *dnsChecker) checkInnerZones(seen, st state.State, d *state.Domain, now int64) {
 	old, ok := seen.Domain(d.ID)
 	if !ok || old.Health().HasProof() == d.Health().HasProof() {
@@ -318,9 +338,13 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 	return result, nil
 }
 
-// admit applies the limits of scheduled checks to an observation. The caller must propose the
-// command if the result is checkChanged. Requested checks are exempt, because the API limits their
-// rate for each tenant, as [checkSchedule.allowInnerCheck] does for those of inner zones.
+// admit applies two limits to the observation of a scheduled check. If too many domains have failed
+// this hour, it holds the failure, which then stays unconfirmed. If the domain has caused too many
+// log entries, it drops the result. The caller must propose the command if the result is
+// checkChanged.
+//
+// Requested checks are exempt, because the API limits their rate for each tenant, as
+// [checkSchedule.allowInnerCheck] does for those of inner zones.
 func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSCheck, checkResult) {
 	st, now := c.Node.State(), c.Now().Unix()
 	d := job.domain
@@ -399,16 +423,19 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 		c.schedule(e, l, now+delay)
 		return
 	}
+	// A successor or a change of the outer delegation may have appeared while this check ran. The
+	// check may have seen the answers from before, so another must follow.
 	if e.successor == job.successor && !e.countsAtOnce {
 		e.successor = state.ID{}
 	} else {
-		c.schedule(e, laneRecheck, now) // this check may have seen older answers
+		c.schedule(e, laneRecheck, now)
 	}
 	if !job.isQuick {
 		e.wantsFull = result == checkThrottled || result == checkBlind
 	} else if e.wantsFull {
 		c.expedite(e) // the request came during the quick check
 	}
+	// Behind the leader's firewall, the check stays overdue, so that checkedRecently can time out.
 	if !job.isFirewall {
 		e.overdueSince, e.slowSince = 0, 0
 		e.heldSince = job.heldSince
@@ -459,8 +486,8 @@ func (c *dnsChecker) expedite(e *checkEntry) {
 }
 
 // checkedRecently reports whether the state has the result of a recent full check of d, which a
-// planned switch and the expiry of a claim need. If not, it schedules one. It also returns true if d
-// gets no checks, or if they have been postponed or blind for a day.
+// planned switch and the expiry of a claim need. If not, it schedules one. It also returns true if
+// d gets no checks, or if for a day they have been postponed or blocked by the leader's firewall.
 func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	st, now := c.Node.State(), c.Now().Unix()
 	if !c.isScheduled(st, d) {

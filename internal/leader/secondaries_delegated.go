@@ -16,9 +16,18 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// A secondary may also serve the delegated zones, of which there may be 100,000. The leader
-// notifies it of each changed zone, and polls the zone's serial until the secondary has the change.
-// A new leader starts by polling all zones.
+// This file tracks which of the customers' delegated zones a secondary has, because new keys must
+// wait for it.
+//
+// There may be 100,000 such zones, which the secondary learns from a catalog zone (RFC 9432). That
+// is too many to poll all the time. So the leader marks a zone as stale when it changes. It goes
+// through the stale zones in passes, and notifies and polls the secondary until the serials match.
+// A new leader knows nothing, so it starts with all zones stale.
+//
+// Suppose that send.shop.example stays stale. If the secondary transfers nothing else either, the
+// server counts as behind, and holds up the new keys of all domains. But if it has transferred
+// another zone since, and at most 100 are stale, the zone is "individually stale", and is reported
+// on its own. After five minutes, it counts as rejected, and other domains stop waiting for it.
 
 const (
 	// delegatedZonePollBatchSize is how many zones are polled concurrently, and
@@ -50,7 +59,7 @@ type delegatedZoneSync struct {
 	lastTransferAt  int64 // when a polled zone was last found up to date
 	// syncedLogIndex is a log index up to which the secondary has all zones, or 0 if the leader has
 	// not yet polled them all. syncedUntil is like [SecondaryState.SyncedUntil], but ignores
-	// isolated zones.
+	// individually stale zones.
 	syncedLogIndex     uint64
 	syncedUntil        int64
 	catalogUnreachable bool // the last query for the catalog zone failed
@@ -82,10 +91,13 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 	for _, z := range st.Transfers().DelegatedZonesChangedSince(w.lastDiffedState) {
 		stale, known := w.staleZones[z.Apex]
 		if !known {
+			// The secondary had this zone as of the previous state. Further changes do not move
+			// that point while the zone stays stale.
 			stale.syncedLogIndex = w.lastDiffedState.Index()
 			stale.syncedUntil = w.lastDiffedState.Time()
 		}
 		stale.primarySerial = z.Serial
+		// The first call lists every zone, changed or not. Only a poll shows whether it is behind.
 		if !first && stale.staleSince == 0 {
 			stale.staleSince = w.Now().Unix()
 		}
@@ -127,8 +139,8 @@ func (d *delegatedZoneSync) isIndividuallyStale(z staleZone) bool {
 }
 
 // hasDelegatedZonesAt reports whether the secondary has all delegated zones as of the given log
-// index. It ignores isolated zones that have been stale for so long that the secondary must be
-// rejecting them, so that one malformed zone cannot keep a new secondary out of service.
+// index. It ignores rejected zones, so that one malformed zone cannot keep a new secondary out of
+// service.
 func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 	if w.syncedLogIndex >= index {
 		return true
@@ -142,8 +154,8 @@ func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 }
 
 // checkCopies reports whether all secondaries that resolvers query are known to have the current
-// version of the delegated zone at apex. If that is not just for lack of a first poll, it also returns
-// the name of one that is behind.
+// version of the delegated zone at apex. If not, behind names one that lacks a change or does not
+// answer. It is empty if the leader has merely not polled the zone yet.
 func (s *secondaryMonitor) checkCopies(st state.State, apex dnsdata.Name) (areCurrent bool, behind string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -222,8 +234,9 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsd
 	if _, _, ok := w.lastDiffedState.Transfers().DelegatedZone(apex); !ok {
 		return staleZone{} // the domain is gone, even if the secondary still has an old copy
 	}
+	// Poll a zone that was never polled, or for which a NOTIFY was attempted, which always sets
+	// problem. That leaves out a new change, of which the secondary has not been told yet.
 	if z.staleSince == 0 || z.problem != "" {
-		// Skip the poll for a new change, of which the secondary has not been notified yet.
 		serial, err := oldestSerial(w.querySerials(sec, apex))
 		switch {
 		case err == nil && serial == z.primarySerial:
@@ -250,7 +263,8 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsd
 	return z
 }
 
-// individuallyStaleStates returns a SecondaryState for each isolated zone of the named secondary.
+// individuallyStaleStates returns a SecondaryState for each individually stale zone of the named
+// secondary.
 func (d *delegatedZoneSync) individuallyStaleStates(name string) (list []SecondaryState) {
 	for apex, z := range d.staleZones {
 		if d.isIndividuallyStale(z) {
@@ -268,8 +282,8 @@ func (d *delegatedZoneSync) individuallyStaleStates(name string) (list []Seconda
 	return list
 }
 
-// mergeIntoCatalogState adds the stale zones that are not isolated to s, if s describes the catalog
-// zone.
+// mergeIntoCatalogState adds the stale zones to s, if s describes the catalog zone, whose state
+// stands for all delegated zones. It leaves out the individually stale ones.
 func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 	if s.Zone != zone.CatalogName {
 		return
