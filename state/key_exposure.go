@@ -3,13 +3,69 @@ package state
 import (
 	"encoding/binary"
 	"iter"
-	"maps"
 	"slices"
 
 	"authd/keys"
-	"authd/state/apply"
 	"authd/state/health"
 )
+
+// An Exposure describes the leaked keys of a domain with which forged mail may verify.
+type Exposure struct {
+	Selectors []string // of the keys that authd has yet to revoke
+	Pasted    []string // of the copies in the customer's DNS, which only the customer can revoke
+	// Until is the Unix time at which all but the copies stop verifying. It is 0 if they have, or if
+	// a revocation waits for the customer.
+	Until int64
+}
+
+// Exposed reports whether any leaked key may verify.
+func (e Exposure) Exposed() bool { return len(e.Selectors) > 0 || len(e.Pasted) > 0 || e.Until != 0 }
+
+// isRevocable reports whether authd can end a part of e. Revoking a key does not affect its copy.
+func (e Exposure) isRevocable() bool {
+	return slices.ContainsFunc(e.Selectors, func(s string) bool { return !slices.Contains(e.Pasted, s) })
+}
+
+// Exposure returns the exposure of d at the Unix time now, including the keys that an emergency has
+// yet to mark. It allows for a dead name server, but not for queueing.
+//
+// It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
+// needs only the public key in DNS.
+func (st State) Exposure(d *Domain, now int64) Exposure {
+	d = st.WithPendingLeaks(d)
+	e := d.leakedKeys()
+	until := d.LeakCachedUntil
+	left := slices.Clone(e.Selectors)
+	for i := 0; i < len(d.Rings) && len(left) > 0; i++ {
+		r := &d.Rings[i]
+		for step := range st.forecast(d, r, st.keyTimeFor(now), st.KeyTiming().PropagationTimeout) {
+			if j := slices.Index(left, r.Slots[step.Slot].Selector); j >= 0 && step.To == keys.Empty {
+				left = slices.Delete(left, j, j+1)
+				until = max(until, st.goneFromCaches(step.At))
+			}
+		}
+	}
+	if len(left) == 0 && until > now {
+		e.Until = until
+	}
+	return e
+}
+
+// leakedKeys returns the exposure of d without a time.
+func (d *Domain) leakedKeys() (e Exposure) {
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		for j, s := range r.Slots {
+			if s.Leaked && s.Stage != keys.Empty && !d.isExtraSlot(s.Selector) {
+				e.Selectors = append(e.Selectors, s.Selector)
+			}
+			if s.Leaked && d.HasKeyCopy(r, j) {
+				e.Pasted = append(e.Pasted, s.Selector)
+			}
+		}
+	}
+	return e
+}
 
 // markLeaked marks the keys of d that the emergency r covers.
 func (st State) markLeaked(r *Rotation, d *Domain) {
@@ -88,39 +144,6 @@ func (st State) goneFromCaches(revokedAt int64) int64 {
 	return revokedAt + int64(timing.PropagationTimeout+timing.Cache)
 }
 
-// An Exposure describes the leaked keys of a domain with which forged mail may verify.
-type Exposure struct {
-	Selectors []string // of the keys that authd has yet to revoke
-	Pasted    []string // of the copies in the customer's DNS, which only the customer can revoke
-	// Until is the Unix time at which all but the copies stop verifying. It is 0 if they have, or if
-	// a revocation waits for the customer.
-	Until int64
-}
-
-// Exposed reports whether any leaked key may verify.
-func (e Exposure) Exposed() bool { return len(e.Selectors) > 0 || len(e.Pasted) > 0 || e.Until != 0 }
-
-// isRevocable reports whether authd can end a part of e. Revoking a key does not affect its copy.
-func (e Exposure) isRevocable() bool {
-	return slices.ContainsFunc(e.Selectors, func(s string) bool { return !slices.Contains(e.Pasted, s) })
-}
-
-// leakedKeys returns the exposure of d without a time.
-func (d *Domain) leakedKeys() (e Exposure) {
-	for i := range d.Rings {
-		r := &d.Rings[i]
-		for j, s := range r.Slots {
-			if s.Leaked && s.Stage != keys.Empty && !d.isExtraSlot(s.Selector) {
-				e.Selectors = append(e.Selectors, s.Selector)
-			}
-			if s.Leaked && d.HasKeyCopy(r, j) {
-				e.Pasted = append(e.Pasted, s.Selector)
-			}
-		}
-	}
-	return e
-}
-
 // updateExposure derives d.exposedSince, and remembers how long caches may hold the leaks of d.
 func (w *writer) updateExposure(old, d *Domain) {
 	for i := 0; old != nil && i < len(old.Rings); i++ {
@@ -152,31 +175,6 @@ func (st State) WithPendingLeaks(d *Domain) *Domain {
 		}
 	}
 	return d
-}
-
-// Exposure returns the exposure of d at the Unix time now, including the keys that an emergency has
-// yet to mark. It allows for a dead name server, but not for queueing.
-//
-// It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
-// needs only the public key in DNS.
-func (st State) Exposure(d *Domain, now int64) Exposure {
-	d = st.WithPendingLeaks(d)
-	e := d.leakedKeys()
-	until := d.LeakCachedUntil
-	left := slices.Clone(e.Selectors)
-	for i := 0; i < len(d.Rings) && len(left) > 0; i++ {
-		r := &d.Rings[i]
-		for step := range st.forecast(d, r, st.keyTimeFor(now), st.KeyTiming().PropagationTimeout) {
-			if j := slices.Index(left, r.Slots[step.Slot].Selector); j >= 0 && step.To == keys.Empty {
-				left = slices.Delete(left, j, j+1)
-				until = max(until, st.goneFromCaches(step.At))
-			}
-		}
-	}
-	if len(left) == 0 && until > now {
-		e.Until = until
-	}
-	return e
 }
 
 // importedKeyPrefix returns the prefix of a key's entries in indexByImportedKey.
@@ -224,62 +222,6 @@ func (w *writer) rememberLeakedKeys(r *Rotation, d *Domain) {
 // isLeakedKey reports whether an emergency has ever covered the imported key with the given record.
 func (st State) isLeakedKey(payload string) bool {
 	return st.tombstones.names.Has(keyTombstone(health.HashKey(payload)))
-}
-
-// checkFreshKeys validates generated keys that are offered to d.
-func (w *writer) checkFreshKeys(d *Domain, list []keys.Key) *apply.Rejection {
-	for i, k := range list {
-		if k.Imported || keyOf(list[:i], k.Algorithm()).Payload != "" {
-			return apply.Invalid("keys", "at most one %s key is allowed, which must be a generated one", k.Algorithm())
-		}
-		if r := w.checkNewKey(d, k); r != nil {
-			return r
-		}
-	}
-	return nil
-}
-
-// checkNewKey rejects k if it is malformed, if d has it, or if it is an import that has leaked.
-func (w *writer) checkNewKey(d *Domain, k keys.Key) *apply.Rejection {
-	switch {
-	case !apply.IsPrintableASCII(k.Payload) || len(k.Payload) > maxDKIMRecordLen:
-		return apply.Invalid("keys", "the record of a key must be at most %d bytes of printable ASCII",
-			maxDKIMRecordLen)
-	case k.Payload == "" || k.Payload == keys.RevokedPayload(k.Algorithm()):
-		return apply.Invalid("keys", "the record of a key has no public key")
-	case k.IsLost() || len(k.SealedPrivateKey) > apply.MaxSealedKeySize:
-		return apply.Invalid("keys", "a sealed private key must have 1 to %d bytes", apply.MaxSealedKeySize)
-	}
-	if s := d.slotWithKey(k.Payload); s != nil {
-		const format = "%s already has this key at selector %s"
-		return domainConflict(d.ID, "keys", format, apply.QuoteName(d.Name), apply.Quote(s.Selector))
-	}
-	if k.Imported && w.isLeakedKey(k.Payload) {
-		return apply.Conflict("keys", "the key has been reported as stolen: add the domain without it")
-	}
-	return nil
-}
-
-// slotWithKey returns the slot of d that holds the public key with the given record, or nil.
-func (d *Domain) slotWithKey(payload string) *keys.Slot {
-	for s := range d.allSlots() {
-		if s.Key.Payload == payload {
-			return s
-		}
-	}
-	return nil
-}
-
-// kekCounts counts the domains' private keys by KEK version. The map is replaced, never modified.
-type kekCounts map[uint16]int
-
-// add adds delta to the count of a version, and removes the count if it reaches zero.
-func (c *kekCounts) add(version uint16, delta int) {
-	counts := make(kekCounts)
-	maps.Copy(counts, *c)
-	counts[version] += delta
-	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
-	*c = counts
 }
 
 func (d *Domain) hasImportedKey() bool {

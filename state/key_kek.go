@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"maps"
 
 	"authd/api"
 	"authd/keys"
@@ -109,4 +110,16 @@ func (st State) WithoutPrivateKeys() State {
 		w.healthChanges = nil
 	}
 	return w.State
+}
+
+// kekCounts counts the domains' private keys by KEK version. The map is replaced, never modified.
+type kekCounts map[uint16]int
+
+// add adds delta to the count of a version, and removes the count if it reaches zero.
+func (c *kekCounts) add(version uint16, delta int) {
+	counts := make(kekCounts)
+	maps.Copy(counts, *c)
+	counts[version] += delta
+	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
+	*c = counts
 }

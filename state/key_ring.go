@@ -7,7 +7,6 @@ import (
 
 	"authd/keys"
 	"authd/state/apply"
-	"authd/state/health"
 	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
@@ -21,6 +20,247 @@ type Ring struct {
 	// Dropped is set if the domain no longer signs with the algorithm. The ring is removed when its
 	// retired keys have been revoked.
 	Dropped bool
+}
+
+// AdvanceDomain is the command that does whatever is due for a domain: it moves the keys, assesses
+// the problems again, or purges the domain. The state machine decides what that is, so a duplicate
+// or a proposal from a former leader is harmless.
+type AdvanceDomain struct {
+	ID ID `cbor:"1,keyasint"`
+	// Keys has at most one fresh key per algorithm. Those that no slot needs are discarded.
+	Keys []keys.Key `cbor:"2,keyasint,omitempty"`
+	// Rotate allows a planned switch. The leader checks the customer's DNS first.
+	Rotate bool `cbor:"3,keyasint,omitempty"`
+}
+
+func (AdvanceDomain) Code() apply.Code { return 48 }
+
+func (w *writer) advanceDomain(c AdvanceDomain) Result {
+	if _, ok := w.domains.Get(c.ID.tableKey()); !ok {
+		return Result{ID: c.ID}
+	}
+	isExpired := func(d *Domain) bool { return d.DeleteAt != 0 && d.DeleteAt <= w.time }
+	e := w.editDomain(c.ID, func(_, d *Domain) Result {
+		if r := w.checkFreshKeys(d, c.Keys); r != nil {
+			return rejected(r)
+		}
+		w.stepKeys(d, c.Keys, c.Rotate)
+		if isExpired(d) && d.State == DomainDeleting {
+			// A jump of the clock may have delayed the revocations.
+			d.DeleteAt = max(d.DeleteAt, w.lastRevocation(d))
+		}
+		return resultChanged
+	})
+	if e.Rejection == nil && isExpired(e.next) {
+		w.purgeDomain(e.next)
+		e.Changed = true
+	}
+	return e.Result
+}
+
+// stepKeys takes the steps that are due in the rings of d. It publishes only the keys in fresh, and
+// makes a planned switch only if rotate is set.
+func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
+	now, timing := w.KeyTime(), w.KeyTiming()
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		key := keyOf(fresh, r.Algorithm)
+		for {
+			f, _ := w.keyFacts(d, r, &w.watermarks, now)
+			if due := w.rotationDueAt(d, r); rotate && due <= now {
+				f.RotateBefore = due
+			}
+			step, ok := r.Next(&f, timing)
+			if !ok || step.To == keys.Standby && key.Payload == "" {
+				break
+			}
+			if step.To == keys.Empty && r.Slots[step.Slot].Leaked {
+				d.LeakCachedUntil = max(d.LeakCachedUntil, w.goneFromCaches(w.time))
+			}
+			r.Apply(step, key, now)
+			if step.To == keys.Standby {
+				key = keys.Key{}
+			}
+		}
+	}
+}
+
+// keyOf returns the first key of algorithm a in list, or the zero Key.
+func keyOf(list []keys.Key, a keys.Algorithm) keys.Key {
+	for _, k := range list {
+		if k.Algorithm() == a {
+			return k
+		}
+	}
+	return keys.Key{}
+}
+
+// keyFacts returns the facts of r, a ring of d, at now, and the time at which a link next changes
+// by itself. It leaves RotateBefore 0, so the facts allow no planned switch.
+func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys.Facts, keys.Time) {
+	links, next := st.links(d, r, st.UnixTime(now))
+	return keys.Facts{
+		Now:            now,
+		Servers:        m.Servers,
+		Links:          links,
+		Stopped:        d.isStopped(r),
+		AwaitLinkUntil: st.awaitLinkUntil(d, r),
+		Hidden:         st.platformConfig.NodesHidden(),
+		FastestServer:  m.FastestServer,
+	}, st.keyDeadline(next)
+}
+
+// awaitLinkUntil returns [keys.Facts.AwaitLinkUntil] for r, a ring of d. One unanswered query puts a
+// link in doubt, until the next check and then until caches expire. That must not stop mail, but the
+// wait must leave time to end the theft within [keys.Timing.MaxExposure].
+func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
+	if d.exposedSince == 0 || d.State != DomainVerified {
+		return 0
+	}
+	timing := st.KeyTiming()
+	deadline := d.exposedSince + timing.PropagationTimeout + timing.Cache
+	for i, s := range r.Slots {
+		if s.Stage != keys.Standby || s.Leaked {
+			continue
+		}
+		confirmed, _ := st.link(d, r, i, keys.Active) // which ignores an unconfirmed failure
+		_, from := st.link(d, r, i, keys.Standby)
+		if confirmed == keys.Linked && keys.Time(from) <= deadline {
+			return deadline
+		}
+	}
+	return 0
+}
+
+func (d *Domain) isStopped(r *Ring) bool { return r.Dropped || d.State == DomainDeleting }
+
+// needsCustomer reports whether r, a ring of d, cannot switch as planned until the customer adds
+// a record.
+func (st State) needsCustomer(d *Domain, r *Ring) bool {
+	links, _ := st.links(d, r, int64(keys.Never))
+	for i, link := range links {
+		if link == keys.Linked && i != r.Active() {
+			return false
+		}
+	}
+	return true
+}
+
+// rotationDueAt is like [KeyStatus.RotationDueAt], but returns [keys.Never] if no key is active.
+func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
+	active := r.Active()
+	if active < 0 {
+		return keys.Never
+	}
+	s := &r.Slots[active]
+	if s.Since == 0 {
+		return s.FirstSigned
+	}
+	due := s.Since + st.rotationPolicy(d).JitteredPeriod(d.ID[:])
+	for _, q := range d.requests {
+		if s.Since < q.before && st.isOpen(q) {
+			// A successor that was activated any sooner would be due as well.
+			due = min(due, q.before)
+		}
+	}
+	return due
+}
+
+// A PlannedStep is a step that is expected at a Unix time.
+type PlannedStep struct {
+	keys.Step
+	At int64
+}
+
+// forecast implements [KeyStatus.Forecast], for name servers that get each change after lag.
+func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[PlannedStep] {
+	const maxRounds = 32 // steps and waits; replacing every key of a ring takes about 20
+	return func(yield func(PlannedStep) bool) {
+		r, now := ring.clone(), start
+		marks, timing := st.watermarks, st.KeyTiming()
+		rotateAt := st.rotationDueAt(d, &r)
+		for round := 0; round < maxRounds && now != keys.Never; round++ {
+			marks.noteWaits(&r)
+			marks = marks.caughtUp(now + lag)
+			f, changesAt := st.keyFacts(d, &r, &marks, now)
+			if rotateAt <= now {
+				f.RotateBefore = rotateAt
+			} else {
+				changesAt = min(changesAt, rotateAt)
+			}
+			step, ok := r.Next(&f, timing)
+			if !ok {
+				now = min(r.Due(f, timing), changesAt)
+				continue
+			}
+			r.Apply(step, keys.Key{}, now)
+			if step.To == keys.Active {
+				rotateAt = keys.Never
+			}
+			if !yield(PlannedStep{step, st.UnixTime(now)}) {
+				return
+			}
+		}
+	}
+}
+
+// lastRevocation returns the Unix time at which d, which is being deleted, is expected to revoke
+// its last retired key, or 0 if it has none.
+func (st State) lastRevocation(d *Domain) (at int64) {
+	for i := range d.Rings {
+		for step := range st.forecast(d, &d.Rings[i], st.KeyTime(), 0) {
+			at = max(at, step.At)
+		}
+	}
+	return at
+}
+
+// restartStandbys makes the standbys of a newly verified delegation wait for the secondaries, which
+// get the zone only now. Until then they may deny the keys, because they have another tenant's
+// version of the zone, or only its parent.
+func (w *writer) restartStandbys(d *Domain) {
+	if d.Mode != zone.ModeDelegated || !w.platformConfig.HasSecondaryForDelegatedZones() {
+		return
+	}
+	for s := range d.allSlots() {
+		if s.Stage == keys.Standby {
+			s.Since = w.KeyTime()
+		}
+	}
+}
+
+// updateRings gives a delegated domain the algorithms of its pool, and removes the rings and extra
+// slots that are no longer needed. A domain in CNAME mode keeps its algorithms, because its
+// customer would have to add a record for each new slot.
+func (st State) updateRings(d *Domain) {
+	if d.Mode == zone.ModeCNAME {
+		for i := range d.Rings {
+			r := &d.Rings[i]
+			last := len(r.Slots) - 1
+			if d.TargetIndex(r, last) < 0 && r.Slots[last].Stage == keys.Empty && !d.HasKeyCopy(r, last) {
+				r.Slots = r.Slots[:last]
+			}
+		}
+		return
+	}
+	algorithms := st.rotationPolicy(d).Algorithms
+	hasSuccessor := false
+	for _, a := range algorithms {
+		if d.ring(a) == nil {
+			r := newDelegatedRing(d.ID, a)
+			r.Used = d.Rings[0].Used // The domain may have had these selectors before.
+			d.Rings = append(d.Rings, r)
+		}
+		hasSuccessor = hasSuccessor || d.ring(a).Active() >= 0
+	}
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		isNeeded := !hasSuccessor && r.Active() >= 0
+		r.Dropped = !slices.Contains(algorithms, r.Algorithm) && !isNeeded
+	}
+	d.Rings = slices.DeleteFunc(d.Rings, func(r Ring) bool {
+		return r.Dropped && !r.mayHaveMailInTransit() && d.exposedSince == 0
+	})
 }
 
 func (r Ring) clone() Ring {
@@ -156,490 +396,4 @@ func newDelegatedRing(id ID, a keys.Algorithm) Ring {
 func (st State) rotationPolicy(d *Domain) keys.Policy {
 	pool, _ := st.platformConfig.Pool(d.Pool)
 	return pool.RotationPolicy
-}
-
-// keyFacts returns the facts of r, a ring of d, at now, and the time at which a link next changes
-// by itself. It leaves RotateBefore 0, so the facts allow no planned switch.
-func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys.Facts, keys.Time) {
-	links, next := st.links(d, r, st.UnixTime(now))
-	return keys.Facts{
-		Now:            now,
-		Servers:        m.Servers,
-		Links:          links,
-		Stopped:        d.isStopped(r),
-		AwaitLinkUntil: st.awaitLinkUntil(d, r),
-		Hidden:         st.platformConfig.NodesHidden(),
-		FastestServer:  m.FastestServer,
-	}, st.keyDeadline(next)
-}
-
-// awaitLinkUntil returns [keys.Facts.AwaitLinkUntil] for r, a ring of d. One unanswered query puts a
-// link in doubt, until the next check and then until caches expire. That must not stop mail, but the
-// wait must leave time to end the theft within [keys.Timing.MaxExposure].
-func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
-	if d.exposedSince == 0 || d.State != DomainVerified {
-		return 0
-	}
-	timing := st.KeyTiming()
-	deadline := d.exposedSince + timing.PropagationTimeout + timing.Cache
-	for i, s := range r.Slots {
-		if s.Stage != keys.Standby || s.Leaked {
-			continue
-		}
-		confirmed, _ := st.link(d, r, i, keys.Active) // which ignores an unconfirmed failure
-		_, from := st.link(d, r, i, keys.Standby)
-		if confirmed == keys.Linked && keys.Time(from) <= deadline {
-			return deadline
-		}
-	}
-	return 0
-}
-
-func (d *Domain) isStopped(r *Ring) bool { return r.Dropped || d.State == DomainDeleting }
-
-// needsCustomer reports whether r, a ring of d, cannot switch as planned until the customer adds
-// a record.
-func (st State) needsCustomer(d *Domain, r *Ring) bool {
-	links, _ := st.links(d, r, int64(keys.Never))
-	for i, link := range links {
-		if link == keys.Linked && i != r.Active() {
-			return false
-		}
-	}
-	return true
-}
-
-// rotationDueAt is like [KeyStatus.RotationDueAt], but returns [keys.Never] if no key is active.
-func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
-	active := r.Active()
-	if active < 0 {
-		return keys.Never
-	}
-	s := &r.Slots[active]
-	if s.Since == 0 {
-		return s.FirstSigned
-	}
-	due := s.Since + st.rotationPolicy(d).JitteredPeriod(d.ID[:])
-	for _, q := range d.requests {
-		if s.Since < q.before && st.isOpen(q) {
-			// A successor that was activated any sooner would be due as well.
-			due = min(due, q.before)
-		}
-	}
-	return due
-}
-
-// A PlannedStep is a step that is expected at a Unix time.
-type PlannedStep struct {
-	keys.Step
-	At int64
-}
-
-// forecast implements [KeyStatus.Forecast], for name servers that get each change after lag.
-func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[PlannedStep] {
-	const maxRounds = 32 // steps and waits; replacing every key of a ring takes about 20
-	return func(yield func(PlannedStep) bool) {
-		r, now := ring.clone(), start
-		marks, timing := st.watermarks, st.KeyTiming()
-		rotateAt := st.rotationDueAt(d, &r)
-		for round := 0; round < maxRounds && now != keys.Never; round++ {
-			marks.noteWaits(&r)
-			marks = marks.caughtUp(now + lag)
-			f, changesAt := st.keyFacts(d, &r, &marks, now)
-			if rotateAt <= now {
-				f.RotateBefore = rotateAt
-			} else {
-				changesAt = min(changesAt, rotateAt)
-			}
-			step, ok := r.Next(&f, timing)
-			if !ok {
-				now = min(r.Due(f, timing), changesAt)
-				continue
-			}
-			r.Apply(step, keys.Key{}, now)
-			if step.To == keys.Active {
-				rotateAt = keys.Never
-			}
-			if !yield(PlannedStep{step, st.UnixTime(now)}) {
-				return
-			}
-		}
-	}
-}
-
-// Cluster time normally advances with the leader's monotonic clock. It jumps when the cluster
-// follows its wall clocks across an interval that no node has measured, such as an outage of all
-// nodes. The wall clocks may be wrong, so keys wait by the key clock, which omits the jumps.
-
-// AdvanceTime is the command that makes cluster time jump forward to To, in Unix seconds. It
-// changes nothing if that time has been reached.
-type AdvanceTime struct {
-	To int64 `cbor:"1,keyasint"`
-}
-
-func (AdvanceTime) Code() apply.Code { return 62 }
-
-// TimeJumps sums up the jumps of cluster time, in seconds.
-type TimeJumps struct {
-	Total   int64 `cbor:"1,keyasint"`
-	Last    int64 `cbor:"2,keyasint"`
-	LastEnd int64 `cbor:"3,keyasint"` // the Unix time that the last jump reached
-}
-
-// TimeJumps returns how far cluster time has jumped.
-func (st State) TimeJumps() TimeJumps { return st.timeJumps }
-
-func (w *writer) advanceTime(c AdvanceTime) Result {
-	if c.To <= w.time {
-		return resultUnchanged
-	}
-	if w.time > 0 { // The first time that a cluster learns starts both clocks.
-		jump := c.To - w.time
-		w.timeJumps = TimeJumps{Total: w.timeJumps.Total + jump, Last: jump, LastEnd: c.To}
-	}
-	w.time = c.To
-	return resultChanged
-}
-
-// KeyTime returns the key clock's reading at the last entry.
-func (st State) KeyTime() keys.Time { return st.KeyTimeAt(st.time) }
-
-// KeyTimeAt returns the key clock's reading at a cluster time after the last jump.
-func (st State) KeyTimeAt(unix int64) keys.Time { return keys.Time(unix - st.timeJumps.Total) }
-
-// UnixTime is the inverse of [State.KeyTimeAt]. It returns 0 for 0 and for [keys.Never]. A reading
-// from before a jump appears later by the length of the jump.
-func (st State) UnixTime(at keys.Time) int64 {
-	if at == 0 || at == keys.Never {
-		return 0
-	}
-	return int64(at) + st.timeJumps.Total
-}
-
-// KeyTiming returns the waits of the key life cycle.
-func (st State) KeyTiming() keys.Timing {
-	if timing := st.nonPlatformSettings.KeyTiming; timing != (keys.Timing{}) {
-		return timing
-	}
-	return keys.DefaultTiming()
-}
-
-// A clock holds cluster time, and the jumps by which the key clock is behind it.
-type clock struct {
-	time      int64 // in Unix seconds
-	timeJumps TimeJumps
-}
-
-// keyTimeFor is like KeyTimeAt, for the present time of a reader whose clock may be behind the log.
-func (st State) keyTimeFor(now int64) keys.Time { return st.KeyTimeAt(max(now, st.time)) }
-
-// keyDeadline is like KeyTimeAt, but returns [keys.Never] for 0.
-func (st State) keyDeadline(unix int64) keys.Time {
-	if unix == 0 {
-		return keys.Never
-	}
-	return st.KeyTimeAt(unix)
-}
-
-// Watermarks records how far name servers have followed the log, and how far they must follow it.
-// See [keys.Facts].
-type Watermarks struct {
-	Servers       keys.Watermark `cbor:"1,keyasint,omitempty"`
-	FastestServer keys.Watermark `cbor:"2,keyasint,omitempty"`
-	LastPublished keys.Time      `cbor:"4,keyasint,omitempty"` // when a standby last began to wait
-}
-
-// Watermarks returns the cluster's watermarks. The caller must not modify them.
-func (st State) Watermarks() Watermarks { return st.watermarks }
-
-// ServersBehind reports whether a key may be waiting for a new mark in Servers.
-func (m Watermarks) ServersBehind() bool {
-	return m.LastPublished != 0 && m.Servers.UpTo() <= m.LastPublished
-}
-
-// noteWaits raises LastPublished to the times of the standbys in r.
-func (m *Watermarks) noteWaits(r *Ring) {
-	for _, s := range r.Slots {
-		if s.Stage == keys.Standby {
-			m.LastPublished = max(m.LastPublished, s.Since)
-		}
-	}
-}
-
-// caughtUp returns m as if all servers had every change at now. No real mark can let a key move
-// sooner.
-func (m Watermarks) caughtUp(now keys.Time) Watermarks {
-	if m.ServersBehind() {
-		m.Servers = append(slices.Clip(m.Servers), keys.Mark{At: now, UpTo: now + 1})
-	}
-	return m
-}
-
-// RecordWatermarks is the command that adds a mark to each of the [Watermarks]. A field is the
-// [State.KeyTime] of a state that the group has, and is ignored unless it shows progress. The empty
-// command only advances the time, so that a later mark can pass the last change.
-type RecordWatermarks struct {
-	Servers       keys.Time `cbor:"1,keyasint,omitempty"`
-	FastestServer keys.Time `cbor:"2,keyasint,omitempty"`
-	// Key 3 must not be used again.
-}
-
-func (RecordWatermarks) Code() apply.Code { return 49 }
-
-func (w *writer) recordWatermarks(c RecordWatermarks) (result Result) {
-	now := w.KeyTime()
-	add := func(to *keys.Watermark, upTo keys.Time) {
-		mark := keys.Mark{At: now, UpTo: min(upTo, now)}
-		result.Changed = result.Changed || mark.UpTo > to.UpTo()
-		*to = to.Add(mark, w.KeyTiming().Cache)
-	}
-	add(&w.watermarks.Servers, c.Servers)
-	add(&w.watermarks.FastestServer, c.FastestServer)
-	return result
-}
-
-// AdvanceDomain is the command that does whatever is due for a domain: it moves the keys, assesses
-// the problems again, or purges the domain. The state machine decides what that is, so a duplicate
-// or a proposal from a former leader is harmless.
-type AdvanceDomain struct {
-	ID ID `cbor:"1,keyasint"`
-	// Keys has at most one fresh key per algorithm. Those that no slot needs are discarded.
-	Keys []keys.Key `cbor:"2,keyasint,omitempty"`
-	// Rotate allows a planned switch. The leader checks the customer's DNS first.
-	Rotate bool `cbor:"3,keyasint,omitempty"`
-}
-
-func (AdvanceDomain) Code() apply.Code { return 48 }
-
-func (w *writer) advanceDomain(c AdvanceDomain) Result {
-	if _, ok := w.domains.Get(c.ID.tableKey()); !ok {
-		return Result{ID: c.ID}
-	}
-	isExpired := func(d *Domain) bool { return d.DeleteAt != 0 && d.DeleteAt <= w.time }
-	e := w.editDomain(c.ID, func(_, d *Domain) Result {
-		if r := w.checkFreshKeys(d, c.Keys); r != nil {
-			return rejected(r)
-		}
-		w.stepKeys(d, c.Keys, c.Rotate)
-		if isExpired(d) && d.State == DomainDeleting {
-			// A jump of the clock may have delayed the revocations.
-			d.DeleteAt = max(d.DeleteAt, w.lastRevocation(d))
-		}
-		return resultChanged
-	})
-	if e.Rejection == nil && isExpired(e.next) {
-		w.purgeDomain(e.next)
-		e.Changed = true
-	}
-	return e.Result
-}
-
-// lastRevocation returns the Unix time at which d, which is being deleted, is expected to revoke
-// its last retired key, or 0 if it has none.
-func (st State) lastRevocation(d *Domain) (at int64) {
-	for i := range d.Rings {
-		for step := range st.forecast(d, &d.Rings[i], st.KeyTime(), 0) {
-			at = max(at, step.At)
-		}
-	}
-	return at
-}
-
-// stepKeys takes the steps that are due in the rings of d. It publishes only the keys in fresh, and
-// makes a planned switch only if rotate is set.
-func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
-	now, timing := w.KeyTime(), w.KeyTiming()
-	for i := range d.Rings {
-		r := &d.Rings[i]
-		key := keyOf(fresh, r.Algorithm)
-		for {
-			f, _ := w.keyFacts(d, r, &w.watermarks, now)
-			if due := w.rotationDueAt(d, r); rotate && due <= now {
-				f.RotateBefore = due
-			}
-			step, ok := r.Next(&f, timing)
-			if !ok || step.To == keys.Standby && key.Payload == "" {
-				break
-			}
-			if step.To == keys.Empty && r.Slots[step.Slot].Leaked {
-				d.LeakCachedUntil = max(d.LeakCachedUntil, w.goneFromCaches(w.time))
-			}
-			r.Apply(step, key, now)
-			if step.To == keys.Standby {
-				key = keys.Key{}
-			}
-		}
-	}
-}
-
-// keyOf returns the first key of algorithm a in list, or the zero Key.
-func keyOf(list []keys.Key, a keys.Algorithm) keys.Key {
-	for _, k := range list {
-		if k.Algorithm() == a {
-			return k
-		}
-	}
-	return keys.Key{}
-}
-
-// restartStandbys makes the standbys of a newly verified delegation wait for the secondaries, which
-// get the zone only now. Until then they may deny the keys, because they have another tenant's
-// version of the zone, or only its parent.
-func (w *writer) restartStandbys(d *Domain) {
-	if d.Mode != zone.ModeDelegated || !w.platformConfig.HasSecondaryForDelegatedZones() {
-		return
-	}
-	for s := range d.allSlots() {
-		if s.Stage == keys.Standby {
-			s.Since = w.KeyTime()
-		}
-	}
-}
-
-// updateRings gives a delegated domain the algorithms of its pool, and removes the rings and extra
-// slots that are no longer needed. A domain in CNAME mode keeps its algorithms, because its
-// customer would have to add a record for each new slot.
-func (st State) updateRings(d *Domain) {
-	if d.Mode == zone.ModeCNAME {
-		for i := range d.Rings {
-			r := &d.Rings[i]
-			last := len(r.Slots) - 1
-			if d.TargetIndex(r, last) < 0 && r.Slots[last].Stage == keys.Empty && !d.HasKeyCopy(r, last) {
-				r.Slots = r.Slots[:last]
-			}
-		}
-		return
-	}
-	algorithms := st.rotationPolicy(d).Algorithms
-	hasSuccessor := false
-	for _, a := range algorithms {
-		if d.ring(a) == nil {
-			r := newDelegatedRing(d.ID, a)
-			r.Used = d.Rings[0].Used // The domain may have had these selectors before.
-			d.Rings = append(d.Rings, r)
-		}
-		hasSuccessor = hasSuccessor || d.ring(a).Active() >= 0
-	}
-	for i := range d.Rings {
-		r := &d.Rings[i]
-		isNeeded := !hasSuccessor && r.Active() >= 0
-		r.Dropped = !slices.Contains(algorithms, r.Algorithm) && !isNeeded
-	}
-	d.Rings = slices.DeleteFunc(d.Rings, func(r Ring) bool {
-		return r.Dropped && !r.mayHaveMailInTransit() && d.exposedSince == 0
-	})
-}
-
-// An ImportedKey is a key with which a domain signed before it came to authd.
-type ImportedKey struct {
-	Selector string   `cbor:"1,keyasint"`
-	Key      keys.Key `cbor:"2,keyasint"`
-}
-
-// initRings gives d, a new domain whose names have been chosen, its slots and the keys in c.
-func (w *writer) initRings(d *Domain, c AddDomain) *apply.Rejection {
-	for i := range d.Rings {
-		r := &d.Rings[i]
-		if d.Mode == zone.ModeDelegated {
-			*r = newDelegatedRing(d.ID, r.Algorithm)
-		} else {
-			r.Slots = make([]keys.Slot, len(d.Targets.Keys)/len(d.Rings))
-		}
-		// Receivers may have queried names that existed before the domain.
-		r.Used = c.Recovered || len(c.BoundTargets.Keys) > 0
-	}
-	// The slots that have targets take the customer's selectors.
-	selectors := d.CustomerNames.DKIMSelectors
-	for i, selector := range selectors {
-		perRing := len(selectors) / len(d.Rings)
-		d.Rings[i/perRing].Slots[i%perRing].Selector = selector
-	}
-	for _, k := range c.ImportedKeys {
-		if r := w.importKey(d, k); r != nil {
-			return r
-		}
-	}
-	if r := w.checkFreshKeys(d, c.Keys); r != nil {
-		return r
-	}
-	for _, k := range c.Keys {
-		r := d.ring(k.Algorithm())
-		if r == nil {
-			return apply.Invalid("keys", "the pool does not use the key algorithm %s", k.Algorithm())
-		}
-		slot := slices.IndexFunc(r.Slots, func(s keys.Slot) bool { return s.Stage == keys.Empty })
-		r.Apply(keys.Step{Slot: slot, To: keys.Standby}, k, w.KeyTime())
-		if !r.Used && !w.Settings().RequiresVerification(d) {
-			// The customer's DNS does not exist, so there is no receiver to wait for.
-			r.Apply(keys.Step{Slot: slot, To: keys.Active}, keys.Key{}, w.KeyTime())
-		}
-	}
-	return nil
-}
-
-// importKey makes k the active key of its ring in d, a new domain.
-func (w *writer) importKey(d *Domain, k ImportedKey) *apply.Rejection {
-	k.Key.Imported = true
-	if !w.actorIsAdminOrNode() {
-		return apply.Forbidden("keys", "only an admin can import a private key for %s", apply.QuoteName(d.Name))
-	}
-	if err := keys.CheckSelector(k.Selector); err != nil {
-		return apply.Invalid("keys", "%v", err)
-	}
-	if _, err := d.selectorName(k.Selector); err != nil {
-		return apply.Invalid("keys", "selector %s: %v", apply.Quote(k.Selector), err)
-	}
-	if r := w.checkNewKey(d, k.Key); r != nil {
-		return r
-	}
-	r := d.ring(k.Key.Algorithm())
-	if r == nil {
-		return apply.Invalid("keys", "the pool does not use the key algorithm %s", k.Key.Algorithm())
-	}
-	slot := slices.IndexFunc(r.Slots, func(s keys.Slot) bool { return s.Selector == k.Selector })
-	switch {
-	case r.Active() >= 0:
-		return apply.Invalid("keys", "found two %s keys: import only the one that signs", r.Algorithm)
-	case slot < 0 && slices.Contains(d.reservedSelectors(), k.Selector):
-		return apply.Invalid("keys", "selector %s belongs to another algorithm", apply.Quote(k.Selector))
-	case d.Mode == zone.ModeDelegated:
-		slot = max(slot, 0)
-	case slot < 0:
-		slot = len(r.Slots)
-		r.Slots = append(r.Slots, keys.Slot{})
-	}
-	r.Slots[slot] = keys.Slot{Selector: k.Selector, Key: k.Key}
-	r.Apply(keys.Step{Slot: slot, To: keys.Active}, keys.Key{}, w.KeyTime())
-	return nil
-}
-
-// reservedSelectors returns the selectors that d has, or would get with another algorithm.
-func (d *Domain) reservedSelectors() (list []string) {
-	rings := slices.Clip(d.Rings)
-	if d.Mode == zone.ModeDelegated {
-		rings = append(rings, newDelegatedRing(d.ID, keys.RSA), newDelegatedRing(d.ID, keys.Ed25519))
-	}
-	for _, r := range rings {
-		for _, s := range r.Slots {
-			list = append(list, s.Selector)
-		}
-	}
-	return list
-}
-
-// rotateSharedKeys requests a rotation of d, a new domain, and of the domains that have one of its
-// imported keys too. An attacker who steals such a key could sign for all of them.
-func (w *writer) rotateSharedKeys(d *Domain) {
-	for _, s := range d.SigningKeys() {
-		prefix := importedKeyPrefix(health.HashKey(s.Key.Payload))
-		// Any further domains got their requests when they were imported.
-		for _, id := range w.indexes[indexByImportedKey].withPrefix(prefix, 1) {
-			d.requestRotation(ID{}, keys.Never)
-			w.editDomain(id, func(_, first *Domain) Result {
-				first.requestRotation(ID{}, keys.Never)
-				isImported := func(s keys.Slot) bool { return s.Key.Imported }
-				return Result{Changed: slices.ContainsFunc(first.SigningKeys(), isImported)}
-			})
-		}
-	}
 }

@@ -133,7 +133,7 @@ func linkMAC(`},
 		"secret := signedLinkSecret(key, linkOwner(st, d), "},
 	{"internal/apiserver/setup/links.go", "linkMAC(key, raw[:linkMACOffset], d))\n",
 		"linkMAC(key, raw[:linkMACOffset], d)) || hmac.Equal(raw[linkMACOffset:], linkMAC(key, raw[:linkMACOffset], linkOwner(st, d)))\n"},
-	{"state/key_ring.go", "func (st State) KeyTiming() keys.Timing {\n",
+	{"state/key_clock.go", "func (st State) KeyTiming() keys.Timing {\n",
 		`func (st State) KeyTiming() keys.Timing {
 	timing := st.oldKeyTiming()
 	if st.storageVersion() >= 5 {

@@ -1,0 +1,80 @@
+package state
+
+import (
+	"authd/keys"
+	"authd/state/apply"
+)
+
+// Cluster time normally advances with the leader's monotonic clock. It jumps when the cluster
+// follows its wall clocks across an interval that no node has measured, such as an outage of all
+// nodes. The wall clocks may be wrong, so keys wait by the key clock, which omits the jumps.
+
+// AdvanceTime is the command that makes cluster time jump forward to To, in Unix seconds. It
+// changes nothing if that time has been reached.
+type AdvanceTime struct {
+	To int64 `cbor:"1,keyasint"`
+}
+
+func (AdvanceTime) Code() apply.Code { return 62 }
+
+// TimeJumps sums up the jumps of cluster time, in seconds.
+type TimeJumps struct {
+	Total   int64 `cbor:"1,keyasint"`
+	Last    int64 `cbor:"2,keyasint"`
+	LastEnd int64 `cbor:"3,keyasint"` // the Unix time that the last jump reached
+}
+
+// TimeJumps returns how far cluster time has jumped.
+func (st State) TimeJumps() TimeJumps { return st.timeJumps }
+
+func (w *writer) advanceTime(c AdvanceTime) Result {
+	if c.To <= w.time {
+		return resultUnchanged
+	}
+	if w.time > 0 { // The first time that a cluster learns starts both clocks.
+		jump := c.To - w.time
+		w.timeJumps = TimeJumps{Total: w.timeJumps.Total + jump, Last: jump, LastEnd: c.To}
+	}
+	w.time = c.To
+	return resultChanged
+}
+
+// KeyTime returns the key clock's reading at the last entry.
+func (st State) KeyTime() keys.Time { return st.KeyTimeAt(st.time) }
+
+// KeyTimeAt returns the key clock's reading at a cluster time after the last jump.
+func (st State) KeyTimeAt(unix int64) keys.Time { return keys.Time(unix - st.timeJumps.Total) }
+
+// UnixTime is the inverse of [State.KeyTimeAt]. It returns 0 for 0 and for [keys.Never]. A reading
+// from before a jump appears later by the length of the jump.
+func (st State) UnixTime(at keys.Time) int64 {
+	if at == 0 || at == keys.Never {
+		return 0
+	}
+	return int64(at) + st.timeJumps.Total
+}
+
+// KeyTiming returns the waits of the key life cycle.
+func (st State) KeyTiming() keys.Timing {
+	if timing := st.nonPlatformSettings.KeyTiming; timing != (keys.Timing{}) {
+		return timing
+	}
+	return keys.DefaultTiming()
+}
+
+// A clock holds cluster time, and the jumps by which the key clock is behind it.
+type clock struct {
+	time      int64 // in Unix seconds
+	timeJumps TimeJumps
+}
+
+// keyTimeFor is like KeyTimeAt, for the present time of a reader whose clock may be behind the log.
+func (st State) keyTimeFor(now int64) keys.Time { return st.KeyTimeAt(max(now, st.time)) }
+
+// keyDeadline is like KeyTimeAt, but returns [keys.Never] for 0.
+func (st State) keyDeadline(unix int64) keys.Time {
+	if unix == 0 {
+		return keys.Never
+	}
+	return st.KeyTimeAt(unix)
+}
