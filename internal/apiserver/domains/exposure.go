@@ -1,0 +1,345 @@
+package domains
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+	"authd/api/english"
+	"authd/cluster"
+	"authd/internal/apiserver/platform"
+	"authd/internal/apiserver/request"
+	"authd/internal/apiserver/signing"
+	"authd/keys"
+	"authd/state"
+	"authd/state/health"
+	"authd/zone/dnsdata"
+)
+
+// viewExposure describes the leaked keys of the emergency r. The emergency covers total domains,
+// including those that have already revoked their keys.
+func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *state.Rotation, total int) api.Exposure {
+	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now())}
+	scan.importedKeys = map[health.KeyHash]bool{}
+	scan.Remaining = []api.RemainingAccess{}
+	// These come first, so that the limit does not hide them. Nothing ties a key to its emergency once
+	// it is revoked, so every emergency lists them.
+	for key := range st.KeyStatus().LeakedSharedKeys() {
+		scan.addImportedKey(key)
+	}
+	until := st.KeyStatus().RotationExposedUntil(r, scan.now)
+	for d := range domainsOfEmergency(st, r) {
+		scan.addExposedDomain(d)
+		if r.Awaits(d) {
+			scan.addIfStillSigning(st.WithPendingLeaks(d))
+		}
+		for s, key := range d.ImportedKeys() {
+			if r.Leak != state.LeakGenerated && !scan.importedKeys[key] && scan.hasLeaked(d, s) {
+				scan.addImportedKey(key)
+			}
+		}
+		until = max(until, d.LeakCachedUntil, scan.retiredKeysExposedUntil(d))
+	}
+	members := h.MemberStatus(ctx)
+	stale := h.staleServers(ctx, st, members, scan.now, until)
+	hasPasted := scan.numPasted > 0
+	hasOthers := scan.numPasted < max(scan.numDomains, total)
+	if hasPasted && !hasOthers || len(stale) > 0 {
+		until = 0
+	}
+	out := scan.Exposure
+	out.StillSigning = scan.describeStillSigning(r)
+	if names := staleSigners(st, members, r, scan.now); len(names) > 0 {
+		const format = "The emergency has not reached %s (%s). The stolen keys may still sign there, and that " +
+			"mail fails DKIM once they are revoked. For the remedy, run: authd status"
+		count := english.Count(len(names), "mail server")
+		out.StillSigning = append(out.StillSigning, fmt.Sprintf(format, count, strings.Join(names, ", ")))
+	}
+	out.EndsAt = request.UnixTimeOrNil(until)
+	out.Message = DescribeExposureEnd(until, hasPasted)
+	if until != 0 && until <= scan.now {
+		out.Message = "The keys that authd has revoked no longer verify."
+		if hasPasted {
+			out.Message += pastedException
+		}
+	}
+	if len(stale) > 0 {
+		out.Message += fmt.Sprintf(" Changes do not reach %s, which may serve revoked keys until repaired or "+
+			"stopped: see authd status.", strings.Join(stale, " and "))
+	}
+	if len(scan.importedKeys) > 0 {
+		out.Message += " An imported key may also be published for domains that authd does not know."
+	}
+	return out
+}
+
+// domainsOfEmergency iterates over the domains that r selects, or did when it visited them.
+func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domain] {
+	return func(yield func(*state.Domain) bool) {
+		seen := map[state.ID]bool{}
+		for d := range st.KeyStatus().DomainsInScope(&r.RotationSpec) {
+			seen[d.ID] = true
+			if !yield(d) {
+				return
+			}
+		}
+		for d := range st.KeyStatus().DomainsAwaiting(r, state.ID{}) {
+			if !seen[d.ID] && !yield(d) {
+				return
+			}
+			seen[d.ID] = true
+		}
+		if r.Counts.NeedCustomer == 0 || len(r.Scope.Domains) > 0 {
+			return
+		}
+		// Nothing ties a domain to r once it has revoked a shared key, or left the pool.
+		// Listing another emergency's domain is better than omitting this one.
+		for d := range st.Lists().VerifiedDomainsNeedingCustomer(state.ID{}) {
+			if _, isStopped := st.KeyStatus().MailStopped(d, st.Time()); isStopped && !seen[d.ID] && !yield(d) {
+				return
+			}
+		}
+	}
+}
+
+// DescribeExposureEnd returns a sentence that states until when mail with a leaked key verifies.
+// The until argument is in Unix seconds, or 0 if unknown. The pasted argument reports whether a
+// customer's own DNS has a copy of one of the keys.
+func DescribeExposureEnd(until int64, pasted bool) string {
+	text := "Forged mail may pass DKIM until " + request.UnixTime(until).Format(time.RFC3339) + "."
+	switch {
+	case until == 0 && pasted:
+		return "Forged mail passes DKIM until the customer deletes the key's TXT record, which authd cannot change."
+	case until == 0:
+		return "Forged mail may pass DKIM, and it is not known yet until when."
+	case pasted:
+		return text + pastedException
+	}
+	return text
+}
+
+const pastedException = " A pasted key verifies until the customer deletes its TXT record, which authd cannot change."
+
+// maxListed limits each list in the response to an emergency.
+const maxListed = 1000
+
+// An exposureScan collects the keys that an emergency does not revoke, and the mail that it stops.
+type exposureScan struct {
+	api.Exposure
+	st           state.State
+	now          int64
+	numDomains   int
+	numPasted    int                     // the domains that have a pasted copy of a leaked key
+	importedKeys map[health.KeyHash]bool // those that have leaked
+
+	numSigning int            // the domains whose active key is stolen
+	signing    []signingGroup // the first maxListed of them
+}
+
+// A signingGroup counts the domains whose stolen key still signs for the same reason.
+type signingGroup struct {
+	reason     string // "" if the next key is ready
+	numDomains int
+	until      int64         // the Unix time of the last switch, or 0 if the customer must act
+	first      *state.Domain // an example
+	selectors  []string      // of its stolen active keys
+}
+
+// addIfStillSigning counts d if it has an active key that is stolen.
+func (e *exposureScan) addIfStillSigning(d *state.Domain) {
+	g := signingGroup{first: d}
+	var rings []*state.Ring
+	for i := range d.Rings {
+		if r := &d.Rings[i]; r.Active() >= 0 && r.Slots[r.Active()].Leaked {
+			rings = append(rings, r)
+			g.selectors = append(g.selectors, r.Slots[r.Active()].Selector)
+		}
+	}
+	if len(rings) == 0 {
+		return
+	}
+	if e.numSigning++; e.numSigning > maxListed {
+		return // a forecast for each would delay the response
+	}
+	for _, r := range rings {
+		at, wait := e.st.KeyStatus().NextSwitch(d, r, e.now)
+		if at >= g.until || wait == state.WaitCustomer {
+			g.reason, g.until = describeWait(wait), at
+		}
+		if wait == state.WaitCustomer {
+			break
+		}
+	}
+	i := slices.IndexFunc(e.signing, func(other signingGroup) bool { return other.reason == g.reason })
+	if i < 0 {
+		i = len(e.signing)
+		e.signing = append(e.signing, g)
+	}
+	e.signing[i].numDomains++
+	e.signing[i].until = max(e.signing[i].until, g.until)
+}
+
+// describeStillSigning returns [api.Exposure.StillSigning] for the emergency r.
+func (e *exposureScan) describeStillSigning(r *state.Rotation) (paragraphs []string) {
+	format := func(at int64) string { return request.UnixTime(at).Format(time.RFC3339) }
+	for _, g := range e.signing {
+		text := "The stolen key still signs for " + g.first.Name.Host()
+		if g.numDomains > 1 {
+			text += " and " + english.Count(g.numDomains-1, "other domain")
+		}
+		switch {
+		case g.reason == "":
+			text += ", but the next key is ready, and the switch is queued."
+		case g.until == 0:
+			text += ", because " + g.reason + ". It signs until they do."
+		default:
+			text += ", because " + g.reason + ". It signs until about " + format(g.until) + "."
+		}
+		paragraphs = append(paragraphs, text)
+	}
+	if n := e.numSigning - maxListed; n > 0 {
+		paragraphs = append(paragraphs, "It also still signs for "+english.Count(n, "further domain")+".")
+	}
+	if !slices.ContainsFunc(e.signing, func(g signingGroup) bool { return g.reason != "" }) {
+		return paragraphs
+	}
+
+	text := "You can stop the stolen key at once. Mail is then deferred until another key can sign. " +
+		"If you stop it now, forged mail may pass only until " + format(e.st.KeyStatus().ExposureAfterRetiring(e.now))
+	if e.numPasted > 0 {
+		text += ", except where the customer publishes a copy of the key"
+	}
+	if g := e.signing[0]; e.numSigning == 1 {
+		// The selector spares the new key, should the domain switch before the operator acts.
+		var commands []string
+		for _, selector := range g.selectors {
+			commands = append(commands, fmt.Sprintf(
+				"authd rotation start-emergency %s --selector %s --stop-signing --reason REASON", g.first.ID, selector))
+		}
+		return append(paragraphs, text+". To do that, run: "+strings.Join(commands, " && "))
+	}
+	return append(paragraphs,
+		text+". To do that, run: authd rotation start-emergency DOMAIN... --stop-signing --reason REASON",
+		"Name only domains that have not switched, or their new keys count as stolen too. "+
+			"Find them with: authd domain list --rotation "+r.ID.String())
+}
+
+func (e *exposureScan) add(record string, responsible api.ResponsibleParty, remedy string) {
+	if len(e.Remaining) == maxListed {
+		e.Omitted++
+		return
+	}
+	e.Remaining = append(e.Remaining, api.RemainingAccess{Record: record, Responsible: responsible, Remedy: remedy})
+}
+
+func (e *exposureScan) addExposedDomain(d *state.Domain) {
+	if at, isStopped := e.st.KeyStatus().MailStopped(d, e.now); isStopped && len(e.Stopped) == maxListed {
+		e.OmittedStopped++
+	} else if isStopped {
+		e.Stopped = append(e.Stopped, api.StoppedDomain{Domain: d.Name.Host(), ResumesAt: request.UnixTimeOrNil(at)})
+	}
+	isPasted := false
+	for i := range d.Rings {
+		for slot, s := range d.Rings[i].Slots {
+			if d.HasKeyCopy(&d.Rings[i], slot) && e.hasLeaked(d, s) {
+				isPasted = true
+				e.add(keyRecordName(d, s.Selector), api.ResponsibleCustomer, "This is a copy of the key. Have "+
+					"the customer delete it, and add the records listed by: authd domain show "+d.ID.String())
+			}
+		}
+	}
+	e.numDomains++
+	if isPasted {
+		e.numPasted++
+	}
+	for _, set := range d.Records {
+		leadsToText := set.Type == dnsdata.TypeTXT || set.Type == dnsdata.TypeCNAME || set.Type == dnsdata.TypeNS
+		if leadsToText && strings.Contains(set.Owner.Host(), "_domainkey.") {
+			e.add(set.Owner.Host(), api.ResponsibleOperator,
+				"This is an extra record. If its key was stolen too, remove it with authd record delete --yes.")
+		}
+	}
+}
+
+// addImportedKey adds the first domains that share a leaked key, and are not replacing it.
+func (e *exposureScan) addImportedKey(key health.KeyHash) {
+	const maxDomains = 64 // The remedy for any of them covers all.
+	e.importedKeys[key] = true
+	numDomains := 0
+	for d, s := range e.st.KeyStatus().DomainsSharingKey(key) {
+		if !e.hasLeaked(d, s) {
+			const text = "This domain shares a stolen key, and more may. To replace it in all of them, run: "
+			e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, text+AllHoldersCommand(d, s.Selector))
+			numDomains++
+		}
+		if numDomains == maxDomains {
+			return
+		}
+	}
+}
+
+// hasLeaked reports whether s, a slot of d, is marked as leaked or about to be.
+func (e *exposureScan) hasLeaked(d *state.Domain, s keys.Slot) bool {
+	if s.Leaked {
+		return true
+	}
+	exposure := e.st.Exposure(d, e.now)
+	return slices.Contains(exposure.Selectors, s.Selector) || slices.Contains(exposure.Pasted, s.Selector)
+}
+
+// retiredKeysExposedUntil returns the Unix time at which the stolen keys that d still publishes, but
+// does not sign with, stop verifying, or 0. After an outage or a restore, that is later than planned.
+func (e *exposureScan) retiredKeysExposedUntil(d *state.Domain) (until int64) {
+	overdue := e.now - int64(e.st.KeyTiming().Grace) - 1 // a key that retired by then is revoked now at best
+	for s := range d.Slots() {
+		if s.Leaked && s.Stage != keys.Active {
+			retiredAt := max(e.st.UnixTime(s.Since), overdue)
+			until = max(until, e.st.KeyStatus().ExposureAfterRetiring(retiredAt))
+		}
+	}
+	return until
+}
+
+// staleSigners names the platform's mail servers that stopped following changes before the
+// emergency r had replaced its keys, and whose leases for those may still run.
+func staleSigners(st state.State, members []cluster.MemberStatus, r *state.Rotation, now int64) (names []string) {
+	replacedAt := cmp.Or(r.FinishedAt, now)
+	if now-replacedAt > int64(st.KeyTiming().Lease) {
+		return nil
+	}
+	for _, s := range signing.ListSigners(st, members, now) {
+		isFailing := s.State == api.SignerSilent || s.State == api.SignerBehind
+		if s.Tenant == "" && isFailing && (s.SyncedAt == nil || s.SyncedAt.Unix() <= replacedAt) {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
+// staleServers names the machines that may answer DNS queries without the changes that were made
+// before the Unix time until. It ignores an unreachable node that is marked down.
+func (h *rotationHandler) staleServers(
+	ctx context.Context, st state.State, members []cluster.MemberStatus, now, until int64,
+) []string {
+	secondaries, _ := h.Leader.ListSecondaryStates(ctx)
+	names := platform.LaggingSecondaries(st, secondaries, now, until)
+	for _, m := range members {
+		_, isMarkedDown := st.Nodes().MarkedDown(m.ID)
+		mayAnswer := m.ServingDNS || !isMarkedDown && !m.Joining
+		if mayAnswer && !m.Healthy {
+			names = append(names, m.ID)
+		}
+		for _, issue := range m.Issues {
+			if issue.Kind == api.IssueNodeDiverged {
+				names = append(names, cmp.Or(issue.Subject, m.ID))
+			}
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
