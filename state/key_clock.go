@@ -5,9 +5,15 @@ import (
 	"authd/state/apply"
 )
 
+// This file keeps a wrong clock from shortening the waits of keys.
+//
 // Cluster time normally advances with the leader's monotonic clock. It jumps when the cluster
 // follows its wall clocks across an interval that no node has measured, such as an outage of all
-// nodes. The wall clocks may be wrong, so keys wait by the key clock, which omits the jumps.
+// nodes. If those clocks are wrong, a jump could revoke keys that mail in transit still needs. So
+// keys wait by the key clock, which omits the jumps: a standby that has an hour left to wait still
+// has that hour after a jump of 200 days.
+//
+// A [keys.Time] is a reading of the key clock. A "Unix time" is cluster time, in an int64.
 
 // AdvanceTime is the command that makes cluster time jump forward to To, in Unix seconds. It
 // changes nothing if that time has been reached.

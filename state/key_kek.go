@@ -9,6 +9,10 @@ import (
 	"authd/state/apply"
 )
 
+// This file replaces the key-encryption key (KEK), under which private keys are sealed. The state
+// machine never has a KEK, so it only records the version to use. The leader then seals each key
+// again, and proposes the results in batches.
+
 // MaxResealBatch is the maximum number of keys in one [Reseal] command.
 const MaxResealBatch = 200
 

@@ -12,8 +12,31 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// A Ring holds a domain's keys of one algorithm. In CNAME mode, each slot has a target, except for
-// an extra last slot that holds an imported key of which the customer has pasted a copy.
+// This file moves a domain's keys. [keys.Ring.Next] chooses each step, but knows nothing of
+// domains, pools or DNS checks. So keyFacts gathers what it needs, and stepKeys takes the steps.
+// forecast takes them on a copy, to predict when they will happen.
+//
+// A ring normally has three slots, each with a fixed selector. A key is published as the standby,
+// becomes active in a switch, and retires in the next switch. Revoking it empties its slot. A
+// switch is urgent if no key is active, or the active one is leaked (stolen), has lost its private
+// half, or cannot be found by receivers. Any other switch is planned. This is a planned one for
+// shop.example:
+//
+//	                                     slot 1   slot 2   slot 3
+//	before                               active   standby  empty
+//	day 90: AdvanceDomain with Rotate    retired  active   empty
+//	day 90: AdvanceDomain with Keys      retired  active   standby
+//	day 112: AdvanceDomain with neither  empty    active   standby
+//
+// In CNAME mode, authd serves each slot at a name in a platform zone, its target. A slot's link is
+// what the customer's DNS has at the selector: normally a CNAME to the target, or a delegation. It
+// may instead be a pasted key, which is a TXT copy that authd cannot change.
+
+// A Ring holds a domain's keys of one algorithm.
+//
+// A domain in CNAME mode may be imported with a pasted key, at a selector for which it gets no
+// CNAME. That key has an extra slot at the end of the ring. The extra slot has no target, and never
+// gets another key.
 type Ring struct {
 	keys.Ring
 	Algorithm keys.Algorithm
@@ -46,7 +69,8 @@ func (w *writer) advanceDomain(c AdvanceDomain) Result {
 		}
 		w.stepKeys(d, c.Keys, c.Rotate)
 		if isExpired(d) && d.State == DomainDeleting {
-			// A jump of the clock may have delayed the revocations.
+			// DeleteAt is in cluster time, but retired keys wait by the key clock, which omits
+			// jumps. After a jump, a purge could thus remove keys that mail in transit needs.
 			d.DeleteAt = max(d.DeleteAt, w.lastRevocation(d))
 		}
 		return resultChanged
@@ -60,6 +84,9 @@ func (w *writer) advanceDomain(c AdvanceDomain) Result {
 
 // stepKeys takes the steps that are due in the rings of d. It publishes only the keys in fresh, and
 // makes a planned switch only if rotate is set.
+//
+// editDomain calls it without either when a command names d, or changes whether d is verified. Any
+// such command can therefore revoke a key or make an urgent switch.
 func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 	now, timing := w.KeyTime(), w.KeyTiming()
 	for i := range d.Rings {
@@ -72,6 +99,8 @@ func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 			}
 			step, ok := r.Next(&f, timing)
 			if !ok || step.To == keys.Standby && key.Payload == "" {
+				// If a fresh key is lacking, dueTimes asks the leader for one. That delays no
+				// revocation or switch that is due, because Next returns those first.
 				break
 			}
 			if step.To == keys.Empty && r.Slots[step.Slot].Leaked {
@@ -79,7 +108,7 @@ func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 			}
 			r.Apply(step, key, now)
 			if step.To == keys.Standby {
-				key = keys.Key{}
+				key = keys.Key{} // A key may fill only one slot.
 			}
 		}
 	}
@@ -95,8 +124,11 @@ func keyOf(list []keys.Key, a keys.Algorithm) keys.Key {
 	return keys.Key{}
 }
 
-// keyFacts returns the facts of r, a ring of d, at now, and the time at which a link next changes
-// by itself. It leaves RotateBefore 0, so the facts allow no planned switch.
+// keyFacts returns the facts of r, a ring of d, at now. It leaves RotateBefore 0, so the facts
+// allow no planned switch.
+//
+// A customer's new record counts as a link only when older answers have expired from caches. The
+// second result is the next time at which that happens, or [keys.Never].
 func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys.Facts, keys.Time) {
 	links, next := st.links(d, r, st.UnixTime(now))
 	return keys.Facts{
@@ -110,9 +142,15 @@ func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys
 	}, st.keyDeadline(next)
 }
 
-// awaitLinkUntil returns [keys.Facts.AwaitLinkUntil] for r, a ring of d. One unanswered query puts a
-// link in doubt, until the next check and then until caches expire. That must not stop mail, but the
-// wait must leave time to end the theft within [keys.Timing.MaxExposure].
+// awaitLinkUntil returns [keys.Facts.AwaitLinkUntil] for r, a ring of d, or 0 if r must not wait.
+//
+// Suppose that the active key is stolen, and one check then fails to find the standby's record.
+// That link is now in doubt: it counts as missing until a check finds it and caches have expired.
+// If no other slot has a link, the ring would retire the stolen key to reuse its slot. One
+// unanswered query would thus stop the customer's mail.
+//
+// So the stolen key may go on signing, by default until 65 minutes after the last report of a leak.
+// That leaves time to end the theft within [keys.Timing.MaxExposure].
 func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
 	if d.exposedSince == 0 || d.State != DomainVerified {
 		return 0
@@ -123,7 +161,9 @@ func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
 		if s.Stage != keys.Standby || s.Leaked {
 			continue
 		}
-		confirmed, _ := st.link(d, r, i, keys.Active) // which ignores an unconfirmed failure
+		// Waiting helps only if no failure is confirmed, and caches expire by the deadline. The
+		// link for an active key tells the former, because it ignores an unconfirmed failure.
+		confirmed, _ := st.link(d, r, i, keys.Active)
 		_, from := st.link(d, r, i, keys.Standby)
 		if confirmed == keys.Linked && keys.Time(from) <= deadline {
 			return deadline
@@ -137,7 +177,7 @@ func (d *Domain) isStopped(r *Ring) bool { return r.Dropped || d.State == Domain
 // needsCustomer reports whether r, a ring of d, cannot switch as planned until the customer adds
 // a record.
 func (st State) needsCustomer(d *Domain, r *Ring) bool {
-	links, _ := st.links(d, r, int64(keys.Never))
+	links, _ := st.links(d, r, int64(keys.Never)) // as they will be when caches have expired
 	for i, link := range links {
 		if link == keys.Linked && i != r.Active() {
 			return false
@@ -146,7 +186,9 @@ func (st State) needsCustomer(d *Domain, r *Ring) bool {
 	return true
 }
 
-// rotationDueAt is like [KeyStatus.RotationDueAt], but returns [keys.Never] if no key is active.
+// rotationDueAt returns the time from which the active key of r, a ring of d, is due for a planned
+// switch, or [keys.Never] if no key is active. That is the end of the pool's period, unless a
+// [rotationRequest] covers the key. The switch itself also needs a standby that is ready.
 func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
 	active := r.Active()
 	if active < 0 {
@@ -154,12 +196,15 @@ func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
 	}
 	s := &r.Slots[active]
 	if s.Since == 0 {
+		// The key had retired, and is active again only because its successor failed. It is due at
+		// once, so return a time in the past.
 		return s.FirstSigned
 	}
 	due := s.Since + st.rotationPolicy(d).JitteredPeriod(d.ID[:])
 	for _, q := range d.requests {
 		if s.Since < q.before && st.isOpen(q) {
-			// A successor that was activated any sooner would be due as well.
+			// The request covers every key that is activated before q.before. After an earlier
+			// switch, it would cover the successor too, and the ring would switch twice.
 			due = min(due, q.before)
 		}
 	}
@@ -172,7 +217,13 @@ type PlannedStep struct {
 	At int64
 }
 
-// forecast implements [KeyStatus.Forecast], for name servers that get each change after lag.
+// forecast iterates over the steps that ring, which belongs to d, is expected to take from start
+// on. It changes nothing. Like stepKeys, it asks the ring for each step, but when none is due, it
+// skips ahead in time. For the ring in the table above, it yields the three steps shown there.
+//
+// It assumes that the leader acts at once and has fresh keys, that name servers get each change
+// after lag, and that the customer changes nothing. It plans no rotation after the first switch,
+// and ends when time alone brings no further step.
 func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[PlannedStep] {
 	const maxRounds = 32 // steps and waits; replacing every key of a ring takes about 20
 	return func(yield func(PlannedStep) bool) {
@@ -180,6 +231,7 @@ func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[P
 		marks, timing := st.watermarks, st.KeyTiming()
 		rotateAt := st.rotationDueAt(d, &r)
 		for round := 0; round < maxRounds && now != keys.Never; round++ {
+			// Pretend that the name servers report any standby that they still lack.
 			marks.noteWaits(&r)
 			marks = marks.caughtUp(now + lag)
 			f, changesAt := st.keyFacts(d, &r, &marks, now)
@@ -237,6 +289,8 @@ func (st State) updateRings(d *Domain) {
 		for i := range d.Rings {
 			r := &d.Rings[i]
 			last := len(r.Slots) - 1
+			// An extra slot outlasts its key for as long as the customer has the copy. DNS checks
+			// then still look at that record, and an emergency can still report it.
 			if d.TargetIndex(r, last) < 0 && r.Slots[last].Stage == keys.Empty && !d.HasKeyCopy(r, last) {
 				r.Slots = r.Slots[:last]
 			}
@@ -244,7 +298,7 @@ func (st State) updateRings(d *Domain) {
 		return
 	}
 	algorithms := st.rotationPolicy(d).Algorithms
-	hasSuccessor := false
+	hasSuccessor := false // whether one of the pool's algorithms has an active key
 	for _, a := range algorithms {
 		if d.ring(a) == nil {
 			r := newDelegatedRing(d.ID, a)
@@ -255,6 +309,8 @@ func (st State) updateRings(d *Domain) {
 	}
 	for i := range d.Rings {
 		r := &d.Rings[i]
+		// If the pool changes from RSA to Ed25519, dropping RSA at once would stop mail. So the RSA
+		// key signs until an Ed25519 key does.
 		isNeeded := !hasSuccessor && r.Active() >= 0
 		r.Dropped = !slices.Contains(algorithms, r.Algorithm) && !isNeeded
 	}
