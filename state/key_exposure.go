@@ -9,25 +9,48 @@ import (
 	"authd/state/health"
 )
 
+// This file tracks stolen keys, which the code calls leaked. Replacing such a key does not end the
+// theft: forged mail verifies for as long as receivers can find the public key. Until then, the
+// domain is exposed. Suppose that an admin starts an emergency (see [Rotation]) for shop.example,
+// whose standby is ready:
+//
+//	12:00  marked   markLeaked sets Leaked on the active key, and exposedSince on the domain.
+//	12:00  retired  The standby signs instead. Mail servers get ten minutes to follow.
+//	12:10  revoked  authd stops serving the key. exposedSince is 0, and LeakCachedUntil 13:15.
+//	13:15  gone     Name servers have had five minutes to drop the key, and caches an hour.
+//
+// If the standby is not ready, the stolen key normally signs until it is, and the last three steps
+// come later. [keys.Ring.Next] decides that. Three things complicate the story:
+//
+//   - An emergency for many domains visits them in batches, so a stolen key may not be marked yet.
+//     [State.WithPendingLeaks] adds the missing marks for a reader.
+//   - The customer may have pasted the public key into a TXT record, instead of adding the CNAME.
+//     Revoking the key does not remove that copy. The domain stays exposed until the customer has
+//     deleted it, and its TTL has passed.
+//   - Domains outside the emergency may have imported the same key. They go on signing with it, so
+//     authd remembers the key, and tells the operator about them.
+
 // An Exposure describes the leaked keys of a domain with which forged mail may verify.
 type Exposure struct {
 	Selectors []string // of the keys that authd has yet to revoke
 	Pasted    []string // of the copies in the customer's DNS, which only the customer can revoke
-	// Until is the Unix time at which all but the copies stop verifying. It is 0 if they have, or if
-	// a revocation waits for the customer.
+	// Until is the Unix time at which the keys stop verifying, apart from the copies in Pasted. It
+	// is 0 if that time has passed, or is unknown because a revocation waits for the customer.
 	Until int64
 }
 
 // Exposed reports whether any leaked key may verify.
 func (e Exposure) Exposed() bool { return len(e.Selectors) > 0 || len(e.Pasted) > 0 || e.Until != 0 }
 
-// isRevocable reports whether authd can end a part of e. Revoking a key does not affect its copy.
+// isRevocable reports whether authd can end a part of e by itself, because it serves a leaked key
+// of which the customer has no copy.
 func (e Exposure) isRevocable() bool {
 	return slices.ContainsFunc(e.Selectors, func(s string) bool { return !slices.Contains(e.Pasted, s) })
 }
 
 // Exposure returns the exposure of d at the Unix time now, including the keys that an emergency has
-// yet to mark. It allows for a dead name server, but not for queueing.
+// yet to mark. Its estimate includes the wait for a dead name server, but assumes that the leader
+// takes each step as soon as it is due.
 //
 // It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
 // needs only the public key in DNS.
@@ -35,7 +58,7 @@ func (st State) Exposure(d *Domain, now int64) Exposure {
 	d = st.WithPendingLeaks(d)
 	e := d.leakedKeys()
 	until := d.LeakCachedUntil
-	left := slices.Clone(e.Selectors)
+	left := slices.Clone(e.Selectors) // the keys whose revocation no forecast has shown yet
 	for i := 0; i < len(d.Rings) && len(left) > 0; i++ {
 		r := &d.Rings[i]
 		for step := range st.forecast(d, r, st.keyTimeFor(now), st.KeyTiming().PropagationTimeout) {
@@ -51,7 +74,8 @@ func (st State) Exposure(d *Domain, now int64) Exposure {
 	return e
 }
 
-// leakedKeys returns the exposure of d without a time.
+// leakedKeys returns the marked keys of d that are still published, and leaves Until 0. authd does
+// not serve the extra slot of a [Ring], so that can appear only in Pasted.
 func (d *Domain) leakedKeys() (e Exposure) {
 	for i := range d.Rings {
 		r := &d.Rings[i]
@@ -67,12 +91,15 @@ func (d *Domain) leakedKeys() (e Exposure) {
 	return e
 }
 
-// markLeaked marks the keys of d that the emergency r covers.
+// markLeaked marks the keys of d that the emergency r covers. With StopSigning, it also retires
+// those of them that are active.
 func (st State) markLeaked(r *Rotation, d *Domain) {
 	for i := range d.Rings {
 		ring := &d.Rings[i]
 		for j := range ring.Slots {
 			s := &ring.Slots[j]
+			// Even an empty slot can be marked if its last key signed, because the customer may
+			// still have a copy of that key.
 			isGone := s.Stage == keys.Empty && s.FirstSigned == 0
 			if isGone || !st.HasLeaked(r, d, s) {
 				continue
@@ -86,14 +113,19 @@ func (st State) markLeaked(r *Rotation, d *Domain) {
 	}
 }
 
-// HasLeaked reports whether the emergency r covers s, a slot of d. The keys may have moved between
-// the start of r and its visit.
+// HasLeaked reports whether the emergency r covers s, a slot of d.
+//
+// The keys may have moved between the start of r and its visit, so their stages do not tell. Mail
+// servers get a key only when it becomes active. LeakSigned and LeakGenerated therefore cover the
+// keys that had been active when r started, and spare one that first became active later.
 func (st State) HasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	switch r.Leak {
 	case LeakOne:
 		return s.Selector == r.Selector || r.Scope.Key != 0 && s.Selector == d.selectorOfKey(r.Scope.Key)
 	case LeakAll:
-		return true // A standby may be older than it looks, because its wait can restart.
+		// This includes a standby that seems newer than r. It may be older than its Since says,
+		// because its wait can restart.
+		return true
 	}
 	wasImported := s.Key.Imported || d.isExtraSlot(s.Selector) // also after its revocation
 	isSpared := r.Leak == LeakGenerated && wasImported
@@ -114,12 +146,15 @@ func (d *Domain) selectorOfKey(key health.KeyHash) string {
 	return ""
 }
 
-// isInEmergency reports whether d signs with a leaked key, is waiting for the successor of one, or
-// has a pasted copy of one.
+// isInEmergency reports whether an emergency must still wait for d. It must if d signs with a
+// leaked key, is waiting for a good one, or has a pasted copy of a leaked one. It does not wait for
+// the revocation of a retired key.
 func (st State) isInEmergency(d *Domain) bool {
 	for i := range d.Rings {
 		r := &d.Rings[i]
 		active := r.Active()
+		// A ring can expect a good key only if it is not being deleted, and the customer's DNS
+		// leads to one of its slots. Asking at Never includes records that caches still deny.
 		links, _ := st.links(d, r, int64(keys.Never))
 		hasLink := slices.Contains(links, keys.Linked) || slices.Contains(links, keys.Partial)
 		awaitsKey := hasLink && !d.isStopped(r) && !st.hasGoodKey(d, r)
@@ -144,7 +179,9 @@ func (st State) goneFromCaches(revokedAt int64) int64 {
 	return revokedAt + int64(timing.PropagationTimeout+timing.Cache)
 }
 
-// updateExposure derives d.exposedSince, and remembers how long caches may hold the leaks of d.
+// updateExposure derives d.exposedSince before d replaces old, which is nil for a new domain. It
+// also records how long caches may hold the leaked keys. The state keeps the latest such time of
+// all domains, because d may be purged before then.
 func (w *writer) updateExposure(old, d *Domain) {
 	for i := 0; old != nil && i < len(old.Rings); i++ {
 		r := &old.Rings[i]
@@ -161,12 +198,17 @@ func (w *writer) updateExposure(old, d *Domain) {
 	case d.exposedSince == 0:
 		d.exposedSince = w.KeyTime()
 	case e.isRevocable() && old != nil && !old.leakedKeys().isRevocable():
-		d.exposedSince = w.KeyTime() // authd is not late for the time that the customer took
+		// A stolen key counts as overdue once MaxExposure has passed since exposedSince. But while
+		// shop.example publishes its own copy of the key, authd cannot end the theft. If the
+		// customer deletes the copy a week later, and authd still serves the key, we restart the
+		// deadline. Otherwise it would have passed before authd could act.
+		d.exposedSince = w.KeyTime()
 	}
 	w.leaksCachedUntil = max(w.leaksCachedUntil, d.LeakCachedUntil)
 }
 
-// WithPendingLeaks returns d with its keys marked by the emergencies that have yet to visit it.
+// WithPendingLeaks returns d with its keys marked by the emergencies that have yet to visit it. It
+// marks a copy, and stores nothing.
 func (st State) WithPendingLeaks(d *Domain) *Domain {
 	for _, r := range st.rotations {
 		if r.IsEmergency() && r.mustVisit(d) {
@@ -182,7 +224,7 @@ func importedKeyPrefix(key health.KeyHash) string {
 	return string(binary.BigEndian.AppendUint64(nil, uint64(key)))
 }
 
-// keyTombstone returns the tombstone of a leaked key.
+// keyTombstone returns the tombstone of an imported key: the permanent record that it has leaked.
 func keyTombstone(key health.KeyHash) (v [16]byte) {
 	binary.BigEndian.PutUint64(v[:], uint64(key))
 	return v
@@ -210,7 +252,8 @@ func (d *Domain) ImportedKeys() iter.Seq2[keys.Slot, health.KeyHash] {
 }
 
 // rememberLeakedKeys adds a tombstone for each imported key of d that the emergency r covers. The
-// domain may revoke such a key within a second, and other domains may still have it.
+// domain may revoke and forget such a key within a second. The tombstone still lets authd find the
+// other domains that have it, and refuse to import it again.
 func (w *writer) rememberLeakedKeys(r *Rotation, d *Domain) {
 	for s, key := range d.ImportedKeys() {
 		if r.Leak != LeakGenerated && w.HasLeaked(r, d, &s) {
