@@ -7,12 +7,32 @@ import (
 	"authd/state/apply"
 )
 
+// This file tells the leader when each domain next needs work.
+//
+// The state changes only through commands, so nothing happens when a key's wait ends, unless the
+// leader proposes an [AdvanceDomain]. The leader cannot keep examining a million domains. So
+// whenever a domain is stored, dueTimes computes when it needs that command, and an index sorts the
+// domains by those times. The leader reads the index with [State.Tasks].
+//
+// Suppose that the key of shop.example is reported as stolen (leaked) at 12:00, and its next key,
+// the standby, takes over at once. The domain is then due in QueueKey at 12:00 for a fresh standby,
+// and in QueueUrgent at 12:10 to revoke the stolen key. If the standby was stolen too, the domain
+// has no good key, and waits for its fresh one in QueueUrgentKey instead.
+//
+// Due times also depend on shared data, such as the pool's rotation period. When that changes,
+// [Reschedule] stores the affected domains again, in batches.
+
 // A Queue lists the domains that need an [AdvanceDomain] of one kind, by due time. The kinds are
 // separate because generating the keys for 100,000 domains takes hours, and must delay nothing
-// else. A domain can be in several queues.
+// else. A domain can be in several queues. Each domain stores its times in the order of these
+// constants, which is not their priority.
 //
-// A due time assumes that name servers keep up, so a new watermark changes no queue. If they do not
-// keep up, the domain is queued again.
+// A standby may sign only after the name servers have it, which the [Watermarks] record. A due time
+// assumes that they keep up, so that a new mark need not update any domain. If they lag, the domain
+// comes due too early. That is harmless: the command takes no step, and queues it again.
+//
+// Below, a step is a key's move to another stage. A good key is one that is not leaked, whose
+// private half exists, and that receivers can find.
 type Queue uint8
 
 const (
@@ -28,20 +48,24 @@ const (
 // queueSpan is the distance between two queues in indexByDueTime. It exceeds any real time.
 const queueSpan = 1 << 56
 
+// position returns the place of a due time in indexByDueTime, which has one queue after another.
 func (q Queue) position(at keys.Time) int64 { return int64(q)*queueSpan + int64(at) }
 
 // dueTimes returns when d is due in each queue, as seen at now, or 0 if it is not. It also returns
 // the algorithms that need a fresh key.
 func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fresh []keys.Algorithm) {
+	// enqueue keeps the earliest time for each queue, and ignores keys.Never.
 	enqueue := func(q Queue, at keys.Time) {
 		at = max(at, now)
 		if at == now && d.due[q] != 0 {
-			at = min(at, d.due[q]) // The domain keeps its place.
+			// An overdue domain keeps its place, or each edit would send it to the back.
+			at = min(at, d.due[q])
 		}
 		if at < queueSpan && (due[q] == 0 || at < due[q]) {
 			due[q] = at
 		}
 	}
+	// Time alone can purge a domain, change its problems, or end its proof of ownership.
 	enqueue(QueueRoutine, st.keyDeadline(d.DeleteAt))
 	enqueue(QueueRoutine, st.keyDeadline(d.Problems().Deadline()))
 	if d.State == DomainVerified {
@@ -51,26 +75,34 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 	for i := range d.Rings {
 		r := &d.Rings[i]
 		f, linksChangeAt := st.keyFacts(d, r, &marks, now)
-		// Mail does not wait for an algorithm that is being added.
+		// When a pool adds Ed25519, a domain's new ring has no active key, and so looks urgent. But
+		// the RSA key still signs, so no mail waits. Nor does any wait for a stopped ring, whose
+		// domain or algorithm is being deleted.
 		isAdded := r.Active() < 0 && d.exposedSince == 0 && len(d.SigningKeys()) > 0
 		stepQueue, keyQueue := QueueRoutine, QueueKey
 		isUrgent := r.IsUrgent(&f) && !f.Stopped && !isAdded
 		switch {
 		case isUrgent && !r.Used && !d.Imported && d.exposedSince == 0:
-			// A customer is watching, and must not wait for an import or an emergency.
+			// The ring has never signed. A new customer is watching the setup page, and must not
+			// wait behind the keys of a large import or emergency.
 			keyQueue = QueueFirstKey
 		case isUrgent:
 			stepQueue, keyQueue = QueueUrgent, QueueUrgentKey
 		case d.exposedSince != 0:
+			// A leaked key is still published. Revoking it is urgent, but a fresh standby is not.
 			stepQueue = QueueUrgent
 		}
 		if step, ok := r.Next(&f, timing); ok && step.To == keys.Standby {
 			enqueue(keyQueue, now)
 			fresh = append(fresh, r.Algorithm)
 		}
+		// stepAt is the time of the next step other than a fresh key or a planned switch. It is
+		// earlier if caches stop hiding one of the customer's records, which may allow other steps.
 		stepAt := min(r.Due(f, timing), linksChangeAt)
 		enqueue(stepQueue, stepAt)
-		// A later switch is queued when that step is taken.
+		// Now ask again, with a planned switch allowed. If that gives a time before stepAt, it is
+		// that of the switch. A later switch needs no entry yet, because the domain is stored again
+		// at stepAt.
 		if f.RotateBefore = st.rotationDueAt(d, r); f.RotateBefore < stepAt {
 			f.Now = max(now, f.RotateBefore)
 			if switchAt := r.Due(f, timing); switchAt < stepAt {

@@ -12,11 +12,29 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// A Rotation is an order to replace the keys of a set of domains. It moves no key. A cursor visits
-// the domains in order of ID, and leaves a request in each; an emergency also marks keys as leaked.
-// The rules of [keys.Ring.Next] do the rest, and the rotation finishes when no request is left.
+// This file handles orders to replace keys ahead of their schedule, and tracks their progress.
 //
-// The set is fixed when the rotation starts. Times are in Unix seconds.
+// An order may cover a million domains, which one command cannot edit without delaying all others.
+// And a domain may be unable to switch keys for hours or weeks. So an order only leaves a request
+// in each domain, and [keys.Ring.Next] decides when the keys move. Suppose that an admin rotates a
+// pool with 266 domains:
+//
+//   - [StartRotation] stores a [Rotation], and changes no domain.
+//   - One [AdvanceRotations] visits 256 domains in order of ID, and a second one the other 10. Each
+//     visit leaves a [rotationRequest], which makes the active keys due.
+//   - The leader proposes an [AdvanceDomain] for each domain whose next key, the standby, is ready.
+//     The domain switches, and closeRequests removes its request.
+//   - When no request is left, another AdvanceRotations finishes the rotation.
+//
+// That is a planned rotation. An emergency is a rotation for stolen keys, and its visit marks them
+// as leaked. Neither kind waits until the old keys are revoked, so forged mail may still verify
+// after an emergency has finished. [State.Exposure] says for how long.
+//
+// [RequestRotation] needs no Rotation. It leaves a request that belongs to the domain itself.
+
+// A Rotation is an order to replace the keys of a set of domains. The set is fixed when the
+// rotation starts: it omits a domain that is added later, and keeps one that leaves the selected
+// pool. StartedAt and FinishedAt are in Unix seconds.
 type Rotation struct {
 	ID           ID `cbor:"1,keyasint"`
 	RotationSpec `cbor:"2,keyasint"`
@@ -25,13 +43,14 @@ type Rotation struct {
 	StartedAt    int64  `cbor:"5,keyasint"`
 	FinishedAt   int64  `cbor:"6,keyasint,omitempty"` // also set if it was canceled
 	Canceled     bool   `cbor:"7,keyasint,omitempty"`
-	// Before is the key time from which keys are too new to be concerned.
+	// Before is the second after the start, on the key clock. A key that first becomes active from
+	// then on is spared, except by LeakAll and LeakOne.
 	Before keys.Time `cbor:"8,keyasint"`
 	// Marking is set while the domains from Cursor on have yet to be visited.
 	Marking bool `cbor:"9,keyasint,omitempty"`
 	Cursor  ID   `cbor:"10,keyasint"`
-	// Counts covers only the visited domains. Its Waiting is 0 unless the rotation was canceled. See
-	// [KeyStatus.RotationProgress].
+	// Counts covers only the visited domains. Waiting is normally counted from the open requests,
+	// so it is 0 here unless the rotation was canceled. See [KeyStatus.RotationProgress].
 	Counts Progress `cbor:"11,keyasint"`
 }
 
@@ -69,8 +88,8 @@ type Leak uint8
 
 const (
 	LeakNone      Leak = iota // the rotation is planned
-	LeakSigned                // the keys that signers have had
-	LeakAll                   // standbys too
+	LeakSigned                // the keys that have been active, which mail servers could fetch
+	LeakAll                   // standbys too, whose private keys only the nodes have
 	LeakOne                   // one key
 	LeakGenerated             // like LeakSigned, but without imported keys
 )
@@ -143,7 +162,8 @@ func (s *RotationSpec) selects(d *Domain) bool {
 	return s.Scope.contains(d)
 }
 
-// mustVisit reports whether d belongs to r, and the cursor has yet to reach it.
+// mustVisit reports whether d belongs to r, and the cursor has yet to reach it. A domain that was
+// added, or joined the pool, within the second in which r started belongs to it.
 func (r *Rotation) mustVisit(d *Domain) bool {
 	joinedLater := d.CreatedAt > r.StartedAt || r.Scope.Pool != "" && d.PoolChangedAt >= r.Before
 	return r.Marking && compareIDs(d.ID, r.Cursor) >= 0 && !joinedLater && r.selects(d)
@@ -165,6 +185,7 @@ func (st State) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
 		}
 		st.domains.Ascend(from.tableKey(), func(_ string, r storedDomain) bool {
 			head := r.decodeBasicFields()
+			// The basic fields have no keys, so a scope with a Key must decode every domain.
 			if !s.contains(&head) && s.Key == 0 {
 				return yield(head.ID, nil)
 			}
@@ -189,7 +210,8 @@ func (st State) visitedProgress(r *Rotation) Progress {
 	return p
 }
 
-// A rotationRequest asks one domain for other keys. The domain keeps it until it has them.
+// A rotationRequest asks one domain to replace its active keys. An emergency's request makes no key
+// due, because the ring replaces leaked keys anyway. It only shows that the emergency is waiting.
 type rotationRequest struct {
 	rotation ID        // zero for the domain's own request
 	before   keys.Time // keys that were activated earlier are due; 0 in an emergency
@@ -199,8 +221,10 @@ func (d *Domain) requestIndex(rotation ID) int {
 	return slices.IndexFunc(d.requests, func(q rotationRequest) bool { return q.rotation == rotation })
 }
 
-// requestRotation makes the keys of d due that are active, and were activated before the given
-// time.
+// requestRotation adds or updates the request of a rotation in d. It makes the active keys due that
+// were activated before the given time: all of them for [keys.Never], and none for 0. The request
+// stores only the second after the last such activation, so that it does not cover their
+// successors.
 func (d *Domain) requestRotation(rotation ID, before keys.Time) {
 	i := d.requestIndex(rotation)
 	if i < 0 {
@@ -214,7 +238,8 @@ func (d *Domain) requestRotation(rotation ID, before keys.Time) {
 	}
 }
 
-// isOpen reports whether q has not been canceled.
+// isOpen reports whether q still counts. Canceling or forgetting a rotation edits no domain, so its
+// requests remain until each domain is next stored.
 func (st State) isOpen(q rotationRequest) bool {
 	if q.rotation == (ID{}) {
 		return true
@@ -223,14 +248,24 @@ func (st State) isOpen(q rotationRequest) bool {
 	return r != nil && r.FinishedAt == 0
 }
 
-// closeRequests removes the requests that d has fulfilled.
+// closeRequests removes the requests that need no longer wait for d. It runs whenever d is stored.
+//
+//   - An emergency's request stays while [State.isInEmergency] reports true. If the customer
+//     publishes a copy of a stolen key, that lasts until they delete it.
+//   - The domain's own request stays until no key that it covers is active.
+//   - So does a planned rotation's, unless no ring that is due can switch without the customer.
+//
+// Suppose that shop.example has a record only for its active key. Its owner may never add another,
+// and the planned rotation would never finish. So the rotation counts the domain in NeedCustomer,
+// and the request becomes the domain's own. The domain then switches once it has the record, even
+// if the rotation has finished or was canceled.
 func (w *writer) closeRequests(d *Domain) {
 	var postponed keys.Time
 	d.requests = slices.DeleteFunc(d.requests, func(q rotationRequest) bool {
 		if !w.isOpen(q) {
 			return true
 		}
-		order := w.rotations.find(q.rotation)
+		order := w.rotations.find(q.rotation) // nil for the domain's own request
 		if order != nil && order.IsEmergency() {
 			if w.isInEmergency(d) {
 				return false
@@ -287,8 +322,9 @@ func (w *writer) requestRotation(c RequestRotation) Result {
 	}).Result
 }
 
-// StartRotation is the command that creates a [Rotation]. It visits a single domain at once, and
-// leaves others to [AdvanceRotations].
+// StartRotation is the command that creates a [Rotation]. If the scope lists exactly one domain,
+// the command visits it, and an emergency switches to a ready standby at once. Any other scope is
+// left to [AdvanceRotations]. Repeating the ID of a stored rotation changes nothing.
 type StartRotation struct {
 	ID           ID `cbor:"1,keyasint"`
 	RotationSpec `cbor:"2,keyasint"`
@@ -343,18 +379,21 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	case c.Leak > LeakGenerated:
 		return apply.Invalid("leaked", "unknown kind of theft %d", c.Leak)
 	case c.IsEmergency() && !w.actorIsAdminOrNode():
-		// Each report of a leaked standby lets the stolen key sign for another hour.
+		// A stolen key signs until a standby is ready, and a new standby needs an hour. By
+		// reporting each standby as stolen, a thief could keep the stolen key in use.
 		return apply.Forbidden("", "only an admin can start an emergency")
 	case c.StopSigning && !c.IsEmergency():
 		return apply.Invalid("stop_signing", "only an emergency can stop signing")
 	case c.Scope.Key != 0 && (c.Leak != LeakOne || c.Selector != ""):
 		return apply.Invalid("all_holders", "only an emergency for one key can select the domains that share it")
 	case c.Scope.Key != 0, c.Leak != LeakOne && c.Selector == "":
+		// The command has no selector, and needs none.
 		return nil
 	case c.Leak != LeakOne || len(c.Scope.Domains) != 1:
 		return apply.Invalid("selector", "a selector applies only to an emergency for one key of one domain")
 	}
 	d, _ := w.Domain(c.Scope.Domains[0])
+	// An empty slot is accepted if its last key signed, because the customer may have a copy.
 	if s, _ := d.SlotBySelector(c.Selector); s.Stage == keys.Empty && s.FirstSigned == 0 {
 		return apply.NotFound("selector", "%s has no key %s", apply.QuoteName(d.Name), apply.Quote(c.Selector))
 	}
@@ -373,7 +412,8 @@ func (w *writer) checkRotationScope(spec *RotationSpec) *apply.Rejection {
 		const format = "specify exactly one of a tenant, a pool, a list of domains or all domains (got %d)"
 		return apply.Invalid("", format, numSet)
 	}
-	// A stolen token may outlive its tenant, whose keys a restore can bring back.
+	// A tenant may be deleted before its token is reported as stolen, and restoring a backup can
+	// bring its keys back. So the emergency for such a token accepts an unknown tenant.
 	if _, ok := w.accounts.Tenant(s.Tenant); !ok && s.Tenant != "" && spec.Leak != LeakGenerated {
 		return apply.NotFound("tenant", "no tenant %s", apply.Quote(s.Tenant))
 	}
@@ -395,7 +435,9 @@ func (w *writer) checkRotationScope(spec *RotationSpec) *apply.Rejection {
 	return nil
 }
 
-// makeRoom forgets a rotation if too many are stored, or rejects a new one.
+// makeRoom prepares l for a new rotation, or rejects that. If l is full, it forgets the oldest
+// finished rotation, or else the oldest emergency that has visited all its domains. Planned
+// rotations have a lower limit, so they cannot fill the list and keep an emergency out.
 func (l *rotationList) makeRoom(isEmergency bool) *apply.Rejection {
 	planned := 0
 	for _, r := range *l {
@@ -474,7 +516,8 @@ func (w *writer) advanceRotations(AdvanceRotations) Result {
 	return result
 }
 
-// visitBatch moves the cursor of r.
+// visitBatch visits the next batch of the domains of r, and moves the cursor past them. It stores
+// the progress in a copy, so r keeps the old cursor, which mustVisit needs.
 func (w *writer) visitBatch(r *Rotation) {
 	next := w.rotations.edit(r.ID)
 	next.Marking = false
@@ -515,7 +558,8 @@ func (w *writer) visit(r *Rotation, d *Domain) {
 }
 
 // visitBeforeLeaving applies those rotations to d that would miss it, because its pool is no longer
-// that of old.
+// that of old. An operator may start an emergency for a pool, and move shop.example out before the
+// cursor reaches it. Without this visit, its stolen keys would never be marked.
 func (w *writer) visitBeforeLeaving(old, d *Domain) {
 	if d.Pool == old.Pool {
 		return
