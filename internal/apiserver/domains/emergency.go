@@ -10,6 +10,22 @@ import (
 	"authd/state"
 )
 
+// This file turns an admin's report of stolen keys into an emergency: a [state.Rotation] that
+// replaces the keys, and revokes them without waiting for mail in transit. That mail then fails
+// DKIM, so the request says which keys of the selected domains the thief has:
+//
+//   - By default, those that have been active, because mail servers could fetch them.
+//   - With AllKeys, also the next keys, which only the nodes have.
+//   - With Selector, one key of one domain.
+//   - With Selector and AllHolders, that key in every domain that has it. It must be an imported
+//     key, because authd generates each of its own for one domain.
+//
+// Suppose that shop.example and blog.example were imported with the same key. An emergency for
+// shop.example leaves it valid for blog.example. The response, which [rotationHandler.viewExposure]
+// builds, therefore names blog.example, and gives the [AllHoldersCommand].
+
+// startEmergency starts the emergency that the request describes. The state machine rejects the
+// remaining invalid requests, such as a selector together with AllKeys or with several domains.
 func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
 	request.WaitParam
 	Body api.StartEmergencyRequest
@@ -29,7 +45,9 @@ func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
 	return h.start(ctx, in.WaitParam, body.Reason, body.Selection, spec, body.AllHolders)
 }
 
-// selectByKey replaces the one domain and the selector in spec with the key that they name.
+// selectByKey widens spec, which names one domain and a selector, to all domains that have the
+// imported key at that selector. It fails if the domain has revoked the key, unless the customer
+// still publishes a copy, by which authd can identify it.
 func selectByKey(st state.State, spec *state.RotationSpec) error {
 	d, _ := st.Domain(spec.Scope.Domains[0])
 	for s, key := range d.ImportedKeys() {

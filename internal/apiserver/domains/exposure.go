@@ -21,14 +21,32 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// This file builds the report on an emergency, which is a rotation of stolen (leaked) keys. The
+// operator needs to know when forged mail stops verifying, and what authd cannot do alone. The
+// report is computed anew for each request, and has four parts:
+//
+//   - EndsAt and Message say when the keys will be gone from DNS and from caches.
+//   - Remaining lists the records that stay valid until a person acts. One kind is a pasted key: a
+//     TXT copy in the customer's DNS, which authd cannot revoke. The others are a stolen imported
+//     key in a domain that no emergency covers, and an extra record that may hold a key.
+//   - StillSigning says where a stolen key still signs: in domains that have not switched to the
+//     next key, and on mail servers that have missed the change.
+//   - Stopped lists the domains whose mail waits, because no key signs.
+//
+// Suppose that an emergency for shop.example starts at 12:00, and its next key is ready. EndsAt is
+// then 13:15, and the lists are empty. If the customer has pasted the stolen key, EndsAt is null,
+// and Remaining names their record. If the emergency also covers a domain without a pasted key,
+// EndsAt has a time again, and Message says that it does not apply to the copy.
+
 // viewExposure describes the leaked keys of the emergency r. The emergency covers total domains,
 // including those that have already revoked their keys.
 func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *state.Rotation, total int) api.Exposure {
 	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now())}
 	scan.importedKeys = map[health.KeyHash]bool{}
 	scan.Remaining = []api.RemainingAccess{}
-	// These come first, so that the limit does not hide them. Nothing ties a key to its emergency once
-	// it is revoked, so every emergency lists them.
+	// Other domains may still use an imported key that an emergency has revoked. The state does not
+	// record which emergency that was, so every report lists them. They come first, so that
+	// maxListed does not hide them.
 	for key := range st.KeyStatus().LeakedSharedKeys() {
 		scan.addImportedKey(key)
 	}
@@ -38,6 +56,8 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 		if r.Awaits(d) {
 			scan.addIfStillSigning(st.WithPendingLeaks(d))
 		}
+		// The state remembers a stolen imported key only once the emergency has visited a domain
+		// that has it, so look for further ones. LeakGenerated covers no imported key.
 		for s, key := range d.ImportedKeys() {
 			if r.Leak != state.LeakGenerated && !scan.importedKeys[key] && scan.hasLeaked(d, s) {
 				scan.addImportedKey(key)
@@ -47,6 +67,8 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 	}
 	members := h.MemberStatus(ctx)
 	stale := h.staleServers(ctx, st, members, scan.now, until)
+	// Promise no end if every domain has a pasted key, or if a name server may go on serving
+	// revoked keys. The scan misses domains that have left the selection, but total counts them.
 	hasPasted := scan.numPasted > 0
 	hasOthers := scan.numPasted < max(scan.numDomains, total)
 	if hasPasted && !hasOthers || len(stale) > 0 {
@@ -78,7 +100,10 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 	return out
 }
 
-// domainsOfEmergency iterates over the domains that r selects, or did when it visited them.
+// domainsOfEmergency iterates over the domains for the report on r. A domain can leave the
+// selection, by moving to another pool or by revoking the shared key that r selects. So it yields
+// those that r selects now, then those for which r still waits, and then those that r may have left
+// without a key.
 func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domain] {
 	return func(yield func(*state.Domain) bool) {
 		seen := map[state.ID]bool{}
@@ -97,8 +122,10 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 		if r.Counts.NeedCustomer == 0 || len(r.Scope.Domains) > 0 {
 			return
 		}
-		// Nothing ties a domain to r once it has revoked a shared key, or left the pool.
-		// Listing another emergency's domain is better than omitting this one.
+		// r has left some domains without a good key, but stores only their number. They may be
+		// outside its selection by now, so yield every domain whose mail has stopped and whose
+		// customer must act. Listing another emergency's domain is better than omitting one of
+		// these.
 		for d := range st.Lists().VerifiedDomainsNeedingCustomer(state.ID{}) {
 			if _, isStopped := st.KeyStatus().MailStopped(d, st.Time()); isStopped && !seen[d.ID] && !yield(d) {
 				return
@@ -166,6 +193,8 @@ func (e *exposureScan) addIfStillSigning(d *state.Domain) {
 	if e.numSigning++; e.numSigning > maxListed {
 		return // a forecast for each would delay the response
 	}
+	// The ring that switches last gives the reason. One that waits for the customer has no time,
+	// and counts as the last.
 	for _, r := range rings {
 		at, wait := e.st.KeyStatus().NextSwitch(d, r, e.now)
 		if at >= g.until || wait == state.WaitCustomer {
@@ -205,6 +234,7 @@ func (e *exposureScan) describeStillSigning(r *state.Rotation) (paragraphs []str
 	if n := e.numSigning - maxListed; n > 0 {
 		paragraphs = append(paragraphs, "It also still signs for "+english.Count(n, "further domain")+".")
 	}
+	// If every next key is ready, there is no need to offer stopping the mail.
 	if !slices.ContainsFunc(e.signing, func(g signingGroup) bool { return g.reason != "" }) {
 		return paragraphs
 	}
@@ -237,6 +267,9 @@ func (e *exposureScan) add(record string, responsible api.ResponsibleParty, reme
 	e.Remaining = append(e.Remaining, api.RemainingAccess{Record: record, Responsible: responsible, Remedy: remedy})
 }
 
+// addExposedDomain counts d, and lists it if its mail has stopped. It also lists the pasted copies
+// of its stolen keys, and its extra records below _domainkey. An emergency does not change such
+// records, and authd cannot know whether their keys were stolen too.
 func (e *exposureScan) addExposedDomain(d *state.Domain) {
 	if at, isStopped := e.st.KeyStatus().MailStopped(d, e.now); isStopped && len(e.Stopped) == maxListed {
 		e.OmittedStopped++
@@ -295,7 +328,9 @@ func (e *exposureScan) hasLeaked(d *state.Domain, s keys.Slot) bool {
 // retiredKeysExposedUntil returns the Unix time at which the stolen keys that d still publishes, but
 // does not sign with, stop verifying, or 0. After an outage or a restore, that is later than planned.
 func (e *exposureScan) retiredKeysExposedUntil(d *state.Domain) (until int64) {
-	overdue := e.now - int64(e.st.KeyTiming().Grace) - 1 // a key that retired by then is revoked now at best
+	// A stolen key is revoked when the grace period after its retirement ends. If that has passed,
+	// it is revoked now at best, so treat it as if it had retired one grace period ago.
+	overdue := e.now - int64(e.st.KeyTiming().Grace) - 1
 	for s := range d.Slots() {
 		if s.Leaked && s.Stage != keys.Active {
 			retiredAt := max(e.st.UnixTime(s.Since), overdue)
@@ -306,7 +341,8 @@ func (e *exposureScan) retiredKeysExposedUntil(d *state.Domain) (until int64) {
 }
 
 // staleSigners names the platform's mail servers that stopped following changes before the
-// emergency r had replaced its keys, and whose leases for those may still run.
+// emergency r had replaced its keys. Such a server goes on signing with the stolen keys until its
+// lease ends, so none is named once a whole lease has passed since r finished.
 func staleSigners(st state.State, members []cluster.MemberStatus, r *state.Rotation, now int64) (names []string) {
 	replacedAt := cmp.Or(r.FinishedAt, now)
 	if now-replacedAt > int64(st.KeyTiming().Lease) {

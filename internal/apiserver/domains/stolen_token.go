@@ -15,12 +15,25 @@ import (
 	"authd/state/apply"
 )
 
+// This file handles the report of stolen tokens. Revoking them is not enough, because the thief
+// keeps the private keys that they have fetched. So the same request starts an emergency, which
+// replaces the keys that the tokens could read:
+//
+//   - For a signer token of one tenant, those of that tenant, except imported ones.
+//   - For any other signer token, or an admin token, those of all tenants.
+//   - For the other roles, none. They cannot read keys, so no emergency starts.
+//
+// With an admin token, the thief may also have created tokens that would fetch the new keys. So all
+// tokens from the time of the theft on are revoked too, except the caller's. The caller gives that
+// time as created_since, which always starts an emergency for all tenants.
+
 type compromisedTokenResponse struct {
 	Body api.RevokeCompromisedTokenResult
 }
 
 // revokeCompromisedToken revokes tokens and starts the emergency for their keys. Both commands are
-// in one log entry, so the attacker cannot act between them.
+// in one log entry, so the attacker cannot act between them. Each has its own result: the tokens
+// are revoked even if the emergency is rejected.
 func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct {
 	ID           string    `path:"id" maxLength:"64"`
 	OtherTokens  []string  `query:"other_tokens" maxItems:"79" doc:"IDs of the other stolen tokens, separated by commas."`
@@ -56,7 +69,8 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 		tenants = []string{""} // An admin can read all keys, and so can the tokens that it creates.
 	}
 	if len(tenants) > 1 {
-		// An emergency for all keys would let two accounts make every customer's mail in transit fail.
+		// An emergency selects one tenant or all. If we chose all, the tokens of just two accounts
+		// could make every customer's mail in transit fail.
 		const format = "the tokens are limited to different tenants, such as %s and %s, so nothing was revoked: " +
 			"make one request for each tenant's tokens"
 		return nil, request.InvalidField("other_tokens", format, tenants[0], tenants[1])
@@ -123,9 +137,13 @@ func findStolenTokens(st state.State, ids []string) (tokens []*accounts.AccessTo
 	return tokens, nil
 }
 
-// impliedCreatedSince returns the Unix time at which the oldest admin token in stolen was created,
-// or 0 if there is none. Revoking all newer tokens then ends those that the thief creates while the
-// request is under way. If the caller has not accounted for an existing one, it must choose a time.
+// impliedCreatedSince chooses created_since for a request that lacks it. It returns the Unix time
+// at which the oldest admin token in stolen was created, or 0 if there is none.
+//
+// It fails if a token from that time on exists that is neither stolen nor the caller's. That token
+// may be the thief's or a mail server's, so the caller must give the time of the theft. If there is
+// no such token, the result still matters: it revokes any that the thief creates during the
+// request.
 func impliedCreatedSince(st state.State, stolen []*accounts.AccessToken, callerID string) (int64, error) {
 	var oldest *accounts.AccessToken
 	var ids []string
