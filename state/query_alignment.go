@@ -10,10 +10,23 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// This file keeps one tenant from passing DMARC as another through SPF.
+//
 // Tenants share the addresses in their pool's SPF record. A message therefore passes DMARC without
-// a signature if its MAIL FROM is a customer's bounce host and its From: is anywhere in the same
-// organizational domain (RFC 7489, section 3.1.2; CERT VU#244112). Only the mail server can prevent
-// that, and CheckAlignment tells it how.
+// a signature if its MAIL FROM is a customer's bounce host and its From: aligns with that, by being
+// in the same organizational domain (RFC 7489, section 3.1.2; CERT VU#244112). Leaving it unsigned
+// does not help. The mail server must refuse the message, and CheckAlignment tells it when.
+//
+// A name is foreign if the sending tenant may not use it. Suppose that the tenant acme has
+// delegated send.shop.example, which lists shop.example as a From name:
+//
+//	Tenant  From                 MAIL FROM                 Result
+//	acme    shop.example         bounce.send.shop.example  AlignmentOwnFrom
+//	acme    a.send.shop.example  bounce.send.shop.example  AlignmentAwaitedFrom: it could be listed
+//	acme    news.shop.example    bounce.send.shop.example  AlignmentForeignFrom: it could not
+//	zeta    shop.example         any                       AlignmentForeignFrom
+//	zeta    other.example        bounce.send.shop.example  AlignmentForeignMailFrom
+//	zeta    other.example        other.example             AlignmentUnknownFrom
 
 // An AlignmentResult is the result of [Sending.CheckAlignment].
 type AlignmentResult uint8
@@ -70,6 +83,7 @@ func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentR
 		return AlignmentSuspended
 	}
 
+	// Judge From first. Unless a case returns, MAIL FROM must then pass the checks at the end.
 	result := AlignmentOwnFrom
 	fallback := v.signerOfFallbackAddress(tenant, mail)
 	c := v.ChooseDomain(mail.From, TenantDomainFilter(tenant))
@@ -79,7 +93,10 @@ func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentR
 	}
 	switch {
 	case slices.Contains(c.Owners, tenant):
+		// A verified domain of the tenant lists the name, or signs for it as the platform's.
 	case fallback != nil:
+		// From is the tenant's address in a domain of the platform. That domain and its bounce host
+		// belong to another tenant, so they need an exception from the checks at the end.
 		result = AlignmentFallbackFrom
 		host, _ := fallback.WorkingHostFor(PurposeBounce)
 		// Mail may still name a bounce host whose record is gone. It is signed all the same.
@@ -92,7 +109,9 @@ func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentR
 			return result
 		}
 	case len(stopped) > 0:
-		// The tenant gets no key, so the mail cannot leave and use a neighbor's SPF record.
+		// The tenant's domain is lost or deleted, and no other has taken the name. Its mail may
+		// wait for a repair, even if other tenants share the organizational domain. The tenant gets
+		// no key, so the mail cannot leave and use their SPF records.
 		result = AlignmentAwaitedFrom
 		usesHostOf := func(d *Domain) bool { return mail.MailFrom == d.ReturnPathDomain() }
 		isUsual := mail.MailFrom == mail.From || slices.ContainsFunc(stopped, usesHostOf)
@@ -101,10 +120,14 @@ func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentR
 			return result
 		}
 	case c.Signer == nil && len(c.Owners) == 0 && slices.Contains(v.tenantsOf(v.enclosingDomains(mail.From)), tenant):
-		result = AlignmentAwaitedFrom // the tenant can list the name, whoever its neighbors are
+		// The nearest verified domain above From is the tenant's. It can list the name, even if
+		// other tenants share the organizational domain.
+		result = AlignmentAwaitedFrom
 	case v.orgDomainHasOtherTenant(mail.From, tenant), v.hasPlatformZoneIn(mail.FromOrgDomain):
 		return AlignmentForeignFrom
 	case c.Awaited != nil:
+		// A domain of the tenant may sign later. It may be only a pending one, which anyone can
+		// add, so this case must follow the check for other tenants.
 		result = AlignmentAwaitedFrom
 	case v.orgDomainHasSPF(mail.From):
 		return AlignmentForeignFrom // even the tenant's own SPF record must not vouch for an unlisted name
@@ -140,7 +163,10 @@ func (v Sending) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
 	}
 	owners := v.tenantsOfBounceHost(n)
 	if len(owners) == 0 {
-		// A domain that lists n can displace an enclosing one, but not the reverse.
+		// n belongs to the tenants that list it, and to those of the nearest domain at or above it.
+		// The first call of tenantsOf omits the latter, so that a parent with records cannot
+		// displace a domain that lists n. The second lets such a domain displace a parent without
+		// records.
 		listings := v.listings(n)
 		owners = append(v.tenantsOf(listings), v.tenantsOf(append(v.enclosingDomains(n), listings...))...)
 	}
@@ -150,7 +176,9 @@ func (v Sending) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
 	case n == mail.From, !v.orgDomainHasSPF(n):
 		return false
 	}
-	// Mail that waits for a domain must not bounce because it uses that domain's hosts.
+	// No verified domain owns n, but an SPF record aligns with it. Mail that waits for a domain
+	// must not bounce because it uses that domain's hosts. So allow a name within such a domain of
+	// the tenant, unless another tenant has an SPF record in the organizational domain.
 	isHostOfOwn := func(d *Domain) bool {
 		return n.In(d.Name) && (d.hasSPF() || mail.From.In(d.Name) || d.lists(mail.From))
 	}
@@ -201,8 +229,9 @@ func (v Sending) enclosingDomains(n dnsdata.Name) []ID {
 	return nil
 }
 
-// tenantsOf returns the tenants of the verified domains among ids. A domain that has its records
-// displaces one that does not, whose customer may have changed tenants.
+// tenantsOf returns the tenants of the verified domains among ids. When a customer changes tenants,
+// the former domain stays verified for a while without its records. So if any of the domains has
+// its records, it displaces those that do not: they are left out.
 func (v Sending) tenantsOf(ids []ID) []string {
 	var proven, others []string
 	for _, id := range ids {

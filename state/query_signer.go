@@ -13,9 +13,24 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// A domain signs for exactly the names that it lists, if the customer's DNS allows them; see
-// [Domain.SigningScope]. A signing request states whose domains may be used. Otherwise an attacker's
-// mail with a customer's From: address would get that customer's signature.
+// This file chooses the domain whose key signs a message. Several domains, even of different
+// tenants, may send from one name. So each request has a [DomainFilter] that says whose domains may
+// be used. Otherwise an attacker's mail with a customer's From: address would get that customer's
+// signature.
+//
+// A domain lists its own name and its From names. It signs for those that it has proven, which
+// means that the customer's DNS allows them; see [Domain.SigningScope]. A claim, which is a domain
+// that was never verified, has proven none. If no domain signs, the mail server must learn whether
+// waiting can help. Suppose that the tenant acme has verified send.shop.example, which lists
+// shop.example:
+//
+//	Tenant  From                 Result
+//	acme    shop.example         send.shop.example signs
+//	acme    a.send.shop.example  UnsignedNotListed: the domain could list the name
+//	acme    news.shop.example    UnsignedNoDomain: the name is neither above nor below it
+//	zeta    shop.example         UnsignedNoDomain: the domain is another tenant's
+//
+// If the domain is lost or deleted, the first result becomes UnsignedAwaitingRecords.
 
 // CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it.
 // It is the whole policy, and denies whatever it does not list, including a nil token. It ignores
@@ -102,9 +117,13 @@ func (v Sending) candidates(ids []ID, s DomainFilter) []*Domain {
 	return v.st.findDomains(ids[:min(len(ids), maxSigningCandidates)])
 }
 
-// ChooseListed chooses among the verified domains in s that list the From: domain from. It prefers
-// one that can send, then one whose key receivers can find, the closest name, and the earliest
-// verified. No other domain affects the result, so the change feed can follow it name by name.
+// ChooseListed chooses among the verified domains in s that list the From: domain from. It prefers,
+// in this order, one that can send, one whose key receivers can find, one whose key is not in
+// doubt, the closest name, and the earliest verified. A domain with problems thus signs if none is
+// better.
+//
+// Only domains that list the name affect the result. When a domain changes, the feed that updates
+// mail servers therefore needs to choose again only for that domain's names.
 func (v Sending) ChooseListed(from dnsdata.Name, s DomainFilter) (c Choice) {
 	ids := v.listings(from)
 	c.Owners = v.tenantsOf(ids)
@@ -112,6 +131,8 @@ func (v Sending) ChooseListed(from dnsdata.Name, s DomainFilter) (c Choice) {
 	for _, d := range v.candidates(ids, s) {
 		switch {
 		case d.State != DomainVerified, s.AnyTenant && !slices.Contains(c.Owners, d.Tenant):
+			// Skip d. A former tenant's domain stays verified for a while without its records. If
+			// another tenant has records for the name, d signs only if s names its tenant.
 		case v.st.isDomainTenantSuspended(d):
 			isSuspended = true
 		case c.Signer == nil || d.isBetterSigner(c.Signer, from):
@@ -143,12 +164,15 @@ func (v Sending) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
 		}
 		switch isSuspended := v.st.isDomainTenantSuspended(d); {
 		case d.IsClaim() && (isSuspended || d.State == DomainDeleting):
+			// No mail waits for such a claim. It does wait for a domain that was once verified,
+			// because mail that was queued then must not leave unsigned.
 		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from):
 			c.Awaited = d
 		}
 	}
 	switch d := c.Awaited; {
 	case d == nil, c.Reason == UnsignedSuspended:
+		// The reason from ChooseListed stands.
 	case d.State == DomainVerified && !d.lists(from):
 		c.Reason = UnsignedNotListed
 	default:
@@ -178,8 +202,9 @@ func (v Sending) platformSigner(from dnsdata.Name, s DomainFilter) (best *Domain
 	return best
 }
 
-// domainsThatMayList returns the domains of the tenants in s that list a name, or could. It reads
-// only the claims of the tenant that s names.
+// domainsThatMayList returns the domains of the tenants in s that list a name, or could. They are
+// at, above or below the name, and may appear twice. Anyone can claim any name, and that must not
+// delay another tenant's mail. So it reads only the claims of the tenant that s names.
 func (v Sending) domainsThatMayList(from dnsdata.Name, s DomainFilter) []*Domain {
 	ids := append(v.st.incompleteDomainIDs(s.Tenant, from.SortKey()), v.listings(from)...)
 	for n := range from.Parent().Suffixes() {
@@ -255,6 +280,7 @@ func (d *Domain) activeKeySubjects() (subjects []health.Subject) {
 	return subjects
 }
 
+// compareBools orders false before true.
 func compareBools(a, b bool) int {
 	switch {
 	case a == b:
