@@ -1,0 +1,214 @@
+package health
+
+import (
+	"cmp"
+	"math/bits"
+	"slices"
+	"strings"
+
+	"authd/keys"
+)
+
+// An observation holds the latest finding about each subject.
+type observation struct {
+	good      subjectSet // the subjects about which there is nothing more to say
+	facts     []fact     // the others, in order of subject
+	tips      []Advice
+	provider  string
+	blind     bool
+	changedAt int64
+}
+
+type subjectSet uint64
+
+func (set subjectSet) has(s Subject) bool { return set&(1<<s) != 0 }
+func (set *subjectSet) add(s Subject)     { *set |= 1 << s }
+
+// A fact is a stored finding.
+type fact struct {
+	Finding
+	unconfirmed bool
+	assumed     bool  // an admin's import vouches for it
+	imported    bool  // see [Health.MarkImported]
+	since       int64 // when Result last changed; 0 if a check found it good
+
+	// visibleAt is when caches have dropped the last confirmed failure, and settledAt when they
+	// have dropped any other answer. Both exclude [Env.Jumps].
+	visibleAt, settledAt int64
+}
+
+func goodFact(s Subject) fact { return fact{Finding: Finding{Subject: s, Result: Good}} }
+
+func (f *fact) isBroken() bool { return f.Result == Bad && !f.unconfirmed }
+
+// isRenamed reports whether the record was missing before [Health.Rename], and awaits a check.
+func (f *fact) isRenamed() bool { return f.Result == unchecked && f.Advice.Code != "" }
+
+// isPresent reports whether the record counts as published.
+func (f *fact) isPresent() bool { return f.Result != unchecked && !f.isBroken() }
+
+// outlastsSilence reports whether mail from a From name still flows if its DMARC policy cannot be
+// read. It does for a day after the last good result.
+func (f *fact) outlastsSilence(now int64) bool {
+	return f.Result == Good || f.Result == Partial && now < f.since+silenceTimeout
+}
+
+// isProof reports whether all servers lead to authd, which establishes ownership and allows a
+// planned switch. A copy does neither, because domains may share a key.
+func (f *fact) isProof() bool { return f.Result == Good && f.CopyOf == 0 && !f.assumed }
+
+// isPartialLink reports whether at least half of the servers lead to authd, but not all, and none
+// has a copy.
+func (f *fact) isPartialLink() bool { return f.Result == Partial && f.CopyOf == 0 }
+
+// leadsTo reports whether receivers find the key with the given record.
+func (f *fact) leadsTo(key string) bool {
+	return f.isPresent() && (f.CopyOf == 0 || f.CopyOf == HashKey(key))
+}
+
+func (o *observation) get(s Subject) fact {
+	if o.good.has(s) {
+		return goodFact(s)
+	}
+	for i := range o.facts {
+		if o.facts[i].Subject == s {
+			return o.facts[i]
+		}
+	}
+	return fact{Finding: Finding{Subject: s, TTL: assumedTTL}}
+}
+
+// has reports whether anything is stored about s, if only that it awaits a check.
+func (o *observation) has(s Subject) bool {
+	return o.good.has(s) || slices.ContainsFunc(o.facts, func(f fact) bool { return f.Subject == s })
+}
+
+func (o *observation) set(f fact) {
+	if o.get(f.Subject) == f {
+		return
+	}
+	o.remove(1 << f.Subject)
+	if f == goodFact(f.Subject) {
+		o.good.add(f.Subject)
+		return
+	}
+	o.facts = append(slices.Clip(o.facts), f)
+	slices.SortFunc(o.facts, func(a, b fact) int { return cmp.Compare(a.Subject, b.Subject) })
+}
+
+func (o *observation) remove(set subjectSet) {
+	o.good &^= set
+	isInSet := func(f fact) bool { return set.has(f.Subject) }
+	if slices.ContainsFunc(o.facts, isInSet) {
+		o.facts = slices.DeleteFunc(slices.Clone(o.facts), isInSet)
+	}
+}
+
+func (o *observation) equal(p *observation) bool {
+	return o.good == p.good && o.provider == p.provider && o.blind == p.blind && o.changedAt == p.changedAt &&
+		slices.Equal(o.facts, p.facts) && slices.Equal(o.tips, p.tips)
+}
+
+func (o *observation) isLongSilent(now int64) bool {
+	f := o.get(Servers)
+	return f.isBroken() && now >= f.since+silenceTimeout
+}
+
+// after returns the fact that replaces f. It holds all the hysteresis.
+func (f *fact) after(found Finding, c *Check, hasMailToLose bool, now int64) fact {
+	next := fact{Finding: found, visibleAt: f.visibleAt, settledAt: f.settledAt}
+	if f.Result != unchecked {
+		next.TTL = max(f.TTL, found.TTL) // caches may hold any answer since the last good one
+	}
+	next.imported = f.imported && !next.isProof()
+	switch {
+	case next.isProof():
+		next.Finding = goodFact(f.Subject).Finding
+	case found.Result == Good:
+	case found.Result == f.Result, f.isRenamed():
+		mayConfirm := c.MayConfirm || c.PointsToOtherTenant
+		next.since = f.since
+		next.unconfirmed = f.unconfirmed && !(mayConfirm && now >= f.since+ConfirmAfter)
+	default:
+		next.since = now
+		next.unconfirmed = f.Result != unchecked && found.Result > f.Result
+	}
+	if c.Requested || !hasMailToLose {
+		next.unconfirmed = false
+	}
+	if next.unconfirmed && f.CopyOf != 0 {
+		next.CopyOf = f.CopyOf
+	}
+	return next
+}
+
+// awaitCaches sets the times at which resolvers will have dropped the answers that f improves on.
+func (f *fact) awaitCaches(old *fact, item Item, c *Check, env *Env) {
+	var ttl int64
+	// A key that is published after this check waits as long as assumedTTL by itself.
+	isCoveredByKey := env.Keyless && old.Result == unchecked && f.Subject.LeadsToKey()
+	if item.Queried && !isCoveredByKey {
+		ttl = int64(old.TTL)
+	}
+	if f.Subject.LeadsToKey() && old.Result != Good {
+		ttl = max(ttl, min(int64(c.NSECTTL), maxNSECTTL))
+	}
+	if ttl == 0 {
+		return
+	}
+	expiry := env.Now - env.Jumps + min(ttl+keys.ClockSkewMargin, env.MaxTTL)
+	if old.Result != unchecked && !old.leadsTo(item.Key) && f.leadsTo(item.Key) {
+		f.visibleAt = max(f.visibleAt, expiry)
+	}
+	isBetter := old.Result == unchecked || old.Result > f.Result || old.CopyOf != f.CopyOf
+	if f.Subject.LeadsToKey() && f.Result != Bad && isBetter {
+		f.settledAt = max(f.settledAt, expiry)
+	}
+}
+
+// maxObservationSize limits an encoded observation, in bytes, because its text comes from name
+// servers that anyone can run.
+const maxObservationSize = 2048
+
+// conflictPrefix begins the codes of the tips that warn of records that the new ones would break.
+const conflictPrefix = "preflight-"
+
+// trim drops the least useful text until o fits in maxObservationSize.
+func (o *observation) trim() {
+	// Each subject counts with room for its times, so that a check is always trimmed alike.
+	fits := func() bool {
+		const fixedSize, factSize, tipSize = 24, 40, 6
+		size := fixedSize + len(o.provider) + factSize*bits.OnesCount64(uint64(o.good))
+		for _, f := range o.facts {
+			size += factSize + f.Advice.size()
+		}
+		for _, tip := range o.tips {
+			size += tipSize + tip.size()
+		}
+		return size <= maxObservationSize
+	}
+	if fits() {
+		return
+	}
+	o.facts = slices.Clone(o.facts)
+	o.tips = slices.Clone(o.tips)
+	for i := len(o.facts) - 1; i >= 0 && !fits(); i-- {
+		o.facts[i].Advice.Observed = ""
+	}
+	for i := len(o.tips) - 1; i >= 0 && !fits(); i-- {
+		if !strings.HasPrefix(o.tips[i].Code, conflictPrefix) {
+			o.tips = slices.Delete(o.tips, i, i+1)
+		}
+	}
+	for i := len(o.facts) - 1; i >= 0 && !fits(); i-- {
+		o.facts[i].Advice.Args = ""
+	}
+	for i := len(o.tips) - 1; i >= 0 && !fits(); i-- {
+		o.tips[i] = Advice{Code: o.tips[i].Code}
+	}
+	for len(o.tips) > 0 && !fits() {
+		o.tips = o.tips[:len(o.tips)-1]
+	}
+}
+
+func (a *Advice) size() int { return len(a.Code) + len(a.Args) + len(a.Observed) }
