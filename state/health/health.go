@@ -2,11 +2,24 @@
 //
 //	Check → Health.Record → observation → Health.Assess → Problems → every view
 //
-// What a check saw is stored at once, and only its consequence is delayed: a worse result is
-// nobody's warning until a later check confirms it.
-//
 // The package is pure. Only the state machine holds a [Health], so no view can form its own
 // verdict. Times are in Unix seconds.
+//
+// # Terms
+//
+//   - A subject is one thing that a check looks at, such as a record, a From name (a domain in the
+//     From header), or the customer's name servers as a whole.
+//   - A finding is what one check saw of one subject. It is [Good] if all answering servers are
+//     correct, [Partial] if at least half are, and otherwise [Bad].
+//   - A fact is the latest finding about a subject, with what we must remember of its past. A
+//     domain's facts make up its observation.
+//   - An item is a subject with what authd knows without a check, such as whether its key signs.
+//   - A key record is the customer's CNAME at a DKIM selector. It leads to a slot, in which authd
+//     publishes one key after another. A copy, or pasted key, is a TXT record in its place.
+//   - The customer's name servers are silent if none of them answers.
+//   - A check is blind if authd's queries are blocked, although receivers may get answers.
+//   - An admin can import a domain that already sends mail. Its active key's record and its From
+//     names are then assumed: they count as good until they are checked.
 package health
 
 import (
@@ -14,6 +27,25 @@ import (
 
 	"authd/keys"
 )
+
+// This file decides when to believe a check. DNS providers have brief faults, so one bad answer
+// must not stop a customer's mail. And resolvers cache, so one good answer does not mean that all
+// receivers see a repair. We therefore store each finding at once, and delay its consequences.
+//
+// Suppose that shop.example deletes the record of its active key, and later restores it. Resolvers
+// cache its negative answers for ten minutes.
+//
+//	12:00  A scheduled check misses the record. The fact is Bad, but unconfirmed. Mail is still
+//	       approved, with a warning on which nobody must act.
+//	12:05  A second check confirms the failure. The customer must act, and mail is not approved
+//	       while this key is the active one. Package state switches to another key if it can.
+//	13:00  A check finds the record again, and mail is approved at once. The fact's visibleAt and
+//	       settledAt become 13:11, which allows for the TTL and a minute of clock skew.
+//	13:11  visibleAt ends the warning about cached answers, which only an active key has.
+//	       settledAt allows a key to start signing at this record again.
+//
+// Had the record been back at 12:05, mail would never have stopped, and only settledAt would have
+// been set. Had a user requested the check at 12:00, it would have needed no confirmation.
 
 // These are in seconds.
 const (
@@ -39,7 +71,7 @@ const (
 type Health struct {
 	observation
 	problems Problems
-	hasProof bool
+	hasProof bool // see [Health.HasProof]
 	// isSuspended repeats [Env.Suspended] for the views. Nothing else in a Health depends on it.
 	isSuspended bool
 	// hasBroken is set from when the customer gains a problem after verification until they have none.
@@ -55,17 +87,27 @@ type Outcome struct {
 }
 
 // Record stores a valid check. The caller must then call [Health.Assess].
+//
+// It records the signing scope, then the name servers, and then the items. If the check is blind or
+// the servers are silent, the items keep their facts. Such a check neither proves ownership nor
+// ends it.
 func (h *Health) Record(c *Check, env *Env) Outcome {
 	out := Outcome{Scope: env.Scope}
-	// The operator's firewall must not cause a write for every working domain.
+	// The operator's firewall can make all checks blind at once, and storing that would cause a
+	// write for every domain. So we begin to store it only if a user asked for the check, or the
+	// domain already has a blocking problem.
 	h.blind = c.Blind && (h.blind || c.Requested || !h.problems.CanSend())
 	h.offerNewRecords(env) // a check may precede the sweep that follows a change of the pool
+	// Waiting for a confirmation protects mail that flows. A domain has none if it is not verified,
+	// or if its servers have been silent for a day.
 	hasMailToLose := env.Verified && !h.isLongSilent(env.Now)
 	record := func(found Finding, item Item) {
 		old := h.get(found.Subject)
 		if found.Result == unchecked {
 			return
 		}
+		// A DMARC policy that cannot be read has not necessarily changed. If the From name worked
+		// until now, we store Partial for the first day, which warns but does not stop its mail.
 		isSending := hasMailToLose && env.Scope != 0
 		if found.Advice.Code == CodeDMARCUnreachable && isSending && old.outlastsSilence(env.Now) {
 			found.Result = Partial
@@ -79,7 +121,10 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		h.set(next)
 	}
 
-	// More labels mean a narrower scope, which needs confirmation like any other loss.
+	// The signing scope is the highest name for which the domain may sign, so more labels mean a
+	// narrower scope. That can stop mail, and needs confirmation like any other loss. The subject
+	// scope has a fact only during that wait. It starts as good, because a first finding would
+	// count at once. Any other scope applies immediately, unless the check is blind.
 	if labels := c.SigningScopeLabelCount; labels != 0 {
 		isNarrower := env.Scope != 0 && labels > env.Scope
 		if isNarrower {
@@ -102,6 +147,9 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		h.trim()
 		return out
 	}
+	// One key record or NS record proves ownership, if this very check found it on all answering
+	// servers. Ownership ends only when all those records have confirmed failures. Each must also
+	// have been bad for LostAfter, unless the records now point to another tenant.
 	out.Gone = true
 	for _, item := range env.Items {
 		record(c.finding(item.Subject), item)
@@ -126,9 +174,12 @@ func (h *Health) Assume(s Subject, copyOf KeyHash, now int64) {
 	h.set(fact{Finding: Finding{Subject: s, Result: Good, CopyOf: copyOf}, assumed: true, since: now})
 }
 
-// MarkImported records that the customer was never asked for s, because the domain was imported or
-// the platform requires s only now. Until s is right, it is not their problem, unless mail stops or
-// the imported key leaks.
+// MarkImported records that the customer was never asked for s. Despite the name, that has two
+// causes: the domain was imported, or s is newly required, as when its pool gains a link host.
+//
+// The customer has then broken nothing, so a warning about the record becomes a tip. A blocking
+// problem stays one. The mark ends when a check finds s good and no copy, or when the imported key
+// at s leaks.
 func (h *Health) MarkImported(s Subject) {
 	f := h.get(s)
 	f.imported = true
@@ -136,7 +187,11 @@ func (h *Health) MarkImported(s Subject) {
 }
 
 // AsksMoreThan reports whether the customer has a problem that old lacks, or has in a milder form.
+// Problems are matched by subject, so another mistake in the same record is not new, unless it is
+// the copy of a stolen key. Tips do not count.
 func (h *Health) AsksMoreThan(old Problems) bool {
+	// If the name servers have not answered since the import, we have not seen anything break. Only
+	// stopped mail and a stolen key count then.
 	servers := h.get(Servers)
 	hasNeverAnswered := servers.imported && servers.isBroken()
 	return slices.ContainsFunc(h.problems, func(p Problem) bool {
@@ -149,14 +204,16 @@ func (h *Health) AsksMoreThan(old Problems) bool {
 	})
 }
 
-// NoteBreakage follows [Health.Assess] for a domain that had the problems in old after it was
-// verified at the given time.
+// NoteBreakage remembers for [Health.NeedsRepair] whether the customer has gained a problem. Call
+// it after [Health.Assess], with the previous problems and the time of the domain's verification.
 func (h *Health) NoteBreakage(old Problems, verifiedAt int64) {
 	hidesOthers := func(p Problem) bool {
 		return p.Code == CodeDomainDeleting || p.Code == CodeOutboundDNSBlocked
 	}
 	if slices.ContainsFunc(old, hidesOthers) {
-		// An unfinished setup that reappears is no breakage.
+		// A deletion or a blind check hid the customer's problems, so they would all look new now.
+		// A record that has been wrong since the verification is an unfinished setup, not a
+		// breakage, so we count its warning as known.
 		for _, f := range h.facts {
 			if f.Result != Good && f.since <= verifiedAt {
 				old = append(slices.Clip(old), Problem{Subject: f.Subject, Severity: Warning, Responsible: Customer})
@@ -172,7 +229,8 @@ func (h *Health) NeedsRepair() bool {
 	return h.hasBroken && !h.isSuspended || slices.ContainsFunc(h.problems, Problem.isStolenKey)
 }
 
-// Forget makes all that was present count as unchecked. It remembers copies, which may be stolen.
+// Forget makes all that was present count as unchecked. It is for restoring a deleted domain, which
+// was not checked in the meantime. It remembers copies, whose keys may be stolen.
 func (h *Health) Forget() {
 	for s := Servers + 1; s < numSubjects; s++ {
 		if f := h.get(s); f.isPresent() {
@@ -214,8 +272,13 @@ func (h *Health) MoveFromNames(former []int) {
 	}
 }
 
-// Link returns what the record s has for a slot in the given stage, whose key has the given record.
-// The link counts from the returned time, which excludes [Env.Jumps], and is missing until then.
+// Link tells package keys whether receivers find a slot's key through the record s. stage is the
+// slot's stage, and key the text of its key's TXT record. The link counts from the returned time,
+// which excludes [Env.Jumps], and is missing until then.
+//
+// It takes more evidence to start a key than to keep one. The active key keeps its link during an
+// unconfirmed failure, and never waits for caches. Any other key loses its link with the first Bad
+// finding, and waits for caches after a repair. A copy counts only for an active or retired key.
 func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, from int64) {
 	f := h.get(s)
 	from = max(f.visibleAt, f.settledAt)
@@ -263,7 +326,9 @@ func (h *Health) HasTip(code string) bool {
 // TTL returns how long caches may keep the incorrect answer or the copy at s, in seconds.
 func (h *Health) TTL(s Subject) int64 { return int64(h.get(s).TTL) }
 
-// HasProof reports whether the customer's DNS still leads to a key slot of the domain.
+// HasProof reports whether the customer's DNS still leads to a key slot of the domain. That takes
+// less than [Outcome.Proven]: a partial or assumed record, an unconfirmed failure, or a copy of the
+// slot's key is enough. It is false once the name servers have been silent for a day.
 func (h *Health) HasProof() bool { return h.hasProof }
 
 // ProofDeadline returns when time alone next changes [Health.HasProof], in Unix seconds, or 0.

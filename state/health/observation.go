@@ -9,14 +9,20 @@ import (
 	"authd/keys"
 )
 
+// This file holds what a domain remembers from one check to the next. The latest finding about a
+// record cannot tell whether a failure is new, or whether resolvers still cache an earlier answer.
+// A fact adds that history, which [fact.after] and [fact.awaitCaches] maintain.
+//
+// Every node keeps this in memory for every domain, so a healthy subject takes only one bit.
+
 // An observation holds the latest finding about each subject.
 type observation struct {
 	good      subjectSet // the subjects about which there is nothing more to say
 	facts     []fact     // the others, in order of subject
 	tips      []Advice
 	provider  string
-	blind     bool
-	changedAt int64
+	blind     bool  // the last check was blind; [Health.Record] does not always store that
+	changedAt int64 // see [Health.ChangedAt]
 }
 
 type subjectSet uint64
@@ -27,13 +33,18 @@ func (set *subjectSet) add(s Subject)     { *set |= 1 << s }
 // A fact is a stored finding.
 type fact struct {
 	Finding
-	unconfirmed bool
-	assumed     bool  // an admin's import vouches for it
-	imported    bool  // see [Health.MarkImported]
+	unconfirmed bool  // Result has become worse, and no later check has confirmed that
+	assumed     bool  // no check has seen it, but an admin's import vouches for it
+	imported    bool  // imported, or newly required; see [Health.MarkImported]
 	since       int64 // when Result last changed; 0 if a check found it good
 
-	// visibleAt is when caches have dropped the last confirmed failure, and settledAt when they
-	// have dropped any other answer. Both exclude [Env.Jumps].
+	// After a repair, resolvers may still have the old answer. visibleAt is when they have dropped
+	// the last confirmed failure, or the copy of a wrong key. settledAt also covers lesser doubts
+	// about a key record or NS record: an unconfirmed or partial failure, any copy, and the time
+	// before its first check. A key that is to start signing waits for both.
+	//
+	// Caches do not age when the clock jumps, so both exclude [Env.Jumps]. Add it before you
+	// compare them with [Env.Now].
 	visibleAt, settledAt int64
 }
 
@@ -44,7 +55,8 @@ func (f *fact) isBroken() bool { return f.Result == Bad && !f.unconfirmed }
 // isRenamed reports whether the record was missing before [Health.Rename], and awaits a check.
 func (f *fact) isRenamed() bool { return f.Result == unchecked && f.Advice.Code != "" }
 
-// isPresent reports whether the record counts as published.
+// isPresent reports whether the record counts as published. It still does during an unconfirmed
+// failure.
 func (f *fact) isPresent() bool { return f.Result != unchecked && !f.isBroken() }
 
 // outlastsSilence reports whether mail from a From name still flows if its DMARC policy cannot be
@@ -61,11 +73,13 @@ func (f *fact) isProof() bool { return f.Result == Good && f.CopyOf == 0 && !f.a
 // has a copy.
 func (f *fact) isPartialLink() bool { return f.Result == Partial && f.CopyOf == 0 }
 
-// leadsTo reports whether receivers find the key with the given record.
+// leadsTo reports whether receivers find key, the text of a DKIM record, through this subject. A
+// CNAME or NS record leads to whatever key authd serves, but a copy only to the one that it holds.
 func (f *fact) leadsTo(key string) bool {
 	return f.isPresent() && (f.CopyOf == 0 || f.CopyOf == HashKey(key))
 }
 
+// get returns the fact about s, whose result is unchecked if none is stored.
 func (o *observation) get(s Subject) fact {
 	if o.good.has(s) {
 		return goodFact(s)
@@ -83,6 +97,7 @@ func (o *observation) has(s Subject) bool {
 	return o.good.has(s) || slices.ContainsFunc(o.facts, func(f fact) bool { return f.Subject == s })
 }
 
+// set stores f. Like remove, it copies the slice, which older versions of the domain share.
 func (o *observation) set(f fact) {
 	if o.get(f.Subject) == f {
 		return
@@ -114,7 +129,9 @@ func (o *observation) isLongSilent(now int64) bool {
 	return f.isBroken() && now >= f.since+silenceTimeout
 }
 
-// after returns the fact that replaces f. It holds all the hysteresis.
+// after returns the fact that replaces f. A first result or a better one counts at once. A worse
+// one is unconfirmed until a check that may confirm failures repeats it, at least [ConfirmAfter]
+// later. No confirmation is needed if a user requested the check, or if no mail is at stake.
 func (f *fact) after(found Finding, c *Check, hasMailToLose bool, now int64) fact {
 	next := fact{Finding: found, visibleAt: f.visibleAt, settledAt: f.settledAt}
 	if f.Result != unchecked {
@@ -125,6 +142,7 @@ func (f *fact) after(found Finding, c *Check, hasMailToLose bool, now int64) fac
 	case next.isProof():
 		next.Finding = goodFact(f.Subject).Finding
 	case found.Result == Good:
+		// This is a copy that verifies, so its hash and TTL are kept.
 	case found.Result == f.Result, f.isRenamed():
 		mayConfirm := c.MayConfirm || c.PointsToOtherTenant
 		next.since = f.since
@@ -136,6 +154,8 @@ func (f *fact) after(found Finding, c *Check, hasMailToLose bool, now int64) fac
 	if c.Requested || !hasMailToLose {
 		next.unconfirmed = false
 	}
+	// An unconfirmed failure counts as present. Without its hash, a copy would then pass for a
+	// CNAME, which leads to every key.
 	if next.unconfirmed && f.CopyOf != 0 {
 		next.CopyOf = f.CopyOf
 	}
@@ -145,11 +165,13 @@ func (f *fact) after(found Finding, c *Check, hasMailToLose bool, now int64) fac
 // awaitCaches sets the times at which resolvers will have dropped the answers that f improves on.
 func (f *fact) awaitCaches(old *fact, item Item, c *Check, env *Env) {
 	var ttl int64
-	// A key that is published after this check waits as long as assumedTTL by itself.
+	// Before the first check, we assume that caches keep an answer for assumedTTL. But if the
+	// domain has no key yet, its first key will wait that long itself, and one wait covers both.
 	isCoveredByKey := env.Keyless && old.Result == unchecked && f.Subject.LeadsToKey()
 	if item.Queried && !isCoveredByKey {
 		ttl = int64(old.TTL)
 	}
+	// With a cached NSEC record, a resolver can deny even a name that it never queried (RFC 8198).
 	if f.Subject.LeadsToKey() && old.Result != Good {
 		ttl = max(ttl, min(int64(c.NSECTTL), maxNSECTTL))
 	}
