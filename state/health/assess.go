@@ -5,6 +5,26 @@ import (
 	"slices"
 )
 
+// This file decides what is wrong with a domain, how much that matters, and who must act. The same
+// missing record can stop all mail or be harmless, depending on which key signs. So we combine the
+// facts from the customer's DNS with the state of the keys, and choose one of three severities:
+//
+//   - Blocking means that the application is told not to send from the domain. The usual causes are
+//     that it is not verified, that receivers cannot find a key that signs, or that it cannot pass
+//     DMARC for a From name. The last stops only that name's mail.
+//   - A warning means that something is wrong, but mail is approved.
+//   - A tip is optional, and leaves the domain ready.
+//
+// Suppose that shop.example has three key records, and signs with the first. Once a check has
+// confirmed it, the loss of the first is blocking until another key signs. The loss of the second,
+// or of the bounce host's record, is a warning. If the platform adds a link host after the domain
+// was verified, that missing record is a tip, because the customer was never asked for it.
+//
+// The customer must repair their own DNS, and the operator all else. While authd only waits for a
+// check or a key, nobody must act. If that takes too long, it becomes the operator's problem.
+//
+// The package comment defines the terms, such as fact, item and copy.
+
 // Env holds the replicated facts that do not come from the customer's DNS.
 type Env struct {
 	Now    int64
@@ -40,13 +60,18 @@ type Item struct {
 	Refusal string // for a From name, the code of the reason why mail servers do not sign for it
 
 	// The rest describes the slots to which a key record or NS record leads.
-	Key      string // the record of the slot's key, or ""
-	Needed   bool   // the algorithm is the one on which delivery depends
-	Active   bool   // the key signs
-	Leaked   bool   // the key, or the last one in the slot, has leaked
-	Imported bool   // the key was imported
-	Pasted   bool   // the slot has no target, so its record can only be a copy
-	ZoneDown bool   // the target's platform zone does not resolve
+	Key string // the record of the slot's key, or ""
+	// Needed is set if the algorithm is the one on which delivery depends, which is usually RSA.
+	Needed   bool
+	Active   bool // the key signs
+	Leaked   bool // the key, or the last one in the slot, was reported as stolen
+	Imported bool // the key was imported
+	// Pasted marks an import's extra slot. It holds a key that the customer published as a TXT
+	// record before they came to authd. It has no target, that is, no name at authd to which a
+	// CNAME could point. This is narrower than keys.Pasted, which stands for a copy at any slot, as
+	// [Finding.CopyOf] does.
+	Pasted   bool
+	ZoneDown bool // the target's platform zone does not resolve
 }
 
 // Assess replaces the stored problems. It is the only function that judges a domain.
@@ -106,7 +131,9 @@ func (o *observation) followItems(env *Env) {
 		current.add(item.Subject)
 		f := o.get(item.Subject)
 		if item.Leaked && item.Imported {
-			// Once the key is revoked, a check cannot recognize a copy that it has not seen before.
+			// The customer may publish a copy of this stolen key. Once the key is revoked, a check
+			// cannot recognize a copy that it has not seen before. So a wrong record here must no
+			// longer be a mere tip.
 			f.imported = false
 			o.set(f)
 		}
@@ -123,12 +150,15 @@ func (o *observation) followItems(env *Env) {
 	o.changedAt = cmp.Or(o.changedAt, env.Now)
 }
 
+// An assessment collects the problems during one call of [Health.Assess].
 type assessment struct {
 	*observation
 	*Env
 	list Problems
 }
 
+// assessRecords adds the problems of a domain that is not being deleted. For each item, it chooses
+// the severity that a problem would have. assessItem then decides whether there is one.
 func (a *assessment) assessRecords() {
 	hasPath := a.Verified && a.assessKey()
 	a.assessServers()
@@ -136,8 +166,12 @@ func (a *assessment) assessRecords() {
 		s, f := item.Subject, a.get(item.Subject)
 		switch {
 		case s.isFromName() && !a.Verified:
-			// A claim learns nothing about other tenants, and gets no advice to weaken DMARC.
-		case item.Refusal == CodeNotCheckedYet && f.isBroken(): // which may be why the scope is unknown
+			// Anyone can add any name. Until the domain is verified, its tenant learns nothing
+			// about other tenants, and gets no advice to weaken DMARC.
+		//
+		case item.Refusal == CodeNotCheckedYet && f.isBroken():
+			// The From name waits for a check to find the signing scope. Its own failure may be why
+			// none has, so we show that failure instead of the wait.
 			a.assessItem(item, Blocking)
 		case item.Refusal == CodeNotCheckedYet:
 			a.awaitCheck(Problem{Advice: Advice{Code: item.Refusal}, Subject: s, Severity: Blocking}, a.changedAt)
@@ -146,6 +180,16 @@ func (a *assessment) assessRecords() {
 		case s.isFromName() && !f.isPresent(),
 			item.Needed && !hasPath,
 			item.Needed && item.Active && s < firstDelegation && !f.leadsTo(item.Key):
+			// A problem of this item stops mail in three cases:
+			//
+			//   - It is a From name, such as shop.example for the domain send.shop.example. Its
+			//     DMARC check has confirmed a failure, or it is neither checked nor assumed.
+			//   - It should lead to a key, and either the domain is not verified, or no record
+			//     leads to the active key or to a slot for a new one.
+			//   - It is the active key's own record, and receivers do not find the key there.
+			//     NS records are exempt, because one working NS record leads to all keys.
+			//
+			// The last two apply only to the algorithm on which delivery depends.
 			a.assessItem(item, Blocking)
 		default:
 			a.assessItem(item, Warning)
@@ -168,8 +212,11 @@ func (a *assessment) assessRecords() {
 	a.list = append(a.list, a.Tips...)
 }
 
-// awaitsMigration reports whether a check found the key record of item as it was before the import.
-// A pasted key cannot change, so it waits for the other key records.
+// awaitsMigration reports whether a check found the key record of item as it was before the import:
+// something is at its name, but it has never led to authd on all servers.
+//
+// The record of an extra slot can never lead to authd. It counts only while its key signs, and one
+// of the ordinary key records has yet to lead there.
 func (a *assessment) awaitsMigration(item Item) bool {
 	f := a.get(item.Subject)
 	isPresent := f.CopyOf != 0 || f.Advice.Observed != ""
@@ -199,16 +246,22 @@ func (a *assessment) assessLeaks() {
 }
 
 // assessKey reports whether a record leads to the active key, or to a slot for its successor. If
-// so, it adds the reason why some receivers cannot verify a signature yet, if there is one.
+// so, it adds the reason why some receivers cannot verify a signature yet, if there is one. If not,
+// the caller makes the problems of the records themselves blocking.
 func (a *assessment) assessKey() bool {
-	var active, successor, partial []int64 // from when each record counts
+	// Each list has the times from which caches no longer hide its records. A record leads either
+	// to the active key, or on all servers to a slot for a successor, or on only some to one.
+	var active, successor, partial []int64
 	isZoneDown := false
 	for _, item := range a.Items {
 		f := a.get(item.Subject)
 		leadsToActive := item.Active && f.leadsTo(item.Key)
 		switch {
 		case !item.Needed, !leadsToActive && (!f.isProof() && !f.isPartialLink() || item.Pasted):
-		case item.ZoneDown && f.CopyOf == 0:
+			// This record is of no use. Either delivery does not depend on it, or it leads neither
+			// to the active key nor to a slot for a new one. A new key needs a CNAME or NS record
+			// that a check saw on at least half of the servers, and cannot use an extra slot.
+		case item.ZoneDown && f.CopyOf == 0: // a copy works without the platform zone
 			isZoneDown = true
 		case leadsToActive:
 			active = append(active, f.visibleAt+a.Jumps)
@@ -219,7 +272,7 @@ func (a *assessment) assessKey() bool {
 		}
 	}
 	if len(successor) == 0 {
-		successor = partial
+		successor = partial // a key uses such a record only as the last resort
 	}
 	switch {
 	case len(active) > 0:
@@ -231,13 +284,16 @@ func (a *assessment) assessKey() bool {
 	case len(successor) == 0:
 		return false
 	case !slices.ContainsFunc(a.Items, func(item Item) bool { return item.Needed && item.Active }):
-		// Otherwise the active key's record has the problem, and restoring it is the remedy.
+		// A slot is usable, but no key signs yet, so mail waits for authd. If a key did sign, its
+		// record would have the blocking problem, and restoring that record would be the remedy.
 		due := max(a.KeyDueAt, a.changedAt, slices.Min(successor))
 		a.await(Problem{Advice: Advice{Code: CodeKeyNotReady}, Severity: Blocking}, due+keyTimeout, CodeKeyDelayed)
 	}
 	return true
 }
 
+// assessServers adds the problems of reaching the customer's name servers. A confirmed silence is a
+// warning for the first day, and then blocking. It blocks at once if the domain is not verified.
 func (a *assessment) assessServers() {
 	if a.blind {
 		a.add(OperatorProblem(CodeOutboundDNSBlocked, Warning))
@@ -254,7 +310,15 @@ func (a *assessment) assessServers() {
 	}
 }
 
-// assessItem adds the problem of item, if it has one.
+// assessItem adds the problem of item, if it has one. By default, that is the customer's problem,
+// with the check's advice. The first matching case wins, so their order matters:
+//
+//   - The copy of a stolen key comes first, because it lets forged mail verify, whatever else is
+//     true of the record.
+//   - An extra slot that is not in use comes before all failures. Otherwise we would ask the
+//     customer to restore a record that no longer matters.
+//   - Unchecked and unconfirmed results come before confirmed ones, so that the customer of a
+//     verified domain is not asked to act on a doubt.
 func (a *assessment) assessItem(item Item, severity Severity) {
 	f := a.get(item.Subject)
 	p := Problem{f.Advice, item.Subject, severity, Customer, 0}
@@ -266,6 +330,7 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 	case item.Pasted && (!item.Active || !a.Verified):
 		return
 	case f.Result == unchecked && !a.Verified, f.isRenamed():
+		// The customer has yet to add this record, so we ask for it without waiting for a check.
 		p.Code = CodeRecordMissing
 	case f.Result == unchecked, f.assumed:
 		p.Code = CodeNotCheckedYet
@@ -278,19 +343,25 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 		a.awaitCheck(p, f.since)
 		return
 	case f.Result != Good:
+		// The failure is confirmed, and p already describes it. All later cases have a good result.
 	case item.Pasted && f.leadsTo(item.Key):
 		return // the other slots ask for their CNAMEs
 	case f.CopyOf != 0:
+		// A copy cannot follow a rotation, even if it verifies now.
 		p.Code = CodeKeyCopied
 	case item.Subject >= firstDelegation && !a.Verified:
-		p.Code, p.Responsible = CodeNameTaken, Operator // the proof was refused
+		// The NS record is right, but package state has refused it as proof, as it does inside
+		// another tenant's zone.
+		p.Code, p.Responsible = CodeNameTaken, Operator
 	case item.Subject.LeadsToKey() && !a.Verified:
+		// The key record is right, but has not verified the domain. Only another check can do that.
 		p.Code = CodeOldAnswerCached
 		a.awaitCheck(p, a.changedAt)
 		return
 	default:
 		return
 	}
+	// The customer was never asked for this record, and mail flows without it.
 	if f.imported && a.Verified && p.Severity == Warning && !p.isStolenKey() {
 		p.Severity = Tip
 	}
@@ -312,7 +383,9 @@ func (a *assessment) await(p Problem, deadline int64, lateCode string) {
 	a.add(p)
 }
 
-// add lists p. If authd could not see a repair, it names the reason for that instead.
+// add lists p. While checks are blind or the name servers are silent, a subject's fact may be out
+// of date, and authd could not see a repair. Its problem then keeps its severity, but names that
+// obstacle and who must remove it. To avoid this, a caller appends to the list directly.
 func (a *assessment) add(p Problem) {
 	switch servers := a.get(Servers); {
 	case p.Subject == 0, p.Severity == Tip:
