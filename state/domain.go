@@ -10,6 +10,32 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// This file defines what authd stores about a customer's domain. The customer edits their DNS only
+// once, but keys and addresses keep changing. So their records only point to names that authd
+// serves, and a Domain holds both those fixed names and the changing data behind them.
+//
+// Suppose that the platform's zone is p-dns.test, and a customer sends from shop.example. In CNAME
+// mode, they add a CNAME for each DKIM selector, for the bounce host and for the link host:
+//
+//	Name           shop.example
+//	CustomerNames  mailer1-…, mailer2-…, mailer3-…, mailer-bounce-…, links-…
+//	Targets        k1.<ID>.dkim.p-dns.test, k2.…, k3.…, <ID>.bounce.p-dns.test, …
+//	Rings          one for RSA, with three slots, whose keys are served at k1, k2 and k3
+//	FromNames      shop.example
+//
+// In delegated mode, they add NS records for a subdomain instead, and authd serves that zone:
+//
+//	Name           send.shop.example
+//	Servers        <ID>.ns1.p-dns.test, <ID>.ns2.p-dns.test
+//	FromNames      shop.example
+//
+// Either way, the records contain the domain's [ID], so finding them verifies the domain. Until
+// then it is only a claim. Several tenants can have a Domain with the same Name.
+//
+// Change a stored domain through [writer.editDomain], which updates the fields that follow from
+// others, such as Answers and due. A new field needs code in [domainCodec], and the next
+// [StorageVersion].
+
 // A DomainState says whether the tenant may use a name, and nothing about health. The values are
 // stored and must not change.
 type DomainState uint8
@@ -52,20 +78,31 @@ type Domain struct {
 	Mode   zone.Mode
 	State  DomainState
 	Tenant string // never changes
-	Pool   string
+	Pool   string // the ID of the settings that it shares with other domains, such as SPF addresses
 	DMARC  string // the domain's own policy, or empty
 	// CustomerNames holds the owner names of the customer's records in CNAME mode. A delegated
 	// domain has only the hosts that were chosen before a [ChangeMode].
 	CustomerNames CustomerNames
-	Servers       []zone.ServerName
-	Targets       zone.Targets
+	// Servers holds the names to which the customer's NS records point. It is empty in CNAME mode.
+	Servers []zone.ServerName
+	// Targets holds the names in the platform zones to which the customer's CNAMEs point. It is
+	// empty in delegated mode. Targets.Keys[i] belongs to CustomerNames.DKIMSelectors[i]. If the
+	// CNAMEs existed before authd, an admin can bind their targets in place of generated ones.
+	Targets zone.Targets
 	// FromNames lists the From: domains for which the domain signs, beside Name. See [SetFromNames].
 	FromNames []dnsdata.Name
-	// strictPolicies is the result of hashStrictPolicies for which the From names are checked.
+	// strictPolicies is the last result of [State.hashStrictPolicies]. When it changes, a DMARC
+	// policy that authd serves may no longer accept the domain's signature for a From name, so the
+	// names concerned must be checked again.
 	strictPolicies uint32
-	// SigningScopeLabelCount is the number of labels in the highest name for which the customer's
-	// DNS lets the domain sign; 0 means its own name. ScopeLimitLabelCount is the same for the
-	// admin's limit; 0 means none. See [Domain.SigningScope].
+	// A domain may sign for names above its own, but only within the zone whose owner added its
+	// records. SigningScopeLabelCount stores the highest such name as a number of labels. For
+	// news.eu.shop.example, it is normally 2, which stands for shop.example. If eu.shop.example is
+	// a separate zone, it is 3. Zero means that it is unknown, and stands for the domain's own
+	// name.
+	//
+	// ScopeLimitLabelCount is an admin's limit in the same form, or 0 if there is none. More labels
+	// mean fewer names, so the larger number wins. See [Domain.SigningScope].
 	SigningScopeLabelCount, ScopeLimitLabelCount uint8
 	// ZoneApexLabelCount is the number of labels in the apex of the zone in which the customer adds
 	// the records. It is 0 unless a DNS check found a zone other than the registered domain. See
@@ -73,9 +110,10 @@ type Domain struct {
 	ZoneApexLabelCount uint8
 	// Records holds the extra records of a delegated zone, in canonical order.
 	Records []dnsdata.RRset
-	// Rings holds the keys, by algorithm. There is at least one ring.
+	// Rings holds the keys, with one ring for each algorithm, and at least one. A ring has a few
+	// slots, each with a fixed selector and at most one key.
 	Rings  []Ring
-	Serial uint32
+	Serial uint32 // a delegated zone's SOA serial is the sum of this and the pool's
 	// RegisteredDomain is the registered domain of Name, according to the proposer's public suffix
 	// list.
 	RegisteredDomain dnsdata.Name
@@ -106,19 +144,30 @@ type Domain struct {
 	LeakCachedUntil int64
 	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
-	Answers     zone.Answers
+	// Answers holds the domain's DNS records in wire format, as [State.renderAnswers] builds them
+	// from the other fields. The records that a pool shares are not repeated in it.
+	Answers zone.Answers
 
-	wasVerified   bool  // VerifiedAt has been reset to 0; see [Domain.IsClaim]
-	linksExpireAt int64 // when the last setup link expires that was added while the domain was pending
-	health        health.Health
-	requests      []rotationRequest
-	exposedSince  keys.Time            // the last report of a leak, while a leaked key is published; otherwise 0
-	due           [NumQueues]keys.Time // 0 for the queues that the domain is not in
+	// wasVerified is set while VerifiedAt has been reset to 0, so that the domain does not count as
+	// a claim again. See [Domain.IsClaim].
+	wasVerified bool
+	// linksExpireAt is the latest expiry of the setup links that were added while the domain was
+	// pending. A pending domain does not expire before it.
+	linksExpireAt int64
+	health        health.Health     // what DNS checks saw, and the problems that follow
+	requests      []rotationRequest // the rotations that still wait for this domain
+	exposedSince  keys.Time         // the last report of a leak, while a leaked key is published; otherwise 0
+	// due says when the leader must next work on the domain, for each [Queue]. It is 0 for the
+	// queues that the domain is not in.
+	due [NumQueues]keys.Time
 
-	// isUnused is set while the domain is a claim that was not imported, and none of its records was
-	// ever found.
+	// isUnused is set while the domain is a claim that was not imported, and none of its records
+	// was ever found. Nothing depends on such a domain, so it may be purged early once it is
+	// deleted.
 	isUnused bool
-	hosts    [len(hostSubjects)]hostState
+	// hosts says whether the bounce host and the link host were ever in use, or were renamed.
+	// Delivered mail may name a host that was in use, so [ChooseHosts] cannot rename that one.
+	hosts [len(hostSubjects)]hostState
 }
 
 // clone returns a copy of d whose fields, rings and requests may be modified. Its other slices must

@@ -7,6 +7,10 @@ import (
 	"authd/state/apply"
 )
 
+// This file defines the ID of a domain. A name cannot identify one, because any tenant can add
+// shop.example. The ID in the customer's records says which of those domains they agreed to, so its
+// text form must be a DNS label.
+
 // An ID identifies a domain, that is, one tenant's use of one name. It is 128 bits that cannot be
 // chosen or guessed, and is never reused. Every generated name that a customer copies contains it.
 // Package cluster/keyring creates IDs.

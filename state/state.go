@@ -281,7 +281,10 @@ const (
 
 // These durations in the life cycle of a domain are in seconds.
 const (
-	// pendingDomainTimeout is how long a domain may wait for verification before it is deleted.
+	// pendingDomainTimeout is the least time that a domain may wait for verification before it is
+	// deleted. The usual time is 90 days: a pending domain also stays until its setup links expire,
+	// and the API follows [AddDomain] with an [AddSetupLink] for [MaxSetupLinkTTL]. An imported
+	// domain never expires.
 	pendingDomainTimeout = 14 * 24 * 3600
 	// domainDeletionDelay is how long the bounce MX and SPF records are still served after a domain
 	// is scheduled for deletion. Mail servers retry for five days, and DKIM2 signatures are valid
