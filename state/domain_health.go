@@ -13,9 +13,21 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// This file connects package health to the rest of the state. A domain is assessed whenever it is
-// stored, so a command that changes an input of healthEnv must store the domains concerned, or
-// queue a sweep.
+// This file keeps a domain's list of problems current. Package health computes that list, but knows
+// only what DNS checks saw. Whether a missing record stops mail also depends on the keys, the pool
+// and the platform zones. So data flows both ways:
+//
+//   - [writer.recordDNSCheck] stores a check, which may make the domain verified or lost.
+//   - [State.links] tells package keys which slots receivers can reach through the customer's DNS.
+//   - [writer.assess] has the problems computed, from what [State.healthEnv] says about the domain.
+//
+// Suppose that a check confirms that shop.example has deleted the CNAME of its active key. One
+// command then takes all three steps. It stores the failure. The slot has now lost its link, so the
+// next key takes over, if it is ready. The assessment comes last, and so finds only a warning.
+//
+// A domain is assessed when it is stored, not when it is read. A command that changes an input of
+// healthEnv must therefore store the domains concerned, or their problems go stale. If there are
+// many, it queues a sweep with [writer.queueReschedule], which stores them in batches.
 
 // Health returns what DNS checks have found out about d. The caller must not modify it.
 func (d *Domain) Health() *health.Health { return &d.health }
@@ -68,9 +80,12 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 	}
 	env.OffersNewRecords = d.VerifiedAt != 0
 	if timing != keys.DefaultTiming() {
-		env.MaxTTL = int64(timing.Cache)
+		env.MaxTTL = int64(timing.Cache) // the demo shortens all waits
 	}
 	needed := d.neededRing()
+	// If no key signs, package health must know from when that is the operator's problem. We take
+	// the latest time for which any slot may be waiting. A leaked key keeps its slot for the grace
+	// period, and a standby waits for caches if receivers may have queried its name.
 	for _, s := range needed.Slots {
 		due := s.Since
 		switch {
@@ -108,6 +123,8 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 			env.Tips = append(env.Tips, tip)
 		}
 	}
+	// The new records could break names that the customer already uses. They may add the records
+	// before a check has looked for such conflicts, so they get general tips until then.
 	if d.State == DomainPending && d.Name != d.RegisteredDomain {
 		env.UncheckedTips = []string{health.CodeWildcardUnchecked}
 		if d.Mode == zone.ModeDelegated {
@@ -135,7 +152,9 @@ func (d *Domain) HasOwnMX(name dnsdata.Name) bool {
 	})
 }
 
-// healthItems returns the subjects of d: its records, and then its From names.
+// healthItems returns what checks must look at for d: its records, and then its From names. A
+// delegated domain has an item for each NS record, which leads to all keys. In CNAME mode, each
+// slot has its own. The domain's own name needs no item, because its signature is always aligned.
 func (st State) healthItems(d *Domain) []health.Item {
 	const typicalCount = 6
 	items := make([]health.Item, 0, typicalCount)
@@ -155,7 +174,10 @@ func (st State) healthItems(d *Domain) []health.Item {
 			r := &d.Rings[i]
 			for j, s := range r.Slots {
 				target := d.TargetIndex(r, j)
-				// The customer must never be asked to paste a stolen key again.
+				// A slot without a target is an import's extra slot, whose key the customer has
+				// pasted into a TXT record. Suppose that this key is stolen, and they delete the
+				// record while it still signs. If we called it active, they would be asked to paste
+				// the stolen key again.
 				isWithdrawn := target < 0 && s.Leaked && !d.HasKeyCopy(r, j)
 				items = append(items, health.Item{
 					Subject:  d.keySubject(r, j),
@@ -187,6 +209,7 @@ func (st State) healthItems(d *Domain) []health.Item {
 // neededRing returns the ring on which delivery depends. Most receivers ignore Ed25519, so it
 // counts only if the domain does not sign with RSA, or is just adding it.
 func (d *Domain) neededRing() *Ring {
+	// There are one or two rings. With one, both variables point to it, whatever its algorithm.
 	rsa, other := &d.Rings[0], &d.Rings[len(d.Rings)-1]
 	if other.Algorithm == keys.RSA {
 		rsa, other = other, rsa
@@ -204,8 +227,9 @@ func (st State) isZoneDown(number uint32) bool {
 	return ok && p.UnresolvableSince != 0
 }
 
-// keySubject returns the subject for the record of a slot in CNAME mode. The last two are those of
-// pasted keys.
+// keySubject returns the subject for the record of a slot in CNAME mode. Subjects are numbered like
+// the targets. An import's extra slot has no target, so the last two numbers are reserved for those
+// slots, one for each algorithm.
 func (d *Domain) keySubject(r *Ring, slot int) health.Subject {
 	switch i := d.TargetIndex(r, slot); {
 	case i >= 0:
@@ -222,7 +246,8 @@ func (d *Domain) HasKeyCopy(r *Ring, slot int) bool {
 }
 
 // links returns the link of each slot of r at the Unix time now, and the next time at which one
-// changes by itself, or 0.
+// changes by itself, or 0. A link says whether the customer's DNS leads receivers to the slot. It
+// is [keys.Missing] while it waits for caches to drop an old answer, or if d is not verified.
 func (st State) links(d *Domain, r *Ring, now int64) (links []keys.Link, next int64) {
 	links = make([]keys.Link, len(r.Slots))
 	if d.State != DomainVerified {
@@ -240,7 +265,9 @@ func (st State) links(d *Domain, r *Ring, now int64) (links []keys.Link, next in
 		next = min(cmp.Or(next, from), from)
 	}
 	for i := range links {
-		// Mail that waits for the better slot is only late, but mail that fails DKIM may be lost.
+		// A ring that urgently needs a key accepts a slot that only some of the customer's servers
+		// lead to. If a better slot is only waiting for caches, we hide the partial one. Mail that
+		// waits for the better slot is only late, but mail that fails DKIM may be lost.
 		if isLinkedSoon && links[i] == keys.Partial && i != r.Active() {
 			links[i] = keys.Missing
 		}
@@ -254,11 +281,13 @@ func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.
 	if d.Mode == zone.ModeCNAME {
 		link, from = d.health.Link(d.keySubject(r, slot), stage, s.Key.Payload)
 		target := d.TargetIndex(r, slot)
+		// Only a TXT copy works without a target that resolves.
 		if link != keys.Pasted && (target < 0 || st.isZoneDown(d.Targets.Keys[target].Platform)) {
 			return keys.Missing, 0
 		}
 		return link, from
 	}
+	// Each NS record leads to all slots, so the best link counts, and among equals the earliest.
 	for i := range d.Servers {
 		l, at := d.health.Link(health.Delegation(i), stage, "")
 		isBetter := link == keys.Missing || link == keys.Partial && l == keys.Linked
@@ -274,8 +303,11 @@ func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.
 // domain old is nil, and for a purged one next is nil.
 type healthChange struct{ old, next *Domain }
 
-// assess updates the problems of d, which is about to replace old.
+// assess updates the problems of d, which is about to replace old. For a new domain, old is nil. It
+// also notes which records were ever found, and leaves any change for [writer.finishHealth].
 func (w *writer) assess(old, d *Domain) {
+	// If a DMARC policy that authd serves gains adkim=s, an earlier check of a From name no longer
+	// shows that its mail passes. We drop that finding, so its mail waits for the next check.
 	policies, affected := w.hashStrictPolicies(d)
 	if old != nil && policies != d.strictPolicies {
 		former := make([]int, len(d.FromNames))
@@ -305,13 +337,17 @@ func (w *writer) assess(old, d *Domain) {
 	}
 }
 
+// changesOwnership reports whether c may change who can use a name. That includes every new or
+// purged domain.
 func (c healthChange) changesOwnership() bool {
 	old, d := c.old, c.next
 	return old == nil || d == nil || old.State != d.State ||
 		old.health.HasProof() != d.health.HasProof() || old.SigningScope() != d.SigningScope()
 }
 
-// finishHealth ends a command. It emits the events for each domain's net change.
+// finishHealth ends a command. A command may store a domain several times, and webhooks should not
+// see the steps in between. So the events compare each domain's first version with its last. A
+// purged domain gets none.
 func (w *writer) finishHealth() {
 	last := map[ID]*Domain{}
 	for _, c := range w.healthChanges {
@@ -335,6 +371,8 @@ func (w *writer) finishHealth() {
 // maxReassessedAtOnce limits the domains that one change reassesses without a sweep.
 const maxReassessedAtOnce = 1000
 
+// reassess stores those of the given domains whose problems have changed, as after a suspension. If
+// it is given too many, it queues a sweep of all domains instead.
 func (w *writer) reassess(ids []ID) {
 	if len(ids) > maxReassessedAtOnce {
 		w.queueReschedule(rescheduleAllPools)
@@ -369,9 +407,11 @@ func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 			return r
 		}
 	case isImport:
+		// The admin named no scope, so it stays the domain's own name.
 	case !w.Settings().RequiresVerification(d):
 		scope = d.CustomerZoneApex()
 	case !w.tenantOwnsParentZone(d):
+		// This is the usual case. The domain stays pending until a check finds its records.
 		return nil
 	}
 	if d.Mode == zone.ModeDelegated {
@@ -383,6 +423,9 @@ func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	d.VerifiedAt = w.time
 	d.DeleteAt = 0
 	d.SigningScopeLabelCount = uint8(scope.NumLabels())
+	// No check has run, so the records would block the domain's mail. Without an import, the
+	// customer has nothing to add, and they count as good. An import vouches only for what its mail
+	// already needs, until the first check: the active keys' records and the From names.
 	for _, item := range w.healthItems(d) {
 		_, isFromName := item.Subject.FromIndex()
 		switch {
@@ -415,6 +458,9 @@ type RecordDNSCheck struct {
 
 func (RecordDNSCheck) Code() apply.Code { return 39 }
 
+// checkBasis returns the [RecordDNSCheck.Basis] for d. A domain can be edited while its check runs,
+// and findings refer to records and From names only by number. Without this hash, a finding about
+// one name could approve the name that has replaced it. See also [State.RebaseDNSCheck].
 func (d *Domain) checkBasis() uint64 {
 	var names []byte
 	for _, r := range d.CustomerRecords() {
@@ -429,8 +475,12 @@ func (d *Domain) checkBasis() uint64 {
 	return xxhash.Sum64(names) + uint64(d.strictPolicies)
 }
 
-// applyDNSCheck applies check to d, a clone of old. Its results are those of
-// [State.PreviewDNSCheck].
+// applyDNSCheck applies check to d, a clone of old. It reports whether d must be stored, and
+// whether the check confirms a failure. [State.PreviewDNSCheck] calls it too, so it changes only d.
+//
+// A pending or lost domain becomes verified if one key record or NS record leads to it on all
+// answering servers, and [State.acceptsProof] agrees. A verified one is lost when all those records
+// have been gone for three days, or are confirmed to point to another tenant.
 func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (changes, confirmsFailure bool) {
 	env := st.healthEnv(d, now)
 	outcome := d.health.Record(check, env)
@@ -451,7 +501,8 @@ func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (c
 		d.SigningScopeLabelCount = 0 // the next proof may come from another zone
 	}
 
-	// What the passing of time alone changes is no reason to write.
+	// Problems also change as time passes, which is no reason to log a check. So we assess the
+	// domain at the same moment with the check and without it, and compare the results.
 	with, without := d.health, old.health
 	with.Assess(env)
 	without.Assess(env)
