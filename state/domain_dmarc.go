@@ -15,6 +15,15 @@ import (
 	"authd/state/apply"
 )
 
+// This file keeps totals of receivers' DMARC reports. A DNS check shows that a key is published,
+// but not that mail signed with it verifies. Reports show that, but storing them would take too
+// much memory. So a domain keeps counts, a short hash of each recent report, and one failing key.
+//
+// Suppose that a large receiver has reported that the mail of shop.example passes. After a
+// rotation, it reports that most mail with the new key fails. That causes one event, and further
+// reports about this key cause none. The failure ends when that receiver's report for a later day
+// no longer shows it, or after two weeks without such reports. No report stops mail or moves a key.
+
 // DMARCTotals summarizes the DMARC aggregate reports about a domain. The reports themselves are not
 // stored. All times are in Unix seconds, rounded down to the start of a UTC day.
 type DMARCTotals struct {
@@ -263,7 +272,9 @@ func (m *DMARCTotals) markReportSeen(c *RecordDMARCReport, now int64) bool {
 	entry := string([]byte{byte(hash >> 16), byte(hash >> 8), byte(hash)})
 	kept := make([]byte, 0, len(m.countedReportHashes)+reportHashEntrySize)
 	for rest := m.countedReportHashes; rest != ""; rest = rest[reportHashEntrySize:] {
-		day := last - (last-int64(rest[reportHashEntrySize-1]))&7 // no entry was older than a week at the last report
+		// An entry has only its day modulo 8. None was older than a week at the last report, so its
+		// day is the latest one up to last that has those three bits.
+		day := last - (last-int64(rest[reportHashEntrySize-1]))&7
 		if tomorrow-day > MaxDMARCReportAge/secondsPerDay+1 {
 			continue
 		}
@@ -412,9 +423,12 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st Stat
 			failing = k
 		}
 	}
+	// The report shows no failure if an active key passes, if no key fails, or if mail has never
+	// passed at this receiver. The last is always true of a receiver that is not large.
 	if passes || failing.Stage == keys.Empty || m.PassedReceiverBits&reported.receiverBit == 0 {
 		if day > m.LastFailingDay {
-			// A receiver may send several reports for one day, about different names.
+			// A receiver may send several reports for one day, about different names. So only a
+			// report for a later day ends its failure.
 			m.FailingReceiverBits &^= reported.receiverBit
 		}
 		if m.FailingReceiverBits == 0 {
@@ -428,7 +442,9 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st Stat
 	activatedAt := st.UnixTime(failing.FirstSigned)
 	isOtherReceiver := m.FailingReceiverBits&reported.receiverBit == 0
 	if m.FailingReceiverBits == 0 || isOtherReceiver && m.KeyFailingSince < startOfDay(activatedAt) {
-		// If the failure predates this key, it was another key's.
+		// A failure begins. One that merely continues at the same receiver keeps its date, so that
+		// a new key is not blamed for it. But a failure from before this key must not hide that the
+		// key now fails at a further receiver.
 		m.KeyFailingSince = day
 	}
 	m.FailingReceiverBits |= reported.receiverBit
@@ -436,6 +452,7 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st Stat
 	m.FailingKeyIsNew = m.KeyFailingSince >= startOfDay(activatedAt) &&
 		m.KeyFailingSince < activatedAt+keyCountsAsNewFor
 	m.LastFailingDay = max(m.LastFailingDay, day)
+	// Each key causes at most one event.
 	if failing.FirstSigned <= m.LastAlertedKey {
 		return keys.Slot{}
 	}

@@ -16,6 +16,18 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// This file decides for which From domains a domain may sign. DMARC normally accepts a signature of
+// send.shop.example on mail from shop.example. But whoever controls one subdomain must not thereby
+// speak for the whole organization. So a name other than the domain's own must pass two tests:
+//
+//   - It is listed in [Domain.FromNames]. Only names above or below the domain's own can be.
+//   - It is at or below the signing scope, which a DNS check finds. That is normally the apex of
+//     the zone that holds the customer's records.
+//
+// Suppose that physics.college.example is a zone of its own, and delegates
+// mail.physics.college.example to authd. That domain can sign for physics.college.example. It
+// cannot sign for college.example, even if an admin lists that name.
+
 // SetFromNames is the command that replaces [Domain.FromNames]. The domain signs for a listed name
 // if that is within its signing scope.
 type SetFromNames struct {
@@ -45,6 +57,8 @@ func (w *writer) setFromNames(c SetFromNames) Result {
 	return e.Result
 }
 
+// replaceFromNames sets the From names of d. Findings are stored by position in that list, so they
+// must move with their names.
 func (d *Domain) replaceFromNames(names []dnsdata.Name) {
 	former := make([]int, len(names))
 	for i, n := range names {
@@ -102,6 +116,7 @@ func (d *Domain) AuthorizeFromNames(names []dnsdata.Name, role accounts.Role) *a
 func (st State) fromNameRefusal(d *Domain, from dnsdata.Name) string {
 	switch {
 	case d.State != DomainVerified:
+		// The domain signs for nothing, which is not a problem of this name.
 	case !from.In(d.Name) && d.SigningScopeLabelCount == 0:
 		return health.CodeNotCheckedYet
 	case !from.In(d.SigningScope()):
@@ -111,18 +126,24 @@ func (st State) fromNameRefusal(d *Domain, from dnsdata.Name) string {
 }
 
 // hashStrictPolicies returns a hash of the alignment tags in the DMARC policies that authd serves
-// for d, or 0 if there are none. It also returns the From names that they concern.
+// for d, or 0 if there are none. It also returns the From names that they concern. An edit of such
+// a policy can make approved mail fail DMARC, so [writer.assess] has those names checked again when
+// the hash changes.
 func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []dnsdata.Name) {
 	add := func(at dnsdata.Name, policy string) {
 		for _, tag := range AlignmentTags(policy) {
 			sum += uint32(xxhash.Sum64String(string(at) + tag))
 			for _, from := range d.FromNames {
+				// A policy concerns the names at or below it. A psd tag at the domain's own name
+				// also separates it from the organization above, so it concerns all From names.
 				if from.In(at) || tag != "adkim=s" && at == d.Name {
 					affected = append(affected, from)
 				}
 			}
 		}
 	}
+	// A delegated zone without its own policy has the pool's. That one is counted only if a From
+	// name is below the domain.
 	policy := d.DMARC
 	isBelow := func(from dnsdata.Name) bool { return !d.Name.In(from) }
 	if d.Mode == zone.ModeDelegated && slices.ContainsFunc(d.FromNames, isBelow) {
@@ -199,6 +220,7 @@ func (d *Domain) covers(from dnsdata.Name) bool {
 	return d.State == DomainVerified && from.In(d.SigningScope())
 }
 
+// lists reports whether from is a From name of d, or its own name, which need not be listed.
 func (d *Domain) lists(from dnsdata.Name) bool {
 	return from == d.Name || slices.Contains(d.FromNames, from)
 }

@@ -9,8 +9,24 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// Ownership of names is decided when a command is applied, because concurrent requests are ordered
-// only there. A verified delegated domain owns its name and all names below it.
+// This file decides which tenant gets a delegated zone. Any tenant can add send.shop.example, but
+// authd can serve only one zone of that name. A verified delegated domain therefore owns its name
+// and all names below it: no other tenant can own a zone there. A domain in CNAME mode owns no
+// zone, and can be verified inside another tenant's.
+//
+// Ownership follows the customer's DNS. Suppose that tenant A owns send.shop.example, and a check
+// finds the NS records of a domain of tenant B:
+//
+//   - If that has the same name or one above it, B wins at once. A's domains at or below B's name
+//     become lost, and authd stops serving their zones.
+//   - If it is news.send.shop.example, it stays pending while A's delegation exists. Once that is
+//     gone, or A's domain is scheduled for deletion, B wins here too.
+//
+// A domain that is verified without a check, as by an import, has no such evidence. It is rejected
+// if it overlaps a zone that another tenant owns.
+//
+// All this is decided when a command is applied, because concurrent requests are ordered only
+// there.
 
 // takeOverZone prepares d, a newly verified delegated domain, to serve its zone. It returns the
 // domains that served the zone until now, which the caller must unverify, and raises the serial of
@@ -24,6 +40,8 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 			continue
 		}
 		displaced = append(displaced, other)
+		// A secondary that has the former zone transfers the new one only if its serial is later.
+		// Serials wrap around (RFC 1982).
 		if behind := w.delegatedZoneSerial(other) - w.delegatedZoneSerial(d); int32(behind) >= 0 {
 			d.Serial += behind + 1
 		}
@@ -85,7 +103,9 @@ func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 	w.unverifyDomains(list)
 }
 
-// acceptsProof reports whether the records of d verify it.
+// acceptsProof reports whether d may become verified, now that a check has found its records. It
+// may not if it is a claim to a name that too many domains have verified, or if it is delegated and
+// another tenant keeps a zone above it.
 func (st State) acceptsProof(d *Domain) bool {
 	if d.IsClaim() && st.isNameFull(d.Name) {
 		return false
@@ -167,6 +187,8 @@ func (w *writer) unverifyDomain(_, d *Domain) Result {
 	if d.State != DomainDeleting {
 		d.State = DomainLost
 	}
+	// The check was of another domain, so d may still show its records as found. We record them as
+	// missing, which needs no confirmation because d is no longer verified.
 	env := w.healthEnv(d, w.time)
 	var check health.Check
 	for _, item := range env.Items {
