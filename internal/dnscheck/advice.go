@@ -9,10 +9,12 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"authd/api/english"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/dnscheck/dnsprovider"
 	"authd/internal/i18n"
 	"authd/keys"
+	"authd/mailauth"
 	"authd/state"
 	"authd/state/health"
 	"authd/zone"
@@ -617,3 +619,62 @@ func decodeUTF8Escapes(text string) string {
 		return string(raw)
 	})
 }
+
+// noteCopiedHosts adds a tip for each host that works only while the pool keeps its records.
+func (c *checker) noteCopiedHosts() {
+	for _, r := range c.records {
+		if r.status != statusFound || !r.isCopiedHost {
+			continue
+		}
+		code := health.CodeBounceCopied
+		if r.Purpose == state.PurposeTracking {
+			code = health.CodeTrackingCopied
+		}
+		c.addTip(code, "name", c.relativeToCustomerZone(r.Owner),
+			"value", formatTargetForProvider(r.Value, c.zoneServers()))
+	}
+}
+
+// noteTestingKeys adds a tip for each pasted key with t=y. Such a key counts as found, because its
+// signatures verify, but receivers may treat the mail as unsigned (RFC 6376, section 3.6.1).
+func (c *checker) noteTestingKeys() {
+	for _, r := range c.records {
+		if r.status != statusFound || r.copyOf == 0 {
+			continue
+		}
+		v, _ := c.firstServerAnswer(r.Owner, dnsdata.TypeTXT)
+		if slices.ContainsFunc(joinTXTRecords(v.Records), isTestingKey) {
+			c.addTip("key-testing", "name", v.FinalName(r.Owner).Host())
+		}
+	}
+}
+
+func isTestingKey(record string) bool {
+	r, err := mailauth.ParseDKIM(record)
+	return err == nil && r.Testing
+}
+
+func describeView(v dnsprobe.ServerView) string { return describeRecords(recordsOfView(v)) }
+
+// describeRecords returns records in human-readable form, truncated to maxAnswerTextLen.
+func describeRecords(records []dnsprobe.RR) string {
+	var parts []string
+	for _, r := range records {
+		parts = append(parts, r.String())
+	}
+	return english.Truncate(decodeUTF8Escapes(strings.Join(parts, ", ")), maxAnswerTextLen)
+}
+
+// describeHosts lists host names in an order that does not depend on that of the answers.
+func describeHosts(servers []string) string {
+	slices.Sort(servers)
+	return english.Truncate(strings.Join(slices.Compact(servers), ", "), maxAnswerTextLen)
+}
+
+// serverHost returns the host name in a string that starts with "name/address".
+func serverHost(server string) string {
+	name, _, _ := strings.Cut(server, "/")
+	return strings.TrimSuffix(name, ".")
+}
+
+const maxAnswerTextLen = 200 // in bytes

@@ -12,6 +12,72 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// trace resolves questions at the given number of servers per zone. If servers is 0, it queries all
+// of them and also detects wildcards.
+func (c *checker) trace(ctx context.Context, servers int, questions ...zone.Question) error {
+	return c.traceUnresolvedQuestions(ctx, dnsprobe.TraceRequest{
+		Questions:       questions,
+		ServersPerZone:  servers,
+		DetectWildcards: servers == 0,
+	})
+}
+
+// queryAdvice resolves questions at one server. Without their answers, advice is only less precise.
+func (c *checker) queryAdvice(ctx context.Context, detectWildcards bool, questions []zone.Question) {
+	r := dnsprobe.TraceRequest{Questions: questions, ServersPerZone: 1, DetectWildcards: detectWildcards}
+	r.ZoneHint = c.zone
+	_ = c.traceUnresolvedQuestions(ctx, r)
+}
+
+// traceUnresolvedQuestions resolves those questions in r that have no result yet, and stores the
+// results in c.traces.
+func (c *checker) traceUnresolvedQuestions(ctx context.Context, r dnsprobe.TraceRequest) error {
+	r.UnqueriedZones, r.Requester = c.platformZones, c.requester()
+	questions := slices.DeleteFunc(r.Questions, func(q zone.Question) bool {
+		_, done := c.traces[q]
+		return done || q.Name == ""
+	})
+	for r.Questions = range slices.Chunk(questions, maxQuestionsPerTrace) {
+		traces, err := c.prober.Trace(ctx, r)
+		if err != nil {
+			return err
+		}
+		for _, t := range traces {
+			c.addTrace(t)
+		}
+	}
+	return nil
+}
+
+// requester returns the identity under which the check's queries are rate limited. The registered
+// domain counts only after verification, because otherwise an attacker could claim a name and use
+// up its owner's quota.
+func (c *checker) requester() dnsprobe.Requester {
+	p := dnsprobe.Requester{Tenant: c.domain.Tenant}
+	if c.domain.VerifiedAt != 0 {
+		p.RegisteredDomain = c.domain.PurchasedDomain
+	}
+	return p
+}
+
+// maxQuestionsPerTrace is the limit of [dnsprobe.Prober.Trace].
+const maxQuestionsPerTrace = 32
+
+// addTrace stores t. The first trace in a zone that encloses the domain determines c.zone.
+func (c *checker) addTrace(t dnsprobe.Trace) {
+	switch {
+	case t.Zone == "" || !c.domain.Name.In(t.Zone):
+	case c.zone == "":
+		c.zone = c.editableZone(t.Zone)
+		c.registryAnswered = c.zone != t.Zone
+	case t.Question.Name == c.zone && (t.Question.Type == dnsdata.TypeNS || t.Question.Type == dnsdata.TypeDS):
+		// These records belong to the parent.
+	case t.Question.Name.In(c.zone) && c.zone.In(t.Zone):
+		t.Zone = c.zone // the parent's servers also host this zone
+	}
+	c.traces[t.Question] = t
+}
+
 // lookup returns the records that a receiver gets for q from one server. For names in the platform
 // zones it returns only TXT records, which it reads from the state.
 func (c *checker) lookup(ctx context.Context, q zone.Question) ([]dnsprobe.RR, error) {

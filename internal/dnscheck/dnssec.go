@@ -1,0 +1,81 @@
+package dnscheck
+
+import (
+	"context"
+	"time"
+
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
+	"authd/zone"
+	"authd/zone/dnsdata"
+)
+
+// findNSECDenialTTL returns how long cached NSEC records may hide a key record or a delegation from
+// receivers if it is new.
+func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) {
+	for _, r := range c.records {
+		_, hadProblem := c.domain.Problems().About(r.Subject)
+		mayBeNew := hadProblem || c.domain.State != state.DomainVerified
+		if mayBeNew && r.Subject.LeadsToKey() && r.works() {
+			return c.prober.NSECDenialTTL(ctx, c.requester(), c.traces[r.question()].Zone, r.Owner)
+		}
+	}
+	return 0, nil
+}
+
+// checkDNSSEC validates the found records at a resolver, and marks those that are bogus as wrong.
+// A stale DS record affects the whole zone, but one signature or a wildcard can also fail alone.
+func (c *checker) checkDNSSEC(ctx context.Context) {
+	results := map[zone.Question]bool{}
+	for i := range c.records {
+		r := &c.records[i]
+		if !r.works() {
+			continue
+		}
+		for _, q := range c.questionsToValidate(r) {
+			bogus, done := results[q]
+			if !done {
+				var err error
+				bogus, err = c.prober.IsBogus(ctx, q)
+				if err != nil {
+					return // the leader reports failing resolvers separately
+				}
+				results[q] = bogus
+			}
+			r.leadsToAuthd = r.leadsToAuthd && !bogus
+			if bogus && r.status == statusFound {
+				r.status = statusWrong
+				r.misconfig = misconfigBogusDNSSEC
+				r.ttl = c.traces[r.question()].Views[0].TTL
+				break
+			}
+		}
+	}
+}
+
+// questionsToValidate returns a question for each RRset outside the platform zones that a receiver
+// needs in order to resolve r.
+func (c *checker) questionsToValidate(r *record) []zone.Question {
+	if r.Purpose == state.PurposeDelegation {
+		return []zone.Question{{Name: r.Owner, Type: dnsdata.TypeDS}}
+	}
+	questions := c.questionsAlongAliases(r.question())
+	if n := len(questions); n > 0 && questions[n-1].Type == dnsdata.TypeMX { // a bounce host also has SPF
+		questions = append(questions, zone.Question{Name: questions[n-1].Name, Type: dnsdata.TypeTXT})
+	}
+	return questions
+}
+
+// questionsAlongAliases returns a question for each RRset outside the platform zones that an earlier
+// query for q visited.
+func (c *checker) questionsAlongAliases(q zone.Question) (questions []zone.Question) {
+	v, _ := c.firstServerAnswer(q.Name, q.Type)
+	for _, target := range v.Aliases {
+		questions = append(questions, zone.Question{Name: q.Name, Type: dnsdata.TypeCNAME})
+		q.Name = target
+	}
+	if v.Outcome == dnsprobe.OutcomeOwnZone {
+		return questions
+	}
+	return append(questions, q)
+}
