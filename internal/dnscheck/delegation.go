@@ -10,9 +10,65 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// confirmDelegation corrects the records of a domain whose NS records may have come from its own
-// zone. authd and its secondaries give that answer however a query reached them, so it counts only
-// if the customer's closest delegation at or above the name has an ID of the tenant.
+// This file tells a customer's NS records from authd's own.
+//
+// A customer delegates send.shop.example by adding NS records to shop.example. Their targets, such
+// as ID.ns1.p-dns.test, contain the domain's ID, which shows the customer's consent. A check asks
+// for them, and normally gets a referral, which it can believe. But authd's zone send.shop.example
+// has the same NS records, even after the customer has deleted theirs. If we took those for the
+// customer's, a former tenant could go on sending.
+//
+// They come as an authoritative answer, but we cannot reject all such answers. Three working
+// arrangements give them too:
+//
+//   - A secondary, which copies authd's zones, also hosts shop.example. It answers from the copy.
+//   - The domain in.send.shop.example is nested in send.shop.example. The customer adds no records
+//     for it, because the outer delegation already leads to authd.
+//   - A faulty DNS provider answers with the customer's NS records, instead of referring.
+//
+// The invariant: an authoritative answer counts only if the customer's closest NS records, at or
+// above the domain's name, contain the ID of an existing domain of the same tenant. A deleted
+// domain exists until it is purged.
+//
+// To learn whose NS records an answer has, we ask for DS at the same name. A server with both zones
+// answers that from the parent (RFC 4035, section 3.1.4.1). The reply shows whether the name exists
+// there, and its SOA record shows whose zone that is: authd's have an ID in the MNAME.
+//
+// For example, take in.send.shop.example. authd answers for its NS records. The reply for DS has
+// authd's SOA record, so we ignore them, and go up one label. For send.shop.example, the customer's
+// servers give a referral. The ID in that referral decides, as in rows 6 to 8:
+//
+//	    Domain   Host of shop.example  Its records at send         Verdict
+//	 1  send     a secondary           NS with the tenant's ID     counts
+//	 2  send     a secondary           none: NXDOMAIN for DS       missing
+//	 3  send     a secondary           other NS records, or TXT    counts, wrongly
+//	 4  send     faulty: fails for DS  NS with the tenant's ID     counts
+//	 5  send     faulty: lies for DS   NS with the tenant's ID     counts
+//	 6  in.send  an ordinary provider  NS with the tenant's ID     counts, even beside other IDs
+//	 7  in.send  an ordinary provider  NS with another tenant's    wrong
+//	 8  in.send  an ordinary provider  NS to authd, without an ID  missing
+//
+// Once confirmed, "missing" and "wrong" both end approval of the domain's mail. The domain is lost
+// at once for "wrong", and after three days for "missing". Row 3 is a known limit: the name exists,
+// and no query reveals the parent's records there. With NSD, which does not deny the name, row 2
+// counts too. The guarantees therefore tell operators to keep customers' zones off such
+// secondaries.
+//
+// TestApprovalFollowsCustomersNSRecords runs all rows but 3 against real servers. Quicker tests are
+// TestSecondaryMayHostCustomersZone (1, 2), TestUnansweredDSQueryDoesNotStopMail (4) and
+// TestInnerZoneIsLostWithItsDelegation (6 to 8).
+//
+// These designs failed:
+//
+//   - Recognizing authd and its secondaries by name and address let a former tenant keep sending. A
+//     customer can lead queries to them under any name and address.
+//   - Refusing nested domains breaks documented recipes, such as a second domain for marketing.
+//   - Taking a failed DS query for a missing record stops good mail (row 4).
+//   - Asking only at authd's outermost zone let one lost query stop good mail. It also missed
+//     another tenant below a purged domain.
+
+// confirmDelegation enforces the invariant on c.records, which are already classified. If the
+// answer counts, it leaves them alone. Otherwise it marks them as missing or wrong.
 func (c *checker) confirmDelegation(ctx context.Context) error {
 	mayBeFromOwnZone := func(v dnsprobe.ServerView) bool {
 		return v.Authoritative && slices.ContainsFunc(v.Records, c.isOwnNS)
@@ -44,13 +100,21 @@ func (c *checker) confirmDelegation(ctx context.Context) error {
 	return nil
 }
 
-// findDelegation calls closestDelegation for the domain. A full check starts each query at the
-// registered domain's servers, so it first walks down from there to find a better start.
+// findDelegation returns the result of [checker.closestDelegation] for the domain. It only chooses
+// at which name that upward search starts, and which servers it asks.
+//
+// A full check starts each query at the servers of the registered domain, shop.example. So
+// findDelegation first walks down the names between that and the domain, and looks for the two
+// cases in the switch below. A quick check (serversPerZone != 0) skips this walk.
+//
+// The walk and the search both cost queries for each label. They stay within the check's budget
+// only because the API limits new names to ten labels (maxNameLabels).
 func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
 	d := c.domain
 	if c.serversPerZone != 0 || d.RegisteredDomain == "" {
 		return c.closestDelegation(ctx, d.Name)
 	}
+	// A view is the answer that the check got through one server. These are for the domain's name.
 	atDomain := c.views(d.Name, dnsdata.TypeNS)
 	showsAuthdsZone := func(v dnsprobe.ServerView) bool {
 		return v.Authoritative && c.hasDomainID(v.Records[0].TargetName)
@@ -60,6 +124,9 @@ func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
 		return !v.Authoritative && len(v.Records) > 0 && slices.ContainsFunc(atDomain, answeredBelow)
 	}
 	for _, n := range slices.Backward(slices.Collect(d.Name.Parent().SuffixesBelow(d.RegisteredDomain))) {
+		// A server may know a delegation of the customer's between n and the domain, which would be
+		// closer (TestLaggingServerDoesNotHideInnerDelegation). It cannot show one if it has
+		// authd's zone at n, or if its negative answer for the domain came from a zone above n.
 		mayDelegateBelow := func(v dnsprobe.ServerView) bool {
 			deniedFromAbove := func(w dnsprobe.ServerView) bool { return w.Server == v.Server && n.Parent().In(w.Apex) }
 			return !showsAuthdsZone(v) && !slices.ContainsFunc(atDomain, deniedFromAbove)
@@ -70,22 +137,29 @@ func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
 		case err != nil:
 			return nil, err
 		case slices.ContainsFunc(t.Views, showsAuthdsZone) && !slices.ContainsFunc(t.Views, mayDelegateBelow):
-			// No server can show a closer delegation, and a tenant can nest zones to use up the queries.
+			// The zone at n is authd's, and no server can show a closer delegation, so skip the
+			// names below n. Otherwise a former tenant could nest zones until the check runs out of
+			// queries, and keep the deepest (TestDeepNestingCostsNoMoreQueries).
 			return c.closestDelegation(ctx, n)
 		case slices.ContainsFunc(t.Views, isSkippedReferral):
-			// A secondary hosts the zone above the subzone n, and has answered in place of its servers.
+			// A server refers to n, but has itself answered for the domain below n. Suppose that a
+			// secondary hosts shop.example, and that n is branch.shop.example, hosted elsewhere.
+			// For send.branch.shop.example, the secondary answers from its copy of authd's zone.
+			// Only the servers of n have the customer's records, so further queries start there. A
+			// new checker forgets the cached answers, and the caller's checker is not affected.
 			if ctx, err = c.prober.StartAtTLD(ctx, c.requester(), n); err != nil {
 				return nil, errNoResponse
 			}
-			c = newChecker(c.prober, c.st, d) // without those answers
+			c = newChecker(c.prober, c.st, d)
 			c.traces[q] = t
 		}
 	}
 	return c.closestDelegation(ctx, d.Name)
 }
 
-// closestDelegation returns the targets of the customer's closest NS records at or above name.
-// It returns errNoResponse if the customer's servers leave that open.
+// closestDelegation returns the targets of the customer's closest NS records at or above name, or
+// nil if there are none. It believes every referral, but an authoritative answer only if the name
+// is in a zone of the customer's. There is no vote: it joins the targets from all servers.
 func (c *checker) closestDelegation(ctx context.Context, name dnsdata.Name) ([]dnsdata.Name, error) {
 	var servers []dnsdata.Name
 	for n := name; len(servers) == 0 && n.NumLabels() > 1; n = n.Parent() {
@@ -94,7 +168,9 @@ func (c *checker) closestDelegation(ctx context.Context, name dnsdata.Name) ([]d
 			return nil, err
 		}
 		t := c.traces[q]
-		// authd refuses the names between a purged zone and its inner ones, which is no outage.
+		// If the customer's servers are silent, we cannot tell, and report that instead of a
+		// missing record (TestSilenceAboveInnerZoneOnlyWarns). Other silence is no outage, so the
+		// search goes on: authd itself refuses the names between a purged zone and its inner ones.
 		if len(t.Views) == 0 && c.isCustomersZone(ctx, t.Zone) {
 			return nil, errNoResponse
 		}
@@ -116,35 +192,44 @@ func (c *checker) closestDelegation(ctx context.Context, name dnsdata.Name) ([]d
 }
 
 // isInCustomersZone reports whether server, which gave an authoritative answer in the trace ns, has
-// that name in a zone of the customer's. A server that hosts both sides of a delegation never shows
-// the parent's NS records, but it does answer for DS from the parent (RFC 4035, section 3.1.4.1).
-// The caller must have traced that question too.
+// that name in a zone of the customer's. If so, its NS records count as the customer's. The reply
+// for DS at the same name decides, and the caller must have traced that question.
 func (c *checker) isInCustomersZone(ctx context.Context, ns dnsprobe.Trace, server string) bool {
 	ds := c.traces[zone.Question{Name: ns.Question.Name, Type: dnsdata.TypeDS}]
 	if len(ds.Views) == 0 {
-		// Some providers fail for DS, which must not stop mail. But either query may have been
-		// referred out of the customer's zone.
+		// Some providers fail for DS, which must not stop mail (row 4). But either query may have
+		// been referred to authd, so both must have ended in a zone of the customer's.
 		return c.isCustomersZone(ctx, ns.Zone) && c.isCustomersZone(ctx, ds.Zone)
 	}
 	answeredNS := func(v dnsprobe.ServerView) bool {
 		return slices.ContainsFunc(ns.Views, func(w dnsprobe.ServerView) bool { return w.Server == v.Server })
 	}
-	// A quick check picks a server for each query, and a referral leads to the servers of a subzone.
+	// Normally, only the same server's reply for DS is relevant. But the two queries may have no
+	// server in common: a quick check picks one for each query, and the DS query alone may be
+	// referred to a subzone. Then any server's reply will do.
 	hasOtherServers := !slices.ContainsFunc(ds.Views, answeredNS)
 	return slices.ContainsFunc(ds.Views, func(v dnsprobe.ServerView) bool {
 		isRelevant := v.Server == server || hasOtherServers
+		// NXDOMAIN means that the customer has removed the name (row 2). But some providers give it
+		// for a name that they do delegate (row 5).
 		exists := v.Outcome == dnsprobe.OutcomeNoData || v.Outcome == dnsprobe.OutcomeRecords ||
 			v.Outcome == dnsprobe.OutcomeNXDomain && c.isReferredAt(ctx, ns.Question.Name)
+		// An ID in the MNAME marks authd's zone, but a secondary may replace it
+		// (TestSecondaryMayRewriteMNAME). An SOA record at the name itself also shows that the
+		// reply is not the parent's, unless a provider has invented that record (row 5).
 		isAuthds := c.hasDomainID(v.Primary) ||
-			v.Apex == ns.Question.Name && !c.isReferredAt(ctx, v.Apex) // a secondary may rewrite the MNAME
-		return isRelevant && exists && len(v.Aliases) == 0 && !isAuthds
+			v.Apex == ns.Question.Name && !c.isReferredAt(ctx, v.Apex)
+		return isRelevant && exists && len(v.Aliases) == 0 && !isAuthds // a CNAME is no delegation
 	})
 }
 
-// isReferredAt reports whether the servers above name refer queries to a zone there. That disproves
-// a provider's faulty answer for DS. A secondary would answer from its copy of the zone instead.
+// isReferredAt reports whether the servers above name refer queries to a zone there. That tells a
+// faulty provider from a secondary, which would answer from its copy of the zone instead. All
+// servers that answer must refer, or one could vouch for another's copy
+// (TestReferralDoesNotVouchForAnotherServer).
 func (c *checker) isReferredAt(ctx context.Context, name dnsdata.Name) bool {
-	q := zone.Question{Name: childName(name, "_domainkey"), Type: dnsdata.TypeSOA} // some refer only below the cut
+	// Some providers refer only for names below the delegation, which is all that receivers need.
+	q := zone.Question{Name: childName(name, "_domainkey"), Type: dnsdata.TypeSOA}
 	r := dnsprobe.TraceRequest{Questions: []zone.Question{q}, ServersPerZone: c.serversPerZone, ZoneHint: name.Parent()}
 	return c.traceUnresolvedQuestions(ctx, r) == nil && c.traces[q].ReferredTo == name
 }

@@ -338,6 +338,11 @@ func parseFromDomain(field, text string) (dnsdata.Name, error) {
 // of its ancestors. Only the API enforces it, because a backup or an import by ID may bring deeper
 // names that customers already use.
 //
+// Raising the limit is not safe. To confirm a delegation, package dnscheck walks through those
+// ancestors, and only this limit keeps it within a check's budget of queries. A check that runs out
+// cannot see that the customer has removed their NS records. In a trial with 44 labels, a former
+// tenant kept sending.
+//
 // A change of mode needs no check: it adds a label only to a registered domain, and the public
 // suffix list has none that is deep enough.
 const maxNameLabels = 10
