@@ -20,6 +20,30 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// This file runs one DNS check, which finds out whether a customer has published a domain's
+// records. The result is a list of findings: good, partial or bad, for each record, for the name
+// servers, and for each other name that the domain uses in From. From these, package health decides
+// whether mail is approved, that is, whether authd tells the application to send it.
+//
+// A check has a limited number of queries, so [Check] does the important work first:
+//
+//  1. It finds the customer's zone, and queries and classifies the required records.
+//  2. It validates the working records with DNSSEC.
+//  3. It finds the signing scope, which is the highest name that the domain may sign for.
+//  4. It tests whether DMARC accepts the domain's signature for each From name.
+//  5. It adds advice on how to repair each record, and tips, which never stop mail.
+//
+// Not seeing a record can be the customer's decision, an outage or our own fault. Suppose that
+// shop.example is verified, and that the check does not get the CNAME of its active key:
+//
+//   - The record is missing if the servers deny it. Its finding is bad. That takes effect when a
+//     check confirms it five minutes later, or at once if a user requested the check.
+//   - The servers are silent if none answers for it. The only finding is a bad one about the
+//     servers. The records keep their stored findings, and mail stays approved for a day.
+//   - The check is blind if the silence seems to affect only the leader, which runs the checks.
+//     Either the top-level domain is unreachable too, or a resolver still finds the key. The
+//     records keep their findings, and a blind check does not start that day's countdown.
+
 // A Prober queries customers' DNS. It is implemented by [dnsprobe.Prober].
 type Prober interface {
 	StartAtTLD(ctx context.Context, requester dnsprobe.Requester, domain dnsdata.Name) (context.Context, error)
@@ -36,8 +60,9 @@ type checker struct {
 	st            state.State
 	domain        *state.Domain
 	platformZones []dnsdata.Name
-	traces        map[zone.Question]dnsprobe.Trace
-	// serversPerZone is how many servers are asked for required and DMARC records. Zero means all.
+	traces        map[zone.Question]dnsprobe.Trace // the answers so far
+	// serversPerZone is how many servers are asked for required and DMARC records. It is 1 in a
+	// quick check, and 0, which means all, in a full one.
 	serversPerZone int
 	// viewIndex selects the server whose answer lookup returns, modulo the number of answers.
 	viewIndex int
@@ -73,27 +98,31 @@ const assumedNSECTTL = time.Hour
 
 var errNoResponse = errors.New("none of the customer's name servers answered")
 
-// Check queries all of the customer's name servers, and returns what it saw. Silent servers and
-// this node's own firewall are results. An error means that a query could not be sent.
+// Check runs a full check: it queries all of the customer's name servers, and returns what it saw.
+// Silence and blindness are results. An error means that a query could not be sent.
 //
-// If the key records of d now point to the domain successor, which may be zero, the result counts at
-// once, like that of a requested check. No fault could produce such records.
+// successor is a domain that has just been verified for one of the names of d, or zero. If the key
+// records of d now point to it, the result counts at once, like that of a requested check. It needs
+// no confirmation, because no passing fault could produce such records.
 func Check(
 	ctx context.Context, prober Prober, st state.State, d *state.Domain, successor state.ID,
 ) (health.Check, error) {
 	c := newChecker(prober, st, d)
+	// If the top-level domain is unreachable, the check goes on with servers that a resolver finds.
 	ctx, tldErr := prober.StartAtTLD(ctx, c.requester(), d.RegisteredDomain)
 	if err := c.findZone(ctx); err != nil {
 		return health.Check{}, err
 	}
 	switch err := c.checkRecords(ctx); {
 	case errors.Is(err, errNoResponse) && tldErr != nil:
+		// The cause is almost certainly the leader's own firewall or resolvers.
 		return health.Check{Blind: true}, nil
 	case errors.Is(err, errNoResponse):
 		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: c.adviseSilentServers(ctx)}
-		c.findHighestSignableName(ctx)
+		c.findHighestSignableName(ctx) // silence must not preserve too wide a scope
 		isBlocked := silent.Advice.Code == "nameservers-unreachable" && c.keyResolves(ctx)
-		if isBlocked { // The servers answer everyone else, which ends a stored silence.
+		if isBlocked {
+			// The provider blocks only authd. The good finding ends any silence that is stored.
 			silent = health.Finding{Subject: health.Servers, Result: health.Good}
 		}
 		return health.Check{
@@ -110,7 +139,9 @@ func Check(
 	case err != nil && d.State != state.DomainVerified:
 		return health.Check{}, err
 	case err != nil:
-		nsecTTL = assumedNSECTTL // a zone must not keep its rights by making every check fail
+		// An error would discard the whole check. The owner of a zone could then keep a verified
+		// domain's signing scope by making this query fail every time.
+		nsecTTL = assumedNSECTTL
 	}
 	c.findHighestSignableName(ctx)
 	fromFindings := c.checkFromNames(ctx)
@@ -147,9 +178,9 @@ func Check(
 	return check, nil
 }
 
-// keyResolves reports whether a resolver finds the key with which the domain signs or, while an
-// emergency has stopped that one, the next key. During an outage of the platform's zone, no resolver
-// can find the key, so a new silence does not count then.
+// keyResolves reports whether the customer's servers, which are silent for authd, should be taken
+// to answer receivers. It asks a resolver for the key with which the domain signs or, while an
+// emergency has stopped that one, the next key. It returns false unless the domain is verified.
 func (c *checker) keyResolves(ctx context.Context) bool {
 	d := c.domain
 	slots := d.SigningKeys()
@@ -161,6 +192,8 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 	if d.State != state.DomainVerified || len(slots) == 0 {
 		return false
 	}
+	// While the platform zone is down, no resolver can find the key, whatever the customer's
+	// servers do. So a new silence does not count then, but one that began earlier goes on.
 	isOutage := func(p health.Problem) bool { return p.Code == health.CodePlatformZoneDown }
 	problems := d.Problems()
 	if _, wasSilent := problems.About(health.Servers); !wasSilent && slices.ContainsFunc(problems, isOutage) {
@@ -178,9 +211,10 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 	return key != "" && key == publicKeyTag(slots[0].Key.Payload)
 }
 
-// CheckQuick reports whether one of the customer's name servers gives the stored result for every
-// record and From name. If so, a [Check] would probably change only advice. It returns false for a
-// claim that has the record of a key, because only a Check can verify it.
+// CheckQuick reports whether the leader can skip a full [Check], which would probably change only
+// advice. It asks one server for each record and From name, and compares the results with the
+// stored ones. For a domain that is not verified, it ignores the From names. It returns false if it
+// finds a key or NS record of such a domain, because only a full check can verify it.
 func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
 	c := newChecker(prober, st, d)
 	c.serversPerZone = 1
@@ -203,9 +237,11 @@ func (c *checker) recordFindings() []health.Finding {
 		f.Advice.Observed = r.answer
 		switch {
 		case r.isInconclusive:
-			continue
+			continue // without a finding, the stored one remains
 		case r.status == statusUnknown:
-			f.CopyOf = c.domain.Health().CopyAt(r.Subject) // a stolen key may still be there
+			// The finding is bad. If the customer had pasted a key here as a TXT record, we must
+			// not forget it: that key may be stolen, and may still be published.
+			f.CopyOf = c.domain.Health().CopyAt(r.Subject)
 		case r.isGood():
 			f.Result = health.Good
 			f.Advice = health.Advice{}
@@ -241,7 +277,9 @@ func (c *checker) findZone(ctx context.Context) error {
 	return err
 }
 
-// checkRecords queries and classifies the required records.
+// checkRecords queries and classifies the required records. It returns errNoResponse if the servers
+// count as silent: they answered no question, or not the one for an active key, or not one that is
+// needed to confirm a delegation. Any other unanswered record just gets a bad finding.
 func (c *checker) checkRecords(ctx context.Context) error {
 	required := c.st.CheckedRecords(c.domain)
 	questions := questionsFor(required)
@@ -277,8 +315,10 @@ func (c *checker) isActiveKeyUnanswered(r record) bool {
 	if c.domain.State != state.DomainVerified || len(trace.Views) > 0 {
 		return false
 	}
+	// The servers of shop.example may refer _domainkey.shop.example to servers that do not answer.
+	// They have then answered themselves, so the record is bad (TestLameDomainKeyZoneStopsMail).
 	if trace.Zone != c.domain.Name && trace.Zone.In(c.domain.Name) {
-		return false // the domain's servers answered, with a referral that leads nowhere
+		return false
 	}
 	slot, _ := c.domain.SlotOf(r.CustomerRecord)
 	return r.Purpose == state.PurposeDelegation || slot.Stage == keys.Active
@@ -352,8 +392,10 @@ func (c *checker) hasOwnershipProof() bool {
 	return slices.ContainsFunc(c.records, c.showsOwnership)
 }
 
-// showsOwnership reports whether r shows that the customer authorized the domain. A copy of a key
-// does so only for a domain that is verified already, because domains may share a key.
+// showsOwnership reports whether r shows that the customer authorized the domain. A good DKIM CNAME
+// or NS record does, because its target belongs to this domain alone. A TXT copy of a key is
+// weaker, because domains may share a key. It counts only if the domain is verified already, and
+// still has that key at the record's selector.
 func (c *checker) showsOwnership(r record) bool {
 	if r.copyOf != 0 {
 		isCurrent := r.copyOf == health.HashKey(c.keyInSlot(r.CustomerRecord))

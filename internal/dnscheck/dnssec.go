@@ -10,8 +10,13 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// findNSECDenialTTL returns how long cached NSEC records may hide a key record or a delegation from
-// receivers if it is new.
+// This file finds the two ways in which DNSSEC hides a record that the customer's servers do have.
+// Validating resolvers may reject the record as bogus. Or they may deny a new record without asking
+// for it, because they have cached an NSEC record that covers its name (RFC 8198).
+
+// findNSECDenialTTL returns how long cached NSEC records may hide a new key record or delegation
+// from receivers. A working record may be new if it had a problem before this check, or if the
+// domain is not verified. Only the first such record is tested. Without one, the result is 0.
 func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) {
 	for _, r := range c.records {
 		_, hadProblem := c.domain.Problems().About(r.Subject)

@@ -12,6 +12,14 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// This file sends a check's queries and remembers the answers, because several phases need the same
+// ones, and a check has a limited number of queries.
+//
+// A trace is the result of one question. It has at least one view for each server that answered,
+// which is what a receiver would get through that server. Silence is a trace without views, and not
+// an error. The first trace of a question is final: after one server was asked, a later call for
+// all servers sends nothing.
+
 // trace resolves questions at the given number of servers per zone. If servers is 0, it queries all
 // of them and also detects wildcards.
 func (c *checker) trace(ctx context.Context, servers int, questions ...zone.Question) error {
@@ -63,7 +71,9 @@ func (c *checker) requester() dnsprobe.Requester {
 // maxQuestionsPerTrace is the limit of [dnsprobe.Prober.Trace].
 const maxQuestionsPerTrace = 32
 
-// addTrace stores t. The first trace in a zone that encloses the domain determines c.zone.
+// addTrace stores t. Unless c.zone is known, the first trace in a zone that encloses the domain
+// determines it. If the same servers host shop.example and the customer's zone eu.shop.example, a
+// trace may name the former for a record in the latter. addTrace corrects that.
 func (c *checker) addTrace(t dnsprobe.Trace) {
 	switch {
 	case t.Zone == "" || !c.domain.Name.In(t.Zone):
