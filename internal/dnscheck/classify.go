@@ -17,6 +17,34 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// This file decides whether a required record is in the customer's DNS, whose servers may disagree.
+// One outdated server should not stop mail, and one hostile server must not decide alone. So the
+// servers vote, in three steps:
+//
+//  1. [checker.classifyServerView] classifies each view, which is what a receiver gets through one
+//     server. A server has several views if its alias leads to a zone whose servers disagree.
+//  2. [mergeClassifications] merges the views of each server into one vote. Each address counts as
+//     a server. One that does not answer has no view, and so no vote.
+//  3. The same function merges the votes into the result.
+//
+// Suppose that shop.example has three servers, and that we ask for the CNAME of a key. "Unknown"
+// means that the server answered with an alias whose target does not answer.
+//
+//	ns1    ns2      ns3      Status   Finding
+//	found  found    found    found    good
+//	found  silent   silent   found    good
+//	found  found    missing  found    partial
+//	found  missing  silent   found    partial: a tie counts as found
+//	found  unknown  unknown  found    partial
+//	found  missing  missing  missing  bad
+//
+// A partial record keeps a verified domain sending, but only a good one can verify a domain.
+//
+// Some customers have a copy of the target's records in place of a CNAME. Either they pasted it, or
+// their provider flattens aliases: it resolves them, and serves the result. A pasted key is such a
+// TXT copy of a DKIM key, whoever made it. A copy can count as found, but is marked, because it may
+// not follow authd's changes. A slot is a selector's place for a key, and may be empty.
+
 // A misconfiguration identifies what is wrong with a record, and so selects the advice.
 type misconfiguration uint8
 
@@ -111,8 +139,10 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 	return record{CustomerRecord: r, classification: merged}
 }
 
-// mergeClassifications combines the answers of a zone's servers. A record counts as found if at least
-// half of the conclusive answers have it, but it is good only if all answers do.
+// mergeClassifications combines the views of one server, or the votes of all. A record counts as
+// found if at least half of the answers have it, not counting unknown ones. It is good only if all
+// answers are. The first answer on the winning side supplies the details. Without any answers, the
+// status is unknown.
 func mergeClassifications(all []classification) (merged classification) {
 	var found, incorrect []classification
 	numLeading := 0
@@ -135,14 +165,18 @@ func mergeClassifications(all []classification) (merged classification) {
 	case len(all) > 0:
 		merged = all[0]
 	}
+	// This is a separate vote, because a delegation with an extra NS record is wrong, but works.
 	merged.leadsToAuthd = numLeading > 0 && 2*numLeading >= len(found)+len(incorrect)
 	for _, v := range all {
+		// A receiver may ask any server, so outvoted answers count for these four fields.
 		merged.ttl = max(merged.ttl, v.ttl)
 		merged.copyOf = cmp.Or(merged.copyOf, v.copyOf)
 		merged.isCopiedHost = merged.isCopiedHost || v.isCopiedHost
 		merged.fromWildcard = merged.fromWildcard || v.fromWildcard
 		if v.pointsToDomainID != merged.pointsToDomainID {
-			merged.pointsToDomainID = state.ID{} // one server must not end a tenant's ownership
+			// Records that point to another tenant end ownership without the usual three days'
+			// wait. One server must not cause that, so all must name the same domain.
+			merged.pointsToDomainID = state.ID{}
 		}
 		if len(found) > 0 && !v.isGood() {
 			merged.misconfig = misconfigInconsistentServers
@@ -152,6 +186,10 @@ func mergeClassifications(all []classification) (merged classification) {
 }
 
 // classifyServerView classifies the result that a receiver gets through one server.
+//
+// The verdict starts as "wrong, because of an unrelated record", and each case changes only what
+// differs. An empty case, or no matching case, therefore gives that verdict. The helpers that take
+// a *classification start from it too.
 func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.ServerView) classification {
 	v := classification{
 		status:       statusWrong,
@@ -167,10 +205,13 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 	case r.Purpose == state.PurposeDelegation &&
 		(view.Outcome == dnsprobe.OutcomeOwnZone || slices.ContainsFunc(view.Aliases, c.isPlatformName)):
 		v.misconfig = misconfigCNAMEForNS
-	case r.Purpose == state.PurposeDelegation && len(view.Aliases) > 0: // the name is already in use
+	case r.Purpose == state.PurposeDelegation && len(view.Aliases) > 0:
+		// The name is already in use for an unrelated CNAME.
 	case view.Outcome == dnsprobe.OutcomeAliasLoop:
 		v.misconfig = misconfigAliasLoop
 	case view.Outcome == dnsprobe.OutcomeOwnZone:
+		// This is the normal case for a CNAME: the aliases lead into a platform zone. The prober
+		// stops there, and the state says what the target is.
 		end := view.FinalName(r.Owner)
 		if slices.Contains(view.Aliases, r.Target) { // the target may itself be an alias to a shared DMARC policy
 			end = r.Target
@@ -181,6 +222,7 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 			c.classifyPlatformAlias(&v, r, end)
 		}
 	case view.Outcome != dnsprobe.OutcomeRecords:
+		// The answer is NXDOMAIN or NODATA. An alias that leads to nothing stays wrong.
 		if len(view.Aliases) == 0 {
 			v.status = statusMissing
 		}
@@ -189,10 +231,13 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 	case r.Purpose == state.PurposeDKIM:
 		c.classifyPastedKey(&v, r, view.Records)
 	case c.matchesAliasTarget(r, view.Records) && c.domain.RequiresCNAME(r.Subject):
+		// From here on, a bounce or link host has a copy of the pool's MX or address records. That
+		// does not count for a host that the tenant has renamed.
 		v.misconfig = misconfigCopiedHost
 	case c.matchesAliasTarget(r, view.Records) && c.hasCopyOfNeutralSPF(r):
-		// The copy is right for as long as authd serves that record. Later it is out of date, which
-		// no SPF record of the customer's would repair if their provider flattens the alias.
+		// While a domain is pending, authd serves a neutral SPF record for its bounce host. A copy
+		// is right for as long as that lasts. Afterwards, we report the copy, and not a missing SPF
+		// record: if the provider flattens the alias, adding one would repair nothing.
 		v.misconfig = misconfigCopiedHost
 		if served, _ := c.domain.Answers.LookupTXT(r.Target); served == zone.NeutralSPF {
 			v.status = statusFound
@@ -208,6 +253,8 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		v.status = statusFound
 		v.misconfig = misconfigNone
 	}
+	// All domains of a pool have the same MX and address records, so a copy does not name its
+	// owner. It does not count if its name, or an alias on the way, belongs to another domain.
 	isHost := r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeTracking
 	if isHost && v.status == statusFound && view.Outcome == dnsprobe.OutcomeRecords {
 		for _, n := range append([]dnsdata.Name{r.Owner}, view.Aliases...) {
@@ -289,7 +336,8 @@ func (c *checker) classifyPlatformAlias(v *classification, r state.CustomerRecor
 	}
 }
 
-// classifyDelegation classifies the NS records that the parent zone has for the domain.
+// classifyDelegation classifies r, which is one required NS record, by all the NS records that a
+// server has for the domain. [checker.confirmDelegation] later tests that they are the customer's.
 func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
 	var names []dnsdata.Name
 	var others []string
@@ -301,8 +349,11 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 			v.ownServers = append(v.ownServers, rr.TargetName)
 		}
 	}
-	// Only a faultless delegation proves ownership.
+	// A verified domain keeps working while r is there, even beside a foreign server. Any other
+	// domain has yet to prove ownership, for which a wrong delegation must not count.
 	v.leadsToAuthd = c.domain.State == state.DomainVerified && slices.Contains(names, r.Target)
+	// Other servers make the delegation wrong. The exception is leftovers of purged domains beside
+	// all of this domain's servers. It points to another domain only if it has none of this one's.
 	if len(others) > 0 && !(len(v.ownServers) == len(c.domain.Servers) && c.areDeletedDomainServers(others)) {
 		v.misconfig = misconfigForeignNS
 		v.foreignServers = others
@@ -315,6 +366,7 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 		return
 	}
 	if c.hasOutcome(zone.Question{Name: c.domain.Name, Type: dnsdata.TypeDS}, dnsprobe.OutcomeRecords) {
+		// authd's zone is unsigned, so a DS record makes validating resolvers reject it.
 		v.misconfig = misconfigUnexpectedDS
 		return
 	}
@@ -330,8 +382,9 @@ func (c *checker) isOwnNS(rr dnsprobe.RR) bool {
 	return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name == rr.TargetName })
 }
 
-// areDeletedDomainServers reports whether all servers are authd's name server names for deleted
-// domains. Those names no longer exist, so resolvers use the remaining servers.
+// areDeletedDomainServers reports whether all servers are authd's name server names for domains
+// that were deleted and purged. Those names no longer exist, so resolvers use the remaining
+// servers.
 func (c *checker) areDeletedDomainServers(servers []string) bool {
 	return !slices.ContainsFunc(servers, func(server string) bool {
 		n := parseNameOrEmpty(strings.TrimSuffix(server, "."))
@@ -351,6 +404,8 @@ func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, r
 	isAlone := len(records) == 1 // the result for several is undefined (RFC 6376, section 3.6.2.2)
 	for _, text := range joinTXTRecords(records) {
 		pasted, _ := mailauth.DKIMKeyTag(text)
+		// A copy is a usable record with the slot's key, or with a former key that was seen here
+		// before. Both count as found. Package health compares copyOf with the current key.
 		isCopy := publicKeyTag(text) != "" && c.domain.IsKeyCopy(r, health.HashKey(text))
 		containsKey := pasted == want || strings.Contains(text, want[:min(minTruncatedKeyLen, len(want))])
 		isEmptySlot := text == keys.RevokedPayload(keys.RSA) || text == keys.RevokedPayload(keys.Ed25519)
@@ -367,6 +422,7 @@ func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, r
 		case isEmptySlot && isAlone:
 			v.misconfig = misconfigEmptySlot
 		case want == "" || !containsKey:
+			// The slot has no key, or the text is unrelated to it. The verdict stays as it is.
 		case !isAlone: // perhaps the key was split across records
 			v.misconfig = misconfigMultipleTXT
 		case strings.HasPrefix(want, pasted) && pasted != "" && pasted != want:
