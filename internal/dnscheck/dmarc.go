@@ -14,6 +14,17 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// This file reads a customer's DMARC records, mainly to learn whether receivers accept the domain's
+// signature for a From name.
+//
+// Suppose that send.shop.example signs mail from shop.example. The two names align, unless the
+// policy has adkim=s, or they have different Organizational Domains. [checker.checkFromNames]
+// reports that as a finding, and a bad one ends approval of mail from that name. Without any
+// policy, the finding is good.
+//
+// [checker.checkDMARC] and the note functions add tips, such as for a missing or malformed policy.
+// Tips never stop mail.
+
 // dmarcQuestion returns the question for the DMARC Policy Record of n.
 func dmarcQuestion(n dnsdata.Name) zone.Question {
 	return zone.Question{Name: childName(n, "_dmarc"), Type: dnsdata.TypeTXT}
@@ -85,10 +96,14 @@ func (c *checker) checkFromNames(ctx context.Context) (findings []health.Finding
 	return findings
 }
 
-// checkFromName evaluates DMARC for a From name with the answers of each name server in turn.
+// checkFromName evaluates DMARC for a From name with the answers of each name server in turn. The
+// finding is bad if more than half of the rounds fail, and otherwise partial if any does. A policy
+// that cannot be read fails too, but package health tolerates that for a day if mail was flowing.
 func (c *checker) checkFromName(ctx context.Context, s health.Subject, from dnsdata.Name) health.Finding {
 	f := health.Finding{Subject: s, Result: health.Good}
 	numServers, numRefusing := 1, 0
+	// view is a copy of the checker that shares its traces, and whose lookups use the answer at
+	// viewIndex. The number of answers is known only after the queries, so the bound grows.
 	for view := *c; view.viewIndex < numServers; view.viewIndex++ {
 		if advice := view.adviseAlignment(ctx, from); advice.Code != "" {
 			f.Advice = advice
@@ -151,17 +166,23 @@ func (c *checker) checkDMARC(ctx context.Context, from dnsdata.Name) {
 		}
 	}
 	q := dmarcQuestion(owner)
+	// The platform may serve a shared policy for customers who have none. offered is the name to
+	// which this customer can point a CNAME at _dmarc to use it. reports is the platform's address
+	// for DMARC reports. Each may be empty.
 	shared, reports := c.st.PlatformConfig().SharedDMARCPolicy()
 	offered := c.st.OfferedDMARCTarget(c.domain)
 	switch {
 	case offered != "" && c.resolvesThrough(q, offered):
 		c.markOfferedDMARCFound()
 	case isBroken, shared != "" && c.resolvesThrough(q, shared):
+		// Either a broken record already has its tip, or the policy is the platform's own.
 	case policy.Domain == "":
 		c.noteMissingDMARC(ctx, owner, offered)
 	case policy.StrictDKIM && from != c.domain.Name:
 		c.noteDMARCLocation(ctx, owner) // for the advice of the From name
 	case reports != "" && quoteRecord(policy.Text) == policy.Text && c.resolvesThrough(q, q.Name):
+		// The tip gives the customer a whole record to paste. So quoting must not have changed the
+		// text, and the record must be at _dmarc itself, not behind an alias.
 		uri := "mailto:" + reports
 		isOurs := func(u string) bool { return strings.HasPrefix(strings.ToLower(u), uri) }
 		if !slices.ContainsFunc(policy.ReportURIs, isOurs) {

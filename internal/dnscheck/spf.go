@@ -17,6 +17,19 @@ import (
 	"authd/zone/dnsdata"
 )
 
+// This file predicts what receivers make of an SPF record.
+//
+// A bounce host is normally a CNAME, which leads to the pool's SPF record. But a customer may
+// publish MX records and an SPF record of their own there. That record can authorize the pool's
+// servers in many ways, so we evaluate it with an SPF library instead of comparing text.
+//
+// The library only says whether one address passes, so [checker.evaluatePoolSPF] tests each of the
+// pool's mechanisms in turn. Suppose that the pool has these two:
+//
+//   - For ip4:192.0.2.0/24, both 192.0.2.0 and 192.0.2.255 must pass.
+//   - For include:relay.example, the customer's record must reach that include within the limits on
+//     lookups. Or it must be a flattened copy, which lists the addresses of relay.example.
+
 // Receivers reject an SPF record that needs more DNS lookups, or more void lookups, than these
 // limits (RFC 7208, section 4.6.4).
 const (
@@ -95,7 +108,9 @@ func evaluateSPF(
 }
 
 // evaluateSPFInclude returns the SPF result at n for a server that only the given include mechanism
-// authorizes. It does not count the lookups within the included record.
+// authorizes. We know no address of such a server. So it pretends that the included record is
+// "v=spf1 +all", and tests an address that nothing else lists. The lookups within the real included
+// record are therefore not counted.
 func evaluateSPFInclude(
 	ctx context.Context, lookup lookupFunc, include string, n dnsdata.Name, options ...spf.Option,
 ) spf.Result {
@@ -108,10 +123,12 @@ func evaluateSPFInclude(
 	return result
 }
 
-// evaluateSPFIncludeWithCost is like [evaluateSPFInclude], but counts the lookups that receivers need
-// to reach the last server in the included record.
+// evaluateSPFIncludeWithCost is like [evaluateSPFInclude], but counts the lookups that receivers
+// need to reach the last server in the included record. If that record needs four, and the include
+// itself one, then five may precede it. A sixth gives PermError.
 func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string, n dnsdata.Name) spf.Result {
-	// A record that costs no more than including the pool's own needs no further queries.
+	// A customer who includes the pool's record reaches the include in two lookups. If this record
+	// needs no more, we save the queries for counting. Exceeding the limit gives PermError.
 	const lookupsThroughPool = 2
 	result := evaluateSPFInclude(ctx, c.lookup, include, n, spf.OverrideLookupLimit(lookupsThroughPool))
 	if result != spf.PermError {
@@ -136,6 +153,8 @@ func (c *checker) evaluateIncludeOrCopy(ctx context.Context, include string, n d
 		return result
 	}
 	flat := c.evaluateFlattenedSPF(ctx, include, n)
+	// A copy that could not be compared may be right, so TempError replaces the first result. But a
+	// permanent error in the customer's record stands.
 	if flat == spf.Pass || flat == spf.TempError && result != spf.PermError {
 		return flat
 	}
@@ -157,6 +176,8 @@ func (c *checker) evaluateFlattenedSPF(ctx context.Context, include string, n dn
 	}
 	result := spf.None
 	for _, ip := range addresses {
+		// The included record may mention an address only to exclude it, as with -ip4. The copy
+		// needs only those that pass the original.
 		switch original, _ := evaluateSPF(ctx, c.lookup, ip, included); original {
 		case spf.TempError:
 			return original
