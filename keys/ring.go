@@ -91,7 +91,7 @@ type Facts struct {
 	RotateBefore Time      // a key that was activated earlier is due for rotation; 0 if none is
 	Stopped      bool      // the domain or algorithm is being deleted
 
-	// One unanswered query makes the link of a standby count as Missing, although the record is
+	// One check that misses a standby's record makes its link Missing, although the record is
 	// probably still there. The link is then "in doubt", until a check confirms the failure, or
 	// until one finds the record and caches have expired. Retiring a leaked key meanwhile could
 	// stop mail for nothing, so rule 6 of [Ring.Next] waits until AwaitLinkUntil. It is 0 if no
@@ -150,8 +150,8 @@ type Step struct {
 // and asks again.
 //
 // A ring is urgent if it has no active key, or if that key is leaked, has lost its private half, or
-// has a Missing link. A successor must be neither leaked nor lost, and must have a link. The first
-// rule that applies wins:
+// has a Missing link. A successor must be neither leaked nor lost, and must have a link. A Partial
+// one counts only as an urgent ring's last resort. The first rule that applies wins:
 //
 //  1. Revoke a key that is not active: a leaked one after 10 minutes in its stage, any other
 //     retired one after 22 days, and a lost standby at once.

@@ -14,8 +14,9 @@ import (
 // once, but keys and addresses keep changing. So their records only point to names that authd
 // serves, and a Domain holds both those fixed names and the changing data behind them.
 //
-// Suppose that the platform's zone is p-dns.test, and a customer sends from shop.example. In CNAME
-// mode, they add a CNAME for each DKIM selector, for the bounce host and for the link host:
+// Suppose that the platform's zone is p-dns.test, its brand is mailer, and a customer sends from
+// shop.example. In CNAME mode, they add a CNAME for each DKIM selector, for the bounce host and for
+// the link host:
 //
 //	Name           shop.example
 //	CustomerNames  mailer1-…, mailer2-…, mailer3-…, mailer-bounce-…, links-…
@@ -29,8 +30,9 @@ import (
 //	Servers        <ID>.ns1.p-dns.test, <ID>.ns2.p-dns.test
 //	FromNames      shop.example
 //
-// Either way, the records contain the domain's [ID], so finding them verifies the domain. Until
-// then it is only a claim. Several tenants can have a Domain with the same Name.
+// Either way, the records point to names that only this domain has, normally with its [ID], so
+// finding them verifies it. Until then it is only a claim. Several tenants can have a Domain with
+// the same Name.
 //
 // Change a stored domain through [writer.editDomain], which updates the fields that follow from
 // others, such as Answers and due. A new field needs code in [domainCodec], and the next
@@ -91,9 +93,7 @@ type Domain struct {
 	Targets zone.Targets
 	// FromNames lists the From: domains for which the domain signs, beside Name. See [SetFromNames].
 	FromNames []dnsdata.Name
-	// strictPolicies is the last result of [State.hashStrictPolicies]. When it changes, a DMARC
-	// policy that authd serves may no longer accept the domain's signature for a From name, so the
-	// names concerned must be checked again.
+	// strictPolicies is the last result of [State.hashStrictPolicies].
 	strictPolicies uint32
 	// A domain may sign for names above its own, but only within the zone whose owner added its
 	// records. SigningScopeLabelCount stores the highest such name as a number of labels. For

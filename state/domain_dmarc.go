@@ -20,9 +20,10 @@ import (
 // much memory. So a domain keeps counts, a short hash of each recent report, and one failing key.
 //
 // Suppose that a large receiver has reported that the mail of shop.example passes. After a
-// rotation, it reports that most mail with the new key fails. That causes one event, and further
-// reports about this key cause none. The failure ends when that receiver's report for a later day
-// no longer shows it, or after two weeks without such reports. No report stops mail or moves a key.
+// rotation, it reports that most mail with the new key fails. That causes one failure event, and
+// further reports about this key cause no other. The failure ends when that receiver's report for a
+// later day no longer shows it, or when no report has shown it for two weeks. No report stops mail
+// or moves a key.
 
 // DMARCTotals summarizes the DMARC aggregate reports about a domain. The reports themselves are not
 // stored. All times are in Unix seconds, rounded down to the start of a UTC day.
@@ -423,8 +424,8 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st Stat
 			failing = k
 		}
 	}
-	// The report shows no failure if an active key passes, if no key fails, or if mail has never
-	// passed at this receiver. The last is always true of a receiver that is not large.
+	// A failure counts only where mail has passed before, and we track that only for large
+	// receivers.
 	if passes || failing.Stage == keys.Empty || m.PassedReceiverBits&reported.receiverBit == 0 {
 		if day > m.LastFailingDay {
 			// A receiver may send several reports for one day, about different names. So only a
@@ -452,7 +453,7 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st Stat
 	m.FailingKeyIsNew = m.KeyFailingSince >= startOfDay(activatedAt) &&
 		m.KeyFailingSince < activatedAt+keyCountsAsNewFor
 	m.LastFailingDay = max(m.LastFailingDay, day)
-	// Each key causes at most one event.
+	// Each key causes at most one failure event.
 	if failing.FirstSigned <= m.LastAlertedKey {
 		return keys.Slot{}
 	}

@@ -14,10 +14,11 @@ import (
 // whenever a domain is stored, dueTimes computes when it needs that command, and an index sorts the
 // domains by those times. The leader reads the index with [State.Tasks].
 //
-// Suppose that the key of shop.example is reported as stolen (leaked) at 12:00, and its next key,
-// the standby, takes over at once. The domain is then due in QueueKey at 12:00 for a fresh standby,
-// and in QueueUrgent at 12:10 to revoke the stolen key. If the standby was stolen too, the domain
-// has no good key, and waits for its fresh one in QueueUrgentKey instead.
+// Suppose that shop.example has an empty slot. Its active key is reported as stolen (leaked) at
+// 12:00, and its next key, the standby, takes over at once. The domain is then due in QueueKey at
+// 12:00 for a fresh standby, and in QueueUrgent at 12:10 to revoke the stolen key. If the standby
+// was stolen too, the domain has no good key, and waits for its fresh one in QueueUrgentKey
+// instead.
 //
 // Due times also depend on shared data, such as the pool's rotation period. When that changes,
 // [Reschedule] stores the affected domains again, in batches.
@@ -27,9 +28,9 @@ import (
 // else. A domain can be in several queues. Each domain stores its times in the order of these
 // constants, which is not their priority.
 //
-// A standby may sign only after the name servers have it, which the [Watermarks] record. A due time
-// assumes that they keep up, so that a new mark need not update any domain. If they lag, the domain
-// comes due too early. That is harmless: the command takes no step, and queues it again.
+// A standby normally signs only after the name servers have it, which the [Watermarks] record. A
+// due time assumes that they keep up, so that a new mark need not update any domain. If they lag,
+// the domain comes due too early. That is harmless: the command takes no step, and queues it again.
 //
 // Below, a step is a key's move to another stage. A good key is one that is not leaked, whose
 // private half exists, and that receivers can find.
@@ -76,8 +77,8 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 		r := &d.Rings[i]
 		f, linksChangeAt := st.keyFacts(d, r, &marks, now)
 		// When a pool adds Ed25519, a domain's new ring has no active key, and so looks urgent. But
-		// the RSA key still signs, so no mail waits. Nor does any wait for a stopped ring, whose
-		// domain or algorithm is being deleted.
+		// the RSA key still signs, so no mail waits. A stopped ring, whose domain or algorithm is
+		// being deleted, needs no key at all.
 		isAdded := r.Active() < 0 && d.exposedSince == 0 && len(d.SigningKeys()) > 0
 		stepQueue, keyQueue := QueueRoutine, QueueKey
 		isUrgent := r.IsUrgent(&f) && !f.Stopped && !isAdded

@@ -20,7 +20,8 @@ import (
 // send.shop.example on mail from shop.example. But whoever controls one subdomain must not thereby
 // speak for the whole organization. So a name other than the domain's own must pass two tests:
 //
-//   - It is listed in [Domain.FromNames]. Only names above or below the domain's own can be.
+//   - It is listed in [Domain.FromNames]. Only names above or below the domain's own can be. The
+//     platform's own domains need not list those below; see [Sending.ChooseDomain].
 //   - It is at or below the signing scope, which a DNS check finds. That is normally the apex of
 //     the zone that holds the customer's records.
 //
@@ -142,8 +143,7 @@ func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []dnsdata.Na
 			}
 		}
 	}
-	// A delegated zone without its own policy has the pool's. That one is counted only if a From
-	// name is below the domain.
+	// A delegated zone without its own policy has the pool's.
 	policy := d.DMARC
 	isBelow := func(from dnsdata.Name) bool { return !d.Name.In(from) }
 	if d.Mode == zone.ModeDelegated && slices.ContainsFunc(d.FromNames, isBelow) {

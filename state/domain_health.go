@@ -304,10 +304,12 @@ func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.
 type healthChange struct{ old, next *Domain }
 
 // assess updates the problems of d, which is about to replace old. For a new domain, old is nil. It
-// also notes which records were ever found, and leaves any change for [writer.finishHealth].
+// also updates d.isUnused and d.hosts, and leaves a change of problems or ownership for
+// [writer.finishHealth].
 func (w *writer) assess(old, d *Domain) {
 	// If a DMARC policy that authd serves gains adkim=s, an earlier check of a From name no longer
-	// shows that its mail passes. We drop that finding, so its mail waits for the next check.
+	// shows that its mail passes. We drop that finding, so its mail is not approved until the next
+	// check.
 	policies, affected := w.hashStrictPolicies(d)
 	if old != nil && policies != d.strictPolicies {
 		former := make([]int, len(d.FromNames))

@@ -17,13 +17,13 @@ import (
 // Ownership follows the customer's DNS. Suppose that tenant A owns send.shop.example, and a check
 // finds the NS records of a domain of tenant B:
 //
-//   - If that has the same name or one above it, B wins at once. A's domains at or below B's name
-//     become lost, and authd stops serving their zones.
+//   - If that has the same name or one above it, B wins at once. A's verified domains at or below
+//     B's name become lost, and authd stops serving their zones.
 //   - If it is news.send.shop.example, it stays pending while A's delegation exists. Once that is
 //     gone, or A's domain is scheduled for deletion, B wins here too.
 //
-// A domain that is verified without a check, as by an import, has no such evidence. It is rejected
-// if it overlaps a zone that another tenant owns.
+// A delegated domain that is verified without a check, as by an import, has no such evidence. It is
+// rejected if it overlaps a zone that another tenant owns.
 //
 // All this is decided when a command is applied, because concurrent requests are ordered only
 // there.
@@ -187,8 +187,8 @@ func (w *writer) unverifyDomain(_, d *Domain) Result {
 	if d.State != DomainDeleting {
 		d.State = DomainLost
 	}
-	// The check was of another domain, so d may still show its records as found. We record them as
-	// missing, which needs no confirmation because d is no longer verified.
+	// Another domain's check or creation has displaced d, so d may still show its records as found.
+	// We record them as missing, which needs no confirmation because d is no longer verified.
 	env := w.healthEnv(d, w.time)
 	var check health.Check
 	for _, item := range env.Items {

@@ -27,8 +27,8 @@ import (
 //   - The customer may have pasted the public key into a TXT record, instead of adding the CNAME.
 //     Revoking the key does not remove that copy. The domain stays exposed until the customer has
 //     deleted it, and its TTL has passed.
-//   - Domains outside the emergency may have imported the same key. They go on signing with it, so
-//     authd remembers the key, and tells the operator about them.
+//   - Domains outside the emergency may have imported the same key. They may go on signing with it,
+//     so authd remembers the key, and tells the operator about them.
 
 // An Exposure describes the leaked keys of a domain with which forged mail may verify.
 type Exposure struct {
@@ -117,14 +117,14 @@ func (st State) markLeaked(r *Rotation, d *Domain) {
 //
 // The keys may have moved between the start of r and its visit, so their stages do not tell. Mail
 // servers get a key only when it becomes active. LeakSigned and LeakGenerated therefore cover the
-// keys that had been active when r started, and spare one that first became active later.
+// keys that first became active before r.Before. A standby from a backup counts too, because it may
+// have signed in the old cluster.
 func (st State) HasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	switch r.Leak {
 	case LeakOne:
 		return s.Selector == r.Selector || r.Scope.Key != 0 && s.Selector == d.selectorOfKey(r.Scope.Key)
 	case LeakAll:
-		// This includes a standby that seems newer than r. It may be older than its Since says,
-		// because its wait can restart.
+		// This includes even a key that was published between the start of r and its visit.
 		return true
 	}
 	wasImported := s.Key.Imported || d.isExtraSlot(s.Selector) // also after its revocation

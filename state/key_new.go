@@ -50,7 +50,6 @@ func (w *writer) initRings(d *Domain, c AddDomain) *apply.Rejection {
 	if r := w.checkFreshKeys(d, c.Keys); r != nil {
 		return r
 	}
-	// Only tests and benchmarks add a domain with fresh keys.
 	for _, k := range c.Keys {
 		r := d.ring(k.Algorithm())
 		if r == nil {

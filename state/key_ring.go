@@ -85,8 +85,8 @@ func (w *writer) advanceDomain(c AdvanceDomain) Result {
 // stepKeys takes the steps that are due in the rings of d. It publishes only the keys in fresh, and
 // makes a planned switch only if rotate is set.
 //
-// editDomain calls it without either when a command names d, or changes whether d is verified. Any
-// such command can therefore revoke a key or make an urgent switch.
+// editDomain calls it without either after an edit, if d is the command's [target] or its
+// VerifiedAt has changed. Any such edit can therefore revoke a key or make an urgent switch.
 func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 	now, timing := w.KeyTime(), w.KeyTiming()
 	for i := range d.Rings {
@@ -147,7 +147,7 @@ func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys
 // Suppose that the active key is stolen, and one check then fails to find the standby's record.
 // That link is now in doubt: it counts as missing until a check finds it and caches have expired.
 // If no other slot has a link, the ring would retire the stolen key to reuse its slot. One
-// unanswered query would thus stop the customer's mail.
+// failed check would thus stop the customer's mail.
 //
 // So the stolen key may go on signing, by default until 65 minutes after the last report of a leak.
 // That leaves time to end the theft within [keys.Timing.MaxExposure].
@@ -187,8 +187,9 @@ func (st State) needsCustomer(d *Domain, r *Ring) bool {
 }
 
 // rotationDueAt returns the time from which the active key of r, a ring of d, is due for a planned
-// switch, or [keys.Never] if no key is active. That is the end of the pool's period, unless a
-// [rotationRequest] covers the key. The switch itself also needs a standby that is ready.
+// switch, or [keys.Never] if no key is active. That is the end of the pool's period with the
+// domain's jitter, unless a [rotationRequest] covers the key. The switch itself also needs a
+// standby that is ready.
 func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
 	active := r.Active()
 	if active < 0 {

@@ -16,8 +16,8 @@ import (
 //
 // An order may cover a million domains, which one command cannot edit without delaying all others.
 // And a domain may be unable to switch keys for hours or weeks. So an order only leaves a request
-// in each domain, and [keys.Ring.Next] decides when the keys move. Suppose that an admin rotates a
-// pool with 266 domains:
+// in each domain, and [keys.Ring.Next] decides when the keys move. Suppose that an admin rotates
+// all 266 domains of a cluster:
 //
 //   - [StartRotation] stores a [Rotation], and changes no domain.
 //   - One [AdvanceRotations] visits 256 domains in order of ID, and a second one the other 10. Each
@@ -44,7 +44,7 @@ type Rotation struct {
 	FinishedAt   int64  `cbor:"6,keyasint,omitempty"` // also set if it was canceled
 	Canceled     bool   `cbor:"7,keyasint,omitempty"`
 	// Before is the second after the start, on the key clock. A key that first becomes active from
-	// then on is spared, except by LeakAll and LeakOne.
+	// then on is normally spared; see [State.HasLeaked] for the exceptions.
 	Before keys.Time `cbor:"8,keyasint"`
 	// Marking is set while the domains from Cursor on have yet to be visited.
 	Marking bool `cbor:"9,keyasint,omitempty"`
@@ -387,7 +387,6 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	case c.Scope.Key != 0 && (c.Leak != LeakOne || c.Selector != ""):
 		return apply.Invalid("all_holders", "only an emergency for one key can select the domains that share it")
 	case c.Scope.Key != 0, c.Leak != LeakOne && c.Selector == "":
-		// The command has no selector, and needs none.
 		return nil
 	case c.Leak != LeakOne || len(c.Scope.Domains) != 1:
 		return apply.Invalid("selector", "a selector applies only to an emergency for one key of one domain")

@@ -9,11 +9,11 @@ import (
 
 // This file stores when the name servers got each change, so that a key does not sign too early.
 //
-// A name server that lags behind still denies a new standby key, and resolvers cache that answer.
-// The standby's wait for caches must therefore start when the last server has it. The state machine
-// cannot ask the servers, so the leader reports their progress in marks. A mark says that at time
-// At, they had every change from before UpTo. A watermark is a list of marks, which all domains
-// share.
+// A name server that lags behind still answers without a new standby key, and resolvers cache that
+// answer. The standby's wait for caches must therefore start when the last server has it. The state
+// machine cannot ask the servers, so the leader reports their progress in marks. A mark says that
+// at time At, they had every change from before UpTo. A watermark is a list of marks, which all
+// domains share.
 //
 // Suppose that shop.example gets a standby at 12:00, while a node is down. The node catches up at
 // 15:00, and the leader records a mark. A planned switch is then possible from 16:00. An urgent one

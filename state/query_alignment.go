@@ -83,7 +83,6 @@ func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentR
 		return AlignmentSuspended
 	}
 
-	// Judge From first. Unless a case returns, MAIL FROM must then pass the checks at the end.
 	result := AlignmentOwnFrom
 	fallback := v.signerOfFallbackAddress(tenant, mail)
 	c := v.ChooseDomain(mail.From, TenantDomainFilter(tenant))

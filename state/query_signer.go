@@ -30,7 +30,7 @@ import (
 //	acme    news.shop.example    UnsignedNoDomain: the name is neither above nor below it
 //	zeta    shop.example         UnsignedNoDomain: the domain is another tenant's
 //
-// If the domain is lost or deleted, the first result becomes UnsignedAwaitingRecords.
+// If the domain is lost or being deleted, the first result becomes UnsignedAwaitingRecords.
 
 // CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it.
 // It is the whole policy, and denies whatever it does not list, including a nil token. It ignores
@@ -203,7 +203,7 @@ func (v Sending) platformSigner(from dnsdata.Name, s DomainFilter) (best *Domain
 }
 
 // domainsThatMayList returns the domains of the tenants in s that list a name, or could. They are
-// at, above or below the name, and may appear twice. Anyone can claim any name, and that must not
+// at, above or below the name, and may be repeated. Anyone can claim any name, and that must not
 // delay another tenant's mail. So it reads only the claims of the tenant that s names.
 func (v Sending) domainsThatMayList(from dnsdata.Name, s DomainFilter) []*Domain {
 	ids := append(v.st.incompleteDomainIDs(s.Tenant, from.SortKey()), v.listings(from)...)

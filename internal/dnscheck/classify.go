@@ -18,8 +18,8 @@ import (
 )
 
 // This file decides whether a required record is in the customer's DNS, whose servers may disagree.
-// One outdated server should not stop mail, and one hostile server must not decide alone. So the
-// servers vote, in three steps:
+// One outdated server should not stop mail, and one hostile server must not outvote the others. So
+// the servers vote, in three steps:
 //
 //  1. [checker.classifyServerView] classifies each view, which is what a receiver gets through one
 //     server. A server has several views if its alias leads to a zone whose servers disagree.
@@ -43,7 +43,7 @@ import (
 // Some customers have a copy of the target's records in place of a CNAME. Either they pasted it, or
 // their provider flattens aliases: it resolves them, and serves the result. A pasted key is such a
 // TXT copy of a DKIM key, whoever made it. A copy can count as found, but is marked, because it may
-// not follow authd's changes. A slot is a selector's place for a key, and may be empty.
+// not follow authd's changes.
 
 // A misconfiguration identifies what is wrong with a record, and so selects the advice.
 type misconfiguration uint8
@@ -405,7 +405,8 @@ func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, r
 	for _, text := range joinTXTRecords(records) {
 		pasted, _ := mailauth.DKIMKeyTag(text)
 		// A copy is a usable record with the slot's key, or with a former key that was seen here
-		// before. Both count as found. Package health compares copyOf with the current key.
+		// before. Either counts as found if it is the only record. Package health compares copyOf
+		// with the current key.
 		isCopy := publicKeyTag(text) != "" && c.domain.IsKeyCopy(r, health.HashKey(text))
 		containsKey := pasted == want || strings.Contains(text, want[:min(minTruncatedKeyLen, len(want))])
 		isEmptySlot := text == keys.RevokedPayload(keys.RSA) || text == keys.RevokedPayload(keys.Ed25519)

@@ -50,9 +50,9 @@ import (
 //
 // Once confirmed, "missing" and "wrong" both end approval of the domain's mail. The domain is lost
 // at once for "wrong", and after three days for "missing". Row 3 is a known limit: the name exists,
-// and no query reveals the parent's records there. With NSD, which does not deny the name, row 2
-// counts too. The guarantees therefore tell operators to keep customers' zones off such
-// secondaries.
+// and no query reveals the parent's records there. A wildcard or a record below the name has the
+// same effect, and so has a server that never denies the name. The guarantees therefore tell
+// operators to keep customers' zones off such secondaries.
 //
 // TestApprovalFollowsCustomersNSRecords runs all rows but 3 against real servers. Quicker tests are
 // TestSecondaryMayHostCustomersZone (1, 2), TestUnansweredDSQueryDoesNotStopMail (4) and
@@ -114,7 +114,6 @@ func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
 	if c.serversPerZone != 0 || d.RegisteredDomain == "" {
 		return c.closestDelegation(ctx, d.Name)
 	}
-	// A view is the answer that the check got through one server. These are for the domain's name.
 	atDomain := c.views(d.Name, dnsdata.TypeNS)
 	showsAuthdsZone := func(v dnsprobe.ServerView) bool {
 		return v.Authoritative && c.hasDomainID(v.Records[0].TargetName)

@@ -31,7 +31,7 @@ import (
 //
 //   - A scheduled check waits for its turn in a lane of the [checkSchedule]. A requested check, as
 //     from the setup page's button, bypasses the lanes, and its result counts at once.
-//   - A quick check asks one of the customer's name servers, and stores nothing. If the answers
+//   - A quick check asks only one name server for each record, and stores nothing. If the answers
 //     differ from the state, it becomes a full check.
 //   - A check is blind if a firewall or the customer's provider blocks the leader's queries. It
 //     says nothing about the records.

@@ -55,8 +55,7 @@ type watermarkJob struct {
 	blockedSince time.Time
 }
 
-// record runs one round of the job. It proposes the marks that st lacks, and returns the time until
-// the next round.
+// record proposes the marks that st lacks, and returns the time until the next round.
 func (j *watermarkJob) record(st state.State) time.Duration {
 	marks := st.Watermarks()
 	var servers, fastest keys.Time

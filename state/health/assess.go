@@ -22,8 +22,6 @@ import (
 //
 // The customer must repair their own DNS, and the operator all else. While authd only waits for a
 // check or a key, nobody must act. If that takes too long, it becomes the operator's problem.
-//
-// The package comment defines the terms, such as fact, item and copy.
 
 // Env holds the replicated facts that do not come from the customer's DNS.
 type Env struct {
@@ -168,7 +166,6 @@ func (a *assessment) assessRecords() {
 		case s.isFromName() && !a.Verified:
 			// Anyone can add any name. Until the domain is verified, its tenant learns nothing
 			// about other tenants, and gets no advice to weaken DMARC.
-		//
 		case item.Refusal == CodeNotCheckedYet && f.isBroken():
 			// The From name waits for a check to find the signing scope. Its own failure may be why
 			// none has, so we show that failure instead of the wait.

@@ -148,7 +148,7 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		return out
 	}
 	// One key record or NS record proves ownership, if this very check found it on all answering
-	// servers. Ownership ends only when all those records have confirmed failures. Each must also
+	// servers. The proof is gone when all those records have confirmed failures. Each must also
 	// have been bad for LostAfter, unless the records now point to another tenant.
 	out.Gone = true
 	for _, item := range env.Items {

@@ -166,7 +166,8 @@ func (f *fact) after(found Finding, c *Check, hasMailToLose bool, now int64) fac
 func (f *fact) awaitCaches(old *fact, item Item, c *Check, env *Env) {
 	var ttl int64
 	// Before the first check, we assume that caches keep an answer for assumedTTL. But if the
-	// domain has no key yet, its first key will wait that long itself, and one wait covers both.
+	// domain has no key, the next one waits that long itself, because receivers may have queried
+	// its record. One wait covers both.
 	isCoveredByKey := env.Keyless && old.Result == unchecked && f.Subject.LeadsToKey()
 	if item.Queried && !isCoveredByKey {
 		ttl = int64(old.TTL)
