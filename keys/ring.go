@@ -24,7 +24,8 @@ import (
 // [DefaultTiming].
 //
 // Every node must take the same steps, so a change to the rules needs a storage version.
-// test/keymodel explores the rules, and testdata/rotations has more examples.
+// test/keymodel explores the rules, and its TestMutations matches pieces of this file's text.
+// testdata/rotations has more examples.
 
 // A Time is a reading of the key clock, in seconds. The key clock is cluster
 // time minus all its jumps, so it may stop, but never outruns real time.
@@ -162,7 +163,8 @@ type Step struct {
 //  5. If no standby has a link, publish a fresh key in the first empty slot that has one.
 //     A pasted copy does not count here, because it would not lead to the fresh key.
 //  6. If no other slot can hold a successor soon, retire a leaked or lost active key to free its
-//     own slot, unless it is pasted. The ring then has no key to sign with.
+//     own slot, unless it is pasted. The ring then has no key to sign with. Unless the key is lost,
+//     this rule waits until [Facts.AwaitLinkUntil].
 //
 // So even a leaked key normally signs until a successor is ready, and the customer's mail does not
 // stop. But if shop.example has only the CNAME for k1, rule 6 retires a leaked key at once. The
@@ -345,8 +347,9 @@ func (r *Ring) Active() int {
 	return -1
 }
 
-// Apply performs a step that [Ring.Next] has just returned. A step to [Active] also retires the key
-// that was active. Only a step to [Standby] uses the fresh key.
+// Apply performs a step without checking it. The step normally comes from [Ring.Next], but package
+// state makes its own to set up a new ring, and to stop signing in an emergency. A step to [Active]
+// also retires the key that was active. Only a step to [Standby] uses the fresh key.
 func (r *Ring) Apply(step Step, fresh Key, now Time) {
 	s, since := &r.Slots[step.Slot], now
 	switch step.To {

@@ -34,17 +34,35 @@ import (
 // finding them verifies it. Until then it is only a claim. Several tenants can have a Domain with
 // the same Name.
 //
-// Change a stored domain through [writer.editDomain], which updates the fields that follow from
-// others, such as Answers and due. A new field needs code in [domainCodec], and the next
-// [StorageVersion].
+// Change a stored domain through [writer.editDomain]. It edits a clone, and checks that changed
+// settings still render. It steps the keys if the command targets this domain or VerifiedAt
+// changed. It then derives wasVerified, exposedSince, Serial and Answers, the problems, and due, in
+// that order. It also maintains PoolChangedAt, strictPolicies and isUnused. Edits leave these
+// fields alone, except to raise Serial, to restart exposedSince for a leak, or to clear isUnused
+// when a backup is restored.
+//
+// A new field needs code in [domainCodec], and the next [StorageVersion]; see
+// TestEveryFieldChangesChecksumAndETag. If it affects Answers, add it to [Domain.rendersLike], or
+// to [Domain.hasSameSettings] if clients choose its value.
 
 // A DomainState says whether the tenant may use a name, and nothing about health. The values are
-// stored and must not change.
+// stored and must not change. A domain starts as pending, or as verified if it needs no check.
+//
+//	Event                      From               To        VerifiedAt
+//	a check finds proof        pending, lost      verified  set if it is 0
+//	the proof is gone          verified           lost      kept
+//	another zone displaces it  verified, lost     lost      reset
+//	                           deleting           deleting  reset
+//	DeleteDomain               any                deleting  reset if it was lost
+//	  with Immediate           any                (purged)
+//	RestoreDomain              deleting           verified  kept
+//	  if VerifiedAt is 0       deleting           pending   stays 0
+//	DeleteAt passes            pending, deleting  (purged)
 type DomainState uint8
 
 const (
-	// DomainPending means that the customer's DNS has never pointed to the domain. Queries for a
-	// delegated zone get REFUSED. The domain is deleted after a timeout, unless it was imported.
+	// DomainPending means that the domain awaits proof. Queries for a delegated zone get REFUSED.
+	// The domain is purged after a timeout, unless it was imported.
 	DomainPending DomainState = 1
 	// DomainVerified means that the customer's DNS points to the domain, which proves that the
 	// tenant may use the name.
@@ -55,7 +73,7 @@ const (
 	// DomainLost means that the domain's records have been missing for three days, or point to
 	// another tenant. It no longer signs or keeps other tenants from verifying the name.
 	DomainLost DomainState = 4
-	// A deleted domain has no state. Only its ID and bound names remain, as tombstones.
+	// A purged domain has no state. At most its ID and bound names remain, as tombstones.
 )
 
 // String returns the name of s in the API.
@@ -91,9 +109,12 @@ type Domain struct {
 	// empty in delegated mode. Targets.Keys[i] belongs to CustomerNames.DKIMSelectors[i]. If the
 	// CNAMEs existed before authd, an admin can bind their targets in place of generated ones.
 	Targets zone.Targets
-	// FromNames lists the From: domains for which the domain signs, beside Name. See [SetFromNames].
+	// FromNames lists the From: domains that the customer uses. It defaults to Name, and is never
+	// empty. The domain signs for Name even if that is not listed. Findings are stored by position
+	// in this list, so change it with [Domain.replaceFromNames].
 	FromNames []dnsdata.Name
-	// strictPolicies is the last result of [State.hashStrictPolicies].
+	// strictPolicies is a hash of the alignment tags, such as adkim=s, in the DMARC policies that
+	// authd serves for the domain. When it changes, the From names concerned need a new check.
 	strictPolicies uint32
 	// A domain may sign for names above its own, but only within the zone whose owner added its
 	// records. SigningScopeLabelCount stores the highest such name as a number of labels. For
@@ -130,9 +151,8 @@ type Domain struct {
 	// stay invalid. No command sets it, but data of storage version 4 may have it.
 	LinkVariant bool
 	CreatedAt   int64
-	// VerifiedAt is when the customer's DNS first pointed to the domain. It is 0 if that never
-	// happened, if another tenant's zone displaced the domain, or if it was scheduled for deletion
-	// while lost.
+	// VerifiedAt is when the domain was first verified, or 0. After a reset, the next verification
+	// sets it again. [DomainState] shows what resets it.
 	VerifiedAt    int64
 	DeletingSince int64
 	DeletedBy     string // the actor that scheduled the deletion
@@ -148,8 +168,8 @@ type Domain struct {
 	// from the other fields. The records that a pool shares are not repeated in it.
 	Answers zone.Answers
 
-	// wasVerified is set while VerifiedAt has been reset to 0, so that the domain does not count as
-	// a claim again. See [Domain.IsClaim].
+	// wasVerified is set from a reset of VerifiedAt until the next verification, so that the domain
+	// never counts as a claim again. See [Domain.IsClaim].
 	wasVerified bool
 	// linksExpireAt is the latest expiry of the setup links that were added while the domain was
 	// pending. A pending domain does not expire before it.
@@ -162,8 +182,7 @@ type Domain struct {
 	due [NumQueues]keys.Time
 
 	// isUnused is set while the domain is a claim that was not imported, and none of its records
-	// was ever found. Nothing depends on such a domain, so it may be purged early once it is
-	// deleted.
+	// was ever found. Nothing depends on it, so in [DomainDeleting] it may be purged early.
 	isUnused bool
 	// hosts says whether the bounce host and the link host were ever in use, or were renamed.
 	// Delivered mail may name a host that was in use, so [ChooseHosts] cannot rename that one.

@@ -14,6 +14,9 @@ import (
 // whenever a domain is stored, dueTimes computes when it needs that command, and an index sorts the
 // domains by those times. The leader reads the index with [State.Tasks].
 //
+// A step is a key's move to another stage. A good key is one that is not stolen, whose private half
+// exists, and that receivers can find.
+//
 // Suppose that shop.example has an empty slot. Its active key is reported as stolen (leaked) at
 // 12:00, and its next key, the standby, takes over at once. The domain is then due in QueueKey at
 // 12:00 for a fresh standby, and in QueueUrgent at 12:10 to revoke the stolen key. If the standby
@@ -32,8 +35,8 @@ import (
 // due time assumes that they keep up, so that a new mark need not update any domain. If they lag,
 // the domain comes due too early. That is harmless: the command takes no step, and queues it again.
 //
-// Below, a step is a key's move to another stage. A good key is one that is not leaked, whose
-// private half exists, and that receivers can find.
+// A new queue changes the stored form of a domain, and keyJob in internal/leader must serve it.
+// TestTasksAreQueuedByKind tests the choice of queue.
 type Queue uint8
 
 const (
@@ -55,7 +58,8 @@ func (q Queue) position(at keys.Time) int64 { return int64(q)*queueSpan + int64(
 // dueTimes returns when d is due in each queue, as seen at now, or 0 if it is not. It also returns
 // the algorithms that need a fresh key.
 func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fresh []keys.Algorithm) {
-	// enqueue keeps the earliest time for each queue, and ignores keys.Never.
+	// enqueue keeps the earliest time for each queue. It ignores keys.Never, which exceeds
+	// queueSpan, and treats 0 as now. But in due, 0 means "not due". d.due is the previous result.
 	enqueue := func(q Queue, at keys.Time) {
 		at = max(at, now)
 		if at == now && d.due[q] != 0 {
@@ -67,6 +71,7 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 		}
 	}
 	// Time alone can purge a domain, change its problems, or end its proof of ownership.
+	// keyDeadline converts those Unix times to the key clock, and 0 to Never.
 	enqueue(QueueRoutine, st.keyDeadline(d.DeleteAt))
 	enqueue(QueueRoutine, st.keyDeadline(d.Problems().Deadline()))
 	if d.State == DomainVerified {
@@ -155,6 +160,7 @@ func (w *writer) reschedule(Reschedule) Result {
 		return resultUnchanged
 	}
 	s := w.rescheduleScans[0]
+	// Only rescheduleAllPools matches no pool, because deleting a pool cancels its scan.
 	pool, isOnePool := w.platformConfig.PoolByNumber(s.Pool)
 	var batch []ID
 	scanned, next := 0, ""

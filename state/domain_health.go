@@ -28,6 +28,7 @@ import (
 // A domain is assessed when it is stored, not when it is read. A command that changes an input of
 // healthEnv must therefore store the domains concerned, or their problems go stale. If there are
 // many, it queues a sweep with [writer.queueReschedule], which stores them in batches.
+// TestHealthAfterRandomCommands looks for stale problems.
 
 // Health returns what DNS checks have found out about d. The caller must not modify it.
 func (d *Domain) Health() *health.Health { return &d.health }
@@ -174,10 +175,8 @@ func (st State) healthItems(d *Domain) []health.Item {
 			r := &d.Rings[i]
 			for j, s := range r.Slots {
 				target := d.TargetIndex(r, j)
-				// A slot without a target is an import's extra slot, whose key the customer has
-				// pasted into a TXT record. Suppose that this key is stolen, and they delete the
-				// record while it still signs. If we called it active, they would be asked to paste
-				// the stolen key again.
+				// An extra slot has no target, only the customer's copy. If they have deleted the
+				// copy of a stolen key, calling that key active would ask them to paste it again.
 				isWithdrawn := target < 0 && s.Leaked && !d.HasKeyCopy(r, j)
 				items = append(items, health.Item{
 					Subject:  d.keySubject(r, j),
@@ -275,7 +274,9 @@ func (st State) links(d *Domain, r *Ring, now int64) (links []keys.Link, next in
 	return links, next
 }
 
-// link returns the link of a slot for a key in the given stage, as [health.Health.Link] does.
+// link returns the link of a slot for a key in the given stage, as [health.Health.Link] does. The
+// time is on the key clock. If a platform zone is down, the CNAMEs into it lose their links, so a
+// key in another zone can take over. NS records keep theirs, since all slots share them.
 func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.Link, from int64) {
 	s := &r.Slots[slot]
 	if d.Mode == zone.ModeCNAME {
@@ -308,8 +309,7 @@ type healthChange struct{ old, next *Domain }
 // [writer.finishHealth].
 func (w *writer) assess(old, d *Domain) {
 	// If a DMARC policy that authd serves gains adkim=s, an earlier check of a From name no longer
-	// shows that its mail passes. We drop that finding, so its mail is not approved until the next
-	// check.
+	// shows that its mail passes. We drop that finding, which stops its mail until the next check.
 	policies, affected := w.hashStrictPolicies(d)
 	if old != nil && policies != d.strictPolicies {
 		former := make([]int, len(d.FromNames))
@@ -391,7 +391,7 @@ func (w *writer) reassess(ids []ID) {
 
 // initHealth sets the From names of a new domain. It marks the domain as verified if it needs no
 // DNS check: an admin imports it, verification is off, or authd serves the parent zone for its
-// tenant.
+// tenant. [writer.insertDomain] then displaces the former owners of a delegated zone.
 func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	d.FromNames = []dnsdata.Name{d.Name}
 	if len(c.FromNames) > 0 {
@@ -426,8 +426,16 @@ func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	d.DeleteAt = 0
 	d.SigningScopeLabelCount = uint8(scope.NumLabels())
 	// No check has run, so the records would block the domain's mail. Without an import, the
-	// customer has nothing to add, and they count as good. An import vouches only for what its mail
-	// already needs, until the first check: the active keys' records and the From names.
+	// customer has nothing to add. An import vouches only for what its mail already needs.
+	//
+	//	Item                               No import  Import
+	//	active key's record or extra slot  trusted    assumed, marked
+	//	other record                       trusted    unchecked, marked
+	//	From name                          unchecked  assumed
+	//
+	// Trusted is as if a check had found it good. Assumed approves mail, but warns until a check.
+	// Marked turns the customer's warning into a tip; see [health.Health.MarkImported]. If
+	// verification is off, the first assessment makes all unchecked and assumed items good.
 	for _, item := range w.healthItems(d) {
 		_, isFromName := item.Subject.FromIndex()
 		switch {
@@ -479,10 +487,7 @@ func (d *Domain) checkBasis() uint64 {
 
 // applyDNSCheck applies check to d, a clone of old. It reports whether d must be stored, and
 // whether the check confirms a failure. [State.PreviewDNSCheck] calls it too, so it changes only d.
-//
-// A pending or lost domain becomes verified if one key record or NS record leads to it on all
-// answering servers, and [State.acceptsProof] agrees. A verified one is lost when all those records
-// have been gone for three days, or are confirmed to point to another tenant.
+// It decides d.State, but leaves VerifiedAt and other domains to [writer.recordDNSCheck].
 func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (changes, confirmsFailure bool) {
 	env := st.healthEnv(d, now)
 	outcome := d.health.Record(check, env)
@@ -504,7 +509,9 @@ func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (c
 	}
 
 	// Problems also change as time passes, which is no reason to log a check. So we assess the
-	// domain at the same moment with the check and without it, and compare the results.
+	// domain at the same moment with the check and without it, and compare the results. env still
+	// has the old state and scope. That is harmless: if either changed, we store d anyway. Both
+	// results are discarded, and [writer.assess] builds a new env.
 	with, without := d.health, old.health
 	with.Assess(env)
 	without.Assess(env)
@@ -516,7 +523,9 @@ func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (c
 	return true, outcome.ConfirmsFailure
 }
 
-// recordDNSCheck stores a check. A newly verified delegation may displace other tenants' domains.
+// recordDNSCheck stores a check. After the callback, [writer.editDomain] steps the keys, renders
+// the answers, assesses d and stores it, in that order. If the callback reports no change, it
+// discards d. TestPreviewDNSCheckAgreesWithApply keeps this in line with the preview.
 func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
 	e := w.editDomain(c.ID, func(old, d *Domain) Result {
 		switch name := apply.QuoteName(d.Name); {
@@ -531,6 +540,15 @@ func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
 				d.VerifiedAt, d.DeleteAt = w.time, 0
 			}
 			if d.Mode == zone.ModeDelegated {
+				// The delegation now leads to d, which disproves three separate sets of domains:
+				//
+				//  1. Zones that other tenants own above or below d. We can ignore the ok result,
+				//     because acceptsProof has checked it.
+				//  2. Other tenants' remaining domains at or below d's name, except those in set 3.
+				//  3. Delegated domains with d's name, even its own tenant's.
+				//
+				// takeOverZone raises d's serial past those of set 3. It needs a nonzero VerifiedAt
+				// both in d and in those domains. The sets exclude d, so the nested edits are safe.
 				displaced, _ := w.zonesDisplacedBy(d)
 				w.unverifyDomains(displaced)
 				w.unverifyOtherTenantsInZone(d)

@@ -24,11 +24,12 @@ import (
 //
 //   - An emergency for many domains visits them in batches, so a stolen key may not be marked yet.
 //     [State.WithPendingLeaks] adds the missing marks for a reader.
-//   - The customer may have pasted the public key into a TXT record, instead of adding the CNAME.
-//     Revoking the key does not remove that copy. The domain stays exposed until the customer has
-//     deleted it, and its TTL has passed.
+//   - A pasted copy of the key (see [keys.Slot.Leaked]) keeps the domain exposed until the customer
+//     has deleted it, and its TTL has passed.
 //   - Domains outside the emergency may have imported the same key. They may go on signing with it,
 //     so authd remembers the key, and tells the operator about them.
+//
+// The tests are in key_exposure_test.go, key_rotation_test.go and testdata/rotations.
 
 // An Exposure describes the leaked keys of a domain with which forged mail may verify.
 type Exposure struct {
@@ -113,7 +114,8 @@ func (st State) markLeaked(r *Rotation, d *Domain) {
 	}
 }
 
-// HasLeaked reports whether the emergency r covers s, a slot of d.
+// HasLeaked reports whether r covers s, a slot of d. r must be an emergency, because LeakNone would
+// be treated like LeakSigned.
 //
 // The keys may have moved between the start of r and its visit, so their stages do not tell. Mail
 // servers get a key only when it becomes active. LeakSigned and LeakGenerated therefore cover the
@@ -122,11 +124,14 @@ func (st State) markLeaked(r *Rotation, d *Domain) {
 func (st State) HasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 	switch r.Leak {
 	case LeakOne:
+		// This case needs no r.Before. A Selector requires a scope of one domain, which
+		// StartRotation visits at once. Scope.Key finds the slot that has the key or its copy.
 		return s.Selector == r.Selector || r.Scope.Key != 0 && s.Selector == d.selectorOfKey(r.Scope.Key)
 	case LeakAll:
 		// This includes even a key that was published between the start of r and its visit.
 		return true
 	}
+	// LeakSigned and LeakGenerated remain.
 	wasImported := s.Key.Imported || d.isExtraSlot(s.Selector) // also after its revocation
 	isSpared := r.Leak == LeakGenerated && wasImported
 	return s.FirstSigned != 0 && s.FirstSigned < r.Before && !isSpared
@@ -182,6 +187,11 @@ func (st State) goneFromCaches(revokedAt int64) int64 {
 // updateExposure derives d.exposedSince before d replaces old, which is nil for a new domain. It
 // also records how long caches may hold the leaked keys. The state keeps the latest such time of
 // all domains, because d may be purged before then.
+//
+// exposedSince is 0 unless authd or the customer publishes a leaked key; caches do not count.
+// Otherwise it is the start of two deadlines: [keys.Timing.MaxExposure], after which the key is
+// overdue, and [State.awaitLinkUntil]. Each report that marks a key restarts both, and so does the
+// last case below.
 func (w *writer) updateExposure(old, d *Domain) {
 	for i := 0; old != nil && i < len(old.Rings); i++ {
 		r := &old.Rings[i]
@@ -196,12 +206,12 @@ func (w *writer) updateExposure(old, d *Domain) {
 	case !e.Exposed():
 		d.exposedSince = 0
 	case d.exposedSince == 0:
+		// A key that was marked earlier is published again, for example as a pasted copy.
 		d.exposedSince = w.KeyTime()
 	case e.isRevocable() && old != nil && !old.leakedKeys().isRevocable():
-		// A stolen key counts as overdue once MaxExposure has passed since exposedSince. But while
-		// shop.example publishes its own copy of the key, authd cannot end the theft. If the
-		// customer deletes the copy a week later, and authd still serves the key, we restart the
-		// deadline. Otherwise it would have passed before authd could act.
+		// While shop.example publishes its own copy of the key, authd cannot end the theft. The
+		// customer may delete the copy a week later, while authd still serves the key. Without a
+		// restart, the key would be overdue before authd could act.
 		d.exposedSince = w.KeyTime()
 	}
 	w.leaksCachedUntil = max(w.leaksCachedUntil, d.LeakCachedUntil)
@@ -219,12 +229,15 @@ func (st State) WithPendingLeaks(d *Domain) *Domain {
 	return d
 }
 
-// importedKeyPrefix returns the prefix of a key's entries in indexByImportedKey.
 func importedKeyPrefix(key health.KeyHash) string {
 	return string(binary.BigEndian.AppendUint64(nil, uint64(key)))
 }
 
 // keyTombstone returns the tombstone of an imported key: the permanent record that it has leaked.
+//
+// It shares a set with the 16-byte hashes of purged domains' bound names, which in practice never
+// end in eight zero bytes. The key's hash must come first, because [KeyStatus.LeakedSharedKeys]
+// searches by it. That hash has 63 bits of SHA-256, and keys that collide count as the same key.
 func keyTombstone(key health.KeyHash) (v [16]byte) {
 	binary.BigEndian.PutUint64(v[:], uint64(key))
 	return v

@@ -16,17 +16,14 @@ import (
 // domains, pools or DNS checks. So keyFacts gathers what it needs, and stepKeys takes the steps.
 // forecast takes them on a copy, to predict when they will happen.
 //
-// A ring normally has three slots, each with a fixed selector. A key is published as the standby,
-// becomes active in a switch, and retires in the next switch. Revoking it empties its slot. A
-// switch is urgent if no key is active, or the active one is leaked (stolen), has lost its private
-// half, or cannot be found by receivers. Any other switch is planned. This is a planned one for
-// shop.example:
+// Package keys explains slots, stages and urgent rings. A switch makes another key active, and is
+// planned unless the ring is urgent. A planned rotation normally takes three [AdvanceDomain]
+// commands. The first has Rotate, and makes the switch. The second has Keys, and publishes a new
+// standby. The third revokes the old key 22 days later. The scenarios in testdata/rotations test
+// this file.
 //
-//	                                     slot 1   slot 2   slot 3
-//	before                               active   standby  empty
-//	day 90: AdvanceDomain with Rotate    retired  active   empty
-//	day 90: AdvanceDomain with Keys      retired  active   standby
-//	day 112: AdvanceDomain with neither  empty    active   standby
+// A keys.Time is on the key clock, which omits the jumps of cluster time. An int64 time is Unix
+// time, unless a comment says otherwise. [State.UnixTime] and [State.KeyTimeAt] convert them.
 //
 // In CNAME mode, authd serves each slot at a name in a platform zone, its target. A slot's link is
 // what the customer's DNS has at the selector: normally a CNAME to the target, or a delegation. It
@@ -85,8 +82,15 @@ func (w *writer) advanceDomain(c AdvanceDomain) Result {
 // stepKeys takes the steps that are due in the rings of d. It publishes only the keys in fresh, and
 // makes a planned switch only if rotate is set.
 //
-// editDomain calls it without either after an edit, if d is the command's [target] or its
-// VerifiedAt has changed. Any such edit can therefore revoke a key or make an urgent switch.
+// [writer.editDomain] also calls it, without either, if d is the command's [target] or its
+// VerifiedAt has changed. Any such edit can therefore revoke a key or make an urgent switch. The
+// order there is:
+//
+//   - The edit, visitBeforeLeaving and restartStandbys run first, because they can mark a key as
+//     leaked or restart its wait.
+//   - stepKeys moves the keys.
+//   - storeDomain derives the rest from them: updateExposure, updateRings and closeRequests, and
+//     then the DNS answers, the problems and the due times.
 func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 	now, timing := w.KeyTime(), w.KeyTiming()
 	for i := range d.Rings {
@@ -114,7 +118,6 @@ func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 	}
 }
 
-// keyOf returns the first key of algorithm a in list, or the zero Key.
 func keyOf(list []keys.Key, a keys.Algorithm) keys.Key {
 	for _, k := range list {
 		if k.Algorithm() == a {
@@ -144,13 +147,9 @@ func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys
 
 // awaitLinkUntil returns [keys.Facts.AwaitLinkUntil] for r, a ring of d, or 0 if r must not wait.
 //
-// Suppose that the active key is stolen, and one check then fails to find the standby's record.
-// That link is now in doubt: it counts as missing until a check finds it and caches have expired.
-// If no other slot has a link, the ring would retire the stolen key to reuse its slot. One
-// failed check would thus stop the customer's mail.
-//
-// So the stolen key may go on signing, by default until 65 minutes after the last report of a leak.
-// That leaves time to end the theft within [keys.Timing.MaxExposure].
+// While a standby's link is in doubt, a stolen key may go on signing, by default until 65 minutes
+// after d.exposedSince. That leaves time to end the theft within [keys.Timing.MaxExposure]. See
+// TestStolenKeyOutlastsOneFailedCheck.
 func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
 	if d.exposedSince == 0 || d.State != DomainVerified {
 		return 0
@@ -161,9 +160,11 @@ func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
 		if s.Stage != keys.Standby || s.Leaked {
 			continue
 		}
-		// Waiting helps only if no failure is confirmed, and caches expire by the deadline. The
-		// link for an active key tells the former, because it ignores an unconfirmed failure.
+		// Waiting helps only if no failure is confirmed. A standby loses its link with the first
+		// failed check, but an active key only with a confirmed one. So ask as if it were active.
 		confirmed, _ := st.link(d, r, i, keys.Active)
+		// Caches must also expire by the deadline. from is already on the key clock, despite its
+		// type. It is 0 until a check finds the record again.
 		_, from := st.link(d, r, i, keys.Standby)
 		if confirmed == keys.Linked && keys.Time(from) <= deadline {
 			return deadline
@@ -190,6 +191,9 @@ func (st State) needsCustomer(d *Domain, r *Ring) bool {
 // switch, or [keys.Never] if no key is active. That is the end of the pool's period with the
 // domain's jitter, unless a [rotationRequest] covers the key. The switch itself also needs a
 // standby that is ready.
+//
+// Once that time has come, callers also use it as [keys.Facts.RotateBefore], which makes a key due
+// if its Since is earlier. The result must therefore be later than the active key's Since.
 func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
 	active := r.Active()
 	if active < 0 {
@@ -197,15 +201,15 @@ func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
 	}
 	s := &r.Slots[active]
 	if s.Since == 0 {
-		// The key had retired, and is active again only because its successor failed. It is due at
-		// once, so return a time in the past.
+		// [keys.Ring.Apply] sets Since to 0 when a retired key stands in for a failed successor.
+		// Such a key is due at once. FirstSigned is above 0, and never in the future.
 		return s.FirstSigned
 	}
 	due := s.Since + st.rotationPolicy(d).JitteredPeriod(d.ID[:])
 	for _, q := range d.requests {
 		if s.Since < q.before && st.isOpen(q) {
-			// The request covers every key that is activated before q.before. After an earlier
-			// switch, it would cover the successor too, and the ring would switch twice.
+			// q.before has normally passed. But a key that became active in this second must wait
+			// for the next. Otherwise q would cover its successor too, and cause a second switch.
 			due = min(due, q.before)
 		}
 	}
@@ -220,11 +224,15 @@ type PlannedStep struct {
 
 // forecast iterates over the steps that ring, which belongs to d, is expected to take from start
 // on. It changes nothing. Like stepKeys, it asks the ring for each step, but when none is due, it
-// skips ahead in time. For the ring in the table above, it yields the three steps shown there.
+// skips ahead in time.
 //
 // It assumes that the leader acts at once and has fresh keys, that name servers get each change
 // after lag, and that the customer changes nothing. It plans no rotation after the first switch,
 // and ends when time alone brings no further step.
+//
+// It also ends, silently, after maxRounds. [State.Exposure] may then report an unknown end.
+// lastRevocation stays below the limit: a stopped ring retires its active key, and then needs at
+// most one wait and one step for each slot, plus one wait for rotateAt.
 func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[PlannedStep] {
 	const maxRounds = 32 // steps and waits; replacing every key of a ring takes about 20
 	return func(yield func(PlannedStep) bool) {
@@ -232,7 +240,8 @@ func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[P
 		marks, timing := st.watermarks, st.KeyTiming()
 		rotateAt := st.rotationDueAt(d, &r)
 		for round := 0; round < maxRounds && now != keys.Never; round++ {
-			// Pretend that the name servers report any standby that they still lack.
+			// Pretend that the name servers get any standby that they still lack. noteWaits records
+			// when the newest was published, and caughtUp adds a mark at now+lag if needed.
 			marks.noteWaits(&r)
 			marks = marks.caughtUp(now + lag)
 			f, changesAt := st.keyFacts(d, &r, &marks, now)
@@ -246,6 +255,7 @@ func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[P
 				now = min(r.Due(f, timing), changesAt)
 				continue
 			}
+			// The zero Key stands for a fresh one. It has no public half, so IsLost is false.
 			r.Apply(step, keys.Key{}, now)
 			if step.To == keys.Active {
 				rotateAt = keys.Never
@@ -330,7 +340,6 @@ func (r Ring) mayHaveMailInTransit() bool {
 	return slices.ContainsFunc(r.Slots, func(s keys.Slot) bool { return s.Stage >= keys.Active })
 }
 
-// ring returns the ring of algorithm a, or nil.
 func (d *Domain) ring(a keys.Algorithm) *Ring {
 	for i := range d.Rings {
 		if d.Rings[i].Algorithm == a {

@@ -83,7 +83,9 @@ type RotationScope struct {
 	OldKey string `cbor:"5,keyasint,omitempty"`
 }
 
-// A Leak says which keys of a domain an attacker may have. The values are stored in the log.
+// A Leak says which keys of a domain an attacker may have. The values are stored in the log. A new
+// one goes last, and needs a case in [State.HasLeaked]. Check each use of LeakGenerated too,
+// because some treat it as the highest value.
 type Leak uint8
 
 const (
@@ -106,7 +108,8 @@ func EmergencyForTheft(tenant string) RotationSpec {
 	return RotationSpec{Scope: RotationScope{Tenant: tenant}, Leak: LeakGenerated}
 }
 
-// Progress counts the domains of a rotation.
+// Progress counts the domains of a rotation. Canceling freezes the counts: a domain that was
+// waiting stays in Waiting, even if it switches later, and one that was not visited is left out.
 type Progress struct {
 	Total   int `cbor:"1,keyasint"`
 	Waiting int `cbor:"2,keyasint"`
@@ -126,7 +129,9 @@ func (st State) Rotation(id ID) (*Rotation, bool) {
 	return r, r != nil
 }
 
-// A rotationList is ordered by start. The slice and its elements are replaced, never modified.
+// A rotationList is ordered by start. Earlier states share the slice and its elements, so a command
+// may modify only a Rotation that it has just created or got from edit. Storing a domain can call
+// edit again, in closeRequests, and a write through the older pointer is then lost.
 type rotationList []*Rotation
 
 func (l rotationList) find(id ID) *Rotation {
@@ -221,10 +226,11 @@ func (d *Domain) requestIndex(rotation ID) int {
 	return slices.IndexFunc(d.requests, func(q rotationRequest) bool { return q.rotation == rotation })
 }
 
-// requestRotation adds or updates the request of a rotation in d. It makes the active keys due that
-// were activated before the given time: all of them for [keys.Never], and none for 0. The request
-// stores only the second after the last such activation, so that it does not cover their
-// successors.
+// requestRotation adds or updates the request of a rotation in d. It selects the active keys that
+// were activated before the given time: all of them for [keys.Never], and none for 0.
+//
+// The request stores a tighter bound, which spares their successors: the second after the last
+// selected activation. For a key that is active since 100, Never is thus stored as 101.
 func (d *Domain) requestRotation(rotation ID, before keys.Time) {
 	i := d.requestIndex(rotation)
 	if i < 0 {
@@ -261,6 +267,8 @@ func (st State) isOpen(q rotationRequest) bool {
 // if the rotation has finished or was canceled.
 func (w *writer) closeRequests(d *Domain) {
 	var postponed keys.Time
+	// The callback also adds to NeedCustomer. It does so only as it removes the request, so a
+	// rotation counts d at most once.
 	d.requests = slices.DeleteFunc(d.requests, func(q rotationRequest) bool {
 		if !w.isOpen(q) {
 			return true
@@ -302,6 +310,7 @@ type RequestRotation struct {
 
 func (RequestRotation) Code() apply.Code { return 50 }
 
+// requestRotation applies the command. Like [writer.visit], it calls [Domain.requestRotation].
 func (w *writer) requestRotation(c RequestRotation) Result {
 	return w.editDomain(c.Domain, func(old, d *Domain) Result {
 		switch name := apply.QuoteName(d.Name); {
@@ -362,6 +371,7 @@ func (w *writer) startRotation(c StartRotation) Result {
 	w.rotations = append(slices.Clip(w.rotations), r)
 	w.emitRotation(api.EventRotationStarted, r)
 	if !r.Marking {
+		// No earlier state has r yet. Count before the visit, which may replace r with a copy.
 		r.Counts.Total++
 		w.visitDomain(r, c.Scope.Domains[0])
 		w.finishRotations()
@@ -369,6 +379,11 @@ func (w *writer) startRotation(c StartRotation) Result {
 	return Result{ID: c.ID, Changed: true}
 }
 
+// checkStartRotation rejects an invalid c. Only these combinations of Leak and scope are valid:
+//
+//   - LeakOne with Scope.Key, and no Selector.
+//   - Any other Leak with any other scope, and no Selector.
+//   - LeakOne with a list of one domain, and a Selector.
 func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	if r := w.checkRotationScope(&c.RotationSpec); r != nil {
 		return r
@@ -387,6 +402,7 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	case c.Scope.Key != 0 && (c.Leak != LeakOne || c.Selector != ""):
 		return apply.Invalid("all_holders", "only an emergency for one key can select the domains that share it")
 	case c.Scope.Key != 0, c.Leak != LeakOne && c.Selector == "":
+		// The first two combinations are accepted here, so a check for all three must go above.
 		return nil
 	case c.Leak != LeakOne || len(c.Scope.Domains) != 1:
 		return apply.Invalid("selector", "a selector applies only to an emergency for one key of one domain")
@@ -532,12 +548,15 @@ func (w *writer) visitBatch(r *Rotation) {
 			batch = append(batch, id)
 		}
 	}
+	// Finish writing to next before the visits, which may replace it with a copy.
 	next.Counts.Total += len(batch)
 	for _, id := range batch {
 		w.visitDomain(r, id)
 	}
 }
 
+// visitDomain applies r to the domain id. editDomain cannot reject that: the callers have just
+// found the domain, and a visit changes no setting that could make its records invalid.
 func (w *writer) visitDomain(r *Rotation, id ID) {
 	w.editDomain(id, func(_, d *Domain) Result {
 		w.visit(r, d)
@@ -588,7 +607,6 @@ func (w *writer) finishRotations() {
 	}
 }
 
-// An oldStolenToken is the type of two unused fields of [RotationSpec].
 type oldStolenToken struct {
 	Token            accounts.AccessToken `cbor:"1,keyasint"`
 	CosigningDomains []dnsdata.Name       `cbor:"2,keyasint,omitempty"`

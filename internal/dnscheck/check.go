@@ -25,12 +25,14 @@ import (
 // servers, and for each other name that the domain uses in From. From these, package health decides
 // whether mail is approved, that is, whether authd tells the application to send it.
 //
-// A check has a limited number of queries, so [Check] does the important work first:
+// A check has a limited number of queries, and any beyond that limit look unanswered. So [Check]
+// does the important work first. Its steps share one [checker]:
 //
-//  1. It finds the customer's zone, and queries and classifies the required records.
-//  2. It validates the working records with DNSSEC.
-//  3. It finds the signing scope, which is the highest name that the domain may sign for.
-//  4. It tests whether DMARC accepts the domain's signature for each From name.
+//  1. It finds c.zone, and classifies the required records in c.records, which later steps read.
+//  2. It marks the records that fail DNSSEC validation. Without answers, they pass.
+//  3. It derives c.signingScope from the records. Without answers, the scope can only narrow.
+//  4. It tests whether DMARC accepts the domain's signature for each From name. Without answers,
+//     the finding is bad, which package health tolerates for a day if mail was flowing.
 //  5. It adds advice on how to repair each record, and tips, which never stop mail.
 //
 // Not seeing a record can be the customer's decision, an outage or our own fault. Suppose that
@@ -43,6 +45,8 @@ import (
 //   - The check is blind if the silence seems to affect only the leader, which runs the checks.
 //     Either the top-level domain is unreachable too, or a resolver still finds the key. The
 //     records keep their findings, and a blind check does not start that day's countdown.
+//
+// faults_test.go and TestCheckStartsAtTLD test such faults. testdata/customers tests the advice.
 
 // A Prober queries customers' DNS. It is implemented by [dnsprobe.Prober].
 type Prober interface {
@@ -120,9 +124,11 @@ func Check(
 	case errors.Is(err, errNoResponse):
 		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: c.adviseSilentServers(ctx)}
 		c.findHighestSignableName(ctx) // silence must not preserve too wide a scope
+		// The only other code is for an unverified customer who entered our NS at the registrar.
 		isBlocked := silent.Advice.Code == "nameservers-unreachable" && c.keyResolves(ctx)
 		if isBlocked {
-			// The provider blocks only authd. The good finding ends any silence that is stored.
+			// The provider blocks only authd, so the servers are good for receivers. That finding
+			// ends any stored silence, which would otherwise stop working mail after a day.
 			silent = health.Finding{Subject: health.Servers, Result: health.Good}
 		}
 		return health.Check{
@@ -146,7 +152,10 @@ func Check(
 	c.findHighestSignableName(ctx)
 	fromFindings := c.checkFromNames(ctx)
 
-	// The rest is advice, and comes last in case the queries run out.
+	// The rest is advice, and a new tip goes here. Advice comes last in case the queries run out.
+	// It also mostly asks only one server, and later steps would reuse that answer.
+	// checkMailRecords reads the signing scope, and can still mark the DMARC record as found, so
+	// recordFindings must follow it.
 	exists := c.diagnoseRegistration(ctx)
 	if exists {
 		c.noteCopiedHosts() // first, because the state drops the last tips if there are too many
@@ -193,7 +202,7 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 		return false
 	}
 	// While the platform zone is down, no resolver can find the key, whatever the customer's
-	// servers do. So a new silence does not count then, but one that began earlier goes on.
+	// servers do. They get the benefit of the doubt, unless they were already silent.
 	isOutage := func(p health.Problem) bool { return p.Code == health.CodePlatformZoneDown }
 	problems := d.Problems()
 	if _, wasSilent := problems.About(health.Servers); !wasSilent && slices.ContainsFunc(problems, isOutage) {
@@ -260,8 +269,10 @@ func HasOwnZone(ctx context.Context, prober Prober, st state.State, d *state.Dom
 	return c.findZone(ctx) == nil && c.zone != "" && c.zone != d.RegisteredDomain
 }
 
-// findZone finds the zone in which the customer adds records, if that may lie below the registered
-// domain. The records' own answers do not reveal a child zone on its parent's servers.
+// findZone sets c.zone if the domain's name, or its parent for a delegated domain, is the apex of a
+// zone below the registered domain. The records' own answers do not reveal such a zone on its
+// parent's servers. In all other cases, and in a quick check, [checker.addTrace] sets c.zone from
+// the first trace in a zone that encloses the domain.
 func (c *checker) findZone(ctx context.Context) error {
 	q := zone.Question{Name: c.domain.Name, Type: dnsdata.TypeSOA}
 	if c.domain.Mode == zone.ModeDelegated {

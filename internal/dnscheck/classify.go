@@ -39,13 +39,14 @@ import (
 //	found  missing  missing  missing  bad
 //
 // A partial record keeps a verified domain sending, but only a good one can verify a domain.
+// TestEachServerGetsOneVote tests the vote. testdata/customers tests how answers are classified.
 //
 // Some customers have a copy of the target's records in place of a CNAME. Either they pasted it, or
 // their provider flattens aliases: it resolves them, and serves the result. A pasted key is such a
 // TXT copy of a DKIM key, whoever made it. A copy can count as found, but is marked, because it may
 // not follow authd's changes.
 
-// A misconfiguration identifies what is wrong with a record, and so selects the advice.
+// A misconfiguration identifies what is wrong with a record, for [checker.chooseAdvice].
 type misconfiguration uint8
 
 const (
@@ -66,7 +67,7 @@ const (
 	misconfigAliasLoop                            // the aliases form a loop
 	misconfigInconsistentServers                  // only some name servers have the record
 	misconfigMissingSPF                           // the pool's MX records without its SPF include
-	misconfigCopiedHost                           // a copy of authd's records at a host that needs the CNAME
+	misconfigCopiedHost                           // a rejected copy at a bounce or link host
 )
 
 // A recordStatus says what a record's name resolves to.
@@ -93,7 +94,7 @@ type classification struct {
 	ownServers             []dnsdata.Name // listed name servers that are the domain's
 	pointsToDomainID       state.ID
 	hasWrongTags           bool // a corrupt key record has the right p= tag
-	isCopiedHost           bool // the pool's mail or web records are there in place of the CNAME
+	isCopiedHost           bool // an accepted copy at a bounce or link host, which gets a tip
 	isInconclusive         bool // the status is unknown through no fault of the customer
 	leadsToAuthd           bool // resolvers can follow this NS record, even if the delegation is wrong
 	// fromWildcard is set if the answer was synthesized instead of coming from the name itself.
@@ -106,7 +107,6 @@ func (c classification) works() bool { return c.status == statusFound || c.leads
 // isGood reports whether all servers that answer have the record.
 func (c classification) isGood() bool { return c.status == statusFound && c.misconfig == misconfigNone }
 
-// beginsWith reports whether the first observed record has one of the given types.
 func (c classification) beginsWith(types ...dnsdata.Type) bool {
 	return len(c.observed) > 0 && slices.Contains(types, c.observed[0].Type)
 }
@@ -168,7 +168,10 @@ func mergeClassifications(all []classification) (merged classification) {
 	// This is a separate vote, because a delegation with an extra NS record is wrong, but works.
 	merged.leadsToAuthd = numLeading > 0 && 2*numLeading >= len(found)+len(incorrect)
 	for _, v := range all {
-		// A receiver may ask any server, so outvoted answers count for these four fields.
+		// A receiver may ask any server, so outvoted answers count for these four fields. If
+		// servers have copies of different keys, we keep the winner's, or the first if the winner
+		// has none. Any copy is enough to warn about a leaked slot, and to keep fresh keys out of
+		// it.
 		merged.ttl = max(merged.ttl, v.ttl)
 		merged.copyOf = cmp.Or(merged.copyOf, v.copyOf)
 		merged.isCopiedHost = merged.isCopiedHost || v.isCopiedHost
@@ -187,9 +190,12 @@ func mergeClassifications(all []classification) (merged classification) {
 
 // classifyServerView classifies the result that a receiver gets through one server.
 //
-// The verdict starts as "wrong, because of an unrelated record", and each case changes only what
-// differs. An empty case, or no matching case, therefore gives that verdict. The helpers that take
-// a *classification start from it too.
+// The verdict starts as "wrong, because of an unrelated record", and each case or helper changes
+// only what differs. A TXT record in place of the DMARC CNAME matches no case, and so stays wrong.
+//
+// The cases form three groups: aliases and answers without records, then NS records and keys, then
+// copies at a bounce or link host. The last case accepts such a copy, so a new reason to reject one
+// goes before it. The code after the switch can still overrule the verdict.
 func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.ServerView) classification {
 	v := classification{
 		status:       statusWrong,
@@ -297,7 +303,6 @@ func (c *checker) operatorTXTRecords(n dnsdata.Name) (texts []dnsprobe.RR) {
 	return txtRecordsAt(p.Records, n)
 }
 
-// txtRecordsAt returns the TXT records in sets whose owner is n.
 func txtRecordsAt(sets []dnsdata.RRset, n dnsdata.Name) (texts []dnsprobe.RR) {
 	for _, set := range sets {
 		if set.Owner != n || set.Type != dnsdata.TypeTXT {
@@ -338,6 +343,9 @@ func (c *checker) classifyPlatformAlias(v *classification, r state.CustomerRecor
 
 // classifyDelegation classifies r, which is one required NS record, by all the NS records that a
 // server has for the domain. [checker.confirmDelegation] later tests that they are the customer's.
+//
+// A delegation can be wrong, but work. If r is there beside a foreign server, its finding is
+// partial for a verified domain. It is bad for any other, which has yet to prove ownership.
 func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
 	var names []dnsdata.Name
 	var others []string
@@ -349,11 +357,9 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 			v.ownServers = append(v.ownServers, rr.TargetName)
 		}
 	}
-	// A verified domain keeps working while r is there, even beside a foreign server. Any other
-	// domain has yet to prove ownership, for which a wrong delegation must not count.
 	v.leadsToAuthd = c.domain.State == state.DomainVerified && slices.Contains(names, r.Target)
-	// Other servers make the delegation wrong. The exception is leftovers of purged domains beside
-	// all of this domain's servers. It points to another domain only if it has none of this one's.
+	// Other servers are harmless only if all of this domain's are listed, and the rest are
+	// leftovers of purged domains.
 	if len(others) > 0 && !(len(v.ownServers) == len(c.domain.Servers) && c.areDeletedDomainServers(others)) {
 		v.misconfig = misconfigForeignNS
 		v.foreignServers = others
@@ -366,7 +372,8 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 		return
 	}
 	if c.hasOutcome(zone.Question{Name: c.domain.Name, Type: dnsdata.TypeDS}, dnsprobe.OutcomeRecords) {
-		// authd's zone is unsigned, so a DS record makes validating resolvers reject it.
+		// authd's zone is unsigned, so a DS record makes validating resolvers reject it. If a
+		// resolver confirms that, checkDNSSEC clears leadsToAuthd, and partial becomes bad.
 		v.misconfig = misconfigUnexpectedDS
 		return
 	}
@@ -397,8 +404,7 @@ func (c *checker) areDeletedDomainServers(servers []string) bool {
 	})
 }
 
-// classifyPastedKey classifies TXT records found in place of an alias to a key. The customer may
-// have pasted the key itself, or the DNS provider may flatten the alias.
+// classifyPastedKey classifies TXT records found in place of an alias to a key.
 func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
 	want := publicKeyTag(c.keyInSlot(r))
 	isAlone := len(records) == 1 // the result for several is undefined (RFC 6376, section 3.6.2.2)
@@ -468,9 +474,9 @@ func publicKeyTag(record string) (p string) {
 	return p
 }
 
-// matchesAliasTarget reports whether records are those at the target of the required alias r. Some
-// DNS providers flatten aliases, and at others that lack aliases, customers copy the target's
-// records.
+// matchesAliasTarget reports whether all of records are the pool's. It compares them with the MX
+// hosts if r is the bounce host, and otherwise with the tracking addresses. A subset is enough. It
+// sends no query.
 func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.RR) bool {
 	pool, ok := c.pool()
 	if !ok {

@@ -66,9 +66,20 @@ import (
 //   - Taking a failed DS query for a missing record stops good mail (row 4).
 //   - Asking only at authd's outermost zone let one lost query stop good mail. It also missed
 //     another tenant below a purged domain.
+//
+// The code reads traces. c.trace asks a question once, and keeps the result in c.traces. A trace
+// has at least one view for each server that gave a usable answer. Silence is not an error: it
+// gives a trace without views. So do SERVFAIL and running out of queries. These fields matter:
+//
+//   - A trace's Zone contains or delegates the name. ReferredTo is the last zone to which all
+//     answering servers referred the query. Either may be "".
+//   - A view is Authoritative if its Records are an answer, and not a referral. It then has at
+//     least one record. Unlike the AA bit, the field is false for a negative answer.
+//   - A view's Apex and Primary are the owner and MNAME of a negative answer's SOA record, or "".
 
 // confirmDelegation enforces the invariant on c.records, which are already classified. If the
-// answer counts, it leaves them alone. Otherwise it marks them as missing or wrong.
+// answer counts, it leaves them alone. Otherwise it marks them as missing or wrong. If silent
+// servers stop the search, it returns errNoResponse, and [Check] reports silence instead.
 func (c *checker) confirmDelegation(ctx context.Context) error {
 	mayBeFromOwnZone := func(v dnsprobe.ServerView) bool {
 		return v.Authoritative && slices.ContainsFunc(v.Records, c.isOwnNS)
@@ -104,8 +115,16 @@ func (c *checker) confirmDelegation(ctx context.Context) error {
 // at which name that upward search starts, and which servers it asks.
 //
 // A full check starts each query at the servers of the registered domain, shop.example. So
-// findDelegation first walks down the names between that and the domain, and looks for the two
-// cases in the switch below. A quick check (serversPerZone != 0) skips this walk.
+// findDelegation first walks down the names strictly between that and the domain. At each name n:
+//
+//   - If a server has authd's zone at n, and none can show a closer delegation, the search starts
+//     at n.
+//   - If a server refers to n, but skipped that referral when it answered for the domain, the walk
+//     goes on with the servers of n.
+//
+// Neither happens in the table: rows 1 to 5 have no name in between, and rows 6 to 8 have a plain
+// referral. The search then starts at the domain, as it always does in a quick check
+// (serversPerZone != 0).
 //
 // The walk and the search both cost queries for each label. They stay within the check's budget
 // only because the API limits new names to ten labels (maxNameLabels).
@@ -114,6 +133,8 @@ func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
 	if c.serversPerZone != 0 || d.RegisteredDomain == "" {
 		return c.closestDelegation(ctx, d.Name)
 	}
+	// atDomain holds the answers in doubt, and is not refreshed when the loop replaces c. In the
+	// closures, v is a server's view of n, and w is a view of the domain.
 	atDomain := c.views(d.Name, dnsdata.TypeNS)
 	showsAuthdsZone := func(v dnsprobe.ServerView) bool {
 		return v.Authoritative && c.hasDomainID(v.Records[0].TargetName)
@@ -124,8 +145,8 @@ func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
 	}
 	for _, n := range slices.Backward(slices.Collect(d.Name.Parent().SuffixesBelow(d.RegisteredDomain))) {
 		// A server may know a delegation of the customer's between n and the domain, which would be
-		// closer (TestLaggingServerDoesNotHideInnerDelegation). It cannot show one if it has
-		// authd's zone at n, or if its negative answer for the domain came from a zone above n.
+		// closer (TestLaggingServerDoesNotHideInnerDelegation). That is ruled out if it has authd's
+		// zone at n, or if its negative answer for the domain came from a zone above n.
 		mayDelegateBelow := func(v dnsprobe.ServerView) bool {
 			deniedFromAbove := func(w dnsprobe.ServerView) bool { return w.Server == v.Server && n.Parent().In(w.Apex) }
 			return !showsAuthdsZone(v) && !slices.ContainsFunc(atDomain, deniedFromAbove)
@@ -144,8 +165,8 @@ func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
 			// A server refers to n, but has itself answered for the domain below n. Suppose that a
 			// secondary hosts shop.example, and that n is branch.shop.example, hosted elsewhere.
 			// For send.branch.shop.example, the secondary answers from its copy of authd's zone.
-			// Only the servers of n have the customer's records, so further queries start there. A
-			// new checker forgets the cached answers, and the caller's checker is not affected.
+			// Only the servers of n have the customer's records. The new ctx starts further queries
+			// there, and the new c forgets the cached answers. The caller sees neither change.
 			if ctx, err = c.prober.StartAtTLD(ctx, c.requester(), n); err != nil {
 				return nil, errNoResponse
 			}
@@ -192,7 +213,12 @@ func (c *checker) closestDelegation(ctx context.Context, name dnsdata.Name) ([]d
 
 // isInCustomersZone reports whether server, which gave an authoritative answer in the trace ns, has
 // that name in a zone of the customer's. If so, its NS records count as the customer's. The reply
-// for DS at the same name decides, and the caller must have traced that question.
+// for DS at the same name decides: it must show that the name exists, in a zone other than authd's.
+// Without a usable reply, the zones in which the two queries ended decide. Accepting too much lets
+// a former tenant send, and accepting too little stops good mail.
+//
+// The caller must have traced DS. Here, isCustomersZone and isReferredAt may send more queries. To
+// handle another provider's fault, add it to faultyProviders in the tests, and its exception here.
 func (c *checker) isInCustomersZone(ctx context.Context, ns dnsprobe.Trace, server string) bool {
 	ds := c.traces[zone.Question{Name: ns.Question.Name, Type: dnsdata.TypeDS}]
 	if len(ds.Views) == 0 {
@@ -226,6 +252,10 @@ func (c *checker) isInCustomersZone(ctx context.Context, ns dnsprobe.Trace, serv
 // faulty provider from a secondary, which would answer from its copy of the zone instead. All
 // servers that answer must refer, or one could vouch for another's copy
 // (TestReferralDoesNotVouchForAnotherServer).
+//
+// One lost packet is harmless, because the prober retries. But if no server above name answers, the
+// result is false, and row 5 can look missing. That ends approval if a later check confirms it, or
+// at once if a user requested the check.
 func (c *checker) isReferredAt(ctx context.Context, name dnsdata.Name) bool {
 	// Some providers refer only for names below the delegation, which is all that receivers need.
 	q := zone.Question{Name: childName(name, "_domainkey"), Type: dnsdata.TypeSOA}

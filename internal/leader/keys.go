@@ -72,8 +72,9 @@ type keyJob struct {
 	// signersBusyUntil estimates when signers will have fetched the keys of all switches so far.
 	// Only the goroutine of takeSteps uses it.
 	signersBusyUntil time.Time
-	// hasUrgentBacklog is set while QueueUrgent fills whole rounds. QueueRotation and QueueKey then
-	// wait.
+	// hasUrgentBacklog is set while QueueUrgent fills whole rounds. QueueKey then waits, so that
+	// new standbys do not compete with the switches. A pause for signers clears it, so QueueKey
+	// runs during the pause.
 	hasUrgentBacklog atomic.Bool
 
 	mu       sync.Mutex // guards failures
@@ -229,12 +230,14 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 		// records at the last moment.
 		isExpiring := d.State == state.DomainPending && d.DeleteAt != 0 && d.DeleteAt <= now
 		needsCheck := task.Rotate || isExpiring
+		// The first three cases leave the task for a later round. Their order matters, because
+		// awaitsSecondary may postpone the task, and checkedRecently may schedule a check.
 		switch {
 		case j.isPostponed(q, d):
 		case task.Rotate && j.awaitsSecondary(st, d):
 		case needsCheck && !j.dnsChecker.checkedRecently(d):
-			// In these three cases, the task stays in its queue for a later round.
 		case len(task.Algorithms) == 0:
+			// The task needs no fresh key, so it need not take turns.
 			ready = append(ready, task)
 		default:
 			bucket := st.Accounts().QuotaBucket(d.Tenant)
@@ -246,9 +249,9 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 			}
 		}
 		examined++
-		// The next call normally starts at the head of the queue. But it would never see past
-		// maxTasksExamined tasks that all wait, and would be slow to get past one tenant's demand
-		// for keys. In those cases, it continues from here.
+		// The next call normally starts at the head of the queue. After maxTasksExamined tasks that
+		// all wait, it continues from here instead, or it would never see past them. It also does
+		// so if the last task needs keys, because one tenant's demand may hide other tenants.
 		if examined == maxTasksExamined && (len(ready) == 0 || len(task.Algorithms) > 0) {
 			j.cursors[q] = task
 		}

@@ -37,6 +37,8 @@ import (
 //
 // The nodes can be hidden, so that resolvers query only secondaries. Even those urgent keys must
 // then reach one secondary. A second watermark, FastestServer, follows the one furthest ahead.
+//
+// The tests are in keys_test.go, such as TestServerWatermarkWaitsForSecondary.
 
 const (
 	// nodeCheckTimeout limits the wait for the nodes to confirm that they serve a change.
@@ -60,7 +62,8 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	marks := st.Watermarks()
 	var servers, fastest keys.Time
 	var blocker error
-	// Ask the servers only if no mark covers the newest key, and their answer could be news. A mark
+	// LastPublished is when the newest key began to wait, and ServersBehind means that no mark
+	// covers it yet. Ask the servers only then, and only if their answer could be news. A mark
 	// cannot pass the state's time, so one that has reached it needs a tick first.
 	if marks.ServersBehind() && st.KeyTime() > marks.Servers.UpTo() {
 		servers, fastest, blocker = j.serversUpTo(st)
@@ -83,6 +86,8 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 }
 
 // nextMarks returns the command that records the servers' progress, and whether a key needs it.
+// The state ignores a time that shows no progress, such as 0. The command still advances the
+// state's time, so it also serves as a tick.
 func nextMarks(st state.State, servers, fastest keys.Time, now time.Time) (state.RecordWatermarks, bool) {
 	marks := st.Watermarks()
 	serversMoved := servers > marks.Servers.UpTo()
@@ -164,6 +169,8 @@ func (s *secondaryMonitor) progress(st state.State) (list []secondaryProgress) {
 		if !sec.MayBeQueried() && !isJoining {
 			continue
 		}
+		// w is nil until the watcher starts. For a nil w, effectiveSecondary returns sec itself,
+		// which belongs to the state and must not change. Otherwise it returns a copy.
 		p := secondaryProgress{Secondary: w.effectiveSecondary(sec)}
 		if w != nil {
 			if st.PlatformConfig().NodesHidden() {
@@ -179,7 +186,11 @@ func (s *secondaryMonitor) progress(st state.State) (list []secondaryProgress) {
 }
 
 // allZonesSyncedUntil returns the cluster time before which sec has all changes in st, or 0 if that
-// is unknown. The zone that is furthest behind decides. The caller must hold w.mu.
+// is unknown. The caller must hold w.mu, which is the mutex of the embedded monitor.
+//
+// The zone that is furthest behind decides. Each platform zone (w.zones) and each stale delegated
+// zone (w.staleZones) has such a time of its own. A busy platform zone may never be current. So the
+// watcher notes a serial and its time, and moves SyncedUntil there once sec reaches that serial.
 //
 // A secondary may reject one delegated zone, such as send.shop.example, and transfer the rest. That
 // customer would hold up the keys of all others, so the zone stops counting after five minutes.
@@ -189,7 +200,7 @@ func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Sec
 	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
 		switch z := w.zones[p.Apex]; {
 		case sec.IsZonePending(p.Apex):
-			// The secondary is not in this new zone's NS records yet, so no resolver asks it.
+			// The zone is in ZonesNotYetLoaded. Its NS records omit sec, so no resolver asks there.
 		case z == nil:
 			return 0
 		case z.Serial != p.Serial:

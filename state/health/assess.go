@@ -22,10 +22,22 @@ import (
 //
 // The customer must repair their own DNS, and the operator all else. While authd only waits for a
 // check or a key, nobody must act. If that takes too long, it becomes the operator's problem.
+//
+// The table shows which predicates of a [fact] hold for each result. f.leadsTo(key) means that f is
+// present, and is no copy of another key. None of them considers [Item.ZoneDown].
+//
+//	unchecked         none
+//	Good              isPresent; isProof unless it is a copy (CopyOf != 0) or assumed
+//	Partial           isPresent; isPartialLink unless it is a copy
+//	Bad, unconfirmed  isPresent
+//	Bad, confirmed    isBroken
+//
+// A new problem of one record goes in assessItem, and one of the whole domain in assessRecords. Add
+// a row to TestCases. TestEveryInput checks that every wait ends, and that the remedies work.
 
 // Env holds the replicated facts that do not come from the customer's DNS.
 type Env struct {
-	Now    int64
+	Now    int64 // cluster time, like all times in an Env
 	Jumps  int64 // the sum of the clock's jumps, during which no cache aged
 	MaxTTL int64 // the longest that a resolver caches an answer, in seconds
 
@@ -72,7 +84,8 @@ type Item struct {
 	ZoneDown bool // the target's platform zone does not resolve
 }
 
-// Assess replaces the stored problems. It is the only function that judges a domain.
+// Assess replaces the stored problems. It is the only function that judges a domain. A second call
+// with the same env must give the same problems. They are sorted by severity, and then as added.
 func (h *Health) Assess(env *Env) {
 	h.offerNewRecords(env)
 	h.followItems(env)
@@ -130,8 +143,9 @@ func (o *observation) followItems(env *Env) {
 		f := o.get(item.Subject)
 		if item.Leaked && item.Imported {
 			// The customer may publish a copy of this stolen key. Once the key is revoked, a check
-			// cannot recognize a copy that it has not seen before. So a wrong record here must no
-			// longer be a mere tip.
+			// cannot recognize a copy that it has not seen before. So we clear f.imported, which
+			// would make a wrong record a mere tip. Unlike item.Imported, it means that the
+			// customer was never asked for the record.
 			f.imported = false
 			o.set(f)
 		}
@@ -155,8 +169,12 @@ type assessment struct {
 	list Problems
 }
 
-// assessRecords adds the problems of a domain that is not being deleted. For each item, it chooses
-// the severity that a problem would have. assessItem then decides whether there is one.
+// assessRecords adds the problems of a domain that is not being deleted. An item takes three steps:
+//
+//  1. This function chooses the severity that a problem would have.
+//  2. assessItem decides whether there is one, its code, and who must act. It may lower the
+//     severity to a tip, but never raises it.
+//  3. add replaces the advice and who must act, if checks cannot see the customer's DNS.
 func (a *assessment) assessRecords() {
 	hasPath := a.Verified && a.assessKey()
 	a.assessServers()
@@ -173,6 +191,7 @@ func (a *assessment) assessRecords() {
 		case item.Refusal == CodeNotCheckedYet:
 			a.awaitCheck(Problem{Advice: Advice{Code: item.Refusal}, Subject: s, Severity: Blocking}, a.changedAt)
 		case item.Refusal != "":
+			// The signing scope excludes the name. We bypass add, which could hide that reason.
 			a.list = append(a.list, Problem{Advice{Code: item.Refusal}, s, Blocking, Operator, 0})
 		case s.isFromName() && !f.isPresent(),
 			item.Needed && !hasPath,
@@ -184,7 +203,7 @@ func (a *assessment) assessRecords() {
 			//   - It should lead to a key, and either the domain is not verified, or no record
 			//     leads to the active key or to a slot for a new one.
 			//   - It is the active key's own record, and receivers do not find the key there.
-			//     NS records are exempt, because one working NS record leads to all keys.
+			//     NS records, the subjects from firstDelegation up, are exempt: one is enough.
 			//
 			// The last two apply only to the algorithm on which delivery depends.
 			a.assessItem(item, Blocking)
@@ -210,7 +229,9 @@ func (a *assessment) assessRecords() {
 }
 
 // awaitsMigration reports whether a check found the key record of item as it was before the import:
-// something is at its name, but it has never led to authd on all servers.
+// something is at its name, but it has never led to authd on all servers. The local isPresent means
+// that anything is there, even a wrong record. A missing record is just as Bad, so we look at
+// Advice.Observed, the text of the answer.
 //
 // The record of an extra slot can never lead to authd. It counts only while its key signs, and one
 // of the ordinary key records has yet to lead there.
@@ -225,7 +246,8 @@ func (a *assessment) awaitsMigration(item Item) bool {
 	})
 }
 
-// assessLeaks adds the warnings that forged mail can verify. No other problem hides them.
+// assessLeaks adds the warnings that forged mail can verify. It runs last, and lists a stolen copy
+// directly, because add may have replaced the warning that assessItem gave.
 func (a *assessment) assessLeaks() {
 	for _, item := range a.Items {
 		p, _ := a.list.About(item.Subject)
@@ -245,6 +267,11 @@ func (a *assessment) assessLeaks() {
 // assessKey reports whether a record leads to the active key, or to a slot for its successor. If
 // so, it adds the reason why some receivers cannot verify a signature yet, if there is one. If not,
 // the caller makes the problems of the records themselves blocking.
+//
+// The best record decides, so one working NS record is enough. A platform zone that is down adds no
+// problem, not even a warning, while the active key is reached through another zone or a copy.
+// Otherwise, if a usable record points into that zone, mail is blocked and the operator must act
+// (TestUnresolvablePlatformZones).
 func (a *assessment) assessKey() bool {
 	// Each list has the times from which caches no longer hide its records. A record leads either
 	// to the active key, or on all servers to a slot for a successor, or on only some to one.
@@ -255,9 +282,8 @@ func (a *assessment) assessKey() bool {
 		leadsToActive := item.Active && f.leadsTo(item.Key)
 		switch {
 		case !item.Needed, !leadsToActive && (!f.isProof() && !f.isPartialLink() || item.Pasted):
-			// This record is of no use. Either delivery does not depend on it, or it leads neither
-			// to the active key nor to a slot for a new one. A new key needs a CNAME or NS record
-			// that a check saw on at least half of the servers, and cannot use an extra slot.
+			// Only a needed record counts, and it must lead to the active key or to a slot for a
+			// new one. A new key needs a proof or a partial link, and cannot use an extra slot.
 		case item.ZoneDown && f.CopyOf == 0: // a copy works without the platform zone
 			isZoneDown = true
 		case leadsToActive:
@@ -382,7 +408,7 @@ func (a *assessment) await(p Problem, deadline int64, lateCode string) {
 
 // add lists p. While checks are blind or the name servers are silent, a subject's fact may be out
 // of date, and authd could not see a repair. Its problem then keeps its severity, but names that
-// obstacle and who must remove it. To avoid this, a caller appends to the list directly.
+// obstacle and who must remove it. Tips and problems of the whole domain (Subject 0) are exempt.
 func (a *assessment) add(p Problem) {
 	switch servers := a.get(Servers); {
 	case p.Subject == 0, p.Severity == Tip:

@@ -3,7 +3,9 @@
 //	Check → Health.Record → observation → Health.Assess → Problems → every view
 //
 // The package is pure. Only the state machine holds a [Health], so no view can form its own
-// verdict. Times are in Unix seconds.
+// verdict. Times are cluster time in Unix seconds, except for visibleAt, settledAt, and the times
+// of Link, DelayLink and Present. Those follow the key clock, which excludes [Env.Jumps]. Both
+// kinds are int64, so add Env.Jumps to a key clock time before you compare it with [Env.Now].
 //
 // # Terms
 //
@@ -46,6 +48,18 @@ import (
 //
 // Had the record been back at 12:05, mail would never have stopped, and only settledAt would have
 // been set. Had a user requested the check at 12:00, it would have needed no confirmation.
+//
+// [fact.after] moves a fact between these states, and [fact.awaitCaches] then sets the two times:
+//
+//	unchecked                    no finding yet; the first one counts at once
+//	Good, assumed                any finding ends the assumption; a worse one needs confirmation
+//	Good                         a proof, unless it is a copy (CopyOf != 0)
+//	Partial or Bad, unconfirmed  worse than before; a better finding counts at once
+//	Partial or Bad, confirmed    Bad is now broken; Partial still counts as present
+//
+// A fact's since is when it became Partial or Bad, or began to wait for a check. Its imported mark
+// survives every finding but a proof. TestHistories guards confirmation, and TestLinkWaitsForCaches
+// guards the times.
 
 // These are in seconds.
 const (
@@ -67,14 +81,16 @@ const (
 )
 
 // Health holds what checks saw of one domain, and the problems that follow. Its methods never
-// modify shared memory, so an assignment copies it.
+// modify shared memory, so an assignment copies it. Change facts only through set and remove. A new
+// field needs code in [Health.Equal] and [Health.code].
 type Health struct {
 	observation
 	problems Problems
 	hasProof bool // see [Health.HasProof]
 	// isSuspended repeats [Env.Suspended] for the views. Nothing else in a Health depends on it.
 	isSuspended bool
-	// hasBroken is set from when the customer gains a problem after verification until they have none.
+	// hasBroken means that the customer gained a problem after verification. [Health.NoteBreakage]
+	// sets it, and [Health.Assess] clears it once they have none but tips.
 	hasBroken bool
 }
 
@@ -122,9 +138,14 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 	}
 
 	// The signing scope is the highest name for which the domain may sign, so more labels mean a
-	// narrower scope. That can stop mail, and needs confirmation like any other loss. The subject
-	// scope has a fact only during that wait. It starts as good, because a first finding would
-	// count at once. Any other scope applies immediately, unless the check is blind.
+	// narrower scope. That can stop mail, and needs confirmation like any other loss. To reuse that
+	// logic, the subject scope stands for "the stored scope still holds", and a narrower one is a
+	// Bad finding about it. Its fact exists only during the wait. It starts as good, because a
+	// first finding would count at once.
+	//
+	// Any other scope applies immediately and ends the wait, unless the check is blind. The owner
+	// of a child zone can block our queries, and must neither gain nor keep a parent's name by
+	// that. So a blind check can only narrow (TestBlindCheckOnlyEndsSilenceAndNarrowsScope).
 	if labels := c.SigningScopeLabelCount; labels != 0 {
 		isNarrower := env.Scope != 0 && labels > env.Scope
 		if isNarrower {
@@ -140,6 +161,7 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 	}
 
 	servers := c.finding(Servers)
+	// A blind check finds the servers good if the key resolves for others, which ends a silence.
 	if !c.Blind || servers.Result == Good {
 		record(servers, Item{})
 	}
@@ -190,12 +212,14 @@ func (h *Health) MarkImported(s Subject) {
 // Problems are matched by subject, so another mistake in the same record is not new, unless it is
 // the copy of a stolen key. Tips do not count.
 func (h *Health) AsksMoreThan(old Problems) bool {
-	// If the name servers have not answered since the import, we have not seen anything break. Only
-	// stopped mail and a stolen key count then.
+	// An import marks Servers as imported, and their first good finding clears the mark. If they
+	// are silent and still marked, we have not seen anything break. Only stopped mail and a stolen
+	// key count then.
 	servers := h.get(Servers)
 	hasNeverAnswered := servers.imported && servers.isBroken()
 	return slices.ContainsFunc(h.problems, func(p Problem) bool {
 		covers := func(o Problem) bool {
+			// An old problem covers a stolen copy only if it already asked to delete that copy.
 			hasAdvice := !p.isStolenKey() || o.isStolenKey()
 			return o.Responsible == Customer && o.Subject == p.Subject && o.Severity >= p.Severity && hasAdvice
 		}
@@ -213,7 +237,7 @@ func (h *Health) NoteBreakage(old Problems, verifiedAt int64) {
 	if slices.ContainsFunc(old, hidesOthers) {
 		// A deletion or a blind check hid the customer's problems, so they would all look new now.
 		// A record that has been wrong since the verification is an unfinished setup, not a
-		// breakage, so we count its warning as known.
+		// breakage. So this comparison treats its warning as part of old.
 		for _, f := range h.facts {
 			if f.Result != Good && f.since <= verifiedAt {
 				old = append(slices.Clip(old), Problem{Subject: f.Subject, Severity: Warning, Responsible: Customer})

@@ -20,6 +20,9 @@ import (
 //   - With Selector and AllHolders, that key in every domain that has it. It must be an imported
 //     key, because authd generates each of its own for one domain.
 //
+// A stolen key normally signs until its successor is ready. With StopSigning, it retires without
+// that wait, even if the domain then has no key to sign with.
+//
 // Suppose that shop.example and blog.example were imported with the same key. An emergency for
 // shop.example leaves it valid for blog.example. The response, which [rotationHandler.viewExposure]
 // builds, therefore names blog.example, and gives the [AllHoldersCommand].
@@ -48,6 +51,9 @@ func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
 // selectByKey widens spec, which names one domain and a selector, to all domains that have the
 // imported key at that selector. It fails if the domain has revoked the key, unless the customer
 // still publishes a copy, by which authd can identify it.
+//
+// [rotationHandler.start] calls it for AllHolders. By then, startEmergency has required exactly one
+// domain, and parseSelection has found it in the same st.
 func selectByKey(st state.State, spec *state.RotationSpec) error {
 	d, _ := st.Domain(spec.Scope.Domains[0])
 	for s, key := range d.ImportedKeys() {
