@@ -171,6 +171,10 @@ type Step struct {
 // slot gets a fresh key 10 minutes later, which signs after another hour.
 //
 // Next never waits for a signer. It relies on each one to stop signing when its lease ends.
+//
+// A new rule must keep Next monotonic, because [Ring.Due] does a binary search. Once Next returns a
+// step that needs no fresh key, it must return such a step at every later f.Now, if nothing else
+// changes (TestDueAgreesWithNext).
 func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
 	// Rule 1. If a key retired before drained, its leases have ended, and its last mail has
 	// arrived. Grace counts from the start of the stage, and not from the report of the leak. So a

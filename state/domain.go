@@ -176,7 +176,7 @@ type Domain struct {
 	linksExpireAt int64
 	health        health.Health     // what DNS checks saw, and the problems that follow
 	requests      []rotationRequest // the rotations that still wait for this domain
-	exposedSince  keys.Time         // the last report of a leak, while a leaked key is published; otherwise 0
+	exposedSince  keys.Time         // start of the deadline to revoke a leaked key, or 0; see updateExposure
 	// due says when the leader must next work on the domain, for each [Queue]. It is 0 for the
 	// queues that the domain is not in.
 	due [NumQueues]keys.Time

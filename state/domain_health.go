@@ -84,9 +84,10 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 		env.MaxTTL = int64(timing.Cache) // the demo shortens all waits
 	}
 	needed := d.neededRing()
-	// If no key signs, package health must know from when that is the operator's problem. We take
-	// the latest time for which any slot may be waiting. A leaked key keeps its slot for the grace
-	// period, and a standby waits for caches if receivers may have queried its name.
+	// KeyDueAt moves no key. It only delays blaming the operator if none signs, so we take the
+	// latest time for which any slot may be waiting. A leaked key keeps its slot for the grace
+	// period, and a standby waits for caches if receivers may have queried its name. Adding the
+	// jumps turns key clock time into Unix time.
 	for _, s := range needed.Slots {
 		due := s.Since
 		switch {
@@ -475,6 +476,7 @@ func (d *Domain) checkBasis() uint64 {
 	var names []byte
 	for _, r := range d.CustomerRecords() {
 		names = append(append(names, r.Owner...), r.Target...)
+		// A rename sets RequiresCNAME for good. The type is only a marker for that flag.
 		if d.RequiresCNAME(r.Subject) { // The host may have been renamed, and renamed back.
 			names = append(names, r.Type...)
 		}
@@ -523,9 +525,8 @@ func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (c
 	return true, outcome.ConfirmsFailure
 }
 
-// recordDNSCheck stores a check. After the callback, [writer.editDomain] steps the keys, renders
-// the answers, assesses d and stores it, in that order. If the callback reports no change, it
-// discards d. TestPreviewDNSCheckAgreesWithApply keeps this in line with the preview.
+// recordDNSCheck stores a check. TestPreviewDNSCheckAgreesWithApply keeps it in line with the
+// preview.
 func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
 	e := w.editDomain(c.ID, func(old, d *Domain) Result {
 		switch name := apply.QuoteName(d.Name); {
@@ -544,11 +545,13 @@ func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
 				//
 				//  1. Zones that other tenants own above or below d. We can ignore the ok result,
 				//     because acceptsProof has checked it.
-				//  2. Other tenants' remaining domains at or below d's name, except those in set 3.
+				//  2. Other tenants' domains at or below d's name that are in neither set 1 nor 3,
+				//     such as news.send.shop.example in CNAME mode, if d is send.shop.example.
 				//  3. Delegated domains with d's name, even its own tenant's.
 				//
 				// takeOverZone raises d's serial past those of set 3. It needs a nonzero VerifiedAt
 				// both in d and in those domains. The sets exclude d, so the nested edits are safe.
+				// editDomain cannot reject d after them, because a check changes no settings.
 				displaced, _ := w.zonesDisplacedBy(d)
 				w.unverifyDomains(displaced)
 				w.unverifyOtherTenantsInZone(d)

@@ -131,7 +131,6 @@ func (st State) HasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 		// This includes even a key that was published between the start of r and its visit.
 		return true
 	}
-	// LeakSigned and LeakGenerated remain.
 	wasImported := s.Key.Imported || d.isExtraSlot(s.Selector) // also after its revocation
 	isSpared := r.Leak == LeakGenerated && wasImported
 	return s.FirstSigned != 0 && s.FirstSigned < r.Before && !isSpared
@@ -197,7 +196,8 @@ func (w *writer) updateExposure(old, d *Domain) {
 		r := &old.Rings[i]
 		for j, s := range r.Slots {
 			if s.Leaked && old.HasKeyCopy(r, j) && d.health.CopyAt(old.keySubject(r, j)) == 0 {
-				// The customer has deleted a copy, whose TTL may be longer than ours.
+				// The customer has deleted a copy, whose TTL may be longer than ours. We read it
+				// from old, because d forgets it if the CNAME has replaced the copy.
 				d.LeakCachedUntil = max(d.LeakCachedUntil, w.time+old.health.TTL(old.keySubject(r, j)))
 			}
 		}
@@ -229,6 +229,7 @@ func (st State) WithPendingLeaks(d *Domain) *Domain {
 	return d
 }
 
+// importedKeyPrefix returns the prefix under which indexByImportedKey lists the domains with key.
 func importedKeyPrefix(key health.KeyHash) string {
 	return string(binary.BigEndian.AppendUint64(nil, uint64(key)))
 }
@@ -269,6 +270,8 @@ func (d *Domain) ImportedKeys() iter.Seq2[keys.Slot, health.KeyHash] {
 // other domains that have it, and refuse to import it again.
 func (w *writer) rememberLeakedKeys(r *Rotation, d *Domain) {
 	for s, key := range d.ImportedKeys() {
+		// LeakGenerated spares imported keys. But revocation clears Key.Imported, so HasLeaked
+		// alone could take the key of an empty slot for a generated one.
 		if r.Leak != LeakGenerated && w.HasLeaked(r, d, &s) {
 			w.tombstones.addName(keyTombstone(key))
 		}

@@ -14,7 +14,8 @@ import (
 
 // This file moves a domain's keys. [keys.Ring.Next] chooses each step, but knows nothing of
 // domains, pools or DNS checks. So keyFacts gathers what it needs, and stepKeys takes the steps.
-// forecast takes them on a copy, to predict when they will happen.
+// forecast takes them on a copy, to predict when they will happen, and [State.dueTimes] tells the
+// leader when to act. A new input belongs in keyFacts, so that all three agree.
 //
 // Package keys explains slots, stages and urgent rings. A switch makes another key active, and is
 // planned unless the ring is urgent. A planned rotation normally takes three [AdvanceDomain]
@@ -24,16 +25,12 @@ import (
 //
 // A keys.Time is on the key clock, which omits the jumps of cluster time. An int64 time is Unix
 // time, unless a comment says otherwise. [State.UnixTime] and [State.KeyTimeAt] convert them.
-//
-// In CNAME mode, authd serves each slot at a name in a platform zone, its target. A slot's link is
-// what the customer's DNS has at the selector: normally a CNAME to the target, or a delegation. It
-// may instead be a pasted key, which is a TXT copy that authd cannot change.
 
 // A Ring holds a domain's keys of one algorithm.
 //
 // A domain in CNAME mode may be imported with a pasted key, at a selector for which it gets no
-// CNAME. That key has an extra slot at the end of the ring. The extra slot has no target, and never
-// gets another key.
+// CNAME. That key has an extra slot at the end of the ring. The extra slot has no target (a name at
+// authd for a CNAME to point to), and never gets another key.
 type Ring struct {
 	keys.Ring
 	Algorithm keys.Algorithm
@@ -83,14 +80,7 @@ func (w *writer) advanceDomain(c AdvanceDomain) Result {
 // makes a planned switch only if rotate is set.
 //
 // [writer.editDomain] also calls it, without either, if d is the command's [target] or its
-// VerifiedAt has changed. Any such edit can therefore revoke a key or make an urgent switch. The
-// order there is:
-//
-//   - The edit, visitBeforeLeaving and restartStandbys run first, because they can mark a key as
-//     leaked or restart its wait.
-//   - stepKeys moves the keys.
-//   - storeDomain derives the rest from them: updateExposure, updateRings and closeRequests, and
-//     then the DNS answers, the problems and the due times.
+// VerifiedAt has changed. Any such edit can therefore revoke a key or make an urgent switch.
 func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 	now, timing := w.KeyTime(), w.KeyTiming()
 	for i := range d.Rings {
@@ -149,7 +139,12 @@ func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys
 //
 // While a standby's link is in doubt, a stolen key may go on signing, by default until 65 minutes
 // after d.exposedSince. That leaves time to end the theft within [keys.Timing.MaxExposure]. See
-// TestStolenKeyOutlastsOneFailedCheck.
+// TestStolenKeyOutlastsOneFailedCheck. For the CNAME of a standby:
+//
+//	Last check                 confirmed  from                Wait?
+//	missed it, unconfirmed     Linked     0                   yes
+//	found it again             Linked     when caches expire  if that is by the deadline
+//	confirmed that it is gone  Missing    0                   no
 func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
 	if d.exposedSince == 0 || d.State != DomainVerified {
 		return 0
@@ -163,8 +158,7 @@ func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
 		// Waiting helps only if no failure is confirmed. A standby loses its link with the first
 		// failed check, but an active key only with a confirmed one. So ask as if it were active.
 		confirmed, _ := st.link(d, r, i, keys.Active)
-		// Caches must also expire by the deadline. from is already on the key clock, despite its
-		// type. It is 0 until a check finds the record again.
+		// link returns from on the key clock, so it needs only a cast.
 		_, from := st.link(d, r, i, keys.Standby)
 		if confirmed == keys.Linked && keys.Time(from) <= deadline {
 			return deadline
@@ -383,7 +377,8 @@ func (d *Domain) hasKeys() bool {
 	return false
 }
 
-// hasSigned reports whether a key of d has ever been active.
+// hasSigned reports whether a key of d has ever been active. It skips standbys, which have a
+// FirstSigned only as a precaution after a restore; see [keys.Ring.Recover].
 func (d *Domain) hasSigned() bool {
 	for s := range d.allSlots() {
 		if s.FirstSigned != 0 && s.Stage != keys.Standby {
@@ -393,7 +388,7 @@ func (d *Domain) hasSigned() bool {
 	return false
 }
 
-// SlotBySelector returns the slot with the given DKIM selector, which may be empty.
+// SlotBySelector returns the slot with the given DKIM selector, even if it holds no key.
 func (d *Domain) SlotBySelector(selector string) (keys.Slot, bool) {
 	for s := range d.allSlots() {
 		if s.Selector == selector {

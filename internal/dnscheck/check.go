@@ -25,8 +25,8 @@ import (
 // servers, and for each other name that the domain uses in From. From these, package health decides
 // whether mail is approved, that is, whether authd tells the application to send it.
 //
-// A check has a limited number of queries, and any beyond that limit look unanswered. So [Check]
-// does the important work first. Its steps share one [checker]:
+// A check has 300 queries ([dnsprobe.MaxQueriesPerCheck]), and any further ones look unanswered. So
+// [Check] does the important work first. Its steps share one [checker]:
 //
 //  1. It finds c.zone, and classifies the required records in c.records, which later steps read.
 //  2. It marks the records that fail DNSSEC validation. Without answers, they pass.
@@ -58,7 +58,6 @@ type Prober interface {
 	NSECDenialTTL(ctx context.Context, requester dnsprobe.Requester, apex, name dnsdata.Name) (time.Duration, error)
 }
 
-// A checker holds the state of one running DNS check.
 type checker struct {
 	prober        Prober
 	st            state.State
@@ -106,8 +105,9 @@ var errNoResponse = errors.New("none of the customer's name servers answered")
 // Silence and blindness are results. An error means that a query could not be sent.
 //
 // successor is a domain that has just been verified for one of the names of d, or zero. If the key
-// records of d now point to it, the result counts at once, like that of a requested check. It needs
-// no confirmation, because no passing fault could produce such records.
+// records of d now point to it, the result needs no confirmation, because no passing fault could
+// produce such records. Check says so by setting Requested, which in effect means "counts at once".
+// If a user did request the check, the leader sets that field afterwards.
 func Check(
 	ctx context.Context, prober Prober, st state.State, d *state.Domain, successor state.ID,
 ) (health.Check, error) {
@@ -119,12 +119,14 @@ func Check(
 	}
 	switch err := c.checkRecords(ctx); {
 	case errors.Is(err, errNoResponse) && tldErr != nil:
-		// The cause is almost certainly the leader's own firewall or resolvers.
+		// The cause is almost certainly the leader's own firewall or resolvers. We have learned
+		// nothing about the customer's servers, so there is no finding, and a stored silence stays.
 		return health.Check{Blind: true}, nil
 	case errors.Is(err, errNoResponse):
 		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: c.adviseSilentServers(ctx)}
 		c.findHighestSignableName(ctx) // silence must not preserve too wide a scope
-		// The only other code is for an unverified customer who entered our NS at the registrar.
+		// adviseSilentServers has one other code, for an unverified customer who entered our NS at
+		// the registrar.
 		isBlocked := silent.Advice.Code == "nameservers-unreachable" && c.keyResolves(ctx)
 		if isBlocked {
 			// The provider blocks only authd, so the servers are good for receivers. That finding
@@ -152,10 +154,11 @@ func Check(
 	c.findHighestSignableName(ctx)
 	fromFindings := c.checkFromNames(ctx)
 
-	// The rest is advice, and a new tip goes here. Advice comes last in case the queries run out.
-	// It also mostly asks only one server, and later steps would reuse that answer.
-	// checkMailRecords reads the signing scope, and can still mark the DMARC record as found, so
-	// recordFindings must follow it.
+	// Advice comes last in case the queries run out, and a new tip goes here. It also mostly asks
+	// only one server, and later steps would reuse that answer.
+	//
+	// checkMailRecords does more than advise: it can mark the DMARC record as found, so
+	// recordFindings must follow it. It also reads the signing scope.
 	exists := c.diagnoseRegistration(ctx)
 	if exists {
 		c.noteCopiedHosts() // first, because the state drops the last tips if there are too many
@@ -397,8 +400,6 @@ func questionFor(r state.CustomerRecord) zone.Question {
 	return q
 }
 
-// hasOwnershipProof reports whether this check found a record that proves that the tenant may use
-// the name.
 func (c *checker) hasOwnershipProof() bool {
 	return slices.ContainsFunc(c.records, c.showsOwnership)
 }

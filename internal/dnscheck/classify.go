@@ -111,7 +111,6 @@ func (c classification) beginsWith(types ...dnsdata.Type) bool {
 	return len(c.observed) > 0 && slices.Contains(types, c.observed[0].Type)
 }
 
-// classifyRecord classifies r by the answers of all servers that were queried.
 func (c *checker) classifyRecord(r state.CustomerRecord) record {
 	var votes []classification
 	var lacking []string
@@ -143,6 +142,9 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 // found if at least half of the answers have it, not counting unknown ones. It is good only if all
 // answers are. The first answer on the winning side supplies the details. Without any answers, the
 // status is unknown.
+//
+// If the record is found in some answers, but not good in all, misconfig becomes
+// misconfigInconsistentServers, whichever side wins. The advice is then about that disagreement.
 func mergeClassifications(all []classification) (merged classification) {
 	var found, incorrect []classification
 	numLeading := 0
@@ -193,9 +195,8 @@ func mergeClassifications(all []classification) (merged classification) {
 // The verdict starts as "wrong, because of an unrelated record", and each case or helper changes
 // only what differs. A TXT record in place of the DMARC CNAME matches no case, and so stays wrong.
 //
-// The cases form three groups: aliases and answers without records, then NS records and keys, then
-// copies at a bounce or link host. The last case accepts such a copy, so a new reason to reject one
-// goes before it. The code after the switch can still overrule the verdict.
+// The last case accepts a copy at a bounce or link host, so a new reason to reject one goes before
+// it. Only hosts match there: keys and NS records are handled earlier, and DMARC has no addresses.
 func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.ServerView) classification {
 	v := classification{
 		status:       statusWrong,
@@ -222,6 +223,7 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		if slices.Contains(view.Aliases, r.Target) { // the target may itself be an alias to a shared DMARC policy
 			end = r.Target
 		}
+		// Many customers may point to an operator's TXT record, so it counts only as a pasted key.
 		if texts := c.operatorTXTRecords(end); r.Purpose == state.PurposeDKIM && len(texts) > 0 {
 			c.classifyPastedKey(&v, r, texts)
 		} else {
@@ -404,7 +406,8 @@ func (c *checker) areDeletedDomainServers(servers []string) bool {
 	})
 }
 
-// classifyPastedKey classifies TXT records found in place of an alias to a key.
+// classifyPastedKey classifies TXT records found in place of an alias to a key. With several, the
+// status stays wrong, but a copy among them still sets copyOf.
 func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
 	want := publicKeyTag(c.keyInSlot(r))
 	isAlone := len(records) == 1 // the result for several is undefined (RFC 6376, section 3.6.2.2)
@@ -412,7 +415,7 @@ func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, r
 		pasted, _ := mailauth.DKIMKeyTag(text)
 		// A copy is a usable record with the slot's key, or with a former key that was seen here
 		// before. Either counts as found if it is the only record. Package health compares copyOf
-		// with the current key.
+		// with the current key. HashKey hashes only the p= tag, without white space.
 		isCopy := publicKeyTag(text) != "" && c.domain.IsKeyCopy(r, health.HashKey(text))
 		containsKey := pasted == want || strings.Contains(text, want[:min(minTruncatedKeyLen, len(want))])
 		isEmptySlot := text == keys.RevokedPayload(keys.RSA) || text == keys.RevokedPayload(keys.Ed25519)

@@ -118,13 +118,14 @@ func (c *checker) confirmDelegation(ctx context.Context) error {
 // findDelegation first walks down the names strictly between that and the domain. At each name n:
 //
 //   - If a server has authd's zone at n, and none can show a closer delegation, the search starts
-//     at n.
+//     at n. For c.b.a.send.shop.example, with authd's zones at each name from send down, n is
+//     a.send if the query for send gets the customer's referral. This saves the queries for b,
+//     whose answers could only be authd's.
 //   - If a server refers to n, but skipped that referral when it answered for the domain, the walk
-//     goes on with the servers of n.
+//     goes on with the servers of n. Only they have the customer's records.
 //
-// Neither happens in the table: rows 1 to 5 have no name in between, and rows 6 to 8 have a plain
-// referral. The search then starts at the domain, as it always does in a quick check
-// (serversPerZone != 0).
+// Otherwise the search starts at the domain, as it does in all rows of the table, and in every
+// quick check (serversPerZone != 0).
 //
 // The walk and the search both cost queries for each label. They stay within the check's budget
 // only because the API limits new names to ten labels (maxNameLabels).
@@ -179,7 +180,9 @@ func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
 
 // closestDelegation returns the targets of the customer's closest NS records at or above name, or
 // nil if there are none. It believes every referral, but an authoritative answer only if the name
-// is in a zone of the customer's. There is no vote: it joins the targets from all servers.
+// is in a zone of the customer's. It joins the targets from all servers, without a vote. So one
+// server with the tenant's ID lets the records keep their classification. If none has it, one with
+// another tenant's ID makes them wrong.
 func (c *checker) closestDelegation(ctx context.Context, name dnsdata.Name) ([]dnsdata.Name, error) {
 	var servers []dnsdata.Name
 	for n := name; len(servers) == 0 && n.NumLabels() > 1; n = n.Parent() {
@@ -216,6 +219,13 @@ func (c *checker) closestDelegation(ctx context.Context, name dnsdata.Name) ([]d
 // for DS at the same name decides: it must show that the name exists, in a zone other than authd's.
 // Without a usable reply, the zones in which the two queries ended decide. Accepting too much lets
 // a former tenant send, and accepting too little stops good mail.
+//
+//	Reply for DS                          Typical server              Result
+//	NODATA, with the SOA of shop.example  secondary (rows 1, 3)       true
+//	NODATA, with an SOA of authd's        authd (rows 6 to 8)         false
+//	NXDOMAIN, or an SOA at the name       secondary (as in row 2)     false
+//	the same, but it refers names below   faulty provider (row 5)     true
+//	silence or SERVFAIL from all servers  faulty provider (row 4)     true in the customer's zone
 //
 // The caller must have traced DS. Here, isCustomersZone and isReferredAt may send more queries. To
 // handle another provider's fault, add it to faultyProviders in the tests, and its exception here.

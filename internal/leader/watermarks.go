@@ -20,8 +20,7 @@ import (
 // A key that signs before a name server has it fails at the receivers that ask that server. But the
 // state machine, which activates keys, cannot query servers. So the leader asks the nodes and the
 // secondaries, and writes the answer to the log as a mark: "all servers now have every change made
-// before this time". A [keys.Watermark] is the history of such marks. Its times are whole seconds
-// of the key clock, which is cluster time without its jumps.
+// before this time". A [keys.Watermark] is the history of such marks.
 //
 // Suppose that shop.example publishes its next key in second 100, in an otherwise idle cluster:
 //
@@ -30,6 +29,11 @@ import (
 //  2. In second 101, the leader proposes a tick: an entry whose purpose is to advance that time.
 //  3. Once all servers have the new state, the leader records a mark up to 101. That covers the
 //     key, whose wait for caches begins. The job then rests until another key is published.
+//
+//	After step  st.KeyTime  LastPublished  Servers.UpTo  ServersBehind (UpTo <= LastPublished)
+//	1           100         100            at most 100   true
+//	2           101         100            at most 100   true
+//	3           101         100            101           false
 //
 // If a server is down, step 3 waits until it returns or the operator marks it as down. So do the
 // planned rotations to all keys that no mark covers. After 30 seconds, the leader reports an issue.
@@ -62,8 +66,7 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	marks := st.Watermarks()
 	var servers, fastest keys.Time
 	var blocker error
-	// LastPublished is when the newest key began to wait, and ServersBehind means that no mark
-	// covers it yet. Ask the servers only then, and only if their answer could be news. A mark
+	// Ask the servers only if no mark covers the newest key, and their answer could be news. A mark
 	// cannot pass the state's time, so one that has reached it needs a tick first.
 	if marks.ServersBehind() && st.KeyTime() > marks.Servers.UpTo() {
 		servers, fastest, blocker = j.serversUpTo(st)
@@ -190,7 +193,8 @@ func (s *secondaryMonitor) progress(st state.State) (list []secondaryProgress) {
 //
 // The zone that is furthest behind decides. Each platform zone (w.zones) and each stale delegated
 // zone (w.staleZones) has such a time of its own. A busy platform zone may never be current. So the
-// watcher notes a serial and its time, and moves SyncedUntil there once sec reaches that serial.
+// watcher notes a serial and its time, and moves SyncedUntil there once sec reaches that serial. If
+// st is at 130, and two zones that lag are synced until 100 and 120, the result is 100.
 //
 // A secondary may reject one delegated zone, such as send.shop.example, and transfer the rest. That
 // customer would hold up the keys of all others, so the zone stops counting after five minutes.

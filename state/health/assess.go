@@ -34,6 +34,7 @@ import (
 //
 // A new problem of one record goes in assessItem, and one of the whole domain in assessRecords. Add
 // a row to TestCases. TestEveryInput checks that every wait ends, and that the remedies work.
+// These rules are replicated, so a change needs a new storage version.
 
 // Env holds the replicated facts that do not come from the customer's DNS.
 type Env struct {
@@ -48,8 +49,7 @@ type Env struct {
 
 	Items []Item
 	Scope uint8 // the number of labels in the signing scope, or 0 if it is unknown
-	// KeyDueAt is when a key can sign at the earliest, if none does and the customer's DNS allows
-	// it.
+	// KeyDueAt is when the keys' own waits end. If no key signs, none is late before then.
 	KeyDueAt int64
 	// DeleteAt is when the domain is purged, if Deleting is set.
 	DeleteAt int64
@@ -229,9 +229,8 @@ func (a *assessment) assessRecords() {
 }
 
 // awaitsMigration reports whether a check found the key record of item as it was before the import:
-// something is at its name, but it has never led to authd on all servers. The local isPresent means
-// that anything is there, even a wrong record. A missing record is just as Bad, so we look at
-// Advice.Observed, the text of the answer.
+// something is at its name, but it has never led to authd on all servers. Wrong and missing records
+// are both Bad, so Advice.Observed, the text of the answer, tells them apart.
 //
 // The record of an extra slot can never lead to authd. It counts only while its key signs, and one
 // of the ordinary key records has yet to lead there.
@@ -273,8 +272,12 @@ func (a *assessment) assessLeaks() {
 // Otherwise, if a usable record points into that zone, mail is blocked and the operator must act
 // (TestUnresolvablePlatformZones).
 func (a *assessment) assessKey() bool {
-	// Each list has the times from which caches no longer hide its records. A record leads either
-	// to the active key, or on all servers to a slot for a successor, or on only some to one.
+	// Each list has the times from which caches no longer hide its records. A needed record goes in
+	// the first list that fits, if any, unless it depends on a platform zone that is down:
+	//
+	//	active     leads to the key that signs, even as a copy or during an unconfirmed failure
+	//	successor  Good, and neither a copy, assumed, nor at an extra slot
+	//	partial    Partial, and neither a copy nor at an extra slot
 	var active, successor, partial []int64
 	isZoneDown := false
 	for _, item := range a.Items {
@@ -282,8 +285,6 @@ func (a *assessment) assessKey() bool {
 		leadsToActive := item.Active && f.leadsTo(item.Key)
 		switch {
 		case !item.Needed, !leadsToActive && (!f.isProof() && !f.isPartialLink() || item.Pasted):
-			// Only a needed record counts, and it must lead to the active key or to a slot for a
-			// new one. A new key needs a proof or a partial link, and cannot use an extra slot.
 		case item.ZoneDown && f.CopyOf == 0: // a copy works without the platform zone
 			isZoneDown = true
 		case leadsToActive:
@@ -373,8 +374,8 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 		// A copy cannot follow a rotation, even if it verifies now.
 		p.Code = CodeKeyCopied
 	case item.Subject >= firstDelegation && !a.Verified:
-		// The NS record is right, but package state has refused it as proof, as it does inside
-		// another tenant's zone.
+		// Subjects from firstDelegation up are NS records. This one is right, but package state has
+		// refused it as proof, as it does inside another tenant's zone.
 		p.Code, p.Responsible = CodeNameTaken, Operator
 	case item.Subject.LeadsToKey() && !a.Verified:
 		// The key record is right, but has not verified the domain. Only another check can do that.

@@ -2,8 +2,10 @@
 //
 //	Check → Health.Record → observation → Health.Assess → Problems → every view
 //
-// The package is pure. Only the state machine holds a [Health], so no view can form its own
-// verdict. Times are cluster time in Unix seconds, except for visibleAt, settledAt, and the times
+// The package is pure and replicated, so a changed rule needs a new storage version. Only the state
+// machine holds a [Health], so no view can form its own verdict.
+//
+// Times are cluster time in Unix seconds, except for visibleAt, settledAt, and the times
 // of Link, DelayLink and Present. Those follow the key clock, which excludes [Env.Jumps]. Both
 // kinds are int64, so add Env.Jumps to a key clock time before you compare it with [Env.Now].
 //
@@ -49,13 +51,20 @@ import (
 // Had the record been back at 12:05, mail would never have stopped, and only settledAt would have
 // been set. Had a user requested the check at 12:00, it would have needed no confirmation.
 //
-// [fact.after] moves a fact between these states, and [fact.awaitCaches] then sets the two times:
+// Each finding changes its subject's fact as follows. [fact.after] does that, and
+// [fact.awaitCaches] then sets the two times.
 //
-//	unchecked                    no finding yet; the first one counts at once
-//	Good, assumed                any finding ends the assumption; a worse one needs confirmation
-//	Good                         a proof, unless it is a copy (CopyOf != 0)
-//	Partial or Bad, unconfirmed  worse than before; a better finding counts at once
-//	Partial or Bad, confirmed    Bad is now broken; Partial still counts as present
+//	Fact                Finding             New fact
+//	unchecked           any                 the finding, which counts at once
+//	Good or Partial     worse               the finding, unconfirmed (12:00)
+//	unconfirmed         the same            confirmed, if ConfirmAfter has passed (12:05)
+//	Partial or Bad      better              the finding, which counts at once (13:00)
+//
+// A finding needs no confirmation if its check was requested, or if no mail is at stake. Otherwise,
+// confirming takes [Check.MayConfirm] or [Check.PointsToOtherTenant].
+//
+// A fact is broken if it is Bad and confirmed. It is present if it is neither broken nor unchecked.
+// And it is a proof if it is Good, and neither a copy nor assumed.
 //
 // A fact's since is when it became Partial or Bad, or began to wait for a check. Its imported mark
 // survives every finding but a proof. TestHistories guards confirmation, and TestLinkWaitsForCaches
@@ -137,11 +146,12 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		h.set(next)
 	}
 
-	// The signing scope is the highest name for which the domain may sign, so more labels mean a
-	// narrower scope. That can stop mail, and needs confirmation like any other loss. To reuse that
-	// logic, the subject scope stands for "the stored scope still holds", and a narrower one is a
-	// Bad finding about it. Its fact exists only during the wait. It starts as good, because a
-	// first finding would count at once.
+	// The signing scope is the highest name for which the domain may sign, as a number of labels.
+	// If eu.shop.example becomes a zone of its own, the scope of news.eu.shop.example narrows from
+	// 2 to 3. That stops its mail from shop.example, so it needs confirmation like a lost record.
+	// The subject scope therefore stands for "the stored scope still holds". The first such check
+	// takes it from Good to Bad and unconfirmed. The one that confirms it applies the new scope,
+	// and removes the fact.
 	//
 	// Any other scope applies immediately and ends the wait, unless the check is blind. The owner
 	// of a child zone can block our queries, and must neither gain nor keep a parent's name by
@@ -187,6 +197,9 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 	h.trim()
 	return out
 }
+
+// Package state calls Trust, Assume, MarkImported, Forget, Rename and MoveFromNames when a domain
+// changes without a check. Like Record, they leave the problems stale until [Health.Assess].
 
 // Trust records s as good, because it needs no check.
 func (h *Health) Trust(s Subject) { h.set(goodFact(s)) }
@@ -270,7 +283,8 @@ func (h *Health) Forget() {
 }
 
 // Rename makes s, a record that is not present, count as unchecked under a new name. If it was
-// missing, the customer's task goes on, so that the next check does not see a new breakage.
+// Bad, the fact keeps its since and has the advice to add the record. The customer's task thus goes
+// on, and the next check does not see a new breakage.
 func (h *Health) Rename(s Subject, now int64) {
 	if f := h.get(s); f.Result == Bad {
 		h.set(fact{
