@@ -91,7 +91,8 @@ func (s DomainState) String() string {
 	return fmt.Sprintf("state %d", uint8(s))
 }
 
-// A Domain is a name from which one tenant sends mail. Times are in Unix seconds.
+// A Domain is a name from which one tenant sends mail. Times are in Unix seconds, unless their type
+// or comment names the key clock.
 type Domain struct {
 	ID     ID
 	Name   dnsdata.Name

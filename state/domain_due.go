@@ -40,7 +40,7 @@ import (
 type Queue uint8
 
 const (
-	QueueUrgent    Queue = iota // a step of a ring that has leaked keys, or needs a good active one
+	QueueUrgent    Queue = iota // a step while the domain has leaked keys, or the ring lacks a good active one
 	QueueUrgentKey              // a fresh key for a ring without a good active one
 	QueueRoutine                // a first switch, any other revocation, a problem's deadline, or a purge
 	QueueRotation               // a planned switch

@@ -377,8 +377,8 @@ func (d *Domain) hasKeys() bool {
 	return false
 }
 
-// hasSigned reports whether a key of d has ever been active. It skips standbys, which have a
-// FirstSigned only as a precaution after a restore; see [keys.Ring.Recover].
+// hasSigned reports whether the latest key in any slot of d has been active. It skips standbys,
+// which have a FirstSigned only as a precaution after a restore; see [keys.Ring.Recover].
 func (d *Domain) hasSigned() bool {
 	for s := range d.allSlots() {
 		if s.FirstSigned != 0 && s.Stage != keys.Standby {

@@ -101,7 +101,8 @@ type classification struct {
 	fromWildcard bool
 }
 
-// works reports whether receivers get to authd through the record, at half of the servers or more.
+// works reports whether receivers get to authd through the record, at half or more of the servers
+// whose answer is known.
 func (c classification) works() bool { return c.status == statusFound || c.leadsToAuthd }
 
 // isGood reports whether all servers that answer have the record.

@@ -266,8 +266,8 @@ func (h *Health) NeedsRepair() bool {
 	return h.hasBroken && !h.isSuspended || slices.ContainsFunc(h.problems, Problem.isStolenKey)
 }
 
-// Forget makes all that was present count as unchecked. It is for restoring a deleted domain, which
-// was not checked in the meantime. It remembers copies, whose keys may be stolen.
+// Forget makes each item that was present count as unchecked. It is for restoring a deleted domain,
+// which was not checked in the meantime. It remembers copies, whose keys may be stolen.
 func (h *Health) Forget() {
 	for s := Servers + 1; s < numSubjects; s++ {
 		if f := h.get(s); f.isPresent() {
