@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"authd/api"
 	"authd/internal/cmdenv"
@@ -116,7 +117,10 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 	if err == nil && reply.Sender.Action != api.ActionSend {
 		return fmt.Errorf("applications must not send from %s", from.Host())
 	}
-	return cmp.Or(err, messageErr)
+	if err == nil && messageErr != nil {
+		return hintError{messageErr, "For the possible causes, see docs/how-to/troubleshooting.md#a-message-failed"}
+	}
+	return err
 }
 
 // isFileName reports whether arg, which names no known domain, is probably meant as a file.
@@ -127,6 +131,9 @@ func isFileName(arg string) bool {
 
 // examine adds the verdicts on message to r, and returns the first fault. The signatures in fates
 // were made with keys that are stolen or revoked. It removes later keys with their selectors from d.
+//
+// The verdicts state what was seen, and give a remedy only if that shows the cause. Anyone may have
+// sent or changed the message, so mere suspects belong in docs/how-to/troubleshooting.md.
 func (r *mailReport) examine(message *dkimdiag.Message, d *api.DomainDetails, fates []keyFate) error {
 	ours := keyRecords(message, d)
 	var history []string
@@ -142,8 +149,14 @@ func (r *mailReport) examine(message *dkimdiag.Message, d *api.DomainDetails, fa
 
 	verdict, verdictErr := checkSignature(message, d, r.NotChecked == "")
 	records := keyRecords(message, d)
-	if len(records) == 0 && len(fates) > 0 {
+	switch {
+	case len(records) > 0:
+	case len(fates) > 0:
 		verdict = "The signature can no longer be verified, because its key is revoked. Check a newer message."
+	case r.servesSPF(message.ReturnPathDomain()) && message.Receiver.Verdict("spf") == "pass":
+		verdict += "\nIt left from an address that your pool lists. On the mail server, run: authd agent check"
+	default:
+		verdict += "\nNothing proves that you sent it. Another service may have."
 	}
 	warnings, fieldsErr := checkBulkFields(message, d)
 	r.Signature = verdict + warnings
@@ -152,14 +165,16 @@ func (r *mailReport) examine(message *dkimdiag.Message, d *api.DomainDetails, fa
 	switch matches, _, failed := message.Check(records); {
 	case matches && verdictErr == nil:
 		own = signatureValid
+	case failed && expiredAt(message, records) != nil:
+		own = signatureExpired
 	case failed:
 		own = signatureBroken
-	case verdictErr != nil:
+	case verdictErr != nil && !message.IsTooCostly():
 		own = signatureLacksKey
 	}
 	var dkimErr, spfErr, dmarcErr error
 	r.DKIM, dkimErr = r.compareDKIM(message, ours, own)
-	r.SPF, spfErr = checkSPF(message, &r.MailCheck)
+	r.SPF, spfErr = r.checkSPF(message)
 	r.DMARC, dmarcErr = compareDMARC(message, cmp.Or(verdictErr, dkimErr) != nil)
 	return cmp.Or(verdictErr, dkimErr, fieldsErr, spfErr, dmarcErr)
 }
@@ -249,9 +264,8 @@ func keyRecords(message *dkimdiag.Message, d *api.DomainDetails) map[string]stri
 	return records
 }
 
-// checkSignature verifies message with the keys of d, and describes the result. A message that
-// cannot be checked, such as one without its body, is no error. isChecked reports whether d has the
-// result of a new DNS check.
+// checkSignature verifies message with the keys of d, and describes the result. A message without
+// its body is no error. isChecked reports whether d has the result of a new DNS check.
 func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, isChecked bool) (string, error) {
 	errInvalid := fmt.Errorf("the message has no valid signature by a key of %s", d.Domain.Name)
 	records := keyRecords(message, d)
@@ -259,10 +273,15 @@ func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, isChecked b
 		return describeUnknownSigner(message, d.Domain.Name), errInvalid
 	}
 	const matchesKey = "The signature matches authd's key, but "
+	expired := expiredAt(message, records)
 	switch matches, text, failed := message.Check(records); {
+	case failed && expired != nil:
+		return "The signature has expired, so it can no longer be verified. That did no harm if the message " +
+			"arrived before " + formatTime(expired) + ". Check a newer message.", errInvalid
 	case failed:
-		return text + "\nMake sure that this file is the unedited source of a recent message. Then check the mail " +
-			"server that signed it, and any mailing list, forwarder or scanner that handled it later.", errInvalid
+		return text, errInvalid
+	case message.IsTooCostly(): // a forger can arrange that
+		return text, errors.New("the message could not be verified")
 	case !matches:
 		return text, nil
 	}
@@ -285,20 +304,28 @@ func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, isChecked b
 		errInvalid
 }
 
+// expiredAt returns when the signatures by the keys in records expired, or nil unless all have.
+func expiredAt(message *dkimdiag.Message, records map[string]string) (at *time.Time) {
+	for _, s := range message.Signatures {
+		if _, ok := records[s.KeyName()]; !ok {
+			continue
+		}
+		if s.Expires.IsZero() || s.Expires.After(time.Now()) {
+			return nil
+		}
+		at = &s.Expires
+	}
+	return at
+}
+
 // describeUnknownSigner explains why message has no signature by a current key of domain.
 func describeUnknownSigner(message *dkimdiag.Message, domain string) string {
-	const checkAgent = "On the mail server, run: authd agent check"
 	for _, s := range message.Signatures {
 		if s.Domain == domain {
-			const format = "The message is signed with key %s, which authd has revoked or never had.\n%s"
-			return fmt.Sprintf(format, s.Selector, checkAgent)
+			return "The message is signed with key " + s.Selector + ", which authd has revoked or never had."
 		}
 	}
-	return "The message has no DKIM signature from " + domain + ".\n" +
-		"The mail server may never call the milter. In Postfix, check smtpd_milters, and non_smtpd_milters for " +
-		"the sendmail command, also for overrides in master.cf.\n" +
-		"If it does, check that the milter's trusted_networks include the application's address, and that its " +
-		"token is not limited to another tenant.\n" + checkAgent
+	return "The message has no DKIM signature from " + domain + "."
 }
 
 // isKeyInDNS reports whether the last check of d found the key with the given DNS name, through a
@@ -344,34 +371,28 @@ func checkBulkFields(message *dkimdiag.Message, d *api.DomainDetails) (warning s
 		`Extend the mail server's list of signed fields: see "Bulk mail" in docs/how-to/other-signers.md`, err
 }
 
-// checkSPF compares the return path of message with the bounce host in c. Only the receiver's own
+// servesSPF reports whether host has the pool's SPF record: it is the bounce host, or the delegated name.
+func (r *mailReport) servesSPF(host string) bool {
+	bounceHost := r.Sender.ReturnPathDomain
+	return bounceHost != nil && host == *bounceHost || r.Domain.Mode == api.ModeDelegated && host == r.Domain.Name
+}
+
+// checkSPF compares the return path of message with the bounce host. Only the receiver's own
 // verdict is an error, because the SPF record of another host may list the mail server too.
-func checkSPF(message *dkimdiag.Message, c *api.MailCheck) (text string, err error) {
+func (r *mailReport) checkSPF(message *dkimdiag.Message) (text string, err error) {
 	host, result := message.ReturnPathDomain(), message.Receiver.Verdict("spf")
-	switch result {
-	case "pass":
-		return "The receiver noted that SPF passed.", nil
-	case "":
-		text = "The receiver noted no result for SPF. "
-	default:
-		text = "The receiver noted spf=" + result + ". Outlook refuses bulk mail that does not pass SPF.\n"
+	if result != "" {
 		err = errors.New("the message did not pass SPF")
 	}
-	bounceHost := c.Sender.ReturnPathDomain
-	isDelegatedName := c.Domain.Mode == api.ModeDelegated && host == c.Domain.Name // it has the same SPF record
-	hasOurRecord := isDelegatedName || bounceHost != nil && host == *bounceHost
 	switch {
+	case result == "pass":
+		return "", nil
 	case host == "":
-		return text + "The message has no address in Return-Path to compare with the bounce host.", err
-	case hasOurRecord && err == nil:
-		return text + "Return-Path is at " + host + ", whose SPF record authd serves.", nil
-	case hasOurRecord:
-		return text + "Return-Path is right. Unless the message was forwarded, check that the pool lists the " +
-			"address from which it left: authd pool show " + c.Domain.Pool, err
-	case bounceHost == nil:
-		return text + "Return-Path is at " + host + ". authd offers no bounce host for this address now, so " +
-			"MAIL FROM must be at a host of yours whose SPF record lists your mail servers.", err
+		return "The message has no address in Return-Path to compare with the bounce host.", err
+	case r.servesSPF(host):
+		return "Return-Path is at " + host + ", whose SPF record authd serves from pool " + r.Domain.Pool + ".", err
+	case r.Sender.ReturnPathDomain == nil:
+		return "Return-Path is at " + host + ". authd offers no bounce host for this address now.", err
 	}
-	return text + "Return-Path is at " + host + ", not at the bounce host, so SPF fails unless the record of " +
-		host + " lists your mail servers.\nHave your application use a MAIL FROM at " + *bounceHost, err
+	return "Return-Path is at " + host + ", not at the bounce host " + *r.Sender.ReturnPathDomain, err
 }

@@ -49,6 +49,7 @@ const (
 	signatureValid
 	signatureBroken   // it does not match the key
 	signatureLacksKey // authd cannot find its key
+	signatureExpired  // its x= tag is in the past
 )
 
 // compareDKIM explains the receiver's DKIM results, and returns an error if it did not accept one of
@@ -83,7 +84,7 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 		}
 		isExcusable := i >= 0 && hasPassed[signatures[i].Domain] && !slices.ContainsFunc(signatures, isNamedRSA)
 		switch {
-		case i < 0 && result.Domain == "":
+		case i < 0 && (result.Domain == "" || len(ours) == 0):
 		case i < 0:
 			lines = append(lines, fmt.Sprintf("The result dkim=%s for %s is not about a signature that authd knows.",
 				result.Value, result.Domain))
@@ -94,11 +95,12 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 				"The receiver does not say which is authd's.")
 		case signatures[i].Domain != r.Domain.Name:
 			err = cmp.Or(err, errors.New("the receiver did not accept the pool's second DKIM signature"))
-			lines = append(lines, "The pool's second signature did not pass. "+
-				"Run: authd domain verify "+r.cosigningDomain)
+			lines = append(lines, "The pool's second signature did not pass.")
 		default:
 			err = fmt.Errorf("the receiver did not accept the DKIM signature of %s", r.Domain.Name)
-			lines = append(lines, explainFailure(result, signatures[i], own))
+			if own == signatureValid { // otherwise authd's own verdict says all that is known
+				lines = append(lines, explainFailure(result, signatures[i]))
+			}
 		}
 	}
 	isPass := func(result dkimdiag.Result) bool { return result.Method == "dkim" && result.Value == "pass" }
@@ -117,38 +119,28 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 	return strings.Join(slices.Compact(lines), "\n"), err
 }
 
-// explainFailure says why a receiver may not have accepted s, a signature of authd.
-func explainFailure(result dkimdiag.Result, s dkimdiag.Signature, own signatureState) string {
+// explainFailure says why a receiver may not have accepted s, a valid signature of authd.
+func explainFailure(result dkimdiag.Result, s dkimdiag.Signature) string {
 	const disagreement = "The signature is valid now, but the receiver did not accept it. "
 	switch {
-	case own == signatureUnchecked:
-		return "The receiver did not accept the signature. To learn why, check the whole, unedited message."
-	case own != signatureValid:
-		return "The receiver did not accept the signature either."
 	case s.IsEd25519:
 		return disagreement + "Many receivers cannot verify Ed25519, so the domain needs an RSA signature too."
 	case result.Value == "none", strings.Contains(strings.ToLower(result.Comment), "body hash"):
-		return disagreement + "It saw another text than this file has. " +
-			"Look for a gateway or scanner that changes mail."
+		return disagreement + "It saw another text than this file has."
 	case result.Value == "policy":
 		return disagreement + "Its own rules forbid the signature, as they may for a short key."
 	}
-	return disagreement + "It probably got no answer or an old one for " + s.KeyName() + ", as after an outage " +
-		"or a recent repair.\nSend another message. If that fails too, run: authd zone check"
+	return disagreement + "If you keep a query log, it shows what the receiver was told."
 }
 
 // compareDMARC explains a failure of DMARC that the receiver noted, and returns an error for it.
 func compareDMARC(m *dkimdiag.Message, hasDKIMFault bool) (string, error) {
 	errFailed := errors.New("the message did not pass DMARC")
-	switch verdict := m.Receiver.Verdict("dmarc"); {
-	case verdict == "temperror", verdict == "permerror":
-		return "The receiver could not read the DMARC policy. Check the customer's _dmarc record.", nil
-	case verdict == "pass" && hasDKIMFault:
-		return "DMARC can pass without this signature, through SPF or another one. Forwarding breaks SPF.", nil
-	case verdict != "fail":
+	switch {
+	case m.Receiver.Verdict("dmarc") != "fail":
 		return "", nil
 	case hasDKIMFault:
-		return "DMARC failed, because neither DKIM nor SPF passed for the domain in From. Repair DKIM first.", errFailed
+		return "", errFailed
 	}
 	return "DMARC failed, so the receiver did not count the signature for the domain in From. " +
 		"If the customer's policy has adkim=s, the two names must be equal.", errFailed

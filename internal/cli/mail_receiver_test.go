@@ -64,9 +64,10 @@ func TestMailCheckComparesWithReceiver(t *testing.T) {
 			{"pass", "pass", signed, "can be sent", ExitOK},
 			{"pass", receiver.failure, signed, "relay.example is not about", ExitOK},
 			{"pass", "pass", signed + "P.S.", "changed since, as", ExitFailure},
+			{"pass", "pass", "X" + strings.Repeat(":", 1001) + "\n" + signed, "were not verified", ExitFailure},
 			{receiver.failure, "pass", signed, "valid now, but", ExitFailure},
-			{receiver.failure, "pass", header, "check the whole", ExitFailure},
-			{receiver.failure, "pass", signed + "P.S.", "signature either", ExitFailure},
+			{receiver.failure, "pass", header, "only the message headers", ExitFailure},
+			{receiver.failure, "pass", signed + "P.S.", "is not valid", ExitFailure},
 		} {
 			fill := strings.NewReplacer("OURS", tt.ours, "THEIRS", tt.theirs, "DOMAIN", d.Name, "SELECTOR", selector)
 			status, out := check("Authentication-Results: " + fill.Replace(receiver.form) +
@@ -105,7 +106,7 @@ func TestMailCheckTellsSignaturesApart(t *testing.T) {
 		{vendor, "dkim=fail header.d=DOMAIN header.b=!vend", "is not about", ExitOK},
 		{vendor, "dkim=fail header.d=DOMAIN; dkim=pass header.d=DOMAIN", "does not say which", ExitOK},
 		{vendor, "dkim=fail header.d=DOMAIN; dkim=fail header.d=DOMAIN", "valid now", ExitFailure},
-		{vendor, "dkim=pass header.s=vendor; dkim=temperror header.i=@a.DOMAIN header.s=RSA", "no answer", ExitFailure},
+		{vendor, "dkim=pass header.s=vendor; dkim=temperror header.i=@a.DOMAIN header.s=RSA", "query log", ExitFailure},
 		{"d=DOMAIN; s=RSA", "dkim=fail header.s=RSA; dkim=pass header.d=DOMAIN", "valid now", ExitFailure},
 		{"a=ed25519-sha256; d=DOMAIN; s=RSA", "dkim=fail header.s=RSA; dkim=pass", "valid now", ExitFailure},
 		{"d=example; s=RSA", "dkim=fail header.i=@DOMAIN header.s=RSA; dkim=pass", "valid now", ExitFailure},

@@ -87,7 +87,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		"headers only":      {func(m string) string { return m[:strings.Index(m, "\r\n\r\n")] }, record, wantUnknown},
 		"no key record":     {func(m string) string { return m }, "", "has revoked or never had"},
 		"unsigned": {func(string) string { return sent }, record,
-			"has no DKIM signature from customer.example.\nThe mail server may never call the milter"},
+			"has no DKIM signature from customer.example.\nNothing proves that you sent it"},
 	} {
 		for _, canon := range []dkim.Canonicalization{dkim.CanonicalizationRelaxed, dkim.CanonicalizationSimple} {
 			var signed, out bytes.Buffer
@@ -201,7 +201,7 @@ func TestMailCheckAnswersAboutNow(t *testing.T) {
 }
 
 func TestMailCheckJudgesReturnPath(t *testing.T) {
-	const notBounceHost = "not at the bounce host(?s:.*)MAIL FROM at BOUNCE"
+	const notBounceHost = "not at the bounce host BOUNCE"
 	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
 		e := servertest.New(t)
 		d := addVerifiedDomain(e, mode)
@@ -218,11 +218,11 @@ func TestMailCheckJudgesReturnPath(t *testing.T) {
 			status                    int
 		}{
 			{"<b@BOUNCE>", "", "record authd serves", ExitOK},
-			{"<b@BOUNCE>", "r.test; spf=softfail", "spf=softfail(?s:.*)pool show default", ExitFailure},
+			{"<b@BOUNCE>", "r.test; spf=softfail", "spf=softfail(?s:.*)from pool default", ExitFailure},
 			{"<a@SEND.shop.example>", "", atFrom[mode], ExitOK},
 			{"<a@shop.example>", "r.test; dkim=pass;\r\n spf=fail", notBounceHost, ExitFailure},
 			{`<"b@BOUNCE"@other.example>`, "spf=none (as Outlook writes it)", notBounceHost, ExitFailure},
-			{"<b@bounces.p-dns.test>", "r.test; arc=pass (i=1 spf=fail); spf=pass", "SPF passed", ExitOK},
+			{"<b@bounces.p-dns.test>", "r.test; arc=pass (i=1 spf=fail); spf=pass", "spf=pass", ExitOK},
 			{"<>", "", "no address in Return-Path", ExitOK},
 		} {
 			e.AdvanceTime(time.Minute) // DNS checks have a rate limit

@@ -41,6 +41,7 @@ type Signature struct {
 	Selector  string // in lower case
 	IsEd25519 bool
 	Time      time.Time // when the signer claims to have signed, or zero
+	Expires   time.Time // the x= tag, or zero
 
 	headerIndex  int    // in Message.headers
 	signedFields string // the h= tag, in lower case
@@ -169,6 +170,9 @@ func parseSignature(value string) (s Signature, ok bool) {
 	if seconds, err := strconv.ParseUint(tags["t"], 10, 40); err == nil { // RFC 6376, section 3.5
 		s.Time = time.Unix(int64(seconds), 0)
 	}
+	if seconds, err := strconv.ParseUint(tags["x"], 10, 40); err == nil {
+		s.Expires = time.Unix(int64(seconds), 0)
+	}
 	s.signedFields = strings.ToLower(tags["h"])
 	s.data = tags["b"]
 	return s, true
@@ -204,6 +208,9 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 	}
 	return false, explanation, failed
 }
+
+// IsTooCostly reports whether [Message.Check] refuses to verify the message.
+func (m *Message) IsTooCostly() bool { return m.tooCostlyToVerify }
 
 // HasField reports whether the message has a header field with the given name. It reports false for
 // a message that is too costly to verify.
