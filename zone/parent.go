@@ -55,6 +55,7 @@ type ParentHost struct {
 	Serial       uint32       // of the SOA record; 0 if the host does not serve the zone
 	Answer       string       // summary of the reply if the host does not serve the zone
 	QueryProblem string       // why the host gave no usable reply
+	LostUDP      bool         // the query over UDP got no reply, so any reply came over TCP
 	// SignedUntil is the expiration of the SOA record's signature in Unix seconds, or 0 if the
 	// record is unsigned.
 	SignedUntil int64

@@ -215,6 +215,9 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 	if err := ps.ensureZone(); err != nil {
 		return err
 	}
+	if err := c.checkPublicIP(s); err != nil {
+		return err
+	}
 	if err := c.applyNames(s); err != nil {
 		return err
 	}
@@ -242,13 +245,31 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 		}
 		fmt.Fprintln(s.Stdout, `Waiting for the delegation. You can press Ctrl-C and resume later with "authd init".`)
 	}
-	if err := ps.waitForDelegation(check); err != nil {
+	if err := ps.waitForDelegation(&check); err != nil {
 		return err
 	}
 	if err := ps.enableSetupPage(); err != nil {
 		return err
 	}
-	return errors.Join(c.Finish(), c.printNextSteps(&ps))
+	err = errors.Join(c.Finish(), c.printNextSteps(&ps))
+	warnIfUnreachable(s, check)
+	return err
+}
+
+// checkPublicIP returns an error if --public-ip is the address of neither this node nor a name server,
+// because an earlier run had another. The command would otherwise ask for glue with that one.
+func (c *initClusterCmd) checkPublicIP(s *session) error {
+	if peer, _ := netip.ParseAddrPort(c.PeerAddress()); !c.PublicIP.IsValid() || c.PublicIP == peer.Addr() {
+		return nil
+	}
+	servers, err := s.ownNameServers()
+	hasIP := func(ns api.NameServer) bool { return slices.Contains(ns.Addresses, c.PublicIP.String()) }
+	if err != nil || len(servers) == 0 || slices.ContainsFunc(servers, hasIP) {
+		return err
+	}
+	return fmt.Errorf("--public-ip cannot change the address: %s already has %s. If that is right, repeat the "+
+		"command with it. If not, see docs/how-to/troubleshooting.md#authd-init-got-the-wrong-address",
+		servers[0].Name, strings.Join(servers[0].Addresses, " and "))
 }
 
 // applyNames sets the platform's name and brand label if they were given, because an earlier run
@@ -397,9 +418,9 @@ func (ps *platformSetup) printDelegation(check api.ParentDelegationCheck) error 
 }
 
 // waitForDelegation repeats check until the parent zone has the right records.
-func (ps *platformSetup) waitForDelegation(check api.ParentDelegationCheck) (err error) {
+func (ps *platformSetup) waitForDelegation(check *api.ParentDelegationCheck) (err error) {
 	for previous, printed := "", ""; check.Status != "match"; {
-		current := formatDelegationProblems(check)
+		current := formatDelegationProblems(*check)
 		if current == previous && current != printed {
 			// Print a problem only after two checks agree, because the user may be editing the
 			// records.
@@ -410,11 +431,11 @@ func (ps *platformSetup) waitForDelegation(check api.ParentDelegationCheck) (err
 		if err := ps.Sleep(delegationPollInterval); err != nil {
 			return err
 		}
-		if check, err = ps.api.CheckZoneDelegation(ps.Ctx, ps.zoneName); err != nil {
+		if *check, err = ps.api.CheckZoneDelegation(ps.Ctx, ps.zoneName); err != nil {
 			return err
 		}
 	}
-	_, err = fmt.Fprintf(ps.Stdout, "Delegation of %s confirmed in public DNS.\n", ps.zoneName)
+	_, err = fmt.Fprintf(ps.Stdout, "Delegation of %s confirmed in the parent zone.\n", ps.zoneName)
 	return err
 }
 
@@ -422,7 +443,8 @@ func (ps *platformSetup) waitForDelegation(check api.ParentDelegationCheck) (err
 // does not mention a delegation that is missing altogether.
 func formatDelegationProblems(c api.ParentDelegationCheck) (text string) {
 	if c.Status == "unknown" {
-		text = fmt.Sprintf("  Cannot check the delegation yet: %s\n", c.Detail)
+		text = fmt.Sprintf("  Cannot check the delegation yet: %s\n"+
+			"  If this lasts, check that this machine may send to any address on UDP and TCP port 53.\n", c.Detail)
 	}
 	for _, d := range c.Differences {
 		if d.Kind != "not_delegated" {

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/zone/dnsdata"
 )
 
 // zoneCmd implements "authd zone".
@@ -150,7 +152,35 @@ func (c *zoneCheckCmd) Run(s *session) error {
 			printParentZoneCheck(w, check)
 		}
 	})
+	for _, check := range checks {
+		warnIfUnreachable(s, check)
+	}
 	return cmp.Or(err, delegationError(checks))
+}
+
+// warnIfUnreachable warns if this machine's resolver cannot reach a correctly delegated zone. Unlike
+// the node's queries to itself, the resolver's usually pass through the firewall. This is never an
+// error, because a resolver can also fail where receivers succeed. Programs need not wait for it.
+func warnIfUnreachable(s *session, c api.ParentDelegationCheck) {
+	apex, err := dnsdata.ParseName(c.Zone)
+	prober, _ := dnsprobe.New(dnsprobe.Config{}) // the defaults are valid
+	if err != nil || s.outputJSON || c.Status != "match" || !prober.ResolversCannotReach(s.Ctx, apex) {
+		return
+	}
+	var commands []string
+	for _, server := range c.Expected.NS {
+		for _, address := range server.Addresses {
+			commands = append(commands, "  dig +short @"+address+" "+c.Zone+" SOA\n")
+		}
+	}
+	slices.Sort(commands)
+	fmt.Fprintf(s.Stderr, `
+warning: port 53 may be closed: this machine's resolver gets no answer from %s.
+To find out, run on a machine outside your network:
+%sIf that fails, receivers find no keys. Check the address, and open port 53 for UDP and TCP in every
+firewall, including your hosting provider's. If it prints a record, ignore this warning: a resolver
+remembers failures and old addresses, and may not reach a node behind its own NAT router.
+`, c.Zone, strings.Join(slices.Compact(commands), ""))
 }
 
 // delegationError returns an error that names each zone whose delegation is wrong or unknown, or

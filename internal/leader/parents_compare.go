@@ -261,7 +261,7 @@ func formatAddresses(addrs []netip.Addr) string {
 }
 
 // findLameServers adds a difference for each configured address at which a foreign server answers,
-// and a note for each that does not answer.
+// and a note for each that does not answer, or only over TCP.
 func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 	for _, s := range expectedNameServers(st, c.Zone) {
 		name := s.name
@@ -278,6 +278,9 @@ func (c *ParentCheck) findLameServers(st state.State, hosts []zone.ParentHost) {
 					DifferenceLame, name, err.Error(), "no change at the registrar; " +
 						"check which server responds at that address, or change the address with authd nameserver set",
 				})
+			} else if h.LostUDP {
+				c.Notes = append(c.Notes, fmt.Sprintf("%s (%s) responded to this node only over TCP. "+
+					"If that repeats, open its UDP port 53, which resolvers need", h.Address, name.Host()))
 			}
 		}
 	}

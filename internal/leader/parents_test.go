@@ -150,6 +150,11 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 			wantDiffs: "lame_ns ns2.p-dns.test",
 			wantText:  "another cluster",
 		},
+		"our address answers only over TCP": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
+			hosts: []zone.ParentHost{
+				{Address: netip.MustParseAddr("192.0.2.54"), Primary: parseName(t, "ns1.p-dns.test."), LostUDP: true},
+			},
+			status: ParentStatusSame, wantText: "only over TCP"},
 		"our address unreachable from this node": {servers: []zone.ParentServer{parentServerWith(t, defaultDelegation)},
 			hosts: []zone.ParentHost{host("192.0.2.53", "ns1.p-dns.test.", "", ""),
 				host("192.0.2.54", "", "", "i/o timeout")},

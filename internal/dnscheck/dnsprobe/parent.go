@@ -40,6 +40,25 @@ func (p *Prober) CheckDelegation(ctx context.Context, apex dnsdata.Name) (zone.P
 	return view, nil
 }
 
+// ResolversCannotReach reports whether the resolvers get answers from the parent zone of apex, but
+// none from apex itself. It asks for random names, which no cache has. Call it only once the zone is
+// delegated, or they would remember that it does not exist.
+//
+// False proves nothing, because a resolver may be inside the firewall, or have its own view.
+func (p *Prober) ResolversCannotReach(ctx context.Context, apex dnsdata.Name) bool {
+	inParent, err := randomSibling(apex)
+	if err != nil {
+		return false
+	}
+	inZone, err := apex.Child(inParent.FirstLabel())
+	fails := func(name dnsdata.Name) bool {
+		_, err := p.resolve(ctx, name, dns.TypeTXT)
+		return err != nil
+	}
+	// The second try is for a resolver that was restarting, or waiting for one dead server.
+	return err == nil && fails(inZone) && !fails(inParent) && fails(inZone) && ctx.Err() == nil
+}
+
 // lookupDelegation is like [Prober.CheckDelegation], but does not query the glue addresses and
 // leaves the result's Hosts empty.
 func (p *Prober) lookupDelegation(ctx context.Context, apex dnsdata.Name) (zone.ParentView, error) {
@@ -209,6 +228,7 @@ func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex dnsdat
 		name:       apex,
 		qtype:      dns.TypeSOA,
 		dnssecOK:   true,
+		lostUDP:    &host.LostUDP,
 	})
 	switch {
 	case err != nil:

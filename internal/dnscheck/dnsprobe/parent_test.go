@@ -219,3 +219,29 @@ func TestCheckDelegationRefreshesStaleServers(t *testing.T) {
 		moved.Store(true)
 	}
 }
+
+func TestResolversCannotReachBlamesOnlyTheZone(t *testing.T) {
+	for _, tc := range []struct {
+		name, failingZone string
+		numFailures       int32
+		want              bool
+	}{
+		{"all is well", ".", 0, false},
+		{"the zone is silent", "p.acme.test.", 9, true},
+		{"one query fails", "p.acme.test.", 1, false},
+		{"the resolver is cut off", ".", 9, false},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			var n atomic.Int32
+			w := startServers(t, map[string]handler{"127.0.0.1": func(m *dns.Msg, q dns.Question, _ bool) {
+				m.Rcode = dns.RcodeNameError
+				if dns.IsSubDomain(tc.failingZone, q.Name) && n.Add(1) <= tc.numFailures {
+					m.Rcode = dns.RcodeServerFailure
+				}
+			}})
+			if got := w.newProber().ResolversCannotReach(t.Context(), mustName("p.acme.test")); got != tc.want {
+				t.Errorf("ResolversCannotReach() = %t, want %t", got, tc.want)
+			}
+		})
+	}
+}

@@ -9,8 +9,9 @@
 //   - [Prober.CheckDelegation] reports the parent side of a delegation.
 //   - [Prober.IsBogus] and [Prober.HasValidatingResolver] query the resolvers about DNSSEC.
 //   - [Prober.ResolveTXT] asks them for a record whose servers do not answer this node.
+//   - [Prober.ResolversCannotReach] asks them whether a zone's servers answer.
 //
-// Apart from the last two items, resolvers are used only to find name servers and their addresses.
+// Apart from the last three items, resolvers are used only to find name servers and their addresses.
 //
 // The owner of a zone controls which servers the package is directed to. It therefore queries only
 // public addresses, and bounds the work of each check ([QueryBudget]). An address gets ten queries a
@@ -268,6 +269,8 @@ type query struct {
 	// needsUDP is set for a server that receivers must reach. Their resolvers use TCP only after a
 	// truncated response.
 	needsUDP bool
+	// lostUDP, if not nil, is set to whether the query over UDP got no response.
+	lostUDP *bool
 }
 
 func (q query) message() *dns.Msg {
@@ -290,6 +293,9 @@ func (p *Prober) exchange(ctx context.Context, c query) (*dns.Msg, error) {
 			if m, err = p.send(ctx, proto, c); err != nil {
 				return nil, fmt.Errorf("UDP: %w", err)
 			}
+		}
+		if c.lostUDP != nil && proto == "udp" {
+			*c.lostUDP = err != nil
 		}
 		if err == nil && m.Truncated {
 			err = errors.New("response truncated")

@@ -474,7 +474,7 @@ func (env *freshHostEnv) checkResumeKeepsChoices() {
 	env.runOnMachine("authd settings set --setup-base-url '' --yes; touch /var/lib/authd-dns/installing")
 	env.providerRecords = regexp.MustCompile(`.*ns2.*\n`).ReplaceAllString(env.providerRecords, "") // it was deleted
 	env.publishAtDNSProvider("")
-	env.runTranscriptCommand(transcriptCommand{"authd init p.acme.example", "…confirmed in public DNS…"})
+	env.runTranscriptCommand(transcriptCommand{"authd init p.acme.example", "…confirmed in the parent zone…"})
 	if got := env.runOnMachine(printState); got != want {
 		env.Errorf("after a second authd init, the cluster has\n%s\nwant\n%s", got, want)
 	}
