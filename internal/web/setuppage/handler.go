@@ -162,8 +162,10 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 	case p.Status == http.StatusConflict, p.Status == http.StatusUnprocessableEntity:
 		name, status = "mode-locked", p.Status
 	}
-	if name == "unavailable" {
+	if status == http.StatusServiceUnavailable { // anyone with a link can cause a 429, and so flood the log
 		h.config.Logger.Warn("load setup page", "error", err)
+	}
+	if name == "unavailable" {
 		w.Header().Set("Retry-After", "10")
 	}
 	h.templates.Render(w, status, name, h.newPage(r, h.config.Appearance(), data))
