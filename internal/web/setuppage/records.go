@@ -52,6 +52,9 @@ func (v *setupView) addRecordRows() {
 	shown := map[string]bool{} // by problem text
 	for _, r := range d.Records {
 		p := d.ProblemOf(r)
+		if v.IsComplete() && p != nil && r.Status != api.RecordUnknown {
+			continue // it is optional, and a tip offers it
+		}
 		row := v.newRecordRow(r, p)
 		if p != nil && r.Fix != "" && !shown[p.Text()] {
 			shown[p.Text()] = true
@@ -129,7 +132,12 @@ func (v *setupView) rowStatus(r api.Record) (class, code string) {
 }
 
 // txtValuePattern matches the value of a TXT record at the end of a remedy.
-var txtValuePattern = regexp.MustCompile(`"?v=(DKIM|spf)1.*$`)
+var txtValuePattern = regexp.MustCompile(`"?v=(DKIM1|spf1|DMARC1;).*$`)
+
+// ValueToCopy returns the value of the TXT record with which the remedy of p ends, or "".
+func (*setupView) ValueToCopy(p api.DomainProblem) string {
+	return txtValuePattern.FindString(p.Remedy)
+}
 
 // addAdvice shows p, a problem that count records have, with the row of r. Customers usually make
 // the same mistake with every record, so a repeated problem is shown once, above the table.

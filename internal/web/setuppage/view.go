@@ -233,27 +233,11 @@ func (v *setupView) KeepsOtherRecords() bool {
 	return !slices.ContainsFunc(v.Domain.Problems, api.DomainProblem.IsAboutExistingRecords)
 }
 
-// ReceivesBounces reports whether the customer's records lead returned mail to the platform.
-func (v *setupView) ReceivesBounces() bool {
-	isBounce := func(r api.Record) bool { return r.Purpose == api.PurposeBounce }
-	return v.Mode == modeDelegated || slices.ContainsFunc(v.Domain.Records, isBounce)
-}
-
-// TrackingHost returns the name of the link tracking host, or "" if its record has not been found.
-func (v *setupView) TrackingHost() string {
-	for _, r := range v.Domain.Records {
-		if r.Purpose == api.PurposeTracking && r.Status == api.RecordFound {
-			return unicodeName(r.Name)
-		}
-	}
-	return ""
-}
-
 // Tips returns the tips that belong in the given place on the page.
-func (v *setupView) Tips(place string) (list []string) {
+func (v *setupView) Tips(place string) (list []api.DomainProblem) {
 	for _, p := range v.Domain.Problems {
 		if p.Severity == api.SeverityTip && placeOfTip(p) == place {
-			list = append(list, p.Text())
+			list = append(list, p)
 		}
 	}
 	return list
