@@ -150,6 +150,10 @@ func (e Event) summarize(say phraser) string {
 		case fieldSentences[name] != "":
 			sentences = append(sentences, say(fieldSentences[name], value))
 		case name == "verified_at": // the verification has an event of its own
+		case name == "delete_at" && c.After["state"] == "pending":
+			// A setup link postpones the deletion without an event, so this date is soon false.
+		case name == "expires_at" && c.Object == ObjectSetupLink:
+			// The event of a domain's first link holds the same false date.
 		case isOption && c.Updates(name):
 			state := map[string]string{"true": "on", "false": "off"}[value]
 			sentences = append(sentences, say("The option %q was turned %s", label, state))

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"fmt"
 	"net/http"
+	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
@@ -114,5 +116,23 @@ func TestClaimDoesNotCaptureRecordEdits(t *testing.T) {
 	} {
 		run(ExitOK, "record", "set", "www."+tt.name, "A", tt.value)
 		wantOutput(t, run(ExitOK, "record", "list", tt.wantDomain), `(?m)^`+tt.wantPrefix+`www\..* `+tt.value+`$`)
+	}
+}
+
+func TestAuditLogOfNewDomainHasOnlyTrueDates(t *testing.T) {
+	env := servertest.New(t)
+	env.SetDNSVerification(true)
+	run := startAPI(t, env)
+	run(ExitOK, "settings", "set", "--setup-base-url", "https://setup.acme.example", "--yes")
+	run(ExitOK, "domain", "add", "shop.example", "--tenant", "acme")
+	deletion := env.GetDomainAs("admin", "shop.example").DeleteAt.Format(time.DateOnly)
+	log := run(ExitOK, "audit", "list", "--domain", "shop.example")
+	if !strings.Contains(log, "setup link") {
+		t.Fatalf("audit log = %s, want the setup link", log)
+	}
+	for _, date := range regexp.MustCompile(`\d{4}-\d\d-\d\d`).FindAllString(log, -1) {
+		if date != env.Now.UTC().Format(time.DateOnly) && date != deletion {
+			t.Errorf("the audit log has the date %s, want only today and %s:\n%s", date, deletion, log)
+		}
 	}
 }
