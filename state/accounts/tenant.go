@@ -217,7 +217,7 @@ func (a *Accounts) DeleteTenant(w apply.Writer, c DeleteTenant) (changed bool, r
 	}
 	if t.DomainCount > 0 {
 		return false, apply.Conflict("tenant", "tenant %s still has %s, and deleted ones that were in use count "+
-			"until they are purged: suspend the tenant in the meantime", t.ID, english.Count(t.DomainCount, "domain"))
+			"until they are purged", t.ID, english.Count(t.DomainCount, "domain"))
 	}
 	for token := range a.Tokens() {
 		if token.Tenant == t.ID {

@@ -398,11 +398,14 @@ func checkSPFMechanism(field, mechanism string) (string, *apply.Rejection) {
 		}
 		return "include:" + n.Host(), nil
 	}
+	const remedy = "use ip4:ADDRESS[/LENGTH], ip6:ADDRESS[/LENGTH] or include:NAME"
 	prefix, err := parsePrefix(text)
 	switch {
+	case kind == "a" || kind == "mx" || kind == "ptr" || kind == "exists":
+		return "", apply.Invalid(field, "%s is not supported, because it costs receivers extra DNS lookups: "+remedy,
+			apply.Quote(mechanism))
 	case kind != "ip4" && kind != "ip6":
-		return "", apply.Invalid(field, "%s is not supported, because it costs receivers extra DNS lookups: "+
-			"use ip4:ADDRESS[/LENGTH], ip6:ADDRESS[/LENGTH] or include:NAME", apply.Quote(mechanism))
+		return "", apply.Invalid(field, "%s is not supported: "+remedy, apply.Quote(mechanism))
 	case err != nil || prefix.Addr().Is4() != (kind == "ip4"):
 		return "", apply.Invalid(field, "%s does not contain a valid address or prefix of its IP version",
 			apply.Quote(mechanism))

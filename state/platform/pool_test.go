@@ -150,3 +150,15 @@ func TestLoadPoolRejectsOnlyDamage(t *testing.T) {
 		}
 	}
 }
+
+// RFC 7208, section 4.6.4, lists the terms that cost a lookup.
+func TestRejectionBlamesLookupsOnlyIfTermCostsOne(t *testing.T) {
+	for term, want := range map[string]bool{
+		"a": true, "a:mail.example": true, "mx": true, "ptr": true, "exists:x.example": true,
+		"-all": false, "all": false, "v=spf1": false, "ipv4:192.0.2.1": false, "+ip4:192.0.2.1": false,
+	} {
+		if _, r := checkSPFMechanism("spf", term); r == nil || strings.Contains(r.Error(), "lookups") != want {
+			t.Errorf("checkSPFMechanism(%q) = %v, want a rejection that blames lookups: %t", term, r, want)
+		}
+	}
+}
