@@ -152,3 +152,19 @@ func TestPagesNameCommands(t *testing.T) {
 		}
 	}
 }
+
+func TestOverviewListsClusterBeforeCustomers(t *testing.T) {
+	typo := api.Domain{ID: "x", Name: "typo.example", Status: api.StatusNeedsCustomer}
+	for _, severity := range []api.IssueSeverity{api.IssueWarning, api.IssueCritical} {
+		status := api.Status{Issues: []api.Issue{{Severity: severity, Message: "node-3 is unreachable."}}}
+		status.Domains.Total = 1
+		text := webuitest.Text(pageAsAdmin(t, map[string]any{
+			"GET /v1/status":    status,
+			"GET /v1/domains":   api.DomainList{Items: []api.Domain{typo}},
+			"GET /v1/rotations": struct{}{},
+		}, "/", ""))
+		if above, _, ok := strings.Cut(text, typo.Name); !ok || !strings.Contains(above, "node-3") {
+			t.Errorf("with a %s issue, the overview is %q, want the node above the domain", severity, text)
+		}
+	}
+}

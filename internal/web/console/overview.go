@@ -80,7 +80,8 @@ func (req *request) serveOverview() error {
 		row.PeerAddress = "" // shown only on the cluster page
 		p.Nodes = append(p.Nodes, row)
 	}
-	p.Todo = append(p.Todo, req.issueItems(&status)...)
+	// The cluster's issues affect all customers, so they come first among items of equal urgency.
+	p.Todo = append(req.issueItems(&status), p.Todo...)
 	rotations, err := req.ListRotations(req.ctx)
 	if err != nil {
 		return err
@@ -111,7 +112,6 @@ var badgeClassesByUrgency = []string{"bad", "warn", "wait"}
 // overviewHeadline returns the heading and the summary of the overview page, which lists n domains
 // and others further items. hasMore is set if there may be more such domains.
 func overviewHeadline(n, others int, hasMore bool) (title, text string) {
-	text = "Sorted by urgency."
 	need := " need attention"
 	if n+others == 1 {
 		need = " needs attention"
