@@ -642,7 +642,7 @@ func (l *issueList) addLeakedSharedKey() bool {
 func (l *issueList) addWebhooks() {
 	for _, hook := range l.st.Accounts().Webhooks() {
 		if hook.FailingSince != 0 {
-			i := l.add(api.IssueWebhookFailing, hook.ID, "event deliveries to %s are failing", hook.DisplayURL())
+			i := l.add(api.IssueWebhookFailing, hook.ID, "events are not reaching %s", hook.DisplayURL())
 			i.Since = request.UnixTimeOrNil(hook.FailingSince)
 		}
 	}

@@ -57,7 +57,7 @@ var usualRemedies = map[api.IssueKind]string{
 		"TCP port 53. The rotations then continue by themselves",
 	api.IssueBackupOverdue: "Save a backup: authd backup save FILE. " +
 		"If the nightly backup is failing, check: systemctl status authd-dns-backup",
-	api.IssueWebhookFailing: "See the receiver's responses: authd webhook list. After the repair, run: " +
+	api.IssueWebhookFailing: "See why: authd webhook list. To resume, run: " +
 		"authd webhook replay SUBJECT. If nothing needs the events, run: authd webhook delete SUBJECT",
 	api.IssueInstallIncomplete: "Do so before customers depend on the cluster", // the message has the step
 }
@@ -112,9 +112,9 @@ var remediesByCause = map[cluster.Cause]string{
 		"The node reloads them by itself",
 	cluster.CauseCANeedsZone: "Delegate the platform zone as this prints: authd zone check. " +
 		"The leader then gets the certificate by itself",
-	cluster.CauseCAFailed: "Check that the nodes can reach the CA over HTTPS, that all name servers are up, and " +
-		"that your CAA records allow the CA. The leader retries by itself. " +
-		"To use another CA, run: authd settings set --acme-directory URL",
+	cluster.CauseCAFailed: "Check that the nodes can reach the CA over HTTPS, that all name servers are up, " +
+		"that every firewall admits the Internet to their port 53, and that your CAA records allow the CA. " +
+		"The leader retries by itself. To use another CA, run: authd settings set --acme-directory URL",
 	cluster.CauseKeyGenerator: "On SUBJECT, read why the key generator exited: journalctl -u authd-dns. " +
 		"Then run: systemctl restart authd-dns",
 	cluster.CauseUnexpected: "Repair any other issue first. If there is none, report a bug, " +

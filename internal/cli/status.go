@@ -112,7 +112,7 @@ func printStatus(w io.Writer, s *api.Status) {
 		printKEKStatus(w, &s.KEK)
 	}
 	printSigners(w, s.Signers)
-	printIssues(w, "\nUnfinished steps of the installation (not urgent):", s.IssuesOf(api.IssueInfo))
+	printIssues(w, "\nUnfinished steps of the installation:", s.IssuesOf(api.IssueInfo))
 }
 
 func printIssues(w io.Writer, title string, list []api.Issue) {

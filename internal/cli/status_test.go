@@ -20,7 +20,7 @@ func TestStatusGroupsIssuesBySeverity(t *testing.T) {
 		{Severity: api.IssueInfo, Message: "E.", Remedy: "F."},
 	}
 	const first = "about to):\n  node-1: A.\n    B.\nWarning:\n  C.\n    D.\n"
-	const last = "\nUnfinished steps of the installation (not urgent):\n  E.\n    F.\n"
+	const last = "\nUnfinished steps of the installation:\n  E.\n    F.\n"
 	if got := formatStatus(api.Status{Issues: issues}); !strings.Contains(got, first) || !strings.HasSuffix(got, last) {
 		t.Errorf("status = %q, want %q and then %q", got, first, last)
 	}

@@ -35,7 +35,7 @@ func TestConsoleShowsWhyAWebhookFails(t *testing.T) {
 	b.signIn(env.Tokens["admin"])
 	// Without a domain, the overview would show the first steps instead.
 	env.AddDelegatedDomain("acme", "send.initech.example")
-	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, url+" are failing") {
+	if p := b.open("GET", "/", nil); !strings.Contains(p.mainText, "not reaching "+url) {
 		t.Errorf("overview = %s, want the failing webhook", p.mainText)
 	}
 	p := b.open("GET", "/webhooks", nil)
