@@ -89,8 +89,10 @@ func (c *domainAddCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	if !s.outputJSON && added.HasProblem("preflight_wildcard_unchecked") {
-		// Find the records that the new ones would break. If that fails, the problems say so.
+	// A check finds a name that does not exist, and the records that the new ones would break. A
+	// script that adds many domains would use up the tenant's checks, so it waits only for the latter.
+	mayBeMistyped := added.State == api.DomainPending && s.IsInteractive()
+	if !s.outputJSON && (mayBeMistyped || added.HasProblem("preflight_wildcard_unchecked")) {
 		ctx, cancel := context.WithTimeout(s.Ctx, firstCheckTimeout)
 		defer cancel()
 		if d, err := s.api.VerifyDomain(ctx, added.ID); err == nil {

@@ -32,7 +32,7 @@ func runInTerminal(t *testing.T, width uint16, args []string) string {
 	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
 	check(err)
 	go func() {
-		Run(t.Context(), args, strings.NewReader(""), terminal, terminal)
+		Run(t.Context(), args, terminal, terminal, terminal)
 		terminal.Close()
 	}()
 	text, _ := io.ReadAll(screen) // it ends with EIO once the terminal is closed
@@ -65,5 +65,23 @@ func TestOutputFitsTerminal(t *testing.T) {
 		if isWrapped := got != piped.String(); isWrapped != wantWrapped {
 			t.Errorf("authd %s: wrapped = %t, want %t:\n%s", line, isWrapped, wantWrapped, got)
 		}
+	}
+}
+
+// A script must not wait for a check, because it would use up the tenant's queries.
+func TestDomainAddChecksNameOnlyAtTerminal(t *testing.T) {
+	env := servertest.New(t)
+	env.SetDNSVerification(true)
+	env.DNS.Zone = servertest.MustName("example") // it delegates no domain
+	run := startAPI(t, env)
+	server := httptest.NewServer(env.Handler)
+	defer server.Close()
+	const warning = "does not exist in DNS"
+	add := []string{"domain", "add", "--tenant", "acme"}
+	if out := runInTerminal(t, 200, append(add, "a.example", "--addr", server.URL)); !strings.Contains(out, warning) {
+		t.Errorf("at a terminal, domain add printed %q, want %q", out, warning)
+	}
+	if out := run(ExitOK, append(add, "b.example")...); strings.Contains(out, warning) {
+		t.Errorf("in a script, domain add printed %q, want no check", out)
 	}
 }
