@@ -17,6 +17,8 @@ type Tenant struct {
 	Suspended   bool      `json:"suspended" doc:"Whether the tenant is suspended. If so, mail servers get none of its keys, but DNS is unchanged."`
 	DomainCount int       `json:"domain_count" doc:"Number of the tenant's domains, including those that are pending or scheduled for deletion."`
 	CreatedAt   time.Time `json:"created_at"`
+
+	SuspendedAt *time.Time `json:"suspended_at,omitempty" doc:"Time at which the suspension began. Absent if there is none, or if that is unknown."`
 }
 
 // TenantList is one page of tenants.

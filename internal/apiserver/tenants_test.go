@@ -114,6 +114,10 @@ func TestApplicationDeletesOnlyLongSuspendedTenants(t *testing.T) {
 				suspendedFor = 0
 			}
 		}
+		at := servertest.Decode[api.Tenant](t, env.DoAs("app", "GET", "/v1/tenants/"+id, "")).SuspendedAt
+		if (at != nil) != isSuspended || isSuspended && env.Now.Sub(*at) != suspendedFor {
+			t.Fatalf("suspended_at after %q = %v at %v, want the start of the suspension", history, at, env.Now)
+		}
 		want, wantForAdmin := http.StatusConflict, http.StatusNoContent
 		if suspendedFor >= week {
 			want, wantForAdmin = http.StatusNoContent, http.StatusNotFound

@@ -173,6 +173,6 @@ func (a *API) currentTenant(id string) (*reply[api.Tenant], error) {
 func ViewTenant(t *accounts.Tenant) api.Tenant {
 	return api.Tenant{
 		ID: t.ID, Name: t.Name, Pool: t.Pool, Suspended: t.Suspended, CreatedAt: request.UnixTime(t.CreatedAt),
-		DomainCount: t.DomainCount,
+		DomainCount: t.DomainCount, SuspendedAt: request.UnixTimeOrNil(t.SuspendedAt),
 	}
 }
