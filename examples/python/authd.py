@@ -168,8 +168,8 @@ def send_mail(tenant, name, address, to, subject, text, headers={}):
     message.set_content(text, cte="quoted-printable")  # a relay that re-encodes 8-bit text breaks the signature
     for field, value in headers.items():
         message[field] = value
-    # From is signed twice, so that nobody can add another.
-    fields = [field for field in SIGNED_FIELDS if field in message] + ["From"]
+    # Some fields are listed once more than they occur, so that nobody can add one and resend the message.
+    fields = [field for field in SIGNED_FIELDS if field in message] + "From Reply-To Subject To Cc Content-Type".split()
     # With shorter lines, Python would encode a long unsubscribe link.
     signed = message.as_bytes(policy=message.policy.clone(max_line_length=998))
 

@@ -90,8 +90,10 @@ import type { components as signers } from "./signers";
 
 const relay = createTransport(process.env.SMTP_URL);
 
-// Bulk mail needs the last three fields, which nodemailer does not all sign by default.
+// Bulk mail needs the last three fields, which nodemailer does not all sign by default. The first six are
+// listed twice, so that nobody can add one and resend the message. That needs a recent nodemailer, such as 11.4.
 const signedFields =
+  "From:Reply-To:Subject:To:Cc:Content-Type:" +
   "From:Sender:Reply-To:To:Cc:Subject:Date:Message-ID:In-Reply-To:References:MIME-Version:Content-Type:" +
   "Content-Transfer-Encoding:List-ID:List-Unsubscribe:List-Unsubscribe-Post:Feedback-ID";
 
