@@ -111,6 +111,7 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 				"Run it as its own user, with an https address in nodes and a signer token")
 		}
 		a.filter = &mailFilter{store: a.store, trustedLogins: c.Milter.TrustedLogins, logger: logger}
+		a.filter.signatureLifetime = time.Duration(c.Milter.SignatureLifetime)
 		a.filter.trustedNetworks, err = c.Milter.parseNetworks()
 	}
 	return a, err

@@ -11,11 +11,13 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/d--j/go-milter"
 	"golang.org/x/net/netutil"
 
 	"authd/api"
+	"authd/internal/tomlfile"
 )
 
 // milterConfig is the [milter] section of the configuration file.
@@ -23,6 +25,8 @@ type milterConfig struct {
 	Listen          []string `toml:"listen"`
 	TrustedNetworks []string `toml:"trusted_networks"`
 	TrustedLogins   []string `toml:"trusted_logins"`
+
+	SignatureLifetime tomlfile.Duration `toml:"signature_lifetime"`
 }
 
 func (c *milterConfig) validate() error {
@@ -34,6 +38,9 @@ func (c *milterConfig) validate() error {
 	}
 	if len(c.Listen) == 0 && len(c.TrustedNetworks)+len(c.TrustedLogins) > 0 {
 		return errors.New("listen: missing: set an address for the mail server, such as 127.0.0.1:8891")
+	}
+	if d := time.Duration(c.SignatureLifetime); d != 0 && d < time.Hour {
+		return fmt.Errorf("signature_lifetime: %s is less than 1h, so even briefly delayed mail would fail DKIM", d)
 	}
 	_, err := c.parseNetworks()
 	return err
@@ -66,6 +73,7 @@ type mailFilter struct {
 	trustedLogins      []string // the platform's own logins, which may use any From: address
 	logger             *slog.Logger
 	alignmentApprovals alignmentApprovalCache
+	signatureLifetime  time.Duration // zero if signatures do not expire
 
 	// These count messages.
 	numSigned              atomic.Uint64
@@ -272,7 +280,7 @@ func (s *milterSession) Headers(milter.Modifier) (*milter.Response, error) {
 	}
 	keys, rejection := s.selectKeys()
 	if rejection == nil && len(keys) > 0 {
-		if s.signer, rejection = s.header.newMessageSigner(keys); rejection != nil {
+		if s.signer, rejection = s.header.newMessageSigner(keys, s.filter.signatureLifetime); rejection != nil {
 			s.logUnsignable(rejection)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"net/mail"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 )
 
@@ -216,7 +217,7 @@ func parseFromWithUnquotedName(from string) (addrs []*mail.Address, err error) {
 
 // newMessageSigner returns a signer that signs the message with each of keys, or the reason to
 // reject the message.
-func (h *mailHeader) newMessageSigner(keys []dkimKey) (*messageSigner, *smtpRejection) {
+func (h *mailHeader) newMessageSigner(keys []dkimKey, lifetime time.Duration) (*messageSigner, *smtpRejection) {
 	if h.unsignable != nil {
 		return nil, h.unsignable
 	}
@@ -224,5 +225,9 @@ func (h *mailHeader) newMessageSigner(keys []dkimKey) (*messageSigner, *smtpReje
 	if len(strings.Join(fieldNames, ":")) > maxSignedFieldListBytes {
 		return nil, rejectContent("The message repeats header fields that may appear only once.")
 	}
-	return &messageSigner{keys: keys, fieldNames: fieldNames, pendingHeader: h.signedFieldsText.String() + "\r\n"}, nil
+	s := &messageSigner{keys: keys, fieldNames: fieldNames, pendingHeader: h.signedFieldsText.String() + "\r\n"}
+	if lifetime > 0 {
+		s.expiration = time.Now().Add(lifetime)
+	}
+	return s, nil
 }

@@ -46,7 +46,7 @@ func TestLongFieldNameIsRejected(t *testing.T) {
 	for length, want := range map[int]bool{997: false, 998: true} {
 		var h mailHeader
 		h.add(strings.Repeat("X", length), "value")
-		if _, rejection := h.newMessageSigner(nil); (rejection != nil) != want {
+		if _, rejection := h.newMessageSigner(nil, 0); (rejection != nil) != want {
 			t.Errorf("name of %d bytes: rejection = %v, want one: %t", length, rejection, want)
 		}
 	}
@@ -66,7 +66,7 @@ func TestFormFeedAtEitherEndIsRejected(t *testing.T) {
 		h := mailHeader{fieldCountByName: map[string]int{}}
 		name, value, _ := strings.Cut(field, ":")
 		h.add(name, value)
-		_, rejection := h.newMessageSigner(nil)
+		_, rejection := h.newMessageSigner(nil, 0)
 		if (rejection != nil) != want || want && !strings.Contains(rejection.text, "form feed") {
 			t.Errorf("%q: rejection = %v, want one with the reason: %t", field, rejection, want)
 		}

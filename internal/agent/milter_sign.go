@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
 
@@ -76,7 +77,8 @@ func ParsePrivateKey(k api.SigningKey) (crypto.Signer, error) {
 // A messageSigner computes one DKIM signature per key while a message streams through it.
 type messageSigner struct {
 	keys       []dkimKey
-	fieldNames []string // names of the header fields to sign
+	fieldNames []string  // names of the header fields to sign
+	expiration time.Time // the x= tag, or zero for none
 	// pendingHeader is held back and written with the first body chunk. Each write wakes the
 	// signing goroutines, which costs more than the copy.
 	pendingHeader string
@@ -97,6 +99,7 @@ func (s *messageSigner) start() {
 			Selector:               k.selector,
 			Signer:                 &abortableSigner{k.private, &s.aborted},
 			HeaderKeys:             s.fieldNames,
+			Expiration:             s.expiration,
 			HeaderCanonicalization: dkim.CanonicalizationRelaxed, BodyCanonicalization: dkim.CanonicalizationRelaxed,
 		})
 		s.signatures = append(s.signatures, sig)
