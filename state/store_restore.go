@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"authd/keys"
+	"authd/state/health"
 )
 
 // restorePurgeDelay is how long a restored cluster lets no domain expire, in seconds. The operator
@@ -20,6 +21,37 @@ const restorePurgeDelay = 24 * 3600
 // Every domain is rewritten, so a caller that uses st afterward keeps two copies in memory.
 func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) {
 	return st.forNewCluster(now, now+restorePurgeDelay, version)
+}
+
+// WithLeakedImportsOf returns the backup st with the tombstones of the imported keys that have leaked
+// in later, so that they cannot be imported again. It marks no key.
+func (st State) WithLeakedImportsOf(later State) State {
+	w, names := st.fork(), &later.tombstones.names
+	for key, ok := names.HighHalfAfter(0); ok; key, ok = names.HighHalfAfter(key) {
+		if t := keyTombstone(health.KeyHash(key)); names.Has(t) {
+			w.tombstones.addName(t)
+		}
+	}
+	return w.State
+}
+
+// LeakedSince returns the selectors of the keys of was, a domain of a backup, that have leaked since.
+// A slot forgets its last key, so one that is gone counts if its domain has revoked any leaked key.
+// Its absence alone proves nothing, because keys and domains end on schedule every day.
+func (st State) LeakedSince(was *Domain) (selectors []string) {
+	d, ok := st.Domain(was.ID)
+	if !ok {
+		return nil
+	}
+	d = st.WithPendingLeaks(d)
+	for s := range was.Slots() {
+		now := d.slotWithKey(s.Key.Payload)
+		hasLeaked := now != nil && now.Leaked || now == nil && d.LeakCachedUntil > was.LeakCachedUntil
+		if hasLeaked && !s.Leaked && (!s.Key.Imported || st.isLeakedKey(s.Key.Payload)) {
+			selectors = append(selectors, s.Selector)
+		}
+	}
+	return selectors
 }
 
 // forNewCluster keeps all domains at least until the Unix time keepUntil.

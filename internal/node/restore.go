@@ -41,7 +41,7 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 	var moves []state.Command
 	var script string
 	if flags.Replace {
-		moves, script, err = in.compareWithOldData(env, backup, cmp.Or(in.PublicIP, hostIP(c.Advertise)))
+		moves, script, err = in.compareWithOldData(env, &backup, cmp.Or(in.PublicIP, hostIP(c.Advertise)))
 		if err != nil {
 			return r, fmt.Errorf("nothing was changed: %w", err)
 		}
@@ -98,11 +98,11 @@ func (in *Installer) saveScript(path, script string) error {
 }
 
 // compareWithOldData returns the results of [keepNameServers] and [listUndone] for this machine's
-// data. Unusable data gives neither, but does not prevent the restore.
-func (in *Installer) compareWithOldData(env *cmdenv.Env, backup state.State, public netip.Addr) (
+// data, whose list of stolen imported keys it adds to backup. Unusable data does not prevent the restore.
+func (in *Installer) compareWithOldData(env *cmdenv.Env, backup *state.State, public netip.Addr) (
 	moves []state.Command, script string, err error,
 ) {
-	old, err := in.readOldData(env, backup)
+	old, err := in.readOldData(env, *backup)
 	switch {
 	case errors.Is(err, errDataDirLocked):
 		return nil, "", err
@@ -110,12 +110,13 @@ func (in *Installer) compareWithOldData(env *cmdenv.Env, backup state.State, pub
 		fmt.Fprintf(env.Stderr, "This machine's data is unusable: %v\n"+
 			"The name servers get the backup's addresses, and no script lists later changes.\n", err)
 		old = state.Empty()
-	case continuesBackup(old, backup):
-		script = listUndone(backup, old)
+	case continuesBackup(old, *backup):
+		script = listUndone(*backup, old)
 	default:
 		fmt.Fprintln(env.Stderr, "This machine's data does not continue the backup, so no script lists later changes.")
 	}
-	moves, err = keepNameServers(env.Stderr, backup, old, public)
+	*backup = backup.WithLeakedImportsOf(old)
+	moves, err = keepNameServers(env.Stderr, *backup, old, public)
 	return moves, script, err
 }
 

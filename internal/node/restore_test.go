@@ -101,7 +101,7 @@ func TestRestoreReadsOldLog(t *testing.T) {
 			must(t, os.Remove(filepath.Join(in.DataDir, "raft.db")))
 		}
 		var out strings.Builder
-		_, script, err := in.compareWithOldData(&cmdenv.Env{Stderr: &out}, backup, netip.Addr{})
+		_, script, err := in.compareWithOldData(&cmdenv.Env{Stderr: &out}, new(backup), netip.Addr{})
 		must(t, err)
 		if strings.Contains(script, "-- newer") == isDamaged || strings.Contains(out.String(), "WARNING") != isDamaged {
 			t.Errorf("with damage: %t, the restore printed %q, and the script is:\n%s", isDamaged, &out, script)

@@ -20,7 +20,7 @@ const undoneHeader = `# These commands repeat the most urgent changes between th
 # Repeat those only afterward, or the domains below may get other records than their customers have.
 # Run this once, because a second emergency would replace the new keys. It asks no questions.
 export AUTHD_YES=true
-failed=
+failed= purged=
 quote() { printf '%%s\n' "$@" | sed "/[^[:alnum:]._=-]/ { s/'/'\\\\''/g; s/.*/'&'/; }" | paste -sd ' ' -; }
 authd() { command authd "$@" || failed="$failed
   authd $(quote "$@")"; }
@@ -28,7 +28,11 @@ authd() { command authd "$@" || failed="$failed
 `
 
 const undoneFooter = `
+[ -z "$purged" ] || echo "These domains had been purged. Now they are only deleted, so their keys are back in DNS.
+If a former tenant may have those keys, purge the domains again, which cannot be undone:
+  authd domain purge --reason 'purged before the restore'$purged" >&2
 [ -z "$failed" ] || { printf '%s\n' "These commands FAILED or need attention. Repeat no others:$failed" >&2; exit 1; }
+[ -z "$purged" ]
 `
 
 const postponedWarning = `WARNING: the domains marked "Postponed" in this script were not imported, ` +
@@ -106,14 +110,14 @@ const emergencyCommand = "authd rotation start-emergency --reason 'stolen before
 
 // repeatEmergencies covers each key at most once, because a second emergency would count its
 // successor as stolen. It includes the backup's next keys, because they may have signed since.
+//
+// It needs two kinds of evidence. Only an emergency's scope covers a purged domain, and only a
+// domain's keys show an emergency that is no longer stored, or one in a pool that it passed through.
 func (s *undoneScript) repeatEmergencies() {
-	isComplete := len(s.old.Rotations()) < state.MaxStoredRotations
 	isForAll := false
 	emergencies := map[state.ID][]*state.Rotation{} // by domain
 	for _, r := range s.old.Rotations() {
-		was, isKnown := s.backup.Rotation(r.ID)
-		isComplete = isComplete || isKnown && was.FinishedAt != 0 // the oldest finished one is dropped first
-		if isKnown || !r.IsEmergency() {
+		if _, isKnown := s.backup.Rotation(r.ID); isKnown || !r.IsEmergency() {
 			continue
 		}
 		s.addLine("# Emergency: %q", r.Reason)
@@ -130,9 +134,10 @@ func (s *undoneScript) repeatEmergencies() {
 	var selection []string
 	if isForAll {
 		selection = []string{"--all"}
-	} else if len(emergencies) > 0 {
+	} else {
 		for d := range s.backup.Domains(state.ID{}) {
-			if list := emergencies[d.ID]; list != nil && !s.spareImportedKeys(d, list) {
+			list, leaked := emergencies[d.ID], s.old.LeakedSince(s.backup.WithPendingLeaks(d))
+			if (list != nil || leaked != nil) && !s.spareImportedKeys(d, list, leaked) {
 				selection = append(selection, d.ID.String())
 			}
 		}
@@ -140,17 +145,15 @@ func (s *undoneScript) repeatEmergencies() {
 	for args := range slices.Chunk(selection, state.MaxRotationDomainList) {
 		s.addLine("%s --all-keys %s", emergencyCommand, strings.Join(args, " "))
 	}
-	if !isComplete {
-		s.addLine("echo 'WARNING: earlier emergencies may be missing here. Look for them in the audit log.'")
-	}
 }
 
 // spareImportedKeys reports whether the emergencies spared an imported key of d, which other tenants
 // may share. If so, it repeats them for each of the other keys.
-func (s *undoneScript) spareImportedKeys(d *state.Domain, emergencies []*state.Rotation) bool {
+func (s *undoneScript) spareImportedKeys(d *state.Domain, emergencies []*state.Rotation, leaked []string) bool {
 	var spared []string
 	for slot := range d.ImportedKeys() {
-		if !slices.ContainsFunc(emergencies, func(r *state.Rotation) bool { return s.backup.HasLeaked(r, d, &slot) }) {
+		covers := func(r *state.Rotation) bool { return s.backup.HasLeaked(r, d, &slot) }
+		if !slices.ContainsFunc(emergencies, covers) && !slices.Contains(leaked, slot.Selector) {
 			spared = append(spared, slot.Selector)
 		}
 	}
@@ -204,6 +207,11 @@ func (s *undoneScript) suspendTenants() {
 func (s *undoneScript) updateDomains() {
 	for was := range s.backup.Domains(state.ID{}) {
 		d, exists := s.old.Domain(was.ID)
+		if !exists && s.revivesKeys(was) {
+			// This is one line, so that an operator who wants the domain back removes both parts.
+			s.addLine(`authd domain delete %s; purged="$purged %[1]s" # %s`, was.ID, was.Name.Host())
+			continue
+		}
 		isDeleted := !exists || d.State == state.DomainDeleting
 		wasDeleted := was.State == state.DomainDeleting
 		if wasDeleted && isDeleted {
@@ -222,6 +230,13 @@ func (s *undoneScript) updateDomains() {
 			s.addLine("command authd domain verify %s # %s", was.ID, was.Name.Host())
 		}
 	}
+}
+
+// revivesKeys reports whether was, which is gone, may have been purged to end its keys.
+func (s *undoneScript) revivesKeys(was *state.Domain) bool {
+	hasExpired := was.DeleteAt != 0 && was.DeleteAt <= s.old.Time()
+	isReplaced := len(s.old.TenantDomainsNamed(was.Tenant, was.Name)) > 0
+	return !was.IsClaim() && !hasExpired && !isReplaced
 }
 
 // repeatSettings gives was those settings of d on which the customer's records depend.

@@ -64,7 +64,7 @@ func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 
 			script := node.ListUndone(backup, h.State())
 			t.Log(script)
-			h.Rebuild(t, backup)
+			h.Rebuild(t, backup.WithLeakedImportsOf(h.State()))
 			h.run(script)
 			for subject, got := range h.observe(tokens) {
 				mayWait := slices.ContainsFunc(h.domains[older:], func(d api.Domain) bool { return d.ID == subject })
@@ -93,8 +93,7 @@ func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 // The new leader runs before the script does. If it purged the domains whose time has run out since
 // the backup, the script could not restore them, and any emergency that lists one would fail.
 func TestScriptFindsDomainsThatExpiredSinceBackup(t *testing.T) {
-	h := &history{Env: servertest.New(t), entered: map[string]api.Domain{}}
-	h.SetDNSVerification(true)
+	h := newHistory(t)
 	add := func(name string) api.Domain {
 		body := servertest.MustJSON(t, api.NewDomain{Tenant: "acme", FromAddress: name})
 		return servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
@@ -113,7 +112,7 @@ func TestScriptFindsDomainsThatExpiredSinceBackup(t *testing.T) {
 	want := h.observe(nil)
 
 	script := node.ListUndone(backup, h.State())
-	h.Rebuild(t, backup)
+	h.Rebuild(t, backup.WithLeakedImportsOf(h.State()))
 	h.AdvanceTime(12 * time.Hour)
 	h.RunKeyJobs()
 	h.run(script)
@@ -327,6 +326,7 @@ func (h *history) observe(tokens []string) map[string]string {
 // run runs the commands of script as a new admin.
 func (h *history) run(script string) {
 	h.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
+	script = strings.ReplaceAll(script, "; purged=", "; ignored=") // see TestScriptReportsPurgedDomains
 	for _, words := range parseScript(h.T, script) {
 		stdin, args := words[0], words[2:]
 		h.Setenv("AUTHD_YES", words[1])
@@ -419,17 +419,72 @@ func TestScriptQuotesForgedData(t *testing.T) {
 	}
 }
 
-func TestScriptWarnsOfForgottenEmergencies(t *testing.T) {
-	env := servertest.New(t)
-	backup := env.State()
-	for i := range state.MaxStoredRotations + 1 {
-		env.MustApply(state.StartRotation{ID: state.ID{1, byte(i)}, RotationSpec: state.EmergencyForTheft("acme")})
-		env.FinishSweeps()
+func newHistory(t *testing.T) *history {
+	h := &history{Env: servertest.New(t), entered: map[string]api.Domain{}}
+	h.SetDNSVerification(true)
+	return h
+}
+
+func (h *history) addCustomer(name string) api.Domain {
+	body := servertest.MustJSON(h.T, api.NewDomain{Tenant: "acme", FromAddress: name})
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
+	h.enterRecords(d)
+	h.observe(nil)
+	return d
+}
+
+func TestScriptRepeatsForgottenEmergency(t *testing.T) {
+	h := newHistory(t)
+	h.importSharedKey()
+	robbed, other := h.addCustomer("robbed.example"), h.addCustomer("other.example")
+	backup := h.State()
+	h.runCommand("", "rotation", "start-emergency", robbed.ID, h.domains[0].ID, "--reason=test")
+	h.observe(nil)
+	h.AddTenants("empty")
+	for i := range state.MaxStoredRotations {
+		h.MustApply(state.StartRotation{ID: state.ID{1, byte(i)}, RotationSpec: state.EmergencyForTheft("empty")})
+		h.FinishSweeps()
 	}
-	if script := node.ListUndone(backup, env.State()); !strings.Contains(script, "WARNING") {
-		t.Errorf("the script has no warning:\n%s", script)
+	script := node.ListUndone(backup, h.State())
+	covered := map[string]bool{robbed.ID: true, h.domains[0].ID: true, other.ID: false, h.domains[1].ID: false}
+	for id, want := range covered {
+		if got := regexp.MustCompile("--all-keys .*" + id).MatchString(script); got != want {
+			t.Errorf("the script covers %s: %t, want %t:\n%s", id, got, want, script)
+		}
 	}
-	if script := node.ListUndone(env.State(), env.State()); strings.Contains(script, "WARNING") {
-		t.Errorf("the script warns although the backup has every emergency:\n%s", script)
+
+	restored := backup.WithLeakedImportsOf(h.State())
+	if got := slices.Collect(restored.KeyStatus().LeakedSharedKeys()); len(got) != 1 {
+		t.Errorf("the restored state knows %d stolen imported keys, want 1", len(got))
+	}
+}
+
+// Keys and domains end every day. That is no theft, and the backup finishes its own emergency.
+func TestScriptIgnoresWhatEndedOnSchedule(t *testing.T) {
+	h := newHistory(t)
+	h.importSharedKey()
+	rotated, robbed, gone := h.addCustomer("a.example"), h.addCustomer("b.example"), h.addCustomer("c.example")
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+gone.ID, "")
+	h.runCommand("", "rotation", "start-emergency", robbed.ID, "--reason=test")
+	backup := h.State()
+	h.Do("POST", "/v1/domains/"+rotated.ID+"/rotate", "")
+	for day := range 30 {
+		h.AdvanceTime(16 * time.Hour)
+		h.observe(nil) // takes eight hours
+		if calls := parseScript(t, node.ListUndone(backup, h.State())); len(calls) > 0 {
+			t.Fatalf("on day %d, the script runs %q, want nothing", day, calls)
+		}
+	}
+	h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+gone.ID, "")
+}
+
+func TestScriptReportsPurgedDomains(t *testing.T) {
+	h := newHistory(t)
+	d := h.addCustomer("moved.example")
+	backup := h.State()
+	h.runCommand("", "domain", "purge", d.ID, "--reason=moved", "--yes")
+	out, err := shellWith(t, `echo "did $2"`, node.ListUndone(backup, h.State())).CombinedOutput()
+	if want := `(?s)^did delete\nThese .* purge .*` + d.ID; err == nil || !regexp.MustCompile(want).Match(out) {
+		t.Errorf("sh = %v, %q, want a failure and %s", err, out, want)
 	}
 }
