@@ -9,15 +9,29 @@ import (
 	"authd/state/health"
 )
 
-// MailStopped reports whether d has lost its active key, although it may sign. It also returns the
-// Unix time at which the next key is expected to sign, as seen at now, or 0 if the customer must act.
+// MailStopped reports whether d has lost its active key or is about to, although it may sign. It also returns
+// the Unix time at which the next key is expected to sign, as seen at now, or 0 if the customer must act.
 func (v KeyStatus) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped bool) {
-	r := d.neededRing()
-	if !r.Used || r.Active() >= 0 || !v.st.Sending().CanSign(d) {
+	marked := v.st.WithPendingLeaks(d)
+	r := marked.neededRing()
+	if !r.Used || v.KeepsSigning(marked, r, now) || !v.st.Sending().CanSign(d) {
 		return 0, false
 	}
-	resumesAt, _ = v.NextSwitch(d, r, now)
-	return resumesAt, true
+	resumesAt, wait := v.NextSwitch(marked, r, now)
+	return resumesAt, wait != WaitNone || d.neededRing().Active() < 0
+}
+
+// KeepsSigning reports whether r, a ring of d, has an active key, and that is not a leaked one which
+// must retire without a successor at the Unix time now.
+func (v KeyStatus) KeepsSigning(d *Domain, r *Ring, now int64) bool {
+	if keyNow := v.st.keyTimeFor(now); r.Active() >= 0 && r.Slots[r.Active()].Leaked {
+		for step := range v.st.forecast(d, r, keyNow, 0) {
+			if step.To != keys.Empty {
+				return step.To != keys.Retired || v.st.KeyTimeAt(step.At) > keyNow
+			}
+		}
+	}
+	return r.Active() >= 0
 }
 
 // ExposureAfterRetiring returns the Unix time at which a stolen key stops verifying if it retires at

@@ -469,6 +469,29 @@ func TestPastedKeyDoesNotHideEndOfSharedKey(t *testing.T) {
 	}
 }
 
+// The response to a wide emergency comes before the leader has visited the domains.
+func TestWideEmergencyForeseesStoppedMail(t *testing.T) {
+	for _, members := range []string{`"all":true`, `"all":true,"all_keys":true`, `"all":true,"stop_signing":true`} {
+		h := newFixture(t)
+		h.SetDNSVerification(true)
+		h.ObserveRecords(h.AddDomain("acme", "good.example", api.ModeCNAME), health.Good)
+		d := h.AddDomain("acme", "one-cname.example", api.ModeCNAME)
+		h.SetCustomerRecords(d, "")
+		delete(h.DNS.CNAMEs, d.Records[1].Name)
+		delete(h.DNS.CNAMEs, d.Records[2].Name)
+		h.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
+		h.runFor(3 * time.Hour)
+		r := h.startEmergency(members)
+		h.runFor(time.Minute)
+		for _, e := range []*api.Exposure{r.Exposure, h.GetRotation(r.ID).Exposure} {
+			isListed := len(e.Stopped) == 1 && e.Stopped[0].Domain == d.Name
+			if text := strings.Join(e.StillSigning, " "); !isListed || strings.Contains(text, d.Name) {
+				t.Errorf("%s: stopped = %+v, still signing = %q, want only %s stopped", members, e.Stopped, text, d.Name)
+			}
+		}
+	}
+}
+
 // A domain that joins the selection later must not hide a stopped one that has left it.
 func TestFinishedEmergencyListsStoppedDomainThatLeft(t *testing.T) {
 	h := newFixture(t)

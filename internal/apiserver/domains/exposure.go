@@ -182,7 +182,7 @@ func (e *exposureScan) addIfStillSigning(d *state.Domain) {
 	g := signingGroup{first: d}
 	var rings []*state.Ring
 	for i := range d.Rings {
-		if r := &d.Rings[i]; r.Active() >= 0 && r.Slots[r.Active()].Leaked {
+		if r := &d.Rings[i]; e.st.KeyStatus().KeepsSigning(d, r, e.now) && r.Slots[r.Active()].Leaked {
 			rings = append(rings, r)
 			g.selectors = append(g.selectors, r.Slots[r.Active()].Selector)
 		}
