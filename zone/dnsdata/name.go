@@ -503,10 +503,17 @@ func allDigits(text string) bool { return strings.Trim(text, "0123456789") == ""
 // converted.
 const invalidPunycodePlaceholder = "xn--…"
 
+// maxUnicodeNameBytes bounds the input of a conversion, which can take quadratic time. A name has at
+// most 253 characters, and each takes at most four bytes in UTF-8.
+const maxUnicodeNameBytes = 1024
+
 // toALabels converts an internationalized name to its ASCII form (RFC 5891, section 4). The result
 // depends on the Unicode tables in this binary, so the behavior of the state machine must not
 // depend on it.
 func toALabels(text string) string {
+	if len(text) > maxUnicodeNameBytes {
+		return invalidPunycodePlaceholder
+	}
 	profile := idna.New(idna.MapForLookup(), idna.StrictDomainName(false))
 	name, err := profile.ToASCII(text)
 	if err != nil || name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-_.*") != "" {

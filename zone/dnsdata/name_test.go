@@ -267,6 +267,18 @@ func TestParseMailDomainRejectsInvalidUTF8(t *testing.T) {
 	}
 }
 
+func TestOnlyPossibleUnicodeNamesAreConverted(t *testing.T) {
+	label := strings.Repeat("\U00020000", 50) + "." // four bytes for each character
+	if _, err := ParseMailDomain(strings.Repeat(label, 4) + "example"); err != nil {
+		t.Errorf("ParseMailDomain of a long name = %v, want no error", err)
+	}
+	for _, text := range []string{strings.Repeat("一", 10000), strings.Repeat(label, 150) + "example"} {
+		if got := toALabels(text); got != invalidPunycodePlaceholder {
+			t.Errorf("toALabels of %d bytes = %.20q…, want no conversion", len(text), got)
+		}
+	}
+}
+
 func TestParseOwner(t *testing.T) {
 	apex := mustParseName(t, "send.customer.example")
 	for text, want := range map[string]string{
