@@ -18,6 +18,8 @@
 //
 // New tenants: a domain passes to another tenant without a failed message, and its old keys end.
 //
+// Replay: the guide's steps end all signatures of a resent message, and no other tenant's new mail.
+//
 // Webhooks: a receiver that follows the guide ends with the state that the API has.
 //
 // A seed fixes the steps but not the order of goroutines, so all must hold for any order.
