@@ -50,7 +50,6 @@ func (f keyFate) describe() string {
 func (s *session) findKeyFates(m *dkimdiag.Message, d *api.DomainDetails) (fates []keyFate, err error) {
 	var events []api.Event
 	var knownSince time.Time
-	verifies := map[string]bool{} // by selector, because each check covers all signatures that name it
 	for _, sig := range m.Signatures {
 		if sig.Domain != d.Domain.Name {
 			continue
@@ -59,11 +58,7 @@ func (s *session) findKeyFates(m *dkimdiag.Message, d *api.DomainDetails) (fates
 		if i := slices.IndexFunc(d.Keys, func(k api.KeyDetails) bool { return k.Selector == sig.Selector }); i >= 0 {
 			current = d.Keys[i]
 		}
-		isVerified, ok := verifies[sig.Selector]
-		if !ok {
-			isVerified, _, _ = m.Check(map[string]string{sig.KeyName(): current.PublicKey})
-			verifies[sig.Selector] = isVerified
-		}
+		isVerified, _, _ := m.Check(map[string]string{sig.KeyName(): current.PublicKey})
 		if isVerified && !current.Leaked {
 			continue
 		}

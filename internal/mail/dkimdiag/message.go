@@ -24,7 +24,8 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 )
 
-// A Message is a parsed mail message whose DKIM signatures can be checked.
+// A Message is a parsed mail message whose DKIM signatures can be checked. It is not safe for
+// concurrent use.
 type Message struct {
 	From       string // the address in the From field
 	Signatures []Signature
@@ -33,6 +34,13 @@ type Message struct {
 	headers           []string // whole fields, with continuation lines
 	body              []byte
 	tooCostlyToVerify bool
+	verdicts          map[verification]error // kept because each one hashes the whole body
+}
+
+// A verification pairs a signature with the key record against which it was verified.
+type verification struct {
+	headerIndex int
+	record      string
 }
 
 // A Signature is a parsed DKIM-Signature field.
@@ -76,7 +84,7 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	if bytes.IndexAny(head, " \t") == 0 {
 		return nil, errors.New("first line of message is indented: want a header field such as From")
 	}
-	m := &Message{body: raw[len(head):], tooCostlyToVerify: TooCostlyToVerify(raw)}
+	m := &Message{body: raw[len(head):], tooCostlyToVerify: TooCostlyToVerify(raw), verdicts: map[verification]error{}}
 	from := mail.Header{}
 	for header := range headerFields(string(head)) {
 		// Names are compared as the DKIM library compares them. strings.ToLower differs outside
@@ -180,7 +188,8 @@ func parseSignature(value string) (s Signature, ok bool) {
 
 // Check verifies the message's signatures against records, which maps the keys' DNS names to their
 // TXT records. One valid signature is enough. If there is none, failed reports whether any could be
-// checked, and explanation has the library's verdict on the first.
+// checked, and explanation says what is wrong with the first. However often it is called, it
+// verifies a signature only once with each record.
 func (m *Message) Check(records map[string]string) (valid bool, explanation string, failed bool) {
 	if m.tooCostlyToVerify {
 		return false, "The signatures were not verified because the message has too many headers, " +
@@ -193,7 +202,11 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 		if !ok || len(record) > maxKeyRecordLen {
 			continue
 		}
-		switch err := m.verify(s, record); {
+		v := verification{s.headerIndex, record}
+		if _, ok := m.verdicts[v]; !ok {
+			m.verdicts[v] = m.verify(s, record)
+		}
+		switch err := m.verdicts[v]; {
 		case err == nil:
 			return true, "The signature with the key " + s.Selector +
 				" is valid: the message has not changed since it was signed.", false
