@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"authd/api"
 	"authd/internal/cmdenv"
@@ -49,10 +48,10 @@ command says so, and how old its knowledge is. The exit status is 0 if mail can 
 
 With -, it also examines a received message, without sending that to the cluster. It verifies the
 signature, and compares Return-Path with the domain's bounce host. The command then also fails if the
-signature is missing or invalid, if authd cannot find its key in the customer's DNS, if it omits the
-fields for one-click unsubscribe, or if the last receiver noted that SPF, DMARC or authd's signature
-failed. A failed Ed25519 signature does not count if the RSA signature passed. If the signature or its
-time identifies a key that was stolen or revoked, the command says so.
+signature is missing, invalid, expired or too costly to verify, if authd cannot find its key in the
+customer's DNS, if it omits the fields for one-click unsubscribe, or if the last receiver noted that SPF,
+DMARC or authd's signature failed. A failed Ed25519 signature does not count if the RSA signature passed.
+If the signature or its time identifies a key that was stolen or revoked, the command says so.
 `
 }
 
@@ -153,29 +152,31 @@ func (r *mailReport) examine(message *dkimdiag.Message, d *api.DomainDetails, fa
 	case len(records) > 0:
 	case len(fates) > 0:
 		verdict = "The signature can no longer be verified, because its key is revoked. Check a newer message."
-	case r.servesSPF(message.ReturnPathDomain()) && message.Receiver.Verdict("spf") == "pass":
-		verdict += "\nIt left from an address that your pool lists. On the mail server, run: authd agent check"
 	default:
-		verdict += "\nNothing proves that you sent it. Another service may have."
+		verdict += "\n" + r.describeOrigin(message)
 	}
-	warnings, fieldsErr := checkBulkFields(message, d)
-	r.Signature = verdict + warnings
+	r.Signature = r.listSignatures(message, ours) + verdict
 
 	own := signatureUnchecked
 	switch matches, _, failed := message.Check(records); {
 	case matches && verdictErr == nil:
 		own = signatureValid
-	case failed && expiredAt(message, records) != nil:
+	case failed && haveExpired(message, records):
 		own = signatureExpired
 	case failed:
 		own = signatureBroken
 	case verdictErr != nil && !message.IsTooCostly():
 		own = signatureLacksKey
 	}
-	var dkimErr, spfErr, dmarcErr error
+	var fieldsErr, dkimErr, spfErr, dmarcErr error
+	if own != signatureBroken { // otherwise a mailing list may have added the fields
+		var warning string
+		warning, fieldsErr = checkBulkFields(message, d)
+		r.Signature += warning
+	}
 	r.DKIM, dkimErr = r.compareDKIM(message, ours, own)
 	r.SPF, spfErr = r.checkSPF(message)
-	r.DMARC, dmarcErr = compareDMARC(message, cmp.Or(verdictErr, dkimErr) != nil)
+	r.DMARC, dmarcErr = explainDMARC(message.Receiver.Verdict("dmarc"))
 	return cmp.Or(verdictErr, dkimErr, fieldsErr, spfErr, dmarcErr)
 }
 
@@ -270,14 +271,13 @@ func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, isChecked b
 	errInvalid := fmt.Errorf("the message has no valid signature by a key of %s", d.Domain.Name)
 	records := keyRecords(message, d)
 	if len(records) == 0 {
-		return describeUnknownSigner(message, d.Domain.Name), errInvalid
+		return "The message has no DKIM signature by a key that authd has for " + d.Domain.Name + ".", errInvalid
 	}
 	const matchesKey = "The signature matches authd's key, but "
-	expired := expiredAt(message, records)
 	switch matches, text, failed := message.Check(records); {
-	case failed && expired != nil:
+	case failed && haveExpired(message, records):
 		return "The signature has expired, so it can no longer be verified. That did no harm if the message " +
-			"arrived before " + formatTime(expired) + ". Check a newer message.", errInvalid
+			"arrived before that time. Check a newer message.", errInvalid
 	case failed:
 		return text, errInvalid
 	case message.IsTooCostly(): // a forger can arrange that
@@ -304,28 +304,49 @@ func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, isChecked b
 		errInvalid
 }
 
-// expiredAt returns when the signatures by the keys in records expired, or nil unless all have.
-func expiredAt(message *dkimdiag.Message, records map[string]string) (at *time.Time) {
-	for _, s := range message.Signatures {
-		if _, ok := records[s.KeyName()]; !ok {
-			continue
-		}
-		if s.Expires.IsZero() || s.Expires.After(time.Now()) {
-			return nil
-		}
-		at = &s.Expires
-	}
-	return at
+// haveExpired reports whether all signatures by the keys in records have expired.
+func haveExpired(message *dkimdiag.Message, records map[string]string) bool {
+	return !slices.ContainsFunc(message.Signatures, func(s dkimdiag.Signature) bool {
+		_, ok := records[s.KeyName()]
+		return ok && !s.HasExpired()
+	})
 }
 
-// describeUnknownSigner explains why message has no signature by a current key of domain.
-func describeUnknownSigner(message *dkimdiag.Message, domain string) string {
+// listSignatures returns a line for each signature of message, which says whose key it names. The
+// domain's keys are in ours, by DNS name.
+func (r *mailReport) listSignatures(message *dkimdiag.Message, ours map[string]string) string {
+	var list strings.Builder
 	for _, s := range message.Signatures {
-		if s.Domain == domain {
-			return "The message is signed with key " + s.Selector + ", which authd has revoked or never had."
+		whose := "another domain's key"
+		switch _, isOurs := ours[s.KeyName()]; {
+		case isOurs:
+			whose = "authd's key"
+		case s.Domain == r.Domain.Name:
+			whose = "a key that authd has revoked or never had"
+		case s.Domain == r.cosigningDomain:
+			whose = "the pool's second signature"
 		}
+		if s.HasExpired() {
+			whose += ". The signature expired at " + formatTime(&s.Expires)
+		}
+		fmt.Fprintf(&list, "A signature names %s, key %s: %s.\n", s.Domain, s.Selector, whose)
 	}
-	return "The message has no DKIM signature from " + domain + "."
+	return list.String()
+}
+
+// describeOrigin says what is known of the sender of a message that names no key of authd.
+func (r *mailReport) describeOrigin(message *dkimdiag.Message) string {
+	isFromPool := slices.ContainsFunc(message.Receiver.Results, func(result dkimdiag.Result) bool {
+		return result.Method == "spf" && result.Value == "pass" && r.servesSPF(result.Domain)
+	})
+	const fromPool = "It came from an address that your pool lists."
+	switch {
+	case !isFromPool:
+		return "Nothing proves that you sent it. Another service may have."
+	case len(message.Signatures) > 0: // it may predate authd, or a relay may have replaced the signature
+		return fromPool
+	}
+	return fromPool + " On the mail server, run: authd agent check"
 }
 
 // isKeyInDNS reports whether the last check of d found the key with the given DNS name, through a
@@ -371,28 +392,33 @@ func checkBulkFields(message *dkimdiag.Message, d *api.DomainDetails) (warning s
 		`Extend the mail server's list of signed fields: see "Bulk mail" in docs/how-to/other-signers.md`, err
 }
 
-// servesSPF reports whether host has the pool's SPF record: it is the bounce host, or the delegated name.
+// servesSPF reports whether host has the pool's SPF record, as the bounce host and a delegated
+// name do.
 func (r *mailReport) servesSPF(host string) bool {
 	bounceHost := r.Sender.ReturnPathDomain
 	return bounceHost != nil && host == *bounceHost || r.Domain.Mode == api.ModeDelegated && host == r.Domain.Name
 }
 
-// checkSPF compares the return path of message with the bounce host. Only the receiver's own
-// verdict is an error, because the SPF record of another host may list the mail server too.
+// checkSPF explains the receiver's result for SPF, and compares the return path of message with the
+// bounce host. Only that result is an error, because the SPF record of another host may list the
+// mail server too.
 func (r *mailReport) checkSPF(message *dkimdiag.Message) (text string, err error) {
 	host, result := message.ReturnPathDomain(), message.Receiver.Verdict("spf")
-	if result != "" {
+	if result != "" && result != "pass" {
 		err = errors.New("the message did not pass SPF")
 	}
+	text = explainSPF(result)
 	switch {
 	case result == "pass":
-		return "", nil
+	case message.IsTooCostly(): // its Return-Path was not read
 	case host == "":
-		return "The message has no address in Return-Path to compare with the bounce host.", err
+		text += "\nThe message has no address in Return-Path to compare with the bounce host."
 	case r.servesSPF(host):
-		return "Return-Path is at " + host + ", whose SPF record authd serves from pool " + r.Domain.Pool + ".", err
+		text += "\nReturn-Path is at " + host + ", whose SPF record authd serves from pool " + r.Domain.Pool + "."
 	case r.Sender.ReturnPathDomain == nil:
-		return "Return-Path is at " + host + ". authd offers no bounce host for this address now.", err
+		text += "\nReturn-Path is at " + host + ". authd offers no bounce host for this address now."
+	default:
+		text += "\nReturn-Path is at " + host + ", not at the bounce host " + *r.Sender.ReturnPathDomain + "."
 	}
-	return "Return-Path is at " + host + ", not at the bounce host " + *r.Sender.ReturnPathDomain, err
+	return text, err
 }

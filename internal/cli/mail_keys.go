@@ -40,7 +40,7 @@ func (f keyFate) describe() string {
 	}
 	text += " The key was revoked at " + formatTime(&f.revokedAt) + ", and mail that arrives later can fail DKIM."
 	if f.signature.Time.After(f.revokedAt) {
-		text += "\nThe signature is newer than that. On the mail server, run: authd agent check"
+		text += "\nThe signature is dated after the revocation."
 	}
 	return text
 }

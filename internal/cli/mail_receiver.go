@@ -95,12 +95,14 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 				"The receiver does not say which is authd's.")
 		case signatures[i].Domain != r.Domain.Name:
 			err = cmp.Or(err, errors.New("the receiver did not accept the pool's second DKIM signature"))
-			lines = append(lines, "The pool's second signature did not pass.")
+			lines = append(lines, "The pool's second signature did not pass."+explainFailure(result, signatures[i]))
 		default:
 			err = fmt.Errorf("the receiver did not accept the DKIM signature of %s", r.Domain.Name)
-			if own == signatureValid { // otherwise authd's own verdict says all that is known
-				lines = append(lines, explainFailure(result, signatures[i]))
+			text := "The receiver did not accept the signature."
+			if own == signatureValid {
+				text = "The signature is valid now, but the receiver did not accept it."
 			}
+			lines = append(lines, text+explainFailure(result, signatures[i]))
 		}
 	}
 	isPass := func(result dkimdiag.Result) bool { return result.Method == "dkim" && result.Value == "pass" }
@@ -110,6 +112,8 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 	case passed && own == signatureBroken:
 		lines = append(lines, "The signature passed at the receiver, so the message has probably changed since, as "+
 			"when it was saved. Download the original, and check that.")
+	case passed && own == signatureExpired:
+		lines = append(lines, "The receiver accepted the signature when the message arrived.")
 	case passed && own == signatureLacksKey:
 		lines = append(lines, "The receiver found the key when the message arrived. "+
 			"That does not show that it is in DNS now.")
@@ -119,29 +123,61 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 	return strings.Join(slices.Compact(lines), "\n"), err
 }
 
-// explainFailure says why a receiver may not have accepted s, a valid signature of authd.
+// explainFailure puts the receiver's reason for not accepting s in plain words, after a space. It
+// returns "" if it knows no reason. Receivers differ: a DNS timeout may be noted as "temperror",
+// "temp_fail", "timeout" or "fail (dns timeout)".
 func explainFailure(result dkimdiag.Result, s dkimdiag.Signature) string {
-	const disagreement = "The signature is valid now, but the receiver did not accept it. "
-	switch {
+	switch noted := result.Value + " " + strings.ToLower(result.Comment); {
+	case strings.HasPrefix(noted, "temp"), strings.Contains(noted, "timeout"):
+		return " The receiver got no DNS answer for the key."
+	case strings.Contains(noted, "expired"):
+		return " The receiver says that it has expired."
+	case result.Value == "none", strings.Contains(noted, "body hash"):
+		return " The receiver saw another text than the one that was signed."
 	case s.IsEd25519:
-		return disagreement + "Many receivers cannot verify Ed25519, so the domain needs an RSA signature too."
-	case result.Value == "none", strings.Contains(strings.ToLower(result.Comment), "body hash"):
-		return disagreement + "It saw another text than this file has."
+		return " Many receivers cannot verify Ed25519."
+	case strings.Contains(noted, "no key"):
+		return " The receiver found no key in DNS."
 	case result.Value == "policy":
-		return disagreement + "Its own rules forbid the signature, as they may for a short key."
+		return " The receiver's own rules forbid it."
 	}
-	return disagreement + "If you keep a query log, it shows what the receiver was told."
+	return ""
 }
 
-// compareDMARC explains a failure of DMARC that the receiver noted, and returns an error for it.
-func compareDMARC(m *dkimdiag.Message, hasDKIMFault bool) (string, error) {
-	errFailed := errors.New("the message did not pass DMARC")
-	switch {
-	case m.Receiver.Verdict("dmarc") != "fail":
-		return "", nil
-	case hasDKIMFault:
-		return "", errFailed
+// explainSPF puts the receiver's result for SPF in plain words (RFC 7208, section 2.6).
+func explainSPF(result string) string {
+	switch result {
+	case "":
+		return "The message has no result for SPF."
+	case "pass":
+		return "The receiver noted that SPF passed."
+	case "fail", "softfail", "neutral":
+		return "SPF did not pass: the receiver got the message from a server that the SPF record does not allow."
+	case "none":
+		return "SPF did not pass: the receiver found no SPF record."
+	case "temperror":
+		return "SPF did not pass: the receiver got no DNS answer."
+	case "permerror":
+		return "SPF did not pass: the receiver found the SPF record invalid, or it needs too many DNS lookups."
 	}
-	return "DMARC failed, so the receiver did not count the signature for the domain in From. " +
-		"If the customer's policy has adkim=s, the two names must be equal.", errFailed
+	return "SPF did not pass."
+}
+
+// explainDMARC puts the receiver's result for DMARC in plain words, and returns an error if the
+// message failed.
+func explainDMARC(result string) (string, error) {
+	switch result {
+	case "pass":
+		return "DMARC passed. It needs only one of DKIM and SPF.", nil
+	case "fail":
+		return "DMARC failed: the receiver counted neither DKIM nor SPF for the domain in From.",
+			errors.New("the message did not pass DMARC")
+	case "none":
+		return "DMARC was not applied: the receiver found no DMARC record.", nil
+	case "temperror":
+		return "DMARC was not applied: the receiver got no DNS answer.", nil
+	case "permerror":
+		return "DMARC was not applied: the receiver found the DMARC record invalid.", nil
+	}
+	return "", nil
 }

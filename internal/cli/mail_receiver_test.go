@@ -101,18 +101,18 @@ func TestMailCheckTellsSignaturesApart(t *testing.T) {
 	}{
 		{ed25519, "dkim=neutral header.s=EDDSA; dkim=pass header.s=RSA", "no harm", ExitOK},
 		{ed25519, "dkim=pass header.s=EDDSA; dkim=fail header.s=RSA", "valid now", ExitFailure},
-		{ed25519, "dkim=fail header.s=EDDSA", "needs an RSA", ExitFailure},
+		{ed25519, "dkim=fail header.s=EDDSA", "cannot verify Ed25519", ExitFailure},
 		{vendor, "dkim=fail header.d=DOMAIN header.s=vendor", "is not about", ExitOK},
 		{vendor, "dkim=fail header.d=DOMAIN header.b=!vend", "is not about", ExitOK},
 		{vendor, "dkim=fail header.d=DOMAIN; dkim=pass header.d=DOMAIN", "does not say which", ExitOK},
 		{vendor, "dkim=fail header.d=DOMAIN; dkim=fail header.d=DOMAIN", "valid now", ExitFailure},
-		{vendor, "dkim=pass header.s=vendor; dkim=temperror header.i=@a.DOMAIN header.s=RSA", "query log", ExitFailure},
+		{vendor, "dkim=pass header.s=vendor; dkim=temperror header.i=@a.DOMAIN header.s=RSA", "no DNS", ExitFailure},
 		{"d=DOMAIN; s=RSA", "dkim=fail header.s=RSA; dkim=pass header.d=DOMAIN", "valid now", ExitFailure},
 		{"a=ed25519-sha256; d=DOMAIN; s=RSA", "dkim=fail header.s=RSA; dkim=pass", "valid now", ExitFailure},
 		{"d=example; s=RSA", "dkim=fail header.i=@DOMAIN header.s=RSA; dkim=pass", "valid now", ExitFailure},
 		{"d=send.notify.example; s=k1", "dkim=fail header.d=send.notify.example", "second signature", ExitFailure},
 		{"", "dkim=none (message not signed) header.d=none", "another text", ExitFailure},
-		{"", "dkim=pass; dmarc=fail", "adkim=s", ExitFailure},
+		{"", "dkim=pass; dmarc=fail", "DMARC failed", ExitFailure},
 		{"", "spf=none smtp.helo=mx.test; spf=pass smtp.mailfrom=DOMAIN", "no result for DKIM", ExitOK},
 	} {
 		status, out := check(fill.Replace("Authentication-Results: r.test; "+tt.results+

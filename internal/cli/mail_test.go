@@ -70,7 +70,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		"additional third-party signature": {func(m string) string { return "DKIM-Signature: v=1; s=x; d=reader.example; b=AA==\r\n" + m }, record, wantVerified},
 		"pasted":                           {func(m string) string { return "\ufeff\r\n" + m }, record, wantVerified},
 		"body modified": {replace("your order", "our order"),
-			record, "key s1 is not valid: body hash did not verify"},
+			record, "key s1 is not valid: the body has changed"},
 		"subject tagged": {replace("Subject: ", "Subject: [a list] "),
 			record, "signature did not verify"},
 		"header added": {replace("Date: ", "Reply-To: list@reader.example\r\nDate: "),
@@ -87,7 +87,7 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		"headers only":      {func(m string) string { return m[:strings.Index(m, "\r\n\r\n")] }, record, wantUnknown},
 		"no key record":     {func(m string) string { return m }, "", "has revoked or never had"},
 		"unsigned": {func(string) string { return sent }, record,
-			"has no DKIM signature from customer.example.\nNothing proves that you sent it"},
+			"has no DKIM signature by a key that authd has for customer.example.\nNothing proves that you sent it"},
 	} {
 		for _, canon := range []dkim.Canonicalization{dkim.CanonicalizationRelaxed, dkim.CanonicalizationSimple} {
 			var signed, out bytes.Buffer
@@ -222,7 +222,7 @@ func TestMailCheckJudgesReturnPath(t *testing.T) {
 			{"<a@SEND.shop.example>", "", atFrom[mode], ExitOK},
 			{"<a@shop.example>", "r.test; dkim=pass;\r\n spf=fail", notBounceHost, ExitFailure},
 			{`<"b@BOUNCE"@other.example>`, "spf=none (as Outlook writes it)", notBounceHost, ExitFailure},
-			{"<b@bounces.p-dns.test>", "r.test; arc=pass (i=1 spf=fail); spf=pass", "spf=pass", ExitOK},
+			{"<b@bounces.p-dns.test>", "r.test; arc=pass (i=1 spf=fail); spf=pass", "SPF passed", ExitOK},
 			{"<>", "", "no address in Return-Path", ExitOK},
 		} {
 			e.AdvanceTime(time.Minute) // DNS checks have a rate limit

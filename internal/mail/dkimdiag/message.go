@@ -59,6 +59,9 @@ type Signature struct {
 // KeyName returns the DNS name of the signature's key record.
 func (s Signature) KeyName() string { return s.Selector + "._domainkey." + s.Domain }
 
+// HasExpired reports whether the signature has a time limit that is now in the past.
+func (s Signature) HasExpired() bool { return !s.Expires.IsZero() && time.Now().After(s.Expires) }
+
 const (
 	maxMessageSize = 16 << 20 // in bytes
 	// maxSignatures limits the signatures of a message that are considered.
@@ -211,15 +214,33 @@ func (m *Message) Check(records map[string]string) (valid bool, explanation stri
 			return true, "The signature with the key " + s.Selector +
 				" is valid: the message has not changed since it was signed.", false
 		case failed:
-		case !hasBody && strings.Contains(err.Error(), "body hash did not verify"):
+		case !hasBody && strings.Contains(err.Error(), bodyMismatch):
 			explanation = "The signature was not verified because only the message headers were provided."
 		default:
-			explanation = fmt.Sprintf("The signature with the key %s is not valid: %s.", s.Selector,
-				SanitizedErrorText(err))
+			explanation = "The signature with the key " + s.Selector + " is not valid: " + describeFailure(err) + "."
 			failed = true
 		}
 	}
 	return false, explanation, failed
+}
+
+// The DKIM library tells these failures apart only by their text.
+const (
+	bodyMismatch   = "body hash did not verify"
+	headerMismatch = "signature did not verify"
+)
+
+// describeFailure puts an error of the DKIM library in plain words. It keeps the library's term,
+// which receivers use too.
+func describeFailure(err error) string {
+	text := SanitizedErrorText(err)
+	switch {
+	case text == bodyMismatch:
+		return "the body has changed since it was signed (" + bodyMismatch + ")"
+	case strings.HasPrefix(text, headerMismatch):
+		return "the header has changed since it was signed, or another key signed it (" + headerMismatch + ")"
+	}
+	return text
 }
 
 // IsTooCostly reports whether [Message.Check] refuses to verify the message.
