@@ -121,6 +121,8 @@ relay = httpx.URL(os.environ["SMTP_URL"])
 # Bulk mail needs the last three fields, which dkimpy does not all sign by default.
 SIGNED_FIELDS = """From Sender Reply-To To Cc Subject Date Message-ID In-Reply-To References MIME-Version Content-Type
     Content-Transfer-Encoding List-ID List-Unsubscribe List-Unsubscribe-Post Feedback-ID""".split()
+# These are listed once more than they occur, so that nobody can add one and resend the message.
+OVERSIGNED_FIELDS = "From Reply-To Subject To Cc Content-Type".split()
 
 
 def get_keys(tenant, address):
@@ -168,8 +170,7 @@ def send_mail(tenant, name, address, to, subject, text, headers={}):
     message.set_content(text, cte="quoted-printable")  # a relay that re-encodes 8-bit text breaks the signature
     for field, value in headers.items():
         message[field] = value
-    # Some fields are listed once more than they occur, so that nobody can add one and resend the message.
-    fields = [field for field in SIGNED_FIELDS if field in message] + "From Reply-To Subject To Cc Content-Type".split()
+    fields = [field for field in SIGNED_FIELDS if field in message] + OVERSIGNED_FIELDS
     # With shorter lines, Python would encode a long unsubscribe link.
     signed = message.as_bytes(policy=message.policy.clone(max_line_length=998))
 

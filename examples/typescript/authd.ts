@@ -80,7 +80,7 @@ export async function addCustomer(tenant: string, name: string, typed: string): 
 // a rotation has the new one. Replace Mailer with the name of your platform, and
 // your-platform.example with your own bounce host. Then run:
 //
-//   npm install nodemailer @types/nodemailer
+//   npm install nodemailer@latest @types/nodemailer
 //   npx openapi-typescript "$AUTHD_ADDR/openapi.json?for=signers" --output signers.d.ts
 //   export AUTHD_SIGNER_TOKEN=$(cat signer.token)
 //   export SMTP_URL=smtp://127.0.0.1:2525   # your relay; authd dev has none
@@ -90,12 +90,13 @@ import type { components as signers } from "./signers";
 
 const relay = createTransport(process.env.SMTP_URL);
 
-// Bulk mail needs the last three fields, which nodemailer does not all sign by default. The first six are
-// listed twice, so that nobody can add one and resend the message. That needs a recent nodemailer, such as 11.4.
+// Bulk mail needs the last three fields, which nodemailer does not all sign by default.
 const signedFields =
-  "From:Reply-To:Subject:To:Cc:Content-Type:" +
   "From:Sender:Reply-To:To:Cc:Subject:Date:Message-ID:In-Reply-To:References:MIME-Version:Content-Type:" +
   "Content-Transfer-Encoding:List-ID:List-Unsubscribe:List-Unsubscribe-Post:Feedback-ID";
+// These are listed a second time, so that nobody can add one and resend the message. That needs
+// nodemailer 11.2 or later. Older versions silently ignore a repeated name.
+const oversignedFields = "From:Reply-To:Subject:To:Cc:Content-Type";
 
 // Returns the keys for the address in From. It prefers a node whose keys are less than a minute old,
 // and never returns keys whose lease has ended.
@@ -136,7 +137,7 @@ export async function sendMail(
     replyTo: isFallback && sender.owns_domain ? { name, address } : undefined,
     envelope: { from: `mailer-b@${sender.return_path_domain ?? "your-platform.example"}`, to },
     dkim: {
-      headerFieldNames: signedFields,
+      headerFieldNames: `${signedFields}:${oversignedFields}`,
       keys: keys.map((key) => ({ domainName: key.domain, keySelector: key.selector, privateKey: key.key! })),
     },
   });
