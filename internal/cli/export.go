@@ -199,10 +199,12 @@ To serve the zones, load them into any name server. For BIND, this command print
 
 Run the server at the addresses of your name servers (ns1, ns2, …). Your customers do not need to change any records.
 
-To sign with OpenDKIM, add these lines to /etc/opendkim.conf, and run: chown -R opendkim: %[2]s/opendkim
+To sign with OpenDKIM, append these lines to /etc/opendkim.conf, and run: chown -R opendkim: %[2]s/opendkim
 
-    KeyTable      %[2]s/opendkim/KeyTable
-    SigningTable  %[2]s/opendkim/SigningTable.plain
+    KeyTable         %[2]s/opendkim/KeyTable
+    SigningTable     %[2]s/opendkim/SigningTable.plain
+    SignHeaders      *,+List-Unsubscribe-Post,+Feedback-ID,+Content-Type
+    OversignHeaders  From,Reply-To,Subject,To,Cc,Content-Type
 
 If you move the files, update the paths in KeyTable too.
 Other programs can read the keys directly from the PEM files opendkim/keys/DOMAIN/SELECTOR.pem.
