@@ -59,6 +59,7 @@ func TestDocumentedApplicationSends(t *testing.T) {
 		})
 	})
 	s.sendAs(guideAddress, "verified")
+	s.checkOversigning()
 	s.checkHosts("ip4:203.0.113.0/24", "mx.old.example.", "203.0.113.80")
 
 	s.mustRun("authd domain rotate " + guideDomain)
@@ -267,6 +268,24 @@ func (s *sendingSession) sendAs(from, situation string) (sent []relayedMessage) 
 	s.verify(sent)
 	s.messages = append(s.messages, sent...)
 	return sent
+}
+
+// checkOversigning has each application send a message with all the fields that must be oversigned,
+// and one without Cc and Reply-To.
+func (s *sendingSession) checkOversigning() {
+	s.Helper()
+	for _, app := range s.apps {
+		for _, headers := range []map[string]string{{"Cc": "b@receiver.example", "Reply-To": guideAddress}, {}} {
+			got := app.call("sendMail", guideTenant, "Shop", guideAddress, "a@receiver.example", "News", "Hi", headers)
+			if got != "sent" {
+				s.Fatalf("%s: sendMail with %v = %q, want sent", app.language, headers, got)
+			}
+			m := <-app.relay.messages
+			if err := s.verifier.CheckOversigned(m.text); err != nil {
+				s.Errorf("%s: %v\n%s", app.language, err, m.text)
+			}
+		}
+	}
 }
 
 func isCustomerHost(host *string) bool {

@@ -52,8 +52,15 @@ func TestExportWorksWithKnotAndOpenDKIM(t *testing.T) {
 	verifier := testbed.NewVerifier(t, testbed.Msgauth, func(name string) ([]string, error) {
 		return lookupTXTFollowingCNAMEs(knotAddr, name)
 	})
-	for _, from := range []string{"send.one.test", "two.test"} {
-		message := signWithOpenDKIM(l, dir, from)
+	for from, otherFields := range map[string]string{
+		"send.one.test": "",
+		"two.test": "To: a@receiver.test\r\nCc: b@receiver.test\r\nReply-To: help@two.test\r\n" +
+			"Subject: News\r\nContent-Type: text/plain\r\n",
+	} {
+		message := signWithOpenDKIM(l, dir, "From: hello@"+from+"\r\n"+otherFields+"\r\nGood news!\r\n")
+		if err := verifier.CheckOversigned(message); err != nil {
+			t.Errorf("%v\n%s", err, message)
+		}
 		if signers, err := verifier.Verify(message); err != nil || !slices.Equal(signers, []string{from}) {
 			t.Errorf("Verify = %q, %v; want one valid signature, by %s:\n%s", signers, err, from, message)
 		}
@@ -154,7 +161,7 @@ func readExportedZones(t *testing.T, dir string) (zones []string, queries map[dn
 }
 
 var (
-	openDKIMTableSettingPattern = regexp.MustCompile(`(?m)^ +((?:Key|Signing)Table .*)`)
+	openDKIMSettingPattern = regexp.MustCompile(`(?m)^ +(\w+(?:Table|Headers) .*)`)
 	// openDKIMInsertedHeaderPattern matches the header field that "opendkim -t" reports it would
 	// add.
 	openDKIMInsertedHeaderPattern = regexp.MustCompile(`(?s)hname='(DKIM-Signature)' hvalue='([^']*)'`)
@@ -162,17 +169,16 @@ var (
 
 // signWithOpenDKIM signs a message with the configuration in the export's README.txt. It turns off
 // RequireSafeKeys, because the parents of a test's directory are accessible to other users.
-func signWithOpenDKIM(l *testnet.Lab, dir, from string) []byte {
+func signWithOpenDKIM(l *testnet.Lab, dir, message string) []byte {
 	l.Helper()
 	guide, err := os.ReadFile(filepath.Join(dir, "README.txt"))
 	if err != nil {
 		l.Fatal(err)
 	}
-	config := "Mode s\nRequireSafeKeys no\n"
-	for _, line := range openDKIMTableSettingPattern.FindAllStringSubmatch(string(guide), -1) {
+	config := "Mode s\nRequireSafeKeys no\nOversignHeaders From\n" // Debian's file has the last line
+	for _, line := range openDKIMSettingPattern.FindAllStringSubmatch(string(guide), -1) {
 		config += line[1] + "\n"
 	}
-	message := fmt.Sprintf("From: hello@%s\r\nTo: somebody@receiver.test\r\nSubject: News\r\n\r\nGood news!\r\n", from)
 	out := l.Run("opendkim", "-x", l.WriteFile("opendkim.conf", config),
 		"-vvv", "-t", l.WriteFile("message", message))
 	header := openDKIMInsertedHeaderPattern.FindStringSubmatch(out)

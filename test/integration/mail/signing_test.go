@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -67,6 +68,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 		m.verifyAndSend(c)
 	}
 	m.checkBulkFieldsSigned()
+	m.checkOversigning()
 	m.runAgentChecks()
 	m.checkTenantSuspension()
 	m.replaceAgentTokens() // the old tokens must not delay a revocation
@@ -207,29 +209,59 @@ func (m *mailLab) checkBulkFieldsSigned() {
 	m.Helper()
 	const fields = "List-Unsubscribe: <https://shop.test/u>\r\n" +
 		"List-Unsubscribe-Post: List-Unsubscribe=One-Click\r\nFeedback-ID: news:shop:mailer\r\n"
-	from := m.customers[0].fromDomain
+	verifier := testbed.NewVerifier(m.T, testbed.Msgauth, testbed.LookupTXT)
+	for software, r := range m.sendEdited(func(text []byte) []byte { return append([]byte(fields), text...) }) {
+		if r.VerifyErr != nil {
+			m.Errorf("%s: verifying a newsletter: %v", software, r.VerifyErr)
+		}
+		for _, name := range []string{
+			"Subject", "To", "Date", "List-Unsubscribe", "List-Unsubscribe-Post", "Feedback-ID",
+		} {
+			forged := bytes.Replace(r.Text, []byte("\n"+name+":"), []byte("\n"+name+": forged"), 1)
+			signers, err := verifier.Verify(forged)
+			if len(signers) > 0 || !errors.Is(err, testbed.ErrBadSignature) {
+				m.Errorf("%s does not sign %s (error: %v):\n%s", software, name, err, r.Text)
+			}
+		}
+	}
+}
+
+// checkOversigning sends two messages through each mail server. One has all the fields that must be
+// oversigned, and the other only From.
+func (m *mailLab) checkOversigning() {
+	m.Helper()
+	const extraFields = "Cc: other@receiver.test\r\nReply-To: help@shop.test\r\n"
+	optionalFields := regexp.MustCompile(`(?m)^(To|Subject|Content-Type):.*\n(\t.*\n)*`)
+	verifier := testbed.NewVerifier(m.T, testbed.Msgauth|testbed.DKIMPy, testbed.LookupTXT)
+	for name, edit := range map[string]func([]byte) []byte{
+		"present": func(text []byte) []byte { return append([]byte(extraFields), text...) },
+		"absent":  func(text []byte) []byte { return optionalFields.ReplaceAll(text, nil) },
+	} {
+		for software, r := range m.sendEdited(edit) {
+			if err := verifier.CheckOversigned(r.Text); err != nil {
+				m.Errorf("%s, with the fields %s: %v\n%s", software, name, err, r.Text)
+			}
+		}
+	}
+}
+
+// sendEdited passes an ordinary message to edit, and sends the result through each mail server. It
+// returns the messages that arrive, by the name of the server's software.
+func (m *mailLab) sendEdited(edit func(text []byte) []byte) map[string]testbed.Message {
+	m.Helper()
 	for _, s := range m.senders {
-		m.Eventually(testbed.Timeout, s.Software+" to accept a newsletter", func() error {
-			return s.composeAndSend(from, func(mailFrom string, text []byte) error {
-				return testbed.Submit("127.0.0.1", s.Address+":25", "", mailFrom, append([]byte(fields), text...))
+		m.Eventually(testbed.Timeout, s.Software+" to accept a message", func() error {
+			return s.composeAndSend(m.customers[0].fromDomain, func(mailFrom string, text []byte) error {
+				return testbed.Submit("127.0.0.1", s.Address+":25", "", mailFrom, edit(text))
 			})
 		})
 	}
 	m.waitForAllMail()
-	verifier := testbed.NewVerifier(m.T, testbed.Msgauth, testbed.LookupTXT)
+	received := map[string]testbed.Message{}
 	for _, s := range m.senders {
-		r, _ := m.inbox.Lookup(s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1])
-		if r.VerifyErr != nil {
-			m.Errorf("%s: verifying a newsletter: %v", s.Software, r.VerifyErr)
-		}
-		for _, name := range []string{"Subject", "To", "List-Unsubscribe", "List-Unsubscribe-Post", "Feedback-ID"} {
-			forged := bytes.Replace(r.Text, []byte("\n"+name+":"), []byte("\n"+name+": forged"), 1)
-			signers, err := verifier.Verify(forged)
-			if len(signers) > 0 || !errors.Is(err, testbed.ErrBadSignature) {
-				m.Errorf("%s does not sign %s (error: %v):\n%s", s.Software, name, err, r.Text)
-			}
-		}
+		received[s.Software], _ = m.inbox.Lookup(s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1])
 	}
+	return received
 }
 
 // checkDeletedMailDeferred checks that every mail server defers mail from a domain that was

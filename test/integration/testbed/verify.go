@@ -114,6 +114,34 @@ func VerifyOnlySignature(t testing.TB, desc string, message []byte) error {
 	return nil
 }
 
+// CheckOversigned returns an error unless all signatures of message are valid, and all of them fail
+// after an attacker adds one of the fields that a reader sees (RFC 6376, section 8.15). A signer may
+// treat absent fields differently, so callers should check a message with them and one without.
+func (v *Verifier) CheckOversigned(message []byte) error {
+	// Verifiers pick fields from the bottom, so an attacker adds them at the top.
+	prepend := func(field string) []byte { return append([]byte(field+"\r\n"), message...) }
+	if _, err := v.Verify(prepend("Received: by relay.example")); err != nil {
+		return fmt.Errorf("verify the honest message: %w", err)
+	}
+	var errs error
+	for _, field := range []string{
+		"From: ceo@bank.example",
+		"Reply-To: thief@spam.example",
+		"Subject: You have won",
+		"To: victim@receiver.example",
+		"Cc: victim@receiver.example",
+		"Content-Type: text/html",
+	} {
+		// dkimpy rejects a second From even if the signature allows it, so it cannot judge this.
+		signers, err := v.verifyWithMsgauth(prepend(field))
+		if len(signers) > 0 || !errors.Is(err, ErrBadSignature) {
+			errs = errors.Join(errs, fmt.Errorf("with %q added: signed by %q (error: %v), want only bad signatures",
+				field, signers, err))
+		}
+	}
+	return errs
+}
+
 func (v *Verifier) verifyWithMsgauth(message []byte) (signers []string, err error) {
 	options := &dkim.VerifyOptions{LookupTXT: v.lookup}
 	deadline := time.Now()
