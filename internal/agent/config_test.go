@@ -12,7 +12,14 @@ import (
 
 func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {
 	const valid = "nodes = [\"https://192.0.2.11:8301\"]\ntoken_file = \"token\"\n"
+	const lifetime = valid + "[milter]\nlisten = [\"127.0.0.1:1\"]\nsignature_lifetime = "
 	for name, tt := range map[string]struct{ text, want string }{
+		"short lifetime":      {lifetime + `"59m59s"`, "milter: signature_lifetime: 59m59s is less than 1h"},
+		"negative lifetime":   {lifetime + `"-24h"`, `use a value such as "7d"`},
+		"lifetime in seconds": {lifetime + "604800", `use a value such as "7d"`},
+		"huge lifetime":       {lifetime + `"999999d"`, "is not a number of days up to 36500, such as 7d"},
+		"lifetime without milter": {valid + "listen = [\"127.0.0.1:1\"]\n[milter]\nsignature_lifetime = \"7d\"\n",
+			"milter: signature_lifetime: has no effect"},
 		"public milter": {valid + "[milter]\nlisten = [\"0.0.0.0:8891\"]\n",
 			"milter: listen: 0.0.0.0:8891 can be reached from other machines, and the milter signs mail for any client that reaches it: use a loopback address such as 127.0.0.1:8891"},
 		"milter without listen": {valid + "[milter]\ntrusted_networks = [\"192.0.2.0/24\"]\n",

@@ -22,12 +22,14 @@ import (
 
 // milterConfig is the [milter] section of the configuration file.
 type milterConfig struct {
-	Listen          []string `toml:"listen"`
-	TrustedNetworks []string `toml:"trusted_networks"`
-	TrustedLogins   []string `toml:"trusted_logins"`
-
+	Listen            []string          `toml:"listen"`
+	TrustedNetworks   []string          `toml:"trusted_networks"`
+	TrustedLogins     []string          `toml:"trusted_logins"`
 	SignatureLifetime tomlfile.Duration `toml:"signature_lifetime"`
 }
+
+// minSignatureLifetime leaves time for ordinary delays, such as a receiver's greylisting.
+const minSignatureLifetime = time.Hour
 
 func (c *milterConfig) validate() error {
 	for _, l := range c.Listen {
@@ -39,8 +41,13 @@ func (c *milterConfig) validate() error {
 	if len(c.Listen) == 0 && len(c.TrustedNetworks)+len(c.TrustedLogins) > 0 {
 		return errors.New("listen: missing: set an address for the mail server, such as 127.0.0.1:8891")
 	}
-	if d := time.Duration(c.SignatureLifetime); d != 0 && d < time.Hour {
-		return fmt.Errorf("signature_lifetime: %s is less than 1h, so even briefly delayed mail would fail DKIM", d)
+	if len(c.Listen) == 0 && c.SignatureLifetime != 0 {
+		return errors.New("signature_lifetime: has no effect, because the milter is disabled: " +
+			"set listen, or set the lifetime in the program that signs")
+	}
+	if d := time.Duration(c.SignatureLifetime); d != 0 && d < minSignatureLifetime {
+		return fmt.Errorf("signature_lifetime: %s is less than 1h, so even briefly delayed mail would fail DKIM: "+
+			`use a value such as "7d"`, d)
 	}
 	_, err := c.parseNetworks()
 	return err
