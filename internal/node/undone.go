@@ -111,8 +111,9 @@ const emergencyCommand = "authd rotation start-emergency --reason 'stolen before
 // repeatEmergencies covers each key at most once, because a second emergency would count its
 // successor as stolen. It includes the backup's next keys, because they may have signed since.
 //
-// It needs two kinds of evidence. Only an emergency's scope covers a purged domain, and only a
-// domain's keys show an emergency that is no longer stored, or one in a pool that it passed through.
+// The scopes of the stored emergencies can miss a theft: old ones are dropped, and a domain may
+// have joined the robbed pool and left it again. The domain's own keys still show that theft, but
+// they vanish with a purge. So either kind of evidence is enough.
 func (s *undoneScript) repeatEmergencies() {
 	isForAll := false
 	emergencies := map[state.ID][]*state.Rotation{} // by domain
@@ -136,7 +137,8 @@ func (s *undoneScript) repeatEmergencies() {
 		selection = []string{"--all"}
 	} else {
 		for d := range s.backup.Domains(state.ID{}) {
-			list, leaked := emergencies[d.ID], s.old.LeakedSince(s.backup.WithPendingLeaks(d))
+			list := emergencies[d.ID]
+			leaked := s.old.LeakedSince(s.backup.WithPendingLeaks(d))
 			if (list != nil || leaked != nil) && !s.spareImportedKeys(d, list, leaked) {
 				selection = append(selection, d.ID.String())
 			}
@@ -148,7 +150,8 @@ func (s *undoneScript) repeatEmergencies() {
 }
 
 // spareImportedKeys reports whether the emergencies spared an imported key of d, which other tenants
-// may share. If so, it repeats them for each of the other keys.
+// may share. If so, it repeats them for each of the other keys. The keys at the selectors in leaked
+// were not spared.
 func (s *undoneScript) spareImportedKeys(d *state.Domain, emergencies []*state.Rotation, leaked []string) bool {
 	var spared []string
 	for slot := range d.ImportedKeys() {
@@ -232,10 +235,14 @@ func (s *undoneScript) updateDomains() {
 	}
 }
 
-// revivesKeys reports whether was, which is gone, may have been purged to end its keys.
+// revivesKeys reports whether was, which is gone, may have been purged to end its keys, and the
+// script leaves them in DNS. [undoneScript.importDomains] repeats a purge only for a successor that
+// it can import.
 func (s *undoneScript) revivesKeys(was *state.Domain) bool {
 	hasExpired := was.DeleteAt != 0 && was.DeleteAt <= s.old.Time()
-	isReplaced := len(s.old.TenantDomainsNamed(was.Tenant, was.Name)) > 0
+	isReplaced := slices.ContainsFunc(s.old.TenantDomainsNamed(was.Tenant, was.Name), func(d *state.Domain) bool {
+		return d.Mode == was.Mode && d.State != state.DomainDeleting && !d.Imported && !d.IsClaim()
+	})
 	return !was.IsClaim() && !hasExpired && !isReplaced
 }
 
