@@ -10,7 +10,9 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
+	"authd/api"
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
@@ -75,6 +77,55 @@ func TestRestoredClusterDoesNotContinueLaterBackup(t *testing.T) {
 	if own, other := continuesBackup(busy, restored), continuesBackup(busy, later); !own || other {
 		t.Errorf("continuesBackup = %t for its own past and %t for another, want true, false", own, other)
 	}
+}
+
+// A restore loses a domain that was imported after the backup, so the operator imports it again.
+func TestRestoreRemembersStolenImport(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("authd init needs Linux")
+	}
+	importKey := func(n *simulatedNode, name string, pair int) api.ImportResult {
+		key := api.SecretString(keystest.Pair(keystest.NumPairs - pair).PKCS8())
+		batch, err := n.client.ImportDomains(n.t.Context(), api.ImportRequest{Items: []api.ImportItem{{
+			Tenant:       "acme",
+			Domain:       name,
+			Mode:         api.ModeDelegated,
+			ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: key}},
+		}}})
+		must(n.t, err)
+		return batch.Results[0]
+	}
+	dir := t.TempDir()
+	flags := InitFlags{Address: "127.0.0.1", RecoveryFile: filepath.Join(dir, "recovery.key")}
+	backup := filepath.Join(dir, "backup")
+	synctest.Test(t, func(t *testing.T) {
+		n := startSimulatedNode(t, dir, flags, keystest.NewSource())
+		mustDo := func(method, path, body string) {
+			if status, reply := n.request("root", method, path, body); status >= http.StatusBadRequest {
+				t.Fatalf("%s %s = %d, %v, want success", method, path, status, reply)
+			}
+		}
+		mustDo("PATCH", "/v1/nameservers/ns1", `{"addresses":["127.0.0.1"]}`)
+		mustDo("PATCH", "/v1/zones/p-dns.test", `{"contact":"dns@p-dns.test"}`)
+		mustDo("PATCH", "/v1/pools/default", `{"spf":["ip4:192.0.2.0/24"]}`)
+		must(t, os.WriteFile(backup, n.saveBackup(), 0o600))
+		importKey(n, "send.robbed.example", 1)
+		importKey(n, "send.other.example", 2)
+		mustDo("POST", "/v1/rotations/emergency", `{"domains":["send.robbed.example"],"reason":"test"}`)
+		n.runLeaderJobs()
+	})
+	flags.Restore = backup
+	flags.Replace, flags.Yes = true, true
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Hour) // the simulated clock has started again
+		n := startSimulatedNode(t, dir, flags, keystest.NewSource())
+		if got := importKey(n, "send.robbed.example", 1); !strings.Contains(fmt.Sprint(got.Problem), "stolen") {
+			t.Errorf("import of the stolen key = %s, %v, want it refused as stolen", got.Status, got.Problem)
+		}
+		if got := importKey(n, "send.other.example", 2); got.Status != "added" {
+			t.Errorf("import of the other key = %s, %v, want added", got.Status, got.Problem)
+		}
+	})
 }
 
 // A change that only the old node's log has is either in the script, or the operator is warned.

@@ -33,11 +33,18 @@ const hostileText = "it's \"$(echo a >&2)\" `echo b >&2`; \\"
 // After a random history, a restore and the script, clients must see what they saw before the
 // restore, no stolen key may be left, and no other imported key may count as stolen. Only a domain
 // that is newer than a change of the platform may be postponed. A real shell reads the script.
+//
+// A purged domain that had signed must be purged again or reported, and a stolen key must not be
+// imported again. A third of the histories forget their emergencies. Another third are ordinary:
+// keys and domains end only on schedule after the backup, which must raise no alarm.
 func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
-	seeds := uint64(2)
+	seeds := uint64(3)
 	if testenv.Integration {
 		seeds = testenv.Size[uint64](20, 500)
 	}
+	sharedKey := generateKey(t)
+	lateImport := importItem("initech", generateKey(t))
+	lateImport.Pool = "bulk" // the default pool may get a second algorithm
 	first := testenv.Get(t, 1)
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -51,21 +58,48 @@ func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 			h.AddFallbackAddress("default", "send.notify.example")
 			h.SetDNSVerification(true)
 			h.ObserveAllRecords("send.notify.example", "platform")
+			h.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk",
+				`{"spf":["ip4:203.0.113.0/24"],"mx":["10 mx1.p-dns.test."],"tracking":["192.0.2.80"]}`)
 			h.makeChanges(30)
-			h.importSharedKey()
+			h.importSharedKey(sharedKey)
+			h.isOrdinary = seed%3 == 0
+			isForgetful := seed%3 == 1
+			if h.isOrdinary {
+				h.passDays(12)
+			}
 			backup := h.State()
+			signers := h.listDomainsThatSigned()
 			tokens := h.tokens // newer ones are lost
 			h.makeChanges(20)
 			older := len(h.domains)
 			h.changePlatform(seed)
 			h.makeChanges(20)
+			late := h.MustImport(lateImport)
+			if h.isOrdinary {
+				h.passDays(12) // enough only for what was retired or deleted before the backup
+			} else {
+				h.reportTheft(late, late.ID)
+			}
 			want := h.observe(tokens)
+			if isForgetful {
+				h.forgetEmergencies()
+			}
 			spared := h.listSafeImportedKeys()
 
 			script := node.ListUndone(backup, h.State())
 			t.Log(script)
 			h.Rebuild(t, backup.WithLeakedImportsOf(h.State()))
-			h.run(script)
+			reported := h.run(script)
+			if h.isOrdinary && strings.Contains(script, "start-emergency") {
+				t.Error("the script starts an emergency, but nothing was stolen")
+			}
+			for _, d := range h.domains {
+				isBack := slices.Contains(h.purged, d.ID) && h.Do("GET", "/v1/domains/"+d.ID, "").Code == http.StatusOK
+				isReported := slices.Contains(reported, d.ID)
+				if isReported != isBack && (isReported || signers[d.ID]) {
+					t.Errorf("the script reports %s as purged: %t, want %t", d.ID, isReported, isBack)
+				}
+			}
 			for subject, got := range h.observe(tokens) {
 				mayWait := slices.ContainsFunc(h.domains[older:], func(d api.Domain) bool { return d.ID == subject })
 				isNamed := regexp.MustCompile(`# Postponed: .*` + subject + `(?s:.*)echo 'WARNING`).MatchString(script)
@@ -74,12 +108,21 @@ func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 					t.Errorf("after the script, %s %s\nwant %s", subject, got, want[subject])
 				}
 			}
+			again := lateImport
+			again.ID = late.ID
+			if got := h.Import(again); (got.Status == "added") != h.isOrdinary {
+				t.Errorf("repeated import = %s, %v; its key was stolen: %t", got.Status, got.Problem, !h.isOrdinary)
+			}
 			for _, key := range spared {
 				if !slices.Contains(h.listSafeImportedKeys(), key) {
 					t.Errorf("the script condemned the imported key %s", key)
 				}
 			}
 			for d := range h.State().Domains(state.ID{}) {
+				isInNoScope := isForgetful || slices.Contains(h.moved, d.ID.String())
+				if isInNoScope && slices.Contains(reported, d.ID.String()) {
+					continue // the purge erased the last evidence, but the printed command ends the keys
+				}
 				for _, key := range h.GetDetails(d.ID.String()).Keys {
 					if slices.Contains(h.stolen, d.ID.String()+key.PublicKey) && !key.Leaked {
 						t.Errorf("the stolen key %s of %s counts as safe", key.Selector, d.ID)
@@ -115,7 +158,9 @@ func TestScriptFindsDomainsThatExpiredSinceBackup(t *testing.T) {
 	h.Rebuild(t, backup.WithLeakedImportsOf(h.State()))
 	h.AdvanceTime(12 * time.Hour)
 	h.RunKeyJobs()
-	h.run(script)
+	if reported := h.run(script); reported != nil {
+		t.Errorf("the script reports %q as purged, want none", reported)
+	}
 	if got := h.observe(nil); !maps.Equal(got, want) {
 		t.Errorf("after the script, clients see %v\nwant %v", got, want)
 	}
@@ -135,6 +180,10 @@ type history struct {
 	domains []api.Domain
 	entered map[string]api.Domain // by name, the domain whose records the customer has copied
 	stolen  []string              // a domain's ID, followed by a public key
+	purged  []string              // IDs
+	moved   []string              // the IDs of the domains that were robbed in a pool that they then left
+
+	isOrdinary bool // it makes no more thefts or purges
 }
 
 func pick[T any](h *history, list ...T) T { return list[h.rand.IntN(len(list))] }
@@ -162,20 +211,28 @@ func (h *history) changePlatform(seed uint64) {
 	h.MustDo(http.StatusOK, "PATCH", change[0], change[1])
 }
 
-// importSharedKey adds two tenants' domains that sign with the same key.
-func (h *history) importSharedKey() {
-	pair, err := keys.Generate(cryptorand.Reader, keys.RSA) // a long history uses all pregenerated pairs
+// generateKey returns a new private key, because a long history uses all pregenerated ones.
+func generateKey(t *testing.T) api.SecretString {
+	pair, err := keys.Generate(cryptorand.Reader, keys.RSA)
 	if err != nil {
-		h.Fatal(err)
+		t.Fatal(err)
 	}
-	key := api.SecretString(pair.PKCS8())
+	return api.SecretString(pair.PKCS8())
+}
+
+func importItem(tenant string, key api.SecretString) api.ImportItem {
+	return api.ImportItem{
+		Tenant:       tenant,
+		Domain:       "send." + tenant + ".example",
+		Mode:         api.ModeDelegated,
+		ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: key}},
+	}
+}
+
+// importSharedKey adds two tenants' domains that sign with the same key.
+func (h *history) importSharedKey(key api.SecretString) {
 	for _, tenant := range []string{"acme", "globex"} {
-		d := h.MustImport(api.ImportItem{
-			Tenant:       tenant,
-			Domain:       "send." + tenant + ".example",
-			Mode:         api.ModeDelegated,
-			ExistingKeys: []api.ExistingPrivateKey{{Selector: "s1", PrivateKey: key}},
-		})
+		d := h.MustImport(importItem(tenant, key))
 		h.domains = append(h.domains, d)
 		h.enterRecords(d)
 	}
@@ -191,6 +248,42 @@ func (h *history) listSafeImportedKeys() (list []string) {
 		}
 	}
 	return list
+}
+
+func (h *history) listDomainsThatSigned() map[string]bool {
+	ids := map[string]bool{}
+	for d := range h.State().Domains(state.ID{}) {
+		for s := range d.Slots() {
+			if s.FirstSigned != 0 {
+				ids[d.ID.String()] = true
+			}
+		}
+	}
+	return ids
+}
+
+func (h *history) passDays(n int) {
+	for range n {
+		h.AdvanceTime(24 * time.Hour)
+		h.RunKeyJobs()
+	}
+}
+
+// reportTheft notes all keys of d as stolen, and starts an emergency for a scope that includes d.
+func (h *history) reportTheft(d api.Domain, scope string) {
+	for _, key := range h.GetDetails(d.ID).Keys {
+		h.stolen = append(h.stolen, d.ID+key.PublicKey)
+	}
+	h.runCommand("", "rotation", "start-emergency", scope, "--all-keys", "--reason", hostileText, "--yes")
+}
+
+// forgetEmergencies displaces the finished rotations with ones that cover no domain.
+func (h *history) forgetEmergencies() {
+	h.AddTenants("empty")
+	for i := range state.MaxStoredRotations {
+		h.MustApply(state.StartRotation{ID: state.ID{1, byte(i)}, RotationSpec: state.EmergencyForTheft("empty")})
+		h.FinishSweeps()
+	}
 }
 
 func (h *history) changeAccount(tenant string) {
@@ -259,31 +352,44 @@ func (h *history) changeDomain(d api.Domain) {
 	if h.Do("GET", path, "").Code != http.StatusOK {
 		return
 	}
-	switch h.rand.IntN(12) {
+	numCases := 14
+	if h.isOrdinary {
+		numCases = 10 // the others are thefts and purges
+	}
+	switch h.rand.IntN(numCases) {
 	case 0, 1:
 		h.Do("DELETE", path, "")
 	case 2, 3:
 		h.Do("POST", path+"/restore", "")
 	case 4:
-		h.runCommand("", "domain", "purge", d.ID, "--reason", "test", "--yes")
-		h.addDomain(d.Tenant, d.Name, d.Mode)
+		h.Do("POST", path+"/rotate", "")
 	case 5:
-		for _, key := range h.GetDetails(d.ID).Keys {
-			h.stolen = append(h.stolen, d.ID+key.PublicKey)
-		}
-		scope := pick(h, d.ID, d.ID, d.ID, "--tenant="+d.Tenant, "--pool=default", "--all")
-		h.runCommand("", "rotation", "start-emergency", scope, "--all-keys", "--reason", hostileText, "--yes")
-	case 6:
 		h.enterRecords(d)
-	case 7, 8:
+	case 6, 7:
 		h.Do("PATCH", path, fmt.Sprintf(`{"dmarc_policy":%q}`, pick(h, "", "v=DMARC1; p=none", "v=DMARC1; p=reject")))
-	case 9, 10:
+	case 8, 9:
 		field := pick(h, "return_path_domain", "tracking_domain")
 		resp := h.Do("PATCH", path+"/hosts", fmt.Sprintf(`{%q:"h%d.%s"}`, field, h.rand.IntN(100), d.Name))
 		if resp.Code == http.StatusOK {
 			h.enterRecords(servertest.Decode[api.Domain](h, resp))
 		}
+	case 10:
+		h.runCommand("", "domain", "purge", d.ID, "--reason", "test", "--yes")
+		h.purged = append(h.purged, d.ID)
+		if h.rand.IntN(4) > 0 {
+			h.addDomain(d.Tenant, d.Name, d.Mode)
+		}
 	case 11:
+		h.reportTheft(d, pick(h, d.ID, d.ID, d.ID, "--tenant="+d.Tenant, "--pool=default", "--all"))
+	case 12:
+		if h.Do("PATCH", path, `{"pool":"bulk"}`).Code == http.StatusOK {
+			h.RunKeyJobs()
+			h.reportTheft(d, "--pool=bulk")
+			h.RunKeyJobs()
+			h.MustDo(http.StatusOK, "PATCH", path, `{"pool":"default"}`)
+			h.moved = append(h.moved, d.ID)
+		}
+	case 13:
 		h.Do("POST", path+"/rotate", "") // so that a generated key may succeed an imported one
 		h.AdvanceTime(2 * time.Hour)
 		h.RunKeyJobs()
@@ -323,11 +429,19 @@ func (h *history) observe(tokens []string) map[string]string {
 	return facts
 }
 
-// run runs the commands of script as a new admin.
-func (h *history) run(script string) {
+var purgeReport = regexp.MustCompile(`^These domains had been purged.*\n.*\n  authd domain purge --reason '.*' (.+)\n$`)
+
+// run runs the commands of script as a new admin. It returns the IDs that the script reports as
+// purged, which is the only reason for which it may fail.
+func (h *history) run(script string) (reported []string) {
 	h.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
-	script = strings.ReplaceAll(script, "; purged=", "; ignored=") // see TestScriptReportsPurgedDomains
-	for _, words := range parseScript(h.T, script) {
+	calls, stderr, err := recordCalls(h.T, script)
+	if m := purgeReport.FindStringSubmatch(stderr); m != nil && err != nil {
+		reported = strings.Fields(m[1])
+	} else if err != nil || stderr != "" {
+		h.Fatalf("sh = %v, %q, want silence, or a failure that reports purged domains", err, stderr)
+	}
+	for _, words := range calls {
 		stdin, args := words[0], words[2:]
 		h.Setenv("AUTHD_YES", words[1])
 		for _, d := range h.entered {
@@ -337,6 +451,7 @@ func (h *history) run(script string) {
 		}
 		h.runCommand(stdin, args...)
 	}
+	return reported
 }
 
 func (h *history) runCommand(stdin string, args ...string) {
@@ -363,21 +478,27 @@ func shellWith(t *testing.T, authd, script string) *exec.Cmd {
 	return cmd
 }
 
-// parseScript returns the standard input, AUTHD_YES and the arguments of each call that a shell
-// makes to authd.
-func parseScript(t *testing.T, script string) (calls [][]string) {
-	const recorder = `exec >&3; cat; printf '\0%s' "${AUTHD_YES-false}" "$@"; printf '\1'`
-	var stderr strings.Builder
-	cmd := shellWith(t, recorder, "exec 3>&1 >/dev/null\n"+script)
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil || stderr.Len() > 0 {
-		t.Fatalf("sh = %v, %q, want silence from:\n%s", err, &stderr, script)
+// parseScript is like [recordCalls], but the script must succeed in silence.
+func parseScript(t *testing.T, script string) [][]string {
+	calls, stderr, err := recordCalls(t, script)
+	if err != nil || stderr != "" {
+		t.Fatalf("sh = %v, %q, want silence from:\n%s", err, stderr, script)
 	}
+	return calls
+}
+
+// recordCalls returns the standard input, AUTHD_YES and the arguments of each call that a shell
+// makes to authd.
+func recordCalls(t *testing.T, script string) (calls [][]string, stderr string, err error) {
+	const recorder = `exec >&3; cat; printf '\0%s' "${AUTHD_YES-false}" "$@"; printf '\1'`
+	var messages strings.Builder
+	cmd := shellWith(t, recorder, "exec 3>&1 >/dev/null\n"+script)
+	cmd.Stderr = &messages
+	out, err := cmd.Output()
 	for call := range strings.FieldsFuncSeq(string(out), func(r rune) bool { return r == 1 }) {
 		calls = append(calls, strings.Split(call, "\x00"))
 	}
-	return calls
+	return calls, messages.String(), err
 }
 
 func TestScriptContinuesAfterFailureAndReportsIt(t *testing.T) {
@@ -435,16 +556,12 @@ func (h *history) addCustomer(name string) api.Domain {
 
 func TestScriptRepeatsForgottenEmergency(t *testing.T) {
 	h := newHistory(t)
-	h.importSharedKey()
+	h.importSharedKey(generateKey(t))
 	robbed, other := h.addCustomer("robbed.example"), h.addCustomer("other.example")
 	backup := h.State()
 	h.runCommand("", "rotation", "start-emergency", robbed.ID, h.domains[0].ID, "--reason=test")
 	h.observe(nil)
-	h.AddTenants("empty")
-	for i := range state.MaxStoredRotations {
-		h.MustApply(state.StartRotation{ID: state.ID{1, byte(i)}, RotationSpec: state.EmergencyForTheft("empty")})
-		h.FinishSweeps()
-	}
+	h.forgetEmergencies()
 	script := node.ListUndone(backup, h.State())
 	covered := map[string]bool{robbed.ID: true, h.domains[0].ID: true, other.ID: false, h.domains[1].ID: false}
 	for id, want := range covered {
@@ -459,10 +576,30 @@ func TestScriptRepeatsForgottenEmergency(t *testing.T) {
 	}
 }
 
+// A shared key ends on schedule in one domain, and only its successor is stolen.
+func TestScriptSparesImportedKeyThatEndedBeforeTheft(t *testing.T) {
+	h := newHistory(t)
+	h.importSharedKey(generateKey(t))
+	h.observe(nil)
+	backup := h.State()
+	d := h.domains[0]
+	h.Do("POST", "/v1/domains/"+d.ID+"/rotate", "")
+	h.passDays(25)
+	h.MustApply(state.StartRotation{ID: state.ID{1}, RotationSpec: state.EmergencyForTheft(d.Tenant)})
+	h.observe(nil)
+
+	script := node.ListUndone(backup, h.State())
+	h.Rebuild(t, backup.WithLeakedImportsOf(h.State()))
+	h.run(script)
+	if got := h.listSafeImportedKeys(); len(got) != 2 {
+		t.Errorf("the safe imported keys are %q, want both, after:\n%s", got, script)
+	}
+}
+
 // Keys and domains end every day. That is no theft, and the backup finishes its own emergency.
 func TestScriptIgnoresWhatEndedOnSchedule(t *testing.T) {
 	h := newHistory(t)
-	h.importSharedKey()
+	h.importSharedKey(generateKey(t))
 	rotated, robbed, gone := h.addCustomer("a.example"), h.addCustomer("b.example"), h.addCustomer("c.example")
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+gone.ID, "")
 	h.runCommand("", "rotation", "start-emergency", robbed.ID, "--reason=test")
@@ -478,11 +615,13 @@ func TestScriptIgnoresWhatEndedOnSchedule(t *testing.T) {
 	h.MustDo(http.StatusNotFound, "GET", "/v1/domains/"+gone.ID, "")
 }
 
+// The tenant has added the name again, but the script does not import a domain that is unverified.
 func TestScriptReportsPurgedDomains(t *testing.T) {
 	h := newHistory(t)
 	d := h.addCustomer("moved.example")
 	backup := h.State()
 	h.runCommand("", "domain", "purge", d.ID, "--reason=moved", "--yes")
+	h.AddDomain(d.Tenant, d.Name, d.Mode)
 	out, err := shellWith(t, `echo "did $2"`, node.ListUndone(backup, h.State())).CombinedOutput()
 	if want := `(?s)^did delete\nThese .* purge .*` + d.ID; err == nil || !regexp.MustCompile(want).Match(out) {
 		t.Errorf("sh = %v, %q, want a failure and %s", err, out, want)
