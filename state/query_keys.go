@@ -9,24 +9,35 @@ import (
 	"authd/state/health"
 )
 
-// MailStopped reports whether d has lost its active key or is about to, although it may sign. It also returns
-// the Unix time at which the next key is expected to sign, as seen at now, or 0 if the customer must act.
+// MailStopped reports whether the mail of d waits for a key, although d is allowed to sign. It also
+// returns the Unix time at which the next key is expected to sign, as seen at now, or 0 if the
+// customer must act.
+//
+// An emergency for many domains is answered before the leader has visited them, so their stolen
+// keys are still stored as active. The mail therefore also counts as stopped if that visit will
+// stop it.
 func (v KeyStatus) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped bool) {
 	marked := v.st.WithPendingLeaks(d)
 	r := marked.neededRing()
-	if !r.Used || v.KeepsSigning(marked, r, now) || !v.st.Sending().CanSign(d) {
+	if !r.Used || !v.st.Sending().CanSign(d) || v.KeepsSigning(marked, r, now) {
 		return 0, false
 	}
+	// StopSigning retires a key even if its successor is ready. That visit will stop no mail.
 	resumesAt, wait := v.NextSwitch(marked, r, now)
 	return resumesAt, wait != WaitNone || d.neededRing().Active() < 0
 }
 
-// KeepsSigning reports whether r, a ring of d, has an active key, and that is not a leaked one which
-// must retire without a successor at the Unix time now.
+// KeepsSigning reports whether r, a ring of d, has an active key, and will still have one after the
+// steps that are due at the Unix time now.
+//
+// A leaked key normally signs until its successor is ready. But if shop.example has only the CNAME
+// for k1, the successor needs that same slot. The leaked key must then retire at once, so the ring
+// does not keep signing.
 func (v KeyStatus) KeepsSigning(d *Domain, r *Ring, now int64) bool {
-	if keyNow := v.st.keyTimeFor(now); r.Active() >= 0 && r.Slots[r.Active()].Leaked {
+	if r.Active() >= 0 && r.Slots[r.Active()].Leaked {
+		keyNow := v.st.keyTimeFor(now)
 		for step := range v.st.forecast(d, r, keyNow, 0) {
-			if step.To != keys.Empty {
+			if step.To != keys.Empty { // revocations of other keys come first
 				return step.To != keys.Retired || v.st.KeyTimeAt(step.At) > keyNow
 			}
 		}

@@ -23,10 +23,16 @@ func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) 
 	return st.forNewCluster(now, now+restorePurgeDelay, version)
 }
 
-// WithLeakedImportsOf returns the backup st with the tombstones of the imported keys that have leaked
-// in later, so that they cannot be imported again. It marks no key.
+// WithLeakedImportsOf returns the backup st with the tombstones of all imported keys that have
+// leaked in later, the state that it replaces.
+//
+// Suppose that shop.example was imported after the backup, and its key was then stolen. The restore
+// loses the domain, so the operator imports the same file again. Only the tombstone makes authd
+// refuse that key. No key of st is marked as leaked, because the operator may be restoring to undo
+// a mistaken emergency.
 func (st State) WithLeakedImportsOf(later State) State {
-	w, names := st.fork(), &later.tombstones.names
+	w := st.fork()
+	names := &later.tombstones.names // also has the names of purged domains, which must not be copied
 	for key, ok := names.HighHalfAfter(0); ok; key, ok = names.HighHalfAfter(key) {
 		if t := keyTombstone(health.KeyHash(key)); names.Has(t) {
 			w.tombstones.addName(t)
@@ -35,9 +41,16 @@ func (st State) WithLeakedImportsOf(later State) State {
 	return w.State
 }
 
-// LeakedSince returns the selectors of the keys of was, a domain of a backup, that have leaked since.
-// A slot forgets its last key, so one that is gone counts if its domain has revoked any leaked key.
-// Its absence alone proves nothing, because keys and domains end on schedule every day.
+// LeakedSince returns the selectors of those keys of was, a domain of a backup, that have leaked
+// between the backup and st. It returns nil if st no longer has the domain.
+//
+// Suppose that the backup has a key at k1, and st does not. A slot forgets a revoked key, so that
+// one may have been stolen, or may have ended on schedule, as keys do every day. But only the end
+// of a leaked key advances [Domain.LeakCachedUntil]. A missing key therefore counts as leaked only
+// if that time has advanced.
+//
+// This can blame the wrong one of the domain's keys. Other tenants may share an imported key, so
+// that counts only if it also has a tombstone.
 func (st State) LeakedSince(was *Domain) (selectors []string) {
 	d, ok := st.Domain(was.ID)
 	if !ok {
@@ -45,8 +58,10 @@ func (st State) LeakedSince(was *Domain) (selectors []string) {
 	}
 	d = st.WithPendingLeaks(d)
 	for s := range was.Slots() {
-		now := d.slotWithKey(s.Key.Payload)
-		hasLeaked := now != nil && now.Leaked || now == nil && d.LeakCachedUntil > was.LeakCachedUntil
+		hasLeaked := d.LeakCachedUntil > was.LeakCachedUntil
+		if current := d.slotWithKey(s.Key.Payload); current != nil {
+			hasLeaked = current.Leaked
+		}
 		if hasLeaked && !s.Leaked && (!s.Key.Imported || st.isLeakedKey(s.Key.Payload)) {
 			selectors = append(selectors, s.Selector)
 		}

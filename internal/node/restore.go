@@ -98,7 +98,8 @@ func (in *Installer) saveScript(path, script string) error {
 }
 
 // compareWithOldData returns the results of [keepNameServers] and [listUndone] for this machine's
-// data, whose list of stolen imported keys it adds to backup. Unusable data does not prevent the restore.
+// data. It also makes backup remember the imported keys that were stolen since. Unusable data gives
+// none of these, but does not prevent the restore.
 func (in *Installer) compareWithOldData(env *cmdenv.Env, backup *state.State, public netip.Addr) (
 	moves []state.Command, script string, err error,
 ) {

@@ -31,7 +31,7 @@ import (
 //     key in a domain that no emergency covers, and an extra record that may hold a key.
 //   - StillSigning says where a stolen key still signs: in domains that have not switched to the
 //     next key, and on mail servers that have missed the change.
-//   - Stopped lists the domains whose mail waits, because no key signs.
+//   - Stopped lists the domains whose mail waits for a key, or will once the leader visits them.
 //
 // Suppose that an emergency for shop.example starts at 12:00, and its next key is ready. EndsAt is
 // then 13:15, and the lists are empty. If the customer has pasted the stolen key, EndsAt is null,
@@ -177,7 +177,7 @@ type signingGroup struct {
 	selectors  []string      // of its stolen active keys
 }
 
-// addIfStillSigning counts d if it has an active key that is stolen.
+// addIfStillSigning counts d if it has an active key that is stolen, and need not retire at once.
 func (e *exposureScan) addIfStillSigning(d *state.Domain) {
 	g := signingGroup{first: d}
 	var rings []*state.Ring
@@ -191,7 +191,7 @@ func (e *exposureScan) addIfStillSigning(d *state.Domain) {
 		return
 	}
 	if e.numSigning++; e.numSigning > maxListed {
-		return // a forecast for each would delay the response
+		return // a whole forecast for each would delay the response
 	}
 	// The ring that switches last gives the reason. One that waits for the customer has no time,
 	// and counts as the last.
