@@ -278,7 +278,7 @@ func printExposure(w io.Writer, e *api.Exposure) {
 		fmt.Fprintf(w, "- and %d more\n", e.Omitted)
 	}
 	if len(e.Stopped) > 0 {
-		fmt.Fprint(w, "\nMail has stopped for these domains, because no key signs:\n")
+		fmt.Fprint(w, "\nMail has stopped for these domains, or is about to, because no key can sign:\n")
 	}
 	for _, d := range e.Stopped {
 		fmt.Fprintf(w, "- %s, until %s\n", d.Domain, cmp.Or(formatTime(d.ResumesAt), "the customer adds a DNS record"))

@@ -474,7 +474,8 @@ func TestWideEmergencyForeseesStoppedMail(t *testing.T) {
 	for _, members := range []string{`"all":true`, `"all":true,"all_keys":true`, `"all":true,"stop_signing":true`} {
 		h := newFixture(t)
 		h.SetDNSVerification(true)
-		h.ObserveRecords(h.AddDomain("acme", "good.example", api.ModeCNAME), health.Good)
+		good := h.AddDomain("acme", "good.example", api.ModeCNAME)
+		h.ObserveRecords(good, health.Good)
 		d := h.AddDomain("acme", "one-cname.example", api.ModeCNAME)
 		h.SetCustomerRecords(d, "")
 		delete(h.DNS.CNAMEs, d.Records[1].Name)
@@ -483,6 +484,10 @@ func TestWideEmergencyForeseesStoppedMail(t *testing.T) {
 		h.runFor(3 * time.Hour)
 		r := h.startEmergency(members)
 		h.runFor(time.Minute)
+		if h.CanSend(d) || !h.CanSend(good) {
+			t.Fatalf("%s: CanSend = %t with one CNAME and %t with all, want false, true",
+				members, h.CanSend(d), h.CanSend(good))
+		}
 		for _, e := range []*api.Exposure{r.Exposure, h.GetRotation(r.ID).Exposure} {
 			isListed := len(e.Stopped) == 1 && e.Stopped[0].Domain == d.Name
 			if text := strings.Join(e.StillSigning, " "); !isListed || strings.Contains(text, d.Name) {
