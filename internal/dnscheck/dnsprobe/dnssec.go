@@ -44,7 +44,7 @@ func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 // case the first failure was transient.
 func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 	for _, c.checkingDisabled = range []bool{false, true, false} {
-		m, err := p.exchange(ctx, c)
+		m, _, err := p.exchange(ctx, c)
 		if err != nil {
 			return false, err
 		}
@@ -59,7 +59,7 @@ func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 	}
 	// A resolver that also rejects the test name is itself broken.
 	c.name, c.qtype = p.config.DNSSECTestName, dns.TypeSOA
-	m, err := p.exchange(ctx, c)
+	m, _, err := p.exchange(ctx, c)
 	return err == nil && m.Rcode != dns.RcodeServerFailure, err
 }
 
@@ -67,7 +67,7 @@ func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 // [Config.DNSSECTestName]. It returns an error if no resolver answers.
 func (p *Prober) HasValidatingResolver(ctx context.Context) (bool, error) {
 	validates, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
-		m, err := p.exchange(ctx, query{
+		m, _, err := p.exchange(ctx, query{
 			serverAddr:       to,
 			name:             p.config.DNSSECTestName,
 			qtype:            dns.TypeSOA,
@@ -143,7 +143,7 @@ func (p *Prober) NSECDenialTTL(
 		}
 		to := netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort))
 		// Wildcards have no NS records, so this query always gets a negative answer.
-		m, err := p.exchange(ctx, query{
+		m, _, err := p.exchange(ctx, query{
 			serverAddr: to,
 			name:       randomName,
 			qtype:      dns.TypeNS,

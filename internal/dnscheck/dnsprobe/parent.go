@@ -41,8 +41,8 @@ func (p *Prober) CheckDelegation(ctx context.Context, apex dnsdata.Name) (zone.P
 }
 
 // ResolversCannotReach reports whether the resolvers get answers from the parent zone of apex, but
-// none from apex itself. It asks for random names, which no cache has. Call it only once the zone is
-// delegated, or they would remember that it does not exist.
+// none from apex itself. It asks for random names, which no cache has. Call it only once the zone
+// is delegated, or the resolvers would remember that it does not exist.
 //
 // False proves nothing, because a resolver may be inside the firewall, or have its own view.
 func (p *Prober) ResolversCannotReach(ctx context.Context, apex dnsdata.Name) bool {
@@ -51,12 +51,15 @@ func (p *Prober) ResolversCannotReach(ctx context.Context, apex dnsdata.Name) bo
 		return false
 	}
 	inZone, err := apex.Child(inParent.FirstLabel())
+	if err != nil {
+		return false
+	}
 	fails := func(name dnsdata.Name) bool {
 		_, err := p.resolve(ctx, name, dns.TypeTXT)
 		return err != nil
 	}
 	// The second try is for a resolver that was restarting, or waiting for one dead server.
-	return err == nil && fails(inZone) && !fails(inParent) && fails(inZone) && ctx.Err() == nil
+	return fails(inZone) && !fails(inParent) && fails(inZone) && ctx.Err() == nil
 }
 
 // lookupDelegation is like [Prober.CheckDelegation], but does not query the glue addresses and
@@ -223,13 +226,13 @@ func (p *Prober) QueryZoneHost(ctx context.Context, addr netip.Addr, apex dnsdat
 		host.QueryProblem = errNotPublic.Error()
 		return host
 	}
-	m, err := p.exchange(ctx, query{
+	m, lostUDP, err := p.exchange(ctx, query{
 		serverAddr: netip.AddrPortFrom(addr, p.config.ServerPort),
 		name:       apex,
 		qtype:      dns.TypeSOA,
 		dnssecOK:   true,
-		lostUDP:    &host.LostUDP,
 	})
+	host.LostUDP = lostUDP
 	switch {
 	case err != nil:
 		host.QueryProblem = err.Error()

@@ -245,3 +245,20 @@ func TestResolversCannotReachBlamesOnlyTheZone(t *testing.T) {
 		})
 	}
 }
+
+func TestQueryZoneHostReportsLostUDP(t *testing.T) {
+	for _, overUDP := range []string{"answered", "truncated", "lost"} {
+		w := startServers(t, map[string]handler{"127.0.0.5": func(m *dns.Msg, _ dns.Question, tcp bool) {
+			m.Authoritative = true
+			m.Answer = append(m.Answer, mustRR("customer.test."+soaTextAfterOwner))
+			m.Truncated = !tcp && overUDP == "truncated"
+			if !tcp && overUDP == "lost" {
+				m.Rcode = rcodeNoResponse
+			}
+		}})
+		host := w.newProber().QueryZoneHost(t.Context(), netip.MustParseAddr("127.0.0.5"), mustName("customer.test"))
+		if want := overUDP == "lost"; host.Primary == "" || host.LostUDP != want {
+			t.Errorf("UDP is %s: QueryZoneHost() = %+v, want a primary, and LostUDP = %t", overUDP, host, want)
+		}
+	}
+}

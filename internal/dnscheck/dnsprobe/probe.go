@@ -11,7 +11,8 @@
 //   - [Prober.ResolveTXT] asks them for a record whose servers do not answer this node.
 //   - [Prober.ResolversCannotReach] asks them whether a zone's servers answer.
 //
-// Apart from the last three items, resolvers are used only to find name servers and their addresses.
+// Apart from the last three items, resolvers are used only to find name servers and their
+// addresses.
 //
 // The owner of a zone controls which servers the package is directed to. It therefore queries only
 // public addresses, and bounds the work of each check ([QueryBudget]). An address gets ten queries a
@@ -225,7 +226,7 @@ func (p *Prober) queryResolvers(ctx context.Context, c query) (*dns.Msg, error) 
 	for i := range resolvers {
 		i = (i + last) % len(resolvers)
 		c.serverAddr = resolvers[i]
-		m, err := p.exchange(ctx, c)
+		m, _, err := p.exchange(ctx, c)
 		if err == nil {
 			err = checkRcode(m)
 		}
@@ -269,8 +270,6 @@ type query struct {
 	// needsUDP is set for a server that receivers must reach. Their resolvers use TCP only after a
 	// truncated response.
 	needsUDP bool
-	// lostUDP, if not nil, is set to whether the query over UDP got no response.
-	lostUDP *bool
 }
 
 func (q query) message() *dns.Msg {
@@ -284,31 +283,32 @@ func (q query) message() *dns.Msg {
 }
 
 // exchange sends c over UDP, and retries over TCP if the response is truncated or does not arrive.
-// If c.needsUDP is set, it retries a lost query over UDP instead.
-func (p *Prober) exchange(ctx context.Context, c query) (*dns.Msg, error) {
+// If c.needsUDP is set, it retries a lost query over UDP instead. lostUDP reports whether no
+// response arrived over UDP, not even a truncated one.
+func (p *Prober) exchange(ctx context.Context, c query) (m *dns.Msg, lostUDP bool, err error) {
 	var errs [2]error
 	for i, proto := range [...]string{"udp", "tcp"} {
-		m, err := p.send(ctx, proto, c)
+		m, err = p.send(ctx, proto, c)
 		if wasLost := err != nil && !isNotSent(err); wasLost && c.needsUDP && proto == "udp" {
 			if m, err = p.send(ctx, proto, c); err != nil {
-				return nil, fmt.Errorf("UDP: %w", err)
+				return nil, true, fmt.Errorf("UDP: %w", err)
 			}
 		}
-		if c.lostUDP != nil && proto == "udp" {
-			*c.lostUDP = err != nil
+		if proto == "udp" {
+			lostUDP = err != nil
 		}
 		if err == nil && m.Truncated {
 			err = errors.New("response truncated")
 		}
 		if err == nil {
-			return m, nil
+			return m, lostUDP, nil
 		}
 		if isNotSent(err) {
-			return nil, err
+			return nil, lostUDP, err
 		}
 		errs[i] = err
 	}
-	return nil, fmt.Errorf("UDP: %w; TCP: %w", errs[0], errs[1])
+	return nil, lostUDP, fmt.Errorf("UDP: %w; TCP: %w", errs[0], errs[1])
 }
 
 // A notSentError is an error that prevented a query from leaving this host.

@@ -456,7 +456,7 @@ func (p *Prober) queryServer(ctx context.Context, s server, requester Requester,
 	}
 	to := netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort))
 	c := query{serverAddr: to, name: q.Name, qtype: uint16(q.Type), requester: requester, needsUDP: true}
-	m, err := p.exchange(ctx, c)
+	m, _, err := p.exchange(ctx, c)
 	if !isNotSent(err) {
 		budget.countQuery(s.address, err == nil)
 	}
