@@ -116,7 +116,8 @@ Then continue with "Restore a backup" in docs/how-to/recovery.md, which adds the
 	return err
 }
 
-// reportFinished tells the operator that this machine is a node already.
+// reportFinished tells the operator that this machine is a node already. It returns an error if the
+// command asks for another zone or address.
 func (c *initClusterCmd) reportFinished(env *cmdenv.Env) error {
 	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{c.Socket()}, RetryTimeout: -1})
 	if err != nil {
@@ -126,6 +127,11 @@ func (c *initClusterCmd) reportFinished(env *cmdenv.Env) error {
 	zones, _ := client.ListZones(env.Ctx) // the node may be stopped
 	if err := checkInitialZone(zones, c.Zone); err != nil {
 		return err
+	}
+	if len(zones) > 0 {
+		if err := c.checkPublicIP(&session{Env: env, api: client}); err != nil {
+			return err
+		}
 	}
 	fmt.Fprintf(env.Stdout, "This machine is already %s. Nothing was changed.\n", c.ID())
 	return nil
@@ -256,8 +262,8 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 	return err
 }
 
-// checkPublicIP returns an error if --public-ip is the address of neither this node nor a name server,
-// because an earlier run had another. The command would otherwise ask for glue with that one.
+// checkPublicIP returns an error if --public-ip is the address of neither this node nor a name
+// server. Only the first run stores that address, so a later one must not seem to correct it.
 func (c *initClusterCmd) checkPublicIP(s *session) error {
 	if peer, _ := netip.ParseAddrPort(c.PeerAddress()); !c.PublicIP.IsValid() || c.PublicIP == peer.Addr() {
 		return nil
@@ -417,7 +423,7 @@ func (ps *platformSetup) printDelegation(check api.ParentDelegationCheck) error 
 	})
 }
 
-// waitForDelegation repeats check until the parent zone has the right records.
+// waitForDelegation updates check until the parent zone has the right records.
 func (ps *platformSetup) waitForDelegation(check *api.ParentDelegationCheck) (err error) {
 	for previous, printed := "", ""; check.Status != "match"; {
 		current := formatDelegationProblems(*check)

@@ -158,13 +158,18 @@ func (c *zoneCheckCmd) Run(s *session) error {
 	return cmp.Or(err, delegationError(checks))
 }
 
-// warnIfUnreachable warns if this machine's resolver cannot reach a correctly delegated zone. Unlike
-// the node's queries to itself, the resolver's usually pass through the firewall. This is never an
-// error, because a resolver can also fail where receivers succeed. Programs need not wait for it.
+// warnIfUnreachable warns if this machine's resolver cannot reach a correctly delegated zone.
+// Unlike the node's queries to itself, the resolver's usually pass through the firewall. This is
+// never an error, because a resolver can also fail where receivers succeed.
+//
+// It sends no query for JSON output, because a program would wait for a warning that it ignores.
 func warnIfUnreachable(s *session, c api.ParentDelegationCheck) {
 	apex, err := dnsdata.ParseName(c.Zone)
+	if err != nil || s.outputJSON || c.Status != "match" {
+		return
+	}
 	prober, _ := dnsprobe.New(dnsprobe.Config{}) // the defaults are valid
-	if err != nil || s.outputJSON || c.Status != "match" || !prober.ResolversCannotReach(s.Ctx, apex) {
+	if !prober.ResolversCannotReach(s.Ctx, apex) {
 		return
 	}
 	var commands []string
