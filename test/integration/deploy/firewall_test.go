@@ -19,7 +19,7 @@ func TestClosedPortIsNoticed(t *testing.T) {
 	if l == nil {
 		return
 	}
-	env := newHostWithNodePackage(l)
+	env := newHostWithProgram(l)
 	queryLog := filepath.Join(l.Dir, "queries.log")
 	restartResolver := func() {
 		env.resolver.SignalAndWait(syscall.SIGKILL)
@@ -74,7 +74,7 @@ func TestWrongPublicIPIsRepaired(t *testing.T) {
 	if l == nil {
 		return
 	}
-	env := newHostWithNodePackage(l)
+	env := newHostWithProgram(l)
 	const (
 		guide        = "docs/how-to/troubleshooting.md"
 		wrong, right = "192.0.2.99", "192.0.2.11"
@@ -122,16 +122,19 @@ func TestWrongPublicIPIsRepaired(t *testing.T) {
 	}
 }
 
-// newHostWithNodePackage is like [newFreshHostEnv], but installs authd-dns instead of Postfix.
-func newHostWithNodePackage(l *testnet.Lab) *freshHostEnv {
+// newHostWithProgram is like [newFreshHostEnv], but installs only authd itself, because building
+// the packages takes many seconds.
+func newHostWithProgram(l *testnet.Lab) *freshHostEnv {
 	l.Helper()
 	requireInstallPrograms(l.T)
-	makeReleaseWithTags(l, "packages", "")
+	l.Setenv("CGO_ENABLED", "0") // as for a release
 	base := &installGuideEnv{Lab: l, namespacePIDByAddress: map[string]string{}}
 	base.createNetwork()
 	env := &freshHostEnv{installGuideEnv: base, address: "192.0.2.11"}
-	env.startFreshMachine(env.address)
+	env.startMachine(env.address)
 	env.startPublicDNS()
-	env.runOnMachine("dpkg -i /root/authd-dns_*.deb")
+	l.Run("install", testbed.Build(l, "lab"), env.rootHomeDir(env.address)+"/../usr/bin/authd")
+	env.runOnMachine(`useradd --system --user-group authd-dns
+install -d -m 700 -o authd-dns -g authd-dns /etc/authd-dns /var/lib/authd-dns`)
 	return env
 }
