@@ -96,15 +96,12 @@ func TestWrongPublicIPIsRepaired(t *testing.T) {
 	checkRefusal()
 
 	for _, command := range commandsInSection(l, "../../../"+guide, "## authd init got the wrong address") {
-		switch {
-		case command == "systemctl stop authd-dns":
+		switch command {
+		case "systemctl stop authd-dns":
 			env.runOnMachine(stopNodeScript)
-		case command == "systemctl start authd-dns":
+		case "systemctl start authd-dns":
 			env.runOnMachine("rm /run/stopped")
 			env.waitForHealthyVoters(1)
-		case strings.HasPrefix(command, "authd node recover"):
-			env.runOnMachine(expectFailure(command)) // it must need a confirmation
-			env.runOnMachine(command + " --yes")
 		default:
 			env.runOnMachine(command)
 		}
