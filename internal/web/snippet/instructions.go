@@ -24,15 +24,16 @@ func (rd renderer) renderInstructions(records []record, o Options) string {
 	b.WriteString("\n")
 	missing := slices.DeleteFunc(slices.Clone(records), func(r record) bool { return r.found })
 	warnings := rd.warnings()
+	isReady := rd.Domain.Status == api.StatusReady
 	done := len(missing) == 0
 	if done {
-		missing, warnings = records, nil
+		warnings = nil
 	}
 	for _, text := range rd.otherProblems() {
 		b.WriteString(singleLine(text) + "\n\n")
 	}
 	switch {
-	case rd.Domain.Status == api.StatusReady:
+	case isReady:
 		write("text-done", "zone", rd.Zone)
 	case done:
 		write("text-keep", "zone", rd.Zone)
@@ -40,6 +41,14 @@ func (rd renderer) renderInstructions(records []record, o Options) string {
 		write("text-add", "zone", rd.Zone)
 	}
 	b.WriteString("\n")
+	if done || isReady {
+		for i, rec := range slices.DeleteFunc(records, func(r record) bool { return !r.found }) {
+			rd.writeStep(&b, l, i+1, rec)
+		}
+		if !done { // the other records are optional
+			b.WriteString(l.Text("recommendations") + "\n\n")
+		}
+	}
 	if len(warnings) > 0 {
 		write("text-before")
 		for _, text := range warnings {

@@ -330,3 +330,20 @@ func TestSnippetsOmitRecordsOfOtherZones(t *testing.T) {
 		}
 	}
 }
+
+// An imported domain can be ready without some records. Only those that exist can be left in place.
+func TestFinishedInstructionsSetOptionalRecordsApart(t *testing.T) {
+	s := cnameSetup()
+	s.Domain.Status = api.StatusReady
+	text, err := snippet.Render(s, "text", snippet.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	keep, optional, _ := strings.Cut(text, "This helps your mail")
+	for _, r := range s.Domain.Records {
+		isFound := r.Status == api.RecordFound
+		if strings.Contains(keep, r.RelativeName) != isFound || strings.Contains(optional, r.RelativeName) == isFound {
+			t.Errorf("%s is %s, but the instructions say:\n%s", r.Name, r.Status, text)
+		}
+	}
+}
