@@ -102,7 +102,8 @@ func placeholders(template string) []string {
 	return slices.Compact(list)
 }
 
-// retiredCodes were used until v0.13.0. An operator's files may keep them, so that an upgrade raises no alert.
+// retiredCodes lists the codes that only earlier releases use. An operator's files may keep them,
+// so that the same files are valid before and after an upgrade.
 const retiredCodes = "done-found features feature feature-description state works-now " +
 	"signature signature-how bounces bounces-how links links-how"
 

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/internal/i18n"
 	"authd/internal/testenv"
 	"authd/state"
 	"authd/test/integration/testbed"
@@ -90,6 +91,14 @@ func TestRecordingsOfPreviousReleaseAreUnchanged(t *testing.T) {
 		if out, err := exec.Command("cmp", previous+name, "../.."+name).CombinedOutput(); err != nil {
 			t.Errorf("cmp: %v: %swant the file of %s", err, out, testbed.PreviousRelease)
 		}
+	}
+}
+
+// Operators begin their own translations with a copy of ours, which has every code of its release.
+func TestTranslationsOfPreviousReleaseStayValid(t *testing.T) {
+	testenv.MarkSlow(t)
+	if _, err := i18n.Load(filepath.Join(testbed.PreviousSource(t), "internal/i18n")); err != nil {
+		t.Errorf("load the translations of %s: %v", testbed.PreviousRelease, err)
 	}
 }
 
