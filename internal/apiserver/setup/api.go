@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"time"
 
+	"authd/cluster"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
 	"authd/internal/fairqueue"
@@ -47,6 +48,7 @@ type API struct {
 	keyring     Keyring
 	catalog     *i18n.Catalog
 	limiter     *request.RateLimiter
+	logLimiter  cluster.LogLimiter
 	now         func() time.Time
 }
 

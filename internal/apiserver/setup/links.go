@@ -105,7 +105,9 @@ func verifyLinkSecret(
 func (a *API) AuthenticateSetupLink(st state.State, r *http.Request, text string) (request.Identity, *request.Error) {
 	key, err := a.keyring.DerivedKey(linkKeyPurpose)
 	if err != nil {
-		a.Logger.Error("cannot derive the key for setup links", "error", err)
+		if suppressed, ok := a.logLimiter.Allow(linkKeyPurpose); ok { // even a forged link gets here
+			a.Logger.Error("cannot derive the key for setup links", "error", err, "suppressed", suppressed)
+		}
 		return request.Identity{}, request.NoLeader(time.Second,
 			"this node cannot verify setup links right now: try again")
 	}

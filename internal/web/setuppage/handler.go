@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"authd/api"
@@ -29,6 +30,8 @@ var (
 type Handler struct {
 	config    webui.Config
 	templates webui.Templates
+	// lastLogMinute is when a failure was last logged, in minutes since the Unix epoch.
+	lastLogMinute atomic.Int64
 }
 
 // New returns a setup page. Pass it to [webui.NewHandler] to serve it.
@@ -157,18 +160,27 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 	case p.Status == http.StatusUnauthorized, p.Status == http.StatusNotFound,
 		p.Status == http.StatusGone, p.Status == http.StatusForbidden:
 		name, status = "invalid-link", http.StatusNotFound
-	case p.Status == http.StatusTooManyRequests:
-		status = p.Status
 	case p.Status == http.StatusConflict, p.Status == http.StatusUnprocessableEntity:
 		name, status = "mode-locked", p.Status
+	case p.Status < http.StatusInternalServerError: // such as too many requests, or a malformed form
+		status = p.Status
 	}
-	if status == http.StatusServiceUnavailable { // anyone with a link can cause a 429, and so flood the log
-		h.config.Logger.Warn("load setup page", "error", err)
+	// Log only the platform's own failures. A visitor who hangs up also causes an error.
+	if status == http.StatusServiceUnavailable && r.Context().Err() == nil {
+		h.logFailure(err)
 	}
 	if name == "unavailable" {
 		w.Header().Set("Retry-After", "10")
 	}
 	h.templates.Render(w, status, name, h.newPage(r, h.config.Appearance(), data))
+}
+
+// logFailure logs at most one error in each minute, because visitors can repeat a request at will.
+func (h *Handler) logFailure(err error) {
+	minute := h.config.Now().Unix() / 60
+	if h.lastLogMinute.Swap(minute) != minute {
+		h.config.Logger.Warn("load setup page", "error", err)
+	}
 }
 
 func redirectToSetup(w http.ResponseWriter, r *http.Request, params pageParams) {
