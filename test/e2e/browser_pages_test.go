@@ -219,6 +219,7 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	p.focusWithTabKey("Check now")
 	p.pressEnter()
 
+	env.postToPanel(t, "delete", "TXT", "_dmarc", "v=DMARC1; p=none; rua=mailto:dmarc@initech.example")
 	// Most control panels append the domain to the name that the user enters.
 	env.postToPanel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
 	env.postToPanel(t, "add", d.Records[1].Type, demoDomain, d.Records[1].Value)
@@ -226,7 +227,13 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	p.checkDefects()
 	phone.checkAllLanguages(link)
 	env.postToPanel(t, "all")
-	p.waitForText("All set. Leave these records in place.")
+	p.waitForText("All set. Leave these records in place.", "has no DMARC record")
+	dmarc := evalJS[string](p, `document.querySelector("#notes code").textContent`)
+	p.click("Copy " + dmarc)
+	p.waitForJS("the status that the DMARC record was copied", fmt.Sprintf("heard.includes(%q)", "Copied: "+dmarc))
+	if got := p.clipboardText(); got != dmarc {
+		t.Errorf("clipboard = %q, want %q", got, dmarc)
+	}
 	if covers := evalJS[[]string](p, `covers`); len(covers) > 0 {
 		t.Errorf("status messages for screen readers cover the page: %q", covers)
 	}
@@ -235,6 +242,9 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	}
 	p.checkDefects()
 	phone.checkAllLanguages(link)
+	if text := phone.visibleText(); !strings.Contains(text, want) {
+		t.Errorf("on a phone, the finished page does not show the value %s:\n%s", want, text)
+	}
 	phone.checkDefects()
 }
 

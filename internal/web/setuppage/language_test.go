@@ -52,7 +52,7 @@ func TestEveryPageIsFullyTranslated(t *testing.T) {
 			}
 			for _, s := range translatableTexts(root) {
 				// The API translates the problems.
-				isInProblem := func(p api.DomainProblem) bool { return strings.Contains(p.Text(), s) }
+				isInProblem := func(p api.DomainProblem) bool { return strings.Contains(p.Summary()+" "+p.Remedy, s) }
 				if slices.Contains(english, s) && !slices.ContainsFunc(state.Domain.Problems, isInProblem) {
 					t.Errorf("%s in %s has untranslated text: %s", name, l.Tag, s)
 				}

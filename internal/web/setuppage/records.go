@@ -53,7 +53,9 @@ func (v *setupView) addRecordRows() {
 	for _, r := range d.Records {
 		p := d.ProblemOf(r)
 		if v.IsComplete() && p != nil && r.Status != api.RecordUnknown {
-			continue // it is optional, and a tip offers it
+			// The domain is ready without this record, so a tip offers it instead. An unchecked
+			// record stays, because an imported customer may rely on it.
+			continue
 		}
 		row := v.newRecordRow(r, p)
 		if p != nil && r.Fix != "" && !shown[p.Text()] {
@@ -132,12 +134,7 @@ func (v *setupView) rowStatus(r api.Record) (class, code string) {
 }
 
 // txtValuePattern matches the value of a TXT record at the end of a remedy.
-var txtValuePattern = regexp.MustCompile(`"?v=(DKIM1|spf1|DMARC1;).*$`)
-
-// ValueToCopy returns the value of the TXT record with which the remedy of p ends, or "".
-func (*setupView) ValueToCopy(p api.DomainProblem) string {
-	return txtValuePattern.FindString(p.Remedy)
-}
+var txtValuePattern = regexp.MustCompile(`"?v=(DKIM|spf)1.*$`)
 
 // addAdvice shows p, a problem that count records have, with the row of r. Customers usually make
 // the same mistake with every record, so a repeated problem is shown once, above the table.

@@ -148,6 +148,7 @@ func goldenPageStates() map[string]*api.Setup {
 	both, keys, five := found(0, 1), found(0, 1, 2), found(0, 1, 2, 3, 4)
 	oneClick := func(s *api.Setup) { s.OneClickURL = "https://dcc.godaddy.example/apply?domain=initech.example" }
 	shared := func(s *api.Setup) { s.UsedByOtherTenant = true }
+	optional := func(s *api.Setup) { s.Domain.Problems[0].Severity = api.SeverityTip }
 	oneMode := func(s *api.Setup) { s.AvailableModes = []api.DomainMode{s.Domain.Mode} }
 	conflict := func(record string) change {
 		return func(s *api.Setup) {
@@ -214,6 +215,9 @@ func goldenPageStates() map[string]*api.Setup {
 		"done-with-a-hint": ns(verified, both, tip("dmarc-missing", "name", "_dmarc", "value", "v=DMARC1; p=none")),
 		"done-and-a-mistyped-record-is-left": ns(verified, both,
 			tip("record-obsolete", "type", "NS", "value", domainID+".ns1.p-dns.example")),
+		"done-without-an-optional-record": cname(verified, five,
+			broken(4, api.FixValue, "CNAME old.example.", "value-outdated"), optional),
+		"done-with-an-unchecked-record": cname(verified, five, broken(4, "", "", "not-checked-yet"), optional),
 		"done-with-dmarc-cname": ns(verified, both, func(s *api.Setup) {
 			s.DMARCCNAMETarget = "_dmarc.reports.p-dns.test"
 		}),

@@ -234,13 +234,46 @@ func (v *setupView) KeepsOtherRecords() bool {
 }
 
 // Tips returns the tips that belong in the given place on the page.
-func (v *setupView) Tips(place string) (list []api.DomainProblem) {
+func (v *setupView) Tips(place string) (list []string) {
 	for _, p := range v.Domain.Problems {
 		if p.Severity == api.SeverityTip && placeOfTip(p) == place {
-			list = append(list, p)
+			list = append(list, p.Text())
 		}
 	}
 	return list
+}
+
+// A note is a tip below the record table. Its text is split around the value to copy, if any.
+type note struct{ Before, CopyText, After string }
+
+// Notes returns the tips that have no other place on the page.
+func (v *setupView) Notes() (list []note) {
+	for _, p := range v.Domain.Problems {
+		if p.Severity != api.SeverityTip || placeOfTip(p) != "notes" {
+			continue
+		}
+		n := note{Before: p.Summary() + " " + p.Remedy}
+		if value := v.missingDMARCValue(p); value != "" && strings.Contains(p.Text(), value) {
+			n.Before, n.After, _ = strings.Cut(n.Before, value)
+			n.CopyText = value
+		}
+		list = append(list, n)
+	}
+	return list
+}
+
+// missingDMARCValue returns the value of the DMARC record that p asks the customer to add, or "".
+// The text of p cannot tell: it may quote a broken record, or go on after the value.
+func (v *setupView) missingDMARCValue(p api.DomainProblem) string {
+	switch {
+	case p.Code == "dmarc_missing":
+		return "v=DMARC1; p=none"
+	case p.Code != "dmarc_missing_with_reporting", v.DMARCCNAMETarget == "":
+		return ""
+	case v.NeedsTrailingDot:
+		return v.DMARCCNAMETarget + "."
+	}
+	return v.DMARCCNAMETarget
 }
 
 // placeOfTip returns the name by which the templates ask for p.
