@@ -154,6 +154,7 @@ func (env *browserEnv) testInvalidSetupLinks(t *testing.T) {
 	p.checkDefects()
 	expiredPath := evalJS[string](p, `location.pathname`)
 	p.checkAllLanguages(expiredPath)
+	p.checkDefects() // with the language menu open
 	valid := env.newSetupLinkPath(t, api.AddSetupLinkRequest{})
 	if status := p.navigate(valid); status != http.StatusOK {
 		t.Fatalf("valid link: status %d, want 200", status)
@@ -245,6 +246,7 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	if text := phone.visibleText(); !strings.Contains(text, want) {
 		t.Errorf("on a phone, the finished page does not show the value %s:\n%s", want, text)
 	}
+	evalJS[bool](phone, `document.querySelector(".languages").open = false`) // the open menu covers a button
 	phone.checkDefects()
 }
 
