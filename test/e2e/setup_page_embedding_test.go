@@ -68,9 +68,18 @@ func (s *browserEnv) checkEmbeddedSetupPage(t *testing.T) {
 		t.Error("parent page received authd:done before setup was complete")
 	}
 	s.checkWarningOnlyOutsideFrame(t, p, "/s/"+string(created.Secret))
-	before := evalJS[int](p, `parseInt(frame.style.height)`)
 	s.postToPanel(t, "all?"+url.Values{"domain": {domain}}.Encode())
 	p.waitForJS("the authd:done message", `heard.includes("authd:done")`)
+	s.waitFor("a frame that fits the finished page", func() error {
+		const excessJS = `Math.ceil(document.documentElement.getBoundingClientRect().height) - innerHeight`
+		if excess := evalInFrame[int](p, excessJS); excess != 0 {
+			return fmt.Errorf("the page is %d px higher than its frame", excess)
+		}
+		return nil
+	})
+	before := evalJS[int](p, `parseInt(frame.style.height)`)
+	// The frame must also shrink. In a wider one, each record takes fewer lines.
+	evalJS[string](p, `frame.style.width = "1000px"`)
 	p.waitForJS("the height of the shorter page", fmt.Sprintf(`parseInt(frame.style.height) < %d`, before))
 
 	// The final button closes the dialog without navigating the parent page.
