@@ -133,7 +133,7 @@ func explainFailure(result dkimdiag.Result, s dkimdiag.Signature) string {
 	case strings.Contains(noted, "expired"):
 		return " The receiver says that it has expired."
 	case result.Value == "none", strings.Contains(noted, "body hash"):
-		return " The receiver saw another text than the one that was signed."
+		return " The receiver got a message that has changed since it was signed."
 	case s.IsEd25519:
 		return " Many receivers cannot verify Ed25519."
 	case strings.Contains(noted, "no key"):
@@ -151,8 +151,10 @@ func explainSPF(result string) string {
 		return "The message has no result for SPF."
 	case "pass":
 		return "The receiver noted that SPF passed."
-	case "fail", "softfail", "neutral":
+	case "fail", "softfail":
 		return "SPF did not pass: the receiver got the message from a server that the SPF record does not allow."
+	case "neutral":
+		return "SPF did not pass: no SPF record allows or forbids the server from which the receiver got the message."
 	case "none":
 		return "SPF did not pass: the receiver found no SPF record."
 	case "temperror":
@@ -168,7 +170,7 @@ func explainSPF(result string) string {
 func explainDMARC(result string) (string, error) {
 	switch result {
 	case "pass":
-		return "DMARC passed. It needs only one of DKIM and SPF.", nil
+		return "DMARC passed.", nil
 	case "fail":
 		return "DMARC failed: the receiver counted neither DKIM nor SPF for the domain in From.",
 			errors.New("the message did not pass DMARC")

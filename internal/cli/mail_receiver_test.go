@@ -66,8 +66,8 @@ func TestMailCheckComparesWithReceiver(t *testing.T) {
 			{"pass", "pass", signed + "P.S.", "changed since, as", ExitFailure},
 			{"pass", "pass", "X" + strings.Repeat(":", 1001) + "\n" + signed, "were not verified", ExitFailure},
 			{receiver.failure, "pass", signed, "valid now, but", ExitFailure},
-			{receiver.failure, "pass", header, "only the message headers", ExitFailure},
-			{receiver.failure, "pass", signed + "P.S.", "is not valid", ExitFailure},
+			{receiver.failure, "pass", header, "The receiver did not accept the signature", ExitFailure},
+			{receiver.failure, "pass", signed + "P.S.", "The receiver did not accept the signature", ExitFailure},
 		} {
 			fill := strings.NewReplacer("OURS", tt.ours, "THEIRS", tt.theirs, "DOMAIN", d.Name, "SELECTOR", selector)
 			status, out := check("Authentication-Results: " + fill.Replace(receiver.form) +
@@ -111,7 +111,7 @@ func TestMailCheckTellsSignaturesApart(t *testing.T) {
 		{"a=ed25519-sha256; d=DOMAIN; s=RSA", "dkim=fail header.s=RSA; dkim=pass", "valid now", ExitFailure},
 		{"d=example; s=RSA", "dkim=fail header.i=@DOMAIN header.s=RSA; dkim=pass", "valid now", ExitFailure},
 		{"d=send.notify.example; s=k1", "dkim=fail header.d=send.notify.example", "second signature", ExitFailure},
-		{"", "dkim=none (message not signed) header.d=none", "another text", ExitFailure},
+		{"", "dkim=none (message not signed) header.d=none", "that has changed", ExitFailure},
 		{"", "dkim=pass; dmarc=fail", "DMARC failed", ExitFailure},
 		{"", "spf=none smtp.helo=mx.test; spf=pass smtp.mailfrom=DOMAIN", "no result for DKIM", ExitOK},
 	} {

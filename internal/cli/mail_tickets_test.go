@@ -54,7 +54,7 @@ func TestMailCheckSaysWhatWasSeen(t *testing.T) {
 		results: "dkim=fail (body hash did not verify) header.d=<domain>; spf=softfail; dmarc=fail",
 		message: ourPath + "Authentication-Results: gateway.test; dkim=pass\n" + signed + "From outside.\r\n",
 		want: []string{"<domain>, key <key>: authd's key", "the body has changed since it was signed",
-			"saw another text", "a server that the SPF record does not allow", "neither DKIM nor SPF"},
+			"that has changed", "a server that the SPF record does not allow", "neither DKIM nor SPF"},
 	}, {
 		name:    "mailing list tags the subject",
 		results: "dkim=fail header.d=<domain>; dkim=pass header.d=list.test; spf=pass; dmarc=fail",
@@ -121,7 +121,7 @@ func TestMailCheckSaysWhatWasSeen(t *testing.T) {
 		results: "dkim=neutral (expired) header.d=<domain>; dkim=fail header.d=<cosigner>" + fromPool,
 		message: "DKIM-Signature: d=<cosigner>; s=c; x=1000000000\n" + expired.String(),
 		want:    []string{"second signature.*expired at 2001-09-09", "receiver says that it has expired"},
-		notWant: "changed|another text",
+		notWant: "changed",
 	}, {
 		name:    "changed before it expires",
 		results: "dkim=fail header.d=<domain>" + fromPool,
