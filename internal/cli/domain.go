@@ -89,9 +89,9 @@ func (c *domainAddCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	// A check finds a name that does not exist, and the records that the new ones would break. A
-	// script that adds many domains would use up the tenant's checks, so it waits only for the latter.
-	mayBeMistyped := added.State == api.DomainPending && s.IsInteractive()
+	// A check finds a mistyped name, and records that the new ones would break. A script would use up
+	// the tenant's checks, so with redirected input or output, only such records justify one.
+	mayBeMistyped := added.State == api.DomainPending && s.IsInteractive() && s.PrintsToTerminal()
 	if !s.outputJSON && (mayBeMistyped || added.HasProblem("preflight_wildcard_unchecked")) {
 		ctx, cancel := context.WithTimeout(s.Ctx, firstCheckTimeout)
 		defer cancel()

@@ -14,8 +14,8 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// runInTerminal returns what authd prints to a terminal with the given width.
-func runInTerminal(t *testing.T, width uint16, args []string) string {
+// openTerminal returns a terminal with the given width, and the file that reads what it shows.
+func openTerminal(t *testing.T, width uint16) (terminal, screen *os.File) {
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -24,13 +24,20 @@ func runInTerminal(t *testing.T, width uint16, args []string) string {
 	}
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	check(err)
-	defer screen.Close()
+	t.Cleanup(func() { screen.Close() })
 	check(unix.IoctlSetPointerInt(int(screen.Fd()), unix.TIOCSPTLCK, 0))
 	check(unix.IoctlSetWinsize(int(screen.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 24, Col: width}))
 	n, err := unix.IoctlGetInt(int(screen.Fd()), unix.TIOCGPTN)
 	check(err)
-	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
+	terminal, err = os.OpenFile(fmt.Sprint("/dev/pts/", n), os.O_RDWR|unix.O_NOCTTY, 0)
 	check(err)
+	t.Cleanup(func() { terminal.Close() })
+	return terminal, screen
+}
+
+// runInTerminal returns what authd prints to a terminal with the given width.
+func runInTerminal(t *testing.T, width uint16, args []string) string {
+	terminal, screen := openTerminal(t, width)
 	go func() {
 		Run(t.Context(), args, terminal, terminal, terminal)
 		terminal.Close()
@@ -83,5 +90,11 @@ func TestDomainAddChecksNameOnlyAtTerminal(t *testing.T) {
 	}
 	if out := run(ExitOK, append(add, "b.example")...); strings.Contains(out, warning) {
 		t.Errorf("in a script, domain add printed %q, want no check", out)
+	}
+	var log strings.Builder
+	inherited, _ := openTerminal(t, 200)
+	status := Run(t.Context(), append(add, "c.example", "--addr", server.URL), inherited, &log, &log)
+	if status != ExitOK || strings.Contains(log.String(), warning) {
+		t.Errorf("with only its input from a terminal, domain add = %d %q, want no check", status, &log)
 	}
 }

@@ -89,6 +89,12 @@ func (e *Env) IsInteractive() bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
+// PrintsToTerminal reports whether standard output is a terminal.
+func (e *Env) PrintsToTerminal() bool {
+	f, ok := UnderlyingFile(e.Stdout)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
 // Sleep waits for d. It returns the context's error if the command is interrupted.
 func (e *Env) Sleep(d time.Duration) error {
 	select {
