@@ -153,7 +153,7 @@ func (e Event) summarize(say phraser) string {
 		case name == "delete_at" && c.After["state"] == "pending":
 			// A setup link postpones the deletion without an event, so this date is soon false.
 		case name == "expires_at" && c.Object == ObjectSetupLink:
-			// The event of a domain's first link holds the same false date.
+			// A domain's first link records that same date, and its event looks like a later link's.
 		case isOption && c.Updates(name):
 			state := map[string]string{"true": "on", "false": "off"}[value]
 			sentences = append(sentences, say("The option %q was turned %s", label, state))

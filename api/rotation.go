@@ -93,7 +93,7 @@ type Exposure struct {
 
 	StillSigning []string `json:"still_signing,omitempty" doc:"Paragraphs for people: where a stolen key still signs, why, until when, and how to stop it sooner."`
 
-	Stopped        []StoppedDomain `json:"stopped,omitempty" doc:"Domains whose mail waits, because no key signs."`
+	Stopped        []StoppedDomain `json:"stopped,omitempty" doc:"Domains whose mail waits for a key, or is about to."`
 	OmittedStopped int             `json:"omitted_stopped,omitempty" doc:"Number of further domains that stopped lacks."`
 }
 

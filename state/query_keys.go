@@ -22,7 +22,7 @@ func (v KeyStatus) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped
 	if !r.Used || !v.st.Sending().CanSign(d) || v.KeepsSigning(marked, r, now) {
 		return 0, false
 	}
-	// StopSigning retires a key even if its successor is ready. That visit will stop no mail.
+	// If the successor is ready, the visit switches keys without a gap, even with StopSigning.
 	resumesAt, wait := v.NextSwitch(marked, r, now)
 	return resumesAt, wait != WaitNone || d.neededRing().Active() < 0
 }

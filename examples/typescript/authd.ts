@@ -95,7 +95,7 @@ const signedFields =
   "From:Sender:Reply-To:To:Cc:Subject:Date:Message-ID:In-Reply-To:References:MIME-Version:Content-Type:" +
   "Content-Transfer-Encoding:List-ID:List-Unsubscribe:List-Unsubscribe-Post:Feedback-ID";
 // These are listed a second time, so that nobody can add one and resend the message. That needs
-// nodemailer 11.2 or later. Older versions silently ignore a repeated name.
+// nodemailer 11.4 or later. Older versions may silently ignore a repeated name.
 const oversignedFields = "From:Reply-To:Subject:To:Cc:Content-Type";
 
 // Returns the keys for the address in From. It prefers a node whose keys are less than a minute old,

@@ -68,7 +68,7 @@ func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 				h.passDays(12)
 			}
 			backup := h.State()
-			signers := h.listDomainsThatSigned()
+			hasSigned := h.listDomainsThatSigned()
 			tokens := h.tokens // newer ones are lost
 			h.makeChanges(20)
 			older := len(h.domains)
@@ -96,7 +96,9 @@ func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 			for _, d := range h.domains {
 				isBack := slices.Contains(h.purged, d.ID) && h.Do("GET", "/v1/domains/"+d.ID, "").Code == http.StatusOK
 				isReported := slices.Contains(reported, d.ID)
-				if isReported != isBack && (isReported || signers[d.ID]) {
+				isFalseAlarm := isReported && !isBack
+				isMissed := isBack && !isReported && hasSigned[d.ID]
+				if isFalseAlarm || isMissed {
 					t.Errorf("the script reports %s as purged: %t, want %t", d.ID, isReported, isBack)
 				}
 			}

@@ -177,7 +177,7 @@ type signingGroup struct {
 	selectors  []string      // of its stolen active keys
 }
 
-// addIfStillSigning counts d if it has an active key that is stolen, and need not retire at once.
+// addIfStillSigning counts d if a stolen key of d keeps signing.
 func (e *exposureScan) addIfStillSigning(d *state.Domain) {
 	g := signingGroup{first: d}
 	var rings []*state.Ring

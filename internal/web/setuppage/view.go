@@ -253,7 +253,7 @@ func (v *setupView) Notes() (list []note) {
 			continue
 		}
 		n := note{Before: p.Summary() + " " + p.Remedy}
-		if value := v.missingDMARCValue(p); value != "" && strings.Contains(p.Text(), value) {
+		if value := v.missingDMARCValue(p); value != "" && strings.Contains(n.Before, value) {
 			n.Before, n.After, _ = strings.Cut(n.Before, value)
 			n.CopyText = value
 		}
