@@ -42,6 +42,10 @@ const (
 	// up to maxCertBackoff. Let's Encrypt allows five failures an hour.
 	minCertBackoff = time.Minute
 	maxCertBackoff = 12 * time.Hour
+	// A new cluster has no setup page until its first certificate, and its operator may be about to
+	// open a firewall. So for about a day's attempts, the delay is at most maxFirstCertBackoff.
+	maxFirstCertBackoff  = 20 * time.Minute
+	numFirstCertAttempts = 72
 	// acmeChallengeTTLSeconds is the TTL of challenge records in seconds. It is short, so that the
 	// CA's resolvers do not still have the previous challenge cached.
 	acmeChallengeTTLSeconds = 60
@@ -214,6 +218,9 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex dnsda
 	backoff := maxCertBackoff
 	if cert.NumFailures < 5 {
 		backoff = min(backoff, minCertBackoff<<(2*cert.NumFailures))
+	}
+	if len(cert.Chain) == 0 && cert.NumFailures < numFirstCertAttempts {
+		backoff = min(backoff, maxFirstCertBackoff)
 	}
 	cert.NumFailures++
 	cert.NextAttemptAt = now.Add(backoff).Unix()

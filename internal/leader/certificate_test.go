@@ -44,7 +44,7 @@ type fakeCA struct {
 	*testing.T
 	*fakeNode
 	now             time.Time
-	requestOffsets  []string // time of each request, relative to the start
+	requestOffsets  []time.Duration // time of each request, relative to the start
 	failWith        error
 	retryAfter      time.Duration
 	clockLag        time.Duration // how far the CA's clock is behind the leader's
@@ -61,7 +61,7 @@ func newFakeCA(t *testing.T) *fakeCA {
 		config.Now = func() time.Time { return c.now.Add(c.clusterTimeLead) }
 		config.WallClock = func() time.Time { return c.now }
 		config.ObtainCertificate = func(ctx context.Context, r CertificateRequest) (CertificateResult, error) {
-			c.requestOffsets = append(c.requestOffsets, c.now.Sub(start).String())
+			c.requestOffsets = append(c.requestOffsets, c.now.Sub(start))
 			err := r.PublishChallenges(ctx, map[string]string{"api.p-dns.test": "one", "setup.p-dns.test": "two"})
 			if err := errors.Join(err, c.failWith); err != nil {
 				return CertificateResult{RetryAfter: c.retryAfter}, err
@@ -135,15 +135,45 @@ func TestCertificateRenewalIgnoresClusterTime(t *testing.T) {
 	}
 }
 
-func TestCertificateRequestsBackOffAfterFailures(t *testing.T) {
+func TestFailedRenewalsBackOff(t *testing.T) {
+	c := newFakeCA(t)
+	must(t, c.advanceAndCheckRenewal(0))
+	c.failWith = errors.New("CAA record of p-dns.test forbids it")
+	c.advanceAndCheckRenewal(61 * day)
+	for range 24 * 60 {
+		c.advanceAndCheckRenewal(time.Minute)
+	}
+	var times []time.Duration
+	for _, offset := range c.requestOffsets[1:] {
+		times = append(times, offset-61*day)
+	}
+	if got, want := fmt.Sprint(times), "[0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]"; got != want {
+		t.Errorf("CA request times = %s, want %s", got, want)
+	}
+}
+
+// An operator who has opened port 53 must not wait for hours, but the CA's limits must hold too.
+func TestFirstCertificateIsRetriedOftenForOneDay(t *testing.T) {
 	c := newFakeCA(t)
 	c.failWith = errors.New("CAA record of p-dns.test forbids it")
 	err := c.advanceAndCheckRenewal(0)
-	for range 24 * 60 {
+	for range 48 * 60 {
 		err = c.advanceAndCheckRenewal(time.Minute)
 	}
-	if got := fmt.Sprint(c.requestOffsets); got != "[0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]" {
-		t.Errorf("CA request times = %s, want [0s 1m0s 5m0s 21m0s 1h25m0s 5h41m0s 17h41m0s]", got)
+	times := c.requestOffsets
+	if times[len(times)-1] < 36*time.Hour {
+		t.Errorf("CA request times = %s, want them to go on", times)
+	}
+	for i := 1; i < len(times); i++ {
+		delay := times[i] - times[i-1]
+		switch {
+		case i >= 5 && times[i]-times[i-5] < time.Hour:
+			t.Errorf("CA request times = %s, want at most five in an hour", times[i-5:i+1])
+		case times[i-1] < 23*time.Hour && delay > 20*time.Minute:
+			t.Errorf("delay after %s = %s, want at most 20m", times[i-1], delay)
+		case times[i] > day && delay < 12*time.Hour:
+			t.Errorf("delay after %s = %s, want 12h", times[i-1], delay)
+		}
 	}
 	if !strings.HasPrefix(fmt.Sprint(err), "no public certificate has been issued yet: CAA record of p-dns.test forbids it. The next attempt is at ") {
 		t.Errorf("renewIfDue() = %v, want the CA's error and the time of the next attempt", err)
