@@ -393,10 +393,14 @@ func checkBulkFields(message *dkimdiag.Message, d *api.DomainDetails) (warning s
 }
 
 // servesSPF reports whether host has the pool's SPF record, as the bounce host and a delegated
-// name do.
+// name do. While receivers may have old answers, the sender names no bounce host, so a record that
+// the customer has just added counts too.
 func (r *mailReport) servesSPF(host string) bool {
-	bounceHost := r.Sender.ReturnPathDomain
-	return bounceHost != nil && host == *bounceHost || r.Domain.Mode == api.ModeDelegated && host == r.Domain.Name
+	isOffered := r.Sender.ReturnPathDomain != nil && host == *r.Sender.ReturnPathDomain
+	isDelegated := r.Domain.Mode == api.ModeDelegated && host == r.Domain.Name
+	return isOffered || isDelegated || slices.ContainsFunc(r.Domain.Records, func(record api.Record) bool {
+		return record.Purpose == api.PurposeBounce && record.Status == api.RecordFound && record.Name == host
+	})
 }
 
 // checkSPF explains the receiver's result for SPF, and compares the return path of message with the

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -235,6 +236,30 @@ func TestMailCheckJudgesReturnPath(t *testing.T) {
 				t.Errorf("%s, %+v: mail check = %d:\n%s", mode, tt, status, &out)
 			}
 			wantOutput(t, out.String(), " is valid: ", bounceHost.Replace(tt.want))
+		}
+	}
+}
+
+func TestMailCheckKnowsBounceHostBeforeItIsOffered(t *testing.T) {
+	e := servertest.New(t)
+	e.SetDNSVerification(true)
+	d := e.AddDomain("acme", "shop.example", api.ModeCNAME)
+	server := httptest.NewServer(e.Handler)
+	defer server.Close()
+	t.Setenv("AUTHD_TOKEN", e.Tokens["admin"])
+	host := d.Records[slices.IndexFunc(d.Records, func(r api.Record) bool { return r.Purpose == api.PurposeBounce })].Name
+	message := "Authentication-Results: r.test; spf=pass smtp.mailfrom=" + host + "\r\nFrom: a@shop.example\r\n\r\nHi\r\n"
+	for _, tt := range []struct{ missing, want string }{
+		{host, "Nothing proves that you sent it"},
+		{"", "an address that your pool lists"},
+	} {
+		e.AdvanceTime(time.Minute) // DNS checks have a rate limit
+		e.SetCustomerRecords(d, tt.missing)
+		var out strings.Builder
+		Run(t.Context(), []string{"mail", "check", "-", "--addr", server.URL}, strings.NewReader(message), &out, &out)
+		wantOutput(t, out.String(), tt.want)
+		if offered := e.GetSender("admin", "acme", d.Name).ReturnPathDomain; offered != nil && *offered == host {
+			t.Fatalf("%s is already offered, so this tests nothing", host)
 		}
 	}
 }
