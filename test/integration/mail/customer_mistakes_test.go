@@ -221,8 +221,20 @@ func startMistakeLab(l *testnet.Lab, rows []*mistake) *mistakeLab {
 			return nil
 		})
 		m.WaitForStandby(r.domains[len(r.domains)-1])
+		m.labelActiveKey(r)
 	}
 	return m
+}
+
+// labelActiveKey gives the label "dkim1:" to the record of the active key, as the table assumes. A
+// new domain may begin to sign with either selector.
+func (m *mistakeLab) labelActiveKey(r *mistake) {
+	m.Helper()
+	active := m.KeysInStage(1, r.domains[len(r.domains)-1], api.KeyActive)[0]
+	if strings.Contains(r.good.records, "dkim2: "+active.Selector+".") {
+		r.good.records = strings.NewReplacer("dkim1:", "dkim2:", "dkim2:", "dkim1:").Replace(r.good.records)
+		r.current = r.good
+	}
 }
 
 // startResolvers starts the signed top-level domain, and the resolvers that trust its key.
