@@ -226,8 +226,8 @@ func startMistakeLab(l *testnet.Lab, rows []*mistake) *mistakeLab {
 	return m
 }
 
-// labelActiveKey gives the label "dkim1:" to the record of the active key, as the table assumes. A
-// new domain may begin to sign with either selector.
+// labelActiveKey gives the label "dkim1:" to the record of the active key. A new domain may begin
+// to sign with either selector, but testdata/mistakes.txt uses that label for the one that signs.
 func (m *mistakeLab) labelActiveKey(r *mistake) {
 	m.Helper()
 	active := m.KeysInStage(1, r.domains[len(r.domains)-1], api.KeyActive)[0]
