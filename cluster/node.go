@@ -95,6 +95,7 @@ type Node struct {
 	storageVersions    storageVersionTracker
 	reachability       leaderReachability
 	freshness          freshnessTracker
+	catchUps           catchUpQueue
 	signers            signerContacts
 	tokenUses          tokenUses
 

@@ -1,0 +1,83 @@
+package cluster
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// catchUpTimeout is the longest that [Node.TryCatchUp] waits.
+const catchUpTimeout = 2 * time.Second
+
+// TryCatchUp is like [Node.CatchUp], for callers that go on with this node's data if it fails. It
+// waits for at most two seconds. It does not wait at all if there is no leader, or if this node has
+// already been trying for that long. Any number of callers cause one call to the leader at a time.
+func (n *Node) TryCatchUp(ctx context.Context) {
+	if n.Leader() != "" {
+		n.catchUps.wait(ctx, n.catchUpRound)
+	}
+}
+
+// catchUpRound calls CatchUp, and repeats the call for as long as it times out. A round therefore
+// lasts as long as the leader hangs or this node is far behind, and ends as soon as that is over.
+func (n *Node) catchUpRound() {
+	for {
+		start := time.Now()
+		ctx, cancel := context.WithTimeout(n.ctx, catchUpTimeout)
+		ctx, stop := n.leaderObserver.cancelOnChange(ctx, n.Leader())
+		err := n.CatchUp(ctx)
+		stop()
+		cancel()
+		// The leader has the same deadline, and may give up first, with an error of its own.
+		if err == nil || time.Since(start) < catchUpTimeout/2 {
+			return
+		}
+	}
+}
+
+// A catchUpQueue lets callers share rounds of catching up, which run one after another. A round
+// that is already running may miss a change that a caller has seen, so callers wait for the next.
+type catchUpQueue struct {
+	mu           sync.Mutex    // guards the fields below
+	runningSince time.Time     // when the current round began; zero if none is running
+	nextDone     chan struct{} // closed when the next round ends; nil if no caller has asked for one
+}
+
+// wait waits for the next call of round to return. Disks and sockets can block a round beyond its
+// deadline, so wait enforces catchUpTimeout itself.
+func (q *catchUpQueue) wait(ctx context.Context, round func()) {
+	q.mu.Lock()
+	if q.runningSince.IsZero() {
+		q.runningSince = time.Now()
+		go q.run(round)
+	}
+	if q.nextDone == nil {
+		q.nextDone = make(chan struct{})
+	}
+	done, isOverdue := q.nextDone, time.Since(q.runningSince) >= catchUpTimeout
+	q.mu.Unlock()
+	if isOverdue {
+		return
+	}
+	select {
+	case <-done:
+	case <-time.After(catchUpTimeout):
+	case <-ctx.Done():
+	}
+}
+
+// run calls round until no caller has asked for another.
+func (q *catchUpQueue) run(round func()) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for q.nextDone != nil {
+		done := q.nextDone
+		q.nextDone = nil
+		q.runningSince = time.Now()
+		q.mu.Unlock()
+		round()
+		close(done)
+		q.mu.Lock()
+	}
+	q.runningSince = time.Time{}
+}
