@@ -135,6 +135,9 @@ func (s *Sim) Isolate(id string)    { s.c.isolate(id) }
 func (s *Sim) Heal()                { s.c.heal() }
 func (s *Sim) Replace(id string)    { (&mistakeSim{simCluster: s.c}).replace(id, s.Node("node-1")) }
 
+// SetRoundTrip sets the network's delay between any two nodes.
+func (s *Sim) SetRoundTrip(d time.Duration) { s.c.network.setLatency(d / 2) }
+
 // FillDisk leaves no space on the given node's disk, and frees all others.
 func (s *Sim) FillDisk(id string) { s.fullDisk.Store(id) }
 

@@ -34,6 +34,7 @@ type Replica interface {
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
 	LastCaughtUp(ctx context.Context) time.Time
 	CatchUp(ctx context.Context) error
+	TryCatchUp(ctx context.Context)
 	RecordSigner(c cluster.SignerContact)
 	RecordTokenUse(id string, at int64)
 	Issues() []cluster.Issue

@@ -47,6 +47,7 @@ type Handler struct {
 	setup                 *setup.API
 	catalog               *i18n.Catalog
 	snapshotDownloadSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
+	catchUpSlots          *fairqueue.Semaphore // limits the requests that wait in catchUp
 	rateLimiter           *request.RateLimiter
 	scanLimiter           *request.ScanLimiter
 	tokenMetrics          *tokenMetrics
@@ -65,6 +66,7 @@ func New(c Config) *Handler {
 		logger:                c.Logger,
 		now:                   c.Now,
 		snapshotDownloadSlots: fairqueue.NewSemaphore(nodes.MaxConcurrentSnapshotSaves),
+		catchUpSlots:          fairqueue.NewSemaphore(maxRequestsCatchingUp),
 		rateLimiter:           request.NewRateLimiter(),
 		tokenMetrics:          newTokenMetrics(),
 		catalog:               c.Catalog,
@@ -114,7 +116,10 @@ func (h *Handler) Setup() *setup.API { return h.setup }
 func (h *Handler) RateLimiter() *request.RateLimiter { return h.rateLimiter }
 
 // ServeHTTP implements [http.Handler].
-func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) { h.serve(w, r, new(sync.Once)) }
+
+// serve serves r. Requests that share catchUpOnce catch up with the leader only once.
+func (h *Handler) serve(w http.ResponseWriter, r *http.Request, catchUpOnce *sync.Once) {
 	st := h.replica.State()
 	out := request.NewStatusWriter(w, r)
 	header := out.Header()
@@ -152,6 +157,13 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	caller, p := h.identify(st, r)
+	matched, routeErr := h.routes.Match(r)
+	if h.routes.CatchesUp(matched) {
+		catchUpOnce.Do(func() { h.catchUp(r, caller, p == nil) })
+		st = h.replica.State()
+		header.Set("Authd-Raft-Index", strconv.FormatUint(st.Index(), 10))
+		caller, p = h.identify(st, r)
+	}
 	if requiresToken(r) {
 		if p != nil {
 			if p.Status == http.StatusUnauthorized {
@@ -166,8 +178,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		header.Del("Connection")
 		defer listen.MarkAuthenticated(r, caller.FairQueueBucket(), caller.SetupLink != nil)()
 	}
-	matched, p := h.routes.Match(r)
-	if p == nil {
+	if p = routeErr; p == nil {
 		pattern = matched
 		p = h.routes.Serve(out, r, pattern, st, caller)
 	}
@@ -374,23 +385,27 @@ func NewWebhooks(
 // clientAddr is the IP address and port of the client on whose behalf the calls are made; token
 // restrictions and limits apply to that address. The transport buffers each response completely, so
 // it does not support streams.
+//
+// A web page makes up to a hundred calls, so the transport catches up with the leader only for the
+// first call that needs it. Use a new transport for each page.
 func (h *Handler) InProcessTransport(clientAddr string) http.RoundTripper {
-	return inProcessTransport{h, clientAddr, false}
+	return &inProcessTransport{handler: h, clientAddr: clientAddr}
 }
 
 // RootTransport is like [Handler.InProcessTransport], but acts as the node itself. As on the local
-// socket, requests need no token.
+// socket, requests need no token, and do not catch up.
 func (h *Handler) RootTransport(clientAddr string) http.RoundTripper {
-	return inProcessTransport{h, clientAddr, true}
+	return &inProcessTransport{handler: h, clientAddr: clientAddr, isRoot: true}
 }
 
 type inProcessTransport struct {
-	handler    *Handler
-	clientAddr string
-	isRoot     bool
+	handler     *Handler
+	clientAddr  string
+	isRoot      bool
+	catchUpOnce sync.Once
 }
 
-func (t inProcessTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+func (t *inProcessTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	ctx := r.Context()
 	if t.isRoot {
 		ctx = context.WithValue(ctx, http.LocalAddrContextKey, &net.UnixAddr{Net: "unix"})
@@ -407,7 +422,7 @@ func (t inProcessTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	defer req.Body.Close()
 	rec := request.NewRecorder()
-	t.handler.ServeHTTP(rec, req)
+	t.handler.serve(rec, req, &t.catchUpOnce)
 	return &http.Response{
 		Status: strconv.Itoa(rec.Status) + " " + http.StatusText(rec.Status), StatusCode: rec.Status,
 		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,

@@ -8,7 +8,8 @@
 //
 // # Path of a request
 //
-//   - [Authenticate] maps the token to an [Identity].
+//   - [Authenticate] maps the token to an [Identity]. If [Routes.CatchesUp], the node then catches
+//     up with the leader, and authenticates the token again.
 //   - [Routes.Serve] checks the route table and [AdmissionControl], reads the preconditions
 //     and the idempotency key, and calls the handler.
 //   - The handler parses its input with functions such as [ParseHost], [FindDomain] and [Paginate].

@@ -18,6 +18,7 @@ const (
 	public // anyone, even without a token
 
 	conditional // not a caller: the operation honors If-Match and If-None-Match
+	ownCopy     // not a caller: the node answers without catching up; see [Routes.CatchesUp]
 )
 
 // routeTable says who may call each operation. A role admits a whole operation, so handlers do not
@@ -28,7 +29,7 @@ var routeTable = map[string]access{
 	"get-tenant":       admin | app | staff,
 	"update-tenant":    admin | app | conditional,
 	"delete-tenant":    admin | app | conditional,
-	"get-sender":       admin | app | staff,
+	"get-sender":       admin | app | staff | ownCopy,
 	"add-domain":       admin | app,
 	"list-domains":     admin | app | staff,
 	"get-domain":       admin | app | staff,
@@ -45,11 +46,11 @@ var routeTable = map[string]access{
 	"check-setup":       link,
 	"update-setup-mode": link,
 
-	"get-signing-keys":     admin | signer,
-	"list-signing-changes": admin | signer,
-	"sign-digest":          admin | signer,
-	"check-alignment":      admin | signer,
-	"submit-dmarc-report":  admin | signer,
+	"get-signing-keys":     admin | signer | ownCopy,
+	"list-signing-changes": admin | signer | ownCopy,
+	"sign-digest":          admin | signer | ownCopy,
+	"check-alignment":      admin | signer | ownCopy,
+	"submit-dmarc-report":  admin | signer | ownCopy,
 
 	"get-domain-details": admin | staff,
 	"update-domain":      admin | conditional,
@@ -93,9 +94,9 @@ var routeTable = map[string]access{
 	"replay-webhook": admin,
 	"delete-webhook": admin,
 
-	"get-status":                admin | staff,
+	"get-status":                admin | staff | ownCopy,
 	"list-audit-events":         admin | staff,
-	"check-certificate-allowed": admin | staff | tlsProxy,
+	"check-certificate-allowed": admin | staff | tlsProxy | ownCopy,
 
 	"invite-node":      root, // a join token carries the KEK
 	"update-node":      admin,
@@ -107,7 +108,7 @@ var routeTable = map[string]access{
 	"confirm-backup":   admin | backup,
 
 	"get-readiness": public,
-	"get-metrics":   admin | staff | metrics,
+	"get-metrics":   admin | staff | metrics | ownCopy,
 	"get-openapi":   public,
 	"get-health":    public,
 }
@@ -131,4 +132,12 @@ func (a access) allows(caller Identity) bool {
 		has |= root
 	}
 	return a&has != 0
+}
+
+// CatchesUp reports whether a node catches up with the leader before it serves the route with the
+// given pattern. Mail and monitoring must not wait for the leader, so the public operations and
+// those marked ownCopy are the exceptions.
+func (rs *Routes) CatchesUp(pattern string) bool {
+	rt, ok := rs.byPattern[pattern]
+	return ok && rt.access&(public|ownCopy) == 0
 }

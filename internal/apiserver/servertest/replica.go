@@ -56,6 +56,8 @@ type Replica struct {
 	PropagationErr error
 	// OnWaitApplied, if not nil, is called when WaitApplied would block.
 	OnWaitApplied func()
+	// OnTryCatchUp, if not nil, is called by TryCatchUp.
+	OnTryCatchUp func()
 	// CommandBeforeNextProposal, if not nil, is applied once before the next proposal, as if
 	// another client had sent it.
 	CommandBeforeNextProposal state.Command

@@ -50,6 +50,13 @@ func (r *Replica) CatchUp(context.Context) error {
 	return nil
 }
 
+// TryCatchUp calls r.OnTryCatchUp, if it is set.
+func (r *Replica) TryCatchUp(context.Context) {
+	if r.OnTryCatchUp != nil {
+		r.OnTryCatchUp()
+	}
+}
+
 // PropagationWait reports that no name server is behind.
 func (r *Replica) PropagationWait() time.Duration { return 0 }
 
