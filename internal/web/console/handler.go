@@ -155,7 +155,9 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 		req := &request{h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
 		r.Header.Del("Accept-Language") // problems are in English, like the rest of the console
 		req.Client = h.config.Client(r, s.token)
-		if req.token, err = req.GetCurrentToken(req.ctx); api.HasCode(err, api.CodeUnauthorized) {
+		req.token, err = req.GetCurrentToken(req.ctx)
+		// The node has caught up for that call, and may only now know of a logout at another node.
+		if api.HasCode(err, api.CodeUnauthorized) || h.config.SessionEnded(s.id) {
 			clearSessionCookie(w, r)
 			h.redirectToLogin(w, r, "expired")
 			return

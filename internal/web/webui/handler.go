@@ -108,7 +108,7 @@ func Origin(r *http.Request) string {
 // Config holds the dependencies that every [Site] has. All fields are required.
 type Config struct {
 	// APITransport returns a transport that calls the API on behalf of the browser at client
-	// (host:port).
+	// (host:port). Each transport serves one page.
 	APITransport func(client string) http.RoundTripper
 	// Appearance returns the platform's branding. Visitors without a token cannot ask the API.
 	Appearance func() api.Appearance
