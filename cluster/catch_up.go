@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// catchUpTimeout is the longest that [Node.TryCatchUp] waits.
-const catchUpTimeout = 2 * time.Second
+// tryCatchUpTimeout is the longest that [Node.TryCatchUp] waits.
+const tryCatchUpTimeout = 2 * time.Second
 
 // TryCatchUp is like [Node.CatchUp], for callers that go on with this node's data if it fails. It
 // waits for at most two seconds. It does not wait at all if there is no leader, or if this node has
@@ -18,18 +18,20 @@ func (n *Node) TryCatchUp(ctx context.Context) {
 	}
 }
 
-// catchUpRound calls CatchUp, and repeats the call for as long as it times out. A round therefore
-// lasts as long as the leader hangs or this node is far behind, and ends as soon as that is over.
+// catchUpRound calls CatchUp, and repeats the call if it times out or meets a change of leader. A
+// round therefore lasts as long as the leader hangs or this node is far behind, and no longer.
 func (n *Node) catchUpRound() {
 	for {
-		start := time.Now()
-		ctx, cancel := context.WithTimeout(n.ctx, catchUpTimeout)
-		ctx, stop := n.leaderObserver.cancelOnChange(ctx, n.Leader())
+		start, leader := time.Now(), n.Leader()
+		ctx, cancel := context.WithTimeout(n.ctx, tryCatchUpTimeout)
+		ctx, stop := n.leaderObserver.cancelOnChange(ctx, leader)
 		err := n.CatchUp(ctx)
 		stop()
 		cancel()
-		// The leader has the same deadline, and may give up first, with an error of its own.
-		if err == nil || time.Since(start) < catchUpTimeout/2 {
+		// The leader has the same deadline, and may give up first, with an error of its own. So any
+		// slow failure counts as a timeout.
+		isTimeout := time.Since(start) > tryCatchUpTimeout/2
+		if err == nil || !isTimeout && n.Leader() == leader {
 			return
 		}
 	}
@@ -44,7 +46,7 @@ type catchUpQueue struct {
 }
 
 // wait waits for the next call of round to return. Disks and sockets can block a round beyond its
-// deadline, so wait enforces catchUpTimeout itself.
+// deadline, so wait enforces tryCatchUpTimeout itself.
 func (q *catchUpQueue) wait(ctx context.Context, round func()) {
 	q.mu.Lock()
 	if q.runningSince.IsZero() {
@@ -54,14 +56,14 @@ func (q *catchUpQueue) wait(ctx context.Context, round func()) {
 	if q.nextDone == nil {
 		q.nextDone = make(chan struct{})
 	}
-	done, isOverdue := q.nextDone, time.Since(q.runningSince) >= catchUpTimeout
+	done, isOverdue := q.nextDone, time.Since(q.runningSince) >= tryCatchUpTimeout
 	q.mu.Unlock()
 	if isOverdue {
 		return
 	}
 	select {
 	case <-done:
-	case <-time.After(catchUpTimeout):
+	case <-time.After(tryCatchUpTimeout):
 	case <-ctx.Done():
 	}
 }

@@ -111,6 +111,28 @@ func TestTryCatchUpDuringFaults(t *testing.T) {
 	}
 }
 
+// A follower calls a leader that hands over to another node before it can answer.
+func TestTryCatchUpFollowsNewLeader(t *testing.T) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		old := c.settle()
+		ids := c.memberIDsExcept(old.config.ID)
+		reader, successor := c.nodes[ids[0]], ids[1]
+		reader.TryCatchUp(t.Context()) // opens the connection
+		c.network.setLatency(20 * time.Millisecond)
+		c.network.cut(old.config.ID, reader.config.ID)
+		index := addTenant(t, old, "acme")
+		var wg sync.WaitGroup
+		wg.Go(func() { _ = old.Members.TransferLeadership(timeoutContext(t, time.Second), successor) })
+		reader.TryCatchUp(t.Context())
+		if got := reader.State().Index(); got < index {
+			t.Errorf("index after TryCatchUp = %d with the leader %q, want %d", got, reader.Leader(), index)
+		}
+		wg.Wait()
+		c.heal()
+	})
+}
+
 func TestTryCatchUpDoesNotWaitWithoutLeader(t *testing.T) {
 	runCluster(t, 3, func(t *testing.T, c *simCluster) {
 		c.startAll()

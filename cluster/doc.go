@@ -20,7 +20,7 @@
 //
 // [Node.State] returns an immutable version of the data, which may lag behind the leader's.
 // [Node.WaitApplied] waits until it includes a given log index, and [Node.StateChanged] signals the
-// next version. [Node.CatchUp] and [Node.TryCatchUp] wait for all that has been committed.
+// next version. [Node.CatchUp] waits for all that has been committed, and [Node.TryCatchUp] tries to.
 //
 // [Node.Propose] forwards commands to the leader and returns their results once they are committed.
 // A command that the state machine rejects is a result, not an error. After an error, the caller
