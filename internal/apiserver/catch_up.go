@@ -8,8 +8,12 @@ import (
 )
 
 const (
-	// maxRequestsCatchingUp limits the authenticated requests that wait for the leader.
-	maxRequestsCatchingUp = 4096
+	// numCatchUpSlots limits the authenticated requests that wait for the leader. One token can
+	// hold half of the slots.
+	numCatchUpSlots = 4096
+	// An HTTP/1 request also occupies a connection, and a load balancer has only 128 for all its
+	// requests. With slotsPerConnection, about 100 can wait, and the rest remain for mail.
+	slotsPerConnection = 20
 	// refusedCatchUpsPerHour limits how often a node catches up for callers whom its own copy refuses.
 	refusedCatchUpsPerHour = 5 * 3600
 )
@@ -25,9 +29,13 @@ func (h *Handler) catchUp(r *http.Request, caller request.Identity, isAuthentica
 		// The sender request may come with the same token and from the same address, so a waiting
 		// request holds neither a slot of admission control nor one for anonymous clients.
 		defer listen.MarkAuthenticated(r, caller.FairQueueBucket(), caller.SetupLink != nil)()
+		slots := int64(1)
+		if r.ProtoMajor == 1 {
+			slots = slotsPerConnection
+		}
 		bucket, reservedQuarters := caller.CapacityQuota()
-		if h.catchUpSlots.TryAcquireLeavingReserve(reservedQuarters*maxRequestsCatchingUp/4, bucket, 1) {
-			defer h.catchUpSlots.Release(bucket, 1)
+		if h.catchUpSlots.TryAcquireLeavingReserve(reservedQuarters*numCatchUpSlots/4, bucket, slots) {
+			defer h.catchUpSlots.Release(bucket, slots)
 			h.replica.TryCatchUp(r.Context())
 		}
 	case request.BearerToken(r) != "":

@@ -5,12 +5,12 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"authd/api"
 	"authd/internal/apiserver"
+	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/fairqueue"
 	"authd/state"
@@ -123,41 +123,38 @@ func TestWrongTokensRarelyReachLeader(t *testing.T) {
 }
 
 // While the leader hangs, the application's other requests pile up. Its sender requests have the
-// same token, and must still be admitted. Beyond the limit on waiting, a node answers at once.
+// same token and address, so they need room in admission control, and a connection. A node
+// therefore lets only so many requests wait, and answers the others at once.
 func TestWaitingRequestsLeaveRoomForSenderRequest(t *testing.T) {
-	env := newTestEnv(t)
-	const numWaiting = 8
-	env.Handler.Routes().AdmissionControl.RequestSlots = fairqueue.NewSemaphore(2 * numWaiting)
-	started, release := make(chan struct{}), make(chan struct{})
-	env.OnTryCatchUp = func() {
-		select {
-		case started <- struct{}{}:
-			<-release
-		case <-time.After(time.Minute):
-			t.Error("a request beyond the limit waited for the leader")
+	limits := listen.DefaultLimits()
+	for _, tt := range []struct{ protoMajor, minWaiting, maxWaiting int }{
+		{1, 100, limits.MaxConnsPerAddr - 20},
+		{2, 1000, (limits.MaxConnsPerAddr - 20) * limits.MaxStreamsPerConn},
+	} {
+		env := newTestEnv(t)
+		env.Handler.Routes().AdmissionControl.RequestSlots = fairqueue.NewSemaphore(16)
+		get := func(path string) {
+			r := servertest.NewRequest("GET", path, "")
+			r.ProtoMajor = tt.protoMajor
+			r.Header.Set("Authorization", "Bearer "+env.Tokens["app"])
+			if resp := env.Send(r); resp.Code != http.StatusOK {
+				t.Errorf("GET %s with HTTP/%d = %d %s, want 200", path, tt.protoMajor, resp.Code, resp.Body)
+			}
 		}
-	}
-	get := func(path string) {
-		if resp := env.DoAs("app", "GET", path, ""); resp.Code != http.StatusOK {
-			t.Errorf("GET %s = %d %s, want 200", path, resp.Code, resp.Body)
+		// Each request sends the next one while it waits. The second pass finds any leaked slot.
+		for range 2 {
+			numWaiting := 0
+			env.OnTryCatchUp = func() {
+				if numWaiting++; numWaiting <= tt.maxWaiting {
+					get("/v1/tenants/acme/senders/customer.example")
+					get("/v1/tenants/acme")
+				}
+			}
+			get("/v1/tenants/acme")
+			if numWaiting < tt.minWaiting || numWaiting > tt.maxWaiting {
+				t.Errorf("%d requests with HTTP/%d waited at once, want %d to %d",
+					numWaiting, tt.protoMajor, tt.minWaiting, tt.maxWaiting)
+			}
 		}
-	}
-	var wg sync.WaitGroup
-	for range numWaiting {
-		wg.Go(func() { get("/v1/tenants/acme") })
-		<-started
-	}
-	get("/v1/tenants/acme/senders/customer.example")
-
-	slots := env.Handler.CatchUpSlots()
-	rest := slots.Available()
-	slots.ForceAcquire("others", rest)
-	get("/v1/tenants/acme")
-	slots.Release("others", rest)
-
-	close(release)
-	wg.Wait()
-	if !isSemaphoreIdle(slots) {
-		t.Errorf("%d of %d slots are free after all requests have ended", slots.Available(), slots.Limit())
 	}
 }

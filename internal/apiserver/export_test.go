@@ -24,8 +24,6 @@ func (h *Handler) ScanLimiter() *request.ScanLimiter { return h.scanLimiter }
 
 func (h *Handler) SnapshotSlots() *fairqueue.Semaphore { return h.snapshotDownloadSlots }
 
-func (h *Handler) CatchUpSlots() *fairqueue.Semaphore { return h.catchUpSlots }
-
 func (h *Handler) Identify(st state.State, r *http.Request) (request.Identity, *request.Error) {
 	return h.identify(st, r)
 }

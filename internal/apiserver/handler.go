@@ -66,7 +66,7 @@ func New(c Config) *Handler {
 		logger:                c.Logger,
 		now:                   c.Now,
 		snapshotDownloadSlots: fairqueue.NewSemaphore(nodes.MaxConcurrentSnapshotSaves),
-		catchUpSlots:          fairqueue.NewSemaphore(maxRequestsCatchingUp),
+		catchUpSlots:          fairqueue.NewSemaphore(numCatchUpSlots),
 		rateLimiter:           request.NewRateLimiter(),
 		tokenMetrics:          newTokenMetrics(),
 		catalog:               c.Catalog,
