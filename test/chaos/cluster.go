@@ -37,8 +37,8 @@ const (
 	startTimeout       = 5 * time.Minute
 	recoveryTimeout    = 5 * time.Minute
 	maxStall           = time.Minute           // for which a busy machine may not run a process
-	requestTimeout     = 9 * time.Second       // a node decides a write within 8s
-	propagationTimeout = 21 * time.Second      // and waits up to 12s more for all nodes to serve it
+	requestTimeout     = 11 * time.Second      // a node catches up within 2s, and decides a write within 8s
+	propagationTimeout = 23 * time.Second      // and waits up to 12s more for all nodes to serve it
 	pollInterval       = 20 * time.Millisecond // minimum between attempts in waitFor
 )
 
