@@ -65,7 +65,7 @@ func (h *Handler) Register(mux *http.ServeMux) {
 	mux.HandleFunc("GET /s/{link}/back", h.serveOneClickReturn)
 	mux.HandleFunc("GET /s/{link}/steps.txt", h.serveSnippet)
 	// A check renders its result directly. After a redirect, the page might come from a node that
-	// does not have it yet.
+	// cannot catch up.
 	mux.HandleFunc("POST /s/{link}/check", h.setupHandler((*api.Client).CheckSetup))
 	mux.HandleFunc("GET /s/{link}/check", func(w http.ResponseWriter, r *http.Request) {
 		redirectToSetup(w, r, parsePageParams(r.URL.Query()))
