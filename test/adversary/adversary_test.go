@@ -386,7 +386,7 @@ func (a *attack) checkForgeries() []forgery {
 }
 
 // isCopyOfPurgedDomain reports whether f uses a key that the token was allowed to read, and that a
-// former customer still publishes. authd can neither revoke nor report it, as SECURITY.md says.
+// former customer still publishes. authd can neither revoke nor report it, as the threat model says.
 func (a *attack) isCopyOfPurgedDomain(f forgery) bool {
 	d, ok := a.initialDomainFor(f.victimDomain)
 	return ok && !a.domainExists(d) && f.inCustomerZone && f.signerName != "" &&

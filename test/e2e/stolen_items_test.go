@@ -43,8 +43,8 @@ import (
 // theftResults lists what a thief has achieved.
 type theftResults struct{ readKey, write, forgeWebhook, stopNode bool }
 
-// TestStolenItems checks the table of stolen items in SECURITY.md. The same thief attacks before
-// and after the clean-up, and keeps everything that the first attack has yielded.
+// TestStolenItems checks the table of stolen items in docs/reference/threat-model.md. The same thief
+// attacks before and after the clean-up, and keeps everything that the first attack has yielded.
 func TestStolenItems(t *testing.T) {
 	markLongParallel(t)
 	binary := buildAuthd(t)

@@ -530,7 +530,7 @@ func reaches(d *state.Domain, n dnsdata.Name) bool {
 
 // An interference is a way in which one tenant may affect another.
 type interference struct {
-	title string // in SECURITY.md
+	title string // in docs/reference/threat-model.md
 	// excuses reports whether it explains that o has the value got in the world with noise. It is
 	// nil if it may change no observation.
 	excuses func(o observation, got string, w *world) bool
@@ -561,8 +561,8 @@ var legitimateInterference = []interference{
 	{"Capacity", nil},
 }
 
-func TestSecurityPolicyListsLegitimateInterference(t *testing.T) {
-	text, err := os.ReadFile("../../../SECURITY.md")
+func TestThreatModelListsLegitimateInterference(t *testing.T) {
+	text, err := os.ReadFile("../../../docs/reference/threat-model.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -576,7 +576,7 @@ func TestSecurityPolicyListsLegitimateInterference(t *testing.T) {
 		want = append(want, l.title)
 	}
 	if !slices.Equal(got, want) {
-		t.Errorf("SECURITY.md lists %q, but TestIsolation excuses %q", got, want)
+		t.Errorf("the threat model lists %q, but TestIsolation excuses %q", got, want)
 	}
 }
 
