@@ -197,6 +197,17 @@ func TestPackagingToolsAcceptRelease(t *testing.T) {
 			}
 		}
 	}
+	for _, list := range []string{
+		run(t, r.out, "dpkg-deb", "--contents", "authd-dns_1.2.0_arm64.deb"),
+		run(t, r.out, "rpm", "-qpl", "--nosignature", "authd-dns-1.2.0-1.aarch64.rpm"),
+		run(t, r.out, "tar", "-tf", "authd_1.2.0_linux_arm64.tar.gz"),
+	} {
+		for _, want := range []string{"/SECURITY.md", "/docs/reference/threat-model.md"} {
+			if !strings.Contains(list, want) {
+				t.Errorf("a package or archive lacks %s; it contains:\n%s", want, list)
+			}
+		}
+	}
 	if list := run(t, r.out, "tar", "-tf", "authd_1.2.0_linux_arm64.tar.gz"); !strings.Contains(list, "/authd\n") {
 		t.Errorf("the archive lacks the program; it contains:\n%s", list)
 	}

@@ -154,7 +154,7 @@ func TestCommandsInDocsExist(t *testing.T) {
 	}
 	paths := handWrittenDocs(t)
 	total := 0
-	for _, path := range append(paths, "../../README.md", "../../CHANGELOG.md", "../../ARCHITECTURE.md",
+	for _, path := range append(paths, "../../README.md", "../../CHANGELOG.md", "../../ARCHITECTURE.md", "../../SECURITY.md",
 		"../../deploy/authd.toml", "../../deploy/agent.toml", "../../deploy/authd-dns-backup.service") {
 		text, err := os.ReadFile(path)
 		if err != nil {
