@@ -123,7 +123,13 @@ func TestTryCatchUpFollowsNewLeader(t *testing.T) {
 		c.network.cut(old.config.ID, reader.config.ID)
 		index := addTenant(t, old, "acme")
 		var wg sync.WaitGroup
-		wg.Go(func() { _ = old.Members.TransferLeadership(timeoutContext(t, time.Second), successor) })
+		wg.Go(func() {
+			if err := old.Members.TransferLeadership(t.Context(), successor); err != nil {
+				t.Error(err)
+			}
+		})
+		// The leader first waits for the follower's status. The call must end sooner than a timeout.
+		time.Sleep(statusRPCTimeout * 3 / 5)
 		reader.TryCatchUp(t.Context())
 		if got := reader.State().Index(); got < index {
 			t.Errorf("index after TryCatchUp = %d with the leader %q, want %d", got, reader.Leader(), index)
