@@ -62,11 +62,16 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 	}
 	isForeign := func(s dkimdiag.Signature) bool { return !isOurs(s) }
 	isEd25519 := func(s dkimdiag.Signature) bool { return s.IsEd25519 }
-	hasPassed := map[string]bool{} // by the domain of our signature
+	isOurRSA := func(s dkimdiag.Signature) bool { return isOurs(s) && !s.IsEd25519 }
+	// Both maps are indexed by the domain of our signature.
+	hasPassed := map[string]bool{}
+	mayHaveFailedRSA := map[string]bool{}
 	for _, result := range m.Receiver.Results {
 		for _, s := range m.SignaturesOf(result) {
 			if result.Value == "pass" && isOurs(s) {
 				hasPassed[s.Domain] = true
+			} else if isOurRSA(s) {
+				mayHaveFailedRSA[s.Domain] = true
 			}
 		}
 	}
@@ -77,17 +82,20 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 			continue
 		}
 		signatures := m.SignaturesOf(result)
-		i := slices.IndexFunc(signatures, isOurs)
-		// Anyone can add a signature with our selector, so none excuses a result that names our RSA key.
-		isNamedRSA := func(s dkimdiag.Signature) bool {
-			return isOurs(s) && !s.IsEd25519 && s.Selector == result.Selector
+		// A result that may be about either algorithm counts for RSA.
+		i := slices.IndexFunc(signatures, isOurRSA)
+		if i < 0 {
+			i = slices.IndexFunc(signatures, isOurs)
 		}
+		// Anyone can add a signature with our selector, so none excuses a result that names our RSA key.
+		isNamedRSA := func(s dkimdiag.Signature) bool { return isOurRSA(s) && s.Selector == result.Selector }
 		isExcusable := i >= 0 && hasPassed[signatures[i].Domain] && !slices.ContainsFunc(signatures, isNamedRSA)
 		switch {
 		case i < 0 && (result.Domain == "" || len(ours) == 0):
 		case i < 0:
 			lines = append(lines, fmt.Sprintf("The result dkim=%s for %s is not about a signature that authd knows.",
 				result.Value, result.Domain))
+		case signatures[i].IsEd25519 && mayHaveFailedRSA[signatures[i].Domain]: // the result for RSA has the cause
 		case isExcusable && slices.ContainsFunc(signatures, isEd25519):
 			lines = append(lines, "Many receivers cannot verify Ed25519. That does no harm, because RSA passed.")
 		case isExcusable && slices.ContainsFunc(signatures, isForeign):
@@ -95,14 +103,14 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 				"The receiver does not say which is authd's.")
 		case signatures[i].Domain != r.Domain.Name:
 			err = cmp.Or(err, errors.New("the receiver did not accept the pool's second DKIM signature"))
-			lines = append(lines, "The pool's second signature did not pass."+explainFailure(result, signatures[i]))
+			lines = append(lines, "The pool's second signature did not pass."+explainFailure(result, signatures[i], own))
 		default:
 			err = fmt.Errorf("the receiver did not accept the DKIM signature of %s", r.Domain.Name)
 			text := "The receiver did not accept the signature."
 			if own == signatureValid {
 				text = "The signature is valid now, but the receiver did not accept it."
 			}
-			lines = append(lines, text+explainFailure(result, signatures[i]))
+			lines = append(lines, text+explainFailure(result, signatures[i], own))
 		}
 	}
 	isPass := func(result dkimdiag.Result) bool { return result.Method == "dkim" && result.Value == "pass" }
@@ -126,7 +134,7 @@ func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, ow
 // explainFailure puts the receiver's reason for not accepting s in plain words, after a space. It
 // returns "" if it knows no reason. Receivers differ: a DNS timeout may be noted as "temperror",
 // "temp_fail", "timeout" or "fail (dns timeout)".
-func explainFailure(result dkimdiag.Result, s dkimdiag.Signature) string {
+func explainFailure(result dkimdiag.Result, s dkimdiag.Signature, own signatureState) string {
 	switch noted := result.Value + " " + strings.ToLower(result.Comment); {
 	case strings.HasPrefix(noted, "temp"), strings.Contains(noted, "timeout"):
 		return " The receiver got no DNS answer for the key."
@@ -134,7 +142,7 @@ func explainFailure(result dkimdiag.Result, s dkimdiag.Signature) string {
 		return " The receiver says that it has expired."
 	case result.Value == "none", strings.Contains(noted, "body hash"):
 		return " The receiver got a message that has changed since it was signed."
-	case s.IsEd25519:
+	case s.IsEd25519 && (own == signatureValid || own == signatureUnchecked):
 		return " Many receivers cannot verify Ed25519."
 	case strings.Contains(noted, "no key"):
 		return " The receiver found no key in DNS."

@@ -232,3 +232,46 @@ func TestMailCheckVerifiesEachSignatureOnce(t *testing.T) {
 		t.Error("mail check verifies the signatures repeatedly")
 	}
 }
+
+// A message has signatures of both algorithms, and the test knows whether the one with RSA failed.
+func TestMailCheckBlamesEd25519OnlyIfRSAPassed(t *testing.T) {
+	e := servertest.New(t)
+	e.MustDo(http.StatusOK, "PATCH", "/v1/pools/default", `{"algorithms":["rsa","ed25519"]}`)
+	d := addVerifiedDomain(e, api.ModeDelegated)
+	check := startMailCheck(t, e)
+	selectors := map[string]string{}
+	for _, k := range e.GetSigningKeys("admin", "/v1/dkim/"+d.Name+"?tenant=acme").Selectors {
+		selectors[k.Algorithm] = k.Selector
+	}
+	fill := strings.NewReplacer("DOMAIN", d.Name, "RSA", selectors["rsa"], "EDDSA", selectors["ed25519"]).Replace
+	const unsigned = "From: a@DOMAIN\r\n\r\nHello\r\n"
+	const ed25519 = "DKIM-Signature: a=ed25519-sha256; d=DOMAIN; s=EDDSA\r\n"
+	signed, _, _ := signAs(e, d, fill(unsigned), "From")
+	rsa := strings.TrimSuffix(signed, fill(unsigned))
+
+	for _, tt := range []struct {
+		results, footer string
+		hasRSAFailed    bool
+	}{
+		{"dkim=neutral (no key) header.s=EDDSA; dkim=pass header.s=RSA", "", false},
+		{"dkim=fail header.d=DOMAIN; dkim=pass header.d=DOMAIN", "", false},
+		{"dkim=fail header.d=DOMAIN", "", true},
+		{"dkim=fail header.d=DOMAIN", "P.S.", true},
+		{"dkim=fail header.d=DOMAIN; dkim=fail header.d=DOMAIN", "", true},
+		{"dkim=neutral (no key) header.s=EDDSA; dkim=fail header.s=RSA", "", true},
+		{"dkim=fail header.s=RSA; dkim=neutral (no key) header.s=EDDSA", "P.S.", true},
+		{"dkim=fail header.s=EDDSA", "P.S.", true},
+	} {
+		for _, signatures := range []string{fill(ed25519) + rsa, rsa + fill(ed25519)} {
+			status, out := check(fill("Authentication-Results: r.test; "+tt.results+"\r\n") +
+				signatures + fill(unsigned) + tt.footer)
+			isBlamed := strings.Contains(out, "cannot verify Ed25519")
+			if isBlamed == tt.hasRSAFailed || (status == ExitFailure) != tt.hasRSAFailed {
+				t.Errorf("%+v: mail check = %d:\n%s", tt, status, out)
+			}
+			if strings.Contains(out, "found no key") {
+				t.Errorf("%+v: mail check takes a refusal of Ed25519 for a missing record:\n%s", tt, out)
+			}
+		}
+	}
+}
