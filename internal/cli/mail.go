@@ -93,11 +93,19 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 			fmt.Sprintf("To check a message in a file, run: authd mail check - <%q", address),
 		}
 	}
+	// The usual advice is to add an unknown domain, but a message may be from a list or a recipient.
+	const checkOriginal = "If the message was forwarded, check the original."
+	if message != nil && reply.Tenant == "" && api.HasCode(err, api.CodeNotFound) {
+		return fmt.Errorf("the message is from %s, for which no tenant has a domain. %s", from.Host(), checkOriginal)
+	}
 	if err != nil {
 		return err
 	}
 	if message != nil {
 		reply.Receiver = message.Receiver
+		if p := reply.Sender.Problem; p != nil && p.Code == "domain_not_found" {
+			p.Remedy, p.Command = checkOriginal, ""
+		}
 	}
 	var messageErr error
 	if message != nil && reply.Domain != nil {

@@ -18,15 +18,16 @@ import (
 	"authd/internal/apiserver/servertest"
 )
 
-// startMailCheck returns a function that runs "authd mail check -" on a message.
-func startMailCheck(t *testing.T, e *servertest.Env) func(message string) (status int, output string) {
+// startMailCheck returns a function that runs "authd mail check -" on a message, and returns its
+// exit status and output.
+func startMailCheck(t *testing.T, e *servertest.Env) func(message string, flags ...string) (int, string) {
 	server := httptest.NewServer(e.Handler)
 	t.Cleanup(server.Close)
 	t.Setenv("AUTHD_TOKEN", e.Tokens["admin"])
-	return func(message string) (int, string) {
+	return func(message string, flags ...string) (int, string) {
 		e.AdvanceTime(time.Minute) // DNS checks have a rate limit
 		var out strings.Builder
-		args := []string{"mail", "check", "-", "--addr", server.URL}
+		args := append([]string{"mail", "check", "-", "--addr", server.URL}, flags...)
 		status := Run(t.Context(), args, strings.NewReader(message), &out, &out)
 		return status, out.String()
 	}

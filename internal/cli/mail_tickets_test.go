@@ -275,3 +275,23 @@ func TestMailCheckBlamesEd25519OnlyIfRSAPassed(t *testing.T) {
 		}
 	}
 }
+
+// A mailing list, or a recipient who forwards a message, puts its own address in From.
+func TestMailCheckDoesNotAdviseAddingForwarder(t *testing.T) {
+	e := servertest.New(t)
+	d := addVerifiedDomain(e, api.ModeCNAME)
+	check := startMailCheck(t, e)
+	signed, _, _ := signAs(e, d, "From: a@"+d.Name+"\r\n\r\nHello\r\n", "From")
+	for _, message := range []string{
+		strings.Replace(signed, "a@"+d.Name, "club@forwarder.test", 1),
+		"From: ann@forwarder.test\r\nContent-Type: message/rfc822\r\n\r\n" + signed,
+	} {
+		for _, flags := range [][]string{nil, {"--tenant", "acme"}} {
+			status, out := check(message, flags...)
+			if status != ExitFailure || regexp.MustCompile(`\badd\b|POST`).MatchString(out) {
+				t.Errorf("mail check %q = %d, want a failure without advice to add a domain:\n%s", flags, status, out)
+			}
+			wantOutput(t, out, "forwarder.test", "check the original")
+		}
+	}
+}
