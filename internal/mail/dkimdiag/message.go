@@ -73,7 +73,8 @@ const (
 )
 
 // ReadMessage reads a message, or only its header section, from in. It rejects a bounce, whose
-// sender and signatures are not those of the message in question.
+// sender and signatures are not those of the message in question. It also rejects a broken header,
+// whose signatures and results would seem to be missing.
 func ReadMessage(in io.Reader) (*Message, error) {
 	raw, err := io.ReadAll(io.LimitReader(in, maxMessageSize+1))
 	switch {
@@ -86,6 +87,10 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	head := HeaderSection(raw)
 	if bytes.IndexAny(head, " \t") == 0 {
 		return nil, errors.New("first line of message is indented: want a header field such as From")
+	}
+	if line := findStrayLine(string(head)); line != "" {
+		return nil, fmt.Errorf("header is broken at %.40q, as when pasting removes indentation: "+
+			"ask for the message as a file", line)
 	}
 	m := &Message{body: raw[len(head):], tooCostlyToVerify: TooCostlyToVerify(raw), verdicts: map[verification]error{}}
 	from := mail.Header{}
@@ -110,6 +115,22 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	m.Receiver = lastReceiver(string(head))
 	m.From, err = FromAddress(from)
 	return m, err
+}
+
+// findStrayLine returns the first line of a header that neither begins nor continues a field, or "".
+// It ignores any text above the first field.
+func findStrayLine(head string) string {
+	hasField := false
+	for header := range headerFields(head) {
+		// RFC 5322 allows "=" and ";" in a name, but "h=From:To" is the rest of a signature.
+		name, _ := cutField(header)
+		if strings.Contains(header, ":") && name != "" && !strings.ContainsAny(name, " \t=;") {
+			hasField = true
+		} else if line := strings.TrimSpace(header); hasField && line != "" {
+			return line
+		}
+	}
+	return ""
 }
 
 var errBounce = errors.New("this is a bounce, not the message that was sent: its text gives the receiver's reason. " +

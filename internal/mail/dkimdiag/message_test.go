@@ -1,6 +1,7 @@
 package dkimdiag
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -32,5 +33,35 @@ func TestReadMessageExtractsKeyNames(t *testing.T) {
 		if m, err := ReadMessage(strings.NewReader(bad)); err == nil {
 			t.Errorf("ReadMessage(%.30q) = %+v, want an error", bad, m)
 		}
+	}
+}
+
+// A ticket system may damage any continued line of a header, wherever the signer has folded it.
+func TestReadMessageRejectsBrokenHeader(t *testing.T) {
+	const received = "Received: from mx.bank.example\r\n\tby r.test (Postfix) with ESMTP id 1\r\n" +
+		"\tfor <a@r.test>; Sun, 3 Jan 2027 09:00:00 +0000\r\n" +
+		"Authentication-Results: r.test;\r\n dkim=pass header.d=bank.example;\r\n spf=pass (sender: 192.0.2.1)\r\n"
+	signature := makeSignatureField(t, testHeader+testBody)
+	oneTagPerLine := strings.ReplaceAll(strings.ReplaceAll(signature, "\r\n ", " "), "; ", ";\r\n ")
+	for _, header := range []string{received + signature + testHeader, oneTagPerLine + testHeader} {
+		if _, err := ReadMessage(strings.NewReader(header)); err != nil {
+			t.Fatalf("ReadMessage(%q) = %v, want no error", header, err)
+		}
+		folds := regexp.MustCompile(`\n[ \t]+`).FindAllStringIndex(header, -1)
+		if len(folds) == 0 {
+			t.Fatalf("%q has no continued line", header)
+		}
+		for _, fold := range folds {
+			for _, indent := range []string{"", "\u00a0", "&nbsp;"} {
+				pasted := header[:fold[0]] + "\n" + indent + header[fold[1]:]
+				_, err := ReadMessage(strings.NewReader(pasted))
+				if err == nil || !strings.Contains(err.Error(), "as a file") {
+					t.Errorf("ReadMessage(%q) = %v, want an error that asks for a file", pasted, err)
+				}
+			}
+		}
+	}
+	if !passesDKIMCheck("Here is the message:\r\n" + signature + testHeader + testBody) {
+		t.Error("a line of text above the header fails the check")
 	}
 }
