@@ -104,6 +104,7 @@ func (c *domainAddCmd) Run(s *session) error {
 			if added.Mode == api.ModeDelegated {
 				fmt.Fprintf(w, "%s added. The customer adds no records, because authd already serves %s.\n",
 					added.Name, parent)
+				printFromDomains(w, &added.Domain)
 				return
 			}
 			fmt.Fprintf(w, "authd serves %s, so the customer cannot add the records below.\n"+
@@ -121,9 +122,21 @@ func (c *domainAddCmd) Run(s *session) error {
 		if zoneName := added.Zone(); zoneName != registeredDomain(added.Name) {
 			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", zoneName)
 		}
+		printFromDomains(w, &added.Domain)
 		isListedAbove := func(p api.DomainProblem) bool { return p.Code == "record_missing" }
 		printProblems(w, slices.DeleteFunc(added.Problems, isListedAbove))
 	})
+}
+
+// printFromDomains prints the From domains of a new domain. An operator who enters the delegated
+// name send.shop.example often means to send from shop.example, which is then not among them.
+func printFromDomains(w io.Writer, d *api.Domain) {
+	fmt.Fprintf(w, "From domains: %s\n", strings.Join(d.FromDomains, ", "))
+	parent, isSendDomain := strings.CutPrefix(d.Name, "send.")
+	if isSendDomain && d.Mode == api.ModeDelegated && !slices.Contains(d.FromDomains, parent) {
+		fmt.Fprintf(w, "To send from %s too, run: authd domain set %s --from-domains %s,%[1]s\n",
+			parent, d.ID, strings.Join(d.FromDomains, ","))
+	}
 }
 
 // findDelegatedParent returns the name of a verified, delegated domain of the same tenant above d.

@@ -136,3 +136,41 @@ func TestAuditLogOfNewDomainHasOnlyTrueDates(t *testing.T) {
 		}
 	}
 }
+
+// The sender request decides whether the printed From domains, and the printed command, are right.
+func TestDomainAddSaysFromWhereItSends(t *testing.T) {
+	for _, tt := range []struct {
+		name, mode, wantFrom string
+		wantsCommand         bool
+	}{
+		{"shop.example", "cname", "shop.example", false},
+		{"shop.example", "delegated", "shop.example", false},
+		{"send.shop.example", "cname", "send.shop.example", false},
+		{"send.shop.example", "delegated", "send.shop.example", true},
+		{"news.shop.example", "delegated", "news.shop.example", false},
+	} {
+		e := servertest.New(t)
+		e.SetDNSVerification(true)
+		run := startAPI(t, e)
+		out := run(ExitOK, "domain", "add", tt.name, "--tenant", "acme", "--mode", tt.mode)
+		wantOutput(t, out, "(?m)^From domains: "+tt.wantFrom+"$")
+		senders := []string{tt.wantFrom}
+		command := regexp.MustCompile(`To send from shop.example too, run: authd (.*)`).FindStringSubmatch(out)
+		if (command != nil) != tt.wantsCommand {
+			t.Fatalf("%+v: domain add printed:\n%s", tt, out)
+		}
+		if command != nil {
+			run(ExitOK, strings.Fields(command[1])...)
+			senders = append(senders, "shop.example")
+		}
+		d := e.GetDomainAs("admin", tt.name)
+		e.SetCustomerRecords(d, "")
+		e.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
+		e.RunKeyJobs()
+		for _, from := range senders {
+			if got := e.GetSender("admin", "acme", from); got.Action != api.ActionSend {
+				t.Errorf("%+v: the sender for %s = %+v, want it to send", tt, from, got)
+			}
+		}
+	}
+}
