@@ -59,6 +59,7 @@ const (
 func PredictEffects(before, after state.State, commands []state.Command) request.Effects {
 	p := prediction{before: before, after: after, counts: map[harm]int{}}
 	onlySetsRecords := true
+	var warnings []string
 	for _, command := range commands {
 		_, setsRecords := command.(state.SetRecords)
 		onlySetsRecords = onlySetsRecords && setsRecords
@@ -72,6 +73,7 @@ func PredictEffects(before, after state.State, commands []state.Command) request
 		case accounts.PatchTenant:
 			p.compareTenant(c.ID)
 		case state.SetRecords:
+			warnings = append(warnings, checkPublicAddresses(addressTerms(c.RRsets))...)
 			if c.PlatformApex == "" {
 				p.compareDelegatedZone(c.Domain)
 			} else {
@@ -84,11 +86,10 @@ func PredictEffects(before, after state.State, commands []state.Command) request
 			p.comparePlatform()
 		}
 	}
-	effects := request.Effects{Consequences: p.lines}
 	if !onlySetsRecords {
-		effects.Warnings = introducedPoolWarnings(before, after, commands)
+		warnings = append(warnings, introducedPoolWarnings(before, after, commands)...)
 	}
-	return effects
+	return request.Effects{Consequences: p.lines, Warnings: warnings}
 }
 
 // A prediction collects the consequences of a change.

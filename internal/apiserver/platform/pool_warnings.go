@@ -3,6 +3,7 @@ package platform
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -68,6 +69,42 @@ func poolWarnings(st state.State, p *platform.Pool) (list []string) {
 		list = append(list, fmt.Sprintf(format, p.CosigningDomain.Host()))
 	}
 	return list
+}
+
+// checkPublicAddresses warns of the private, loopback and link-local addresses among terms, which
+// may be SPF mechanisms. Behind NAT, a machine shows only such an address, so operators often enter it.
+func checkPublicAddresses(terms []string) (warnings []string) {
+	var private []string
+	for _, term := range terms {
+		text := strings.TrimPrefix(strings.TrimPrefix(term, "ip4:"), "ip6:")
+		host, _, _ := strings.Cut(text, "/")
+		addr, _ := netip.ParseAddr(host)
+		if addr.IsPrivate() || addr.IsLoopback() || addr.IsLinkLocalUnicast() {
+			private = append(private, text)
+		}
+	}
+	if len(private) == 0 {
+		return nil
+	}
+	return []string{joinFew(private) + ": a private or local address is unreachable from the Internet, " +
+		"and receivers there never see mail from it. Use the public address instead"}
+}
+
+// addressTerms returns the values of the address records in sets, and the terms of their SPF records.
+func addressTerms(sets []dnsdata.RRset) (terms []string) {
+	for _, set := range sets {
+		switch set.Type {
+		case dnsdata.TypeA, dnsdata.TypeAAAA:
+			terms = append(terms, set.Values()...)
+		case dnsdata.TypeTXT:
+			for _, data := range set.Data {
+				if text := dnsdata.JoinTXTStrings(string(data)); dnsdata.IsSPF(text) {
+					terms = append(terms, strings.Fields(text)...)
+				}
+			}
+		}
+	}
+	return terms
 }
 
 // hostCheckTimeout limits the DNS queries for a pool's new hosts.

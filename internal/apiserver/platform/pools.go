@@ -85,6 +85,7 @@ func (a *API) setPool(ctx context.Context, in *struct {
 	}
 	// Only the change gets these warnings, because a client cannot send back a pool that has any.
 	warnings = append(warnings, a.checkOutsideHosts(ctx, old, spec)...)
+	warnings = append(warnings, checkPublicAddresses(slices.Concat(in.Body.SPF, in.Body.Tracking))...)
 	if isMoreLenient(spec.DMARC, old.DMARC) {
 		warnings = append(warnings, "dmarc_policy: this lenient DMARC policy overrides the policies "+
 			"of delegated customers who join the pool later, without another warning")
