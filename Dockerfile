@@ -1,13 +1,13 @@
 # The image of a node, and of the demo; see docs/how-to/containers.md.
+# Use nothing that needs BuildKit, because Debian 12's Docker has the legacy builder as its default.
 
 # This is the minor version of the toolchain in go.mod. Build with --pull to get its latest patch.
-FROM --platform=$BUILDPLATFORM docker.io/library/golang:1.27 AS build
+FROM docker.io/library/golang:1.27 AS build
 WORKDIR /src
 COPY . .
-ARG TARGETARCH
 # What "authd version" prints.
 ARG VERSION
-RUN CGO_ENABLED=0 GOARCH=$TARGETARCH go build -trimpath -buildvcs=false -tags timetzdata \
+RUN CGO_ENABLED=0 go build -trimpath -buildvcs=false -tags timetzdata \
       -ldflags "-s -w -X $(go list -m)/internal/node/buildinfo.release=$VERSION" -o /out/usr/bin/ ./cmd/authd \
  && install -D -m 644 -t /out/etc/ssl/certs /etc/ssl/certs/ca-certificates.crt \
  && install -D -m 644 -t /out/usr/share/doc/authd-dns LICENSE THIRD_PARTY_NOTICES \
