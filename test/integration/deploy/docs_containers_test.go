@@ -116,15 +116,41 @@ func (c *containerLab) waitForOutput(p *testnet.Process, pattern string) string 
 	return strings.TrimSpace(match[len(match)-1])
 }
 
-// TestDemoWithPodman builds the Dockerfile, and tries what the demo suggests from outside its
-// container.
+// followREADME prepares a terminal as the guide says, and runs the tour's curl command and the
+// README's commands in it.
+func (c *containerLab) followREADME(demo *testnet.Process, prepare string) {
+	c.Helper()
+	const saveShell = `{ alias; export -p; echo "cd $PWD"; } >/run/shell`
+	c.workstation.run("export TMPDIR=/run\n" + prepare + "\n" + saveShell)
+	paste := func(page, pattern string, want ...string) {
+		c.Helper()
+		text, err := os.ReadFile("../../../" + page)
+		match := regexp.MustCompile(pattern).FindSubmatch(text)
+		if match == nil {
+			c.Fatalf("%s has no commands that match %s (error %v)", page, pattern, err)
+		}
+		c.workstation.run(". /run/shell\n"+string(match[1])+"\n"+saveShell, want...)
+	}
+	blockWith := func(text string) string { return "```sh\n([^`]*" + text + "[^`]*)```" }
+
+	paste("docs/tutorial/tour.md", `\$ (.*AUTHD_TOKEN.*curl.*)`, `"name":"send.acme.example"`)
+	paste("README.md", blockWith("/v1/tenants"), `"id":"wonka"`, "added 5 records")
+	c.waitForOutput(demo, `wonka.example: mail is signed`)
+	paste("README.md", blockWith("/rotate"), "v=DKIM1", `"rotated":`)
+	c.waitForOutput(demo, `wonka.example: mail is signed with the new key`)
+	paste("README.md", blockWith("NS send.acme.example"), "ns1.p-dns.test.", "v=spf1", "mx1.p-dns.test.", "192.0.2.80")
+}
+
+// TestDemoWithPodman builds the Dockerfile, and tries what the demo and the README suggest from
+// outside its container.
 func TestDemoWithPodman(t *testing.T) {
 	c := enterContainerLab(t)
 	if c == nil {
 		return
 	}
 	m := c.workstation
-	build, run, _ := strings.Cut(c.block("Try the demo"), "\n")
+	blocks := c.blocks("Try the demo", 2)
+	build, run, _ := strings.Cut(blocks[0], "\n")
 	m.run(build)
 	m.run("docker run --rm authd version", buildinfo.Toolchain)
 	// The machine's own address is not private.
@@ -138,8 +164,7 @@ func TestDemoWithPodman(t *testing.T) {
 	m.run(browse + suggestion("Be a new customer") + "; grep -q initech page")
 	m.run(browse + suggestion("Delete a record") + "; grep -q _domainkey page")
 	m.run(browse + suggestion("Open the console") + "\n" + browse + "http://127.0.0.1:8320/; grep -q /logout page")
-	m.run("dig +tcp +short @127.0.0.1 -p 5301 TXT send.acme.example", "v=spf1")
-	m.run("dig +tcp @127.0.0.1 -p 5310 NS send.acme.example", "p-dns.test")
+	c.followREADME(demo, blocks[1])
 	const listTenants = "curl -sSi http://127.0.0.1:8301/v1/tenants"
 	m.run(listTenants, "401 Unauthorized")
 	m.run(listTenants+" --oauth2-bearer "+c.waitForOutput(demo, `use the token (\S+) `), "globex")
@@ -160,8 +185,8 @@ func TestDemoWithPodman(t *testing.T) {
 	c.waitForOutput(demo, `acme.example: mail is signed with the new key`)
 	m.run(alias + m.run(suggestion("Steal a key")+" -sS | tail -n 1"))
 	c.waitForOutput(demo, `receivers now reject the forged mail`)
-	m.run(alias + "authd domain add wonka.example --tenant acme; " +
-		"curl -sSf http://127.0.0.1:8310/all -d domain=wonka.example")
+	m.run(alias + "authd domain add soylent.example --tenant acme; " +
+		"curl -sSf http://127.0.0.1:8310/all -d domain=soylent.example")
 	c.Eventually(testbed.Timeout, "the webhook", func() error {
 		if !hasEvent.Load() {
 			return errors.New("it has received no event")
