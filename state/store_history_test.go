@@ -19,7 +19,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state/accounts"
 	"authd/state/apply"
@@ -46,6 +45,7 @@ func TestOldSnapshotsAndLogsOpen(t *testing.T) {
 		writeHistory(t, filepath.Join(historyDir, "state-"+version))
 		writeRandomLogs(t, filepath.Join(historyDir, "state-"+version+".log"),
 			filepath.Join(historyDir, "drawn-"+version+".gz"))
+		writeGzipFile(t, filepath.Join(historyDir, "wide-"+version+".gz"), withStateHashes(t, wideLogsToRecord(t)))
 	}
 	for version := MinStorageVersion.Number; version <= MaxStorageVersion; version++ {
 		name := fmt.Sprint("state-", version)
@@ -353,31 +353,35 @@ const (
 // TestOldRandomLogsReplayIdentically detects changes in behavior that are not gated by a storage
 // version. Such a change would make nodes of different releases diverge in their data or DNS
 // answers. Each storage version has random logs and the log of writeHistory, with a stateHash after
-// each entry. It also has dense logs; see [denseLog].
+// each entry. It also has dense and wide logs; see [denseLog] and [wideLog].
 func TestOldRandomLogsReplayIdentically(t *testing.T) {
-	testenv.MarkSlow(t)
 	for version := MinStorageVersion.Number; version <= MaxStorageVersion; version++ {
-		path := filepath.Join(historyDir, fmt.Sprintf("drawn-%d.gz", version))
-		t.Run(filepath.Base(path), func(t *testing.T) {
-			r := logReplayer{st: Empty()}
-			for data := readGzipFile(t, path); len(data) > 0; {
-				end := 4 + binary.BigEndian.Uint32(data)
-				entry := data[4:end]
-				data = data[end:]
-				what, err := r.apply(t, entry)
-				if err != nil {
-					t.Fatalf("%v; %s", err, changeAdvice(version))
-				}
-				if len(entry) == 0 {
-					continue
-				}
-				if !bytes.Equal(data[:stateHashLen], stateHash(r.st)) {
-					t.Fatalf("state after entry %d differs from the recorded one; the behavior of %s has changed; %s",
-						r.index, what, changeAdvice(version))
-				}
-				data = data[stateHashLen:]
-			}
-		})
+		for _, format := range []string{"drawn-%d.gz", "wide-%d.gz"} {
+			name := fmt.Sprintf(format, version)
+			t.Run(name, func(t *testing.T) { replayWithStateHashes(t, filepath.Join(historyDir, name), version) })
+		}
+	}
+}
+
+// replayWithStateHashes applies the logs in a gzip file, and compares the hash after each entry.
+func replayWithStateHashes(t *testing.T, path string, version uint16) {
+	r := logReplayer{st: Empty()}
+	for data := readGzipFile(t, path); len(data) > 0; {
+		end := 4 + binary.BigEndian.Uint32(data)
+		entry := data[4:end]
+		data = data[end:]
+		what, err := r.apply(t, entry)
+		if err != nil {
+			t.Fatalf("%v; %s", err, changeAdvice(version))
+		}
+		if len(entry) == 0 {
+			continue
+		}
+		if !bytes.Equal(data[:stateHashLen], stateHash(r.st)) {
+			t.Fatalf("state after entry %d differs from the recorded one; the behavior of %s has changed; %s",
+				r.index, what, changeAdvice(version))
+		}
+		data = data[stateHashLen:]
 	}
 }
 
@@ -431,7 +435,7 @@ func (r *restorer) apply(t testing.TB, st State, step byte) State {
 	return next
 }
 
-// withStateHashes returns entries in the format of a drawn-*.gz file.
+// withStateHashes returns entries in the format that [replayWithStateHashes] reads.
 func withStateHashes(t *testing.T, entries [][]byte) (b []byte) {
 	r := logReplayer{st: Empty()}
 	for _, entry := range entries {
@@ -512,13 +516,18 @@ func writeRandomLogs(t *testing.T, log, path string) {
 		}
 		return run.logWithStateHashes
 	})
+	data := append(first, 0, 0, 0, 0)
+	for seed := range numRandomLogs {
+		data = append(append(data, draw.Example(seed)...), 0, 0, 0, 0)
+	}
+	writeGzipFile(t, path, append(data, withStateHashes(t, denseLogsToRecord(t))...))
+}
+
+func writeGzipFile(t *testing.T, path string, data []byte) {
+	t.Helper()
 	var out bytes.Buffer
 	z := gzip.NewWriter(&out)
-	_, _ = z.Write(append(first, 0, 0, 0, 0)) // writing to a buffer cannot fail
-	for seed := range numRandomLogs {
-		_, _ = z.Write(append(draw.Example(seed), 0, 0, 0, 0))
-	}
-	_, _ = z.Write(withStateHashes(t, denseLogsToRecord(t)))
+	_, _ = z.Write(data) // writing to a buffer cannot fail
 	if err := z.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -86,9 +86,13 @@ func TestRecordingsOfPreviousReleaseAreUnchanged(t *testing.T) {
 	if version == nil {
 		t.Fatalf("%s has no MaxStorageVersion (read error: %v)", testbed.PreviousRelease, err)
 	}
-	for _, format := range []string{"state-%s.log", "state-%s.snapshot", "drawn-%s.gz", "node-%s.zip"} {
-		name := fmt.Sprintf("/testdata/history/"+format, version[1])
-		if out, err := exec.Command("cmp", previous+name, "../.."+name).CombinedOutput(); err != nil {
+	recordings, err := filepath.Glob(fmt.Sprintf("%s/testdata/history/*-%s.*", previous, version[1]))
+	if len(recordings) == 0 {
+		t.Fatalf("%s has no recordings of storage version %s (glob error: %v)", testbed.PreviousRelease, version[1], err)
+	}
+	for _, path := range recordings {
+		ours := filepath.Join("../../testdata/history", filepath.Base(path))
+		if out, err := exec.Command("cmp", path, ours).CombinedOutput(); err != nil {
 			t.Errorf("cmp: %v: %swant the file of %s", err, out, testbed.PreviousRelease)
 		}
 	}
