@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
@@ -67,7 +66,7 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 	timing := st.KeyTiming()
 	env := &health.Env{
 		Now:             now,
-		Jumps:           st.timeJumps.Total,
+		KeyNow:          st.KeyTimeAt(now),
 		MaxTTL:          maxResolverCacheTTL,
 		Verified:        d.State == DomainVerified,
 		Deleting:        d.State == DomainDeleting,
@@ -86,8 +85,7 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 	needed := d.neededRing()
 	// KeyDueAt moves no key. It only delays blaming the operator if none signs, so we take the
 	// latest time for which any slot may be waiting. A leaked key keeps its slot for the grace
-	// period, and a standby waits for caches if receivers may have queried its name. Adding the
-	// jumps turns key clock time into Unix time.
+	// period, and a standby waits for caches if receivers may have queried its name.
 	for _, s := range needed.Slots {
 		due := s.Since
 		switch {
@@ -97,7 +95,7 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 		case s.Stage == keys.Standby && needed.Used:
 			due += timing.Cache
 		}
-		env.KeyDueAt = max(env.KeyDueAt, int64(due)+env.Jumps)
+		env.KeyDueAt = max(env.KeyDueAt, due)
 	}
 	if len(d.leakedKeys().Selectors) > 0 {
 		env.LeakDeadline = st.UnixTime(d.exposedSince + timing.MaxExposure())
@@ -245,24 +243,23 @@ func (d *Domain) HasKeyCopy(r *Ring, slot int) bool {
 	return d.Mode == zone.ModeCNAME && d.health.CopyAt(d.keySubject(r, slot)) != 0
 }
 
-// links returns the link of each slot of r at the Unix time now, and the next time at which one
-// changes by itself, or 0. A link says whether the customer's DNS leads receivers to the slot. It
-// is [keys.Missing] while it waits for caches to drop an old answer, or if d is not verified.
-func (st State) links(d *Domain, r *Ring, now int64) (links []keys.Link, next int64) {
-	links = make([]keys.Link, len(r.Slots))
+// links returns the link of each slot of r, and the next time at which one changes by itself, or
+// [keys.Never]. A link says whether the customer's DNS leads receivers to the slot. It is
+// [keys.Missing] while it waits for caches to drop an old answer, or if d is not verified.
+func (st State) links(d *Domain, r *Ring, now keys.Time) (links []keys.Link, next keys.Time) {
+	links, next = make([]keys.Link, len(r.Slots)), keys.Never
 	if d.State != DomainVerified {
-		return links, 0
+		return links, next
 	}
 	isLinkedSoon := false
 	for i := range r.Slots {
 		link, from := st.link(d, r, i, r.Slots[i].Stage)
-		from += st.timeJumps.Total
 		if from <= now {
 			links[i] = link
 			continue
 		}
 		isLinkedSoon = isLinkedSoon || link == keys.Linked
-		next = min(cmp.Or(next, from), from)
+		next = min(next, from)
 	}
 	for i := range links {
 		// A ring that urgently needs a key accepts a slot that only some of the customer's servers
@@ -275,10 +272,10 @@ func (st State) links(d *Domain, r *Ring, now int64) (links []keys.Link, next in
 	return links, next
 }
 
-// link returns the link of a slot for a key in the given stage, as [health.Health.Link] does. The
-// time is on the key clock. If a platform zone is down, the CNAMEs into it lose their links, so a
-// key in another zone can take over. NS records keep theirs, since all slots share them.
-func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.Link, from int64) {
+// link returns the link of a slot for a key in the given stage, as [health.Health.Link] does. If a
+// platform zone is down, the CNAMEs into it lose their links, so a key in another zone can take
+// over. NS records keep theirs, since all slots share them.
+func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.Link, from keys.Time) {
 	s := &r.Slots[slot]
 	if d.Mode == zone.ModeCNAME {
 		link, from = d.health.Link(d.keySubject(r, slot), stage, s.Key.Payload)

@@ -159,7 +159,7 @@ func (st State) isInEmergency(d *Domain) bool {
 		active := r.Active()
 		// A ring can expect a good key only if it is not being deleted, and the customer's DNS
 		// leads to one of its slots. Asking at Never includes records that caches still deny.
-		links, _ := st.links(d, r, int64(keys.Never))
+		links, _ := st.links(d, r, keys.Never)
 		hasLink := slices.Contains(links, keys.Linked) || slices.Contains(links, keys.Partial)
 		awaitsKey := hasLink && !d.isStopped(r) && !st.hasGoodKey(d, r)
 		if awaitsKey || active >= 0 && r.Slots[active].Leaked {
@@ -172,7 +172,7 @@ func (st State) isInEmergency(d *Domain) bool {
 // hasGoodKey reports whether r, a ring of d, has an active key that is secret and that receivers
 // can find.
 func (st State) hasGoodKey(d *Domain, r *Ring) bool {
-	links, _ := st.links(d, r, st.time)
+	links, _ := st.links(d, r, st.KeyTime())
 	return !r.IsUrgent(&keys.Facts{Links: links})
 }
 

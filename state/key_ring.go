@@ -24,7 +24,7 @@ import (
 // this file.
 //
 // A keys.Time is on the key clock, which omits the jumps of cluster time. An int64 time is Unix
-// time, unless a comment says otherwise. [State.UnixTime] and [State.KeyTimeAt] convert them.
+// time. [State.UnixTime] and [State.KeyTimeAt] convert them.
 
 // A Ring holds a domain's keys of one algorithm.
 //
@@ -123,7 +123,7 @@ func keyOf(list []keys.Key, a keys.Algorithm) keys.Key {
 // A customer's new record counts as a link only when older answers have expired from caches. The
 // second result is the next time at which that happens, or [keys.Never].
 func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys.Facts, keys.Time) {
-	links, next := st.links(d, r, st.UnixTime(now))
+	links, next := st.links(d, r, now)
 	return keys.Facts{
 		Now:            now,
 		Servers:        m.Servers,
@@ -132,7 +132,7 @@ func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys
 		AwaitLinkUntil: st.awaitLinkUntil(d, r),
 		Hidden:         st.platformConfig.NodesHidden(),
 		FastestServer:  m.FastestServer,
-	}, st.keyDeadline(next)
+	}, next
 }
 
 // awaitLinkUntil returns [keys.Facts.AwaitLinkUntil] for r, a ring of d, or 0 if r must not wait.
@@ -158,9 +158,8 @@ func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
 		// Waiting helps only if no failure is confirmed. A standby loses its link with the first
 		// failed check, but an active key only with a confirmed one. So ask as if it were active.
 		confirmed, _ := st.link(d, r, i, keys.Active)
-		// link returns from on the key clock, so it needs only a cast.
 		_, from := st.link(d, r, i, keys.Standby)
-		if confirmed == keys.Linked && keys.Time(from) <= deadline {
+		if confirmed == keys.Linked && from <= deadline {
 			return deadline
 		}
 	}
@@ -172,7 +171,7 @@ func (d *Domain) isStopped(r *Ring) bool { return r.Dropped || d.State == Domain
 // needsCustomer reports whether r, a ring of d, cannot switch as planned until the customer adds
 // a record.
 func (st State) needsCustomer(d *Domain, r *Ring) bool {
-	links, _ := st.links(d, r, int64(keys.Never)) // as they will be when caches have expired
+	links, _ := st.links(d, r, keys.Never) // as they will be when caches have expired
 	for i, link := range links {
 		if link == keys.Linked && i != r.Active() {
 			return false

@@ -164,14 +164,14 @@ func (v Sending) hostResolves(d *Domain, s health.Subject, target zone.Target, n
 		}
 		for i, server := range d.Servers {
 			visibleAt, isPresent := d.health.Present(health.Delegation(i))
-			if isPresent && now >= visibleAt+v.st.timeJumps.Total && !v.st.isZoneDown(server.Platform) {
+			if isPresent && v.st.KeyTimeAt(now) >= visibleAt && !v.st.isZoneDown(server.Platform) {
 				return true
 			}
 		}
 		return false
 	}
 	visibleAt, isPresent := d.health.Present(s)
-	isDeniedByCaches := isPresent && now < visibleAt+v.st.timeJumps.Total
+	isDeniedByCaches := isPresent && v.st.KeyTimeAt(now) < visibleAt
 	// Some of the customer's servers lack the record, or its failure awaits confirmation.
 	isInDoubt := isPresent && d.health.Differs(health.Finding{Subject: s, Result: health.Good})
 	return !isDeniedByCaches && !isInDoubt && !v.st.isZoneDown(target.Platform)

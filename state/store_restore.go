@@ -123,7 +123,7 @@ func (w *writer) recoverKeys(d *Domain) {
 	}
 	for _, item := range w.healthItems(d) {
 		if item.Subject.LeadsToKey() {
-			d.health.DelayLink(item.Subject, w.goneFromCaches(w.time)-w.timeJumps.Total)
+			d.health.DelayLink(item.Subject, w.KeyTimeAt(w.goneFromCaches(w.time)))
 		}
 	}
 }

@@ -3,6 +3,8 @@ package health
 import (
 	"cmp"
 	"slices"
+
+	"authd/keys"
 )
 
 // This file decides what is wrong with a domain, how much that matters, and who must act. The same
@@ -38,9 +40,9 @@ import (
 
 // Env holds the replicated facts that do not come from the customer's DNS.
 type Env struct {
-	Now    int64 // cluster time, like all times in an Env
-	Jumps  int64 // the sum of the clock's jumps, during which no cache aged
-	MaxTTL int64 // the longest that a resolver caches an answer, in seconds
+	Now    int64
+	KeyNow keys.Time // the same moment on the key clock
+	MaxTTL int64     // the longest that a resolver caches an answer, in seconds
 
 	Verified, Deleting, Suspended bool
 	NeverChecked                  bool // verification is disabled, so new subjects count as good
@@ -50,7 +52,7 @@ type Env struct {
 	Items []Item
 	Scope uint8 // the number of labels in the signing scope, or 0 if it is unknown
 	// KeyDueAt is when the keys' own waits end. If no key signs, none is late before then.
-	KeyDueAt int64
+	KeyDueAt keys.Time
 	// DeleteAt is when the domain is purged, if Deleting is set.
 	DeleteAt int64
 	// LeakDeadline is when authd must have revoked all leaked keys, or 0 if it serves none.
@@ -62,6 +64,9 @@ type Env struct {
 	// conflicts.
 	UncheckedTips []string
 }
+
+// unixTime returns the cluster time at which the key clock reads t, unless it jumps again.
+func (env *Env) unixTime(t keys.Time) int64 { return env.Now + int64(t-env.KeyNow) }
 
 // An Item is a subject of the domain, with what the state knows about it.
 type Item struct {
@@ -113,7 +118,7 @@ func (h *Health) Assess(env *Env) {
 	}
 	// No deadline depends on past waits now, and dropping them keeps a healthy domain small.
 	for _, f := range h.facts {
-		if max(f.visibleAt, f.settledAt)+env.Jumps <= env.Now {
+		if max(f.visibleAt, f.settledAt) <= env.KeyNow {
 			f.visibleAt, f.settledAt = 0, 0
 			h.set(f)
 		}
@@ -278,7 +283,7 @@ func (a *assessment) assessKey() bool {
 	//	active     leads to the key that signs, even as a copy or during an unconfirmed failure
 	//	successor  Good, and neither a copy, assumed, nor at an extra slot
 	//	partial    Partial, and neither a copy nor at an extra slot
-	var active, successor, partial []int64
+	var active, successor, partial []keys.Time
 	isZoneDown := false
 	for _, item := range a.Items {
 		f := a.get(item.Subject)
@@ -288,11 +293,11 @@ func (a *assessment) assessKey() bool {
 		case item.ZoneDown && f.CopyOf == 0: // a copy works without the platform zone
 			isZoneDown = true
 		case leadsToActive:
-			active = append(active, f.visibleAt+a.Jumps)
+			active = append(active, f.visibleAt)
 		case f.isProof():
-			successor = append(successor, max(f.visibleAt, f.settledAt)+a.Jumps)
+			successor = append(successor, max(f.visibleAt, f.settledAt))
 		default:
-			partial = append(partial, max(f.visibleAt, f.settledAt)+a.Jumps)
+			partial = append(partial, max(f.visibleAt, f.settledAt))
 		}
 	}
 	if len(successor) == 0 {
@@ -300,8 +305,8 @@ func (a *assessment) assessKey() bool {
 	}
 	switch {
 	case len(active) > 0:
-		if at := slices.Min(active); a.Now < at {
-			a.add(Problem{Advice: Advice{Code: CodeOldAnswerCached}, Severity: Warning, Until: at})
+		if at := slices.Min(active); a.KeyNow < at {
+			a.add(Problem{Advice: Advice{Code: CodeOldAnswerCached}, Severity: Warning, Until: a.unixTime(at)})
 		}
 	case isZoneDown:
 		a.add(OperatorProblem(CodePlatformZoneDown, Blocking))
@@ -310,7 +315,7 @@ func (a *assessment) assessKey() bool {
 	case !slices.ContainsFunc(a.Items, func(item Item) bool { return item.Needed && item.Active }):
 		// A slot is usable, but no key signs yet, so mail waits for authd. If a key did sign, its
 		// record would have the blocking problem, and restoring that record would be the remedy.
-		due := max(a.KeyDueAt, a.changedAt, slices.Min(successor))
+		due := max(a.changedAt, a.unixTime(max(a.KeyDueAt, slices.Min(successor))))
 		a.await(Problem{Advice: Advice{Code: CodeKeyNotReady}, Severity: Blocking}, due+keyTimeout, CodeKeyDelayed)
 	}
 	return true

@@ -5,9 +5,8 @@
 // The package is pure and replicated, so a changed rule needs a new storage version. Only the state
 // machine holds a [Health], so no view can form its own verdict.
 //
-// Times are cluster time in Unix seconds, except for visibleAt, settledAt, and the times
-// of Link, DelayLink and Present. Those follow the key clock, which excludes [Env.Jumps]. Both
-// kinds are int64, so add Env.Jumps to a key clock time before you compare it with [Env.Now].
+// An int64 time is cluster time, in Unix seconds. Waits for caches use [keys.Time] instead, because
+// no cache ages when cluster time jumps.
 //
 // # Terms
 //
@@ -311,13 +310,12 @@ func (h *Health) MoveFromNames(former []int) {
 }
 
 // Link tells package keys whether receivers find a slot's key through the record s. stage is the
-// slot's stage, and key the text of its key's TXT record. The link counts from the returned time,
-// which excludes [Env.Jumps], and is missing until then.
+// slot's stage, and key the text of its key's TXT record. The link is missing until from.
 //
 // It takes more evidence to start a key than to keep one. The active key keeps its link during an
 // unconfirmed failure, and never waits for caches. Any other key loses its link with the first Bad
 // finding, and waits for caches after a repair. A copy counts only for an active or retired key.
-func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, from int64) {
+func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, from keys.Time) {
 	f := h.get(s)
 	from = max(f.visibleAt, f.settledAt)
 	switch {
@@ -339,16 +337,15 @@ func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, 
 	return keys.Missing, 0
 }
 
-// DelayLink lets no new key start at the record s before the given time, which excludes [Env.Jumps].
-func (h *Health) DelayLink(s Subject, until int64) {
+// DelayLink lets no new key start at the record s before the given time.
+func (h *Health) DelayLink(s Subject, until keys.Time) {
 	f := h.get(s)
 	f.settledAt = max(f.settledAt, until)
 	h.set(f)
 }
 
-// Present reports whether the record s counts as published, and from when no cache denies that. The
-// time excludes [Env.Jumps].
-func (h *Health) Present(s Subject) (from int64, ok bool) {
+// Present reports whether the record s counts as published, and from when no cache denies that.
+func (h *Health) Present(s Subject) (from keys.Time, ok bool) {
 	f := h.get(s)
 	return f.visibleAt, f.isPresent()
 }

@@ -58,6 +58,7 @@ func newWorld(subjects []Subject) *world {
 
 func (w *world) env() *Env {
 	env := &Env{Now: w.now, MaxTTL: 168 * hour, Verified: w.verified, Deleting: w.deleting, Suspended: w.suspended}
+	env.KeyNow = keys.Time(w.now)
 	env.DeleteAt = start + 10_000*hour
 	env.Items = make([]Item, len(w.subjects))
 	for i, s := range w.subjects {
@@ -254,7 +255,7 @@ func TestLink(t *testing.T) {
 			got[i], _ = w.Link(k1, stage, key1)
 		}
 		_, at := w.Link(k1, keys.Standby, key1)
-		if wait := max(at-w.now, 0); got != tt.want || wait != tt.wantWait {
+		if wait := max(int64(at)-w.now, 0); got != tt.want || wait != tt.wantWait {
 			t.Errorf("%s: links = %v after %d s, want %v after %d s", tt.name, got, wait, tt.want, tt.wantWait)
 		}
 	}
@@ -285,7 +286,7 @@ func TestLinkWaitsForCaches(t *testing.T) {
 		for _, stage := range []keys.Stage{keys.Standby, keys.Retired} {
 			link, from := w.Link(k1, stage, key1)
 			isUsable := current == "cname" || current == "copy" && stage == keys.Retired
-			wait, minWait := max(from-w.now, 0), max(deniedUntil-w.now, 0)
+			wait, minWait := max(int64(from)-w.now, 0), max(deniedUntil-w.now, 0)
 			switch {
 			case link == keys.Partial:
 				if current != "partial" || w.now+wait < absentUntil {

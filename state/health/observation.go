@@ -42,10 +42,7 @@ type fact struct {
 	// the last confirmed failure, or the copy of a wrong key. settledAt also covers lesser doubts
 	// about a key record or NS record: an unconfirmed or partial failure, any copy, and the time
 	// before its first check. A key that is to start signing waits for both.
-	//
-	// Caches do not age when the clock jumps, so both exclude [Env.Jumps]. Add it before you
-	// compare them with [Env.Now].
-	visibleAt, settledAt int64
+	visibleAt, settledAt keys.Time
 }
 
 func goodFact(s Subject) fact { return fact{Finding: Finding{Subject: s, Result: Good}} }
@@ -179,7 +176,7 @@ func (f *fact) awaitCaches(old *fact, item Item, c *Check, env *Env) {
 	if ttl == 0 {
 		return
 	}
-	expiry := env.Now - env.Jumps + min(ttl+keys.ClockSkewMargin, env.MaxTTL)
+	expiry := env.KeyNow + keys.Time(min(ttl+keys.ClockSkewMargin, env.MaxTTL))
 	if old.Result != unchecked && !old.leadsTo(item.Key) && f.leadsTo(item.Key) {
 		f.visibleAt = max(f.visibleAt, expiry)
 	}
