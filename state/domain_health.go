@@ -65,20 +65,20 @@ const maxResolverCacheTTL = 7 * 24 * 3600
 func (st State) healthEnv(d *Domain, now int64) *health.Env {
 	timing := st.KeyTiming()
 	env := &health.Env{
-		Now:             now,
-		KeyNow:          st.KeyTimeAt(now),
-		MaxTTL:          maxResolverCacheTTL,
-		Verified:        d.State == DomainVerified,
-		Deleting:        d.State == DomainDeleting,
-		DeleteAt:        d.DeleteAt,
-		Suspended:       st.isDomainTenantSuspended(d),
-		NeverChecked:    !st.Settings().RequiresVerification(d),
-		Keyless:         !d.hasKeys(),
-		Items:           st.healthItems(d),
-		Scope:           d.SigningScopeLabelCount,
-		LeakCachedUntil: d.LeakCachedUntil,
+		Now:                  now,
+		KeyNow:               st.KeyTimeAt(now),
+		MaxTTL:               maxResolverCacheTTL,
+		Verified:             d.State == DomainVerified,
+		Deleting:             d.State == DomainDeleting,
+		DeleteAt:             d.DeleteAt,
+		Suspended:            st.isDomainTenantSuspended(d),
+		VerificationDisabled: !st.Settings().RequiresVerification(d),
+		Keyless:              !d.hasKeys(),
+		Items:                st.healthItems(d),
+		Scope:                d.SigningScopeLabelCount,
+		LeakCachedUntil:      d.LeakCachedUntil,
 	}
-	env.OffersNewRecords = d.VerifiedAt != 0
+	env.ExcusesNewRecords = d.VerifiedAt != 0
 	if timing != keys.DefaultTiming() {
 		env.MaxTTL = int64(timing.Cache) // the demo shortens all waits
 	}
@@ -112,7 +112,7 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 	if _, ok := d.keyWithFailingMail(); ok && now < failingUntil {
 		addTip(health.CodeDKIMFailing, failingUntil)
 	}
-	if env.NeverChecked {
+	if env.VerificationDisabled {
 		addTip(health.CodeVerificationDisabled, 0)
 	}
 	for _, from := range d.FromNames {
@@ -162,11 +162,11 @@ func (st State) healthItems(d *Domain) []health.Item {
 	signs := func(s keys.Slot) bool { return s.Stage == keys.Active && !s.Key.IsLost() }
 	for i, server := range d.Servers {
 		items = append(items, health.Item{
-			Subject:  health.Delegation(i),
-			Queried:  slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used }),
-			Needed:   true,
-			Active:   slices.ContainsFunc(needed.Slots, signs),
-			ZoneDown: st.isZoneDown(server.Platform),
+			Subject:     health.Delegation(i),
+			MayBeCached: slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used }),
+			Needed:      true,
+			KeySigns:    slices.ContainsFunc(needed.Slots, signs),
+			ZoneDown:    st.isZoneDown(server.Platform),
 		})
 	}
 	if d.Mode == zone.ModeCNAME {
@@ -178,21 +178,21 @@ func (st State) healthItems(d *Domain) []health.Item {
 				// copy of a stolen key, calling that key active would ask them to paste it again.
 				isWithdrawn := target < 0 && s.Leaked && !d.HasKeyCopy(r, j)
 				items = append(items, health.Item{
-					Subject:  d.keySubject(r, j),
-					Queried:  r.Used,
-					Key:      s.Key.Payload,
-					Needed:   r == needed,
-					Active:   signs(s) && !isWithdrawn,
-					Leaked:   s.Leaked,
-					Imported: s.Key.Imported,
-					Pasted:   target < 0,
-					ZoneDown: target >= 0 && st.isZoneDown(d.Targets.Keys[target].Platform),
+					Subject:     d.keySubject(r, j),
+					MayBeCached: r.Used,
+					Key:         s.Key.Payload,
+					Needed:      r == needed,
+					KeySigns:    signs(s) && !isWithdrawn,
+					KeyLeaked:   s.Leaked,
+					KeyImported: s.Key.Imported,
+					ExtraSlot:   target < 0,
+					ZoneDown:    target >= 0 && st.isZoneDown(d.Targets.Keys[target].Platform),
 				})
 			}
 		}
 		for _, s := range [...]health.Subject{health.Bounce, health.Tracking, health.DMARC} {
 			if st.requiresRecord(d, s) {
-				items = append(items, health.Item{Subject: s, Queried: d.VerifiedAt != 0 && s != health.DMARC})
+				items = append(items, health.Item{Subject: s, MayBeCached: d.VerifiedAt != 0 && s != health.DMARC})
 			}
 		}
 	}
@@ -326,9 +326,7 @@ func (w *writer) assess(old, d *Domain) {
 		d.health.NoteBreakage(old.Problems(), old.VerifiedAt)
 	}
 	d.isUnused = d.isUnused && d.IsClaim() && !slices.ContainsFunc(env.Items, func(item health.Item) bool {
-		_, isFromName := item.Subject.FromIndex()
-		_, isPresent := d.health.Present(item.Subject)
-		return !isFromName && isPresent || d.health.CopyAt(item.Subject) != 0
+		return !item.Subject.IsFromName() && d.health.CountsAsWorking(item.Subject) || d.health.CopyAt(item.Subject) != 0
 	})
 	w.trackHosts(old, d)
 	c := healthChange{old, d}
@@ -432,24 +430,24 @@ func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	//	From name                          unchecked  assumed
 	//
 	// Trusted is as if a check had found it good. Assumed approves mail, but warns until a check.
-	// Marked turns the customer's warning into a tip; see [health.Health.MarkImported]. If
+	// Marked turns the customer's warning into a tip; see [health.Health.Excuse]. If
 	// verification is off, the first assessment makes all unchecked and assumed items good.
 	for _, item := range w.healthItems(d) {
-		_, isFromName := item.Subject.FromIndex()
+		isFromName := item.Subject.IsFromName()
 		switch {
 		case !isImport && !isFromName:
 			d.health.Trust(item.Subject)
-		case item.Pasted:
+		case item.ExtraSlot:
 			d.health.Assume(item.Subject, health.HashKey(item.Key), w.time)
-		case isImport && (item.Active || isFromName):
+		case isImport && (item.KeySigns || isFromName):
 			d.health.Assume(item.Subject, 0, w.time)
 		}
 		if isImport && !isFromName {
-			d.health.MarkImported(item.Subject)
+			d.health.Excuse(item.Subject)
 		}
 	}
 	if isImport {
-		d.health.MarkImported(health.Servers)
+		d.health.Excuse(health.Servers)
 	}
 	return nil
 }
@@ -498,9 +496,9 @@ func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (c
 	}
 	awaitsProof := d.State == DomainPending || d.State == DomainLost
 	switch {
-	case d.State == DomainVerified && outcome.Gone:
+	case d.State == DomainVerified && outcome.EndsOwnership:
 		d.State = DomainLost
-	case awaitsProof && outcome.Proven && st.acceptsProof(d):
+	case awaitsProof && outcome.ProvesOwnership && st.acceptsProof(d):
 		d.State = DomainVerified
 	}
 	if d.State == DomainPending || d.State == DomainLost {

@@ -803,7 +803,7 @@ func TestPreviewDNSCheckAgreesWithApply(t *testing.T) {
 			// the mail, the next one confirms those that are left.
 			if d, _ := st.Domain(c.ID); want {
 				isNewlyLost := old.State == DomainVerified && d.State == DomainLost
-				_, serversAnswer := d.Health().Present(health.Servers)
+				serversAnswer := d.Health().CountsAsWorking(health.Servers)
 				if isNewlyLost || confirmsFailure && !serversAnswer {
 					apply(c)
 				}

@@ -32,7 +32,7 @@ const (
 
 // isHostUnused reports whether no mail can name the host hostSubjects[i] of d.
 func (d *Domain) isHostUnused(i int) bool {
-	if _, isPresent := d.health.Present(hostSubjects[i]); isPresent || d.Mode != zone.ModeCNAME {
+	if d.health.CountsAsWorking(hostSubjects[i]) || d.Mode != zone.ModeCNAME {
 		return false
 	}
 	if d.hosts[i].use == hostUntracked {
@@ -143,8 +143,7 @@ func (d *Domain) HasCopiedHost(s health.Subject) bool {
 	if s == health.Tracking {
 		code = health.CodeTrackingCopied
 	}
-	_, isPresent := d.health.Present(s)
-	return d.State == DomainVerified && isPresent && d.health.HasTip(code)
+	return d.State == DomainVerified && d.health.CountsAsWorking(s) && d.health.HasTip(code)
 }
 
 func copiedHostPrefix(pool string, s health.Subject) string { return string(s) + pool + exactNameSep }

@@ -243,8 +243,8 @@ func TestRebasedCheckApprovesOnlyWhatItSaw(t *testing.T) {
 		f.mustApply(ChooseHosts{ID: id, Tracking: label})
 		f.mustApply(f.st.RebaseDNSCheck(checked, check))
 		for s, want := range want {
-			if _, got := f.domain(id).Health().Present(s); got != want {
-				t.Errorf("with the link host %s, Present(%d) = %t, want %t", label, s, got, want)
+			if got := f.domain(id).Health().CountsAsWorking(s); got != want {
+				t.Errorf("with the link host %s, CountsAsWorking(%d) = %t, want %t", label, s, got, want)
 			}
 		}
 	}

@@ -411,7 +411,7 @@ func (w *writer) restoreDomain(c RestoreDomain) Result {
 			return resultUnchanged
 		}
 		if w.Settings().RequiresVerification(d) && !w.trustsFindings(d) {
-			d.health.Forget()
+			d.health.RequireRecheck()
 		}
 		d.DeletingSince = 0
 		d.DeletedBy = ""

@@ -192,8 +192,7 @@ func (w *writer) unverifyDomain(_, d *Domain) Result {
 	env := w.healthEnv(d, w.time)
 	var check health.Check
 	for _, item := range env.Items {
-		_, isFromName := item.Subject.FromIndex()
-		if _, isPresent := d.health.Present(item.Subject); isPresent && !isFromName {
+		if d.health.CountsAsWorking(item.Subject) && !item.Subject.IsFromName() {
 			check.Findings = append(check.Findings, health.Finding{
 				Subject: item.Subject,
 				Result:  health.Bad,

@@ -85,7 +85,7 @@ func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool)
 	if p == PurposeTracking {
 		subject, name, target = health.Tracking, d.TrackingDomain, d.Targets.Tracking
 	}
-	if _, isPresent := d.health.Present(subject); isPresent || d.Mode == zone.ModeDelegated && d.health.HasProof() {
+	if d.health.CountsAsWorking(subject) || d.Mode == zone.ModeDelegated && d.health.HasProof() {
 		return name().Host(), true
 	}
 	if d.Mode == zone.ModeCNAME {

@@ -98,7 +98,7 @@ func (st State) RebaseDNSCheck(checked *Domain, check health.Check) RecordDNSChe
 			outdated = append(outdated, r.Subject)
 		}
 	}
-	if slices.ContainsFunc(outdated, health.Subject.LeadsToKey) {
+	if slices.ContainsFunc(outdated, health.Subject.IsKeyOrNSRecord) {
 		return NewDNSCheck(checked, check) // the domain was set up again
 	}
 	var kept []health.Finding

@@ -163,17 +163,18 @@ func (v Sending) hostResolves(d *Domain, s health.Subject, target zone.Target, n
 			return false // that zone hides the host
 		}
 		for i, server := range d.Servers {
-			visibleAt, isPresent := d.health.Present(health.Delegation(i))
-			if isPresent && v.st.KeyTimeAt(now) >= visibleAt && !v.st.isZoneDown(server.Platform) {
+			ns := health.Delegation(i)
+			isDeniedByCaches := d.health.IsFailureCached(ns, v.st.KeyTimeAt(now))
+			if d.health.CountsAsWorking(ns) && !isDeniedByCaches && !v.st.isZoneDown(server.Platform) {
 				return true
 			}
 		}
 		return false
 	}
-	visibleAt, isPresent := d.health.Present(s)
-	isDeniedByCaches := isPresent && v.st.KeyTimeAt(now) < visibleAt
+	isWorking := d.health.CountsAsWorking(s)
+	isDeniedByCaches := isWorking && d.health.IsFailureCached(s, v.st.KeyTimeAt(now))
 	// Some of the customer's servers lack the record, or its failure awaits confirmation.
-	isInDoubt := isPresent && d.health.Differs(health.Finding{Subject: s, Result: health.Good})
+	isInDoubt := isWorking && d.health.Differs(health.Finding{Subject: s, Result: health.Good})
 	return !isDeniedByCaches && !isInDoubt && !v.st.isZoneDown(target.Platform)
 }
 

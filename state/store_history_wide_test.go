@@ -185,9 +185,9 @@ func (l *wideLog) changeDNS(d *Domain) {
 			f.Result, f.Advice.Code = health.Bad, l.pick(health.CodeDMARCUnreachable, "dmarc-strict")
 		case f.Subject == health.Servers && l.oneIn(8):
 			f.Result, f.Advice.Code = health.Partial, "silent"
-		case f.Subject.LeadsToKey() && isGone:
+		case f.Subject.IsKeyOrNSRecord() && isGone:
 			f.Result, f.Advice.Code, f.CopyOf = health.Bad, health.CodeRecordMissing, 0
-		case f.Subject.LeadsToKey() && d.Mode == zone.ModeCNAME && l.oneIn(4):
+		case f.Subject.IsKeyOrNSRecord() && d.Mode == zone.ModeCNAME && l.oneIn(4):
 			f.CopyOf = cmp.Or(d.health.CopyAt(f.Subject), mostly(l, 3, 0, health.HashKey("p=SHARED1")))
 		}
 		if f.Result != health.Good {

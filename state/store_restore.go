@@ -122,7 +122,7 @@ func (w *writer) recoverKeys(d *Domain) {
 		return
 	}
 	for _, item := range w.healthItems(d) {
-		if item.Subject.LeadsToKey() {
+		if item.Subject.IsKeyOrNSRecord() {
 			d.health.DelayLink(item.Subject, w.KeyTimeAt(w.goneFromCaches(w.time)))
 		}
 	}

@@ -235,7 +235,7 @@ func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Dom
 	}
 	c.checkDNSSEC(ctx)
 	if d.State != state.DomainVerified {
-		isFound := func(r record) bool { return r.status == statusFound && r.Subject.LeadsToKey() }
+		isFound := func(r record) bool { return r.status == statusFound && r.Subject.IsKeyOrNSRecord() }
 		return !slices.ContainsFunc(c.records, isFound) && !slices.ContainsFunc(c.recordFindings(), d.Health().Differs)
 	}
 	return !slices.ContainsFunc(append(c.recordFindings(), c.checkFromNames(ctx)...), d.Health().Differs)
@@ -413,7 +413,7 @@ func (c *checker) showsOwnership(r record) bool {
 		isCurrent := r.copyOf == health.HashKey(c.keyInSlot(r.CustomerRecord))
 		return r.isGood() && isCurrent && c.domain.State == state.DomainVerified
 	}
-	return r.isGood() && r.Subject.LeadsToKey()
+	return r.isGood() && r.Subject.IsKeyOrNSRecord()
 }
 
 // sanitizeText replaces non-printable characters in untrusted text, so that it cannot control a

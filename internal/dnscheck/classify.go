@@ -504,7 +504,7 @@ func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.
 func (c *checker) pointsTo(matches func(*state.Domain) bool) bool {
 	found := false
 	for _, r := range c.records {
-		if !r.Subject.LeadsToKey() || r.Target == "" {
+		if !r.Subject.IsKeyOrNSRecord() || r.Target == "" {
 			continue
 		}
 		other, ok := c.st.Domain(r.pointsToDomainID)

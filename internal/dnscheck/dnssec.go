@@ -21,7 +21,7 @@ func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) 
 	for _, r := range c.records {
 		_, hadProblem := c.domain.Problems().About(r.Subject)
 		mayBeNew := hadProblem || c.domain.State != state.DomainVerified
-		if mayBeNew && r.Subject.LeadsToKey() && r.works() {
+		if mayBeNew && r.Subject.IsKeyOrNSRecord() && r.works() {
 			return c.prober.NSECDenialTTL(ctx, c.requester(), c.traces[r.question()].Zone, r.Owner)
 		}
 	}

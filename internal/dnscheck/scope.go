@@ -36,11 +36,11 @@ func (c *checker) findHighestSignableName(ctx context.Context) {
 	i := slices.IndexFunc(c.records, func(r record) bool { return c.showsOwnership(r) && !r.fromWildcard })
 	if i < 0 {
 		i = slices.IndexFunc(c.records, func(r record) bool {
-			return r.Subject.LeadsToKey() && r.status == statusFound
+			return r.Subject.IsKeyOrNSRecord() && r.status == statusFound
 		})
 	}
 	if i < 0 && d.State == state.DomainVerified {
-		i = slices.IndexFunc(c.records, func(r record) bool { return r.Subject.LeadsToKey() })
+		i = slices.IndexFunc(c.records, func(r record) bool { return r.Subject.IsKeyOrNSRecord() })
 	}
 	if i < 0 {
 		return

@@ -29,7 +29,7 @@ import (
 // present, and is no copy of another key. None of them considers [Item.ZoneDown].
 //
 //	unchecked         none
-//	Good              isPresent; isProof unless it is a copy (CopyOf != 0) or assumed
+//	Good              isPresent; isSetUp unless it is a copy (CopyOf != 0) or assumed
 //	Partial           isPresent; isPartialLink unless it is a copy
 //	Bad, unconfirmed  isPresent
 //	Bad, confirmed    isBroken
@@ -45,9 +45,9 @@ type Env struct {
 	MaxTTL int64     // the longest that a resolver caches an answer, in seconds
 
 	Verified, Deleting, Suspended bool
-	NeverChecked                  bool // verification is disabled, so new subjects count as good
+	VerificationDisabled          bool // verification is disabled, so new subjects count as good
 	Keyless                       bool // no slot has a key
-	OffersNewRecords              bool // a record that the platform newly requires is only a tip
+	ExcusesNewRecords             bool // a record that the platform newly requires is only a tip
 
 	Items []Item
 	Scope uint8 // the number of labels in the signing scope, or 0 if it is unknown
@@ -70,29 +70,29 @@ func (env *Env) unixTime(t keys.Time) int64 { return env.Now + int64(t-env.KeyNo
 
 // An Item is a subject of the domain, with what the state knows about it.
 type Item struct {
-	Subject Subject
-	Queried bool   // receivers may have cached an answer for the record
-	Refusal string // for a From name, the code of the reason why mail servers do not sign for it
+	Subject     Subject
+	MayBeCached bool   // receivers may have cached an answer for the record
+	Refusal     string // for a From name, the code of the reason why mail servers do not sign for it
 
 	// The rest describes the slots to which a key record or NS record leads.
 	Key string // the record of the slot's key, or ""
 	// Needed is set if the algorithm is the one on which delivery depends, which is usually RSA.
-	Needed   bool
-	Active   bool // the key signs
-	Leaked   bool // the key, or the last one in the slot, was reported as stolen
-	Imported bool // the key was imported
-	// Pasted marks an import's extra slot. It holds a key that the customer published as a TXT
+	Needed      bool
+	KeySigns    bool // the key signs
+	KeyLeaked   bool // the key, or the last one in the slot, was reported as stolen
+	KeyImported bool // the key was imported
+	// ExtraSlot marks an import's extra slot. It holds a key that the customer published as a TXT
 	// record before they came to authd. It has no target, that is, no name at authd to which a
 	// CNAME could point. This is narrower than keys.Pasted, which stands for a copy at any slot, as
 	// [Finding.CopyOf] does.
-	Pasted   bool
-	ZoneDown bool // the target's platform zone does not resolve
+	ExtraSlot bool
+	ZoneDown  bool // the target's platform zone does not resolve
 }
 
 // Assess replaces the stored problems. It is the only function that judges a domain. A second call
 // with the same env must give the same problems. They are sorted by severity, and then as added.
 func (h *Health) Assess(env *Env) {
-	h.offerNewRecords(env)
+	h.excuseNewRecords(env)
 	h.followItems(env)
 	a := assessment{observation: &h.observation, Env: env}
 	if env.Deleting { // It only waits to be purged, so nobody must act.
@@ -107,7 +107,7 @@ func (h *Health) Assess(env *Env) {
 	h.hasBroken = h.hasBroken && h.problems.Status() == NeedsCustomer
 	ledToKey := slices.ContainsFunc(env.Items, func(item Item) bool {
 		f := h.get(item.Subject)
-		return item.Subject.LeadsToKey() && f.leadsTo(item.Key)
+		return item.Subject.IsKeyOrNSRecord() && f.leadsTo(item.Key)
 	})
 	h.hasProof = ledToKey && !h.isLongSilent(env.Now)
 	if len(h.problems) == 0 {
@@ -118,26 +118,26 @@ func (h *Health) Assess(env *Env) {
 	}
 	// No deadline depends on past waits now, and dropping them keeps a healthy domain small.
 	for _, f := range h.facts {
-		if max(f.visibleAt, f.settledAt) <= env.KeyNow {
-			f.visibleAt, f.settledAt = 0, 0
+		if max(f.failureCachedUntil, f.noNewKeyUntil) <= env.KeyNow {
+			f.failureCachedUntil, f.noNewKeyUntil = 0, 0
 			h.set(f)
 		}
 	}
 }
 
-// offerNewRecords calls [Health.MarkImported] for each record that was not required until now. The
+// excuseNewRecords calls [Health.Excuse] for each record that was not required until now. The
 // platform has then changed, and the customer has broken nothing.
-func (h *Health) offerNewRecords(env *Env) {
+func (h *Health) excuseNewRecords(env *Env) {
 	for _, item := range env.Items {
-		if env.offers(item.Subject) && !h.has(item.Subject) {
-			h.MarkImported(item.Subject)
+		if env.excusesNew(item.Subject) && !h.has(item.Subject) {
+			h.Excuse(item.Subject)
 		}
 	}
 }
 
-// offers reports whether the record s is a tip if a change of settings makes it required.
-func (env *Env) offers(s Subject) bool {
-	return env.OffersNewRecords && (s == Bounce || s == Tracking || s == DMARC)
+// excusesNew reports whether the record s is a tip if a change of settings makes it required.
+func (env *Env) excusesNew(s Subject) bool {
+	return env.ExcusesNewRecords && (s == Bounce || s == Tracking || s == DMARC)
 }
 
 // followItems starts the wait for a check of each new subject, and drops former subjects.
@@ -146,16 +146,16 @@ func (o *observation) followItems(env *Env) {
 	for _, item := range env.Items {
 		current.add(item.Subject)
 		f := o.get(item.Subject)
-		if item.Leaked && item.Imported {
+		if item.KeyLeaked && item.KeyImported {
 			// The customer may publish a copy of this stolen key. Once the key is revoked, a check
-			// cannot recognize a copy that it has not seen before. So we clear f.imported, which
-			// would make a wrong record a mere tip. Unlike item.Imported, it means that the
+			// cannot recognize a copy that it has not seen before. So we clear f.excused, which
+			// would make a wrong record a mere tip. Unlike item.KeyImported, it means that the
 			// customer was never asked for the record.
-			f.imported = false
+			f.excused = false
 			o.set(f)
 		}
 		switch {
-		case env.NeverChecked && env.Verified && (f.Result == unchecked || f.assumed):
+		case env.VerificationDisabled && env.Verified && (f.Result == unchecked || f.assumed):
 			o.set(fact{Finding: Finding{Subject: f.Subject, Result: Good, CopyOf: f.CopyOf}})
 		case f.Result == unchecked && f.since == 0:
 			f.since = env.Now
@@ -186,7 +186,7 @@ func (a *assessment) assessRecords() {
 	for _, item := range a.Items {
 		s, f := item.Subject, a.get(item.Subject)
 		switch {
-		case s.isFromName() && !a.Verified:
+		case s.IsFromName() && !a.Verified:
 			// Anyone can add any name. Until the domain is verified, its tenant learns nothing
 			// about other tenants, and gets no advice to weaken DMARC.
 		case item.Refusal == CodeNotCheckedYet && f.isBroken():
@@ -198,9 +198,9 @@ func (a *assessment) assessRecords() {
 		case item.Refusal != "":
 			// The signing scope excludes the name. We bypass add, which could hide that reason.
 			a.list = append(a.list, Problem{Advice{Code: item.Refusal}, s, Blocking, Operator, 0})
-		case s.isFromName() && !f.isPresent(),
+		case s.IsFromName() && !f.countsAsWorking(),
 			item.Needed && !hasPath,
-			item.Needed && item.Active && s < firstDelegation && !f.leadsTo(item.Key):
+			item.Needed && item.KeySigns && s < firstDelegation && !f.leadsTo(item.Key):
 			// A problem of this item stops mail in three cases:
 			//
 			//   - It is a From name, such as shop.example for the domain send.shop.example. Its
@@ -225,7 +225,7 @@ func (a *assessment) assessRecords() {
 	for _, tip := range a.tips {
 		a.add(Problem{Advice: tip, Responsible: Customer})
 	}
-	if f := a.get(Servers); !a.Verified && !f.isPresent() {
+	if f := a.get(Servers); !a.Verified && !f.countsAsWorking() {
 		for _, code := range a.UncheckedTips {
 			a.add(Problem{Advice: Advice{Code: code}, Responsible: Customer})
 		}
@@ -242,11 +242,11 @@ func (a *assessment) assessRecords() {
 func (a *assessment) awaitsMigration(item Item) bool {
 	f := a.get(item.Subject)
 	isPresent := f.CopyOf != 0 || f.Advice.Observed != ""
-	if !item.Subject.LeadsToKey() || !f.imported || f.assumed || f.unconfirmed || !isPresent {
+	if !item.Subject.IsKeyOrNSRecord() || !f.excused || f.assumed || f.unconfirmed || !isPresent {
 		return false
 	}
-	return !item.Pasted || item.Active && slices.ContainsFunc(a.Items, func(other Item) bool {
-		return other.Subject.LeadsToKey() && !other.Pasted && a.get(other.Subject).imported
+	return !item.ExtraSlot || item.KeySigns && slices.ContainsFunc(a.Items, func(other Item) bool {
+		return other.Subject.IsKeyOrNSRecord() && !other.ExtraSlot && a.get(other.Subject).excused
 	})
 }
 
@@ -255,7 +255,7 @@ func (a *assessment) awaitsMigration(item Item) bool {
 func (a *assessment) assessLeaks() {
 	for _, item := range a.Items {
 		p, _ := a.list.About(item.Subject)
-		if item.Leaked && a.get(item.Subject).CopyOf != 0 && !p.isStolenKey() {
+		if item.KeyLeaked && a.get(item.Subject).CopyOf != 0 && !p.isStolenKey() {
 			a.list = append(a.list, Problem{Advice{Code: CodeStolenKeyPublished}, item.Subject, Warning, Customer, 0})
 		}
 	}
@@ -287,17 +287,17 @@ func (a *assessment) assessKey() bool {
 	isZoneDown := false
 	for _, item := range a.Items {
 		f := a.get(item.Subject)
-		leadsToActive := item.Active && f.leadsTo(item.Key)
+		leadsToActive := item.KeySigns && f.leadsTo(item.Key)
 		switch {
-		case !item.Needed, !leadsToActive && (!f.isProof() && !f.isPartialLink() || item.Pasted):
+		case !item.Needed, !leadsToActive && (!f.isSetUp() && !f.isPartialLink() || item.ExtraSlot):
 		case item.ZoneDown && f.CopyOf == 0: // a copy works without the platform zone
 			isZoneDown = true
 		case leadsToActive:
-			active = append(active, f.visibleAt)
-		case f.isProof():
-			successor = append(successor, max(f.visibleAt, f.settledAt))
+			active = append(active, f.failureCachedUntil)
+		case f.isSetUp():
+			successor = append(successor, max(f.failureCachedUntil, f.noNewKeyUntil))
 		default:
-			partial = append(partial, max(f.visibleAt, f.settledAt))
+			partial = append(partial, max(f.failureCachedUntil, f.noNewKeyUntil))
 		}
 	}
 	if len(successor) == 0 {
@@ -312,7 +312,7 @@ func (a *assessment) assessKey() bool {
 		a.add(OperatorProblem(CodePlatformZoneDown, Blocking))
 	case len(successor) == 0:
 		return false
-	case !slices.ContainsFunc(a.Items, func(item Item) bool { return item.Needed && item.Active }):
+	case !slices.ContainsFunc(a.Items, func(item Item) bool { return item.Needed && item.KeySigns }):
 		// A slot is usable, but no key signs yet, so mail waits for authd. If a key did sign, its
 		// record would have the blocking problem, and restoring that record would be the remedy.
 		due := max(a.changedAt, a.unixTime(max(a.KeyDueAt, slices.Min(successor))))
@@ -352,18 +352,18 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 	f := a.get(item.Subject)
 	p := Problem{f.Advice, item.Subject, severity, Customer, 0}
 	switch {
-	case item.Leaked && f.CopyOf != 0:
+	case item.KeyLeaked && f.CopyOf != 0:
 		p.Advice = Advice{Code: CodeStolenKeyPublished}
-	case item.Pasted && item.Key == "" && f.CopyOf != 0:
+	case item.ExtraSlot && item.Key == "" && f.CopyOf != 0:
 		p.Advice, p.Severity = Advice{Code: CodeKeyCopyObsolete}, Tip
-	case item.Pasted && (!item.Active || !a.Verified):
+	case item.ExtraSlot && (!item.KeySigns || !a.Verified):
 		return
 	case f.Result == unchecked && !a.Verified, f.isRenamed():
 		// The customer has yet to add this record, so we ask for it without waiting for a check.
 		p.Code = CodeRecordMissing
 	case f.Result == unchecked, f.assumed:
 		p.Code = CodeNotCheckedYet
-		if f.imported && a.offers(item.Subject) {
+		if f.excused && a.excusesNew(item.Subject) {
 			p.Severity = Tip // nobody waits for a record that the customer was never asked for
 		}
 		a.awaitCheck(p, f.since)
@@ -373,7 +373,7 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 		return
 	case f.Result != Good:
 		// The failure is confirmed, and p already describes it. All later cases have a good result.
-	case item.Pasted && f.leadsTo(item.Key):
+	case item.ExtraSlot && f.leadsTo(item.Key):
 		return // the other slots ask for their CNAMEs
 	case f.CopyOf != 0:
 		// A copy cannot follow a rotation, even if it verifies now.
@@ -382,7 +382,7 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 		// Subjects from firstDelegation up are NS records. This one is right, but package state has
 		// refused it as proof, as it does inside another tenant's zone.
 		p.Code, p.Responsible = CodeNameTaken, Operator
-	case item.Subject.LeadsToKey() && !a.Verified:
+	case item.Subject.IsKeyOrNSRecord() && !a.Verified:
 		// The key record is right, but has not verified the domain. Only another check can do that.
 		p.Code = CodeOldAnswerCached
 		a.awaitCheck(p, a.changedAt)
@@ -391,7 +391,7 @@ func (a *assessment) assessItem(item Item, severity Severity) {
 		return
 	}
 	// The customer was never asked for this record, and mail flows without it.
-	if f.imported && a.Verified && p.Severity == Warning && !p.isStolenKey() {
+	if f.excused && a.Verified && p.Severity == Warning && !p.isStolenKey() {
 		p.Severity = Tip
 	}
 	a.add(p)

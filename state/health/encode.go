@@ -41,13 +41,13 @@ func (h *Health) code(c *codec) {
 		f := &h.facts[i]
 		codeNumber(c, &f.Subject, numSubjects-1)
 		codeNumber(c, &f.Result, Bad)
-		c.flags(&f.unconfirmed, &f.assumed, &f.imported)
+		c.flags(&f.unconfirmed, &f.assumed, &f.excused)
 		c.advice(&f.Advice)
 		codeNumber(c, &f.CopyOf, 1<<64-1)
 		codeNumber(c, &f.TTL, 1<<32-1)
 		codeNumber(c, &f.since, maxTime)
-		codeNumber(c, &f.visibleAt, maxTime)
-		codeNumber(c, &f.settledAt, maxTime)
+		codeNumber(c, &f.failureCachedUntil, maxTime)
+		codeNumber(c, &f.noNewKeyUntil, maxTime)
 	}
 	for i := range codeLen(c, &h.tips) {
 		c.advice(&h.tips[i])

@@ -42,12 +42,12 @@ import (
 //	       approved, with a warning on which nobody must act.
 //	12:05  A second check confirms the failure. The customer must act, and mail is not approved
 //	       while this key is the active one. Package state switches to another key if it can.
-//	13:00  A check finds the record again, and mail is approved at once. The fact's visibleAt and
-//	       settledAt become 13:11, which allows for the TTL and a minute of clock skew.
-//	13:11  visibleAt ends the warning about cached answers, which only an active key has.
-//	       settledAt allows a key to start signing at this record again.
+//	13:00  A check finds the record again, and mail is approved at once. The fact's failureCachedUntil and
+//	       noNewKeyUntil become 13:11, which allows for the TTL and a minute of clock skew.
+//	13:11  failureCachedUntil ends the warning about cached answers, which only an active key has.
+//	       noNewKeyUntil allows a key to start signing at this record again.
 //
-// Had the record been back at 12:05, mail would never have stopped, and only settledAt would have
+// Had the record been back at 12:05, mail would never have stopped, and only noNewKeyUntil would have
 // been set. Had a user requested the check at 12:00, it would have needed no confirmation.
 //
 // Each finding changes its subject's fact as follows. [fact.after] does that, and
@@ -105,8 +105,8 @@ type Health struct {
 // An Outcome is what a check means for the rest of the domain.
 type Outcome struct {
 	ConfirmsFailure bool  // the check confirmed that a subject is bad
-	Proven          bool  // the customer's DNS proves ownership
-	Gone            bool  // the customer has withdrawn that proof
+	ProvesOwnership bool  // the customer's DNS proves ownership
+	EndsOwnership   bool  // the customer has withdrawn that proof
 	Scope           uint8 // the new value of [Env.Scope]
 }
 
@@ -121,7 +121,7 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 	// write for every domain. So we begin to store it only if a user asked for the check, or the
 	// domain already has a blocking problem.
 	h.blind = c.Blind && (h.blind || c.Requested || !h.problems.CanSend())
-	h.offerNewRecords(env) // a check may precede the sweep that follows a change of the pool
+	h.excuseNewRecords(env) // a check may precede the sweep that follows a change of the pool
 	// Waiting for a confirmation protects mail that flows. A domain has none if it is not verified,
 	// or if its servers have been silent for a day.
 	hasMailToLose := env.Verified && !h.isLongSilent(env.Now)
@@ -181,13 +181,13 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 	// One key record or NS record proves ownership, if this very check found it on all answering
 	// servers. The proof is gone when all those records have confirmed failures. Each must also
 	// have been bad for LostAfter, unless the records now point to another tenant.
-	out.Gone = true
+	out.EndsOwnership = true
 	for _, item := range env.Items {
 		record(c.finding(item.Subject), item)
-		if f := h.get(item.Subject); item.Subject.LeadsToKey() {
+		if f := h.get(item.Subject); item.Subject.IsKeyOrNSRecord() {
 			isFresh := c.finding(item.Subject).Result == Good
-			out.Proven = out.Proven || isFresh && f.isProof() && !item.Pasted
-			out.Gone = out.Gone && f.isBroken() && (c.PointsToOtherTenant || env.Now >= f.since+LostAfter)
+			out.ProvesOwnership = out.ProvesOwnership || isFresh && f.isSetUp() && !item.ExtraSlot
+			out.EndsOwnership = out.EndsOwnership && f.isBroken() && (c.PointsToOtherTenant || env.Now >= f.since+LostAfter)
 		}
 	}
 
@@ -197,7 +197,7 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 	return out
 }
 
-// Package state calls Trust, Assume, MarkImported, Forget, Rename and MoveFromNames when a domain
+// Package state calls Trust, Assume, Excuse, RequireRecheck, Rename and MoveFromNames when a domain
 // changes without a check. Like Record, they leave the problems stale until [Health.Assess].
 
 // Trust records s as good, because it needs no check.
@@ -208,15 +208,15 @@ func (h *Health) Assume(s Subject, copyOf KeyHash, now int64) {
 	h.set(fact{Finding: Finding{Subject: s, Result: Good, CopyOf: copyOf}, assumed: true, since: now})
 }
 
-// MarkImported records that the customer was never asked for s. Despite the name, that has two
+// Excuse records that the customer was never asked for s. Despite the name, that has two
 // causes: the domain was imported, or s is newly required, as when its pool gains a link host.
 //
 // The customer has then broken nothing, so a warning about the record becomes a tip. A blocking
 // problem stays one. The mark ends when a check finds s good and no copy, or when the imported key
 // at s leaks.
-func (h *Health) MarkImported(s Subject) {
+func (h *Health) Excuse(s Subject) {
 	f := h.get(s)
-	f.imported = true
+	f.excused = true
 	h.set(f)
 }
 
@@ -228,7 +228,7 @@ func (h *Health) AsksMoreThan(old Problems) bool {
 	// are silent and still marked, we have not seen anything break. Only stopped mail and a stolen
 	// key count then.
 	servers := h.get(Servers)
-	hasNeverAnswered := servers.imported && servers.isBroken()
+	hasNeverAnswered := servers.excused && servers.isBroken()
 	return slices.ContainsFunc(h.problems, func(p Problem) bool {
 		covers := func(o Problem) bool {
 			// An old problem covers a stolen copy only if it already asked to delete that copy.
@@ -265,16 +265,16 @@ func (h *Health) NeedsRepair() bool {
 	return h.hasBroken && !h.isSuspended || slices.ContainsFunc(h.problems, Problem.isStolenKey)
 }
 
-// Forget makes each item that was present count as unchecked. It is for restoring a deleted domain,
+// RequireRecheck makes each item that was present count as unchecked. It is for restoring a deleted domain,
 // which was not checked in the meantime. It remembers copies, whose keys may be stolen.
-func (h *Health) Forget() {
+func (h *Health) RequireRecheck() {
 	for s := Servers + 1; s < numSubjects; s++ {
-		if f := h.get(s); f.isPresent() {
+		if f := h.get(s); f.countsAsWorking() {
 			h.set(fact{
-				Finding:   Finding{Subject: s, CopyOf: f.CopyOf, TTL: f.TTL},
-				imported:  f.imported,
-				visibleAt: f.visibleAt,
-				settledAt: f.settledAt,
+				Finding:            Finding{Subject: s, CopyOf: f.CopyOf, TTL: f.TTL},
+				excused:            f.excused,
+				failureCachedUntil: f.failureCachedUntil,
+				noNewKeyUntil:      f.noNewKeyUntil,
 			})
 		}
 	}
@@ -287,9 +287,9 @@ func (h *Health) Forget() {
 func (h *Health) Rename(s Subject, now int64) {
 	if f := h.get(s); f.Result == Bad {
 		h.set(fact{
-			Finding:  Finding{Subject: s, Advice: Advice{Code: CodeRecordMissing}, TTL: assumedTTL},
-			imported: f.imported,
-			since:    f.since,
+			Finding: Finding{Subject: s, Advice: Advice{Code: CodeRecordMissing}, TTL: assumedTTL},
+			excused: f.excused,
+			since:   f.since,
 		})
 	}
 	h.changedAt = now
@@ -317,7 +317,7 @@ func (h *Health) MoveFromNames(former []int) {
 // finding, and waits for caches after a repair. A copy counts only for an active or retired key.
 func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, from keys.Time) {
 	f := h.get(s)
-	from = max(f.visibleAt, f.settledAt)
+	from = max(f.failureCachedUntil, f.noNewKeyUntil)
 	switch {
 	case !f.leadsTo(key):
 		return keys.Missing, 0
@@ -329,7 +329,7 @@ func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, 
 		return keys.Pasted, 0
 	case stage == keys.Retired && f.Result == Good && f.CopyOf != 0:
 		return keys.Pasted, from
-	case f.isProof():
+	case f.isSetUp():
 		return keys.Linked, from
 	case f.isPartialLink():
 		return keys.Partial, from
@@ -340,14 +340,17 @@ func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, 
 // DelayLink lets no new key start at the record s before the given time.
 func (h *Health) DelayLink(s Subject, until keys.Time) {
 	f := h.get(s)
-	f.settledAt = max(f.settledAt, until)
+	f.noNewKeyUntil = max(f.noNewKeyUntil, until)
 	h.set(f)
 }
 
-// Present reports whether the record s counts as published, and from when no cache denies that.
-func (h *Health) Present(s Subject) (from keys.Time, ok bool) {
-	f := h.get(s)
-	return f.visibleAt, f.isPresent()
+// CountsAsWorking reports whether the record s counts as published. It still does during an unconfirmed
+// failure.
+func (h *Health) CountsAsWorking(s Subject) bool { return h.get(s).countsAsWorking() }
+
+// IsFailureCached reports whether resolvers may still have an answer from before s was repaired.
+func (h *Health) IsFailureCached(s Subject, now keys.Time) bool {
+	return now < h.get(s).failureCachedUntil
 }
 
 // CopyAt returns the key of which the record s is a TXT copy, or 0.
@@ -362,7 +365,7 @@ func (h *Health) HasTip(code string) bool {
 func (h *Health) TTL(s Subject) int64 { return int64(h.get(s).TTL) }
 
 // HasProof reports whether the customer's DNS still leads to a key slot of the domain. That takes
-// less than [Outcome.Proven]: a partial or assumed record, an unconfirmed failure, or a copy of the
+// less than [Outcome.ProvesOwnership]: a partial or assumed record, an unconfirmed failure, or a copy of the
 // slot's key is enough. It is false once the name servers have been silent for a day.
 func (h *Health) HasProof() bool { return h.hasProof }
 

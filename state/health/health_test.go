@@ -62,9 +62,9 @@ func (w *world) env() *Env {
 	env.DeleteAt = start + 10_000*hour
 	env.Items = make([]Item, len(w.subjects))
 	for i, s := range w.subjects {
-		item := Item{Subject: s, Queried: w.queried && s != from, Needed: s.LeadsToKey(), ZoneDown: w.zoneDown}
-		item.Active = w.verified && !w.keyless && (s == k1 || s >= ns1)
-		item.Leaked = w.leaked && s.LeadsToKey()
+		item := Item{Subject: s, MayBeCached: w.queried && s != from, Needed: s.IsKeyOrNSRecord(), ZoneDown: w.zoneDown}
+		item.KeySigns = w.verified && !w.keyless && (s == k1 || s >= ns1)
+		item.KeyLeaked = w.leaked && s.IsKeyOrNSRecord()
 		if s == k1 {
 			item.Key = w.key
 		}
@@ -115,9 +115,9 @@ func (w *world) check(requested bool) *world {
 	}
 	old := w.Health
 	switch out := w.Record(&c, w.env()); {
-	case out.Gone && w.verified:
+	case out.EndsOwnership && w.verified:
 		w.verified = false
-	case out.Proven && !w.verified && !w.deleting && !w.nameTaken:
+	case out.ProvesOwnership && !w.verified && !w.deleting && !w.nameTaken:
 		w.verified = true
 	case w.Equal(&old):
 		return w

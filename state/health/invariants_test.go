@@ -88,7 +88,7 @@ func TestEveryInput(t *testing.T) {
 	unconfirmed := func(f Finding) fact { return fact{Finding: f, since: start - 1, unconfirmed: true} }
 	plain := []fact{{}, {Finding: good}, confirmed(missing), unconfirmed(missing)}
 	record := append(slices.Clip(plain), confirmed(partial), unconfirmed(partial),
-		fact{Finding: good, assumed: true, since: start}, fact{Finding: good, visibleAt: start + 600})
+		fact{Finding: good, assumed: true, since: start}, fact{Finding: good, failureCachedUntil: start + 600})
 	key := append(slices.Clip(record), fact{Finding: copyOf(key1)}, fact{Finding: copyOf(key2)})
 	choices := map[Subject][]fact{
 		k1: key, k2: key, ns1: record, ns2: record, Bounce: plain[1:3], from: plain,
@@ -182,7 +182,7 @@ func (w *world) takeRandomStep(t *testing.T, r *rand.Rand) {
 	switch s := w.subjects[r.IntN(len(w.subjects))]; r.IntN(9) {
 	case 0, 1:
 		w.set([]Finding{good, good, partial, missing}[r.IntN(4)], s)
-		if s.LeadsToKey() && s < ns1 && r.IntN(4) == 0 {
+		if s.IsKeyOrNSRecord() && s < ns1 && r.IntN(4) == 0 {
 			w.set(copyOf(w.key), s)
 		}
 	case 2:

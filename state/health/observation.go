@@ -35,45 +35,45 @@ type fact struct {
 	Finding
 	unconfirmed bool  // Result has become worse, and no later check has confirmed that
 	assumed     bool  // no check has seen it, but an admin's import vouches for it
-	imported    bool  // imported, or newly required; see [Health.MarkImported]
+	excused     bool  // imported, or newly required; see [Health.Excuse]
 	since       int64 // when Result last changed; 0 if a check found it good
 
-	// After a repair, resolvers may still have the old answer. visibleAt is when they have dropped
-	// the last confirmed failure, or the copy of a wrong key. settledAt also covers lesser doubts
+	// After a repair, resolvers may still have the old answer. failureCachedUntil is when they have dropped
+	// the last confirmed failure, or the copy of a wrong key. noNewKeyUntil also covers lesser doubts
 	// about a key record or NS record: an unconfirmed or partial failure, any copy, and the time
 	// before its first check. A key that is to start signing waits for both.
-	visibleAt, settledAt keys.Time
+	failureCachedUntil, noNewKeyUntil keys.Time
 }
 
 func goodFact(s Subject) fact { return fact{Finding: Finding{Subject: s, Result: Good}} }
 
-func (f *fact) isBroken() bool { return f.Result == Bad && !f.unconfirmed }
+func (f fact) isBroken() bool { return f.Result == Bad && !f.unconfirmed }
 
 // isRenamed reports whether the record was missing before [Health.Rename], and awaits a check.
-func (f *fact) isRenamed() bool { return f.Result == unchecked && f.Advice.Code != "" }
+func (f fact) isRenamed() bool { return f.Result == unchecked && f.Advice.Code != "" }
 
-// isPresent reports whether the record counts as published. It still does during an unconfirmed
+// countsAsWorking reports whether the record counts as published. It still does during an unconfirmed
 // failure.
-func (f *fact) isPresent() bool { return f.Result != unchecked && !f.isBroken() }
+func (f fact) countsAsWorking() bool { return f.Result != unchecked && !f.isBroken() }
 
 // outlastsSilence reports whether mail from a From name still flows if its DMARC policy cannot be
 // read. It does for a day after the last good result.
-func (f *fact) outlastsSilence(now int64) bool {
+func (f fact) outlastsSilence(now int64) bool {
 	return f.Result == Good || f.Result == Partial && now < f.since+silenceTimeout
 }
 
-// isProof reports whether all servers lead to authd, which establishes ownership and allows a
+// isSetUp reports whether all servers lead to authd, which establishes ownership and allows a
 // planned switch. A copy does neither, because domains may share a key.
-func (f *fact) isProof() bool { return f.Result == Good && f.CopyOf == 0 && !f.assumed }
+func (f fact) isSetUp() bool { return f.Result == Good && f.CopyOf == 0 && !f.assumed }
 
 // isPartialLink reports whether at least half of the servers lead to authd, but not all, and none
 // has a copy.
-func (f *fact) isPartialLink() bool { return f.Result == Partial && f.CopyOf == 0 }
+func (f fact) isPartialLink() bool { return f.Result == Partial && f.CopyOf == 0 }
 
 // leadsTo reports whether receivers find key, the text of a DKIM record, through this subject. A
 // CNAME or NS record leads to whatever key authd serves, but a copy only to the one that it holds.
-func (f *fact) leadsTo(key string) bool {
-	return f.isPresent() && (f.CopyOf == 0 || f.CopyOf == HashKey(key))
+func (f fact) leadsTo(key string) bool {
+	return f.countsAsWorking() && (f.CopyOf == 0 || f.CopyOf == HashKey(key))
 }
 
 // get returns the fact about s, whose result is unchecked if none is stored.
@@ -130,13 +130,13 @@ func (o *observation) isLongSilent(now int64) bool {
 // one is unconfirmed until a check that may confirm failures repeats it, at least [ConfirmAfter]
 // later. No confirmation is needed if a user requested the check, or if no mail is at stake.
 func (f *fact) after(found Finding, c *Check, hasMailToLose bool, now int64) fact {
-	next := fact{Finding: found, visibleAt: f.visibleAt, settledAt: f.settledAt}
+	next := fact{Finding: found, failureCachedUntil: f.failureCachedUntil, noNewKeyUntil: f.noNewKeyUntil}
 	if f.Result != unchecked {
 		next.TTL = max(f.TTL, found.TTL) // caches may hold any answer since the last good one
 	}
-	next.imported = f.imported && !next.isProof()
+	next.excused = f.excused && !next.isSetUp()
 	switch {
-	case next.isProof():
+	case next.isSetUp():
 		next.Finding = goodFact(f.Subject).Finding
 	case found.Result == Good:
 		// This is a copy that verifies, so its hash and TTL are kept.
@@ -165,12 +165,12 @@ func (f *fact) awaitCaches(old *fact, item Item, c *Check, env *Env) {
 	// Before the first check, we assume that caches keep an answer for assumedTTL. But if the
 	// domain has no key, the next one waits that long itself, because receivers may have queried
 	// its record. One wait covers both.
-	isCoveredByKey := env.Keyless && old.Result == unchecked && f.Subject.LeadsToKey()
-	if item.Queried && !isCoveredByKey {
+	isCoveredByKey := env.Keyless && old.Result == unchecked && f.Subject.IsKeyOrNSRecord()
+	if item.MayBeCached && !isCoveredByKey {
 		ttl = int64(old.TTL)
 	}
 	// With a cached NSEC record, a resolver can deny even a name that it never queried (RFC 8198).
-	if f.Subject.LeadsToKey() && old.Result != Good {
+	if f.Subject.IsKeyOrNSRecord() && old.Result != Good {
 		ttl = max(ttl, min(int64(c.NSECTTL), maxNSECTTL))
 	}
 	if ttl == 0 {
@@ -178,11 +178,11 @@ func (f *fact) awaitCaches(old *fact, item Item, c *Check, env *Env) {
 	}
 	expiry := env.KeyNow + keys.Time(min(ttl+keys.ClockSkewMargin, env.MaxTTL))
 	if old.Result != unchecked && !old.leadsTo(item.Key) && f.leadsTo(item.Key) {
-		f.visibleAt = max(f.visibleAt, expiry)
+		f.failureCachedUntil = max(f.failureCachedUntil, expiry)
 	}
 	isBetter := old.Result == unchecked || old.Result > f.Result || old.CopyOf != f.CopyOf
-	if f.Subject.LeadsToKey() && f.Result != Bad && isBetter {
-		f.settledAt = max(f.settledAt, expiry)
+	if f.Subject.IsKeyOrNSRecord() && f.Result != Bad && isBetter {
+		f.noNewKeyUntil = max(f.noNewKeyUntil, expiry)
 	}
 }
 

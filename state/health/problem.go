@@ -40,12 +40,16 @@ func FromName(i int) Subject { return firstFromName + Subject(i) }
 func Delegation(i int) Subject { return firstDelegation + Subject(i) }
 
 // FromIndex returns the i for which s is FromName(i), and reports whether there is one.
-func (s Subject) FromIndex() (int, bool) { return int(s) - int(firstFromName), s.isFromName() }
+func (s Subject) FromIndex() (int, bool) { return int(s) - int(firstFromName), s.IsFromName() }
 
-func (s Subject) isFromName() bool { return firstFromName <= s && s < firstDelegation }
+// IsFromName reports whether s is a [FromName].
+func (s Subject) IsFromName() bool { return firstFromName <= s && s < firstDelegation }
 
-// LeadsToKey reports whether s is a key record or an NS record. Only those prove ownership.
-func (s Subject) LeadsToKey() bool { return s >= firstKeyRecord && !s.isFromName() }
+func (s Subject) isKeyRecord() bool  { return firstKeyRecord <= s && s < firstFromName }
+func (s Subject) isDelegation() bool { return firstDelegation <= s }
+
+// IsKeyOrNSRecord reports whether s is a key record or an NS record. Only those prove ownership.
+func (s Subject) IsKeyOrNSRecord() bool { return s.isKeyRecord() || s.isDelegation() }
 
 // Advice selects a translated message, which says what is wrong and how to repair it.
 type Advice struct {
@@ -206,7 +210,7 @@ func (list Problems) About(s Subject) (Problem, bool) {
 // one. The zero Subject stands for the domain's own name.
 func (list Problems) Blocker(from Subject) (Problem, bool) {
 	for _, p := range list {
-		applies := p.Subject == from || !p.Subject.isFromName()
+		applies := p.Subject == from || !p.Subject.IsFromName()
 		if applies && p.Severity == Blocking {
 			return p, true
 		}

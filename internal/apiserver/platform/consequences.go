@@ -423,7 +423,7 @@ func (p *prediction) compareDomain(id state.ID) {
 	if exists && d.Mode == zone.ModeDelegated && d.DMARC == "" {
 		p.compareEnforcement(name, delegatedPolicy(p.before, old), delegatedPolicy(p.after, d))
 	}
-	switch _, isUsed := old.Health().Present(health.DMARC); {
+	switch isUsed := old.Health().CountsAsWorking(health.DMARC); {
 	case isUsed && (!exists || p.endsPolicy(old, d)):
 		p.add(harmReports, "%s: the customer's _dmarc record points to a DMARC policy that ends, and so do its "+
 			"reports. Have the customer replace that record with a policy of their own first", name)

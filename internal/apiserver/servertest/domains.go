@@ -91,7 +91,7 @@ func (e *Env) observe(d *state.Domain, results ...health.Result) {
 			f.Advice.Code = "record-not-on-all-nameservers"
 		case r.Type == "TXT":
 			f.CopyOf = health.HashKey(r.Value)
-		case r.Subject.LeadsToKey():
+		case r.Subject.IsKeyOrNSRecord():
 			c.SigningScopeLabelCount = uint8(d.RegisteredDomain.NumLabels())
 		}
 		c.Findings = append(c.Findings, f)

@@ -265,7 +265,7 @@ func TestEveryHostThatIsHandedOutWorks(t *testing.T) {
 				case 2:
 					r.publish(d, func(rec state.CustomerRecord) health.Result {
 						results := []health.Result{health.Good, health.Good, health.Good, health.Bad}
-						if !rec.Subject.LeadsToKey() {
+						if !rec.Subject.IsKeyOrNSRecord() {
 							results = append(results, health.Partial)
 						}
 						result := results[random.IntN(len(results))]

@@ -503,7 +503,7 @@ func (w *world) checkDelegations(report reportFunc) {
 		return
 	}
 	authd := zone.NewResponder(w.st.BuildDNSIndex(), "")
-	isProof := func(f health.Finding) bool { return f.Subject.LeadsToKey() && f.Result != health.Bad }
+	isProof := func(f health.Finding) bool { return f.Subject.IsKeyOrNSRecord() && f.Result != health.Bad }
 	for _, d := range served {
 		for server, tenant := range tenantOf {
 			prober := fakedns.Delegation{Apex: d.Name.Parent(), Server: server, Authd: authd}
