@@ -112,24 +112,10 @@ func (d *Domain) AuthorizeFromNames(names []dnsdata.Name, role accounts.Role) *a
 	return nil
 }
 
-// fromNameRefusal returns the code of the reason why mail servers do not let d sign for a From name
-// other than its own, or "". It agrees with [Sending.CheckAlignment] while d has its records.
-func (st State) fromNameRefusal(d *Domain, from dnsdata.Name) string {
-	switch {
-	case d.State != DomainVerified:
-		// The domain signs for nothing, which is not a problem of this name.
-	case !from.In(d.Name) && d.SigningScopeLabelCount == 0:
-		return health.CodeNotCheckedYet
-	case !from.In(d.SigningScope()):
-		return health.CodeFromOutsideScope
-	}
-	return ""
-}
-
 // hashStrictPolicies returns a hash of the alignment tags in the DMARC policies that authd serves
 // for d, or 0 if there are none. It also returns the From names that they concern. An edit of such
-// a policy can make approved mail fail DMARC, so [writer.assess] has those names checked again when
-// the hash changes.
+// a policy can make approved mail fail DMARC, so those names are checked again when the hash
+// changes.
 func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []dnsdata.Name) {
 	add := func(at dnsdata.Name, policy string) {
 		for _, tag := range AlignmentTags(policy) {

@@ -74,64 +74,80 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 		Suspended:            st.isDomainTenantSuspended(d),
 		VerificationDisabled: !st.Settings().RequiresVerification(d),
 		Keyless:              !d.hasKeys(),
+		ExcusesNewRecords:    d.VerifiedAt != 0,
 		Items:                st.healthItems(d),
-		Scope:                d.SigningScopeLabelCount,
+		ScopeLabelCount:      d.SigningScopeLabelCount,
+		KeyDueAt:             d.neededRing().keyDueAt(timing),
 		LeakCachedUntil:      d.LeakCachedUntil,
+		OperatorTips:         st.operatorTips(d, now),
+		UncheckedTips:        d.uncheckedTips(),
 	}
-	env.ExcusesNewRecords = d.VerifiedAt != 0
 	if timing != keys.DefaultTiming() {
 		env.MaxTTL = int64(timing.Cache) // the demo shortens all waits
-	}
-	needed := d.neededRing()
-	// KeyDueAt moves no key. It only delays blaming the operator if none signs, so we take the
-	// latest time for which any slot may be waiting. A leaked key keeps its slot for the grace
-	// period, and a standby waits for caches if receivers may have queried its name.
-	for _, s := range needed.Slots {
-		due := s.Since
-		switch {
-		case s.Stage == keys.Empty:
-		case s.Leaked:
-			due += timing.Grace
-		case s.Stage == keys.Standby && needed.Used:
-			due += timing.Cache
-		}
-		env.KeyDueAt = max(env.KeyDueAt, due)
 	}
 	if len(d.leakedKeys().Selectors) > 0 {
 		env.LeakDeadline = st.UnixTime(d.exposedSince + timing.MaxExposure())
 	}
-	addTip := func(code string, until int64) {
-		tip := health.OperatorProblem(code, health.Tip)
-		tip.Until = until
-		env.Tips = append(env.Tips, tip)
+	return env
+}
+
+// keyDueAt returns when all waits of the keys in r are over.
+//
+// While no key signs, the domain's mail waits, and that becomes the operator's problem once a key
+// is late. But a key may be waiting rightly: a leaked one keeps its slot for the grace period, and
+// a standby waits for caches if receivers may have queried its name. The result moves no key, and
+// only delays the blame, so we simply take the latest wait of any slot.
+func (r *Ring) keyDueAt(timing keys.Timing) (due keys.Time) {
+	for _, s := range r.Slots {
+		var wait keys.Time
+		switch {
+		case s.Stage != keys.Empty && s.Leaked:
+			wait = timing.Grace
+		case s.Stage == keys.Standby && r.Used:
+			wait = timing.Cache
+		}
+		due = max(due, s.Since+wait)
 	}
+	return due
+}
+
+// operatorTips returns the tips for the operator of d at the Unix time now.
+func (st State) operatorTips(d *Domain, now int64) (tips []health.Problem) {
+	addTip := func(code string, args health.Args, until int64) {
+		advice := health.Advice{Code: code, Args: args}
+		tips = append(tips, health.Problem{Advice: advice, Responsible: health.Operator, Until: until})
+	}
+	needed := d.neededRing()
 	if i := needed.Active(); i >= 0 && needed.Slots[i].Key.Imported && needed.Slots[i].Key.IsShort() {
-		addTip(health.CodeKeyShort, 0)
+		addTip(health.CodeKeyShort, "", 0)
 	}
 	failingUntil := d.DMARCTotals.LastFailingDay + mailFailureTTL + secondsPerDay
 	if _, ok := d.keyWithFailingMail(); ok && now < failingUntil {
-		addTip(health.CodeDKIMFailing, failingUntil)
+		addTip(health.CodeDKIMFailing, "", failingUntil)
 	}
-	if env.VerificationDisabled {
-		addTip(health.CodeVerificationDisabled, 0)
+	if !st.Settings().RequiresVerification(d) {
+		addTip(health.CodeVerificationDisabled, "", 0)
 	}
 	for _, from := range d.FromNames {
-		if env.Verified && st.lacksReplyHost(d, from) {
+		if d.State == DomainVerified && st.lacksReplyHost(d, from) {
 			// A subject would make the tip look like the result of checking that name.
-			tip := health.OperatorProblem(health.CodeRepliesUnrouted, health.Tip)
-			tip.Args = health.NewArgs(map[string]string{"name": from.Host()})
-			env.Tips = append(env.Tips, tip)
+			addTip(health.CodeRepliesUnrouted, health.NewArgs(map[string]string{"name": from.Host()}), 0)
 		}
 	}
-	// The new records could break names that the customer already uses. They may add the records
-	// before a check has looked for such conflicts, so they get general tips until then.
-	if d.State == DomainPending && d.Name != d.RegisteredDomain {
-		env.UncheckedTips = []string{health.CodeWildcardUnchecked}
-		if d.Mode == zone.ModeDelegated {
-			env.UncheckedTips = append(env.UncheckedTips, health.CodeSubdomainsUnknown)
-		}
+	return tips
+}
+
+// uncheckedTips returns [health.Env.UncheckedTips]. The new records of a subdomain could break names
+// that the customer already uses. They may add the records before a check has looked for such
+// conflicts, so they get general tips until then.
+func (d *Domain) uncheckedTips() []string {
+	switch {
+	case d.State != DomainPending || d.Name == d.RegisteredDomain:
+		return nil
+	case d.Mode == zone.ModeDelegated:
+		return []string{health.CodeWildcardUnchecked, health.CodeSubdomainsUnknown}
 	}
-	return env
+	return []string{health.CodeWildcardUnchecked}
 }
 
 // lacksReplyHost reports whether from is in the delegated zone of d, and the operator has chosen no
@@ -158,36 +174,19 @@ func (d *Domain) HasOwnMX(name dnsdata.Name) bool {
 func (st State) healthItems(d *Domain) []health.Item {
 	const typicalCount = 6
 	items := make([]health.Item, 0, typicalCount)
-	needed := d.neededRing()
-	signs := func(s keys.Slot) bool { return s.Stage == keys.Active && !s.Key.IsLost() }
 	for i, server := range d.Servers {
 		items = append(items, health.Item{
 			Subject:     health.Delegation(i),
 			MayBeCached: slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used }),
 			Needed:      true,
-			KeySigns:    slices.ContainsFunc(needed.Slots, signs),
 			ZoneDown:    st.isZoneDown(server.Platform),
+			KeySigns:    slices.ContainsFunc(d.neededRing().Slots, slotSigns),
 		})
 	}
 	if d.Mode == zone.ModeCNAME {
 		for i := range d.Rings {
-			r := &d.Rings[i]
-			for j, s := range r.Slots {
-				target := d.TargetIndex(r, j)
-				// An extra slot has no target, only the customer's copy. If they have deleted the
-				// copy of a stolen key, calling that key active would ask them to paste it again.
-				isWithdrawn := target < 0 && s.Leaked && !d.HasKeyCopy(r, j)
-				items = append(items, health.Item{
-					Subject:     d.keySubject(r, j),
-					MayBeCached: r.Used,
-					Key:         s.Key.Payload,
-					Needed:      r == needed,
-					KeySigns:    signs(s) && !isWithdrawn,
-					KeyLeaked:   s.Leaked,
-					KeyImported: s.Key.Imported,
-					ExtraSlot:   target < 0,
-					ZoneDown:    target >= 0 && st.isZoneDown(d.Targets.Keys[target].Platform),
-				})
+			for slot := range d.Rings[i].Slots {
+				items = append(items, st.keyRecordItem(d, &d.Rings[i], slot))
 			}
 		}
 		for _, s := range [...]health.Subject{health.Bounce, health.Tracking, health.DMARC} {
@@ -198,11 +197,33 @@ func (st State) healthItems(d *Domain) []health.Item {
 	}
 	for i, from := range d.FromNames {
 		if from != d.Name {
-			items = append(items, health.Item{Subject: health.FromName(i), Refusal: st.fromNameRefusal(d, from)})
+			items = append(items, health.Item{Subject: health.FromName(i), OutsideScope: !from.In(d.SigningScope())})
 		}
 	}
 	return items
 }
+
+// keyRecordItem returns the item for a slot of r in CNAME mode.
+func (st State) keyRecordItem(d *Domain, r *Ring, slot int) health.Item {
+	s := r.Slots[slot]
+	isExtra := d.isExtraSlot(s.Selector)
+	// An extra slot has only the customer's copy. If they have deleted the copy of a stolen key,
+	// saying that this key signs would ask them to paste it again.
+	isWithdrawn := isExtra && s.Leaked && !d.HasKeyCopy(r, slot)
+	return health.Item{
+		Subject:     d.keySubject(r, slot),
+		MayBeCached: r.Used,
+		Needed:      r == d.neededRing(),
+		ExtraSlot:   isExtra,
+		ZoneDown:    st.isTargetZoneDown(d, r, slot),
+		Key:         s.Key.Payload,
+		KeySigns:    slotSigns(s) && !isWithdrawn,
+		KeyImported: s.Key.Imported,
+		KeyLeaked:   s.Leaked,
+	}
+}
+
+func slotSigns(s keys.Slot) bool { return s.Stage == keys.Active && !s.Key.IsLost() }
 
 // neededRing returns the ring on which delivery depends. Most receivers ignore Ed25519, so it
 // counts only if the domain does not sign with RSA, or is just adding it.
@@ -223,6 +244,11 @@ func (d *Domain) neededRing() *Ring {
 func (st State) isZoneDown(number uint32) bool {
 	p, ok := st.platformConfig.ZoneByNumber(number)
 	return ok && p.UnresolvableSince != 0
+}
+
+func (st State) isTargetZoneDown(d *Domain, r *Ring, slot int) bool {
+	i := d.TargetIndex(r, slot)
+	return i >= 0 && st.isZoneDown(d.Targets.Keys[i].Platform)
 }
 
 // keySubject returns the subject for the record of a slot in CNAME mode. Subjects are numbered like
@@ -279,9 +305,8 @@ func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.
 	s := &r.Slots[slot]
 	if d.Mode == zone.ModeCNAME {
 		link, from = d.health.Link(d.keySubject(r, slot), stage, s.Key.Payload)
-		target := d.TargetIndex(r, slot)
-		// Only a TXT copy works without a target that resolves.
-		if link != keys.Pasted && (target < 0 || st.isZoneDown(d.Targets.Keys[target].Platform)) {
+		needsCopy := d.isExtraSlot(s.Selector) || st.isTargetZoneDown(d, r, slot)
+		if needsCopy && link != keys.Pasted {
 			return keys.Missing, 0
 		}
 		return link, from
@@ -303,44 +328,44 @@ func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.
 type healthChange struct{ old, next *Domain }
 
 // assess updates the problems of d, which is about to replace old. For a new domain, old is nil. It
-// also updates d.isUnused and d.hosts, and leaves a change of problems or ownership for
-// [writer.finishHealth].
+// also updates d.isUnused and d.hosts, which follow from the findings.
 func (w *writer) assess(old, d *Domain) {
-	// If a DMARC policy that authd serves gains adkim=s, an earlier check of a From name no longer
-	// shows that its mail passes. We drop that finding, which stops its mail until the next check.
-	policies, affected := w.hashStrictPolicies(d)
-	if old != nil && policies != d.strictPolicies {
-		former := make([]int, len(d.FromNames))
-		for i, from := range d.FromNames {
-			former[i] = i
-			if slices.Contains(affected, from) {
-				former[i] = -1 // it must be checked again
-			}
-		}
-		d.health.MoveFromNames(former)
-	}
-	d.strictPolicies = policies
+	w.recheckAfterPolicyChange(old, d)
 	env := w.healthEnv(d, w.time)
 	d.health.Assess(env)
 	if old != nil && old.VerifiedAt != 0 {
-		d.health.NoteBreakage(old.Problems(), old.VerifiedAt)
+		d.health.NoteRegression(old.Problems(), old.VerifiedAt)
 	}
-	d.isUnused = d.isUnused && d.IsClaim() && !slices.ContainsFunc(env.Items, func(item health.Item) bool {
-		return !item.Subject.IsFromName() && d.health.CountsAsWorking(item.Subject) || d.health.CopyAt(item.Subject) != 0
-	})
+	isPublished := func(item health.Item) bool {
+		s := item.Subject
+		return !s.IsFromName() && d.health.CountsAsWorking(s) || d.health.CopyAt(s) != 0
+	}
+	d.isUnused = d.isUnused && d.IsClaim() && !slices.ContainsFunc(env.Items, isPublished)
 	w.trackHosts(old, d)
-	c := healthChange{old, d}
-	if c.changesOwnership() || old.ShownProblems().Differs(d.ShownProblems()) {
-		w.healthChanges = append(w.healthChanges, c)
-	}
+	w.noteHealthChange(old, d)
 }
 
-// changesOwnership reports whether c may change who can use a name. That includes every new or
-// purged domain.
-func (c healthChange) changesOwnership() bool {
-	old, d := c.old, c.next
-	return old == nil || d == nil || old.State != d.State ||
+// recheckAfterPolicyChange updates d.strictPolicies. If a DMARC policy that authd serves gains
+// adkim=s, an earlier check of a From name no longer shows that its mail passes. We then drop that
+// finding, which stops its mail until the next check.
+func (w *writer) recheckAfterPolicyChange(old, d *Domain) {
+	policies, affected := w.hashStrictPolicies(d)
+	if old != nil && policies != d.strictPolicies {
+		for _, from := range affected {
+			d.health.Discard(health.FromName(slices.Index(d.FromNames, from)))
+		}
+	}
+	d.strictPolicies = policies
+}
+
+// noteHealthChange leaves work for [writer.finishHealth] if d is new, or differs from old in its
+// problems or in anything that decides who can use a name.
+func (w *writer) noteHealthChange(old, d *Domain) {
+	changesOwnership := old == nil || old.State != d.State ||
 		old.health.HasProof() != d.health.HasProof() || old.SigningScope() != d.SigningScope()
+	if changesOwnership || old.ShownProblems().Differs(d.ShownProblems()) {
+		w.healthChanges = append(w.healthChanges, healthChange{old, d})
+	}
 }
 
 // finishHealth ends a command. A command may store a domain several times, and webhooks should not
@@ -421,35 +446,44 @@ func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	d.VerifiedAt = w.time
 	d.DeleteAt = 0
 	d.SigningScopeLabelCount = uint8(scope.NumLabels())
-	// No check has run, so the records would block the domain's mail. Without an import, the
-	// customer has nothing to add. An import vouches only for what its mail already needs.
-	//
-	//	Item                               No import  Import
-	//	active key's record or extra slot  trusted    assumed, marked
-	//	other record                       trusted    unchecked, marked
-	//	From name                          unchecked  assumed
-	//
-	// Trusted is as if a check had found it good. Assumed approves mail, but warns until a check.
-	// Marked turns the customer's warning into a tip; see [health.Health.Excuse]. If
-	// verification is off, the first assessment makes all unchecked and assumed items good.
+	w.vouchForItems(d, isImport)
+	return nil
+}
+
+// vouchForItems keeps the records of d, which no check has seen, from blocking its mail. Without an
+// import, the customer has nothing to add. An import vouches only for what its mail already needs.
+//
+//	Item                                No import  Import
+//	signing key's record or extra slot  trusted    assumed, excused
+//	other record                        trusted    unseen, excused
+//	From name                           unseen     assumed
+//
+// Trusted is as if a check had found it good. Assumed approves mail, but warns until a check.
+// Excused turns the customer's warning into a tip. If verification is off, the first assessment
+// makes all unseen and assumed items good.
+func (w *writer) vouchForItems(d *Domain, isImport bool) {
 	for _, item := range w.healthItems(d) {
-		isFromName := item.Subject.IsFromName()
+		s := item.Subject
 		switch {
-		case !isImport && !isFromName:
-			d.health.Trust(item.Subject)
+		case s.IsFromName():
+			if isImport {
+				d.health.Assume(s, 0, w.time)
+			}
+		case !isImport:
+			d.health.Trust(s)
 		case item.ExtraSlot:
-			d.health.Assume(item.Subject, health.HashKey(item.Key), w.time)
-		case isImport && (item.KeySigns || isFromName):
-			d.health.Assume(item.Subject, 0, w.time)
-		}
-		if isImport && !isFromName {
-			d.health.Excuse(item.Subject)
+			d.health.Assume(s, health.HashKey(item.Key), w.time)
+			d.health.Excuse(s)
+		case item.KeySigns:
+			d.health.Assume(s, 0, w.time)
+			d.health.Excuse(s)
+		default:
+			d.health.Excuse(s)
 		}
 	}
 	if isImport {
-		d.health.Excuse(health.Servers)
+		d.health.Excuse(health.Servers) // so that silence from the start is no regression
 	}
-	return nil
 }
 
 // RecordDNSCheck is the command that stores what a check saw in a customer's DNS. The leader
@@ -490,7 +524,7 @@ func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (c
 	outcome := d.health.Record(check, env)
 
 	labels := uint8(d.Name.NumLabels())
-	d.SigningScopeLabelCount = min(outcome.Scope, labels)
+	d.SigningScopeLabelCount = min(outcome.ScopeLabelCount, labels)
 	if n := min(check.ZoneApexLabelCount, labels); n != 0 && int(n) != d.CustomerZoneApex().NumLabels() {
 		d.ZoneApexLabelCount = n
 	}
@@ -514,10 +548,8 @@ func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (c
 	without.Assess(env)
 	hasSameNames := d.SigningScopeLabelCount == old.SigningScopeLabelCount &&
 		d.ZoneApexLabelCount == old.ZoneApexLabelCount
-	if d.State == old.State && hasSameNames && with.Equal(&without) {
-		return false, false
-	}
-	return true, outcome.ConfirmsFailure
+	changes = d.State != old.State || !hasSameNames || !with.Equal(&without)
+	return changes, changes && outcome.ConfirmsFailure
 }
 
 // recordDNSCheck stores a check. TestPreviewDNSCheckAgreesWithApply keeps it in line with the
@@ -531,30 +563,33 @@ func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
 			return rejected(apply.Stale("domain", "%s changed during its DNS check: check again", name))
 		}
 		changes, _ := w.applyDNSCheck(old, d, &c.Check, w.time)
-		if d.State == DomainVerified && old.State != DomainVerified {
-			if d.VerifiedAt == 0 {
-				d.VerifiedAt, d.DeleteAt = w.time, 0
-			}
-			if d.Mode == zone.ModeDelegated {
-				// The delegation now leads to d, which disproves three separate sets of domains:
-				//
-				//  1. Zones that other tenants own above or below d. We can ignore the ok result,
-				//     because acceptsProof has checked it.
-				//  2. Other tenants' domains at or below d's name that are in neither set 1 nor 3,
-				//     such as news.send.shop.example in CNAME mode, if d is send.shop.example.
-				//  3. Delegated domains with d's name, even its own tenant's.
-				//
-				// takeOverZone raises d's serial past those of set 3. It needs a nonzero VerifiedAt
-				// both in d and in those domains. The sets exclude d, so the nested edits are safe.
-				// editDomain cannot reject d after them, because a check changes no settings.
-				displaced, _ := w.zonesDisplacedBy(d)
-				w.unverifyDomains(displaced)
-				w.unverifyOtherTenantsInZone(d)
-				w.unverifyDomains(w.takeOverZone(d))
-			}
+		isNewlyVerified := d.State == DomainVerified && old.State != DomainVerified
+		if isNewlyVerified && d.VerifiedAt == 0 {
+			d.VerifiedAt, d.DeleteAt = w.time, 0
+		}
+		if isNewlyVerified && d.Mode == zone.ModeDelegated {
+			w.unverifyDisproved(d)
 		}
 		return Result{Changed: changes}
 	})
 	w.emitScopeChange(e)
 	return e.Result
+}
+
+// unverifyDisproved is called when a check has found the delegation of d. That disproves three
+// separate sets of other domains:
+//
+//  1. Zones that other tenants own above or below d.
+//  2. Other tenants' domains at or below d's name that are in neither set 1 nor 3, such as
+//     news.send.shop.example in CNAME mode, if d is send.shop.example.
+//  3. Delegated domains with d's name, even its own tenant's.
+//
+// The caller must have set d.VerifiedAt, because takeOverZone needs it to raise the serial of d
+// past those of set 3. The sets exclude d, so the caller may be in the middle of editing it.
+func (w *writer) unverifyDisproved(d *Domain) {
+	aboveOrBelow, _ := w.zonesDisplacedBy(d) // acceptsProof has checked the second result
+	w.unverifyDomains(aboveOrBelow)
+	w.unverifyOtherTenantsInZone(d)
+	sameName := w.takeOverZone(d)
+	w.unverifyDomains(sameName)
 }

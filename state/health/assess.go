@@ -11,9 +11,8 @@ import (
 // missing record can stop all mail or be harmless, depending on which key signs. So we combine the
 // facts from the customer's DNS with the state of the keys, and choose one of three severities:
 //
-//   - Blocking means that the application is told not to send from the domain. The usual causes are
-//     that it is not verified, that receivers cannot find a key that signs, or that it cannot pass
-//     DMARC for a From name. The last stops only that name's mail.
+//   - Blocking means that the application is told not to send from the domain. A problem of a From
+//     name stops only that name's mail.
 //   - A warning means that something is wrong, but mail is approved.
 //   - A tip is optional, and leaves the domain ready.
 //
@@ -25,408 +24,348 @@ import (
 // The customer must repair their own DNS, and the operator all else. While authd only waits for a
 // check or a key, nobody must act. If that takes too long, it becomes the operator's problem.
 //
-// The table shows which predicates of a [fact] hold for each result. f.leadsTo(key) means that f is
-// present, and is no copy of another key. None of them considers [Item.ZoneDown].
+// For an item, diagnose says what is wrong, and severity how much that matters. Any other problem
+// has a fixed severity. Nothing changes a severity afterward.
 //
-//	unchecked         none
-//	Good              isPresent; isSetUp unless it is a copy (CopyOf != 0) or assumed
-//	Partial           isPresent; isPartialLink unless it is a copy
-//	Bad, unconfirmed  isPresent
-//	Bad, confirmed    isBroken
-//
-// A new problem of one record goes in assessItem, and one of the whole domain in assessRecords. Add
-// a row to TestCases. TestEveryInput checks that every wait ends, and that the remedies work.
-// These rules are replicated, so a change needs a new storage version.
-
-// Env holds the replicated facts that do not come from the customer's DNS.
-type Env struct {
-	Now    int64
-	KeyNow keys.Time // the same moment on the key clock
-	MaxTTL int64     // the longest that a resolver caches an answer, in seconds
-
-	Verified, Deleting, Suspended bool
-	VerificationDisabled          bool // verification is disabled, so new subjects count as good
-	Keyless                       bool // no slot has a key
-	ExcusesNewRecords             bool // a record that the platform newly requires is only a tip
-
-	Items []Item
-	Scope uint8 // the number of labels in the signing scope, or 0 if it is unknown
-	// KeyDueAt is when the keys' own waits end. If no key signs, none is late before then.
-	KeyDueAt keys.Time
-	// DeleteAt is when the domain is purged, if Deleting is set.
-	DeleteAt int64
-	// LeakDeadline is when authd must have revoked all leaked keys, or 0 if it serves none.
-	LeakDeadline int64
-	// LeakCachedUntil is when caches have dropped the leaked keys that are revoked.
-	LeakCachedUntil int64
-	Tips            []Problem // for the operator
-	// UncheckedTips holds the codes of the tips for the customer until a check has looked for
-	// conflicts.
-	UncheckedTips []string
-}
-
-// unixTime returns the cluster time at which the key clock reads t, unless it jumps again.
-func (env *Env) unixTime(t keys.Time) int64 { return env.Now + int64(t-env.KeyNow) }
-
-// An Item is a subject of the domain, with what the state knows about it.
-type Item struct {
-	Subject     Subject
-	MayBeCached bool   // receivers may have cached an answer for the record
-	Refusal     string // for a From name, the code of the reason why mail servers do not sign for it
-
-	// The rest describes the slots to which a key record or NS record leads.
-	Key string // the record of the slot's key, or ""
-	// Needed is set if the algorithm is the one on which delivery depends, which is usually RSA.
-	Needed      bool
-	KeySigns    bool // the key signs
-	KeyLeaked   bool // the key, or the last one in the slot, was reported as stolen
-	KeyImported bool // the key was imported
-	// ExtraSlot marks an import's extra slot. It holds a key that the customer published as a TXT
-	// record before they came to authd. It has no target, that is, no name at authd to which a
-	// CNAME could point. This is narrower than keys.Pasted, which stands for a copy at any slot, as
-	// [Finding.CopyOf] does.
-	ExtraSlot bool
-	ZoneDown  bool // the target's platform zone does not resolve
-}
+// A new problem of one item goes in diagnose, and one of the whole domain in addProblems. Add a row
+// to TestCases. TestEveryInput checks that every wait ends, and that the remedies work.
 
 // Assess replaces the stored problems. It is the only function that judges a domain. A second call
 // with the same env must give the same problems. They are sorted by severity, and then as added.
 func (h *Health) Assess(env *Env) {
 	h.excuseNewRecords(env)
 	h.followItems(env)
-	a := assessment{observation: &h.observation, Env: env}
-	if env.Deleting { // It only waits to be purged, so nobody must act.
-		a.add(Problem{Advice: Advice{Code: CodeDomainDeleting}, Severity: Blocking, Until: env.DeleteAt})
+
+	a := assessment{observation: &h.observation, env: env}
+	if env.Deleting {
+		a.add(Blocking, Problem{Advice: Advice{Code: CodeDomainDeleting}, Responsible: Nobody, Until: env.DeleteAt})
 	} else {
-		a.assessRecords()
+		a.addProblems()
+		a.addTips()
+		a.blameObstacle()
 	}
-	a.assessLeaks()
+	a.addLeaks() // last, because nothing may hide them
 	slices.SortStableFunc(a.list, func(p, q Problem) int { return cmp.Compare(q.Severity, p.Severity) })
+
 	h.problems = a.list
 	h.isSuspended = env.Suspended
-	h.hasBroken = h.hasBroken && h.problems.Status() == NeedsCustomer
-	ledToKey := slices.ContainsFunc(env.Items, func(item Item) bool {
-		f := h.get(item.Subject)
-		return item.Subject.IsKeyOrNSRecord() && f.leadsTo(item.Key)
+	h.hasRegressed = h.hasRegressed && h.problems.Status() == NeedsCustomer
+	h.hasProof = !h.isLongSilent(env.Now) && slices.ContainsFunc(env.Items, func(item Item) bool {
+		return item.Subject.IsKeyOrNSRecord() && h.get(item.Subject).leadsTo(item.Key)
 	})
-	h.hasProof = ledToKey && !h.isLongSilent(env.Now)
 	if len(h.problems) == 0 {
 		h.provider = ""
 	}
-	if h.problems.Status() != Ready {
-		return
-	}
-	// No deadline depends on past waits now, and dropping them keeps a healthy domain small.
-	for _, f := range h.facts {
-		if max(f.failureCachedUntil, f.noNewKeyUntil) <= env.KeyNow {
-			f.failureCachedUntil, f.noNewKeyUntil = 0, 0
-			h.set(f)
-		}
+	if h.problems.Status() == Ready {
+		h.dropPastCacheTimes(env.KeyNow)
 	}
 }
 
-// excuseNewRecords calls [Health.Excuse] for each record that was not required until now. The
-// platform has then changed, and the customer has broken nothing.
-func (h *Health) excuseNewRecords(env *Env) {
-	for _, item := range env.Items {
-		if env.excusesNew(item.Subject) && !h.has(item.Subject) {
-			h.Excuse(item.Subject)
-		}
-	}
-}
-
-// excusesNew reports whether the record s is a tip if a change of settings makes it required.
-func (env *Env) excusesNew(s Subject) bool {
-	return env.ExcusesNewRecords && (s == Bounce || s == Tracking || s == DMARC)
-}
-
-// followItems starts the wait for a check of each new subject, and drops former subjects.
-func (o *observation) followItems(env *Env) {
-	current := subjectSet(1<<Servers | 1<<scope)
-	for _, item := range env.Items {
-		current.add(item.Subject)
-		f := o.get(item.Subject)
-		if item.KeyLeaked && item.KeyImported {
-			// The customer may publish a copy of this stolen key. Once the key is revoked, a check
-			// cannot recognize a copy that it has not seen before. So we clear f.excused, which
-			// would make a wrong record a mere tip. Unlike item.KeyImported, it means that the
-			// customer was never asked for the record.
-			f.excused = false
-			o.set(f)
-		}
-		switch {
-		case env.VerificationDisabled && env.Verified && (f.Result == unchecked || f.assumed):
-			o.set(fact{Finding: Finding{Subject: f.Subject, Result: Good, CopyOf: f.CopyOf}})
-		case f.Result == unchecked && f.since == 0:
-			f.since = env.Now
-			o.set(f)
-			o.changedAt = env.Now
-		}
-	}
-	o.remove(^current)
-	o.changedAt = cmp.Or(o.changedAt, env.Now)
-}
-
-// An assessment collects the problems during one call of [Health.Assess].
+// An assessment collects the problems during one call of [Health.Assess]. It changes no fact.
 type assessment struct {
 	*observation
-	*Env
+	env  *Env
 	list Problems
 }
 
-// assessRecords adds the problems of a domain that is not being deleted. An item takes three steps:
-//
-//  1. This function chooses the severity that a problem would have.
-//  2. assessItem decides whether there is one, its code, and who must act. It may lower the
-//     severity to a tip, but never raises it.
-//  3. add replaces the advice and who must act, if checks cannot see the customer's DNS.
-func (a *assessment) assessRecords() {
-	hasPath := a.Verified && a.assessKey()
-	a.assessServers()
-	for _, item := range a.Items {
-		s, f := item.Subject, a.get(item.Subject)
-		switch {
-		case s.IsFromName() && !a.Verified:
-			// Anyone can add any name. Until the domain is verified, its tenant learns nothing
-			// about other tenants, and gets no advice to weaken DMARC.
-		case item.Refusal == CodeNotCheckedYet && f.isBroken():
-			// The From name waits for a check to find the signing scope. Its own failure may be why
-			// none has, so we show that failure instead of the wait.
-			a.assessItem(item, Blocking)
-		case item.Refusal == CodeNotCheckedYet:
-			a.awaitCheck(Problem{Advice: Advice{Code: item.Refusal}, Subject: s, Severity: Blocking}, a.changedAt)
-		case item.Refusal != "":
-			// The signing scope excludes the name. We bypass add, which could hide that reason.
-			a.list = append(a.list, Problem{Advice{Code: item.Refusal}, s, Blocking, Operator, 0})
-		case s.IsFromName() && !f.countsAsWorking(),
-			item.Needed && !hasPath,
-			item.Needed && item.KeySigns && s < firstDelegation && !f.leadsTo(item.Key):
-			// A problem of this item stops mail in three cases:
-			//
-			//   - It is a From name, such as shop.example for the domain send.shop.example. Its
-			//     DMARC check has confirmed a failure, or it is neither checked nor assumed.
-			//   - It should lead to a key, and either the domain is not verified, or no record
-			//     leads to the active key or to a slot for a new one.
-			//   - It is the active key's own record, and receivers do not find the key there.
-			//     NS records, the subjects from firstDelegation up, are exempt: one is enough.
-			//
-			// The last two apply only to the algorithm on which delivery depends.
-			a.assessItem(item, Blocking)
-		default:
-			a.assessItem(item, Warning)
-		}
-	}
-	if a.Verified && slices.ContainsFunc(a.Items, a.awaitsMigration) {
-		a.add(OperatorProblem(CodeImportUnfinished, Warning))
-	}
-	if f := a.get(scope); f.unconfirmed {
-		a.awaitCheck(Problem{Advice: Advice{Code: CodeNotCheckedYet}, Severity: Warning}, f.since)
-	}
-	for _, tip := range a.tips {
-		a.add(Problem{Advice: tip, Responsible: Customer})
-	}
-	if f := a.get(Servers); !a.Verified && !f.countsAsWorking() {
-		for _, code := range a.UncheckedTips {
-			a.add(Problem{Advice: Advice{Code: code}, Responsible: Customer})
-		}
-	}
-	a.list = append(a.list, a.Tips...)
-}
-
-// awaitsMigration reports whether a check found the key record of item as it was before the import:
-// something is at its name, but it has never led to authd on all servers. Wrong and missing records
-// are both Bad, so Advice.Observed, the text of the answer, tells them apart.
-//
-// The record of an extra slot can never lead to authd. It counts only while its key signs, and one
-// of the ordinary key records has yet to lead there.
-func (a *assessment) awaitsMigration(item Item) bool {
-	f := a.get(item.Subject)
-	isPresent := f.CopyOf != 0 || f.Advice.Observed != ""
-	if !item.Subject.IsKeyOrNSRecord() || !f.excused || f.assumed || f.unconfirmed || !isPresent {
-		return false
-	}
-	return !item.ExtraSlot || item.KeySigns && slices.ContainsFunc(a.Items, func(other Item) bool {
-		return other.Subject.IsKeyOrNSRecord() && !other.ExtraSlot && a.get(other.Subject).excused
-	})
-}
-
-// assessLeaks adds the warnings that forged mail can verify. It runs last, and lists a stolen copy
-// directly, because add may have replaced the warning that assessItem gave.
-func (a *assessment) assessLeaks() {
-	for _, item := range a.Items {
-		p, _ := a.list.About(item.Subject)
-		if item.KeyLeaked && a.get(item.Subject).CopyOf != 0 && !p.isStolenKey() {
-			a.list = append(a.list, Problem{Advice{Code: CodeStolenKeyPublished}, item.Subject, Warning, Customer, 0})
-		}
-	}
-	p := Problem{Advice: Advice{Code: CodeKeyCompromised}, Severity: Warning}
-	switch {
-	case a.LeakDeadline != 0:
-		a.await(p, a.LeakDeadline, p.Code)
-	case a.Now < a.LeakCachedUntil:
-		a.await(p, a.LeakCachedUntil, p.Code)
-	}
-}
-
-// assessKey reports whether a record leads to the active key, or to a slot for its successor. If
-// so, it adds the reason why some receivers cannot verify a signature yet, if there is one. If not,
-// the caller makes the problems of the records themselves blocking.
-//
-// The best record decides, so one working NS record is enough. A platform zone that is down adds no
-// problem, not even a warning, while the active key is reached through another zone or a copy.
-// Otherwise, if a usable record points into that zone, mail is blocked and the operator must act
-// (TestUnresolvablePlatformZones).
-func (a *assessment) assessKey() bool {
-	// Each list has the times from which caches no longer hide its records. A needed record goes in
-	// the first list that fits, if any, unless it depends on a platform zone that is down:
-	//
-	//	active     leads to the key that signs, even as a copy or during an unconfirmed failure
-	//	successor  Good, and neither a copy, assumed, nor at an extra slot
-	//	partial    Partial, and neither a copy nor at an extra slot
-	var active, successor, partial []keys.Time
-	isZoneDown := false
-	for _, item := range a.Items {
-		f := a.get(item.Subject)
-		leadsToActive := item.KeySigns && f.leadsTo(item.Key)
-		switch {
-		case !item.Needed, !leadsToActive && (!f.isSetUp() && !f.isPartialLink() || item.ExtraSlot):
-		case item.ZoneDown && f.CopyOf == 0: // a copy works without the platform zone
-			isZoneDown = true
-		case leadsToActive:
-			active = append(active, f.failureCachedUntil)
-		case f.isSetUp():
-			successor = append(successor, max(f.failureCachedUntil, f.noNewKeyUntil))
-		default:
-			partial = append(partial, max(f.failureCachedUntil, f.noNewKeyUntil))
-		}
-	}
-	if len(successor) == 0 {
-		successor = partial // a key uses such a record only as the last resort
-	}
-	switch {
-	case len(active) > 0:
-		if at := slices.Min(active); a.KeyNow < at {
-			a.add(Problem{Advice: Advice{Code: CodeOldAnswerCached}, Severity: Warning, Until: a.unixTime(at)})
-		}
-	case isZoneDown:
-		a.add(OperatorProblem(CodePlatformZoneDown, Blocking))
-	case len(successor) == 0:
-		return false
-	case !slices.ContainsFunc(a.Items, func(item Item) bool { return item.Needed && item.KeySigns }):
-		// A slot is usable, but no key signs yet, so mail waits for authd. If a key did sign, its
-		// record would have the blocking problem, and restoring that record would be the remedy.
-		due := max(a.changedAt, a.unixTime(max(a.KeyDueAt, slices.Min(successor))))
-		a.await(Problem{Advice: Advice{Code: CodeKeyNotReady}, Severity: Blocking}, due+keyTimeout, CodeKeyDelayed)
-	}
-	return true
-}
-
-// assessServers adds the problems of reaching the customer's name servers. A confirmed silence is a
-// warning for the first day, and then blocking. It blocks at once if the domain is not verified.
-func (a *assessment) assessServers() {
-	if a.blind {
-		a.add(OperatorProblem(CodeOutboundDNSBlocked, Warning))
-	}
-	switch f := a.get(Servers); {
-	case f.unconfirmed:
-		a.awaitCheck(Problem{Advice: f.Advice, Subject: Servers, Severity: Warning}, f.since)
-	case f.Result == Partial:
-		a.add(Problem{f.Advice, Servers, Warning, Customer, 0})
-	case f.Result == Bad && (!a.Verified || a.isLongSilent(a.Now)):
-		a.add(Problem{f.Advice, Servers, Blocking, Customer, 0})
-	case f.Result == Bad:
-		a.add(Problem{f.Advice, Servers, Warning, Customer, f.since + silenceTimeout})
-	}
-}
-
-// assessItem adds the problem of item, if it has one. By default, that is the customer's problem,
-// with the check's advice. The first matching case wins, so their order matters:
-//
-//   - The copy of a stolen key comes first, because it lets forged mail verify, whatever else is
-//     true of the record.
-//   - An extra slot that is not in use comes before all failures. Otherwise we would ask the
-//     customer to restore a record that no longer matters.
-//   - Unchecked and unconfirmed results come before confirmed ones, so that the customer of a
-//     verified domain is not asked to act on a doubt.
-func (a *assessment) assessItem(item Item, severity Severity) {
-	f := a.get(item.Subject)
-	p := Problem{f.Advice, item.Subject, severity, Customer, 0}
-	switch {
-	case item.KeyLeaked && f.CopyOf != 0:
-		p.Advice = Advice{Code: CodeStolenKeyPublished}
-	case item.ExtraSlot && item.Key == "" && f.CopyOf != 0:
-		p.Advice, p.Severity = Advice{Code: CodeKeyCopyObsolete}, Tip
-	case item.ExtraSlot && (!item.KeySigns || !a.Verified):
-		return
-	case f.Result == unchecked && !a.Verified, f.isRenamed():
-		// The customer has yet to add this record, so we ask for it without waiting for a check.
-		p.Code = CodeRecordMissing
-	case f.Result == unchecked, f.assumed:
-		p.Code = CodeNotCheckedYet
-		if f.excused && a.excusesNew(item.Subject) {
-			p.Severity = Tip // nobody waits for a record that the customer was never asked for
-		}
-		a.awaitCheck(p, f.since)
-		return
-	case f.unconfirmed:
-		a.awaitCheck(p, f.since)
-		return
-	case f.Result != Good:
-		// The failure is confirmed, and p already describes it. All later cases have a good result.
-	case item.ExtraSlot && f.leadsTo(item.Key):
-		return // the other slots ask for their CNAMEs
-	case f.CopyOf != 0:
-		// A copy cannot follow a rotation, even if it verifies now.
-		p.Code = CodeKeyCopied
-	case item.Subject >= firstDelegation && !a.Verified:
-		// Subjects from firstDelegation up are NS records. This one is right, but package state has
-		// refused it as proof, as it does inside another tenant's zone.
-		p.Code, p.Responsible = CodeNameTaken, Operator
-	case item.Subject.IsKeyOrNSRecord() && !a.Verified:
-		// The key record is right, but has not verified the domain. Only another check can do that.
-		p.Code = CodeOldAnswerCached
-		a.awaitCheck(p, a.changedAt)
-		return
-	default:
-		return
-	}
-	// The customer was never asked for this record, and mail flows without it.
-	if f.excused && a.Verified && p.Severity == Warning && !p.isStolenKey() {
-		p.Severity = Tip
-	}
-	a.add(p)
-}
-
-// awaitCheck adds a problem that the next check will settle.
-func (a *assessment) awaitCheck(p Problem, since int64) {
-	a.await(p, since+checkTimeout, CodeCheckDelayed)
-}
-
-// await adds p as nobody's problem until the deadline, and then as the operator's, with lateCode.
-func (a *assessment) await(p Problem, deadline int64, lateCode string) {
-	if a.Now < deadline {
-		p.Responsible, p.Until = Nobody, deadline
-	} else {
-		p.Responsible, p.Advice = Operator, Advice{Code: lateCode}
-	}
-	a.add(p)
-}
-
-// add lists p. While checks are blind or the name servers are silent, a subject's fact may be out
-// of date, and authd could not see a repair. Its problem then keeps its severity, but names that
-// obstacle and who must remove it. Tips and problems of the whole domain (Subject 0) are exempt.
-func (a *assessment) add(p Problem) {
-	switch servers := a.get(Servers); {
-	case p.Subject == 0, p.Severity == Tip:
-	case a.blind:
-		p.Advice, p.Responsible = Advice{Code: CodeOutboundDNSBlocked}, Operator
-	case servers.isBroken():
-		p.Advice, p.Responsible = servers.Advice, Customer
-	}
+func (a *assessment) add(severity Severity, p Problem) {
+	p.Severity = severity
 	a.list = append(a.list, p)
 }
 
-// OperatorProblem returns a problem of the whole domain for which the operator is responsible.
-func OperatorProblem(code string, severity Severity) Problem {
-	return Problem{Advice: Advice{Code: code}, Severity: severity, Responsible: Operator}
+// addProblems adds all that is wrong with the keys, the name servers and the items.
+func (a *assessment) addProblems() {
+	best, cachedUntil := a.bestKeyPath()
+	a.addKeyProblem(best, cachedUntil)
+	if a.blind {
+		a.add(Warning, forOperator(wholeDomain, CodeOutboundDNSBlocked))
+	}
+	a.addServersProblem()
+	for _, item := range a.env.Items {
+		if p, ok := a.diagnose(item); ok {
+			a.add(a.severity(item, p, best), p)
+		}
+	}
+	if a.env.Verified && slices.ContainsFunc(a.env.Items, a.awaitsMigration) {
+		a.add(Warning, forOperator(wholeDomain, CodeImportUnfinished))
+	}
+	if f := a.get(storedScope); f.is(unconfirmedBad) { // The signing scope may be about to narrow.
+		a.add(Warning, a.awaitingCheck(wholeDomain, Advice{Code: CodeNotCheckedYet}, f.since))
+	}
+}
+
+// A keyPath says where a record leads receivers, for the algorithm on which delivery depends. The
+// greatest one speaks for the domain, so one working NS record is enough.
+type keyPath uint8
+
+const (
+	noPath       keyPath = iota // nowhere that helps; always so if the domain is not verified
+	partlyToSlot                // like toSlot, but only at some of the customer's servers
+	toSlot                      // to a slot in which a new key can start to sign
+	toDownZone                  // to such a slot or to the signing key, but their zone is down
+	toSigningKey                // to the key that signs, so mail verifies
+)
+
+// bestKeyPath returns the greatest path of any item, and when caches stop hiding it.
+func (a *assessment) bestKeyPath() (best keyPath, cachedUntil keys.Time) {
+	for _, item := range a.env.Items {
+		path, until := a.keyPath(item)
+		if path > best || path == best && until < cachedUntil {
+			best, cachedUntil = path, until
+		}
+	}
+	return best, cachedUntil
+}
+
+func (a *assessment) keyPath(item Item) (path keyPath, cachedUntil keys.Time) {
+	f := a.get(item.Subject)
+	link, from := f.newKeyLink()
+	switch {
+	case !a.env.Verified || !item.Needed:
+		return noPath, 0
+	case item.KeySigns && f.leadsTo(item.Key):
+		path, cachedUntil = toSigningKey, f.failureCachedUntil
+	case item.ExtraSlot || link == keys.Missing:
+		return noPath, 0
+	case link == keys.Linked:
+		path, cachedUntil = toSlot, from
+	default:
+		path, cachedUntil = partlyToSlot, from
+	}
+	if item.ZoneDown && !f.isCopy() { // A copy works without the platform's zone.
+		return toDownZone, 0
+	}
+	return path, cachedUntil
+}
+
+// addKeyProblem adds why receivers cannot verify a signature, if no record is to blame. Otherwise
+// that record's own problem is blocking; see stopsMail.
+func (a *assessment) addKeyProblem(best keyPath, cachedUntil keys.Time) {
+	signs := func(item Item) bool { return item.Needed && item.KeySigns }
+	switch best {
+	case toSigningKey:
+		if until := a.env.unixTime(cachedUntil); a.env.Now < until {
+			a.add(Warning, Problem{Advice: Advice{Code: CodeOldAnswerCached}, Responsible: Nobody, Until: until})
+		}
+	case toDownZone:
+		a.add(Blocking, forOperator(wholeDomain, CodePlatformZoneDown))
+	case toSlot, partlyToSlot:
+		// If a key signs, its record is to blame. If none does, mail waits for authd to start one.
+		if !slices.ContainsFunc(a.env.Items, signs) {
+			due := max(a.changedAt, a.env.unixTime(a.env.KeyDueAt), a.env.unixTime(cachedUntil))
+			a.add(Blocking, a.awaiting(wholeDomain, Advice{Code: CodeKeyNotReady}, due+keyTimeout, CodeKeyDelayed))
+		}
+	}
+}
+
+// addServersProblem adds the problem of reaching the customer's name servers. Their silence stops
+// the mail of a verified domain only after a day.
+func (a *assessment) addServersProblem() {
+	f := a.get(Servers)
+	p := forCustomer(Servers, f.Advice)
+	switch f.condition() {
+	case unconfirmedPartial, unconfirmedBad:
+		a.add(Warning, a.awaitingCheck(Servers, f.Advice, f.since))
+	case confirmedPartial:
+		a.add(Warning, p)
+	case confirmedBad:
+		if a.env.Verified && !a.isLongSilent(a.env.Now) {
+			p.Until = f.since + silenceTimeout
+			a.add(Warning, p)
+		} else {
+			a.add(Blocking, p)
+		}
+	}
+}
+
+// diagnose returns what is wrong with item and who must act, and reports whether anything is wrong.
+func (a *assessment) diagnose(item Item) (Problem, bool) {
+	s, f, isVerified := item.Subject, a.get(item.Subject), a.env.Verified
+
+	// These cases come first, because the condition of the fact matters less, or not at all.
+	switch {
+	case s.IsFromName() && !isVerified:
+		// Anyone can add any name. Until the domain is verified, its tenant learns nothing about
+		// other tenants, and gets no advice to weaken DMARC.
+		return Problem{}, false
+	case item.OutsideScope && a.env.ScopeLabelCount != 0:
+		return forOperator(s, CodeFromOutsideScope), true
+	case item.OutsideScope && !f.is(confirmedBad):
+		// A check has yet to find the scope. If the name is confirmedBad, that may be why none has,
+		// so we go on to show that failure instead.
+		return a.awaitingCheck(s, Advice{Code: CodeNotCheckedYet}, a.changedAt), true
+	case a.isStolenCopy(item):
+		return forCustomer(s, Advice{Code: CodeStolenKeyPublished}), true
+	case a.isObsoleteCopy(item):
+		return forCustomer(s, Advice{Code: CodeKeyCopyObsolete}), true
+	case item.ExtraSlot && !(item.KeySigns && isVerified):
+		return Problem{}, false // The customer need not restore a record that no mail uses.
+	}
+
+	switch f.condition() {
+	case unseen:
+		if !isVerified { // A new customer has yet to add the record, so we ask without a check.
+			return forCustomer(s, Advice{Code: CodeRecordMissing}), true
+		}
+		return a.awaitingCheck(s, Advice{Code: CodeNotCheckedYet}, f.since), true
+	case assumed:
+		return a.awaitingCheck(s, Advice{Code: CodeNotCheckedYet}, f.since), true
+	case unconfirmedPartial, unconfirmedBad: // The customer is not asked to act on a doubt.
+		return a.awaitingCheck(s, f.Advice, f.since), true
+	case renamed, confirmedPartial, confirmedBad:
+		return forCustomer(s, f.Advice), true
+	case copied:
+		if item.ExtraSlot && f.leadsTo(item.Key) {
+			return Problem{}, false // It can only be a copy. The other slots ask for their CNAMEs.
+		}
+		p := forCustomer(s, f.Advice)
+		p.Code = CodeKeyCopied // A copy cannot follow a rotation, even if it verifies now.
+		return p, true
+	case setUp:
+		// A correct key record or NS record normally verifies the domain. If it has not, we say why.
+		if !isVerified && s.isDelegation() { // Package state refused it, as in another tenant's zone.
+			return forOperator(s, CodeNameTaken), true
+		}
+		if !isVerified && s.isKeyRecord() { // Only a fresh check can verify the domain.
+			return a.awaitingCheck(s, Advice{Code: CodeOldAnswerCached}, a.changedAt), true
+		}
+	}
+	return Problem{}, false
+}
+
+// severity returns how much p, the problem of item, matters. The first matching case wins.
+func (a *assessment) severity(item Item, p Problem, best keyPath) Severity {
+	f := a.get(item.Subject)
+	switch {
+	case a.isObsoleteCopy(item):
+		return Tip
+	case a.stopsMail(item, best):
+		return Blocking
+	case p.isStolenKey(): // Forged mail verifies, so there is no excuse.
+		return Warning
+	case f.excused && a.env.Verified && p.Responsible == Customer:
+		return Tip // Mail flows, and the customer was never asked for this record.
+	case f.excused && a.env.excusesIfNew(item.Subject) && f.is(unseen, assumed) && p.Responsible != Customer:
+		return Tip // Nor does anybody wait for the first check of a newly required record.
+	}
+	return Warning
+}
+
+// stopsMail reports whether mail must stop if anything is wrong with item.
+func (a *assessment) stopsMail(item Item, best keyPath) bool {
+	f := a.get(item.Subject)
+	switch {
+	case item.Subject.IsFromName(): // Its mail would be unsigned, or might fail DMARC.
+		return item.OutsideScope || !f.countsAsWorking()
+	case !item.Needed:
+		return false
+	case best == noPath: // No record helps, so each of them is to blame.
+		return true
+	}
+	// The signing key has only one key record. NS records can stand in for each other.
+	return item.Subject.isKeyRecord() && item.KeySigns && !f.leadsTo(item.Key)
+}
+
+// isStolenCopy reports whether the record of item is a copy that lets forged mail verify.
+func (a *assessment) isStolenCopy(item Item) bool {
+	return a.get(item.Subject).isCopy() && item.KeyLeaked
+}
+
+// isObsoleteCopy reports whether the record of item is a harmless copy of a revoked, imported key.
+func (a *assessment) isObsoleteCopy(item Item) bool {
+	return a.get(item.Subject).isCopy() && !item.KeyLeaked && item.ExtraSlot && item.Key == ""
+}
+
+// awaitsMigration reports whether the record of item is still as it was before the import.
+//
+// Such a record leads to the former system, or is a copy. Mail may verify, but authd cannot rotate
+// the key. The record is excused, so its own problem is only a tip, and the domain would look ready
+// although its migration is unfinished.
+func (a *assessment) awaitsMigration(item Item) bool {
+	// An import excuses all records, and each stays excused until a check finds it setUp.
+	wasNeverSetUp := func(item Item) bool { return item.Subject.IsKeyOrNSRecord() && a.get(item.Subject).excused }
+	f := a.get(item.Subject)
+	hasContent := f.isCopy() || f.Advice.Observed != "" // as opposed to being missing
+	if !wasNeverSetUp(item) || !hasContent || f.is(assumed, unconfirmedPartial, unconfirmedBad) {
+		return false
+	}
+	if !item.ExtraSlot {
+		return true
+	}
+	// The record of an extra slot can never be setUp. So it counts only while its key signs, and
+	// another slot still lacks its CNAME.
+	lacksCNAME := func(other Item) bool { return !other.ExtraSlot && wasNeverSetUp(other) }
+	return item.KeySigns && slices.ContainsFunc(a.env.Items, lacksCNAME)
+}
+
+func (a *assessment) addTips() {
+	for _, tip := range a.tips {
+		a.add(Tip, forCustomer(wholeDomain, tip))
+	}
+	if !a.env.Verified && !a.get(Servers).countsAsWorking() { // No check has got an answer.
+		for _, code := range a.env.UncheckedTips {
+			a.add(Tip, forCustomer(wholeDomain, Advice{Code: code}))
+		}
+	}
+	a.list = append(a.list, a.env.OperatorTips...)
+}
+
+// blameObstacle rewrites the listed problems while checks are blind or the name servers are silent.
+// A fact may then be out of date, and authd could not see a repair. So a problem that rests on a
+// fact keeps its severity, but names the obstacle and who must remove it.
+func (a *assessment) blameObstacle() {
+	servers := a.get(Servers)
+	for i := range a.list {
+		p := &a.list[i]
+		isOutsideScope := p.Code == CodeFromOutsideScope && p.Responsible == Operator
+		switch {
+		case p.Subject == wholeDomain, p.Severity == Tip, isOutsideScope:
+			// It rests on no fact, or nobody needs to act on it.
+		case a.blind:
+			p.Advice, p.Responsible = Advice{Code: CodeOutboundDNSBlocked}, Operator
+		case servers.is(confirmedBad):
+			p.Advice, p.Responsible = servers.Advice, Customer
+		}
+	}
+}
+
+// addLeaks adds the warnings that forged mail can verify. A stolen copy is normally listed already,
+// but not if the domain is being deleted, or if blameObstacle has rewritten its problem.
+func (a *assessment) addLeaks() {
+	for _, item := range a.env.Items {
+		listed, _ := a.list.About(item.Subject)
+		if a.isStolenCopy(item) && !listed.isStolenKey() {
+			a.add(Warning, forCustomer(item.Subject, Advice{Code: CodeStolenKeyPublished}))
+		}
+	}
+	compromised := Advice{Code: CodeKeyCompromised}
+	switch {
+	case a.env.LeakDeadline != 0:
+		a.add(Warning, a.awaiting(wholeDomain, compromised, a.env.LeakDeadline, CodeKeyCompromised))
+	case a.env.Now < a.env.LeakCachedUntil:
+		a.add(Warning, Problem{Advice: compromised, Responsible: Nobody, Until: a.env.LeakCachedUntil})
+	}
+}
+
+// The next four functions return a problem of s, to which add gives its severity.
+
+func forCustomer(s Subject, advice Advice) Problem {
+	return Problem{Advice: advice, Subject: s, Responsible: Customer}
+}
+
+func forOperator(s Subject, code string) Problem {
+	return Problem{Advice: Advice{Code: code}, Subject: s, Responsible: Operator}
+}
+
+// awaiting returns nobody's problem until the deadline, and then the operator's, with lateCode.
+func (a *assessment) awaiting(s Subject, advice Advice, deadline int64, lateCode string) Problem {
+	if a.env.Now >= deadline {
+		return forOperator(s, lateCode)
+	}
+	return Problem{Advice: advice, Subject: s, Responsible: Nobody, Until: deadline}
+}
+
+// awaitingCheck returns a problem that began at since, and that the next check will settle.
+func (a *assessment) awaitingCheck(s Subject, advice Advice, since int64) Problem {
+	return a.awaiting(s, advice, since+checkTimeout, CodeCheckDelayed)
 }

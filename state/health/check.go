@@ -13,11 +13,13 @@ import (
 type Result uint8
 
 const (
-	unchecked Result = iota
-	Good             // all
-	Partial          // at least half
-	Bad
+	unchecked Result = iota // there is no finding
+	Good                    // all
+	Partial                 // at least half
+	Bad                     // fewer
 )
+
+func (r Result) isWorseThan(other Result) bool { return r > other }
 
 // A KeyHash identifies a public key. Zero stands for none.
 type KeyHash uint64

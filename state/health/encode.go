@@ -30,7 +30,7 @@ const maxTime = 1 << 62
 func (h *Health) code(c *codec) {
 	hasDetails := len(h.facts)+len(h.tips)+len(h.problems)+len(h.provider) > 0
 	// The fifth and sixth flags are unused.
-	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasBroken, new(bool), new(bool), &h.isSuspended)
+	c.flags(&h.hasProof, &h.blind, &hasDetails, &h.hasRegressed, new(bool), new(bool), &h.isSuspended)
 	codeNumber(c, &h.good, 1<<numSubjects-1)
 	codeNumber(c, &h.changedAt, maxTime)
 	if !hasDetails {

@@ -69,7 +69,7 @@ func (w *world) env() *Env {
 			item.Key = w.key
 		}
 		if s == from && w.foreign {
-			item.Refusal = CodeFromOutsideScope
+			item.OutsideScope, env.ScopeLabelCount = true, 2
 		}
 		env.Items[i] = item
 	}
@@ -365,4 +365,40 @@ func FuzzDecode(f *testing.F) {
 		}
 		h.Assess(newWorld(cnames).env())
 	})
+}
+
+// TestTransitions checks the table at the top of record.go.
+func TestTransitions(t *testing.T) {
+	doubted := func(f Finding) fact { return fact{Finding: f, unconfirmed: true} }
+	for _, tt := range []struct {
+		old              fact
+		is               condition
+		onPartial, onBad condition
+	}{
+		{fact{}, unseen, confirmedPartial, confirmedBad},
+		{fact{Finding: Finding{Advice: missing.Advice}}, renamed, confirmedPartial, confirmedBad},
+		{fact{Finding: good, assumed: true}, assumed, unconfirmedPartial, unconfirmedBad},
+		{fact{Finding: good}, setUp, unconfirmedPartial, unconfirmedBad},
+		{fact{Finding: copyOf(key1)}, copied, unconfirmedPartial, unconfirmedBad},
+		{doubted(partial), unconfirmedPartial, confirmedPartial, unconfirmedBad},
+		{fact{Finding: partial}, confirmedPartial, confirmedPartial, unconfirmedBad},
+		{doubted(missing), unconfirmedBad, confirmedPartial, confirmedBad},
+		{fact{Finding: missing}, confirmedBad, confirmedPartial, confirmedBad},
+	} {
+		if got := tt.old.condition(); got != tt.is {
+			t.Fatalf("condition of %+v = %d, want %d", tt.old, got, tt.is)
+		}
+		for found, want := range map[Finding]condition{
+			good: setUp, copyOf(key1): copied, partial: tt.onPartial, missing: tt.onBad,
+		} {
+			w := newWorld(cnames).verify()
+			old := tt.old
+			old.Subject, old.since = k1, w.now
+			w.observation.set(old)
+			w.now += ConfirmAfter
+			if got := w.set(found, k1).scan().get(k1).condition(); got != want {
+				t.Errorf("condition %d, then %+v = %d, want %d", tt.is, found, got, want)
+			}
+		}
+	}
 }

@@ -12,11 +12,12 @@ type Subject uint8
 
 // These subjects exist at most once in a domain. See also [KeyRecord], [FromName] and [Delegation].
 const (
-	Servers  Subject = iota + 1 // the customer's name servers, as a whole
-	Bounce                      // the CNAME of the bounce host
-	Tracking                    // the CNAME of the link host
-	DMARC                       // the CNAME of the domain's own DMARC policy
-	scope                       // whether the customer's DNS still grants the signing scope
+	wholeDomain Subject = iota
+	Servers             // the customer's name servers, as a whole
+	Bounce              // the CNAME of the bounce host
+	Tracking            // the CNAME of the link host
+	DMARC               // the CNAME of the domain's own DMARC policy
+	storedScope         // whether the customer's DNS still grants the signing scope
 
 	firstKeyRecord
 	firstFromName   = firstKeyRecord + MaxKeyRecords
@@ -158,6 +159,11 @@ type Problem struct {
 	// Until is when the problem ends or escalates, in Unix seconds, or 0. It is always set if
 	// nobody is responsible.
 	Until int64
+}
+
+// OperatorProblem returns a problem of the whole domain for which the operator is responsible.
+func OperatorProblem(code string, severity Severity) Problem {
+	return Problem{Advice: Advice{Code: code}, Severity: severity, Responsible: Operator}
 }
 
 func (p Problem) isStolenKey() bool { return p.Code == CodeStolenKeyPublished }

@@ -1,0 +1,48 @@
+package health
+
+import "authd/keys"
+
+// Env holds what package state knows about a domain without looking at the customer's DNS.
+type Env struct {
+	Now    int64
+	KeyNow keys.Time // the same moment on the key clock
+	MaxTTL int64     // the longest that a resolver caches an answer, in seconds
+
+	Verified, Deleting, Suspended bool
+	VerificationDisabled          bool // no check runs, so new subjects count as good
+	Keyless                       bool // no slot has a key
+	ExcusesNewRecords             bool // the setup is over, so a newly required record is excused
+
+	Items           []Item
+	ScopeLabelCount uint8     // of the highest name for which the domain may sign; 0 if unknown
+	KeyDueAt        keys.Time // if no key signs, none is late before then
+	DeleteAt        int64     // when the domain is purged, if Deleting is set
+	LeakDeadline    int64     // when authd must have revoked all leaked keys; 0 if it serves none
+	LeakCachedUntil int64     // when caches have dropped the leaked keys that are revoked
+	OperatorTips    []Problem
+	UncheckedTips   []string // codes of tips for the customer, until a check has looked for conflicts
+}
+
+// unixTime returns the cluster time at which the key clock reads t, unless it jumps again.
+func (env *Env) unixTime(t keys.Time) int64 { return env.Now + int64(t-env.KeyNow) }
+
+// excusesIfNew reports whether s is a record that a change of settings can add after the setup.
+func (env *Env) excusesIfNew(s Subject) bool {
+	return env.ExcusesNewRecords && (s == Bounce || s == Tracking || s == DMARC)
+}
+
+// An Item is a subject of the domain, with what package state knows about it.
+type Item struct {
+	Subject      Subject
+	MayBeCached  bool // receivers may have queried the record
+	OutsideScope bool // this From name is outside the signing scope, so mail servers do not sign for it
+
+	// The rest describes the slots to which a key record or NS record leads.
+	Needed      bool   // delivery depends on their algorithm, which is usually RSA
+	ExtraSlot   bool   // only a copy can publish the key
+	ZoneDown    bool   // the platform's zone that holds them does not resolve
+	Key         string // the text of the key's TXT record, or ""
+	KeySigns    bool
+	KeyImported bool
+	KeyLeaked   bool // the key, or the last one in the slot, was reported as stolen
+}
