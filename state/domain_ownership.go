@@ -28,6 +28,24 @@ import (
 // All this is decided when a command is applied, because concurrent requests are ordered only
 // there.
 
+// unverifyDisproved is called when a check has found the delegation of d. That disproves three
+// separate sets of other domains:
+//
+//  1. Zones that other tenants own above or below d.
+//  2. Other tenants' domains at or below d's name that are in neither set 1 nor 3, such as
+//     news.send.shop.example in CNAME mode, if d is send.shop.example.
+//  3. Delegated domains with d's name, even its own tenant's.
+//
+// The caller must have set d.VerifiedAt, because takeOverZone needs it to raise the serial of d
+// past those of set 3. The sets exclude d, so the caller may be in the middle of editing it.
+func (w *writer) unverifyDisproved(d *Domain) {
+	aboveOrBelow, _ := w.zonesDisplacedBy(d) // acceptsProof has checked the second result
+	w.unverifyDomains(aboveOrBelow)
+	w.unverifyOtherTenantsInZone(d)
+	sameName := w.takeOverZone(d)
+	w.unverifyDomains(sameName)
+}
+
 // takeOverZone prepares d, a newly verified delegated domain, to serve its zone. It returns the
 // domains that served the zone until now, which the caller must unverify, and raises the serial of
 // d past theirs.

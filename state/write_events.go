@@ -121,6 +121,43 @@ func (d *Domain) fields() apply.Fields {
 	}
 }
 
+// A healthChange holds two versions of a domain that differ in problems or ownership. For a new
+// domain old is nil, and for a purged one next is nil.
+type healthChange struct{ old, next *Domain }
+
+// noteHealthChange leaves work for [writer.finishHealth] if d is new, or differs from old in its
+// problems or in anything that decides who can use a name.
+func (w *writer) noteHealthChange(old, d *Domain) {
+	changesOwnership := old == nil || old.State != d.State ||
+		old.health.HasProof() != d.health.HasProof() || old.SigningScope() != d.SigningScope()
+	if changesOwnership || old.ShownProblems().Differs(d.ShownProblems()) {
+		w.healthChanges = append(w.healthChanges, healthChange{old, d})
+	}
+}
+
+// finishHealth ends a command. A command may store a domain several times, and webhooks should not
+// see the steps in between. So the events compare each domain's first version with its last. A
+// purged domain gets none.
+func (w *writer) finishHealth() {
+	last := map[ID]*Domain{}
+	for _, c := range w.healthChanges {
+		if c.next != nil {
+			last[c.next.ID] = c.next
+		} else {
+			delete(last, c.old.ID)
+		}
+	}
+	// The domains may belong to other tenants than the actor's.
+	w.withoutActor(func() {
+		for _, c := range w.healthChanges {
+			if c.next != nil && last[c.next.ID] != nil {
+				w.emitHealthEvents(c.old, last[c.next.ID])
+				delete(last, c.next.ID)
+			}
+		}
+	})
+}
+
 // emitHealthEvents reports a new assessment of d in full, so that each event can be read alone.
 func (w *writer) emitHealthEvents(old, d *Domain) {
 	isNewState := old == nil || old.State != d.State

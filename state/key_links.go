@@ -1,0 +1,93 @@
+package state
+
+import (
+	"authd/keys"
+	"authd/state/health"
+	"authd/zone"
+)
+
+// This file tells package keys which slots receivers can reach through the customer's DNS, so that
+// a key starts to sign only where they will find it. Package health knows that for each record. Here
+// we find the records of a slot, and allow for platform zones that are down.
+
+// links returns the link of each slot of r, and the next time at which one changes by itself, or
+// [keys.Never]. A link says whether the customer's DNS leads receivers to the slot. It is
+// [keys.Missing] while it waits for caches to drop an old answer, or if d is not verified.
+func (st State) links(d *Domain, r *Ring, now keys.Time) (links []keys.Link, next keys.Time) {
+	links, next = make([]keys.Link, len(r.Slots)), keys.Never
+	if d.State != DomainVerified {
+		return links, next
+	}
+	isLinkedSoon := false
+	for i := range r.Slots {
+		link, from := st.link(d, r, i, r.Slots[i].Stage)
+		if from <= now {
+			links[i] = link
+			continue
+		}
+		isLinkedSoon = isLinkedSoon || link == keys.Linked
+		next = min(next, from)
+	}
+	for i := range links {
+		// A ring that urgently needs a key accepts a slot that only some of the customer's servers
+		// lead to. If a better slot is only waiting for caches, we hide the partial one. Mail that
+		// waits for the better slot is only late, but mail that fails DKIM may be lost.
+		if isLinkedSoon && links[i] == keys.Partial && i != r.Active() {
+			links[i] = keys.Missing
+		}
+	}
+	return links, next
+}
+
+// link returns the link of a slot for a key in the given stage, as [health.Health.Link] does. If a
+// platform zone is down, the CNAMEs into it lose their links, so a key in another zone can take
+// over. NS records keep theirs, since all slots share them.
+func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.Link, from keys.Time) {
+	s := &r.Slots[slot]
+	if d.Mode == zone.ModeCNAME {
+		link, from = d.health.Link(d.keySubject(r, slot), stage, s.Key.Payload)
+		needsCopy := d.isExtraSlot(s.Selector) || st.isTargetZoneDown(d, r, slot)
+		if needsCopy && link != keys.Pasted {
+			return keys.Missing, 0
+		}
+		return link, from
+	}
+	// Each NS record leads to all slots, so the best link counts, and among equals the earliest.
+	for i := range d.Servers {
+		l, at := d.health.Link(health.Delegation(i), stage, "")
+		isBetter := link == keys.Missing || link == keys.Partial && l == keys.Linked
+		isSooner := l == link && at < from
+		if isBetter || isSooner {
+			link, from = l, at
+		}
+	}
+	return link, from
+}
+
+func (st State) isZoneDown(number uint32) bool {
+	p, ok := st.platformConfig.ZoneByNumber(number)
+	return ok && p.UnresolvableSince != 0
+}
+
+func (st State) isTargetZoneDown(d *Domain, r *Ring, slot int) bool {
+	i := d.TargetIndex(r, slot)
+	return i >= 0 && st.isZoneDown(d.Targets.Keys[i].Platform)
+}
+
+// keySubject returns the subject for the record of a slot in CNAME mode. Subjects are numbered like
+// the targets. An import's extra slot has no target, so the last two numbers are reserved for those
+// slots, one for each algorithm.
+func (d *Domain) keySubject(r *Ring, slot int) health.Subject {
+	switch i := d.TargetIndex(r, slot); {
+	case i >= 0:
+		return health.KeyRecord(i)
+	case r.Algorithm == keys.RSA:
+		return health.KeyRecord(health.MaxKeyRecords - 2)
+	}
+	return health.KeyRecord(health.MaxKeyRecords - 1)
+}
+
+// HasKeyCopy reports whether the customer's DNS has a TXT copy of a key at a slot of r.
+func (d *Domain) HasKeyCopy(r *Ring, slot int) bool {
+	return d.Mode == zone.ModeCNAME && d.health.CopyAt(d.keySubject(r, slot)) != 0
+}
