@@ -637,7 +637,7 @@ func (w *world) closeDNS(severity api.IssueSeverity) {
 // pasteKey records a check that has found a copy of the active key in place of its CNAME record.
 func (w *world) pasteKey(view api.Domain) {
 	d := w.StoredDomain(view.ID)
-	check := health.Check{Requested: true}
+	check := health.Check{CountsAtOnce: true}
 	for _, k := range w.GetDetails(view.ID).Keys {
 		for _, r := range w.State().CheckedRecords(d) {
 			if k.Stage == api.KeyActive && strings.HasPrefix(r.Owner.Host(), k.Selector+".") {

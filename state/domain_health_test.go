@@ -209,7 +209,7 @@ func TestFromNames(t *testing.T) {
 	// A new zone cut counts once it is confirmed.
 	cut := f.newDNSCheck(id)
 	cut.Check.SigningScopeLabelCount = 3
-	cut.Check.Requested, cut.Check.MayConfirm = false, true
+	cut.Check.CountsAtOnce, cut.Check.MayConfirm = false, true
 	f.mustApply(cut)
 	f.checkSending("acme", "bank.test", "send")
 	f.advanceClock(health.ConfirmAfter)
@@ -236,7 +236,7 @@ func TestSigningScopeMustBeFoundAgainAfterLoss(t *testing.T) {
 
 	failed := health.Finding{Subject: health.FromName(0), Result: health.Bad}
 	failed.Advice.Code = "dmarc-unreachable"
-	f.mustApply(NewDNSCheck(f.domain(id), health.Check{Findings: []health.Finding{failed}, Requested: true}))
+	f.mustApply(NewDNSCheck(f.domain(id), health.Check{Findings: []health.Finding{failed}, CountsAtOnce: true}))
 	f.checkHealth(id, "needs_customer dmarc-unreachable")
 	f.verifyDomain(id)
 	f.checkSending("acme", "bank.test", "send")
@@ -607,7 +607,7 @@ func TestSilenceStopsMailButKeepsOwnership(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.verifyDomain(id)
 	silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: health.Advice{Code: "silent"}}
-	c := NewDNSCheck(f.domain(id), health.Check{Findings: []health.Finding{silent}, Requested: true})
+	c := NewDNSCheck(f.domain(id), health.Check{Findings: []health.Finding{silent}, CountsAtOnce: true})
 	f.mustApply(c)
 	f.runFor(day - 60)
 	f.checkSending("acme", "customer.test", "send")
@@ -845,7 +845,7 @@ func TestKeySwitchesWhenLossOfActiveRecordIsConfirmed(t *testing.T) {
 	f.verifyDomain(id)
 	f.runFor(day)
 	c := f.newDNSCheck(id, health.Bad, health.Good)
-	c.Check.Requested, c.Check.MayConfirm = false, true
+	c.Check.CountsAtOnce, c.Check.MayConfirm = false, true
 	for slot, wantConfirms := range []bool{false, true} {
 		if changes, confirms := f.st.PreviewDNSCheck(c, f.now); !changes || confirms != wantConfirms {
 			t.Errorf("PreviewDNSCheck = %t, %t; want true, %t", changes, confirms, wantConfirms)

@@ -419,7 +419,7 @@ func (f *fixture) newSilentCheck(id ID, keyResolves bool) RecordDNSCheck {
 	if keyResolves {
 		silent = health.Finding{Subject: health.Servers, Result: health.Good}
 	}
-	c := health.Check{Findings: []health.Finding{silent}, Requested: true, Blind: keyResolves}
+	c := health.Check{Findings: []health.Finding{silent}, CountsAtOnce: true, Blind: keyResolves}
 	return NewDNSCheck(f.domain(id), c)
 }
 

@@ -56,7 +56,7 @@ func newFixtureRequiringVerification(t testing.TB) *fixture {
 // given results. The last result applies to all remaining records, and the default is good. DMARC
 // accepts all From names, and the signing scope is the registered domain.
 func newTestCheck(st State, d *Domain, results ...health.Result) RecordDNSCheck {
-	c := health.Check{Requested: true, SigningScopeLabelCount: uint8(d.CustomerZoneApex().NumLabels())}
+	c := health.Check{CountsAtOnce: true, SigningScopeLabelCount: uint8(d.CustomerZoneApex().NumLabels())}
 	for i, r := range st.CheckedRecords(d) {
 		found := health.Finding{Subject: r.Subject, Result: health.Good}
 		if len(results) > 0 {

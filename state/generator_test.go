@@ -426,7 +426,7 @@ func (g *commandGenerator) dnsCheck(st State) Command {
 	}
 	result := rapid.SampledFrom([]health.Result{health.Good, health.Good, health.Bad, health.Partial})
 	c := newTestCheck(st, d, rapid.SliceOfN(result, 0, 3).Draw(g.t, "results")...)
-	c.Check.Requested = g.oneIn("requested", 2)
+	c.Check.CountsAtOnce = g.oneIn("requested", 2)
 	c.Check.MayConfirm = g.oneIn("may confirm", 2)
 	c.Check.PointsToOtherTenant = g.oneIn("elsewhere", 8)
 	c.Check.SigningScopeLabelCount = uint8(rapid.IntRange(0, d.Name.NumLabels()).Draw(g.t, "scope labels"))

@@ -200,7 +200,7 @@ func TestStolenKeyOutlastsOneFailedCheck(t *testing.T) {
 			if mode == zone.ModeDelegated {
 				failed = f.newDNSCheck(id, health.Bad)
 			}
-			failed.Check.Requested = false
+			failed.Check.CountsAtOnce = false
 			f.mustApply(failed)
 			f.runFor(minute)
 			if isRepeated {

@@ -102,7 +102,7 @@ func (sim *simulation) runDNSChecks() {
 		return
 	}
 	for d := range sim.latestState().Domains(ID{}) {
-		check := health.Check{Requested: true, NSECTTL: uint32(sim.nsecTTLs[d.ID])}
+		check := health.Check{CountsAtOnce: true, NSECTTL: uint32(sim.nsecTTLs[d.ID])}
 		observed := map[*simCustomerRecord]simRecordValue{}
 		for i, r := range sim.customerRecords[d.ID] {
 			value := r.current

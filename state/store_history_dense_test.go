@@ -167,7 +167,7 @@ func (l *denseLog) randomCheck(d *Domain) RecordDNSCheck {
 	if _, isSilent := d.Problems().About(health.Servers); l.oneIn(6) || isSilent && l.oneIn(2) {
 		c = l.newSilentCheck(d.ID, l.oneIn(2))
 	}
-	c.Check.Requested = l.oneIn(2)
+	c.Check.CountsAtOnce = l.oneIn(2)
 	c.Check.MayConfirm = !l.oneIn(4)
 	c.Check.SigningScopeLabelCount = oneOf[uint8](l, 0, 2, 2, 3)
 	return c
@@ -289,7 +289,7 @@ func (l *denseLog) applyRareCases() {
 	l.runFor(2 * health.ConfirmAfter)
 	l.startRotation(emergencyFor(robbed, LeakSigned))
 	doubt := l.newDNSCheck(robbed, bad)
-	doubt.Check.Requested = false
+	doubt.Check.CountsAtOnce = false
 	l.mustApply(doubt)
 	l.runFor(2 * hour)
 

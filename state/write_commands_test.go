@@ -112,7 +112,7 @@ func exampleCommands() []Command {
 			},
 			Tips:                   []health.Advice{advice},
 			Blind:                  true,
-			Requested:              true,
+			CountsAtOnce:           true,
 			MayConfirm:             true,
 			PointsToOtherTenant:    true,
 			NSECTTL:                3,

@@ -182,7 +182,7 @@ func (w *keyTheftSimulation) editDNS(v *theftVictim, setup string) {
 		return
 	}
 	w.Log(w.ClusterTime, "customer", d.ID, setup)
-	check := health.Check{Requested: true, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
+	check := health.Check{CountsAtOnce: true, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
 	w.FinishSweeps()
 	if !slices.ContainsFunc(v.forgeries, func(f *forgedMail) bool { return f.key == v.pasted }) {
 		delete(v.cache, v.pasted) // authd forgets a copy that is deleted before its key leaks

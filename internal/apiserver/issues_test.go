@@ -423,7 +423,7 @@ func (c *yearCustomer) observe(env *testEnv) {
 		servers.Result, servers.Advice.Code = health.Bad, "nameservers-unreachable"
 		records = nil
 	}
-	env.MustApply(state.NewDNSCheck(d, health.Check{Requested: true, Findings: append(records, servers)}))
+	env.MustApply(state.NewDNSCheck(d, health.Check{CountsAtOnce: true, Findings: append(records, servers)}))
 }
 
 // In a year, a third of the customers leave without a word, a sixth are suspended, and others never

@@ -105,9 +105,8 @@ var errNoResponse = errors.New("none of the customer's name servers answered")
 // Silence and blindness are results. An error means that a query could not be sent.
 //
 // successor is a domain that has just been verified for one of the names of d, or zero. If the key
-// records of d now point to it, the result needs no confirmation, because no passing fault could
-// produce such records. Check says so by setting Requested, which in effect means "counts at once".
-// If a user did request the check, the leader sets that field afterwards.
+// records of d now point to it, the result counts at once, because no passing fault could produce
+// such records.
 func Check(
 	ctx context.Context, prober Prober, st state.State, d *state.Domain, successor state.ID,
 ) (health.Check, error) {
@@ -178,7 +177,7 @@ func Check(
 	check := health.Check{
 		Findings:               append(c.recordFindings(), fromFindings...),
 		Tips:                   c.tips,
-		Requested:              c.pointsTo(func(other *state.Domain) bool { return other.ID == successor }),
+		CountsAtOnce:           c.pointsTo(func(other *state.Domain) bool { return other.ID == successor }),
 		PointsToOtherTenant:    c.pointsTo(func(other *state.Domain) bool { return other.Tenant != d.Tenant }),
 		NSECTTL:                uint32(nsecTTL / time.Second),
 		SigningScopeLabelCount: uint8(c.signingScope.NumLabels()),

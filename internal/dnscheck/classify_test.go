@@ -188,7 +188,7 @@ func TestOneKeyProvesAllDomainsOfItsTenant(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		check.Requested = true
+		check.CountsAtOnce = true
 		mustApply(state.NewDNSCheck(d, check))
 		if d, _ = st.Domain(id); d.Problems().CanSend() != (i > 0) {
 			t.Errorf("%s: problems = %v, want sending = %t", name, d.Problems(), i > 0)

@@ -184,7 +184,7 @@ func (c *nestedCustomer) checkApproval(ctx context.Context, d *state.Domain) err
 	if err != nil {
 		return err
 	}
-	check.Requested = true
+	check.CountsAtOnce = true
 	c.mustApply(state.NewDNSCheck(d, check))
 	d, _ = c.st.Domain(d.ID)
 	if check.Blind || check.Findings[0].Result != health.Good {
@@ -208,7 +208,7 @@ func (c *nestedCustomer) checkApproval(ctx context.Context, d *state.Domain) err
 	if check, err = dnscheck.Check(ctx, withoutTLD{newProber()}, c.st, d, state.ID{}); err != nil {
 		return err
 	}
-	check.Requested = true
+	check.CountsAtOnce = true
 	c.mustApply(state.NewDNSCheck(d, check))
 	if d, _ = c.st.Domain(d.ID); !d.Problems().CanSend() {
 		return fmt.Errorf("without the TLD, problems = %v, want none that stops mail", d.Problems())

@@ -208,7 +208,7 @@ func (w *differential) storeCheck(c *customer) {
 	var err error
 	c.check, err = dnscheck.Check(w.Context(), w.prober, c.st, c.domain(0), state.ID{})
 	w.must(err)
-	c.check.Requested = true
+	c.check.CountsAtOnce = true
 	c.mustApply(state.NewDNSCheck(c.domain(0), c.check))
 }
 

@@ -78,7 +78,7 @@ func (f *faultyDNS) verify() *state.Domain {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	check.Requested = true
+	check.CountsAtOnce = true
 	f.mustApply(state.NewDNSCheck(f.domain(0), check))
 	return f.domain(0)
 }
@@ -512,7 +512,7 @@ func TestInnerZoneIsLostWithItsDelegation(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				check.Requested = true
+				check.CountsAtOnce = true
 				f.mustApply(state.NewDNSCheck(f.domain(2), check))
 				return f.domain(2)
 			}

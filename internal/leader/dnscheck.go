@@ -314,7 +314,7 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 	case err != nil:
 		return checkPostponed, err
 	}
-	seen.Requested = seen.Requested || job.isRequested
+	seen.CountsAtOnce = seen.CountsAtOnce || job.isRequested
 	command, result := c.admit(job, seen)
 	if result == checkChanged {
 		// A preempted check still waits for its entry, so that the next one cannot overtake it.
@@ -354,7 +354,7 @@ func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSChe
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	isExempt := seen.Requested || seen.PointsToOtherTenant
+	isExempt := seen.CountsAtOnce || seen.PointsToOtherTenant
 	if confirmsFailure && !isExempt && !c.allowFailure(job.entry, now) {
 		job.heldSince = cmp.Or(d.Health().UnconfirmedSince(), job.entry.heldSince, now)
 		command.Check.MayConfirm = false
@@ -363,7 +363,7 @@ func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSChe
 	switch {
 	case !changes:
 		return command, checkUnchanged
-	case !seen.Requested && !job.entry.allowWrite(confirmsFailure || changesProblems(job, seen), now):
+	case !seen.CountsAtOnce && !job.entry.allowWrite(confirmsFailure || changesProblems(job, seen), now):
 		return command, checkThrottled
 	}
 	return command, checkChanged

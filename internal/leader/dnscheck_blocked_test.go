@@ -164,7 +164,7 @@ func TestFirewallProblemEndsUnderNewLeader(t *testing.T) {
 			}
 		}
 		for kind, ids := range byKind {
-			tc.apply(state.NewDNSCheck(tc.domain(ids[0]), health.Check{Blind: true, Requested: true}))
+			tc.apply(state.NewDNSCheck(tc.domain(ids[0]), health.Check{Blind: true, CountsAtOnce: true}))
 			wantProblem(kind, true)
 		}
 		tc.leader.cfg.minRoundInterval = time.Minute

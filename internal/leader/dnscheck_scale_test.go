@@ -154,7 +154,7 @@ func (in *oldInternet) record(ids []state.ID) {
 	defer budget.Release()
 	seen, err := dnscheck.Check(ctx, in.leader.cfg.Prober, in.State(), in.domain(ids[0]), state.ID{})
 	must(in.t, err)
-	seen.Requested = true
+	seen.CountsAtOnce = true
 	for _, id := range ids {
 		in.apply(state.NewDNSCheck(in.domain(id), seen))
 	}

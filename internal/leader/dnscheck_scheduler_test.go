@@ -231,7 +231,7 @@ func (tc *testCluster) addNestedZones(tenant string, count int) (ids []state.ID)
 // recordDelegation stores a requested check that has the same result for all NS records.
 func (tc *testCluster) recordDelegation(id state.ID, result health.Result) {
 	d := tc.domain(id)
-	check := health.Check{Requested: true, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
+	check := health.Check{CountsAtOnce: true, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
 	for i := range d.Servers {
 		found := health.Finding{Subject: health.Delegation(i), Result: result}
 		found.Advice.Code = health.CodeRecordMissing

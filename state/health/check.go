@@ -58,8 +58,9 @@ type Check struct {
 	// check changes nothing, except that it can narrow the signing scope, and can end a silence
 	// with a good finding about [Servers].
 	Blind bool `cbor:"3,keyasint,omitempty"`
-	// Requested is set for verify and the setup page's button, whose results count at once.
-	Requested bool `cbor:"4,keyasint,omitempty"`
+	// CountsAtOnce is set if no failure needs confirmation: a user asked for the check, or a change
+	// to another domain has shown that the failure is no passing fault.
+	CountsAtOnce bool `cbor:"4,keyasint,omitempty"`
 	// MayConfirm allows a scheduled check to confirm a failure that is [ConfirmAfter] old.
 	MayConfirm bool `cbor:"5,keyasint,omitempty"`
 	// PointsToOtherTenant is set if all records that could prove ownership point to another

@@ -106,7 +106,7 @@ func (w *world) store() *world {
 }
 
 func (w *world) check(requested bool) *world {
-	c := Check{Findings: []Finding{w.dns[Servers]}, Blind: w.firewall, Requested: requested, MayConfirm: !w.braked}
+	c := Check{Findings: []Finding{w.dns[Servers]}, Blind: w.firewall, CountsAtOnce: requested, MayConfirm: !w.braked}
 	if w.firewall {
 		c.Findings = nil
 	}

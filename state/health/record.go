@@ -35,8 +35,9 @@ import (
 //	confirmedBad            confirmedPartial      confirmedBad
 //
 // (*) This takes a check that may confirm failures, at least ConfirmAfter later. Until then, the
-// condition stays. If a check is requested, or if no mail is at stake, all its findings are
-// confirmed at once.
+// condition stays.
+//
+// Nothing is unconfirmed if no mail is at stake, or if the check has [Check.CountsAtOnce].
 //
 // TestTransitions guards this table, and TestLinkWaitsForCaches the times.
 
@@ -52,7 +53,7 @@ type Outcome struct {
 func (h *Health) Record(c *Check, env *Env) Outcome {
 	// The operator's firewall can make all checks blind at once, and storing that would cause a
 	// write for every domain. So we begin to store it only if a user or stopped mail is waiting.
-	isAwaited := c.Requested || !h.problems.CanSend()
+	isAwaited := c.CountsAtOnce || !h.problems.CanSend()
 	h.blind = c.Blind && (h.blind || isAwaited)
 
 	// If the pool has just gained a record, this check may come before the next Assess.
@@ -152,7 +153,7 @@ func (r *recorder) nextFact(old fact, found Finding) fact {
 // needsConfirmation reports whether found counts only once a later check repeats it.
 func (r *recorder) needsConfirmation(old fact, found Finding) bool {
 	switch {
-	case r.check.Requested, !r.isMailAtStake, old.is(unseen, renamed):
+	case r.check.CountsAtOnce, !r.isMailAtStake, old.is(unseen, renamed):
 		return false
 	case old.is(unconfirmedPartial, unconfirmedBad) && found.Result == old.Result:
 		mayConfirm := r.check.MayConfirm || r.check.PointsToOtherTenant

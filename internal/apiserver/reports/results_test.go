@@ -142,7 +142,7 @@ func TestFailuresOfUnprovenParentAreNotCounted(t *testing.T) {
 	h.SetDNSVerification(true)
 	id := h.AddDelegatedDomain("acme", "send.customer.test").ID
 	h.MustDo(http.StatusOK, "PUT", "/v1/domains/"+id+"/from-domains", `{"from_domains":["customer.test"]}`)
-	check := health.Check{Requested: true, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
+	check := health.Check{CountsAtOnce: true, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
 	for _, r := range h.State().CheckedRecords(h.StoredDomain(id)) {
 		check.Findings = append(check.Findings, health.Finding{Subject: r.Subject, Result: health.Good})
 	}

@@ -81,7 +81,7 @@ func (e *Env) ObserveAllRecords(domain, tenant string) {
 
 func (e *Env) observe(d *state.Domain, results ...health.Result) {
 	e.Helper()
-	c := health.Check{Requested: true, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
+	c := health.Check{CountsAtOnce: true, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
 	for i, r := range e.State().CheckedRecords(d) {
 		f := health.Finding{Subject: r.Subject, Result: results[min(i, len(results)-1)]}
 		switch {

@@ -120,7 +120,7 @@ func (r *Replica) VerifyDomain(ctx context.Context, id state.ID) (queries int, e
 	if err != nil {
 		return budget.QueriesUsed(), err
 	}
-	seen.Requested = true
+	seen.CountsAtOnce = true
 	command := state.NewDNSCheck(d, seen)
 	if changes, _ := st.PreviewDNSCheck(command, r.ClusterTime); changes {
 		var results []state.Result

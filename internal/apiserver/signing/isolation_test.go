@@ -144,7 +144,7 @@ func check(id state.ID, apex dnsdata.Name, result health.Result, isTakenOver boo
 			return nil
 		}
 		labels := uint8(apex.NumLabels())
-		c := health.Check{Requested: true, SigningScopeLabelCount: labels, ZoneApexLabelCount: labels,
+		c := health.Check{CountsAtOnce: true, SigningScopeLabelCount: labels, ZoneApexLabelCount: labels,
 			PointsToOtherTenant: isTakenOver, Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
 		for _, record := range w.st.CheckedRecords(d) {
 			f := health.Finding{Subject: record.Subject, Result: result}
@@ -206,7 +206,7 @@ func block(id state.ID, resolves bool) func(*world) []state.Command {
 			return nil
 		}
 		silent := health.Finding{Subject: health.Servers, Result: health.Bad, Advice: health.Advice{Code: "silent"}}
-		c := health.Check{Requested: true, Findings: []health.Finding{silent}}
+		c := health.Check{CountsAtOnce: true, Findings: []health.Finding{silent}}
 		if resolves {
 			c.Blind, c.Findings = true, []health.Finding{{Subject: health.Servers, Result: health.Good}}
 		}
