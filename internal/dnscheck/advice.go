@@ -53,7 +53,7 @@ func (c *checker) diagnose(ctx context.Context) {
 			c.observeConflictingRecords(r)
 		}
 		if r.Purpose == state.PurposeDelegation {
-			c.omitOtherOwnServers(r)
+			c.omitOtherAssignedNS(r)
 			c.detectNSAtApex(r)
 		}
 		r.advice = c.nonDestructiveAdvice(r)
@@ -75,10 +75,10 @@ func (c *checker) diagnose(ctx context.Context) {
 }
 
 // isListedNS reports whether r is an NS record that the parent zone has.
-func (r *record) isListedNS() bool { return slices.Contains(r.ownServers, r.Target) }
+func (r *record) isListedNS() bool { return slices.Contains(r.assignedServers, r.Target) }
 
-// omitOtherOwnServers removes the domain's other name servers from the answer of the NS record r.
-func (c *checker) omitOtherOwnServers(r *record) {
+// omitOtherAssignedNS removes the domain's other name servers from the answer of the NS record r.
+func (c *checker) omitOtherAssignedNS(r *record) {
 	isOther := func(rr dnsprobe.RR) bool {
 		return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool {
 			return s.Name != r.Target && rr.Type == dnsdata.TypeNS && rr.Value == s.Name.String()
@@ -118,7 +118,7 @@ func (c *checker) observeConflictingRecords(r *record) {
 	r.fromWildcard = false
 	for _, t := range conflictingRRTypes {
 		for _, v := range c.views(r.Owner, t) {
-			if v.Outcome == dnsprobe.OutcomeOwnZone && v.FromWildcardOrDNAME {
+			if v.Outcome == dnsprobe.OutcomeUnqueriedZone && v.FromWildcardOrDNAME {
 				// Synthesized from the customer's *._domainkey record.
 				continue
 			}
@@ -138,7 +138,7 @@ func (c *checker) observeConflictingRecords(r *record) {
 // looking at their DNS provider's control panel.
 func (c *checker) nonDestructiveAdvice(r *record) health.Advice {
 	m := c.chooseAdvice(r)
-	if c.domain.VerifiedAt == 0 && len(r.ownServers) == 0 && i18n.AdvisesDeletingRecord(m.Code) {
+	if c.domain.VerifiedAt == 0 && len(r.assignedServers) == 0 && i18n.AdvisesDeletingRecord(m.Code) {
 		return c.adviseKeepRecord(r)
 	}
 	return m
@@ -252,12 +252,12 @@ func (c *checker) simpleAdviceCode(r *record) string {
 // adviseMultipleTXT returns the advice for a key that shares its name with another TXT record.
 func (c *checker) adviseMultipleTXT(r *record) health.Advice {
 	key := c.keyToRepair(r)
-	switch isOwn := c.hasOnlyOwnKey(r); {
-	case key == "" && isOwn:
+	switch isOnlyKey := c.hasOnlySlotKey(r); {
+	case key == "" && isOnlyKey:
 		return c.messageAboutRecord(r, "key-copied")
 	case key == "":
 		return c.adviseNameInUse(r)
-	case isOwn:
+	case isOnlyKey:
 		return c.messageAboutRecord(r, "key-duplicated", "type", "TXT", "value", key)
 	}
 	return c.messageAboutRecord(r, "conflict-other-records", "type", "TXT", "value", key)
@@ -316,7 +316,7 @@ func (c *checker) findMistypedNS(r *record) string {
 	unmatched := slices.Clone(r.foreignServers)
 	missing := []string{}
 	for _, o := range c.records {
-		if slices.Contains(r.ownServers, o.Target) {
+		if slices.Contains(r.assignedServers, o.Target) {
 			continue
 		}
 		_, want, _ := strings.Cut(o.Value, ".")
@@ -427,7 +427,7 @@ func (c *checker) adviseSilentServers(ctx context.Context) health.Advice {
 // isForeignRecord reports whether the domain is unproven and the name of r has a record that was
 // not created for it. Records created for the domain are recognized by its ID or one of its keys.
 func (c *checker) isForeignRecord(r *record) bool {
-	hasOtherCause := len(r.ownServers) > 0 || r.fromWildcard || r.misplacementAdviceCode != ""
+	hasOtherCause := len(r.assignedServers) > 0 || r.fromWildcard || r.misplacementAdviceCode != ""
 	if c.domain.VerifiedAt != 0 || r.answer == "" || hasOtherCause {
 		return false
 	}
@@ -439,7 +439,7 @@ func (c *checker) isForeignRecord(r *record) bool {
 		misconfigUnexpectedDS, misconfigBogusDNSSEC, misconfigMissingSPF, misconfigInconsistentServers:
 		return false
 	case misconfigMultipleTXT:
-		return !c.hasOnlyOwnKey(r)
+		return !c.hasOnlySlotKey(r)
 	case misconfigOtherDomain:
 		other, ok := c.st.Domain(r.pointsToDomainID)
 		return ok && other.Tenant != c.domain.Tenant
@@ -459,15 +459,15 @@ func (c *checker) mayReplaceService(r *record) bool {
 	return isCommon && r.answer != "" && (r.fromWildcard || r.misconfig == misconfigDeletedDomain && !isTarget)
 }
 
-// hasOnlyOwnKey reports whether every TXT record at the name of r is a copy or fragment of one of
-// the domain's keys. A control panel may split a long value into several records.
-func (c *checker) hasOnlyOwnKey(r *record) bool {
+// hasOnlySlotKey reports whether every TXT record at the name of r is a copy or fragment of the
+// key in its slot. A control panel may split a long value into several records.
+func (c *checker) hasOnlySlotKey(r *record) bool {
 	key := c.keyInSlot(r.CustomerRecord)
 	for _, view := range c.traces[r.question()].Views {
 		for _, rr := range view.Records {
 			text := strings.Join(rr.TXTStrings, "")
-			isOwn := strings.Contains(key, text) || strings.Contains(text, publicKeyTag(key))
-			if key == "" || !isOwn {
+			isFromKey := strings.Contains(key, text) || strings.Contains(text, publicKeyTag(key))
+			if key == "" || !isFromKey {
 				return false
 			}
 		}

@@ -264,9 +264,9 @@ func (c *checker) recordFindings() []health.Finding {
 	return findings
 }
 
-// HasOwnZone reports whether the records of d belong in a zone below its registered domain. It asks
+// IsInSubzone reports whether the records of d belong in a zone below its registered domain. It asks
 // at most one question, and returns false without an answer.
-func HasOwnZone(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
+func IsInSubzone(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
 	c := newChecker(prober, st, d)
 	return c.findZone(ctx) == nil && c.zone != "" && c.zone != d.RegisteredDomain
 }

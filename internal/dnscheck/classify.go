@@ -90,8 +90,8 @@ type classification struct {
 	answer                 string         // human-readable form of the answer
 	misplacementAdviceCode string         // advice code, if the record was found at a wrong name
 	misplacedAt            dnsdata.Name   // that wrong name
-	foreignServers         []string       // listed name servers that are not the domain's
-	ownServers             []dnsdata.Name // listed name servers that are the domain's
+	foreignServers         []string       // listed name servers that are not assigned to the domain
+	assignedServers        []dnsdata.Name // listed name servers that are assigned to it
 	pointsToDomainID       state.ID
 	hasWrongTags           bool // a corrupt key record has the right p= tag
 	isCopiedHost           bool // an accepted copy at a bounce or link host, which gets a tip
@@ -123,7 +123,7 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 		for ; len(views) > 0 && views[0].Server == server; views = views[1:] {
 			answers = append(answers, c.classifyServerView(r, views[0]))
 		}
-		if c.isOwnServer(server) {
+		if c.isAssignedServer(server) {
 			continue // the customer listed authd's servers at the apex
 		}
 		vote := mergeClassifications(answers)
@@ -211,13 +211,13 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 	case view.Outcome == dnsprobe.OutcomeUnknown:
 		v.status = statusUnknown
 	case r.Purpose == state.PurposeDelegation &&
-		(view.Outcome == dnsprobe.OutcomeOwnZone || slices.ContainsFunc(view.Aliases, c.isPlatformName)):
+		(view.Outcome == dnsprobe.OutcomeUnqueriedZone || slices.ContainsFunc(view.Aliases, c.isPlatformName)):
 		v.misconfig = misconfigCNAMEForNS
 	case r.Purpose == state.PurposeDelegation && len(view.Aliases) > 0:
 		// The name is already in use for an unrelated CNAME.
 	case view.Outcome == dnsprobe.OutcomeAliasLoop:
 		v.misconfig = misconfigAliasLoop
-	case view.Outcome == dnsprobe.OutcomeOwnZone:
+	case view.Outcome == dnsprobe.OutcomeUnqueriedZone:
 		// This is the normal case for a CNAME: the aliases lead into a platform zone. The prober
 		// stops there, and the state says what the target is.
 		end := view.FinalName(r.Owner)
@@ -354,20 +354,20 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 	var others []string
 	for _, rr := range records {
 		names = append(names, rr.TargetName)
-		if !c.isOwnNS(rr) {
+		if !c.isAssignedNS(rr) {
 			others = append(others, rr.TargetName.String())
 		} else {
-			v.ownServers = append(v.ownServers, rr.TargetName)
+			v.assignedServers = append(v.assignedServers, rr.TargetName)
 		}
 	}
 	v.leadsToAuthd = c.domain.State == state.DomainVerified && slices.Contains(names, r.Target)
 	// Other servers are harmless only if all of this domain's are listed, and the rest are
 	// leftovers of purged domains.
-	if len(others) > 0 && !(len(v.ownServers) == len(c.domain.Servers) && c.areDeletedDomainServers(others)) {
+	if len(others) > 0 && !(len(v.assignedServers) == len(c.domain.Servers) && c.areDeletedDomainServers(others)) {
 		v.misconfig = misconfigForeignNS
 		v.foreignServers = others
 		for _, id := range c.st.DomainIDsInNSNames(names) {
-			if _, exists := c.st.Domain(id); exists && id != c.domain.ID && len(v.ownServers) == 0 {
+			if _, exists := c.st.Domain(id); exists && id != c.domain.ID && len(v.assignedServers) == 0 {
 				v.misconfig = misconfigOtherDomain
 				v.pointsToDomainID = id
 			}
@@ -387,8 +387,8 @@ func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, 
 	}
 }
 
-// isOwnNS reports whether rr names one of the domain's name servers.
-func (c *checker) isOwnNS(rr dnsprobe.RR) bool {
+// isAssignedNS reports whether rr names one of the servers that authd has assigned to the domain.
+func (c *checker) isAssignedNS(rr dnsprobe.RR) bool {
 	return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool { return s.Name == rr.TargetName })
 }
 

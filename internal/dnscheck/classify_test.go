@@ -110,7 +110,7 @@ func TestEachServerGetsOneVote(t *testing.T) {
 	for i := range 20 {
 		hijacked = append(hijacked, dnsprobe.ServerView{
 			Server:  "d/192.0.2.4",
-			Outcome: dnsprobe.OutcomeOwnZone,
+			Outcome: dnsprobe.OutcomeUnqueriedZone,
 			Aliases: []dnsdata.Name{parseNameOrEmpty(fmt.Sprintf("x%d.other.test", i)), target},
 		})
 	}

@@ -81,10 +81,10 @@ import (
 // answer counts, it leaves them alone. Otherwise it marks them as missing or wrong. If silent
 // servers stop the search, it returns errNoResponse, and [Check] reports silence instead.
 func (c *checker) confirmDelegation(ctx context.Context) error {
-	mayBeFromOwnZone := func(v dnsprobe.ServerView) bool {
-		return v.Authoritative && slices.ContainsFunc(v.Records, c.isOwnNS)
+	mayBeFromAuthdsZone := func(v dnsprobe.ServerView) bool {
+		return v.Authoritative && slices.ContainsFunc(v.Records, c.isAssignedNS)
 	}
-	if !slices.ContainsFunc(c.views(c.domain.Name, dnsdata.TypeNS), mayBeFromOwnZone) {
+	if !slices.ContainsFunc(c.views(c.domain.Name, dnsdata.TypeNS), mayBeFromAuthdsZone) {
 		return nil
 	}
 	servers, err := c.findDelegation(ctx)

@@ -243,7 +243,7 @@ func (c *checker) noteMissingDMARC(ctx context.Context, n, offered dnsdata.Name)
 	if q.Name == "" {
 		return
 	}
-	if target := c.ownAliasTarget(ctx, q); target != "" { // no record can be added beside an alias
+	if target := c.explicitAliasTarget(ctx, q); target != "" { // no record can be added beside an alias
 		c.addTip("dmarc-alias-broken", "zone", n.Host(), "others", target.Host())
 		return
 	}
@@ -269,16 +269,16 @@ func (c *checker) noteMissingDMARC(ctx context.Context, n, offered dnsdata.Name)
 // the zone in which the customer adds authd's records.
 func (c *checker) noteDMARCLocation(ctx context.Context, n dnsdata.Name) {
 	q := dmarcQuestion(n)
-	if target := c.ownAliasTarget(ctx, q); target != "" {
+	if target := c.explicitAliasTarget(ctx, q); target != "" {
 		c.addTip("dmarc-alias", "zone", n.Host(), "others", target.Host())
 		return
 	}
 	c.noteOtherZone(c.locateQuestion(ctx, q))
 }
 
-// ownAliasTarget returns the target of the CNAME record that an earlier query for q found, or "" if
+// explicitAliasTarget returns the target of the CNAME record that an earlier query for q found, or "" if
 // there was none or it came from a wildcard.
-func (c *checker) ownAliasTarget(ctx context.Context, q zone.Question) dnsdata.Name {
+func (c *checker) explicitAliasTarget(ctx context.Context, q zone.Question) dnsdata.Name {
 	v, _ := c.firstServerAnswer(q.Name, q.Type)
 	wildcard := zone.Question{Name: childName(q.Name.Parent(), "*"), Type: q.Type}
 	if len(v.Aliases) == 0 || c.trace(ctx, 1, wildcard) != nil || c.resolvesThrough(wildcard, v.Aliases[0]) {

@@ -79,7 +79,7 @@ func (c *checker) questionsAlongAliases(q zone.Question) (questions []zone.Quest
 		questions = append(questions, zone.Question{Name: q.Name, Type: dnsdata.TypeCNAME})
 		q.Name = target
 	}
-	if v.Outcome == dnsprobe.OutcomeOwnZone {
+	if v.Outcome == dnsprobe.OutcomeUnqueriedZone {
 		return questions
 	}
 	return append(questions, q)

@@ -61,7 +61,7 @@ func newFaultyDNS(t *testing.T, mode string, options ...string) *faultyDNS {
 func (f *faultyDNS) publish(records []state.CustomerRecord) {
 	delegation := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeRecords}
 	for _, r := range records {
-		v := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeOwnZone, Aliases: []dnsdata.Name{r.Target}}
+		v := dnsprobe.ServerView{Outcome: dnsprobe.OutcomeUnqueriedZone, Aliases: []dnsdata.Name{r.Target}}
 		switch r.Type {
 		case "TXT":
 			v = txtView(r.Value)

@@ -124,13 +124,13 @@ func missingCopies(inherited, existing []string) (missing []string, isIndependen
 	missing = slices.Clone(inherited)
 	for _, r := range existing {
 		rrType, _, _ := strings.Cut(r, " ")
-		isOwn := !slices.Contains(inherited, r)
-		if isOwn && (slices.Contains([]string{"MX", "A", "AAAA", "CNAME"}, rrType) ||
+		isDistinct := !slices.Contains(inherited, r)
+		if isDistinct && (slices.Contains([]string{"MX", "A", "AAAA", "CNAME"}, rrType) ||
 			strings.HasPrefix(inherited[0], "CNAME ")) {
 			return nil, true
 		}
 		missing = slices.DeleteFunc(missing, func(m string) bool {
-			return m == r || isOwn && strings.HasPrefix(m, rrType+" ")
+			return m == r || isDistinct && strings.HasPrefix(m, rrType+" ")
 		})
 	}
 	return missing, false

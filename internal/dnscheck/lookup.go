@@ -98,7 +98,7 @@ func (c *checker) lookup(ctx context.Context, q zone.Question) ([]dnsprobe.RR, e
 		}
 		t := c.traces[q]
 		t.Views = t.Views[c.viewIndex%max(1, len(t.Views)):]
-		if len(t.Views) == 0 || t.Views[0].Outcome != dnsprobe.OutcomeOwnZone {
+		if len(t.Views) == 0 || t.Views[0].Outcome != dnsprobe.OutcomeUnqueriedZone {
 			return recordsInTrace(q, t)
 		}
 		name = t.Views[0].FinalName(q.Name)

@@ -201,7 +201,7 @@ func (c *checker) hasNameAndValueSwapped(r *record) bool {
 func (c *checker) detectNSAtApex(r *record) {
 	t := c.traces[r.question()]
 	isOurs := func(server string) bool {
-		return strings.HasPrefix(server, r.Target.String()+"/") || len(r.ownServers) == 0 && c.isOwnServer(server)
+		return strings.HasPrefix(server, r.Target.String()+"/") || len(r.assignedServers) == 0 && c.isAssignedServer(server)
 	}
 	isOurView := func(v dnsprobe.ServerView) bool { return isOurs(v.Server) }
 	if slices.ContainsFunc(t.ServerFailures, isOurs) || slices.ContainsFunc(t.Views, isOurView) {
@@ -213,9 +213,9 @@ func (c *checker) detectNSAtApex(r *record) {
 	}
 }
 
-// isOwnServer reports whether server, in "name/address" form, is one of the domain's own name
-// servers.
-func (c *checker) isOwnServer(server string) bool {
+// isAssignedServer reports whether server, in "name/address" form, is one of the name
+// servers that authd has assigned to the domain.
+func (c *checker) isAssignedServer(server string) bool {
 	return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool {
 		return strings.HasPrefix(server, s.Name.String()+"/")
 	})
@@ -234,6 +234,6 @@ func (c *checker) hasReplacedNameServers(ctx context.Context) bool {
 		ServersPerZone: 1,
 	})
 	return err == nil && slices.ContainsFunc(traces[0].Views, func(v dnsprobe.ServerView) bool {
-		return slices.ContainsFunc(v.Records, c.isOwnNS)
+		return slices.ContainsFunc(v.Records, c.isAssignedNS)
 	})
 }

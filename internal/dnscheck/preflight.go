@@ -66,7 +66,7 @@ var commonMailAndWebLabels = [...]string{"www", "mail", "smtp", "webmail", "auto
 func (c *checker) noteHiddenRecords(ctx context.Context) {
 	name := c.domain.Name
 	v, _ := c.firstServerAnswer(name, dnsdata.TypeNS)
-	v.Records = slices.DeleteFunc(slices.Clone(v.Records), c.isOwnDelegation)
+	v.Records = slices.DeleteFunc(slices.Clone(v.Records), c.isTenantsDelegation)
 	if len(v.Records) > 0 && len(v.Aliases) == 0 {
 		c.conflicts = append(c.conflicts, conflict{name.Host(), []string{describeView(v)}})
 	}
@@ -94,9 +94,9 @@ func (c *checker) noteHiddenRecords(ctx context.Context) {
 	}
 }
 
-// isOwnDelegation reports whether r is an NS record that the tenant's customer has already added
+// isTenantsDelegation reports whether r is an NS record that the tenant's customer has already added
 // for authd, possibly with a typo.
-func (c *checker) isOwnDelegation(r dnsprobe.RR) bool {
+func (c *checker) isTenantsDelegation(r dnsprobe.RR) bool {
 	d, ok := c.st.DomainOfTarget(r.TargetName)
 	return c.isPlatformName(r.TargetName) && !ok || ok && d.Tenant == c.domain.Tenant
 }
@@ -117,7 +117,7 @@ func (c *checker) addConflictsAt(ctx context.Context, names ...dnsdata.Name) {
 		e := conflict{name: n.Host()}
 		for _, t := range conflictingRRTypes {
 			for _, v := range c.views(n, t) {
-				if v.FromWildcardOrDNAME || v.Outcome == dnsprobe.OutcomeOwnZone || c.isSetupAttempt(n, v) {
+				if v.FromWildcardOrDNAME || v.Outcome == dnsprobe.OutcomeUnqueriedZone || c.isSetupAttempt(n, v) {
 					continue
 				}
 				v = atOwner(v)
@@ -231,8 +231,8 @@ func (c *checker) addWildcardConflict(randomSibling, randomChild dnsdata.Name) {
 		v, _ := c.firstServerAnswer(randomChild, t)
 		v = atOwner(v)
 		text := describeView(v)
-		isOwn := text != "" && !v.Equivalent(inherited) && describeView(inherited) != text
-		if isOwn && !slices.Contains(e.records, text) {
+		isDistinct := text != "" && !v.Equivalent(inherited) && describeView(inherited) != text
+		if isDistinct && !slices.Contains(e.records, text) {
 			e.records = append(e.records, text)
 		}
 	}

@@ -116,7 +116,7 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 			v := dnsprobe.ServerView{Server: fakeNameServerName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
 			hidden := c.zonesWithRecordsRemoved[z] || c.hideAllRecords || behavior == serverOutdated
 			if to, ok := c.cnameTargetByName[q.Name]; ok && !hidden {
-				v.Outcome = dnsprobe.OutcomeOwnZone
+				v.Outcome = dnsprobe.OutcomeUnqueriedZone
 				v.Aliases = []dnsdata.Name{to}
 				v.TTL = 3600
 			}

@@ -144,7 +144,7 @@ func (p simulatedProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]
 				case to[0] == wrongTarget:
 					v.Aliases = to[:1]
 				default:
-					v.Outcome = dnsprobe.OutcomeOwnZone
+					v.Outcome = dnsprobe.OutcomeUnqueriedZone
 					v.Aliases = to[:1]
 				}
 			}

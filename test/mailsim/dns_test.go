@@ -132,7 +132,7 @@ func (z *simDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) (traces []dns
 			TTL:     answer.ttl,
 		}
 		if answer.alias != "" {
-			view.Outcome = dnsprobe.OutcomeOwnZone
+			view.Outcome = dnsprobe.OutcomeUnqueriedZone
 			view.Aliases = []dnsdata.Name{servertest.MustName(answer.alias)}
 		} else if z.isServedByAuthd(name) || name == organizationalDomain(name) {
 			view.Outcome = dnsprobe.OutcomeNoData

@@ -110,8 +110,8 @@ func (c *DNSChecker) admitQueries(st state.State, tenant string) (charge func(qu
 // zoneDiscoveryTimeout is how long the response for a new domain waits for silent name servers.
 const zoneDiscoveryTimeout = 2 * time.Second
 
-// hasOwnZone is like [dnscheck.HasOwnZone], within the limits of a request.
-func (c *DNSChecker) hasOwnZone(ctx context.Context, d *state.Domain) bool {
+// isInSubzone is like [dnscheck.IsInSubzone], within the limits of a request.
+func (c *DNSChecker) isInSubzone(ctx context.Context, d *state.Domain) bool {
 	ctx, cancel := context.WithTimeout(ctx, zoneDiscoveryTimeout)
 	defer cancel()
 	st := c.Replica.State()
@@ -120,7 +120,7 @@ func (c *DNSChecker) hasOwnZone(ctx context.Context, d *state.Domain) bool {
 		return false
 	}
 	defer budget.ReleaseAndCharge()
-	return dnscheck.HasOwnZone(ctx, c.prober, st, d)
+	return dnscheck.IsInSubzone(ctx, c.prober, st, d)
 }
 
 // LookupTXT queries the authoritative servers of name for its TXT records.

@@ -70,7 +70,7 @@ func (d *FakeCustomerDNS) Trace(_ context.Context, r dnsprobe.TraceRequest) ([]d
 		}
 		if target := cmp.Or(d.CNAMEs[q.Name.Host()], d.CNAMEs["*."+q.Name.Parent().Host()]); target != "" {
 			v.Aliases = []dnsdata.Name{MustName(target)}
-			v.Outcome = dnsprobe.OutcomeOwnZone
+			v.Outcome = dnsprobe.OutcomeUnqueriedZone
 			v.FromWildcardOrDNAME = d.CNAMEs[q.Name.Host()] == ""
 		}
 		if q.Type == dnsdata.TypeNS {

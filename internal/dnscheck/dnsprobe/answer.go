@@ -88,7 +88,7 @@ type responseParser struct {
 	zone.Question
 	apex           dnsdata.Name
 	visitedAliases []dnsdata.Name // earlier names in the alias chain
-	ownZones       []dnsdata.Name
+	unqueriedZones []dnsdata.Name
 	prober         *Prober
 }
 
@@ -131,8 +131,8 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 		}
 		a.view.Aliases = append(a.view.Aliases, target)
 		name = target
-		if slices.ContainsFunc(p.ownZones, target.In) {
-			a.view.Outcome = OutcomeOwnZone
+		if slices.ContainsFunc(p.unqueriedZones, target.In) {
+			a.view.Outcome = OutcomeUnqueriedZone
 			return a
 		}
 		if !target.In(p.apex) { // ignore this server's data for other zones

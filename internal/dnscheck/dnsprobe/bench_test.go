@@ -46,7 +46,7 @@ func BenchmarkDNSCheck(b *testing.B) {
 		}
 		checks++
 		for _, t := range mustTrace(b, p, r) {
-			if len(t.Views) != 1 || t.Views[0].Outcome != OutcomeOwnZone && t.Views[0].Outcome != OutcomeRecords {
+			if len(t.Views) != 1 || t.Views[0].Outcome != OutcomeUnqueriedZone && t.Views[0].Outcome != OutcomeRecords {
 				b.Fatalf("Trace() = %+v, want one view that ends in records or an own zone", t)
 			}
 		}
