@@ -635,7 +635,7 @@ func (c *checker) noteCopiedHosts() {
 	}
 }
 
-// noteTestingKeys adds a tip for each pasted key with t=y. Such a key counts as found, because its
+// noteTestingKeys adds a tip for each copied key with t=y. Such a key counts as found, because its
 // signatures verify, but receivers may treat the mail as unsigned (RFC 6376, section 3.6.1).
 func (c *checker) noteTestingKeys() {
 	for _, r := range c.records {

@@ -250,8 +250,8 @@ func (c *checker) recordFindings() []health.Finding {
 		case r.isInconclusive:
 			continue // without a finding, the stored one remains
 		case r.status == statusUnknown:
-			// The finding is bad. If the customer had pasted a key here as a TXT record, we must
-			// not forget it: that key may be stolen, and may still be published.
+			// The finding is bad. If the customer had a copy of a key here, we must not forget it:
+			// that key may be stolen, and may still be published.
 			f.CopyOf = c.domain.Health().CopyAt(r.Subject)
 		case r.isGood():
 			f.Result = health.Good
@@ -264,8 +264,8 @@ func (c *checker) recordFindings() []health.Finding {
 	return findings
 }
 
-// IsInSubzone reports whether the records of d belong in a zone below its registered domain. It asks
-// at most one question, and returns false without an answer.
+// IsInSubzone reports whether the records of d belong in a zone below its registered domain. It
+// asks at most one question, and returns false without an answer.
 func IsInSubzone(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
 	c := newChecker(prober, st, d)
 	return c.findZone(ctx) == nil && c.zone != "" && c.zone != d.RegisteredDomain
@@ -311,7 +311,7 @@ func (c *checker) checkRecords(ctx context.Context) error {
 	for _, r := range required {
 		c.records = append(c.records, c.classifyRecord(r))
 	}
-	c.markFlattenedEmptySlots()
+	c.markCopiedEmptySlots()
 	if !slices.ContainsFunc(questions, func(q zone.Question) bool { return len(c.traces[q].Views) > 0 }) {
 		return errNoResponse
 	}
@@ -365,8 +365,8 @@ func (c *checker) queryTrackingHost(ctx context.Context, required []state.Custom
 		return nil
 	}
 	for _, r := range required {
-		flattened := c.hasOutcome(questionFor(r), dnsprobe.OutcomeRecords)
-		if r.Purpose == state.PurposeTracking && flattened {
+		isCopy := c.hasOutcome(questionFor(r), dnsprobe.OutcomeRecords)
+		if r.Purpose == state.PurposeTracking && isCopy {
 			return c.trace(ctx, 1, zone.Question{Name: pool.TrackingCNAME, Type: dnsdata.TypeA})
 		}
 	}

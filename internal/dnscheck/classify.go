@@ -42,9 +42,9 @@ import (
 // TestEachServerGetsOneVote tests the vote. testdata/customers tests how answers are classified.
 //
 // Some customers have a copy of the target's records in place of a CNAME. Either they pasted it, or
-// their provider flattens aliases: it resolves them, and serves the result. A pasted key is such a
-// TXT copy of a DKIM key, whoever made it. A copy can count as found, but is marked, because it may
-// not follow authd's changes.
+// their provider resolves the alias and serves the result. A check cannot tell those apart, so both
+// are a copy here. The docs and package keys call the copy of a key a pasted key. A copy can count
+// as found, but is marked, because it may not follow authd's changes.
 
 // A misconfiguration identifies what is wrong with a record, for [checker.chooseAdvice].
 type misconfiguration uint8
@@ -56,10 +56,10 @@ const (
 	misconfigOtherDomain                          // points to a target of another domain
 	misconfigDeletedDomain                        // points to a target of a deleted domain
 	misconfigCopiedKey                            // a copy of a slot's record where an alias is required
-	misconfigCorruptKey                           // a pasted key with extra characters or wrong tags
+	misconfigCorruptKey                           // a copy of a key with extra characters or wrong tags
 	misconfigEmptySlot                            // a copy of the record that authd serves for a slot without a key
-	misconfigTruncatedKey                         // only the beginning of a pasted key
-	misconfigMultipleTXT                          // a pasted key next to another TXT record
+	misconfigTruncatedKey                         // only the beginning of a key
+	misconfigMultipleTXT                          // a copy of a key next to another TXT record
 	misconfigForeignNS                            // the delegation lists other name servers
 	misconfigCNAMEForNS                           // a CNAME instead of an NS record
 	misconfigUnexpectedDS                         // a DS record for the unsigned delegated zone
@@ -224,9 +224,9 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		if slices.Contains(view.Aliases, r.Target) { // the target may itself be an alias to a shared DMARC policy
 			end = r.Target
 		}
-		// Many customers may point to an operator's TXT record, so it counts only as a pasted key.
+		// Many customers may point to an operator's TXT record, so it counts only as a copy.
 		if texts := c.operatorTXTRecords(end); r.Purpose == state.PurposeDKIM && len(texts) > 0 {
-			c.classifyPastedKey(&v, r, texts)
+			c.classifyKeyCopy(&v, r, texts)
 		} else {
 			c.classifyPlatformAlias(&v, r, end)
 		}
@@ -238,7 +238,7 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 	case r.Purpose == state.PurposeDelegation:
 		c.classifyDelegation(&v, r, view.Records)
 	case r.Purpose == state.PurposeDKIM:
-		c.classifyPastedKey(&v, r, view.Records)
+		c.classifyKeyCopy(&v, r, view.Records)
 	case c.matchesAliasTarget(r, view.Records) && c.domain.RequiresCNAME(r.Subject):
 		// From here on, a bounce or link host has a copy of the pool's MX or address records. That
 		// does not count for a host that the tenant has renamed.
@@ -246,7 +246,7 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 	case c.matchesAliasTarget(r, view.Records) && c.hasCopyOfNeutralSPF(r):
 		// While a domain is pending, authd serves a neutral SPF record for its bounce host. A copy
 		// is right for as long as that lasts. Afterwards, we report the copy, and not a missing SPF
-		// record: if the provider flattens the alias, adding one would repair nothing.
+		// record: if the provider made the copy, adding one would repair nothing.
 		v.misconfig = misconfigCopiedHost
 		if served, _ := c.domain.Answers.LookupTXT(r.Target); served == zone.NeutralSPF {
 			v.status = statusFound
@@ -407,18 +407,18 @@ func (c *checker) areDeletedDomainServers(servers []string) bool {
 	})
 }
 
-// classifyPastedKey classifies TXT records found in place of an alias to a key. With several, the
+// classifyKeyCopy classifies TXT records found in place of an alias to a key. With several, the
 // status stays wrong, but a copy among them still sets copyOf.
-func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
+func (c *checker) classifyKeyCopy(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
 	want := publicKeyTag(c.keyInSlot(r))
 	isAlone := len(records) == 1 // the result for several is undefined (RFC 6376, section 3.6.2.2)
 	for _, text := range joinTXTRecords(records) {
-		pasted, _ := mailauth.DKIMKeyTag(text)
+		got, _ := mailauth.DKIMKeyTag(text)
 		// A copy is a usable record with the slot's key, or with a former key that was seen here
 		// before. Either counts as found if it is the only record. Package health compares copyOf
 		// with the current key. HashKey hashes only the p= tag, without white space.
 		isCopy := publicKeyTag(text) != "" && c.domain.IsKeyCopy(r, health.HashKey(text))
-		containsKey := pasted == want || strings.Contains(text, want[:min(minTruncatedKeyLen, len(want))])
+		containsKey := got == want || strings.Contains(text, want[:min(minTruncatedKeyLen, len(want))])
 		isEmptySlot := text == keys.RevokedPayload(keys.RSA) || text == keys.RevokedPayload(keys.Ed25519)
 		switch {
 		case isCopy && isAlone:
@@ -427,7 +427,7 @@ func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, r
 			v.copyOf = health.HashKey(text)
 		case isCopy:
 			v.misconfig = misconfigMultipleTXT
-			if v.copyOf == 0 || pasted != want { // an earlier key matters more, because it may be stolen
+			if v.copyOf == 0 || got != want { // an earlier key matters more, because it may be stolen
 				v.copyOf = health.HashKey(text)
 			}
 		case isEmptySlot && isAlone:
@@ -436,11 +436,11 @@ func (c *checker) classifyPastedKey(v *classification, r state.CustomerRecord, r
 			// The slot has no key, or the text is unrelated to it. The verdict stays as it is.
 		case !isAlone: // perhaps the key was split across records
 			v.misconfig = misconfigMultipleTXT
-		case strings.HasPrefix(want, pasted) && pasted != "" && pasted != want:
+		case strings.HasPrefix(want, got) && got != "" && got != want:
 			v.misconfig = misconfigTruncatedKey
 		default:
 			v.misconfig = misconfigCorruptKey
-			v.hasWrongTags = pasted == want && !strings.ContainsAny(text, `"\`)
+			v.hasWrongTags = got == want && !strings.ContainsAny(text, `"\`)
 		}
 	}
 }
@@ -451,10 +451,10 @@ func (c *checker) keyInSlot(r state.CustomerRecord) string {
 	return slot.Key.Payload
 }
 
-// markFlattenedEmptySlots recognizes empty key records as copies of authd's if the customer's DNS
-// also has a copy of a key, or if there is no key to copy yet. A provider that flattens aliases
-// serves both kinds.
-func (c *checker) markFlattenedEmptySlots() {
+// markCopiedEmptySlots recognizes empty key records as copies of authd's if the customer's DNS
+// also has a copy of a key, or if there is no key to copy yet. A provider that resolves aliases
+// itself serves both kinds.
+func (c *checker) markCopiedEmptySlots() {
 	hasCopy := slices.ContainsFunc(c.records, func(r record) bool { return r.copyOf != 0 })
 	for i := range c.records {
 		r := &c.records[i]

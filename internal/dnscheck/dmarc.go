@@ -276,8 +276,8 @@ func (c *checker) noteDMARCLocation(ctx context.Context, n dnsdata.Name) {
 	c.noteOtherZone(c.locateQuestion(ctx, q))
 }
 
-// explicitAliasTarget returns the target of the CNAME record that an earlier query for q found, or "" if
-// there was none or it came from a wildcard.
+// explicitAliasTarget returns the target of the CNAME record that an earlier query for q found, or
+// "" if there was none or it came from a wildcard.
 func (c *checker) explicitAliasTarget(ctx context.Context, q zone.Question) dnsdata.Name {
 	v, _ := c.firstServerAnswer(q.Name, q.Type)
 	wildcard := zone.Question{Name: childName(q.Name.Parent(), "*"), Type: q.Type}

@@ -201,7 +201,8 @@ func (c *checker) hasNameAndValueSwapped(r *record) bool {
 func (c *checker) detectNSAtApex(r *record) {
 	t := c.traces[r.question()]
 	isOurs := func(server string) bool {
-		return strings.HasPrefix(server, r.Target.String()+"/") || len(r.assignedServers) == 0 && c.isAssignedServer(server)
+		return strings.HasPrefix(server, r.Target.String()+"/") ||
+			len(r.assignedServers) == 0 && c.isAssignedServer(server)
 	}
 	isOurView := func(v dnsprobe.ServerView) bool { return isOurs(v.Server) }
 	if slices.ContainsFunc(t.ServerFailures, isOurs) || slices.ContainsFunc(t.Views, isOurView) {
@@ -213,8 +214,8 @@ func (c *checker) detectNSAtApex(r *record) {
 	}
 }
 
-// isAssignedServer reports whether server, in "name/address" form, is one of the name
-// servers that authd has assigned to the domain.
+// isAssignedServer reports whether server, in "name/address" form, is one of the name servers that
+// authd has assigned to the domain.
 func (c *checker) isAssignedServer(server string) bool {
 	return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool {
 		return strings.HasPrefix(server, s.Name.String()+"/")

@@ -94,8 +94,8 @@ func (c *checker) noteHiddenRecords(ctx context.Context) {
 	}
 }
 
-// isTenantsDelegation reports whether r is an NS record that the tenant's customer has already added
-// for authd, possibly with a typo.
+// isTenantsDelegation reports whether r is an NS record that the tenant's customer has already
+// added for authd, possibly with a typo.
 func (c *checker) isTenantsDelegation(r dnsprobe.RR) bool {
 	d, ok := c.st.DomainOfTarget(r.TargetName)
 	return c.isPlatformName(r.TargetName) && !ok || ok && d.Tenant == c.domain.Tenant

@@ -28,7 +28,7 @@ import (
 //
 //   - For ip4:192.0.2.0/24, both 192.0.2.0 and 192.0.2.255 must pass.
 //   - For include:relay.example, the customer's record must reach that include within the limits on
-//     lookups. Or it must be a flattened copy, which lists the addresses of relay.example.
+//     lookups. Or it must be flattened, which means that it lists the addresses of relay.example.
 
 // Receivers reject an SPF record that needs more DNS lookups, or more void lookups, than these
 // limits (RFC 7208, section 4.6.4).
@@ -144,16 +144,16 @@ func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string
 	return result
 }
 
-// evaluateIncludeOrCopy returns the SPF result at n for the servers of an include mechanism. The
-// record at n may have the mechanism itself, or a flattened copy. An error in the included record
-// is not the customer's to fix.
-func (c *checker) evaluateIncludeOrCopy(ctx context.Context, include string, n dnsdata.Name) spf.Result {
+// evaluateIncludeOrFlattened returns the SPF result at n for the servers of an include mechanism.
+// The record at n may have that mechanism, or be flattened. An error in the included record is not
+// the customer's to fix.
+func (c *checker) evaluateIncludeOrFlattened(ctx context.Context, include string, n dnsdata.Name) spf.Result {
 	result := c.evaluateSPFIncludeWithCost(ctx, include, n)
 	if result == spf.Pass {
 		return result
 	}
 	flat := c.evaluateFlattenedSPF(ctx, include, n)
-	// A copy that could not be compared may be right, so TempError replaces the first result. But a
+	// A flattened record that could not be compared may be right, so TempError wins. But a
 	// permanent error in the customer's record stands.
 	if flat == spf.Pass || flat == spf.TempError && result != spf.PermError {
 		return flat
@@ -176,8 +176,8 @@ func (c *checker) evaluateFlattenedSPF(ctx context.Context, include string, n dn
 	}
 	result := spf.None
 	for _, ip := range addresses {
-		// The included record may mention an address only to exclude it, as with -ip4. The copy
-		// needs only those that pass the original.
+		// The included record may mention an address only to exclude it, as with -ip4. A flattened
+		// one needs only those that pass the original.
 		switch original, _ := evaluateSPF(ctx, c.lookup, ip, included); original {
 		case spf.TempError:
 			return original
@@ -190,7 +190,7 @@ func (c *checker) evaluateFlattenedSPF(ctx context.Context, include string, n dn
 	return result
 }
 
-// maxSPFAddresses limits the addresses with which a flattened copy is tested.
+// maxSPFAddresses limits the addresses with which a flattened record is tested.
 const maxSPFAddresses = 256
 
 // spfAddresses returns the hosts' addresses and the ends of the ranges that the SPF record at n
@@ -225,7 +225,7 @@ func (c *checker) evaluatePoolSPF(ctx context.Context, n dnsdata.Name) spf.Resul
 	for _, mechanism := range pool.SPF {
 		kind, value, _ := strings.Cut(mechanism, ":")
 		if kind == "include" {
-			if result := c.evaluateIncludeOrCopy(ctx, mechanism, n); result != spf.Pass {
+			if result := c.evaluateIncludeOrFlattened(ctx, mechanism, n); result != spf.Pass {
 				return result
 			}
 		}

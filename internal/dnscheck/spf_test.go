@@ -171,7 +171,7 @@ func TestFlattenedSPFInclude(t *testing.T) {
 			"relay.test":    {tt.included},
 			"more.test":     {"v=spf1 ip6:2001:db8::/32"},
 		}, st, d)
-		got := c.evaluateIncludeOrCopy(t.Context(), "include:relay.test", d.Name)
+		got := c.evaluateIncludeOrFlattened(t.Context(), "include:relay.test", d.Name)
 		if got != tt.want {
 			t.Errorf("included %q, customer %q: result = %s, want %s", tt.included, tt.terms, got, tt.want)
 		}

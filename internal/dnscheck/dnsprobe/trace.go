@@ -111,7 +111,8 @@ const (
 	OutcomeNoData
 	// OutcomeNXDomain means that the name does not exist.
 	OutcomeNXDomain
-	// OutcomeUnqueriedZone means that the last alias points into one of [TraceRequest.UnqueriedZones].
+	// OutcomeUnqueriedZone means that the last alias points into one of
+	// [TraceRequest.UnqueriedZones].
 	OutcomeUnqueriedZone
 	// OutcomeAliasLoop means that the aliases form a loop or number more than 8, so resolvers give
 	// up.
