@@ -16,7 +16,7 @@ import (
 // command then takes three steps:
 //
 //  1. [writer.recordDNSCheck] stores the failure.
-//  2. [State.links] says that the slot has lost its link, so the next key takes over if it is ready.
+//  2. [State.links] finds that the slot has no link, so the next key takes over if it is ready.
 //  3. [writer.assess] comes last, and so finds only a warning.
 //
 // A domain is assessed when it is stored, not when it is read. A command that changes an input of
@@ -61,13 +61,15 @@ func (w *writer) assess(old, d *Domain) {
 	if old != nil && old.VerifiedAt != 0 {
 		d.health.NoteRegression(old.Problems(), old.VerifiedAt)
 	}
-	isPublished := func(item health.Item) bool {
-		s := item.Subject
-		return !s.IsFromName() && d.health.CountsAsWorking(s) || d.health.CopyAt(s) != 0
-	}
-	d.isUnused = d.isUnused && d.IsClaim() && !slices.ContainsFunc(env.Items, isPublished)
+	d.isUnused = d.isUnused && d.IsClaim() && !slices.ContainsFunc(env.Items, d.hasPublished)
 	w.trackHosts(old, d)
 	w.noteHealthChange(old, d)
+}
+
+// hasPublished reports whether the customer has added the record of item, or a copy in its place.
+func (d *Domain) hasPublished(item health.Item) bool {
+	s := item.Subject
+	return !s.IsFromName() && d.health.CountsAsWorking(s) || d.health.CopyAt(s) != 0
 }
 
 // recheckAfterPolicyChange updates d.strictPolicies. If a DMARC policy that authd serves gains

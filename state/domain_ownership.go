@@ -38,6 +38,7 @@ import (
 //
 // The caller must have set d.VerifiedAt, because takeOverZone needs it to raise the serial of d
 // past those of set 3. The sets exclude d, so the caller may be in the middle of editing it.
+// editDomain cannot reject d afterward, because a check changes no settings.
 func (w *writer) unverifyDisproved(d *Domain) {
 	aboveOrBelow, _ := w.zonesDisplacedBy(d) // acceptsProof has checked the second result
 	w.unverifyDomains(aboveOrBelow)

@@ -36,8 +36,8 @@ func (st State) operatorTips(d *Domain, now int64) (tips []health.Problem) {
 	return tips
 }
 
-// uncheckedTips returns [health.Env.UncheckedTips]. The new records of a subdomain could break names
-// that the customer already uses. They may add the records before a check has looked for such
+// uncheckedTips returns [health.Env.UncheckedTips]. The new records of a subdomain could break
+// names that the customer already uses. They may add the records before a check has looked for such
 // conflicts, so they get general tips until then.
 func (d *Domain) uncheckedTips() []string {
 	switch {

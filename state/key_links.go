@@ -7,8 +7,8 @@ import (
 )
 
 // This file tells package keys which slots receivers can reach through the customer's DNS, so that
-// a key starts to sign only where they will find it. Package health knows that for each record. Here
-// we find the records of a slot, and allow for platform zones that are down.
+// a key starts to sign only where they will find it. Package health knows that for each record.
+// Here we find the records of a slot, and allow for platform zones that are down.
 
 // links returns the link of each slot of r, and the next time at which one changes by itself, or
 // [keys.Never]. A link says whether the customer's DNS leads receivers to the slot. It is

@@ -233,7 +233,7 @@ func (a *assessment) diagnose(item Item) (Problem, bool) {
 	return Problem{}, false
 }
 
-// severity returns how much p, the problem of item, matters. The first matching case wins.
+// severity returns how much p, the problem of item, matters.
 func (a *assessment) severity(item Item, p Problem, best keyPath) Severity {
 	f := a.get(item.Subject)
 	switch {
@@ -241,12 +241,15 @@ func (a *assessment) severity(item Item, p Problem, best keyPath) Severity {
 		return Tip
 	case a.stopsMail(item, best):
 		return Blocking
-	case p.isStolenKey(): // Forged mail verifies, so there is no excuse.
+	case p.isStolenKey(), !f.excused:
 		return Warning
-	case f.excused && a.env.Verified && p.Responsible == Customer:
-		return Tip // Mail flows, and the customer was never asked for this record.
-	case f.excused && a.env.excusesIfNew(item.Subject) && f.is(unseen, assumed) && p.Responsible != Customer:
-		return Tip // Nor does anybody wait for the first check of a newly required record.
+	}
+	// The customer was never asked for this record, and mail flows without it. So they need not
+	// repair it once the domain is verified, and nobody waits for a newly required record's check.
+	isOptionalRepair := p.Responsible == Customer && a.env.Verified
+	isOptionalCheck := p.Responsible != Customer && f.is(unseen, assumed) && a.env.excusesIfNew(item.Subject)
+	if isOptionalRepair || isOptionalCheck {
+		return Tip
 	}
 	return Warning
 }

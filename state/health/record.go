@@ -52,7 +52,8 @@ type Outcome struct {
 // Record stores a valid check. The caller must then call [Health.Assess].
 func (h *Health) Record(c *Check, env *Env) Outcome {
 	// The operator's firewall can make all checks blind at once, and storing that would cause a
-	// write for every domain. So we begin to store it only if a user or stopped mail is waiting.
+	// write for every domain. So we begin to store it only if somebody waits for the result, as the
+	// user who asked for it does, or a customer whose mail has stopped.
 	isAwaited := c.CountsAtOnce || !h.problems.CanSend()
 	h.blind = c.Blind && (h.blind || isAwaited)
 
@@ -227,7 +228,7 @@ func (r *recorder) recordScope() uint8 {
 		// (TestBlindCheckOnlyEndsSilenceAndNarrowsScope).
 		return stored
 	}
-	r.remove(1 << storedScope)
+	r.remove(1 << storedScope) // Any wait for a confirmation is over.
 	return found
 }
 
@@ -238,8 +239,8 @@ func (r *recorder) provesOwnership(item Item) bool {
 	return s.IsKeyOrNSRecord() && !item.ExtraSlot && r.check.finding(s).Result == Good && r.get(s).is(setUp)
 }
 
-// keepsOwnership reports whether item is a reason for a verified domain to stay so. A record remains
-// one until it has been Bad for [LostAfter], or is confirmed to point to another tenant.
+// keepsOwnership reports whether item is a reason for a verified domain to stay so. A record
+// remains one until it has been Bad for [LostAfter], or is confirmed to point to another tenant.
 func (r *recorder) keepsOwnership(item Item) bool {
 	f := r.get(item.Subject)
 	isGone := f.is(confirmedBad) && (r.check.PointsToOtherTenant || r.env.Now >= f.since+LostAfter)
