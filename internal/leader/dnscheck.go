@@ -44,8 +44,9 @@ import (
 const ActorDNSChecks = "dns-checks"
 
 const (
-	// A check counts as recent for recentCheckSeconds. A key step waits at most maxCheckWaitSeconds
-	// for one, and jumps the routine lane only while fewer than maxExpeditedBuckets are queued.
+	// A check counts as recent for recentCheckSeconds. The expiry of a claim waits at most
+	// maxCheckWaitSeconds for one. A key step jumps the routine lane only while fewer than
+	// maxExpeditedBuckets are queued.
 	recentCheckSeconds  = 600
 	maxCheckWaitSeconds = 24 * 3600
 	maxExpeditedBuckets = 4 * maxChecksPerSecond
@@ -290,6 +291,7 @@ type checkJob struct {
 	isRequested bool
 	heldSince   int64 // set by the check; see [checkEntry]
 	isFirewall  bool  // set by a blind check, unless only the customer's provider blocks authd
+	holdsSwitch bool  // set by a check that does not show whether a planned switch is safe
 }
 
 // check observes the customer's DNS and commits any change. The error says why it was postponed.
@@ -314,6 +316,11 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 	case err != nil:
 		return checkPostponed, err
 	}
+	// Without answers, we cannot tell whether the next key's record still exists. A resolver cannot
+	// either, because our own last check may have filled its cache. But a domain whose servers have
+	// been silent for a day has no approved mail to lose, and must not hold up a bulk rotation.
+	hasMailToLose := job.domain.State == state.DomainVerified && job.domain.Health().HasProof()
+	job.holdsSwitch = seen.Blind || hasMailToLose && slices.ContainsFunc(seen.Findings, isSilence)
 	seen.CountsAtOnce = seen.CountsAtOnce || job.isRequested
 	command, result := c.admit(job, seen)
 	if result == checkChanged {
@@ -337,6 +344,8 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 	}
 	return result, nil
 }
+
+func isSilence(f health.Finding) bool { return f.Subject == health.Servers && f.Result == health.Bad }
 
 // admit applies two limits to the observation of a scheduled check. If too many domains have failed
 // this hour, it holds the failure, which then stays unconfirmed. If the domain has caused too many
@@ -373,8 +382,7 @@ func (c *dnsChecker) admit(job *checkJob, seen health.Check) (state.RecordDNSChe
 func changesProblems(job *checkJob, seen health.Check) bool {
 	return slices.ContainsFunc(seen.Findings, func(f health.Finding) bool {
 		p, _ := job.domain.Problems().About(f.Subject)
-		isSilence := f.Subject == health.Servers && f.Result == health.Bad
-		return !isSilence && f.CopyOf == 0 && f.Advice.Code != p.Code
+		return !isSilence(f) && f.CopyOf == 0 && f.Advice.Code != p.Code
 	})
 }
 
@@ -387,6 +395,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	e.running = nil
 	e.attemptedAt = now
 	e.wasBlind = result == checkBlind
+	e.holdsSwitch = job.holdsSwitch && !job.isFirewall
 	switch result {
 	case checkBlind:
 		if job.isFirewall {
@@ -397,7 +406,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	case checkUnchanged, checkChanged:
 		c.blindSince = 0
 		e.seenAt = now
-		if job.isQuick {
+		if job.isQuick || job.holdsSwitch {
 			break
 		}
 		e.checkedAt = now
@@ -435,7 +444,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	} else if e.wantsFull {
 		c.expedite(e) // the request came during the quick check
 	}
-	// Behind the leader's firewall, the check stays overdue, so that checkedRecently can time out.
+	// Behind the leader's firewall, the check stays overdue, so that a claim's wait can time out.
 	if !job.isFirewall {
 		e.overdueSince, e.slowSince = 0, 0
 		e.heldSince = job.heldSince
@@ -487,7 +496,11 @@ func (c *dnsChecker) expedite(e *checkEntry) {
 
 // checkedRecently reports whether the state has the result of a recent full check of d, which a
 // planned switch and the expiry of a claim need. If not, it schedules one. It also returns true if
-// d gets no checks, or if for a day they have been postponed or blocked by the leader's firewall.
+// d gets no checks.
+//
+// A claim expires anyway if its checks have for a day been postponed or blocked by the leader's
+// firewall. A switch has no such timeout, because the customer may have deleted the next key's
+// record, and their mail would then fail.
 func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	st, now := c.Node.State(), c.Now().Unix()
 	if !c.isScheduled(st, d) {
@@ -496,17 +509,20 @@ func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.update(st, d, now)
-	hasTimedOut := e.overdueSince != 0 && now-e.overdueSince >= maxCheckWaitSeconds
-	isRecent := now-e.checkedAt < recentCheckSeconds
+	if e.holdsSwitch {
+		return false // a provider that blocks authd must not get a check every minute
+	}
+	isChecked := now-e.checkedAt < recentCheckSeconds
 	if d.State == state.DomainPending {
 		// The customer has until the last second, and a restore may have undone a verification.
-		isRecent = isRecent && e.checkedAt >= d.DeleteAt && e.stayedPending
+		isChecked = isChecked && e.checkedAt >= d.DeleteAt && e.stayedPending
+		hasTimedOut := e.overdueSince != 0 && now-e.overdueSince >= maxCheckWaitSeconds
+		isChecked = isChecked || hasTimedOut
 	}
-	if hasTimedOut || isRecent {
-		return true
+	if !isChecked {
+		c.expedite(e)
 	}
-	c.expedite(e)
-	return false
+	return isChecked
 }
 
 // A verifyReply is the leader's reply to requestVerify.

@@ -12,6 +12,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/keys"
 	"authd/state"
 	"authd/state/health"
 	"authd/state/platform"
@@ -177,4 +178,84 @@ func TestFirewallProblemEndsUnderNewLeader(t *testing.T) {
 			wantProblem(kind, false)
 		}
 	})
+}
+
+// Without a direct check, a planned switch waits, even if a resolver finds the next key. The
+// exception is a domain that has been silent for a day, whose mail is no longer approved.
+func TestSwitchWithoutDirectCheck(t *testing.T) {
+	const provider, tld, resolver = 2, 1, 0 // a block affects the servers from this role up
+	for name, tt := range map[string]struct {
+		blockedFrom        byte
+		isDeleted, isFlaky bool
+		isSilent, switches bool
+	}{
+		"provider":                   {blockedFrom: provider},
+		"provider, flaky":            {blockedFrom: provider, isFlaky: true},
+		"provider, deleted":          {blockedFrom: provider, isDeleted: true},
+		"provider, deleted, flaky":   {blockedFrom: provider, isDeleted: true, isFlaky: true},
+		"firewall":                   {blockedFrom: tld},
+		"firewall, deleted":          {blockedFrom: tld, isDeleted: true},
+		"firewall, also of resolver": {blockedFrom: resolver, isDeleted: true},
+		"silent for everyone":        {blockedFrom: provider, isSilent: true, switches: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTestCluster(t, func(t *testing.T, tc *testCluster) {
+				in := newOldInternet(tc, 1)
+				id := in.add("ok", 1)[0]
+				in.record([]state.ID{id})
+				tc.apply(state.AdvanceDomain{ID: id, Keys: []keys.Key{{Payload: importedKeyRecord, SealedPrivateKey: []byte("sealed")}}})
+				time.Sleep(time.Second)
+				tc.apply(state.RecordWatermarks{Servers: keys.Never})
+				time.Sleep(2 * hour)
+				if tt.isDeleted {
+					tc.customerDNS.locked(func() { delete(tc.customerDNS.cnameTargetByName, tc.domain(id).CustomerRecords()[1].Owner) })
+				}
+				in.blockFrom(tt.blockedFrom, func() bool { return tt.isSilent || tt.isFlaky && time.Now().Hour()%5 == 0 })
+				before := tc.domain(id).SigningKeys()[0].Selector
+				tc.apply(state.RequestRotation{Domain: id})
+				tc.leader.cfg.minRoundInterval = time.Minute
+				tc.startTerm()
+				tm := tc.leader.term.Load()
+				tm.MaxRoundInterval = time.Minute
+				tm.repeat(tm.keyJob.takeSteps)
+				time.Sleep(3 * day)
+				if switches := tc.domain(id).SigningKeys()[0].Selector != before; switches != tt.switches {
+					t.Errorf("switched = %t, want %t", switches, tt.switches)
+				}
+				if n := tc.leader.DNSCheckStats().Results["blocked"]; n > 500 && !tt.isFlaky && tt.blockedFrom == provider {
+					t.Errorf("%d blocked checks in three days, want about one an hour", n)
+				}
+			})
+		})
+	}
+}
+
+// blockFrom makes the servers from the given role up drop the leader's queries. While isDown reports
+// true, its resolver finds no key either.
+func (in *oldInternet) blockFrom(role byte, isDown func() bool) {
+	exchange := func(ctx context.Context, proto string, q *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
+		if to.Addr().As4()[1] >= role {
+			time.Sleep(2 * time.Second)
+			return nil, os.ErrDeadlineExceeded
+		}
+		m, err := in.exchange(ctx, proto, q, to)
+		if err == nil && q.RecursionDesired && q.Question[0].Qtype == dns.TypeTXT && len(m.Answer) > 0 {
+			if isDown() {
+				return new(dns.Msg).SetRcode(q, dns.RcodeServerFailure), nil
+			}
+			target := parseName(in.t, m.Answer[0].(*dns.CNAME).Target)
+			d, _ := in.State().DomainOfTarget(target)
+			key, _ := d.Answers.LookupTXT(target)
+			header := dns.RR_Header{Name: target.String(), Rrtype: dns.TypeTXT, Class: dns.ClassINET}
+			m.Answer = append(m.Answer, &dns.TXT{Hdr: header, Txt: []string{key}})
+		}
+		return m, err
+	}
+	prober, err := dnsprobe.New(dnsprobe.Config{
+		Resolvers:       []netip.AddrPort{netip.MustParseAddrPort("10.0.0.1:53")},
+		Exchange:        exchange,
+		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")},
+	})
+	must(in.t, err)
+	in.leader.cfg.Prober = prober
 }

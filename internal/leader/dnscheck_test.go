@@ -346,8 +346,11 @@ func TestKeyStepWaitsForCommittedCheck(t *testing.T) {
 		time.Sleep(11 * time.Minute)
 		tc.removeCustomerRecords(id)
 		setQuorum(false)
-		if d := tc.waitFor(25*hour, "the timeout", isChecked); d < day {
-			t.Errorf("a result that was not committed counts after %s, want a day", d)
+		for range 25 {
+			if isChecked() {
+				t.Fatal("a result that was not committed counts")
+			}
+			time.Sleep(hour)
 		}
 		tc.wantIssues("dns_checks_failing")
 		setQuorum(true)

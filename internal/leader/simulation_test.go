@@ -308,6 +308,9 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 	}
 	for q := range state.NumQueues {
 		for task := range sim.State().Tasks(q, state.Task{}, time.Now().Add(-hour).Unix()) {
+			if _, isSilent := task.Domain.Problems().About(health.Servers); task.Rotate && isSilent && task.Domain.Health().HasProof() {
+				continue // the switch waits for at most a day, and the domain's problem says why
+			}
 			kind := fmt.Sprint("task is overdue in queue ", q)
 			list = append(list, anomaly{kind, task.Domain.Name.Host(), nil, 90 * time.Minute, "rotation_stalled"})
 		}
