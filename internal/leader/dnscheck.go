@@ -163,7 +163,7 @@ func (c *dnsChecker) run() {
 		seen = st
 		c.startDueChecks(now)
 		c.summarize(now)
-		if !c.sleep(max(time.Second, c.minRoundInterval)) {
+		if !c.sleep(max(time.Second, c.MinRoundInterval)) {
 			return
 		}
 	}

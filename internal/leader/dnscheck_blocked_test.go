@@ -82,7 +82,7 @@ func TestProviderBlocksChecks(t *testing.T) {
 					}
 					return tt.resolve(key)
 				})
-				tc.leader.cfg.minRoundInterval = 10 * time.Minute
+				tc.leader.cfg.MinRoundInterval = 10 * time.Minute
 				tc.startTerm()
 				run := func(d time.Duration, mayBlame bool) {
 					for range d / (10 * time.Minute) {
@@ -168,7 +168,7 @@ func TestFirewallProblemEndsUnderNewLeader(t *testing.T) {
 			tc.apply(state.NewDNSCheck(tc.domain(ids[0]), health.Check{Blind: true, CountsAtOnce: true}))
 			wantProblem(kind, true)
 		}
-		tc.leader.cfg.minRoundInterval = time.Minute
+		tc.leader.cfg.MinRoundInterval = time.Minute
 		tc.startTerm()
 		time.Sleep(2 * hour)
 		wantProblem("ok", false)
@@ -213,7 +213,7 @@ func TestSwitchWithoutDirectCheck(t *testing.T) {
 				in.blockFrom(tt.blockedFrom, func() bool { return tt.isSilent || tt.isFlaky && time.Now().Hour()%5 == 0 })
 				before := tc.domain(id).SigningKeys()[0].Selector
 				tc.apply(state.RequestRotation{Domain: id})
-				tc.leader.cfg.minRoundInterval = time.Minute
+				tc.leader.cfg.MinRoundInterval = time.Minute
 				tc.startTerm()
 				tm := tc.leader.term.Load()
 				tm.MaxRoundInterval = time.Minute

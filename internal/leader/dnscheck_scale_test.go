@@ -197,7 +197,7 @@ func TestCostOfEachKindOfCustomer(t *testing.T) {
 		withTestCluster(t, func(t *testing.T, tc *testCluster) {
 			in := newOldInternet(tc, 1)
 			in.age(map[string]int{kind: 1})
-			tc.leader.cfg.minRoundInterval = 20 * time.Second
+			tc.leader.cfg.MinRoundInterval = 20 * time.Second
 			tc.startTerm()
 			time.Sleep(days * day)
 			_, queries = in.takeCounts()
@@ -297,7 +297,7 @@ func TestSlowLaneDelaysNobody(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		const round = 10 * time.Minute // each lane starts one check per round
 		tc.leader.cfg.checkScale = maxChecksPerSecond
-		tc.leader.cfg.minRoundInterval = round
+		tc.leader.cfg.MinRoundInterval = round
 		in := newOldInternet(tc, 1)
 		byKind := in.age(map[string]int{"import": 150, "left": 150, "lame": 150})
 		tc.startTerm()

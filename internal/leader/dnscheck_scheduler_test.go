@@ -123,7 +123,7 @@ func TestSuspensionDoesNotChangeChecksOfVerifiedDomains(t *testing.T) {
 				})
 			}
 			tc.setSuspended(tc.domain(id).Tenant, isSuspended)
-			tc.leader.cfg.minRoundInterval = time.Minute
+			tc.leader.cfg.MinRoundInterval = time.Minute
 			tc.startTerm()
 			time.Sleep(time.Minute / 2) // between two rounds
 			run := func() {

@@ -162,7 +162,7 @@ func TestFailureIsConfirmedAndEndsOwnership(t *testing.T) {
 			t.Errorf("mail stopped after %s, want at least 5m", d)
 		}
 		tc.endTerm()
-		tc.leader.cfg.minRoundInterval = time.Minute
+		tc.leader.cfg.MinRoundInterval = time.Minute
 		tc.startTerm()
 		time.Sleep(71 * hour)
 		if d := tc.waitFor(2*hour, "the loss", func() bool { return tc.stateOf(id) == state.DomainLost }); d == 0 {
@@ -419,7 +419,7 @@ func TestRequestedChecksAreBoundedAndDoNotOverlap(t *testing.T) {
 func TestElectionDoesNotPostponeCheckOfLostDomain(t *testing.T) {
 	for _, c := range []struct{ age, interval time.Duration }{{6 * day, 4 * time.Hour}, {30 * day, day}} {
 		withTestCluster(t, func(t *testing.T, tc *testCluster) {
-			tc.leader.cfg.minRoundInterval = time.Minute
+			tc.leader.cfg.MinRoundInterval = time.Minute
 			ids := tc.addDomains("acme", 10, true)
 			tc.startTerm()
 			for _, id := range ids {

@@ -104,9 +104,9 @@ type Config struct {
 
 	// MaxRoundInterval is the longest time between two rounds of a job; zero means 10 seconds.
 	MaxRoundInterval time.Duration
-	// minRoundInterval, if nonzero, slows down the jobs that poll more often than that. Tests that
+	// MinRoundInterval, if nonzero, slows down the jobs that poll more often than that. Tests that
 	// simulate years set it.
-	minRoundInterval time.Duration
+	MinRoundInterval time.Duration
 	// checkScale, if nonzero, divides the capacity of DNS checks, so that each domain of a test stands
 	// for that many.
 	checkScale int
@@ -205,7 +205,7 @@ func (t *term) repeat(round func(state.State) time.Duration) {
 			if delay == 0 {
 				continue
 			}
-			due := time.After(min(max(delay, t.minRoundInterval), t.MaxRoundInterval))
+			due := time.After(min(max(delay, t.MinRoundInterval), t.MaxRoundInterval))
 			waitForChange(t.ctx, changed, due)
 		}
 	})

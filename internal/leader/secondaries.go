@@ -249,7 +249,7 @@ func (w *secondaryWatcher) unregisterIfRemoved() bool {
 func isLaterSerial(a, b uint32) bool { return int32(a-b) > 0 }
 
 func (w *secondaryWatcher) maxPollInterval() time.Duration {
-	return max(maxSerialPollInterval, w.minRoundInterval)
+	return max(maxSerialPollInterval, w.MinRoundInterval)
 }
 
 // nextPollTime returns the time at which the next zone is due to be polled.

@@ -372,7 +372,7 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 		Node: sim, Serving: sim, Keyring: sim, KEKs: keystest.NewKEKs([32]byte{1}),
 		Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader, Prober: simulatedProber{sim},
 		SendNotify: sim.sendNotify, QuerySerial: sim.querySerial,
-		MaxRoundInterval: simRoundInterval, minRoundInterval: simRoundInterval,
+		MaxRoundInterval: simRoundInterval, MinRoundInterval: simRoundInterval,
 	})
 	policy := keys.DefaultPolicy()
 	policy.Period = 30 * 24 * time.Hour

@@ -20,6 +20,7 @@ var testOnlyConfigFields = map[string]string{
 	"internal/apiserver.Config.SwitchTimeout":    "a default that is too long for tests",
 	"internal/apiserver/listen.Config.Limits":    "DefaultLimits",
 	"internal/leader.Config.MaxRoundInterval":    "a default",
+	"internal/leader.Config.MinRoundInterval":    "zero, which slows no job",
 	"cluster.Config.Network":                     "the real network; tests use a fake",
 	"cluster.Config.QuerySOA":                    "the real network; tests use a fake",
 	"cluster.Config.TLS":                         "the configuration from Identity, which reads files",
