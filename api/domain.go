@@ -68,6 +68,8 @@ type Domain struct {
 	Records        []Record        `json:"records" doc:"Records that the customer must add to their DNS, once."`
 	Keys           []Key           `json:"keys"`
 	Problems       []DomainProblem `json:"problems" doc:"Everything that is wrong, most severe first."`
+
+	RotationWaitReason string `json:"rotation_wait_reason,omitempty" doc:"Why the key that is due still signs, as text for people. Only in a list with rotation_due, and only if authd knows the cause."`
 }
 
 // WorstProblem returns the summary of d's first problem, or "" if d has only tips. If that
@@ -354,6 +356,7 @@ type DomainFilter struct {
 	NeedsRepair  bool
 	Problem      string // the code of a problem that the domain has
 	Rotation     string // the ID of a rotation for which the domain still waits
+	RotationDue  bool   // the domain is verified, and signs with a key that is due for rotation
 
 	// NeedsAttention selects the domains for which the operator must act, or whose records broke within
 	// the last week, unless they are suspended or deleted.
@@ -376,6 +379,9 @@ func (f DomainFilter) query() url.Values {
 	}
 	if f.NeedsRepair {
 		query.Set("needs_repair", "true")
+	}
+	if f.RotationDue {
+		query.Set("rotation_due", "true")
 	}
 	return query
 }

@@ -190,6 +190,17 @@ func (v KeyStatus) RotationDueAt(d *Domain, r *Ring) int64 {
 	return v.st.UnixTime(v.st.rotationDueAt(d, r))
 }
 
+// DueRing returns a ring of d whose active key is due for rotation at the Unix time now. It returns
+// nil if there is none, or if d is not verified.
+func (v KeyStatus) DueRing(d *Domain, now int64) *Ring {
+	for i := range d.Rings {
+		if r := &d.Rings[i]; d.State == DomainVerified && v.st.rotationDueAt(d, r) <= v.st.keyTimeFor(now) {
+			return r
+		}
+	}
+	return nil
+}
+
 // Forecast returns the steps that r, a ring of d, takes from the Unix time now on, up to the next
 // switch and the revocations after it. It assumes that name servers and the leader keep up, and
 // that the customer changes nothing.

@@ -161,6 +161,8 @@ type domainListCmd struct {
 	Status   api.DomainStatus `placeholder:"STATUS" enum:"ready,waiting,needs_operator,needs_customer," default:"" help:"List only domains with this status."`
 	Problem  string           `placeholder:"CODE" help:"List only domains with this problem, such as key_copied."`
 	Rotation string           `placeholder:"ID" help:"List only domains for which this rotation still waits."`
+
+	RotationDue bool `help:"List only verified domains whose key is due for rotation, and say why it still signs."`
 }
 
 func (domainListCmd) Help() string {
@@ -183,29 +185,53 @@ Examples:
     authd domain list
     authd domain list --status needs_customer --state verified
     authd domain list --tenant acme --state pending -o json
+    authd domain list --rotation-due
 `
 }
 
 func (c *domainListCmd) Run(s *session) error {
 	items, err := s.listDomains(api.DomainFilter{
-		Tenant:   c.Tenant,
-		Pool:     c.Pool,
-		State:    c.State,
-		Status:   c.Status,
-		Problem:  c.Problem,
-		Rotation: c.Rotation,
+		Tenant:      c.Tenant,
+		Pool:        c.Pool,
+		State:       c.State,
+		Status:      c.Status,
+		Problem:     c.Problem,
+		Rotation:    c.Rotation,
+		RotationDue: c.RotationDue,
 	})
 	if err != nil {
 		return err
 	}
 	slices.SortStableFunc(items, api.Domain.CompareNames)
 	defer s.warnIfLeaderless()
+	if c.RotationDue {
+		return s.printTableOrJSON(items, func(w io.Writer) { printLateKeys(w, items) })
+	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
 		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "STATUS", "ID", "PROBLEM")
 		for _, d := range items {
 			writeRow(w, d.Name, d.Tenant, d.Mode, d.Pool, d.State, d.Status, d.ID, d.WorstProblem())
 		}
 	})
+}
+
+// printLateKeys prints since when each domain's oldest active key has signed, and why it still does.
+func printLateKeys(w io.Writer, domains []api.Domain) {
+	writeRow(w, "DOMAIN", "TENANT", "SIGNS SINCE", "REASON")
+	for _, d := range domains {
+		var oldest api.Key // each algorithm has an active key
+		for _, k := range d.Keys {
+			if k.Stage == api.KeyActive && (oldest.Since.IsZero() || k.Since.Before(oldest.Since)) {
+				oldest = k
+			}
+		}
+		since := formatTime(&oldest.Since)
+		if oldest.Imported {
+			since += " (imported)"
+		}
+		unknown := "unknown; the next key is ready. Run: authd status; authd domain verify " + d.ID
+		writeRow(w, d.Name, d.Tenant, since, cmp.Or(d.RotationWaitReason, unknown))
+	}
 }
 
 type domainShowCmd struct {

@@ -11,6 +11,8 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/keys/keystest"
+	"authd/state/health"
 )
 
 func TestPrintProblemsNamesCommonCauseOnce(t *testing.T) {
@@ -25,6 +27,63 @@ func TestPrintProblemsNamesCommonCauseOnce(t *testing.T) {
 	const want = "\nblocking: Silent.\nwarning: a.test: Stolen.\nwarning: b.test: Stolen.\n"
 	if got := out.String(); got != want {
 		t.Errorf("printProblems printed %q, want %q", got, want)
+	}
+}
+
+func TestDomainListRotationDue(t *testing.T) {
+	env := servertest.New(t)
+	run := startAPI(t, env)
+	env.SetDNSVerification(true)
+	add := func(tenant, name string, results ...health.Result) api.Domain {
+		d := env.AddDomain(tenant, name, api.ModeCNAME)
+		env.ObserveRecords(d, results...)
+		return d
+	}
+	add("acme", "pending.example", health.Bad)
+	add("acme", "one.example", health.Good, health.Bad)
+	ready := add("acme", "ready.example", health.Good)
+	key := api.SecretString(keystest.Pair(keystest.NumPairs - 1).PKCS8())
+	env.MustImport(api.ImportItem{
+		Tenant: "globex", Domain: "imported.example", Mode: api.ModeCNAME, Pool: "default",
+		ExistingKeys: []api.ExistingPrivateKey{{Selector: "old", PrivateKey: key}},
+	})
+	env.RunKeyJobs()
+	firstDay := env.Now.UTC().Format(time.DateOnly)
+	env.AdvanceTime(30 * 24 * time.Hour)
+	add("acme", "young.example", health.Good)
+	env.RunKeyJobs()
+	env.AdvanceTime(70 * 24 * time.Hour) // no leader makes the switches
+
+	const header = `^DOMAIN +TENANT +SIGNS SINCE +REASON\n`
+	since := firstDay + `T\S+Z`
+	imported := `imported.example +globex +` + since + ` \(imported\) +the next key has no working DNS record.*\n`
+	one := `one.example +acme +` + since + ` +the next key has no working DNS record. k2._domainkey.one.example: .*\n`
+	unknown := `ready.example +acme +` + since + ` +unknown.*authd domain verify ` + ready.ID + `\n`
+	for filter, want := range map[string]string{
+		"":                imported + one + unknown,
+		"--tenant acme":   one + unknown,
+		"--status ready":  unknown,
+		"--state pending": "",
+	} {
+		args := strings.Fields("domain list --rotation-due " + filter)
+		if got := run(ExitOK, args...); !regexp.MustCompile(header + want + "$").MatchString(got) {
+			t.Errorf("authd %s printed\n%swant a match for %q", args, got, want)
+		}
+	}
+}
+
+// Each algorithm has an active key, and they need not have started together.
+func TestLateKeysShowOldestActiveKey(t *testing.T) {
+	year := func(y int) time.Time { return time.Date(y, 1, 1, 0, 0, 0, 0, time.UTC) }
+	var out strings.Builder
+	printLateKeys(&out, []api.Domain{{Keys: []api.Key{
+		{Stage: api.KeyRetired, Since: year(2021)},
+		{Stage: api.KeyActive, Since: year(2024), Imported: true},
+		{Stage: api.KeyActive, Since: year(2022)},
+		{Stage: api.KeyActive, Since: year(2023)},
+	}}})
+	if want := "\t2022-01-01T00:00:00Z\t"; !strings.Contains(out.String(), want) {
+		t.Errorf("printLateKeys printed %q, want %q in it", &out, want)
 	}
 }
 

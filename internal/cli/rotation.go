@@ -177,7 +177,8 @@ type rotationCancelCmd struct {
 }
 
 func (rotationCancelCmd) Help() string {
-	return `Domains that have switched keep their new keys, and the others return to their schedule.
+	return `Domains that have switched keep their new keys, and the others return to their schedule. But a
+postponed domain still switches once its customer adds the missing record.
 
     authd rotation cancel k4vq2m5zr3w7ndax6ehtbc2yfi
 `

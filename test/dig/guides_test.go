@@ -32,6 +32,7 @@ func TestRotationGuide(t *testing.T) {
 	guide.Run(`"tenant"`)
 	guide.Await("/v1/rotations")
 	guide.Run("rotation_days")
+	guide.Run("rotation_due")
 	c.WaitForStandby("globex.example")
 	guide.Run("/emergency")
 	guide.Await("dig")

@@ -25,6 +25,7 @@ type listDomainsInput struct {
 	Problem  string           `query:"problem" maxLength:"63" example:"key_copied" doc:"Return only domains that have a problem with this code."`
 	Rotation string           `query:"rotation" maxLength:"63" doc:"Return only domains for which the rotation with this ID still waits."`
 
+	RotationDue    bool `query:"rotation_due" doc:"If true, return only verified domains that sign with a key that is due for rotation."`
 	NeedsRepair    bool `query:"needs_repair" doc:"If true, return only domains whose needs_repair is true."`
 	NeedsAttention bool `query:"needs_attention" doc:"If true, return only domains for which the operator must act, or whose records broke within the last week. Suspended and deleted ones are left out."`
 
@@ -33,6 +34,7 @@ type listDomainsInput struct {
 
 	order *state.Rotation // the rotation that Rotation names, or nil
 	now   int64           // the cluster's time
+	keys  state.KeyStatus
 }
 
 func (in *listDomainsInput) matchesState(s state.DomainState, status health.Status) bool {
@@ -49,10 +51,20 @@ func (in *listDomainsInput) matches(d *state.Domain) bool {
 		in.NeedsAttention && !d.NeedsAttention(in.now),
 		in.NeedsRepair && !d.NeedsRepair(),
 		in.Problem != "" && !hasProblem(d, i18n.MessageCode(in.Problem)),
+		in.RotationDue && in.keys.DueRing(d, in.now) == nil,
 		in.order != nil && !in.order.Awaits(d):
 		return false
 	}
 	return true
+}
+
+// view converts d, which passes the filters, to its API form.
+func (in *listDomainsInput) view(st state.State, d *state.Domain, l *i18n.Language) api.Domain {
+	out := ViewDomainIn(st, d, l)
+	if in.RotationDue {
+		out.RotationWaitReason = explainLateKey(st, d, in.now)
+	}
+	return out
 }
 
 func (a *API) listDomains(ctx context.Context, in *listDomainsInput) (_ *struct{ Body api.DomainList }, err error) {
@@ -66,6 +78,7 @@ func (a *API) listDomains(ctx context.Context, in *listDomainsInput) (_ *struct{
 		}
 	}
 	in.now = request.ClusterTime(request.FromContext(ctx).State, a.now())
+	in.keys = request.FromContext(ctx).State.KeyStatus()
 	list := a.collectPage
 	if in.Query != "" || in.From != "" {
 		list = a.searchDomains
@@ -114,7 +127,7 @@ func (a *API) collectPage(ctx context.Context, in *listDomainsInput) (out api.Do
 		id, name = d.ID, d.Name
 		scanned++
 		if in.matches(d) {
-			out.Items = append(out.Items, ViewDomainIn(req.State, d, req.Language()))
+			out.Items = append(out.Items, in.view(req.State, d, req.Language()))
 		}
 	}
 	return out, nil
@@ -193,7 +206,7 @@ func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 		case len(out.Items) == in.Limit:
 			out.Truncated = true
 		default:
-			out.Items = append(out.Items, ViewDomainIn(req.State, d, req.Language()))
+			out.Items = append(out.Items, in.view(req.State, d, req.Language()))
 		}
 	}
 	return out, nil

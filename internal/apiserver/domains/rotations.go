@@ -11,8 +11,11 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/request"
+	"authd/internal/i18n"
+	"authd/keys"
 	"authd/state"
 	"authd/state/apply"
+	"authd/state/health"
 )
 
 type (
@@ -148,6 +151,38 @@ func pendingSwitch(st state.State, d *state.Domain, now int64) (at int64, reason
 		return at, cmp.Or(describeWait(wait), "the switch is queued, or waits for a check of the customer's DNS")
 	}
 	return 0, ""
+}
+
+// explainLateKey returns why d, which has a key that is due, has not switched. It returns "" if the
+// state does not show the cause, as when the leader's checks are blocked.
+func explainLateKey(st state.State, d *state.Domain, now int64) string {
+	r := st.KeyStatus().DueRing(d, now)
+	_, wait := st.KeyStatus().NextSwitch(d, r, now)
+	switch wait {
+	case state.WaitNone:
+		for _, p := range d.Problems() {
+			if p.Subject == health.Servers || p.Code == health.CodeOutboundDNSBlocked {
+				return "the switch needs a DNS check. " + viewProblem(st, d, p, i18n.English()).Summary()
+			}
+		}
+	case state.WaitCustomer:
+		const reason = "the next key has no working DNS record"
+		for _, record := range st.RequiredRecords(d) {
+			slot, _ := d.SlotOf(record)
+			isForNextKey := record.Subject.IsKeyOrNSRecord() && slot.Stage != keys.Active
+			if p, ok := d.Problems().About(record.Subject); ok && isForNextKey {
+				return reason + ". " + viewProblem(st, d, p, i18n.English()).Summary()
+			}
+		}
+		return reason
+	case state.WaitCaches:
+		// The forecast assumes that the leader has fresh keys.
+		isLateKey := func(s state.PlannedStep) bool { return s.To == keys.Standby && s.At <= now }
+		if slices.ContainsFunc(st.KeyStatus().Forecast(d, r, now), isLateKey) {
+			return "the next key has not been generated yet"
+		}
+	}
+	return describeWait(wait)
 }
 
 // describeWait says why the next key cannot sign yet, or returns "" if it can.
