@@ -182,7 +182,7 @@ func (a *API) checkDelegation(ctx context.Context, in *ZonePath) (*struct{ Body 
 	}
 	if p.UnresolvableSince != 0 && out.Status == "match" {
 		out.Notes = append(out.Notes, fmt.Sprintf("the zone did not resolve at %s. "+
-			"Keys whose records point into it can sign again once it has resolved for an hour",
+			"Keys whose records point into it can sign again within an hour",
 			request.UnixTime(p.UnresolvableSince).Format(time.RFC3339)))
 	}
 	return request.Reply(out), nil
