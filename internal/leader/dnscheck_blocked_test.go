@@ -203,12 +203,14 @@ func TestSwitchWithoutDirectCheck(t *testing.T) {
 				in := newOldInternet(tc, 1)
 				id := in.add("ok", 1)[0]
 				in.record([]state.ID{id})
-				tc.apply(state.AdvanceDomain{ID: id, Keys: []keys.Key{{Payload: importedKeyRecord, SealedPrivateKey: []byte("sealed")}}})
+				standby := keys.Key{Payload: importedKeyRecord, SealedPrivateKey: []byte("sealed")}
+				tc.apply(state.AdvanceDomain{ID: id, Keys: []keys.Key{standby}})
 				time.Sleep(time.Second)
 				tc.apply(state.RecordWatermarks{Servers: keys.Never})
 				time.Sleep(2 * hour)
 				if tt.isDeleted {
-					tc.customerDNS.locked(func() { delete(tc.customerDNS.cnameTargetByName, tc.domain(id).CustomerRecords()[1].Owner) })
+					name := tc.domain(id).CustomerRecords()[1].Owner
+					tc.customerDNS.locked(func() { delete(tc.customerDNS.cnameTargetByName, name) })
 				}
 				in.blockFrom(tt.blockedFrom, func() bool { return tt.isSilent || tt.isFlaky && time.Now().Hour()%5 == 0 })
 				before := tc.domain(id).SigningKeys()[0].Selector
@@ -222,7 +224,7 @@ func TestSwitchWithoutDirectCheck(t *testing.T) {
 				if switches := tc.domain(id).SigningKeys()[0].Selector != before; switches != tt.switches {
 					t.Errorf("switched = %t, want %t", switches, tt.switches)
 				}
-				if n := tc.leader.DNSCheckStats().Results["blocked"]; n > 500 && !tt.isFlaky && tt.blockedFrom == provider {
+				if n := tc.numChecks("blocked"); n > 100 && !tt.isFlaky && tt.blockedFrom == provider {
 					t.Errorf("%d blocked checks in three days, want about one an hour", n)
 				}
 			})
@@ -230,8 +232,8 @@ func TestSwitchWithoutDirectCheck(t *testing.T) {
 	}
 }
 
-// blockFrom makes the servers from the given role up drop the leader's queries. While isDown reports
-// true, its resolver finds no key either.
+// blockFrom makes the servers from the given role up drop the leader's queries. While isDown
+// reports true, its resolver finds no key either.
 func (in *oldInternet) blockFrom(role byte, isDown func() bool) {
 	exchange := func(ctx context.Context, proto string, q *dns.Msg, to netip.AddrPort) (*dns.Msg, error) {
 		if to.Addr().As4()[1] >= role {

@@ -234,7 +234,8 @@ func (sim *simulation) assertKeySwitchSafe(old, d *state.Domain) {
 	if isPlanned {
 		detectionDelay = 2 * recentCheckSeconds * time.Second
 	}
-	isHidden := sim.unreachableCustomerZones[registrableDomainOf(d.Name)] || sim.isFirewalled
+	// A planned switch must wait until the leader sees the records again.
+	isHidden := !isPlanned && (sim.unreachableCustomerZones[registrableDomainOf(d.Name)] || sim.isFirewalled)
 	isRecent := time.Since(laterTime(removedAt, sim.lastVisibilityChangeAt)) < detectionDelay
 	if removedAt.IsZero() || !isHidden && !isRecent {
 		sim.t.Errorf("%s: %s signs with %s, which was removed at %s", nowString(), d.Name, k.Selector, removedAt.UTC())

@@ -308,7 +308,8 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 	}
 	for q := range state.NumQueues {
 		for task := range sim.State().Tasks(q, state.Task{}, time.Now().Add(-hour).Unix()) {
-			if _, isSilent := task.Domain.Problems().About(health.Servers); task.Rotate && isSilent && task.Domain.Health().HasProof() {
+			_, isSilent := task.Domain.Problems().About(health.Servers)
+			if task.Rotate && isSilent && task.Domain.Health().HasProof() {
 				continue // the switch waits for at most a day, and the domain's problem says why
 			}
 			kind := fmt.Sprint("task is overdue in queue ", q)
