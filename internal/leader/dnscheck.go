@@ -33,8 +33,8 @@ import (
 //     from the setup page's button, bypasses the lanes, and its result counts at once.
 //   - A quick check asks only one name server for each record, and stores nothing. If the answers
 //     differ from the state, it becomes a full check.
-//   - A check is blind if a firewall or the customer's provider blocks the leader's queries. It
-//     says nothing about the records.
+//   - A check is blind if only the leader gets no answers. It says nothing about the records. Either
+//     the leader is firewalled, and reaches no name server, or the customer's provider blocks it.
 //
 // A claim is a pending domain. Anyone can add one for any name, so claims must not be able to use
 // up the capacity that verified domains need.
@@ -46,10 +46,10 @@ const ActorDNSChecks = "dns-checks"
 const (
 	// A check counts as recent for recentCheckSeconds. The expiry of a claim waits at most
 	// maxCheckWaitSeconds for one. A key step jumps the routine lane only while fewer than
-	// maxExpeditedBuckets are queued.
+	// maxExpeditedGroups are queued.
 	recentCheckSeconds  = 600
 	maxCheckWaitSeconds = 24 * 3600
-	maxExpeditedBuckets = 4 * maxChecksPerSecond
+	maxExpeditedGroups  = 4 * maxChecksPerSecond
 	// A postponed routine check waits routineRetrySeconds, so that the retries for one crowded provider
 	// do not fill their lane.
 	routineRetrySeconds = 300
@@ -115,10 +115,10 @@ type dnsChecker struct {
 	numRunning   [numLanes]int
 	numExpedited int // routine checks that have moved to the recheck lane since the last round
 	// These describe the checks for issues and metrics.
-	blindSince   int64 // since when all checks have been blind, or 0
-	lag, slowLag time.Duration
-	numHeld      int
-	summarizedAt int64
+	firewalledSince int64 // 0 if the last check reached any name server
+	lag, slowLag    time.Duration
+	numHeld         int
+	summarizedAt    int64
 }
 
 func newDNSChecker(t *term) *dnsChecker {
@@ -131,20 +131,20 @@ func newDNSChecker(t *term) *dnsChecker {
 
 // run starts the checks that are due, once a second, until the term ends.
 func (c *dnsChecker) run() {
-	seen := state.Empty()
+	prev := state.Empty()
 	for {
 		st, now := c.Node.State(), c.Now().Unix()
-		if st.Settings().VerificationDisabled != seen.Settings().VerificationDisabled {
-			seen = state.Empty()
+		if st.Settings().VerificationDisabled != prev.Settings().VerificationDisabled {
+			prev = state.Empty()
 		}
 		c.mu.Lock()
 		c.numVerified = st.Lists().DomainCountInState(state.DomainVerified) * max(1, c.checkScale)
 		c.mu.Unlock()
 		// For each name, find the newest domain that has just been verified for it.
 		successors := map[dnsdata.Name]state.ID{}
-		st.ScanChangedDomains(seen, func(d *state.Domain) {
-			c.checkInnerZones(seen, st, d, now)
-			if isNewlyVerified(seen, d, now) {
+		st.ScanChangedDomains(prev, func(d *state.Domain) {
+			c.checkInnerZones(prev, st, d, now)
+			if isNewlyVerified(prev, d, now) {
 				for _, n := range d.ProvenNames() {
 					if other, ok := st.Domain(successors[n]); !ok || other.VerifiedAt < d.VerifiedAt {
 						successors[n] = d.ID
@@ -160,7 +160,7 @@ func (c *dnsChecker) run() {
 		for n, id := range successors {
 			c.checkPredecessors(st, n, id, now)
 		}
-		seen = st
+		prev = st
 		c.startDueChecks(now)
 		c.summarize(now)
 		if !c.sleep(max(time.Second, c.MinRoundInterval)) {
@@ -185,13 +185,13 @@ func (c *dnsChecker) isPaused(d *state.Domain) bool {
 	return d.IsClaim() && !isExpiring && d.Health().IsSuspended()
 }
 
-// isNewlyVerified reports whether d has become verified since the state seen. A new leader has seen
-// nothing, so it repeats the work for recent domains.
-func isNewlyVerified(seen state.State, d *state.Domain, now int64) bool {
+// isNewlyVerified reports whether d has become verified since the state prev. For a new leader, prev
+// is empty, so it repeats the work for recent domains.
+func isNewlyVerified(prev state.State, d *state.Domain, now int64) bool {
 	if d.State != state.DomainVerified {
 		return false
 	}
-	if old, ok := seen.Domain(d.ID); ok {
+	if old, ok := prev.Domain(d.ID); ok {
 		return old.State != state.DomainVerified
 	}
 	return now-d.VerifiedAt < recentCheckSeconds
@@ -213,17 +213,17 @@ func (c *dnsChecker) checkPredecessors(st state.State, n dnsdata.Name, successor
 }
 
 // checkInnerZones has the zones inside that of d checked at once if its delegation has gone or
-// returned since the state seen. For example, resolvers reach eu.send.shop.example through the
+// returned since the state prev. For example, resolvers reach eu.send.shop.example through the
 // delegation of send.shop.example. The outer change is already confirmed, so the results for the
 // inner zones count at once.
-func (c *dnsChecker) checkInnerZones(seen, st state.State, d *state.Domain, now int64) {
-	old, ok := seen.Domain(d.ID)
+func (c *dnsChecker) checkInnerZones(prev, st state.State, d *state.Domain, now int64) {
+	old, ok := prev.Domain(d.ID)
 	if !ok || old.Health().HasProof() == d.Health().HasProof() {
 		return
 	}
 	names := st.ZonesReachedThrough(d, maxChecksPerLane)
 	if d.State == state.DomainLost { // It no longer owns its zone.
-		names = seen.ZonesReachedThrough(old, maxChecksPerLane)
+		names = prev.ZonesReachedThrough(old, maxChecksPerLane)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -283,15 +283,15 @@ func (c *dnsChecker) startDueChecks(now int64) {
 
 // A checkJob describes one running check.
 type checkJob struct {
-	entry       *checkEntry
-	st          state.State
-	domain      *state.Domain
-	successor   state.ID // see [checkEntry]
-	isQuick     bool     // cleared when the check becomes a full one
-	isRequested bool
-	heldSince   int64 // set by the check; see [checkEntry]
-	isFirewall  bool  // set by a blind check, unless only the customer's provider blocks authd
-	holdsSwitch bool  // set by a check that does not show whether a planned switch is safe
+	entry        *checkEntry
+	st           state.State
+	domain       *state.Domain
+	successor    state.ID // see [checkEntry]
+	isQuick      bool     // cleared when the check becomes a full one
+	isRequested  bool
+	heldSince    int64 // set by the check; see [checkEntry]
+	isFirewalled bool  // set by the check
+	delaysSwitch bool  // set by a check that does not show whether a planned switch is safe
 }
 
 // check observes the customer's DNS and commits any change. The error says why it was postponed.
@@ -320,7 +320,7 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 	// either, because our own last check may have filled its cache. But a domain whose servers have
 	// been silent for a day has no approved mail to lose, and must not hold up a bulk rotation.
 	hasMailToLose := job.domain.State == state.DomainVerified && job.domain.Health().HasProof()
-	job.holdsSwitch = seen.Blind || hasMailToLose && slices.ContainsFunc(seen.Findings, isSilence)
+	job.delaysSwitch = seen.Blind || hasMailToLose && slices.ContainsFunc(seen.Findings, isSilence)
 	seen.CountsAtOnce = seen.CountsAtOnce || job.isRequested
 	command, result := c.admit(job, seen)
 	if result == checkChanged {
@@ -339,7 +339,7 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 		}
 	}
 	if seen.Blind {
-		job.isFirewall = len(seen.Findings) == 0
+		job.isFirewalled = len(seen.Findings) == 0
 		return checkBlind, nil
 	}
 	return result, nil
@@ -395,18 +395,18 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	e.running = nil
 	e.attemptedAt = now
 	e.wasBlind = result == checkBlind
-	e.holdsSwitch = job.holdsSwitch && !job.isFirewall
+	e.delaysSwitch = job.delaysSwitch && !job.isFirewalled
 	switch result {
 	case checkBlind:
-		if job.isFirewall {
-			c.blindSince = cmp.Or(c.blindSince, now)
+		if job.isFirewalled {
+			c.firewalledSince = cmp.Or(c.firewalledSince, now)
 		} else {
-			c.blindSince = 0
+			c.firewalledSince = 0
 		}
 	case checkUnchanged, checkChanged:
-		c.blindSince = 0
+		c.firewalledSince = 0
 		e.seenAt = now
-		if job.isQuick || job.holdsSwitch {
+		if job.isQuick || job.delaysSwitch {
 			break
 		}
 		e.checkedAt = now
@@ -445,7 +445,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 		c.expedite(e) // the request came during the quick check
 	}
 	// Behind the leader's firewall, the check stays overdue, so that a claim's wait can time out.
-	if !job.isFirewall {
+	if !job.isFirewalled {
 		e.overdueSince, e.slowSince = 0, 0
 		e.heldSince = job.heldSince
 	}
@@ -487,7 +487,7 @@ func (c *dnsChecker) checkSoon(id state.ID) {
 func (c *dnsChecker) expedite(e *checkEntry) {
 	e.wantsFull = true
 	l := e.awaitedLane()
-	if l == laneRoutine && c.numExpedited+c.queues[laneRecheck].NumBuckets() < maxExpeditedBuckets {
+	if l == laneRoutine && c.numExpedited+c.queues[laneRecheck].NumBuckets() < maxExpeditedGroups {
 		l = laneRecheck
 		c.numExpedited++
 	}
@@ -498,9 +498,9 @@ func (c *dnsChecker) expedite(e *checkEntry) {
 // planned switch and the expiry of a claim need. If not, it schedules one. It also returns true if
 // d gets no checks.
 //
-// A claim expires anyway if its checks have for a day been postponed or blocked by the leader's
-// firewall. A switch has no such timeout, because the customer may have deleted the next key's
-// record, and their mail would then fail.
+// A claim expires anyway if its checks have been postponed or firewalled for a day. A switch has no
+// such timeout, because the customer may have deleted the next key's record, and their mail would
+// then fail.
 func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	st, now := c.Node.State(), c.Now().Unix()
 	if !c.isScheduled(st, d) {
@@ -509,7 +509,7 @@ func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.update(st, d, now)
-	if e.holdsSwitch {
+	if e.delaysSwitch {
 		return false // a provider that blocks authd must not get a check every minute
 	}
 	isChecked := now-e.checkedAt < recentCheckSeconds
@@ -574,13 +574,13 @@ func (c *dnsChecker) verify(ctx context.Context, id state.ID) verifyReply {
 	default:
 		priority, reserve = dnsprobe.PriorityUnprovenInteractive, maxRequestedChecks/4
 	}
-	if !c.requests.TryAcquireLeavingReserve(reserve, checkBucket(d), 1) {
+	if !c.requests.TryAcquireLeavingReserve(reserve, checkGroup(d), 1) {
 		c.checkSoon(id)
 		return verifyReply{Error: "too many checks are in progress"}
 	}
 	done := make(chan verifyReply, 1)
 	go func() {
-		defer c.requests.Release(checkBucket(d), 1)
+		defer c.requests.Release(checkGroup(d), 1)
 		ctx, cancel := context.WithTimeout(c.ctx, verifyTimeout)
 		defer cancel()
 		ctx, budget := dnsprobe.WithQueryBudget(ctx, priority)
@@ -665,10 +665,10 @@ func (c *dnsChecker) issues() (list []cluster.Issue) {
 	add := func(cause cluster.Cause, since int64, message string) {
 		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Cause: cause, Since: since, Message: message})
 	}
-	if c.blindSince != 0 {
+	if c.firewalledSince != 0 {
 		const message = "the leader cannot check customers' DNS: not even the servers of a top-level domain " +
 			"answer it. A firewall probably blocks its outbound queries"
-		add(cluster.CauseQueriesBlocked, c.blindSince, message)
+		add(cluster.CauseQueriesBlocked, c.firewalledSince, message)
 	}
 	if c.numHeld > 0 {
 		message := "the DNS records of many customers appear to be broken. In case its own checks are at fault, " +

@@ -159,8 +159,8 @@ func TestFirewallProblemEndsUnderNewLeader(t *testing.T) {
 		wantProblem := func(kind string, want bool) {
 			t.Helper()
 			problems := tc.domain(byKind[kind][0]).Problems()
-			isFirewall := func(p health.Problem) bool { return p.Code == health.CodeOutboundDNSBlocked }
-			if slices.ContainsFunc(problems, isFirewall) != want {
+			reportsBlindCheck := func(p health.Problem) bool { return p.Code == health.CodeOutboundDNSBlocked }
+			if slices.ContainsFunc(problems, reportsBlindCheck) != want {
 				t.Errorf("%s: problems = %v, want the firewall among them: %t", kind, problems, want)
 			}
 		}

@@ -217,15 +217,15 @@ func TestFailureBudgetCountsRegisteredDomains(t *testing.T) {
 	})
 }
 
-// Hostile domains fill every worker of their lane, with one bucket or many.
+// Hostile domains fill every worker of their lane, with one group or many.
 func TestSlowNameServersDoNotStarveOthers(t *testing.T) {
 	testenv.MarkSlow(t)
 	for _, verified := range []bool{false, true} {
-		for _, buckets := range []int{1, 100} {
+		for _, groups := range []int{1, 100} {
 			withTestCluster(t, func(t *testing.T, tc *testCluster) {
-				for b := range buckets {
+				for b := range groups {
 					name := func(i int) string { return fmt.Sprintf("n%d.z%d.slow%d.test.", i, i, b) }
-					tc.addNamedDomains(fmt.Sprint("slow", b), 4*maxChecksPerLane/buckets, verified, name)
+					tc.addNamedDomains(fmt.Sprint("slow", b), 4*maxChecksPerLane/groups, verified, name)
 				}
 				tc.startTerm()
 				time.Sleep(15 * time.Second)
@@ -236,7 +236,7 @@ func TestSlowNameServersDoNotStarveOthers(t *testing.T) {
 				tc.waitFor(2*time.Second, "a check in another lane", tc.wasQueried("other-lane0.test."))
 				tc.addDomains("same-lane", 1, verified)
 				took := tc.waitFor(slowCheckTime, "a check in the same lane", tc.wasQueried("same-lane0.test."))
-				t.Logf("verified = %t, %d hostile buckets: a check waits %s", verified, buckets, took)
+				t.Logf("verified = %t, %d hostile groups: a check waits %s", verified, groups, took)
 			})
 		}
 	}
@@ -288,7 +288,7 @@ func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := tc.addDomains("acme", 30, true)
 		claim := tc.addDomains("new", 1, false)[0]
-		tc.customerDNS.blocked = true
+		tc.customerDNS.isFirewalled = true
 		tc.startTerm()
 		for _, wait := range []time.Duration{time.Minute, 25 * hour} {
 			time.Sleep(wait)
@@ -301,7 +301,7 @@ func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 		if status != health.NeedsOperator || entries != 1 || len(tc.stopped(ids)) > 0 {
 			t.Errorf("the claim is %s after %d entries, want needs_operator and no other change", status, entries)
 		}
-		tc.customerDNS.locked(func() { tc.customerDNS.blocked = false })
+		tc.customerDNS.locked(func() { tc.customerDNS.isFirewalled = false })
 		time.Sleep(hour)
 		tc.wantIssues("")
 	})
@@ -310,20 +310,20 @@ func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 func TestLastDNSCheckIgnoresBlindChecks(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		id := tc.addDomains("acme", 1, true)[0]
-		tc.customerDNS.blocked = true // before the leader's first check
+		tc.customerDNS.isFirewalled = true // before the leader's first check
 		tc.startTerm()
 		var want int64
-		for _, isBlocked := range []bool{true, false, true, false} {
-			tc.customerDNS.locked(func() { tc.customerDNS.blocked = isBlocked })
+		for _, isFirewalled := range []bool{true, false, true, false} {
+			tc.customerDNS.locked(func() { tc.customerDNS.isFirewalled = isFirewalled })
 			time.Sleep(hour)
 			if _, err := tc.leader.VerifyDomain(t.Context(), id); err != nil {
 				t.Fatal(err)
 			}
-			if !isBlocked {
+			if !isFirewalled {
 				want = time.Now().Unix()
 			}
 			if got := tc.leader.LastDNSCheck(t.Context(), id); got != want {
-				t.Errorf("LastDNSCheck() = %d with blocked = %t, want %d", got, isBlocked, want)
+				t.Errorf("LastDNSCheck() = %d with firewalled = %t, want %d", got, isFirewalled, want)
 			}
 		}
 	})

@@ -39,7 +39,7 @@ type fakeCustomerDNS struct {
 	behaviorOfServer func(server int) serverBehavior
 	// hideAllRecords makes every record appear to be missing.
 	hideAllRecords bool
-	blocked        bool // a firewall drops all queries
+	isFirewalled   bool // a firewall drops all queries
 	queried        map[dnsdata.Name]bool
 	// The servers of tenants whose names start with "slow" take slowCheckTime for each check.
 	numSlowChecks atomic.Int32
@@ -102,7 +102,7 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 	z := registrableDomainOf(r.Questions[0].Name)
 	first := firstProviderServerNumber(z)
 	c.queried[z] = true
-	unreachable := c.blocked || c.random.IntN(100) < c.timeoutPercent
+	unreachable := c.isFirewalled || c.random.IntN(100) < c.timeoutPercent
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
 		t := &traces[i]
@@ -137,7 +137,7 @@ func (c *fakeCustomerDNS) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([
 func (c *fakeCustomerDNS) StartAtTLD(ctx context.Context, _ dnsprobe.Requester, _ dnsdata.Name) (context.Context, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.blocked {
+	if c.isFirewalled {
 		return ctx, dnsprobe.ErrTLDUnreachable
 	}
 	return ctx, nil

@@ -212,9 +212,9 @@ func isReplacingLeakedKey(r state.Ring) bool {
 // readyTasks returns the tasks of q for one round, normally the oldest first. It skips those that
 // must wait, and requests the DNS checks that they need.
 //
-// Fresh keys are scarce, so tenants take turns. A bucket stands for one tenant, or for several new
-// ones that share a quota. Each bucket gets one task before any gets a second. If an agency needs
-// 500 keys, and shop.example is queued behind them for one, shop.example goes first.
+// Fresh keys are scarce, so tenants take turns. Several new tenants may share a quota bucket, and
+// so a turn. Each bucket gets one task before any gets a second. If an agency needs 500 keys, and
+// shop.example is queued behind them for one, shop.example goes first.
 func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 	st := j.Node.State()
 	now := j.Now().Unix()
