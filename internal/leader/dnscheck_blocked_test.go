@@ -12,6 +12,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
 	"authd/state/health"
@@ -183,6 +184,7 @@ func TestFirewallProblemEndsUnderNewLeader(t *testing.T) {
 // Without a direct check, a planned switch waits, even if a resolver finds the next key. The
 // exception is a domain that has been silent for a day, whose mail is no longer approved.
 func TestSwitchWithoutDirectCheck(t *testing.T) {
+	testenv.MarkSlow(t)
 	const provider, tld, resolver = 2, 1, 0 // a block affects the servers from this role up
 	for name, tt := range map[string]struct {
 		blockedFrom        byte
@@ -215,17 +217,17 @@ func TestSwitchWithoutDirectCheck(t *testing.T) {
 				in.blockFrom(tt.blockedFrom, func() bool { return tt.isSilent || tt.isFlaky && time.Now().Hour()%5 == 0 })
 				before := tc.domain(id).SigningKeys()[0].Selector
 				tc.apply(state.RequestRotation{Domain: id})
-				tc.leader.cfg.MinRoundInterval = time.Minute
+				tc.leader.cfg.MinRoundInterval = 5 * time.Minute
+				tc.leader.cfg.MaxRoundInterval = 5 * time.Minute
 				tc.startTerm()
 				tm := tc.leader.term.Load()
-				tm.MaxRoundInterval = time.Minute
 				tm.repeat(tm.keyJob.takeSteps)
-				time.Sleep(3 * day)
+				time.Sleep(2 * day)
 				if switches := tc.domain(id).SigningKeys()[0].Selector != before; switches != tt.switches {
 					t.Errorf("switched = %t, want %t", switches, tt.switches)
 				}
-				if n := tc.numChecks("blocked"); n > 100 && !tt.isFlaky && tt.blockedFrom == provider {
-					t.Errorf("%d blocked checks in three days, want about one an hour", n)
+				if n := tc.numChecks("blocked"); n > 60 && !tt.isFlaky && tt.blockedFrom == provider {
+					t.Errorf("%d blocked checks in two days, want about one an hour", n)
 				}
 			})
 		})
