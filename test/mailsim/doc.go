@@ -11,6 +11,8 @@
 // Liveness: three hours after a disturbance, the domain is ready, and the answer is send, with
 // bounce and link hosts.
 //
+// Progress: over 250 days, each key is replaced, or is listed as late with a true reason.
+//
 // Agreement: the API, the sender request, the pages, the exit code and the webhooks tell the same,
 // and following the first remedy again and again makes a domain ready.
 //

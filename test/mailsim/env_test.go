@@ -188,15 +188,19 @@ func (e *simEnv) start(task func(context.Context)) (stop func()) {
 	return stop
 }
 
-// startFakeNode runs the API server and the leader's jobs on a [simNode].
-func (e *simEnv) startFakeNode(t *testing.T) {
-	e.Env = servertest.New(t)
-	node := &simNode{
+func (e *simEnv) newSimNode() *simNode {
+	return &simNode{
 		Replica:     e.Replica,
 		lacksQuorum: &e.lacksQuorum,
 		changed:     make(chan struct{}),
 		pairs:       map[string]*keys.Pair{},
 	}
+}
+
+// startFakeNode runs the API server and the leader's jobs on a [simNode].
+func (e *simEnv) startFakeNode(t *testing.T) {
+	e.Env = servertest.New(t)
+	node := e.newSimNode()
 	e.authd = node.replyToDNS
 	e.leader = leader.New(leader.Config{
 		Node: node, Serving: node, Keyring: node, KEKs: e.KEKs, Prober: e.zones,
