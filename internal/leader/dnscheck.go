@@ -262,7 +262,7 @@ func (c *dnsChecker) startDueChecks(now int64) {
 			} else if l == laneUnproven && (e.checkedAt == 0 || e.wantsFull) {
 				priority = dnsprobe.PriorityUnproven
 			}
-			job := checkJob{entry: e, st: st, domain: d, successor: e.successor, isRequested: e.countsAtOnce}
+			job := checkJob{entry: e, st: st, domain: d, successor: e.successor, countsAtOnce: e.countsAtOnce}
 			job.isQuick = e.mayBeQuick(d, now, c.routineInterval())
 			e.countsAtOnce = false
 			ctx, budget := dnsprobe.WithQueryBudget(c.ctx, priority)
@@ -274,7 +274,7 @@ func (c *dnsChecker) startDueChecks(now int64) {
 				c.mu.Lock()
 				defer c.mu.Unlock()
 				c.numRunning[l]--
-				e.countsAtOnce = e.countsAtOnce || job.isRequested && result == checkPostponed
+				e.countsAtOnce = e.countsAtOnce || job.countsAtOnce && result == checkPostponed
 				c.finish(&job, result)
 			})
 		}
@@ -288,7 +288,7 @@ type checkJob struct {
 	domain       *state.Domain
 	successor    state.ID // see [checkEntry]
 	isQuick      bool     // cleared when the check becomes a full one
-	isRequested  bool
+	countsAtOnce bool
 	heldSince    int64 // set by the check; see [checkEntry]
 	isFirewalled bool  // set by the check
 	delaysSwitch bool  // set by a check that does not show whether a planned switch is safe
@@ -321,7 +321,7 @@ func (c *dnsChecker) check(ctx context.Context, budget *dnsprobe.QueryBudget, jo
 	// been silent for a day has no approved mail to lose, and must not hold up a bulk rotation.
 	hasMailToLose := job.domain.State == state.DomainVerified && job.domain.Health().HasProof()
 	job.delaysSwitch = seen.Blind || hasMailToLose && slices.ContainsFunc(seen.Findings, isSilence)
-	seen.CountsAtOnce = seen.CountsAtOnce || job.isRequested
+	seen.CountsAtOnce = seen.CountsAtOnce || job.countsAtOnce
 	command, result := c.admit(job, seen)
 	if result == checkChanged {
 		// A preempted check still waits for its entry, so that the next one cannot overtake it.
@@ -624,7 +624,7 @@ func (c *dnsChecker) runRequestedCheck(ctx context.Context, budget *dnsprobe.Que
 		e.running = &runningCheck{done: make(chan struct{})}
 		c.mu.Unlock()
 
-		job := &checkJob{entry: e, st: st, domain: d, isRequested: true}
+		job := &checkJob{entry: e, st: st, domain: d, countsAtOnce: true}
 		result, err := c.check(ctx, budget, job)
 		c.mu.Lock()
 		c.finish(job, result)
