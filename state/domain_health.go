@@ -30,8 +30,8 @@ func (d *Domain) Health() *health.Health { return &d.health }
 // Problems returns what is wrong with the DNS and keys of d. The caller must not modify the list.
 func (d *Domain) Problems() health.Problems { return d.health.Problems() }
 
-// ShownProblems returns the problems of d that users see, which include a suspension. Decisions must
-// read [Domain.Problems] instead, so that a suspension changes nothing that outlasts it.
+// ShownProblems returns the problems of d that users see, which include a suspension. A decision
+// that outlasts the suspension must read [Domain.Problems] instead.
 func (d *Domain) ShownProblems() health.Problems { return d.health.ShownProblems() }
 
 // Status returns the summary of [Domain.ShownProblems].

@@ -33,8 +33,9 @@ func (d *Domain) checkBasis() uint64 {
 	var names []byte
 	for _, r := range d.CustomerRecords() {
 		names = append(append(names, r.Owner...), r.Target...)
-		// A rename sets RequiresCNAME for good. The type is only a marker for that flag.
-		if d.RequiresCNAME(r.Subject) { // The host may have been renamed, and renamed back.
+		// A host that is renamed, and renamed back, has its old name. But RequiresCNAME stays set, so
+		// the hash must differ by that flag. Any bytes would do for that, and we use the type.
+		if d.RequiresCNAME(r.Subject) {
 			names = append(names, r.Type...)
 		}
 	}

@@ -25,7 +25,7 @@ import (
 // check or a key, nobody must act. If that takes too long, it becomes the operator's problem.
 //
 // For an item, diagnose says what is wrong, and severity how much that matters. Any other problem
-// has a fixed severity. Nothing changes a severity afterward.
+// gets its severity where it is added. Nothing changes a severity afterward.
 //
 // A new problem of one item goes in diagnose, and one of the whole domain in addProblems. Add a row
 // to TestCases. TestEveryInput checks that every wait ends, and that the remedies work.
@@ -95,7 +95,9 @@ func (a *assessment) addProblems() {
 }
 
 // A keyPath says where a record leads receivers, for the algorithm on which delivery depends. The
-// greatest one speaks for the domain, so one working NS record is enough.
+// greatest one speaks for the domain, so one working NS record is enough, and the order of the
+// constants is a rule. A platform zone that is down adds no problem while the signing key is reached
+// through another zone or a copy. Otherwise it stops mail (TestUnresolvablePlatformZones).
 type keyPath uint8
 
 const (
@@ -183,6 +185,7 @@ func (a *assessment) diagnose(item Item) (Problem, bool) {
 	s, f, isVerified := item.Subject, a.get(item.Subject), a.env.Verified
 
 	// These cases come first, because the condition of the fact matters less, or not at all.
+	// For example, the copy of a stolen key lets forged mail verify, whatever else is true of it.
 	switch {
 	case s.IsFromName() && !isVerified:
 		// Anyone can add any name. Until the domain is verified, its tenant learns nothing about
@@ -244,9 +247,10 @@ func (a *assessment) severity(item Item, p Problem, best keyPath) Severity {
 	case p.isStolenKey(), !f.excused:
 		return Warning
 	}
-	// The customer was never asked for this record, and mail flows without it. So they need not
-	// repair it once the domain is verified, and nobody waits for a newly required record's check.
+	// The record is excused: the customer was never asked for it, and mail flows without it. So they
+	// need not repair it once the domain is verified.
 	isOptionalRepair := p.Responsible == Customer && a.env.Verified
+	// Nor does anybody wait for the first check of a record such as a link host that is new in the pool.
 	isOptionalCheck := p.Responsible != Customer && f.is(unseen, assumed) && a.env.excusesIfNew(item.Subject)
 	if isOptionalRepair || isOptionalCheck {
 		return Tip

@@ -22,7 +22,7 @@ type fact struct {
 	failureCachedUntil keys.Time
 	// Other answers are no reason to alarm the customer, but could hide a key that starts to sign
 	// here: an unconfirmed or Partial one, any copy, and whatever preceded the first check.
-	// noNewKeyUntil is when resolvers have dropped those.
+	// noNewKeyUntil is when resolvers have dropped those as well. Only key and NS records have it.
 	noNewKeyUntil keys.Time
 }
 

@@ -90,8 +90,8 @@ type recorder struct {
 	*observation
 	check *Check
 	env   *Env
-	// isMailAtStake is set if the domain could send before the check. Waiting for a confirmation
-	// protects only such mail.
+	// isMailAtStake is set if the domain is verified, and its servers have not been silent for a day.
+	// No other domain can have mail that the wait for a confirmation would protect.
 	isMailAtStake bool
 	outcome       Outcome
 }
