@@ -37,6 +37,9 @@ const (
 	// A key is due after 90 days, give or take a tenth.
 	minKeyAge = 81 * day
 	maxKeyAge = 100 * day
+
+	// A domain that has been broken for a week is checked only once a day.
+	longestCheckInterval = day + time.Hour
 )
 
 // A condition is a set of lasting faults.
@@ -223,7 +226,8 @@ type history struct {
 	silentSince  time.Duration
 	heldUntil    time.Duration            // until when the key had a reason to stay
 	noRecordAt   time.Duration            // when the next key last lacked a record
-	observableAt time.Duration            // when authd could last see the records
+	obstructedAt time.Duration            // when authd was last unable to see the records
+	observedAt   time.Duration            // when it had last been able to for longestCheckInterval
 	trueAt       map[string]time.Duration // when each reason was last true, and each record last broken
 
 	usualQueries    int64
@@ -286,14 +290,16 @@ func (s *progressSim) noteConditions(c *progressCustomer) {
 			c.trueAt[reason] = now
 		}
 	}
-	if active&obstacles == 0 {
-		c.observableAt = now
+	if active&obstacles != 0 {
+		c.obstructedAt = now
+	} else if now > c.obstructedAt+longestCheckInterval {
+		c.observedAt = now
 	}
 	if lacksRecord {
 		c.noRecordAt = now
 	}
 	// authd cannot see a repair while the servers are silent.
-	hidesRepair := active&silentServers != 0 && c.noRecordAt != 0 && c.noRecordAt > c.observableAt-day
+	hidesRepair := active&silentServers != 0 && c.noRecordAt != 0 && c.noRecordAt > c.observedAt-longestCheckInterval
 	if lacksRecord || hidesRepair || active&holdsKeys != 0 {
 		c.heldUntil = max(c.heldUntil, now)
 	}
@@ -371,7 +377,7 @@ func (s *progressSim) isTrueReason(c *progressCustomer, reason string) bool {
 	claims = slices.DeleteFunc(claims, func(claim string) bool { return !strings.Contains(reason, claim) })
 	return len(claims) > 0 && !slices.ContainsFunc(claims, func(claim string) bool {
 		at, ok := c.trueAt[strings.TrimSuffix(claim, ":")]
-		return !ok || at < c.observableAt-day-time.Hour
+		return !ok || at < c.observedAt-longestCheckInterval
 	})
 }
 
