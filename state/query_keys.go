@@ -194,7 +194,8 @@ func (v KeyStatus) RotationDueAt(d *Domain, r *Ring) int64 {
 // nil if there is none, or if d is not verified.
 func (v KeyStatus) DueRing(d *Domain, now int64) *Ring {
 	for i := range d.Rings {
-		if r := &d.Rings[i]; d.State == DomainVerified && v.st.rotationDueAt(d, r) <= v.st.keyTimeFor(now) {
+		r := &d.Rings[i]
+		if d.State == DomainVerified && !r.Dropped && v.st.rotationDueAt(d, r) <= v.st.keyTimeFor(now) {
 			return r
 		}
 	}

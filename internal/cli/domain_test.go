@@ -13,6 +13,7 @@ import (
 	"authd/internal/apiserver/servertest"
 	"authd/keys/keystest"
 	"authd/state/health"
+	"authd/state/platform"
 )
 
 func TestPrintProblemsNamesCommonCauseOnce(t *testing.T) {
@@ -69,6 +70,13 @@ func TestDomainListRotationDue(t *testing.T) {
 		if got := run(ExitOK, args...); !regexp.MustCompile(header + want + "$").MatchString(got) {
 			t.Errorf("authd %s printed\n%swant a match for %q", args, got, want)
 		}
+	}
+
+	// The customer cannot repair the platform's zone.
+	env.MustApply(platform.RecordZoneStatus{Apex: servertest.MustName("p-dns.test"), Unresolvable: true})
+	const outage = `(?m)^ready.example .* the next key is in the platform zone p-dns.test, which does not resolve$`
+	if got := run(ExitOK, "domain", "list", "--rotation-due"); !regexp.MustCompile(outage).MatchString(got) {
+		t.Errorf("during an outage, authd domain list --rotation-due printed\n%swant a match for %q", got, outage)
 	}
 }
 

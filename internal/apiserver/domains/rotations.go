@@ -161,20 +161,13 @@ func explainLateKey(st state.State, d *state.Domain, now int64) string {
 	switch wait {
 	case state.WaitNone:
 		for _, p := range d.Problems() {
-			if p.Subject == health.Servers || p.Code == health.CodeOutboundDNSBlocked {
+			isNewSilence := p.Subject == health.Servers && d.Health().HasProof() // a long one delays no switch
+			if isNewSilence || p.Code == health.CodeOutboundDNSBlocked {
 				return "the switch needs a DNS check. " + viewProblem(st, d, p, i18n.English()).Summary()
 			}
 		}
 	case state.WaitCustomer:
-		const reason = "the next key has no working DNS record"
-		for _, record := range st.RequiredRecords(d) {
-			slot, _ := d.SlotOf(record)
-			isForNextKey := record.Subject.IsKeyOrNSRecord() && slot.Stage != keys.Active
-			if p, ok := d.Problems().About(record.Subject); ok && isForNextKey {
-				return reason + ". " + viewProblem(st, d, p, i18n.English()).Summary()
-			}
-		}
-		return reason
+		return explainMissingLink(st, d, r)
 	case state.WaitCaches:
 		// The forecast assumes that the leader has fresh keys.
 		isLateKey := func(s state.PlannedStep) bool { return s.To == keys.Standby && s.At <= now }
@@ -183,6 +176,27 @@ func explainLateKey(st state.State, d *state.Domain, now int64) string {
 		}
 	}
 	return describeWait(wait)
+}
+
+// explainMissingLink returns why no record leads receivers to the next key of r, a ring of d.
+func explainMissingLink(st state.State, d *state.Domain, r *state.Ring) string {
+	const reason = "the next key has no working DNS record"
+	cause := ""
+	for _, record := range st.RequiredRecords(d) {
+		slot, isKeyRecord := d.SlotOf(record)
+		isSlot := func(s keys.Slot) bool { return s.Selector == slot.Selector }
+		isForNextKey := !isKeyRecord || slot.Stage != keys.Active && slices.ContainsFunc(r.Slots, isSlot)
+		if !record.Subject.IsKeyOrNSRecord() || !isForNextKey {
+			continue
+		}
+		if z := st.PlatformConfig().EnclosingZone(record.Target); isKeyRecord && z != nil && z.UnresolvableSince != 0 {
+			return "the next key is in the platform zone " + z.Apex.Host() + ", which does not resolve"
+		}
+		if p, ok := d.Problems().About(record.Subject); ok && cause == "" {
+			cause = ". " + viewProblem(st, d, p, i18n.English()).Summary()
+		}
+	}
+	return reason + cause
 }
 
 // describeWait says why the next key cannot sign yet, or returns "" if it can.
