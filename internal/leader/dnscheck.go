@@ -33,8 +33,9 @@ import (
 //     from the setup page's button, bypasses the lanes, and its result counts at once.
 //   - A quick check asks only one name server for each record, and stores nothing. If the answers
 //     differ from the state, it becomes a full check.
-//   - A check is blind if only the leader gets no answers. It says nothing about the records. Either
-//     the leader is firewalled, and reaches no name server, or the customer's provider blocks it.
+//   - A check is blind if the leader gets no answers, although receivers may. It says nothing about
+//     the records. Either the leader is firewalled, and reaches no name server, or the customer's
+//     provider blocks it.
 //
 // A claim is a pending domain. Anyone can add one for any name, so claims must not be able to use
 // up the capacity that verified domains need.
@@ -45,10 +46,10 @@ const ActorDNSChecks = "dns-checks"
 
 const (
 	// A check counts as recent for recentCheckSeconds. The expiry of a claim waits at most
-	// maxCheckWaitSeconds for one. A key step jumps the routine lane only while fewer than
+	// maxClaimWaitSeconds for one. A key step jumps the routine lane only while fewer than
 	// maxExpeditedGroups are queued.
 	recentCheckSeconds  = 600
-	maxCheckWaitSeconds = 24 * 3600
+	maxClaimWaitSeconds = 24 * 3600
 	maxExpeditedGroups  = 4 * maxChecksPerSecond
 	// A postponed routine check waits routineRetrySeconds, so that the retries for one crowded provider
 	// do not fill their lane.
@@ -395,6 +396,7 @@ func (c *dnsChecker) finish(job *checkJob, result checkResult) {
 	e.running = nil
 	e.attemptedAt = now
 	e.wasBlind = result == checkBlind
+	// A firewalled check reaches no provider, so it may be repeated until the firewall is repaired.
 	e.delaysSwitch = job.delaysSwitch && !job.isFirewalled
 	switch result {
 	case checkBlind:
@@ -516,7 +518,7 @@ func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	if d.State == state.DomainPending {
 		// The customer has until the last second, and a restore may have undone a verification.
 		isChecked = isChecked && e.checkedAt >= d.DeleteAt && e.stayedPending
-		hasTimedOut := e.overdueSince != 0 && now-e.overdueSince >= maxCheckWaitSeconds
+		hasTimedOut := e.overdueSince != 0 && now-e.overdueSince >= maxClaimWaitSeconds
 		isChecked = isChecked || hasTimedOut
 	}
 	if !isChecked {
