@@ -118,17 +118,25 @@ func ReadMessage(in io.Reader) (*Message, error) {
 }
 
 // findStrayLine returns the first line of a header that neither begins nor continues a field, or "".
-// It ignores any text above the first field.
+// A ticket may have text above and below the header. So a line counts only between two fields, or if
+// it follows the last one and has the "=" of a tag.
 func findStrayLine(head string) string {
-	hasField := false
+	hasField, stray := false, ""
 	for header := range headerFields(head) {
 		// RFC 5322 allows "=" and ";" in a name, but "h=From:To" is the rest of a signature.
-		name, _ := cutField(header)
-		if strings.Contains(header, ":") && name != "" && !strings.ContainsAny(name, " \t=;") {
-			hasField = true
-		} else if line := strings.TrimSpace(header); hasField && line != "" {
-			return line
+		name, value := cutField(header)
+		isField := strings.Contains(header, ":") && name != "" && !strings.ContainsAny(name, " \t=;")
+		switch {
+		case isField && stray != "":
+			return stray
+		case isField:
+			hasField = hasField || strings.TrimSpace(value) != "" // "Headers:" is only a heading
+		case hasField && stray == "" && !strings.HasPrefix(header, ">From "): // an mbox's quoted separator
+			stray = strings.TrimSpace(header)
 		}
+	}
+	if strings.Contains(stray, "=") {
+		return stray
 	}
 	return ""
 }

@@ -64,4 +64,25 @@ func TestReadMessageRejectsBrokenHeader(t *testing.T) {
 	if !passesDKIMCheck("Here is the message:\r\n" + signature + testHeader + testBody) {
 		t.Error("a line of text above the header fails the check")
 	}
+	last := testHeader + strings.ReplaceAll(oneTagPerLine, "\r\n ", "\r\n")
+	if _, err := ReadMessage(strings.NewReader(last)); err == nil {
+		t.Errorf("ReadMessage(%q) succeeded, although its last field is broken", last)
+	}
+}
+
+func TestReadMessageAcceptsTextAroundHeader(t *testing.T) {
+	header := makeSignatureField(t, testHeader+testBody) + testHeader
+	for _, pasted := range []string{
+		header + "Thanks, Ann\r\n",
+		"```\r\n" + header + "```\r\n",
+		header + "[...]\r\n",
+		header + " \r\nHello\r\n",
+		header + "\u00a0\r\nHello\r\n",
+		"Headers:\r\nThis is what we got.\r\n" + header,
+		"Return-Path: <b@bank.example>\r\n>From b@bank.example Sun Jan  3 09:00:00 2027\r\n" + header,
+	} {
+		if m, err := ReadMessage(strings.NewReader(pasted)); err != nil || len(m.Signatures) != 1 {
+			t.Errorf("ReadMessage(%q) = %+v, %v, want one signature", pasted, m, err)
+		}
+	}
 }
