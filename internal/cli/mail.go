@@ -94,7 +94,10 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 		}
 	}
 	// The usual advice is to add an unknown domain, but a message may be from a list or a recipient.
-	const checkOriginal = "If the message was forwarded, check the original."
+	checkOriginal := "If the message was forwarded, check the original. Otherwise run: authd mail check " + from.Host()
+	if c.Tenant != "" {
+		checkOriginal += " --tenant " + c.Tenant
+	}
 	if message != nil && reply.Tenant == "" && api.HasCode(err, api.CodeNotFound) {
 		return fmt.Errorf("the message is from %s, for which no tenant has a domain. %s", from.Host(), checkOriginal)
 	}

@@ -291,7 +291,7 @@ func TestMailCheckDoesNotAdviseAddingForwarder(t *testing.T) {
 			if status != ExitFailure || regexp.MustCompile(`\badd\b|POST`).MatchString(out) {
 				t.Errorf("mail check %q = %d, want a failure without advice to add a domain:\n%s", flags, status, out)
 			}
-			wantOutput(t, out, "forwarder.test", "check the original")
+			wantOutput(t, out, "check the original", "Otherwise run: authd mail check forwarder.test")
 		}
 	}
 }
