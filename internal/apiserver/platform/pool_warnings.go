@@ -86,8 +86,8 @@ func checkPublicAddresses(terms []string) (warnings []string) {
 	if len(private) == 0 {
 		return nil
 	}
-	return []string{joinFew(private) + ": a private or local address is unreachable from the Internet, " +
-		"and receivers there never see mail from it. Use the public address instead"}
+	return []string{joinFew(private) + ": a private or local address is unreachable from the Internet. " +
+		"Behind NAT, use the public address instead"}
 }
 
 // addressTerms returns the values of the address records in sets, and the terms of their SPF records.
