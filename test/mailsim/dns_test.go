@@ -215,13 +215,16 @@ func (serve nameServer) query(q simQuestion) (answer simAnswer) {
 	return answer
 }
 
-// A simReceiver is a mail receiver with its resolver.
+// A simReceiver is a mail receiver with its resolver. Its lookups may run concurrently, because
+// package dkim verifies each signature of a message in its own goroutine.
 type simReceiver struct {
 	spf.DNSResolver // nil, because the SPF records need only LookupTXT
 
 	name  string
 	authd nameServer
 	zones *simDNS
+
+	mu    sync.Mutex                    // guards the entries of cache
 	cache map[simQuestion]simCacheEntry // if not nil, it keeps each answer for its whole TTL
 
 	verified sync.Map // the last simVerification of each message that verified
@@ -239,7 +242,10 @@ type simCacheEntry struct {
 }
 
 func (r *simReceiver) query(q simQuestion) simAnswer {
-	if entry := r.cache[q]; time.Now().Before(entry.expiry) {
+	r.mu.Lock()
+	entry := r.cache[q]
+	r.mu.Unlock()
+	if time.Now().Before(entry.expiry) {
 		return entry.simAnswer
 	}
 	answer := r.zones.query(q)
@@ -247,7 +253,9 @@ func (r *simReceiver) query(q simQuestion) simAnswer {
 		answer = r.authd.query(q)
 	}
 	if r.cache != nil {
+		r.mu.Lock()
 		r.cache[q] = simCacheEntry{answer, time.Now().Add(time.Duration(answer.ttl) * time.Second)}
+		r.mu.Unlock()
 	}
 	return answer
 }
