@@ -726,6 +726,67 @@ func TestClientReadsItsWritesAtDistantNodes(t *testing.T) {
 	})
 }
 
+// Between distant nodes, a request costs only a few round trips. With -v, this test prints the
+// figures for the table in bench/RESULTS.md.
+func TestRequestsTakeFewRoundTrips(t *testing.T) {
+	testenv.MarkSlow(t)
+	roundTrips := []time.Duration{160, 80, 40, 20, 2}
+	if !testing.Verbose() {
+		roundTrips = roundTrips[:1] // the shorter ones only fill the table
+	}
+	for _, roundTrip := range roundTrips {
+		roundTrip *= time.Millisecond
+		t.Run(roundTrip.String(), func(t *testing.T) {
+			cluster.RunSim(t, 3, func(t *testing.T, sim *cluster.Sim) { timeRequests(t, sim, roundTrip) })
+		})
+	}
+}
+
+func timeRequests(t *testing.T, sim *cluster.Sim, roundTrip time.Duration) {
+	sim.UseProductionTiming()
+	w := newWorld(t, sim, "")
+	sim.SetRoundTrip(roundTrip)
+	tenants := 0
+	addTenant := func(query string) servertest.Response {
+		tenants++
+		return w.Do("POST", "/v1/tenants"+query, fmt.Sprintf(`{"id":"t%d"}`, tenants))
+	}
+	for _, node := range []struct{ role, id string }{{"the leader", "node-1"}, {"a follower", "node-2"}} {
+		w.Configure(func(c *apiserver.Config) {
+			w.connectAPITo(c, node.id)
+			c.Propagation = sim.Node(node.id).ServingNodes
+		})
+		measure := func(name string, maxRoundTrips float64, request func() servertest.Response) {
+			const requests = 30
+			var mean time.Duration
+			for range requests {
+				time.Sleep(time.Second)
+				start := time.Now()
+				if resp := request(); resp.Code >= 300 {
+					t.Fatalf("%s at %s = %d %s, want success", name, node.role, resp.Code, resp.Body)
+				}
+				mean += time.Since(start) / requests
+			}
+			t.Logf("%s at %s takes %s", name, node.role, mean.Round(time.Millisecond))
+			if mean.Seconds() > maxRoundTrips*roundTrip.Seconds() {
+				t.Errorf("%s at %s takes %s, want at most %g round trips", name, node.role, mean, maxRoundTrips)
+			}
+		}
+		measure("a read", 2.5, func() servertest.Response { return w.Do("GET", "/v1/tenants/acme", "") })
+		measure("a write", 4.5, func() servertest.Response { return addTenant("") })
+		measure("a propagated write", 6, func() servertest.Response { return addTenant("?wait=propagated") })
+	}
+	sim.Kill("node-1")
+	start := time.Now()
+	for addTenant("").Code != http.StatusCreated {
+		if time.Since(start) > 5*time.Minute {
+			t.Fatal("writes have not resumed five minutes after the leader died")
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	t.Logf("writes resume %s after the leader died", time.Since(start).Round(100*time.Millisecond))
+}
+
 // TestMain installs the real leader jobs for the tests in package cluster. Those cannot import
 // internal/leader, because it imports package cluster.
 func TestMain(m *testing.M) {

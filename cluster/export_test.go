@@ -115,6 +115,10 @@ func RunSim(t *testing.T, size int, test func(*testing.T, *Sim)) {
 	})
 }
 
+// UseProductionTiming makes Raft send its messages as often as in production, which costs more CPU
+// time. It must be called before [Sim.Boot].
+func (s *Sim) UseProductionTiming() { s.c.tuning.commitTimeout = defaultTuning().commitTimeout }
+
 // Boot starts all nodes, and makes node-1 the leader.
 func (s *Sim) Boot(newLeader func(LeaderConfig) LeaderUnderTest, edit func(*Config)) {
 	s.c.newLeader = newLeader
@@ -131,6 +135,7 @@ func (s *Sim) Boot(newLeader func(LeaderConfig) LeaderUnderTest, edit func(*Conf
 func (s *Sim) Node(id string) *Node { return s.c.nodes[id] }
 func (s *Sim) Start(ids ...string)  { s.c.start(ids...) }
 func (s *Sim) Stop(id string)       { s.c.stop(id) }
+func (s *Sim) Kill(id string)       { s.c.kill(id) }
 func (s *Sim) Isolate(id string)    { s.c.isolate(id) }
 func (s *Sim) Heal()                { s.c.heal() }
 func (s *Sim) Replace(id string)    { (&mistakeSim{simCluster: s.c}).replace(id, s.Node("node-1")) }

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -173,51 +172,31 @@ func TestLeadershipIsNotTransferredToAbstainingNode(t *testing.T) {
 	})
 }
 
-// Nodes may be on different continents. A write then costs only the round trips, and no follower
-// mistakes a distant leader for a dead one. The results are in bench/RESULTS.md.
+// Nodes may be on different continents. No follower then mistakes a distant leader for a dead one,
+// and a dead one is still replaced.
 func TestNodesMayBeFarApart(t *testing.T) {
 	testenv.MarkSlow(t)
-	roundTrips := []time.Duration{160, 80, 40, 20, 2}
-	if !testing.Verbose() {
-		// The shorter round trips only fill the table in bench/RESULTS.md.
-		roundTrips = roundTrips[:1]
-	}
-	for _, roundTrip := range roundTrips {
-		roundTrip *= time.Millisecond
-		t.Run(roundTrip.String(), func(t *testing.T) {
-			runSim(t, defaultTuning(), func(t *testing.T, sim *simCluster) {
-				sim.network.setLatency(roundTrip / 2)
-				leader := sim.waitLeader()
-				follower := sim.nodes[sim.memberIDsExcept(leader.config.ID)[0]]
-				elections := sim.totals().elections
-				measure := func(name string, via *Node) (stored, visible time.Duration) {
-					const changes = 10
-					for i := range changes {
-						start := time.Now()
-						must(t, sim.trackedWrite(via, fmt.Sprintf("%s-%d", name, i), time.Minute))
-						stored += time.Since(start) / changes
-						must(t, leader.ServingNodes.WaitPropagated(context.Background(), leader.State().Index()))
-						visible += time.Since(start) / changes
-						time.Sleep(time.Second)
-					}
-					return stored, visible
-				}
-				stored, visible := measure("near", leader)
-				storedFar, visibleFar := measure("far", follower)
-				time.Sleep(time.Hour)
-				if n := sim.totals().elections - elections; n > 0 {
-					t.Errorf("%d elections in an hour without faults, want 0", n)
-				}
-				sim.kill(leader.config.ID)
-				start := time.Now()
-				for i := 0; sim.trackedWrite(follower, fmt.Sprintf("after-%d", i), time.Minute) != nil; i++ {
-				}
-				failover := time.Since(start)
-				t.Logf("round trip %s: through the leader committed after %s, visible on all nodes after %s; through a follower %s, %s; failover took %s",
-					roundTrip, stored, visible, storedFar, visibleFar, failover)
-			})
-		})
-	}
+	runSim(t, defaultTuning(), func(t *testing.T, sim *simCluster) {
+		const roundTrip = 160 * time.Millisecond
+		sim.network.setLatency(roundTrip / 2)
+		leader := sim.waitLeader()
+		follower := sim.nodes[sim.memberIDsExcept(leader.config.ID)[0]]
+		elections := sim.totals().elections
+		for _, via := range []*Node{leader, follower} {
+			for i := range 10 {
+				must(t, sim.trackedWrite(via, fmt.Sprintf("%s-%d", via.config.ID, i), time.Minute))
+				must(t, leader.ServingNodes.WaitPropagated(t.Context(), leader.State().Index()))
+				time.Sleep(time.Second)
+			}
+		}
+		time.Sleep(time.Hour)
+		if n := sim.totals().elections - elections; n > 0 {
+			t.Errorf("%d elections in an hour without faults, want 0", n)
+		}
+		sim.kill(leader.config.ID)
+		for i := 0; sim.trackedWrite(follower, fmt.Sprintf("after-%d", i), time.Minute) != nil; i++ {
+		}
+	})
 }
 
 // Old members that cannot reach the recovered node do not know of the recovery and continue as a
