@@ -768,7 +768,8 @@ func timeRequests(t *testing.T, sim *cluster.Sim, roundTrip time.Duration) {
 				mean += time.Since(start) / requests
 			}
 			t.Logf("%s at %s takes %s", name, node.role, mean.Round(time.Millisecond))
-			if mean.Seconds() > maxRoundTrips*roundTrip.Seconds() {
+			const timerDelay = 10 * time.Millisecond // an occasional request waits for a timer of Raft
+			if (mean - timerDelay).Seconds() > maxRoundTrips*roundTrip.Seconds() {
 				t.Errorf("%s at %s takes %s, want at most %g round trips", name, node.role, mean, maxRoundTrips)
 			}
 		}

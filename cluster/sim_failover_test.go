@@ -194,7 +194,11 @@ func TestNodesMayBeFarApart(t *testing.T) {
 			t.Errorf("%d elections in an hour without faults, want 0", n)
 		}
 		sim.kill(leader.config.ID)
+		killed := time.Now()
 		for i := 0; sim.trackedWrite(follower, fmt.Sprintf("after-%d", i), time.Minute) != nil; i++ {
+			if time.Since(killed) > 5*time.Minute {
+				t.Fatal("writes have not resumed five minutes after the leader died")
+			}
 		}
 	})
 }
