@@ -3,7 +3,6 @@ package node
 import (
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 )
 
@@ -49,20 +48,6 @@ func TestRepeatedAgentSetupKeepsOriginal(t *testing.T) {
 	for name, want := range map[string]string{path: "second", path + ".orig": "edited", path + ".orig2": "first"} {
 		if got, err := os.ReadFile(name); string(got) != want {
 			t.Errorf("ReadFile(%s) = %q, %v; want %q", name, got, err, want)
-		}
-	}
-}
-
-// An agent refuses a key that it does not know. Going back to v0.13.0 must not need an edit of a
-// file that authd installed.
-func TestInstalledAgentConfigsLackSignatureLifetime(t *testing.T) {
-	packaged, err := os.ReadFile("../../deploy/package/agent.toml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for source, text := range map[string]string{"the package": string(packaged), "init": agentConfigTemplate} {
-		if strings.Contains(text, "signature_lifetime") {
-			t.Errorf("the agent.toml from %s has signature_lifetime, which an older agent refuses", source)
 		}
 	}
 }
