@@ -73,6 +73,7 @@ func TestClusterGuideCommands(t *testing.T) {
 		t.Errorf("the test did not run these blocks of the guide:\n%s", strings.Join(env.pendingCodeBlocks, "\n"))
 	}
 	t.Logf("following the guide took %v", time.Since(start).Round(time.Second))
+	env.testLoadBalancerAvoids("192.0.2.13")
 	env.testPackageRemoval("192.0.2.13")
 }
 
@@ -193,6 +194,23 @@ func (env *installGuideEnv) runOnNode(address, command string, want ...string) s
 		}
 	}
 	return out
+}
+
+// testLoadBalancerAvoids makes a node refuse connections, as if it had died. The load balancer's
+// checks need several seconds to notice that, and no request may fail meanwhile.
+func (env *installGuideEnv) testLoadBalancerAvoids(address string) {
+	env.Helper()
+	env.runOnNode(address, `nft "table inet dead { chain input { type filter hook input priority -10; `+
+		`tcp dport { 8301, 8311 } reject with tcp reset; }; }"`)
+	const rounds = 2 * 3 // two turns for each node
+	for range rounds {
+		for _, url := range []string{"https://192.0.2.1:8443/health", "https://192.0.2.1/static/pages.css"} {
+			if out, err := env.runOperatorShell("curl -sSkf " + url); err != nil {
+				env.Errorf("GET %s while %s refuses connections: %v\n%s", url, address, err, out)
+			}
+		}
+	}
+	env.runOnNode(address, "nft delete table inet dead")
 }
 
 // testPackageRemoval checks that removing or purging the package keeps the data, unless the
