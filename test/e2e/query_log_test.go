@@ -17,11 +17,14 @@ func TestQueryLogNamesCustomerAndKey(t *testing.T) {
 	markLongParallel(t)
 	testnet.RequirePrograms(t, "dig")
 	c := startDevCluster(t)
+	// The demo rotates some examples, which fills their empty selector. Nothing rotates a new domain.
+	c.AddDomain("shop.example", "cname")
+	c.WaitForStandby("shop.example")
 	wants := []string{"name=typo._domainkey.send.acme.example type=TXT rcode=NXDOMAIN answers=0\n"}
 	if _, err := testbed.Dig(c.DNSAddr(1), "TYPO._domainkey.send.acme.example", "TXT"); err != nil {
 		t.Fatal(err)
 	}
-	for _, r := range c.GetDomain(1, "globex.example").Records {
+	for _, r := range c.GetDomain(1, "shop.example").Records {
 		if r.Purpose != api.PurposeDKIM {
 			continue
 		}
@@ -33,7 +36,7 @@ func TestQueryLogNamesCustomerAndKey(t *testing.T) {
 		if strings.HasSuffix(texts[0], "p=") {
 			key = "empty"
 		}
-		wants = append(wants, fmt.Sprintf("name=%s type=TXT rcode=NOERROR answers=1 key=%s domain=globex.example\n",
+		wants = append(wants, fmt.Sprintf("name=%s type=TXT rcode=NOERROR answers=1 key=%s domain=shop.example\n",
 			strings.TrimSuffix(r.Value, "."), key))
 	}
 	checkLog := func() error {
