@@ -55,6 +55,10 @@ key_replaced() { key "$1" '\S+' active | grep -v "^$2 "; }
 # key_revoked DOMAIN SELECTOR: the key is revoked. A new key may already have taken its selector.
 key_revoked() { authd audit list --domain "$1" | grep "key $2 was revoked"; }
 
+# rotation_due DOMAIN: the domain's key is due. A bulk rotation reaches its domains in the background,
+# and no key is due in the second in which it began to sign.
+rotation_due() { authd domain list --rotation-due | grep "^$1 "; }
+
 # domain DOMAIN FIELD VALUE: the domain has that state or status, or a problem with that code or
 # severity.
 domain() { authd domain show "$1" -o json | grep "\"$2\": \"$3\""; }
