@@ -535,8 +535,8 @@ func (ps *platformSetup) moveLostNameServers() error {
 		return err
 	}
 	for _, s := range servers {
-		if slices.Contains(s.Addresses, ps.publicAddr.String()) {
-			continue // its other addresses, such as one for IPv6, probably lead here too
+		if leadsOnlyTo(s, ps.publicAddr) {
+			continue
 		}
 		if err := ps.setNameServerAddress(s.Name, ps.publicAddr, api.SkipAddressCheck()); err != nil {
 			return err
@@ -545,4 +545,12 @@ func (ps *platformSetup) moveLostNameServers() error {
 	_, err = fmt.Fprintf(ps.Stdout, "The name servers now use %s. SPF and MX records are unchanged.\n"+
 		"To resume mail, continue with \"Restore a backup\" in docs/how-to/recovery.md.\n", ps.publicAddr)
 	return err
+}
+
+// leadsOnlyTo reports whether server has the address ip, and at most one other. That one must be of
+// the other family, so that it probably belongs to the same machine.
+func leadsOnlyTo(server api.NameServer, ip netip.Addr) bool {
+	list := server.Addresses
+	isDualStack := len(list) == 2 && strings.Contains(list[0], ":") != strings.Contains(list[1], ":")
+	return slices.Contains(list, ip.String()) && (len(list) == 1 || isDualStack)
 }

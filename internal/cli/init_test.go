@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/api"
 	"authd/internal/cmdenv"
 )
 
@@ -70,6 +71,24 @@ func TestIPv6Advice(t *testing.T) {
 		got := ipv6Advice(strings.Fields(tt.spf), netip.MustParseAddr("192.0.2.11"), ipv6)
 		if (got == "") != (tt.want == "") || !strings.HasSuffix(got, tt.want) {
 			t.Errorf("ipv6Advice(%s, %s) = %q, want it to end in %q", tt.spf, tt.ipv6, got, tt.want)
+		}
+	}
+}
+
+// After a restore on a new machine, a thief may answer at any other node's address.
+func TestRestoreKeepsNoAddressOfAnotherNode(t *testing.T) {
+	for addresses, want := range map[string]bool{
+		"192.0.2.12":                           true,
+		"192.0.2.12 2001:db8::12":              true,
+		"192.0.2.11":                           false,
+		"192.0.2.11 2001:db8::11":              false,
+		"192.0.2.12 192.0.2.13":                false,
+		"192.0.2.12 192.0.2.13 2001:db8::12":   false,
+		"192.0.2.12 2001:db8::12 2001:db8::13": false,
+	} {
+		server := api.NameServer{Addresses: strings.Fields(addresses)}
+		if got := leadsOnlyTo(server, netip.MustParseAddr("192.0.2.12")); got != want {
+			t.Errorf("leadsOnlyTo(%s, 192.0.2.12) = %t, want %t", addresses, got, want)
 		}
 	}
 }
