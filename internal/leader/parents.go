@@ -302,33 +302,28 @@ func (pc *parentChecker) issues(now time.Time) (list []cluster.Issue) {
 	return list
 }
 
-// deadAddressIssues returns an issue for each name server that seems to point at a lost machine:
-// none of its addresses answers or belongs to a node. If no name server has a node's address, as
-// behind NAT, that cannot be determined, and it returns nil.
+// deadAddressIssues returns an issue for each address of a name server that seems to be a lost
+// machine's: it neither answers nor belongs to a node. That cannot be determined if no name server
+// has a node's address of the same family, as behind NAT.
 func (pc *parentChecker) deadAddressIssues(
 	st state.State, apex dnsdata.Name, unreachable []unreachableServer,
 ) (list []cluster.Issue) {
 	isNodeAddr := nodeAddresses(pc.Serving)
-	anyNodeAddr := false
+	published := nameServerAddresses(st)
 	for s := range st.PlatformConfig().PublicServers() {
-		anyNodeAddr = anyNodeAddr || slices.ContainsFunc(s.Addresses, func(a netip.Addr) bool { return isNodeAddr[a] })
-		isAlive := func(a netip.Addr) bool {
-			return isNodeAddr[a] || !slices.ContainsFunc(unreachable, func(s unreachableServer) bool {
-				return s.Address == a
-			})
+		for _, a := range s.Addresses {
+			isSilent := slices.ContainsFunc(unreachable, func(u unreachableServer) bool { return u.Address == a })
+			isComparable := func(b netip.Addr) bool { return isNodeAddr[b] && b.Is4() == a.Is4() }
+			if isSilent && !isNodeAddr[a] && slices.ContainsFunc(published, isComparable) {
+				const format = "%s.%s points to %s, which does not respond, so many lookups are slow or fail"
+				list = append(list, cluster.Issue{
+					Kind:    api.IssueDelegationWrong,
+					Cause:   cluster.CauseDeadAddress,
+					Subject: apex.Host(),
+					Message: fmt.Sprintf(format, s.Label, apex.Host(), a),
+				})
+			}
 		}
-		if !slices.ContainsFunc(s.Addresses, isAlive) {
-			const format = "%s.%s points to %s, which does not respond, so many lookups are slow or fail"
-			list = append(list, cluster.Issue{
-				Kind:    api.IssueDelegationWrong,
-				Cause:   cluster.CauseDeadAddress,
-				Subject: apex.Host(),
-				Message: fmt.Sprintf(format, s.Label, apex.Host(), s.Addresses[0]),
-			})
-		}
-	}
-	if !anyNodeAddr {
-		return nil
 	}
 	return list
 }

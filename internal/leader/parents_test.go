@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -676,6 +677,45 @@ func TestSilenceBehindNAT(t *testing.T) {
 		problems := l.CheckServerAddresses(t.Context(), []netip.Addr{netip.MustParseAddr(other)})
 		if (problems == nil) != c.acceptsOther {
 			t.Errorf("%s: CheckServerAddresses() = %q, want acceptance = %t", c.name, problems, c.acceptsOther)
+		}
+	}
+}
+
+// A silent address is reported if it evidently is no node's. The only node is at 192.0.2.54.
+func TestSilentAddressOfNoNodeIsReported(t *testing.T) {
+	parse := func(list string) (addresses []netip.Addr) {
+		for a := range strings.FieldsSeq(list) {
+			addresses = append(addresses, netip.MustParseAddr(a))
+		}
+		return addresses
+	}
+	for _, tt := range []struct{ name, addresses, silent, want string }{
+		{"beside the node", "192.0.2.53 192.0.2.54", "192.0.2.53", "192.0.2.53"},
+		{"after the node", "192.0.2.54 192.0.2.55", "192.0.2.55", "192.0.2.55"},
+		{"two lost machines", "192.0.2.53 192.0.2.54 192.0.2.55", "192.0.2.53 192.0.2.55", "192.0.2.53 192.0.2.55"},
+		{"anycast", "192.0.2.53 192.0.2.54", "", ""},
+		{"the node is silent", "192.0.2.53 192.0.2.54", "192.0.2.54", ""},
+		{"the leader lacks IPv6", "192.0.2.54 2001:db8::54", "2001:db8::54", ""},
+		{"NAT", "192.0.2.52 192.0.2.53", "192.0.2.52 192.0.2.53", ""},
+	} {
+		l, n := newTestLeader(t, func(*Config) {})
+		n.peerAddress = "192.0.2.54:7301"
+		n.apply(platform.PutNameServer{Label: "ns1", Addresses: parse(tt.addresses)[:1]},
+			platform.PutNameServer{Label: "ns2", Addresses: parse(tt.addresses)})
+		var silent []unreachableServer
+		for _, a := range parse(tt.silent) {
+			silent = append(silent, unreachableServer{Address: a})
+		}
+		checker := l.term.Load().parentChecker
+		checker.historyByZone = map[dnsdata.Name]*parentCheckHistory{
+			parseName(t, "p-dns.test."): {lastAnsweredCheck: ParentCheck{UnreachableServers: silent}},
+		}
+		var got []string
+		for _, i := range checker.issues(time.Now()) {
+			got = append(got, regexp.MustCompile(`points to (\S+),`).FindStringSubmatch(i.Message)[1])
+		}
+		if strings.Join(slices.Compact(got), " ") != tt.want {
+			t.Errorf("%s: the issues name %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }
