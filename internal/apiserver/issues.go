@@ -3,7 +3,6 @@ package apiserver
 import (
 	"cmp"
 	"fmt"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -265,7 +264,7 @@ func (l *issueList) addUnreachableNodes() {
 	}
 	for _, i := range l.found {
 		if i.Kind == api.IssueNodeDown && !l.self.NoLeader { // without one, nobody can delete a node
-			i.Message += l.quorumAdvice(i.Subject)
+			i.Message += l.quorumAdvice(i.Subject) + l.withdrawalAdvice(i.Subject)
 		}
 	}
 }
@@ -275,7 +274,7 @@ func (l *issueList) addMarkedDownNodes() {
 		const format = "%s is marked down (%s), so changes do not wait for it"
 		i := l.add(api.IssueNodeDown, mark.ID, format, mark.ID, mark.Reason)
 		i.Remedy = remedyMarkedDown
-		i.Message += l.quorumAdvice(mark.ID)
+		i.Message += l.quorumAdvice(mark.ID) + l.withdrawalAdvice(mark.ID)
 		i.Since = request.UnixTimeOrNil(mark.Since)
 	}
 }
@@ -351,8 +350,7 @@ func (l *issueList) anyServerAnswers() bool {
 	}
 	for s := range config.PublicServers() {
 		nodes := slices.DeleteFunc(slices.Clone(l.members), func(m cluster.MemberStatus) bool {
-			peer, err := netip.ParseAddrPort(m.Address)
-			return err != nil || !slices.Contains(s.Addresses, peer.Addr())
+			return !slices.Contains(s.Addresses, peerIP(m))
 		})
 		if len(nodes) == 0 {
 			nodes = l.members // with NAT or anycast, any node may be behind the address
@@ -656,12 +654,7 @@ func (f *facts) onlyNameServerAddresses() []string {
 	if len(config.PublicSecondaries()) > 0 || f.st.Settings().VerificationDisabled {
 		return nil
 	}
-	var list []netip.Addr
-	for s := range config.PublicServers() {
-		list = append(list, s.Addresses...)
-	}
-	slices.SortFunc(list, netip.Addr.Compare)
-	list = slices.Compact(list)
+	list := f.publishedAddresses()
 	if len(list) > 2 || len(list) == 2 && list[0].Is4() == list[1].Is4() {
 		return nil
 	}
@@ -684,6 +677,7 @@ func (l *issueList) addRedundancy() {
 			"customers' mail. Give one the public address of another node: authd nameserver set NAME ADDRESS"
 		l.add(api.IssueInstallIncomplete, api.SubjectNameServers, format, strings.Join(addresses, " and "))
 	}
+	l.addUnpublishedNode()
 
 	last := slices.MaxFunc(l.members, func(a, b cluster.MemberStatus) int {
 		return a.LastBackupAt.Compare(b.LastBackupAt)

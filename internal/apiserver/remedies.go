@@ -98,8 +98,8 @@ var remediesByCause = map[cluster.Cause]string{
 		"Then enter the records that this prints: authd zone check SUBJECT",
 	cluster.CauseNameServersSilent: "Open UDP and TCP port 53 of the name servers to the Internet. " +
 		"Check that the registrar has their current addresses: authd zone check SUBJECT",
-	cluster.CauseDeadAddress: "Point that name server at a running node: authd nameserver set NAME ADDRESS. " +
-		"Then update the registrar: authd zone check SUBJECT",
+	cluster.CauseDeadAddress: "Give that name server only the addresses of running nodes: " +
+		"authd nameserver set NAME ADDRESSES. Then update the registrar: authd zone check SUBJECT",
 	cluster.CauseQueriesBlocked: "Let every node send queries to UDP and TCP port 53 of any address on the Internet",
 	cluster.CauseManyRecordsBroken: "Look up some broken records from another network. If they are there, stop " +
 		"whatever filters the nodes' queries. If not, the customers' DNS provider must act. " +

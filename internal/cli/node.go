@@ -81,14 +81,14 @@ func (s *session) warnIfNameServer(id string) error {
 	}
 	servers, err := s.ownNameServers()
 	for _, server := range servers {
-		verb, advice := "points", "To move it"
+		verb, advice := "points", "To withdraw its address"
 		if nodes := nodesAt(server, status.Nodes); len(nodes) == 0 {
 			verb, advice = "may point", "If it does"
 		} else if !slices.ContainsFunc(nodes, isNode) {
 			continue
 		}
 		fmt.Fprintf(s.Stderr, "warning: name server %s (%s) %s to %s. While nothing answers there, lookups of "+
-			"customers' keys are slow or fail.\n  %s, run: authd nameserver set %[1]s ADDRESS\n",
+			"customers' keys are slow or fail.\n  %s, run: authd nameserver set %[1]s ADDRESSES-OF-OTHER-NODES\n",
 			server.Name, strings.Join(server.Addresses, " "), verb, id, advice)
 	}
 	return err

@@ -1,0 +1,139 @@
+package apiserver_test
+
+import (
+	"fmt"
+	"net"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"authd/api"
+	"authd/cluster"
+	"authd/internal/apiserver/servertest"
+)
+
+// expandAddresses splits a list in which a digit stands for an address from 192.0.2.10 on.
+func expandAddresses(list string) []string {
+	return strings.Fields(regexp.MustCompile(`(^| |-)(\d)\b`).ReplaceAllString(list, "${1}192.0.2.1$2"))
+}
+
+// An addressEnv is a cluster whose operator reads the commands in the status.
+type addressEnv struct{ *servertest.Env }
+
+// newAddressEnv takes lists for [expandAddresses]. A node with a minus sign is down.
+func newAddressEnv(t *testing.T, nodes, ns1, ns2 string) addressEnv {
+	env := addressEnv{servertest.New(t)}
+	env.SetDNSVerification(true)
+	env.Members = nil
+	for i, node := range expandAddresses(nodes) {
+		host, isDown := strings.CutPrefix(node, "-")
+		m := cluster.Member{ID: fmt.Sprint("node-", i+11), Address: net.JoinHostPort(host, "7301"), Voter: true}
+		env.Members = append(env.Members, cluster.MemberStatus{Member: m})
+		env.setRunning(i, !isDown)
+	}
+	env.setAddresses("ns1 " + ns1)
+	env.setAddresses("ns2 " + ns2)
+	return env
+}
+
+func (env addressEnv) setRunning(i int, isRunning bool) {
+	env.Members[i].Healthy = isRunning
+	env.Members[i].ServingDNS = isRunning
+}
+
+// setAddresses does what "authd nameserver set" does with args.
+func (env addressEnv) setAddresses(args string) {
+	list := expandAddresses(args)
+	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/"+list[0], `{"addresses":["`+strings.Join(list[1:], `","`)+`"]}`)
+}
+
+// addresses returns the addresses of ns1 and ns2.
+func (env addressEnv) addresses() (list [2]string) {
+	for i := range list {
+		resp := env.MustDo(http.StatusOK, "GET", fmt.Sprint("/v1/nameservers/ns", i+1), "")
+		list[i] = strings.Join(servertest.Decode[api.NameServer](env, resp).Addresses, " ")
+	}
+	return list
+}
+
+// suggestions returns the arguments of each "authd nameserver set" that the status quotes.
+func (env addressEnv) suggestions() (list []string) {
+	for _, i := range servertest.Decode[api.Status](env, env.MustDo(http.StatusOK, "GET", "/v1/status", "")).Issues {
+		for _, match := range regexp.MustCompile(`"authd nameserver set ([^"]*)"`).FindAllStringSubmatch(i.Message, -1) {
+			list = append(list, match[1])
+		}
+	}
+	return slices.Compact(list)
+}
+
+func TestStatusSuggestsNameServerAddresses(t *testing.T) {
+	for _, tt := range []struct{ name, nodes, ns1, ns2, want string }{
+		{"third node", "1 2 3", "1", "2", "ns2 2 3"},
+		{"complete", "1 2 3", "1", "2 3", ""},
+		{"first is down", "-1 2 3", "1", "2 3", "ns1 3"},
+		{"first is withdrawn", "-1 2 3", "3", "2 3", ""},
+		{"first is back", "1 2 3", "3", "2 3", "ns1 1"},
+		{"its stand-in is down", "1 2 -3", "3", "2 3", "ns1 2, ns2 2"},
+		{"second is down", "1 -2 3", "1", "2 3", "ns2 3"},
+		{"second is down, third unpublished", "1 -2 3", "1", "2", "ns2 1"},
+		{"first is back, third unpublished", "1 2 3", "2", "2", "ns1 1"},
+		{"second is back, third unpublished", "1 2 3", "1", "1", "ns2 2"},
+		{"unpublished node is down", "1 2 -3", "1", "2", ""},
+		{"a node has moved", "1 2 3 5", "1", "3 5", ""},
+		{"the only node has moved", "1 4", "4", "4", ""},
+		{"five nodes", "1 2 3 4 5", "1", "2 3", ""},
+		{"two of five are down", "1 -2 -3 4 5", "1", "2 3", "ns2 1"},
+		{"private network", "-10.0.0.1 10.0.0.2 10.0.0.3", "1", "2", ""},
+		{"private third node", "1 2 10.0.0.3", "1", "2", ""},
+		{"host name", "1 2 c.example", "1", "2", ""},
+		{"shared router", "-1 1 2", "1", "2", ""},
+		{"anycast", "1 2 3", "9", "2", ""},
+		{"IPv6 is kept", "1 2 3", "1", "2 2001:db8::2", "ns2 2 2001:db8::2 3"},
+		{"IPv6 of an unknown node", "1 -2 3", "1", "2 3 2001:db8::2", "ns2 ADDRESSES-OF-OTHER-NODES"},
+	} {
+		got := newAddressEnv(t, tt.nodes, tt.ns1, tt.ns2).suggestions()
+		if want := strings.Join(expandAddresses(tt.want), " "); strings.Join(got, ", ") != want {
+			t.Errorf("%s: the status suggests %q, want %q", tt.name, got, want)
+		}
+	}
+}
+
+// The registrar keeps its glue during an outage, so the two commands must cancel out exactly.
+func TestPublishingUndoesWithdrawal(t *testing.T) {
+	for _, layout := range [][2]string{
+		{"1", "2 3"}, // as in the guide
+		{"3", "1 2"}, // after the first node was replaced
+		{"1", "2"},   // as in the guide of v0.15.0
+	} {
+		published := expandAddresses(layout[0] + " " + layout[1])
+		for i, dead := range expandAddresses("1 2 3")[:len(published)] {
+			env := newAddressEnv(t, "1 2 3", layout[0], layout[1])
+			obey := func() {
+				t.Helper()
+				commands := env.suggestions()
+				if len(commands) == 0 {
+					t.Fatalf("%q, %s fails: the status suggests nothing for %q", layout, dead, env.addresses())
+				}
+				env.setAddresses(commands[0])
+			}
+			before := env.addresses()
+
+			env.setRunning(i, false)
+			obey()
+			during := env.addresses()
+			got := slices.Compact(slices.Sorted(strings.FieldsSeq(during[0] + " " + during[1])))
+			want := slices.DeleteFunc(slices.Sorted(slices.Values(published)), func(a string) bool { return a == dead })
+			if !slices.Equal(got, want) {
+				t.Errorf("%q, %s fails: the name servers have %q, want %q", layout, dead, got, want)
+			}
+
+			env.setRunning(i, true)
+			obey()
+			if after := env.addresses(); after != before {
+				t.Errorf("%q, %s is back: the name servers have %q, want %q", layout, dead, after, before)
+			}
+		}
+	}
+}
