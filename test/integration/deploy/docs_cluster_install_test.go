@@ -1,11 +1,16 @@
 package deploy
 
 import (
+	"crypto/tls"
+	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -74,6 +79,7 @@ func TestClusterGuideCommands(t *testing.T) {
 	}
 	t.Logf("following the guide took %v", time.Since(start).Round(time.Second))
 	env.testLoadBalancerAvoids("192.0.2.13")
+	env.testLoadBalancerGivesUpOn("192.0.2.12")
 	env.testPackageRemoval("192.0.2.13")
 }
 
@@ -194,6 +200,34 @@ func (env *installGuideEnv) runOnNode(address, command string, want ...string) s
 		}
 	}
 	return out
+}
+
+// testLoadBalancerGivesUpOn lets a node hang while a client has a connection to it through the load
+// balancer. The client's requests may fail, but must end long before the limit for an import.
+func (env *installGuideEnv) testLoadBalancerGivesUpOn(address string) {
+	env.Helper()
+	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
+	defer transport.CloseIdleConnections()
+	client := &http.Client{Transport: transport, Timeout: testbed.Timeout}
+	askEachNode := func() (errs []error) {
+		for range 2 * testbed.NumNodes {
+			resp, err := client.Get("https://192.0.2.1:8443/health")
+			if err == nil {
+				_, err = io.Copy(io.Discard, resp.Body)
+				resp.Body.Close()
+			}
+			errs = append(errs, err)
+		}
+		return errs
+	}
+	if err := errors.Join(askEachNode()...); err != nil {
+		env.Fatalf("GET /health before %s hangs: %v", address, err)
+	}
+	env.runOnNode(address, "kill -STOP $(cat /var/lib/authd-dns/lock)")
+	if errs := askEachNode(); slices.ContainsFunc(errs, os.IsTimeout) {
+		env.Errorf("GET /health while %s hangs = %v, want no timeout", address, errs)
+	}
+	env.runOnNode(address, "kill -CONT $(cat /var/lib/authd-dns/lock)")
 }
 
 // testLoadBalancerAvoids makes a node refuse connections, as if it had died. The load balancer's
