@@ -60,6 +60,9 @@ func startDisasterLab(l *testnet.Lab, nodes ...string) *disasterLab {
 	for _, address := range nodes[1:] {
 		d.join(address, d.shell(machine1, "authd node add "+address))
 	}
+	if len(nodes) > 1 {
+		d.publishThirdMachine(nodes[1], nodes[2])
+	}
 	d.shell(machine1, "authd tenant add acme")
 	d.shell(machine1, "authd domain add --tenant acme --mode delegated "+delegatedCustomer)
 	d.shell(machine1, "authd domain add --tenant acme --mode cname "+cnameCustomer)
@@ -154,8 +157,7 @@ func (d *disasterLab) join(address, printed string, flags ...string) string {
 // enters the printed records at the DNS provider.
 func (d *disasterLab) moveNameServer(commands string) {
 	d.Helper()
-	printed := d.step(machine1, expectFailure(commands))
-	d.publishAtDNSProvider(regexp.MustCompile(` \d+ IN `).ReplaceAllString(extractRecords(printed), " "))
+	d.publishDelegation(d.step(machine1, expectFailure(commands)))
 }
 
 // A procedure holds the code blocks of a section of the docs that have not run yet.
@@ -375,9 +377,9 @@ func (d *disasterLab) checkPlatform(nodes ...string) {
 			d.Errorf("SPF of %s = %q, want pass", r.MailFrom, got)
 		}
 	}
-	delegated := delegatedAddresses()
-	if len(delegated) != 2 || !slices.Contains(nodes, delegated[0]) || !slices.Contains(nodes, delegated[1]) {
-		d.Errorf("the zone is delegated to %s, want two name servers among %s", delegated, nodes)
+	delegated := slices.Sorted(slices.Values(delegatedAddresses()))
+	if !slices.Equal(delegated, slices.Sorted(slices.Values(nodes))) {
+		d.Errorf("the zone is delegated to %s, want %s", delegated, nodes)
 	}
 	d.checkOutput(d.shell(nodes[0], "authd zone check; systemctl start authd-dns-backup"), " is correct")
 	for domain := range d.mailFrom {

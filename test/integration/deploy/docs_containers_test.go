@@ -279,7 +279,7 @@ func (c *containerLab) startComposeCluster(version string) *composeCluster {
 	cluster.resolveKey = "dig +short TXT " + keyRecord[1] + " | grep p=MII"
 	cluster.key = c.workstation.waitFor(cluster.resolveKey)
 
-	grow := c.blocks("5. Add the other machines", 3)
+	grow := c.blocks("5. Add the other machines", 4)
 	for _, m := range cluster.machines[1:] {
 		invitation := first.run(strings.Replace(grow[0], second.address, m.address, 1))
 		join := fillInJoin(grow[1], invitation)
@@ -290,8 +290,10 @@ func (c *containerLab) startComposeCluster(version string) *composeCluster {
 		}
 		c.publishPrintedRecords(m.run(join))
 	}
+	c.publishDelegation(first.run(expectFailure(grow[2])))
+	first.waitFor(composeAuthd + " zone check")
 	cluster.check()
-	c.workstation.waitFor("dig +short ns2.p.acme.example @"+first.address, second.address)
+	c.workstation.waitFor("dig +short ns2.p.acme.example @"+first.address, machine2, machine3)
 	return cluster
 }
 
@@ -340,7 +342,7 @@ docker compose restart`)
 		m.run(c.block("Upgrade"))
 		cluster.check()
 	}
-	first.waitFor(c.blocks("5. Add the other machines", 3)[2] + " | grep -c '^node-.* v1.3.0' | grep -x 3")
+	first.waitFor(c.blocks("5. Add the other machines", 4)[3] + " | grep -c '^node-.* v1.3.0' | grep -x 3")
 	second.waitFor(callAPI)
 
 	for _, m := range cluster.machines {

@@ -1,9 +1,11 @@
 package deploy
 
 import (
+	"fmt"
 	"os"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"authd/test/integration/testbed"
@@ -12,6 +14,7 @@ import (
 
 // The guides to repairs and upgrades.
 const (
+	runbookPath         = "../../../docs/how-to/runbook.md"
 	troubleshootingPath = "../../../docs/how-to/troubleshooting.md"
 	theftPath           = "../../../docs/how-to/theft.md"
 	recoveryPath        = "../../../docs/how-to/recovery.md"
@@ -70,7 +73,8 @@ rm /run/stopped`)
 	env.waitOnMachine(canSendScript)
 }
 
-// followGrowGuide adds two machines to the current one, and saves a backup on the second.
+// followGrowGuide adds two machines to the current one, checks that receivers can use each, and saves
+// a backup on the second.
 func (env *freshHostEnv) followGrowGuide() {
 	first := env.address
 	for _, address := range []string{"192.0.2.12", "192.0.2.13"} {
@@ -94,6 +98,10 @@ func (env *freshHostEnv) followGrowGuide() {
 		}
 	}
 
+	env.address = first
+	env.publishThirdMachine("192.0.2.12", "192.0.2.13")
+	env.checkEachNodeSuffices(first, "192.0.2.12", "192.0.2.13")
+
 	// The second machine begins to send mail too.
 	env.address = "192.0.2.12"
 	env.startAgentOnNode()
@@ -107,6 +115,55 @@ func (env *freshHostEnv) followGrowGuide() {
 	key := regexp.MustCompile("age1.*").FindString(env.runOnMachine(backup[0]))
 	env.address = "192.0.2.12"
 	env.runOnMachine(strings.ReplaceAll(env.adaptCommands(strings.Join(backup[1:], "\n")), "age1…", key))
+}
+
+// publishThirdMachine runs the guide's commands after the last join on the current machine, with the
+// given addresses of the second and the third. It then makes the change at the DNS provider.
+func (env *freshHostEnv) publishThirdMachine(second, third string) {
+	env.Helper()
+	commands := strings.Join(commandsInSection(env.Lab, productionDocPath, "### The third machine"), "\n")
+	commands = strings.NewReplacer("192.0.2.12", second, "192.0.2.13", third).Replace(commands)
+	env.publishDelegation(env.runOnMachine(expectFailure(commands)))
+	env.waitOnMachine("authd zone check")
+}
+
+// publishDelegation enters the records that "authd zone check" has printed at the DNS provider.
+func (env *freshHostEnv) publishDelegation(printed string) {
+	env.Helper()
+	env.publishAtDNSProvider(regexp.MustCompile(` \d+ IN `).ReplaceAllString(extractRecords(printed), " "))
+}
+
+// checkEachNodeSuffices adds a delegated customer beside the guide's one with CNAMEs. A resolver with
+// an empty cache must then find the keys of both while it can reach only one of the nodes.
+func (env *freshHostEnv) checkEachNodeSuffices(nodes ...string) {
+	env.Helper()
+	env.runTranscriptCommand(transcriptCommand{"authd domain add --tenant acme --mode delegated " + delegatedCustomer, "…"})
+	var keyNames []string
+	for _, domain := range []string{cnameCustomer, delegatedCustomer} {
+		show := "authd domain show " + domain + " | grep -E '[0-9] +active '"
+		env.waitOnMachine("authd domain verify " + domain + "; " + show)
+		keyNames = append(keyNames, strings.Fields(env.runOnMachine(show))[0]+"._domainkey."+domain)
+	}
+	emptyCache := func() {
+		env.resolver.SignalAndWait(syscall.SIGKILL)
+		env.startResolver()
+	}
+	for _, only := range nodes {
+		env.Run("nft", fmt.Sprintf(`table ip only { chain out { type filter hook output priority 0;
+			ip daddr { %s } ip daddr != %s th dport 53 drop; }; }`, strings.Join(nodes, ", "), only))
+		emptyCache()
+		for _, name := range keyNames {
+			env.Eventually(testbed.Timeout, "the key "+name+" through "+only+" alone", func() error {
+				texts, err := testbed.LookupTXT(name)
+				if err != nil || len(texts) != 1 || !strings.Contains(texts[0], "p=MII") {
+					return fmt.Errorf("LookupTXT = %q, %v; want an RSA key", texts, err)
+				}
+				return nil
+			})
+		}
+		env.Run("nft", "delete table ip only")
+	}
+	emptyCache() // the resolver has learned to avoid some nodes
 }
 
 // restoreOnNewMachine stops the nodes, the first of which has the recovery file, and restores the

@@ -76,11 +76,13 @@ func followGuideBehindNAT(t *testing.T, isShared bool) {
 			env.runTranscriptCommand(line)
 		}
 	}
-	env.runOnMachine("authd nameserver set ns1 192.0.2.11 192.0.2.13")
-	out := env.runOnMachine(expectFailure("authd zone check"))
-	if !strings.Contains(out, "change its addresses to 192.0.2.11 192.0.2.13") {
+	publish := commandsInSection(l, productionDocPath, "### The third machine")
+	out := env.runOnMachine(expectFailure(strings.Join(publish, "\n")))
+	if !strings.Contains(out, "change its addresses to 192.0.2.12 192.0.2.13") {
 		t.Errorf("authd zone check does not ask for the new glue:\n%s", out)
 	}
+	env.publishDelegation(out)
+	env.runOnMachine("authd zone check")
 
 	// Keys wait for the same confirmation as --wait does.
 	for _, env.address = range []string{"192.0.2.13", "192.0.2.12", first} {

@@ -46,6 +46,7 @@ func TestRunbookUnderSystemd(t *testing.T) {
 		{"AuditLog", (*disasterLab).keepAuditLog},
 		{"KeyStolen", (*disasterLab).stealKeys},
 		{"NodeCompromised", (*disasterLab).compromiseNode},
+		{"NodeDown", (*disasterLab).withdrawNode},
 		{"NodeLost", (*disasterLab).loseNode},
 		{"QuorumLost", (*disasterLab).loseQuorum},
 		{"NodeMoves", (*disasterLab).moveNode},
@@ -275,7 +276,30 @@ func (d *disasterLab) growFrom(node string) (nodes []string) {
 		d.addMachine(address)
 		d.join(address, d.step(node, "authd node add "+address))
 	}
+	d.publishThirdMachine(nodes[1], nodes[2])
 	return nodes
+}
+
+// withdrawNode switches a node off for a while. The status must give the runbook's command, and then
+// one that undoes it without a change at the DNS provider.
+func (d *disasterLab) withdrawNode() {
+	const suggestion = `authd status -o json | grep -o 'authd nameserver set [a-z0-9. ]*'`
+	awaitSuggestion := func() string {
+		d.address = machine1
+		d.waitOnMachine(suggestion)
+		return strings.TrimSpace(d.runOnMachine(suggestion))
+	}
+	d.cutPower(machine3)
+	withdraw := openProcedure(d.Lab, runbookPath, "### node_down").next("authd nameserver set")
+	d.checkOutput(withdraw, awaitSuggestion()+" --yes")
+	d.step(machine1, withdraw)
+	d.step(machine1, openProcedure(d.Lab, runbookPath, "#### If the repair will take days").next("--down"))
+
+	d.bootSystemd(machine3)
+	d.waitForThreeHealthyVoters()
+	d.waitOnMachine("authd node set node-3 --no-down")
+	d.step(machine1, awaitSuggestion())
+	d.checkPlatform(machine1, machine2, machine3)
 }
 
 func (d *disasterLab) loseNode() {
@@ -285,6 +309,7 @@ func (d *disasterLab) loseNode() {
 	d.addMachine(machine5)
 	d.join(machine5, d.step(machine1, p.next("authd node add")))
 	d.step(machine1, p.next("authd node delete"))
+	d.moveNameServer(p.next("authd nameserver set"))
 	d.tellClients(machine1, machine3, machine5)
 	d.checkPlatform(machine1, machine3, machine5)
 }
