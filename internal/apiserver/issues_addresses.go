@@ -23,8 +23,7 @@ import (
 // authd knows only a node's peer address. It cannot tell which node is behind NAT, anycast or an
 // address of the other family, so it never advises removing such an address.
 
-// minPublishedNodes is how many nodes resolvers should know. A further node is not reported, because
-// it may be about to replace another.
+// minPublishedNodes is how many nodes resolvers should know, so that any two can fail.
 const minPublishedNodes = 3
 
 // peerIP returns the address at which the other nodes reach m. It is invalid for a host name.
@@ -91,14 +90,16 @@ func (f *facts) withdrawalAdvice(absent string) string {
 	if len(commands) == 0 {
 		return ""
 	}
-	return ` Lookups are slow until it is back, or you run "` + strings.Join(commands, `" and "`) + `".`
+	return ` Receivers wait for its address. To withdraw that, run "` + strings.Join(commands, `" and "`) + `".`
 }
 
 // addUnpublishedNode adds a working node that resolvers could not use if the others failed. It adds
 // none while a published address is dead, or may lead to that node through NAT or anycast.
 func (l *issueList) addUnpublishedNode() {
-	_, unpublished := l.usableNodes()
-	if len(unpublished) == 0 || len(l.members) < minPublishedNodes {
+	published, unpublished := l.usableNodes()
+	// During a move, the old node runs for two days after its address was withdrawn.
+	mayBeMoving := len(published)+len(unpublished) == minPublishedNodes+1
+	if len(unpublished) == 0 || len(l.members) < minPublishedNodes || mayBeMoving {
 		return
 	}
 	m := unpublished[0]

@@ -12,6 +12,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
+	"authd/state/nodes"
 )
 
 // expandAddresses splits a list in which a digit stands for an address from 192.0.2.10 on.
@@ -23,11 +24,11 @@ func expandAddresses(list string) []string {
 type addressEnv struct{ *servertest.Env }
 
 // newAddressEnv takes lists for [expandAddresses]. A node with a minus sign is down.
-func newAddressEnv(t *testing.T, nodes, ns1, ns2 string) addressEnv {
+func newAddressEnv(t *testing.T, members, ns1, ns2 string) addressEnv {
 	env := addressEnv{servertest.New(t)}
 	env.SetDNSVerification(true)
 	env.Members = nil
-	for i, node := range expandAddresses(nodes) {
+	for i, node := range expandAddresses(members) {
 		host, isDown := strings.CutPrefix(node, "-")
 		m := cluster.Member{ID: fmt.Sprint("node-", i+11), Address: net.JoinHostPort(host, "7301"), Voter: true}
 		env.Members = append(env.Members, cluster.MemberStatus{Member: m})
@@ -82,6 +83,8 @@ func TestStatusSuggestsNameServerAddresses(t *testing.T) {
 		{"second is back, third unpublished", "1 2 3", "1", "1", "ns2 2"},
 		{"unpublished node is down", "1 2 -3", "1", "2", ""},
 		{"a node has moved", "1 2 3 5", "1", "3 5", ""},
+		{"a node has moved, third unpublished", "1 2 3 5", "1", "5", ""},
+		{"a lost node is replaced", "1 -2 3 5", "1", "3", "ns2 3 5"},
 		{"the only node has moved", "1 4", "4", "4", ""},
 		{"five nodes", "1 2 3 4 5", "1", "2 3", ""},
 		{"two of five are down", "1 -2 -3 4 5", "1", "2 3", "ns2 1"},
@@ -135,5 +138,23 @@ func TestPublishingUndoesWithdrawal(t *testing.T) {
 				t.Errorf("%q, %s is back: the name servers have %q, want %q", layout, dead, after, before)
 			}
 		}
+	}
+}
+
+// A node that is marked down may lack keys, even if it runs.
+func TestNodeThatIsMarkedDownIsNotPublished(t *testing.T) {
+	env := newAddressEnv(t, "1 2 -3", "1", "2 3")
+	env.MustApply(nodes.MarkDown{Node: "node-13", Down: true})
+	if got, want := env.suggestions(), []string{"ns2 192.0.2.12"}; !slices.Equal(got, want) {
+		t.Errorf("while the node is off, the status suggests %q, want %q", got, want)
+	}
+	env.setAddresses("ns2 2")
+	env.setRunning(2, true)
+	if got := env.suggestions(); len(got) > 0 {
+		t.Errorf("while the node runs, the status suggests %q, want nothing", got)
+	}
+	env.MustApply(nodes.MarkDown{Node: "node-13"})
+	if got := env.MustDo(http.StatusOK, "GET", "/v1/status", "").Body.String(); !strings.Contains(got, "ports 53, 443 and 8301") {
+		t.Errorf("status after the mark was removed = %s, want a step that names the ports", got)
 	}
 }

@@ -535,7 +535,7 @@ func (ps *platformSetup) moveLostNameServers() error {
 		return err
 	}
 	for _, s := range servers {
-		if leadsOnlyTo(s, ps.publicAddr) {
+		if mayLeadOnlyTo(s, ps.publicAddr) {
 			continue
 		}
 		if err := ps.setNameServerAddress(s.Name, ps.publicAddr, api.SkipAddressCheck()); err != nil {
@@ -547,9 +547,9 @@ func (ps *platformSetup) moveLostNameServers() error {
 	return err
 }
 
-// leadsOnlyTo reports whether server has the address ip, and at most one other. That one must be of
+// mayLeadOnlyTo reports whether server has the address ip, and at most one other. That one must be of
 // the other family, so that it probably belongs to the same machine.
-func leadsOnlyTo(server api.NameServer, ip netip.Addr) bool {
+func mayLeadOnlyTo(server api.NameServer, ip netip.Addr) bool {
 	list := server.Addresses
 	isDualStack := len(list) == 2 && strings.Contains(list[0], ":") != strings.Contains(list[1], ":")
 	return slices.Contains(list, ip.String()) && (len(list) == 1 || isDualStack)

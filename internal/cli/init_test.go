@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"io"
+	"net/http/httptest"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/internal/apiserver/servertest"
 	"authd/internal/cmdenv"
 )
 
@@ -77,18 +79,34 @@ func TestIPv6Advice(t *testing.T) {
 
 // After a restore on a new machine, a thief may answer at any other node's address.
 func TestRestoreKeepsNoAddressOfAnotherNode(t *testing.T) {
-	for addresses, want := range map[string]bool{
-		"192.0.2.12":                           true,
-		"192.0.2.12 2001:db8::12":              true,
-		"192.0.2.11":                           false,
-		"192.0.2.11 2001:db8::11":              false,
-		"192.0.2.12 192.0.2.13":                false,
-		"192.0.2.12 192.0.2.13 2001:db8::12":   false,
-		"192.0.2.12 2001:db8::12 2001:db8::13": false,
+	const public = "192.0.2.12"
+	fixture := servertest.New(t)
+	server := httptest.NewServer(fixture.Handler)
+	defer server.Close()
+	client, err := api.NewClient(api.ClientConfig{NodeAddresses: []string{server.URL}, Token: fixture.Tokens["admin"]})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &session{Env: &cmdenv.Env{Ctx: t.Context(), Stdout: io.Discard}, api: client}
+	for before, want := range map[string]string{
+		"192.0.2.12 2001:db8::12":              "192.0.2.12 2001:db8::12",
+		"192.0.2.11":                           public,
+		"192.0.2.11 2001:db8::11":              public,
+		"192.0.2.12 192.0.2.13":                public,
+		"192.0.2.12 192.0.2.13 2001:db8::12":   public,
+		"192.0.2.12 2001:db8::12 2001:db8::13": public,
 	} {
-		server := api.NameServer{Addresses: strings.Fields(addresses)}
-		if got := leadsOnlyTo(server, netip.MustParseAddr("192.0.2.12")); got != want {
-			t.Errorf("leadsOnlyTo(%s, 192.0.2.12) = %t, want %t", addresses, got, want)
+		settings := api.NameServerSettings{Addresses: strings.Fields(before)}
+		if _, err := client.SetNameserver(s.Ctx, "ns2", settings, api.SkipAddressCheck()); err != nil {
+			t.Fatal(err)
+		}
+		ps := platformSetup{session: s, publicAddr: netip.MustParseAddr(public)}
+		if err := ps.moveLostNameServers(); err != nil {
+			t.Fatal(err)
+		}
+		after, err := client.GetNameserver(s.Ctx, "ns2")
+		if got := strings.Join(after.Addresses, " "); err != nil || got != want {
+			t.Errorf("ns2 had %s, and now has %q (error %v); want %q", before, got, err, want)
 		}
 	}
 }

@@ -82,8 +82,8 @@ type nameServerSetCmd struct{ nameServerArgs }
 func (nameServerSetCmd) Help() string {
 	return `You can change the addresses of ns1 to ns99 without affecting customers. Update them at the
 registrar too, and keep the old addresses in service until two days after the registrar's change.
-The command replaces the whole list. Unless you use --force, authd first verifies that it answers
-at each new address.
+The addresses that you give replace all the old ones. Unless you use --force, authd first verifies
+that it answers at each new address.
 
     authd nameserver set ns1 192.0.2.53 2001:db8::53
 
