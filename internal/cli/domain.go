@@ -162,6 +162,7 @@ type domainListCmd struct {
 	Problem  string           `placeholder:"CODE" help:"List only domains with this problem, such as key_copied."`
 	Rotation string           `placeholder:"ID" help:"List only domains for which this rotation still waits."`
 
+	NeedsRepair bool `help:"List only domains whose customer must repair a record that broke, or delete a stolen key. This includes lost domains."`
 	RotationDue bool `help:"List only verified domains whose key is due for rotation, and say why it still signs."`
 }
 
@@ -180,10 +181,13 @@ The state says whether the tenant may use the name:
     lost        the records have been missing for three days; mail is deferred
     deleting    scheduled for deletion; "authd domain restore" restores the domain
 
+SENDS says whether your application is told to send from the domain's From domains: yes, no, or partly
+if only some of them work.
+
 Examples:
 
     authd domain list
-    authd domain list --status needs_customer --state verified
+    authd domain list --needs-repair
     authd domain list --tenant acme --state pending -o json
     authd domain list --rotation-due
 `
@@ -197,6 +201,7 @@ func (c *domainListCmd) Run(s *session) error {
 		Status:      c.Status,
 		Problem:     c.Problem,
 		Rotation:    c.Rotation,
+		NeedsRepair: c.NeedsRepair,
 		RotationDue: c.RotationDue,
 	})
 	if err != nil {
@@ -208,11 +213,22 @@ func (c *domainListCmd) Run(s *session) error {
 		return s.printTableOrJSON(items, func(w io.Writer) { printLateKeys(w, items) })
 	}
 	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "STATUS", "ID", "PROBLEM")
+		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "STATUS", "ID", "SENDS", "PROBLEM")
 		for _, d := range items {
-			writeRow(w, d.Name, d.Tenant, d.Mode, d.Pool, d.State, d.Status, d.ID, d.WorstProblem())
+			writeRow(w, d.Name, d.Tenant, d.Mode, d.Pool, d.State, d.Status, d.ID, formatSends(&d), d.WorstProblem())
 		}
 	})
+}
+
+// formatSends says whether mail can be sent from all, some or none of the From domains of d.
+func formatSends(d *api.Domain) string {
+	switch {
+	case d.CanSendFromAll():
+		return "yes"
+	case d.CanSend:
+		return "partly"
+	}
+	return "no"
 }
 
 // printLateKeys prints since when each domain's oldest active key has signed, and why it still does.

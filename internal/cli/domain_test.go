@@ -31,6 +31,47 @@ func TestPrintProblemsNamesCommonCauseOnce(t *testing.T) {
 	}
 }
 
+// A domain whose records are gone is lost after three days, and must stay in the list.
+func TestDomainListNeedsRepair(t *testing.T) {
+	env := servertest.New(t)
+	run := startAPI(t, env)
+	env.SetDNSVerification(true)
+	add := func(name string, results ...health.Result) api.Domain {
+		d := env.AddDomain("acme", name, api.ModeCNAME)
+		env.ObserveRecords(d, results...)
+		return d
+	}
+	add("pending.example", health.Bad)
+	add("unfinished.example", health.Good, health.Bad)
+	flows := add("flows.example", health.Good)
+	stopped := add("stopped.example", health.Good)
+	env.RunKeyJobs()
+	check := func(when, rows string) {
+		t.Helper()
+		want := `^DOMAIN .* SENDS +PROBLEM\n` + rows + `$`
+		if got := run(ExitOK, "domain", "list", "--needs-repair"); !regexp.MustCompile(want).MatchString(got) {
+			t.Errorf("%s, authd domain list --needs-repair printed\n%swant a match for %q", when, got, want)
+		}
+	}
+	const flowsRow = `flows.example .* verified .* yes .*\n`
+	for _, state := range []string{"verified", "lost"} {
+		env.AdvanceTime(4 * 24 * time.Hour)
+		env.RunKeyJobs()
+		env.ObserveRecords(flows, health.Good, health.Good, health.Good, health.Bad) // only the keys remain
+		env.ObserveRecords(stopped, health.Bad)
+		check("while the domain is "+state, flowsRow+`stopped.example .* `+state+` .* no .*\n`)
+	}
+	env.ObserveRecords(stopped, health.Good)
+	check("after the repair", flowsRow)
+}
+
+func TestFormatSendsWithOneBlockedFromDomain(t *testing.T) {
+	d := api.Domain{CanSend: true, Problems: []api.DomainProblem{{Severity: api.SeverityBlocking}}}
+	if got := formatSends(&d); got != "partly" {
+		t.Errorf("formatSends(%+v) = %q, want partly", d, got)
+	}
+}
+
 func TestDomainListRotationDue(t *testing.T) {
 	env := servertest.New(t)
 	run := startAPI(t, env)
