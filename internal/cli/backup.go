@@ -47,6 +47,9 @@ later changes. That is expected if you have stopped them for a restore. To resto
 }
 
 func (c *backupSaveCmd) Run(s *session) error {
+	if c.File == "-" {
+		return cmdenv.Usagef("cannot write a backup to standard output: name a file, and pass it on with --copy-command")
+	}
 	if text, set := os.LookupEnv("AUTHD_BACKUP_RECIPIENT"); set && text == "" && len(c.Recipient) == 0 {
 		return cmdenv.Usagef("AUTHD_BACKUP_RECIPIENT is empty, so the backup would not be encrypted: " +
 			"set it to an age public key, or unset it")
