@@ -55,6 +55,20 @@ func (sim *simCluster) restoreOn(old string, backup []byte) *Node {
 	return sim.waitLeader(id)
 }
 
+// "authd backup verify --max-age" takes the state's time for that of the backup. In an idle cluster,
+// only the consistency checks advance it.
+func TestBackupOfIdleClusterLooksRecent(t *testing.T) {
+	runSimOfSize(t, 1, hourScaleTuning(), func(t *testing.T, sim *simCluster) {
+		n := sim.waitLeader()
+		for range 2 {
+			time.Sleep(time.Hour + 25*time.Minute)
+			if age := time.Since(time.Unix(readBackup(t, saveBackup(t, n)).Time(), 0)); age > 61*time.Minute {
+				t.Errorf("a new backup looks %v old, want at most an hour", age)
+			}
+		}
+	})
+}
+
 // An attacker who controls the host that saves backups can read and modify them, but only the
 // cluster can seal one.
 func TestVerifySealRejectsForgedBackup(t *testing.T) {

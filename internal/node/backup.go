@@ -295,7 +295,7 @@ type VerifyBackupCmd struct {
 	File       string        `arg:"" help:"Backup file, or a directory from which to take the newest *.snapshot file."`
 	KEKFile    string        `xor:"kek-file" type:"existingfile" placeholder:"FILE" help:"Verify that the key-encryption key in this file decrypts the backup's private keys (default: the key in the recovery file, if --identity names one)."`
 	KEKCommand string        `name:"kek-command" xor:"kek-file" placeholder:"COMMAND" help:"Like --kek-file, but read the key from this program's output."`
-	MaxAge     time.Duration `placeholder:"DURATION" help:"Fail if the backup is older than this, such as 30h."`
+	MaxAge     time.Duration `placeholder:"DURATION" help:"Fail if the backup is older than this, such as 30h. An idle cluster's backups look up to an hour older than they are."`
 }
 
 func (VerifyBackupCmd) Help() string {
