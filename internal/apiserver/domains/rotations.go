@@ -193,6 +193,11 @@ func explainMissingLink(st state.State, d *state.Domain, r *state.Ring) string {
 			return "the next key is in the platform zone " + z.Apex.Host() + ", which does not resolve"
 		}
 		if p, ok := d.Problems().About(record.Subject); ok && cause == "" {
+			// After an import, a customer's correct CNAME looks wrong until the operator has pointed
+			// its target to authd. A missing record is still the customer's to add.
+			if p.Code != health.CodeRecordMissing && hasProblem(d, health.CodeImportUnfinished) {
+				p = health.OperatorProblem(health.CodeImportUnfinished, health.Warning)
+			}
 			cause = ". " + viewProblem(st, d, p, i18n.English()).Summary()
 		}
 	}
