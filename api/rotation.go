@@ -113,7 +113,7 @@ type RemainingAccess struct {
 // A RevokeCompromisedTokenResult is the response to POST /v1/tokens/{id}/revoke-compromised.
 type RevokeCompromisedTokenResult struct {
 	Rotation *Rotation `json:"rotation" doc:"Emergency for the keys that the tokens could use. Null if none."`
-	Review   string    `json:"review,omitempty" doc:"What else the thief could do, and how to review it."`
+	Review   string    `json:"review,omitempty" doc:"Which other tokens were revoked, what else the thief could do, and how to review it."`
 }
 
 // RotateKey switches a domain to its next key, now or as soon as that key can sign.

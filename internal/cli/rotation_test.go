@@ -86,8 +86,19 @@ func TestRevokeCompromisedAdminToken(t *testing.T) {
 	run := startAPI(t, fixture)
 	command := []string{"token", "revoke-compromised", stolen.Details.ID}
 	wantOutput(t, run(ExitFailure, command...), child, "Nothing was revoked", "--created-since TIME")
-	wantOutput(t, run(ExitOK, append(command, "--created-since", theft)...),
-		"are revoked too", "Older ones stay valid", "audit list --actor "+stolen.Details.ID, "secrets of webhooks")
+	add("admin", `{"role":"signer","enforces_from":true}`)
+	before := fixture.State()
+	out := run(ExitOK, append(command, "--created-since", theft)...)
+	wantOutput(t, out, "are revoked too", "Older ones stay valid", "audit list --actor "+stolen.Details.ID, "secrets of webhooks")
+	for token := range before.Accounts().Tokens() {
+		want := 1
+		if _, isValid := fixture.State().Accounts().Token(token.ID); isValid {
+			want = 0
+		}
+		if got := strings.Count(out, "token "+token.ID+" revoked"); got != want {
+			t.Errorf("the output calls the %s token %s revoked %d times, want %d:\n%s", token.Role, token.ID, got, want, out)
+		}
+	}
 	if _, ok := fixture.State().Accounts().Token(child); ok {
 		t.Error("the token that the thief created is still valid")
 	}

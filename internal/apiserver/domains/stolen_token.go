@@ -3,6 +3,7 @@ package domains
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -59,7 +60,7 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 	default:
 		revocation.CreatedSince = max(since.Unix(), 1)
 		review = append(review, "All tokens that were created since "+since.Format(time.RFC3339)+" are revoked too, "+
-			"except yours. Older ones stay valid. See which were revoked with: authd audit list --type token")
+			"except yours. Older ones stay valid. For details, run: authd audit list --type token")
 	}
 	if err != nil {
 		return nil, err
@@ -110,6 +111,7 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 		}
 		out.Rotation = &resp.Body
 	}
+	review = append(review, listRevokedTokens(st, h.Replica.State(), ids)...)
 	for _, t := range stolen {
 		if text := describeOtherAccess(t); text != "" {
 			review = append(review, text)
@@ -117,6 +119,17 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 	}
 	out.Review = strings.Join(review, "\n")
 	return &compromisedTokenResponse{out}, h.Writer.AwaitPropagationIfRequested(ctx, in.WaitParam, index)
+}
+
+// listRevokedTokens returns a line for each token that is in before but not in after, except those
+// in named, which the caller knows. It quotes the notes, because the thief may have written them.
+func listRevokedTokens(before, after state.State, named []string) (lines []string) {
+	for t := range before.Accounts().Tokens() {
+		if _, ok := after.Accounts().Token(t.ID); !ok && !slices.Contains(named, t.ID) {
+			lines = append(lines, fmt.Sprintf("token %s revoked: %s, %q", t.ID, t.Role, t.Note))
+		}
+	}
+	return lines
 }
 
 // findStolenTokens returns the rights that the tokens have or had.
