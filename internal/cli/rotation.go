@@ -93,8 +93,9 @@ type emergencyStartCmd struct {
 func (emergencyStartCmd) Help() string {
 	return `By default, all keys that have signed count as stolen. A next key that receivers can see signs at
 once; otherwise the switch takes up to 75 minutes. The stolen keys are revoked ten minutes after
-they last signed, so mail that is still in transit then fails DKIM. This cannot be canceled.
-Without --selector, a second run also counts the keys that the first one switched to as stolen.
+they last signed, so mail that is still in transit then fails DKIM. The command does not ask first,
+and cannot be canceled. Without --selector, a second run also counts the keys that the first one
+switched to as stolen.
 
 The output says until when forged mail can verify, and names the keys that authd cannot revoke. A
 domain counts as switched when a good key signs. Until then, the output says why the stolen key still

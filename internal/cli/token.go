@@ -165,8 +165,9 @@ type tokenRevokeCompromisedCmd struct {
 }
 
 func (tokenRevokeCompromisedCmd) Help() string {
-	return `Starts one emergency, for all keys or for those of the tokens' tenant. The output says until when
-forged mail can verify, and what only you or a customer can end. The tokens may already be revoked.
+	return `Starts one emergency, for all keys or for those of the tokens' tenant. The command does not ask
+first, and cannot be undone. The output says until when forged mail can verify, and what only you or
+a customer can end. The tokens may already be revoked.
 
 Name all of the thief's tokens at once, because a second emergency treats the new keys as stolen too.
 
