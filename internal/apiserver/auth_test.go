@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -133,6 +134,30 @@ func TestNameClaimedByTwoTenantsIsAmbiguous(t *testing.T) {
 	}
 	for _, id := range []string{acmeDomain.ID, globexDomain.ID} {
 		env.MustDo(http.StatusOK, "GET", "/v1/domains/"+id, "")
+	}
+}
+
+// Each login through single sign-on creates a token for twelve hours, which nobody needs to replace.
+func TestShortLivedAdminTokenIsNoIssue(t *testing.T) {
+	const day = 24 * time.Hour
+	for lifetime, want := range map[time.Duration]bool{12 * time.Hour: false, 14 * day: false, 14*day + time.Second: true} {
+		env := newTestEnv(t)
+		older := slices.Collect(env.State().Accounts().Tokens())
+		start := time.Unix(env.ClusterTime, 0)
+		env.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin, ExpiresAt: start.Add(lifetime).Unix()})
+		for _, token := range older {
+			if token.Role == accounts.RoleAdmin {
+				env.MustApply(accounts.RevokeAccessToken{ID: token.ID})
+			}
+		}
+		for _, age := range []time.Duration{time.Hour, 60 * day} {
+			env.SetTime(start.Add(age))
+			status := servertest.Decode[api.Status](env, env.DoAs("staff", "GET", "/v1/status", ""))
+			got := slices.ContainsFunc(status.Issues, func(i api.Issue) bool { return i.Kind == api.IssueCredentialExpiring })
+			if got != want {
+				t.Errorf("only admin token, for %v, at the age of %v: credential_expiring = %t, want %t", lifetime, age, got, want)
+			}
+		}
 	}
 }
 

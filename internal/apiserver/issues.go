@@ -371,6 +371,9 @@ func (l *issueList) addTokens() {
 		switch {
 		case t.Role != accounts.RoleAdmin:
 			l.addToken(t)
+		case t.IsExpired(time.Unix(t.CreatedAt, 0).Add(expiryWarningPeriod).Unix()):
+			// The token is short-lived, like that of a login through single sign-on. It would warn
+			// from its first moment, and so would each replacement.
 		case lastAdmin == nil, t.ExpiresAt == 0, lastAdmin.IsExpired(t.ExpiresAt):
 			lastAdmin = t
 		}
