@@ -87,7 +87,9 @@ func TestCheckDiagnosesBrokenSignature(t *testing.T) {
 		"signature expired": {replace(" v=1;", " v=1; x=1000000000;"), record, "signature has expired"},
 		"headers only":      {func(m string) string { return m[:strings.Index(m, "\r\n\r\n")] }, record, wantUnknown},
 		"no key record":     {func(m string) string { return m }, "", "has revoked or never had"},
-		"unsigned": {func(string) string { return sent }, record,
+		"page with a summary": {func(m string) string { return "Original Message\nFrom:\torders@customer.example\n\n" + m },
+			record, "ask for the original"},
+		"unsigned": {func(string) string { return "Received: by reader.example\r\n" + sent }, record,
 			"has no DKIM signature by a key that authd has for customer.example.\nNothing proves that you sent it"},
 	} {
 		for _, canon := range []dkim.Canonicalization{dkim.CanonicalizationRelaxed, dkim.CanonicalizationSimple} {

@@ -284,7 +284,7 @@ func TestMailCheckDoesNotAdviseAddingForwarder(t *testing.T) {
 	signed, _, _ := signAs(e, d, "From: a@"+d.Name+"\r\n\r\nHello\r\n", "From")
 	for _, message := range []string{
 		strings.Replace(signed, "a@"+d.Name, "club@forwarder.test", 1),
-		"From: ann@forwarder.test\r\nContent-Type: message/rfc822\r\n\r\n" + signed,
+		"Received: by r.test\r\nFrom: ann@forwarder.test\r\nContent-Type: message/rfc822\r\n\r\n" + signed,
 	} {
 		for _, flags := range [][]string{nil, {"--tenant", "acme"}} {
 			status, out := check(message, flags...)

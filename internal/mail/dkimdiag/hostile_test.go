@@ -120,7 +120,7 @@ func TestReadMessageLimits(t *testing.T) {
 		strings.Repeat("a", maxFromFieldLen) + " <a@bank.example>",
 		strings.Repeat("a", maxSanitizedLen-len("@bank.example")) + "@bank.example.evil.example",
 	} {
-		if m, err := ReadMessage(strings.NewReader("From: " + from + "\r\n")); err == nil {
+		if m, err := ReadMessage(strings.NewReader("Received: by r.test\r\nFrom: " + from + "\r\n")); err == nil {
 			t.Errorf("ReadMessage(From of %d bytes) = %q, want an error", len(from), m.From)
 		}
 	}

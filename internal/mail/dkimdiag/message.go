@@ -73,8 +73,9 @@ const (
 )
 
 // ReadMessage reads a message, or only its header section, from in. It rejects a bounce, whose
-// sender and signatures are not those of the message in question. It also rejects a broken header,
-// whose signatures and results would seem to be missing.
+// sender and signatures are not those of the message in question. It also rejects a header that is
+// broken, or that no mail server has handled, because its signatures and results would seem to be
+// missing.
 func ReadMessage(in io.Reader) (*Message, error) {
 	raw, err := io.ReadAll(io.LimitReader(in, maxMessageSize+1))
 	switch {
@@ -94,10 +95,13 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	}
 	m := &Message{body: raw[len(head):], tooCostlyToVerify: TooCostlyToVerify(raw), verdicts: map[verification]error{}}
 	from := mail.Header{}
+	wasReceived := false
 	for header := range headerFields(string(head)) {
+		name, value := cutField(header)
+		wasReceived = wasReceived || isAddedInTransit(name)
 		// Names are compared as the DKIM library compares them. strings.ToLower differs outside
 		// ASCII.
-		switch name, value := cutField(header); {
+		switch {
 		case indicatesBounce(name, value):
 			return nil, errBounce
 		case strings.EqualFold(name, "From"):
@@ -112,9 +116,22 @@ func ReadMessage(in io.Reader) (*Message, error) {
 			m.headers = append(m.headers, header)
 		}
 	}
+	if !wasReceived {
+		return nil, errNotReceived
+	}
 	m.Receiver = lastReceiver(string(head))
 	m.From, err = FromAddress(from)
 	return m, err
+}
+
+var errNotReceived = errors.New("text does not begin with the header of a received message, so it may be a mail " +
+	"program's summary, an inline forward or the sender's copy: ask for the original as a file, saved by the recipient")
+
+// isAddedInTransit reports whether name is that of a field that mail servers add. A mail program's
+// summary has no such field, and a copy in the sender's Sent folder normally has none either.
+func isAddedInTransit(name string) bool {
+	return strings.EqualFold(name, "Received") || strings.EqualFold(name, "Authentication-Results") ||
+		strings.EqualFold(name, signatureFieldName)
 }
 
 // findStrayLine returns the first line of a header that neither begins nor continues a field, or "".

@@ -1,6 +1,7 @@
 package dkimdiag
 
 import (
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -16,7 +17,7 @@ func TestReadMessageExtractsKeyNames(t *testing.T) {
 			"DKIM-Signature: v=1; d=customer.example; s=s1;\r\n b=AA=\r\nDKIM-Signature: s=x\r\n 1; d=relay.example\r\nFrom: =?utf-8?q?B=C3=BCcher?= <orders@customer.example>\r\n\r\nbody",
 			"orders@customer.example", []string{"s1._domainkey.customer.example", "x1._domainkey.relay.example"},
 		},
-		"no signature or body": {"From: orders@customer.example\n", "orders@customer.example", nil},
+		"no signature or body": {"Received: by r.test\nFrom: orders@customer.example\n", "orders@customer.example", nil},
 		"signature without a selector": {"DKIM-Signature: v=1; d=customer.example\nFrom: a@customer.example\n\n",
 			"a@customer.example", nil},
 		"too many signatures": {strings.Repeat("DKIM-Signature: d=a.example; s=b\n", 50) +
@@ -30,8 +31,30 @@ func TestReadMessageExtractsKeyNames(t *testing.T) {
 	}
 	for _, bad := range []string{"", "no headers at all", "To: a@b.example\n\n",
 		"From: a@a.example, b@b.example\n\n", "From: nobody\n\n", strings.Repeat("a", maxMessageSize+1)} {
-		if m, err := ReadMessage(strings.NewReader(bad)); err == nil {
+		if m, err := ReadMessage(strings.NewReader("Received: by r.test\n" + bad)); err == nil {
 			t.Errorf("ReadMessage(%.30q) = %+v, want an error", bad, m)
+		}
+	}
+}
+
+// A text without the fields that mail servers add says nothing about how the message was signed.
+func TestReadMessageAsksForRecipientsCopy(t *testing.T) {
+	const sent = "From: Shop <a@shop.test>\nTo: you@r.test\nSubject: Hi\n\nHello\n"
+	const received = "Received: by r.test\nDKIM-Signature: v=1; d=shop.test; s=s1\n" + sent
+	for name, text := range map[string]string{
+		"page around the source": "Original Message\nMessage ID\t<1@shop.test>\nFrom:\tShop <a@shop.test>\n" +
+			"DKIM:\t'PASS' with domain shop.test\n\n" + received,
+		"inline forward":         "---------- Forwarded message ---------\n" + sent,
+		"forward with a heading": "Begin forwarded message:\n\n" + sent,
+		"Sent folder":            "MIME-Version: 1.0\nMessage-ID: <1@shop.test>\n" + sent,
+	} {
+		if m, err := ReadMessage(strings.NewReader(text)); !errors.Is(err, errNotReceived) {
+			t.Errorf("%s: ReadMessage() = %+v, %v, want %v", name, m, err, errNotReceived)
+		}
+	}
+	for _, field := range []string{"received: by r.test", "Authentication-Results: r.test; none", "DKIM-SIGNATURE: v=1"} {
+		if _, err := ReadMessage(strings.NewReader(field + "\n" + sent)); err != nil {
+			t.Errorf("ReadMessage() with %q = %v, want no error", field, err)
 		}
 	}
 }
