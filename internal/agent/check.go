@@ -147,6 +147,9 @@ func (p Problem) Hint() string {
 	switch {
 	case errors.Is(p.Err, errNotRunning):
 		return "run: systemctl restart authd-dns-agent. If that does not help, read: journalctl -u authd-dns-agent"
+	case errors.Is(p.Err, errNotAgent):
+		return "to see which program it is, run: ss -lntp. If it is not authd, give the agent a free " +
+			"port in [milter] and in Postfix. Then run: systemctl restart authd-dns-agent"
 	case api.HasStatus(p.Err, http.StatusUnauthorized):
 		return "check that token_file contains a valid token with the signer role"
 	case api.HasStatus(p.Err, http.StatusForbidden):

@@ -3,12 +3,15 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/d--j/go-milter"
 )
 
 const (
@@ -17,14 +20,21 @@ const (
 	startPollInterval = 100 * time.Millisecond
 )
 
-var errNotRunning = errors.New("the agent is not running")
+var (
+	errNotRunning = errors.New("the agent is not running")
+	errNotAgent   = errors.New("the program at this address does not answer as the agent")
+)
 
 // checkRunning returns a problem for each address of c that no agent serves.
 func (c *config) checkRunning(ctx context.Context) []Problem {
 	for deadline := time.Now().Add(startTimeout); ; time.Sleep(startPollInterval) {
 		var problems []Problem
 		for _, address := range slices.Concat(c.Listen, c.Milter.Listen) {
-			if err := checkListening(address); err != nil {
+			err := checkListening(address)
+			if err == nil && slices.Contains(c.Milter.Listen, address) {
+				err = checkMilterIsAgent(address)
+			}
+			if err != nil {
 				problems = append(problems, Problem{Subject: "listen " + address, Err: err})
 			}
 		}
@@ -52,4 +62,20 @@ func checkListening(address string) error {
 		return err
 	}
 	return conn.Close()
+}
+
+// checkMilterIsAgent returns an error unless the milter at address asks to skip exactly the agent's
+// protocol steps. A signature would prove nothing, because OpenDKIM may have the same imported key.
+func checkMilterIsAgent(address string) error {
+	s, err := milter.NewClient(splitNetwork(address)).Session(nil)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errNotAgent, err)
+	}
+	defer s.Close()
+	for step := milter.OptProtocol(1); step != 0; step <<= 1 {
+		if s.ProtocolOption(step) != (skippedMilterSteps&step != 0) {
+			return errNotAgent
+		}
+	}
+	return nil
 }

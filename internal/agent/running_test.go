@@ -1,0 +1,59 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/d--j/go-milter"
+)
+
+func TestCheckRecognizesAgent(t *testing.T) {
+	startOtherMilter := func(skipped milter.OptProtocol) (address string) {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := milter.NewServer(milter.WithProtocol(skipped),
+			milter.WithMilter(func() milter.Milter { return milter.NoOpMilter{} }))
+		go s.Serve(l)
+		t.Cleanup(func() { s.Close() })
+		return l.Addr().String()
+	}
+	webServer := httptest.NewUnstartedServer(nil)
+	webServer.Config.ConnState = func(c net.Conn, _ http.ConnState) { c.Close() }
+	webServer.Start()
+	defer webServer.Close()
+
+	// After an upgrade, the new program checks an agent that still runs the old one.
+	const skippedByV015 = 0xc138a
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // do not wait for an agent that is starting
+	for _, tt := range []struct {
+		name, address string
+		want          error
+	}{
+		{"the agent", startMilter(t, nil).address, nil},
+		{"an agent of v0.15.0", startOtherMilter(skippedByV015), nil},
+		{"a milter that skips fewer steps", startOtherMilter(skippedByV015 &^ milter.OptNoHelo), errNotAgent},
+		{"a milter that skips more steps", startOtherMilter(skippedByV015 | milter.OptNoBody), errNotAgent},
+		{"a server that hangs up", webServer.Listener.Addr().String(), errNotAgent},
+	} {
+		c := config{Milter: milterConfig{Listen: []string{tt.address}}}
+		var got error
+		for _, p := range c.checkRunning(ctx) {
+			got = p.Err
+			if !strings.Contains(p.Subject, tt.address) || p.Hint() == "" {
+				t.Errorf("%s: the problem has the subject %q and the hint %q, want the address and a remedy",
+					tt.name, p.Subject, p.Hint())
+			}
+		}
+		if !errors.Is(got, tt.want) {
+			t.Errorf("checkRunning(%s) found %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}
