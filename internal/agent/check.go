@@ -74,6 +74,8 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 		if d.UsesImportedKey && len(names) == 0 {
 			names = []string{"mail is deferred, because a restricted token may not use an imported key. " +
 				"To replace the key, run: authd domain rotate " + d.SigningDomain}
+		} else if len(names) == 0 {
+			names = []string{"cannot sign now. To see why, run on a node: authd mail check " + d.From}
 		}
 		fmt.Fprintf(&b, "  %s: %s\n", d.From, strings.Join(names, " "))
 	}
