@@ -34,8 +34,9 @@ type initClusterCmd struct {
 
 func (initClusterCmd) Help() string {
 	return `The node serves DNS, and saves a backup every night. Unless another machine sends the mail, the
-command also starts the agent from the package authd-dns-agent, as a milter at 127.0.0.1:8891. It
-does not configure Postfix, so no mail is signed until you do that as in docs/how-to/install.md.
+command also starts the agent from the package authd-dns-agent, as a milter at 127.0.0.1:8891, or
+at the next free port. It does not configure Postfix, so no mail is signed until you do that as in
+docs/how-to/install.md.
 
 The command prints the records that delegate the zone, and waits until they are published. You can
 interrupt it and run it again, which keeps whatever you have chosen or changed so far. Once it has

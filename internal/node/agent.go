@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"net/netip"
 	"os"
 	"os/user"
 	"slices"
 	"strconv"
+	"syscall"
 
 	"github.com/pelletier/go-toml/v2"
 
@@ -26,10 +28,14 @@ const (
 
 	// AgentConfigPath is the configuration file of an agent that is installed from the package.
 	AgentConfigPath = agentDir + "/agent.toml"
+
+	// The agent's milter gets the first free port in this range.
+	usualMilterPort = 8891 // also that of OpenDKIM
+	maxMilterPort   = 8899
 )
 
 // agentConfigTemplate is the format of the configuration that [Installer.EnableAgent] writes. Its
-// argument is the address of the node's API.
+// arguments are the addresses of the node's API and of the milter.
 const agentConfigTemplate = `# The agent signs mail for the mail server on this machine. All keys are described in
 # /usr/share/doc/authd-dns/deploy/agent.toml.
 
@@ -43,7 +49,7 @@ cache_dir = "/var/lib/authd-dns-agent"
 cache_key_file = "/run/authd-dns-agent/cache.key"
 
 [milter]
-listen = ["127.0.0.1:8891"]
+listen = ["%s"]
 # If your applications send from other machines, through this mail server, list their networks here:
 # trusted_networks = ["192.0.2.0/24"]
 # An SMTP login is treated as a tenant ID and can send only for that tenant. These logins can send for any tenant:
@@ -73,9 +79,18 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 		fmt.Fprintf(env.Stderr, "authd: warning: %s already has an agent's files, which were not changed. "+
 			"To see whether they work with this cluster, run: authd agent check\n", agentDir)
 	default:
-		gid, _ := strconv.Atoi(group.Gid) // always a number on Linux
-		if err := in.writeAgentFiles(env.Ctx, admin, gid); err != nil {
+		milter, err := freeMilterAddress()
+		if err != nil {
 			return err
+		}
+		gid, _ := strconv.Atoi(group.Gid) // always a number on Linux
+		if err := in.writeAgentFiles(env.Ctx, admin, gid, milter); err != nil {
+			return err
+		}
+		if milter.Port != usualMilterPort {
+			fmt.Fprintf(env.Stderr, "authd: warning: another program has port %d, so the agent listens at %s. "+
+				"Use that address wherever the guides have port %[1]d. If the program is OpenDKIM, "+
+				"follow step 3 of docs/how-to/migrate.md.\n", usualMilterPort, milter)
 		}
 	}
 	if in.UsesSystemd() {
@@ -83,6 +98,23 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	}
 	fmt.Fprintf(env.Stdout, "Without systemd, run this as %s: authd agent run --config %s\n", agentName, AgentConfigPath)
 	return nil
+}
+
+// freeMilterAddress returns the first address for the milter that no program uses. An agent that
+// shared OpenDKIM's would get it when OpenDKIM restarts, and pass that program's mail unsigned.
+func freeMilterAddress() (*net.TCPAddr, error) {
+	for port := usualMilterPort; port <= maxMilterPort; port++ {
+		addr := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port}
+		l, err := net.ListenTCP("tcp", addr)
+		if err == nil {
+			return addr, l.Close()
+		}
+		if !errors.Is(err, syscall.EADDRINUSE) {
+			return nil, err
+		}
+	}
+	return nil, fmt.Errorf("the milter needs one of the ports %d to %d, but other programs have them all. "+
+		"Free one, and repeat this command", usualMilterPort, maxMilterPort)
 }
 
 // isAgentSetUp reports whether the agent whose files are in dir has a token there, or may get its
@@ -103,7 +135,7 @@ func isAgentSetUp(dir string) bool {
 
 // writeAgentFiles adds a token, and writes the agent's files. Only root can change them, and besides
 // root, only the group gid can read the token.
-func (in *Installer) writeAgentFiles(ctx context.Context, admin *api.Client, gid int) error {
+func (in *Installer) writeAgentFiles(ctx context.Context, admin *api.Client, gid int, milter net.Addr) error {
 	ca, err := cluster.ReadCA(in.config.Peer.EncryptedCAFile)
 	if err != nil {
 		return err
@@ -117,7 +149,7 @@ func (in *Installer) writeAgentFiles(ctx context.Context, admin *api.Client, gid
 		apiAddr = in.config.localAPIAddr()
 	}
 	err = errors.Join(
-		replaceKeepingOriginal(AgentConfigPath, fmt.Appendf(nil, agentConfigTemplate, apiAddr)),
+		replaceKeepingOriginal(AgentConfigPath, fmt.Appendf(nil, agentConfigTemplate, apiAddr, milter)),
 		replaceKeepingOriginal(agentDir+"/ca.pem", certificatePEM(ca)),
 	)
 	if err != nil {

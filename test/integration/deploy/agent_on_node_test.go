@@ -1,7 +1,10 @@
 package deploy
 
 import (
+	"fmt"
+	"os/exec"
 	"strings"
+	"syscall"
 	"testing"
 
 	"authd/test/guidetest"
@@ -97,6 +100,44 @@ func TestInitWaitsForAgentPackageUnderSystemd(t *testing.T) {
 	env.runOnMachine(checkAgentIsolationScript)
 	// The unit hides the node's files, whichever user a drop-in chooses.
 	env.runOnMachine("test ! -e /proc/$(systemctl show --value -p MainPID authd-dns-agent)/root/etc/authd-dns/kek")
+}
+
+// TestInitAvoidsTakenMilterPorts runs "authd init" on a machine where other programs have the
+// milter's usual port and the next one.
+func TestInitAvoidsTakenMilterPorts(t *testing.T) {
+	opendkim := testnet.RequirePrograms(t, "opendkim")[0]
+	l := testnet.EnterLab(t)
+	if l == nil {
+		return
+	}
+	env := newHostWithProgram(l)
+	env.runOnMachine("useradd --system --user-group authd-dns-agent; mkdir /etc/authd-dns-agent")
+	var milters []*testnet.Process
+	for port := 8891; port <= 8899; port++ {
+		name := fmt.Sprint("opendkim-", port)
+		host := []string{"0.0.0.0", "127.0.0.1"}[port%2]
+		config := l.WriteFile(name+".conf", fmt.Sprintf("Mode v\nSocket inet:%d@%s\n", port, host))
+		milters = append(milters, l.Start(name, exec.Command("nsenter", "--target="+env.namespacePIDByAddress[env.address],
+			"--net", opendkim, "-f", "-x", config)))
+		env.waitOnMachine(fmt.Sprint(": </dev/tcp/127.0.0.1/", port))
+	}
+	const create = "authd init p.acme.example --yes --no-wait"
+	env.runTranscriptCommand(transcriptCommand{expectFailure(create), "…ports 8891 to 8899…Free one…"})
+	env.runOnMachine(hasNoAgentScript)
+
+	for _, p := range milters[2:] {
+		p.SignalAndWait(syscall.SIGKILL)
+	}
+	env.runTranscriptCommand(transcriptCommand{create, "…another program has port 8891…listens at 127.0.0.1:8893…"})
+	env.waitOnMachine("authd agent check; : </dev/tcp/127.0.0.1/8893")
+
+	// Without a pool, the command sets up the agent again. It must not avoid its own agent's port.
+	const printConfig = "cat /etc/authd-dns-agent/agent.toml"
+	want := env.runOnMachine(printConfig)
+	out := env.runOnMachine("authd pool delete default --yes; " + create + "; authd pool show default")
+	if got := env.runOnMachine(printConfig); got != want || strings.Contains(out, "another program") {
+		t.Errorf("a second %s printed:\n%s\nand changed agent.toml from\n%s\nto\n%s", create, out, want, got)
+	}
 }
 
 // addOwnCertificate follows "Certificates" in docs/how-to/operations.md on the current machine,
