@@ -1,6 +1,8 @@
 package deploy
 
 import (
+	"errors"
+	"net"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -65,6 +67,34 @@ func TestClosedPortIsNoticed(t *testing.T) {
 	l.Run("sh", "-c", dig+" | grep ^ns1")
 	restartResolver() // it remembers a silent server for minutes
 	runWithoutWarning("authd zone check")
+}
+
+// TestExampleFirewallAdmitsOnlyClients loads deploy/authd.nft, and tries the ports that
+// docs/how-to/mail-servers.md gives to the agent's metrics and to the applications.
+func TestExampleFirewallAdmitsOnlyClients(t *testing.T) {
+	nft := testnet.RequirePrograms(t, "nft")[0]
+	l := testnet.EnterLab(t)
+	if l == nil {
+		return
+	}
+	const node, client, stranger = "192.0.2.11", "192.0.2.21", "203.0.113.99"
+	(&installGuideEnv{Lab: l}).createNetwork()
+	l.Run("ip", "addr", "add", stranger+"/32", "dev", "lan")
+	m := startBareMachine(l, node)
+	l.Run("cp", "../../../deploy/authd.nft", m.path(""))
+	// The last rule answers what the policy would drop, so that the test need not wait for silence.
+	m.run("ip route add default via " + client + "; " + nft + " -f authd.nft; " +
+		nft + " add rule inet authd input reject with icmpx admin-prohibited")
+
+	for _, port := range []string{"9301", "10587"} {
+		// Nothing listens, so the machine refuses a connection that passes the firewall.
+		for source, want := range map[string]error{client: syscall.ECONNREFUSED, stranger: syscall.EHOSTUNREACH} {
+			dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(source)}, Timeout: testbed.Timeout}
+			if _, err := dialer.Dial("tcp", node+":"+port); !errors.Is(err, want) {
+				t.Errorf("connect from %s to port %s: %v, want %v", source, port, err, want)
+			}
+		}
+	}
 }
 
 // TestWrongPublicIPIsRepaired repeats "authd init" with a corrected address, both before and after
