@@ -22,7 +22,8 @@ import (
 )
 
 // Check queries each node, writes to w which keys the agent would serve, and returns the problems
-// that it found, such as an agent that is not running. It changes nothing.
+// that it found, such as an agent that is not running. A warning about Postfix also goes to w, and
+// is not a problem. Check changes nothing.
 func Check(ctx context.Context, opts Options, w io.Writer) ([]Problem, error) {
 	c, err := loadConfig(opts.ConfigPath)
 	if err != nil {
@@ -55,7 +56,8 @@ func Check(ctx context.Context, opts Options, w io.Writer) ([]Problem, error) {
 	if len(c.Milter.Listen) > 0 && slices.ContainsFunc(domains, hasTenant) {
 		problems = append(problems, Problem{Subject: "token_file", Err: errTokenRequiresTenant})
 	}
-	return problems, nil
+	_, err = io.WriteString(w, c.Milter.postfixWarning(ctx))
+	return problems, err
 }
 
 // printDomains writes which keys sign for each domain, and where the mail server finds them.

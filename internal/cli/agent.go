@@ -59,6 +59,7 @@ type agentCheckCmd struct{}
 
 func (agentCheckCmd) Help() string {
 	return `The command changes nothing. It waits five seconds for an agent that is starting, and then fails.
+It warns about a Postfix on this machine that has a content filter and calls the agent for all mail.
 
     authd agent check --config agent.toml
 `
