@@ -234,6 +234,7 @@ type envelope struct {
 	from          string // the From field; if empty, the message looks like a bounce
 	mailFrom      string
 	to            []string
+	port          string // if empty, 25
 }
 
 // submit sends a message with the given Message-ID to those recipients that the mail server
@@ -250,7 +251,7 @@ func submit(h *testbed.MailHost, e envelope, id string) (accepted int) {
 var errNoRecipient = errors.New("no recipient was accepted")
 
 func trySubmit(h *testbed.MailHost, e envelope, id string) (accepted int, err error) {
-	client, err := testbed.DialSMTP(e.client, h.Address+":25", e.login)
+	client, err := testbed.DialSMTP(e.client, h.Address+":"+cmp.Or(e.port, "25"), e.login)
 	if err != nil {
 		return 0, err
 	}
