@@ -500,8 +500,8 @@ func (c *dnsChecker) expedite(e *checkEntry) {
 // planned switch and the expiry of a claim need. If not, it schedules one. It also returns true if
 // d gets no checks.
 //
-// A claim expires anyway if its checks have been postponed or firewalled for a day. A switch has no
-// such timeout, because the customer may have deleted the next key's record, and their mail would
+// A claim expires anyway if its last check has been postponed or firewalled for a day. A switch has
+// no such timeout, because the customer may have deleted the next key's record, and their mail would
 // then fail.
 func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	st, now := c.Node.State(), c.Now().Unix()
@@ -518,7 +518,9 @@ func (c *dnsChecker) checkedRecently(d *state.Domain) bool {
 	if d.State == state.DomainPending {
 		// The customer has until the last second, and a restore may have undone a verification.
 		isChecked = isChecked && e.checkedAt >= d.DeleteAt && e.stayedPending
-		hasTimedOut := e.overdueSince != 0 && now-e.overdueSince >= maxClaimWaitSeconds
+		// A firewalled check stays overdue until the next one, which may come a day after the repair.
+		// So only the time since the expiry counts, in which the check is repeated every minute.
+		hasTimedOut := e.overdueSince != 0 && now-max(e.overdueSince, d.DeleteAt) >= maxClaimWaitSeconds
 		isChecked = isChecked || hasTimedOut
 	}
 	if !isChecked {

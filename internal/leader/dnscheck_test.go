@@ -288,6 +288,7 @@ func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := tc.addDomains("acme", 30, true)
 		claim := tc.addDomains("new", 1, false)[0]
+		time.Sleep(time.Until(time.Unix(tc.domain(claim).DeleteAt, 0)))
 		tc.customerDNS.isFirewalled = true
 		tc.startTerm()
 		for _, wait := range []time.Duration{time.Minute, 25 * hour} {
