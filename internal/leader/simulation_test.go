@@ -223,7 +223,11 @@ func (sim *simulation) injectRandomEvent() {
 	}
 }
 
+// restoreBackup replaces the cluster with one that starts from the backup. As in a real restore, the
+// old leader stops, and the new one knows only the state.
 func (sim *simulation) restoreBackup() {
+	sim.endTerm()
+	defer sim.startTerm()
 	sim.mu.Lock()
 	defer sim.mu.Unlock()
 	next, err := sim.backup.ForNewCluster(max(sim.st.Time(), time.Now().Unix()), sim.st.StorageVersion())
