@@ -230,13 +230,20 @@ func (sim *simulation) assertKeySwitchSafe(old, d *state.Domain) {
 			removedAt = laterTime(removedAt, sim.removalTimeByTarget[r.Target])
 		}
 	}
-	detectionDelay := 2 * hour
-	if isPlanned {
-		detectionDelay = 2 * recentCheckSeconds * time.Second
+	// A switch that is not planned waits for no check. It relies on the scheduled ones, whose interval
+	// can begin again under a new leader.
+	visibleSince := laterTime(removedAt, sim.lastVisibilityChangeAt)
+	var isRecent bool
+	switch {
+	case isPlanned:
+		isRecent = time.Since(visibleSince) < 2*recentCheckSeconds*time.Second
+	case isAbandoned(old, time.Now().Unix()) && !old.Problems().CanSend():
+		isRecent = time.Since(laterTime(visibleSince, sim.termStart)) <= abandonedDetectionDelay
+	default:
+		isRecent = time.Since(laterTime(visibleSince, sim.termStart)) <= workingDetectionDelay
 	}
 	// A planned switch must wait until the leader sees the records again.
 	isHidden := !isPlanned && (sim.unreachableCustomerZones[registrableDomainOf(d.Name)] || sim.isFirewalled)
-	isRecent := time.Since(laterTime(removedAt, sim.lastVisibilityChangeAt)) < detectionDelay
 	if removedAt.IsZero() || !isHidden && !isRecent {
 		sim.t.Errorf("%s: %s signs with %s, which was removed at %s", nowString(), d.Name, k.Selector, removedAt.UTC())
 	}

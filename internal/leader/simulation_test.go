@@ -27,6 +27,18 @@ const (
 	numSimDomains    = 12 // domains at the start of each episode
 )
 
+// These limit the time that one leader may take to notice a change in a customer's DNS. They follow
+// from the schedule under "DNS checks" in docs/reference/limits.md.
+const (
+	// A failure counts once a second check has confirmed it, and each of the two checks may have to
+	// wait for the next round.
+	confirmationDelay = health.ConfirmAfter + 2*simRoundInterval
+	// A working domain is checked once an hour.
+	workingDetectionDelay = hour + confirmationDelay
+	// A domain that has long been broken is checked once a day.
+	abandonedDetectionDelay = day + confirmationDelay
+)
+
 // The simulation alternates periods of random faults with healthy months, without an operator.
 // After each healthy month nothing may be waiting, and each domain's state must match its
 // customer's DNS. Any anomaly that lasts long must have been reported.
@@ -94,6 +106,8 @@ func (sim *simulation) runFaultyPeriod(episode int) {
 				// restarted its own.
 				since = time.Now()
 			}
+			// An election may cut off a check, and the interval then begins again.
+			since = laterTime(since, sim.termStart)
 			current[a.kind+a.subject] = since
 			if time.Since(since) > a.maxUnreportedDuration && !reported[a.subject] && !sim.wasReported(a) {
 				reported[a.subject] = true
@@ -301,11 +315,12 @@ func (sim *simulation) currentAnomalies() (list []anomaly) {
 		works := found > 0 && !dead
 		switch {
 		case d.Status() == health.Ready && !works:
-			list = append(list, anomaly{"domain is ready without its records", d.Name.Host(), d, 2 * hour, ""})
+			const kind = "domain is ready without its records"
+			list = append(list, anomaly{kind, d.Name.Host(), d, workingDetectionDelay, ""})
 		case d.State == state.DomainLost && works:
 			limit := 5 * hour
 			if time.Since(time.Unix(d.Health().ChangedAt(), 0)) > 7*day {
-				limit = 25 * hour // an abandoned domain is checked at least once a day
+				limit = abandonedDetectionDelay
 			}
 			list = append(list, anomaly{"domain is lost although its records exist", d.Name.Host(), d, limit, ""})
 		}
