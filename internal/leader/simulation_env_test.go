@@ -47,7 +47,10 @@ type simulation struct {
 	unreachableCustomerZones map[dnsdata.Name]bool
 	nodeDown                 [3]bool      // nodes that do not answer the leader, which is node 0
 	isFirewalled             bool         // the leader cannot reach any name server
+	firewallOpenedAt         time.Time    // when isFirewalled last became false
 	overloadedCustomerZone   dnsdata.Name // zone whose name servers are overloaded
+	// changeTimeByCustomerZone is when each zone was last edited, or its outage began or ended.
+	changeTimeByCustomerZone map[dnsdata.Name]time.Time
 	// removalTimeByTarget is when a customer removed the record that pointed to each target.
 	// lastVisibilityChangeAt is the last time at which the leader may have been unable to notice
 	// such a change.
@@ -191,15 +194,29 @@ func (sim *simulation) apply(actor string, commands ...state.Command) []state.Re
 	return results
 }
 
-// assertExpiryJustified fails the test if a pending domain is deleted although a node can see all
-// its records. The caller must hold mu.
+// assertExpiryJustified fails the test if a pending domain is deleted although all its records exist
+// and the leader could have known that. The caller must hold mu.
 func (sim *simulation) assertExpiryJustified(after state.State, id state.ID) {
 	d, ok := sim.st.Domain(id)
 	if _, stays := after.Domain(id); !ok || stays || d.State != state.DomainPending {
 		return
 	}
 	sim.countEvent("pending domain ended")
-	if found, total, deadZones := sim.countCustomerRecords(d); found == total && !deadZones && sim.seesDNS() {
+	if found, total, dead := sim.countCustomerRecords(d); found < total || dead {
+		return
+	}
+	sim.envMu.Lock()
+	defer sim.envMu.Unlock()
+	expiry := time.Unix(d.DeleteAt, 0)
+	// The last check may run as soon as the time is up, and its result counts while it is recent. A
+	// customer who acts between that check and the deletion has missed the deadline.
+	changedAt := sim.changeTimeByCustomerZone[registrableDomainOf(d.Name)]
+	isTooLate := !changedAt.Before(expiry) && time.Since(changedAt) < recentCheckSeconds*time.Second
+	// Behind a firewall, the leader waits a day for the last check. It learns of a repair only by
+	// trying again, which takes one round to request the check, and one to start it.
+	seemsFirewalled := sim.isFirewalled || time.Since(sim.firewallOpenedAt) <= 2*simRoundInterval
+	hasTimedOut := seemsFirewalled && time.Since(expiry) >= day
+	if !isTooLate && !hasTimedOut {
 		sim.t.Errorf("%s: %s expired although all its records exist", nowString(), d.Name.Host())
 	}
 }
@@ -372,6 +389,7 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 		customerTargetsByName:    map[dnsdata.Name][]dnsdata.Name{},
 		isDelegation:             map[dnsdata.Name]bool{},
 		unreachableCustomerZones: map[dnsdata.Name]bool{},
+		changeTimeByCustomerZone: map[dnsdata.Name]time.Time{},
 		removalTimeByTarget:      map[dnsdata.Name]time.Time{},
 		secondaryZones:           map[dnsdata.Name]*servedDNSData{},
 		eventCounts:              map[string]int{},
@@ -449,6 +467,7 @@ func (sim *simulation) addDomain() *state.Domain {
 func (sim *simulation) setCustomerRecords(d *state.Domain, include func(i int) bool) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
+	sim.changeTimeByCustomerZone[registrableDomainOf(d.Name)] = time.Now()
 	records := d.CustomerRecords()
 	for _, r := range records {
 		if slices.Contains(sim.customerTargetsByName[r.Owner], r.Target) {
@@ -498,7 +517,22 @@ func (sim *simulation) locked(change func()) {
 // changeNodesDNSView runs a change to the nodes' view of the customers' DNS, and records that the
 // leader may have missed something until now.
 func (sim *simulation) changeNodesDNSView(change func()) {
-	sim.locked(func() { change(); sim.lastVisibilityChangeAt = time.Now() })
+	sim.locked(func() {
+		wasFirewalled := sim.isFirewalled
+		change()
+		sim.lastVisibilityChangeAt = time.Now()
+		if wasFirewalled && !sim.isFirewalled {
+			sim.firewallOpenedAt = time.Now()
+		}
+	})
+}
+
+// setZoneUnreachable begins or ends an outage of the customer's zone that contains d.
+func (sim *simulation) setZoneUnreachable(d *state.Domain, isUnreachable bool) {
+	sim.changeNodesDNSView(func() {
+		sim.unreachableCustomerZones[registrableDomainOf(d.Name)] = isUnreachable
+		sim.changeTimeByCustomerZone[registrableDomainOf(d.Name)] = time.Now()
+	})
 }
 
 // randomDomain returns a random domain, or nil if there is none.

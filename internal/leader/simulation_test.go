@@ -145,9 +145,8 @@ func (sim *simulation) injectRandomEvent() {
 		sim.setCustomerRecords(d, includeAllRecords)
 	case 5:
 		count("zone outage toggled")
-		sim.changeNodesDNSView(func() {
-			sim.unreachableCustomerZones[registrableDomainOf(d.Name)] = !sim.unreachableCustomerZones[registrableDomainOf(d.Name)]
-		})
+		_, _, dead := sim.countCustomerRecords(d)
+		sim.setZoneUnreachable(d, !dead)
 	case 6:
 		count("domain added")
 		d := sim.addDomain()
@@ -272,7 +271,7 @@ func (sim *simulation) clearFaults() {
 func (sim *simulation) resetEpisode() {
 	for d := range sim.State().Domains(state.ID{}) {
 		if d.State != state.DomainVerified {
-			sim.changeNodesDNSView(func() { sim.unreachableCustomerZones[registrableDomainOf(d.Name)] = false })
+			sim.setZoneUnreachable(d, false)
 			if sim.rng.IntN(2) == 0 {
 				sim.setCustomerRecords(d, includeAllRecords)
 			} else {
