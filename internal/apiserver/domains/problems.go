@@ -73,8 +73,8 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 	},
 	health.CodeImportUnfinished: {
 		"A key record of {domain} does not lead to authd yet, so the imported key cannot be replaced.",
-		"If it is a CNAME to a name of the platform, the operator must point that name to the record's value. " +
-			"Otherwise, to get a link for the customer, send: POST /v1/domains/{id}/setup-links {}",
+		"If it is a CNAME to a name of the platform that no other customer uses, the operator must point that name " +
+			"to the record's value. Otherwise, to get a link for the customer, send: POST /v1/domains/{id}/setup-links {}",
 		"authd domain add-link {id}",
 	},
 	health.CodeKeyDelayed: {
