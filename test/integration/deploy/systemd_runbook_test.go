@@ -283,7 +283,7 @@ func (d *disasterLab) growFrom(node string) (nodes []string) {
 // withdrawNode switches a node off for a while. The status must give the runbook's command, and then
 // one that undoes it without a change at the DNS provider.
 func (d *disasterLab) withdrawNode() {
-	const suggestion = `authd status -o json | grep -o 'authd nameserver set ns[0-9] [0-9][0-9. ]*'`
+	const suggestion = `authd status -o json 2>/dev/null | grep -o 'authd nameserver set ns[0-9] [0-9][0-9. ]*'`
 	awaitSuggestion := func() string {
 		d.address = machine1
 		d.waitOnMachine(suggestion)
