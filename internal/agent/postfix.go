@@ -21,7 +21,7 @@ var (
 )
 
 // postfixWarning returns a line of advice if this machine's Postfix has a content filter, and calls
-// the milter for all mail. Otherwise, or if there is no Postfix, it returns "".
+// the milter for all mail. It also returns one if postconf fails, and otherwise "".
 //
 // The milter cannot defend itself, because a stranger's message that a filter hands back looks like
 // one that a helpdesk sends on for a customer.

@@ -368,10 +368,11 @@ func (l *issueList) anyServerAnswers() bool {
 func (l *issueList) addTokens() {
 	var lastAdmin *accounts.AccessToken
 	for t := range l.st.Accounts().Tokens() {
+		lifetime := time.Unix(t.ExpiresAt, 0).Sub(time.Unix(t.CreatedAt, 0))
 		switch {
 		case t.Role != accounts.RoleAdmin:
 			l.addToken(t)
-		case t.IsExpired(time.Unix(t.CreatedAt, 0).Add(expiryWarningPeriod).Unix()):
+		case t.ExpiresAt != 0 && lifetime <= expiryWarningPeriod:
 			// The token is short-lived, like that of a login through single sign-on. It would warn
 			// from its first moment, and so would each replacement.
 		case lastAdmin == nil, t.ExpiresAt == 0, lastAdmin.IsExpired(t.ExpiresAt):

@@ -100,8 +100,8 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	return nil
 }
 
-// freeMilterAddress returns the first address for the milter that no program uses. An agent that
-// shared OpenDKIM's would get it when OpenDKIM restarts, and pass that program's mail unsigned.
+// freeMilterAddress returns the first address for the milter that no program uses. If the agent had
+// OpenDKIM's, it could take it while OpenDKIM restarts, and that program's mail would leave unsigned.
 func freeMilterAddress() (*net.TCPAddr, error) {
 	for port := usualMilterPort; port <= maxMilterPort; port++ {
 		addr := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port}

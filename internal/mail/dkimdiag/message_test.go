@@ -31,8 +31,10 @@ func TestReadMessageExtractsKeyNames(t *testing.T) {
 	}
 	for _, bad := range []string{"", "no headers at all", "To: a@b.example\n\n",
 		"From: a@a.example, b@b.example\n\n", "From: nobody\n\n", strings.Repeat("a", maxMessageSize+1)} {
-		if m, err := ReadMessage(strings.NewReader("Received: by r.test\n" + bad)); err == nil {
-			t.Errorf("ReadMessage(%.30q) = %+v, want an error", bad, m)
+		for _, text := range []string{bad, "Received: by r.test\n" + bad} {
+			if m, err := ReadMessage(strings.NewReader(text)); err == nil {
+				t.Errorf("ReadMessage(%.50q) = %+v, want an error", text, m)
+			}
 		}
 	}
 }
