@@ -14,7 +14,7 @@ import (
 
 // A migrated customer's CNAMEs point to the operator's old zone. If the operator has forgotten to
 // point those names to authd, the customer has nothing to repair. A customer who pasted the key
-// does have CNAMEs to add.
+// does have CNAMEs to add, and may mistype them.
 func TestLateKeysNameUnfinishedImport(t *testing.T) {
 	env := servertest.New(t)
 	run := startAPI(t, env)
@@ -42,6 +42,9 @@ func TestLateKeysNameUnfinishedImport(t *testing.T) {
 	add(api.ImportItem{Domain: "forgotten.example", DKIMSelectors: []string{"mk1", "mk2"}},
 		keystest.NumPairs-1, health.Advice{Code: "value-outdated", Observed: "mk2.forgotten.old.test"})
 	add(api.ImportItem{Domain: "pasted.example"}, keystest.NumPairs-2, health.Advice{Code: health.CodeRecordMissing})
+	add(api.ImportItem{Domain: "typo.example"}, keystest.NumPairs-3, health.Advice{
+		Code: "value-without-trailing-dot", Observed: "k1.p-dns.test.typo.example",
+	})
 	env.RunKeyJobs()
 	env.AdvanceTime(100 * 24 * time.Hour)
 
@@ -49,6 +52,7 @@ func TestLateKeysNameUnfinishedImport(t *testing.T) {
 	for _, want := range []string{
 		`(?m)^forgotten.example .*\. A key record of forgotten.example does not lead to authd yet`,
 		`(?m)^pasted.example .*\. k1\S+: We have not found this record`,
+		`(?m)^typo.example .*\. k1\S+: Your DNS panel added`,
 	} {
 		if !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("authd domain list --rotation-due printed\n%swant a match for %q", got, want)

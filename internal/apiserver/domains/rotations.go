@@ -181,6 +181,14 @@ func explainLateKey(st state.State, d *state.Domain, now int64) string {
 // explainMissingLink returns why no record leads receivers to the next key of r, a ring of d.
 func explainMissingLink(st state.State, d *state.Domain, r *state.Ring) string {
 	const reason = "the next key has no working DNS record"
+	// After an import, a customer's correct CNAMEs look wrong until the operator has pointed their
+	// targets to authd. But if the key is in an extra slot, the customer had to add new CNAMEs, and a
+	// fault in those is theirs. So is a missing record.
+	isExtra := func(s keys.Slot) bool {
+		_, isServed := d.KeyRecordName(s.Selector)
+		return !isServed
+	}
+	awaitsOldTargets := hasProblem(d, health.CodeImportUnfinished) && !slices.ContainsFunc(r.Slots, isExtra)
 	cause := ""
 	for _, record := range st.RequiredRecords(d) {
 		slot, isKeyRecord := d.SlotOf(record)
@@ -193,9 +201,7 @@ func explainMissingLink(st state.State, d *state.Domain, r *state.Ring) string {
 			return "the next key is in the platform zone " + z.Apex.Host() + ", which does not resolve"
 		}
 		if p, ok := d.Problems().About(record.Subject); ok && cause == "" {
-			// After an import, a customer's correct CNAME looks wrong until the operator has pointed
-			// its target to authd. A missing record is still the customer's to add.
-			if p.Code != health.CodeRecordMissing && hasProblem(d, health.CodeImportUnfinished) {
+			if p.Code != health.CodeRecordMissing && awaitsOldTargets {
 				p = health.OperatorProblem(health.CodeImportUnfinished, health.Warning)
 			}
 			cause = ". " + viewProblem(st, d, p, i18n.English()).Summary()
