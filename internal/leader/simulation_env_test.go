@@ -254,7 +254,7 @@ func (sim *simulation) assertKeySwitchSafe(old, d *state.Domain) {
 	switch {
 	case isPlanned:
 		isRecent = time.Since(visibleSince) < 2*recentCheckSeconds*time.Second
-	case isAbandoned(old, time.Now().Unix()) && !old.Problems().CanSend():
+	case !old.Problems().CanSend() && time.Since(time.Unix(old.Health().ChangedAt(), 0)) > 7*day:
 		isRecent = time.Since(laterTime(visibleSince, sim.termStart)) <= abandonedDetectionDelay
 	default:
 		isRecent = time.Since(laterTime(visibleSince, sim.termStart)) <= workingDetectionDelay
