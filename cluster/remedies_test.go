@@ -136,7 +136,8 @@ var rareFaultScenarios = []faultScenario{
 		w.expect()
 
 		old := servertest.Decode[api.Token](w, w.Do("GET", "/v1/tokens/self", "")).ID
-		w.Tokens["admin"] = w.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin, ExpiresAt: expiry.Unix()})
+		tokenExpiry := time.Now().Add(14*day + 5*time.Minute) // a token of at most 14 days never warns
+		w.Tokens["admin"] = w.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin, ExpiresAt: tokenExpiry.Unix()})
 		w.MustApply(accounts.RevokeAccessToken{ID: old})
 		w.expect(warns)
 		w.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
