@@ -88,6 +88,12 @@ groups:
         annotations:
           summary: "the nodes refuse the token of the agent on {{ $labels.instance }}: its mail server defers all mail, or gets no new keys"
           runbook: "signer_failing"
+      - alert: AuthdForwardedMailUnsigned
+        expr: increase(authd_agent_messages_unsigned_total{reason="forwarded"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "the agent on {{ $labels.instance }} left mail unsigned because it came from outside: strangers reach the milter, or good mail lacks its signature"
+          runbook: "Forwarded mail is not signed"
       # Actions by people and programs.
       - alert: AuthdManyDomainsDeleted
         # The limit is a tenth of the verified domains, between 9 and 90. It is 90 if their number is unknown.

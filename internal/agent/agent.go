@@ -112,6 +112,7 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		}
 		a.filter = &mailFilter{store: a.store, trustedLogins: c.Milter.TrustedLogins, logger: logger}
 		a.filter.signatureLifetime = time.Duration(c.Milter.SignatureLifetime)
+		a.filter.signForwardedMail = c.Milter.SignForwardedMail
 		a.filter.trustedNetworks, err = c.Milter.parseNetworks()
 	}
 	return a, err

@@ -32,10 +32,12 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 			"Messages signed with a key that receivers could not find at the last DNS check. They may bounce.",
 			a.filter.numUnverifiable.Load())
 		writeMetricHeader("authd_agent_messages_unsigned_total", "counter",
-			"Messages that the milter passed unsigned, by reason: unknown_domain, or untrusted_client (incoming mail).")
+			"Messages that the milter passed unsigned, by reason: unknown_domain, untrusted_client (incoming mail), "+
+				"or forwarded (a customer is in From, but Received shows an outside origin).")
 		const unsigned = "authd_agent_messages_unsigned_total{reason=%q} %d\n"
 		fmt.Fprintf(&b, unsigned, "unknown_domain", a.filter.numUnknownDomain.Load())
 		fmt.Fprintf(&b, unsigned, "untrusted_client", a.filter.numUntrustedClient.Load())
+		fmt.Fprintf(&b, unsigned, "forwarded", a.filter.numForwarded.Load())
 	}
 	writeMetric("authd_agent_key_unavailable_total", "counter",
 		"Key requests that failed and messages that were deferred because no node was reachable.", unavailable)

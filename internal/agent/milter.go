@@ -25,6 +25,7 @@ type milterConfig struct {
 	Listen            []string          `toml:"listen"`
 	TrustedNetworks   []string          `toml:"trusted_networks"`
 	TrustedLogins     []string          `toml:"trusted_logins"`
+	SignForwardedMail bool              `toml:"sign_forwarded_mail"`
 	SignatureLifetime tomlfile.Duration `toml:"signature_lifetime"`
 }
 
@@ -62,11 +63,11 @@ func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 			err = nil
 		}
 		if err != nil {
-			return nil, fmt.Errorf("trusted_networks: %q is not a network such as 192.0.2.0/24", text)
+			return nil, fmt.Errorf("trusted_networks: %q is neither an address, such as 192.0.2.30, nor a network", text)
 		}
 		if network.Bits() == 0 {
 			return nil, fmt.Errorf("trusted_networks: %s is the whole Internet, so anyone's mail would be signed: "+
-				"list only the networks of your applications", text)
+				"list only the addresses of your applications", text)
 		}
 		prefixes = append(prefixes, network)
 	}
@@ -81,6 +82,8 @@ type mailFilter struct {
 	logger             *slog.Logger
 	alignmentApprovals alignmentApprovalCache
 	signatureLifetime  time.Duration // zero if signatures do not expire
+	signForwardedMail  bool          // sign even mail whose Received fields show an outside origin
+	forwardedLogMinute atomic.Int64  // the Unix minute in which countForwarded last logged
 
 	// These count messages.
 	numSigned              atomic.Uint64
@@ -88,6 +91,7 @@ type mailFilter struct {
 	numDeferredUnavailable atomic.Uint64 // deferred because no node answered
 	numUntrustedClient     atomic.Uint64 // passed unsigned, like all incoming mail
 	numUnknownDomain       atomic.Uint64 // passed unsigned, because no domain signs for From:
+	numForwarded           atomic.Uint64 // passed unsigned, because it came from outside
 }
 
 // maxMilterConns limits concurrent milter connections. Further connections wait. Postfix opens one
@@ -249,7 +253,11 @@ func (f *mailFilter) isTrustedClient(host, address string, m milter.Macros) bool
 		// client that has disconnected.
 		return host == "localhost"
 	}
-	ip = ip.Unmap()
+	return f.isTrustedAddress(ip.Unmap(), m)
+}
+
+// isTrustedAddress is like [mailFilter.isTrustedClient] for an address that is not IPv4-mapped.
+func (f *mailFilter) isTrustedAddress(ip netip.Addr, m milter.Macros) bool {
 	for _, name := range [...]milter.MacroName{milter.MacroDaemonAddr, milter.MacroIfAddr} {
 		// These macros hold the mail server's own address on the client's connection.
 		if serverIP, err := netip.ParseAddr(m.Get(name)); err == nil && serverIP.Unmap() == ip {
@@ -282,12 +290,21 @@ func (s *milterSession) Header(name, value string, _ milter.Modifier) (*milter.R
 // Headers is called at the end of the header, and decides whether to sign, pass or reject the
 // message. Only old mail servers read the decision before they send the body. For the others, that
 // saves a round trip.
-func (s *milterSession) Headers(milter.Modifier) (*milter.Response, error) {
+func (s *milterSession) Headers(m milter.Modifier) (*milter.Response, error) {
 	if s.header == nil {
 		return milter.RespAccept, nil
 	}
 	keys, rejection := s.selectKeys()
 	if rejection == nil && len(keys) > 0 {
+		// A suspended tenant can write Received fields too. So they only withhold a signature, and
+		// never lift a rejection.
+		if s.login == "" && !s.filter.signForwardedMail {
+			if origin := s.filter.outsideOrigin(s.header.receivedValues, m); origin != "" {
+				s.filter.countForwarded(s.header, origin)
+				s.header = nil
+				return milter.RespAccept, nil
+			}
+		}
 		if s.signer, rejection = s.header.newMessageSigner(keys, s.filter.signatureLifetime); rejection != nil {
 			s.logUnsignable(rejection)
 		}

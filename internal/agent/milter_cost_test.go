@@ -130,6 +130,11 @@ func TestMilterCostIsLinear(t *testing.T) {
 		"field after many others": func(s string) rawMessage {
 			return withFields(append(slices.Repeat([]headerField{{"To", "a"}}, 250), headerField{"Subject", s})...)
 		},
+		"Received fields": func(s string) rawMessage {
+			// The milter would stop at a longer field, or at one with an encoded word.
+			field := headerField{"Received", strings.ReplaceAll(s[:960], "=?", "=")}
+			return withFields(slices.Repeat([]headerField{field}, len(s)/960)...)
+		},
 		"body": func(s string) rawMessage {
 			m := withFields()
 			m.body = s
@@ -143,6 +148,7 @@ func TestMilterCostIsLinear(t *testing.T) {
 	units := []string{
 		"a", "a,", ",", "(", "(,", "(a)", ")", "<", "<,", "<a@b.test>", `"`, `",`, `\`, `"\`, "a@b.test,", "a.", "a:", "@[",
 		"=?", "=?,", "=?a,,,,,,,,", "=?utf-8?q?a?= ", " ", "\n", "\r\n", "\n ", "a\n ", "\xff", "xn--a.",
+		"by ", "with ", "[::1]", "192.0.2.30 ", "1:", "1.(",
 		strings.Repeat(" ", 70) + "\n ", strings.Repeat("\u2003", 20) + "\n ", distinct.String(),
 	}
 	fill := func(unit string) string { return strings.Repeat(unit, size/len(unit)) }

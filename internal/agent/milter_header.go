@@ -10,9 +10,11 @@ import (
 	"unicode/utf8"
 )
 
-// A mailHeader collects the header fields of a message that its signatures cover.
+// A mailHeader collects the header fields of a message that its signatures cover, and those that
+// show where it came from.
 type mailHeader struct {
 	fromValues       []string
+	receivedValues   []string // the latest hop first
 	signedFieldsText strings.Builder
 	fieldCountByName map[string]int // number of fields, by lower-case name
 	size             int            // total bytes of all fields, including unsigned ones
@@ -82,6 +84,9 @@ func (h *mailHeader) add(name, value string) {
 	name = strings.TrimSpace(name)
 	if len(name) >= maxLineBytes { // a break before the colon would end the header there
 		h.unsignable = rejectContent("The name of a header field does not fit into a line of %d bytes.", maxLineBytes)
+	}
+	if strings.EqualFold(name, "Received") {
+		h.receivedValues = append(h.receivedValues, value)
 	}
 	if !slices.ContainsFunc(signedFields[:], func(f string) bool { return strings.EqualFold(f, name) }) {
 		return

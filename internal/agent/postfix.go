@@ -23,8 +23,8 @@ var (
 // postfixWarning returns a line of advice if this machine's Postfix has a content filter, and calls
 // the milter for all mail. It also returns one if postconf fails, and otherwise "".
 //
-// The milter cannot defend itself, because a stranger's message that a filter hands back looks like
-// one that a helpdesk sends on for a customer.
+// The milter recognizes a stranger's message that a filter hands back only by its Received fields,
+// and some installations delete those.
 func (c *milterConfig) postfixWarning(ctx context.Context) string {
 	postconf, err := exec.LookPath("postconf")
 	if err != nil {

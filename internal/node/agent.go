@@ -50,8 +50,9 @@ cache_key_file = "/run/authd-dns-agent/cache.key"
 
 [milter]
 listen = ["%s"]
-# If your applications send from other machines, through this mail server, list their networks here:
-# trusted_networks = ["192.0.2.0/24"]
+# If your applications send from other machines, through this mail server, list their addresses here.
+# Never list a machine that forwards incoming mail.
+# trusted_networks = ["192.0.2.30"]
 # An SMTP login is treated as a tenant ID and can send only for that tenant. These logins can send for any tenant:
 # trusted_logins = ["billing"]
 `

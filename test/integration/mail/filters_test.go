@@ -29,44 +29,120 @@ const wayBackScript = `back=$(postconf -h inet_interfaces):10025
 postconf -M "$back/inet=$back inet n - n - - smtpd -o content_filter= -o smtpd_proxy_filter= -o receive_override_options="
 `
 
-// TestPostfixWithFilterSignsNoStranger follows "If Postfix filters or forwards mail" of
-// docs/how-to/mail-servers.md. Postfix is real, but its filters hand each message back unchanged.
-func TestPostfixWithFilterSignsNoStranger(t *testing.T) {
-	testbed.RequireMailServers(t)
-	l := testnet.EnterLab(t)
-	if l == nil {
-		return
-	}
-	const domain = "shop1.test" // belongs to the tenant acme
+// forwarders are the ways in which a Postfix gets a stranger's message back from its own machine.
+// Postfix is real, but its filters hand each message back unchanged.
+var forwarders = []struct {
+	name, script string
+	mailbox      string // to which the stranger writes
+	wantWarning  bool   // from "authd agent check"
+}{
+	{"a filter that calls sendmail", `postconf -P smtp/inet/content_filter=spam
+postconf -M 'spam/unix=spam unix - n n - - pipe user=nobody argv=/usr/sbin/sendmail -oi -f ${sender} ${recipient}'`,
+		"postmaster", true},
+	{"a filter after the queue",
+		wayBackScript + "postconf content_filter=smtp:$back receive_override_options=no_address_mappings",
+		"postmaster", true},
+	{"a filter before the queue", wayBackScript + "postconf -P smtp/inet/smtpd_proxy_filter=$back", "postmaster", true},
+	{"a piped alias", "", "piped", false},
+}
+
+// forgedDomain belongs to the tenant acme.
+const forgedDomain = "shop1.test"
+
+// startForwardingLab starts a Postfix with the agent, and runs [filteringPostfixScript] there.
+func startForwardingLab(l *testnet.Lab) *recipeLab {
+	l.Helper()
 	r := &recipeLab{mailLab: startMailLab(l, newMailCustomers(1)[:2], (*mailLab).startPostfixWithAgent)}
 	r.postfix = r.senders[0]
 	r.Run("ip", "addr", "add", strangerAddress+"/32", "dev", "lo")
 	r.VerifyDomain(r.customers[1].domainID, api.DomainVerified)
 	r.enableLogins(r.postfix)
 	r.postfix.Shell(filteringPostfixScript)
-	r.receive(r.send("acme", domain), domain)
+	r.receive(r.send("acme", forgedDomain), forgedDomain)
+	return r
+}
+
+// outgoingEnvelope returns the envelope of the application's mail.
+func outgoingEnvelope() envelope {
+	return envelope{from: "a@" + forgedDomain, mailFrom: "a@" + forgedDomain, to: []string{testbed.Recipient}}
+}
+
+// forgedEnvelope returns the envelope of a stranger who writes to recipient in a customer's name.
+func forgedEnvelope(recipient string) envelope {
+	return envelope{client: strangerAddress, from: "a@" + forgedDomain, mailFrom: "x@stranger.test", to: []string{recipient}}
+}
+
+// TestMilterSignsNoStrangerWithoutRecipe leaves the agent in main.cf, so that only the Received
+// fields give a stranger away.
+func TestMilterSignsNoStrangerWithoutRecipe(t *testing.T) {
+	testnet.RequirePrograms(t, "curl")
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
+	if l == nil {
+		return
+	}
+	r := startForwardingLab(l)
+	metricsAddress := r.postfix.Address + ":9301"
+	r.postfix.Shell(fmt.Sprintf("sed -i '1i metrics_listen = [%q]' /etc/authd-dns-agent/agent.toml", metricsAddress))
+	r.postfix.RestartAgent()
+	r.receive(r.send("acme", forgedDomain), forgedDomain)
+	check := func(with string, h *testbed.MailHost, recipient string, applications ...string) {
+		if got := r.deliverTo(h, forgedEnvelope(recipient)); len(got.KeyNames) > 0 {
+			t.Errorf("with %s, a stranger's message is signed with %q", with, got.KeyNames)
+		}
+		for _, client := range applications {
+			if got := r.deliverTo(h, outgoingEnvelope().via(client, "", "25")); got.VerifyErr != nil {
+				t.Errorf("with %s, mail from the application at %s does not verify: %v", with, client, got.VerifyErr)
+			}
+		}
+	}
+
+	// A second Postfix signs nothing itself. It relays all mail to the first, from a trusted address.
+	const privateClient = "10.0.0.7"
+	r.Run("ip", "addr", "add", privateClient+"/32", "dev", "lo")
+	second := testbed.StartMailHost(r.Cluster, "milter", "127.0.0.55")
+	second.Shell(filteringPostfixScript + fmt.Sprintf(`
+postconf smtpd_milters= non_smtpd_milters= myhostname=mx2.platform.example mydestination=mx2.platform.example
+postconf relayhost=[%s] smtp_bind_address=%s mynetworks=127.0.0.0/8,%[2]s,%s`,
+		r.postfix.Address, testbed.RemoteClient, privateClient))
+	second.RestartPostfix()
+	check("a second server", second, "postmaster@mx2.platform.example", "127.0.0.1", privateClient, testbed.RemoteClient)
+
+	for _, f := range forwarders {
+		r.postfix.Shell("cp /etc/postfix/before/* /etc/postfix\n" + f.script)
+		r.postfix.RestartPostfix()
+		check(f.name, r.postfix.MailHost, f.mailbox+"@mx.platform.example", "127.0.0.1", testbed.RemoteClient)
+		r.postfix.WaitForEmptyQueue()
+	}
+
+	// Each forgery must have reached the milter from a trusted client, or the test would prove nothing.
+	metrics, err := r.postfix.Command("curl", "-sf", metricsAddress+"/metrics").Output()
+	want := fmt.Sprintf("authd_agent_messages_unsigned_total{reason=%q} %d\n", "forwarded", len(forwarders)+1)
+	if err != nil || !strings.Contains(string(metrics), want) {
+		t.Errorf("the agent's metrics are %s, %v, want %q", metrics, err, want)
+	}
+}
+
+// TestPostfixWithFilterSignsNoStranger follows "If Postfix filters or forwards mail" of
+// docs/how-to/mail-servers.md. The agent ignores Received fields, so that only the recipe protects it.
+func TestPostfixWithFilterSignsNoStranger(t *testing.T) {
+	testbed.RequireMailServers(t)
+	l := testnet.EnterLab(t)
+	if l == nil {
+		return
+	}
+	r := startForwardingLab(l)
+	r.postfix.Shell("echo 'sign_forwarded_mail = true' >>/etc/authd-dns-agent/agent.toml")
+	r.postfix.RestartAgent()
+	r.receive(r.send("acme", forgedDomain), forgedDomain)
 	r.checkFilterWarning("without a filter", false)
 
-	for _, filter := range []struct {
-		name, script string
-		mailbox      string // to which the stranger writes
-		wantWarning  bool
-	}{
-		{"a filter that calls sendmail", `postconf -P smtp/inet/content_filter=spam
-postconf -M 'spam/unix=spam unix - n n - - pipe user=nobody argv=/usr/sbin/sendmail -oi -f ${sender} ${recipient}'`,
-			"postmaster", true},
-		{"a filter after the queue",
-			wayBackScript + "postconf content_filter=smtp:$back receive_override_options=no_address_mappings",
-			"postmaster", true},
-		{"a filter before the queue", wayBackScript + "postconf -P smtp/inet/smtpd_proxy_filter=$back", "postmaster", true},
-		{"a piped alias", "", "piped", false},
-	} {
+	for _, filter := range forwarders {
 		t.Log("with", filter.name)
 		r.postfix.Shell("cp /etc/postfix/before/* /etc/postfix\n" + filter.script)
 		r.postfix.RestartPostfix()
-		outgoing := envelope{from: "a@" + domain, mailFrom: "a@" + domain, to: []string{testbed.Recipient}}
-		forgery := envelope{client: strangerAddress, from: "a@" + domain, mailFrom: "x@stranger.test",
-			to: []string{filter.mailbox + "@mx.platform.example"}}
+		outgoing := outgoingEnvelope()
+		forgery := forgedEnvelope(filter.mailbox + "@mx.platform.example")
 
 		// The attack must work before the recipe, or its failure afterward would prove nothing.
 		if got := r.deliver(forgery); got.VerifyErr != nil {
@@ -143,9 +219,15 @@ func (r *recipeLab) followFilterRecipe() (port string) {
 // deliver submits a message, and returns it once the inbox has received and verified it.
 func (r *recipeLab) deliver(e envelope) testbed.Message {
 	r.Helper()
+	return r.deliverTo(r.postfix.MailHost, e)
+}
+
+// deliverTo is like [recipeLab.deliver] for any mail server.
+func (r *recipeLab) deliverTo(h *testbed.MailHost, e envelope) testbed.Message {
+	r.Helper()
 	r.numMessages++
 	id := fmt.Sprintf("<%d@recipe.test>", r.numMessages)
-	if _, err := trySubmit(r.postfix.MailHost, e, id); err != nil {
+	if _, err := trySubmit(h, e, id); err != nil {
 		r.Fatalf("submit %+v: %v", e, err)
 	}
 	return r.waitForVerdict(id)

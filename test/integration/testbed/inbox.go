@@ -21,8 +21,8 @@ const (
 	// Recipient is the address to which tests send mail.
 	Recipient = "someone@receiver.example"
 	// RemoteClient is the source address of an application that does not run on the mail
-	// server.
-	RemoteClient = "192.0.2.70"
+	// server. The guides' examples trust it.
+	RemoteClient = "192.0.2.30"
 )
 
 // An Inbox is the SMTP server of all recipients. Mailboxes that begin with "gone" do not exist.
