@@ -444,7 +444,7 @@ func (w *world) newLeader(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 	}
 	if w.kind == api.IssueDNSChecksFailing {
 		config.Prober = firewalledDNS{&servertest.FakeCustomerDNS{}, &w.broken}
-		config.ResolverValidatesDNSSEC = func(context.Context) (bool, error) { return !w.resolverFails.Load(), nil }
+		config.ProbeResolvers = func(context.Context) (bool, error) { return !w.resolverFails.Load(), nil }
 	}
 	if w.kind == api.IssueCredentialExpiring {
 		config.WallClock = time.Now

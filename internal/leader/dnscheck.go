@@ -116,7 +116,7 @@ type dnsChecker struct {
 	numRunning   [numLanes]int
 	numExpedited int // routine checks that have moved to the recheck lane since the last round
 	// These describe the checks for issues and metrics.
-	firewalledSince int64 // 0 if the last check reached any name server
+	firewalledSince int64 // 0 if the last check reached any name server, or no domain gets checks
 	lag, slowLag    time.Duration
 	numHeld         int
 	summarizedAt    int64
@@ -647,6 +647,9 @@ func (c *dnsChecker) summarize(now int64) {
 	}
 	c.summarizedAt = now
 	maps.DeleteFunc(c.innerPaidAt, func(_ string, at int64) bool { return at <= now })
+	if len(c.entries) == 0 {
+		c.firewalledSince = 0 // no check is left that could notice a repair
+	}
 	c.lag, c.slowLag, c.numHeld = 0, 0, 0
 	for _, e := range c.entries {
 		switch {
@@ -671,7 +674,7 @@ func (c *dnsChecker) issues() (list []cluster.Issue) {
 	}
 	if c.firewalledSince != 0 {
 		const message = "the leader cannot check customers' DNS: not even the servers of a top-level domain " +
-			"answer it. A firewall probably blocks its outbound queries"
+			"answer it. If its resolvers work, a firewall blocks its outbound queries"
 		add(cluster.CauseQueriesBlocked, c.firewalledSince, message)
 	}
 	if c.numHeld > 0 {
@@ -690,32 +693,32 @@ func (c *dnsChecker) issues() (list []cluster.Issue) {
 }
 
 const (
-	// resolverCheckInterval is the time between checks that the resolvers validate DNSSEC, and
-	// resolverRetryInterval applies instead after a failure. resolverCheckTimeout limits one check.
-	resolverCheckInterval = time.Hour
-	resolverRetryInterval = time.Minute
+	// resolverCheckInterval is the time between checks of the resolvers, and so the longest that a
+	// silent one hinders DNS checks. resolverCheckTimeout limits one check.
+	resolverCheckInterval = 30 * time.Second
 	resolverCheckTimeout  = 20 * time.Second
 )
 
-// monitorResolvers periodically checks that at least one resolver validates DNSSEC signatures.
+// monitorResolvers probes the resolvers periodically, and reports an issue while none validates DNSSEC
+// signatures.
 func (c *dnsChecker) monitorResolvers() {
+	validatedBefore := false
 	for {
 		ctx, cancel := context.WithTimeout(c.ctx, resolverCheckTimeout)
-		validates, err := c.ResolverValidatesDNSSEC(ctx)
+		validates, err := c.ProbeResolvers(ctx)
 		cancel()
-		delay := resolverRetryInterval
 		switch {
+		case validates || validatedBefore:
+			err = nil // neither a dead spare nor one lost packet is worth a warning
 		case err != nil:
-			err = errors.New("no resolver is responding, so customers' name servers cannot be looked up: " +
-				oneLine(err.Error()))
-		case !validates:
+			err = errors.New("the leader has no working resolver that validates DNSSEC: " + oneLine(err.Error()))
+		default:
 			err = errors.New("none of this node's resolvers validates DNSSEC, so a customer's zone with " +
 				"invalid signatures passes DNS checks although validating receivers reject it")
-		default:
-			delay = resolverCheckInterval
 		}
+		validatedBefore = validates
 		c.resolverErr.Store(&err)
-		if !c.sleep(delay) {
+		if !c.sleep(resolverCheckInterval) {
 			return
 		}
 	}

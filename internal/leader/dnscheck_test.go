@@ -3,6 +3,7 @@ package leader
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -305,6 +306,38 @@ func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 		tc.customerDNS.locked(func() { tc.customerDNS.isFirewalled = false })
 		time.Sleep(hour)
 		tc.wantIssues("")
+	})
+}
+
+// Only a check can show that the firewall is open again. Without a domain, none ever would.
+func TestFirewallIssueEndsWithLastDomain(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		id := tc.addDomains("acme", 1, false)[0]
+		tc.customerDNS.isFirewalled = true
+		tc.startTerm()
+		time.Sleep(time.Minute)
+		tc.wantIssues("dns_checks_failing")
+		tc.apply(state.DeleteDomain{ID: id})
+		time.Sleep(hour)
+		tc.wantIssues("")
+	})
+}
+
+func TestOnlyALastingLackOfValidationIsAnIssue(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		var probes int
+		tc.leader.cfg.ProbeResolvers = func(context.Context) (bool, error) {
+			probes++
+			return probes == 1, errors.New("192.0.2.77: query timed out")
+		}
+		tc.startTerm()
+		term := tc.leader.term.Load()
+		term.wg.Go(term.dnsChecker.monitorResolvers)
+		time.Sleep(time.Second)
+		for _, want := range []string{"", "", "dns_checks_failing"} { // a dead spare, one failure, two
+			tc.wantIssues(want)
+			time.Sleep(resolverCheckInterval)
+		}
 	})
 }
 

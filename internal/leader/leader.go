@@ -67,9 +67,10 @@ type Config struct {
 	KEKs keys.KEKStore
 	// Prober queries customers' DNS. If it is nil, there are no DNS checks.
 	Prober dnscheck.Prober
-	// ResolverValidatesDNSSEC reports whether any of this node's resolvers validates DNSSEC
-	// signatures. It returns an error if none answers. If it is nil, the resolvers are not checked.
-	ResolverValidatesDNSSEC func(ctx context.Context) (bool, error)
+	// ProbeResolvers reports whether any of this node's resolvers validates DNSSEC signatures, and
+	// makes Prober avoid the silent ones. Its error names each one that fails, even if another
+	// validates. If it is nil, the resolvers are not checked.
+	ProbeResolvers func(ctx context.Context) (bool, error)
 	// QueryParentZone fetches the delegation of a platform zone from its parent zone. It returns an
 	// error if no server could be queried. If it is nil, delegations are not checked.
 	QueryParentZone func(ctx context.Context, apex dnsdata.Name) (zone.ParentView, error)
@@ -166,7 +167,7 @@ func (l *Leader) Lead(ctx context.Context) {
 	t.repeat(t.reseal)
 	if t.Prober != nil {
 		t.wg.Go(t.dnsChecker.run)
-		if t.ResolverValidatesDNSSEC != nil {
+		if t.ProbeResolvers != nil {
 			t.wg.Go(t.dnsChecker.monitorResolvers)
 		}
 	}

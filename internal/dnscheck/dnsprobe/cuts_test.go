@@ -1,7 +1,10 @@
 package dnsprobe
 
 import (
+	"net/netip"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/miekg/dns"
@@ -69,6 +72,52 @@ func TestZoneCutsFailsWithoutUsableAnswer(t *testing.T) {
 		if err == nil {
 			t.Errorf("ZoneCuts(%s, %s) = %q, want an error", name, ancestor, cuts)
 		}
+	}
+}
+
+func TestSilentResolverIsNamedAndAvoided(t *testing.T) {
+	var numLost atomic.Int32
+	silent := func(m *dns.Msg, _ dns.Question, _ bool) {
+		numLost.Add(1)
+		m.Rcode = rcodeNoResponse
+	}
+	w := startServers(t, map[string]handler{"127.0.0.1": resolverHandler(), "127.0.0.2": silent})
+	good, dead := netip.MustParseAddrPort("127.0.0.1:53"), netip.MustParseAddrPort("127.0.0.2:53")
+	for _, resolvers := range [][]netip.AddrPort{{good, dead}, {dead, good}, {dead}} {
+		p := w.newProber(func(c *Config) { c.Resolvers = resolvers })
+		if _, err := p.ProbeResolvers(t.Context()); err == nil || !strings.HasPrefix(err.Error(), "127.0.0.2: ") {
+			t.Errorf("resolvers %s: ProbeResolvers() = %v, want an error about the silent one", resolvers, err)
+		}
+		numLost.Store(0)
+		p.ResolveTXT(t.Context(), mustName("k1.customer.test"))
+		_, err := p.IsBogus(t.Context(), mustQuestion("TXT k1.customer.test"))
+		if isAlone := len(resolvers) == 1; (numLost.Load() > 0) != isAlone || (err != nil) != isAlone {
+			t.Errorf("resolvers %s: the silent one got %d queries, and IsBogus() = %v, want both only if it is alone",
+				resolvers, numLost.Load(), err)
+		}
+	}
+}
+
+// The only resolver that validates may refuse the test name, or miss one probe.
+func TestResolverThatRespondsIsUsed(t *testing.T) {
+	var numQueries, rcode atomic.Int32
+	moody := func(m *dns.Msg, _ dns.Question, _ bool) {
+		numQueries.Add(1)
+		m.Rcode = int(rcode.Load())
+	}
+	w := startServers(t, map[string]handler{"127.0.0.1": resolverHandler(), "127.0.0.2": moody})
+	p := w.newProber(func(c *Config) {
+		c.Resolvers = []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:53"), netip.MustParseAddrPort("127.0.0.2:53")}
+	})
+	for _, code := range []int{rcodeNoResponse, dns.RcodeRefused} {
+		rcode.Store(int32(code))
+		if _, err := p.ProbeResolvers(t.Context()); err == nil {
+			t.Errorf("ProbeResolvers() = nil with the RCODE %d, want an error", code)
+		}
+	}
+	numQueries.Store(0)
+	if _, err := p.IsBogus(t.Context(), mustQuestion("TXT k1.customer.test")); err != nil || numQueries.Load() == 0 {
+		t.Errorf("IsBogus() = %v after %d queries to the resolver that refuses, want nil after some", err, numQueries.Load())
 	}
 }
 

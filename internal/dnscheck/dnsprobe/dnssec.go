@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
@@ -31,13 +32,24 @@ func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 	if p.config.Stub.zoneOf(q.Name) != "" {
 		return false, nil // resolvers do not know stub zones
 	}
-	bogus, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
-		return p.isBogusAt(ctx, query{serverAddr: to, name: q.Name, qtype: uint16(q.Type), recursionDesired: true})
-	})
+	resolvers, err := p.responsiveResolvers()
 	if err != nil {
 		return false, fmt.Errorf("check DNSSEC status of %s: %w", q, err)
 	}
-	return bogus, nil
+	var errs []error
+	for _, to := range resolvers {
+		bogus, err := p.isBogusAt(ctx, query{serverAddr: to, name: q.Name, qtype: uint16(q.Type), recursionDesired: true})
+		if bogus {
+			return true, nil
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("resolver: %w", err))
+		}
+	}
+	if len(errs) < len(resolvers) {
+		return false, nil
+	}
+	return false, fmt.Errorf("check DNSSEC status of %s: %w", q, joinFirstErrors(errs))
 }
 
 // isBogusAt queries one resolver with validation, then without, and then with validation again in
@@ -63,45 +75,37 @@ func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 	return err == nil && m.Rcode != dns.RcodeServerFailure, err
 }
 
-// HasValidatingResolver reports whether any resolver sets the AD bit in its answer for
-// [Config.DNSSECTestName]. It returns an error if no resolver answers.
-func (p *Prober) HasValidatingResolver(ctx context.Context) (bool, error) {
-	validates, err := p.anyResolver(func(to netip.AddrPort) (bool, error) {
-		m, _, err := p.exchange(ctx, query{
-			serverAddr:       to,
-			name:             p.config.DNSSECTestName,
-			qtype:            dns.TypeSOA,
-			recursionDesired: true,
-		})
-		return err == nil && m.AuthenticatedData, err
-	})
-	if err != nil {
-		return false, fmt.Errorf("check whether resolvers validate: %w", err)
-	}
-	return validates, nil
-}
+// silentResolverTTL is how long lookups avoid a silent resolver, unless it is probed again.
+const silentResolverTTL = 2 * time.Minute
 
-// anyResolver reports whether test returns true for any resolver, trying them in order. It returns
-// an error if test fails for all of them.
-func (p *Prober) anyResolver(test func(to netip.AddrPort) (bool, error)) (bool, error) {
+// ProbeResolvers asks every resolver for [Config.DNSSECTestName], and reports whether any sets the AD
+// bit. The error names each resolver that has failed, even if another one validates.
+//
+// Each wait for a silent resolver costs a check several seconds, so later lookups avoid those that
+// did not respond. One that responds with an error stays in use, because it may answer for other
+// names, and be the only one that validates.
+func (p *Prober) ProbeResolvers(ctx context.Context) (validates bool, err error) {
 	resolvers, err := p.Resolvers()
 	if err != nil {
 		return false, err
 	}
-	var errs []error
-	for i, to := range resolvers {
-		ok, err := test(to)
-		if ok {
-			return true, nil
+	var sawAD atomic.Bool
+	errs := parallelMap(resolvers, func(to netip.AddrPort) error {
+		c := query{serverAddr: to, name: p.config.DNSSECTestName, qtype: dns.TypeSOA, recursionDesired: true}
+		m, _, err := p.exchange(ctx, c)
+		p.silentResolvers.put(to, err != nil, silentResolverTTL)
+		if err == nil {
+			err = checkRcode(m)
 		}
 		if err != nil {
-			errs = append(errs, fmt.Errorf("resolver %d: %w", i+1, err))
+			return fmt.Errorf("%s: %w", to.Addr(), err)
 		}
-	}
-	if len(errs) < len(resolvers) {
-		return false, nil
-	}
-	return false, joinFirstErrors(errs)
+		if m.AuthenticatedData {
+			sawAD.Store(true)
+		}
+		return nil
+	})
+	return sawAD.Load(), errors.Join(errs...)
 }
 
 func hasDS(m *dns.Msg) bool {

@@ -248,9 +248,13 @@ func TestProberAgainstKnotAndUnbound(t *testing.T) {
 	l.checkTraces(p)
 	l.checkZoneCuts(p)
 	l.checkDNSSECValidation(p)
+	p = newProber("127.0.0.2")
+	if validates, err := p.ProbeResolvers(t.Context()); validates || err != nil {
+		t.Errorf("ProbeResolvers() = %t, %v for a non-validating server, want false, nil", validates, err)
+	}
 	p = newProber("127.0.0.6")
-	if validates, err := p.HasValidatingResolver(t.Context()); validates || err != nil {
-		t.Errorf("HasValidatingResolver() = %t, %v for a non-validating server, want false, nil", validates, err)
+	if validates, err := p.ProbeResolvers(t.Context()); validates || !strings.Contains(fmt.Sprint(err), "127.0.0.6") {
+		t.Errorf("ProbeResolvers() = %t, %v for a server that refuses, want false and its address", validates, err)
 	}
 }
 
@@ -311,8 +315,8 @@ func (l *lab) checkZoneCuts(p *Prober) {
 }
 
 func (l *lab) checkDNSSECValidation(p *Prober) {
-	if validates, err := p.HasValidatingResolver(l.Context()); !validates || err != nil {
-		l.Errorf("HasValidatingResolver() = %t, %v, want true, nil", validates, err)
+	if validates, err := p.ProbeResolvers(l.Context()); !validates || err != nil {
+		l.Errorf("ProbeResolvers() = %t, %v, want true, nil", validates, err)
 	}
 	for text, want := range map[string]bool{
 		"TXT k1._domainkey.send.customer.test":  true, // its DS record is stale

@@ -7,7 +7,7 @@
 //   - [Prober.StartAtTLD] makes traces independent of what the resolvers know about a domain.
 //   - [Prober.ZoneCuts] finds the zone cuts between two names.
 //   - [Prober.CheckDelegation] reports the parent side of a delegation.
-//   - [Prober.IsBogus] and [Prober.HasValidatingResolver] query the resolvers about DNSSEC.
+//   - [Prober.IsBogus] and [Prober.ProbeResolvers] query the resolvers about DNSSEC.
 //   - [Prober.ResolveTXT] asks them for a record whose servers do not answer this node.
 //   - [Prober.ResolversCannotReach] asks them whether a zone's servers answer.
 //
@@ -101,6 +101,9 @@ type Prober struct {
 	// lastGoodResolverIndex is the index of the resolver that answered most recently, which is
 	// tried first.
 	lastGoodResolverIndex atomic.Int32
+	// silentResolvers is true for those that did not respond to [Prober.ProbeResolvers]. No other query
+	// may mark one, because the owner of a zone can make any resolver time out.
+	silentResolvers ttlCache[netip.AddrPort, bool]
 }
 
 // New returns a Prober, or an error if c is invalid.
@@ -142,6 +145,19 @@ func (p *Prober) Resolvers() ([]netip.AddrPort, error) {
 		return nil, fmt.Errorf("read system resolvers: %w", err)
 	}
 	return list[:min(len(list), maxResolvers)], nil
+}
+
+// responsiveResolvers is like [Prober.Resolvers], but omits the silent ones, unless all are silent.
+func (p *Prober) responsiveResolvers() ([]netip.AddrPort, error) {
+	all, err := p.Resolvers()
+	responsive := slices.DeleteFunc(slices.Clone(all), func(r netip.AddrPort) bool {
+		isSilent, _ := p.silentResolvers.get(r)
+		return isSilent
+	})
+	if len(responsive) == 0 {
+		return all, err
+	}
+	return responsive, nil
 }
 
 func systemResolvers() ([]netip.AddrPort, error) {
@@ -216,7 +232,7 @@ func (p *Prober) ResolveTXT(ctx context.Context, name dnsdata.Name) []RR {
 
 // queryResolvers tries each resolver until one answers, starting with the one that answered last.
 func (p *Prober) queryResolvers(ctx context.Context, c query) (*dns.Msg, error) {
-	resolvers, err := p.Resolvers()
+	resolvers, err := p.responsiveResolvers()
 	if err != nil {
 		return nil, err
 	}
@@ -234,7 +250,7 @@ func (p *Prober) queryResolvers(ctx context.Context, c query) (*dns.Msg, error) 
 			p.lastGoodResolverIndex.Store(int32(i))
 			return m, nil
 		}
-		errs = append(errs, fmt.Errorf("resolver %d: %w", i+1, err))
+		errs = append(errs, fmt.Errorf("resolver: %w", err))
 	}
 	return nil, joinFirstErrors(errs)
 }
