@@ -5,6 +5,7 @@ import (
 
 	"authd/keys"
 	"authd/state/health"
+	"authd/state/platform"
 )
 
 // restorePurgeDelay is how long a restored cluster lets no domain expire, in seconds. The operator
@@ -20,7 +21,32 @@ const restorePurgeDelay = 24 * 3600
 //
 // Every domain is rewritten, so a caller that uses st afterward keeps two copies in memory.
 func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) {
-	return st.forNewCluster(now, now+restorePurgeDelay, version)
+	return st.withSerialsTrackingTime(now).forNewCluster(now, now+restorePurgeDelay, version)
+}
+
+// withSerialsTrackingTime returns the backup st with each serial that is ahead of the Unix time now
+// rounded up, so that it is ahead by a multiple of [serialJumpAfterRestore].
+//
+// A restore jumps from the later of the serial and the time, so a second restore normally starts
+// higher than the first. But for twelve days after a restore or recovery, serials are ahead of the
+// clock. Two clusters that start from a backup of those days would count from the same serial. A
+// secondary with the first one's keys would then seem to be up to date in the second.
+//
+// Once in twelve days, the rounding makes a later restore start lower. The leader then sees the
+// secondary's higher serial, and proposes [RaiseSerial].
+func (st State) withSerialsTrackingTime(now int64) State {
+	roundUp := func(serial uint32) uint32 {
+		if int32(serial-uint32(now)) <= 0 {
+			return serial
+		}
+		return serial + (uint32(now)-serial)%serialJumpAfterRestore
+	}
+	w := st.fork()
+	w.setSerials(func(p *platform.Zone) uint32 { return roundUp(p.Serial) })
+	if serial := w.platformConfig.CatalogSerial(); serial != 0 {
+		w.platformConfig.SetCatalogSerial(roundUp(serial))
+	}
+	return w.State
 }
 
 // WithLeakedImportsOf returns the backup st with the tombstones of all imported keys that have

@@ -157,6 +157,28 @@ func TestRestoreAdvancesAllSerials(t *testing.T) {
 	}
 }
 
+// For twelve days after a restore or recovery, serials are ahead of the clock. Two clusters that start
+// from a backup of those days must not count from the same serial. A secondary would take the zone
+// of the first for that of the second.
+func TestSecondRestoreReusesNoSerial(t *testing.T) {
+	f := newFixture(t)
+	addSecondaryForDelegatedZones(f)
+	backup := f.st.WithNextEpoch(f.now)
+	serialsAfter := func(wait int64) (platform, catalog uint32) {
+		st := mustRestore(t, backup, f.now+wait)
+		platform, _ = st.platformConfig.SerialOf(mustName("p-dns.test"))
+		return platform, st.platformConfig.CatalogSerial()
+	}
+	platform1, catalog1 := serialsAfter(day)
+	platform2, catalog2 := serialsAfter(day + hour)
+	if platform2-platform1 != hour || catalog2-catalog1 != hour {
+		t.Errorf("serials rose by %d and %d in an hour, want %d", platform2-platform1, catalog2-catalog1, hour)
+	}
+	if old, _ := backup.platformConfig.SerialOf(mustName("p-dns.test")); int32(platform1-old) < serialJumpAfterRestore {
+		t.Errorf("serial went from %d to %d, want a whole jump", old, platform1)
+	}
+}
+
 // A zone's serial includes that of its pool, which a restore raises by hundreds of millions. Whichever
 // pools the domain has visited since, a secondary must take the restored zone for newer (RFC 1982).
 func TestRestoreAdvancesSerialAfterPoolMoves(t *testing.T) {

@@ -546,3 +546,26 @@ func TestPlannedRotationWaitsForRejectedZone(t *testing.T) {
 		}
 	})
 }
+
+// A secondary misses the second restore of a backup, and so keeps the keys that the first restored
+// cluster published. It must not seem up to date. The simulation checks that at each switch.
+func TestSecondaryMissesSecondRestore(t *testing.T) {
+	withSimulation(t, 0, func(t *testing.T, sim *simulation, _ []*state.Domain) {
+		sim.endTerm() // the backup has no keys yet, so each cluster generates its own
+		for sim.addConfiguredDomains(1)[0].Mode != zone.ModeCNAME {
+		}
+		sim.backup = sim.State().WithNextEpoch(time.Now().Unix())
+		for _, isDown := range []bool{false, true} {
+			sim.locked(func() { sim.secondaryDown = isDown })
+			sim.restoreBackup()
+			time.Sleep(3 * hour)
+		}
+		sim.clearFaults()
+		all := state.RotationSpec{Scope: state.RotationScope{All: true}}
+		sim.mustApply(state.StartRotation{ID: state.ID{1}, RotationSpec: all})
+		time.Sleep(3 * hour)
+		if sim.State().Rotations()[0].FinishedAt == 0 {
+			t.Error("the rotation has not finished")
+		}
+	})
+}
