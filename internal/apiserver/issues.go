@@ -658,7 +658,7 @@ func (f *facts) onlyNameServerAddresses() []string {
 	if len(config.PublicSecondaries()) > 0 || f.st.Settings().VerificationDisabled {
 		return nil
 	}
-	list := f.publishedAddresses()
+	list := config.PublishedAddresses()
 	if len(list) > 2 || len(list) == 2 && list[0].Is4() == list[1].Is4() {
 		return nil
 	}

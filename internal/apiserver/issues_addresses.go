@@ -32,15 +32,6 @@ func peerIP(m cluster.MemberStatus) netip.Addr {
 	return peer.Addr()
 }
 
-// publishedAddresses returns the distinct addresses at which resolvers query the nodes.
-func (f *facts) publishedAddresses() (list []netip.Addr) {
-	for s := range f.st.PlatformConfig().PublicServers() {
-		list = append(list, s.Addresses...)
-	}
-	slices.SortFunc(list, netip.Addr.Compare)
-	return slices.Compact(list)
-}
-
 // mayBeSilent reports whether no node is known to answer DNS at ip.
 func (f *facts) mayBeSilent(ip netip.Addr) bool {
 	return !slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool { return m.ServingDNS && peerIP(m) == ip })
@@ -49,7 +40,7 @@ func (f *facts) mayBeSilent(ip netip.Addr) bool {
 // usableNodes returns the working nodes that have a public address, in the order in which they
 // joined. It omits those that are marked down, because they may lack keys.
 func (f *facts) usableNodes() (published, unpublished []cluster.MemberStatus) {
-	addresses := f.publishedAddresses()
+	addresses := f.st.PlatformConfig().PublishedAddresses()
 	for _, m := range f.members {
 		switch ip := peerIP(m); {
 		case !m.Healthy || !m.ServingDNS || f.isMarkedDown(m.ID) || !ip.IsValid() || ip.IsPrivate():
@@ -104,7 +95,7 @@ func (l *issueList) addUnpublishedNode() {
 	}
 	m := unpublished[0]
 	isOtherFamily := func(a netip.Addr) bool { return a.Is4() != peerIP(m).Is4() }
-	addresses := slices.DeleteFunc(l.publishedAddresses(), isOtherFamily)
+	addresses := slices.DeleteFunc(l.st.PlatformConfig().PublishedAddresses(), isOtherFamily)
 	if len(addresses) == 0 || len(addresses) >= minPublishedNodes || slices.ContainsFunc(addresses, l.mayBeSilent) {
 		return
 	}

@@ -94,7 +94,7 @@ func (l *Leader) runParentCheck(apex dnsdata.Name) ParentCheck {
 // name server that NAT may hide from this node. If a correct delegation leads there, the zone
 // counts as resolvable. Once an address has answered, it is evidently not hidden.
 func (l *Leader) compareBehindNAT(st state.State, apex dnsdata.Name, view zone.ParentView) ParentCheck {
-	own := nameServerAddresses(st)
+	own := st.PlatformConfig().PublishedAddresses()
 	for _, h := range view.Hosts {
 		if h.QueryProblem == "" && slices.Contains(own, h.Address) {
 			l.reachedAddrs.Store(h.Address, true)
@@ -116,15 +116,6 @@ func (l *Leader) compareBehindNAT(st state.State, apex dnsdata.Name, view zone.P
 // mayBeHiddenByNAT reports whether h did not answer, and this node's NAT router may be the reason.
 func (l *Leader) mayBeHiddenByNAT(h zone.ParentHost) bool {
 	return h.QueryProblem != "" && l.cfg.IsHiddenByNAT != nil && l.cfg.IsHiddenByNAT(h.Address)
-}
-
-// nameServerAddresses returns the distinct addresses at which resolvers query the nodes.
-func nameServerAddresses(st state.State) (list []netip.Addr) {
-	for s := range st.PlatformConfig().PublicServers() {
-		list = append(list, s.Addresses...)
-	}
-	slices.SortFunc(list, netip.Addr.Compare)
-	return slices.Compact(list)
 }
 
 // A parentChecker periodically checks the delegations of all platform zones during one term. A new
@@ -309,7 +300,7 @@ func (pc *parentChecker) deadAddressIssues(
 	st state.State, apex dnsdata.Name, unreachable []unreachableServer,
 ) (list []cluster.Issue) {
 	isNodeAddr := nodeAddresses(pc.Serving)
-	published := nameServerAddresses(st)
+	published := st.PlatformConfig().PublishedAddresses()
 	for s := range st.PlatformConfig().PublicServers() {
 		for _, a := range s.Addresses {
 			isSilent := slices.ContainsFunc(unreachable, func(u unreachableServer) bool { return u.Address == a })

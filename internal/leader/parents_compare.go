@@ -370,7 +370,7 @@ func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Add
 		apex = p.Apex
 	}
 	reachesNameServer := sync.OnceValue(func() bool {
-		hosts := l.querySOAAtAddresses(ctx, apex, nameServerAddresses(st))
+		hosts := l.querySOAAtAddresses(ctx, apex, st.PlatformConfig().PublishedAddresses())
 		return slices.ContainsFunc(hosts, func(h zone.ParentHost) bool { return h.QueryProblem == "" })
 	})
 	isNodeAddr := nodeAddresses(l.cfg.Serving)

@@ -136,6 +136,15 @@ func (cfg *Config) PublicServers() iter.Seq[*NameServer] {
 	return cfg.NameServers()
 }
 
+// PublishedAddresses returns the distinct addresses at which resolvers query the nodes, in order.
+func (cfg *Config) PublishedAddresses() (list []netip.Addr) {
+	for s := range cfg.PublicServers() {
+		list = append(list, s.Addresses...)
+	}
+	slices.SortFunc(list, netip.Addr.Compare)
+	return slices.Compact(list)
+}
+
 // PublicSecondaries returns the secondaries in the NS records that serve the delegated zones. If
 // there are none, it returns all secondaries in the NS records, which suffice for a platform that
 // uses only CNAME mode.
