@@ -161,7 +161,7 @@ func (l *issueList) merge() []api.Issue {
 				remedies = append(remedies, i.Remedy)
 			}
 		}
-		issue.Message = strings.Join(messages, " ")
+		issue.Message = strings.Join(messages, " ") + l.stolenKeyAdvice(issue.Kind)
 		// A node with a newer release may report an unknown kind.
 		remedy := cmp.Or(strings.Join(remedies, ". "), "Upgrade all nodes")
 		remedy = strings.ReplaceAll(remedy, "SUBJECT", issue.Subject)
@@ -174,6 +174,27 @@ func (l *issueList) merge() []api.Issue {
 		return cmp.Or(rank, cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Subject, b.Subject))
 	})
 	return list
+}
+
+// stolenKeyAdvice returns a sentence to add to an issue of the given kind, or "".
+//
+// An emergency does not wait long for a server that is cut off, but receivers may still reach that
+// server. The warning therefore lasts until the watermark shows that all servers have followed the
+// log past the last leak. The watermark moves only with a new key, so that can take a while. The
+// age of the issue would not do, because an election resets it.
+func (f *facts) stolenKeyAdvice(kind api.IssueKind) string {
+	if kind != api.IssueNodeDown && kind != api.IssueNoLeader && kind != api.IssueSecondaryBehind {
+		return ""
+	}
+	// Key time omits the clock's jumps, so reading it as Unix time can only prolong the warning.
+	followedUpTo := int64(f.st.Watermarks().Servers.UpTo())
+	if len(f.st.Nodes().DownNodes()) > 0 {
+		followedUpTo = 0 // the watermark does not wait for those
+	}
+	if f.st.KeyStatus().LeaksEndedBy(followedUpTo) {
+		return ""
+	}
+	return " A server that has missed the last emergency may still serve stolen keys."
 }
 
 // node returns the status of this node or of a member, or the zero value for any other machine.

@@ -3,6 +3,7 @@ package apiserver_test
 import (
 	"errors"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"net/http"
 	"slices"
@@ -19,6 +20,7 @@ import (
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/health"
+	"authd/state/nodes"
 	"authd/state/platform"
 )
 
@@ -279,6 +281,45 @@ func TestSignerThatIsADayBehindPages(t *testing.T) {
 	env.wantIssues("warning signer_failing mx")
 	pollAfter(2 * time.Hour)
 	env.wantIssues("critical signer_failing mx")
+}
+
+func TestStaleServerMayServeStolenKeys(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.a.example")
+	leaderless := reporting("no_leader")
+	leaderless.NoLeader = true
+	check := func(when string, want bool) {
+		t.Helper()
+		for kind, self := range map[api.IssueKind]cluster.MemberStatus{
+			api.IssueNodeDown:        reporting(),
+			api.IssueNoLeader:        leaderless,
+			api.IssueSecondaryBehind: reporting("secondary_behind backup1"),
+			api.IssueClockWrong:      reporting("clock_wrong"), // keeps no server from following
+		} {
+			env.setVoters(self, reporting(), cluster.MemberStatus{})
+			want := want && kind != api.IssueClockWrong
+			if got := env.findIssue(kind).Message; strings.Contains(got, "may still serve stolen keys") != want {
+				t.Errorf("%s: message of %s = %q, want a warning about stolen keys: %t", when, kind, got, want)
+			}
+		}
+	}
+	check("at first", false)
+	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"stolen"}`)
+	check("in an emergency", true)
+	for range 20 {
+		env.RunKeyJobs()
+		if env.State().KeyStatus().LeaksEndedBy(math.MaxInt64) { // the stolen key is revoked
+			break
+		}
+		env.AdvanceTime(10 * time.Minute)
+	}
+	env.AdvanceTime(24 * time.Hour)
+	check("a day after the revocation", true)
+	env.AddDelegatedDomain("acme", "send.b.example")
+	env.RunKeyJobs()
+	check("after all servers have got a later key", false)
+	env.MustApply(nodes.MarkDown{Node: "node-3", Down: true})
+	check("while a node is marked down", true)
 }
 
 func TestSignerThatStallsDuringEmergencyPages(t *testing.T) {
