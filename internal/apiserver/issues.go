@@ -285,7 +285,12 @@ func (l *issueList) addUnreachableNodes() {
 	}
 	for _, i := range l.found {
 		if i.Kind == api.IssueNodeDown && !l.self.NoLeader { // without one, nobody can delete a node
-			i.Message += l.quorumAdvice(i.Subject) + l.withdrawalAdvice(i.Subject)
+			i.Message += l.quorumAdvice(i.Subject)
+			// If the link between two followers breaks, each misses the other, although both work.
+			// Only the leader's report says since when a node is down.
+			if isFromLeader := i.Since != nil; isFromLeader {
+				i.Message += l.withdrawalAdvice(i.Subject)
+			}
 		}
 	}
 }

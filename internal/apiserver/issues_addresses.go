@@ -14,7 +14,7 @@ import (
 // A node is published if a name server has its address. Resolvers ask only those nodes, and wait for
 // each that is dead. So the status says how to withdraw a dead node's address, and how to publish a
 // working node's. Suppose that ns1 has node-1, and ns2 has node-2 and node-3. The second command then
-// undoes the first, and the registrar needs no change:
+// undoes the first:
 //
 //	Node    While it is down  When it is back
 //	node-1  ns1: node-3       ns1: node-1
@@ -87,9 +87,9 @@ func (f *facts) withdrawalAdvice(absent string) string {
 // addUnpublishedNode adds a working node that resolvers could not use if the others failed. It adds
 // none while a published address is dead, or may lead to that node through NAT or anycast.
 func (l *issueList) addUnpublishedNode() {
-	published, unpublished := l.usableNodes()
+	_, unpublished := l.usableNodes()
 	// During a move, the old node runs for two days after its address was withdrawn.
-	mayBeMoving := len(published)+len(unpublished) == minPublishedNodes+1
+	mayBeMoving := len(l.members) == minPublishedNodes+1
 	if len(unpublished) == 0 || len(l.members) < minPublishedNodes || mayBeMoving {
 		return
 	}

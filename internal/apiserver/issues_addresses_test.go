@@ -42,6 +42,10 @@ func newAddressEnv(t *testing.T, members, ns1, ns2 string) addressEnv {
 func (env addressEnv) setRunning(i int, isRunning bool) {
 	env.Members[i].Healthy = isRunning
 	env.Members[i].ServingDNS = isRunning
+	env.Members[i].Issues = nil
+	if !isRunning { // as the leader reports it
+		env.Members[i].Issues = []cluster.Issue{{Kind: api.IssueNodeDown, Message: "it is unreachable", Since: 1}}
+	}
 }
 
 // setAddresses does what "authd nameserver set" does with args.
@@ -84,7 +88,8 @@ func TestStatusSuggestsNameServerAddresses(t *testing.T) {
 		{"unpublished node is down", "1 2 -3", "1", "2", ""},
 		{"a node has moved", "1 2 3 5", "1", "3 5", ""},
 		{"a node has moved, third unpublished", "1 2 3 5", "1", "5", ""},
-		{"a lost node is replaced", "1 -2 3 5", "1", "3", "ns2 3 5"},
+		{"an outage during a move", "1 2 -3 5", "1", "5", ""},
+		{"a lost node is replaced and deleted", "1 3 5", "1", "3", "ns2 3 5"},
 		{"the only node has moved", "1 4", "4", "4", ""},
 		{"five nodes", "1 2 3 4 5", "1", "2 3", ""},
 		{"two of five are down", "1 -2 -3 4 5", "1", "2 3", "ns2 1"},
@@ -103,7 +108,41 @@ func TestStatusSuggestsNameServerAddresses(t *testing.T) {
 	}
 }
 
-// The registrar keeps its glue during an outage, so the two commands must cancel out exactly.
+// A follower that misses a node may have lost only its own link to it.
+func TestOnlyTheLeadersReportWithdrawsANode(t *testing.T) {
+	env := newAddressEnv(t, "1 2 -3", "1", "2 3")
+	env.Members[2].Issues = nil
+	if got := env.suggestions(); len(got) > 0 {
+		t.Errorf("the status suggests %q, want nothing", got)
+	}
+}
+
+// A fenced node may still answer queries, and a healthy one may have no DNS listener. Neither can
+// stand in for a dead node.
+func TestOnlyAWorkingNodeStandsIn(t *testing.T) {
+	for name, breakNode := range map[string]func(*cluster.MemberStatus){
+		"is fenced":          func(m *cluster.MemberStatus) { m.Fenced, m.Healthy = true, false },
+		"does not serve DNS": func(m *cluster.MemberStatus) { m.ServingDNS = false },
+	} {
+		env := newAddressEnv(t, "-1 2 3 4 5", "1", "2 3")
+		breakNode(&env.Members[2])
+		if got, want := env.suggestions(), []string{"ns1 192.0.2.12"}; !slices.Equal(got, want) {
+			t.Errorf("if the third node %s, the status suggests %q, want %q", name, got, want)
+		}
+	}
+}
+
+// Without a leader, the command would fail. A node stays marked down even then.
+func TestNoWithdrawalWithoutLeader(t *testing.T) {
+	env := newAddressEnv(t, "1 2 -3", "1", "2 3")
+	env.MustApply(nodes.MarkDown{Node: "node-13", Down: true})
+	env.NodeCondition.NoLeader = true
+	if got := env.suggestions(); len(got) > 0 {
+		t.Errorf("the status suggests %q, want nothing", got)
+	}
+}
+
+// The registrar may keep its glue during an outage, so the two commands must cancel out exactly.
 func TestPublishingUndoesWithdrawal(t *testing.T) {
 	for _, layout := range [][2]string{
 		{"1", "2 3"}, // as in the guide
