@@ -35,8 +35,8 @@ var usualRemedies = map[api.IssueKind]string{
 	api.IssueClockWrong: "Compare the clock of SUBJECT with an independent source: timedatectl. " +
 		"Correct it, and repair its time synchronization",
 	api.IssueSecondaryBehind: "Start SUBJECT, and let it and the nodes reach each other on UDP and TCP port 53. " +
-		"If its log shows a TSIG error, correct its clock, or reinstall its configuration. " +
-		"For a long outage, stop it and run: authd nameserver set SUBJECT --down --reason REASON",
+		"It must accept NOTIFY from every node. If its log shows a TSIG error, correct its clock, or reinstall its " +
+		"configuration. For a long outage, stop it and run: authd nameserver set SUBJECT --down --reason REASON",
 	api.IssueDelegationWrong: "Make the changes that this prints: authd zone check SUBJECT",
 	api.IssueDNSChecksFailing: "On every node, name working resolvers that validate DNSSEC in dns_checks.resolvers " +
 		"in authd.toml. Then restart the nodes one at a time",

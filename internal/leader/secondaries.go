@@ -52,10 +52,8 @@ const (
 // ErrUnsignedReply means that a secondary answers queries without TSIG and does not acknowledge
 // NOTIFY. The public servers of a DNS provider may behave this way and still transfer the zones
 // periodically.
-var ErrUnsignedReply = errors.New("its responses are not signed with TSIG, so it is not notified of changes. " +
-	"If a DNS provider operates it, ask which address accepts NOTIFY, and run: " +
-	"authd nameserver set NAME ADDRESS --notify-addresses OTHER-ADDRESS. Otherwise, install the TSIG key from: " +
-	"authd nameserver show NAME --software all")
+var ErrUnsignedReply = errors.New("it ignores or refuses NOTIFY, which it must accept from every node. " +
+	"Its log says why")
 
 // A SecondaryState describes a secondary's copy of one platform zone, or of the catalog zone
 // together with the delegated zones in it. If only a few delegated zones are stale, each has a

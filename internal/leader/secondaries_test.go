@@ -479,7 +479,7 @@ func TestAlwaysLaggingSecondaryStillJoinsNS(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 		c := l.term.Load().secondaryMonitor.listStates()[0]
-		if n.mustGetTestSecondary(t).ListedInNSAt == 0 || !strings.Contains(c.Problem, "not signed with TSIG") {
+		if n.mustGetTestSecondary(t).ListedInNSAt == 0 || !strings.Contains(c.Problem, ErrUnsignedReply.Error()) {
 			t.Errorf("state = %+v, want the secondary listed, with a problem about unsigned replies", c)
 		}
 		time.Sleep(10 * time.Minute)

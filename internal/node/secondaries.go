@@ -182,10 +182,15 @@ func (s *zoneTransferSource) sendNotify(ctx context.Context, secondary *platform
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err != nil && s.unsigned[secondary.Name] {
+	if err == nil || !s.unsigned[secondary.Name] {
+		return err
+	}
+	// Knot refuses an unlisted sender as an unknown key, so showing err would wrongly blame TSIG.
+	if len(secondary.NotifyOverrides) > 0 {
 		return leader.ErrUnsignedReply
 	}
-	return err
+	return fmt.Errorf("%w. If a DNS provider takes NOTIFY at another address, run: "+
+		"authd nameserver set NAME --notify-addresses ADDRESS", leader.ErrUnsignedReply)
 }
 
 // notifyAll calls notify for all addresses concurrently, so that an unreachable one does not delay
