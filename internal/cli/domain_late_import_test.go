@@ -14,7 +14,7 @@ import (
 
 // A migrated customer's CNAMEs point to the operator's old zone. If the operator has forgotten to
 // point those names to authd, the customer has nothing to repair. A customer who pasted the key
-// does have CNAMEs to add, and may mistype them.
+// does have CNAMEs to add, and may mistype them. A missing CNAME is the customer's to add, too.
 func TestLateKeysNameUnfinishedImport(t *testing.T) {
 	env := servertest.New(t)
 	run := startAPI(t, env)
@@ -45,14 +45,17 @@ func TestLateKeysNameUnfinishedImport(t *testing.T) {
 	add(api.ImportItem{Domain: "typo.example"}, keystest.NumPairs-3, health.Advice{
 		Code: "value-without-trailing-dot", Observed: "k1.p-dns.test.typo.example",
 	})
+	add(api.ImportItem{Domain: "missing.example", DKIMSelectors: []string{"mk1", "mk2"}},
+		keystest.NumPairs-4, health.Advice{Code: health.CodeRecordMissing})
 	env.RunKeyJobs()
 	env.AdvanceTime(100 * 24 * time.Hour)
 
 	got := run(ExitOK, "domain", "list", "--rotation-due")
 	for _, want := range []string{
-		`(?m)^forgotten.example .*\. A key record of forgotten.example does not lead to authd yet`,
+		`(?m)^forgotten.example .*\. mk2\S+: A key record of forgotten.example does not lead to authd yet`,
 		`(?m)^pasted.example .*\. k1\S+: We have not found this record`,
 		`(?m)^typo.example .*\. k1\S+: Your DNS panel added`,
+		`(?m)^missing.example .*\. mk2\S+: We have not found this record`,
 	} {
 		if !regexp.MustCompile(want).MatchString(got) {
 			t.Errorf("authd domain list --rotation-due printed\n%swant a match for %q", got, want)

@@ -116,3 +116,20 @@ func TestLateKeyBlamesRecordOfNextKey(t *testing.T) {
 		t.Errorf("reason = %q, want it to name %s, and not %s", got, next, active)
 	}
 }
+
+// The domain was never imported, so the operator has no old name to point to authd.
+func TestLateKeyBlamesTypoWithoutImport(t *testing.T) {
+	h := newFixture(t)
+	d := h.addObserved("default", health.Good, health.Bad, health.Bad, health.Good)
+	stored := h.StoredDomain(d.ID)
+	typo := health.Finding{
+		Subject: h.State().CheckedRecords(stored)[1].Subject,
+		Result:  health.Bad,
+		Advice:  health.Advice{Code: "value-without-trailing-dot", Observed: "k2.p-dns.test.customer.example"},
+	}
+	h.MustApply(state.NewDNSCheck(stored, health.Check{CountsAtOnce: true, Findings: []health.Finding{typo}}))
+	h.runFor(pastRotationPeriod)
+	if got, want := h.lateKeyReason(d), "Your DNS panel added"; !strings.Contains(got, want) {
+		t.Errorf("reason = %q, want it to contain %q", got, want)
+	}
+}

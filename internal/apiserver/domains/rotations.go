@@ -203,6 +203,7 @@ func explainMissingLink(st state.State, d *state.Domain, r *state.Ring) string {
 		if p, ok := d.Problems().About(record.Subject); ok && cause == "" {
 			if p.Code != health.CodeRecordMissing && awaitsOldTargets {
 				p = health.OperatorProblem(health.CodeImportUnfinished, health.Warning)
+				p.Subject = record.Subject // if the import is finished, this record has a typo
 			}
 			cause = ". " + viewProblem(st, d, p, i18n.English()).Summary()
 		}
