@@ -49,3 +49,50 @@ func TestClaimWaitsForLastCheckAfterFirewall(t *testing.T) {
 		})
 	}
 }
+
+// The cluster is down when a claim expires, and comes back two days later behind a firewall. The
+// operator still gets a day to repair that.
+func TestClaimWaitsForLastCheckAfterOutage(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		id := tc.addDomains("acme", 1, false)[0]
+		time.Sleep(time.Until(time.Unix(tc.domain(id).DeleteAt, 0)) + 2*day)
+		tc.customerDNS.isFirewalled = true
+		tc.startTerm()
+		tm := tc.leader.term.Load()
+		tm.repeat(tm.keyJob.takeSteps)
+		time.Sleep(23 * hour)
+		if _, exists := tc.State().Domain(id); !exists {
+			t.Error("the claim is gone after 23 hours behind the firewall, want it kept for a day")
+		}
+		time.Sleep(2 * hour)
+		if _, exists := tc.State().Domain(id); exists {
+			t.Error("the claim exists after 25 hours behind the firewall, want it expired")
+		}
+	})
+}
+
+// A check finds nothing shortly before a claim expires, and then the customer adds the records.
+func TestClaimGetsLastCheckDespiteRecentOne(t *testing.T) {
+	withTestCluster(t, func(t *testing.T, tc *testCluster) {
+		id := tc.addDomains("acme", 1, false)[0]
+		expiry := time.Unix(tc.domain(id).DeleteAt, 0)
+		time.Sleep(time.Until(expiry.Add(-2 * time.Minute)))
+		tc.startTerm()
+		tm := tc.leader.term.Load()
+		tm.repeat(tm.keyJob.takeSteps)
+		if _, err := tc.leader.VerifyDomain(t.Context(), id); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Until(expiry.Add(-time.Second)))
+		tc.addCustomerRecords(id)
+		time.Sleep(5 * time.Minute)
+
+		d, exists := tc.State().Domain(id)
+		if !exists {
+			t.Fatal("the claim has expired, want it verified")
+		}
+		if d.State != state.DomainVerified {
+			t.Errorf("the claim is %s, want verified", d.State)
+		}
+	})
+}
