@@ -80,7 +80,7 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 		fmt.Fprintf(env.Stderr, "authd: warning: %s already has an agent's files, which were not changed. "+
 			"To see whether they work with this cluster, run: authd agent check\n", agentDir)
 	default:
-		milter, err := freeMilterAddress()
+		milter, err := freeMilterAddress(net.ListenTCP)
 		if err != nil {
 			return err
 		}
@@ -103,10 +103,10 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 
 // freeMilterAddress returns the first address for the milter that no program uses. If the agent had
 // OpenDKIM's, it could take it while OpenDKIM restarts, and that program's mail would leave unsigned.
-func freeMilterAddress() (*net.TCPAddr, error) {
+func freeMilterAddress(listen func(string, *net.TCPAddr) (*net.TCPListener, error)) (*net.TCPAddr, error) {
 	for port := usualMilterPort; port <= maxMilterPort; port++ {
 		addr := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port}
-		l, err := net.ListenTCP("tcp", addr)
+		l, err := listen("tcp", addr)
 		if err == nil {
 			return addr, l.Close()
 		}

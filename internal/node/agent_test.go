@@ -1,8 +1,11 @@
 package node
 
 import (
+	"errors"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 )
 
@@ -48,6 +51,43 @@ func TestRepeatedAgentSetupKeepsOriginal(t *testing.T) {
 	for name, want := range map[string]string{path: "second", path + ".orig": "edited", path + ".orig2": "first"} {
 		if got, err := os.ReadFile(name); string(got) != want {
 			t.Errorf("ReadFile(%s) = %q, %v; want %q", name, got, err, want)
+		}
+	}
+}
+
+func TestMilterGetsFirstFreePort(t *testing.T) {
+	anyPort := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}
+	otherProgram, err := net.ListenTCP("tcp", anyPort)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer otherProgram.Close()
+	for _, tt := range []struct {
+		taken []int
+		want  string // "" for an error
+	}{
+		{nil, "127.0.0.1:8891"},
+		{[]int{8891}, "127.0.0.1:8892"},
+		{[]int{8891, 8892, 8893, 8894, 8895, 8896, 8897, 8898}, "127.0.0.1:8899"},
+		{[]int{8891, 8892, 8893, 8894, 8895, 8896, 8897, 8898, 8899}, ""},
+	} {
+		// This machine may use the real ports, so ports that the kernel chooses stand in for them.
+		var opened []*net.TCPListener
+		got, err := freeMilterAddress(func(network string, addr *net.TCPAddr) (*net.TCPListener, error) {
+			if slices.Contains(tt.taken, addr.Port) {
+				return net.ListenTCP(network, otherProgram.Addr().(*net.TCPAddr))
+			}
+			l, err := net.ListenTCP(network, anyPort)
+			opened = append(opened, l)
+			return l, err
+		})
+		if (err != nil) != (tt.want == "") || err == nil && got.String() != tt.want {
+			t.Errorf("with %v taken, freeMilterAddress() = %v, %v, want %q", tt.taken, got, err, tt.want)
+		}
+		for _, l := range opened {
+			if !errors.Is(l.Close(), net.ErrClosed) {
+				t.Errorf("with %v taken, freeMilterAddress() kept the port, want it free for the agent", tt.taken)
+			}
 		}
 	}
 }
