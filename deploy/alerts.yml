@@ -92,7 +92,7 @@ groups:
         expr: increase(authd_agent_messages_unsigned_total{reason="forwarded"}[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "the agent on {{ $labels.instance }} left mail unsigned because it came from outside: strangers reach the milter, or good mail lacks its signature"
+          summary: "the agent on {{ $labels.instance }} left mail unsigned that seems to come from outside: strangers reach the milter, or good mail lacks its signature"
           runbook: "Forwarded mail is not signed"
       # Actions by people and programs.
       - alert: AuthdManyDomainsDeleted

@@ -256,7 +256,7 @@ func (f *mailFilter) isTrustedClient(host, address string, m milter.Macros) bool
 	return f.isTrustedAddress(ip.Unmap(), m)
 }
 
-// isTrustedAddress is like [mailFilter.isTrustedClient] for an address that is not IPv4-mapped.
+// isTrustedAddress reports whether ip belongs to this machine or to one of the configured networks.
 func (f *mailFilter) isTrustedAddress(ip netip.Addr, m milter.Macros) bool {
 	for _, name := range [...]milter.MacroName{milter.MacroDaemonAddr, milter.MacroIfAddr} {
 		// These macros hold the mail server's own address on the client's connection.
@@ -296,8 +296,8 @@ func (s *milterSession) Headers(m milter.Modifier) (*milter.Response, error) {
 	}
 	keys, rejection := s.selectKeys()
 	if rejection == nil && len(keys) > 0 {
-		// A suspended tenant can write Received fields too. So they only withhold a signature, and
-		// never lift a rejection.
+		// A suspended tenant can write Received fields too. So those fields only withhold a
+		// signature, and never lift a rejection.
 		if s.login == "" && !s.filter.signForwardedMail {
 			if origin := s.filter.outsideOrigin(s.header.receivedValues, m); origin != "" {
 				s.filter.countForwarded(s.header, origin)

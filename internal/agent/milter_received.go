@@ -24,12 +24,15 @@ func (f *mailFilter) outsideOrigin(received []string, m milter.Macros) string {
 		// A long HELO name can make a relay break the line within the address, whose end then reads
 		// "::1". A script may encode such a line instead (RFC 2047).
 		if len(value) > maxLineBytes || strings.Contains(value, "=?") {
-			return "an unreadable Received field"
+			return "a Received field that is too long or encoded"
 		}
 		words := strings.Fields(strings.ToLower(value))
 		switch protocol := hopProtocol(words); protocol {
 		case protocolLogin:
-			return ""
+			// OpenSMTPD also says ESMTPA for its command sendmail, but then names no address.
+			if len(hopClientAddresses(words)) > 0 {
+				return ""
+			}
 		case protocolHTTP: // webmail names the address of its user's browser
 		case protocolOther:
 			for _, ip := range hopClientAddresses(words) {
@@ -44,7 +47,8 @@ func (f *mailFilter) outsideOrigin(received []string, m milter.Macros) string {
 	return ""
 }
 
-// A protocolClass groups the protocols that follow "with" in a Received field.
+// A protocolClass groups the protocols that follow "with" in a Received field. Its text can serve as
+// the origin of a message.
 type protocolClass string
 
 const (
@@ -117,7 +121,7 @@ func (f *mailFilter) countForwarded(header *mailHeader, origin string) {
 	f.numForwarded.Add(1)
 	if minute := time.Now().Unix() / 60; f.forwardedLogMinute.Swap(minute) != minute {
 		from, _ := header.authorDomain()
-		f.logger.Warn("mail is not signed: its Received fields show that it came from outside. "+
+		f.logger.Warn("mail is not signed: by its Received fields, it seems to come from outside. "+
 			"See docs/how-to/runbook.md#forwarded-mail-is-not-signed", "from", from, "origin", origin)
 	}
 }

@@ -70,6 +70,7 @@ func TestMilterSignsNoMailForwardedFromOutside(t *testing.T) {
 		"Exchange":      {[]string{" from a\n (2001:db8::7) by b (10.0.0.1) with Microsoft\n SMTP Server"}, false},
 		"Gmail":         {[]string{" by 2002:a05::1 with SMTP id a", " from a (a. [2001:db8::7]) by b with ESMTPS"}, false},
 		"Cyrus":         {[]string{" from a ([unix socket]) by b (Cyrus) with LMTPA", outsideHop}, false},
+		"OpenSMTPD":     {[]string{" from localhost (a [local]) by a (OpenSMTPD) with ESMTPA id 1", outsideHop}, false},
 		"after HTTP":    {[]string{" from a (10.0.0.7) by b with HTTP", outsideHop}, false},
 		"via HTTP":      {[]string{" from a (198.51.100.7) by forum.example via HTTP"}, false},
 		"POP3":          {[]string{" from pop.example [10.0.0.7]\n\tby a with POP3 (fetchmail-6.4.37)", login}, false},

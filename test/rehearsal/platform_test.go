@@ -32,9 +32,9 @@ import (
 //
 //	192.0.2.10-12    the root, and the top-level domains
 //	192.0.2.25-26    the addresses from which the default pool sends, one after the other
+//	192.0.2.30       the application, with its webhook receiver
 //	192.0.2.31-33    the nodes
 //	192.0.2.61       a Knot secondary
-//	192.0.2.30       the application, with its webhook receiver
 //	192.0.2.100      Unbound, for the nodes and for the receiver of all mail
 //	192.0.2.110-159  the customers' DNS providers, two addresses each
 //	198.51.100.25    the address of the pool to which customers move

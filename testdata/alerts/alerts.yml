@@ -113,7 +113,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: mx-1, reason: forwarded}
             exp_annotations:
-              summary: "the agent on mx-1 left mail unsigned because it came from outside: strangers reach the milter, or good mail lacks its signature"
+              summary: "the agent on mx-1 left mail unsigned that seems to come from outside: strangers reach the milter, or good mail lacks its signature"
               runbook: Forwarded mail is not signed
       - {eval_time: 75m, alertname: AuthdForwardedMailUnsigned, exp_alerts: []}
 
