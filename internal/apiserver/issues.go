@@ -186,7 +186,8 @@ func (f *facts) stolenKeyAdvice(kind api.IssueKind) string {
 	if kind != api.IssueNodeDown && kind != api.IssueNoLeader && kind != api.IssueSecondaryBehind {
 		return ""
 	}
-	// Key time omits the clock's jumps, so reading it as Unix time can only prolong the warning.
+	// The watermark is on the key clock, which is never ahead of Unix time. Converting it would add
+	// jumps that came after the mark, and could end the warning too early.
 	followedUpTo := int64(f.st.Watermarks().Servers.UpTo())
 	if len(f.st.Nodes().DownNodes()) > 0 {
 		followedUpTo = 0 // the watermark does not wait for those

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -337,6 +338,9 @@ func TestOnlyALastingLackOfValidationIsAnIssue(t *testing.T) {
 		for _, want := range []string{"", "", "dns_checks_failing"} { // a dead spare, one failure, two
 			tc.wantIssues(want)
 			time.Sleep(resolverCheckInterval)
+		}
+		if got := fmt.Sprint(tc.checker().issues()); !strings.Contains(got, "192.0.2.77") {
+			t.Errorf("issues = %s, want them to name the resolver that fails", got)
 		}
 	})
 }

@@ -479,8 +479,9 @@ func TestAlwaysLaggingSecondaryStillJoinsNS(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 		c := l.term.Load().secondaryMonitor.listStates()[0]
-		if n.mustGetTestSecondary(t).ListedInNSAt == 0 || !strings.Contains(c.Problem, ErrUnsignedReply.Error()) {
-			t.Errorf("state = %+v, want the secondary listed, with a problem about unsigned replies", c)
+		blamesNotify := strings.Contains(c.Problem, "accept from every node") && !strings.Contains(c.Problem, "TSIG")
+		if n.mustGetTestSecondary(t).ListedInNSAt == 0 || !blamesNotify {
+			t.Errorf("state = %+v, want the secondary listed, with a problem about NOTIFY and not TSIG", c)
 		}
 		time.Sleep(10 * time.Minute)
 		if c := l.term.Load().secondaryMonitor.listStates()[0]; c.BehindSince != 0 || c.Problem != "" {

@@ -186,11 +186,12 @@ func (s *zoneTransferSource) sendNotify(ctx context.Context, secondary *platform
 		return err
 	}
 	// Knot refuses an unlisted sender as an unknown key, so showing err would wrongly blame TSIG.
-	if len(secondary.NotifyOverrides) > 0 {
-		return leader.ErrUnsignedReply
+	err = leader.ErrUnsignedReply
+	if len(secondary.NotifyOverrides) == 0 {
+		err = fmt.Errorf("%w. If a DNS provider takes NOTIFY at another address, run: "+
+			"authd nameserver set NAME --notify-addresses ADDRESS", err)
 	}
-	return fmt.Errorf("%w. If a DNS provider takes NOTIFY at another address, run: "+
-		"authd nameserver set NAME --notify-addresses ADDRESS", leader.ErrUnsignedReply)
+	return err
 }
 
 // notifyAll calls notify for all addresses concurrently, so that an unreachable one does not delay
