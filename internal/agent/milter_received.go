@@ -18,7 +18,8 @@ import (
 //
 // The sender also chooses parts of a genuine field, such as the HELO name and the recipient, and
 // servers quote those in different ways. So outsideOrigin does not look for the one true address or
-// protocol. It considers all candidates, so that additional text can only cause distrust.
+// protocol, but considers all candidates. That relies on the server to name its own protocol, as
+// Postfix and Exim do: in a field that names none, the sender's text can pass for a login.
 func (f *mailFilter) outsideOrigin(received []string, m milter.Macros) string {
 	for _, value := range received {
 		// A long HELO name can make a relay break the line within the address, whose end then reads
