@@ -63,7 +63,8 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 	},
 	health.CodeFromOutsideScope: {
 		"{name} is not among the names that {domain} can sign for.",
-		`Add it as a separate domain, and send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}"]}`,
+		"If {domain} has a DMARC record and {name} has none, have the customer publish one. " +
+			`Otherwise, add it as a separate domain, and send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}"]}`,
 		"authd domain set {id} --from-domains {listed_csv}",
 	},
 	health.CodePlatformZoneDown: {
