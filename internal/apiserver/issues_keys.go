@@ -1,0 +1,101 @@
+package apiserver
+
+import (
+	"cmp"
+	"strings"
+
+	"authd/api"
+	"authd/internal/apiserver/domains"
+	"authd/internal/apiserver/request"
+)
+
+// stolenKeyAdvice returns a sentence to add to an issue of the given kind, or "".
+//
+// An emergency does not wait long for a server that is cut off, but receivers may still reach that
+// server. The warning therefore lasts until the watermark shows that all servers have followed the
+// log past the last leak. The watermark moves only with a new key, so that can take a while. The
+// age of the issue would not do, because an election resets it.
+func (f *facts) stolenKeyAdvice(kind api.IssueKind) string {
+	if kind != api.IssueNodeDown && kind != api.IssueNoLeader && kind != api.IssueSecondaryBehind {
+		return ""
+	}
+	// The watermark is on the key clock, which is never ahead of Unix time. Converting it would add
+	// jumps that came after the mark, and could end the warning too early.
+	followedUpTo := int64(f.st.Watermarks().Servers.UpTo())
+	if len(f.st.Nodes().DownNodes()) > 0 {
+		followedUpTo = 0 // the watermark does not wait for those
+	}
+	if f.st.KeyStatus().LeaksEndedBy(followedUpTo) {
+		return ""
+	}
+	return " A server that has missed the last emergency may still serve stolen keys."
+}
+
+// addStolenKeyCopies adds the leaked keys that only customers can remove. Some never will, so this
+// neither pages nor shares an issue with the next theft.
+func (l *issueList) addStolenKeyCopies() {
+	var names []string
+	for _, d := range l.st.KeyStatus().DomainsWithLeakedCopies(maxCountedDomains) {
+		names = append(names, d.Name.Host())
+	}
+	if len(names) == 0 {
+		return
+	}
+	owners := countWithNames("domain", names)
+	if len(names) == maxCountedDomains {
+		owners = "at least " + owners
+	}
+	const format = "the DNS of %s has a copy of a key that a thief may have. %s"
+	l.add(api.IssueStolenKeyCopies, "", format, owners, domains.DescribeExposureEnd(0, true))
+}
+
+// addCompromisedKeys adds the leaked keys that authd revokes.
+func (l *issueList) addCompromisedKeys() {
+	s := l.st.KeyStatus().SummarizeExposures(request.ClusterTime(l.st, l.now), maxCountedDomains)
+	// An emergency that is still marking keys may be about to cover the shared ones.
+	isShared := !s.Marking && l.addLeakedSharedKey()
+	if !s.Exposed() {
+		return
+	}
+	awaitsLeader := l.self.NoLeader && len(s.Domains) > 0
+	if isShared || awaitsLeader {
+		s.Until = 0
+	}
+	var names, owners []string
+	for _, d := range s.Domains {
+		names = append(names, d.Name.Host())
+	}
+	if s.HasMore {
+		owners = append(owners, "more than "+countWithNames("domain", names))
+	} else if len(names) > 0 {
+		owners = append(owners, countWithNames("domain", names))
+	}
+	if s.Marking {
+		owners = append(owners, "the domains that an emergency rotation has not processed yet")
+	}
+	i := l.add(api.IssueCompromisedKeys, "", "receivers may still accept stolen keys of %s. %s",
+		cmp.Or(strings.Join(owners, " and of "), "domains whose old records are still cached"),
+		domains.DescribeExposureEnd(s.Until, s.Until != 0 && l.has(api.IssueStolenKeyCopies)))
+	i.Until = request.UnixTimeOrNil(s.Until)
+	if s.Overdue {
+		i.Severity = api.IssueCritical
+		i.Remedy = remedySlowEmergency
+	}
+}
+
+// addLeakedSharedKey adds the first domain that has a leaked key which no emergency covers there,
+// and reports whether there is one. That pages, because only the operator can end it.
+func (l *issueList) addLeakedSharedKey() bool {
+	for key := range l.st.KeyStatus().LeakedSharedKeys() {
+		for d, s := range l.st.KeyStatus().DomainsSharingKey(key) {
+			const format = "no emergency covers %s, which shares a stolen key, and more domains may. " +
+				`Forged mail passes DKIM until you run "%s"`
+			command := domains.AllHoldersCommand(d, s.Selector)
+			i := l.add(api.IssueCompromisedKeys, "", format, d.Name.Host(), command)
+			i.Severity = api.IssueCritical
+			i.Remedy = remedySharedKey
+			return true
+		}
+	}
+	return false
+}
