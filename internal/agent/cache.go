@@ -43,13 +43,14 @@ const (
 	lastFeedReadFile = "news" + cacheSuffix
 )
 
-// A cacheEntry is the stored form of a [keySet].
+// A cacheEntry is the stored form of a [keySet]. Later releases read it, so the JSON names never
+// change.
 type cacheEntry struct {
-	Query         keyQuery
-	ConfirmedAt   time.Time
-	MaxAge        time.Duration
-	RenewedByFeed bool
-	SigningJSON   json.RawMessage
+	Query         keyQuery        `json:"Query"`
+	ConfirmedAt   time.Time       `json:"ConfirmedAt"`
+	MaxAge        time.Duration   `json:"MaxAge"`
+	RenewedByFeed bool            `json:"RenewedByFeed"`
+	SigningJSON   json.RawMessage `json:"SigningJSON"`
 }
 
 // openDiskCache returns a cache in dir, and creates the encryption key if it does not exist. It

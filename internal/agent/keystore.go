@@ -35,7 +35,10 @@ const (
 
 // A keyQuery identifies a sender by its tenant and the domain in From:. If Tenant is empty, the
 // agent's token determines the tenant.
-type keyQuery struct{ Tenant, FromDomain string }
+type keyQuery struct {
+	Tenant     string `json:"Tenant"` // stored in a [cacheEntry]
+	FromDomain string `json:"FromDomain"`
+}
 
 // A keySet is a node's answer to a [keyQuery]: the keys that currently sign the sender's mail. It
 // is immutable except for lastRequestedUnix.
