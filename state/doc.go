@@ -91,8 +91,9 @@
 //   - [State.Nodes] returns the cluster's CA, joining nodes and secrets.
 //   - [State.AuditLog] returns the recent events, which commands emit.
 //
-// Package [authd/state/apply] has their shared helpers, and [authd/state/internal/cow] the
-// copy-on-write containers. Package [authd/state/health] derives a domain's problems.
+// Package [authd/state/apply] has their shared helpers, [authd/state/internal/cow] the
+// copy-on-write containers, and [authd/state/internal/codec] the binary form of a domain. Package
+// [authd/state/health] derives a domain's problems.
 //
 // # Storage
 //

@@ -13,6 +13,7 @@ import (
 	"authd/api"
 	"authd/keys"
 	"authd/state/apply"
+	"authd/state/internal/codec"
 )
 
 // This file keeps totals of receivers' DMARC reports. A DNS check shows that a key is published,
@@ -300,39 +301,39 @@ func (c *domainCodec) dmarcTotals(m *DMARCTotals) {
 	if m.LastReportDay == 0 {
 		return
 	}
-	totals := codeSliceLen(c, &m.Keys)
+	totals := codec.Slice(&c.Codec, &m.Keys)
 	for i := range totals {
 		k := &totals[i]
-		c.uint32(&k.KeyID)
+		c.Uint32(&k.KeyID)
 		c.dayRelativeTo(m.LastReportDay, &k.Since)
-		c.uint32(&k.Passed)
-		c.uint32(&k.Failed)
+		c.Uint32(&k.Passed)
+		c.Uint32(&k.Failed)
 	}
-	c.uint32(&m.Failed)
+	c.Uint32(&m.Failed)
 	if m.Failed > 0 {
 		c.dayRelativeTo(m.LastReportDay, &m.FailedCountSince)
-		sources := codeSliceLen(c, &m.TopFailureSources)
+		sources := codec.Slice(&c.Codec, &m.TopFailureSources)
 		for i := range sources {
 			c.address(&sources[i].Address)
-			c.uint32(&sources[i].Failed)
+			c.Uint32(&sources[i].Failed)
 		}
 	}
-	c.uint32(&m.PassedReceiverBits)
+	c.Uint32(&m.PassedReceiverBits)
 	c.keyTime(&m.LastAlertedKey)
-	c.uint32(&m.FailingReceiverBits)
+	c.Uint32(&m.FailingReceiverBits)
 	if m.FailingReceiverBits != 0 {
-		c.uint32(&m.FailingKeyID)
-		c.flags(&m.FailingKeyIsNew)
+		c.Uint32(&m.FailingKeyID)
+		c.Flags(&m.FailingKeyIsNew)
 		c.dayRelativeTo(m.LastReportDay, &m.KeyFailingSince)
 		c.dayRelativeTo(m.LastReportDay, &m.LastFailingDay)
 	}
-	c.string(&m.countedReportHashes)
+	c.String(&m.countedReportHashes)
 }
 
 // day encodes or decodes the start of a day as a day number.
 func (c *domainCodec) day(v *int64) {
 	n := uint32(*v / secondsPerDay)
-	c.uint32(&n)
+	c.Uint32(&n)
 	*v = int64(n) * secondsPerDay
 }
 
@@ -343,16 +344,16 @@ func (c *domainCodec) dayRelativeTo(until int64, v *int64) {
 	if *v != 0 {
 		n = uint32((until-*v)/secondsPerDay) + 1
 	}
-	c.uint32(&n)
-	if c.decoding && n != 0 {
+	c.Uint32(&n)
+	if c.Decoding() && n != 0 {
 		*v = until - int64(n-1)*secondsPerDay
 	}
 }
 
 func (c *domainCodec) address(a *netip.Addr) {
 	text := string(a.AsSlice())
-	c.string(&text)
-	if c.decoding {
+	c.String(&text)
+	if c.Decoding() {
 		*a, _ = netip.AddrFromSlice([]byte(text))
 	}
 }

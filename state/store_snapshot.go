@@ -14,6 +14,7 @@ import (
 	"authd/state/accounts"
 	"authd/state/apply"
 	"authd/state/audit"
+	"authd/state/internal/codec"
 	"authd/state/internal/cow"
 	"authd/state/nodes"
 	"authd/state/platform"
@@ -448,11 +449,12 @@ func (r *snapshotReader) recycle(f snapshotFrame) {
 
 // forEachItem calls fn for each item in f, and stops at the first error.
 func (f snapshotFrame) forEachItem(fn func(item string) error) error {
-	r := newDecodingCodec(string(f.body))
-	for r.in != "" {
-		item := r.readString()
-		if r.err != nil {
-			return r.err
+	c := codec.NewDecoder(string(f.body))
+	for c.Rest() != "" {
+		var item string
+		c.String(&item)
+		if c.Err() != nil {
+			return c.Err()
 		}
 		if err := fn(item); err != nil {
 			return err

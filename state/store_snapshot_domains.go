@@ -10,6 +10,7 @@ import (
 
 	"authd/state/apply"
 	"authd/state/health"
+	"authd/state/internal/codec"
 	"authd/state/internal/cow"
 	"authd/zone"
 	"authd/zone/dnsdata"
@@ -144,11 +145,12 @@ func (dec *domainDecoder) decodeFrame(f snapshotFrame) (out decodedDomainFrame) 
 
 // cutLengthPrefixed splits a length-prefixed string off the front of b.
 func cutLengthPrefixed(b []byte) (text, rest []byte, err error) {
-	r := newDecodingCodec(string(b[:min(len(b), 10)]))
-	before := len(r.in)
-	size := r.uvarint()
-	b = b[before-len(r.in):]
-	if r.err != nil || size > uint64(len(b)) {
+	c := codec.NewDecoder(string(b[:min(len(b), 10)]))
+	before := len(c.Rest())
+	var size int
+	codec.Number(&c, &size, len(b))
+	b = b[before-len(c.Rest()):]
+	if c.Err() != nil || size > len(b) {
 		return nil, nil, apply.ErrCorrupt
 	}
 	return b[:size], b[size:], nil

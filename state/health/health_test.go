@@ -8,6 +8,7 @@ import (
 
 	"authd/internal/testenv"
 	"authd/keys"
+	"authd/state/internal/codec"
 )
 
 const (
@@ -321,7 +322,7 @@ func TestLinkWaitsForCaches(t *testing.T) {
 
 func TestEncodedSize(t *testing.T) {
 	w := newWorld(cnames).verify().set(missing, k1).verify().set(good, k1).verify().wait(hour)
-	if n := len(w.AppendEncoded(nil)); n > 10 {
+	if n := len(w.encode()); n > 10 {
 		t.Errorf("a healthy domain takes %d bytes, want at most 10", n)
 	}
 
@@ -339,7 +340,7 @@ func TestEncodedSize(t *testing.T) {
 	}
 	w.Record(&c, w.env())
 	first := w.store().Health
-	if n := len(w.AppendEncoded(nil)); n > maxObservationSize || !slices.Contains(w.tips, c.Tips[50]) {
+	if n := len(w.encode()); n > maxObservationSize || !slices.Contains(w.tips, c.Tips[50]) {
 		t.Errorf("a hostile check takes %d bytes with the tips %v, want at most 2 KiB with the conflict", n, w.tips)
 	}
 	if w.Record(&c, w.env()); !w.Equal(&first) {
@@ -352,15 +353,27 @@ func TestEncodedSize(t *testing.T) {
 	}
 }
 
+func (h *Health) encode() []byte {
+	c := codec.NewEncoder(nil)
+	h.Code(&c)
+	return c.Output()
+}
+
+func decode(s string) (h Health, rest string, err error) {
+	c := codec.NewDecoder(s)
+	h.Code(&c)
+	return h, c.Rest(), c.Err()
+}
+
 func FuzzDecode(f *testing.F) {
-	f.Add(newWorld(delegated).verify().AppendEncoded(nil))
-	f.Add(newWorld(cnames).verify().set(copyOf(key1), k1).set(missing, k2).scan().AppendEncoded(nil))
+	f.Add(newWorld(delegated).verify().encode())
+	f.Add(newWorld(cnames).verify().set(copyOf(key1), k1).set(missing, k2).scan().encode())
 	f.Fuzz(func(t *testing.T, data []byte) {
-		h, _, err := Decode(string(data))
+		h, _, err := decode(string(data))
 		if err != nil {
 			return
 		}
-		if again, rest, err := Decode(string(h.AppendEncoded(nil))); err != nil || rest != "" || !again.Equal(&h) {
+		if again, rest, err := decode(string(h.encode())); err != nil || rest != "" || !again.Equal(&h) {
 			t.Errorf("round trip of %+v = %+v, %q, %v", h, again, rest, err)
 		}
 		h.Assess(newWorld(cnames).env())

@@ -156,7 +156,7 @@ func TestHistories(t *testing.T) {
 			w.imported()
 		}
 		for range 100 {
-			before, encoded := *w, w.AppendEncoded(nil)
+			before, encoded := *w, w.encode()
 			w.takeRandomStep(t, r)
 			if w.sends() != before.sends() && w.events == before.events {
 				t.Fatalf("the action changed without an event: %+v", w)
@@ -164,7 +164,7 @@ func TestHistories(t *testing.T) {
 			if v := w.violation(); v != "" {
 				t.Fatalf("%s: %+v", v, w)
 			}
-			if h, _, err := Decode(string(encoded)); err != nil || !h.Equal(&before.Health) {
+			if h, _, err := decode(string(encoded)); err != nil || !h.Equal(&before.Health) {
 				t.Fatalf("the previous version is now %+v, but its encoding holds %+v, %v", before.Health, h, err)
 			}
 			// One scheduled check that finds nothing neither stops a ready domain nor starts a

@@ -115,7 +115,7 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	{"state/store_domain.go", "\tc.formatVersion = domainFormatVersion\n",
 		"\tc.formatVersion = 4\n\tif d.Colour != \"\" {\n\t\tc.formatVersion = 5\n\t}\n"},
 	{"state/store_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
-		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 5 {\n\t\tc.string(&d.Colour)\n\t}\n"},
+		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 5 {\n\t\tc.String(&d.Colour)\n\t}\n"},
 	// Change behavior at storage version 5.
 	{"state/accounts/tenant.go", "\ta.storeTenant(added)\n",
 		"\tif w.StorageVersion() >= 5 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
