@@ -25,6 +25,7 @@ import (
 	"authd/keys"
 	"authd/state"
 	"authd/state/nodes"
+	"authd/textfile"
 )
 
 // CAFileName is the name of the file in which a node keeps a copy of the sealed CA, in its data
@@ -405,7 +406,7 @@ func EncodeCA(ca nodes.CA) []byte {
 
 // ReadCA reads a file that contains the output of [EncodeCA].
 func ReadCA(path string) (ca nodes.CA, err error) {
-	text, err := os.ReadFile(path)
+	text, err := textfile.ReadTrimmed(path)
 	if err != nil {
 		return ca, err
 	}

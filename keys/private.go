@@ -11,6 +11,8 @@ import (
 	"fmt"
 	"math/big"
 	"strings"
+
+	"authd/textfile"
 )
 
 var (
@@ -45,7 +47,7 @@ func parsePrivate(text string) (*Pair, error) {
 	if len(text) > maxKeyTextSize {
 		return nil, fmt.Errorf("input has %d bytes, but a key has at most %d", len(text), maxKeyTextSize)
 	}
-	text = strings.TrimSpace(text)
+	text = string(textfile.TrimLines([]byte(text)))
 	if strings.Contains(text, pemBegin) {
 		return parsePrivatePEM(text)
 	}

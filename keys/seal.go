@@ -18,6 +18,9 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"unicode/utf8"
+
+	"authd/textfile"
 )
 
 // A SealBinding identifies the key that a ciphertext belongs to. It is the AEAD's associated data,
@@ -198,7 +201,7 @@ func readKEKFile(path string) (*memoryKEKs, fs.FileInfo, error) {
 	if err := CheckSecretFile(path, info); err != nil {
 		return nil, nil, fmt.Errorf("opening KEK file: %w", err)
 	}
-	text, err := io.ReadAll(io.LimitReader(f, maxKEKFileSize+1))
+	text, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), maxKEKFileSize+1))
 	defer clear(text)
 	if err != nil {
 		return nil, nil, fmt.Errorf("reading KEK file: %w", err)
@@ -290,6 +293,9 @@ func KEKsFromRecoveryFile(recovery []byte) (file []byte) {
 // addLine parses one line of a KEK file and makes its key the current one. Errors never quote the
 // line, because it is secret.
 func (k *memoryKEKs) addLine(line string) error {
+	if !utf8.ValidString(line) {
+		return textfile.ErrNotUTF8
+	}
 	fields := strings.Fields(line)
 	if len(fields) != 2 {
 		return fmt.Errorf("%d fields, want a version and a key", len(fields))

@@ -13,6 +13,7 @@ import (
 	"syscall"
 
 	"authd/atomicfile"
+	"authd/textfile"
 )
 
 // A kekFile is a [KEKStore] backed by a file that may gain versions while it is in use. It checks
@@ -151,7 +152,7 @@ func AddKEKVersion(path string) (uint16, error) {
 	if next > 1<<16-1 {
 		return 0, errors.New("adding KEK: version numbers are exhausted")
 	}
-	text, err := os.ReadFile(path)
+	text, err := textfile.Read(path)
 	defer clear(text)
 	if err != nil {
 		return 0, fmt.Errorf("adding KEK: %w", err)

@@ -20,6 +20,7 @@ import (
 
 	"authd/api"
 	"authd/atomicfile"
+	"authd/textfile"
 )
 
 // A diskCache stores key sets on disk, so that a restarted agent can serve them while no node is
@@ -204,7 +205,7 @@ const cacheKeySize = 32
 // loadOrCreateKey reads the hexadecimal key in path. If the file does not exist, it generates a key
 // and stores it there.
 func loadOrCreateKey(path string) ([]byte, error) {
-	text, err := os.ReadFile(path)
+	text, err := textfile.Read(path)
 	if err == nil {
 		key, err := hex.DecodeString(strings.TrimSpace(string(text)))
 		if err != nil || len(key) != cacheKeySize {

@@ -12,9 +12,11 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"authd/api"
 	"authd/internal/tomlfile"
+	"authd/textfile"
 )
 
 // config is the contents of the agent's configuration file. deploy/agent.toml documents each key,
@@ -145,7 +147,7 @@ func (c *config) nodeClientConfig() (api.ClientConfig, error) {
 			"create one with authd token add --role signer --save FILE")
 	}
 	if c.CAFile != "" {
-		if client.RootCAsPEM, err = os.ReadFile(c.CAFile); err != nil {
+		if client.RootCAsPEM, err = textfile.ReadTrimmed(c.CAFile); err != nil {
 			return client, fmt.Errorf("ca_file: %w", err)
 		}
 	}
@@ -233,7 +235,10 @@ func readSecret(path string) (string, error) {
 	if info.Size() > maxSecretBytes {
 		return "", fmt.Errorf("%s is too large: %d bytes, but the maximum is %d", path, info.Size(), maxSecretBytes)
 	}
-	text, err := os.ReadFile(path)
+	text, err := textfile.Read(path)
+	if !utf8.Valid(text) {
+		return "", fmt.Errorf("%s: %w", path, textfile.ErrNotUTF8)
+	}
 	return strings.TrimSpace(string(text)), err
 }
 

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"strings"
 	"syscall"
 
@@ -17,6 +16,7 @@ import (
 	"authd/api"
 	"authd/internal/cmdenv"
 	"authd/internal/node"
+	"authd/textfile"
 )
 
 // clientFlags holds the flags shared by all commands that call the API.
@@ -64,7 +64,7 @@ func newSession(env *cmdenv.Env, f *clientFlags) (*session, error) {
 		}
 	}
 	if f.CAFile != "" {
-		if config.RootCAsPEM, err = os.ReadFile(f.CAFile); err != nil {
+		if config.RootCAsPEM, err = textfile.ReadTrimmed(f.CAFile); err != nil {
 			return nil, fmt.Errorf("reading --ca-file: %w", err)
 		}
 	}

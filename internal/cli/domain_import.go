@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"maps"
@@ -17,6 +18,7 @@ import (
 	"authd/api/english"
 	"authd/internal/cli/importfile"
 	"authd/mailauth"
+	"authd/textfile"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -277,7 +279,7 @@ func readKeyFile(path string) (string, error) {
 		return "", fmt.Errorf("reading key: %w", err)
 	}
 	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(f, maxKeyFileSize+1))
+	data, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), maxKeyFileSize+1))
 	if err != nil {
 		return "", fmt.Errorf("reading key from %s: %w", path, err)
 	}
@@ -285,10 +287,11 @@ func readKeyFile(path string) (string, error) {
 		return "", fmt.Errorf("reading key from %s: file is too large for a key (limit: %d bytes)",
 			path, maxKeyFileSize)
 	}
-	if !utf8.Valid(data) { // JSON cannot carry it
+	// JSON cannot carry invalid UTF-8, but the text around a PEM block is only a comment.
+	if !utf8.Valid(data) && !bytes.Contains(data, []byte("-----BEGIN ")) {
 		return "", fmt.Errorf("reading key from %s: file is not plain text: want a key in PEM or base64", path)
 	}
-	return string(data), nil
+	return strings.ToValidUTF8(string(data), "?"), nil
 }
 
 // An answerComparison is the result of querying two name servers for the targets in an import file.

@@ -16,6 +16,7 @@ import (
 	"authd/api"
 	"authd/api/english"
 	"authd/internal/cli/importfile"
+	"authd/textfile"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -99,7 +100,7 @@ type zoneFile struct {
 
 // readZoneFile parses a zone file. It leaves it to the API to validate names, types and values.
 func readZoneFile(in io.Reader, apex dnsdata.Name) (*zoneFile, error) {
-	text, err := io.ReadAll(io.LimitReader(in, maxZoneFileSize+1))
+	text, err := io.ReadAll(io.LimitReader(textfile.NewReader(in), maxZoneFileSize+1))
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,7 @@ import (
 	"authd/api"
 	"authd/internal/cmdenv"
 	"authd/internal/web/logo"
+	"authd/textfile"
 )
 
 // settingsCmd implements "authd settings".
@@ -125,7 +126,7 @@ func readLogo(file string) (string, error) {
 		return "", fmt.Errorf("reading the logo: %w", err)
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxLogoSize+1))
+	b, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), maxLogoSize+1))
 	if err != nil {
 		return "", fmt.Errorf("reading the logo: %w", err)
 	}

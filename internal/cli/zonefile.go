@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"unicode/utf8"
 
 	"authd/internal/cli/importfile"
+	"authd/textfile"
 )
 
 var (
@@ -27,7 +29,6 @@ var (
 // does not take for separators: there it adds a space. Line numbers stay the same. It also returns
 // the number of the line on which each record ends.
 func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
-	text = bytes.TrimPrefix(text, []byte("\ufeff"))
 	text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
 	text = append(text, '\n')
 	fail := func(offset int, problem string) ([]byte, []int, error) {
@@ -42,6 +43,7 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 	var (
 		inQuote, inComment, escape bool
 		depth, openedAt            int  // nesting depth, and offset of the last "("
+		quotedAt                   int  // offset of the last opening quote
 		first                      byte // first byte of the current entry, or 0
 		line                       int  // number of the last complete line
 	)
@@ -75,8 +77,12 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 			return fail(i, `generic data (\#) is not supported: convert it with named-compilezone`)
 		case c == '\\':
 			escape = true
+		case c == '"' && !inQuote:
+			inQuote, quotedAt = true, i
+		case c == '"' && !utf8.Valid(text[quotedAt:i]):
+			return fail(i, textfile.ErrNotUTF8.Error())
 		case c == '"':
-			inQuote = !inQuote
+			inQuote = false
 		case inQuote:
 		case c >= 0x80:
 			return fail(i,

@@ -7,6 +7,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"unicode/utf8"
+
+	"authd/textfile"
 )
 
 // A command receives its token through the environment or a file, never as an argument, because any
@@ -65,7 +68,10 @@ func (e *Env) ReadTokenFile(path string) (string, error) {
 		}
 		r = f
 	}
-	text, err := io.ReadAll(io.LimitReader(r, maxTokenFileBytes))
+	text, err := io.ReadAll(io.LimitReader(textfile.NewReader(r), maxTokenFileBytes))
+	if err == nil && !utf8.Valid(text) {
+		err = textfile.ErrNotUTF8
+	}
 	return string(text), err
 }
 

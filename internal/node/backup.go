@@ -25,6 +25,7 @@ import (
 	"authd/internal/cmdenv"
 	"authd/keys"
 	"authd/state"
+	"authd/textfile"
 )
 
 // Backups can be encrypted to an age public key whose private key is neither on a node nor on the
@@ -49,7 +50,7 @@ func ParseRecipients(texts []string) (list []age.Recipient, err error) {
 }
 
 func readAgeIdentities(path string) ([]age.Identity, error) {
-	text, err := os.ReadFile(path)
+	text, err := textfile.ReadTrimmed(path)
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +127,7 @@ type AgeIdentityFlag struct {
 // recoveryFilePath returns the flag's value if it names a recovery file, which also contains KEKs.
 // Otherwise it returns "".
 func (flag AgeIdentityFlag) recoveryFilePath() string {
-	text, err := os.ReadFile(flag.Identity)
+	text, err := textfile.Read(flag.Identity)
 	defer clear(text)
 	if err != nil || len(keys.KEKsFromRecoveryFile(text)) == 0 {
 		return ""

@@ -21,6 +21,7 @@ import (
 	"authd/internal/tomlfile"
 	"authd/keys"
 	"authd/state/nodes"
+	"authd/textfile"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -446,7 +447,7 @@ func loadStartConfig(path string) (startConfig, error) {
 	}
 	for _, dir := range candidateDataDirs(path, text) {
 		last := filepath.Join(dir, lastGoodConfigFile)
-		text, readErr := os.ReadFile(last)
+		text, readErr := textfile.Read(last)
 		if readErr != nil {
 			continue
 		}

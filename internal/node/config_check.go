@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -14,6 +13,7 @@ import (
 
 	"authd/cluster"
 	"authd/internal/cmdenv"
+	"authd/textfile"
 )
 
 // describeConfigProblems returns all current problems in one line, or "" if there are none.
@@ -110,7 +110,7 @@ func (c *ServeCmd) runCheck(env *cmdenv.Env) error {
 // address cannot be opened. The node may be running.
 func (c *nodeConfig) checkChanges(path string) error {
 	last := filepath.Join(c.DataDir, lastGoodConfigFile)
-	text, err := os.ReadFile(last)
+	text, err := textfile.Read(last)
 	if err != nil {
 		return nil //nolint:nilerr // the node has never started
 	}

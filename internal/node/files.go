@@ -14,6 +14,7 @@ import (
 
 	"authd/atomicfile"
 	"authd/internal/cmdenv"
+	"authd/textfile"
 )
 
 // A node runs as its own user, while operators run commands as root. That user controls the node's
@@ -190,10 +191,10 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
-// readRegularFile is like [os.ReadFile], but rejects a FIFO or a device, which could block forever.
+// readRegularFile is like [textfile.Read], but rejects a FIFO or a device, which may block forever.
 func readRegularFile(path string) ([]byte, error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("%s is not a regular file", path)
 	}
-	return os.ReadFile(path)
+	return textfile.Read(path)
 }

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"unicode/utf8"
 
 	"authd/api"
 	"authd/cluster"
@@ -25,6 +26,7 @@ import (
 	"authd/internal/web/setuppage"
 	"authd/internal/web/webui"
 	"authd/keys"
+	"authd/textfile"
 	"authd/zone"
 )
 
@@ -277,7 +279,10 @@ func (c *oidcConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, err
 	if err := checkSecretFile("web.oidc.client_secret_file", c.ClientSecretFile); err != nil {
 		return nil, err
 	}
-	secret, err := os.ReadFile(c.ClientSecretFile)
+	secret, err := textfile.Read(c.ClientSecretFile)
+	if err == nil && !utf8.Valid(secret) {
+		err = textfile.ErrNotUTF8
+	}
 	if err != nil {
 		return nil, fmt.Errorf("web.oidc.client_secret_file: %w", err)
 	}

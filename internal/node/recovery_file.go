@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"encoding/base64"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 
@@ -14,6 +13,7 @@ import (
 	"authd/cluster"
 	"authd/keys"
 	"authd/state/nodes"
+	"authd/textfile"
 )
 
 // A recoveryFile holds all that a restore needs besides a backup, so that operators have only one
@@ -44,13 +44,13 @@ func (r recoveryFile) encode() []byte {
 
 // readRecoveryFile reads the recovery file at path. Only the backup key is required.
 func readRecoveryFile(path string) (r recoveryFile, err error) {
-	text, err := os.ReadFile(path)
+	text, err := textfile.ReadTrimmed(path)
 	if err != nil {
 		return r, err
 	}
 	defer clear(text)
 	first, _, _ := strings.Cut(string(ageIdentityLines(text)), "\n")
-	if r.backupKey, err = age.ParseX25519Identity(strings.TrimSpace(first)); err != nil {
+	if r.backupKey, err = age.ParseX25519Identity(first); err != nil {
 		return r, fmt.Errorf("%s is not a complete recovery file: copy it again, "+
 			"or move it away to start with new keys", path)
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -507,7 +506,7 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 		if pair.cert == "" {
 			continue
 		}
-		if _, err := tls.LoadX509KeyPair(pair.cert, pair.key); err != nil {
+		if _, err := listen.LoadKeyPair(pair.cert, pair.key); err != nil {
 			warn(fmt.Errorf("reading %s.cert_file and %[1]s.key_file: %w", pair.section, err))
 		} else if err := checkSecretFile(pair.section+".key_file", pair.key); err != nil {
 			warn(err)

@@ -16,8 +16,11 @@ import (
 	"strings"
 	"time"
 	"unicode"
+	"unicode/utf8"
 
 	"github.com/pelletier/go-toml/v2"
+
+	"authd/textfile"
 )
 
 // maxBytes bounds the size of a configuration file.
@@ -30,7 +33,7 @@ func Read(path string) ([]byte, error) {
 		return nil, fmt.Errorf("reading configuration: %w", err)
 	}
 	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(f, maxBytes+1))
+	text, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), maxBytes+1))
 	if err != nil {
 		return nil, fmt.Errorf("reading configuration: %w", err)
 	}
@@ -40,10 +43,15 @@ func Read(path string) ([]byte, error) {
 	return text, nil
 }
 
+// commentOnly is valid in a TOML comment, and nowhere else: the quotes end a literal string, and the
+// escape is invalid in a basic one.
+const commentOnly = `'''\q`
+
 // Parse decodes text into v, which must point to a struct. The path appears only in error messages.
+// Unlike TOML itself, it allows comments that are not UTF-8.
 func Parse(path string, text []byte, v any) error {
-	text = bytes.TrimPrefix(text, []byte("\ufeff")) // some editors write a byte order mark
-	err := toml.NewDecoder(bytes.NewReader(text)).DisallowUnknownFields().Decode(v)
+	valid := bytes.ToValidUTF8(text, []byte(commentOnly))
+	err := toml.NewDecoder(bytes.NewReader(valid)).DisallowUnknownFields().Decode(v)
 	if err == nil {
 		return nil
 	}
@@ -58,6 +66,10 @@ func Parse(path string, text []byte, v any) error {
 	}
 	if decodeErr, ok := errors.AsType[*toml.DecodeError](err); ok {
 		row, column := decodeErr.Position()
+		line := lineAt(text, row)
+		if !utf8.ValidString(line) && strings.Index(lineAt(valid, row), commentOnly) <= column {
+			return fmt.Errorf("%s:%d: %w", path, row, textfile.ErrNotUTF8)
+		}
 		key := ""
 		if k := decodeErr.Key(); len(k) > 0 {
 			key = strings.Join(k, ".") + ": "
@@ -68,19 +80,24 @@ func Parse(path string, text []byte, v any) error {
 			kind, _, _ = strings.Cut(kind, " into ")
 			reason = "cannot be a " + kind
 		}
-		return fmt.Errorf("%s:%d:%d: %s%s%s", path, row, column, key, reason, lineExcerpt(text, row))
+		return fmt.Errorf("%s:%d:%d: %s%s%s", path, row, column, key, reason, lineExcerpt(line))
 	}
 	return fmt.Errorf("%s: %w", path, err)
 }
 
-// lineExcerpt returns a suffix for an error message that quotes the given line of text, counting
-// from 1. It returns "" if the line is missing, empty or unprintable.
-func lineExcerpt(text []byte, row int) string {
+// lineAt returns the given line of text, counting from 1, or "" if there is none.
+func lineAt(text []byte, row int) string {
 	lines := strings.Split(string(text), "\n")
 	if row < 1 || row > len(lines) {
 		return ""
 	}
-	line := strings.TrimSpace(lines[row-1])
+	return lines[row-1]
+}
+
+// lineExcerpt returns a suffix for an error message that quotes line. It returns "" if the line is
+// empty or unprintable.
+func lineExcerpt(line string) string {
+	line = strings.TrimSpace(strings.ToValidUTF8(line, "?"))
 	if line == "" || strings.ContainsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return ""
 	}

@@ -36,7 +36,7 @@ var importLayers = []packageSet{
 	{"cluster/..."},
 	{"state/..."},
 	{"zone/...", "keys/...", "api/..."},
-	{"mailauth", "atomicfile"},
+	{"mailauth", "atomicfile", "textfile"},
 }
 
 // clusterInternalPackages are the packages with access to replicated state.
@@ -54,8 +54,8 @@ var forbiddenImports = []struct {
 }{
 	{packageSet{"zone/..."}, packageSet{"keys/...", "api/...", "atomicfile"}, "zone is self-contained"},
 	{packageSet{"keys/..."}, packageSet{"zone/...", "api/..."}, "keys is self-contained"},
-	{packageSet{"api/..."}, packageSet{"zone/...", "keys/...", "mailauth", "atomicfile"}, "api is self-contained"},
-	{packageSet{"state/..."}, packageSet{"atomicfile"}, "the state machine does no I/O"},
+	{packageSet{"api/..."}, packageSet{"zone/...", "keys/...", "mailauth", "atomicfile", "textfile"}, "api is self-contained"},
+	{packageSet{"state/..."}, packageSet{"atomicfile", "textfile"}, "the state machine does no I/O"},
 	{
 		packageSet{"internal/apiserver/request"}, packageSet{"internal/apiserver/..."},
 		"code that all handlers share must not depend on any of them",

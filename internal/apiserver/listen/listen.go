@@ -28,6 +28,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"authd/textfile"
 )
 
 // Limits restricts the server resources that clients can use, individually and in total.
@@ -381,8 +383,18 @@ func (c *certReloader) statFiles() (s [2]fileStamp) {
 	return s
 }
 
+// LoadKeyPair is like [tls.LoadX509KeyPair], but reads the files with [textfile.ReadTrimmed].
+func LoadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
+	cert, certErr := textfile.ReadTrimmed(certFile)
+	key, keyErr := textfile.ReadTrimmed(keyFile)
+	if err := cmp.Or(certErr, keyErr); err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(cert, key)
+}
+
 func (c *certReloader) load(stamps [2]fileStamp) error {
-	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
+	pair, err := LoadKeyPair(c.certFile, c.keyFile)
 	if err != nil {
 		return fmt.Errorf("load certificate %s: %w", c.certFile, err)
 	}

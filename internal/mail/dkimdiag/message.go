@@ -22,6 +22,8 @@ import (
 	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
+
+	"authd/textfile"
 )
 
 // A Message is a parsed mail message whose DKIM signatures can be checked. It is not safe for
@@ -77,7 +79,7 @@ const (
 // broken, or that no mail server has handled, because its signatures and results would seem to be
 // missing.
 func ReadMessage(in io.Reader) (*Message, error) {
-	raw, err := io.ReadAll(io.LimitReader(in, maxMessageSize+1))
+	raw, err := io.ReadAll(io.LimitReader(textfile.NewReader(in), maxMessageSize+1))
 	switch {
 	case err != nil:
 		return nil, err
