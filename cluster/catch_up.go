@@ -4,7 +4,49 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
+
+// CatchUp waits until this node has applied every entry that was committed before the call.
+func (n *Node) CatchUp(ctx context.Context) (err error) {
+	if err := n.fence.err(); err != nil {
+		return err
+	}
+	var index uint64
+	if n.isLeader() {
+		index, err = n.readIndex(ctx)
+	} else {
+		err = n.Members.call(ctx, n.Leader(), rpcReadIndex, struct{}{}, &index)
+	}
+	if err != nil {
+		return err
+	}
+	return n.WaitApplied(ctx, index)
+}
+
+// readIndex verifies that this node is still the leader, and returns the index of the last command
+// in its log. No committed command has a higher index.
+func (n *Node) readIndex(ctx context.Context) (uint64, error) {
+	r := n.raft()
+	if r == nil || !n.isLeader() {
+		return 0, classifiedError{ErrNoLeader, nil}
+	}
+	if err := n.waitFuture(ctx, r.VerifyLeader()); err != nil {
+		return 0, classifiedError{ErrNoLeader, err}
+	}
+	var entry raft.Log
+	for i := r.LastIndex(); i > 0; i-- {
+		if err := n.disk.Log.GetLog(i, &entry); err != nil {
+			return n.State().Index(), nil // a snapshot covers the earlier entries
+		}
+		if entry.Type == raft.LogCommand {
+			// Raft's own entries never reach the FSM.
+			return i, nil
+		}
+	}
+	return 0, nil
+}
 
 // tryCatchUpTimeout is the longest that [Node.TryCatchUp] waits.
 const tryCatchUpTimeout = 2 * time.Second
