@@ -13,6 +13,7 @@ func (n *Node) CatchUp(ctx context.Context) (err error) {
 	if err := n.fence.err(); err != nil {
 		return err
 	}
+	start := time.Now()
 	var index uint64
 	if n.isLeader() {
 		index, err = n.readIndex(ctx)
@@ -22,7 +23,11 @@ func (n *Node) CatchUp(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return n.WaitApplied(ctx, index)
+	if err := n.WaitApplied(ctx, index); err != nil {
+		return err
+	}
+	n.freshness.record(start)
+	return nil
 }
 
 // readIndex verifies that this node is still the leader, and returns the index of the last command

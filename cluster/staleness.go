@@ -6,6 +6,36 @@ import (
 	"time"
 )
 
+const (
+	// staleAfter is for how long a node trusts its data after it last caught up with a leader. It
+	// exceeds the time that an election takes.
+	staleAfter = 10 * time.Second
+	// stalenessCheckInterval is how often the zone index learns whether the node is stale.
+	stalenessCheckInterval = 200 * time.Millisecond
+)
+
+// IsStale reports whether this node may lack a change that other nodes have long had, so that it
+// must not deny that something exists. A node is stale from its start until it has caught up, while
+// it is fenced, and when it has not caught up for ten seconds. Having a leader is not enough,
+// because heartbeats arrive long before the missing entries.
+//
+// IsStale does not wait or call the leader. [Node.WatchStaleness] keeps its result current.
+func (n *Node) IsStale() bool {
+	return n.fence.err() != nil || time.Since(n.freshness.last()) > staleAfter
+}
+
+// WatchStaleness makes this node catch up once a second, and tells its zone index whether it is
+// stale, until it is closed. Call it once, before the node answers DNS queries. It does not block.
+func (n *Node) WatchStaleness() {
+	n.ZoneIndex().SetStale(true)
+	n.wg.Go(func() {
+		for range ticks(n.ctx, stalenessCheckInterval) {
+			n.refreshFreshness()
+			n.ZoneIndex().SetStale(n.IsStale())
+		}
+	})
+}
+
 // LastCaughtUp returns the last time at which this node is known to have applied all committed
 // changes, such as token revocations. It returns the zero time if there is no such time or the node
 // is fenced.
@@ -17,20 +47,25 @@ func (n *Node) LastCaughtUp(ctx context.Context) time.Time {
 	if n.raft() == nil || n.fence.err() != nil {
 		return time.Time{}
 	}
-	at, done := n.freshness.refreshInBackground(func() bool {
-		ctx, cancel := context.WithTimeout(n.ctx, statusRPCTimeout)
-		defer cancel()
-		return n.CatchUp(ctx) == nil
-	})
-	if time.Since(at) > maxFreshnessAge {
+	done := n.refreshFreshness()
+	if time.Since(n.freshness.last()) > maxFreshnessAge {
 		// A more recent result is returned without waiting.
 		select {
 		case <-done:
 		case <-ctx.Done():
 		}
-		at, _ = n.freshness.refreshInBackground(nil)
 	}
-	return at
+	return n.freshness.last()
+}
+
+// refreshFreshness starts to catch up, unless this node is already doing so or has just done it. The
+// returned channel is closed when no such attempt is running.
+func (n *Node) refreshFreshness() (done <-chan struct{}) {
+	return n.freshness.refreshInBackground(func() {
+		ctx, cancel := context.WithTimeout(n.ctx, statusRPCTimeout)
+		defer cancel()
+		n.CatchUp(ctx) // records its success
+	})
 }
 
 const (
@@ -46,29 +81,36 @@ type freshnessTracker struct {
 	checkDone  chan struct{} // closed when the latest check ends; nil before the first
 }
 
-// refreshInBackground returns the last known result. If that is older than freshnessCheckInterval,
-// no check is running and check is not nil, it also runs check in the background. check reports
-// whether the node has caught up. The returned channel is closed when the latest check ends.
-func (t *freshnessTracker) refreshInBackground(check func() bool) (at time.Time, checkDone <-chan struct{}) {
+// last returns the latest time that was recorded, or the zero time.
+func (t *freshnessTracker) last() time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	idle := t.checkDone == nil
-	select {
-	case <-t.checkDone: // a nil channel is never ready
-		idle = true
-	default:
+	return t.caughtUpAt
+}
+
+// record notes that the node has applied every entry that was committed before at.
+func (t *freshnessTracker) record(at time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if at.After(t.caughtUpAt) {
+		t.caughtUpAt = at
 	}
-	if check != nil && idle && time.Since(t.caughtUpAt) > freshnessCheckInterval {
-		done, start := make(chan struct{}), time.Now()
-		t.checkDone = done
-		go func() {
-			defer close(done)
-			if check() {
-				t.mu.Lock()
-				defer t.mu.Unlock()
-				t.caughtUpAt = start
-			}
-		}()
+}
+
+// refreshInBackground runs check in the background, unless the previous one is still running, or the
+// recorded time is within freshnessCheckInterval. The returned channel is closed when the latest
+// check ends.
+func (t *freshnessTracker) refreshInBackground(check func()) (checkDone <-chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.checkDone != nil && (!isClosed(t.checkDone) || time.Since(t.caughtUpAt) <= freshnessCheckInterval) {
+		return t.checkDone
 	}
-	return t.caughtUpAt, t.checkDone
+	done := make(chan struct{})
+	t.checkDone = done
+	go func() {
+		defer close(done)
+		check()
+	}()
+	return done
 }

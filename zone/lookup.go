@@ -19,6 +19,7 @@ type zoneView struct {
 	// answersChildDSQuery is set if the query asks for DS records at the apex of a child zone. That
 	// name then exists in this zone even if it has no node here (RFC 4035, section 3.1.4.1).
 	answersChildDSQuery bool
+	isStale             bool // see [Index.SetStale]
 }
 
 // A lookupStep tells the lookup loop how to continue after it has searched one zone.
@@ -37,6 +38,7 @@ const (
 func (idx *Index) lookup(q *parsedQuery, res *lookupResult) {
 	res.reset(q)
 	var v zoneView
+	v.isStale = idx.isStale.Load()
 	for {
 		n, knownDepth, ok := idx.locateName(&v, res.currentName, q.qtype == dnsdata.TypeDS)
 		if ok && res.cnameHops == 0 {
@@ -197,6 +199,9 @@ func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n n
 	if encloser == p.numLabels || v.answersChildDSQuery {
 		return v.addNegativeAnswer(res, OutcomeNoData)
 	}
+	if v.isStale && v.mayBelongToNewDomain(p) {
+		return res.failAsStale()
+	}
 	labels := p.name[p.suffixOffsets[encloser] : p.length-len(v.anchor.name)]
 	if n, ok := findWildcard(v.block, v.anchor.indexInBlock, p.suffixHashes[encloser], labels); ok {
 		res.setRateLimitKey(hashLabel(p.suffixHashes[encloser], []byte{'*'}))
@@ -338,6 +343,9 @@ func (v *zoneView) answerFromNode(q *parsedQuery, res *lookupResult, n node) loo
 		res.isMinimalANY = true
 		res.outcome = OutcomeFound
 		return lookupDone
+	}
+	if v.isStale && q.qtype == dnsdata.TypeTXT && n.hasPlaceholder() {
+		return res.failAsStale()
 	}
 	found := false
 	if q.qtype == dnsdata.TypeSOA && n.hasFlag(nodeFlagApex) {
@@ -499,6 +507,7 @@ func (idx *Index) addHostAddresses(
 		}
 	}
 	var v zoneView
+	v.isStale = idx.isStale.Load()
 	n, _, ok := idx.locateName(&v, p, false)
 	isSameTenant := ok && res.hasChainTenant && readUint32(v.block, blockOffsetTenant) == res.chainTenant
 	if !ok || v.anchor.kind != anchorPlatformZone && !isSameTenant {
@@ -533,6 +542,7 @@ const (
 	OutcomeNoData   Outcome = 4 // the name exists but has no records of the type (RFC 2308, section 2.2)
 	OutcomeNXDomain Outcome = 5 // the name does not exist (RFC 2308, section 2.1)
 	OutcomeRefused  Outcome = 6 // the server is not authoritative for the name
+	OutcomeStale    Outcome = 7 // the index may lack the change that created the RRset
 )
 
 // A lookupResult holds the RRsets that a lookup found, as references into domains' answers, pools
@@ -667,6 +677,8 @@ func (res *lookupResult) rcode() uint8 {
 		return rcodeNXDomain
 	case OutcomeRefused:
 		return rcodeRefused
+	case OutcomeStale:
+		return rcodeServFail
 	}
 	return rcodeSuccess
 }

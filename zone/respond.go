@@ -243,7 +243,8 @@ func (r *Responder) applyRateLimit(v queryVerdict, from *querySource) bool {
 // canTruncate reports whether the reply has records that a rate limit could remove. An error reply
 // has none, so setting TC would only cause a useless retry over TCP.
 func (r *Responder) canTruncate(v queryVerdict) bool {
-	return v == verdictServerID || v == verdictStandardQuery && r.result.outcome != OutcomeRefused
+	isError := r.result.outcome == OutcomeRefused || r.result.outcome == OutcomeStale
+	return v == verdictServerID || v == verdictStandardQuery && !isError
 }
 
 // rateLimitedRcode returns the RCODE for a rate-limited answer. It is usually NOERROR, and the

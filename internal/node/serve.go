@@ -263,6 +263,7 @@ func (p *process) start(ctx context.Context) error {
 	if err := p.node.Start(); err != nil {
 		return err
 	}
+	p.node.WatchStaleness()
 	if err := p.startAPI(ctx); err != nil {
 		return err
 	}

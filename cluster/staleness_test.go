@@ -1,0 +1,103 @@
+package cluster
+
+import (
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"authd/zone"
+)
+
+// rcodeOf returns the RCODE with which n answers a query for the address of name.
+func rcodeOf(t *testing.T, n *Node, name string) int {
+	t.Helper()
+	query, err := new(dns.Msg).SetQuestion(name, dns.TypeA).Pack()
+	must(t, err)
+	var reply dns.Msg
+	must(t, reply.Unpack(zone.NewResponder(n.ZoneIndex(), "").Reply(nil, query, true)))
+	return reply.Rcode
+}
+
+const unknownServerName = "aaaaaaaaaaaaaaaaaaaaaaaaaa.ns1.p-dns.test."
+
+// Whatever keeps a change from a node, the node stops denying the new name within eleven seconds,
+// and does not start again when it restarts or hears from a leader.
+func TestStaleNodeDoesNotDeny(t *testing.T) {
+	isolate := func(c *simCluster, n *Node) (end func()) {
+		c.isolate(n.config.ID)
+		return c.heal
+	}
+	for _, tt := range []struct {
+		name               string
+		fault              func(*simCluster, *Node) (end func())
+		hitsLeader, reboot bool
+	}{
+		{name: "follower is cut off", fault: isolate},
+		{name: "leader is cut off", fault: isolate, hitsLeader: true},
+		{name: "follower restarts while it is cut off", fault: isolate, reboot: true},
+		{name: "follower's disk stalls", fault: func(c *simCluster, n *Node) (end func()) {
+			_, resume := stallDisk(c.t, &n.diskFaultHooks.log)
+			return resume
+		}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			runCluster(t, 3, func(t *testing.T, c *simCluster) {
+				c.startAll()
+				seedPlatform(t, c.waitLeader())
+				victim := c.settle()
+				if !tt.hitsLeader {
+					victim = c.follower()
+				}
+				id := victim.config.ID
+				victim.WatchStaleness()
+				time.Sleep(time.Minute)
+				if got := rcodeOf(t, victim, unknownServerName); got != dns.RcodeNameError || victim.IsStale() {
+					t.Fatalf("idle node: RCODE %d, IsStale() = %t; want NXDOMAIN, false", got, victim.IsStale())
+				}
+				end := tt.fault(c, victim)
+				leader := c.waitLeader(c.memberIDsExcept(id)...)
+				name := addDomain(t, leader, "send.customer.test.").String() + ".ns1.p-dns.test."
+				if tt.reboot {
+					c.stop(id)
+					c.start(id)
+					c.isolate(id)
+					victim = c.nodes[id]
+					victim.WatchStaleness()
+				} else {
+					time.Sleep(11 * time.Second)
+				}
+				for range 60 {
+					if got := rcodeOf(t, victim, name); got != dns.RcodeServerFailure || !victim.IsStale() {
+						t.Fatalf("during the fault: RCODE %d, IsStale() = %t; want SERVFAIL, true", got, victim.IsStale())
+					}
+					time.Sleep(time.Second)
+				}
+				end()
+				c.waitUntil("the node denies unknown names again", time.Minute, func() bool {
+					if rcodeOf(t, victim, name) == dns.RcodeNameError {
+						t.Fatal("after the fault, the node denies the new name")
+					}
+					return rcodeOf(t, victim, unknownServerName) == dns.RcodeNameError
+				})
+			})
+		})
+	}
+}
+
+func TestElectionMakesNoNodeStale(t *testing.T) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		follower := c.follower()
+		follower.WatchStaleness()
+		time.Sleep(time.Minute)
+		c.stop(leader.config.ID)
+		for range 300 {
+			if follower.IsStale() {
+				t.Fatal("IsStale() = true after the leader was stopped, want false")
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
+}
