@@ -777,6 +777,7 @@ func TestPreviewDNSCheckAgreesWithApply(t *testing.T) {
 			st = next
 			return results[0]
 		}
+		apply(SetStorageVersion{newestVersion})
 		for _, c := range bootstrapCommands() {
 			apply(c)
 		}

@@ -34,15 +34,26 @@ type fixture struct {
 
 // newFixture returns a fixture with the platform zones p-dns.test and p-dns.example, the name
 // servers ns1 and ns2, the pool "default", and the tenants acme and zeta. Domain verification is
-// off, so new domains are verified immediately.
+// off, so new domains are verified immediately. It has the newest storage version.
 func newFixture(t testing.TB) *fixture {
 	t.Helper()
+	return newFixtureAt(t, MaxStorageVersion)
+}
+
+// newFixtureAt is like newFixture, for the given storage version.
+func newFixtureAt(t testing.TB, version uint16) *fixture {
+	t.Helper()
 	f := &fixture{t: t, st: Empty(), now: startTime, entryTemplate: Entry{Actor: "admin-1"}}
+	f.mustApply(SetStorageVersion{StorageVersion{Number: version}})
+	f.mustApply(Reschedule{}) // ends the sweep that a raise begins
 	for _, c := range bootstrapCommands() {
 		f.mustApply(c)
 	}
 	return f
 }
+
+// newestVersion is the storage version of a new cluster.
+var newestVersion = StorageVersion{Number: MaxStorageVersion}
 
 // newFixtureRequiringVerification is like newFixture, but new domains stay pending until a DNS
 // check verifies them.

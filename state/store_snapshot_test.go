@@ -149,7 +149,7 @@ func TestReadSnapshotDetectsBitFlips(t *testing.T) {
 
 func TestReadSnapshotErrorMessages(t *testing.T) {
 	data := mustSnapshot(t, newFixtureWithEverything(t).st)
-	newer := bytes.Replace(data, MinStorageVersion.snapshotHeaderLine(),
+	newer := bytes.Replace(data, newestVersion.snapshotHeaderLine(),
 		StorageVersion{MaxStorageVersion + 1, "v7.0.0"}.snapshotHeaderLine(), 1)
 	other := append([]byte("something else\n"), data...)
 	header := MinStorageVersion.snapshotHeaderLine()

@@ -22,7 +22,8 @@ import (
 //     refuses a command that sets it too early. A field that the state machine sets or audits by
 //     itself is changed behavior.
 //   - Make changed behavior conditional on the version, which [State.StorageVersion] and zone.Plan
-//     provide. Keep the old rules in one file, so that one commit can delete them.
+//     provide. The old rules stay for good, because they replay the logs that users have stored.
+//     Each package keeps them in one file, such as version4.go.
 //   - Do the same for new formats that a client may take to another node: setup links, cookies,
 //     cursors of lists and feeds, and the hashes of idempotent requests. Keep reading the old
 //     format for as long as clients may have it.
@@ -32,7 +33,7 @@ import (
 // Tests open the files of each version, which testdata/history holds.
 
 // MaxStorageVersion is the highest storage version that this program can read and write.
-const MaxStorageVersion = 4
+const MaxStorageVersion = 5
 
 // A StorageVersion determines which releases can read the replicated data. The commands, fields and
 // behavior that a release introduces belong to the next version, and are not used until the cluster

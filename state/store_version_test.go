@@ -43,7 +43,7 @@ func applyStorageVersion(st State, c SetStorageVersion) (State, *apply.Rejection
 
 func TestStorageVersionMonotonicAndPinnable(t *testing.T) {
 	next := StorageVersion{MinStorageVersion.Number + 1, "v1.1.0"}
-	f := newFixture(t)
+	f := newFixtureAt(t, MinStorageVersion.Number)
 	unpinned, settings := f.st, f.st.Settings()
 	settings.StorageVersionPinned = true
 	f.mustApply(SetSettings{Settings: settings})

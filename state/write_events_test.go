@@ -222,7 +222,7 @@ func TestEveryChangeIsAuditedWithoutSecrets(t *testing.T) {
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		c := auditChecker{st: Empty()}
-		for _, command := range bootstrapCommands() {
+		for _, command := range append(bootstrapCommands(), SetStorageVersion{newestVersion}) {
 			c.apply(t, Entry{At: startTime, Actor: "admin-1", Command: command})
 		}
 		g := commandGenerator{t: t, now: startTime}
@@ -260,7 +260,7 @@ func TestReadSnapshotRejectsForgedEvent(t *testing.T) {
 		for i := range frames {
 			frames[i].body = bytes.Replace(frames[i].body, []byte("the true reason"), []byte(c.reason), 1)
 		}
-		_, err := ReadUntrustedSnapshot(bytes.NewReader(assembleSnapshot(MinStorageVersion.snapshotHeaderLine(),
+		_, err := ReadUntrustedSnapshot(bytes.NewReader(assembleSnapshot(newestVersion.snapshotHeaderLine(),
 			frames)))
 		if (err == nil) != c.valid || !c.valid && !strings.Contains(err.Error(), "chain") {
 			t.Errorf("reason %q: ReadUntrustedSnapshot error = %v, want valid = %t (else a hash chain error)",

@@ -51,6 +51,7 @@ func newTestDomain(t *testing.T) (state.State, *state.Domain) {
 	t.Helper()
 	st := state.Empty()
 	for _, c := range []state.Command{
+		state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}},
 		state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
 		platform.PutZone{Apex: parseNameOrEmpty("p-dns.test"), Contact: parseNameOrEmpty("mail.p-dns.test")},
 		platform.PutPool{ID: "default", Spec: platform.PoolSpec{RotationPolicy: keys.DefaultPolicy(), SPFAll: "~all"}},

@@ -75,6 +75,7 @@ func newTestLeader(t testing.TB, configure func(*Config)) (*Leader, *fakeNode) {
 	t.Helper()
 	n := &fakeNode{t: t, st: state.Empty()}
 	n.apply(
+		state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}},
 		state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
 		platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},

@@ -404,6 +404,7 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 	policy.Period = 30 * 24 * time.Hour
 	backup := putTestSecondaryCommand().(platform.PutSecondary)
 	backup.ServesDelegatedZones = true
+	sim.mustApply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
 	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "mailer"}},
 		platform.PutZone{Apex: parseName(t, "p-dns.example."), Contact: parseName(t, "hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},

@@ -150,6 +150,9 @@ func readExchanges(t *testing.T, name string) (list []exchange) {
 			list = append(list, exchange{question: question})
 		} else if line != "" && line[0] != '#' {
 			last := &list[len(list)-1]
+			if strings.Contains(last.question, "._report._dmarc.") {
+				line = strings.Replace(line, `"v=DMARC1"`, `"v=DMARC1;"`, 1) // since storage version 5
+			}
 			last.answer = append(last.answer, line)
 		}
 	}

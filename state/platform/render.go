@@ -54,7 +54,7 @@ func (cfg *Config) zonePlan(p *Zone, version uint16) zone.PlatformPlan {
 		Number:             p.Number,
 		Apex:               p.Apex,
 		Contact:            p.SOAContact,
-		Records:            cfg.withSetupAndAPIRecords(p, cfg.withDMARCReportRecords(p)),
+		Records:            cfg.withSetupAndAPIRecords(p, cfg.withDMARCReportRecords(p, version)),
 		DefaultDMARCTarget: cfg.settings.DMARCPolicyName,
 	}
 	plan.Servers, plan.DelegatedSecondaryAddrs = cfg.publishedNameServers()
@@ -219,9 +219,13 @@ func (cfg *Config) reportHostMXData(p *Zone) (servers [][]byte) {
 // dmarcReportRecordTTL is the TTL of the records generated for the report host, in seconds.
 const dmarcReportRecordTTL = 3600
 
+// reportAuthorization is the RDATA of the TXT record at *._report._dmarc. Public checkers expect
+// the semicolon.
+const reportAuthorization = "\x09v=DMARC1;"
+
 // withDMARCReportRecords returns the operator's records of p together with those generated for
 // DMARC reports. An operator's MX or CNAME record takes precedence.
-func (cfg *Config) withDMARCReportRecords(p *Zone) []dnsdata.RRset {
+func (cfg *Config) withDMARCReportRecords(p *Zone, version uint16) []dnsdata.RRset {
 	sets := slices.Clone(p.Records)
 	for _, host := range cfg.authorizedReportHosts(p) {
 		if wildcard, err := host.Child("*", "_report", "_dmarc"); err == nil && !p.isBelowCut(wildcard) {
@@ -229,7 +233,7 @@ func (cfg *Config) withDMARCReportRecords(p *Zone) []dnsdata.RRset {
 				Owner: wildcard,
 				Type:  dnsdata.TypeTXT,
 				TTL:   dmarcReportRecordTTL,
-				Data:  [][]byte{[]byte("\x08v=DMARC1")},
+				Data:  [][]byte{[]byte(reportAuthorizationAt(version))},
 			})
 		}
 	}

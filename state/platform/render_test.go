@@ -63,7 +63,7 @@ func TestReportHostRecords(t *testing.T) {
 		}
 		return text
 	}
-	const txtRecords = `*._report._dmarc.` + host + ` TXT "\bv=DMARC1"` + "\n" +
+	const txtRecords = `*._report._dmarc.` + host + ` TXT "\tv=DMARC1;"` + "\n" +
 		`_dmarc.` + host + ` TXT "5v=DMARC1; p=none; rua=mailto:dmarc@` + host + `"`
 	if got := f.recordsAtOrBelow(host); got != txtRecords+mx("ns1", "ns2") {
 		t.Errorf("records of the report host:\n%s\nwant:\n%s", got, txtRecords+mx("ns1", "ns2"))
@@ -207,4 +207,19 @@ func TestRemoveZoneKeepsDefaultDMARCPolicy(t *testing.T) {
 
 	f.MustApply(putRecordsCommand{apex, []dnsdata.RRset{{Owner: settings.DMARCPolicyName, Type: dnsdata.TypeTXT}}})
 	f.MustApply(RemoveZone{Apex: apex})
+}
+
+func TestReportAuthorizationGainsSemicolonAtVersion5(t *testing.T) {
+	f := newFixture(t)
+	f.Version = 4
+	f.MustApply(Settings{DMARCReportHost: mustName("reports.p-dns.test")})
+	for _, want := range []string{`TXT "\bv=DMARC1"`, `TXT "\tv=DMARC1;"`} {
+		if got := f.recordsAtOrBelow("_report._dmarc.reports.p-dns.test"); !strings.HasSuffix(got, want) {
+			t.Errorf("record at storage version %d = %s, want %s", f.Version, got, want)
+		}
+		f.Version = 5
+		if r := f.cfg.RaiseStorageVersion(f); r != nil {
+			t.Fatal(r)
+		}
+	}
 }

@@ -3,6 +3,8 @@
 package applytest
 
 import (
+	"cmp"
+	"math"
 	"strings"
 	"testing"
 
@@ -19,6 +21,7 @@ type Env struct {
 	Checksum    func() apply.Checksum
 	Now         int64  // current time, in Unix seconds
 	EntryReason string // returned by Reason
+	Version     uint16 // the storage version, for a test of old rules
 	Events      []api.Change
 }
 
@@ -28,8 +31,8 @@ const StartTime = 1_790_000_000
 // Time returns e.Now.
 func (e *Env) Time() int64 { return e.Now }
 
-// StorageVersion returns 4, the storage version of an empty state.
-func (e *Env) StorageVersion() uint16 { return 4 }
+// StorageVersion returns e.Version, or a number that selects the newest rules if that is zero.
+func (e *Env) StorageVersion() uint16 { return cmp.Or(e.Version, math.MaxUint16) }
 
 // Reason returns e.EntryReason.
 func (e *Env) Reason() string { return e.EntryReason }

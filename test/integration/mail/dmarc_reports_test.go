@@ -137,8 +137,8 @@ func checkDMARCReportAuthorization(env *testbed.Internet, domain string) {
 	env.Helper()
 	env.Eventually(testbed.Timeout, "the report authorization record", func() error {
 		texts, err := testbed.LookupTXT(domain + "._report._dmarc.reports.p-dns.test")
-		if err == nil && (len(texts) != 1 || texts[0] != "v=DMARC1") {
-			err = fmt.Errorf("TXT records = %q, want only v=DMARC1", texts)
+		if err == nil && (len(texts) != 1 || texts[0] != "v=DMARC1;") {
+			err = fmt.Errorf("TXT records = %q, want only %q", texts, "v=DMARC1;")
 		}
 		return err
 	})
