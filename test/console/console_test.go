@@ -59,7 +59,7 @@ func newBrowserWithConfig(env *testEnv, configure func(*console.Config)) *browse
 	if err != nil {
 		env.Fatal(err)
 	}
-	handler, err := webui.NewHandler(config.Logger, site, setup)
+	handler, err := webui.NewHandler(config.Logger, setup, site)
 	if err != nil {
 		env.Fatal(err)
 	}

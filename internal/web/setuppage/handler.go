@@ -71,6 +71,12 @@ func (h *Handler) Register(mux *http.ServeMux) {
 		redirectToSetup(w, r, parsePageParams(r.URL.Query()))
 	})
 	mux.HandleFunc("POST /s/{link}/mode", h.serveSetMode)
+	mux.HandleFunc("GET /s/{link}/{unknown...}", h.ServeNotFound)
+}
+
+// ServeNotFound implements [webui.Site]. Customers arrive only through links, so theirs is damaged.
+func (h *Handler) ServeNotFound(w http.ResponseWriter, r *http.Request) {
+	h.templates.Render(w, http.StatusNotFound, "invalid-link", h.newPage(r, h.config.Appearance(), nil))
 }
 
 // pageParams holds the query parameters of the setup page. The server keeps no other session state.
@@ -189,7 +195,11 @@ func redirectToSetup(w http.ResponseWriter, r *http.Request, params pageParams) 
 
 // setupPath returns the URL path and query of the setup page.
 func setupPath(r *http.Request, params pageParams) string {
-	return "/s/" + url.PathEscape(r.PathValue("link")) + params.Query()
+	link := r.PathValue("link")
+	if link == "" { // on the page for an unknown path
+		return params.Query()
+	}
+	return "/s/" + url.PathEscape(link) + params.Query()
 }
 
 // maxModeChangeRetryDelay is the longest that a rate-limited mode change waits before its one

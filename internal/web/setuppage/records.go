@@ -18,7 +18,6 @@ type recordRow struct {
 	Type              string
 	Name              string // as entered in the customer's control panel
 	Value             string
-	UnicodeName       string // Name decoded from Punycode, or "" if that is the same
 	Class, StatusCode string // CSS class and message code of the status
 	Observed          string // description of the current DNS answer
 	Problem, Remedy   string // advice for a misconfigured record
@@ -95,9 +94,6 @@ func (v *setupView) newRecordRow(r api.Record, p *api.DomainProblem) recordRow {
 		Type:   r.Type,
 		Name:   r.RelativeName,
 		Value:  strings.TrimSuffix(r.Value, "."),
-	}
-	if name := unicodeName(row.Name); name != row.Name {
-		row.UnicodeName = name
 	}
 	panelAppendedZone := p != nil && p.Code == "value_without_trailing_dot"
 	if v.NeedsTrailingDot || panelAppendedZone {
@@ -194,7 +190,7 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 				Type:     rrType,
 				Name:     name,
 				Value:    webui.TruncateValue(strings.TrimSuffix(value, ".")),
-				FullName: unicodeName(e.Name),
+				FullName: webui.UnicodeName(e.Name),
 			}
 			switch rrType {
 			case "NS":

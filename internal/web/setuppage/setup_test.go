@@ -15,6 +15,7 @@ import (
 	"golang.org/x/net/html/atom"
 
 	"authd/api"
+	"authd/internal/web/webui"
 	"authd/internal/web/webui/webuitest"
 )
 
@@ -75,7 +76,7 @@ func TestSetupPagesMatchGoldenFiles(t *testing.T) {
 			text := webuitest.Text(root)
 			compareGolden(t, name, text)
 			_, heading, _ := strings.Cut(text, "\n# ")
-			if heading, _, _ = strings.Cut(heading, "\n"); !strings.Contains(heading, unicodeName(state.FromDomain)) {
+			if heading, _, _ = strings.Cut(heading, "\n"); !strings.Contains(heading, webui.UnicodeName(state.FromDomain)) {
 				t.Errorf("heading = %q, want it to name %s", heading, state.FromDomain)
 			}
 			if strings.Contains(text, "All set") != (state.Domain.Status == api.StatusReady) {

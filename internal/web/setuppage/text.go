@@ -8,8 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/net/idna"
-
 	"authd/api"
 	"authd/internal/i18n"
 	"authd/internal/web/webui"
@@ -116,14 +114,14 @@ func (v *setupView) ListedNamesText() string {
 	if slices.Contains(v.Domain.FromDomains, v.Domain.Name) {
 		return v.FromNamesText()
 	}
-	return v.FromNamesText() + ", " + unicodeName(v.Domain.Name)
+	return v.FromNamesText() + ", " + webui.UnicodeName(v.Domain.Name)
 }
 
 // FromNamesText returns the names from which the customer wants to send.
 func (v *setupView) FromNamesText() string {
 	var names []string
 	for _, name := range v.Domain.FromDomains {
-		names = append(names, unicodeName(name))
+		names = append(names, webui.UnicodeName(name))
 	}
 	return strings.Join(names, ", ")
 }
@@ -204,13 +202,4 @@ func helpURL(contact string) string {
 
 func isEmailAddress(contact string) bool {
 	return strings.Contains(contact, "@") && !strings.Contains(contact, "/")
-}
-
-// unicodeName decodes an internationalized domain name for display, such as "xn--bcher-kva.example"
-// to "bücher.example".
-func unicodeName(name string) string {
-	if text, err := idna.Display.ToUnicode(name); err == nil {
-		return text
-	}
-	return name
 }

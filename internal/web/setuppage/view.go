@@ -11,6 +11,7 @@ import (
 
 	"authd/api"
 	"authd/internal/i18n"
+	"authd/internal/web/webui"
 )
 
 // The setup modes that a customer can choose.
@@ -63,7 +64,8 @@ type modeChoice struct {
 func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language) *setupView {
 	v := &setupView{
 		Setup: s, Params: params, LinkSecret: linkSecret, lang: l, Mode: string(s.Domain.Mode),
-		Name: unicodeName(s.Domain.Name), SendsAs: unicodeName(s.FromDomain), Zone: unicodeName(s.Zone),
+		Name: webui.UnicodeName(s.Domain.Name), SendsAs: webui.UnicodeName(s.FromDomain),
+		Zone: webui.UnicodeName(s.Zone),
 	}
 	v.ProviderName = cmp.Or(s.DNSProvider, l.Text("provider"))
 	v.addModeChoices()

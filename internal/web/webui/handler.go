@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"path"
 	"runtime/debug"
 	"strings"
 	"text/template"
@@ -30,6 +31,8 @@ type Site interface {
 	// Assets returns the text to append to the shared style sheet and to the shared script.
 	// Every page loads the assets of all sites.
 	Assets() (css, js string)
+	// ServeNotFound serves the site's error page for an unknown path.
+	ServeNotFound(w http.ResponseWriter, r *http.Request)
 }
 
 type handler struct {
@@ -41,6 +44,7 @@ type handler struct {
 
 // NewHandler returns a handler that serves the pages of sites, and their static files under
 // /static/. It sets the security headers, limits request bodies to [MaxBodyBytes], and logs panics.
+// The last site serves the error page for paths that no site has registered.
 func NewHandler(logger *slog.Logger, sites ...Site) (http.Handler, error) {
 	brandTemplates, err := template.ParseFS(templateFiles, "templates/brand.css", "templates/icon.svg")
 	if err != nil {
@@ -53,6 +57,7 @@ func NewHandler(logger *slog.Logger, sites ...Site) (http.Handler, error) {
 	for _, site := range sites {
 		site.Register(h.mux)
 	}
+	h.mux.HandleFunc("GET /", sites[len(sites)-1].ServeNotFound)
 	return h, nil
 }
 
@@ -83,6 +88,15 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			http.Error(w, "Internal server error. See the node's log for details.", http.StatusInternalServerError)
 		}
 	}()
+	if p := r.URL.EscapedPath(); p != "/" && strings.HasSuffix(p, "/") {
+		// Clean also removes a second leading slash, with which the target would name another host.
+		target := path.Clean(p)
+		if r.URL.RawQuery != "" {
+			target += "?" + r.URL.RawQuery
+		}
+		http.Redirect(w, r, target, http.StatusPermanentRedirect)
+		return
+	}
 	h.mux.ServeHTTP(w, r)
 }
 

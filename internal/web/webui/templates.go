@@ -12,6 +12,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"golang.org/x/net/idna"
+
 	"authd/api"
 	"authd/api/english"
 	"authd/internal/i18n"
@@ -36,7 +38,7 @@ type Templates map[string]*template.Template
 
 // ParseTemplates parses templates/*.html in site. Each file is a page that defines "title" and
 // "body", except partials.html, whose definitions all pages can use. Pages can also use the shared
-// templates "brand" and "mark", the shared functions, and funcs.
+// templates "brand", "mark" and "unicode-name", the shared functions, and funcs.
 func ParseTemplates(site fs.FS, funcs template.FuncMap) (Templates, error) {
 	const partials = "templates/partials.html"
 	shared, err := template.New("").Funcs(templateFuncs).Funcs(funcs).ParseFS(templateFiles, "templates/*.html")
@@ -86,6 +88,20 @@ var templateFuncs = template.FuncMap{
 	"initial":          initialLetter,
 	"iso":              ISOTime,
 	"logo":             newLogoView,
+	"unicodeName":      UnicodeName,
+}
+
+// UnicodeName returns a domain name as people write it, such as "bücher.example" for
+// "xn--bcher-kva.example". It leaves all labels but valid A-labels (RFC 5890) as they are.
+func UnicodeName(name string) string {
+	labels := strings.Split(name, ".")
+	for i, label := range labels {
+		// IDNA would reject a whole name for a label such as "_domainkey".
+		if text, err := idna.Display.ToUnicode(label); err == nil && strings.HasPrefix(label, "xn--") {
+			labels[i] = text
+		}
+	}
+	return strings.Join(labels, ".")
 }
 
 // ISOTime formats t in UTC, as in RFC 3339.
