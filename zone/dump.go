@@ -97,8 +97,13 @@ func (p *Pool) SameAnswers(other *Pool) bool {
 }
 
 // SameRecords reports whether both platform zones have the same records, ignoring their serials and
-// the names of domains. The result decides whether a serial rises, so all releases must agree.
+// the names of domains, except for a withdrawal's effect on those. The result decides whether a
+// serial rises, so all releases must agree.
 func (p *Platform) SameRecords(other *Platform) bool {
+	hasWithdrawal := p.whileStale != nil || other.whileStale != nil
+	if hasWithdrawal && !slices.Equal(p.nameServers, other.nameServers) {
+		return false
+	}
 	sameSOA := p.mname == other.mname && p.soaContact == other.soaContact
 	return sameSOA && (p.block == other.block || reflect.DeepEqual(p.rrsetsByHash(0), other.rrsetsByHash(0)))
 }

@@ -122,7 +122,7 @@ func (idx *Index) setViewAtDepth(v *zoneView, c *sharedTables, p *hashedName, d 
 	}
 	for _, z := range c.platforms {
 		if z.apexDepth == d && z.apexHash == p.suffixHashes[d] && string(z.apex) == string(p.suffix(d)) {
-			v.setPlatformZone(z, c)
+			v.setPlatformZone(v.servedEntry(z), c)
 			return true
 		}
 	}
@@ -147,7 +147,7 @@ func (idx *Index) setViewToAnchor(v *zoneView, b Answers, an anchor, p *hashedNa
 	c := idx.shared.Load()
 	v.block, v.anchor = recordBlock(b), an
 	v.anchorDepth, v.apexDepth = d, d
-	v.platform = c.findPlatform(an.platformZoneNumber)
+	v.platform = v.servedEntry(c.findPlatform(an.platformZoneNumber))
 	v.pool = c.poolsByNumber[b.Pool()]
 	v.shared = c
 	v.answersChildDSQuery = false

@@ -98,6 +98,13 @@ type PlatformPlan struct {
 	// own. The wildcard *.dmarc.<apex> is a CNAME to it, so that customers can point to their own
 	// target from the start. If it is empty, no wildcard is published.
 	DefaultDMARCTarget dnsdata.Name
+	// ReducedServers lists those of Servers whose every [ServerName] has other addresses than the
+	// shared name, because some are withdrawn.
+	ReducedServers []NameServer
+	// WhileStale, if not nil, is the zone without any withdrawal, which the index serves while it is
+	// stale. It must have the same names. A stale node may be the last that works, and could not end
+	// its own withdrawal.
+	WhileStale *PlatformPlan
 }
 
 // NeutralSPF is the SPF record at the bounce target of a [Plan] with NoSPF.

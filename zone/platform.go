@@ -23,6 +23,7 @@ type Platform struct {
 	serial                           uint32
 	block                            recordBlock
 	nameServers                      []nameServerRRsets
+	whileStale                       *Platform // see PlatformPlan.WhileStale
 }
 
 // nameServerRRsets holds the address records that every [ServerName] of one name server serves.
@@ -80,6 +81,11 @@ func RenderPlatform(p PlatformPlan) (*Platform, error) {
 	if out.block, err = b.build(); err != nil {
 		return nil, fmt.Errorf("rendering %s: %w", p.Apex, err)
 	}
+	if p.WhileStale != nil {
+		if out.whileStale, err = RenderPlatform(*p.WhileStale); err != nil {
+			return nil, err
+		}
+	}
 	return out, nil
 }
 
@@ -110,6 +116,9 @@ func (p *Platform) renderNameServers(b *blockBuilder, plan *PlatformPlan) error 
 			return fmt.Errorf("name server %s: %w", s.Label, err)
 		}
 		bn.flags |= nodeFlagAlwaysExists
+		if i := slices.IndexFunc(plan.ReducedServers, func(r NameServer) bool { return r.Label == s.Label }); i >= 0 {
+			s = plan.ReducedServers[i]
+		}
 		a, aaaa, err := newAddressRRsets(TTLNameServer, slices.Concat(s.Addresses, plan.DelegatedSecondaryAddrs))
 		if err != nil {
 			return fmt.Errorf("name server %s with secondaries for delegated domains: %w", s.Label, err)

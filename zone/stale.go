@@ -7,6 +7,15 @@ import "authd/zone/dnsdata"
 // resolver believes a denial, but asks another server after SERVFAIL.
 func (idx *Index) SetStale(isStale bool) { idx.isStale.Store(isStale) }
 
+// servedEntry returns the version of z, which may be nil, that v serves. A stale index ignores
+// withdrawals; see [PlatformPlan.WhileStale].
+func (v *zoneView) servedEntry(z *platformEntry) *platformEntry {
+	if v.isStale && z != nil && z.whileStale != nil {
+		return z.whileStale
+	}
+	return z
+}
+
 // mayBelongToNewDomain reports whether p, which does not exist in v, is where a domain has its keys,
 // its bounce or tracking host, or its name servers.
 func (v *zoneView) mayBelongToNewDomain(p *hashedName) bool {
