@@ -111,8 +111,23 @@ func (g *commandGenerator) command(st State) Command {
 		}
 		return g.rotationCommand(st)
 	default:
+		if g.oneIn("withdrawal", 8) {
+			return g.publishedNodes(st)
+		}
 		return g.nonDomainCommand()
 	}
+}
+
+// publishedNodes gives each of the name servers' addresses to a node, and withdraws some.
+func (g *commandGenerator) publishedNodes(st State) (c platform.RecordPublishedNodes) {
+	for i, a := range st.PlatformConfig().PublishedAddresses() {
+		c.Nodes = append(c.Nodes, platform.PublishedNode{
+			ID:        fmt.Sprint("node-", i+1),
+			Addresses: []netip.Addr{a},
+			Withdrawn: g.oneIn("withdrawn", 3),
+		})
+	}
+	return c
 }
 
 // nonDomainCommand draws a command that does not refer to a domain.

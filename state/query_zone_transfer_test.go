@@ -255,6 +255,7 @@ func checkZoneDiff(t fataler, oldData, newData recordSet, removed, added []dnsda
 // zone's records. That happens when:
 //   - RaiseSerial requests it;
 //   - a pool changes, because the state does not track the zones in which its domains have names;
+//   - a node is withdrawn, which the zone need not show if it has no delegated domain;
 //   - a domain moves to a pool with the same answers;
 //   - one of several domains that need the same report authorization changes;
 //   - a domain's report authorization moves between its own DMARC policy and its pool's.
@@ -267,6 +268,10 @@ func serialMayRiseWithoutChange(before, after State, entries []Entry) bool {
 		}
 	}
 	for _, st := range []State{before, after} {
+		isWithdrawn := func(n platform.PublishedNode) bool { return n.Withdrawn }
+		if slices.ContainsFunc(st.PlatformConfig().PublishedNodes(), isWithdrawn) {
+			return true
+		}
 		for d := range st.Domains(ID{}) {
 			oldDomain, _ := before.Domain(d.ID)
 			newDomain, _ := after.Domain(d.ID)

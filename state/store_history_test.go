@@ -131,6 +131,15 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 	signer := accounts.AccessToken{ID: "mta", Hash: [32]byte{2}, Role: accounts.RoleSigner}
 	cosigned := testPoolSpec()
 	cosigned.CosigningDomain = mustName("send.customer.test")
+	nodeAddresses := []netip.Addr{
+		netip.MustParseAddr("192.0.2.53"), netip.MustParseAddr("192.0.2.54"), netip.MustParseAddr("192.0.2.55"),
+	}
+	withdrawing := func(count int) (c platform.RecordPublishedNodes) {
+		for i, id := range []string{"node-1", "node-2", "node-3"} {
+			c.Nodes = append(c.Nodes, platform.PublishedNode{ID: id, Addresses: nodeAddresses[i : i+1], Withdrawn: i < count})
+		}
+		return c
+	}
 	return []Command{
 		PatchDomain{ID: testID(1), DMARC: new("v=DMARC1; p=none")},
 		Reschedule{},
@@ -248,6 +257,8 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: false, AllServersSign: true},
 		platform.PutZone{Apex: mustName("third.example"), Contact: mustName("hostmaster.p-dns.test")},
 		platform.RemoveZone{Apex: mustName("third.example")},
+		platform.PutNameServer{Label: "ns9", Addresses: nodeAddresses},
+		withdrawing(1), withdrawing(2), withdrawing(1), // two would leave too few
 		CheckConsistency{},
 		AdvanceTime{To: f.now + 1},
 	}

@@ -111,6 +111,10 @@ func (st State) forNewCluster(now, keepUntil int64, version StorageVersion) (Sta
 		}
 	}
 	w.nodes.ForgetMembers()
+	// The new node may have a withdrawn address.
+	if _, r := w.platformConfig.RecordPublishedNodes(w, platform.RecordPublishedNodes{}); r != nil {
+		return State{}, r
+	}
 	// The platform's programs still hold their tokens. An admin's may have been revoked since, and
 	// root on a node needs none.
 	w.accounts.RevokeAdminTokens()

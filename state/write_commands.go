@@ -71,6 +71,7 @@ var commandsByCode = newCommandTable(
 	}),
 	define(onPlatform((*platform.Config).RecordZoneStatus), noTenant),
 	define(onPlatform((*platform.Config).RecordParentStatus), noTenant),
+	define(onPlatform((*platform.Config).RecordPublishedNodes), noTenant),
 	define(onPlatform((*platform.Config).PutNameServer), func(c platform.PutNameServer) target {
 		return target{etag: nameServerETag(c.Label), creates: true}
 	}),

@@ -36,7 +36,7 @@ var pinnedCommandNames = map[apply.Code]string{
 	52: "StartRotation", 53: "AdvanceRotations", 54: "CancelRotation",
 	57: "RecordDMARCReport", 58: "RecordParentStatus",
 	61: "EndSession", 62: "AdvanceTime", 70: "SetFromNames", 91: "MarkTokenPolling",
-	92: "ChooseHosts",
+	92: "ChooseHosts", 93: "RecordPublishedNodes",
 }
 
 // exampleCommands returns one command of each type, with every field set.
@@ -122,6 +122,7 @@ func exampleCommands() []Command {
 		}},
 		platform.RecordZoneStatus{Apex: mustName("p-dns.test"), Unresolvable: true},
 		platform.RecordParentStatus{Apex: mustName("p-dns.test"), HasDS: true, AllServersSign: true, Resolvable: true},
+		platform.RecordPublishedNodes{Nodes: platform.PublishedNodes{{ID: "node-1", Addresses: addresses, Withdrawn: true}}},
 		AddSetupLink{testID(1), 5},
 		accounts.DeleteTenant{ID: "acme"},
 		ChangeMode{testID(1), zone.ModeCNAME},

@@ -117,7 +117,8 @@ func isBookkeeping(c Command) bool {
 	switch c.(type) {
 	case AdvanceTime, Reschedule, Reseal, RaiseSerial, RecordWatermarks, AdvanceDomain,
 		AdvanceRotations, RecordDNSCheck, RecordDMARCReport, nodes.EndJoin,
-		platform.RecordParentStatus, accounts.EndSession, accounts.RecordDeliveries, accounts.MarkTokenPolling:
+		platform.RecordParentStatus, platform.RecordPublishedNodes,
+		accounts.EndSession, accounts.RecordDeliveries, accounts.MarkTokenPolling:
 		return true
 	}
 	return false

@@ -39,6 +39,15 @@ type RemoveNameServer struct {
 
 func (RemoveNameServer) Code() apply.Code { return 21 }
 
+// RecordPublishedNodes is the command that stores which addresses of the name servers belong to
+// which node, and which nodes are withdrawn.
+type RecordPublishedNodes struct {
+	Nodes PublishedNodes `cbor:"1,keyasint,omitempty"`
+}
+
+func (RecordPublishedNodes) Code() apply.Code          { return 93 }
+func (RecordPublishedNodes) MinStorageVersion() uint16 { return 5 }
+
 // PutPool is the command that adds a pool or updates its settings.
 type PutPool struct {
 	ID   string   `cbor:"1,keyasint"`

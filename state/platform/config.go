@@ -31,6 +31,8 @@ type Config struct {
 	pools              cow.Table[string, *Pool]
 	// secondaries is sorted by name. It is never modified in place.
 	secondaries []Secondary
+	// publishedNodes is never modified in place.
+	publishedNodes PublishedNodes
 	// catalogSerial is the serial of the catalog zone. It is 0 until a secondary is configured to
 	// serve delegated zones.
 	catalogSerial uint32
@@ -147,17 +149,25 @@ func (cfg *Config) AdjustZoneDomainCount(number uint32, domains int) {
 // A SnapshotHeader is the part of a [Config] that a snapshot stores in addition to the platform
 // zones, name servers and pools.
 type SnapshotHeader struct {
-	Settings       Settings    `cbor:"1,keyasint,omitzero"`
-	LastZoneNumber uint32      `cbor:"2,keyasint,omitempty"`
-	LastPoolNumber uint32      `cbor:"3,keyasint,omitempty"`
-	Secondaries    []Secondary `cbor:"4,keyasint,omitempty"`
-	CatalogSerial  uint32      `cbor:"5,keyasint,omitempty"`
+	Settings       Settings       `cbor:"1,keyasint,omitzero"`
+	LastZoneNumber uint32         `cbor:"2,keyasint,omitempty"`
+	LastPoolNumber uint32         `cbor:"3,keyasint,omitempty"`
+	Secondaries    []Secondary    `cbor:"4,keyasint,omitempty"`
+	CatalogSerial  uint32         `cbor:"5,keyasint,omitempty"`
+	PublishedNodes PublishedNodes `cbor:"6,keyasint,omitzero" since:"5"`
 }
 
 // SnapshotHeader returns everything in cfg except the platform zones, name servers and pools, for a
 // snapshot.
 func (cfg *Config) SnapshotHeader() SnapshotHeader {
-	return SnapshotHeader{cfg.settings, cfg.lastZoneNumber, cfg.lastPoolNumber, cfg.secondaries, cfg.catalogSerial}
+	return SnapshotHeader{
+		Settings:       cfg.settings,
+		LastZoneNumber: cfg.lastZoneNumber,
+		LastPoolNumber: cfg.lastPoolNumber,
+		Secondaries:    cfg.secondaries,
+		CatalogSerial:  cfg.catalogSerial,
+		PublishedNodes: cfg.publishedNodes,
+	}
 }
 
 // LoadHeader restores the header of a snapshot, and reports whether it is valid. It must be called
@@ -168,7 +178,8 @@ func (cfg *Config) LoadHeader(h SnapshotHeader) bool {
 	cfg.catalogSerial = h.CatalogSerial
 	cfg.lastZoneNumber = h.LastZoneNumber
 	cfg.lastPoolNumber = h.LastPoolNumber
-	return validSecondaries(h.Secondaries)
+	cfg.publishedNodes = h.PublishedNodes
+	return validSecondaries(h.Secondaries) && h.PublishedNodes.check() == nil
 }
 
 // LoadZone adds a platform zone from a snapshot, and reports whether it is valid and not a

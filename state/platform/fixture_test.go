@@ -72,6 +72,8 @@ func (f *fixture) apply(_ *applytest.Env, c any) (changed bool, r *apply.Rejecti
 		return f.cfg.RemoveZone(f, c)
 	case RecordParentStatus:
 		return f.cfg.RecordParentStatus(f, c)
+	case RecordPublishedNodes:
+		return f.cfg.RecordPublishedNodes(f, c)
 	case PutNameServer:
 		return f.cfg.PutNameServer(f, c)
 	case RemoveNameServer:

@@ -213,11 +213,20 @@ func (cfg *Config) publishedNameServers() (list []zone.NameServer, extra []netip
 	return list, extra
 }
 
+// serverNameAddresses is like publishedNameServers, for the server names that customers have copied.
+func (cfg *Config) serverNameAddresses() (list []zone.NameServer, extra []netip.Addr) {
+	list, extra = cfg.publishedNameServers()
+	for _, reduced := range cfg.reducedServers() {
+		list[slices.IndexFunc(list, func(s zone.NameServer) bool { return s.Label == reduced.Label })] = reduced
+	}
+	return list, extra
+}
+
 // SameNameServerAddresses reports whether the server names that customers have copied resolve to
 // the same addresses as in old.
 func (cfg *Config) SameNameServerAddresses(old *Config) bool {
-	servers, extra := cfg.publishedNameServers()
-	before, extraBefore := old.publishedNameServers()
+	servers, extra := cfg.serverNameAddresses()
+	before, extraBefore := old.serverNameAddresses()
 	return slices.Equal(extra, extraBefore) && !slices.ContainsFunc(servers, func(s zone.NameServer) bool {
 		current, _ := cfg.NameServer(s.Label)
 		previous, ok := old.NameServer(s.Label)

@@ -1,7 +1,6 @@
 package platform
 
 import (
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -26,6 +25,7 @@ func (cfg *Config) renderZone(w Writer, next *Zone, field string) *apply.Rejecti
 
 // renderAllZones renders and stores all platform zones after a change to data that they share.
 func (cfg *Config) renderAllZones(w Writer, field string) *apply.Rejection {
+	cfg.setPublishedNodes(w, cfg.publishedNodes)
 	next := cfg.zones.Values()
 	for i, p := range next {
 		answers, err := zone.RenderPlatform(cfg.zonePlan(p, w.StorageVersion()))
@@ -79,6 +79,11 @@ func (cfg *Config) zonePlan(p *Zone, version uint16) zone.PlatformPlan {
 		}
 	}
 	slices.SortFunc(plan.Records, apply.CompareRRsets)
+	if plan.ReducedServers = cfg.reducedServers(); plan.ReducedServers != nil {
+		unreduced := *cfg
+		unreduced.publishedNodes = nil
+		plan.WhileStale = new(unreduced.zonePlan(p, version))
+	}
 	return plan
 }
 
@@ -149,15 +154,10 @@ func (cfg *Config) withSetupAndAPIRecords(p *Zone, sets []dnsdata.RRset) []dnsda
 	return sets
 }
 
-// nodeAddresses returns the nodes' public addresses as the RDATA of A and AAAA records.
+// nodeAddresses returns the nodes' public addresses, unless they are withdrawn, as the RDATA of A and
+// AAAA records.
 func (cfg *Config) nodeAddresses() (a, aaaa [][]byte) {
-	var addrs []netip.Addr
-	for _, s := range cfg.sortedServers() {
-		addrs = append(addrs, s.Addresses...)
-	}
-	slices.SortFunc(addrs, netip.Addr.Compare)
-	for _, address := range slices.Compact(addrs) {
-		// Two name servers can share an address.
+	for _, address := range cfg.offeredAddresses() {
 		data := address.AsSlice()
 		if address.Is4() {
 			a = append(a, data)
