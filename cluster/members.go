@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -17,6 +18,12 @@ import (
 	"authd/cluster/disk"
 	"authd/cluster/peer"
 )
+
+// PeerIP returns the IP address at which the other nodes reach m. It is invalid for a host name.
+func (m Member) PeerIP() netip.Addr {
+	peer, _ := netip.ParseAddrPort(m.Address)
+	return peer.Addr()
+}
 
 func toRaftServer(m Member) raft.Server {
 	s := raft.Server{ID: raft.ServerID(m.ID), Address: peer.RaftAddress(m.ID, m.Address), Suffrage: raft.Nonvoter}
@@ -158,6 +165,8 @@ type MemberStatus struct {
 	Uptime  time.Duration
 	// TokenUses holds when the member last saw each recently used token, in Unix seconds, by ID.
 	TokenUses map[string]int64
+	// LocalAddresses lists those of the name servers' addresses that its machine has.
+	LocalAddresses []netip.Addr
 }
 
 // Status returns the status of every member. It waits at most a second for their responses.
@@ -178,20 +187,21 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 			_, r.NoCertificate = ms.withoutCertificate.Load(m.ID)
 		}
 		statuses[i] = MemberStatus{
-			Member:       m,
-			Condition:    r.Condition,
-			Leader:       m.ID == leader,
-			Healthy:      ok && !r.Fenced,
-			Joining:      isJoiningMember(ms.node.State(), m),
-			ServingDNS:   r.ServingDNS,
-			AppliedIndex: r.AppliedIndex,
-			KEKVersions:  r.KEKVersions,
-			CAKEKVersion: r.CAKEKVersion,
-			Issues:       r.Issues,
-			Release:      r.Release,
-			Signers:      r.Signers,
-			Uptime:       r.Uptime,
-			TokenUses:    r.TokenUses,
+			Member:         m,
+			Condition:      r.Condition,
+			Leader:         m.ID == leader,
+			Healthy:        ok && !r.Fenced,
+			Joining:        isJoiningMember(ms.node.State(), m),
+			ServingDNS:     r.ServingDNS,
+			AppliedIndex:   r.AppliedIndex,
+			KEKVersions:    r.KEKVersions,
+			CAKEKVersion:   r.CAKEKVersion,
+			Issues:         r.Issues,
+			Release:        r.Release,
+			Signers:        r.Signers,
+			Uptime:         r.Uptime,
+			TokenUses:      r.TokenUses,
+			LocalAddresses: r.LocalAddresses,
 		}
 		if r.LastBackupAt > 0 {
 			statuses[i].LastBackupAt = time.Unix(r.LastBackupAt, 0)

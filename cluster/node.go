@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net/netip"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -420,6 +421,8 @@ type Config struct {
 	// LastBackup returns when a backup was last saved through this node, and the oldest KEK version
 	// that the backup needs. It returns the zero time if that is unknown. LastBackup may be nil.
 	LastBackup func() (time.Time, uint16)
+	// IsLocalAddress reports whether this machine has ip. It may be nil.
+	IsLocalAddress func(ip netip.Addr) bool
 	// Logger receives messages for the operator.
 	Logger *slog.Logger
 	// Now reads the machine's wall clock. Components should use [Node.Now] instead.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"net/netip"
 	"time"
 
 	"authd/state"
@@ -44,6 +45,8 @@ type statusResponse struct {
 	Uptime  time.Duration   `cbor:"91,keyasint,omitempty"`
 	// TokenUses is described at [MemberStatus].
 	TokenUses map[string]int64 `cbor:"92,keyasint,omitempty"`
+	// LocalAddresses is described at [MemberStatus].
+	LocalAddresses []netip.Addr `cbor:"93,keyasint,omitempty"`
 }
 
 func (n *Node) localStatus(peerID string) statusResponse {
@@ -64,6 +67,11 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		MaxStorageVersion:     state.MaxStorageVersion,
 		Release:               n.config.Release,
 		StorageVersionRaiseAt: n.storageVersions.raiseTime(n.tuning.storageVersionRaiseDelay),
+	}
+	for _, a := range n.State().PlatformConfig().PublishedAddresses() {
+		if n.config.IsLocalAddress != nil && n.config.IsLocalAddress(a) {
+			r.LocalAddresses = append(r.LocalAddresses, a)
+		}
 	}
 	if n.config.LastBackup != nil {
 		at, kek := n.config.LastBackup()

@@ -28,6 +28,7 @@
 //     signing away from a zone that resolvers cannot resolve.
 //   - secondaryMonitor notifies secondaries, polls their serials, and adds them to the NS records
 //     or removes them.
+//   - withdrawalJob withdraws the addresses of the nodes that fail, and returns them.
 //   - webhookDispatcher delivers events to webhooks.
 //   - certRenewer obtains the public certificate.
 //

@@ -61,6 +61,8 @@ type Config struct {
 	Node Node
 	// Serving tracks the nodes that must serve each change over DNS.
 	Serving ServingNodes
+	// MemberStatus polls the members. If it is nil, no address is withdrawn.
+	MemberStatus func(ctx context.Context) []cluster.MemberStatus
 	// Keyring generates keys and encrypts secrets.
 	Keyring Keyring
 	// KEKs holds the key-encryption keys that are used to reseal private keys.
@@ -165,6 +167,9 @@ func (l *Leader) Lead(ctx context.Context) {
 	t.repeat(t.watermarkJob.record)
 	t.repeat(t.renewSecrets)
 	t.repeat(t.reseal)
+	if t.MemberStatus != nil {
+		t.wg.Go((&withdrawalJob{term: t}).run)
+	}
 	if t.Prober != nil {
 		t.wg.Go(t.dnsChecker.run)
 		if t.ProbeResolvers != nil {

@@ -243,6 +243,7 @@ func (p *process) start(ctx context.Context) error {
 	p.leader = leader.New(leader.Config{
 		Node:              p.node,
 		Serving:           p.node.ServingNodes,
+		MemberStatus:      p.node.Members.Status,
 		Keyring:           p.node.Keyring,
 		KEKs:              keks,
 		Logger:            p.logger,
@@ -354,6 +355,7 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		Random:           rand.Reader,
 		Release:          buildinfo.Release(),
 		LastBackup:       lastBackupMarker{p.config.DataDir}.LastBackup,
+		IsLocalAddress:   isLocal,
 	})
 }
 

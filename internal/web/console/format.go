@@ -126,7 +126,7 @@ const maxLoadedTokenNotes = 500
 // actorName returns the display name for the actor of an event.
 func (n tokenNotesByID) actorName(actor string) string {
 	switch actor {
-	case "key-rotator", "secondary-monitor", "certificate-renewal", "membership",
+	case "key-rotator", "secondary-monitor", "node-monitor", "certificate-renewal", "membership",
 		"consistency-check", "cluster", "storage-version", "webhooks":
 		return "authd"
 	case "dns-checks":

@@ -1,0 +1,173 @@
+package leader
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"authd/cluster"
+	"authd/state"
+	"authd/state/platform"
+)
+
+const (
+	// withdrawalActor names the job in the audit log.
+	withdrawalActor        = "node-monitor"
+	withdrawalPollInterval = 5 * time.Second
+	// withdrawAfter is for how long a node must have failed, in sum. It exceeds a restart. Only
+	// returnAfter without a failure resets the sum, so a flapping node is withdrawn once, and stays so.
+	withdrawAfter = time.Minute
+	returnAfter   = 3 * time.Minute
+)
+
+// A withdrawalJob withdraws the addresses of the nodes that fail, and returns them. Package platform
+// says which names that changes.
+type withdrawalJob struct {
+	*term
+	historyByNode map[string]nodeHistory
+	lastIndex     uint64 // the leader's applied index at the previous poll
+}
+
+// A nodeHistory says for how long a node has failed in sum, and has worked since its last failure.
+type nodeHistory struct{ failed, worked time.Duration }
+
+func (j *withdrawalJob) run() {
+	for last, ok := time.Now(), true; ok; ok = j.sleep(withdrawalPollInterval) {
+		elapsed := min(time.Since(last), 2*withdrawalPollInterval) // this process may have been suspended
+		last = time.Now()
+		j.poll(elapsed)
+	}
+}
+
+// poll asks the members for their status, and proposes any change. The previous poll was elapsed ago.
+func (j *withdrawalJob) poll(elapsed time.Duration) {
+	st := j.Node.State()
+	var c platform.RecordPublishedNodes
+	if st.StorageVersion().Number < c.MinStorageVersion() {
+		return
+	}
+	members := j.MemberStatus(j.ctx)
+	works := make(map[string]bool) // false for a deleted node too
+	for _, m := range members {
+		_, isMarkedDown := st.Nodes().MarkedDown(m.ID)
+		isCurrent := !m.MayLackChanges() && m.AppliedIndex >= j.lastIndex
+		works[m.ID] = m.Healthy && m.ServingDNS && isCurrent && !isMarkedDown
+	}
+	j.lastIndex = st.Index()
+	c.Nodes = findPublishedNodes(st, members)
+	j.updateHistory(c.Nodes, works, elapsed)
+	j.chooseWithdrawals(c.Nodes, works)
+	if !c.Nodes.Equal(st.PlatformConfig().PublishedNodes()) {
+		j.propose(withdrawalActor, c)
+	}
+}
+
+// updateHistory adds the result of a poll to the history of each node in list.
+func (j *withdrawalJob) updateHistory(list platform.PublishedNodes, works map[string]bool, elapsed time.Duration) {
+	next := make(map[string]nodeHistory)
+	for _, n := range list {
+		h, ok := j.historyByNode[n.ID]
+		if !ok && n.Withdrawn { // an earlier leader has seen it fail
+			h.failed = withdrawAfter
+		}
+		if works[n.ID] {
+			h.worked += elapsed
+		} else {
+			h = nodeHistory{failed: h.failed + elapsed}
+		}
+		if h.worked >= returnAfter {
+			h.failed = 0
+		}
+		next[n.ID] = h
+	}
+	j.historyByNode = next
+}
+
+// chooseWithdrawals decides anew which nodes in list are withdrawn.
+func (j *withdrawalJob) chooseWithdrawals(list platform.PublishedNodes, works map[string]bool) {
+	// If not all can go, those that fail now come first. Among them, a node that is withdrawn stays
+	// so, because an exchange would only cost zone transfers.
+	var staying, failing, recovering []*platform.PublishedNode
+	for i := range list {
+		switch n := &list[i]; {
+		case j.historyByNode[n.ID].failed < withdrawAfter:
+		case works[n.ID]:
+			recovering = append(recovering, n)
+		case n.Withdrawn:
+			staying = append(staying, n)
+		default:
+			failing = append(failing, n)
+		}
+		list[i].Withdrawn = false
+	}
+	countWorking := func(ids []string) int {
+		return len(slices.DeleteFunc(ids, func(id string) bool { return !works[id] }))
+	}
+	for _, n := range slices.Concat(staying, failing) {
+		// If no other node works, this one is as likely as any to be back first.
+		n.Withdrawn = list.Withdrawable(n.ID) != nil && countWorking(list.OfferedExcept(n.ID)) > 0
+	}
+	for _, n := range recovering {
+		n.Withdrawn = countWorking(list.OfferedExcept(n.ID)) >= platform.MinOfferedNodes
+		if !n.Withdrawn {
+			j.historyByNode[n.ID] = nodeHistory{} // it is needed, and must not go again when the other is back
+		}
+	}
+}
+
+// findPublishedNodes assigns the name servers' addresses to nodes. An address belongs to the only
+// member that has it as its peer address or on an interface, so anycast and NAT addresses belong to
+// none. A silent or deleted node keeps its addresses until a member has them.
+//
+// A node is marked as withdrawn if it was so, or if it is taking over the address of one that was.
+func findPublishedNodes(st state.State, members []cluster.MemberStatus) (list platform.PublishedNodes) {
+	owners := make(map[netip.Addr][]string)
+	responding := make(map[string]cluster.MemberStatus)
+	for _, m := range members {
+		if m.Healthy {
+			responding[m.ID] = m
+		}
+	}
+	for _, m := range members {
+		addresses := m.LocalAddresses
+		for _, other := range responding {
+			if other.ID != m.ID && slices.Contains(m.LocalAddresses, other.PeerIP()) {
+				addresses = nil // its machine may bind any address, as ip_nonlocal_bind allows
+			}
+		}
+		for _, a := range slices.Concat(addresses, []netip.Addr{m.PeerIP()}) {
+			if !slices.Contains(owners[a], m.ID) {
+				owners[a] = append(owners[a], m.ID)
+			}
+		}
+	}
+	stored := st.PlatformConfig().PublishedNodes()
+	previous := make(map[netip.Addr]platform.PublishedNode)
+	for _, n := range stored {
+		_, hasResponded := responding[n.ID]
+		for _, a := range n.Addresses {
+			previous[a] = n
+			if len(owners[a]) == 0 && !hasResponded {
+				owners[a] = []string{n.ID}
+			}
+		}
+	}
+	byID := make(map[string]platform.PublishedNode)
+	for _, a := range st.PlatformConfig().PublishedAddresses() {
+		if len(owners[a]) != 1 {
+			continue
+		}
+		id := owners[a][0]
+		n := byID[id]
+		n.ID = id
+		n.Addresses = append(n.Addresses, a)
+		isNew := stored.Find(id).ID == ""
+		n.Withdrawn = n.Withdrawn || stored.Find(id).Withdrawn || isNew && previous[a].Withdrawn
+		byID[id] = n
+	}
+	for _, id := range slices.Sorted(maps.Keys(byID)) {
+		list = append(list, byID[id])
+	}
+	return list
+}
