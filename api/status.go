@@ -47,15 +47,17 @@ func (s *Status) AffectsDomains(i Issue) bool {
 
 // A Member is the status of one node of the cluster.
 type Member struct {
-	ID              string `json:"id" example:"node-1"`
-	PeerAddress     string `json:"peer_address" example:"192.0.2.10:7301" doc:"Peer address, at which the other nodes connect to this node."`
-	IsVoter         bool   `json:"voter"`
-	IsLeader        bool   `json:"leader"`
-	ServesDNS       bool   `json:"serves_dns" doc:"Whether the node's DNS listeners are open. It is also false if the node did not respond, although it may then still answer DNS."`
-	AppliedIndex    uint64 `json:"applied_index" doc:"Applied log index of the node, or 0 if it did not respond."`
-	SoftwareVersion string `json:"software_version,omitempty" example:"v1.0.0" doc:"Release of authd that the node runs. Omitted if the node did not respond."`
-	Healthy         bool   `json:"healthy" doc:"Whether the node responded within one second and is not fenced."`
-	Joining         bool   `json:"joining,omitempty" doc:"Whether the node has joined but not yet caught up. If healthy is false, the node has not been started yet."`
+	ID                    string   `json:"id" example:"node-1"`
+	PeerAddress           string   `json:"peer_address" example:"192.0.2.10:7301" doc:"Peer address, at which the other nodes connect to this node."`
+	IsVoter               bool     `json:"voter"`
+	IsLeader              bool     `json:"leader"`
+	ServesDNS             bool     `json:"serves_dns" doc:"Whether the node's DNS listeners are open. It is also false if the node did not respond, although it may then still answer DNS."`
+	AppliedIndex          uint64   `json:"applied_index" doc:"Applied log index of the node, or 0 if it did not respond."`
+	SoftwareVersion       string   `json:"software_version,omitempty" example:"v1.0.0" doc:"Release of authd that the node runs. Omitted if the node did not respond."`
+	Healthy               bool     `json:"healthy" doc:"Whether the node responded within one second and is not fenced."`
+	Joining               bool     `json:"joining,omitempty" doc:"Whether the node has joined but not yet caught up. If healthy is false, the node has not been started yet."`
+	WithdrawableAddresses []string `json:"withdrawable_addresses,omitempty" doc:"Addresses of name servers that authd withdraws by itself while the node fails. Omitted if authd knows none that only this node has, or if fewer than two other nodes would remain."`
+	Withdrawn             bool     `json:"withdrawn,omitempty" doc:"Whether those addresses are withdrawn now, from delegated domains' name servers and from the names of the API and the setup page."`
 	// NodeDownMark is nil unless an operator has marked the node down.
 	MarkedDown *NodeDownMark `json:"marked_down,omitempty" doc:"Present if an operator marked the node down. Changes do not wait for such a node."`
 }

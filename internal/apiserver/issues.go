@@ -51,6 +51,7 @@ func listIssues(f facts) []api.Issue {
 	// A node with outdated data would report what the operator has already fixed.
 	if len(f.members) > 0 && (!f.self.IsDetached() || len(f.members) == 1) {
 		l.addMarkedDownNodes()
+		l.explainWithdrawals()
 		l.addStolenKeyCopies()
 		l.addCompromisedKeys()
 		l.addTokens()

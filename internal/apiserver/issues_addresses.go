@@ -12,29 +12,23 @@ import (
 )
 
 // A node is published if a name server has its address. Resolvers ask only those nodes, and wait for
-// each that is dead. So the status says how to withdraw a dead node's address, and how to publish a
-// working node's. Suppose that ns1 has node-1, and ns2 has node-2 and node-3. The second command then
-// undoes the first:
+// each that is dead. The leader withdraws a dead node's addresses if two published nodes remain.
+// Otherwise the status says how to withdraw its address, and how to publish a working node's. Suppose
+// that ns1 has node-1, and ns2 has node-2. The second command then undoes the first:
 //
 //	Node    While it is down  When it is back
-//	node-1  ns1: node-3       ns1: node-1
-//	node-2  ns2: node-3       ns2: node-2 node-3
+//	node-1  ns1: node-2       ns1: node-1
+//	node-2  ns2: node-1       ns2: node-2
 //
-// authd knows only a node's peer address. It cannot tell which node is behind NAT, anycast or an
-// address of the other family, so it never advises removing such an address.
+// These commands go by a node's peer address. They never remove any other address, because a working
+// node may be behind it, through NAT or anycast.
 
 // minPublishedNodes is how many nodes resolvers should know, so that any two can fail.
 const minPublishedNodes = 3
 
-// peerIP returns the address at which the other nodes reach m. It is invalid for a host name.
-func peerIP(m cluster.MemberStatus) netip.Addr {
-	peer, _ := netip.ParseAddrPort(m.Address)
-	return peer.Addr()
-}
-
 // mayBeSilent reports whether no node is known to answer DNS at ip.
 func (f *facts) mayBeSilent(ip netip.Addr) bool {
-	return !slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool { return m.ServingDNS && peerIP(m) == ip })
+	return !slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool { return m.ServingDNS && m.PeerIP() == ip })
 }
 
 // usableNodes returns the working nodes that have a public address, in the order in which they
@@ -42,7 +36,7 @@ func (f *facts) mayBeSilent(ip netip.Addr) bool {
 func (f *facts) usableNodes() (published, unpublished []cluster.MemberStatus) {
 	addresses := f.st.PlatformConfig().PublishedAddresses()
 	for _, m := range f.members {
-		switch ip := peerIP(m); {
+		switch ip := m.PeerIP(); {
 		case !m.Healthy || !m.ServingDNS || f.isMarkedDown(m.ID) || !ip.IsValid() || ip.IsPrivate():
 		case slices.Contains(addresses, ip):
 			published = append(published, m)
@@ -54,14 +48,21 @@ func (f *facts) usableNodes() (published, unpublished []cluster.MemberStatus) {
 }
 
 // withdrawalAdvice returns a sentence with the commands that withdraw the address of an absent node,
-// or "". They name only published nodes, because a firewall may keep resolvers from the others.
+// or that says that the leader will, or "". The commands name only published nodes, because a firewall
+// may keep resolvers from the others.
 func (f *facts) withdrawalAdvice(absent string) string {
-	ip := peerIP(f.node(absent))
-	if !f.mayBeSilent(ip) || f.self.NoLeader {
+	ip := f.node(absent).PeerIP()
+	published := f.st.PlatformConfig().PublishedNodes()
+	switch addresses := published.Withdrawable(absent); {
+	case f.self.NoLeader || published.Find(absent).Withdrawn:
+		return ""
+	case addresses != nil:
+		return " After a minute, authd withdraws " + joinAddresses(addresses) + " by itself."
+	case !f.mayBeSilent(ip):
 		return ""
 	}
 	isUnknown := func(a netip.Addr) bool {
-		return !slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool { return peerIP(m) == a })
+		return !slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool { return m.PeerIP() == a })
 	}
 	others, _ := f.usableNodes()
 	var commands []string
@@ -71,7 +72,7 @@ func (f *facts) withdrawalAdvice(absent string) string {
 		}
 		rest := request.Strings(slices.DeleteFunc(slices.Clone(s.Addresses), f.mayBeSilent))
 		if len(rest) == 0 && len(others) > 0 {
-			rest = []string{peerIP(others[len(others)-1]).String()}
+			rest = []string{others[len(others)-1].PeerIP().String()}
 		}
 		if len(rest) == 0 || slices.ContainsFunc(s.Addresses, isUnknown) {
 			rest = []string{"ADDRESSES-OF-OTHER-NODES"}
@@ -84,6 +85,34 @@ func (f *facts) withdrawalAdvice(absent string) string {
 	return ` Receivers wait for its address. To withdraw that, run "` + strings.Join(commands, `" and "`) + `".`
 }
 
+// explainWithdrawals names the withdrawn addresses in the issue of their node. Those of a deleted
+// node are an issue themselves, because they are still in the glue, and would never return.
+func (l *issueList) explainWithdrawals() {
+	if l.self.NoLeader {
+		return // a stale node ignores them
+	}
+	for _, n := range l.st.PlatformConfig().PublishedNodes() {
+		if !n.Withdrawn {
+			continue
+		}
+		addresses := joinAddresses(n.Addresses)
+		if zone, ok := l.st.PlatformConfig().FirstZone(); ok && l.node(n.ID).ID == "" {
+			const format = "the name servers still have %s of the deleted %s. authd has withdrawn that, " +
+				"but resolvers get it from the registrar too"
+			i := l.add(api.IssueDelegationWrong, zone.Apex.Host(), format, addresses, n.ID)
+			i.Remedy = remediesByCause[cluster.CauseDeadAddress]
+		}
+		for _, i := range l.found {
+			if i.Subject == n.ID && slices.Contains(nodeKinds, i.Kind) {
+				i.Message += " authd has withdrawn " + addresses + " until the node has worked for three minutes."
+				break
+			}
+		}
+	}
+}
+
+func joinAddresses(list []netip.Addr) string { return strings.Join(request.Strings(list), " and ") }
+
 // addUnpublishedNode adds a working node that resolvers could not use if the others failed. It adds
 // none while a published address is dead, or may lead to that node through NAT or anycast.
 func (l *issueList) addUnpublishedNode() {
@@ -94,7 +123,7 @@ func (l *issueList) addUnpublishedNode() {
 		return
 	}
 	m := unpublished[0]
-	isOtherFamily := func(a netip.Addr) bool { return a.Is4() != peerIP(m).Is4() }
+	isOtherFamily := func(a netip.Addr) bool { return a.Is4() != m.PeerIP().Is4() }
 	addresses := slices.DeleteFunc(l.st.PlatformConfig().PublishedAddresses(), isOtherFamily)
 	if len(addresses) == 0 || len(addresses) >= minPublishedNodes || slices.ContainsFunc(addresses, l.mayBeSilent) {
 		return
@@ -109,7 +138,7 @@ func (l *issueList) addUnpublishedNode() {
 // would not help, because delegated customers' NS records never change.
 func (f *facts) publishCommand(m cluster.MemberStatus) string {
 	servers := slices.Collect(f.st.PlatformConfig().PublicServers())
-	ip := peerIP(m).String()
+	ip := m.PeerIP().String()
 	last := servers[len(servers)-1]
 	command := setAddressesCommand(last, append(request.Strings(last.Addresses), ip)...)
 	// A name server whose only address is also another's has borrowed it, and can give it back.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
 	"authd/state/nodes"
+	"authd/state/platform"
 )
 
 // expandAddresses splits a list in which a digit stands for an address from 192.0.2.10 on.
@@ -72,6 +74,47 @@ func (env addressEnv) suggestions() (list []string) {
 	}
 	return slices.Compact(list)
 }
+
+// recordPublishedNodes does what the leader does. The nodes with the given indexes are withdrawn.
+func (env addressEnv) recordPublishedNodes(withdrawn ...int) {
+	var c platform.RecordPublishedNodes
+	for i, m := range env.Members {
+		n := platform.PublishedNode{ID: m.ID, Addresses: []netip.Addr{m.PeerIP()}, Withdrawn: slices.Contains(withdrawn, i)}
+		c.Nodes = append(c.Nodes, n)
+	}
+	env.MustApply(c)
+}
+
+func TestStatusLeavesWithdrawalToTheLeader(t *testing.T) {
+	for _, tt := range []struct {
+		name, nodes, ns2 string
+		withdrawn        []int
+		isDeleted        bool // the last node
+		text, command    string
+	}{
+		{"first minute", "1 2 -3", "2 3", nil, false, "authd withdraws 192.0.2.13 by itself", ""},
+		{"withdrawn", "1 2 -3", "2 3", []int{2}, false, "authd has withdrawn 192.0.2.13 until", ""},
+		{"recovering", "1 2 3", "2 3", []int{2}, false, `"withdrawable_addresses":["192.0.2.13"],"withdrawn":true`, ""},
+		{"deleted", "1 2 -3", "2 3", []int{2}, true, "still have 192.0.2.13 of the deleted node-13", ""},
+		{"two published nodes", "1 -2 3", "2", nil, false, "Receivers wait", "ns2 1"},
+		{"second failure", "1 -2 -3 4 5", "2 3", []int{2}, false, "Receivers wait", "ns2 1"},
+	} {
+		env := newAddressEnv(t, tt.nodes, "1", tt.ns2)
+		env.recordPublishedNodes(tt.withdrawn...)
+		if tt.isDeleted {
+			env.Members = env.Members[:len(env.Members)-1]
+		}
+		if got := env.MustDo(http.StatusOK, "GET", "/v1/status", "").Body.String(); !strings.Contains(got, tt.text) {
+			t.Errorf("%s: status = %s, want %q in it", tt.name, got, tt.text)
+		}
+		if got, want := strings.Join(env.suggestions(), ", "), strings.Join(expandAddresses(tt.command), " "); got != want {
+			t.Errorf("%s: the status suggests %q, want %q", tt.name, got, want)
+		}
+	}
+}
+
+// The tests below have no record of the published nodes, as before storage version 5, so the leader
+// can withdraw none.
 
 func TestStatusSuggestsNameServerAddresses(t *testing.T) {
 	for _, tt := range []struct{ name, nodes, ns1, ns2, want string }{

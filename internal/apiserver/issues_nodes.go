@@ -195,7 +195,7 @@ func (l *issueList) anyServerAnswers() bool {
 	}
 	for s := range config.PublicServers() {
 		nodes := slices.DeleteFunc(slices.Clone(l.members), func(m cluster.MemberStatus) bool {
-			return !slices.Contains(s.Addresses, peerIP(m))
+			return !slices.Contains(s.Addresses, m.PeerIP())
 		})
 		if len(nodes) == 0 {
 			nodes = l.members // with NAT or anycast, any node may be behind the address

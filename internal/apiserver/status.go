@@ -106,6 +106,9 @@ func (h *statusHandler) getStatus(ctx context.Context, _ *struct{}) (*struct{ Bo
 			Healthy:         m.Healthy,
 			Joining:         m.Joining,
 		}
+		published := f.st.PlatformConfig().PublishedNodes()
+		node.WithdrawableAddresses = request.Strings(published.Withdrawable(m.ID))
+		node.Withdrawn = published.Find(m.ID).Withdrawn
 		if mark, down := f.st.Nodes().MarkedDown(m.ID); down {
 			node.MarkedDown = &api.NodeDownMark{Since: request.UnixTime(mark.Since), Reason: mark.Reason}
 		}

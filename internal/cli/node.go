@@ -55,7 +55,7 @@ runs an agent too, that agent keeps receiving keys until you revoke its token.
 }
 
 func (c *nodeDeleteCmd) Run(s *session) error {
-	if err := s.warnIfNameServer(c.ID); err != nil {
+	if err := s.warnIfNameServer(c.ID, false); err != nil {
 		return err
 	}
 	if err := s.confirm(c.ID + " would leave the cluster for good, and stop serving DNS."); err != nil {
@@ -72,19 +72,27 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 		c.ID, node.AgentConfigPath)
 }
 
-// warnIfNameServer prints a warning for each name server that points to the node id, or may do so.
-func (s *session) warnIfNameServer(id string) error {
+// warnIfNameServer prints a warning for each name server that points to the node id, or may do so. If
+// the node will return, it omits those where authd withdraws the address by itself.
+func (s *session) warnIfNameServer(id string, willReturn bool) error {
 	status, err := s.api.GetStatus(s.Ctx)
 	isNode := func(n api.Member) bool { return n.ID == id }
 	if err != nil || !slices.ContainsFunc(status.Nodes, isNode) {
 		return err
 	}
+	needsOperator := func(address string) bool {
+		return !willReturn || !slices.ContainsFunc(status.Nodes, func(n api.Member) bool {
+			return slices.Contains(n.WithdrawableAddresses, address)
+		})
+	}
 	servers, err := s.ownNameServers()
 	for _, server := range servers {
 		verb, advice := "points", "To withdraw its address"
-		if nodes := nodesAt(server, status.Nodes); len(nodes) == 0 {
+		nodes := nodesAt(server, status.Nodes)
+		switch i := slices.IndexFunc(nodes, isNode); {
+		case len(nodes) == 0 && slices.ContainsFunc(server.Addresses, needsOperator):
 			verb, advice = "may point", "If it does"
-		} else if !slices.ContainsFunc(nodes, isNode) {
+		case i < 0, willReturn && len(nodes[i].WithdrawableAddresses) > 0:
 			continue
 		}
 		fmt.Fprintf(s.Stderr, "warning: name server %s (%s) %s to %s. While nothing answers there, lookups of "+
@@ -189,7 +197,7 @@ func (c *nodeSetCmd) Run(s *session) (err error) {
 		err = s.api.SetNodeDown(s.Ctx, c.ID, *c.Down, api.WithReason(c.Reason))
 		result = c.ID + " marked up. Changes wait for it again."
 		if *c.Down && err == nil {
-			_ = s.warnIfNameServer(c.ID) // the change is made, so the command must not fail
+			_ = s.warnIfNameServer(c.ID, true) // the change is made, so the command must not fail
 			result = c.ID + " marked down. Changes no longer wait for it."
 		}
 	}

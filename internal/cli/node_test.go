@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
+	"authd/state/platform"
 )
 
 func TestNodeAddDoesNotPrintSavedToken(t *testing.T) {
@@ -52,6 +54,26 @@ func TestKEKStatusNamesNodesThatNeedOldVersion(t *testing.T) {
 	}})
 	if want := "Keep the old KEK version: lagging, stopped may"; !strings.Contains(out.String(), want) {
 		t.Errorf("printKEKStatus printed %q, want %q in it", &out, want)
+	}
+}
+
+func TestMarkingDownPrintsWithdrawalOnlyIfLeaderCannotAct(t *testing.T) {
+	for numPublished, want := range map[int]bool{2: true, 3: false} {
+		env := servertest.New(t)
+		env.Members = nil
+		var record platform.RecordPublishedNodes
+		for i := 1; i <= numPublished; i++ {
+			m := cluster.Member{ID: fmt.Sprint("node-", i), Address: fmt.Sprintf("192.0.2.1%d:7301", i), Voter: true}
+			env.Members = append(env.Members, cluster.MemberStatus{Member: m, Healthy: true, ServingDNS: true})
+			addresses := []netip.Addr{m.PeerIP()}
+			env.MustApply(platform.PutNameServer{Label: fmt.Sprint("ns", i), Addresses: addresses})
+			record.Nodes = append(record.Nodes, platform.PublishedNode{ID: m.ID, Addresses: addresses})
+		}
+		env.MustApply(record)
+		out := startAPI(t, env)(ExitOK, "node", "set", "node-2", "--down", "--reason", "off")
+		if strings.Contains(out, "authd nameserver set") != want {
+			t.Errorf("with %d published nodes, authd node set --down printed %q, want a command: %t", numPublished, out, want)
+		}
 	}
 }
 

@@ -149,6 +149,12 @@ func printNodes(w io.Writer, nodes []api.Member) {
 		}
 		writeRow(w, n.ID, n.PeerAddress, role, healthy, serving, n.AppliedIndex, n.SoftwareVersion)
 	}
+	for _, n := range nodes {
+		if n.Withdrawn && n.Healthy && n.ServesDNS && n.MarkedDown == nil { // otherwise an issue says so
+			fmt.Fprintf(w, "%s has failed recently. authd has withdrawn %s until it has worked for three minutes.\n",
+				n.ID, strings.Join(n.WithdrawableAddresses, " and "))
+		}
+	}
 }
 
 // maxSignersShown limits the mail servers in the table.

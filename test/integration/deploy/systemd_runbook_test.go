@@ -280,25 +280,17 @@ func (d *disasterLab) growFrom(node string) (nodes []string) {
 	return nodes
 }
 
-// withdrawNode switches a node off for a while. The status must give the runbook's command, and then
-// one that undoes it without a change at the DNS provider.
+// withdrawNode switches a node off for a while. authd must withdraw its address by itself, and nothing
+// changes at the DNS provider.
 func (d *disasterLab) withdrawNode() {
-	const suggestion = `authd status -o json 2>/dev/null | grep -o 'authd nameserver set ns[0-9] [0-9][0-9. ]*'`
-	awaitSuggestion := func() string {
-		d.address = machine1
-		d.waitOnMachine(suggestion)
-		return strings.TrimSpace(d.runOnMachine(suggestion))
-	}
 	d.cutPower(machine3)
-	withdraw := openProcedure(d.Lab, runbookPath, "### node_down").next("authd nameserver set")
-	d.checkOutput(withdraw, awaitSuggestion()+" --yes")
-	d.step(machine1, withdraw)
+	d.address = machine1
+	d.waitOnMachine("authd status | grep 'authd has withdrawn " + machine3 + "'")
 	d.step(machine1, openProcedure(d.Lab, runbookPath, "#### If the repair will take days").next("--down"))
 
 	d.bootSystemd(machine3)
 	d.waitForThreeHealthyVoters()
 	d.waitOnMachine("authd node set node-3 --no-down")
-	d.step(machine1, awaitSuggestion())
 	d.checkPlatform(machine1, machine2, machine3)
 }
 
