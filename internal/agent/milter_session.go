@@ -1,0 +1,190 @@
+package agent
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/d--j/go-milter"
+)
+
+// A milterSession handles one SMTP client of the mail server. The client may send several messages.
+type milterSession struct {
+	milter.NoOpMilter
+	filter        *mailFilter
+	trustedClient bool // the client's mail is signed even without a login
+
+	// The remaining fields describe the current message.
+	login     string      // the SMTP AUTH user, or "" if there is none
+	mailFrom  string      // the envelope sender, without angle brackets
+	header    *mailHeader // nil if the message passes unchanged
+	rejection *smtpRejection
+	signer    *messageSigner // nil if the message is not being signed
+	body      bodyChecker
+}
+
+func (s *milterSession) NewConnection(milter.Modifier) error {
+	s.trustedClient = false
+	s.resetMessage()
+	return nil
+}
+
+func (s *milterSession) Connect(host, _ string, _ uint16, address string, m milter.Modifier) (*milter.Response, error) {
+	s.trustedClient = s.filter.isTrustedClient(host, address, m)
+	return milter.RespContinue, nil
+}
+
+// isTrustedClient reports whether an SMTP client runs on this machine or in one of the configured
+// networks.
+func (f *mailFilter) isTrustedClient(host, address string, m milter.Macros) bool {
+	ip, err := netip.ParseAddr(address)
+	if err != nil {
+		// Sendmail reports no address for a local program that submits mail without a network
+		// connection. Postfix reports 127.0.0.1 for such a program, and the host "unknown" for a
+		// client that has disconnected.
+		return host == "localhost"
+	}
+	return f.isTrustedAddress(ip.Unmap(), m)
+}
+
+// isTrustedAddress reports whether ip belongs to this machine or to one of the configured networks.
+func (f *mailFilter) isTrustedAddress(ip netip.Addr, m milter.Macros) bool {
+	for _, name := range [...]milter.MacroName{milter.MacroDaemonAddr, milter.MacroIfAddr} {
+		// These macros hold the mail server's own address on the client's connection.
+		if serverIP, err := netip.ParseAddr(m.Get(name)); err == nil && serverIP.Unmap() == ip {
+			return true
+		}
+	}
+	hasClient := func(n netip.Prefix) bool { return n.Contains(ip) }
+	return ip.IsLoopback() || slices.ContainsFunc(f.trustedNetworks, hasClient)
+}
+
+func (s *milterSession) MailFrom(address, _ string, m milter.Modifier) (*milter.Response, error) {
+	s.resetMessage()
+	s.mailFrom = address
+	s.login = m.Get(milter.MacroAuthAuthen)
+	if !s.trustedClient && s.login == "" {
+		s.filter.numUntrustedClient.Add(1)
+		return milter.RespAccept, nil
+	}
+	s.header = &mailHeader{fieldCountByName: map[string]int{}}
+	return milter.RespContinue, nil
+}
+
+func (s *milterSession) Header(name, value string, _ milter.Modifier) (*milter.Response, error) {
+	if s.header != nil {
+		s.header.add(name, value)
+	}
+	return milter.RespContinue, nil
+}
+
+// Headers is called at the end of the header, and decides whether to sign, pass or reject the
+// message. Only old mail servers read the decision before they send the body. For the others, that
+// saves a round trip.
+func (s *milterSession) Headers(m milter.Modifier) (*milter.Response, error) {
+	if s.header == nil {
+		return milter.RespAccept, nil
+	}
+	keys, rejection := s.selectKeys()
+	if rejection == nil && len(keys) > 0 {
+		// A suspended tenant can write Received fields too. So those fields only withhold a
+		// signature, and never lift a rejection.
+		if s.login == "" && !s.filter.signForwardedMail {
+			if origin := s.filter.outsideOrigin(s.header.receivedValues, m); origin != "" {
+				s.filter.countForwarded(s.header, origin)
+				s.header = nil
+				return milter.RespAccept, nil
+			}
+		}
+		if s.signer, rejection = s.header.newMessageSigner(keys, s.filter.signatureLifetime); rejection != nil {
+			s.logUnsignable(rejection)
+		}
+	}
+	s.rejection = rejection
+	switch {
+	case rejection != nil:
+		return rejection.response(), nil
+	case len(keys) == 0:
+		s.filter.numUnknownDomain.Add(1)
+		s.header = nil
+		return milter.RespAccept, nil
+	}
+	return milter.RespContinue, nil
+}
+
+// selectKeys returns the keys for the current message, or the reason to reject it.
+func (s *milterSession) selectKeys() ([]dkimKey, *smtpRejection) {
+	if !s.filter.isTrustedLogin(s.login) {
+		return s.filter.keysForTenantMessage(s.login, s.header, s.mailFrom)
+	}
+	from, rejection := s.header.authorDomain()
+	if rejection != nil {
+		return nil, rejection
+	}
+	return s.filter.keysFor(keyQuery{FromDomain: from})
+}
+
+func (s *milterSession) BodyChunk(chunk []byte, _ milter.Modifier) (*milter.Response, error) {
+	if s.signer != nil && s.rejection == nil {
+		if s.rejection = s.body.check(chunk); s.rejection != nil {
+			s.logUnsignable(s.rejection)
+		} else {
+			s.signer.write(chunk)
+		}
+	}
+	return milter.RespContinue, nil
+}
+
+func (s *milterSession) logUnsignable(r *smtpRejection) {
+	s.filter.logger.Warn("mail is rejected: it cannot be signed", "mail_from", s.mailFrom, "reason", r.text)
+}
+
+func (s *milterSession) EndOfMessage(m milter.Modifier) (*milter.Response, error) {
+	defer s.resetMessage()
+	switch {
+	case s.header == nil:
+		return milter.RespAccept, nil
+	case s.rejection != nil:
+		return s.rejection.response(), nil
+	case s.signer == nil:
+		s.filter.logger.Error("mail is deferred: the mail server did not signal the end of the header")
+		return milter.RespTempFail, nil
+	}
+	values, err := s.signer.finish()
+	if err != nil {
+		s.filter.logger.Error("mail is deferred: signing failed", "error", err)
+		return milter.RespTempFail, nil
+	}
+	for _, field := range s.header.folded {
+		if err := m.ChangeHeader(field.index, field.name, field.value); err != nil {
+			return nil, err
+		}
+	}
+	for _, value := range values {
+		if err := m.InsertHeader(0, "DKIM-Signature", value); err != nil {
+			return nil, err
+		}
+	}
+	s.filter.numSigned.Add(1)
+	if s.signer.keys[0].isUnverifiable {
+		s.filter.numUnverifiable.Add(1)
+	}
+	return milter.RespAccept, nil
+}
+
+func (s *milterSession) Abort(milter.Modifier) error {
+	s.resetMessage()
+	return nil
+}
+
+func (s *milterSession) Cleanup(milter.Modifier) { s.resetMessage() }
+
+// resetMessage discards the state of the current message and aborts its signatures.
+func (s *milterSession) resetMessage() {
+	if s.signer != nil {
+		s.signer.abort()
+	}
+	s.header = nil
+	s.rejection = nil
+	s.signer = nil
+	s.body = bodyChecker{}
+}
