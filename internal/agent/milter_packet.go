@@ -109,8 +109,10 @@ func (c *validatingMilterConn) awaitPacket() error {
 	}
 	command := rune(head[lengthPrefixBytes])
 	c.unreadPacketBytes = lengthPrefixBytes + int(size)
-	// After these commands, the mail server waits for its client.
-	c.inMessage = !strings.ContainsRune("CHMRTEA", command)
+	// Only a header field, the end of the header and a body chunk show that the mail server has the
+	// whole message. Postfix holds back steps that need no reply, and sends macros for skipped ones, so
+	// it may be waiting for its client after any other packet.
+	c.inMessage = strings.ContainsRune("LNB", command)
 	if !strings.ContainsRune("CMR", command) {
 		return nil
 	}
