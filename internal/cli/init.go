@@ -306,12 +306,17 @@ func (c *initClusterCmd) ensureDefaultPool(ps *platformSetup) error {
 	if len(mailAddrs) == 0 {
 		mailAddrs = []netip.Addr{ps.publicAddr}
 	}
+	senders := mailAddrs
 	if c.Restore == "" && slices.Contains(mailAddrs, ps.publicAddr) {
 		if err := c.EnableAgent(ps.Env, ps.api); err != nil {
 			return fmt.Errorf("set up the agent: %w", err)
 		}
+		// Postfix sends over IPv6 if it can, but nothing shows that it can be reached that way.
+		if ip := node.StableIPv6(); ip.IsValid() && !slices.Contains(senders, ip) {
+			senders = slices.Concat(senders, []netip.Addr{ip})
+		}
 	}
-	return ps.createDefaultPool(mailAddrs)
+	return ps.createDefaultPool(senders, mailAddrs)
 }
 
 // A platformSetup holds the state of "authd init" while it configures the first platform zone of a
@@ -375,17 +380,23 @@ func (ps *platformSetup) enableSetupPage() error {
 	return err
 }
 
-// createDefaultPool creates the default pool, with the mail server's addresses in SPF and mx1 as
-// the MX host for bounces.
-func (ps *platformSetup) createDefaultPool(mailAddrs []netip.Addr) error {
+// createDefaultPool creates the default pool, with senders in SPF. Its MX host for bounces is mx1,
+// which gets mxAddrs.
+func (ps *platformSetup) createDefaultPool(senders, mxAddrs []netip.Addr) error {
 	var spf []string
-	values := map[string][]string{}
-	for _, addr := range mailAddrs {
-		prefix, recordType := "ip4:", "A"
+	for _, addr := range senders {
+		prefix := "ip4:"
 		if addr.Is6() {
-			prefix, recordType = "ip6:", "AAAA"
+			prefix = "ip6:"
 		}
 		spf = append(spf, prefix+addr.String())
+	}
+	values := map[string][]string{}
+	for _, addr := range mxAddrs {
+		recordType := "A"
+		if addr.Is6() {
+			recordType = "AAAA"
+		}
 		values[recordType] = append(values[recordType], addr.String())
 	}
 	for recordType, list := range values {
@@ -512,18 +523,22 @@ func mailServerAdvice(spf []string, addrs []netip.Addr) string {
 	return ""
 }
 
-// ipv6Advice says what to do if the SPF terms of the default pool allow this machine's public
-// address, but not its IPv6 address. Otherwise it returns "". The address is not simply added,
-// because large receivers refuse mail from one that lacks reverse DNS.
+// ipv6Advice says what this machine's IPv6 address needs if the SPF terms of the default pool allow its
+// public address. Otherwise it returns "".
 func ipv6Advice(spf []string, public, ipv6 netip.Addr) string {
 	var allowed dmarc.SourceClassifier
 	allowed.AddSPF(spf)
 	isAllowed := func(ip netip.Addr) bool { return allowed.Classify(ip) == "platform" }
-	if !ipv6.IsValid() || ipv6.IsPrivate() || !isAllowed(public) || isAllowed(ipv6) {
+	if !ipv6.IsValid() || ipv6.IsPrivate() || !isAllowed(public) {
 		return ""
 	}
+	const useIPv4 = "  postconf -e inet_protocols=ipv4 && systemctl restart postfix\n"
+	if isAllowed(ipv6) {
+		return fmt.Sprintf("\nThis machine can also send over IPv6, which SPF allows. Large receivers refuse that mail\n"+
+			"unless %s has reverse DNS. Ask your provider for that, or else make Postfix use IPv4:\n"+useIPv4, ipv6)
+	}
 	return fmt.Sprintf("\nThis machine can also send over IPv6, and that mail fails SPF. Make Postfix use IPv4:\n"+
-		"  postconf -e inet_protocols=ipv4 && systemctl restart postfix\n"+
+		useIPv4+
 		"Or, if %s is permanent and has reverse DNS, allow it:\n"+
 		"  authd pool set default --spf %s,ip6:%[1]s\n", ipv6, strings.Join(spf, ","))
 }

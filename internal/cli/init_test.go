@@ -66,7 +66,7 @@ func TestIPv6Advice(t *testing.T) {
 		{"ip4:192.0.2.0/24", "2001:db8::11", "--spf ip4:192.0.2.0/24,ip6:2001:db8::11\n"},
 		{"ip4:192.0.2.11", "", ""},
 		{"ip4:192.0.2.11", "fd00::11", ""},
-		{"ip4:192.0.2.11 ip6:2001:db8::/64", "2001:db8::11", ""},
+		{"ip4:192.0.2.11 ip6:2001:db8::/64", "2001:db8::11", "inet_protocols=ipv4 && systemctl restart postfix\n"},
 		{"ip4:192.0.2.25", "2001:db8::11", ""}, // another machine sends
 	} {
 		ipv6, _ := netip.ParseAddr(tt.ipv6)

@@ -3,8 +3,10 @@ package node
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -200,6 +202,32 @@ const (
 // SourceIPv6 returns the address from which this machine reaches the Internet over IPv6, or the zero
 // Addr if it has no such route.
 func SourceIPv6() netip.Addr { return sourceAddress(rootServerIPv6) }
+
+// StableIPv6 returns the public IPv6 address that this machine keeps in the network of [SourceIPv6], or
+// the zero Addr if it has none.
+func StableIPv6() netip.Addr {
+	table, _ := os.ReadFile("/proc/net/if_inet6") // only Linux has it
+	return findStableIPv6(string(table), SourceIPv6())
+}
+
+// findStableIPv6 returns source if table, in the format of /proc/net/if_inet6, shows it to be stable, and
+// otherwise a stable address of its network. A temporary address (RFC 8981) changes every day.
+func findStableIPv6(table string, source netip.Addr) (stable netip.Addr) {
+	const temporary, deprecated = 0x01, 0x20 // IFA_F_TEMPORARY and IFA_F_DEPRECATED
+	for line := range strings.Lines(table) {
+		var raw []byte
+		var index, bits, scope, flags int
+		if _, err := fmt.Sscanf(line, "%x %x %x %x %x", &raw, &index, &bits, &scope, &flags); err != nil {
+			continue
+		}
+		ip, _ := netip.AddrFromSlice(raw)
+		isNeighbor := netip.PrefixFrom(ip, bits).Contains(source)
+		if isNeighbor && !ip.IsPrivate() && flags&(temporary|deprecated) == 0 && stable != source {
+			stable = ip
+		}
+	}
+	return stable
+}
 
 func sourceAddress(destination string) netip.Addr {
 	c, err := net.Dial("udp", destination) // this only selects a route, and sends nothing
