@@ -6,14 +6,17 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"authd/api"
+	"authd/internal/agent"
 	"authd/internal/cmdenv"
 	"authd/internal/mail/dkimdiag"
+	"authd/internal/mail/dmarc"
 	"authd/zone/dnsdata"
 )
 
@@ -68,7 +71,7 @@ type mailReport struct {
 	DKIM       string            `json:"dkim,omitempty"` // explains the receiver's results
 	DMARC      string            `json:"dmarc,omitempty"`
 
-	cosigningDomain string // of the pool
+	pool api.Pool // empty if the token may not read it
 }
 
 func (c *mailCheckCmd) Run(s *session) (err error) {
@@ -210,14 +213,11 @@ func (s *session) checkMailNow(from, tenant string) (r mailReport, err error) {
 	if r.MailCheck, err = s.api.CheckMail(s.Ctx, from, r.Tenant); err != nil || r.Domain == nil {
 		return r, err
 	}
-	pool, err := s.api.GetPool(s.Ctx, r.Domain.Pool)
+	r.pool, err = s.api.GetPool(s.Ctx, r.Domain.Pool)
 	if err != nil && !api.HasCode(err, api.CodeForbidden) {
 		return r, err
 	}
-	r.PoolWarnings = pool.Warnings
-	if pool.CosigningDomain != nil {
-		r.cosigningDomain = *pool.CosigningDomain
-	}
+	r.PoolWarnings = r.pool.Warnings
 	return r, nil
 }
 
@@ -334,7 +334,7 @@ func (r *mailReport) listSignatures(message *dkimdiag.Message, ours map[string]s
 			whose = "authd's key"
 		case s.Domain == r.Domain.Name:
 			whose = "a key that authd has revoked or never had"
-		case s.Domain == r.cosigningDomain:
+		case r.isCosigningDomain(s.Domain):
 			whose = "the pool's second signature"
 		}
 		if s.HasExpired() {
@@ -345,19 +345,36 @@ func (r *mailReport) listSignatures(message *dkimdiag.Message, ours map[string]s
 	return list.String()
 }
 
+func (r *mailReport) isCosigningDomain(name string) bool {
+	return r.pool.CosigningDomain != nil && name == *r.pool.CosigningDomain
+}
+
 // describeOrigin says what is known of the sender of a message that names no key of authd.
 func (r *mailReport) describeOrigin(message *dkimdiag.Message) string {
 	isFromPool := slices.ContainsFunc(message.Receiver.Results, func(result dkimdiag.Result) bool {
 		return result.Method == "spf" && result.Value == "pass" && r.servesSPF(result.Domain)
 	})
-	const fromPool = "It came from an address that your pool lists."
-	switch {
-	case !isFromPool:
-		return "Nothing proves that you sent it. Another service may have."
-	case len(message.Signatures) > 0: // it may predate authd, or a relay may have replaced the signature
-		return fromPool
+	text := "Nothing proves that you sent it. Another service may have."
+	if isFromPool {
+		text = "It came from an address that your pool lists."
 	}
-	return fromPool + " On the mail server, run: authd agent check"
+	if len(message.Signatures) > 0 { // it may predate authd, or a relay may have replaced the signature
+		return text
+	}
+	if isFromPool {
+		text += " On the mail server, run: authd agent check"
+	}
+	var spf dmarc.SourceClassifier
+	spf.AddSPF(r.pool.SPF)
+	isPlatform := func(ip netip.Addr) bool { return spf.Classify(ip) == "platform" }
+	var hosts []string
+	for _, mx := range r.pool.MX { // a host, or a preference and a host
+		hosts = append(hosts, strings.TrimSuffix(mx[strings.LastIndexByte(mx, ' ')+1:], "."))
+	}
+	if cause := agent.ExplainUnsigned(message.FieldValues("Received"), hosts, isPlatform); cause != "" {
+		text += "\n" + cause
+	}
+	return text
 }
 
 // isKeyInDNS reports whether the last check of d found the key with the given DNS name, through a

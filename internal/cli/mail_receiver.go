@@ -58,7 +58,7 @@ const (
 func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, own signatureState) (string, error) {
 	isOurs := func(s dkimdiag.Signature) bool {
 		_, ok := ours[s.KeyName()]
-		return ok || s.Domain == r.cosigningDomain
+		return ok || r.isCosigningDomain(s.Domain)
 	}
 	isForeign := func(s dkimdiag.Signature) bool { return !isOurs(s) }
 	isEd25519 := func(s dkimdiag.Signature) bool { return s.IsEd25519 }

@@ -42,7 +42,9 @@ func TestMailCheckSaysWhatWasSeen(t *testing.T) {
 	const (
 		ourPath  = "Return-Path: b@<bounces>\n"
 		fromPool = "; spf=pass smtp.mailfrom=<bounces>"
-		repair   = `(?i)run:|authd (agent|domain|pool|zone)|repair|have your|extend|make sure|check th|look for`
+		// The pool lists this address.
+		atReceiver = "Received: from out (out [192.0.2.25]) by mx.receiver.test with ESMTPS\n"
+		repair     = `(?i)run:|authd (agent|domain|pool|zone)|repair|have your|extend|make sure|check th|look for`
 	)
 	for _, tt := range []struct {
 		name, results, message string
@@ -88,6 +90,32 @@ func TestMailCheckSaysWhatWasSeen(t *testing.T) {
 		results:      "dkim=none" + fromPool,
 		message:      ourPath + unsigned,
 		want:         []string{"an address that your pool lists", "authd agent check"},
+		ordersRepair: true,
+	}, {
+		name:         "our server did not trust the application",
+		results:      "dkim=none" + fromPool,
+		message:      ourPath + atReceiver + "Received: from app (unknown [203.0.113.9]) by out with ESMTP\n" + unsigned,
+		want:         []string{"took it from 203.0.113.9 without a login.*trusted_networks"},
+		ordersRepair: true,
+	}, {
+		name:    "our server saw an outside hop",
+		results: "dkim=none" + fromPool,
+		message: ourPath + atReceiver + "Received: from app (unknown [10.0.0.7]) by out with ESMTP\n" +
+			"Received: from [198.51.100.7] by app via HTTP\n" + unsigned,
+		want:         []string{"it came from 198.51.100.7.*if-good-mail-comes-from-outside"},
+		notWant:      "10.0.0.7",
+		ordersRepair: true,
+	}, {
+		name:         "our server did not call the agent for sendmail",
+		results:      "dkim=none" + fromPool,
+		message:      ourPath + atReceiver + "Received: by out (Postfix, from userid 0)\n" + unsigned,
+		want:         []string{"written on your mail server.*did not call the agent"},
+		ordersRepair: true,
+	}, {
+		name:         "our server did not call the agent for a login",
+		results:      "dkim=none" + fromPool,
+		message:      ourPath + atReceiver + "Received: from a (unknown [198.51.100.7]) by out with ESMTPSA\n" + unsigned,
+		want:         []string{"logged in.*did not call the agent"},
 		ordersRepair: true,
 	}, {
 		name:    "DNS timeout",
