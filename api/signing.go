@@ -163,6 +163,8 @@ const (
 // AlignmentResponse is the reply to GET /v1/alignment.
 type AlignmentResponse struct {
 	Result AlignmentResult `json:"result" enum:"own_domain,fallback_address,unknown_domain,foreign_from,foreign_mail_from,foreign_fallback_address,tenant_suspended" doc:"own_domain: a domain of the tenant lists the From domain, or could list it; send the message only with a signature. fallback_address: From is the tenant's fallback address; sign the message with the key from GET /v1/dkim/{domain}, or defer it. unknown_domain: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message. foreign_fallback_address: MAIL FROM may be another tenant's fallback address; reject the message. tenant_suspended: the tenant may send nothing; reject the message."`
+
+	UnknownTenant bool `json:"unknown_tenant,omitempty" doc:"Whether the token covers the given tenant ID, but no tenant has it."`
 }
 
 // CheckAlignment asks whether tenant may send a message with the given address or domain in From:,
@@ -210,9 +212,11 @@ type SigningSelector struct {
 
 // ListSigningChanges returns the batch of the feed that follows the cursor after, or the first
 // batch if after is empty. If there is nothing new, the node waits for up to wait seconds.
-func (c *Client) ListSigningChanges(ctx context.Context, after string, wait int) (SigningChanges, error) {
-	return doGet[SigningChanges](ctx, c, v1Path("dkim", "changes"), withQuery("wait", strconv.Itoa(wait)),
-		withQuery("after", after))
+func (c *Client) ListSigningChanges(
+	ctx context.Context, after string, wait int, options ...RequestOption,
+) (SigningChanges, error) {
+	query := []RequestOption{withQuery("wait", strconv.Itoa(wait)), withQuery("after", after)}
+	return doGet[SigningChanges](ctx, c, v1Path("dkim", "changes"), append(query, options...)...)
 }
 
 // FollowSigningChanges iterates over the feed of signing keys, starting at the cursor after, or at
@@ -258,6 +262,8 @@ type Signer struct {
 	State         SignerState `json:"state" enum:"current,on_demand,behind,silent"`
 	LastRequestAt *time.Time  `json:"last_request_at" doc:"Null if no running node has seen one."`
 	SyncedAt      *time.Time  `json:"synced_at" doc:"Time up to which it has all changes, if known."`
+
+	Unsigned []UnsignedMail `json:"unsigned,omitempty" doc:"Customers' mail that its agent could not sign, for causes that occurred in the last hour."`
 }
 
 // A SignerState says how well a [Signer] follows changes of keys.

@@ -131,6 +131,8 @@ const (
 	IssueDelegationWrong    IssueKind = "delegation_wrong"
 	IssueDNSChecksFailing   IssueKind = "dns_checks_failing"
 	IssueSignerFailing      IssueKind = "signer_failing"
+	IssueUntrustedClient    IssueKind = "untrusted_client"
+	IssueForwardedMail      IssueKind = "forwarded_mail"
 	IssueCredentialExpiring IssueKind = "credential_expiring"
 	IssueFallbackUnusable   IssueKind = "fallback_unusable"
 	IssueManyDomainsFailing IssueKind = "many_domains_failing"

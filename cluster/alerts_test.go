@@ -157,6 +157,17 @@ var faultScenarios = []faultScenario{
 		w.expect(pages)
 		w.do("DELETE /v1/tokens/"+w.signerTokenID(), "") // the server is retired
 	}},
+	{api.IssueUntrustedClient, 1, func(w *world) {
+		stop := w.startSignerAt("192.0.2.25", api.UnsignedClientDeferred)
+		w.expect(warns)
+		stop()
+		w.startSigner() // the agent restarts with the application's address
+	}},
+	{api.IssueForwardedMail, 1, func(w *world) {
+		w.startSignerAt("192.0.2.25", api.UnsignedForwardedDeferred, api.UnsignedForwardedPassed)
+		w.expect(warns)
+		time.Sleep(time.Hour)
+	}},
 	{api.IssueCredentialExpiring, 1, func(w *world) {
 		expiry := time.Now().Add(20 * day).Unix()
 		w.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx1", ExpiresAt: expiry})
@@ -656,7 +667,9 @@ func (w *world) signerTokenID() string {
 // startSigner follows the feed of keys, as a milter does.
 func (w *world) startSigner() (stop func()) { return w.startSignerAt("192.0.2.25") }
 
-func (w *world) startSignerAt(address string) (stop func()) {
+// startSignerAt starts a mail server that has just failed to sign one message for each of causes.
+func (w *world) startSignerAt(address string, causes ...api.UnsignedCause) (stop func()) {
+	start := time.Now()
 	ctx, cancel := context.WithCancel(context.Background())
 	token := w.Tokens["signer"]
 	var wg sync.WaitGroup
@@ -665,6 +678,12 @@ func (w *world) startSignerAt(address string) (stop func()) {
 			r := servertest.NewRequest("GET", "/v1/dkim/changes?wait=20"+cursor, "")
 			r.Header.Set("Authorization", "Bearer "+token)
 			r.RemoteAddr = address + ":1234"
+			var reports []string
+			for _, cause := range causes {
+				reports = append(reports, fmt.Sprintf(`{"cause":%q,"count":1,"age_seconds":%d,"last_origin":"203.0.113.9"}`,
+					cause, time.Since(start)/time.Second))
+			}
+			r.Header.Set("Authd-Unsigned-Mail", "["+strings.Join(reports, ",")+"]")
 			if resp := w.Send(r); resp.Code == http.StatusOK {
 				cursor = "&after=" + servertest.Decode[api.SigningChanges](w, resp).NextCursor
 			}

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"authd/api"
 )
 
 // A SignerContact is what a node has seen of one mail server. It only informs operators: no key
@@ -21,15 +23,20 @@ type SignerContact struct {
 	Polls bool `cbor:"4,keyasint,omitempty"`
 	// SyncedAt is the time up to which it has received all changes.
 	SyncedAt int64 `cbor:"5,keyasint,omitempty"`
+	// Unsigned is what its agent reported in the last poll. The ages count from LastRequestAt.
+	Unsigned []api.UnsignedMail `cbor:"6,keyasint,omitempty"`
 }
 
 // Merge returns c updated with another observation of the same mail server.
 func (c SignerContact) Merge(other SignerContact) SignerContact {
 	// Only a poll shows that an agent runs. Other requests may come from an operator's check.
-	if c.Polls == other.Polls {
-		c.LastRequestAt = max(c.LastRequestAt, other.LastRequestAt)
-	} else if other.Polls {
+	isLater := other.LastRequestAt > c.LastRequestAt
+	if c.Polls != other.Polls {
+		isLater = other.Polls
+	}
+	if isLater {
 		c.LastRequestAt = other.LastRequestAt
+		c.Unsigned = other.Unsigned
 	}
 	c.Polls = c.Polls || other.Polls
 	c.SyncedAt = max(c.SyncedAt, other.SyncedAt)

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"reflect"
 	"slices"
 	"testing"
 )
@@ -21,7 +22,7 @@ func TestStatusListsSignersOfAllNodes(t *testing.T) {
 			if len(m.TokenUses) != 1 || m.TokenUses[m.ID] != now {
 				t.Errorf("token uses of %s = %v, want only its own at %d", m.ID, m.TokenUses, now)
 			}
-			if !slices.Equal(m.Signers, want) {
+			if !reflect.DeepEqual(m.Signers, want) {
 				t.Errorf("signers of %s = %+v, want %+v", m.ID, m.Signers, want)
 			}
 		}
@@ -35,7 +36,8 @@ func TestTenantsCannotCrowdOutSigners(t *testing.T) {
 	}
 	own := SignerContact{TokenID: "platform", Address: "192.0.2.25"}
 	s.record(own)
-	if list := s.list(0); len(list) > maxSignerContacts || !slices.Contains(list, own) {
+	isOwn := func(c SignerContact) bool { return c.TokenID == own.TokenID }
+	if list := s.list(0); len(list) > maxSignerContacts || !slices.ContainsFunc(list, isOwn) {
 		t.Errorf("got %d contacts, want at most %d, including %+v", len(list), maxSignerContacts, own)
 	}
 }

@@ -93,7 +93,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the agent on {{ $labels.instance }} left mail unsigned that seems to come from outside: strangers reach the milter, or good mail lacks its signature"
-          runbook: "Forwarded mail is not signed"
+          runbook: "forwarded_mail"
       # Actions by people and programs.
       - alert: AuthdManyDomainsDeleted
         # The limit is a tenth of the verified domains, between 9 and 90. It is 90 if their number is unknown.

@@ -103,7 +103,10 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 			return nil, err
 		}
 	}
-	a.handler = &vaultHandler{store: a.store, mailServerTokenHash: token}
+	a.handler = &vaultHandler{store: a.store, mailServerTokenHash: token, settingsHash: c.hash(client)}
+	if c.lacksClientToken() {
+		logger.Warn(errNoClientToken.Error())
+	}
 	if len(c.Milter.Listen) > 0 {
 		if slices.ContainsFunc(c.Nodes, func(node string) bool { return strings.HasPrefix(node, "unix:") }) {
 			logger.Warn("the milter uses a node's admin socket, " +
@@ -113,6 +116,8 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		a.filter = &mailFilter{store: a.store, trustedLogins: c.Milter.TrustedLogins, logger: logger}
 		a.filter.signatureLifetime = time.Duration(c.Milter.SignatureLifetime)
 		a.filter.signForwardedMail = c.Milter.SignForwardedMail
+		a.filter.settingsHash = a.handler.settingsHash
+		a.nodes.unsigned = &a.filter.unsigned
 		a.filter.trustedNetworks, err = c.Milter.parseNetworks()
 	}
 	return a, err

@@ -21,43 +21,53 @@ import (
 	"authd/api/english"
 )
 
-// Check queries each node, writes to w which keys the agent would serve, and returns the problems
-// that it found, such as an agent that is not running. A warning about Postfix also goes to w, and
-// is not a problem. Check changes nothing.
-func Check(ctx context.Context, opts Options, w io.Writer) ([]Problem, error) {
+// Check queries each node, and writes to w which keys the agent would serve. It returns the problems
+// that it found, such as an agent that is not running, and warnings about what may leave mail unsigned.
+// Check changes nothing.
+func Check(ctx context.Context, opts Options, w io.Writer) (problems []Problem, warnings []string, err error) {
 	c, err := loadConfig(opts.ConfigPath)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	client, err := c.nodeClientConfig()
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", opts.ConfigPath, err)
+		return nil, nil, fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
 	if _, err := c.mailServerTokenHash(); err != nil {
-		return nil, fmt.Errorf("%s: %w", opts.ConfigPath, err)
+		return nil, nil, fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
-	var problems []Problem
-	domains, found, err := probeNodes(ctx, client, opts.Logger, w)
-	problems = append(problems, found...)
+	domains, problems, err := probeNodes(ctx, client, opts.Logger, w)
 	if err != nil {
-		return problems, err
+		return nil, nil, err
 	}
 	if err := printDomains(w, c, domains); err != nil {
-		return problems, err
+		return nil, nil, err
 	}
-	if found = c.checkRunning(ctx); len(found) == 0 {
-		found, err = c.Milter.checkSigning(w, domains)
+	found := c.checkRunning(ctx)
+	if len(found) == 0 {
+		if found, err = c.Milter.checkSigning(w, domains); err != nil {
+			return nil, nil, err
+		}
+		if warnings, err = c.checkReport(c.hash(client)); err != nil {
+			found = append(found, Problem{Subject: "listen", Err: err})
+		}
 	}
 	problems = append(problems, found...)
-	if err != nil {
-		return problems, err
+	if c.lacksClientToken() {
+		problems = append(problems, Problem{Subject: "listen", Err: errNoClientToken})
 	}
 	hasTenant := func(d api.FromDomainKeys) bool { return d.Tenant != "" }
 	if len(c.Milter.Listen) > 0 && slices.ContainsFunc(domains, hasTenant) {
 		problems = append(problems, Problem{Subject: "token_file", Err: errTokenRequiresTenant})
 	}
-	_, err = io.WriteString(w, c.Milter.postfixWarning(ctx))
-	return problems, err
+	warning, err := c.Milter.checkPostfix(ctx)
+	if err != nil {
+		problems = append(problems, Problem{Subject: "Postfix", Err: err})
+	}
+	if warning != "" {
+		warnings = append(warnings, warning)
+	}
+	return problems, warnings, nil
 }
 
 // printDomains writes which keys sign for each domain, and where the mail server finds them.
@@ -81,8 +91,8 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 		}
 		fmt.Fprintf(&b, "  %s: %s\n", d.From, strings.Join(names, " "))
 	}
-	for _, l := range c.Listen {
-		fmt.Fprintf(&b, "the mail server gets these keys from %s\n", l)
+	if len(c.Listen) > 0 && !c.lacksClientToken() {
+		fmt.Fprintf(&b, "the mail server gets these keys from %s\n", strings.Join(c.Listen, " and "))
 	}
 	_, err := io.WriteString(w, b.String())
 	return err

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -33,6 +34,8 @@ type config struct {
 	CacheDir            string            `toml:"cache_dir"`
 	CacheKeyFile        string            `toml:"cache_key_file"`
 	Milter              milterConfig      `toml:"milter"`
+
+	settings []byte // the fields above as JSON, with the paths as they were written
 }
 
 // loadConfig reads and validates the configuration file at path.
@@ -53,6 +56,9 @@ func loadConfig(path string) (*config, error) {
 			"set up the mail server as docs/how-to/mail-servers.md says, then delete the files and this section", path)
 	}
 	c := &file.config
+	if c.settings, err = json.Marshal(c); err != nil {
+		return nil, err
+	}
 	paths := []*string{&c.CAFile, &c.NodeTokenFile, &c.MailServerTokenFile, &c.CacheDir, &c.CacheKeyFile}
 	dir, err := filepath.Abs(filepath.Dir(path))
 	if err != nil {
@@ -99,8 +105,8 @@ func (c *config) validate() error {
 		c.CacheTTL = tomlfile.Duration(defaultMaxAge)
 	}
 	if len(c.Listen)+len(c.Milter.Listen) == 0 {
-		return fmt.Errorf("listen: missing: set an address for the mail server, such as 127.0.0.1:8200, " +
-			"or add a [milter] section")
+		return errors.New("listen: missing: add a [milter] section, " +
+			"or set client_token_file and an address for the mail server, such as 127.0.0.1:8200")
 	}
 	if c.CacheDir != "" && c.CacheKeyFile == "" {
 		return fmt.Errorf("cache_key_file: missing: the cache is encrypted, so it needs a key file. " +
@@ -111,6 +117,19 @@ func (c *config) validate() error {
 			"Use a path that is not on the same disk, such as /run/authd-dns-agent/cache.key")
 	}
 	return nil
+}
+
+// hash identifies the settings of c and the credentials for the nodes, so that [Check] can tell whether
+// the running agent has them. Every local user may learn it, so it omits the mail server's secret, which
+// may be weak.
+func (c *config) hash(client api.ClientConfig) string {
+	return fmt.Sprintf("%x", sha256.Sum256(slices.Concat(c.settings, []byte(client.Token), client.RootCAsPEM)))
+}
+
+// lacksClientToken reports whether c has a TCP address for keys, but no secret to protect it.
+func (c *config) lacksClientToken() bool {
+	isTCP := func(address string) bool { return !strings.HasPrefix(address, "unix:") }
+	return c.MailServerTokenFile == "" && slices.ContainsFunc(c.Listen, isTCP)
 }
 
 // validateLocalListenAddress rejects an address that is malformed or that other machines can reach.

@@ -102,7 +102,8 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 	for _, typ := range []reflect.Type{reflect.TypeFor[config](), reflect.TypeFor[milterConfig]()} {
 		for i := range typ.NumField() {
 			key := typ.Field(i).Tag.Get("toml")
-			if !strings.Contains(string(text), "\n"+key+" = ") && !strings.Contains(string(text), "\n["+key+"]\n") {
+			isListed := strings.Contains(string(text), "\n"+key+" = ") || strings.Contains(string(text), "\n["+key+"]\n")
+			if typ.Field(i).IsExported() && !isListed {
 				t.Errorf("%s has no key %s", example, key)
 			}
 		}

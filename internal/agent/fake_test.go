@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto"
 	"crypto/rand"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"io"
@@ -207,13 +208,16 @@ func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	clock := &fakeClock{now: testStartTime}
 	d.now = clock.read
 	d.timeout, n.timeout = testTimeout, testTimeout
-	return &testAgent{vaultHandler: &vaultHandler{store: d}, cluster: c, clock: clock}
+	sum := sha256.Sum256([]byte(testClientToken))
+	return &testAgent{vaultHandler: &vaultHandler{store: d, mailServerTokenHash: sum[:]}, cluster: c, clock: clock}
 }
 
-// newMailServerRequest returns a request from a mail server that sends a placeholder token.
+const testClientToken = "of-this-server"
+
+// newMailServerRequest returns a request from a mail server that knows the secret.
 func newMailServerRequest(method, path string) *http.Request {
 	r := httptest.NewRequest(method, "http://127.0.0.1:8200"+path, nil)
-	r.Header.Set("X-Vault-Token", "none")
+	r.Header.Set("X-Vault-Token", testClientToken)
 	return r
 }
 

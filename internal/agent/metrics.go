@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+
+	"authd/api"
 )
 
 // serveMetrics writes metrics in the Prometheus text format. There are too few to justify a
@@ -37,7 +39,13 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 		const unsigned = "authd_agent_messages_unsigned_total{reason=%q} %d\n"
 		fmt.Fprintf(&b, unsigned, "unknown_domain", a.filter.numUnknownDomain.Load())
 		fmt.Fprintf(&b, unsigned, "untrusted_client", a.filter.numUntrustedClient.Load())
-		fmt.Fprintf(&b, unsigned, "forwarded", a.filter.numForwarded.Load())
+		fmt.Fprintf(&b, unsigned, "forwarded", a.filter.unsigned.total(api.UnsignedForwardedPassed))
+		writeMetricHeader("authd_agent_messages_deferred_total", "counter",
+			"Attempts that were deferred because a customer's message would have left unsigned, by reason: "+
+				"untrusted_client or forwarded.")
+		const deferred = "authd_agent_messages_deferred_total{reason=%q} %d\n"
+		fmt.Fprintf(&b, deferred, "untrusted_client", a.filter.unsigned.total(api.UnsignedClientDeferred))
+		fmt.Fprintf(&b, deferred, "forwarded", a.filter.unsigned.total(api.UnsignedForwardedDeferred))
 	}
 	writeMetric("authd_agent_key_unavailable_total", "counter",
 		"Key requests that failed and messages that were deferred because no node was reachable.", unavailable)

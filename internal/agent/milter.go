@@ -83,7 +83,7 @@ type mailFilter struct {
 	alignmentApprovals alignmentApprovalCache
 	signatureLifetime  time.Duration // zero if signatures do not expire
 	signForwardedMail  bool          // sign even mail whose Received fields show an outside origin
-	forwardedLogMinute atomic.Int64  // the Unix minute in which countForwarded last logged
+	settingsHash       string        // see [config.hash]
 
 	// These count messages.
 	numSigned              atomic.Uint64
@@ -91,7 +91,7 @@ type mailFilter struct {
 	numDeferredUnavailable atomic.Uint64 // deferred because no node answered
 	numUntrustedClient     atomic.Uint64 // passed unsigned, like all incoming mail
 	numUnknownDomain       atomic.Uint64 // passed unsigned, because no domain signs for From:
-	numForwarded           atomic.Uint64 // passed unsigned, because it came from outside
+	unsigned               unsignedCounter
 }
 
 // maxMilterConns limits concurrent milter connections. Further connections wait. Postfix opens one
@@ -107,6 +107,13 @@ func (f *mailFilter) newServer() *milter.Server {
 	return milter.NewServer(
 		milter.WithAction(milter.OptAddHeader|milter.OptChangeHeader),
 		milter.WithProtocol(skippedMilterSteps),
+		// These replace the mail server's lists, which might hide a login.
+		milter.WithMacroRequest(milter.StageConnect,
+			[]milter.MacroName{milter.MacroDaemonAddr, milter.MacroIfAddr, milter.MacroClientConnections}),
+		milter.WithMacroRequest(milter.StageMail, []milter.MacroName{milter.MacroAuthAuthen}),
+		// Postfix sends this although the step is skipped. The last recipient's value remains.
+		milter.WithMacroRequest(milter.StageRcpt, []milter.MacroName{milter.MacroRcptMailer}),
+		milter.WithMacroRequest(milter.StageEOH, []milter.MacroName{milter.MacroQueueId}),
 		milter.WithNegotiationCallback(negotiateMilterOptions),
 		milter.WithMilter(func() milter.Milter { return &milterSession{filter: f} }),
 	)
@@ -118,6 +125,9 @@ func negotiateMilterOptions(
 	version, maxVersion uint32, offeredActions, wantedActions milter.OptAction,
 	offeredProtocol, wantedProtocol milter.OptProtocol, size milter.DataSize,
 ) (uint32, milter.OptAction, milter.OptProtocol, milter.DataSize, error) {
+	if offeredActions&milter.OptSetMacros == 0 { // an old mail server sends its own choice
+		wantedActions &^= milter.OptSetMacros
+	}
 	if offeredActions&wantedActions != wantedActions {
 		return 0, 0, 0, 0, errors.New("the mail server does not allow milters to add and change header fields")
 	}
@@ -168,11 +178,22 @@ func (f *mailFilter) isTrustedLogin(login string) bool {
 // keysFor returns the keys that sign mail for q, or the reason to reject the message. It returns
 // neither if authd does not know the domain or q.Tenant does not own it. That is normal for the
 // mail server's own messages.
-func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
-	from := q.FromDomain
+func (s *milterSession) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
+	f, from := s.filter, q.FromDomain
 	set, _, err := f.store.get(context.Background(), q)
+	p, ok := errors.AsType[*api.Problem](err)
+	if ok && p.Status == http.StatusNotFound && (p.Code == api.CodeNoSigningDomain || q.Tenant != "") {
+		if strings.HasPrefix(p.Detail, api.SuspendedDetailPrefix) {
+			return nil, &smtpRejection{"5.7.1 " + from + " may not send mail now, because its account is suspended."}
+		}
+		return nil, nil
+	}
+	if s.isSendmailCommand && s.origin != "" && (err != nil || !set.hasKeys) {
+		// No key would sign this message, and Postfix never expires a deferred one from sendmail.
+		return nil, nil
+	}
 	if err == nil && !set.hasKeys && set.imported {
-		f.logger.Warn("mail is deferred: the domain's key was imported, and the agent's token is restricted. "+
+		s.logger().Warn("mail is deferred: the domain's key was imported, and the agent's token is restricted. "+
 			"Rotate the key, or use a token that is not restricted to a tenant", "from", from)
 		return nil, &smtpRejection{"4.7.0 This server may not use the imported DKIM key of " + from +
 			". Try again later."}
@@ -188,14 +209,7 @@ func (f *mailFilter) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 		if err == nil {
 			return keys, nil
 		}
-		f.logger.Error("mail is deferred: cannot load the signing keys", "from", from, "error", err)
-	}
-	p, ok := errors.AsType[*api.Problem](err)
-	if ok && p.Status == http.StatusNotFound && (p.Code == api.CodeNoSigningDomain || q.Tenant != "") {
-		if strings.HasPrefix(p.Detail, api.SuspendedDetailPrefix) {
-			return nil, &smtpRejection{"5.7.1 " + from + " may not send mail now, because its account is suspended."}
-		}
-		return nil, nil
+		s.logger().Error("mail is deferred: cannot load the signing keys", "from", from, "error", err)
 	}
 	f.numDeferredUnavailable.Add(1)
 	return nil, &smtpRejection{"4.7.0 The DKIM key of " + from + " is not available now. Try again later."}

@@ -4,9 +4,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
-
-	"github.com/d--j/go-milter"
 )
 
 // outsideOrigin returns where a message came from, such as "198.51.100.7", if the values of its
@@ -20,7 +17,7 @@ import (
 // servers quote those in different ways. So outsideOrigin does not look for the one true address or
 // protocol, but considers all candidates. That relies on the server to name its own protocol, as
 // Postfix and Exim do: in a field that names none, the sender's text can pass for a login.
-func (f *mailFilter) outsideOrigin(received []string, m milter.Macros) string {
+func outsideOrigin(received []string, isTrusted func(netip.Addr) bool) string {
 	for _, value := range received {
 		// A long HELO name can make a relay break the line within the address, whose end then reads
 		// "::1". A script may encode such a line instead (RFC 2047).
@@ -37,7 +34,7 @@ func (f *mailFilter) outsideOrigin(received []string, m milter.Macros) string {
 		case protocolHTTP: // webmail names the address of its user's browser
 		case protocolOther:
 			for _, ip := range hopClientAddresses(words) {
-				if isPublicAddress(ip) && !f.isTrustedAddress(ip, m) {
+				if isPublicAddress(ip) && !isTrusted(ip) {
 					return ip.String()
 				}
 			}
@@ -114,15 +111,4 @@ var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10")
 
 func isPublicAddress(ip netip.Addr) bool {
 	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !sharedAddressSpace.Contains(ip)
-}
-
-// countForwarded counts a message that stays unsigned because it came from origin. Strangers can
-// send any number of those, so it logs only the first of each minute.
-func (f *mailFilter) countForwarded(header *mailHeader, origin string) {
-	f.numForwarded.Add(1)
-	if minute := time.Now().Unix() / 60; f.forwardedLogMinute.Swap(minute) != minute {
-		from, _ := header.authorDomain()
-		f.logger.Warn("mail is not signed: by its Received fields, it seems to come from outside. "+
-			"See docs/how-to/runbook.md#forwarded-mail-is-not-signed", "from", from, "origin", origin)
-	}
 }

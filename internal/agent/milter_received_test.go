@@ -1,16 +1,15 @@
 package agent
 
 import (
-	"bytes"
 	"fmt"
-	"log/slog"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/d--j/go-milter"
+
+	"authd/api"
 )
 
 // postfixHop returns the value of the Received field that Postfix writes for an SMTP client.
@@ -85,9 +84,9 @@ func TestMilterSignsNoMailForwardedFromOutside(t *testing.T) {
 		"a split address":       {[]string{postfixHop(strings.Repeat("a", 955), "IPv6:2001:db8:bad\n ::1", "ESMTP")}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			before := env.filter.numForwarded.Load()
+			before := env.filter.unsigned.total(api.UnsignedForwardedPassed)
 			got := env.signs(t, client, withHops(sampleFromDomain, tt.received...))
-			isCounted := env.filter.numForwarded.Load() > before
+			isCounted := env.filter.unsigned.total(api.UnsignedForwardedPassed) > before
 			if got != tt.wantSigned || isCounted == tt.wantSigned {
 				t.Errorf("signed = %t, and counted as forwarded = %t, want signed = %t", got, isCounted, tt.wantSigned)
 			}
@@ -103,7 +102,7 @@ func TestReceivedFieldsOnlyWithholdTheSignature(t *testing.T) {
 			t.Errorf("mail from %s got the reply %q, want %q", from, reply, want)
 		}
 	}
-	if got := env.filter.numForwarded.Load(); got != 0 {
+	if got := env.filter.unsigned.total(api.UnsignedForwardedPassed); got != 0 {
 		t.Errorf("%d messages that no key would have signed are counted as forwarded, want none", got)
 	}
 }
@@ -123,21 +122,6 @@ func TestMilterSignsForwardedMailWithLoginOrSetting(t *testing.T) {
 	if !env.signs(t, localClient, header) {
 		t.Error("mail is not signed despite sign_forwarded_mail")
 	}
-}
-
-func TestForwardedMailIsLoggedOnceAMinute(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var log bytes.Buffer
-		f := &mailFilter{logger: slog.New(slog.NewTextHandler(&log, nil))}
-		header := &mailHeader{fromValues: []string{"news@shop.example"}}
-		for range 180 {
-			f.countForwarded(header, "198.51.100.7")
-			time.Sleep(time.Second)
-		}
-		if got := strings.Count(log.String(), "from=shop.example origin=198.51.100.7\n"); got != 3 {
-			t.Errorf("three minutes of forwarded mail logged %d lines, want 3:\n%s", got, &log)
-		}
-	})
 }
 
 // FuzzOutsideOrigin lets a stranger choose the HELO name and the envelope addresses, which real
@@ -179,7 +163,7 @@ func FuzzOutsideOrigin(f *testing.F) {
 						breakLongLines(fmt.Sprintf(outside, helo, address, envelope)),
 						forgedLogin,
 					}
-					if new(mailFilter).outsideOrigin(received, milter.NewMacroBag()) == "" {
+					if outsideOrigin(received, netip.Addr.IsLoopback) == "" {
 						t.Fatalf(`outsideOrigin(%q) = "", want an origin`, received)
 					}
 				}

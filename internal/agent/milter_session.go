@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"log/slog"
 	"net/netip"
 	"slices"
 
@@ -10,12 +11,17 @@ import (
 // A milterSession handles one SMTP client of the mail server. The client may send several messages.
 type milterSession struct {
 	milter.NoOpMilter
-	filter        *mailFilter
-	trustedClient bool // the client's mail is signed even without a login
+	filter            *mailFilter
+	clientAddress     string
+	trustedClient     bool // the client's mail is signed even without a login
+	isSendmailCommand bool // there is no SMTP client that could read a reply
+	isCheck           bool // the client is [Check], and not a mail server
 
 	// The remaining fields describe the current message.
 	login     string      // the SMTP AUTH user, or "" if there is none
 	mailFrom  string      // the envelope sender, without angle brackets
+	queueID   string      // the mail server's name for the message, or ""
+	origin    string      // see [outsideOrigin]; always "" if Received fields do not count
 	header    *mailHeader // nil if the message passes unchanged
 	rejection *smtpRejection
 	signer    *messageSigner // nil if the message is not being signed
@@ -23,13 +29,18 @@ type milterSession struct {
 }
 
 func (s *milterSession) NewConnection(milter.Modifier) error {
-	s.trustedClient = false
 	s.resetMessage()
+	*s = milterSession{filter: s.filter}
 	return nil
 }
 
-func (s *milterSession) Connect(host, _ string, _ uint16, address string, m milter.Modifier) (*milter.Response, error) {
+func (s *milterSession) Connect(
+	host, _ string, port uint16, address string, m milter.Modifier,
+) (*milter.Response, error) {
+	s.clientAddress = address
 	s.trustedClient = s.filter.isTrustedClient(host, address, m)
+	s.isSendmailCommand = host == "localhost" && port == 0
+	s.isCheck = host == checkHost
 	return milter.RespContinue, nil
 }
 
@@ -60,9 +71,12 @@ func (f *mailFilter) isTrustedAddress(ip netip.Addr, m milter.Macros) bool {
 
 func (s *milterSession) MailFrom(address, _ string, m milter.Modifier) (*milter.Response, error) {
 	s.resetMessage()
+	if s.isCheck {
+		return s.filter.reportReply(), nil
+	}
 	s.mailFrom = address
 	s.login = m.Get(milter.MacroAuthAuthen)
-	if !s.trustedClient && s.login == "" {
+	if !s.trustedClient && s.login == "" && !isInMyNetworks(m) {
 		s.filter.numUntrustedClient.Add(1)
 		return milter.RespAccept, nil
 	}
@@ -84,43 +98,62 @@ func (s *milterSession) Headers(m milter.Modifier) (*milter.Response, error) {
 	if s.header == nil {
 		return milter.RespAccept, nil
 	}
-	keys, rejection := s.selectKeys()
-	if rejection == nil && len(keys) > 0 {
-		// A suspended tenant can write Received fields too. So those fields only withhold a
-		// signature, and never lift a rejection.
-		if s.login == "" && !s.filter.signForwardedMail {
-			if origin := s.filter.outsideOrigin(s.header.receivedValues, m); origin != "" {
-				s.filter.countForwarded(s.header, origin)
-				s.header = nil
-				return milter.RespAccept, nil
-			}
-		}
-		if s.signer, rejection = s.header.newMessageSigner(keys, s.filter.signatureLifetime); rejection != nil {
-			s.logUnsignable(rejection)
-		}
+	s.queueID = m.Get(milter.MacroQueueId)
+	if s.rejection = s.decide(m); s.rejection != nil {
+		return s.rejection.response(), nil
 	}
-	s.rejection = rejection
-	switch {
-	case rejection != nil:
-		return rejection.response(), nil
-	case len(keys) == 0:
-		s.filter.numUnknownDomain.Add(1)
+	if s.signer == nil {
 		s.header = nil
 		return milter.RespAccept, nil
 	}
 	return milter.RespContinue, nil
 }
 
+// decide returns the reason to reject the current message, or sets s.signer if it is to be signed.
+func (s *milterSession) decide(m milter.Macros) *smtpRejection {
+	f := s.filter
+	isTrusted := s.trustedClient || s.login != ""
+	if s.login == "" && !(isTrusted && f.signForwardedMail) {
+		s.origin = outsideOrigin(s.header.receivedValues, func(ip netip.Addr) bool { return f.isTrustedAddress(ip, m) })
+	}
+	if !isTrusted {
+		rejection := s.rejectUnsigned(m)
+		if rejection == nil {
+			f.numUntrustedClient.Add(1)
+		}
+		return rejection
+	}
+	// A suspended tenant can write Received fields too, so they must not lift a rejection.
+	keys, rejection := s.selectKeys()
+	switch {
+	case rejection != nil:
+	case len(keys) == 0:
+		f.numUnknownDomain.Add(1)
+	case s.origin != "":
+		if rejection = s.rejectUnsigned(m); rejection == nil {
+			s.countForwarded()
+		}
+	default:
+		if s.signer, rejection = s.header.newMessageSigner(keys, f.signatureLifetime); rejection != nil {
+			s.logUnsignable(rejection)
+		}
+	}
+	return rejection
+}
+
+// logger returns the logger for the current message.
+func (s *milterSession) logger() *slog.Logger { return s.filter.logger.With("queue_id", s.queueID) }
+
 // selectKeys returns the keys for the current message, or the reason to reject it.
 func (s *milterSession) selectKeys() ([]dkimKey, *smtpRejection) {
 	if !s.filter.isTrustedLogin(s.login) {
-		return s.filter.keysForTenantMessage(s.login, s.header, s.mailFrom)
+		return s.keysForTenantMessage()
 	}
 	from, rejection := s.header.authorDomain()
 	if rejection != nil {
 		return nil, rejection
 	}
-	return s.filter.keysFor(keyQuery{FromDomain: from})
+	return s.keysFor(keyQuery{FromDomain: from})
 }
 
 func (s *milterSession) BodyChunk(chunk []byte, _ milter.Modifier) (*milter.Response, error) {
@@ -135,7 +168,7 @@ func (s *milterSession) BodyChunk(chunk []byte, _ milter.Modifier) (*milter.Resp
 }
 
 func (s *milterSession) logUnsignable(r *smtpRejection) {
-	s.filter.logger.Warn("mail is rejected: it cannot be signed", "mail_from", s.mailFrom, "reason", r.text)
+	s.logger().Warn("mail is rejected: it cannot be signed", "mail_from", s.mailFrom, "reason", r.text)
 }
 
 func (s *milterSession) EndOfMessage(m milter.Modifier) (*milter.Response, error) {
@@ -146,12 +179,12 @@ func (s *milterSession) EndOfMessage(m milter.Modifier) (*milter.Response, error
 	case s.rejection != nil:
 		return s.rejection.response(), nil
 	case s.signer == nil:
-		s.filter.logger.Error("mail is deferred: the mail server did not signal the end of the header")
+		s.logger().Error("mail is deferred: the mail server did not signal the end of the header")
 		return milter.RespTempFail, nil
 	}
 	values, err := s.signer.finish()
 	if err != nil {
-		s.filter.logger.Error("mail is deferred: signing failed", "error", err)
+		s.logger().Error("mail is deferred: signing failed", "error", err)
 		return milter.RespTempFail, nil
 	}
 	for _, field := range s.header.folded {
@@ -183,6 +216,8 @@ func (s *milterSession) resetMessage() {
 	if s.signer != nil {
 		s.signer.abort()
 	}
+	s.queueID = ""
+	s.origin = ""
 	s.header = nil
 	s.rejection = nil
 	s.signer = nil

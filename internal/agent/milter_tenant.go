@@ -33,51 +33,49 @@ type tenantSender struct {
 
 // keysForTenantMessage returns the keys for a message from a tenant's login, or the reason to
 // reject it. It returns neither if no tenant has a domain that aligns with the message.
-func (f *mailFilter) keysForTenantMessage(
-	login string, header *mailHeader, reversePath string,
-) ([]dkimKey, *smtpRejection) {
-	localPart, from, rejection := header.tenantAuthor()
+func (s *milterSession) keysForTenantMessage() ([]dkimKey, *smtpRejection) {
+	localPart, from, rejection := s.header.tenantAuthor()
 	if rejection != nil {
 		return nil, rejection
 	}
-	mailFrom, ok := envelopeDomain(reversePath)
+	mailFrom, ok := envelopeDomain(s.mailFrom)
 	if !ok {
 		return nil, &smtpRejection{"5.1.7 MAIL FROM must be empty, " +
 			"or a plain address such as bounces@customer.example. Write an international domain in its xn-- form."}
 	}
-	m := tenantSender{tenant: login, fromDomain: from, envelopeDomain: mailFrom}
-	if len(login) > maxLoginLength {
+	m := tenantSender{tenant: s.login, fromDomain: from, envelopeDomain: mailFrom}
+	if len(s.login) > maxLoginLength {
 		m.tenant = ""
 	}
 	// The nodes get the local part as it was written, and the domain in ASCII.
-	envelopeAddress := reversePath[:strings.LastIndexByte(reversePath, '@')+1] + mailFrom
-	result, err := f.checkAlignment(m, localPart+"@"+from, envelopeAddress)
+	envelopeAddress := s.mailFrom[:strings.LastIndexByte(s.mailFrom, '@')+1] + mailFrom
+	reply, err := s.filter.checkAlignment(m, localPart+"@"+from, envelopeAddress)
 	foreignDomain := from
-	switch result {
+	switch reply.Result {
 	case api.AlignmentUnknownDomain:
 		return nil, nil
 	case api.AlignmentOwnDomain:
-		keys, rejection := f.keysFor(keyQuery{Tenant: m.tenant, FromDomain: from})
+		keys, rejection := s.keysFor(keyQuery{Tenant: m.tenant, FromDomain: from})
 		if rejection == nil && len(keys) == 0 {
-			f.logger.Warn("mail is rejected: the agent's token cannot fetch a key for the tenant's domain",
+			s.logger().Warn("mail is rejected: the agent's token cannot fetch a key for the tenant's domain",
 				"login", m.tenant, "from", from)
 			rejection = &smtpRejection{"5.7.1 This mail server cannot sign for " + from + "."}
 		}
 		return keys, rejection
 	case api.AlignmentFallbackAddress:
-		keys, rejection := f.keysFor(keyQuery{FromDomain: from})
+		keys, rejection := s.keysFor(keyQuery{FromDomain: from})
 		if rejection == nil && len(keys) == 0 {
-			f.logger.Warn("mail is deferred: the agent's token cannot fetch the key of the fallback address",
+			s.logger().Warn("mail is deferred: the agent's token cannot fetch the key of the fallback address",
 				"login", m.tenant, "from", from)
 			rejection = &smtpRejection{"4.7.0 This mail server cannot sign for " + from + ". Try again later."}
 		}
 		return keys, rejection
 	case api.AlignmentTenantSuspended:
-		f.logger.Warn("mail is rejected: the tenant is suspended or deleted", "login", m.tenant)
+		s.logger().Warn("mail is rejected: the tenant is suspended or deleted", "login", m.tenant)
 		return nil, &smtpRejection{"5.7.1 The account " + m.tenant + " is suspended or deleted, " +
 			"and may not send mail. Ask your provider about it."}
 	case api.AlignmentForeignFallback:
-		f.logger.Warn("mail is rejected: MAIL FROM may be another tenant's fallback address",
+		s.logger().Warn("mail is rejected: MAIL FROM may be another tenant's fallback address",
 			"login", m.tenant, "mail_from", envelopeAddress)
 		return nil, &smtpRejection{fmt.Sprintf("5.7.1 MAIL FROM %+.320q may belong to another account. "+
 			"Use the address in From: instead.", envelopeAddress)}
@@ -85,13 +83,16 @@ func (f *mailFilter) keysForTenantMessage(
 		foreignDomain = mailFrom
 		fallthrough
 	case api.AlignmentForeignFrom:
-		f.logger.Warn("mail is rejected: the login is not a tenant that owns the domain. "+
-			"If the login belongs to your own application, add it to trusted_logins in [milter]",
-			"login", m.tenant, "domain", foreignDomain)
+		reason := "the login is not a tenant that owns the domain"
+		if reply.UnknownTenant {
+			reason = "the login is no tenant's ID. Its letter case must match, and it must have no realm. " +
+				"See docs/how-to/mail-servers.md#logins-and-forged-senders"
+		}
+		s.logger().Warn("mail is rejected: "+reason, "login", m.tenant, "domain", foreignDomain)
 		return nil, &smtpRejection{"5.7.1 Your login may not send as " + foreignDomain + "."}
 	}
-	f.numDeferredUnavailable.Add(1)
-	f.logger.Warn("mail is deferred: cannot check whether the login may use the domain",
+	s.filter.numDeferredUnavailable.Add(1)
+	s.logger().Warn("mail is deferred: cannot check whether the login may use the domain",
 		"login", m.tenant, "from", from, "error", err)
 	return nil, &smtpRejection{"4.7.0 The sender cannot be checked now. Try again later."}
 }
@@ -129,11 +130,11 @@ func envelopeDomain(address string) (domain string, ok bool) {
 // If no node answers, an earlier approval stays valid for the lease. That cannot admit a
 // forgery, because approved mail leaves only with the tenant's own signature. Fallback mail has
 // the platform's, so it is deferred, as is all mail of a tenant that was last known to be suspended.
-func (f *mailFilter) checkAlignment(m tenantSender, from, mailFrom string) (api.AlignmentResult, error) {
+func (f *mailFilter) checkAlignment(m tenantSender, from, mailFrom string) (api.AlignmentResponse, error) {
 	nodes, now := f.store.nodes, f.store.now()
 	approved := f.alignmentApprovals.isApprovedSince(m, now.Add(-f.store.maxAge))
 	if approved && nodes.AllNodesUnreachable() {
-		return api.AlignmentOwnDomain, nil
+		return api.AlignmentResponse{Result: api.AlignmentOwnDomain}, nil
 	}
 	reply, err := nodes.CheckAlignment(context.Background(), m.tenant, from, mailFrom)
 	switch {
@@ -145,12 +146,12 @@ func (f *mailFilter) checkAlignment(m tenantSender, from, mailFrom string) (api.
 	case err == nil || isRejected(err):
 		f.alignmentApprovals.remove(m)
 	case approved:
-		return api.AlignmentOwnDomain, nil
+		return api.AlignmentResponse{Result: api.AlignmentOwnDomain}, nil
 	}
 	if err != nil {
-		return "", err
+		return api.AlignmentResponse{}, err
 	}
-	return reply.Result, nil
+	return reply, nil
 }
 
 // An alignmentApprovalCache records when a node last confirmed that a sender uses its own domain.

@@ -30,7 +30,9 @@ type milterEnv struct {
 	address          string
 	txtRecordsByName map[string][]string
 
-	mailFrom string // the envelope sender of the next messages
+	mailFrom   string                      // the envelope sender of the next messages
+	macros     map[milter.MacroName]string // which the mail server adds to them
+	clientPort uint16                      // 0 for the command sendmail
 }
 
 func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milterEnv {
@@ -43,6 +45,7 @@ func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milte
 	}
 	env.filter.trustedNetworks = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
 	env.mailFrom = "bounces@" + sampleFromDomain
+	env.clientPort = 1234
 	s.milterFilter = env.filter
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -80,7 +83,7 @@ func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milte
 // addCustomer makes the domain from sign with the given keys, and publishes their records.
 func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair) {
 	t.Helper()
-	s := api.SigningDocument{Domain: from}
+	s := api.SigningDocument{Domain: from, ReturnPathDomain: "bounce." + from}
 	for i, p := range pairs {
 		k := api.SigningKey{
 			Selector:   fmt.Sprintf("s%d", i),
@@ -136,6 +139,9 @@ func (env *milterEnv) passThroughMilter(t testing.TB, from smtpClient,
 	if from.login != "" {
 		macros.Set(milter.MacroAuthAuthen, from.login)
 	}
+	for name, value := range env.macros {
+		macros.Set(name, value)
+	}
 	macros.Set(milter.MacroIfAddr, from.serverAddress)
 	s, err := env.newClient().Session(macros)
 	if err != nil {
@@ -150,7 +156,7 @@ func (env *milterEnv) deliverInSession(t testing.TB, s *milter.ClientSession,
 	t.Helper()
 	var text strings.Builder
 	steps := []func() (*milter.Action, error){
-		func() (*milter.Action, error) { return s.Conn(from.host, from.family, 1234, from.address) },
+		func() (*milter.Action, error) { return s.Conn(from.host, from.family, env.clientPort, from.address) },
 		func() (*milter.Action, error) { return s.Helo("client") },
 		func() (*milter.Action, error) { return s.Mail(env.mailFrom, "") },
 		func() (*milter.Action, error) { return s.Rcpt("someone@receiver.example", "") },

@@ -27,6 +27,7 @@ type failoverClient struct {
 	// feedDenied is set from when the nodes refuse the token for the feed until one accepts it. They
 	// do not call a token revoked if they have forgotten it, or if it comes from the wrong address.
 	feedDenied atomic.Bool
+	unsigned   *unsignedCounter // reported with each poll of the feed
 	logger     *slog.Logger
 	timeout    time.Duration // requestTimeout, except in tests
 }
@@ -46,7 +47,7 @@ const (
 
 // newFailoverClient returns a client for the nodes in c. The caller must close it.
 func newFailoverClient(c api.ClientConfig, logger *slog.Logger) (*failoverClient, error) {
-	n := &failoverClient{logger: logger, timeout: requestTimeout}
+	n := &failoverClient{unsigned: new(unsignedCounter), logger: logger, timeout: requestTimeout}
 	for _, address := range c.NodeAddresses {
 		nodeConfig := c
 		nodeConfig.NodeAddresses = []string{address}
@@ -190,7 +191,7 @@ const (
 func (fc *failoverClient) NextChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
 	var page api.SigningChanges
 	err := fc.try(ctx, feedTimeout, func(ctx context.Context, c *api.Client) (err error) {
-		page, err = c.ListSigningChanges(ctx, after, wait)
+		page, err = c.ListSigningChanges(ctx, after, wait, api.WithUnsignedMail(fc.unsigned.listRecent()))
 		return err
 	})
 	if err == nil || isAuthError(err) {

@@ -28,9 +28,10 @@ import (
 // For version 1, its replies and errors match those of a node (see internal/apiserver/signing).
 type vaultHandler struct {
 	store *keyStore
-	// mailServerTokenHash is the SHA-256 hash of the token that clients must send, or nil if any
-	// token will do.
+	// mailServerTokenHash is the SHA-256 hash of the token that clients must send, or nil if none
+	// is configured. Keys are then served only on Unix sockets, with any token.
 	mailServerTokenHash []byte
+	settingsHash        string // see [config.hash]
 
 	numUnavailableReplies atomic.Uint64 // replies without keys because no node answered or accepted the token
 }
@@ -82,7 +83,12 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		vault.WriteErrors(w, http.StatusForbidden, "permission denied: "+err.Error())
 		return
 	}
+	w.Header().Set(settingsHashHeader, h.settingsHash)
 	switch {
+	case h.mailServerTokenHash == nil && !isFromUnixSocket(r):
+		// Status 404 would tell the mail server that the domain needs no signature.
+		vault.WriteErrors(w, http.StatusForbidden, "permission denied: "+errNoClientToken.Error())
+		return
 	case !h.isAuthorized(r):
 		vault.WriteErrors(w, http.StatusForbidden, "permission denied: send the header X-Vault-Token with the "+
 			"contents of the agent's client_token_file, or with any value if none is configured")
@@ -138,7 +144,7 @@ func checkLocalOrigin(r *http.Request) error {
 	if len(r.Header["Origin"]) > 0 || len(r.Header["Sec-Fetch-Site"]) > 0 {
 		return errors.New("the agent does not accept requests from browsers")
 	}
-	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok && addr.Network() == "unix" {
+	if isFromUnixSocket(r) {
 		// Clients send arbitrary host names over a Unix socket, and its file mode controls access.
 		return nil
 	}
@@ -148,7 +154,17 @@ func checkLocalOrigin(r *http.Request) error {
 	return nil
 }
 
-// isAuthorized reports whether the client may read keys. A request without a token is rejected even
+func isFromUnixSocket(r *http.Request) bool {
+	addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+	return ok && addr.Network() == "unix"
+}
+
+// errNoClientToken is the reason why the agent refuses all requests for keys over TCP.
+var errNoClientToken = errors.New("without client_token_file, the agent gives out no keys over TCP, because " +
+	"every local user could read them. Set it as in docs/how-to/other-signers.md. If you use only the milter, " +
+	"remove the line with listen above [milter]. Then restart the agent")
+
+// isAuthorized reports whether the request has the right token. One without a token is rejected even
 // if no client_token_file is configured, because a web application that fetches an attacker's URL
 // does not add the header.
 func (h *vaultHandler) isAuthorized(r *http.Request) bool {

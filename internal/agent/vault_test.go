@@ -297,9 +297,24 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 	}
 }
 
-// A Unix socket has no host name, and clients send arbitrary ones.
+// Status 404 would let rspamd and Exim reject the message, or send it unsigned.
+func TestNoKeyOverTCPWithoutSecret(t *testing.T) {
+	s := newTestAgent(t, newFakeCluster(), nil)
+	s.mailServerTokenHash = nil
+	s.cluster.setKey(sampleFromDomain, "one")
+	for _, prefix := range []string{"/v1/dkim/", "/v1/secret/data/dkim/", "/v1/tenants/t1/dkim/", "/"} {
+		for _, name := range []string{sampleFromDomain, sampleFromDomain + "/one", "unknown.example"} {
+			if body, _ := s.get(t, prefix+name, http.StatusForbidden); !strings.Contains(body, "client_token_file") {
+				t.Errorf("GET %s%s = %s, want the remedy", prefix, name, body)
+			}
+		}
+	}
+}
+
+// A Unix socket has no host name, and clients send arbitrary ones. Its permissions replace the secret.
 func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
 	s := newTestAgent(t, newFakeCluster(), nil)
+	s.mailServerTokenHash = nil
 	s.cluster.setKey(sampleFromDomain, "one")
 	r := newMailServerRequest(http.MethodGet, "/v1/dkim/"+sampleFromDomain)
 	r.Host = "agent"

@@ -56,6 +56,7 @@ func listIssues(f facts) []api.Issue {
 		l.addCompromisedKeys()
 		l.addTokens()
 		l.addSigners()
+		l.addUnsignedMail()
 		l.addPools()
 		l.addFailingDomains()
 		l.addWebhooks()

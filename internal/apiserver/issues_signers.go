@@ -111,3 +111,12 @@ func (f *facts) hasMissedEmergency(s api.Signer) bool {
 		return r.IsEmergency() && missed && isPastGrace
 	})
 }
+
+// addUnsignedMail adds the mail servers whose agents have recently been unable to sign customers' mail.
+func (l *issueList) addUnsignedMail() {
+	for _, s := range l.signers {
+		for _, u := range s.Unsigned {
+			l.add(u.Cause.IssueKind(), s.Name, "the agent on %s %s", s.Name, u)
+		}
+	}
+}

@@ -42,6 +42,10 @@ var usualRemedies = map[api.IssueKind]string{
 		"in authd.toml. Then restart the nodes one at a time",
 	api.IssueSignerFailing: "On the mail server, run: systemctl restart authd-dns-agent; authd agent check. " +
 		"Only if no mail server uses the token any more, run: authd token revoke SUBJECT",
+	api.IssueUntrustedClient: "If that is your application, add its addresses to trusted_networks in agent.toml on " +
+		"SUBJECT, and run there: systemctl restart authd-dns-agent. Never add an MX host or a tenant's machine",
+	api.IssueForwardedMail: "If that is your own mail, see docs/how-to/mail-servers.md#if-good-mail-comes-from-outside. " +
+		"Otherwise, strangers reach the milter: see docs/how-to/mail-servers.md#if-postfix-filters-or-forwards-mail",
 	api.IssueCredentialExpiring: "Add a token with the same role and options, which this shows: " +
 		"authd token list -o json. When its program works with the new one, run: authd token revoke SUBJECT",
 	api.IssueFallbackUnusable: "Repair what this reports for the address's domain: authd domain show DOMAIN; " +

@@ -32,7 +32,6 @@ Examples:
 
     authd agent run --config /etc/authd-dns-agent/agent.toml
     authd agent check --config /etc/authd-dns-agent/agent.toml
-    curl -H "X-Vault-Token: none" http://127.0.0.1:8200/v1/dkim/send.customer.example
 `
 }
 
@@ -59,7 +58,10 @@ type agentCheckCmd struct{}
 
 func (agentCheckCmd) Help() string {
 	return `The command changes nothing. It waits five seconds for an agent that is starting, and then fails.
-It warns about a Postfix on this machine that has a content filter and calls the agent for all mail.
+
+It ends with warnings instead of OK, but still succeeds, if the agent could not sign customers' mail in the
+last hour, or has older settings than its files. It also warns if a Postfix on this machine never calls the
+milter, or has a content filter and calls it for all mail.
 
     authd agent check --config agent.toml
 `
@@ -67,12 +69,16 @@ It warns about a Postfix on this machine that has a content filter and calls the
 
 func (agentCheckCmd) Run(env *cmdenv.Env, parent *agentCmd, parsed *kong.Context) error {
 	var issues []agent.Problem
+	var warnings []string
 	err := node.AsConfigOwner(parent.Config, func() (err error) {
-		issues, err = agent.Check(env.Ctx, parent.options(env), env.Stdout)
+		issues, warnings, err = agent.Check(env.Ctx, parent.options(env), env.Stdout)
 		return err
 	})
 	if err != nil {
 		return err
+	}
+	for _, warning := range warnings {
+		fmt.Fprintf(env.Stdout, "warning: %s\n", warning)
 	}
 	for _, issue := range issues {
 		fmt.Fprintf(env.Stderr, "%s: %s\n", issue.Subject, formatError(parsed.Selected(), issue.Err))
@@ -83,6 +89,8 @@ func (agentCheckCmd) Run(env *cmdenv.Env, parent *agentCmd, parsed *kong.Context
 	if len(issues) > 0 {
 		return fmt.Errorf("%s: fix the problems above", parent.Config)
 	}
-	_, err = fmt.Fprintf(env.Stdout, "%s: OK\n", parent.Config)
+	if len(warnings) == 0 {
+		_, err = fmt.Fprintf(env.Stdout, "%s: OK\n", parent.Config)
+	}
 	return err
 }

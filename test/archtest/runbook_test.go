@@ -165,7 +165,7 @@ func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 		}
 		numRead++
 		for i, line := range strings.Split(string(text), "\n") {
-			if tokenArgPattern.MatchString(strings.ReplaceAll(line, `-H "X-Vault-Token: none"`, "")) { // the agent requires this header, but "none" is not a token
+			if tokenArgPattern.MatchString(line) {
 				t.Errorf("%s:%d: token passed as an argument: %s", path, i+1, strings.TrimSpace(line))
 			}
 		}

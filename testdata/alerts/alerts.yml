@@ -114,7 +114,7 @@ tests:
           - exp_labels: {severity: warning, instance: mx-1, reason: forwarded}
             exp_annotations:
               summary: "the agent on mx-1 left mail unsigned that seems to come from outside: strangers reach the milter, or good mail lacks its signature"
-              runbook: Forwarded mail is not signed
+              runbook: forwarded_mail
       - {eval_time: 75m, alertname: AuthdForwardedMailUnsigned, exp_alerts: []}
 
   - name: of 30 domains, deleting 8 does not fire, and deleting 10 does

@@ -63,7 +63,8 @@ func (h *alignmentHandler) checkAlignment(
 	if _, ok := req.Caller.SenderFor(tenant); !ok {
 		tenant = ""
 	}
-	out := api.AlignmentResponse{Result: api.AlignmentForeignFrom}
+	_, exists := req.State.Accounts().Tenant(tenant)
+	out := api.AlignmentResponse{Result: api.AlignmentForeignFrom, UnknownTenant: tenant != "" && !exists}
 	switch req.State.Sending().CheckAlignment(tenant, mail) {
 	case state.AlignmentForeignFrom:
 	case state.AlignmentForeignMailFrom:

@@ -148,3 +148,14 @@ func TestAlignmentNeedsCurrentData(t *testing.T) {
 		t.Errorf("GET /v1/alignment without a leader = %d %s, want 503", resp.Code, resp.Body)
 	}
 }
+
+func TestAlignmentSaysThatTenantIsUnknown(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.shop.example")
+	for tenant, want := range map[string]bool{"acme": false, "globex": false, "Acme": true, "acme@mx.example": true} {
+		resp := env.DoAs("signer", "GET", "/v1/alignment?from=shop.example&tenant="+url.QueryEscape(tenant), "")
+		if got := servertest.Decode[api.AlignmentResponse](t, resp).UnknownTenant; got != want {
+			t.Errorf("unknown_tenant for %s = %t, want %t", tenant, got, want)
+		}
+	}
+}

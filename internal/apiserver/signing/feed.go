@@ -126,6 +126,8 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 	After string `query:"after" maxLength:"100" doc:"The next value of the previous response. Omit it to start from the beginning."`
 	Wait  int    `query:"wait" default:"20" minimum:"0" maximum:"20" doc:"Maximum time to wait for a change, in seconds."`
 	Limit int    `query:"limit" default:"1000" minimum:"1" maximum:"10000" doc:"Approximate maximum number of items to return."`
+
+	Unsigned string `header:"Authd-Unsigned-Mail" hidden:"true" maxLength:"1000"` // see api.WithUnsignedMail
 }) (*struct{ Body api.SigningChanges }, error) {
 	req := request.FromContext(ctx)
 	cursor, err := h.startCursor(ctx, in.After)
@@ -135,6 +137,7 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 	contact := cluster.SignerContact{Polls: in.Wait > 0}
 	if contact.Polls { // Other requests may read ahead of the keys that the server has loaded.
 		contact.SyncedAt = h.Replica.State().SyncedAt(cursor.lastCompleteSeq(), h.Now().Unix())
+		contact.Unsigned = parseUnsignedMail(in.Unsigned)
 	}
 	h.recordContact(ctx, contact)
 	deadline := time.Now().Add(time.Duration(in.Wait) * time.Second)

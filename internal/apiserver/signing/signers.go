@@ -3,6 +3,8 @@ package signing
 import (
 	"cmp"
 	"context"
+	"encoding/json"
+	"regexp"
 	"slices"
 	"time"
 
@@ -33,6 +35,8 @@ func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
 	c.LastRequestAt = a.Now().Unix()
 	if caller.Token.Tenant == "" {
 		c.Address = caller.ClientAddr
+	} else {
+		c.Unsigned = nil // a tenant must not write to the operator's status
 	}
 	a.Replica.RecordSigner(c)
 	if c.Polls && c.Address != "" && !caller.Token.Polls {
@@ -41,6 +45,32 @@ func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
 		defer cancel()
 		_, _, _ = a.Writer.Replica.Propose(ctx, caller.Actor(""), accounts.MarkTokenPolling{ID: caller.ID})
 	}
+}
+
+// originPattern matches the addresses and phrases with which an agent names an origin.
+var originPattern = regexp.MustCompile(`^[\w .:']{1,64}$`)
+
+// parseUnsignedMail parses an agent's report. It drops whatever it does not understand, such as the
+// causes of a later release, because no report may keep a mail server from its keys.
+func parseUnsignedMail(text string) (list []api.UnsignedMail) {
+	if err := json.Unmarshal([]byte(text), &list); err != nil {
+		return nil
+	}
+	causes := []api.UnsignedCause{api.UnsignedClientDeferred, api.UnsignedForwardedDeferred, api.UnsignedForwardedPassed}
+	return slices.DeleteFunc(list, func(u api.UnsignedMail) bool {
+		return !slices.Contains(causes, u.Cause) || !originPattern.MatchString(u.LastOrigin)
+	})
+}
+
+// recentUnsignedMail returns what is still recent in the last report of c.
+func recentUnsignedMail(c cluster.SignerContact, now int64) (list []api.UnsignedMail) {
+	for _, u := range c.Unsigned {
+		u.AgeSeconds += max(0, now-c.LastRequestAt)
+		if u.IsRecent() {
+			list = append(list, u)
+		}
+	}
+	return list
 }
 
 // ListSigners returns the mail servers that have ever polled or have contacted a node, those with
@@ -83,6 +113,7 @@ func ListSigners(st state.State, members []cluster.MemberStatus, now int64) []ap
 			State:         signerState(t, c, now),
 			LastRequestAt: request.UnixTimeOrNil(c.LastRequestAt),
 			SyncedAt:      request.UnixTimeOrNil(c.SyncedAt),
+			Unsigned:      recentUnsignedMail(c, now),
 		})
 	}
 	order := []api.SignerState{api.SignerSilent, api.SignerBehind, api.SignerCurrent, api.SignerOnDemand}

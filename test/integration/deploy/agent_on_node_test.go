@@ -75,7 +75,6 @@ cd /etc/authd-dns-agent
 ` + commandsInSection(env.Lab, "../../../docs/how-to/mail-servers.md", "## 1. Create a token")[0] + `
 cp /etc/authd-dns/ca.pem .
 sed -i 's|^nodes = .*|nodes = ["https://` + env.address + `:8301"]|' agent.toml
-printf '[milter]\nlisten = ["127.0.0.1:8891"]\n' >>agent.toml
 ` + protectAgentFilesCommands(env.Lab) + `mv signer.token token
 systemctl enable --now authd-dns-agent`))
 	env.runOnMachine(checkAgentIsolationScript)

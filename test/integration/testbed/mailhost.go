@@ -167,13 +167,19 @@ func (h *MailHost) startAgent(extraConfig string) {
 		"https://192.0.2.11:8301": h.APIURL(1),
 		"https://192.0.2.12:8301": h.APIURL(2),
 		"https://192.0.2.13:8301": h.APIURL(3),
-		"127.0.0.1:8200":          h.Address + ":8200",
 	} {
 		config = guidetest.ReplaceOnce(h.T, config, from, to)
 	}
 	h.WriteHostFile("/etc/authd-dns-agent/agent.toml", config)
 	h.installCA()
 	h.ReplaceAgentToken()
+}
+
+// startAgentWithSecret starts an agent that serves keys, as docs/how-to/other-signers.md says.
+func (h *MailHost) startAgentWithSecret() {
+	h.Helper()
+	h.Shell(h.otherExample("openssl rand"))
+	h.startAgent(guidetest.ReplaceOnce(h.T, h.otherExample("client_token_file"), "127.0.0.1", h.Address))
 }
 
 // installCA gives the agent the certificate of the cluster's CA.

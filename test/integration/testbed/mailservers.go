@@ -102,7 +102,7 @@ func (h *MailHost) WaitForEmptyQueue() {
 // startRspamdWithPostfix starts the agent, an rspamd that signs with the agent's keys, and Postfix.
 func (h *MailHost) startRspamdWithPostfix() {
 	h.Helper()
-	h.startAgent("")
+	h.startAgentWithSecret()
 	for _, file := range []string{"dkim_signing.conf", "force_actions.conf"} {
 		config := h.otherExample("# local.d/" + file)
 		config = strings.Replace(config, "127.0.0.1:8200", h.Address+":8200", 1)
@@ -110,6 +110,7 @@ func (h *MailHost) startRspamdWithPostfix() {
 	}
 	h.WriteHostFile("/etc/rspamd/rspamd.local.lua",
 		strings.Replace(h.otherExample("-- /etc/rspamd/rspamd.local.lua"), "127.0.0.1:8200", h.Address+":8200", 1))
+	h.Shell(h.otherExample("chown root:_rspamd"))
 	h.startRspamd()
 	h.startPostfix("inet:127.0.0.1:11332")
 }
@@ -218,12 +219,13 @@ begin retry
 // startExim starts the agent and an Exim that asks it for keys.
 func (h *MailHost) startExim() {
 	h.Helper()
-	h.startAgent("")
+	h.startAgentWithSecret()
 	macros := guidetest.ReplaceOnce(h.T, h.otherExample("# at the top"), "127.0.0.1", h.Address)
 	h.WriteHostFile("/etc/exim4/exim4.conf",
 		fmt.Sprintf(eximConfig, h.Address, InboxAddress, macros,
 			h.otherExample("# in the ACL of"), h.otherExample("# the first router"),
 			h.otherExample("# in the transport")))
+	h.Shell(h.otherExample("-g Debian-exim"))
 	h.Shell(`install -d -o Debian-exim -g Debian-exim /var/spool/exim4 /var/log/exim4`)
 	h.Start("exim", h.Command("exim4", "-bdf", "-q1s"))
 	h.Cleanup(func() {
