@@ -45,6 +45,7 @@ type API struct {
 	dnsChecker  *domains.DNSChecker
 	oneClick    *oneClickHandler
 	pageTracker pageTracker
+	checkTimes  checkTimes
 	keyring     Keyring
 	catalog     *i18n.Catalog
 	limiter     *request.RateLimiter

@@ -70,6 +70,7 @@ func (a *API) showSetup(ctx context.Context, _ *struct{}) (*setupResponse, error
 		return nil, err
 	}
 	out := viewSetup(st, d, req.Language())
+	out.CheckedAt = a.checkedAt(ctx, d)
 	out.UsedByOtherTenant = isSharedWithOtherTenant(st, d)
 	out.LinkExpiresAt = request.UnixTime(d.SetupLinkEnd(link.ExpiresAt))
 	for _, mode := range st.AvailableModes(d) {
@@ -78,9 +79,6 @@ func (a *API) showSetup(ctx context.Context, _ *struct{}) (*setupResponse, error
 	if site := request.ParseWebURL(st.Settings().Appearance.ReturnURL); site != nil {
 		// The platform's own site may embed the page for any tenant.
 		out.FrameAncestors = []string{site.Scheme + "://" + site.Host}
-	}
-	if policy := st.OfferedDMARCTarget(d); policy != "" {
-		out.DMARCCNAMETarget = policy.Host()
 	}
 	if !d.Health().AwaitsCheck() && canApplyTemplate(&out.Domain) {
 		out.OneClickURL = a.oneClick.pageURL(ctx, st, d)
@@ -135,6 +133,9 @@ func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 		Zone:           apex.Host(),
 		AvailableModes: []api.DomainMode{},
 		Conflicts:      viewConflicts(d),
+	}
+	if policy := st.OfferedDMARCTarget(d); policy != "" {
+		out.DMARCCNAMETarget = policy.Host()
 	}
 	askToFinishImport(&out.Domain)
 	hideInternals(&out.Domain, l)
@@ -224,6 +225,7 @@ func (a *API) checkDNSNow(ctx context.Context, _ *struct{}) (*setupResponse, err
 		if err != nil && !isRateLimited {
 			return nil, err
 		}
+		a.checkTimes.set(d.ID, a.dnsChecker.KnownAsOf(ctx, d))
 	}
 	return a.showSetup(ctx, nil)
 }
@@ -292,6 +294,7 @@ const (
 	actionOpen       uint8 = iota // load the page, which causes a check
 	actionCheck                   // check the DNS now
 	actionChangeMode              // switch between delegated and CNAME mode
+	actionAskLeader               // ask for the time of the last check
 )
 
 const maxPageTrackerEntries = 10_000

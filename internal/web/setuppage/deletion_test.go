@@ -77,7 +77,7 @@ func TestUnprovenDomainShowsNoDeletionAdvice(t *testing.T) {
 	for name, s := range unproven {
 		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}})
 		for language, verbs := range deletionVerbs {
-			for _, path := range []string{"?", "?returned&", "/steps.txt?", "/steps.txt?format=zone&",
+			for _, path := range []string{"?", justReturned + "&", "/steps.txt?", "/steps.txt?format=zone&",
 				"/steps.txt?format=cloudflare&", "/steps.txt?format=route53&"} {
 				w := webuitest.Browse(h, "/s/secret"+path+"language="+language, nil)
 				text := w.Body.String()

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -81,20 +82,30 @@ func (h *Handler) ServeNotFound(w http.ResponseWriter, r *http.Request) {
 
 // pageParams holds the query parameters of the setup page. The server keeps no other session state.
 type pageParams struct {
-	Returned bool   // the customer accepted the change at the DNS provider
-	Declined bool   // the customer returned from the DNS provider without the change
-	Language string // explicitly chosen language tag
+	ReturnedAt int64  // Unix time at which the customer accepted the change at the DNS provider, or 0
+	Declined   bool   // the customer returned from the DNS provider without the change
+	Language   string // explicitly chosen language tag
+}
+
+// maxProviderDelay is how long the page assumes that a DNS provider is still publishing the records
+// that the customer accepted. The address outlives that, in the browser's history.
+const maxProviderDelay = 2 * time.Minute
+
+// hasJustReturned reports whether the DNS provider may still be publishing the records at now.
+func (p pageParams) hasJustReturned(now time.Time) bool {
+	return now.Sub(time.Unix(p.ReturnedAt, 0)).Abs() < maxProviderDelay // the nodes' clocks may differ
 }
 
 func parsePageParams(q url.Values) pageParams {
-	return pageParams{Returned: q.Has("returned"), Declined: q.Has("declined"), Language: q.Get("language")}
+	returnedAt, _ := strconv.ParseInt(q.Get("returned"), 10, 64) // a damaged time is long ago
+	return pageParams{ReturnedAt: returnedAt, Declined: q.Has("declined"), Language: q.Get("language")}
 }
 
 // Query encodes p as a query string with a leading "?", or returns "" if p is empty.
 func (p pageParams) Query() string {
 	var parts []string
-	if p.Returned {
-		parts = append(parts, "returned")
+	if p.ReturnedAt != 0 {
+		parts = append(parts, "returned="+strconv.FormatInt(p.ReturnedAt, 10))
 	}
 	if p.Declined {
 		parts = append(parts, "declined")
@@ -116,7 +127,7 @@ func (h *Handler) setupHandler(fetch func(*api.Client, context.Context) (api.Set
 			h.renderError(w, r, err)
 			return
 		}
-		v := newSetupView(&s, r.PathValue("link"), parsePageParams(r.URL.Query()), h.config.Language(r))
+		v := newSetupView(&s, r.PathValue("link"), parsePageParams(r.URL.Query()), h.config.Language(r), h.config.Now())
 		v.FrameAncestorList = frameAncestorList(s.FrameAncestors)
 		if v.FrameAncestorList != "" {
 			w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))
@@ -234,8 +245,11 @@ func (h *Handler) serveSetMode(w http.ResponseWriter, r *http.Request) {
 // can prove that the records exist, so the parameters affect only the page's text.
 func (h *Handler) serveOneClickReturn(w http.ResponseWriter, r *http.Request) {
 	q := r.URL.Query()
-	declined := q.Has("error")
-	redirectToSetup(w, r, pageParams{Returned: !declined, Declined: declined, Language: q.Get("language")})
+	params := pageParams{Declined: q.Has("error"), Language: q.Get("language")}
+	if !params.Declined {
+		params.ReturnedAt = h.config.Now().Unix()
+	}
+	redirectToSetup(w, r, params)
 }
 
 // serveSnippet serves the records as plain text, to copy or forward.

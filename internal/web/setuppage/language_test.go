@@ -97,8 +97,8 @@ func TestChosenLanguageIsPreserved(t *testing.T) {
 		t.Errorf("mailto link lacks the language:\n%s", text)
 	}
 	location := getInLanguage(h, "/s/secret/back?language=de", "fr").Header().Get("Location")
-	if location != "/s/secret?returned&language=de" {
-		t.Errorf("redirect from the provider = %s, want /s/secret?returned&language=de", location)
+	if want := "/s/secret" + justReturned + "&language=de"; location != want {
+		t.Errorf("redirect from the provider = %s, want %s", location, want)
 	}
 	if steps := getInLanguage(h, "/s/secret/steps.txt?language=ja",
 		"").Body.String(); !strings.Contains(steps, "タイプ: NS") || !strings.Contains(steps, "/s/secret?language=ja ") {

@@ -9,6 +9,7 @@ import (
 
 	"authd/api"
 	"authd/internal/i18n"
+	"authd/internal/web/snippet"
 	"authd/internal/web/webui"
 )
 
@@ -23,6 +24,10 @@ type recordRow struct {
 	Problem, Remedy   string // advice for a misconfigured record
 	CopyText          string // the name or value to copy, shown after the advice
 }
+
+// IsBrief reports whether the name alone may stand for the record, because it was found and no other
+// record has that name.
+func (r recordRow) IsBrief() bool { return r.Class == "good" && r.Type != "NS" }
 
 // A callout is a problem that is shown above the record table, because it concerns no single row.
 type callout struct {
@@ -56,7 +61,7 @@ func (v *setupView) addRecordRows() {
 			// record stays, because an imported customer may rely on it.
 			continue
 		}
-		row := v.newRecordRow(r, p)
+		row := v.newRecordRow(r)
 		if p != nil && r.Fix != "" && !shown[p.Text()] {
 			shown[p.Text()] = true
 			v.addAdvice(&row, r, p, numRecordsWith[p.Code])
@@ -87,17 +92,12 @@ func (v *setupView) addRecordRows() {
 	}
 }
 
-// newRecordRow returns the row for r, whose problem is p or nil.
-func (v *setupView) newRecordRow(r api.Record, p *api.DomainProblem) recordRow {
+func (v *setupView) newRecordRow(r api.Record) recordRow {
 	row := recordRow{
 		Number: len(v.Records) + 1,
 		Type:   r.Type,
 		Name:   r.RelativeName,
-		Value:  strings.TrimSuffix(r.Value, "."),
-	}
-	panelAppendedZone := p != nil && p.Code == "value_without_trailing_dot"
-	if v.NeedsTrailingDot || panelAppendedZone {
-		row.Value += "."
+		Value:  snippet.PanelValue(v.Setup, r),
 	}
 	if r.Observed != "" && r.Fix != api.FixName {
 		row.Observed = v.lang.Text("dns-answer", "text", webui.TruncateValue(r.Observed))
@@ -123,7 +123,7 @@ func (v *setupView) rowStatus(r api.Record) (class, code string) {
 		return "bad", statusMissing
 	case r.Fix == api.FixOther:
 		return "bad", statusConflict
-	case r.Fix == api.FixWait, v.Params.Returned:
+	case r.Fix == api.FixWait, v.hasJustReturned:
 		return "wait", statusPropagating
 	}
 	return "wait", statusMissing

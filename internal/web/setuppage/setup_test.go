@@ -259,12 +259,12 @@ func TestCheckRendersFreshResult(t *testing.T) {
 		},
 	}
 	h := newFakeHandler(t, f)
-	w := webuitest.Browse(h, "/s/secret/check?returned", url.Values{})
+	w := webuitest.Browse(h, "/s/secret/check?declined", url.Values{})
 	if w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "All set") {
 		t.Errorf("POST check = %d, want 200 and the completed page: %s", w.Code, w.Body)
 	}
-	if w := webuitest.Browse(h, "/s/secret/check?returned", nil); w.Header().Get("Location") != "/s/secret?returned" {
-		t.Errorf("GET check redirects to %q, want /s/secret?returned", w.Header().Get("Location"))
+	if w := webuitest.Browse(h, "/s/secret/check?declined", nil); w.Header().Get("Location") != "/s/secret?declined" {
+		t.Errorf("GET check redirects to %q, want /s/secret?declined", w.Header().Get("Location"))
 	}
 }
 
@@ -308,8 +308,8 @@ func TestModeChangeRejectedAfterVerification(t *testing.T) {
 func TestOneClickReturnRedirectsToSetupPage(t *testing.T) {
 	f := &webuitest.FakeAPI{}
 	for query, want := range map[string]string{
-		"":         "?returned",
-		"?state=1": "?returned",
+		"":         justReturned,
+		"?state=1": justReturned,
 		"?error=access_denied&error_description=user_cancel": "?declined",
 	} {
 		w := webuitest.Browse(newFakeHandler(t, f), "/s/secret/back"+query, nil)
@@ -319,6 +319,23 @@ func TestOneClickReturnRedirectsToSetupPage(t *testing.T) {
 	}
 	if len(f.Calls) > 0 {
 		t.Errorf("API calls = %s, want none", f.Calls)
+	}
+}
+
+// The address of the return stays in the browser's history, and the records may be deleted later.
+func TestReturnCountsOnlyBriefly(t *testing.T) {
+	s := goldenPageStates()["records-gone-with-one-click"]
+	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}})
+	ago := func(d time.Duration) string { return pageParams{ReturnedAt: webuitest.Now().Add(-d).Unix()}.Query() }
+	for query, want := range map[string]string{
+		ago(time.Minute):     "On its way",
+		ago(5 * time.Minute): "Fix it at GoDaddy",
+		ago(-time.Hour):      "Fix it at GoDaddy",
+		"?returned":          "Fix it at GoDaddy",
+	} {
+		if body := webuitest.Browse(h, "/s/secret"+query, nil).Body.String(); !strings.Contains(body, want) {
+			t.Errorf("GET %s lacks %q:\n%s", query, want, body)
+		}
 	}
 }
 
@@ -357,7 +374,7 @@ func TestHostileInputIsEscaped(t *testing.T) {
 	}
 	s.OneClickURL = "javascript:alert(1)"
 	s.FrameAncestors = []string{"https://app.acme.example", "https://x.example; script-src *", "* 'unsafe-inline'"}
-	for _, state := range []string{"", "?returned"} {
+	for _, state := range []string{"", justReturned} {
 		w := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}),
 			"/s/secret"+state, nil)
 		root := webuitest.Parse(t, w.Body.String())

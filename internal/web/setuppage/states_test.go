@@ -2,6 +2,7 @@ package setuppage
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -79,6 +80,7 @@ func addRecord(s *api.Setup, purpose api.RecordPurpose, rrType, name, target str
 
 func verified(s *api.Setup) {
 	s.Domain.State, s.Domain.VerifiedAt = api.DomainVerified, new(webuitest.Now())
+	s.CheckedAt = s.Domain.VerifiedAt
 }
 
 func found(records ...int) change {
@@ -137,8 +139,11 @@ func broken(record int, fix api.RecordFix, observed, code string, pairs ...strin
 
 // goldenQueries holds the query strings of the states that need one.
 var goldenQueries = map[string]string{
-	"declined": "?declined", "returned": "?returned", "repaired-and-propagating": "?returned",
+	"declined": "?declined", "returned": justReturned, "repaired-and-propagating": justReturned,
 }
+
+// justReturned is the query of a customer who has just accepted the change at the DNS provider.
+var justReturned = "?returned=" + strconv.FormatInt(webuitest.Now().Unix(), 10)
 
 // goldenPageStates returns the states that a customer may see, keyed by the name of their golden
 // file.

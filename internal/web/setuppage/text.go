@@ -23,12 +23,17 @@ func (v *setupView) Heading() string {
 // headingCode returns the message code of the heading for a domain that is not ready, or "" if the
 // customer has not started yet. The status decides, and the rows only choose the wording.
 func (v *setupView) headingCode() string {
+	// authd waits for a second check before it stops mail, but the customer can repair a record now.
+	hasRecordToFix := slices.ContainsFunc(v.Domain.Records, func(r api.Record) bool {
+		p := v.Domain.ProblemOf(r)
+		return p != nil && p.Severity != api.SeverityTip && r.Fix != "" && r.Fix != api.FixWait
+	})
 	switch status := v.Domain.Status; {
 	case status == api.StatusNeedsOperator:
 		return "needs-operator"
-	case status == api.StatusWaiting && v.NumRemaining() == 0:
+	case status == api.StatusWaiting && v.NumRemaining() == 0 && !slices.ContainsFunc(v.Domain.Problems, isFailure):
 		return "verifying"
-	case status == api.StatusWaiting:
+	case status == api.StatusWaiting && !hasRecordToFix:
 		return "rechecking"
 	case v.NumMisconfigured > 0, v.NumOtherTasks > 0:
 		return "misconfigured"
@@ -42,6 +47,12 @@ func (v *setupView) headingCode() string {
 	return "incomplete"
 }
 
+// isFailure reports whether a check has found something wrong, as opposed to p being a tip or a delay.
+func isFailure(p api.DomainProblem) bool {
+	isDelay := p.Code == "key_not_ready" || p.Code == "old_answer_cached" || p.Code == "not_checked_yet"
+	return p.Severity != api.SeverityTip && !isDelay
+}
+
 // LeadText returns the paragraph below the heading, which explains the next step. It returns "" if
 // the one-click button is the first step.
 func (v *setupView) LeadText() string {
@@ -49,7 +60,7 @@ func (v *setupView) LeadText() string {
 	if code := v.headingCode(); code != "" {
 		lead := v.lang.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone,
 			"domain", v.SendsAs)
-		if v.Domain.CanSendFromAll() {
+		if v.promisesMail() {
 			return v.lang.Text("can-send", "platform", platform) + " " + lead
 		}
 		return lead
@@ -92,12 +103,16 @@ func sameLanguage(a, b string) bool {
 // A checkSummary is the combined status of all records.
 type checkSummary struct {
 	Text            string
-	IsPrimaryAction bool // checking again is the customer's next step
+	Class           string // CSS class
+	IsPrimaryAction bool   // checking again is the customer's next step
 }
 
 // Summary returns the combined status of all records.
 func (v *setupView) Summary() checkSummary {
-	s := checkSummary{IsPrimaryAction: !v.OffersOneClick() && !v.IsWaiting()}
+	s := checkSummary{Class: "wait", IsPrimaryAction: v.templateName() == "setup" && !v.OffersOneClick() && !v.IsWaiting()}
+	if v.IsComplete() {
+		s.Class = "good"
+	}
 	switch {
 	case v.countRows(statusUnchecked) == len(v.Records):
 		s.Text = v.lang.Text(statusUnchecked)
@@ -169,6 +184,12 @@ func (p page) TimeUntil(t time.Time) template.HTML {
 		text = formatShortDuration(d)
 	}
 	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-relative>` + text + `</time>`)
+}
+
+// TimeSince returns a time element for a past time, which the page's script makes relative.
+func (p page) TimeSince(t time.Time) template.HTML {
+	text := template.HTMLEscapeString(p.FormatDate(t)) + t.UTC().Format(", 15:04 MST")
+	return template.HTML(`<time datetime="` + webui.ISOTime(t) + `" data-ago>` + text + `</time>`)
 }
 
 // formatShortDuration formats d in its largest whole unit, with a symbol that needs no translation,

@@ -6,11 +6,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
 	"authd/internal/i18n"
+	"authd/internal/web/snippet"
 	"authd/internal/web/webui"
 )
 
@@ -32,6 +34,8 @@ type setupView struct {
 	// IsEmbedded is set if the page is loaded into a frame of one of those origins.
 	IsEmbedded bool
 	lang       *i18n.Language
+	// hasJustReturned is set while the DNS provider may be publishing the records of one-click setup.
+	hasJustReturned bool
 
 	// Name, SendsAs and Zone are the Unicode forms of the domain, the highest domain that it signs
 	// for, and the customer's DNS zone.
@@ -61,11 +65,11 @@ type modeChoice struct {
 
 // newSetupView builds the view of s. It does no I/O, so the same arguments always produce the same
 // page.
-func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language) *setupView {
+func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language, now time.Time) *setupView {
 	v := &setupView{
 		Setup: s, Params: params, LinkSecret: linkSecret, lang: l, Mode: string(s.Domain.Mode),
 		Name: webui.UnicodeName(s.Domain.Name), SendsAs: webui.UnicodeName(s.FromDomain),
-		Zone: webui.UnicodeName(s.Zone),
+		Zone: webui.UnicodeName(s.Zone), hasJustReturned: params.hasJustReturned(now),
 	}
 	v.ProviderName = cmp.Or(s.DNSProvider, l.Text("provider"))
 	v.addModeChoices()
@@ -85,14 +89,6 @@ func (v *setupView) templateName() string {
 		return "conflict"
 	}
 	return "setup"
-}
-
-// RefreshSeconds returns how often the page polls for changes, or 0 if it does not.
-func (v *setupView) RefreshSeconds() int {
-	if v.IsComplete() {
-		return 0
-	}
-	return 5
 }
 
 // HasStarted reports whether the customer is past the first step, and now has to fix or complete
@@ -130,6 +126,17 @@ func (v *setupView) IsWaiting() bool {
 
 // IsComplete reports whether the setup is finished.
 func (v *setupView) IsComplete() bool { return v.Domain.Status == api.StatusReady }
+
+// promisesMail reports whether the page may say that mail can be sent. The sender request approves
+// mail until a second check confirms a failure, but receivers already see that failure. So every
+// problem must be a confirmed one, which is the customer's, and must not hide the records.
+func (v *setupView) promisesMail() bool {
+	isInDoubt := func(p api.DomainProblem) bool {
+		return p.Severity != api.SeverityTip && p.Responsible != api.ResponsibleCustomer
+	}
+	return v.Domain.CanSendFromAll() && !slices.ContainsFunc(v.Domain.Problems, isInDoubt) &&
+		!v.Domain.HasProblem("nameservers_unreachable")
+}
 
 // FoundNothing reports whether a customer who adds records by hand has no correct or misconfigured
 // record yet. The page then suggests why.
@@ -214,8 +221,7 @@ func mailtoEscape(text string) string {
 	return strings.ReplaceAll(url.QueryEscape(strings.ReplaceAll(text, "\n", "\r\n")), "+", "%20")
 }
 
-// ViewID identifies the page's layout. While it stays the same, the script updates only parts of
-// the page.
+// ViewID identifies the page's layout. If it changes, the script takes the reader back to the top.
 func (v *setupView) ViewID() string {
 	if name := v.templateName(); name != "setup" {
 		return "setup-" + name
@@ -255,27 +261,17 @@ func (v *setupView) Notes() (list []note) {
 			continue
 		}
 		n := note{Before: p.Summary() + " " + p.Remedy}
-		if value := v.missingDMARCValue(p); value != "" && strings.Contains(n.Before, value) {
-			n.Before, n.After, _ = strings.Cut(n.Before, value)
-			n.CopyText = value
+		if r, ok := snippet.OfferedRecord(v.Setup, p); ok {
+			if before, after, ok := strings.Cut(n.Before, r.Value); ok {
+				n = note{before, snippet.PanelValue(v.Setup, r), after}
+			}
+			if n.CopyText == r.Value+"." {
+				n.After = strings.TrimPrefix(n.After, ".")
+			}
 		}
 		list = append(list, n)
 	}
 	return list
-}
-
-// missingDMARCValue returns the value of the DMARC record that p asks the customer to add, or "".
-// The text of p cannot tell: it may quote a broken record, or go on after the value.
-func (v *setupView) missingDMARCValue(p api.DomainProblem) string {
-	switch {
-	case p.Code == "dmarc_missing":
-		return "v=DMARC1; p=none"
-	case p.Code != "dmarc_missing_with_reporting", v.DMARCCNAMETarget == "":
-		return ""
-	case v.NeedsTrailingDot:
-		return v.DMARCCNAMETarget + "."
-	}
-	return v.DMARCCNAMETarget
 }
 
 // placeOfTip returns the name by which the templates ask for p.

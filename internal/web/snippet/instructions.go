@@ -59,6 +59,9 @@ func (rd renderer) renderInstructions(records []record, o Options) string {
 	for i, rec := range missing {
 		rd.writeStep(&b, l, i+1, rec)
 	}
+	for _, text := range rd.offers() {
+		b.WriteString(text + "\n\n")
+	}
 	if !done {
 		rd.writePanelHints(&b, l, missing)
 	}
@@ -109,10 +112,7 @@ func (rd renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing
 // writeStep writes the numbered instruction for one record, with the fields that a control panel
 // asks for.
 func (rd renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r record) {
-	value := r.target
-	if rd.NeedsTrailingDot {
-		value += "."
-	}
+	value := PanelValue(&rd.Setup, api.Record{Type: r.rrType, Value: r.target})
 	prefix := strconv.Itoa(number) + "."
 	if r.inOtherZone { // name the zone before the record
 		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(r.problem.Message))
@@ -132,7 +132,25 @@ func (rd renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r
 	writeField("name", r.relativeHost)
 	writeField("value", value)
 	if r.problem != nil && !r.inOtherZone {
-		fmt.Fprintf(b, "   %s\n", singleLine(r.problem.Text()))
+		fmt.Fprintf(b, "   %s\n", singleLine(withValue(r.problem.Text(), value)))
 	}
 	b.WriteString("\n")
+}
+
+// withValue returns text, with the trailing dot of value if the text ends with the rest of it.
+func withValue(text, value string) string {
+	if before, ok := strings.CutSuffix(text, strings.TrimSuffix(value, ".")); ok {
+		return before + value
+	}
+	return text
+}
+
+// offers returns the tips that offer an optional record, each with its name and value.
+func (rd renderer) offers() (list []string) {
+	for _, p := range rd.Domain.Problems {
+		if r, ok := OfferedRecord(&rd.Setup, p); ok {
+			list = append(list, singleLine(withValue(p.Text(), PanelValue(&rd.Setup, r))))
+		}
+	}
+	return list
 }

@@ -141,7 +141,7 @@ func (rd renderer) headerComments(prefix string, lines []record) string {
 	if rd.IsUnproven() {
 		comment(rd.unprovenNote(i18n.English()))
 	}
-	for _, text := range rd.warnings() {
+	for _, text := range append(rd.warnings(), rd.offers()...) {
 		comment(text)
 	}
 	for _, line := range lines {

@@ -3,8 +3,10 @@
 //
 //   data-copy="TEXT"      on a button: copies the text
 //   time[data-relative]   shown as "in 40 seconds" and then "in a moment"
+//   time[data-ago]        shown as "40 seconds ago"
 //   body[data-refresh]    the polling interval for live updates, in seconds
-//   [data-live][id]       an element that updates may replace; its value is announced when it changes
+//   [data-live][id]       an element that updates keep current; its value is announced when it changes
+//   [data-offline]        a hidden notice, which is shown while updates fail
 //   form[data-live]       submitted without a reload; the response is applied as an update
 //   main[data-view]       identifies the view; if it changes, the whole main element is replaced
 //
@@ -86,9 +88,14 @@ function updateRelativeTimes(page) {
     const text = seconds <= -1 ? formatRelative(-seconds) : texts.soon;
     if (time.textContent !== text) time.textContent = text;
   }
+  for (const time of page.querySelectorAll("time[data-ago]")) {
+    const text = formatRelative(Math.min(-1, (Date.parse(time.dateTime) - Date.now() - clockOffset) / 1000));
+    if (time.textContent !== text) time.textContent = text;
+  }
 }
 
 syncClock(document);
+updateRelativeTimes(document);
 setInterval(() => { if (!document.hidden) updateRelativeTimes(document); }, 1000);
 
 // == Live updates ==
@@ -101,48 +108,75 @@ function fetchPage(method, url, body) {
     request.open(method, url);
     request.responseType = "document";
     request.timeout = 30000;
-    request.onload = () => request.status < 500 && request.response?.querySelector("main") ? resolve(request.response) : reject();
+    request.onload = () => {
+      const isTemporary = request.status >= 500 || request.status === 429;
+      if (isTemporary || !request.response?.querySelector("main")) reject();
+      else resolve(request.response);
+    };
     request.onerror = request.ontimeout = reject;
     request.send(body);
   });
 }
 
-// applyUpdate updates the document from page. It replaces only the elements that changed, and keeps the focus.
+// applyUpdate updates the document from page. It touches only the nodes that changed.
 function applyUpdate(page) {
   syncClock(page);
   updateRelativeTimes(page);
   const main = document.querySelector("main"), next = page.querySelector("main");
   document.title = page.title;
+  document.body.dataset.refresh = page.body.dataset.refresh ?? "";
+  showOffline(false);
   if (next.dataset.view !== main.dataset.view) {
-    document.body.dataset.refresh = page.body.dataset.refresh ?? "";
     main.replaceWith(next);
     focusElement(next.querySelector("h1"));
     scrollTo(0, 0);
     document.dispatchEvent(new Event("viewchange"));
-    return;
   }
-  const announcements = new Set();
-  for (const element of document.querySelectorAll("[data-live][id]")) {
-    const updated = page.getElementById(element.id);
-    if (!updated || updated.isEqualNode(element)) continue;
-    if (updated.dataset.live !== element.dataset.live) announcements.add(updated.dataset.live);
-    replaceElement(element, updated);
-  }
+  const pairs = [...document.querySelectorAll("[data-live][id]")]
+    .map((element) => [element, page.getElementById(element.id)]).filter(([, updated]) => updated);
+  const announcements = new Set(pairs.filter(([element, updated]) => updated.dataset.live !== element.dataset.live)
+    .map(([, updated]) => updated.dataset.live));
+  for (const [element, updated] of pairs) patchNode(element, updated);
   if (announcements.size) announce([...announcements].join(". "));
 }
 
-const focusable = "a, button, input, summary";
+function showOffline(isOffline) {
+  for (const notice of document.querySelectorAll("[data-offline]")) {
+    if (isOffline && notice.hidden) announce(notice.textContent);
+    notice.hidden = !isOffline;
+  }
+}
 
 function focusElement(heading) {
   heading.tabIndex = -1;
   heading.focus({ preventScroll: true });
 }
 
-function replaceElement(element, updated) {
-  const focusIndex = [...element.querySelectorAll(focusable)].indexOf(document.activeElement), hadFocus = element === document.activeElement;
-  element.replaceWith(updated);
-  if (hadFocus) focusElement(updated);
-  if (focusIndex >= 0) updated.querySelectorAll(focusable)[focusIndex]?.focus({ preventScroll: true });
+// patchNode makes node equal to updated. It edits nodes in place, so that the focus, the selection
+// and open details survive. A child that has an id also survives if its earlier siblings change.
+function patchNode(node, updated) {
+  if (node.isEqualNode(updated)) return;
+  if (node.nodeType !== Node.ELEMENT_NODE) {
+    node.nodeValue = updated.nodeValue;
+    return;
+  }
+  for (const name of new Set([...node.getAttributeNames(), ...updated.getAttributeNames()])) {
+    const value = updated.getAttribute(name);
+    if (name === "open" || name === "tabindex" && node === document.activeElement) continue;
+    if (value === null) node.removeAttribute(name);
+    else if (value !== node.getAttribute(name)) node.setAttribute(name, value);
+  }
+  const unmatched = [...node.childNodes];
+  for (const child of updated.childNodes) {
+    const i = unmatched.findIndex((old, i) => old.nodeName === child.nodeName && old.id === child.id && (child.id || i === 0));
+    if (i < 0) {
+      node.insertBefore(child.cloneNode(true), unmatched[0] ?? null);
+      continue;
+    }
+    for (const old of unmatched.splice(0, i)) old.remove();
+    patchNode(unmatched.shift(), child);
+  }
+  for (const old of unmatched) old.remove();
 }
 
 let refreshTimer, failures = 0;
@@ -159,7 +193,8 @@ async function refresh() {
     applyUpdate(await fetchPage("GET", location.href));
     failures = 0;
   } catch {
-    failures++; // keep the page; its relative times show that it is stale
+    failures++;
+    showOffline(true);
   }
   scheduleRefresh();
 }
@@ -171,14 +206,15 @@ document.addEventListener("submit", async (event) => {
   const form = event.target;
   if (!("live" in form.dataset)) return;
   event.preventDefault();
-  const state = form.querySelector(".state");
+  const state = form.querySelector(".state"), idle = state.cloneNode(true);
   state.className = "state busy";
   state.textContent = form.dataset.busy ?? texts.checking;
   clearTimeout(refreshTimer);
   try {
     applyUpdate(await fetchPage("POST", form.action, new URLSearchParams(new FormData(form))));
   } catch {
-    location.reload();
+    patchNode(state, idle);
+    showOffline(true);
   }
   scheduleRefresh();
 });

@@ -1,0 +1,35 @@
+package snippet
+
+import (
+	"strings"
+
+	"authd/api"
+)
+
+// The setup page and the instructions must show the same records, so both use this file.
+
+// PanelValue returns the value of r as the customer of s must enter it in their DNS control panel.
+// A panel that has appended the zone to one name needs a trailing dot in all of them.
+func PanelValue(s *api.Setup, r api.Record) string {
+	if r.Type == "TXT" {
+		return r.Value
+	}
+	value := strings.TrimSuffix(r.Value, ".")
+	if s.NeedsTrailingDot || s.Domain.HasProblem("value_without_trailing_dot") {
+		return value + "."
+	}
+	return value
+}
+
+// OfferedRecord returns the type and value of the DMARC record that p offers to the
+// customer of s, and reports whether it offers one. A CNAME's value has no trailing dot. The text of
+// p cannot tell the value: it may quote a broken record, or go on after the value.
+func OfferedRecord(s *api.Setup, p api.DomainProblem) (api.Record, bool) {
+	switch {
+	case p.Code == "dmarc_missing":
+		return api.Record{Type: "TXT", Value: "v=DMARC1; p=none"}, true
+	case p.Code == "dmarc_missing_with_reporting" && s.DMARCCNAMETarget != "":
+		return api.Record{Type: "CNAME", Value: s.DMARCCNAMETarget}, true
+	}
+	return api.Record{}, false
+}
