@@ -16,6 +16,7 @@ import (
 	"iter"
 	"mime"
 	"net/mail"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -137,8 +138,8 @@ func isAddedInTransit(name string) bool {
 }
 
 // findStrayLine returns the first line of a header that neither begins nor continues a field, or "".
-// A ticket may have text above and below the header. So a line counts only between two fields, or if
-// it follows the last one and has the "=" of a tag.
+// A ticket may have text above and below the header, and a line such as "Phone: 555" looks like a
+// field. So a line counts only if a well-known field follows it, or if it has the "=" of a tag.
 func findStrayLine(head string) string {
 	hasField, stray := false, ""
 	for header := range headerFields(head) {
@@ -146,7 +147,7 @@ func findStrayLine(head string) string {
 		name, value := cutField(header)
 		isField := strings.Contains(header, ":") && name != "" && !strings.ContainsAny(name, " \t=;")
 		switch {
-		case isField && stray != "":
+		case isField && stray != "" && wellKnownFieldPattern.MatchString(name):
 			return stray
 		case isField:
 			hasField = hasField || strings.TrimSpace(value) != "" // "Headers:" is only a heading
@@ -154,11 +155,18 @@ func findStrayLine(head string) string {
 			stray = strings.TrimSpace(header)
 		}
 	}
-	if strings.Contains(stray, "=") {
+	isTag := func(word string) bool {
+		return strings.Contains(strings.TrimLeft(word, "="), "=") && !strings.Contains(word, "://")
+	}
+	if slices.ContainsFunc(strings.Fields(stray), isTag) {
 		return stray
 	}
 	return ""
 }
+
+// wellKnownFieldPattern matches the names of the fields that mail programs and servers commonly write.
+var wellKnownFieldPattern = regexp.MustCompile(`(?i)^(from|sender|to|cc|subject|date|references|received|precedence|` +
+	`(x|arc|authentication|auto|content|dkim|list|mime|received|resent|return|thread)-.+|.+-(to|id))$`)
 
 var errBounce = errors.New("this is a bounce, not the message that was sent: its text gives the receiver's reason. " +
 	"To check the original, save the attached message or headers, and pass that file")

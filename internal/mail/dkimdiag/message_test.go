@@ -99,6 +99,10 @@ func TestReadMessageAcceptsTextAroundHeader(t *testing.T) {
 	header := makeSignatureField(t, testHeader+testBody) + testHeader
 	for _, pasted := range []string{
 		header + "Thanks, Ann\r\n",
+		header + "Thanks,\r\nAnn\r\nhttps://shop.example\r\n",
+		header + "-- \r\nAnn\r\nPhone: 555\r\nE-Mail: ann@shop.example\r\nWeb: shop.example\r\n",
+		header + "=====\r\nAnn\r\n",
+		header + "Ann, https://shop.example/?from=mail\r\n",
 		"```\r\n" + header + "```\r\n",
 		header + "[...]\r\n",
 		header + " \r\nHello\r\n",

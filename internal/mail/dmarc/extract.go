@@ -18,6 +18,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/text/encoding/unicode"
+
 	"authd/api"
 	"authd/internal/mail/dkimdiag"
 )
@@ -190,7 +192,14 @@ func (e *reportExtractor) readFile(src io.Reader, depth int) error {
 		return cmp.Or(checkNoReportFollows(in), errNotReport)
 	default:
 		var detector archiveDetector
-		err := e.readXML(bufio.NewReader(io.TeeReader(in, &detector)), format)
+		text := io.TeeReader(in, &detector)
+		switch format {
+		case formatUTF16LE:
+			text = unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM).NewDecoder().Reader(text)
+		case formatUTF16BE:
+			text = unicode.UTF16(unicode.BigEndian, unicode.IgnoreBOM).NewDecoder().Reader(text)
+		}
+		err := e.readXML(bufio.NewReader(text))
 		if detector.found {
 			return errors.New("compressed or encoded data follows XML in the same file")
 		}
@@ -218,9 +227,9 @@ func (e *reportExtractor) readDecompressed(src io.Reader, depth int) error {
 }
 
 // readXML reads one report, or several that were concatenated.
-func (e *reportExtractor) readXML(in *bufio.Reader, format fileFormat) error {
+func (e *reportExtractor) readXML(in *bufio.Reader) error {
 	for isFirst := true; ; isFirst = false {
-		report, err := e.parseXML(in, format)
+		report, err := e.parseXML(in)
 		switch {
 		case errors.Is(err, errNotReport) && isFirst:
 			return cmp.Or(checkNoReportFollows(in), err)

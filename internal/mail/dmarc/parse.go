@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"html"
@@ -14,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf16"
 	"unicode/utf8"
 
 	"authd/api"
@@ -55,15 +53,8 @@ type parser struct {
 type openXMLElement struct{ name, section string }
 
 // parseXML parses an uncompressed aggregate report.
-func (e *reportExtractor) parseXML(r *bufio.Reader, format fileFormat) (api.DMARCReport, error) {
-	in := &utf8Reader{r: r}
-	switch format {
-	case formatUTF16LE:
-		in.utf16Order = binary.LittleEndian
-	case formatUTF16BE:
-		in.utf16Order = binary.BigEndian
-	}
-	scanner := tagScanner{in: in}
+func (e *reportExtractor) parseXML(r *bufio.Reader) (api.DMARCReport, error) {
+	scanner := tagScanner{in: &utf8Reader{r: r}}
 	p := &parser{extractor: e, totalsByKey: map[api.DMARCReportKeyCounts]*api.DMARCReportKeyCounts{}}
 	for !p.done {
 		next, err := scanner.next()
@@ -297,13 +288,12 @@ func parseUnixTime(text string) (time.Time, error) {
 	return time.Unix(n, 0).UTC(), nil
 }
 
-// A utf8Reader converts a report from UTF-8, UTF-16 or Latin-1 to UTF-8, and drops characters that
+// A utf8Reader converts a report from UTF-8 or Latin-1 to UTF-8, and drops characters that
 // XML forbids. Other encodings work too, because everything significant in a report is ASCII.
 type utf8Reader struct {
 	r                 *bufio.Reader
-	utf16Order        binary.ByteOrder // nil unless the input is UTF-16
-	pending           []byte           // unread bytes of the current character
-	bytesSinceLastTag int              // bytes since the last tag
+	pending           []byte // unread bytes of the current character
+	bytesSinceLastTag int    // bytes since the last tag
 }
 
 func (u *utf8Reader) ReadByte() (byte, error) {
@@ -312,15 +302,13 @@ func (u *utf8Reader) ReadByte() (byte, error) {
 		return 0, fmt.Errorf("more than %d KiB without a tag", maxXMLTokenSize>>10)
 	}
 	for len(u.pending) == 0 {
-		if u.utf16Order == nil { // fast path for ASCII, which dominates the running time
-			switch b, err := u.r.ReadByte(); {
-			case err != nil:
-				return 0, err
-			case b >= ' ' && b < utf8.RuneSelf || b == '\n' || b == '\t':
-				return b, nil
-			}
-			_ = u.r.UnreadByte() // cannot fail after ReadByte
+		switch b, err := u.r.ReadByte(); {
+		case err != nil:
+			return 0, err
+		case b >= ' ' && b < utf8.RuneSelf || b == '\n' || b == '\t':
+			return b, nil // fast path for ASCII, which dominates the running time
 		}
+		_ = u.r.UnreadByte() // cannot fail after ReadByte
 		r, err := u.readRune()
 		if err != nil {
 			return 0, err
@@ -335,22 +323,12 @@ func (u *utf8Reader) ReadByte() (byte, error) {
 }
 
 func (u *utf8Reader) readRune() (rune, error) {
-	if u.utf16Order == nil {
-		r, size, err := u.r.ReadRune()
-		if r == utf8.RuneError && size == 1 && u.r.UnreadRune() == nil {
-			b, err := u.r.ReadByte() // treat invalid UTF-8 as Latin-1
-			return rune(b), err
-		}
-		return r, err
+	r, size, err := u.r.ReadRune()
+	if r == utf8.RuneError && size == 1 && u.r.UnreadRune() == nil {
+		b, err := u.r.ReadByte() // treat invalid UTF-8 as Latin-1
+		return rune(b), err
 	}
-	var b [2]byte
-	if _, err := io.ReadFull(u.r, b[:]); err != nil {
-		return 0, io.EOF
-	}
-	if r := rune(u.utf16Order.Uint16(b[:])); !utf16.IsSurrogate(r) {
-		return r, nil
-	}
-	return utf8.RuneError, nil
+	return r, err
 }
 
 // A tagScanner splits a report into XML tags and the text between them. It treats anything that is
