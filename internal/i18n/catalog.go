@@ -1,22 +1,27 @@
 package i18n
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
+	"unicode/utf8"
+
+	"golang.org/x/text/language"
+
+	"authd/textfile"
 )
 
 // A Catalog holds all available languages. It is immutable.
 type Catalog struct {
-	Languages []*Language // English is first
+	Languages []*Language      // English is first
+	matcher   language.Matcher // its indexes are those of Languages
 }
 
 // Load returns the built-in languages, merged with the JSON files in dir if dir is not empty. A
@@ -27,13 +32,23 @@ type Catalog struct {
 // files.
 func Load(dir string) (*Catalog, error) {
 	c := &Catalog{Languages: []*Language{English()}}
-	if err := c.loadFS(builtinFiles); err != nil || dir == "" {
-		return c, err
+	err := c.loadFS(builtinFiles)
+	if err == nil && dir != "" {
+		err = c.loadDir(dir)
 	}
+	var tags []language.Tag
+	for _, l := range c.Languages {
+		tags = append(tags, language.Make(l.Tag))
+	}
+	c.matcher = language.NewMatcher(tags)
+	return c, err
+}
+
+func (c *Catalog) loadDir(dir string) error {
 	if _, err := os.Stat(dir); err != nil {
-		return c, fmt.Errorf("load translations: %w", err)
+		return fmt.Errorf("load translations: %w", err)
 	}
-	return c, c.loadFS(os.DirFS(dir))
+	return c.loadFS(os.DirFS(dir))
 }
 
 func (c *Catalog) loadFS(fsys fs.FS) error {
@@ -55,9 +70,17 @@ func readLanguageFile(fsys fs.FS, name string) (*Language, error) {
 	if err := checkLanguageTag(tag); err != nil {
 		return nil, err
 	}
-	text, err := fs.ReadFile(fsys, name)
+	f, err := fsys.Open(name)
 	if err != nil {
 		return nil, err
+	}
+	defer f.Close()
+	text, err := io.ReadAll(textfile.NewReader(f))
+	if err != nil {
+		return nil, err
+	}
+	if !utf8.Valid(text) { // package json would silently replace the letters
+		return nil, fmt.Errorf("%s: %w", name, textfile.ErrNotUTF8)
 	}
 	return parseLanguage(tag, text)
 }
@@ -138,9 +161,9 @@ func (c *Catalog) Tags() (tags []string) {
 	return tags
 }
 
-// maxAcceptLanguages limits the entries of an Accept-Language header that are considered. Browsers
-// send a few, but an attacker can send thousands.
-const maxAcceptLanguages = 20
+// maxAcceptLanguageLen limits the bytes of an Accept-Language header that are considered. Browsers
+// send a few entries, but an attacker can send thousands.
+const maxAcceptLanguageLen = 256
 
 // Negotiate returns the requested language if c has it, or else the best match for an
 // Accept-Language header (RFC 9110, section 12.5.4), or else English.
@@ -148,30 +171,14 @@ func (c *Catalog) Negotiate(requested, header string) *Language {
 	if l := c.Find(requested); l != nil {
 		return l
 	}
-	type preference struct {
-		tag    string
-		weight float64
-	}
-	var preferences []preference
-	for part := range strings.SplitSeq(header, ",") {
-		if len(preferences) == maxAcceptLanguages {
-			break
-		}
-		tag, weight, ok := strings.Cut(part, ";")
-		p := preference{strings.TrimSpace(tag), 1}
-		if ok {
-			// An invalid weight counts as 0.
-			p.weight, _ = strconv.ParseFloat(strings.TrimPrefix(strings.TrimSpace(weight), "q="), 64)
-		}
-		preferences = append(preferences, p)
-	}
-	slices.SortStableFunc(preferences, func(a, b preference) int { return cmp.Compare(b.weight, a.weight) })
-	for _, p := range preferences {
-		if l := c.Find(p.tag); l != nil && p.weight > 0 {
-			return l
-		}
-	}
-	return c.Languages[0]
+	// The parser rejects a whole header for one unknown language, so it gets one entry at a time.
+	entries := strings.Split(header[:min(len(header), maxAcceptLanguageLen)], ",")
+	entries = slices.DeleteFunc(entries, func(entry string) bool {
+		_, _, err := language.ParseAcceptLanguage(entry)
+		return err != nil
+	})
+	_, i := language.MatchStrings(c.matcher, strings.Join(entries, ","))
+	return c.Languages[i]
 }
 
 // Find returns the language with the given tag, or else one with the same base language, such as
