@@ -1,16 +1,86 @@
 package importfile
 
 import (
+	"bufio"
+	"bytes"
 	"cmp"
 	"encoding/csv"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
+
+	"authd/textfile"
+	"authd/zone/dnsdata"
 )
 
-// parseHeaderLine parses the header, or skips the "sep=" line that Excel writes before it.
+// readLines returns the lines of a file, without their ends.
+func readLines(in io.Reader) (lines []string, err error) {
+	text := bufio.NewReader(textfile.NewReader(in))
+	if head, _ := text.Peek(3); string(head) == "PK\x03" { // .xlsx and .ods files are zip archives
+		return nil, errors.New("file is a spreadsheet or an archive: save the list as CSV, and use that file")
+	}
+	scanner := bufio.NewScanner(text)
+	scanner.Buffer(nil, maxLineLen)
+	scanner.Split(scanLines)
+	for scanner.Scan() {
+		if len(lines) > maxLines { // the header does not count
+			return nil, fmt.Errorf("more than %d lines: split the file", maxLines)
+		}
+		lines = append(lines, scanner.Text())
+	}
+	if errors.Is(scanner.Err(), bufio.ErrTooLong) {
+		return nil, fmt.Errorf("line %d: longer than %d bytes", len(lines)+1, maxLineLen)
+	}
+	return lines, scanner.Err()
+}
+
+// scanLines is like [bufio.ScanLines], but a lone carriage return ends a line too, as in Excel's
+// "CSV (Macintosh)".
+func scanLines(data []byte, atEOF bool) (advance int, line []byte, err error) {
+	if i := bytes.IndexAny(data, "\r\n"); i >= 0 && i+1 < len(data) && data[i] == '\r' && data[i+1] != '\n' {
+		return i + 1, data[:i], nil
+	}
+	return bufio.ScanLines(data, atEOF)
+}
+
+// nextRow returns the lines of the first row. It has several if a quoted cell has line breaks. If a
+// quote is not properly closed, the row is only its own line.
+func (p *parser) nextRow(lines []string) []string {
+	hasOpenQuote := func(line string) bool { return strings.Count(line, `"`)%2 == 1 }
+	if !hasOpenQuote(lines[0]) {
+		return lines[:1]
+	}
+	row := lines[:2+slices.IndexFunc(lines[1:], hasOpenQuote)]
+	if p.columns == nil { // the separator is still unknown, and an invalid header ends the file
+		return row
+	}
+	if _, err := p.splitLine(strings.Join(row, "\n")); err != nil {
+		return lines[:1]
+	}
+	return row
+}
+
+// looksLikeRow reports whether a line that continues a quoted cell has a domain name inside that
+// cell, at the place of the domain's column.
+func (p *parser) looksLikeRow(line string) bool {
+	quoted, _, _ := strings.Cut(line, `"`)
+	cells := strings.Split(quoted, string(p.separator))
+	i := slices.Index(p.columns, "domain")
+	if i >= len(cells) || len(cells) < 2 {
+		return false
+	}
+	name, err := dnsdata.ParseHostInput(strings.TrimSpace(cells[i]))
+	return err == nil && dnsdata.CheckMailDomain(name) == nil
+}
+
+// parseHeaderLine parses the header. It skips what spreadsheets write before it: empty rows, and
+// Excel's "sep=" line.
 func (p *parser) parseHeaderLine(n int, text string) error {
+	if strings.TrimSpace(strings.Trim(text, "\",;\t| ")) == "" {
+		return nil
+	}
 	bare := strings.Trim(strings.TrimRight(text, ",;\t "), `"`)
 	if sep, ok := strings.CutPrefix(strings.ToLower(bare), "sep="); ok && len(sep) <= 1 {
 		return nil // the separator is detected from the header
@@ -34,7 +104,7 @@ func (p *parser) parseHeaderLine(n int, text string) error {
 	return err
 }
 
-// splitLine splits one line into cells.
+// splitLine splits one row into cells.
 func (p *parser) splitLine(text string) ([]string, error) {
 	if !strings.Contains(text, `"`) {
 		return strings.Split(text, string(p.separator)), nil
@@ -66,7 +136,7 @@ var columnAliases = map[string]string{
 func mapColumns(line int, cells []string) (columns []string, err error) {
 	names := make([]string, len(cells))
 	for i, cell := range cells {
-		names[i] = strings.NewReplacer(" ", "_", "-", "_").Replace(strings.ToLower(strings.TrimSpace(cell)))
+		names[i] = strings.NewReplacer(" ", "_", "\n", "_", "-", "_").Replace(strings.ToLower(strings.TrimSpace(cell)))
 	}
 	columns = make([]string, len(cells))
 	for i, name := range names {

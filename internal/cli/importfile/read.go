@@ -1,21 +1,18 @@
 package importfile
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strconv"
 	"strings"
-	"unicode/utf16"
 	"unicode/utf8"
 
 	"authd/api"
 	"authd/api/english"
+	"authd/textfile"
 	"authd/zone/dnsdata"
 )
 
@@ -29,7 +26,7 @@ type BadLine struct {
 // batches.
 const (
 	maxLineLen = 1 << 20
-	maxRows    = 2_000_000
+	maxLines   = 2_000_000
 )
 
 // A List is the parsed content of an import file.
@@ -49,52 +46,43 @@ type parser struct {
 }
 
 // Read parses CSV (RFC 4180) with a header line. It accepts what spreadsheets write: other
-// separators, blank rows, and rows without their trailing empty cells. Fields cannot span lines, so
-// a stray quote affects only its own line. Read calls readKey for each name in the column key_file.
+// separators and line ends, blank rows, and rows without their trailing empty cells. A stray quote
+// affects only its own line. Read calls readKey for each name in the column key_file.
 //
 // Invalid lines are reported in the result; an error means that the whole file is unusable.
 func Read(in io.Reader, readKey func(file string) (string, error)) (list List, err error) {
-	if in, err = decodeToUTF8(bufio.NewReader(in)); err != nil {
+	lines, err := readLines(in)
+	if err != nil {
 		return list, err
 	}
 	p := parser{readKey: readKey, lines: map[[2]string]int{}, tenants: map[string]string{}}
-	lines := bufio.NewScanner(in)
-	lines.Buffer(nil, maxLineLen)
-	n := 1
-	for ; lines.Scan(); n++ {
-		text := lines.Text()
-		if strings.TrimSpace(text) == "" {
-			continue
-		}
+	for n := 1; n <= len(lines); {
+		row := p.nextRow(lines[n-1:])
 		if p.columns == nil {
-			if err := p.parseHeaderLine(n, text); err != nil {
+			if err := p.parseHeaderLine(n, strings.Join(row, "\n")); err != nil {
 				return list, err
 			}
-			continue
-		}
-		switch item, err := p.parseRow(n, text); {
-		case err != nil:
+		} else if item, err := p.parseRow(n, row); err != nil {
 			list.BadLines = append(list.BadLines, BadLine{n, err.Error()})
-		case item == nil:
-		case len(list.Items) == maxRows:
-			return list, fmt.Errorf("more than %d lines: split the file", maxRows)
-		default:
+		} else if item != nil {
 			list.Items = append(list.Items, *item)
 		}
+		n += len(row)
 	}
-	err = lines.Err()
-	if errors.Is(err, bufio.ErrTooLong) {
-		return list, fmt.Errorf("line %d: longer than %d bytes", n, maxLineLen)
+	if p.columns == nil {
+		return list, errors.New("file is empty: " + headerAdvice)
 	}
-	if err == nil && p.columns == nil {
-		err = errors.New("file is empty: " + headerAdvice)
-	}
-	return list, err
+	return list, nil
 }
 
-// parseRow returns the domain on line n, or nil if all its cells are empty.
-func (p *parser) parseRow(n int, text string) (*api.ImportItem, error) {
-	cells, err := p.splitLine(text)
+// parseRow returns the domain in the row that begins on line n, or nil if all its cells are empty.
+func (p *parser) parseRow(n int, lines []string) (*api.ImportItem, error) {
+	last := n + len(lines) - 1
+	if slices.ContainsFunc(lines[1:], p.looksLikeRow) { // two stray quotes must not hide domains
+		return nil, fmt.Errorf("a quoted cell spans the lines up to %d, which look like rows: "+
+			"remove its quotes or its line breaks", last)
+	}
+	cells, err := p.splitLine(strings.Join(lines, "\n"))
 	if err != nil || strings.TrimSpace(strings.Join(cells, "")) == "" {
 		return nil, err
 	}
@@ -104,12 +92,20 @@ func (p *parser) parseRow(n int, text string) (*api.ImportItem, error) {
 		switch {
 		case i < len(p.columns) && p.columns[i] == "":
 		case !utf8.ValidString(cell):
-			return nil, errors.New("not UTF-8: save the file as UTF-8")
+			return nil, textfile.ErrNotUTF8
+		case i < len(p.columns) && p.columns[i] != "from_domains" && strings.Contains(cell, "\n"):
+			return nil, fmt.Errorf("%s: has a line break, and ends on line %d: remove the break", p.columns[i], last)
 		case i < len(p.columns):
 			row[p.columns[i]] = cell
 		case cell != "":
 			const format = "%d fields, but the header has %d: quote any cell that contains %q"
 			return nil, fmt.Errorf(format, len(cells), len(p.columns), p.separator)
+		}
+	}
+	for _, column := range []string{"tenant", "selector"} { // the others have no such valid value
+		if isNull(row[column]) {
+			return nil, fmt.Errorf("%s: %s is how an export marks a missing value: fill in the %[1]s",
+				column, row[column])
 		}
 	}
 	item := &api.ImportItem{Line: n}
@@ -118,7 +114,7 @@ func (p *parser) parseRow(n int, text string) (*api.ImportItem, error) {
 	item.Mode = api.DomainMode(strings.ToLower(row["mode"]))
 	item.Pool = row["pool"]
 	item.ID = row["id"]
-	isSeparator := func(r rune) bool { return strings.ContainsRune(" ,;", r) }
+	isSeparator := func(r rune) bool { return strings.ContainsRune(" ,;\n", r) }
 	item.FromDomains = slices.Collect(strings.FieldsFuncSeq(row["from_domains"], isSeparator))
 	item.SigningScope = row["signing_scope"]
 	if item.AllowApexDelegation, err = strconv.ParseBool(cmp.Or(row["allow_apex_delegation"], "false")); err != nil {
@@ -142,6 +138,11 @@ func (p *parser) parseRow(n int, text string) (*api.ImportItem, error) {
 		return nil, errors.New("selector: requires key_file: add a key file, or omit the selector")
 	}
 	return item, p.validate(item)
+}
+
+// isNull reports whether cell is what databases and scripts write for a missing value.
+func isNull(cell string) bool {
+	return strings.EqualFold(cell, "NULL") || slices.Contains([]string{`\N`, "None", "NaN", "undefined"}, cell)
 }
 
 // validate normalizes the name of item, and performs the checks that need no server. It also finds
@@ -176,33 +177,6 @@ func (p *parser) validate(item *api.ImportItem) error {
 	}
 	p.tenants[lower] = item.Tenant
 	return nil
-}
-
-// decodeToUTF8 returns a reader for the text of in as UTF-8 without a byte order mark. Spreadsheets
-// write such a mark, and save "Unicode text" as UTF-16.
-func decodeToUTF8(in *bufio.Reader) (io.Reader, error) {
-	head, _ := in.Peek(3) // a later read reports any error
-	var order binary.ByteOrder = binary.LittleEndian
-	switch {
-	case bytes.HasPrefix(head, []byte("PK\x03")): // .xlsx and .ods files are zip archives
-		return nil, errors.New("file is a spreadsheet or an archive: save the list as CSV, and use that file")
-	case string(head) == "\ufeff":
-		_, err := in.Discard(len(head))
-		return in, err
-	case bytes.HasPrefix(head, []byte("\xfe\xff")):
-		order = binary.BigEndian
-	case !bytes.HasPrefix(head, []byte("\xff\xfe")):
-		return in, nil
-	}
-	raw, err := io.ReadAll(in)
-	if err != nil {
-		return nil, err
-	}
-	units := make([]uint16, len(raw)/2)
-	for i := range units {
-		units[i] = order.Uint16(raw[2*i:])
-	}
-	return strings.NewReader(string(utf16.Decode(units[1:]))), nil
 }
 
 // parseTargets stores the customer's existing CNAME records in item, from a cell such as

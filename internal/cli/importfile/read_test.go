@@ -3,6 +3,7 @@ package importfile
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -187,6 +188,39 @@ func TestStrayQuoteAffectsOnlyItsLine(t *testing.T) {
 	}
 }
 
+func TestReadCellsWithLineBreaks(t *testing.T) {
+	for _, tt := range []struct{ text, items, reason string }{
+		{"tenant,domain,#note\na,a.example,\"x\n\n\"\"y\"\", z\nw\"\nb,b.example", "2 a.example 6 b.example", ""},
+		{"\"#My\nnote\",tenant,domain\n\"x\ny\",a,a.example\n,b,b.example", "3 a.example 5 b.example", ""},
+		{"\"Customer\nID\",domain\na,\"a.example\n\"", "3 a.example", ""},
+		{"tenant,domain,from_domains\na,a.example,\"x.a.example\ny.a.example\"", "2 a.example x.a.example y.a.example", ""},
+		{"tenant,domain\na,\"a.example\nc.example\"\nb,b.example", "4 b.example", "domain: has a line break"},
+		{"tenant,domain,#size\na,a.example,\"7\nc,c.example,5\"\nb,b.example", "4 b.example", "up to 3, which look like rows"},
+	} {
+		items, bad := mustRead(t, tt.text)
+		var got []string
+		for _, item := range items {
+			got = append(append(got, fmt.Sprint(item.Line), item.Domain), item.FromDomains...)
+		}
+		if strings.Join(got, " ") != tt.items {
+			t.Errorf("Read(%q) has the items %q, want %s", tt.text, got, tt.items)
+		}
+		if (len(bad) == 0) != (tt.reason == "") || !strings.Contains(fmt.Sprint(bad), tt.reason) {
+			t.Errorf("Read(%q) has the bad lines %v, want %q", tt.text, bad, tt.reason)
+		}
+	}
+}
+
+// Domains without an account must not all land in one tenant, who could then send as any of them.
+func TestReadRejectsNull(t *testing.T) {
+	for _, row := range []string{"NULL,a.example", `"null",a.example`, `\N,a.example`, "None,a.example", "a,a.example,NULL"} {
+		items, bad := mustRead(t, "tenant,domain,selector\n"+row+"\nnullable,b.example")
+		if len(items) != 1 || len(bad) != 1 || !strings.Contains(bad[0].Reason, "marks a missing value") {
+			t.Errorf("Read(%q) = %v, %v, want only that row rejected as a missing value", row, items, bad)
+		}
+	}
+}
+
 // Invalid UTF-8 would be altered on its way to the server.
 func TestReadRejectsInvalidUTF8(t *testing.T) {
 	rows, bad := mustRead(t, "tenant,domain,pool\nacme,send.a.example,M\xfcnchen\n")
@@ -280,7 +314,7 @@ func FuzzReadImport(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		list, err := Read(strings.NewReader(text), noKeyFiles)
 		rows, bad := list.Items, list.BadLines
-		if err == nil && len(rows)+len(bad) > strings.Count(text, "\n")+1 {
+		if err == nil && len(rows)+len(bad) > strings.Count(text, "\n")+strings.Count(text, "\r")+1 {
 			t.Fatalf("got %d items and %d bad lines, more than the lines in %q", len(rows), len(bad), text)
 		}
 		for _, r := range rows {
