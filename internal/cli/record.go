@@ -45,6 +45,18 @@ type recordLocation struct {
 	relativeName string // "@" for the apex
 }
 
+// owner returns the name for the API. It is absolute, because the API takes a relative name that ends
+// in the apex for a full one, which is another record's.
+func (l recordLocation) owner() string { return absoluteName(l.relativeName, l.apex) }
+
+// absoluteName returns name, which may be "@" or relative to apex, with a final dot.
+func absoluteName(name, apex string) string {
+	if strings.HasSuffix(name, ".") && !strings.HasSuffix(name, `\.`) {
+		return name
+	}
+	return strings.TrimPrefix(name+"."+fqdn(apex), "@.")
+}
+
 // locateRecord returns the platform zone or domain whose name or ID is the longest suffix of name.
 // Any tenant can claim a name within another's zone, so a domain that is not both verified and
 // delegated yields to an ancestor that is, unless its ID was given.
@@ -170,7 +182,7 @@ func newZoneListing(served, extra []api.RRset, apex string) zoneListing {
 	unseen := map[key][]string{} // the extra values, until they are found in served
 	for i := range extra {
 		set := &extra[i]
-		set.Name = strings.ToLower(strings.TrimPrefix(set.Name+"."+fqdn(apex), "@."))
+		set.Name = strings.ToLower(absoluteName(set.Name, apex))
 		unseen[key{set.Name, set.Type}] = set.Values
 	}
 	list := zoneListing{Items: []servedRRset{}}
@@ -228,7 +240,7 @@ func (c *recordSetCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	change := api.RecordChange{Name: loc.relativeName, Type: c.Type, TTL: c.TTL, Values: c.Values}
+	change := api.RecordChange{Name: loc.owner(), Type: c.Type, TTL: c.TTL, Values: c.Values}
 	if change.TTL == 0 && loc.zone == loc.apex {
 		change.TTL = defaultZoneRecordTTL
 	}
@@ -282,10 +294,10 @@ func (c *recordDeleteCmd) Run(s *session) error {
 		return err
 	}
 	// The API accepts the deletion of a missing RRset, which would hide a typo.
-	if _, err := s.api.GetRecord(s.Ctx, loc.zone, loc.relativeName, c.Type); err != nil {
+	if _, err := s.api.GetRecord(s.Ctx, loc.zone, loc.owner(), c.Type); err != nil {
 		return err
 	}
-	deletion := api.RecordChange{Name: loc.relativeName, Type: c.Type, Values: []string{}}
+	deletion := api.RecordChange{Name: loc.owner(), Type: c.Type, Values: []string{}}
 	if _, err := s.api.UpdateRecord(s.Ctx, loc.zone, deletion); err != nil {
 		return err
 	}
@@ -298,10 +310,10 @@ func (s *session) changeRecord(name, recordType string, change api.RecordChange)
 	if err != nil {
 		return err
 	}
-	change.Name, change.Type = loc.relativeName, recordType
+	change.Name, change.Type = loc.owner(), recordType
 	var before api.RRset
 	if len(change.Remove) > 0 {
-		before, err = s.api.GetRecord(s.Ctx, loc.zone, loc.relativeName, recordType)
+		before, err = s.api.GetRecord(s.Ctx, loc.zone, loc.owner(), recordType)
 		if err != nil && !api.HasCode(err, api.CodeNotFound) {
 			return err
 		}

@@ -128,6 +128,7 @@ func readZoneFile(in io.Reader, apex dnsdata.Name) (*zoneFile, error) {
 		owner, err := dnsdata.ParseName(h.Name)
 		key := zone.Question{Name: owner, Type: dnsdata.Type(h.Rrtype)}
 		i, seen := index[key]
+		value := strings.TrimPrefix(rr.String(), h.String())
 		switch {
 		case err != nil:
 			return nil, fmt.Errorf("line %d: %w", r.lastByteLine, err)
@@ -137,6 +138,10 @@ func readZoneFile(in io.Reader, apex dnsdata.Name) (*zoneFile, error) {
 			file.skippedRecordNotes = append(file.skippedRecordNotes, fmt.Sprintf(
 				"line %d: skipped %s %s, which authd manages", r.lastByteLine, owner, key.Type))
 			continue
+		case repeatsApex(h.Name, apex):
+			return nil, newRepeatedApexError(r.lastByteLine, h.Name, apex)
+		case repeatsApex(value, apex): // a target is the last field
+			return nil, newRepeatedApexError(r.lastByteLine, value[strings.LastIndex(value, " ")+1:], apex)
 		case h.Ttl == 0: // The API would substitute its default.
 			return nil, fmt.Errorf("line %d: the TTL is missing or 0: use a value from %d to %d",
 				r.lastByteLine, dnsdata.MinTTL, dnsdata.MaxTTL)
@@ -151,7 +156,7 @@ func readZoneFile(in io.Reader, apex dnsdata.Name) (*zoneFile, error) {
 			file.rrsets = append(file.rrsets, api.RRset{Name: name, Type: key.Type.String(), TTL: h.Ttl})
 			file.lineNumbersByRRset = append(file.lineNumbersByRRset, nil)
 		}
-		file.rrsets[i].Values = append(file.rrsets[i].Values, strings.TrimPrefix(rr.String(), h.String()))
+		file.rrsets[i].Values = append(file.rrsets[i].Values, value)
 		file.lineNumbersByRRset[i] = append(file.lineNumbersByRRset[i], strconv.Itoa(r.lastByteLine))
 	}
 	switch {
@@ -163,6 +168,18 @@ func readZoneFile(in io.Reader, apex dnsdata.Name) (*zoneFile, error) {
 		return nil, errors.New("found no records to import")
 	}
 	return file, nil
+}
+
+// repeatsApex reports whether text ends in a name that ends in apex twice. That is what becomes of a
+// full name without its final dot.
+func repeatsApex(text string, apex dnsdata.Name) bool {
+	before, ok := strings.CutSuffix(strings.ToLower(text), apex.String()+apex.String())
+	return ok && (before == "" || strings.HasSuffix(before, ".") || strings.HasSuffix(before, " "))
+}
+
+func newRepeatedApexError(line int, name string, apex dnsdata.Name) error {
+	return fmt.Errorf("line %d: %s has the zone's name twice: write %q, with the final dot",
+		line, name, name[:len(name)-len(apex.String())])
 }
 
 // A lineCountingReader tracks the position of a [dns.ZoneParser], which reports it only for syntax

@@ -44,12 +44,16 @@ func ParseMailDomain(field, text string) (dnsdata.Name, error) {
 }
 
 // RelativeName returns n relative to apex, or "@" for the apex itself. It is the inverse of
-// [dnsdata.ParseOwner].
+// [dnsdata.ParseOwner], so it returns the absolute name if the relative one would be taken for another.
 func RelativeName(n, apex dnsdata.Name) string {
 	if n == apex {
 		return "@"
 	}
-	return strings.TrimSuffix(n.String(), "."+apex.String())
+	relative := strings.TrimSuffix(n.String(), "."+apex.String())
+	if other, err := dnsdata.ParseOwner(relative, apex); err == nil && other != n {
+		return n.String()
+	}
+	return relative
 }
 
 // LookupRegistrableDomain returns the registrable domain of n according to this binary's public
