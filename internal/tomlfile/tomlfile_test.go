@@ -27,3 +27,24 @@ func TestReadStopsAtSizeLimit(t *testing.T) {
 		t.Errorf("Read consumed %d bytes, want about %d", n, maxBytes)
 	}
 }
+
+func TestParseAllowsInvalidUTF8OnlyInComments(t *testing.T) {
+	for text, want := range map[string]string{
+		"# \xfc\nname = 'a#' # \xfc\nlist = [ # \xfc\n'b']": "<nil>",
+		"# \xfc\nname = \"a # \xfc\"":                       "f:2: not UTF-8",
+		"name = 'a\xfc'":                                    "f:1: not UTF-8",
+		"name = \"a\\\xfc\"":                                "f:1: not UTF-8",
+		"name = '''\n\xfc'''":                               "f:2: not UTF-8",
+		"name = \"\"\"\n\xfc\"\"\"":                         "f:2: not UTF-8",
+		"n\xe4me = 'a'":                                     "f:1: not UTF-8",
+		"name = 5 # \xfc":                                   "cannot be a",
+	} {
+		var v struct {
+			Name string
+			List []string
+		}
+		if err := Parse("f", []byte(text), &v); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("Parse(%q) = %v, want %s", text, err, want)
+		}
+	}
+}
