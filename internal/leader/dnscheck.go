@@ -674,7 +674,7 @@ func (c *dnsChecker) issues() (list []cluster.Issue) {
 	}
 	if c.firewalledSince != 0 {
 		const message = "the leader cannot check customers' DNS: not even the servers of a top-level domain " +
-			"answer it. If its resolvers work, a firewall blocks its outbound queries"
+			"answer it. If its resolvers work, a firewall blocks or redirects its outbound queries"
 		add(cluster.CauseQueriesBlocked, c.firewalledSince, message)
 	}
 	if c.numHeld > 0 {

@@ -94,7 +94,8 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 		"authd domain verify {id}",
 	},
 	health.CodeOutboundDNSBlocked: {
-		"authd cannot check {domain}: its resolvers fail, or a firewall or the domain's DNS provider blocks its queries.",
+		"authd cannot check {domain}: its resolvers fail, a router answers for other servers, " +
+			"or a firewall or the domain's DNS provider blocks its queries.",
 		"The operator must repair the resolvers, let all nodes reach any address on UDP and TCP port 53, or ask " +
 			"the provider to unblock them. Then send: POST /v1/domains/{id}/verify",
 		"authd domain verify {id}",

@@ -36,6 +36,7 @@ type QueryBudget struct {
 type queryCounts struct {
 	sent, answered int
 	isFailing      bool // a query failed at the low rate, and none has succeeded since
+	lacksEDNS      bool // a query succeeded only without EDNS
 }
 
 // These are the limits of one check.
@@ -153,6 +154,21 @@ func (b *QueryBudget) needsLowRate(server netip.Addr) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.numDoubtful >= maxDoubtfulPerCheck && !b.servers[server].isFailing
+}
+
+// setLacksEDNS notes that server rejects EDNS, so that each further query is not sent twice.
+func (b *QueryBudget) setLacksEDNS(server netip.Addr) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	n := b.servers[server]
+	n.lacksEDNS = true
+	b.servers[server] = n
+}
+
+func (b *QueryBudget) lacksEDNS(server netip.Addr) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.servers[server].lacksEDNS
 }
 
 // isSilent reports whether server has had several queries of this check, and answered none.

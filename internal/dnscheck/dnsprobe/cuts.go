@@ -146,13 +146,21 @@ func isZoneApex(m *dns.Msg, at dnsdata.Name) bool {
 }
 
 // ErrTLDUnreachable means that this node cannot find or reach the servers of a top-level domain.
-// The cause is almost certainly its own firewall or resolvers.
+// The cause is almost certainly its own firewall, router or resolvers.
 var ErrTLDUnreachable = errors.New("the top-level domain does not answer")
 
 // maxReferralServers limits the servers of one zone that [Prober.StartAtTLD] queries.
 const maxReferralServers = 4
 
 type startZoneContextKey struct{}
+
+// errIntercepted is the error for a response that offers recursion and is not authoritative. Some
+// routers send all outgoing DNS to a resolver, whose responses look like that. But so does a referral
+// from a customer's server that also resolves. The error therefore arises only in a context that has
+// a distrustContextKey: for a top-level domain, and for the rest of a check in which that has failed.
+var errIntercepted = errors.New("a resolver answered in place of the server")
+
+type distrustContextKey struct{}
 
 // StartAtTLD follows the referrals from the top-level domain to a registered domain. It returns a
 // context in which traces of names in that domain start at the servers that it found, so that a
@@ -169,8 +177,13 @@ func (p *Prober) StartAtTLD(ctx context.Context, requester Requester, domain dns
 		return ctx, fmt.Errorf("%w: %w", ErrTLDUnreachable, err)
 	}
 	z := tld
+	queryCtx := context.WithValue(ctx, distrustContextKey{}, true)
 	for range maxReferrals {
-		child, err := p.findAnyCutAt(ctx, requester, z, domain)
+		child, err := p.findAnyCutAt(queryCtx, requester, z, domain)
+		if errors.Is(err, errIntercepted) {
+			ctx = queryCtx
+		}
+		queryCtx = ctx
 		if err != nil && z == tld {
 			p.evictZone(ctx, tld)
 			return ctx, fmt.Errorf("%w: %w", ErrTLDUnreachable, err)

@@ -285,7 +285,8 @@ type query struct {
 	dnssecOK                           bool // the DO bit, which requests signatures (RFC 3225)
 	// needsUDP is set for a server that receivers must reach. Their resolvers use TCP only after a
 	// truncated response.
-	needsUDP bool
+	needsUDP  bool
+	omitsEDNS bool
 }
 
 func (q query) message() *dns.Msg {
@@ -294,7 +295,9 @@ func (q query) message() *dns.Msg {
 	m.RecursionDesired = q.recursionDesired
 	m.CheckingDisabled = q.checkingDisabled
 	m.AuthenticatedData = q.recursionDesired // request the AD bit (RFC 6840, section 5.7)
-	m.SetEdns0(zone.MaxUDPSize, q.dnssecOK)
+	if !q.omitsEDNS {
+		m.SetEdns0(zone.MaxUDPSize, q.dnssecOK)
+	}
 	return m
 }
 
@@ -339,7 +342,8 @@ func isNotSent(err error) bool {
 }
 
 // send waits for the rate limiter and sends c over "udp" or "tcp". If the server is silent or refuses
-// at the high rate, send repeats c at the low rate.
+// at the high rate, send repeats c at the low rate. If a name server answers FORMERR, send repeats
+// c without EDNS, as resolvers do (RFC 6891, section 7).
 func (p *Prober) send(ctx context.Context, proto string, c query) (*dns.Msg, error) {
 	ctx, budget, release := ensureBudget(ctx)
 	defer release()
@@ -347,13 +351,21 @@ func (p *Prober) send(ctx context.Context, proto string, c query) (*dns.Msg, err
 		return p.sendNow(ctx, proto, c, budget)
 	}
 	to := c.serverAddr.Addr()
+	c.omitsEDNS = c.omitsEDNS || !c.dnssecOK && budget.lacksEDNS(to)
 	for needsLowRate := budget.needsLowRate(to); ; needsLowRate = true {
 		isLowRate, err := p.limiter.wait(ctx, c, budget, needsLowRate)
 		if err != nil {
 			return nil, notSentError{fmt.Errorf("wait for rate limiter: %w", err)}
 		}
 		m, err := p.sendNow(ctx, proto, c, budget)
+		if err == nil && m.Rcode == dns.RcodeFormatError && !c.omitsEDNS {
+			c.omitsEDNS = true
+			return p.send(ctx, proto, c)
+		}
 		failed := err != nil || checkRcode(m) != nil
+		if !failed && c.omitsEDNS {
+			budget.setLacksEDNS(to)
+		}
 		// A parent is the authority for its delegations, although it does not set the AA bit.
 		if !failed && (m.Authoritative || !m.RecursionAvailable && len(nsTargets(m.Ns, c.name)) > 0) {
 			p.limiter.recordAnswer(to)

@@ -461,6 +461,9 @@ func (p *Prober) queryServer(ctx context.Context, s server, requester Requester,
 	if !isNotSent(err) {
 		budget.countQuery(s.address, err == nil)
 	}
+	if err == nil && !m.Authoritative && m.RecursionAvailable && ctx.Value(distrustContextKey{}) != nil {
+		return nil, errIntercepted
+	}
 	return m, err
 }
 
