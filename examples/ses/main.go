@@ -267,6 +267,8 @@ func (s *signer) checkDueDomains(ctx context.Context) error {
 		switch {
 		case d.isPending() && time.Since(d.PendingSince) >= maxPendingTime:
 			s.log.Error("SES has not followed a change for three days; retrying", "domain", d.Name, "err", err)
+		case isRefusal(err):
+			s.log.Error("SES refuses the change; retrying", "domain", d.Name, "err", err)
 		case d.isPending():
 			s.log.Info("waiting for SES", "domain", d.Name, "reason", err)
 		case errors.Is(err, errNoReturnPath):

@@ -30,6 +30,19 @@ const (
 // pool. The feed does not announce the end of that.
 var errNoReturnPath = errors.New("authd has no bounce host for the domain at present")
 
+// isRefusal reports whether err is a response of SES that waiting does not change, as for a key of
+// 4,096 bits or a missing permission.
+func isRefusal(err error) bool {
+	var response interface {
+		error
+		HTTPStatusCode() int
+	}
+	if !errors.As(err, &response) {
+		return false
+	}
+	return response.HTTPStatusCode() == http.StatusBadRequest || response.HTTPStatusCode() == http.StatusForbidden
+}
+
 type identity = sesv2.GetEmailIdentityOutput
 
 // reconcile brings d's identity closer to what authd wants, and returns what is still missing. It

@@ -355,6 +355,20 @@ func TestStuckKeyIsReportedAfterThreeDays(t *testing.T) {
 	}
 }
 
+func TestRefusalIsReportedAtOnce(t *testing.T) {
+	for fault, want := range map[string]bool{"": false, "down": false, "refuses keys": true} {
+		runWorld(t, func(w *world) {
+			w.sesFault = fault
+			w.setKey("a.example", "2")
+			w.wait(2 * time.Minute)
+			w.stop()
+			if got := strings.Contains(w.log.String(), "level=ERROR"); got != want {
+				w.Errorf("fault %q: log has an error = %t, want %t:\n%s", fault, got, want, &w.log)
+			}
+		})
+	}
+}
+
 func TestOldListIsIgnored(t *testing.T) {
 	runWorld(t, func(w *world) {
 		w.setKey("a.example", "2")
