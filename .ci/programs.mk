@@ -41,13 +41,13 @@ MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
 
 # This fails if a program cannot be installed. With -j2, Go compiles while apt installs.
 programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oapi-codegen-v2.9.0 $(TOOLS)/oasdiff-v1.39.0
-	@$(MAKE) --no-print-directory $(TOOLS)/debian $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
+	@$(MAKE) --no-print-directory $(TOOLS)/debian-12 $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
 	@go -C deploy/release mod download # tests build a release without network access
 	@go -C examples mod download
 	@go -C testdata/clients/with-oapi-codegen mod download
 
 # The tests have no network, so the first command downloads what the Dockerfile's build needs.
-system-images: $(TOOLS)/debian-systemd $(TOOLS)/$(PREVIOUS_RELEASE) $(TOOLS)/compose-5.5.1
+system-images: $(TOOLS)/debian-12-systemd $(TOOLS)/$(PREVIOUS_RELEASE) $(TOOLS)/compose-5.5.1
 	GOTOOLCHAIN=$(TOOLCHAIN) go list -deps ./cmd/authd >/dev/null
 	@$(MAKE) --no-print-directory packages PROGRAMS='$(CONTAINER_PROGRAMS)'
 
@@ -90,11 +90,11 @@ $(TOOLS)/mailservers:
 	rm -rf $@.packages && mv $@.new $@
 
 # Minimal Debian root file systems, into which tests install the packages.
-$(TOOLS)/debian-systemd: EXTRA := ,systemd,dbus,postfix
-$(TOOLS)/debian $(TOOLS)/debian-systemd:
+$(TOOLS)/debian-12-systemd: EXTRA := ,systemd,dbus,postfix
+$(TOOLS)/debian-12 $(TOOLS)/debian-12-systemd:
 	@mkdir -p $(TOOLS)
 	sudo=; [ "$$(id -u)" = 0 ] || sudo=sudo; \
-	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
+	$$sudo rm -rf $@.new && $$sudo debootstrap --variant=minbase --include=ca-certificates,curl,iproute2,nftables$(EXTRA) bookworm $@.new >$@.log && $$sudo mv $@.new $@
 
 # The packages of the previous release, from which tests upgrade. They are built from its unedited
 # source in the git history.

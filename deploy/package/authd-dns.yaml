@@ -16,7 +16,8 @@ description: |-
   This is not the login daemon authd of Ubuntu. Both can be installed.
 license: "" # when one is chosen: its short name, and its text in the file LICENSE
 
-depends: ["debconf (>= 0.5) | debconf-2.0", passwd]
+# HTTPS to webhooks, the CA and the identity provider needs the system's root certificates.
+depends: [ca-certificates, "debconf (>= 0.5) | debconf-2.0", passwd]
 scripts:
   postinstall: deploy/package/authd-dns.postinst
   preremove: deploy/package/authd-dns.prerm
@@ -26,7 +27,7 @@ deb:
     templates: deploy/package/authd-dns.templates
 overrides:
   rpm:
-    depends: [shadow-utils]
+    depends: [ca-certificates, shadow-utils]
 
 contents:
   - {src: "${PROGRAMS}/authd", dst: /usr/bin/authd, expand: true, file_info: {mode: 0755}}

@@ -21,7 +21,7 @@ import (
 
 // debianRootFSDir holds the file system of a minimal Debian installation. "make programs" creates
 // it.
-const debianRootFSDir = "../../../.tools/debian"
+const debianRootFSDir = "../../../.tools/debian-12"
 
 // An installGuideEnv simulates the machines of an installation guide: the operator's workstation
 // and fresh Debian servers. Each machine has its own overlay file system, and each server also has
