@@ -26,7 +26,7 @@ const (
 
 // Health holds what checks saw of one domain, and the problems that follow. Its methods never
 // modify shared memory, so an assignment copies it. Change facts only through set and remove. A new
-// field needs code in [Health.Equal] and [Health.code].
+// field needs code in [Health.Equal] and [Health.Code].
 type Health struct {
 	observation
 	problems     Problems
