@@ -62,7 +62,7 @@ func TestRestoreOldBackup(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("authd init needs Linux")
 	}
-	exchanges := readExchanges(t, "answers.txt")
+	exchanges := atStorageVersion(state.MaxStorageVersion, readExchanges(t, oldBackupDir+"answers.txt"))
 	synctest.Test(t, func(t *testing.T) {
 		sleepUntilOldBackup()
 		n := restoreOnNewNode(t, oldBackupDir+"backup.snapshot", oldBackupDir+"recovery.key")
@@ -71,7 +71,7 @@ func TestRestoreOldBackup(t *testing.T) {
 			t.Errorf("storage version = %d, %v; want %d", got, err, state.MaxStorageVersion)
 		}
 		n.checkAnswers(exchanges, "")
-		n.checkSignatures(exchanges)
+		n.checkSignatures(exchanges, oldBackupDir+"pasted.zone")
 		n.checkFirstSetupLinks()
 		if t.Failed() {
 			return
@@ -83,7 +83,7 @@ func TestRestoreOldBackup(t *testing.T) {
 			n.skip(15 * time.Minute)
 		}
 		n.checkAnswers(exchanges, " domain.records ")
-		n.checkSignatures(exchanges)
+		n.checkSignatures(exchanges, oldBackupDir+"pasted.zone")
 		n.checkKeysAreGone(exchanges, "", `leaked=true public_key="(.+)"`)
 		n.checkKeysAreGone(exchanges, n.detailsPath("stark", "handed-over.example"), `"retired".* public_key="(.+)"`)
 		rotations, err := n.client.ListRotations(t.Context())
@@ -142,19 +142,31 @@ type exchange struct {
 	answer   []string
 }
 
-func readExchanges(t *testing.T, name string) (list []exchange) {
-	text, err := os.ReadFile(oldBackupDir + name)
+func readExchanges(t *testing.T, path string) (list []exchange) {
+	text, err := os.ReadFile(path)
 	must(t, err)
 	for line := range strings.SplitSeq(string(text), "\n") {
 		if question, ok := strings.CutPrefix(line, "> "); ok {
 			list = append(list, exchange{question: question})
 		} else if line != "" && line[0] != '#' {
 			last := &list[len(list)-1]
-			if strings.Contains(last.question, "._report._dmarc.") {
-				line = strings.Replace(line, `"v=DMARC1"`, `"v=DMARC1;"`, 1) // since storage version 5
-			}
 			last.answer = append(last.answer, line)
 		}
+	}
+	return list
+}
+
+// atStorageVersion returns recorded exchanges as a cluster answers them at the given storage
+// version. It holds all answers that a version has changed on purpose.
+func atStorageVersion(version uint16, recorded []exchange) (list []exchange) {
+	for _, e := range recorded {
+		e.answer = slices.Clone(e.answer)
+		for i, line := range e.answer {
+			if version >= 5 && strings.Contains(e.question, "._report._dmarc.") {
+				e.answer[i] = strings.Replace(line, `"v=DMARC1"`, `"v=DMARC1;"`, 1)
+			}
+		}
+		list = append(list, e)
 	}
 	return list
 }
@@ -185,7 +197,15 @@ func restoreOnNewNode(t *testing.T, backupFile, recoveryFile string) *simulatedN
 
 // startSimulatedNode installs a new cluster in dir, and waits until its node leads.
 func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.PairSource) *simulatedNode {
-	in := Installer{
+	installSimulatedNode(t, dir, flags)
+	n := openSimulatedNode(t, dir, source, leader.Config{})
+	time.Sleep(time.Minute)
+	return n
+}
+
+// installSimulatedNode writes the files of a new cluster to dir.
+func installSimulatedNode(t *testing.T, dir string, flags InitFlags) *Installer {
+	in := &Installer{
 		Config:    filepath.Join(dir, "authd.toml"),
 		DataDir:   filepath.Join(dir, "data"),
 		DNSListen: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:53")},
@@ -193,6 +213,14 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 	}
 	must(t, in.Open())
 	must(t, in.Init(&cmdenv.Env{Ctx: t.Context(), Stdout: t.Output(), Stderr: t.Output()}, flags))
+	return in
+}
+
+// openSimulatedNode starts the node whose files are in dir. The caller may set those fields of jobs
+// through which the leader reaches other machines.
+func openSimulatedNode(t *testing.T, dir string, source keys.PairSource, jobs leader.Config) *simulatedNode {
+	in := Installer{Config: filepath.Join(dir, "authd.toml")}
+	must(t, in.Open())
 	keks, err := keys.OpenKEKFile(in.config.Keys.KEKFile)
 	must(t, err)
 
@@ -218,19 +246,17 @@ func startSimulatedNode(t *testing.T, dir string, flags InitFlags, source keys.P
 	})
 	must(t, err)
 	t.Cleanup(func() { must(t, n.node.Close(context.Background())) })
-	n.node.ServingNodes.SetDNSAddresses(in.DNSListen[0], in.DNSListen[0])
+	n.node.ServingNodes.SetDNSAddresses(in.config.DNS.Listen[0].AddrPort, in.config.DNS.Listen[0].AddrPort)
 	n.node.ServingNodes.SetListening(true)
-	n.leader = leader.New(leader.Config{
-		Node:    nodeWithoutJobs{n.node},
-		Serving: n.node.ServingNodes,
-		Keyring: n.node.Keyring,
-		KEKs:    keks,
-		Logger:  logger,
-		Now:     n.node.Now,
-		Random:  rand.Reader,
-	})
+	jobs.Node = nodeWithoutJobs{n.node}
+	jobs.Serving = n.node.ServingNodes
+	jobs.Keyring = n.node.Keyring
+	jobs.KEKs = keks
+	jobs.Logger = logger
+	jobs.Now = n.node.Now
+	jobs.Random = rand.Reader
+	n.leader = leader.New(jobs)
 	must(t, n.node.Start())
-	time.Sleep(time.Minute)
 
 	catalog, err := i18n.Load("")
 	must(t, err)
@@ -467,9 +493,9 @@ func jsonAt(v any, path string) any {
 
 // checkSignatures repeats the key requests that have returned keys. It signs a message with each
 // key, and verifies it as a receiver would.
-func (n *simulatedNode) checkSignatures(exchanges []exchange) {
+func (n *simulatedNode) checkSignatures(exchanges []exchange, pastedZone string) {
 	n.t.Helper()
-	options := &dkim.VerifyOptions{LookupTXT: n.newResolver()}
+	options := &dkim.VerifyOptions{LookupTXT: n.newResolver(pastedZone)}
 	keyRequest := regexp.MustCompile(`^api root GET /v1/dkim/(\S+)\?tenant=(\S+) `)
 	verified := map[string]bool{} // by fingerprint and name
 	for _, e := range exchanges {
@@ -517,8 +543,8 @@ func signAndVerify(k api.SigningKey, from string, options *dkim.VerifyOptions) e
 }
 
 // newResolver returns a function that looks up a key as a receiver would, if all customers have the
-// CNAMEs that they were told to add, and still have the keys that they once pasted.
-func (n *simulatedNode) newResolver() func(name string) ([]string, error) {
+// CNAMEs that they were told to add, and still have the keys in the file pastedZone.
+func (n *simulatedNode) newResolver(pastedZone string) func(name string) ([]string, error) {
 	aliases := map[string]string{}
 	for d, err := range n.client.ListDomains(n.t.Context(), api.DomainFilter{}) {
 		must(n.t, err)
@@ -528,7 +554,7 @@ func (n *simulatedNode) newResolver() func(name string) ([]string, error) {
 			}
 		}
 	}
-	customers, err := os.Open(oldBackupDir + "pasted.zone")
+	customers, err := os.Open(pastedZone)
 	must(n.t, err)
 	defer customers.Close()
 	pasted := map[string][]dns.RR{}

@@ -1,0 +1,89 @@
+package agent
+
+import (
+	"archive/zip"
+	"encoding/json"
+	"log/slog"
+	"net/http"
+	"os"
+	"path/filepath"
+	"reflect"
+	"testing"
+	"time"
+
+	"authd/api"
+)
+
+// recordedFiles returns the file with the given name from the recording of each release. The README
+// in testdata/history describes them.
+func recordedFiles(t *testing.T, name string) []string {
+	paths, err := filepath.Glob("../../testdata/history/*/" + name)
+	if len(paths) == 0 {
+		t.Fatalf("no release has recorded %s (error: %v)", name, err)
+	}
+	return paths
+}
+
+// An upgrade keeps the operator's file, which began as a copy of the packaged one.
+func TestConfigsOfReleasesLoad(t *testing.T) {
+	for _, path := range recordedFiles(t, "agent.toml") {
+		if _, err := loadConfig(path); err != nil {
+			t.Errorf("loadConfig = %v", err)
+		}
+	}
+}
+
+// An agent that is upgraded while no node is reachable has only the cache of the old release.
+func TestCachesOfReleasesOpen(t *testing.T) {
+	for _, path := range recordedFiles(t, "agent.zip") {
+		t.Run(filepath.Base(filepath.Dir(path)), func(t *testing.T) { checkRecordedCache(t, path) })
+	}
+}
+
+func checkRecordedCache(t *testing.T, path string) {
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	archive, err := zip.OpenReader(path)
+	check(err)
+	defer archive.Close()
+	dir := t.TempDir()
+	check(os.CopyFS(dir, archive))
+	for _, f := range archive.File {
+		check(os.Chmod(filepath.Join(dir, f.Name), f.Mode().Perm()))
+	}
+	var recorded struct {
+		Time    time.Time
+		Replies map[string]api.VaultSigningReply // by the path of the request
+	}
+	text, err := os.ReadFile(dir + "/replies.json")
+	check(err)
+	check(json.Unmarshal(text, &recorded))
+
+	c := config{CacheDir: dir + "/cache", CacheKeyFile: dir + "/cache.key"}
+	a := newTestAgent(t, newUnreachableCluster(), openTestCache(t, c.CacheDir, c.CacheKeyFile))
+	a.store.prefetcher, err = c.openPrefetcher(a.store.nodes, slog.New(slog.DiscardHandler))
+	check(err)
+	for _, f := range archive.File {
+		if _, err := os.Stat(filepath.Join(dir, f.Name)); err != nil {
+			t.Errorf("the agent has discarded a file: %v", err)
+		}
+	}
+
+	a.clock.advance(recorded.Time.Sub(a.clock.read()) + 6*24*time.Hour)
+	for request, want := range recorded.Replies {
+		body, _ := a.get(t, request, http.StatusOK)
+		var got api.VaultSigningReply
+		check(json.Unmarshal([]byte(body), &got))
+		if len(want.Data.Selectors) == 0 || !reflect.DeepEqual(got.Data.Selectors, want.Data.Selectors) {
+			t.Errorf("GET %s = %+v, want %+v", request, got.Data.Selectors, want.Data.Selectors)
+		}
+	}
+	a.clock.advance(2 * 24 * time.Hour) // the lease of seven days ends
+	for request := range recorded.Replies {
+		a.get(t, request, http.StatusServiceUnavailable)
+	}
+}
