@@ -141,7 +141,7 @@ func TestSavedFiles(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		stopClient.Store(cancel) // or Check would go on to wait for a running agent
-		_, err := agent.Check(ctx, options, io.Discard)
+		_, _, err := agent.Check(ctx, options, io.Discard)
 		return received(err)
 	}
 	keyPair := func(certFile, keyFile string) (any, error) {
