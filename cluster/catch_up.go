@@ -59,10 +59,13 @@ const tryCatchUpTimeout = 2 * time.Second
 // TryCatchUp is like [Node.CatchUp], for callers that go on with this node's data if it fails. It
 // waits for at most two seconds. It does not wait at all if there is no leader, or if this node has
 // already been trying for that long. Any number of callers cause one call to the leader at a time.
-func (n *Node) TryCatchUp(ctx context.Context) {
-	if n.Leader() != "" {
-		n.catchUps.wait(ctx, n.catchUpRound)
+// It reports whether this node has applied every entry that was committed before the call.
+func (n *Node) TryCatchUp(ctx context.Context) bool {
+	start := time.Now()
+	if n.Leader() == "" {
+		return false
 	}
+	return n.catchUps.wait(ctx, n.catchUpRound) && !n.freshness.last().Before(start)
 }
 
 // catchUpRound calls CatchUp, and repeats the call if it times out or meets a change of leader. A
@@ -92,9 +95,9 @@ type catchUpQueue struct {
 	nextDone     chan struct{} // closed when the next round ends; nil if no caller has asked for one
 }
 
-// wait waits for the next call of round to return. Disks and sockets can block a round beyond its
-// deadline, so wait enforces tryCatchUpTimeout itself.
-func (q *catchUpQueue) wait(ctx context.Context, round func()) {
+// wait waits for the next call of round to return, and reports whether it has. Disks and sockets can
+// block a round beyond its deadline, so wait enforces tryCatchUpTimeout itself.
+func (q *catchUpQueue) wait(ctx context.Context, round func()) bool {
 	q.mu.Lock()
 	if q.runningSince.IsZero() {
 		q.runningSince = time.Now()
@@ -106,13 +109,15 @@ func (q *catchUpQueue) wait(ctx context.Context, round func()) {
 	done, isOverdue := q.nextDone, time.Since(q.runningSince) >= tryCatchUpTimeout
 	q.mu.Unlock()
 	if isOverdue {
-		return
+		return false
 	}
 	select {
 	case <-done:
+		return true
 	case <-time.After(tryCatchUpTimeout):
 	case <-ctx.Done():
 	}
+	return false
 }
 
 // run calls round until no caller has asked for another.

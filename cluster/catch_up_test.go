@@ -32,7 +32,9 @@ func TestTryCatchUpSeesConfirmedChanges(t *testing.T) {
 						if reader.State().Index() < index {
 							numBehind++
 						}
-						reader.TryCatchUp(t.Context())
+						if !reader.TryCatchUp(t.Context()) {
+							t.Errorf("round trip %s: TryCatchUp() = false, want true", roundTrip)
+						}
 						if got := reader.State().Index(); got < index {
 							t.Errorf("round trip %s: index after TryCatchUp = %d, want %d", roundTrip, got, index)
 						}

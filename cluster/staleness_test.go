@@ -71,6 +71,9 @@ func TestStaleNodeDoesNotDeny(t *testing.T) {
 					if got := rcodeOf(t, victim, name); got != dns.RcodeServerFailure || !victim.IsStale() {
 						t.Fatalf("during the fault: RCODE %d, IsStale() = %t; want SERVFAIL, true", got, victim.IsStale())
 					}
+					if victim.TryCatchUp(t.Context()) {
+						t.Fatal("during the fault: TryCatchUp() = true, want false")
+					}
 					time.Sleep(time.Second)
 				}
 				end()

@@ -1,7 +1,9 @@
 package apiserver
 
 import (
+	"context"
 	"net/http"
+	"sync"
 
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/request"
@@ -18,13 +20,23 @@ const (
 	refusedCatchUpsPerHour = 5 * 3600
 )
 
-// catchUp gives this node a moment to apply the changes that other nodes have confirmed. caller and
-// isAuthenticated are what the node's own copy says about r. If a limit is reached or the leader
-// does not respond, catchUp only returns, and the request is served from that copy.
-func (h *Handler) catchUp(r *http.Request, caller request.Identity, isAuthenticated bool) {
+// A catchUpAttempt is the attempt to catch up for one request, or for all those of one web page.
+type catchUpAttempt struct {
+	once   sync.Once
+	failed bool
+}
+
+// catchUp gives this node a moment to apply the changes that other nodes have confirmed, and reports
+// whether it should have but could not. caller and isAuthenticated are what the node's own copy says
+// about r. In any case, the request is then served from that copy.
+func (h *Handler) catchUp(r *http.Request, caller request.Identity, isAuthenticated bool) (failed bool) {
+	// net/http cancels the context if the client closes the sending half of its connection. That
+	// client still reads the response, and could otherwise use a token that was just revoked.
+	ctx := context.WithoutCancel(r.Context())
 	switch {
 	case caller.IsLocalRoot():
 		// An export or a mass restore makes a request for each domain, and each would wait.
+		return h.replica.IsStale() && !h.replica.TryCatchUp(ctx)
 	case isAuthenticated:
 		// The sender request may come with the same token and from the same address, so a waiting
 		// request holds neither a slot of admission control nor one for anonymous clients.
@@ -34,15 +46,20 @@ func (h *Handler) catchUp(r *http.Request, caller request.Identity, isAuthentica
 			slots = slotsPerConnection
 		}
 		bucket, reservedQuarters := caller.CapacityQuota()
-		if h.catchUpSlots.TryAcquireLeavingReserve(reservedQuarters*numCatchUpSlots/4, bucket, slots) {
-			defer h.catchUpSlots.Release(bucket, slots)
-			h.replica.TryCatchUp(r.Context())
+		if !h.catchUpSlots.TryAcquireLeavingReserve(reservedQuarters*numCatchUpSlots/4, bucket, slots) {
+			return true
 		}
+		defer h.catchUpSlots.Release(bucket, slots)
+		return !h.replica.TryCatchUp(ctx)
 	case request.BearerToken(r) != "":
 		// The token or setup link may be new. But anyone can send a wrong one, and a flood of those
-		// must not reach the leader.
-		if h.rateLimiter.Spend("refused callers", refusedCatchUpsPerHour, h.now()) == 0 {
-			h.replica.TryCatchUp(r.Context())
-		}
+		// must not reach the leader. The node then catches up several times a second anyway.
+		isAllowed := h.rateLimiter.Spend("refused callers", refusedCatchUpsPerHour, h.now()) == 0
+		return isAllowed && !h.replica.TryCatchUp(ctx)
 	}
+	return false
 }
+
+// mayLackChanges reports whether this node cannot tell a missing object from one that it has not
+// heard of yet. The result holds for states that are read after the call.
+func (h *Handler) mayLackChanges() bool { return h.replica.IsStale() || h.replica.Leader() == "" }

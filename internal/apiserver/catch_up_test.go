@@ -1,6 +1,7 @@
 package apiserver_test
 
 import (
+	"context"
 	"maps"
 	"net/http"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
@@ -156,5 +158,111 @@ func TestWaitingRequestsLeaveRoomForSenderRequest(t *testing.T) {
 					numWaiting, tt.protoMajor, tt.minWaiting, tt.maxWaiting)
 			}
 		}
+	}
+}
+
+// net/http cancels the context of a request whose client has closed the sending half of its
+// connection, but still sends the response.
+func TestHalfClosedConnectionDoesNotSkipCatchingUp(t *testing.T) {
+	env := newTestEnv(t)
+	token := servertest.Decode[api.Token](env, env.DoAs("app", "GET", "/v1/tokens/self", ""))
+	before := env.State()
+	env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token.ID, "")
+	after := env.State()
+	env.CurrentState = before
+	env.OnTryCatchUp = func() { env.CurrentState = after }
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	r := servertest.NewRequest("GET", "/v1/tenants/acme", "").WithContext(ctx)
+	r.Header.Set("Authorization", "Bearer "+env.Tokens["app"])
+	if resp := env.Send(r); resp.Code != http.StatusUnauthorized {
+		t.Errorf("GET /v1/tenants/acme with a revoked token = %d, want 401", resp.Code)
+	}
+}
+
+// doubts lists the reasons why a node may lack changes.
+var doubts = map[string]func(*testEnv){
+	"stale":           func(env *testEnv) { env.Lag = time.Minute },
+	"no leader":       func(env *testEnv) { env.NodeCondition.NoLeader = true },
+	"cannot catch up": func(env *testEnv) { env.Lag = time.Second },
+}
+
+// A node that lacks the newest tenant and domain, and cannot get them, must not refuse a request
+// for good that a current node accepts.
+func TestNodeThatMayLackChangesDeniesNothing(t *testing.T) {
+	for doubt, cause := range doubts {
+		env := newTestEnv(t)
+		old := env.State()
+		env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"new"}`)
+		d := env.AddDelegatedDomain("new", "send.customer.example")
+		env.Tokens["link"] = env.AddSetupLink(d.ID)
+		patterns, cases := env.Handler.Routes().Patterns(), env.routeCases()
+		cases[patterns["update-tenant"]] = routeCase{callers: []string{"app"}, body: `{"name":"New"}`}
+		numRetries := 0
+		for _, id := range slices.Sorted(maps.Keys(patterns)) {
+			c := cases[patterns[id]]
+			method, path, body := c.buildRequest(patterns[id], d, "x")
+			if id == "purge-domain" {
+				path += "?reason=test"
+			}
+			for _, role := range c.callers {
+				waits := role != "root" && !slices.Contains(strings.Fields(ownCopyOperations), id)
+				if doubt == "cannot catch up" && !waits {
+					continue
+				}
+				env.CurrentState, env.ProposeErr = old, cluster.ErrNoLeader
+				cause(env)
+				resp := env.callAs(role, method, path, body)
+				namesNewObject := strings.Contains(path, d.ID) || strings.Contains(path, "/tenants/new") || role == "link"
+				asksToRetry := resp.Code == http.StatusServiceUnavailable && resp.Header().Get("Retry-After") != ""
+				if asksToRetry {
+					numRetries++
+				}
+				if resp.Code == http.StatusNotFound || namesNewObject && waits && !asksToRetry {
+					t.Errorf("%s: %s as %s = %d %.200s, want 503 with Retry-After", doubt, id, role, resp.Code, resp.Body)
+				}
+			}
+		}
+		if numRetries == 0 {
+			t.Errorf("%s: no operation asked for a retry, so the test shows nothing", doubt)
+		}
+	}
+}
+
+func TestNodeThatMayLackChangesDeniesWhatCannotExist(t *testing.T) {
+	for doubt, cause := range doubts {
+		env := newTestEnv(t)
+		d := env.AddDelegatedDomain("acme", "send.customer.example")
+		env.Tokens["link"] = env.AddSetupLink(d.ID)
+		env.MustDo(http.StatusNoContent, "POST", "/v1/domains/"+d.ID+"/purge?reason=test", "")
+		env.Tokens["wrong"] = "authd_wrong"
+		cause(env)
+		for _, tt := range []struct {
+			role, method, path string
+			want               int
+		}{
+			{"admin", "GET", "/v1/tenants/acme", http.StatusOK},
+			{"admin", "GET", "/v1/nothing", http.StatusNotFound},
+			{"admin", "GET", "/v1/domains/" + d.ID, http.StatusNotFound},
+			{"admin", "DELETE", "/v1/domains/" + d.ID, http.StatusNotFound},
+			{"admin", "GET", "/v1/records/" + d.ID, http.StatusNotFound},
+			{"link", "GET", "/v1/setup", http.StatusUnauthorized},
+			{"wrong", "GET", "/v1/tenants", http.StatusUnauthorized},
+		} {
+			if resp := env.DoAs(tt.role, tt.method, tt.path, ""); resp.Code != tt.want {
+				t.Errorf("%s: %s %s = %d %s, want %d", doubt, tt.method, tt.path, resp.Code, resp.Body, tt.want)
+			}
+		}
+	}
+}
+
+// A node is stale until just after its first election. Root's commands, such as authd init, then
+// already look for objects that they have yet to create.
+func TestRootCatchesUpAtStaleNode(t *testing.T) {
+	env := newTestEnv(t)
+	env.Lag = time.Minute
+	env.OnTryCatchUp = func() { env.Lag = 0 }
+	if resp := env.callAs("root", "GET", "/v1/tenants/new", ""); resp.Code != http.StatusNotFound {
+		t.Errorf("GET /v1/tenants/new = %d %s, want 404", resp.Code, resp.Body)
 	}
 }

@@ -34,7 +34,8 @@ type Replica interface {
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
 	LastCaughtUp(ctx context.Context) time.Time
 	CatchUp(ctx context.Context) error
-	TryCatchUp(ctx context.Context)
+	TryCatchUp(ctx context.Context) bool
+	IsStale() bool
 	RecordSigner(c cluster.SignerContact)
 	RecordTokenUse(id string, at int64)
 	Issues() []cluster.Issue

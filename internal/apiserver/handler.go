@@ -116,10 +116,13 @@ func (h *Handler) Setup() *setup.API { return h.setup }
 func (h *Handler) RateLimiter() *request.RateLimiter { return h.rateLimiter }
 
 // ServeHTTP implements [http.Handler].
-func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) { h.serve(w, r, new(sync.Once)) }
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	h.serve(w, r, new(catchUpAttempt))
+}
 
-// serve serves r. Requests that share catchUpOnce catch up with the leader only once.
-func (h *Handler) serve(w http.ResponseWriter, r *http.Request, catchUpOnce *sync.Once) {
+// serve serves r. Requests that share attempt catch up with the leader only once.
+func (h *Handler) serve(w http.ResponseWriter, r *http.Request, attempt *catchUpAttempt) {
+	mayLackChanges := h.mayLackChanges()
 	st := h.replica.State()
 	out := request.NewStatusWriter(w, r)
 	header := out.Header()
@@ -159,13 +162,17 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request, catchUpOnce *syn
 	caller, p := h.identify(st, r)
 	matched, routeErr := h.routes.Match(r)
 	if h.routes.CatchesUp(matched) {
-		catchUpOnce.Do(func() { h.catchUp(r, caller, p == nil) })
+		attempt.once.Do(func() { attempt.failed = h.catchUp(r, caller, p == nil) })
+		mayLackChanges = attempt.failed || h.mayLackChanges()
 		st = h.replica.State()
 		header.Set("Authd-Raft-Index", strconv.FormatUint(st.Index(), 10))
 		caller, p = h.identify(st, r)
 	}
 	if requiresToken(r) {
 		if p != nil {
+			if mayLackChanges && p.Code == api.CodeUnauthorized && setup.MayBeNewLink(st, request.BearerToken(r)) {
+				p = request.MayExistElsewhere("this setup link is unknown")
+			}
 			if p.Status == http.StatusUnauthorized {
 				h.recordUnauthorized(st, r)
 			}
@@ -180,7 +187,7 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request, catchUpOnce *syn
 	}
 	if p = routeErr; p == nil {
 		pattern = matched
-		p = h.routes.Serve(out, r, pattern, st, caller)
+		p = h.routes.Serve(out, r, pattern, &request.Request{State: st, Caller: caller, MayLackChanges: mayLackChanges})
 	}
 	if p != nil {
 		if p.Status == http.StatusForbidden {
@@ -399,10 +406,10 @@ func (h *Handler) RootTransport(clientAddr string) http.RoundTripper {
 }
 
 type inProcessTransport struct {
-	handler     *Handler
-	clientAddr  string
-	isRoot      bool
-	catchUpOnce sync.Once
+	handler    *Handler
+	clientAddr string
+	isRoot     bool
+	catchUp    catchUpAttempt
 }
 
 func (t *inProcessTransport) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -422,7 +429,7 @@ func (t *inProcessTransport) RoundTrip(r *http.Request) (*http.Response, error) 
 	}
 	defer req.Body.Close()
 	rec := request.NewRecorder()
-	t.handler.serve(rec, req, &t.catchUpOnce)
+	t.handler.serve(rec, req, &t.catchUp)
 	return &http.Response{
 		Status: strconv.Itoa(rec.Status) + " " + http.StatusText(rec.Status), StatusCode: rec.Status,
 		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,

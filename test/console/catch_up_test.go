@@ -4,6 +4,7 @@ import (
 	"maps"
 	"net/http"
 	"testing"
+	"time"
 )
 
 // A page calls the API many times. With distant nodes, it would take seconds if each call waited
@@ -42,5 +43,22 @@ func TestLogoutAtAnotherNodeEndsSession(t *testing.T) {
 	env.OnTryCatchUp = func() { env.CurrentState = after }
 	if status := b.getStatus("/tenants"); status != http.StatusSeeOther {
 		t.Errorf("GET /tenants at a node that lags behind the logout = %d, want 303", status)
+	}
+}
+
+// A customer who is told that a link does not work throws it away.
+func TestNewSetupLinkAtLaggingNodeAsksToTryAgain(t *testing.T) {
+	env := newTestEnv(t)
+	before := env.State()
+	d, _ := env.addSampleData()
+	path := "/s/" + env.AddSetupLink(d.ID)
+	env.CurrentState = before
+	b := newBrowser(env)
+	if status := b.getStatus(path); status != http.StatusNotFound {
+		t.Errorf("GET of an unknown link at a current node = %d, want 404", status)
+	}
+	env.Lag = time.Second
+	if status := b.getStatus(path); status != http.StatusServiceUnavailable {
+		t.Errorf("GET of a new link at a lagging node = %d, want 503", status)
 	}
 }

@@ -50,6 +50,7 @@ func (e *simEnv) startRaftNode(t *testing.T) {
 		Random:         rand.Reader,
 	})
 	must(t, node.Start())
+	node.WatchStaleness()
 	advanceTime(time.Minute) // until the node leads
 
 	e.Env = servertest.New(t, func(c *apiserver.Config) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -43,7 +44,8 @@ func findRecordZone(req *request.Request, text string) (recordZone, error) {
 	}
 	d, err := req.FindDomain(text)
 	if p, ok := errors.AsType[*request.Error](err); ok && p.Status == http.StatusNotFound {
-		err = request.NotFound("zone", "platform zone or domain %q not found", request.TruncateInput(text))
+		p.Field = "zone"
+		p.Detail = fmt.Sprintf("platform zone or domain %q not found", request.TruncateInput(text))
 	}
 	if err != nil {
 		return recordZone{}, err

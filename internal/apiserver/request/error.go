@@ -25,6 +25,7 @@ type Error struct {
 	api.Problem
 	headers   http.Header
 	rejection *apply.Rejection
+	isPurged  bool // the object that was not found can never exist again
 }
 
 // Rejection returns the state machine's rejection that caused e, or nil if e has another cause.
@@ -59,6 +60,23 @@ func InvalidField(field, format string, args ...any) *Error {
 // NotFound returns a 404 error for an object that does not exist.
 func NotFound(field, format string, args ...any) *Error {
 	return Errorf(http.StatusNotFound, api.CodeNotFound, field, format, args...)
+}
+
+// MayExistElsewhere returns the 503 error that replaces a denial at a node that may lack changes,
+// because a client takes 404 on DELETE for "already gone". denial says what the node did not find.
+func MayExistElsewhere(denial string) *Error {
+	// A web page does not wait this long to retry a call, but asks its visitor to try again.
+	const wait = 2 * time.Second
+	return NoLeader(wait, "this node may lack recent changes, so try again, or on another node. In its copy: %s", denial)
+}
+
+// withoutUnsureDenial returns p, or its replacement if p is a 404 error that may be wrong. After a
+// proposal, the log has decided.
+func (r *Request) withoutUnsureDenial(p *Error) *Error {
+	if p.Status != http.StatusNotFound || !r.MayLackChanges || p.isPurged || r.isPartlyCommitted {
+		return p
+	}
+	return MayExistElsewhere(p.Detail)
 }
 
 // Forbidden returns a 403 error for an action that the caller may not take.

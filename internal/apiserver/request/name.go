@@ -174,7 +174,9 @@ func (r *Request) FindDomain(text string) (*state.Domain, error) {
 		if d, ok := st.Domain(id); ok {
 			return d, nil
 		}
-		return nil, NotFound("domain", "domain with ID %q not found", TruncateInput(text))
+		p := NotFound("domain", "domain with ID %q not found", TruncateInput(text))
+		p.isPurged = st.IsTombstoned(id)
+		return nil, p
 	}
 	n, err := ParseHost("domain", text)
 	if err != nil {

@@ -27,6 +27,10 @@ type Request struct {
 	// PreviewWarnings appear in a dry run and in a request for confirmation, but do not cause one.
 	PreviewWarnings []string
 
+	// MayLackChanges is set if State may lack objects that other nodes have: the node is stale, has
+	// no leader, or failed to catch up for this request.
+	MayLackChanges bool
+
 	Caller         Identity
 	State          state.State // the state when the request arrived, or when Edit retried it
 	writer         http.ResponseWriter

@@ -137,7 +137,7 @@ func Register[I, O any](rs *Routes, op huma.Operation, handle func(context.Conte
 			return out, nil
 		}
 		if p := AsClientError(err); p != nil {
-			return nil, p
+			return nil, FromContext(ctx).withoutUnsureDenial(p)
 		}
 		rs.config.Logger.Error("request failed with an internal error", "operation", op.OperationID, "error", err)
 		return nil, InternalServerError()

@@ -12,7 +12,6 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"authd/api"
-	"authd/state"
 )
 
 const openAPIHint = "see /openapi.json"
@@ -36,19 +35,18 @@ func (rs *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 	return "", PathNotFound()
 }
 
-// Serve checks r against the route's access and limits, and calls the route's handler. st is the
-// current state. If Serve returns an error, it has not called the handler, and the caller must
-// write the error.
-func (rs *Routes) Serve(
-	w http.ResponseWriter, r *http.Request, pattern string, st state.State, caller Identity,
-) *Error {
-	req := &Request{State: st, Caller: caller, writer: w, catalog: rs.config.Catalog}
+// Serve checks r against the route's access and limits, and calls the route's handler. req must
+// have its State, MayLackChanges and Caller. If Serve returns an error, it has not called the
+// handler, and the caller must write the error.
+func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, req *Request) *Error {
+	req.writer = w
+	req.catalog = rs.config.Catalog
 	req.AcceptLanguage = r.Header.Get("Accept-Language")
 	rt := rs.byPattern[pattern]
 	if p := rt.checkRequest(w, r, req); p != nil {
 		return p
 	}
-	release, p := rs.admit(r, rt, caller)
+	release, p := rs.admit(r, rt, req.Caller)
 	if p != nil {
 		return p
 	}

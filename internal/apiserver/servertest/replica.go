@@ -294,8 +294,13 @@ func (r *Replica) Sign(_ context.Context, _ string, private, digest []byte) ([]b
 	return p.Signer().Sign(rand.Reader, digest, crypto.SHA256)
 }
 
-// Leader returns "node-1", which is this node.
-func (r *Replica) Leader() string { return "node-1" }
+// Leader returns "node-1", which is this node, unless r.NodeCondition says that there is none.
+func (r *Replica) Leader() string {
+	if r.NodeCondition.NoLeader {
+		return ""
+	}
+	return "node-1"
+}
 
 // Issues returns none. Those of a member are in r.Members.
 func (r *Replica) Issues() []cluster.Issue { return nil }

@@ -50,12 +50,20 @@ func (r *Replica) CatchUp(context.Context) error {
 	return nil
 }
 
-// TryCatchUp calls r.OnTryCatchUp, if it is set.
-func (r *Replica) TryCatchUp(context.Context) {
+// TryCatchUp calls r.OnTryCatchUp, if it is set. It fails if ctx is done, or if r lags or has no
+// leader.
+func (r *Replica) TryCatchUp(ctx context.Context) bool {
+	if ctx.Err() != nil {
+		return false
+	}
 	if r.OnTryCatchUp != nil {
 		r.OnTryCatchUp()
 	}
+	return r.Lag == 0 && !r.NodeCondition.NoLeader
 }
+
+// IsStale reports whether r.Lag exceeds ten seconds.
+func (r *Replica) IsStale() bool { return r.Lag > 10*time.Second }
 
 // PropagationWait reports that no name server is behind.
 func (r *Replica) PropagationWait() time.Duration { return 0 }

@@ -58,6 +58,12 @@ func IsLinkSecret(text string) bool {
 	return ok
 }
 
+// MayBeNewLink reports whether text, which st refuses, could be a valid link in a later state.
+func MayBeNewLink(st state.State, text string) bool {
+	l, _, ok := parseLinkSecret(text)
+	return ok && !st.IsTombstoned(l.Domain)
+}
+
 // parseLinkSecret decodes the secret of a link without verifying it. It reports false if text is
 // malformed.
 func parseLinkSecret(text string) (l request.SetupLink, raw []byte, ok bool) {

@@ -55,7 +55,8 @@ func (h *alignmentHandler) checkAlignment(
 
 	// A stale node would treat a new domain as unknown, which would let an attacker forge it.
 	req := request.FromContext(ctx)
-	if _, hasData := req.State.PlatformConfig().FirstZone(); !hasData || h.replica.Condition().MayLackChanges() {
+	_, hasData := req.State.PlatformConfig().FirstZone()
+	if !hasData || req.MayLackChanges || h.replica.Condition().MayLackChanges() {
 		return nil, request.NoLeader(5*time.Second, "this node's data may be out of date; retry on another node")
 	}
 

@@ -100,8 +100,8 @@ func deferralReason(c state.Choice, from dnsdata.Name) string {
 
 // writeNoSigningDomain replies that no domain signs for the requested name, which allows the mail
 // server to reject the message. A node that may be missing recent domains replies 503 instead.
-func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, unsigned state.UnsignedReason) {
-	if h.Replica.Condition().MayLackChanges() {
+func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, req *keyRequest, unsigned state.UnsignedReason) {
+	if req.MayLackChanges || h.Replica.Condition().MayLackChanges() {
 		w.Header().Set("Retry-After", "5")
 		vault.WriteErrors(w, http.StatusServiceUnavailable,
 			"this node's data may be out of date; retry on another node")
@@ -406,7 +406,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 	}
 	n, err := dnsdata.ParseMailDomain(q.fromDomain)
 	if err != nil {
-		h.writeNoSigningDomain(w, state.UnsignedNoDomain)
+		h.writeNoSigningDomain(w, req, state.UnsignedNoDomain)
 		return
 	}
 	doc := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
@@ -419,7 +419,7 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 	case c.Reason == state.UnsignedNotListed, c.Reason == state.UnsignedAwaitingRecords:
 		doc.NoKeyReason = deferralReason(c, n)
 	default:
-		h.writeNoSigningDomain(w, c.Reason)
+		h.writeNoSigningDomain(w, req, c.Reason)
 		return
 	}
 	if len(doc.Selectors) > 0 && !req.hasWithheldKey {

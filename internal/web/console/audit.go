@@ -203,7 +203,8 @@ func (req *request) serveDNSFailures() error {
 	for i := range p.Rows {
 		row := &p.Rows[i]
 		switch d, err := req.GetDomain(req.ctx, row.ID); {
-		case api.HasCode(err, api.CodeNotFound), api.HasCode(err, api.CodeGone):
+		// A node without a leader does not deny a domain, but this one is from its own audit log.
+		case api.HasCode(err, api.CodeNotFound), api.HasCode(err, api.CodeGone), api.HasCode(err, api.CodeNoLeader):
 			row.Badge = badge{"off", "Deleted"}
 		case err != nil:
 			return err

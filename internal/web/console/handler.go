@@ -292,6 +292,9 @@ func (req *request) renderError(err error) {
 		}
 	case api.CodeNoLeader, api.CodeNotCommitted, api.CodeWritesStopped:
 		out.Title = "The cluster is not accepting changes"
+		if req.r.Method == http.MethodGet {
+			out.Title = "This node may be out of date"
+		}
 		out.Text = "DNS queries are still answered. " + out.Text
 	case api.CodeOutcomeUnknown:
 		out.Title = "The outcome is unknown"
