@@ -182,6 +182,13 @@ type SigningChanges struct {
 	StartsFullList   bool             `json:"starts_full_list,omitempty" doc:"Whether this batch starts a full listing of From domains. When the listing is complete, discard any domains that it did not include."`
 	FullListComplete bool             `json:"full_list_complete" doc:"Whether the full listing of From domains is complete. If false, it continues in the next response."`
 	Lease            Lease            `json:"lease" doc:"Once the listing is complete, renews all keys that match it."`
+	Nodes            []NodeEndpoint   `json:"nodes,omitempty" doc:"All nodes of the cluster, to try when yours fail. Omitted by a node that may be out of date: keep your list then."`
+}
+
+// A NodeEndpoint says where a node serves the API.
+type NodeEndpoint struct {
+	ID  string `json:"id" example:"node-2"`
+	URL string `json:"url,omitempty" example:"https://192.0.2.12:8301" doc:"Omitted if the responding node does not know it: keep the one that you have."`
 }
 
 // Values of [FromDomainKeys.NoKeyAction].

@@ -99,6 +99,7 @@ type Node struct {
 	catchUps           catchUpQueue
 	signers            signerContacts
 	tokenUses          tokenUses
+	apiURLs            apiURLs
 
 	// lastLoggedSeq is the last audit event that needs no log line. Only logNewEvents changes it.
 	lastLoggedSeq uint64
@@ -402,6 +403,9 @@ type Config struct {
 	CAFile string
 	// Hosts lists further addresses and names for the node's certificate. It may be empty.
 	Hosts []string
+	// APIURL is where mail servers on other machines reach this node's API. If it is empty, the node
+	// does not ask for the URLs of the others either.
+	APIURL string
 	// KEKs holds the key-encryption keys, which seal and unseal private keys.
 	KEKs keys.KEKStore
 	// ReadKEKFile returns the contents of the KEK file, to be sent to joining nodes.

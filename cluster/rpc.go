@@ -41,6 +41,8 @@ func (n *Node) handleRPC(ctx context.Context, peerID string, kind peer.CallKind,
 		})
 	case rpcReadIndex:
 		return n.readIndex(ctx)
+	case rpcAPIURL:
+		return n.config.APIURL, nil
 	case rpcDialBack:
 		return n.Members.handleDialBack(ctx, peerID), nil
 	case rpcCheckReachable:
@@ -77,6 +79,7 @@ const (
 	rpcCheckReachable   peer.CallKind = 6
 	rpcReadIndex        peer.CallKind = 7
 	rpcPeerCheck        peer.CallKind = 8
+	rpcAPIURL           peer.CallKind = 9
 	rpcChecksum         peer.CallKind = 60
 	rpcCallLeaderJobs   peer.CallKind = 31
 	rpcHelpLeader       peer.CallKind = 33

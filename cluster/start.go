@@ -64,6 +64,9 @@ func (n *Node) Start() error {
 	n.wg.Go(n.consistencyChecker.run)
 	n.wg.Go(n.runDiskChecks)
 	n.wg.Go(n.consistencyChecker.runCheckpointProposer)
+	if n.config.APIURL != "" {
+		n.wg.Go(n.runAPIURLPoller)
+	}
 	return nil
 }
 

@@ -62,6 +62,7 @@ func Run(ctx context.Context, opts Options) error {
 	if a.store.prefetcher != nil {
 		wg.Go(func() { a.store.prefetcher.run(ctx) })
 	}
+	wg.Go(func() { a.nodes.ProbeNodes(ctx) })
 	wg.Go(func() { a.nodes.FollowChanges(ctx, a.store) })
 	ballast := make([]byte, minHeapHeadroom) // never touched, so it occupies no memory itself
 	defer runtime.KeepAlive(ballast)
@@ -86,6 +87,9 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	a := &agent{logger: logger}
 	if a.nodes, err = newFailoverClient(client, logger); err != nil {
 		return nil, err
+	}
+	if err := a.nodes.loadLearnedNodes(c.CacheDir); err != nil {
+		logger.Warn("ignoring the saved list of nodes", "error", err)
 	}
 	token, err := c.mailServerTokenHash()
 	if err != nil {

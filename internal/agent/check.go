@@ -7,18 +7,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net/http"
 	"regexp"
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/d--j/go-milter"
 
 	"authd/api"
-	"authd/api/english"
 )
 
 // Check queries each node, and writes to w which keys the agent would serve. It returns the problems
@@ -36,7 +33,7 @@ func Check(ctx context.Context, opts Options, w io.Writer) (problems []Problem, 
 	if _, err := c.mailServerTokenHash(); err != nil {
 		return nil, nil, fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
-	domains, problems, err := probeNodes(ctx, client, opts.Logger, w)
+	domains, problems, err := probeNodes(ctx, client, c.CacheDir, opts.Logger, w)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -106,52 +103,6 @@ type Problem struct {
 
 // maxDomainsShown is the maximum number of domains that [Check] lists.
 const maxDomainsShown = 20
-
-// probeNodes lists the token's domains at every node and writes a line for each node that answers.
-// It returns the last list and a problem for each node that failed. The error is for other
-// failures.
-func probeNodes(
-	ctx context.Context, cfg api.ClientConfig, logger *slog.Logger, w io.Writer,
-) (domains []api.FromDomainKeys, problems []Problem, err error) {
-	nodes, err := newFailoverClient(cfg, logger)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer nodes.Close()
-	for _, n := range nodes.nodes {
-		start := time.Now()
-		items, err := listDomains(ctx, n.api)
-		if err != nil {
-			problems = append(problems, Problem{Subject: n.address, Err: err})
-			continue
-		}
-		domains = items
-		took := time.Since(start).Round(time.Millisecond)
-		_, err = fmt.Fprintf(w, "%s responded in %s: %s\n", n.address, took,
-			english.Count(len(items), "From domain"))
-		if err != nil {
-			return domains, problems, err
-		}
-	}
-	return domains, problems, nil
-}
-
-// listDomains reads all From: domains from one node.
-func listDomains(ctx context.Context, c *api.Client) (all []api.FromDomainKeys, err error) {
-	for after := ""; ; {
-		reqCtx, cancel := context.WithTimeout(ctx, feedTimeout)
-		page, err := c.ListSigningChanges(reqCtx, after, 0)
-		cancel()
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, page.Items...)
-		if page.FullListComplete {
-			return all, nil
-		}
-		after = page.NextCursor
-	}
-}
 
 // Hint returns advice on which configuration key to check, or "" if there is none.
 func (p Problem) Hint() string {

@@ -26,5 +26,6 @@
 //     the author, [outsideOrigin] recognizes forwarded mail, [milterSession.rejectUnsigned] defers
 //     mail that would leave unsigned, and [validatingMilterListener] rejects packets that the
 //     milter library cannot handle.
-//   - [failoverClient] talks to the nodes, and [privateDir] writes files safely.
+//   - [failoverClient] talks to the nodes, and learns of new ones.
+//   - [privateDir] writes files safely.
 package agent

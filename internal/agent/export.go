@@ -23,14 +23,14 @@ func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int,
 		return 0, err
 	}
 	defer client.Close()
-	items, err := listDomains(ctx, client)
+	list, err := listDomains(ctx, client)
 	if err != nil {
 		return 0, err
 	}
 	e := &exporter{dir: privateDir(dir), hasDomain: map[string]bool{}, hasFile: map[string]bool{}}
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxConcurrentFetches)
-	for _, item := range items {
+	for _, item := range list.Items {
 		if len(item.Selectors) == 0 {
 			continue
 		}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -13,10 +15,18 @@ import (
 )
 
 // failoverClient is a client for the nodes of one cluster. A request goes first to the node that
-// answered last, and then to the others. It is safe for concurrent use.
+// answered last, then to the other configured nodes, and then to those that it has learned of. It is
+// safe for concurrent use.
 type failoverClient struct {
-	nodes              []node
-	preferredNodeIndex atomic.Uint32 // index of the node that answered last
+	config        api.ClientConfig
+	nodes         atomic.Pointer[[]*node] // the configured ones, followed by the learned ones
+	preferredNode atomic.Pointer[node]    // the node that answered last
+
+	nodesChanged    chan struct{}      // wakes ProbeNodes
+	learnedNodesDir string             // "" if the learned nodes are not saved
+	learnMu         sync.Mutex         // guards members, and serializes changes to nodes
+	members         []api.NodeEndpoint // the latest list from the change feed
+
 	// unreachableUntil is the time, in Unix nanoseconds, until which callers skip the nodes after
 	// none of them answered. It is zero once a node answers again.
 	unreachableUntil atomic.Int64
@@ -33,8 +43,18 @@ type failoverClient struct {
 }
 
 type node struct {
-	address string
-	api     *api.Client
+	address       string
+	api           *api.Client
+	isLearned     bool
+	isUnreachable atomic.Bool // the result of the latest probe
+}
+
+// newNode returns a node at address, with the token and CA of c.
+func newNode(c api.ClientConfig, address string) (*node, error) {
+	c.NodeAddresses = []string{address}
+	c.RetryTimeout = -1 // fail over to the next node instead of retrying
+	client, err := api.NewClient(c)
+	return &node{address: address, api: client}, err
 }
 
 const (
@@ -47,24 +67,59 @@ const (
 
 // newFailoverClient returns a client for the nodes in c. The caller must close it.
 func newFailoverClient(c api.ClientConfig, logger *slog.Logger) (*failoverClient, error) {
-	n := &failoverClient{unsigned: new(unsignedCounter), logger: logger, timeout: requestTimeout}
+	fc := &failoverClient{unsigned: new(unsignedCounter), logger: logger, timeout: requestTimeout}
+	fc.config = c
+	fc.nodesChanged = make(chan struct{}, 1)
+	var nodes []*node
 	for _, address := range c.NodeAddresses {
-		nodeConfig := c
-		nodeConfig.NodeAddresses = []string{address}
-		nodeConfig.RetryTimeout = -1 // fail over to the next node instead of retrying
-		client, err := api.NewClient(nodeConfig)
+		n, err := newNode(c, address)
 		if err != nil {
 			return nil, err
 		}
-		n.nodes = append(n.nodes, node{address, client})
+		nodes = append(nodes, n)
 	}
-	return n, nil
+	fc.nodes.Store(&nodes)
+	return fc, nil
 }
 
 // Close closes the connections to all nodes.
 func (fc *failoverClient) Close() {
-	for _, member := range fc.nodes {
-		member.api.Close()
+	for _, n := range fc.listNodes() {
+		n.api.Close()
+	}
+}
+
+// listNodes returns all nodes. The caller must not modify the list.
+func (fc *failoverClient) listNodes() []*node { return *fc.nodes.Load() }
+
+// listCandidates returns the nodes in the order in which to try them. An unreachable node comes last
+// if it is configured, and is omitted otherwise.
+func (fc *failoverClient) listCandidates() []*node {
+	var reachable, unreachable []*node
+	preferred := fc.preferredNode.Load()
+	for _, n := range fc.listNodes() {
+		switch isUnreachable := n.isUnreachable.Load(); {
+		case !isUnreachable && n == preferred:
+			reachable = slices.Insert(reachable, 0, n)
+		case !isUnreachable:
+			reachable = append(reachable, n)
+		case !n.isLearned:
+			unreachable = append(unreachable, n)
+		}
+	}
+	return append(reachable, unreachable...)
+}
+
+// preferNodeAfter makes requests go first to the reachable node that follows n, so that each gets
+// its turn.
+func (fc *failoverClient) preferNodeAfter(n *node) {
+	nodes := fc.listNodes()
+	next := slices.Index(nodes, n) + 1
+	for _, n := range slices.Concat(nodes[next:], nodes[:next]) {
+		if !n.isUnreachable.Load() {
+			fc.preferredNode.Store(n)
+			return
+		}
 	}
 }
 
@@ -88,11 +143,9 @@ func (fc *failoverClient) try(ctx context.Context, timeout time.Duration, call n
 		return errTokenRevoked
 	}
 	var errs, deniedErr error
-	first := fc.preferredNodeIndex.Load()
-	for i := range fc.nodes {
-		index := (first + uint32(i)) % uint32(len(fc.nodes))
+	for _, n := range fc.listCandidates() {
 		reqCtx, cancel := context.WithTimeout(ctx, timeout)
-		err := call(reqCtx, fc.nodes[index].api)
+		err := call(reqCtx, n.api)
 		cancel()
 		if api.HasCode(err, api.CodeTokenRevoked) {
 			fc.tokenRevoked.Store(true)
@@ -100,17 +153,17 @@ func (fc *failoverClient) try(ctx context.Context, timeout time.Duration, call n
 		}
 		switch {
 		case err == nil || isRejected(err) && !isAuthError(err):
-			fc.preferredNodeIndex.Store(index)
+			fc.preferredNode.Store(n)
 			fc.lastReplyAt.Store(time.Now().Unix())
 			if fc.unreachableUntil.Swap(0) != 0 {
-				fc.logger.Info("a node is reachable again", "address", fc.nodes[index].address)
+				fc.logger.Info("a node is reachable again", "address", n.address)
 			}
 			return err
 		case isAuthError(err):
 			// A lagging node may not know a new token yet.
 			deniedErr = err
 		}
-		errs = errors.Join(errs, fmt.Errorf("%s: %w", fc.nodes[index].address, err))
+		errs = errors.Join(errs, fmt.Errorf("%s: %w", n.address, err))
 		if ctx.Err() != nil {
 			return errs
 		}
@@ -201,8 +254,9 @@ func (fc *failoverClient) NextChanges(ctx context.Context, after string, wait in
 		return fc.NextChanges(ctx, "", wait)
 	}
 	if isStale(page.Lease) {
-		fc.preferredNodeIndex.Add(1) // another node may know more
+		fc.preferNodeAfter(fc.preferredNode.Load()) // another node may know more
 	}
+	fc.learn(page.Nodes)
 	return page, err
 }
 

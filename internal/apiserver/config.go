@@ -36,6 +36,7 @@ type Replica interface {
 	CatchUp(ctx context.Context) error
 	TryCatchUp(ctx context.Context) bool
 	IsStale() bool
+	APIEndpoints() []cluster.APIEndpoint
 	RecordSigner(c cluster.SignerContact)
 	RecordTokenUse(id string, at int64)
 	Issues() []cluster.Issue

@@ -129,6 +129,23 @@ func (c *nodeConfig) localAPIAddr() netip.AddrPort {
 	return c.API.Listen[0].AddrPort
 }
 
+// apiURL returns the URL at which other machines reach the node's API, or "" if none can. Its host
+// is one for which the node's certificate is valid.
+func (c *nodeConfig) apiURL() string {
+	peerHost, _, _ := net.SplitHostPort(c.peerAddress()) // already validated
+	isClusterOnOneMachine := hostIP(c.peerAddress()).IsLoopback()
+	for _, a := range c.API.Listen {
+		switch {
+		case c.API.PlainHTTP:
+		case a.Addr().IsUnspecified():
+			return "https://" + net.JoinHostPort(peerHost, strconv.Itoa(int(a.Port())))
+		case a.Addr().IsGlobalUnicast() || isClusterOnOneMachine:
+			return "https://" + a.AddrPort.String()
+		}
+	}
+	return ""
+}
+
 func loopback() netip.Addr { return netip.MustParseAddr("127.0.0.1") }
 
 // hostIP returns the IP address in host:port, or the zero Addr if the host is a name.

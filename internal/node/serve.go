@@ -346,6 +346,7 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		PromoteQuickly:   isLabBuild || p.config.Demo.Enabled,
 		CAFile:           p.config.Peer.EncryptedCAFile,
 		Hosts:            p.config.certificateHosts(),
+		APIURL:           p.config.apiURL(),
 		KEKs:             keks,
 		ReadKEKFile:      p.kekFileForJoiningNode,
 		KeySource:        source,

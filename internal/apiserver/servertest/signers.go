@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"authd/cluster"
@@ -60,6 +61,16 @@ func (r *Replica) TryCatchUp(ctx context.Context) bool {
 		r.OnTryCatchUp()
 	}
 	return r.Lag == 0 && !r.NodeCondition.NoLeader
+}
+
+// APIEndpoints returns an endpoint for each of r.Members, on the host of its peer address.
+func (r *Replica) APIEndpoints() (list []cluster.APIEndpoint) {
+	r.Mutex.Lock()
+	defer r.Mutex.Unlock()
+	for _, m := range r.Members {
+		list = append(list, cluster.APIEndpoint{ID: m.ID, URL: "https://" + strings.Replace(m.Address, ":7301", ":8301", 1)})
+	}
+	return list
 }
 
 // IsStale reports whether r.Lag exceeds ten seconds.

@@ -164,13 +164,27 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 		out.Lease = lease
 		readAt := time.Now()
 		if len(f.items) > 0 || out.StartsFullList || f.hasMore {
+			out.Nodes = h.listNodes()
 			return request.Reply(out), nil
 		}
 		if !h.waitForChange(ctx, st.Index()+1, readAt.Add(minFeedReadInterval), deadline) {
 			out.Lease.AgeSeconds += int64(time.Since(readAt) / time.Second)
+			out.Nodes = h.listNodes()
 			return request.Reply(out), nil
 		}
 	}
+}
+
+// listNodes returns the cluster's nodes, or nil if this node may not know them. Its list could then
+// bring back a deleted node, and hide the only one that works.
+func (h *keyFeedHandler) listNodes() (list []api.NodeEndpoint) {
+	if h.Replica.IsStale() {
+		return nil
+	}
+	for _, e := range h.Replica.APIEndpoints() {
+		list = append(list, api.NodeEndpoint(e))
+	}
+	return list
 }
 
 // readPage reads one page into f and returns the next cursor. A scan first waits for the scan

@@ -617,3 +617,18 @@ func addManyDomains(env *testEnv, domains int) {
 		}
 	}
 }
+
+func TestOnlyCurrentNodeListsNodesInFeed(t *testing.T) {
+	env := newTestEnv(t)
+	f := env.newFeedClient(accounts.AccessToken{Role: accounts.RoleSigner})
+	want := []api.NodeEndpoint{{ID: "node-1", URL: "https://127.0.0.1:8301"}}
+	for range 2 { // the full list, and then a batch without items
+		if got := f.read(100).Nodes; !slices.Equal(got, want) {
+			t.Errorf("nodes = %v, want %v", got, want)
+		}
+	}
+	env.Lag = time.Minute
+	if got := f.read(100).Nodes; got != nil {
+		t.Errorf("nodes at a stale node = %v, want none", got)
+	}
+}

@@ -44,6 +44,8 @@ type Replica interface {
 	WaitApplied(ctx context.Context, index uint64) error
 	CatchUp(ctx context.Context) error
 	LastCaughtUp(ctx context.Context) time.Time
+	IsStale() bool
+	APIEndpoints() []cluster.APIEndpoint
 	Condition() cluster.Condition
 	Stats() cluster.Stats
 	RecordSigner(c cluster.SignerContact)
