@@ -81,7 +81,7 @@ const (
 	CodeTooManyRequests    = "rate_limited"         // 429: too many requests or writes
 	CodeUpstreamDNSFailure = "upstream_dns_failure" // 502: the customer's name servers did not respond
 	CodeNoKeys             = "keys_unavailable"     // 503: no key could be made or decrypted; nothing changed
-	CodeNoLeader           = "no_leader"            // 503: the cluster has no leader; nothing changed
+	CodeNoLeader           = "no_leader"            // 503: the node has no leader, or may lack the object; nothing changed
 	CodeNotCommitted       = "not_committed"        // 503: the write reached no majority; nothing changed
 	CodeOutcomeUnknown     = "outcome_unknown"      // 503: the write may have happened, so use the same Idempotency-Key
 

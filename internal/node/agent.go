@@ -39,7 +39,7 @@ const (
 const agentConfigTemplate = `# The agent signs mail for the mail server on this machine. All keys are described in
 # /usr/share/doc/authd-dns/deploy/agent.toml.
 
-# List the APIs of all your nodes. If one is down, the agent asks the next.
+# The agent learns of the other nodes from this one. Behind NAT, list the APIs of all of them.
 nodes = ["https://%s"]
 ca_file = "ca.pem"
 token_file = "token"

@@ -107,8 +107,8 @@ func (env *freshHostEnv) followGrowGuide() {
 	env.startAgentOnNode()
 
 	env.address = first
-	tell := commandsInSection(env.Lab, productionDocPath, "### Tell the agent about the new nodes")
-	if out := env.runOnMachine(env.adaptCommands(strings.Join(tell, "\n"))); strings.Count(out, "responded") != 3 {
+	check := commandsInSection(env.Lab, productionDocPath, "### Check the agent")
+	if out := env.runOnMachine(env.adaptCommands(strings.Join(check, "\n"))); strings.Count(out, "responded") != 3 {
 		env.Errorf("the agent does not reach three nodes:\n%s", out)
 	}
 	backup := commandsInSection(env.Lab, productionDocPath, "### Backups on a second machine")
