@@ -30,7 +30,8 @@ import (
 //   - If new behavior has a threshold, add cases on both sides of it to the recorded history in
 //     store_history_test.go, so that a test fails if it changes without a new version.
 //
-// Tests open the files of each version, which testdata/history holds.
+// Tests open the files of each version and of each release, which testdata/history holds. An operator
+// may skip releases, so a raise must convert from any earlier version in one step.
 
 // MaxStorageVersion is the highest storage version that this program can read and write.
 const MaxStorageVersion = 5
@@ -46,7 +47,7 @@ type StorageVersion struct {
 }
 
 // MinStorageVersion is the lowest storage version on which this program runs, and the version of
-// an empty state.
+// an empty state. It is never raised, because every release opens the data of v0.17.0.
 var MinStorageVersion = StorageVersion{Number: 4}
 
 // ErrIncompatibleRelease indicates data that another release wrote and this one cannot read. The
@@ -57,13 +58,11 @@ var ErrIncompatibleRelease = errors.New("data was written by another release of 
 var ErrReleaseTooOld = fmt.Errorf("%w", ErrIncompatibleRelease)
 
 // Check returns nil if this program can run on data of version v. Otherwise it returns an error that
-// wraps [ErrIncompatibleRelease] and names the release to install. If v is too new, the error also
+// wraps [ErrIncompatibleRelease]. If v is too new, the error names the release to install, and also
 // wraps [ErrReleaseTooOld].
 func (v StorageVersion) Check() error {
 	if v.Number < MinStorageVersion.Number {
-		return fmt.Errorf("%w: the data has storage version %d, but this program needs at least %d: "+
-			"upgrade one release at a time. To convert a backup of storage version 3, "+
-			"restore it with authd v0.12.0, and save a new one",
+		return fmt.Errorf("%w: the data has storage version %d, but this program needs at least %d",
 			ErrIncompatibleRelease, v.Number, MinStorageVersion.Number)
 	}
 	if v.Number <= MaxStorageVersion {

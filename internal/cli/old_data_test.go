@@ -19,7 +19,7 @@ import (
 
 // TestOldDataIsRefused runs the commands that read a data directory on one that is too old.
 func TestOldDataIsRefused(t *testing.T) {
-	const procedure = "one release at a time"
+	const cause = "has storage version 3"
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -42,8 +42,8 @@ func TestOldDataIsRefused(t *testing.T) {
 			var stderr bytes.Buffer
 			code := Run(ctx, strings.Fields(command), nil, io.Discard, &stderr)
 			cancel()
-			if code != ExitFailure || !strings.Contains(stderr.String(), procedure) {
-				t.Errorf("authd %s = %d, %q; want a failure that names %q", command, code, &stderr, procedure)
+			if code != ExitFailure || !strings.Contains(stderr.String(), cause) {
+				t.Errorf("authd %s = %d, %q; want a failure that names %q", command, code, &stderr, cause)
 			}
 			if after := hashWorkingDir(t); after != before {
 				t.Fatalf("authd %s changed the files from\n%sto\n%s", command, before, after)

@@ -110,7 +110,7 @@ func TestRestoreReplacesNode(t *testing.T) {
 			"unsealed":               "no integrity seal",
 			"forged":                 "seal is invalid",
 			"newer":                  "another release",
-			"older":                  "restore it with authd v0.12.0",
+			"older":                  "needs at least 4",
 
 			"backup.snapshot --recovery-file other.key":   "does not decrypt",
 			"backup.snapshot --recovery-file missing.key": "recovery file is required",
