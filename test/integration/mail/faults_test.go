@@ -136,6 +136,35 @@ func (m *mailLab) replaceAgentTokens() {
 	m.sendFromAllCustomers()
 }
 
+// checkMailWaitsForSecret removes client_token_file from the agents of rspamd and Exim. Mail must be
+// deferred until it is back. The recipes must not show the secret to other users either.
+func (m *mailLab) checkMailWaitsForSecret() {
+	m.Helper()
+	m.waitForAllMail()
+	for _, s := range m.senders {
+		if s.Software != "rspamd" && s.Software != "exim" {
+			continue
+		}
+		s.Shell(`secret=$(cat /etc/authd-dns-agent/client.token)
+test -z "$(setpriv --reuid nobody --regid nogroup --clear-groups grep -rlsF $secret /etc/{authd-dns-agent,rspamd,exim4})"
+sed -i 's/^client_token_file/#&/' /etc/authd-dns-agent/agent.toml`)
+		s.RestartAgent()
+		m.Eventually(testbed.Timeout, "the agent of "+s.Software+" to ask for a secret", func() error {
+			out, err := s.Command("curl", "-sS", "-H", "X-Vault-Token: none", s.Address+":8200").CombinedOutput()
+			if !strings.Contains(string(out), "without client_token_file") {
+				return fmt.Errorf("%s (%v)", out, err)
+			}
+			return nil
+		})
+		if err := s.sendOnceViaSMTP(m.customers[1].fromDomain); !testbed.IsDeferral(err) {
+			m.Errorf("sending through %s without a secret = %v, want a temporary failure", s.Software, err)
+		}
+		s.Shell("sed -i 's/^#client_token_file/client_token_file/' /etc/authd-dns-agent/agent.toml")
+		s.RestartAgent()
+	}
+	m.sendFromAllCustomers()
+}
+
 // checkAgentKeyCacheExpiry keeps all nodes down for longer than agents may cache keys. All mail
 // must be deferred until the nodes are back. The lease of examples/keyfiles cannot be shortened, so
 // its own tests cover that.

@@ -55,6 +55,7 @@ type mailLab struct {
 // a signature that an independent implementation verifies. OpenDKIM gets its keys from
 // examples/keyfiles.
 func TestMailIsAlwaysSigned(t *testing.T) {
+	testnet.RequirePrograms(t, "curl", "openssl")
 	testbed.RequireMailServers(t)
 	l := testnet.EnterLab(t)
 	if l == nil {
@@ -70,6 +71,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	m.checkBulkFieldsSigned()
 	m.checkOversigning()
 	m.runAgentChecks()
+	m.checkMailWaitsForSecret()
 	m.checkTenantSuspension()
 	m.replaceAgentTokens() // the old tokens must not delay a revocation
 	m.rotateFourTimes(m.customers[:len(m.customers)/2])
