@@ -122,8 +122,9 @@ func (c *cluster) start(program, scheme, cpus string) {
 	}
 	for i, node := range c.nodes {
 		waitFor("the API of "+node.name, func() bool {
-			_, err := c.clients[i].ListRotations(context.Background())
-			return err == nil
+			// A node denies nothing, also in DNS, until it has caught up with a leader.
+			_, err := c.clients[i].GetTenant(context.Background(), "no-such-tenant")
+			return api.HasCode(err, api.CodeNotFound)
 		})
 		node.waitUntilIdle()
 	}
