@@ -210,6 +210,35 @@ func (d *Domain) CustomerRecords() (records []CustomerRecord) {
 	return records
 }
 
+// RequiredRecords returns the records that the customer must add to set up d.
+func (st State) RequiredRecords(d *Domain) []CustomerRecord {
+	return slices.DeleteFunc(d.CustomerRecords(), func(r CustomerRecord) bool {
+		return !st.requiresRecord(d, r.Subject)
+	})
+}
+
+// CheckedRecords returns the required records of d, and the TXT records of its pasted keys. The
+// value of those is the unquoted key record, or "" once the key is revoked.
+func (st State) CheckedRecords(d *Domain) []CustomerRecord {
+	records := st.RequiredRecords(d)
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		for j, s := range r.Slots {
+			if d.Mode == zone.ModeCNAME && d.TargetIndex(r, j) < 0 {
+				records = append(records, CustomerRecord{
+					Owner:   d.childName(s.Selector + "." + domainKeyLabel),
+					Type:    "TXT",
+					Value:   s.Key.Payload,
+					TTL:     CustomerRecordTTL,
+					Purpose: PurposeDKIM,
+					Subject: d.keySubject(r, j),
+				})
+			}
+		}
+	}
+	return records
+}
+
 // ReturnPathDomain returns the name of the bounce host of d, whether or not its record was found.
 func (d *Domain) ReturnPathDomain() dnsdata.Name {
 	return d.hostName(d.CustomerNames.Bounce, platform.BounceSubtreeLabel)

@@ -16,35 +16,6 @@ import (
 
 // These questions concern the setup of a domain, its records and its DMARC reports.
 
-// RequiredRecords returns the records that the customer must add to set up d.
-func (st State) RequiredRecords(d *Domain) []CustomerRecord {
-	return slices.DeleteFunc(d.CustomerRecords(), func(r CustomerRecord) bool {
-		return !st.requiresRecord(d, r.Subject)
-	})
-}
-
-// CheckedRecords returns the required records of d, and the TXT records of its pasted keys. The
-// value of those is the unquoted key record, or "" once the key is revoked.
-func (st State) CheckedRecords(d *Domain) []CustomerRecord {
-	records := st.RequiredRecords(d)
-	for i := range d.Rings {
-		r := &d.Rings[i]
-		for j, s := range r.Slots {
-			if d.Mode == zone.ModeCNAME && d.TargetIndex(r, j) < 0 {
-				records = append(records, CustomerRecord{
-					Owner:   d.childName(s.Selector + "." + domainKeyLabel),
-					Type:    "TXT",
-					Value:   s.Key.Payload,
-					TTL:     CustomerRecordTTL,
-					Purpose: PurposeDKIM,
-					Subject: d.keySubject(r, j),
-				})
-			}
-		}
-	}
-	return records
-}
-
 // SlotOf returns the slot to which the key record r belongs, and reports whether there is one.
 func (d *Domain) SlotOf(r CustomerRecord) (keys.Slot, bool) {
 	for i := range d.Rings {
