@@ -71,7 +71,7 @@ func (w *writer) addDomain(c AddDomain) Result {
 	if _, r := w.choosePool(c.Pool, c.Tenant); r != nil {
 		return rejected(r)
 	}
-	d, r := w.newDomain(c)
+	d, r := w.newDomain(c, nil)
 	if r == nil {
 		r = w.insertDomain(d, c)
 	}
@@ -102,17 +102,13 @@ func (w *writer) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 }
 
 // newDomain validates c and returns the domain that it describes. It purges a deleted claim that is
-// in the way.
-func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
+// in the way. If former is not nil, the domain gets its settings.
+func (w *writer) newDomain(c AddDomain, former *Domain) (*Domain, *apply.Rejection) {
 	for _, other := range w.TenantDomainsNamed(c.Tenant, c.Name) {
 		if other.Mode == c.Mode && other.isDisposable() {
 			w.purgeDomain(other)
 		}
 	}
-	if r := cmp.Or(w.checkIDUnused(c.ID), w.checkNewDomain(c), apply.CheckDMARC("dmarc_policy", c.DMARC)); r != nil {
-		return nil, r
-	}
-	pool, _ := w.platformConfig.Pool(c.Pool)
 	d := &Domain{
 		ID:                  c.ID,
 		Name:                c.Name,
@@ -129,7 +125,14 @@ func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 		CreatedAt:           w.time,
 		Imported:            c.Imported,
 	}
+	if former != nil {
+		d.CopySettings(former)
+	}
+	if r := cmp.Or(w.checkIDUnused(c.ID), w.checkNewDomain(c), apply.CheckDMARC("dmarc_policy", d.DMARC)); r != nil {
+		return nil, r
+	}
 	d.expireAfter(w.time + pendingDomainTimeout)
+	pool, _ := w.platformConfig.Pool(c.Pool)
 	for _, a := range pool.RotationPolicy.Algorithms {
 		d.Rings = append(d.Rings, Ring{Algorithm: a})
 	}
@@ -155,6 +158,14 @@ func (w *writer) newDomain(c AddDomain) (*Domain, *apply.Rejection) {
 	}
 	w.initHosts(d, c)
 	return d, w.initHealth(d, c)
+}
+
+// CopySettings gives d, which takes the place of former, the settings that a sign-up does not
+// choose. They outlast a change of mode, and the deletion of a claim that is added again.
+func (d *Domain) CopySettings(former *Domain) {
+	d.DMARC = former.DMARC
+	d.ScopeLimitLabelCount = min(former.ScopeLimitLabelCount, uint8(d.Name.NumLabels())) // d's name may be shorter
+	d.Records = former.Records
 }
 
 // expireAfter schedules the deletion of d, a pending domain, for the Unix time at or for when its
@@ -577,7 +588,7 @@ func (w *writer) changeMode(c ChangeMode) Result {
 	w.unregisterDomain(old)
 	isOutOfReach := func(from dnsdata.Name) bool { return !mayListFromName(name, old.RegisteredDomain, from) }
 	add := AddDomain{
-		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool, DMARC: old.DMARC,
+		ID: old.ID, Name: name, Mode: c.Mode, Tenant: old.Tenant, Pool: old.Pool,
 		RegisteredDomain:    old.RegisteredDomain,
 		PurchasedDomain:     old.PurchasedDomain,
 		AllowApexDelegation: old.AllowApexDelegation,
@@ -587,7 +598,7 @@ func (w *writer) changeMode(c ChangeMode) Result {
 	if c.Mode == zone.ModeCNAME {
 		add.CustomerNames = hosts
 	}
-	d, r := w.newDomain(add)
+	d, r := w.newDomain(add, old)
 	if r == nil {
 		if c.Mode == zone.ModeDelegated {
 			d.CustomerNames = hosts
@@ -601,7 +612,6 @@ func (w *writer) changeMode(c ChangeMode) Result {
 		}
 		d.LinkVariant = old.LinkVariant
 		d.Serial = max(d.Serial, old.Serial+1)
-		d.ScopeLimitLabelCount = min(old.ScopeLimitLabelCount, uint8(d.Name.NumLabels())) // it may be shorter now
 		r = w.insertDomain(d, add)
 	}
 	if r != nil {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"net/netip"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -598,6 +599,31 @@ func TestChangeModeOnlyBeforeVerification(t *testing.T) {
 		t.Errorf("AvailableModes of a verified domain = %v, want only CNAME", got)
 	}
 	checkStateInvariants(t, f.st)
+}
+
+// A new field of PatchDomain fails here until it has a value, and CopySettings keeps it.
+func TestChangeModeKeepsEverySetting(t *testing.T) {
+	f := newFixtureRequiringVerification(t)
+	f.mustApply(platform.PutPool{ID: "second", Spec: testPoolSpec()})
+	id := f.addDelegatedDomain(1, "news.eu.customer.test", "acme")
+	patch := PatchDomain{
+		ID:           id,
+		Pool:         new("second"),
+		DMARC:        new("v=DMARC1; p=none"),
+		SigningScope: new(mustName("eu.customer.test")),
+	}
+	for field, v := range reflect.ValueOf(patch).Fields() {
+		if v.IsZero() {
+			t.Errorf("the test does not set PatchDomain.%s", field.Name)
+		}
+	}
+	f.mustApply(patch)
+	for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
+		f.mustApply(ChangeMode{id, mode})
+		if f.mustApply(patch).Changed {
+			t.Errorf("the change to mode %v lost a setting", mode)
+		}
+	}
 }
 
 // Both modes can send mail from the registered domain, but only a subdomain of it can be delegated.

@@ -221,9 +221,7 @@ func findDeletedClaim(req *request.Request, c state.AddDomain, mode api.DomainMo
 		restored, _ := afterRestoring.Domain(old.ID)
 		want := *added
 		want.ID = old.ID
-		want.DMARC = old.DMARC
-		want.ScopeLimitLabelCount = old.ScopeLimitLabelCount
-		want.Records = old.Records
+		want.CopySettings(old)
 		if restored.State == want.State && restored.ETag() == want.ETag() {
 			return old, commands
 		}
