@@ -80,6 +80,8 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 	marks, timing := st.watermarks.caughtUp(now), st.KeyTiming()
 	for i := range d.Rings {
 		r := &d.Rings[i]
+		_, abandonedAt := st.abandonedStandby(d, r)
+		enqueue(QueueRoutine, st.keyDeadline(abandonedAt))
 		f, linksChangeAt := st.keyFacts(d, r, &marks, now)
 		// When a pool adds Ed25519, a domain's new ring has no active key, and so looks urgent. But
 		// the RSA key still signs, so no mail waits. A stopped ring, whose domain or algorithm is

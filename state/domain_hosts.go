@@ -156,6 +156,15 @@ func copiedHostPrefix(pool string, s health.Subject) string { return string(s) +
 // The schedule is derived from the times at which domains were first verified. All nodes therefore
 // agree, it survives restarts, and a host that is allowed a certificate stays allowed.
 
+// certQueuedAt returns the time that gives d its place in that schedule, or 0 if it has none. The
+// deletion of a lost domain resets VerifiedAt, so it queues again if its link host still works.
+func (d *Domain) certQueuedAt() int64 {
+	if d.wasVerified && d.health.CountsAsWorking(health.Tracking) {
+		return d.DeletingSince
+	}
+	return d.VerifiedAt
+}
+
 // appendCertQuotaKey appends a hash of the registered domain of d, which takes less memory than the
 // name. Domains whose hashes collide merely share a quota.
 func (d *Domain) appendCertQuotaKey(b []byte) []byte {

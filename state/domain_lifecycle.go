@@ -7,6 +7,7 @@ import (
 	"authd/api"
 	"authd/keys"
 	"authd/state/apply"
+	"authd/state/health"
 	"authd/state/platform"
 	"authd/zone"
 	"authd/zone/dnsdata"
@@ -372,7 +373,7 @@ func (w *writer) deleteDomain(c DeleteDomain) Result {
 	if c.Immediate {
 		return w.deleteDomainNow(c.ID)
 	}
-	e := w.editDomain(c.ID, func(_, d *Domain) Result {
+	e := w.editDomain(c.ID, func(old, d *Domain) Result {
 		switch d.State {
 		case DomainDeleting:
 			return resultUnchanged
@@ -384,12 +385,22 @@ func (w *writer) deleteDomain(c DeleteDomain) Result {
 		d.DeletingSince = w.time
 		d.DeletedBy = sanitizeText(w.entry.Actor, maxActorLen)
 		d.DeleteAt = max(w.time+domainDeletionDelay, w.lastRevocation(d))
+		if w.hasWorkingLinks(old) && !w.version4KeepsNoLinks() {
+			d.DeleteAt = max(d.DeleteAt, w.time+linkRetention)
+		}
 		return resultChanged
 	})
 	if e.Changed {
 		w.emitDomain(api.EventDomainDeleted, e.next, e.old.fields(), e.next.fields())
 	}
 	return e.Result
+}
+
+// hasWorkingLinks reports whether delivered mail may have links to the link host of d, and that host
+// still leads to the pool. A claim has sent no mail, unless it was imported.
+func (st State) hasWorkingLinks(d *Domain) bool {
+	resolves := d.health.CountsAsWorking(health.Tracking) || d.ownsZone() && d.health.HasProof()
+	return resolves && (!d.IsClaim() || d.Imported) && st.requiresRecord(d, health.Tracking)
 }
 
 func (w *writer) deleteDomainNow(id ID) Result {

@@ -477,7 +477,7 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 	f.advanceClock(100 * day)
 	f.mustApply(DeleteDomain{ID: testID(1)})
 	d := f.domain(testID(1))
-	if d.State != DomainDeleting || d.DeleteAt != f.now+22*day+1 {
+	if d.State != DomainDeleting || d.DeleteAt != f.now+60*day {
 		t.Fatalf("domain after DeleteDomain = %+v, want deleting with DeleteAt at the end of the grace period", d)
 	}
 	if signer := f.st.Sending().ChooseDomain(mustName("send.customer.test"), AllDomainsFilter()).Signer; signer != nil {
@@ -513,7 +513,7 @@ func TestDeleteDomainIsDelayedAndReversible(t *testing.T) {
 
 func TestExpiredDomainLeavesTombstone(t *testing.T) {
 	f := newFixtureWithDeletingDomain(t)
-	f.runFor(23 * day)
+	f.runFor(61 * day)
 	_, ok := f.st.Domain(testID(1))
 	if ok || !f.st.IsTombstoned(testID(1)) || len(f.st.DomainsNamed(mustName("send.customer.test"))) != 0 {
 		t.Fatal("expired domain still exists or has no tombstone")

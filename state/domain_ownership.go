@@ -228,7 +228,7 @@ func (w *writer) unverifyDomain(_, d *Domain) Result {
 // any name from any number of accounts, so a claim never affects or blocks other tenants' domains.
 
 // IsClaim reports whether d has never been verified. A domain from a backup may lack wasVerified,
-// so a key that has signed is evidence too. A deleted domain keeps that key until it is purged.
+// so a key that has signed is evidence too. Storing the domain then sets wasVerified.
 func (d *Domain) IsClaim() bool {
 	return d.VerifiedAt == 0 && d.State != DomainLost && !d.wasVerified &&
 		!slices.ContainsFunc(d.Rings, Ring.mayHaveMailInTransit)

@@ -92,6 +92,9 @@ func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 				f.RotateBefore = due
 			}
 			step, ok := r.Next(&f, timing)
+			if slot, at := w.abandonedStandby(d, r); !ok && at != 0 && at <= w.time {
+				step, ok = keys.Step{Slot: slot, To: keys.Empty}, true
+			}
 			if !ok || step.To == keys.Standby && key.Payload == "" {
 				// If a fresh key is lacking, dueTimes asks the leader for one. That delays no
 				// revocation or switch that is due, because Next returns those first.
@@ -106,6 +109,24 @@ func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 			}
 		}
 	}
+}
+
+// abandonedStandby returns the slot of a standby in r, a ring of d, that must be revoked because d
+// is being deleted, and the Unix time at which that is due. The time is 0 if there is none yet.
+//
+// A stopped ring keeps its standby, so that a restored domain can sign at once. But the purge may
+// wait for the domain's links, and no key should verify for that long. So the standby ends with the
+// last retired key, though not before domainDeletionDelay.
+func (st State) abandonedStandby(d *Domain, r *Ring) (slot int, at int64) {
+	if d.State != DomainDeleting || r.mayHaveMailInTransit() || st.version4KeepsNoLinks() {
+		return 0, 0
+	}
+	for i, s := range r.Slots {
+		if s.Stage == keys.Standby {
+			return i, d.DeletingSince + domainDeletionDelay
+		}
+	}
+	return 0, 0
 }
 
 func keyOf(list []keys.Key, a keys.Algorithm) keys.Key {

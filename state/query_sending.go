@@ -289,11 +289,11 @@ func (v Sending) DomainOfTrackingHost(host dnsdata.Name) (*Domain, bool) {
 	for _, id := range v.st.indexes[indexOnceVerifiedByName].lookup(host.Parent()) {
 		// The host is one label below its domain.
 		d, ok := v.st.Domain(id)
-		if !ok || d.VerifiedAt == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
+		if !ok || d.certQueuedAt() == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
 			continue
 		}
 		used, isCustomers := d.WorkingHostFor(PurposeTracking)
-		if isCustomers && used == host.Host() && (first == nil || d.VerifiedAt < first.VerifiedAt) {
+		if isCustomers && used == host.Host() && (first == nil || d.certQueuedAt() < first.certQueuedAt()) {
 			first = d
 		}
 	}
@@ -316,7 +316,7 @@ func (v Sending) trackingCertTime(d *Domain, horizon int64) int64 {
 	var freeAt [maxWeeklyCertsPerRegisteredDomain]int64
 	count := 0
 	prefix := string(d.appendCertQuotaKey(nil))
-	own := string(binary.BigEndian.AppendUint64([]byte(prefix), uint64(d.VerifiedAt))) + string(d.ID[:])
+	own := string(binary.BigEndian.AppendUint64([]byte(prefix), uint64(d.certQueuedAt()))) + string(d.ID[:])
 	v.st.indexes[indexByVerification].Ascend(prefix, func(key string, _ struct{}) bool {
 		if key >= own {
 			return false
@@ -327,5 +327,5 @@ func (v Sending) trackingCertTime(d *Domain, horizon int64) int64 {
 		count++
 		return count < maxTrackingHostScan && freeAt[count%len(freeAt)] <= horizon
 	})
-	return max(d.VerifiedAt, freeAt[count%len(freeAt)])
+	return max(d.certQueuedAt(), freeAt[count%len(freeAt)])
 }

@@ -290,6 +290,9 @@ const (
 	// is scheduled for deletion. Mail servers retry for five days, and DKIM2 signatures are valid
 	// for 14.
 	domainDeletionDelay = 16 * 24 * 3600
+	// linkRetention replaces domainDeletionDelay if the domain's link host works, because readers
+	// need the links in delivered mail to unsubscribe.
+	linkRetention = 60 * 24 * 3600
 	// undoDeletionPeriod is how long an admin can restore a deleted domain without a new DNS check.
 	// It equals the time between two routine checks.
 	undoDeletionPeriod = 3600

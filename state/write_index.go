@@ -37,7 +37,7 @@ const (
 	indexByRotation                // by the rotations that have left a request
 	indexByOrgDomain               // domains that may pass SPF, by organizational domain and tenant
 	indexByCopiedHost              // by host and pool; see [Domain.HasCopiedHost]
-	indexByVerification            // by registered domain and [Domain.VerifiedAt]
+	indexByVerification            // by registered domain and [Domain.certQueuedAt]
 	numIndexes
 )
 
@@ -47,9 +47,9 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	if !d.IsClaim() {
 		k.addName(indexOnceVerifiedByName, d.Name, d.ID)
 	}
-	if d.VerifiedAt != 0 {
+	if at := d.certQueuedAt(); at != 0 {
 		k.buf = d.appendCertQuotaKey(k.buf)
-		k.addTime(indexByVerification, d.VerifiedAt, d.ID)
+		k.addTime(indexByVerification, at, d.ID)
 	}
 	for _, n := range d.FromNames {
 		if n != d.Name && d.hasProven(n) {

@@ -68,7 +68,6 @@ var sequences = map[string]sequence{
 	"Go from CNAMEs to delegation": {want: []string{
 		"shop.example (home default): send.shop.example in default, sent by 192.0.2.25 of [192.0.2.25]",
 		unchangedCafe,
-		"send.shop.example (home default): send.shop.example in default, sent by 192.0.2.25 of [192.0.2.25]",
 	}},
 }
 
@@ -253,9 +252,9 @@ func (s *guideSim) take(step guidetest.Step) {
 		s.addRecords(step.Names[0])
 	case "Send newsletters from _ and _":
 		s.sendFrom(step.Names...)
-	case "Take the hosts for _ from _":
-		s.hostsRetiredAt[step.Names[0]] = time.Now()
-		s.sendFrom(step.Names[1])
+	case "Delete the old domain":
+		s.hostsRetiredAt["shop.example"] = time.Now()
+		fallthrough
 	default:
 		if len(step.Commands) == 0 {
 			s.Fatalf("unknown step %q", step.Text)

@@ -5,9 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
-	"os"
-	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -161,16 +158,8 @@ func TestClaimLasts30DaysDespiteWrongClockOrOutage(t *testing.T) {
 	}
 }
 
-// An application that follows the guide lets readers unsubscribe for 60 days after the last message.
+// Readers can unsubscribe for 60 days after a plain deletion.
 func TestLinksOutliveCustomer(t *testing.T) {
-	guide, err := os.ReadFile("../../../docs/how-to/remove-customer.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	m := regexp.MustCompile(`Suspend the tenant, and wait (\d+) days`).FindSubmatch(guide)
-	if m == nil {
-		t.Fatal("the guide does not say how long to wait after a customer has left")
-	}
 	for _, mode := range []string{"cname", "delegated"} {
 		h := newFixture(t)
 		h.SetDNSVerification(true)
@@ -179,10 +168,8 @@ func TestLinksOutliveCustomer(t *testing.T) {
 		h.RunKeyJobs()
 		host, _ := h.StoredDomain(d.ID).WorkingHostFor(state.PurposeTracking)
 		h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
-		for n := range 61 {
-			if strconv.Itoa(n) == string(m[1]) {
-				h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
-			}
+		h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
+		for n := range 60 {
 			if resp := h.DoAs("tls_proxy", "GET", "/v1/tls/certificate-allowed?domain="+host, ""); resp.Code != http.StatusOK {
 				t.Fatalf("day %d: certificate for %s = %d %s, want 200", n, host, resp.Code, resp.Body)
 			}
