@@ -26,7 +26,7 @@ type hostUse uint8
 
 const (
 	hostUntracked hostUse = iota // the domain was always delegated, or its past is unknown
-	hostUnused                   // it was never found, and not imported
+	hostUnused                   // it was never found, and no import named it
 	hostUsed
 )
 
@@ -41,8 +41,9 @@ func (d *Domain) isHostUnused(i int) bool {
 	return d.hosts[i].use == hostUnused
 }
 
-// initHosts begins to track the hosts of the new domain d. An import brings those that it names and
-// those that the pool uses, because earlier mail may depend on them.
+// initHosts begins to track the hosts of the new domain d. Earlier mail may depend on those that an
+// import names or binds. Its default names stay open until a check finds them, because the admin may
+// only have forgotten to give the real ones.
 func (w *writer) initHosts(d *Domain, c AddDomain) {
 	if d.Mode != zone.ModeCNAME {
 		return
@@ -52,7 +53,7 @@ func (w *writer) initHosts(d *Domain, c AddDomain) {
 	bound := [...]dnsdata.Name{c.BoundTargets.Bounce, c.BoundTargets.Tracking}
 	for i, s := range hostSubjects {
 		d.hosts[i].use = hostUnused
-		if bound[i] != "" || isImport && (labels[i] != "" || w.requiresRecord(d, s)) {
+		if bound[i] != "" || isImport && (labels[i] != "" || w.version4FixesDefaultHost(d, s)) {
 			d.hosts[i].use = hostUsed
 		}
 	}
@@ -86,7 +87,8 @@ func (d *Domain) RequiresCNAME(s health.Subject) bool {
 }
 
 // ChooseHosts is the command that renames the bounce and link hosts of a domain in CNAME mode. It is
-// rejected for a host that was ever found, or was imported. An empty label leaves a host unchanged.
+// rejected for a host that was ever found, or that an import named. An empty label leaves a host
+// unchanged.
 type ChooseHosts struct {
 	ID       ID     `cbor:"1,keyasint"`
 	Bounce   string `cbor:"2,keyasint,omitempty"`

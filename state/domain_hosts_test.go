@@ -154,27 +154,36 @@ func TestHostsWithUnknownPast(t *testing.T) {
 	}
 }
 
-func TestImportedHostsCannotBeRenamed(t *testing.T) {
+// An import fixes the hosts that it names or binds. Version 4 also fixed the default ones.
+func TestWhichImportedHostsCanBeRenamed(t *testing.T) {
 	for name, c := range map[string]struct {
-		edit           func(*AddDomain)
-		hadLinks, want bool
+		edit                  func(*AddDomain)
+		hadLinks, want4, want bool
 	}{
-		"sign-up":            {func(*AddDomain) {}, true, true},
-		"import":             {func(c *AddDomain) { c.Imported = true }, true, false},
-		"imported key":       {func(c *AddDomain) { *c = withImportedKey(*c) }, true, false},
-		"links after import": {func(c *AddDomain) { *c = withImportedKey(*c) }, false, true},
-		"imported name":      {func(c *AddDomain) { c.Imported, c.CustomerNames.Tracking = true, "url" }, false, false},
-		"target without ID":  {func(c *AddDomain) { c.BoundTargets.Tracking = mustName("u.p-dns.test") }, false, false},
+		"sign-up":            {func(*AddDomain) {}, true, true, true},
+		"import":             {func(c *AddDomain) { c.Imported = true }, true, false, true},
+		"imported key":       {func(c *AddDomain) { *c = withImportedKey(*c) }, true, false, true},
+		"links after import": {func(c *AddDomain) { *c = withImportedKey(*c) }, false, true, true},
+		"imported name":      {func(c *AddDomain) { c.Imported, c.CustomerNames.Tracking = true, "url" }, false, false, false},
+		"target without ID":  {func(c *AddDomain) { c.BoundTargets.Tracking = mustName("u.p-dns.test") }, false, false, false},
 	} {
-		f := newFixtureRequiringVerification(t)
-		f.mustApply(putPoolWithLinks(c.hadLinks))
-		add := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
-		c.edit(&add)
-		f.mustApply(add)
-		f.mustApply(putPoolWithLinks(true))
-		f.settle()
-		if got := f.apply(ChooseHosts{ID: add.ID, Tracking: "go"}); got.Changed != c.want {
-			t.Errorf("%s: %s; want changed %t", name, got.describe(), c.want)
+		for version, want := range map[uint16]bool{4: c.want4, MaxStorageVersion: c.want} {
+			f := newVerifyingFixtureAt(t, version)
+			f.mustApply(putPoolWithLinks(c.hadLinks))
+			add := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
+			c.edit(&add)
+			f.mustApply(add)
+			f.mustApply(putPoolWithLinks(true))
+			f.settle()
+
+			found := *f
+			found.verifyDomain(add.ID)
+			found.mustApply(found.newDNSCheck(add.ID, health.Bad))
+			found.mustReject(ChooseHosts{ID: add.ID, Tracking: "go"}, apply.KindConflict, "tracking_domain")
+
+			if got := f.apply(ChooseHosts{ID: add.ID, Tracking: "go"}); got.Changed != want {
+				t.Errorf("%s, version %d: %s; want changed %t", name, version, got.describe(), want)
+			}
 		}
 	}
 }

@@ -135,7 +135,7 @@ func (c *domainImportCmd) Run(s *session) error {
 	}
 	if result.Added > 0 && mayOmitChosenHosts(result.Accepted) {
 		fmt.Fprintln(s.Stderr, "warning: no line has a tracking_domain or a return_path_domain. If your application "+
-			"has chosen such names, add those columns, because an imported domain's hosts cannot be renamed")
+			"has chosen such names, add those columns, or give the names later with \"authd domain set\"")
 	}
 	r.Invalid = len(bad)
 	r.Differences = result.Differences
