@@ -58,12 +58,30 @@ func (w *writer) assess(old, d *Domain) {
 	w.recheckAfterPolicyChange(old, d)
 	env := w.healthEnv(d, w.time)
 	d.health.Assess(env)
-	if old != nil && old.VerifiedAt != 0 {
-		d.health.NoteRegression(old.Problems(), old.VerifiedAt)
+	if old != nil && !w.noteVersion4Regression(old, d) && old.VerifiedAt != 0 {
+		d.health.NoteRegression(w.formerProblems(old, d), old.VerifiedAt)
 	}
 	d.isUnused = d.isUnused && d.IsClaim() && !slices.ContainsFunc(env.Items, d.hasPublished)
 	w.trackHosts(old, d)
 	w.noteHealthChange(old, d)
+}
+
+// formerProblems returns the problems of old, with the subjects that they would have in d, a later
+// version of it. It omits those of the From names that d no longer lists.
+func (st State) formerProblems(old, d *Domain) (list health.Problems) {
+	if slices.Equal(old.FromNames, d.FromNames) || st.version4IgnoresMovedFromNames() {
+		return old.Problems()
+	}
+	for _, p := range old.Problems() {
+		if i, ok := p.Subject.FromIndex(); ok {
+			if i = slices.Index(d.FromNames, old.FromNames[i]); i < 0 {
+				continue
+			}
+			p.Subject = health.FromName(i)
+		}
+		list = append(list, p)
+	}
+	return list
 }
 
 // hasPublished reports whether the customer has added the record of item, or a copy in its place.

@@ -14,3 +14,20 @@ func (st State) version4KeepsNoLinks() bool { return st.storageVersion() < 5 }
 func (st State) version4FixesDefaultHost(d *Domain, s health.Subject) bool {
 	return st.storageVersion() < 5 && st.requiresRecord(d, s)
 }
+
+// version4IgnoresMovedFromNames reports whether problems are compared by the position of their From
+// name, even if the list has changed.
+func (st State) version4IgnoresMovedFromNames() bool { return st.storageVersion() < 5 }
+
+// noteVersion4Regression remembers only that d has regressed, and not at which records. It reports
+// whether that rule applies. If not, it converts what the rule has stored.
+func (st State) noteVersion4Regression(old, d *Domain) bool {
+	if st.storageVersion() >= 5 {
+		d.health.ConvertVersion4Regression(old.VerifiedAt)
+		return false
+	}
+	if old.VerifiedAt != 0 {
+		d.health.NoteVersion4Regression(old.Problems(), old.VerifiedAt)
+	}
+	return true
+}

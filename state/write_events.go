@@ -177,7 +177,7 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 		// The problems need not change with this, but it decides who owns a shared name.
 		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"has_records": strconv.FormatBool(has)})
 	}
-	isKnown := old != nil && old.NeedsRepair() && !d.health.AsksMoreThan(old.Problems())
+	isKnown := old != nil && old.NeedsRepair() && !d.health.AsksMoreThan(w.formerProblems(old, d))
 	if d.NeedsRepair() && !isKnown {
 		canSend := strconv.FormatBool(d.CanSend())
 		w.emitDomain(api.EventDomainNeedsRepair, d, nil, apply.Fields{"can_send": canSend})

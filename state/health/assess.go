@@ -49,7 +49,8 @@ func (h *Health) Assess(env *Env) {
 
 	h.problems = a.list
 	h.isSuspended = env.Suspended
-	h.hasRegressed = h.hasRegressed && h.problems.Status() == NeedsCustomer
+	h.regression.dropRepaired(h.problems)
+	h.endVersion4Regression()
 	h.hasProof = !h.isLongSilent(env.Now) && slices.ContainsFunc(env.Items, func(item Item) bool {
 		return item.Subject.IsKeyOrNSRecord() && h.get(item.Subject).leadsTo(item.Key)
 	})

@@ -10,8 +10,14 @@ import (
 // about ten bytes.
 func (h *Health) Code(c *codec.Codec) {
 	hasDetails := len(h.facts)+len(h.tips)+len(h.problems)+len(h.provider) > 0
+	hasRegression := h.regression != regression{} // never so in storage version 4
 	// The fifth and sixth flags are unused.
-	c.Flags(&h.hasProof, &h.blind, &hasDetails, &h.hasRegressed, new(bool), new(bool), &h.isSuspended)
+	c.Flags(&h.hasProof, &h.blind, &hasDetails, &h.hasRegressed, new(bool), new(bool), &h.isSuspended,
+		&hasRegression)
+	if hasRegression {
+		codec.Number(c, &h.regression.appeared, 1<<numSubjects-1)
+		codec.Number(c, &h.regression.worsened, 1<<numSubjects-1)
+	}
 	codec.Number(c, &h.good, 1<<numSubjects-1)
 	c.Time(&h.changedAt)
 	if !hasDetails {

@@ -30,9 +30,10 @@ const (
 type Health struct {
 	observation
 	problems     Problems
-	hasProof     bool // see [Health.HasProof]
-	isSuspended  bool // only for the views; no problem depends on it
-	hasRegressed bool // see [Health.NoteRegression]
+	hasProof     bool       // see [Health.HasProof]
+	isSuspended  bool       // only for the views; no problem depends on it
+	regression   regression `since:"5"`
+	hasRegressed bool       // takes the place of regression in storage version 4
 }
 
 // Package state calls the methods from Trust to DelayLink when a domain changes without a check.
@@ -100,7 +101,7 @@ func (h *Health) Rename(s Subject, now int64) {
 // index of each name in the new list, or -1.
 func (h *Health) MoveFromNames(former []int) {
 	old := h.observation
-	h.remove((1<<MaxFromNames - 1) << firstFromName)
+	h.remove(allFromNames)
 	for i, j := range former {
 		if j >= 0 {
 			f := old.get(FromName(j))
@@ -108,6 +109,8 @@ func (h *Health) MoveFromNames(former []int) {
 			h.set(f)
 		}
 	}
+	h.regression.appeared.moveFromNames(former)
+	h.regression.worsened.moveFromNames(former)
 }
 
 // DelayLink lets no new key start at the record s before the given time.
@@ -226,6 +229,7 @@ func (h *Health) Differs(found Finding) bool {
 
 // Equal reports whether h and other have the same encoding.
 func (h *Health) Equal(other *Health) bool {
-	return h.equal(&other.observation) && h.hasProof == other.hasProof && h.hasRegressed == other.hasRegressed &&
-		h.isSuspended == other.isSuspended && slices.Equal(h.problems, other.problems)
+	return h.equal(&other.observation) && h.hasProof == other.hasProof && h.isSuspended == other.isSuspended &&
+		h.regression == other.regression && h.hasRegressed == other.hasRegressed &&
+		slices.Equal(h.problems, other.problems)
 }

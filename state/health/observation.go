@@ -25,6 +25,19 @@ type subjectSet uint64
 func (set subjectSet) has(s Subject) bool { return set&(1<<s) != 0 }
 func (set *subjectSet) add(s Subject)     { *set |= 1 << s }
 
+const allFromNames subjectSet = (1<<MaxFromNames - 1) << firstFromName
+
+// moveFromNames is like [Health.MoveFromNames].
+func (set *subjectSet) moveFromNames(former []int) {
+	old := *set
+	*set &^= allFromNames
+	for i, j := range former {
+		if j >= 0 && old.has(FromName(j)) {
+			set.add(FromName(i))
+		}
+	}
+}
+
 // get returns the fact about s, which is unseen if none is stored.
 func (o *observation) get(s Subject) fact {
 	if o.good.has(s) {

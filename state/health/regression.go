@@ -6,42 +6,95 @@ import "slices"
 // records, and should not be told again and again. So only a regression counts: a problem of the
 // customer's that appears, or gets worse, after the domain was verified.
 
+// A regression lists the subjects that the customer must repair.
+//
+// Suppose that shop.example never added its third key record, which is a warning. It then deletes
+// the other two, so all three are blocking. The first two have appeared, and the third has worsened.
+// Once the customer restores those two, the third is a warning again, and nothing is left to repair.
+type regression struct {
+	appeared subjectSet // they had no problem, and count until they have none again
+	worsened subjectSet // they had a warning, and count while they are blocking
+}
+
+// dropRepaired removes the subjects that are no worse in problems than before they regressed.
+func (r *regression) dropRepaired(problems Problems) {
+	r.appeared &= problems.customerSubjects(Warning)
+	r.worsened &= problems.customerSubjects(Blocking)
+}
+
+// customerSubjects returns the subjects at which the customer has a problem of at least the given
+// severity.
+func (list Problems) customerSubjects(least Severity) (set subjectSet) {
+	for _, p := range list {
+		if p.Responsible == Customer && p.Severity >= least {
+			set.add(p.Subject)
+		}
+	}
+	return set
+}
+
 // NeedsRepair reports whether the customer must repair a regression, or delete the copy of a stolen
 // key. A repair can wait until a suspension ends.
 func (h *Health) NeedsRepair() bool {
-	return h.hasRegressed && !h.isSuspended || slices.ContainsFunc(h.problems, Problem.isStolenKey)
+	hasRegression := h.regression != regression{} || h.hasRegressed
+	return hasRegression && !h.isSuspended || slices.ContainsFunc(h.problems, Problem.isStolenKey)
 }
 
-// NoteRegression remembers any regression, until the customer has no problems but tips. Call it
-// after [Health.Assess], with the previous problems and the time of the domain's verification.
+// NoteRegression remembers each subject that has regressed, until it is repaired. Call it after
+// [Health.Assess], with the previous problems and the time of the domain's verification.
 func (h *Health) NoteRegression(old Problems, verifiedAt int64) {
+	h.addRegression(h.withHiddenProblems(old, verifiedAt))
+}
+
+func (h *Health) addRegression(old Problems) {
+	known := old.customerSubjects(Warning)
+	for _, p := range h.problems {
+		switch {
+		case !h.asksMore(p, old):
+		case !known.has(p.Subject):
+			h.regression.appeared.add(p.Subject)
+		case p.Severity == Blocking:
+			h.regression.worsened.add(p.Subject)
+		}
+	}
+}
+
+// withHiddenProblems returns old, with the unfinished setup if a deletion or a blind check hid the
+// customer's problems. They would otherwise all look new now.
+func (h *Health) withHiddenProblems(old Problems, verifiedAt int64) Problems {
 	hidesOthers := func(p Problem) bool {
 		return p.Code == CodeDomainDeleting || p.Code == CodeOutboundDNSBlocked
 	}
-	if slices.ContainsFunc(old, hidesOthers) {
-		// A deletion or a blind check hid the customer's problems, so they would all look new now.
-		// A record that has been wrong since the verification is an unfinished setup, not a
-		// regression. So this comparison treats its warning as part of old.
-		for _, f := range h.facts {
-			if !f.is(assumed, setUp, copied) && f.since <= verifiedAt {
-				old = append(slices.Clip(old), Problem{Subject: f.Subject, Severity: Warning, Responsible: Customer})
-			}
+	if !slices.ContainsFunc(old, hidesOthers) {
+		return old
+	}
+	return slices.Concat(old, h.unfinishedSetup(verifiedAt))
+}
+
+// unfinishedSetup returns a warning for each record that has been wrong since the verification.
+func (h *Health) unfinishedSetup(verifiedAt int64) (list Problems) {
+	for _, f := range h.facts {
+		if !f.is(assumed, setUp, copied) && f.since <= verifiedAt {
+			list = append(list, Problem{Subject: f.Subject, Severity: Warning, Responsible: Customer})
 		}
 	}
-	h.hasRegressed = h.hasRegressed || h.AsksMoreThan(old)
+	return list
 }
 
 // AsksMoreThan reports whether the customer has a problem that old lacks, or has in a milder form.
 // Tips do not count.
 func (h *Health) AsksMoreThan(old Problems) bool {
+	return slices.ContainsFunc(h.problems, func(p Problem) bool { return h.asksMore(p, old) })
+}
+
+// asksMore is like [Health.AsksMoreThan], for one problem.
+func (h *Health) asksMore(p Problem, old Problems) bool {
 	// An import excuses the servers until they first answer. If they have been silent ever since,
 	// we have not seen anything break, so only stopped mail and a stolen key count.
 	servers := h.get(Servers)
 	haveNeverAnswered := servers.excused && servers.is(confirmedBad)
-	return slices.ContainsFunc(h.problems, func(p Problem) bool {
-		matters := p.Severity == Blocking || p.isStolenKey() || p.Severity == Warning && !haveNeverAnswered
-		return p.Responsible == Customer && matters && !slices.ContainsFunc(old, p.isCoveredBy)
-	})
+	matters := p.Severity == Blocking || p.isStolenKey() || p.Severity == Warning && !haveNeverAnswered
+	return p.Responsible == Customer && matters && !slices.ContainsFunc(old, p.isCoveredBy)
 }
 
 // isCoveredBy reports whether old already asked as much of the customer as p does. Another mistake
