@@ -57,6 +57,7 @@ var valueSentences = map[string]string{
 // fieldSentences has the formats of the sentences for any value of certain fields.
 var fieldSentences = map[string]string{
 	"problems":       "Its problems are now %s",
+	"records":        "The affected records are %s",
 	"domains":        "The number of its domains was %s",
 	"recovered_from": "It was recovered from the node %s",
 	"removed_nodes":  "That removed %s",

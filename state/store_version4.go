@@ -1,6 +1,9 @@
 package state
 
-import "authd/state/health"
+import (
+	"authd/state/apply"
+	"authd/state/health"
+)
 
 // This file holds the rules of storage version 4 that later versions have changed. They stay for
 // good, because a data directory of that version holds commands, which must replay as they ran.
@@ -30,4 +33,11 @@ func (st State) noteVersion4Regression(old, d *Domain) bool {
 		d.health.NoteVersion4Regression(old.Problems(), old.VerifiedAt)
 	}
 	return true
+}
+
+// dropFieldsAfterVersion4 removes what version 4 does not report when a domain's problems change.
+func (st State) dropFieldsAfterVersion4(f apply.Fields) {
+	if st.storageVersion() < 5 {
+		delete(f, "records")
+	}
 }

@@ -167,12 +167,15 @@ func (w *writer) emitHealthEvents(old, d *Domain) {
 	isNewlyLost := d.State == DomainLost && isNewState
 	hasNewProblems := old != nil && old.ShownProblems().Differs(d.ShownProblems())
 	if isNewlyLost || hasNewProblems {
-		w.emitDomain(api.EventDomainProblemsChanged, d, nil, apply.Fields{
+		fields := apply.Fields{
 			"state":       d.State.String(),
 			"status":      d.Status().String(),
 			"problems":    strings.Join(problemCodes(d.ShownProblems()), ", "),
+			"records":     strings.Join(w.recordsWithProblems(d), ", "),
 			"verified_at": apply.FormatTime(d.VerifiedAt),
-		})
+		}
+		w.dropFieldsAfterVersion4(fields)
+		w.emitDomain(api.EventDomainProblemsChanged, d, nil, fields)
 	} else if has := d.health.HasProof(); !isNewState && has != old.health.HasProof() {
 		// The problems need not change with this, but it decides who owns a shared name.
 		w.auditDomain(api.ObjectDomain, d, apply.Fields{}, apply.Fields{"has_records": strconv.FormatBool(has)})
@@ -192,6 +195,26 @@ func problemCodes(problems health.Problems) (codes []string) {
 		}
 	}
 	return codes
+}
+
+// recordsWithProblems names the customer's records at which d has a problem other than a tip.
+func (st State) recordsWithProblems(d *Domain) (names []string) {
+	for _, r := range st.CheckedRecords(d) {
+		if p, _ := d.Problems().About(r.Subject); p.Severity == health.Tip {
+			continue
+		}
+		name := r.Owner.Host() + " " + r.Type
+		if r.Purpose == PurposeDelegation { // They all have the same owner.
+			name += " " + r.Target.Host()
+		}
+		names = append(names, name)
+	}
+	for i, from := range d.FromNames {
+		if p, _ := d.Problems().About(health.FromName(i)); p.Responsible == health.Customer {
+			names = append(names, "DMARC for "+from.Host())
+		}
+	}
+	return names
 }
 
 // emitKeyEvents emits an event for each key whose stage differs between old and d.

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/state/health"
 	"authd/zone"
 )
 
@@ -95,6 +96,36 @@ func TestHistoryOfTheft(t *testing.T) {
 	} {
 		if !slices.Contains(history, want) {
 			t.Errorf("history = %q, want %q", history, want)
+		}
+	}
+}
+
+// The history names each record that breaks, and no other. Version 4 names none.
+func TestHistoryNamesBrokenRecord(t *testing.T) {
+	for _, version := range []uint16{4, MaxStorageVersion} {
+		for _, mode := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
+			f := newVerifyingFixtureAt(t, version)
+			id := f.addCheckedDomain(mode)
+			f.mustApply(newSetFromNames(id, "shop.test"))
+			f.verifyDomain(id)
+			var names []string // in the order of a check's findings
+			for _, r := range f.domain(id).CustomerRecords() {
+				names = append(names, map[string]string{"CNAME": r.Owner.Host(), "NS": r.Target.Host()}[r.Type])
+			}
+			names = append(names, "DMARC for shop.test")
+			for broken := range names {
+				f := *f
+				seq, c := lastEventSeq(f.st), f.newDNSCheck(id)
+				c.Check.Findings[broken].Result = health.Bad
+				c.Check.Findings[broken].Advice.Code = health.CodeRecordMissing
+				f.mustApply(c)
+				history := strings.Join(f.eventsAfter(id, seq), "\n")
+				for i, name := range names {
+					if want := i == broken && version > 4; strings.Contains(history, name) != want {
+						t.Errorf("version %d: history = %q, want it to name %s: %t", version, history, name, want)
+					}
+				}
+			}
 		}
 	}
 }
