@@ -18,6 +18,7 @@ import (
 	"authd/internal/cmdenv"
 	"authd/internal/i18n"
 	"authd/internal/web/snippet"
+	"authd/zone/dnsdata"
 )
 
 // domainCmd implements "authd domain".
@@ -412,7 +413,29 @@ func (c *domainVerifyCmd) Run(s *session) error {
 		}
 		printProblems(w, d.Problems)
 	})
+	if err == nil && !s.outputJSON && c.Domain != d.ID {
+		err = c.printNamesakes(s, &d)
+	}
 	return cmp.Or(err, errorUnlessReady(&d))
+}
+
+// printNamesakes lists the domains other than d that the user may have meant. A name selects a domain
+// that was once verified, even a deleted one, before any that is pending.
+func (c *domainVerifyCmd) printNamesakes(s *session, d *api.Domain) error {
+	list, err := s.listDomains(api.DomainFilter{Query: c.Domain})
+	if err != nil {
+		return fmt.Errorf("look for other domains named %s: %w", d.Name, err)
+	}
+	name, _ := dnsdata.ParseHostInput(c.Domain)
+	list = slices.DeleteFunc(list, func(other api.Domain) bool {
+		hasName := other.Name == d.Name || other.Name == name.Host() || slices.Contains(other.FromDomains, name.Host())
+		return other.ID == d.ID || !hasName
+	})
+	if len(list) == 0 {
+		return nil
+	}
+	fmt.Fprintf(s.Stdout, "\nThat is domain %s of tenant %s. To check another one of that name, give its ID:\n", d.ID, d.Tenant)
+	return printObjects(s, list, "id", "name", "tenant", "state")
 }
 
 func errorUnlessReady(d *api.Domain) error {

@@ -282,3 +282,27 @@ func TestDomainAddSaysFromWhereItSends(t *testing.T) {
 		}
 	}
 }
+
+// A name selects a deleted domain before another tenant's pending one, which the user probably means.
+func TestDomainVerifyNamesOtherDomainsOfName(t *testing.T) {
+	env := servertest.New(t)
+	run := startAPI(t, env)
+	deleted := env.AddDomain("acme", "shop.example", api.ModeCNAME)
+	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+deleted.ID, "")
+	env.SetDNSVerification(true)
+	env.AddDomain("acme", "news.shop.example", api.ModeCNAME)
+	if got := run(ExitFailure, "domain", "verify", "shop.example"); strings.Contains(got, "TENANT") {
+		t.Errorf("authd domain verify printed\n%swant no other domain", got)
+	}
+	env.MustDo(http.StatusCreated, "POST", "/v1/tenants", `{"id":"heir"}`)
+	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
+		added := env.AddDomain("heir", "shop.example", mode)
+		want := regexp.MustCompile(added.ID + ` +` + added.Name + ` +heir +pending\n`)
+		for arg, isListed := range map[string]bool{"shop.example": true, "SHOP.example.": true, deleted.ID: false} {
+			env.AdvanceTime(time.Minute) // for the tenant's limit on checks
+			if got := run(ExitFailure, "domain", "verify", arg); want.MatchString(got) != isListed {
+				t.Errorf("authd domain verify %s printed\n%swant a match for %q: %t", arg, got, want, isListed)
+			}
+		}
+	}
+}
