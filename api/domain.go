@@ -58,7 +58,7 @@ type Domain struct {
 	State          DomainState     `json:"state" enum:"pending,verified,lost,deleting" doc:"Ownership. pending: the customer's records have never been found. verified: they prove that the tenant may use the name. lost: they have been missing for three days, or point to another tenant's domain. deleting: the domain can be restored until delete_at."`
 	Status         DomainStatus    `json:"status" enum:"ready,waiting,needs_operator,needs_customer" doc:"Who must act, according to the problems that are not tips. The customer comes before the operator. waiting: the problems end by themselves. ready: there are none."`
 	CanSend        bool            `json:"can_send" doc:"Whether mail can be sent from at least one of the From domains. A blocking problem names any other."`
-	NeedsRepair    bool            `json:"needs_repair" doc:"Whether the customer must repair something that broke after verification, or delete a stolen key. An unfinished setup or import does not set it. It clears when the customer has nothing left to do, so a record that was never added can keep it true after a repair."`
+	NeedsRepair    bool            `json:"needs_repair" doc:"Whether the customer must repair something that broke after verification, or delete a stolen key. An unfinished setup or import does not set it. It clears with the repair."`
 	FromDomains    []string        `json:"from_domains" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The domain signs only for these and its own name."`
 	DMARCPolicy    string          `json:"dmarc_policy"`
 	CreatedAt      time.Time       `json:"created_at"`
@@ -336,7 +336,8 @@ func (c *Client) SetFromDomains(
 	return doWrite[Domain](ctx, c, http.MethodPut, path, FromDomains{names}, options)
 }
 
-// ChooseHosts renames a domain's bounce or link host, unless that was ever found, or was imported.
+// ChooseHosts renames a domain's bounce or link host, unless that was ever found, or an import
+// named it.
 func (c *Client) ChooseHosts(
 	ctx context.Context, domain string, hosts ChosenHosts, options ...RequestOption,
 ) (Domain, error) {
@@ -399,7 +400,7 @@ func (c *Client) UpdateDomain(
 }
 
 // DeleteDomain schedules a domain for deletion. The domain stops signing immediately and can be
-// restored for at least 16 days.
+// restored for at least 16 days, or 60 if its link host works.
 func (c *Client) DeleteDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
 	return doWrite[Domain](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
 }

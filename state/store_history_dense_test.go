@@ -224,6 +224,9 @@ func (l *denseLog) applyRareCases() {
 	bounceOnly := add("bounce.test", "acme", bad, bad, bad, good, bad)
 	l.mustApply(SetFromNames{news, parent})
 	l.settle()
+	flagged := add("flagged.test", "acme", good, good, good, good, bad)
+	l.advanceClock(hour)
+	l.mustApply(l.newDNSCheck(flagged, good, good, good, bad))
 	l.restoreStep(stepSaveBackup)
 	l.raiseVersion()
 	l.mustApply(ChooseHosts{claim, "rp", "go"}) // before the sweep
@@ -292,6 +295,18 @@ func (l *denseLog) applyRareCases() {
 	doubt.Check.CountsAtOnce = false
 	l.mustApply(doubt)
 	l.runFor(2 * hour)
+
+	// A repair ends a regression, though a record that was never added has been blocking meanwhile.
+	l.mustApply(l.newDNSCheck(flagged, good, good, good, good, bad))
+	gone := add("gone.test", "acme", good, good, bad, good)
+	l.runFor(2 * hour)
+	l.mustApply(l.newDNSCheck(gone, bad, bad, bad, good))
+	l.mustApply(l.newDNSCheck(gone, good, good, bad, good))
+
+	// A deleted domain outlasts its keys only if its link host works.
+	l.mustApply(DeleteDomain{ID: gone})
+	l.mustApply(DeleteDomain{ID: flagged})
+	l.runFor(61 * day)
 
 	// After a restore, the first keys of claims wait, and a new pool begins at a high serial.
 	l.restore()

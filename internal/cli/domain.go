@@ -454,7 +454,7 @@ type domainSetCmd struct {
 	Reason       string   `help:"Reason to record in the audit log."`
 	dryRunFlag
 
-	ReturnPathDomain string `placeholder:"NAME" help:"New bounce host, if the current one was never found or imported."`
+	ReturnPathDomain string `placeholder:"NAME" help:"New bounce host, if the current one was never found or named in an import."`
 	TrackingDomain   string `placeholder:"NAME" help:"New link host, on the same condition."`
 }
 
@@ -634,8 +634,9 @@ type domainDeleteCmd struct {
 
 func (domainDeleteCmd) Help() string {
 	return `Signing stops immediately. The domain's keys, SPF record and mail hosts remain in DNS until mail in
-transit has been delivered. You can restore the domain for at least 16 days with
-"authd domain restore". After that, links in its mail stop working, and its names are never reused.
+transit has been delivered. You can restore the domain with "authd domain restore" for at least 16
+days, or 60 if its link host works. After that, links in its mail stop working, and its names are
+never reused.
 
 Deleting a verified domain needs confirmation. To delete several domains, you confirm their number.
 

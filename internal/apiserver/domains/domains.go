@@ -37,7 +37,7 @@ func (a *API) registerDomains(routes *request.Routes) {
 	request.Register(routes, request.Op("get-domain", "GET"+path, "Get a domain"), a.showDomain)
 	request.Register(routes, request.Op("update-domain", "PATCH"+path, "Update a domain"), a.patchDomain)
 	request.Register(routes, request.Op("delete-domain", "DELETE"+path, "Delete a domain",
-		"Signing stops now. The domain can be restored for at least 16 days.",
+		"Signing stops now. The domain can be restored for at least 16 days, or 60 if its link host works.",
 	), a.deleteDomain)
 	request.Register(routes, request.Op("restore-domain", "POST"+path+"/restore", "Undo a deletion"), a.restoreDomain)
 	request.Register(routes, request.Op("purge-domain", "POST"+path+"/purge", "Delete a domain now and for good",
@@ -53,7 +53,7 @@ func (a *API) registerDomains(routes *request.Routes) {
 		"authd checks the DMARC policy of a new name before it approves mail from there.",
 	), request.Edit(a.Writer, a.setFromDomains)) // the limits depend on the list that is replaced
 	request.Register(routes, request.Op("choose-hosts", "PATCH"+path+"/hosts", "Rename the bounce or link host",
-		"This works only if authd has never found the current host, and it was not imported. An omitted host",
+		"This works only if authd has never found the current host, and no import named it. An omitted host",
 		"keeps its name. The new one counts only through its CNAME record. authd checks it before it responds.",
 	), a.chooseHosts)
 }
