@@ -77,6 +77,7 @@ var errorByBadZoneFileTail = map[string]string{
 	"img.Old.test A 192.0.2.2":                `line 2: img.Old.test.old.test. has the zone's name twice: write "img.Old.test."`,
 	"old.test A 192.0.2.2":                    `write "old.test.", with the final dot`,
 	"b MX 10 mx.old.test":                     `write "mx.old.test.", with the final dot`,
+	"b CNAME www\x00":                         "line 2: control character",
 	"b CH TXT x":                              "line 2: class CH",
 	"b 0 A 192.0.2.2":                         "line 2: the TTL is missing or 0",
 	"a 120 A 192.0.2.2":                       "line 2: TTL 120 differs from TTL 60 on line 1",

@@ -87,6 +87,8 @@ func normalizeZoneFile(text []byte) (out []byte, ends []int, err error) {
 		case c >= 0x80:
 			return fail(i,
 				`non-ASCII character outside quotes: write names in their xn-- form, and other bytes as \DDD`)
+		case c < ' ' && c != '\t':
+			return fail(i, fmt.Sprintf("control character %q outside quotes: remove it", c))
 		case c == ';':
 			inComment = true
 		case c == '(' && depth == 0 && (i == 0 || text[i-1] == '\n'):
