@@ -13,8 +13,7 @@ import (
 const restorePurgeDelay = 24 * 3600
 
 // ForNewCluster returns the state with which a cluster that is rebuilt from the backup st begins,
-// at the Unix time now. A backup never replaces the state of a running cluster, so nothing is
-// merged.
+// at the Unix time now. A backup never replaces the state of a running cluster.
 //
 // The old cluster may have run for a while after the backup, and may still run. Therefore serials
 // jump, and every key's wait starts again. The result has no CA and no members yet.
@@ -54,10 +53,19 @@ func (st State) withSerialsTrackingTime(now int64) State {
 //
 // Suppose that shop.example was imported after the backup, and its key was then stolen. The restore
 // loses the domain, so the operator imports the same file again. Only the tombstone makes authd
-// refuse that key. No key of st is marked as leaked, because the operator may be restoring to undo
-// a mistaken emergency.
+// refuse that key. No key of st is marked as leaked; see [State.WithEndings] for that.
 func (st State) WithLeakedImportsOf(later State) State {
 	w := st.fork()
+	for _, r := range later.rotations {
+		if !r.IsEmergency() || !r.Marking {
+			continue
+		}
+		for _, d := range later.scanScope(&r.RotationSpec, r.Cursor) {
+			if d != nil && r.mustVisit(d) {
+				w.rememberLeakedKeys(r, d)
+			}
+		}
+	}
 	names := &later.tombstones.names // also has the names of purged domains, which must not be copied
 	for key, ok := names.HighHalfAfter(0); ok; key, ok = names.HighHalfAfter(key) {
 		if t := keyTombstone(health.KeyHash(key)); names.Has(t) {
@@ -65,34 +73,6 @@ func (st State) WithLeakedImportsOf(later State) State {
 		}
 	}
 	return w.State
-}
-
-// LeakedSince returns the selectors of those keys of was, a domain of a backup, that have leaked
-// between the backup and st. It returns nil if st no longer has the domain.
-//
-// Suppose that the backup has a key at k1, and st does not. A slot forgets a revoked key, so that
-// one may have been stolen, or may have ended on schedule, as keys do every day. But only the end
-// of a leaked key advances [Domain.LeakCachedUntil]. A missing key therefore counts as leaked only
-// if that time has advanced.
-//
-// This can blame the wrong one of the domain's keys. Other tenants may share an imported key, so
-// that counts only if it also has a tombstone.
-func (st State) LeakedSince(was *Domain) (selectors []string) {
-	d, ok := st.Domain(was.ID)
-	if !ok {
-		return nil
-	}
-	d = st.WithPendingLeaks(d)
-	for s := range was.Slots() {
-		hasLeaked := d.LeakCachedUntil > was.LeakCachedUntil
-		if current := d.slotWithKey(s.Key.Payload); current != nil {
-			hasLeaked = current.Leaked
-		}
-		if hasLeaked && !s.Leaked && (!s.Key.Imported || st.isLeakedKey(s.Key.Payload)) {
-			selectors = append(selectors, s.Selector)
-		}
-	}
-	return selectors
 }
 
 // forNewCluster keeps all domains at least until the Unix time keepUntil.

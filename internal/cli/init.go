@@ -46,8 +46,9 @@ Without systemd, as in a container, run "authd serve" beside this command.
 
 With --restore, the new cluster begins with the data of a backup, and all name servers move to this
 machine. With --replace too, the machine was a node before. Its old data moves to set-aside in the
-data directory, and the name servers keep their addresses if that data is usable. First read
-"Restore a backup" in docs/how-to/recovery.md, because the order of the steps matters.
+data directory. If that data is usable, the name servers keep their addresses, and revoked tokens,
+stolen keys and suspended tenants stay ended. First read "Restore a backup" in
+docs/how-to/recovery.md, because the order of the steps matters.
 
     authd init p.acme.example
     authd init p.acme.example --name Acme --mail-server-ip 192.0.2.25 --yes --no-wait
@@ -68,6 +69,8 @@ func (c *initClusterCmd) Run(env *cmdenv.Env) error {
 		return cmdenv.Usagef("printing the recovery file requires --no-start")
 	case c.Restore == "" && (c.Replace || c.WithoutKeys):
 		return cmdenv.Usagef("--replace and --without-keys require --restore")
+	case c.Exact && !c.Replace:
+		return cmdenv.Usagef("--exact requires --restore and --replace")
 	case c.Replace:
 		return c.replaceNode(env)
 	case c.Restore != "" && c.IsNode() && !c.IsRestoring(c.InitFlags):

@@ -32,6 +32,7 @@ type InitFlags struct {
 	RecoveryFile string `default:"/root/authd-recovery.key" placeholder:"FILE" help:"File for the keys that a restore needs, or - for standard output (default: ${default}). If it exists, the new cluster uses its keys."`
 	Restore      string `type:"existingfile" placeholder:"BACKUP" help:"Create the cluster from this backup. The recovery file decrypts it. Omit the zone."`
 	Replace      bool   `help:"With --restore, set the data of this machine's stopped node aside, and keep the name servers' addresses."`
+	Exact        bool   `help:"With --replace, also undo later revocations, emergencies and suspensions, as after an intruder's. The script still lists them."`
 	WithoutKeys  bool   `help:"With --restore, give all domains new keys, because the key-encryption key is lost. A forged backup then goes unnoticed."`
 	Yes          bool   `env:"AUTHD_YES" help:"Skip confirmation prompts."`
 }

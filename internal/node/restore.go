@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"authd/cluster"
@@ -38,10 +39,9 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 	if in.config != nil {
 		c.ID = in.ID()
 	}
-	var moves []state.Command
-	var script string
+	var later laterChanges
 	if flags.Replace {
-		moves, script, err = in.compareWithOldData(env, &backup, cmp.Or(in.PublicIP, hostIP(c.Advertise)))
+		later, err = in.compareWithOldData(env, &backup, cmp.Or(in.PublicIP, hostIP(c.Advertise)), flags.Exact)
 		if err != nil {
 			return r, fmt.Errorf("nothing was changed: %w", err)
 		}
@@ -51,14 +51,20 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 	if r, err = cluster.PrepareRestore(c, backup); err != nil {
 		return r, fmt.Errorf("nothing was changed: %w", err)
 	}
-	r.NameServerMoves = moves
+	r.NameServerMoves = later.moves
 	keysAdvice, warning := replacedKeysAdvice, ""
 	if flags.WithoutKeys {
 		r.CA = nodes.CA{}
 		keysAdvice, warning = "", withoutKeysWarning
 	}
 	// Standard output may carry the recovery file.
-	fmt.Fprintf(env.Stderr, restoreNotice, summary, listValidTokens(r.State), keysAdvice, warning)
+	if later.kept != nil {
+		r.State = r.State.WithEndings(*later.kept)
+		fmt.Fprintf(env.Stderr, keptEndingsNotice, summary, listEndings(*later.kept), listValidTokens(r.State))
+	} else {
+		fmt.Fprintf(env.Stderr, restoreNotice, summary, listValidTokens(r.State), keysAdvice)
+	}
+	fmt.Fprint(env.Stderr, commonRestoreNotice, warning)
 	if flags.Replace && !flags.Yes {
 		err = env.Confirm("this machine's data would be set aside, and a new cluster would start from the backup.",
 			"yes")
@@ -68,10 +74,11 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 		fmt.Fprintf(env.Stderr, "Earlier restores left %q. No new script includes their commands, unless you "+
 			"have run them. Read them first.\n", earlier)
 	}
-	if err == nil && script != "" {
+	if err == nil && later.script != "" {
 		path := filepath.Join(dir, "undone-"+r.NodeID+".sh")
-		if err := in.saveScript(path, script); err != nil {
-			fmt.Fprintf(cmdenv.Unwrapped(env.Stderr), "Copy this script, which could not be saved: %v\n%s", err, script)
+		if err := in.saveScript(path, later.script); err != nil {
+			fmt.Fprintf(cmdenv.Unwrapped(env.Stderr), "Copy this script, which could not be saved: %v\n%s",
+				err, later.script)
 		} else {
 			fmt.Fprintf(env.Stderr, "The script %s does the urgent part of that list. Read it before you run it.\n", path)
 		}
@@ -97,28 +104,35 @@ func (in *Installer) saveScript(path, script string) error {
 	return CreateSecretFile(path, []byte(script))
 }
 
-// compareWithOldData returns the results of [keepNameServers] and [listUndone] for this machine's
-// data. It also makes backup remember the imported keys that were stolen since. Unusable data gives
-// none of these, but does not prevent the restore.
-func (in *Installer) compareWithOldData(env *cmdenv.Env, backup *state.State, public netip.Addr) (
-	moves []state.Command, script string, err error,
+// laterChanges is what this machine's data says about the time since a backup.
+type laterChanges struct {
+	moves  []state.Command // see [keepNameServers]
+	kept   *state.Endings  // nil if they are unknown, or left to the script
+	script string          // see [listUndone]
+}
+
+// compareWithOldData returns the changes since backup. With isExact, it leaves the endings to the
+// script. It also makes backup remember the imported keys that were stolen since. Unusable data
+// shows no changes, but does not prevent the restore.
+func (in *Installer) compareWithOldData(env *cmdenv.Env, backup *state.State, public netip.Addr, isExact bool) (
+	later laterChanges, err error,
 ) {
 	old, err := in.readOldData(env, *backup)
 	switch {
 	case errors.Is(err, errDataDirLocked):
-		return nil, "", err
+		return later, err
 	case err != nil:
 		fmt.Fprintf(env.Stderr, "This machine's data is unusable: %v\n"+
 			"The name servers get the backup's addresses, and no script lists later changes.\n", err)
 		old = state.Empty()
 	case continuesBackup(old, *backup):
-		script = listUndone(*backup, old)
+		later.kept, later.script = listUndone(*backup, old, isExact)
 	default:
 		fmt.Fprintln(env.Stderr, "This machine's data does not continue the backup, so no script lists later changes.")
 	}
 	*backup = backup.WithLeakedImportsOf(old)
-	moves, err = keepNameServers(env.Stderr, *backup, old, public)
-	return moves, script, err
+	later.moves, err = keepNameServers(env.Stderr, *backup, old, public)
+	return later, err
 }
 
 // readOldData returns the state of this machine's stopped node. It fails if that is not a later one
@@ -212,9 +226,19 @@ Admin tokens end with a restore. These tokens will work, even if you have revoke
 - Revoke tokens again:  authd token revoke ID, or if one was stolen, authd token revoke-compromised ID
 %s- Import newer domains with their IDs, or their records lead nowhere:  authd domain import --help
 - Suspend tenants and delete domains again, and repeat changes to pools, records and the key-encryption key.
-Webhooks are disabled until you run:  authd webhook replay ID
+`
+
+const keptEndingsNotice = `The backup contains %s.
+%sAdmin tokens end with a restore. These tokens will work:
+%sEvery other change after the backup is lost. The old nodes' logs list them, in the lines "audit". If there were any:
+- Import newer domains with their IDs, or their records lead nowhere:  authd domain import --help
+- Delete domains again, and repeat changes to pools, records and the key-encryption key.
+- Repeat any revocation, emergency or suspension that had not reached this machine.
+`
+
+const commonRestoreNotice = `Webhooks are disabled until you run:  authd webhook replay ID
 See "Restore a backup" in docs/how-to/recovery.md.
-%s`
+`
 
 const replacedKeysAdvice = `- Replaced keys sign again. If a key or an admin token was stolen:
     authd rotation start-emergency --all --all-keys --reason "stolen before the restore"
@@ -223,6 +247,43 @@ const replacedKeysAdvice = `- Replaced keys sign again. If a key or an admin tok
 const withoutKeysWarning = `WARNING: --without-keys drops ALL private keys and secrets, so every domain needs new keys.
 The integrity seal was not checked, so the backup may be forged. Revoke any token that you do not know.
 `
+
+// maxEndingsListed limits each list in [listEndings], because an emergency may cover all domains.
+const maxEndingsListed = 50
+
+// listEndings describes e. It quotes what customers or the node's user may have written.
+func listEndings(e state.Endings) string {
+	var tokens, tenants, thefts []string
+	for _, t := range e.Tokens {
+		tokens = append(tokens, fmt.Sprintf("%s  %-7s  %q", t.ID, t.Role, t.Note))
+	}
+	for _, t := range e.Tenants {
+		tenants = append(tenants, strconv.Quote(t.ID))
+	}
+	for _, t := range e.Thefts {
+		if len(t.Selectors) > 0 {
+			thefts = append(thefts, t.Name.Host()+"  "+strings.Join(t.Selectors, " "))
+		}
+	}
+	var b strings.Builder
+	list := func(heading string, lines []string) {
+		if len(lines) == 0 {
+			return
+		}
+		shown := lines[:min(len(lines), maxEndingsListed)]
+		fmt.Fprintf(&b, "%s:\n  %s\n", heading, strings.Join(shown, "\n  "))
+		if n := len(lines) - len(shown); n > 0 {
+			fmt.Fprintf(&b, "  and %d more\n", n)
+		}
+	}
+	list("These tokens were revoked since, and stay revoked", tokens)
+	list("These tenants were suspended since, and stay suspended", tenants)
+	list("These keys count as stolen since, and end as in an emergency", thefts)
+	if b.Len() == 0 {
+		return ""
+	}
+	return b.String() + "If a mistake or an intruder ended any of these, restore with --exact instead.\n"
+}
 
 // listValidTokens returns a line for each access token in st that has not expired.
 func listValidTokens(st state.State) string {

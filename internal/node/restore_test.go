@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -152,10 +153,63 @@ func TestRestoreReadsOldLog(t *testing.T) {
 			must(t, os.Remove(filepath.Join(in.DataDir, "raft.db")))
 		}
 		var out strings.Builder
-		_, script, err := in.compareWithOldData(&cmdenv.Env{Stderr: &out}, new(backup), netip.Addr{})
+		later, err := in.compareWithOldData(&cmdenv.Env{Stderr: &out}, new(backup), netip.Addr{}, false)
 		must(t, err)
+		script := later.script
 		if strings.Contains(script, "-- newer") == isDamaged || strings.Contains(out.String(), "WARNING") != isDamaged {
 			t.Errorf("with damage: %t, the restore printed %q, and the script is:\n%s", isDamaged, &out, script)
+		}
+	}
+}
+
+// The restored node refuses a token and a tenant from its first answer on, unless --exact is given.
+func TestRestoreKeepsEndingsUnlessExact(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("authd init needs Linux")
+	}
+	for _, isExact := range []bool{false, true} {
+		dir := t.TempDir()
+		flags := InitFlags{Address: "127.0.0.1", RecoveryFile: filepath.Join(dir, "recovery.key")}
+		backup := filepath.Join(dir, "backup")
+		synctest.Test(t, func(t *testing.T) {
+			n := startSimulatedNode(t, dir, flags, keystest.NewSource())
+			propose := func(commands ...state.Command) {
+				_, _, err := n.node.Propose(t.Context(), cluster.Actor{ID: "test"}, commands...)
+				must(t, err)
+			}
+			token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Role: accounts.RoleSigner}
+			propose(accounts.AddTenant{ID: "spammer"}, accounts.AddAccessToken{Token: token})
+			must(t, os.WriteFile(backup, n.saveBackup(), 0o600))
+			propose(accounts.PatchTenant{ID: "spammer", Suspended: new(true)}, accounts.RevokeAccessToken{ID: "mx"})
+			n.runLeaderJobs()
+		})
+		flags.Restore = backup
+		flags.Replace, flags.Yes, flags.Exact = true, true, isExact
+		synctest.Test(t, func(t *testing.T) {
+			time.Sleep(time.Hour) // the simulated clock has started again
+			restored := startSimulatedNode(t, dir, flags, keystest.NewSource()).node.State().Accounts()
+			_, isValid := restored.Token("mx")
+			if tenant, _ := restored.Tenant("spammer"); isValid != isExact || tenant.Suspended == isExact {
+				t.Errorf("with --exact=%t, the token is valid: %t, and the tenant suspended: %t",
+					isExact, isValid, tenant.Suspended)
+			}
+		})
+	}
+}
+
+func TestListEndings(t *testing.T) {
+	if got := listEndings(state.Endings{Thefts: []state.Theft{{}}}); got != "" {
+		t.Errorf("listEndings(a theft that the backup knows) = %q, want nothing", got)
+	}
+	theft := state.Theft{Name: servertest.MustName("shop.example"), Selectors: []string{"k1"}}
+	got := listEndings(state.Endings{
+		Tokens:  []*accounts.AccessToken{{ID: "4be0"}},
+		Tenants: []*accounts.Tenant{{ID: "spammer"}},
+		Thefts:  slices.Repeat([]state.Theft{theft}, maxEndingsListed+2),
+	})
+	for _, want := range []string{"4be0", "spammer", "shop.example  k1", "and 2 more", "--exact"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("listEndings lacks %q:\n%s", want, got)
 		}
 	}
 }

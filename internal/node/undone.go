@@ -18,7 +18,7 @@ const undoneHeader = `# These commands repeat the most urgent changes between th
 # First delete the lines that would repeat a mistake, or the work of an attacker.
 # Other changes, as to pools, records, From domains and signing scopes, are only in the audit log.
 # Repeat those only afterward, or the domains below may get other records than their customers have.
-# Run this once, because a second emergency would replace the new keys. It asks no questions.
+# Run this once, and before you release the mail. It asks no questions.
 export AUTHD_YES=true
 failed= purged=
 quote() { printf '%%s\n' "$@" | sed "/[^[:alnum:]._=-]/ { s/'/'\\\\''/g; s/.*/'&'/; }" | paste -sd ' ' -; }
@@ -39,29 +39,46 @@ const postponedWarning = `WARNING: the domains marked "Postponed" in this script
 	`because they would not get their records back. First repeat the changes to zones, name servers, pools ` +
 	`and the brand label that preceded each of them. Then import it as in docs/how-to/rebuild.md.`
 
-// listUndone returns a shell script that repeats the urgent changes that led from backup to old.
-// A restore never applies them by itself, because one of them may be its reason.
-func listUndone(backup, old state.State) string {
-	s := undoneScript{backup: backup, old: old}
-	fmt.Fprintf(&s.text, undoneHeader, time.Unix(old.Time(), 0).UTC().Format(time.RFC3339))
-	s.revokeTokens()
-	s.repeatEmergencies()
-	s.admitTenants()
+// listUndone returns the endings that a restore must keep, and a shell script that repeats the other
+// urgent changes that led from backup to old. A restore never applies those by itself, because one
+// of them may be its reason. With isExact, that holds for the endings too, and kept is nil.
+func listUndone(backup, old state.State, isExact bool) (kept *state.Endings, script string) {
+	s := undoneScript{backup: backup, old: old, enabled: map[string]bool{}}
+	ended := old.EndedSince(backup)
+	if !isExact {
+		kept = &ended
+		s.backup = backup.WithEndings(state.Endings{Tenants: ended.Tenants})
+	}
+	// These come first, because they decide which suspensions must pause.
 	s.updateDomains()
 	s.importDomains()
+	domainLines := s.text.String()
+	s.text.Reset()
+
+	fmt.Fprintf(&s.text, undoneHeader, time.Unix(old.Time(), 0).UTC().Format(time.RFC3339))
+	s.listNewerTokens()
+	if isExact {
+		for _, t := range ended.Tokens {
+			s.addLine("authd token revoke -- %s # %q", quoteShell(t.ID), t.Note)
+		}
+		s.repeatEmergencies(ended.Thefts)
+	}
+	s.admitTenants()
+	s.text.WriteString(domainLines)
 	s.suspendTenants() // last, because a suspended tenant gets no domain
 	if s.hasPostponed {
 		s.addLine("echo %s", quoteShell(postponedWarning))
 	}
-	return s.text.String() + undoneFooter
+	return kept, s.text.String() + undoneFooter
 }
 
-// An undoneScript builds the result of [listUndone]. Root runs it, while customers and the node's
+// An undoneScript builds the script of [listUndone]. Root runs it, while customers and the node's
 // user control the states, so none of their text may reach the shell unquoted.
 type undoneScript struct {
 	backup, old  state.State
 	text         strings.Builder
-	hasPostponed bool // a domain must wait for changes that the script does not repeat
+	hasPostponed bool            // a domain must wait for changes that the script does not repeat
+	enabled      map[string]bool // the tenants with commands that a suspension would refuse
 }
 
 // addLine adds one line. It drops control characters, which could end a comment or a here-document,
@@ -93,12 +110,7 @@ func optionalFlag(name, value string) string {
 	return " --" + name + "=" + quoteShell(value)
 }
 
-func (s *undoneScript) revokeTokens() {
-	for t := range s.backup.Accounts().Tokens() {
-		if _, ok := s.old.Accounts().Token(t.ID); !ok && t.Role != accounts.RoleAdmin {
-			s.addLine("authd token revoke -- %s # %q", quoteShell(t.ID), t.Note)
-		}
-	}
+func (s *undoneScript) listNewerTokens() {
 	for t := range s.old.Accounts().Tokens() {
 		if _, ok := s.backup.Accounts().Token(t.ID); !ok && t.Role != accounts.RoleAdmin {
 			s.addLine("# The newer %s token %s is gone, so replace it: %q", t.Role, t.ID, t.Note)
@@ -110,37 +122,19 @@ const emergencyCommand = "authd rotation start-emergency --reason 'stolen before
 
 // repeatEmergencies covers each key at most once, because a second emergency would count its
 // successor as stolen. It includes the backup's next keys, because they may have signed since.
-//
-// The scopes of the stored emergencies can miss a theft: old ones are dropped, and a domain may
-// have joined the robbed pool and left it again. The domain's own keys still show that theft, but
-// they vanish with a purge. So either kind of evidence is enough.
-func (s *undoneScript) repeatEmergencies() {
+func (s *undoneScript) repeatEmergencies(thefts []state.Theft) {
 	isForAll := false
-	emergencies := map[state.ID][]*state.Rotation{} // by domain
-	for _, r := range s.old.Rotations() {
-		if _, isKnown := s.backup.Rotation(r.ID); isKnown || !r.IsEmergency() {
-			continue
-		}
+	for _, r := range s.old.EmergenciesSince(s.backup) {
 		s.addLine("# Emergency: %q", r.Reason)
 		isForAll = isForAll || r.Scope.All
-		if isForAll {
-			continue
-		}
-		for _, st := range []state.State{s.backup, s.old} { // a domain may have changed its pool
-			for d := range st.KeyStatus().DomainsInScope(&r.RotationSpec) {
-				emergencies[d.ID] = append(emergencies[d.ID], r)
-			}
-		}
 	}
 	var selection []string
 	if isForAll {
 		selection = []string{"--all"}
 	} else {
-		for d := range s.backup.Domains(state.ID{}) {
-			list := emergencies[d.ID]
-			leaked := s.old.LeakedSince(s.backup.WithPendingLeaks(d))
-			if (list != nil || leaked != nil) && !s.spareImportedKeys(d, list, leaked) {
-				selection = append(selection, d.ID.String())
+		for _, t := range thefts {
+			if len(t.Selectors) > 0 && !s.spareImportedKeys(t) {
+				selection = append(selection, t.Domain.String())
 			}
 		}
 	}
@@ -149,14 +143,13 @@ func (s *undoneScript) repeatEmergencies() {
 	}
 }
 
-// spareImportedKeys reports whether the emergencies spared an imported key of d, which other tenants
-// may share. If so, it repeats them for each of the other keys. The keys at the selectors in leaked
-// were not spared.
-func (s *undoneScript) spareImportedKeys(d *state.Domain, emergencies []*state.Rotation, leaked []string) bool {
+// spareImportedKeys reports whether a theft spared an imported key, which other tenants may share.
+// If so, it repeats the emergency for each of the domain's other keys.
+func (s *undoneScript) spareImportedKeys(t state.Theft) bool {
+	d, _ := s.backup.Domain(t.Domain)
 	var spared []string
 	for slot := range d.ImportedKeys() {
-		covers := func(r *state.Rotation) bool { return s.backup.HasLeaked(r, d, &slot) }
-		if !slices.ContainsFunc(emergencies, covers) && !slices.Contains(leaked, slot.Selector) {
+		if !slices.Contains(t.Selectors, slot.Selector) {
 			spared = append(spared, slot.Selector)
 		}
 	}
@@ -180,16 +173,12 @@ func (s *undoneScript) admitTenants() {
 		if was, ok := s.backup.Accounts().Tenant(t.ID); !ok {
 			s.addLine("authd tenant add%s%s -- %s", optionalFlag("name", t.Name), optionalFlag("pool", t.Pool),
 				quoteShell(t.ID))
-		} else if was.Suspended && !stayedSuspended(was, t) {
+		} else if was.Suspended && !t.Suspended {
 			s.addLine("authd tenant set --no-suspended -- %s", quoteShell(t.ID))
+		} else if was.Suspended && s.enabled[t.ID] {
+			s.addLine("authd tenant set --no-suspended -- %s # Only until its domains are back.", quoteShell(t.ID))
 		}
 	}
-}
-
-// stayedSuspended reports whether a tenant was suspended without a break, in which it could have
-// added domains.
-func stayedSuspended(was, now *accounts.Tenant) bool {
-	return was.Suspended && now.Suspended && was.SuspendedAt == now.SuspendedAt
 }
 
 // suspendTenants also suspends deleted tenants, which cannot be deleted while they have domains.
@@ -197,7 +186,7 @@ func (s *undoneScript) suspendTenants() {
 	for t := range s.old.Accounts().StoredTenants() {
 		was, existed := s.backup.Accounts().Tenant(t.ID)
 		switch {
-		case existed && stayedSuspended(was, t):
+		case existed && was.Suspended && !s.enabled[t.ID]:
 		case existed && t.Deleted:
 			s.addLine("authd tenant set --suspended -- %s # It was deleted.", quoteShell(t.ID))
 		case t.Suspended && !t.Deleted:
@@ -221,6 +210,7 @@ func (s *undoneScript) updateDomains() {
 			continue
 		}
 		if wasDeleted {
+			s.enabled[d.Tenant] = true
 			s.addLine("authd domain restore %s # %s", was.ID, was.Name.Host())
 		}
 		if exists {
@@ -251,6 +241,7 @@ func (s *undoneScript) repeatSettings(was, d *state.Domain) {
 	if d.Mode != was.Mode || d.Name != was.Name {
 		s.addLine("# Choose the mode again on this domain's setup page, and then its hosts: %s", importRow(d))
 	} else if modeAndHosts(d) != modeAndHosts(was) {
+		s.enabled[d.Tenant] = true
 		s.addLine("authd domain set %s --return-path-domain=%s --tracking-domain=%s",
 			d.ID, quoteShell(d.ReturnPathDomain().Host()), quoteShell(d.TrackingDomain().Host()))
 	}
@@ -277,6 +268,7 @@ func (s *undoneScript) importDomains() {
 			s.addLine("# Never verified: %s", importRow(d))
 		default:
 			if purges := s.purgePredecessor(d); s.importKeepsRecords(d, purges) {
+				s.enabled[d.Tenant] = true
 				rows = append(rows, importRow(d))
 				prefix = ""
 			} else {

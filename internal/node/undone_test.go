@@ -30,7 +30,7 @@ import (
 // hostileText prints something, or breaks the script, wherever a shell sees it unquoted.
 const hostileText = "it's \"$(echo a >&2)\" `echo b >&2`; \\"
 
-// After a random history, a restore and the script, clients must see what they saw before the
+// After a random history, an exact restore and the script, clients must see what they saw before the
 // restore, no stolen key may be left, and no other imported key may count as stolen. Only a domain
 // that is newer than a change of the platform may be postponed. A real shell reads the script.
 //

@@ -1,0 +1,199 @@
+package state
+
+import (
+	"slices"
+
+	"authd/keys"
+	"authd/state/accounts"
+	"authd/zone/dnsdata"
+)
+
+// This file keeps a restore from reviving what the replaced data shows as ended. It copies no key
+// and no token from that data, so the restored cluster has no credential that the backup lacks.
+
+// Endings holds what has lost the right to send between a backup and a later state of its cluster.
+// It lets the caller drop both states before the restore rewrites every domain.
+type Endings struct {
+	Tokens  []*accounts.AccessToken // those of the backup that were revoked, except admin tokens
+	Tenants []*accounts.Tenant      // the suspended ones that the backup lacks, or has unsuspended
+	Thefts  []Theft                 // in order of domain ID
+}
+
+// A Theft says which keys of a backup's domain are stolen, and how far their replacement had come.
+type Theft struct {
+	Domain ID
+	Name   dnsdata.Name
+	// Selectors has the stolen keys of which the backup does not know. It is empty if the backup's own
+	// emergency has only advanced.
+	Selectors []string
+
+	// These hold selectors too.
+	leaked     []string // all stolen keys
+	stopped    []string // those that must not sign, even if mail then waits
+	revoked    []string // those that had left DNS
+	successors []string // the clean keys that had signed
+
+	cachedUntil int64 // the later [Domain.LeakCachedUntil]
+}
+
+// EndedSince returns what has ended between backup and st, which must have all of its changes.
+func (st State) EndedSince(backup State) (e Endings) {
+	for t := range backup.accounts.Tokens() {
+		if _, ok := st.accounts.Token(t.ID); !ok && t.Role != accounts.RoleAdmin {
+			e.Tokens = append(e.Tokens, t)
+		}
+	}
+	for t := range st.accounts.Tenants("") {
+		if was, ok := backup.accounts.Tenant(t.ID); t.Suspended && (!ok || !was.Suspended) {
+			e.Tenants = append(e.Tenants, t)
+		}
+	}
+	emergencies := st.EmergenciesSince(backup)
+	for was := range backup.Domains(ID{}) {
+		if theft := st.findTheft(backup.WithPendingLeaks(was), emergencies); theft.leaked != nil {
+			e.Thefts = append(e.Thefts, theft)
+		}
+	}
+	return e
+}
+
+// EmergenciesSince returns the stored emergencies of st that backup lacks, oldest first.
+func (st State) EmergenciesSince(backup State) []*Rotation {
+	return slices.DeleteFunc(slices.Clone(st.rotations), func(r *Rotation) bool {
+		return !r.IsEmergency() || backup.rotations.find(r.ID) != nil
+	})
+}
+
+// findTheft compares was, a domain of a backup, with its version in st.
+//
+// If st still has a key, it knows whether that is stolen. But a slot forgets a revoked key, and a
+// purge forgets them all. Such a key counts as stolen if the domain was robbed since the backup.
+// That may blame a key that ended on schedule, which fails no message, because it had left DNS.
+//
+// Two kinds of evidence show a robbery, and each can be missing. Old emergencies are dropped, and a
+// domain may have joined the robbed pool and left it again. The domain's own marks vanish with a
+// purge.
+func (st State) findTheft(was *Domain, emergencies []*Rotation) Theft {
+	d := &Domain{} // if it was purged
+	if stored, ok := st.Domain(was.ID); ok {
+		d = st.WithPendingLeaks(stored)
+	}
+	emergencies = slices.DeleteFunc(slices.Clone(emergencies), func(r *Rotation) bool {
+		return !r.selects(was) && (d.ID != was.ID || !r.selects(d))
+	})
+	// Only the end of a leaked key advances LeakCachedUntil.
+	wasRobbed := len(emergencies) > 0 || d.LeakCachedUntil > was.LeakCachedUntil
+	for s := range d.allSlots() {
+		earlier, _ := was.SlotBySelector(s.Selector)
+		wasRobbed = wasRobbed || s.Leaked && !earlier.Leaked
+	}
+	coversImports := func(r *Rotation) bool { return r.Leak == LeakSigned || r.Leak == LeakAll }
+
+	theft := Theft{Domain: was.ID, Name: was.Name, cachedUntil: d.LeakCachedUntil}
+	for s := range was.allSlots() {
+		var current *keys.Slot
+		if s.Stage != keys.Empty {
+			current = d.slotWithKey(s.Key.Payload)
+		}
+		var hasLeaked bool
+		switch {
+		case current != nil:
+			hasLeaked = current.Leaked
+		case s.Stage == keys.Empty: // the customer may have a copy of its last key
+			later, _ := d.SlotBySelector(s.Selector)
+			hasLeaked = s.FirstSigned != 0 && later.Stage == keys.Empty && later.Leaked
+		case s.Key.Imported: // other tenants may share it, so it needs evidence of its own
+			hasLeaked = st.isLeakedKey(s.Key.Payload) || slices.ContainsFunc(emergencies, coversImports)
+		default:
+			hasLeaked = wasRobbed
+		}
+		if !hasLeaked && !s.Leaked {
+			if current != nil && current.Stage >= keys.Active {
+				theft.successors = append(theft.successors, s.Selector)
+			}
+			continue
+		}
+		if !s.Leaked {
+			theft.Selectors = append(theft.Selectors, s.Selector)
+		} else if s.Stage == keys.Empty {
+			continue
+		}
+		theft.leaked = append(theft.leaked, s.Selector)
+		if current == nil {
+			theft.revoked = append(theft.revoked, s.Selector)
+		}
+		if slices.ContainsFunc(emergencies, func(r *Rotation) bool { return r.StopSigning && st.HasLeaked(r, was, s) }) {
+			theft.stopped = append(theft.stopped, s.Selector)
+		}
+	}
+	return theft
+}
+
+// WithEndings returns st, a result of [State.ForNewCluster], with the endings since its backup.
+func (st State) WithEndings(e Endings) State {
+	var entries []Entry
+	add := func(c Command) {
+		entries = append(entries, Entry{Actor: "local", Reason: "kept by the restore", Command: c})
+	}
+	for _, t := range e.Tokens {
+		add(accounts.RevokeAccessToken{ID: t.ID})
+	}
+	for _, t := range e.Tenants {
+		if _, ok := st.accounts.Tenant(t.ID); !ok { // or the application could add it unsuspended
+			add(accounts.AddTenant{ID: t.ID})
+			add(accounts.PatchTenant{ID: t.ID, Name: &t.Name})
+			add(accounts.PatchTenant{ID: t.ID, Pool: &t.Pool}) // rejected if the pool is newer too
+		}
+		add(accounts.PatchTenant{ID: t.ID, Suspended: new(true)})
+	}
+	st, _, _ = st.Apply(st.Index()+1, entries)
+
+	w := st.fork()
+	for _, theft := range e.Thefts {
+		w.editDomain(theft.Domain, func(_, d *Domain) Result {
+			w.resumeEmergency(d, theft)
+			return resultChanged
+		})
+		w.healthChanges = nil
+	}
+	return w.State
+}
+
+// resumeEmergency marks the stolen keys of d, and repeats the steps that the old cluster had taken,
+// as far as the backup has the keys. Without a successor, a stolen key signs until another is ready,
+// as in any emergency.
+func (w *writer) resumeEmergency(d *Domain, theft Theft) {
+	now := w.KeyTime()
+	d.exposedSince = now
+	for i := range d.Rings {
+		r := &d.Rings[i]
+		for j := range r.Slots {
+			s := &r.Slots[j]
+			if !slices.Contains(theft.leaked, s.Selector) {
+				continue
+			}
+			s.Leaked = true
+			if s.Stage == keys.Active && slices.Contains(theft.stopped, s.Selector) {
+				r.Apply(keys.Step{Slot: j, To: keys.Retired}, keys.Key{}, now)
+			}
+		}
+		links, _ := w.links(d, r, keys.Never)
+		for j := range r.Slots {
+			s, active := &r.Slots[j], r.Active()
+			// A standby that has signed needs no wait, because receivers have found it all along.
+			isReady := s.Stage == keys.Standby && slices.Contains(theft.successors, s.Selector) && !s.Key.IsLost()
+			isLinked := links[j] == keys.Linked || links[j] == keys.Pasted
+			if isReady && isLinked && (active < 0 || r.Slots[active].Leaked) {
+				s.FirstSigned = now // or an unfinished emergency of the backup would mark it
+				r.Apply(keys.Step{Slot: j, To: keys.Active}, keys.Key{}, now)
+			}
+		}
+		for j, s := range r.Slots {
+			if s.Stage != keys.Empty && s.Stage != keys.Active && slices.Contains(theft.revoked, s.Selector) {
+				r.Apply(keys.Step{Slot: j, To: keys.Empty}, keys.Key{}, now)
+				d.LeakCachedUntil = max(d.LeakCachedUntil, w.time) // the evidence for a second restore
+			}
+		}
+	}
+	d.LeakCachedUntil = max(d.LeakCachedUntil, theft.cachedUntil)
+}
