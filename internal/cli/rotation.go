@@ -102,10 +102,11 @@ domain counts as switched when a good key signs. Until then, the output says why
 signs, and how to stop it. Domains whose mail has stopped are listed.
 
 An emergency covers only the domains that you select. If others share an imported key with them, the
-output names them, and prints the command with --all-holders that covers them all.
+output names them, and prints the command with --all-holders that covers them all. If a mail server
+was robbed, use "authd token revoke-compromised" instead, because its token can read every pool's keys.
 
     authd rotation start-emergency send.customer.example --reason "the key was in a public bucket"
-    authd rotation start-emergency --tenant acme --reason "a mail server's disk was stolen"
+    authd rotation start-emergency --tenant acme --reason "its keys were in a public bucket"
     authd rotation start-emergency customer.example --selector s1 --all-holders --reason "a shared key"
     authd rotation start-emergency --all --all-keys --reason "an intruder was on a node"
 `

@@ -633,3 +633,16 @@ func TestRevokeCompromisedTokenEdgeCases(t *testing.T) {
 	}
 	h.MustDo(http.StatusUnauthorized, "GET", "/v1/tokens/self", "")
 }
+
+// A mail server's token reads every pool's keys, so a narrow emergency does not end its theft.
+func TestNarrowEmergencyNamesCommandForTokens(t *testing.T) {
+	env := servertest.New(t)
+	env.AddDelegatedDomain("acme", "send.a.example")
+	for selection, want := range map[string]bool{`"pool":"default"`: true, `"tenant":"acme"`: true, `"all":true`: false} {
+		resp := env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"reason":"test",`+selection+`}`)
+		message := servertest.Decode[api.Rotation](env, resp).Exposure.Message
+		if got := strings.Contains(message, "authd token revoke-compromised"); got != want {
+			t.Errorf("the emergency for %s says %q, want the command for tokens: %t", selection, message, want)
+		}
+	}
+}
