@@ -114,6 +114,7 @@ type DomainConnectTemplate struct {
 	VariableDescription string                `json:"variableDescription"`
 	Shared              bool                  `json:"shared" doc:"Same as sharedProviderName, for DNS providers that implement an earlier version of the specification."`
 	SharedProviderName  bool                  `json:"sharedProviderName" doc:"Whether links include the name of the sending account for the DNS provider to display."`
+	MultiInstance       bool                  `json:"multiInstance" doc:"Whether the DNS provider must keep the records that it has added for another tenant."`
 	SyncPubKeyDomain    string                `json:"syncPubKeyDomain" doc:"Domain that publishes the public key for verifying signed links."`
 	SyncRedirectDomain  string                `json:"syncRedirectDomain,omitempty" doc:"Domain to which customers are redirected afterward."`
 	Records             []DomainConnectRecord `json:"records"`

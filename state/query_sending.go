@@ -144,7 +144,7 @@ func (v Sending) Route(d *Domain, now int64) Route {
 	}
 	// Targets in a platform zone get no certificates, because they would share one quota at the CA.
 	host, isCustomers := d.WorkingHostFor(PurposeTracking)
-	if isCustomers && v.hasLinkAddress(pool) && v.hostResolves(d, health.Tracking, d.Targets.Tracking, now) &&
+	if isCustomers && v.HasLinkAddress(pool) && v.hostResolves(d, health.Tracking, d.Targets.Tracking, now) &&
 		v.trackingCertTime(d, now) <= now {
 		route.TrackingDomain = host
 	}
@@ -178,8 +178,8 @@ func (v Sending) hostResolves(d *Domain, s health.Subject, target zone.Target, n
 	return !isDeniedByCaches && !isInDoubt && !v.st.isZoneDown(target.Platform)
 }
 
-// hasLinkAddress reports whether the link hosts of p lead to an address, as far as authd knows.
-func (v Sending) hasLinkAddress(p *platform.Pool) bool {
+// HasLinkAddress reports whether the link hosts of p lead to an address, as far as authd knows.
+func (v Sending) HasLinkAddress(p *platform.Pool) bool {
 	if p.TrackingCNAME == "" {
 		return len(p.TrackingAddresses) > 0
 	}

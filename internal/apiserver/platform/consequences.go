@@ -40,6 +40,8 @@ const (
 	harmCopied     harm = "copied"
 	harmDNS        harm = "dns"
 	harmRecord     harm = "record"
+
+	harmCertificates harm = "certificates"
 )
 
 const (
@@ -78,6 +80,7 @@ func PredictEffects(before, after state.State, commands []state.Command) request
 				p.compareDelegatedZone(c.Domain)
 			} else {
 				p.comparePlatformZone(c.PlatformApex)
+				p.compareLinkHosts()
 			}
 		case platform.RemoveZone:
 			p.comparePlatformZone(c.Apex)
@@ -88,6 +91,7 @@ func PredictEffects(before, after state.State, commands []state.Command) request
 	}
 	if !onlySetsRecords {
 		warnings = append(warnings, introducedPoolWarnings(before, after, commands)...)
+		warnings = append(warnings, templateWarnings(before, after, commands)...)
 	}
 	return request.Effects{Consequences: p.lines, Warnings: warnings}
 }
@@ -179,6 +183,7 @@ func (p *prediction) comparePlatform() {
 	if len(uses) == 0 {
 		return
 	}
+	p.compareLinkHosts()
 	for old := range p.before.PlatformConfig().Pools() {
 		next, exists := p.after.PlatformConfig().Pool(old.ID)
 		if exists {

@@ -356,7 +356,8 @@ func TestTemplatesFollowPublicRepositoryRules(t *testing.T) {
 		rule(x.Version > 0, "the version is positive")
 		rule(x.SyncPubKeyDomain != "" && !x.WarnPhishing, "links are signed")
 		rule(x.SyncRedirectDomain != "" && !strings.Contains(x.SyncRedirectDomain, " "), "the redirect domain is valid")
-		rule(!x.SyncBlock && !x.MultiInstance && !x.HostRequired, "options that Cloudflare rejects are unset")
+		rule(!x.SyncBlock && !x.HostRequired, "links work, also for the apex")
+		rule(x.MultiInstance, "a second tenant's records replace no others") // Cloudflare ignores the flag
 		rule(x.SharedProviderName && x.Shared, "the template is marked as shared, also for older providers")
 		rule(len(x.Records) > 0, "there are records")
 		for i, r := range x.Records {

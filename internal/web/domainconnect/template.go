@@ -67,7 +67,7 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 		return app, fmt.Errorf("build template for %s: the customer would have to delegate all of %s", d.Name, zone)
 	}
 	app.Template = api.DomainConnectTemplate{
-		ProviderID: p.ProviderID, ProviderName: p.Name, ServiceName: "Mail from your own domain", Version: 1,
+		ProviderID: p.ProviderID, ProviderName: p.Name, ServiceName: "Mail from your own domain", Version: 2,
 		Description: "Lets the platform send mail as the customer's domain. Keys and addresses change " +
 			"behind these records.",
 		VariableDescription: idTemplateVariable + ": a random ID of the domain, chosen by the platform. " +
@@ -75,6 +75,8 @@ func NewApplyRequest(p Platform, account string, d api.Domain, zone string) (App
 			"The customer's records contain both permanently.",
 		SyncPubKeyDomain: p.KeyDomain, SyncRedirectDomain: p.RedirectHost,
 		Shared: true, SharedProviderName: true,
+		// Otherwise a provider may replace one tenant's records when a second applies the template.
+		MultiInstance: true,
 	}
 	hash := sha256.New()
 	fmt.Fprintln(hash, p.KeyDomain, accountParam) // a template without this parameter would hide the sending account
