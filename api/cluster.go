@@ -142,6 +142,17 @@ func (c *Client) GetBackup(ctx context.Context) (*SnapshotReader, error) {
 	return snapshot, nil
 }
 
+// ReportBackupCopy tells the cluster that the copying of a snapshot begins, or has failed. The cluster
+// reports an [Issue] if it fails or never ends, until the same token calls [Client.ConfirmBackup].
+func (c *Client) ReportBackupCopy(ctx context.Context, failed bool) error {
+	req := newRequest(http.MethodPost, v1Path("cluster", "backup", "copy"))
+	if failed {
+		req.query.Set("failed", "true")
+	}
+	_, err := doJSON[struct{}](ctx, c, req, nil)
+	return err
+}
+
 // ConfirmBackup tells the cluster that a complete snapshot has been stored. The cluster
 // reports an [Issue] when the latest such backup is too old, or needs a key-encryption key that was
 // replaced. kekVersion is the snapshot's [SnapshotReader.KEKVersion].

@@ -535,6 +535,9 @@ func (w *world) LastBackup() (time.Time, uint16) {
 	return time.Unix(w.backup.Load(), 0), uint16(w.backupKEKVersion.Load())
 }
 
+func (*world) SetBackupJobs(map[string]cluster.BackupJob) error { return nil }
+func (*world) BackupJobs() map[string]cluster.BackupJob         { return nil }
+
 func (w *world) RecordBackup(at time.Time, _ uint16) error {
 	w.backup.Store(at.Unix())
 	return nil

@@ -160,6 +160,8 @@ type MemberStatus struct {
 	LastBackupAt time.Time // when a backup was last saved through it, or zero if unknown
 	// OldestBackupKEKVersion is the oldest KEK version that the last backup needs.
 	OldestBackupKEKVersion uint16
+	// BackupJobs holds the jobs by the ID of their token, or by the member's own if they need none.
+	BackupJobs map[string]BackupJob
 	// Signers lists the mail servers of which the member has learned during its Uptime.
 	Signers []SignerContact
 	Uptime  time.Duration
@@ -198,6 +200,7 @@ func (ms *Members) Status(ctx context.Context) []MemberStatus {
 			CAKEKVersion:   r.CAKEKVersion,
 			Issues:         r.Issues,
 			Release:        r.Release,
+			BackupJobs:     r.BackupJobs,
 			Signers:        r.Signers,
 			Uptime:         r.Uptime,
 			TokenUses:      r.TokenUses,

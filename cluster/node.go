@@ -425,6 +425,8 @@ type Config struct {
 	// LastBackup returns when a backup was last saved through this node, and the oldest KEK version
 	// that the backup needs. It returns the zero time if that is unknown. LastBackup may be nil.
 	LastBackup func() (time.Time, uint16)
+	// BackupJobs returns [MemberStatus.BackupJobs] for this node. It may be nil.
+	BackupJobs func() map[string]BackupJob
 	// IsLocalAddress reports whether this machine has ip. It may be nil.
 	IsLocalAddress func(ip netip.Addr) bool
 	// Logger receives messages for the operator.

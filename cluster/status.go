@@ -40,6 +40,8 @@ type statusResponse struct {
 	LastBackupAt int64 `cbor:"75,keyasint,omitempty"`
 	// OldestBackupKEKVersion is the oldest KEK version that the last backup needs.
 	OldestBackupKEKVersion uint16 `cbor:"79,keyasint,omitempty"`
+	// BackupJobs is described at [MemberStatus].
+	BackupJobs map[string]BackupJob `cbor:"110,keyasint,omitempty"`
 	// Signers lists the mail servers that have contacted the node.
 	Signers []SignerContact `cbor:"90,keyasint,omitempty"`
 	Uptime  time.Duration   `cbor:"91,keyasint,omitempty"`
@@ -72,6 +74,9 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		if n.config.IsLocalAddress != nil && n.config.IsLocalAddress(a) {
 			r.LocalAddresses = append(r.LocalAddresses, a)
 		}
+	}
+	if n.config.BackupJobs != nil {
+		r.BackupJobs = n.config.BackupJobs()
 	}
 	if n.config.LastBackup != nil {
 		at, kek := n.config.LastBackup()

@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -50,6 +51,7 @@ func (l *issueList) addRedundancy() {
 		l.add(api.IssueInstallIncomplete, api.SubjectNameServers, format, strings.Join(addresses, " and "))
 	}
 	l.addUnpublishedNode()
+	l.addFailedBackupCopies()
 
 	last := slices.MaxFunc(l.members, func(a, b cluster.MemberStatus) int {
 		return a.LastBackupAt.Compare(b.LastBackupAt)
@@ -71,5 +73,39 @@ func (l *issueList) addRedundancy() {
 	case kek != 0 && last.OldestBackupKEKVersion != kek:
 		l.add(api.IssueBackupOverdue, "", "the last backup may need an earlier version of the key-encryption key "+
 			"(KEK) than %d", kek).Remedy = remedyBackupKEK
+	}
+}
+
+// addFailedBackupCopies adds an issue for each job whose last copy has failed or hangs, because its
+// copies may be the only ones that leave the nodes.
+func (l *issueList) addFailedBackupCopies() {
+	jobs := map[string]cluster.BackupJob{}
+	for _, m := range l.members {
+		for id, seen := range m.BackupJobs {
+			job := jobs[id]
+			job.CopyStartedAt = max(job.CopyStartedAt, seen.CopyStartedAt)
+			job.CopyFailedAt = max(job.CopyFailedAt, seen.CopyFailedAt)
+			if seen.SucceededAt < l.now.Add(maxBackupAge).UnixNano() { // a later time comes from a wrong clock
+				job.SucceededAt = max(job.SucceededAt, seen.SucceededAt)
+			}
+			jobs[id] = job
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(jobs)) {
+		job := jobs[id]
+		failedAt := job.CopyFailedAt
+		if l.now.Sub(time.Unix(0, job.CopyStartedAt)) >= maxBackupAge {
+			failedAt = max(failedAt, job.CopyStartedAt)
+		}
+		if failedAt == 0 || failedAt < job.SucceededAt {
+			continue
+		}
+		const format = "the backup that %s saved on %s was not copied elsewhere"
+		day := time.Unix(0, failedAt).UTC().Format(time.DateOnly)
+		if _, ok := l.st.Accounts().Token(id); ok {
+			l.add(api.IssueBackupOverdue, id, format, "token "+id, day).Remedy = remedyBackupCopy
+		} else if slices.ContainsFunc(l.members, func(m cluster.MemberStatus) bool { return m.ID == id }) {
+			l.add(api.IssueBackupOverdue, id, format, "root on "+id, day).Remedy = remedyLocalBackupCopy
+		}
 	}
 }

@@ -33,7 +33,7 @@ var wantOperations = map[string]string{
 	"root admin signer": `get-signing-keys list-signing-changes sign-digest check-alignment
 		submit-dmarc-report`,
 	"root admin app staff signer": `get-current-token`,
-	"root admin backup":           `get-backup confirm-backup`,
+	"root admin backup":           `get-backup confirm-backup report-backup-copy`,
 	"root admin staff tls_proxy":  `check-certificate-allowed`,
 	"root admin staff metrics":    `get-metrics`,
 	"link":                        `get-setup check-setup update-setup-mode`,

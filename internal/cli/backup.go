@@ -27,7 +27,7 @@ type backupSaveCmd struct {
 	clientFlags
 	File        string   `arg:"" help:"Path of the backup file to create."`
 	Recipient   []string `env:"AUTHD_BACKUP_RECIPIENT" placeholder:"KEY" help:"Encrypt the backup to these comma-separated age public keys. Each recipient can decrypt it."`
-	CopyCommand string   `env:"AUTHD_BACKUP_COPY_COMMAND" placeholder:"COMMAND" help:"Shell command that copies $$FILE to another location after it is saved. If the command fails, the backup is not recorded as saved."`
+	CopyCommand string   `env:"AUTHD_BACKUP_COPY_COMMAND" placeholder:"COMMAND" help:"Shell command that copies $$FILE to another location after it is saved. If it fails, the status says so until a backup with the same token succeeds."`
 }
 
 func (backupSaveCmd) Help() string {
@@ -71,7 +71,10 @@ func (c *backupSaveCmd) Run(s *session) error {
 		return err
 	}
 	if c.CopyCommand != "" {
+		// The copy matters most if the cluster has just failed, so no report may prevent it.
+		_ = s.api.ReportBackupCopy(s.Ctx, false)
 		if err := s.RunShell(c.CopyCommand, "FILE="+c.File); err != nil {
+			_ = s.api.ReportBackupCopy(s.Ctx, true) // without it, the copy counts as one that never ended
 			return fmt.Errorf("the backup was saved to %s, but the copy command failed: %w", c.File, err)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -424,4 +425,25 @@ func (m lastBackupMarker) LastBackup() (at time.Time, kek uint16) {
 		return time.Time{}, 0
 	}
 	return time.Unix(seconds, 0), kek
+}
+
+// backupJobsFile holds the outcomes of the jobs that save backups through this node, in JSON.
+const backupJobsFile = "backup-jobs"
+
+// SetBackupJobs stores jobs.
+func (m lastBackupMarker) SetBackupJobs(jobs map[string]cluster.BackupJob) error {
+	text, err := json.Marshal(jobs)
+	if err != nil {
+		return err
+	}
+	return replaceFile(filepath.Join(m.dir, backupJobsFile), text, 0o600)
+}
+
+// BackupJobs returns the jobs last passed to [lastBackupMarker.SetBackupJobs], or nil.
+func (m lastBackupMarker) BackupJobs() (jobs map[string]cluster.BackupJob) {
+	text, _ := os.ReadFile(filepath.Join(m.dir, backupJobsFile)) // a missing file makes Unmarshal fail
+	if json.Unmarshal(text, &jobs) != nil {
+		return nil
+	}
+	return jobs
 }

@@ -111,7 +111,8 @@ func (in *Installer) setOldNodeAside(env *cmdenv.Env) error {
 	if holdsNode(in.DataDir) || fileExists(filepath.Join(in.DataDir, lastGoodConfigFile)) {
 		var path string
 		err := in.inDataDir(func() (err error) {
-			path, err = cluster.SetNodeAside(in.DataDir, joinedFile, restoreFile, lastGoodConfigFile, backupMarkerFile)
+			path, err = cluster.SetNodeAside(in.DataDir, joinedFile, restoreFile, lastGoodConfigFile,
+				backupMarkerFile, backupJobsFile)
 			return err
 		})
 		if err != nil {

@@ -356,6 +356,7 @@ func (p *process) openNode(keks keys.KEKStore, source keys.PairSource) (*cluster
 		Random:           rand.Reader,
 		Release:          buildinfo.Release(),
 		LastBackup:       lastBackupMarker{p.config.DataDir}.LastBackup,
+		BackupJobs:       lastBackupMarker{p.config.DataDir}.BackupJobs,
 		IsLocalAddress:   isLocal,
 	})
 }

@@ -2,6 +2,7 @@ package nodes
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -27,14 +28,20 @@ type Snapshots interface {
 
 // A BackupHistory remembers when the last backup was saved, and the oldest version of the
 // key-encryption key that the backup needs. LastBackup returns zero values if no backup is known.
-// A version of 0 means that the version is unknown.
+// A version of 0 means that the version is unknown. It also remembers [cluster.MemberStatus.BackupJobs].
 type BackupHistory interface {
 	RecordBackup(at time.Time, kekVersion uint16) error
 	LastBackup() (at time.Time, kekVersion uint16)
+	SetBackupJobs(map[string]cluster.BackupJob) error
+	BackupJobs() map[string]cluster.BackupJob
 }
 
 type confirmBackupRequest struct {
 	KEKVersion uint16 `query:"kek_version" doc:"The value of the backup's Authd-Kek-Version header. Without it, the cluster assumes that the backup may need any earlier key-encryption key."`
+}
+
+type reportBackupCopyRequest struct {
+	Failed bool `query:"failed" doc:"The copy has failed. Otherwise it is about to begin."`
 }
 
 func (a *API) registerBackups(routes *request.Routes) {
@@ -71,8 +78,48 @@ func (a *API) registerBackups(routes *request.Routes) {
 		if a.BackupHistory == nil {
 			return nil, nil
 		}
-		return nil, a.BackupHistory.RecordBackup(a.Now(), in.KEKVersion)
+		return nil, errors.Join(a.BackupHistory.RecordBackup(a.Now(), in.KEKVersion),
+			a.updateBackupJob(ctx, func(job *cluster.BackupJob) {
+				*job = cluster.BackupJob{SucceededAt: a.Now().UnixNano()}
+			}))
 	})
+	request.Register(routes, request.Op("report-backup-copy", "POST /v1/cluster/backup/copy",
+		"Report that the copying of a backup begins, or has failed",
+		"`GET /v1/status` reports a copy that fails or never ends, until the same token confirms a backup or is",
+		"revoked. `authd backup save --copy-command` calls this operation automatically.",
+	), func(ctx context.Context, in *reportBackupCopyRequest) (*struct{}, error) {
+		if a.BackupHistory == nil {
+			return nil, nil
+		}
+		return nil, a.updateBackupJob(ctx, func(job *cluster.BackupJob) {
+			if now := a.Now().UnixNano(); in.Failed {
+				job.CopyFailedAt, job.CopyStartedAt = now, 0
+			} else {
+				job.CopyFailedAt = max(job.CopyFailedAt, job.CopyStartedAt) // that copy never ended
+				job.CopyStartedAt = now
+			}
+		})
+	})
+}
+
+// updateBackupJob changes the caller's job, and forgets those whose tokens are revoked.
+func (a *API) updateBackupJob(ctx context.Context, update func(*cluster.BackupJob)) error {
+	a.backupJobsMu.Lock()
+	defer a.backupJobsMu.Unlock()
+	jobs := map[string]cluster.BackupJob{}
+	for id, job := range a.BackupHistory.BackupJobs() {
+		if _, ok := a.Replica.State().Accounts().Token(id); ok || id == a.NodeID {
+			jobs[id] = job
+		}
+	}
+	id := a.NodeID
+	if token := request.FromContext(ctx).Caller.Token; token != nil {
+		id = token.ID
+	}
+	job := jobs[id]
+	update(&job)
+	jobs[id] = job
+	return a.BackupHistory.SetBackupJobs(jobs)
 }
 
 const (

@@ -105,3 +105,6 @@ func (s *fakeBackupHistory) RecordBackup(at time.Time, kekVersion uint16) error 
 }
 
 func (s *fakeBackupHistory) LastBackup() (time.Time, uint16) { return s.savedAt, s.kekVersion }
+
+func (*fakeBackupHistory) SetBackupJobs(map[string]cluster.BackupJob) error { return nil }
+func (*fakeBackupHistory) BackupJobs() map[string]cluster.BackupJob         { return nil }

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"authd/api"
@@ -34,6 +35,8 @@ type API struct {
 	SnapshotDownloadSlots *fairqueue.Semaphore // limits concurrent snapshot downloads
 	NodeID                string               // the ID of the local node
 	Now                   func() time.Time
+
+	backupJobsMu sync.Mutex // serializes the changes to BackupHistory's jobs
 }
 
 // Node is the subset of [cluster.Node] that this package uses. The methods are documented there.

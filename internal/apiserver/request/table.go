@@ -98,14 +98,15 @@ var routeTable = map[string]access{
 	"list-audit-events":         admin | staff,
 	"check-certificate-allowed": admin | staff | tlsProxy | ownCopy,
 
-	"invite-node":      root, // a join token carries the KEK
-	"update-node":      admin,
-	"set-node-address": admin,
-	"delete-node":      admin,
-	"rotate-kek":       admin,
-	"confirm-time":     admin,
-	"get-backup":       admin | backup,
-	"confirm-backup":   admin | backup,
+	"invite-node":        root, // a join token carries the KEK
+	"update-node":        admin,
+	"set-node-address":   admin,
+	"delete-node":        admin,
+	"rotate-kek":         admin,
+	"confirm-time":       admin,
+	"get-backup":         admin | backup,
+	"confirm-backup":     admin | backup,
+	"report-backup-copy": admin | backup,
 
 	"get-readiness": public,
 	"get-metrics":   admin | staff | metrics | ownCopy,
