@@ -30,7 +30,7 @@ func TestChangeOfTemplateWarns(t *testing.T) {
 		{"/v1/pools/default", `{"algorithms":["rsa","ed25519"]}`},
 		{"/v1/pools/default", `{"rotation_days":30}`},
 		{"/v1/settings", `{"brand_label":"other"}`},
-		{"/v1/settings", `{"tagline":"Hello"}`},
+		{"/v1/settings", `{"color":"#000000"}`},
 		{"/v1/settings", `{"domain_connect_provider":"other.example"}`},
 		{"/v1/zones/q-dns.test", `{"contact":"dns@p-dns.test"}`},
 		{"/v1/nameservers/ns3", `{"addresses":["192.0.2.3"]}`},
