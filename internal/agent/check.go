@@ -120,7 +120,7 @@ func (p Problem) Hint() string {
 	case api.HasStatus(p.Err, http.StatusForbidden):
 		return "the token needs the signer role"
 	case errors.Is(p.Err, syscall.ECONNREFUSED):
-		return "check that nodes lists the nodes' API addresses"
+		return "check that the node runs, and that nodes has the address of its API"
 	}
 	return ""
 }

@@ -66,10 +66,9 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 		return err
 	}
 	return s.printLineOrJSON(nil, "%s deleted. Erase its disk: by default, it holds the key-encryption key.\n"+
-		"Remove it from the list \"nodes\" in %s on each mail server, and restart the agent there.\n"+
 		"If its machine ran an agent, that token still reads keys. "+
 		"Find it with \"authd token list\", and run: authd token revoke ID",
-		c.ID, node.AgentConfigPath)
+		c.ID)
 }
 
 // warnIfNameServer prints a warning for each name server that points to the node id, or may do so. If
@@ -147,10 +146,6 @@ func (c *nodeAddCmd) Run(s *session) error {
 	return s.printTableOrJSON(invitation, func(w io.Writer) {
 		if id := invitation.Replaces; id != "" {
 			fmt.Fprintf(w, "WARNING: This replaces %s, which has that address. Joining deletes it.\n", id)
-		} else {
-			fmt.Fprintf(w, "Once the node has joined, add it to the list \"nodes\" in %s on each\n"+
-				"machine that sends mail, and restart the agent there. Skip that where the list has its address.\n",
-				node.AgentConfigPath)
 		}
 		fmt.Fprintln(w, "Run this on the new machine within 1 hour. "+
 			"Keep it secret: it gives access to all private keys.")

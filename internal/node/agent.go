@@ -26,8 +26,8 @@ const (
 	agentName = "authd-dns-agent" // of its package, user, group and unit
 	agentDir  = "/etc/" + agentName
 
-	// AgentConfigPath is the configuration file of an agent that is installed from the package.
-	AgentConfigPath = agentDir + "/agent.toml"
+	// agentConfigPath is the configuration file of an agent that is installed from the package.
+	agentConfigPath = agentDir + "/agent.toml"
 
 	// The agent's milter gets the first free port in this range.
 	usualMilterPort = 8891 // also that of OpenDKIM
@@ -97,7 +97,7 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 	if in.UsesSystemd() {
 		return systemctl(env.Ctx, agentName, "enable --now")
 	}
-	fmt.Fprintf(env.Stdout, "Without systemd, run this as %s: authd agent run --config %s\n", agentName, AgentConfigPath)
+	fmt.Fprintf(env.Stdout, "Without systemd, run this as %s: authd agent run --config %s\n", agentName, agentConfigPath)
 	return nil
 }
 
@@ -150,7 +150,7 @@ func (in *Installer) writeAgentFiles(ctx context.Context, admin *api.Client, gid
 		apiAddr = in.config.localAPIAddr()
 	}
 	err = errors.Join(
-		replaceKeepingOriginal(AgentConfigPath, fmt.Appendf(nil, agentConfigTemplate, apiAddr, milter)),
+		replaceKeepingOriginal(agentConfigPath, fmt.Appendf(nil, agentConfigTemplate, apiAddr, milter)),
 		replaceKeepingOriginal(agentDir+"/ca.pem", certificatePEM(ca)),
 	)
 	if err != nil {
