@@ -1,0 +1,145 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"authd/api"
+)
+
+type domainAddCmd struct {
+	Domain string `arg:"" help:"Customer's domain name, or an email address at that domain."`
+	Tenant string `placeholder:"ID" help:"Owner. Required once there is a tenant other than default."`
+	Pool   string `placeholder:"ID" help:"Pool with the SPF, host and rotation settings (default: the tenant's)."`
+
+	Mode api.DomainMode `placeholder:"MODE" enum:"delegated,cname," default:"" help:"cname (default) or delegated."`
+
+	ReturnPathDomain string `placeholder:"NAME" help:"Bounce host, one label below the domain (default: generated)."`
+	TrackingDomain   string `placeholder:"NAME" help:"Link host, one label below the domain (default: generated)."`
+}
+
+func (domainAddCmd) Help() string {
+	return `Prints a setup link for the customer, followed by the DNS records to add. The setup page lists the
+same records and verifies them. Repeating the command prints the existing domain with a new link.
+
+In cname mode, the customer adds a few CNAME records. In delegated mode, the customer adds NS records
+for a subdomain such as send.customer.example.
+
+Until you add a tenant, you can omit --tenant. The domain then belongs to the tenant "default".
+
+    authd domain add customer.example
+    authd domain add news.customer.example --tenant 7731
+    authd domain add customer.example --tenant 7731 --tracking-domain links.customer.example
+    authd domain add customer.example --tenant 7731 --mode delegated
+`
+}
+
+// firstCheckTimeout limits the wait for the name servers of a new domain.
+const firstCheckTimeout = 5 * time.Second
+
+func (c *domainAddCmd) Run(s *session) error {
+	tenant, err := s.chooseTenant(c.Tenant)
+	if err != nil {
+		return err
+	}
+	body := api.NewDomain{Tenant: tenant, FromAddress: c.Domain, Mode: c.Mode, Pool: c.Pool}
+	body.ReturnPathDomain, body.TrackingDomain = c.ReturnPathDomain, c.TrackingDomain
+	added, err := s.api.AddDomain(s.Ctx, body)
+	if err != nil {
+		return err
+	}
+	// A check finds a mistyped name, and records that the new ones would break. A script would use up
+	// the tenant's checks, so with redirected input or output, only such records justify one.
+	mayBeMistyped := added.State == api.DomainPending && s.IsInteractive() && s.PrintsToTerminal()
+	if !s.outputJSON && (mayBeMistyped || added.HasProblem("preflight_wildcard_unchecked")) {
+		ctx, cancel := context.WithTimeout(s.Ctx, firstCheckTimeout)
+		defer cancel()
+		if d, err := s.api.VerifyDomain(ctx, added.ID); err == nil {
+			added.Domain = d
+		}
+	}
+	return s.printTableOrJSON(added, func(w io.Writer) {
+		if parent := s.findDelegatedParent(&added.Domain); parent != "" {
+			if added.Mode == api.ModeDelegated {
+				fmt.Fprintf(w, "%s added. The customer adds no records, because authd already serves %s.\n",
+					added.Name, parent)
+				printFromDomains(w, &added.Domain)
+				return
+			}
+			fmt.Fprintf(w, "authd serves %s, so the customer cannot add the records below.\n"+
+				"Delete this domain, and add it again with --mode delegated. It then needs no records.\n", parent)
+		}
+		if added.SetupURL == "" {
+			fmt.Fprintln(w, "Ask the customer to add these DNS records:")
+		} else {
+			fmt.Fprintf(w, "Send this setup link to the customer:\n  %s\n"+
+				"Or ask the customer to add these DNS records:\n", added.SetupURL)
+		}
+		for _, r := range added.Records {
+			writeRow(w, "  "+fqdn(r.Name), r.Type, r.Value)
+		}
+		if zoneName := added.Zone(); zoneName != registeredDomain(added.Name) {
+			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", zoneName)
+		}
+		printFromDomains(w, &added.Domain)
+		isListedAbove := func(p api.DomainProblem) bool { return p.Code == "record_missing" }
+		printProblems(w, slices.DeleteFunc(added.Problems, isListedAbove))
+	})
+}
+
+// printFromDomains prints the From domains of a new domain. An operator who enters the delegated
+// name send.shop.example often means to send from shop.example, which is then not among them.
+func printFromDomains(w io.Writer, d *api.Domain) {
+	fmt.Fprintf(w, "From domains: %s\n", strings.Join(d.FromDomains, ", "))
+	parent, isSendDomain := strings.CutPrefix(d.Name, "send.")
+	if isSendDomain && d.Mode == api.ModeDelegated && !slices.Contains(d.FromDomains, parent) {
+		fmt.Fprintf(w, "To send from %s too, run: authd domain set %s --from-domains %s,%[1]s\n",
+			parent, d.ID, strings.Join(d.FromDomains, ","))
+	}
+}
+
+// findDelegatedParent returns the name of a verified, delegated domain of the same tenant above d.
+// It returns "" if it finds none, also if a request fails, because d has been added by then.
+func (s *session) findDelegatedParent(d *api.Domain) string {
+	registered := registeredDomain(d.Name)
+	for name := d.Name; strings.HasSuffix(name, "."+registered); {
+		_, name, _ = strings.Cut(name, ".")
+		parent, err := s.api.GetDomain(s.Ctx, name)
+		if err == nil && parent.Name == name && parent.Tenant == d.Tenant &&
+			parent.Mode == api.ModeDelegated && parent.State == api.DomainVerified {
+			return name
+		}
+	}
+	return ""
+}
+
+type domainAddLinkCmd struct {
+	Domain string `arg:"" help:"Domain name or ID."`
+	api.AddSetupLinkRequest
+}
+
+func (domainAddLinkCmd) Help() string {
+	return `Anyone who has the link can open the setup page without logging in.
+
+    authd domain add-link send.customer.example
+    authd domain add-link send.customer.example --language de --expires-at 2027-03-30T00:00:00Z
+`
+}
+
+func (c *domainAddLinkCmd) Run(s *session) error {
+	link, err := s.api.AddSetupLink(s.Ctx, c.Domain, c.AddSetupLinkRequest)
+	if err != nil {
+		return err
+	}
+	if link.URL == "" && !s.outputJSON {
+		fmt.Fprintln(s.Stderr, "authd: the setup pages have no base URL yet, "+
+			"so only the part of the link after /s/ is shown")
+		fmt.Fprintln(s.Stderr, "  try: authd settings set --setup-base-url https://setup.example.com")
+		link.URL = string(link.Secret)
+	}
+	return s.printLineOrJSON(link, "%s", link.URL)
+}

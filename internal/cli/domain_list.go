@@ -1,0 +1,105 @@
+package cli
+
+import (
+	"cmp"
+	"io"
+	"slices"
+
+	"authd/api"
+)
+
+type domainListCmd struct {
+	Tenant   string           `placeholder:"ID" help:"List only domains of this tenant."`
+	Pool     string           `placeholder:"ID" help:"List only domains in this pool."`
+	State    api.DomainState  `placeholder:"STATE" enum:"pending,verified,lost,deleting," default:"" help:"List only domains in this state."`
+	Status   api.DomainStatus `placeholder:"STATUS" enum:"ready,waiting,needs_operator,needs_customer," default:"" help:"List only domains with this status."`
+	Problem  string           `placeholder:"CODE" help:"List only domains with this problem, such as key_copied."`
+	Rotation string           `placeholder:"ID" help:"List only domains for which this rotation still waits."`
+
+	NeedsRepair bool `help:"List only domains whose customer must repair a record that broke, or delete a stolen key. This includes lost domains."`
+	RotationDue bool `help:"List only verified domains whose key is due for rotation, and say why it still signs."`
+}
+
+func (domainListCmd) Help() string {
+	return `The status says who must act:
+
+    ready           nobody
+    waiting         nobody; the problems end by themselves
+    needs_operator  you
+    needs_customer  the owner of the domain's DNS
+
+The state says whether the tenant may use the name:
+
+    pending     the records have never been found
+    verified    the records were found
+    lost        the records have been missing for three days; mail is deferred
+    deleting    scheduled for deletion; "authd domain restore" restores the domain
+
+SENDS says whether your application is told to send from the domain's From domains: yes, no, or partly
+if only some of them work.
+
+Examples:
+
+    authd domain list
+    authd domain list --needs-repair
+    authd domain list --tenant acme --state pending -o json
+    authd domain list --rotation-due
+`
+}
+
+func (c *domainListCmd) Run(s *session) error {
+	items, err := s.listDomains(api.DomainFilter{
+		Tenant:      c.Tenant,
+		Pool:        c.Pool,
+		State:       c.State,
+		Status:      c.Status,
+		Problem:     c.Problem,
+		Rotation:    c.Rotation,
+		NeedsRepair: c.NeedsRepair,
+		RotationDue: c.RotationDue,
+	})
+	if err != nil {
+		return err
+	}
+	slices.SortStableFunc(items, api.Domain.CompareNames)
+	defer s.warnIfLeaderless()
+	if c.RotationDue {
+		return s.printTableOrJSON(items, func(w io.Writer) { printLateKeys(w, items) })
+	}
+	return s.printTableOrJSON(items, func(w io.Writer) {
+		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "STATUS", "ID", "SENDS", "PROBLEM")
+		for _, d := range items {
+			writeRow(w, d.Name, d.Tenant, d.Mode, d.Pool, d.State, d.Status, d.ID, formatSends(&d), d.WorstProblem())
+		}
+	})
+}
+
+// formatSends says whether mail can be sent from all, some or none of the From domains of d.
+func formatSends(d *api.Domain) string {
+	switch {
+	case d.CanSendFromAll():
+		return "yes"
+	case d.CanSend:
+		return "partly"
+	}
+	return "no"
+}
+
+// printLateKeys prints since when each domain's oldest active key has signed, and why it still does.
+func printLateKeys(w io.Writer, domains []api.Domain) {
+	writeRow(w, "DOMAIN", "TENANT", "SIGNS SINCE", "REASON")
+	for _, d := range domains {
+		var oldest api.Key // each algorithm has an active key
+		for _, k := range d.Keys {
+			if k.Stage == api.KeyActive && (oldest.Since.IsZero() || k.Since.Before(oldest.Since)) {
+				oldest = k
+			}
+		}
+		since := formatTime(&oldest.Since)
+		if oldest.Imported {
+			since += " (imported)"
+		}
+		unknown := "unknown; the next key is ready. Run: authd status; authd domain verify " + d.ID
+		writeRow(w, d.Name, d.Tenant, since, cmp.Or(d.RotationWaitReason, unknown))
+	}
+}
