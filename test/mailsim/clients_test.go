@@ -40,7 +40,7 @@ type realHost struct {
 	mu       sync.Mutex
 	webhooks map[string]api.WebhookData // the newest by domain ID; guarded by mu
 
-	domainAfterCommand api.Domain  // from the last response
+	domainAfterCommand api.Domain  // from the last response that had one
 	wasToldOfRepair    atomic.Bool // some webhook had needs_repair
 }
 
@@ -157,6 +157,7 @@ func newViewSim(sim *sendingSim, host *realHost, kind customerKind) *viewSim {
 func (s *viewSim) runCommand(args string) (int, string) { return s.runArgs(strings.Fields(args)) }
 
 func (s *viewSim) runArgs(args []string) (int, string) {
+	s.host.domainAfterCommand = api.Domain{}
 	s.host.commands <- args
 	for {
 		select {
@@ -166,8 +167,10 @@ func (s *viewSim) runArgs(args []string) (int, string) {
 			r.Header.Set("Authorization", "Bearer "+s.Tokens["admin"])
 			w := httptest.NewRecorder()
 			s.Handler.ServeHTTP(w, r)
-			s.host.domainAfterCommand = api.Domain{}
-			_ = json.Unmarshal(w.Body.Bytes(), &s.host.domainAfterCommand) // other responses have no status
+			var d api.Domain
+			if json.Unmarshal(w.Body.Bytes(), &d) == nil && d.Status != "" { // other responses have none
+				s.host.domainAfterCommand = d
+			}
 			s.host.responses <- w
 		}
 	}
