@@ -604,6 +604,7 @@ func TestScriptIgnoresWhatEndedOnSchedule(t *testing.T) {
 	h.importSharedKey(generateKey(t))
 	rotated, robbed, gone := h.addCustomer("a.example"), h.addCustomer("b.example"), h.addCustomer("c.example")
 	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+gone.ID, "")
+	h.passDays(40) // its links keep it for 60
 	h.runCommand("", "rotation", "start-emergency", robbed.ID, "--reason=test")
 	backup := h.State()
 	h.Do("POST", "/v1/domains/"+rotated.ID+"/rotate", "")
