@@ -346,7 +346,7 @@ func (c *Client) ChooseHosts(
 
 // A DomainFilter selects domains for a list. Fields with zero values are ignored.
 type DomainFilter struct {
-	// Query searches by name prefix, parent domain or ID, and selects only the best matches.
+	// Query searches by ID or by any part of a name, and selects only the best matches.
 	Query string
 	// From selects the domain that each owner of this name, or else Tenant, uses for mail from it.
 	From string

@@ -43,6 +43,12 @@ func (v Lists) DomainsWithStatus(s health.Status, from ID) iter.Seq[*Domain] {
 	return v.st.indexedDomains(indexByStatus, string(s), from.tableKey())
 }
 
+// DomainsPublishingLeakedKeys iterates over the domains whose customers publish a copy of a leaked
+// key, in order of ID, starting at from.
+func (v Lists) DomainsPublishingLeakedKeys(from ID) iter.Seq[*Domain] {
+	return v.st.indexedDomains(indexLeakedCopies, "", from.tableKey())
+}
+
 // NeedsAttention reports whether the platform's staff should look at d at the Unix time now: either
 // the operator must act, or its records have broken recently. A suspension is deliberate, and so is a
 // deletion.
@@ -179,6 +185,38 @@ func (v Lists) searchPrefixes(text string) iter.Seq[string] {
 					return
 				}
 			}
+		}
+	}
+}
+
+// DomainsMatching iterates over the domains whose names contain all fragments and satisfy match.
+// Claims come last. It reads every key of the name index, but decodes only the domains that have
+// the fragments, none of which may contain a dot.
+func (v Lists) DomainsMatching(fragments []string, match func(dnsdata.Name) bool) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		var claims []ID
+		isWanted := true
+		v.st.indexes[indexByName].Scan(func(key string, _ struct{}) bool {
+			for _, f := range fragments {
+				if !strings.Contains(key[:len(key)-len(ID{})], f) {
+					return true
+				}
+			}
+			id := idAtEndOfKey(key)
+			_, isProven := v.st.indexes[indexOnceVerifiedByName].Get(key)
+			switch head, _ := v.st.domains.basicFields(id); {
+			case !match(head.Name):
+			case !isProven:
+				claims = append(claims, id)
+			default:
+				d, _ := v.st.Domain(id)
+				isWanted = yield(d)
+			}
+			return isWanted
+		})
+		for i := 0; isWanted && i < len(claims); i++ {
+			d, _ := v.st.Domain(claims[i])
+			isWanted = yield(d)
 		}
 	}
 }

@@ -531,8 +531,13 @@ func ParseHostInput(text string) (Name, error) { return ParseHost(NormalizeHostI
 // the Unicode tables in this binary, so the state machine must not call it.
 func NormalizeHostInput(text string) string {
 	text = strings.TrimFunc(text, func(c rune) bool { return unicode.IsSpace(c) || unicode.Is(unicode.Cf, c) })
-	if a, err := mail.ParseAddress(text); err == nil { // also accepts a display name, as copied from a mail client
+	if strings.Contains(text, "@") {
+		text = strings.TrimRight(text, ",; ") // as copied from a list of recipients
+	}
+	if a, err := mail.ParseAddress(text); err == nil { // also accepts a display name
 		text = a.Address
+	} else if _, rest, ok := cutLast(text, '<'); ok && strings.Count(text, "@") == 1 && strings.Contains(rest, "@") {
+		text = strings.TrimSuffix(rest, ">") // Mail clients show a name such as "Doe, Jane" without quotes.
 	}
 	if _, rest, ok := strings.Cut(text, "://"); ok {
 		text = rest

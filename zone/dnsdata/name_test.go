@@ -318,6 +318,7 @@ func TestParseHostInput(t *testing.T) {
 	for _, text := range []string{"send.xn--bcher-kva.example", "Send.Bücher.example.",
 		" send.bücher.example\u00a0", "\u200bsend.bücher.example",
 		"https://send.bücher.example/login?from=x", "info@send.bücher.example",
+		"Doe, Jane <j@send.bücher.example>", "j@send.bücher.example,", "J. Doe [Sales] <j@send.bücher.example>; ",
 		"mailto:info@send.bücher.example", "send.bücher.example:443", "send.bücher.example/path"} {
 		if n, err := ParseHostInput(text); err != nil || n.Host() != "send.xn--bcher-kva.example" {
 			t.Errorf("ParseHostInput(%q) = %s, %v; want send.xn--bcher-kva.example", text, n.Host(), err)

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/net/idna"
+
 	"authd/api"
 	"authd/internal/apiserver/request"
 	"authd/internal/i18n"
@@ -29,7 +31,7 @@ type listDomainsInput struct {
 	NeedsRepair    bool `query:"needs_repair" doc:"If true, return only domains whose needs_repair is true."`
 	NeedsAttention bool `query:"needs_attention" doc:"If true, return only domains for which the operator must act, or whose records broke within the last week. Suspended and deleted ones are left out."`
 
-	Query string `query:"q" maxLength:"1024" example:"initech" doc:"Search by name prefix (initech, send.initech), parent domain or ID. For an email address or a URL, its domain name is used. If no domain has that name, domains at its parent names match. Returns at most the 20 best matches, without a cursor."`
+	Query string `query:"q" maxLength:"1024" example:"initech" doc:"Search by ID, or by any part of a name. For an email address or a URL, its domain name is used. If no domain has that name, domains at its parent names match. Returns at most the 20 best matches, without a cursor."`
 	From  string `query:"from" maxLength:"1024" example:"customer.example" doc:"Instead of searching, return the domain that authd chooses when asked before a message from this name. Without tenant, there is one for each tenant that owns the name or, if none does, that waits for it."`
 
 	order *state.Rotation // the rotation that Rotation names, or nil
@@ -145,6 +147,8 @@ func (in *listDomainsInput) candidates(st state.State, id state.ID, name dnsdata
 		return st.Lists().DomainsNeedingAttention(in.now, in.matchesState, id)
 	case in.Problem == i18n.ProblemCode(health.CodeDKIMFailing):
 		return st.DomainsWithFailingMail(id)
+	case in.Problem == i18n.ProblemCode(health.CodeStolenKeyPublished):
+		return st.Lists().DomainsPublishingLeakedKeys(id)
 	case in.Status == api.StatusWaiting:
 		return st.Lists().DomainsWithStatus(health.Waiting, id)
 	case in.Status == api.StatusNeedsOperator:
@@ -182,14 +186,19 @@ func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 	defer release()
 	text := strings.ToLower(strings.Trim(dnsdata.NormalizeHostInput(cmp.Or(in.From, in.Query)), "."))
 	domains := searchByID(req.State, text)
-	for _, name := range searchTerms(text) {
+	mayBePartial := in.From == "" && !strings.ContainsAny(in.Query, "@/") // not an address or a URL
+	for i, name := range searchTerms(text) {
 		if len(domains) > 0 {
 			break
 		}
 		if in.Tenant != "" {
 			domains, out.Truncated = searchTenantDomains(req.State, in.Tenant, name)
-		} else {
-			domains, out.Truncated = req.State.Lists().SearchDomains(name, maxSearchResults)
+			continue
+		}
+		domains, out.Truncated = req.State.Lists().SearchDomains(name, maxSearchResults)
+		isExact := slices.ContainsFunc(domains, func(d *state.Domain) bool { return d.Name.Host() == name })
+		if i == 0 && mayBePartial && !isExact && !out.Truncated {
+			domains, out.Truncated = appendPartialMatches(domains, req.State, name)
 		}
 	}
 	if in.From != "" {
@@ -268,6 +277,41 @@ func chooseDomains(st state.State, from dnsdata.Name, tenant string, matches []*
 	return found
 }
 
+// appendPartialMatches adds the other domains whose names contain text to found, and reports whether
+// there were too many.
+func appendPartialMatches(found []*state.Domain, st state.State, text string) (_ []*state.Domain, more bool) {
+	fragments := strings.Split(text, ".")
+	for i, f := range fragments {
+		if strings.HasPrefix(f, aLabelPrefix) {
+			fragments[i] = aLabelPrefix
+		}
+	}
+	for d := range st.Lists().DomainsMatching(fragments, func(n dnsdata.Name) bool { return nameContains(n, text) }) {
+		if slices.ContainsFunc(found, func(other *state.Domain) bool { return other.ID == d.ID }) {
+			continue
+		}
+		if len(found) == maxSearchResults {
+			return found, true
+		}
+		found = append(found, d)
+	}
+	return found, false
+}
+
+// aLabelPrefix begins the ASCII form of an internationalized label (RFC 5890, section 2.3.2.1).
+const aLabelPrefix = "xn--"
+
+// nameContains reports whether n contains text, which is in ASCII form. The ASCII form of "büch" is
+// no part of that of "bücher", so it also compares both in Unicode.
+func nameContains(n dnsdata.Name, text string) bool {
+	if isFound := strings.Contains(n.Host(), text); isFound || !strings.Contains(text, aLabelPrefix) {
+		return isFound
+	}
+	name, _ := idna.ToUnicode(n.Host())
+	part, err := idna.ToUnicode(text)
+	return err == nil && part != "" && strings.Contains(name, part)
+}
+
 // searchTenantDomains returns the tenant's domains whose names contain text.
 func searchTenantDomains(st state.State, tenant, text string) (found []*state.Domain, more bool) {
 	scanned := 0
@@ -276,7 +320,7 @@ func searchTenantDomains(st state.State, tenant, text string) (found []*state.Do
 		if len(found) == maxSearchResults || scanned > request.MaxScanPerPage {
 			return found, true
 		}
-		if text != "" && strings.Contains(d.Name.Host(), text) {
+		if text != "" && nameContains(d.Name, text) {
 			found = append(found, d)
 		}
 	}

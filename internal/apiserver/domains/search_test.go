@@ -3,6 +3,8 @@ package domains_test
 import (
 	"fmt"
 	"net/http"
+	"net/url"
+	"slices"
 	"strings"
 	"testing"
 
@@ -51,6 +53,34 @@ func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
 	}
 	if got := h.Do("GET", "/v1/domains?q=init&cursor=MTph", "").Code; got != http.StatusUnprocessableEntity {
 		t.Errorf("search with a cursor = %d, want 422", got)
+	}
+}
+
+// Every part of a name, as people write it, finds the domains whose names have that part.
+func TestSearchFindsEveryPartOfName(t *testing.T) {
+	h := newFixture(t)
+	written := map[string]string{} // by ID
+	for _, name := range []string{"send.initech.example", "lunar-wines.example", "wines.test", "send.bücher.example"} {
+		written[h.AddDomain("acme", name, api.ModeCNAME).ID] = name
+	}
+	for _, text := range []string{"send.init", "büch", "BÜCH", "üche", "send.büch", "wines", "ar-win", "tech.ex", "d.i"} {
+		var want []string
+		for _, name := range written {
+			if strings.Contains(name, strings.ToLower(text)) {
+				want = append(want, name)
+			}
+		}
+		for _, filter := range []string{"", "&tenant=acme"} {
+			var got []string
+			path := "/v1/domains?q=" + url.QueryEscape(text) + filter
+			for _, d := range servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", path, "")).Items {
+				got = append(got, written[d.ID])
+			}
+			slices.Sort(got)
+			if slices.Sort(want); len(want) == 0 || !slices.Equal(got, want) {
+				t.Errorf("search for %q%s = %q, want %q", text, filter, got, want)
+			}
+		}
 	}
 }
 
