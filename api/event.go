@@ -182,6 +182,8 @@ type AuditPage struct {
 	OldestSeq  uint64  `json:"oldest_seq" doc:"Sequence number of the oldest retained event. Older events are in the nodes' logs."`
 	NewestSeq  uint64  `json:"newest_seq" doc:"Sequence number of the newest event, or 0 if there are no events."`
 	HeadHash   string  `json:"head_hash" doc:"Hash of the newest event."`
+
+	TokenNotes map[string]string `json:"token_notes,omitempty" doc:"Notes of the actors' tokens by ID, even if they are revoked or have expired."`
 }
 
 // ListAuditEvents returns one page of the audit log, starting after the event with sequence number

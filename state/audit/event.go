@@ -112,14 +112,19 @@ func mustDecodeStored(stored string) *Event {
 	return e
 }
 
-// domainIDFieldIndex is the position of the domain ID in the canonical encoding of an event.
-const domainIDFieldIndex = 5
+// These are positions of fields in the canonical encoding of an event.
+const (
+	typeFieldIndex     = 3
+	domainIDFieldIndex = 5
+)
 
-// storedDomainID returns the domain ID of a stored event without decoding the rest. That keeps it
-// cheap to select a few of 100,000 events.
-func storedDomainID(stored string) string {
+func storedDomainID(stored string) string { return storedField(stored, domainIDFieldIndex) }
+
+// storedField returns one field of a stored event without decoding the rest. That keeps it cheap to
+// select a few of 100,000 events.
+func storedField(stored string, index int) string {
 	rest := stored[sha256.Size:]
-	for field := domainIDFieldIndex; ; field-- {
+	for field := index; ; field-- {
 		size, at := 0, 0
 		for ; rest[at] != ':'; at++ {
 			size = 10*size + int(rest[at]-'0')

@@ -114,6 +114,17 @@ func (l *Log) EventsOfDomain(id string) iter.Seq[*Event] {
 	}
 }
 
+// PlatformEventsOfType iterates over the retained events of a type that concerns no domain, newest
+// first.
+func (l *Log) PlatformEventsOfType(eventType string) iter.Seq[*Event] {
+	want := shortHash("")
+	return func(yield func(*Event) bool) {
+		l.entries.Descend(math.MaxUint64, func(hash uint16) bool { return hash == want }, func(stored string) bool {
+			return storedField(stored, typeFieldIndex) != eventType || yield(mustDecodeStored(stored))
+		})
+	}
+}
+
 // LastSeqBefore returns the sequence number of the last event before the given time. It relies on
 // event times never decreasing.
 func (l *Log) LastSeqBefore(at time.Time) uint64 {

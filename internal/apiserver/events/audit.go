@@ -5,7 +5,6 @@ import (
 	"iter"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -86,9 +85,8 @@ func (in *auditQuery) filter() func(*audit.Event) bool {
 // isManualActor reports whether actor is an access token, a customer with a setup link, or root on
 // a node, as opposed to one of authd's own jobs.
 func isManualActor(actor string) bool {
-	_, err := strconv.ParseUint(actor, 16, 64)
-	isToken := err == nil && len(actor) == 16
-	return actor == request.LocalActorID || isToken || strings.HasPrefix(actor, request.SetupLinkActorPrefix)
+	return actor == request.LocalActorID || request.IsTokenID(actor) ||
+		strings.HasPrefix(actor, request.SetupLinkActorPrefix)
 }
 
 // stateWithEvent returns a state whose audit log has reached event seq. It waits if this node lags
@@ -151,6 +149,7 @@ func (h *API) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.
 		HeadHash:  head.String(),
 	}
 	matches := in.filter()
+	actors := []string{in.Actor}
 	var cursor uint64
 	scanned := 0
 	for e := range in.candidates(st.AuditLog()) {
@@ -162,8 +161,10 @@ func (h *API) listAudit(ctx context.Context, in *auditQuery) (*struct{ Body api.
 		scanned++
 		if matches(e) {
 			page.Items = append(page.Items, api.Event(*e))
+			actors = append(actors, e.Actor)
 		}
 	}
+	page.TokenNotes = request.TokenNotes(st, actors...)
 	return request.Reply(page), nil
 }
 
