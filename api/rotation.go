@@ -50,14 +50,18 @@ type Rotation struct {
 	Emergency  bool       `json:"emergency" doc:"Whether the old keys were stolen."`
 	Reason     string     `json:"reason"`
 	Actor      string     `json:"actor" doc:"Token that started the rotation, or local for root on a node."`
+	ActorNote  string     `json:"actor_note,omitempty" doc:"Note of that token. Omitted in lists."`
 	StartedAt  time.Time  `json:"started_at"`
 	FinishedAt *time.Time `json:"finished_at" doc:"Null while the rotation runs."`
 	Canceled   bool       `json:"canceled"`
 	Revoking   bool       `json:"revoking,omitempty" doc:"Whether an emergency has finished, but name servers or caches may still have the stolen keys. Lists assume that changes reach all name servers."`
 
-	TotalDomains     int `json:"total_domains"`
+	TotalDomains     int `json:"total_domains" doc:"Number of selected domains, without the skipped ones. An estimate during the first moments."`
 	DoneDomains      int `json:"done_domains" doc:"Number of domains that have switched. In an emergency, a good key signs there."`
 	PostponedDomains int `json:"postponed_domains" doc:"Number of domains that lack a record for the next key. In an emergency, also deleted ones."`
+	SkippedDomains   int `json:"skipped_domains,omitempty" doc:"Number of domains that had no key to replace, such as pending ones."`
+
+	Postponed []string `json:"postponed,omitempty" doc:"Names of up to 20 postponed domains that have still not switched. Omitted in lists, and for an emergency, whose exposure names them."`
 
 	Exposure *Exposure `json:"exposure,omitempty" doc:"Present for an emergency, except in lists."`
 }

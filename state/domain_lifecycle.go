@@ -475,11 +475,7 @@ func (w *writer) purgeDomain(d *Domain) {
 	for _, n := range d.adminBoundTargets() {
 		w.tombstones.addName(truncatedSHA256(string(n)))
 	}
-	for _, q := range d.requests {
-		if r := w.rotations.find(q.rotation); r != nil && r.IsEmergency() && r.FinishedAt == 0 {
-			w.rotations.edit(r.ID).Counts.NeedCustomer++ // It has not switched.
-		}
-	}
+	w.abandonRequests(d)
 	w.unregisterDomain(d)
 	if !d.IsClaim() || len(d.adminBoundTargets()) > 0 {
 		w.tombstones.addID(d.ID)

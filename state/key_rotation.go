@@ -117,6 +117,9 @@ type Progress struct {
 	// record for another key. They switch when they get one. In an emergency, these are all domains
 	// that are left without a good key, including deleted ones.
 	NeedCustomer int `cbor:"3,keyasint"`
+	// Skipped counts the domains that had no key to replace, such as pending ones. A planned rotation
+	// also skips those that are deleted before they switch.
+	Skipped int `cbor:"4,keyasint,omitzero" since:"5"`
 }
 
 // Rotations returns the unfinished and the most recent rotations, oldest first. The caller must not
@@ -209,8 +212,9 @@ func (st State) domainsWithRequest(r *Rotation, from ID) iter.Seq[ID] {
 
 func (st State) visitedProgress(r *Rotation) Progress {
 	p := r.Counts
-	for range st.domainsWithRequest(r, ID{}) {
-		p.Waiting++
+	if r.FinishedAt == 0 {
+		n, _ := st.requestCounts.Get(r.ID.tableKey())
+		p.Waiting += n
 	}
 	return p
 }
@@ -267,7 +271,7 @@ func (st State) isOpen(q rotationRequest) bool {
 // if the rotation has finished or was canceled.
 func (w *writer) closeRequests(d *Domain) {
 	var postponed keys.Time
-	// The callback also adds to NeedCustomer. It does so only as it removes the request, so a
+	// The callback also adds to the counts. It does so only as it removes the request, so a
 	// rotation counts d at most once.
 	d.requests = slices.DeleteFunc(d.requests, func(q rotationRequest) bool {
 		if !w.isOpen(q) {
@@ -278,7 +282,8 @@ func (w *writer) closeRequests(d *Domain) {
 			if w.isInEmergency(d) {
 				return false
 			}
-			if !w.hasGoodKey(d, d.neededRing()) {
+			isSkipped := !d.neededRing().Used && w.countSkipped(order.ID)
+			if !isSkipped && !w.hasGoodKey(d, d.neededRing()) {
 				w.rotations.edit(order.ID).Counts.NeedCustomer++
 			}
 			return true
@@ -296,10 +301,35 @@ func (w *writer) closeRequests(d *Domain) {
 			w.rotations.edit(order.ID).Counts.NeedCustomer++
 			return true
 		}
+		if order != nil && !isDue && len(d.SigningKeys()) == 0 {
+			w.countSkipped(order.ID)
+		}
 		return !isDue
 	})
 	if postponed != 0 {
 		d.requestRotation(ID{}, postponed)
+	}
+}
+
+// countSkipped adds a domain to [Progress.Skipped] of the rotation id, and reports whether it did.
+func (w *writer) countSkipped(id ID) bool {
+	if w.version4SkipsNoDomain() {
+		return false
+	}
+	w.rotations.edit(id).Counts.Skipped++
+	return true
+}
+
+// abandonRequests counts d, which is about to be purged, in the rotations that wait for it.
+func (w *writer) abandonRequests(d *Domain) {
+	for _, q := range d.requests {
+		switch r := w.rotations.find(q.rotation); {
+		case r == nil || r.FinishedAt != 0:
+		case r.IsEmergency():
+			w.rotations.edit(r.ID).Counts.NeedCustomer++
+		default:
+			w.countSkipped(r.ID)
+		}
 	}
 }
 

@@ -109,6 +109,29 @@ func TestPurgedDomainHasNotSwitchedInEmergency(t *testing.T) {
 	f.wantProgress(id, Progress{Total: 1, NeedCustomer: 1}, true)
 }
 
+func TestPurgedDomainIsSkippedInPlannedRotation(t *testing.T) {
+	f := newFixtureWithDomains(t, 1)
+	id := f.startRotation(rotationOfAll(LeakNone))
+	f.mustApply(AdvanceRotations{})
+	f.entryTemplate.Reason = "the customer has left"
+	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
+	f.mustApply(AdvanceRotations{})
+	f.wantProgress(id, Progress{Total: 1, Skipped: 1}, true)
+}
+
+// A client polls the progress during a theft, so counting must decode no domain.
+func TestRotationProgressDoesNotAllocate(t *testing.T) {
+	f := newFixtureWithDomains(t, maxDomainsStoredPerSweep+10)
+	id := f.startRotation(rotationOfAll(LeakAll))
+	for range 3 {
+		r, _ := f.st.Rotation(id)
+		if n := testing.AllocsPerRun(1, func() { f.st.KeyStatus().RotationProgress(r) }); n > 5 {
+			t.Errorf("RotationProgress allocates %.0f times with Marking = %t, want a few", n, r.Marking)
+		}
+		f.mustApply(AdvanceRotations{})
+	}
+}
+
 func TestRotationCountsItsDomains(t *testing.T) {
 	const n = maxDomainsStoredPerSweep + 10
 	for _, leak := range []Leak{LeakNone, LeakSigned} {

@@ -543,6 +543,7 @@ func compareDerivedState(t fataler, st, other State) {
 		{"indexes", dumpIndexes(st), dumpIndexes(other)},
 		{"groups", fmt.Sprint(st.domainCounts), fmt.Sprint(other.domainCounts)},
 		{"sealed", fmt.Sprint(st.keyCountsByKEK), fmt.Sprint(other.keyCountsByKEK)},
+		{"requests", fmt.Sprint(st.requestCounts.Values()), fmt.Sprint(other.requestCounts.Values())},
 		{"access hashes", dumpTokensByHash(st), dumpTokensByHash(other)},
 		{"domains", dumpTable(&st.domains.Table), dumpTable(&other.domains.Table)},
 		{"counts", dumpUsageCounts(st), dumpUsageCounts(other)},

@@ -285,17 +285,54 @@ func (v KeyStatus) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
 	}
 }
 
-// RotationProgress counts the domains of r. Its cost is proportional to the number that wait.
+// RotationProgress counts the domains of r, without decoding any. Until r has visited them all, it
+// takes their number from the present size of its scope.
 func (v KeyStatus) RotationProgress(r *Rotation) Progress {
 	p := v.st.visitedProgress(r)
-	if !r.Marking {
-		return p
-	}
-	for _, d := range v.st.scanScope(&r.RotationSpec, r.Cursor) {
-		if d != nil && r.mustVisit(d) {
-			p.Total++
-			p.Waiting++
-		}
+	if r.Marking {
+		unvisited := v.countUnvisited(r)
+		p.Total += unvisited
+		p.Waiting += unvisited
 	}
 	return p
+}
+
+// countUnvisited estimates how many domains r has yet to visit.
+func (v KeyStatus) countUnvisited(r *Rotation) (n int) {
+	s := &r.Scope
+	size := len(s.Domains)
+	if tenant, ok := v.st.accounts.Tenant(s.Tenant); ok {
+		size = tenant.DomainCount
+	} else if pool, ok := v.st.platformConfig.Pool(s.Pool); ok {
+		size = pool.DomainCount()
+	} else if s.All {
+		size = v.st.domains.Len()
+	} else if s.Key != 0 {
+		for range v.st.indexes[indexByImportedKey].scan(importedKeyPrefix(s.Key), r.Cursor.tableKey()) {
+			n++
+		}
+		return n
+	}
+	return max(size-r.Counts.Total, 0)
+}
+
+// PostponedDomains returns up to limit of the domains that the planned rotation r has postponed, and
+// that still sign with a key from before it.
+func (v KeyStatus) PostponedDomains(r *Rotation, limit int) (list []*Domain) {
+	if r.IsEmergency() || r.Counts.NeedCustomer == 0 {
+		return nil
+	}
+	isOld := func(s keys.Slot) bool { return s.Since < r.Before }
+	for id := range v.st.indexes[indexByRotation].scan(ID{}.tableKey(), "") { // the domains' own requests
+		if head, _ := v.st.domains.basicFields(id); !r.Scope.contains(&head) {
+			continue
+		}
+		if d, _ := v.st.Domain(id); !r.Awaits(d) && slices.ContainsFunc(d.SigningKeys(), isOld) {
+			list = append(list, d)
+		}
+		if len(list) == limit {
+			break
+		}
+	}
+	return list
 }

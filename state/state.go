@@ -188,6 +188,8 @@ type tables struct {
 	platformConfig platform.Config
 
 	rotations rotationList
+	// requestCounts holds the number of domains in indexByRotation for each rotation.
+	requestCounts cow.Table[string, int]
 	// leaksCachedUntil is the latest [Domain.LeakCachedUntil] of all domains, including purged ones.
 	leaksCachedUntil int64
 
@@ -206,6 +208,7 @@ func (st State) fork() *writer {
 	for i := range n.indexes {
 		n.indexes[i].Table = st.indexes[i].Fork(o)
 	}
+	n.requestCounts = st.requestCounts.Fork(o)
 	n.tombstones = st.tombstones.fork(o)
 	n.accounts = st.accounts.Fork(o)
 	n.platformConfig = st.platformConfig.Fork(o)

@@ -41,3 +41,7 @@ func (st State) dropFieldsAfterVersion4(f apply.Fields) {
 		delete(f, "records")
 	}
 }
+
+// version4SkipsNoDomain reports whether a rotation counts a domain without a key as switched, or in
+// an emergency as left without a key.
+func (st State) version4SkipsNoDomain() bool { return st.storageVersion() < 5 }

@@ -5,6 +5,7 @@ import (
 
 	"authd/keys"
 	"authd/state/health"
+	"authd/state/internal/cow"
 	"authd/zone"
 )
 
@@ -27,6 +28,7 @@ const (
 	countByNameServer
 	countByPlatformZone
 	countKeysByKEK
+	countByRotation
 )
 
 // A counter identifies one count by its kind, and the name or number of the object that has it.
@@ -58,6 +60,9 @@ func appendCounters(list []counter, d *Domain) []counter {
 	}
 	for _, number := range d.platformZoneNumbers() {
 		list = append(list, counter{kind: countByPlatformZone, number: number})
+	}
+	for _, q := range d.requests {
+		list = append(list, counter{kind: countByRotation, name: q.rotation.tableKey()})
 	}
 	for s := range d.allSlots() {
 		if sealed := s.Key.SealedPrivateKey; s.Stage != keys.Empty && len(sealed) > 0 {
@@ -105,5 +110,11 @@ func (w *writer) adjustCounter(c counter, n int) {
 		w.platformConfig.AdjustZoneDomainCount(c.number, n)
 	case countKeysByKEK:
 		w.keyCountsByKEK.add(uint16(c.number), n)
+	case countByRotation:
+		if old, _ := w.requestCounts.Get(c.name); old+n == 0 {
+			cow.Delete(&w.requestCounts, c.name)
+		} else {
+			cow.Put(&w.requestCounts, c.name, old+n)
+		}
 	}
 }

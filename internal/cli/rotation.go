@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"authd/api"
@@ -220,6 +222,16 @@ func (s *session) followRotation(r *api.Rotation) error {
 		if err := s.Sleep(rotationPollInterval); err != nil {
 			return err
 		}
+		// The list omits an emergency's exposure, for which the node examines every domain.
+		list, err := s.api.ListRotations(s.Ctx)
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(list, func(other api.Rotation) bool { return other.ID == r.ID })
+		if i >= 0 && list[i].FinishedAt == nil {
+			*r = list[i]
+			continue
+		}
 		current, err := s.api.GetRotation(s.Ctx, r.ID)
 		if err != nil {
 			return err
@@ -254,8 +266,14 @@ func printRotation(w io.Writer, r *api.Rotation) {
 	if r.PostponedDomains > 0 && r.Emergency {
 		writeRow(w, "Without a key", fmt.Sprintf("%d, which lacked a DNS record or were deleted", r.PostponedDomains))
 	} else if r.PostponedDomains > 0 {
-		const format = "%d, until their records lead to authd: authd domain list"
-		writeRow(w, "Postponed", fmt.Sprintf(format, r.PostponedDomains))
+		writeRow(w, "Postponed", fmt.Sprintf("%d, which lacked a DNS record for the next key", r.PostponedDomains))
+	}
+	if r.SkippedDomains > 0 {
+		writeRow(w, "Skipped", fmt.Sprintf("%d more, which had no key to replace", r.SkippedDomains))
+	}
+	if len(r.Postponed) > 0 {
+		fmt.Fprintf(w, "\nThese switch once their customers add the record:\n- %s\n", strings.Join(r.Postponed, "\n- "))
+		fmt.Fprint(w, "To list all late domains, with the reasons, run: authd domain list --rotation-due\n")
 	}
 	if r.FinishedAt == nil {
 		fmt.Fprintf(w, "\nTo watch the progress, run: authd rotation show %s --follow\n", r.ID)

@@ -5,11 +5,13 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/state/health"
 )
 
 func wantOutput(t *testing.T, out string, patterns ...string) {
@@ -36,7 +38,7 @@ func TestRotationCanBeFollowedAndCanceled(t *testing.T) {
 	fixture.RunKeyJobs()
 	run := startHandler(t, fixture, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fixture.Handler.ServeHTTP(w, r)
-		if r.Method == "GET" && strings.HasPrefix(r.URL.Path, "/v1/rotations/") {
+		if r.Method == "GET" && strings.HasPrefix(r.URL.Path, "/v1/rotations") {
 			fixture.AdvanceTime(2 * time.Hour)
 			fixture.RunKeyJobs()
 		}
@@ -54,6 +56,42 @@ func TestRotationCanBeFollowedAndCanceled(t *testing.T) {
 	id := strings.Fields(run(ExitOK, "rotation", "start", "--all"))[1]
 	run(ExitOK, "rotation", "cancel", id)
 	wantOutput(t, run(ExitOK, "rotation", "list"), id+` +canceled +no +all domains`, `finished +no +tenant acme`)
+}
+
+// Only the request for one emergency examines its domains, so a poll must not use it.
+func TestFollowingEmergencyAsksForExposureOnlyTwice(t *testing.T) {
+	fixture := servertest.New(t)
+	fixture.AddDelegatedDomain("acme", "send.a.example")
+	fixture.RunKeyJobs()
+	var numRequests, numScans atomic.Int32
+	run := startHandler(t, fixture, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fixture.Handler.ServeHTTP(w, r)
+		if strings.HasPrefix(r.URL.Path, "/v1/rotations/") {
+			numScans.Add(1)
+		}
+		if strings.HasPrefix(r.URL.Path, "/v1/rotations") && numRequests.Add(1) > 2 {
+			fixture.AdvanceTime(2 * time.Hour)
+			fixture.RunKeyJobs()
+		}
+	}))
+	out := run(ExitOK, "rotation", "start-emergency", "--all", "--reason", "drill", "--follow")
+	wantOutput(t, out, `Switched +1 of 1`, `Forged mail|no longer verify`)
+	if n := numScans.Load(); n != 2 {
+		t.Errorf("%d of %d requests asked for the exposure, want the first and the last", n, numRequests.Load())
+	}
+}
+
+func TestRotationNamesPostponedAndCountsSkipped(t *testing.T) {
+	fixture := servertest.New(t)
+	fixture.SetDNSVerification(true)
+	fixture.AddDomain("acme", "pending.example", api.ModeCNAME)
+	fixture.ObserveRecords(fixture.AddDomain("acme", "stuck.example", api.ModeCNAME), health.Good, health.Bad)
+	fixture.RunKeyJobs()
+	run := startAPI(t, fixture)
+	id := strings.Fields(run(ExitOK, "rotation", "start", "--tenant", "acme"))[1]
+	fixture.RunKeyJobs()
+	wantOutput(t, run(ExitOK, "rotation", "show", id),
+		`Switched +0 of 1 domain`, `Postponed +1,`, `Skipped +1 more`, `- stuck.example\n`)
 }
 
 func TestCommandsReportLeakedKey(t *testing.T) {

@@ -235,8 +235,8 @@ func TestEmergencyCountsOnlyGoodKeys(t *testing.T) {
 				t.Errorf("emergency%s: %d domains have switched, want %d", members, r.DoneDomains, numGood)
 			}
 		}
-		if r.DoneDomains != 2 || r.PostponedDomains != 2 || r.FinishedAt == nil {
-			t.Errorf("emergency%s = %+v, want it finished with 2 done and 2 postponed", members, r)
+		if r.DoneDomains != 2 || r.PostponedDomains != 1 || r.SkippedDomains != 1 || r.FinishedAt == nil {
+			t.Errorf("emergency%s = %+v, want it finished with 2 done, 1 postponed and 1 skipped", members, r)
 		}
 	}
 }

@@ -66,7 +66,8 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 	request.Register(routes, list, h.listRotations)
 
 	get := request.Op("get-rotation", "GET /v1/rotations/{id}", "Get the progress of a rotation",
-		"`GET /v1/domains?rotation=ID` lists the domains that it waits for.",
+		"`GET /v1/domains?rotation=ID` lists the domains that it waits for. For an emergency, this request examines",
+		"every selected domain, so poll `list-rotations` instead.",
 	)
 	request.Register(routes, get, h.getRotation)
 
@@ -330,6 +331,9 @@ func findRotation(st state.State, text string) (*state.Rotation, error) {
 	return nil, request.NotFound("id", format, request.TruncateInput(text))
 }
 
+// maxNamedPostponed limits [api.Rotation.Postponed].
+const maxNamedPostponed = 20
+
 // respond returns the current state of a rotation. For an emergency, it scans the selected domains.
 func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResponse, error) {
 	st := h.Replica.State()
@@ -338,8 +342,12 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 		return nil, err
 	}
 	out := h.viewRotation(st, r)
+	out.ActorNote = request.TokenNotes(st, r.Actor)[r.Actor]
+	for _, d := range st.KeyStatus().PostponedDomains(r, maxNamedPostponed) {
+		out.Postponed = append(out.Postponed, d.Name.Host())
+	}
 	if r.IsEmergency() {
-		out.Exposure = new(h.viewExposure(ctx, st, r, out.TotalDomains))
+		out.Exposure = new(h.viewExposure(ctx, st, r, out.TotalDomains+out.SkippedDomains))
 		end := out.Exposure.EndsAt
 		out.Revoking = out.Revoking || r.FinishedAt != 0 && (end == nil || end.After(h.Now()))
 	}
@@ -348,6 +356,7 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 
 func (h *rotationHandler) viewRotation(st state.State, r *state.Rotation) api.Rotation {
 	progress := st.KeyStatus().RotationProgress(r)
+	total := progress.Total - progress.Skipped
 	out := api.Rotation{
 		ID:               r.ID.String(),
 		Selection:        api.Selection{Tenant: r.Scope.Tenant, Pool: r.Scope.Pool, All: r.Scope.All},
@@ -359,9 +368,10 @@ func (h *rotationHandler) viewRotation(st state.State, r *state.Rotation) api.Ro
 		StartedAt:        request.UnixTime(r.StartedAt),
 		FinishedAt:       request.UnixTimeOrNil(r.FinishedAt),
 		Canceled:         r.Canceled,
-		TotalDomains:     progress.Total,
-		DoneDomains:      progress.Total - progress.Waiting - progress.NeedCustomer,
+		TotalDomains:     total,
+		DoneDomains:      total - progress.Waiting - progress.NeedCustomer,
 		PostponedDomains: progress.NeedCustomer,
+		SkippedDomains:   progress.Skipped,
 	}
 	if r.IsEmergency() && r.FinishedAt != 0 {
 		now := request.ClusterTime(st, h.Now())

@@ -2,6 +2,7 @@ package domains_test
 
 import (
 	"bytes"
+	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
+	"authd/state/health"
 )
 
 // runFor does the leader's work now, and again after d.
@@ -110,6 +112,47 @@ func TestManualRotationChecksStandbyRecord(t *testing.T) {
 	}
 	if r := h.startRotation(`{"domains":["customer.example"]}`); r.PostponedDomains != 1 || r.DoneDomains != 0 {
 		t.Errorf("bulk rotation = %+v, want one postponed domain", r)
+	}
+}
+
+// The keys of the domains decide which have switched.
+func TestRotationCountsOnlyDomainsThatSwitched(t *testing.T) {
+	for _, path := range []string{"/v1/rotations", "/v1/rotations/emergency"} {
+		h := newFixture(t)
+		good := h.addWithStandby("acme", "good.example", api.ModeCNAME)
+		stuck := h.addWithStandby("acme", "stuck.example", api.ModeCNAME)
+		other := h.addWithStandby("globex", "other.example", api.ModeCNAME)
+		h.SetDNSVerification(true)
+		h.ObserveRecords(good, health.Good)
+		h.ObserveRecords(stuck, health.Good, health.Bad)
+		h.ObserveRecords(other, health.Good, health.Bad)
+		h.startRotation(`{"domains":["other.example"]}`)
+		const numPending = 3
+		for i := range numPending {
+			h.AddDomain("acme", fmt.Sprintf("pending%d.example", i), api.ModeCNAME)
+		}
+		h.AdvanceTime(time.Second)
+		r := servertest.Decode[api.Rotation](h,
+			h.MustDo(http.StatusAccepted, "POST", path, `{"tenant":"acme","reason":"a test"}`))
+		h.runFor(time.Second)
+		h.wantStages("good.example", "retired active standby")
+		r = h.GetRotation(r.ID)
+		if r.TotalDomains != 2 || r.DoneDomains != 1 || r.SkippedDomains != numPending {
+			t.Errorf("POST %s: %+v, want 1 of 2 switched, and %d skipped", path, r, numPending)
+		}
+		if r.Emergency {
+			continue
+		}
+		if r.PostponedDomains != 1 || !slices.Equal(r.Postponed, []string{stuck.Name}) {
+			t.Errorf("rotation = %+v, want %s postponed", r, stuck.Name)
+		}
+		h.ObserveRecords(stuck, health.Good)
+		h.runFor(3 * time.Hour)
+		h.ObserveRecords(stuck, health.Good)
+		h.runFor(time.Second)
+		if r = h.GetRotation(r.ID); len(r.Postponed) > 0 {
+			t.Errorf("after the repair, the rotation names %q, whose keys are %s", r.Postponed, h.stages(stuck.ID))
+		}
 	}
 }
 
