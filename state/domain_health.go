@@ -34,8 +34,15 @@ func (d *Domain) Problems() health.Problems { return d.health.Problems() }
 // that outlasts the suspension must read [Domain.Problems] instead.
 func (d *Domain) ShownProblems() health.Problems { return d.health.ShownProblems() }
 
-// Status returns the summary of [Domain.ShownProblems].
-func (d *Domain) Status() health.Status { return d.ShownProblems().Status() }
+// Status returns the summary of [Domain.ShownProblems]. During a suspension, the customer cannot
+// use the setup page, so their problems wait for the operator, apart from the copy of a stolen key.
+func (d *Domain) Status() health.Status {
+	status := d.ShownProblems().Status()
+	if status == health.NeedsCustomer && d.health.IsSuspended() && !d.NeedsRepair() {
+		return health.NeedsOperator
+	}
+	return status
+}
 
 // CanSend reports whether mail from at least one of the From names of d is approved. A name that
 // awaits its first check, or has a problem of its own, thus does not speak for the others.

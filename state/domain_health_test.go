@@ -169,7 +169,7 @@ func TestSendingWithoutUsableDomain(t *testing.T) {
 	f.checkSending("acme", "customer.test", "defer record-missing")
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.checkSending("acme", "customer.test", "reject tenant-suspended")
-	f.checkHealth(testID(2), "needs_customer tenant-suspended record-missing")
+	f.checkHealth(testID(2), "needs_operator tenant-suspended record-missing")
 }
 
 func TestFromNames(t *testing.T) {

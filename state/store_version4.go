@@ -45,3 +45,12 @@ func (st State) dropFieldsAfterVersion4(f apply.Fields) {
 // version4SkipsNoDomain reports whether a rotation counts a domain without a key as switched, or in
 // an emergency as left without a key.
 func (st State) version4SkipsNoDomain() bool { return st.storageVersion() < 5 }
+
+// auditedStatus returns the status of d for an event. In version 4, a customer's problem outranks a
+// suspension.
+func (st State) auditedStatus(d *Domain) string {
+	if st.storageVersion() < 5 {
+		return d.ShownProblems().Status().String()
+	}
+	return d.Status().String()
+}

@@ -162,14 +162,14 @@ func (w *writer) finishHealth() {
 func (w *writer) emitHealthEvents(old, d *Domain) {
 	isNewState := old == nil || old.State != d.State
 	if d.State == DomainVerified && isNewState {
-		w.emitDomain(api.EventDomainVerified, d, nil, apply.Fields{"status": d.Status().String()})
+		w.emitDomain(api.EventDomainVerified, d, nil, apply.Fields{"status": w.auditedStatus(d)})
 	}
 	isNewlyLost := d.State == DomainLost && isNewState
 	hasNewProblems := old != nil && old.ShownProblems().Differs(d.ShownProblems())
 	if isNewlyLost || hasNewProblems {
 		fields := apply.Fields{
 			"state":       d.State.String(),
-			"status":      d.Status().String(),
+			"status":      w.auditedStatus(d),
 			"problems":    strings.Join(problemCodes(d.ShownProblems()), ", "),
 			"records":     strings.Join(w.recordsWithProblems(d), ", "),
 			"verified_at": apply.FormatTime(d.VerifiedAt),
