@@ -144,6 +144,9 @@ const (
 	IssueInstallIncomplete  IssueKind = "install_incomplete"
 )
 
+// SubjectSuspendedTenants is the subject of an [IssueManyDomainsFailing] that suspensions have caused.
+const SubjectSuspendedTenants = "suspended tenants"
+
 // A ResponsibleParty identifies who must act to fix a problem.
 type ResponsibleParty string
 

@@ -69,7 +69,7 @@ func (l *issueList) addSuspensions(many int) {
 			if len(owners) == many {
 				const format = "applications must reject mail from at least %d domains of %s"
 				names := countWithNames("suspended tenant", slices.Compact(owners))
-				i := l.add(api.IssueManyDomainsFailing, "suspended tenants", format, many, names)
+				i := l.add(api.IssueManyDomainsFailing, api.SubjectSuspendedTenants, format, many, names)
 				i.Severity = api.IssueCritical
 				i.Remedy = remedySuspensions
 				return

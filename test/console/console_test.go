@@ -285,7 +285,7 @@ func TestConsoleSession(t *testing.T) {
 	page := "/domains/" + d.ID
 	p := b.open("GET", page, nil)
 	p = b.submitForm(p, "/login", url.Values{"token": {env.Tokens["admin"]}})
-	if p.path != page+"?signed_in=1" || !strings.Contains(p.mainText, "send.initech.example") {
+	if p.path != page || !strings.Contains(p.mainText, "send.initech.example") {
 		t.Fatalf("login led to %s, want the requested domain page: %s", p.path, p.mainText)
 	}
 	cookie := *b.cookies["__Host-authd"]

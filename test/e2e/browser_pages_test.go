@@ -74,6 +74,18 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 		}
 	})
 	runScenario(t, scenario{"invalid tokens", (*browserEnv).testInvalidTokens})
+	t.Run("console", func(t *testing.T) {
+		for _, sc := range []scenario{
+			{"an address's answer", (*browserEnv).testAddressAnswer},
+			{"a rotation's counts", (*browserEnv).testRotationCounts},
+			{"international name", (*browserEnv).testInternationalName},
+			{"Back", (*browserEnv).testBackButton},
+			{"ended session", (*browserEnv).testEndedSession},
+			{"lost node", (*browserEnv).testLostNode},
+		} {
+			runScenario(t, sc)
+		}
+	})
 }
 
 // forSubtest returns a copy of env that reports failures to t.

@@ -93,7 +93,6 @@ func (req *request) serveAudit() error {
 		}
 		return urlWithQuery("/audit", params)
 	}
-	names := req.loadTokenNotes()
 	p := auditPage{
 		AllActorsURL:   urlWith("actor", ""),
 		ManualFilter:   filterLink{Path: urlWith("manual", "1"), Name: "Manual changes", Current: filter.ManualOnly},
@@ -109,7 +108,7 @@ func (req *request) serveAudit() error {
 	p.OtherParams.Del("since")
 	p.OtherParams.Del("until")
 	if filter.Actor != "" {
-		p.ActorName = names.actorName(filter.Actor)
+		p.ActorName = actorName(filter.Actor, list.TokenNotes[filter.Actor])
 	}
 	for _, kind := range auditTypeFilters {
 		p.TypeFilters = append(p.TypeFilters, filterLink{
@@ -119,7 +118,7 @@ func (req *request) serveAudit() error {
 		})
 	}
 	for _, e := range list.Items {
-		row := newEventRow(req.now, e, names)
+		row := newEventRow(req.now, e, list.TokenNotes)
 		row.ActorURL = urlWith("actor", e.Actor)
 		p.Events = append(p.Events, row)
 	}

@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/internal/web/webui"
-	"authd/zone/dnsdata"
 )
 
 // A domainPage is the data of the page for one domain.
@@ -135,7 +133,7 @@ func (req *request) renderDomain(wasChecked bool) error {
 	for _, r := range d.Records {
 		p.Rows = append(p.Rows, recordRow{r, recordBadge(&r)})
 	}
-	if p.History, _, err = req.domainHistory(d.ID, maxRecentEvents, req.loadTokenNotes()); err != nil {
+	if p.History, _, err = req.domainHistory(d.ID, maxRecentEvents); err != nil {
 		return err
 	}
 	return req.render("/domains", "domain", p)
@@ -165,7 +163,7 @@ func (req *request) serveDomainHistory() error {
 		return err
 	}
 	p := historyPage{Name: d.Name, Path: "/domains/" + d.ID}
-	if p.Events, p.Complete, err = req.domainHistory(d.ID, maxHistoryEvents, req.loadTokenNotes()); err != nil {
+	if p.Events, p.Complete, err = req.domainHistory(d.ID, maxHistoryEvents); err != nil {
 		return err
 	}
 	return req.render("/domains", "history", p)
@@ -173,15 +171,13 @@ func (req *request) serveDomainHistory() error {
 
 // domainHistory returns the latest events of a domain, newest first, and reports whether they reach
 // back to its creation.
-func (req *request) domainHistory(
-	id string, limit int, names tokenNotesByID,
-) (rows []eventRow, isComplete bool, err error) {
+func (req *request) domainHistory(id string, limit int) (rows []eventRow, isComplete bool, err error) {
 	page, err := req.ListLatestAuditEvents(req.ctx, api.AuditFilter{Domain: id}, 0, limit)
 	if err != nil {
 		return nil, false, err
 	}
 	for _, e := range page.Items {
-		rows = append(rows, newEventRow(req.now, e, names))
+		rows = append(rows, newEventRow(req.now, e, page.TokenNotes))
 		isComplete = isComplete || e.Type == api.EventDomainAdded
 	}
 	return rows, isComplete, nil
@@ -296,66 +292,3 @@ func (c *keyChart) position(at time.Time) float64 {
 }
 
 func formatPercent(fraction float64) string { return fmt.Sprintf("%.1f%%", 100*fraction) }
-
-// A setupLinkPage is the data of the page that shows a new setup link.
-type setupLinkPage struct {
-	api.SetupLink
-	Domain, Path string
-	MailtoURL    string // drafts an email with the link
-}
-
-// serveSetupLink adds a setup link for a domain, and drafts an email that contains it.
-func (req *request) serveSetupLink() error {
-	d, err := req.GetDomain(req.ctx, req.r.PathValue("domain"))
-	if err != nil {
-		return err
-	}
-	link, err := req.AddSetupLink(req.ctx, d.ID, api.AddSetupLinkRequest{})
-	if err != nil {
-		return err
-	}
-	if !strings.HasPrefix(link.URL, "http") {
-		// The public URL of the pages is not configured, so use this host.
-		link.URL = webui.Origin(req.r) + "/s/" + string(link.Secret)
-	}
-	text := "Please open this page and add the DNS records that it lists, so that we can send mail as " +
-		d.Name + ".\r\n\r\n" + link.URL
-	mailto := "mailto:?subject=" + url.PathEscape("Set up "+d.Name) + "&body=" + url.PathEscape(text)
-	return req.render("/domains", "setup-link", setupLinkPage{link, d.Name, "/domains/" + d.ID, mailto})
-}
-
-// A mailCheckPage is the data of the page that shows how mail from an address is sent, like "authd
-// mail check".
-type mailCheckPage struct {
-	api.MailCheck
-	Title          string
-	Problems       []problemRow
-	OfferSetupLink bool   // the customer must act
-	KnownAsOf      string // when the customer's DNS was last seen, or "" if that is unknown
-}
-
-func (req *request) serveMailCheck() error {
-	address := req.r.FormValue("from")
-	req.frame.SearchQuery = address
-	from, err := dnsdata.ParseHostInput(address)
-	if err != nil {
-		return badParamError("email address", address)
-	}
-	check, err := req.CheckMail(req.ctx, from.Host(), req.r.FormValue("tenant"))
-	if api.HasCode(err, api.CodeNotFound) || api.HasCode(err, api.CodeAmbiguousDomain) {
-		return req.redirect(urlWithQuery("/search", url.Values{"q": {from.Host()}}))
-	}
-	if err != nil {
-		return err
-	}
-	p := mailCheckPage{MailCheck: check, Title: "Mail from " + address + " " + check.Sender.Action.Summary()}
-	p.Problems = req.problemRows(check.Problems())
-	p.OfferSetupLink = check.Domain != nil && check.Domain.Status == api.StatusNeedsCustomer
-	if check.Domain != nil {
-		details, err := req.GetDomainDetails(req.ctx, check.Domain.ID, api.WithAge())
-		if err == nil && details.DNSKnownAsOf != nil {
-			p.KnownAsOf = formatDayWithTimeIfToday(req.now, *details.DNSKnownAsOf)
-		}
-	}
-	return req.render("/domains", "mail-check", p)
-}

@@ -106,25 +106,16 @@ func localizeTimes(now time.Time, text string) string {
 	})
 }
 
-// tokenNotesByID maps token IDs to their notes, so that pages can show people's names instead of
-// IDs.
-type tokenNotesByID map[string]string
-
-func (req *request) loadTokenNotes() tokenNotesByID {
-	out := tokenNotesByID{req.token.ID: req.token.Note}
-	for t, err := range req.ListTokens(req.ctx) {
-		if err != nil || len(out) == maxLoadedTokenNotes {
-			break
-		}
-		out[t.ID] = t.Note
+// displayName returns a domain name, followed by the form in which people write it, if that differs.
+func displayName(name string) string {
+	if text := webui.UnicodeName(name); text != name {
+		return name + " (" + text + ")"
 	}
-	return out
+	return name
 }
 
-const maxLoadedTokenNotes = 500
-
-// actorName returns the display name for the actor of an event.
-func (n tokenNotesByID) actorName(actor string) string {
+// actorName returns the display name for the actor of an event. note is that of its token, or "".
+func actorName(actor, note string) string {
 	switch actor {
 	case "key-rotator", "secondary-monitor", "node-monitor", "certificate-renewal", "membership",
 		"consistency-check", "cluster", "storage-version", "webhooks":
@@ -136,7 +127,7 @@ func (n tokenNotesByID) actorName(actor string) string {
 	case "local", "node-recover":
 		return "root (on a node)"
 	}
-	if note := n[actor]; note != "" {
+	if note != "" {
 		return note
 	}
 	if strings.HasPrefix(actor, "setup-link:") {
@@ -156,11 +147,11 @@ type eventRow struct {
 	ID          string
 }
 
-func newEventRow(now time.Time, e api.Event, n tokenNotesByID) eventRow {
+func newEventRow(now time.Time, e api.Event, tokenNotes map[string]string) eventRow {
 	return eventRow{
 		At:          e.Time,
 		Description: localizeTimes(now, e.Summary()),
-		Actor:       n.actorName(e.Actor),
+		Actor:       actorName(e.Actor, tokenNotes[e.Actor]),
 		Reason:      e.Reason,
 		Domain:      e.Domain,
 		ID:          e.DomainID,
@@ -183,6 +174,7 @@ var templateFuncs = template.FuncMap{
 	"timestamp":     timestampElement,
 	"columns":       func(names ...string) []string { return names },
 	"date":          func(now, t time.Time) string { return t.In(now.Location()).Format("2 January 2006") },
+	"displayName":   displayName,
 	"formatCount":   english.Count,
 	"number":        english.Number,
 	"sentence":      i18n.ToSentence,

@@ -98,6 +98,7 @@ func (h *Handler) Register(mux *http.ServeMux) {
 	h.registerLogin(mux)
 	for pattern, serve := range map[string]func(*request) error{
 		"GET /{$}":                          (*request).serveOverview,
+		"GET /session":                      (*request).serveSession,
 		"GET /search":                       (*request).serveSearch,
 		"GET /mail-check":                   (*request).serveMailCheck,
 		"GET /domains":                      (*request).serveDomains,
@@ -115,9 +116,10 @@ func (h *Handler) Register(mux *http.ServeMux) {
 		"GET /webhooks":                     (*request).serveWebhooks,
 		"POST /domains/{domain}/check":      (*request).serveDNSCheck,
 		"POST /check-delegation":            (*request).serveZoneDelegation,
-		"POST /domains/{domain}/setup-link": (*request).serveSetupLink,
+		"POST /domains/{domain}/setup-link": (*request).addSetupLink,
 		"GET /domains/{domain}/check":       (*request).redirectToDomain,
-		"GET /domains/{domain}/setup-link":  (*request).redirectToDomain,
+		"GET /domains/{domain}/setup-link":  (*request).serveSetupLink,
+		"GET /check-delegation":             func(req *request) error { return req.redirect("/cluster") },
 	} {
 		mux.HandleFunc(pattern, h.requireLogin(serve))
 	}
@@ -157,9 +159,19 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 		req.Client = h.config.Client(r, s.token)
 		req.token, err = req.GetCurrentToken(req.ctx)
 		// The node has caught up for that call, and may only now know of a logout at another node.
-		if api.HasCode(err, api.CodeUnauthorized) || h.config.SessionEnded(s.id) {
+		if h.config.SessionEnded(s.id) {
 			clearSessionCookie(w, r)
-			h.redirectToLogin(w, r, "expired")
+			h.redirectToLogin(w, r, "ended")
+			return
+		}
+		if api.HasCode(err, api.CodeUnauthorized) {
+			h.redirectToLogin(w, r, "expired") // The cookie stays, so that other tabs get this reason too.
+			return
+		}
+		if query := r.URL.Query(); r.Method == http.MethodGet && query.Has("signed_in") {
+			// The cookie works. In the history, the parameter would blame it after a logout.
+			query.Del("signed_in")
+			_ = req.redirect(urlWithQuery(r.URL.EscapedPath(), query))
 			return
 		}
 		if r.Method != http.MethodGet && !s.hasValidCSRFToken(r) {
@@ -183,6 +195,10 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 		}
 	}
 }
+
+// serveSession answers the script of a page that has no live updates. It asks only to learn that the
+// node is gone, or that the session has ended.
+func (req *request) serveSession() error { return req.render("", "signed-in", nil) }
 
 // browserTimeZone returns the time zone that the console's script stored in a cookie. It returns
 // UTC if the cookie is missing or invalid.
@@ -257,6 +273,7 @@ func (req *request) redirect(path string) error {
 type errorPage struct {
 	Title, Text string
 	Choices     []pageLink // the candidates for an ambiguous name
+	IsFinal     bool       // the object is gone, so this replaces an open page that shows it
 }
 
 // A pageLink is a link to a page of the console.
@@ -279,14 +296,14 @@ func (req *request) renderError(err error) {
 		out.Title = "Permission denied"
 		out.Text = fmt.Sprintf("Your token does not allow this. You are signed in as %s. Ask an "+
 			"administrator for access.", req.frame.TokenDescription)
-	case api.CodeNotFound:
-		out.Title = "Not found"
+	case api.CodeNotFound, api.CodeGone:
+		out.Title, out.IsFinal = "Not found", true
 	case api.CodeAmbiguousDomain:
 		out.Title = "Several domains have this name"
 		out.Text = "More than one tenant has added this domain. Choose one:"
 		for _, id := range p.ConflictingDomainIDs {
 			if d, err := req.GetDomain(req.ctx, id); err == nil {
-				label := fmt.Sprintf("%s, tenant %s (%s)", d.Name, d.Tenant, statusBadges[d.Status].Label)
+				label := fmt.Sprintf("%s, tenant %s (%s)", displayName(d.Name), d.Tenant, statusBadges[d.Status].Label)
 				out.Choices = append(out.Choices, pageLink{"/domains/" + id, label})
 			}
 		}

@@ -14,6 +14,7 @@ import (
 	"authd/api/english"
 	"authd/internal/fields"
 	"authd/internal/web/webui"
+	"authd/zone/dnsdata"
 )
 
 const listPageSize = 100
@@ -70,17 +71,17 @@ var domainListFilters = []struct {
 	{"", api.DomainDeleting, "Deleting", "Domains scheduled for deletion"},
 }
 
-// domainFilterLinks returns a link for each of [domainListFilters] that keeps the tenant and the
-// pool of current. counts may be nil. A state gets no count, because its domains also have a status.
+// domainFilterLinks returns a link for each of [domainListFilters] that keeps the tenant, pool and
+// problem of current. counts may be nil. A state gets no count, because its domains also have a status.
 func domainFilterLinks(current api.DomainFilter, counts *api.DomainCounts) (links []filterLink) {
 	for _, f := range domainListFilters {
 		query := url.Values{
-			"status": {string(f.status)},
-			"state":  {string(f.state)},
-			"tenant": {current.Tenant},
-			"pool":   {current.Pool},
+			"status":  {string(f.status)},
+			"state":   {string(f.state)},
+			"tenant":  {current.Tenant},
+			"pool":    {current.Pool},
+			"problem": {current.Problem},
 		}
-		maps.DeleteFunc(query, func(_ string, values []string) bool { return values[0] == "" })
 		link := filterLink{Path: urlWithQuery("/domains", query), Name: f.name}
 		link.Current = f.status == current.Status && f.state == current.State
 		switch {
@@ -105,6 +106,8 @@ func (req *request) domainFilter() api.DomainFilter {
 		Status:   api.DomainStatus(query.Get("status")),
 		Problem:  query.Get("problem"),
 		Rotation: query.Get("rotation"),
+
+		RotationDue: query.Has("rotation_due"),
 	}
 }
 
@@ -116,7 +119,7 @@ func (req *request) serveDomains() error {
 	query.Del("cursor")
 	p.CSVURL = urlWithQuery("/domains.csv", query)
 	var counts *api.DomainCounts
-	if p.Tenant == "" && p.Pool == "" {
+	if filter == (api.DomainFilter{State: filter.State, Status: filter.Status}) {
 		status, err := req.GetStatus(req.ctx)
 		if err != nil {
 			return err
@@ -143,7 +146,12 @@ func (req *request) serveDomains() error {
 		p.NextURL = urlWithQuery("/domains", query)
 		p.EmptyButHasMore = len(list.Items) == 0
 	}
+	if filter.Problem != "" {
+		p.Title += " with the problem " + filter.Problem
+	}
 	switch {
+	case filter.RotationDue:
+		p.Title += " whose key is due"
 	case filter.Rotation != "":
 		p.Title += " for which the rotation waits"
 	case p.Tenant != "":
@@ -154,7 +162,10 @@ func (req *request) serveDomains() error {
 	return req.render("/domains", "domains", p)
 }
 
+// urlWithQuery returns path with those parameters of query that are not empty.
 func urlWithQuery(path string, query url.Values) string {
+	query = maps.Clone(query)
+	maps.DeleteFunc(query, func(_ string, values []string) bool { return values[0] == "" })
 	if len(query) == 0 {
 		return path
 	}
@@ -189,11 +200,18 @@ func (req *request) serveSearch() error {
 	if err != nil {
 		return err
 	}
-	if len(domains.Items) == 1 && len(tenants.Items) == 0 {
+	if len(domains.Items) == 1 && len(tenants.Items) == 0 && isNamedBy(domains.Items[0], text) {
 		return req.redirect("/domains/" + domains.Items[0].ID)
 	}
 	hasMore := domains.Truncated || tenants.NextCursor != ""
 	return req.render("/domains", "search", searchPage{text, req.domainRows(domains.Items), tenants.Items, hasMore})
+}
+
+// isNamedBy reports whether text has the ID of d, or is a part of its name. A search for
+// news.shop.example also finds send.shop.example, whose page says nothing about the former.
+func isNamedBy(d api.Domain, text string) bool {
+	text = strings.Trim(strings.ToLower(dnsdata.NormalizeHostInput(text)), ".")
+	return strings.Contains(text, d.ID) || strings.Contains(webui.UnicodeName(d.Name), webui.UnicodeName(text))
 }
 
 type tenantsPage struct {
@@ -279,7 +297,8 @@ func (req *request) serveDomainsCSV() error {
 type poolPage struct {
 	api.Pool
 	Settings   []fields.Field
-	DomainsURL string // the list of the pool's domains
+	DomainsURL string     // the list of the pool's domains
+	Senders    []pageLink // the checks of the platform's own domains that the pool needs
 }
 
 func (req *request) servePool() error {
@@ -288,5 +307,14 @@ func (req *request) servePool() error {
 		return err
 	}
 	domainsURL := urlWithQuery("/domains", url.Values{"pool": {pool.ID}})
-	return req.render("/domains", "pool", poolPage{pool, fields.Of(pool.PoolSettings), domainsURL})
+	p := poolPage{Pool: pool, Settings: fields.Of(pool.PoolSettings), DomainsURL: domainsURL}
+	addSender := func(text string, from *string) {
+		if from != nil && *from != "" {
+			query := url.Values{"from": {dnsdata.NormalizeHostInput(*from)}}
+			p.Senders = append(p.Senders, pageLink{urlWithQuery("/mail-check", query), text})
+		}
+	}
+	addSender("Check the fallback address", pool.FallbackAddress)
+	addSender("Check the cosigning domain", pool.CosigningDomain)
+	return req.render("/domains", "pool", p)
 }

@@ -26,7 +26,11 @@ func (h *Handler) registerLogin(mux *http.ServeMux) {
 		}
 		switch {
 		case r.FormValue("expired") != "":
-			form.ErrorText = "Your session has ended. Sign in again to continue."
+			form.ErrorText = "Your session has ended, because its access token has expired, was revoked, or " +
+				"is not allowed from this address. Sign in again to continue."
+		case r.FormValue("ended") != "":
+			form.ErrorText = "Your session has ended, because you signed out, or signed in over 12 hours ago. " +
+				"Sign in again to continue."
 		case r.FormValue("cookie_rejected") != "":
 			form.ErrorText = "Your browser did not store the session cookie. Open this page over HTTPS and " +
 				"allow cookies for it."

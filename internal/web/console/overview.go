@@ -159,15 +159,7 @@ var issueBadges = map[api.IssueSeverity]badge{
 // issueItems returns an item for each critical issue and warning.
 func (req *request) issueItems(status *api.Status) (list []attentionItem) {
 	for _, issue := range status.IssuesOf(api.IssueCritical, api.IssueWarning) {
-		path := "/cluster"
-		switch issue.Kind {
-		case api.IssueCompromisedKeys, api.IssueRotationStalled:
-			path = "/rotations"
-		case api.IssueManyDomainsFailing, api.IssueStolenKeyCopies, api.IssueFallbackUnusable:
-			path = "/domains"
-		case api.IssueWebhookFailing:
-			path = "/webhooks#" + issue.Subject
-		}
+		path := issuePath(issue)
 		list = append(list, attentionItem{
 			Badge:       issueBadges[issue.Severity],
 			Name:        cmp.Or(issue.Subject, "Platform"),
@@ -178,6 +170,26 @@ func (req *request) issueItems(status *api.Status) (list []attentionItem) {
 		})
 	}
 	return list
+}
+
+// issuePath returns the page that shows what an issue affects.
+func issuePath(issue api.Issue) string {
+	switch issue.Kind {
+	case api.IssueCompromisedKeys, api.IssueRotationStalled:
+		return "/rotations"
+	case api.IssueStolenKeyCopies:
+		return "/domains?problem=stolen_key_published"
+	case api.IssueManyDomainsFailing:
+		if issue.Subject == api.SubjectSuspendedTenants {
+			return "/domains?problem=tenant_suspended&status=needs_operator"
+		}
+		return "/domains?problem=dkim_failing"
+	case api.IssueFallbackUnusable:
+		return "/pools/" + url.PathEscape(issue.Subject)
+	case api.IssueWebhookFailing:
+		return "/webhooks#" + issue.Subject
+	}
+	return "/cluster"
 }
 
 // gettingStartedGuide is the data of the guide that a platform sees until it adds its first domain.

@@ -2,6 +2,7 @@ package console
 
 import (
 	"cmp"
+	"net/url"
 
 	"authd/api"
 )
@@ -18,7 +19,7 @@ func newRotationRow(r api.Rotation) rotationRow {
 	switch {
 	case r.Canceled:
 		row.Badge = badge{"off", "Canceled"}
-	case r.FinishedAt != nil && r.Emergency && r.PostponedDomains > 0:
+	case r.FinishedAt != nil && r.PostponedDomains > 0:
 		row.Badge = badge{"warn", "Ended, not all switched"}
 	case r.Revoking:
 		row.Badge = badge{"warn", "Revoking"}
@@ -53,6 +54,21 @@ type rotationPage struct {
 	Commands     []command
 }
 
+// RefreshSeconds returns the interval between updates of the page, which is at least least. The node
+// examines all domains of an emergency for each update, so a large one gets fewer.
+func (p *rotationPage) RefreshSeconds(least int) int {
+	const domainsPerSecond = 2000
+	if !p.Emergency {
+		return least
+	}
+	return max(least, (p.TotalDomains+p.SkippedDomains)/domainsPerSecond)
+}
+
+// LateDomainsURL returns the URL of a list that has the postponed domains.
+func (p *rotationPage) LateDomainsURL() string {
+	return urlWithQuery("/domains", url.Values{"rotation_due": {"1"}, "tenant": {p.Tenant}, "pool": {p.Pool}})
+}
+
 func (req *request) serveRotation() error {
 	r, err := req.GetRotation(req.ctx, req.r.PathValue("id"))
 	if err != nil {
@@ -61,7 +77,7 @@ func (req *request) serveRotation() error {
 	p := &rotationPage{
 		rotationRow: newRotationRow(r),
 		Risk:        "No mail is at risk: the old keys remain valid for mail in transit.",
-		StartedBy:   req.loadTokenNotes().actorName(r.Actor),
+		StartedBy:   actorName(r.Actor, r.ActorNote),
 	}
 	if r.Exposure != nil {
 		p.Risk = localizeTimes(req.now, r.Exposure.Message)

@@ -22,10 +22,11 @@ import (
 // session until the cookie expires, because the cookie may have been copied.
 
 const (
-	sessionTTL         = 12 * time.Hour
-	sessionKeyPurpose  = "console sessions"
-	csrfKeyPurpose     = "console forms"
-	ssoLoginKeyPurpose = "console log-ins at the provider"
+	sessionTTL          = 12 * time.Hour
+	sessionKeyPurpose   = "console sessions"
+	csrfKeyPurpose      = "console forms"
+	setupLinkKeyPurpose = "setup links in the console"
+	ssoLoginKeyPurpose  = "console log-ins at the provider"
 )
 
 // A session is the decrypted login state of a console user.

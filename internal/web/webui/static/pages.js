@@ -11,7 +11,8 @@
 //   main[data-view]       identifies the view; if it changes, the whole main element is replaced
 //
 // The scripts of the setup page and the console are appended when this file is served. The
-// document receives a "viewchange" event after a refresh has replaced the main element.
+// document receives a "viewchange" event after a refresh has replaced the main element, and a
+// "fetched" event after each request, whether or not that succeeded.
 "use strict";
 
 // == Announcements ==
@@ -106,6 +107,7 @@ function fetchPage(method, url, body) {
   return new Promise((resolve, reject) => {
     const request = new XMLHttpRequest();
     request.open(method, url);
+    request.onloadend = () => document.dispatchEvent(new CustomEvent("fetched", { detail: request }));
     request.responseType = "document";
     request.timeout = 30000;
     request.onload = () => {

@@ -1,0 +1,127 @@
+package console
+
+import (
+	"net/url"
+	"slices"
+
+	"authd/api"
+	"authd/internal/web/webui"
+	"authd/zone/dnsdata"
+)
+
+// A mailCheckPage is the data of the page that shows how mail from an address is sent, like "authd
+// mail check".
+type mailCheckPage struct {
+	Title   string
+	Issues  []api.Issue // those that can affect domains
+	Answers []mailAnswer
+}
+
+// A mailAnswer is what the sender request says to one tenant.
+type mailAnswer struct {
+	api.MailCheck
+	Badge          badge
+	Problems       []problemRow
+	OfferSetupLink bool   // the customer must act, and can
+	KnownAsOf      string // when the customer's DNS was last seen, or "" if that is unknown
+}
+
+var actionBadges = map[api.SendAction]badge{
+	api.ActionSend:     {"good", "Can be sent"},
+	api.ActionFallback: {"warn", "Sent from the fallback address"},
+	api.ActionDefer:    {"bad", "Deferred"},
+	api.ActionReject:   {"bad", "Rejected"},
+}
+
+func (req *request) serveMailCheck() error {
+	address := req.r.FormValue("from")
+	req.frame.SearchQuery = address
+	name, err := dnsdata.ParseHostInput(address)
+	if err != nil {
+		return badParamError("email address", address)
+	}
+	from := name.Host()
+	tenants := []string{req.r.FormValue("tenant")}
+	if tenants[0] == "" {
+		if tenants, err = req.tenantsForName(from); err != nil {
+			return err
+		}
+	}
+	if len(tenants) == 0 {
+		return req.redirect(urlWithQuery("/search", url.Values{"q": {from}}))
+	}
+	var p mailCheckPage
+	for _, tenant := range tenants {
+		a, err := req.askSender(tenant, from)
+		if err != nil {
+			return err
+		}
+		p.Answers = append(p.Answers, a)
+	}
+	status, err := req.GetStatus(req.ctx)
+	if err != nil {
+		return err
+	}
+	p.Issues = slices.DeleteFunc(status.IssuesOf(api.IssueCritical, api.IssueWarning),
+		func(i api.Issue) bool { return !status.AffectsDomains(i) })
+	action := p.Answers[0].Sender.Action
+	verdict := action.Summary()
+	if slices.ContainsFunc(p.Answers, func(a mailAnswer) bool { return a.Sender.Action != action }) {
+		verdict = "depends on the tenant"
+	}
+	if address == from {
+		address = webui.UnicodeName(from)
+	}
+	p.Title = "Mail from " + address + " " + verdict
+	return req.render("/domains", "mail-check", p)
+}
+
+// tenantsForName returns the tenants that a customer who sends from the name may belong to: its
+// owners, and those that have claimed it. If there are none, it returns those with a domain nearby,
+// such as send.shop.example for news.shop.example.
+func (req *request) tenantsForName(from string) (tenants []string, err error) {
+	chosen, err := req.ListDomainsPage(req.ctx, api.DomainFilter{From: from}, "", maxSearchResults)
+	if err != nil {
+		return nil, err
+	}
+	// As an address, the name matches no longer one that contains it.
+	nearby, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Query: "@" + from}, "", maxSearchResults)
+	if err != nil {
+		return nil, err
+	}
+	list := chosen.Items
+	for _, d := range nearby.Items {
+		if len(chosen.Items) == 0 || d.Name == from || slices.Contains(d.FromDomains, from) {
+			list = append(list, d)
+		}
+	}
+	for _, d := range list {
+		if !slices.Contains(tenants, d.Tenant) {
+			tenants = append(tenants, d.Tenant)
+		}
+	}
+	return tenants, nil
+}
+
+// askSender makes the sender request for a tenant's mail from a name.
+func (req *request) askSender(tenant, from string) (a mailAnswer, err error) {
+	a.Tenant = tenant
+	if a.Sender, err = req.GetSender(req.ctx, tenant, from); err != nil {
+		return a, err
+	}
+	list, err := req.ListDomainsPage(req.ctx, api.DomainFilter{From: from, Tenant: tenant}, "", 1)
+	if err != nil {
+		return a, err
+	}
+	if len(list.Items) > 0 {
+		a.Domain = &list.Items[0]
+		a.OfferSetupLink = a.Domain.Status == api.StatusNeedsCustomer && a.Sender.Action != api.ActionReject
+		details, err := req.GetDomainDetails(req.ctx, a.Domain.ID, api.WithAge())
+		if err == nil && details.DNSKnownAsOf != nil {
+			a.KnownAsOf = formatDayWithTimeIfToday(req.now, *details.DNSKnownAsOf)
+		}
+	}
+	a.Badge = actionBadges[a.Sender.Action]
+	a.Problems = req.problemRows(a.MailCheck.Problems())
+	return a, nil
+}
