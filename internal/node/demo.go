@@ -32,6 +32,15 @@ func (c *nodeConfig) withDemoNetworks(allowed []netip.Prefix) []netip.Prefix {
 	return allowed
 }
 
+// resolvers returns the resolvers of DNS checks, or none for those of the system. A demo's default is
+// its simulated DNS provider, which refuses other names, so what its user types stays on the machine.
+func (c *nodeConfig) resolvers() []netip.AddrPort {
+	if c.Demo.DNS.IsValid() && len(c.DNSChecks.Resolvers) == 0 {
+		return []netip.AddrPort{c.Demo.DNS}
+	}
+	return c.DNSChecks.Resolvers.addrPorts()
+}
+
 // demoStubZone returns the stub zone that sends queries to the simulated DNS provider at addr. It
 // returns the zero Stub if addr is not set.
 func demoStubZone(addr netip.AddrPort) dnsprobe.Stub {

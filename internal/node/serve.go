@@ -522,7 +522,7 @@ func (p *process) readConfiguredFiles() (keks keys.KEKStore, err error) {
 	}
 	checks := &p.config.DNSChecks
 	p.prober, err = dnsprobe.New(dnsprobe.Config{
-		Resolvers:        checks.Resolvers.addrPorts(),
+		Resolvers:        p.config.resolvers(),
 		Timeout:          time.Duration(checks.Timeout),
 		QueriesPerSecond: checks.QueriesPerSecond,
 		ServerPort:       checks.NameServerPort,
