@@ -112,6 +112,17 @@ func (st State) defaultHostLabels(d *Domain) CustomerNames {
 	return CustomerNames{Bounce: st.Brand() + "-bounce" + suffix, Tracking: "links" + suffix}
 }
 
+// HasGeneratedName reports whether r, a CNAME record of d, has the name that authd generates for it
+// with the current brand. Unlike a name that the tenant chose, it has no other use in the customer's
+// DNS.
+func (st State) HasGeneratedName(d *Domain, r CustomerRecord) bool {
+	label, hosts := r.Owner.FirstLabel(), st.defaultHostLabels(d)
+	if r.Purpose == PurposeDKIM {
+		return strings.HasPrefix(label, st.Brand()) && strings.HasSuffix(label, defaultRecordNameSuffix(d.Name, d.Tenant))
+	}
+	return label == hosts.Bounce || label == hosts.Tracking
+}
+
 // checkChosenHost validates the label that was requested for one host of d, whose other host has
 // the label sibling. It accepts "". A default label is never refused, because another tenant can
 // predict it, and could otherwise block d by choosing it first.

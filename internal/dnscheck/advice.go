@@ -181,6 +181,12 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 	if r.misconfig == misconfigCopiedHost {
 		return newAdvice("cname-required", "name", r.Owner.Host())
 	}
+	if c.isOwnGarbledRecord(r) && r.beginsWith(dnsdata.TypeCNAME) {
+		return c.messageAboutRecord(r, "value-unresolvable")
+	}
+	if c.isOwnGarbledRecord(r) {
+		return c.messageAboutRecord(r, "wrong-type-txt")
+	}
 	if c.isForeignRecord(r) {
 		return c.adviseKeepRecord(r)
 	}
@@ -229,7 +235,10 @@ func (c *checker) simpleAdviceCode(r *record) string {
 	case misconfigSwappedTarget:
 		return "value-of-another-record"
 	case misconfigDeletedDomain:
-		return "value-outdated"
+		if c.pointsToEarlierSetup(r) {
+			return "value-outdated"
+		}
+		return "value-unresolvable"
 	case misconfigOtherDomain:
 		if other, ok := c.st.Domain(r.pointsToDomainID); ok && other.Tenant == c.domain.Tenant {
 			return "value-of-another-record"
@@ -247,6 +256,45 @@ func (c *checker) simpleAdviceCode(r *record) string {
 		return "wrong-type-cname"
 	}
 	return ""
+}
+
+// isOwnGarbledRecord reports whether the customer added the CNAME record r with a damaged value, as
+// after an incomplete copy, and perhaps as a TXT record. Nothing else can depend on it, even if the
+// domain is unproven: either authd generated its name, or its value has the domain's ID.
+func (c *checker) isOwnGarbledRecord(r *record) bool {
+	var text dnsdata.Name
+	if len(r.observed) == 1 && r.beginsWith(dnsdata.TypeTXT) {
+		text = nameFromTXT(r.observed[0])
+	}
+	hasValueAsText := text != "" && (c.isPlatformName(text) || strings.HasPrefix(r.Value, text.Host()))
+	isGarbled := r.Type == "CNAME" && r.misconfig == misconfigUnrelatedOrAbsent &&
+		(r.beginsWith(dnsdata.TypeCNAME) || hasValueAsText)
+	return isGarbled && (c.st.HasGeneratedName(c.domain, r.CustomerRecord) || c.mentionsDomainID(r.answer))
+}
+
+// minIDMatchLen is how many characters of a domain's ID identify it in a damaged value. They hold 50
+// random bits.
+const minIDMatchLen = 10
+
+// mentionsDomainID reports whether text has the domain's ID, even if its end is cut off or mistyped.
+func (c *checker) mentionsDomainID(text string) bool {
+	return strings.Contains(text, c.domain.ID.String()[:minIDMatchLen])
+}
+
+// pointsToEarlierSetup reports whether r, whose target belongs to no domain, points to a purged one.
+// The state does not remember those. But IDs are random, so a valid one that does not resemble the
+// domain's own is no typing mistake.
+func (c *checker) pointsToEarlierSetup(r *record) bool {
+	view, _ := c.firstServerAnswer(r.Owner, r.question().Type)
+	id, ok := state.FindIDInName(view.FinalName(r.Owner))
+	got, want := id.String(), c.domain.ID.String()
+	numEqual := 0
+	for i := range want {
+		if got[i] == want[i] {
+			numEqual++
+		}
+	}
+	return ok && numEqual < minIDMatchLen
 }
 
 // adviseMultipleTXT returns the advice for a key that shares its name with another TXT record.
@@ -316,7 +364,7 @@ func (c *checker) findMistypedNS(r *record) string {
 	unmatched := slices.Clone(r.foreignServers)
 	missing := []string{}
 	for _, o := range c.records {
-		if slices.Contains(r.assignedServers, o.Target) {
+		if slices.Contains(r.assignedServers, o.Target) || o.misplacementAdviceCode != "" {
 			continue
 		}
 		_, want, _ := strings.Cut(o.Value, ".")
@@ -428,10 +476,10 @@ func (c *checker) adviseSilentServers(ctx context.Context) health.Advice {
 // not created for it. Records created for the domain are recognized by its ID or one of its keys.
 func (c *checker) isForeignRecord(r *record) bool {
 	hasOtherCause := len(r.assignedServers) > 0 || r.fromWildcard || r.misplacementAdviceCode != ""
-	if c.domain.VerifiedAt != 0 || r.answer == "" || hasOtherCause {
+	if c.domain.VerifiedAt != 0 || r.answer == "" || hasOtherCause || c.isOwnGarbledRecord(r) {
 		return false
 	}
-	if r.misconfig != misconfigForeignNS && strings.Contains(r.answer, c.domain.ID.String()) {
+	if r.misconfig != misconfigForeignNS && c.mentionsDomainID(r.answer) {
 		return false
 	}
 	switch r.misconfig {
@@ -483,7 +531,8 @@ func (c *checker) hasOnlyStaleServers(r *record) bool {
 		if d, ok := c.st.DomainOfTarget(n); ok {
 			return d.Tenant != c.domain.Tenant
 		}
-		return !c.isPlatformName(n) && !strings.Contains(other, c.domain.ID.String())
+		isCutOff := strings.HasPrefix(c.domain.ID.String(), strings.TrimSuffix(other, "."))
+		return !c.isPlatformName(n) && !c.mentionsDomainID(other) && !isCutOff
 	})
 }
 

@@ -69,24 +69,16 @@ func parseNameOrEmpty(host string) dnsdata.Name {
 	return n
 }
 
-// findMisplacedRecords looks for correct records at wrong names. Customers tend to repeat a mistake
-// for all records of one purpose, so it tests the first record of each purpose, and the others only
-// if one of those is misplaced.
+// findMisplacedRecords looks for correct records at wrong names. It tests every record that needs a
+// fix, because a customer may make a different mistake in each.
 func (c *checker) findMisplacedRecords(ctx context.Context) {
-	var unfixed, first []*record
+	var unfixed []*record
 	for i := range c.records {
-		r := &c.records[i]
-		if !r.needsFix() || r.Value == "" {
-			continue
+		if r := &c.records[i]; r.needsFix() && r.Value != "" {
+			unfixed = append(unfixed, r)
 		}
-		if !slices.ContainsFunc(unfixed, func(o *record) bool { return o.Purpose == r.Purpose }) {
-			first = append(first, r)
-		}
-		unfixed = append(unfixed, r)
 	}
-	if c.markMisplaced(ctx, first) {
-		c.markMisplaced(ctx, unfixed)
-	}
+	c.markMisplaced(ctx, unfixed)
 }
 
 // noteLeftoverRecords adds a tip for each misplaced record that can be deleted now that all
@@ -118,9 +110,9 @@ func (c *checker) existsWithZoneAppended(ctx context.Context, r *record) bool {
 	return c.existsWithoutWildcard(moved)
 }
 
-// markMisplaced tests every misplacement for each of the records, marks those that are misplaced,
-// and reports whether any is.
-func (c *checker) markMisplaced(ctx context.Context, records []*record) (found bool) {
+// markMisplaced tests every misplacement for each of the records, and marks those that are
+// misplaced.
+func (c *checker) markMisplaced(ctx context.Context, records []*record) {
 	var questions []zone.Question
 	for _, r := range records {
 		questions = append(questions, c.swappedNameValueQuestion(r))
@@ -135,7 +127,6 @@ func (c *checker) markMisplaced(ctx context.Context, records []*record) (found b
 		if c.hasNameAndValueSwapped(r) {
 			r.misplacementAdviceCode = "name-and-value-swapped"
 			r.misplacedAt = c.swappedNameValueQuestion(r).Name
-			found = true
 			continue
 		}
 		for _, s := range commonMisplacements {
@@ -143,12 +134,10 @@ func (c *checker) markMisplaced(ctx context.Context, records []*record) (found b
 			if ok && c.existsWithoutWildcard(moved) && !c.mayBelongToOtherDomain(r, moved) {
 				r.misplacementAdviceCode = s.adviceCode
 				r.misplacedAt = moved.Owner
-				found = true
 				break
 			}
 		}
 	}
-	return found
 }
 
 // existsWithoutWildcard reports whether r was found at its own name instead of being synthesized

@@ -4,11 +4,11 @@ import "testing"
 
 func TestMessageExpandsPlaceholdersOnce(t *testing.T) {
 	m := NewMessage("ns-wrong-value", "wrong", "{value}", "value", "ns1.example") // a customer's value must not be expanded
-	if want := "The value {value} is not complete, or from an earlier setup. Change it to ns1.example"; m.Text != want {
+	if want := "The value {value} is not right. Change it to ns1.example"; m.Text != want {
 		t.Errorf("Text = %q, want %q", m.Text, want)
 	}
 	problem, remedy := English().FormatProblemAndRemedy(m)
-	if problem != "The value {value} is not complete, or from an earlier setup." ||
+	if problem != "The value {value} is not right." ||
 		remedy != "Change it to ns1.example" {
 		t.Errorf("FormatProblemAndRemedy() = %q, %q, want the text split before its last sentence", problem, remedy)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"authd/api"
@@ -85,7 +86,7 @@ func viewRecord(d *state.Domain, r state.CustomerRecord) api.Record {
 		out.Status = api.RecordUnknown // this problem hides all others
 	}
 	p, ok := d.Problems().About(r.Subject)
-	if !ok {
+	if !ok || asksForOtherNS(d, r, p) {
 		return out
 	}
 	out.Status, out.Fix = recordStatus(p)
@@ -98,6 +99,14 @@ func viewRecord(d *state.Domain, r state.CustomerRecord) api.Record {
 		out.RelativeName = cmp.Or(args["name"], out.RelativeName)
 	}
 	return out
+}
+
+// asksForOtherNS reports whether p, the problem of r, is about another NS record of d. A correct NS
+// record proves nothing beside a mistyped one, and so has that one's problem, but needs no change.
+func asksForOtherNS(d *state.Domain, r state.CustomerRecord, p health.Problem) bool {
+	value := strings.TrimSuffix(p.Args.Values()["value"], ".")
+	isOther := func(s zone.ServerName) bool { return s.Name != r.Target && s.Name.Host() == value }
+	return r.Purpose == state.PurposeDelegation && slices.ContainsFunc(d.Servers, isOther)
 }
 
 func hasProblem(d *state.Domain, code string) bool {
