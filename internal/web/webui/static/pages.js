@@ -181,7 +181,15 @@ function patchNode(node, updated) {
   for (const old of unmatched) old.remove();
 }
 
-let refreshTimer, failures = 0;
+let refreshTimer, failures = 0, lastStarted = 0, lastApplied = 0;
+
+// update fetches a page and applies it, unless the response to a later request has overtaken it.
+async function update(method, url, body) {
+  const number = ++lastStarted, page = await fetchPage(method, url, body);
+  if (number < lastApplied) return;
+  lastApplied = number;
+  applyUpdate(page);
+}
 
 function scheduleRefresh() {
   clearTimeout(refreshTimer);
@@ -192,7 +200,7 @@ function scheduleRefresh() {
 async function refresh() {
   clearTimeout(refreshTimer);
   try {
-    applyUpdate(await fetchPage("GET", location.href));
+    await update("GET", location.href);
     failures = 0;
   } catch {
     failures++;
@@ -213,7 +221,7 @@ document.addEventListener("submit", async (event) => {
   state.textContent = form.dataset.busy ?? texts.checking;
   clearTimeout(refreshTimer);
   try {
-    applyUpdate(await fetchPage("POST", form.action, new URLSearchParams(new FormData(form))));
+    await update("POST", form.action, new URLSearchParams(new FormData(form)));
   } catch {
     patchNode(state, idle);
     showOffline(true);
