@@ -97,6 +97,9 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 	if len(scan.importedKeys) > 0 {
 		out.Message += " An imported key may also be published for domains that authd does not know."
 	}
+	// An operator may take an emergency for the remedy after a break-in.
+	const tokenAdvice = " A mail server's token can read the keys of %s, and this emergency revokes no token. " +
+		"If a mail server was robbed, find its token with authd token list, and run: authd token revoke-compromised ID"
 	if r.Scope.Pool != "" {
 		out.Message += fmt.Sprintf(tokenAdvice, "the other pools too")
 	} else if r.Scope.Tenant != "" && r.Leak != state.LeakGenerated { // that one comes from a token's report
@@ -104,10 +107,6 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 	}
 	return out
 }
-
-// tokenAdvice is for an operator who takes an emergency for the remedy after a break-in.
-const tokenAdvice = " A mail server's token can read the keys of %s, and this emergency revokes no token. " +
-	"If a mail server was robbed, find its token with authd token list, and run: authd token revoke-compromised ID"
 
 // domainsOfEmergency iterates over the domains for the report on r. A domain can leave the
 // selection, by moving to another pool or by revoking the shared key that r selects. So it yields
