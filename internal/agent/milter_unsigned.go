@@ -65,8 +65,11 @@ func (s *milterSession) rejectUnsigned(m milter.Macros) *smtpRejection {
 
 // countForwarded counts a customer's message that passes unsigned, because it came from s.origin.
 func (s *milterSession) countForwarded() {
+	from, _ := s.header.authorDomain()
+	if set := s.filter.store.peek(keyQuery{FromDomain: from}); set != nil && s.header.hasSignatureOf(set) {
+		return // signed mail has come back
+	}
 	if s.filter.unsigned.add(api.UnsignedForwardedPassed, s.origin) {
-		from, _ := s.header.authorDomain()
 		s.logger().Warn("mail is not signed: by its Received fields, it seems to come from outside. "+
 			"See docs/how-to/runbook.md#forwarded_mail", "from", from, "origin", s.origin)
 	}

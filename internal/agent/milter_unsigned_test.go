@@ -62,6 +62,15 @@ func TestUnlistedClientIsToldWithoutNode(t *testing.T) {
 	}
 }
 
+func TestSignedMailThatReturnsIsNotReported(t *testing.T) {
+	env := startMilter(t, nil)
+	header := append(withHops(sampleFromDomain, outsideHop), headerField{"DKIM-Signature", "d=" + sampleFromDomain})
+	_, reply := env.passThroughMilter(t, localClient, header, "x\r\n")
+	if got := env.filter.unsigned.listRecent(); reply != "" || len(got) > 0 {
+		t.Errorf("reply = %q, and report = %+v, want neither", reply, got)
+	}
+}
+
 // Postfix never expires a message from sendmail that a milter defers.
 func TestForwardedMailFromSendmailNeverWaits(t *testing.T) {
 	env := startMilter(t, nil)

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os/exec"
 	"regexp"
@@ -21,13 +20,10 @@ var (
 	// A table or another instance may name a milter that postconf does not show.
 	hiddenMiltersPattern = regexp.MustCompile(`(?m)^(\S+/)?(smtpd_milter_maps|multi_instance_directories) = \S`)
 	noCountPattern       = regexp.MustCompile(`(?m)^(\S+/)?smtpd_client_connection_count_limit = 0$`)
+	localServicePattern  = regexp.MustCompile(`^(127\.|localhost:|\[::1\])`)
 	// A milter is written as inet:HOST:PORT or unix:PATH, and may stand in braces with its options.
 	milterAddressPattern = regexp.MustCompile(`\b(inet|unix|local):[^\s,{}]+`)
 )
-
-// errNoConnectionCount describes the setting with which [isInMyNetworks] is true for every client.
-var errNoConnectionCount = errors.New("smtpd_client_connection_count_limit is 0, so every client seems to be in " +
-	"mynetworks, and the agent may defer incoming mail. Set a high limit instead, and reload Postfix")
 
 // checkPostfix returns a warning if this machine's Postfix never calls the milter, or if it has a
 // content filter and calls the milter for all mail. It also returns one if postconf fails. The error is
@@ -62,10 +58,22 @@ func (c *milterConfig) checkPostfix(ctx context.Context) (warning string, err er
 			"The agent may therefore sign strangers' mail, or leave yours unsigned. "+
 			"Follow docs/how-to/mail-servers.md#if-postfix-filters-or-forwards-mail", filter)
 	}
-	if noCountPattern.MatchString(settings) {
-		return warning, errNoConnectionCount
+	return warning, c.checkConnectionCount(settings)
+}
+
+// checkConnectionCount returns an error if settings make [isInMyNetworks] true for strangers. A filter's
+// way back often has no limit, but strangers cannot reach it, or it does not call the milter.
+func (c *milterConfig) checkConnectionCount(settings string) error {
+	for _, match := range noCountPattern.FindAllStringSubmatch(settings, -1) {
+		service := match[1]
+		ownMilters := regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(service) + `smtpd_milters =.*`)
+		skipsAgent := service != "" && ownMilters.MatchString(settings) && !c.isNamedIn(ownMilters, settings)
+		if !skipsAgent && !localServicePattern.MatchString(service) {
+			return fmt.Errorf("with %s, every client seems to be in mynetworks, so the agent may defer incoming mail. "+
+				"Set a high limit instead, and reload Postfix", match[0])
+		}
 	}
-	return warning, nil
+	return nil
 }
 
 // isNamedIn reports whether one of c's addresses is in those of the settings that match lists. It

@@ -53,6 +53,8 @@ func TestCheckPostfix(t *testing.T) {
 
 		{agent + "smtpd_client_connection_count_limit = 0\n", "", "may defer incoming mail"},
 		{agent, "smtp/inet/smtpd_client_connection_count_limit = 0\n", "may defer incoming mail"},
+		{agent, "127.0.0.1:10025/inet/smtpd_client_connection_count_limit = 0\n", ""},
+		{agent, "10025/inet/smtpd_client_connection_count_limit = 0\n10025/inet/smtpd_milters =\n", ""},
 		{agent + "smtpd_client_connection_count_limit = 1000\n", "", ""},
 	} {
 		fakePostconf(t, fmt.Sprintf(`case $1 in -n*) printf %%s '%s' ;; -P*) printf %%s '%s' ;; esac`, tt.mainCf, tt.masterCf))

@@ -22,7 +22,7 @@ func TestReplicatedCodeUsesNoQuery(t *testing.T) {
 func TestFindQueryUses(t *testing.T) {
 	bad := []string{
 		"func (w *writer) _() { w.Sending() }",
-		"func (st State) _() { _ = st.RequiredRecords }",
+		"func (st State) _() { _ = st.Lists }",
 		"func _(Lists) {}",
 		"var _ = func() { compareBools(true, false) }",
 		"const _ = maxSigningCandidates",
