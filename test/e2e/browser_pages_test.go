@@ -440,6 +440,7 @@ func (env *browserEnv) testCSRFProtection(t *testing.T) {
 	p.checkDefects()
 
 	p.navigate(page)
+	evalJS[bool](p, `delete document.getElementById("actions").dataset.live`) // or an update repairs the form
 	evalJS[string](p, `document.querySelector("[action$=setup-link] [name=csrf]").value = "x"`)
 	p.click("Add a setup link")
 	p.waitForText("This form has expired or was submitted from another site")
