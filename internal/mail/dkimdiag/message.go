@@ -187,7 +187,7 @@ func indicatesBounce(name, value string) bool {
 
 // trimPreamble removes the text that saving or pasting puts before a message.
 func trimPreamble(raw []byte) []byte {
-	return StripMboxFromLine(bytes.TrimLeft(raw, "\ufeff\r\n"))
+	return StripMboxFromLine(bytes.TrimLeft(raw, "\r\n"))
 }
 
 const signatureFieldName = "DKIM-Signature"
