@@ -185,7 +185,7 @@ func ordinaryChanges() (list []ordinaryChange) {
 				advanceTime(2 * time.Hour)
 			},
 			body: `{"return_path_domain":"rp.c1.example","tracking_domain":"go.c1.example"}`},
-		{name: "delete", request: "DELETE /v1/domains/DOMAIN", lasts: 24 * 24 * time.Hour},
+		{name: "delete", request: "DELETE /v1/domains/DOMAIN", lasts: 61 * 24 * time.Hour},
 		{name: "purge", request: "POST /v1/domains/DOMAIN/purge?reason=test"},
 		{name: "delete pool", prepare: (*changeSim).includeOtherPool, request: "DELETE /v1/pools/other"},
 		{name: "hide nodes", prepare: (*changeSim).addSecondaries, request: editSettings,
