@@ -276,7 +276,11 @@ func (u *rollingUpgrade) checkBackupRestores(i int, binary string) {
 	if err := json.Unmarshal([]byte(u.storageVersionRequest("")), &status); err != nil {
 		u.Fatal(err)
 	}
-	restored := u.checkRestore(binary, u.saveBackup(i), int(status.StorageVersion))
+	version := int(status.StorageVersion)
+	if binary == u.newBinary { // A restored cluster starts at the newest version of its program.
+		version = state.MaxStorageVersion
+	}
+	restored := u.checkRestore(binary, u.saveBackup(i), version)
 	defer restored.stop()
 	u.checkConfirmedWrites(restored.mustRunCLI("tenant", "list"))
 	for _, message := range u.mail.awaitMessages("") {
