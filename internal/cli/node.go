@@ -47,8 +47,7 @@ afterwards.
 Then erase its disk. A default installation keeps the key-encryption key there, with which a thief
 can read all private keys and act as any node. Deleting the node does not change that.
 
-Agents do not learn of the change. Remove the node from each agent's list of nodes. If its machine
-runs an agent too, that agent keeps receiving keys until you revoke its token.
+If its machine runs an agent too, that agent keeps receiving keys until you revoke its token.
 
     authd node delete node-4
 `
@@ -121,8 +120,7 @@ become voters.
 
     authd node add 192.0.2.12
 
-Agents do not learn of a new node, not even an agent on this machine. Add the node to each agent's
-list of nodes. If the new machine will send mail, set up an agent there as on any mail server.
+If the new machine will send mail, set up an agent there as on any mail server.
 
 To replace a lost node, add a new one, and delete the old one.
 `
