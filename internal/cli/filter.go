@@ -23,11 +23,15 @@ func (s *session) listDomains(f api.DomainFilter) ([]api.Domain, error) {
 	if f.Tenant != "" {
 		if _, err := s.api.GetTenant(s.Ctx, f.Tenant); api.HasCode(err, api.CodeNotFound) {
 			return nil, hintError{err, "To see the tenants, run: authd tenant list"}
+		} else if api.HasCode(err, api.CodeNoLeader) {
+			return nil, err
 		}
 	}
 	if f.Pool != "" { // an application's token cannot read pools, and gets the empty list
 		if _, err := s.api.GetPool(s.Ctx, f.Pool); api.HasCode(err, api.CodeNotFound) {
 			return nil, hintError{err, "To see the pools, run: authd pool list"}
+		} else if api.HasCode(err, api.CodeNoLeader) {
+			return nil, err
 		}
 	}
 	return list, nil
@@ -81,12 +85,13 @@ func (s *session) checkAuditedDomain(domain string) error {
 	if domain == "" {
 		return nil
 	}
+	// The log comes first, because a node without a quorum cannot deny that a domain exists.
+	for _, err := range s.auditEvents(api.AuditFilter{Domain: domain}) {
+		return err
+	}
 	_, getErr := s.api.GetDomain(s.Ctx, domain)
 	if getErr == nil || api.HasCode(getErr, api.CodeAmbiguousDomain) {
 		return nil
-	}
-	for _, err := range s.auditEvents(api.AuditFilter{Domain: domain}) {
-		return err
 	}
 	return hintError{fmt.Errorf("--domain %q is not in the audit log: %w", domain, getErr), olderEventsHint}
 }

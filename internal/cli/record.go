@@ -57,21 +57,42 @@ func absoluteName(name, apex string) string {
 	return strings.TrimPrefix(name+"."+fqdn(apex), "@.")
 }
 
-// locateRecord returns the platform zone or domain whose name or ID is the longest suffix of name.
-// Any tenant can claim a name within another's zone, so a domain that is not both verified and
-// delegated yields to an ancestor that is, unless its ID was given.
+// relativeName returns the part of name before suffix, or "@" if there is none.
+func relativeName(name, suffix string) string {
+	return cmp.Or(strings.TrimSuffix(strings.TrimSuffix(name, suffix), "."), "@")
+}
+
+// locateRecord returns the platform zone or domain that contains name. The two never overlap. Zones
+// come first, because a node without a quorum can list them, but cannot deny that a domain exists.
 func (s *session) locateRecord(name string) (recordLocation, error) {
+	if loc, ok, err := s.locateInPlatformZone(name); ok || err != nil {
+		return loc, err
+	}
+	return s.locateInDomain(name)
+}
+
+// locateInPlatformZone returns the platform zone that contains name, and whether there is one.
+func (s *session) locateInPlatformZone(name string) (_ recordLocation, ok bool, _ error) {
 	zones, err := s.api.ListZones(s.Ctx)
 	if err != nil {
-		return recordLocation{}, err
+		return recordLocation{}, false, err
 	}
+	name = strings.TrimSuffix(name, ".")
+	for suffix, more := name, true; more; _, suffix, more = strings.Cut(suffix, ".") {
+		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(z.Zone, suffix) }) {
+			return recordLocation{suffix, suffix, relativeName(name, suffix)}, true, nil
+		}
+	}
+	return recordLocation{}, false, nil
+}
+
+// locateInDomain returns the domain whose name or ID is the longest suffix of name. Any tenant can
+// claim a name within another's zone, so a domain that is not both verified and delegated yields to
+// an ancestor that is, unless its ID was given.
+func (s *session) locateInDomain(name string) (recordLocation, error) {
 	name = strings.TrimSuffix(name, ".")
 	var claim *recordLocation
 	for suffix, more := name, true; more; _, suffix, more = strings.Cut(suffix, ".") {
-		relative := cmp.Or(strings.TrimSuffix(strings.TrimSuffix(name, suffix), "."), "@")
-		if slices.ContainsFunc(zones, func(z api.Zone) bool { return strings.EqualFold(z.Zone, suffix) }) {
-			return recordLocation{suffix, suffix, relative}, nil
-		}
 		d, err := s.api.GetDomain(s.Ctx, suffix)
 		if api.HasStatus(err, http.StatusNotFound) || api.HasStatus(err, http.StatusUnprocessableEntity) {
 			continue
@@ -82,7 +103,7 @@ func (s *session) locateRecord(name string) (recordLocation, error) {
 		if !isNameOrID(suffix, &d) {
 			continue
 		}
-		loc := recordLocation{d.ID, d.Name, relative}
+		loc := recordLocation{d.ID, d.Name, relativeName(name, suffix)}
 		isVerifiedZone := d.Mode == api.ModeDelegated && d.State == api.DomainVerified
 		if isVerifiedZone || d.ID == suffix {
 			return loc, nil
@@ -130,11 +151,22 @@ type zoneListing struct {
 	NotServed []api.RRset   `json:"not_served,omitempty"` // extra records, as those of a pending domain
 }
 
-func (c *recordListCmd) Run(s *session) error {
-	if d, err := s.api.GetDomain(s.Ctx, c.Name); err == nil {
-		c.Name = d.ID
+// locate is like [session.locateRecord], but prefers any domain that the API finds by c.Name.
+func (c *recordListCmd) locate(s *session) (recordLocation, error) {
+	if loc, ok, err := s.locateInPlatformZone(c.Name); ok || err != nil {
+		return loc, err
 	}
-	loc, err := s.locateRecord(c.Name)
+	switch d, err := s.api.GetDomain(s.Ctx, c.Name); {
+	case err == nil:
+		return recordLocation{d.ID, d.Name, "@"}, nil
+	case api.HasCode(err, api.CodeNoLeader):
+		return recordLocation{}, err
+	}
+	return s.locateInDomain(c.Name)
+}
+
+func (c *recordListCmd) Run(s *session) error {
+	loc, err := c.locate(s)
 	if err != nil {
 		return err
 	}
