@@ -194,3 +194,25 @@ func TestOperatorsSeeFailingSigners(t *testing.T) {
 		}
 	}
 }
+
+// An agent whose settings still name a deleted node must go on to another, and not take old keys.
+func TestDeletedNodeSuppliesNoKeys(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	for _, tt := range []struct {
+		lag        time.Duration
+		isDisowned bool
+		want       int
+	}{
+		{time.Minute, false, http.StatusOK}, // it only lacks a quorum
+		{0, true, http.StatusOK},            // a leader keeps it current, whatever a peer claims
+		{time.Minute, true, http.StatusServiceUnavailable},
+	} {
+		env.Lag, env.NodeCondition.Disowned = tt.lag, tt.isDisowned
+		for _, path := range []string{keysPath, "/v1/dkim/changes"} {
+			if got := env.DoAs("signer", "GET", path, "").Code; got != tt.want {
+				t.Errorf("%+v: GET %s = %d", tt, path, got)
+			}
+		}
+	}
+}

@@ -78,6 +78,10 @@ func (a *API) newLease(ctx context.Context) (api.Lease, *request.Error) {
 	if err := req.Reauthenticate(st, a.Now()); err != nil {
 		return api.Lease{}, err
 	}
+	if a.Replica.IsStale() && a.Replica.Condition().Disowned {
+		// The cluster goes on without this node, which will never hear of a revocation.
+		return api.Lease{}, staleNodeError()
+	}
 	age := int64(time.Since(caughtUpAt) / time.Second)
 	if age > maxUnrefinedAge {
 		// The last log entry may be more recent, as after a restart without a quorum. Cluster time
