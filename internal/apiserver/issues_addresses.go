@@ -102,9 +102,13 @@ func (l *issueList) explainWithdrawals() {
 			i := l.add(api.IssueDelegationWrong, zone.Apex.Host(), format, addresses, n.ID)
 			i.Remedy = remediesByCause[cluster.CauseDeadAddress]
 		}
+		until := "the node has worked for three minutes"
+		if l.isMarkedDown(n.ID) {
+			until = "the node is no longer marked down, and has then worked for three minutes"
+		}
 		for _, i := range l.found {
 			if i.Subject == n.ID && slices.Contains(nodeKinds, i.Kind) {
-				i.Message += " authd has withdrawn " + addresses + " until the node has worked for three minutes."
+				i.Message += " authd has withdrawn " + addresses + " until " + until + "."
 				break
 			}
 		}

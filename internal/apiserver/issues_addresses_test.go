@@ -224,6 +224,16 @@ func TestPublishingUndoesWithdrawal(t *testing.T) {
 }
 
 // A node that is marked down may lack keys, even if it runs.
+func TestStatusSaysThatMarkKeepsAddressWithdrawn(t *testing.T) {
+	env := newAddressEnv(t, "1 2 3", "1", "2 3")
+	env.MustApply(nodes.MarkDown{Node: "node-13", Down: true})
+	env.recordPublishedNodes(2)
+	const want = "withdrawn 192.0.2.13 until the node is no longer marked down"
+	if got := env.MustDo(http.StatusOK, "GET", "/v1/status", "").Body.String(); !strings.Contains(got, want) {
+		t.Errorf("status = %s, want %q in it", got, want)
+	}
+}
+
 func TestNodeThatIsMarkedDownIsNotPublished(t *testing.T) {
 	env := newAddressEnv(t, "1 2 -3", "1", "2 3")
 	env.MustApply(nodes.MarkDown{Node: "node-13", Down: true})
