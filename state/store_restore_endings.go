@@ -15,7 +15,7 @@ import (
 // It lets the caller drop both states before the restore rewrites every domain.
 type Endings struct {
 	Tokens  []*accounts.AccessToken // those of the backup that were revoked, except admin tokens
-	Tenants []*accounts.Tenant      // the suspended ones that the backup lacks, or has unsuspended
+	Tenants []*accounts.Tenant      // those to suspend: the newly suspended, and the backup's deleted ones
 	Thefts  []Theft                 // in order of domain ID
 }
 
@@ -43,8 +43,10 @@ func (st State) EndedSince(backup State) (e Endings) {
 			e.Tokens = append(e.Tokens, t)
 		}
 	}
-	for t := range st.accounts.Tenants("") {
-		if was, ok := backup.accounts.Tenant(t.ID); t.Suspended && (!ok || !was.Suspended) {
+	for t := range st.accounts.StoredTenants() {
+		// A tombstone does not say whether its tenant was suspended.
+		was, ok := backup.accounts.Tenant(t.ID)
+		if (t.Suspended || ok && t.Deleted) && (!ok || !was.Suspended) {
 			e.Tenants = append(e.Tenants, t)
 		}
 	}

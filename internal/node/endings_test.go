@@ -41,6 +41,7 @@ func TestRestoreKeepsEndings(t *testing.T) {
 			for range 3 {
 				h.tokens = append(h.tokens, h.AddToken(accounts.AccessToken{Role: accounts.RoleSigner}))
 			}
+			spam := h.addSpammer()
 			h.observe(nil)
 			backup, tokens := h.State(), h.tokens
 			for range 3 {
@@ -49,16 +50,25 @@ func TestRestoreKeepsEndings(t *testing.T) {
 				h.AdvanceTime(pick(h, 0, 11*time.Minute, 2*time.Hour, 23*24*time.Hour))
 				h.RunKeyJobs()
 			}
+			h.removeSpammer(spam)
 			h.robMailServer(pick(h, tokens...))
 			old := h.State() // this emergency has not marked its keys yet
 			h.FinishSweeps()
 			refused := h.listRefused(tokens)
+			for was := range backup.Accounts().Tenants("") {
+				if h.Do("GET", "/v1/tenants/"+was.ID, "").Code == http.StatusNotFound {
+					refused = append(refused, "tenant "+was.ID)
+				}
+			}
 			trusted := h.listPublishedKeys(func(k api.KeyDetails) bool { return !k.Leaked })
 			h.CurrentState = old
 
 			var script string
 			for range 1 + seed%2 {
 				script = cmp.Or(script, h.restore(backup))
+				if got := h.GetSender("admin", spam.Tenant, spam.Name).Action; got != api.ActionReject {
+					t.Errorf("after the restore, the deleted spammer gets %s, want %s", got, api.ActionReject)
+				}
 				for _, subject := range refused {
 					if !slices.Contains(h.listRefused(tokens), subject) {
 						t.Errorf("the restore revives %s", subject)
@@ -93,6 +103,23 @@ func TestRestoreKeepsEndings(t *testing.T) {
 			}
 		})
 	}
+}
+
+// addSpammer adds a tenant that random changes spare, and returns its domain.
+func (h *history) addSpammer() api.Domain {
+	h.AddTenants("spammer")
+	body := servertest.MustJSON(h.T, api.NewDomain{Tenant: "spammer", FromAddress: "spam.example"})
+	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
+	h.enterRecords(d)
+	return d
+}
+
+// removeSpammer suspends the tenant of d, and then deletes both.
+func (h *history) removeSpammer(d api.Domain) {
+	h.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":true}`)
+	h.runCommand("", "domain", "purge", d.ID, "--reason=spam", "--yes")
+	h.MustApply(accounts.DeleteTenant{ID: d.Tenant})
+	h.tenants = append(h.tenants, d.Tenant)
 }
 
 // robMailServer may report a signer token as stolen. It then notes the keys that have signed.

@@ -253,12 +253,16 @@ const maxEndingsListed = 50
 
 // listEndings describes e. It quotes what customers or the node's user may have written.
 func listEndings(e state.Endings) string {
-	var tokens, tenants, thefts []string
+	var tokens, tenants, deleted, thefts []string
 	for _, t := range e.Tokens {
 		tokens = append(tokens, fmt.Sprintf("%s  %-7s  %q", t.ID, t.Role, t.Note))
 	}
 	for _, t := range e.Tenants {
-		tenants = append(tenants, strconv.Quote(t.ID))
+		if t.Deleted {
+			deleted = append(deleted, strconv.Quote(t.ID))
+		} else {
+			tenants = append(tenants, strconv.Quote(t.ID))
+		}
 	}
 	for _, t := range e.Thefts {
 		if len(t.Selectors) > 0 {
@@ -278,6 +282,7 @@ func listEndings(e state.Endings) string {
 	}
 	list("These tokens were revoked since, and stay revoked", tokens)
 	list("These tenants were suspended since, and stay suspended", tenants)
+	list("These tenants were deleted since, and come back suspended", deleted)
 	list("These keys count as stolen since, and end as in an emergency", thefts)
 	if b.Len() == 0 {
 		return ""

@@ -204,10 +204,11 @@ func TestListEndings(t *testing.T) {
 	theft := state.Theft{Name: servertest.MustName("shop.example"), Selectors: []string{"k1"}}
 	got := listEndings(state.Endings{
 		Tokens:  []*accounts.AccessToken{{ID: "4be0"}},
-		Tenants: []*accounts.Tenant{{ID: "spammer"}},
+		Tenants: []*accounts.Tenant{{ID: "spammer"}, {ID: "gone", Deleted: true}},
 		Thefts:  slices.Repeat([]state.Theft{theft}, maxEndingsListed+2),
 	})
-	for _, want := range []string{"4be0", "spammer", "shop.example  k1", "and 2 more", "--exact"} {
+	const deleted = "come back suspended:\n  \"gone\"\n"
+	for _, want := range []string{"4be0", "spammer", deleted, "shop.example  k1", "and 2 more", "--exact"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("listEndings lacks %q:\n%s", want, got)
 		}
