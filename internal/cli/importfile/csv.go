@@ -17,13 +17,16 @@ import (
 
 // readLines returns the lines of a file, without their ends.
 func readLines(in io.Reader) (lines []string, err error) {
-	text := bufio.NewReader(textfile.NewReader(in))
-	if head, _ := text.Peek(3); string(head) == "PK\x03" { // .xlsx and .ods files are zip archives
+	text := bufio.NewReaderSize(textfile.NewReader(in), maxLineLen)
+	head, _ := text.Peek(maxLineLen)             // enough for the first line
+	if bytes.HasPrefix(head, []byte("PK\x03")) { // .xlsx and .ods files are zip archives
 		return nil, errors.New("file is a spreadsheet or an archive: save the list as CSV, and use that file")
 	}
 	scanner := bufio.NewScanner(text)
 	scanner.Buffer(nil, maxLineLen)
-	scanner.Split(scanLines)
+	if !hasUnquotedLF(bytes.TrimRight(head, "\r\n")) { // an editor may have added a final one
+		scanner.Split(scanCRLines)
+	}
 	for scanner.Scan() {
 		if len(lines) > maxLines { // the header does not count
 			return nil, fmt.Errorf("more than %d lines: split the file", maxLines)
@@ -36,9 +39,19 @@ func readLines(in io.Reader) (lines []string, err error) {
 	return lines, scanner.Err()
 }
 
-// scanLines is like [bufio.ScanLines], but a lone carriage return ends a line too, as in Excel's
+// hasUnquotedLF reports whether line feeds end the lines of text. If so, a lone carriage return is
+// white space, as when awk or paste has appended a column to a file from Windows.
+func hasUnquotedLF(text []byte) bool {
+	quoted := false
+	return bytes.ContainsFunc(text, func(c rune) bool {
+		quoted = quoted != (c == '"')
+		return !quoted && c == '\n'
+	})
+}
+
+// scanCRLines is like [bufio.ScanLines], but a lone carriage return ends a line too, as in Excel's
 // "CSV (Macintosh)".
-func scanLines(data []byte, atEOF bool) (advance int, line []byte, err error) {
+func scanCRLines(data []byte, atEOF bool) (advance int, line []byte, err error) {
 	if i := bytes.IndexAny(data, "\r\n"); i >= 0 && i+1 < len(data) && data[i] == '\r' && data[i+1] != '\n' {
 		return i + 1, data[:i], nil
 	}
