@@ -81,6 +81,14 @@ func TestFailedCopyStaysAnIssue(t *testing.T) {
 	save("backup", 1, "true")
 	want("after its success through another node", false)
 
+	env.AdvanceTime(28 * time.Hour)
+	want("28 hours after its copy", false)
+	save("backup", 0, "")
+	save("admin", 0, "")
+	want("after 30 hours without a copy", true)
+	save("backup", 0, "true")
+	want("after its next copy", false)
+
 	const start = "/v1/cluster/backup/copy"
 	env.AdvanceTime(time.Hour)
 	env.DoAs("backup", "POST", start, "")
@@ -96,4 +104,16 @@ func TestFailedCopyStaysAnIssue(t *testing.T) {
 	want("after a copy was killed", true)
 	env.Do("DELETE", "/v1/tokens/"+job, "")
 	want("after its token was revoked", false)
+
+	// Root's remedy must copy, because a mere backup would clear the issue too.
+	env.Members[0].BackupJobs[env.Members[0].ID] = cluster.BackupJob{CopyFailedAt: env.Now.UnixNano()}
+	var remedies []string
+	for _, i := range servertest.Decode[api.Status](env, env.MustDo(http.StatusOK, "GET", "/v1/status", "")).Issues {
+		if i.Kind == api.IssueBackupOverdue && i.Subject != "" {
+			remedies = append(remedies, i.Remedy)
+		}
+	}
+	if len(remedies) != 1 || !strings.Contains(remedies[0], "--copy-command") {
+		t.Errorf("after root's failed copy, the remedies are %q, want one with --copy-command", remedies)
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"authd/cluster"
 	"authd/internal/apiserver/request"
 	"authd/state"
+	"authd/state/accounts"
 )
 
 const maxBackupAge = 30 * time.Hour // backups are saved nightly
@@ -51,7 +52,6 @@ func (l *issueList) addRedundancy() {
 		l.add(api.IssueInstallIncomplete, api.SubjectNameServers, format, strings.Join(addresses, " and "))
 	}
 	l.addUnpublishedNode()
-	l.addFailedBackupCopies()
 
 	last := slices.MaxFunc(l.members, func(a, b cluster.MemberStatus) int {
 		return a.LastBackupAt.Compare(b.LastBackupAt)
@@ -60,6 +60,7 @@ func (l *issueList) addRedundancy() {
 	mayBeUnknown := slices.ContainsFunc(l.members, func(m cluster.MemberStatus) bool {
 		return !hasResponded(m) && !m.Joining && !l.isMarkedDown(m.ID)
 	})
+	l.addFailedBackupCopies(mayBeUnknown)
 	switch kek := l.st.KEKVersion(); {
 	case mayBeUnknown:
 	case last.LastBackupAt.IsZero() && !l.hasCustomers():
@@ -76,9 +77,10 @@ func (l *issueList) addRedundancy() {
 	}
 }
 
-// addFailedBackupCopies adds an issue for each job whose last copy has failed or hangs, because its
-// copies may be the only ones that leave the nodes.
-func (l *issueList) addFailedBackupCopies() {
+// addFailedBackupCopies adds an issue for each job whose last copy has failed, hangs or is overdue,
+// because its copies may be the only ones that leave the nodes. With mayBeUnknown, a silent node may know
+// of a later copy.
+func (l *issueList) addFailedBackupCopies(mayBeUnknown bool) {
 	jobs := map[string]cluster.BackupJob{}
 	for _, m := range l.members {
 		for id, seen := range m.BackupJobs {
@@ -87,6 +89,7 @@ func (l *issueList) addFailedBackupCopies() {
 			job.CopyFailedAt = max(job.CopyFailedAt, seen.CopyFailedAt)
 			if seen.SucceededAt < l.now.Add(maxBackupAge).UnixNano() { // a later time comes from a wrong clock
 				job.SucceededAt = max(job.SucceededAt, seen.SucceededAt)
+				job.CopiedAt = max(job.CopiedAt, seen.CopiedAt)
 			}
 			jobs[id] = job
 		}
@@ -97,12 +100,20 @@ func (l *issueList) addFailedBackupCopies() {
 		if l.now.Sub(time.Unix(0, job.CopyStartedAt)) >= maxBackupAge {
 			failedAt = max(failedAt, job.CopyStartedAt)
 		}
+		token, hasToken := l.st.Accounts().Token(id)
 		if failedAt == 0 || failedAt < job.SucceededAt {
+			// Other roles are a person's, who need not copy every night.
+			isJob := hasToken && token.Role == accounts.RoleBackup && !token.IsExpired(l.st.Time())
+			copiedAt := time.Unix(0, job.CopiedAt).UTC()
+			if isJob && job.CopiedAt != 0 && l.now.Sub(copiedAt) >= maxBackupAge && !mayBeUnknown {
+				l.add(api.IssueBackupOverdue, id, "token %s last copied a backup elsewhere on %s",
+					id, copiedAt.Format(time.DateOnly)).Remedy = remedyBackupCopy
+			}
 			continue
 		}
 		const format = "the backup that %s saved on %s was not copied elsewhere"
 		day := time.Unix(0, failedAt).UTC().Format(time.DateOnly)
-		if _, ok := l.st.Accounts().Token(id); ok {
+		if hasToken {
 			l.add(api.IssueBackupOverdue, id, format, "token "+id, day).Remedy = remedyBackupCopy
 		} else if slices.ContainsFunc(l.members, func(m cluster.MemberStatus) bool { return m.ID == id }) {
 			l.add(api.IssueBackupOverdue, id, format, "root on "+id, day).Remedy = remedyLocalBackupCopy

@@ -148,9 +148,10 @@ const (
 		"Then see what the emergency waits for: authd rotation list; authd rotation show ID"
 	remedySharedKey = "Start an emergency for all domains that share the key, with the command that this prints: " +
 		"authd status"
-	remedyBackupCopy = "Repair the job's copy command, and run the job again: systemctl start authd-dns-backup. " +
+	remedyBackupCopy = "Repair the job or its copy command, and run it again: systemctl start authd-dns-backup. " +
 		"If the job is retired, revoke its token: authd token revoke ID"
-	remedyLocalBackupCopy = "Repair the copy command, and run this again on that node: authd backup save FILE"
-	remedyBackupKEK       = "Keep both versions in the recovery file. When the status shows no more keys to re-encrypt, " +
+	remedyLocalBackupCopy = "Repair the copy command, and run this again on that node: " +
+		"authd backup save FILE --copy-command COMMAND"
+	remedyBackupKEK = "Keep both versions in the recovery file. When the status shows no more keys to re-encrypt, " +
 		"run: authd backup save FILE"
 )

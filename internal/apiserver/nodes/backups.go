@@ -80,7 +80,11 @@ func (a *API) registerBackups(routes *request.Routes) {
 		}
 		return nil, errors.Join(a.BackupHistory.RecordBackup(a.Now(), in.KEKVersion),
 			a.updateBackupJob(ctx, func(job *cluster.BackupJob) {
-				*job = cluster.BackupJob{SucceededAt: a.Now().UnixNano()}
+				now := a.Now().UnixNano()
+				if job.CopyStartedAt != 0 {
+					job.CopiedAt = now
+				}
+				*job = cluster.BackupJob{SucceededAt: now, CopiedAt: job.CopiedAt}
 			}))
 	})
 	request.Register(routes, request.Op("report-backup-copy", "POST /v1/cluster/backup/copy",
