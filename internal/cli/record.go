@@ -49,6 +49,14 @@ type recordLocation struct {
 // in the apex for a full one, which is another record's.
 func (l recordLocation) owner() string { return absoluteName(l.relativeName, l.apex) }
 
+// checkNew rejects a name that may only be deleted.
+func (l recordLocation) checkNew() error {
+	if repeatsApex(l.owner(), fqdn(l.apex)) {
+		return newRepeatedApexError(l.owner(), fqdn(l.apex))
+	}
+	return nil
+}
+
 // absoluteName returns name, which may be "@" or relative to apex, with a final dot.
 func absoluteName(name, apex string) string {
 	if strings.HasSuffix(name, ".") && !strings.HasSuffix(name, `\.`) {
@@ -269,6 +277,9 @@ const defaultZoneRecordTTL = 3600 // in seconds; for new records in a platform z
 
 func (c *recordSetCmd) Run(s *session) error {
 	loc, err := s.locateRecord(c.Name)
+	if err == nil {
+		err = loc.checkNew()
+	}
 	if err != nil {
 		return err
 	}
@@ -339,6 +350,9 @@ func (c *recordDeleteCmd) Run(s *session) error {
 // changeRecord adds values to and removes values from the RRset with the given name and type.
 func (s *session) changeRecord(name, recordType string, change api.RecordChange) error {
 	loc, err := s.locateRecord(name)
+	if err == nil && len(change.Add) > 0 {
+		err = loc.checkNew()
+	}
 	if err != nil {
 		return err
 	}

@@ -138,10 +138,11 @@ func readZoneFile(in io.Reader, apex dnsdata.Name) (*zoneFile, error) {
 			file.skippedRecordNotes = append(file.skippedRecordNotes, fmt.Sprintf(
 				"line %d: skipped %s %s, which authd manages", r.lastByteLine, owner, key.Type))
 			continue
-		case repeatsApex(h.Name, apex):
-			return nil, newRepeatedApexError(r.lastByteLine, h.Name, apex)
-		case repeatsApex(value, apex): // a target is the last field
-			return nil, newRepeatedApexError(r.lastByteLine, value[strings.LastIndex(value, " ")+1:], apex)
+		case repeatsApex(h.Name, apex.String()):
+			return nil, fmt.Errorf("line %d: %w", r.lastByteLine, newRepeatedApexError(h.Name, apex.String()))
+		case repeatsApex(value, apex.String()): // a target is the last field
+			target := value[strings.LastIndex(value, " ")+1:]
+			return nil, fmt.Errorf("line %d: %w", r.lastByteLine, newRepeatedApexError(target, apex.String()))
 		case h.Ttl == 0: // The API would substitute its default.
 			return nil, fmt.Errorf("line %d: the TTL is missing or 0: use a value from %d to %d",
 				r.lastByteLine, dnsdata.MinTTL, dnsdata.MaxTTL)
@@ -172,14 +173,13 @@ func readZoneFile(in io.Reader, apex dnsdata.Name) (*zoneFile, error) {
 
 // repeatsApex reports whether text ends in a name that ends in apex twice. That is what becomes of a
 // full name without its final dot.
-func repeatsApex(text string, apex dnsdata.Name) bool {
-	before, ok := strings.CutSuffix(strings.ToLower(text), apex.String()+apex.String())
+func repeatsApex(text, apex string) bool {
+	before, ok := strings.CutSuffix(strings.ToLower(text), strings.ToLower(apex+apex))
 	return ok && (before == "" || strings.HasSuffix(before, ".") || strings.HasSuffix(before, " "))
 }
 
-func newRepeatedApexError(line int, name string, apex dnsdata.Name) error {
-	return fmt.Errorf("line %d: %s has the zone's name twice: write %q, with the final dot",
-		line, name, name[:len(name)-len(apex.String())])
+func newRepeatedApexError(name, apex string) error {
+	return fmt.Errorf("%s has the zone's name twice: write %q, with the final dot", name, name[:len(name)-len(apex)])
 }
 
 // A lineCountingReader tracks the position of a [dns.ZoneParser], which reports it only for syntax
