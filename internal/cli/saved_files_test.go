@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bufio"
 	"context"
 	"crypto/x509"
 	"encoding/binary"
@@ -10,6 +11,7 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
@@ -144,6 +146,41 @@ func TestSavedFiles(t *testing.T) {
 		_, _, err := agent.Check(ctx, options, io.Discard)
 		return received(err)
 	}
+	askAgent := func(clientTokenFile string) (any, error) {
+		dir := t.TempDir()
+		config := fmt.Sprintf("nodes = [\"unix:%s/none\"]\nlisten = [\"unix:%[1]s/keys\"]\nclient_token_file = %q\n",
+			dir, clientTokenFile)
+		log, logWriter := io.Pipe()
+		logger := slog.New(slog.NewTextHandler(logWriter, nil))
+		options := agent.Options{ConfigPath: save("agent.toml", config), Logger: logger}
+		ctx, cancel := context.WithCancel(t.Context())
+		go func() { logWriter.CloseWithError(agent.Run(ctx, options)) }()
+		defer io.Copy(io.Discard, log) // waits for the agent's end
+		defer cancel()
+		lines := bufio.NewScanner(log)
+		for !strings.Contains(lines.Text(), "serving keys") {
+			if !lines.Scan() {
+				return nil, errors.Join(errors.New("the agent has stopped"), lines.Err())
+			}
+		}
+		go io.Copy(io.Discard, log)
+		transport := &http.Transport{DisableKeepAlives: true}
+		transport.DialContext = func(context.Context, string, string) (net.Conn, error) {
+			return net.Dial("unix", filepath.Join(dir, "keys"))
+		}
+		for secret, isRight := range map[string]bool{strings.TrimSpace(token): true, "wrong": false} {
+			req, err := http.NewRequest(http.MethodHead, "http://localhost/", nil)
+			check(err)
+			req.Header.Set("X-Vault-Token", secret)
+			resp, err := transport.RoundTrip(req)
+			check(err)
+			resp.Body.Close()
+			if (resp.StatusCode != http.StatusForbidden) != isRight {
+				return nil, fmt.Errorf("the token %q gets %s", secret, resp.Status)
+			}
+		}
+		return nil, nil
+	}
 	keyPair := func(certFile, keyFile string) (any, error) {
 		pair, err := listen.LoadKeyPair(certFile, keyFile)
 		return pair.Certificate, err
@@ -216,6 +253,13 @@ func TestSavedFiles(t *testing.T) {
 		{"agent's CA", cert, func(path string) (any, error) {
 			return checkAgent(save("agent.toml", agentConfig(tokenFile, path)))
 		}, keyFile, nil},
+		{"agent's client token", token, askAgent, spaced, replacing("\n", "\xa0\n")},
+		{"OIDC secret", token, func(path string) (any, error) {
+			c, err := node.LoadConfig(filepath.Join(nodeDir, "authd.toml"))
+			check(err)
+			c.Web.OIDC.ClientSecretFile = path
+			return c.Web.OIDC.ReadClientSecret()
+		}, spaced, replacing("\n", "\xa0\n")},
 		{"TLS certificate", cert, func(path string) (any, error) { return keyPair(path, tlsKeyFile) }, keyFile, nil},
 		{"TLS key", tlsKey, func(path string) (any, error) { return keyPair(certFile, path) }, keyFile, nil},
 		{"DKIM key", dkimKey, readDKIMKey, keyFile, nil},

@@ -274,22 +274,31 @@ func (c *oidcConfig) validate() error {
 	return nil
 }
 
-// newProvider returns the single sign-on provider that c and its client secret file describe.
-func (c *oidcConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, error) {
+// ReadClientSecret returns the secret in c.ClientSecretFile.
+func (c *oidcConfig) ReadClientSecret() (string, error) {
 	if err := checkSecretFile("web.oidc.client_secret_file", c.ClientSecretFile); err != nil {
-		return nil, err
+		return "", err
 	}
 	secret, err := textfile.Read(c.ClientSecretFile)
 	if err == nil && !utf8.Valid(secret) {
 		err = textfile.ErrNotUTF8
 	}
 	if err != nil {
-		return nil, fmt.Errorf("web.oidc.client_secret_file: %w", err)
+		return "", fmt.Errorf("web.oidc.client_secret_file: %w", err)
+	}
+	return strings.TrimSpace(string(secret)), nil
+}
+
+// newProvider returns the single sign-on provider that c and its client secret file describe.
+func (c *oidcConfig) newProvider(issueToken sso.TokenIssuer) (*sso.Provider, error) {
+	secret, err := c.ReadClientSecret()
+	if err != nil {
+		return nil, err
 	}
 	provider, err := sso.New(sso.Config{
 		Issuer:           c.Issuer,
 		ClientID:         c.ClientID,
-		ClientSecret:     strings.TrimSpace(string(secret)),
+		ClientSecret:     secret,
 		RedirectURL:      strings.TrimSuffix(c.ConsoleURL, "/") + "/login/return",
 		GroupsClaim:      c.GroupsClaim,
 		ExtraOAuthScopes: c.Scopes,
