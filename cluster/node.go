@@ -36,6 +36,9 @@ var (
 	ErrWritesStopped = fmt.Errorf("%w: writes are stopped", ErrNotCommitted)
 	// ErrBusy means that the leader has too many pending writes. It wraps [ErrNotCommitted].
 	ErrBusy = fmt.Errorf("%w: too many writes at once", ErrNotCommitted)
+	// ErrTooLarge means that a command does not fit in a log entry, so a retry cannot succeed. It wraps
+	// [ErrNotCommitted].
+	ErrTooLarge = fmt.Errorf("%w: too large", ErrNotCommitted)
 	// ErrStorageVersionTooLow means that nodes with an older release could not read the write. It
 	// wraps [ErrNotCommitted].
 	ErrStorageVersionTooLow = fmt.Errorf("%w: all nodes must be upgraded first", ErrNotCommitted)

@@ -16,10 +16,10 @@ import (
 
 const (
 	// targetEntrySize is the size in bytes at which a log entry is considered full, and
-	// maxEntrySize is the hard limit. Large entries delay heartbeats (see
+	// MaxEntrySize is the hard limit. Large entries delay heartbeats (see
 	// [raft.SuggestedMaxDataSize]).
 	targetEntrySize = 64 << 10
-	maxEntrySize    = 256 << 10
+	MaxEntrySize    = 256 << 10
 	// maxQueuedProposals limits the proposals that wait on the leader. maxEntriesInFlight limits
 	// the log entries that have been passed to Raft but not applied yet.
 	maxQueuedProposals = 4096
@@ -66,7 +66,7 @@ func (n *Node) Propose(ctx context.Context, actor Actor, commands ...state.Comma
 	}
 	batches, err := splitBatches(entries)
 	if err != nil {
-		return nil, 0, classifiedError{ErrNotCommitted, err}
+		return nil, 0, err
 	}
 	var results []state.Result
 	var index uint64
@@ -105,19 +105,19 @@ func (b commandBatch) isExemptFromStartupChecks() bool {
 	})
 }
 
-// splitBatches divides entries into batches that each fit in one log entry.
+// splitBatches divides entries into batches that each fit in one log entry. Its errors wrap
+// [ErrNotCommitted].
 func splitBatches(entries []state.Entry) ([]commandBatch, error) {
 	var batches []commandBatch
 	var b commandBatch
 	for i := range entries {
 		size, err := entries[i].Encode()
 		if err != nil {
-			return nil, fmt.Errorf("encoding command %d: %w", i+1, err)
+			return nil, classifiedError{ErrNotCommitted, fmt.Errorf("encoding command %d: %w", i+1, err)}
 		}
-		if size > maxEntrySize {
-			return nil, fmt.Errorf(
-				"command %d has %d bytes, which exceeds the limit of %d; split it into smaller commands",
-				i+1, size, maxEntrySize)
+		if size > MaxEntrySize {
+			return nil, classifiedError{ErrTooLarge, fmt.Errorf("command %d has %d bytes, which exceeds the limit of %d",
+				i+1, size, MaxEntrySize)}
 		}
 		if len(b.entries) > 0 && (len(b.entries) >= state.MaxBatchCommands || b.size+size > targetEntrySize) {
 			batches, b = append(batches, b), commandBatch{}
@@ -274,9 +274,9 @@ func (n *Node) handlePropose(ctx context.Context, req proposeRequest) (proposeRe
 	if !n.isLeader() {
 		return proposeResponse{}, classifiedError{ErrNoLeader, fmt.Errorf("node %s is not the leader", n.config.ID)}
 	}
-	if len(req.Batch) > maxEntrySize {
+	if len(req.Batch) > MaxEntrySize {
 		return proposeResponse{}, classifiedError{ErrNotCommitted, fmt.Errorf(
-			"batch of %d bytes exceeds the limit of %d", len(req.Batch), maxEntrySize)}
+			"batch of %d bytes exceeds the limit of %d", len(req.Batch), MaxEntrySize)}
 	}
 	// Decode the batch before appending it to the log, because an entry that this node cannot read
 	// would fence it.

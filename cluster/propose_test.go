@@ -114,9 +114,9 @@ func TestProposeRejectsOversizeCommand(t *testing.T) {
 		c.startAll()
 		c.settle()
 		_, _, err := c.leader().Propose(timeoutContext(t, testTimeout), Actor{ID: "test"},
-			accounts.AddTenant{ID: "x", Name: strings.Repeat("x", maxEntrySize)})
-		if !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "bytes") {
-			t.Errorf("Propose(oversize command) = %v, want ErrNotCommitted with the size", err)
+			accounts.AddTenant{ID: "x", Name: strings.Repeat("x", MaxEntrySize)})
+		if !errors.Is(err, ErrTooLarge) || !errors.Is(err, ErrNotCommitted) || !strings.Contains(err.Error(), "bytes") {
+			t.Errorf("Propose(oversize command) = %v, want ErrTooLarge with the size", err)
 		}
 	})
 }

@@ -51,6 +51,15 @@ func TestProposalErrorsMapToProblemCodes(t *testing.T) {
 	}
 }
 
+func TestOversizeChangeIsRefusedForGood(t *testing.T) {
+	env := newTestEnv(t)
+	env.ProposeErr = fmt.Errorf("%w: command 1 has 300000 bytes", cluster.ErrTooLarge)
+	resp := env.MustDo(http.StatusRequestEntityTooLarge, "POST", "/v1/tenants", `{"id":"initech"}`)
+	if !strings.Contains(resp.Problem.Detail, "256 KiB") || resp.Header().Get("Retry-After") != "" {
+		t.Errorf("POST = %s with the header %v, want the limit and no Retry-After", resp.Body, resp.Header())
+	}
+}
+
 func TestFullWriteQueueReturnsRetryAfter(t *testing.T) {
 	env := newTestEnv(t)
 	env.ProposeErr = fmt.Errorf("%w: 4096 writes wait already", cluster.ErrBusy)

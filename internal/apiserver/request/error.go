@@ -168,6 +168,9 @@ func FromProposeError(err error) *Error {
 			"this attempt changed nothing: %s", err).WithHeader("Retry-After", "60")
 	case errors.Is(err, cluster.ErrBusy):
 		return TooManyRequests(time.Second, "this attempt changed nothing: %s", err)
+	case errors.Is(err, cluster.ErrTooLarge):
+		return Errorf(http.StatusRequestEntityTooLarge, api.CodeTooLarge, "",
+			"the change is too large: one request can store at most %d KiB, so divide it", cluster.MaxEntrySize>>10)
 	case errors.Is(err, cluster.ErrStorageVersionTooLow):
 		return Errorf(http.StatusNotImplemented, api.CodeNotImplemented, "", "this attempt changed nothing: %s", err)
 	case errors.Is(err, cluster.ErrNotCommitted):
