@@ -16,6 +16,8 @@ const (
 	maxJSONDepth       = 16      // no request needs more than six levels
 	maxJSONElements    = 100_000 // per array or object; a two-byte element can take hundreds in memory
 	largeBodyThreshold = 64 << 10
+	// maxTotalJSONElements limits all arrays of a body together. An import's item counts up to 25.
+	maxTotalJSONElements = 25 * maxJSONElements
 )
 
 // A strictDecoder decodes JSON request bodies. It limits how many large bodies are decoded
@@ -64,7 +66,9 @@ func (s *strictDecoder) decode(data []byte, v any) error {
 // which terminates strings in other programs.
 func checkJSONLimits(data []byte) error {
 	hasNUL := bytes.Contains(data, []byte(`\u0000`))
+	numElements := 0
 	for d := jsontext.NewDecoder(bytes.NewReader(data)); ; {
+		parent, _ := d.StackIndex(d.StackDepth())
 		token, err := d.ReadToken()
 		switch {
 		case err == io.EOF && d.InputOffset() > 0:
@@ -89,6 +93,13 @@ func checkJSONLimits(data []byte) error {
 		}
 		if kind == '{' && count > 2*maxJSONElements || kind == '[' && count > maxJSONElements {
 			return fieldErrorf(d.StackPointer().Parent(), "has too many elements: the limit is %d", maxJSONElements)
+		}
+		if parent == '[' && token.Kind() != ']' {
+			numElements++
+		}
+		if numElements > maxTotalJSONElements {
+			return fmt.Errorf("the body's arrays have more than %d elements in all: divide the request",
+				maxTotalJSONElements)
 		}
 	}
 }

@@ -137,6 +137,8 @@ func TestDecodeInvalidBodyAllocatesLittle(t *testing.T) {
 		"a list of numbers":      "[" + strings.Repeat("0,", 8<<20-2) + "0]",
 		"items that are numbers": `{"items":[` + strings.Repeat("0,", 8<<20-8) + "0]}",
 		"empty items":            `{"items":[` + strings.Repeat("{},", 5<<20) + "{}]}",
+		"empty keys in items": `{"items":[` +
+			strings.Repeat(`{"existing_keys":[`+strings.Repeat("{},", maxJSONElements-1)+`{}]},`, 30) + `{}]}`,
 		"numbers for strings in items": `{"items":[` +
 			strings.Repeat(`{"cname_targets":{"dkim":[`+strings.Repeat("0,", 80)+`0]}},`, 90_000) + `{}]}`,
 	} {
