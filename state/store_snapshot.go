@@ -288,12 +288,34 @@ func LoadTrustedSnapshot(r io.Reader, base State) (State, error) {
 // VerifySnapshotChecksums verifies the checksums of a whole snapshot. It decodes nothing, and holds
 // only one frame in memory.
 func VerifySnapshotChecksums(r io.Reader) error {
-	sr := &snapshotReader{r: bufio.NewReaderSize(r, 64<<10)}
-	err := sr.readHeader()
-	for err == nil && sr.lastSection != sectionEnd {
-		_, err = sr.nextFrame()
+	return scanFrames(bufio.NewReaderSize(r, 64<<10), func(snapshotFrame) error { return nil })
+}
+
+// scanFrames verifies the frames of a snapshot, and calls visit for each. They share one buffer.
+func scanFrames(r *bufio.Reader, visit func(snapshotFrame) error) error {
+	sr := &snapshotReader{r: r, freeBuffers: make(chan []byte, 1)}
+	if err := sr.readHeader(); err != nil {
+		return err
 	}
-	return err
+	for sr.lastSection != sectionEnd {
+		f, err := sr.nextFrame()
+		if err != nil {
+			return err
+		}
+		if err := visit(f); err != nil {
+			return fmt.Errorf("section %d: %w", f.section, err)
+		}
+		sr.recycle(f)
+	}
+	return nil
+}
+
+// expectEOF returns an error unless r has been read to its end.
+func expectEOF(r io.ByteReader) error {
+	if _, err := r.ReadByte(); err != io.EOF {
+		return errors.New("trailing data after the last frame")
+	}
+	return nil
 }
 
 func readState(sr *snapshotReader, r io.Reader) (State, error) {
@@ -328,10 +350,7 @@ func (r *snapshotReader) readTables() (*writer, error) {
 		return nil, err
 	}
 	indexes.storeCounts(w)
-	if _, err := r.r.ReadByte(); err != io.EOF {
-		return nil, errors.New("trailing data after the last frame")
-	}
-	return w, nil
+	return w, expectEOF(r.r)
 }
 
 func (r *snapshotReader) readHeader() error {

@@ -210,13 +210,19 @@ func (b *Backup) readState() (state.State, *cluster.SealStrippingReader, error) 
 	return st, r, nil
 }
 
-// Summary reads the whole snapshot and returns a one-line description of it.
+// Summary verifies the checksums of the whole snapshot, and returns a one-line description of it. It
+// does not load the state, because a node that has the same state usually runs on the same machine.
 func (b *Backup) Summary() (string, error) {
-	st, _, err := b.readState()
+	in, err := b.Open()
 	if err != nil {
 		return "", err
 	}
-	return summarizeSnapshot(st), nil
+	defer in.Close()
+	s, err := state.SummarizeSnapshot(cluster.NewSealStrippingReader(in))
+	if err != nil {
+		return "", fmt.Errorf("reading snapshot %s: %w", b.Path, err)
+	}
+	return formatSummary(s), nil
 }
 
 // newestBackup returns the path of the most recently modified *.snapshot file in dir.
@@ -245,11 +251,12 @@ func newestBackup(dir string) (newest string, err error) {
 	return newest, nil
 }
 
-func summarizeSnapshot(st state.State) string {
-	timestamp := time.Unix(st.Time(), 0).UTC().Format(time.RFC3339)
+func summarizeSnapshot(st state.State) string { return formatSummary(st.Summary()) }
+
+func formatSummary(s state.Summary) string {
+	timestamp := time.Unix(s.Time, 0).UTC().Format(time.RFC3339)
 	return fmt.Sprintf("cluster %s at index %d (%s): %s, %s",
-		st.Settings().ClusterID, st.Index(), timestamp, english.Count(st.DomainCount(), "domain"),
-		english.Count(st.Accounts().TenantCount(), "tenant"))
+		s.ClusterID, s.Index, timestamp, english.Count(s.NumDomains, "domain"), english.Count(s.NumTenants, "tenant"))
 }
 
 // describeSnapshot returns the details that an operator compares before a restore: object counts,
