@@ -23,7 +23,7 @@ func (a *deletionArgs) find(s *session) (list []api.Domain, err error) {
 		return nil, cmdenv.Usagef("specify either domains or --tenant")
 	}
 	if a.Tenant != "" {
-		return s.listDomains(api.DomainFilter{Tenant: a.Tenant})
+		return collectAll(s.listDomains(api.DomainFilter{Tenant: a.Tenant}))
 	}
 	for _, name := range a.Domains {
 		d, err := s.api.GetDomain(s.Ctx, name)
@@ -227,7 +227,7 @@ func hasActiveKey(d api.Domain) bool {
 
 // findDeletingDomains returns the IDs of the deleted domains that match the command's flags.
 func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err error) {
-	list, err := s.listDomains(api.DomainFilter{State: api.DomainDeleting, Tenant: c.Tenant})
+	list, err := collectAll(s.listDomains(api.DomainFilter{State: api.DomainDeleting, Tenant: c.Tenant}))
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"io"
+	"iter"
 	"slices"
 
 	"authd/api"
@@ -48,7 +49,7 @@ Examples:
 }
 
 func (c *domainListCmd) Run(s *session) error {
-	items, err := s.listDomains(api.DomainFilter{
+	domains := s.listDomains(api.DomainFilter{
 		Tenant:      c.Tenant,
 		Pool:        c.Pool,
 		State:       c.State,
@@ -58,20 +59,45 @@ func (c *domainListCmd) Run(s *session) error {
 		NeedsRepair: c.NeedsRepair,
 		RotationDue: c.RotationDue,
 	})
-	if err != nil {
-		return err
+	var err error
+	switch {
+	case s.outputJSON:
+		err = printJSONArray(s.Stdout, domains)
+	case c.RotationDue:
+		err = printDomainTable(s.Stdout, domains, formatRow("DOMAIN", "TENANT", "SIGNS SINCE", "REASON"), formatLateKey)
+	default:
+		header := formatRow("DOMAIN", "TENANT", "MODE", "POOL", "STATE", "STATUS", "ID", "SENDS", "PROBLEM")
+		err = printDomainTable(s.Stdout, domains, header, func(d *api.Domain) string {
+			return formatRow(d.Name, d.Tenant, d.Mode, d.Pool, d.State, d.Status, d.ID, formatSends(d), d.WorstProblem())
+		})
 	}
-	slices.SortStableFunc(items, api.Domain.CompareNames)
-	defer s.warnIfLeaderless()
-	if c.RotationDue {
-		return s.printTableOrJSON(items, func(w io.Writer) { printLateKeys(w, items) })
+	if err == nil {
+		s.warnIfLeaderless()
 	}
-	return s.printTableOrJSON(items, func(w io.Writer) {
-		writeRow(w, "DOMAIN", "TENANT", "MODE", "POOL", "STATE", "STATUS", "ID", "SENDS", "PROBLEM")
-		for _, d := range items {
-			writeRow(w, d.Name, d.Tenant, d.Mode, d.Pool, d.State, d.Status, d.ID, formatSends(&d), d.WorstProblem())
+	return err
+}
+
+// printDomainTable prints a row for each domain, in the order of [api.Domain.CompareNames]. It keeps
+// only the rows, because the domains are many times larger.
+func printDomainTable(
+	w io.Writer, domains iter.Seq2[api.Domain, error], header string, format func(*api.Domain) string,
+) error {
+	type row struct{ zone, name, text string }
+	var rows []row
+	for d, err := range domains {
+		if err != nil {
+			return err
 		}
+		rows = append(rows, row{d.Zone(), d.Name, format(&d)})
+	}
+	slices.SortStableFunc(rows, func(a, b row) int {
+		return cmp.Or(cmp.Compare(a.zone, b.zone), cmp.Compare(a.name, b.name))
 	})
+	lines := append(make([]string, 0, 1+len(rows)), header)
+	for _, r := range rows {
+		lines = append(lines, r.text)
+	}
+	return printLongTable(w, lines)
 }
 
 // formatSends says whether mail can be sent from all, some or none of the From domains of d.
@@ -85,21 +111,19 @@ func formatSends(d *api.Domain) string {
 	return "no"
 }
 
-// printLateKeys prints since when each domain's oldest active key has signed, and why it still does.
-func printLateKeys(w io.Writer, domains []api.Domain) {
-	writeRow(w, "DOMAIN", "TENANT", "SIGNS SINCE", "REASON")
-	for _, d := range domains {
-		var oldest api.Key // each algorithm has an active key
-		for _, k := range d.Keys {
-			if k.Stage == api.KeyActive && (oldest.Since.IsZero() || k.Since.Before(oldest.Since)) {
-				oldest = k
-			}
+// formatLateKey returns a row that says since when the oldest active key of d has signed, and why it
+// still does.
+func formatLateKey(d *api.Domain) string {
+	var oldest api.Key // each algorithm has an active key
+	for _, k := range d.Keys {
+		if k.Stage == api.KeyActive && (oldest.Since.IsZero() || k.Since.Before(oldest.Since)) {
+			oldest = k
 		}
-		since := formatTime(&oldest.Since)
-		if oldest.Imported {
-			since += " (imported)"
-		}
-		unknown := "unknown; the next key is ready. Run: authd status; authd domain verify " + d.ID
-		writeRow(w, d.Name, d.Tenant, since, cmp.Or(d.RotationWaitReason, unknown))
 	}
+	since := formatTime(&oldest.Since)
+	if oldest.Imported {
+		since += " (imported)"
+	}
+	unknown := "unknown; the next key is ready. Run: authd status; authd domain verify " + d.ID
+	return formatRow(d.Name, d.Tenant, since, cmp.Or(d.RotationWaitReason, unknown))
 }

@@ -124,15 +124,14 @@ func TestDomainListRotationDue(t *testing.T) {
 // Each algorithm has an active key, and they need not have started together.
 func TestLateKeysShowOldestActiveKey(t *testing.T) {
 	year := func(y int) time.Time { return time.Date(y, 1, 1, 0, 0, 0, 0, time.UTC) }
-	var out strings.Builder
-	printLateKeys(&out, []api.Domain{{Keys: []api.Key{
+	row := formatLateKey(&api.Domain{Keys: []api.Key{
 		{Stage: api.KeyRetired, Since: year(2021)},
 		{Stage: api.KeyActive, Since: year(2024), Imported: true},
 		{Stage: api.KeyActive, Since: year(2022)},
 		{Stage: api.KeyActive, Since: year(2023)},
-	}}})
-	if want := "\t2022-01-01T00:00:00Z\t"; !strings.Contains(out.String(), want) {
-		t.Errorf("printLateKeys printed %q, want %q in it", &out, want)
+	}})
+	if want := "\t2022-01-01T00:00:00Z\t"; !strings.Contains(row, want) {
+		t.Errorf("formatLateKey() = %q, want %q in it", row, want)
 	}
 }
 

@@ -14,27 +14,41 @@ import (
 // The API answers a mistyped filter with an empty list, which reads as "nothing happened". A command
 // that finds nothing therefore checks that its filters name something. An empty filter passes.
 
-// listDomains returns the domains that match f, or an error if its tenant or pool does not exist.
-func (s *session) listDomains(f api.DomainFilter) ([]api.Domain, error) {
-	list, err := collectAll(s.api.ListDomains(s.Ctx, f))
-	if err != nil || len(list) > 0 {
-		return list, err
+// listDomains iterates over the domains that match f. It fails if its tenant or pool does not exist.
+func (s *session) listDomains(f api.DomainFilter) iter.Seq2[api.Domain, error] {
+	return func(yield func(api.Domain, error) bool) {
+		isEmpty := true
+		for d, err := range s.api.ListDomains(s.Ctx, f) {
+			isEmpty = false
+			if !yield(d, err) {
+				return
+			}
+		}
+		if !isEmpty {
+			return
+		}
+		if err := s.checkDomainFilter(f); err != nil {
+			yield(api.Domain{}, err)
+		}
 	}
+}
+
+func (s *session) checkDomainFilter(f api.DomainFilter) error {
 	if f.Tenant != "" {
 		if _, err := s.api.GetTenant(s.Ctx, f.Tenant); api.HasCode(err, api.CodeNotFound) {
-			return nil, hintError{err, "To see the tenants, run: authd tenant list"}
+			return hintError{err, "To see the tenants, run: authd tenant list"}
 		} else if api.HasCode(err, api.CodeNoLeader) {
-			return nil, err
+			return err
 		}
 	}
 	if f.Pool != "" { // an application's token cannot read pools, and gets the empty list
 		if _, err := s.api.GetPool(s.Ctx, f.Pool); api.HasCode(err, api.CodeNotFound) {
-			return nil, hintError{err, "To see the pools, run: authd pool list"}
+			return hintError{err, "To see the pools, run: authd pool list"}
 		} else if api.HasCode(err, api.CodeNoLeader) {
-			return nil, err
+			return err
 		}
 	}
-	return list, nil
+	return nil
 }
 
 // checkEventType returns an error if no entry of the audit log can match pattern.

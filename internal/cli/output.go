@@ -1,15 +1,18 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
 	"iter"
 	"regexp"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
+	"unicode/utf8"
 
 	"golang.org/x/term"
 
@@ -36,6 +39,31 @@ func formatTable(writeTable func(w io.Writer)) string {
 	writeTable(w)
 	w.Flush() // writing to memory cannot fail
 	return trailingSpaces.ReplaceAllString(b.String(), "")
+}
+
+// printLongTable aligns rows of [formatRow] as [formatTable] does. That needs several times the memory
+// of the rows, so it gets them in parts, each with a row that has the widest cells.
+func printLongTable(w io.Writer, rows []string) error {
+	var widest []string
+	for _, row := range rows {
+		for i, cell := range strings.Split(row, "\t") {
+			if i == len(widest) {
+				widest = append(widest, "")
+			}
+			if n := utf8.RuneCountInString(cell); n > len(widest[i]) {
+				widest[i] = strings.Repeat("x", n)
+			}
+		}
+	}
+	for part := range slices.Chunk(rows, 1000) {
+		_, text, _ := strings.Cut(formatTable(func(w io.Writer) {
+			fmt.Fprintf(w, "%s\n%s\n", strings.Join(widest, "\t"), strings.Join(part, "\n"))
+		}), "\n")
+		if _, err := io.WriteString(w, text); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // terminalWidth returns the number of columns of w, or 0 if w is not a terminal.
@@ -87,10 +115,39 @@ func printJSON(w io.Writer, reply any) error {
 	if reply == nil {
 		reply = struct{}{}
 	}
-	e := json.NewEncoder(cmdenv.Unwrapped(w))
+	return encodeJSON(cmdenv.Unwrapped(w), reply, "")
+}
+
+// encodeJSON writes v and a newline. All lines but the first begin with prefix.
+func encodeJSON(w io.Writer, v any, prefix string) error {
+	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
-	e.SetIndent("", "  ")
-	return e.Encode(reply)
+	e.SetIndent(prefix, "  ")
+	return e.Encode(v)
+}
+
+// printJSONArray is like [printJSON] for the items of seq, but holds only one at a time. After an
+// error, the array lacks its end, so no parser takes it for the whole list.
+func printJSONArray[T any](w io.Writer, seq iter.Seq2[T, error]) error {
+	w = cmdenv.Unwrapped(w)
+	var b bytes.Buffer
+	separator, end := "[\n  ", "[]\n"
+	for item, err := range seq {
+		if err != nil {
+			return err
+		}
+		b.Reset()
+		b.WriteString(separator)
+		if err := encodeJSON(&b, item, "  "); err != nil {
+			return err
+		}
+		if _, err := w.Write(bytes.TrimSuffix(b.Bytes(), []byte("\n"))); err != nil {
+			return err
+		}
+		separator, end = ",\n  ", "\n]\n"
+	}
+	_, err := io.WriteString(w, end)
+	return err
 }
 
 // collectAll returns all items of seq, or its first error. On success the slice is never nil, so
@@ -106,13 +163,16 @@ func collectAll[T any](seq iter.Seq2[T, error]) ([]T, error) {
 	return all, nil
 }
 
-// writeRow writes one tab-separated table row. An empty cell is written as "-".
-func writeRow(w io.Writer, cells ...any) {
+// writeRow writes the result of [formatRow] as a line.
+func writeRow(w io.Writer, cells ...any) { fmt.Fprintln(w, formatRow(cells...)) }
+
+// formatRow returns one tab-separated table row. An empty cell becomes "-".
+func formatRow(cells ...any) string {
 	var row []string
 	for _, c := range cells {
 		row = append(row, cmp.Or(fmt.Sprint(c), "-"))
 	}
-	fmt.Fprintln(w, strings.Join(row, "\t"))
+	return strings.Join(row, "\t")
 }
 
 func yesNo(b bool) string {
