@@ -86,7 +86,7 @@ func (w *writer) putDomainRecords(d *Domain, sets []dnsdata.RRset) Result {
 			"%s is in CNAME mode, so authd does not serve its zone: add the record at the customer's DNS provider",
 			apply.QuoteName(d.Name)))
 	}
-	size := apply.TotalRRsetSize(d.Records)
+	editor := apply.EditRRsets(d.Records, MaxDomainRRsets, maxDomainRecordBytes)
 	changed := false
 	for _, set := range sets {
 		if r := checkExtraRRset(set, d.Name); r != nil {
@@ -96,7 +96,7 @@ func (w *writer) putDomainRecords(d *Domain, sets []dnsdata.RRset) Result {
 			return rejected(apply.Forbidden("name",
 				"this token cannot change records of %s; use an admin token", apply.QuoteName(d.Name)).WithRRset(set))
 		}
-		edited, r := apply.UpdateRRsets(&d.Records, &size, set, MaxDomainRRsets, maxDomainRecordBytes)
+		edited, r := editor.Update(set)
 		if r != nil {
 			return rejected(r.WithRRset(set))
 		}
@@ -105,6 +105,7 @@ func (w *writer) putDomainRecords(d *Domain, sets []dnsdata.RRset) Result {
 	if !changed {
 		return resultUnchanged
 	}
+	d.Records = editor.RRsets()
 	if r := apply.CheckCNAMEExclusive(d.Records, sets); r != nil {
 		return rejected(r)
 	}

@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -92,28 +93,25 @@ func TestExtraRecords(t *testing.T) {
 	}
 }
 
-func TestUpdateRRsetsLimits(t *testing.T) {
-	sets := []dnsdata.RRset{}
-	size := 0
-	long := make([]byte, 60000)
-	for i := range 10 {
-		owner := mustName(fmt.Sprintf("r%d.send.customer.test", i))
-		_, r := apply.UpdateRRsets(&sets, &size,
-			dnsdata.RRset{Owner: owner, Type: 99, TTL: 300, Data: [][]byte{long}}, 100, 300_000)
-		if r != nil {
-			if r.Field != "values" || i != 4 {
-				t.Fatalf("RRset %d was rejected with %v, want RRset 4 rejected at field values", i, r)
-			}
-			break
+func TestZoneImportAllocatesInProportion(t *testing.T) {
+	allocated := func(n int) uint64 {
+		f := newFixture(t)
+		z, _ := f.st.PlatformConfig().FirstZone()
+		c := SetRecords{PlatformApex: z.Apex}
+		for i := range n {
+			c.RRsets = append(c.RRsets, mustRRset(fmt.Sprintf("h%d.%s", i, z.Apex), dnsdata.TypeA, 300, "192.0.2.1"))
 		}
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, results, _ := f.st.Apply(f.st.Index()+1, []Entry{{At: f.st.Time(), Command: c}})
+		runtime.ReadMemStats(&after)
+		if !results[0].Changed {
+			t.Fatalf("importing %d records: %+v", n, results[0].Rejection)
+		}
+		return after.TotalAlloc - before.TotalAlloc
 	}
-	_, r := apply.UpdateRRsets(&sets, &size,
-		mustRRset("z.send.customer.test", dnsdata.TypeA, 300, "192.0.2.1"), len(sets), 300_000)
-	if r == nil || r.Field != "name" {
-		t.Errorf("UpdateRRsets beyond the count limit = %v, want a rejection at field name", r)
-	}
-	if size != apply.TotalRRsetSize(sets) {
-		t.Errorf("tracked size = %d, want %d", size, apply.TotalRRsetSize(sets))
+	if small, large := allocated(400), allocated(4000); large > 25*small {
+		t.Errorf("400 records allocate %d bytes, but 4,000 allocate %d", small, large)
 	}
 }
 

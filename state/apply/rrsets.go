@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"maps"
 	"slices"
 
 	"authd/zone"
@@ -65,13 +66,19 @@ func RejectionFromRenderError(field string, err error) *Rejection {
 
 // CheckCNAMEExclusive rejects a CNAME that shares its owner with another type (RFC 1034, section
 // 3.6.2). Rendering would also fail, but this message includes the remedy. The RRsets in sets are
-// those that were just added to list.
+// those that were just added to the sorted list.
 func CheckCNAMEExclusive(list, sets []dnsdata.RRset) *Rejection {
 	for _, s := range sets {
 		if len(s.Data) == 0 {
 			continue
 		}
-		for _, other := range list {
+		// Only a CNAME conflicts with another type, and any other type with a CNAME.
+		probe := dnsdata.RRset{Owner: s.Owner, Type: dnsdata.TypeCNAME}
+		if s.Type == dnsdata.TypeCNAME {
+			probe.Type = 0
+		}
+		i, _ := slices.BinarySearchFunc(list, probe, CompareRRsets)
+		for _, other := range list[i:min(i+2, len(list))] {
 			hasCNAME := other.Type == dnsdata.TypeCNAME || s.Type == dnsdata.TypeCNAME
 			if other.Owner == s.Owner && other.Type != s.Type && hasCNAME {
 				return Invalid("type",
@@ -93,43 +100,77 @@ func CompareRRsets(a, b dnsdata.RRset) int {
 	return cmp.Compare(a.Type, b.Type)
 }
 
-// UpdateRRsets adds or replaces set in the sorted list, or removes it if it has no data, and
-// reports whether the list changed. It updates *totalSize, the size of the list in bytes, and
-// enforces the limits maxSets and maxBytes. It replaces *list with a copy, because older states
-// share the slice.
-func UpdateRRsets(list *[]dnsdata.RRset, totalSize *int, set dnsdata.RRset, maxSets, maxBytes int) (bool, *Rejection) {
-	old := *list
-	i, found := slices.BinarySearchFunc(old, set, CompareRRsets)
-	size := *totalSize
+// An RRsetEditor collects changes to a sorted list of RRsets, and enforces its limits after each. It
+// leaves the list itself alone, because older states share it.
+type RRsetEditor struct {
+	base              []dnsdata.RRset
+	changes           map[zone.Question]dnsdata.RRset // one without data is a removal
+	numSets, size     int
+	maxSets, maxBytes int
+}
+
+// EditRRsets returns an editor of list, which may grow to maxSets RRsets and maxBytes bytes.
+func EditRRsets(list []dnsdata.RRset, maxSets, maxBytes int) *RRsetEditor {
+	return &RRsetEditor{
+		base:     list,
+		changes:  map[zone.Question]dnsdata.RRset{},
+		numSets:  len(list),
+		size:     TotalRRsetSize(list),
+		maxSets:  maxSets,
+		maxBytes: maxBytes,
+	}
+}
+
+// Update adds or replaces set, or removes it if it has no data, and reports whether that is a change.
+func (e *RRsetEditor) Update(set dnsdata.RRset) (bool, *Rejection) {
+	key := zone.Question{Name: set.Owner, Type: set.Type}
+	old, isChanged := e.changes[key]
+	found := len(old.Data) > 0
+	if i, ok := slices.BinarySearchFunc(e.base, set, CompareRRsets); ok && !isChanged {
+		old, found = e.base[i], true
+	}
+	if found && EqualRRsets(old, set) || !found && len(set.Data) == 0 {
+		return false, nil
+	}
+	numSets, size := e.numSets, e.size
 	if found {
-		if EqualRRsets(old[i], set) {
-			return false, nil
+		numSets--
+		size -= rrsetSize(old)
+	}
+	if len(set.Data) > 0 {
+		size += rrsetSize(set)
+		if size > e.maxBytes {
+			return false, Invalid("values",
+				"the records would total %d bytes, and at most %d are allowed", size, e.maxBytes)
 		}
-		size -= rrsetSize(old[i])
-	}
-	if len(set.Data) == 0 {
-		if !found {
-			return false, nil
-		}
-		*list, *totalSize = slices.Delete(slices.Clone(old), i, i+1), size
-		return true, nil
-	}
-	size += rrsetSize(set)
-	if size > maxBytes {
-		return false, Invalid("values", "the records would total %d bytes, and at most %d are allowed", size, maxBytes)
-	}
-	next := slices.Clone(old)
-	if found {
-		next[i] = set
-	} else {
-		if len(old) >= maxSets {
+		if !found && numSets >= e.maxSets {
 			return false, Invalid("name",
-				"the zone already has %d record sets, and at most %d are allowed", len(old), maxSets)
+				"the zone already has %d record sets, and at most %d are allowed", numSets, e.maxSets)
 		}
-		next = slices.Insert(next, i, set)
+		numSets++
 	}
-	*list, *totalSize = next, size
+	e.changes[key] = set
+	e.numSets, e.size = numSets, size
 	return true, nil
+}
+
+// RRsets returns the sorted list with all changes.
+func (e *RRsetEditor) RRsets() []dnsdata.RRset {
+	if len(e.changes) == 0 {
+		return e.base
+	}
+	list, rest := make([]dnsdata.RRset, 0, e.numSets), e.base
+	for _, set := range slices.SortedFunc(maps.Values(e.changes), CompareRRsets) {
+		i, found := slices.BinarySearchFunc(rest, set, CompareRRsets)
+		list, rest = append(list, rest[:i]...), rest[i:]
+		if found {
+			rest = rest[1:]
+		}
+		if len(set.Data) > 0 {
+			list = append(list, set)
+		}
+	}
+	return append(list, rest...)
 }
 
 func rrsetSize(s dnsdata.RRset) int {

@@ -299,10 +299,12 @@ func (cfg *Config) preserveSharedDMARCPolicy(host dnsdata.Name) *apply.Rejection
 	if policy == nil {
 		return nil
 	}
-	next, size := *p, apply.TotalRRsetSize(p.Records)
-	if _, r := apply.UpdateRRsets(&next.Records, &size, *policy, MaxZoneRRsets, maxZoneSize); r != nil {
+	editor := apply.EditRRsets(p.Records, MaxZoneRRsets, maxZoneSize)
+	if _, r := editor.Update(*policy); r != nil {
 		return r
 	}
+	next := *p
+	next.Records = editor.RRsets()
 	cow.Put(&cfg.zones, next.Number, &next)
 	return nil
 }

@@ -316,7 +316,7 @@ func (cfg *Config) PutRecords(w Writer, apex dnsdata.Name, sets ...dnsdata.RRset
 	if !ok {
 		return false, apply.NotFound("zone", "no platform zone %s: add it first", apply.QuoteName(apex))
 	}
-	next, size := *p, apply.TotalRRsetSize(p.Records)
+	editor := apply.EditRRsets(p.Records, MaxZoneRRsets, maxZoneSize)
 	for _, set := range sets {
 		if r := apply.CheckRRset(set, apex); r != nil {
 			return false, r.WithRRset(set)
@@ -330,7 +330,7 @@ func (cfg *Config) PutRecords(w Writer, apex dnsdata.Name, sets ...dnsdata.RRset
 				"%s is reserved for the addresses of the secondary %s: choose another name",
 				apply.QuoteName(set.Owner), s.Name).WithRRset(set)
 		}
-		edited, r := apply.UpdateRRsets(&next.Records, &size, set, MaxZoneRRsets, maxZoneSize)
+		edited, r := editor.Update(set)
 		if r != nil {
 			return false, r.WithRRset(set)
 		}
@@ -344,6 +344,8 @@ func (cfg *Config) PutRecords(w Writer, apex dnsdata.Name, sets ...dnsdata.RRset
 	if !changed {
 		return false, nil
 	}
+	next := *p
+	next.Records = editor.RRsets()
 	if r := apply.CheckCNAMEExclusive(next.Records, sets); r != nil {
 		return false, r
 	}
