@@ -6,6 +6,7 @@ import (
 	"crypto/ed25519"
 	"crypto/rsa"
 	"crypto/x509"
+	"encoding/asn1"
 	"encoding/base64"
 	"encoding/pem"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"io"
 	"math/big"
 	"strings"
+	"sync"
 
 	"github.com/emersion/go-msgauth/dkim"
 )
@@ -62,7 +64,10 @@ type Pair struct {
 
 type privateKey struct {
 	rsa *rsa.PrivateKey
-	ed  ed25519.PrivateKey
+	// rsaSigner returns a copy of rsa that is ready to sign. Preparing it takes longer than restoring
+	// the key, and most keys are only passed on to mail servers.
+	rsaSigner func() *rsa.PrivateKey
+	ed        ed25519.PrivateKey
 }
 
 func newPair(public PublicKey, private privateKey) *Pair {
@@ -93,7 +98,12 @@ func Generate(random io.Reader, a Algorithm) (*Pair, error) {
 
 func newRSAPair(key *rsa.PrivateKey) *Pair {
 	public := PublicKey{Algorithm: RSA, rsa: &key.PublicKey}
-	return newPair(public, privateKey{rsa: key})
+	signer := sync.OnceValue(func() *rsa.PrivateKey {
+		prepared := *key
+		prepared.Precompute()
+		return &prepared
+	})
+	return newPair(public, privateKey{rsa: key, rsaSigner: signer})
 }
 
 func newEd25519Pair(key ed25519.PrivateKey) *Pair {
@@ -121,9 +131,12 @@ func rsaFromPrime(public *rsa.PublicKey, prime *big.Int) (*rsa.PrivateKey, error
 		return nil, errors.New("rsa public exponent has no inverse for these primes")
 	}
 	key := &rsa.PrivateKey{PublicKey: *public, D: d, Primes: []*big.Int{prime, other}}
-	key.Precompute()
-	if err := key.Validate(); err != nil {
-		return nil, fmt.Errorf("rsa private and public keys do not match: %w", err)
+	// Otherwise Precompute derives Qinv by an exponentiation, which takes longer than all the rest.
+	key.Precomputed.Dp = new(big.Int).Mod(d, p1)
+	key.Precomputed.Dq = new(big.Int).Mod(d, q1)
+	key.Precomputed.Qinv = new(big.Int).ModInverse(other, prime)
+	if key.Precomputed.Qinv == nil {
+		return nil, errors.New("rsa primes have a common factor")
 	}
 	return key, nil
 }
@@ -211,12 +224,30 @@ func (p *Pair) PKCS8() []byte {
 	if key := p.private().rsa; key != nil && key.D == nil {
 		return pem.EncodeToMemory(&pem.Block{Type: "LAB KEY", Bytes: p.CompactPrivateKey()})
 	}
-	der, err := x509.MarshalPKCS8PrivateKey(p.Signer())
+	der, err := p.private().marshalPKCS8()
 	if err != nil {
 		panic("keys: cannot marshal a valid private key")
 	}
 	defer clear(der)
 	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+}
+
+// marshalPKCS8 is like [x509.MarshalPKCS8PrivateKey], but does not prepare an RSA key for signing.
+func (k *privateKey) marshalPKCS8() ([]byte, error) {
+	if k.rsa == nil {
+		return x509.MarshalPKCS8PrivateKey(k.ed)
+	}
+	inner, err := asn1.Marshal(pkcs1Key{
+		N: k.rsa.N, E: big.NewInt(int64(k.rsa.E)), D: k.rsa.D, P: k.rsa.Primes[0], Q: k.rsa.Primes[1],
+		DP: k.rsa.Precomputed.Dp, DQ: k.rsa.Precomputed.Dq, Coefficient: k.rsa.Precomputed.Qinv,
+	})
+	if err != nil {
+		return nil, err
+	}
+	defer clear(inner)
+	outer := pkcs8Key{PrivateKey: inner}
+	outer.Algorithm.OID, outer.Algorithm.Parameters = oidRSA, asn1.NullRawValue
+	return asn1.Marshal(outer)
 }
 
 // SeedBase64 returns the 32-byte seed of an Ed25519 pair in base64, the format that rspamd reads.
@@ -239,8 +270,8 @@ func (p *Pair) SeedBase64() string {
 
 // Signer returns the private key as a [crypto.Signer]. For a lab pair, every call to Sign fails.
 func (p *Pair) Signer() crypto.Signer {
-	if key := p.private().rsa; key != nil {
-		return key
+	if p.private().rsa != nil {
+		return p.private().rsaSigner()
 	}
 	return p.private().ed
 }

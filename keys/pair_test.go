@@ -404,3 +404,26 @@ func TestMultiPrimeKeysAndHugeExponentsAreRejected(t *testing.T) {
 		t.Errorf("checkRSAPublic(huge exponent) = %v, want an error about the exponent", err)
 	}
 }
+
+// The oracle gets only the primes and exponents, and derives the rest by itself.
+func TestPKCS8MatchesStandardLibrary(t *testing.T) {
+	generated := mustGenerate(t, RSA)
+	pairs := []*Pair{generated}
+	for _, prime := range generated.private().rsa.Primes {
+		restored, err := PairFromCompactKey(generated.Payload(), prime.Bytes())
+		if err != nil {
+			t.Fatal(err)
+		}
+		pairs = append(pairs, restored)
+	}
+	for i, p := range pairs {
+		key := p.private().rsa
+		der, err := x509.MarshalPKCS8PrivateKey(&rsa.PrivateKey{PublicKey: key.PublicKey, D: key.D, Primes: key.Primes})
+		if err != nil || !bytes.Equal(p.PKCS8(), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})) {
+			t.Errorf("pair %d: PKCS8() differs from the encoding by crypto/x509 (error %v)", i, err)
+		}
+		if err := p.SelfTest(); err != nil {
+			t.Errorf("pair %d: SelfTest() = %v, want nil", i, err)
+		}
+	}
+}

@@ -209,6 +209,10 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 	if err != nil {
 		return nil, err
 	}
+	private.Precompute()
+	if err := private.Validate(); err != nil {
+		return nil, fmt.Errorf("rsa private and public keys do not match: %w", err)
+	}
 	// Any private exponent that inverts e is acceptable. Any other belongs to a different key.
 	for _, prime := range private.Primes {
 		order := new(big.Int).Sub(prime, big.NewInt(1))

@@ -40,7 +40,7 @@ func checkRSAPublic(n, e *big.Int) error {
 
 // findSmallFactor returns an odd divisor of n below smallFactorBound, or 0 if there is none.
 func findSmallFactor(n *big.Int) uint64 {
-	var remainder, divisor big.Int
+	var quotient, remainder, divisor big.Int
 	for f := uint64(3); f < smallFactorBound; {
 		// One long division tests as many divisors as fit in a word. Trying composite odd numbers
 		// too is simpler than a table of primes, and does not change the result.
@@ -49,7 +49,8 @@ func findSmallFactor(n *big.Int) uint64 {
 			product *= f
 			f += 2
 		}
-		residue := remainder.Mod(n, divisor.SetUint64(product)).Uint64()
+		quotient.QuoRem(n, divisor.SetUint64(product), &remainder) // Mod would allocate a quotient
+		residue := remainder.Uint64()
 		for ; first < f; first += 2 {
 			if residue%first == 0 {
 				return first
