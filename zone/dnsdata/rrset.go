@@ -323,12 +323,33 @@ func (s RRset) Values() []string {
 // formatRDATA returns data in the presentation format of type t. If that would not parse back to
 // the same bytes, it uses the generic form (RFC 3597, section 5).
 func formatRDATA(t Type, data []byte) string {
+	if text, ok := formatPlainTXT(data); ok && t == TypeTXT {
+		return text
+	}
 	if text, ok := formatTypedRDATA(t, data); ok {
 		if parsed, err := ParseRDATA(t, text); err == nil && bytes.Equal(parsed, data) {
 			return text
 		}
 	}
 	return fmt.Sprintf(`\# %d %s`, len(data), hex.EncodeToString(data))
+}
+
+// formatPlainTXT formats short TXT data that needs no escapes, such as a DKIM key. That saves parsing
+// the result again, which is most of the cost.
+func formatPlainTXT(data []byte) (string, bool) {
+	if len(data) == 0 || len(data) > 1024 {
+		return "", false
+	}
+	var quoted []string
+	for len(data) > 0 {
+		end := 1 + int(data[0])
+		needsEscape := func(c byte) bool { return c < ' ' || c > '~' || c == '"' || c == '\\' }
+		if end > len(data) || slices.ContainsFunc(data[1:end], needsEscape) {
+			return "", false
+		}
+		quoted, data = append(quoted, `"`+string(data[1:end])+`"`), data[end:]
+	}
+	return strings.Join(quoted, " "), true
 }
 
 // formatTypedRDATA returns data in the presentation format of type t, in a spelling that all common

@@ -2,6 +2,7 @@ package dnsdata
 
 import (
 	"bytes"
+	"math/rand/v2"
 	"strings"
 	"testing"
 
@@ -163,5 +164,34 @@ func TestAmbiguousValuesAreRejected(t *testing.T) {
 		if err := CheckDMARCPolicy(policy); err == nil {
 			t.Errorf("CheckDMARCPolicy(%q) = nil, want an error", policy)
 		}
+	}
+}
+
+func TestPlainTXTMatchesGeneralFormat(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	const alphabet = "aZ09  ;()'#@$=+/.~\"\\\t\x7f\xc3"
+	numPlain := 0
+	for range 5000 {
+		var data []byte
+		letters := alphabet[:1+random.IntN(len(alphabet))]
+		for range 1 + random.IntN(4) {
+			size := []int{0, 1, 2, 9, 255}[random.IntN(5)]
+			data = append(data, byte(size))
+			for range size {
+				data = append(data, letters[random.IntN(len(letters))])
+			}
+		}
+		got, ok := formatPlainTXT(data)
+		if !ok {
+			continue
+		}
+		numPlain++
+		want, _ := formatTypedRDATA(TypeTXT, data)
+		if parsed, err := ParseRDATA(TypeTXT, got); got != want || err != nil || !bytes.Equal(parsed, data) {
+			t.Fatalf("formatPlainTXT(%q) = %s, which parses as %q, %v; want %s", data, got, parsed, err, want)
+		}
+	}
+	if numPlain < 1000 {
+		t.Errorf("only %d values were plain", numPlain)
 	}
 }
