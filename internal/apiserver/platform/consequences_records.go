@@ -67,7 +67,11 @@ func (p *prediction) compareRecords(old, next []dnsdata.RRset) {
 	for _, set := range next {
 		added[zone.Question{Name: set.Owner, Type: set.Type}] = set
 	}
+	oldNames := map[dnsdata.Name]bool{}
 	for _, set := range old {
+		for n := range set.Owner.Suffixes() {
+			oldNames[n] = oldNames[n] || n == set.Owner
+		}
 		key := zone.Question{Name: set.Owner, Type: set.Type}
 		if !slices.EqualFunc(set.Data, added[key].Data, bytes.Equal) && !isChallenge(set) {
 			p.add(harmRecord, "%s %s: the old answer ends. %s. Caches keep it for %s, so wait that long before you "+
@@ -75,34 +79,36 @@ func (p *prediction) compareRecords(old, next []dnsdata.RRset) {
 		}
 		delete(added, key)
 	}
+	isPoolHost := hostsOfAllPools(p.before)
 	for _, set := range next {
 		switch _, isNew := added[zone.Question{Name: set.Owner, Type: set.Type}]; {
 		case !isNew:
-		case canOverride(set, old):
+		case canOverride(set, oldNames):
 			p.add(harmRecord, "%s %s: this can override a wildcard, a parent name or a default. %s",
 				set.Owner.Host(), set.Type, risk)
-		case set.Type != dnsdata.TypeTXT && isPoolHost(p.before, set.Owner):
+		case set.Type != dnsdata.TypeTXT && isPoolHost[set.Owner]:
 			p.add(harmRecord, "%s %s: a pool uses this host, so bounces, replies or links go to the new address "+
 				"as caches expire. Make sure that it is ready for them", set.Owner.Host(), set.Type)
 		}
 	}
 }
 
-// isPoolHost reports whether a pool sends bounces, replies or links to host.
-func isPoolHost(st state.State, host dnsdata.Name) bool {
+// hostsOfAllPools returns the hosts to which a pool sends bounces, replies or links.
+func hostsOfAllPools(st state.State) map[dnsdata.Name]bool {
+	hosts := map[dnsdata.Name]bool{}
 	for pool := range st.PlatformConfig().Pools() {
-		if host == pool.ReplyHost || host == pool.TrackingCNAME || slices.Contains(mxNames(pool.MX), host.Host()) {
-			return true
+		for _, host := range poolHosts(pool.PoolSpec) {
+			hosts[host] = true
 		}
 	}
-	return false
+	return hosts
 }
 
 func isChallenge(s dnsdata.RRset) bool { return s.Owner.FirstLabel() == "_acme-challenge" }
 
 // canOverride reports whether a new RRset can change what receivers learn from a zone that had only
-// the RRsets in old.
-func canOverride(s dnsdata.RRset, old []dnsdata.RRset) bool {
+// the names in old. Their values say whether they had records, or only names below them.
+func canOverride(s dnsdata.RRset, old map[dnsdata.Name]bool) bool {
 	name := s.Owner
 	switch {
 	case isChallenge(s):
@@ -112,9 +118,15 @@ func canOverride(s dnsdata.RRset, old []dnsdata.RRset) bool {
 		return true // such as MX, NS, CAA or _dmarc, whose absence has a meaning
 	}
 	// A wildcard matches only names that do not exist (RFC 4592, section 2.2.2).
-	exists := func(o dnsdata.RRset) bool { return o.Owner.In(name) }
-	isWildcardAbove := func(o dnsdata.RRset) bool { return o.Owner.FirstLabel() == "*" && name.In(o.Owner.Parent()) }
-	return !slices.ContainsFunc(old, exists) && slices.ContainsFunc(old, isWildcardAbove)
+	if _, exists := old[name]; exists {
+		return false
+	}
+	for n := range name.Suffixes() {
+		if old["\x01*"+n] {
+			return true
+		}
+	}
+	return false
 }
 
 // reportAddresses returns the addresses at which the nodes receive DMARC reports for host.
