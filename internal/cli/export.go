@@ -49,7 +49,7 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	zones, err := s.buildZoneFiles()
+	zones, domains, err := s.buildZoneFiles()
 	if err != nil {
 		return err
 	}
@@ -70,7 +70,7 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 	if err := os.WriteFile(readme, text, 0o600); err != nil {
 		return err
 	}
-	if err := s.reportOmittedDomains(c.Dir); err != nil {
+	if err := s.reportOmittedDomains(c.Dir, domains); err != nil {
 		return fmt.Errorf("listing the domains without keys: %w", err)
 	}
 	return s.printLineOrJSON(nil, "Wrote %s and the private keys of %s. "+
@@ -78,10 +78,30 @@ func (c *exportZonesAndKeysCmd) Run(s *session) error {
 		english.Count(len(zones), "zone file"), english.Count(keys, "domain"), c.Dir, readme)
 }
 
+// An exportedDomain is a domain that should have a private key in the export.
+type exportedDomain struct {
+	keyFiles    []string // any of which will do, relative to the export's directory
+	omittedLine string   // for omitted.txt
+}
+
+// appendExportedDomain appends d to list, unless it is deleted, or a claim that has no key to lose.
+func appendExportedDomain(list []exportedDomain, d *api.Domain) []exportedDomain {
+	if d.State == api.DomainDeleting || d.State == api.DomainPending && len(d.Keys) == 0 {
+		return list
+	}
+	e := exportedDomain{omittedLine: fmt.Sprintf("%s\t%s\t%s\t%s\n", d.Name, d.Tenant, d.ID, d.WorstProblem())}
+	if d.State == api.DomainVerified {
+		for _, k := range d.Keys {
+			e.keyFiles = append(e.keyFiles, filepath.Join("opendkim", "keys", d.Name, k.Selector+".pem"))
+		}
+	}
+	return append(list, e)
+}
+
 // buildZoneFiles returns the text of a zone file for each zone that authd serves, keyed by zone
-// name.
-func (s *session) buildZoneFiles() (map[string][]byte, error) {
-	texts := map[string][]byte{}
+// name, and the domains that it has seen.
+func (s *session) buildZoneFiles() (texts map[string][]byte, domains []exportedDomain, err error) {
+	texts = map[string][]byte{}
 	add := func(zone string, records ...api.RRset) {
 		for _, r := range records {
 			for _, value := range r.Values {
@@ -91,23 +111,24 @@ func (s *session) buildZoneFiles() (map[string][]byte, error) {
 	}
 	zones, err := s.api.ListZones(s.Ctx)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	for _, z := range zones {
 		served, err := s.api.ListServedRecords(s.Ctx, z.Zone)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		add(z.Zone, served.Items...)
 	}
 	platformZones := slices.Sorted(maps.Keys(texts))
 	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{}) {
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
+		domains = appendExportedDomain(domains, &d)
 		served, err := s.api.ListServedRecords(s.Ctx, d.ID)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		for _, r := range served.Items {
 			// A record outside all platform zones belongs to the customer's delegated zone.
@@ -120,7 +141,7 @@ func (s *session) buildZoneFiles() (map[string][]byte, error) {
 			add(zone, r)
 		}
 	}
-	return texts, nil
+	return texts, domains, nil
 }
 
 // exportKeys writes the active private keys to dir and returns the number of domains. It fetches
@@ -149,22 +170,16 @@ func (s *session) exportKeys(dir string) (domains int, err error) {
 }
 
 // reportOmittedDomains lists the domains for which the export in dir has no private key, and warns if
-// there are any. It skips deleted domains, and claims that have no key to lose.
-func (s *session) reportOmittedDomains(dir string) error {
+// there are any.
+func (s *session) reportOmittedDomains(dir string, domains []exportedDomain) error {
+	isWritten := func(file string) bool {
+		_, err := os.Stat(filepath.Join(dir, file))
+		return err == nil
+	}
 	var lines []string
-	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{}) {
-		if err != nil {
-			return err
-		}
-		isWritten := func(k api.Key) bool {
-			_, err := os.Stat(filepath.Join(dir, "opendkim", "keys", d.Name, k.Selector+".pem"))
-			return err == nil
-		}
-		switch {
-		case d.State == api.DomainDeleting, d.State == api.DomainPending && len(d.Keys) == 0:
-		case d.State == api.DomainVerified && slices.ContainsFunc(d.Keys, isWritten):
-		default:
-			lines = append(lines, fmt.Sprintf("%s\t%s\t%s\t%s\n", d.Name, d.Tenant, d.ID, d.WorstProblem()))
+	for _, d := range domains {
+		if !slices.ContainsFunc(d.keyFiles, isWritten) {
+			lines = append(lines, d.omittedLine)
 		}
 	}
 	slices.Sort(lines)

@@ -32,7 +32,7 @@ func TestExportOmitsOtherClaims(t *testing.T) {
 	}
 	s := &session{Env: &cmdenv.Env{Ctx: t.Context()}, api: client}
 	exportZone := func() string {
-		zones, err := s.buildZoneFiles()
+		zones, _, err := s.buildZoneFiles()
 		if err != nil {
 			t.Fatal(err)
 		}
