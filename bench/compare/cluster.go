@@ -82,7 +82,7 @@ func (b build) generateCluster(dir string, nodes, cnames, delegated int, flags .
 	c := &cluster{build: b, dir: dir}
 	c.create("--nodes", strconv.Itoa(nodes))
 	run("taskset", append([]string{"-c", bothCPUs, *binDir + "/lab/data", "-dir", dir,
-		fmt.Sprint("-n=", cnames), fmt.Sprint("-m=", delegated)}, flags...)...)
+		fmt.Sprint("-n=", cnames), fmt.Sprint("-m=", delegated), fmt.Sprint("-storage-version=", *storageVersion)}, flags...)...)
 	run("sync", "-f", dir)
 	return c
 }

@@ -5,6 +5,7 @@
 // Debian 13's Knot, NSD, gdnsd and rspamd, and runs it.
 //
 //	compare [flags] [dns] [signing] [throughput] [latency] [writes] [sender] [memory] [emergency] [growth]
+//		[commands] [follow]
 //
 // It needs two idle processors, 10 GB of memory, 20 GB of disk, and
 // "sysctl -w net.core.rmem_max=4194304". A test runs in its own network and PID namespaces, so its
@@ -50,12 +51,15 @@
 //     if authd's live heap is then more than 10% above that of the freshly started node.
 //   - growth gives one node both cores. As in memory, three in ten domains are delegated, and each
 //     has three fake keys.
+//   - commands runs each command once against one node with 10,000 and 100,000 domains, whose keys are
+//     real. Its memory is the peak resident set.
+//   - follow does the same for "rotation show --follow", once an emergency has switched all domains.
 //
 // # Comparing two builds
 //
 // The flag -baseline adds another authd to every table, but not to the chart. It takes its turns
-// like a peer, and must be able to read this version's snapshots. To build it in the same way, run
-// "make bench ARGS=-h" in a checkout of the other version. Then run:
+// like a peer, and must be able to read this version's snapshots, or those of -storage-version. To
+// build it in the same way, run "make bench ARGS=-h" in a checkout of the other version. Then run:
 //
 //	make bench ARGS='-baseline ../other/.tools/bench/authd'
 package main

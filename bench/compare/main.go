@@ -15,17 +15,21 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"authd/state"
 )
 
 var (
 	binDir      = flag.String("bin", ".tools/bench", "`directory` with the programs authd, lab/authd and lab/data")
-	baseline    = flag.String("baseline", "", "another authd `program` to measure; emergency needs lab/authd beside it")
+	baseline    = flag.String("baseline", "", "another authd `program` to measure; emergency and follow need lab/authd beside it")
 	peersDir    = flag.String("peers", ".tools/peers", "`directory` that bench/install-peers has filled")
 	chartFile   = flag.String("chart", "docs/pictures/benchmark.svg", "`file` for the chart, which needs dns and signing")
 	numRounds   = flag.Int("rounds", 30, "rounds of a comparison; the slow ones run a fraction of them")
 	numDomains  = flag.Int("domains", 100_000, "domains in CNAME mode; a tenth as many are delegated")
 	maxDomains  = flag.Int("max-domains", 1_000_000, "largest of the three sizes at which growth is measured")
 	isReflector = flag.Bool("reflect", false, "run only the reflector, which throughput and latency start")
+
+	storageVersion = flag.Uint("storage-version", state.MaxStorageVersion, "of the data; lower it for an old baseline")
 )
 
 //go:embed peers
@@ -53,6 +57,7 @@ func main() {
 	// The tests of a group share a process. The chart needs both of the first.
 	groups := [][]string{
 		{"dns", "signing"}, {"throughput"}, {"latency"}, {"writes"}, {"sender"}, {"memory"}, {"emergency"}, {"growth"},
+		{"commands"}, {"follow"},
 	}
 	all := slices.Concat(groups...)
 	for _, name := range flag.Args() {
@@ -65,8 +70,8 @@ func main() {
 	}
 	isSkipped := func(name string) bool { return flag.NArg() > 0 && !slices.Contains(flag.Args(), name) }
 	for _, b := range builds() {
-		if _, err := os.Stat(b.labProgram()); err != nil && !isSkipped("emergency") {
-			log.Fatalf("%v; build it with -tags lab, or name other tests than emergency", err)
+		if _, err := os.Stat(b.labProgram()); err != nil && !(isSkipped("emergency") && isSkipped("follow")) {
+			log.Fatalf("%v; build it with -tags lab, or name other tests than emergency and follow", err)
 		}
 	}
 
@@ -140,6 +145,10 @@ func measure(names []string) {
 			measureMemory()
 		case "growth":
 			measureGrowth()
+		case "commands":
+			measureCommands()
+		case "follow":
+			measureFollow()
 		}
 	}
 	check(os.RemoveAll(dir))

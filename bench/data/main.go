@@ -18,6 +18,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"authd/state"
 )
 
 // options holds the command-line flags.
@@ -29,7 +31,8 @@ type options struct {
 	numQueries          int
 	seed                uint64
 	endTime             int64 // Unix time of the last log entry
-	skipAuxiliaryFiles  bool  // write only the snapshots
+	storageVersion      uint
+	skipAuxiliaryFiles  bool // write only the snapshots
 }
 
 func main() {
@@ -40,6 +43,7 @@ func main() {
 	flag.IntVar(&o.numQueries, "q", 1_000_000, "number of queries")
 	flag.Uint64Var(&o.seed, "seed", 1, "random seed")
 	flag.Int64Var(&o.endTime, "time", time.Now().Unix(), "Unix time of the state; the same time and seed give the same records")
+	flag.UintVar(&o.storageVersion, "storage-version", state.MaxStorageVersion, "storage version of the state")
 	flag.BoolVar(&o.skipAuxiliaryFiles, "bare", false,
 		"write only the snapshots, without zone files or queries")
 	flag.Parse()

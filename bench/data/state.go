@@ -77,7 +77,7 @@ func newGenerator(o options) (*generator, error) {
 func (g *generator) bootstrap(token []byte) error {
 	hash := sha256.Sum256(token)
 	commands := []state.Command{
-		state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}},
+		state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: uint16(g.storageVersion)}},
 		state.SetSettings{Settings: state.Settings{ClusterID: "bench", VerificationDisabled: true}},
 		accounts.AddAccessToken{Token: accounts.AccessToken{
 			ID:        "bench",

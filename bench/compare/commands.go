@@ -1,0 +1,153 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"authd/api"
+)
+
+// followTime is for how long measureFollow follows an emergency.
+const followTime = 15 * time.Second
+
+// measureCommands reports the costs of the commands that handle all domains, or many records.
+func measureCommands() {
+	check(os.Setenv("AUTHD_LAB_SIGNING", "1")) // for bench/data
+	forEachSize("Commands", func(c *cluster, n int) {
+		c.start(c.program, "http", bothCPUs)
+		c.measureCommand("`backup save`", nil, "backup", "save", c.dir+"/backup")
+		c.measureCommand("`domain list`", nil, "domain", "list")
+		c.measureCommand("`domain list -o json`", nil, "domain", "list", "-o", "json")
+		c.measureCommand("`export`", nil, "export", c.dir+"/export")
+		list := writeImportFile(c.dir, n)
+		c.measureCommand("An import's dry run, with 40% RSA keys", nil, "domain", "import", list, "--dry-run")
+		c.measureFirstAgentStart(n)
+		for _, numRecords := range []int{500, 4900} {
+			c.measureZoneImport(numRecords)
+		}
+	})
+}
+
+// measureFollow reports the costs of watching an emergency that waits for its revocations.
+func measureFollow() {
+	forEachSize("Following an emergency", func(c *cluster, _ int) {
+		c.start(c.labProgram(), "http", bothCPUs)
+		runEmergency(c.clients[0])
+		c.nodes[0].waitUntilIdle()
+		id := must(c.clients[0].ListRotations(context.Background()))[0].ID
+		title := fmt.Sprint("`rotation show --follow` for ", followTime)
+		c.measureCommand(title, func() { time.Sleep(followTime) }, "rotation", "show", id, "--follow")
+	})
+}
+
+// forEachSize prints a table for each of two sizes. It calls measure for each build, with a stopped
+// node that has n domains.
+func forEachSize(heading string, measure func(c *cluster, n int)) {
+	for _, n := range []int{*numDomains / 10, *numDomains} {
+		template := generateTemplate(fmt.Sprint("commands-", n), 1, n-n/10, n/10, "-q=1")
+		printHeader(fmt.Sprintf("%s: %d domains", heading, n), "Operation",
+			"Build | Time | Node's CPU time | Node's peak memory | Client's CPU time | Client's peak memory | Load average")
+		for _, b := range builds() {
+			c := template.copyFor(b)
+			measure(c, n)
+			stop(c.nodes...)
+		}
+		check(os.RemoveAll(template.dir))
+	}
+}
+
+// measureCommand runs authd with args as root of the only node, and prints a row. If wait is not nil,
+// it kills the command when wait returns.
+func (c *cluster) measureCommand(title string, wait func(), args ...string) {
+	node := c.nodes[0]
+	cmd := exec.Command("taskset", append([]string{"-c", bothCPUs, c.program}, args...)...)
+	cmd.Env = append(os.Environ(), "AUTHD_ADDR=unix:"+must(filepath.Abs(node.name+"/api.sock")))
+	var stderr strings.Builder
+	cmd.Stderr = &stderr
+	// This resets the peaks. The client's starts at that of its parent.
+	writeFile(fmt.Sprintf("/proc/%d/clear_refs", node.pids[0]), "5")
+	writeFile("/proc/self/clear_refs", "5")
+	before, began := cpuTime(node.pids), time.Now()
+	check(cmd.Start())
+	if wait != nil {
+		go func() {
+			wait()
+			cmd.Process.Kill()
+		}()
+	}
+	err := cmd.Wait()
+	elapsed := time.Since(began)
+	wasKilled := wait != nil && !cmd.ProcessState.Exited()
+	if (err != nil || wait != nil) && !wasKilled {
+		log.Fatalf("%s has ended early: %v\n%s", cmd, err, &stderr)
+	}
+	nodeCPU := cpuTime(node.pids) - before
+	nodeKiB := numberAfter("VmHWM:", readFile(fmt.Sprintf("/proc/%d/status", node.pids[0])))
+	client := cmd.ProcessState
+	clientKiB := client.SysUsage().(*syscall.Rusage).Maxrss
+	load, _, _ := strings.Cut(readFile("/proc/loadavg"), " ")
+	fmt.Printf("| %s | %s | %.2f s | %.3f s | %.0f MiB | %.2f s | %d MiB | %s |\n", title, c.name, elapsed.Seconds(),
+		nodeCPU.Seconds(), nodeKiB/1024, (client.UserTime() + client.SystemTime()).Seconds(), clientKiB/1024, load)
+	node.waitUntilIdle()
+}
+
+// writeImportFile writes a list of n new domains, and returns its path. Four in ten have a key from the
+// export in dir.
+func writeImportFile(dir string, n int) string {
+	var b strings.Builder
+	b.WriteString("tenant,domain,mode,pool,key_file,selector\n")
+	for i := range n {
+		key := ","
+		if i < n*4/10 {
+			files := must(filepath.Glob(fmt.Sprintf("%s/export/opendkim/keys/k%07d.test/*", dir, i)))
+			key = must(filepath.Abs(files[0])) + ",old"
+		}
+		fmt.Fprintf(&b, "new%d,new%[1]d.test,cname,pool0,%s\n", i, key)
+	}
+	writeFile(dir+"/import.csv", b.String())
+	return dir + "/import.csv"
+}
+
+// measureFirstAgentStart runs an agent until its cache has the keys of n domains.
+func (c *cluster) measureFirstAgentStart(n int) {
+	request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true}
+	writeFile(c.dir+"/agent.token", string(must(c.clients[0].AddToken(context.Background(), request)).Secret))
+	writeFile(c.dir+"/agent.toml", fmt.Sprintf(`nodes = [%q]
+token_file = "agent.token"
+prefetch = true
+cache_dir = "cache"
+cache_key_file = "cache.key"
+milter.listen = ["unix:%s"]
+`, c.urls[0], must(filepath.Abs(c.dir+"/milter.sock"))))
+	c.measureCommand("The agent's first start", func() {
+		waitFor("the agent's cache", func() bool {
+			time.Sleep(time.Second) // the count takes CPU time
+			// File names in this process would raise the later clients' peaks.
+			count := run("sh", "-c", "echo files: $(find "+c.dir+"/cache -name '*.sealed' ! -name 'news.*' | wc -l)")
+			return numberAfter("files:", count) >= float64(n)
+		})
+	}, "agent", "run", "--config", c.dir+"/agent.toml")
+}
+
+// measureZoneImport imports n records into a new platform zone.
+func (c *cluster) measureZoneImport(n int) {
+	name := fmt.Sprintf("z%d.test", n)
+	run(c.program, "zone", "add", name, "--no-used-for-new-domains", "--yes",
+		"--addr", "unix:"+must(filepath.Abs(c.nodes[0].name+"/api.sock")))
+	c.nodes[0].waitUntilIdle()
+	var b strings.Builder
+	for i := range n {
+		fmt.Fprintf(&b, "h%d 300 A 192.0.2.1\n", i)
+	}
+	writeFile(name, b.String())
+	c.measureCommand(fmt.Sprintf("Zone import, %d records", n), nil, "record", "import", name, name, "--yes")
+}
