@@ -71,6 +71,9 @@ type Issue struct {
 	Cause      Cause  `cbor:"6,keyasint,omitempty"` // empty for the usual cause of the kind
 }
 
+// SubjectKeyBacklog is the subject of the issue with [CauseKeyBacklog].
+const SubjectKeyBacklog = "new keys"
+
 // A Cause tells apart the issues of one kind that need different remedies.
 type Cause string
 
@@ -101,6 +104,7 @@ const (
 	CauseCANeedsZone          Cause = "ca_needs_zone"
 	CauseCAFailed             Cause = "ca_failed"
 	CauseKeyGenerator         Cause = "key_generator"
+	CauseKeyBacklog           Cause = "key_backlog"
 	CauseUnexpected           Cause = "unexpected"
 )
 

@@ -67,6 +67,22 @@ func (st State) NextTaskAt() int64 {
 	return st.UnixTime(first)
 }
 
+// CountDomainsAwaitingKeys returns how many domains have needed a fresh key in order to sign since
+// the Unix time since, or longer. It counts at most limit.
+func (st State) CountDomainsAwaitingKeys(since int64, limit int) int {
+	ids := map[ID]bool{}
+	for _, q := range []Queue{QueueFirstKey, QueueUrgentKey} {
+		st.indexes[indexByDueTime].Ascend(timeIndexKey(q.position(0), ID{}), func(key string, _ struct{}) bool {
+			if len(ids) == limit || timeFromIndexKey(key) > q.position(st.KeyTimeAt(since)) {
+				return false
+			}
+			ids[idAtEndOfKey(key)] = true
+			return true
+		})
+	}
+	return len(ids)
+}
+
 // timeIndexKey returns an index key that orders domains by time and then by ID.
 func timeIndexKey(at int64, id ID) string {
 	var b [24]byte

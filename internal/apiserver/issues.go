@@ -44,9 +44,10 @@ func listIssues(f facts) []api.Issue {
 	l.addUnreachableNodes()
 	explainsStall := l.has(api.IssueNoLeader, api.IssueNodeDown, api.IssueNodeDiverged, api.IssueNodeFenced,
 		api.IssueNodeNotServing, api.IssueSecondaryBehind)
-	if explainsStall || slices.ContainsFunc(f.members, lacksKEK) {
-		l.remove(func(i *api.Issue) bool { return i.Kind == api.IssueRotationStalled })
-	}
+	l.remove(func(i *api.Issue) bool {
+		isExplained := explainsStall && i.Subject != cluster.SubjectKeyBacklog
+		return i.Kind == api.IssueRotationStalled && (isExplained || slices.ContainsFunc(f.members, lacksKEK))
+	})
 	l.pageForNodes()
 	// A node with outdated data would report what the operator has already fixed.
 	if len(f.members) > 0 && (!f.self.IsDetached() || len(f.members) == 1) {

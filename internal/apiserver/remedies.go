@@ -121,6 +121,8 @@ var remediesByCause = map[cluster.Cause]string{
 		"The leader retries by itself. To use another CA, run: authd settings set --acme-directory URL",
 	cluster.CauseKeyGenerator: "On SUBJECT, read why the key generator exited: journalctl -u authd-dns. " +
 		"Then run: systemctl restart authd-dns",
+	cluster.CauseKeyBacklog: "Repair any other issue of the leader first. Otherwise, just wait. " +
+		"More processors on the leader make it faster. List the domains with: authd domain list --problem key_delayed",
 	cluster.CauseUnexpected: "Repair any other issue first. If there is none, report a bug, " +
 		"with the leader's log: journalctl -u authd-dns",
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/api/english"
 	"authd/cluster"
 	"authd/state"
 	"authd/zone"
@@ -61,6 +62,11 @@ const (
 	// every maxTaskBackoff. After maxTaskFailure, it is an issue.
 	maxTaskBackoff = time.Minute
 	maxTaskFailure = time.Hour
+
+	// A wait of maxKeyWait for a key that mail needs is an issue. After a minute, the domain's
+	// problem refers to the status. maxCountedWaits limits the scan.
+	maxKeyWait      = 30 * time.Second
+	maxCountedWaits = 10_000
 )
 
 // A keyJob proposes [state.AdvanceDomain] for the domains that are due. It only sets the pace, so a
@@ -323,6 +329,21 @@ func (j *keyJob) isPostponed(q state.Queue, d *state.Domain) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return time.Now().Before(j.failures[failedTask{q, d.ID}].retryAt)
+}
+
+// backlogIssues reports the domains whose mail waits because they need keys faster than the leader
+// generates them.
+func (j *keyJob) backlogIssues() []cluster.Issue {
+	n := j.Node.State().CountDomainsAwaitingKeys(j.Now().Add(-maxKeyWait).Unix(), maxCountedWaits)
+	if n == 0 {
+		return nil
+	}
+	return []cluster.Issue{{
+		Kind:    api.IssueRotationStalled,
+		Subject: cluster.SubjectKeyBacklog,
+		Cause:   cluster.CauseKeyBacklog,
+		Message: "the leader has yet to generate keys for at least " + english.Count(n, "domain") + ", whose mail may wait",
+	}}
 }
 
 // issues reports the task that has been failing longest, and forgets the failures that have ended.

@@ -280,6 +280,34 @@ func TestFirstKeyDoesNotQueueBehindCrowd(t *testing.T) {
 	}
 }
 
+func TestBacklogOfKeysIsReportedUntilItEnds(t *testing.T) {
+	withKeyJobs(t, func(t *testing.T, k *keyTest) {
+		k.keyDelay.Store(int64(2 * time.Second))
+		var ids []state.ID
+		for i := range 60 {
+			ids = append(ids, k.addWith("crowd", func(c *state.AddDomain) { c.Imported = i%2 == 0 }))
+		}
+		if got := k.term.keyJob.backlogIssues(); len(got) > 0 {
+			t.Errorf("issues at once = %v, want none", got)
+		}
+		time.Sleep(time.Minute + time.Second)
+		waiting := 0
+		for _, id := range ids {
+			if !k.hasStage(id, keys.Standby) && !k.hasStage(id, keys.Active) {
+				waiting++
+			}
+		}
+		got, want := k.term.keyJob.backlogIssues(), fmt.Sprintf(" %d domains", waiting)
+		if len(got) != 1 || got[0].Cause != cluster.CauseKeyBacklog || !strings.Contains(got[0].Message, want) {
+			t.Errorf("issues after a minute = %v, want a backlog of%s", got, want)
+		}
+		time.Sleep(2 * time.Minute)
+		if got := k.term.keyJob.backlogIssues(); len(got) > 0 {
+			t.Errorf("issues while only standbys are missing = %v, want none", got)
+		}
+	})
+}
+
 func TestSignUpsDoNotStarveEmergency(t *testing.T) {
 	withKeyJobs(t, func(t *testing.T, k *keyTest) {
 		k.keyDelay.Store(int64(time.Second))

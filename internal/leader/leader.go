@@ -355,5 +355,5 @@ func (l *Leader) Issues() []cluster.Issue {
 		return nil
 	}
 	return slices.Concat(t.parentChecker.issues(t.Now()), t.dnsChecker.issues(), t.secondaryMonitor.issues(),
-		t.watermarkJob.issues(), t.keyJob.issues(), t.certRenewer.issues())
+		t.watermarkJob.issues(), t.keyJob.issues(), t.keyJob.backlogIssues(), t.certRenewer.issues())
 }

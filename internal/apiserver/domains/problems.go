@@ -80,7 +80,7 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 	},
 	health.CodeKeyDelayed: {
 		"{domain} should have an active key by now.",
-		"The operator must find the node or name server that delays it. For details, see the cluster's status.",
+		"The operator must see the cluster's status, which says whether it waits for key generation or for a server.",
 		"authd status",
 	},
 	health.CodeKeyCompromised: {
