@@ -72,7 +72,7 @@ const (
 	CodeAmbiguousDomain       = "ambiguous_domain"       // 409: several domains have the name, so use the ID
 	CodeConfirmationRequired  = "confirmation_required"  // 409: a harmful change, or a dry run
 	CodePreconditionFailed    = "precondition_failed"    // 412: the object has changed, so read it again
-	CodeTooLarge              = "too_large"              // 413, 414: the body or the URL is too long
+	CodeTooLarge              = "too_large"              // 413, 414: the body, the URL or the change is too large
 	CodeUnsupportedMediaType  = "unsupported_media_type" // 415: the body has the wrong Content-Type
 	CodeInvalid               = "invalid"                // 422: a field has an invalid value
 
