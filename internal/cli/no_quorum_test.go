@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -12,10 +13,12 @@ import (
 )
 
 // A node without a quorum answers 503 for a missing domain, and the client retries that for long.
-func TestRecordListWithoutQuorumAsksForNoMissingDomain(t *testing.T) {
+func TestListsWithoutQuorumAskForNoMissingDomain(t *testing.T) {
 	env := servertest.New(t)
 	delegated := env.AddDelegatedDomain("acme", "send.a.example")
 	cname := env.AddDomain("acme", "b.example", api.ModeCNAME)
+	env.AddDomain("acme", "gone.example", api.ModeCNAME)
+	startAPI(t, env)(ExitOK, "domain", "purge", "gone.example", "--reason=test", "--yes")
 	zone, _ := env.State().PlatformConfig().FirstZone()
 	apex := zone.Apex.Host()
 	env.Lag, env.NodeCondition.NoLeader = time.Minute, true
@@ -56,5 +59,23 @@ func TestDoubledRecordName(t *testing.T) {
 		if out := run(ExitOK, "record", "list", zone); strings.Contains(out, doubled) || !strings.Contains(out, www) {
 			t.Errorf("after deleting %s, want only %s in:\n%s", doubled, www, out)
 		}
+	}
+	run(ExitOK, "audit", "list", "--domain=gone.example", "--type=token")
+}
+
+// An empty list would claim that the tenant or pool exists, and has no domains.
+func TestUnknownFilterFailsWithoutQuorum(t *testing.T) {
+	env := servertest.New(t)
+	env.Lag, env.NodeCondition.NoLeader = time.Minute, true
+	run := startHandler(t, env, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		reply := httptest.NewRecorder()
+		env.Handler.ServeHTTP(reply, r)
+		maps.Copy(w.Header(), reply.Header())
+		w.Header().Set("Retry-After", "3600") // the client gives up at once
+		w.WriteHeader(reply.Code)
+		w.Write(reply.Body.Bytes())
+	}))
+	for _, filter := range []string{"--tenant=typo", "--pool=typo"} {
+		wantOutput(t, run(ExitFailure, "domain", "list", filter), `may lack recent changes`)
 	}
 }
