@@ -2,10 +2,13 @@ package cli
 
 import (
 	"bytes"
+	"maps"
 	"net/http"
+	"net/http/httptest"
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/alecthomas/kong"
 
@@ -150,5 +153,22 @@ func TestInputIsObeyedOrRefused(t *testing.T) {
 				t.Fatalf("authd %s changed the state", line)
 			}
 		}
+	}
+}
+
+// An empty list would claim that the tenant or pool exists, and has no domains.
+func TestUnknownFilterFailsWithoutQuorum(t *testing.T) {
+	env := servertest.New(t)
+	env.Lag, env.NodeCondition.NoLeader = time.Minute, true
+	run := startHandler(t, env, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		reply := httptest.NewRecorder()
+		env.Handler.ServeHTTP(reply, r)
+		maps.Copy(w.Header(), reply.Header())
+		w.Header().Set("Retry-After", "3600") // the client gives up at once
+		w.WriteHeader(reply.Code)
+		w.Write(reply.Body.Bytes())
+	}))
+	for _, filter := range []string{"--tenant=typo", "--pool=typo"} {
+		wantOutput(t, run(ExitFailure, "domain", "list", filter), `may lack recent changes`)
 	}
 }

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"maps"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -36,6 +35,7 @@ func TestListsWithoutQuorumAskForNoMissingDomain(t *testing.T) {
 	}
 	wantOutput(t, run(ExitOK, "record", "list", cname.Name), `serves no zone b.example`)
 	wantOutput(t, run(ExitFailure, "record", "list", "mx1."+apex), `is a name within `+apex)
+	run(ExitOK, "audit", "list", "--domain=gone.example", "--type=token")
 }
 
 // A name that has its zone's name twice cannot be created. An existing one is listed and deleted as
@@ -59,23 +59,5 @@ func TestDoubledRecordName(t *testing.T) {
 		if out := run(ExitOK, "record", "list", zone); strings.Contains(out, doubled) || !strings.Contains(out, www) {
 			t.Errorf("after deleting %s, want only %s in:\n%s", doubled, www, out)
 		}
-	}
-	run(ExitOK, "audit", "list", "--domain=gone.example", "--type=token")
-}
-
-// An empty list would claim that the tenant or pool exists, and has no domains.
-func TestUnknownFilterFailsWithoutQuorum(t *testing.T) {
-	env := servertest.New(t)
-	env.Lag, env.NodeCondition.NoLeader = time.Minute, true
-	run := startHandler(t, env, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		reply := httptest.NewRecorder()
-		env.Handler.ServeHTTP(reply, r)
-		maps.Copy(w.Header(), reply.Header())
-		w.Header().Set("Retry-After", "3600") // the client gives up at once
-		w.WriteHeader(reply.Code)
-		w.Write(reply.Body.Bytes())
-	}))
-	for _, filter := range []string{"--tenant=typo", "--pool=typo"} {
-		wantOutput(t, run(ExitFailure, "domain", "list", filter), `may lack recent changes`)
 	}
 }
