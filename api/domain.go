@@ -256,7 +256,7 @@ type NewDomain struct {
 
 // ChosenHosts holds the names that a customer in CNAME mode wants instead of generated ones.
 type ChosenHosts struct {
-	ReturnPathDomain string `json:"return_path_domain,omitempty" maxLength:"1024" example:"bounces.customer.example" doc:"Name of the bounce host, exactly one label below the domain. Only for CNAME mode. A new domain gets a generated one if it is omitted. It cannot change once it was found or imported."`
+	ReturnPathDomain string `json:"return_path_domain,omitempty" maxLength:"1024" example:"bounces.customer.example" doc:"Name of the bounce host, exactly one label below the domain. Only for CNAME mode. A new domain gets a generated one if it is omitted. It cannot change once it was found, or an import named it."`
 	TrackingDomain   string `json:"tracking_domain,omitempty" maxLength:"1024" example:"links.customer.example" doc:"Name of the link host, with the same rules as return_path_domain."`
 }
 

@@ -42,7 +42,7 @@ func (d *Domain) isHostUnused(i int) bool {
 }
 
 // initHosts begins to track the hosts of the new domain d. Earlier mail may depend on those that an
-// import names or binds. Its default names stay open until a check finds them, because the admin may
+// import names. Its default names stay open until a check finds them, because the admin may
 // only have forgotten to give the real ones.
 func (w *writer) initHosts(d *Domain, c AddDomain) {
 	if d.Mode != zone.ModeCNAME {
@@ -53,7 +53,8 @@ func (w *writer) initHosts(d *Domain, c AddDomain) {
 	bound := [...]dnsdata.Name{c.BoundTargets.Bounce, c.BoundTargets.Tracking}
 	for i, s := range hostSubjects {
 		d.hosts[i].use = hostUnused
-		if bound[i] != "" || isImport && (labels[i] != "" || w.version4FixesDefaultHost(d, s)) {
+		isBound := bound[i] != ""
+		if labels[i] != "" && (isImport || isBound) || w.version4FixesDefaultHost(d, s, isBound, isImport) {
 			d.hosts[i].use = hostUsed
 		}
 	}

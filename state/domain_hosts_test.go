@@ -154,7 +154,7 @@ func TestHostsWithUnknownPast(t *testing.T) {
 	}
 }
 
-// An import fixes the hosts that it names or binds. Version 4 also fixed the default ones.
+// An import fixes the hosts that it names. Version 4 also fixed the default ones.
 func TestWhichImportedHostsCanBeRenamed(t *testing.T) {
 	for name, c := range map[string]struct {
 		edit                  func(*AddDomain)
@@ -165,7 +165,10 @@ func TestWhichImportedHostsCanBeRenamed(t *testing.T) {
 		"imported key":       {func(c *AddDomain) { *c = withImportedKey(*c) }, true, false, true},
 		"links after import": {func(c *AddDomain) { *c = withImportedKey(*c) }, false, true, true},
 		"imported name":      {func(c *AddDomain) { c.Imported, c.CustomerNames.Tracking = true, "url" }, false, false, false},
-		"target without ID":  {func(c *AddDomain) { c.BoundTargets.Tracking = mustName("u.p-dns.test") }, false, false, false},
+		"target without ID":  {func(c *AddDomain) { c.BoundTargets.Tracking = mustName("u.p-dns.test") }, false, false, true},
+		"target and name": {func(c *AddDomain) {
+			c.BoundTargets.Tracking, c.CustomerNames.Tracking = mustName("u.p-dns.test"), "url"
+		}, false, false, false},
 	} {
 		for version, want := range map[uint16]bool{4: c.want4, MaxStorageVersion: c.want} {
 			f := newVerifyingFixtureAt(t, version)

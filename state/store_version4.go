@@ -12,10 +12,10 @@ import (
 // the end of the keys, so nothing else revokes a standby.
 func (st State) version4KeepsNoLinks() bool { return st.storageVersion() < 5 }
 
-// version4FixesDefaultHost reports whether an import of d fixes the name of its host s although it
-// does not give one. It does if the pool uses that host.
-func (st State) version4FixesDefaultHost(d *Domain, s health.Subject) bool {
-	return st.storageVersion() < 5 && st.requiresRecord(d, s)
+// version4FixesDefaultHost reports whether the new domain d cannot rename its host s, although that has
+// its default name. It cannot if the host's target is bound, or if d is imported and the pool uses the host.
+func (st State) version4FixesDefaultHost(d *Domain, s health.Subject, isBound, isImport bool) bool {
+	return st.storageVersion() < 5 && (isBound || isImport && st.requiresRecord(d, s))
 }
 
 // version4IgnoresMovedFromNames reports whether problems are compared by the position of their From
