@@ -187,19 +187,8 @@ func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 	text := strings.ToLower(strings.Trim(dnsdata.NormalizeHostInput(cmp.Or(in.From, in.Query)), "."))
 	domains := searchByID(req.State, text)
 	mayBePartial := in.From == "" && !strings.ContainsAny(in.Query, "@/") // not an address or a URL
-	for i, name := range searchTerms(text) {
-		if len(domains) > 0 {
-			break
-		}
-		if in.Tenant != "" {
-			domains, out.Truncated = searchTenantDomains(req.State, in.Tenant, name)
-			continue
-		}
-		domains, out.Truncated = req.State.Lists().SearchDomains(name, maxSearchResults)
-		isExact := slices.ContainsFunc(domains, func(d *state.Domain) bool { return d.Name.Host() == name })
-		if i == 0 && mayBePartial && !isExact && !out.Truncated {
-			domains, out.Truncated = appendPartialMatches(domains, req.State, name)
-		}
+	if len(domains) == 0 && text != "" {
+		domains, out.Truncated = searchByName(req.State, in.Tenant, text, mayBePartial)
 	}
 	if in.From != "" {
 		from, err := request.ParseHost("from", in.From)
@@ -221,12 +210,33 @@ func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 	return out, nil
 }
 
-// searchTerms returns text, unless it is empty. If text is a host name, its ancestors up to the
-// registered domain follow.
-func searchTerms(text string) []string {
-	if text == "" {
-		return nil
+// searchByName returns the domains at or below text or, failing that, its nearest ancestor that has
+// any. Parts of names count only if no domain has the name text, and no ancestor was used. The tenant
+// may be empty.
+func searchByName(st state.State, tenant, text string, mayBePartial bool) (found []*state.Domain, more bool) {
+	for _, name := range searchTerms(text) {
+		if tenant == "" {
+			found, more = st.Lists().SearchDomains(name, maxSearchResults)
+		} else {
+			isAtOrBelow := func(n dnsdata.Name) bool { return strings.HasSuffix("."+n.Host(), "."+name) }
+			found, more = searchTenantDomains(st, tenant, isAtOrBelow)
+		}
+		if len(found) > 0 {
+			mayBePartial = mayBePartial && name == text && !more
+			break
+		}
 	}
+	switch {
+	case !mayBePartial, slices.ContainsFunc(found, func(d *state.Domain) bool { return d.Name.Host() == text }):
+		return found, more
+	case tenant != "":
+		return searchTenantDomains(st, tenant, func(n dnsdata.Name) bool { return nameContains(n, text) })
+	}
+	return appendPartialMatches(found, st, text)
+}
+
+// searchTerms returns text. If that is a host name, its ancestors up to the registered domain follow.
+func searchTerms(text string) []string {
 	terms := []string{text}
 	if n, err := dnsdata.ParseHost(text); err == nil {
 		for suffix := range n.SuffixesBelow(request.RegisteredDomain(n)) {
@@ -312,15 +322,16 @@ func nameContains(n dnsdata.Name, text string) bool {
 	return err == nil && part != "" && strings.Contains(name, part)
 }
 
-// searchTenantDomains returns the tenant's domains whose names contain text.
-func searchTenantDomains(st state.State, tenant, text string) (found []*state.Domain, more bool) {
+// searchTenantDomains returns the tenant's domains whose names match.
+func searchTenantDomains(st state.State, tenant string, match func(dnsdata.Name) bool) (_ []*state.Domain, more bool) {
+	var found []*state.Domain
 	scanned := 0
 	for d := range st.DomainsOfTenant(tenant, state.ID{}) {
 		scanned++
 		if len(found) == maxSearchResults || scanned > request.MaxScanPerPage {
 			return found, true
 		}
-		if text != "" && nameContains(d.Name, text) {
+		if match(d.Name) {
 			found = append(found, d)
 		}
 	}

@@ -84,6 +84,29 @@ func TestSearchFindsEveryPartOfName(t *testing.T) {
 	}
 }
 
+func TestSearchTriesParentsBeforeParts(t *testing.T) {
+	h := newFixture(t)
+	for _, name := range []string{"shop.example", "email.shop.example", "lunar-wines.example"} {
+		h.AddDomain("acme", name, api.ModeCNAME)
+	}
+	for text, want := range map[string][]string{
+		"mail.shop.example": {"email.shop.example", "shop.example"},
+		"wines.example":     {"lunar-wines.example"},
+		"www.wines.example": nil,
+		"a@wines.example":   nil,
+	} {
+		for _, filter := range []string{"", "&tenant=acme"} {
+			var got []string
+			for _, d := range servertest.Decode[api.DomainList](h, h.Do("GET", "/v1/domains?q="+text+filter, "")).Items {
+				got = append(got, d.Name)
+			}
+			if slices.Sort(got); !slices.Equal(got, want) {
+				t.Errorf("search for %q%s = %q, want %q", text, filter, got, want)
+			}
+		}
+	}
+}
+
 // Claims of similar names by other tenants must not hide a customer's domain from the staff.
 func TestSearchFindsVerifiedDomainsFirst(t *testing.T) {
 	h := newFixture(t)
