@@ -180,6 +180,7 @@ func TestSetupPageFollowsUnannouncedEdits(t *testing.T) {
 	t.Run("random NS", func(t *testing.T) { newQuietCustomer(t, api.ModeDelegated).editAtRandom(b) })
 	t.Run("deleted key", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).deleteSigningKey(b) })
 	t.Run("deleted NS", func(t *testing.T) { newQuietCustomer(t, api.ModeDelegated).deleteNS(b) })
+	t.Run("forgotten tab", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).forgetTab(b) })
 }
 
 // editAtRandom compares an open page with a fresh one, and with the fate of mail, after each check.
@@ -275,4 +276,42 @@ func (c *quietCustomer) deleteNS(b *chromium) {
 
 	p.setViewport(phoneViewportWidth, false)
 	p.waitForText("Found", strings.TrimSuffix(c.domain.Records[0].Value, "."))
+}
+
+// pollsAfterJS lets some minutes pass in the browser, finishes one update, and evaluates to whether
+// that has set a timer for the next one.
+const pollsAfterJS = `(async () => {
+	const now = Date.now;
+	Date.now = () => now() + %d * 60000;
+	await refresh();
+	const before = refreshTimer;
+	scheduleRefresh();
+	return refreshTimer !== before;
+})()`
+
+func (c *quietCustomer) forgetTab(b *chromium) {
+	p := b.newPage(c.T, c.origin)
+	p.navigate(c.link)
+	p.waitForText("All set")
+	pollsAfter := func(minutes int) bool { return evalJS[bool](p, fmt.Sprintf(pollsAfterJS, minutes)) }
+	for _, event := range []string{"focus", "pointermove", "keydown"} {
+		if !pollsAfter(1) {
+			c.Error("the page does not poll a minute after its use")
+		}
+		if pollsAfter(10) {
+			c.Error("the page still polls ten minutes after its use")
+		}
+		evalJS[bool](p, fmt.Sprintf(`dispatchEvent(new Event(%q))`, event))
+	}
+
+	pollsAfter(10)
+	evalJS[bool](p, `Date.now = (now => () => now() + 3 * 3600000)(Date.now), true`)
+	p.waitForText("All set", "Last checked:", "3 hours ago")
+	c.do(func() { c.values[0] = "" })
+	c.checkAfter(time.Minute)
+	evalJS[bool](p, `dispatchEvent(new Event("focus"))`)
+	p.waitForText("Not all records are there")
+	if !pollsAfter(60) {
+		c.Error("an unfinished page has stopped polling")
+	}
 }

@@ -5,6 +5,7 @@
 //   time[data-relative]   shown as "in 40 seconds" and then "in a moment"
 //   time[data-ago]        shown as "40 seconds ago"
 //   body[data-refresh]    the polling interval for live updates, in seconds
+//   main[data-idle]       the seconds without interaction after which polling pauses until the next one
 //   [data-live][id]       an element that updates keep current; its value is announced when it changes
 //   [data-offline]        a hidden notice, which is shown while updates fail
 //   form[data-live]       submitted without a reload; the response is applied as an update
@@ -191,14 +192,25 @@ async function update(method, url, body) {
   applyUpdate(page);
 }
 
+let lastInteraction = Date.now(), isPaused = false;
+
+for (const type of ["focus", "pointerdown", "pointermove", "keydown", "wheel"]) {
+  addEventListener(type, () => {
+    lastInteraction = Date.now();
+    if (isPaused) refresh();
+  }, { passive: true });
+}
+
 function scheduleRefresh() {
   clearTimeout(refreshTimer);
-  const seconds = Number(document.body.dataset.refresh);
-  if (seconds && !document.hidden) refreshTimer = setTimeout(refresh, seconds * 1000 * 2 ** Math.min(failures, 4));
+  const seconds = Number(document.body.dataset.refresh), idle = document.querySelector("main[data-idle]")?.dataset.idle;
+  isPaused = Boolean(idle) && Date.now() - lastInteraction >= idle * 1000;
+  if (seconds && !document.hidden && !isPaused) refreshTimer = setTimeout(refresh, seconds * 1000 * 2 ** Math.min(failures, 4));
 }
 
 async function refresh() {
   clearTimeout(refreshTimer);
+  isPaused = false;
   try {
     await update("GET", location.href);
     failures = 0;
@@ -209,7 +221,10 @@ async function refresh() {
   scheduleRefresh();
 }
 
-document.addEventListener("visibilitychange", () => { if (!document.hidden && document.body.dataset.refresh) refresh(); });
+document.addEventListener("visibilitychange", () => {
+  lastInteraction = Date.now();
+  if (!document.hidden && document.body.dataset.refresh) refresh();
+});
 scheduleRefresh();
 
 document.addEventListener("submit", async (event) => {
