@@ -165,10 +165,15 @@ func TestReactExampleShowsEachState(t *testing.T) {
 		{"appearance": {}, "conflicts": [{"name": "send.a.example", "records": ["MX 10 mail.a.example"]}],
 		 "domain": {"name": "send.a.example", "from_domains": ["a.example"], "problems": [],
 		  "records": [{"value": "new.example", "status": "incorrect", "observed": "old.example"}]}},
-		{"domain": {"status": "ready", "from_domains": ["a.example"]}}]`
+		{"domain": {"status": "ready", "from_domains": ["a.example"]}},
+		null,
+		{"appearance": {}, "domain": {"status": "waiting", "from_domains": [], "problems": [],
+		  "records": [{"value": "new.example", "status": "missing"}]}}]`
 	const want = `does not answer.*\[polls]\n` +
 		`.*MX 10 mail.a.example.*new.example.*Wrong.*old.example.*\[polls]\n` +
-		`All set.*\[stopped]\n`
+		`All set.*\[polls]\n` +
+		`The server does not answer[^A]*\[polls]\n` +
+		`.*Not there yet.*\[polls]\n`
 	cmd := exec.Command("node", "-e", reactPageScript, "--", string(source), replies)
 	cmd.Dir = clientGeneratorDir
 	if out, err := cmd.CombinedOutput(); err != nil || !regexp.MustCompile(want).Match(out) {

@@ -1,4 +1,4 @@
-// This page refreshes while the customer adds the records, and stops when all is set.
+// This page refreshes while it is visible, even when all is set, because records can break later.
 "use client";
 import { useEffect, useState } from "react";
 import type { components } from "../authd-page";
@@ -10,9 +10,7 @@ const statusText: Record<components["schemas"]["Record"]["status"], string> = {
 export default function MailDomain() {
   const [setup, show] = useState<components["schemas"]["Setup"]>();
   const [trouble, tell] = useState("");
-  const isReady = setup?.domain.status === "ready";
   useEffect(() => {
-    if (isReady) return;
     const ask = async () => {
       if (document.hidden) return;
       try {
@@ -27,10 +25,13 @@ export default function MailDomain() {
     ask();
     const timer = setInterval(ask, 5000);
     return () => clearInterval(timer);
-  }, [isReady]);
+  }, []);
   if (!setup) return <p>{trouble || "One moment …"}</p>;
   const otherTenant = setup.used_by_other_tenant && <p>Another account sends from {setup.from_domain} too. If you do not know why, ask us.</p>;
-  if (isReady) return <><p>All set. You can send as {setup.domain.from_domains.join(", ")}.</p>{otherTenant}</>;
+  if (setup.domain.status === "ready") return <>
+    {trouble ? <p role="alert">{trouble}</p> : <p>All set. You can send as {setup.domain.from_domains.join(", ")}.</p>}
+    {otherTenant}
+  </>;
   const listedNames = Array.from(new Set([...setup.domain.from_domains, setup.domain.name]));
   // Warnings come before the records, because adding those may disable the customer's mail or website.
   return <>
