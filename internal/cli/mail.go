@@ -385,8 +385,12 @@ func isKeyInDNS(d *api.DomainDetails, name string) bool {
 	if slices.ContainsFunc(unanswered, d.Domain.HasProblem) {
 		return false
 	}
+	// A right NS record is found beside a wrong one, but receivers may ask either server.
+	hasWrongNS := slices.ContainsFunc(d.Domain.Records, func(r api.Record) bool {
+		return r.Purpose == api.PurposeDelegation && r.Status != api.RecordFound && r.Observed != "" && r.Fix != api.FixName
+	})
 	isLinked := slices.ContainsFunc(d.Domain.Records, func(r api.Record) bool {
-		return r.Status == api.RecordFound && (r.Name == name || r.Purpose == api.PurposeDelegation)
+		return r.Status == api.RecordFound && (r.Name == name || r.Purpose == api.PurposeDelegation && !hasWrongNS)
 	})
 	isPasted := slices.ContainsFunc(d.Keys, func(k api.KeyDetails) bool {
 		return k.Pasted && k.Selector+"._domainkey."+d.Domain.Name == name

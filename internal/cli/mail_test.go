@@ -293,6 +293,10 @@ func TestMailCheckJudgesAsReceiver(t *testing.T) {
 		{api.ModeCNAME, "truncated", all, notFound, ExitFailure},
 		{api.ModeDelegated, "intact", all, valid, ExitOK},
 		{api.ModeDelegated, "removed", all, notFound, ExitFailure},
+		{api.ModeDelegated, "one NS missing", all, valid, ExitOK},
+		{api.ModeDelegated, "one NS mistyped", all, notFound, ExitFailure},
+		{api.ModeDelegated, "one NS cut off", all, notFound, ExitFailure},
+		{api.ModeDelegated, "one NS foreign", all, notFound, ExitFailure},
 		{api.ModeDelegated, "silent", all, notFound, ExitFailure},
 		{api.ModeCNAME, "intact", "From List-Unsubscribe", "cover List-Unsubscribe-Post, Feedback-ID.", ExitFailure},
 		{api.ModeCNAME, "intact", "From List-Unsubscribe-Post Feedback-ID", "cover List-Unsubscribe.", ExitFailure},
@@ -314,6 +318,14 @@ func TestMailCheckJudgesAsReceiver(t *testing.T) {
 			e.DNS.ResolvedTXT = map[string]string{keyName: record}
 			e.MustDo(http.StatusOK, "POST", "/v1/domains/"+d.ID+"/verify", "")
 			e.DNS.ResolvedTXT = nil
+		case "one NS missing":
+			e.DNS.NS = e.DNS.NS[:1]
+		case "one NS mistyped":
+			e.DNS.NS[1] = servertest.MustName("x" + d.Records[1].Value)
+		case "one NS cut off":
+			e.DNS.NS[1] = servertest.MustName(d.ID)
+		case "one NS foreign":
+			e.DNS.NS[1] = servertest.MustName("ns.other.example")
 		case "firewall":
 			e.DNS.Blocked = true
 		case "suspended":
