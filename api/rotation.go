@@ -61,9 +61,15 @@ type Rotation struct {
 	PostponedDomains int `json:"postponed_domains" doc:"Number of domains that lack a record for the next key. In an emergency, also deleted ones."`
 	SkippedDomains   int `json:"skipped_domains,omitempty" doc:"Number of domains that had no key to replace, such as pending ones."`
 
-	Postponed []string `json:"postponed,omitempty" doc:"Names of up to 20 postponed domains that have still not switched. Omitted in lists, and for an emergency, whose exposure names them."`
+	Postponed []PostponedDomain `json:"postponed,omitempty" doc:"Up to 20 postponed domains that have still not switched. Omitted in lists, and for an emergency, whose exposure names them."`
 
 	Exposure *Exposure `json:"exposure,omitempty" doc:"Present for an emergency, except in lists."`
+}
+
+// A PostponedDomain is a domain that lacks a record for its next key.
+type PostponedDomain struct {
+	ID   string `json:"id" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa"`
+	Name string `json:"name" example:"customer.example"`
 }
 
 // DescribeSelection returns a phrase that names the domains of r, such as "pool default".

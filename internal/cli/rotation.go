@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"authd/api"
@@ -272,7 +271,10 @@ func printRotation(w io.Writer, r *api.Rotation) {
 		writeRow(w, "Skipped", fmt.Sprintf("%d more, which had no key to replace", r.SkippedDomains))
 	}
 	if len(r.Postponed) > 0 {
-		fmt.Fprintf(w, "\nThese switch once their customers add the record:\n- %s\n", strings.Join(r.Postponed, "\n- "))
+		fmt.Fprint(w, "\nThese switch once their customers add the record:\n")
+		for _, d := range r.Postponed {
+			fmt.Fprintf(w, "- %s\n", d.Name)
+		}
 		fmt.Fprint(w, "To list all late domains, with the reasons, run: authd domain list --rotation-due\n")
 	}
 	if r.FinishedAt == nil {

@@ -8,8 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/net/html"
+
 	"authd/api"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/web/webui/webuitest"
+	"authd/state"
 	"authd/state/accounts"
 	"authd/state/health"
 )
@@ -69,8 +73,49 @@ func TestAddressGetsAnswerOfSenderRequest(t *testing.T) {
 		}
 	}
 	b.wantText("/search?q=hello@shared.example", "depends on the tenant")
-	b.wantText("/search?q=news.shop.example", "Results for")
-	b.wantText("/search?q=send.sho", "Mail can be sent")
+}
+
+func TestSearchOpensOnlyNamedDomain(t *testing.T) {
+	env := newTestEnv(t)
+	d := servertest.Decode[api.AddDomainResult](env, env.MustDo(http.StatusCreated, "POST", "/v1/domains",
+		`{"tenant":"acme","from":"lunar-wines.example","mode":"delegated"}`)).Domain
+	idn := env.AddDomain("acme", "bücher.example", api.ModeCNAME)
+	b := newStaffBrowser(env)
+	for text, id := range map[string]string{
+		d.ID: d.ID, d.Name: d.ID, "Lunar-Wines.example.": d.ID, "Bücher.example": idn.ID, idn.Name: idn.ID,
+	} {
+		if p := b.open("GET", "/search?q="+url.QueryEscape(text), nil); p.path != "/domains/"+id {
+			t.Errorf("the search for %s ends at %s, want the domain %s", text, p.path, id)
+		}
+	}
+	for _, text := range []string{"wines.example", "lunar-wi", "news.lunar-wines.example"} {
+		b.wantText("/search?q="+text, "Results for", d.Name)
+	}
+}
+
+func TestDomainPagePromisesNothingBeforeSecondCheck(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddSigningDomain("shop.example", api.ModeCNAME)
+	env.SetDNSVerification(true)
+	env.ObserveAllRecords(d.Name, "acme")
+	env.AdvanceTime(2 * time.Hour)
+	env.RunKeyJobs()
+	b := newStaffBrowser(env)
+	b.wantText("/domains/"+d.ID, "Mail can be sent.")
+
+	stored := env.StoredDomain(d.ID)
+	check := health.Check{Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
+	for _, r := range env.State().CheckedRecords(stored) {
+		missing := health.Advice{Code: health.CodeRecordMissing}
+		check.Findings = append(check.Findings, health.Finding{Subject: r.Subject, Result: health.Bad, Advice: missing})
+	}
+	env.MustApply(state.NewDNSCheck(stored, check))
+	if s := env.GetSender("app", "acme", d.Name); s.Action != api.ActionSend {
+		t.Fatalf("before the second check, the sender request says %s", s.Action)
+	}
+	if p := b.wantText("/domains/"+d.ID, "awaits its second check"); strings.Contains(p.mainText, "Mail can be sent") {
+		t.Errorf("the page promises mail: %s", p.mainText)
+	}
 }
 
 func TestPagesNamePersonWhoseTokenIsGone(t *testing.T) {
@@ -153,6 +198,25 @@ func TestAlertLeadsToAffectedDomains(t *testing.T) {
 	t.Error("the overview has no alert about the suspension")
 }
 
+func TestTheftAlertLeadsToAffectedDomains(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddSigningDomain("shop.example", api.ModeCNAME)
+	env.AddSigningDomain("bystander.example", api.ModeCNAME)
+	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"domains":["shop.example"],"reason":"theft"}`)
+	env.RunKeyJobs()
+	b := newStaffBrowser(env)
+	for _, li := range b.open("GET", "/", nil).elements("li") {
+		if strings.Contains(textContent(li), "may still accept stolen keys") {
+			a := webuitest.FindAll(li, func(n *html.Node) bool { return n.Data == "a" })[0]
+			if p := b.wantText(attribute(a, "href"), "Domains", d.Name); strings.Contains(p.mainText, "bystander") {
+				t.Errorf("%s lists a domain whose keys are safe: %s", p.path, p.mainText)
+			}
+			return
+		}
+	}
+	t.Error("the overview has no alert about the theft")
+}
+
 func TestReloadAddsNoSecondSetupLink(t *testing.T) {
 	env := newTestEnv(t)
 	d := env.AddDomain("acme", "shop.example", api.ModeCNAME)
@@ -177,5 +241,15 @@ func TestPagesShowInternationalNamesInBothForms(t *testing.T) {
 	for _, path := range []string{"/domains", "/domains/" + d.ID, "/domains/" + d.ID + "/history", "/tenants/acme",
 		"/audit", "/search?q=büch", "/mail-check?from=" + d.Name} {
 		b.wantText(path, "bücher.example", "xn--bcher-kva.example")
+	}
+}
+
+func TestProblemsShowInternationalNames(t *testing.T) {
+	env := newTestEnv(t)
+	env.SetDNSVerification(true)
+	d := env.AddDomain("acme", "bücher.example", api.ModeDelegated)
+	b := newStaffBrowser(env)
+	for _, path := range []string{"/domains", "/domains/" + d.ID} {
+		b.wantText(path, "send.xn--bcher-kva.example (send.bücher.example): ")
 	}
 }

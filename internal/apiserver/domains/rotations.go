@@ -344,7 +344,7 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 	out := h.viewRotation(st, r)
 	out.ActorNote = request.TokenNotes(st, r.Actor)[r.Actor]
 	for _, d := range st.KeyStatus().PostponedDomains(r, maxNamedPostponed) {
-		out.Postponed = append(out.Postponed, d.Name.Host())
+		out.Postponed = append(out.Postponed, api.PostponedDomain{ID: d.ID.String(), Name: d.Name.Host()})
 	}
 	if r.IsEmergency() {
 		out.Exposure = new(h.viewExposure(ctx, st, r, out.TotalDomains+out.SkippedDomains))

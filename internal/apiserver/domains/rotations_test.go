@@ -143,7 +143,7 @@ func TestRotationCountsOnlyDomainsThatSwitched(t *testing.T) {
 		if r.Emergency {
 			continue
 		}
-		if r.PostponedDomains != 1 || !slices.Equal(r.Postponed, []string{stuck.Name}) {
+		if r.PostponedDomains != 1 || !slices.Equal(r.Postponed, []api.PostponedDomain{{ID: stuck.ID, Name: stuck.Name}}) {
 			t.Errorf("rotation = %+v, want %s postponed", r, stuck.Name)
 		}
 		h.ObserveRecords(stuck, health.Good)

@@ -168,3 +168,20 @@ func TestOverviewListsClusterBeforeCustomers(t *testing.T) {
 		}
 	}
 }
+
+func TestLinksLeadToAffectedDomains(t *testing.T) {
+	status := api.Status{Issues: []api.Issue{{Kind: api.IssueRotationStalled, Severity: api.IssueWarning}}}
+	status.Domains.Total = 1
+	responses := map[string]any{
+		"GET /v1/status":      status,
+		"GET /v1/domains":     api.DomainList{},
+		"GET /v1/rotations":   struct{}{},
+		"GET /v1/rotations/r": api.Rotation{Postponed: []api.PostponedDomain{{ID: "x", Name: "shared.example"}}},
+	}
+	for path, want := range map[string]string{"/": "/domains?rotation_due=1", "/rotations/r": "/domains/x"} {
+		page := pageAsAdmin(t, responses, path, "")
+		if len(webuitest.FindAll(page, func(n *html.Node) bool { return webuitest.Attr(n, "href") == want })) == 0 {
+			t.Errorf("%s has no link to %s:\n%s", path, want, webuitest.Text(page))
+		}
+	}
+}

@@ -109,17 +109,12 @@ func (req *request) renderDomain(wasChecked bool) error {
 		Details:    details,
 		Path:       "/domains/" + d.ID,
 		Badge:      statusBadges[d.Status],
-		Summary:    "Mail can be sent.",
+		Summary:    mailSummary(&d, req.now),
 		Problems:   req.problemRows(d.Problems),
 		Keys:       newKeyChart(details.Keys, canSign, req.now),
 		Tenant:     tenant,
 		Commands:   domainCommands(d),
 		WasChecked: wasChecked,
-	}
-	if !d.CanSend {
-		p.Summary = strings.TrimSpace("A problem stops mail. " + deletionNotice(&d, req.now))
-	} else if !d.CanSendFromAll() {
-		p.Summary = "Mail can be sent, but not from all From domains."
 	}
 	status, err := req.GetStatus(req.ctx)
 	if err != nil {
@@ -137,6 +132,25 @@ func (req *request) renderDomain(wasChecked bool) error {
 		return err
 	}
 	return req.render("/domains", "domain", p)
+}
+
+// mailSummary says what becomes of the mail of d.
+func mailSummary(d *api.Domain, now time.Time) string {
+	awaitsSecondCheck := slices.ContainsFunc(d.Records, func(r api.Record) bool {
+		p := d.ProblemOf(r)
+		return p != nil && r.Fix != "" && p.Severity != api.SeverityTip && p.Responsible == api.ResponsibleNone
+	})
+	switch {
+	case !d.CanSend:
+		return strings.TrimSpace("A problem stops mail. " + deletionNotice(d, now))
+	case awaitsSecondCheck:
+		return "Mail may fail: a record looks broken, and awaits its second check."
+	case d.IsMailInDoubt():
+		return "Mail may fail until the problems below have ended."
+	case !d.CanSendFromAll():
+		return "Mail can be sent, but not from all From domains."
+	}
+	return "Mail can be sent."
 }
 
 // deletionNotice returns a sentence that says when d will be deleted, or "" if it will not.

@@ -106,14 +106,6 @@ func localizeTimes(now time.Time, text string) string {
 	})
 }
 
-// displayName returns a domain name, followed by the form in which people write it, if that differs.
-func displayName(name string) string {
-	if text := webui.UnicodeName(name); text != name {
-		return name + " (" + text + ")"
-	}
-	return name
-}
-
 // actorName returns the display name for the actor of an event. note is that of its token, or "".
 func actorName(actor, note string) string {
 	switch actor {
@@ -174,7 +166,6 @@ var templateFuncs = template.FuncMap{
 	"timestamp":     timestampElement,
 	"columns":       func(names ...string) []string { return names },
 	"date":          func(now, t time.Time) string { return t.In(now.Location()).Format("2 January 2006") },
-	"displayName":   displayName,
 	"formatCount":   english.Count,
 	"number":        english.Number,
 	"sentence":      i18n.ToSentence,

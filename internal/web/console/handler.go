@@ -303,7 +303,8 @@ func (req *request) renderError(err error) {
 		out.Text = "More than one tenant has added this domain. Choose one:"
 		for _, id := range p.ConflictingDomainIDs {
 			if d, err := req.GetDomain(req.ctx, id); err == nil {
-				label := fmt.Sprintf("%s, tenant %s (%s)", displayName(d.Name), d.Tenant, statusBadges[d.Status].Label)
+				name := webui.DisplayNames(d.Name)
+				label := fmt.Sprintf("%s, tenant %s (%s)", name, d.Tenant, statusBadges[d.Status].Label)
 				out.Choices = append(out.Choices, pageLink{"/domains/" + id, label})
 			}
 		}

@@ -207,11 +207,11 @@ func (req *request) serveSearch() error {
 	return req.render("/domains", "search", searchPage{text, req.domainRows(domains.Items), tenants.Items, hasMore})
 }
 
-// isNamedBy reports whether text has the ID of d, or is a part of its name. A search for
-// news.shop.example also finds send.shop.example, whose page says nothing about the former.
+// isNamedBy reports whether text has the ID of d, or is its name or one of its From names. A search
+// for wines.example also finds lunar-wines.example, whose page says nothing about the former.
 func isNamedBy(d api.Domain, text string) bool {
 	text = strings.Trim(strings.ToLower(dnsdata.NormalizeHostInput(text)), ".")
-	return strings.Contains(text, d.ID) || strings.Contains(webui.UnicodeName(d.Name), webui.UnicodeName(text))
+	return strings.Contains(text, d.ID) || text == d.Name || slices.Contains(d.FromDomains, text)
 }
 
 type tenantsPage struct {

@@ -175,8 +175,10 @@ func (req *request) issueItems(status *api.Status) (list []attentionItem) {
 // issuePath returns the page that shows what an issue affects.
 func issuePath(issue api.Issue) string {
 	switch issue.Kind {
-	case api.IssueCompromisedKeys, api.IssueRotationStalled:
-		return "/rotations"
+	case api.IssueCompromisedKeys:
+		return "/domains?problem=key_compromised"
+	case api.IssueRotationStalled:
+		return "/domains?rotation_due=1"
 	case api.IssueStolenKeyCopies:
 		return "/domains?problem=stolen_key_published"
 	case api.IssueManyDomainsFailing:

@@ -86,6 +86,26 @@ func TestSetupPagesMatchGoldenFiles(t *testing.T) {
 	}
 }
 
+func TestProblemsShowInternationalNames(t *testing.T) {
+	s := delegatedSetup()
+	s.Domain.Problems = nil
+	problems := map[string]api.Severity{"mx_missing": api.SeverityTip, "dns_at_other_provider": api.SeverityTip,
+		"dnssec_broken": api.SeverityBlocking}
+	for code, severity := range problems {
+		s.Domain.Problems = append(s.Domain.Problems, api.DomainProblem{Code: code, Severity: severity,
+			Message: code + " at xn--caf-dma.test.", Remedy: "For " + code + ", enter xn--caf-dma.test as it is."})
+	}
+	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}})
+	text := webuitest.Text(webuitest.Parse(t, webuitest.Browse(h, "/s/secret", nil).Body.String()))
+	for code := range problems {
+		for _, want := range []string{" at xn--caf-dma.test (café.test).", ", enter xn--caf-dma.test as it is."} {
+			if !strings.Contains(text, code+want) {
+				t.Errorf("the page lacks %q:\n%s", code+want, text)
+			}
+		}
+	}
+}
+
 func compareGolden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", name+".txt")

@@ -60,7 +60,7 @@ func (v *setupView) LeadText() string {
 	if code := v.headingCode(); code != "" {
 		lead := v.lang.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone,
 			"domain", v.SendsAs)
-		if v.promisesMail() {
+		if v.Domain.CanSendFromAll() && !v.Domain.IsMailInDoubt() {
 			return v.lang.Text("can-send", "platform", platform) + " " + lead
 		}
 		return lead

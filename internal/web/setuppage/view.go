@@ -127,17 +127,6 @@ func (v *setupView) IsWaiting() bool {
 // IsComplete reports whether the setup is finished.
 func (v *setupView) IsComplete() bool { return v.Domain.Status == api.StatusReady }
 
-// promisesMail reports whether the page may say that mail can be sent. The sender request approves
-// mail until a second check confirms a failure, but receivers already see that failure. So every
-// problem must be a confirmed one, which is the customer's, and must not hide the records.
-func (v *setupView) promisesMail() bool {
-	isInDoubt := func(p api.DomainProblem) bool {
-		return p.Severity != api.SeverityTip && p.Responsible != api.ResponsibleCustomer
-	}
-	return v.Domain.CanSendFromAll() && !slices.ContainsFunc(v.Domain.Problems, isInDoubt) &&
-		!v.Domain.HasProblem("nameservers_unreachable")
-}
-
 // FoundNothing reports whether a customer who adds records by hand has no correct or misconfigured
 // record yet. The page then suggests why.
 func (v *setupView) FoundNothing() bool {
@@ -245,6 +234,7 @@ func (v *setupView) KeepsOtherRecords() bool {
 func (v *setupView) Tips(place string) (list []string) {
 	for _, p := range v.Domain.Problems {
 		if p.Severity == api.SeverityTip && placeOfTip(p) == place {
+			p.Message = webui.DisplayNames(p.Message)
 			list = append(list, p.Text())
 		}
 	}
@@ -260,7 +250,7 @@ func (v *setupView) Notes() (list []note) {
 		if p.Severity != api.SeverityTip || placeOfTip(p) != "notes" {
 			continue
 		}
-		n := note{Before: p.Summary() + " " + p.Remedy}
+		n := note{Before: webui.DisplayNames(p.Summary()) + " " + p.Remedy}
 		if r, ok := snippet.OfferedRecord(v.Setup, p); ok {
 			if before, after, ok := strings.Cut(n.Before, r.Value); ok {
 				n = note{before, snippet.PanelValue(v.Setup, r), after}

@@ -48,3 +48,18 @@ func TestUnicodeName(t *testing.T) {
 		}
 	}
 }
+
+func TestDisplayNames(t *testing.T) {
+	for text, want := range map[string]string{
+		"xn--bcher-kva.example": "xn--bcher-kva.example (bücher.example)",
+		"_dmarc.xn--caf-dma: Mail arrives at xn--caf-dma.test.": "_dmarc.xn--caf-dma (_dmarc.café): " +
+			"Mail arrives at xn--caf-dma.test (café.test).",
+		"名前はxn--caf-dma.testです。":                    "名前はxn--caf-dma.test (café.test)です。",
+		"v=DMARC1; rua=mailto:a@b.xn--caf-dma.test": "v=DMARC1; rua=mailto:a@b.xn--caf-dma.test",
+		"shop.example, xn--0.test":                  "shop.example, xn--0.test",
+	} {
+		if got := webui.DisplayNames(text); got != want {
+			t.Errorf("DisplayNames(%q) = %q, want %q", text, got, want)
+		}
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"net/http"
 	"path"
+	"regexp"
 	"strings"
 	"time"
 	"unicode"
@@ -85,6 +86,7 @@ func (t Templates) Render(w http.ResponseWriter, status int, name string, data a
 var templateFuncs = template.FuncMap{
 	"breakRecordValue": addRecordValueBreakPoints,
 	"breakAtDots":      BreakAtDots,
+	"displayName":      DisplayNames,
 	"initial":          initialLetter,
 	"iso":              ISOTime,
 	"logo":             newLogoView,
@@ -102,6 +104,23 @@ func UnicodeName(name string) string {
 		}
 	}
 	return strings.Join(labels, ".")
+}
+
+// wordPattern matches a word or a value in a text, without the punctuation that follows it.
+var wordPattern = regexp.MustCompile(`[!-~]*[[:alnum:]]`)
+
+// hostPattern matches a word that is only a domain name.
+var hostPattern = regexp.MustCompile(`^[\w.-]+$`)
+
+// DisplayNames follows each international name in text with its [UnicodeName], in parentheses. It
+// skips names inside longer values, such as a DMARC policy. Text to copy must not pass through it.
+func DisplayNames(text string) string {
+	return wordPattern.ReplaceAllStringFunc(text, func(word string) string {
+		if name := UnicodeName(word); name != word && hostPattern.MatchString(word) {
+			return word + " (" + name + ")"
+		}
+		return word
+	})
 }
 
 // ISOTime formats t in UTC, as in RFC 3339.
