@@ -113,6 +113,10 @@ const (
 // several nodes has all its name servers on one.
 const SubjectNameServers = "name servers"
 
+// SubjectKeyBacklog is the subject of the [IssueRotationStalled] which says that domains wait for the
+// leader to generate keys.
+const SubjectKeyBacklog = "new keys"
+
 // An IssueKind names the cause of an [Issue]. Later releases may add kinds.
 type IssueKind string
 

@@ -71,9 +71,6 @@ type Issue struct {
 	Cause      Cause  `cbor:"6,keyasint,omitempty"` // empty for the usual cause of the kind
 }
 
-// SubjectKeyBacklog is the subject of the issue with [CauseKeyBacklog].
-const SubjectKeyBacklog = "new keys"
-
 // A Cause tells apart the issues of one kind that need different remedies.
 type Cause string
 

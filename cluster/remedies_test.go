@@ -154,7 +154,7 @@ var rareFaultScenarios = []faultScenario{
 		w.expect(warns)
 		w.generatorFails.Store(false)
 		w.report(cluster.CauseUnexpected, "", "the keys of a.example cannot advance")
-		w.report(cluster.CauseKeyBacklog, cluster.SubjectKeyBacklog, "the leader has yet to generate keys")
+		w.report(cluster.CauseKeyBacklog, api.SubjectKeyBacklog, "the leader has yet to generate keys")
 	}},
 	{api.IssueBackupOverdue, 1, func(w *world) {
 		w.MustApply(state.SetKEK{Version: 1})

@@ -45,7 +45,7 @@ func listIssues(f facts) []api.Issue {
 	explainsStall := l.has(api.IssueNoLeader, api.IssueNodeDown, api.IssueNodeDiverged, api.IssueNodeFenced,
 		api.IssueNodeNotServing, api.IssueSecondaryBehind)
 	l.remove(func(i *api.Issue) bool {
-		isExplained := explainsStall && i.Subject != cluster.SubjectKeyBacklog
+		isExplained := explainsStall && i.Subject != api.SubjectKeyBacklog
 		return i.Kind == api.IssueRotationStalled && (isExplained || slices.ContainsFunc(f.members, lacksKEK))
 	})
 	l.pageForNodes()

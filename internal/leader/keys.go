@@ -340,7 +340,7 @@ func (j *keyJob) backlogIssues() []cluster.Issue {
 	}
 	return []cluster.Issue{{
 		Kind:    api.IssueRotationStalled,
-		Subject: cluster.SubjectKeyBacklog,
+		Subject: api.SubjectKeyBacklog,
 		Cause:   cluster.CauseKeyBacklog,
 		Message: "the leader has yet to generate keys for at least " + english.Count(n, "domain") + ", whose mail may wait",
 	}}

@@ -170,7 +170,10 @@ func TestOverviewListsClusterBeforeCustomers(t *testing.T) {
 }
 
 func TestLinksLeadToAffectedDomains(t *testing.T) {
-	status := api.Status{Issues: []api.Issue{{Kind: api.IssueRotationStalled, Severity: api.IssueWarning}}}
+	status := api.Status{Issues: []api.Issue{
+		{Kind: api.IssueRotationStalled, Severity: api.IssueWarning},
+		{Kind: api.IssueRotationStalled, Severity: api.IssueWarning, Subject: api.SubjectKeyBacklog},
+	}}
 	status.Domains.Total = 1
 	responses := map[string]any{
 		"GET /v1/status":      status,
@@ -178,7 +181,9 @@ func TestLinksLeadToAffectedDomains(t *testing.T) {
 		"GET /v1/rotations":   struct{}{},
 		"GET /v1/rotations/r": api.Rotation{Postponed: []api.PostponedDomain{{ID: "x", Name: "shared.example"}}},
 	}
-	for path, want := range map[string]string{"/": "/domains?rotation_due=1", "/rotations/r": "/domains/x"} {
+	for want, path := range map[string]string{
+		"/domains?rotation_due=1": "/", "/domains?problem=key_delayed": "/", "/domains/x": "/rotations/r",
+	} {
 		page := pageAsAdmin(t, responses, path, "")
 		if len(webuitest.FindAll(page, func(n *html.Node) bool { return webuitest.Attr(n, "href") == want })) == 0 {
 			t.Errorf("%s has no link to %s:\n%s", path, want, webuitest.Text(page))

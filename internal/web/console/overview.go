@@ -178,6 +178,9 @@ func issuePath(issue api.Issue) string {
 	case api.IssueCompromisedKeys:
 		return "/domains?problem=key_compromised"
 	case api.IssueRotationStalled:
+		if issue.Subject == api.SubjectKeyBacklog {
+			return "/domains?problem=key_delayed"
+		}
 		return "/domains?rotation_due=1"
 	case api.IssueStolenKeyCopies:
 		return "/domains?problem=stolen_key_published"
