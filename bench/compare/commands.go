@@ -16,9 +16,6 @@ import (
 	"authd/api"
 )
 
-// followTime is for how long measureFollow follows an emergency.
-const followTime = 15 * time.Second
-
 // measureCommands reports the costs of the commands that handle all domains, or many records.
 func measureCommands() {
 	check(os.Setenv("AUTHD_LAB_SIGNING", "1")) // for bench/data
@@ -37,15 +34,16 @@ func measureCommands() {
 	})
 }
 
-// measureFollow reports the costs of watching an emergency that waits for its revocations.
+// measureFollow reports the costs of the requests of "rotation show --follow", while an emergency
+// waits for its revocations. Before that, the switches would hide them.
 func measureFollow() {
 	forEachSize("Following an emergency", func(c *cluster, _ int) {
 		c.start(c.labProgram(), "http", bothCPUs)
 		runEmergency(c.clients[0])
 		c.nodes[0].waitUntilIdle()
 		id := must(c.clients[0].ListRotations(context.Background()))[0].ID
-		title := fmt.Sprint("`rotation show --follow` for ", followTime)
-		c.measureCommand(title, func() { time.Sleep(followTime) }, "rotation", "show", id, "--follow")
+		c.measureCommand("`rotation list`, which `--follow` polls", nil, "rotation", "list")
+		c.measureCommand("`rotation show`, which v0.17.0 polled", nil, "rotation", "show", id)
 	})
 }
 

@@ -53,7 +53,8 @@
 //     has three fake keys.
 //   - commands runs each command once against one node with 10,000 and 100,000 domains, whose keys are
 //     real. Its memory is the peak resident set.
-//   - follow does the same for "rotation show --follow", once an emergency has switched all domains.
+//   - follow does the same for one poll of "rotation show --follow", once an emergency has switched
+//     all domains.
 //
 // # Comparing two builds
 //
