@@ -253,6 +253,7 @@ func readFile(t *testing.T, path string) string {
 // remediesOfOtherTests lists the remedies whose causes the tests of the API bring about.
 var remediesOfOtherTests = []string{
 	"api.IssueManyDomainsFailing", "remedyAskOthers", "remedySharedKey", "remedySlowEmergency",
+	"remedyBackupCopy", "remedyLocalBackupCopy",
 }
 
 func TestEachCauseHasRemedyAndScenario(t *testing.T) {
