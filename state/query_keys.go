@@ -285,8 +285,8 @@ func (v KeyStatus) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
 	}
 }
 
-// RotationProgress counts the domains of r, without decoding any. Until r has visited them all, it
-// takes their number from the present size of its scope.
+// RotationProgress counts the domains of r. Until r has visited them all, it takes their number from
+// the present size of its scope. Only then, and only for a scope with a key, does it decode domains.
 func (v KeyStatus) RotationProgress(r *Rotation) Progress {
 	p := v.st.visitedProgress(r)
 	if r.Marking {
@@ -308,8 +308,11 @@ func (v KeyStatus) countUnvisited(r *Rotation) (n int) {
 	} else if s.All {
 		size = v.st.domains.Len()
 	} else if s.Key != 0 {
-		for range v.st.indexes[indexByImportedKey].scan(importedKeyPrefix(s.Key), r.Cursor.tableKey()) {
-			n++
+		// No index has the domains in which an earlier emergency has marked the key.
+		for _, d := range v.st.scanScope(&r.RotationSpec, r.Cursor) {
+			if d != nil && r.mustVisit(d) {
+				n++
+			}
 		}
 		return n
 	}
