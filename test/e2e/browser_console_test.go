@@ -49,7 +49,11 @@ func (env *browserEnv) testRotationCounts(t *testing.T) {
 		_, err := env.admin.VerifyDomain(t.Context(), stuck.ID)
 		return errors.Join(errors.New("it cannot send"), err)
 	})
-	selection := api.Selection{Domains: []string{"send.mailer.example", stuck.ID, "doubled.example"}}
+	pending, err := env.admin.AddDomain(t.Context(), api.NewDomain{Tenant: "initech", FromAddress: "unused.example"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	selection := api.Selection{Domains: []string{"send.mailer.example", stuck.ID, pending.ID}}
 	r, err := env.admin.StartRotation(t.Context(), api.StartRotationRequest{Selection: selection})
 	if err != nil {
 		t.Fatal(err)
