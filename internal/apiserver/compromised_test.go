@@ -47,7 +47,7 @@ func TestCompromisedKeyIsReported(t *testing.T) {
 			for _, v := range w.victims {
 				w.editDNS(v, "aliases")
 			}
-			w.passTime(24 * 24 * time.Hour) // also purges deleted domains, whose DNS is not checked
+			w.passTime(62 * 24 * time.Hour) // also purges deleted domains, whose DNS is not checked
 			issues := fmt.Sprint(w.ListIssues())
 			if strings.Contains(issues, "compromised_keys") || strings.Contains(issues, "stolen_key_copies") {
 				t.Errorf("issues after all copies were removed = %s, want none about keys", issues)
