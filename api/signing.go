@@ -182,7 +182,7 @@ type SigningChanges struct {
 	StartsFullList   bool             `json:"starts_full_list,omitempty" doc:"Whether this batch starts a full listing of From domains. When the listing is complete, discard any domains that it did not include."`
 	FullListComplete bool             `json:"full_list_complete" doc:"Whether the full listing of From domains is complete. If false, it continues in the next response."`
 	Lease            Lease            `json:"lease" doc:"Once the listing is complete, renews all keys that match it."`
-	Nodes            []NodeEndpoint   `json:"nodes,omitempty" doc:"All nodes of the cluster, to try when yours fail. Omitted by a node that may be out of date: keep your list then."`
+	Nodes            []NodeEndpoint   `json:"nodes,omitempty" doc:"All nodes of the cluster, to try when yours fail. Omitted for a token that is limited to a tenant, and by a node that may be out of date: keep your list then."`
 }
 
 // A NodeEndpoint says where a node serves the API.

@@ -164,21 +164,21 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 		out.Lease = lease
 		readAt := time.Now()
 		if len(f.items) > 0 || out.StartsFullList || f.hasMore {
-			out.Nodes = h.listNodes()
+			out.Nodes = h.listNodes(req.Caller)
 			return request.Reply(out), nil
 		}
 		if !h.waitForChange(ctx, st.Index()+1, readAt.Add(minFeedReadInterval), deadline) {
 			out.Lease.AgeSeconds += int64(time.Since(readAt) / time.Second)
-			out.Nodes = h.listNodes()
+			out.Nodes = h.listNodes(req.Caller)
 			return request.Reply(out), nil
 		}
 	}
 }
 
 // listNodes returns the cluster's nodes, or nil if this node may not know them. Its list could then
-// bring back a deleted node, and hide the only one that works.
-func (h *keyFeedHandler) listNodes() (list []api.NodeEndpoint) {
-	if h.Replica.IsStale() {
+// bring back a deleted node, and hide the only one that works. A tenant does not learn of the nodes.
+func (h *keyFeedHandler) listNodes(caller request.Identity) (list []api.NodeEndpoint) {
+	if h.Replica.IsStale() || caller.Token != nil && caller.Token.Tenant != "" {
 		return nil
 	}
 	for _, e := range h.Replica.APIEndpoints() {
