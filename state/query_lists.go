@@ -119,74 +119,24 @@ func nameIndexKey(n dnsdata.Name, id ID) string {
 	return string(append(append(n.AppendSortKey(buf[:0]), exactNameSep...), id[:]...))
 }
 
-// These limit the work of SearchDomains.
-const (
-	maxSearchTLDs    = 2000 // top-level domains that are searched
-	maxSearchTextLen = 253  // bytes of the search text
-)
-
-// secondLevelLabels lists common second-level labels of country registries, such as co in
-// initech.co.uk.
-var secondLevelLabels = [...]string{"", "co", "com", "net", "org", "ac", "edu", "gov", "or", "ne"}
-
-// SearchDomains returns up to limit domains that match text, a prefix of a registered domain that
-// may be preceded by further labels. For example, "initech", "send.initec" and
-// "send.initech.example" all find send.initech.example. It reports whether there may be more. Claims
-// come last, because an attacker could fill the results by claiming a name in many accounts.
-//
-// It probes the name index for each top-level domain, so its cost does not depend on the number of
-// domains.
-func (v Lists) SearchDomains(text string, limit int) (found []*Domain, more bool) {
-	text = strings.Trim(strings.ToLower(text), ".")
-	if text == "" || len(text) > maxSearchTextLen {
-		return nil, false
-	}
+// DomainsAtOrBelow returns up to limit domains whose name is n or ends in it, and reports whether there
+// are more. Claims come last, because an attacker could fill the results by claiming a name in many
+// accounts. Its cost does not depend on the number of domains.
+func (v Lists) DomainsAtOrBelow(n dnsdata.Name, limit int) (found []*Domain, more bool) {
 	seen := map[ID]bool{}
 	for _, index := range [...]int{indexOnceVerifiedByName, indexByName} {
-		for prefix := range v.searchPrefixes(text) {
-			for d := range v.st.indexedDomains(index, prefix, "") {
-				if seen[d.ID] {
-					continue
-				}
-				if len(found) == limit {
-					return found, true
-				}
-				seen[d.ID] = true
-				found = append(found, d)
+		for d := range v.st.indexedDomains(index, n.SortKey(), "") {
+			if seen[d.ID] {
+				continue
 			}
+			if len(found) == limit {
+				return found, true
+			}
+			seen[d.ID] = true
+			found = append(found, d)
 		}
 	}
 	return found, false
-}
-
-// searchPrefixes iterates over the prefixes of the reversed names that match text. The first is
-// that of the name itself and the names below it.
-func (v Lists) searchPrefixes(text string) iter.Seq[string] {
-	return func(yield func(string) bool) {
-		if n, err := dnsdata.ParseName(text); err == nil && !yield(n.SortKey()) {
-			return
-		}
-		labels := strings.Split(text, ".")
-		slices.Reverse(labels)
-		partial := strings.Join(labels, "\x00") // the format of dnsdata.Name.SortKey
-		from := ""
-		for range maxSearchTLDs {
-			key := firstKey(&v.st.indexes[indexByName].Table, from, "")
-			if key == "" {
-				return
-			}
-			tld := key[:strings.IndexByte(key, 0)+1]
-			from = afterSubtree(tld)
-			for _, second := range secondLevelLabels {
-				if second != "" {
-					second += "\x00"
-				}
-				if !yield(tld + second + partial) {
-					return
-				}
-			}
-		}
-	}
 }
 
 // DomainsMatching iterates over the domains whose names contain all fragments and satisfy match.

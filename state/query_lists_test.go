@@ -53,35 +53,3 @@ func TestListDomainsByStatusTenantAndName(t *testing.T) {
 		t.Errorf("DomainsSortedByName from waits.example = %q, want the last two", got)
 	}
 }
-
-func TestSearchDomainsMatchesAtLabelBoundaries(t *testing.T) {
-	f := newFixture(t)
-	for i, domain := range []string{"send.initech.example",
-		"initech.co.uk", "mail.initrode.test", "send.globex.example"} {
-		f.mustApply(newAddDomain(testID(uint64(i+1)), domain, zone.ModeCNAME, "acme"))
-	}
-	for text, want := range map[string]string{
-		"initech":                "send.initech.example initech.co.uk",
-		"INIT":                   "send.initech.example mail.initrode.test initech.co.uk",
-		"send.initech":           "send.initech.example",
-		"initech.example":        "send.initech.example",
-		"send.initech.example":   "send.initech.example",
-		"example":                "send.globex.example send.initech.example",
-		"nitech":                 "",
-		".":                      "",
-		"\x00\x01\xff":           "",
-		strings.Repeat("a", 9e3): "",
-	} {
-		found, more := f.st.Lists().SearchDomains(text, 10)
-		var names []string
-		for _, d := range found {
-			names = append(names, d.Name.Host())
-		}
-		if got := strings.Join(names, " "); got != want || more {
-			t.Errorf("SearchDomains(%.40q) = %q, %t; want %q, false", text, got, more, want)
-		}
-	}
-	if found, more := f.st.Lists().SearchDomains("init", 1); len(found) != 1 || !more {
-		t.Errorf("SearchDomains with a limit of 1 = %d domains, more = %t; want 1, true", len(found), more)
-	}
-}

@@ -44,6 +44,9 @@ func TestSearchFindsMatchesAndIsolatesTenants(t *testing.T) {
 		{"app", "news.send.initech.example&tenant=acme", "send.initech.example"},
 		{"app", "news.send.initrode.example&tenant=acme", ""},
 		{"admin", "news.another.example", ""},
+		{"admin", "example", "send.initech.example send.initrode.example"},
+		{"admin", "nitech", "send.initech.example"},
+		{"admin", ".", ""},
 		{"admin", "%00%ff", ""},
 		{"admin", "%20", ""},
 	} {
@@ -103,6 +106,22 @@ func TestSearchTriesParentsBeforeParts(t *testing.T) {
 			if slices.Sort(got); !slices.Equal(got, want) {
 				t.Errorf("search for %q%s = %q, want %q", text, filter, got, want)
 			}
+		}
+	}
+}
+
+// A short name is part of many others, which must not hide it.
+func TestSearchFindsBeginningsFirst(t *testing.T) {
+	h := newFixture(t)
+	for i := range domains.MaxSearchResults + 5 {
+		h.AddDomain("globex", fmt.Sprintf("a%dshop.example", i), api.ModeCNAME)
+	}
+	want := h.AddDomain("acme", "send.shop.co.uk", api.ModeCNAME)
+	for _, text := range []string{"shop", "sho", "SHOP"} {
+		found := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?q="+text, ""))
+		if found.Items[0].ID != want.ID || !found.Truncated {
+			t.Errorf("search for %q finds %s first, truncated = %t; want %s, true",
+				text, found.Items[0].Name, found.Truncated, want.Name)
 		}
 	}
 }

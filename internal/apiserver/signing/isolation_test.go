@@ -736,7 +736,7 @@ func TestCostIndependentOfClaims(t *testing.T) {
 			st.Sending().CheckAlignment("zeta", state.DMARCIdentifiers{From: n, MailFrom: below})
 		},
 		"lookup": func(st state.State) { lookUp(st, accounts.RoleAdmin, n); lookUp(st, accounts.RoleApp, n) },
-		"search": func(st state.State) { st.Lists().SearchDomains(n.Host(), 20) },
+		"search": func(st state.State) { st.Lists().DomainsAtOrBelow(n, 20) },
 		"zone":   func(st state.State) { st.Transfers().DelegatedZone(n); st.Sending().DomainOfTrackingHost(below) },
 	}
 	claims := 0
@@ -750,7 +750,7 @@ func TestCostIndependentOfClaims(t *testing.T) {
 			t.Fatal(rejections[0])
 		}
 		st, bytes := try(w.st, verify), map[string]uint64{}
-		if found, _ := st.Lists().SearchDomains(n.Host(), 1); found[0].ID != own.ID || found[0].State != state.DomainVerified {
+		if found, _ := st.Lists().DomainsAtOrBelow(n, 1); found[0].ID != own.ID || found[0].State != state.DomainVerified {
 			t.Fatalf("search finds %s, want the verified domain", describe(found[0]))
 		}
 		for what, do := range operations {
