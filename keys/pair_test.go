@@ -257,6 +257,10 @@ func TestParsePrivateRejectsWeakOrUnsupportedKeys(t *testing.T) {
 		"other exponent":  {encodePKCS1(t, n, e, other.D, p, q), "private exponent belongs to another key"},
 		"prime and 1":     {encodePKCS1(t, n, e, d, n, big.NewInt(1)), "not prime"},
 		"composite prime": {encodePKCS1(t, new(big.Int).Mul(composite, p), e, d, composite, p), "not prime"},
+		// Only a signature shows that these are wrong.
+		"consistent with a composite p": {pkcs1FromPrimes(t, composite, p), "not prime"},
+		"consistent with a composite q": {pkcs1FromPrimes(t, p, composite), "not prime"},
+
 		"negative primes": {encodePKCS1(t, n, e, d, new(big.Int).Neg(p), new(big.Int).Neg(q)), "do not multiply"},
 		"infineon":        {pkcs1FromPrimes(t, rocaPrime(t, 1024), rocaPrime(t, 1024)), "ROCA"},
 		"short ed25519":   {block("PRIVATE KEY", shortEd25519DER(t)), "ed25519 seed of 31 bytes"},

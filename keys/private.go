@@ -205,7 +205,18 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 	if err := checkRSAPrivate(n, p, q); err != nil {
 		return nil, err
 	}
-	private, err := rsaFromPrime(&rsa.PublicKey{N: n, E: int(e.Int64())}, p)
+	pair, err := testedRSAPair(&rsa.PublicKey{N: n, E: int(e.Int64())}, d, p)
+	if err != nil && !(p.ProbablyPrime(0) && q.ProbablyPrime(0)) {
+		return nil, errors.New("rsa prime is not prime")
+	}
+	return pair, err
+}
+
+// testedRSAPair returns the pair with the private exponent d and the prime p, if it passes
+// [Pair.SelfTest]. A signature that verifies is also a Fermat test of both primes. A stronger test
+// would stop only those who weaken their own key on purpose, and would be most of an import's cost.
+func testedRSAPair(public *rsa.PublicKey, d, p *big.Int) (*Pair, error) {
+	private, err := rsaFromPrime(public, p)
 	if err != nil {
 		return nil, err
 	}
@@ -216,13 +227,17 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 	// Any private exponent that inverts e is acceptable. Any other belongs to a different key.
 	for _, prime := range private.Primes {
 		order := new(big.Int).Sub(prime, big.NewInt(1))
-		product := new(big.Int).Mul(d, e)
+		product := new(big.Int).Mul(d, big.NewInt(int64(public.E)))
 		if product.Mod(product, order).Cmp(big.NewInt(1)) != 0 {
 			return nil, errors.New("rsa private and public keys do not match: " +
 				"the private exponent belongs to another key")
 		}
 	}
-	return newRSAPair(private), nil
+	pair := newRSAPair(private)
+	if err := pair.SelfTest(); err != nil {
+		return nil, err
+	}
+	return pair, nil
 }
 
 func unmarshalExactDER(der []byte, v any) error {

@@ -88,8 +88,8 @@ func isPowerOf65537(residue, p int64) bool {
 	return false
 }
 
-// checkRSAPrivate returns an error unless p and q are probable primes whose product is n, and are
-// too far apart for Fermat's factorization method.
+// checkRSAPrivate returns an error unless the product of p and q is n, and they are too far apart for
+// Fermat's factorization method.
 func checkRSAPrivate(n, p, q *big.Int) error {
 	if p.Sign() <= 0 || q.Sign() <= 0 || new(big.Int).Mul(p, q).Cmp(n) != 0 {
 		return errors.New("rsa private and public keys do not match: the primes do not multiply to the modulus")
@@ -98,14 +98,6 @@ func checkRSAPrivate(n, p, q *big.Int) error {
 	diff := new(big.Int).Sub(p, q)
 	if diff.CmpAbs(new(big.Int).Lsh(big.NewInt(1), uint(n.BitLen()/2-100))) <= 0 {
 		return errors.New("rsa primes are too close together, so the key is easily factored: generate a new key")
-	}
-	// One Fermat test finds a damaged key, and [Pair.SelfTest] follows. A stronger test would stop
-	// only those who weaken their own key on purpose, and would be most of an import's cost.
-	two := big.NewInt(2)
-	for _, prime := range []*big.Int{p, q} {
-		if new(big.Int).Exp(two, prime, prime).Cmp(two) != 0 {
-			return errors.New("rsa prime is not prime")
-		}
 	}
 	return nil
 }

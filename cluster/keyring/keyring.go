@@ -75,17 +75,14 @@ func (kr *Keyring) GenerateKeys(
 	return list, nil
 }
 
-// SealImportedKey tests a pair that the operator supplied, and seals it for the domain id.
+// SealImportedKey seals a pair from [keys.ParsePrivate] for the domain id.
 func (kr *Keyring) SealImportedKey(id state.ID, p *keys.Pair) (keys.Key, error) {
-	if err := p.SelfTest(); err != nil {
-		return keys.Key{}, fmt.Errorf("checking imported key: %w", err)
-	}
 	k, err := kr.sealPair(id, p)
 	k.Imported = true
 	return k, err
 }
 
-// sealPair seals p for the domain id. The caller or the [keys.PairSource] must have tested p.
+// sealPair seals p for the domain id. [keys.ParsePrivate] or the [keys.PairSource] must have checked p.
 func (kr *Keyring) sealPair(id state.ID, p *keys.Pair) (keys.Key, error) {
 	k := keys.Key{Payload: p.Payload()}
 	compact := p.CompactPrivateKey()
