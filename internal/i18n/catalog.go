@@ -125,11 +125,19 @@ func placeholders(template string) []string {
 	return slices.Compact(list)
 }
 
+// retiredCodes lists the codes that only earlier releases use. An operator's files may keep them,
+// so that the same files are valid before and after an upgrade.
+const retiredCodes = "done-found features feature feature-description state works-now " +
+	"signature signature-how bounces bounces-how links links-how"
+
 // dropInvalidTemplates removes the templates whose placeholders differ from the English ones. The
 // error lists those templates and any unknown codes.
 func (l *Language) dropInvalidTemplates() error {
 	var errs []error
 	for _, code := range slices.Sorted(maps.Keys(l.templates)) {
+		if slices.Contains(strings.Fields(retiredCodes), code) {
+			continue
+		}
 		english, ok := English().templates[code]
 		want := placeholders(english)
 		if !ok {

@@ -82,6 +82,7 @@ func TestLoadCustomTranslations(t *testing.T) {
 			"pt_BR.json: invalid language tag: rename the file to pt-BR.json"},
 		"invalid tag": {"deutsch.json", `{"done":"Geschafft!"}`,
 			"deutsch.json: invalid language tag: name the file like de.json"},
+		"a retired code":     {"nl.json", `{"done":"Klaar!","works-now":"Werkt"}`, ""},
 		"a code with a typo": {"de.json", `{"doen":"Geschafft!"}`, `de.json has the code "doen"`},
 		"missing placeholder": {"de.json", `{"title":"{platform} sendet"}`,
 			"must have the placeholders {domain} {platform}"},
