@@ -12,15 +12,13 @@ import (
 	"strings"
 	"syscall"
 	"time"
-
-	"authd/api"
 )
 
 // measureCommands reports the costs of the commands that handle all domains, or many records.
 func measureCommands() {
 	check(os.Setenv("AUTHD_LAB_SIGNING", "1")) // for bench/data
 	forEachSize("Commands", func(c *cluster, n int) {
-		c.start(c.program, "http", bothCPUs)
+		c.start(c.program, "https", bothCPUs)
 		c.measureCommand("`backup save`", nil, "backup", "save", c.dir+"/backup")
 		c.measureCommand("`domain list`", nil, "domain", "list")
 		c.measureCommand("`domain list -o json`", nil, "domain", "list", "-o", "json")
@@ -38,28 +36,30 @@ func measureCommands() {
 // waits for its revocations. Before that, the switches would hide them.
 func measureFollow() {
 	forEachSize("Following an emergency", func(c *cluster, _ int) {
-		c.start(c.labProgram(), "http", bothCPUs)
+		c.start(c.labProgram(), "https", bothCPUs)
 		runEmergency(c.clients[0])
 		c.nodes[0].waitUntilIdle()
 		id := must(c.clients[0].ListRotations(context.Background()))[0].ID
 		c.measureCommand("`rotation list`, which `--follow` polls", nil, "rotation", "list")
-		c.measureCommand("`rotation show`, which v0.17.0 polled", nil, "rotation", "show", id)
+		c.measureCommand("`rotation show`", nil, "rotation", "show", id)
 	})
 }
 
 // forEachSize prints a table for each of two sizes. It calls measure for each build, with a stopped
-// node that has n domains.
+// node that has n domains, and uses TLS.
 func forEachSize(heading string, measure func(c *cluster, n int)) {
 	for _, n := range []int{*numDomains / 10, *numDomains} {
 		template := generateTemplate(fmt.Sprint("commands-", n), 1, n-n/10, n/10, "-q=1")
+		run("sed", "-i", "/^plain_http/s/true/false/", template.configFiles()[0])
 		printHeader(fmt.Sprintf("%s: %d domains", heading, n), "Operation",
-			"Build | Time | Node's CPU time | Node's peak memory | Client's CPU time | Client's peak memory | Load average")
+			"Build | Time | Node's CPU time | Node's peak memory | Client's CPU time | Client's peak memory")
 		for _, b := range builds() {
 			c := template.copyFor(b)
 			measure(c, n)
 			stop(c.nodes...)
+			// After many deletions, ext4 would take longer to create the next build's files.
+			check(os.Rename(c.dir, fmt.Sprint(b.name, "-", n)))
 		}
-		check(os.RemoveAll(template.dir))
 	}
 }
 
@@ -92,9 +92,8 @@ func (c *cluster) measureCommand(title string, wait func(), args ...string) {
 	nodeKiB := numberAfter("VmHWM:", readFile(fmt.Sprintf("/proc/%d/status", node.pids[0])))
 	client := cmd.ProcessState
 	clientKiB := client.SysUsage().(*syscall.Rusage).Maxrss
-	load, _, _ := strings.Cut(readFile("/proc/loadavg"), " ")
-	fmt.Printf("| %s | %s | %.2f s | %.3f s | %.0f MiB | %.2f s | %d MiB | %s |\n", title, c.name, elapsed.Seconds(),
-		nodeCPU.Seconds(), nodeKiB/1024, (client.UserTime() + client.SystemTime()).Seconds(), clientKiB/1024, load)
+	fmt.Printf("| %s | %s | %.2f s | %.3f s | %.0f MiB | %.2f s | %d MiB |\n", title, c.name, elapsed.Seconds(),
+		nodeCPU.Seconds(), nodeKiB/1024, (client.UserTime() + client.SystemTime()).Seconds(), clientKiB/1024)
 	node.waitUntilIdle()
 }
 
@@ -117,15 +116,8 @@ func writeImportFile(dir string, n int) string {
 
 // measureFirstAgentStart runs an agent until its cache has the keys of n domains.
 func (c *cluster) measureFirstAgentStart(n int) {
-	request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true}
-	writeFile(c.dir+"/agent.token", string(must(c.clients[0].AddToken(context.Background(), request)).Secret))
-	writeFile(c.dir+"/agent.toml", fmt.Sprintf(`nodes = [%q]
-token_file = "agent.token"
-prefetch = true
-cache_dir = "cache"
-cache_key_file = "cache.key"
-milter.listen = ["unix:%s"]
-`, c.urls[0], must(filepath.Abs(c.dir+"/milter.sock"))))
+	config, _ := writeAgentConfig(c, fmt.Sprint("first-", n), "",
+		fmt.Sprintf("cache_dir = %q\ncache_key_file = %q\n", c.dir+"/cache", c.dir+"/cache.key"))
 	c.measureCommand("The agent's first start", func() {
 		waitFor("the agent's cache", func() bool {
 			time.Sleep(time.Second) // the count takes CPU time
@@ -133,7 +125,7 @@ milter.listen = ["unix:%s"]
 			count := run("sh", "-c", "echo files: $(find "+c.dir+"/cache -name '*.sealed' ! -name 'news.*' | wc -l)")
 			return numberAfter("files:", count) >= float64(n)
 		})
-	}, "agent", "run", "--config", c.dir+"/agent.toml")
+	}, "agent", "run", "--config", config)
 }
 
 // measureZoneImport imports n records into a new platform zone.

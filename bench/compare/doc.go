@@ -52,7 +52,7 @@
 //   - growth gives one node both cores. As in memory, three in ten domains are delegated, and each
 //     has three fake keys.
 //   - commands runs each command once against one node with 10,000 and 100,000 domains, whose keys are
-//     real. Its memory is the peak resident set.
+//     real. Its memory is the peak resident set. The agent uses TLS.
 //   - follow does the same for one poll of "rotation show --follow", once an emergency has switched
 //     all domains.
 //

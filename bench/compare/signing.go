@@ -135,15 +135,21 @@ token_file = "%s.token"
 milter.listen = ["unix:%s"]
 `
 
-// startAgent starts a milter for c, and returns it under the name of the build. The label
-// distinguishes its files.
-func startAgent(c *cluster, label, keyLocation string) server {
+// writeAgentConfig writes the configuration of a milter for c, which ends with settings. It returns
+// that file and the milter's socket. The label distinguishes its files.
+func writeAgentConfig(c *cluster, label, keyLocation, settings string) (file, socket string) {
 	name := label + "-" + c.name
 	request := api.AddTokenRequest{Role: "signer", EnforcesFrom: true, KeyLocation: keyLocation}
 	writeFile(name+".token", string(must(c.clients[0].AddToken(context.Background(), request)).Secret))
-	socket := must(filepath.Abs(name + ".sock"))
-	writeFile(name+".toml", fmt.Sprintf(agentConfig, c.urls[0], c.dir, name, socket))
-	agent := start(name, socket, serverCPU, c.program, "agent", "run", "--config", name+".toml")
+	socket = must(filepath.Abs(name + ".sock"))
+	writeFile(name+".toml", fmt.Sprintf(agentConfig, c.urls[0], c.dir, name, socket)+settings)
+	return name + ".toml", socket
+}
+
+// startAgent starts a milter for c, and returns it under the name of the build.
+func startAgent(c *cluster, label, keyLocation string) server {
+	config, socket := writeAgentConfig(c, label, keyLocation, "")
+	agent := start(label+"-"+c.name, socket, serverCPU, c.program, "agent", "run", "--config", config)
 	agent.waitForSocket()
 	agent.name = c.name
 	return agent
