@@ -122,7 +122,8 @@ var remediesByCause = map[cluster.Cause]string{
 	cluster.CauseKeyGenerator: "On SUBJECT, read why the key generator exited: journalctl -u authd-dns. " +
 		"Then run: systemctl restart authd-dns",
 	cluster.CauseKeyBacklog: "Repair any other issue of the leader first. Otherwise, just wait. " +
-		"More processors on the leader make it faster. List the domains with: authd domain list --problem key_delayed",
+		"More processors on the leader make it faster. To list the domains that await their first key, run: " +
+		"authd domain list --problem key_delayed",
 	cluster.CauseUnexpected: "Repair any other issue first. If there is none, report a bug, " +
 		"with the leader's log: journalctl -u authd-dns",
 }

@@ -37,7 +37,7 @@ The state says whether the tenant may use the name:
     deleting    scheduled for deletion; "authd domain restore" restores the domain
 
 SENDS says whether your application is told to send from the domain's From domains: yes, no, or partly
-if only some of them work.
+if only some of them work. The table is sorted by name, and JSON is not.
 
 Examples:
 

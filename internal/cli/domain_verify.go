@@ -57,7 +57,8 @@ func (c *domainVerifyCmd) printNamesakes(s *session, d *api.Domain) error {
 	if len(list) == 0 {
 		return nil
 	}
-	fmt.Fprintf(s.Stdout, "\nThat is domain %s of tenant %s. To check another one of that name, give its ID:\n", d.ID, d.Tenant)
+	fmt.Fprintf(s.Stdout, "\nThat is domain %s of tenant %s. To check another one of that name, give its ID:\n",
+		d.ID, d.Tenant)
 	return printObjects(s, list, "id", "name", "tenant", "state")
 }
 

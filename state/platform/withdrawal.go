@@ -179,7 +179,8 @@ func (cfg *Config) reducedServers() (list []zone.NameServer) {
 			continue
 		}
 		for _, a := range offered {
-			if n := countFamily(kept, a); countFamily(lost, a) > 0 && n < apply.MaxAddressesPerHost && !slices.Contains(kept, a) {
+			hasRoom := countFamily(kept, a) < apply.MaxAddressesPerHost
+			if hasRoom && countFamily(lost, a) > 0 && !slices.Contains(kept, a) {
 				kept = append(kept, a)
 			}
 		}
