@@ -127,7 +127,7 @@ func newNodeEndpoint(address string, tlsConfig *tls.Config) (*nodeEndpoint, erro
 		DialContext:         dialer.DialContext,
 		TLSClientConfig:     tlsConfig,
 		TLSHandshakeTimeout: connectTimeout,
-		MaxIdleConnsPerHost: 32,
+		MaxIdleConnsPerHost: 8,
 		IdleConnTimeout:     30 * time.Second,
 		ForceAttemptHTTP2:   true,
 	}

@@ -42,9 +42,9 @@ type keyPrefetcher struct {
 }
 
 const (
-	// maxConcurrentPrefetches keeps the agent busy, because waking it for a reply costs about as much as
-	// the reply. It leaves most of an HTTP/2 connection's 100 streams to requests for which mail waits.
-	maxConcurrentPrefetches = 32
+	// maxConcurrentPrefetches is small, because no message waits for these requests. More would save
+	// CPU time, but delay mail's requests on a slow link, and use up a load balancer's connections.
+	maxConcurrentPrefetches = 2
 	// prefetchBatchSize is the number of queries that one round fetches.
 	prefetchBatchSize = 100
 )
