@@ -133,7 +133,7 @@ func chooseDomains(st state.State, from dnsdata.Name, tenant string, matches []*
 }
 
 // appendPartialMatches adds the other domains whose names contain text to found, and reports whether
-// there were too many. Names in which text begins a label come first.
+// there were too many. Those whose registered domain begins with text come first.
 func appendPartialMatches(found []*state.Domain, st state.State, text string) (_ []*state.Domain, more bool) {
 	fragments := strings.Split(text, ".")
 	for i, f := range fragments {
@@ -142,7 +142,7 @@ func appendPartialMatches(found []*state.Domain, st state.State, text string) (_
 		}
 	}
 	for _, match := range []func(dnsdata.Name) bool{
-		func(n dnsdata.Name) bool { return strings.Contains("."+n.Host(), "."+text) },
+		func(n dnsdata.Name) bool { return strings.HasPrefix(request.RegisteredDomain(n).Host(), text) },
 		func(n dnsdata.Name) bool { return nameContains(n, text) },
 	} {
 		for d := range st.Lists().DomainsMatching(fragments, match) {

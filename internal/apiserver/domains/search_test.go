@@ -115,8 +115,9 @@ func TestSearchFindsBeginningsFirst(t *testing.T) {
 	h := newFixture(t)
 	for i := range domains.MaxSearchResults + 5 {
 		h.AddDomain("globex", fmt.Sprintf("a%dshop.example", i), api.ModeCNAME)
+		h.AddDomain("globex", fmt.Sprintf("shop.a%d.example", i), api.ModeCNAME)
 	}
-	want := h.AddDomain("acme", "send.shop.co.uk", api.ModeCNAME)
+	want := h.AddDomain("acme", "send.shopper.co.uk", api.ModeCNAME)
 	for _, text := range []string{"shop", "sho", "SHOP"} {
 		found := servertest.Decode[api.DomainList](h, h.MustDo(http.StatusOK, "GET", "/v1/domains?q="+text, ""))
 		if found.Items[0].ID != want.ID || !found.Truncated {
