@@ -23,8 +23,8 @@ import (
 )
 
 // TestUpgradeFromPreviousRelease rolls three nodes from the real previous release to this one, back,
-// and forward again. Meanwhile a client writes, keys rotate, and an agent of each release signs mail,
-// which must verify with what dig gets from each running node.
+// and forward again, and then raises the storage version. Meanwhile a client writes, keys rotate, and
+// an agent of each release signs mail, which must verify with what dig gets from each running node.
 func TestUpgradeFromPreviousRelease(t *testing.T) {
 	markLongParallel(t)
 	testnet.RequirePrograms(t, "dig", "curl")
@@ -67,6 +67,11 @@ func TestUpgradeFromPreviousRelease(t *testing.T) {
 		u.compareNodes()
 	}
 	u.checkNodeJoins("node-5", previous)
+
+	u.switchNode(1, current, func() {
+		u.storageVersionRequest(`{"storage_version_pinned":false}`)
+		u.waitFor("the newest storage version", func() error { return u.checkStorageVersion(state.MaxStorageVersion) })
+	})
 
 	stopWriter()
 	u.mail.stop()
