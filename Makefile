@@ -44,7 +44,7 @@ screenshots: programs fonts # in docs/pictures
 	$(FULL) -v ./test/e2e -run Screenshots -screenshots
 release: # packages and archives, in dist
 	$(SELECT_GO) && deploy/release/run $(SIGNING_KEY)
-bench: bench-programs # the tables of bench/RESULTS.md, and the README's chart
+bench: bench-programs # the tables of docs/reference/benchmarks.md, and the README's chart
 	bench/run $(ARGS)
 chaos: # an hour of faults, as root
 	test/chaos/run $(ARGS)

@@ -749,7 +749,7 @@ func TestClientReadsItsWritesAtDistantNodes(t *testing.T) {
 }
 
 // Between distant nodes, a request costs only a few round trips. With -v, this test prints the
-// figures for the table in bench/RESULTS.md.
+// figures for the table in docs/reference/benchmarks.md.
 func TestRequestsTakeFewRoundTrips(t *testing.T) {
 	testenv.MarkSlow(t)
 	roundTrips := []time.Duration{160, 80, 40, 20, 2}

@@ -1,8 +1,8 @@
 //go:build linux
 
-// Command compare measures authd beside other programs. It prints the tables for bench/RESULTS.md,
-// and draws the README's chart from the same figures. "make bench" builds the programs, unpacks
-// Debian 13's Knot, NSD, gdnsd and rspamd, and runs it.
+// Command compare measures authd beside other programs. It prints the tables for
+// docs/reference/benchmarks.md, and draws the README's chart from the same figures. "make bench"
+// builds the programs, unpacks Debian 13's Knot, NSD, gdnsd and rspamd, and runs it.
 //
 //	compare [flags] [dns] [signing] [throughput] [latency] [writes] [sender] [memory] [emergency] [growth]
 //		[commands] [follow]

@@ -51,7 +51,7 @@ func markdownFiles(t *testing.T) []string {
 	documents := []string{"../../README.md", "../../ARCHITECTURE.md",
 		"../../CHANGELOG.md", "../../CONTRIBUTING.md", "../../SECURITY.md"}
 	documents = append(documents, allDocs(t)...)
-	for _, pattern := range []string{"bench/*.md", "examples/*/*.md", "test*/README.md", "testdata/*/README.md"} {
+	for _, pattern := range []string{"examples/*/*.md", "test*/README.md", "testdata/*/README.md"} {
 		found, err := filepath.Glob(filepath.Join(repoRoot, pattern))
 		if err != nil {
 			t.Fatal(err)
@@ -87,8 +87,8 @@ func TestDocReferencesExist(t *testing.T) {
 				t.Errorf("%s: %s has no heading for #%s", path, target, m[2])
 			}
 		}
-		if strings.HasPrefix(filepath.Base(path), "CHANGELOG") || strings.Contains(path, "/bench/") {
-			continue // these documents also describe past versions
+		if strings.HasPrefix(filepath.Base(path), "CHANGELOG") {
+			continue // it also describes past versions
 		}
 		for _, name := range testNamePattern.FindAllString(string(text), -1) {
 			if !strings.Contains(tests, "\nfunc "+name) { // a prefix is enough, as for go test -run

@@ -142,7 +142,7 @@ func TestAlertsUseExistingMetricsAndRunbookSections(t *testing.T) {
 // the program's output may pass a token as an argument.
 func TestExamplesDoNotPassTokensAsArguments(t *testing.T) {
 	files := allDocs(t)
-	for _, pattern := range []string{"../../README.md", "../../deploy/*", "../../bench/*.md",
+	for _, pattern := range []string{"../../README.md", "../../deploy/*",
 		"../../internal/cli/*.go", "../../internal/node/*.go", "../../internal/dev/*.go"} {
 		found, err := filepath.Glob(pattern)
 		if err != nil {
