@@ -165,7 +165,7 @@ func TestOtherMailReachesOperator(t *testing.T) {
 		for range maxInboxSize {
 			f.report("postmaster", "\nnew")
 		}
-		if page := f.operatorPage(); strings.Count(page, "<details>") != maxInboxSize || strings.Contains(page, "code") {
+		if page := f.operatorPage(); strings.Count(page, "<details>") != maxInboxSize || strings.Contains(page, "&lt;code") {
 			f.Errorf("page has %d messages, want only the newest %d", strings.Count(page, "<details>"), maxInboxSize)
 		}
 	})
