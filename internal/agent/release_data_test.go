@@ -72,6 +72,15 @@ func checkRecordedCache(t *testing.T, path string) {
 			t.Errorf("the agent has discarded a file: %v", err)
 		}
 	}
+	if text, err := os.ReadFile(c.CacheDir + "/nodes.json"); err == nil { // v0.17.0 learned no nodes
+		var saved struct{ Configured []string }
+		check(json.Unmarshal(text, &saved))
+		fc := &failoverClient{config: api.ClientConfig{NodeAddresses: saved.Configured}}
+		check(fc.loadLearnedNodes(c.CacheDir))
+		if len(fc.members) == 0 || fc.members[0].ID != "node-1" {
+			t.Errorf("learned nodes = %+v, want those of %s", fc.members, text)
+		}
+	}
 
 	a.clock.advance(recorded.Time.Sub(a.clock.read()) + 6*24*time.Hour)
 	for request, want := range recorded.Replies {

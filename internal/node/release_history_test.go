@@ -122,7 +122,7 @@ func (s *history) addPlatform() {
 	s.do("PATCH /v1/zones/p-dns.test", `{"contact": "host.master@p-dns.test"}`)
 	s.do("PATCH /v1/zones/old-esp.test", `{"used_for_new_domains": false}`)
 	s.do("PATCH /v1/nameservers/ns1?force=true", `{"addresses": ["192.0.2.53", "2001:db8::53"]}`)
-	s.do("PATCH /v1/nameservers/ns2?force=true", `{"addresses": ["198.51.100.53"]}`)
+	s.do("PATCH /v1/nameservers/ns2?force=true", `{"addresses": ["198.51.100.53", "198.51.100.54"]}`)
 	s.do("PATCH /v1/nameservers/backup1?force=true",
 		`{"addresses": ["203.0.113.53"], "notify_addresses": ["203.0.113.99"], "serves_delegated_zones": false}`)
 	s.do("PATCH /v1/nameservers/backup2?force=true", `{"addresses": ["203.0.113.54"], "serves_delegated_zones": false}`)
@@ -248,6 +248,7 @@ func (s *history) addLateDomains() {
 	s.do("PATCH "+hosts+"/hosts", `{"return_path_domain": "rp.hosts.example", "tracking_domain": "go.hosts.example"}`)
 	s.publish(hosts)
 
+	s.claim("hooli", "skipped.example", api.ModeCNAME) // has no key to replace
 	s.claim("squatter", "acme.example", api.ModeCNAME)
 	s.do("DELETE "+s.claim("squatter", "abandoned.example", api.ModeCNAME), "")
 	s.claim("squatter", "contested.example", api.ModeDelegated)
@@ -305,10 +306,25 @@ func (s *history) makeLastChanges() {
 	s.do("POST /v1/rotations/emergency", `{"domains": ["leaked.example"], "reason": "in progress"}`)
 	s.do("POST /v1/rotations/emergency",
 		`{"domains": ["send.stopped.example"], "all_keys": true, "stop_signing": true, "reason": "has stopped signing"}`)
+	s.do("POST /v1/rotations", `{"domains": ["skipped.example"], "reason": "has skipped a domain"}`)
 	s.runLeaderJobs()
 	s.do("POST /v1/rotations", `{"domains": ["planned.example"], "reason": "has not begun"}`)
 	stolen := s.addToken("stolen", `"role": "signer", "tenant": "hooli"`)
 	s.do("POST /v1/tokens/"+stolen+"/revoke-compromised?reason=stolen", "")
+	s.withdrawNode()
+}
+
+// withdrawNode records three published nodes, of which the last has failed.
+func (s *history) withdrawNode() {
+	var c platform.RecordPublishedNodes
+	for i, address := range []string{"192.0.2.53", "198.51.100.53", "198.51.100.54"} {
+		c.Nodes = append(c.Nodes, platform.PublishedNode{
+			ID:        fmt.Sprint("node-", i+1),
+			Addresses: []netip.Addr{netip.MustParseAddr(address)},
+			Withdrawn: i == 2,
+		})
+	}
+	s.propose(c)
 }
 
 // addDMARCReport records a report in which some mail of a domain has failed.

@@ -100,7 +100,7 @@ func checkCoverage(t *testing.T, exchanges []exchange) {
 		domain.state="pending" domain.state="verified" domain.state="lost" domain.state="deleting"
 		domain.mode="cname" domain.mode="delegated" domain.needs_repair=true suspended=true
 		stage="standby" stage="active" stage="retired" imported=true leaked=true pasted=true p="
-		algorithm="rsa" algorithm="ed25519" emergency=true canceled=true dmarc_results.failed_messages=
+		algorithm="rsa" algorithm="ed25519" emergency=true canceled=true skipped_domains= dmarc_results.failed_messages=
 		state="serving" state="marked_down" state="pending" state="failing" state="disabled"
 		action="send" action="fallback" action="reject"`) {
 		if !strings.Contains(all.String(), want) {
@@ -263,7 +263,8 @@ func recordAgent(t *testing.T, out, token string) {
 	signing := slices.DeleteFunc(feed.Items, func(c api.FromDomainKeys) bool { return len(c.Selectors) == 0 })
 	waitUntil(t, "the agent has prefetched all keys", func() bool {
 		files, _ := filepath.Glob(dir + "/cache/ahead/*.sealed")
-		return len(files) == len(signing)+1 && fileExists(dir+"/cache/ahead/news.sealed") && fileExists(run+"/keys")
+		return len(files) == len(signing)+1 && fileExists(dir+"/cache/ahead/news.sealed") &&
+			fileExists(dir+"/cache/nodes.json") && fileExists(run+"/keys")
 	})
 
 	mailServer := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
