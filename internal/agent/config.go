@@ -44,18 +44,10 @@ func loadConfig(path string) (*config, error) {
 	if err != nil {
 		return nil, err
 	}
-	file := struct {
-		config
-		Output any `toml:"output"`
-	}{config: config{Prefetch: true}}
-	if err := tomlfile.Parse(path, text, &file); err != nil {
+	c := &config{Prefetch: true}
+	if err := tomlfile.Parse(path, text, c); err != nil {
 		return nil, err
 	}
-	if file.Output != nil {
-		return nil, fmt.Errorf("%s: output: the agent writes no key files, and any that exist keep signing: "+
-			"set up the mail server as docs/how-to/mail-servers.md says, then delete the files and this section", path)
-	}
-	c := &file.config
 	if c.settings, err = json.Marshal(c); err != nil {
 		return nil, err
 	}

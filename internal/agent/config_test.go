@@ -38,8 +38,6 @@ func TestConfigErrorsNameKeyAndRemedy(t *testing.T) {
 			"cache_ttl: -1h0m0s must not be negative"},
 		"invalid duration": {valid + "cache_ttl = \"long\"\n", "FILE:3:"},
 		"nothing to do":    {valid, "listen: missing"},
-		"key files": {valid + "listen = [\"127.0.0.1:1\"]\n[[output]]\nformat = \"opendkim\"\ndir = \"x\"\n",
-			"FILE: output: the agent writes no key files, and any that exist keep signing"},
 		"no cache key": {valid + "listen = [\"127.0.0.1:1\"]\ncache_dir = \"/var/lib/x\"\n",
 			"cache_key_file: missing"},
 		"key in the cache": {valid + "listen = [\"127.0.0.1:1\"]\ncache_dir = \"/var/lib/x\"\ncache_key_file = \"/var/lib/x/key\"\n", "has its key too"},
