@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -23,7 +22,7 @@ import (
 )
 
 // TestUpgradeFromPreviousRelease rolls three nodes from the real previous release to this one, back,
-// and forward again, and then raises the storage version. Meanwhile a client writes, keys rotate, and
+// and forward again, and raises any new storage version. Meanwhile a client writes, keys rotate, and
 // an agent of each release signs mail, which must verify with what dig gets from each running node.
 func TestUpgradeFromPreviousRelease(t *testing.T) {
 	markLongParallel(t)
@@ -86,14 +85,9 @@ func TestUpgradeFromPreviousRelease(t *testing.T) {
 func TestRecordingsOfPreviousReleaseAreUnchanged(t *testing.T) {
 	testenv.MarkSlow(t)
 	previous := testbed.PreviousSource(t)
-	text, err := os.ReadFile(filepath.Join(previous, "state/store_version.go"))
-	version := regexp.MustCompile(`const MaxStorageVersion = (\d+)`).FindSubmatch(text)
-	if version == nil {
-		t.Fatalf("%s has no MaxStorageVersion (read error: %v)", testbed.PreviousRelease, err)
-	}
-	recordings, err := filepath.Glob(fmt.Sprintf("%s/testdata/history/*-%s.*", previous, version[1]))
+	recordings, err := filepath.Glob(previous + "/testdata/history/*-[0-9]*.*")
 	if len(recordings) == 0 {
-		t.Fatalf("%s has no recordings of storage version %s (glob error: %v)", testbed.PreviousRelease, version[1], err)
+		t.Fatalf("%s has no recordings (glob error: %v)", testbed.PreviousRelease, err)
 	}
 	for _, path := range recordings {
 		ours := filepath.Join("../../testdata/history", filepath.Base(path))

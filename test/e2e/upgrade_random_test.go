@@ -22,7 +22,7 @@ import (
 )
 
 // TestRandomCommandsBesidePreviousRelease sends random requests to nodes of both releases, with
-// either as the leader. It goes on while the upgraded cluster raises its storage version. The nodes
+// either as the leader. It goes on while the upgraded cluster raises any new storage version. The nodes
 // must always agree, so it finds changed rules that lack a version check.
 func TestRandomCommandsBesidePreviousRelease(t *testing.T) {
 	markLongParallel(t)
