@@ -17,7 +17,7 @@ import (
 )
 
 // TestRestoreReplacesNode runs "authd init --restore --replace", first with everything that it must
-// refuse, and then with a backup of the previous release.
+// refuse, and then with a backup of v0.12.0.
 func TestRestoreReplacesNode(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("authd init needs Linux")
