@@ -9,15 +9,15 @@ PREVIOUS_RELEASE := $(firstword $(PREVIOUS))
 .PHONY: programs system-images bench-programs fonts packages
 
 # An accessibility checker for the pages (MPL 2.0). Only tests use it.
-AXE     := axe-core@4.14.1
-AXE_SUM := 29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c
+AXE     := axe-core@4.14.2
+AXE_SUM := 4f9b0b180ddb9182920e95d5ae9cf1c4d55b71b9ceacf1d1cf42b06b13de7e34
 
 # Programs that tests run, each with its Debian package.
 PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnssecutils knotd:knot nsd:nsd unbound:unbound ip:iproute2 \
             promtool:prometheus prometheus-blackbox-exporter:prometheus-blackbox-exporter \
             nft:nftables haproxy:haproxy curl:curl openssl:openssl gcc:gcc /usr/include/stdio.h:libc6-dev ssh-keygen:openssh-client \
             /usr/lib/python3/dist-packages/dkim/__init__.py:python3-dkim \
-            /usr/lib/python3/dist-packages/httpx/__init__.py:python3-httpx /usr/lib/python3/dist-packages/spf.py:python3-spf chromium:chromium npm:npm caddy:caddy opendkim:opendkim \
+            /usr/lib/python3/dist-packages/httpx/__init__.py:python3-httpx /usr/lib/python3/dist-packages/spf.py:python3-spf chromium:chromium caddy:caddy opendkim:opendkim \
             named:bind9 dnsviz:dnsviz zonemaster-cli:zonemaster-cli pdns_server:pdns-server pdns_recursor:pdns-recursor /usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql:pdns-backend-sqlite3 sqlite3:sqlite3 \
             rpm:rpm lintian:lintian debootstrap:debootstrap /usr/share/perl5/Mail/DMARC.pm:libmail-dmarc-perl \
             /usr/share/perl5/Mail/DKIM.pm:libmail-dkim-perl \
@@ -40,7 +40,7 @@ FONTS := /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/j
 MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
 
 # This fails if a program cannot be installed. With -j2, Go compiles while apt installs.
-programs: packages $(TOOLS)/versitygw-v1.8.0 $(TOOLS)/pebble-v2.10.1 $(TOOLS)/oapi-codegen-v2.9.0 $(TOOLS)/oasdiff-v1.39.0
+programs: packages $(TOOLS)/versitygw-v1.12.0 $(TOOLS)/pebble-v2.10.3 $(TOOLS)/oapi-codegen-v2.9.0 $(TOOLS)/oasdiff-v1.46.0
 	@$(MAKE) --no-print-directory $(TOOLS)/debian-12 $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
 	@go -C deploy/release mod download # tests build a release without network access
 	@go -C examples mod download
@@ -114,14 +114,15 @@ $(TOOLS)/compose-5.5.1:
 	rm -rf $@.new && micromamba create --quiet --yes --prefix $@.new --channel conda-forge docker-compose=5.5.1
 	cp $@.new/bin/docker-compose $@ && rm -rf $@.new
 
-# Client generators and a linter for api/openapi.json, and nodemailer. Only tests use them. They
-# must run on Debian's Node.js 18. After a change to package.json, run this in its directory:
+# Client generators and a linter for api/openapi.json, and nodemailer. Only tests use them, with the
+# installed Node.js 26. openapi-typescript needs TypeScript 5. After a change to package.json, run
+# this in its directory:
 #
 #	npm install --package-lock-only --omit-lockfile-registry-resolved
 $(TOOLS)/clients/installed: testdata/clients/package.json testdata/clients/package-lock.json
 	@mkdir -p $(TOOLS)/clients
 	cp $^ $(TOOLS)/clients
-	cd $(TOOLS)/clients && npm ci --loglevel=error --no-audit --no-fund --ignore-scripts
+	cd $(TOOLS)/clients && npm ci --engine-strict --loglevel=error --no-audit --no-fund --ignore-scripts
 	touch $@
 
 $(TOOLS)/axe-core.js: .ci/programs.mk
@@ -132,11 +133,11 @@ $(TOOLS)/axe-core.js: .ci/programs.mk
 
 # An ACME server (MPL 2.0), a client generator, a comparer of OpenAPI documents and an S3 server (all
 # Apache 2.0). The last is large and does little work in tests, so it is built without optimization.
-$(TOOLS)/pebble-v2.10.1:      PACKAGE := github.com/letsencrypt/pebble/v2/cmd/pebble
+$(TOOLS)/pebble-v2.10.3:      PACKAGE := github.com/letsencrypt/pebble/v2/cmd/pebble
 $(TOOLS)/oapi-codegen-v2.9.0: PACKAGE := github.com/oapi-codegen/oapi-codegen/v2/cmd/oapi-codegen
-$(TOOLS)/oasdiff-v1.39.0:     PACKAGE := github.com/oasdiff/oasdiff
-$(TOOLS)/versitygw-v1.8.0:    PACKAGE := github.com/versity/versitygw/cmd/versitygw
-$(TOOLS)/versitygw-v1.8.0:    INSTALLFLAGS := -gcflags='github.com/...=-N -l -dwarf=false'
-$(addprefix $(TOOLS)/,pebble-v2.10.1 oapi-codegen-v2.9.0 oasdiff-v1.39.0 versitygw-v1.8.0):
+$(TOOLS)/oasdiff-v1.46.0:     PACKAGE := github.com/oasdiff/oasdiff
+$(TOOLS)/versitygw-v1.12.0:   PACKAGE := github.com/versity/versitygw/cmd/versitygw
+$(TOOLS)/versitygw-v1.12.0:   INSTALLFLAGS := -gcflags='github.com/...=-N -l -dwarf=false'
+$(addprefix $(TOOLS)/,pebble-v2.10.3 oapi-codegen-v2.9.0 oasdiff-v1.46.0 versitygw-v1.12.0):
 	GOBIN=$(TOOLS) go install $(INSTALLFLAGS) $(PACKAGE)@$(lastword $(subst -, ,$@))
 	mv $(TOOLS)/$(notdir $(PACKAGE)) $@

@@ -22,11 +22,15 @@ jobs:
         with:
           fetch-depth: 0 # .ci/version and the upgrade tests read the history
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       # The tests need Debian's packages, root and namespaces. They mount overlays, so their files
       # are in volumes instead of the container's own overlay.
       - run: >-
-          docker run --rm --init --privileged -v "$PWD:/checkout:ro" -v /src -v /tmp golang:1.26-bookworm
-          sh -c 'cp -r /checkout/. /src && /src/.ci/run'
+          docker run --rm --init --privileged -v "$PWD:/checkout:ro" -v /src -v /tmp
+          -v "$(npm prefix --global):/node:ro" golang:1.27-bookworm
+          sh -c 'cp -r /checkout/. /src && PATH=/node/bin:$PATH /src/.ci/run'
 
   image:
     name: Container image

@@ -15,7 +15,7 @@ import (
 )
 
 // oasdiffPath is where "make programs" installs the program that compares OpenAPI documents.
-const oasdiffPath = "../../.tools/oasdiff-v1.39.0"
+const oasdiffPath = "../../.tools/oasdiff-v1.46.0"
 
 // oasdiffLevels lists changes that oasdiff accepts by default. Clients rely on optional fields and
 // headers too, and generated ones on the names of operations and types.

@@ -15,7 +15,7 @@ import (
 
 // s3ServerPath is where "make programs" installs versitygw, an S3 server that checks request
 // signatures and permissions.
-const s3ServerPath = "../../../.tools/versitygw-v1.8.0"
+const s3ServerPath = "../../../.tools/versitygw-v1.12.0"
 
 // These are the address of the S3 server and the credentials with which backups are uploaded.
 const (

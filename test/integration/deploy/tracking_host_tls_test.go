@@ -22,7 +22,7 @@ import (
 )
 
 // pebblePath is where "make programs" installs Pebble, an ACME server (RFC 8555) for tests.
-const pebblePath = "../../../.tools/pebble-v2.10.1"
+const pebblePath = "../../../.tools/pebble-v2.10.3"
 
 // pebbleConfig makes Pebble validate challenges on ports 80 and 443. Its format arguments are a
 // directory, the certificate lifetime in seconds, and its own address.
