@@ -38,7 +38,7 @@ func (h *Health) Assess(env *Env) {
 
 	a := assessment{observation: &h.observation, env: env}
 	if env.Deleting {
-		a.add(Blocking, Problem{Advice: Advice{Code: CodeDomainDeleting}, Responsible: Nobody, Until: env.DeleteAt})
+		a.add(Blocking, Problem{Code: CodeDomainDeleting, Responsible: Nobody, Until: env.DeleteAt})
 	} else {
 		a.addProblems()
 		a.addTips()
@@ -148,7 +148,7 @@ func (a *assessment) addKeyProblem(best keyPath, cachedUntil keys.Time) {
 	switch best {
 	case toSigningKey:
 		if until := a.env.unixTime(cachedUntil); a.env.Now < until {
-			a.add(Warning, Problem{Advice: Advice{Code: CodeOldAnswerCached}, Responsible: Nobody, Until: until})
+			a.add(Warning, Problem{Code: CodeOldAnswerCached, Responsible: Nobody, Until: until})
 		}
 	case toDownZone:
 		a.add(Blocking, forOperator(wholeDomain, CodePlatformZoneDown))
@@ -362,7 +362,7 @@ func forCustomer(s Subject, advice Advice) Problem {
 }
 
 func forOperator(s Subject, code string) Problem {
-	return Problem{Advice: Advice{Code: code}, Subject: s, Responsible: Operator}
+	return Problem{Code: code, Subject: s, Responsible: Operator}
 }
 
 // awaiting returns nobody's problem until the deadline, and then the operator's, with lateCode.

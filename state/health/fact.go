@@ -26,7 +26,7 @@ type fact struct {
 	noNewKeyUntil keys.Time
 }
 
-func goodFact(s Subject) fact { return fact{Finding: Finding{Subject: s, Result: Good}} }
+func goodFact(s Subject) fact { return fact{Subject: s, Result: Good} }
 
 // A condition is what a fact means. Each fact is in exactly one.
 type condition uint8

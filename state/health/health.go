@@ -44,7 +44,7 @@ func (h *Health) Trust(s Subject) { h.set(goodFact(s)) }
 
 // Assume lets s count as working until it is checked. copyOf is as in [Finding].
 func (h *Health) Assume(s Subject, copyOf KeyHash, now int64) {
-	h.set(fact{Finding: Finding{Subject: s, Result: Good, CopyOf: copyOf}, assumed: true, since: now})
+	h.set(fact{Subject: s, Result: Good, CopyOf: copyOf, assumed: true, since: now})
 }
 
 // Excuse records that the customer was never asked for s, because the domain was imported or s is
@@ -74,7 +74,7 @@ func (h *Health) RequireRecheck() {
 	for s := Servers + 1; s < numSubjects; s++ {
 		if f := h.get(s); f.countsAsWorking() {
 			h.set(fact{
-				Finding:            Finding{Subject: s, Result: unchecked, CopyOf: f.CopyOf, TTL: f.TTL},
+				Subject: s, Result: unchecked, CopyOf: f.CopyOf, TTL: f.TTL,
 				excused:            f.excused,
 				failureCachedUntil: f.failureCachedUntil,
 				noNewKeyUntil:      f.noNewKeyUntil,
@@ -89,7 +89,7 @@ func (h *Health) RequireRecheck() {
 func (h *Health) Rename(s Subject, now int64) {
 	if f := h.get(s); f.is(unconfirmedBad, confirmedBad) {
 		h.set(fact{
-			Finding: Finding{Subject: s, Result: unchecked, Advice: Advice{Code: CodeRecordMissing}, TTL: assumedTTL},
+			Subject: s, Result: unchecked, Advice: Advice{Code: CodeRecordMissing}, TTL: assumedTTL,
 			excused: f.excused,
 			since:   f.since,
 		})

@@ -389,7 +389,7 @@ func TestTransitions(t *testing.T) {
 		onPartial, onBad condition
 	}{
 		{fact{}, unseen, confirmedPartial, confirmedBad},
-		{fact{Finding: Finding{Advice: missing.Advice}}, renamed, confirmedPartial, confirmedBad},
+		{fact{Advice: missing.Advice}, renamed, confirmedPartial, confirmedBad},
 		{fact{Finding: good, assumed: true}, assumed, unconfirmedPartial, unconfirmedBad},
 		{fact{Finding: good}, setUp, unconfirmedPartial, unconfirmedBad},
 		{fact{Finding: copyOf(key1)}, copied, unconfirmedPartial, unconfirmedBad},

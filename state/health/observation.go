@@ -48,7 +48,7 @@ func (o *observation) get(s Subject) fact {
 			return o.facts[i]
 		}
 	}
-	return fact{Finding: Finding{Subject: s, TTL: assumedTTL}}
+	return fact{Subject: s, TTL: assumedTTL}
 }
 
 // has reports whether anything is stored about s, if only that it awaits a check.
@@ -103,7 +103,7 @@ func (o *observation) followItems(env *Env) {
 		}
 		switch {
 		case env.VerificationDisabled && env.Verified && f.is(unseen, renamed, assumed):
-			f = fact{Finding: Finding{Subject: f.Subject, Result: Good, CopyOf: f.CopyOf}}
+			f = fact{Subject: f.Subject, Result: Good, CopyOf: f.CopyOf}
 		case f.is(unseen, renamed) && f.since == 0:
 			f.since = env.Now
 			o.changedAt = env.Now

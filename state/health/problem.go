@@ -163,7 +163,7 @@ type Problem struct {
 
 // OperatorProblem returns a problem of the whole domain for which the operator is responsible.
 func OperatorProblem(code string, severity Severity) Problem {
-	return Problem{Advice: Advice{Code: code}, Severity: severity, Responsible: Operator}
+	return Problem{Code: code, Severity: severity, Responsible: Operator}
 }
 
 func (p Problem) isStolenKey() bool { return p.Code == CodeStolenKeyPublished }

@@ -101,7 +101,6 @@ var restrictedImports = []struct {
 	{"github.com/danielgtaylor/huma/...", packageSet{"internal/apiserver/..."}},
 	{"github.com/emersion/go-smtp/...", packageSet{"internal/mail/dmarc/inbox"}},
 	{"github.com/fxamacker/cbor/...", packageSet{"cluster/...", "state/...", "internal/leader"}},
-	{"github.com/go-json-experiment/...", packageSet{"internal/apiserver/request"}},
 	{"github.com/hashicorp/...", packageSet{"cluster", "cluster/disk", "cluster/peer"}},
 	{"github.com/jotaen/kong-completion", packageSet{"internal/cli"}},
 	{"github.com/pelletier/go-toml/...", packageSet{"internal/node", "internal/tomlfile"}},

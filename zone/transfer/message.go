@@ -54,8 +54,7 @@ func parseRequest(wire []byte) (*request, error) {
 
 // checkRequestShape reports whether wire has the structure of a request, and returns the sizes of
 // its question name and of its last record. It bounds the cost of [dns.Msg.Unpack], which runs on
-// the threads that answer queries and would expand hundreds of compressed names in a single HIP
-// record.
+// the threads that answer queries and would expand hundreds of compressed names.
 func checkRequestShape(wire []byte) (nameSize, lastSize int, ok bool) {
 	if len(wire) < headerSize || len(wire) > maxRequestSize {
 		return 0, 0, false

@@ -20,15 +20,15 @@ func newTestServer(t testing.TB, c *fakeSource) *Server {
 	return s
 }
 
-// pointerBombRequest returns a request with one HIP record that fills a datagram with pointers to a
-// long name.
-func pointerBombRequest(t testing.TB) []byte {
+// pointerBombRequest returns a request with n HIP records. Each has as many pointers to a long name as
+// the library accepts.
+func pointerBombRequest(t testing.TB, n int) []byte {
 	m := signedRequest(dns.TypeSOA)
 	m.Question[0].Name = strings.Repeat(strings.Repeat(`\000`, 62)+".", 4)
-	m.Ns = []dns.RR{&dns.RFC3597{
+	m.Ns = slices.Repeat([]dns.RR{&dns.RFC3597{
 		Hdr:   dns.RR_Header{Name: ".", Rrtype: dns.TypeHIP, Class: dns.ClassINET},
-		Rdata: "00000000" + strings.Repeat("c00c", 430),
-	}}
+		Rdata: "00000000" + strings.Repeat("c00c", 10),
+	}}, n)
 	return signAndPack(t, m, testTSIGSecret)
 }
 
@@ -50,7 +50,7 @@ func TestParseRequestRejectsUnusualShapes(t *testing.T) {
 		t.Fatal(err)
 	}
 	for desc, wire := range map[string][]byte{
-		"HIP record":          pointerBombRequest(t),
+		"HIP record":          pointerBombRequest(t, 1),
 		"too many records":    with(func(m *dns.Msg) { m.Ns = slices.Repeat(m.Ns, maxRequestRecords) }),
 		"too large":           with(func(m *dns.Msg) { m.Extra = []dns.RR{padding, m.IsTsig()} }),
 		"two TSIG records":    with(func(m *dns.Msg) { m.Extra = slices.Repeat(m.Extra, 2) }),
@@ -187,7 +187,7 @@ func TestQuerySerialIgnoresParentSOA(t *testing.T) {
 
 // BenchmarkPointerBombRequest shows why requests are screened before the library unpacks them.
 func BenchmarkPointerBombRequest(b *testing.B) {
-	wire := pointerBombRequest(b)
+	wire := pointerBombRequest(b, 40)
 	b.Run("Unpack", func(b *testing.B) {
 		for b.Loop() {
 			new(dns.Msg).Unpack(wire)

@@ -185,12 +185,10 @@ func FromProposeError(err error) *Error {
 // AsClientError converts an error from a handler to an [Error]. It returns nil for an internal
 // error, which must be logged and not shown to the caller.
 func AsClientError(err error) *Error {
-	var p *Error
-	if errors.As(err, &p) {
+	if p, ok := errors.AsType[*Error](err); ok {
 		return p
 	}
-	var r *apply.Rejection
-	if errors.As(err, &r) {
+	if r, ok := errors.AsType[*apply.Rejection](err); ok {
 		return FromRejection(r)
 	}
 	if errors.Is(err, keyring.ErrWrongKEK) {

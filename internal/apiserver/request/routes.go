@@ -192,8 +192,7 @@ func (rs *Routes) addRoute(op *huma.Operation) {
 	if op.MaxBodyBytes != 0 {
 		r.maxBodySize, r.usesBulkTimeout = op.MaxBodyBytes, true
 	}
-	// huma rejects a body of exactly MaxBodyBytes.
-	op.MaxBodyBytes = r.maxBodySize + 1
+	op.MaxBodyBytes = r.maxBodySize
 	op.BodyReadTimeout = rs.config.BodyReadTimeout
 	if r.usesBulkTimeout {
 		op.BodyReadTimeout = bulkRouteTimeout

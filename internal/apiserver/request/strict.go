@@ -2,14 +2,13 @@ package request
 
 import (
 	"bytes"
+	"encoding/json/jsontext"
+	"encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
 	"strconv"
 	"strings"
-
-	"github.com/go-json-experiment/json" // becomes encoding/json/v2 in Go 1.27
-	"github.com/go-json-experiment/json/jsontext"
 )
 
 const (

@@ -14,7 +14,7 @@ var release, commit, date string
 
 // Toolchain is the oldest version of Go that may build a release. It repeats the toolchain line of
 // go.mod, which the go command does not record in a program.
-const Toolchain = "go1.27.3"
+const Toolchain = "go1.27.5"
 
 // IsOlderThanToolchain reports whether goVersion, a result of [runtime.Version], precedes
 // [Toolchain]. It returns false for a version that it cannot parse.
