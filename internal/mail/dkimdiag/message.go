@@ -102,14 +102,14 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	for header := range headerFields(string(head)) {
 		name, value := cutField(header)
 		wasReceived = wasReceived || isAddedInTransit(name)
-		// Names are compared as the DKIM library compares them. strings.ToLower differs outside
-		// ASCII.
+		// Like the DKIM library, fold only ASCII. Other letters would make the name longer.
+		isSignature := len(name) == len(signatureFieldName) && strings.EqualFold(name, signatureFieldName)
 		switch {
 		case indicatesBounce(name, value):
 			return nil, errBounce
 		case strings.EqualFold(name, "From"):
 			from["From"] = append(from["From"], strings.Join(strings.Fields(value), " "))
-		case strings.EqualFold(name, signatureFieldName) && len(m.Signatures) < maxSignatures:
+		case isSignature && len(m.Signatures) < maxSignatures:
 			if s, ok := parseSignature(value); ok {
 				s.headerIndex = len(m.headers)
 				m.Signatures = append(m.Signatures, s)
@@ -215,7 +215,7 @@ func headerFields(head string) iter.Seq[string] {
 // cutField splits a header field into its name and its value.
 func cutField(header string) (name, value string) {
 	name, value, _ = strings.Cut(header, ":")
-	return strings.TrimSpace(name), value
+	return strings.Trim(name, " \t"), value
 }
 
 // parseSignature parses the value of a DKIM-Signature field (RFC 6376, section 3.2). It reports

@@ -20,6 +20,11 @@ func TestReadMessageExtractsKeyNames(t *testing.T) {
 		"no signature or body": {"Received: by r.test\nFrom: orders@customer.example\n", "orders@customer.example", nil},
 		"signature without a selector": {"DKIM-Signature: v=1; d=customer.example\nFrom: a@customer.example\n\n",
 			"a@customer.example", nil},
+		"names that only resemble a signature's": {
+			"DKIM-\u017fignature: d=a.example; s=b\nDKIM-Signature\u00a0: d=a.example; s=c\n" +
+				"dkim-signature : d=a.example; s=d\nFrom: a@a.example\n\n",
+			"a@a.example", []string{"d._domainkey.a.example"},
+		},
 		"too many signatures": {strings.Repeat("DKIM-Signature: d=a.example; s=b\n", 50) +
 			"From: a@a.example\n\n", "a@a.example", slices.Repeat([]string{"b._domainkey.a.example"}, maxSignatures)},
 	} {
