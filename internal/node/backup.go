@@ -39,6 +39,7 @@ const ageMagic = "age-encryption.org/"
 // ParseRecipients parses age public keys.
 func ParseRecipients(texts []string) (list []age.Recipient, err error) {
 	for _, text := range texts {
+		//lint:ignore SA1019 Recovery files have X25519 keys.
 		parsed, err := age.ParseRecipients(strings.NewReader(text))
 		if err != nil {
 			// Do not quote the text, which may be a private key.

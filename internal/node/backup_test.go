@@ -21,6 +21,7 @@ import (
 // newAgeKey generates an age key pair, and returns the public key and a file with the private key.
 func newAgeKey(t *testing.T) (public, file string) {
 	t.Helper()
+	//lint:ignore SA1019 See recoveryFile.
 	pair, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
@@ -145,6 +146,7 @@ func encryptText(t *testing.T, public, text string) string {
 // A private key given by mistake must not appear in the error, and an empty value must not result
 // in an unencrypted backup.
 func TestParseRecipientsRejectsInvalidKeys(t *testing.T) {
+	//lint:ignore SA1019 See recoveryFile.
 	pair, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)

@@ -182,6 +182,7 @@ func (in *Installer) ensureRecoveryFile(env *cmdenv.Env, path, clusterID string,
 	isNew := errors.Is(err, fs.ErrNotExist)
 	if isNew {
 		r.kek = newKEKLine(1)
+		//lint:ignore SA1019 See recoveryFile.
 		r.backupKey, err = age.GenerateX25519Identity()
 	}
 	if err != nil {

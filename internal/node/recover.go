@@ -277,6 +277,7 @@ func (c *RecoverCompromisedCmd) commit(
 		path := config.Keys.KEKFile
 		return asNodeUser(c.Config, func() error { return replaceFile(path, lines, 0o600) }, filepath.Dir(path))
 	}
+	//lint:ignore SA1019 See recoveryFile.
 	backupKey, err := age.GenerateX25519Identity()
 	if err != nil {
 		return err

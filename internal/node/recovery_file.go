@@ -18,6 +18,9 @@ import (
 
 // A recoveryFile holds all that a restore needs besides a backup, so that operators have only one
 // file to keep safe. Commands that read one of these keys from a file also accept the recovery file.
+//
+// The age package deprecates X25519 keys, because they are not post-quantum. But operators have
+// stored them, and Debian 12's age program cannot open a backup with a newer kind.
 type recoveryFile struct {
 	ca        nodes.CA
 	backupKey *age.X25519Identity
@@ -50,6 +53,7 @@ func readRecoveryFile(path string) (r recoveryFile, err error) {
 	}
 	defer clear(text)
 	first, _, _ := strings.Cut(string(ageIdentityLines(text)), "\n")
+	//lint:ignore SA1019 See recoveryFile.
 	if r.backupKey, err = age.ParseX25519Identity(first); err != nil {
 		return r, fmt.Errorf("%s is not a complete recovery file: copy it again, "+
 			"or move it away to start with new keys", path)
