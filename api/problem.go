@@ -18,8 +18,8 @@ type Problem struct {
 	Detail              string `json:"detail" doc:"Human-readable description of the error, including the offending input and any remedy."`
 	Field               string `json:"field,omitempty" example:"domain" doc:"Body field, path parameter, query parameter or header that caused the error."`
 	InvalidDomainReason string `json:"invalid_domain_reason,omitempty" enum:"invalid_name,public_suffix,mailbox_provider" doc:"Machine-readable reason why a new domain's name is invalid. invalid_name: mail cannot be sent from the name. public_suffix: it is a public suffix, such as co.uk. mailbox_provider: it belongs to a mail provider, such as gmail.com."`
-	// Errors lists all errors if the request has more than one.
-	Errors               []FieldError `json:"errors,omitempty" doc:"All errors, if there is more than one."`
+	// Errors lists the errors if the request has more than one.
+	Errors               []FieldError `json:"errors,omitempty" doc:"The errors, if there is more than one. The list may end after 100."`
 	ConflictingDomainIDs []string     `json:"conflicting_domain_ids,omitempty" doc:"IDs of the conflicting domains."`
 	RetryAt              *time.Time   `json:"retry_at,omitempty" doc:"Earliest time at which a retry can succeed, if known."`
 
