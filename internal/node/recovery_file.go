@@ -53,7 +53,6 @@ func readRecoveryFile(path string) (r recoveryFile, err error) {
 	}
 	defer clear(text)
 	first, _, _ := strings.Cut(string(ageIdentityLines(text)), "\n")
-	//lint:ignore SA1019 See recoveryFile.
 	if r.backupKey, err = age.ParseX25519Identity(first); err != nil {
 		return r, fmt.Errorf("%s is not a complete recovery file: copy it again, "+
 			"or move it away to start with new keys", path)
