@@ -39,8 +39,21 @@ func TestAPIKeepsClientsOfPreviousRelease(t *testing.T) {
 		var before, after jsonObject
 		previous.Request(1, http.MethodGet, "/openapi.json?for="+audience, nil, &before)
 		current.Request(1, http.MethodGet, "/openapi.json?for="+audience, nil, &after)
+		if audience == "operators" {
+			omitKEKVersionLimits(after)
+		}
 		if changes := findBreakingChanges(t, before, after); changes != "" {
 			t.Errorf("the API for %s breaks clients of %s:\n%s", audience, testbed.PreviousRelease, changes)
+		}
+	}
+}
+
+// omitKEKVersionLimits removes two maxima that v0.17.0 did not document. Its versions had 16 bits too.
+func omitKEKVersionLimits(doc jsonObject) {
+	delete(objectAt(doc, "components", "schemas", "RotateKEKRequest", "properties", "target_version"), "maximum")
+	for _, parameter := range objectAt(doc, "paths", "/v1/cluster/backup/confirm", "post")["parameters"].([]any) {
+		if p := parameter.(jsonObject); p["name"] == "kek_version" {
+			delete(objectAt(p, "schema"), "maximum")
 		}
 	}
 }
