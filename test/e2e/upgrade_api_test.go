@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"encoding/json"
+	"math"
 	"net/http"
 	"os/exec"
 	"path/filepath"
@@ -40,7 +41,7 @@ func TestAPIKeepsClientsOfPreviousRelease(t *testing.T) {
 		previous.Request(1, http.MethodGet, "/openapi.json?for="+audience, nil, &before)
 		current.Request(1, http.MethodGet, "/openapi.json?for="+audience, nil, &after)
 		if audience == "operators" {
-			omitKEKVersionLimits(after)
+			addKEKVersionLimits(before)
 		}
 		if changes := findBreakingChanges(t, before, after); changes != "" {
 			t.Errorf("the API for %s breaks clients of %s:\n%s", audience, testbed.PreviousRelease, changes)
@@ -48,12 +49,12 @@ func TestAPIKeepsClientsOfPreviousRelease(t *testing.T) {
 	}
 }
 
-// omitKEKVersionLimits removes two maxima that v0.17.0 did not document. Its versions had 16 bits too.
-func omitKEKVersionLimits(doc jsonObject) {
-	delete(objectAt(doc, "components", "schemas", "RotateKEKRequest", "properties", "target_version"), "maximum")
+// addKEKVersionLimits documents the maximum that a KEK's version has in v0.17.0, where it is a uint16.
+func addKEKVersionLimits(doc jsonObject) {
+	objectAt(doc, "components", "schemas", "RotateKEKRequest", "properties", "target_version")["maximum"] = math.MaxUint16
 	for _, parameter := range objectAt(doc, "paths", "/v1/cluster/backup/confirm", "post")["parameters"].([]any) {
 		if p := parameter.(jsonObject); p["name"] == "kek_version" {
-			delete(objectAt(p, "schema"), "maximum")
+			objectAt(p, "schema")["maximum"] = math.MaxUint16
 		}
 	}
 }

@@ -102,7 +102,7 @@ func ReadMessage(in io.Reader) (*Message, error) {
 	for header := range headerFields(string(head)) {
 		name, value := cutField(header)
 		wasReceived = wasReceived || isAddedInTransit(name)
-		// Like the DKIM library, fold only ASCII. Other letters would make the name longer.
+		// The DKIM library folds only ASCII. Any other letter has several bytes, so the lengths differ.
 		isSignature := len(name) == len(signatureFieldName) && strings.EqualFold(name, signatureFieldName)
 		switch {
 		case indicatesBounce(name, value):
