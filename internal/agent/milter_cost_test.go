@@ -3,7 +3,6 @@ package agent
 import (
 	"encoding/binary"
 	"io"
-	"math"
 	"net"
 	"regexp"
 	"runtime"
@@ -51,6 +50,9 @@ func (m rawMessage) packets() (session []byte) {
 var verdict = regexp.MustCompile(`DKIM-Signature|y451 4\.|y550 5\.`)
 
 // cpuTime passes m to the milter, and returns the CPU time that the process used meanwhile.
+//
+// GOMAXPROCS must be 1. Linux adds the time of a thread on another processor only when that thread
+// sleeps, or at a timer tick, so most of the milter's work could otherwise be missing.
 func (env *milterEnv) cpuTime(t *testing.T, m rawMessage) time.Duration {
 	t.Helper()
 	now := func() time.Duration {
@@ -89,8 +91,9 @@ func TestMilterCostIsLinear(t *testing.T) {
 	const (
 		size     = 48_000 // just below maxSignedFieldBytes
 		maxRatio = 20
-		numTries = 5 // garbage collection and other goroutines can only add to a measurement
+		numTries = 5 // garbage collection and other goroutines disturb a measurement
 	)
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	env := startMilter(t, nil)
 	key, err := keystest.NewSource().TakePair(t.Context(), keys.Ed25519) // RSA would hide other costs
 	if err != nil {
@@ -153,13 +156,15 @@ func TestMilterCostIsLinear(t *testing.T) {
 	}
 	fill := func(unit string) string { return strings.Repeat(unit, size/len(unit)) }
 
+	// The median ignores a disturbance in either direction. The minimum would select one.
 	measureOrdinary := func() time.Duration {
-		least := time.Duration(math.MaxInt64)
-		for range numTries {
-			least = min(least, env.cpuTime(t, parts["list"](fill("a@b.test,"))))
+		times := make([]time.Duration, numTries)
+		for i := range times {
+			times[i] = env.cpuTime(t, parts["list"](fill("a@b.test,")))
 		}
 		runtime.GC() // so that none is running during the next measurement
-		return least
+		slices.Sort(times)
+		return times[numTries/2]
 	}
 	ordinary := measureOrdinary()
 	for name, build := range parts {
