@@ -170,9 +170,16 @@ func (pc *parentChecker) dueZones(now time.Time) (list []dnsdata.Name) {
 	defer pc.mu.Unlock()
 	old := pc.historyByZone
 	pc.historyByZone = make(map[dnsdata.Name]*parentCheckHistory)
-	for p := range pc.Node.State().PlatformConfig().AllZones() {
+	st := pc.Node.State()
+	for p := range st.PlatformConfig().AllZones() {
 		z := old[p.Apex]
-		if z == nil {
+		switch {
+		case z != nil:
+		case old != nil && st.Lists().DomainCountInState(state.DomainVerified) > 0:
+			// The operator has just added the zone, and new customers get hosts in it, although the
+			// registrar may need a day. No mail depends on it yet, so one failed check is enough.
+			z = &parentCheckHistory{health: zoneHealth{numConsecutiveFailures: failedChecksUntilZoneDown - 1}}
+		default:
 			z = &parentCheckHistory{nextCheckAt: now.Add(pc.randomDurationBelow(maxFirstParentCheckDelay))}
 		}
 		pc.historyByZone[p.Apex] = z

@@ -541,6 +541,36 @@ func TestZoneIsNotMarkedDownWithoutVerifiedDomains(t *testing.T) {
 	})
 }
 
+// An operator adds a zone, and may delegate it only a day later. Customers who sign up meanwhile must
+// get no host in it. An older zone gets a second check, also from a new leader.
+func TestAddedZoneIsMarkedAtFirstCheck(t *testing.T) {
+	for _, tt := range []struct{ isAddedLater, isDown, wantMarked bool }{
+		{isAddedLater: true, isDown: true, wantMarked: true},
+		{isAddedLater: true},
+		{isDown: true},
+	} {
+		withTestCluster(t, func(t *testing.T, tc *testCluster) {
+			apex := parseName(t, "new.test.")
+			addZone := platform.PutZone{Apex: apex, Contact: parseName(t, "hostmaster.new.test.")}
+			tc.leader.cfg.QueryParentZone = (&fakeParentZones{downZones: map[dnsdata.Name]bool{apex: tt.isDown}}).queryParent
+			tc.addDomains("acme", 1, true)
+			if tt.isAddedLater {
+				tc.startTerm()
+				time.Sleep(time.Hour + time.Second)
+				tc.apply(addZone)
+				time.Sleep(dueParentChecksPollInterval)
+			} else {
+				tc.apply(addZone)
+				tc.startTerm()
+				time.Sleep(maxFirstParentCheckDelay + dueParentChecksPollInterval)
+			}
+			if z, _ := tc.State().PlatformConfig().ZoneByApex(apex); (z.UnresolvableSince != 0) != tt.wantMarked {
+				t.Errorf("%+v: UnresolvableSince = %d", tt, z.UnresolvableSince)
+			}
+		})
+	}
+}
+
 // The first customer must get neither a key nor a host in a zone that was lost before they came.
 func TestLostZoneIsMarkedBeforeFirstDomain(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
