@@ -110,6 +110,8 @@ func (h *MailHost) startRspamdWithPostfix() {
 	}
 	h.WriteHostFile("/etc/rspamd/rspamd.local.lua",
 		strings.Replace(h.otherExample("-- /etc/rspamd/rspamd.local.lua"), "127.0.0.1:8200", h.Address+":8200", 1))
+	// The recipe must also replace an earlier secret.
+	h.Shell(`echo 'vault_token = "none";' >>/etc/rspamd/local.d/dkim_signing.conf`)
 	h.Shell(h.otherExample("chown root:_rspamd"))
 	h.startRspamd()
 	h.startPostfix("inet:127.0.0.1:11332")
