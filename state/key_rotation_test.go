@@ -198,8 +198,7 @@ func TestOnlyEmergenciesWaitForCustomers(t *testing.T) {
 	id := f.startRotation(rotationOfAll(LeakSigned))
 	f.runFor(day)
 	f.wantProgress(id, Progress{Total: 1, Waiting: 1}, false)
-	status := f.st.KeyStatus()
-	if s, n := status.SummarizeExposures(f.now, 10), len(status.DomainsWithLeakedCopies(10)); s.Exposed() || n != 1 {
+	if s, n := f.st.KeyStatus().SummarizeExposures(f.now, 10), countLeakedCopies(f.st); s.Exposed() || n != 1 {
 		t.Errorf("SummarizeExposures() = %+v, with %d copies, want only one copy", s, n)
 	}
 }
@@ -251,9 +250,14 @@ func TestSummaryHasEndDespitePastedKey(t *testing.T) {
 	f.mustApply(AdvanceRotations{})
 	want := f.st.Exposure(f.domain(testID(2)), f.now).Until
 	s := f.st.KeyStatus().SummarizeExposures(f.now, 10)
-	if len(f.st.KeyStatus().DomainsWithLeakedCopies(10)) == 0 || s.Until != want || want == 0 {
+	if countLeakedCopies(f.st) == 0 || s.Until != want || want == 0 {
 		t.Errorf("SummarizeExposures() = %+v, want a copy, and the other domain's end %d", s, want)
 	}
+}
+
+// countLeakedCopies returns the number of domains whose customers publish a leaked key.
+func countLeakedCopies(st State) int {
+	return len(slices.Collect(st.Lists().DomainsPublishingLeakedKeys(ID{})))
 }
 
 func TestRotationSelectsItsDomainsWhenItStarts(t *testing.T) {

@@ -104,12 +104,6 @@ func (v KeyStatus) isMarkingLeaks() bool {
 	return slices.ContainsFunc(v.st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
 }
 
-// DomainsWithLeakedCopies returns up to limit of the domains whose customers publish a copy of a
-// leaked key, which only they can delete.
-func (v KeyStatus) DomainsWithLeakedCopies(limit int) []*Domain {
-	return v.st.findDomains(v.st.indexes[indexLeakedCopies].withPrefix("", limit))
-}
-
 // An ExposureSummary describes the leaked keys of all domains, apart from pasted copies.
 type ExposureSummary struct {
 	Domains []*Domain // those with a leaked key that authd has yet to revoke, oldest leak first

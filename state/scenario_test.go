@@ -160,7 +160,7 @@ func (s *scenario) check(verb string, want []string) string {
 	case verb == "exposed":
 		e := s.st.Exposure(d, s.now)
 		got = append([]string{remaining(e.Until, "no")}, e.Pasted...)
-		all, hasCopy := s.st.KeyStatus().SummarizeExposures(s.now, 1), len(s.st.KeyStatus().DomainsWithLeakedCopies(1)) > 0
+		all, hasCopy := s.st.KeyStatus().SummarizeExposures(s.now, 1), countLeakedCopies(s.st) > 0
 		if hasCopy != (len(e.Pasted) > 0) || (all.Exposed() || hasCopy) != e.Exposed() || all.Until != e.Until {
 			return fmt.Sprintf("the summary %+v for %+v", all, e)
 		}

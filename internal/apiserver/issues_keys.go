@@ -7,6 +7,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/domains"
 	"authd/internal/apiserver/request"
+	"authd/state"
 )
 
 // stolenKeyAdvice returns a sentence to add to an issue of the given kind, or "".
@@ -35,8 +36,11 @@ func (f *facts) stolenKeyAdvice(kind api.IssueKind) string {
 // neither pages nor shares an issue with the next theft.
 func (l *issueList) addStolenKeyCopies() {
 	var names []string
-	for _, d := range l.st.KeyStatus().DomainsWithLeakedCopies(maxCountedDomains) {
+	for d := range l.st.Lists().DomainsPublishingLeakedKeys(state.ID{}) {
 		names = append(names, d.Name.Host())
+		if len(names) == maxCountedDomains {
+			break
+		}
 	}
 	if len(names) == 0 {
 		return
