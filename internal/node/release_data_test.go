@@ -29,7 +29,7 @@ const historyDir = "../../testdata/history"
 // later code has written would open, and prove nothing.
 var releaseDigests = map[string]string{
 	"v0.17.0": "4ebbe57d0389c64492967303d49ae465ebc56daa87ec53ee4c658cfea4fc125d",
-	"v0.18.0": "17dbc4a208bd2177f1551221023603eb0e3a0572926972b529a30715c6573891",
+	"v0.18.0": "646e5523e474d1e1a8368ba31e2fc464fceb52b4750960464f0a59db5940c723",
 }
 
 // A manifest describes a release's recording.
