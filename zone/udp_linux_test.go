@@ -177,15 +177,18 @@ func TestRaiseThreadPriorityOnlyShortensSlice(t *testing.T) {
 
 func TestRaiseThreadPriorityKeepsCustomPolicy(t *testing.T) {
 	onOwnThread(func() {
-		batch := &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_BATCH}
-		if err := unix.SchedSetAttr(0, batch, 0); err != nil {
-			t.Error(err)
-			return
-		}
 		before, err := unix.SchedGetAttr(0, 0)
 		if err != nil {
 			t.Error(err)
 			return
+		}
+		// Only root may raise a priority, so the thread keeps its nice value and any custom policy.
+		if before.Policy == unix.SCHED_NORMAL {
+			before.Policy = unix.SCHED_BATCH
+			if err := unix.SchedSetAttr(0, before, 0); err != nil {
+				t.Error(err)
+				return
+			}
 		}
 		raiseThreadPriority()
 		if after, err := unix.SchedGetAttr(0, 0); err != nil || *after != *before {
