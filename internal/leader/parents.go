@@ -177,7 +177,7 @@ func (pc *parentChecker) dueZones(now time.Time) (list []dnsdata.Name) {
 		case z != nil:
 		case old != nil && st.Lists().DomainCountInState(state.DomainVerified) > 0:
 			// The operator has just added the zone, and new customers get hosts in it, although the
-			// registrar may need a day. No mail depends on it yet, so one failed check is enough.
+			// registrar may need a day. No key in it signs yet, so one failed check is enough.
 			z = &parentCheckHistory{health: zoneHealth{numConsecutiveFailures: failedChecksUntilZoneDown - 1}}
 		default:
 			z = &parentCheckHistory{nextCheckAt: now.Add(pc.randomDurationBelow(maxFirstParentCheckDelay))}
