@@ -56,6 +56,9 @@ type outageWorld struct {
 	serverNames []string // of a delegated domain, ID.ns1 and ID.ns2
 	numSteps    int
 	stop        func()
+	// anycastOwner is the machine to which anycast leads, if it was the only one to respond to the last
+	// poll that any did.
+	anycastOwner *machine
 
 	indexed      state.State
 	fresh, stale *zone.Responder
@@ -144,6 +147,12 @@ func (w *outageWorld) responds(m *machine) bool {
 }
 
 func (w *outageWorld) memberStatus(context.Context) (list []cluster.MemberStatus) {
+	isSilent := func(m *machine) bool { return !w.responds(m) }
+	if responding := slices.DeleteFunc(slices.Clone(w.machines), isSilent); len(responding) == 1 {
+		w.anycastOwner = responding[0]
+	} else if len(responding) > 1 {
+		w.anycastOwner = nil
+	}
 	for _, m := range w.machines {
 		s := cluster.MemberStatus{Member: cluster.Member{ID: m.id, Address: m.ipv4.String() + ":7301"}}
 		if w.responds(m) {
@@ -362,9 +371,10 @@ func TestWithdrawalSimulation(t *testing.T) {
 	}
 	faults := []machineFault{silent, silent, flapping, notServing, lagging, leaderless, markedDown}
 	numWithdrawn := 0
+	seed := testenv.Get(t, 1)
 	for run := range testenv.Size(14, 1000) {
 		synctest.Test(t, func(t *testing.T) {
-			random := rand.New(rand.NewPCG(testenv.Get(t, 1), uint64(run)))
+			random := rand.New(rand.NewPCG(seed, uint64(run)))
 			layout := layouts[run%len(layouts)]
 			w := newOutageWorld(t, 5, layout...)
 			records := make([]machineRecord, len(w.machines))
@@ -437,7 +447,7 @@ func (w *outageWorld) checkSafety(when string, layout []string) {
 	published := w.parse(strings.Join(layout, " "))
 	countMachines := func(list []netip.Addr) (n int) {
 		for _, m := range w.machines {
-			if slices.Contains(list, m.ipv4) {
+			if slices.Contains(list, m.ipv4) || m == w.anycastOwner && slices.Contains(list, anycast) {
 				n++
 			}
 		}
