@@ -87,7 +87,8 @@ func TestRestoreKeepsEndings(t *testing.T) {
 				if isLeft && !isTrusted && slices.Contains(h.stolen, key) {
 					t.Errorf("the stolen key %s is still in DNS", left[key])
 				}
-				if !isLeft && isTrusted {
+				// A domain that the backup has as deleted loses its keys on the deletion's schedule.
+				if !isLeft && isTrusted && !isKeyOfDeletedDomain(backup, key) {
 					t.Errorf("the clean key %s was revoked", name)
 				}
 			}
@@ -164,6 +165,17 @@ func (h *history) listPublishedKeys(selects func(api.KeyDetails) bool) map[strin
 		}
 	}
 	return names
+}
+
+// isKeyOfDeletedDomain reports whether key, from [history.listPublishedKeys], belongs to a domain that
+// is deleted in st.
+func isKeyOfDeletedDomain(st state.State, key string) bool {
+	for d := range st.Domains(state.ID{}) {
+		if d.State == state.DomainDeleting && strings.HasPrefix(key, d.ID.String()) {
+			return true
+		}
+	}
+	return false
 }
 
 // restore replaces the state as "authd init --restore --replace" does, and returns the script.
