@@ -231,6 +231,7 @@ func (c *dnsChecker) startDueChecks(now int64) {
 			job.isQuick = e.mayBeQuick(d, now, c.routineInterval())
 			e.countsAtOnce = false
 			ctx, budget := dnsprobe.WithQueryBudget(c.ctx, priority)
+			budget.MarkScheduled()
 			e.running = &runningCheck{preempt: budget.Release, done: make(chan struct{})}
 			c.numRunning[l]++
 			c.wg.Go(func() {

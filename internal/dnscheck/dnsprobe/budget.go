@@ -17,6 +17,8 @@ type QueryBudget struct {
 	startedAt time.Time
 	turn      time.Time // the check's place in its class, which the rate limiter sets once
 	cancel    context.CancelCauseFunc
+	// isScheduled is set by [QueryBudget.MarkScheduled].
+	isScheduled bool
 	// queriesLeft is the number of queries that may still be sent, and resolverQueriesLeft is how
 	// many of them may go to resolvers.
 	queriesLeft, resolverQueriesLeft atomic.Int32
@@ -92,6 +94,10 @@ func WithOptionalQueries(ctx context.Context) (optionalCtx context.Context, rele
 		parent.resolverQueriesLeft.Add(max(0, b.resolverQueriesLeft.Load()) - resolverQueries)
 	}
 }
+
+// MarkScheduled records that nobody asked for the check, so that it costs its requester no turn if a
+// server is too busy to start it. It must be called before the first query.
+func (b *QueryBudget) MarkScheduled() { b.isScheduled = true }
 
 // Release cancels the budget's context and frees its resources.
 func (b *QueryBudget) Release() { b.cancel(nil) }

@@ -137,8 +137,8 @@ func (l *rateLimiter) enqueue(to netip.Addr, req Requester, w *waiter) *serverQu
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b, now := w.budget, time.Now()
+	key := turnKey{b.priority, cmp.Or(string(req.RegisteredDomain), req.Tenant)}
 	if b.turn.IsZero() {
-		key := turnKey{b.priority, cmp.Or(string(req.RegisteredDomain), req.Tenant)}
 		next, _ := l.nextTurns.get(key)
 		delay := min(max(next.Sub(now), 0), maxTurnDelay)
 		b.turn = now.Add(delay)
@@ -155,7 +155,15 @@ func (l *rateLimiter) enqueue(to netip.Addr, req Requester, w *waiter) *serverQu
 		l.queues[to] = q
 	}
 	mayBeRefused := !b.priority.isInteractive() && !b.admittedByRateLimiter.Load()
-	if b.ServerBusy() || mayBeRefused && q.numAhead(b) >= maxWaitersAhead {
+	if b.ServerBusy() {
+		return nil
+	}
+	if mayBeRefused && q.numAhead(b) >= maxWaitersAhead {
+		// The check gives its turn back, unless a later one has been taken. Otherwise each refusal
+		// would make the next more likely, although the requester did not ask again.
+		if next, _ := l.nextTurns.get(key); b.isScheduled && next.Equal(b.turn.Add(turnInterval)) {
+			l.nextTurns.put(key, b.turn, next.Sub(now))
+		}
 		return nil
 	}
 	b.admittedByRateLimiter.Store(true)

@@ -218,3 +218,44 @@ func TestLongQueueRefusesOnlyNewBackgroundChecks(t *testing.T) {
 		}
 	})
 }
+
+// A crowd asks twice, and a customer is refused in between. If the customer did not ask for those
+// checks, their next one goes before the crowd's second.
+func TestRefusedScheduledCheckCostsNoTurn(t *testing.T) {
+	for refusals := 1; refusals <= 12; refusals++ {
+		for _, isScheduled := range []bool{true, false} {
+			synctest.Test(t, func(t *testing.T) {
+				s := newBusyServer(t, 0, answerAll)
+				crowd := func() {
+					for n := range maxWaitersAhead + 1 {
+						s.wg.Go(func() { s.check(t.Context(), PriorityLow, freeAccount(n), 1) })
+					}
+					synctest.Wait()
+				}
+				isRefused := func() bool {
+					ctx, budget := WithQueryBudget(t.Context(), PriorityLow)
+					defer budget.Release()
+					if isScheduled {
+						budget.MarkScheduled()
+					}
+					q := query{serverAddr: netip.MustParseAddrPort("192.0.2.1:53"), name: mustName("customer.test")}
+					q.requester.Tenant = "customer"
+					s.send(ctx, "udp", q)
+					return budget.ServerBusy()
+				}
+				crowd()
+				for range refusals {
+					if !isRefused() {
+						t.Fatal("a check behind the crowd was not refused")
+					}
+				}
+				s.wg.Wait()
+				crowd()
+				if got := isRefused(); got == isScheduled {
+					t.Errorf("after %d refusals, scheduled = %t: refused = %t", refusals, isScheduled, got)
+				}
+				s.wg.Wait()
+			})
+		}
+	}
+}
