@@ -95,8 +95,8 @@ func WithOptionalQueries(ctx context.Context) (optionalCtx context.Context, rele
 	}
 }
 
-// MarkScheduled records that nobody asked for the check, so that it costs its requester no turn if a
-// server is too busy to start it. It must be called before the first query.
+// MarkScheduled records that the leader's schedule started the check, which then returns its turn if
+// a server's queue refuses it. It must be called before the first query.
 func (b *QueryBudget) MarkScheduled() { b.isScheduled = true }
 
 // Release cancels the budget's context and frees its resources.

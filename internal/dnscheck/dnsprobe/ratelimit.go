@@ -154,10 +154,10 @@ func (l *rateLimiter) enqueue(to netip.Addr, req Requester, w *waiter) *serverQu
 		})
 		l.queues[to] = q
 	}
-	mayBeRefused := !b.priority.isInteractive() && !b.admittedByRateLimiter.Load()
 	if b.ServerBusy() {
 		return nil
 	}
+	mayBeRefused := !b.priority.isInteractive() && !b.admittedByRateLimiter.Load()
 	if mayBeRefused && q.numAhead(b) >= maxWaitersAhead {
 		// The check gives its turn back, unless a later one has been taken. Otherwise each refusal
 		// would make the next more likely, although the requester did not ask again.

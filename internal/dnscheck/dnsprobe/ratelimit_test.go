@@ -50,13 +50,17 @@ func newBusyServer(t *testing.T, rate uint16, respond func(m *dns.Msg, load int)
 
 func answerAll(m *dns.Msg, _ int) { m.Authoritative = true }
 
+// busyQuery returns a query to the address of a busyServer.
+func busyQuery(r Requester) query {
+	return query{serverAddr: netip.MustParseAddrPort("192.0.2.1:53"), name: mustName("customer.test"), requester: r}
+}
+
 // check sends n queries in a row, and returns the first failure.
 func (s *busyServer) check(ctx context.Context, p Priority, r Requester, n int) error {
 	ctx, budget := WithQueryBudget(ctx, p)
 	defer budget.Release()
-	q := query{serverAddr: netip.MustParseAddrPort("192.0.2.1:53"), name: mustName("customer.test"), requester: r}
 	for range n {
-		m, err := s.send(ctx, "udp", q)
+		m, err := s.send(ctx, "udp", busyQuery(r))
 		if err == nil {
 			err = checkRcode(m)
 		}
@@ -77,6 +81,14 @@ func (s *busyServer) flood(ctx context.Context, p Priority, requester func(n int
 			}
 		})
 	}
+}
+
+// fillQueue starts enough checks, always of the same accounts, that a later one of PriorityLow is refused.
+func (s *busyServer) fillQueue(ctx context.Context) {
+	for n := range maxWaitersAhead + 1 {
+		s.wg.Go(func() { s.check(ctx, PriorityLow, freeAccount(n), 1) })
+	}
+	synctest.Wait()
 }
 
 func freeAccount(n int) Requester { return Requester{Tenant: fmt.Sprint("stranger", n)} }
@@ -226,31 +238,23 @@ func TestRefusedScheduledCheckCostsNoTurn(t *testing.T) {
 		for _, isScheduled := range []bool{true, false} {
 			synctest.Test(t, func(t *testing.T) {
 				s := newBusyServer(t, 0, answerAll)
-				crowd := func() {
-					for n := range maxWaitersAhead + 1 {
-						s.wg.Go(func() { s.check(t.Context(), PriorityLow, freeAccount(n), 1) })
-					}
-					synctest.Wait()
-				}
 				isRefused := func() bool {
 					ctx, budget := WithQueryBudget(t.Context(), PriorityLow)
 					defer budget.Release()
 					if isScheduled {
 						budget.MarkScheduled()
 					}
-					q := query{serverAddr: netip.MustParseAddrPort("192.0.2.1:53"), name: mustName("customer.test")}
-					q.requester.Tenant = "customer"
-					s.send(ctx, "udp", q)
+					s.send(ctx, "udp", busyQuery(Requester{Tenant: "customer"}))
 					return budget.ServerBusy()
 				}
-				crowd()
+				s.fillQueue(t.Context())
 				for range refusals {
 					if !isRefused() {
 						t.Fatal("a check behind the crowd was not refused")
 					}
 				}
 				s.wg.Wait()
-				crowd()
+				s.fillQueue(t.Context())
 				if got := isRefused(); got == isScheduled {
 					t.Errorf("after %d refusals, scheduled = %t: refused = %t", refusals, isScheduled, got)
 				}
@@ -258,4 +262,30 @@ func TestRefusedScheduledCheckCostsNoTurn(t *testing.T) {
 			})
 		}
 	}
+}
+
+// A refusal does not excuse the checks that its requester has started meanwhile.
+func TestRefusalReturnsNoLaterTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, customer := newBusyServer(t, 0, answerAll), Requester{Tenant: "customer"}
+		q := busyQuery(customer)
+		ctx, budget := WithQueryBudget(t.Context(), PriorityLow)
+		defer budget.Release()
+		budget.MarkScheduled()
+		s.fillQueue(t.Context())
+		budget.admittedByRateLimiter.Store(true) // as at the top-level domain
+		s.wg.Go(func() { s.send(ctx, "udp", q) })
+		synctest.Wait()
+		s.check(t.Context(), PriorityLow, customer, 1)
+		budget.admittedByRateLimiter.Store(false)
+		if _, err := s.send(ctx, "udp", q); !errors.Is(err, errServerBusy) {
+			t.Fatalf("send() behind the crowd = %v, want errServerBusy", err)
+		}
+		s.wg.Wait()
+		s.fillQueue(t.Context())
+		if err := s.check(t.Context(), PriorityLow, customer, 1); !errors.Is(err, errServerBusy) {
+			t.Errorf("the third check() = %v, want errServerBusy behind the crowd's second", err)
+		}
+		s.wg.Wait()
+	})
 }
