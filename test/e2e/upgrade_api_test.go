@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"encoding/json"
-	"math"
 	"net/http"
 	"os/exec"
 	"path/filepath"
@@ -40,21 +39,8 @@ func TestAPIKeepsClientsOfPreviousRelease(t *testing.T) {
 		var before, after jsonObject
 		previous.Request(1, http.MethodGet, "/openapi.json?for="+audience, nil, &before)
 		current.Request(1, http.MethodGet, "/openapi.json?for="+audience, nil, &after)
-		if audience == "operators" {
-			addKEKVersionLimits(before)
-		}
 		if changes := findBreakingChanges(t, before, after); changes != "" {
 			t.Errorf("the API for %s breaks clients of %s:\n%s", audience, testbed.PreviousRelease, changes)
-		}
-	}
-}
-
-// addKEKVersionLimits documents the maximum that a KEK's version has in v0.17.0, where it is a uint16.
-func addKEKVersionLimits(doc jsonObject) {
-	objectAt(doc, "components", "schemas", "RotateKEKRequest", "properties", "target_version")["maximum"] = math.MaxUint16
-	for _, parameter := range objectAt(doc, "paths", "/v1/cluster/backup/confirm", "post")["parameters"].([]any) {
-		if p := parameter.(jsonObject); p["name"] == "kek_version" {
-			objectAt(p, "schema")["maximum"] = math.MaxUint16
 		}
 	}
 }

@@ -79,10 +79,7 @@ func startDisasterLab(l *testnet.Lab, nodes ...string) *disasterLab {
 	d.copyFiles(machine1, mailMachine, "signer.token", "/etc/authd-dns/ca.pem")
 	d.shell(mailMachine, `dpkg -i authd-dns-agent.deb
 mv signer.token /etc/authd-dns-agent/token; mv ca.pem /etc/authd-dns-agent
-config=/etc/authd-dns-agent/agent.toml
-# The previous release's file has a key port in place of the milter.
-grep -q '^.milter' $config || { sed -i '/^listen/d' $config; printf '[milter]\nlisten = ["127.0.0.1:8891"]\n' >>$config; }
-echo 'trusted_networks = ["192.0.2.0/24"]' >>$config
+echo 'trusted_networks = ["192.0.2.0/24"]' >>/etc/authd-dns-agent/agent.toml
 `+protectAgentFilesCommands(l)+`systemctl enable --now authd-dns-agent
 `+startRelayScript)
 	d.inbox = testbed.StartInbox(l, "192.0.2.1") // sendMail verifies the mail
