@@ -159,8 +159,9 @@ func (l *rateLimiter) enqueue(to netip.Addr, req Requester, w *waiter) *serverQu
 	}
 	mayBeRefused := !b.priority.isInteractive() && !b.admittedByRateLimiter.Load()
 	if mayBeRefused && q.numAhead(b) >= maxWaitersAhead {
-		// The check gives its turn back, unless a later one has been taken. Otherwise each refusal
-		// would make the next more likely, although the requester did not ask again.
+		// The leader repeats a refused scheduled check by itself. If each attempt cost a turn, every
+		// refusal would make the next more likely. So the check returns its turn, unless its
+		// requester has since taken a later one.
 		if next, _ := l.nextTurns.get(key); b.isScheduled && next.Equal(b.turn.Add(turnInterval)) {
 			l.nextTurns.put(key, b.turn, next.Sub(now))
 		}
