@@ -104,6 +104,10 @@ type Facts struct {
 	// watermark of the secondary that is furthest ahead.
 	Hidden        bool
 	FastestServer Watermark
+
+	// StaleAfter is how soon each server that lacks a first key fails the query for it, so that
+	// resolvers ask another. It is 0 if a server might deny the key instead.
+	StaleAfter Time
 }
 
 // Timing holds the waits of the life cycle, in seconds.
@@ -289,6 +293,7 @@ func (r *Ring) hasBetterThanPartial(f *Facts) bool {
 //
 // A first key does not wait for caches, because receivers have had no reason to ask for it. If a
 // customer's own test looked up the selector too early, the first mail can fail at that resolver.
+// Nor does it wait for a silent server beyond [Facts.StaleAfter].
 func (r *Ring) visibleBefore(f *Facts, t Timing, urgent bool) Time {
 	oldestAnswer := f.Now
 	if r.Used {
@@ -299,6 +304,9 @@ func (r *Ring) visibleBefore(f *Facts, t Timing, urgent bool) Time {
 		return served
 	}
 	timedOut := oldestAnswer - t.PropagationTimeout
+	if !r.Used && f.StaleAfter != 0 {
+		timedOut = oldestAnswer - f.StaleAfter
+	}
 	if f.Hidden {
 		timedOut = min(timedOut, f.FastestServer.AsOf(oldestAnswer))
 	}

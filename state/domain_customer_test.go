@@ -52,6 +52,7 @@ func TestEachAlgorithmHasOwnSelectors(t *testing.T) {
 	f.mustApply(platform.PutPool{ID: "both", Spec: both})
 	c := newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme")
 	c.Pool = "both"
+	c.Imported = true // so that one record verifies it
 	c.Keys = append(c.Keys, fakeKey(keys.Ed25519, "E"))
 	f.mustApply(c)
 	d := f.domain(testID(1))

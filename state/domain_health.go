@@ -1,11 +1,13 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"authd/keys"
 	"authd/state/health"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 // This file keeps a domain's list of problems current. Package health computes that list, but knows
@@ -94,7 +96,7 @@ func (st State) formerProblems(old, d *Domain) (list health.Problems) {
 // hasPublished reports whether the customer has added the record of item, or a copy in its place.
 func (d *Domain) hasPublished(item health.Item) bool {
 	s := item.Subject
-	return !s.IsFromName() && d.health.CountsAsWorking(s) || d.health.CopyAt(s) != 0
+	return s.IsRecord() && d.health.CountsAsWorking(s) || d.health.CopyAt(s) != 0
 }
 
 // recheckAfterPolicyChange updates d.strictPolicies. If a DMARC policy that authd serves gains
@@ -146,10 +148,11 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 		Suspended:            st.isDomainTenantSuspended(d),
 		VerificationDisabled: !st.Settings().RequiresVerification(d),
 		Keyless:              !d.hasKeys(),
+		NeedsTwoKeyRecords:   st.NeedsTwoKeyRecords(d),
 		ExcusesNewRecords:    d.VerifiedAt != 0,
 		Items:                st.healthItems(d),
 		ScopeLabelCount:      d.SigningScopeLabelCount,
-		KeyDueAt:             d.neededRing().keyDueAt(timing),
+		KeyDueAt:             st.keyDueAt(d, d.neededRing()),
 		LeakCachedUntil:      d.LeakCachedUntil,
 		OperatorTips:         st.operatorTips(d, now),
 		UncheckedTips:        d.uncheckedTips(),
@@ -163,36 +166,52 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 	return env
 }
 
-// keyDueAt returns when all waits of the keys in r are over.
+// NeedsTwoKeyRecords reports whether d is verified only once a check finds two of its DKIM records.
+// A customer tends to stop when their mail flows, and with one record, the key could never rotate.
+// The rule is only for a sign-up, because a customer who has sent with one record must get back.
+func (st State) NeedsTwoKeyRecords(d *Domain) bool {
+	return d.Mode == zone.ModeCNAME && d.IsClaim() && !d.Imported && !st.version5AcceptsOneKeyRecord()
+}
+
+// keyDueAt returns when all waits of the keys in r, a ring of d, are over.
 //
 // While no key signs, the domain's mail waits, and that becomes the operator's problem once a key
 // is late. But a key may be waiting rightly: a leaked one keeps its slot for the grace period, and
-// a standby waits for caches if receivers may have queried its name. The result moves no key, and
-// only delays the blame, so we simply take the latest wait of any slot.
-func (r *Ring) keyDueAt(timing keys.Timing) (due keys.Time) {
+// a standby waits for a silent name server, and then for caches if receivers may have queried its
+// name. The result moves no key, and only delays the blame, so we simply take the latest wait of
+// any slot.
+func (st State) keyDueAt(d *Domain, r *Ring) (due keys.Time) {
+	timing := st.KeyTiming()
+	forServers := cmp.Or(st.staleAfter(d, r), timing.PropagationTimeout)
+	if st.version5BlamesWaitForServers() {
+		forServers = 0
+	}
 	for _, s := range r.Slots {
 		var wait keys.Time
 		switch {
 		case s.Stage != keys.Empty && s.Leaked:
 			wait = timing.Grace
 		case s.Stage == keys.Standby && r.Used:
-			wait = timing.Cache
+			wait = forServers + timing.Cache
+		case s.Stage == keys.Standby:
+			wait = forServers
 		}
 		due = max(due, s.Since+wait)
 	}
 	return due
 }
 
-// healthItems returns what checks must look at for d: its records, and then its From names. A
-// delegated domain has an item for each NS record, which leads to all keys. In CNAME mode, each
-// slot has its own. The domain's own name needs no item, because its signature is always aligned.
+// healthItems returns what checks must look at for d: its records, its From names, and their
+// DMARC policy. A delegated domain has an item for each NS record, which leads to all keys. In CNAME
+// mode, each slot has its own. The domain's own name needs no item, because its signature is always
+// aligned.
 func (st State) healthItems(d *Domain) []health.Item {
-	const typicalCount = 6
+	const typicalCount = 7
 	items := make([]health.Item, 0, typicalCount)
 	for i, server := range d.Servers {
 		items = append(items, health.Item{
 			Subject:     health.Delegation(i),
-			MayBeCached: slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used }),
+			MayBeCached: d.hasUsedRing(),
 			Needed:      true,
 			ZoneDown:    st.isZoneDown(server.Platform),
 			KeySigns:    slices.ContainsFunc(d.neededRing().Slots, slotSigns),
@@ -215,7 +234,24 @@ func (st State) healthItems(d *Domain) []health.Item {
 			items = append(items, health.Item{Subject: health.FromName(i), OutsideScope: !from.In(d.SigningScope())})
 		}
 	}
+	if st.ChecksPolicy(d) {
+		items = append(items, health.Item{Subject: health.Policy})
+	}
 	return items
+}
+
+// ChecksPolicy reports whether the checks of d have the subject [health.Policy]. They do not if the
+// operator has set a policy that covers all From names, because the customer is not to blame if
+// that one goes. Receivers that follow RFC 7489 look only at a From name and its registered domain.
+func (st State) ChecksPolicy(d *Domain) bool {
+	policy := d.DMARC
+	if pool, ok := st.platformConfig.Pool(d.Pool); ok && d.Mode == zone.ModeDelegated {
+		policy = cmp.Or(policy, pool.DMARC)
+	}
+	isUncovered := func(from dnsdata.Name) bool {
+		return policy == "" || from != d.Name && d.Name != d.RegisteredDomain
+	}
+	return slices.ContainsFunc(d.FromNames, isUncovered) && !st.version5IgnoresPolicy()
 }
 
 // keyRecordItem returns the item for a slot of r in CNAME mode.

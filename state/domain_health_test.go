@@ -504,7 +504,7 @@ func (f *fixture) mustHaveState(id ID, want DomainState) {
 	}
 }
 
-func TestOneKeyRecordVerifiesDomain(t *testing.T) {
+func TestTwoKeyRecordsVerifyDomain(t *testing.T) {
 	f, id := newFixtureWithPendingCNAMEDomain(t)
 	f.mustApply(f.newDNSCheck(id, health.Bad))
 	f.mustHaveState(id, DomainPending)
@@ -513,6 +513,8 @@ func TestOneKeyRecordVerifiesDomain(t *testing.T) {
 	f.mustHaveState(id, DomainPending)
 	f.advanceClock(hour)
 	f.mustApply(f.newDNSCheck(id, health.Bad, health.Good, health.Bad, health.Good, health.Good))
+	f.mustHaveState(id, DomainPending)
+	f.mustApply(f.newDNSCheck(id, health.Bad, health.Good))
 	if d := f.domain(id); d.State != DomainVerified || d.VerifiedAt != f.now || d.DeleteAt != 0 {
 		t.Errorf("domain = %+v, want verified now with no DeleteAt", d)
 	}

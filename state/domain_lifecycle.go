@@ -360,7 +360,7 @@ func (w *writer) requireDomain(id ID) (*Domain, *apply.Rejection) {
 }
 
 // DeleteDomain is the command that schedules a domain for deletion. With Immediate, which requires
-// a reason, it deletes the domain at once.
+// a reason, it deletes the domain at once. Only an admin may do that to a domain that has not ended.
 type DeleteDomain struct {
 	ID        ID   `cbor:"1,keyasint"`
 	Immediate bool `cbor:"2,keyasint"`
@@ -403,6 +403,12 @@ func (st State) hasWorkingLinks(d *Domain) bool {
 	return resolves && (!d.IsClaim() || d.Imported) && st.requiresRecord(d, health.Tracking)
 }
 
+// hasEnded reports whether d is deleted, and is kept only for its links. A domain that has no key
+// yet needs the delay too, or a stolen token could destroy it before anyone notices.
+func (w *writer) hasEnded(d *Domain) bool {
+	return d.State == DomainDeleting && !d.hasKeys() && w.time >= d.DeletingSince+domainDeletionDelay
+}
+
 func (w *writer) deleteDomainNow(id ID) Result {
 	d, r := w.requireDomain(id)
 	switch {
@@ -410,6 +416,10 @@ func (w *writer) deleteDomainNow(id ID) Result {
 		return Result{ID: id} // already deleted
 	case r != nil:
 		return rejected(r)
+	case !w.actorIsAdminOrNode() && !w.hasEnded(d) && w.ChecksRoleOfPurge():
+		return rejected(domainConflict(d.ID, "domain",
+			"an application can purge %s only once it has been deleted for %d days, and has no keys: "+
+				"wait, or ask the operator", apply.QuoteName(d.Name), domainDeletionDelay/(24*3600)))
 	case w.entry.Reason == "":
 		return rejected(apply.Invalid("reason",
 			"deleting %s immediately requires a reason, because bounces of mail that was already sent will be lost",

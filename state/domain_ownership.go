@@ -211,7 +211,7 @@ func (w *writer) unverifyDomain(_, d *Domain) Result {
 	env := w.healthEnv(d, w.time)
 	var check health.Check
 	for _, item := range env.Items {
-		if d.health.CountsAsWorking(item.Subject) && !item.Subject.IsFromName() {
+		if d.health.CountsAsWorking(item.Subject) && item.Subject.IsRecord() {
 			check.Findings = append(check.Findings, health.Finding{
 				Subject: item.Subject,
 				Result:  health.Bad,

@@ -160,6 +160,7 @@ func (w *writer) vouchForItems(d *Domain, isImport bool) {
 	for _, item := range w.healthItems(d) {
 		s := item.Subject
 		switch {
+		case s == health.Policy: // Only a check can tell whether there is one.
 		case s.IsFromName():
 			if isImport {
 				d.health.Assume(s, 0, w.time)

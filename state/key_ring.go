@@ -153,7 +153,74 @@ func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys
 		AwaitLinkUntil: st.awaitLinkUntil(d, r),
 		Hidden:         st.platformConfig.NodesHidden(),
 		FastestServer:  m.FastestServer,
+		StaleAfter:     st.staleAfter(d, r),
 	}, next
+}
+
+// firstKeyTimeout is twice the time after which a node that cannot catch up is stale, in seconds.
+const firstKeyTimeout = 20
+
+// staleAfter returns [keys.Facts.StaleAfter] for r, a ring of d.
+//
+// A secondary does not know that it is stale. A stale node still denies the names that it lacks in
+// a delegated zone. So d must not lie in a zone that a node may have served for another domain, and
+// r must not have been added to a zone that was in use.
+func (st State) staleAfter(d *Domain, r *Ring) keys.Time {
+	if r.Used || d.State != DomainVerified || st.version5WaitsLongForFirstKey() {
+		return 0
+	}
+	for range st.platformConfig.Secondaries() {
+		return 0
+	}
+	if d.Mode == zone.ModeDelegated && d.signedBeforeStandbyOf(r) {
+		return 0
+	}
+	isOtherZone := func(other *Domain) bool { return other.ID != d.ID && other.Mode == zone.ModeDelegated }
+	for n := range d.Name.Suffixes() {
+		if slices.ContainsFunc(st.OnceVerifiedDomainsNamed(n), isOtherZone) {
+			return 0
+		}
+	}
+	return min(firstKeyTimeout, st.KeyTiming().PropagationTimeout)
+}
+
+// signedBeforeStandbyOf reports whether a key of d was in use when r got its standby.
+func (d *Domain) signedBeforeStandbyOf(r *Ring) bool {
+	i := slices.IndexFunc(r.Slots, func(s keys.Slot) bool { return s.Stage == keys.Standby })
+	for s := range d.allSlots() {
+		if i >= 0 && s.Stage >= keys.Active && s.FirstSigned <= r.Slots[i].Since {
+			return true
+		}
+	}
+	return false
+}
+
+// forgetUse makes the next key of d a first key, if d is deleted and all its keys have ended. Its
+// records become placeholders, which no resolver caches. A customer who returns then waits only if
+// resolvers may still have the answers from before.
+//
+// A claim is left alone, because its names are in use only if another system has served them.
+func (w *writer) forgetUse(d *Domain) {
+	if d.State != DomainDeleting || d.IsClaim() || d.hasKeys() || !d.hasUsedRing() || w.version5RemembersUse() {
+		return
+	}
+	for i := range d.Rings {
+		d.Rings[i].Used = false
+	}
+	w.delayLinks(d)
+}
+
+// delayLinks lets no key of d start before resolvers have dropped the answers that they have now.
+func (w *writer) delayLinks(d *Domain) {
+	for _, item := range w.healthItems(d) {
+		if item.Subject.IsKeyOrNSRecord() {
+			d.health.DelayLink(item.Subject, w.KeyTimeAt(w.goneFromCaches(w.time)))
+		}
+	}
+}
+
+func (d *Domain) hasUsedRing() bool {
+	return slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used })
 }
 
 // awaitLinkUntil returns [keys.Facts.AwaitLinkUntil] for r, a ring of d, or 0 if r must not wait.

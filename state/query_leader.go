@@ -117,6 +117,9 @@ func (st State) RebaseDNSCheck(checked *Domain, check health.Check) RecordDNSChe
 	if slices.ContainsFunc(outdated, health.Subject.IsKeyOrNSRecord) {
 		return NewDNSCheck(checked, check) // the domain was set up again
 	}
+	if !slices.Equal(d.FromNames, checked.FromNames) {
+		outdated = append(outdated, health.Policy)
+	}
 	var kept []health.Finding
 	for _, f := range check.Findings {
 		if i, isFromName := f.Subject.FromIndex(); isFromName {

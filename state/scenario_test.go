@@ -237,6 +237,8 @@ func (s *scenario) add(options []string) {
 		case "imported":
 			c.Keys = s.newKeys([]keys.Algorithm{keys.RSA})
 			c = asImport(c, "old")
+		case "imported-without-key":
+			c.Imported = true
 		case "recovered":
 			c.Recovered = true
 		}

@@ -272,16 +272,20 @@ func (sim *simulation) checkFirstActivation(d *Domain, s keys.Slot, c Command) {
 // checkSwitchPlanned checks that a switch is planned soon if the domain has no good active key, but
 // half of the customer's servers have the record of a slot. The longest TTL of a customer is a day.
 func (sim *simulation) checkSwitchPlanned(d *Domain) {
-	isLinked := false
+	isLinked, numCorrect := false, 0
 	for _, s := range d.Rings[0].Slots {
 		v := sim.customerRecords[d.ID][d.customerRecordIndexOf(s)].lastObserved()
 		if s.Stage == keys.Active && v.leadsTo(s) && !sim.keys[s.Key.Payload].leaked {
 			return
 		}
+		if v.value == customerRecordCorrect {
+			numCorrect++
+		}
 		// A partial record does not prove ownership.
-		isLinked = isLinked || v.value == customerRecordCorrect ||
-			v.value == customerRecordPartial && d.State == DomainVerified
+		isLinked = isLinked || v.value == customerRecordPartial && d.State == DomainVerified
 	}
+	isSignUp := d.Mode == zone.ModeCNAME && d.State == DomainPending && !d.Imported
+	isLinked = isLinked || numCorrect > 1 || numCorrect == 1 && !isSignUp
 	now := sim.trueTime + sim.jumps
 	if at, wait := sim.latestState().KeyStatus().NextSwitch(d, &d.Rings[0], now); isLinked && (at == 0 || at > now+day+2*hour) {
 		sim.t.Fatalf("%s has no good key, and plans no switch soon: at %d, wait %d, %+v", d.Name, at, wait, d.Rings)

@@ -1,8 +1,6 @@
 package state
 
 import (
-	"slices"
-
 	"authd/keys"
 	"authd/state/health"
 	"authd/state/platform"
@@ -126,16 +124,11 @@ func (st State) forNewCluster(now, keepUntil int64, version StorageVersion) (Sta
 // key waits for that answer alone, because an unused ring's empty records cannot be cached. But if
 // receivers query only secondaries, the time of the restore does not say when the answer changed.
 func (w *writer) recoverKeys(d *Domain) {
-	hadKeys := d.hasKeys() || slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used })
-	if hadKeys || w.platformConfig.NodesHidden() {
+	if d.hasKeys() || d.hasUsedRing() || w.platformConfig.NodesHidden() {
 		recoverRings(d, w.KeyTime())
 		return
 	}
-	for _, item := range w.healthItems(d) {
-		if item.Subject.IsKeyOrNSRecord() {
-			d.health.DelayLink(item.Subject, w.KeyTimeAt(w.goneFromCaches(w.time)))
-		}
-	}
+	w.delayLinks(d)
 }
 
 // recoverRings restarts the waits of d's rings. The backup's key clock may have been ahead of now.

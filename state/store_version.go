@@ -34,7 +34,7 @@ import (
 // may skip releases, so a raise must convert from any earlier version in one step.
 
 // MaxStorageVersion is the highest storage version that this program can read and write.
-const MaxStorageVersion = 5
+const MaxStorageVersion = 6
 
 // A StorageVersion determines which releases can read the replicated data. The commands, fields and
 // behavior that a release introduces belong to the next version, and are not used until the cluster

@@ -241,6 +241,7 @@ func (w *writer) storeDomain(old, d *Domain) (changed bool) {
 	w.updateExposure(old, d)
 	w.updateRings(d)
 	w.closeRequests(d)
+	w.forgetUse(d)
 	for i := range d.Rings {
 		w.watermarks.noteWaits(&d.Rings[i])
 	}

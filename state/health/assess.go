@@ -192,6 +192,8 @@ func (a *assessment) diagnose(item Item) (Problem, bool) {
 		// Anyone can add any name. Until the domain is verified, its tenant learns nothing about
 		// other tenants, and gets no advice to weaken DMARC.
 		return Problem{}, false
+	case s == Policy && f.is(unseen):
+		return Problem{}, false // Only a check knows whether the customer has a policy already.
 	case item.OutsideScope && a.env.ScopeLabelCount != 0:
 		return forOperator(s, CodeFromOutsideScope), true
 	case item.OutsideScope && !f.is(confirmedBad):
@@ -230,7 +232,8 @@ func (a *assessment) diagnose(item Item) (Problem, bool) {
 		if !isVerified && s.isDelegation() { // Package state refused it, as in another tenant's zone.
 			return forOperator(s, CodeNameTaken), true
 		}
-		if !isVerified && s.isKeyRecord() { // Only a fresh check can verify the domain.
+		// Only a fresh check can verify the domain. If it lacks a second record, the others say so.
+		if !isVerified && s.isKeyRecord() && !a.lacksKeyRecord(a.env) {
 			return a.awaitingCheck(s, Advice{Code: CodeOldAnswerCached}, a.changedAt), true
 		}
 	}
@@ -241,7 +244,7 @@ func (a *assessment) diagnose(item Item) (Problem, bool) {
 func (a *assessment) severity(item Item, p Problem, best keyPath) Severity {
 	f := a.get(item.Subject)
 	switch {
-	case a.isObsoleteCopy(item):
+	case a.isObsoleteCopy(item), item.Subject == Policy && f.excused:
 		return Tip
 	case a.stopsMail(item, best):
 		return Blocking

@@ -11,6 +11,7 @@ type Env struct {
 	Verified, Deleting, Suspended bool
 	VerificationDisabled          bool // no check runs, so new subjects count as good
 	Keyless                       bool // no slot has a key
+	NeedsTwoKeyRecords            bool // one key record proves no ownership, because its key could not rotate
 	ExcusesNewRecords             bool // the setup is over, so a newly required record is excused
 
 	Items           []Item

@@ -71,7 +71,7 @@ func (h *Health) Discard(s Subject) { h.remove(1 << s) }
 // RequireRecheck makes each item that counts as working unseen. It is for restoring a deleted
 // domain, which was not checked in the meantime. It remembers copies, whose keys may be stolen.
 func (h *Health) RequireRecheck() {
-	for s := Servers + 1; s < numSubjects; s++ {
+	for s := Servers + 1; s < Policy; s++ { // No mail relies on the finding about the policy.
 		if f := h.get(s); f.countsAsWorking() {
 			h.set(fact{
 				Subject: s, Result: unchecked, CopyOf: f.CopyOf, TTL: f.TTL,
@@ -100,6 +100,9 @@ func (h *Health) Rename(s Subject, now int64) {
 // MoveFromNames keeps the findings about From names when their list changes. former holds the old
 // index of each name in the new list, or -1.
 func (h *Health) MoveFromNames(former []int) {
+	if slices.Contains(former, -1) && h.get(Policy).is(setUp) {
+		h.Discard(Policy) // The new name may never have had one.
+	}
 	old := h.observation
 	h.remove(allFromNames)
 	for i, j := range former {

@@ -89,6 +89,17 @@ func (o *observation) isLongSilent(now int64) bool {
 	return f.is(confirmedBad) && now >= f.since+silenceTimeout
 }
 
+// lacksKeyRecord reports whether a new domain has too few key records ever to rotate its key.
+func (o *observation) lacksKeyRecord(env *Env) bool {
+	found := 0
+	for _, item := range env.Items {
+		if item.Subject.isKeyRecord() && item.Needed && o.get(item.Subject).is(setUp) {
+			found++
+		}
+	}
+	return env.NeedsTwoKeyRecords && found < 2
+}
+
 // followItems makes the facts match env.Items. It starts the wait for a check of each new subject,
 // and drops former subjects.
 func (o *observation) followItems(env *Env) {
@@ -102,6 +113,7 @@ func (o *observation) followItems(env *Env) {
 			f.excused = false
 		}
 		switch {
+		case item.Subject == Policy: // Nothing waits for its first check.
 		case env.VerificationDisabled && env.Verified && f.is(unseen, renamed, assumed):
 			f = fact{Subject: f.Subject, Result: Good, CopyOf: f.CopyOf}
 		case f.is(unseen, renamed) && f.since == 0:

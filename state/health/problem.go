@@ -23,6 +23,11 @@ const (
 	firstFromName   = firstKeyRecord + MaxKeyRecords
 	firstDelegation = firstFromName + MaxFromNames
 	numSubjects     = 64
+
+	// Policy is whether receivers find a DMARC policy for each From name, whoever serves it. It never
+	// stops mail, and is excused until a check has found it Good. Until the first finding, nothing
+	// is stored about it, and nothing waits for it.
+	Policy Subject = numSubjects - 1
 )
 
 // These limit the subjects of one domain.
@@ -46,8 +51,13 @@ func (s Subject) FromIndex() (int, bool) { return int(s) - int(firstFromName), s
 // IsFromName reports whether s is a [FromName].
 func (s Subject) IsFromName() bool { return firstFromName <= s && s < firstDelegation }
 
+// IsRecord reports whether s is one of the records that authd asks the customer to add.
+func (s Subject) IsRecord() bool {
+	return s.IsKeyOrNSRecord() || s == Bounce || s == Tracking || s == DMARC
+}
+
 func (s Subject) isKeyRecord() bool  { return firstKeyRecord <= s && s < firstFromName }
-func (s Subject) isDelegation() bool { return firstDelegation <= s }
+func (s Subject) isDelegation() bool { return firstDelegation <= s && s < Policy }
 
 // IsKeyOrNSRecord reports whether s is a key record or an NS record. Only those prove ownership.
 func (s Subject) IsKeyOrNSRecord() bool { return s.isKeyRecord() || s.isDelegation() }

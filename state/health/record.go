@@ -78,7 +78,7 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 		}
 		h.tips = c.Tips
 		h.provider = c.Provider
-		r.outcome.ProvesOwnership = slices.ContainsFunc(env.Items, r.provesOwnership)
+		r.outcome.ProvesOwnership = slices.ContainsFunc(env.Items, r.provesOwnership) && !h.lacksKeyRecord(env)
 		r.outcome.EndsOwnership = !slices.ContainsFunc(env.Items, r.keepsOwnership)
 	}
 	h.trim()
@@ -105,10 +105,13 @@ func (r *recorder) record(item Item, found Finding) {
 	if found.Advice.Code == CodeDMARCUnreachable && r.toleratesUnreadablePolicy(old) {
 		found.Result = Partial // warns, but does not stop mail
 	}
+	// The first finding about the policy shows no change in the customer's DNS.
+	isFirstPolicy := item.Subject == Policy && old.is(unseen)
+	old.excused = old.excused || isFirstPolicy
 	next := r.nextFact(old, found)
 	next.failureCachedUntil, next.noNewKeyUntil = r.nextCacheTimes(item, old, next)
 	r.set(next)
-	if next.Result != old.Result {
+	if next.Result != old.Result && !isFirstPolicy {
 		r.changedAt = r.env.Now
 	}
 	if old.is(unconfirmedPartial, unconfirmedBad) && next.is(confirmedBad) {
