@@ -25,6 +25,8 @@ type SignerContact struct {
 	SyncedAt int64 `cbor:"5,keyasint,omitempty"`
 	// Unsigned is what its agent reported in the last poll. The ages count from LastRequestAt.
 	Unsigned []api.UnsignedMail `cbor:"6,keyasint,omitempty"`
+	// IsRefused is set once it has polled although its token was revoked.
+	IsRefused bool `cbor:"7,keyasint,omitempty"`
 }
 
 // Merge returns c updated with another observation of the same mail server.
@@ -39,12 +41,14 @@ func (c SignerContact) Merge(other SignerContact) SignerContact {
 		c.Unsigned = other.Unsigned
 	}
 	c.Polls = c.Polls || other.Polls
+	c.IsRefused = c.IsRefused || other.IsRefused
 	c.SyncedAt = max(c.SyncedAt, other.SyncedAt)
 	return c
 }
 
 const (
-	// maxSignerContacts limits the mail servers that a node remembers. Tenants get at most half.
+	// maxSignerContacts limits the mail servers that a node remembers. Tenants, and the holders of
+	// revoked tokens, get at most half.
 	maxSignerContacts = 1000
 	// signerContactRetention is how long it remembers a silent one, in seconds.
 	signerContactRetention = 7 * 24 * 3600
@@ -73,7 +77,7 @@ func (s *signerContacts) record(contacts ...SignerContact) {
 	}
 	for _, c := range contacts {
 		limit := maxSignerContacts
-		if c.Address == "" {
+		if c.Address == "" || c.IsRefused {
 			limit /= 2
 		}
 		key := [2]string{c.TokenID, c.Address}

@@ -176,6 +176,9 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request, attempt *catchUp
 			if p.Status == http.StatusUnauthorized {
 				h.recordUnauthorized(st, r)
 			}
+			if contact, ok := signing.RefusedContact(st, r, h.now()); ok {
+				h.replica.RecordSigner(contact)
+			}
 			signing.WriteError(out, r.URL.Path, p)
 			return
 		}

@@ -7,6 +7,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/internal/apiserver/signing"
 	"authd/state"
 	"authd/state/accounts"
 )
@@ -22,6 +23,10 @@ const (
 
 // addSigners adds the platform's tokens whose mail servers do not follow changes of keys.
 func (l *issueList) addSigners() {
+	for id, addresses := range signing.ListRefusedSigners(l.members, l.now.Unix()) {
+		const format = "token %s was revoked, but is still used by %s. An agent with that token defers all mail"
+		l.add(api.IssueSignerFailing, id, format, id, countWithNames("mail server", addresses)).Remedy = remedyRevokedToken
+	}
 	if !slices.ContainsFunc(l.members, deliversKeys) {
 		return // the missing KEK pages
 	}

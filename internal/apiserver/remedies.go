@@ -140,6 +140,8 @@ const (
 		"As root on a node, that needs no token: --addr unix:DATA_DIR/api.sock"
 	remedySharedToken = "Give each mail server a token of its own, as in docs/how-to/theft.md. " +
 		"Revoke the shared one only when none uses it any more"
+	remedyRevokedToken = "If the mail server is yours, give it a new token as in docs/how-to/theft.md, or stop its " +
+		"agent. Otherwise the caller has a copy of the token, but gets no keys"
 	remedyAskOthers = "Run authd status on the other nodes. If none has a leader, run on the mail server: " +
 		"authd agent check"
 	remedySecondSignature = "Repair what this reports for that domain: authd domain show DOMAIN; " +

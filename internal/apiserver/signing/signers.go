@@ -3,7 +3,9 @@ package signing
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
+	"net/http"
 	"regexp"
 	"slices"
 	"time"
@@ -16,7 +18,8 @@ import (
 )
 
 // These limits say how long a mail server may be silent or behind before operators are told, in
-// seconds. A working one polls every twenty seconds.
+// seconds. A working one polls at least every twenty seconds, and an agent whose token was revoked
+// every minute.
 const (
 	maxSignerSilence = 120
 	maxSignerLag     = 600
@@ -45,6 +48,45 @@ func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
 		defer cancel()
 		_, _, _ = a.Writer.Replica.Propose(ctx, caller.Actor(""), accounts.MarkTokenPolling{ID: caller.ID})
 	}
+}
+
+// RefusedContact returns the contact to record for r, whose token st has refused. It returns false
+// unless r polls the feed with a revoked signer token of the platform.
+func RefusedContact(st state.State, r *http.Request, now time.Time) (c cluster.SignerContact, ok bool) {
+	if r.URL.Path != feedPath || r.URL.Query().Get("wait") == "0" {
+		return c, false
+	}
+	hash := sha256.Sum256([]byte(request.BearerToken(r)))
+	for _, t := range st.Accounts().SnapshotHeader().RevokedTokens {
+		if t.Hash == hash && t.Role == accounts.RoleSigner && t.Tenant == "" {
+			return cluster.SignerContact{
+				TokenID:       t.ID,
+				Address:       request.Source(r),
+				LastRequestAt: now.Unix(),
+				Polls:         true,
+				IsRefused:     true,
+			}, true
+		}
+	}
+	return c, false
+}
+
+// ListRefusedSigners returns the sorted addresses of the mail servers that still poll with a revoked
+// token, by the token's ID.
+func ListRefusedSigners(members []cluster.MemberStatus, now int64) map[string][]string {
+	addresses := make(map[string][]string)
+	for _, m := range members {
+		for _, c := range m.Signers {
+			if c.IsRefused && now-c.LastRequestAt <= maxSignerSilence {
+				addresses[c.TokenID] = append(addresses[c.TokenID], c.Address)
+			}
+		}
+	}
+	for id, list := range addresses {
+		slices.Sort(list)
+		addresses[id] = slices.Compact(list)
+	}
+	return addresses
 }
 
 // originPattern matches the addresses and phrases with which an agent names an origin.

@@ -3,6 +3,7 @@ package signing_test
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -192,6 +193,43 @@ func TestOperatorsSeeFailingSigners(t *testing.T) {
 		if fmt.Sprint(got) != tt.want {
 			t.Errorf("case %d: got %v, want %s", i, got, tt.want)
 		}
+	}
+}
+
+func TestStatusNamesSignerThatPollsWithRevokedToken(t *testing.T) {
+	for _, tt := range []struct {
+		token accounts.AccessToken
+		query string
+		want  bool
+	}{
+		{platformToken, "wait=1", true},
+		{platformToken, "wait=0", false}, // an operator's check
+		{tenantToken, "wait=1", false},
+	} {
+		env := newTestEnv(t)
+		env.Handler.EndLongPolls()
+		f := env.newFeedClient(tt.token)
+		id := servertest.Decode[api.Token](env, env.DoAs("signer", "GET", "/v1/tokens/self", "")).ID
+		check := func(step string, want bool) {
+			t.Helper()
+			issues := servertest.Decode[api.Status](env, env.Do("GET", "/v1/status", "")).Issues
+			got := slices.ContainsFunc(issues, func(i api.Issue) bool {
+				return i.Subject == id && i.Severity == api.IssueWarning && strings.Contains(i.Message, "192.0.2.1")
+			})
+			if got != want {
+				t.Errorf("tenant %q, %s, %s: issues = %+v, want a warning: %t", tt.token.Tenant, tt.query, step, issues, want)
+			}
+		}
+		f.get("", "wait=1")
+		env.MustApply(accounts.RevokeAccessToken{ID: id})
+		check("no call since the revocation", false)
+		for range 5 {
+			f.get("", tt.query)
+			env.SetTime(env.Now.Add(time.Minute))
+			check("a call each minute", tt.want)
+		}
+		env.SetTime(env.Now.Add(2 * time.Minute))
+		check("the calls have ended", false)
 	}
 }
 
