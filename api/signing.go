@@ -58,6 +58,7 @@ type SigningKey struct {
 	Selector    string       `json:"selector"`
 	Domain      string       `json:"domain" doc:"Signing domain (d=) of the signature. It is a platform domain for the second signature, which the pool's cosigning_domain adds."`
 	PrivateKey  SecretString `json:"key,omitempty" doc:"Private key: PKCS #8 PEM for RSA, or the base64-encoded 32-byte seed for Ed25519 (rspamd logs Ed25519 PEM keys that it cannot read). Omitted if the key stays on the nodes; call POST /v1/signatures for each signature in that case."`
+	CompactKey  SecretString `json:"compact_key,omitempty" doc:"Replaces key in the change feed. In base64, one prime of an RSA key (big-endian), from which pubkey yields the rest, or the seed of an Ed25519 key."`
 	Algorithm   string       `json:"alg" enum:"rsa,ed25519"`
 	Bits        int          `json:"bits"`
 	PublicKey   string       `json:"pubkey" doc:"Public key, as in the p= tag of the DNS record."`
@@ -207,6 +208,17 @@ type FromDomainKeys struct {
 	UsesImportedKey  bool              `json:"uses_imported_key,omitempty" doc:"Whether signing_domain signs with an imported key. Tokens limited to a tenant receive no selectors, and no_key_action is defer."`
 	Emergency        bool              `json:"emergency,omitempty" doc:"Whether signing_domain has a stolen key that is about to be revoked. Load these keys before others. An emergency for many domains is announced only where the active key changes, and no item announces its end."`
 	NoKeyAction      string            `json:"no_key_action,omitempty" enum:"defer,reject" doc:"Action to take if selectors is empty. defer: the domain has no active key, or uses an imported key that this token may not use. reject: the tenant is suspended. If it is omitted too, no domain signs for the From domain: delete what you have stored for it."`
+
+	Keys          *SigningDocument `json:"keys,omitempty" doc:"With keys=true, what a request for the keys would return, but with compact_key in place of key, and without a lease. Omitted if selectors is empty, or if the node cannot decrypt all keys: request them from another node then."`
+	SigningTenant string           `json:"signing_tenant,omitempty" example:"acme" doc:"With keys, the tenant that owns signing_domain. A request that names this tenant gets the same keys."`
+}
+
+// WithKeys makes [Client.ListSigningChanges] return the keys too, in batches of about limit items.
+func WithKeys(limit int) RequestOption {
+	return func(r *request) {
+		r.query.Set("keys", "true")
+		r.query.Set("limit", strconv.Itoa(limit))
+	}
 }
 
 // A SigningSelector identifies a signing key without its private part.

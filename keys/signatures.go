@@ -3,7 +3,6 @@ package keys
 import (
 	"context"
 	"crypto"
-	"crypto/ed25519"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -13,8 +12,7 @@ import (
 // A SigningService creates DKIM signatures for mail servers that hold no keys. It is safe for
 // concurrent use.
 type SigningService struct {
-	cpus  chan struct{} // has an element for each signature that is being computed
-	cache parsedKeyCache
+	cpus chan struct{} // has an element for each signature that is being computed
 
 	mu                 sync.Mutex // guards the fields below
 	numPending         int        // number of callers in Sign
@@ -36,9 +34,8 @@ func NewSigningService(numCPUs int) *SigningService {
 }
 
 // Sign signs a SHA-256 digest as DKIM requires (RFC 6376, section 3.3; RFC 8463, section 3). The
-// private key may be in any format that [ParsePrivate] accepts. The client argument identifies the
-// requester, whose pending requests are limited.
-func (s *SigningService) Sign(ctx context.Context, client string, private, digest []byte) ([]byte, error) {
+// client argument identifies the requester, whose pending requests are limited.
+func (s *SigningService) Sign(ctx context.Context, client string, pair *Pair, digest []byte) ([]byte, error) {
 	if !s.addPending(client) {
 		return nil, ErrBusy
 	}
@@ -46,7 +43,11 @@ func (s *SigningService) Sign(ctx context.Context, client string, private, diges
 	select {
 	case s.cpus <- struct{}{}:
 		defer func() { <-s.cpus }()
-		return s.cache.sign(private, digest)
+		hash := crypto.SHA256
+		if pair.Algorithm() == Ed25519 {
+			hash = 0 // Ed25519 signs the digest as its message
+		}
+		return pair.Signer().Sign(rand.Reader, digest, hash)
 	case <-ctx.Done():
 		return nil, fmt.Errorf("%w: %w", ErrBusy, ctx.Err())
 	}
@@ -72,38 +73,4 @@ func (s *SigningService) removePending(client string) {
 	if s.numPendingByClient[client] == 0 {
 		delete(s.numPendingByClient, client)
 	}
-}
-
-// A parsedKeyCache caches parsed private keys, because parsing a key takes as long as signing with
-// it.
-type parsedKeyCache struct {
-	mu              sync.Mutex // guards signerByKeyText
-	signerByKeyText map[string]crypto.Signer
-}
-
-// maxCachedKeys limits the entries in a parsedKeyCache, which use about 4 kB each.
-const maxCachedKeys = 16384
-
-func (c *parsedKeyCache) sign(text, digest []byte) ([]byte, error) {
-	c.mu.Lock()
-	signer, cached := c.signerByKeyText[string(text)]
-	c.mu.Unlock()
-	if !cached {
-		pair, err := ParsePrivate(string(text))
-		if err != nil {
-			return nil, err
-		}
-		signer = pair.Signer()
-		c.mu.Lock()
-		if c.signerByKeyText == nil || len(c.signerByKeyText) >= maxCachedKeys {
-			c.signerByKeyText = map[string]crypto.Signer{}
-		}
-		c.signerByKeyText[string(text)] = signer
-		c.mu.Unlock()
-	}
-	hash := crypto.SHA256
-	if _, ok := signer.Public().(ed25519.PublicKey); ok {
-		hash = 0 // Ed25519 signs the digest as its message
-	}
-	return signer.Sign(rand.Reader, digest, hash)
 }

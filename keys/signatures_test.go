@@ -16,7 +16,7 @@ import (
 // signAndVerify has s sign a digest, and verifies the signature with the standard library.
 func signAndVerify(ctx context.Context, s *SigningService, p *Pair) error {
 	digest := sha256.Sum256([]byte("a message"))
-	signature, err := s.Sign(ctx, "mx", p.PKCS8(), digest[:])
+	signature, err := s.Sign(ctx, "mx", p, digest[:])
 	if err != nil {
 		return err
 	}
@@ -44,9 +44,6 @@ func TestSigningServiceSigns(t *testing.T) {
 		}
 	}
 	wg.Wait()
-	if _, err := s.Sign(ctx, "mx", []byte("no key"), nil); err == nil || errors.Is(err, ErrBusy) {
-		t.Errorf("Sign with a malformed key = %v, want a parse error", err)
-	}
 }
 
 func TestPendingSignaturesAreLimitedPerClient(t *testing.T) { synctest.Test(t, testPendingSignatures) }
@@ -62,7 +59,7 @@ func testPendingSignatures(t *testing.T) {
 		var rejected atomic.Int64
 		for range n {
 			wg.Go(func() {
-				if _, err := s.Sign(ctx, client, make([]byte, 2000), nil); !errors.Is(err, ErrBusy) {
+				if _, err := s.Sign(ctx, client, nil, nil); !errors.Is(err, ErrBusy) {
 					t.Errorf("Sign = %v, want ErrBusy", err)
 				}
 				rejected.Add(1)

@@ -97,9 +97,9 @@ func (kr *Keyring) sealPair(id state.ID, p *keys.Pair) (keys.Key, error) {
 
 // OpenKey decrypts the private key of k, which must be a key of domain d.
 func (kr *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
-	compact, err := kr.config.KEKs.Open(k.Binding(d.ID.String()), k.SealedPrivateKey)
+	compact, err := kr.OpenCompactKey(d, k)
 	if err != nil {
-		return nil, fmt.Errorf("%w: decrypting key %s: %w", ErrWrongKEK, k.Fingerprint(), err)
+		return nil, err
 	}
 	defer clear(compact)
 	p, err := keys.PairFromCompactKey(k.Payload, compact)
@@ -107,6 +107,16 @@ func (kr *Keyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 		return nil, fmt.Errorf("decrypting key %s: %w", k.Fingerprint(), err)
 	}
 	return p, nil
+}
+
+// OpenCompactKey is like [Keyring.OpenKey], but returns [keys.Pair.CompactPrivateKey], which needs
+// no arithmetic. The caller should clear the result after use.
+func (kr *Keyring) OpenCompactKey(d *state.Domain, k keys.Key) ([]byte, error) {
+	compact, err := kr.config.KEKs.Open(k.Binding(d.ID.String()), k.SealedPrivateKey)
+	if err != nil {
+		return nil, fmt.Errorf("%w: decrypting key %s: %w", ErrWrongKEK, k.Fingerprint(), err)
+	}
+	return compact, nil
 }
 
 // checkIDUnused returns an error if id belongs to an existing or deleted domain.

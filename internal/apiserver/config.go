@@ -54,12 +54,13 @@ type Keyring interface {
 	domains.Keyring
 	setup.Keyring
 	OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error)
+	OpenCompactKey(d *state.Domain, k keys.Key) ([]byte, error)
 }
 
 // A DigestSigner signs a message digest with a private key. It is implemented by
 // [keys.SigningService].
 type DigestSigner interface {
-	Sign(ctx context.Context, caller string, private, digest []byte) ([]byte, error)
+	Sign(ctx context.Context, caller string, pair *keys.Pair, digest []byte) ([]byte, error)
 }
 
 // Leader is the subset of [leader.Leader] that the API uses. The methods are documented there.

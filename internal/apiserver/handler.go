@@ -309,7 +309,7 @@ func (h *Handler) registerResources(c *Config) {
 	}
 	signing := &signing.API{
 		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Now: c.Now, Shutdown: h.shutdown,
-		OpenKey: c.Keyring.OpenKey, Sign: c.DigestSigner.Sign,
+		OpenKey: c.Keyring.OpenKey, OpenCompactKey: c.Keyring.OpenCompactKey, Sign: c.DigestSigner.Sign,
 	}
 	domainAPI := domains.New(domains.Config{
 		Writer:        w,

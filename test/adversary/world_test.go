@@ -59,7 +59,7 @@ type adversaryFixture struct {
 	spareKeys           keys.PairSource
 	generatedKeys       []*keys.Pair          // taken from spareKeys; each run gets them in this order
 	keyPairsByRecord    map[string]*keys.Pair // by key record
-	signatureCache      map[[2]string][]byte  // by private key and digest
+	signatureCache      map[[2]string][]byte  // by public key and digest
 	signedMessagesByKey map[string]string     // signed messages, by key identifier
 	dkimResultCache     map[[2]string]bool    // by message and key record
 }
@@ -399,14 +399,10 @@ func (m cachingKeyring) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error)
 
 type cachingDigestSigner struct{ f *adversaryFixture }
 
-func (s cachingDigestSigner) Sign(_ context.Context, _ string, private, digest []byte) ([]byte, error) {
-	key := [2]string{string(private), string(digest)}
+func (s cachingDigestSigner) Sign(_ context.Context, _ string, p *keys.Pair, digest []byte) ([]byte, error) {
+	key := [2]string{p.Payload(), string(digest)}
 	if signature, ok := s.f.signatureCache[key]; ok {
 		return signature, nil
-	}
-	p, err := keys.ParsePrivate(string(private))
-	if err != nil {
-		return nil, err
 	}
 	hash := crypto.SHA256
 	if p.Algorithm() == keys.Ed25519 {

@@ -76,13 +76,18 @@ func (r *Replica) sealKey(id state.ID, p *keys.Pair, imported bool) (k keys.Key,
 
 // OpenKey decrypts the private key of k, unless r.FailKeyOpensAndSnapshots is set.
 func (r *Replica) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
-	if r.FailKeyOpensAndSnapshots {
-		return nil, errors.New("no such key-encryption key")
-	}
-	r.NumKeyOpens++
-	compact, err := r.KEKs.Open(k.Binding(d.ID.String()), k.SealedPrivateKey)
+	compact, err := r.OpenCompactKey(d, k)
 	if err != nil {
 		return nil, err
 	}
 	return keys.PairFromCompactKey(k.Payload, compact)
+}
+
+// OpenCompactKey is like OpenKey, but returns the compact form.
+func (r *Replica) OpenCompactKey(d *state.Domain, k keys.Key) ([]byte, error) {
+	if r.FailKeyOpensAndSnapshots {
+		return nil, errors.New("no such key-encryption key")
+	}
+	r.NumKeyOpens++
+	return r.KEKs.Open(k.Binding(d.ID.String()), k.SealedPrivateKey)
 }

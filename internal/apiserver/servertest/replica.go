@@ -286,12 +286,8 @@ func (r *Replica) StorageVersion(context.Context) cluster.StorageVersionStatus {
 func (r *Replica) LastCaughtUp(context.Context) time.Time { return time.Now().Add(-r.Lag) }
 
 // Sign signs digest in the test's own process.
-func (r *Replica) Sign(_ context.Context, _ string, private, digest []byte) ([]byte, error) {
-	p, err := keys.ParsePrivate(string(private))
-	if err != nil {
-		return nil, err
-	}
-	return p.Signer().Sign(rand.Reader, digest, crypto.SHA256)
+func (r *Replica) Sign(_ context.Context, _ string, pair *keys.Pair, digest []byte) ([]byte, error) {
+	return pair.Signer().Sign(rand.Reader, digest, crypto.SHA256)
 }
 
 // Leader returns "node-1", which is this node, unless r.NodeCondition says that there is none.

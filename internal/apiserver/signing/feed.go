@@ -33,7 +33,7 @@ const (
 )
 
 // A keyFeedHandler serves the feed of changes to signing keys.
-type keyFeedHandler struct{ *API }
+type keyFeedHandler struct{ *keyHandler }
 
 func (h *keyFeedHandler) Register(routes *request.Routes) {
 	request.Register(routes, request.Op("list-signing-changes", "GET "+feedPath,
@@ -42,8 +42,8 @@ func (h *keyFeedHandler) Register(routes *request.Routes) {
 		"`next` value of the previous response. If nothing has changed, the node waits up to `wait` seconds and",
 		"returns no items. Each item replaces the previous item for its From domain. Status 410 means that the",
 		"changes since that cursor are no longer retained: start again without `after`. Items contain no private",
-		"keys; fetch them from `GET /v1/dkim/{domain}`. If that response has different fingerprints than the",
-		"item, the node is lagging: retry the request.",
+		"keys unless you set `keys`; fetch them from `GET /v1/dkim/{domain}`. If that response has different",
+		"fingerprints than the item, the node is lagging: retry the request.",
 	), h.followChanges)
 }
 
@@ -126,6 +126,7 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 	After string `query:"after" maxLength:"100" doc:"The next value of the previous response. Omit it to start from the beginning."`
 	Wait  int    `query:"wait" default:"20" minimum:"0" maximum:"20" doc:"Maximum time to wait for a change, in seconds."`
 	Limit int    `query:"limit" default:"1000" minimum:"1" maximum:"10000" doc:"Approximate maximum number of items to return."`
+	Keys  bool   `query:"keys" doc:"Whether the items include the keys. The node authorizes and logs each key as it does for GET /v1/dkim/{domain}."`
 
 	Unsigned string `header:"Authd-Unsigned-Mail" hidden:"true" maxLength:"1000"` // see api.WithUnsignedMail
 }) (*struct{ Body api.SigningChanges }, error) {
@@ -148,6 +149,9 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 		}
 		st := req.State
 		f := newFeedPageBuilder(st, req.Caller, in.Limit)
+		if in.Keys {
+			f.addKeys = func(item *api.FromDomainKeys, d *state.Domain) { h.addKeys(req, item, d) }
+		}
 		if cursor, err = h.readPage(ctx, f, cursor); err != nil {
 			return nil, err
 		}
@@ -172,6 +176,17 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 			out.Nodes = h.listNodes(req.Caller)
 			return request.Reply(out), nil
 		}
+	}
+}
+
+// addKeys adds the keys of d to item, unless one of them cannot be decrypted. A failure must not
+// fail the page, or one damaged key would stop the feed for all domains.
+func (h *keyFeedHandler) addKeys(r *request.Request, item *api.FromDomainKeys, d *state.Domain) {
+	req := &keyRequest{Request: r, wantsCompactKeys: true}
+	var doc api.SigningDocument
+	if err := h.fillSigningDocument(req, &doc, d); err == nil && !req.hasWithheldKey {
+		item.Keys = &doc
+		item.SigningTenant = d.Tenant
 	}
 }
 

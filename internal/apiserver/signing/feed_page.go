@@ -20,6 +20,7 @@ type feedPageBuilder struct {
 	caller            request.Identity
 	clientNamesTenant bool // the client names the tenant in its key requests
 	limit             int
+	addKeys           func(*api.FromDomainKeys, *state.Domain) // nil unless the client wants the keys
 	// usableCosigningDomains holds the pools' cosigning domains whose keys the client may use.
 	usableCosigningDomains map[tenantFromDomain]bool
 
@@ -252,6 +253,9 @@ func (f *feedPageBuilder) setSigningDomain(item *api.FromDomainKeys, n dnsdata.N
 	}
 	if cosigner := cosigningDomain(f.st, f.caller, d); cosigner != nil {
 		item.Selectors = f.appendSelectors(item.Selectors, cosigner)
+	}
+	if f.addKeys != nil {
+		f.addKeys(item, d)
 	}
 }
 

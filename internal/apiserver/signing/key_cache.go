@@ -14,16 +14,16 @@ import (
 
 const (
 	// maxCachedKeys limits the decrypted keys and the replies in the cache. A key and its reply use
-	// about 9 KiB.
+	// about 9 KiB, and a few more once this node has signed with it.
 	maxCachedKeys = 16384
 	// cacheSweepInterval is the time between sweeps. An unused key stays cached for one to two
 	// intervals. Mail servers request their keys every minute.
 	cacheSweepInterval = 5 * time.Minute
 )
 
-// A keyCache holds decrypted private keys and the encoded replies that contain them. Decrypting a
-// key takes 0.9 ms, because an RSA key is fully validated. A mail server requests its key every
-// minute, but the key changes only every few months.
+// A keyCache holds decrypted private keys and the encoded replies that contain them. Restoring an
+// RSA key from its stored form costs more than the rest of a request. A mail server may request its
+// key every minute, but the key changes only every few months.
 //
 // Entries are indexed by the sealed key and the domain for which it was sealed. A key
 // that was revoked, replaced or resealed is therefore never looked up again, and neither is the key

@@ -2,6 +2,7 @@ package signing
 
 import (
 	"bytes"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"hash/maphash"
@@ -28,6 +29,8 @@ import (
 type keyRequest struct {
 	*request.Request
 	hasWithheldKey bool // a key that belongs in the reply was left out
+	// wantsCompactKeys selects the stored form of each key. That needs no arithmetic, and so no cache.
+	wantsCompactKeys bool
 }
 
 // A keyHandler serves the current signing keys to mail servers.
@@ -165,9 +168,9 @@ func (h *keyHandler) addCosigningKeys(req *keyRequest, out *api.SigningDocument,
 func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d *state.Domain) error {
 	signing := d.SigningKeys()
 	for _, k := range signing {
-		if _, err := h.authorizeAndDecrypt(req.Request, d, k); errors.Is(err, errKeyDenied) {
+		if !req.Caller.CanUseKey(d, k.Key) {
 			req.hasWithheldKey = true
-			out.NoKeyReason = err.Error()
+			out.NoKeyReason = keyDeniedError(d, k).Error()
 			return nil
 		}
 	}
@@ -178,7 +181,7 @@ func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d
 			lastErr = err
 			continue
 		}
-		if out.PrivateKey == "" {
+		if len(out.Selectors) == 0 {
 			out.Selector, out.PrivateKey = key.Selector, key.PEM
 		}
 		out.Selectors = append(out.Selectors, key.SigningKey)
@@ -192,7 +195,8 @@ func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d
 // A decryptedKey is a private key in the formats that signers receive.
 type decryptedKey struct {
 	api.SigningKey
-	PEM api.SecretString `json:"-"`
+	PEM  api.SecretString `json:"-"`
+	pair *keys.Pair       // for signatures on this node
 }
 
 // errKeyDenied is wrapped by the error that authorizeAndDecrypt returns if the caller may not use
@@ -226,7 +230,7 @@ func signsWithImportedKey(d *state.Domain) bool {
 // private part.
 func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Slot) (key decryptedKey, err error) {
 	defer func() { req.hasWithheldKey = req.hasWithheldKey || err != nil }()
-	key, err = h.authorizeAndDecrypt(req.Request, d, k)
+	key, err = h.authorizeAndDecrypt(req, d, k)
 	if errors.Is(err, errKeyDenied) {
 		return decryptedKey{}, err
 	}
@@ -237,7 +241,7 @@ func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Slot) (
 	}
 	if req.Caller.SignsRemotely() {
 		// The private key stays on this node.
-		key.PrivateKey, key.PEM = "", ""
+		key.PrivateKey, key.CompactKey, key.PEM = "", "", ""
 		return key, nil
 	}
 	if h.deliveries.add(delivery{req.Caller.ID, d.ID, key.Fingerprint}) {
@@ -282,9 +286,19 @@ func (s *deliverySet) add(d delivery) bool {
 
 // authorizeAndDecrypt decrypts k, a key of d, if the caller of req may use it. It is the only place
 // that decrypts a key, whether for export or for a signature on this node.
-func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, k keys.Slot) (decryptedKey, error) {
+func (h *keyHandler) authorizeAndDecrypt(req *keyRequest, d *state.Domain, k keys.Slot) (decryptedKey, error) {
 	if !req.Caller.CanUseKey(d, k.Key) {
 		return decryptedKey{}, keyDeniedError(d, k)
+	}
+	if req.wantsCompactKeys {
+		compact, err := h.OpenCompactKey(d, k.Key)
+		if err != nil {
+			return decryptedKey{}, err
+		}
+		defer clear(compact)
+		key := describeKey(d, k)
+		key.CompactKey = api.SecretString(base64.StdEncoding.EncodeToString(compact))
+		return decryptedKey{SigningKey: key}, nil
 	}
 	if key, ok := h.cache.get(d.ID, k.Key); ok {
 		return key, nil
@@ -293,23 +307,26 @@ func (h *keyHandler) authorizeAndDecrypt(req *request.Request, d *state.Domain, 
 	if err != nil {
 		return decryptedKey{}, err
 	}
-	pem := api.SecretString(pair.PKCS8())
+	key := decryptedKey{SigningKey: describeKey(d, k), PEM: api.SecretString(pair.PKCS8()), pair: pair}
+	key.PrivateKey = key.PEM
+	if k.Key.Algorithm() == keys.Ed25519 {
+		key.PrivateKey = api.SecretString(pair.SeedBase64())
+	}
+	h.cache.put(d.ID, k.Key, key)
+	return key, nil
+}
+
+// describeKey returns k, a key of d, without its private part.
+func describeKey(d *state.Domain, k keys.Slot) api.SigningKey {
 	publicKey, _ := mailauth.DKIMKeyTag(k.Key.Payload)
-	key := api.SigningKey{
+	return api.SigningKey{
 		Selector:    k.Selector,
 		Domain:      d.Name.Host(),
-		PrivateKey:  pem,
 		Algorithm:   k.Key.Algorithm().String(),
 		Bits:        k.Key.Bits(),
 		PublicKey:   publicKey,
 		Fingerprint: k.Key.Fingerprint(),
 	}
-	if k.Key.Algorithm() == keys.Ed25519 {
-		key.PrivateKey = api.SecretString(pair.SeedBase64())
-	}
-	out := decryptedKey{key, pem}
-	h.cache.put(d.ID, k.Key, out)
-	return out, nil
 }
 
 // writeKeyError writes the response for a domain that has keys, none of which could be delivered.

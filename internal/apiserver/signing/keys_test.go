@@ -61,6 +61,31 @@ func (env *testEnv) canUseKey(caller, tenant, from, domain, fingerprint string) 
 	return env.DoAs(caller, "POST", "/v1/signatures", servertest.MustJSON(env.T, in)).Code == http.StatusOK
 }
 
+// listFeedKeys returns the keys that caller finds in the feed.
+func (env *testEnv) listFeedKeys(caller string) (list []api.SigningKey) {
+	env.Helper()
+	resp := env.DoAs(caller, "GET", "/v1/dkim/changes?keys=true", "")
+	for _, item := range servertest.Decode[api.SigningChanges](env, resp).Items {
+		if item.Keys != nil {
+			list = append(list, item.Keys.Selectors...)
+		}
+	}
+	return list
+}
+
+func TestFeedOmitsKeysUnlessAskedAndAble(t *testing.T) {
+	env := newTestEnv(t)
+	env.AddDelegatedDomain("acme", "send.customer.example")
+	for query, fails := range map[string]bool{"": false, "?keys=true": true} {
+		env.FailKeyOpensAndSnapshots = fails
+		resp := env.MustDo(http.StatusOK, "GET", "/v1/dkim/changes"+query, "")
+		items := servertest.Decode[api.SigningChanges](env, resp).Items
+		if len(items) == 0 || len(items[0].Selectors) == 0 || items[0].Keys != nil {
+			t.Errorf("query %q, decryption fails: %t: feed = %s, want selectors without keys", query, fails, resp.Body)
+		}
+	}
+}
+
 func TestKeyAccessByTokenRole(t *testing.T) {
 	env := newTestEnv(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/pools/bulk", `{"spf":["ip4:192.0.2.0/24"]}`)
@@ -110,6 +135,12 @@ func TestKeyAccessByTokenRole(t *testing.T) {
 					t.Errorf("%s: usable through the API = %v, want %v", desc, got, want)
 				}
 				d := env.DomainByName(u.domain)
+				inFeed := slices.ContainsFunc(env.listFeedKeys("caller"), func(k api.SigningKey) bool {
+					return k.Domain == u.domain && k.CompactKey != ""
+				})
+				if wantInFeed := want && !token.RemoteSigningOnly; inFeed != wantInFeed {
+					t.Errorf("%s: in the feed = %v, want %v", desc, inFeed, wantInFeed)
+				}
 				if got := state.CanUseKey(&token, d, d.SigningKeys()[0].Key); got != want {
 					t.Errorf("%s: CanUseKey = %v, want %v", desc, got, want)
 				}
@@ -209,6 +240,7 @@ func TestEachKeyDeliveryIsLoggedOnce(t *testing.T) {
 	env.addDomainWithImportedKey("acme", "send.one.example", "default", 0)
 	env.addDomainWithImportedKey("acme", "send.two.example", "default", 0) // the same key
 	env.AddTenantSigners()
+	env.Tokens["follower"] = env.AddToken(platformToken)
 	env.Tokens["keyless"] = env.AddToken(accounts.AccessToken{
 		Role: accounts.RoleSigner, SignerEnforcesFromDomains: true, RemoteSigningOnly: true,
 	})
@@ -233,7 +265,16 @@ func TestEachKeyDeliveryIsLoggedOnce(t *testing.T) {
 		}
 	}
 	fetchAll := func() {
+		follower := servertest.Decode[struct{ ID string }](env, env.DoAs("follower", "GET", "/v1/tokens/self", ""))
+		for _, k := range env.listFeedKeys("follower") {
+			id := env.DomainByName(k.Domain).ID.String()
+			want[line{"private key delivered", follower.ID, "192.0.2.1", k.Domain, k.Selector, k.Fingerprint, id}] = 1
+		}
+		env.listFeedKeys("keyless")
 		for role := range env.Tokens {
+			if role == "follower" {
+				continue // it reads only the feed
+			}
 			for _, name := range []string{"both", "send.customer", "send.one", "send.two", "unknown"} {
 				for _, query := range []string{"", "", "?tenant=acme", "?tenant=globex"} { // once from the cache
 					fetch(role, "/v1/dkim/"+name+".example"+query)

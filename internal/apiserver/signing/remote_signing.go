@@ -64,7 +64,7 @@ func (h *signatureHandler) sign(
 			"remote signing requires a token with key_location=nodes; with this token, fetch the private "+
 				"keys (GET /v1/dkim/{domain}) and sign on the mail server")
 	}
-	private, err := h.authorize(ctx, req, &in.Body)
+	pair, err := h.authorize(ctx, req, &in.Body)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +73,7 @@ func (h *signatureHandler) sign(
 			"this token has reached its limit of signatures per minute on this node (%d); try again in the "+
 				"next minute", req.Caller.Token.MaxSignaturesPerMinute)
 	}
-	signature, err := h.Sign(ctx, req.Caller.Token.ID, []byte(private), in.Body.Digest)
+	signature, err := h.Sign(ctx, req.Caller.Token.ID, pair, in.Body.Digest)
 	if errors.Is(err, keys.ErrBusy) {
 		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeTooManyRequests, "",
 			"%s; retry on another node", err).WithHeader("Retry-After", "1")
@@ -92,35 +92,35 @@ func (h *signatureHandler) sign(
 // caller's token is still valid and may use the key.
 func (h *signatureHandler) authorize(
 	ctx context.Context, req *request.Request, in *api.SignRequest,
-) (private api.SecretString, err error) {
+) (*keys.Pair, error) {
 	if caughtUpAt := h.Replica.LastCaughtUp(ctx); time.Since(caughtUpAt) > maxSigningStaleness {
 		since := "since it started"
 		if !caughtUpAt.IsZero() {
 			since = "for " + time.Since(caughtUpAt).Round(time.Second).String()
 		}
-		return "", request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node has not been in "+
+		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node has not been in "+
 			"sync with the leader %s, so it may not know about revoked tokens; retry on another node", since)
 	}
 	if err := req.Reauthenticate(h.Replica.State(), h.Now()); err != nil {
-		return "", err
+		return nil, err
 	}
 	return h.findKey(req, in)
 }
 
 // findKey returns the signing key that in names. It applies the same rules as GET
 // /v1/dkim/{domain}.
-func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (private api.SecretString, err error) {
+func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (*keys.Pair, error) {
 	if len(in.Digest) != sha256.Size {
-		return "", request.InvalidField("digest",
+		return nil, request.InvalidField("digest",
 			"the digest has %d bytes, but must be a base64-encoded SHA-256 digest of 32 bytes", len(in.Digest))
 	}
 	sender, ok := req.Caller.SenderFor(in.Tenant)
 	if !ok {
-		return "", request.Forbidden("", "%s", noSenderDetail)
+		return nil, request.Forbidden("", "%s", noSenderDetail)
 	}
 	n, err := dnsdata.ParseMailDomain(in.FromDomain)
 	if err != nil {
-		return "", request.InvalidField("from", "%s", err)
+		return nil, request.InvalidField("from", "%s", err)
 	}
 	d := req.State.Sending().ChooseDomain(n, sender).Signer
 	candidates := []*state.Domain{d}
@@ -135,13 +135,13 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (p
 		if !ok || d.Name.Host() != in.SigningDomain {
 			continue
 		}
-		decrypted, err := h.authorizeAndDecrypt(req, d, k)
+		decrypted, err := h.authorizeAndDecrypt(&keyRequest{Request: req}, d, k)
 		if errors.Is(err, errKeyDenied) {
-			return "", request.Forbidden("", "%s", err)
+			return nil, request.Forbidden("", "%s", err)
 		}
-		return decrypted.PEM, err
+		return decrypted.pair, err
 	}
-	return "", request.Conflict("fingerprint",
+	return nil, request.Conflict("fingerprint",
 		"key %s of %s is not active for mail from %s; fetch the current keys again",
 		request.TruncateInput(in.Fingerprint), request.TruncateInput(in.SigningDomain), n.Host())
 }

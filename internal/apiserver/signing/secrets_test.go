@@ -53,7 +53,7 @@ func TestSecretsAreNeverPrintedOrLogged(t *testing.T) {
 		"a signing document": {api.VaultSigningReply{
 			Data: api.SigningDocument{PrivateKey: pem, Selectors: []api.SigningKey{{PrivateKey: pem}}},
 		}, true},
-		"a decrypted key": {decryptedKey{api.SigningKey{PrivateKey: pem}, pem}, true},
+		"a decrypted key": {decryptedKey{SigningKey: api.SigningKey{PrivateKey: pem}, PEM: pem}, true},
 		"a token":         {api.CreatedToken{Secret: secret}, true},
 		"an invitation":   {api.CreatedInvitation{JoinToken: api.SecretString(join.SecretText())}, true},
 	} {

@@ -6,7 +6,7 @@
 //     keeps decrypted keys in a keyCache.
 //   - alignmentHandler tells mail servers whether a tenant may use a message's sender domains.
 //   - signatureHandler signs digests for mail servers that hold no keys.
-//   - keyFeedHandler announces changes to signing keys.
+//   - keyFeedHandler announces changes to signing keys, and can carry the keys.
 //
 // Each reply carries a lease, which ends before its keys can be revoked on schedule.
 //
@@ -33,9 +33,10 @@ type API struct {
 	Now         func() time.Time
 	Shutdown    <-chan struct{} // closed when the server stops
 
-	// OpenKey decrypts a private key, and Sign signs a digest.
-	OpenKey func(*state.Domain, keys.Key) (*keys.Pair, error)
-	Sign    func(ctx context.Context, tokenID string, private, digest []byte) ([]byte, error)
+	// OpenKey and OpenCompactKey decrypt a private key, and Sign signs a digest.
+	OpenKey        func(*state.Domain, keys.Key) (*keys.Pair, error)
+	OpenCompactKey func(*state.Domain, keys.Key) ([]byte, error)
+	Sign           func(ctx context.Context, tokenID string, pair *keys.Pair, digest []byte) ([]byte, error)
 }
 
 // Replica is the subset of *cluster.Node that this package uses. That type documents the methods.
@@ -56,7 +57,7 @@ func (a *API) Register(routes *request.Routes) {
 	keyServer := &keyHandler{API: a, cache: newKeyCache()}
 	keyServer.Register(routes)
 	(&signatureHandler{keyHandler: keyServer}).Register(routes)
-	(&keyFeedHandler{a}).Register(routes)
+	(&keyFeedHandler{keyServer}).Register(routes)
 	(&alignmentHandler{a.Replica}).Register(routes)
 }
 
