@@ -21,7 +21,8 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
             named:bind9 dnsviz:dnsviz zonemaster-cli:zonemaster-cli pdns_server:pdns-server pdns_recursor:pdns-recursor /usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql:pdns-backend-sqlite3 sqlite3:sqlite3 \
             rpm:rpm lintian:lintian debootstrap:debootstrap /usr/share/perl5/Mail/DMARC.pm:libmail-dmarc-perl \
             /usr/share/perl5/Mail/DKIM.pm:libmail-dkim-perl \
-            /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring age:age rclone:rclone glewlwyd:glewlwyd jq:jq
+            /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring age:age rclone:rclone glewlwyd:glewlwyd jq:jq \
+            php:php-cli msmtp:msmtp
 
 # What the tests with podman need.
 CONTAINER_PROGRAMS := podman:podman runc:runc /usr/lib/podman/netavark:netavark iptables:iptables nft:nftables sysctl:procps ip:iproute2 \

@@ -163,7 +163,7 @@ const (
 
 // AlignmentResponse is the reply to GET /v1/alignment.
 type AlignmentResponse struct {
-	Result AlignmentResult `json:"result" enum:"own_domain,fallback_address,unknown_domain,foreign_from,foreign_mail_from,foreign_fallback_address,tenant_suspended" doc:"own_domain: a domain of the tenant lists the From domain, or could list it; send the message only with a signature. fallback_address: From is the tenant's fallback address; sign the message with the key from GET /v1/dkim/{domain}, or defer it. unknown_domain: no domain in authd signs for it; send the message unsigned. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message. foreign_fallback_address: MAIL FROM may be another tenant's fallback address; reject the message. tenant_suspended: the tenant may send nothing; reject the message."`
+	Result AlignmentResult `json:"result" enum:"own_domain,fallback_address,unknown_domain,foreign_from,foreign_mail_from,foreign_fallback_address,tenant_suspended" doc:"own_domain: a domain of the tenant lists the From domain, or could list it; send the message only with a signature. fallback_address: From is the tenant's fallback address; sign the message with the key from GET /v1/dkim/{domain}, or defer it. unknown_domain: no domain of the tenant signs for it; reject the message. foreign_from, foreign_mail_from: the From or MAIL FROM domain aligns with a domain that the tenant may not use; reject the message. foreign_fallback_address: MAIL FROM may be another tenant's fallback address; reject the message. tenant_suspended: the tenant may send nothing; reject the message."`
 
 	UnknownTenant bool `json:"unknown_tenant,omitempty" doc:"Whether the token covers the given tenant ID, but no tenant has it."`
 }
@@ -282,7 +282,7 @@ type Signer struct {
 	LastRequestAt *time.Time  `json:"last_request_at" doc:"Null if no running node has seen one."`
 	SyncedAt      *time.Time  `json:"synced_at" doc:"Time up to which it has all changes, if known."`
 
-	Unsigned []UnsignedMail `json:"unsigned,omitempty" doc:"Customers' mail that its agent could not sign, for causes that occurred in the last hour."`
+	Unsigned []UnsignedMail `json:"unsigned,omitempty" doc:"Mail that its agent could not sign, for causes that occurred in the last hour."`
 }
 
 // A SignerState says how well a [Signer] follows changes of keys.

@@ -137,6 +137,7 @@ const (
 	IssueSignerFailing      IssueKind = "signer_failing"
 	IssueUntrustedClient    IssueKind = "untrusted_client"
 	IssueForwardedMail      IssueKind = "forwarded_mail"
+	IssueUnknownDomain      IssueKind = "unknown_domain"
 	IssueCredentialExpiring IssueKind = "credential_expiring"
 	IssueFallbackUnusable   IssueKind = "fallback_unusable"
 	IssueManyDomainsFailing IssueKind = "many_domains_failing"

@@ -8,31 +8,34 @@ import (
 	"authd/api/english"
 )
 
-// UnsignedMail counts the customers' messages that an agent could not sign for one cause.
+// UnsignedMail counts the messages that an agent deferred for one cause, because it may not sign them.
 type UnsignedMail struct {
-	Cause      UnsignedCause `json:"cause" enum:"client_deferred,forwarded_deferred,forwarded_passed"`
+	Cause      UnsignedCause `json:"cause" enum:"client_deferred,forwarded_deferred,domain_deferred"`
 	Count      uint64        `json:"count" doc:"Attempts since the agent started."`
 	AgeSeconds int64         `json:"age_seconds" doc:"Time since the last attempt."`
-	LastOrigin string        `json:"last_origin" example:"192.0.2.30" doc:"Where the last message came from."`
+	LastOrigin string        `json:"last_origin" example:"192.0.2.30" doc:"Where the last message came from: an address, or for domain_deferred the domain in From."`
 }
 
-// An UnsignedCause says why an agent did not sign a message, and what became of it.
+// An UnsignedCause says why an agent may not sign a message.
 type UnsignedCause string
 
 // Values of [UnsignedCause].
 const (
-	// Postfix relays for a client that the agent does not trust.
+	// The agent does not trust the client.
 	UnsignedClientDeferred UnsignedCause = "client_deferred"
-	// Received fields show an outside origin, but MAIL FROM is at the customer's bounce host.
+	// Received fields show an outside origin.
 	UnsignedForwardedDeferred UnsignedCause = "forwarded_deferred"
-	// Received fields show an outside origin, and the message left unsigned.
-	UnsignedForwardedPassed UnsignedCause = "forwarded_passed"
+	// No verified domain signs for From.
+	UnsignedDomainDeferred UnsignedCause = "domain_deferred"
 )
 
 // IssueKind returns the kind of issue that c raises.
 func (c UnsignedCause) IssueKind() IssueKind {
-	if c == UnsignedClientDeferred {
+	switch c {
+	case UnsignedClientDeferred:
 		return IssueUntrustedClient
+	case UnsignedDomainDeferred:
+		return IssueUnknownDomain
 	}
 	return IssueForwardedMail
 }
@@ -42,14 +45,14 @@ func (u UnsignedMail) IsRecent() bool { return u.AgeSeconds < int64(time.Hour/ti
 
 // String describes u as a phrase of which the agent is the subject.
 func (u UnsignedMail) String() string {
-	format := "has left %s unsigned that seemed to come from outside, last from %s"
+	cause := "that seemed to come from outside"
 	switch u.Cause {
 	case UnsignedClientDeferred:
-		format = "has deferred %s from outside its trusted_networks, last from %s"
-	case UnsignedForwardedDeferred:
-		format = "has deferred %s that seemed to come from outside, last from %s"
+		cause = "from outside its trusted_networks"
+	case UnsignedDomainDeferred:
+		cause = "for which no verified domain signs"
 	}
-	return fmt.Sprintf(format, english.Count(int(u.Count), "message"), u.LastOrigin)
+	return fmt.Sprintf("has deferred %s %s, last from %s", english.Count(int(u.Count), "message"), cause, u.LastOrigin)
 }
 
 // WithUnsignedMail makes [Client.ListSigningChanges] report mail for the cluster's status.

@@ -164,7 +164,12 @@ var faultScenarios = []faultScenario{
 		w.startSigner() // the agent restarts with the application's address
 	}},
 	{api.IssueForwardedMail, 1, func(w *world) {
-		w.startSignerAt("192.0.2.25", api.UnsignedForwardedDeferred, api.UnsignedForwardedPassed)
+		w.startSignerAt("192.0.2.25", api.UnsignedForwardedDeferred)
+		w.expect(warns)
+		time.Sleep(time.Hour)
+	}},
+	{api.IssueUnknownDomain, 1, func(w *world) {
+		w.startSignerAt("192.0.2.25", api.UnsignedDomainDeferred)
 		w.expect(warns)
 		time.Sleep(time.Hour)
 	}},

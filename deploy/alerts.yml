@@ -79,7 +79,7 @@ groups:
         expr: increase(authd_agent_key_unavailable_total[10m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "the agent on {{ $labels.instance }} has no valid keys: mail is deferred or sent unsigned"
+          summary: "the agent on {{ $labels.instance }} has no valid keys: mail is deferred"
           runbook: "signer_failing"
       - alert: AuthdAgentTokenRefused
         expr: authd_agent_token_refused > 0
@@ -88,12 +88,6 @@ groups:
         annotations:
           summary: "the nodes refuse the token of the agent on {{ $labels.instance }}: its mail server defers all mail, or gets no new keys"
           runbook: "signer_failing"
-      - alert: AuthdForwardedMailUnsigned
-        expr: increase(authd_agent_messages_unsigned_total{reason="forwarded"}[1h]) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "the agent on {{ $labels.instance }} left mail unsigned that seems to come from outside: strangers reach the milter, or good mail lacks its signature"
-          runbook: "forwarded_mail"
       # Actions by people and programs.
       - alert: AuthdManyDomainsDeleted
         # The limit is a tenth of the verified domains, between 9 and 90. It is 90 if their number is unknown.

@@ -148,7 +148,7 @@ func (v Sending) ChooseListed(from dnsdata.Name, s DomainFilter) (c Choice) {
 
 // ChooseDomain chooses among the domains in s for mail with the From: domain from. Every answer
 // about which key signs derives from it. It agrees with [Sending.ChooseListed] if that finds a domain.
-// Otherwise the mail waits if a domain lists the name or could, so that it does not leave unsigned.
+// Otherwise the mail waits if a domain lists the name or could, so that it does not bounce.
 // Only the platform's own domains sign for unlisted names below them.
 func (v Sending) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
 	c := v.ChooseListed(from, s)
@@ -165,7 +165,7 @@ func (v Sending) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
 		switch isSuspended := v.st.isDomainTenantSuspended(d); {
 		case d.IsClaim() && (isSuspended || d.State == DomainDeleting):
 			// No mail waits for such a claim. It does wait for a domain that was once verified,
-			// because mail that was queued then must not leave unsigned.
+			// because mail that was queued then must not bounce.
 		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from):
 			c.Awaited = d
 		}

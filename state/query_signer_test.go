@@ -140,7 +140,7 @@ func TestUnsignedAwaitingRecordsOnlyIfRecordsWouldHelp(t *testing.T) {
 	f.checkUnsigned("send.other.test", TenantDomainFilter("acme"), UnsignedNoDomain)
 }
 
-// Mail that was queued while a domain was verified must not leave unsigned. The fact outlasts each
+// Mail that was queued while a domain was verified must not bounce. The fact outlasts each
 // step that resets VerifiedAt, with or without a key, and is derived if a backup lacks it.
 func TestFormerlyVerifiedDomainDefersMailUntilPurged(t *testing.T) {
 	for _, kind := range []string{"without a key", "with a key", "without wasVerified"} {

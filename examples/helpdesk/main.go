@@ -57,7 +57,7 @@ func main() {
 	flag.StringVar(&c.dbFile, "db", "helpdesk.db", "database `file`")
 	flag.StringVar(&c.webAddr, "web", "127.0.0.1:8080", "serve pages and webhooks at `host:port`")
 	flag.StringVar(&c.mxAddr, "mx", "127.0.0.1:2525", "receive bounces and complaints at `host:port`")
-	flag.StringVar(&c.relayAddr, "relay", "127.0.0.1:25", "send through the signing mail server at `host:port`")
+	flag.StringVar(&c.relayAddr, "relay", "127.0.0.1:10587", "send through the signing mail server at `host:port`")
 	flag.StringVar(&c.baseURL, "url", "", "public `URL` of the pages")
 	flag.StringVar(&c.bounceDomain, "bounce-domain", "", "`domain` for bounces, if authd names none")
 	flag.StringVar(&c.ownTenant, "tenant", "", "`ID` of the platform's own tenant")

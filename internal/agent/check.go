@@ -19,8 +19,8 @@ import (
 )
 
 // Check queries each node, and writes to w which keys the agent would serve. It returns the problems
-// that it found, such as an agent that is not running, and warnings about what may leave mail unsigned.
-// Check changes nothing.
+// that it found, such as an agent that is not running, and warnings about what may delay mail or
+// leave it unsigned. Check changes nothing.
 func Check(ctx context.Context, opts Options, w io.Writer) (problems []Problem, warnings []string, err error) {
 	c, err := loadConfig(opts.ConfigPath)
 	if err != nil {
@@ -57,14 +57,7 @@ func Check(ctx context.Context, opts Options, w io.Writer) (problems []Problem, 
 	if len(c.Milter.Listen) > 0 && slices.ContainsFunc(domains, hasTenant) {
 		problems = append(problems, Problem{Subject: "token_file", Err: errTokenRequiresTenant})
 	}
-	warning, err := c.Milter.checkPostfix(ctx)
-	if err != nil {
-		problems = append(problems, Problem{Subject: "Postfix", Err: err})
-	}
-	if warning != "" {
-		warnings = append(warnings, warning)
-	}
-	return problems, warnings, nil
+	return problems, append(warnings, c.Milter.checkPostfix(ctx)...), nil
 }
 
 // printDomains writes which keys sign for each domain, and where the mail server finds them.

@@ -23,9 +23,9 @@
 //     encrypted.
 //   - [vaultHandler] serves keys over HTTP.
 //   - [mailFilter] signs mail for Postfix. [mailHeader] selects the signed header fields and finds
-//     the author, [outsideOrigin] recognizes forwarded mail, [milterSession.rejectUnsigned] defers
-//     mail that would leave unsigned, and [validatingMilterListener] rejects packets that the
-//     milter library cannot handle.
+//     the author, [outsideOrigin] recognizes forwarded mail, [milterSession.decide] signs or
+//     refuses each message, and [validatingMilterListener] rejects packets that the milter library
+//     cannot handle.
 //   - [failoverClient] talks to the nodes, and learns of new ones.
 //   - [privateDir] writes files safely.
 package agent

@@ -57,7 +57,6 @@ type keySet struct {
 	signsRemotely bool
 	// signingDomain is the customer domain that signs.
 	signingDomain string
-	bounceHost    string // the host for MAIL FROM when the set was fetched, or ""
 	fingerprint   string // see keysFingerprint
 	// dkimKeys returns the parsed keys in signingJSON.
 	dkimKeys func() ([]dkimKey, error)
@@ -84,7 +83,6 @@ func newKeySet(q keyQuery, signing api.SigningDocument, requestedAt time.Time) (
 		imported:          signing.UsesImportedKey,
 		signsRemotely:     len(signing.Selectors) > 0 && signing.Selectors[0].PrivateKey == "",
 		signingDomain:     signing.Domain,
-		bounceHost:        signing.ReturnPathDomain,
 		fingerprint:       keysFingerprint(signing),
 		dkimKeys:          lazyDKIMKeys(body),
 		lastRequestedUnix: new(atomic.Int64),
@@ -211,17 +209,6 @@ func (s *keyStore) get(ctx context.Context, q keyQuery) (*keySet, time.Duration,
 		return cached, cached.timeSinceConfirmed(now, feedConfirmedAt), nil
 	}
 	return nil, 0, errNoUsableKey
-}
-
-// peek returns the key set for q if it is in memory, whatever its age, and otherwise nil.
-func (s *keyStore) peek(q keyQuery) *keySet {
-	s.mu.RLock()
-	set := s.sets[q]
-	s.mu.RUnlock()
-	if set == nil {
-		return s.prefetcher.lookup(q)
-	}
-	return set
 }
 
 // timeSinceConfirmed returns the time since a node last confirmed the key set, directly or through

@@ -33,19 +33,13 @@ func (a *agent) serveMetrics(w http.ResponseWriter, r *http.Request) {
 		writeMetric("authd_agent_messages_unverifiable_total", "counter",
 			"Messages signed with a key that receivers could not find at the last DNS check. They may bounce.",
 			a.filter.numUnverifiable.Load())
-		writeMetricHeader("authd_agent_messages_unsigned_total", "counter",
-			"Messages that the milter passed unsigned, by reason: unknown_domain, untrusted_client (incoming mail), "+
-				"or forwarded (a customer is in From, but Received shows an outside origin).")
-		const unsigned = "authd_agent_messages_unsigned_total{reason=%q} %d\n"
-		fmt.Fprintf(&b, unsigned, "unknown_domain", a.filter.numUnknownDomain.Load())
-		fmt.Fprintf(&b, unsigned, "untrusted_client", a.filter.numUntrustedClient.Load())
-		fmt.Fprintf(&b, unsigned, "forwarded", a.filter.unsigned.total(api.UnsignedForwardedPassed))
 		writeMetricHeader("authd_agent_messages_deferred_total", "counter",
-			"Attempts that were deferred because a customer's message would have left unsigned, by reason: "+
-				"untrusted_client or forwarded.")
+			"Attempts that were deferred because the agent may not sign the message, by reason: "+
+				"untrusted_client, forwarded or unknown_domain.")
 		const deferred = "authd_agent_messages_deferred_total{reason=%q} %d\n"
 		fmt.Fprintf(&b, deferred, "untrusted_client", a.filter.unsigned.total(api.UnsignedClientDeferred))
 		fmt.Fprintf(&b, deferred, "forwarded", a.filter.unsigned.total(api.UnsignedForwardedDeferred))
+		fmt.Fprintf(&b, deferred, "unknown_domain", a.filter.unsigned.total(api.UnsignedDomainDeferred))
 	}
 	writeMetric("authd_agent_key_unavailable_total", "counter",
 		"Key requests that failed and messages that were deferred because no node was reachable.", unavailable)

@@ -18,6 +18,7 @@ import (
 
 	"authd/api"
 	"authd/internal/tomlfile"
+	"authd/zone/dnsdata"
 )
 
 // milterConfig is the [milter] section of the configuration file.
@@ -74,7 +75,8 @@ func (c *milterConfig) parseNetworks() (prefixes []netip.Prefix, err error) {
 	return prefixes, nil
 }
 
-// A mailFilter signs mail for a mail server that speaks the milter protocol, such as Postfix.
+// A mailFilter signs mail for a mail server that speaks the milter protocol, such as Postfix. It
+// signs each message or refuses it, so the mail server must show it only outgoing mail.
 type mailFilter struct {
 	store              *keyStore
 	trustedNetworks    []netip.Prefix
@@ -89,8 +91,6 @@ type mailFilter struct {
 	numSigned              atomic.Uint64
 	numUnverifiable        atomic.Uint64 // signed with a key that receivers cannot find
 	numDeferredUnavailable atomic.Uint64 // deferred because no node answered
-	numUntrustedClient     atomic.Uint64 // passed unsigned, like all incoming mail
-	numUnknownDomain       atomic.Uint64 // passed unsigned, because no domain signs for From:
 	unsigned               unsignedCounter
 }
 
@@ -108,11 +108,8 @@ func (f *mailFilter) newServer() *milter.Server {
 		milter.WithAction(milter.OptAddHeader|milter.OptChangeHeader),
 		milter.WithProtocol(skippedMilterSteps),
 		// These replace the mail server's lists, which might hide a login.
-		milter.WithMacroRequest(milter.StageConnect,
-			[]milter.MacroName{milter.MacroDaemonAddr, milter.MacroIfAddr, milter.MacroClientConnections}),
+		milter.WithMacroRequest(milter.StageConnect, []milter.MacroName{milter.MacroDaemonAddr, milter.MacroIfAddr}),
 		milter.WithMacroRequest(milter.StageMail, []milter.MacroName{milter.MacroAuthAuthen}),
-		// Postfix sends this although the step is skipped. The last recipient's value remains.
-		milter.WithMacroRequest(milter.StageRcpt, []milter.MacroName{milter.MacroRcptMailer}),
 		milter.WithMacroRequest(milter.StageEOH, []milter.MacroName{milter.MacroQueueId}),
 		milter.WithNegotiationCallback(negotiateMilterOptions),
 		milter.WithMilter(func() milter.Milter { return &milterSession{filter: f} }),
@@ -175,9 +172,7 @@ func (f *mailFilter) isTrustedLogin(login string) bool {
 	return login == "" || slices.Contains(f.trustedLogins, login) || slices.Contains(f.trustedLogins, "*")
 }
 
-// keysFor returns the keys that sign mail for q, or the reason to reject the message. It returns
-// neither if authd does not know the domain or q.Tenant does not own it. That is normal for the
-// mail server's own messages.
+// keysFor returns either the keys that sign mail for q, or the reason to reject the message.
 func (s *milterSession) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 	f, from := s.filter, q.FromDomain
 	set, _, err := f.store.get(context.Background(), q)
@@ -186,11 +181,11 @@ func (s *milterSession) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 		if strings.HasPrefix(p.Detail, api.SuspendedDetailPrefix) {
 			return nil, &smtpRejection{"5.7.1 " + from + " may not send mail now, because its account is suspended."}
 		}
-		return nil, nil
-	}
-	if s.isSendmailCommand && s.origin != "" && (err != nil || !set.hasKeys) {
-		// No key would sign this message, and Postfix never expires a deferred one from sendmail.
-		return nil, nil
+		if _, err := dnsdata.ParseMailDomain(from); err != nil {
+			from = "an invalid domain" // the sender's text must not reach the report to the nodes
+		}
+		return nil, s.deferUnsigned(api.UnsignedDomainDeferred, from,
+			"no verified domain signs for "+from+". Verify that domain, or use the fallback address")
 	}
 	if err == nil && !set.hasKeys && set.imported {
 		s.logger().Warn("mail is deferred: the domain's key was imported, and the agent's token is restricted. "+

@@ -15,7 +15,6 @@ import (
 type mailHeader struct {
 	fromValues       []string
 	receivedValues   []string // the latest hop first
-	signatureValues  []string // of DKIM-Signature
 	signedFieldsText strings.Builder
 	fieldCountByName map[string]int // number of fields, by lower-case name
 	size             int            // total bytes of all fields, including unsigned ones
@@ -88,9 +87,6 @@ func (h *mailHeader) add(name, value string) {
 	}
 	if strings.EqualFold(name, "Received") {
 		h.receivedValues = append(h.receivedValues, value)
-	}
-	if strings.EqualFold(name, "DKIM-Signature") {
-		h.signatureValues = append(h.signatureValues, value)
 	}
 	if !slices.ContainsFunc(signedFields[:], func(f string) bool { return strings.EqualFold(f, name) }) {
 		return

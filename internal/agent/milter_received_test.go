@@ -27,15 +27,17 @@ func withHops(from string, received ...string) (header []headerField) {
 	return append(header, typicalHeader(from)...)
 }
 
-// signs reports whether the milter signs a message. It must neither refuse it, nor change it otherwise.
+// signs reports whether the milter signs a message. Otherwise, it must defer it.
 func (env *milterEnv) signs(t *testing.T, client smtpClient, header []headerField) bool {
 	t.Helper()
 	message, reply := env.passThroughMilter(t, client, header, "x\r\n")
-	signers, err := env.verify(message)
-	if reply != "" || err != nil {
-		t.Fatalf("reply = %q, and verification = %v, want neither", reply, err)
+	if strings.HasPrefix(reply, "451 ") {
+		return false
 	}
-	return len(signers) > 0
+	if signers, err := env.verify(message); len(signers) == 0 {
+		t.Fatalf("reply = %q, and verification = %v, want a signature or 451", reply, err)
+	}
+	return true
 }
 
 func TestMilterSignsNoMailForwardedFromOutside(t *testing.T) {
@@ -84,9 +86,9 @@ func TestMilterSignsNoMailForwardedFromOutside(t *testing.T) {
 		"a split address":       {[]string{postfixHop(strings.Repeat("a", 955), "IPv6:2001:db8:bad\n ::1", "ESMTP")}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			before := env.filter.unsigned.total(api.UnsignedForwardedPassed)
+			before := env.filter.unsigned.total(api.UnsignedForwardedDeferred)
 			got := env.signs(t, client, withHops(sampleFromDomain, tt.received...))
-			isCounted := env.filter.unsigned.total(api.UnsignedForwardedPassed) > before
+			isCounted := env.filter.unsigned.total(api.UnsignedForwardedDeferred) > before
 			if got != tt.wantSigned || isCounted == tt.wantSigned {
 				t.Errorf("signed = %t, and counted as forwarded = %t, want signed = %t", got, isCounted, tt.wantSigned)
 			}
@@ -94,16 +96,13 @@ func TestMilterSignsNoMailForwardedFromOutside(t *testing.T) {
 	}
 }
 
-func TestReceivedFieldsOnlyWithholdTheSignature(t *testing.T) {
+// Incoming mail that reaches the milter by mistake must not bounce, whatever is in From.
+func TestForwardedMailAlwaysWaits(t *testing.T) {
 	env := startMilter(t, nil)
-	for from, want := range map[string]string{"suspended.example": "550 ", "new.example": "451 ", "other.example": ""} {
-		_, reply := env.passThroughMilter(t, localClient, withHops(from, outsideHop), "x\r\n")
-		if got := reply[:min(len(reply), 4)]; got != want {
-			t.Errorf("mail from %s got the reply %q, want %q", from, reply, want)
+	for _, from := range []string{"suspended.example", "new.example", "other.example", ""} {
+		if env.signs(t, localClient, withHops(from, outsideHop)) {
+			t.Errorf("forwarded mail from %q is signed", from)
 		}
-	}
-	if got := env.filter.unsigned.total(api.UnsignedForwardedPassed); got != 0 {
-		t.Errorf("%d messages that no key would have signed are counted as forwarded, want none", got)
 	}
 }
 

@@ -11,18 +11,16 @@ import (
 // A milterSession handles one SMTP client of the mail server. The client may send several messages.
 type milterSession struct {
 	milter.NoOpMilter
-	filter            *mailFilter
-	clientAddress     string
-	trustedClient     bool // the client's mail is signed even without a login
-	isSendmailCommand bool // there is no SMTP client that could read a reply
-	isCheck           bool // the client is [Check], and not a mail server
+	filter        *mailFilter
+	clientAddress string
+	trustedClient bool // the client's mail is signed even without a login
+	isCheck       bool // the client is [Check], and not a mail server
 
 	// The remaining fields describe the current message.
 	login     string      // the SMTP AUTH user, or "" if there is none
 	mailFrom  string      // the envelope sender, without angle brackets
 	queueID   string      // the mail server's name for the message, or ""
-	origin    string      // see [outsideOrigin]; always "" if Received fields do not count
-	header    *mailHeader // nil if the message passes unchanged
+	header    *mailHeader // nil between messages
 	rejection *smtpRejection
 	signer    *messageSigner // nil if the message is not being signed
 	body      bodyChecker
@@ -34,12 +32,9 @@ func (s *milterSession) NewConnection(milter.Modifier) error {
 	return nil
 }
 
-func (s *milterSession) Connect(
-	host, _ string, port uint16, address string, m milter.Modifier,
-) (*milter.Response, error) {
+func (s *milterSession) Connect(host, _ string, _ uint16, address string, m milter.Modifier) (*milter.Response, error) {
 	s.clientAddress = address
 	s.trustedClient = s.filter.isTrustedClient(host, address, m)
-	s.isSendmailCommand = host == "localhost" && port == 0
 	s.isCheck = host == checkHost
 	return milter.RespContinue, nil
 }
@@ -76,10 +71,6 @@ func (s *milterSession) MailFrom(address, _ string, m milter.Modifier) (*milter.
 	}
 	s.mailFrom = address
 	s.login = m.Get(milter.MacroAuthAuthen)
-	if !s.trustedClient && s.login == "" && !isInMyNetworks(m) {
-		s.filter.numUntrustedClient.Add(1)
-		return milter.RespAccept, nil
-	}
 	s.header = &mailHeader{fieldCountByName: map[string]int{}}
 	return milter.RespContinue, nil
 }
@@ -91,52 +82,35 @@ func (s *milterSession) Header(name, value string, _ milter.Modifier) (*milter.R
 	return milter.RespContinue, nil
 }
 
-// Headers is called at the end of the header, and decides whether to sign, pass or reject the
-// message. Only old mail servers read the decision before they send the body. For the others, that
-// saves a round trip.
+// Headers is called at the end of the header, and decides whether to sign or reject the message.
+// Only old mail servers read the decision before they send the body. For the others, that saves a
+// round trip.
+//
+// Postfix applies its own restrictions only at RCPT TO. A stranger whom it refuses there must not
+// raise an issue, so no earlier step may decide.
 func (s *milterSession) Headers(m milter.Modifier) (*milter.Response, error) {
 	if s.header == nil {
-		return milter.RespAccept, nil
+		return milter.RespTempFail, nil
 	}
 	s.queueID = m.Get(milter.MacroQueueId)
 	if s.rejection = s.decide(m); s.rejection != nil {
 		return s.rejection.response(), nil
 	}
-	if s.signer == nil {
-		s.header = nil
-		return milter.RespAccept, nil
-	}
 	return milter.RespContinue, nil
 }
 
-// decide returns the reason to reject the current message, or sets s.signer if it is to be signed.
+// decide returns the reason to reject the current message, or sets s.signer.
 func (s *milterSession) decide(m milter.Macros) *smtpRejection {
-	f := s.filter
-	isTrusted := s.trustedClient || s.login != ""
-	if s.login == "" && !(isTrusted && f.signForwardedMail) {
-		s.origin = outsideOrigin(s.header.receivedValues, func(ip netip.Addr) bool { return f.isTrustedAddress(ip, m) })
-	}
-	if !isTrusted {
-		rejection := s.rejectUnsigned(m)
-		if rejection == nil {
-			f.numUntrustedClient.Add(1)
-		}
+	// Incoming mail that reaches the milter by mistake must wait, and never bounce, so this is first.
+	if rejection := s.rejectOutsider(m); rejection != nil {
 		return rejection
 	}
-	// A suspended tenant can write Received fields too, so they must not lift a rejection.
 	keys, rejection := s.selectKeys()
-	switch {
-	case rejection != nil:
-	case len(keys) == 0:
-		f.numUnknownDomain.Add(1)
-	case s.origin != "":
-		if rejection = s.rejectUnsigned(m); rejection == nil {
-			s.countForwarded()
-		}
-	default:
-		if s.signer, rejection = s.header.newMessageSigner(keys, f.signatureLifetime); rejection != nil {
-			s.logUnsignable(rejection)
-		}
+	if rejection != nil {
+		return rejection
+	}
+	if s.signer, rejection = s.header.newMessageSigner(keys, s.filter.signatureLifetime); rejection != nil {
+		s.logUnsignable(rejection)
 	}
 	return rejection
 }
@@ -174,8 +148,6 @@ func (s *milterSession) logUnsignable(r *smtpRejection) {
 func (s *milterSession) EndOfMessage(m milter.Modifier) (*milter.Response, error) {
 	defer s.resetMessage()
 	switch {
-	case s.header == nil:
-		return milter.RespAccept, nil
 	case s.rejection != nil:
 		return s.rejection.response(), nil
 	case s.signer == nil:
@@ -217,7 +189,6 @@ func (s *milterSession) resetMessage() {
 		s.signer.abort()
 	}
 	s.queueID = ""
-	s.origin = ""
 	s.header = nil
 	s.rejection = nil
 	s.signer = nil

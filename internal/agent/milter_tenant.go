@@ -32,7 +32,7 @@ type tenantSender struct {
 }
 
 // keysForTenantMessage returns the keys for a message from a tenant's login, or the reason to
-// reject it. It returns neither if no tenant has a domain that aligns with the message.
+// reject it.
 func (s *milterSession) keysForTenantMessage() ([]dkimKey, *smtpRejection) {
 	localPart, from, rejection := s.header.tenantAuthor()
 	if rejection != nil {
@@ -52,24 +52,10 @@ func (s *milterSession) keysForTenantMessage() ([]dkimKey, *smtpRejection) {
 	reply, err := s.filter.checkAlignment(m, localPart+"@"+from, envelopeAddress)
 	foreignDomain := from
 	switch reply.Result {
-	case api.AlignmentUnknownDomain:
-		return nil, nil
 	case api.AlignmentOwnDomain:
-		keys, rejection := s.keysFor(keyQuery{Tenant: m.tenant, FromDomain: from})
-		if rejection == nil && len(keys) == 0 {
-			s.logger().Warn("mail is rejected: the agent's token cannot fetch a key for the tenant's domain",
-				"login", m.tenant, "from", from)
-			rejection = &smtpRejection{"5.7.1 This mail server cannot sign for " + from + "."}
-		}
-		return keys, rejection
+		return s.keysFor(keyQuery{Tenant: m.tenant, FromDomain: from})
 	case api.AlignmentFallbackAddress:
-		keys, rejection := s.keysFor(keyQuery{FromDomain: from})
-		if rejection == nil && len(keys) == 0 {
-			s.logger().Warn("mail is deferred: the agent's token cannot fetch the key of the fallback address",
-				"login", m.tenant, "from", from)
-			rejection = &smtpRejection{"4.7.0 This mail server cannot sign for " + from + ". Try again later."}
-		}
-		return keys, rejection
+		return s.keysFor(keyQuery{FromDomain: from})
 	case api.AlignmentTenantSuspended:
 		s.logger().Warn("mail is rejected: the tenant is suspended or deleted", "login", m.tenant)
 		return nil, &smtpRejection{"5.7.1 The account " + m.tenant + " is suspended or deleted, " +
@@ -82,14 +68,16 @@ func (s *milterSession) keysForTenantMessage() ([]dkimKey, *smtpRejection) {
 	case api.AlignmentForeignMailFrom:
 		foreignDomain = mailFrom
 		fallthrough
-	case api.AlignmentForeignFrom:
+	case api.AlignmentForeignFrom, api.AlignmentUnknownDomain:
+		// A domain that authd does not know may still list this server in its SPF record.
 		reason := "the login is not a tenant that owns the domain"
 		if reply.UnknownTenant {
 			reason = "the login is no tenant's ID. Its letter case must match, and it must have no realm. " +
 				"See docs/how-to/mail-servers.md#logins-and-forged-senders"
 		}
 		s.logger().Warn("mail is rejected: "+reason, "login", m.tenant, "domain", foreignDomain)
-		return nil, &smtpRejection{"5.7.1 Your login may not send as " + foreignDomain + "."}
+		return nil, &smtpRejection{"5.7.1 Your login may not send as " + foreignDomain + ". " +
+			"Use a domain that your account has verified."}
 	}
 	s.filter.numDeferredUnavailable.Add(1)
 	s.logger().Warn("mail is deferred: cannot check whether the login may use the domain",

@@ -24,12 +24,12 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 		{"shop", sampleFromDomain, sampleFromDomain}:        api.AlignmentOwnDomain,
 		{"shop", sampleFromDomain, ""}:                      api.AlignmentOwnDomain,
 		{"shop", "new.example", ""}:                         api.AlignmentOwnDomain,
-		{"shop", "other-pool.example", ""}:                  api.AlignmentOwnDomain,
+		{"shop", "purged.example", ""}:                      api.AlignmentOwnDomain,
 		{"shop", "other.example", ""}:                       api.AlignmentUnknownDomain,
 		{"shop", sampleFromDomain, "bank.example"}:          api.AlignmentForeignMailFrom,
 		{"shop", sampleFromDomain, "xn--bcher-kva.example"}: api.AlignmentForeignMailFrom,
 		{"newcomer", sampleFromDomain, ""}:                  api.AlignmentFallbackAddress,
-		{"newcomer", "other-pool.example", ""}:              api.AlignmentFallbackAddress,
+		{"newcomer", "purged.example", ""}:                  api.AlignmentFallbackAddress,
 		{"shop", "from-a-later-node.example", ""}:           "quarantine",
 	}
 	// check sends a message. The result must start with want, which is "signed", "unsigned" or an
@@ -51,12 +51,12 @@ func TestMilterChecksTenantLogins(t *testing.T) {
 	}
 	check("shop", sampleFromDomain, "b@"+sampleFromDomain, "signed")
 	check("shop", sampleFromDomain, "", "signed")
-	check("shop", "other.example", "", "unsigned")
+	check("shop", "other.example", "", "550 5.7.1 Your login may not send as other.example")
 	check("shop", "new.example", "", "451 4.7.0 new.example cannot send now")
-	check("shop", "other-pool.example", "", "550 5.7.1 This mail server cannot sign")
+	check("shop", "purged.example", "", "451 4.7.0 authd cannot sign")
 	check("newcomer", sampleFromDomain, "", "signed")
-	env.cluster.noKeyReasons["other-pool.example"] = api.CodeNoSigningDomain + ": no domain"
-	check("newcomer", "other-pool.example", "", "451 4.7.0 This mail server cannot sign")
+	env.cluster.noKeyReasons["purged.example"] = api.CodeNoSigningDomain + ": no domain"
+	check("newcomer", "purged.example", "", "451 4.7.0 authd cannot sign")
 	check("shop", "from-a-later-node.example", "", "451")
 	check("shop", "bank.example", "", "550 5.7.1 Your login may not send as bank.example.")
 	check("shop", sampleFromDomain, "b@Bank.Example.", "550 5.7.1 Your login may not send as bank.example.")

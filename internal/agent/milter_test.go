@@ -30,9 +30,8 @@ type milterEnv struct {
 	address          string
 	txtRecordsByName map[string][]string
 
-	mailFrom   string                      // the envelope sender of the next messages
-	macros     map[milter.MacroName]string // which the mail server adds to them
-	clientPort uint16                      // 0 for the command sendmail
+	mailFrom string                      // the envelope sender of the next messages
+	macros   map[milter.MacroName]string // which the mail server adds to them
 }
 
 func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milterEnv {
@@ -45,7 +44,6 @@ func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milte
 	}
 	env.filter.trustedNetworks = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
 	env.mailFrom = "bounces@" + sampleFromDomain
-	env.clientPort = 1234
 	s.milterFilter = env.filter
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -156,7 +154,7 @@ func (env *milterEnv) deliverInSession(t testing.TB, s *milter.ClientSession,
 	t.Helper()
 	var text strings.Builder
 	steps := []func() (*milter.Action, error){
-		func() (*milter.Action, error) { return s.Conn(from.host, from.family, env.clientPort, from.address) },
+		func() (*milter.Action, error) { return s.Conn(from.host, from.family, 1234, from.address) },
 		func() (*milter.Action, error) { return s.Helo("client") },
 		func() (*milter.Action, error) { return s.Mail(env.mailFrom, "") },
 		func() (*milter.Action, error) { return s.Rcpt("someone@receiver.example", "") },
@@ -373,14 +371,14 @@ func TestMilterSignsOnlyForTrustedClients(t *testing.T) {
 	}
 }
 
-func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
+func TestMilterRefusesUnsignableMail(t *testing.T) {
 	env := startMilter(t, nil)
 	for name, tt := range map[string]struct {
 		header []headerField
 		body   string
-		want   string // prefix of the SMTP reply, or "" if the message passes unchanged
+		want   string // prefix of the SMTP reply
 	}{
-		"unknown domain": {typicalHeader("other.example"), "x\r\n", ""},
+		"unknown domain": {typicalHeader("other.example"), "x\r\n", "451 4.7.0 authd cannot sign"},
 		"not ready":      {typicalHeader("new.example"), "x\r\n", "451 4.7.0 new.example cannot send now: the records are missing"},
 		"imported key": {typicalHeader("imported.example"),
 			"x\r\n", "451 4.7.0 This server may not use the imported DKIM key"},
@@ -423,20 +421,14 @@ func TestMilterRejectsOrPassesUnsignableMail(t *testing.T) {
 		"nothing but blank lines": {typicalHeader(sampleFromDomain),
 			strings.Repeat("\r\n", maxBlankRunBytes), "550 5.6.0 The message has too many blank lines"},
 	} {
-		message, reply := env.passThroughMilter(t, localClient, tt.header, tt.body)
-		signers, err := env.verify(message)
-		if !strings.HasPrefix(reply, tt.want) || (reply == "") != (tt.want == "") {
+		if _, reply := env.passThroughMilter(t, localClient, tt.header, tt.body); !strings.HasPrefix(reply, tt.want) {
 			t.Errorf("%s: reply = %q, want %q", name, reply, tt.want)
-		}
-		isUnsigned := len(signers) == 0 && err == nil
-		if tt.want == "" && !isUnsigned {
-			t.Errorf("%s: signers %v, error %v; want no signature", name, signers, err)
 		}
 	}
 	stranger := smtpClient{host: "mx.stranger.example", address: "198.51.100.1", family: milter.FamilyInet}
 	env.passThroughMilter(t, stranger, typicalHeader(sampleFromDomain), "x\r\n")
 	for _, reason := range []string{"unknown_domain", "untrusted_client"} {
-		want := fmt.Sprintf("\nauthd_agent_messages_unsigned_total{reason=%q} 1\n", reason)
+		want := fmt.Sprintf("\nauthd_agent_messages_deferred_total{reason=%q} 1\n", reason)
 		if body := env.metrics(); !strings.Contains(body, want) {
 			t.Errorf("metrics = %s, want %s", body, want)
 		}

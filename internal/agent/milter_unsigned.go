@@ -1,7 +1,7 @@
 package agent
 
 import (
-	"regexp"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -12,83 +12,37 @@ import (
 	"authd/api"
 )
 
-// isInMyNetworks reports whether Postfix seems to have the client in mynetworks. Postfix counts the
-// connections of all other clients, including the present one (smtpd_client_event_limit_exceptions).
-// It counts none if its limit is off, so this is never a reason to sign.
-func isInMyNetworks(m milter.Macros) bool { return m.Get(milter.MacroClientConnections) == "0" }
-
-// isIncoming reports whether the last recipient is one of the mail server's own, or unknown. The
-// transport of a virtual alias is "error", because Postfix expands it later.
-func isIncoming(m milter.Macros) bool {
-	switch m.Get(milter.MacroRcptMailer) {
-	case "local", "virtual", "lmtp", "dovecot", "relay", "error", "":
-		return true
+// rejectOutsider defers a message without a login if its client is not trusted, or if its Received
+// fields show that it came from outside. It needs no node.
+func (s *milterSession) rejectOutsider(m milter.Macros) *smtpRejection {
+	if s.login != "" || s.trustedClient && s.filter.signForwardedMail {
+		return nil
 	}
-	return false
+	const ifIncoming = ". If it is incoming mail, Postfix must not call the agent for it"
+	isTrusted := func(ip netip.Addr) bool { return s.filter.isTrustedAddress(ip, m) }
+	// The client may be an MX host, which the operator must never trust, so this reply omits it.
+	if origin := outsideOrigin(s.header.receivedValues, isTrusted); origin != "" {
+		return s.deferUnsigned(api.UnsignedForwardedDeferred, origin,
+			"its Received fields show an origin outside the agent's trusted_networks: "+origin+ifIncoming)
+	}
+	if !s.trustedClient {
+		return s.deferUnsigned(api.UnsignedClientDeferred, s.clientAddress,
+			"its client has not logged in, and is not in the agent's trusted_networks: "+s.clientAddress+ifIncoming)
+	}
+	return nil
 }
 
-// rejectUnsigned decides about a message that the agent may not sign, because its client is not
-// trusted, or because its Received fields show the outside origin s.origin. It returns a deferral if the
-// message looks like a customer's outgoing mail, and nil if it may pass unsigned.
-//
-// The message may be incoming mail, which must not wait for a node. So only keys in memory count.
-func (s *milterSession) rejectUnsigned(m milter.Macros) *smtpRejection {
-	// The command sendmail has already succeeded, and Postfix would retry without end.
-	if s.isSendmailCommand || isIncoming(m) {
-		return nil
-	}
-	from, rejection := s.header.authorDomain()
-	if rejection != nil {
-		return nil
-	}
-	set := s.filter.store.peek(keyQuery{FromDomain: from})
-	if set == nil || s.header.hasSignatureOf(set) {
-		return nil
-	}
-	cause, origin := api.UnsignedClientDeferred, s.clientAddress
-	reason := "Postfix relays for a client that is not in the agent's trusted_networks"
-	if s.origin != "" {
-		// Only MAIL FROM tells the platform's own mail from what a filter or an MX host passes on.
-		if host, _ := envelopeDomain(s.mailFrom); host == "" || host != set.bounceHost {
-			return nil
-		}
-		// The reply must not name the client, or the operator might trust an MX host.
-		cause, origin = api.UnsignedForwardedDeferred, s.origin
-		reason = "its Received fields show an origin outside the agent's trusted_networks"
-	}
-	const advice = ". See docs/how-to/mail-servers.md#if-mail-would-leave-unsigned"
+// deferUnsigned counts and logs a message that the agent may not sign, and returns the reply.
+func (s *milterSession) deferUnsigned(cause api.UnsignedCause, origin, reason string) *smtpRejection {
+	reason += ". See docs/how-to/mail-servers.md#what-the-milter-does-with-a-message"
 	if s.filter.unsigned.add(cause, origin) {
-		s.logger().Warn("mail is deferred: "+reason+advice, "from", from, "origin", origin)
+		s.logger().Warn("mail is deferred: "+reason, "origin", origin)
 	}
-	return &smtpRejection{"4.7.0 authd cannot sign this message, because " + reason + ": " + origin + advice}
+	return &smtpRejection{"4.7.0 authd cannot sign this message, because " + reason}
 }
 
-// countForwarded counts a customer's message that passes unsigned, because it came from s.origin.
-func (s *milterSession) countForwarded() {
-	from, _ := s.header.authorDomain()
-	if set := s.filter.store.peek(keyQuery{FromDomain: from}); set != nil && s.header.hasSignatureOf(set) {
-		return // signed mail has come back
-	}
-	if s.filter.unsigned.add(api.UnsignedForwardedPassed, s.origin) {
-		s.logger().Warn("mail is not signed: by its Received fields, it seems to come from outside. "+
-			"See docs/how-to/runbook.md#forwarded_mail", "from", from, "origin", s.origin)
-	}
-}
-
-// signatureDomainPattern matches the d= tag of a DKIM signature (RFC 6376, section 3.2).
-var signatureDomainPattern = regexp.MustCompile(`(?:^|;)\s*d\s*=\s*([^;\s]+)`)
-
-// hasSignatureOf reports whether the message claims a signature of set's customer. Anyone can write
-// that field, so it may only let a message pass unsigned.
-func (h *mailHeader) hasSignatureOf(set *keySet) bool {
-	return slices.ContainsFunc(h.signatureValues, func(value string) bool {
-		tag := signatureDomainPattern.FindStringSubmatch(value)
-		return tag != nil && (strings.EqualFold(tag[1], set.signingDomain) || strings.EqualFold(tag[1], set.FromDomain))
-	})
-}
-
-// An unsignedCounter counts the customers' messages that the agent did not sign, by cause. The zero
-// value is ready to use.
+// An unsignedCounter counts the messages that the agent may not sign, by cause. The zero value is
+// ready to use.
 type unsignedCounter struct {
 	mu      sync.Mutex // guards byCause
 	byCause map[api.UnsignedCause]unsignedCount

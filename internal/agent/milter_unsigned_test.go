@@ -14,44 +14,21 @@ import (
 	"authd/api"
 )
 
-// relayedMacros are those of a Postfix that relays a message for a client in mynetworks.
-var relayedMacros = map[milter.MacroName]string{
-	milter.MacroClientConnections: "0",
-	milter.MacroRcptMailer:        "smtp",
-	milter.MacroQueueId:           "4F1A2",
-}
-
 var unlistedClient = smtpClient{host: "app.example", address: "203.0.113.9", family: milter.FamilyInet}
 
 func TestUnlistedClientIsToldWithoutNode(t *testing.T) {
 	env := startMilter(t, nil)
 	var log bytes.Buffer
 	env.filter.logger = slog.New(slog.NewTextHandler(&log, nil))
-	env.checkStillSigns(t) // the key is now in memory
 	env.cluster.setDown(true, "one", "two")
-	env.macros = relayedMacros
-	for _, tt := range []struct {
-		from, signature string
-		wantDeferred    bool
-	}{
-		{sampleFromDomain, "v=1; d=other.example; z=d=" + sampleFromDomain, true},
-		{sampleFromDomain, "v=1;\n\td = " + strings.ToUpper(sampleFromDomain) + "; s=old", false},
-		{"unused.example", "", false},
-		{"", "", false},
-	} {
-		header := append(typicalHeader(tt.from), headerField{"DKIM-Signature", tt.signature})
-		_, reply := env.passThroughMilter(t, unlistedClient, header, "x\r\n")
-		isTold := regexp.MustCompile(`^451 .*trusted_networks: 203\.0\.113\.9\.`).MatchString(reply)
-		if isTold != tt.wantDeferred || !isTold && reply != "" {
-			t.Errorf("mail from %q with the signature %q got %q, want deferred = %t",
-				tt.from, tt.signature, reply, tt.wantDeferred)
-		}
+	env.macros = map[milter.MacroName]string{milter.MacroQueueId: "4F1A2"}
+	header := append(typicalHeader(sampleFromDomain), headerField{"DKIM-Signature", "d=" + sampleFromDomain})
+	_, reply := env.passThroughMilter(t, unlistedClient, header, "x\r\n")
+	if want := `^451 .*trusted_networks: 203\.0\.113\.9\.`; !regexp.MustCompile(want).MatchString(reply) {
+		t.Errorf("reply = %q, want a match for %q", reply, want)
 	}
-	if want := "queue_id=4F1A2 from=" + sampleFromDomain + " origin=203.0.113.9\n"; !strings.Contains(log.String(), want) {
+	if want := "queue_id=4F1A2 origin=203.0.113.9\n"; !strings.Contains(log.String(), want) {
 		t.Errorf("log = %q, want %q", &log, want)
-	}
-	if want := `messages_deferred_total{reason="untrusted_client"} 1`; !strings.Contains(env.metrics(), want) {
-		t.Errorf("metrics = %s, want %s", env.metrics(), want)
 	}
 	c := config{Milter: milterConfig{Listen: []string{env.address}}}
 	env.filter.settingsHash = "old"
@@ -62,43 +39,12 @@ func TestUnlistedClientIsToldWithoutNode(t *testing.T) {
 	}
 }
 
-func TestSignedMailThatReturnsIsNotReported(t *testing.T) {
-	env := startMilter(t, nil)
-	header := append(withHops(sampleFromDomain, outsideHop), headerField{"DKIM-Signature", "d=" + sampleFromDomain})
-	_, reply := env.passThroughMilter(t, localClient, header, "x\r\n")
-	if got := env.filter.unsigned.listRecent(); reply != "" || len(got) > 0 {
-		t.Errorf("reply = %q, and report = %+v, want neither", reply, got)
-	}
-}
-
-// Postfix never expires a message from sendmail that a milter defers.
-func TestForwardedMailFromSendmailNeverWaits(t *testing.T) {
-	env := startMilter(t, nil)
-	env.macros = relayedMacros
-	env.clientPort = 0
-	env.mailFrom = "b@bounce." + sampleFromDomain
-	for _, isDown := range []bool{false, true} {
-		env.cluster.setDown(isDown, "one", "two")
-		for _, from := range []string{sampleFromDomain, "new.example", "imported.example", "other.example"} {
-			if env.signs(t, localClient, withHops(from, outsideHop)) {
-				t.Errorf("forwarded mail from %s is signed", from)
-			}
-		}
-		if got := env.filter.numDeferredUnavailable.Load(); got != 0 {
-			t.Errorf("%d messages are counted as deferred, which pages the operator, want none", got)
-		}
-	}
-	if _, reply := env.passThroughMilter(t, localClient, typicalHeader("new.example"), "x\r\n"); !strings.HasPrefix(reply, "451") {
-		t.Errorf("a local program's own mail without a key got %q, want 451", reply)
-	}
-}
-
 func TestUnsignedMailIsLoggedEachMinuteAndReportedForAnHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c unsignedCounter
 		numLogged := 0
 		for range 180 {
-			if c.add(api.UnsignedForwardedPassed, "198.51.100.7") {
+			if c.add(api.UnsignedForwardedDeferred, "198.51.100.7") {
 				numLogged++
 			}
 			time.Sleep(time.Second)
@@ -107,7 +53,7 @@ func TestUnsignedMailIsLoggedEachMinuteAndReportedForAnHour(t *testing.T) {
 			t.Errorf("three minutes of forwarded mail logged %d lines, want 3", numLogged)
 		}
 		time.Sleep(59 * time.Minute)
-		want := api.UnsignedMail{Cause: api.UnsignedForwardedPassed, Count: 180, AgeSeconds: 3541, LastOrigin: "198.51.100.7"}
+		want := api.UnsignedMail{Cause: api.UnsignedForwardedDeferred, Count: 180, AgeSeconds: 3541, LastOrigin: "198.51.100.7"}
 		if got := c.listRecent(); len(got) != 1 || got[0] != want {
 			t.Errorf("after 59 minutes, listRecent() = %+v, want %+v", got, want)
 		}
@@ -116,4 +62,18 @@ func TestUnsignedMailIsLoggedEachMinuteAndReportedForAnHour(t *testing.T) {
 			t.Errorf("after an hour, listRecent() = %+v, want none", got)
 		}
 	})
+}
+
+// The report is a header of the request for changes, which a node refuses if it is too long.
+func TestReportNamesOnlyValidDomains(t *testing.T) {
+	env := startMilter(t, nil)
+	invalid := strings.Repeat("&", 200) + ".example"
+	for from, want := range map[string]string{"My-Company.example": "my-company.example", invalid: "an invalid domain"} {
+		env.cluster.noKeyReasons[strings.ToLower(from)] = api.CodeNoSigningDomain + ": no domain"
+		_, reply := env.passThroughMilter(t, localClient, typicalHeader(from), "x\r\n")
+		got := env.filter.unsigned.listRecent()
+		if len(got) != 1 || got[0].LastOrigin != want || !strings.Contains(reply, want) {
+			t.Errorf("mail from %s got %q, and the report is %+v, want %q in both", from, reply, got, want)
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os/exec"
@@ -12,80 +13,107 @@ import (
 
 const postconfTimeout = 30 * time.Second
 
-// These patterns match the output of postconf. An option from master.cf begins with its service.
-var (
-	filterPattern        = regexp.MustCompile(`(?m)^(\S+/)?(content_filter|smtpd_proxy_filter) = \S+`)
-	globalMiltersPattern = regexp.MustCompile(`(?m)^(non_)?smtpd_milters = .*`)
-	anyMiltersPattern    = regexp.MustCompile(`(?m)^(\S+/)?(non_)?smtpd_milters = .*`)
-	// A table or another instance may name a milter that postconf does not show.
-	hiddenMiltersPattern = regexp.MustCompile(`(?m)^(\S+/)?(smtpd_milter_maps|multi_instance_directories) = \S`)
-	noCountPattern       = regexp.MustCompile(`(?m)^(\S+/)?smtpd_client_connection_count_limit = 0$`)
-	localServicePattern  = regexp.MustCompile(`^(127\.|localhost:|\[::1\])`)
-	// A milter is written as inet:HOST:PORT or unix:PATH, and may stand in braces with its options.
-	milterAddressPattern = regexp.MustCompile(`\b(inet|unix|local):[^\s,{}]+`)
-)
+// postfixSettings holds the values that postconf prints, by name. The fields and options of a service
+// in master.cf begin with its name, as in "smtp/inet/mynetworks".
+type postfixSettings map[string]string
 
-// checkPostfix returns a warning if this machine's Postfix never calls the milter, or if it has a
-// content filter and calls the milter for all mail. It also returns one if postconf fails. The error is
-// a setting that makes the milter defer good mail.
-//
-// The milter recognizes a stranger's message that a filter hands back only by its Received fields,
-// and some installations delete those.
-func (c *milterConfig) checkPostfix(ctx context.Context) (warning string, err error) {
+// readPostfixSettings returns the settings of this machine's Postfix, or nil if there is none.
+func readPostfixSettings(ctx context.Context) (postfixSettings, error) {
 	postconf, err := exec.LookPath("postconf")
 	if err != nil {
 		postconf, err = exec.LookPath("/usr/sbin/postconf") // often not in the PATH of cron and su
 	}
-	if err != nil || len(c.Listen) == 0 {
-		return "", nil
+	if err != nil {
+		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, postconfTimeout)
 	defer cancel()
-	var settings string
-	for _, flags := range []string{"-nx", "-Px"} { // main.cf, and the options in master.cf
+	settings := postfixSettings{}
+	for _, flags := range []string{"-x", "-Px", "-F"} { // parameters, and the options and fields of services
 		out, err := exec.CommandContext(ctx, postconf, flags).Output()
 		if err != nil {
-			return fmt.Sprintf("cannot tell how Postfix is set up: %s %s: %v", postconf, flags, err), nil
+			return nil, fmt.Errorf("%s %s: %w", postconf, flags, err)
 		}
-		settings += string(out)
-	}
-	if !c.isNamedIn(anyMiltersPattern, settings) && !hiddenMiltersPattern.MatchString(settings) {
-		return "Postfix never calls the agent, so the agent signs none of its mail. " +
-			"Follow docs/how-to/mail-servers.md#postfix", nil
-	}
-	if filter := filterPattern.FindString(settings); filter != "" && c.isNamedIn(globalMiltersPattern, settings) {
-		warning = fmt.Sprintf("Postfix has a filter (%s), and main.cf names the agent as a milter. "+
-			"The agent may therefore sign strangers' mail, or leave yours unsigned. "+
-			"Follow docs/how-to/mail-servers.md#if-postfix-filters-or-forwards-mail", filter)
-	}
-	return warning, c.checkConnectionCount(settings)
-}
-
-// checkConnectionCount returns an error if settings make [isInMyNetworks] true for strangers. A filter's
-// way back often has no limit, but strangers cannot reach it, or it does not call the milter.
-func (c *milterConfig) checkConnectionCount(settings string) error {
-	for _, match := range noCountPattern.FindAllStringSubmatch(settings, -1) {
-		service := match[1]
-		ownMilters := regexp.MustCompile(`(?m)^` + regexp.QuoteMeta(service) + `smtpd_milters =.*`)
-		skipsAgent := service != "" && ownMilters.MatchString(settings) && !c.isNamedIn(ownMilters, settings)
-		if !skipsAgent && !localServicePattern.MatchString(service) {
-			return fmt.Errorf("with %s, every client seems to be in mynetworks, so the agent may defer incoming mail. "+
-				"Set a high limit instead, and reload Postfix", match[0])
+		for line := range strings.Lines(string(out)) {
+			name, value, _ := strings.Cut(line, " =")
+			settings[name] = strings.TrimSpace(value)
 		}
 	}
-	return nil
+	return settings, nil
 }
 
-// isNamedIn reports whether one of c's addresses is in those of the settings that match lists. It
-// compares only ports and file names, because Postfix may call the host localhost, and its paths may be
-// relative to its queue.
-func (c *milterConfig) isNamedIn(lists *regexp.Regexp, settings string) bool {
+// smtpServices returns the names of the services that receive mail by SMTP, in order.
+func (p postfixSettings) smtpServices() (services []string) {
+	for name, value := range p {
+		program, _, _ := strings.Cut(value, " ")
+		if service, ok := strings.CutSuffix(name, "/command"); ok && program == "smtpd" {
+			services = append(services, service)
+		}
+	}
+	slices.Sort(services)
+	return services
+}
+
+// checkPostfix returns warnings if this machine's Postfix calls the milter for mail that may be
+// incoming, or lets an application's mail leave without it. An operator who has set a service's
+// milters or networks, or has listed the users of sendmail, has decided who may do that.
+func (c *milterConfig) checkPostfix(ctx context.Context) (warnings []string) {
+	if len(c.Listen) == 0 {
+		return nil
+	}
+	p, err := readPostfixSettings(ctx)
+	if err != nil {
+		return []string{"cannot tell how Postfix is set up: " + err.Error()}
+	}
+	warn := func(text string) { warnings = append(warnings, text+". Follow docs/how-to/mail-servers.md#postfix") }
+	callsAgent := func(service string) bool { return c.isNamedIn(p[service+"/smtpd_milters"]) }
+	// A table or another instance may name a milter that postconf does not show.
+	mayHideMilter := p["smtpd_milter_maps"] != "" || p["multi_instance_directories"] != ""
+	switch {
+	case c.isNamedIn(p["smtpd_milters"]), c.isNamedIn(p["non_smtpd_milters"]):
+		warn("Postfix's main.cf names the agent, so the agent defers incoming mail, bounces and the mail of cron")
+	case slices.ContainsFunc(p.smtpServices(), callsAgent):
+		for _, service := range p.smtpServices() {
+			if senders := p.uncheckedSenders(service); senders != "" {
+				warn(fmt.Sprintf("Postfix's service %s does not call the agent, so %s can send unsigned mail there",
+					service, senders))
+			}
+		}
+		if strings.Contains(p["authorized_submit_users"], "static:") { // the default is static:anyone
+			warn("every user can send unsigned mail with the command sendmail")
+		}
+	case p != nil && !mayHideMilter:
+		warn("Postfix never calls the agent, so the agent signs none of its mail")
+	}
+	return warnings
+}
+
+// uncheckedSenders describes who can relay through a service that the operator seems to have
+// overlooked. It returns "" if the service has its own milters, or relays only for its own networks.
+func (p postfixSettings) uncheckedSenders(service string) string {
+	_, hasMilters := p[service+"/smtpd_milters"]
+	_, hasNetworks := p[service+"/mynetworks"]
+	takesLogins := cmp.Or(p[service+"/smtpd_sasl_auth_enable"], p["smtpd_sasl_auth_enable"])
+	switch {
+	case hasMilters:
+		return ""
+	case strings.EqualFold(takesLogins, "yes"):
+		return "clients that log in"
+	case !hasNetworks:
+		return "the clients in mynetworks"
+	}
+	return ""
+}
+
+// milterAddressPattern matches a milter in one of Postfix's lists. It is written as inet:HOST:PORT or
+// unix:PATH, and may stand in braces with its options.
+var milterAddressPattern = regexp.MustCompile(`\b(inet|unix|local):[^\s,{}]+`)
+
+// isNamedIn reports whether a list of milters has one of c's addresses. It compares only ports and
+// file names, because Postfix may call the host localhost, and its paths may be relative to its queue.
+func (c *milterConfig) isNamedIn(milters string) bool {
 	portOrFile := func(address string) string { return address[strings.LastIndexAny(address, ":/")+1:] }
-	lines := strings.Join(lists.FindAllString(settings, -1), "\n")
-	for _, named := range milterAddressPattern.FindAllString(lines, -1) {
-		if slices.ContainsFunc(c.Listen, func(own string) bool { return portOrFile(own) == portOrFile(named) }) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(milterAddressPattern.FindAllString(milters, -1), func(named string) bool {
+		return slices.ContainsFunc(c.Listen, func(own string) bool { return portOrFile(own) == portOrFile(named) })
+	})
 }

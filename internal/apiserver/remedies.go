@@ -43,9 +43,12 @@ var usualRemedies = map[api.IssueKind]string{
 	api.IssueSignerFailing: "On the mail server, run: systemctl restart authd-dns-agent; authd agent check. " +
 		"Only if no mail server uses the token any more, run: authd token revoke SUBJECT",
 	api.IssueUntrustedClient: "If that is your application, add its addresses to trusted_networks in agent.toml on " +
-		"SUBJECT, and run there: systemctl restart authd-dns-agent. Never add an MX host or a tenant's machine",
+		"SUBJECT, and run there: systemctl restart authd-dns-agent. Never add an MX host or a tenant's machine. " +
+		"If it is incoming mail, follow docs/how-to/mail-servers.md#postfix",
 	api.IssueForwardedMail: "If that is your own mail, see docs/how-to/mail-servers.md#if-good-mail-comes-from-outside. " +
-		"Otherwise, strangers reach the milter: see docs/how-to/mail-servers.md#if-postfix-filters-or-forwards-mail",
+		"If it is incoming mail, follow docs/how-to/mail-servers.md#postfix",
+	api.IssueUnknownDomain: "If that is a customer's domain, have your application ask authd before each message. " +
+		"If it is yours, see docs/how-to/mail-servers.md#your-own-mail",
 	api.IssueCredentialExpiring: "Add a token with the same role and options, which this shows: " +
 		"authd token list -o json. When its program works with the new one, run: authd token revoke SUBJECT",
 	api.IssueFallbackUnusable: "Repair what this reports for the address's domain: authd domain show DOMAIN; " +

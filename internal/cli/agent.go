@@ -59,9 +59,9 @@ type agentCheckCmd struct{}
 func (agentCheckCmd) Help() string {
 	return `The command changes nothing. It waits five seconds for an agent that is starting, and then fails.
 
-It ends with warnings instead of OK, but still succeeds, if the agent could not sign customers' mail in the
+It ends with warnings instead of OK, but still succeeds, if the agent could not sign some mail in the
 last hour, or has older settings than its files. It also warns if a Postfix on this machine never calls the
-milter, or has a content filter and calls it for all mail.
+milter, names it in main.cf, or lets applications send without it.
 
     authd agent check --config agent.toml
 `

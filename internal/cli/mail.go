@@ -6,17 +6,14 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"authd/api"
-	"authd/internal/agent"
 	"authd/internal/cmdenv"
 	"authd/internal/mail/dkimdiag"
-	"authd/internal/mail/dmarc"
 	"authd/zone/dnsdata"
 )
 
@@ -362,17 +359,8 @@ func (r *mailReport) describeOrigin(message *dkimdiag.Message) string {
 		return text
 	}
 	if isFromPool {
-		text += " On the mail server, run: authd agent check"
-	}
-	var spf dmarc.SourceClassifier
-	spf.AddSPF(r.pool.SPF)
-	isPlatform := func(ip netip.Addr) bool { return spf.Classify(ip) == "platform" }
-	var hosts []string
-	for _, mx := range r.pool.MX { // a host, or a preference and a host
-		hosts = append(hosts, strings.TrimSuffix(mx[strings.LastIndexByte(mx, ' ')+1:], "."))
-	}
-	if cause := agent.ExplainUnsigned(message.FieldValues("Received"), hosts, isPlatform); cause != "" {
-		text += "\n" + cause
+		text += " It probably took a way on which nothing signs, such as port 25 or the command sendmail. " +
+			"On the mail server, run: authd agent check"
 	}
 	return text
 }

@@ -92,32 +92,6 @@ func TestMailCheckSaysWhatWasSeen(t *testing.T) {
 		want:         []string{"an address that your pool lists", "authd agent check"},
 		ordersRepair: true,
 	}, {
-		name:         "our server did not trust the application",
-		results:      "dkim=none" + fromPool,
-		message:      ourPath + atReceiver + "Received: from app (unknown [203.0.113.9]) by out with ESMTP\n" + unsigned,
-		want:         []string{"took it from 203.0.113.9 without a login.*trusted_networks"},
-		ordersRepair: true,
-	}, {
-		name:    "our server saw an outside hop",
-		results: "dkim=none" + fromPool,
-		message: ourPath + atReceiver + "Received: from app (unknown [10.0.0.7]) by out with ESMTP\n" +
-			"Received: from [198.51.100.7] by app via HTTP\n" + unsigned,
-		want:         []string{"it came from 198.51.100.7.*if-good-mail-comes-from-outside"},
-		notWant:      "10.0.0.7",
-		ordersRepair: true,
-	}, {
-		name:         "our server did not call the agent for sendmail",
-		results:      "dkim=none" + fromPool,
-		message:      ourPath + atReceiver + "Received: by out (Postfix, from userid 0)\n" + unsigned,
-		want:         []string{"written on your mail server.*did not call the agent"},
-		ordersRepair: true,
-	}, {
-		name:         "our server did not call the agent for a login",
-		results:      "dkim=none" + fromPool,
-		message:      ourPath + atReceiver + "Received: from a (unknown [198.51.100.7]) by out with ESMTPSA\n" + unsigned,
-		want:         []string{"logged in.*did not call the agent"},
-		ordersRepair: true,
-	}, {
 		name:    "DNS timeout",
 		results: "dkim=temperror (no key for signature) header.d=<domain>; spf=temperror; dmarc=temperror",
 		message: ourPath + signed,

@@ -242,14 +242,14 @@ func (c *spfChecker) check(client, mailFrom string) error {
 func (r *rehearsal) startMailServer() {
 	r.Helper()
 	r.mailServer = testbed.StartMailHost(r.Cluster, "milter", "127.0.0.54")
-	var services strings.Builder
 	for _, address := range sendingAddresses() {
 		r.Run("ip", "addr", "add", address+"/32", "dev", "lo")
 		port := submissionPort(address)
-		fmt.Fprintf(&services, "%d inet n - n - - smtpd -o content_filter=out%[1]d:[%s]\n", port, testbed.InboxAddress)
-		fmt.Fprintf(&services, "out%d unix - - n - - smtp -o smtp_bind_address=%s\n", port, address)
+		r.mailServer.Shell(fmt.Sprintf(`postconf -M "%[1]d/inet=$(postconf -M %[2]s/inet | sed s/^%[2]s/%[1]d/)"
+postconf -P %[1]d/inet/content_filter=out%[1]d:[%[3]s]
+postconf -M 'out%[1]d/unix=out%[1]d unix - - n - - smtp -o smtp_bind_address=%[4]s'`,
+			port, testbed.OutgoingPort, testbed.InboxAddress, address))
 	}
-	r.mailServer.Shell("echo '" + services.String() + "' >>/etc/postfix/master.cf")
 	r.mailServer.RestartPostfix()
 }
 

@@ -83,7 +83,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: mx-2}
             exp_annotations:
-              summary: "the agent on mx-2 has no valid keys: mail is deferred or sent unsigned"
+              summary: "the agent on mx-2 has no valid keys: mail is deferred"
               runbook: signer_failing
 
   - name: a refused token pages, unless a lagging node only takes a moment to learn of it
@@ -100,22 +100,6 @@ tests:
               summary: "the nodes refuse the token of the agent on mx-2: its mail server defers all mail, or gets no new keys"
               runbook: signer_failing
       - {eval_time: 18m, alertname: AuthdAgentTokenRefused, exp_alerts: []}
-
-  - name: one forwarded message warns, but incoming mail does not
-    interval: 1m
-    input_series:
-      - {series: 'authd_agent_messages_unsigned_total{instance="mx-1",reason="forwarded"}', values: '0x10 1x70'}
-      - {series: 'authd_agent_messages_unsigned_total{instance="mx-2",reason="forwarded"}', values: '0x81'}
-      - {series: 'authd_agent_messages_unsigned_total{instance="mx-2",reason="untrusted_client"}', values: '0+9x81'}
-    alert_rule_test:
-      - eval_time: 15m
-        alertname: AuthdForwardedMailUnsigned
-        exp_alerts:
-          - exp_labels: {severity: warning, instance: mx-1, reason: forwarded}
-            exp_annotations:
-              summary: "the agent on mx-1 left mail unsigned that seems to come from outside: strangers reach the milter, or good mail lacks its signature"
-              runbook: forwarded_mail
-      - {eval_time: 75m, alertname: AuthdForwardedMailUnsigned, exp_alerts: []}
 
   - name: of 30 domains, deleting 8 does not fire, and deleting 10 does
     interval: 1m

@@ -454,7 +454,7 @@ func (p *prediction) compareDomain(id state.ID) {
 			continue
 		}
 		if c := p.after.Sending().ChooseDomain(from, state.AllDomainsFilter()); c.Signer == nil && c.Awaited == nil {
-			p.add(harmDKIM, "%s: mail from %s that still reaches a mail server leaves unsigned. "+
+			p.add(harmDKIM, "%s: mail from %s that still reaches a mail server is refused. "+
 				"Stop sending from there first", name, from.Host())
 		}
 	}

@@ -473,7 +473,7 @@ func checkMail(quiet, w *world, n dnsdata.Name, report reportFunc) (approved int
 	}
 	isKnown := w.anyProven(func(d *state.Domain) bool { return reaches(d, n) })
 	if isUnsigned := c.Signer == nil && c.Reason == state.UnsignedNoDomain; isUnsigned == isKnown {
-		report("the wrong mail leaves unsigned", "from %s: reason %d", n, c.Reason)
+		report("the wrong mail has no domain", "from %s: reason %d", n, c.Reason)
 	}
 	if w.anyProven(func(d *state.Domain) bool { return n.In(d.RegisteredDomain) }) {
 		mail := state.DMARCIdentifiers{From: n, FromOrgDomain: n.Suffix(2)}
@@ -542,7 +542,7 @@ var legitimateInterference = []interference{
 			w.anyOfNoise(func(d *state.Domain) bool { return covers(d, o.name) })
 	}},
 	{"Suspended co-owners", nil}, // see checkMail
-	{"Mail that would leave unsigned", func(o observation, got string, w *world) bool {
+	{"Deferred instead of rejected", func(o observation, got string, w *world) bool {
 		return o.namesNoTenant() && o.kind == "key" && strings.HasPrefix(got, api.NoKeyDeferMail) &&
 			w.anyOfNoise(func(d *state.Domain) bool { return reaches(d, o.name) })
 	}},

@@ -89,8 +89,8 @@ func ListRefusedSigners(members []cluster.MemberStatus, now int64) map[string][]
 	return addresses
 }
 
-// originPattern matches the addresses and phrases with which an agent names an origin.
-var originPattern = regexp.MustCompile(`^[\w .:']{1,64}$`)
+// originPattern matches the addresses, domains and phrases with which an agent names an origin.
+var originPattern = regexp.MustCompile(`^[\w .:'-]{1,253}$`)
 
 // parseUnsignedMail parses an agent's report. It drops whatever it does not understand, such as the
 // causes of a later release, because no report may keep a mail server from its keys.
@@ -98,7 +98,7 @@ func parseUnsignedMail(text string) (list []api.UnsignedMail) {
 	if err := json.Unmarshal([]byte(text), &list); err != nil {
 		return nil
 	}
-	causes := []api.UnsignedCause{api.UnsignedClientDeferred, api.UnsignedForwardedDeferred, api.UnsignedForwardedPassed}
+	causes := []api.UnsignedCause{api.UnsignedClientDeferred, api.UnsignedForwardedDeferred, api.UnsignedDomainDeferred}
 	return slices.DeleteFunc(list, func(u api.UnsignedMail) bool {
 		return !slices.Contains(causes, u.Cause) || !originPattern.MatchString(u.LastOrigin)
 	})

@@ -309,21 +309,12 @@ func (m *Message) HasField(name string) bool {
 	return ok
 }
 
-// FieldValues returns the values of all fields with the given name, the one that was added last first.
-// It returns none for a message that is too costly to verify.
-func (m *Message) FieldValues(name string) (values []string) {
-	for _, header := range m.headers {
-		if found, value := cutField(header); strings.EqualFold(found, name) {
-			values = append(values, value)
-		}
-	}
-	return values
-}
-
 // topField returns the value of the first field with the given name, which was added last.
 func (m *Message) topField(name string) (value string, ok bool) {
-	if values := m.FieldValues(name); len(values) > 0 {
-		return values[0], true
+	for _, header := range m.headers {
+		if found, value := cutField(header); strings.EqualFold(found, name) {
+			return value, true
+		}
 	}
 	return "", false
 }

@@ -82,16 +82,18 @@ mv signer.token /etc/authd-dns-agent/token; mv ca.pem /etc/authd-dns-agent
 echo 'trusted_networks = ["192.0.2.0/24"]' >>/etc/authd-dns-agent/agent.toml
 `+protectAgentFilesCommands(l)+`systemctl enable --now authd-dns-agent
 `+startRelayScript)
+	for _, line := range readTranscript(l, installDocPath, "## 4. Have Postfix sign") {
+		d.shell(mailMachine, line.command)
+	}
 	d.inbox = testbed.StartInbox(l, "192.0.2.1") // sendMail verifies the mail
 	d.dkimpy = testbed.NewVerifier(l, testbed.DKIMPy, nil)
 	d.checkMail()
 	return d
 }
 
-// startRelayScript makes Postfix pass all mail through a milter, and then to the lab's receiver.
-const startRelayScript = `postconf -e smtpd_milters=inet:127.0.0.1:8891 milter_default_action=tempfail myhostname=mail.acme.example \
-    inet_protocols=ipv4 inet_interfaces=all mynetworks=192.0.2.0/24 relayhost=[192.0.2.1] smtpd_peername_lookup=no \
-    default_transport=smtp relay_transport=relay in_flow_delay=0
+// startRelayScript makes Postfix pass all mail to the lab's receiver.
+const startRelayScript = `postconf -e myhostname=mail.acme.example inet_protocols=ipv4 inet_interfaces=all \
+    mynetworks=192.0.2.0/24 relayhost=[192.0.2.1] smtpd_peername_lookup=no default_transport=smtp relay_transport=relay
 systemctl restart postfix postfix@-`
 
 // addMachine boots a machine, and installs the package authd-dns there.
@@ -284,7 +286,7 @@ func (d *disasterLab) sendMail(domain string) (r testbed.Message, err error) {
 	id := fmt.Sprintf("<%d@%s>", d.numDelivered, domain)
 	text := "From: hello@" + domain + "\r\nTo: " + testbed.Recipient + "\r\nSubject: Test\r\nMessage-ID: " +
 		id + "\r\n\r\nHello\r\n"
-	if err := testbed.Submit("192.0.2.1", mailMachine+":25", "", mailFrom, []byte(text)); err != nil {
+	if err := testbed.Submit("192.0.2.1", mailMachine+":"+testbed.OutgoingPort, "", mailFrom, []byte(text)); err != nil {
 		d.numDeferred++
 		return r, err
 	}

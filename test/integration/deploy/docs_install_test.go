@@ -3,6 +3,7 @@ package deploy
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -33,7 +34,7 @@ var installSteps = []string{
 
 // maxInstallCommands limits the number of commands that the guide may need until a customer's first
 // message is signed.
-const maxInstallCommands = 8
+const maxInstallCommands = 10
 
 // A freshHostEnv simulates an operator who installs authd on one fresh machine, and who hosts the
 // domain acme.example at a DNS provider. Commands run on the machine selected by address.
@@ -81,10 +82,11 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	if err := testbed.VerifyOnlySignature(l, "the first mail", message); err != nil {
 		t.Errorf("verify the first message: %v\n%s", err, message)
 	}
-	_, returnPath, _ := strings.Cut(send.command, " -f ")
+	_, returnPath, _ := strings.Cut(send.command, " --mail-from ")
 	if got := testbed.CheckSPF(t, env.address, returnPath); got != "pass" {
 		t.Errorf("SPF of %s = %q, want pass", returnPath, got)
 	}
+	env.runOnMachine("authd agent check | tail -n 1 | grep -w OK")
 	env.sendFromApplication()
 	env.runOnMachine(checkAgentIsolationScript)
 	env.runOnMachine(agentCannotEditScript)
@@ -165,7 +167,7 @@ type transcriptCommand struct{ command, wantOutput string }
 func readTranscript(l *testnet.Lab, path string, headings ...string) (lines []transcriptCommand) {
 	l.Helper()
 	for _, heading := range headings {
-		for line := range strings.Lines(readConsoleBlocks(l, path, heading)) {
+		for line := range strings.Lines(strings.ReplaceAll(readConsoleBlocks(l, path, heading), "\\\n", "")) {
 			if command, isCommand := strings.CutPrefix(line, "# "); isCommand {
 				lines = append(lines, transcriptCommand{command: strings.TrimSpace(command)})
 			} else {
@@ -430,9 +432,18 @@ func (env *freshHostEnv) publishAtDNSProvider(records string) {
 // Postfix's queue, after signing.
 func (env *freshHostEnv) sendAndCaptureMail(from string) (message []byte) {
 	env.Helper()
-	env.runOnMachine("printf 'From: " + from + "\\nTo: " + testbed.Recipient +
-		"\\nSubject: First\\n\\nHello\\n' | /usr/sbin/sendmail -f " + from + " " + testbed.Recipient)
+	env.runOnMachine(submitMailScript(from))
 	return env.captureMail()
+}
+
+// submitMailScript returns a command that submits a message as an application does: it tries again
+// while Postfix defers the message.
+func submitMailScript(from string) string {
+	return fmt.Sprintf(`for i in $(seq %d); do
+    printf 'From: %s\nSubject: Test\n\nHello\n' |
+        curl -sS --crlf -T - smtp://127.0.0.1:%s --mail-from %[2]s --mail-rcpt %[4]s && exit
+    sleep 1
+done; exit 1`, int(testbed.Timeout.Seconds()), from, testbed.OutgoingPort, testbed.Recipient)
 }
 
 // captureMail waits for the only message in Postfix's queue, and returns it.

@@ -121,12 +121,11 @@ func (env *freshHostEnv) waitForHealthyVoters(n int) {
 const holdOutgoingMailScript = "postconf -e myhostname=mail.acme.example inet_protocols=ipv4 defer_transports=smtp; " +
 	"systemctl restart postfix postfix@-"
 
-const submitMailScript = `printf 'From: hello@news.acme.example\nSubject: Test\n\nHello\n' | ` +
-	`sendmail -f hello@news.acme.example ` + testbed.Recipient
+const firstCustomersAddress = "hello@news.acme.example"
 
 func (env *freshHostEnv) checkMailIsSigned() {
 	env.Helper()
-	env.runOnMachine(submitMailScript)
+	env.runOnMachine(submitMailScript(firstCustomersAddress))
 	env.verifyAndEmptyMailQueue(1)
 }
 
@@ -134,8 +133,7 @@ func (env *freshHostEnv) checkMailIsSigned() {
 func (env *freshHostEnv) verifyAndEmptyMailQueue(n int) {
 	env.Helper()
 	const listIDs = `find /var/spool/postfix/deferred -type f -printf '%f\n'`
-	// Postfix would wait for a minute before it picks up a message that the milter has deferred.
-	env.waitOnMachine(fmt.Sprintf("postkick public pickup W; postqueue -p; [ $(%s | wc -l) = %d ]", listIDs, n))
+	env.waitOnMachine(fmt.Sprintf("postqueue -p; [ $(%s | wc -l) = %d ]", listIDs, n))
 	for id := range strings.FieldsSeq(env.runOnMachine(listIDs)) {
 		message := strings.ReplaceAll(env.runOnMachine("postcat -hb -q "+id), "\n", "\r\n")
 		if err := testbed.VerifyOnlySignature(env.Lab, "message "+id, []byte(message)); err != nil {
@@ -190,8 +188,8 @@ func (env *freshHostEnv) checkUpgrade(nodes ...string) {
 	})
 	wg.Go(func() {
 		for ; !stopped.Load(); time.Sleep(500 * time.Millisecond) {
-			if out, err := env.machineCommand("sh", "-c", submitMailScript).CombinedOutput(); err != nil {
-				env.Errorf("sendmail during the upgrade: %v: %s", err, out)
+			if out, err := env.machineCommand("sh", "-c", submitMailScript(firstCustomersAddress)).CombinedOutput(); err != nil {
+				env.Errorf("sending during the upgrade: %v: %s", err, out)
 				return
 			}
 			messages++

@@ -31,16 +31,12 @@ func TestAwkwardMailVerifiesOrIsRefused(t *testing.T) {
 		return err
 	}
 
-	streams := m.newMailStreams()
+	streams := []*mailStream{{mailLab: m, localIP: "127.0.0.1"}, {mailLab: m, localIP: testbed.RemoteClient}}
 	accepted := map[string]*awkwardMessage{}
 	for seed := range count {
 		id := fmt.Sprintf("<%d@awkward.test>", seed)
 		message := newAwkwardMessage(uint64(seed), id, c.fromDomain)
-		stream := streams[seed%len(streams)]
-		if message.mayBeRefused && stream.name == "sendmail" {
-			stream = streams[0] // the command does not report refusals
-		}
-		err := stream.submitMessage(stream, "bounces@"+c.fromDomain, []byte(message.text))
+		err := streams[seed%len(streams)].sendViaSMTP("bounces@"+c.fromDomain, []byte(message.text))
 		switch {
 		case err == nil:
 			accepted[id] = message

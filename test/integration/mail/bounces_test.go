@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"authd/api"
 	"authd/test/guidetest"
@@ -62,7 +61,7 @@ func TestPostfixReceivesBounces(t *testing.T) {
 		"mailer-b+first.last=receiver.example@" + host, "mailer-b+1-user+tag=r.test@mx.platform.example",
 	} {
 		for _, client := range []string{strangerAddress, testbed.RemoteClient} {
-			attempts = append(attempts, attempt{envelope{client: client, to: []string{to}}, []string{to}, false})
+			attempts = append(attempts, attempt{envelope{client: client, to: []string{to}, port: "25"}, []string{to}, false})
 		}
 	}
 	for _, login := range []envelope{{client: testbed.RemoteClient}, {client: strangerAddress, login: "acme"}} {
@@ -136,7 +135,6 @@ func TestPostfixReceivesBounces(t *testing.T) {
 	if got := len(m.inbox.Messages()) - before; got != 0 {
 		t.Errorf("a stranger made Postfix send %d messages, want none", got)
 	}
-	s.checkDeferredMailDelaysNoOther("unlisted.send.shop0.test", "shop0.test")
 }
 
 // askForReceipts writes to an address as a stranger, and asks that the forged sender be notified of
@@ -172,37 +170,6 @@ func askForReceipts(h *testbed.MailHost, to string) {
 	}
 }
 
-// checkDeferredMailDelaysNoOther gives the sendmail command many messages from a domain whose mail
-// is deferred. Messages from the good domain must still arrive. By default, Postfix pauses for a
-// second at each deferred one, so the rounds between them would take twice the timeout.
-func (s *mailSender) checkDeferredMailDelaysNoOther(deferred, good string) {
-	s.Helper()
-	const numDeferred, numGood = int(testbed.Timeout / time.Second / 2), 5
-	// Each queue run lets one message per process skip the pause, and the lab has a run every second.
-	s.Shell("postconf queue_run_delay=300s default_process_limit=5")
-	s.RestartPostfix()
-	if err := s.sendOnceViaSMTP(deferred); !testbed.IsDeferral(err) {
-		s.Fatalf("mail from %s got %v, want a temporary failure", deferred, err)
-	}
-	s.Shell(fmt.Sprintf("for i in {1..%d}; do echo From: news@%s | %s %s; done",
-		numDeferred, deferred, sendmailPath(s.MailHost), testbed.Recipient))
-	numSent := 0
-	s.Eventually(testbed.Timeout, "mail behind deferred mail", func() error {
-		for ; ; numSent++ {
-			id := s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1]
-			if _, ok := s.inbox.Lookup(id); !ok {
-				return fmt.Errorf("message %d of %d has not arrived", numSent, numGood)
-			}
-			if numSent == numGood {
-				return nil
-			}
-			if err := s.sendViaSendmail(good); err != nil {
-				s.Fatal(err)
-			}
-		}
-	})
-}
-
 // receiveBounces runs the guide's commands that give Postfix a mailbox for bounces.
 func receiveBounces(h *testbed.MailHost) {
 	h.Helper()
@@ -234,7 +201,24 @@ type envelope struct {
 	from          string // the From field; if empty, the message looks like a bounce
 	mailFrom      string
 	to            []string
-	port          string // if empty, 25
+	hops          string // Received fields
+	port          string // if empty, the one that the guide gives to such a client
+}
+
+// loginPort is the port on which the Postfix of [mailLab.enableLogins] takes logins from anywhere.
+const loginPort = "587"
+
+// server returns the host and port to which e is sent.
+func (e envelope) server(h *testbed.MailHost) string {
+	switch {
+	case e.port != "":
+		return h.Address + ":" + e.port
+	case e.login != "":
+		return h.Address + ":" + loginPort
+	case e.client == strangerAddress:
+		return h.Address + ":25"
+	}
+	return h.SubmissionAddress()
 }
 
 // submit sends a message with the given Message-ID to those recipients that the mail server
@@ -251,7 +235,7 @@ func submit(h *testbed.MailHost, e envelope, id string) (accepted int) {
 var errNoRecipient = errors.New("no recipient was accepted")
 
 func trySubmit(h *testbed.MailHost, e envelope, id string) (accepted int, err error) {
-	client, err := testbed.DialSMTP(e.client, h.Address+":"+cmp.Or(e.port, "25"), e.login)
+	client, err := testbed.DialSMTP(e.client, e.server(h), e.login)
 	if err != nil {
 		return 0, err
 	}
@@ -273,7 +257,7 @@ func trySubmit(h *testbed.MailHost, e envelope, id string) (accepted int, err er
 	if err != nil {
 		return 0, err
 	}
-	_, err = fmt.Fprintf(data, "From: %s\r\nTo: %s\r\nMessage-ID: %s\r\nSubject: Hello\r\n\r\nHello\r\n",
-		cmp.Or(e.from, "MAILER-DAEMON@receiver.example"), testbed.Recipient, id)
+	_, err = fmt.Fprintf(data, "%sFrom: %s\r\nTo: %s\r\nMessage-ID: %s\r\nSubject: Hello\r\n\r\nHello\r\n",
+		e.hops, cmp.Or(e.from, "MAILER-DAEMON@receiver.example"), testbed.Recipient, id)
 	return accepted, errors.Join(err, data.Close())
 }

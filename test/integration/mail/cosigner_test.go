@@ -61,11 +61,12 @@ func TestRSAOnlySignersUseCustomersKey(t *testing.T) {
 		if err := s.sendOnceViaSMTP("ed.test"); !testbed.IsDeferral(err) {
 			return fmt.Errorf("sending from a domain without an RSA key = %v, want a temporary failure", err)
 		}
-		if err := s.sendViaSendmail("ed.test"); err != nil {
-			return err
-		}
-		s.mustNotArriveIDs, s.acceptedMessageIDs = s.acceptedMessageIDs, nil
 		var errs error
+		if s.Software == "exim" {
+			errs = s.sendViaEximCommand("ed.test")
+			s.mustNotArriveIDs, s.acceptedMessageIDs = s.acceptedMessageIDs, nil
+			errs = errors.Join(errs, s.sendViaEximCommand("both.test"))
+		}
 		for _, tt := range []struct{ name, mailFrom string }{
 			{"Shop", "bounces@both.test"},
 			{"Automatic reply", ""},
@@ -74,10 +75,10 @@ func TestRSAOnlySignersUseCustomersKey(t *testing.T) {
 		} {
 			errs = errors.Join(errs, s.composeAndSend("both.test", func(_ string, text []byte) error {
 				text = bytes.Replace(text, []byte("From: Shop"), []byte("From: "+tt.name), 1)
-				return testbed.Submit("127.0.0.1", s.Address+":25", "", tt.mailFrom, text)
+				return testbed.Submit("127.0.0.1", s.SubmissionAddress(), "", tt.mailFrom, text)
 			}))
 		}
-		return errors.Join(errs, s.sendViaSendmail("both.test"))
+		return errs
 	})
 	m.waitForAllMail()
 	isOtherKey := func(name string) bool { return !strings.HasSuffix(name, ".both.test") }
@@ -88,8 +89,10 @@ func TestRSAOnlySignersUseCustomersKey(t *testing.T) {
 					id, r.KeyNames, r.VerifyErr)
 			}
 		}
-		if r, ok := m.inbox.Lookup(s.mustNotArriveIDs[0]); ok {
-			t.Errorf("%s delivered mail without an RSA key, signed with %v", s.Software, r.KeyNames)
+		for _, id := range s.mustNotArriveIDs {
+			if r, ok := m.inbox.Lookup(id); ok {
+				t.Errorf("%s delivered mail without an RSA key, signed with %v", s.Software, r.KeyNames)
+			}
 		}
 	}
 }

@@ -659,7 +659,7 @@ func (m *mistakeLab) send(r *mistake) (o mailOutcome) {
 			return nil
 		}
 		err := m.sender.composeAndSend(r.from, func(mailFrom string, text []byte) error {
-			return testbed.Submit("127.0.0.1", m.sender.Address+":25", "", mailFrom, text)
+			return testbed.Submit("127.0.0.1", m.sender.SubmissionAddress(), "", mailFrom, text)
 		})
 		if err != nil {
 			return err

@@ -187,8 +187,7 @@ func (r *recipeLab) trySend(login, name string) (id string, err error) {
 	if login != "" {
 		e.client = strangerAddress
 	}
-	r.numMessages++
-	id = fmt.Sprintf("<%d@recipe.test>", r.numMessages)
+	id = r.newMessageID()
 	_, err = trySubmit(r.postfix.MailHost, e, id)
 	return id, err
 }

@@ -1,7 +1,9 @@
 package mail
 
 import (
+	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -12,18 +14,14 @@ import (
 
 // This file holds the fault scenarios of TestMailIsAlwaysSigned.
 
-// checkUnknownSenders sends mail from domains that belong to no customer. The agent's milter passes
-// it unsigned, because the domain may be the mail server's own. rspamd and Exim reject it, and
-// OpenDKIM defers it.
+// checkUnknownSenders sends mail from domains that belong to no customer. rspamd and Exim reject it,
+// and the agent's milter and OpenDKIM defer it.
 func (m *mailLab) checkUnknownSenders() {
 	m.Helper()
 	m.AddDomain("claimed.test", "cname") // a claim makes no difference
 	for _, from := range []string{"stranger.test", "claimed.test", "bücher.test", "xn--bcher-kva.test"} {
 		m.forEachSender(func(s *mailSender) error {
-			switch s.Software {
-			case "milter":
-				return s.sendExpectUnsigned(from)
-			case "rspamd", "exim":
+			if s.Software == "rspamd" || s.Software == "exim" {
 				return s.sendUntilReplyMatches(from, testbed.IsRejection)
 			}
 			return s.sendUntilReplyMatches(from, testbed.IsDeferral)
@@ -31,21 +29,42 @@ func (m *mailLab) checkUnknownSenders() {
 	}
 }
 
-// sendExpectUnsigned sends a message and returns an error unless it arrives unsigned.
-func (s *mailSender) sendExpectUnsigned(from string) error {
-	if err := s.sendUntilReplyMatches(from, func(err error) bool { return err == nil }); err != nil {
-		return err
-	}
-	last := len(s.acceptedMessageIDs) - 1
-	id := s.acceptedMessageIDs[last]
-	s.acceptedMessageIDs = s.acceptedMessageIDs[:last]
-	if err := s.inbox.WaitFor(id); err != nil {
-		return err
-	}
-	if r, _ := s.inbox.Lookup(id); len(r.KeyNames) > 0 {
-		return fmt.Errorf("%s is signed with %v, want no signature", id, r.KeyNames)
-	}
-	return nil
+// checkMalformedAuthors sends mail whose From has, or seems to have, more than one address. Each
+// server must sign it, or reject it with that cause. OpenDKIM does neither, as its guide says.
+func (m *mailLab) checkMalformedAuthors() {
+	m.Helper()
+	domain := m.customers[1].fromDomain
+	m.forEachSender(func(s *mailSender) (errs error) {
+		if s.Software == "opendkim" {
+			return nil
+		}
+		for _, author := range []string{
+			"Acme, Inc. <news@DOMAIN>", "Doe, Jane <news@DOMAIN>", "news@DOMAIN, sales@DOMAIN",
+			"news@DOMAIN, a@stranger.test", "a@stranger.test, News <news@DOMAIN>", `"Acme, Inc." <news@DOMAIN>`,
+		} {
+			// Postfix completes the word before the comma to an address only for a local client.
+			for _, client := range []string{s.Address, testbed.RemoteClient} {
+				id := fmt.Sprintf("<%x@%s.%s>", author, client, s.Software)
+				text := "From: " + strings.ReplaceAll(author, "DOMAIN", domain) + "\r\nMessage-ID: " + id + "\r\n\r\nHello\r\n"
+				err := testbed.Submit(client, s.SubmissionAddress(), "", "bounces@"+domain, []byte(text))
+				namesCause := testbed.IsRejection(err) && regexp.MustCompile(`(?i)From:.* name.*quot|From:.*quote a name`).MatchString(err.Error())
+				if namesCause && !strings.HasPrefix(author, `"`) {
+					continue
+				}
+				if err == nil {
+					err = m.inbox.WaitFor(id)
+				}
+				if err == nil {
+					received, _ := m.inbox.Lookup(id)
+					err = verifyAlignedDKIM(m.T, received.Text, "news@"+domain)
+				}
+				if err != nil {
+					errs = errors.Join(errs, fmt.Errorf("From: %s, sent by %s: %w", author, client, err))
+				}
+			}
+		}
+		return errs
+	})
 }
 
 // addOtherTenantSubdomain adds a subdomain of parent for a different tenant. It returns the records
@@ -116,7 +135,10 @@ func (m *mailLab) checkTenantSuspension() {
 					id, r.KeyNames)
 			}
 		}
-		if err := s.sendViaSendmail(m.otherTenantSubdomain); err != nil {
+		if s.Software != "exim" {
+			return nil
+		}
+		if err := s.sendViaEximCommand(m.otherTenantSubdomain); err != nil {
 			return err
 		}
 		s.mustNotArriveIDs = append(s.mustNotArriveIDs, s.acceptedMessageIDs[len(s.acceptedMessageIDs)-1])
@@ -182,10 +204,10 @@ func (m *mailLab) checkAgentKeyCacheExpiry() {
 		if s.Software == "opendkim" {
 			return nil
 		}
-		if err := s.sendUntilReplyMatches(from, testbed.IsDeferral); err != nil {
+		if err := s.sendUntilReplyMatches(from, testbed.IsDeferral); err != nil || s.Software != "exim" {
 			return err
 		}
-		return s.sendViaSendmail(from) // the message waits in the mail server's queue
+		return s.sendViaEximCommand(from) // the message waits in the mail server's queue
 	})
 	for i := 1; i <= testbed.NumNodes; i++ {
 		m.StartNode(i)

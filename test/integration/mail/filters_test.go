@@ -1,32 +1,45 @@
 package mail
 
 import (
+	"errors"
 	"fmt"
-	"slices"
+	"regexp"
 	"strings"
 	"testing"
 
 	"authd/api"
-	"authd/test/guidetest"
 	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
 
 const mailServersDocPath = "../../../docs/how-to/mail-servers.md"
 
-// filteringPostfixScript makes a Postfix receive mail for a postmaster, who reads it elsewhere, and
-// take logins on port 587 too. It saves those settings in /etc/postfix/before.
-const filteringPostfixScript = `cd /etc/postfix
-chgrp postdrop /usr/sbin/postdrop; chmod g+s /usr/sbin/postdrop # as the package's install script does
-printf '%s\n' 'postmaster: ` + testbed.Recipient + `' 'piped: "|/usr/sbin/sendmail -i ` + testbed.Recipient + `"' >aliases
+// postmaster reads mail elsewhere, so the lab's inbox gets it.
+const postmaster = "postmaster@mx.platform.example"
+
+// receivingPostfixScript makes a Postfix receive mail for [postmaster] and root. It saves the settings
+// in /etc/postfix/before.
+const receivingPostfixScript = `cd /etc/postfix
+printf '%s\n' 'postmaster: ` + testbed.Recipient + `' 'root: postmaster' \
+    'piped: "|/usr/sbin/sendmail -i ` + testbed.Recipient + `"' >aliases
 postalias aliases
 postconf myhostname=mx.platform.example mydestination=mx.platform.example alias_maps=hash:/etc/postfix/aliases
-postconf -M 'submission/inet=587 inet n - n - - smtpd -o smtpd_client_restrictions=permit_sasl_authenticated,reject'
 mkdir before; cp main.cf master.cf before`
+
+// milterInMainCfScript returns commands that undo the guide's steps, and make Postfix call a milter
+// for all mail.
+func milterInMainCfScript(milter string) string {
+	return `postconf -MX ` + testbed.OutgoingPort + `/inet
+postconf -PX smtp/inet/mynetworks smtp/inet/smtpd_sasl_auth_enable
+postconf -X authorized_submit_users
+postconf smtpd_milters=` + milter + ` 'non_smtpd_milters=$smtpd_milters' milter_default_action=tempfail in_flow_delay=0
+`
+}
 
 // wayBackScript adds the service to which a filter that speaks SMTP hands its mail back.
 const wayBackScript = `back=$(postconf -h inet_interfaces):10025
-postconf -M "$back/inet=$back inet n - n - - smtpd -o content_filter= -o smtpd_proxy_filter= -o receive_override_options="
+postconf -M "$back/inet=$back inet n - n - - smtpd -o content_filter= -o smtpd_proxy_filter= \
+    -o receive_override_options= -o smtpd_milters="
 `
 
 // forwarders are the ways in which a Postfix gets a stranger's message back from its own machine.
@@ -34,22 +47,20 @@ postconf -M "$back/inet=$back inet n - n - - smtpd -o content_filter= -o smtpd_p
 var forwarders = []struct {
 	name, script string
 	mailbox      string // to which the stranger writes
-	wantWarning  bool   // from "authd agent check"
 }{
 	{"a filter that calls sendmail", `postconf -P smtp/inet/content_filter=spam
-postconf -M 'spam/unix=spam unix - n n - - pipe user=nobody argv=/usr/sbin/sendmail -oi -f ${sender} ${recipient}'`,
-		"postmaster", true},
+postconf -M 'spam/unix=spam unix - n n - - pipe user=nobody argv=/usr/sbin/sendmail -oi -f ${sender} ${recipient}'
+postconf authorized_submit_users=root,nobody`, "postmaster"},
 	{"a filter after the queue",
-		wayBackScript + "postconf content_filter=smtp:$back receive_override_options=no_address_mappings",
-		"postmaster", true},
-	{"a filter before the queue", wayBackScript + "postconf -P smtp/inet/smtpd_proxy_filter=$back", "postmaster", true},
-	{"a piped alias", "", "piped", false},
+		wayBackScript + "postconf content_filter=smtp:$back receive_override_options=no_address_mappings", "postmaster"},
+	{"a filter before the queue", wayBackScript + "postconf -P smtp/inet/smtpd_proxy_filter=$back", "postmaster"},
+	{"a piped alias", "postconf authorized_submit_users=root,nobody", "piped"},
 }
 
 // forgedDomain belongs to the tenant acme.
 const forgedDomain = "shop1.test"
 
-// startForwardingLab starts a Postfix with the agent, and runs [filteringPostfixScript] there.
+// startForwardingLab starts a Postfix with the agent, and runs [receivingPostfixScript] there.
 func startForwardingLab(l *testnet.Lab) *recipeLab {
 	l.Helper()
 	r := &recipeLab{mailLab: startMailLab(l, newMailCustomers(1)[:2], (*mailLab).startPostfixWithAgent)}
@@ -57,10 +68,13 @@ func startForwardingLab(l *testnet.Lab) *recipeLab {
 	r.Run("ip", "addr", "add", strangerAddress+"/32", "dev", "lo")
 	r.VerifyDomain(r.customers[1].domainID, api.DomainVerified)
 	r.enableLogins(r.postfix)
-	r.postfix.Shell(filteringPostfixScript)
+	r.postfix.Shell(receivingPostfixScript)
 	r.receive(r.send("acme", forgedDomain), forgedDomain)
 	return r
 }
+
+// agentMilter returns the address of the agent, as Postfix's settings have it.
+func (r *recipeLab) agentMilter() string { return "inet:" + r.postfix.Address + ":8891" }
 
 // outgoingEnvelope returns the envelope of the application's mail.
 func outgoingEnvelope() envelope {
@@ -72,9 +86,9 @@ func forgedEnvelope(recipient string) envelope {
 	return envelope{client: strangerAddress, from: "a@" + forgedDomain, mailFrom: "x@stranger.test", to: []string{recipient}}
 }
 
-// TestMilterSignsNoStrangerWithoutRecipe leaves the agent in main.cf, so that only the Received
-// fields give a stranger away.
-func TestMilterSignsNoStrangerWithoutRecipe(t *testing.T) {
+// TestMilterDefersForwardedStranger lets each forwarder reach the milter by mistake, so that only the
+// Received fields give a stranger away.
+func TestMilterDefersForwardedStranger(t *testing.T) {
 	testnet.RequirePrograms(t, "curl")
 	testbed.RequireMailServers(t)
 	l := testnet.EnterLab(t)
@@ -86,45 +100,63 @@ func TestMilterSignsNoStrangerWithoutRecipe(t *testing.T) {
 	r.postfix.Shell(fmt.Sprintf("sed -i '1i metrics_listen = [%q]' /etc/authd-dns-agent/agent.toml", metricsAddress))
 	r.postfix.RestartAgent()
 	r.receive(r.send("acme", forgedDomain), forgedDomain)
-	check := func(with string, h *testbed.MailHost, recipient string, applications ...string) {
-		if got := r.deliverTo(h, forgedEnvelope(recipient)); len(got.KeyNames) > 0 {
-			t.Errorf("with %s, a stranger's message is signed with %q", with, got.KeyNames)
+	countDeferrals := func() string {
+		metrics, err := r.postfix.Command("curl", "-sf", metricsAddress+"/metrics").Output()
+		count := regexp.MustCompile(`authd_agent_messages_deferred_total{reason="forwarded"} \d+`).Find(metrics)
+		if count == nil {
+			t.Fatalf("the agent's metrics are %s, %v, want the deferrals of forwarded mail", metrics, err)
 		}
-		for _, client := range applications {
-			if got := r.deliverTo(h, outgoingEnvelope().via(client, "", "25")); got.VerifyErr != nil {
-				t.Errorf("with %s, mail from the application at %s does not verify: %v", with, client, got.VerifyErr)
+		return string(count)
+	}
+	var forgeries []string
+	check := func(with string, h *testbed.MailHost, recipient string) {
+		before := countDeferrals()
+		id := r.newMessageID()
+		forgeries = append(forgeries, id)
+		if _, err := trySubmit(h, forgedEnvelope(recipient), id); err != nil && !testbed.IsDeferral(err) {
+			t.Errorf("with %s, a stranger's message got %v, want it to wait", with, err)
+		}
+		r.Eventually(testbed.Timeout, "the milter to defer a forgery through "+with, func() error {
+			if countDeferrals() == before {
+				return errors.New(before)
 			}
-		}
+			return nil
+		})
+		h.Shell("until postsuper -d ALL; [ -z \"$(postqueue -j)\" ]; do sleep 0.1; done")
+		h.RestartPostfix() // no attempt is left that the next check could count
 	}
 
 	// A second Postfix signs nothing itself. It relays all mail to the first, from a trusted address.
 	const privateClient = "10.0.0.7"
 	r.Run("ip", "addr", "add", privateClient+"/32", "dev", "lo")
 	second := testbed.StartMailHost(r.Cluster, "milter", "127.0.0.55")
-	second.Shell(filteringPostfixScript + fmt.Sprintf(`
-postconf smtpd_milters= non_smtpd_milters= myhostname=mx2.platform.example mydestination=mx2.platform.example
-postconf relayhost=[%s] smtp_bind_address=%s mynetworks=127.0.0.0/8,%[2]s,%s`,
-		r.postfix.Address, testbed.RemoteClient, privateClient))
+	second.Shell(receivingPostfixScript + fmt.Sprintf(`
+postconf myhostname=mx2.platform.example mydestination=mx2.platform.example relayhost=[%s]:%s smtp_bind_address=%s
+postconf -P smtp/inet/mynetworks=127.0.0.0/8,%[3]s,%s`,
+		r.postfix.Address, testbed.OutgoingPort, testbed.RemoteClient, privateClient))
 	second.RestartPostfix()
-	check("a second server", second, "postmaster@mx2.platform.example", "127.0.0.1", privateClient, testbed.RemoteClient)
+	for _, client := range []string{"127.0.0.1", privateClient, testbed.RemoteClient} {
+		if got := r.deliverTo(second, outgoingEnvelope().via(client, "", "25")); got.VerifyErr != nil {
+			t.Errorf("mail from the application at %s does not verify behind a relay: %v", client, got.VerifyErr)
+		}
+	}
+	check("a second server", second, "postmaster@mx2.platform.example")
 
 	for _, f := range forwarders {
-		r.postfix.Shell("cp /etc/postfix/before/* /etc/postfix\n" + f.script)
+		script := strings.ReplaceAll(f.script, "-o smtpd_milters=", "-o smtpd_milters="+r.agentMilter())
+		r.postfix.Shell("cp /etc/postfix/before/* /etc/postfix\npostconf non_smtpd_milters=" + r.agentMilter() + "\n" + script)
 		r.postfix.RestartPostfix()
-		check(f.name, r.postfix.MailHost, f.mailbox+"@mx.platform.example", "127.0.0.1", testbed.RemoteClient)
-		r.postfix.WaitForEmptyQueue()
+		check(f.name, r.postfix.MailHost, f.mailbox+"@mx.platform.example")
 	}
-
-	// Each forgery must have reached the milter from a trusted client, or the test would prove nothing.
-	metrics, err := r.postfix.Command("curl", "-sf", metricsAddress+"/metrics").Output()
-	want := fmt.Sprintf("authd_agent_messages_unsigned_total{reason=%q} %d\n", "forwarded", len(forwarders)+1)
-	if err != nil || !strings.Contains(string(metrics), want) {
-		t.Errorf("the agent's metrics are %s, %v, want %q", metrics, err, want)
+	for _, id := range forgeries {
+		if got, ok := r.inbox.Lookup(id); ok {
+			t.Errorf("the forgery %s has arrived, signed with %q", id, got.KeyNames)
+		}
 	}
 }
 
-// TestPostfixWithFilterSignsNoStranger follows "If Postfix filters or forwards mail" of
-// docs/how-to/mail-servers.md. The agent ignores Received fields, so that only the recipe protects it.
+// TestPostfixWithFilterSignsNoStranger adds each forwarder to the guide's Postfix. The agent ignores
+// Received fields, so that only Postfix's settings protect it.
 func TestPostfixWithFilterSignsNoStranger(t *testing.T) {
 	testbed.RequireMailServers(t)
 	l := testnet.EnterLab(t)
@@ -135,30 +167,21 @@ func TestPostfixWithFilterSignsNoStranger(t *testing.T) {
 	r.postfix.Shell("echo 'sign_forwarded_mail = true' >>/etc/authd-dns-agent/agent.toml")
 	r.postfix.RestartAgent()
 	r.receive(r.send("acme", forgedDomain), forgedDomain)
-	r.checkFilterWarning("without a filter", false)
 
 	for _, filter := range forwarders {
-		t.Log("with", filter.name)
 		r.postfix.Shell("cp /etc/postfix/before/* /etc/postfix\n" + filter.script)
 		r.postfix.RestartPostfix()
 		outgoing := outgoingEnvelope()
 		forgery := forgedEnvelope(filter.mailbox + "@mx.platform.example")
-
-		// The attack must work before the recipe, or its failure afterward would prove nothing.
-		if got := r.deliver(forgery); got.VerifyErr != nil {
-			t.Errorf("with %s, the forgery fails even without the recipe: %v", filter.name, got.VerifyErr)
-		}
-		r.checkFilterWarning("with "+filter.name, filter.wantWarning)
-
-		port := r.followFilterRecipe()
-		r.checkFilterWarning("after the recipe for "+filter.name, false)
 		if got := r.deliver(forgery); len(got.KeyNames) > 0 {
 			t.Errorf("with %s, a stranger's message is signed with %q", filter.name, got.KeyNames)
 		}
+		// The milter would sign such a message, or the check above would prove nothing.
+		outgoing.hops = outsideHop
 		for _, e := range []envelope{
-			outgoing.via("127.0.0.1", "", port),
-			outgoing.via(testbed.RemoteClient, "", port),
-			outgoing.via(strangerAddress, "acme", "587"),
+			outgoing.via("127.0.0.1", "", testbed.OutgoingPort),
+			outgoing.via(testbed.RemoteClient, "", testbed.OutgoingPort),
+			outgoing.via(strangerAddress, "acme", loginPort),
 		} {
 			if got := r.deliver(e); got.VerifyErr != nil {
 				t.Errorf("with %s, %+v does not verify: %v", filter.name, e, got.VerifyErr)
@@ -166,19 +189,18 @@ func TestPostfixWithFilterSignsNoStranger(t *testing.T) {
 		}
 		for _, e := range []envelope{
 			outgoing.via(strangerAddress, "other", "25"),
-			outgoing.via(strangerAddress, "other", "587"),
-			outgoing.via(strangerAddress, "other", port),
-			forgery.via(strangerAddress, "", port),
+			outgoing.via(strangerAddress, "other", loginPort),
+			outgoing.via(strangerAddress, "other", testbed.OutgoingPort),
+			forgery.via(strangerAddress, "", loginPort),
+			forgery.via(strangerAddress, "", testbed.OutgoingPort),
 		} {
 			if _, err := trySubmit(r.postfix.MailHost, e, "<refused@recipe.test>"); !testbed.IsRejection(err) {
 				t.Errorf("with %s, %+v got %v, want a rejection", filter.name, e, err)
 			}
 		}
 		r.postfix.WaitForEmptyQueue()
+		r.checkAgentWarns("with " + filter.name) // strangers raise no warning
 	}
-
-	r.postfix.Shell("cp /etc/postfix/before/* /etc/postfix; postconf content_filter=spam; rm /usr/sbin/postconf")
-	r.checkFilterWarning("without Postfix", false)
 }
 
 // via returns a copy of e that a client submits to a port. The login may be empty.
@@ -189,31 +211,10 @@ func (e envelope) via(client, login, port string) envelope {
 	return e
 }
 
-// followFilterRecipe adds the guide's service to master.cf, and does what the sentences around it
-// say. It returns the applications' port.
-func (r *recipeLab) followFilterRecipe() (port string) {
-	r.Helper()
-	recipe := guidetest.ReplaceOnce(r.T, guidetest.Example(r.T, mailServersDocPath, "# /etc/postfix/master.cf"),
-		"127.0.0.1", r.postfix.Address)
-	r.postfix.Shell("cat >>/etc/postfix/master.cf <<'END'\n" + recipe + "END")
-
-	lines := strings.Split(strings.TrimSpace(recipe), "\n")
-	lastFive := strings.ReplaceAll(strings.Join(lines[len(lines)-5:], ""), "-o ", "587/inet/")
-	section := guidetest.ReadSections(r.T, mailServersDocPath, "###")["If Postfix filters or forwards mail"]
-	section = strings.Join(strings.Fields(section), " ")
-	for sentence, command := range map[string]string{
-		"leave the agent out of `smtpd_milters` and `non_smtpd_milters`": "postconf smtpd_milters= non_smtpd_milters=",
-		"give the last five options to their services too":               "postconf -P " + lastFive,
-		"Set `smtpd_sasl_auth_enable=yes` only for those services, and not in `main.cf`": "postconf -X smtpd_sasl_auth_enable\n" +
-			"postconf -P 587/inet/smtpd_sasl_auth_enable=yes",
-	} {
-		if !strings.Contains(section, sentence) {
-			r.Fatalf("%s no longer says %q", mailServersDocPath, sentence)
-		}
-		r.postfix.Shell(command)
-	}
-	r.postfix.RestartPostfix()
-	return strings.Fields(lines[1])[0]
+// newMessageID returns a Message-ID that the lab has not used.
+func (r *recipeLab) newMessageID() string {
+	r.numMessages++
+	return fmt.Sprintf("<%d@recipe.test>", r.numMessages)
 }
 
 // deliver submits a message, and returns it once the inbox has received and verified it.
@@ -225,8 +226,7 @@ func (r *recipeLab) deliver(e envelope) testbed.Message {
 // deliverTo is like [recipeLab.deliver] for any mail server.
 func (r *recipeLab) deliverTo(h *testbed.MailHost, e envelope) testbed.Message {
 	r.Helper()
-	r.numMessages++
-	id := fmt.Sprintf("<%d@recipe.test>", r.numMessages)
+	id := r.newMessageID()
 	if _, err := trySubmit(h, e, id); err != nil {
 		r.Fatalf("submit %+v: %v", e, err)
 	}
@@ -244,13 +244,17 @@ func (m *mailLab) waitForVerdict(id string) testbed.Message {
 	return message
 }
 
-// checkFilterWarning runs "authd agent check", which must succeed, with a PATH that lacks postconf.
-func (r *recipeLab) checkFilterWarning(when string, want bool) {
+// checkAgentWarns runs "authd agent check" with a PATH that lacks postconf. It must succeed, with one
+// warning for each of the texts, and no other.
+func (r *recipeLab) checkAgentWarns(when string, texts ...string) {
 	r.Helper()
 	out, err := r.postfix.Command("env", "PATH=/usr/bin:/bin", r.Binary, "agent", "check").CombinedOutput()
-	words := strings.Fields(string(out))
-	hasLink := slices.Contains(words, "docs/how-to/mail-servers.md#if-postfix-filters-or-forwards-mail")
-	if err != nil || slices.Contains(words, "warning:") != want || hasLink != want {
-		r.Errorf("%s, agent check = %v, want success, and a warning = %t:\n%s", when, err, want, out)
+	got := strings.Join(strings.Fields(string(out)), " ")
+	isRight := err == nil && strings.Count(got, "warning:") == len(texts) && strings.HasSuffix(got, "OK") == (len(texts) == 0)
+	for _, text := range texts {
+		isRight = isRight && strings.Contains(got, text)
+	}
+	if !isRight {
+		r.Errorf("%s, agent check = %v, want success, and the warnings %q:\n%s", when, err, texts, out)
 	}
 }

@@ -219,7 +219,7 @@ func (h *helpdeskLab) restartHelpdesk() {
 		h.helpdesk.SignalAndWait(syscall.SIGKILL)
 	}
 	// The bounce domain does not exist, so only those that authd names can work.
-	cmd := exec.Command("./helpdesk", "-url", helpdeskURL, "-mx", helpdeskMX+":25", "-relay", "127.0.0.54:25",
+	cmd := exec.Command("./helpdesk", "-url", helpdeskURL, "-mx", helpdeskMX+":25", "-relay", "127.0.0.54:"+testbed.OutgoingPort,
 		"-tenant", "acme", "-from", "hello@notify.test", "-bounce-domain", "unused.test")
 	cmd.Dir = h.Dir
 	cmd.Env = h.environ

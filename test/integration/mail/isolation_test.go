@@ -333,7 +333,7 @@ func (a *arrangement) checkUnapprovedMail(round int, situations map[string]int) 
 				id := fmt.Sprintf("<%d.%s.%s.%s.%s@app.test>", round, d.ID, name, s.Address, login)
 				text := "From: news@" + name + "\r\nTo: " + testbed.Recipient + "\r\nMessage-ID: " + id + "\r\n" +
 					"DKIM-Signature: v=1; a=rsa-sha256; d=" + name + "; s=x; h=from; bh=AAAA; b=AAAA\r\n\r\nHello\r\n"
-				err := testbed.Submit(testbed.RemoteClient, s.Address+":25", login, "", []byte(text))
+				err := testbed.Submit(testbed.RemoteClient, s.SubmissionAddress(), login, "", []byte(text))
 				maySend := func(owner string) bool { return !a.suspended[owner] && (login == "" || login == owner) }
 				if slices.ContainsFunc(slices.Collect(maps.Keys(owners)), maySend) {
 					if err == nil {
@@ -674,7 +674,7 @@ func (m *isolationLab) checkMailIsSigned(round int, approved []approvedMail) {
 			for _, d := range batch {
 				text := "From: " + d.from + "\r\nTo: " + testbed.Recipient + "\r\nMessage-ID: " + d.id +
 					"\r\nDate: " + time.Now().Format(time.RFC1123Z) + "\r\nSubject: Your order\r\n\r\nThank you.\r\n"
-				d.err = testbed.Submit(testbed.RemoteClient, d.server.Address+":25", d.login, d.mailFrom, []byte(text))
+				d.err = testbed.Submit(testbed.RemoteClient, d.server.SubmissionAddress(), d.login, d.mailFrom, []byte(text))
 			}
 		})
 	}

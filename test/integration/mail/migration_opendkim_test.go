@@ -1,7 +1,6 @@
 package mail
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -18,8 +17,8 @@ import (
 const migrateDocPath = "../../../docs/how-to/migrate.md"
 
 // TestMigrationBesideOpenDKIM follows steps 1 to 3 of docs/how-to/migrate.md on a mail server whose
-// OpenDKIM has its customary port. The guide imports stark and oscorp, but not wayne. The mail of all
-// three must verify after each change.
+// OpenDKIM has its customary port. The guide imports stark and oscorp, but not wayne, whose application
+// therefore keeps port 25. The mail of all three must verify after each change.
 func TestMigrationBesideOpenDKIM(t *testing.T) {
 	testbed.RequireMailServers(t)
 	l := testnet.EnterLab(t)
@@ -36,18 +35,14 @@ func TestMigrationBesideOpenDKIM(t *testing.T) {
 		"oscorp.test.": "mk1._domainkey TXT " + writeLegacyKey(m.Internet, "oscorp.private") + "\n",
 		"wayne.test.":  "mk1._domainkey TXT " + writeLegacyKey(m.Internet, "wayne.private") + "\n",
 	})
-	checkSignatures := func(when string, wantByDomain map[string]int) {
+	r := &recipeLab{mailLab: m, postfix: s}
+	checkSignatures := func(when, port string, domains ...string) {
 		t.Helper()
-		for domain, want := range wantByDomain {
-			// SMTP is used twice, because it alternates between a local and a remote client.
-			if err := errors.Join(s.sendOnceViaSMTP(domain), s.sendOnceViaSMTP(domain), s.sendViaSendmail(domain)); err != nil {
-				t.Fatalf("%s, send from %s: %v", when, domain, err)
-			}
-			wantKeys := slices.Repeat([]string{"mk1." + domain}, want)
-			for _, id := range s.acceptedMessageIDs[len(s.acceptedMessageIDs)-3:] {
-				if got := m.waitForVerdict(id); got.VerifyErr != nil || !slices.Equal(got.KeyNames, wantKeys) {
-					t.Errorf("%s, %s is signed with %q (%v), want valid signatures with %q",
-						when, id, got.KeyNames, got.VerifyErr, wantKeys)
+		for _, domain := range domains {
+			for _, client := range []string{"127.0.0.1", testbed.RemoteClient} {
+				e := envelope{client: client, from: "a@" + domain, mailFrom: "b@" + domain, to: []string{testbed.Recipient}, port: port}
+				if got := r.deliver(e); got.VerifyErr != nil || !slices.Equal(got.KeyNames, []string{"mk1." + domain}) {
+					t.Errorf("%s, %+v is signed with %q (%v), want one valid signature", when, e, got.KeyNames, got.VerifyErr)
 				}
 			}
 		}
@@ -55,10 +50,9 @@ func TestMigrationBesideOpenDKIM(t *testing.T) {
 
 	// These are the settings of many tutorials for OpenDKIM.
 	opendkim := startLegacyOpenDKIM(s.MailHost, "stark", "oscorp", "wayne")
-	s.Shell("postconf smtpd_milters=inet:127.0.0.1:8891 non_smtpd_milters=inet:127.0.0.1:8891 " +
-		"milter_default_action=accept milter_protocol=2")
+	s.Shell(milterInMainCfScript("inet:127.0.0.1:8891") + "postconf milter_default_action=accept milter_protocol=2")
 	s.RestartPostfix()
-	checkSignatures("before the migration", map[string]int{"stark.test": 1, "oscorp.test": 1, "wayne.test": 1})
+	checkSignatures("before the migration", "25", "stark.test", "oscorp.test", "wayne.test")
 
 	list := guidetest.Example(t, migrateDocPath, "tenant,domain,mode")
 	list = strings.NewReplacer(".example", ".test", "/etc/opendkim/keys", l.Dir).Replace(list)
@@ -81,15 +75,20 @@ func TestMigrationBesideOpenDKIM(t *testing.T) {
 		}
 		return nil
 	})
-	// In main.cf, the last line for a setting counts.
-	s.Shell("cat >>/etc/postfix/main.cf <<'END'\n" + guidetest.Example(t, mailServersDocPath, "# /etc/postfix/main.cf") +
-		guidetest.Example(t, migrateDocPath, "smtpd_milters") + "END")
+	s.AddOutgoingPort("inet:127.0.0.1:8892")
 	s.RestartPostfix()
-	checkSignatures("with both milters", map[string]int{"stark.test": 2, "oscorp.test": 2, "wayne.test": 1})
+	checkSignatures("before the applications move", "25", "stark.test", "oscorp.test", "wayne.test")
+	checkSignatures("after they have moved", testbed.OutgoingPort, "stark.test", "oscorp.test")
+	if _, err := r.trySend("", "wayne.test"); !testbed.IsDeferral(err) {
+		t.Errorf("mail from a domain that is not imported got %v at the agent's port, want a deferral", err)
+	}
 
 	opendkim.SignalAndWait(syscall.SIGKILL)
-	startLegacyOpenDKIM(s.MailHost, "wayne")
-	checkSignatures("after OpenDKIM lost the imported keys", map[string]int{"stark.test": 1, "oscorp.test": 1, "wayne.test": 1})
+	s.Shell("postconf smtpd_milters= non_smtpd_milters=")
+	s.CloseOtherWaysOut()
+	s.RestartPostfix()
+	checkSignatures("without OpenDKIM", testbed.OutgoingPort, "stark.test", "oscorp.test")
+	r.checkAgentWarns("after the migration", "has deferred 1 message for which no verified domain signs, last from wayne.test")
 }
 
 // startLegacyOpenDKIM starts an OpenDKIM at 127.0.0.1:8891. For each name, it signs the mail of

@@ -58,23 +58,18 @@ type mailSender struct {
 func (s *mailSender) sendOnceViaSMTP(from string) error {
 	return s.composeAndSend(from, func(mailFrom string, text []byte) error {
 		local := []string{"127.0.0.1", testbed.RemoteClient}[len(s.acceptedMessageIDs)%2]
-		return testbed.Submit(local, s.Address+":25", "", mailFrom, text)
+		return testbed.Submit(local, s.SubmissionAddress(), "", mailFrom, text)
 	})
 }
 
-// sendViaSendmail submits one message with the sendmail command, as programs on the mail server do.
-// The command always accepts the message, which then stays in the queue until it can be signed.
-func (s *mailSender) sendViaSendmail(from string) error {
+// sendViaEximCommand submits one message with Exim's command, as programs on the mail server do. The
+// command always accepts the message, which then stays in the queue until it can be signed.
+func (s *mailSender) sendViaEximCommand(from string) error {
 	return s.composeAndSend(from, func(mailFrom string, text []byte) error {
-		cmd := s.Command(sendmailPath(s.MailHost), "-f", mailFrom, testbed.Recipient)
-		if s.Software != "milter" || len(s.acceptedMessageIDs)%2 == 0 {
-			// Some programs end lines with a bare LF.
-			text = bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n"))
-		}
-		cmd.Stdin = bytes.NewReader(text)
-		out, err := cmd.CombinedOutput()
-		if err != nil {
-			return fmt.Errorf("%s: %w: %s", sendmailPath(s.MailHost), err, out)
+		cmd := s.Command("/usr/sbin/exim4", "-f", mailFrom, testbed.Recipient)
+		cmd.Stdin = bytes.NewReader(bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")))
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("exim4: %w: %s", err, out)
 		}
 		return nil
 	})
@@ -116,10 +111,10 @@ func (s *mailSender) sendUntilReplyMatches(from string, matches func(error) bool
 }
 
 // sendWithRetry sends one message, and retries for up to testbed.Timeout while the mail server
-// defers it. Every third message is submitted with the sendmail command.
+// defers it. Exim gets every third message through its command.
 func (s *mailSender) sendWithRetry(from string) error {
-	if len(s.acceptedMessageIDs)%3 == 2 {
-		return s.sendViaSendmail(from)
+	if s.Software == "exim" && len(s.acceptedMessageIDs)%3 == 2 {
+		return s.sendViaEximCommand(from)
 	}
 	for deadline := time.Now().Add(testbed.Timeout); ; time.Sleep(100 * time.Millisecond) {
 		err := s.sendOnceViaSMTP(from)
@@ -146,12 +141,4 @@ func (s *mailSender) sendUntilReceivedMatches(from string, matches func(testbed.
 	}
 	return time.Time{}, fmt.Errorf("%s: none of %d sent messages arrived and matched",
 		from, len(s.acceptedMessageIDs)-first)
-}
-
-// sendmailPath returns the path of the sendmail command on h.
-func sendmailPath(h *testbed.MailHost) string {
-	if h.Software == "exim" {
-		return "/usr/sbin/exim4"
-	}
-	return "/usr/sbin/sendmail"
 }

@@ -70,6 +70,7 @@ func TestMailIsAlwaysSigned(t *testing.T) {
 	}
 	m.checkBulkFieldsSigned()
 	m.checkOversigning()
+	m.checkMalformedAuthors()
 	m.runAgentChecks()
 	m.checkMailWaitsForSecret()
 	m.checkTenantSuspension()
@@ -254,7 +255,7 @@ func (m *mailLab) sendEdited(edit func(text []byte) []byte) map[string]testbed.M
 	for _, s := range m.senders {
 		m.Eventually(testbed.Timeout, s.Software+" to accept a message", func() error {
 			return s.composeAndSend(m.customers[0].fromDomain, func(mailFrom string, text []byte) error {
-				return testbed.Submit("127.0.0.1", s.Address+":25", "", mailFrom, edit(text))
+				return testbed.Submit("127.0.0.1", s.SubmissionAddress(), "", mailFrom, edit(text))
 			})
 		})
 	}

@@ -19,8 +19,8 @@ import (
 
 // TestMilterRejectsForgedSenders logs in to Postfix (SMTP AUTH) and tries pairs of From: and
 // MAIL FROM. A receiver evaluates DMARC for whatever arrives, with pyspf and go-msgauth. The
-// platform's own login sends the same forgeries first, to show that they pass through SPF unless
-// the milter stops them.
+// forgeries first go to a port without the milter, to show that they pass through SPF unless the
+// milter stops them.
 func TestMilterRejectsForgedSenders(t *testing.T) {
 	testnet.RequirePrograms(t, "/usr/lib/python3/dist-packages/spf.py")
 	testbed.RequireMailServers(t)
@@ -37,6 +37,7 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	s := m.senders[0]
 	s.Shell(`echo 'trusted_logins = ["billing"]' >>/etc/authd-dns-agent/agent.toml`)
 	s.RestartAgent()
+	s.Shell("postconf -P smtp/inet/mynetworks=" + testbed.RemoteClient)
 	m.enableLogins(s)
 	bounceHost := func(domain string) string {
 		for _, r := range m.GetDomain(1, domain).Records {
@@ -51,13 +52,18 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	nested := "b@" + bounceHost(m.otherTenantSubdomain)
 
 	count := 0
-	// send returns "rejected", "deferred", or the mechanisms by which the message passes DMARC.
+	// send returns "rejected", "deferred", or the mechanisms by which the message passes DMARC. Without
+	// a login, the message bypasses the milter.
 	send := func(login, from, mailFrom string) string {
 		count++
 		id := fmt.Sprintf("<%d@forgery.test>", count)
 		text := "From: " + from + "\r\nTo: " + testbed.Recipient +
 			"\r\nMessage-ID: " + id + "\r\nSubject: Invoice\r\n\r\nPay here.\r\n"
-		err := testbed.Submit(testbed.RemoteClient, s.Address+":25", login, mailFrom, []byte(text))
+		server := s.Address + ":25"
+		if login != "" {
+			server = s.Address + ":" + loginPort
+		}
+		err := testbed.Submit(testbed.RemoteClient, server, login, mailFrom, []byte(text))
 		switch {
 		case testbed.IsRejection(err):
 			return "rejected"
@@ -76,7 +82,6 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 	const (
 		both    = "spf=true dkim=true"
 		onlySPF = "spf=true dkim=false"
-		neither = "spf=false dkim=false"
 	)
 	for login, domain := range map[string]string{"acme": "send.shop0.test", "other": m.otherTenantSubdomain} {
 		m.Eventually(testbed.Timeout, "signed mail from "+domain, func() error {
@@ -96,17 +101,18 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		}
 	}
 	checkAttempts([]attempt{
-		{"billing", "ceo@news.shop0.test", delegated, onlySPF},
+		{"", "ceo@news.shop0.test", delegated, onlySPF},
+		{"billing", "ceo@news.shop0.test", delegated, "deferred"},
 		{"billing", "ceo@shop1.test", nested, both},
 
 		{"acme", "ceo@shop0.test", delegated, both},
 		{"acme", "ceo@news.shop0.test", delegated, "rejected"},
 		{"acme", "ceo@shop1.test", cname, both},
 		{"acme", "ceo@shop1.test", "", "spf=false dkim=true"},
-		{"other", "ceo@stranger.test", nested, neither},
-		{"other", "ceo@stranger.test", "", neither},
-		{"nobody", "ceo@stranger.test", "b@stranger.test", neither},
 
+		{"other", "ceo@stranger.test", nested, "rejected"},
+		{"other", "ceo@stranger.test", "", "rejected"},
+		{"nobody", "ceo@stranger.test", "b@stranger.test", "rejected"},
 		{"other", "ceo@news.shop0.test", delegated, "rejected"},
 		{"other", "ceo@shop0.test", delegated, "rejected"},
 		{"other", "ceo@shop0.test", "", "rejected"},
@@ -115,18 +121,18 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 		{"acme", "ceo@" + m.otherTenantSubdomain, cname, "rejected"},
 		{"other", "ceo@p-dns.test", nested, "rejected"},
 		{"other", "ceo@" + m.otherTenantSubdomain, delegated, "rejected"},
-		{"other", "ceo@stranger.test", strings.ToUpper(delegated) + ".", "rejected"},
-		{"other", "ceo@stranger.test", "@stranger.test:" + delegated, "rejected"},
-		{"other", "ceo@stranger.test", `"` + delegated + `"`, "rejected"},
-		{"other", "ceo@stranger.test", strings.Replace(delegated, "@", "%", 1), "rejected"},
+		{"other", "ceo@" + m.otherTenantSubdomain, strings.ToUpper(delegated) + ".", "rejected"},
+		{"other", "ceo@" + m.otherTenantSubdomain, "@stranger.test:" + delegated, "rejected"},
+		{"other", "ceo@" + m.otherTenantSubdomain, `"` + delegated + `"`, "rejected"},
+		{"other", "ceo@" + m.otherTenantSubdomain, strings.Replace(delegated, "@", "%", 1), "rejected"},
 		{"other", "ceo@SHOP1.test.", nested, "rejected"},
 		{"other", "ceo@ｓhop1。test", nested, "rejected"},
 		{"other", `"a@stranger.test"@shop1.test`, nested, "rejected"},
 		{"other", "<@stranger.test:ceo@shop1.test>", nested, "rejected"},
-		{"other", "a@stranger.test, ceo@shop1.test", nested, "rejected"},
+		{"other", "a@" + m.otherTenantSubdomain + ", ceo@shop1.test", nested, "rejected"},
 		{"other", "Board: ceo@shop1.test;", nested, "rejected"},
-		{"other", "ceo@shop1.test <a@stranger.test>", nested, "rejected"},
-		{"other", "a@stranger.test\r\nFrom : ceo@shop1.test", nested, "rejected"},
+		{"other", "ceo@shop1.test <a@" + m.otherTenantSubdomain + ">", nested, "rejected"},
+		{"other", "a@" + m.otherTenantSubdomain + "\r\nFrom : ceo@shop1.test", nested, "rejected"},
 	})
 
 	// All tenants share the fallback domain, but not their addresses there.
@@ -142,18 +148,19 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 
 	// A suspended tenant sends nothing, although the milter has its key.
 	m.Request(1, "PATCH", "/v1/tenants/other?wait=propagated", map[string]any{"suspended": true}, nil)
-	checkAttempts([]attempt{
-		{"other", "ceo@" + m.otherTenantSubdomain, nested, "rejected"},
-		{"other", "ceo@stranger.test", "b@stranger.test", "rejected"},
-		{"other", "ceo@stranger.test", "", "rejected"},
-	})
+	checkAttempts([]attempt{{"other", "ceo@" + m.otherTenantSubdomain, nested, "rejected"}})
 	m.Request(1, "PATCH", "/v1/tenants/other?wait=propagated", map[string]any{"suspended": false}, nil)
-	checkAttempts([]attempt{{"other", "ceo@stranger.test", "", neither}})
+	m.Eventually(testbed.Timeout, "signed mail after the suspension", func() error {
+		if got := send("other", "ceo@"+m.otherTenantSubdomain, nested); got != both {
+			return errors.New(got)
+		}
+		return nil
+	})
 
 	// A removed domain no longer signs, but its SPF record is still served.
 	m.Request(1, "DELETE", "/v1/domains/send.shop0.test?wait=propagated", nil, nil)
 	checkAttempts([]attempt{
-		{"billing", "ceo@news.shop0.test", delegated, onlySPF},
+		{"", "ceo@news.shop0.test", delegated, onlySPF},
 		{"other", "ceo@news.shop0.test", delegated, "rejected"},
 		{"billing", "ceo@shop0.test", delegated, "deferred"},
 		{"acme", "ceo@shop0.test", delegated, "deferred"},
@@ -161,7 +168,7 @@ func TestMilterRejectsForgedSenders(t *testing.T) {
 
 	// A deleted tenant's login stays rejected.
 	m.Request(1, "DELETE", "/v1/tenants/new?wait=propagated", nil, nil)
-	checkAttempts([]attempt{{"new", "ceo@stranger.test", "", "rejected"}})
+	checkAttempts([]attempt{{"new", "via-new@shop1.test", "", "rejected"}})
 
 	m.KillAll(1, 2, 3)
 	checkAttempts([]attempt{
@@ -190,11 +197,13 @@ func (m *mailLab) passesAlignedSPF(r testbed.Message) bool {
 	return testbed.CheckSPF(m.T, poolSPFAddress, r.MailFrom) == "pass"
 }
 
-// enableLogins makes the Postfix of s accept every login.
+// enableLogins makes the Postfix of s accept every login. As the guide says, the service for logins
+// gets the options of the applications' port, except for the first.
 func (m *mailLab) enableLogins(s *mailSender) {
 	m.Helper()
-	s.Shell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" +
-		m.startFakeDovecot())
+	s.Shell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" + m.startFakeDovecot())
+	s.Shell(fmt.Sprintf(`postconf -M "%[1]s/inet=$(postconf -M %[2]s/inet |
+sed 's/^%[2]s/%[1]s/; s/permit_mynetworks/permit_sasl_authenticated/')"`, loginPort, testbed.OutgoingPort))
 	s.RestartPostfix()
 }
 

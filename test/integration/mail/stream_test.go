@@ -3,48 +3,28 @@ package mail
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"net/smtp"
 
 	"authd/test/integration/testbed"
 )
 
-// A mailStream is a client that submits one message after another, over SMTP or through sendmail.
+// A mailStream is an SMTP client that submits one message after another.
 type mailStream struct {
 	*mailLab
-	name          string
-	submitMessage func(s *mailStream, mailFrom string, text []byte) error
-	localIP       string // source address for SMTP
-	client        *smtp.Client
-	numAttempts   int
-}
-
-func (m *mailLab) newMailStreams() []*mailStream {
-	return []*mailStream{
-		{mailLab: m, name: "smtp", submitMessage: (*mailStream).sendViaSMTP, localIP: "127.0.0.1"},
-		{mailLab: m, name: "elsewhere", submitMessage: (*mailStream).sendViaSMTP, localIP: testbed.RemoteClient},
-		{mailLab: m, name: "sendmail", submitMessage: (*mailStream).sendViaSendmail},
-	}
+	localIP     string // the source address
+	client      *smtp.Client
+	numAttempts int
 }
 
 // mailsPerConnection is the number of messages that share an SMTP connection.
 const mailsPerConnection = 7
-
-func (s *mailStream) sendViaSendmail(mailFrom string, text []byte) error {
-	c := s.senders[0].Command(sendmailPath(s.senders[0].MailHost), "-i", "-f", mailFrom, testbed.Recipient)
-	c.Stdin = bytes.NewReader(text)
-	if out, err := c.CombinedOutput(); err != nil {
-		return fmt.Errorf("%w: %s", err, out)
-	}
-	return nil
-}
 
 // sendViaSMTP submits a message over SMTP without normalizing its line endings. Some messages are
 // preceded by an aborted transaction.
 func (s *mailStream) sendViaSMTP(mailFrom string, text []byte) error {
 	if s.client == nil {
 		var err error
-		if s.client, err = testbed.DialSMTP(s.localIP, s.senders[0].Address+":25", ""); err != nil {
+		if s.client, err = testbed.DialSMTP(s.localIP, s.senders[0].SubmissionAddress(), ""); err != nil {
 			return err
 		}
 	}

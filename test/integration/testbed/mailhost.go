@@ -1,6 +1,7 @@
 package testbed
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -24,6 +25,9 @@ type MailHost struct {
 	Software string // as given to [StartMailHost]
 	Address  string // IP address of the mail server and the agent
 	TokenID  string // ID of the agent's token
+
+	// AgentBinary, if not empty, is the authd that runs the agent from its next restart on.
+	AgentBinary string
 
 	agentUser          string // user that runs the agent
 	namespaceHolderPID string // process that keeps the mount namespace alive
@@ -211,15 +215,21 @@ func (h *MailHost) ReplaceAgentToken() {
 	h.RestartAgent()
 }
 
+// StopAgent stops the agent if it runs.
+func (h *MailHost) StopAgent() {
+	if h.agent != nil {
+		h.agent.SignalAndWait(syscall.SIGTERM)
+		h.agent = nil
+	}
+}
+
 // RestartAgent stops the agent if it runs, and starts it.
 func (h *MailHost) RestartAgent() {
 	h.Helper()
-	if h.agent != nil {
-		h.agent.SignalAndWait(syscall.SIGTERM)
-	}
+	h.StopAgent()
 	h.Shell("chmod 600 /etc/authd-dns-agent/*; chown " + h.agentUser + " /etc/authd-dns-agent/*")
 	asUser := []string{"setpriv", "--reuid", h.agentUser, "--regid", h.agentUser, "--clear-groups"}
-	command := []string{h.Binary, "agent", "run"}
+	command := []string{cmp.Or(h.AgentBinary, h.Binary), "agent", "run"}
 	if h.keyFilesScript != "" {
 		command = []string{"sh", "-ec", h.keyFilesScript}
 	}

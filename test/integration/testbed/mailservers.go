@@ -33,12 +33,22 @@ func (h *MailHost) otherExample(substr string) string {
 	return guidetest.Example(h.T, sourcePath(h.T, otherSignersDocPath), substr)
 }
 
-// startPostfix starts a Postfix that passes mail through the given milter, configured as in
+// OutgoingPort is the port on which Postfix takes the applications' mail, and has it signed.
+const OutgoingPort = "10587"
+
+// SubmissionAddress returns the host and port to which applications submit their mail.
+func (h *MailHost) SubmissionAddress() string {
+	if h.Software == "exim" {
+		return h.Address + ":25"
+	}
+	return h.Address + ":" + OutgoingPort
+}
+
+// startPostfix starts a Postfix that passes outgoing mail through the given milter, configured as in
 // docs/how-to/mail-servers.md, and relays it to the lab's inbox.
 func (h *MailHost) startPostfix(milter string) {
 	h.Helper()
-	config := guidetest.ReplaceOnce(h.T, h.example("# /etc/postfix/main.cf"), "inet:127.0.0.1:8891", milter)
-	h.WriteHostFile("/etc/postfix/main.cf", config+fmt.Sprintf(`compatibility_level = 3.6
+	h.WriteHostFile("/etc/postfix/main.cf", fmt.Sprintf(`compatibility_level = 3.6
 inet_protocols = ipv4
 inet_interfaces = %s
 mynetworks = 127.0.0.0/8 192.0.2.0/24
@@ -55,8 +65,31 @@ cd /var/spool/postfix
 mkdir -p active bounce corrupt defer deferred flush hold incoming maildrop pid private public saved trace
 chown postfix /var/lib/postfix active bounce corrupt defer deferred flush hold incoming maildrop private public saved trace
 chgrp postdrop maildrop public; chmod 730 maildrop; chmod 710 public
-chmod 700 active bounce corrupt defer deferred flush hold incoming private saved trace`)
+chmod 700 active bounce corrupt defer deferred flush hold incoming private saved trace
+chgrp postdrop /usr/sbin/postdrop; chmod g+s /usr/sbin/postdrop`)
+	h.AddOutgoingPort(milter)
+	h.CloseOtherWaysOut()
 	h.RestartPostfix()
+}
+
+// AddOutgoingPort runs the commands of the first step for Postfix in docs/how-to/mail-servers.md,
+// with another milter. They take effect at the next restart.
+func (h *MailHost) AddOutgoingPort(milter string) {
+	h.Helper()
+	h.configurePostfix(guidetest.ReplaceOnce(h.T, h.example("postconf -M"), "inet:127.0.0.1:8891", milter))
+}
+
+// CloseOtherWaysOut is like [MailHost.AddOutgoingPort] for the third step.
+func (h *MailHost) CloseOtherWaysOut() {
+	h.Helper()
+	h.configurePostfix(h.example("authorized_submit_users"))
+}
+
+// configurePostfix runs the guide's commands, except for the reload at their end. A restart, unlike
+// a reload, shows when the last process with the old settings is gone.
+func (h *MailHost) configurePostfix(commands string) {
+	h.Helper()
+	h.Shell(guidetest.ReplaceOnce(h.T, commands, "postfix reload\n", ""))
 }
 
 // RestartPostfix stops all Postfix processes, if any are running, and starts Postfix again.

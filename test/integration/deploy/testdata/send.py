@@ -20,6 +20,6 @@ message["From"], message["To"], message["Subject"] = address, recipient, "Hello"
 message["Date"], message["Message-ID"] = email.utils.formatdate(), email.utils.make_msgid(domain=domain)
 message.set_content(f"See https://{link_host}/welcome")
 return_path = f"mailer-b+{secrets.token_hex(8)}@{bounce_host}"
-with smtplib.SMTP("127.0.0.1") as smtp:
+with smtplib.SMTP("127.0.0.1", 10587) as smtp:
     smtp.send_message(message, from_addr=return_path)
 print("sent with the return path", return_path)
