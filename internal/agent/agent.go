@@ -8,10 +8,8 @@ import (
 	"math"
 	"net"
 	"net/http"
-	"path/filepath"
 	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -19,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"authd/internal/cmdenv"
+	"authd/internal/node/buildinfo"
 )
 
 // Options holds the command-line options of the agent.
@@ -55,15 +54,18 @@ func Run(ctx context.Context, opts Options) error {
 	}
 	a.logQueue = opts.LogQueue
 	defer a.nodes.Close()
+	defer a.store.replica.Close()
 	ctx, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop()
-	if a.store.prefetcher != nil {
-		wg.Go(func() { a.store.prefetcher.run(ctx) })
-	}
+	wg.Go(func() {
+		for ; ctx.Err() == nil; wait(ctx, feedRetryDelay, nil) {
+			a.store.fetchDue(ctx)
+		}
+	})
 	wg.Go(func() { a.nodes.ProbeNodes(ctx) })
-	wg.Go(func() { a.nodes.FollowChanges(ctx, a.store) })
+	wg.Go(func() { a.store.followFeed(ctx) })
 	ballast := make([]byte, minHeapHeadroom) // never touched, so it occupies no memory itself
 	defer runtime.KeepAlive(ballast)
 	return a.serve(ctx, c)
@@ -95,24 +97,20 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	cache, err := openDiskCache(c.CacheDir, c.CacheKeyFile, logger)
+	// A new release lists the feed again, which repairs any change that its predecessor has missed.
+	source := fmt.Sprintln(client.Token, c.Prefetch, buildinfo.String())
+	replica, err := openReplica(c.CacheDir, c.CacheKeyFile, source, logger)
 	if err != nil {
 		return nil, err
 	}
-	if a.store, err = newKeyStore(a.nodes, cache, time.Duration(c.CacheTTL), logger); err != nil {
-		return nil, err
-	}
-	if c.Prefetch {
-		if a.store.prefetcher, err = c.openPrefetcher(a.nodes, logger); err != nil {
-			return nil, err
-		}
-	}
+	a.nodes.listsKeys = c.Prefetch
+	a.store = newKeyStore(a.nodes, replica, time.Duration(c.CacheTTL))
 	a.handler = &vaultHandler{store: a.store, mailServerTokenHash: token, settingsHash: c.hash(client)}
 	if c.lacksClientToken() {
 		logger.Warn(errNoClientToken.Error())
 	}
 	if len(c.Milter.Listen) > 0 {
-		if slices.ContainsFunc(c.Nodes, func(node string) bool { return strings.HasPrefix(node, "unix:") }) {
+		if slices.ContainsFunc(c.Nodes, func(node string) bool { return !isTCP(node) }) {
 			logger.Warn("the milter uses a node's admin socket, " +
 				"so a flaw in the milter would expose the whole cluster. " +
 				"Run it as its own user, with an https address in nodes and a signer token")
@@ -125,19 +123,6 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		a.filter.trustedNetworks, err = c.Milter.parseNetworks()
 	}
 	return a, err
-}
-
-// openPrefetcher returns a prefetcher with a cache directory of its own.
-func (c *config) openPrefetcher(nodes *failoverClient, logger *slog.Logger) (*keyPrefetcher, error) {
-	dir := c.CacheDir
-	if dir != "" {
-		dir = filepath.Join(dir, "ahead")
-	}
-	cache, err := openDiskCache(dir, c.CacheKeyFile, logger)
-	if err != nil {
-		return nil, err
-	}
-	return newKeyPrefetcher(nodes, cache, logger)
 }
 
 // serve runs the HTTP and milter servers until ctx is done or one of them fails.
@@ -182,21 +167,15 @@ func listenAndServe(ctx context.Context, server interface {
 	Serve(net.Listener) error
 	Shutdown(context.Context) error
 }, addresses []string, wrap func(net.Listener) net.Listener) (err error) {
-	var listeners []net.Listener
+	serveErr := make(chan error, len(addresses))
 	for _, address := range addresses {
 		l, err := listen(address)
 		if err != nil {
-			for _, prev := range listeners {
-				err = errors.Join(err, prev.Close())
-			}
 			return fmt.Errorf("listen: %w", err)
 		}
-		listeners = append(listeners, l)
-	}
-	serveErr := make(chan error, len(listeners))
-	for _, l := range listeners {
-		l = wrap(l)
-		go func() { serveErr <- server.Serve(l) }()
+		defer l.Close()
+		wrapped := wrap(l)
+		go func() { serveErr <- server.Serve(wrapped) }()
 	}
 	select {
 	case <-ctx.Done():

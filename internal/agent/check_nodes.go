@@ -67,10 +67,10 @@ func probeNodes(
 }
 
 // listDomains reads all From: domains from one node. It returns the last page, with the items of all.
-func listDomains(ctx context.Context, c *api.Client) (all api.SigningChanges, err error) {
+func listDomains(ctx context.Context, c *api.Client, options ...api.RequestOption) (all api.SigningChanges, err error) {
 	for !all.FullListComplete {
 		reqCtx, cancel := context.WithTimeout(ctx, feedTimeout)
-		page, err := c.ListSigningChanges(reqCtx, all.NextCursor, 0)
+		page, err := c.ListSigningChanges(reqCtx, all.NextCursor, 0, options...)
 		cancel()
 		if err != nil {
 			return page, err

@@ -118,9 +118,10 @@ func (c *config) hash(client api.ClientConfig) string {
 	return fmt.Sprintf("%x", sha256.Sum256(slices.Concat(c.settings, []byte(client.Token), client.RootCAsPEM)))
 }
 
+func isTCP(address string) bool { return !strings.HasPrefix(address, "unix:") }
+
 // lacksClientToken reports whether c has a TCP address for keys, but no secret to protect it.
 func (c *config) lacksClientToken() bool {
-	isTCP := func(address string) bool { return !strings.HasPrefix(address, "unix:") }
 	return c.MailServerTokenFile == "" && slices.ContainsFunc(c.Listen, isTCP)
 }
 
@@ -147,13 +148,12 @@ func validateLocalListenAddress(address, example, risk string) error {
 // nodeClientConfig returns the API client configuration for reaching the nodes.
 func (c *config) nodeClientConfig() (api.ClientConfig, error) {
 	client := api.ClientConfig{NodeAddresses: c.Nodes, UserAgent: "authd-agent"}
-	isRemote := func(address string) bool { return !strings.HasPrefix(address, "unix:") }
 	var err error
 	if c.NodeTokenFile != "" {
 		if client.Token, err = readToken(c.NodeTokenFile); err != nil {
 			return client, err
 		}
-	} else if slices.ContainsFunc(c.Nodes, isRemote) {
+	} else if slices.ContainsFunc(c.Nodes, isTCP) {
 		return client, errors.New("token_file: missing: set a file that contains a token; " +
 			"create one with authd token add --role signer --save FILE")
 	}

@@ -1,95 +1,80 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 
 	"golang.org/x/net/idna"
-	"golang.org/x/sync/errgroup"
 
 	"authd/api"
 )
 
 // Export writes the active private keys and OpenDKIM's tables to the empty directory dir, and
-// returns the number of domains whose keys it wrote.
+// returns the number of domains whose keys it wrote. It omits the keys of a cosigning domain.
 func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int, err error) {
 	client, err := api.NewClient(cfg)
 	if err != nil {
 		return 0, err
 	}
 	defer client.Close()
-	list, err := listDomains(ctx, client)
+	list, err := listDomains(ctx, client, api.WithKeys(keysPerPage))
 	if err != nil {
 		return 0, err
 	}
-	e := &exporter{dir: privateDir(dir), hasDomain: map[string]bool{}, hasFile: map[string]bool{}}
-	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(maxConcurrentFetches)
-	for _, item := range list.Items {
-		if len(item.Selectors) == 0 {
-			continue
-		}
-		g.Go(func() error {
-			keys, err := client.GetSigningKeys(ctx, "", item.From)
-			if err != nil {
-				return fmt.Errorf("fetching the keys of %s: %w", item.From, err)
-			}
-			return e.add(item.From, keys)
-		})
-	}
-	if err := g.Wait(); err != nil {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return 0, err
 	}
-	slices.Sort(e.lines)
-	// OpenDKIM replaces % with the From domain, and looks that up in the KeyTable.
-	return len(e.hasDomain), errors.Join(
-		e.dir.WriteFile("KeyTable", []byte(strings.Join(slices.Compact(e.lines), ""))),
-		e.dir.WriteFile("SigningTable.plain", []byte("* %\n")))
-}
-
-// An exporter writes the keys of [Export], and collects the lines of its KeyTable.
-type exporter struct {
-	dir privateDir
-
-	mu                 sync.Mutex // guards the fields below
-	hasDomain, hasFile map[string]bool
-	lines              []string
-}
-
-// add exports the keys that sign mail from the given domain, except those of a cosigning domain.
-func (e *exporter) add(from string, keys api.SigningDocument) error {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	for _, k := range keys.Selectors {
-		if k.Domain != keys.Domain {
-			continue
-		}
-		file := filepath.Join("keys", k.Domain, k.Selector+".pem")
-		// Two tenants can have domains of one name. For that name itself, the nodes have chosen the
-		// key that receivers find.
-		if !e.hasFile[file] || from == k.Domain {
-			text, err := privateKeyPEM(k)
-			if err != nil {
-				return err
+	root, err := os.OpenRoot(dir) // no name from a node may escape it
+	if err != nil {
+		return 0, err
+	}
+	defer root.Close()
+	files, hasDomain := map[string]api.SigningKey{}, map[string]bool{}
+	var lines []string
+	for _, item := range list.Items {
+		doc := cmp.Or(item.Keys, new(api.SigningDocument))
+		if lacksKeys(item) {
+			if *doc, err = client.GetSigningKeys(ctx, "", item.From); err != nil {
+				return 0, fmt.Errorf("fetching the keys of %s: %w", item.From, err)
 			}
-			if err := e.dir.WriteFile(file, []byte(text)); err != nil {
-				return err
+		}
+		for _, k := range doc.Selectors {
+			if k.Domain != doc.Domain {
+				continue
 			}
-			e.hasDomain[k.Domain], e.hasFile[file] = true, true
-		}
-		if k.Algorithm != "rsa" {
-			continue // OpenDKIM signs all mail with one algorithm
-		}
-		path := filepath.Join(string(e.dir), file)
-		unicode, _ := idna.Lookup.ToUnicode(from) // From: may use either form
-		for _, name := range []string{from, unicode} {
-			e.lines = append(e.lines, fmt.Sprintf("%s %s:%s:%s\n", name, k.Domain, k.Selector, path))
+			file := filepath.Join("keys", k.Domain, k.Selector+".pem")
+			// Two tenants can have domains of one name. For that name itself, the nodes have chosen the
+			// key that receivers find.
+			if _, ok := files[file]; !ok || item.From == k.Domain {
+				files[file], hasDomain[k.Domain] = k, true
+			}
+			if k.Algorithm != "rsa" {
+				continue // OpenDKIM signs all mail with one algorithm
+			}
+			unicode, _ := idna.Lookup.ToUnicode(item.From) // From: may use either form
+			for _, name := range []string{item.From, unicode} {
+				lines = append(lines, fmt.Sprintf("%s %s:%s:%s\n", name, k.Domain, k.Selector, filepath.Join(dir, file)))
+			}
 		}
 	}
-	return nil
+	for file, k := range files {
+		text, err := privateKeyPEM(k)
+		if err == nil {
+			err = errors.Join(ctx.Err(), root.MkdirAll(filepath.Dir(file), 0o700), root.WriteFile(file, []byte(text), 0o600))
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	slices.Sort(lines)
+	// OpenDKIM replaces % with the From domain, and looks that up in the KeyTable.
+	return len(hasDomain), errors.Join(
+		root.WriteFile("KeyTable", []byte(strings.Join(slices.Compact(lines), "")), 0o600),
+		root.WriteFile("SigningTable.plain", []byte("* %\n"), 0o600))
 }

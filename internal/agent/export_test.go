@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"crypto/ed25519"
 	"encoding/base64"
 	"io/fs"
 	"os"
@@ -15,17 +16,23 @@ func TestExportHasEachDomainsOwnKeys(t *testing.T) {
 		return api.SigningKey{Domain: domain, Selector: selector, Algorithm: algorithm, PrivateKey: api.SecretString(text)}
 	}
 	seed := base64.StdEncoding.EncodeToString(make([]byte, 32))
+	edKey := key("ed.example", "e1", "ed25519", seed)
+	edKey.PublicKey = base64.StdEncoding.EncodeToString(ed25519.NewKeyFromSeed(make([]byte, 32))[32:])
 	c := newFakeCluster()
 	items := []api.FromDomainKeys{{From: "waits.example", NoKeyAction: api.NoKeyDeferMail}}
 	for from, keys := range map[string][]api.SigningKey{
 		"corp.example":          {key("corp.example", "s1", "rsa", "in DNS")},
 		"a.corp.example":        {key("corp.example", "s1", "rsa", "of a namesake")},
 		"z.corp.example":        {key("corp.example", "s1", "rsa", "of a namesake")},
-		"ed.example":            {key("ed.example", "e1", "ed25519", seed), key("platform.example", "p1", "rsa", "cosigner")},
+		"ed.example":            {edKey, key("platform.example", "p1", "rsa", "cosigner")},
 		"xn--bcher-kva.example": {key("xn--bcher-kva.example", "s2", "rsa", "books")},
 	} {
 		c.signingDocsByDomain[from] = api.SigningDocument{Domain: keys[0].Domain, Selectors: keys}
-		items = append(items, feedItem(from, keys[0].Selector))
+		item := feedItem(from, keys[0].Selector)
+		if item.Keys = new(c.signingDocsByDomain[from]); from == "corp.example" {
+			item.Keys = nil // the node that serves the feed cannot decrypt it
+		}
+		items = append(items, item)
 	}
 	c.feedPages = map[string]api.SigningChanges{"": feedPage("", 1, items...)}
 	config := api.ClientConfig{NodeAddresses: []string{"http://one"}, Transport: c}

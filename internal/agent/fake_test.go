@@ -29,6 +29,7 @@ type fakeCluster struct {
 	rejectToken         bool                           // reject the agent's token
 	tokenRejectionText  string                         // the error text if rejectToken is set
 	noKeyReasons        map[string]string              // error texts of 404 replies, by From: domain
+	undecryptable       string                         // a From: domain whose keys no node can deliver
 	requestCountByNode  map[string]int                 // number of requests, by node
 	remoteKeys          map[string]*keys.Pair          // private keys that stay on the nodes, by fingerprint
 	numSignatures       int                            // signatures made with remoteKeys
@@ -140,6 +141,8 @@ func (c *fakeCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 		if err := json.NewEncoder(w).Encode(page); err != nil {
 			return nil, err
 		}
+	case from == c.undecryptable:
+		w.WriteHeader(http.StatusServiceUnavailable)
 	case c.noKeyReasons[from] != "":
 		w.WriteHeader(http.StatusNotFound)
 		_, _ = io.WriteString(w, `{"errors":["`+c.noKeyReasons[from]+`"]}`)
@@ -191,7 +194,7 @@ var testStartTime = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 // testTimeout replaces the timeouts that a stall of the machine could reach.
 const testTimeout = 2 * time.Minute
 
-func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
+func newTestAgent(t testing.TB, c *fakeCluster, cache *replica) *testAgent {
 	t.Helper()
 	logger := slog.New(slog.DiscardHandler)
 	n, err := newFailoverClient(api.ClientConfig{
@@ -201,13 +204,13 @@ func newTestAgent(t testing.TB, c *fakeCluster, cache *diskCache) *testAgent {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d, err := newKeyStore(n, cache, defaultMaxAge, logger)
-	if err != nil {
-		t.Fatal(err)
+	if cache == nil {
+		cache = openTestCache(t, "", "")
 	}
+	d := newKeyStore(n, cache, defaultMaxAge)
 	clock := &fakeClock{now: testStartTime}
 	d.now = clock.read
-	d.timeout, n.timeout = testTimeout, testTimeout
+	d.timeout, d.hostsTimeout, n.timeout = testTimeout, testTimeout, testTimeout
 	sum := sha256.Sum256([]byte(testClientToken))
 	return &testAgent{vaultHandler: &vaultHandler{store: d, mailServerTokenHash: sum[:]}, cluster: c, clock: clock}
 }
@@ -226,6 +229,7 @@ func (a *testAgent) get(t *testing.T, path string, status int) (body string, hea
 	t.Helper()
 	w := httptest.NewRecorder()
 	a.ServeHTTP(w, newMailServerRequest(http.MethodGet, path))
+	a.store.fetches.Wait()
 	if w.Code != status {
 		t.Fatalf("GET %s = %d %s, want status %d", path, w.Code, w.Body, status)
 	}

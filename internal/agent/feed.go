@@ -1,162 +1,136 @@
 package agent
 
 import (
-	"cmp"
+	"context"
 	"errors"
-	"maps"
-	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"authd/api"
 )
 
-// maxConcurrentFetches limits how many domains' keys are requested at a time.
-const maxConcurrentFetches = 8
+var errStaleNode = errors.New("the node's keys are older than the agent's")
 
-// applyChanges handles a page of the change feed. It refetches the key sets that changed, and then
-// renews the lease of the others.
-func (s *keyStore) applyChanges(page api.SigningChanges) {
-	confirmedAt := leaseStart(page.Lease, s.now())
-	s.mu.Lock()
-	isListing := page.StartsFullList || s.inInitialListing
-	s.inInitialListing = !page.FullListComplete
-	s.feedLogIndex = page.Lease.LogIndex
-	s.mu.Unlock()
-	if s.prefetcher != nil {
-		s.prefetcher.applyChanges(page)
-	}
-	switch {
-	case page.StartsFullList:
-		// The listing adds nothing for sets fetched from now on, but earlier sets may have missed a
-		// change.
-		s.markStale(func(keyQuery, string) bool { return true })
-	case !isListing && len(page.Items) > 0:
-		s.refetchChanged(page.Items)
-	}
-	if !page.FullListComplete {
-		return
-	}
-	s.mu.Lock()
-	save := confirmedAt.Sub(s.lastFeedReadSavedAt).Abs() >= time.Minute
-	s.feedConfirmedAt = confirmedAt
-	if save {
-		s.lastFeedReadSavedAt = confirmedAt
-	}
-	s.mu.Unlock()
-	if save {
-		s.cache.saveLastFeedRead(confirmedAt)
-		if s.prefetcher != nil {
-			s.prefetcher.cache.saveLastFeedRead(confirmedAt)
+// followFeed keeps the replica current until ctx is done. If the token is revoked, it deletes all
+// keys from memory and disk.
+func (s *keyStore) followFeed(ctx context.Context) {
+	logger, lastError := s.nodes.logger, ""
+	for {
+		err := s.readPage(ctx, feedWaitSeconds)
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err == nil && lastError != "":
+			lastError = ""
+			logger.Info("resumed following the change feed")
+		case err != nil && err.Error() != lastError: // log each distinct error once, not on every retry
+			lastError = err.Error()
+			logger.Warn("cannot follow the change feed", "error", err)
+		}
+		if errors.Is(err, errTokenRevoked) {
+			s.nodes.reportRevokedToken(ctx)
+		} else if err != nil {
+			wait(ctx, feedRetryDelay, nil)
 		}
 	}
 }
 
-// handleFeedError deletes all keys from memory and disk if the token was revoked.
-func (s *keyStore) handleFeedError(err error) {
-	if !errors.Is(err, errTokenRevoked) {
-		return
+// wait waits for up to d, and reports whether it has received from done. It ends early with ctx.
+func wait(ctx context.Context, d time.Duration, done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	case <-time.After(d):
+	case <-ctx.Done():
 	}
-	s.mu.Lock()
-	queries := slices.Collect(maps.Keys(s.sets))
-	clear(s.sets)
-	s.mu.Unlock()
-	s.save(queries)
-	if s.prefetcher != nil {
-		s.prefetcher.applyChanges(api.SigningChanges{StartsFullList: true, FullListComplete: true})
-	}
+	return false
 }
 
-// markStale stops the feed from confirming the matching key sets, so that they are fetched again
-// once they reach [revalidateAge]. It also restarts matching fetches that are in progress. It
-// returns the queries of the marked sets.
-func (s *keyStore) markStale(matches func(q keyQuery, domain string) bool) (marked []keyQuery) {
-	s.mu.Lock()
-	for q, set := range s.sets {
-		if matches(q, set.signingDomain) {
-			s.sets[q] = set.withoutRenewal()
-			marked = append(marked, q)
-		}
+// readPage reads and stores the next page of the feed, for which it waits up to the given seconds.
+func (s *keyStore) readPage(ctx context.Context, seconds int) error {
+	page, err := s.nodes.NextChanges(ctx, s.replica.nextCursor(s.now()), seconds)
+	if errors.Is(err, errTokenRevoked) {
+		s.replica.destroy()
 	}
-	for q, f := range s.inFlight {
-		f.keysChangedMidFetch = f.keysChangedMidFetch || matches(q, "")
+	if err != nil {
+		return err
 	}
-	s.mu.Unlock()
-	s.save(marked)
-	return marked
+	return s.applyChanges(page)
 }
 
-// refetchChanged fetches the key sets that items affect. That includes those of subdomains, because
-// the platform's own domains sign names that the feed omits. An item that names a tenant affects no
-// other.
-func (s *keyStore) refetchChanged(items []api.FromDomainKeys) {
-	changed := map[keyQuery]string{} // the new fingerprints
-	for _, item := range items {
-		changed[keyQuery{item.Tenant, item.From}] = feedFingerprint(item)
-		signer := keyQuery{item.Tenant, item.SigningDomain}
-		if _, ok := changed[signer]; !ok && item.SigningDomain != "" {
-			changed[signer] = ""
+// applyChanges stores a page of the change feed and its cursor, in one transaction.
+func (s *keyStore) applyChanges(page api.SigningChanges) (err error) {
+	now := s.now()
+	confirmedAt := leaseStart(page.Lease, now)
+	isBehind := isStale(page.Lease) && confirmedAt.Before(s.replica.confirmedAt())
+	var requested []keyQuery
+	if page.StartsFullList {
+		if isBehind {
+			return errStaleNode
+		}
+		if requested, err = s.replica.beginGeneration(now); err != nil {
+			return err
 		}
 	}
-	isChanged := func(tenant, name string) bool {
-		_, forTenant := changed[keyQuery{tenant, name}]
-		_, forAll := changed[keyQuery{"", name}]
-		return forTenant || forAll
+	g := s.replica.current()
+	old := *g.position.Load()
+	next := old
+	next.Cursor, next.Source, next.IsComplete = page.NextCursor, s.replica.source, page.FullListComplete
+	if next.IsComplete && !(old.IsComplete && isBehind) {
+		next.ConfirmedAt = confirmedAt
 	}
-	matches := func(q keyQuery, domain string) bool {
-		for name := q.FromDomain; name != ""; _, name, _ = strings.Cut(name, ".") {
-			if isChanged(q.Tenant, name) {
-				return true
+	if page.StartsFullList || len(page.Items) > 0 {
+		next.LogIndex = page.Lease.LogIndex
+	} else if old.IsComplete && next.ConfirmedAt.Truncate(time.Minute).Equal(old.ConfirmedAt.Truncate(time.Minute)) {
+		g.position.Store(&next) // an idle agent writes only once a minute
+		return nil
+	}
+	return g.update(func(tx *replicaTx) {
+		for _, q := range requested {
+			tx.markDue(q)
+		}
+		for _, item := range page.Items {
+			q := keyQuery{item.Tenant, item.From}
+			if old.IsComplete { // the changes during a full list follow it
+				tx.markRequestedDue(q)
+			}
+			set := newKeySet(q, api.SigningDocument{}, page.Lease, now)
+			if item.Keys != nil {
+				set.Doc, set.Owner = *item.Keys, item.SigningTenant
+			}
+			key := tx.keyOf(q)
+			switch stored, _ := tx.get(key); {
+			case stored != nil && stored.LogIndex > set.LogIndex && !stored.hasSameKeys(set):
+				// A reply has overtaken the feed, which will announce that change too.
+			case set.hasKeys():
+				tx.put(listedBucket, key, set)
+			case !lacksKeys(item):
+				tx.delete(key)
+			case s.nodes.listsKeys:
+				tx.markDue(q)
 			}
 		}
-		return isChanged(q.Tenant, domain)
-	}
-	var wg sync.WaitGroup
-	sem := make(chan struct{}, maxConcurrentFetches)
-	for _, q := range s.markStale(matches) {
-		sem <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-sem }()
-			s.refetchUntilMatch(q, cmp.Or(changed[q], changed[keyQuery{"", q.FromDomain}]))
-		})
-	}
-	wg.Wait()
+		tx.setPosition(next)
+	})
 }
 
-// refetchUntilMatch fetches the key set for q until it has the fingerprint want, because the node
-// that answers may lag behind the feed. It gives up after a few attempts.
-func (s *keyStore) refetchUntilMatch(q keyQuery, want string) {
-	const maxAttempts, retryDelay = 5, 100 * time.Millisecond
-	for range maxAttempts {
-		f := s.startFetch(q)
-		<-f.done
-		// A current node may have newer keys than the item, or those of another tenant with that name.
-		if f.err != nil || want == "" || f.result.fingerprint == want || f.isNodeCurrent {
+// fetchDue fetches the key sets that are due, until a request fails. The next call continues after
+// that set, which therefore delays no other for long. One request at a time is enough, because a
+// message that needs such a set fetches it itself.
+func (s *keyStore) fetchDue(ctx context.Context) {
+	g := s.replica.current()
+	if !g.position.Load().IsComplete {
+		return // the list may still deliver them
+	}
+	for {
+		due := g.listQueries(dueBucket, s.nextDueKey, 1)
+		if len(due) == 0 {
+			s.nextDueKey = nil
+			s.replica.dropPrevious()
 			return
 		}
-		time.Sleep(retryDelay)
+		s.nextDueKey = append(g.keyOf(due[0]), 0)
+		if f := s.startFetch(due[0]); !wait(ctx, feedTimeout, f.stored) || f.err != nil && !meansNoKeys(f.err) {
+			return
+		}
 	}
-	s.logger.Warn("the nodes return different keys than the change feed lists", "from", q.FromDomain, "keys", want)
-	s.markStale(func(other keyQuery, _ string) bool { return other == q })
-}
-
-// keysFingerprint identifies the keys in s by their DNS names and fingerprints. Names alone are
-// not enough, because selectors are reused.
-func keysFingerprint(s api.SigningDocument) string {
-	selectors := make([]api.SigningSelector, len(s.Selectors))
-	for i, k := range s.Selectors {
-		selectors[i] = api.SigningSelector{Selector: k.Selector, Domain: k.Domain, Fingerprint: k.Fingerprint}
-	}
-	return feedFingerprint(api.FromDomainKeys{Selectors: selectors})
-}
-
-// feedFingerprint is like [keysFingerprint] for an item of the change feed.
-func feedFingerprint(s api.FromDomainKeys) string {
-	parts := make([]string, len(s.Selectors))
-	for i, k := range s.Selectors {
-		parts[i] = k.Selector + "._domainkey." + k.Domain + "=" + k.Fingerprint
-	}
-	slices.Sort(parts)
-	return strings.Join(parts, " ")
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -39,8 +40,10 @@ func (fc *failoverClient) loadLearnedNodes(dir string) error {
 	}
 	fc.learnedNodesDir = dir
 	text, err := os.ReadFile(filepath.Join(dir, learnedNodesFile))
-	if err != nil {
-		return ignoreNotExist(err)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
 	}
 	var saved savedNodes
 	if err := json.Unmarshal(text, &saved); err != nil {
@@ -62,7 +65,11 @@ func (fc *failoverClient) learn(members []api.NodeEndpoint) {
 	}
 	fc.setMembers(members)
 	fc.logger.Info("learned of the cluster's nodes", "nodes", members)
-	if err := fc.saveLearnedNodes(); err != nil {
+	if fc.learnedNodesDir == "" {
+		return
+	}
+	text, _ := json.Marshal(savedNodes{fc.config.NodeAddresses, members}) // strings always encode
+	if err := atomicfile.WriteBytes(filepath.Join(fc.learnedNodesDir, learnedNodesFile), text); err != nil {
 		fc.logger.Error("cannot save the list of nodes: after a restart, the agent needs a configured one", "error", err)
 	}
 }
@@ -77,17 +84,6 @@ func (fc *failoverClient) completeMembers(members []api.NodeEndpoint) []api.Node
 		}
 	}
 	return members
-}
-
-func (fc *failoverClient) saveLearnedNodes() error {
-	if fc.learnedNodesDir == "" {
-		return nil
-	}
-	text, err := json.Marshal(savedNodes{fc.config.NodeAddresses, fc.members})
-	if err != nil {
-		return err
-	}
-	return atomicfile.WriteBytes(filepath.Join(fc.learnedNodesDir, learnedNodesFile), text)
 }
 
 // setMembers makes fc use the configured nodes, followed by the other members.
@@ -132,11 +128,7 @@ func (fc *failoverClient) ProbeNodes(ctx context.Context) {
 			wg.Go(func() { fc.probe(ctx, n) })
 		}
 		wg.Wait()
-		select {
-		case <-time.After(probeInterval):
-		case <-fc.nodesChanged:
-		case <-ctx.Done():
-		}
+		wait(ctx, probeInterval, fc.nodesChanged)
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -80,18 +79,11 @@ func (c *growingCluster) startAgent(t *testing.T, dir string, configured ...stri
 	if err := nodes.loadLearnedNodes(dir); err != nil {
 		t.Fatal(err)
 	}
-	cache, err := openDiskCache(dir, filepath.Join(t.TempDir(), "cache.key"), logger)
-	if err != nil {
-		t.Fatal(err)
-	}
-	store, err := newKeyStore(nodes, cache, defaultMaxAge, logger)
-	if err != nil {
-		t.Fatal(err)
-	}
+	store := newKeyStore(nodes, openTestCache(t, "", ""), defaultMaxAge)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { nodes.ProbeNodes(ctx) })
-	wg.Go(func() { nodes.FollowChanges(ctx, store) })
+	wg.Go(func() { store.followFeed(ctx) })
 	time.Sleep(time.Minute)
 	return store, func() {
 		cancel()
@@ -106,7 +98,7 @@ func (c *growingCluster) getsNewKey(t *testing.T, store *keyStore) bool {
 	from := time.Now().Format("t150405.example")
 	c.setKey(from, "s1")
 	set, _, err := store.get(t.Context(), keyQuery{FromDomain: from})
-	return err == nil && set.hasKeys
+	return err == nil && set.hasKeys()
 }
 
 func TestAgentLearnsOfNodes(t *testing.T) {

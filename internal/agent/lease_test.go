@@ -1,10 +1,14 @@
 package agent
 
 import (
+	"context"
+	"log/slog"
 	"net/http"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/api"
@@ -20,7 +24,7 @@ func TestStaleNodeRenewsNoLease(t *testing.T) {
 		page := feedPage("2", 2)
 		page.Lease.AgeSeconds = hours * 3600
 		s.cluster.lease = page.Lease
-		s.store.applyChanges(page)
+		s.apply(t, page)
 		status := http.StatusOK
 		if hours > 24 {
 			status = http.StatusServiceUnavailable
@@ -53,6 +57,76 @@ func TestFeedLeavesStaleNode(t *testing.T) {
 	}
 }
 
+// A cutOffCluster is a [fakeCluster] whose feed waits like a real one. Node one has been cut off since
+// the time cutAt.
+type cutOffCluster struct {
+	*fakeCluster
+	cutAt  time.Time
+	onPoll func(r *http.Request)
+}
+
+func (c cutOffCluster) RoundTrip(r *http.Request) (*http.Response, error) {
+	c.onPoll(r)
+	seconds, _ := strconv.Atoi(r.FormValue("wait"))
+	if !c.rejectToken {
+		wait(r.Context(), time.Duration(seconds)*time.Second, nil)
+	}
+	c.lease = testLease
+	if c.lease.AgeSeconds = int64(seconds); r.URL.Host == "one" {
+		c.lease.AgeSeconds = max(int64(seconds), int64(time.Since(c.cutAt)/time.Second))
+	}
+	return c.fakeCluster.RoundTrip(r)
+}
+
+// followFor follows the feed of c for d, in simulated time.
+func (c cutOffCluster) followFor(t *testing.T, d time.Duration) {
+	config := api.ClientConfig{NodeAddresses: []string{"http://one", "http://two"}, Transport: c}
+	nodes, err := newFailoverClient(config, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	nodes.listsKeys = true
+	ctx, cancel := context.WithTimeout(t.Context(), d)
+	defer cancel()
+	newKeyStore(nodes, openTestCache(t, "", ""), defaultMaxAge).followFeed(ctx)
+}
+
+func TestFeedLeavesCutOffNodeWithin15Seconds(t *testing.T) {
+	for delay := time.Minute; delay < 70*time.Second; delay += 700 * time.Millisecond {
+		synctest.Test(t, func(t *testing.T) {
+			var leftAt time.Time
+			c := cutOffCluster{newFakeCluster(), time.Now().Add(delay), func(r *http.Request) {
+				if r.URL.Host == "two" && leftAt.IsZero() {
+					leftAt = time.Now()
+				}
+			}}
+			c.followFor(t, 2*time.Minute)
+			if d := leftAt.Sub(c.cutAt); d < 0 || d > 15*time.Second {
+				t.Errorf("the agent left its node %s after the cut, want 0s to 15s", d)
+			}
+		})
+	}
+}
+
+func TestAgentWithRevokedTokenPollsEachMinuteWithoutKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var polls, pollsForKeys int
+		c := cutOffCluster{newFakeCluster(), time.Now(), func(r *http.Request) {
+			if r.URL.Host == "one" && r.FormValue("wait") != "0" {
+				polls++
+			}
+			if r.FormValue("keys") != "" {
+				pollsForKeys++
+			}
+		}}
+		c.rejectToken, c.tokenRejectionText = true, api.CodeTokenRevoked+": gone"
+		c.followFor(t, 9*time.Minute+time.Second)
+		if polls != 11 || pollsForKeys != 1 {
+			t.Errorf("%d polls, %d of them for keys; want the first one for keys, and 10 others", polls, pollsForKeys)
+		}
+	})
+}
+
 // The feed has announced a replacement, so it must not renew the old key, however the agent got it.
 func TestFeedRenewsNoReplacedKey(t *testing.T) {
 	for _, source := range []string{"cache", "prefetch", "lagging node"} {
@@ -61,22 +135,23 @@ func TestFeedRenewsNoReplacedKey(t *testing.T) {
 			c := newFakeCluster()
 			c.setKey(sampleFromDomain, "one")
 			s := newTestAgent(t, c, cache)
-			s.store.applyChanges(feedPage("", 1, acmeFeedItem("one")))
+			s.apply(t, feedPage("", 1, acmeFeedItem("one")))
 			switch source {
 			case "cache":
 				s.activeSelector(t, sampleFromDomain)
 				c.setDown(true, "one", "two")
 			case "prefetch":
-				s = newPrefetchingAgent(t, c, cache, acmeFeedItem("one"))
+				s.store.nodes.listsKeys = true
+				s.apply(t, feedPage("1", 1, feedItem(sampleFromDomain, "one")))
 				c.setDown(true, "one", "two")
 			}
 			change := feedPage("1", 2, acmeFeedItem("two"))
 			change.Lease.LogIndex = 2
-			s.store.applyChanges(change)
+			s.apply(t, change)
 			s.activeSelector(t, sampleFromDomain)
 			c.setDown(true, "one", "two")
 			s.clock.advance(25 * time.Hour)
-			s.store.applyChanges(feedPage("2", 2))
+			s.apply(t, feedPage("2", 2))
 			s.get(t, sampleKeysPath, http.StatusServiceUnavailable)
 
 			restarted := newTestAgent(t, c, cache)
@@ -86,7 +161,6 @@ func TestFeedRenewsNoReplacedKey(t *testing.T) {
 	}
 }
 
-// The nodes forget a mail server with its token, so only the agent can report that it is locked out.
 func TestRefusedTokenIsInMetrics(t *testing.T) {
 	c := newFakeCluster()
 	s := newTestAgent(t, c, nil)
@@ -116,22 +190,24 @@ func TestRevokedTokenDropsKeys(t *testing.T) {
 	c := newFakeCluster()
 	c.setKey(sampleFromDomain, "one")
 	c.setKey("zeta.example", "two")
-	s := newPrefetchingAgent(t, c, cache, feedItem("zeta.example", "two"))
+	s := newTestAgent(t, c, cache)
+	s.apply(t, feedPage("", 1, feedItem("zeta.example", "two")))
 	s.activeSelector(t, sampleFromDomain)
 	c.rejectToken = true
 	for _, tt := range []struct {
-		reply        string
-		status, keys int
+		reply         string
+		status, files int
 	}{
-		{"permission denied", http.StatusOK, 2}, // as from a lagging node
+		{"permission denied", http.StatusOK, 1}, // as from a lagging node
 		{api.CodeTokenRevoked + ": gone", http.StatusServiceUnavailable, 0},
 	} {
 		c.tokenRejectionText = tt.reply
-		_, err := s.store.nodes.NextChanges(t.Context(), "1", 0)
-		s.store.handleFeedError(err)
+		if err := s.store.readPage(t.Context(), 0); err == nil {
+			t.Errorf("%s: readPage() = nil, want an error", tt.reply)
+		}
 		s.get(t, sampleKeysPath, tt.status)
-		if cached, _ := cache.load(); len(cached) != tt.keys {
-			t.Errorf("%s: %d cached keys, want %d", tt.reply, len(cached), tt.keys)
+		if cached, _ := filepath.Glob(cache.dir + "/*"); len(cached) != tt.files {
+			t.Errorf("%s: %d files, want %d", tt.reply, len(cached), tt.files)
 		}
 	}
 	c.rejectToken = false // a lagging node has not seen the revocation

@@ -187,18 +187,18 @@ func (s *milterSession) keysFor(q keyQuery) ([]dkimKey, *smtpRejection) {
 		return nil, s.deferUnsigned(api.UnsignedDomainDeferred, from,
 			"no verified domain signs for "+from+". Verify that domain, or use the fallback address")
 	}
-	if err == nil && !set.hasKeys && set.imported {
+	if err == nil && !set.hasKeys() && set.Doc.UsesImportedKey {
 		s.logger().Warn("mail is deferred: the domain's key was imported, and the agent's token is restricted. "+
 			"Rotate the key, or use a token that is not restricted to a tenant", "from", from)
 		return nil, &smtpRejection{"4.7.0 This server may not use the imported DKIM key of " + from +
 			". Try again later."}
 	}
-	if err == nil && !set.hasKeys {
-		return nil, &smtpRejection{"4.7.0 " + from + " cannot send now: " + set.noKeyReason + ". Try again later."}
+	if err == nil && !set.hasKeys() {
+		return nil, &smtpRejection{"4.7.0 " + from + " cannot send now: " + set.Doc.NoKeyReason + ". Try again later."}
 	}
 	if err == nil {
 		keys, err := set.dkimKeys()
-		if err == nil && set.signsRemotely {
+		if err == nil && set.signsRemotely() {
 			keys, err = f.attachRemoteSigners(q, keys)
 		}
 		if err == nil {

@@ -3,7 +3,6 @@ package agent
 import (
 	"crypto"
 	"crypto/x509"
-	"encoding/json"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -22,44 +21,34 @@ import (
 type dkimKey struct {
 	domain, selector string
 	private          crypto.Signer
-	remoteKey        api.SigningKey // describes the key if its private half stays on the nodes
-	isUnverifiable   bool           // see [api.SigningDocument.Unverifiable]
+	remoteKey        *api.SigningKey // describes the key if its private half stays on the nodes
+	isUnverifiable   bool            // see [api.SigningDocument.Unverifiable]
 }
 
-// lazyDKIMKeys returns a function that parses the keys in body, a JSON-encoded
-// [api.SigningDocument], on first use. Parsing takes a fifth of the time of a signature, so the
-// result is cached.
-func lazyDKIMKeys(body []byte) func() ([]dkimKey, error) {
-	return sync.OnceValues(func() (keys []dkimKey, err error) {
-		var s api.SigningDocument
-		if err := json.Unmarshal(body, &s); err != nil {
-			return nil, err
+// parseDKIMKeys returns the keys in doc.
+func parseDKIMKeys(doc api.SigningDocument) (keys []dkimKey, err error) {
+	for _, k := range doc.Selectors {
+		key := dkimKey{domain: k.Domain, selector: k.Selector, isUnverifiable: doc.Unverifiable}
+		if k.PrivateKey == "" && k.CompactKey == "" {
+			key.remoteKey = &k
+		} else if key.private, err = ParsePrivateKey(k); err != nil {
+			return nil, fmt.Errorf("parsing key %s of %s: %w", k.Selector, k.Domain, err)
 		}
-		for _, k := range s.Selectors {
-			key := dkimKey{domain: k.Domain, selector: k.Selector, isUnverifiable: s.Unverifiable}
-			if k.PrivateKey == "" {
-				key.remoteKey = k
-				keys = append(keys, key)
-				continue
-			}
-			private, err := ParsePrivateKey(k)
-			if err != nil {
-				return nil, fmt.Errorf("parsing key %s of %s: %w", k.Selector, k.Domain, err)
-			}
-			key.private = private
-			keys = append(keys, key)
-		}
-		return keys, nil
-	})
+		keys = append(keys, key)
+	}
+	return keys, nil
 }
 
 // ParsePrivateKey returns the private key that a node delivered in k.
 func ParsePrivateKey(k api.SigningKey) (crypto.Signer, error) {
-	text, err := privateKeyPEM(k)
-	if err != nil {
-		return nil, err
+	if !hasPEM(k) {
+		pair, err := expandKey(k)
+		if err != nil {
+			return nil, err
+		}
+		return pair.Signer(), nil
 	}
-	block, _ := pem.Decode([]byte(text))
+	block, _ := pem.Decode([]byte(k.PrivateKey))
 	if block == nil {
 		return nil, errors.New("no PEM block found")
 	}

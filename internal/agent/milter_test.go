@@ -93,6 +93,7 @@ func (env *milterEnv) addCustomer(t testing.TB, from string, pairs ...*keys.Pair
 		if p.Algorithm() == keys.Ed25519 {
 			k.PrivateKey = api.SecretString(p.SeedBase64())
 			k.Algorithm = "ed25519"
+			_, k.PublicKey, _ = strings.Cut(p.Payload(), "p=")
 		}
 		if i == 2 {
 			// The third key is the platform's additional signature (cosigning_domain).

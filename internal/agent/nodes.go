@@ -38,6 +38,7 @@ type failoverClient struct {
 	// do not call a token revoked if they have forgotten it, or if it comes from the wrong address.
 	feedDenied atomic.Bool
 	unsigned   *unsignedCounter // reported with each poll of the feed
+	listsKeys  bool             // the feed is to carry the keys
 	logger     *slog.Logger
 	timeout    time.Duration // requestTimeout, except in tests
 }
@@ -67,8 +68,7 @@ const (
 
 // newFailoverClient returns a client for the nodes in c. The caller must close it.
 func newFailoverClient(c api.ClientConfig, logger *slog.Logger) (*failoverClient, error) {
-	fc := &failoverClient{unsigned: new(unsignedCounter), logger: logger, timeout: requestTimeout}
-	fc.config = c
+	fc := &failoverClient{config: c, unsigned: new(unsignedCounter), logger: logger, timeout: requestTimeout}
 	fc.nodesChanged = make(chan struct{}, 1)
 	var nodes []*node
 	for _, address := range c.NodeAddresses {
@@ -133,78 +133,70 @@ func (fc *failoverClient) isTokenRefused() bool {
 	return fc.tokenRevoked.Load() || fc.feedDenied.Load()
 }
 
-// A nodeCall sends a request to one node.
-type nodeCall func(context.Context, *api.Client) error
-
 // try invokes call for one node after another until one answers. The timeout applies to each node
 // separately. A rejection that the other nodes would repeat counts as an answer.
-func (fc *failoverClient) try(ctx context.Context, timeout time.Duration, call nodeCall) error {
+func (fc *failoverClient) try[T any](
+	ctx context.Context, timeout time.Duration, call func(context.Context, *api.Client) (T, error),
+) (out T, err error) {
 	if fc.tokenRevoked.Load() {
-		return errTokenRevoked
+		return out, errTokenRevoked
 	}
 	var errs, deniedErr error
+	preferred := fc.preferredNode.Load()
 	for _, n := range fc.listCandidates() {
 		reqCtx, cancel := context.WithTimeout(ctx, timeout)
-		err := call(reqCtx, n.api)
+		out, err = call(reqCtx, n.api)
 		cancel()
 		if api.HasCode(err, api.CodeTokenRevoked) {
 			fc.tokenRevoked.Store(true)
-			return errTokenRevoked
+			return out, errTokenRevoked
 		}
 		switch {
 		case err == nil || isRejected(err) && !isAuthError(err):
-			fc.preferredNode.Store(n)
+			fc.preferredNode.CompareAndSwap(preferred, n) // unless the feed has left that node meanwhile
 			fc.lastReplyAt.Store(time.Now().Unix())
 			if fc.unreachableUntil.Swap(0) != 0 {
 				fc.logger.Info("a node is reachable again", "address", n.address)
 			}
-			return err
+			return out, err
 		case isAuthError(err):
 			// A lagging node may not know a new token yet.
 			deniedErr = err
 		}
 		errs = errors.Join(errs, fmt.Errorf("%s: %w", n.address, err))
 		if ctx.Err() != nil {
-			return errs
+			return out, errs
 		}
 	}
 	if deniedErr != nil {
-		return deniedErr
+		return out, deniedErr
 	}
 	if fc.unreachableUntil.Swap(time.Now().Add(unreachableBackoff).UnixNano()) == 0 {
 		fc.logger.Warn("no node is reachable: continuing with the keys fetched so far", "error", errs)
 	}
-	return errs
+	return out, errs
 }
 
 // SigningKeys returns the keys that currently sign mail from a domain. If tenant is empty, the
 // token determines the sender.
-func (fc *failoverClient) SigningKeys(ctx context.Context, tenant, from string) (out api.SigningDocument, err error) {
-	err = fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) error {
-		out, err = c.GetSigningKeys(ctx, tenant, from)
-		return err
+func (fc *failoverClient) SigningKeys(ctx context.Context, tenant, from string) (api.SigningDocument, error) {
+	return fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) (api.SigningDocument, error) {
+		return c.GetSigningKeys(ctx, tenant, from)
 	})
-	return out, err
 }
 
 // SignDigest calls [api.Client.SignDigest].
-func (fc *failoverClient) SignDigest(ctx context.Context, in api.SignRequest) (out api.SignResponse, err error) {
-	err = fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) error {
-		out, err = c.SignDigest(ctx, in)
-		return err
+func (fc *failoverClient) SignDigest(ctx context.Context, in api.SignRequest) (api.SignResponse, error) {
+	return fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) (api.SignResponse, error) {
+		return c.SignDigest(ctx, in)
 	})
-	return out, err
 }
 
 // CheckAlignment calls [api.Client.CheckAlignment].
-func (fc *failoverClient) CheckAlignment(
-	ctx context.Context, tenant, from, mailFrom string,
-) (out api.AlignmentResponse, err error) {
-	err = fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) error {
-		out, err = c.CheckAlignment(ctx, tenant, from, mailFrom)
-		return err
+func (fc *failoverClient) CheckAlignment(ctx context.Context, tenant, from, mailFrom string) (api.AlignmentResponse, error) {
+	return fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) (api.AlignmentResponse, error) {
+		return c.CheckAlignment(ctx, tenant, from, mailFrom)
 	})
-	return out, err
 }
 
 // leaseStart returns when the data in a reply was last known to be current.
@@ -212,8 +204,11 @@ func leaseStart(l api.Lease, receivedAt time.Time) time.Time {
 	return receivedAt.Add(-time.Duration(l.AgeSeconds) * time.Second)
 }
 
+// staleAge is the age of its data at which a node counts itself as stale.
+const staleAge = 10 * time.Second
+
 // isStale reports whether a reply is so old that its node is probably cut off from the others.
-func isStale(l api.Lease) bool { return time.Duration(l.AgeSeconds)*time.Second > revalidateAge }
+func isStale(l api.Lease) bool { return time.Duration(l.AgeSeconds)*time.Second > staleAge }
 
 var errTokenRevoked = errors.New("the agent's token was revoked or has expired, so mail is deferred: " +
 	"put a new token in token_file, and restart the agent")
@@ -231,84 +226,53 @@ func isAuthError(err error) bool {
 }
 
 const (
-	// feedWaitSeconds is how long a node holds a feed request open while there are no changes. If
-	// the node hangs, the client tries another one shortly afterwards.
-	feedWaitSeconds = 10
-	feedTimeout     = (feedWaitSeconds + 4) * time.Second
+	// feedWaitSeconds is how long a node holds a feed request open while there are no changes. The
+	// wait adds to the reply's age, and delays the news that the node is stale.
+	feedWaitSeconds = 4
+	// feedTimeout is how long a node may hang before the client tries another.
+	feedTimeout = 14 * time.Second
+	// keysPerPage keeps a page of the feed at about 300 kB, which a slow link carries in time.
+	keysPerPage = 250
 	// feedRetryDelay does not grow, because a node may be back at any moment.
 	feedRetryDelay = time.Second
+	// revokedPollInterval is half the silence after which the nodes take an agent for stopped.
+	revokedPollInterval = time.Minute
 )
 
-// NextChanges reads the page of the change feed that follows the cursor after, waiting up to wait
-// seconds for changes. If the cursor has expired, it restarts the feed from the beginning.
-func (fc *failoverClient) NextChanges(ctx context.Context, after string, wait int) (api.SigningChanges, error) {
-	var page api.SigningChanges
-	err := fc.try(ctx, feedTimeout, func(ctx context.Context, c *api.Client) (err error) {
-		page, err = c.ListSigningChanges(ctx, after, wait, api.WithUnsignedMail(fc.unsigned.listRecent()))
-		return err
+// NextChanges reads the page of the change feed that follows the cursor after, waiting up to the
+// given seconds for changes. If the cursor has expired, it restarts the feed from the beginning.
+func (fc *failoverClient) NextChanges(ctx context.Context, after string, seconds int) (api.SigningChanges, error) {
+	options := []api.RequestOption{api.WithUnsignedMail(fc.unsigned.listRecent())}
+	if fc.listsKeys {
+		options = append(options, api.WithKeys(keysPerPage))
+	}
+	page, err := fc.try(ctx, feedTimeout, func(ctx context.Context, c *api.Client) (api.SigningChanges, error) {
+		return c.ListSigningChanges(ctx, after, seconds, options...)
 	})
 	if err == nil || isAuthError(err) {
 		fc.feedDenied.Store(err != nil)
 	}
 	if api.HasCode(err, api.CodeGone) && after != "" {
-		return fc.NextChanges(ctx, "", wait)
+		return fc.NextChanges(ctx, "", seconds)
 	}
-	if isStale(page.Lease) {
+	if isStale(page.Lease) || fc.listsKeys && slices.ContainsFunc(page.Items, lacksKeys) {
 		fc.preferNodeAfter(fc.preferredNode.Load()) // another node may know more
 	}
 	fc.learn(page.Nodes)
 	return page, err
 }
 
-// A feedHandler gets each page of the change feed, and each failure to read one.
-type feedHandler interface {
-	applyChanges(api.SigningChanges)
-	handleFeedError(error)
-}
+// lacksKeys reports whether item omits the keys that it names, which its node could not decrypt.
+func lacksKeys(item api.FromDomainKeys) bool { return len(item.Selectors) > 0 && item.Keys == nil }
 
-// FollowChanges passes the feed to h, from its beginning until ctx is done.
-func (fc *failoverClient) FollowChanges(ctx context.Context, h feedHandler) {
-	var after, lastError string
-	for ctx.Err() == nil {
-		page, err := fc.NextChanges(ctx, after, feedWaitSeconds)
-		if err == nil {
-			applying, stopPolling := context.WithCancel(ctx)
-			go fc.keepPolling(applying, after)
-			h.applyChanges(page)
-			stopPolling()
-			after = page.NextCursor
-			if lastError != "" {
-				fc.logger.Info("resumed following the change feed")
-			}
-			lastError = ""
-			continue
-		}
-		h.handleFeedError(err)
-		if ctx.Err() != nil {
-			return
-		}
-		if lastError != err.Error() {
-			// Log each distinct error once, not on every retry.
-			lastError = err.Error()
-			fc.logger.Warn("cannot follow the change feed", "error", err)
-		}
-		select {
-		case <-time.After(feedRetryDelay):
-		case <-ctx.Done():
-		}
-	}
-}
-
-// keepPolling asks for the changes that follow the cursor after, and ignores them, until ctx is
-// done. A page that changes many keys takes minutes to apply, and the nodes report an agent that
-// stops polling as dead. They report one that keeps polling with the same cursor as behind.
-func (fc *failoverClient) keepPolling(ctx context.Context, after string) {
-	for {
-		select {
-		case <-time.After(feedWaitSeconds * time.Second):
-			_, _ = fc.NextChanges(ctx, after, 1)
-		case <-ctx.Done():
-			return
+// reportRevokedToken polls all nodes until ctx is done, so that their status names this mail server.
+// It asks for no keys, which a lagging node would still deliver.
+func (fc *failoverClient) reportRevokedToken(ctx context.Context) {
+	for ; ctx.Err() == nil; wait(ctx, revokedPollInterval, nil) {
+		for _, n := range fc.listCandidates() {
+			reqCtx, cancel := context.WithTimeout(ctx, fc.timeout)
+			_, _ = n.api.ListSigningChanges(reqCtx, "", 1)
+			cancel()
 		}
 	}
 }

@@ -3,11 +3,11 @@ package agent
 import (
 	"archive/zip"
 	"encoding/json"
-	"log/slog"
 	"net/http"
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"testing"
 	"time"
 
@@ -65,8 +65,6 @@ func checkRecordedCache(t *testing.T, path string) {
 
 	c := config{CacheDir: dir + "/cache", CacheKeyFile: dir + "/cache.key"}
 	a := newTestAgent(t, newUnreachableCluster(), openTestCache(t, c.CacheDir, c.CacheKeyFile))
-	a.store.prefetcher, err = c.openPrefetcher(a.store.nodes, slog.New(slog.DiscardHandler))
-	check(err)
 	for _, f := range archive.File {
 		if _, err := os.Stat(filepath.Join(dir, f.Name)); err != nil {
 			t.Errorf("the agent has discarded a file: %v", err)
@@ -94,5 +92,18 @@ func checkRecordedCache(t *testing.T, path string) {
 	a.clock.advance(2 * 24 * time.Hour) // the lease of seven days ends
 	for request := range recorded.Replies {
 		a.get(t, request, http.StatusServiceUnavailable)
+	}
+
+	// Without prefetch, the list has no keys, so the agent fetches those that had been requested.
+	a.cluster.setDown(false, "one", "two")
+	a.cluster.setKey("acme-shop.example", "new")
+	a.apply(t, feedPage("", 1))
+	a.cluster.setDown(true, "one", "two")
+	if got := a.activeSelector(t, "acme-shop.example"); got != "new" {
+		t.Errorf("selector after the first list = %q, want new", got)
+	}
+	files, _ := filepath.Glob(c.CacheDir + "/*")
+	if files = slices.DeleteFunc(files, func(f string) bool { return filepath.Ext(f) == ".json" }); len(files) != 1 {
+		t.Errorf("files after the first list = %q, want only %s", files, currentFile)
 	}
 }

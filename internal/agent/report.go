@@ -1,13 +1,12 @@
 package agent
 
 import (
-	"bufio"
+	"context"
 	"encoding/json"
 	"fmt"
 	"net"
 	"net/http"
 	"strings"
-	"time"
 
 	"github.com/d--j/go-milter"
 
@@ -62,26 +61,15 @@ func askMilter(address string) (r report, err error) {
 // whether it accepts token.
 func askKeyServer(address, token string) (settingsHash string, isAccepted bool, err error) {
 	network, address := splitNetwork(address)
-	conn, err := net.DialTimeout(network, address, requestTimeout)
-	if err != nil {
-		return "", false, err
-	}
-	defer conn.Close()
-	req, err := http.NewRequest(http.MethodHead, "http://localhost/", nil)
-	if err != nil {
-		return "", false, err
-	}
+	dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial(network, address) }
+	client := http.Client{Timeout: startTimeout, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
+	req, _ := http.NewRequest(http.MethodHead, "http://localhost/", nil) // the URL is valid
 	req.Header.Set("X-Vault-Token", token)
-	if err := conn.SetDeadline(time.Now().Add(startTimeout)); err != nil {
-		return "", false, err
-	}
-	if err := req.Write(conn); err != nil {
-		return "", false, err
-	}
-	resp, err := http.ReadResponse(bufio.NewReader(conn), req)
+	resp, err := client.Do(req)
 	if err != nil {
 		return "", false, err
 	}
+	defer resp.Body.Close()
 	return resp.Header.Get(settingsHashHeader), resp.StatusCode != http.StatusForbidden, nil
 }
 

@@ -1,15 +1,10 @@
 package agent
 
 import (
-	"crypto/ed25519"
 	"crypto/sha256"
 	"crypto/subtle"
-	"crypto/x509"
-	"encoding/base64"
 	"encoding/json"
-	"encoding/pem"
 	"errors"
-	"fmt"
 	"net"
 	"net/http"
 	"net/url"
@@ -107,30 +102,28 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		vault.WriteErrors(w, http.StatusNotFound)
 		return
 	}
-	set, age, err := h.store.get(r.Context(), req.keyQuery)
+	set, age, err := h.store.getWithHosts(r.Context(), req.keyQuery)
 	if err != nil {
 		h.writeError(w, err)
 		return
 	}
-	if set.signsRemotely {
+	if set.signsRemotely() {
 		vault.WriteErrors(w, http.StatusForbidden, errKeysStayOnNodes.Error())
 		return
 	}
-	body := set.signingJSON
-	if req.selector != "" {
-		if body, err = keyDocument(set, req.selector); err != nil {
-			h.writeError(w, err)
-			return
-		}
+	body, err := set.signingJSON()
+	if err == nil && req.selector != "" {
+		body, err = keyDocument(set, req.selector)
+	}
+	if err == nil && req.isKVv2 {
+		body, err = json.Marshal(vault.NewVersioned(json.RawMessage(body), set.ConfirmedAt))
+	}
+	if err != nil {
+		h.writeError(w, err)
+		return
 	}
 	// See RFC 9111, section 5.1.
 	w.Header()["Age"] = []string{strconv.FormatInt(int64(age/time.Second), 10)}
-	if req.isKVv2 {
-		if body, err = json.Marshal(vault.NewVersioned(json.RawMessage(body), set.confirmedAt)); err != nil {
-			h.writeError(w, err)
-			return
-		}
-	}
 	vault.WriteReply(w, body)
 }
 
@@ -182,42 +175,17 @@ func (h *vaultHandler) isAuthorized(r *http.Request) bool {
 // keyDocument returns the JSON document for the key in set that has the given selector or
 // fingerprint.
 func keyDocument(set *keySet, name string) ([]byte, error) {
-	var s api.SigningDocument
-	if err := json.Unmarshal(set.signingJSON, &s); err != nil {
-		return nil, fmt.Errorf("reading the keys for %s: %w", set.FromDomain, err)
-	}
-	for _, k := range s.Selectors {
-		if k.Fingerprint == name || k.Selector == name && k.Domain == s.Domain {
+	for _, k := range set.Doc.Selectors {
+		if k.Fingerprint == name || k.Selector == name && k.Domain == set.Doc.Domain {
 			text, err := privateKeyPEM(k)
 			if err != nil {
 				return nil, err
 			}
-			k.PrivateKey = text // a single key is always PEM, which every client can read
+			k.PrivateKey, k.CompactKey = text, "" // a single key is always PEM, which every client can read
 			return json.Marshal(k)
 		}
 	}
 	return nil, &api.Problem{Status: http.StatusNotFound}
-}
-
-// privateKeyPEM returns the private key of k in PEM-encoded PKCS #8. The API delivers Ed25519 keys
-// as base64 seeds, which is the format that rspamd reads.
-func privateKeyPEM(k api.SigningKey) (api.SecretString, error) {
-	if k.PrivateKey == "" {
-		return "", errKeysStayOnNodes
-	}
-	if k.Algorithm != "ed25519" {
-		return k.PrivateKey, nil
-	}
-	seed, err := base64.StdEncoding.DecodeString(string(k.PrivateKey))
-	if err != nil || len(seed) != ed25519.SeedSize {
-		return "", fmt.Errorf("the Ed25519 key %s of %s is not base64 of %d bytes",
-			k.Selector, k.Domain, ed25519.SeedSize)
-	}
-	der, err := x509.MarshalPKCS8PrivateKey(ed25519.NewKeyFromSeed(seed))
-	if err != nil {
-		return "", fmt.Errorf("encoding the key %s of %s: %w", k.Selector, k.Domain, err)
-	}
-	return api.SecretString(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})), nil
 }
 
 // errKeysStayOnNodes means that the agent's token cannot fetch private keys.
@@ -228,20 +196,16 @@ var errKeysStayOnNodes = errors.New("the agent's token was created with --key-lo
 // retry later, and 404 means that the domain is unknown.
 func (h *vaultHandler) writeError(w http.ResponseWriter, err error) {
 	p, ok := errors.AsType[*api.Problem](err)
-	switch {
-	case ok && isRejected(err):
-		if isAuthError(err) {
-			// An invalid token delays mail just as unreachable nodes do.
-			h.numUnavailableReplies.Add(1)
-		}
-		if p.Detail == "" {
-			vault.WriteErrors(w, p.Status)
-			return
-		}
-		vault.WriteErrors(w, p.Status, p.Detail)
-	default:
+	if !isRejected(err) || isAuthError(err) { // an invalid token delays mail just as unreachable nodes do
 		h.numUnavailableReplies.Add(1)
+	}
+	switch {
+	case !ok || !isRejected(err):
 		w.Header().Set("Retry-After", "5")
 		vault.WriteErrors(w, http.StatusServiceUnavailable, err.Error())
+	case p.Detail == "":
+		vault.WriteErrors(w, p.Status)
+	default:
+		vault.WriteErrors(w, p.Status, p.Detail)
 	}
 }

@@ -96,16 +96,16 @@ func TestCachedKeysServedAfterTokenRejected(t *testing.T) {
 	}
 }
 
-func TestKeyChangeDuringFetchCausesRefetch(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(sampleFromDomain, "one")
+func TestReplyBehindFeedIsNotStored(t *testing.T) {
+	s := newAgentFollowingFeed(t)
+	const from = "news." + sampleFromDomain
+	s.cluster.setKey(from, "one")
 	s.cluster.beforeNextReply = func() {
-		s.cluster.setKey(sampleFromDomain, "two")
-		s.store.mu.Lock()
-		s.store.inFlight[keyQuery{FromDomain: sampleFromDomain}].keysChangedMidFetch = true
-		s.store.mu.Unlock()
+		s.cluster.setKey(from, "two")
+		s.apply(t, atIndex(5, feedPage("2", 3, acmeFeedItem("two"))))
 	}
-	if got := s.activeSelector(t, sampleFromDomain); got != "two" {
+	s.activeSelector(t, from)
+	if got := s.activeSelector(t, from); got != "two" {
 		t.Errorf("selector after a change during the fetch = %q, want two", got)
 	}
 }
@@ -213,6 +213,7 @@ func TestEd25519SelectorServedAsPEM(t *testing.T) {
 			Domain:     sampleFromDomain,
 			Algorithm:  "ed25519",
 			PrivateKey: api.SecretString(base64.StdEncoding.EncodeToString(private.Seed())),
+			PublicKey:  base64.StdEncoding.EncodeToString(private.Public().(ed25519.PublicKey)),
 		}},
 	}
 	body, _ := s.get(t, "/v1/dkim/"+sampleFromDomain+"/ed", http.StatusOK)

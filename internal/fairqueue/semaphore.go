@@ -63,15 +63,12 @@ func (s *Semaphore) fits(reserve int64, bucket string, n int64) bool {
 	return fairShareDivisor*(held+n) <= free
 }
 
-// ForceAcquire records that bucket holds n more units, even if that exceeds the capacity.
-func (s *Semaphore) ForceAcquire(bucket string, n int64) {
+// Release returns n units that bucket has acquired.
+func (s *Semaphore) Release(bucket string, n int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.add(bucket, n)
+	s.add(bucket, -n)
 }
-
-// Release returns n units that bucket has acquired.
-func (s *Semaphore) Release(bucket string, n int64) { s.ForceAcquire(bucket, -n) }
 
 func (s *Semaphore) add(bucket string, n int64) {
 	s.used += n
@@ -81,8 +78,7 @@ func (s *Semaphore) add(bucket string, n int64) {
 	}
 }
 
-// Available returns the number of units that are not held. It can be negative after
-// [Semaphore.ForceAcquire].
+// Available returns the number of units that are not held.
 func (s *Semaphore) Available() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

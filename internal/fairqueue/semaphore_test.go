@@ -34,11 +34,6 @@ func TestSemaphoreKeepsCapacityForNewBuckets(t *testing.T) {
 		!sem.TryAcquire("a", limit) || sem.TryAcquire("b", 1) || !sem.TryAcquire("b", 0) {
 		t.Error("want requests to succeed up to the limit minus the reserve, and to fail beyond it")
 	}
-	sem.Release("a", limit)
-	sem.ForceAcquire("a", limit+5)
-	if sem.Available() != -5 || sem.TryAcquire("b", 1) {
-		t.Errorf("semaphore = %+v, want Available() = -5 and TryAcquire to fail", sem)
-	}
 }
 
 func TestVictimComesFromLargestBucket(t *testing.T) {

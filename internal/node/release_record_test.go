@@ -20,6 +20,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,7 +28,6 @@ import (
 
 	"filippo.io/age"
 
-	"authd/api"
 	"authd/cluster"
 	"authd/internal/agent"
 	"authd/internal/leader"
@@ -237,7 +237,13 @@ func recordAgent(t *testing.T, out, token string) {
 	must(t, err)
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: "127.0.0.1"})
 	proxy.Transport = n.handler.InProcessTransport(simulatedClientAddr)
-	server := &http.Server{Handler: proxy}
+	var hasFullList atomic.Bool // the agent has stored it, and asks for changes
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if after := r.URL.Query().Get("after"); after != "" && !strings.Contains(after, ".list.") {
+			hasFullList.Store(true)
+		}
+		proxy.ServeHTTP(w, r)
+	})}
 	go server.Serve(listener)
 	defer server.Close()
 
@@ -258,13 +264,8 @@ func recordAgent(t *testing.T, out, token string) {
 		}
 	})
 
-	feed, err := n.client.ListSigningChanges(ctx, "", 0)
-	must(t, err)
-	signing := slices.DeleteFunc(feed.Items, func(c api.FromDomainKeys) bool { return len(c.Selectors) == 0 })
-	waitUntil(t, "the agent has prefetched all keys", func() bool {
-		files, _ := filepath.Glob(dir + "/cache/ahead/*.sealed")
-		return len(files) == len(signing)+1 && fileExists(dir+"/cache/ahead/news.sealed") &&
-			fileExists(dir+"/cache/nodes.json") && fileExists(run+"/keys")
+	waitUntil(t, "the agent has stored all keys", func() bool {
+		return hasFullList.Load() && fileExists(dir+"/cache/nodes.json") && fileExists(run+"/keys")
 	})
 
 	mailServer := &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {

@@ -107,7 +107,7 @@ var restrictedImports = []struct {
 	{"github.com/prometheus/procfs/...", packageSet{"internal/node"}},
 	{"github.com/prometheus/...", packageSet{"internal/apiserver/..."}},
 	{"github.com/santhosh-tekuri/...", nil},
-	{"go.etcd.io/bbolt/...", packageSet{"cluster/disk"}},
+	{"go.etcd.io/bbolt/...", packageSet{"cluster/disk", "internal/agent"}},
 	{"math/rand", nil},
 	{"math/rand/v2", packageSet{"cluster", "internal/dnscheck/dnsprobe"}},
 	{"net/http/...", packageSet{"api", "internal/..."}},
