@@ -68,6 +68,9 @@ func (c *cluster) create(flags ...string) {
 
 func (c *cluster) configFiles() []string { return must(filepath.Glob(c.dir + "/authd/node-*.toml")) }
 
+// enableTLS makes the stopped node of c serve its API with TLS.
+func (c *cluster) enableTLS() { run("sed", "-i", "/^plain_http/s/true/false/", c.configFiles()[0]) }
+
 // generateClusters returns a stopped cluster for each build, all with the same domains of
 // bench/data. The flags are those of bench/data.
 func generateClusters(name string, nodes, cnames, delegated int, flags ...string) (clusters []*cluster) {

@@ -19,13 +19,12 @@ func measureCommands() {
 	check(os.Setenv("AUTHD_LAB_SIGNING", "1")) // for bench/data
 	forEachSize("Commands", func(c *cluster, n int) {
 		c.start(c.program, "https", bothCPUs)
-		c.measureCommand("`backup save`", nil, "backup", "save", c.dir+"/backup")
-		c.measureCommand("`domain list`", nil, "domain", "list")
-		c.measureCommand("`domain list -o json`", nil, "domain", "list", "-o", "json")
-		c.measureCommand("`export`", nil, "export", c.dir+"/export")
+		c.measureCommand("`backup save`", "backup", "save", c.dir+"/backup")
+		c.measureCommand("`domain list`", "domain", "list")
+		c.measureCommand("`domain list -o json`", "domain", "list", "-o", "json")
+		c.measureCommand("`export`", "export", c.dir+"/export")
 		list := writeImportFile(c.dir, n)
-		c.measureCommand("An import's dry run, with 40% RSA keys", nil, "domain", "import", list, "--dry-run")
-		c.measureFirstAgentStart(n)
+		c.measureCommand("An import's dry run, with 40% RSA keys", "domain", "import", list, "--dry-run")
 		for _, numRecords := range []int{500, 4900} {
 			c.measureZoneImport(numRecords)
 		}
@@ -40,8 +39,8 @@ func measureFollow() {
 		runEmergency(c.clients[0])
 		c.nodes[0].waitUntilIdle()
 		id := must(c.clients[0].ListRotations(context.Background()))[0].ID
-		c.measureCommand("`rotation list`, which `--follow` polls", nil, "rotation", "list")
-		c.measureCommand("`rotation show`", nil, "rotation", "show", id)
+		c.measureCommand("`rotation list`, which `--follow` polls", "rotation", "list")
+		c.measureCommand("`rotation show`", "rotation", "show", id)
 	})
 }
 
@@ -50,7 +49,7 @@ func measureFollow() {
 func forEachSize(heading string, measure func(c *cluster, n int)) {
 	for _, n := range []int{*numDomains / 10, *numDomains} {
 		template := generateTemplate(fmt.Sprint("commands-", n), 1, n-n/10, n/10, "-q=1")
-		run("sed", "-i", "/^plain_http/s/true/false/", template.configFiles()[0])
+		template.enableTLS()
 		printHeader(fmt.Sprintf("%s: %d domains", heading, n), "Operation",
 			"Build | Time | Node's CPU time | Node's peak memory | Client's CPU time | Client's peak memory")
 		for _, b := range builds() {
@@ -63,9 +62,8 @@ func forEachSize(heading string, measure func(c *cluster, n int)) {
 	}
 }
 
-// measureCommand runs authd with args as root of the only node, and prints a row. If wait is not nil,
-// it kills the command when wait returns.
-func (c *cluster) measureCommand(title string, wait func(), args ...string) {
+// measureCommand runs authd with args as root of the only node, and prints a row.
+func (c *cluster) measureCommand(title string, args ...string) {
 	node := c.nodes[0]
 	cmd := exec.Command("taskset", append([]string{"-c", bothCPUs, c.program}, args...)...)
 	cmd.Env = append(os.Environ(), "AUTHD_ADDR=unix:"+must(filepath.Abs(node.name+"/api.sock")))
@@ -75,19 +73,10 @@ func (c *cluster) measureCommand(title string, wait func(), args ...string) {
 	writeFile(fmt.Sprintf("/proc/%d/clear_refs", node.pids[0]), "5")
 	writeFile("/proc/self/clear_refs", "5")
 	before, began := cpuTime(node.pids), time.Now()
-	check(cmd.Start())
-	if wait != nil {
-		go func() {
-			wait()
-			cmd.Process.Kill()
-		}()
+	if err := cmd.Run(); err != nil {
+		log.Fatalf("%s: %v\n%s", cmd, err, &stderr)
 	}
-	err := cmd.Wait()
 	elapsed := time.Since(began)
-	wasKilled := wait != nil && !cmd.ProcessState.Exited()
-	if (err != nil || wait != nil) && !wasKilled {
-		log.Fatalf("%s has ended early: %v\n%s", cmd, err, &stderr)
-	}
 	nodeCPU := cpuTime(node.pids) - before
 	nodeKiB := numberAfter("VmHWM:", readFile(fmt.Sprintf("/proc/%d/status", node.pids[0])))
 	client := cmd.ProcessState
@@ -114,20 +103,6 @@ func writeImportFile(dir string, n int) string {
 	return dir + "/import.csv"
 }
 
-// measureFirstAgentStart runs an agent until its cache has the keys of n domains.
-func (c *cluster) measureFirstAgentStart(n int) {
-	config, _ := writeAgentConfig(c, fmt.Sprint("first-", n), "",
-		fmt.Sprintf("cache_dir = %q\ncache_key_file = %q\n", c.dir+"/cache", c.dir+"/cache.key"))
-	c.measureCommand("The agent's first start", func() {
-		waitFor("the agent's cache", func() bool {
-			time.Sleep(time.Second) // the count takes CPU time
-			// File names in this process would raise the later clients' peaks.
-			count := run("sh", "-c", "echo files: $(find "+c.dir+"/cache -name '*.sealed' ! -name 'news.*' | wc -l)")
-			return numberAfter("files:", count) >= float64(n)
-		})
-	}, "agent", "run", "--config", config)
-}
-
 // measureZoneImport imports n records into a new platform zone.
 func (c *cluster) measureZoneImport(n int) {
 	name := fmt.Sprintf("z%d.test", n)
@@ -139,5 +114,5 @@ func (c *cluster) measureZoneImport(n int) {
 		fmt.Fprintf(&b, "h%d 300 A 192.0.2.1\n", i)
 	}
 	writeFile(name, b.String())
-	c.measureCommand(fmt.Sprintf("Zone import, %d records", n), nil, "record", "import", name, name, "--yes")
+	c.measureCommand(fmt.Sprintf("Zone import, %d records", n), "record", "import", name, name, "--yes")
 }

@@ -4,8 +4,8 @@
 // docs/reference/benchmarks.md, and draws the README's chart from the same figures. "make bench"
 // builds the programs, unpacks Debian 13's Knot, NSD, gdnsd and rspamd, and runs it.
 //
-//	compare [flags] [dns] [signing] [throughput] [latency] [writes] [sender] [memory] [emergency] [growth]
-//		[commands] [follow]
+//	compare [flags] [dns] [signing] [customers] [agent] [throughput] [latency] [writes] [sender] [memory]
+//		[emergency] [growth] [commands] [follow]
 //
 // It needs two idle processors, 10 GB of memory, 20 GB of disk, and
 // "sysctl -w net.core.rmem_max=4194304". A test runs in its own network and PID namespaces, so its
@@ -21,7 +21,7 @@
 // says otherwise.
 //
 // Most comparisons have 30 rounds. Latency and writes to the large zone have ten. The highest rate
-// has four, and growth and the new keys after an emergency have three, so their ± is rough. A
+// has four, and agent, growth and the new keys after an emergency have three, so their ± is rough. A
 // figure without ± is measured once.
 //
 //   - dns has 100,000 domains in CNAME mode and 10,000 delegated ones, with fake keys of real size.
@@ -46,13 +46,19 @@
 //   - signing uses RSA-2048. Each message arrives over a new milter connection on a Unix socket. All
 //     but the newsletter are a short text with an attachment. rspamd loads only its DKIM modules,
 //     but still parses HTML. OpenDKIM is the machine's own package.
+//   - customers is like signing, but each message is from one of 10,000 customers, a tenth of -domains.
+//     The agent has a cache. The peers read a file for each key, and keep the default sizes of their
+//     caches. The CPU time is measured once every customer has sent a message.
+//   - agent runs one agent with a cache, and one node with as many domains as -domains says. They share
+//     both cores, and use TLS. The time until it has all keys includes up to three seconds in which
+//     we detect that. At the end, the node is stopped, and the agent must sign for 1,000 random domains.
 //   - sender asks about random domains with wrk, over 16 connections.
 //   - memory changes the DMARC policy of each of 100,000 domains through the API. It fails
 //     if authd's live heap is then more than 10% above that of the freshly started node.
 //   - growth gives one node both cores. As in memory, three in ten domains are delegated, and each
 //     has three fake keys.
 //   - commands runs each command once against one node with 10,000 and 100,000 domains, whose keys are
-//     real. Its memory is the peak resident set. The agent uses TLS.
+//     real. Its memory is the peak resident set.
 //   - follow does the same for one poll of "rotation show --follow", once an emergency has switched
 //     all domains.
 //

@@ -56,8 +56,8 @@ func main() {
 	}
 	// The tests of a group share a process. The chart needs both of the first.
 	groups := [][]string{
-		{"dns", "signing"}, {"throughput"}, {"latency"}, {"writes"}, {"sender"}, {"memory"}, {"emergency"}, {"growth"},
-		{"commands"}, {"follow"},
+		{"dns", "signing"}, {"customers"}, {"agent"}, {"throughput"}, {"latency"}, {"writes"}, {"sender"}, {"memory"},
+		{"emergency"}, {"growth"}, {"commands"}, {"follow"},
 	}
 	all := slices.Concat(groups...)
 	for _, name := range flag.Args() {
@@ -139,6 +139,10 @@ func measure(names []string) {
 				writeFile(*chartFile, drawChart(release, panels...))
 				log.Print("the chart is in ", *chartFile)
 			}
+		case "customers":
+			measureManyCustomers()
+		case "agent":
+			measureAgent()
 		case "sender":
 			measureSender()
 		case "memory":

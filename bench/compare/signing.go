@@ -15,6 +15,7 @@ import (
 	"io"
 	"log"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -78,15 +79,12 @@ func measureSigning() []panel {
 	}
 	key := keys[agents[0].address]
 	writeFile("key.pem", string(key))
-	openDKIM := start(withVersion("OpenDKIM", "opendkim", "-V"), "opendkim.sock", serverCPU,
-		"opendkim", "-f", "-x", "peers/opendkim.conf")
-	rspamd := startRspamd()
-	defer stop(openDKIM, rspamd)
-	for _, peer := range []server{openDKIM, rspamd} {
+	peers := startSigningPeers("opendkim.conf", "./key.pem")
+	defer stop(peers...)
+	for _, peer := range peers {
 		keys[peer.address] = key
-		peer.waitForSocket()
 	}
-	all := append(agents, openDKIM, rspamd)
+	all, openDKIM := append(agents, peers...), peers[0]
 
 	compare := func(title string, body []byte, perRound int, signers ...server) []series {
 		for _, s := range signers {
@@ -155,11 +153,23 @@ func startAgent(c *cluster, label, keyLocation string) server {
 	return agent
 }
 
-func startRspamd() server {
+// startSigningPeers starts OpenDKIM with a configuration from the folder peers, and rspamd with the
+// path of its keys.
+func startSigningPeers(openDKIMConfig, keyPath string) []server {
 	usr := *peersDir + "/usr"
-	return start(withVersion("rspamd", "rspamd", "--version"), "rspamd.sock", serverCPU,
-		"rspamd", "--no-fork", "--insecure", "--config=peers/rspamd.conf", "--var=DBDIR=.",
-		"--var=SHAREDIR="+usr+"/share/rspamd", "--var=LUALIBDIR="+usr+"/share/rspamd/lualib")
+	os.Remove("opendkim.sock") // an earlier test may have left them
+	os.Remove("rspamd.sock")
+	peers := []server{
+		start(withVersion("OpenDKIM", "opendkim", "-V"), "opendkim.sock", serverCPU,
+			"opendkim", "-f", "-x", "peers/"+openDKIMConfig),
+		start(withVersion("rspamd", "rspamd", "--version"), "rspamd.sock", serverCPU,
+			"rspamd", "--no-fork", "--insecure", "--config=peers/rspamd.conf", "--var=DBDIR=.", "--var=KEYS="+keyPath,
+			"--var=SHAREDIR="+usr+"/share/rspamd", "--var=LUALIBDIR="+usr+"/share/rspamd/lualib"),
+	}
+	for _, peer := range peers {
+		peer.waitForSocket()
+	}
+	return peers
 }
 
 // verify checks that message has one signature, which is valid for the private key.
@@ -208,7 +218,8 @@ func signWithMilter(s server, header string, body []byte) (fields string) {
 	step("Clocalhost\x004\x04\x00127.0.0.1\x00", milter.OptNoConnect, milter.OptNoConnReply)
 	step("Hlocalhost\x00", milter.OptNoHelo, milter.OptNoHeloReply)
 	send("DMi\x00QUEUEID\x00")
-	step("M<bounces@"+fromDomain+">\x00", milter.OptNoMailFrom, milter.OptNoMailReply)
+	author := header[strings.Index(header, "<") : strings.Index(header, ">")+1]
+	step("M"+author+"\x00", milter.OptNoMailFrom, milter.OptNoMailReply)
 	step("R<reader@receiver.example>\x00", milter.OptNoRcptTo, milter.OptNoRcptReply)
 	step("T", milter.OptNoData, milter.OptNoDataReply)
 	for line := range strings.Lines(header) {
