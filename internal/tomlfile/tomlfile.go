@@ -80,9 +80,28 @@ func Parse(path string, text []byte, v any) error {
 			kind, _, _ = strings.Cut(kind, " into ")
 			reason = "cannot be a " + kind
 		}
+		if r, ok := findUnexpectedRune(line, column); ok {
+			reason = fmt.Sprintf("unexpected character %#U: TOML needs plain spaces and straight quotation marks", r)
+		}
 		return fmt.Errorf("%s:%d:%d: %s%s%s", path, row, column, key, reason, lineExcerpt(line))
 	}
 	return fmt.Errorf("%s: %w", path, err)
+}
+
+// findUnexpectedRune returns the non-ASCII character that has caused a syntax error at a column of
+// line. The library would name its first byte as if that were a letter. An error at the end of the line
+// may come from a string whose closing quotation mark is a curly one.
+func findUnexpectedRune(line string, column int) (r rune, ok bool) {
+	line = strings.TrimSuffix(line, "\r")
+	if column > len(line) {
+		isCurlyQuote := func(r rune) bool { return r > unicode.MaxASCII && unicode.Is(unicode.Quotation_Mark, r) }
+		column = 1 + strings.LastIndexFunc(line, isCurlyQuote)
+	}
+	if column == 0 {
+		return 0, false
+	}
+	r, size := utf8.DecodeRuneInString(line[column-1:])
+	return r, size > 1
 }
 
 // lineAt returns the given line of text, counting from 1, or "" if there is none.

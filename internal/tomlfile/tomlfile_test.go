@@ -48,3 +48,23 @@ func TestParseAllowsInvalidUTF8OnlyInComments(t *testing.T) {
 		}
 	}
 }
+
+// Web pages and word processors replace spaces, quotation marks and dashes.
+func TestParseNamesTypographicCharacters(t *testing.T) {
+	const plain = "[web]\n  name = \"a\" # é\n  list = [ \"b\" ]\n  max-size = 1\n"
+	replacements := map[rune]string{' ': "\u00a0\u2009\u200b\u3000", '"': "“”„«", '-': "–"}
+	comment := strings.Index(plain, "#")
+	for i, c := range plain {
+		for _, r := range replacements[c] {
+			for _, newline := range []string{"\n", "\r\n"} {
+				text := strings.ReplaceAll(plain[:i]+string(r)+plain[i+1:], "\n", newline)
+				var v map[string]any
+				err := Parse("f", []byte(text), &v)
+				isInComment := i == comment+1
+				if want := fmt.Sprintf("%#U", r); isInComment != (err == nil) || err != nil && !strings.Contains(err.Error(), want) {
+					t.Errorf("Parse(%q) = %v, want an error with %s, except in a comment", text, err, want)
+				}
+			}
+		}
+	}
+}
