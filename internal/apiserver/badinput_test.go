@@ -377,3 +377,21 @@ func TestRepeatedSlashesAreCollapsedWithoutRedirect(t *testing.T) {
 		}
 	}
 }
+
+func TestEmptyFilterNeverWidensList(t *testing.T) {
+	env := newTestEnv(t)
+	for query, want := range map[string]int{
+		"/v1/domains?tenant=":                  http.StatusUnprocessableEntity,
+		"/v1/domains?limit=5&tenant":           http.StatusUnprocessableEntity,
+		"/v1/domains?from=":                    http.StatusUnprocessableEntity,
+		"/v1/domains?pool=":                    http.StatusUnprocessableEntity,
+		"/v1/domains?rotation=":                http.StatusUnprocessableEntity,
+		"/v1/audit?domain=":                    http.StatusUnprocessableEntity,
+		"/v1/domains?cursor=&q=&state=":        http.StatusOK,
+		"/v1/alignment?tenant=&from=a.example": http.StatusOK,
+	} {
+		if resp := env.Do("GET", query, ""); resp.Code != want {
+			t.Errorf("GET %s = %d, want %d: %s", query, resp.Code, want, resp.Body)
+		}
+	}
+}

@@ -315,3 +315,20 @@ func TestRecordChangesHonorPreconditions(t *testing.T) {
 		}
 	}
 }
+
+// A proxy that compresses a response weakens its ETag, as nginx does, or appends to it, as Apache and
+// Caddy do. Reading the object again would not help.
+func TestAlteredETagIsNamed(t *testing.T) {
+	env := newTestEnv(t)
+	const pool = "/v1/pools/default"
+	etag := env.MustDo(http.StatusOK, "GET", pool, "").Header().Get("ETag")
+	for _, altered := range []string{"W/" + etag, strings.TrimSuffix(etag, `"`) + `-gzip"`} {
+		resp := env.doWithHeader("If-Match", altered, "PATCH", pool, `{}`)
+		if resp.Code != http.StatusPreconditionFailed || !strings.Contains(resp.Body.String(), "a proxy") {
+			t.Errorf("If-Match: %s = %d %s, want 412 that names a proxy", altered, resp.Code, resp.Body)
+		}
+		if resp := env.doWithHeader("If-Match", altered+", "+etag, "PATCH", pool, `{}`); resp.Code != http.StatusOK {
+			t.Errorf("If-Match: %s, %s = %d, want 200", altered, etag, resp.Code)
+		}
+	}
+}

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"authd/api"
 	"authd/state"
 	"authd/state/apply"
 )
@@ -92,7 +94,8 @@ func parsePrecondition(r *http.Request, rt route) (c state.Precondition, p *Erro
 }
 
 // parseETags parses a list of entity tags (RFC 9110, section 8.8.3). A tag that is weak, or that
-// authd did not issue, becomes 0, which matches nothing (section 13.1.1).
+// authd did not issue, becomes 0, which matches nothing (section 13.1.1). If all are such tags, the
+// error says so.
 func parseETags(text string) (tags []apply.ETag, p *Error) {
 	for rest := text; ; {
 		rest = strings.TrimLeft(rest, " \t,")
@@ -116,6 +119,12 @@ func parseETags(text string) (tags []apply.ETag, p *Error) {
 	if len(tags) == 0 || len(tags) > state.MaxPreconditionETags {
 		return nil, InvalidField(state.IfMatchField,
 			"If-Match has %d ETags, but must have 1 to %d", len(tags), state.MaxPreconditionETags)
+	}
+	if slices.Max(tags) == 0 {
+		// The field is not If-Match, because a client would then read the object again, for ever.
+		return nil, Errorf(http.StatusPreconditionFailed, api.CodePreconditionFailed, "ETag",
+			"authd has not issued the ETag %s: a proxy has probably altered it, as many do when they compress; "+
+				"turn off its compression for the API", TruncateInput(text))
 	}
 	return tags, nil
 }

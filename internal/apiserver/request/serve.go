@@ -5,6 +5,7 @@ import (
 	"mime"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -123,6 +124,8 @@ func (rt route) checkQuery(text string) *Error {
 			return Errorf(http.StatusBadRequest, api.CodeMalformed, field, format, field)
 		case seen[name]:
 			return Errorf(http.StatusBadRequest, api.CodeMalformed, field, "query parameter %q is repeated", field)
+		case value == "" && rt.isOwnerFilter(name):
+			return InvalidField(field, "%q is empty: give it a value, or omit it to list the items of all", field)
 		case rt.rawQuery == nil:
 		case schema == nil:
 			return InvalidField(field, "unknown query parameter %q", field)
@@ -132,6 +135,13 @@ func (rt route) checkQuery(text string) *Error {
 		seen[name] = true
 	}
 	return nil
+}
+
+// isOwnerFilter reports whether a query parameter narrows a list to the items of one owner. An empty
+// one usually comes from an unset variable, and ignoring it would show a customer those of all others.
+func (rt route) isOwnerFilter(name string) bool {
+	return strings.HasPrefix(rt.id, "list-") &&
+		slices.Contains([]string{"tenant", "domain", "from", "pool", "rotation"}, name)
 }
 
 // isJSON reports whether contentType is a JSON media type (RFC 6839, section 3.1).
