@@ -174,6 +174,19 @@ func (e Event) Decode() EventData {
 	return data
 }
 
+// MapValues returns a copy of e in which f has rewritten the values of its change. The copy is for
+// display, because its hash no longer matches.
+func (e Event) MapValues(f func(field, value string) string) Event {
+	data := e.Decode()
+	for _, values := range []map[string]string{data.Before, data.After} {
+		for field, value := range values {
+			values[field] = f(field, value)
+		}
+	}
+	e.Data, _ = json.Marshal(data) // it was decoded from JSON
+	return e
+}
+
 // An AuditPage is one page of the events that the cluster retains. OldestSeq and NewestSeq
 // refer to the whole audit log, regardless of the filter.
 type AuditPage struct {

@@ -10,6 +10,7 @@ import (
 
 	"authd/api"
 	"authd/internal/cmdenv"
+	"authd/zone/dnsdata"
 )
 
 // auditCmd implements "authd audit".
@@ -93,6 +94,7 @@ func formatEvents(events []api.Event, width int) string {
 }
 
 func describeWithReason(e api.Event) string {
+	e = e.MapValues(dnsdata.ExpandGenericValues)
 	if e.Reason == "" {
 		return e.Describe()
 	}

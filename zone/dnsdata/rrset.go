@@ -320,6 +320,28 @@ func (s RRset) Values() []string {
 	return values
 }
 
+// genericValuePattern matches an element of a list that has the generic form of RFC 3597.
+var genericValuePattern = regexp.MustCompile(`(^|, )\\# \d+ [0-9a-f]+`)
+
+// ExpandGenericValues rewrites the generic values in a list as [RRset.Values] has them. The field names
+// their owner and type, as in "www.shop.example CAA". The audit log has such fields, and keeps the
+// generic form, whose text no dependency can change. The value of any other field is returned as it is.
+func ExpandGenericValues(field, list string) string {
+	_, typeName, _ := strings.Cut(field, " ")
+	t, err := ParseType(typeName)
+	if err != nil {
+		return list
+	}
+	return genericValuePattern.ReplaceAllStringFunc(list, func(element string) string {
+		value := strings.TrimPrefix(element, ", ")
+		data, err := ParseRDATA(t, value)
+		if err != nil {
+			return element // the log has cut it off
+		}
+		return strings.TrimSuffix(element, value) + formatRDATA(t, data)
+	})
+}
+
 // formatRDATA returns data in the presentation format of type t. If that would not parse back to
 // the same bytes, it uses the generic form (RFC 3597, section 5).
 func formatRDATA(t Type, data []byte) string {

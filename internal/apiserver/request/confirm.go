@@ -7,6 +7,7 @@ import (
 
 	"authd/api"
 	"authd/state"
+	"authd/zone/dnsdata"
 )
 
 // A change can harm mail, so a client can ask for confirmation with [api.ConfirmHeader]. authd then
@@ -83,7 +84,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 		if len(lines) == maxConfirmationPreviewEvents {
 			break
 		}
-		lines = append(lines, api.Event(*e).Preview())
+		lines = append(lines, api.Event(*e).MapValues(dnsdata.ExpandGenericValues).Preview())
 	}
 	for _, text := range slices.Concat(warnings, req.PreviewWarnings) {
 		lines = append(lines, "warning: "+text)

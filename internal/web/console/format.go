@@ -11,6 +11,7 @@ import (
 	"authd/api/english"
 	"authd/internal/i18n"
 	"authd/internal/web/webui"
+	"authd/zone/dnsdata"
 )
 
 // A badge is a status indicator: a CSS class that selects its shape and color, and a label.
@@ -142,7 +143,7 @@ type eventRow struct {
 func newEventRow(now time.Time, e api.Event, tokenNotes map[string]string) eventRow {
 	return eventRow{
 		At:          e.Time,
-		Description: localizeTimes(now, e.Summary()),
+		Description: localizeTimes(now, e.MapValues(dnsdata.ExpandGenericValues).Summary()),
 		Actor:       actorName(e.Actor, tokenNotes[e.Actor]),
 		Reason:      e.Reason,
 		Domain:      e.Domain,
