@@ -56,7 +56,8 @@ rejected. To ignore a column, prefix its name with #.
     return_path_domain, tracking_domain
                       in CNAME mode, the names of the bounce and link hosts (default: generated)
     key_file          existing private key in PEM format, relative to the CSV file
-    selector          selector of that key
+    selector          selector of that key; for a pool with two algorithms, separate two
+                      files and two selectors with semicolons: rsa.pem;ed.pem and r1;e1
     allow_apex_delegation
                       true to delegate an entire registered domain
 

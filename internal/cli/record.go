@@ -51,10 +51,7 @@ func (l recordLocation) owner() string { return absoluteName(l.relativeName, l.a
 
 // checkNew rejects a name that may only be deleted.
 func (l recordLocation) checkNew() error {
-	if repeatsApex(l.owner(), fqdn(l.apex)) {
-		return newRepeatedApexError(l.owner(), fqdn(l.apex))
-	}
-	return nil
+	return importfile.CheckRepeatedApex(l.owner(), fqdn(l.apex))
 }
 
 // absoluteName returns name, which may be "@" or relative to apex, with a final dot.

@@ -274,7 +274,11 @@ func TestSavedFiles(t *testing.T) {
 			return catalog.Find("de").Text("done"), err
 		}, nil, windows1252},
 		{"zone file", "a 60 A 192.0.2.1\nb 60 TXT \"grün\"\n", func(path string) (any, error) {
-			return readZoneFile(strings.NewReader(load(path)), importApex)
+			file, err := importfile.ReadZone(strings.NewReader(load(path)), "\x03old\x04test\x00")
+			for _, bad := range file.BadLines {
+				err = errors.Join(err, errors.New(bad.Reason))
+			}
+			return file, err
 		}, fileForms{"Latin-1 comment": replacing("\n", " ; gr\xfcn\n")}, windows1252},
 		{"list", "tenant,domain,#note\na,bücher.example,x\nb,b.example,\n", func(path string) (any, error) {
 			list, err := importfile.Read(strings.NewReader(load(path)), nil)

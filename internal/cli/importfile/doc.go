@@ -1,7 +1,7 @@
-// Package importfile parses CSV lists of customers' domains, as people and spreadsheets write them,
-// and imports them through the API.
+// Package importfile parses the files that authd imports: CSV lists of customers' domains, as people
+// and spreadsheets write them, and zone files, as DNS providers export them.
 //
-// Start with [Read], whose result goes to [DryRun] and [Import].
+// For lists, start with [Read], whose result goes to [DryRun] and [Import]. [ReadZone] reads zone files.
 //
 // The package opens no files itself.
 package importfile

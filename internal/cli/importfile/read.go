@@ -10,6 +10,8 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"golang.org/x/text/encoding/charmap"
+
 	"authd/api"
 	"authd/api/english"
 	"authd/textfile"
@@ -96,6 +98,9 @@ func (p *parser) parseRow(n int, lines []string) (*api.ImportItem, error) {
 		case i < len(p.columns) && p.columns[i] != "from_domains" && strings.Contains(cell, "\n"):
 			return nil, fmt.Errorf("%s: has a line break, and ends on line %d: remove the break", p.columns[i], last)
 		case i < len(p.columns):
+			if err := checkEncodedOnce(cell); err != nil {
+				return nil, fmt.Errorf("%s: %w", p.columns[i], err)
+			}
 			row[p.columns[i]] = cell
 		case cell != "":
 			const format = "%d fields, but the header has %d: quote any cell that contains %q"
@@ -125,19 +130,54 @@ func (p *parser) parseRow(n int, lines []string) (*api.ImportItem, error) {
 	if err := parseTargets(item, row["cname_targets"]); err != nil {
 		return nil, fmt.Errorf("cname_targets: %w", err)
 	}
-	if file := row["key_file"]; file != "" {
-		key, err := p.readKey(file)
+	if item.ExistingKeys, err = p.readKeys(row["key_file"], row["selector"]); err != nil {
+		return nil, err
+	}
+	return item, p.validate(item)
+}
+
+// readKeys returns the keys in the files that a row names. A row with two keys separates their files,
+// and their selectors, with a semicolon.
+func (p *parser) readKeys(fileCell, selectorCell string) (keys []api.ExistingPrivateKey, err error) {
+	if fileCell == "" && selectorCell != "" {
+		return nil, errors.New("selector: requires key_file: add a key file, or omit the selector")
+	}
+	if fileCell == "" {
+		return nil, nil
+	}
+	selectors := strings.Split(selectorCell, ";")
+	files := strings.SplitN(fileCell, ";", len(selectors)) // the name of a single file may have a semicolon
+	if len(files) != len(selectors) {
+		return nil, errors.New("key_file: name one file for each selector, as in rsa.pem;ed25519.pem")
+	}
+	for i, file := range files {
+		key, err := p.readKey(strings.TrimSpace(file))
 		if err != nil {
 			return nil, fmt.Errorf("key_file: %w", err)
 		}
 		if key == "" {
 			return nil, fmt.Errorf("key_file: %s is empty", Truncate(file))
 		}
-		item.ExistingKeys = []api.ExistingPrivateKey{{Selector: row["selector"], PrivateKey: api.SecretString(key)}}
-	} else if row["selector"] != "" {
-		return nil, errors.New("selector: requires key_file: add a key file, or omit the selector")
+		selector := strings.TrimSpace(selectors[i])
+		keys = append(keys, api.ExistingPrivateKey{Selector: selector, PrivateKey: api.SecretString(key)})
 	}
-	return item, p.validate(item)
+	return keys, nil
+}
+
+// checkEncodedOnce returns an error if a spreadsheet has read the UTF-8 of cell in its system's old
+// encoding, and saved that as UTF-8 again. The result, such as bÃ¼cher.example for bücher.example, can
+// be a valid name, but not the customer's.
+func checkEncodedOnce(cell string) error {
+	if utf8.RuneCountInString(cell) == len(cell) {
+		return nil
+	}
+	for _, encoding := range []*charmap.Charmap{charmap.Windows1252, charmap.ISO8859_1, charmap.Macintosh} {
+		if original, err := encoding.NewEncoder().String(cell); err == nil && utf8.ValidString(original) {
+			return fmt.Errorf("%q looks like %q, encoded twice: open the original file as UTF-8, "+
+				"or write the name in its xn-- form", Truncate(cell), Truncate(original))
+		}
+	}
+	return nil
 }
 
 // isNull reports whether cell is what databases and scripts write for a missing value.

@@ -7,6 +7,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"unicode/utf8"
+
+	"golang.org/x/text/encoding/charmap"
 	"unicode/utf16"
 
 	"authd/api"
@@ -374,5 +377,47 @@ func TestReadRejectsTenantsThatDifferOnlyInCase(t *testing.T) {
 	}
 	if list.Items[0].Tenant != "Org_1" {
 		t.Errorf("Read() = %+v, want Org_1 accepted", list)
+	}
+}
+
+func TestReadTakesTwoKeys(t *testing.T) {
+	for cells, want := range map[string]string{
+		"rsa.pem;ed.pem,r1;e1":   "r1=rsa.pem e1=ed.pem ",
+		"rsa.pem; ed.pem,r1; e1": "r1=rsa.pem e1=ed.pem ",
+		"a;b.pem,r1":             "r1=a;b.pem ",
+		"both.pem,r1;e1":         "key_file: name one file for each selector, as in rsa.pem;ed25519.pem",
+	} {
+		text := "tenant,domain,key_file,selector\nacme,a.example," + cells
+		list, err := Read(strings.NewReader(text), func(file string) (string, error) { return file, nil })
+		got := ""
+		for _, item := range list.Items {
+			for _, k := range item.ExistingKeys {
+				got += k.Selector + "=" + string(k.PrivateKey) + " "
+			}
+		}
+		for _, bad := range list.BadLines {
+			got += bad.Reason
+		}
+		if got != want || err != nil {
+			t.Errorf("Read(%q) = %q, %v, want %q", text, got, err, want)
+		}
+	}
+}
+
+func TestReadRefusesNamesThatAreEncodedTwice(t *testing.T) {
+	for _, name := range []string{"bücher", "café", "españa", "łódź", "straße", "œuvre", "čaša", "пример", "δοκιμή", "例え"} {
+		if items, bad := mustRead(t, "tenant,domain\nacme,"+name+".example"); len(items) != 1 {
+			t.Errorf("%s is refused: %v", name, bad)
+		}
+		for _, encoding := range []*charmap.Charmap{charmap.Windows1252, charmap.ISO8859_1, charmap.Macintosh} {
+			twice, _ := encoding.NewDecoder().String(name + ".example")
+			for _, row := range []string{twice + ",", "a.example," + twice} {
+				_, bad := mustRead(t, "tenant,domain,from_domains\nacme,"+row)
+				isLossy := strings.ContainsRune(twice, utf8.RuneError) // no name has that character, so it is refused too
+				if !isLossy && (len(bad) != 1 || !strings.Contains(bad[0].Reason, name+".example")) {
+					t.Errorf("%q in %s is refused with %v, want a reason that names %s", row, encoding, bad, name)
+				}
+			}
+		}
 	}
 }
