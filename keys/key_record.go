@@ -65,6 +65,18 @@ func payloadPrefix(a Algorithm) string {
 //
 // Errors do not quote the p= value, because it may be a private key pasted by mistake.
 func ParseRecord(text string) (PublicKey, error) {
+	p, err := parseAcceptedRecord(text)
+	if err == nil && p.Algorithm == RSA {
+		if err := checkRSAModulus(p.rsa.N); err != nil {
+			return PublicKey{}, fmt.Errorf("reading key record: %w", err)
+		}
+	}
+	return p, err
+}
+
+// parseAcceptedRecord is like [ParseRecord] for a key that authd has generated or accepted before. It
+// omits the slow tests for a weak modulus.
+func parseAcceptedRecord(text string) (PublicKey, error) {
 	if len(text) > maxTXTPayloadSize {
 		return PublicKey{}, fmt.Errorf("reading key record: %d bytes exceeds the limit of %d",
 			len(text), maxTXTPayloadSize)
@@ -107,7 +119,7 @@ func parseRSAPublicKey(der []byte) (PublicKey, error) {
 	if !ok {
 		return PublicKey{}, fmt.Errorf("p= is a %T, but the key type is rsa", key)
 	}
-	if err := checkRSAPublic(public.N, big.NewInt(int64(public.E))); err != nil {
+	if err := checkRSASupported(public.N, big.NewInt(int64(public.E))); err != nil {
 		return PublicKey{}, err
 	}
 	return PublicKey{Algorithm: RSA, rsa: public}, nil

@@ -16,6 +16,14 @@ const smallFactorBound = 2000
 // checkRSAPublic returns an error if the public key with modulus n and exponent e is unsupported or
 // known to be weak.
 func checkRSAPublic(n, e *big.Int) error {
+	if err := checkRSASupported(n, e); err != nil {
+		return err
+	}
+	return checkRSAModulus(n)
+}
+
+// checkRSASupported returns an error unless the size of n, and e, are within the limits.
+func checkRSASupported(n, e *big.Int) error {
 	if n.Sign() <= 0 || n.BitLen() < minRSABits {
 		return fmt.Errorf("rsa key has %d bits, at least %d are required: generate a new one", n.BitLen(), minRSABits)
 	}
@@ -29,6 +37,11 @@ func checkRSAPublic(n, e *big.Int) error {
 	if n.Bit(0) == 0 {
 		return errors.New("rsa modulus is even")
 	}
+	return nil
+}
+
+// checkRSAModulus returns an error if n comes from a generator that is known to be broken.
+func checkRSAModulus(n *big.Int) error {
 	if f := findSmallFactor(n); f != 0 {
 		return fmt.Errorf("rsa modulus is divisible by %d", f)
 	}
