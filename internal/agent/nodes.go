@@ -255,7 +255,7 @@ func (fc *failoverClient) NextChanges(ctx context.Context, after string, seconds
 	if api.HasCode(err, api.CodeGone) && after != "" {
 		return fc.NextChanges(ctx, "", seconds)
 	}
-	if isStale(page.Lease) || fc.listsKeys && slices.ContainsFunc(page.Items, lacksKeys) {
+	if isStale(page.Lease) || isRejected(err) || fc.listsKeys && slices.ContainsFunc(page.Items, lacksKeys) {
 		fc.preferNodeAfter(fc.preferredNode.Load()) // another node may know more
 	}
 	fc.learn(page.Nodes)

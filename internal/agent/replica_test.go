@@ -2,6 +2,7 @@ package agent
 
 import (
 	"bytes"
+	"encoding/base64"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -15,6 +16,7 @@ import (
 
 	"authd/api"
 	"authd/internal/testenv"
+	"authd/keys/keystest"
 )
 
 func openTestCache(t testing.TB, dir, key string) *replica {
@@ -285,5 +287,29 @@ func TestUnlistedNamesDisplaceOnlyEachOther(t *testing.T) {
 	}
 	if list := g.listQueries(requestedBucket, nil, 1000); len(list) > 50 || !slices.Contains(list, keyQuery{FromDomain: sampleFromDomain}) {
 		t.Errorf("%d requested sets remain, want few, including that of %s", len(list), sampleFromDomain)
+	}
+}
+
+// BenchmarkFirstMessage measures what a customer's first message costs besides the signature.
+func BenchmarkFirstMessage(b *testing.B) {
+	pair := keystest.Pair(1)
+	item := feedItem(sampleFromDomain, "one")
+	k := &item.Keys.Selectors[0]
+	k.PrivateKey, item.Keys.PrivateKey = "", ""
+	k.CompactKey = api.SecretString(base64.StdEncoding.EncodeToString(pair.CompactPrivateKey()))
+	_, k.PublicKey, _ = strings.Cut(pair.Payload(), "p=")
+	store := newTestAgent(b, newUnreachableCluster(), nil).store
+	if err := store.applyChanges(feedPage("", 1, item)); err != nil {
+		b.Fatal(err)
+	}
+	for b.Loop() {
+		clear(store.replica.current().parsed)
+		set, _, err := store.get(b.Context(), keyQuery{FromDomain: sampleFromDomain})
+		if err == nil {
+			_, err = set.dkimKeys()
+		}
+		if err != nil {
+			b.Fatal(err)
+		}
 	}
 }
