@@ -142,10 +142,9 @@ func (r *randomRun) restart() {
 
 const numChangeKinds = 9
 
-// change makes a random change, which the cluster may refuse.
-func (r *randomRun) change() {
-	c, d := r.cluster, pick(r, r.domains...)
-	path := "/v1/domains/" + d.ID
+// change makes a random change to d, its tenant or a pool, which the cluster may refuse.
+func (r *randomRun) change(d api.Domain) {
+	c, path := r.cluster, "/v1/domains/"+d.ID
 	var resp servertest.Response
 	kind := r.random.IntN(numChangeKinds)
 	switch kind {
@@ -182,18 +181,20 @@ func (r *randomRun) step() {
 	c, store := r.cluster, r.agent.store
 	switch n := r.random.IntN(40); {
 	case n < 10:
-		r.change()
+		r.change(pick(r, r.domains...))
 	case n < 20:
 		_ = store.readPage(r.t.Context(), 0)
-	case n < 26:
+	case n < 24:
 		r.ask(pick(r, r.queries...))
 	case n < 29:
-		q := pick(r, r.queries...)
+		d := pick(r, r.domains...)
 		c.beforeReply = func() {
-			r.change()
-			_ = store.readPage(r.t.Context(), 0)
+			r.change(d)
+			for range 5 {
+				_ = store.readPage(r.t.Context(), 0)
+			}
 		}
-		<-store.startFetch(q).stored
+		<-store.startFetch(pick(r, keyQuery{"", d.Name}, keyQuery{d.Tenant, d.Name}, keyQuery{"", "sub." + d.Name})).stored
 	case n < 31:
 		store.fetchDue(r.t.Context())
 	case n < 33:
