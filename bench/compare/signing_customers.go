@@ -28,7 +28,11 @@ func measureManyCustomers() {
 	}
 	first := clusters[0]
 	run(first.program, "export", "export", "--addr", "unix:"+must(filepath.Abs(first.nodes[0].name+"/api.sock")))
-	peers := startSigningPeers("opendkim-customers.conf", "./export/opendkim/keys/$domain/k1.pem")
+	check(os.Mkdir("keys", 0o700))
+	for i := range n { // the peers get one selector for all, which spares them a table
+		check(os.Link(must(filepath.Glob("export/opendkim/keys/" + customerName(i) + "/*"))[0], "keys/"+customerName(i)))
+	}
+	peers := startSigningPeers("opendkim-customers.conf", "./keys/$domain")
 	defer stop(peers...)
 	signers = append(signers, peers...)
 
