@@ -27,6 +27,18 @@ authd() { command authd "$@" || failed="$failed
 
 `
 
+// undoneImport imports each valid row, so that one tenant's cannot keep out the others. The dry run
+// then fails if a row was skipped.
+const undoneImport = `import_domains() {
+  rows=$(cat)
+  authd domain import - --skip-invalid <<END
+$rows
+END
+  printf '%s\n' "$rows" | command authd domain import - --dry-run >/dev/null 2>&1 || failed="$failed
+  # Some domains are still missing. The import has listed their lines above, counting from its header."
+}
+`
+
 const undoneFooter = `
 [ -z "$purged" ] || echo "These domains had been purged. Now they are only deleted, so their keys are back in DNS.
 If a former tenant may have those keys, purge the domains again, which cannot be undone:
@@ -281,7 +293,8 @@ func (s *undoneScript) importDomains() {
 		}
 	}
 	if len(rows) > 0 {
-		rows = slices.Concat([]string{"authd domain import - <<'END'", importColumns}, rows, []string{"END"})
+		s.text.WriteString(undoneImport)
+		rows = slices.Concat([]string{"import_domains <<'END'", importColumns}, rows, []string{"END"})
 	} else if s.hasPostponed {
 		s.addLine("# The columns are: %s", importColumns)
 	}

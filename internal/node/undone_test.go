@@ -630,3 +630,26 @@ func TestScriptReportsPurgedDomains(t *testing.T) {
 		t.Errorf("sh = %v, %q, want a failure and %s", err, out, want)
 	}
 }
+
+// An import takes the tenant "null" for a missing value. The other tenants must get their domains.
+func TestScriptImportsAroundInvalidRow(t *testing.T) {
+	h := newHistory(t)
+	backup := h.State()
+	h.AddTenants("null")
+	h.ObserveRecords(h.AddDomain("null", "odd.example", api.ModeCNAME), health.Good)
+	d := h.addCustomer("shop.example")
+	script := node.ListUndone(backup, h.State())
+	h.Rebuild(t, backup)
+	h.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
+
+	calls := parseScript(t, script)
+	for _, words := range calls[:len(calls)-1] { // the last is the dry run
+		h.runCommand(words[0], words[2:]...)
+	}
+	h.MustDo(http.StatusOK, "GET", "/v1/domains/"+d.ID, "")
+
+	out, err := shellWith(t, `case "$*" in *--dry-run) exit 1;; esac`, script).CombinedOutput()
+	if err == nil || !strings.Contains(string(out), "still missing") {
+		t.Errorf("sh = %v, %q, want a failure that reports the skipped row", err, out)
+	}
+}
