@@ -15,6 +15,7 @@ const restorePurgeDelay = 24 * 3600
 //
 // The old cluster may have run for a while after the backup, and may still run. Therefore serials
 // jump, and every key's wait starts again. The result has no CA and no members yet.
+// It is raised to the given storage version, unless the operator has pinned that of st.
 //
 // Every domain is rewritten, so a caller that uses st afterward keeps two copies in memory.
 func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) {
@@ -82,8 +83,7 @@ func (st State) forNewCluster(now, keepUntil int64, version StorageVersion) (Sta
 	w.advanceTime(AdvanceTime{To: st.time})
 	w.rewoundAt = max(w.rewoundAt+1, w.time)
 	w.watermarks = Watermarks{LastPublished: w.KeyTime()}
-	w.nonPlatformSettings.StorageVersionPinned = false
-	if version.Number > w.storageVersion() {
+	if version.Number > w.storageVersion() && !w.nonPlatformSettings.StorageVersionPinned {
 		if r := w.raiseStorageVersion(version); r != nil {
 			return State{}, r
 		}

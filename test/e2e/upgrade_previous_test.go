@@ -275,11 +275,7 @@ func (u *rollingUpgrade) checkBackupRestores(i int, binary string) {
 	if err := json.Unmarshal([]byte(u.storageVersionRequest("")), &status); err != nil {
 		u.Fatal(err)
 	}
-	version := int(status.StorageVersion)
-	if binary == u.newBinary { // A restored cluster starts at the newest version of its program.
-		version = state.MaxStorageVersion
-	}
-	restored := u.checkRestore(binary, u.saveBackup(i), version)
+	restored := u.checkRestore(binary, u.saveBackup(i), int(status.StorageVersion)) // which is pinned
 	defer restored.stop()
 	u.checkConfirmedWrites(restored.mustRunCLI("tenant", "list"))
 	for _, message := range u.mail.awaitMessages("") {

@@ -604,7 +604,7 @@ func TestOldBinaryRejectsNewerStorageVersion(t *testing.T) {
 	u.checkClientsWork(u.oldBinary, 3)
 	u.checkSetupLinkOnAllNodes(link)
 	u.createSetupLink(2)
-	u.checkRestore(u.newBinary, before, nextrelease.StorageVersion)
+	u.checkRestore(u.newBinary, before, nextrelease.StorageVersion-1) // The backup is pinned.
 	fifth := u.inviteNode("node-5")
 	if err := u.joinNode(fifth, u.oldBinary); err == nil || !strings.Contains(err.Error(), "install authd") {
 		t.Errorf("joining with the old binary = %v, want an error that names the release to install", err)
