@@ -333,6 +333,11 @@ func TestApplicationReference(t *testing.T) {
 		if strings.HasSuffix(path, "/verify") {
 			env.SetCustomerRecords(env.GetDomainAs("app", "vandelay.example"), "")
 		}
+		if domain, _, ok := strings.Cut(path, "/purge"); ok {
+			env.MustDo(http.StatusOK, "DELETE", domain, "")
+			env.AdvanceTime(4 * week)
+			env.RunKeyJobs()
+		}
 		if method == "DELETE" && strings.HasPrefix(path, "/v1/tenants/") {
 			env.AdvanceTime(week)
 		}

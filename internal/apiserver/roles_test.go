@@ -18,13 +18,13 @@ import (
 // must not be derived from the route table. A new operation needs an entry.
 var wantOperations = map[string]string{
 	"root": `invite-node`,
-	"root admin": `update-domain purge-domain import-domains
+	"root admin": `update-domain import-domains
 		start-rotation start-emergency cancel-rotation set-pool delete-pool set-zone delete-zone
 		set-nameserver delete-nameserver get-secondary-config update-records update-settings
 		add-token revoke-token revoke-compromised-token add-webhook delete-webhook test-webhook replay-webhook
 		update-node set-node-address delete-node rotate-kek confirm-time`,
 	"root admin app": `add-tenant update-tenant delete-tenant
-		add-domain delete-domain restore-domain rotate-key set-from-domains choose-hosts`,
+		add-domain delete-domain restore-domain purge-domain rotate-key set-from-domains choose-hosts`,
 	"root admin app staff": `list-tenants get-tenant get-sender list-domains get-domain verify-domain add-setup-link
 		get-dmarc-totals`,
 	"root admin staff": `get-domain-details list-rotations get-rotation list-pools get-pool list-zones get-zone

@@ -8,6 +8,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/request"
 	"authd/state"
+	"authd/state/accounts"
 	"authd/state/apply"
 	"authd/zone/dnsdata"
 )
@@ -42,6 +43,7 @@ func (a *API) registerDomains(routes *request.Routes) {
 	request.Register(routes, request.Op("restore-domain", "POST"+path+"/restore", "Undo a deletion"), a.restoreDomain)
 	request.Register(routes, request.Op("purge-domain", "POST"+path+"/purge", "Delete a domain now and for good",
 		"Requires a reason, and the exact name or the ID. Mail in transit can no longer be verified.",
+		"An application can purge only a domain that has been deleted for 16 days, and has no keys. That ends its links.",
 	), a.purgeDomain)
 	request.Register(routes, request.Op("verify-domain", "POST"+path+"/verify", "Check the customer's DNS now",
 		"Stores the result, and returns the domain. A failure counts at once, whereas a scheduled check",
@@ -182,6 +184,9 @@ func (a *API) deleteDomain(ctx context.Context, in *removeDomainInput) (*deleteD
 func (a *API) purgeDomain(ctx context.Context, in *removeDomainInput) (*struct{}, error) {
 	if in.Reason == "" {
 		return nil, request.InvalidField("reason", "a reason is required to purge a domain")
+	}
+	if req := request.FromContext(ctx); !req.State.ChecksRoleOfPurge() && req.Caller.Role != accounts.RoleAdmin {
+		return nil, request.Forbidden("", "only an admin can purge a domain until the cluster has storage version 6")
 	}
 	_, err := a.removeDomain(ctx, in, state.DeleteDomain{Immediate: true})
 	return nil, err

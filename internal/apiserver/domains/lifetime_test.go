@@ -181,3 +181,28 @@ func TestLinksOutliveCustomer(t *testing.T) {
 		}
 	}
 }
+
+// Before storage version 6, only the handler keeps an application from purging any domain.
+func TestApplicationFinishesErasure(t *testing.T) {
+	for version, want := range map[uint16][3]int{
+		5:                       {http.StatusForbidden, http.StatusForbidden, http.StatusForbidden},
+		state.MaxStorageVersion: {http.StatusConflict, http.StatusConflict, http.StatusNoContent},
+	} {
+		env := servertest.NewAt(t, version)
+		path := "/v1/domains/" + env.AddDomain("acme", "shop.example", api.ModeCNAME).ID
+		env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
+		for i, days := range []time.Duration{0, 21, 2} {
+			if days > 0 {
+				env.MustDo(http.StatusOK, "DELETE", path, "")
+			}
+			env.AdvanceTime(days * day)
+			env.RunKeyJobs()
+			if got := env.DoAs("app", "POST", path+"/purge?reason=erasure", ""); got.Code != want[i] {
+				t.Fatalf("version %d, purge %d = %d %s, want %d", version, i, got.Code, got.Body, want[i])
+			}
+		}
+		if got := env.DoAs("app", "DELETE", "/v1/tenants/acme", ""); (got.Code == http.StatusNoContent) != (version > 5) {
+			t.Errorf("version %d: deleting the tenant = %d %s, want success only after a purge", version, got.Code, got.Body)
+		}
+	}
+}

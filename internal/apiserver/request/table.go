@@ -36,6 +36,7 @@ var routeTable = map[string]access{
 	"get-dmarc-totals": admin | app | staff,
 	"delete-domain":    admin | app | conditional,
 	"restore-domain":   admin | app,
+	"purge-domain":     admin | app | conditional,
 	"verify-domain":    admin | app | staff,
 	"rotate-key":       admin | app,
 	"add-setup-link":   admin | app | staff,
@@ -54,7 +55,6 @@ var routeTable = map[string]access{
 
 	"get-domain-details": admin | staff,
 	"update-domain":      admin | conditional,
-	"purge-domain":       admin | conditional,
 	"import-domains":     admin,
 	"start-rotation":     admin,
 	"start-emergency":    admin,

@@ -123,11 +123,17 @@ func (e *Env) Clone(t *testing.T, source keys.PairSource, options ...func(*apise
 // configuration.
 func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 	t.Helper()
+	return NewAt(t, state.MaxStorageVersion, options...)
+}
+
+// NewAt is like [New], for the given storage version.
+func NewAt(t *testing.T, version uint16, options ...func(*apiserver.Config)) *Env {
+	t.Helper()
 	e := newEnv(t, newReplica(), options)
 	for _, role := range []string{"admin", "staff", "signer", "backup", "tls_proxy", "metrics", "app"} {
 		e.AddToken(accounts.AccessToken{Role: accounts.Role(role), SignerEnforcesFromDomains: role == "signer"})
 	}
-	setVersion := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}}
+	setVersion := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: version}}
 	results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, setVersion)
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("set storage version: error %v, results %v", err, results)
