@@ -40,8 +40,9 @@ func (st State) Tasks(q Queue, after Task, now int64) iter.Seq[Task] {
 			task := Task{Domain: d}
 			due, fresh := st.dueTimes(d, at)
 			switch {
-			case due[q] == 0 || due[q] > at+minRequeueDelay:
-				// The command will only queue the domain again.
+			case due[q] == 0 || due[q] > at+minRequeueDelay || due[q] > at && len(fresh) > 0 && !d.awaitsFreshKey():
+				// The command will only queue the domain again. That cannot wait if the domain has
+				// come to need a key, as when caches have stopped hiding its records.
 			case due[q] > at:
 				return true
 			case q == QueueFirstKey || q == QueueUrgentKey || q == QueueKey:
@@ -52,6 +53,11 @@ func (st State) Tasks(q Queue, after Task, now int64) iter.Seq[Task] {
 			return yield(task)
 		})
 	}
+}
+
+// awaitsFreshKey reports whether d is queued for a fresh key.
+func (d *Domain) awaitsFreshKey() bool {
+	return d.due[QueueFirstKey] != 0 || d.due[QueueUrgentKey] != 0 || d.due[QueueKey] != 0
 }
 
 // NextTaskAt returns a Unix time before which [State.Tasks] yields nothing, or 0 if all queues are
