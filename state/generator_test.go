@@ -457,6 +457,9 @@ func (g *commandGenerator) dnsCheck(st State) Command {
 		servers := &c.Check.Findings[len(c.Check.Findings)-1]
 		servers.Result, servers.Advice.Code = health.Bad, "silent"
 	}
+	if g.oneIn("policy", 2) {
+		c = withPolicy(c, result.Draw(g.t, "policy result"))
+	}
 	return c
 }
 

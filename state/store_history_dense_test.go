@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"authd/internal/testenv"
+	"authd/keys"
 	"authd/state/accounts"
 	"authd/state/health"
 	"authd/state/platform"
@@ -164,6 +165,7 @@ func (l *denseLog) randomCheck(d *Domain) RecordDNSCheck {
 	if l.oneIn(6) {
 		c.Check.Tips = []health.Advice{{Code: oneOf(l, health.CodeBounceCopied, health.CodeTrackingCopied)}}
 	}
+	c = withPolicy(c, oneOf(l, health.Good, health.Bad))
 	if _, isSilent := d.Problems().About(health.Servers); l.oneIn(6) || isSilent && l.oneIn(2) {
 		c = l.newSilentCheck(d.ID, l.oneIn(2))
 	}
@@ -307,6 +309,29 @@ func (l *denseLog) applyRareCases() {
 	l.mustApply(DeleteDomain{ID: gone})
 	l.mustApply(DeleteDomain{ID: flagged})
 	l.runFor(61 * day)
+
+	// A sign-up needs a second record. Its key then waits for a silent node, and its policy goes.
+	halfway := add("halfway.test", "acme", good, bad, bad, good)
+	l.mustApply(withPolicy(l.newDNSCheck(halfway, good, good, bad, good), bad))
+	l.mustApply(AdvanceDomain{ID: halfway, Keys: []keys.Key{fakeKey(keys.RSA, "halfway")}})
+	for _, seconds := range []int64{firstKeyTimeout, 1} {
+		l.advanceClock(seconds)
+		l.mustApply(AdvanceDomain{ID: halfway})
+	}
+	l.mustApply(withPolicy(l.newDNSCheck(halfway), good))
+	l.mustApply(withPolicy(l.newDNSCheck(halfway), bad))
+
+	// The customer leaves and returns, and then leaves for good.
+	l.mustApply(DeleteDomain{ID: halfway})
+	l.runFor(23 * day)
+	l.mustApply(RestoreDomain{halfway})
+	l.mustApply(l.newDNSCheck(halfway))
+	l.settle()
+	l.mustApply(DeleteDomain{ID: halfway})
+	for _, days := range []int64{21, 2} {
+		l.runFor(days * day)
+		l.withActor("app", func() { l.apply(DeleteDomain{ID: halfway, Immediate: true}) })
+	}
 
 	// After a restore, the first keys of claims wait, and a new pool begins at a high serial.
 	l.restore()

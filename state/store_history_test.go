@@ -154,7 +154,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		accounts.AddTenant{ID: "gone"}, accounts.DeleteTenant{ID: "gone"},
 		DeleteDomain{ID: testID(2)},
 		RestoreDomain{ID: testID(2)},
-		dnsCheck,
+		withPolicy(dnsCheck, health.Good),
 		f.newSilentCheck(testID(5), true),
 		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
 		SetRecords{

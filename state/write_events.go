@@ -214,6 +214,9 @@ func (st State) recordsWithProblems(d *Domain) (names []string) {
 			names = append(names, "DMARC for "+from.Host())
 		}
 	}
+	if p, _ := d.Problems().About(health.Policy); p.Severity != health.Tip {
+		names = append(names, "DMARC policy")
+	}
 	return names
 }
 

@@ -122,7 +122,7 @@ func (k *keyTest) startEmergency() {
 }
 
 func TestFirstKeyWaitsOnlyBrieflyForNodes(t *testing.T) {
-	for down, wait := range map[bool]time.Duration{false: 0, true: 5 * time.Minute} {
+	for down, wait := range map[bool]time.Duration{false: 0, true: 20 * time.Second} {
 		withKeyJobs(t, func(t *testing.T, k *keyTest) {
 			k.nodeDown.Store(down)
 			id := k.add("acme")

@@ -225,8 +225,14 @@ func (h *Health) IsAssumed() bool {
 }
 
 // Differs reports whether found differs from the stored finding in more than its advice.
+//
+// The first finding about the policy does not count. All domains lack one after an upgrade, and each
+// should get it with its next regular full check, instead of all needing one at once.
 func (h *Health) Differs(found Finding) bool {
 	f := h.get(found.Subject)
+	if f.Subject == Policy && f.is(unseen) {
+		return false
+	}
 	return f.Result != found.Result || f.CopyOf != found.CopyOf || f.is(assumed)
 }
 

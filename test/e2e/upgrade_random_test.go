@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -126,9 +127,15 @@ type randomRequest struct {
 
 // These methods are a customer's changes to its own DNS. The nodes check that only for initech.
 const (
-	publishRecords = "publish"
-	deleteRecords  = "unpublish"
+	publishRecords   = "publish"
+	publishKeyRecord = "publish-one"
+	deleteRecords    = "unpublish"
+	replacePolicy    = "policy" // deletes the DMARC record, or puts it back
 )
+
+// purgeAsApp is the method of an application's purge. No domain is old enough for one, so it counts
+// as accepted if the cluster refuses it.
+const purgeAsApp = "app-purge"
 
 // randomRequests has a request for each kind of change. Add one that reaches each new rule.
 var randomRequests = []randomRequest{
@@ -146,7 +153,9 @@ var randomRequests = []randomRequest{
 		`<|,"tracking_domain":"go.NEW.example">}]}`, ""},
 	{publishRecords, "", "", api.DomainPending},
 	{publishRecords, "", "", api.DomainVerified},
+	{publishKeyRecord, "", "", api.DomainPending},
 	{deleteRecords, "", "", api.DomainVerified},
+	{replacePolicy, "", "", api.DomainVerified},
 	{"POST", "/v1/domains/ID/verify", "", ""},
 	{"PATCH", "/v1/domains/ID/hosts", `{"<tracking|return_path>_domain":"NEW.NAME"}`, api.DomainPending},
 	{"PATCH", "/v1/domains/ID", `{"dmarc_policy":"v=DMARC1; p=<none|reject>"}`, api.DomainVerified},
@@ -161,12 +170,14 @@ var randomRequests = []randomRequest{
 	{"DELETE", "/v1/domains/ID", "", ""},
 	{"POST", "/v1/domains/ID/restore", "", api.DomainDeleting},
 	{"POST", "/v1/domains/ID/purge?reason=mistake", "", ""},
+	{purgeAsApp, "", "", ""},
 }
 
 // A randomClient sends randomRequests to random nodes.
 type randomClient struct {
 	*upgradeCluster
 	rand        *rand.Rand
+	appToken    string
 	numSent     int
 	numAccepted map[randomRequest]int
 }
@@ -178,8 +189,14 @@ func newRandomClient(u *upgradeCluster) *randomClient {
 	u.runCLI(u.oldBinary, 1, strings.Fields("pool add other --spf 192.0.2.1 --algorithms ed25519 "+
 		"--mx mx1.p-dns.test --tracking 192.0.2.80 --open")...)
 	u.runCLI(u.oldBinary, 1, "tenant", "add", "rival")
+	var token api.CreatedToken
+	text, err := u.adminRequest(1, "POST", "/v1/tokens", `{"role":"app"}`)
+	if err = cmp.Or(err, json.Unmarshal([]byte(text), &token)); err != nil {
+		u.Fatal(err)
+	}
 	return &randomClient{
 		upgradeCluster: u,
+		appToken:       string(token.Secret),
 		rand:           rand.New(rand.NewPCG(testenv.Get(u.T, 1), 0)),
 		numAccepted:    map[randomRequest]int{},
 	}
@@ -199,7 +216,7 @@ func (c *randomClient) playRound() {
 // send sends a request of the kind r to a node, and reports whether the cluster has accepted it.
 func (c *randomClient) send(r randomRequest, node int) bool {
 	c.Helper()
-	editsDNS := r.method == publishRecords || r.method == deleteRecords
+	editsDNS := slices.Contains([]string{publishRecords, publishKeyRecord, deleteRecords, replacePolicy}, r.method)
 	domains := slices.DeleteFunc(c.listDomainsByName(node), func(d api.Domain) bool {
 		hasEditableDNS := d.Tenant == "initech" && len(d.Records) > 0
 		return r.state != "" && d.State != r.state || editsDNS && !hasEditableDNS
@@ -211,11 +228,20 @@ func (c *randomClient) send(r randomRequest, node int) bool {
 	switch r.method {
 	case publishRecords:
 		return c.editCustomerDNS("/all", url.Values{"domain": {d.Records[0].Zone}})
+	case publishKeyRecord:
+		return c.editCustomerDNS("/add", recordForm(d.Records[0]))
 	case deleteRecords:
-		record := d.Records[c.rand.IntN(len(d.Records))]
-		return c.editCustomerDNS("/delete", url.Values{
-			"domain": {record.Zone}, "name": {record.RelativeName}, "type": {record.Type}, "value": {record.Value},
-		})
+		return c.editCustomerDNS("/delete", recordForm(d.Records[c.rand.IntN(len(d.Records))]))
+	case replacePolicy:
+		zone := d.Records[0].Zone
+		policy := api.Record{Zone: zone, RelativeName: "_dmarc", Type: "TXT", Value: "v=DMARC1; p=none; rua=mailto:dmarc@" + zone}
+		return c.editCustomerDNS([]string{"/delete", "/add"}[c.rand.IntN(2)], recordForm(policy))
+	case purgeAsApp:
+		_, err := c.requestWithToken(node, c.appToken, "", "POST", "/v1/domains/"+d.ID+"/purge?reason=erasure", "")
+		if err == nil {
+			c.Errorf("%s let the application purge %s, want a refusal", nodeName(node), d.Name)
+		}
+		return err != nil
 	}
 	words := strings.NewReplacer("NEW", fmt.Sprint("random", c.numSent), "ID", d.ID, "NAME", d.Name)
 	expand := func(text string) string {
@@ -237,6 +263,10 @@ var (
 	// On a busy machine, a request may also time out with status 503 or 504.
 	rejectionPattern = regexp.MustCompile(`^(4\d\d|503|504) `)
 )
+
+func recordForm(r api.Record) url.Values {
+	return url.Values{"domain": {r.Zone}, "name": {r.RelativeName}, "type": {r.Type}, "value": {r.Value}}
+}
 
 // editCustomerDNS submits a form to the demo's DNS provider, which then has the nodes check the
 // domain. It reports whether the provider has accepted the change.

@@ -477,6 +477,7 @@ func TestWideEmergencyForeseesStoppedMail(t *testing.T) {
 		good := h.AddDomain("acme", "good.example", api.ModeCNAME)
 		h.ObserveRecords(good, health.Good)
 		d := h.AddDomain("acme", "one-cname.example", api.ModeCNAME)
+		h.ObserveRecords(d, health.Good) // a sign-up needs two records
 		h.SetCustomerRecords(d, "")
 		delete(h.DNS.CNAMEs, d.Records[1].Name)
 		delete(h.DNS.CNAMEs, d.Records[2].Name)

@@ -43,6 +43,7 @@ func (h *fixture) addObserved(pool string, results ...health.Result) api.Domain 
 	h.SetDNSVerification(true)
 	body := `{"tenant":"acme","from":"customer.example","mode":"cname","pool":"` + pool + `"}`
 	d := servertest.Decode[api.Domain](h, h.MustDo(http.StatusCreated, "POST", "/v1/domains", body))
+	h.ObserveRecords(d, health.Good) // a sign-up needs two records
 	h.ObserveRecords(d, results...)
 	h.runFor(2 * time.Hour)
 	return d

@@ -214,12 +214,12 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 	}
 }
 
-// One of two NS records is enough to verify a domain, but the page must keep asking for the other.
+// One NS record or two CNAMEs are enough to verify a domain, but the page must keep asking for the rest.
 func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 	for _, c := range []struct {
-		mode  api.DomainMode
-		count int // number of records
-	}{{api.ModeDelegated, 2}, {api.ModeCNAME, 5}} {
+		mode          api.DomainMode
+		count, enough int // numbers of records
+	}{{api.ModeDelegated, 2, 1}, {api.ModeCNAME, 5, 2}} {
 		t.Run(string(c.mode), func(t *testing.T) {
 			h := newFixture(t)
 			records := h.AddDomainWithSetupLink("acme", "send.customer.example", c.mode).Records
@@ -243,9 +243,9 @@ func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 							found++
 						}
 					}
-					if s.Domain.State != api.DomainVerified {
-						t.Errorf("%s with %d of %d records = %+v, want it verified",
-							source, i+1, len(records), s.Domain)
+					if (s.Domain.State == api.DomainVerified) != (i+1 >= c.enough) {
+						t.Errorf("%s with %d of %d records = %+v, want it verified with %d",
+							source, i+1, len(records), s.Domain, c.enough)
 					}
 					if found != i+1 {
 						t.Errorf("%s with %d of %d records = %+v, want those records found",
