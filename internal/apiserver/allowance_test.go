@@ -76,6 +76,7 @@ func TestApplicationChangesAreLimitedByTenant(t *testing.T) {
 		{"update-tenant", `{"suspended":false}`, limited},
 		{"add-tenant", `{"id":"empty"}`, free},
 		{"delete-tenant", "", free},
+		{"purge-domain", "", free},
 	} {
 		tested[step.operation] = true
 		tenant := "acme"
@@ -85,6 +86,12 @@ func TestApplicationChangesAreLimitedByTenant(t *testing.T) {
 		}
 		fill := strings.NewReplacer("{domain}", d.ID, "{tenant}", tenant).Replace
 		method, path, _ := strings.Cut(fill(patterns[step.operation]), " ")
+		if step.operation == "purge-domain" {
+			env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
+			env.AdvanceTime(4 * week)
+			env.RunKeyJobs()
+			path += "?reason=erasure"
+		}
 		useUpAllowance(env, tenant)
 		env.AddToken(accounts.AccessToken{Role: accounts.RoleApp}) // another token gains nothing
 		before := env.State().Index()

@@ -334,6 +334,7 @@ func TestApplicationReference(t *testing.T) {
 			env.SetCustomerRecords(env.GetDomainAs("app", "vandelay.example"), "")
 		}
 		if domain, _, ok := strings.Cut(path, "/purge"); ok {
+			env.ObserveAllRecords("vandelay.example", "7731") // so that its links outlast its keys
 			env.MustDo(http.StatusOK, "DELETE", domain, "")
 			env.AdvanceTime(4 * week)
 			env.RunKeyJobs()
