@@ -181,12 +181,6 @@ func (c *checker) chooseAdvice(r *record) health.Advice {
 	if r.misconfig == misconfigCopiedHost {
 		return newAdvice("cname-required", "name", r.Owner.Host())
 	}
-	if c.isOwnGarbledRecord(r) && r.beginsWith(dnsdata.TypeCNAME) {
-		return c.messageAboutRecord(r, "value-unresolvable")
-	}
-	if c.isOwnGarbledRecord(r) {
-		return c.messageAboutRecord(r, "wrong-type-txt")
-	}
 	if c.isForeignRecord(r) {
 		return c.adviseKeepRecord(r)
 	}
@@ -240,7 +234,10 @@ func (c *checker) simpleAdviceCode(r *record) string {
 		}
 		return "value-unresolvable"
 	case misconfigOtherDomain:
-		if other, ok := c.st.Domain(r.pointsToDomainID); ok && other.Tenant == c.domain.Tenant {
+		switch other, ok := c.st.Domain(r.pointsToDomainID); {
+		case ok && other.State == state.DomainDeleting:
+			return "value-outdated"
+		case ok && other.Tenant == c.domain.Tenant:
 			return "value-of-another-record"
 		}
 		return "value-of-another-account"
@@ -258,18 +255,42 @@ func (c *checker) simpleAdviceCode(r *record) string {
 	return ""
 }
 
-// isOwnGarbledRecord reports whether the customer added the CNAME record r with a damaged value, as
-// after an incomplete copy, and perhaps as a TXT record. Nothing else can depend on it, even if the
-// domain is unproven: either authd generated its name, or its value has the domain's ID.
-func (c *checker) isOwnGarbledRecord(r *record) bool {
+// isOwnRecord reports whether all that stands at the name of r, a CNAME record, can only be the
+// customer's attempt to add r. Nothing else depends on it, so the customer may replace it even if the
+// domain is unproven. Either authd generated the name, or the value has the domain's ID.
+func (c *checker) isOwnRecord(r *record) bool {
+	if r.Type != "CNAME" || r.answer == "" || r.fromWildcard {
+		return false
+	}
+	if c.st.HasGeneratedName(c.domain, r.CustomerRecord) && !c.servesOtherDomain(r) {
+		return true
+	}
+	// Other texts may mention the ID too, such as a DMARC policy with a report address.
 	var text dnsdata.Name
 	if len(r.observed) == 1 && r.beginsWith(dnsdata.TypeTXT) {
 		text = nameFromTXT(r.observed[0])
 	}
 	hasValueAsText := text != "" && (c.isPlatformName(text) || strings.HasPrefix(r.Value, text.Host()))
-	isGarbled := r.Type == "CNAME" && r.misconfig == misconfigUnrelatedOrAbsent &&
-		(r.beginsWith(dnsdata.TypeCNAME) || hasValueAsText)
-	return isGarbled && (c.st.HasGeneratedName(c.domain, r.CustomerRecord) || c.mentionsDomainID(r.answer))
+	return (r.beginsWith(dnsdata.TypeCNAME) || hasValueAsText) && c.mentionsDomainID(r.answer)
+}
+
+// servesOtherDomain reports whether the name of r has the correct record of another domain that is
+// not deleted. Generated names are short, so an attacker can find a tenant that gets the same ones.
+func (c *checker) servesOtherDomain(r *record) bool {
+	others := c.st.OnceVerifiedDomainsNamed(c.domain.Name)
+	if other, ok := c.st.Domain(r.pointsToDomainID); ok {
+		others = append(others, other)
+	}
+	return c.st.RivalAtHost(c.domain, r.Owner) != nil || slices.ContainsFunc(others, func(other *state.Domain) bool {
+		if other.ID == c.domain.ID || other.State == state.DomainDeleting {
+			return false
+		}
+		theirs := *c // shares the traces
+		theirs.domain = other
+		return slices.ContainsFunc(other.CustomerRecords(), func(required state.CustomerRecord) bool {
+			return required.Owner == r.Owner && theirs.classifyRecord(required).works()
+		})
+	})
 }
 
 // minIDMatchLen is how many characters of a domain's ID identify it in a damaged value. They hold 50
@@ -303,7 +324,7 @@ func (c *checker) adviseMultipleTXT(r *record) health.Advice {
 	switch isOnlyKey := c.hasOnlySlotKey(r); {
 	case key == "" && isOnlyKey:
 		return c.messageAboutRecord(r, "key-copied")
-	case key == "":
+	case key == "", !isOnlyKey && c.isOwnRecord(r):
 		return c.adviseNameInUse(r)
 	case isOnlyKey:
 		return c.messageAboutRecord(r, "key-duplicated", "type", "TXT", "value", key)
@@ -394,16 +415,29 @@ func (c *checker) adviseNameInUse(r *record) health.Advice {
 	switch {
 	case r.answer == "" || r.status == statusMissing && delegated && r.beginsWith(dnsdata.TypeNS):
 		return c.messageAboutRecord(r, "record-missing")
+	case r.beginsWith(dnsdata.TypeA, dnsdata.TypeAAAA) && !delegated && c.mayBeProxied():
+		return c.messageAboutRecord(r, "record-proxied")
+	case c.isOwnRecord(r):
+		return c.messageAboutRecord(r, r.wrongValueCode())
 	case hasMX && delegated:
 		return newAdvice("conflict-delegation-mx", "host", r.Owner.Host())
 	case hasMX:
 		return c.messageAboutRecord(r, "conflict-bounce-mx", "host", r.Owner.Host())
 	case delegated:
 		return newAdvice("conflict-delegation", "host", r.Owner.Host())
-	case r.beginsWith(dnsdata.TypeA, dnsdata.TypeAAAA) && c.mayBeProxied():
-		return c.messageAboutRecord(r, "record-proxied")
 	}
 	return c.messageAboutRecord(r, "conflict-other-records")
+}
+
+// wrongValueCode returns the advice to replace what stands at the name of r.
+func (r *record) wrongValueCode() string {
+	switch {
+	case r.observed[len(r.observed)-1].Type == dnsdata.TypeCNAME:
+		return "value-unresolvable"
+	case len(r.observed) == 1 && r.beginsWith(dnsdata.TypeTXT):
+		return "wrong-type-txt"
+	}
+	return "value-wrong"
 }
 
 // keyToRepair returns the correct value for a damaged copy at r. It returns "" if the customer needs
@@ -432,16 +466,21 @@ const maxTXTStringLen = 255 // RFC 1035, section 3.3
 // relativeToCustomerZone returns n relative to the customer's zone, as control panels expect it.
 func (c *checker) relativeToCustomerZone(n dnsdata.Name) string { return n.RelativeHost(c.zone) }
 
-// addTip adds a tip, unless it is a duplicate. While the domain is unproven, it drops tips that tell the
-// customer to delete or edit a record.
-func (c *checker) addTip(code string, pairs ...string) {
-	editsRecord := code == "dmarc-add-report-address" || i18n.AdvisesDeletingRecord(code)
-	if editsRecord && c.domain.VerifiedAt == 0 && !c.hasOwnershipProof() {
-		return
-	}
-	if tip := newAdvice(code, pairs...); !slices.Contains(c.tips, tip) {
+// addTip adds the tip with the given code. The pairs are as for [newAdvice].
+func (c *checker) addTip(code string, pairs ...string) { c.addAdviceAsTip(newAdvice(code, pairs...)) }
+
+// addAdviceAsTip adds tip, unless it is a duplicate, or must not be given.
+func (c *checker) addAdviceAsTip(tip health.Advice) {
+	if c.mayGive(tip) && !slices.Contains(c.tips, tip) {
 		c.tips = append(c.tips, tip)
 	}
+}
+
+// mayGive reports whether a is advice that the customer may get about their own records. While the
+// domain is unproven, they must not be told to delete or edit one.
+func (c *checker) mayGive(a health.Advice) bool {
+	editsRecord := a.Code == "dmarc-add-report-address" || i18n.AdvisesDeletingRecord(a.Code)
+	return a.Code != "" && (!editsRecord || c.domain.VerifiedAt != 0 || c.hasOwnershipProof())
 }
 
 // newAdvice returns the advice with the given code. The pairs are placeholders' names and values.
@@ -455,8 +494,8 @@ func newAdvice(code string, pairs ...string) health.Advice {
 
 // adviseSilentServers returns the advice for a domain none of whose name servers answered.
 func (c *checker) adviseSilentServers(ctx context.Context) health.Advice {
-	if c.hasReplacedNameServers(ctx) {
-		return newAdvice("ns-set-on-whole-zone", "zone", c.domain.RegisteredDomain.Host())
+	if apex := c.zoneWithReplacedServers(ctx); apex != "" {
+		return newAdvice("ns-set-on-whole-zone", "zone", apex.Host())
 	}
 	// The reason for each server's failure is left out, because it varies between checks.
 	var servers []string
@@ -473,10 +512,11 @@ func (c *checker) adviseSilentServers(ctx context.Context) health.Advice {
 // advises deleting or changing them until the domain has been verified.
 
 // isForeignRecord reports whether the domain is unproven and the name of r has a record that was
-// not created for it. Records created for the domain are recognized by its ID or one of its keys.
+// not created for it, and may be in use. Records created for the domain are recognized by a
+// generated name, by its ID, or by one of its keys.
 func (c *checker) isForeignRecord(r *record) bool {
 	hasOtherCause := len(r.assignedServers) > 0 || r.fromWildcard || r.misplacementAdviceCode != ""
-	if c.domain.VerifiedAt != 0 || r.answer == "" || hasOtherCause || c.isOwnGarbledRecord(r) {
+	if c.domain.VerifiedAt != 0 || r.answer == "" || hasOtherCause || c.isOwnRecord(r) {
 		return false
 	}
 	if r.misconfig != misconfigForeignNS && c.mentionsDomainID(r.answer) {
@@ -490,11 +530,17 @@ func (c *checker) isForeignRecord(r *record) bool {
 		return !c.hasOnlySlotKey(r)
 	case misconfigOtherDomain:
 		other, ok := c.st.Domain(r.pointsToDomainID)
-		return ok && other.Tenant != c.domain.Tenant
+		return ok && c.isForeignDomain(other) || !c.hasOnlyStaleServers(r)
 	case misconfigForeignNS:
 		return !c.hasOnlyStaleServers(r)
 	}
 	return r.Purpose != state.PurposeDelegation || r.status != statusMissing || !r.beginsWith(dnsdata.TypeNS)
+}
+
+// isForeignDomain reports whether d belongs to another tenant, and is not deleted. A customer who
+// returns under a new account still has the records of their deleted domain, and must replace them.
+func (c *checker) isForeignDomain(d *state.Domain) bool {
+	return d.Tenant != c.domain.Tenant && d.State != state.DomainDeleting
 }
 
 // mayReplaceService reports whether r has a name such as www, which answers in a way that would be
@@ -529,7 +575,7 @@ func (c *checker) hasOnlyStaleServers(r *record) bool {
 	return !slices.ContainsFunc(r.foreignServers, func(other string) bool {
 		n := parseNameOrEmpty(strings.TrimSuffix(other, "."))
 		if d, ok := c.st.DomainOfTarget(n); ok {
-			return d.Tenant != c.domain.Tenant
+			return c.isForeignDomain(d)
 		}
 		isCutOff := strings.HasPrefix(c.domain.ID.String(), strings.TrimSuffix(other, "."))
 		return !c.isPlatformName(n) && !c.mentionsDomainID(other) && !isCutOff

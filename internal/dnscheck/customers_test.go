@@ -120,6 +120,10 @@ func readScenario(name, path string) (*scenario, error) {
 	if err != nil {
 		return nil, err
 	}
+	return parseScenario(name, path, text)
+}
+
+func parseScenario(name, path string, text []byte) (*scenario, error) {
 	s := &scenario{
 		name:                   name,
 		path:                   path,
@@ -232,7 +236,7 @@ func (s *scenario) run(servers *labServers) error {
 			continue
 		}
 		for n := range s.domains {
-			if d := s.domain(n); d != nil && d.Tenant != "stranger" {
+			if d := s.domain(n); d != nil && d.State != state.DomainDeleting && d.Tenant != "stranger" {
 				if err := s.followAdvice(n); err != nil {
 					return err
 				}

@@ -149,7 +149,7 @@ func (c *checker) checkDMARC(ctx context.Context, from dnsdata.Name) {
 	if err != nil {
 		return
 	}
-	owner := cmp.Or(c.domain.RegisteredDomain, from)
+	owner := cmp.Or(c.zone, from)
 	if policy.Domain != "" {
 		owner = parseNameOrEmpty(policy.Domain)
 	}
@@ -160,7 +160,8 @@ func (c *checker) checkDMARC(ctx context.Context, from dnsdata.Name) {
 	isBroken := false
 	for _, n := range names {
 		c.noteBogusDMARC(ctx, n)
-		if c.noteBrokenDMARC(ctx, n) {
+		if advice := c.adviseBrokenDMARC(ctx, n); advice.Code != "" {
+			c.addAdviceAsTip(advice)
 			c.noteDMARCLocation(ctx, n)
 			isBroken = isBroken || from.In(n)
 		}
@@ -177,7 +178,9 @@ func (c *checker) checkDMARC(ctx context.Context, from dnsdata.Name) {
 	case isBroken, shared != "" && c.resolvesThrough(q, shared):
 		// Either a broken record already has its tip, or the policy is the platform's own.
 	case policy.Domain == "":
-		c.noteMissingDMARC(ctx, owner, offered)
+		c.addAdviceAsTip(c.adviseMissingDMARC(ctx, owner))
+	case !c.mayEdit(owner):
+		// The domain inherits the policy from a zone above the customer's.
 	case policy.StrictDKIM && from != c.domain.Name:
 		c.noteDMARCLocation(ctx, owner) // for the advice of the From name
 	case reports != "" && quoteRecord(policy.Text) == policy.Text && c.resolvesThrough(q, q.Name):
@@ -211,22 +214,22 @@ func (c *checker) noteBogusDMARC(ctx context.Context, n dnsdata.Name) {
 	}
 }
 
-// noteBrokenDMARC adds a tip, and returns true, if n has DMARC records that receivers cannot follow.
-func (c *checker) noteBrokenDMARC(ctx context.Context, n dnsdata.Name) bool {
-	texts, _ := c.dmarcTexts(ctx, n) // there is nothing to note without an answer
+// adviseBrokenDMARC returns advice if n has DMARC records that receivers cannot follow, and that the
+// customer may edit.
+func (c *checker) adviseBrokenDMARC(ctx context.Context, n dnsdata.Name) health.Advice {
+	texts, _ := c.dmarcTexts(ctx, n) // there is nothing to advise without an answer
 	records := mailauth.DMARCRecords(texts)
 	attempt := slices.IndexFunc(texts, isMeantAsDMARC)
 	switch {
+	case !c.mayEdit(n):
 	case len(records) > 1:
-		c.addTip("dmarc-multiple-records", "zone", n.Host(), "count", strconv.Itoa(len(records)))
+		return newAdvice("dmarc-multiple-records", "zone", n.Host(), "count", strconv.Itoa(len(records)))
 	case len(records) == 1 && records[0].Malformed:
-		c.addTip("dmarc-malformed", "zone", n.Host(), "wrong", quoteRecord(records[0].Text))
+		return newAdvice("dmarc-malformed", "zone", n.Host(), "wrong", quoteRecord(records[0].Text))
 	case len(records) == 0 && attempt >= 0:
-		c.addTip("dmarc-malformed", "zone", n.Host(), "wrong", quoteRecord(texts[attempt]))
-	default:
-		return false
+		return newAdvice("dmarc-malformed", "zone", n.Host(), "wrong", quoteRecord(texts[attempt]))
 	}
-	return true
+	return health.Advice{}
 }
 
 // isMeantAsDMARC reports whether a TXT record at _dmarc is an attempt at a policy, as opposed to an
@@ -237,32 +240,30 @@ func isMeantAsDMARC(text string) bool {
 	return slices.ContainsFunc(markers, func(m string) bool { return strings.Contains(text, m) })
 }
 
-// noteMissingDMARC adds the advice for a name n that has no DMARC Policy Record.
-func (c *checker) noteMissingDMARC(ctx context.Context, n, offered dnsdata.Name) {
+// adviseMissingDMARC returns the advice for a name n that has no DMARC Policy Record, unless n is too
+// long for one. It adds a tip if that record belongs at another provider.
+func (c *checker) adviseMissingDMARC(ctx context.Context, n dnsdata.Name) health.Advice {
 	q := dmarcQuestion(n)
 	if q.Name == "" {
-		return
+		return health.Advice{}
 	}
 	if target := c.explicitAliasTarget(ctx, q); target != "" { // no record can be added beside an alias
-		c.addTip("dmarc-alias-broken", "zone", n.Host(), "others", target.Host())
-		return
+		return newAdvice("dmarc-alias-broken", "zone", n.Host(), "others", target.Host())
 	}
 	name := c.relativeToCustomerZone(q.Name)
-	if doubled := parseNameOrEmpty(q.Name.Host() + "." + n.Host()); doubled != "" {
+	if doubled := c.withZoneAppended(q.Name); doubled != "" {
 		records, _ := c.lookup(ctx, zone.Question{Name: doubled, Type: dnsdata.TypeTXT})
 		if slices.ContainsFunc(joinTXTRecords(records), isMeantAsDMARC) {
-			c.addTip("dmarc-name-has-zone-twice", "zone", n.Host(), "wrong", q.Name.Host(), "name", "_dmarc")
-			return
+			return newAdvice("dmarc-name-has-zone-twice", "zone", c.zone.Host(), "wrong", q.Name.Host(), "name", name)
 		}
 	}
-	// If _dmarc is delegated, a CNAME record cannot be added at that zone's apex.
-	if offered != "" && c.isNoDataOrNXDomain(q) && c.traces[q].Zone != q.Name {
-		c.addTip("dmarc-missing-with-reporting", "zone", n.Host(), "name", name,
-			"value", formatTargetForProvider(offered.String(), c.zoneServers()))
-	} else {
-		c.addTip("dmarc-missing", "zone", n.Host(), "name", name, "value", "v=DMARC1; p=none")
-	}
 	c.noteDMARCLocation(ctx, n)
+	// If _dmarc is delegated, a CNAME record cannot be added at that zone's apex.
+	if offered := c.st.OfferedDMARCTarget(c.domain); offered != "" && c.isNoDataOrNXDomain(q) && c.traces[q].Zone != q.Name {
+		return newAdvice("dmarc-missing-with-reporting", "zone", n.Host(), "name", name,
+			"value", formatTargetForProvider(offered.String(), c.zoneServers()))
+	}
+	return newAdvice("dmarc-missing", "zone", n.Host(), "name", name, "value", "v=DMARC1; p=none")
 }
 
 // noteDMARCLocation adds a tip if the DMARC Policy Record of n must be edited somewhere other than

@@ -17,5 +17,6 @@
 //     customer can lead queries to authd or a secondary under any name and address.
 //   - Customers are never told to delete a record that authd did not ask for. An attacker can claim
 //     a domain and choose the names on which its owner's mail or website depends. If a name is in
-//     use, the customer is told to ask for a different one.
+//     use, the customer is told to ask for a different one. But a name that authd has generated
+//     has no other use, so the customer is told to replace whatever stands there.
 package dnscheck

@@ -60,6 +60,11 @@ func (c *checker) editableZone(apex dnsdata.Name) dnsdata.Name {
 	return apex
 }
 
+// mayEdit reports whether the customer can be asked to edit the records at n, which is so at and below
+// the closest zone that contains the domain. The registered domain may be above that zone, and belong
+// to a university, or to a registry that the public suffix list lacks.
+func (c *checker) mayEdit(n dnsdata.Name) bool { return c.zone == "" || n.In(c.zone) }
+
 // locationInZone returns the location of n in the zone at apex.
 func (c *checker) locationInZone(apex, n dnsdata.Name) recordLocation {
 	p := recordLocation{Zone: apex, NameInControlPanel: n.RelativeHost(apex)}

@@ -166,10 +166,17 @@ func (c *checker) hasOutcome(q zone.Question, o dnsprobe.Outcome) bool {
 	return slices.ContainsFunc(c.traces[q].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == o })
 }
 
+// answerAtOwner returns the first server's answer to an earlier query, without what follows its first
+// alias. The rest belongs to other names, and may differ with each query.
+func (c *checker) answerAtOwner(n dnsdata.Name, t dnsdata.Type) (v dnsprobe.ServerView, ok bool) {
+	v, ok = c.firstServerAnswer(n, t)
+	return atOwner(v), ok
+}
+
 // atOwner returns v without what follows its first alias.
 func atOwner(v dnsprobe.ServerView) dnsprobe.ServerView {
 	if len(v.Aliases) > 0 {
-		v.Aliases, v.Records = v.Aliases[:1], nil
+		v.Aliases, v.Records, v.Outcome = v.Aliases[:1], nil, dnsprobe.OutcomeRecords
 	}
 	return v
 }

@@ -23,6 +23,8 @@ func (c *checker) checkMailRecords(ctx context.Context) {
 		switch {
 		case c.signingScope != "" && !from.In(c.signingScope):
 			from = c.signingScope // the customer cannot edit the records above it
+		case !c.mayEdit(from):
+			from = c.zone
 		case !isServedByAuthd:
 			c.checkReplyDelivery(ctx, from)
 		}

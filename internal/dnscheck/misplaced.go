@@ -11,34 +11,57 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// A misplacement is a common way in which customers enter a correct record at the wrong name.
-// Testing for one costs one or two queries.
+// A misplacement is a wrong name at which customers commonly enter a record.
 type misplacement struct {
-	// wrongName returns the name at which the record would end up, or "" if this misplacement
-	// cannot affect it.
-	wrongName  func(c *checker, correct dnsdata.Name) dnsdata.Name
+	name       dnsdata.Name
 	adviceCode string
 }
 
-var commonMisplacements = [...]misplacement{
-	{(*checker).withZoneAppended, "name-has-zone-twice"},
-	{
-		func(_ *checker, n dnsdata.Name) dnsdata.Name { return parseNameOrEmpty(withoutUnderscore(n.Host())) },
-		"name-without-underscore",
-	},
-	{func(c *checker, n dnsdata.Name) dnsdata.Name { return parseNameOrEmpty(c.withoutSubdomain(n)) }, "name-too-short"},
-	{func(c *checker, n dnsdata.Name) dnsdata.Name {
-		if short := c.withoutSubdomain(n); short != n.Host() {
-			return parseNameOrEmpty(withoutUnderscore(short))
+// maxMistakesPerName limits the mistakes that are combined, because each wrong name costs a query.
+const maxMistakesPerName = 2
+
+// misplacements returns the wrong names at which r may have ended up. A name with several mistakes
+// gets the advice for the last one, which gives the whole right name, as every advice does.
+func (c *checker) misplacements(r *record) []misplacement {
+	// Each mistake returns its argument if it does not apply.
+	mistakes := []struct {
+		edit       func(host string) string
+		adviceCode string
+	}{
+		{func(host string) string {
+			return strings.Replace(host, "._domainkey.", ".domainkey.", 1)
+		}, "name-without-underscore"},
+		{func(host string) string { return strings.Replace(host, "._domainkey.", ".", 1) }, "name-too-short"},
+		{func(host string) string {
+			if r.Purpose == state.PurposeDKIM {
+				return host // a DKIM name is not mistaken for a website
+			}
+			return "www." + host
+		}, "name-with-www"},
+		{func(host string) string { // without the labels between the record's own and the customer's zone
+			return strings.TrimSuffix(host, c.domain.Name.Host()) + c.zone.Host()
+		}, "name-too-short"},
+		{func(host string) string { return host + "." + c.zone.Host() }, "name-has-zone-twice"},
+	}
+	var list []misplacement
+	var combine func(host string, first, numLeft int)
+	combine = func(host string, first, numLeft int) {
+		for i := first; i < len(mistakes) && numLeft > 0; i++ {
+			wrong := mistakes[i].edit(host)
+			n := parseNameOrEmpty(wrong)
+			if n == "" || wrong == host {
+				continue
+			}
+			if !slices.ContainsFunc(c.records, func(o record) bool { return o.Owner == n }) {
+				list = append(list, misplacement{n, mistakes[i].adviceCode})
+			}
+			combine(wrong, i+1, numLeft-1)
 		}
-		return ""
-	}, "name-too-short"},
-	{func(_ *checker, n dnsdata.Name) dnsdata.Name {
-		if isDomainKeyName(n) {
-			return "" // a DKIM name is not mistaken for a website
-		}
-		return childName(n, "www")
-	}, "name-with-www"},
+	}
+	if c.zone != "" {
+		combine(r.Owner.Host(), 0, maxMistakesPerName)
+	}
+	return list
 }
 
 // withZoneAppended returns n followed by the customer's zone, as some control panels store a fully
@@ -48,16 +71,6 @@ func (c *checker) withZoneAppended(n dnsdata.Name) dnsdata.Name {
 		return ""
 	}
 	return parseNameOrEmpty(n.Host() + "." + c.zone.Host())
-}
-
-func withoutUnderscore(host string) string {
-	return strings.Replace(host, "._domainkey.", ".domainkey.", 1)
-}
-
-// withoutSubdomain returns n without the labels between the record's own labels and the customer's
-// zone.
-func (c *checker) withoutSubdomain(n dnsdata.Name) string {
-	return strings.TrimSuffix(n.Host(), c.domain.Name.Host()) + c.zone.Host()
 }
 
 // parseNameOrEmpty parses host as a domain name, or returns "" if it is invalid.
@@ -101,13 +114,11 @@ func (c *checker) noteLeftoverRecords(ctx context.Context) {
 // existsWithZoneAppended reports whether r also exists at its name with the zone appended. It sends
 // a query.
 func (c *checker) existsWithZoneAppended(ctx context.Context, r *record) bool {
-	moved, ok := c.withMisplacedName(r, commonMisplacements[0])
-	if !ok {
-		return false
-	}
+	moved := r.movedTo(c.withZoneAppended(r.Owner))
 	c.queryAdvice(ctx, true, []zone.Question{questionFor(moved)})
 	r.misplacedAt = moved.Owner
-	return c.existsWithoutWildcard(moved)
+	found := c.classifyRecord(moved)
+	return found.status == statusFound && !found.fromWildcard
 }
 
 // markMisplaced tests every misplacement for each of the records, and marks those that are
@@ -116,10 +127,8 @@ func (c *checker) markMisplaced(ctx context.Context, records []*record) {
 	var questions []zone.Question
 	for _, r := range records {
 		questions = append(questions, c.swappedNameValueQuestion(r))
-		for _, s := range commonMisplacements {
-			if moved, ok := c.withMisplacedName(r, s); ok {
-				questions = append(questions, questionFor(moved))
-			}
+		for _, m := range c.misplacements(r) {
+			questions = append(questions, questionFor(r.movedTo(m.name)))
 		}
 	}
 	c.queryAdvice(ctx, true, questions)
@@ -129,22 +138,22 @@ func (c *checker) markMisplaced(ctx context.Context, records []*record) {
 			r.misplacedAt = c.swappedNameValueQuestion(r).Name
 			continue
 		}
-		for _, s := range commonMisplacements {
-			moved, ok := c.withMisplacedName(r, s)
-			if ok && c.existsWithoutWildcard(moved) && !c.mayBelongToOtherDomain(r, moved) {
-				r.misplacementAdviceCode = s.adviceCode
-				r.misplacedAt = moved.Owner
+		for _, m := range c.misplacements(r) {
+			if moved := r.movedTo(m.name); c.wasEnteredAs(moved) && !c.mayBelongToOtherDomain(r, moved) {
+				r.misplacementAdviceCode = m.adviceCode
+				r.misplacedAt = m.name
 				break
 			}
 		}
 	}
 }
 
-// existsWithoutWildcard reports whether r was found at its own name instead of being synthesized
-// from a wildcard.
-func (c *checker) existsWithoutWildcard(r state.CustomerRecord) bool {
-	result := c.classifyRecord(r)
-	return result.status == statusFound && !result.fromWildcard
+// wasEnteredAs reports whether the customer has entered a record at the name of moved. Its value
+// may have a mistake too, such as the appended zone, or the type TXT.
+func (c *checker) wasEnteredAs(moved state.CustomerRecord) bool {
+	found := c.classifyRecord(moved)
+	hasValue := len(found.observed) > 0 && strings.HasPrefix(strings.Trim(found.observed[0].Value, `"`), moved.Target.Host())
+	return (found.status == statusFound || hasValue) && !found.fromWildcard
 }
 
 // mayBelongToOtherDomain reports whether the records at the misplaced name may serve another of the
@@ -156,12 +165,11 @@ func (c *checker) mayBelongToOtherDomain(r *record, moved state.CustomerRecord) 
 	return isShared && !hasExtraLabels && c.hasOutcome(questionFor(moved), dnsprobe.OutcomeRecords)
 }
 
-// withMisplacedName returns a copy of r at the name that s would produce, and reports whether that
-// name is valid and different.
-func (c *checker) withMisplacedName(r *record, s misplacement) (moved state.CustomerRecord, ok bool) {
-	moved = r.CustomerRecord
-	moved.Owner = s.wrongName(c, r.Owner)
-	return moved, moved.Owner != "" && moved.Owner != r.Owner
+// movedTo returns a copy of r with the name n.
+func (r *record) movedTo(n dnsdata.Name) state.CustomerRecord {
+	moved := r.CustomerRecord
+	moved.Owner = n
+	return moved
 }
 
 // swappedNameValueQuestion returns the question that finds r if the customer swapped its name and
@@ -211,14 +219,25 @@ func (c *checker) isAssignedServer(server string) bool {
 	})
 }
 
-// hasReplacedNameServers reports whether the customer entered authd's name servers at the registrar,
-// for the whole registered domain.
-func (c *checker) hasReplacedNameServers(ctx context.Context) bool {
-	if c.domain.Mode != zone.ModeDelegated || c.domain.VerifiedAt != 0 {
-		return false
+// zoneWithReplacedServers returns the zone above the domain for which the customer has entered authd's
+// name servers, as at a registrar, or "" if there is none.
+func (c *checker) zoneWithReplacedServers(ctx context.Context) dnsdata.Name {
+	d := c.domain
+	if d.Mode != zone.ModeDelegated || d.VerifiedAt != 0 || d.RegisteredDomain == "" {
+		return ""
 	}
+	for _, n := range slices.Backward(slices.Collect(d.Name.Parent().SuffixesBelow(d.RegisteredDomain.Parent()))) {
+		if c.hasAssignedNSAt(ctx, n) {
+			return n
+		}
+	}
+	return ""
+}
+
+// hasAssignedNSAt reports whether n is delegated to one of the domain's name servers.
+func (c *checker) hasAssignedNSAt(ctx context.Context, n dnsdata.Name) bool {
 	traces, err := c.prober.Trace(ctx, dnsprobe.TraceRequest{
-		Questions:      []zone.Question{{Name: c.domain.RegisteredDomain, Type: dnsdata.TypeNS}},
+		Questions:      []zone.Question{{Name: n, Type: dnsdata.TypeNS}},
 		UnqueriedZones: c.platformZones,
 		Requester:      c.requester(),
 		ServersPerZone: 1,

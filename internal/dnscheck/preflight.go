@@ -66,8 +66,11 @@ var commonMailAndWebLabels = [...]string{"www", "mail", "smtp", "webmail", "auto
 func (c *checker) noteHiddenRecords(ctx context.Context) {
 	name := c.domain.Name
 	v, _ := c.firstServerAnswer(name, dnsdata.TypeNS)
-	v.Records = slices.DeleteFunc(slices.Clone(v.Records), c.isTenantsDelegation)
-	if len(v.Records) > 0 && len(v.Aliases) == 0 {
+	if c.isDelegated(name) && len(v.Records) > 0 {
+		v.Records = slices.DeleteFunc(slices.Clone(v.Records), c.isReplaceableNS)
+		if len(v.Records) == 0 {
+			return // all that can answer there is a zone that the customer has left, such as a deleted domain's
+		}
 		c.conflicts = append(c.conflicts, conflict{name.Host(), []string{describeView(v)}})
 	}
 	c.addConflictsAt(ctx, name)
@@ -94,11 +97,13 @@ func (c *checker) noteHiddenRecords(ctx context.Context) {
 	}
 }
 
-// isTenantsDelegation reports whether r is an NS record that the tenant's customer has already
-// added for authd, possibly with a typo.
-func (c *checker) isTenantsDelegation(r dnsprobe.RR) bool {
-	d, ok := c.st.DomainOfTarget(r.TargetName)
-	return c.isPlatformName(r.TargetName) && !ok || ok && d.Tenant == c.domain.Tenant
+// isReplaceableNS reports whether r is an NS record that the customer has added for authd, possibly
+// with a typo, and on which no other tenant relies.
+func (c *checker) isReplaceableNS(r dnsprobe.RR) bool {
+	if d, ok := c.st.DomainOfTarget(r.TargetName); ok {
+		return !c.isForeignDomain(d)
+	}
+	return c.isPlatformName(r.TargetName)
 }
 
 // isNXDomain reports whether n does not exist, which means that no name below it exists either (RFC
@@ -208,8 +213,8 @@ func (c *checker) firstServerAnswer(n dnsdata.Name, t dnsdata.Type) (v dnsprobe.
 // Unanswered queries are ignored.
 func (c *checker) haveSameAnswers(a, b dnsdata.Name) bool {
 	return !slices.ContainsFunc(conflictingRRTypes[:], func(t dnsdata.Type) bool {
-		viewA, ok := c.firstServerAnswer(a, t)
-		viewB, okB := c.firstServerAnswer(b, t)
+		viewA, ok := c.answerAtOwner(a, t)
+		viewB, okB := c.answerAtOwner(b, t)
 		return ok && okB && !viewA.Equivalent(viewB)
 	})
 }
@@ -227,12 +232,10 @@ func (c *checker) hasRecords(n dnsdata.Name) bool {
 func (c *checker) addWildcardConflict(randomSibling, randomChild dnsdata.Name) {
 	e := conflict{name: "*." + c.domain.Name.Host()}
 	for _, t := range conflictingRRTypes {
-		inherited, _ := c.firstServerAnswer(randomSibling, t)
-		v, _ := c.firstServerAnswer(randomChild, t)
-		v = atOwner(v)
+		inherited, _ := c.answerAtOwner(randomSibling, t)
+		v, _ := c.answerAtOwner(randomChild, t)
 		text := describeView(v)
-		isDistinct := text != "" && !v.Equivalent(inherited) && describeView(inherited) != text
-		if isDistinct && !slices.Contains(e.records, text) {
+		if text != "" && text != describeView(inherited) && !slices.Contains(e.records, text) {
 			e.records = append(e.records, text)
 		}
 	}
@@ -254,11 +257,10 @@ func (c *checker) probeCommonSubdomains(ctx context.Context) {
 			Type: dnsdata.TypeTXT,
 		})
 	}
-	c.queryAdvice(ctx, false, questions)
+	c.queryAdvice(ctx, true, questions)
 	for _, q := range questions {
-		v, _ := c.firstServerAnswer(q.Name, q.Type)
-		v = atOwner(v)
-		if text := describeView(v); text != "" {
+		v, _ := c.answerAtOwner(q.Name, q.Type)
+		if text := describeView(v); text != "" && !v.FromWildcardOrDNAME {
 			c.conflicts = append(c.conflicts, conflict{q.Name.Host(), []string{text}})
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net/netip"
 	"os"
 	"slices"
@@ -25,12 +26,14 @@ import (
 )
 
 // newProber returns a Prober with an empty cache, as it would be after a few hours.
-func newProber() *dnsprobe.Prober {
+func newProber() *dnsprobe.Prober { return newProberWith(resolverAddress) }
+
+func newProberWith(resolver string) *dnsprobe.Prober {
 	p, err := dnsprobe.New(dnsprobe.Config{
-		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(resolverAddress + ":53")}, DNSSECTestName: mustName("test"),
+		Resolvers: []netip.AddrPort{netip.MustParseAddrPort(resolver + ":53")}, DNSSECTestName: mustName("test"),
 		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24"),
 			netip.MustParsePrefix("198.51.100.0/24"), netip.MustParsePrefix("203.0.113.0/24")},
-		Exchange: exchangeInLab,
+		Exchange: exchangeInLab, QueriesPerSecond: math.MaxUint16,
 	})
 	if err != nil {
 		panic(err)
@@ -72,7 +75,7 @@ func (s *scenario) renderReport() (string, error) {
 		if d := s.domain(n); d != nil && len(s.domains) > 1 {
 			fmt.Fprintf(&b, "%s of %s: ", d.Name.Host(), d.Tenant)
 		}
-		if s.domain(n) == nil {
+		if d := s.domain(n); d == nil || d.State == state.DomainDeleting {
 			b.WriteString("removed\n")
 			continue
 		}

@@ -131,6 +131,7 @@ func (sim *simulation) addDomain(words []string) error {
 		c.Mode = zone.ModeCNAME
 	}
 	later := state.ChooseHosts{ID: c.ID}
+	var hasGeneratedNames, isDeleted bool
 	for options := words[3:]; len(options) > 1; options = options[2:] {
 		switch options[0] {
 		case "registered":
@@ -153,6 +154,10 @@ func (sim *simulation) addDomain(words []string) error {
 			later.Bounce, later.Tracking, _ = strings.Cut(options[1], ",")
 		case "dmarc":
 			c.DMARC = "v=DMARC1; p=" + options[1]
+		case "names":
+			hasGeneratedNames = options[1] == "generated"
+		case "state":
+			isDeleted = options[1] == "deleted"
 		case "pool":
 			c.Pool = options[1]
 		default:
@@ -163,7 +168,7 @@ func (sim *simulation) addDomain(words []string) error {
 		d, ok := sim.st.Domain(id)
 		return ok && d.Name == c.Name
 	})
-	if c.Mode == zone.ModeCNAME && !duplicate { // short names keep the scenarios readable
+	if c.Mode == zone.ModeCNAME && !duplicate && !hasGeneratedNames { // short names keep the scenarios readable
 		if len(c.CustomerNames.DKIMSelectors) == 0 {
 			c.CustomerNames.DKIMSelectors = []string{"letters1", "letters2", "letters3"}
 		}
@@ -191,7 +196,22 @@ func (sim *simulation) addDomain(words []string) error {
 		sim.mustApply(later)
 	}
 	sim.domains = append(sim.domains, c.ID)
+	if isDeleted {
+		sim.verifyWithoutDNS(c.ID)
+		sim.advanceTime(time.Hour)
+		sim.mustApply(state.DeleteDomain{ID: c.ID})
+	}
 	return nil
+}
+
+// verifyWithoutDNS records a check that has found all records of a domain.
+func (sim *simulation) verifyWithoutDNS(id state.ID) {
+	d, _ := sim.st.Domain(id)
+	check := health.Check{Findings: []health.Finding{{Subject: health.Servers, Result: health.Good}}}
+	for _, r := range sim.st.CheckedRecords(d) {
+		check.Findings = append(check.Findings, health.Finding{Subject: r.Subject, Result: health.Good})
+	}
+	sim.mustApply(state.NewDNSCheck(d, check))
 }
 
 // newKey returns a key with a real public half and a fake private half.
@@ -237,6 +257,9 @@ func (sim *simulation) placeholders() map[string]string {
 				word = fmt.Sprint("dkim", i+1+len(d.Rings[0].Slots)-len(d.Targets.Keys)) // after an imported key
 			}
 			all["{"+prefix+word+"}"] = r.Value
+			if n == 0 && sim.st.HasGeneratedName(d, r) {
+				all["{"+word+" name}"] = r.Owner.RelativeHost(d.RegisteredDomain)
+			}
 			all["{"+prefix+word+" without dot}"] = strings.TrimSuffix(r.Value, ".")
 		}
 		for slot := range d.Slots() {

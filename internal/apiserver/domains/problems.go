@@ -229,7 +229,7 @@ func recordStatus(p health.Problem) (api.RecordStatus, api.RecordFix) {
 	case "name-has-zone-twice", "name-without-underscore", "name-too-short", "name-with-www", "name-and-value-swapped":
 		return api.RecordMissing, api.FixName
 	case "value-without-trailing-dot", "value-unresolvable", "value-of-another-record", "value-outdated",
-		"value-of-another-account", "value-cname-loop", "ns-wrong-value",
+		"value-of-another-account", "value-wrong", "value-cname-loop", "ns-wrong-value",
 		"key-has-extra-characters", "key-malformed", "key-truncated":
 		return api.RecordIncorrect, api.FixValue
 	case "wrong-type-txt", "wrong-type-cname", health.CodeKeyCopied, health.CodeStolenKeyPublished:
