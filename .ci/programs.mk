@@ -36,13 +36,14 @@ BENCH_PROGRAMS := opendkim:opendkim dnsperf:dnsperf wrk:wrk ip:iproute2 pgrep:pr
 FONTS := /usr/share/fonts/opentype/inter:fonts-inter /usr/share/fonts/truetype/jetbrains-mono:fonts-jetbrains-mono \
          /usr/share/fonts/opentype/ipafont-gothic:fonts-ipafont-gothic
 
-# Debian's mail servers. They are unpacked instead of installed, because the machine may run its own
-# mail server, and because the Postfix and Exim packages conflict.
-MAILSERVERS := postfix rspamd opendkim exim4-daemon-light
+# These Debian packages are unpacked instead of installed, because the machine may run its own mail
+# server or resolver, and because the Postfix and Exim packages conflict.
+$(TOOLS)/mailservers: SERVERS := postfix rspamd opendkim exim4-daemon-light
+$(TOOLS)/resolved:    SERVERS := libsystemd-shared systemd-resolved
 
 # This fails if a program cannot be installed. With -j2, Go compiles while apt installs.
 programs: packages $(TOOLS)/versitygw-v1.12.0 $(TOOLS)/pebble-v2.10.3 $(TOOLS)/oapi-codegen-v2.9.0 $(TOOLS)/oasdiff-v1.46.0
-	@$(MAKE) --no-print-directory $(TOOLS)/debian-12 $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers
+	@$(MAKE) --no-print-directory $(TOOLS)/debian-12 $(TOOLS)/axe-core.js $(TOOLS)/clients/installed $(TOOLS)/mailservers $(TOOLS)/resolved
 	@go -C deploy/release mod download # tests build a release without network access
 	@go -C examples mod download
 	@go -C testdata/clients/with-oapi-codegen mod download
@@ -81,9 +82,9 @@ packages:
 	  $$install $$missing || { $$sudo apt-get update && $$install $$missing; }; \
 	fi
 
-$(TOOLS)/mailservers:
+$(TOOLS)/mailservers $(TOOLS)/resolved:
 	@rm -rf $@.new $@.packages && mkdir -p $@.new $@.packages/partial
-	for server in $(MAILSERVERS); do \
+	for server in $(SERVERS); do \
 	  apt-get install -qq --yes --no-install-recommends --reinstall --download-only -o Debug::NoLocking=true \
 	    -o APT::Sandbox::User=root -o Dir::Cache::archives=$@.packages $$server || exit; \
 	done

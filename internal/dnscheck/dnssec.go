@@ -31,6 +31,10 @@ func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) 
 // checkDNSSEC validates the found records at a resolver, and marks those that are bogus as wrong.
 // A stale DS record affects the whole zone, but one signature or a wildcard can also fail alone.
 func (c *checker) checkDNSSEC(ctx context.Context) {
+	// A resolver that cannot reach a server keeps us waiting. The check's remaining queries would then
+	// run out of time, and look unanswered.
+	ctx, release := dnsprobe.WithOptionalQueries(ctx)
+	defer release()
 	results := map[zone.Question]bool{}
 	for i := range c.records {
 		r := &c.records[i]
@@ -62,13 +66,26 @@ func (c *checker) checkDNSSEC(ctx context.Context) {
 // needs in order to resolve r.
 func (c *checker) questionsToValidate(r *record) []zone.Question {
 	if r.Purpose == state.PurposeDelegation {
-		return []zone.Question{{Name: r.Owner, Type: dnsdata.TypeDS}}
+		questions := []zone.Question{{Name: r.Owner, Type: dnsdata.TypeDS}}
+		// A valid denial of DS can also deny the delegation, if its NSEC record omits NS (RFC 6840,
+		// section 4.4). Only an answer from inside the zone then fails.
+		if c.isZoneOnAllServers() {
+			questions = append(questions, zone.Question{Name: childName(r.Owner, "_domainkey"), Type: dnsdata.TypeSOA})
+		}
+		return questions
 	}
 	questions := c.questionsAlongAliases(r.question())
 	if n := len(questions); n > 0 && questions[n-1].Type == dnsdata.TypeMX { // a bounce host also has SPF
 		questions = append(questions, zone.Question{Name: questions[n-1].Name, Type: dnsdata.TypeTXT})
 	}
 	return questions
+}
+
+// isZoneOnAllServers reports whether all of the platform's name servers serve the delegated domain,
+// which they begin to do when it is first verified. A resolver that asked sooner might cache a failure.
+func (c *checker) isZoneOnAllServers() bool {
+	verifiedAt := c.domain.VerifiedAt
+	return verifiedAt != 0 && c.st.KeyTimeAt(verifiedAt) < c.st.Watermarks().Servers.UpTo()
 }
 
 // questionsAlongAliases returns a question for each RRset outside the platform zones that an earlier

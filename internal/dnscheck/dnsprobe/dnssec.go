@@ -20,6 +20,7 @@ import (
 // IsBogus reports whether validating resolvers cannot resolve q even though its servers answer: a
 // resolver returns SERVFAIL, but succeeds with checking disabled (RFC 4035, section 3.2.2). For a
 // DS question it also reports true if validated DS records exist, because authd does not sign zones.
+// And it does so if a signed zone denies a delegation that it has.
 // It returns an error if no resolver answers.
 func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 	err := validateQuestion(q)
@@ -52,27 +53,78 @@ func (p *Prober) IsBogus(ctx context.Context, q zone.Question) (bool, error) {
 	return false, fmt.Errorf("check DNSSEC status of %s: %w", q, joinFirstErrors(errs))
 }
 
-// isBogusAt queries one resolver with validation, then without, and then with validation again in
-// case the first failure was transient.
+// isBogusAt is like [Prober.IsBogus] for the one resolver that c names.
 func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
-	for _, c.checkingDisabled = range []bool{false, true, false} {
-		m, _, err := p.exchange(ctx, c)
+	m, _, err := p.exchange(ctx, c)
+	switch {
+	case err != nil:
+		return false, err
+	case m.Rcode == dns.RcodeServerFailure:
+		return p.failsValidation(ctx, c)
+	case m.Rcode == dns.RcodeNameError:
+		return p.deniesOwnDelegation(ctx, c.name, m), nil
+	}
+	return c.qtype == dns.TypeDS && hasDS(m) && m.AuthenticatedData, checkRcode(m)
+}
+
+// failsValidation reports whether a resolver has answered c with SERVFAIL because of validation, and
+// not because of an error of its own. It must answer with checking disabled, and repeat its failure
+// after a success in the same zone.
+//
+// systemd-resolved caches an answer that it got with checking disabled, and gives it to all later
+// queries, so the fault would seem repaired. Most faults affect a whole zone, so we disable checking
+// for a random sibling instead, if that fails too. Otherwise we do so last.
+func (p *Prober) failsValidation(ctx context.Context, c query) (bool, error) {
+	var err error // of the first query that got no regular response; later ones are not sent
+	fails := func(c query, checkingDisabled bool) bool {
 		if err != nil {
-			return false, err
+			return false
 		}
-		switch failed := m.Rcode == dns.RcodeServerFailure; {
-		case !failed && checkRcode(m) != nil:
-			return false, checkRcode(m)
-		case failed && c.checkingDisabled:
-			return false, errors.New("answers SERVFAIL even with checking disabled")
-		case !failed && !c.checkingDisabled:
-			return c.qtype == dns.TypeDS && hasDS(m) && m.AuthenticatedData, nil
+		c.checkingDisabled = checkingDisabled
+		var m *dns.Msg
+		if m, _, err = p.exchange(ctx, c); err != nil {
+			return false
 		}
+		if m.Rcode == dns.RcodeServerFailure && !checkingDisabled {
+			return true
+		}
+		err = checkRcode(m)
+		return false
+	}
+	answersUnchecked := func(c query) bool { return !fails(c, true) && err == nil }
+
+	sibling := c
+	sibling.qtype = dns.TypeCNAME // so that the resolver follows no wildcard's alias
+	sibling.name, _ = randomSibling(c.name)
+	var isBogus bool
+	if sibling.name != "" && fails(sibling, false) {
+		isBogus = answersUnchecked(sibling) && fails(c, false)
+	} else {
+		isBogus = fails(c, false) && answersUnchecked(c)
 	}
 	// A resolver that also rejects the test name is itself broken.
 	c.name, c.qtype = p.config.DNSSECTestName, dns.TypeSOA
-	m, _, err := p.exchange(ctx, c)
-	return err == nil && m.Rcode != dns.RcodeServerFailure, err
+	isBogus = isBogus && !fails(c, false)
+	return isBogus && err == nil, err
+}
+
+// deniesOwnDelegation reports whether the zone from which a resolver has the denial of name refers
+// that name to a child, but with an NSEC record that omits NS (RFC 6840, section 4.4). Resolvers that
+// have cached this record deny all names in the child (RFC 8198), and the others find them bogus. We
+// ask the zone's servers, because the denial may also be older than the delegation.
+func (p *Prober) deniesOwnDelegation(ctx context.Context, name dnsdata.Name, denial *dns.Msg) bool {
+	for apex := range name.Parent().Suffixes() {
+		if !isZoneApex(denial, apex) {
+			continue
+		}
+		referral, _ := p.queryWithSignatures(ctx, Requester{}, apex, name)
+		return referral != nil && slices.ContainsFunc(referral.Ns, func(rr dns.RR) bool {
+			nsec, ok := rr.(*dns.NSEC)
+			cut, _ := dnsdata.ParseName(rr.Header().Name)
+			return ok && len(nsTargets(referral.Ns, cut)) > 0 && !slices.Contains(nsec.TypeBitMap, dns.TypeNS)
+		}) && p.mayHaveDS(ctx, apex)
+	}
+	return false
 }
 
 // silentResolverTTL is how long lookups avoid a silent resolver, unless it is probed again.
@@ -112,7 +164,7 @@ func hasDS(m *dns.Msg) bool {
 	return slices.ContainsFunc(m.Answer, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeDS })
 }
 
-// maxNSECProbeServers limits the servers that [Prober.NSECDenialTTL] tries until one answers.
+// maxNSECProbeServers limits the servers that [Prober.queryWithSignatures] tries until one answers.
 const maxNSECProbeServers = 3
 
 // NSECDenialTTL returns how long resolvers may deny the existence of a name that was just added to
@@ -134,38 +186,45 @@ func (p *Prober) NSECDenialTTL(
 	if err != nil || apex == "" || !randomName.In(apex) || isPrivateName(apex) {
 		return 0, nil // name has no valid sibling that may be queried
 	}
+	ctx, _, release := ensureBudget(ctx)
+	defer release()
+	// Wildcards have no NS records, so this query always gets a negative answer.
+	m, err := p.queryWithSignatures(ctx, requester, apex, randomName)
+	if m == nil {
+		return 0, err
+	}
+	if ttl := nsecRangeTTL(m, randomName); ttl > 0 && p.mayHaveDS(ctx, apex) {
+		return ttl, nil
+	}
+	return 0, nil
+}
+
+// queryWithSignatures asks the servers of the zone at apex for the NS records of name, with the DO
+// bit. It returns nil if none answers. An error means that the query could not be sent.
+func (p *Prober) queryWithSignatures(ctx context.Context, requester Requester, apex, name dnsdata.Name) (*dns.Msg, error) {
 	ctx, budget, release := ensureBudget(ctx)
 	defer release()
 	z, err := p.enclosingZone(ctx, apex)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	for _, s := range p.pickServers(z.servers, maxNSECProbeServers) {
 		isForbidden := s.port == 0 && p.isForbiddenAddr(s.address)
 		if isForbidden || budget.isSilent(s.address) {
 			continue
 		}
-		to := netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort))
-		// Wildcards have no NS records, so this query always gets a negative answer.
 		m, _, err := p.exchange(ctx, query{
-			serverAddr: to,
-			name:       randomName,
+			serverAddr: netip.AddrPortFrom(s.address, cmp.Or(s.port, p.config.ServerPort)),
+			name:       name,
 			qtype:      dns.TypeNS,
 			requester:  requester,
 			dnssecOK:   true,
 		})
-		if err == nil {
-			ttl := nsecRangeTTL(m, randomName)
-			if ttl > 0 && !p.mayHaveDS(ctx, apex) {
-				ttl = 0
-			}
-			return ttl, nil
-		}
-		if isNotSent(err) {
-			return 0, err
+		if err == nil || isNotSent(err) {
+			return m, err
 		}
 	}
-	return 0, nil
+	return nil, nil
 }
 
 // mayHaveDS reports whether the parent zone has a DS record for apex. It also returns true if the

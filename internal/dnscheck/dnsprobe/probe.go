@@ -296,7 +296,8 @@ func (q query) message() *dns.Msg {
 	m.CheckingDisabled = q.checkingDisabled
 	m.AuthenticatedData = q.recursionDesired // request the AD bit (RFC 6840, section 5.7)
 	if !q.omitsEDNS {
-		m.SetEdns0(zone.MaxUDPSize, q.dnssecOK)
+		// The stub of systemd-resolved passes CD on only together with DO.
+		m.SetEdns0(zone.MaxUDPSize, q.dnssecOK || q.checkingDisabled)
 	}
 	return m
 }
