@@ -32,7 +32,8 @@ import (
 //  2. It marks the records that fail DNSSEC validation. Without answers, they pass.
 //  3. It derives c.signingScope from the records. Without answers, the scope can only narrow.
 //  4. It tests whether DMARC accepts the domain's signature for each From name. Without answers,
-//     the finding is bad, which package health tolerates for a day if mail was flowing.
+//     the finding is bad, which package health tolerates for a day if mail was flowing. It also
+//     looks for a DMARC policy, whose stored finding remains if there is no answer.
 //  5. It adds advice on how to repair each record, and tips, which never stop mail.
 //
 // Not seeing a record can be the customer's decision, an outage or our own fault. Suppose that
@@ -152,6 +153,7 @@ func Check(
 	}
 	c.findHighestSignableName(ctx)
 	fromFindings := c.checkFromNames(ctx)
+	policyFindings, lacksPolicy := c.checkPolicy(ctx)
 
 	// Advice comes last in case the queries run out, and a new tip goes here. It also mostly asks
 	// only one server, and later steps would reuse that answer.
@@ -173,9 +175,15 @@ func Check(
 			c.noteCAA(ctx)
 		}
 	}
+	if lacksPolicy != "" {
+		policyFindings = nil
+		if exists {
+			policyFindings = c.explainPolicy(ctx, lacksPolicy)
+		}
+	}
 
 	check := health.Check{
-		Findings:               append(c.recordFindings(), fromFindings...),
+		Findings:               slices.Concat(c.recordFindings(), fromFindings, policyFindings),
 		Tips:                   c.tips,
 		CountsAtOnce:           c.pointsTo(func(other *state.Domain) bool { return other.ID == successor }),
 		PointsToOtherTenant:    c.pointsTo(func(other *state.Domain) bool { return other.Tenant != d.Tenant }),
@@ -224,7 +232,7 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 
 // CheckQuick reports whether the leader can skip a full [Check], which would probably change only
 // advice. It asks one server for each record and From name, and compares the results with the
-// stored ones. For a domain that is not verified, it ignores the From names. It returns false if it
+// stored ones. For a domain that is not verified, it ignores the From names and their policy. It returns false if it
 // finds a key or NS record of such a domain, because only a full check can verify it.
 func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
 	c := newChecker(prober, st, d)
@@ -237,7 +245,8 @@ func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Dom
 		isFound := func(r record) bool { return r.status == statusFound && r.Subject.IsKeyOrNSRecord() }
 		return !slices.ContainsFunc(c.records, isFound) && !slices.ContainsFunc(c.recordFindings(), d.Health().Differs)
 	}
-	return !slices.ContainsFunc(append(c.recordFindings(), c.checkFromNames(ctx)...), d.Health().Differs)
+	policyFindings, _ := c.checkPolicy(ctx)
+	return !slices.ContainsFunc(slices.Concat(c.recordFindings(), c.checkFromNames(ctx), policyFindings), d.Health().Differs)
 }
 
 // recordFindings returns the findings about the name servers, which have answered, and the records.

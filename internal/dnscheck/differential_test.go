@@ -371,7 +371,7 @@ func (w *differential) compareRecords(c *customer, messages []message) {
 	}
 	w.counts["DMARC: "+m.DMARC]++
 	hasNote := func(codes ...string) bool {
-		return slices.ContainsFunc(c.check.Tips, func(n health.Advice) bool { return slices.Contains(codes, n.Code) })
+		return slices.ContainsFunc(allAdvice(c.check), func(n health.Advice) bool { return slices.Contains(codes, n.Code) })
 	}
 	isBroken := hasNote("dmarc-malformed", "dmarc-multiple-records", "dmarc-name-has-zone-twice")
 	if m.DMARC != "none" && (isBroken || hasNote("dmarc-missing")) {

@@ -22,8 +22,8 @@ import (
 // reports that as a finding, and a bad one ends approval of mail from that name. Without any
 // policy, the finding is good.
 //
-// [checker.checkDMARC] and the note functions add tips, such as for a missing or malformed policy.
-// Tips never stop mail.
+// [checker.checkDMARC] and the note functions add tips, such as for a malformed record. Tips never
+// stop mail. Nor does a missing policy, which [checker.checkPolicy] reports.
 
 // dmarcQuestion returns the question for the DMARC Policy Record of n.
 func dmarcQuestion(n dnsdata.Name) zone.Question {

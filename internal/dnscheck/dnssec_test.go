@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -65,24 +66,27 @@ func TestDNSSECFaultsAreFoundThroughStub(t *testing.T) {
 	l.StartKnot("signer", []string{signerAddress}, signedZones)
 	servers := startServers(l, all)
 	stubAddress := startResolved(l)
-	probers := map[string]dnscheck.Prober{stubAddress: newProberWith(stubAddress), resolverAddress: newProber()}
 
+	var checks sync.WaitGroup // they mostly wait for the rate limiter
 	for i, s := range all {
 		s.servers = servers
 		servers.updateAuthdAnswers(baseState(), s.st, s.deltaFromBase)
 		s.verifyWithoutDNS(s.domains[0])
 		s.advanceTime(time.Hour)
-		// The second check through the stub gets what the first has left in its cache.
-		for _, resolver := range []string{stubAddress, stubAddress, resolverAddress} {
-			d := s.domain(0)
-			check, err := dnscheck.Check(l.Context(), probers[resolver], s.st, d, state.ID{})
-			findings := s.recordFindings(d, check)
-			if err != nil || len(findings) == 0 || findings[0].Advice.Code != tests[i].want {
-				l.Errorf("Check(%s) with the resolver %s = %v, %v, want the advice %q",
-					d.Name, resolver, check.Findings, err, tests[i].want)
+		checks.Go(func() {
+			// The second check through the stub gets what the first has left in its cache.
+			for _, resolver := range []string{stubAddress, stubAddress, resolverAddress} {
+				d := s.domain(0)
+				check, err := dnscheck.Check(l.Context(), newProberWith(resolver), s.st, d, state.ID{})
+				findings := s.recordFindings(d, check)
+				if err != nil || len(findings) == 0 || findings[0].Advice.Code != tests[i].want {
+					l.Errorf("Check(%s) with the resolver %s = %v, %v, want the advice %q",
+						d.Name, resolver, check.Findings, err, tests[i].want)
+				}
 			}
-		}
+		})
 	}
+	checks.Wait()
 }
 
 // resolvedScript runs systemd-resolved, which is unpacked in $1, with the upstream resolver $2 and the

@@ -1,5 +1,6 @@
 // Package dnscheck observes a customer's DNS. [Check] reports one finding for each required record,
-// one for each From name and one for the name servers, with advice for whatever is wrong.
+// one for each From name, one for their DMARC policy and one for the name servers, with advice for
+// whatever is wrong.
 //
 // The package forms no verdict about a domain. The leader stores what it saw, and package
 // state/health derives the domain's problems. Package dnsprobe sends the queries, and

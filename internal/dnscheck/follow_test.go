@@ -23,9 +23,10 @@ var unactionableAdvice = []string{"nameservers-unreachable",
 // additionAdvice lists the advice codes that only ask the customer to add the record.
 var additionAdvice = []string{"record-missing", "record-answered-by-wildcard", "record-at-wrong-provider"}
 
-// rrTypeByDMARCNoteCode maps the codes of notes about DMARC reporting to the type of record that
+// rrTypeByDMARCNoteCode maps the codes of advice about DMARC to the type of record that
 // the customer must add.
 var rrTypeByDMARCNoteCode = map[string]string{
+	"dmarc-missing":                "TXT",
 	"dmarc-missing-with-reporting": "CNAME",
 	"dmarc-add-report-address":     "TXT",
 }
@@ -57,7 +58,7 @@ func (s *scenario) followAdvice(n int) (err error) {
 		remaining := slices.DeleteFunc(s.recordFindings(s.domain(n), r), func(f finding) bool {
 			return f.Result == health.Good || slices.Contains(unactionableAdvice, f.Advice.Code)
 		})
-		policies := slices.DeleteFunc(r.Tips, func(tip health.Advice) bool {
+		policies := slices.DeleteFunc(allAdvice(r), func(tip health.Advice) bool {
 			return rrTypeByDMARCNoteCode[tip.Code] == ""
 		})
 		_, ownsZone := s.zoneTextByApex[customerZone.String()]
@@ -97,6 +98,17 @@ func (s *scenario) followAdvice(n int) (err error) {
 		}
 		s.advanceTime(4 * time.Hour)
 	}
+}
+
+// allAdvice returns the tips of check, and its advice about the DMARC policy.
+func allAdvice(check health.Check) []health.Advice {
+	list := slices.Clone(check.Tips)
+	for _, f := range check.Findings {
+		if f.Subject == health.Policy && f.Result != health.Good {
+			list = append(list, f.Advice)
+		}
+	}
+	return list
 }
 
 // applyAdvice edits the zone at apex as the advice for r instructs.

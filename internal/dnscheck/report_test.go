@@ -92,12 +92,14 @@ func (s *scenario) renderReport() (string, error) {
 		for _, f := range r.Findings {
 			name := s.relativeHost(subjectName(s.st, d, f.Subject).Host(), d)
 			switch _, isFrom := f.Subject.FromIndex(); {
-			case f.Result == health.Good && (isFrom || f.Subject == health.Servers):
+			case f.Result == health.Good && !f.Subject.IsRecord():
 				continue
 			case isFrom:
 				name = "From " + name
 			case f.Subject == health.Servers:
 				name = "name servers"
+			case f.Subject == health.Policy:
+				name = "DMARC policy"
 			}
 			result := [...]string{health.Good: "good", health.Partial: "partial", health.Bad: "bad"}[f.Result]
 			if f.CopyOf != 0 {

@@ -131,7 +131,8 @@ func (sim *simulation) addDomain(words []string) error {
 		c.Mode = zone.ModeCNAME
 	}
 	later := state.ChooseHosts{ID: c.ID}
-	var hasGeneratedNames, isDeleted bool
+	var hasGeneratedNames bool
+	var initialState string
 	for options := words[3:]; len(options) > 1; options = options[2:] {
 		switch options[0] {
 		case "registered":
@@ -157,7 +158,7 @@ func (sim *simulation) addDomain(words []string) error {
 		case "names":
 			hasGeneratedNames = options[1] == "generated"
 		case "state":
-			isDeleted = options[1] == "deleted"
+			initialState = options[1]
 		case "pool":
 			c.Pool = options[1]
 		default:
@@ -196,8 +197,10 @@ func (sim *simulation) addDomain(words []string) error {
 		sim.mustApply(later)
 	}
 	sim.domains = append(sim.domains, c.ID)
-	if isDeleted {
+	if initialState != "" {
 		sim.verifyWithoutDNS(c.ID)
+	}
+	if initialState == "deleted" {
 		sim.advanceTime(time.Hour)
 		sim.mustApply(state.DeleteDomain{ID: c.ID})
 	}

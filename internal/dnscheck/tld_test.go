@@ -156,9 +156,9 @@ func TestCheckRepeatsQueryWithoutEDNS(t *testing.T) {
 		if got != want {
 			t.Errorf("server rejects all queries = %t: Check() = %q, want %q", rejectsAll, got, want)
 		}
-		// One more finds out, and one more asks for signatures.
-		if !rejectsAll && queries > usual+2 {
-			t.Errorf("Check() sent %d queries, want at most %d", queries, usual+2)
+		// One more finds out, and each of the two that ask for signatures is repeated.
+		if !rejectsAll && queries > usual+3 {
+			t.Errorf("Check() sent %d queries, want at most %d", queries, usual+3)
 		}
 	}
 }
