@@ -38,6 +38,7 @@ type Setup struct {
 	AvailableModes    []DomainMode      `json:"available_modes" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
 	Conflicts         []ExistingRecord  `json:"conflicts,omitempty" doc:"Existing records that a delegation would disable."`
 	DMARCCNAMETarget  string            `json:"dmarc_cname_target,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
+	DMARCRecordName   string            `json:"dmarc_record_name,omitempty" example:"_dmarc" doc:"Name, relative to the zone, at which the problem dmarc_missing or dmarc_missing_with_reporting asks for a record."`
 	FrameAncestors    []string          `json:"frame_ancestors,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
 	CheckedAt         *time.Time        `json:"checked_at,omitempty" doc:"Time of the last DNS check that is known to agree with this data. Omitted before the first check."`
 	LinkExpiresAt     time.Time         `json:"link_expires_at,omitzero" doc:"Time at which the setup link expires or, if that is earlier, the domain is deleted."`

@@ -128,6 +128,17 @@ var deletionAdviceCodes = [...]string{
 // any name and send its owner to the setup page.
 func AdvisesDeletingRecord(code string) bool { return slices.Contains(deletionAdviceCodes[:], code) }
 
+// ReportsMissingPolicy reports whether the message with the given code says that receivers cannot
+// follow a DMARC policy of the customer's.
+func ReportsMissingPolicy(code string) bool {
+	switch code {
+	case "dmarc-missing", "dmarc-missing-with-reporting", "dmarc-multiple-records", "dmarc-malformed",
+		"dmarc-alias-broken", "dmarc-name-has-zone-twice":
+		return true
+	}
+	return false
+}
+
 // ReportsNameInUse reports whether the message with the given code says that the customer has other
 // records at the name of a required CNAME record.
 func ReportsNameInUse(code string) bool {

@@ -250,7 +250,8 @@ func (c *setupCustomer) followInstructions(proxied bool) {
 		if s.Domain.Status == api.StatusReady || s.Domain.Status == api.StatusWaiting {
 			return
 		}
-		rows := page.copyableRecords()
+		// This customer leaves out the DMARC record, for which mail does not wait.
+		rows := slices.DeleteFunc(page.copyableRecords(), func(r [2]string) bool { return r[0] == s.DMARCRecordName })
 		if len(rows) != len(s.Domain.Records) {
 			c.Fatalf("page has %d records to copy, want %d:\n%s", len(rows), len(s.Domain.Records), page.mainText)
 		}

@@ -104,6 +104,8 @@ func (c *setupCustomer) makeAndRepair(at []int, mistakes []mistake) {
 			clear(wantStatus)
 		}
 	}
+	// The zone has no DMARC record, so the page lists one after the others.
+	entries, wantStatus = append(entries, panelEntry{}), append(wantStatus, "Not there yet")
 
 	const maxRounds = 4
 	for round := range maxRounds {
@@ -117,11 +119,11 @@ func (c *setupCustomer) makeAndRepair(at []int, mistakes []mistake) {
 			if round == 0 && wantStatus[i] != "" && row.status != wantStatus[i] {
 				c.Errorf("with %q, record %d is %q, want %q:\n%s", entries, i, row.status, wantStatus[i], page.mainText)
 			}
-			if row.status != "Found" && !strings.Contains(download, "Value: "+row.value+"\n") {
+			if row.status != "Found" && row.name != "_dmarc" && !strings.Contains(download, "Value: "+row.value+"\n") {
 				c.Errorf("with %q, the download lacks the value %s:\n%s", entries, row.value, download)
 			}
 		}
-		if offer := page.copyableTips(); !strings.Contains(download, offer) {
+		if offer := page.copyablePolicy(); !strings.Contains(download, offer) {
 			c.Errorf("the download lacks the offered record %s:\n%s", offer, download)
 		}
 		if !slices.ContainsFunc(rows, func(r pageRow) bool { return r.status != "Found" }) && len(rows) > 0 {

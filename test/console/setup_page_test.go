@@ -37,8 +37,13 @@ func newFinishedCustomer(t *testing.T) *setupCustomer {
 	return c
 }
 
-// copyableTips returns what the buttons in the page's tips copy.
-func (p *htmlPage) copyableTips() (text string) {
+// copyablePolicy returns the DMARC value that the page's buttons copy, from its row or from a tip.
+func (p *htmlPage) copyablePolicy() (text string) {
+	for _, r := range p.copyableRecords() {
+		if r[0] == "_dmarc" {
+			text += r[1]
+		}
+	}
 	for n := range p.root.Descendants() {
 		if attribute(n, "id") == "notes" {
 			for child := range n.Descendants() {
@@ -59,14 +64,14 @@ func TestMissingDMARCRecordCanBeCopied(t *testing.T) {
 				c.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"dmarc_report_host":"reports.p-dns.test"}`)
 			}
 			page := c.finishedPage("en")
-			value := page.copyableTips()
+			value := page.copyablePolicy()
 			p := c.GetSetup().Domain.Problems[0]
 			if !strings.HasSuffix(p.Remedy, rrType+", name _dmarc, value "+value) {
 				t.Fatalf("the page copies %q, want the %s value of the advice %q", value, rrType, p.Remedy)
 			}
 			for _, language := range c.Handler.Catalog().Tags() {
-				if page := c.finishedPage(language); page.copyableTips() != value {
-					t.Errorf("in %s, the page copies %q, want %q", language, page.copyableTips(), value)
+				if page := c.finishedPage(language); page.copyablePolicy() != value {
+					t.Errorf("in %s, the page copies %q, want %q", language, page.copyablePolicy(), value)
 				}
 			}
 			data := map[string]string{"TXT": strconv.Quote(value), "CNAME": value + "."}
@@ -84,7 +89,7 @@ func TestBrokenDMARCRecordCannotBeCopied(t *testing.T) {
 		c.dns.add("boots.example", "_dmarc", "TXT", `"v=DMARC1; p=nonesuch"`)
 		for _, language := range c.Handler.Catalog().Tags() {
 			page := c.finishedPage(language)
-			if got := page.copyableTips(); got != "" || !strings.Contains(page.mainText, "p=nonesuch") {
+			if got := page.copyablePolicy(); got != "" || !strings.Contains(page.mainText, "p=nonesuch") {
 				t.Errorf("the page copies %q, want it only to quote the record:\n%s", got, page.mainText)
 			}
 		}

@@ -236,13 +236,13 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	// Most control panels append the domain to the name that the user enters.
 	env.postToPanel(t, "add", d.Records[0].Type, "send", d.Records[0].Value)
 	env.postToPanel(t, "add", d.Records[1].Type, demoDomain, d.Records[1].Value)
-	p.waitForText("Wrong name", "Change the name to send", "Correct records: 1 of 2", "Fix it at Example DNS")
+	p.waitForText("Wrong name", "Change the name to send", "Correct records: 1 of 3", "Fix it at Example DNS")
 	p.checkDefects()
 	phone.checkAllLanguages(link)
 	env.postToPanel(t, "all")
-	p.waitForText("All set. Leave these records in place.", "has no DMARC record")
-	dmarc := evalJS[string](p, `document.querySelector("#notes code").textContent`)
-	p.click("Copy " + dmarc)
+	p.waitForText("Still to do: 1", "can send mail as", "has no DMARC record")
+	dmarc := evalJS[string](p, `document.querySelector("#state-3").previousElementSibling.querySelector("code").textContent`)
+	p.click("Copy the value of record 3")
 	p.waitForJS("the status that the DMARC record was copied", fmt.Sprintf("heard.includes(%q)", "Copied: "+dmarc))
 	if got := p.clipboardText(); got != dmarc {
 		t.Errorf("clipboard = %q, want %q", got, dmarc)

@@ -137,6 +137,9 @@ func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 	if policy := st.OfferedDMARCTarget(d); policy != "" {
 		out.DMARCCNAMETarget = policy.Host()
 	}
+	if i := slices.IndexFunc(d.Problems(), asksForDMARCRecord); i >= 0 {
+		out.DMARCRecordName = d.Problems()[i].Args.Values()["name"]
+	}
 	askToFinishImport(&out.Domain)
 	hideInternals(&out.Domain, l)
 	if p := dnsprovider.ByName(d.Health().Provider()); p != nil {
@@ -149,6 +152,10 @@ func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 		}
 	}
 	return out
+}
+
+func asksForDMARCRecord(p health.Problem) bool {
+	return p.Code == "dmarc-missing" || p.Code == "dmarc-missing-with-reporting"
 }
 
 // askToFinishImport makes an unfinished import the customer's task, because the operator who sends

@@ -75,6 +75,8 @@ func (v *setupView) addRecordRows() {
 		v.Records = append(v.Records, row)
 	}
 
+	v.addPolicyRow()
+
 	for _, p := range d.Problems {
 		if p.Severity == api.SeverityTip || shown[p.Text()] {
 			continue
@@ -88,8 +90,47 @@ func (v *setupView) addRecordRows() {
 		case api.ResponsibleNone:
 			c.EndsAt = p.Until
 		}
-		v.Callouts = append(v.Callouts, c)
+		if p.Text() != v.policyProblem {
+			v.Callouts = append(v.Callouts, c)
+		}
 	}
+}
+
+// addPolicyRow lists the DMARC record that a problem asks for, unless its name has a row already.
+func (v *setupView) addPolicyRow() {
+	hasName := func(r recordRow) bool { return r.Name == v.DMARCRecordName }
+	i := slices.IndexFunc(v.Domain.Problems, func(p api.DomainProblem) bool {
+		return p.Code == "dmarc_missing" || p.Code == "dmarc_missing_with_reporting"
+	})
+	if i < 0 || v.DMARCRecordName == "" || slices.ContainsFunc(v.Records, hasName) {
+		return
+	}
+	p := v.Domain.Problems[i]
+	r, ok := snippet.OfferedRecord(v.Setup, p)
+	if !ok || !strings.Contains(p.Remedy, r.Value) {
+		return // the settings have changed since the check
+	}
+	v.policyProblem = p.Text()
+	v.policyRow = &recordRow{
+		Number:     len(v.Records) + 1,
+		Type:       r.Type,
+		Name:       v.DMARCRecordName,
+		Value:      snippet.PanelValue(v.Setup, r),
+		Class:      "wait",
+		StatusCode: statusMissing,
+		Problem:    p.Message,
+	}
+	if p.Severity != api.SeverityTip {
+		v.policyRow.Class = "bad"
+	}
+}
+
+// Rows returns the rows of the record table.
+func (v *setupView) Rows() []recordRow {
+	if v.policyRow == nil {
+		return v.Records
+	}
+	return append(slices.Clip(v.Records), *v.policyRow)
 }
 
 func (v *setupView) newRecordRow(r api.Record) recordRow {

@@ -79,7 +79,9 @@ func TestSetupPagesMatchGoldenFiles(t *testing.T) {
 			if heading, _, _ = strings.Cut(heading, "\n"); !strings.Contains(heading, webui.UnicodeName(state.FromDomain)) {
 				t.Errorf("heading = %q, want it to name %s", heading, state.FromDomain)
 			}
-			if strings.Contains(text, "All set") != (state.Domain.Status == api.StatusReady) {
+			isReady := state.Domain.Status == api.StatusReady
+			if strings.Contains(w.Body.String(), "data-done") != isReady ||
+				strings.Contains(text, "All set") != (isReady && !strings.HasPrefix(name, "policy-")) {
 				t.Errorf("the page disagrees with the status %s", state.Domain.Status)
 			}
 		})

@@ -103,6 +103,15 @@ func tip(code string, pairs ...string) change {
 	return func(s *api.Setup) { addProblem(s, api.DomainProblem{Severity: api.SeverityTip}, code, pairs...) }
 }
 
+// noPolicy asks the customer for a DMARC record.
+func noPolicy(severity api.Severity) change {
+	return func(s *api.Setup) {
+		s.DMARCRecordName = "_dmarc"
+		p := api.DomainProblem{Severity: severity, Responsible: api.ResponsibleCustomer}
+		addProblem(s, p, "dmarc-missing", "name", s.DMARCRecordName, "value", "v=DMARC1; p=none")
+	}
+}
+
 func blocked(party api.ResponsibleParty, code string, pairs ...string) change {
 	return func(s *api.Setup) {
 		addProblem(s, api.DomainProblem{Severity: api.SeverityBlocking, Responsible: party}, code, pairs...)
@@ -217,7 +226,14 @@ func goldenPageStates() map[string]*api.Setup {
 
 		"done":             ns(verified, both),
 		"done-cnames":      cname(verified, five),
-		"done-with-a-hint": ns(verified, both, tip("dmarc-missing", "name", "_dmarc", "value", "v=DMARC1; p=none")),
+		"done-with-a-hint": ns(verified, both, tip("mx-missing")),
+
+		"policy-missing-from-the-start": ns(noPolicy(api.SeverityTip)),
+		"policy-missing-before-the-key": ns(verified, both, blocked(api.ResponsibleNone, "key-not-ready"), noPolicy(api.SeverityTip)),
+		"policy-missing-at-the-end":     ns(verified, both, noPolicy(api.SeverityTip)),
+		"policy-doubled-at-the-end":     ns(verified, both, tip("dmarc-multiple-records", "count", "2")),
+		"policy-lost":                   ns(verified, both, noPolicy(api.SeverityWarning)),
+
 		"done-and-a-mistyped-record-is-left": ns(verified, both,
 			tip("record-obsolete", "type", "NS", "value", domainID+".ns1.p-dns.example")),
 		"done-without-an-optional-record": cname(verified, five,

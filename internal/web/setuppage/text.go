@@ -16,8 +16,19 @@ import (
 // Heading returns the heading that names the next step. It returns "" if the customer has not
 // started yet.
 func (v *setupView) Heading() string {
-	numTasks := v.NumRemaining() - v.countRows(statusUnchecked) + v.NumOtherTasks
-	return v.lang.Text(v.headingCode(), "count", strconv.Itoa(numTasks), "platform", v.Appearance.Name)
+	code, numTasks := v.headingCode(), v.NumRemaining()-v.countRows(statusUnchecked)+v.NumOtherTasks
+	isPolicyTip := func(p api.DomainProblem) bool {
+		return p.Severity == api.SeverityTip && i18n.ReportsMissingPolicy(i18n.MessageCode(p.Code))
+	}
+	if slices.ContainsFunc(v.Domain.Problems, isPolicyTip) {
+		numTasks++
+		if v.IsComplete() || code == "verifying" {
+			code = "misconfigured"
+		}
+	} else if v.IsComplete() {
+		code = "done"
+	}
+	return v.lang.Text(code, "count", strconv.Itoa(numTasks), "platform", v.Appearance.Name)
 }
 
 // headingCode returns the message code of the heading for a domain that is not ready, or "" if the
@@ -110,14 +121,14 @@ type checkSummary struct {
 // Summary returns the combined status of all records.
 func (v *setupView) Summary() checkSummary {
 	s := checkSummary{Class: "wait", IsPrimaryAction: v.templateName() == "setup" && !v.OffersOneClick() && !v.IsWaiting()}
-	if v.IsComplete() {
+	if v.IsComplete() && v.policyRow == nil {
 		s.Class = "good"
 	}
 	switch {
 	case v.countRows(statusUnchecked) == len(v.Records):
 		s.Text = v.lang.Text(statusUnchecked)
 	case v.NumFound > 0 || v.NumMisconfigured > 0:
-		s.Text = v.lang.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(len(v.Records)))
+		s.Text = v.lang.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(len(v.Rows())))
 	default:
 		s.Text = v.lang.Text("waiting")
 	}

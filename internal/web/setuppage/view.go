@@ -49,6 +49,10 @@ type setupView struct {
 	Records          []recordRow
 	NumFound         int
 	NumMisconfigured int
+	// policyRow is the DMARC record that the customer should add, if any. It is not among Records,
+	// because mail does not wait for it. policyProblem is the text of the problem that it replaces.
+	policyRow     *recordRow
+	policyProblem string
 	// Callouts holds the problems that concern several records or none. The customer must solve
 	// NumOtherTasks of the latter.
 	Callouts      []callout
@@ -127,6 +131,9 @@ func (v *setupView) IsWaiting() bool {
 // IsComplete reports whether the setup is finished.
 func (v *setupView) IsComplete() bool { return v.Domain.Status == api.StatusReady }
 
+// LacksPolicy reports whether a DMARC policy is still to do. The setup can be complete without one.
+func (v *setupView) LacksPolicy() bool { return snippet.LacksPolicy(v.Setup) }
+
 // FoundNothing reports whether a customer who adds records by hand has no correct or misconfigured
 // record yet. The page then suggests why.
 func (v *setupView) FoundNothing() bool {
@@ -173,7 +180,7 @@ func (v *setupView) ColumnHeading(column string) string {
 // ValueHeading returns the heading of the value column. It uses the provider's label only if that
 // is the same for all rows.
 func (v *setupView) ValueHeading() string {
-	for _, r := range v.Records {
+	for _, r := range v.Rows() {
 		if v.ColumnHeading(r.Type) != v.ColumnHeading(v.Records[0].Type) {
 			return v.lang.Text("value")
 		}
@@ -247,7 +254,7 @@ type note struct{ Before, CopyText, After string }
 // Notes returns the tips that have no other place on the page.
 func (v *setupView) Notes() (list []note) {
 	for _, p := range v.Domain.Problems {
-		if p.Severity != api.SeverityTip || placeOfTip(p) != "notes" {
+		if p.Severity != api.SeverityTip || placeOfTip(p) != "notes" || p.Text() == v.policyProblem {
 			continue
 		}
 		n := note{Before: webui.DisplayNames(p.Summary()) + " " + p.Remedy}

@@ -33,9 +33,9 @@ func (rd renderer) renderInstructions(records []record, o Options) string {
 		b.WriteString(singleLine(text) + "\n\n")
 	}
 	switch {
-	case isReady:
+	case isReady && !LacksPolicy(&rd.Setup):
 		write("text-done", "zone", rd.Zone)
-	case done:
+	case isReady, done:
 		write("text-keep", "zone", rd.Zone)
 	default:
 		write("text-add", "zone", rd.Zone)
@@ -84,7 +84,8 @@ func (rd renderer) otherProblems() (list []string) {
 		hasStep := slices.ContainsFunc(rd.Domain.Records, func(r api.Record) bool {
 			return r.Name == p.Record && r.Fix != "" && r.Fix != api.FixWait
 		})
-		if p.Severity != api.SeverityTip && !hasStep && !slices.Contains(list, p.Text()) {
+		_, isOffer := OfferedRecord(&rd.Setup, p)
+		if p.Severity != api.SeverityTip && !hasStep && !isOffer && !slices.Contains(list, p.Text()) {
 			list = append(list, p.Text())
 		}
 	}
@@ -145,7 +146,7 @@ func withValue(text, value string) string {
 	return text
 }
 
-// offers returns the tips that offer an optional record, each with its name and value.
+// offers returns the problems that ask for a DMARC record, each with its name and value.
 func (rd renderer) offers() (list []string) {
 	for _, p := range rd.Domain.Problems {
 		if r, ok := OfferedRecord(&rd.Setup, p); ok {

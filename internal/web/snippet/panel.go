@@ -1,9 +1,11 @@
 package snippet
 
 import (
+	"slices"
 	"strings"
 
 	"authd/api"
+	"authd/internal/i18n"
 )
 
 // The setup page and the instructions must show the same records, so both use this file.
@@ -32,4 +34,12 @@ func OfferedRecord(s *api.Setup, p api.DomainProblem) (api.Record, bool) {
 		return api.Record{Type: "CNAME", Value: s.DMARCCNAMETarget}, true
 	}
 	return api.Record{}, false
+}
+
+// LacksPolicy reports whether the customer of s has yet to add or repair a DMARC record. A domain that
+// never had a policy is ready without one, but its customer must not read that all is done.
+func LacksPolicy(s *api.Setup) bool {
+	return slices.ContainsFunc(s.Domain.Problems, func(p api.DomainProblem) bool {
+		return i18n.ReportsMissingPolicy(i18n.MessageCode(p.Code))
+	})
 }
