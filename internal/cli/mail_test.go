@@ -380,7 +380,7 @@ func TestCommandsPresentProblems(t *testing.T) {
 	d := e.AddDomain("acme", "shop.example", api.ModeCNAME)
 	expect(ExitOK, "domain show shop.example", "Status: needs_customer", "it will be deleted at")
 	expect(ExitFailure, "mail check a@shop.example", "is deferred if your application asks first",
-		"Action for the customer: Add this record")
+		"Action for the customer: Mail starts once at least two of the DKIM records exist. Add this record")
 	e.AddDomain("globex", "shop.example", api.ModeCNAME)
 	expect(ExitFailure, "mail check a@shop.example", "several tenants")
 
