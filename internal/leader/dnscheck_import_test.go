@@ -99,6 +99,8 @@ func (tc *testCluster) respond(question *dns.Msg, server int) *dns.Msg {
 	case q.Qtype == dns.TypeA && apex.FirstLabel() == "host":
 		n, _ := strconv.Atoi(name.FirstLabel()[2:])
 		m.Answer = []dns.RR{&dns.A{Hdr: h, A: []byte{192, 0, 2, byte(n)}}}
+	case q.Qtype == dns.TypeTXT && name.FirstLabel() == "_dmarc" && name.Parent() == apex:
+		m.Answer = []dns.RR{&dns.TXT{Hdr: h, Txt: []string{"v=DMARC1; p=none"}}}
 	case q.Qtype == dns.TypeTXT && name.FirstLabel() == "old":
 		m.Answer = []dns.RR{&dns.TXT{Hdr: h, Txt: []string{importedKeyRecord}}}
 	case target != "":

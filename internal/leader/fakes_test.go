@@ -275,7 +275,7 @@ func (tc *testCluster) addNamedDomains(tenant string, count int,
 		ids = append(ids, id)
 		if verified {
 			tc.addCustomerRecords(id)
-			answered := []health.Finding{{Subject: health.Servers, Result: health.Good}}
+			answered := []health.Finding{{Subject: health.Servers, Result: health.Good}, {Subject: health.Policy, Result: health.Good}}
 			tc.apply(state.NewDNSCheck(tc.domain(id), health.Check{Findings: answered}))
 		}
 	}
