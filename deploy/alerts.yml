@@ -66,8 +66,8 @@ groups:
         annotations:
           summary: "the probe {{ $labels.module }} of {{ $labels.instance }} is failing"
           runbook: "DNS does not answer"
-      # These alerts need the agents' own metrics. The nodes report a silent agent themselves, but not
-      # one whose token was revoked. The first fires before an emergency has revoked the agent's keys.
+      # These alerts need the agents' own metrics.
+      # The first fires before an emergency has revoked the agent's keys.
       - alert: AuthdAgentOutOfSync
         expr: time() - authd_agent_last_reply_timestamp_seconds > 180
         for: 2m
