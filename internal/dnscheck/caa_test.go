@@ -27,7 +27,7 @@ func TestCAATipAgreesWithCA(t *testing.T) {
 		return
 	}
 	const allow, forbid = " CAA 0 issue \"ca.example\"\n", " CAA 0 issue \"other.example\"\n"
-	const keyRecord = "letters1._domainkey.send CNAME {dkim1}\n"
+	const keyRecords = "letters1._domainkey.send CNAME {dkim1}\nletters2._domainkey.send CNAME {dkim2}\n"
 	var all []*scenario
 	for _, pool := range []struct {
 		name, host string
@@ -40,8 +40,8 @@ func TestCAATipAgreesWithCA(t *testing.T) {
 	} {
 		for i, setup := range []struct{ mode, records string }{
 			{"delegated", "send NS {ns1}\nsend NS {ns2}\n"},
-			{"cname", keyRecord + "links.send CNAME {tracking}\n"},
-			{"cname", keyRecord + "links.send A 192.0.2.80\n"},
+			{"cname", keyRecords + "links.send CNAME {tracking}\n"},
+			{"cname", keyRecords + "links.send A 192.0.2.80\n"},
 		} {
 			apex := fmt.Sprintf("%s%d.test", pool.name, i)
 			s := &scenario{name: apex, simulation: newSimulation(apex)}

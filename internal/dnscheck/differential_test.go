@@ -421,8 +421,13 @@ func (w *differential) compareDecision(c *customer, messages []message) {
 	aligns := messages[0].DMARC != "fail"
 	passes := verifies && aligns
 	w.counts[fmt.Sprint("mail passes: ", passes)]++
+	keyRecords := slices.DeleteFunc(c.recordFindings(d, c.check), func(f finding) bool {
+		return f.Purpose != state.PurposeDKIM || f.Result != health.Good || f.CopyOf != 0
+	})
 	switch {
 	case sends == passes:
+	case passes && d.State == state.DomainPending && !d.Imported && len(keyRecords) == 1:
+		w.counts["mail would pass, but its key could never rotate"]++
 	case passes && !from.In(d.SigningScope()) && (c.keyZone != "" || strings.Contains(c.records, "*._domainkey")):
 		// A child zone or a wildcard does not authorize mail from a name above the domain.
 		w.counts["mail would pass, but is not authorized"]++
