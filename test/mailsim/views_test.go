@@ -152,7 +152,8 @@ func (s *viewSim) findDisagreement(d api.Domain) string {
 		return "the setup link reveals a leak"
 	case len(list.Items) != 1:
 		return "the list filter omits the domain"
-	case strings.Contains(page, "All set") != isReady,
+	case strings.Contains(page, "All set") != (isReady && !d.HasProblem("dmarc_missing")),
+		isReady && d.HasProblem("dmarc_missing") && !strings.Contains(page, "Still to do: 1"),
 		isReady && !strings.Contains(page, "can send mail as "+strings.Join(d.FromDomains, ", ")+", and"),
 		strings.Contains(page, "has to fix something") && d.Status != api.StatusNeedsOperator,
 		strings.Contains(page, "can send your mail") && !sendsAll:
