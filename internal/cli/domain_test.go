@@ -82,7 +82,7 @@ func TestDomainListRotationDue(t *testing.T) {
 		return d
 	}
 	add("acme", "pending.example", health.Bad)
-	add("acme", "one.example", health.Good, health.Bad)
+	env.ObserveRecords(add("acme", "one.example", health.Good), health.Good, health.Bad)
 	ready := add("acme", "ready.example", health.Good)
 	key := api.SecretString(keystest.Pair(keystest.NumPairs - 1).PKCS8())
 	env.MustImport(api.ImportItem{

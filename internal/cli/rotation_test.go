@@ -85,7 +85,9 @@ func TestRotationNamesPostponedAndCountsSkipped(t *testing.T) {
 	fixture := servertest.New(t)
 	fixture.SetDNSVerification(true)
 	fixture.AddDomain("acme", "pending.example", api.ModeCNAME)
-	fixture.ObserveRecords(fixture.AddDomain("acme", "stuck.example", api.ModeCNAME), health.Good, health.Bad)
+	stuck := fixture.AddDomain("acme", "stuck.example", api.ModeCNAME)
+	fixture.ObserveRecords(stuck, health.Good)
+	fixture.ObserveRecords(stuck, health.Good, health.Bad)
 	fixture.RunKeyJobs()
 	run := startAPI(t, fixture)
 	id := strings.Fields(run(ExitOK, "rotation", "start", "--tenant", "acme"))[1]

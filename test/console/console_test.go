@@ -203,7 +203,7 @@ func (env *testEnv) addSampleData() (d api.Domain, rotation string) {
 	env.AddDomain("globex", "send.initrode.example", api.ModeCNAME)
 	env.SetDNSVerification(true)
 	env.AddDomain("acme", "waits.example", api.ModeCNAME)
-	env.ObserveRecords(env.AddDomain("acme", "lacks.example", api.ModeCNAME), health.Good, health.Bad)
+	env.ObserveRecords(env.AddDomain("acme", "lacks.example", api.ModeCNAME), health.Good, health.Good, health.Bad)
 	env.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/acme"}`)
 	r := servertest.Decode[api.Rotation](env,
 		env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"tenant":"acme","reason":"a test"}`))

@@ -159,7 +159,7 @@ func TestSuspendedDomainsAreOperatorsMatter(t *testing.T) {
 	env.SetDNSVerification(true)
 	pending := env.AddDomain("acme", "pending.example", api.ModeCNAME)
 	broken := env.AddDomain("acme", "broken.example", api.ModeCNAME)
-	env.ObserveRecords(broken, health.Good, health.Bad)
+	env.ObserveRecords(broken, health.Good, health.Good, health.Bad)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":true}`)
 	env.FinishSweeps()
 	b := newStaffBrowser(env)
