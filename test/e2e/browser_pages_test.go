@@ -240,13 +240,16 @@ func (env *browserEnv) testCustomerAddsRecords(t *testing.T) {
 	p.checkDefects()
 	phone.checkAllLanguages(link)
 	env.postToPanel(t, "all")
-	p.waitForText("Still to do: 1", "can send mail as", "has no DMARC record")
+	p.waitForText("Still to do: 1", "Correct records: 2 of 3", "has no DMARC record")
 	dmarc := evalJS[string](p, `document.querySelector("#state-3").previousElementSibling.querySelector("code").textContent`)
 	p.click("Copy the value of record 3")
 	p.waitForJS("the status that the DMARC record was copied", fmt.Sprintf("heard.includes(%q)", "Copied: "+dmarc))
 	if got := p.clipboardText(); got != dmarc {
 		t.Errorf("clipboard = %q, want %q", got, dmarc)
 	}
+	p.checkDefects()
+	env.postToPanel(t, "add", "TXT", "_dmarc", dmarc)
+	p.waitForText("All set. Leave these records in place.")
 	if covers := evalJS[[]string](p, `covers`); len(covers) > 0 {
 		t.Errorf("status messages for screen readers cover the page: %q", covers)
 	}
