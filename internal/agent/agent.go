@@ -118,7 +118,8 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		a.filter = &mailFilter{store: a.store, trustedLogins: c.Milter.TrustedLogins, logger: logger}
 		a.filter.signatureLifetime = time.Duration(c.Milter.SignatureLifetime)
 		a.filter.signForwardedMail = c.Milter.SignForwardedMail
-		a.filter.settingsHash = a.handler.settingsHash
+		a.filter.writeReport = a.handler.writeReport
+		a.handler.unsigned = &a.filter.unsigned
 		a.nodes.unsigned = &a.filter.unsigned
 		a.filter.trustedNetworks, err = c.Milter.parseNetworks()
 	}

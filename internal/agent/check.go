@@ -40,13 +40,10 @@ func Check(ctx context.Context, opts Options, w io.Writer) (problems []Problem, 
 	if err := printDomains(w, c, domains); err != nil {
 		return nil, nil, err
 	}
-	found := c.checkRunning(ctx)
+	found, warnings := c.checkRunning(ctx, c.hash(client))
 	if len(found) == 0 {
 		if found, err = c.Milter.checkSigning(w, domains); err != nil {
 			return nil, nil, err
-		}
-		if warnings, err = c.checkReport(c.hash(client)); err != nil {
-			found = append(found, Problem{Subject: "listen", Err: err})
 		}
 	}
 	problems = append(problems, found...)
@@ -107,7 +104,7 @@ func (p Problem) Hint() string {
 		return "run: systemctl restart authd-dns-agent. If that does not help, read: journalctl -u authd-dns-agent"
 	case errors.Is(p.Err, errNotAgent):
 		return "to see which program it is, run: ss -lntp. If it is not authd, give the agent a free " +
-			"port in [milter] and in Postfix. Then run: systemctl restart authd-dns-agent"
+			"port in its file and in the mail server. Then run: systemctl restart authd-dns-agent"
 	case api.HasStatus(p.Err, http.StatusUnauthorized):
 		return "check that token_file contains a valid token with the signer role"
 	case api.HasStatus(p.Err, http.StatusForbidden):
@@ -166,8 +163,7 @@ func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (
 // signTestMessage submits a message to the milter at address as a mail server would, and returns
 // the DNS names of the keys that signed it.
 func signTestMessage(address, from string) (keys []string, err error) {
-	network, address := splitNetwork(address)
-	s, err := milter.NewClient(network, address).Session(nil)
+	s, err := milter.NewClient(splitNetwork(address)).Session(nil)
 	if err != nil {
 		return nil, err
 	}

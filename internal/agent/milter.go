@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -85,7 +86,7 @@ type mailFilter struct {
 	alignmentApprovals alignmentApprovalCache
 	signatureLifetime  time.Duration // zero if signatures do not expire
 	signForwardedMail  bool          // sign even mail whose Received fields show an outside origin
-	settingsHash       string        // see [config.hash]
+	writeReport        func(io.Writer, *http.Request) error
 
 	// These count messages.
 	numSigned              atomic.Uint64
@@ -98,8 +99,7 @@ type mailFilter struct {
 // per SMTP client, and by default has at most 100 clients.
 const maxMilterConns = 1000
 
-// skippedMilterSteps are the milter events and replies that the agent does not need. [Check]
-// recognizes a running agent by them, so a change makes it reject one of an earlier release.
+// skippedMilterSteps are the milter events and replies that the agent does not need.
 const skippedMilterSteps = milter.OptNoHelo | milter.OptNoRcptTo | milter.OptNoData | milter.OptNoUnknown |
 	milter.OptNoConnReply | milter.OptNoHeaderReply | milter.OptNoEOHReply | milter.OptNoBodyReply
 
@@ -137,6 +137,7 @@ func (f *mailFilter) wrapListener(l net.Listener) net.Listener {
 		midMessageTimeout: milterMidMessageTimeout,
 		idleTimeout:       milterIdleTimeout,
 		logger:            f.logger,
+		writeReport:       f.writeReport,
 	}
 }
 

@@ -3,12 +3,14 @@ package agent
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
+	"net/http"
 	"strings"
 	"time"
 )
@@ -20,6 +22,7 @@ type validatingMilterListener struct {
 	net.Listener
 	midMessageTimeout, idleTimeout time.Duration
 	logger                         *slog.Logger
+	writeReport                    func(io.Writer, *http.Request) error
 }
 
 const (
@@ -99,6 +102,9 @@ func (c *validatingMilterConn) awaitPacket() error {
 	head, err := c.in.Peek(lengthPrefixBytes)
 	if err != nil {
 		return err
+	}
+	if string(head) == reportMethod[:lengthPrefixBytes] {
+		return cmp.Or(c.serveReport(), io.EOF)
 	}
 	size := binary.BigEndian.Uint32(head)
 	if size < 1 || size > maxMilterPacketBytes {

@@ -14,7 +14,6 @@ type milterSession struct {
 	filter        *mailFilter
 	clientAddress string
 	trustedClient bool // the client's mail is signed even without a login
-	isCheck       bool // the client is [Check], and not a mail server
 
 	// The remaining fields describe the current message.
 	login     string      // the SMTP AUTH user, or "" if there is none
@@ -35,7 +34,6 @@ func (s *milterSession) NewConnection(milter.Modifier) error {
 func (s *milterSession) Connect(host, _ string, _ uint16, address string, m milter.Modifier) (*milter.Response, error) {
 	s.clientAddress = address
 	s.trustedClient = s.filter.isTrustedClient(host, address, m)
-	s.isCheck = host == checkHost
 	return milter.RespContinue, nil
 }
 
@@ -66,9 +64,6 @@ func (f *mailFilter) isTrustedAddress(ip netip.Addr, m milter.Macros) bool {
 
 func (s *milterSession) MailFrom(address, _ string, m milter.Modifier) (*milter.Response, error) {
 	s.resetMessage()
-	if s.isCheck {
-		return s.filter.reportReply(), nil
-	}
 	s.mailFrom = address
 	s.login = m.Get(milter.MacroAuthAuthen)
 	s.header = &mailHeader{fieldCountByName: map[string]int{}}

@@ -31,11 +31,10 @@ func TestUnlistedClientIsToldWithoutNode(t *testing.T) {
 		t.Errorf("log = %q, want %q", &log, want)
 	}
 	c := config{Milter: milterConfig{Listen: []string{env.address}}}
-	env.filter.settingsHash = "old"
-	warnings, err := c.checkReport("new")
+	problems, warnings := c.checkRunning(t.Context(), "new")
 	const want = `older settings.*\n.*has deferred 1 message .*last from 203\.0\.113\.9`
-	if err != nil || !regexp.MustCompile(want).MatchString(strings.Join(warnings, "\n")) {
-		t.Errorf("checkReport() = %q, %v, want a match for %q", warnings, err, want)
+	if problems != nil || !regexp.MustCompile(want).MatchString(strings.Join(warnings, "\n")) {
+		t.Errorf("checkRunning() = %v, %q, want a match for %q", problems, warnings, want)
 	}
 }
 

@@ -3,103 +3,122 @@ package agent
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
-
-	"github.com/d--j/go-milter"
+	"syscall"
+	"time"
 
 	"authd/api"
 )
 
-// A report is what a running agent tells [Check] about itself.
+// A report is what a running agent tells [Check] about itself. Each address for keys or for the milter
+// answers a request with reportMethod, which also shows that no other program has that address.
 type report struct {
-	SettingsHash string             `json:"settings_hash"`
+	SettingsHash string             `json:"settings_hash"` // see [config.hash]
+	AcceptsToken bool               `json:"accepts_token"` // the request's token is the mail server's
 	Unsigned     []api.UnsignedMail `json:"unsigned"`
 }
 
 const (
-	// checkHost is the client's name with which [Check] asks the milter for its report. It is no valid
-	// host name, so a mail server never passes it on from an SMTP client.
-	checkHost = "authd agent check"
-	// settingsHashHeader carries the hash of the settings in replies to requests for keys.
-	settingsHashHeader = "Authd-Settings-Hash"
+	// reportMethod is an HTTP method. No milter packet begins with it.
+	reportMethod = "REPORT"
+	// startTimeout is how long [Check] waits for the agent, which has often just been restarted.
+	startTimeout      = 5 * time.Second
+	startPollInterval = 100 * time.Millisecond
 )
 
-// reportReply returns the agent's report, as a reply to MAIL FROM.
-func (f *mailFilter) reportReply() *milter.Response {
-	text, _ := json.Marshal(report{f.settingsHash, f.unsigned.listRecent()}) // strings and numbers always encode
-	return (&smtpRejection{"4.3.0 " + string(text)}).response()
+var (
+	errNotRunning = errors.New("the agent is not running")
+	errNotAgent   = errors.New("the program at this address does not answer as this release's agent")
+)
+
+// writeReport writes the report that r asks for.
+func (h *vaultHandler) writeReport(w io.Writer, r *http.Request) error {
+	out := report{SettingsHash: h.settingsHash, AcceptsToken: h.isAuthorized(r)}
+	if h.unsigned != nil {
+		out.Unsigned = h.unsigned.listRecent()
+	}
+	return json.NewEncoder(w).Encode(out)
 }
 
-// askMilter returns the report of the agent whose milter is at address. The report is empty if the
-// agent gives none.
-func askMilter(address string) (r report, err error) {
-	s, err := milter.NewClient(splitNetwork(address)).Session(nil)
+// serveReport answers an HTTP request that has arrived at the milter's address.
+func (c *validatingMilterConn) serveReport() error {
+	r, err := http.ReadRequest(c.in)
+	if err == nil {
+		err = checkLocalOrigin(r)
+	}
 	if err != nil {
-		return r, err
+		return err
 	}
-	defer s.Close()
-	if _, err := s.Conn(checkHost, milter.FamilyInet, 25, "127.0.0.1"); err != nil {
-		return r, err
-	}
-	if _, err := s.Helo("localhost"); err != nil {
-		return r, err
-	}
-	action, err := s.Mail("", "")
-	if err != nil {
-		return r, err
-	}
-	if text, ok := strings.CutPrefix(action.SMTPReply, "451 4.3.0 "); ok {
-		err = json.Unmarshal([]byte(text), &r)
-	}
-	return r, err
+	io.WriteString(c.Conn, "HTTP/1.0 200 OK\r\n\r\n") // the next write reports any error
+	return c.listener.writeReport(c.Conn, r)
 }
 
-// askKeyServer returns the hash of the settings of the agent that serves keys at address, and reports
-// whether it accepts token.
-func askKeyServer(address, token string) (settingsHash string, isAccepted bool, err error) {
-	network, address := splitNetwork(address)
-	dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial(network, address) }
+// askAgent returns the report of the agent at an address of the configuration.
+func askAgent(address, token string) (r report, err error) {
+	dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial(splitNetwork(address)) }
 	client := http.Client{Timeout: startTimeout, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
-	req, _ := http.NewRequest(http.MethodHead, "http://localhost/", nil) // the URL is valid
+	req, _ := http.NewRequest(reportMethod, "http://localhost/", nil) // the URL is valid
 	req.Header.Set("X-Vault-Token", token)
 	resp, err := client.Do(req)
-	if err != nil {
-		return "", false, err
+	switch {
+	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist):
+		return r, errNotRunning
+	case errors.Is(err, fs.ErrPermission):
+		return r, errors.Unwrap(err)
+	case err != nil:
+		return r, errNotAgent
 	}
 	defer resp.Body.Close()
-	return resp.Header.Get(settingsHashHeader), resp.StatusCode != http.StatusForbidden, nil
+	if json.NewDecoder(resp.Body).Decode(&r) != nil || r.SettingsHash == "" {
+		return r, errNotAgent
+	}
+	return r, nil
 }
 
-// checkReport compares the running agent with c, whose hash is settingsHash, and asks it for mail that
-// it could not sign.
-func (c *config) checkReport(settingsHash string) (warnings []string, err error) {
+// splitNetwork returns the arguments for [net.Dial] that reach an address of the configuration.
+func splitNetwork(address string) (network, rest string) {
+	if path, ok := strings.CutPrefix(address, "unix:"); ok {
+		return "unix", path
+	}
+	return "tcp", address
+}
+
+// checkRunning returns a problem for each address of c that no agent serves. If there is none, it
+// compares the agent with c, whose hash is settingsHash, and warns of mail that it could not sign.
+func (c *config) checkRunning(ctx context.Context, settingsHash string) (problems []Problem, warnings []string) {
+	token := "none"
+	if c.MailServerTokenFile != "" {
+		token, _ = readSecret(c.MailServerTokenFile) // Check has just read it
+	}
 	var r report
-	isAccepted := true
-	if len(c.Listen) > 0 && !c.lacksClientToken() {
-		token := "none" // for a Unix socket
-		if c.MailServerTokenFile != "" {
-			if token, err = readSecret(c.MailServerTokenFile); err != nil {
-				return nil, err
+	for deadline := time.Now().Add(startTimeout); ; time.Sleep(startPollInterval) {
+		problems = nil
+		for _, address := range slices.Concat(c.Listen, c.Milter.Listen) {
+			var err error
+			if r, err = askAgent(address, token); err != nil {
+				problems = append(problems, Problem{Subject: "listen " + address, Err: err})
 			}
 		}
-		if r.SettingsHash, isAccepted, err = askKeyServer(c.Listen[0], token); err != nil {
-			return nil, err
+		if len(problems) == 0 {
+			break
+		}
+		if ctx.Err() != nil || time.Now().After(deadline) {
+			return problems, nil
 		}
 	}
-	if len(c.Milter.Listen) > 0 {
-		if r, err = askMilter(c.Milter.Listen[0]); err != nil {
-			return nil, err
-		}
-	}
-	if !isAccepted || r.SettingsHash != "" && r.SettingsHash != settingsHash {
+	if !r.AcceptsToken || r.SettingsHash != settingsHash {
 		warnings = append(warnings, "the running agent has older settings than its files. "+
 			"Run: systemctl restart authd-dns-agent")
 	}
 	for _, u := range r.Unsigned {
 		warnings = append(warnings, fmt.Sprintf("the agent %s. See %s in docs/how-to/runbook.md", u, u.Cause.IssueKind()))
 	}
-	return warnings, nil
+	return nil, warnings
 }

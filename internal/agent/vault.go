@@ -26,7 +26,8 @@ type vaultHandler struct {
 	// mailServerTokenHash is the SHA-256 hash of the token that clients must send, or nil if none
 	// is configured. Keys are then served only on Unix sockets, with any token.
 	mailServerTokenHash []byte
-	settingsHash        string // see [config.hash]
+	settingsHash        string           // see [config.hash]
+	unsigned            *unsignedCounter // the milter's, or nil
 
 	numUnavailableReplies atomic.Uint64 // replies without keys because no node answered or accepted the token
 }
@@ -78,8 +79,10 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		vault.WriteErrors(w, http.StatusForbidden, "permission denied: "+err.Error())
 		return
 	}
-	w.Header().Set(settingsHashHeader, h.settingsHash)
 	switch {
+	case r.Method == reportMethod:
+		h.writeReport(w, r)
+		return
 	case h.mailServerTokenHash == nil && !isFromUnixSocket(r):
 		// Status 404 would tell the mail server that the domain needs no signature.
 		vault.WriteErrors(w, http.StatusForbidden, "permission denied: "+errNoClientToken.Error())

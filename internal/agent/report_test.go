@@ -29,8 +29,8 @@ func TestCheckRecognizesAgent(t *testing.T) {
 	webServer.Start()
 	defer webServer.Close()
 
-	// After an upgrade, the new program checks an agent that still runs the old one.
-	const skippedByV015 = 0xc138a
+	otherServer := httptest.NewServer(http.NotFoundHandler())
+	defer otherServer.Close()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // do not wait for an agent that is starting
 	for _, tt := range []struct {
@@ -38,14 +38,14 @@ func TestCheckRecognizesAgent(t *testing.T) {
 		want          error
 	}{
 		{"the agent", startMilter(t, nil).address, nil},
-		{"an agent of v0.15.0", startOtherMilter(skippedByV015), nil},
-		{"a milter that skips fewer steps", startOtherMilter(skippedByV015 &^ milter.OptNoHelo), errNotAgent},
-		{"a milter that skips more steps", startOtherMilter(skippedByV015 | milter.OptNoBody), errNotAgent},
+		{"another milter that skips the same steps", startOtherMilter(skippedMilterSteps), errNotAgent},
+		{"another web server", otherServer.Listener.Addr().String(), errNotAgent},
 		{"a server that hangs up", webServer.Listener.Addr().String(), errNotAgent},
 	} {
 		c := config{Milter: milterConfig{Listen: []string{tt.address}}}
 		var got error
-		for _, p := range c.checkRunning(ctx) {
+		problems, _ := c.checkRunning(ctx, "")
+		for _, p := range problems {
 			got = p.Err
 			if !strings.Contains(p.Subject, tt.address) || p.Hint() == "" {
 				t.Errorf("%s: the problem has the subject %q and the hint %q, want the address and a remedy",
