@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"iter"
@@ -60,12 +61,15 @@ func TestLongListsDoNotKeepDomains(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return int64(m.HeapAlloc)
 	}
-	before := liveHeap()
+	before, numMeasured := liveHeap(), 0
 	domains := generateDomains(n, size, func() {
+		numMeasured++
 		if grown := liveHeap() - before; grown > n*size/2 {
 			t.Errorf("the heap has grown by %d bytes for domains of %d", grown, n*size)
 		}
 	})
-	printJSONArray(io.Discard, domains)
-	printDomainTable(io.Discard, domains, "", formatTestRow)
+	err := errors.Join(printJSONArray(io.Discard, domains), printDomainTable(io.Discard, domains, "", formatTestRow))
+	if err != nil || numMeasured != 2 {
+		t.Errorf("printing two lists: error = %v after %d measurements, want nil after 2", err, numMeasured)
+	}
 }

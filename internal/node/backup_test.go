@@ -3,6 +3,7 @@ package node
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 
 	"filippo.io/age"
 
+	"authd/cluster"
 	"authd/internal/cmdenv"
 	"authd/state"
 	"authd/state/accounts"
@@ -285,5 +287,29 @@ func TestDamagedSnapshotIsRejected(t *testing.T) {
 	}
 	if err := read(append(bytes.Clone(good), 'x')); err == nil {
 		t.Error("readState() with trailing bytes succeeded, want an error")
+	}
+}
+
+func TestBackupJobsFile(t *testing.T) {
+	m := lastBackupMarker{t.TempDir()}
+	if got := m.BackupJobs(); got != nil {
+		t.Errorf("BackupJobs() without a file = %v, want nil", got)
+	}
+	// v0.18.0 wrote this.
+	const text = `{"t1":{"CopyStartedAt":1,"CopyFailedAt":2,"SucceededAt":3,"CopiedAt":4}}`
+	path := filepath.Join(m.dir, "backup-jobs")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	want := map[string]cluster.BackupJob{"t1": {CopyStartedAt: 1, CopyFailedAt: 2, SucceededAt: 3, CopiedAt: 4}}
+	if got := m.BackupJobs(); !maps.Equal(got, want) {
+		t.Errorf("BackupJobs() = %v, want %v", got, want)
+	}
+	want["t2"] = cluster.BackupJob{SucceededAt: 5}
+	if err := m.SetBackupJobs(want); err != nil || !maps.Equal(m.BackupJobs(), want) {
+		t.Errorf("SetBackupJobs() = %v, and BackupJobs() = %v, want nil, %v", err, m.BackupJobs(), want)
+	}
+	if err := os.Truncate(path, 20); err != nil || m.BackupJobs() != nil {
+		t.Errorf("BackupJobs() of a truncated file = %v, %v, want nil", m.BackupJobs(), err)
 	}
 }
