@@ -56,6 +56,7 @@ type Member struct {
 	SoftwareVersion       string   `json:"software_version,omitempty" example:"v1.0.0" doc:"Release of authd that the node runs. Omitted if the node did not respond."`
 	Healthy               bool     `json:"healthy" doc:"Whether the node responded within one second and is not fenced."`
 	Joining               bool     `json:"joining,omitempty" doc:"Whether the node has joined but not yet caught up. If healthy is false, the node has not been started yet."`
+	PublishedAddresses    []string `json:"published_addresses,omitempty" doc:"Addresses of name servers that are known to lead to this node. Behind NAT or anycast, there may be none."`
 	WithdrawableAddresses []string `json:"withdrawable_addresses,omitempty" doc:"Addresses of name servers that authd withdraws by itself while the node fails. Omitted if authd knows none that only this node has, or if fewer than two other nodes would remain."`
 	Withdrawn             bool     `json:"withdrawn,omitempty" doc:"Whether those addresses are withdrawn now, from delegated domains' name servers and from the names of the API and the setup page."`
 	// NodeDownMark is nil unless an operator has marked the node down.

@@ -10,10 +10,10 @@ import (
 
 // UnsignedMail counts the messages that an agent deferred for one cause, because it may not sign them.
 type UnsignedMail struct {
-	Cause      UnsignedCause `json:"cause" enum:"client_deferred,forwarded_deferred,domain_deferred"`
+	Cause      UnsignedCause `json:"cause" enum:"client_deferred,forwarded_deferred"`
 	Count      uint64        `json:"count" doc:"Attempts since the agent started."`
 	AgeSeconds int64         `json:"age_seconds" doc:"Time since the last attempt."`
-	LastOrigin string        `json:"last_origin" example:"192.0.2.30" doc:"Where the last message came from: an address, or for domain_deferred the domain in From."`
+	LastOrigin string        `json:"last_origin" example:"192.0.2.30" doc:"Where the last message came from."`
 }
 
 // An UnsignedCause says why an agent may not sign a message.
@@ -25,7 +25,7 @@ const (
 	UnsignedClientDeferred UnsignedCause = "client_deferred"
 	// Received fields show an outside origin.
 	UnsignedForwardedDeferred UnsignedCause = "forwarded_deferred"
-	// No verified domain signs for From.
+	// No verified domain signs for From, which is then the origin. The status has only its issue.
 	UnsignedDomainDeferred UnsignedCause = "domain_deferred"
 )
 

@@ -20,18 +20,31 @@ type Condition struct {
 	NoLeader      bool `cbor:"12,keyasint,omitempty"` // it knows no leader
 	NoCertificate bool `cbor:"13,keyasint,omitempty"` // peers and API clients reject it
 	NoKEK         bool `cbor:"14,keyasint,omitempty"` // it cannot open private keys
+
+	// Stale is set from the node's start until it has caught up with a leader, while it is fenced, and
+	// when it has not caught up for ten seconds. Lagging is set if it has just failed to catch up for a
+	// request. A node tells its peers neither, because they compare log indexes instead.
+	Stale, Lagging bool `cbor:"-"`
 }
 
 // IsDetached reports whether a fault of the node itself keeps its data from being the cluster's.
 func (c Condition) IsDetached() bool { return c.Fenced || c.Disowned || c.CatchingUp }
 
-// MayLackChanges reports whether the node has any reason to doubt that its data is current.
+// MayLackChanges reports whether the node has any reason to doubt that its data is current. It must
+// then not deny that something exists, reject mail, approve a login's mail, or confirm a backup.
 func (c Condition) MayLackChanges() bool {
-	return c.IsDetached() || c.NoLeader || c.NoCertificate || c.Abstains
+	return c.IsDetached() || c.NoLeader || c.NoCertificate || c.Abstains || c.Stale || c.Lagging
 }
 
 // Condition returns this node's condition.
 func (n *Node) Condition() Condition {
+	c := n.DataCondition()
+	c.NoKEK = n.Keyring.CheckSealing() != nil
+	return c
+}
+
+// DataCondition is like [Node.Condition], but omits NoKEK, and so never waits for the keyring.
+func (n *Node) DataCondition() Condition {
 	return Condition{
 		Fenced:        n.fence.err() != nil,
 		Diverged:      n.fence.divergence() != nil,
@@ -40,7 +53,7 @@ func (n *Node) Condition() Condition {
 		CatchingUp:    n.checkHasServingData() != nil,
 		NoLeader:      n.Leader() == "",
 		NoCertificate: n.Certificates.checkIssued() != nil,
-		NoKEK:         n.Keyring.CheckSealing() != nil,
+		Stale:         time.Since(n.LastCaughtUp()) > staleAfter,
 	}
 }
 

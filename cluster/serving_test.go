@@ -204,9 +204,9 @@ func TestLastCaughtUpWaitsForCommittedEntries(t *testing.T) {
 		for i := range 30 {
 			index := addTenant(t, leader, fmt.Sprint("t", i))
 			for _, n := range c.nodes {
-				n.freshness = freshnessTracker{} // discard the cached result
-				if n.LastCaughtUp(t.Context()).IsZero() {
-					t.Fatalf("%s: LastCaughtUp() is zero, want the time of the check", n.config.ID)
+				n.freshness = freshnessTracker{} // discard the previous result
+				if err := n.CatchUp(t.Context()); n.LastCaughtUp().IsZero() {
+					t.Fatalf("%s: CatchUp() = %v, and LastCaughtUp() is zero, want the time of the call", n.config.ID, err)
 				}
 				if got := n.State().Index(); got < index {
 					t.Fatalf("%s: LastCaughtUp() is nonzero at index %d, want index %d or later",
@@ -221,7 +221,8 @@ func TestLastCaughtUpWaitsForCommittedEntries(t *testing.T) {
 			}
 		}
 		follower.freshness = freshnessTracker{}
-		if at := follower.LastCaughtUp(t.Context()); !at.IsZero() {
+		follower.TryCatchUp(t.Context())
+		if at := follower.LastCaughtUp(); !at.IsZero() {
 			t.Errorf("LastCaughtUp() without a leader = %v, want the zero time", at)
 		}
 	})

@@ -139,7 +139,8 @@ func (sim *simCluster) useKeysHourly(n *Node) {
 		case <-n.ctx.Done():
 			return
 		}
-		start := n.LastCaughtUp(n.ctx)
+		n.TryCatchUp(n.ctx)
+		start := n.LastCaughtUp()
 		sim.mu.Lock()
 		for d := range n.State().Domains(state.ID{}) {
 			for _, s := range d.SigningKeys() {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -15,7 +16,9 @@ func rcodeOf(t *testing.T, n *Node, name string) int {
 	query, err := new(dns.Msg).SetQuestion(name, dns.TypeA).Pack()
 	must(t, err)
 	var reply dns.Msg
-	must(t, reply.Unpack(zone.NewResponder(n.ZoneIndex(), "").Reply(nil, query, true)))
+	r := zone.NewResponder(n.ZoneIndex(), "")
+	r.BeginBatch(time.Now())
+	must(t, reply.Unpack(r.Reply(nil, query, true)))
 	return reply.Rcode
 }
 
@@ -52,8 +55,8 @@ func TestStaleNodeDoesNotDeny(t *testing.T) {
 				id := victim.config.ID
 				victim.WatchStaleness()
 				time.Sleep(time.Minute)
-				if got := rcodeOf(t, victim, unknownServerName); got != dns.RcodeNameError || victim.IsStale() {
-					t.Fatalf("idle node: RCODE %d, IsStale() = %t; want NXDOMAIN, false", got, victim.IsStale())
+				if got := rcodeOf(t, victim, unknownServerName); got != dns.RcodeNameError || victim.Condition().Stale {
+					t.Fatalf("idle node: RCODE %d, Stale = %t; want NXDOMAIN, false", got, victim.Condition().Stale)
 				}
 				end := tt.fault(c, victim)
 				leader := c.waitLeader(c.memberIDsExcept(id)...)
@@ -68,8 +71,8 @@ func TestStaleNodeDoesNotDeny(t *testing.T) {
 					time.Sleep(11 * time.Second)
 				}
 				for range 60 {
-					if got := rcodeOf(t, victim, name); got != dns.RcodeServerFailure || !victim.IsStale() {
-						t.Fatalf("during the fault: RCODE %d, IsStale() = %t; want SERVFAIL, true", got, victim.IsStale())
+					if got := rcodeOf(t, victim, name); got != dns.RcodeServerFailure || !victim.Condition().Stale {
+						t.Fatalf("during the fault: RCODE %d, Stale = %t; want SERVFAIL, true", got, victim.Condition().Stale)
 					}
 					if victim.TryCatchUp(t.Context()) {
 						t.Fatal("during the fault: TryCatchUp() = true, want false")
@@ -88,6 +91,26 @@ func TestStaleNodeDoesNotDeny(t *testing.T) {
 	}
 }
 
+func TestSlowDiskMakesNoNodeStale(t *testing.T) {
+	runCluster(t, 3, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		leader := c.settle()
+		follower := c.follower()
+		follower.WatchStaleness()
+		time.Sleep(2 * time.Second)
+		slow := func() error { time.Sleep(1500 * time.Millisecond); return nil }
+		follower.diskFaultHooks.log.Store(&slow)
+		defer follower.diskFaultHooks.log.Store(nil)
+		for i := range 150 {
+			addTenant(t, leader, fmt.Sprint("t", i))
+			if follower.Condition().Stale {
+				t.Fatalf("Stale = true after %d changes, of which the node has %d", i+1, follower.State().Index())
+			}
+			time.Sleep(200 * time.Millisecond)
+		}
+	})
+}
+
 func TestElectionMakesNoNodeStale(t *testing.T) {
 	runCluster(t, 3, func(t *testing.T, c *simCluster) {
 		c.startAll()
@@ -97,8 +120,8 @@ func TestElectionMakesNoNodeStale(t *testing.T) {
 		time.Sleep(time.Minute)
 		c.stop(leader.config.ID)
 		for range 300 {
-			if follower.IsStale() {
-				t.Fatal("IsStale() = true after the leader was stopped, want false")
+			if follower.Condition().Stale {
+				t.Fatal("Stale = true after the leader was stopped, want false")
 			}
 			time.Sleep(100 * time.Millisecond)
 		}

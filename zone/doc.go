@@ -45,7 +45,7 @@
 //     it could delay a query by 10 ms behind a computation.
 //   - An answer never crosses from one tenant to another. It follows CNAMEs and adds host addresses
 //     only within the zones of one tenant and the platform zones.
-//   - A server that may lack changes does not deny a new domain's names. See [Index.SetStale].
+//   - A server that may lack changes denies no name in a platform zone. See [Index.SetStaleAt].
 //   - Rate limits truncate replies and never drop them. UDP source addresses can be forged, so a
 //     client over its limit gets a short reply that makes a real resolver retry over TCP. See
 //     [RateLimit].

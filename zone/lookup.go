@@ -19,7 +19,7 @@ type zoneView struct {
 	// answersChildDSQuery is set if the query asks for DS records at the apex of a child zone. That
 	// name then exists in this zone even if it has no node here (RFC 4035, section 3.1.4.1).
 	answersChildDSQuery bool
-	isStale             bool // see [Index.SetStale]
+	isStale             bool // see [Index.SetStaleAt]
 }
 
 // A lookupStep tells the lookup loop how to continue after it has searched one zone.
@@ -38,7 +38,7 @@ const (
 func (idx *Index) lookup(q *parsedQuery, res *lookupResult) {
 	res.reset(q)
 	var v zoneView
-	v.isStale = idx.isStale.Load()
+	v.isStale = res.isStale
 	for {
 		n, knownDepth, ok := idx.locateName(&v, res.currentName, q.qtype == dnsdata.TypeDS)
 		if ok && res.cnameHops == 0 {
@@ -199,13 +199,13 @@ func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n n
 	if encloser == p.numLabels || v.answersChildDSQuery {
 		return v.addNegativeAnswer(res, OutcomeNoData)
 	}
-	if v.isStale && v.mayBelongToNewDomain(p) {
-		return res.failAsStale()
-	}
 	labels := p.name[p.suffixOffsets[encloser] : p.length-len(v.anchor.name)]
 	if n, ok := findWildcard(v.block, v.anchor.indexInBlock, p.suffixHashes[encloser], labels); ok {
 		res.setRateLimitKey(hashLabel(p.suffixHashes[encloser], []byte{'*'}))
 		return v.answerFromNode(q, res, n)
+	}
+	if v.isStale && v.mayBeNew(p) { // A wildcard comes first, because it must outlast a lost majority.
+		return res.failAsStale()
 	}
 	res.setRateLimitKey(p.suffixHashes[v.apexDepth])
 	return v.addNegativeAnswer(res, OutcomeNXDomain)
@@ -507,7 +507,7 @@ func (idx *Index) addHostAddresses(
 		}
 	}
 	var v zoneView
-	v.isStale = idx.isStale.Load()
+	v.isStale = res.isStale
 	n, _, ok := idx.locateName(&v, p, false)
 	isSameTenant := ok && res.hasChainTenant && readUint32(v.block, blockOffsetTenant) == res.chainTenant
 	if !ok || v.anchor.kind != anchorPlatformZone && !isSameTenant {
@@ -553,6 +553,7 @@ type lookupResult struct {
 	// isMinimalANY is set for an ANY query if the name has data. appendRecordSections then writes
 	// no answer records, and the caller adds a single HINFO record (RFC 8482, section 4.2).
 	isMinimalANY bool
+	isStale      bool // the responder sets it for a whole batch; see [Index.SetStaleAt]
 
 	rrsetRefs        [maxRRsetRefs]rrsetRef // in message order
 	numRefs          int

@@ -21,7 +21,7 @@ type Responder struct {
 	tsigHandler TSIGHandler // nil if there are no TSIG keys
 	queryQueue  *queryQueue // nil if queries are not logged
 
-	// beginBatch derives the fields after shared from it, once per batch.
+	// BeginBatch derives the fields after shared from it, once per batch.
 	shared        *responderShared // nil disables rate limits and cookies
 	cookieSecrets *CookieSecrets
 	uptime        int64  // nanoseconds since the server started
@@ -57,6 +57,7 @@ type extendedError uint16
 
 const (
 	edeNone             extendedError = 0 // the code for "Other Error", which is never sent
+	edeNotReady         extendedError = 14
 	edeNotAuthoritative extendedError = 20
 	edeNotSupported     extendedError = 21
 )
@@ -69,8 +70,10 @@ func newResponder(idx *Index, nsid string, shared *responderShared) *Responder {
 	return &Responder{index: idx, nsid: nsid[:min(len(nsid), MaxNSIDLength)], shared: shared}
 }
 
-// beginBatch caches the time and the cookie secrets for the next batch of messages.
-func (r *Responder) beginBatch(now time.Time) {
+// BeginBatch caches what depends on the time, and the cookie secrets, for the next batch of messages.
+// Without a call, r treats its index as current.
+func (r *Responder) BeginBatch(now time.Time) {
+	r.result.isStale = r.index.isStale(now)
 	if r.shared == nil {
 		return
 	}
@@ -211,6 +214,8 @@ func (r *Responder) chooseEDNSOptions(v queryVerdict, cookie cookieState, from *
 	switch {
 	case v == verdictStandardQuery && r.result.outcome == OutcomeRefused:
 		r.options.extendedError = edeNotAuthoritative
+	case v == verdictStandardQuery && r.result.outcome == OutcomeStale:
+		r.options.extendedError = edeNotReady
 	case v == verdictRefused || v == verdictNotImplemented:
 		r.options.extendedError = edeNotSupported
 	}

@@ -25,7 +25,7 @@ func newRateLimitedResponder(t testing.TB, c RateLimit) *Responder {
 	}
 	g.cookieSecrets.Store(&testCookieSecrets)
 	r := newResponder(newPacketTestIndex(t), "node-1", g)
-	r.beginBatch(testStartTime)
+	r.BeginBatch(testStartTime)
 	return r
 }
 
@@ -312,7 +312,7 @@ func TestSpoofedFloodIsNotAmplified(t *testing.T) {
 	attempts := 0
 	for i := range seconds * perSecond {
 		if i%batch == 0 { // a batch shares one clock reading
-			r.beginBatch(testStartTime.Add(time.Duration(i) * time.Second / perSecond))
+			r.BeginBatch(testStartTime.Add(time.Duration(i) * time.Second / perSecond))
 		}
 		reply := r.reply(buffer, message, udpQuerySource(fmt.Sprintf("192.0.2.%d", i%256)))
 		if len(reply) == 0 {

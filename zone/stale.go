@@ -1,11 +1,23 @@
 package zone
 
-import "authd/zone/dnsdata"
+import (
+	"time"
 
-// SetStale says whether the index may lack changes that other servers have. While it may, a query
-// for a name that a new domain could have gets SERVFAIL instead of a denial or a placeholder. A
-// resolver believes a denial, but asks another server after SERVFAIL.
-func (idx *Index) SetStale(isStale bool) { idx.isStale.Store(isStale) }
+	"authd/zone/dnsdata"
+)
+
+// SetStaleAt says from when on the index may lack changes that other servers have. It then answers
+// SERVFAIL in place of a placeholder, and of a denial in a platform zone. A resolver believes a denial,
+// but asks another server after SERVFAIL. An index for which it was never called is never stale.
+//
+// The argument is a time, so that a process that was suspended is stale from its first answer on.
+func (idx *Index) SetStaleAt(t time.Time) { idx.staleAt.Store(&t) }
+
+// isStale reports whether the index is stale at the given time.
+func (idx *Index) isStale(now time.Time) bool {
+	t := idx.staleAt.Load()
+	return t != nil && now.After(*t)
+}
 
 // servedEntry returns the version of z, which may be nil, that v serves. A stale index ignores
 // withdrawals; see [PlatformPlan.WhileStale].
@@ -16,24 +28,11 @@ func (v *zoneView) servedEntry(z *platformEntry) *platformEntry {
 	return z
 }
 
-// mayBelongToNewDomain reports whether p, which does not exist in v, is where a domain has its keys,
-// its bounce or tracking host, or its name servers.
-func (v *zoneView) mayBelongToNewDomain(p *hashedName) bool {
-	if v.anchor.kind == anchorDelegatedZone || p.numLabels <= v.apexDepth {
-		return false
-	}
+// mayBeNew reports whether a stale index must not deny p, which does not exist in v.
+func (v *zoneView) mayBeNew(p *hashedName) bool {
 	// Some resolvers minimize a query by asking for "_" below each ancestor (RFC 9156, section 2.1).
 	// They must get an answer even if all servers are stale. No target begins with an underscore.
-	if p.suffix(p.numLabels)[1] == '_' {
-		return false
-	}
-	belowApex := p.suffix(v.apexDepth + 1)
-	label := belowApex[1 : 1+belowApex[0]]
-	switch string(label) {
-	case "dkim", labelBounce, labelTracking:
-		return true
-	}
-	return v.platform.findNameServer(string(label)) != nil
+	return v.anchor.kind != anchorDelegatedZone && p.suffix(p.numLabels)[1] != '_'
 }
 
 // hasPlaceholder reports whether n's TXT record stands in for a domain's first key or its SPF

@@ -3,6 +3,9 @@ package zone
 import (
 	"slices"
 	"testing"
+	"time"
+
+	"github.com/miekg/dns"
 
 	"authd/zone/dnsdata"
 )
@@ -26,7 +29,7 @@ func newDomainPlans(t *testing.T) (cname, delegated Plan) {
 func TestStaleIndex(t *testing.T) {
 	cname, delegated := newDomainPlans(t)
 	current, stale := newTestIndex(t, cname, delegated), newTestIndex(t, cname, delegated)
-	stale.SetStale(true)
+	stale.SetStaleAt(time.Time{})
 	newID := expandDomainIDMacro("new")
 	for _, c := range []struct {
 		name  string
@@ -39,6 +42,9 @@ func TestStaleIndex(t *testing.T) {
 		{newID + ".bounce.p.example", dnsdata.TypeMX, true},
 		{newID + ".click.p.example", dnsdata.TypeA, true},
 		{newID + ".ns2.p.example", dnsdata.TypeAAAA, true},
+		{newID + ".ns3.p.example", dnsdata.TypeA, true},
+		{"2.default.spf.p.example", dnsdata.TypeTXT, true},
+		{"dkim.nothing.p.example", dnsdata.TypeTXT, true},
 		{"alias.send.customer.test", dnsdata.TypeA, true},
 		{"k3." + otherDomainID + ".dkim.p.example", dnsdata.TypeTXT, true},
 		{otherDomainID + ".bounce.p.example", dnsdata.TypeTXT, true},
@@ -56,9 +62,7 @@ func TestStaleIndex(t *testing.T) {
 		{"_." + otherDomainID + ".dkim.p.example", dnsdata.TypeA, false},
 		{"_.dkim.p.example", dnsdata.TypeA, false},
 		{testDomainID + ".ns2.p.example", dnsdata.TypeAAAA, false},
-		{newID + ".ns3.p.example", dnsdata.TypeA, false},
-		{newID + ".dmarc.p.example", dnsdata.TypeTXT, false},
-		{"dkim.nothing.p.example", dnsdata.TypeTXT, false},
+		{newID + ".dmarc.p.example", dnsdata.TypeTXT, true},
 		{"p.example", dnsdata.TypeSOA, false},
 		{"elsewhere.test", dnsdata.TypeA, false},
 	} {
@@ -71,6 +75,7 @@ func TestStaleIndex(t *testing.T) {
 			want = []string{"reply SERVFAIL"}
 		}
 		responder := NewResponder(stale, "")
+		responder.BeginBatch(testStartTime)
 		if got := sortedReplyLines(t, responder, name, c.typ); !slices.Equal(got, want) {
 			t.Errorf("%s %s: a stale index replies %q, want %q", c.name, c.typ, got, want)
 		}
@@ -81,18 +86,42 @@ func TestStaleIndex(t *testing.T) {
 	}
 }
 
+// A process that was suspended answers its queued queries before any goroutine could call SetStaleAt.
+func TestBatchAfterDeadlineIsStale(t *testing.T) {
+	idx := newTestIndex(t)
+	idx.SetStaleAt(testStartTime)
+	r := NewResponder(idx, "")
+	query := packTestQuery(t, "nothing.p.example.", dns.TypeA, withEDNS(1232))
+	for offset, want := range map[time.Duration]int{-time.Second: dns.RcodeNameError, time.Second: dns.RcodeServerFailure} {
+		r.BeginBatch(testStartTime.Add(offset))
+		var reply dns.Msg
+		if err := reply.Unpack(r.reply(nil, query, &querySource{})); err != nil || reply.Rcode != want {
+			t.Fatalf("%v after the deadline: RCODE %d, %v, want %d", offset, reply.Rcode, err, want)
+		}
+		isNotReady := slices.ContainsFunc(reply.IsEdns0().Option, func(o dns.EDNS0) bool {
+			ede, ok := o.(*dns.EDNS0_EDE)
+			return ok && ede.InfoCode == dns.ExtendedErrorCodeNotReady
+		})
+		if isNotReady != (offset > 0) {
+			t.Errorf("%v after the deadline: extended error Not Ready = %t, want %t", offset, isNotReady, offset > 0)
+		}
+	}
+}
+
 // A resolver may ask for each ancestor of a name, and give up at the first denial (RFC 8020).
 func TestStaleIndexDeniesNoAncestorOfANewName(t *testing.T) {
 	cname, delegated := newDomainPlans(t)
 	platform := mustRenderPlatform(t, testPlatform(t))
 	stale := newTestIndex(t)
-	stale.SetStale(true)
+	stale.SetStaleAt(time.Time{})
+	responder := NewResponder(stale, "")
+	responder.BeginBatch(testStartTime)
 	numAsked := 0
 	for _, p := range []Plan{cname, delegated} {
 		for _, s := range ServedRRsets(mustRender(t, p), mustRenderPool(t, testPool(t)), []*Platform{platform}) {
 			for name := range s.Owner.SuffixesBelow(dnsdata.Root) {
 				numAsked++
-				if got := sortedReplyLines(t, NewResponder(stale, ""), name, s.Type); got[0] == "reply NXDOMAIN aa" {
+				if got := sortedReplyLines(t, responder, name, s.Type); got[0] == "reply NXDOMAIN aa" {
 					t.Errorf("%s %s, on the way to %s: %q", name, s.Type, s.Owner, got)
 				}
 			}

@@ -356,7 +356,7 @@ func (s *Server) appendReplies(c *tcpConn, out *[]byte, off int) (next int, more
 	r := s.responders.Get().(*Responder)
 	defer s.responders.Put(r)
 	defer c.counters.addAndResetBatch(&r.batchStats)
-	r.beginBatch(time.Now())
+	r.BeginBatch(time.Now())
 	for c.numQueries < s.limits.maxQueriesPerConn && c.bufferedBytes-off >= lengthPrefixSize {
 		length := bigEndian16(c.buffer[off:])
 		size := min(length, maxTCPQuerySize)

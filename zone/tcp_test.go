@@ -447,7 +447,7 @@ func FuzzTCPStream(f *testing.F) {
 // expectedReplies returns the replies to the complete messages in stream, and reports whether a
 // message without a reply ends the connection.
 func expectedReplies(r *Responder, stream []byte) (replies [][]byte, endedEarly bool) {
-	r.beginBatch(time.Now())
+	r.BeginBatch(time.Now())
 	for len(stream) >= lengthPrefixSize {
 		length := int(binary.BigEndian.Uint16(stream))
 		stream = stream[lengthPrefixSize:]

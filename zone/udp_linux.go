@@ -199,7 +199,7 @@ func (w *udpWorker) serveBatch(fd, flags uintptr) bool {
 	}
 	// The clock is read only twice per batch, so all of its messages share one timestamp.
 	start := time.Now()
-	w.responder.beginBatch(start)
+	w.responder.BeginBatch(start)
 	w.sendBatch(fd, w.answerBatch(n))
 	w.counters.observeDuration(n, time.Since(start))
 	w.counters.addAndResetBatch(&w.responder.batchStats)

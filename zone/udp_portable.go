@@ -72,7 +72,7 @@ func (w *udpWorker) run() {
 			continue // the error concerns one datagram: it was too long, or its sender is gone
 		}
 		start := time.Now()
-		w.responder.beginBatch(start)
+		w.responder.BeginBatch(start)
 		source := newQuerySource(from.Addr(), false)
 		if isReflectionPort(from.Port()) {
 			w.responder.batchStats[droppedCounterIndex]++

@@ -36,7 +36,7 @@ func (h *Handler) catchUp(r *http.Request, caller request.Identity, isAuthentica
 	switch {
 	case caller.IsLocalRoot():
 		// An export or a mass restore makes a request for each domain, and each would wait.
-		return h.replica.IsStale() && !h.replica.TryCatchUp(ctx)
+		return h.replica.DataCondition().Stale && !h.replica.TryCatchUp(ctx)
 	case isAuthenticated:
 		// The sender request may come with the same token and from the same address, so a waiting
 		// request holds neither a slot of admission control nor one for anonymous clients.
@@ -59,7 +59,3 @@ func (h *Handler) catchUp(r *http.Request, caller request.Identity, isAuthentica
 	}
 	return false
 }
-
-// mayLackChanges reports whether this node cannot tell a missing object from one that it has not
-// heard of yet. The result holds for states that are read after the call.
-func (h *Handler) mayLackChanges() bool { return h.replica.IsStale() || h.replica.Leader() == "" }

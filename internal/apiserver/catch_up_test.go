@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/api"
@@ -225,6 +226,47 @@ func TestNodeThatMayLackChangesDeniesNothing(t *testing.T) {
 		}
 		if numRetries == 0 {
 			t.Errorf("%s: no operation asked for a retry, so the test shows nothing", doubt)
+		}
+	}
+}
+
+// Doubt only keeps a node from denying, rejecting and approving. Every other read that a current node
+// serves succeeds too, and the operations for mail never wait.
+func TestNodeThatMayLackChangesServesWhatItHas(t *testing.T) {
+	mayFail := map[string][]string{
+		"stale":     {"confirm-backup", "check-alignment", "sign-digest"},
+		"no leader": {"confirm-backup", "check-alignment"},
+	}
+	for doubt, exceptions := range mayFail {
+		numServed := 0
+		for id, pattern := range newTestEnv(t).Handler.Routes().Patterns() {
+			synctest.Test(t, func(t *testing.T) {
+				call := func(cause func(*testEnv)) (status int, elapsed time.Duration) {
+					env := newTestEnv(t)
+					d := env.AddSigningDomain("send.customer.example", api.ModeDelegated)
+					env.Tokens["link"] = env.AddSetupLink(d.ID)
+					c := env.routeCases()[pattern]
+					method, path, body := c.buildRequest(pattern, d, "x")
+					cause(env)
+					start := time.Now()
+					return env.callAs(c.callers[len(c.callers)-1], method, path, body).Code, time.Since(start)
+				}
+				want, usualTime := call(func(*testEnv) {})
+				if want >= 300 {
+					return
+				}
+				got, elapsed := call(doubts[doubt])
+				if (got == want) == slices.Contains(exceptions, id) {
+					t.Errorf("%s: %s = %d, and %d at a current node; want a difference only for %q", doubt, id, got, want, exceptions)
+				}
+				if slices.Contains(strings.Fields(ownCopyOperations), id) && elapsed > usualTime {
+					t.Errorf("%s: %s waited for %v", doubt, id, elapsed-usualTime)
+				}
+				numServed++
+			})
+		}
+		if numServed < 30 {
+			t.Errorf("%s: only %d operations succeed at a current node", doubt, numServed)
 		}
 	}
 }

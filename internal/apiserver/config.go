@@ -32,10 +32,9 @@ type Replica interface {
 	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	WaitApplied(ctx context.Context, index uint64) error
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
-	LastCaughtUp(ctx context.Context) time.Time
+	LastCaughtUp() time.Time
 	CatchUp(ctx context.Context) error
-	TryCatchUp(ctx context.Context) bool
-	IsStale() bool
+	Condition() cluster.Condition
 	APIEndpoints() []cluster.APIEndpoint
 	RecordSigner(c cluster.SignerContact)
 	RecordTokenUse(id string, at int64)

@@ -122,7 +122,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // serve serves r. Requests that share attempt catch up with the leader only once.
 func (h *Handler) serve(w http.ResponseWriter, r *http.Request, attempt *catchUpAttempt) {
-	mayLackChanges := h.mayLackChanges()
+	condition := h.replica.DataCondition()
 	st := h.replica.State()
 	out := request.NewStatusWriter(w, r)
 	header := out.Header()
@@ -163,14 +163,15 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request, attempt *catchUp
 	matched, routeErr := h.routes.Match(r)
 	if h.routes.CatchesUp(matched) {
 		attempt.once.Do(func() { attempt.failed = h.catchUp(r, caller, p == nil) })
-		mayLackChanges = attempt.failed || h.mayLackChanges()
+		condition = h.replica.DataCondition()
+		condition.Lagging = attempt.failed
 		st = h.replica.State()
 		header.Set("Authd-Raft-Index", strconv.FormatUint(st.Index(), 10))
 		caller, p = h.identify(st, r)
 	}
 	if requiresToken(r) {
 		if p != nil {
-			if mayLackChanges && p.Code == api.CodeUnauthorized && setup.MayBeNewLink(st, request.BearerToken(r)) {
+			if condition.MayLackChanges() && p.Code == api.CodeUnauthorized && setup.MayBeNewLink(st, request.BearerToken(r)) {
 				p = request.MayExistElsewhere("this setup link is unknown")
 			}
 			if p.Status == http.StatusUnauthorized {
@@ -190,7 +191,7 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request, attempt *catchUp
 	}
 	if p = routeErr; p == nil {
 		pattern = matched
-		p = h.routes.Serve(out, r, pattern, &request.Request{State: st, Caller: caller, MayLackChanges: mayLackChanges})
+		p = h.routes.Serve(out, r, pattern, &request.Request{State: st, Caller: caller, Condition: condition})
 	}
 	if p != nil {
 		if p.Status == http.StatusForbidden {

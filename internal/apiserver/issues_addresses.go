@@ -20,27 +20,44 @@ import (
 //	node-1  ns1: node-2       ns1: node-1
 //	node-2  ns2: node-1       ns2: node-2
 //
-// These commands go by a node's peer address. They never remove any other address, because a working
-// node may be behind it, through NAT or anycast.
+// These commands never remove an address that no node is known to have, because a working node may be
+// behind it, through NAT or anycast.
 
 // minPublishedNodes is how many nodes resolvers should know, so that any two can fail.
 const minPublishedNodes = 3
 
+// hasAddress reports whether ip leads to m. The leader records which node has an address to itself.
+// Any other address counts as that of the nodes whose peer address it is.
+func (f *facts) hasAddress(m cluster.MemberStatus, ip netip.Addr) bool {
+	for _, n := range f.st.PlatformConfig().PublishedNodes() {
+		if slices.Contains(n.Addresses, ip) {
+			return n.ID == m.ID
+		}
+	}
+	return m.PeerIP() == ip
+}
+
+// publishedAddresses returns the name servers' addresses that lead to m.
+func (f *facts) publishedAddresses(m cluster.MemberStatus) []netip.Addr {
+	isOthers := func(ip netip.Addr) bool { return !f.hasAddress(m, ip) }
+	return slices.DeleteFunc(f.st.PlatformConfig().PublishedAddresses(), isOthers)
+}
+
 // mayBeSilent reports whether no node is known to answer DNS at ip.
 func (f *facts) mayBeSilent(ip netip.Addr) bool {
-	return !slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool { return m.ServingDNS && m.PeerIP() == ip })
+	return !slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool { return m.ServingDNS && f.hasAddress(m, ip) })
 }
 
 // usableNodes returns the working nodes that have a public address, in the order in which they
 // joined. It omits those that are marked down, because they may lack keys.
 func (f *facts) usableNodes() (published, unpublished []cluster.MemberStatus) {
-	addresses := f.st.PlatformConfig().PublishedAddresses()
+	isPublic := func(ip netip.Addr) bool { return ip.IsValid() && !ip.IsPrivate() }
 	for _, m := range f.members {
-		switch ip := m.PeerIP(); {
-		case !m.Healthy || !m.ServingDNS || f.isMarkedDown(m.ID) || !ip.IsValid() || ip.IsPrivate():
-		case slices.Contains(addresses, ip):
+		switch {
+		case !m.Healthy || !m.ServingDNS || f.isMarkedDown(m.ID):
+		case slices.ContainsFunc(f.publishedAddresses(m), isPublic):
 			published = append(published, m)
-		default:
+		case isPublic(m.PeerIP()):
 			unpublished = append(unpublished, m)
 		}
 	}
@@ -51,28 +68,26 @@ func (f *facts) usableNodes() (published, unpublished []cluster.MemberStatus) {
 // or that says that the leader will, or "". The commands name only published nodes, because a firewall
 // may keep resolvers from the others.
 func (f *facts) withdrawalAdvice(absent string) string {
-	ip := f.node(absent).PeerIP()
 	published := f.st.PlatformConfig().PublishedNodes()
 	switch addresses := published.Withdrawable(absent); {
 	case f.self.NoLeader || published.Find(absent).Withdrawn:
 		return ""
 	case addresses != nil:
 		return " After a minute, authd withdraws " + joinAddresses(addresses) + " by itself."
-	case !f.mayBeSilent(ip):
-		return ""
 	}
+	isDead := func(a netip.Addr) bool { return f.hasAddress(f.node(absent), a) && f.mayBeSilent(a) }
 	isUnknown := func(a netip.Addr) bool {
-		return !slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool { return m.PeerIP() == a })
+		return !slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool { return f.hasAddress(m, a) })
 	}
 	others, _ := f.usableNodes()
 	var commands []string
 	for s := range f.st.PlatformConfig().PublicServers() {
-		if !slices.Contains(s.Addresses, ip) {
+		if !slices.ContainsFunc(s.Addresses, isDead) {
 			continue
 		}
 		rest := request.Strings(slices.DeleteFunc(slices.Clone(s.Addresses), f.mayBeSilent))
 		if len(rest) == 0 && len(others) > 0 {
-			rest = []string{others[len(others)-1].PeerIP().String()}
+			rest = request.Strings(f.publishedAddresses(others[len(others)-1]))
 		}
 		if len(rest) == 0 || slices.ContainsFunc(s.Addresses, isUnknown) {
 			rest = []string{"ADDRESSES-OF-OTHER-NODES"}

@@ -73,6 +73,12 @@ func TestFailedCopyStaysAnIssue(t *testing.T) {
 		}
 	}
 
+	save("backup", 0, "")
+	want("after a backup without a copy", false)
+	env.AdvanceTime(30 * time.Hour)
+	save("admin", 0, "")
+	want("after 30 hours in which only another job has saved", true)
+
 	save("backup", 0, "false")
 	want("after a failed copy", true)
 	save("admin", 0, "")

@@ -1,6 +1,7 @@
 package apiserver
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -60,7 +61,7 @@ func (l *issueList) addRedundancy() {
 	mayBeUnknown := slices.ContainsFunc(l.members, func(m cluster.MemberStatus) bool {
 		return !hasResponded(m) && !m.Joining && !l.isMarkedDown(m.ID)
 	})
-	l.addFailedBackupCopies(mayBeUnknown)
+	l.addFailingBackupJobs(mayBeUnknown)
 	switch kek := l.st.KEKVersion(); {
 	case mayBeUnknown:
 	case last.LastBackupAt.IsZero() && !l.hasCustomers():
@@ -77,10 +78,10 @@ func (l *issueList) addRedundancy() {
 	}
 }
 
-// addFailedBackupCopies adds an issue for each job whose last copy has failed, hangs or is overdue,
-// because its copies may be the only ones that leave the nodes. With mayBeUnknown, a silent node may know
-// of a later copy.
-func (l *issueList) addFailedBackupCopies(mayBeUnknown bool) {
+// addFailingBackupJobs adds an issue for each job that is overdue, or whose last copy has failed or
+// hangs, because its backups may be the only ones that leave the nodes. With mayBeUnknown, a silent node
+// may know of a later success.
+func (l *issueList) addFailingBackupJobs(mayBeUnknown bool) {
 	jobs := map[string]cluster.BackupJob{}
 	for _, m := range l.members {
 		for id, seen := range m.BackupJobs {
@@ -102,12 +103,13 @@ func (l *issueList) addFailedBackupCopies(mayBeUnknown bool) {
 		}
 		token, hasToken := l.st.Accounts().Token(id)
 		if failedAt == 0 || failedAt < job.SucceededAt {
-			// Other roles are a person's, who need not copy every night.
+			// Other roles are a person's, who need not save one every night.
 			isJob := hasToken && token.Role == accounts.RoleBackup && !token.IsExpired(l.st.Time())
-			copiedAt := time.Unix(0, job.CopiedAt).UTC()
-			if isJob && job.CopiedAt != 0 && l.now.Sub(copiedAt) >= maxBackupAge && !mayBeUnknown {
-				l.add(api.IssueBackupOverdue, id, "token %s last copied a backup elsewhere on %s",
-					id, copiedAt.Format(time.DateOnly)).Remedy = remedyBackupCopy
+			// Once a job has copied a backup elsewhere, one without a copy is no success.
+			savedAt := time.Unix(0, cmp.Or(job.CopiedAt, job.SucceededAt)).UTC()
+			if isJob && job.SucceededAt != 0 && l.now.Sub(savedAt) >= maxBackupAge && !mayBeUnknown {
+				l.add(api.IssueBackupOverdue, id, "the last complete backup of token %s was on %s",
+					id, savedAt.Format(time.DateOnly)).Remedy = remedyBackupCopy
 			}
 			continue
 		}

@@ -91,6 +91,11 @@ func (h *statusHandler) getStatus(ctx context.Context, _ *struct{}) (*struct{ Bo
 		StorageVersion:       viewStorageVersion(storage),
 		KEK:                  nodes.ViewKEK(f.st, f.members),
 	}
+	for i, s := range out.Signers {
+		// Generated clients reject a cause that the document does not list. Its issue reports this one.
+		isUnlisted := func(u api.UnsignedMail) bool { return u.Cause == api.UnsignedDomainDeferred }
+		out.Signers[i].Unsigned = slices.DeleteFunc(s.Unsigned, isUnlisted)
+	}
 	for _, m := range f.members {
 		if f.self.Fenced && m.Leader && m.Healthy {
 			out.LeaderID = m.ID // a fenced node receives no heartbeats
@@ -107,6 +112,7 @@ func (h *statusHandler) getStatus(ctx context.Context, _ *struct{}) (*struct{ Bo
 			Joining:         m.Joining,
 		}
 		published := f.st.PlatformConfig().PublishedNodes()
+		node.PublishedAddresses = request.Strings(f.publishedAddresses(m))
 		node.WithdrawableAddresses = request.Strings(published.Withdrawable(m.ID))
 		node.Withdrawn = published.Find(m.ID).Withdrawn
 		if mark, down := f.st.Nodes().MarkedDown(m.ID); down {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -303,12 +302,11 @@ func concernsNameServers(i api.Issue) bool {
 	return i.Kind == api.IssueDelegationWrong || i.Kind == api.IssueNoLeader
 }
 
-// nodesAt returns the nodes whose peer address is one of server's. Behind NAT or anycast, or with a
-// private network between the nodes, it finds none.
+// nodesAt returns the nodes that have one of server's addresses. Behind NAT or anycast, it finds none.
 func nodesAt(server api.NameServer, nodes []api.Member) []api.Member {
+	isServers := func(address string) bool { return slices.Contains(server.Addresses, address) }
 	return slices.DeleteFunc(slices.Clone(nodes), func(n api.Member) bool {
-		peer, err := netip.ParseAddrPort(n.PeerAddress)
-		return err != nil || !slices.Contains(server.Addresses, peer.Addr().String())
+		return !slices.ContainsFunc(n.PublishedAddresses, isServers)
 	})
 }
 

@@ -42,8 +42,8 @@ func TestNameServerAddAndSetReportTheirAction(t *testing.T) {
 
 func TestNameServerIsServingOnlyIfKnown(t *testing.T) {
 	nodes := []api.Member{
-		{ID: "node-1", PeerAddress: "[2001:db8::1]:7301", Healthy: true, ServesDNS: true},
-		{ID: "node-2", PeerAddress: "192.0.2.2:7301", Healthy: true},
+		{ID: "node-1", PublishedAddresses: []string{"2001:db8::1"}, Healthy: true, ServesDNS: true},
+		{ID: "node-2", PublishedAddresses: []string{"192.0.2.2"}, Healthy: true},
 	}
 	silent := []api.SecondaryZone{{Zone: "p-dns.test", Problem: "no response"}}
 	for want, server := range map[string]api.NameServer{

@@ -321,7 +321,11 @@ func (c *certRenewer) checkServed(ctx context.Context, st state.State, apex dnsd
 			}
 		}
 	}
-	return c.checkNodes(ctx, st)
+	// A withdrawn node may be dead for weeks. If the CA finds it silent, it asks another.
+	isWithdrawn := func(m cluster.Member) bool {
+		return c.Node.State().PlatformConfig().PublishedNodes().Find(m.ID).Withdrawn
+	}
+	return c.checkNodes(ctx, st, slices.DeleteFunc(c.Serving.List(), isWithdrawn))
 }
 
 // storeCertificate seals and stores cert, and proposes the other commands in the same log entry.

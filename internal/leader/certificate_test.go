@@ -244,6 +244,22 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 	}
 }
 
+func TestACMEChallengeDoesNotWaitForWithdrawnNode(t *testing.T) {
+	c := newFakeCA(t)
+	tm := c.leader.term.Load()
+	tm.Serving = oneStaleServer{c.fakeNode, "node-1"}
+	var nodes platform.PublishedNodes
+	var addresses []netip.Addr
+	for i := range 3 {
+		addresses = append(addresses, netip.AddrFrom4([4]byte{192, 0, 2, byte(101 + i)}))
+		nodes = append(nodes, platform.PublishedNode{ID: fmt.Sprint("node-", i+1), Addresses: addresses[i:][:1], Withdrawn: i == 0})
+	}
+	c.apply(platform.PutNameServer{Label: "ns1", Addresses: addresses}, platform.RecordPublishedNodes{Nodes: nodes})
+	if err := tm.certRenewer.checkServed(t.Context(), c.State(), parseName(t, "p-dns.test.")); err != nil {
+		t.Errorf("checkServed() with an old zone at a withdrawn node = %v, want nil", err)
+	}
+}
+
 func TestNoCertificateRequestForUnresolvableZone(t *testing.T) {
 	c := newFakeCA(t)
 	tm := c.leader.term.Load()

@@ -112,7 +112,7 @@ func nextMarks(st state.State, servers, fastest keys.Time, now time.Time) (state
 // If the nodes are hidden, fastest is the same time for the secondary that is furthest ahead.
 // Otherwise it is 0.
 func (t *term) serversUpTo(st state.State) (all, fastest keys.Time, blocker error) {
-	if blocker = t.checkNodes(t.ctx, st); blocker == nil {
+	if blocker = t.checkNodes(t.ctx, st, t.Serving.List()); blocker == nil {
 		all = st.KeyTime()
 	}
 	secondaries := t.secondaryMonitor.progress(st)
@@ -135,11 +135,10 @@ func (t *term) serversUpTo(st state.State) (all, fastest keys.Time, blocker erro
 	return all, fastest, blocker
 }
 
-// checkNodes returns an error unless all nodes that are not marked down serve every change in st.
-func (t *term) checkNodes(ctx context.Context, st state.State) error {
+// checkNodes returns an error unless all members serve every change in st.
+func (t *term) checkNodes(ctx context.Context, st state.State, members []cluster.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeCheckTimeout)
 	defer cancel()
-	members := t.Serving.List()
 	errs := make([]error, len(members))
 	var wg sync.WaitGroup
 	for i, m := range members {

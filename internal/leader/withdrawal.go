@@ -51,6 +51,7 @@ func (j *withdrawalJob) poll(elapsed time.Duration) {
 	works := make(map[string]bool) // false for a deleted node too
 	for _, m := range members {
 		_, isMarkedDown := st.Nodes().MarkedDown(m.ID)
+		m.Stale = false // only the leader reports it, and the index says more
 		isCurrent := !m.MayLackChanges() && m.AppliedIndex >= j.lastIndex
 		works[m.ID] = m.Healthy && m.ServingDNS && isCurrent && !isMarkedDown
 	}

@@ -201,8 +201,9 @@ func (w *outageWorld) pass(d time.Duration) {
 func (w *outageWorld) resolve(isStale bool, names ...string) (list []netip.Addr) {
 	if st := w.State(); st != w.indexed {
 		index := st.BuildDNSIndex()
-		index.SetStale(true)
+		index.SetStaleAt(time.Time{})
 		w.stale = zone.NewResponder(index, "")
+		w.stale.BeginBatch(time.Now())
 		w.fresh = zone.NewResponder(st.BuildDNSIndex(), "")
 		w.indexed = st
 	}

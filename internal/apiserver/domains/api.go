@@ -31,7 +31,7 @@ type Replica interface {
 	WaitApplied(ctx context.Context, index uint64) error
 	Leader() string
 	Condition() cluster.Condition
-	LastCaughtUp(ctx context.Context) time.Time
+	LastCaughtUp() time.Time
 }
 
 // Keyring is the subset of [keyring.Keyring] that this package uses. It generates IDs, and seals

@@ -20,12 +20,6 @@ const (
 	senderCacheControl = "private, max-age=60"
 	// senderStaleDirectives keeps mail flowing while no node responds (RFC 5861).
 	senderStaleDirectives = ", stale-while-revalidate=3600, stale-if-error=86400"
-	// maxAgeWithoutWaiting is the age of a node's data up to which it answers at once.
-	maxAgeWithoutWaiting = 5 * time.Second
-	// maxRejectionAge is the age of a node's data from which it defers mail instead of rejecting it.
-	maxRejectionAge = time.Minute
-	// catchUpTimeout is how long a node with older data waits for the leader before it answers.
-	catchUpTimeout = 200 * time.Millisecond
 )
 
 // A senderHandler tells applications how to send a message.
@@ -62,10 +56,13 @@ func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*sender
 		const format = "%q is not the domain of an email address, such as customer.example: %s"
 		return nil, request.InvalidField("domain", format, request.TruncateInput(in.Domain), err)
 	}
-	st, age := h.stateAndAge(ctx)
+	req := request.FromContext(ctx)
+	sinceCaughtUp := time.Since(h.replica.LastCaughtUp())
+	st := h.replica.State() // at least as new
+	age := max(0, min(sinceCaughtUp, h.now().Sub(request.UnixTime(st.Time()))))
 	query := state.SendQuery{Tenant: in.Tenant, From: from}
 	decision := st.Sending().Decide(query, request.ClusterTime(st, h.now()))
-	if decision.Action == state.ActionReject && h.mayBeOutdated(age) {
+	if decision.Action == state.ActionReject && req.Condition.MayLackChanges() {
 		decision.Action = state.ActionDefer // an outdated rejection would lose mail
 	}
 	out := &senderOutput{
@@ -89,15 +86,9 @@ func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*sender
 	}
 	if decision.Action != state.ActionSend {
 		out.Vary += ", Accept-Language"
-		out.Body.Problem = new(viewRefusal(st, query, &decision, request.FromContext(ctx).Language()))
+		out.Body.Problem = new(viewRefusal(st, query, &decision, req.Language()))
 	}
 	return out, nil
-}
-
-// mayBeOutdated reports whether the node, whose data has the given age, may have missed the end of
-// a suspension.
-func (h *senderHandler) mayBeOutdated(age time.Duration) bool {
-	return age >= maxRejectionAge || h.replica.Condition().MayLackChanges()
 }
 
 // viewRefusal puts into words why the decision for q is not to send.
@@ -130,20 +121,4 @@ func nilIfEmpty(s string) *string {
 		return nil
 	}
 	return &s
-}
-
-// stateAndAge returns the node's state, and an upper bound on how far it lags behind the leader's.
-func (h *senderHandler) stateAndAge(ctx context.Context) (state.State, time.Duration) {
-	canceled, cancel := context.WithCancel(context.Background())
-	cancel()
-	age := time.Since(h.replica.LastCaughtUp(canceled))
-	if age > maxAgeWithoutWaiting && h.replica.Leader() != "" {
-		// The node may only have been idle, because it asks the leader on demand.
-		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
-		defer cancel()
-		age = time.Since(h.replica.LastCaughtUp(ctx))
-	}
-	st := h.replica.State()
-	sinceLastChange := h.now().Sub(request.UnixTime(st.Time()))
-	return st, max(0, min(age, sinceLastChange))
 }

@@ -103,7 +103,7 @@ func (h *API) stateWithEvent(ctx context.Context, seq int64, hash string) (state
 	defer cancel()
 	for head, _ := st.AuditLog().Head(); uint64(seq) > head; head, _ = st.AuditLog().Head() {
 		if h.Replica.WaitApplied(waitCtx, st.Index()+1) != nil {
-			if h.Replica.LastCaughtUp(ctx).Before(start) || h.Replica.State().Index() > st.Index() {
+			if h.Replica.LastCaughtUp().Before(start) || h.Replica.State().Index() > st.Index() {
 				return st, request.NoLeader(time.Second,
 					"this node is not in sync with the leader, and does not have event %d; retry on another node", seq)
 			}

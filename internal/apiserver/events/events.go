@@ -35,7 +35,7 @@ type API struct {
 type Replica interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
-	LastCaughtUp(ctx context.Context) time.Time
+	LastCaughtUp() time.Time
 }
 
 // Register adds the operations for events and webhooks to routes.

@@ -71,9 +71,12 @@ func (a *API) registerBackups(routes *request.Routes) {
 		"`GET /v1/status` reports an issue if the last confirmed backup is old, or requires a key-encryption key",
 		"that has been replaced. `authd backup save` calls this operation automatically.",
 	), func(ctx context.Context, in *confirmBackupRequest) (*struct{}, error) {
-		a.awaitElection(ctx)
-		if err := a.checkDataIsCurrent(); err != nil {
-			return nil, err
+		// The node may have caught up since the download. It delivers such a backup all the same, because
+		// it may hold the only good copy.
+		if _, ok := a.outdatedDownloads.Load(request.FromContext(ctx).Caller.ID); ok || !a.awaitCurrentData(ctx) {
+			return nil, request.Conflict("", "the backup may lack changes, because %s "+
+				"is not up to date; see authd status. Unless you have stopped the other nodes for a restore, "+
+				"save another one from a healthy node", a.NodeID)
 		}
 		if a.BackupHistory == nil {
 			return nil, nil
@@ -131,24 +134,20 @@ const (
 	electionPollInterval = 100 * time.Millisecond
 )
 
-// awaitElection waits briefly for a leader, so that a routine election does not fail a backup.
-func (a *API) awaitElection(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, electionWaitTimeout)
-	defer cancel()
-	for a.Node.Leader() == "" && ctx.Err() == nil {
-		time.Sleep(electionPollInterval)
+// awaitCurrentData reports whether this node has all changes. It waits briefly for a leader, so that
+// a routine election does not fail a backup.
+func (a *API) awaitCurrentData(ctx context.Context) bool {
+	req := request.FromContext(ctx)
+	if req.Condition.NoLeader {
+		ctx, cancel := context.WithTimeout(ctx, electionWaitTimeout)
+		defer cancel()
+		for !a.Node.TryCatchUp(ctx) && ctx.Err() == nil {
+			time.Sleep(electionPollInterval)
+		}
+		req.Condition = a.Node.DataCondition()
+		req.Condition.Lagging = ctx.Err() != nil
 	}
-}
-
-// checkDataIsCurrent returns an error if this node knows that its data may not be the cluster's. Its
-// backups then do not count. It still delivers them, because it may hold the only good copy.
-func (a *API) checkDataIsCurrent() error {
-	if a.Node.Condition().MayLackChanges() {
-		return request.Conflict("", "the backup may lack changes, because %s "+
-			"is not up to date; see authd status. Unless you have stopped the other nodes for a restore, "+
-			"save another one from a healthy node", a.NodeID)
-	}
-	return nil
+	return !req.Condition.MayLackChanges()
 }
 
 // oldestKEKVersion returns the oldest version of the key-encryption key that st needs, or 0 if it
@@ -172,6 +171,11 @@ func (a *API) getBackup(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer a.SnapshotDownloadSlots.Release(caller.ID, 1)
+	if a.awaitCurrentData(r.Context()) {
+		a.outdatedDownloads.Delete(caller.ID)
+	} else {
+		a.outdatedDownloads.Store(caller.ID, true)
+	}
 	// A backup has all private keys, although they are encrypted.
 	cluster.LogAlways(a.Logger, "saving snapshot of the cluster state", "token", caller.ID, "from", caller.ClientAddr)
 	w.Header().Set("Content-Type", "application/octet-stream")

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/api"
@@ -31,17 +32,25 @@ func TestBackupIsRecordedOnlyWhenConfirmed(t *testing.T) {
 }
 
 func TestBackupOfStaleNodeIsNotRecorded(t *testing.T) {
-	for name, c := range map[string]cluster.Condition{"fenced": {Fenced: true}, "no leader": {NoLeader: true}} {
-		t.Run(name, func(t *testing.T) {
+	for name, c := range map[string]cluster.Condition{
+		"fenced":    {Fenced: true},
+		"no leader": {NoLeader: true},
+		"stale":     {Stale: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
 			env := servertest.New(t)
 			history := &fakeBackupHistory{}
 			env.Configure(func(c *apiserver.Config) { c.BackupHistory = history })
 			env.NodeCondition = c
+			env.MustDo(http.StatusConflict, "POST", "/v1/cluster/backup/confirm", "")
 			env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
+			env.NodeCondition = cluster.Condition{} // too late for that download
 			env.MustDo(http.StatusConflict, "POST", "/v1/cluster/backup/confirm", "")
 			if !history.savedAt.IsZero() {
-				t.Errorf("backup time = %s, want zero", history.savedAt)
+				t.Errorf("%s: backup time = %s, want zero", name, history.savedAt)
 			}
+			env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
+			env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/backup/confirm", "")
 		})
 	}
 }

@@ -37,12 +37,15 @@ type API struct {
 	Now                   func() time.Time
 
 	backupJobsMu sync.Mutex // serializes the changes to BackupHistory's jobs
+	// outdatedDownloads holds the IDs of the callers whose last backup from this node may lack changes.
+	outdatedDownloads sync.Map
 }
 
 // Node is the subset of [cluster.Node] that this package uses. The methods are documented there.
 type Node interface {
 	Leader() string
-	Condition() cluster.Condition
+	DataCondition() cluster.Condition
+	TryCatchUp(ctx context.Context) bool
 	Invite(ctx context.Context, actor cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error)
 	ConfirmTime(ctx context.Context, actor cluster.Actor, confirmed time.Time) error
 }

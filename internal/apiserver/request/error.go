@@ -73,7 +73,7 @@ func MayExistElsewhere(denial string) *Error {
 // withoutUnsureDenial returns p, or its replacement if p is a 404 error that may be wrong. After a
 // proposal, the log has decided.
 func (r *Request) withoutUnsureDenial(p *Error) *Error {
-	if p.Status != http.StatusNotFound || !r.MayLackChanges || p.isPurged || r.isPartlyCommitted {
+	if p.Status != http.StatusNotFound || !r.Condition.MayLackChanges() || p.isPurged || r.isPartlyCommitted {
 		return p
 	}
 	return MayExistElsewhere(p.Detail)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/internal/i18n"
 	"authd/internal/mail/vault"
 	"authd/state"
@@ -26,9 +27,9 @@ type Request struct {
 	// PreviewWarnings appear in a dry run and in a request for confirmation, but do not cause one.
 	PreviewWarnings []string
 
-	// MayLackChanges is set if State may lack objects that other nodes have: the node is stale, has
-	// no leader, or failed to catch up for this request.
-	MayLackChanges bool
+	// Condition is that of the node just before it read State. Handlers ask only it whether State may
+	// lack changes.
+	Condition cluster.Condition
 
 	Caller         Identity
 	State          state.State // the state when the request arrived, or when Edit retried it

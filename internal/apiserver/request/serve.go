@@ -37,7 +37,7 @@ func (rs *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 }
 
 // Serve checks r against the route's access and limits, and calls the route's handler. req must
-// have its State, MayLackChanges and Caller. If Serve returns an error, it has not called the
+// have its State, Condition and Caller. If Serve returns an error, it has not called the
 // handler, and the caller must write the error.
 func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, req *Request) *Error {
 	req.writer = w

@@ -283,7 +283,7 @@ func (r *Replica) StorageVersion(context.Context) cluster.StorageVersionStatus {
 }
 
 // LastCaughtUp returns the time r.Lag ago.
-func (r *Replica) LastCaughtUp(context.Context) time.Time { return time.Now().Add(-r.Lag) }
+func (r *Replica) LastCaughtUp() time.Time { return time.Now().Add(-r.Lag) }
 
 // Sign signs digest in the test's own process.
 func (r *Replica) Sign(_ context.Context, _ string, pair *keys.Pair, digest []byte) ([]byte, error) {
@@ -301,8 +301,15 @@ func (r *Replica) Leader() string {
 // Issues returns none. Those of a member are in r.Members.
 func (r *Replica) Issues() []cluster.Issue { return nil }
 
-// Condition returns r.NodeCondition.
-func (r *Replica) Condition() cluster.Condition { return r.NodeCondition }
+// Condition returns r.NodeCondition. The node is also stale if r.Lag exceeds ten seconds.
+func (r *Replica) Condition() cluster.Condition {
+	c := r.NodeCondition
+	c.Stale = c.Stale || r.Lag > 10*time.Second
+	return c
+}
+
+// DataCondition is like Condition.
+func (r *Replica) DataCondition() cluster.Condition { return r.Condition() }
 
 // Stats returns r.NodeStats.
 func (r *Replica) Stats() cluster.Stats { return r.NodeStats }

@@ -73,9 +73,6 @@ func (r *Replica) APIEndpoints() (list []cluster.APIEndpoint) {
 	return list
 }
 
-// IsStale reports whether r.Lag exceeds ten seconds.
-func (r *Replica) IsStale() bool { return r.Lag > 10*time.Second }
-
 // PropagationWait reports that no name server is behind.
 func (r *Replica) PropagationWait() time.Duration { return 0 }
 

@@ -13,9 +13,7 @@ import (
 
 // An alignmentHandler tells mail servers whether a tenant's message would pass DMARC as another
 // tenant.
-type alignmentHandler struct {
-	replica Replica
-}
+type alignmentHandler struct{}
 
 func (h *alignmentHandler) Register(routes *request.Routes) {
 	request.Register(routes, request.Op("check-alignment", "GET /v1/alignment",
@@ -56,7 +54,7 @@ func (h *alignmentHandler) checkAlignment(
 	// A stale node would treat a new domain as unknown, which would let an attacker forge it.
 	req := request.FromContext(ctx)
 	_, hasData := req.State.PlatformConfig().FirstZone()
-	if !hasData || req.MayLackChanges || h.replica.Condition().MayLackChanges() {
+	if !hasData || req.Condition.MayLackChanges() {
 		return nil, request.NoLeader(5*time.Second, "this node's data may be out of date; retry on another node")
 	}
 

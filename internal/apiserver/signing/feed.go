@@ -168,12 +168,12 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 		out.Lease = lease
 		readAt := time.Now()
 		if len(f.items) > 0 || out.StartsFullList || f.hasMore {
-			out.Nodes = h.listNodes(req.Caller)
+			out.Nodes = h.listNodes(req)
 			return request.Reply(out), nil
 		}
 		if !h.waitForChange(ctx, st.Index()+1, readAt.Add(minFeedReadInterval), deadline) {
 			out.Lease.AgeSeconds += int64(time.Since(readAt) / time.Second)
-			out.Nodes = h.listNodes(req.Caller)
+			out.Nodes = h.listNodes(req)
 			return request.Reply(out), nil
 		}
 	}
@@ -192,8 +192,8 @@ func (h *keyFeedHandler) addKeys(r *request.Request, item *api.FromDomainKeys, d
 
 // listNodes returns the cluster's nodes, or nil if this node may not know them. Its list could then
 // bring back a deleted node, and hide the only one that works. A tenant does not learn of the nodes.
-func (h *keyFeedHandler) listNodes(caller request.Identity) (list []api.NodeEndpoint) {
-	if h.Replica.IsStale() || caller.Token != nil && caller.Token.Tenant != "" {
+func (h *keyFeedHandler) listNodes(req *request.Request) (list []api.NodeEndpoint) {
+	if req.Condition.Stale || req.Caller.Token != nil && req.Caller.Token.Tenant != "" {
 		return nil
 	}
 	for _, e := range h.Replica.APIEndpoints() {

@@ -104,7 +104,7 @@ func deferralReason(c state.Choice, from dnsdata.Name) string {
 // writeNoSigningDomain replies that no domain signs for the requested name, which allows the mail
 // server to reject the message. A node that may be missing recent domains replies 503 instead.
 func (h *keyHandler) writeNoSigningDomain(w http.ResponseWriter, req *keyRequest, unsigned state.UnsignedReason) {
-	if req.MayLackChanges || h.Replica.Condition().MayLackChanges() {
+	if req.Condition.MayLackChanges() {
 		w.Header().Set("Retry-After", "5")
 		vault.WriteErrors(w, http.StatusServiceUnavailable,
 			"this node's data may be out of date; retry on another node")

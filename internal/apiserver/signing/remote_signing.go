@@ -20,10 +20,6 @@ import (
 // message, and the node signs it if an ordinary token with the same limits could fetch the key. An
 // attacker who compromises such a mail server can sign only until the token is revoked.
 
-// maxSigningStaleness is how long a node keeps signing while it may be missing recent changes, such
-// as a token's revocation.
-const maxSigningStaleness = 10 * time.Second
-
 // A signatureHandler signs message digests for mail servers that hold no private keys.
 type signatureHandler struct {
 	*keyHandler
@@ -64,7 +60,7 @@ func (h *signatureHandler) sign(
 			"remote signing requires a token with key_location=nodes; with this token, fetch the private "+
 				"keys (GET /v1/dkim/{domain}) and sign on the mail server")
 	}
-	pair, err := h.authorize(ctx, req, &in.Body)
+	pair, err := h.authorize(req, &in.Body)
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +77,7 @@ func (h *signatureHandler) sign(
 	if err != nil {
 		return nil, err
 	}
-	if _, err := h.authorize(ctx, req, &in.Body); err != nil {
+	if _, err := h.authorize(req, &in.Body); err != nil {
 		// The token may have been revoked while the signature was queued.
 		return nil, err
 	}
@@ -90,16 +86,11 @@ func (h *signatureHandler) sign(
 
 // authorize returns the requested key after checking that this node is up to date and that the
 // caller's token is still valid and may use the key.
-func (h *signatureHandler) authorize(
-	ctx context.Context, req *request.Request, in *api.SignRequest,
-) (*keys.Pair, error) {
-	if caughtUpAt := h.Replica.LastCaughtUp(ctx); time.Since(caughtUpAt) > maxSigningStaleness {
-		since := "since it started"
-		if !caughtUpAt.IsZero() {
-			since = "for " + time.Since(caughtUpAt).Round(time.Second).String()
-		}
-		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node has not been in "+
-			"sync with the leader %s, so it may not know about revoked tokens; retry on another node", since)
+func (h *signatureHandler) authorize(req *request.Request, in *api.SignRequest) (*keys.Pair, error) {
+	req.Condition = h.Replica.DataCondition()
+	if req.Condition.Stale { // a node without a leader goes on, so that an election defers no mail
+		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node is not in "+
+			"sync with the leader, so it may not know about revoked tokens; retry on another node")
 	}
 	if err := req.Reauthenticate(h.Replica.State(), h.Now()); err != nil {
 		return nil, err

@@ -44,10 +44,9 @@ type Replica interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
 	CatchUp(ctx context.Context) error
-	LastCaughtUp(ctx context.Context) time.Time
-	IsStale() bool
+	LastCaughtUp() time.Time
 	APIEndpoints() []cluster.APIEndpoint
-	Condition() cluster.Condition
+	DataCondition() cluster.Condition
 	Stats() cluster.Stats
 	RecordSigner(c cluster.SignerContact)
 }
@@ -58,11 +57,8 @@ func (a *API) Register(routes *request.Routes) {
 	keyServer.Register(routes)
 	(&signatureHandler{keyHandler: keyServer}).Register(routes)
 	(&keyFeedHandler{keyServer}).Register(routes)
-	(&alignmentHandler{a.Replica}).Register(routes)
+	new(alignmentHandler).Register(routes)
 }
-
-// freshnessTimeout is how long a request waits for the leader to confirm that this node is current.
-const freshnessTimeout = 250 * time.Millisecond
 
 // maxUnrefinedAge is the age, in seconds, up to which a better estimate is not worth its cost.
 const maxUnrefinedAge = 10
@@ -72,14 +68,13 @@ const maxUnrefinedAge = 10
 // has arrived. That also protects the clients that ignore leases and do not cache.
 func (a *API) newLease(ctx context.Context) (api.Lease, *request.Error) {
 	req := request.FromContext(ctx)
-	ctx, cancel := context.WithTimeout(ctx, freshnessTimeout)
-	defer cancel()
-	caughtUpAt := a.Replica.LastCaughtUp(ctx) // before the state, which is then at least as new
+	req.Condition = a.Replica.DataCondition()
+	caughtUpAt := a.Replica.LastCaughtUp() // before the state, which is then at least as new
 	st := a.Replica.State()
 	if err := req.Reauthenticate(st, a.Now()); err != nil {
 		return api.Lease{}, err
 	}
-	if a.Replica.IsStale() && a.Replica.Condition().Disowned {
+	if req.Condition.Stale && req.Condition.Disowned {
 		// The cluster goes on without this node, which will never hear of a revocation.
 		return api.Lease{}, staleNodeError()
 	}
