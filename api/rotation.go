@@ -54,14 +54,14 @@ type Rotation struct {
 	StartedAt  time.Time  `json:"started_at"`
 	FinishedAt *time.Time `json:"finished_at" doc:"Null while the rotation runs."`
 	Canceled   bool       `json:"canceled"`
-	Revoking   bool       `json:"revoking,omitempty" doc:"Whether an emergency has finished, but name servers or caches may still have the stolen keys. Lists assume that changes reach all name servers."`
+	Revoking   bool       `json:"revoking,omitempty" doc:"Whether an emergency has finished, but name servers or caches may still have the stolen keys. Once it ends, it never begins again."`
 
 	TotalDomains     int `json:"total_domains" doc:"Number of selected domains, without the skipped ones. An estimate during the first moments."`
 	DoneDomains      int `json:"done_domains" doc:"Number of domains that have switched. In an emergency, a good key signs there."`
 	PostponedDomains int `json:"postponed_domains" doc:"Number of domains that lack a record for the next key. In an emergency, also deleted ones."`
-	SkippedDomains   int `json:"skipped_domains,omitempty" doc:"Number of domains that had no key to replace, such as pending ones."`
+	SkippedDomains   int `json:"skipped_domains,omitempty" doc:"Number of domains that had no key to replace, such as pending or purged ones."`
 
-	Postponed []PostponedDomain `json:"postponed,omitempty" doc:"Up to 20 postponed domains that have still not switched. Omitted in lists, and for an emergency, whose exposure names them."`
+	Postponed []PostponedDomain `json:"postponed,omitempty" doc:"Up to 20 postponed domains that have still not switched. For an emergency, up to 1,000, without those in exposure.stopped. Omitted in lists."`
 
 	Exposure *Exposure `json:"exposure,omitempty" doc:"Present for an emergency, except in lists."`
 }

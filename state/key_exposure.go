@@ -131,10 +131,12 @@ func (st State) HasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
 		// This includes even a key that was published between the start of r and its visit.
 		return true
 	}
-	wasImported := s.Key.Imported || d.isExtraSlot(s.Selector) // also after its revocation
-	isSpared := r.Leak == LeakGenerated && wasImported
+	isSpared := r.Leak == LeakGenerated && d.WasImported(s)
 	return s.FirstSigned != 0 && s.FirstSigned < r.Before && !isSpared
 }
+
+// WasImported reports whether the key of s, a slot of d, is imported, or was before its revocation.
+func (d *Domain) WasImported(s *keys.Slot) bool { return s.Key.Imported || d.isExtraSlot(s.Selector) }
 
 // selectorOfKey returns the selector at which d or its customer publishes key, or "".
 func (d *Domain) selectorOfKey(key health.KeyHash) string {
@@ -167,6 +169,13 @@ func (st State) isInEmergency(d *Domain) bool {
 		}
 	}
 	return len(d.leakedKeys().Pasted) > 0
+}
+
+// awaitsOnlyCopies reports whether d signs with no leaked key, but its customer has pasted one.
+func (d *Domain) awaitsOnlyCopies() bool {
+	isLeaked := func(s keys.Slot) bool { return s.Leaked }
+	return d.exposedSince != 0 && d.neededRing().Active() >= 0 &&
+		!slices.ContainsFunc(d.SigningKeys(), isLeaked) && len(d.leakedKeys().Pasted) > 0
 }
 
 // hasGoodKey reports whether r, a ring of d, has an active key that is secret and that receivers

@@ -28,7 +28,7 @@ import (
 //
 // That is a planned rotation. An emergency is a rotation for stolen keys, and its visit marks them
 // as leaked. Neither kind waits until the old keys are revoked, so forged mail may still verify
-// after an emergency has finished. [State.Exposure] says for how long.
+// after an emergency has finished. [KeyStatus.RotationExposedUntil] says for how long.
 //
 // [RequestRotation] needs no Rotation. It leaves a request that belongs to the domain itself.
 
@@ -52,6 +52,10 @@ type Rotation struct {
 	// Counts covers only the visited domains. Waiting is normally counted from the open requests,
 	// so it is 0 here unless the rotation was canceled. See [KeyStatus.RotationProgress].
 	Counts Progress `cbor:"11,keyasint"`
+	// Revoked is set by [ConfirmRevocation]. CachedUntil is the Unix time until which caches may hold
+	// a key that was revoked late, or that a customer had pasted with a long TTL.
+	Revoked     bool  `cbor:"12,keyasint,omitzero" since:"6"`
+	CachedUntil int64 `cbor:"13,keyasint,omitzero" since:"6"`
 }
 
 // A RotationSpec holds the parameters of a [Rotation].
@@ -117,8 +121,8 @@ type Progress struct {
 	// record for another key. They switch when they get one. In an emergency, these are all domains
 	// that are left without a good key, including deleted ones.
 	NeedCustomer int `cbor:"3,keyasint"`
-	// Skipped counts the domains that had no key to replace, such as pending ones. A planned rotation
-	// also skips those that are deleted before they switch.
+	// Skipped counts the domains that had no key to replace, such as pending ones, and those that were
+	// purged before they switched. A planned rotation skips deleted ones too.
 	Skipped int `cbor:"4,keyasint,omitzero" since:"5"`
 }
 
@@ -286,6 +290,9 @@ func (w *writer) closeRequests(d *Domain) {
 			if !isSkipped && !w.hasGoodKey(d, d.neededRing()) {
 				w.rotations.edit(order.ID).Counts.NeedCustomer++
 			}
+			if d.LeakCachedUntil > max(w.time, order.CachedUntil) && !w.version5StoresNoEnd() {
+				w.rotations.edit(order.ID).CachedUntil = d.LeakCachedUntil
+			}
 			return true
 		}
 		isDue, canRotate := false, false
@@ -325,7 +332,7 @@ func (w *writer) abandonRequests(d *Domain) {
 	for _, q := range d.requests {
 		switch r := w.rotations.find(q.rotation); {
 		case r == nil || r.FinishedAt != 0:
-		case r.IsEmergency():
+		case r.IsEmergency() && w.version5CountsPurgedAsStuck():
 			w.rotations.edit(r.ID).Counts.NeedCustomer++
 		default:
 			w.countSkipped(r.ID)

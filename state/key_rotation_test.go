@@ -99,16 +99,6 @@ func (f *fixture) wantSwitched(want int) {
 	}
 }
 
-func TestPurgedDomainHasNotSwitchedInEmergency(t *testing.T) {
-	f := newFixtureWithDomains(t, 1)
-	id := f.startRotation(emergencyFor(testID(1), LeakAll))
-	f.wantProgress(id, Progress{Total: 1, Waiting: 1}, false)
-	f.entryTemplate.Reason = "the customer has left"
-	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
-	f.mustApply(AdvanceRotations{})
-	f.wantProgress(id, Progress{Total: 1, NeedCustomer: 1}, true)
-}
-
 func TestPurgedDomainIsSkippedInPlannedRotation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	id := f.startRotation(rotationOfAll(LeakNone))
@@ -197,7 +187,7 @@ func TestOnlyEmergenciesWaitForCustomers(t *testing.T) {
 
 	id := f.startRotation(rotationOfAll(LeakSigned))
 	f.runFor(day)
-	f.wantProgress(id, Progress{Total: 1, Waiting: 1}, false)
+	f.wantProgress(id, Progress{Total: 1}, false) // it has switched, but its copy remains
 	if s, n := f.st.KeyStatus().SummarizeExposures(f.now, 10), countLeakedCopies(f.st); s.Exposed() || n != 1 {
 		t.Errorf("SummarizeExposures() = %+v, with %d copies, want only one copy", s, n)
 	}

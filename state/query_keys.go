@@ -56,10 +56,14 @@ const maxExposuresExamined = 1000
 
 // RotationExposedUntil returns the Unix time at which the keys that leaked in the emergency r stop
 // verifying, apart from pasted copies. Until r has finished, it is an estimate from a sample of the
-// domains, and moves while they are queued.
+// domains, and moves while they are queued. It then stays ahead of now until [KeyStatus.IsRevoked].
 func (v KeyStatus) RotationExposedUntil(r *Rotation, now int64) int64 {
 	if r.FinishedAt != 0 {
-		return v.ExposureAfterRetiring(r.FinishedAt)
+		until := max(v.ExposureAfterRetiring(r.FinishedAt), r.CachedUntil)
+		if !v.IsRevoked(r) {
+			until = max(until, v.st.goneFromCaches(now))
+		}
+		return until
 	}
 	until := v.ExposureAfterRetiring(r.StartedAt)
 	examined, withKnownEnd := 0, 0
@@ -82,6 +86,34 @@ func (v KeyStatus) RotationExposedUntil(r *Rotation, now int64) int64 {
 		latest = min(latest, v.st.leaksCachedUntil)
 	}
 	return max(until, latest)
+}
+
+// HasRevokedKeys reports whether st has revoked all keys of the finished emergency r. Nothing ties a
+// key to its emergency, so it waits for every stolen key that retired no later than those of r.
+func (v KeyStatus) HasRevokedKeys(r *Rotation) (ok bool) {
+	ok = true
+	retiredBy := max(r.FinishedAt, v.st.rewoundAt) // a restore restarts the wait of retired keys
+	v.st.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
+		d, _ := v.st.Domain(idAtEndOfKey(key))
+		for s := range d.Slots() {
+			// The key clock is never ahead of Unix time, so this errs on the side of waiting.
+			isWaiting := s.Stage == keys.Standby || s.Stage == keys.Retired && int64(s.Since) <= retiredBy
+			ok = ok && !(s.Leaked && isWaiting && !d.isExtraSlot(s.Selector))
+		}
+		return ok
+	})
+	return ok
+}
+
+// IsRevoked reports whether all name servers are known to have dropped the keys of the emergency r.
+func (v KeyStatus) IsRevoked(r *Rotation) bool {
+	return r.Revoked || v.st.version5AssumesRevocation(r)
+}
+
+// IsRevoking reports whether r is an emergency that has finished, but whose keys may still verify at
+// the Unix time now.
+func (v KeyStatus) IsRevoking(r *Rotation, now int64) bool {
+	return r.IsEmergency() && r.FinishedAt != 0 && now < v.RotationExposedUntil(r, now)
 }
 
 // expectsRevocation reports whether any domain may revoke a leaked key without its customer's help.
@@ -254,6 +286,11 @@ func (v KeyStatus) DomainsInScope(s *RotationSpec) iter.Seq[*Domain] {
 	}
 }
 
+// LacksGoodKey reports whether d has signed, but has no key now that is secret and that receivers find.
+func (v KeyStatus) LacksGoodKey(d *Domain) bool {
+	return d.neededRing().Used && !v.st.hasGoodKey(d, d.neededRing())
+}
+
 // Awaits reports whether r is waiting for d.
 func (r *Rotation) Awaits(d *Domain) bool {
 	return r.FinishedAt == 0 && d.requestIndex(r.ID) >= 0 || r.mustVisit(d)
@@ -281,8 +318,13 @@ func (v KeyStatus) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
 
 // RotationProgress counts the domains of r. Until r has visited them all, it takes their number from
 // the present size of its scope. Only then, and only for a scope with a key, does it decode domains.
+// Waiting omits the domains that have switched, but whose customers have yet to delete a pasted key.
 func (v KeyStatus) RotationProgress(r *Rotation) Progress {
 	p := v.st.visitedProgress(r)
+	if r.IsEmergency() {
+		n, _ := v.st.requestCounts.Get(r.ID.tableKey() + switchedSuffix)
+		p.Waiting -= n
+	}
 	if r.Marking {
 		unvisited := v.countUnvisited(r)
 		p.Total += unvisited

@@ -188,7 +188,8 @@ type tables struct {
 	platformConfig platform.Config
 
 	rotations rotationList
-	// requestCounts holds the number of domains in indexByRotation for each rotation.
+	// requestCounts holds the number of domains in indexByRotation for each rotation. See also
+	// switchedSuffix.
 	requestCounts cow.Table[string, int]
 	// leaksCachedUntil is the latest [Domain.LeakCachedUntil] of all domains, including purged ones.
 	leaksCachedUntil int64

@@ -210,6 +210,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		AdvanceRotations{},
 		AdvanceRotations{},
 		CancelRotation{testID(90)},
+		ConfirmRevocation{testID(89)},
 		StartRotation{testID(88), EmergencyForTheft("zeta")},
 		AdvanceRotations{},
 		nodes.SetCA{CA: nodes.CA{Certificate: []byte("certificate"), SealedKey: []byte("sealed")}},

@@ -154,6 +154,9 @@ func (st State) versionFields() apply.Fields {
 // node will when it next starts. Domains keep their answers until they change, because there may be
 // a million of them. Their due times are recomputed in batches.
 func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
+	if version.Number >= 6 {
+		w.version5StoreEnds()
+	}
 	w.storedVersion = version
 	if r := w.platformConfig.RaiseStorageVersion(w); r != nil {
 		return r

@@ -380,3 +380,44 @@ func TestRaiseFromVersion5ChangesNoSender(t *testing.T) {
 		}
 	}
 }
+
+// An emergency that was over stays over, and any other waits for the leader from then on.
+func TestRaiseKeepsEndOfEmergency(t *testing.T) {
+	for wait, wantOver := range map[int64]bool{60: false, 3 * hour: true} {
+		f := newVerifyingFixtureAt(t, 5)
+		id := f.addCheckedDomain(zone.ModeCNAME)
+		f.runFor(3 * hour)
+		rotation := f.startRotation(emergencyFor(id, LeakSigned))
+		f.runFor(wait)
+		check := func(when string, wantOver bool) {
+			t.Helper()
+			r, _ := f.st.Rotation(rotation)
+			if got := f.st.KeyStatus().IsRevoking(r, f.now); r.FinishedAt == 0 || got == wantOver {
+				t.Errorf("%d s after the start, %s: IsRevoking(%+v) = %t, want %t", wait, when, r, got, !wantOver)
+			}
+		}
+		check("before the raise", wantOver)
+		if f.st.AwaitsRevocation(f.st.Rotations()[0]) {
+			t.Error("AwaitsRevocation() = true at version 5, want false")
+		}
+		f.mustApply(SetStorageVersion{StorageVersion{Number: 6}})
+		f.runFor(3 * hour)
+		check("hours after the raise", wantOver)
+		f.mustApply(ConfirmRevocation{rotation})
+		f.runFor(hour)
+		check("an hour after the confirmation", true)
+	}
+}
+
+func TestPurgedDomainIsNotStuckInEmergency(t *testing.T) {
+	aroundVersion6(t, "purge", func(t *testing.T, f *fixture, isNew bool) {
+		id := f.addCheckedDomain(zone.ModeCNAME)
+		f.runFor(3 * hour)
+		rotation := f.startRotation(emergencyFor(id, LeakAll)) // waits an hour for a new key
+		f.entryTemplate.Reason = "the customer has left"
+		f.mustApply(DeleteDomain{ID: id, Immediate: true})
+		f.settle()
+		want := map[bool]Progress{false: {Total: 1, NeedCustomer: 1}, true: {Total: 1, Skipped: 1}}
+		f.wantProgress(rotation, want[isNew], true)
+	})
+}

@@ -132,6 +132,7 @@ var commandsByCode = newCommandTable(
 	define((*writer).requestRotation, func(c RequestRotation) target { return target{domain: c.Domain} }),
 	define((*writer).startRotation, StartRotation.target),
 	define((*writer).advanceRotations, noTenant),
+	define((*writer).confirmRevocation, noTenant),
 	define((*writer).cancelRotation, noTenant),
 )
 

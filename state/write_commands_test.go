@@ -36,7 +36,7 @@ var pinnedCommandNames = map[apply.Code]string{
 	52: "StartRotation", 53: "AdvanceRotations", 54: "CancelRotation",
 	57: "RecordDMARCReport", 58: "RecordParentStatus",
 	61: "EndSession", 62: "AdvanceTime", 70: "SetFromNames", 91: "MarkTokenPolling",
-	92: "ChooseHosts", 93: "RecordPublishedNodes",
+	92: "ChooseHosts", 93: "RecordPublishedNodes", 94: "ConfirmRevocation",
 }
 
 // exampleCommands returns one command of each type, with every field set.
@@ -147,6 +147,7 @@ func exampleCommands() []Command {
 		}},
 		AdvanceRotations{},
 		CancelRotation{testID(1)},
+		ConfirmRevocation{testID(1)},
 		SetKEK{2},
 		SetStorageVersion{StorageVersion{MaxStorageVersion, "v1.1.0"}},
 		Reseal{[]ResealedKey{{testID(1), []byte{0, 1}, []byte{0, 2}, "root"}}},

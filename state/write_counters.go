@@ -63,6 +63,9 @@ func appendCounters(list []counter, d *Domain) []counter {
 	}
 	for _, q := range d.requests {
 		list = append(list, counter{kind: countByRotation, name: q.rotation.tableKey()})
+		if d.awaitsOnlyCopies() {
+			list = append(list, counter{kind: countByRotation, name: q.rotation.tableKey() + switchedSuffix})
+		}
 	}
 	for s := range d.allSlots() {
 		if sealed := s.Key.SealedPrivateKey; s.Stage != keys.Empty && len(sealed) > 0 {
@@ -71,6 +74,9 @@ func appendCounters(list []counter, d *Domain) []counter {
 	}
 	return list
 }
+
+// switchedSuffix follows a rotation's ID in the name of the counter for [Domain.awaitsOnlyCopies].
+const switchedSuffix = "s"
 
 // typicalCounters is a capacity for appendCounters that suffices for most domains.
 const typicalCounters = 16

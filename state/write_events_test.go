@@ -116,7 +116,7 @@ func TestDomainRemovalEventIncludesName(t *testing.T) {
 func isBookkeeping(c Command) bool {
 	switch c.(type) {
 	case AdvanceTime, Reschedule, Reseal, RaiseSerial, RecordWatermarks, AdvanceDomain,
-		AdvanceRotations, RecordDNSCheck, RecordDMARCReport, nodes.EndJoin,
+		AdvanceRotations, ConfirmRevocation, RecordDNSCheck, RecordDMARCReport, nodes.EndJoin,
 		platform.RecordParentStatus, platform.RecordPublishedNodes,
 		accounts.EndSession, accounts.RecordDeliveries, accounts.MarkTokenPolling:
 		return true

@@ -297,6 +297,7 @@ var allowedWhileSuspended = map[string]string{
 	"AdvanceDomain":     "leaked keys must still be revoked",
 	"StartRotation":     "leaked keys must still be revoked",
 	"CancelRotation":    "its ID is that of a rotation",
+	"ConfirmRevocation": "its ID is that of a rotation",
 	"Reseal":            "the old KEK must still be retired",
 	"PutPool":           "a suspended tenant's domain signs for no pool",
 	"SetSettings":       "it only makes checks stricter for the tenant",

@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"cmp"
+	"slices"
 	"strings"
 
 	"authd/api"
@@ -13,20 +14,16 @@ import (
 // stolenKeyAdvice returns a sentence to add to an issue of the given kind, or "".
 //
 // An emergency does not wait long for a server that is cut off, but receivers may still reach that
-// server. The warning therefore lasts until the watermark shows that all servers have followed the
-// log past the last leak. The watermark moves only with a new key, so that can take a while. The
-// age of the issue would not do, because an election resets it.
+// server. The warning therefore lasts until all servers have dropped the keys. Nothing is known of a
+// node that is marked down.
 func (f *facts) stolenKeyAdvice(kind api.IssueKind) string {
 	if kind != api.IssueNodeDown && kind != api.IssueNoLeader && kind != api.IssueSecondaryBehind {
 		return ""
 	}
-	// The watermark is on the key clock, which is never ahead of Unix time. Converting it would add
-	// jumps that came after the mark, and could end the warning too early.
-	followedUpTo := int64(f.st.Watermarks().Servers.UpTo())
-	if len(f.st.Nodes().DownNodes()) > 0 {
-		followedUpTo = 0 // the watermark does not wait for those
+	mayBeServed := func(r *state.Rotation) bool {
+		return r.IsEmergency() && (!f.st.KeyStatus().IsRevoked(r) || len(f.st.Nodes().DownNodes()) > 0)
 	}
-	if f.st.KeyStatus().LeaksEndedBy(followedUpTo) {
+	if !slices.ContainsFunc(f.st.Rotations(), mayBeServed) {
 		return ""
 	}
 	return " A server that has missed the last emergency may still serve stolen keys."

@@ -3,7 +3,6 @@ package apiserver_test
 import (
 	"errors"
 	"fmt"
-	"math"
 	"math/rand/v2"
 	"net/http"
 	"slices"
@@ -306,18 +305,13 @@ func TestStaleServerMayServeStolenKeys(t *testing.T) {
 	check("at first", false)
 	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"tenant":"acme","reason":"stolen"}`)
 	check("in an emergency", true)
-	for range 20 {
-		env.RunKeyJobs()
-		if env.State().KeyStatus().LeaksEndedBy(math.MaxInt64) { // the stolen key is revoked
-			break
-		}
+	for env.RunKeyJobs(); env.State().Rotations()[0].FinishedAt == 0; env.RunKeyJobs() {
 		env.AdvanceTime(10 * time.Minute)
 	}
 	env.AdvanceTime(24 * time.Hour)
-	check("a day after the revocation", true)
-	env.AddDelegatedDomain("acme", "send.b.example")
+	check("a day later, without a confirmation", true)
 	env.RunKeyJobs()
-	check("after all servers have got a later key", false)
+	check("after all servers have dropped the key", false)
 	env.MustApply(nodes.MarkDown{Node: "node-3", Down: true})
 	check("while a node is marked down", true)
 }

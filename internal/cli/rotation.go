@@ -270,11 +270,15 @@ func printRotation(w io.Writer, r *api.Rotation) {
 	if r.SkippedDomains > 0 {
 		writeRow(w, "Skipped", fmt.Sprintf("%d more, which had no key to replace", r.SkippedDomains))
 	}
-	if len(r.Postponed) > 0 {
+	if len(r.Postponed) > 0 && r.Emergency {
+		fmt.Fprint(w, "\nThese lack a record, or are deleted:\n")
+	} else if len(r.Postponed) > 0 {
 		fmt.Fprint(w, "\nThese switch once their customers add the record:\n")
-		for _, d := range r.Postponed {
-			fmt.Fprintf(w, "- %s\n", d.Name)
-		}
+	}
+	for _, d := range r.Postponed {
+		fmt.Fprintf(w, "- %s\n", d.Name)
+	}
+	if len(r.Postponed) > 0 && !r.Emergency {
 		fmt.Fprint(w, "To list all late domains, with the reasons, run: authd domain list --rotation-due\n")
 	}
 	if r.FinishedAt == nil {

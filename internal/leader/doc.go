@@ -23,6 +23,7 @@
 //
 //   - keyJob advances the domains whose keys are due, and supplies fresh keys.
 //   - watermarkJob records how far the name servers have followed the log.
+//   - revocationJob records when all name servers have dropped the keys of an emergency.
 //   - dnsChecker checks customers' records. Its checkSchedule decides whose turn it is.
 //   - parentChecker compares each platform zone with its delegation in the parent zone, and moves
 //     signing away from a zone that resolvers cannot resolve.

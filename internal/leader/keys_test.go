@@ -87,6 +87,7 @@ func (k *keyTest) startJobs(ctx context.Context) {
 	tm.repeat(tm.keyJob.takeSteps)
 	tm.repeat(tm.keyJob.publishKeys)
 	tm.repeat(tm.watermarkJob.record)
+	tm.repeat(newRevocationJob(tm).confirm)
 }
 
 // add adds a verified domain. Tenants whose names differ only in a number share a registered domain.

@@ -165,6 +165,7 @@ func (l *Leader) Lead(ctx context.Context) {
 	t.repeat(t.keyJob.takeSteps)
 	t.repeat(t.keyJob.publishKeys)
 	t.repeat(t.watermarkJob.record)
+	t.repeat(newRevocationJob(t).confirm)
 	t.repeat(t.renewSecrets)
 	t.repeat(t.reseal)
 	if t.MemberStatus != nil {

@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -182,5 +183,41 @@ func TestAllZonesArePolledAfterSecondaryOutage(t *testing.T) {
 				t.Error("secondary still has the old serial, want the current one")
 			}
 		})
+	})
+}
+
+// The watermark ignores a rejected zone, but the secondary goes on serving its old copy.
+func TestEmergencyWaitsForRejectedZone(t *testing.T) {
+	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
+		k := &keyTest{fakeNode: n, term: &term{Config: l.cfg, leader: l}}
+		k.term.Keyring = k
+		k.term.secondaryMonitor = l.term.Load().secondaryMonitor
+		k.term.keyJob = newKeyJob(k.term)
+		k.term.watermarkJob = &watermarkJob{term: k.term}
+		k.startJobs(context.Background())
+		defer k.stopJobs()
+		time.Sleep(2 * time.Hour)
+		steal := func(i byte) {
+			scope := state.RotationScope{Domains: []state.ID{{0: i, 2: 1}}}
+			n.apply(state.StartRotation{ID: state.ID{i}, RotationSpec: state.RotationSpec{Scope: scope, Leak: state.LeakSigned}})
+		}
+		check := func(i byte, want bool) {
+			t.Helper()
+			if r, _ := n.State().Rotation(state.ID{i}); r.FinishedAt == 0 || r.Revoked != want {
+				t.Errorf("emergency %d = %+v, want it finished, and Revoked = %t", i, r, want)
+			}
+		}
+		s.locked(func() { s.rejectedZone = parseName(t, "send.c7.test.") })
+		steal(7)
+		time.Sleep(time.Minute)
+		n.addDelegatedDomain(t, 20) // shows that the secondary works
+		time.Sleep(2 * time.Hour)
+		steal(3)
+		time.Sleep(time.Hour)
+		check(3, true)
+		check(7, false)
+		s.locked(func() { s.rejectedZone = "" })
+		time.Sleep(time.Hour)
+		check(7, true)
 	})
 }

@@ -109,7 +109,7 @@ func TestCommandsInMessagesExist(t *testing.T) {
 var operatorMessages = []string{
 	"CheckCNAMEExclusive", "checkCanHideNodes", "checkReportHost", "RemoveZone", "setStorageVersion",
 	"removePool", "checkDMARCPolicy", "revokeCompromisedToken", "impliedCreatedSince", "describeOtherAccess",
-	"viewExposure", "describeStillSigning", "addExposedDomain", "selectByKey", "AllHoldersCommand", "findRotation",
+	"addExposure", "describeStillSigning", "addExposedDomain", "selectByKey", "AllHoldersCommand", "findRotation",
 
 	// Its table has a column of commands. TestAppCanFollowEveryRemedy checks the other columns.
 	"internal/apiserver/domains/problems.go",

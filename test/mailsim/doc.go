@@ -16,6 +16,9 @@
 // Agreement: the API, the sender request, the pages, the exit code and the webhooks tell the same,
 // and following the first remedy again and again makes a domain ready.
 //
+// Emergencies: all views show one state, which never goes back, and is not "finished" while a server
+// or a cache has a stolen key.
+//
 // Changes: an operator's change does exactly the harm that authd announced before it.
 //
 // New tenants: a domain passes to another tenant without a failed message, and its old keys end.

@@ -38,6 +38,7 @@ import (
 type simNode struct {
 	*servertest.Replica
 	lacksQuorum *atomic.Bool
+	frozen      atomic.Pointer[zone.Index] // what a second server has while it is cut off, or nil
 
 	mu        sync.Mutex // guards the fields below, and the Replica's clock and keyring
 	changed   chan struct{}
@@ -92,6 +93,13 @@ func (n *simNode) replyToDNS(query []byte) []byte {
 	return bytes.Clone(n.responder.Reply(nil, query, true))
 }
 
+func (n *simNode) replyAsSecondServer(query []byte) []byte {
+	if index := n.frozen.Load(); index != nil {
+		return zone.NewResponder(index, "").Reply(nil, query, true)
+	}
+	return n.replyToDNS(query)
+}
+
 func (n *simNode) GenerateKeys(
 	ctx context.Context, id state.ID, algorithms []keys.Algorithm, urgent bool,
 ) ([]keys.Key, error) {
@@ -124,8 +132,13 @@ func (*simNode) ConfirmApplied(context.Context, cluster.Member, uint64) (string,
 	return "192.0.2.53:53", nil
 }
 
-// A simNode answers DNS queries from its current state, so it is never behind.
-func (*simNode) CheckServed(context.Context, cluster.Member, state.State) error  { return nil }
+func (n *simNode) CheckServed(context.Context, cluster.Member, state.State) error {
+	if n.frozen.Load() != nil {
+		return errors.New("the second server is cut off")
+	}
+	return nil
+}
+
 func (*simNode) CheckSerial(context.Context, string, dnsdata.Name, uint32) error { return nil }
 
 func (*simNode) CallLeader(context.Context, any, any) bool     { return false }
@@ -137,6 +150,7 @@ func (*simNode) List() []cluster.Member                        { return []cluste
 type simEnv struct {
 	*servertest.Env
 	logger      *slog.Logger
+	node        *simNode // nil with Raft
 	authd       nameServer
 	lacksQuorum atomic.Bool // affects only a simNode
 	leader      *leader.Leader
@@ -201,6 +215,7 @@ func (e *simEnv) newSimNode() *simNode {
 func (e *simEnv) startFakeNode(t *testing.T) {
 	e.Env = servertest.New(t)
 	node := e.newSimNode()
+	e.node = node
 	e.authd = node.replyToDNS
 	e.leader = leader.New(leader.Config{
 		Node: node, Serving: node, Keyring: node, KEKs: e.KEKs, Prober: e.zones,

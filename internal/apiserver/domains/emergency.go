@@ -24,7 +24,7 @@ import (
 // that wait, even if the domain then has no key to sign with.
 //
 // Suppose that shop.example and blog.example were imported with the same key. An emergency for
-// shop.example leaves it valid for blog.example. The response, which [rotationHandler.viewExposure]
+// shop.example leaves it valid for blog.example. The response, which [rotationHandler.addExposure]
 // builds, therefore names blog.example, and gives the [AllHoldersCommand].
 
 // startEmergency starts the emergency that the request describes. The state machine rejects the

@@ -201,6 +201,34 @@ func TestEmergencyByKey(t *testing.T) {
 }
 
 // The oracle is the stage of each domain's keys, as the API lists them.
+func TestEmergencyCountsAndNamesDomains(t *testing.T) {
+	h := newFixture(t)
+	h.SetDNSVerification(true)
+	for _, name := range []string{"pasted.example", "deleted.example", "broken.example"} {
+		h.ObserveRecords(h.AddDomain("acme", name, api.ModeCNAME), health.Good)
+	}
+	h.runFor(3 * time.Hour)
+	d := h.StoredDomain(h.GetDomainAs("admin", "pasted.example").ID)
+	h.SetCustomerRecords(h.GetDomainAs("admin", "pasted.example"), "")
+	record := d.SigningKeys()[0].Selector + "._domainkey.pasted.example"
+	delete(h.DNS.CNAMEs, record)
+	h.paste(record, d.SigningKeys()[0].Key.Payload)
+	h.mustVerify("pasted.example")
+	h.ObserveRecords(h.GetDomainAs("admin", "broken.example"), health.Bad)
+	h.MustDo(http.StatusOK, "DELETE", "/v1/domains/deleted.example", "")
+	r := h.startEmergency(`"all":true`)
+	h.runFor(time.Hour)
+	r = h.GetRotation(r.ID)
+	h.wantRemaining(r.Exposure, "customer "+record)
+	if r.FinishedAt != nil || r.DoneDomains != 1 || strings.Contains(r.Exposure.Message, "imported") {
+		t.Errorf("emergency = %+v with %+v, want it running, 1 domain done, and no imported key", r, r.Exposure)
+	}
+	if r.PostponedDomains != 2 || len(r.Postponed) != 1 || r.Postponed[0].Name != "deleted.example" ||
+		len(r.Exposure.Stopped) != 1 || r.Exposure.Stopped[0].Domain != "broken.example" {
+		t.Errorf("emergency = %+v with %+v, want 2 domains postponed, and each named once", r, r.Exposure)
+	}
+}
+
 func TestEmergencyCountsOnlyGoodKeys(t *testing.T) {
 	for _, members := range []string{``, `,"all_keys":true`, `,"all_keys":true,"stop_signing":true`} {
 		h := newFixture(t)

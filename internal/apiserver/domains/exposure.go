@@ -38,10 +38,12 @@ import (
 // and Remaining names their record. If the emergency also covers a domain without a pasted key,
 // EndsAt has a time again, and Message says that it does not apply to the copy.
 
-// viewExposure describes the leaked keys of the emergency r. The emergency covers total domains,
-// including those that have already revoked their keys.
-func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *state.Rotation, total int) api.Exposure {
-	scan := exposureScan{st: st, now: request.ClusterTime(st, h.Now())}
+// addExposure adds the report to view, which shows the emergency r at the cluster time now. It also
+// names the postponed domains that the report does not.
+func (h *rotationHandler) addExposure(
+	ctx context.Context, view *api.Rotation, st state.State, r *state.Rotation, now int64,
+) {
+	scan := exposureScan{st: st, now: now}
 	scan.importedKeys = map[health.KeyHash]bool{}
 	scan.Remaining = []api.RemainingAccess{}
 	// Other domains may still use an imported key that an emergency has revoked. The state does not
@@ -51,10 +53,14 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 		scan.addImportedKey(key)
 	}
 	until := st.KeyStatus().RotationExposedUntil(r, scan.now)
+	hasImported := len(scan.importedKeys) > 0
 	for d := range domainsOfEmergency(st, r) {
-		scan.addExposedDomain(d)
+		isStopped := scan.addExposedDomain(d)
 		if r.Awaits(d) {
 			scan.addIfStillSigning(st.WithPendingLeaks(d))
+		} else if !isStopped && view.PostponedDomains > 0 && len(view.Postponed) < maxListed &&
+			st.KeyStatus().LacksGoodKey(d) {
+			view.Postponed = append(view.Postponed, api.PostponedDomain{ID: d.ID.String(), Name: d.Name.Host()})
 		}
 		// The state remembers a stolen imported key only once the emergency has visited a domain
 		// that has it, so look for further ones. LeakGenerated covers no imported key.
@@ -63,15 +69,23 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 				scan.addImportedKey(key)
 			}
 		}
-		until = max(until, d.LeakCachedUntil, scan.retiredKeysExposedUntil(d))
+		for s := range d.Slots() {
+			hasImported = hasImported || d.WasImported(&s) && scan.hasLeaked(d, s)
+		}
+		if r.FinishedAt == 0 {
+			until = max(until, d.LeakCachedUntil)
+		}
 	}
 	members := h.MemberStatus(ctx)
-	stale := h.staleServers(ctx, st, members, scan.now, until)
+	var stale []string
+	if !st.KeyStatus().IsRevoked(r) {
+		stale = h.staleServers(ctx, st, members, scan.now, until)
+	}
 	// Promise no end if every domain has a pasted key, or if a name server may go on serving
-	// revoked keys. The scan misses domains that have left the selection, but total counts them.
+	// revoked keys. The scan misses domains that have left the selection, but the totals count them.
 	hasPasted := scan.numPasted > 0
-	hasOthers := scan.numPasted < max(scan.numDomains, total)
-	if hasPasted && !hasOthers || len(stale) > 0 {
+	hasOthers := scan.numPasted < max(scan.numDomains, view.TotalDomains+view.SkippedDomains)
+	if hasPasted && !hasOthers && r.FinishedAt == 0 || len(stale) > 0 {
 		until = 0
 	}
 	out := scan.Exposure
@@ -94,7 +108,7 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 		out.Message += fmt.Sprintf(" Changes do not reach %s, which may serve revoked keys until repaired or "+
 			"stopped: see authd status.", strings.Join(stale, " and "))
 	}
-	if len(scan.importedKeys) > 0 {
+	if hasImported {
 		out.Message += " An imported key may also be published for domains that authd does not know."
 	}
 	// An operator may take an emergency for the remedy after a break-in.
@@ -105,7 +119,7 @@ func (h *rotationHandler) viewExposure(ctx context.Context, st state.State, r *s
 	} else if r.Scope.Tenant != "" && r.Leak != state.LeakGenerated { // that one comes from a token's report
 		out.Message += fmt.Sprintf(tokenAdvice, "other tenants too, unless it is limited to one")
 	}
-	return out
+	view.Exposure = &out
 }
 
 // domainsOfEmergency iterates over the domains for the report on r. A domain can leave the
@@ -278,8 +292,9 @@ func (e *exposureScan) add(record string, responsible api.ResponsibleParty, reme
 // addExposedDomain counts d, and lists it if its mail has stopped. It also lists the pasted copies
 // of its stolen keys, and its extra records below _domainkey. An emergency does not change such
 // records, and authd cannot know whether their keys were stolen too.
-func (e *exposureScan) addExposedDomain(d *state.Domain) {
-	if at, isStopped := e.st.KeyStatus().MailStopped(d, e.now); isStopped && len(e.Stopped) == maxListed {
+func (e *exposureScan) addExposedDomain(d *state.Domain) (isStopped bool) {
+	at, isStopped := e.st.KeyStatus().MailStopped(d, e.now)
+	if isStopped && len(e.Stopped) == maxListed {
 		e.OmittedStopped++
 	} else if isStopped {
 		e.Stopped = append(e.Stopped, api.StoppedDomain{Domain: d.Name.Host(), ResumesAt: request.UnixTimeOrNil(at)})
@@ -305,6 +320,7 @@ func (e *exposureScan) addExposedDomain(d *state.Domain) {
 				"This is an extra record. If its key was stolen too, remove it with authd record delete --yes.")
 		}
 	}
+	return isStopped
 }
 
 // addImportedKey adds the first domains that share a leaked key, and are not replacing it.
@@ -331,21 +347,6 @@ func (e *exposureScan) hasLeaked(d *state.Domain, s keys.Slot) bool {
 	}
 	exposure := e.st.Exposure(d, e.now)
 	return slices.Contains(exposure.Selectors, s.Selector) || slices.Contains(exposure.Pasted, s.Selector)
-}
-
-// retiredKeysExposedUntil returns the Unix time at which the stolen keys that d still publishes, but
-// does not sign with, stop verifying, or 0. After an outage or a restore, that is later than planned.
-func (e *exposureScan) retiredKeysExposedUntil(d *state.Domain) (until int64) {
-	// A stolen key is revoked when the grace period after its retirement ends. If that has passed,
-	// it is revoked now at best, so treat it as if it had retired one grace period ago.
-	overdue := e.now - int64(e.st.KeyTiming().Grace) - 1
-	for s := range d.Slots() {
-		if s.Leaked && s.Stage != keys.Active {
-			retiredAt := max(e.st.UnixTime(s.Since), overdue)
-			until = max(until, e.st.KeyStatus().ExposureAfterRetiring(retiredAt))
-		}
-	}
-	return until
 }
 
 // staleSigners names the platform's mail servers that stopped following changes before the

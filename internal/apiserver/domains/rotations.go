@@ -292,7 +292,7 @@ func (h *rotationHandler) listRotations(ctx context.Context, _ *struct{}) (*stru
 	st := request.FromContext(ctx).State
 	list := api.RotationList{Items: []api.Rotation{}}
 	for _, r := range slices.Backward(st.Rotations()) {
-		list.Items = append(list.Items, h.viewRotation(st, r))
+		list.Items = append(list.Items, viewRotation(st, r, request.ClusterTime(st, h.Now())))
 	}
 	return request.Reply(list), nil
 }
@@ -341,20 +341,19 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 	if err != nil {
 		return nil, err
 	}
-	out := h.viewRotation(st, r)
+	now := request.ClusterTime(st, h.Now())
+	out := viewRotation(st, r, now)
 	out.ActorNote = request.TokenNotes(st, r.Actor)[r.Actor]
 	for _, d := range st.KeyStatus().PostponedDomains(r, maxNamedPostponed) {
 		out.Postponed = append(out.Postponed, api.PostponedDomain{ID: d.ID.String(), Name: d.Name.Host()})
 	}
 	if r.IsEmergency() {
-		out.Exposure = new(h.viewExposure(ctx, st, r, out.TotalDomains+out.SkippedDomains))
-		end := out.Exposure.EndsAt
-		out.Revoking = out.Revoking || r.FinishedAt != 0 && (end == nil || end.After(h.Now()))
+		h.addExposure(ctx, &out, st, r, now)
 	}
 	return &rotationResponse{out}, nil
 }
 
-func (h *rotationHandler) viewRotation(st state.State, r *state.Rotation) api.Rotation {
+func viewRotation(st state.State, r *state.Rotation, now int64) api.Rotation {
 	progress := st.KeyStatus().RotationProgress(r)
 	total := progress.Total - progress.Skipped
 	out := api.Rotation{
@@ -368,19 +367,11 @@ func (h *rotationHandler) viewRotation(st state.State, r *state.Rotation) api.Ro
 		StartedAt:        request.UnixTime(r.StartedAt),
 		FinishedAt:       request.UnixTimeOrNil(r.FinishedAt),
 		Canceled:         r.Canceled,
+		Revoking:         st.KeyStatus().IsRevoking(r, now),
 		TotalDomains:     total,
 		DoneDomains:      total - progress.Waiting - progress.NeedCustomer,
 		PostponedDomains: progress.NeedCustomer,
 		SkippedDomains:   progress.Skipped,
-	}
-	if r.IsEmergency() && r.FinishedAt != 0 {
-		now := request.ClusterTime(st, h.Now())
-		until := st.KeyStatus().RotationExposedUntil(r, now)
-		// An outage or a restore delays revocations. Nothing ties a key to its emergency, so any that
-		// still verifies counts, unless a later emergency explains it.
-		isLater := func(other *state.Rotation) bool { return other.IsEmergency() && other.StartedAt >= until }
-		isDelayed := !st.KeyStatus().LeaksEndedBy(now) && !slices.ContainsFunc(st.Rotations(), isLater)
-		out.Revoking = now < until || isDelayed
 	}
 	out.Domains = request.Strings(r.Scope.Domains)
 	if len(out.Domains) == 1 {

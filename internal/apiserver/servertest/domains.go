@@ -33,6 +33,11 @@ func (e *Env) RunKeyJobs() {
 				e.MustApply(state.AdvanceDomain{ID: task.Domain.ID, Keys: fresh, Rotate: task.Rotate})
 			}
 		}
+		for _, r := range st.Rotations() {
+			if st.AwaitsRevocation(r) && st.KeyStatus().HasRevokedKeys(r) {
+				e.MustApply(state.ConfirmRevocation{Rotation: r.ID})
+			}
+		}
 		if e.State().Index() == st.Index() {
 			return
 		}

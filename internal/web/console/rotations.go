@@ -19,10 +19,10 @@ func newRotationRow(r api.Rotation) rotationRow {
 	switch {
 	case r.Canceled:
 		row.Badge = badge{"off", "Canceled"}
-	case r.FinishedAt != nil && r.PostponedDomains > 0:
-		row.Badge = badge{"warn", "Ended, not all switched"}
 	case r.Revoking:
 		row.Badge = badge{"warn", "Revoking"}
+	case r.FinishedAt != nil && r.PostponedDomains > 0:
+		row.Badge = badge{"warn", "Ended, not all switched"}
 	case r.FinishedAt != nil:
 		row.Badge = badge{"good", "Done"}
 	case r.Emergency:
