@@ -34,6 +34,17 @@ const (
 	StatusNeedsCustomer DomainStatus = "needs_customer"
 )
 
+// A MailDoubt says why a domain's mail may fail, or is empty. The sender request waits for a second
+// check to confirm a failure, but receivers see that failure at once.
+type MailDoubt string
+
+// The values of [MailDoubt].
+const (
+	DoubtDelay   MailDoubt = "delay"   // the domain only waits for a key, a check or caches
+	DoubtRecord  MailDoubt = "record"  // a record looks broken, and awaits its second check
+	DoubtFailure MailDoubt = "failure" // a check has found something else
+)
+
 // A DomainMode is the way in which a customer's DNS points to authd.
 type DomainMode string
 
@@ -58,6 +69,7 @@ type Domain struct {
 	State          DomainState     `json:"state" enum:"pending,verified,lost,deleting" doc:"Ownership. pending: the customer's records have never been found. verified: they prove that the tenant may use the name. lost: they have been missing for three days, or point to another tenant's domain. deleting: the domain can be restored until delete_at."`
 	Status         DomainStatus    `json:"status" enum:"ready,waiting,needs_operator,needs_customer" doc:"Who must act, according to the problems that are not tips. The customer comes before the operator, unless the tenant is suspended and needs_repair is false. waiting: the problems end by themselves. ready: there are none."`
 	CanSend        bool            `json:"can_send" doc:"Whether mail can be sent from at least one of the From domains. A blocking problem names any other."`
+	MailDoubt      MailDoubt       `json:"mail_doubt,omitempty" enum:"delay,record,failure" doc:"Why mail may fail even if the sender request approves it. delay: only a wait for a key, a check or caches. record: a record looks broken, and awaits its second check. failure: any other of the problems. Omitted if there is no doubt."`
 	NeedsRepair    bool            `json:"needs_repair" doc:"Whether the customer must repair something that broke after verification, or delete a stolen key. An unfinished setup or import does not set it. It clears with the repair."`
 	FromDomains    []string        `json:"from_domains" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The domain signs only for these and its own name."`
 	DMARCPolicy    string          `json:"dmarc_policy"`
@@ -94,16 +106,6 @@ func (d *Domain) HasProblem(code string) bool {
 func (d *Domain) CanSendFromAll() bool {
 	isBlocking := func(p DomainProblem) bool { return p.Severity == SeverityBlocking }
 	return d.CanSend && !slices.ContainsFunc(d.Problems, isBlocking)
-}
-
-// IsMailInDoubt reports whether mail may fail even if the sender request approves it. That request
-// waits for a second check to confirm a failure, but receivers already see the failure. So every
-// problem must be a confirmed one, which is the customer's, and must not hide the records. A stolen
-// key fails no mail.
-func (d *Domain) IsMailInDoubt() bool {
-	return d.HasProblem("nameservers_unreachable") || slices.ContainsFunc(d.Problems, func(p DomainProblem) bool {
-		return p.Severity != SeverityTip && p.Responsible != ResponsibleCustomer && p.Code != "key_compromised"
-	})
 }
 
 // ProblemOf returns the problem of r, which is one of d's records, or nil if r was found.

@@ -55,7 +55,7 @@ func (c *domainAddCmd) Run(s *session) error {
 	// A check finds a mistyped name, and records that the new ones would break. A script would use up
 	// the tenant's checks, so with redirected input or output, only such records justify one.
 	mayBeMistyped := added.State == api.DomainPending && s.IsInteractive() && s.PrintsToTerminal()
-	if !s.outputJSON && (mayBeMistyped || added.HasProblem("preflight_wildcard_unchecked")) {
+	if !s.outputJSON && (mayBeMistyped || added.HasProblem(api.ProblemPreflightWildcardUnchecked)) {
 		ctx, cancel := context.WithTimeout(s.Ctx, firstCheckTimeout)
 		defer cancel()
 		if d, err := s.api.VerifyDomain(ctx, added.ID); err == nil {
@@ -86,7 +86,7 @@ func (c *domainAddCmd) Run(s *session) error {
 			fmt.Fprintf(w, "The records belong in the DNS zone %s.\n", zoneName)
 		}
 		printFromDomains(w, &added.Domain)
-		isListedAbove := func(p api.DomainProblem) bool { return p.Code == "record_missing" }
+		isListedAbove := func(p api.DomainProblem) bool { return p.Code == api.ProblemRecordMissing }
 		printProblems(w, slices.DeleteFunc(added.Problems, isListedAbove))
 	})
 }

@@ -69,7 +69,7 @@ func (c *domainSetCmd) set(s *session) (err error) {
 		fmt.Fprintf(w, "%s updated\n", d.Name)
 		if len(c.FromDomains) > 0 || renamesHost {
 			printProblems(w, d.Problems)
-			if d.HasProblem("not_checked_yet") {
+			if d.HasProblem(api.ProblemNotCheckedYet) {
 				fmt.Fprintf(w, "\nTo check now, run: authd domain verify %s\n", d.ID)
 			}
 		}

@@ -69,7 +69,7 @@ func (c *domainShowCmd) Run(s *session) error {
 	defer s.warnOf(status.Issues, status.AffectsDomains)
 	return s.printTableOrJSON(d, func(w io.Writer) {
 		printDomain(w, &d.Domain)
-		if d.DNSKnownAsOf != nil && d.Domain.VerifiedAt != nil && !d.Domain.HasProblem("verification_disabled") {
+		if d.DNSKnownAsOf != nil && d.Domain.VerifiedAt != nil && !d.Domain.HasProblem(api.ProblemVerificationDisabled) {
 			fmt.Fprintf(w, "\nauthd knows the customer's DNS as of %s.\n", formatTime(d.DNSKnownAsOf))
 		}
 		if len(d.Keys) > 0 {

@@ -106,7 +106,7 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 	}
 	if message != nil {
 		reply.Receiver = message.Receiver
-		if p := reply.Sender.Problem; p != nil && p.Code == "domain_not_found" {
+		if p := reply.Sender.Problem; p != nil && p.Code == api.ProblemDomainNotFound {
 			p.Remedy, p.Command = checkOriginal, ""
 		}
 	}
@@ -197,9 +197,9 @@ func (s *session) checkMailNow(from, tenant string) (r mailReport, err error) {
 		return r, err
 	}
 	// The customers of "authd dev" need not exist in DNS, and a check would stop their mail.
-	if !r.Domain.HasProblem("verification_disabled") {
+	if !r.Domain.HasProblem(api.ProblemVerificationDisabled) {
 		d, err := s.api.VerifyDomain(s.Ctx, r.Domain.ID)
-		if err == nil && d.HasProblem("outbound_dns_blocked") {
+		if err == nil && d.HasProblem(api.ProblemOutboundDNSBlocked) {
 			err = errors.New("the leader's queries get no answer")
 		}
 		if err != nil {
@@ -369,7 +369,7 @@ func (r *mailReport) describeOrigin(message *dkimdiag.Message) string {
 // delegation, a CNAME or a pasted copy.
 func isKeyInDNS(d *api.DomainDetails, name string) bool {
 	// Without an answer, the records keep the status of an earlier check.
-	unanswered := []string{"nameservers_unreachable", "domain_not_in_dns"}
+	unanswered := []string{api.ProblemNameserversUnreachable, api.ProblemDomainNotInDNS}
 	if slices.ContainsFunc(unanswered, d.Domain.HasProblem) {
 		return false
 	}
@@ -384,7 +384,7 @@ func isKeyInDNS(d *api.DomainDetails, name string) bool {
 		return k.Pasted && k.Selector+"._domainkey."+d.Domain.Name == name
 	})
 	isWrong := slices.ContainsFunc(d.Domain.Problems, func(p api.DomainProblem) bool {
-		isAboutCopy := p.Code == "key_copied" || p.Code == "stolen_key_published"
+		isAboutCopy := p.Code == api.ProblemKeyCopied || p.Code == api.ProblemStolenKeyPublished
 		return p.Record == name && p.Severity != api.SeverityTip && !isAboutCopy
 	})
 	return isLinked || isPasted && !isWrong

@@ -55,7 +55,36 @@ func ViewDomainIn(st state.State, d *state.Domain, l *i18n.Language) api.Domain 
 			out.Problems = append(out.Problems, viewProblem(st, d, p, l))
 		}
 	}
+	out.MailDoubt = mailDoubt(&out)
 	return out
+}
+
+// mailDoubt returns [api.Domain.MailDoubt]. A problem of the customer's is confirmed, so the sender
+// request accounts for it, unless it hides the records.
+func mailDoubt(d *api.Domain) (doubt api.MailDoubt) {
+	for _, r := range d.Records {
+		p := d.ProblemOf(r)
+		hasFix := r.Fix != "" && r.Fix != api.FixWait
+		if hasFix && p != nil && p.Severity != api.SeverityTip && p.Responsible == api.ResponsibleNone {
+			return api.DoubtRecord
+		}
+	}
+	for _, p := range d.Problems {
+		switch p.Code {
+		case api.ProblemKeyCompromised, api.ProblemImportUnfinished: // the key verifies
+		case api.ProblemKeyNotReady, api.ProblemOldAnswerCached, api.ProblemNotCheckedYet:
+			if p.Severity != api.SeverityTip {
+				doubt = api.DoubtDelay
+			}
+		case api.ProblemNameserversUnreachable:
+			return api.DoubtFailure
+		default:
+			if p.Severity != api.SeverityTip && p.Responsible != api.ResponsibleCustomer {
+				return api.DoubtFailure
+			}
+		}
+	}
+	return doubt
 }
 
 // ViewDetails returns the details of d, except those that describe its setup.

@@ -161,7 +161,7 @@ func asksForDMARCRecord(p health.Problem) bool {
 // askToFinishImport makes an unfinished import the customer's task, because the operator who sends
 // a link has chosen to ask them.
 func askToFinishImport(d *api.Domain) {
-	code := i18n.ProblemCode(health.CodeImportUnfinished)
+	code := api.ProblemImportUnfinished
 	if !d.HasProblem(code) {
 		return
 	}
@@ -182,7 +182,7 @@ func hideInternals(d *api.Domain, l *i18n.Language) {
 	d.NextRotationAt = nil
 	d.Problems = slices.DeleteFunc(d.Problems, func(p api.DomainProblem) bool {
 		if p.Responsible == api.ResponsibleNone {
-			return p.Code == "key_compromised" // it says until when forged mail verifies
+			return p.Code == api.ProblemKeyCompromised // it says until when forged mail verifies
 		}
 		return p.Responsible == api.ResponsibleOperator && p.Severity == api.SeverityTip
 	})

@@ -29,7 +29,7 @@ type domainPage struct {
 
 // HasDNSChecks reports whether the domain's records were found by a real check.
 func (p domainPage) HasDNSChecks() bool {
-	return p.VerifiedAt != nil && !p.HasProblem("verification_disabled")
+	return p.VerifiedAt != nil && !p.HasProblem(api.ProblemVerificationDisabled)
 }
 
 type recordRow struct {
@@ -136,16 +136,12 @@ func (req *request) renderDomain(wasChecked bool) error {
 
 // mailSummary says what becomes of the mail of d.
 func mailSummary(d *api.Domain, now time.Time) string {
-	awaitsSecondCheck := slices.ContainsFunc(d.Records, func(r api.Record) bool {
-		p := d.ProblemOf(r)
-		return p != nil && r.Fix != "" && p.Severity != api.SeverityTip && p.Responsible == api.ResponsibleNone
-	})
 	switch {
 	case !d.CanSend:
 		return strings.TrimSpace("A problem stops mail. " + deletionNotice(d, now))
-	case awaitsSecondCheck:
+	case d.MailDoubt == api.DoubtRecord:
 		return "Mail may fail: a record looks broken, and awaits its second check."
-	case d.IsMailInDoubt():
+	case d.MailDoubt != "":
 		return "Mail may fail until the problems below have ended."
 	case !d.CanSendFromAll():
 		return "Mail can be sent, but not from all From domains."

@@ -52,18 +52,13 @@ func (req *request) serveMailCheck() error {
 	}
 	var p mailCheckPage
 	for _, tenant := range tenants {
-		a, err := req.askSender(tenant, from)
+		a, err := req.checkMail(tenant, from)
 		if err != nil {
 			return err
 		}
 		p.Answers = append(p.Answers, a)
 	}
-	status, err := req.GetStatus(req.ctx)
-	if err != nil {
-		return err
-	}
-	p.Issues = slices.DeleteFunc(status.IssuesOf(api.IssueCritical, api.IssueWarning),
-		func(i api.Issue) bool { return !status.AffectsDomains(i) })
+	p.Issues = slices.Concat(p.Answers[0].Issues, p.Answers[0].Warnings)
 	action := p.Answers[0].Sender.Action
 	verdict := action.Summary()
 	if slices.ContainsFunc(p.Answers, func(a mailAnswer) bool { return a.Sender.Action != action }) {
@@ -103,18 +98,12 @@ func (req *request) tenantsForName(from string) (tenants []string, err error) {
 	return tenants, nil
 }
 
-// askSender makes the sender request for a tenant's mail from a name.
-func (req *request) askSender(tenant, from string) (a mailAnswer, err error) {
-	a.Tenant = tenant
-	if a.Sender, err = req.GetSender(req.ctx, tenant, from); err != nil {
+// checkMail describes what becomes of a tenant's mail from a name.
+func (req *request) checkMail(tenant, from string) (a mailAnswer, err error) {
+	if a.MailCheck, err = req.CheckMail(req.ctx, from, tenant); err != nil {
 		return a, err
 	}
-	list, err := req.ListDomainsPage(req.ctx, api.DomainFilter{From: from, Tenant: tenant}, "", 1)
-	if err != nil {
-		return a, err
-	}
-	if len(list.Items) > 0 {
-		a.Domain = &list.Items[0]
+	if a.Domain != nil {
 		a.OfferSetupLink = a.Domain.Status == api.StatusNeedsCustomer && a.Sender.Action != api.ActionReject
 		details, err := req.GetDomainDetails(req.ctx, a.Domain.ID, api.WithAge())
 		if err == nil && details.DNSKnownAsOf != nil {

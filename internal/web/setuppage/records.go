@@ -100,7 +100,7 @@ func (v *setupView) addRecordRows() {
 func (v *setupView) addPolicyRow() {
 	hasName := func(r recordRow) bool { return r.Name == v.DMARCRecordName }
 	i := slices.IndexFunc(v.Domain.Problems, func(p api.DomainProblem) bool {
-		return p.Code == "dmarc_missing" || p.Code == "dmarc_missing_with_reporting"
+		return p.Code == api.ProblemDMARCMissing || p.Code == api.ProblemDMARCMissingWithReporting
 	})
 	if i < 0 || v.DMARCRecordName == "" || slices.ContainsFunc(v.Records, hasName) {
 		return
@@ -246,7 +246,7 @@ func delegationConflicts(s *api.Setup, l *i18n.Language) (list []conflictRow) {
 			list = append(list, row)
 		}
 	}
-	if s.Domain.HasProblem("preflight_existing_subdomains") && len(list) == 0 {
+	if s.Domain.HasProblem(api.ProblemPreflightExistingSubdomains) && len(list) == 0 {
 		name := "… ." + strings.TrimSuffix(s.Domain.Name, "."+s.Zone)
 		list = append(list, conflictRow{Name: name, Value: l.Text("unlisted"), EffectCode: "effect-other"})
 	}

@@ -217,7 +217,10 @@ func goldenPageStates() map[string]*api.Setup {
 		"propagating": ns(verified, both,
 			broken(1, api.FixWait, "", "record-not-on-all-nameservers")),
 		"unconfirmed-failure": cname(verified, five, broken(4, api.FixValue, "CNAME old.example.", "value-outdated"),
-			func(s *api.Setup) { s.Domain.Problems[0].Responsible = api.ResponsibleNone }),
+			func(s *api.Setup) {
+				s.Domain.Problems[0].Responsible = api.ResponsibleNone
+				s.Domain.MailDoubt = api.DoubtRecord
+			}),
 
 		"key-not-ready":    ns(verified, both, blocked(api.ResponsibleNone, "key-not-ready")),
 		"platform-problem": ns(verified, both, blocked(api.ResponsibleOperator, "platform-problem")),

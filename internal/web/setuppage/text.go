@@ -34,17 +34,13 @@ func (v *setupView) Heading() string {
 // headingCode returns the message code of the heading for a domain that is not ready, or "" if the
 // customer has not started yet. The status decides, and the rows only choose the wording.
 func (v *setupView) headingCode() string {
-	// authd waits for a second check before it stops mail, but the customer can repair a record now.
-	hasRecordToFix := slices.ContainsFunc(v.Domain.Records, func(r api.Record) bool {
-		p := v.Domain.ProblemOf(r)
-		return p != nil && p.Severity != api.SeverityTip && r.Fix != "" && r.Fix != api.FixWait
-	})
+	doubt := v.Domain.MailDoubt
 	switch status := v.Domain.Status; {
 	case status == api.StatusNeedsOperator:
 		return "needs-operator"
-	case status == api.StatusWaiting && v.NumRemaining() == 0 && !slices.ContainsFunc(v.Domain.Problems, isFailure):
+	case status == api.StatusWaiting && v.NumRemaining() == 0 && (doubt == "" || doubt == api.DoubtDelay):
 		return "verifying"
-	case status == api.StatusWaiting && !hasRecordToFix:
+	case status == api.StatusWaiting && doubt != api.DoubtRecord: // the customer can repair that now
 		return "rechecking"
 	case v.NumMisconfigured > 0, v.NumOtherTasks > 0:
 		return "misconfigured"
@@ -58,12 +54,6 @@ func (v *setupView) headingCode() string {
 	return "incomplete"
 }
 
-// isFailure reports whether a check has found something wrong, as opposed to p being a tip or a delay.
-func isFailure(p api.DomainProblem) bool {
-	isDelay := p.Code == "key_not_ready" || p.Code == "old_answer_cached" || p.Code == "not_checked_yet"
-	return p.Severity != api.SeverityTip && !isDelay
-}
-
 // LeadText returns the paragraph below the heading, which explains the next step. It returns "" if
 // the one-click button is the first step.
 func (v *setupView) LeadText() string {
@@ -71,7 +61,7 @@ func (v *setupView) LeadText() string {
 	if code := v.headingCode(); code != "" {
 		lead := v.lang.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone,
 			"domain", v.SendsAs)
-		if v.Domain.CanSendFromAll() && !v.Domain.IsMailInDoubt() {
+		if v.Domain.CanSendFromAll() && v.Domain.MailDoubt == "" {
 			return v.lang.Text("can-send", "platform", platform) + " " + lead
 		}
 		return lead

@@ -278,9 +278,9 @@ func placeOfTip(p api.DomainProblem) string {
 		return "wildcards"
 	case strings.HasPrefix(p.Code, "preflight_"), strings.HasPrefix(p.Code, "provider_"):
 		return "hints"
-	case p.Code == "dns_at_other_provider":
+	case p.Code == api.ProblemDNSAtOtherProvider:
 		return "provider"
-	case p.Code == "record_obsolete", p.Code == "key_copy_obsolete":
+	case p.Code == api.ProblemRecordObsolete, p.Code == api.ProblemKeyCopyObsolete:
 		return "leftovers"
 	}
 	return "notes"

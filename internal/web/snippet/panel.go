@@ -17,7 +17,7 @@ func PanelValue(s *api.Setup, r api.Record) string {
 		return r.Value
 	}
 	value := strings.TrimSuffix(r.Value, ".")
-	if s.NeedsTrailingDot || s.Domain.HasProblem("value_without_trailing_dot") {
+	if s.NeedsTrailingDot || s.Domain.HasProblem(api.ProblemValueWithoutTrailingDot) {
 		return value + "."
 	}
 	return value
@@ -28,9 +28,9 @@ func PanelValue(s *api.Setup, r api.Record) string {
 // p cannot tell the value: it may quote a broken record, or go on after the value.
 func OfferedRecord(s *api.Setup, p api.DomainProblem) (api.Record, bool) {
 	switch {
-	case p.Code == "dmarc_missing":
+	case p.Code == api.ProblemDMARCMissing:
 		return api.Record{Type: "TXT", Value: "v=DMARC1; p=none"}, true
-	case p.Code == "dmarc_missing_with_reporting" && s.DMARCCNAMETarget != "":
+	case p.Code == api.ProblemDMARCMissingWithReporting && s.DMARCCNAMETarget != "":
 		return api.Record{Type: "CNAME", Value: s.DMARCCNAMETarget}, true
 	}
 	return api.Record{}, false

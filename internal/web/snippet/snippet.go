@@ -79,7 +79,7 @@ func (rd renderer) buildRecords() ([]record, error) {
 		needsCorrection := !rec.found && r.Fix != "" && r.Fix != api.FixAdd
 		if p := rd.Domain.ProblemOf(r); p != nil && needsCorrection {
 			rec.problem = p
-			rec.inOtherZone = p.Code == "record_at_wrong_provider"
+			rec.inOtherZone = p.Code == api.ProblemRecordAtWrongProvider
 			rec.nameInUse = i18n.ReportsNameInUse(i18n.MessageCode(p.Code))
 		}
 		records = append(records, rec)
@@ -124,7 +124,7 @@ func needsNoEscaping(name string) bool {
 // they would hide, and where they would have no effect.
 func (rd renderer) warnings() (list []string) {
 	for _, p := range rd.Domain.Problems {
-		if p.IsAboutExistingRecords() || p.Code == "dns_at_other_provider" {
+		if p.IsAboutExistingRecords() || p.Code == api.ProblemDNSAtOtherProvider {
 			list = append(list, p.Text())
 		}
 	}

@@ -75,7 +75,7 @@ func (c *Cluster) VerifyDomain(id string, want api.DomainState) {
 	c.Eventually(Timeout, "a DNS check of "+id, func() error {
 		got = api.Domain{}
 		c.Request(3, "POST", "/v1/domains/"+id+"/verify?wait=propagated", nil, &got)
-		if got.HasProblem("nameservers_unreachable") || got.HasProblem("outbound_dns_blocked") {
+		if got.HasProblem(api.ProblemNameserversUnreachable) || got.HasProblem(api.ProblemOutboundDNSBlocked) {
 			return fmt.Errorf("problems = %+v", got.Problems)
 		}
 		return nil
