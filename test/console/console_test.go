@@ -3,9 +3,12 @@ package console
 import (
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -75,21 +78,26 @@ type htmlPage struct {
 	source   string
 }
 
+// newRequest returns the request that the browser would send from a page of the console.
+func (b *browser) newRequest(method, path string, form url.Values) *http.Request {
+	r := httptest.NewRequest(method, "https://console.example"+path, strings.NewReader(form.Encode()))
+	r.RemoteAddr = b.remoteAddr
+	if method == "POST" {
+		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		r.Header.Set("Sec-Fetch-Site", "same-origin")
+	}
+	for _, c := range b.cookies {
+		r.AddCookie(c)
+	}
+	return r
+}
+
 // open requests a page or posts a form, and follows redirects.
 func (b *browser) open(method, path string, form url.Values) htmlPage {
 	b.Helper()
 	for range 5 {
-		r := httptest.NewRequest(method, "https://console.example"+path, strings.NewReader(form.Encode()))
-		r.RemoteAddr = b.remoteAddr
-		if method == "POST" {
-			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-			r.Header.Set("Sec-Fetch-Site", "same-origin")
-		}
-		for _, c := range b.cookies {
-			r.AddCookie(c)
-		}
 		w := httptest.NewRecorder()
-		b.handler.ServeHTTP(w, r)
+		b.handler.ServeHTTP(w, b.newRequest(method, path, form))
 		for _, c := range w.Result().Cookies() {
 			b.cookies[c.Name] = c
 			if c.MaxAge < 0 {
@@ -111,12 +119,8 @@ func (b *browser) open(method, path string, form url.Values) htmlPage {
 // getStatus requests a page without following redirects or parsing it. It is for measuring the cost
 // of a page.
 func (b *browser) getStatus(path string) (status int) {
-	r := httptest.NewRequest("GET", "https://console.example"+path, nil)
-	for _, c := range b.cookies {
-		r.AddCookie(c)
-	}
 	w := httptest.NewRecorder()
-	b.handler.ServeHTTP(w, r)
+	b.handler.ServeHTTP(w, b.newRequest("GET", path, nil))
 	return w.Code
 }
 
@@ -322,10 +326,6 @@ func TestConsoleSession(t *testing.T) {
 	env.SetTime(env.Now.Add(12*time.Hour + time.Second))
 	wantSignedOut("after twelve hours")
 	b.signIn(env.Tokens["admin"])
-	b.open("POST", "/logout", url.Values{})
-	if len(b.cookies) == 0 {
-		t.Error("POST /logout without a CSRF token ended the session")
-	}
 	b.submitForm(b.open("GET", "/", nil), "/logout", nil)
 	wantSignedOut("signed out")
 
@@ -359,44 +359,90 @@ func TestFailedLoginsDoNotLockOutAddress(t *testing.T) {
 	}
 }
 
-func TestConsoleRejectsCSRF(t *testing.T) {
+// postForms returns the actions of the forms that post, on the login page and on all pages that links
+// lead to.
+func (b *browser) postForms() (actions []string) {
+	pages := []htmlPage{newBrowser(b.testEnv).open("GET", "/login", nil)}
+	for _, p := range append(pages, b.crawl()...) {
+		for _, form := range p.elements("form") {
+			if attribute(form, "method") == "post" {
+				actions = append(actions, attribute(form, "action"))
+			}
+		}
+	}
+	slices.Sort(actions)
+	return slices.Compact(actions)
+}
+
+// crawl returns the pages that links lead to from the overview, with at most one query for each path
+// and set of parameter names.
+func (b *browser) crawl() (pages []htmlPage) {
+	values := regexp.MustCompile(`=[^&]*`)
+	seen := map[string]bool{"/": true}
+	for queue := []string{"/"}; len(queue) > 0; queue = queue[1:] {
+		p := b.open("GET", queue[0], nil)
+		pages = append(pages, p)
+		for _, a := range p.elements("a") {
+			target := attribute(a, "href")
+			kind := values.ReplaceAllString(target, "")
+			if strings.HasPrefix(target, "/") && !strings.HasPrefix(target, "/domains.csv") && !seen[kind] {
+				seen[kind], queue = true, append(queue, target)
+			}
+		}
+	}
+	return pages
+}
+
+func TestEveryFormRejectsOtherOrigins(t *testing.T) {
 	env := newTestEnv(t)
 	d, _ := env.addSampleData()
-	b := newBrowser(env)
-	b.signIn(env.Tokens["admin"])
+	b := newStaffBrowser(env)
 	before := env.EncodedState()
-	page := b.open("GET", "/domains/"+d.ID, nil)
-	action := "/domains/" + d.ID + "/setup-link"
-	token := ""
-	for _, input := range page.elements("input") {
-		if attribute(input, "name") == "csrf" {
-			token = attribute(input, "value")
+	actions := b.postForms()
+	for _, want := range []string{"/login", "/logout", "/domains/" + d.ID + "/check", "/domains/" + d.ID + "/setup-link"} {
+		if !slices.Contains(actions, want) {
+			t.Errorf("the forms post to %q, want %s among them", actions, want)
 		}
 	}
-	for _, form := range []url.Values{{}, {"csrf": {""}}, {"csrf": {token + "A"}}, {"csrf": {token[1:]}}} {
-		p := b.open("POST", action, form)
-		if p.status != http.StatusForbidden || !strings.Contains(p.mainText, "Nothing was changed") {
-			t.Errorf("POST with %v = %d, want 403: %s", form, p.status, p.mainText)
-		}
-	}
-	for _, site := range []string{"cross-site", "same-site"} {
-		r := httptest.NewRequest("POST", "https://console.example"+action,
-			strings.NewReader(url.Values{"csrf": {token}}.Encode()))
-		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		r.Header.Set("Sec-Fetch-Site", site)
-		r.AddCookie(b.cookies["__Host-authd"])
-		w := httptest.NewRecorder()
-		b.handler.ServeHTTP(w, r)
-		if w.Code != http.StatusForbidden {
-			t.Errorf("POST with Sec-Fetch-Site: %s = %d, want 403", site, w.Code)
+	for _, action := range actions {
+		for _, header := range [][2]string{
+			{"Sec-Fetch-Site", "cross-site"}, {"Sec-Fetch-Site", "same-site"},
+			{"Origin", "https://other.example"}, {"Origin", "null"}, // from older browsers
+		} {
+			r := b.newRequest("POST", action, url.Values{"token": {env.Tokens["admin"]}})
+			r.Header.Del("Sec-Fetch-Site")
+			r.Header.Set(header[0], header[1])
+			w := httptest.NewRecorder()
+			b.handler.ServeHTTP(w, r)
+			p := b.parsePage(w, action)
+			isUnchanged := strings.Contains(p.mainText, "Nothing was changed") && len(w.Result().Cookies()) == 0
+			if p.status != http.StatusForbidden || !isUnchanged || len(p.elements("input")) > 0 {
+				t.Errorf("POST %s with %s = %d, want 403 without a cookie or a login form: %s",
+					action, header, p.status, p.mainText)
+			}
 		}
 	}
 	if string(env.EncodedState()) != string(before) {
 		t.Error("a rejected form changed the state")
 	}
-	if p := b.submitForm(page, action, nil); p.status != http.StatusOK || !strings.Contains(p.mainText, "/s/") {
-		t.Errorf("POST of the genuine form = %d, want 200 and a setup link: %s", p.status, p.mainText)
-	}
+}
+
+// A tab keeps the forms of the session in which it was opened, but sends the latest cookie.
+func TestFormsOfOlderTabWork(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDomain("acme", "shop.example", api.ModeCNAME)
+	b := newStaffBrowser(env)
+	tab := b.open("GET", "/domains/"+d.ID, nil)
+	b.submitForm(tab, "/logout", nil)
+	b.signIn(env.Tokens["staff"])
+	thief := newBrowser(env)
+	thief.cookies = maps.Clone(b.cookies)
+	thief.wantText("/tenants", "acme")
+
+	b.wantText(b.submitForm(tab, "/domains/"+d.ID+"/setup-link", nil).path, "Send this link")
+	b.submitForm(tab, "/logout", nil)
+	b.wantText("/tenants", "Access token")
+	thief.wantText("/tenants", "Access token")
 }
 
 func TestConsoleEscapesUserInput(t *testing.T) {

@@ -104,6 +104,37 @@ func (env *browserEnv) testBackButton(t *testing.T) {
 	}
 }
 
+// newTab opens a tab that shares the cookies of p.
+func (p *browserPage) newTab() *browserPage {
+	p.Helper()
+	ctx, closeTab := chromedp.NewContext(p.ctx)
+	p.Cleanup(closeTab)
+	if err := chromedp.Do(ctx); err != nil {
+		p.Fatal(err)
+	}
+	return &browserPage{T: p.T, ctx: ctx, origin: p.origin}
+}
+
+// testSignOutInOlderTab signs out in a tab that was opened in an earlier session.
+func (env *browserEnv) testSignOutInOlderTab(t *testing.T) {
+	older := env.signIn(t, 1, env.Token)
+	older.disableScripts() // or the tab might notice the end of its session, and leave
+	older.navigate("/tenants")
+	newer := older.newTab()
+	newer.navigate("/")
+	newer.waitForNavigation(func() { newer.click("Sign out") })
+	newer.fillField("Access token", env.Token)
+	newer.click("Sign in")
+	newer.waitForText("Sign out")
+
+	older.click("Sign out")
+	older.waitForText("Access token")
+	older.navigate("/tenants")
+	if text := older.visibleText(); !strings.Contains(text, "Access token") {
+		t.Errorf("after the sign-out, /tenants shows:\n%s", text)
+	}
+}
+
 // testEndedSession ends the sessions of open pages, with and without live updates.
 func (env *browserEnv) testEndedSession(t *testing.T) {
 	created, err := env.admin.AddToken(t.Context(), api.AddTokenRequest{Role: "staff", Note: "Ada"})
@@ -118,12 +149,7 @@ func (env *browserEnv) testEndedSession(t *testing.T) {
 	if err := env.admin.RevokeToken(t.Context(), created.Details.ID); err != nil {
 		t.Fatal(err)
 	}
-	ctx, closeTab := chromedp.NewContext(signedOut.ctx) // shares the cookies
-	defer closeTab()
-	if err := chromedp.Do(ctx); err != nil {
-		t.Fatal(err)
-	}
-	otherTab := &browserPage{T: t, ctx: ctx, origin: signedOut.origin}
+	otherTab := signedOut.newTab()
 	otherTab.navigate("/")
 	otherTab.click("Sign out")
 

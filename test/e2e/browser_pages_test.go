@@ -62,7 +62,7 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 				{"all console pages in every role", (*browserEnv).testAllConsolePages},
 				{"records on one line", (*browserEnv).testRecordsAreNotWrapped},
 				{"tenant search", (*browserEnv).testTenantSearch},
-				{"CSRF protection", (*browserEnv).testCSRFProtection},
+				{"form from another site", (*browserEnv).testCrossOriginForm},
 			},
 		} {
 			t.Run(role, func(t *testing.T) {
@@ -80,6 +80,7 @@ func TestSetupPageAndConsoleInBrowser(t *testing.T) {
 			{"a rotation's counts", (*browserEnv).testRotationCounts},
 			{"international name", (*browserEnv).testInternationalName},
 			{"Back", (*browserEnv).testBackButton},
+			{"sign-out in an older tab", (*browserEnv).testSignOutInOlderTab},
 			{"ended session", (*browserEnv).testEndedSession},
 			{"lost node", (*browserEnv).testLostNode},
 		} {
@@ -432,21 +433,15 @@ func (env *browserEnv) testTenantSearch(t *testing.T) {
 	p.checkRecordedDefects()
 }
 
-// testCSRFProtection submits a form as it is, with a wrong CSRF token, and from a different site.
-// Only the first may take effect.
-func (env *browserEnv) testCSRFProtection(t *testing.T) {
+// testCrossOriginForm submits a form from the console, and from a different site. Only the first may
+// take effect.
+func (env *browserEnv) testCrossOriginForm(t *testing.T) {
 	p := env.signIn(t, 2, env.Token)
 	const page = "/domains/send.acme.example"
 	p.navigate(page)
 	p.click("Add a setup link")
 	p.waitForText("Send this link to the customer")
 	p.checkDefects()
-
-	p.navigate(page)
-	evalJS[bool](p, `delete document.getElementById("actions").dataset.live`) // or an update repairs the form
-	evalJS[string](p, `document.querySelector("[action$=setup-link] [name=csrf]").value = "x"`)
-	p.click("Add a setup link")
-	p.waitForText("This form has expired or was submitted from another site")
 
 	attacker := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html")
@@ -456,7 +451,7 @@ func (env *browserEnv) testCSRFProtection(t *testing.T) {
 	defer attacker.Close()
 	runBrowserAction(p, chromedp.Navigate(strings.Replace(attacker.URL, "127.0.0.1", "localhost", 1)))
 	p.click("A prize")
-	p.waitForText("Sign in")
+	p.waitForText("This form came from another site", "Nothing was changed")
 }
 
 // testInvalidTokens checks that repeated logins with a wrong token are rejected without being

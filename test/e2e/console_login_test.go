@@ -86,8 +86,6 @@ func (user *consoleUser) mustGetPage(target string, status int, want string) (te
 	return text, redirect
 }
 
-var csrfTokenPattern = regexp.MustCompile(`name="csrf" value="([^"]+)"`)
-
 // TestConsoleLoginWithOIDCProvider configures a node as docs/how-to/operations.md describes, and logs in
 // through a real OpenID Connect provider.
 func TestConsoleLoginWithOIDCProvider(t *testing.T) {
@@ -120,7 +118,7 @@ group_roles = { dns-admins = "admin", helpdesk = "staff" }
 		if _, next := user.mustGetPage(callbackURL, http.StatusOK, ""); next != "/domains" {
 			t.Errorf("%s is redirected to %q after login, want /domains", name, next)
 		}
-		page, _ := user.mustGetPage("/domains", http.StatusOK, "single sign-on")
+		user.mustGetPage("/domains", http.StatusOK, "single sign-on")
 		tokens := o.mustRunCLI("token", "list")
 		if !regexp.MustCompile(`(?m)^.*\b` + role + `\b.*single sign-on`).MatchString(tokens) {
 			t.Errorf("%s has no token with the role %s:\n%s", name, role, tokens)
@@ -133,8 +131,7 @@ group_roles = { dns-admins = "admin", helpdesk = "staff" }
 		}
 		base, _ := url.Parse(user.consoleURL())
 		stolenCookies := user.browser.Jar.Cookies(base)
-		status, _, redirect := user.fetchPage("/logout",
-			url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}})
+		status, _, redirect := user.fetchPage("/logout", url.Values{})
 		if status != http.StatusSeeOther || redirect != "/login" {
 			t.Errorf("logout of %s: status %d, redirect %q; want 303 to /login", name, status, redirect)
 		}

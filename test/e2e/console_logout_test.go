@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"fmt"
-	"io"
 	"net/http"
 	"net/http/cookiejar"
 	"net/url"
@@ -25,7 +24,7 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	owner := &http.Client{Jar: jar, Timeout: scriptTimeout}
-	logIn := func() (page string, cookie *http.Cookie) {
+	logIn := func() *http.Cookie {
 		t.Helper()
 		resp, err := owner.PostForm(pageURL(1, "/login"),
 			url.Values{"token": {c.Token}, "next": {"/domains"}})
@@ -33,11 +32,10 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer resp.Body.Close()
-		text, err := io.ReadAll(resp.Body)
-		if err != nil || len(jar.Cookies(resp.Request.URL)) != 1 || !csrfTokenPattern.Match(text) {
-			t.Fatalf("log in: status %s, error %v; want one cookie and a page with a CSRF token", resp.Status, err)
+		if len(jar.Cookies(resp.Request.URL)) != 1 || resp.Request.URL.Path != "/domains" {
+			t.Fatalf("log in: status %s at %s; want one cookie and /domains", resp.Status, resp.Request.URL)
 		}
-		return string(text), jar.Cookies(resp.Request.URL)[0]
+		return jar.Cookies(resp.Request.URL)[0]
 	}
 	// statusWithCookie sends a request with only the given cookie to a node, and returns the status
 	// code.
@@ -62,16 +60,15 @@ func TestLogoutEndsSessionOnAllNodes(t *testing.T) {
 		return resp.StatusCode
 	}
 
-	page, copied := logIn()
-	_, other := logIn() // the same user in another browser
+	copied := logIn()
+	other := logIn() // the same user in another browser
 	for node := 1; node <= testbed.NumNodes; node++ {
 		if statusWithCookie(copied, node, "/domains", nil) != http.StatusOK ||
 			statusWithCookie(other, node, "/domains", nil) != http.StatusOK {
 			t.Fatalf("%s rejects a session before the logout", nodeName(node))
 		}
 	}
-	if status := statusWithCookie(copied, 1, "/logout",
-		url.Values{"csrf": {csrfTokenPattern.FindStringSubmatch(page)[1]}}); status != http.StatusSeeOther {
+	if status := statusWithCookie(copied, 1, "/logout", url.Values{}); status != http.StatusSeeOther {
 		t.Fatalf("POST /logout: status %d, want 303", status)
 	}
 	for node := 1; node <= testbed.NumNodes; node++ {

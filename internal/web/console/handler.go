@@ -82,7 +82,6 @@ func (h *Handler) render(w http.ResponseWriter, status int, name string, frame *
 // A consoleFrame holds the data for the header and footer that surround every page after login.
 type consoleFrame struct {
 	CurrentSection   string // path of the highlighted section
-	CSRFToken        string // included in every form
 	TimeZone         *time.Location
 	Sections         []navSection
 	TokenDescription string // the token's owner and permissions
@@ -93,9 +92,9 @@ type consoleFrame struct {
 // A navSection is an entry in the console's navigation bar.
 type navSection struct{ Path, Name string }
 
-// Register implements [webui.Site].
+// Register implements [webui.Site]. Every route rejects a POST from another origin.
 func (h *Handler) Register(mux *http.ServeMux) {
-	h.registerLogin(mux)
+	routes := h.loginRoutes()
 	for pattern, serve := range map[string]func(*request) error{
 		"GET /{$}":                          (*request).serveOverview,
 		"GET /session":                      (*request).serveSession,
@@ -121,8 +120,22 @@ func (h *Handler) Register(mux *http.ServeMux) {
 		"GET /domains/{domain}/setup-link":  (*request).serveSetupLink,
 		"GET /check-delegation":             func(req *request) error { return req.redirect("/cluster") },
 	} {
-		mux.HandleFunc(pattern, h.requireLogin(serve))
+		routes[pattern] = h.requireLogin(serve)
 	}
+	protection := http.NewCrossOriginProtection()
+	protection.SetDenyHandler(http.HandlerFunc(h.rejectCrossOrigin))
+	for pattern, handler := range routes {
+		mux.Handle(pattern, protection.Handler(handler))
+	}
+}
+
+// rejectCrossOrigin answers a form from another site. The login page would suggest that the session
+// has ended.
+func (h *Handler) rejectCrossOrigin(w http.ResponseWriter, r *http.Request) {
+	h.render(w, http.StatusForbidden, "error", &consoleFrame{TimeZone: browserTimeZone(r)}, errorPage{
+		Title: "This form came from another site",
+		Text:  "Nothing was changed.",
+	})
 }
 
 // A request is an HTTP request from a logged-in user. It embeds an API client with the user's
@@ -139,7 +152,7 @@ type request struct {
 }
 
 // requireLogin returns a handler that calls serve for a logged-in user, and redirects others to the
-// login page. It also rejects cross-site form submissions.
+// login page.
 func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		s, err := h.sessionFromRequest(r)
@@ -148,10 +161,6 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 				h.config.Logger.Warn("open console session", "error", err)
 			}
 			h.redirectToLogin(w, r, "")
-			return
-		}
-		if r.Method != http.MethodGet && isCrossOrigin(r) {
-			h.rejectForgedForm(w)
 			return
 		}
 		req := &request{h: h, w: w, r: r, ctx: r.Context(), now: h.config.Now().In(browserTimeZone(r))}
@@ -174,12 +183,7 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 			_ = req.redirect(urlWithQuery(r.URL.EscapedPath(), query))
 			return
 		}
-		if r.Method != http.MethodGet && !s.hasValidCSRFToken(r) {
-			h.rejectForgedForm(w)
-			return
-		}
 		req.frame = consoleFrame{
-			CSRFToken:        s.csrfToken,
 			TimeZone:         req.now.Location(),
 			TokenDescription: describeToken(req.token),
 			Sections:         navSections,

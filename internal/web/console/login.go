@@ -17,41 +17,43 @@ type loginForm struct {
 	HasProvider bool   // login through the identity provider is available
 }
 
-func (h *Handler) registerLogin(mux *http.ServeMux) {
-	mux.HandleFunc("GET /login", func(w http.ResponseWriter, r *http.Request) {
-		form := loginForm{NextPath: safeRedirectPath(r.FormValue("next"))}
-		if _, err := h.sessionFromRequest(r); err == nil && r.FormValue("expired") == "" {
-			http.Redirect(w, r, form.NextPath, http.StatusSeeOther)
-			return
-		}
-		switch {
-		case r.FormValue("expired") != "":
-			form.ErrorText = "Your session has ended, because its access token has expired, was revoked, or " +
-				"is not allowed from this address. Sign in again to continue."
-		case r.FormValue("ended") != "":
-			form.ErrorText = "Your session has ended, because you signed out, or signed in over 12 hours ago. " +
-				"Sign in again to continue."
-		case r.FormValue("cookie_rejected") != "":
-			form.ErrorText = "Your browser did not store the session cookie. Open this page over HTTPS and " +
-				"allow cookies for it."
-		}
-		h.renderLogin(w, http.StatusOK, form)
-	})
-	mux.HandleFunc("POST /login", h.serveLogin)
-	mux.HandleFunc("GET /login/{code}", h.serveLoginCode)
-	if h.config.Provider != nil {
-		mux.HandleFunc("GET /login/account", h.serveSSOLogin)
-		mux.HandleFunc("GET /login/return", h.serveSSOCallback)
+// loginRoutes returns the routes that need no session, by pattern.
+func (h *Handler) loginRoutes() map[string]http.HandlerFunc {
+	routes := map[string]http.HandlerFunc{
+		"GET /login":        h.serveLoginForm,
+		"POST /login":       h.serveLogin,
+		"GET /login/{code}": h.serveLoginCode,
+		"POST /logout":      h.serveLogout,
 	}
-	mux.HandleFunc("POST /logout", h.serveLogout)
+	if h.config.Provider != nil {
+		routes["GET /login/account"] = h.serveSSOLogin
+		routes["GET /login/return"] = h.serveSSOCallback
+	}
+	return routes
+}
+
+func (h *Handler) serveLoginForm(w http.ResponseWriter, r *http.Request) {
+	form := loginForm{NextPath: safeRedirectPath(r.FormValue("next"))}
+	if _, err := h.sessionFromRequest(r); err == nil && r.FormValue("expired") == "" {
+		http.Redirect(w, r, form.NextPath, http.StatusSeeOther)
+		return
+	}
+	switch {
+	case r.FormValue("expired") != "":
+		form.ErrorText = "Your session has ended, because its access token has expired, was revoked, or " +
+			"is not allowed from this address. Sign in again to continue."
+	case r.FormValue("ended") != "":
+		form.ErrorText = "Your session has ended, because you signed out, or signed in over 12 hours ago. " +
+			"Sign in again to continue."
+	case r.FormValue("cookie_rejected") != "":
+		form.ErrorText = "Your browser did not store the session cookie. Open this page over HTTPS and " +
+			"allow cookies for it."
+	}
+	h.renderLogin(w, http.StatusOK, form)
 }
 
 func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 	s, err := h.sessionFromRequest(r)
-	if err == nil && !s.hasValidCSRFToken(r) {
-		h.rejectForgedForm(w)
-		return
-	}
 	clearSessionCookie(w, r)
 	if err == nil {
 		err = h.config.EndSession(r.Context(), s.id, h.config.Now().Add(sessionTTL))
@@ -96,10 +98,6 @@ func safeRedirectPath(next string) string {
 }
 
 func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
-	if isCrossOrigin(r) {
-		h.rejectForgedForm(w)
-		return
-	}
 	form := loginForm{NextPath: safeRedirectPath(r.PostFormValue("next"))}
 	reject := func(status int, text string) {
 		form.ErrorText = text
@@ -181,15 +179,4 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 func (h *Handler) renderPostLoginRedirect(w http.ResponseWriter, next string) {
 	w.Header().Set("Refresh", "0; url="+next)
 	h.render(w, http.StatusOK, "signed-in", nil, nil)
-}
-
-// isCrossOrigin reports whether r is a form submission from another origin.
-func isCrossOrigin(r *http.Request) bool {
-	return new(http.CrossOriginProtection).Check(r) != nil
-}
-
-func (h *Handler) rejectForgedForm(w http.ResponseWriter) {
-	h.renderLoginError(w, http.StatusForbidden,
-		"This form has expired or was submitted from another site. Nothing was changed. Go back, reload the "+
-			"page and try again.")
 }

@@ -3,9 +3,7 @@ package console
 import (
 	"crypto/aes"
 	"crypto/cipher"
-	"crypto/hmac"
 	"crypto/sha256"
-	"crypto/subtle"
 	"encoding/base64"
 	"encoding/binary"
 	"errors"
@@ -24,16 +22,14 @@ import (
 const (
 	sessionTTL          = 12 * time.Hour
 	sessionKeyPurpose   = "console sessions"
-	csrfKeyPurpose      = "console forms"
 	setupLinkKeyPurpose = "setup links in the console"
 	ssoLoginKeyPurpose  = "console log-ins at the provider"
 )
 
 // A session is the decrypted login state of a console user.
 type session struct {
-	id        [32]byte // hash of the decoded cookie, whose base64 encoding is not unique
-	token     string
-	csrfToken string // included in every form
+	id    [32]byte // hash of the decoded cookie, whose base64 encoding is not unique
+	token string
 }
 
 // errInvalidSession indicates a cookie that is missing, forged, expired or logged out.
@@ -79,13 +75,7 @@ func (h *Handler) parseSession(cookie string) (session, error) {
 	if h.config.SessionEnded(id) {
 		return session{}, errInvalidSession
 	}
-	key, err := h.config.DeriveKey(csrfKeyPurpose)
-	if err != nil {
-		return session{}, err
-	}
-	mac := hmac.New(sha256.New, key[:])
-	mac.Write([]byte(cookie))
-	return session{id, token, base64.RawURLEncoding.EncodeToString(mac.Sum(nil))}, nil
+	return session{id, token}, nil
 }
 
 func (h *Handler) newAEAD(purpose string) (cipher.AEAD, error) {
@@ -124,11 +114,6 @@ func (h *Handler) sessionFromRequest(r *http.Request) (session, error) {
 		return session{}, errInvalidSession
 	}
 	return h.parseSession(c.Value)
-}
-
-// hasValidCSRFToken reports whether the form in r contains the session's CSRF token.
-func (s session) hasValidCSRFToken(r *http.Request) bool {
-	return subtle.ConstantTimeCompare([]byte(r.PostFormValue("csrf")), []byte(s.csrfToken)) == 1
 }
 
 // clientNetworkPrefix returns the network by which a client (host:port) is rate limited: its IPv4

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
-	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -23,13 +22,6 @@ func TestUnreplicatedLogoutWarnsUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	cookie := w.Result().Cookies()[0]
-	s, err := h.parseSession(cookie.Value)
-	if err != nil {
-		t.Fatal(err)
-	}
-	r = httptest.NewRequest(http.MethodPost, "https://setup.acme.example/logout",
-		strings.NewReader(url.Values{"csrf": {s.csrfToken}}.Encode()))
-	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	r.AddCookie(cookie)
 	w = httptest.NewRecorder()
 	webuitest.Handler(t, h).ServeHTTP(w, r)

@@ -40,7 +40,6 @@ type platform struct {
 	records    string                      // those that the customer was asked to add
 	bounceHost string
 	browser    *http.Client
-	csrfToken  string
 
 	mailServer         testbed.Cluster // a client with its token
 	isMailServerSilent bool
@@ -270,7 +269,7 @@ func (p *platform) expect(v view, wantStatus int, pattern string) {
 func (p *platform) show(v view) (text string, exitStatus int) {
 	args := strings.Fields(strings.ReplaceAll(string(v), "EMERGENCY", p.emergency.ID))
 	if args[0] == "GET" || args[0] == "POST" {
-		page, ok := p.browse(args[0], args[1], url.Values{"csrf": {p.csrfToken}})
+		page, ok := p.browse(args[0], args[1], nil)
 		if !ok {
 			exitStatus = 1
 		}
@@ -294,11 +293,9 @@ func (p *platform) logIn() {
 	}
 	p.browser = &http.Client{Jar: jar, Timeout: testbed.Timeout, Transport: p.Client.Transport}
 	page, _ := p.browse("POST", "/login", url.Values{"token": {p.Token}})
-	_, rest, ok := strings.Cut(page, `name="csrf" value="`)
-	if !ok {
+	if !strings.Contains(page, "Sign out") {
 		p.Fatalf("the login failed:\n%s", page)
 	}
-	p.csrfToken, _, _ = strings.Cut(rest, `"`)
 }
 
 // browse returns a page of the console, and reports whether it is neither an error nor a redirection.
