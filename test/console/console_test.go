@@ -104,6 +104,10 @@ func (b *browser) open(method, path string, form url.Values) htmlPage {
 				delete(b.cookies, c.Name)
 			}
 		}
+		// A browser could not go back to any other response, so every test of the console checks this.
+		if method == "POST" && !strings.HasPrefix(path, "/s/") && w.Code != http.StatusSeeOther {
+			b.Errorf("POST %s = %d, want a redirect", path, w.Code)
+		}
 		if w.Code == http.StatusSeeOther {
 			method = "GET"
 			path = w.Header().Get("Location")
@@ -263,8 +267,7 @@ func TestConsoleHasNoBrokenLinks(t *testing.T) {
 				}
 				for _, form := range p.elements("form") {
 					target := attribute(form, "action")
-					isWrite := attribute(form, "method") == "post" &&
-						target != "/logout" && target != "/check-delegation"
+					isWrite := attribute(form, "method") == "post" && target != "/logout"
 					isSupportTask := strings.HasSuffix(target, "/check") || strings.HasSuffix(target, "/setup-link")
 					if isWrite && !isSupportTask {
 						t.Errorf("page %s has a form for %s, which the token may not use", path, target)
@@ -427,6 +430,36 @@ func TestEveryFormRejectsOtherOrigins(t *testing.T) {
 	}
 }
 
+func TestEveryFormLeadsToPageThatCanBeReloaded(t *testing.T) {
+	env := newTestEnv(t)
+	env.addSampleData()
+	gone := []string{"/domains/gone.example/check", "/domains/gone.example/setup-link"}
+	for _, action := range append(newStaffBrowser(env).postForms(), gone...) {
+		b := newStaffBrowser(env)
+		first := b.open("POST", action, nil)
+		if again := b.open("GET", first.path, nil); again.status != first.status || again.mainText != first.mainText {
+			t.Errorf("POST %s leads to %d %s, but a reload to %d %s",
+				action, first.status, first.mainText, again.status, again.mainText)
+		}
+		if slices.Contains(gone, action) && (first.status != http.StatusNotFound || !strings.Contains(first.mainText, "gone.example")) {
+			t.Errorf("POST %s leads to %d %s, want 404 with the name", action, first.status, first.mainText)
+		}
+	}
+}
+
+func TestNoticeOfCheckExpires(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddDomain("acme", "shop.example", api.ModeCNAME)
+	b := newStaffBrowser(env)
+	const notice = "checked just now"
+	path := b.open("POST", "/domains/"+d.ID+"/check", nil).path
+	b.wantText(path, notice)
+	env.AdvanceTime(time.Hour)
+	if p := b.wantText(path, d.Name); strings.Contains(p.mainText, notice) {
+		t.Errorf("an hour later, %s = %s", path, p.mainText)
+	}
+}
+
 // A tab keeps the forms of the session in which it was opened, but sends the latest cookie.
 func TestFormsOfOlderTabWork(t *testing.T) {
 	env := newTestEnv(t)
@@ -490,8 +523,8 @@ func TestConsoleHasNoOpenRedirect(t *testing.T) {
 	// Browsers treat a backslash as a slash.
 	b := newBrowser(env)
 	b.signIn(env.Tokens["admin"])
-	for _, path := range []string{`/domains/..%2f%5cevil.example/check`,
-		`/domains/..%2f%2fevil.example/check`, `/domains/%5c%5cevil.example/setup-link`} {
+	for _, path := range []string{`/domains/..%2f%5cevil.example/setup-link`,
+		`/domains/..%2f%2fevil.example/setup-link`, `/domains/%5c%5cevil.example/setup-link`} {
 		r := httptest.NewRequest("GET", "https://console.example"+path, nil)
 		r.AddCookie(b.cookies["__Host-authd"])
 		w := httptest.NewRecorder()

@@ -81,10 +81,14 @@ func (p *browserPage) goBack() {
 	evalJS[bool](p, `setTimeout(() => history.back()), true`)
 }
 
-// testBackButton goes back to a new setup link, and to the first page after a logout.
+// testBackButton goes back to the result of a DNS check, to a new setup link, and to the first page after a logout.
 func (env *browserEnv) testBackButton(t *testing.T) {
 	p := env.signIn(t, 1, env.Token)
 	p.navigate("/domains/send.acme.example")
+	p.waitForNavigation(func() { p.click("Check DNS now") })
+	p.waitForNavigation(func() { p.click("All changes") })
+	p.goBack()
+	p.waitForText("Check DNS now", "In the customer’s DNS")
 	p.click("Add a setup link")
 	p.waitForText("Send this link to the customer")
 	link := evalJS[string](p, `document.querySelector(".secret code").textContent`)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -24,7 +25,7 @@ type domainPage struct {
 	History    []eventRow
 	Commands   []command
 	Issues     []string // the platform's issues that can affect the domain
-	WasChecked bool     // the page answers a request for a DNS check
+	WasChecked bool     // the user has just requested a DNS check
 }
 
 // HasDNSChecks reports whether the domain's records were found by a real check.
@@ -72,19 +73,20 @@ func (req *request) problemRows(problems []api.DomainProblem) (rows []problemRow
 	return rows
 }
 
-func (req *request) serveDomain() error { return req.renderDomain(false) }
-
-// redirectToDomain answers a browser that refreshes the result of a form.
-func (req *request) redirectToDomain() error {
-	return req.redirect("/domains/" + url.PathEscape(req.r.PathValue("domain")))
-}
-
-// serveDNSCheck checks the customer's DNS and shows the domain with the result.
-func (req *request) serveDNSCheck() error {
-	if _, err := req.VerifyDomain(req.ctx, req.r.PathValue("domain")); err != nil {
+// checkDNS checks the customer's DNS, and redirects to the domain's page.
+func (req *request) checkDNS() error {
+	domain := req.r.PathValue("domain")
+	if _, err := req.VerifyDomain(req.ctx, domain); err != nil {
 		return err
 	}
-	return req.renderDomain(true)
+	return req.redirect(fmt.Sprintf("/domains/%s?checked=%d", url.PathEscape(domain), req.h.config.Now().Unix()))
+}
+
+// wasJustChecked reports whether [request.checkDNS] has redirected here within the last minute. The
+// URL outlives that, in an open tab and in the browser's history.
+func (req *request) wasJustChecked() bool {
+	checkedAt, _ := strconv.ParseInt(req.r.FormValue("checked"), 10, 64) // a damaged time is long ago
+	return req.now.Sub(time.Unix(checkedAt, 0)).Abs() < time.Minute      // the nodes' clocks may differ
 }
 
 // These limit the events on a domain's page and on its history page.
@@ -93,7 +95,7 @@ const (
 	maxHistoryEvents = 1000
 )
 
-func (req *request) renderDomain(wasChecked bool) error {
+func (req *request) serveDomain() error {
 	details, err := req.GetDomainDetails(req.ctx, req.r.PathValue("domain"), api.WithAge())
 	if err != nil {
 		return err
@@ -114,7 +116,7 @@ func (req *request) renderDomain(wasChecked bool) error {
 		Keys:       newKeyChart(details.Keys, canSign, req.now),
 		Tenant:     tenant,
 		Commands:   domainCommands(d),
-		WasChecked: wasChecked,
+		WasChecked: req.wasJustChecked(),
 	}
 	status, err := req.GetStatus(req.ctx)
 	if err != nil {

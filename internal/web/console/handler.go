@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"embed"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -92,7 +93,9 @@ type consoleFrame struct {
 // A navSection is an entry in the console's navigation bar.
 type navSection struct{ Path, Name string }
 
-// Register implements [webui.Site]. Every route rejects a POST from another origin.
+// Register implements [webui.Site]. Every route rejects a POST from another origin. All other
+// POSTs are answered with a redirect, even if they fail, because a browser cannot go back to a
+// response that it may not store.
 func (h *Handler) Register(mux *http.ServeMux) {
 	routes := h.loginRoutes()
 	for pattern, serve := range map[string]func(*request) error{
@@ -111,14 +114,13 @@ func (h *Handler) Register(mux *http.ServeMux) {
 		"GET /rotations":                    (*request).serveRotations,
 		"GET /rotations/{id}":               (*request).serveRotation,
 		"GET /cluster":                      (*request).serveCluster,
+		"GET /check-delegation":             (*request).serveZoneDelegation,
+		"GET /error":                        (*request).serveFormError,
 		"GET /audit":                        (*request).serveAudit,
 		"GET /webhooks":                     (*request).serveWebhooks,
-		"POST /domains/{domain}/check":      (*request).serveDNSCheck,
-		"POST /check-delegation":            (*request).serveZoneDelegation,
+		"POST /domains/{domain}/check":      (*request).checkDNS,
 		"POST /domains/{domain}/setup-link": (*request).addSetupLink,
-		"GET /domains/{domain}/check":       (*request).redirectToDomain,
 		"GET /domains/{domain}/setup-link":  (*request).serveSetupLink,
-		"GET /check-delegation":             func(req *request) error { return req.redirect("/cluster") },
 	} {
 		routes[pattern] = h.requireLogin(serve)
 	}
@@ -132,9 +134,10 @@ func (h *Handler) Register(mux *http.ServeMux) {
 // rejectCrossOrigin answers a form from another site. The login page would suggest that the session
 // has ended.
 func (h *Handler) rejectCrossOrigin(w http.ResponseWriter, r *http.Request) {
-	h.render(w, http.StatusForbidden, "error", &consoleFrame{TimeZone: browserTimeZone(r)}, errorPage{
-		Title: "This form came from another site",
-		Text:  "Nothing was changed.",
+	h.renderAnonymousError(w, r, errorPage{
+		Status: http.StatusForbidden,
+		Title:  "This form came from another site",
+		Text:   "Nothing was changed.",
 	})
 }
 
@@ -170,11 +173,11 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 		// The node has caught up for that call, and may only now know of a logout at another node.
 		if h.config.SessionEnded(s.id) {
 			clearSessionCookie(w, r)
-			h.redirectToLogin(w, r, "ended")
+			h.redirectToLogin(w, r, reasonEnded)
 			return
 		}
 		if api.HasCode(err, api.CodeUnauthorized) {
-			h.redirectToLogin(w, r, "expired") // The cookie stays, so that other tabs get this reason too.
+			h.redirectToLogin(w, r, reasonExpired) // The cookie stays, so that other tabs get this reason too.
 			return
 		}
 		if query := r.URL.Query(); r.Method == http.MethodGet && query.Has("signed_in") {
@@ -195,7 +198,7 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 			err = serve(req)
 		}
 		if err != nil {
-			req.renderError(err)
+			req.reportError(err)
 		}
 	}
 }
@@ -221,19 +224,15 @@ func browserTimeZone(r *http.Request) *time.Location {
 
 // redirectToLogin redirects to the login page, which returns to the requested page afterwards. If
 // the browser has just logged in, it must have dropped the cookie, and the login page says so.
-func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason string) {
-	query := url.Values{}
+func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason loginReason) {
 	if r.URL.Query().Get("signed_in") != "" {
-		reason = "cookie_rejected"
+		reason = reasonCookieRejected
 	}
-	if reason != "" {
-		query.Set(reason, "1")
-	}
+	nextPath := ""
 	if r.Method == http.MethodGet && r.URL.Path != "/" {
-		query.Set("next", r.URL.RequestURI())
+		nextPath = r.URL.RequestURI()
 	}
-	target := url.URL{Path: "/login", RawQuery: query.Encode()}
-	http.Redirect(w, r, target.String(), http.StatusSeeOther)
+	http.Redirect(w, r, loginURL(reason, nextPath), http.StatusSeeOther)
 }
 
 // navSections lists the entries of the navigation bar.
@@ -273,8 +272,29 @@ func (req *request) redirect(path string) error {
 	return nil
 }
 
+// redirectWithResult redirects to a page that shows the result of a form. Nodes do not store results,
+// so the URL carries it, encrypted, in the parameter name. Each purpose uses a different key.
+func (req *request) redirectWithResult(path, name, purpose string, result any) error {
+	text, err := json.Marshal(result)
+	if err != nil {
+		return err
+	}
+	sealed, err := req.h.sealCookie(purpose, string(text), sessionTTL)
+	if err != nil {
+		return err
+	}
+	return req.redirect(urlWithQuery(path, url.Values{name: {sealed}}))
+}
+
+// readResult decodes the result from [request.redirectWithResult], and reports whether it is valid.
+func (req *request) readResult(name, purpose string, result any) bool {
+	text, err := req.h.openCookie(purpose, req.r.FormValue(name))
+	return err == nil && json.Unmarshal([]byte(text), result) == nil
+}
+
 // An errorPage is the data of the page that explains an error.
 type errorPage struct {
+	Status      int
 	Title, Text string
 	Choices     []pageLink // the candidates for an ambiguous name
 	IsFinal     bool       // the object is gone, so this replaces an open page that shows it
@@ -283,18 +303,46 @@ type errorPage struct {
 // A pageLink is a link to a page of the console.
 type pageLink struct{ Path, Text string }
 
-// renderError renders the error page for err.
-func (req *request) renderError(err error) {
+// renderError writes p. It always returns nil.
+func (req *request) renderError(p errorPage) error {
+	req.renderStatus(p.Status, "", "error", p)
+	return nil
+}
+
+// renderAnonymousError writes p without navigation, for a visitor who may have no session.
+func (h *Handler) renderAnonymousError(w http.ResponseWriter, r *http.Request, p errorPage) {
+	h.render(w, p.Status, "error", &consoleFrame{TimeZone: browserTimeZone(r)}, p)
+}
+
+// reportError shows the error page for err, or redirects to it if a form has failed.
+func (req *request) reportError(err error) {
+	p := req.explainError(err)
+	if req.r.Method != http.MethodPost || req.redirectWithResult("/error", "page", errorKeyPurpose, p) != nil {
+		_ = req.renderError(p)
+	}
+}
+
+// serveFormError shows why a form has failed.
+func (req *request) serveFormError() error {
+	var p errorPage
+	if !req.readResult("page", errorKeyPurpose, &p) {
+		return req.redirect("/")
+	}
+	return req.renderError(p)
+}
+
+// explainError returns the error page for err.
+func (req *request) explainError(err error) errorPage {
 	p, isProblem := errors.AsType[*api.Problem](err)
 	if !isProblem {
 		req.h.config.Logger.Error("call API for console page", "page", req.r.Pattern, "error", err)
-		req.renderStatus(http.StatusBadGateway, "", "error", errorPage{
-			Title: "This page could not load its data",
-			Text:  "Reload the page. If the error persists, see the node’s log.",
-		})
-		return
+		return errorPage{
+			Status: http.StatusBadGateway,
+			Title:  "This page could not load its data",
+			Text:   "Try again. If the error persists, see the node’s log.",
+		}
 	}
-	out := errorPage{Title: "The request failed", Text: localizeTimes(req.now, i18n.ToSentence(p.Detail))}
+	out := errorPage{Status: p.Status, Title: "The request failed", Text: localizeTimes(req.now, i18n.ToSentence(p.Detail))}
 	switch p.Code {
 	case api.CodeForbidden:
 		out.Title = "Permission denied"
@@ -324,5 +372,5 @@ func (req *request) renderError(err error) {
 	case api.CodeTooManyRequests:
 		out.Title = "This node is overloaded"
 	}
-	req.renderStatus(p.Status, "", "error", out)
+	return out
 }

@@ -32,24 +32,72 @@ func (h *Handler) loginRoutes() map[string]http.HandlerFunc {
 	return routes
 }
 
+// A loginReason says why the login page is shown. It is the name of a query parameter.
+type loginReason string
+
+const (
+	reasonExpired          loginReason = "expired"
+	reasonEnded            loginReason = "ended"
+	reasonCookieRejected   loginReason = "cookie_rejected"
+	reasonNoToken          loginReason = "no_token"
+	reasonInvalidToken     loginReason = "invalid_token"
+	reasonWrongRole        loginReason = "wrong_role"
+	reasonUnavailable      loginReason = "unavailable"
+	reasonLogoutUnrecorded loginReason = "logout_unrecorded"
+)
+
+// loginReasons lists the status and the text of the login page for each reason.
+var loginReasons = []struct {
+	reason loginReason
+	status int
+	text   string
+}{
+	{reasonExpired, http.StatusOK, "Your session has ended, because its access token has expired, was revoked, " +
+		"or is not allowed from this address. Sign in again to continue."},
+	{reasonEnded, http.StatusOK, "Your session has ended, because you signed out, or signed in over 12 hours " +
+		"ago. Sign in again to continue."},
+	{reasonCookieRejected, http.StatusOK, "Your browser did not store the session cookie. Open this page over " +
+		"HTTPS and allow cookies for it."},
+	{reasonNoToken, http.StatusUnprocessableEntity, "Enter an access token."},
+	{reasonInvalidToken, http.StatusUnauthorized, "This token is invalid. It may have expired or be restricted " +
+		"to other IP addresses."},
+	{reasonWrongRole, http.StatusForbidden, "This token cannot use the console. It needs the role admin or staff."},
+	{reasonUnavailable, http.StatusServiceUnavailable, "This node cannot verify tokens yet. Try again in a moment."},
+	{reasonLogoutUnrecorded, http.StatusServiceUnavailable, "You are signed out in this browser, but the cluster " +
+		"is not accepting changes, so a copy of your session cookie would remain valid for up to 12 hours. If " +
+		"the cookie may have been copied, revoke your access token."},
+}
+
+// loginURL returns the URL of the login page. Both arguments may be empty.
+func loginURL(reason loginReason, nextPath string) string {
+	query := url.Values{}
+	if reason != "" {
+		query.Set(string(reason), "1")
+	}
+	if nextPath != "/" {
+		query.Set("next", nextPath)
+	}
+	return urlWithQuery("/login", query)
+}
+
+// serveLoginForm shows the login page, unless the browser has a session that works. After Back, the
+// reason in the URL may be out of date.
 func (h *Handler) serveLoginForm(w http.ResponseWriter, r *http.Request) {
 	form := loginForm{NextPath: safeRedirectPath(r.FormValue("next"))}
-	if _, err := h.sessionFromRequest(r); err == nil && r.FormValue("expired") == "" {
-		http.Redirect(w, r, form.NextPath, http.StatusSeeOther)
-		return
+	if s, err := h.sessionFromRequest(r); err == nil {
+		if _, err := h.config.Client(r, s.token).GetCurrentToken(r.Context()); err == nil {
+			http.Redirect(w, r, form.NextPath, http.StatusSeeOther)
+			return
+		}
 	}
-	switch {
-	case r.FormValue("expired") != "":
-		form.ErrorText = "Your session has ended, because its access token has expired, was revoked, or " +
-			"is not allowed from this address. Sign in again to continue."
-	case r.FormValue("ended") != "":
-		form.ErrorText = "Your session has ended, because you signed out, or signed in over 12 hours ago. " +
-			"Sign in again to continue."
-	case r.FormValue("cookie_rejected") != "":
-		form.ErrorText = "Your browser did not store the session cookie. Open this page over HTTPS and " +
-			"allow cookies for it."
+	status := http.StatusOK
+	for _, row := range loginReasons {
+		if r.FormValue(string(row.reason)) != "" {
+			status, form.ErrorText = row.status, row.text
+			break
+		}
 	}
-	h.renderLogin(w, http.StatusOK, form)
+	h.renderLogin(w, status, form)
 }
 
 func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
@@ -58,16 +106,13 @@ func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		err = h.config.EndSession(r.Context(), s.id, h.config.Now().Add(sessionTTL))
 	}
+	var reason loginReason
 	if err != nil && !errors.Is(err, errInvalidSession) {
 		h.config.Logger.Warn("logout not recorded in the cluster; copies of the session cookie stay valid",
 			"error", err)
-		h.renderLoginError(w, http.StatusServiceUnavailable,
-			"You are signed out in this browser, but the cluster is not accepting changes, so a copy of "+
-				"your session cookie would remain valid for up to 12 hours. If the cookie may have been "+
-				"copied, revoke your access token.")
-		return
+		reason = reasonLogoutUnrecorded
 	}
-	http.Redirect(w, r, "/login", http.StatusSeeOther)
+	http.Redirect(w, r, loginURL(reason, ""), http.StatusSeeOther)
 }
 
 func (h *Handler) renderLogin(w http.ResponseWriter, status int, form loginForm) {
@@ -98,27 +143,23 @@ func safeRedirectPath(next string) string {
 }
 
 func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
-	form := loginForm{NextPath: safeRedirectPath(r.PostFormValue("next"))}
-	reject := func(status int, text string) {
-		form.ErrorText = text
-		h.renderLogin(w, status, form)
-	}
+	nextPath := safeRedirectPath(r.PostFormValue("next"))
+	reject := func(reason loginReason) { http.Redirect(w, r, loginURL(reason, nextPath), http.StatusSeeOther) }
 	token := strings.TrimSpace(r.PostFormValue("token"))
 	if token == "" {
-		reject(http.StatusUnprocessableEntity, "Enter an access token.")
+		reject(reasonNoToken)
 		return
 	}
 	// Token logins are not rate limited. A token has 256 random bits, so guessing is hopeless, and
 	// a limit would affect colleagues who share an address.
 	t, err := h.config.Client(r, token).GetCurrentToken(r.Context())
 	if api.HasCode(err, api.CodeUnauthorized) {
-		reject(http.StatusUnauthorized,
-			"This token is invalid. It may have expired or be restricted to other IP addresses.")
+		reject(reasonInvalidToken)
 		return
 	}
 	hasOtherRole := err == nil && t.Role != "admin" && t.Role != "staff"
 	if hasOtherRole || api.HasCode(err, api.CodeForbidden) {
-		reject(http.StatusForbidden, "This token cannot use the console. It needs the role admin or staff.")
+		reject(reasonWrongRole)
 		return
 	}
 	if err == nil {
@@ -126,10 +167,10 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	if err != nil {
 		h.config.Logger.Warn("console login failed", "error", err)
-		reject(http.StatusServiceUnavailable, "This node cannot verify tokens yet. Try again in a moment.")
+		reject(reasonUnavailable)
 		return
 	}
-	next, _ := url.Parse(form.NextPath) // safeRedirectPath has validated it
+	next, _ := url.Parse(nextPath) // safeRedirectPath has validated it
 	query := next.Query()
 	query.Set("signed_in", "1") // lets redirectToLogin detect a dropped cookie
 	next.RawQuery = query.Encode()

@@ -5,13 +5,14 @@ import "net/http"
 // ServeNotFound implements [webui.Site]. A visitor without a session gets no navigation.
 func (h *Handler) ServeNotFound(w http.ResponseWriter, r *http.Request) {
 	if _, err := h.sessionFromRequest(r); err != nil {
-		h.render(w, http.StatusNotFound, "error", &consoleFrame{TimeZone: browserTimeZone(r)}, notFoundPage)
+		h.renderAnonymousError(w, r, notFoundPage)
 		return
 	}
-	h.requireLogin(func(req *request) error {
-		req.renderStatus(http.StatusNotFound, "", "error", notFoundPage)
-		return nil
-	})(w, r)
+	h.requireLogin(func(req *request) error { return req.renderError(notFoundPage) })(w, r)
 }
 
-var notFoundPage = errorPage{Title: "Not found", Text: "The console has no page at this address."}
+var notFoundPage = errorPage{
+	Status: http.StatusNotFound,
+	Title:  "Not found",
+	Text:   "The console has no page at this address.",
+}

@@ -23,6 +23,7 @@ const (
 	sessionTTL          = 12 * time.Hour
 	sessionKeyPurpose   = "console sessions"
 	setupLinkKeyPurpose = "setup links in the console"
+	errorKeyPurpose     = "errors in the console"
 	ssoLoginKeyPurpose  = "console log-ins at the provider"
 )
 

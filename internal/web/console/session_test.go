@@ -24,9 +24,11 @@ func TestUnreplicatedLogoutWarnsUser(t *testing.T) {
 	cookie := w.Result().Cookies()[0]
 	r.AddCookie(cookie)
 	w = httptest.NewRecorder()
-	webuitest.Handler(t, h).ServeHTTP(w, r)
-	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "revoke your access token") {
-		t.Errorf("POST /logout = %d %s, want 503 and advice to revoke the token", w.Code, w.Body)
+	pages := webuitest.Handler(t, h)
+	pages.ServeHTTP(w, r)
+	next := webuitest.Browse(pages, w.Header().Get("Location"), nil)
+	if next.Code != http.StatusServiceUnavailable || !strings.Contains(next.Body.String(), "revoke your access token") {
+		t.Errorf("POST /logout leads to %d %s, want 503 and advice to revoke the token", next.Code, next.Body)
 	}
 	if cookies := w.Result().Cookies(); len(cookies) != 1 || cookies[0].MaxAge >= 0 {
 		t.Errorf("cookies after logout = %v, want one deletion", cookies)

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"encoding/json"
 	"net/url"
 	"strings"
 	"time"
@@ -25,9 +24,7 @@ func (p setupLinkPage) MailtoURL() string {
 	return "mailto:?subject=" + url.PathEscape("Set up "+name) + "&body=" + url.PathEscape(text)
 }
 
-// addSetupLink adds a setup link for a domain, and redirects to the page that shows it. The browser
-// can reload that page, or go back to it, without posting the form again. Nodes do not store links,
-// so the page's URL carries the link, encrypted.
+// addSetupLink adds a setup link for a domain, and redirects to the page that shows it.
 func (req *request) addSetupLink() error {
 	d, err := req.GetDomain(req.ctx, req.r.PathValue("domain"))
 	if err != nil {
@@ -42,22 +39,13 @@ func (req *request) addSetupLink() error {
 		link.URL = webui.Origin(req.r) + "/s/" + string(link.Secret)
 	}
 	p := setupLinkPage{link.URL, link.ExpiresAt, d.Name, "/domains/" + d.ID}
-	text, err := json.Marshal(p)
-	if err != nil {
-		return err
-	}
-	sealed, err := req.h.sealCookie(setupLinkKeyPurpose, string(text), sessionTTL)
-	if err != nil {
-		return err
-	}
-	return req.redirect(p.Path + "/setup-link?link=" + sealed)
+	return req.redirectWithResult(p.Path+"/setup-link", "link", setupLinkKeyPurpose, p)
 }
 
 func (req *request) serveSetupLink() error {
 	var p setupLinkPage
-	text, err := req.h.openCookie(setupLinkKeyPurpose, req.r.FormValue("link"))
-	if err != nil || json.Unmarshal([]byte(text), &p) != nil {
-		return req.redirectToDomain()
+	if !req.readResult("link", setupLinkKeyPurpose, &p) {
+		return req.redirect("/domains/" + url.PathEscape(req.r.PathValue("domain")))
 	}
 	return req.render("/domains", "setup-link", p)
 }

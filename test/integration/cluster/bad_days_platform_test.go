@@ -268,7 +268,7 @@ func (p *platform) expect(v view, wantStatus int, pattern string) {
 // show returns the text of v at node 1, and its exit status. That of a page is 1 if it is an error.
 func (p *platform) show(v view) (text string, exitStatus int) {
 	args := strings.Fields(strings.ReplaceAll(string(v), "EMERGENCY", p.emergency.ID))
-	if args[0] == "GET" || args[0] == "POST" {
+	if args[0] == "GET" {
 		page, ok := p.browse(args[0], args[1], nil)
 		if !ok {
 			exitStatus = 1

@@ -49,7 +49,7 @@ const (
 	rotationShow   view = "rotation show EMERGENCY"
 	overviewPage   view = "GET /"
 	clusterPage    view = "GET /cluster"
-	delegationPage view = "POST /check-delegation"
+	delegationPage view = "GET /check-delegation"
 	domainsPage    view = "GET /domains"
 	domainPage     view = "GET /domains/" + customer
 	mailPage       view = "GET /mail-check?from=" + customer
