@@ -139,34 +139,63 @@ func (v Lists) DomainsAtOrBelow(n dnsdata.Name, limit int) (found []*Domain, mor
 	return found, false
 }
 
-// DomainsMatching iterates over the domains whose names contain all fragments and satisfy match.
-// Claims come last. It reads every key of the name index, but decodes only the domains that have
-// the fragments, none of which may contain a dot.
-func (v Lists) DomainsMatching(fragments []string, match func(dnsdata.Name) bool) iter.Seq[*Domain] {
+// DomainsMatching iterates over the domains whose names contain all fragments and satisfy match, which
+// gets them as [dnsdata.Name.Host] returns them. No fragment may contain a dot. Claims come last.
+// It reads every key of the name index, but fetches only the domains that it yields.
+func (v Lists) DomainsMatching(fragments []string, match func(host string) bool) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		var claims []ID
 		isWanted := true
 		v.st.indexes[indexByName].Scan(func(key string, _ struct{}) bool {
+			sortKey := key[:len(key)-len(exactNameSep)-len(ID{})]
 			for _, f := range fragments {
-				if !strings.Contains(key[:len(key)-len(ID{})], f) {
+				if !strings.Contains(sortKey, f) {
 					return true
 				}
 			}
-			id := idAtEndOfKey(key)
-			_, isProven := v.st.indexes[indexOnceVerifiedByName].Get(key)
-			switch head, _ := v.st.domains.basicFields(id); {
-			case !match(head.Name):
-			case !isProven:
-				claims = append(claims, id)
-			default:
-				d, _ := v.st.Domain(id)
-				isWanted = yield(d)
+			if !match(hostOfSortKey(sortKey)) {
+				return true
 			}
+			id := idAtEndOfKey(key)
+			if _, isProven := v.st.indexes[indexOnceVerifiedByName].Get(key); !isProven {
+				claims = append(claims, id)
+				return true
+			}
+			d, _ := v.st.Domain(id)
+			isWanted = yield(d)
 			return isWanted
 		})
 		for i := 0; isWanted && i < len(claims); i++ {
 			d, _ := v.st.Domain(claims[i])
 			isWanted = yield(d)
+		}
+	}
+}
+
+// hostOfSortKey returns the host name whose [dnsdata.Name.SortKey] is key. Such a key has the labels
+// in reverse order, each followed by a zero byte.
+func hostOfSortKey(key string) string {
+	var buf [255]byte
+	host := buf[:0]
+	for key != "" {
+		start := strings.LastIndexByte(key[:len(key)-1], 0) + 1
+		host = append(append(host, key[start:len(key)-1]...), '.')
+		key = key[:start]
+	}
+	return string(host[:len(host)-1])
+}
+
+// TenantDomainsMatching iterates over a tenant's domains whose names satisfy match, in order of ID.
+// Of the others, it decodes only the names.
+func (v Lists) TenantDomainsMatching(tenant string, match func(dnsdata.Name) bool) iter.Seq[*Domain] {
+	return func(yield func(*Domain) bool) {
+		for id := range v.st.indexes[indexByTenant].scan(v.st.prefixOfTenant(tenant), "") {
+			if head, _ := v.st.domains.basicFields(id); !match(head.Name) {
+				continue
+			}
+			if d, _ := v.st.Domain(id); !yield(d) {
+				return
+			}
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"authd/state/health"
 	"authd/zone"
+	"authd/zone/dnsdata"
 )
 
 func joinDomainNames(domains iter.Seq[*Domain]) string {
@@ -51,5 +52,18 @@ func TestListDomainsByStatusTenantAndName(t *testing.T) {
 	if got := joinDomainNames(f.st.Lists().DomainsSortedByName(mustName("waits.example"),
 		testID(2))); got != "waits.example well.example" {
 		t.Errorf("DomainsSortedByName from waits.example = %q, want the last two", got)
+	}
+}
+
+func TestHostOfSortKey(t *testing.T) {
+	long := strings.Repeat(strings.Repeat("a", 62)+".", 4) + "b"
+	for _, host := range []string{"a.b", "send.shop.co.uk", "_x.xn--bcher-kva.example", long} {
+		n, err := dnsdata.ParseHost(host)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := hostOfSortKey(n.SortKey()); got != host {
+			t.Errorf("hostOfSortKey(%q) = %q, want %q", n.SortKey(), got, host)
+		}
 	}
 }

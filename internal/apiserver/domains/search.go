@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"golang.org/x/net/idna"
+	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
 	"authd/internal/apiserver/request"
@@ -72,7 +73,7 @@ func searchByName(st state.State, tenant, text string, mayBePartial bool) (found
 	case !mayBePartial, slices.ContainsFunc(found, func(d *state.Domain) bool { return d.Name.Host() == text }):
 		return found, more
 	case tenant != "":
-		return searchTenantDomains(st, tenant, func(n dnsdata.Name) bool { return nameContains(n, text) })
+		return searchTenantDomains(st, tenant, func(n dnsdata.Name) bool { return hostContains(n.Host(), text) })
 	}
 	return appendPartialMatches(found, st, text)
 }
@@ -141,9 +142,12 @@ func appendPartialMatches(found []*state.Domain, st state.State, text string) (_
 			fragments[i] = aLabelPrefix
 		}
 	}
-	for _, match := range []func(dnsdata.Name) bool{
-		func(n dnsdata.Name) bool { return strings.HasPrefix(request.RegisteredDomain(n).Host(), text) },
-		func(n dnsdata.Name) bool { return nameContains(n, text) },
+	for _, match := range []func(host string) bool{
+		func(host string) bool {
+			registered, _ := publicsuffix.EffectiveTLDPlusOne(host) // "" for a public suffix
+			return strings.HasPrefix(registered, text)
+		},
+		func(host string) bool { return hostContains(host, text) },
 	} {
 		for d := range st.Lists().DomainsMatching(fragments, match) {
 			if slices.ContainsFunc(found, func(other *state.Domain) bool { return other.ID == d.ID }) {
@@ -161,13 +165,13 @@ func appendPartialMatches(found []*state.Domain, st state.State, text string) (_
 // aLabelPrefix begins the ASCII form of an internationalized label (RFC 5890, section 2.3.2.1).
 const aLabelPrefix = "xn--"
 
-// nameContains reports whether n contains text, which is in ASCII form. The ASCII form of "büch" is
+// hostContains reports whether host contains text. Both are in ASCII form. The ASCII form of "büch" is
 // no part of that of "bücher", so it also compares both in Unicode.
-func nameContains(n dnsdata.Name, text string) bool {
-	if isFound := strings.Contains(n.Host(), text); isFound || !strings.Contains(text, aLabelPrefix) {
+func hostContains(host, text string) bool {
+	if isFound := strings.Contains(host, text); isFound || !strings.Contains(text, aLabelPrefix) {
 		return isFound
 	}
-	name, _ := idna.ToUnicode(n.Host())
+	name, _ := idna.ToUnicode(host)
 	part, err := idna.ToUnicode(text)
 	return err == nil && part != "" && strings.Contains(name, part)
 }
@@ -175,15 +179,11 @@ func nameContains(n dnsdata.Name, text string) bool {
 // searchTenantDomains returns the tenant's domains whose names match.
 func searchTenantDomains(st state.State, tenant string, match func(dnsdata.Name) bool) (_ []*state.Domain, more bool) {
 	var found []*state.Domain
-	scanned := 0
-	for d := range st.DomainsOfTenant(tenant, state.ID{}) {
-		scanned++
-		if len(found) == maxSearchResults || scanned > request.MaxScanPerPage {
+	for d := range st.Lists().TenantDomainsMatching(tenant, match) {
+		if len(found) == maxSearchResults {
 			return found, true
 		}
-		if match(d.Name) {
-			found = append(found, d)
-		}
+		found = append(found, d)
 	}
 	return found, false
 }

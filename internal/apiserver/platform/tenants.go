@@ -37,9 +37,6 @@ func (a *API) registerTenants(routes *request.Routes) {
 	), request.Edit(a.Writer, a.deleteTenant))
 }
 
-// maxScannedTenants limits the tenants that are examined for one page of a search.
-const maxScannedTenants = 50_000
-
 func (a *API) listTenants(ctx context.Context, in *struct {
 	request.PageParams
 	Query string `query:"q" maxLength:"1024" example:"acme" doc:"Return only tenants whose ID or name contains this text, ignoring case."`
@@ -64,19 +61,17 @@ func (a *API) listTenants(ctx context.Context, in *struct {
 		}
 		defer release()
 	}
-	last, scanned := after, 0
+	last := after
 	for t := range req.State.Accounts().Tenants(after) {
-		if t.ID == after {
+		if t.ID == after || !matches(t) {
 			continue
 		}
-		if len(out.Body.Items) == in.Limit || scanned == maxScannedTenants {
+		if len(out.Body.Items) == in.Limit {
 			out.Body.NextCursor = request.CursorAfter(last)
 			break
 		}
-		last, scanned = t.ID, scanned+1
-		if matches(t) {
-			out.Body.Items = append(out.Body.Items, ViewTenant(t))
-		}
+		last = t.ID
+		out.Body.Items = append(out.Body.Items, ViewTenant(t))
 	}
 	return out, nil
 }

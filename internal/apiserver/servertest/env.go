@@ -16,6 +16,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -184,6 +185,15 @@ func (e *Env) AddToken(access accounts.AccessToken) string {
 	}
 	e.Tokens[string(access.Role)] = secret
 	return secret
+}
+
+// AddNumberedTenants adds n tenants, with the IDs 0, 1, … and the names "Shop 0", "Shop 1", ….
+func (e *Env) AddNumberedTenants(n int) {
+	e.Helper()
+	for i := range n {
+		id := strconv.Itoa(i)
+		e.MustApply(accounts.AddTenant{ID: id, Name: "Shop " + id})
+	}
 }
 
 // AddTenantSigners adds a signer token that is limited to each tenant. Their keys in

@@ -200,6 +200,13 @@ func (req *request) serveSearch() error {
 	if err != nil {
 		return err
 	}
+	if tenants.NextCursor != "" {
+		// The ID "7" is part of many others, and no longer text would find it.
+		if exact, err := req.GetTenant(req.ctx, text); err == nil && exact.ID == text {
+			others := slices.DeleteFunc(tenants.Items, func(t api.Tenant) bool { return t.ID == text })
+			tenants.Items = append([]api.Tenant{exact}, others...)
+		}
+	}
 	if len(domains.Items) == 1 && len(tenants.Items) == 0 && isNamedBy(domains.Items[0], text) {
 		return req.redirect("/domains/" + domains.Items[0].ID)
 	}
