@@ -5,8 +5,9 @@ if (document.body.classList.contains("console")) {
 
 // An open page must not look current once its node is gone, or its session has ended.
 function watchContact(notice) {
-  let lastContact = new Date(), hasEnded = false;
+  let lastContact = new Date(), hasEnded = false, retryTimer;
   document.addEventListener("fetched", ({ detail: request }) => {
+    clearTimeout(retryTimer);
     const url = new URL(request.responseURL || location.href);
     if (url.pathname === "/login") {
       if (!url.searchParams.has("expired")) url.searchParams.set("ended", "1");
@@ -16,7 +17,10 @@ function watchContact(notice) {
     } else if ([200, 404, 410].includes(request.status)) {
       lastContact = new Date();
       notice.hidden = true;
-    } else if (notice.hidden) {
+    } else {
+      // Live updates back off for minutes, but a restart takes seconds.
+      retryTimer = setTimeout(() => { if (!document.hidden) isLive() ? refresh() : ask(); }, 3000);
+      if (!notice.hidden) return;
       notice.querySelector("span").textContent = lastContact.toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
       notice.hidden = false;
     }
@@ -28,7 +32,6 @@ function watchContact(notice) {
   const askUnlessLive = () => { if (!document.hidden && !isLive()) ask(); };
   setInterval(askUnlessLive, 15000);
   document.addEventListener("visibilitychange", askUnlessLive);
-  notice.querySelector("button").addEventListener("click", () => isLive() ? refresh() : ask());
 
   // Without contact, a form would replace the page with the browser's error page.
   document.addEventListener("submit", async (event) => {
