@@ -146,7 +146,10 @@ func (req *request) serveCluster() error {
 	if err != nil {
 		return err
 	}
-	p := clusterPage{Leader: c.LeaderID, Rows: nodeRows(&c), Todo: req.issueItems(&c)}
+	p := clusterPage{Leader: c.LeaderID, Rows: nodeRows(&c)}
+	if p.Todo, err = req.issueItems(&c); err != nil {
+		return err
+	}
 	numServing, qualifier := 0, ""
 	for _, n := range c.Nodes {
 		if n.ServesDNS {

@@ -49,6 +49,9 @@ var brokenDomainFilters = []api.DomainFilter{
 // maxOverviewDomains limits the domains that the overview lists for each filter.
 const maxOverviewDomains = 10
 
+// numRecentRotations is how many of the latest rotations the overview lists even if they have ended.
+const numRecentRotations = 5
+
 func (req *request) serveOverview() error {
 	status, err := req.GetStatus(req.ctx)
 	if err != nil {
@@ -80,17 +83,21 @@ func (req *request) serveOverview() error {
 		row.PeerAddress = "" // shown only on the cluster page
 		p.Nodes = append(p.Nodes, row)
 	}
+	issues, err := req.issueItems(&status)
+	if err != nil {
+		return err
+	}
 	// The cluster's issues affect all customers, so they come first among items of equal urgency.
-	p.Todo = append(req.issueItems(&status), p.Todo...)
+	p.Todo = append(issues, p.Todo...)
 	rotations, err := req.ListRotations(req.ctx)
 	if err != nil {
 		return err
 	}
-	for _, r := range rotations {
-		if r.FinishedAt == nil || r.Revoking {
+	for i, r := range rotations {
+		if isInProgress(r) {
 			p.NumRunning++
 		}
-		if len(p.Rotations) < 5 {
+		if isInProgress(r) || i < numRecentRotations {
 			p.Rotations = append(p.Rotations, newRotationRow(r))
 		}
 	}
@@ -156,21 +163,53 @@ var issueBadges = map[api.IssueSeverity]badge{
 	api.IssueWarning:  {"warn", "Act soon"},
 }
 
-// issueItems returns an item for each critical issue and warning.
-func (req *request) issueItems(status *api.Status) (list []attentionItem) {
+// issueItems returns an item for each critical issue and warning, for a page that lists them.
+func (req *request) issueItems(status *api.Status) (list []attentionItem, err error) {
 	for _, issue := range status.IssuesOf(api.IssueCritical, api.IssueWarning) {
 		path := issuePath(issue)
-		list = append(list, attentionItem{
+		if issue.Kind == api.IssueCompromisedKeys {
+			if path, err = req.emergencyPath(path); err != nil {
+				return nil, err
+			}
+		}
+		item := attentionItem{
 			Badge:       issueBadges[issue.Severity],
 			Name:        cmp.Or(issue.Subject, "Platform"),
 			Path:        path,
 			Text:        localizeTimes(req.now, issue.Message) + " " + issue.Remedy,
 			ActionLabel: "View",
 			ActionURL:   path,
-		})
+		}
+		if issue.Kind != api.IssueNoLeader {
+			list = append(list, item)
+			continue
+		}
+		// This issue waits before it wakes anyone, but the reader is awake. Little else can be
+		// repaired until it is, so it comes first, and replaces the notice that other pages have.
+		item.Badge = issueBadges[api.IssueCritical]
+		item.Text = "This page may be out of date. " + item.Text
+		list = slices.Insert(list, 0, item)
+		req.frame.IsLeaderless = false
 	}
-	return list
+	return list, nil
 }
+
+// emergencyPath returns the page of the emergency that is in progress, the list of rotations if there
+// are several, or fallback if there is none.
+func (req *request) emergencyPath(fallback string) (string, error) {
+	list, err := req.ListRotations(req.ctx)
+	list = slices.DeleteFunc(list, func(r api.Rotation) bool { return !r.Emergency || !isInProgress(r) })
+	switch len(list) {
+	case 0:
+		return fallback, err
+	case 1:
+		return "/rotations/" + list[0].ID, nil
+	}
+	return "/rotations", nil
+}
+
+// isInProgress reports whether r still has keys to switch or to revoke.
+func isInProgress(r api.Rotation) bool { return r.FinishedAt == nil || r.Revoking }
 
 // issuePath returns the page that shows what an issue affects.
 func issuePath(issue api.Issue) string {
