@@ -2,15 +2,20 @@ package console
 
 import (
 	"fmt"
+	"maps"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"golang.org/x/net/html"
+
 	"authd/api"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
+	"authd/internal/web/webui/webuitest"
 	"authd/state/health"
 )
 
@@ -128,5 +133,76 @@ func TestConsoleDomainListFollowsCursor(t *testing.T) {
 	p := b.open("GET", "/domains?cursor="+first.NextCursor, nil)
 	if strings.Contains(p.mainText, skipped) || !strings.Contains(p.mainText, remaining) {
 		t.Errorf("second page = %q, want %s and not %s", p.mainText, remaining, skipped)
+	}
+}
+
+// filterLinks returns the queries of the links in the navigation with the given label.
+func (p htmlPage) filterLinks(t *testing.T, label string) (queries []url.Values) {
+	for _, nav := range p.elements("nav") {
+		if attribute(nav, "aria-label") != label {
+			continue
+		}
+		for _, a := range webuitest.FindAll(nav, func(n *html.Node) bool { return n.Data == "a" }) {
+			u, err := url.Parse(attribute(a, "href"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			queries = append(queries, u.Query())
+		}
+	}
+	return queries
+}
+
+func TestFiltersCombineAndCanBeRemoved(t *testing.T) {
+	env := newTestEnv(t)
+	_, rotation := env.addSampleData()
+	b := newStaffBrowser(env)
+	for _, c := range []struct {
+		path, choices string
+		filters       []string
+	}{
+		{"/domains", "States", []string{"tenant=acme", "pool=default", "rotation=" + rotation, "rotation_due=1",
+			"problem=record_missing", "status=waiting", "state=verified"}},
+		{"/audit", "Event filters", []string{"domain=a.example", "actor=cluster", "type=domain.added", "manual=1",
+			"since=2020-01-01", "until=2090-01-01"}},
+	} {
+		for _, filters := range append(slices.Collect(slices.Chunk(c.filters, 1)), c.filters) {
+			query, _ := url.ParseQuery(strings.Join(filters, "&"))
+			p := b.open("GET", c.path+"?"+query.Encode(), nil)
+			removals := p.filterLinks(t, "Filters in effect")
+			for name := range query {
+				want := maps.Clone(query)
+				want.Del(name)
+				if !slices.ContainsFunc(removals, func(q url.Values) bool { return q.Encode() == want.Encode() }) {
+					t.Errorf("%s has no link that removes only %s: %v", p.path, name, removals)
+				}
+			}
+			choices := p.filterLinks(t, c.choices)
+			if len(choices) < 2 {
+				t.Fatalf("%s offers no choices: %s", p.path, p.mainText)
+			}
+			for _, choice := range choices[1:] { // the first is "All"
+				names := maps.Clone(query)
+				maps.Copy(names, choice)
+				maps.DeleteFunc(names, func(name string, _ []string) bool { return choice.Get(name) == query.Get(name) })
+				if len(names) > 1 {
+					t.Errorf("%s offers %v, which changes more than one filter", p.path, choice)
+				}
+			}
+		}
+	}
+}
+
+func TestEmptyListSaysSo(t *testing.T) {
+	env := newTestEnv(t)
+	b := newStaffBrowser(env)
+	pages := append(b.crawl(), b.open("GET", "/check-delegation", nil),
+		b.wantText("/audit?domain=unknown.example", "No changes found"))
+	for _, p := range pages {
+		for _, list := range slices.Concat(p.elements("tbody"), p.elements("ul")) {
+			if textContent(list) == "" {
+				t.Errorf("%s has an empty %s: %s", p.path, list.Data, p.mainText)
+			}
+		}
 	}
 }

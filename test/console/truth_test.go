@@ -131,7 +131,7 @@ func TestPagesNamePersonWhoseTokenIsGone(t *testing.T) {
 	env.AdvanceTime(time.Hour)
 	b := newBrowser(env)
 	b.signIn(staff)
-	b.wantText("/audit?actor="+ada, "Changes by Ada Lovelace")
+	b.wantText("/audit?actor="+ada, "Actor: Ada Lovelace")
 	b.wantText("/audit?type=rotation.*", "Ada Lovelace")
 	b.wantText("/audit?type=token.*&manual=1", "Grace Hopper")
 	b.wantText("/domains/"+d.ID, "Ada Lovelace")

@@ -2,22 +2,22 @@ package console
 
 import (
 	"cmp"
+	"maps"
 	"net/url"
 	"strconv"
 	"time"
 
 	"authd/api"
+	"authd/internal/web/webui"
 )
 
 // An auditPage is the data of the audit log page.
 type auditPage struct {
 	TypeFilters    []filterLink
-	ActorName      string     // the actor that the list is filtered by, or ""
-	AllActorsURL   string     // the same list without the actor filter
-	ManualFilter   filterLink // hides changes that authd made automatically
-	Domain         string     // the domain that the list is filtered by, or ""
-	From, To       string     // dates that bound the list, or ""
-	OtherParams    url.Values // the other filters, as hidden fields of the date form
+	Applied        []filterLink // the filters in effect, as links that remove them
+	ManualFilter   filterLink   // hides changes that authd made automatically
+	From, To       string       // dates that bound the list, or ""
+	OtherParams    url.Values   // the other filters, as hidden fields of the date form
 	Events         []eventRow
 	NextURL        string
 	HasOlderInLogs bool // the list ends here, and older events are only in the nodes' logs
@@ -34,15 +34,14 @@ var auditTypeFilters = [][2]string{
 // matches the filter.
 const maxSkippedEmptyAuditPages = 5
 
-// auditFilterParams returns a copy of query with only the parameters that filter the audit log.
-func auditFilterParams(query url.Values) url.Values {
-	out := url.Values{}
-	for _, name := range []string{"type", "actor", "domain", "manual", "since", "until"} {
-		if text := query.Get(name); text != "" {
-			out.Set(name, text)
-		}
-	}
-	return out
+// auditFilterParams lists the parameters that [parseAuditFilter] reads.
+var auditFilterParams = []filterParam{
+	{name: "domain", label: "Domain"},
+	{name: "actor", label: "Actor"},
+	{name: "type", label: "Type"},
+	{name: "manual", label: "Manual changes", isFlag: true},
+	{name: "since", label: "Since"},
+	{name: "until", label: "Until"},
 }
 
 // parseAuditFilter converts query parameters to a filter. The dates are inclusive, and are
@@ -69,7 +68,7 @@ func (req *request) serveAudit() error {
 	if err != nil {
 		return err
 	}
-	query := auditFilterParams(req.r.URL.Query())
+	query := filterQuery(req.r.URL.Query(), auditFilterParams)
 	filter, err := parseAuditFilter(query, req.now.Location())
 	if err != nil {
 		return err
@@ -84,22 +83,12 @@ func (req *request) serveAudit() error {
 	if err != nil {
 		return err
 	}
-	// urlWith returns the URL of this list with one parameter changed.
-	urlWith := func(name, value string) string {
-		params := auditFilterParams(query)
-		params.Set(name, value)
-		if value == "" {
-			params.Del(name)
-		}
-		return urlWithQuery("/audit", params)
-	}
+	urlWith := func(name, value string) string { return urlWithParam("/audit", query, name, value) }
 	p := auditPage{
-		AllActorsURL:   urlWith("actor", ""),
 		ManualFilter:   filterLink{Path: urlWith("manual", "1"), Name: "Manual changes", Current: filter.ManualOnly},
-		Domain:         filter.Domain,
 		From:           query.Get("since"),
 		To:             query.Get("until"),
-		OtherParams:    auditFilterParams(query),
+		OtherParams:    maps.Clone(query),
 		HasOlderInLogs: list.NextCursor == nil && list.OldestSeq > 1,
 	}
 	if filter.ManualOnly {
@@ -107,16 +96,21 @@ func (req *request) serveAudit() error {
 	}
 	p.OtherParams.Del("since")
 	p.OtherParams.Del("until")
-	if filter.Actor != "" {
-		p.ActorName = actorName(filter.Actor, list.TokenNotes[filter.Actor])
+	display := map[string]string{
+		"actor":  actorName(filter.Actor, list.TokenNotes[filter.Actor]),
+		"domain": webui.DisplayNames(filter.Domain),
 	}
 	for _, kind := range auditTypeFilters {
+		if kind[0] == filter.Type {
+			display["type"] = kind[1]
+		}
 		p.TypeFilters = append(p.TypeFilters, filterLink{
 			Path:    urlWith("type", kind[0]),
 			Name:    kind[1],
 			Current: kind[0] == filter.Type,
 		})
 	}
+	p.Applied = appliedFilters("/audit", query, auditFilterParams, display)
 	for _, e := range list.Items {
 		row := newEventRow(req.now, e, list.TokenNotes)
 		row.ActorURL = urlWith("actor", e.Actor)

@@ -2,6 +2,7 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/csv"
 	"fmt"
 	"maps"
@@ -21,11 +22,10 @@ const listPageSize = 100
 
 // A domainsPage is the data of one page of the domain list.
 type domainsPage struct {
-	Title           string
 	Rows            []domainRow
 	StateFilters    []filterLink
-	NextURL         string // empty on the last page
-	Tenant          string
+	Applied         []filterLink // the filters in effect, as links that remove them
+	NextURL         string       // empty on the last page
 	Pool            string
 	CSVURL          string
 	EmptyButHasMore bool // no domain matched so far, but the scan continues on the next page
@@ -55,41 +55,89 @@ func (req *request) domainRows(list []api.Domain) (rows []domainRow) {
 	return rows
 }
 
-// domainListFilters lists the filters of the domain list. Each selects a status, a state or all.
-var domainListFilters = []struct {
-	status      api.DomainStatus
-	state       api.DomainState
-	name, title string
-}{
-	{"", "", "All", "Domains"},
-	{api.StatusReady, "", "Ready", "Ready domains"},
-	{api.StatusWaiting, "", "Waiting", "Waiting domains"},
-	{api.StatusNeedsCustomer, "", "Needs customer", "Domains that need the customer"},
-	{api.StatusNeedsOperator, "", "Needs operator", "Domains that need the operator"},
-	{"", api.DomainPending, "Pending", "Pending domains"},
-	{"", api.DomainLost, "Records lost", "Domains with lost records"},
-	{"", api.DomainDeleting, "Deleting", "Domains scheduled for deletion"},
+// A filterParam is a query parameter that filters a list.
+type filterParam struct {
+	name, label string
+	isFlag      bool // any value turns it on
 }
 
-// domainFilterLinks returns a link for each of [domainListFilters] that keeps the tenant, pool and
-// problem of current. counts may be nil. A state gets no count, because its domains also have a status.
-func domainFilterLinks(current api.DomainFilter, counts *api.DomainCounts) (links []filterLink) {
-	for _, f := range domainListFilters {
-		query := url.Values{
-			"status":  {string(f.status)},
-			"state":   {string(f.state)},
-			"tenant":  {current.Tenant},
-			"pool":    {current.Pool},
-			"problem": {current.Problem},
+// filterQuery returns a copy of query with only the filters, which excludes the position in the list.
+func filterQuery(query url.Values, params []filterParam) url.Values {
+	out := url.Values{}
+	for _, p := range params {
+		if text := query.Get(p.name); text != "" {
+			out.Set(p.name, text)
 		}
-		link := filterLink{Path: urlWithQuery("/domains", query), Name: f.name}
-		link.Current = f.status == current.Status && f.state == current.State
-		switch {
-		case counts == nil, f.state != "":
-		case f.status != "":
-			link.Count = english.Number(counts.ByStatus[f.status])
-		default:
-			link.Count = english.Number(counts.Total)
+	}
+	return out
+}
+
+// urlWithParam returns the URL of a list with one parameter changed, or removed if value is empty.
+func urlWithParam(path string, query url.Values, name, value string) string {
+	changed := url.Values{}
+	maps.Copy(changed, query)
+	changed.Set(name, value)
+	return urlWithQuery(path, changed)
+}
+
+// appliedFilters returns, for each filter in query, a link that names it and removes it. display has
+// the text for those values that are not to be shown as they are, by parameter.
+func appliedFilters(path string, query url.Values, params []filterParam, display map[string]string) (links []filterLink) {
+	for _, p := range params {
+		if !query.Has(p.name) {
+			continue
+		}
+		link := filterLink{Path: urlWithParam(path, query, p.name, ""), Name: p.label}
+		if !p.isFlag {
+			link.Name += ": " + cmp.Or(display[p.name], query.Get(p.name))
+		}
+		links = append(links, link)
+	}
+	return links
+}
+
+// domainFilterParams lists the parameters that [request.domainFilter] reads.
+var domainFilterParams = []filterParam{
+	{name: "tenant", label: "Tenant"},
+	{name: "pool", label: "Pool"},
+	{name: "rotation", label: "Waiting for rotation"},
+	{name: "rotation_due", label: "Key is due", isFlag: true},
+	{name: "problem", label: "Problem"},
+	{name: "status", label: "Status"},
+	{name: "state", label: "State"},
+}
+
+// domainFilterChoices lists the statuses and states that the domain list offers.
+var domainFilterChoices = []struct{ param, value, name string }{
+	{"status", string(api.StatusReady), "Ready"},
+	{"status", string(api.StatusWaiting), "Waiting"},
+	{"status", string(api.StatusNeedsCustomer), "Needs customer"},
+	{"status", string(api.StatusNeedsOperator), "Needs operator"},
+	{"state", string(api.DomainPending), "Pending"},
+	{"state", string(api.DomainLost), "Records lost"},
+	{"state", string(api.DomainDeleting), "Deleting"},
+}
+
+// domainFilterLinks returns a link that removes the status and the state from query, and one for each of
+// [domainFilterChoices]. All keep the other filters. counts may be nil. A state gets no count, because
+// its domains also have a status.
+func domainFilterLinks(query url.Values, counts *api.DomainCounts) []filterLink {
+	others := maps.Clone(query)
+	others.Del("status")
+	others.Del("state")
+	all := filterLink{Path: urlWithQuery("/domains", others), Name: "All", Current: len(others) == len(query)}
+	if counts != nil {
+		all.Count = english.Number(counts.Total)
+	}
+	links := []filterLink{all}
+	for _, c := range domainFilterChoices {
+		link := filterLink{
+			Path:    urlWithParam("/domains", query, c.param, c.value),
+			Name:    c.name,
+			Current: query.Get(c.param) == c.value,
+		}
+		if counts != nil && c.param == "status" {
+			link.Count = english.Number(counts.ByStatus[api.DomainStatus(c.value)])
 		}
 		links = append(links, link)
 	}
@@ -107,31 +155,31 @@ func (req *request) domainFilter() api.DomainFilter {
 		Problem:  query.Get("problem"),
 		Rotation: query.Get("rotation"),
 
-		RotationDue: query.Has("rotation_due"),
+		RotationDue: query.Get("rotation_due") != "",
 	}
 }
 
 func (req *request) serveDomains() error {
-	query := req.r.URL.Query()
+	query := filterQuery(req.r.URL.Query(), domainFilterParams)
 	filter := req.domainFilter()
-	p := domainsPage{Title: "Domains", Tenant: filter.Tenant, Pool: filter.Pool}
-	cursor := query.Get("cursor")
-	query.Del("cursor")
-	p.CSVURL = urlWithQuery("/domains.csv", query)
+	cursor := req.r.FormValue("cursor")
+	p := domainsPage{Pool: filter.Pool, CSVURL: urlWithQuery("/domains.csv", query)}
 	var counts *api.DomainCounts
-	if filter == (api.DomainFilter{State: filter.State, Status: filter.Status}) {
+	if filter == (api.DomainFilter{Status: filter.Status}) { // the counts know no other filter
 		status, err := req.GetStatus(req.ctx)
 		if err != nil {
 			return err
 		}
 		counts = &status.Domains
 	}
-	p.StateFilters = domainFilterLinks(filter, counts)
-	for i, link := range p.StateFilters {
-		if link.Current {
-			p.Title = domainListFilters[i].title
+	p.StateFilters = domainFilterLinks(query, counts)
+	display := map[string]string{}
+	for _, c := range domainFilterChoices {
+		if query.Get(c.param) == c.value {
+			display[c.param] = c.name
 		}
 	}
+	p.Applied = appliedFilters("/domains", query, domainFilterParams, display)
 	list, err := req.ListDomainsPage(req.ctx, filter, cursor, listPageSize)
 	if err != nil {
 		return err
@@ -142,22 +190,8 @@ func (req *request) serveDomains() error {
 	}
 	p.Rows = req.domainRows(list.Items)
 	if list.NextCursor != "" {
-		query.Set("cursor", list.NextCursor)
-		p.NextURL = urlWithQuery("/domains", query)
+		p.NextURL = urlWithParam("/domains", query, "cursor", list.NextCursor)
 		p.EmptyButHasMore = len(list.Items) == 0
-	}
-	if filter.Problem != "" {
-		p.Title += " with the problem " + filter.Problem
-	}
-	switch {
-	case filter.RotationDue:
-		p.Title += " whose key is due"
-	case filter.Rotation != "":
-		p.Title += " for which the rotation waits"
-	case p.Tenant != "":
-		p.Title += " for tenant " + p.Tenant
-	case p.Pool != "":
-		p.Title += " in pool " + p.Pool
 	}
 	return req.render("/domains", "domains", p)
 }

@@ -60,7 +60,7 @@ func (req *request) serveOverview() error {
 	p := overviewPage{
 		Leader:     status.LeaderID,
 		NumDomains: status.Domains.Total,
-		Counts:     domainFilterLinks(api.DomainFilter{}, &status.Domains)[1:],
+		Counts:     domainFilterLinks(nil, &status.Domains)[1:],
 	}
 	for _, f := range brokenDomainFilters {
 		f.NeedsAttention = true // or the customers who have left would fill the page
