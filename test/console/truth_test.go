@@ -198,23 +198,34 @@ func TestAlertLeadsToAffectedDomains(t *testing.T) {
 	t.Error("the overview has no alert about the suspension")
 }
 
-func TestTheftAlertLeadsToAffectedDomains(t *testing.T) {
+func TestTheftAlertLeadsToEmergency(t *testing.T) {
 	env := newTestEnv(t)
-	d := env.AddSigningDomain("shop.example", api.ModeCNAME)
-	env.AddSigningDomain("bystander.example", api.ModeCNAME)
-	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"domains":["shop.example"],"reason":"theft"}`)
-	env.RunKeyJobs()
 	b := newStaffBrowser(env)
-	for _, li := range b.open("GET", "/", nil).elements("li") {
-		if strings.Contains(textContent(li), "may still accept stolen keys") {
-			a := webuitest.FindAll(li, func(n *html.Node) bool { return n.Data == "a" })[0]
-			if p := b.wantText(attribute(a, "href"), "Domains", d.Name); strings.Contains(p.mainText, "bystander") {
-				t.Errorf("%s lists a domain whose keys are safe: %s", p.path, p.mainText)
+	for _, name := range []string{"first.example", "second.example"} {
+		env.AddSigningDomain(name, api.ModeCNAME)
+	}
+	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"all":true}`)
+	for _, name := range []string{"first.example", "second.example"} {
+		r := servertest.Decode[api.Rotation](env, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency",
+			`{"domains":["`+name+`"],"reason":"theft"}`))
+		env.RunKeyJobs()
+		want := "/rotations/" + r.ID
+		if name == "second.example" {
+			want = "/rotations"
+		}
+		for _, path := range []string{"/", "/cluster"} {
+			got := ""
+			for _, li := range b.open("GET", path, nil).elements("li") {
+				links := webuitest.FindAll(li, func(n *html.Node) bool { return n.Data == "a" })
+				if strings.Contains(textContent(li), "may still accept stolen keys") && len(links) > 0 {
+					got = attribute(links[0], "href")
+				}
 			}
-			return
+			if got != want {
+				t.Errorf("after the theft at %s, the alert on %s leads to %q, want %s", name, path, got, want)
+			}
 		}
 	}
-	t.Error("the overview has no alert about the theft")
 }
 
 func TestReloadAddsNoSecondSetupLink(t *testing.T) {

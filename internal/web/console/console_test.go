@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -166,6 +167,54 @@ func TestOverviewListsClusterBeforeCustomers(t *testing.T) {
 		if above, _, ok := strings.Cut(text, typo.Name); !ok || !strings.Contains(above, "node-3") {
 			t.Errorf("with a %s issue, the overview is %q, want the node above the domain", severity, text)
 		}
+	}
+}
+
+func TestLostQuorumComesFirst(t *testing.T) {
+	for _, numDomains := range []int{0, 1} {
+		status := api.Status{Issues: []api.Issue{
+			{Kind: api.IssueDiskFailing, Severity: api.IssueCritical, Message: "The disk is full."},
+			{Kind: api.IssueNoLeader, Severity: api.IssueWarning, Message: "node-1 can make no changes."},
+			{Kind: api.IssueInstallIncomplete, Severity: api.IssueInfo, Message: "Set up backups."},
+		}}
+		status.Domains.Total = numDomains
+		responses := map[string]any{
+			"GET /v1/status": status,
+			"GET /healthz":   api.Health{Node: "node-1"},
+		}
+		for _, list := range []string{"domains", "rotations", "zones", "nameservers", "tokens"} {
+			responses["GET /v1/"+list] = struct{}{}
+		}
+		const notice = "This node knows no leader"
+		if text := webuitest.Text(pageAsAdmin(t, responses, "/rotations", "")); !strings.Contains(text, notice) {
+			t.Errorf("/rotations lacks the notice:\n%s", text)
+		}
+		for _, path := range []string{"/", "/cluster"} {
+			text := webuitest.Text(pageAsAdmin(t, responses, path, ""))
+			above, _, ok := strings.Cut(text, "node-1 can make no changes.")
+			isAbove := func(s string) bool { return strings.Contains(above, s) }
+			if !ok || !isAbove("Act now") || slices.ContainsFunc([]string{notice, "disk", "backups"}, isAbove) {
+				t.Errorf("with %d domains, %s does not begin with the lost quorum:\n%s", numDomains, path, text)
+			}
+		}
+	}
+}
+
+func TestOverviewListsEveryRotationThatItCounts(t *testing.T) {
+	list := slices.Repeat([]api.Rotation{{Reason: "ended", FinishedAt: new(webuitest.Now())}}, 20)
+	for i := range 7 {
+		list[3*i] = api.Rotation{Reason: "counted"}
+	}
+	list[19] = api.Rotation{Reason: "counted", FinishedAt: new(webuitest.Now()), Revoking: true}
+	var status api.Status
+	status.Domains.Total = 1
+	text := webuitest.Text(pageAsAdmin(t, map[string]any{
+		"GET /v1/status":    status,
+		"GET /v1/domains":   api.DomainList{},
+		"GET /v1/rotations": api.RotationList{Items: list},
+	}, "/", ""))
+	if !strings.Contains(text, "8 in progress") || strings.Count(text, "counted") != 8 {
+		t.Errorf("the overview does not count and list 8 rotations:\n%s", text)
 	}
 }
 
