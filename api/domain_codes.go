@@ -6,6 +6,7 @@ const (
 	ProblemDMARCMissing                = "dmarc_missing"
 	ProblemDMARCMissingWithReporting   = "dmarc_missing_with_reporting"
 	ProblemDNSAtOtherProvider          = "dns_at_other_provider"
+	ProblemDomainDeleting              = "domain_deleting"
 	ProblemDomainNotFound              = "domain_not_found"
 	ProblemDomainNotInDNS              = "domain_not_in_dns"
 	ProblemImportUnfinished            = "import_unfinished"

@@ -2,6 +2,7 @@ package console
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -49,6 +50,22 @@ func TestSearchCoversAllDomainsOfTenant(t *testing.T) {
 			if len(got.Items) != 1 || got.Truncated {
 				t.Fatalf("GET %s finds %d domains, truncated = %t; want 1, false", path, len(got.Items), got.Truncated)
 			}
+		}
+	}
+}
+
+func TestMailCheckSaysWhenItOmitsTenants(t *testing.T) {
+	env := newTestEnv(t)
+	env.SetDNSVerification(true)
+	const numTenants, notice = 25, "a tenant may be missing"
+	env.AddNumberedTenants(numTenants)
+	b := newStaffBrowser(env)
+	for i := range numTenants {
+		env.AddDomain(strconv.Itoa(i), "shop.example", api.ModeCNAME)
+		text := b.open("GET", "/search?q=j@shop.example", nil).mainText
+		numShown := strings.Count(text, "answer that your application gets")
+		if got := strings.Contains(text, notice); got != (numShown <= i) {
+			t.Fatalf("the page shows %d of %d tenants, and has the notice: %t", numShown, i+1, got)
 		}
 	}
 }

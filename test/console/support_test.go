@@ -25,8 +25,10 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 			"an earlier check of the customer’s DNS, as of "},
 		"orders@waits.example": {"Mail from orders@waits.example is deferred",
 			"Add this record", "Add a setup link"},
-		"orders@stranger.example":           {"No results for “stranger.example”"},
-		"orders@<script>alert(1)</script>.": {"Invalid email address"},
+		"orders@stranger.example":           {"Mail from orders@stranger.example cannot be sent", "fallback address", "defer"},
+		"orders@customer":                   {"email address is not valid", "at least two labels"},
+		"orders@":                           {"email address is not valid"},
+		"orders@<script>alert(1)</script>.": {"email address is not valid"},
 	} {
 		p := b.open("GET", "/search?q="+url.QueryEscape(address), nil)
 		for _, text := range want {
@@ -39,6 +41,21 @@ func TestConsoleSearchExplainsMailFailure(t *testing.T) {
 	p := b.open("GET", "/domains/"+d.ID.String(), nil)
 	if !strings.Contains(p.source, `href="/mail-check?from=waits.example&amp;tenant=globex"`) {
 		t.Errorf("domain page has no link to the explanation: %s", p.mainText)
+	}
+}
+
+// Unlike other problems with a deadline, a deletion does not end well by itself.
+func TestOperatorMustRestoreDeletedDomain(t *testing.T) {
+	env := newTestEnv(t)
+	d := env.AddSigningDomain("shop.example", api.ModeCNAME)
+	env.MustDo(http.StatusOK, "DELETE", "/v1/domains/"+d.ID, "")
+	deadline := env.GetDomainAs("admin", d.ID).DeleteAt.Format("2 January")
+	b := newStaffBrowser(env)
+	for _, path := range []string{"/domains/" + d.ID, "/search?q=j@shop.example", "/mail-check?from=shop.example&tenant=acme"} {
+		p := b.wantText(path, "Operator, before "+deadline, "should send again", "authd domain restore "+d.ID)
+		if strings.Contains(p.mainText, "Nobody") {
+			t.Errorf("%s says that nobody must act: %s", path, p.mainText)
+		}
 	}
 }
 

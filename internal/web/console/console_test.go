@@ -180,7 +180,7 @@ func TestLostQuorumComesFirst(t *testing.T) {
 		status.Domains.Total = numDomains
 		responses := map[string]any{
 			"GET /v1/status": status,
-			"GET /healthz":   api.Health{Node: "node-1"},
+			"GET /health":    api.Health{Node: "node-1"},
 		}
 		for _, list := range []string{"domains", "rotations", "zones", "nameservers", "tokens"} {
 			responses["GET /v1/"+list] = struct{}{}

@@ -43,7 +43,7 @@ type problemRow struct {
 	Badge                  badge
 	Message, Party, Remedy string
 	Command                string
-	Until                  string // the deadline of a problem that ends by itself
+	When                   string // follows Party, if the problem has a deadline
 }
 
 var (
@@ -63,8 +63,13 @@ var (
 func (req *request) problemRows(problems []api.DomainProblem) (rows []problemRow) {
 	for _, p := range problems {
 		row := problemRow{severityBadges[p.Severity], p.Summary(), partyLabels[p.Responsible], p.Remedy, p.Command, ""}
-		if p.Responsible == api.ResponsibleNone && p.Until != nil {
-			row.Until = formatDayWithTimeIfToday(req.now, *p.Until)
+		switch {
+		case p.Responsible != api.ResponsibleNone || p.Until == nil:
+		case p.Code == api.ProblemDomainDeleting: // waiting does not bring the mail back
+			row.Party = partyLabels[api.ResponsibleOperator]
+			row.When = "before " + formatDayWithTimeIfToday(req.now, *p.Until) + ", if the domain should send again"
+		default:
+			row.When = "until " + formatDayWithTimeIfToday(req.now, *p.Until)
 		}
 		if !slices.Contains(rows, row) {
 			rows = append(rows, row)

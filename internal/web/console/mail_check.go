@@ -1,10 +1,11 @@
 package console
 
 import (
-	"net/url"
+	"net/http"
 	"slices"
 
 	"authd/api"
+	"authd/internal/i18n"
 	"authd/internal/web/webui"
 	"authd/zone/dnsdata"
 )
@@ -13,8 +14,10 @@ import (
 // mail check".
 type mailCheckPage struct {
 	Title   string
-	Issues  []api.Issue // those that can affect domains
-	Answers []mailAnswer
+	Issues  []api.Issue  // those that can affect domains
+	From    string       // the domain of the address
+	Answers []mailAnswer // empty if no tenant has a domain for the name
+	HasMore bool         // the search for such tenants has stopped early
 }
 
 // A mailAnswer is what the sender request says to one tenant.
@@ -38,19 +41,20 @@ func (req *request) serveMailCheck() error {
 	req.frame.SearchQuery = address
 	name, err := dnsdata.ParseHostInput(address)
 	if err != nil {
-		return badParamError("email address", address)
+		return req.renderError(errorPage{
+			Status: http.StatusUnprocessableEntity,
+			Title:  "This email address is not valid",
+			Text:   "The part after the @ must be a domain name. " + i18n.ToSentence(err.Error()),
+		})
 	}
 	from := name.Host()
+	p := mailCheckPage{From: from}
 	tenants := []string{req.r.FormValue("tenant")}
 	if tenants[0] == "" {
-		if tenants, err = req.tenantsForName(from); err != nil {
+		if tenants, p.HasMore, err = req.tenantsForName(from); err != nil {
 			return err
 		}
 	}
-	if len(tenants) == 0 {
-		return req.redirect(urlWithQuery("/search", url.Values{"q": {from}}))
-	}
-	var p mailCheckPage
 	for _, tenant := range tenants {
 		a, err := req.checkMail(tenant, from)
 		if err != nil {
@@ -58,11 +62,14 @@ func (req *request) serveMailCheck() error {
 		}
 		p.Answers = append(p.Answers, a)
 	}
-	p.Issues = slices.Concat(p.Answers[0].Issues, p.Answers[0].Warnings)
-	action := p.Answers[0].Sender.Action
-	verdict := action.Summary()
-	if slices.ContainsFunc(p.Answers, func(a mailAnswer) bool { return a.Sender.Action != action }) {
-		verdict = "depends on the tenant"
+	verdict := "cannot be sent"
+	if len(p.Answers) > 0 {
+		first := p.Answers[0]
+		p.Issues = slices.Concat(first.Issues, first.Warnings)
+		verdict = first.Sender.Action.Summary()
+		if slices.ContainsFunc(p.Answers, func(a mailAnswer) bool { return a.Sender.Action != first.Sender.Action }) {
+			verdict = "depends on the tenant"
+		}
 	}
 	if address == from {
 		address = webui.UnicodeName(from)
@@ -73,16 +80,17 @@ func (req *request) serveMailCheck() error {
 
 // tenantsForName returns the tenants that a customer who sends from the name may belong to: its
 // owners, and those that have claimed it. If there are none, it returns those with a domain nearby,
-// such as send.shop.example for news.shop.example.
-func (req *request) tenantsForName(from string) (tenants []string, err error) {
+// such as send.shop.example for news.shop.example. hasMore reports whether the search has stopped
+// early.
+func (req *request) tenantsForName(from string) (tenants []string, hasMore bool, err error) {
 	chosen, err := req.ListDomainsPage(req.ctx, api.DomainFilter{From: from}, "", maxSearchResults)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	// As an address, the name matches no longer one that contains it.
 	nearby, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Query: "@" + from}, "", maxSearchResults)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	list := chosen.Items
 	for _, d := range nearby.Items {
@@ -95,7 +103,7 @@ func (req *request) tenantsForName(from string) (tenants []string, err error) {
 			tenants = append(tenants, d.Tenant)
 		}
 	}
-	return tenants, nil
+	return tenants, nearby.Truncated, nil
 }
 
 // checkMail describes what becomes of a tenant's mail from a name.
