@@ -95,7 +95,7 @@ func (lc *localCluster) writeNodeConfig(i int) error {
 		demoDNS = lc.exampleDNSAddr()
 		tenant = state.VerifyAllTenants
 	}
-	if lc.onlyDemoTenantDNS {
+	if lc.hasExamples {
 		tenant = demoTenant
 	}
 	text := fmt.Appendf(nil, nodeConfigTemplate,

@@ -108,17 +108,17 @@ type localCluster struct {
 	useTLS           bool // the API is served with the nodes' certificates
 	useRemoteSigning bool // the nodes sign, and the mail server has no private keys
 	simulateDNS      bool // Example DNS is running
-	// onlyDemoTenantDNS is set if Example DNS hosts only the domains of demoTenant. No mail is sent
+	// hasExamples is set if Example DNS hosts only the domains of demoTenant. No mail is sent
 	// then, because the receiver would not find the other tenants' keys.
-	onlyDemoTenantDNS bool
-	containerID       string // empty without --container
-	leaderID          string
-	admin             *api.Client // for any node
-	adminToken        string
-	display           *statusDisplay
-	supervisor        *supervisor
-	dnsProvider       *fakeDNSProvider // nil unless simulateDNS is set
-	mailServer        *mailServer      // nil until the mail server is started
+	hasExamples bool
+	containerID string // empty without --container
+	leaderID    string
+	admin       *api.Client // for any node
+	adminToken  string
+	display     *statusDisplay
+	supervisor  *supervisor
+	dnsProvider *fakeDNSProvider // nil unless simulateDNS is set
+	mailServer  *mailServer      // nil until the mail server is started
 }
 
 // Run starts the cluster, creating it if necessary, and runs it until the context of env is
@@ -220,7 +220,7 @@ func (lc *localCluster) resolveOptions(c *Command) error {
 		lc.apiPort = int(config.API.Listen[0].Port())
 		lc.useTLS = !config.API.PlainHTTP
 		lc.simulateDNS = config.Demo.DNS.IsValid()
-		lc.onlyDemoTenantDNS = config.Demo.Tenant == demoTenant
+		lc.hasExamples = config.Demo.Tenant == demoTenant
 		conflict := ""
 		switch {
 		case c.Nodes != nil && *c.Nodes != lc.numNodes:
@@ -231,7 +231,7 @@ func (lc *localCluster) resolveOptions(c *Command) error {
 			conflict = fmt.Sprintf("with --api-port %d", lc.apiPort)
 		case c.TLS && !lc.useTLS:
 			conflict = "without --tls"
-		case c.Examples && !lc.onlyDemoTenantDNS:
+		case c.Examples && !lc.hasExamples:
 			conflict = "without --examples"
 		}
 		if conflict != "" {
@@ -242,7 +242,7 @@ func (lc *localCluster) resolveOptions(c *Command) error {
 	}
 	lc.useTLS = c.TLS
 	lc.simulateDNS = !c.Empty
-	lc.onlyDemoTenantDNS = c.Examples
+	lc.hasExamples = c.Examples
 	lc.numNodes = *cmp.Or(c.Nodes, new(3))
 	lc.dnsPort = *cmp.Or(c.DNSPort, new(5301))
 	lc.apiPort = *cmp.Or(c.APIPort, new(8301))

@@ -74,7 +74,7 @@ func (lc *localCluster) startMailServer(ctx context.Context) error {
 		senders:      map[string]*sendingCustomer{},
 	}
 	go lc.mailServer.followKeyChanges(lc.Ctx) // runs until the command exits
-	if !lc.onlyDemoTenantDNS {
+	if !lc.hasExamples {
 		go lc.mailServer.sendLoop(lc.Ctx)
 		go lc.rotateKeyAfterDelay()
 	}

@@ -165,7 +165,7 @@ func (lc *localCluster) printGuide(ctx context.Context) error {
 			return err
 		}
 	}
-	if lc.simulateDNS && !lc.onlyDemoTenantDNS {
+	if lc.simulateDNS && !lc.hasExamples {
 		_, err := fmt.Fprintf(lc.Stdout, demoGuideText, lc.connectCommand(),
 			rotateCommand, lc.controlPanelAddr(),
 			lc.controlPanelAddr(), lc.controlPanelAddr(), defaultCustomers[1].domain, lc.controlPanelAddr(),

@@ -120,7 +120,7 @@ func (lc *localCluster) seedCustomers(ctx context.Context, c *api.Client) error 
 		return err
 	}
 	customers := append(slices.Clip(defaultCustomers), fallbackOwner)
-	if lc.onlyDemoTenantDNS {
+	if lc.hasExamples {
 		customers = append(customers, rotatingCustomer, suspendedCustomer) // seedSenders suspends the tenant
 	} else {
 		customers = append(customers, theftVictim, autoRotatedCustomer)
@@ -132,7 +132,7 @@ func (lc *localCluster) seedCustomers(ctx context.Context, c *api.Client) error 
 	}
 	customers = slices.DeleteFunc(customers, func(c demoCustomer) bool { return c.tenant == demoTenant })
 	for _, customer := range customers {
-		if lc.onlyDemoTenantDNS {
+		if lc.hasExamples {
 			break // their records count as found
 		}
 		if _, err := lc.dnsProvider.addRequiredRecords(ctx, c, customer.fromDomain()); err != nil {
@@ -155,7 +155,7 @@ func (lc *localCluster) seedCustomers(ctx context.Context, c *api.Client) error 
 			return err
 		}
 	}
-	if lc.onlyDemoTenantDNS {
+	if lc.hasExamples {
 		return lc.dnsProvider.seedExampleDomains(ctx, c)
 	}
 	return nil

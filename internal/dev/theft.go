@@ -38,7 +38,7 @@ Revoke the token, and the nodes stop signing for it:
 
 // simulateKeyTheft steals the key of theftVictim, and returns the text to show to the user.
 func (lc *localCluster) simulateKeyTheft(ctx context.Context) (string, error) {
-	if lc.mailServer == nil || lc.onlyDemoTenantDNS {
+	if lc.mailServer == nil || lc.hasExamples {
 		return "", errors.New("this cluster sends no mail, so there is no key to steal")
 	}
 	return lc.mailServer.stealKey(ctx, theftVictim.fromDomain())
