@@ -90,7 +90,7 @@ func (r *mailReceiver) resolveTXT(ctx context.Context, name string) ([]string, e
 			return nil, fmt.Errorf("no name server answers for %s", name)
 		case next == "":
 			return nil, fmt.Errorf("DNS has no record at %s", name)
-		case !strings.HasSuffix(next, "."+seedPlatformZone+"."):
+		case !isInPlatformZone(next):
 			return nil, fmt.Errorf("%s points to %s", name, next)
 		}
 		if reply.Authoritative { // a CNAME, not a referral
@@ -120,7 +120,8 @@ func (r *mailReceiver) queryTXT(ctx context.Context, servers []string, name stri
 	return reply, err
 }
 
-// parseTXTReply returns the TXT values in reply, and the target of its CNAME or referral, if any.
+// parseTXTReply returns the TXT values in reply, and the target of its CNAME or referral, if any. A
+// resolver tries each name server of a referral, so one in the platform zone is enough.
 func parseTXTReply(reply *dns.Msg) (texts []string, next string) {
 	for _, record := range reply.Answer {
 		switch data := record.(type) {
@@ -131,9 +132,11 @@ func parseTXTReply(reply *dns.Msg) (texts []string, next string) {
 		}
 	}
 	for _, record := range reply.Ns {
-		if data, ok := record.(*dns.NS); ok && !reply.Authoritative {
+		if data, ok := record.(*dns.NS); ok && !reply.Authoritative && !isInPlatformZone(next) {
 			next = data.Ns
 		}
 	}
 	return texts, next
 }
+
+func isInPlatformZone(name string) bool { return strings.HasSuffix(name, "."+seedPlatformZone+".") }
