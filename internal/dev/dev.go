@@ -108,8 +108,8 @@ type localCluster struct {
 	useTLS           bool // the API is served with the nodes' certificates
 	useRemoteSigning bool // the nodes sign, and the mail server has no private keys
 	simulateDNS      bool // Example DNS is running
-	// hasExamples is set if Example DNS hosts only the domains of demoTenant. No mail is sent
-	// then, because the receiver would not find the other tenants' keys.
+	// hasExamples is set for --examples. No mail is sent then, and only the domains of demoTenant get
+	// scheduled DNS checks.
 	hasExamples bool
 	containerID string // empty without --container
 	leaderID    string

@@ -113,8 +113,8 @@ func (lc *localCluster) seedCluster(ctx context.Context) error {
 	return node.CreateSecretFile(lc.path("seeded"), nil)
 }
 
-// seedCustomers adds the simulated customers. Without --examples, it also publishes the DNS records
-// of all but the demo customer, which are left for the user to add.
+// seedCustomers adds the simulated customers. It publishes the DNS records of all but the demo
+// customer, which are left for the user to add.
 func (lc *localCluster) seedCustomers(ctx context.Context, c *api.Client) error {
 	if _, err := c.UpdateSettings(ctx, api.SettingsChange{DomainConnectProvider: new(seedPlatformZone)}); err != nil {
 		return err
@@ -132,11 +132,11 @@ func (lc *localCluster) seedCustomers(ctx context.Context, c *api.Client) error 
 	}
 	customers = slices.DeleteFunc(customers, func(c demoCustomer) bool { return c.tenant == demoTenant })
 	for _, customer := range customers {
-		if lc.hasExamples {
-			break // their records count as found
-		}
 		if _, err := lc.dnsProvider.addRequiredRecords(ctx, c, customer.fromDomain()); err != nil {
 			return err
+		}
+		if lc.hasExamples {
+			continue // its records count as found, until the user requests a check
 		}
 		if _, err := c.VerifyDomain(ctx, customer.domain); err != nil {
 			return err
