@@ -192,7 +192,6 @@ func (env *browserEnv) testLostNode(t *testing.T) {
 
 	env.startNode(node)
 	for _, p := range pages {
-		evalJS[bool](p, `contactNotice.querySelector("button").click(), true`)
 		p.waitForJS("the end of the notice", `contactNotice.hidden`)
 	}
 }
