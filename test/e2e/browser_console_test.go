@@ -40,15 +40,19 @@ func (env *browserEnv) testRotationCounts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	first := stuck.Records[0]
-	env.postToPanel(t, "add", first.Type, strings.TrimSuffix(first.Name, ".initech.example"), first.Value)
-	env.waitFor("a domain that signs, but has only one record", func() error {
+	editRecord := func(action string, r api.Record) {
+		env.postToPanel(t, action, r.Type, strings.TrimSuffix(r.Name, ".initech.example"), r.Value)
+	}
+	editRecord("add", stuck.Records[0])
+	editRecord("add", stuck.Records[1]) // a new domain needs two
+	env.waitFor("a domain that signs", func() error {
 		if d, _ := env.admin.GetDomain(t.Context(), stuck.ID); d.CanSend {
 			return nil
 		}
 		_, err := env.admin.VerifyDomain(t.Context(), stuck.ID)
 		return errors.Join(errors.New("it cannot send"), err)
 	})
+	editRecord("delete", stuck.Records[1])
 	pending, err := env.admin.AddDomain(t.Context(), api.NewDomain{Tenant: "initech", FromAddress: "unused.example"})
 	if err != nil {
 		t.Fatal(err)
