@@ -199,7 +199,7 @@ func (n *Node) appendEmptyCommand() {
 
 // waitFuture waits for f, and gives up when ctx is done or the node is fenced. It fails immediately
 // if the node is closed. Raft never resolves a future on a fenced node, nor one that is still
-// queued when it shuts down (raft v1.7.3, deferError.ShutdownCh). The goroutine that waits for such
+// queued when it shuts down (raft v1.8.0, deferError.ShutdownCh). The goroutine that waits for such
 // a future leaks. Close prevents that on a healthy node.
 func (n *Node) waitFuture(ctx context.Context, f raft.Future) error {
 	n.pendingFutures.Add(1)
