@@ -20,12 +20,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"authd/atomicfile"
 	"authd/cluster/keyring"
+	"authd/internal/atomicfile"
+	"authd/internal/textfile"
 	"authd/keys"
 	"authd/state"
 	"authd/state/nodes"
-	"authd/textfile"
 )
 
 // CAFileName is the name of the file in which a node keeps a copy of the sealed CA, in its data

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"authd/atomicfile"
 	"authd/cluster/disk"
 	"authd/cluster/peer"
+	"authd/internal/atomicfile"
 	"authd/state"
 )
 

@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"math/big"
 
-	"authd/mailauth"
+	"authd/internal/mailauth"
 )
 
 // ClockSkewMargin is the largest clock difference, in seconds, between two consecutive leaders,

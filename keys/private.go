@@ -12,7 +12,7 @@ import (
 	"math/big"
 	"strings"
 
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 var (

@@ -20,7 +20,7 @@ import (
 	"syscall"
 	"unicode/utf8"
 
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 // A SealBinding identifies the key that a ciphertext belongs to. It is the AEAD's associated data,

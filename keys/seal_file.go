@@ -12,8 +12,8 @@ import (
 	"sync"
 	"syscall"
 
-	"authd/atomicfile"
-	"authd/textfile"
+	"authd/internal/atomicfile"
+	"authd/internal/textfile"
 )
 
 // A kekFile is a [KEKStore] backed by a file that may gain versions while it is in use. It checks

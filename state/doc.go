@@ -32,7 +32,7 @@
 //
 //   - [keys], for the life cycle of a key, its timing, its selector and its record;
 //   - [zone], to render, check and read the stored answers;
-//   - [authd/zone/dnsdata] and [authd/mailauth], for names and records;
+//   - [authd/zone/dnsdata] and [authd/internal/mailauth], for names and records;
 //   - [authd/api], for the events in the audit log.
 //
 // Before you change something there, look at its callers. Tests replay the logs of the last

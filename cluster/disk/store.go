@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"authd/atomicfile"
+	"authd/internal/atomicfile"
 	"authd/state"
 )
 

@@ -16,8 +16,8 @@ import (
 	"unicode/utf8"
 
 	"authd/api"
+	"authd/internal/textfile"
 	"authd/internal/tomlfile"
-	"authd/textfile"
 )
 
 // config is the contents of the agent's configuration file. deploy/agent.toml documents each key,

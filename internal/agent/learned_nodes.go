@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"authd/api"
-	"authd/atomicfile"
+	"authd/internal/atomicfile"
 )
 
 const (

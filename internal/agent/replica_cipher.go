@@ -15,8 +15,8 @@ import (
 	"slices"
 	"strings"
 
-	"authd/atomicfile"
-	"authd/textfile"
+	"authd/internal/atomicfile"
+	"authd/internal/textfile"
 )
 
 const (

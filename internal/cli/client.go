@@ -16,7 +16,7 @@ import (
 	"authd/api"
 	"authd/internal/cmdenv"
 	"authd/internal/node"
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 // clientFlags holds the flags shared by all commands that call the API.

@@ -17,8 +17,8 @@ import (
 	"authd/api"
 	"authd/api/english"
 	"authd/internal/cli/importfile"
-	"authd/mailauth"
-	"authd/textfile"
+	"authd/internal/mailauth"
+	"authd/internal/textfile"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

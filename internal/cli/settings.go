@@ -9,8 +9,8 @@ import (
 
 	"authd/api"
 	"authd/internal/cmdenv"
+	"authd/internal/textfile"
 	"authd/internal/web/logo"
-	"authd/textfile"
 )
 
 // settingsCmd implements "authd settings".

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 // A command receives its token through the environment or a file, never as an argument, because any

@@ -9,8 +9,8 @@ import (
 	"blitiri.com.ar/go/spf"
 
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/mailauth"
 	"authd/keys"
-	"authd/mailauth"
 	"authd/state"
 	"authd/state/health"
 	"authd/zone"

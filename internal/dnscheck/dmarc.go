@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/mailauth"
+	"authd/internal/mailauth"
 	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/mailauth"
+	"authd/internal/mailauth"
 	"authd/state"
 	"authd/state/health"
 	"authd/zone"

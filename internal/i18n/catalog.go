@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/text/language"
 
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 // A Catalog holds all available languages. It is immutable.

@@ -17,8 +17,8 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"authd/api"
-	"authd/atomicfile"
 	"authd/cluster"
+	"authd/internal/atomicfile"
 	"authd/internal/cmdenv"
 )
 

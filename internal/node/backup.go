@@ -20,13 +20,13 @@ import (
 	"filippo.io/age"
 
 	"authd/api/english"
-	"authd/atomicfile"
 	"authd/cluster"
 	"authd/cluster/keyring"
+	"authd/internal/atomicfile"
 	"authd/internal/cmdenv"
+	"authd/internal/textfile"
 	"authd/keys"
 	"authd/state"
-	"authd/textfile"
 )
 
 // Backups can be encrypted to an age public key whose private key is neither on a node nor on the

@@ -18,10 +18,10 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/internal/textfile"
 	"authd/internal/tomlfile"
 	"authd/keys"
 	"authd/state/nodes"
-	"authd/textfile"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

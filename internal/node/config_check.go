@@ -13,7 +13,7 @@ import (
 
 	"authd/cluster"
 	"authd/internal/cmdenv"
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 // describeConfigProblems returns all current problems in one line, or "" if there are none.

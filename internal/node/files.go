@@ -12,9 +12,9 @@ import (
 	"syscall"
 	"time"
 
-	"authd/atomicfile"
+	"authd/internal/atomicfile"
 	"authd/internal/cmdenv"
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 // A node runs as its own user, while operators run commands as root. That user controls the node's

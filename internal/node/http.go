@@ -22,11 +22,11 @@ import (
 	"authd/internal/i18n"
 	"authd/internal/node/buildinfo"
 	"authd/internal/node/sso"
+	"authd/internal/textfile"
 	"authd/internal/web/console"
 	"authd/internal/web/setuppage"
 	"authd/internal/web/webui"
 	"authd/keys"
-	"authd/textfile"
 	"authd/zone"
 )
 

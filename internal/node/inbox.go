@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"authd/atomicfile"
 	"authd/internal/apiserver"
+	"authd/internal/atomicfile"
 	"authd/internal/mail/dmarc/inbox"
 )
 

@@ -11,9 +11,9 @@ import (
 	"filippo.io/age"
 
 	"authd/cluster"
+	"authd/internal/textfile"
 	"authd/keys"
 	"authd/state/nodes"
-	"authd/textfile"
 )
 
 // A recoveryFile holds all that a restore needs besides a backup, so that operators have only one

@@ -20,7 +20,7 @@ import (
 
 	"github.com/pelletier/go-toml/v2"
 
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 // maxBytes bounds the size of a configuration file.

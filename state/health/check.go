@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"authd/mailauth"
+	"authd/internal/mailauth"
 )
 
 // A Result says how many of the answering name servers are correct. Higher is worse. The values are

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/mailauth"
+	"authd/internal/mailauth"
 	"authd/state/apply"
 	"authd/state/internal/cow"
 	"authd/zone"

@@ -36,8 +36,11 @@ var importLayers = []packageSet{
 	{"cluster/..."},
 	{"state/..."},
 	{"zone/...", "keys/...", "api/..."},
-	{"mailauth", "atomicfile", "textfile"},
+	helperPackages,
 }
+
+// helperPackages are the lowest layer, although a higher one has the rest of internal.
+var helperPackages = packageSet{"internal/mailauth", "internal/atomicfile", "internal/textfile"}
 
 // clusterInternalPackages are the packages with access to replicated state.
 var clusterInternalPackages = packageSet{
@@ -52,10 +55,10 @@ var forbiddenImports = []struct {
 	from, to packageSet
 	reason   string
 }{
-	{packageSet{"zone/..."}, packageSet{"keys/...", "api/...", "atomicfile"}, "zone is self-contained"},
+	{packageSet{"zone/..."}, packageSet{"keys/...", "api/...", "internal/atomicfile"}, "zone is self-contained"},
 	{packageSet{"keys/..."}, packageSet{"zone/...", "api/..."}, "keys is self-contained"},
-	{packageSet{"api/..."}, packageSet{"zone/...", "keys/...", "mailauth", "atomicfile", "textfile"}, "api is self-contained"},
-	{packageSet{"state/..."}, packageSet{"atomicfile", "textfile"}, "the state machine does no I/O"},
+	{packageSet{"api/..."}, packageSet{"zone/...", "keys/...", "internal/..."}, "api is self-contained"},
+	{packageSet{"state/..."}, packageSet{"internal/atomicfile", "internal/textfile"}, "the state machine does no I/O"},
 	{
 		packageSet{"internal/apiserver/request"}, packageSet{"internal/apiserver/..."},
 		"code that all handlers share must not depend on any of them",
@@ -121,6 +124,9 @@ func (s *sourceFile) isProductionCode() bool {
 
 // layerOf returns the index of pkg in importLayers, or -1 if no layer contains it.
 func layerOf(pkg string) int {
+	if helperPackages.contains(pkg) {
+		return len(importLayers) - 1
+	}
 	return slices.IndexFunc(importLayers, func(layer packageSet) bool { return layer.contains(pkg) })
 }
 
@@ -175,7 +181,7 @@ func checkImport(s *sourceFile, module, path string) error {
 	// Tests may import upward, except from the core. Package testenv imports nothing of authd.
 	isCore := packageSet{"zone/...", "keys/...", "state/...", "cluster/...", "api/..."}.contains(s.pkg)
 	if isCore && isOwn && strings.HasPrefix(own, "internal/") && own != "internal/testenv" &&
-		!slices.Contains(coreTestsImportingInternal, s.path()) {
+		!helperPackages.contains(own) && !slices.Contains(coreTestsImportingInternal, s.path()) {
 		return fmt.Errorf("%s is outside the core", own)
 	}
 	return nil

@@ -44,7 +44,7 @@ var deterministicPackages = map[string][]string{
 	"state/apply":        nil,
 	"state/platform":     nil,
 	"zone/dnsdata":       nil,
-	"mailauth":           nil,
+	"internal/mailauth":  nil,
 	"zone": {"server.go", "client.go", "server_*.go",
 		"tcp*.go", "udp_*.go", "stats.go", "cookie*.go"},
 	"keys": {"pair*.go", "private.go", "weak.go", "seal*.go",

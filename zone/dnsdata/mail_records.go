@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"authd/mailauth"
+	"authd/internal/mailauth"
 )
 
 // MaxSPFLength is the maximum length in bytes of the SPF text in one record. It keeps the reply

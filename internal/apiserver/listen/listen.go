@@ -29,7 +29,7 @@ import (
 	"sync"
 	"time"
 
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 // Limits restricts the server resources that clients can use, individually and in total.

@@ -10,8 +10,8 @@ import (
 
 	"authd/api/english"
 	"authd/internal/apiserver/request"
+	"authd/internal/mailauth"
 	"authd/keys"
-	"authd/mailauth"
 	"authd/state"
 	"authd/state/accounts"
 	"authd/state/health"

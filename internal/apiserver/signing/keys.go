@@ -19,8 +19,8 @@ import (
 	"authd/cluster"
 	"authd/internal/apiserver/request"
 	"authd/internal/mail/vault"
+	"authd/internal/mailauth"
 	"authd/keys"
-	"authd/mailauth"
 	"authd/state"
 	"authd/zone/dnsdata"
 )

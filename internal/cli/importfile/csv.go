@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"authd/textfile"
+	"authd/internal/textfile"
 	"authd/zone/dnsdata"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"authd/api"
 	"authd/api/english"
-	"authd/textfile"
+	"authd/internal/textfile"
 	"authd/zone/dnsdata"
 )
 

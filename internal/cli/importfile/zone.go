@@ -11,7 +11,7 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/api"
-	"authd/textfile"
+	"authd/internal/textfile"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )

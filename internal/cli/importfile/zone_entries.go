@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 // An entry is a record or a directive of a zone file (RFC 1035, section 5.1). The parser of miekg/dns

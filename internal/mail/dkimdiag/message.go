@@ -24,7 +24,7 @@ import (
 
 	"github.com/emersion/go-msgauth/dkim"
 
-	"authd/textfile"
+	"authd/internal/textfile"
 )
 
 // A Message is a parsed mail message whose DKIM signatures can be checked. It is not safe for
