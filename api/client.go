@@ -264,42 +264,42 @@ func v1Path(segments ...string) string {
 	return b.String()
 }
 
-// doGet sends a GET request for path and decodes the response.
-func doGet[T any](ctx context.Context, c *Client, path string, options ...RequestOption) (T, error) {
-	return doControlRequest[T](ctx, c, http.MethodGet, path, nil, options...)
+// get sends a GET request for path and decodes the response.
+func (c *Client) get[T any](ctx context.Context, path string, options ...RequestOption) (T, error) {
+	return c.control[T](ctx, http.MethodGet, path, nil, options...)
 }
 
-// doWrite sends a replicated write and decodes the response.
-func doWrite[T any](ctx context.Context, c *Client, method, path string, body any, options []RequestOption) (T, error) {
+// write sends a replicated write and decodes the response.
+func (c *Client) write[T any](ctx context.Context, method, path string, body any, options []RequestOption) (T, error) {
 	req, err := c.newWriteRequest(method, path, body, options)
-	return doJSONWithConfirm[T](ctx, c, req, err)
+	return c.doJSONWithConfirm[T](ctx, req, err)
 }
 
-// doDelete is like doWrite for a DELETE request whose response has no body.
-func doDelete(ctx context.Context, c *Client, path string, options []RequestOption) error {
-	_, err := doWrite[struct{}](ctx, c, http.MethodDelete, path, nil, options)
+// delete is like write for a DELETE request whose response has no body.
+func (c *Client) delete(ctx context.Context, path string, options []RequestOption) error {
+	_, err := c.write[struct{}](ctx, http.MethodDelete, path, nil, options)
 	return err
 }
 
-// doControlRequest sends a request that is not a single replicated command, such as a membership
+// control sends a request that is not a single replicated command, such as a membership
 // change. It has no idempotency key, so it is not retried if a node may have carried it out.
-func doControlRequest[T any](
-	ctx context.Context, c *Client, method, path string, body any, options ...RequestOption,
+func (c *Client) control[T any](
+	ctx context.Context, method, path string, body any, options ...RequestOption,
 ) (T, error) {
 	req := newRequest(method, path)
-	return doJSON[T](ctx, c, req, req.setBodyAndOptions(body, options))
+	return c.doJSON[T](ctx, req, req.setBodyAndOptions(body, options))
 }
 
 // doJSON sends req, with retries, and decodes the JSON response. If err, the result of building
 // req, is not nil, doJSON returns it and sends nothing.
-func doJSON[T any](ctx context.Context, c *Client, req *request, err error) (out T, _ error) {
+func (c *Client) doJSON[T any](ctx context.Context, req *request, err error) (out T, _ error) {
 	if err != nil {
 		return out, err
 	}
 	if o := c.config.ConfirmOptions; o != nil && o.Mode == ConfirmDryRun && req.method != http.MethodGet {
 		o.setHeader(req) // also if req is no replicated write, so that the node refuses it
 	}
-	r, err := withRetries(ctx, c, req, func(n *nodeEndpoint) (response, error) {
+	r, err := c.withRetries(ctx, req, func(n *nodeEndpoint) (response, error) {
 		return c.attemptOnNode(ctx, n, req)
 	})
 	if err != nil {
@@ -446,7 +446,7 @@ func joinHealthProblems(data []byte) string {
 
 // openStream sends req, with retries, and returns the response with its body unread.
 func (c *Client) openStream(ctx context.Context, req *request) (*http.Response, error) {
-	return withRetries(ctx, c, req, func(n *nodeEndpoint) (*http.Response, error) { return c.send(ctx, n, req) })
+	return c.withRetries(ctx, req, func(n *nodeEndpoint) (*http.Response, error) { return c.send(ctx, n, req) })
 }
 
 // MaxBodySize is the maximum size of a request body in bytes, except for bulk operations.
@@ -454,14 +454,14 @@ const MaxBodySize = 1 << 20
 
 // listAll iterates over the items of a paginated list, fetching pages as needed. It stops after the
 // first error.
-func listAll[T any](ctx context.Context, c *Client, path string, query url.Values) iter.Seq2[T, error] {
+func (c *Client) listAll[T any](ctx context.Context, path string, query url.Values) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		cursor := ""
 		for {
-			page, err := getPage[struct {
+			page, err := c.getPage[struct {
 				Items []T    `json:"items"`
 				Next  string `json:"next"`
-			}](ctx, c, path, query, cursor, 500)
+			}](ctx, path, query, cursor, 500)
 			if err != nil {
 				var zero T
 				yield(zero, err)
@@ -485,14 +485,14 @@ type List[T any] struct {
 	Items []T `json:"items"`
 }
 
-func getItems[T any](ctx context.Context, c *Client, path string) ([]T, error) {
-	list, err := doGet[List[T]](ctx, c, path)
+func (c *Client) getItems[T any](ctx context.Context, path string) ([]T, error) {
+	list, err := c.get[List[T]](ctx, path)
 	return list.Items, err
 }
 
 // withRetries calls try for one node after another, with backoff between rounds, until it succeeds,
 // the error cannot be retried, or [ClientConfig.RetryTimeout] expires.
-func withRetries[T any](ctx context.Context, c *Client, req *request, try func(*nodeEndpoint) (T, error)) (T, error) {
+func (c *Client) withRetries[T any](ctx context.Context, req *request, try func(*nodeEndpoint) (T, error)) (T, error) {
 	start, backoff := time.Now(), minRetryBackoff
 	var unknownErr error // from the first attempt whose outcome is unknown
 	for attempts := 1; ; attempts++ {
@@ -674,9 +674,9 @@ func (o *ConfirmOptions) reportWarnings(header http.Header) {
 // doJSONWithConfirm is like [doJSON], but if the server requires confirmation, it calls
 // [ConfirmOptions.Confirm] and repeats the request without the header. A confirmation covers
 // only the version of the object that it described. If that changes, the user is asked again.
-func doJSONWithConfirm[T any](ctx context.Context, c *Client, req *request, buildErr error) (out T, err error) {
+func (c *Client) doJSONWithConfirm[T any](ctx context.Context, req *request, buildErr error) (out T, err error) {
 	for range maxEditAttempts {
-		out, err = doJSON[T](ctx, c, req, buildErr)
+		out, err = c.doJSON[T](ctx, req, buildErr)
 		p, ok := errors.AsType[*Problem](err)
 		o := c.config.ConfirmOptions
 		canAsk := o != nil && o.Confirm != nil && o.Mode != ConfirmDryRun
@@ -690,10 +690,10 @@ func doJSONWithConfirm[T any](ctx context.Context, c *Client, req *request, buil
 		confirmed.header = req.header.Clone()
 		confirmed.header.Del(ConfirmHeader)
 		if p.etag == "" || req.hasETag() {
-			return doJSON[T](ctx, c, &confirmed, nil)
+			return c.doJSON[T](ctx, &confirmed, nil)
 		}
 		confirmed.header.Set("If-Match", p.etag)
-		out, err = doJSON[T](ctx, c, &confirmed, nil)
+		out, err = c.doJSON[T](ctx, &confirmed, nil)
 		if !failedPrecondition(err, "If-Match") {
 			return out, err
 		}

@@ -80,19 +80,19 @@ type RotateKEKRequest struct {
 func (c *Client) InviteNode(
 	ctx context.Context, n InviteNodeRequest, options ...RequestOption,
 ) (CreatedInvitation, error) {
-	return doControlRequest[CreatedInvitation](ctx, c, http.MethodPost, v1Path("cluster", "invitations"), n, options...)
+	return c.control[CreatedInvitation](ctx, http.MethodPost, v1Path("cluster", "invitations"), n, options...)
 }
 
 // SetNodeAddress sets the peer address of a member, as host:port. It works without a leader.
 func (c *Client) SetNodeAddress(ctx context.Context, id, address string, options ...RequestOption) error {
 	path := v1Path("cluster", "nodes", id, "address")
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPost, path, NodeAddress{PeerAddress: address}, options...)
+	_, err := c.control[struct{}](ctx, http.MethodPost, path, NodeAddress{PeerAddress: address}, options...)
 	return err
 }
 
 // DeleteNode removes a node from the cluster.
 func (c *Client) DeleteNode(ctx context.Context, id string, options ...RequestOption) error {
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodDelete, v1Path("cluster", "nodes", id), nil, options...)
+	_, err := c.control[struct{}](ctx, http.MethodDelete, v1Path("cluster", "nodes", id), nil, options...)
 	return err
 }
 
@@ -100,19 +100,19 @@ func (c *Client) DeleteNode(ctx context.Context, id string, options ...RequestOp
 // If down is set, it requires [WithReason].
 func (c *Client) SetNodeDown(ctx context.Context, id string, down bool, options ...RequestOption) error {
 	path := v1Path("cluster", "nodes", id)
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPatch, path, NodeChange{MarkedDown: down}, options...)
+	_, err := c.control[struct{}](ctx, http.MethodPatch, path, NodeChange{MarkedDown: down}, options...)
 	return err
 }
 
 // ConfirmTime confirms that the nodes' clocks are correct, so that cluster time jumps to them.
 func (c *Client) ConfirmTime(ctx context.Context, t TimeConfirmation, options ...RequestOption) error {
-	_, err := doControlRequest[struct{}](ctx, c, http.MethodPost, v1Path("cluster", "time-confirmation"), t, options...)
+	_, err := c.control[struct{}](ctx, http.MethodPost, v1Path("cluster", "time-confirmation"), t, options...)
 	return err
 }
 
 // RotateKEK reseals all private keys under another version of the key-encryption key.
 func (c *Client) RotateKEK(ctx context.Context, k RotateKEKRequest, options ...RequestOption) (KEKStatus, error) {
-	return doControlRequest[KEKStatus](ctx, c, http.MethodPost, v1Path("cluster", "kek"), k, options...)
+	return c.control[KEKStatus](ctx, http.MethodPost, v1Path("cluster", "kek"), k, options...)
 }
 
 // KEKVersionHeader is the response header that holds the oldest version of the key-encryption key
@@ -149,7 +149,7 @@ func (c *Client) ReportBackupCopy(ctx context.Context, failed bool) error {
 	if failed {
 		req.query.Set("failed", "true")
 	}
-	_, err := doJSON[struct{}](ctx, c, req, nil)
+	_, err := c.doJSON[struct{}](ctx, req, nil)
 	return err
 }
 
@@ -161,6 +161,6 @@ func (c *Client) ConfirmBackup(ctx context.Context, kekVersion uint16) error {
 	if kekVersion != 0 {
 		req.query.Set("kek_version", strconv.Itoa(int(kekVersion)))
 	}
-	_, err := doJSON[struct{}](ctx, c, req, nil)
+	_, err := c.doJSON[struct{}](ctx, req, nil)
 	return err
 }

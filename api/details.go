@@ -25,7 +25,7 @@ type DomainDetails struct {
 
 // GetDomainDetails returns a domain with its public keys and DMARC results.
 func (c *Client) GetDomainDetails(ctx context.Context, domain string, options ...RequestOption) (DomainDetails, error) {
-	return doGet[DomainDetails](ctx, c, v1Path("domains", domain, "details"), options...)
+	return c.get[DomainDetails](ctx, v1Path("domains", domain, "details"), options...)
 }
 
 // WithAge makes [Client.GetDomainDetails] set [DomainDetails.DNSKnownAsOf].
@@ -40,7 +40,7 @@ type DMARCTotals struct {
 
 // GetDMARCTotals returns the DMARC results of a domain and its keys, without its other details.
 func (c *Client) GetDMARCTotals(ctx context.Context, domain string, options ...RequestOption) (DMARCTotals, error) {
-	return doGet[DMARCTotals](ctx, c, v1Path("domains", domain, "dmarc-totals"), options...)
+	return c.get[DMARCTotals](ctx, v1Path("domains", domain, "dmarc-totals"), options...)
 }
 
 // DMARCResults summarizes the DMARC aggregate reports that authd has counted for a domain.

@@ -71,5 +71,5 @@ func (c *Client) SubmitDMARCReport(ctx context.Context, message []byte) (SubmitD
 	req := newRequest(http.MethodPost, v1Path("dmarc-reports"))
 	req.idempotent, req.body = true, message
 	req.header.Set("Content-Type", "message/rfc822")
-	return doJSON[SubmitDMARCReportResponse](ctx, c, req, nil)
+	return c.doJSON[SubmitDMARCReportResponse](ctx, req, nil)
 }

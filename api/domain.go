@@ -332,12 +332,12 @@ type ExistingPrivateKey struct {
 // setup link and the records that the customer must add. Repeating the call returns the same domain
 // with a new link.
 func (c *Client) AddDomain(ctx context.Context, d NewDomain, options ...RequestOption) (AddDomainResult, error) {
-	return doWrite[AddDomainResult](ctx, c, http.MethodPost, v1Path("domains"), d, options)
+	return c.write[AddDomainResult](ctx, http.MethodPost, v1Path("domains"), d, options)
 }
 
 // GetDomain returns the domain with the given name or ID.
 func (c *Client) GetDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
-	return doGet[Domain](ctx, c, v1Path("domains", domain), options...)
+	return c.get[Domain](ctx, v1Path("domains", domain), options...)
 }
 
 // SetFromDomains replaces the list of names from which a domain's tenant sends mail.
@@ -345,7 +345,7 @@ func (c *Client) SetFromDomains(
 	ctx context.Context, domain string, names []string, options ...RequestOption,
 ) (Domain, error) {
 	path := v1Path("domains", domain, "from-domains")
-	return doWrite[Domain](ctx, c, http.MethodPut, path, FromDomains{names}, options)
+	return c.write[Domain](ctx, http.MethodPut, path, FromDomains{names}, options)
 }
 
 // ChooseHosts renames a domain's bounce or link host, unless that was ever found, or an import
@@ -353,7 +353,7 @@ func (c *Client) SetFromDomains(
 func (c *Client) ChooseHosts(
 	ctx context.Context, domain string, hosts ChosenHosts, options ...RequestOption,
 ) (Domain, error) {
-	return doWrite[Domain](ctx, c, http.MethodPatch, v1Path("domains", domain, "hosts"), hosts, options)
+	return c.write[Domain](ctx, http.MethodPatch, v1Path("domains", domain, "hosts"), hosts, options)
 }
 
 // A DomainFilter selects domains for a list. Fields with zero values are ignored.
@@ -401,35 +401,35 @@ func (f DomainFilter) query() url.Values {
 
 // ListDomains iterates over the domains that match f, in the order of GET /v1/domains.
 func (c *Client) ListDomains(ctx context.Context, f DomainFilter) iter.Seq2[Domain, error] {
-	return listAll[Domain](ctx, c, v1Path("domains"), f.query())
+	return c.listAll[Domain](ctx, v1Path("domains"), f.query())
 }
 
 // UpdateDomain updates the fields of a domain that are not nil in p.
 func (c *Client) UpdateDomain(
 	ctx context.Context, domain string, p DomainPatch, options ...RequestOption,
 ) (Domain, error) {
-	return doWrite[Domain](ctx, c, http.MethodPatch, v1Path("domains", domain), p, options)
+	return c.write[Domain](ctx, http.MethodPatch, v1Path("domains", domain), p, options)
 }
 
 // DeleteDomain schedules a domain for deletion. The domain stops signing immediately and can be
 // restored for at least 16 days, or 60 if its link host works.
 func (c *Client) DeleteDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
-	return doWrite[Domain](ctx, c, http.MethodDelete, v1Path("domains", domain), nil, options)
+	return c.write[Domain](ctx, http.MethodDelete, v1Path("domains", domain), nil, options)
 }
 
 // PurgeDomain deletes a domain immediately and permanently.
 func (c *Client) PurgeDomain(ctx context.Context, domain, reason string, options ...RequestOption) error {
 	options = append([]RequestOption{WithReason(reason)}, options...)
-	_, err := doWrite[struct{}](ctx, c, http.MethodPost, v1Path("domains", domain, "purge"), nil, options)
+	_, err := c.write[struct{}](ctx, http.MethodPost, v1Path("domains", domain, "purge"), nil, options)
 	return err
 }
 
 // RestoreDomain cancels the scheduled deletion of a domain.
 func (c *Client) RestoreDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
-	return doWrite[Domain](ctx, c, http.MethodPost, v1Path("domains", domain, "restore"), nil, options)
+	return c.write[Domain](ctx, http.MethodPost, v1Path("domains", domain, "restore"), nil, options)
 }
 
 // VerifyDomain checks the customer's DNS now, stores the result, and returns the domain.
 func (c *Client) VerifyDomain(ctx context.Context, domain string, options ...RequestOption) (Domain, error) {
-	return doWrite[Domain](ctx, c, http.MethodPost, v1Path("domains", domain, "verify"), nil, options)
+	return c.write[Domain](ctx, http.MethodPost, v1Path("domains", domain, "verify"), nil, options)
 }

@@ -206,7 +206,7 @@ func (c *Client) ListAuditEvents(ctx context.Context, f AuditFilter, after int64
 	if after >= 0 {
 		req.query.Set("after", strconv.FormatInt(after, 10))
 	}
-	return doJSON[AuditPage](ctx, c, req, nil)
+	return c.doJSON[AuditPage](ctx, req, nil)
 }
 
 // eventPollInterval is how long [Client.Events] waits after it has reached the newest event.
@@ -229,7 +229,7 @@ func (c *Client) pollEvents(ctx context.Context, after int64, yield func(Event) 
 	const pageSize = 1000
 	seq, hash := uint64(after), ""
 	if after < 0 {
-		page, err := doJSON[AuditPage](ctx, c, new(AuditFilter).toRequest(1), nil)
+		page, err := c.doJSON[AuditPage](ctx, new(AuditFilter).toRequest(1), nil)
 		if err != nil {
 			return err
 		}
@@ -241,7 +241,7 @@ func (c *Client) pollEvents(ctx context.Context, after int64, yield func(Event) 
 		if hash != "" {
 			req.query.Set("after_hash", hash)
 		}
-		page, err := doJSON[AuditPage](ctx, c, req, nil)
+		page, err := c.doJSON[AuditPage](ctx, req, nil)
 		if err != nil {
 			return err
 		}

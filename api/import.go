@@ -70,7 +70,7 @@ func (c *Client) ImportDomains(
 ) (ImportBatchResult, error) {
 	req, err := c.newWriteRequest(http.MethodPost, v1Path("import"), in, options)
 	req.timeout = bulkRequestTimeout
-	return doJSON[ImportBatchResult](ctx, c, req, err)
+	return c.doJSON[ImportBatchResult](ctx, req, err)
 }
 
 // CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those

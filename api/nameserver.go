@@ -74,7 +74,7 @@ type NameServerSettings struct {
 
 // ListNameservers returns the nodes' name servers, followed by the secondaries.
 func (c *Client) ListNameservers(ctx context.Context) ([]NameServer, error) {
-	return getItems[NameServer](ctx, c, v1Path("nameservers"))
+	return c.getItems[NameServer](ctx, v1Path("nameservers"))
 }
 
 // SetNameserver adds or changes a name server. A new secondary gets a TSIG key, which
@@ -82,7 +82,7 @@ func (c *Client) ListNameservers(ctx context.Context) ([]NameServer, error) {
 func (c *Client) SetNameserver(
 	ctx context.Context, name string, s NameServerSettings, options ...RequestOption,
 ) (NameServer, error) {
-	return doWrite[NameServer](ctx, c, http.MethodPatch, v1Path("nameservers", name), s, options)
+	return c.write[NameServer](ctx, http.MethodPatch, v1Path("nameservers", name), s, options)
 }
 
 // SkipAddressCheck lets [Client.SetNameserver] set addresses at which the cluster does not answer
@@ -91,19 +91,19 @@ func SkipAddressCheck() RequestOption { return withQuery("force", "true") }
 
 // GetNameserver returns the name server with the given label, such as "ns1".
 func (c *Client) GetNameserver(ctx context.Context, label string) (NameServer, error) {
-	return doGet[NameServer](ctx, c, v1Path("nameservers", label))
+	return c.get[NameServer](ctx, v1Path("nameservers", label))
 }
 
 // DeleteNameserver removes a name server. It fails if customers have been told to delegate to it.
 // A secondary leaves the NS records at once, and is deleted when those have expired from caches.
 func (c *Client) DeleteNameserver(ctx context.Context, label string, options ...RequestOption) error {
-	return doDelete(ctx, c, v1Path("nameservers", label), options)
+	return c.delete(ctx, v1Path("nameservers", label), options)
 }
 
 // GetSecondaryConfig returns the settings that a secondary needs for zone transfers, including its
 // TSIG key.
 func (c *Client) GetSecondaryConfig(ctx context.Context, name string) (SecondaryConfig, error) {
-	return doGet[SecondaryConfig](ctx, c, v1Path("nameservers", name, "config"))
+	return c.get[SecondaryConfig](ctx, v1Path("nameservers", name, "config"))
 }
 
 // A SecondaryConfig holds the settings that a secondary needs for zone transfers.

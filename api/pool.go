@@ -44,21 +44,21 @@ type PoolSettings struct {
 
 // ListPools returns all pools.
 func (c *Client) ListPools(ctx context.Context) ([]Pool, error) {
-	return getItems[Pool](ctx, c, v1Path("pools"))
+	return c.getItems[Pool](ctx, v1Path("pools"))
 }
 
 // GetPool returns the pool with the given ID.
 func (c *Client) GetPool(ctx context.Context, id string) (Pool, error) {
-	return doGet[Pool](ctx, c, v1Path("pools", id))
+	return c.get[Pool](ctx, v1Path("pools", id))
 }
 
 // SetPool adds or changes a pool. Concurrent changes to other fields are kept. A caller that
 // derives a list from the old one must pass [IfUnchanged].
 func (c *Client) SetPool(ctx context.Context, id string, s PoolSettings, options ...RequestOption) (Pool, error) {
-	return doWrite[Pool](ctx, c, http.MethodPatch, v1Path("pools", id), s, options)
+	return c.write[Pool](ctx, http.MethodPatch, v1Path("pools", id), s, options)
 }
 
 // DeletePool deletes a pool. It fails if a domain uses the pool.
 func (c *Client) DeletePool(ctx context.Context, id string, options ...RequestOption) error {
-	return doDelete(ctx, c, v1Path("pools", id), options)
+	return c.delete(ctx, v1Path("pools", id), options)
 }

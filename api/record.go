@@ -43,20 +43,20 @@ type RecordChange struct {
 // ListRecords lists the RRsets that were added through the API. In all methods for records, zone is
 // the name of a platform zone or the ID of a delegated domain.
 func (c *Client) ListRecords(ctx context.Context, zone string) (RecordList, error) {
-	return doGet[RecordList](ctx, c, v1Path("records", zone))
+	return c.get[RecordList](ctx, v1Path("records", zone))
 }
 
 // ListServedRecords lists all RRsets that DNS serves, including those that authd generates. Their names
 // are absolute.
 func (c *Client) ListServedRecords(ctx context.Context, zone string) (RecordList, error) {
-	return doGet[RecordList](ctx, c, v1Path("records", zone), withQuery("include_generated", "true"))
+	return c.get[RecordList](ctx, v1Path("records", zone), withQuery("include_generated", "true"))
 }
 
 // GetRecord returns the RRset with the given name and type, or an error with [CodeNotFound]. The name
 // is relative to the zone, and "@" is the apex.
 func (c *Client) GetRecord(ctx context.Context, zone, name, recordType string) (RRset, error) {
 	path := v1Path("records", zone)
-	list, err := doGet[RecordList](ctx, c, path, withQuery("name", name), withQuery("type", recordType))
+	list, err := c.get[RecordList](ctx, path, withQuery("name", name), withQuery("type", recordType))
 	if err == nil && len(list.Items) == 0 {
 		err = &Problem{
 			Status: http.StatusNotFound,
@@ -73,7 +73,7 @@ func (c *Client) UpdateRecords(
 	ctx context.Context, zone string, changes []RecordChange, options ...RequestOption,
 ) (RecordList, error) {
 	path := v1Path("records", zone)
-	return doWrite[RecordList](ctx, c, http.MethodPatch, path, RecordChangeList{Items: changes}, options)
+	return c.write[RecordList](ctx, http.MethodPatch, path, RecordChangeList{Items: changes}, options)
 }
 
 // UpdateRecord changes one RRset and returns it. If the change deletes the RRset, the result has no

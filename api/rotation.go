@@ -128,32 +128,32 @@ type RevokeCompromisedTokenResult struct {
 
 // RotateKey switches a domain to its next key, now or as soon as that key can sign.
 func (c *Client) RotateKey(ctx context.Context, domain string, options ...RequestOption) (RotateResult, error) {
-	return doWrite[RotateResult](ctx, c, http.MethodPost, v1Path("domains", domain, "rotate"), nil, options)
+	return c.write[RotateResult](ctx, http.MethodPost, v1Path("domains", domain, "rotate"), nil, options)
 }
 
 // StartRotation starts a planned rotation of the selected domains.
 func (c *Client) StartRotation(ctx context.Context, r StartRotationRequest, opts ...RequestOption) (Rotation, error) {
-	return doWrite[Rotation](ctx, c, http.MethodPost, v1Path("rotations"), r, opts)
+	return c.write[Rotation](ctx, http.MethodPost, v1Path("rotations"), r, opts)
 }
 
 // StartEmergency reports keys of the selected domains as leaked, which replaces and revokes them.
 func (c *Client) StartEmergency(ctx context.Context, r StartEmergencyRequest, opts ...RequestOption) (Rotation, error) {
-	return doWrite[Rotation](ctx, c, http.MethodPost, v1Path("rotations", "emergency"), r, opts)
+	return c.write[Rotation](ctx, http.MethodPost, v1Path("rotations", "emergency"), r, opts)
 }
 
 // GetRotation returns the progress of a rotation.
 func (c *Client) GetRotation(ctx context.Context, id string) (Rotation, error) {
-	return doGet[Rotation](ctx, c, v1Path("rotations", id))
+	return c.get[Rotation](ctx, v1Path("rotations", id))
 }
 
 // ListRotations returns the running and the recently finished rotations, newest first.
 func (c *Client) ListRotations(ctx context.Context) ([]Rotation, error) {
-	return getItems[Rotation](ctx, c, v1Path("rotations"))
+	return c.getItems[Rotation](ctx, v1Path("rotations"))
 }
 
 // CancelRotation ends a planned rotation. Domains that have switched keep their new keys.
 func (c *Client) CancelRotation(ctx context.Context, id string, options ...RequestOption) (Rotation, error) {
-	return doWrite[Rotation](ctx, c, http.MethodPost, v1Path("rotations", id, "cancel"), nil, options)
+	return c.write[Rotation](ctx, http.MethodPost, v1Path("rotations", id, "cancel"), nil, options)
 }
 
 // CompromisedTokenOptions holds the options of [Client.RevokeCompromisedToken].
@@ -176,5 +176,5 @@ func (c *Client) RevokeCompromisedToken(
 		query = append(query, withQuery("created_since", o.CreatedSince.Format(time.RFC3339)))
 	}
 	path := v1Path("tokens", id, "revoke-compromised")
-	return doWrite[RevokeCompromisedTokenResult](ctx, c, http.MethodPost, path, nil, append(query, options...))
+	return c.write[RevokeCompromisedTokenResult](ctx, http.MethodPost, path, nil, append(query, options...))
 }

@@ -47,7 +47,7 @@ type Sender struct {
 func (c *Client) GetSender(ctx context.Context, tenant, domain string) (Sender, error) {
 	req := newRequest(http.MethodGet, v1Path("tenants", tenant, "senders", domain))
 	req.timeout = senderRequestTimeout
-	return doJSON[Sender](ctx, c, req, nil)
+	return c.doJSON[Sender](ctx, req, nil)
 }
 
 // A MailCheck collects what authd has stored about mail from one domain.

@@ -70,10 +70,10 @@ type SettingsChange struct {
 
 // GetSettings returns the cluster's settings.
 func (c *Client) GetSettings(ctx context.Context) (Settings, error) {
-	return doGet[Settings](ctx, c, v1Path("settings"))
+	return c.get[Settings](ctx, v1Path("settings"))
 }
 
 // UpdateSettings changes the cluster's settings atomically.
 func (c *Client) UpdateSettings(ctx context.Context, s SettingsChange, options ...RequestOption) (Settings, error) {
-	return doWrite[Settings](ctx, c, http.MethodPatch, v1Path("settings"), s, options)
+	return c.write[Settings](ctx, http.MethodPatch, v1Path("settings"), s, options)
 }

@@ -82,24 +82,24 @@ type SetSetupModeRequest struct {
 func (c *Client) AddSetupLink(
 	ctx context.Context, domain string, l AddSetupLinkRequest, options ...RequestOption,
 ) (SetupLink, error) {
-	return doWrite[SetupLink](ctx, c, http.MethodPost, v1Path("domains", domain, "setup-links"), l, options)
+	return c.write[SetupLink](ctx, http.MethodPost, v1Path("domains", domain, "setup-links"), l, options)
 }
 
 // GetSetup returns the data for the setup page. The client's token must be the secret of a
 // [SetupLink].
 func (c *Client) GetSetup(ctx context.Context) (Setup, error) {
-	return doGet[Setup](ctx, c, v1Path("setup"))
+	return c.get[Setup](ctx, v1Path("setup"))
 }
 
 // CheckSetup checks the customer's DNS immediately and returns the updated data for the setup page.
 func (c *Client) CheckSetup(ctx context.Context) (Setup, error) {
-	return doWrite[Setup](ctx, c, http.MethodPost, v1Path("setup", "check"), nil, nil)
+	return c.write[Setup](ctx, http.MethodPost, v1Path("setup", "check"), nil, nil)
 }
 
 // UpdateSetupMode switches the domain between delegation and CNAME mode. That is possible only until
 // the domain is first verified.
 func (c *Client) UpdateSetupMode(ctx context.Context, w SetSetupModeRequest) (Setup, error) {
-	return doWrite[Setup](ctx, c, http.MethodPut, v1Path("setup", "mode"), w, nil)
+	return c.write[Setup](ctx, http.MethodPut, v1Path("setup", "mode"), w, nil)
 }
 
 // A DomainConnectTemplate is a Domain Connect template, in the format of the public template

@@ -41,7 +41,7 @@ type SigningDocument struct {
 // tenant is empty, the token must identify the sender. The result has no selectors if no key can
 // sign yet.
 func (c *Client) GetSigningKeys(ctx context.Context, tenant, from string) (SigningDocument, error) {
-	reply, err := doGet[VaultSigningReply](ctx, c, v1Path("dkim", from), withQuery("tenant", tenant))
+	reply, err := c.get[VaultSigningReply](ctx, v1Path("dkim", from), withQuery("tenant", tenant))
 	return reply.Data, err
 }
 
@@ -81,7 +81,7 @@ type SignResponse struct {
 
 // SignDigest asks a node to sign a message digest, for a mail server that has no private keys.
 func (c *Client) SignDigest(ctx context.Context, m SignRequest) (SignResponse, error) {
-	return doControlRequest[SignResponse](ctx, c, http.MethodPost, v1Path("signatures"), m, repeatable)
+	return c.control[SignResponse](ctx, http.MethodPost, v1Path("signatures"), m, repeatable)
 }
 
 // A VaultReply is the envelope of a Vault response. Some clients fail if a member is missing.
@@ -171,7 +171,7 @@ type AlignmentResponse struct {
 // CheckAlignment asks whether tenant may send a message with the given address or domain in From:,
 // and the given address in MAIL FROM. mailFrom is empty for the null sender.
 func (c *Client) CheckAlignment(ctx context.Context, tenant, from, mailFrom string) (AlignmentResponse, error) {
-	return doGet[AlignmentResponse](ctx, c, v1Path("alignment"), withQuery("from", from), withQuery("tenant",
+	return c.get[AlignmentResponse](ctx, v1Path("alignment"), withQuery("from", from), withQuery("tenant",
 		tenant), withQuery("mail_from", mailFrom))
 }
 
@@ -235,7 +235,7 @@ func (c *Client) ListSigningChanges(
 	ctx context.Context, after string, wait int, options ...RequestOption,
 ) (SigningChanges, error) {
 	query := []RequestOption{withQuery("wait", strconv.Itoa(wait)), withQuery("after", after)}
-	return doGet[SigningChanges](ctx, c, v1Path("dkim", "changes"), append(query, options...)...)
+	return c.get[SigningChanges](ctx, v1Path("dkim", "changes"), append(query, options...)...)
 }
 
 // FollowSigningChanges iterates over the feed of signing keys, starting at the cursor after, or at

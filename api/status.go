@@ -165,28 +165,28 @@ const (
 
 // GetCurrentToken returns the description of the access token that c uses.
 func (c *Client) GetCurrentToken(ctx context.Context) (Token, error) {
-	return doGet[Token](ctx, c, v1Path("tokens", "self"))
+	return c.get[Token](ctx, v1Path("tokens", "self"))
 }
 
 // ListDomainsPage returns one page of the domains that match f. cursor is the NextCursor of the previous
 // page, or "" for the first page.
 func (c *Client) ListDomainsPage(ctx context.Context, f DomainFilter, cursor string, limit int) (DomainList, error) {
-	return getPage[DomainList](ctx, c, v1Path("domains"), f.query(), cursor, limit)
+	return c.getPage[DomainList](ctx, v1Path("domains"), f.query(), cursor, limit)
 }
 
 // ListTenantsPage returns one page of the tenants whose ID or name contains text.
 func (c *Client) ListTenantsPage(ctx context.Context, text, cursor string, limit int) (TenantList, error) {
-	return getPage[TenantList](ctx, c, v1Path("tenants"), url.Values{"q": {text}}, cursor, limit)
+	return c.getPage[TenantList](ctx, v1Path("tenants"), url.Values{"q": {text}}, cursor, limit)
 }
 
-func getPage[T any](
-	ctx context.Context, c *Client, path string, query url.Values, cursor string, limit int,
+func (c *Client) getPage[T any](
+	ctx context.Context, path string, query url.Values, cursor string, limit int,
 ) (T, error) {
 	options := []RequestOption{withQuery("limit", strconv.Itoa(limit)), withQuery("cursor", cursor)}
 	for name := range query {
 		options = append(options, withQuery(name, query.Get(name)))
 	}
-	return doGet[T](ctx, c, path, options...)
+	return c.get[T](ctx, path, options...)
 }
 
 // An AuditFilter selects events from the audit log. Fields with zero values are ignored.
@@ -229,7 +229,7 @@ func (c *Client) ListLatestAuditEvents(
 	if before > 0 {
 		req.query.Set("before", strconv.FormatUint(before, 10))
 	}
-	return doJSON[AuditPage](ctx, c, req, nil)
+	return c.doJSON[AuditPage](ctx, req, nil)
 }
 
 // Health is the response of /health and /ready. /health returns status 200 as long as the process
@@ -246,16 +246,16 @@ type Health struct {
 
 // GetHealth returns the health of a node. Without an operator's token, the result has no details.
 func (c *Client) GetHealth(ctx context.Context) (Health, error) {
-	return doGet[Health](ctx, c, "/health")
+	return c.get[Health](ctx, "/health")
 }
 
 // GetReadiness checks whether a node should receive DNS queries. If it should not, the error is a
 // [*Problem] with status 503. Details require an operator's token.
 func (c *Client) GetReadiness(ctx context.Context) (Health, error) {
-	return doGet[Health](ctx, c, "/ready")
+	return c.get[Health](ctx, "/ready")
 }
 
 // GetStatus returns the issues, nodes, mail servers and domain counts.
 func (c *Client) GetStatus(ctx context.Context) (Status, error) {
-	return doGet[Status](ctx, c, v1Path("status"))
+	return c.get[Status](ctx, v1Path("status"))
 }

@@ -44,28 +44,28 @@ type TenantPatch struct {
 
 // AddTenant creates a tenant. Repeating the call with the same name has no effect.
 func (c *Client) AddTenant(ctx context.Context, t AddTenantRequest, options ...RequestOption) (Tenant, error) {
-	return doWrite[Tenant](ctx, c, http.MethodPost, v1Path("tenants"), t, options)
+	return c.write[Tenant](ctx, http.MethodPost, v1Path("tenants"), t, options)
 }
 
 // GetTenant returns the tenant with the given ID.
 func (c *Client) GetTenant(ctx context.Context, tenant string) (Tenant, error) {
-	return doGet[Tenant](ctx, c, v1Path("tenants", tenant))
+	return c.get[Tenant](ctx, v1Path("tenants", tenant))
 }
 
 // ListTenants iterates over the tenants.
 func (c *Client) ListTenants(ctx context.Context) iter.Seq2[Tenant, error] {
-	return listAll[Tenant](ctx, c, v1Path("tenants"), nil)
+	return c.listAll[Tenant](ctx, v1Path("tenants"), nil)
 }
 
 // UpdateTenant updates the fields of a tenant that are not nil in p.
 func (c *Client) UpdateTenant(
 	ctx context.Context, tenant string, p TenantPatch, options ...RequestOption,
 ) (Tenant, error) {
-	return doWrite[Tenant](ctx, c, http.MethodPatch, v1Path("tenants", tenant), p, options)
+	return c.write[Tenant](ctx, http.MethodPatch, v1Path("tenants", tenant), p, options)
 }
 
 // DeleteTenant deletes a tenant that no domain, token or pool names. Its ID is never reused.
 // With an app token, the tenant must have been suspended for seven days.
 func (c *Client) DeleteTenant(ctx context.Context, tenant string, options ...RequestOption) error {
-	return doDelete(ctx, c, v1Path("tenants", tenant), options)
+	return c.delete(ctx, v1Path("tenants", tenant), options)
 }

@@ -60,17 +60,17 @@ type TokenList struct {
 
 // AddToken creates an access token. The secret is returned only by this call.
 func (c *Client) AddToken(ctx context.Context, t AddTokenRequest, options ...RequestOption) (CreatedToken, error) {
-	return doWrite[CreatedToken](ctx, c, http.MethodPost, v1Path("tokens"), t, options)
+	return c.write[CreatedToken](ctx, http.MethodPost, v1Path("tokens"), t, options)
 }
 
 // ListTokens iterates over the access tokens. It does not return their secrets.
 func (c *Client) ListTokens(ctx context.Context) iter.Seq2[Token, error] {
-	return listAll[Token](ctx, c, v1Path("tokens"), nil)
+	return c.listAll[Token](ctx, v1Path("tokens"), nil)
 }
 
 // RevokeToken revokes an access token.
 func (c *Client) RevokeToken(ctx context.Context, id string, options ...RequestOption) error {
-	return doDelete(ctx, c, v1Path("tokens", id), options)
+	return c.delete(ctx, v1Path("tokens", id), options)
 }
 
 // A SecretString is a private key or token in a request or response. It is encoded normally in

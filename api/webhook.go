@@ -82,27 +82,27 @@ type WebhookData struct {
 
 // AddWebhook creates a webhook and returns it with its secret.
 func (c *Client) AddWebhook(ctx context.Context, w NewWebhook, options ...RequestOption) (CreatedWebhook, error) {
-	return doWrite[CreatedWebhook](ctx, c, http.MethodPost, v1Path("webhooks"), w, options)
+	return c.write[CreatedWebhook](ctx, http.MethodPost, v1Path("webhooks"), w, options)
 }
 
 // GetWebhook returns the webhook with the given ID.
 func (c *Client) GetWebhook(ctx context.Context, id string) (Webhook, error) {
-	return doGet[Webhook](ctx, c, v1Path("webhooks", id))
+	return c.get[Webhook](ctx, v1Path("webhooks", id))
 }
 
 // ListWebhooks returns all webhooks.
 func (c *Client) ListWebhooks(ctx context.Context) ([]Webhook, error) {
-	return getItems[Webhook](ctx, c, v1Path("webhooks"))
+	return c.getItems[Webhook](ctx, v1Path("webhooks"))
 }
 
 // DeleteWebhook removes the webhook with the given ID.
 func (c *Client) DeleteWebhook(ctx context.Context, id string, options ...RequestOption) error {
-	return doDelete(ctx, c, v1Path("webhooks", id), options)
+	return c.delete(ctx, v1Path("webhooks", id), options)
 }
 
 // TestWebhook sends a test message to a webhook and returns the result of the delivery attempt.
 func (c *Client) TestWebhook(ctx context.Context, id string) (WebhookAttempt, error) {
-	return doControlRequest[WebhookAttempt](ctx, c, http.MethodPost, v1Path("webhooks", id, "test"), nil)
+	return c.control[WebhookAttempt](ctx, http.MethodPost, v1Path("webhooks", id, "test"), nil)
 }
 
 // ReplayWebhook resumes delivery immediately, starting after the event with sequence number after.
@@ -113,5 +113,5 @@ func (c *Client) ReplayWebhook(
 	if after != nil {
 		options = append(options, withQuery("after", strconv.FormatUint(*after, 10)))
 	}
-	return doWrite[Webhook](ctx, c, http.MethodPost, v1Path("webhooks", id, "replay"), nil, options)
+	return c.write[Webhook](ctx, http.MethodPost, v1Path("webhooks", id, "replay"), nil, options)
 }

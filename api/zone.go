@@ -71,26 +71,26 @@ type DelegationMismatch struct {
 
 // ListZones returns all platform zones.
 func (c *Client) ListZones(ctx context.Context) ([]Zone, error) {
-	return getItems[Zone](ctx, c, v1Path("zones"))
+	return c.getItems[Zone](ctx, v1Path("zones"))
 }
 
 // SetZone adds or changes a platform zone.
 func (c *Client) SetZone(ctx context.Context, zone string, s ZoneSettings, options ...RequestOption) (Zone, error) {
-	return doWrite[Zone](ctx, c, http.MethodPatch, v1Path("zones", zone), s, options)
+	return c.write[Zone](ctx, http.MethodPatch, v1Path("zones", zone), s, options)
 }
 
 // GetZone returns a platform zone.
 func (c *Client) GetZone(ctx context.Context, zone string) (Zone, error) {
-	return doGet[Zone](ctx, c, v1Path("zones", zone))
+	return c.get[Zone](ctx, v1Path("zones", zone))
 }
 
 // DeleteZone removes a platform zone. It fails if the zone is in use.
 func (c *Client) DeleteZone(ctx context.Context, zone string, options ...RequestOption) error {
-	return doDelete(ctx, c, v1Path("zones", zone), options)
+	return c.delete(ctx, v1Path("zones", zone), options)
 }
 
 // CheckZoneDelegation queries the parent zone's name servers and compares their delegation with the
 // expected one.
 func (c *Client) CheckZoneDelegation(ctx context.Context, zone string) (ParentDelegationCheck, error) {
-	return doGet[ParentDelegationCheck](ctx, c, v1Path("zones", zone, "delegation"))
+	return c.get[ParentDelegationCheck](ctx, v1Path("zones", zone, "delegation"))
 }

@@ -282,7 +282,7 @@ func openKnownPeers(path string) (*knownPeers, error) {
 		return nil, fmt.Errorf("reading known nodes: %w", err)
 	}
 	k := &knownPeers{path: path, ids: make(map[string]bool), wasCorrupt: corrupt}
-	for _, id := range strings.Fields(text) {
+	for id := range strings.FieldsSeq(text) {
 		k.ids[id] = true
 	}
 	return k, nil

@@ -410,8 +410,7 @@ func (sim *simCluster) settle(except ...*Node) *Node {
 	quietPeriod := sim.tuning.heartbeatTimeout + 2*step
 	var last agreement
 	start, quietSince := time.Now(), time.Now()
-	for ; ; time.Sleep(step) {
-		synctest.Wait()
+	for ; ; synctest.Sleep(step) {
 		current, err := sim.findAgreement(except)
 		if err == nil && current != last {
 			err = fmt.Errorf("the leader %s is still writing, at index %d", current.leader.config.ID, current.index)

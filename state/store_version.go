@@ -238,8 +238,8 @@ func hasVersionTags(t reflect.Type, seen map[reflect.Type]bool) bool {
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
 		return hasVersionTags(t.Elem(), seen)
 	case reflect.Struct:
-		for i := range t.NumField() {
-			if f := t.Field(i); fieldStorageVersion(f) > 0 || hasVersionTags(f.Type, seen) {
+		for f := range t.Fields() {
+			if fieldStorageVersion(f) > 0 || hasVersionTags(f.Type, seen) {
 				return true
 			}
 		}

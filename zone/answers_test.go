@@ -180,7 +180,7 @@ func rewriteScenarioFile(t *testing.T, file, text string, s *scenario, idx *Inde
 	var out []string
 	numQueries := 0
 	skip := false
-	for _, line := range strings.Split(text, "\n") {
+	for line := range strings.SplitSeq(text, "\n") {
 		if strings.HasPrefix(line, "reply") || skip && strings.HasPrefix(line, "  ") {
 			continue
 		}

@@ -79,9 +79,7 @@ func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 	stop := make(chan struct{})
 	var readers sync.WaitGroup
 	for range 2 {
-		readers.Add(1)
-		go func() {
-			defer readers.Done()
+		readers.Go(func() {
 			q := newParsedQuery(t, "2511-abcdef._domainkey.send.customer.test", dnsdata.TypeTXT)
 			res := new(lookupResult)
 			for {
@@ -101,7 +99,7 @@ func TestConcurrentReadersSeeConsistentAnswers(t *testing.T) {
 					return
 				}
 			}
-		}()
+		})
 	}
 	for i := range 2000 {
 		e := idx.Edit()

@@ -86,7 +86,7 @@ func (s server) processes() []int {
 	pids := slices.Clone(s.pids)
 	for i := 0; i < len(pids); i++ {
 		children, _ := exec.Command("pgrep", "-P", strconv.Itoa(pids[i])).Output() // fails if there are none
-		for _, child := range strings.Fields(string(children)) {
+		for child := range strings.FieldsSeq(string(children)) {
 			pids = append(pids, must(strconv.Atoi(child)))
 		}
 	}

@@ -161,8 +161,8 @@ func FetchCertificate(
 		},
 	})
 	err = client.HandshakeContext(ctx)
-	var netErr net.Error
-	unresponsive = cert == nil && (errors.As(err, &netErr) && netErr.Timeout() ||
+	netErr, isNet := errors.AsType[net.Error](err)
+	unresponsive = cert == nil && (isNet && netErr.Timeout() ||
 		errors.Is(err, context.DeadlineExceeded) ||
 		errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET))
 	return cert, unresponsive

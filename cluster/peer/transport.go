@@ -234,9 +234,7 @@ func (t *Transport) retryListen() bool {
 
 // Start starts accepting connections in the background.
 func (t *Transport) Start() {
-	t.wg.Add(1)
-	go func() {
-		defer t.wg.Done()
+	t.wg.Go(func() {
 		if !t.retryListen() {
 			return
 		}
@@ -260,7 +258,7 @@ func (t *Transport) Start() {
 			t.wg.Add(1)
 			go t.serveConn(c)
 		}
-	}()
+	})
 }
 
 // addUnauthenticated tracks a connection that is not yet authenticated, and evicts the oldest one

@@ -130,8 +130,7 @@ func (w *world) RoundTrip(r *http.Request) (*http.Response, error) {
 // From domains and selectors, and the directory must have no other key.
 func (w *world) check(step string, want ...string) {
 	w.Helper()
-	time.Sleep(3 * time.Minute)
-	synctest.Wait()
+	synctest.Sleep(3 * time.Minute)
 	table, err := os.ReadFile(filepath.Join(w.mailServerDir, "table"))
 	if err != nil {
 		w.Fatal(err)

@@ -102,8 +102,7 @@ func (w *world) start() {
 
 func (w *world) wait(d time.Duration) {
 	w.mu.Unlock()
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	w.mu.Lock()
 }
 

@@ -231,11 +231,10 @@ func parseMailbox(from string) (localPart, domain string, ok bool) {
 		return "", "", false
 	}
 	address := strings.Trim(from, " \t")
-	if i := strings.LastIndexByte(address, '<'); i >= 0 {
-		if !isDisplayName(address[:i]) || !strings.HasSuffix(address, ">") {
+	if name, rest, ok := strings.CutLast(address, "<"); ok {
+		if address, ok = strings.CutSuffix(rest, ">"); !ok || !isDisplayName(name) {
 			return "", "", false
 		}
-		address = address[i+1 : len(address)-1]
 	}
 	// Some parsers decode encoded words in an address, although RFC 2047, section 5, forbids them.
 	if !addressPattern.MatchString(address) || strings.Contains(address, "=?") {

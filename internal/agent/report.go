@@ -62,7 +62,8 @@ func (c *validatingMilterConn) serveReport() error {
 
 // askAgent returns the report of the agent at an address of the configuration.
 func askAgent(address, token string) (r report, err error) {
-	dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial(splitNetwork(address)) }
+	network, address := splitNetwork(address)
+	dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial(network, address) }
 	client := http.Client{Timeout: startTimeout, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 	req, _ := http.NewRequest(reportMethod, "http://localhost/", nil) // the URL is valid
 	req.Header.Set("X-Vault-Token", token)

@@ -245,8 +245,7 @@ func TestClientCoversEveryOperation(t *testing.T) {
 		t.Fatal(err)
 	}
 	methods := reflect.ValueOf(c)
-	for i := range methods.NumMethod() {
-		m := methods.Method(i)
+	for _, m := range methods.Methods() {
 		if m.Type().NumIn() == 0 {
 			// Skip Close.
 			continue

@@ -250,7 +250,7 @@ func TestSlowBodyTimesOut(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for i := 0; i < 90; i++ {
+		for range 90 {
 			if _, err := c.Write([]byte(" ")); err != nil {
 				return
 			}

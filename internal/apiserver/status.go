@@ -31,7 +31,7 @@ type statusHandler struct {
 
 func (h *statusHandler) Register(routes *request.Routes) {
 	const summary = "Get the issues, nodes, mail servers and domain counts"
-	request.Register(routes, request.Op("get-status", "GET /v1/status", summary), h.getStatus)
+	routes.Register(request.Op("get-status", "GET /v1/status", summary), h.getStatus)
 	content := request.JSONContent(routes.Schema(api.Health{}))
 	routes.RegisterRaw(huma.Operation{
 		OperationID: "get-health", Method: http.MethodGet, Path: "/health",

@@ -218,8 +218,7 @@ func TestSwitchesSlowDownAfterBurst(t *testing.T) {
 		for range 4 * maxStepsPerRound {
 			last = k.add("acme", fakeKey())
 		}
-		time.Sleep(61*time.Minute + time.Millisecond)
-		synctest.Wait()
+		synctest.Sleep(61*time.Minute + time.Millisecond)
 		k.term.keyJob.signersBusyUntil = time.Now().Add(maxSwitchBurst * switchInterval)
 		k.startEmergency()
 		for _, want := range []keys.Stage{keys.Active, keys.Retired} {

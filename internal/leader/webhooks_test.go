@@ -120,8 +120,7 @@ func (f *webhookFixture) runFor(d time.Duration) (attempts []webhookAttempt) {
 	close(f.changed)
 	f.changed = make(chan struct{})
 	f.mu.Unlock()
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	attempts, f.attempts = f.attempts, nil

@@ -192,8 +192,7 @@ const outageStep = 5 * time.Second
 func (w *outageWorld) pass(d time.Duration) {
 	for range d / outageStep {
 		w.numSteps++
-		time.Sleep(outageStep)
-		synctest.Wait()
+		synctest.Sleep(outageStep)
 	}
 }
 

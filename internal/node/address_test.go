@@ -39,7 +39,7 @@ func TestAPIURL(t *testing.T) {
 	} {
 		var c nodeConfig
 		c.Peer.Listen = tt.peer
-		for _, a := range strings.Fields(tt.listen) {
+		for a := range strings.FieldsSeq(tt.listen) {
 			c.API.Listen = append(c.API.Listen, configAddr{AddrPort: netip.MustParseAddrPort(a)})
 		}
 		if got := c.apiURL(); got != tt.want {

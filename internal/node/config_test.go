@@ -352,8 +352,7 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 	}
 	var walk func(typ reflect.Type, table string) // table is a prefix such as "" or "dns."
 	walk = func(typ reflect.Type, table string) {
-		for i := range typ.NumField() {
-			f := typ.Field(i)
+		for f := range typ.Fields() {
 			key := f.Tag.Get("toml")
 			switch {
 			case key == "":

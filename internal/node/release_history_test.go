@@ -145,13 +145,13 @@ func (s *history) addPlatform() {
 }
 
 func (s *history) addAccounts() {
-	for _, id := range strings.Fields("platform acme globex initech hooli squatter paused importer departed") {
+	for id := range strings.FieldsSeq("platform acme globex initech hooli squatter paused importer departed") {
 		s.do("POST /v1/tenants", `{"id": %q, "name": "%[1]s & Söhne"}`, id)
 	}
 	s.do("PATCH /v1/tenants/globex", `{"pool": "both"}`)
 	s.do("DELETE /v1/tenants/departed", "")
 	s.questions = append(s.questions, `api root POST /v1/tenants . id {"id":"departed"}`)
-	for _, role := range strings.Fields("admin app staff backup tls_proxy metrics") {
+	for role := range strings.FieldsSeq("admin app staff backup tls_proxy metrics") {
 		s.addToken(role, `"role": "`+role+`", "ttl": "1000h"`)
 	}
 	s.addToken("signer", `"role": "signer", "enforces_from": true`)
@@ -234,7 +234,7 @@ func (s *history) rotateKEK() {
 
 // addLateDomains adds the domains that [history.makeLastChanges] changes, and the claims.
 func (s *history) addLateDomains() {
-	for _, name := range strings.Fields("bücher deleted restored repooled planned switching") {
+	for name := range strings.FieldsSeq("bücher deleted restored repooled planned switching") {
 		s.add("acme", name+".example", api.ModeCNAME)
 	}
 	s.add("acme", "deleted-zone.example", api.ModeDelegated)

@@ -96,7 +96,7 @@ func checkCoverage(t *testing.T, exchanges []exchange) {
 	for _, e := range exchanges {
 		all.WriteString(strings.Join(e.answer, "\n") + "\n")
 	}
-	for _, want := range strings.Fields(`
+	for want := range strings.FieldsSeq(`
 		domain.state="pending" domain.state="verified" domain.state="lost" domain.state="deleting"
 		domain.mode="cname" domain.mode="delegated" domain.needs_repair=true suspended=true
 		stage="standby" stage="active" stage="retired" imported=true leaked=true pasted=true p="

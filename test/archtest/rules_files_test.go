@@ -9,7 +9,7 @@ import (
 
 // allowedRenames lists the functions that may rename or link, with the reason for each.
 var allowedRenames = map[string]string{
-	"atomicfile.Write":                           "it is the one atomic write",
+	"internal/atomicfile.Write":                  "it is the one atomic write",
 	"cluster/disk.MoveStore":                     "it sets existing data aside",
 	"cluster/disk.quarantine":                    "it sets a damaged snapshot aside",
 	"cluster/disk.removeOld":                     "it hides a snapshot while deleting it",

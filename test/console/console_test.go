@@ -188,9 +188,7 @@ func (b *browser) submitForm(p htmlPage, action string, values url.Values) htmlP
 			}
 			filled.Set(name, attribute(n, "value"))
 		}
-		for name, v := range values {
-			filled[name] = v
-		}
+		maps.Copy(filled, values)
 		return b.open("POST", action, filled)
 	}
 	b.Fatalf("%s has no form for %s: %s", p.path, action, p.mainText)

@@ -15,7 +15,7 @@ func Example(t testing.TB, path, substr string) string {
 		t.Fatal(err)
 	}
 	var found []string
-	for _, paragraph := range strings.Split("\n"+string(page), "\n\n") {
+	for paragraph := range strings.SplitSeq("\n"+string(page), "\n\n") {
 		if strings.HasPrefix(paragraph, " ") && strings.Contains(paragraph, substr) {
 			found = append(found, strings.ReplaceAll("\n"+paragraph, "\n    ", "\n")[1:]+"\n")
 		}

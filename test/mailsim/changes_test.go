@@ -182,7 +182,7 @@ func ordinaryChanges() (list []ordinaryChange) {
 			prepare: func(s *changeSim) {
 				s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main",
 					`{"spf":["ip4:192.0.2.25"],"mx":["mx1.p-dns.test"],"tracking":["192.0.2.80"]}`)
-				advanceTime(2 * time.Hour)
+				synctest.Sleep(2 * time.Hour)
 			},
 			body: `{"return_path_domain":"rp.c1.example","tracking_domain":"go.c1.example"}`},
 		{name: "delete", request: "DELETE /v1/domains/DOMAIN", lasts: 61 * 24 * time.Hour},
@@ -283,7 +283,7 @@ func TestChangesInRandomHistories(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			s := newChangeSim(t, ordinaryChange{}, seed)
 			s.addPlatformDomain()
-			advanceTime(recoveryBound)
+			synctest.Sleep(recoveryBound)
 			announcedAt := map[string]time.Time{}
 			s.isExcused = func(code string, c *simCustomer) bool {
 				return time.Since(announcedAt[code]) <= recoveryBound || c != nil && !s.isSettled(c)
@@ -309,7 +309,7 @@ func TestChangesInRandomHistories(t *testing.T) {
 				pause := time.Minute << s.rand.IntN(10)
 				s.watch(min(pause, time.Hour))
 				for s.endDueFaults(); pause > time.Hour; pause -= time.Hour {
-					advanceTime(time.Hour)
+					synctest.Sleep(time.Hour)
 					s.observe()
 					s.endDueFaults()
 				}
@@ -368,7 +368,7 @@ func newChangeSim(t *testing.T, change ordinaryChange, seed uint64) *changeSim {
 	c := s.addCustomer(delegated)
 	c.from = "news." + c.domain
 	s.MustDo(http.StatusOK, "PUT", "/v1/domains/"+c.domain+"/from-domains", `{"from_domains":["`+c.from+`"]}`)
-	advanceTime(2 * time.Hour)
+	synctest.Sleep(2 * time.Hour)
 	if change.prepare != nil {
 		change.prepare(s)
 	}
@@ -379,7 +379,7 @@ func newChangeSim(t *testing.T, change ordinaryChange, seed uint64) *changeSim {
 // addPlatformDomain adds a second domain that can have the fallback address.
 func (s *changeSim) addPlatformDomain() {
 	s.zones.add(s.AddDomain(s.customers[0].tenant, "notify.example", api.ModeCNAME).Records...)
-	advanceTime(time.Hour)
+	synctest.Sleep(time.Hour)
 }
 
 // hostPolicy makes the customer with CNAMEs point _dmarc to a policy that authd serves.
@@ -395,7 +395,7 @@ func (s *changeSim) hostPolicy() {
 			s.zones.add(r)
 		}
 	}
-	advanceTime(2 * time.Hour)
+	synctest.Sleep(2 * time.Hour)
 	s.relyOn(&s.platform, "reports", name, "TXT")
 }
 
@@ -415,7 +415,7 @@ func (s *changeSim) addCopyingCustomer() {
 		s.zones.add(api.Record{Name: r.Name, Type: "MX", Value: simBounceMX},
 			api.Record{Name: r.Name, Type: "TXT", Value: "v=spf1 ip4:" + simMailAddress + " ~all"})
 	}
-	advanceTime(2 * time.Hour)
+	synctest.Sleep(2 * time.Hour)
 }
 
 // includeOtherPool queues mail with a customer's own return path, which includes the unused pool.

@@ -45,7 +45,7 @@ func TestEmergenciesEndOnceInRandomHistories(t *testing.T) {
 				r := &simReceiver{name: "second server's", authd: s.node.replyAsSecondServer, zones: s.zones, cache: cache}
 				s.receivers = append(s.receivers, r)
 			}
-			advanceTime(2 * time.Hour)
+			synctest.Sleep(2 * time.Hour)
 			steps := []func(*simCustomer){s.steal, s.steal, s.togglePaste, s.toggleCutOff, s.interruptLeader}
 			for range numSteps {
 				pickRandom(s.rand, steps)(pickRandom(s.rand, s.customers[1:]))
@@ -123,7 +123,7 @@ func (s *emergencySim) watch(d time.Duration) {
 		return slices.Index([]bool{r.FinishedAt == nil, r.Revoking, true}, true)
 	}
 	for end := time.Now().Add(d); time.Now().Before(end); {
-		advanceTime(min(d, 5*time.Minute))
+		synctest.Sleep(min(d, 5*time.Minute))
 		list := servertest.Decode[api.RotationList](s, s.MustDo(http.StatusOK, "GET", "/v1/rotations", "")).Items
 		slices.Reverse(list)
 		for i, e := range s.emergencies {

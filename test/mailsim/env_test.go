@@ -14,7 +14,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
@@ -286,10 +285,4 @@ func (e *simEnv) sign(message []byte, domain, selector string, key crypto.Signer
 
 func messageFrom(address string) []byte {
 	return []byte("From: " + address + "\r\nSubject: Hello\r\n\r\nHello\r\n")
-}
-
-// advanceTime lets d pass, and waits until all goroutines are idle.
-func advanceTime(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
 }

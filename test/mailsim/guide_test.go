@@ -200,7 +200,7 @@ func newGuideSim(t *testing.T, host *realHost, guide guidetest.Guide, seq sequen
 	s.addRecords("shop.example")
 	s.addRecords("send.cafe.example")
 	s.sendFrom("shop.example", "cafe.example")
-	advanceTime(2 * time.Hour)
+	synctest.Sleep(2 * time.Hour)
 	for _, c := range s.customers[1:] {
 		a := s.GetSender("app", c.tenant, c.from)
 		s.returnPaths[c] = *a.ReturnPathDomain
@@ -306,7 +306,7 @@ func (s *guideSim) watch(d time.Duration) {
 	if pause := d - 2*recoveryBound; pause > 0 && testenv.Size(true, false) {
 		s.o.watch(recoveryBound)
 		s.stopLeader()
-		advanceTime(pause)
+		synctest.Sleep(pause)
 		s.stopLeader = s.start(s.leader.Lead)
 		d = recoveryBound
 	}

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"testing/synctest"
 	"time"
 
 	"blitiri.com.ar/go/spf"
@@ -119,11 +120,11 @@ func (o *harmObserver) watch(d time.Duration) {
 	start := time.Now()
 	for _, minutes := range []time.Duration{0, 2, 6, 30, 59, 62, 80} {
 		if at := minutes*time.Minute + time.Second; at < d {
-			advanceTime(time.Until(start.Add(at)))
+			synctest.Sleep(time.Until(start.Add(at)))
 			o.observe()
 		}
 	}
-	advanceTime(time.Until(start.Add(d)))
+	synctest.Sleep(time.Until(start.Add(d)))
 	o.observe()
 }
 

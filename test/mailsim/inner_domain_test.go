@@ -17,11 +17,11 @@ func TestInnerDomainFollowsDelegation(t *testing.T) {
 			s := newSendingSim(t, (*simEnv).startFakeNode, 0)
 			s.zones.platform.Store(s.authd)
 			c := s.addCustomer(delegated)
-			advanceTime(detectionBound)
+			synctest.Sleep(detectionBound)
 			inner := "news." + c.domain
 			body := api.NewDomain{Tenant: c.tenant, FromAddress: inner, Mode: api.ModeDelegated, Pool: "main"}
 			s.MustDo(http.StatusCreated, "POST", "/v1/domains", servertest.MustJSON(t, body))
-			advanceTime(detectionBound)
+			synctest.Sleep(detectionBound)
 			message, err := s.send(inner, messageFrom("help@"+inner))
 			s.must(err)
 			if isOuterDeleted && !s.write(c, "DELETE", "/v1/domains/"+c.domain+"?reason=test", "") {
@@ -31,7 +31,7 @@ func TestInnerDomainFollowsDelegation(t *testing.T) {
 			for _, server := range []string{own, "ns1." + simPlatformZone, own, s.customers[0].records[0].Value} {
 				s.zones.remove(c.records...)
 				s.zones.add(api.Record{Name: c.domain, Type: "NS", Value: server})
-				advanceTime(detectionBound)
+				synctest.Sleep(detectionBound)
 				s.must(s.receivers[0].checkDKIM(message, inner))
 				if got := s.GetSender("app", c.tenant, inner).Action; (got == api.ActionSend) != (server == own) {
 					t.Errorf("outer domain deleted = %t, NS %s: action = %s, want send only with %s",

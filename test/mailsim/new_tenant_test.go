@@ -97,7 +97,7 @@ func newHandoverSim(t *testing.T, host *realHost, from string, mode api.DomainMo
 	s.old = s.domainOf("shop")
 	synctest.Wait()
 	s.zones.add(s.old.Records...)
-	advanceTime(2 * time.Hour)
+	synctest.Sleep(2 * time.Hour)
 	s.watch(time.Second)
 	if len(s.faults) > 0 || len(s.forgeries) == 0 {
 		t.Fatalf("before the first step, faults = %q, or the tenant has no key", s.faults)
@@ -178,7 +178,7 @@ func (s *handoverSim) signAs(tenant string) []byte {
 func (s *handoverSim) watch(d time.Duration) {
 	steps := 1 + min(d/time.Hour, 4)
 	for range steps {
-		advanceTime(d / steps)
+		synctest.Sleep(d / steps)
 		if message := s.signAs("shop"); message != nil {
 			s.forgeries[string(message)] = true
 		}

@@ -121,7 +121,7 @@ func newProgressSim(t *testing.T, episodes []episode, plans []customerPlan) *pro
 	if needsSecondary(episodes) || slices.ContainsFunc(plans, planNeedsSecondary) {
 		const body = `{"addresses":["203.0.113.53"],"serves_delegated_zones":true}`
 		s.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/copy", body)
-		advanceTime(time.Hour) // until it is in the NS records
+		synctest.Sleep(time.Hour) // until it is in the NS records
 	}
 
 	s.startedAt = time.Now()
@@ -129,7 +129,7 @@ func newProgressSim(t *testing.T, episodes []episode, plans []customerPlan) *pro
 		s.addCustomer(plan, keystest.Pair(keystest.NumPairs-1-i))
 	}
 	for range 12 {
-		advanceTime(10 * time.Minute)
+		synctest.Sleep(10 * time.Minute)
 		for _, c := range s.customers {
 			s.sendMail(c)
 		}

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/cluster"
@@ -51,7 +52,7 @@ func (e *simEnv) startRaftNode(t *testing.T) {
 	})
 	must(t, node.Start())
 	node.WatchStaleness()
-	advanceTime(time.Minute) // until the node leads
+	synctest.Sleep(time.Minute) // until the node leads
 
 	e.Env = servertest.New(t, func(c *apiserver.Config) {
 		c.Replica = node

@@ -52,7 +52,7 @@ func TestEndReplay(t *testing.T) {
 					for _, r := range s.receivers {
 						s.validSigners(r, resent) // keeps the old keys in the cache
 					}
-					advanceTime(5 * time.Minute)
+					synctest.Sleep(5 * time.Minute)
 				}
 				s.expectValid("a copy after 75 minutes", resent, tt.wantValid...)
 			})
@@ -72,7 +72,7 @@ func newReplaySim(t *testing.T, host *realHost) replaySim {
 		synctest.Wait()
 		s.zones.add(s.GetDomainAs("admin", tenant+".example").Records...)
 	}
-	advanceTime(3 * time.Hour)
+	synctest.Sleep(3 * time.Hour)
 	s.mustRun("pool set main --cosigning-domain platform.example")
 	return s
 }

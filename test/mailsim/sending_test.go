@@ -42,7 +42,7 @@ func TestSendingAfterEachStep(t *testing.T) {
 				s.addCustomer(kind).requestsChecks = true
 			}
 		}
-		advanceTime(70 * time.Minute) // until the standby keys are ready
+		synctest.Sleep(70 * time.Minute) // until the standby keys are ready
 		s.sample()
 		for i, c := range s.customers[1:] {
 			steps[i/len(kinds)](s, c, detectionBound+20*time.Minute)
@@ -59,13 +59,13 @@ func TestSendingAfterMissedChecks(t *testing.T) {
 		for range 6 {
 			s.addCustomer(withCNAMEs)
 		}
-		advanceTime(70 * time.Minute)  // until the standby keys are ready
-		s.loseQuorum(nil, time.Minute) // the next leader spreads the checks
+		synctest.Sleep(70 * time.Minute) // until the standby keys are ready
+		s.loseQuorum(nil, time.Minute)   // the next leader spreads the checks
 		s.run(time.Minute)
 		for _, c := range s.customers[1:] {
 			deleteRecords("")(s, c, 3*time.Hour)
 		}
-		advanceTime(30 * time.Minute)
+		synctest.Sleep(30 * time.Minute)
 		s.loseQuorum(nil, 20*time.Minute)
 		s.run(20 * time.Minute)
 		deadline := time.Now().Add(detectionBound)
@@ -75,7 +75,7 @@ func TestSendingAfterMissedChecks(t *testing.T) {
 			t.Error("all deletions were noticed, want a domain that has missed its check")
 		}
 		for time.Now().Before(deadline) {
-			advanceTime(time.Minute)
+			synctest.Sleep(time.Minute)
 			s.sample()
 		}
 		s.settle()
@@ -161,7 +161,7 @@ func newSendingSim(t *testing.T, startNode nodeStarter, seed uint64) *sendingSim
 		"algorithms": ["rsa"]}`,
 		simBounceMX, simMailAddress, simLinkAddress))
 	platform := s.addCustomer(delegated)
-	advanceTime(10 * time.Minute)
+	synctest.Sleep(10 * time.Minute)
 	s.MustDo(http.StatusOK, "PATCH", "/v1/pools/main", `{"fallback_address":"via-{tenant}@`+platform.domain+`"}`)
 	t.Cleanup(func() { t.Logf("%s simulated: %v", time.Since(s.Now).Round(time.Hour), s.counts) })
 	return s
@@ -207,7 +207,7 @@ func (s *sendingSim) failf(c *simCustomer, format string, args ...any) {
 // run lets at least d pass while all customers send. They send most often after a disturbance.
 func (s *sendingSim) run(d time.Duration) {
 	const denseSamplingPeriod, maxSampleInterval = 2 * time.Minute, 10 * time.Minute
-	advanceTime(time.Second) // lets the feed reach the mail server
+	synctest.Sleep(time.Second) // lets the feed reach the mail server
 	s.sample()
 	for end := time.Now().Add(d); time.Now().Before(end); {
 		latest := slices.MaxFunc(s.customers, func(a, b *simCustomer) int {
@@ -222,7 +222,7 @@ func (s *sendingSim) run(d time.Duration) {
 				c.detectionDeadline = c.detectionDeadline.Add(interval)
 			}
 		}
-		advanceTime(interval)
+		synctest.Sleep(interval)
 		s.endDueFaults()
 		s.sample()
 	}

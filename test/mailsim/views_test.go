@@ -36,7 +36,7 @@ func TestViewsAgreeInRandomHistories(t *testing.T) {
 				for range rounds {
 					for range 3 {
 						s.disturb()
-						advanceTime(time.Minute << s.rand.IntN(8))
+						synctest.Sleep(time.Minute << s.rand.IntN(8))
 						s.compareViews()
 						if s.rand.IntN(2) == 0 {
 							s.verify()
@@ -97,7 +97,7 @@ func (s *viewSim) compareViews() api.Domain {
 	const webhookDelay = 15 * time.Second
 	for {
 		before, _ := s.State().AuditLog().Head()
-		advanceTime(webhookDelay)
+		synctest.Sleep(webhookDelay)
 		d := s.GetDomainAs("app", s.c.domain)
 		disagreement := s.findDisagreement(d)
 		if after, _ := s.State().AuditLog().Head(); after != before {
@@ -200,7 +200,7 @@ func (s *viewSim) findContradictionInConsole(d api.Domain) string {
 // verify runs "authd domain verify". It compares the exit code and the receivers' verdict with the
 // other views, and returns the API's.
 func (s *viewSim) verify() api.Domain {
-	advanceTime(time.Minute) // stays below the rate limit
+	synctest.Sleep(time.Minute) // stays below the rate limit
 	code, output := s.runCommand("domain verify " + s.c.domain)
 	s.addHistory(s.c, fmt.Sprint("verify exits with ", code))
 	if d := s.host.domainAfterCommand; (code == 0) != (d.Status == api.StatusReady) {
@@ -280,7 +280,7 @@ func (s *viewSim) follow(p api.DomainProblem) {
 	request := servertest.RequestPattern.FindStringSubmatch(p.Remedy)
 	switch {
 	case p.Responsible == api.ResponsibleNone && !isDeleted:
-		advanceTime(time.Until(*p.Until))
+		synctest.Sleep(time.Until(*p.Until))
 	case p.Code == "outbound_dns_blocked" && p.Responsible == api.ResponsibleOperator:
 		z.isBlocked.Store(false)
 	case request != nil && s.rand.IntN(2) == 0:

@@ -256,10 +256,10 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 		isCalm = calm
 	}
 	settleAndCompare := func() {
-		advanceTime(2 * time.Minute)
+		synctest.Sleep(2 * time.Minute)
 		setCalm(true)
 		defer setCalm(false)
-		advanceTime(12 * time.Minute) // the longest delay, and then the longest backoff
+		synctest.Sleep(12 * time.Minute) // the longest delay, and then the longest backoff
 		want := truth()
 		receiver.mu.Lock()
 		defer receiver.mu.Unlock()
@@ -336,7 +336,7 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 			}
 		}
 		mu.Unlock()
-		advanceTime(time.Duration(1+random.IntN(20)) * time.Second)
+		synctest.Sleep(time.Duration(1+random.IntN(20)) * time.Second)
 		if i%10 == 0 {
 			settleAndCompare()
 		}

@@ -192,12 +192,9 @@ func IsValidPrefixLength(text string, limit int) bool {
 // section 5.3), and returns an error if they are invalid.
 func cutSPFPrefixLengths(value, name string) (domain string, err error) {
 	const advice = "prefix lengths must have the form /24, //64 or /24//64"
-	domain = value
-	if i := strings.LastIndex(domain, "//"); i >= 0 {
-		if name == "ptr" || !IsValidPrefixLength(domain[i+2:], 128) {
-			return domain, errors.New(advice)
-		}
-		domain = domain[:i]
+	domain, length, ok := strings.CutLast(value, "//")
+	if ok && (name == "ptr" || !IsValidPrefixLength(length, 128)) {
+		return value, errors.New(advice)
 	}
 	// A slash inside a macro is a delimiter, not the start of a prefix length.
 	if i := strings.LastIndexByte(domain, '/'); i > strings.LastIndexByte(domain, '}') {

@@ -455,10 +455,10 @@ func checkLooksLikeName(text string) error {
 	if sep := strings.Index(text, "://"); sep >= 0 {
 		return errors.New("expected a host name, not a URL: use " + suggestHost(text[sep+3:]))
 	}
-	if sep := strings.LastIndexByte(text, '@'); sep >= 0 && sep < len(text)-1 {
-		return errors.New("expected a host name, not an email address: use " + suggestHost(text[sep+1:]))
+	if _, host, _ := strings.CutLast(text, "@"); host != "" {
+		return errors.New("expected a host name, not an email address: use " + suggestHost(host))
 	}
-	if host, port, ok := cutLast(text, ':'); ok && host != "" && port != "" && allDigits(port) {
+	if host, port, ok := strings.CutLast(text, ":"); ok && host != "" && port != "" && allDigits(port) {
 		return errors.New("a host name cannot include a port: use " + suggestHost(host))
 	}
 	// 0/25.2.0.192.in-addr.arpa is a name (RFC 2317), but www.example.net/path is not.
@@ -483,18 +483,10 @@ func urlHost(text string) string {
 		text = text[:sep]
 	}
 	text = text[strings.LastIndexByte(text, '@')+1:]
-	if host, port, ok := cutLast(text, ':'); ok && allDigits(port) {
+	if host, port, ok := strings.CutLast(text, ":"); ok && allDigits(port) {
 		text = host
 	}
 	return text
-}
-
-func cutLast(text string, sep byte) (before, after string, ok bool) {
-	i := strings.LastIndexByte(text, sep)
-	if i < 0 {
-		return text, "", false
-	}
-	return text[:i], text[i+1:], true
 }
 
 func allDigits(text string) bool { return strings.Trim(text, "0123456789") == "" }
@@ -536,7 +528,7 @@ func NormalizeHostInput(text string) string {
 	}
 	if a, err := mail.ParseAddress(text); err == nil { // also accepts a display name
 		text = a.Address
-	} else if _, rest, ok := cutLast(text, '<'); ok && strings.Count(text, "@") == 1 && strings.Contains(rest, "@") {
+	} else if _, rest, ok := strings.CutLast(text, "<"); ok && strings.Count(text, "@") == 1 && strings.Contains(rest, "@") {
 		text = strings.TrimSuffix(rest, ">") // Mail clients show a name such as "Doe, Jane" without quotes.
 	}
 	if _, rest, ok := strings.Cut(text, "://"); ok {

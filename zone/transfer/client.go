@@ -84,13 +84,10 @@ func QuerySourceSerial(
 // UnreachableReason reports whether err means that the server did not reply at all, and if so
 // returns a short reason. A server that sends an unusable reply is not unreachable.
 func UnreachableReason(err error) (reason string, unreachable bool) {
-	var opErr *net.OpError
-	switch {
-	case errors.Is(err, context.DeadlineExceeded):
+	switch opErr, isOp := errors.AsType[*net.OpError](err); {
+	case errors.Is(err, context.DeadlineExceeded), isOp && opErr.Timeout():
 		return "no reply", true
-	case errors.As(err, &opErr) && opErr.Timeout():
-		return "no reply", true
-	case errors.As(err, &opErr):
+	case isOp:
 		return opErr.Err.Error(), true
 	}
 	return "", false

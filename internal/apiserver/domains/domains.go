@@ -31,30 +31,30 @@ func (a *API) registerDomains(routes *request.Routes) {
 		"A pending domain that was deleted comes back with its ID and links, if its settings are the same.")
 	add.DefaultStatus = http.StatusCreated
 	add.Responses = routes.DocumentExtraResponse(http.StatusOK, "The domain already exists", api.AddDomainResult{})
-	request.Register(routes, add, a.addDomain)
-	request.Register(routes, request.Op("list-domains", "GET /v1/domains", "List domains",
+	routes.Register(add, a.addDomain)
+	routes.Register(request.Op("list-domains", "GET /v1/domains", "List domains",
 		"Lists of all, ready or verified domains are sorted by name, grouped by suffix. Others are sorted by ID.",
 	), a.listDomains)
-	request.Register(routes, request.Op("get-domain", "GET"+path, "Get a domain"), a.showDomain)
-	request.Register(routes, request.Op("update-domain", "PATCH"+path, "Update a domain"), a.patchDomain)
-	request.Register(routes, request.Op("delete-domain", "DELETE"+path, "Delete a domain",
+	routes.Register(request.Op("get-domain", "GET"+path, "Get a domain"), a.showDomain)
+	routes.Register(request.Op("update-domain", "PATCH"+path, "Update a domain"), a.patchDomain)
+	routes.Register(request.Op("delete-domain", "DELETE"+path, "Delete a domain",
 		"Signing stops now. The domain can be restored for at least 16 days, or 60 if its link host works.",
 	), a.deleteDomain)
-	request.Register(routes, request.Op("restore-domain", "POST"+path+"/restore", "Undo a deletion"), a.restoreDomain)
-	request.Register(routes, request.Op("purge-domain", "POST"+path+"/purge", "Delete a domain now and for good",
+	routes.Register(request.Op("restore-domain", "POST"+path+"/restore", "Undo a deletion"), a.restoreDomain)
+	routes.Register(request.Op("purge-domain", "POST"+path+"/purge", "Delete a domain now and for good",
 		"Requires a reason, and the exact name or the ID. Mail in transit can no longer be verified.",
 		"An application can purge only a domain that has been deleted for 16 days, and has no keys. That ends its links.",
 	), a.purgeDomain)
-	request.Register(routes, request.Op("verify-domain", "POST"+path+"/verify", "Check the customer's DNS now",
+	routes.Register(request.Op("verify-domain", "POST"+path+"/verify", "Check the customer's DNS now",
 		"Stores the result, and returns the domain. A failure counts at once, whereas a scheduled check",
 		"must see it twice. Silent name servers are a problem of the domain, not an error.",
 	), a.verifyDomain)
-	request.Register(routes, request.Op("set-from-domains", "PUT"+path+"/from-domains", "Set the From domains",
+	routes.Register(request.Op("set-from-domains", "PUT"+path+"/from-domains", "Set the From domains",
 		"The domain signs only for its own name and these. Each is at or below its name, or above it up to the",
 		"registered domain. Only an admin can add a name above, except `X` for a delegated `send.X`.",
 		"authd checks the DMARC policy of a new name before it approves mail from there.",
 	), request.Edit(a.Writer, a.setFromDomains)) // the limits depend on the list that is replaced
-	request.Register(routes, request.Op("choose-hosts", "PATCH"+path+"/hosts", "Rename the bounce or link host",
+	routes.Register(request.Op("choose-hosts", "PATCH"+path+"/hosts", "Rename the bounce or link host",
 		"This works only if authd has never found the current host, and no import named it. An omitted host",
 		"keeps its name. The new one counts only through its CNAME record. authd checks it before it responds.",
 	), a.chooseHosts)

@@ -40,7 +40,7 @@ func (im *importer) Register(routes *request.Routes) {
 	// Items are validated one by one, so that a bad one does not fail the others. The strict
 	// decoder still rejects a malformed body.
 	op.SkipValidateBody = true
-	request.Register(routes, op, im.importDomains)
+	routes.Register(op, im.importDomains)
 }
 
 func (im *importer) importDomains(ctx context.Context, in *struct {

@@ -44,14 +44,14 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 		"Repeating the request meanwhile changes nothing.",
 	)
 	rotate.Responses = routes.DocumentExtraResponse(http.StatusAccepted, "The switch must wait", api.RotateResult{})
-	request.Register(routes, rotate, h.rotate)
+	routes.Register(rotate, h.rotate)
 
 	start := request.Op("start-rotation", "POST /v1/rotations", "Rotate the keys of many domains",
 		"Set exactly one of `domains`, `tenant`, `pool` and `all`. Each domain switches as soon as its next key",
 		"can sign. Domains that are added later are not included.",
 	)
 	start.DefaultStatus = http.StatusAccepted
-	request.Register(routes, start, h.startRotation)
+	routes.Register(start, h.startRotation)
 
 	emergency := request.Op("start-emergency", "POST /v1/rotations/emergency",
 		"Replace and revoke stolen keys",
@@ -59,23 +59,23 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 		"revoked ten minutes after they last signed, even if mail is in transit.",
 	)
 	emergency.DefaultStatus = http.StatusAccepted
-	request.Register(routes, emergency, h.startEmergency)
+	routes.Register(emergency, h.startEmergency)
 
 	list := request.Op("list-rotations", "GET /v1/rotations",
 		"List recent rotations, newest first")
-	request.Register(routes, list, h.listRotations)
+	routes.Register(list, h.listRotations)
 
 	get := request.Op("get-rotation", "GET /v1/rotations/{id}", "Get the progress of a rotation",
 		"`GET /v1/domains?rotation=ID` lists the domains that it waits for. For an emergency, this request examines",
 		"every selected domain, so poll `list-rotations` instead.",
 	)
-	request.Register(routes, get, h.getRotation)
+	routes.Register(get, h.getRotation)
 
 	cancel := request.Op("cancel-rotation", "POST /v1/rotations/{id}/cancel",
 		"Cancel a planned rotation",
 		"Domains that have switched keep their new keys. An emergency cannot be canceled.",
 	)
-	request.Register(routes, cancel, h.cancelRotation)
+	routes.Register(cancel, h.cancelRotation)
 
 	revoke := request.Op("revoke-compromised-token", "POST /v1/tokens/{id}/revoke-compromised",
 		"Revoke stolen tokens, and the keys that they could use",
@@ -84,7 +84,7 @@ func (h *rotationHandler) Register(routes *request.Routes) {
 		"stolen too.",
 	)
 	revoke.DefaultStatus = http.StatusAccepted
-	request.Register(routes, revoke, h.revokeCompromisedToken)
+	routes.Register(revoke, h.revokeCompromisedToken)
 }
 
 // checkBeforeRotateTimeout is how long a manual rotation waits for a check of the customer's DNS.

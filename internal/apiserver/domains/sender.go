@@ -29,7 +29,7 @@ type senderHandler struct {
 }
 
 func (h *senderHandler) Register(routes *request.Routes) {
-	request.Register(routes, request.Op("get-sender", "GET /v1/tenants/{tenant}/senders/{domain}",
+	routes.Register(request.Op("get-sender", "GET /v1/tenants/{tenant}/senders/{domain}",
 		"Find out how to send a message from a domain",
 		"Call this before each message. Any node responds from memory, even without a quorum. Defer",
 		"the message if no node answers. If you cache answers, follow `Cache-Control`. An",

@@ -26,7 +26,7 @@ func (h *certPermissionHandler) Register(routes *request.Routes) {
 		"required, and Caddy must call through a proxy that adds it. See docs/how-to/operations.md.",
 	)
 	op.DefaultStatus = http.StatusOK
-	request.Register(routes, op, func(ctx context.Context, in *struct {
+	routes.Register(op, func(ctx context.Context, in *struct {
 		Domain string `query:"domain" required:"true" maxLength:"1024" example:"links.customer.example" doc:"The host name that the browser requested."`
 	}) (*struct{}, error) {
 		n, err := dnsdata.ParseHost(in.Domain)

@@ -45,19 +45,19 @@ func (h *API) Register(routes *request.Routes) {
 		"The cluster retains the last 100,000 events, and every node writes each event to its log.",
 		"To follow the log, poll with `after` and `after_hash` set to the last `newest_seq` and `head_hash`.",
 		"Returns 410 if the next events are no longer retained, or if a restore has replaced that event.")
-	request.Register(routes, audit, h.listAudit)
+	routes.Register(audit, h.listAudit)
 
 	add := op("add-webhook", "POST /v1/webhooks", "Add a webhook",
 		"Events are delivered at least once, in any order. Any status other than 2xx is retried for",
 		"five days, except that 410 disables the webhook.")
 	add.DefaultStatus = http.StatusCreated
-	request.Register(routes, add, h.addWebhook)
-	request.Register(routes, op("list-webhooks", "GET /v1/webhooks", "List webhooks"), h.listWebhooks)
-	request.Register(routes, op("get-webhook", "GET /v1/webhooks/{id}", "Get a webhook"), h.getWebhook)
-	request.Register(routes, op("delete-webhook", "DELETE /v1/webhooks/{id}", "Delete a webhook"), h.deleteWebhook)
-	request.Register(routes, op("test-webhook", "POST /v1/webhooks/{id}/test", "Send a test message",
+	routes.Register(add, h.addWebhook)
+	routes.Register(op("list-webhooks", "GET /v1/webhooks", "List webhooks"), h.listWebhooks)
+	routes.Register(op("get-webhook", "GET /v1/webhooks/{id}", "Get a webhook"), h.getWebhook)
+	routes.Register(op("delete-webhook", "DELETE /v1/webhooks/{id}", "Delete a webhook"), h.deleteWebhook)
+	routes.Register(op("test-webhook", "POST /v1/webhooks/{id}/test", "Send a test message",
 		"Its type is `webhook.test`. The status is 200 even if the delivery fails."), h.testWebhook)
-	request.Register(routes, op("replay-webhook", "POST /v1/webhooks/{id}/replay", "Replay or resume deliveries",
+	routes.Register(op("replay-webhook", "POST /v1/webhooks/{id}/replay", "Replay or resume deliveries",
 		"Enables the webhook and retries at once, by default at its current position."), h.replayWebhook)
 
 	header := func(name, doc string) *huma.Param {

@@ -66,7 +66,7 @@ func (a *API) registerBackups(routes *request.Routes) {
 		},
 	}}
 	routes.RegisterRaw(op, a.getBackup)
-	request.Register(routes, request.Op("confirm-backup", "POST /v1/cluster/backup/confirm",
+	routes.Register(request.Op("confirm-backup", "POST /v1/cluster/backup/confirm",
 		"Confirm that a backup is complete and safely stored",
 		"`GET /v1/status` reports an issue if the last confirmed backup is old, or requires a key-encryption key",
 		"that has been replaced. `authd backup save` calls this operation automatically.",
@@ -90,7 +90,7 @@ func (a *API) registerBackups(routes *request.Routes) {
 				*job = cluster.BackupJob{SucceededAt: now, CopiedAt: job.CopiedAt}
 			}))
 	})
-	request.Register(routes, request.Op("report-backup-copy", "POST /v1/cluster/backup/copy",
+	routes.Register(request.Op("report-backup-copy", "POST /v1/cluster/backup/copy",
 		"Report that the copying of a backup begins, or has failed",
 		"`GET /v1/status` reports a copy that fails or never ends, until the same token confirms a backup or is",
 		"revoked. `authd backup save --copy-command` calls this operation automatically.",

@@ -13,7 +13,7 @@ import (
 )
 
 func (a *API) registerKEK(routes *request.Routes) {
-	request.Register(routes, request.Op("rotate-kek", "POST /v1/cluster/kek",
+	routes.Register(request.Op("rotate-kek", "POST /v1/cluster/kek",
 		"Re-encrypt all private keys with another version of the key-encryption key",
 		"Rejected unless every node confirms over its peer connection that it holds the version. Re-encryption",
 		"runs in the background and continues across leader changes. `GET /v1/status` shows the progress.",

@@ -65,7 +65,7 @@ type Certificates interface {
 
 // Register adds the operations that manage the cluster to routes.
 func (a *API) Register(routes *request.Routes) {
-	request.Register(routes, request.Op("update-node", "PATCH /v1/cluster/nodes/{id}",
+	routes.Register(request.Op("update-node", "PATCH /v1/cluster/nodes/{id}",
 		"Mark a node as down, or clear the mark",
 		"Every serving node must serve a change before a planned key switch, and before a write with",
 		"`wait=propagated` is confirmed. A stopped node would block both indefinitely, so nodes that are marked",
@@ -74,7 +74,7 @@ func (a *API) Register(routes *request.Routes) {
 	), a.setNodeDown)
 	a.registerBackups(routes)
 	a.registerKEK(routes)
-	request.Register(routes, request.Op("set-node-address", "POST /v1/cluster/nodes/{id}/address",
+	routes.Register(request.Op("set-node-address", "POST /v1/cluster/nodes/{id}/address",
 		"Set the peer address of a node that has moved"), a.setNodeAddress)
 	op := request.Op("invite-node", "POST /v1/cluster/invitations",
 		"Create a join token for a new node",
@@ -83,8 +83,8 @@ func (a *API) Register(routes *request.Routes) {
 		"voters in pairs, once they have caught up.",
 	)
 	op.DefaultStatus = http.StatusCreated
-	request.Register(routes, op, a.inviteNode)
-	request.Register(routes, request.Op("delete-node", "DELETE /v1/cluster/nodes/{id}",
+	routes.Register(op, a.inviteNode)
+	routes.Register(request.Op("delete-node", "DELETE /v1/cluster/nodes/{id}",
 		"Delete a node from the cluster",
 		"First make sure that the node is stopped, or that its address has been absent from all address lists for",
 		"longer than their TTL.",
@@ -96,7 +96,7 @@ func (a *API) Register(routes *request.Routes) {
 		"cluster time never moves back.",
 	)
 	op.DefaultStatus = http.StatusNoContent
-	request.Register(routes, op, a.confirmTime)
+	routes.Register(op, a.confirmTime)
 }
 
 func (a *API) setNodeAddress(ctx context.Context, in *struct {

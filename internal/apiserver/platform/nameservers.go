@@ -25,19 +25,19 @@ type NameServerPath struct {
 
 func (a *API) registerNameServers(routes *request.Routes) {
 	const path = " /v1/nameservers/{name}"
-	request.Register(routes, request.Op("list-nameservers", "GET /v1/nameservers", "List name servers",
+	routes.Register(request.Op("list-nameservers", "GET /v1/nameservers", "List name servers",
 		"The nodes serve `ns1` to `ns99`. All others are secondaries, which run other software.",
 	), a.listNameServers)
-	request.Register(routes, request.Op("get-nameserver", "GET"+path, "Get a name server"), a.getNameServer)
-	request.Register(routes, request.Upsert("set-nameserver", "PATCH"+path, "Add or change a name server",
+	routes.Register(request.Op("get-nameserver", "GET"+path, "Get a name server"), a.getNameServer)
+	routes.Register(request.Upsert("set-nameserver", "PATCH"+path, "Add or change a name server",
 		"New addresses of `ns1` to `ns99` are rejected unless this cluster answers there.",
 		"Those of a secondary are published once it serves all zones there.",
 	), request.Edit(a.Writer, a.setNameServer))
-	request.Register(routes, request.Op("delete-nameserver", "DELETE"+path, "Delete a name server",
+	routes.Register(request.Op("delete-nameserver", "DELETE"+path, "Delete a name server",
 		"`ns1` to `ns99` must be unused. A secondary leaves the NS records at once, and is deleted when those",
 		"have expired from caches. Keep it running until then.",
 	), a.deleteNameServer)
-	request.Register(routes, request.Op("get-secondary-config", "GET"+path+"/config",
+	routes.Register(request.Op("get-secondary-config", "GET"+path+"/config",
 		"Get a secondary's configuration, including its TSIG key",
 	), a.getSecondaryConfig)
 }

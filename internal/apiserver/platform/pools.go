@@ -25,12 +25,12 @@ type PoolPath struct {
 }
 
 func (a *API) registerPools(routes *request.Routes) {
-	request.Register(routes, request.Op("list-pools", "GET /v1/pools", "List pools"), listPools)
-	request.Register(routes, request.Op("get-pool", "GET /v1/pools/{pool}", "Get a pool"), a.getPool)
-	request.Register(routes, request.Upsert("set-pool", "PATCH /v1/pools/{pool}", "Add or change a pool",
+	routes.Register(request.Op("list-pools", "GET /v1/pools", "List pools"), listPools)
+	routes.Register(request.Op("get-pool", "GET /v1/pools/{pool}", "Get a pool"), a.getPool)
+	routes.Register(request.Upsert("set-pool", "PATCH /v1/pools/{pool}", "Add or change a pool",
 		"A change applies to all its domains at once. Omitted fields keep their values, and lists are replaced whole.",
 	), request.Edit(a.Writer, a.setPool))
-	request.Register(routes, request.Op("delete-pool", "DELETE /v1/pools/{pool}", "Delete an unused pool"),
+	routes.Register(request.Op("delete-pool", "DELETE /v1/pools/{pool}", "Delete an unused pool"),
 		a.deletePool)
 }
 

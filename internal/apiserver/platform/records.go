@@ -18,10 +18,10 @@ import (
 )
 
 func (a *API) registerRecords(routes *request.Routes) {
-	request.Register(routes, request.Op("list-records", "GET /v1/records/{zone}", "List custom records",
+	routes.Register(request.Op("list-records", "GET /v1/records/{zone}", "List custom records",
 		"`zone` is a platform zone, or a delegated domain's ID. With `name` and `type`, the ETag is that of the RRset.",
 	), listRecords)
-	request.Register(routes, request.Upsert("update-records", "PATCH /v1/records/{zone}",
+	routes.Register(request.Upsert("update-records", "PATCH /v1/records/{zone}",
 		"Add, change or delete records",
 		"An item with `values` replaces its RRset, and an empty list deletes it. `add` and `remove` keep the other",
 		"values. They, `replace_all_types` and conditional headers require a single item. The request is atomic,",

@@ -22,8 +22,8 @@ import (
 )
 
 func (a *API) registerSettings(routes *request.Routes) {
-	request.Register(routes, request.Op("get-settings", "GET /v1/settings", "Get the settings"), getSettings)
-	request.Register(routes, request.Op("update-settings", "PATCH /v1/settings", "Change the settings",
+	routes.Register(request.Op("get-settings", "GET /v1/settings", "Get the settings"), getSettings)
+	routes.Register(request.Op("update-settings", "PATCH /v1/settings", "Change the settings",
 		"Omitted fields keep their values, and an empty string restores the default.",
 		"Setting `domain_connect_provider` creates a signing key, and clearing it deletes the key.",
 	), request.Edit(a.Writer, a.updateSettings))

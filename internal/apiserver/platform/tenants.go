@@ -20,16 +20,16 @@ type TenantPath struct {
 type tenantsPage struct{ Body api.TenantList }
 
 func (a *API) registerTenants(routes *request.Routes) {
-	request.Register(routes, request.Op("list-tenants", "GET /v1/tenants", "List tenants, sorted by ID"), a.listTenants)
+	routes.Register(request.Op("list-tenants", "GET /v1/tenants", "List tenants, sorted by ID"), a.listTenants)
 	op := request.Op("add-tenant", "POST /v1/tenants", "Add a tenant",
 		"Repeating the request with the same name has no effect.",
 	)
 	op.DefaultStatus = http.StatusCreated
-	request.Register(routes, op, a.addTenant)
-	request.Register(routes, request.Op("get-tenant", "GET /v1/tenants/{tenant}", "Get a tenant"), a.showTenant)
-	request.Register(routes, request.Op("update-tenant", "PATCH /v1/tenants/{tenant}", "Update or suspend a tenant"),
+	routes.Register(op, a.addTenant)
+	routes.Register(request.Op("get-tenant", "GET /v1/tenants/{tenant}", "Get a tenant"), a.showTenant)
+	routes.Register(request.Op("update-tenant", "PATCH /v1/tenants/{tenant}", "Update or suspend a tenant"),
 		a.patchTenant)
-	request.Register(routes, request.Op("delete-tenant", "DELETE /v1/tenants/{tenant}", "Delete a tenant",
+	routes.Register(request.Op("delete-tenant", "DELETE /v1/tenants/{tenant}", "Delete a tenant",
 		"Fails while a domain, token or pool names the tenant. Deleted domains count until they are purged, so",
 		"suspend it first. Those that were not imported, and whose records were never found, are purged with it.",
 		"An application can delete only a tenant that has been suspended for seven days.",

@@ -25,13 +25,13 @@ type ZonePath struct {
 }
 
 func (a *API) registerZones(routes *request.Routes) {
-	request.Register(routes, request.Op("list-zones", "GET /v1/zones", "List platform zones"), listZones)
-	request.Register(routes, request.Op("get-zone", "GET /v1/zones/{zone}", "Get a platform zone"), getZone)
-	request.Register(routes, request.Upsert("set-zone", "PATCH /v1/zones/{zone}", "Add or change a platform zone"),
+	routes.Register(request.Op("list-zones", "GET /v1/zones", "List platform zones"), listZones)
+	routes.Register(request.Op("get-zone", "GET /v1/zones/{zone}", "Get a platform zone"), getZone)
+	routes.Register(request.Upsert("set-zone", "PATCH /v1/zones/{zone}", "Add or change a platform zone"),
 		request.Edit(a.Writer, a.setZone))
-	request.Register(routes, request.Op("delete-zone", "DELETE /v1/zones/{zone}", "Delete an unused zone"),
+	routes.Register(request.Op("delete-zone", "DELETE /v1/zones/{zone}", "Delete an unused zone"),
 		a.deleteZone)
-	request.Register(routes, request.Op("check-zone-delegation", "GET /v1/zones/{zone}/delegation",
+	routes.Register(request.Op("check-zone-delegation", "GET /v1/zones/{zone}/delegation",
 		"Compare a platform zone with the delegation in its parent zone",
 		"Queries the parent's name servers for up to 20 seconds. The leader also does so every minute.",
 	), a.checkDelegation)

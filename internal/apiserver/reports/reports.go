@@ -105,8 +105,8 @@ type lookupTXTFunc = func(ctx context.Context, requester dnsprobe.Requester, nam
 
 // isTemporary reports whether the report may succeed if it is sent again after err.
 func isTemporary(err error) bool {
-	var p *request.Error
-	return errors.As(err, &p) && (p.Status == http.StatusTooManyRequests || p.Status >= http.StatusInternalServerError)
+	p, ok := errors.AsType[*request.Error](err)
+	return ok && (p.Status == http.StatusTooManyRequests || p.Status >= http.StatusInternalServerError)
 }
 
 const messageContentType = "message/rfc822"
@@ -124,8 +124,8 @@ func (a *API) Register(routes *request.Routes) {
 	op.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
 		messageContentType: {Schema: &huma.Schema{Type: huma.TypeString}},
 	}}
-	request.Register(routes, op, a.submitReport)
-	request.Register(routes, request.Op("get-dmarc-totals", "GET /v1/domains/{domain}/dmarc-totals",
+	routes.Register(op, a.submitReport)
+	routes.Register(request.Op("get-dmarc-totals", "GET /v1/domains/{domain}/dmarc-totals",
 		"Get the totals of a domain's DMARC reports",
 	), showTotals)
 }

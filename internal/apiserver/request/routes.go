@@ -125,7 +125,7 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 // Register adds an operation to rs. huma decodes and documents its input and output, and
 // [Routes.Serve] enforces its access and limits. An error from handle is converted with
 // [AsClientError].
-func Register[I, O any](rs *Routes, op huma.Operation, handle func(context.Context, *I) (*O, error)) {
+func (rs *Routes) Register[I, O any](op huma.Operation, handle func(context.Context, *I) (*O, error)) {
 	rs.addRoute(&op)
 	r := rs.byPattern[op.Method+" "+op.Path]
 	r.noBody = op.RequestBody == nil && !slices.ContainsFunc(reflect.VisibleFields(reflect.TypeFor[I]()),
@@ -158,7 +158,7 @@ func (rs *Routes) RegisterRaw(op huma.Operation, handle http.HandlerFunc) {
 	rs.byPattern[op.Method+" "+op.Path] = r
 	rs.mux.HandleFunc(op.Method+" "+op.Path, handle)
 	op.Path = strings.ReplaceAll(op.Path, "...}", "}") // OpenAPI has no multi-segment wildcards
-	for _, part := range strings.Split(op.Path, "/") {
+	for part := range strings.SplitSeq(op.Path, "/") {
 		if name, ok := strings.CutPrefix(part, "{"); ok {
 			op.Parameters = append(op.Parameters, &huma.Param{
 				Name:     strings.TrimSuffix(name, "}"),

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -123,10 +124,10 @@ func TestKnotKeepsZonesInJournal(t *testing.T) {
 		for _, s := range servers {
 			s.Crash()
 		}
-		for i := len(servers) - 1; i >= 0; i-- { // the follower first, so that it cannot ask the signer
-			servers[i].Start()
+		for i, server := range slices.Backward(servers) { // the follower first, so that it cannot ask the signer
+			server.Start()
 			waitForZones(i)
-			waitFor(servers[i], newest, dns.TypeTXT)
+			waitFor(server, newest, dns.TypeTXT)
 		}
 		primary.Start()
 		waitFor(primary, newest, dns.TypeTXT)

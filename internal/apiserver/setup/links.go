@@ -142,7 +142,7 @@ func (a *API) registerLinks(routes *request.Routes) {
 		"Returns a secret URL of the domain's setup page, to send to the customer. Existing links remain valid.",
 	)
 	op.DefaultStatus = http.StatusCreated
-	request.Register(routes, op, a.addLink)
+	routes.Register(op, a.addLink)
 }
 
 func (a *API) addLink(ctx context.Context, in *struct {

@@ -26,17 +26,17 @@ type setupResponse struct{ Body api.Setup }
 // Register adds all operations of this package to routes.
 func (a *API) Register(routes *request.Routes) {
 	a.registerLinks(routes)
-	request.Register(routes, request.Op("get-domain-details", "GET /v1/domains/{domain}/details",
+	routes.Register(request.Op("get-domain-details", "GET /v1/domains/{domain}/details",
 		"Get a domain's keys, reports and instructions",
 	), a.showDetails)
-	request.Register(routes, request.Op("get-setup", "GET /v1/setup", "Get the contents of a setup page",
+	routes.Register(request.Op("get-setup", "GET /v1/setup", "Get the contents of a setup page",
 		"Authenticate with the secret of a setup link. While this operation is being polled, authd checks the",
 		"customer's DNS every minute.",
 	), a.showSetup)
-	request.Register(routes, request.Op("check-setup", "POST /v1/setup/check", "Check the customer's DNS now",
+	routes.Register(request.Op("check-setup", "POST /v1/setup/check", "Check the customer's DNS now",
 		"If the last check was only a few seconds ago, its result is returned instead.",
 	), a.checkDNSNow)
-	request.Register(routes, request.Op("update-setup-mode", "PUT /v1/setup/mode",
+	routes.Register(request.Op("update-setup-mode", "PUT /v1/setup/mode",
 		"Choose between delegation and CNAME mode",
 		"Allowed until the domain is first verified. The mode determines the required records, so the customer",
 		"should choose it before adding any.",

@@ -16,7 +16,7 @@ import (
 type alignmentHandler struct{}
 
 func (h *alignmentHandler) Register(routes *request.Routes) {
-	request.Register(routes, request.Op("check-alignment", "GET /v1/alignment",
+	routes.Register(request.Op("check-alignment", "GET /v1/alignment",
 		"Check whether a tenant may send a message with these sender domains",
 		"Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. Call this before",
 		"you accept a tenant's message, and defer the message if no node responds. The domains of all tenants are",

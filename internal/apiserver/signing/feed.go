@@ -36,7 +36,7 @@ const (
 type keyFeedHandler struct{ *keyHandler }
 
 func (h *keyFeedHandler) Register(routes *request.Routes) {
-	request.Register(routes, request.Op("list-signing-changes", "GET "+feedPath,
+	routes.Register(request.Op("list-signing-changes", "GET "+feedPath,
 		"Watch the signing keys of all From domains",
 		"Omit `after` in the first request to list all From domains. Then poll any node, setting `after` to the",
 		"`next` value of the previous response. If nothing has changed, the node waits up to `wait` seconds and",

@@ -30,7 +30,7 @@ type signatureHandler struct {
 }
 
 func (h *signatureHandler) Register(routes *request.Routes) {
-	request.Register(routes, request.Op("sign-digest", "POST /v1/signatures",
+	routes.Register(request.Op("sign-digest", "POST /v1/signatures",
 		"Sign a message digest, for mail servers that hold no private keys",
 		"Requires a token with `key_location` set to `nodes`. `GET /v1/dkim/{domain}` returns the active keys.",
 		"Any node that was up to date within the last ten seconds can sign. Returns 409 if the key is no longer",

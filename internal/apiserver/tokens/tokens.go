@@ -47,11 +47,11 @@ func (a *API) Register(routes *request.Routes) {
 	op := request.Op
 	add := op("add-token", "POST /v1/tokens", "Add an access token, and show its secret once")
 	add.DefaultStatus = http.StatusCreated
-	request.Register(routes, op("list-tokens", "GET /v1/tokens", "List access tokens"), a.list)
-	request.Register(routes, add, a.add)
-	request.Register(routes, op("get-current-token", "GET /v1/tokens/self", "Get this request's access token"),
+	routes.Register(op("list-tokens", "GET /v1/tokens", "List access tokens"), a.list)
+	routes.Register(add, a.add)
+	routes.Register(op("get-current-token", "GET /v1/tokens/self", "Get this request's access token"),
 		a.getCurrent)
-	request.Register(routes, op("revoke-token", "DELETE /v1/tokens/{id}", "Revoke an access token"), a.revoke)
+	routes.Register(op("revoke-token", "DELETE /v1/tokens/{id}", "Revoke an access token"), a.revoke)
 }
 
 func (a *API) list(ctx context.Context, in *request.PageParams) (*struct{ Body api.TokenList }, error) {

@@ -132,8 +132,7 @@ func TestHighRateNeedsAuthoritativeAnswers(t *testing.T) {
 					t.Errorf("%s, after answering for %s: %d queries in a second, want %d",
 						tt.name, wasAnswering, peak, tt.want)
 				}
-				time.Sleep(time.Minute)
-				synctest.Wait()
+				synctest.Sleep(time.Minute)
 				if len(s.limiter.queues) != 0 {
 					t.Errorf("%s: the idle queue was not removed", tt.name)
 				}

@@ -323,11 +323,8 @@ func (m *Message) topField(name string) (value string, ok bool) {
 // returns "" if there is no such record, or if MAIL FROM was empty.
 func (m *Message) ReturnPathDomain() string {
 	value, _ := m.topField("Return-Path")
-	at := strings.LastIndexByte(value, '@')
-	if at < 0 {
-		return ""
-	}
-	domain, _, _ := strings.Cut(value[at+1:], ">")
+	_, rest, _ := strings.CutLast(value, "@")
+	domain, _, _ := strings.Cut(rest, ">")
 	return strings.ToLower(Sanitize(domain))
 }
 

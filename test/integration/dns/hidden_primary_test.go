@@ -83,7 +83,7 @@ func setParentDelegation(w *testbed.Internet, servers string, generation int) {
 	w.Helper()
 	addresses := map[string]int{"ns1.p-dns": 31, "ns2.p-dns": 32, "face1.p-dns": 61, "face2.p-dns": 62}
 	text := testbed.NSRecords("p-dns", strings.Fields(servers))
-	for _, s := range strings.Fields(servers) {
+	for s := range strings.FieldsSeq(servers) {
 		text += fmt.Sprintf("%s A 192.0.2.%d\n", s, addresses[s])
 	}
 	customers := ""

@@ -48,14 +48,14 @@ func Submit(local, server, login, mailFrom string, text []byte) error {
 
 // IsDeferral reports whether err is a 4xx reply.
 func IsDeferral(err error) bool {
-	var smtpErr *textproto.Error
-	return errors.As(err, &smtpErr) && smtpErr.Code/100 == 4
+	smtpErr, ok := errors.AsType[*textproto.Error](err)
+	return ok && smtpErr.Code/100 == 4
 }
 
 // IsRejection reports whether err is a 5xx reply.
 func IsRejection(err error) bool {
-	var smtpErr *textproto.Error
-	return errors.As(err, &smtpErr) && smtpErr.Code/100 == 5
+	smtpErr, ok := errors.AsType[*textproto.Error](err)
+	return ok && smtpErr.Code/100 == 5
 }
 
 // An insecurePlainAuth is an [smtp.Auth] that logs in as the named user. Unlike [smtp.PlainAuth],
