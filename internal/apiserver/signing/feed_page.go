@@ -67,7 +67,8 @@ func (f *feedPageBuilder) fillFromCursor(c feedCursor) (feedCursor, error) {
 	}
 	last := c.lastSeenSeq
 	for e := range f.st.AuditLog().EventsAfter(c.lastSeenSeq) {
-		if updates(e, api.ObjectCluster, "restored_from") {
+		// Both set back the log index, by which clients order the feed's items and other replies.
+		if updates(e, api.ObjectCluster, "restored_from") || updates(e, api.ObjectCluster, "recovered_from") {
 			return c, cursorExpiredError()
 		}
 		if !f.addEvent(e) { // A scan would miss the names that e's own domain has lost.

@@ -423,6 +423,12 @@ func TestFeedRejectsUnknownCursor(t *testing.T) {
 			t.Errorf("GET with cursor %q = %d %s, want %d for the field after", after, resp.Code, resp.Body, status)
 		}
 	}
+	env.MustApply(state.RecordClusterEvent{Action: state.ClusterRecovered, Node: "node-1"})
+	if resp := f.get(f.cursor, "wait=0"); resp.Code != http.StatusGone {
+		t.Errorf("GET with a cursor from before a recovery = %d %s, want 410", resp.Code, resp.Body)
+	}
+	f.cursor = ""
+	f.catchUp()
 	env.Rebuild(t, env.State())
 	if resp := f.get(f.cursor, "wait=0"); resp.Code != http.StatusGone {
 		t.Errorf("GET with a cursor from before the restore = %d %s, want 410", resp.Code, resp.Body)
