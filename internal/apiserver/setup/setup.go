@@ -34,7 +34,8 @@ func (a *API) Register(routes *request.Routes) {
 		"customer's DNS every minute.",
 	), a.showSetup)
 	routes.Register(request.Op("check-setup", "POST /v1/setup/check", "Check the customer's DNS now",
-		"If the last check was only a few seconds ago, its result is returned instead.",
+		"Checks are five seconds apart, so the request may wait for its turn. If another request waits already,",
+		"the last result is returned at once.",
 	), a.checkDNSNow)
 	routes.Register(request.Op("update-setup-mode", "PUT /v1/setup/mode",
 		"Choose between delegation and CNAME mode",
@@ -225,15 +226,26 @@ func isSharedWithOtherTenant(st state.State, d *state.Domain) bool {
 func (a *API) checkDNSNow(ctx context.Context, _ *struct{}) (*setupResponse, error) {
 	req := request.FromContext(ctx)
 	d, ok := req.State.Domain(req.Caller.SetupLink.Domain)
-	if ok && a.pageTracker.allow(pageAction{domain: d.ID, kind: actionCheck}, minDNSCheckInterval, a.now()) {
-		err := a.dnsChecker.Verify(ctx, d)
-		p := request.AsClientError(err)
-		isRateLimited := p != nil && p.Status == http.StatusTooManyRequests
-		if err != nil && !isRateLimited {
-			return nil, err
-		}
-		a.checkTimes.set(d.ID, a.dnsChecker.KnownAsOf(ctx, d))
+	if !ok {
+		return nil, domains.ConcurrentDeletionError(req.Caller.SetupLink.Domain)
 	}
+	key := pageAction{domain: d.ID, kind: actionCheck}
+	wait, ok := a.pageTracker.reserve(key, minDNSCheckInterval, minDNSCheckInterval, a.now())
+	if !ok {
+		return a.showSetup(ctx, nil) // the check that another request waits for begins after this one
+	}
+	if wait > 0 {
+		// Later requests rely on this check, and a browser without scripts hangs up to send one.
+		ctx = context.WithoutCancel(ctx)
+		time.Sleep(wait)
+	}
+	err := a.dnsChecker.Verify(ctx, d)
+	p := request.AsClientError(err)
+	isRateLimited := p != nil && p.Status == http.StatusTooManyRequests
+	if err != nil && !isRateLimited {
+		return nil, err
+	}
+	a.checkTimes.set(d.ID, a.dnsChecker.KnownAsOf(ctx, d))
 	return a.showSetup(ctx, nil)
 }
 
@@ -309,20 +321,31 @@ const maxPageTrackerEntries = 10_000
 // allow reports whether at least interval has passed since the last such action. If so, it records
 // the action.
 func (t *pageTracker) allow(key pageAction, interval time.Duration, now time.Time) bool {
+	_, ok := t.reserve(key, interval, 0, now)
+	return ok
+}
+
+// reserve records an action for the earliest time that is at least interval after the last one, and
+// returns how long the caller must wait for it. It reports false if that would exceed maxWait.
+func (t *pageTracker) reserve(key pageAction, interval, maxWait time.Duration, now time.Time) (time.Duration, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.lastActionAt == nil {
 		t.lastActionAt = map[pageAction]time.Time{}
 	}
 	last, ok := t.lastActionAt[key]
-	if ok && now.Sub(last) < interval && !now.Before(last) {
-		return false
+	var wait time.Duration
+	if ok && last.Sub(now) <= maxWait { // otherwise, the clock was set back
+		wait = max(0, last.Add(interval).Sub(now))
+	}
+	if wait > maxWait {
+		return 0, false
 	}
 	if !ok {
 		evictIfFull(t.lastActionAt, func(t time.Time) bool { return now.Sub(t) >= time.Minute })
 	}
-	t.lastActionAt[key] = now
-	return true
+	t.lastActionAt[key] = now.Add(wait)
+	return wait, true
 }
 
 // evictIfFull makes room for a new entry if m has maxPageTrackerEntries. It deletes expired entries

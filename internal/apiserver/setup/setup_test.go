@@ -2,6 +2,7 @@ package setup_test
 
 import (
 	"bytes"
+	"context"
 	"encoding/base64"
 	"fmt"
 	"image"
@@ -10,7 +11,9 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/api"
@@ -178,7 +181,7 @@ func TestCustomerCanChangeMode(t *testing.T) {
 	}
 }
 
-func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
+func TestSetupCheckVerifies(t *testing.T) {
 	h := newFixture(t)
 	d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
 	check := func() api.Setup {
@@ -195,10 +198,6 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 	for _, r := range d.Records {
 		h.DNS.NS = append(h.DNS.NS, servertest.MustName(r.Value))
 	}
-	if s := check(); s.Domain.State != api.DomainPending {
-		t.Errorf("state after an immediate second check = %s, want pending because the check is skipped",
-			s.Domain.State)
-	}
 	h.SetTime(h.Now.Add(setup.MinDNSCheckInterval))
 	s := check()
 	if s.Domain.State != api.DomainVerified || s.Domain.Records[0].Status != api.RecordFound {
@@ -207,7 +206,7 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 	if !slices.Equal(s.AvailableModes, []api.DomainMode{api.ModeDelegated}) {
 		t.Errorf("setup with all records = %+v, want only the current mode", s)
 	}
-	h.Now = h.Now.Add(setup.MinDNSCheckInterval)
+	h.SetTime(h.Now.Add(setup.MinDNSCheckInterval))
 	h.DNS.Err = fmt.Errorf("time-out")
 	if s := check(); s.Domain.State != api.DomainVerified {
 		t.Errorf("domain after a check without answers = %+v, want it still verified", s.Domain)
@@ -215,6 +214,38 @@ func TestSetupCheckVerifiesAndIsRateLimited(t *testing.T) {
 }
 
 // One NS record or two CNAMEs are enough to verify a domain, but the page must keep asking for the rest.
+// The customer presses "Check now", saves the records, and presses it again. A browser without
+// scripts gives up its request at each further press.
+func TestEarlyCheckWaitsForItsTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newFixture(t)
+		d := h.AddDomainWithSetupLink("acme", "send.customer.example", api.ModeDelegated)
+		press := func(ctx context.Context) {
+			r := httptest.NewRequestWithContext(ctx, "POST", "/v1/setup/check", nil)
+			r.Header.Set("Authorization", "Bearer "+h.Tokens["link"])
+			h.Handler.ServeHTTP(httptest.NewRecorder(), r)
+		}
+		start := time.Now()
+		press(t.Context())
+		for _, r := range d.Records {
+			h.DNS.NS = append(h.DNS.NS, servertest.MustName(r.Value))
+		}
+		ctx, hangUp := context.WithCancel(t.Context())
+		var second sync.WaitGroup
+		second.Go(func() { press(ctx) })
+		synctest.Wait()
+		hangUp()
+		press(t.Context())
+		if got := h.GetSetup().Domain.State; got != api.DomainPending || time.Since(start) != 0 {
+			t.Errorf("the third press returns after %s with a %s domain, want no wait and no check", time.Since(start), got)
+		}
+		second.Wait()
+		if got := h.GetSetup().Domain.State; got != api.DomainVerified || time.Since(start) != setup.MinDNSCheckInterval {
+			t.Errorf("the domain is %s after %s, want verified after %s", got, time.Since(start), setup.MinDNSCheckInterval)
+		}
+	})
+}
+
 func TestSetupIncompleteUntilAllRecordsFound(t *testing.T) {
 	for _, c := range []struct {
 		mode          api.DomainMode
@@ -464,6 +495,7 @@ func TestAdviceHonorsAcceptLanguage(t *testing.T) {
 	d := h.AddDomainWithSetupLink("acme", "customer.example", api.ModeCNAME)
 	h.DNS.CNAMEs = map[string]string{d.Records[0].Name + ".customer.example": d.Records[0].Value}
 	for language, want := range map[string]string{"": "In your DNS panel", "de-AT": "In Ihren DNS-Einstellungen"} {
+		h.AdvanceTime(setup.MinDNSCheckInterval)
 		for _, c := range [][3]string{
 			{"link", "GET", "/v1/setup"},
 			{"link", "POST", "/v1/setup/check"},
