@@ -121,6 +121,7 @@ var deletionAdviceCodes = [...]string{
 	"conflict-other-records", "dmarc-multiple-records", "record-obsolete", "undo-how", "undo-dmarc",
 	"key-testing", "stolen-key-published", "key-copy-obsolete",
 	"bounce-copied", "tracking-copied", "fixed-conflict-bounce-mx", "fixed-conflict-other-records",
+	"fixed-conflict-delegation", "fixed-conflict-delegation-mx",
 }
 
 // AdvisesDeletingRecord reports whether the message with the given code asks a customer to delete

@@ -10,6 +10,7 @@ import (
 	"authd/internal/i18n"
 	"authd/state"
 	"authd/state/health"
+	"authd/zone"
 	"authd/zone/dnsdata"
 )
 
@@ -147,8 +148,10 @@ func viewProblem(st state.State, d *state.Domain, p health.Problem, l *i18n.Lang
 		}
 	}
 	code := i18n.ProblemCode(p.Code)
-	if variant := "fixed-" + p.Code; st.IsFixedHost(d, p.Subject) && isProblemCode(variant) {
-		p.Code = variant // which does not offer another name
+	isFixedDelegation := d.Mode == zone.ModeDelegated && d.VerifiedAt != 0 && p.Subject.IsKeyOrNSRecord()
+	isFixed := isFixedDelegation || st.IsFixedHost(d, p.Subject)
+	if variant := "fixed-" + p.Code; isFixed && isProblemCode(variant) {
+		p.Code = variant // which offers neither another name nor another mode
 	}
 	out := describeProblem(p, values, l)
 	out.Code, out.Record = code, recordName

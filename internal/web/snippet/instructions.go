@@ -1,7 +1,6 @@
 package snippet
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -9,19 +8,15 @@ import (
 
 	"authd/api"
 	"authd/internal/i18n"
+	"authd/internal/web/webui"
 )
 
 // renderInstructions returns step-by-step instructions for a DNS control panel. The reader may be a
 // colleague of the customer who has no background on the request.
-func (rd renderer) renderInstructions(records []record, o Options) string {
+func (rd renderer) renderInstructions(records []record, setupURL string) string {
 	var b strings.Builder
-	l := cmp.Or(o.Language, i18n.English())
-	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
-	write("title", "platform", rd.platformName(), "domain", rd.FromDomain)
-	if rd.IsUnproven() {
-		fmt.Fprintln(&b, rd.unprovenNote(l))
-	}
-	b.WriteString("\n")
+	write := func(code string, pairs ...string) { b.WriteString(rd.text(code, pairs...) + "\n") }
+	b.WriteString(strings.Join(rd.introduction(), "\n") + "\n\n")
 	missing := slices.DeleteFunc(slices.Clone(records), func(r record) bool { return r.found })
 	warnings := rd.warnings()
 	isReady := rd.Domain.Status == api.StatusReady
@@ -30,7 +25,7 @@ func (rd renderer) renderInstructions(records []record, o Options) string {
 		warnings = nil
 	}
 	for _, text := range rd.otherProblems() {
-		b.WriteString(singleLine(text) + "\n\n")
+		b.WriteString(text + "\n\n")
 	}
 	switch {
 	case isReady && !LacksPolicy(&rd.Setup):
@@ -43,37 +38,37 @@ func (rd renderer) renderInstructions(records []record, o Options) string {
 	b.WriteString("\n")
 	if done || isReady {
 		for i, rec := range slices.DeleteFunc(records, func(r record) bool { return !r.found }) {
-			rd.writeStep(&b, l, i+1, rec)
+			rd.writeStep(&b, i+1, rec)
 		}
 		if !done { // the other records are optional
-			b.WriteString(l.Text("recommendations") + "\n\n")
+			b.WriteString(rd.text("recommendations") + "\n\n")
 		}
 	}
 	if len(warnings) > 0 {
 		write("text-before")
 		for _, text := range warnings {
-			fmt.Fprintf(&b, "- %s\n", singleLine(text))
+			fmt.Fprintf(&b, "- %s\n", text)
 		}
 		b.WriteString("\n")
 	}
 	for i, rec := range missing {
-		rd.writeStep(&b, l, i+1, rec)
+		rd.writeStep(&b, i+1, rec)
 	}
 	for _, text := range rd.offers() {
 		b.WriteString(text + "\n\n")
 	}
 	if !done {
-		rd.writePanelHints(&b, l, missing)
+		rd.writePanelHints(&b, missing)
 	}
 	help := singleLine(rd.Appearance.HelpContact)
-	if !done && o.SetupURL+help != "" {
+	if !done && setupURL+help != "" {
 		b.WriteString("\n")
 	}
-	if o.SetupURL != "" {
-		write("text-check-link", "link", singleLine(o.SetupURL), "date", rd.LinkExpiresAt.UTC().Format(l.Text("date")))
+	if setupURL != "" {
+		write("text-check-link", "link", setupURL, "date", rd.LinkExpiresAt.UTC().Format(rd.lang.Text("date")))
 	}
 	if help != "" {
-		fmt.Fprintln(&b, l.Text("questions"), help)
+		fmt.Fprintln(&b, rd.text("questions"), help)
 	}
 	return b.String()
 }
@@ -85,20 +80,20 @@ func (rd renderer) otherProblems() (list []string) {
 			return r.Name == p.Record && r.Fix != "" && r.Fix != api.FixWait
 		})
 		_, isOffer := OfferedRecord(&rd.Setup, p)
-		if p.Severity != api.SeverityTip && !hasStep && !isOffer && !slices.Contains(list, p.Text()) {
-			list = append(list, p.Text())
+		if p.Severity != api.SeverityTip && !hasStep && !isOffer && !slices.Contains(list, problemText(p)) {
+			list = append(list, problemText(p))
 		}
 	}
 	return list
 }
 
 // writePanelHints writes tips for entering the missing records in a DNS control panel.
-func (rd renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing []record) {
-	write := func(code string, pairs ...string) { b.WriteString(l.Text(code, pairs...) + "\n") }
+func (rd renderer) writePanelHints(b *strings.Builder, missing []record) {
+	write := func(code string, pairs ...string) { b.WriteString(rd.text(code, pairs...) + "\n") }
 	if slices.ContainsFunc(missing, func(l record) bool {
 		return !l.inOtherZone && l.relativeHost != l.name && l.relativeHost != "@"
 	}) {
-		write("text-name", "zone", rd.Zone)
+		b.WriteString(rd.lang.Text("text-name", "zone", webui.UnicodeName(rd.Zone)) + "\n")
 	}
 	hasCNAME := slices.ContainsFunc(missing, func(l record) bool { return l.rrType == "CNAME" })
 	if rd.DNSProvider == "Cloudflare" && hasCNAME {
@@ -106,34 +101,40 @@ func (rd renderer) writePanelHints(b *strings.Builder, l *i18n.Language, missing
 	}
 	write("text-ttl")
 	if rd.ProviderHints != nil && rd.ProviderHints.HelpURL != "" {
-		fmt.Fprintf(b, "%s: %s\n", l.Text("dns-help", "provider", rd.DNSProvider), singleLine(rd.ProviderHints.HelpURL))
+		fmt.Fprintf(b, "%s: %s\n", rd.text("dns-help", "provider", rd.DNSProvider), singleLine(rd.ProviderHints.HelpURL))
 	}
 }
 
 // writeStep writes the numbered instruction for one record, with the fields that a control panel
 // asks for.
-func (rd renderer) writeStep(b *strings.Builder, l *i18n.Language, number int, r record) {
+func (rd renderer) writeStep(b *strings.Builder, number int, r record) {
 	value := PanelValue(&rd.Setup, api.Record{Type: r.rrType, Value: r.target})
 	prefix := strconv.Itoa(number) + "."
 	if r.inOtherZone { // name the zone before the record
-		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(r.problem.Message))
+		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(webui.DisplayNames(r.problem.Message)))
 		prefix = ""
 	}
 	// A customer who is told to replace other records still needs the fields.
 	if r.nameInUse && !i18n.AdvisesDeletingRecord(i18n.MessageCode(r.problem.Code)) {
-		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(r.problem.Text()))
+		fmt.Fprintf(b, "%-3s%s\n", prefix, problemText(*r.problem))
 		b.WriteString("\n")
 		return
 	}
 	writeField := func(code, text string) {
-		fmt.Fprintf(b, "%-3s%s: %s\n", prefix, l.Text(code), text)
+		fmt.Fprintf(b, "%-3s%s: %s\n", prefix, rd.text(code), text)
 		prefix = ""
 	}
 	writeField("type", r.rrType)
 	writeField("name", r.relativeHost)
+	if name := webui.UnicodeName(r.relativeHost); name != r.relativeHost {
+		fmt.Fprintf(b, "   (%s)\n", name) // on its own line, so that nobody copies it
+	}
 	writeField("value", value)
+	if r.obstacle != "" {
+		fmt.Fprintf(b, "   %s\n", r.obstacle)
+	}
 	if r.problem != nil && !r.inOtherZone {
-		fmt.Fprintf(b, "   %s\n", singleLine(withValue(r.problem.Text(), value)))
+		fmt.Fprintf(b, "   %s\n", withValue(problemText(*r.problem), value))
 	}
 	b.WriteString("\n")
 }
@@ -150,7 +151,7 @@ func withValue(text, value string) string {
 func (rd renderer) offers() (list []string) {
 	for _, p := range rd.Domain.Problems {
 		if r, ok := OfferedRecord(&rd.Setup, p); ok {
-			list = append(list, singleLine(withValue(p.Text(), PanelValue(&rd.Setup, r))))
+			list = append(list, withValue(problemText(p), PanelValue(&rd.Setup, r)))
 		}
 	}
 	return list

@@ -43,3 +43,9 @@ func LacksPolicy(s *api.Setup) bool {
 		return i18n.ReportsMissingPolicy(i18n.MessageCode(p.Code))
 	})
 }
+
+// HasMailStopped reports whether the customer of s must be told that no mail is sent. They expect none
+// before their records are first found, and a delay ends by itself.
+func HasMailStopped(s *api.Setup) bool {
+	return s.Domain.VerifiedAt != nil && !s.Domain.CanSend && s.Domain.Status != api.StatusWaiting
+}

@@ -6,18 +6,20 @@ package snippet
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"unicode"
 
 	"authd/api"
 	"authd/internal/i18n"
+	"authd/internal/web/webui"
 )
 
 // Options configures [Render].
 type Options struct {
 	// SetupURL is the URL of the setup page, which the instructions mention if it is set.
 	SetupURL string
-	// Language is the language of the instructions. If it is nil, English is used.
+	// Language is the language of all text, and must be that of the problems. Nil means English.
 	Language *i18n.Language
 }
 
@@ -25,19 +27,22 @@ type Options struct {
 var Formats = [...]string{"text", "zone", "cloudflare", "route53"}
 
 // A renderer formats the data of a setup page as snippets.
-type renderer struct{ api.Setup }
+type renderer struct {
+	api.Setup
+	lang *i18n.Language
+}
 
 // Render returns the records that a customer must add, in one of [Formats]. It returns an
 // error for an unknown format, or a record whose name or value cannot be written safely.
 func Render(data api.Setup, format string, o Options) (string, error) {
-	s := renderer{data}
+	s := renderer{data, cmp.Or(o.Language, i18n.English())}
 	records, err := s.buildRecords()
 	if err != nil {
 		return "", fmt.Errorf("render records of %q: %w", s.Domain.Name, err)
 	}
 	switch format {
 	case "text":
-		return s.renderInstructions(records, o), nil
+		return s.renderInstructions(records, o.SetupURL), nil
 	case "zone":
 		return s.renderZoneFile(records), nil
 	case "cloudflare":
@@ -57,6 +62,7 @@ type record struct {
 	target                     string             // without a trailing dot
 	found                      bool               // on at least some of the customer's name servers
 	problem                    *api.DomainProblem // nil if the record was found, or only has to be added
+	obstacle                   string             // what DNS has in its place, if that is no attempt at this record
 	inOtherZone                bool               // its name is delegated to another provider
 	nameInUse                  bool               // adding it could collide with another record
 }
@@ -79,6 +85,9 @@ func (rd renderer) buildRecords() ([]record, error) {
 		needsCorrection := !rec.found && r.Fix != "" && r.Fix != api.FixAdd
 		if p := rd.Domain.ProblemOf(r); p != nil && needsCorrection {
 			rec.problem = p
+			if r.Fix == api.FixOther && r.Observed != "" {
+				rec.obstacle = rd.text("dns-answer", "text", webui.TruncateValue(r.Observed))
+			}
 			rec.inOtherZone = p.Code == api.ProblemRecordAtWrongProvider
 			rec.nameInUse = i18n.ReportsNameInUse(i18n.MessageCode(p.Code))
 		}
@@ -87,14 +96,29 @@ func (rd renderer) buildRecords() ([]record, error) {
 	return records, nil
 }
 
-// unprovenNote returns the message that names the account requesting an unverified domain.
-func (rd renderer) unprovenNote(l *i18n.Language) string {
-	return l.Text(rd.UnprovenMessageCode(),
-		"platform", rd.platformName(), "account", singleLine(rd.TenantName), "domain", rd.FromDomain)
+// text returns a message as one line, in which an international name has both of its forms.
+func (rd renderer) text(code string, pairs ...string) string {
+	return webui.DisplayNames(singleLine(rd.lang.Text(code, pairs...)))
 }
 
-func (rd renderer) platformName() string {
-	return cmp.Or(singleLine(rd.Appearance.Name), "your mail platform")
+// problemText is like [renderer.text] for a problem. Its remedy stays as it is, to be copied from.
+func problemText(p api.DomainProblem) string {
+	p.Message = webui.DisplayNames(p.Message)
+	return singleLine(p.Text())
+}
+
+// introduction returns the first lines of every format: who asks for the records, and whether mail
+// has stopped.
+func (rd renderer) introduction() []string {
+	values := []string{"platform", rd.Appearance.Name, "account", rd.TenantName, "domain", rd.FromDomain}
+	lines := []string{rd.text("title", values...)}
+	if rd.IsUnproven() {
+		lines = append(lines, rd.text(rd.UnprovenMessageCode(), values...))
+	}
+	if HasMailStopped(&rd.Setup) {
+		lines = append(lines, rd.text("cannot-send", values...))
+	}
+	return lines
 }
 
 // singleLine replaces each run of spaces, control characters and line separators in untrusted text
@@ -125,7 +149,7 @@ func needsNoEscaping(name string) bool {
 func (rd renderer) warnings() (list []string) {
 	for _, p := range rd.Domain.Problems {
 		if p.IsAboutExistingRecords() || p.Code == api.ProblemDNSAtOtherProvider {
-			list = append(list, p.Text())
+			list = append(list, problemText(p))
 		}
 	}
 	return list
@@ -133,23 +157,21 @@ func (rd renderer) warnings() (list []string) {
 
 // headerComments returns the notes at the top of a machine-readable snippet, as comment lines that
 // begin with prefix. User-supplied text cannot break out of its line.
-func (rd renderer) headerComments(prefix string, lines []record) string {
-	var b strings.Builder
-	comment := func(text string) { b.WriteString(prefix + " " + singleLine(text) + "\n") }
-	comment("These DNS records let " + rd.platformName() + " send mail as " + rd.FromDomain + ".")
-	comment("Add them to the DNS zone " + rd.Zone + ", and leave them there.")
-	if rd.IsUnproven() {
-		comment(rd.unprovenNote(i18n.English()))
-	}
-	for _, text := range append(rd.warnings(), rd.offers()...) {
-		comment(text)
-	}
-	for _, line := range lines {
-		if line.inOtherZone {
-			comment(line.problem.Text())
+func (rd renderer) headerComments(prefix string, records []record) string {
+	notes := append(rd.introduction(), rd.text("code-add", "zone", rd.Zone))
+	notes = slices.Concat(notes, rd.otherProblems(), rd.warnings(), rd.offers())
+	for _, r := range records {
+		switch {
+		case r.nameInUse:
+			notes = append(notes, r.obstacle, rd.text("code-omitted", "name", r.name)+" "+problemText(*r.problem))
+		case r.inOtherZone, r.obstacle != "":
+			notes = append(notes, r.obstacle, problemText(*r.problem))
 		}
-		if line.nameInUse {
-			comment("The record " + line.name + " is not included below. " + line.problem.Text())
+	}
+	var b strings.Builder
+	for i, note := range notes {
+		if note != "" && slices.Index(notes, note) == i { // NS records share their problem
+			b.WriteString(prefix + " " + singleLine(note) + "\n")
 		}
 	}
 	return b.String()

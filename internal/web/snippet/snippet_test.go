@@ -43,6 +43,7 @@ func delegatedSetup() api.Setup {
 
 func cnameSetup() api.Setup {
 	s := api.Setup{Domain: api.Domain{Name: "globex.example"}, DNSProvider: "Cloudflare"}
+	s.Appearance.Name = "Acme"
 	s.Zone, s.FromDomain = s.Domain.Name, s.Domain.Name
 	add := func(host, rrType, value string, purpose api.RecordPurpose, status api.RecordStatus) {
 		s.Domain.Records = append(s.Domain.Records, api.Record{
