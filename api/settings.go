@@ -3,6 +3,8 @@ package api
 import (
 	"context"
 	"net/http"
+	"net/url"
+	"strings"
 )
 
 // Settings holds the cluster-wide settings. [SettingsChange] describes each.
@@ -30,6 +32,17 @@ type Appearance struct {
 	Tagline         string `json:"tagline,omitempty"`
 	TaglineLanguage string `json:"tagline_language,omitempty"`
 	SetupBaseURL    string `json:"setup_base_url,omitempty"`
+}
+
+// EmbeddingOrigin returns the only origin that may show the setup page in a frame, which is that of
+// the return URL. It returns "" if there is none.
+func (a Appearance) EmbeddingOrigin() string {
+	u, err := url.Parse(a.ReturnURL)
+	// The API has validated the URL, but the result becomes part of a Content-Security-Policy.
+	if err != nil || u.Host == "" || strings.ContainsAny(u.Host, " ;,'\"*") {
+		return ""
+	}
+	return u.Scheme + "://" + u.Host
 }
 
 // A SettingsChange changes the [Settings]. Nil leaves a field unchanged, and an empty string

@@ -7,15 +7,19 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/chromedp/cdproto/cdp"
 	"github.com/chromedp/cdproto/page"
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
 
 	"authd/api"
+	"authd/state"
 )
 
 // embeddingPageHTML is a platform's page that embeds the setup page in a dialog, as
@@ -120,6 +124,51 @@ func (s *browserEnv) checkWarningOnlyOutsideFrame(t *testing.T, parent *browserP
 		if !strings.Contains(text, "Check now") || strings.Contains(text, unprovenWarning) {
 			t.Errorf("embedded page shows:\n%s\nwant the records without %q", text, unprovenWarning)
 		}
+	}
+}
+
+// loseLinkInFrame opens links that no longer work in the platform's frame, and in a stranger's.
+func (c *quietCustomer) loseLinkInFrame(b *chromium) {
+	embed := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "text/html; charset=utf-8")
+		fmt.Fprintf(w, embeddingPageHTML, c.origin+r.URL.Path, c.origin)
+	})
+	platform, stranger := httptest.NewServer(embed), httptest.NewServer(embed)
+	c.Cleanup(platform.Close)
+	c.Cleanup(stranger.Close)
+	c.do(func() {
+		c.env.MustDo(http.StatusOK, "PATCH", "/v1/settings", fmt.Sprintf(`{"return_url":%q}`, platform.URL))
+	})
+	p := b.newPage(c.T, platform.URL)
+	checkFrame := func(path, want string) {
+		p.navigate(path)
+		if text := evalInFrame[string](p, `document.body.innerText`); !strings.Contains(text, want) || strings.Contains(text, "boots") {
+			c.Fatalf("the frame of %s shows:\n%s\nwant %q, and nothing about the customer", path, text, want)
+		}
+		p.waitForJS("the frame's height", `parseInt(frame.style.height) > 100`)
+	}
+	c.do(func() { c.env.AdvanceTime(31 * 24 * time.Hour) })
+	checkFrame(c.link, "This link has expired")
+	checkFrame(c.link+".", "This link has expired")
+	c.do(func() { c.env.MustApply(state.DeleteDomain{ID: c.env.StoredDomain(c.domain.ID).ID}) })
+	checkFrame(c.link, "This link does not work")
+	checkFrame("/s/", "This link does not work")
+
+	// Messages arrive in order, so the test's own proves that no other is on its way.
+	evalInFrame[bool](p, `document.querySelector(".languages summary").focus(), document.querySelector(".languages").open = true`)
+	runBrowserAction(p, chromedp.KeyEvent(kb.Escape))
+	isMenuOpen := evalInFrame[bool](p, `parent.postMessage({type: "test"}, "*"), document.querySelector(".languages").open`)
+	p.waitForJS("the test's message", `heard.includes("test")`)
+	if isOpen := evalJS[bool](p, `frame.closest("dialog").open`); isMenuOpen || !isOpen {
+		c.Fatalf("after Escape, the menu is open = %t, and the dialog = %t; want only the dialog", isMenuOpen, isOpen)
+	}
+	runBrowserAction(p, chromedp.KeyEvent(kb.Escape))
+	p.waitForJS("the closed dialog", `heard.includes("authd:closed")`)
+
+	other := b.newPage(c.T, stranger.URL)
+	other.navigate(c.link)
+	if !slices.ContainsFunc(other.takeRecordedDefects(), func(d string) bool { return strings.Contains(d, "frame-ancestors") }) {
+		c.Error("the browser shows the error page in a stranger's frame")
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -41,6 +42,8 @@ type quietCustomer struct {
 	domain    api.Domain
 	values    []string // in the customer's DNS, for each required record; "" if it is missing
 	dmarc     string
+	others    []string // further records, in zone file format
+	isSilent  bool     // the customer's name server does not answer
 	isOffline bool
 }
 
@@ -102,6 +105,9 @@ func newQuietCustomer(t *testing.T, mode api.DomainMode) *quietCustomer {
 // exchange answers for the customer's name server and for the resolver. Whatever causes a check
 // holds c.mu.
 func (c *quietCustomer) exchange(_ context.Context, proto string, query *dns.Msg, _ netip.AddrPort) (*dns.Msg, error) {
+	if c.isSilent && dns.IsSubDomain("boots.example.", query.Question[0].Name) {
+		return nil, os.ErrDeadlineExceeded
+	}
 	records := []string{
 		". SOA a.root. h.root. 1 3600 600 86400 60",
 		"boots.example. SOA ns.host.example. h.host.example. 1 3600 600 86400 60",
@@ -114,6 +120,7 @@ func (c *quietCustomer) exchange(_ context.Context, proto string, query *dns.Msg
 			records = append(records, r.Name+". "+r.Type+" "+value)
 		}
 	}
+	records = append(records, c.others...)
 	m := new(dns.Msg).SetReply(query)
 	testnet.AuthoritativeHandler(records...)(m, query.Question[0], proto == "tcp")
 	m.RecursionAvailable = true
@@ -180,6 +187,9 @@ func TestSetupPageFollowsUnannouncedEdits(t *testing.T) {
 	t.Run("random NS", func(t *testing.T) { newQuietCustomer(t, api.ModeDelegated).editAtRandom(b) })
 	t.Run("deleted key", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).deleteSigningKey(b) })
 	t.Run("deleted NS", func(t *testing.T) { newQuietCustomer(t, api.ModeDelegated).deleteNS(b) })
+	t.Run("replaced NS", func(t *testing.T) { newQuietCustomer(t, api.ModeDelegated).replaceNS(b) })
+	t.Run("silent name server", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).stopNameServer(b) })
+	t.Run("errors in a frame", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).loseLinkInFrame(b) })
 	t.Run("forgotten tab", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).forgetTab(b) })
 }
 
@@ -248,6 +258,9 @@ func (c *quietCustomer) deleteSigningKey(b *chromium) {
 		c.Errorf("mail is approved: %t; want that, but no promise before the second check:\n%s", isApproved, p.visibleText())
 	}
 	p.checkDefects()
+	p.setViewport(phoneViewportWidth, false)
+	p.waitForText(strings.TrimSuffix(c.domain.Records[1].Value, ".")) // of a record that was found
+	p.setViewport(1280, false)
 
 	p.click("How to add the records")
 	c.do(func() { c.isOffline = true })
@@ -276,6 +289,49 @@ func (c *quietCustomer) deleteNS(b *chromium) {
 
 	p.setViewport(phoneViewportWidth, false)
 	p.waitForText("Found", strings.TrimSuffix(c.domain.Records[0].Value, "."))
+}
+
+// replaceNS puts other records in place of a finished delegation.
+func (c *quietCustomer) replaceNS(b *chromium) {
+	p := b.newPage(c.T, c.origin)
+	for _, record := range []string{"MX 10 mail.boots.example.", `TXT "v=spf1 -all"`} {
+		c.do(func() {
+			clear(c.values)
+			c.others = []string{c.domain.Name + ". " + record}
+		})
+		c.checkAfter(time.Minute)
+		c.checkAfter(2 * time.Hour)
+		if isApproved, _ := c.mailVerifies(); isApproved {
+			c.Fatalf("with %s, mail is still approved", record)
+		}
+		want := []string{"cannot send mail as boots.example", "DNS has " + record, "in place of our NS records"}
+		for _, r := range c.domain.Records {
+			want = append(want, strings.TrimSuffix(r.Value, "."))
+		}
+		for _, path := range []string{"/steps.txt", "/steps.txt?format=zone", "/steps.txt?format=route53", ""} {
+			p.navigate(c.link + path)
+			text := p.visibleText()
+			isMissing := func(phrase string) bool { return !strings.Contains(text, phrase) }
+			if slices.ContainsFunc(want, isMissing) || strings.Contains(text, "another name") {
+				c.Errorf("%q lacks one of %q, or offers another name:\n%s", path, want, text)
+			}
+		}
+		p.takeRecordedDefects() // the browser's own viewer for text has inline styles
+		p.checkDefects()
+	}
+}
+
+func (c *quietCustomer) stopNameServer(b *chromium) {
+	c.do(func() { c.isSilent = true })
+	c.checkAfter(time.Minute)
+	c.checkAfter(2 * time.Hour)
+	p := b.newPage(c.T, c.origin)
+	p.navigate(c.link)
+	if text := p.visibleText(); !strings.Contains(text, "Ask your DNS provider to repair them") ||
+		strings.Count(text, "Found earlier") != len(c.values) {
+		c.Errorf("the page does not say what to do, or presents old results as current:\n%s", text)
+	}
+	p.checkDefects()
 }
 
 // pollsAfterJS lets some minutes pass in the browser, finishes one update, and evaluates to whether

@@ -77,9 +77,8 @@ func (a *API) showSetup(ctx context.Context, _ *struct{}) (*setupResponse, error
 	for _, mode := range st.AvailableModes(d) {
 		out.AvailableModes = append(out.AvailableModes, domains.ModeName(mode))
 	}
-	if site := request.ParseWebURL(st.Settings().Appearance.ReturnURL); site != nil {
-		// The platform's own site may embed the page for any tenant.
-		out.FrameAncestors = []string{site.Scheme + "://" + site.Host}
+	if origin := out.Appearance.EmbeddingOrigin(); origin != "" {
+		out.FrameAncestors = []string{origin}
 	}
 	if !d.Health().AwaitsCheck() && canApplyTemplate(&out.Domain) {
 		out.OneClickURL = a.oneClick.pageURL(ctx, st, d)

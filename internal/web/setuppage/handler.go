@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+	"unicode"
 
 	"authd/api"
 	"authd/internal/web/snippet"
@@ -56,27 +57,69 @@ func (h *Handler) apiClient(r *http.Request) *api.Client {
 type page struct {
 	webui.Page
 	Languages []languageLink // the choices in the language menu
-	Data      any            // specific to the template
+	// EmbeddingOrigin is the origin that may show the page in a frame, or "". IsEmbedded is set if
+	// it does.
+	EmbeddingOrigin string
+	IsEmbedded      bool
+	Data            any // specific to the template
 }
 
 // Register adds the pages that a customer opens from a setup link. The link's secret is the only
 // credential. GET requests change nothing, because mail scanners open links too.
 func (h *Handler) Register(mux *http.ServeMux) {
-	mux.HandleFunc("GET /s/{link}", h.setupHandler((*api.Client).GetSetup))
-	mux.HandleFunc("GET /s/{link}/back", h.serveOneClickReturn)
-	mux.HandleFunc("GET /s/{link}/steps.txt", h.serveSnippet)
-	// A check renders its result directly. After a redirect, the page might come from a node that
-	// cannot catch up.
-	mux.HandleFunc("POST /s/{link}/check", h.setupHandler((*api.Client).CheckSetup))
-	mux.HandleFunc("GET /s/{link}/check", func(w http.ResponseWriter, r *http.Request) {
-		redirectToSetup(w, r, parsePageParams(r.URL.Query()))
-	})
-	mux.HandleFunc("POST /s/{link}/mode", h.serveSetMode)
-	mux.HandleFunc("GET /s/{link}/{unknown...}", h.ServeNotFound)
+	for pattern, serve := range map[string]http.HandlerFunc{
+		"GET /s/{link}":           h.setupHandler((*api.Client).GetSetup),
+		"GET /s/{link}/back":      h.serveOneClickReturn,
+		"GET /s/{link}/steps.txt": h.serveSnippet,
+		// A check renders its result directly. After a redirect, the page might come from a node that
+		// cannot catch up.
+		"POST /s/{link}/check": h.setupHandler((*api.Client).CheckSetup),
+		"GET /s/{link}/check": func(w http.ResponseWriter, r *http.Request) {
+			redirectToSetup(w, r, parsePageParams(r.URL.Query()))
+		},
+		"POST /s/{link}/mode":        h.serveSetMode,
+		"GET /s":                     h.ServeNotFound,
+		"GET /s/{link}/{unknown...}": h.ServeNotFound,
+	} {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			h.allowEmbedding(w)
+			if target, ok := trimPunctuation(r.URL); ok && r.Method != http.MethodPost {
+				http.Redirect(w, r, target, http.StatusSeeOther)
+				return
+			}
+			serve(w, r)
+		})
+	}
+}
+
+// allowEmbedding lets the platform's site show the response in a frame. It does not depend on the
+// link, so the customer can read an error there too, and the policy reveals nothing about the link.
+func (h *Handler) allowEmbedding(w http.ResponseWriter) {
+	if origin := h.config.Appearance().EmbeddingOrigin(); origin != "" {
+		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(origin))
+	}
+}
+
+// trimPunctuation returns u without the punctuation that a mail program has taken from the sentence
+// around a link, and reports whether there was any. A link ends with its secret or its language.
+func trimPunctuation(u *url.URL) (string, bool) {
+	trim := func(text string) string {
+		return strings.TrimRightFunc(text, func(c rune) bool { return !unicode.IsLetter(c) && !unicode.IsDigit(c) })
+	}
+	query := u.Query()
+	path, language := trim(u.Path), trim(query.Get("language"))
+	if path == u.Path && language == query.Get("language") {
+		return "", false
+	}
+	if query.Has("language") {
+		query.Set("language", language)
+	}
+	return (&url.URL{Path: path, RawQuery: query.Encode()}).String(), true
 }
 
 // ServeNotFound implements [webui.Site]. Customers arrive only through links, so theirs is damaged.
 func (h *Handler) ServeNotFound(w http.ResponseWriter, r *http.Request) {
+	h.allowEmbedding(w) // for a path outside /s
 	h.templates.Render(w, http.StatusNotFound, "invalid-link", h.newPage(r, h.config.Appearance(), nil))
 }
 
@@ -128,29 +171,9 @@ func (h *Handler) setupHandler(fetch func(*api.Client, context.Context) (api.Set
 			return
 		}
 		v := newSetupView(&s, r.PathValue("link"), parsePageParams(r.URL.Query()), h.config.Language(r), h.config.Now())
-		v.FrameAncestorList = frameAncestorList(s.FrameAncestors)
-		if v.FrameAncestorList != "" {
-			w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(v.FrameAncestorList))
-			// Only the browser sets this header, and it shows the response only if the policy allows
-			// the parent page. A link therefore cannot make the page count as embedded.
-			v.IsEmbedded = r.Header.Get("Sec-Fetch-Dest") == "iframe"
-		}
 		v.ShareURL = shareablePageURL(r, s.Appearance)
 		h.templates.Render(w, http.StatusOK, v.templateName(), h.newPage(r, s.Appearance, v))
 	}
-}
-
-// frameAncestorList joins origins into a source list for the frame-ancestors directive. The API has
-// validated them, but it still drops any entry that is not exactly one origin.
-func frameAncestorList(origins []string) string {
-	var list []string
-	for _, origin := range origins {
-		u, err := url.Parse(origin)
-		if err == nil && u.Scheme+"://"+u.Host == origin && !strings.ContainsAny(origin, " ;,'\"") {
-			list = append(list, origin)
-		}
-	}
-	return strings.Join(list, " ")
 }
 
 // shareablePageURL returns the absolute URL of the page, for forwarding to a colleague. It keeps
@@ -262,7 +285,7 @@ func (h *Handler) serveSnippet(w http.ResponseWriter, r *http.Request) {
 	options := snippet.Options{SetupURL: shareablePageURL(r, s.Appearance), Language: h.config.Language(r)}
 	text, err := snippet.Render(s, cmp.Or(r.URL.Query().Get("format"), "text"), options)
 	if err != nil {
-		http.Error(w, err.Error(), http.StatusNotFound)
+		h.ServeNotFound(w, r)
 		return
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")

@@ -14,6 +14,7 @@ import (
 	"authd/api"
 	"authd/internal/i18n"
 	"authd/internal/testenv"
+	"authd/internal/web/snippet"
 	"authd/internal/web/webui/webuitest"
 )
 
@@ -103,5 +104,42 @@ func TestChosenLanguageIsPreserved(t *testing.T) {
 	if steps := getInLanguage(h, "/s/secret/steps.txt?language=ja",
 		"").Body.String(); !strings.Contains(steps, "タイプ: NS") || !strings.Contains(steps, "/s/secret?language=ja ") {
 		t.Errorf("steps.txt lacks Japanese text or a link with the language:\n%s", steps)
+	}
+}
+
+// The API translates the problems, and all other text must follow them.
+func TestDownloadHasOneLanguage(t *testing.T) {
+	for name, s := range goldenPageStates() {
+		for i := range s.Domain.Problems {
+			s.Domain.Problems[i].Message, s.Domain.Problems[i].Remedy = "問題", "対処"
+		}
+		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}})
+		for _, format := range snippet.Formats {
+			text := getInLanguage(h, "/s/secret/steps.txt?format="+format, "ja").Body.String()
+			if english := threeLatinWords.FindString(text); english != "" || !strings.Contains(text, "メール") {
+				t.Errorf("%s: the Japanese %s has the words %q:\n%s", name, format, english, text)
+			}
+		}
+	}
+}
+
+var threeLatinWords = regexp.MustCompile(`[a-z]+ [a-z]+ [a-z]+`)
+
+// A reader knows their domain by its Unicode name, but must copy the other form.
+func TestDownloadsShowInternationalNames(t *testing.T) {
+	s := goldenPageStates()["international"]
+	tip("mx-missing")(s)
+	s.Domain.Problems[len(s.Domain.Problems)-1].Severity = api.SeverityWarning
+	for _, format := range snippet.Formats {
+		text := browseSetup(t, s, "/steps.txt?format="+format)
+		want := []string{"as xn--bcher-kva.example (bücher.example)\n", "(café.bücher.example) has no MX record"}
+		if format == "text" {
+			want = append(want, "of xn--bcher-kva.example (bücher.example).", "Name: xn--caf-dma\n   (café)\n")
+		}
+		for _, phrase := range want {
+			if !strings.Contains(text, phrase) {
+				t.Errorf("the %s lacks %q:\n%s", format, phrase, text)
+			}
+		}
 	}
 }

@@ -25,10 +25,6 @@ type recordRow struct {
 	CopyText          string // the name or value to copy, shown after the advice
 }
 
-// IsBrief reports whether the name alone may stand for the record, because it was found and no other
-// record has that name.
-func (r recordRow) IsBrief() bool { return r.Class == "good" && r.Type != "NS" }
-
 // A callout is a problem that is shown above the record table, because it concerns no single row.
 type callout struct {
 	Class, Problem, Remedy string
@@ -38,7 +34,6 @@ type callout struct {
 // Message codes of a row's status that the page's logic depends on.
 const (
 	statusPropagating = "status-propagating"
-	statusConflict    = "status-conflict"
 	statusMissing     = "status-missing"
 	statusUnchecked   = "status-unchecked"
 )
@@ -66,10 +61,10 @@ func (v *setupView) addRecordRows() {
 			shown[p.Text()] = true
 			v.addAdvice(&row, r, p, numRecordsWith[p.Code])
 		}
-		switch row.Class {
-		case "good":
+		switch {
+		case r.Status == api.RecordFound:
 			v.NumFound++
-		case "bad":
+		case row.Class == "bad":
 			v.NumMisconfigured++
 		}
 		v.Records = append(v.Records, row)
@@ -87,6 +82,9 @@ func (v *setupView) addRecordRows() {
 		case api.ResponsibleCustomer:
 			c.Class = "bad"
 			v.NumOtherTasks++
+			if isSilence(p) {
+				c.Remedy = "" // the lead text gives it
+			}
 		case api.ResponsibleNone:
 			c.EndsAt = p.Until
 		}
@@ -150,6 +148,8 @@ func (v *setupView) newRecordRow(r api.Record) recordRow {
 // rowStatus returns the CSS class and the message code for the status of r.
 func (v *setupView) rowStatus(r api.Record) (class, code string) {
 	switch {
+	case r.Status == api.RecordFound && v.serversAreSilent():
+		return "wait", "status-found-earlier"
 	case r.Status == api.RecordFound:
 		return "good", "status-found"
 	case r.Status == api.RecordUnknown:
@@ -163,7 +163,7 @@ func (v *setupView) rowStatus(r api.Record) (class, code string) {
 	case r.Fix == api.FixOther && r.Status == api.RecordMissing:
 		return "bad", statusMissing
 	case r.Fix == api.FixOther:
-		return "bad", statusConflict
+		return "bad", "status-conflict"
 	case r.Fix == api.FixWait, v.hasJustReturned:
 		return "wait", statusPropagating
 	}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/net/html/atom"
 
 	"authd/api"
+	"authd/internal/web/snippet"
 	"authd/internal/web/webui"
 	"authd/internal/web/webui/webuitest"
 )
@@ -24,7 +25,17 @@ var updateGolden = flag.Bool("update", false, "rewrite the golden files")
 // newFakeHandler returns a handler that serves only the setup page, which calls f.
 func newFakeHandler(t testing.TB, f *webuitest.FakeAPI) http.Handler {
 	t.Helper()
-	h, err := New(webuitest.Config(t, f))
+	return newHandlerWithAppearance(t, f, func(*api.Appearance) {})
+}
+
+// newHandlerWithAppearance is like newFakeHandler, after a change to the platform's settings.
+func newHandlerWithAppearance(t testing.TB, f *webuitest.FakeAPI, change func(*api.Appearance)) http.Handler {
+	t.Helper()
+	config := webuitest.Config(t, f)
+	appearance := config.Appearance()
+	change(&appearance)
+	config.Appearance = func() api.Appearance { return appearance }
+	h, err := New(config)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -395,7 +406,6 @@ func TestHostileInputIsEscaped(t *testing.T) {
 		Logo:            evil,
 	}
 	s.OneClickURL = "javascript:alert(1)"
-	s.FrameAncestors = []string{"https://app.acme.example", "https://x.example; script-src *", "* 'unsafe-inline'"}
 	for _, state := range []string{"", justReturned} {
 		w := webuitest.Browse(newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}),
 			"/s/secret"+state, nil)
@@ -408,41 +418,84 @@ func TestHostileInputIsEscaped(t *testing.T) {
 				t.Errorf("%s: page links to %s", state, href)
 			}
 		}
-		csp := w.Header().Get("Content-Security-Policy")
-		if !strings.Contains(csp, "frame-ancestors https://app.acme.example;") {
-			t.Errorf("Content-Security-Policy = %s, want only the valid origin in frame-ancestors", csp)
+	}
+}
+
+// Whenever the API allows another mode, the page must offer it.
+func TestModeChoiceStaysWhileModeCanChange(t *testing.T) {
+	for name, s := range goldenPageStates() {
+		body := browseSetup(t, s, goldenQueries[name])
+		hasChoice := strings.Contains(webuitest.Text(webuitest.Parse(t, body)), "[CNAME records") ||
+			strings.Contains(body, `large" name="mode"`)
+		if want := len(s.AvailableModes) > 1; hasChoice != want {
+			t.Errorf("%s: the page offers another mode = %t, want %t", name, hasChoice, want)
 		}
 	}
 }
 
-// Most help pages forbid framing, so an embedded setup page must open them in a new tab.
-func TestHelpLinkOpensOutsideFrame(t *testing.T) {
-	for _, c := range []struct {
-		help, frames string
-		opensNewTab  bool
-	}{
-		{"https://acme.example/help", "https://app.acme.example", true},
-		{"https://acme.example/help", "", false},
-		{"help@acme.example", "https://app.acme.example", false},
+// browseSetup returns the response to a GET of the setup link of s, followed by suffix.
+func browseSetup(t *testing.T, s *api.Setup, suffix string) string {
+	t.Helper()
+	h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}})
+	return webuitest.Browse(h, "/s/secret"+suffix, nil).Body.String()
+}
+
+func TestStoppedMailIsReportedWithRecords(t *testing.T) {
+	for name, s := range goldenPageStates() {
+		d := s.Domain
+		if d.VerifiedAt == nil || d.CanSend || d.Status == api.StatusWaiting {
+			continue
+		}
+		texts := map[string]string{"page": webuitest.Text(webuitest.Parse(t, browseSetup(t, s, "")))}
+		for _, format := range snippet.Formats {
+			texts[format] = browseSetup(t, s, "/steps.txt?format="+format)
+		}
+		for where, text := range texts {
+			want := []string{"Acme cannot send mail as initech.example"}
+			for _, r := range d.Records {
+				if r.Type == "NS" {
+					want = append(want, strings.TrimSuffix(r.Value, "."))
+				}
+				if r.Fix == api.FixOther {
+					want = append(want, r.Observed, d.ProblemOf(r).Remedy)
+				}
+			}
+			for _, phrase := range want {
+				if !strings.Contains(text, phrase) {
+					t.Errorf("%s: the %s lacks %q:\n%s", name, where, phrase, text)
+				}
+			}
+		}
+	}
+}
+
+func TestDeclineNoticeEndsWithFirstRecord(t *testing.T) {
+	for name, want := range map[string]bool{
+		"one-click": true, "records-gone-with-one-click": true,
+		"returned": false, "all-names-have-zone-twice": false, "key-not-ready": false,
 	} {
-		s := delegatedSetup()
-		s.Appearance.HelpContact = c.help
-		s.FrameAncestors = strings.Fields(c.frames)
-		s.AvailableModes = []api.DomainMode{api.ModeDelegated}
-		s.Conflicts = []api.ExistingRecord{
-			{Name: "send.initech.example", Records: []string{"MX 10 mail.initech.example."}},
+		body := browseSetup(t, goldenPageStates()[name], "?declined")
+		if got := strings.Contains(body, "nothing has changed"); got != want {
+			t.Errorf("%s: the notice is shown = %t, want %t", name, got, want)
 		}
-		root := webuitest.Parse(t, webuitest.Browse(newFakeHandler(t,
-			&webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}}), "/s/secret", nil).Body.String())
-		links := webuitest.FindAll(root, func(n *html.Node) bool {
-			return n.DataAtom == atom.A && strings.HasSuffix(webuitest.Attr(n, "href"), c.help)
-		})
-		if len(links) != 2 { // the button and the footer
-			t.Errorf("%+v: got %d help links, want 2", c, len(links))
+	}
+}
+
+func TestFinishedPageOffersAllDownloads(t *testing.T) {
+	body := browseSetup(t, goldenPageStates()["done"], "")
+	for _, format := range snippet.Formats[1:] {
+		if !strings.Contains(body, "/steps.txt?format="+format) {
+			t.Errorf("the page lacks the download %s:\n%s", format, body)
 		}
-		for _, n := range links {
-			if opensNewTab := webuitest.Attr(n, "target") == "_blank"; opensNewTab != c.opensNewTab {
-				t.Errorf("%+v: link opens a new tab = %t, want %t", c, opensNewTab, c.opensNewTab)
+	}
+}
+
+func TestTrailingPunctuationIsIgnored(t *testing.T) {
+	h := newFakeHandler(t, &webuitest.FakeAPI{})
+	for _, link := range []string{"/s/secret", "/s/secret?language=pt-BR", "/s/secret/steps.txt"} {
+		for _, end := range []string{".", ",", ").", "!", "%3E", "%22", "%20", "%E3%80%82"} {
+			if got := webuitest.Browse(h, link+end, nil).Header().Get("Location"); got != link {
+				t.Errorf("GET %s redirects to %q, want %q", link+end, got, link)
 			}
 		}
 	}

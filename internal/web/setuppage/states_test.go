@@ -81,6 +81,7 @@ func addRecord(s *api.Setup, purpose api.RecordPurpose, rrType, name, target str
 func verified(s *api.Setup) {
 	s.Domain.State, s.Domain.VerifiedAt = api.DomainVerified, new(webuitest.Now())
 	s.CheckedAt = s.Domain.VerifiedAt
+	s.AvailableModes = []api.DomainMode{s.Domain.Mode}
 }
 
 func found(records ...int) change {
@@ -209,7 +210,16 @@ func goldenPageStates() map[string]*api.Setup {
 		"not-checked-yet": ns(tip("preflight-wildcard-unchecked"), tip("preflight-subdomains-unknown"),
 			func(s *api.Setup) { s.DNSProvider = "" }),
 
-		"nameservers-unreachable":     ns(broken(all, "", "", "nameservers-unreachable")),
+		"nameservers-unreachable": ns(broken(all, "", "", "nameservers-unreachable")),
+		"nameservers-stopped": cname(verified, five, func(s *api.Setup) {
+			p := api.DomainProblem{Severity: api.SeverityWarning, Responsible: api.ResponsibleCustomer}
+			addProblem(s, p, "nameservers-unreachable")
+			s.Domain.MailDoubt = api.DoubtFailure
+		}),
+		"records-replaced": ns(verified, conflict("MX 10 mail.initech.example."),
+			broken(all, api.FixOther, "MX 10 mail.initech.example.", "fixed-conflict-delegation-mx", "host", "send.initech.example")),
+		"first-record-as-cname":       ns(broken(0, api.FixType, "CNAME "+domainID+".ns1.p-dns.example.", "wrong-type-cname")),
+		"first-records-propagating":   ns(broken(all, api.FixWait, "", "record-not-on-all-nameservers")),
 		"records-gone":                ns(verified),
 		"records-gone-with-one-click": ns(verified, oneClick),
 		"repaired-and-propagating":    ns(verified, oneClick),

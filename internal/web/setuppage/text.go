@@ -10,6 +10,7 @@ import (
 
 	"authd/api"
 	"authd/internal/i18n"
+	"authd/internal/web/snippet"
 	"authd/internal/web/webui"
 )
 
@@ -42,6 +43,8 @@ func (v *setupView) headingCode() string {
 		return "verifying"
 	case status == api.StatusWaiting && doubt != api.DoubtRecord: // the customer can repair that now
 		return "rechecking"
+	case v.serversAreSilent():
+		return "no-answer"
 	case v.NumMisconfigured > 0, v.NumOtherTasks > 0:
 		return "misconfigured"
 	case v.countRows(statusPropagating) == v.NumRemaining():
@@ -61,8 +64,11 @@ func (v *setupView) LeadText() string {
 	if code := v.headingCode(); code != "" {
 		lead := v.lang.Text(code+"-lead", "platform", platform, "provider", v.ProviderName, "zone", v.Zone,
 			"domain", v.SendsAs)
-		if v.Domain.CanSendFromAll() && v.Domain.MailDoubt == "" {
+		switch {
+		case v.Domain.CanSendFromAll() && v.Domain.MailDoubt == "":
 			return v.lang.Text("can-send", "platform", platform) + " " + lead
+		case snippet.HasMailStopped(v.Setup) && code != "records-lost": // whose lead says so
+			return v.lang.Text("cannot-send", "platform", platform, "domain", v.SendsAs) + " " + lead
 		}
 		return lead
 	}
@@ -115,6 +121,8 @@ func (v *setupView) Summary() checkSummary {
 		s.Class = "good"
 	}
 	switch {
+	case v.serversAreSilent():
+		s.Text = v.lang.Text("no-answer")
 	case v.countRows(statusUnchecked) == len(v.Records):
 		s.Text = v.lang.Text(statusUnchecked)
 	case v.NumFound > 0 || v.NumMisconfigured > 0:
@@ -153,11 +161,21 @@ type languageLink struct{ Tag, Name, URL string }
 func (h *Handler) newPage(r *http.Request, brand api.Appearance, data any) page {
 	params := parsePageParams(r.URL.Query())
 	p := page{Page: webui.Page{Language: h.config.Language(r), Brand: brand, Now: h.config.Now()}, Data: data}
+	p.EmbeddingOrigin = h.config.Appearance().EmbeddingOrigin()
+	// Only the browser sets this header, and it shows the response only if the policy allows the parent
+	// page. A link therefore cannot make the page count as embedded.
+	p.IsEmbedded = p.EmbeddingOrigin != "" && r.Header.Get("Sec-Fetch-Dest") == "iframe"
 	for _, l := range h.config.Catalog.Languages {
 		params.Language = l.Tag
 		p.Languages = append(p.Languages, languageLink{l.Tag, l.Text("language"), setupPath(r, params)})
 	}
 	return p
+}
+
+// ShowsSetup reports whether p shows a domain's setup, as opposed to an error.
+func (p page) ShowsSetup() bool {
+	_, ok := p.Data.(*setupView)
+	return ok
 }
 
 // RichText is like T, but returns HTML in which domain names are highlighted, and values may wrap

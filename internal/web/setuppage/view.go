@@ -29,11 +29,7 @@ type setupView struct {
 	LinkSecret string
 	// ShareURL is the absolute URL of this page, for forwarding to a colleague.
 	ShareURL string
-	// FrameAncestorList holds the origins that may embed this page, separated by spaces.
-	FrameAncestorList string
-	// IsEmbedded is set if the page is loaded into a frame of one of those origins.
-	IsEmbedded bool
-	lang       *i18n.Language
+	lang     *i18n.Language
 	// hasJustReturned is set while the DNS provider may be publishing the records of one-click setup.
 	hasJustReturned bool
 
@@ -78,7 +74,8 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 	v.ProviderName = cmp.Or(s.DNSProvider, l.Text("provider"))
 	v.addModeChoices()
 	v.addRecordRows()
-	if v.Mode == modeDelegated && v.NumFound == 0 {
+	// After the verification, the mode and the name are fixed, and the customer needs the records.
+	if v.Mode == modeDelegated && v.NumFound == 0 && s.Domain.VerifiedAt == nil {
 		v.Conflicts = delegationConflicts(s, l)
 	}
 	return v
@@ -116,10 +113,17 @@ func (v *setupView) OneClickHost() string {
 	return u.Hostname()
 }
 
-// HasConflict reports whether existing records occupy a required name. Another setup mode may avoid
-// the conflict.
-func (v *setupView) HasConflict() bool {
-	return v.countRows(statusConflict) > 0
+// HasDeclined reports whether the customer has canceled one-click setup, and no record has arrived.
+func (v *setupView) HasDeclined() bool {
+	return v.Params.Declined && v.countRows(statusMissing)+v.countRows(statusUnchecked) == len(v.Records)
+}
+
+// serversAreSilent reports whether none of the customer's name servers answers. The status of each
+// record is then that of an earlier check.
+func (v *setupView) serversAreSilent() bool { return slices.ContainsFunc(v.Domain.Problems, isSilence) }
+
+func isSilence(p api.DomainProblem) bool {
+	return p.Code == api.ProblemNameserversUnreachable && p.Record == ""
 }
 
 // IsWaiting reports whether the customer can only wait.
@@ -198,6 +202,11 @@ func (v *setupView) ShowsModeChoicesFirst() bool {
 	return len(v.ModeChoices) > 0 && cannotDelegate && !v.HasStarted()
 }
 
+// ShowsModeChoicesLast reports whether the mode choices follow the records.
+func (v *setupView) ShowsModeChoicesLast() bool {
+	return len(v.ModeChoices) > 0 && !v.ShowsModeChoicesFirst()
+}
+
 // CanChoose reports whether the page offers the given setup mode.
 func (v *setupView) CanChoose(mode string) bool {
 	return slices.ContainsFunc(v.ModeChoices, func(choice modeChoice) bool { return choice.Mode == mode })
@@ -234,7 +243,7 @@ func (v *setupView) DelegatesWholeDomain() bool {
 
 // KeepsOtherRecords reports whether the setup is known not to affect the customer's other records.
 func (v *setupView) KeepsOtherRecords() bool {
-	return !slices.ContainsFunc(v.Domain.Problems, api.DomainProblem.IsAboutExistingRecords)
+	return len(v.Setup.Conflicts) == 0 && !slices.ContainsFunc(v.Domain.Problems, api.DomainProblem.IsAboutExistingRecords)
 }
 
 // Tips returns the tips that belong in the given place on the page.

@@ -1,31 +1,37 @@
-// Messages to a platform's page that embeds the setup page in a frame.
+// The setup page's language menu, and its messages to a platform's page that embeds it in a frame.
 // This file is appended to the shared script of package webui.
 //
-//   body[data-ancestors]  the origins that may embed this page and receive its messages
+//   body[data-parent]     the origin that may embed this page and receive its messages
 //   main[data-done]       setup is complete
 //   a[data-close]         ends the setup; the link is followed unless the parent page closes the frame
 
-// The browser delivers a message only if its target origin matches the parent's, so it is safe to
-// post to all allowed origins. Some browsers expose the actual one in ancestorOrigins.
-const parentOrigins = parent === window ? [] : (document.body.dataset.ancestors?.split(" ") ?? [])
-  .filter((origin) => origin === (location.ancestorOrigins?.[0] ?? origin));
+const parentOrigin = parent === window ? undefined : document.body.dataset.parent;
 
 function postToParent(message) {
-  for (const origin of parentOrigins) parent.postMessage(message, origin);
+  if (parentOrigin) parent.postMessage(message, parentOrigin);
 }
+
+// Escape closes the innermost thing that is open.
+document.addEventListener("keydown", (event) => {
+  if (event.key !== "Escape") return;
+  const menu = document.querySelector(".languages[open]");
+  if (!menu) return postToParent({ type: "authd:closed" });
+  event.preventDefault();
+  menu.open = false;
+  menu.querySelector("summary").focus();
+});
 
 function postIfDone() {
   if (document.querySelector("main[data-done]")) postToParent({ type: "authd:done" });
 }
 
-if (parentOrigins.length) {
+if (parentOrigin) {
   new ResizeObserver(() => {
     const height = Math.ceil(document.documentElement.getBoundingClientRect().height);
     if (height) postToParent({ type: "authd:height", height }); // 0 means that the frame is hidden and must keep its last height
   }).observe(document.documentElement);
   postIfDone();
   document.addEventListener("viewchange", postIfDone);
-  document.addEventListener("keydown", (event) => { if (event.key === "Escape") postToParent({ type: "authd:closed" }); });
   document.addEventListener("click", (event) => {
     const link = event.target.closest("[data-close]");
     if (!link) return;
