@@ -104,7 +104,8 @@ func (s *keyStore) getWithHosts(ctx context.Context, q keyQuery) (*keySet, time.
 	if err != nil {
 		return nil, 0, err
 	}
-	if f := s.startRefresh(set); f != nil && wait(ctx, s.hostsTimeout, f.done) && f.err == nil && f.result.hasSameKeys(set) {
+	f := s.startRefresh(set)
+	if f != nil && wait(ctx, s.hostsTimeout, f.done) && f.err == nil && f.result.hasSameKeys(set) {
 		set = f.result
 	}
 	return set, age, nil

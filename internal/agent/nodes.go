@@ -193,7 +193,9 @@ func (fc *failoverClient) SignDigest(ctx context.Context, in api.SignRequest) (a
 }
 
 // CheckAlignment calls [api.Client.CheckAlignment].
-func (fc *failoverClient) CheckAlignment(ctx context.Context, tenant, from, mailFrom string) (api.AlignmentResponse, error) {
+func (fc *failoverClient) CheckAlignment(
+	ctx context.Context, tenant, from, mailFrom string,
+) (api.AlignmentResponse, error) {
 	return fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) (api.AlignmentResponse, error) {
 		return c.CheckAlignment(ctx, tenant, from, mailFrom)
 	})

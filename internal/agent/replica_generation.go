@@ -94,7 +94,9 @@ func (r *replica) openGeneration(path string) (*generation, error) {
 			return g.transact(g.db.Update, (*replicaTx).createBuckets)
 		}
 		key := []byte(positionBucket)
-		return g.transact(g.db.View, func(tx *replicaTx) { must(g.unseal(key, tx.bucket(positionBucket).Get(key), position)) })
+		return g.transact(g.db.View, func(tx *replicaTx) {
+			must(g.unseal(key, tx.bucket(positionBucket).Get(key), position))
+		})
 	})
 	if err != nil && g.db != nil {
 		go g.db.Close()

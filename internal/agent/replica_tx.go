@@ -39,9 +39,9 @@ func (tx *replicaTx) setPosition(p feedPosition) {
 // listQueries returns up to limit queries of a bucket whose keys have a prefix, beginning at the key start.
 func (tx *replicaTx) listQueries(bucket string, start, prefix []byte, limit int) (list []keyQuery) {
 	c := tx.bucket(bucket).Cursor()
-	for key, value := c.Seek(start); key != nil && bytes.HasPrefix(key, prefix) && len(list) < limit; key, value = c.Next() {
+	for k, v := c.Seek(start); k != nil && bytes.HasPrefix(k, prefix) && len(list) < limit; k, v = c.Next() {
 		var set struct{ Query keyQuery }
-		must(tx.unseal(key, value, &set))
+		must(tx.unseal(k, v, &set))
 		list = append(list, set.Query)
 	}
 	return list

@@ -45,7 +45,8 @@ func (f *facts) publishedAddresses(m cluster.MemberStatus) []netip.Addr {
 
 // mayBeSilent reports whether no node is known to answer DNS at ip.
 func (f *facts) mayBeSilent(ip netip.Addr) bool {
-	return !slices.ContainsFunc(f.members, func(m cluster.MemberStatus) bool { return m.ServingDNS && f.hasAddress(m, ip) })
+	answers := func(m cluster.MemberStatus) bool { return m.ServingDNS && f.hasAddress(m, ip) }
+	return !slices.ContainsFunc(f.members, answers)
 }
 
 // usableNodes returns the working nodes that have a public address, in the order in which they

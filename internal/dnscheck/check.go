@@ -232,8 +232,8 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 
 // CheckQuick reports whether the leader can skip a full [Check], which would probably change only
 // advice. It asks one server for each record and From name, and compares the results with the
-// stored ones. For a domain that is not verified, it ignores the From names and their policy. It returns false if it
-// finds a key or NS record of such a domain, because only a full check can verify it.
+// stored ones. For a domain that is not verified, it ignores the From names and their policy. It
+// returns false if it finds a key or NS record of such a domain, because only a full check can verify it.
 func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
 	c := newChecker(prober, st, d)
 	c.serversPerZone = 1
@@ -246,7 +246,8 @@ func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Dom
 		return !slices.ContainsFunc(c.records, isFound) && !slices.ContainsFunc(c.recordFindings(), d.Health().Differs)
 	}
 	policyFindings, _ := c.checkPolicy(ctx)
-	return !slices.ContainsFunc(slices.Concat(c.recordFindings(), c.checkFromNames(ctx), policyFindings), d.Health().Differs)
+	findings := slices.Concat(c.recordFindings(), c.checkFromNames(ctx), policyFindings)
+	return !slices.ContainsFunc(findings, d.Health().Differs)
 }
 
 // recordFindings returns the findings about the name servers, which have answered, and the records.

@@ -259,7 +259,8 @@ func (c *checker) adviseMissingDMARC(ctx context.Context, n dnsdata.Name) health
 	}
 	c.noteDMARCLocation(ctx, n)
 	// If _dmarc is delegated, a CNAME record cannot be added at that zone's apex.
-	if offered := c.st.OfferedDMARCTarget(c.domain); offered != "" && c.isNoDataOrNXDomain(q) && c.traces[q].Zone != q.Name {
+	offered := c.st.OfferedDMARCTarget(c.domain)
+	if offered != "" && c.isNoDataOrNXDomain(q) && c.traces[q].Zone != q.Name {
 		return newAdvice("dmarc-missing-with-reporting", "zone", n.Host(), "name", name,
 			"value", formatTargetForProvider(offered.String(), c.zoneServers()))
 	}

@@ -528,7 +528,7 @@ func NormalizeHostInput(text string) string {
 	}
 	if a, err := mail.ParseAddress(text); err == nil { // also accepts a display name
 		text = a.Address
-	} else if _, rest, ok := strings.CutLast(text, "<"); ok && strings.Count(text, "@") == 1 && strings.Contains(rest, "@") {
+	} else if _, rest, _ := strings.CutLast(text, "<"); strings.Count(text, "@") == 1 && strings.Contains(rest, "@") {
 		text = strings.TrimSuffix(rest, ">") // Mail clients show a name such as "Doe, Jane" without quotes.
 	}
 	if _, rest, ok := strings.Cut(text, "://"); ok {

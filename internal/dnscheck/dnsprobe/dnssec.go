@@ -201,7 +201,9 @@ func (p *Prober) NSECDenialTTL(
 
 // queryWithSignatures asks the servers of the zone at apex for the NS records of name, with the DO
 // bit. It returns nil if none answers. An error means that the query could not be sent.
-func (p *Prober) queryWithSignatures(ctx context.Context, requester Requester, apex, name dnsdata.Name) (*dns.Msg, error) {
+func (p *Prober) queryWithSignatures(
+	ctx context.Context, requester Requester, apex, name dnsdata.Name,
+) (*dns.Msg, error) {
 	ctx, budget, release := ensureBudget(ctx)
 	defer release()
 	z, err := p.enclosingZone(ctx, apex)
