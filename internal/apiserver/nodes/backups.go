@@ -138,7 +138,7 @@ const (
 // a routine election does not fail a backup.
 func (a *API) awaitCurrentData(ctx context.Context) bool {
 	req := request.FromContext(ctx)
-	if req.Condition.NoLeader {
+	if req.Condition.NoLeader || req.Condition.Lagging {
 		ctx, cancel := context.WithTimeout(ctx, electionWaitTimeout)
 		defer cancel()
 		for !a.Node.TryCatchUp(ctx) && ctx.Err() == nil {

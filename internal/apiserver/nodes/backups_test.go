@@ -55,6 +55,23 @@ func TestBackupOfStaleNodeIsNotRecorded(t *testing.T) {
 	}
 }
 
+// A follower whose leader has just died still names that leader, and only fails to catch up.
+func TestBackupWaitsForElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		env := servertest.New(t)
+		env.Configure(func(c *apiserver.Config) { c.BackupHistory = &fakeBackupHistory{} })
+		env.Lag = time.Second
+		electedAt := time.Now().Add(time.Second)
+		env.OnTryCatchUp = func() {
+			if time.Now().After(electedAt) {
+				env.Lag = 0
+			}
+		}
+		env.MustDo(http.StatusOK, "GET", "/v1/cluster/backup", "")
+		env.MustDo(http.StatusNoContent, "POST", "/v1/cluster/backup/confirm", "")
+	})
+}
+
 // Between a download and its confirmation, the KEK can be replaced and another download can start.
 // The first backup still needs the old KEK.
 func TestBackupRecordsKEKVersionOfDownload(t *testing.T) {
