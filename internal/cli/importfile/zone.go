@@ -223,18 +223,15 @@ func (p *zoneParser) addRecord(line int, rr dns.RR) error {
 }
 
 // checkDottedTargets refuses the targets that may be full names without their final dot. A target such
-// as web.eu counts as relative only if the file has records at or below eu.
+// as web.eu counts as relative only if the file has records at that name.
 func (p *zoneParser) checkDottedTargets() {
 	exists := map[dnsdata.Name]bool{}
 	for key := range p.indexes {
-		for name := range key.Name.Suffixes() {
-			exists[name] = true
-		}
+		exists[key.Name] = true
 	}
 	for _, t := range p.dottedTargets {
-		labels := dns.SplitDomainName(t.text)
 		origin := strings.TrimPrefix(t.origin, ".") // the root has no label
-		if top, err := dnsdata.ParseName(labels[len(labels)-1] + "." + origin); err != nil || !exists[top] {
+		if name, err := dnsdata.ParseName(t.text + "." + origin); err != nil || !exists[name] {
 			p.BadLines = append(p.BadLines, BadLine{t.line, fmt.Sprintf("%s may be a full name or a relative one: "+
 				`write "%[1]s.", with the final dot, or "%[1]s.%s"`, Truncate(t.text), origin)})
 		}

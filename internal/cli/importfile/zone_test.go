@@ -78,6 +78,7 @@ var errorByBadZoneFileTail = map[string]string{
 	"(b A 192.0.2.2)":                         "parenthesis before the owner",
 	"img.Old.test A 192.0.2.2":                `img.Old.test.old.test. has the zone's name twice: write "img.Old.test."`,
 	"old.test A 192.0.2.2":                    `write "old.test.", with the final dot`,
+	"app CNAME shop.vendor.app":               `write "shop.vendor.app.", with the final dot`,
 	"b MX 10 mx.old.test":                     `write "mx.old.test.", with the final dot`,
 	"b CNAME shops.vendor.example":            `write "shops.vendor.example.", with the final dot, or "shops.vendor.example.old.test."`,
 	"b.new.test. A 192.0.2.2":                 "is outside old.test.",
