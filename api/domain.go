@@ -69,7 +69,7 @@ type Domain struct {
 	State          DomainState     `json:"state" enum:"pending,verified,lost,deleting" doc:"Ownership. pending: the customer's records have never been found. verified: they prove that the tenant may use the name. lost: they have been missing for three days, or point to another tenant's domain. deleting: the domain can be restored until delete_at."`
 	Status         DomainStatus    `json:"status" enum:"ready,waiting,needs_operator,needs_customer" doc:"Who must act, according to the problems that are not tips. The customer comes before the operator, unless the tenant is suspended and needs_repair is false. waiting: the problems end by themselves. ready: there are none."`
 	CanSend        bool            `json:"can_send" doc:"Whether mail can be sent from at least one of the From domains. A blocking problem names any other."`
-	MailDoubt      MailDoubt       `json:"mail_doubt,omitempty" enum:"delay,record,failure" doc:"Why mail may fail even if the sender request approves it. delay: only a wait for a key, a check or caches. record: a record looks broken, and awaits its second check. failure: any other of the problems. Omitted if there is no doubt."`
+	MailDoubt      MailDoubt       `json:"mail_doubt,omitempty" enum:"delay,record,failure" doc:"Why mail may fail even if GET /v1/tenants/{tenant}/senders/{domain} says send. delay: only a wait for a key, a check or caches. record: a record looks broken, and awaits its second check. failure: any other of the problems. Omitted if there is no doubt."`
 	NeedsRepair    bool            `json:"needs_repair" doc:"Whether the customer must repair something that broke after verification, or delete a stolen key. An unfinished setup or import does not set it. It clears with the repair."`
 	FromDomains    []string        `json:"from_domains" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The domain signs only for these and its own name."`
 	DMARCPolicy    string          `json:"dmarc_policy"`
@@ -356,7 +356,8 @@ func (c *Client) ChooseHosts(
 	return c.write[Domain](ctx, http.MethodPatch, v1Path("domains", domain, "hosts"), hosts, options)
 }
 
-// A DomainFilter selects domains for a list. Fields with zero values are ignored.
+// A DomainFilter selects domains for a list. Fields with zero values are ignored, so check that
+// Tenant is not empty before you show a list to a customer.
 type DomainFilter struct {
 	// Query searches by ID or by any part of a name, and selects only the best matches.
 	Query string
