@@ -602,7 +602,7 @@ func (g *commandGenerator) rotationCommand(st State) Command {
 		return AdvanceRotations{}
 	case len(st.Rotations()) > 0 && g.oneIn("cancel", 4):
 		return CancelRotation{rapid.SampledFrom(st.Rotations()).Draw(g.t, "rotation").ID}
-	case slices.ContainsFunc(st.Rotations(), st.AwaitsRevocation) && g.oneIn("confirm", 3):
+	case st.StoresEmergencyEnds() && slices.ContainsFunc(st.Rotations(), st.AwaitsRevocation) && g.oneIn("confirm", 3):
 		return ConfirmRevocation{rapid.SampledFrom(st.Rotations()).Draw(g.t, "rotation").ID}
 	case g.oneIn("request", 4):
 		return RequestRotation{id}

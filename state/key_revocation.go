@@ -30,5 +30,5 @@ func (w *writer) confirmRevocation(c ConfirmRevocation) Result {
 
 // AwaitsRevocation reports whether r is an emergency that has finished, and needs [ConfirmRevocation].
 func (st State) AwaitsRevocation(r *Rotation) bool {
-	return r.IsEmergency() && r.FinishedAt != 0 && !r.Revoked && !st.version5StoresNoEnd()
+	return r.IsEmergency() && r.FinishedAt != 0 && !r.Revoked && !st.version5HasFollowed(r)
 }

@@ -290,7 +290,7 @@ func (w *writer) closeRequests(d *Domain) {
 			if !isSkipped && !w.hasGoodKey(d, d.neededRing()) {
 				w.rotations.edit(order.ID).Counts.NeedCustomer++
 			}
-			if d.LeakCachedUntil > max(w.time, order.CachedUntil) && !w.version5StoresNoEnd() {
+			if d.LeakCachedUntil > max(w.time, order.CachedUntil) && w.StoresEmergencyEnds() {
 				w.rotations.edit(order.ID).CachedUntil = d.LeakCachedUntil
 			}
 			return true

@@ -25,21 +25,27 @@ func (st State) version5RemembersUse() bool { return st.storageVersion() < 6 }
 // [Progress.NeedCustomer].
 func (st State) version5CountsPurgedAsStuck() bool { return st.storageVersion() < 6 }
 
-// version5StoresNoEnd reports whether a [Rotation] lacks Revoked and CachedUntil.
-func (st State) version5StoresNoEnd() bool { return st.storageVersion() < 6 }
+// StoresEmergencyEnds reports whether a [Rotation] has Revoked and CachedUntil. If not, the leader
+// records a watermark in place of [ConfirmRevocation].
+func (st State) StoresEmergencyEnds() bool { return st.storageVersion() >= 6 }
+
+// version5HasFollowed reports whether the watermark has passed the planned revocation of r's keys.
+// A restore, for which all nodes stop, clears the watermark.
+func (st State) version5HasFollowed(r *Rotation) bool {
+	upTo := st.watermarks.Servers.UpTo()
+	return !st.StoresEmergencyEnds() && (upTo == 0 || upTo > st.KeyTimeAt(r.FinishedAt)+st.KeyTiming().Grace+1)
+}
 
 // version5AssumesRevocation estimates [Rotation.Revoked]. Any key that awaits its revocation counts,
-// unless a later emergency explains it, and so does a server that has not followed since r began.
+// unless a later emergency explains it.
 func (st State) version5AssumesRevocation(r *Rotation) bool {
-	if !st.version5StoresNoEnd() || r.FinishedAt == 0 {
+	if r.FinishedAt == 0 || !st.version5HasFollowed(r) {
 		return false
 	}
 	until := st.goneFromCaches(r.FinishedAt + int64(st.KeyTiming().Grace) + 1)
 	isLater := func(other *Rotation) bool { return other.IsEmergency() && other.StartedAt >= until }
 	isOnTime := st.indexes[indexByKeyExposure].Len() == 0 && st.leaksCachedUntil <= max(until, st.time)
-	upTo := st.watermarks.Servers.UpTo() // 0 after a restore
-	haveFollowed := !st.watermarks.ServersBehind() || upTo == 0 || upTo >= r.Before
-	return haveFollowed && (isOnTime || slices.ContainsFunc(st.rotations, isLater))
+	return isOnTime || slices.ContainsFunc(st.rotations, isLater)
 }
 
 // version5StoreEnds keeps the emergencies that are over from beginning again with a raise.

@@ -396,10 +396,8 @@ func TestRaiseKeepsEndOfEmergency(t *testing.T) {
 				t.Errorf("%d s after the start, %s: IsRevoking(%+v) = %t, want %t", wait, when, r, got, !wantOver)
 			}
 		}
+		f.mustApply(RecordWatermarks{Servers: keys.Never})
 		check("before the raise", wantOver)
-		if f.st.AwaitsRevocation(f.st.Rotations()[0]) {
-			t.Error("AwaitsRevocation() = true at version 5, want false")
-		}
 		f.mustApply(SetStorageVersion{StorageVersion{Number: 6}})
 		f.runFor(3 * hour)
 		check("hours after the raise", wantOver)

@@ -21,7 +21,11 @@ func (f *facts) stolenKeyAdvice(kind api.IssueKind) string {
 		return ""
 	}
 	mayBeServed := func(r *state.Rotation) bool {
-		return r.IsEmergency() && (!f.st.KeyStatus().IsRevoked(r) || len(f.st.Nodes().DownNodes()) > 0)
+		isRevoked := f.st.KeyStatus().IsRevoked(r)
+		if r.FinishedAt == 0 { // it may wait only for pasted copies, and for months
+			isRevoked = f.st.KeyStatus().LeaksEndedBy(int64(f.st.Watermarks().Servers.UpTo()))
+		}
+		return r.IsEmergency() && (!isRevoked || len(f.st.Nodes().DownNodes()) > 0)
 	}
 	if !slices.ContainsFunc(f.st.Rotations(), mayBeServed) {
 		return ""

@@ -58,8 +58,12 @@ func (k *keyTest) CheckServed(context.Context, cluster.Member, state.State) erro
 }
 
 func withKeyJobs(t *testing.T, test func(*testing.T, *keyTest)) {
+	withKeyJobsAt(t, state.MaxStorageVersion, test)
+}
+
+func withKeyJobsAt(t *testing.T, version uint16, test func(*testing.T, *keyTest)) {
 	synctest.Test(t, func(t *testing.T) {
-		l, n := newTestLeader(t, func(*Config) {})
+		l, n := newTestLeaderAt(t, version, func(*Config) {})
 		n.changeSignalInterval = time.Second / 4
 		spec := platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all"}
 		spec.RotationPolicy = keys.DefaultPolicy()
@@ -454,5 +458,25 @@ func TestIsReplacingLeakedKey(t *testing.T) {
 		if got := isReplacingLeakedKey(state.Ring{Ring: tt.ring}); got != tt.want {
 			t.Errorf("isReplacingLeakedKey(%+v) = %t, want %t", tt.ring, got, tt.want)
 		}
+	}
+}
+
+// Version 5 stores no end, but its emergencies must not finish early either.
+func TestEmergencyWaitsForNodeThatMissesOnlyTheRevocation(t *testing.T) {
+	for _, version := range []uint16{5, state.MaxStorageVersion} {
+		withKeyJobsAt(t, version, func(t *testing.T, k *keyTest) {
+			k.add("acme")
+			time.Sleep(3 * time.Hour)
+			k.startEmergency()
+			time.Sleep(time.Minute)
+			for _, isDown := range []bool{true, false} {
+				k.nodeDown.Store(isDown)
+				time.Sleep(3 * time.Hour)
+				st := k.State()
+				if got := st.KeyStatus().IsRevoking(st.Rotations()[0], time.Now().Unix()); got != isDown {
+					t.Errorf("version %d, node down = %t: IsRevoking() = %t", version, isDown, got)
+				}
+			}
+		})
 	}
 }

@@ -72,10 +72,14 @@ func (n *fakeNode) apply(commands ...state.Command) {
 // newTestLeader returns a Leader with a term whose jobs are not running, and its node. The state
 // has the platform zone p-dns.test with the name servers ns1 and ns2.
 func newTestLeader(t testing.TB, configure func(*Config)) (*Leader, *fakeNode) {
+	return newTestLeaderAt(t, state.MaxStorageVersion, configure)
+}
+
+func newTestLeaderAt(t testing.TB, version uint16, configure func(*Config)) (*Leader, *fakeNode) {
 	t.Helper()
 	n := &fakeNode{t: t, st: state.Empty()}
 	n.apply(
-		state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}},
+		state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: version}},
 		state.SetSettings{Settings: state.Settings{ClusterID: "test"}},
 		platform.PutZone{Apex: parseName(t, "p-dns.test."), Contact: parseName(t, "hostmaster.p-dns.test.")},
 		platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.53")}},

@@ -48,8 +48,11 @@ func (j *revocationJob) confirm(st state.State) time.Duration {
 		switch at := j.revokedAt[r.ID]; {
 		case at == st.KeyTime():
 			j.propose(keyActor, state.RecordWatermarks{}) // a tick; see [watermarkJob]
-		case at < upTo && !j.secondaryMonitor.rejectsRevocation(st, r):
+		case at >= upTo || j.secondaryMonitor.rejectsRevocation(st, r):
+		case st.StoresEmergencyEnds():
 			j.propose(keyActor, state.ConfirmRevocation{Rotation: r.ID})
+		default:
+			j.propose(keyActor, state.RecordWatermarks{Servers: upTo})
 		}
 	}
 	return revocationCheckInterval

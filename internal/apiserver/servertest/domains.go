@@ -34,7 +34,7 @@ func (e *Env) RunKeyJobs() {
 			}
 		}
 		for _, r := range st.Rotations() {
-			if st.AwaitsRevocation(r) && st.KeyStatus().HasRevokedKeys(r) {
+			if st.StoresEmergencyEnds() && st.AwaitsRevocation(r) && st.KeyStatus().HasRevokedKeys(r) {
 				e.MustApply(state.ConfirmRevocation{Rotation: r.ID})
 			}
 		}
