@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"cmp"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -195,7 +196,7 @@ func (l *issueList) anyServerAnswers() bool {
 	}
 	for s := range config.PublicServers() {
 		nodes := slices.DeleteFunc(slices.Clone(l.members), func(m cluster.MemberStatus) bool {
-			return !slices.Contains(s.Addresses, m.PeerIP())
+			return !slices.ContainsFunc(s.Addresses, func(ip netip.Addr) bool { return l.hasAddress(m, ip) })
 		})
 		if len(nodes) == 0 {
 			nodes = l.members // with NAT or anycast, any node may be behind the address
