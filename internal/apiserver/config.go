@@ -14,7 +14,9 @@ import (
 	"authd/internal/apiserver/events"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/nodes"
+	"authd/internal/apiserver/platform"
 	"authd/internal/apiserver/setup"
+	"authd/internal/apiserver/signing"
 	"authd/internal/cmdenv"
 	"authd/internal/dnscheck"
 	"authd/internal/i18n"
@@ -22,24 +24,17 @@ import (
 	"authd/keys"
 	"authd/state"
 	"authd/zone"
-	"authd/zone/dnsdata"
 )
 
 // Replica is the subset of [cluster.Node] that the API uses. The methods are documented there.
 type Replica interface {
 	nodes.Node
-	State() state.State
+	signing.Replica
 	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
-	WaitApplied(ctx context.Context, index uint64) error
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
-	LastCaughtUp() time.Time
-	CatchUp(ctx context.Context) error
 	Condition() cluster.Condition
-	APIEndpoints() []cluster.APIEndpoint
-	RecordSigner(c cluster.SignerContact)
 	RecordTokenUse(id string, at int64)
 	Issues() []cluster.Issue
-	Stats() cluster.Stats
 }
 
 // A PropagationWaiter waits until the serving nodes serve a change. It is implemented by
@@ -65,10 +60,9 @@ type DigestSigner interface {
 // Leader is the subset of [leader.Leader] that the API uses. The methods are documented there.
 type Leader interface {
 	domains.Leader
-	CheckParent(ctx context.Context, apex dnsdata.Name) leader.ParentCheck
+	platform.Leader
 	PropagationWait() time.Duration
 	DNSCheckStats() leader.DNSCheckStats
-	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)
 	RecentWebhookAttempts(ctx context.Context, webhook string) ([]api.WebhookAttempt, bool)
 }
 

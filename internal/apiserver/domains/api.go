@@ -29,8 +29,6 @@ import (
 type Replica interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
-	Leader() string
-	Condition() cluster.Condition
 	LastCaughtUp() time.Time
 }
 

@@ -11,17 +11,15 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// An alignmentHandler tells mail servers whether a tenant's message would pass DMARC as another
-// tenant.
-type alignmentHandler struct{}
-
-func (h *alignmentHandler) Register(routes *request.Routes) {
+// registerAlignment adds the operation that tells mail servers whether a tenant's message would pass
+// DMARC as another tenant.
+func registerAlignment(routes *request.Routes) {
 	routes.Register(request.Op("check-alignment", "GET /v1/alignment",
 		"Check whether a tenant may send a message with these sender domains",
 		"Tenants share SPF addresses, so an unsigned message can pass DMARC as another customer. Call this before",
 		"you accept a tenant's message, and defer the message if no node responds. The domains of all tenants are",
 		"protected, even if the token is limited to one tenant.",
-	), h.checkAlignment)
+	), checkAlignment)
 }
 
 type alignmentQuery struct {
@@ -30,9 +28,7 @@ type alignmentQuery struct {
 	MailFrom string `query:"mail_from" maxLength:"1024" doc:"The address in MAIL FROM. Omit it for the null sender. With only a domain, other tenants' fallback addresses are not detected."`
 }
 
-func (h *alignmentHandler) checkAlignment(
-	ctx context.Context, in *alignmentQuery,
-) (*struct{ Body api.AlignmentResponse }, error) {
+func checkAlignment(ctx context.Context, in *alignmentQuery) (*struct{ Body api.AlignmentResponse }, error) {
 	var mail state.DMARCIdentifiers
 	var err error
 	fromDomain := in.From

@@ -4,7 +4,7 @@
 //
 //   - keyHandler serves the signing keys of a From: domain, in the format of HashiCorp Vault. It
 //     keeps decrypted keys in a keyCache.
-//   - alignmentHandler tells mail servers whether a tenant may use a message's sender domains.
+//   - checkAlignment tells mail servers whether a tenant may use a message's sender domains.
 //   - signatureHandler signs digests for mail servers that hold no keys.
 //   - keyFeedHandler announces changes to signing keys, and can carry the keys.
 //
@@ -57,7 +57,7 @@ func (a *API) Register(routes *request.Routes) {
 	keyServer.Register(routes)
 	(&signatureHandler{keyHandler: keyServer}).Register(routes)
 	(&keyFeedHandler{keyServer}).Register(routes)
-	new(alignmentHandler).Register(routes)
+	registerAlignment(routes)
 }
 
 // maxUnrefinedAge is the age, in seconds, up to which a better estimate is not worth its cost.
