@@ -119,7 +119,6 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		a.filter.signatureLifetime = time.Duration(c.Milter.SignatureLifetime)
 		a.filter.signForwardedMail = c.Milter.SignForwardedMail
 		a.filter.writeReport = a.handler.writeReport
-		a.handler.unsigned = &a.filter.unsigned
 		a.nodes.unsigned = &a.filter.unsigned
 		a.filter.trustedNetworks, err = c.Milter.parseNetworks()
 	}

@@ -142,18 +142,18 @@ func certificateHint(err *tls.CertificateVerificationError) string {
 // results to w. The message is never delivered.
 func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (problems []Problem, err error) {
 	i := slices.IndexFunc(domains, func(d api.FromDomainKeys) bool { return len(d.Selectors) > 0 })
+	if i < 0 {
+		return nil, nil
+	}
+	from := domains[i].From
 	for _, address := range c.Listen {
-		if i < 0 {
-			break
-		}
-		keys, signErr := signTestMessage(address, domains[i].From)
-		result := fmt.Sprintf("%s signed a test message from %s with %s",
-			address, domains[i].From, strings.Join(keys, " "))
-		if signErr != nil {
-			problems = append(problems, Problem{Subject: "milter " + address, Err: signErr})
+		keys, err := signTestMessage(address, from)
+		if err != nil {
+			problems = append(problems, Problem{Subject: "milter " + address, Err: err})
 			continue
 		}
-		if _, err := fmt.Fprintln(w, result); err != nil {
+		_, err = fmt.Fprintf(w, "%s signed a test message from %s with %s\n", address, from, strings.Join(keys, " "))
+		if err != nil {
 			return problems, err
 		}
 	}

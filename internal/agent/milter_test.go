@@ -45,7 +45,8 @@ func startMilter(t testing.TB, configure func(*validatingMilterListener)) *milte
 	env.filter.trustedNetworks = []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}
 	env.mailFrom = "bounces@" + sampleFromDomain
 	s.milterFilter = env.filter
-	env.filter.writeReport = (&vaultHandler{settingsHash: "old", unsigned: &env.filter.unsigned}).writeReport
+	reporting := &keyStore{nodes: &failoverClient{unsigned: &env.filter.unsigned}}
+	env.filter.writeReport = (&vaultHandler{store: reporting, settingsHash: "old"}).writeReport
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -40,11 +40,11 @@ var (
 
 // writeReport writes the report that r asks for.
 func (h *vaultHandler) writeReport(w io.Writer, r *http.Request) error {
-	out := report{SettingsHash: h.settingsHash, AcceptsToken: h.isAuthorized(r)}
-	if h.unsigned != nil {
-		out.Unsigned = h.unsigned.listRecent()
-	}
-	return json.NewEncoder(w).Encode(out)
+	return json.NewEncoder(w).Encode(report{
+		SettingsHash: h.settingsHash,
+		AcceptsToken: h.isAuthorized(r),
+		Unsigned:     h.store.nodes.unsigned.listRecent(),
+	})
 }
 
 // serveReport answers an HTTP request that has arrived at the milter's address.

@@ -26,8 +26,7 @@ type vaultHandler struct {
 	// mailServerTokenHash is the SHA-256 hash of the token that clients must send, or nil if none
 	// is configured. Keys are then served only on Unix sockets, with any token.
 	mailServerTokenHash []byte
-	settingsHash        string           // see [config.hash]
-	unsigned            *unsignedCounter // the milter's, or nil
+	settingsHash        string // see [config.hash]
 
 	numUnavailableReplies atomic.Uint64 // replies without keys because no node answered or accepted the token
 }
