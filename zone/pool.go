@@ -44,7 +44,6 @@ func (mx MX) String() string { return fmt.Sprintf("%d %s", mx.Preference, mx.Hos
 // A Pool holds the wire-format RRsets that the domains of a pool share, as returned by
 // [RenderPool]. It is immutable.
 type Pool struct {
-	number uint32
 	serial uint32
 	targetRRsets
 	replyMX, dmarc wireRRset
@@ -59,7 +58,7 @@ type targetRRsets struct {
 
 // RenderPool validates and compiles the plan of a pool.
 func RenderPool(p PoolPlan) (*Pool, error) {
-	out := &Pool{number: p.Number, serial: p.Serial}
+	out := &Pool{serial: p.Serial}
 	steps := []func(*PoolPlan) error{
 		out.renderSPF, out.renderMX, out.renderTrackingHost, out.renderCAA, out.renderDMARC,
 	}

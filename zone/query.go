@@ -9,7 +9,6 @@ import (
 
 // A parsedQuery holds the fields of a DNS query that the server uses. Its slices alias the message.
 type parsedQuery struct {
-	id               uint16
 	opcode           uint8
 	recursionDesired bool // copied to the reply (RFC 1035, section 4.1.1)
 
@@ -113,7 +112,6 @@ func (q *parsedQuery) parse(message []byte) queryVerdict {
 	if len(message) < headerSize || message[2]&0x80 != 0 {
 		return verdictDrop // too short to answer, or a response, where replying could start a loop
 	}
-	q.id = binary.BigEndian.Uint16(message)
 	q.opcode = message[2] >> 3 & 0x0f
 	q.recursionDesired = message[2]&0x01 != 0
 	if q.opcode != opcodeQuery {

@@ -63,9 +63,9 @@ func compareParsers(message []byte) string {
 	if got == verdictDrop || m == nil {
 		return ""
 	}
-	if q.id != m.Id || q.recursionDesired != m.RecursionDesired || int(q.opcode) != m.Opcode {
-		return fmt.Sprintf("header id %d rd %t opcode %d, want %s",
-			q.id, q.recursionDesired, q.opcode, m.MsgHdr.String())
+	if q.recursionDesired != m.RecursionDesired || int(q.opcode) != m.Opcode {
+		return fmt.Sprintf("header rd %t opcode %d, want %s",
+			q.recursionDesired, q.opcode, m.MsgHdr.String())
 	}
 	if got == verdictNotImplemented && q.opcode != opcodeQuery || got == verdictMalformed {
 		return ""
