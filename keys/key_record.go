@@ -59,24 +59,12 @@ func payloadPrefix(a Algorithm) string {
 }
 
 // ParseRecord parses a DKIM key record, given as the concatenated strings of a TXT record. It
-// rejects unsupported key sizes, weak RSA exponents and moduli, Ed25519 points of small order, and
-// records that do not allow email or SHA-256. It drops notes and unknown tags, so
-// [PublicKey.Payload] returns a canonical record.
+// rejects unsupported key sizes, weak RSA exponents, Ed25519 points of small order, and records that
+// do not allow email or SHA-256. It omits the slow tests for a weak modulus, which a key passes when
+// it is imported. It drops notes and unknown tags, so [PublicKey.Payload] returns a canonical record.
 //
 // Errors do not quote the p= value, because it may be a private key pasted by mistake.
 func ParseRecord(text string) (PublicKey, error) {
-	p, err := parseAcceptedRecord(text)
-	if err == nil && p.Algorithm == RSA {
-		if err := checkRSAModulus(p.rsa.N); err != nil {
-			return PublicKey{}, fmt.Errorf("reading key record: %w", err)
-		}
-	}
-	return p, err
-}
-
-// parseAcceptedRecord is like [ParseRecord] for a key that authd has generated or accepted before. It
-// omits the slow tests for a weak modulus.
-func parseAcceptedRecord(text string) (PublicKey, error) {
 	if len(text) > maxTXTPayloadSize {
 		return PublicKey{}, fmt.Errorf("reading key record: %d bytes exceeds the limit of %d",
 			len(text), maxTXTPayloadSize)

@@ -147,7 +147,7 @@ func PairFromCompactKey(payload string, compact []byte) (*Pair, error) {
 	if p, ok := fakePairFromCompact(payload, compact); ok {
 		return p, nil
 	}
-	public, err := parseAcceptedRecord(payload)
+	public, err := ParseRecord(payload)
 	if err != nil {
 		return nil, fmt.Errorf("restoring pair: %w", err)
 	}
