@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"authd/api"
+	"authd/cluster"
 	"authd/internal/apiserver/request"
 	"authd/keys"
 	"authd/state"
@@ -157,11 +158,7 @@ func (b importBatch) commands(st state.State) (commands []state.Command, owners 
 // simulate returns the state that applying b to st would produce, and records the rejections.
 func (b importBatch) simulate(st state.State) state.State {
 	commands, owners := b.commands(st)
-	entries := make([]state.Entry, len(commands))
-	for i, c := range commands {
-		entries[i] = state.Entry{At: st.Time(), Command: c}
-	}
-	next, results, _ := st.Apply(st.Index()+1, entries)
+	next, results := request.StateAfter(st, cluster.Actor{}, commands)
 	recordRejections(owners, commands, results)
 	return next
 }
@@ -433,7 +430,8 @@ func parseTargets(st state.State, in api.CNAMETargets) (own, foreign state.Bound
 		if text == "" || err != nil {
 			return "", ""
 		}
-		if own, err = request.ParseHost("cname_targets."+field, text); err == nil && inPlatformZone(st, own) {
+		own, err = request.ParseHost("cname_targets."+field, text)
+		if err == nil && st.PlatformConfig().EnclosingZone(own) != nil {
 			return own, ""
 		}
 		return "", own
@@ -447,15 +445,6 @@ func parseTargets(st state.State, in api.CNAMETargets) (own, foreign state.Bound
 	own.Tracking, foreign.Tracking = parse("tracking", in.Tracking)
 	own.DMARC, foreign.DMARC = parse("dmarc", in.DMARC)
 	return own, foreign, err
-}
-
-func inPlatformZone(st state.State, n dnsdata.Name) bool {
-	for n := range n.Suffixes() {
-		if _, ok := st.PlatformConfig().ZoneByApex(n); ok {
-			return true
-		}
-	}
-	return false
 }
 
 // recordsToChange returns the customer's records that point to another provider's names.

@@ -142,7 +142,7 @@ func reportAddresses(st state.State, host dnsdata.Name) (list []string) {
 }
 
 // nameServerAddresses returns the addresses to which resolvers are, or will be, referred.
-func nameServerAddresses(st state.State) (list []string) {
+func nameServerAddresses(st state.State) []string {
 	var addresses []netip.Addr
 	for s := range st.PlatformConfig().PublicServers() {
 		addresses = append(addresses, s.Addresses...)
@@ -153,10 +153,7 @@ func nameServerAddresses(st state.State) (list []string) {
 		}
 	}
 	slices.SortFunc(addresses, netip.Addr.Compare)
-	for _, a := range slices.Compact(addresses) {
-		list = append(list, a.String())
-	}
-	return list
+	return request.Strings(slices.Compact(addresses))
 }
 
 func mxNames(list []zone.MX) (hosts []string) {

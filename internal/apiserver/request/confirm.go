@@ -62,7 +62,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 		return nil, nil
 	}
 	st := wr.Replica.State()
-	after, results := stateAfter(st, req.Caller.Actor(""), commands)
+	after, results := StateAfter(st, req.Caller.Actor(""), commands)
 	effects := wr.PredictEffects(st, after, commands)
 	if req.Consequences != nil {
 		effects.Consequences = append(effects.Consequences, req.Consequences()...)

@@ -126,9 +126,9 @@ func (wr *Writer) Propose(
 	return results, index, nil
 }
 
-// stateAfter returns the state that would result if actor applied commands to st, and the
+// StateAfter returns the state that would result if actor applied commands to st, and the
 // results of the commands.
-func stateAfter(st state.State, actor cluster.Actor, commands []state.Command) (state.State, []state.Result) {
+func StateAfter(st state.State, actor cluster.Actor, commands []state.Command) (state.State, []state.Result) {
 	entries := make([]state.Entry, len(commands))
 	for i, c := range commands {
 		entries[i] = state.Entry{At: st.Time(), Actor: actor.ID, ActorKind: actor.Kind, Reason: "tried", Command: c}
@@ -140,7 +140,7 @@ func stateAfter(st state.State, actor cluster.Actor, commands []state.Command) (
 // Preview returns what the caller's commands would make of r.State, and the first rejection. It
 // changes nothing.
 func (r *Request) Preview(commands ...state.Command) (state.State, *apply.Rejection) {
-	after, results := stateAfter(r.State, r.Caller.Actor(""), commands)
+	after, results := StateAfter(r.State, r.Caller.Actor(""), commands)
 	for _, result := range results {
 		if result.Rejection != nil {
 			return after, result.Rejection
