@@ -275,14 +275,9 @@ const maxKeyFileSize = 16 << 10
 
 // readKeyFile reads a key file. It does not parse the key, because the server detects the format.
 func readKeyFile(path string) (string, error) {
-	f, err := os.Open(path)
+	data, err := textfile.ReadAtMost(path, maxKeyFileSize+1)
 	if err != nil {
 		return "", fmt.Errorf("reading key: %w", err)
-	}
-	defer f.Close()
-	data, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), maxKeyFileSize+1))
-	if err != nil {
-		return "", fmt.Errorf("reading key from %s: %w", path, err)
 	}
 	if len(data) > maxKeyFileSize {
 		return "", fmt.Errorf("reading key from %s: file is too large for a key (limit: %d bytes)",

@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"io"
-	"os"
 
 	"authd/api"
 	"authd/internal/cmdenv"
@@ -121,12 +120,7 @@ func readLogo(file string) (string, error) {
 	if file == "" {
 		return "", nil
 	}
-	f, err := os.Open(file)
-	if err != nil {
-		return "", fmt.Errorf("reading the logo: %w", err)
-	}
-	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), maxLogoSize+1))
+	b, err := textfile.ReadAtMost(file, maxLogoSize+1)
 	if err != nil {
 		return "", fmt.Errorf("reading the logo: %w", err)
 	}

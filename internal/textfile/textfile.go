@@ -9,6 +9,7 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"math"
 	"os"
 
 	"golang.org/x/text/encoding/unicode"
@@ -25,13 +26,16 @@ func NewReader(r io.Reader) io.Reader {
 }
 
 // Read is like [os.ReadFile], but reads through [NewReader].
-func Read(path string) ([]byte, error) {
+func Read(path string) ([]byte, error) { return ReadAtMost(path, math.MaxInt64) }
+
+// ReadAtMost is like [Read], but stops after n bytes of text.
+func ReadAtMost(path string, n int64) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	return io.ReadAll(NewReader(f))
+	return io.ReadAll(io.LimitReader(NewReader(f), n))
 }
 
 // ReadTrimmed is like [Read] followed by [TrimLines]. It is for files of keys and certificates.

@@ -10,8 +10,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
-	"os"
 	"strconv"
 	"strings"
 	"time"
@@ -28,12 +26,7 @@ const maxBytes = 1 << 20
 
 // Read returns the text of a configuration file. It fails if the file is larger than 1 MiB.
 func Read(path string) ([]byte, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, fmt.Errorf("reading configuration: %w", err)
-	}
-	defer f.Close()
-	text, err := io.ReadAll(io.LimitReader(textfile.NewReader(f), maxBytes+1))
+	text, err := textfile.ReadAtMost(path, maxBytes+1)
 	if err != nil {
 		return nil, fmt.Errorf("reading configuration: %w", err)
 	}
