@@ -330,8 +330,8 @@ func (pc *parentChecker) deadAddressIssues(
 func nodeAddresses(serving ServingNodes) map[netip.Addr]bool {
 	set := map[netip.Addr]bool{}
 	for _, n := range serving.List() {
-		if addrPort, err := netip.ParseAddrPort(n.Address); err == nil {
-			set[addrPort.Addr()] = true
+		if ip := n.PeerIP(); ip.IsValid() {
+			set[ip] = true
 		}
 	}
 	return set

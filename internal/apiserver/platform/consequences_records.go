@@ -130,23 +130,17 @@ func canOverride(s dnsdata.RRset, old map[dnsdata.Name]bool) bool {
 }
 
 // reportAddresses returns the addresses at which the nodes receive DMARC reports for host.
-func reportAddresses(st state.State, host dnsdata.Name) (list []string) {
+func reportAddresses(st state.State, host dnsdata.Name) []string {
 	z := st.PlatformConfig().EnclosingZone(host)
 	if host != st.Settings().DMARCReportHost || z.HasOperatorMailRecord(host) {
 		return nil
 	}
-	for s := range st.PlatformConfig().PublicServers() {
-		list = append(list, request.Strings(s.Addresses)...)
-	}
-	return list
+	return request.Strings(st.PlatformConfig().PublishedAddresses())
 }
 
 // nameServerAddresses returns the addresses to which resolvers are, or will be, referred.
 func nameServerAddresses(st state.State) []string {
-	var addresses []netip.Addr
-	for s := range st.PlatformConfig().PublicServers() {
-		addresses = append(addresses, s.Addresses...)
-	}
+	addresses := st.PlatformConfig().PublishedAddresses()
 	for s := range st.PlatformConfig().Secondaries() {
 		if s.IsListedInNS() {
 			addresses = append(addresses, s.DesiredAddresses()...)
