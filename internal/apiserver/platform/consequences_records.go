@@ -164,11 +164,7 @@ func mailHosts(list []zone.MX) []string {
 
 // spfMechanisms returns the mechanisms in a part of a pool's SPF record.
 func spfMechanisms(part dnsdata.RRset) []string {
-	var text []byte
-	for data := part.Data[0]; len(data) > 0; data = data[1+int(data[0]):] {
-		text = append(text, data[1:1+int(data[0])]...)
-	}
-	terms := strings.Fields(string(text))
+	terms := strings.Fields(dnsdata.JoinTXTStrings(string(part.Data[0])))
 	return terms[1 : len(terms)-1] // without v=spf1 and -all
 }
 

@@ -22,7 +22,7 @@ func showTotals(ctx context.Context, in *request.DomainPath) (*struct{ Body api.
 			totals.Keys[s.Selector] = *r
 		}
 	}
-	return &struct{ Body api.DMARCTotals }{totals}, nil
+	return request.Reply(totals), nil
 }
 
 // ViewDMARCResults returns what receivers have reported about d's mail, or nil if no report has
