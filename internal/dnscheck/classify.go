@@ -312,13 +312,7 @@ func txtRecordsAt(sets []dnsdata.RRset, n dnsdata.Name) (texts []dnsprobe.RR) {
 			continue
 		}
 		for _, data := range set.Data {
-			var text dnsprobe.RR
-			for len(data) > 0 {
-				end := 1 + int(data[0])
-				text.TXTStrings = append(text.TXTStrings, string(data[1:end]))
-				data = data[end:]
-			}
-			texts = append(texts, text)
+			texts = append(texts, dnsprobe.RR{TXTStrings: []string{dnsdata.JoinTXTStrings(string(data))}})
 		}
 	}
 	return texts
