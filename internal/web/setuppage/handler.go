@@ -78,6 +78,7 @@ func (h *Handler) Register(mux *http.ServeMux) {
 			redirectToSetup(w, r, parsePageParams(r.URL.Query()))
 		},
 		"POST /s/{link}/mode":        h.serveSetMode,
+		"GET /s/{$}":                 h.ServeNotFound,
 		"GET /s":                     h.ServeNotFound,
 		"GET /s/{link}/{unknown...}": h.ServeNotFound,
 	} {
@@ -108,7 +109,7 @@ func trimPunctuation(u *url.URL) (string, bool) {
 	}
 	query := u.Query()
 	path, language := trim(u.Path), trim(query.Get("language"))
-	if path == u.Path && language == query.Get("language") {
+	if path == "/s" || path == u.Path && language == query.Get("language") {
 		return "", false
 	}
 	if query.Has("language") {

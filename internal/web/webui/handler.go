@@ -88,7 +88,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			http.Error(w, "Internal server error. See the node's log for details.", http.StatusInternalServerError)
 		}
 	}()
-	if p := r.URL.EscapedPath(); p != "/" && strings.HasSuffix(p, "/") {
+	// A proxy for the setup page admits only paths that begin with /s/.
+	if p := r.URL.EscapedPath(); p != "/" && p != "/s/" && strings.HasSuffix(p, "/") {
 		// Clean also removes a second leading slash, with which the target would name another host.
 		target := path.Clean(p)
 		if r.URL.RawQuery != "" {

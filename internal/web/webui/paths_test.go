@@ -15,6 +15,7 @@ func TestUnknownPathGetsErrorPage(t *testing.T) {
 		"/nonesuch":           "The console has no page",
 		"/domains/a/nonesuch": "The console has no page",
 		"/s":                  "This link does not work",
+		"/s/":                 "This link does not work",
 		"/s/secret/nonesuch":  "This link does not work",
 	} {
 		if w := webuitest.Browse(h, path, nil); w.Code != http.StatusNotFound || !strings.Contains(w.Body.String(), want) {
