@@ -72,12 +72,12 @@ func (c *MailCheck) Problems() (list []DomainProblem) {
 	return list
 }
 
-// CheckMail combines [Client.GetSender] with the sending domain and the cluster's critical issues. It
-// causes no DNS check. from is a domain name in lower-case ASCII.
+// CheckSender combines [Client.GetSender] with the sending domain. It causes no DNS check. from is a
+// domain name in lower-case ASCII.
 //
 // If tenant is empty, it is the tenant that owns the name or waits for it. The error then has
 // [CodeNotFound] if there is none, and [CodeAmbiguousDomain] if there are several.
-func (c *Client) CheckMail(ctx context.Context, from, tenant string) (MailCheck, error) {
+func (c *Client) CheckSender(ctx context.Context, from, tenant string) (MailCheck, error) {
 	out := MailCheck{Tenant: tenant, Issues: []Issue{}}
 	for d, err := range c.ListDomains(ctx, DomainFilter{From: from, Tenant: tenant}) {
 		if err != nil {
@@ -95,7 +95,14 @@ func (c *Client) CheckMail(ctx context.Context, from, tenant string) (MailCheck,
 	}
 
 	var err error
-	if out.Sender, err = c.GetSender(ctx, out.Tenant, from); err != nil {
+	out.Sender, err = c.GetSender(ctx, out.Tenant, from)
+	return out, err
+}
+
+// CheckMail is like [Client.CheckSender], but adds the cluster's issues, for which it asks every node.
+func (c *Client) CheckMail(ctx context.Context, from, tenant string) (MailCheck, error) {
+	out, err := c.CheckSender(ctx, from, tenant)
+	if err != nil {
 		return out, err
 	}
 	status, err := c.GetStatus(ctx)

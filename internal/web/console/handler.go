@@ -274,12 +274,12 @@ func (req *request) redirect(path string) error {
 
 // redirectWithResult redirects to a page that shows the result of a form. Nodes do not store results,
 // so the URL carries it, encrypted, in the parameter name. Each purpose uses a different key.
-func (req *request) redirectWithResult(path, name, purpose string, result any) error {
+func (req *request) redirectWithResult(path, name, purpose string, result any, ttl time.Duration) error {
 	text, err := json.Marshal(result)
 	if err != nil {
 		return err
 	}
-	sealed, err := req.h.sealCookie(purpose, string(text), sessionTTL)
+	sealed, err := req.h.sealCookie(purpose, string(text), ttl)
 	if err != nil {
 		return err
 	}
@@ -317,7 +317,8 @@ func (h *Handler) renderAnonymousError(w http.ResponseWriter, r *http.Request, p
 // reportError shows the error page for err, or redirects to it if a form has failed.
 func (req *request) reportError(err error) {
 	p := req.explainError(err)
-	if req.r.Method != http.MethodPost || req.redirectWithResult("/error", "page", errorKeyPurpose, p) != nil {
+	const ttl = time.Minute // a reload must not repeat an error that has long ended
+	if req.r.Method != http.MethodPost || req.redirectWithResult("/error", "page", errorKeyPurpose, p, ttl) != nil {
 		_ = req.renderError(p)
 	}
 }
@@ -342,7 +343,8 @@ func (req *request) explainError(err error) errorPage {
 			Text:   "Try again. If the error persists, see the node’s log.",
 		}
 	}
-	out := errorPage{Status: p.Status, Title: "The request failed", Text: localizeTimes(req.now, i18n.ToSentence(p.Detail))}
+	text := localizeTimes(req.now, i18n.ToSentence(p.Detail))
+	out := errorPage{Status: p.Status, Title: "The request failed", Text: text}
 	switch p.Code {
 	case api.CodeForbidden:
 		out.Title = "Permission denied"

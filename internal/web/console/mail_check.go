@@ -55,12 +55,14 @@ func (req *request) serveMailCheck() error {
 			return err
 		}
 	}
+	check := req.CheckMail
 	for _, tenant := range tenants {
-		a, err := req.checkMail(tenant, from)
+		result, err := check(req.ctx, from, tenant)
 		if err != nil {
 			return err
 		}
-		p.Answers = append(p.Answers, a)
+		p.Answers = append(p.Answers, req.newMailAnswer(result))
+		check = req.CheckSender // the issues are the same for all
 	}
 	verdict := "cannot be sent"
 	if len(p.Answers) > 0 {
@@ -106,11 +108,8 @@ func (req *request) tenantsForName(from string) (tenants []string, hasMore bool,
 	return tenants, nearby.Truncated, nil
 }
 
-// checkMail describes what becomes of a tenant's mail from a name.
-func (req *request) checkMail(tenant, from string) (a mailAnswer, err error) {
-	if a.MailCheck, err = req.CheckMail(req.ctx, from, tenant); err != nil {
-		return a, err
-	}
+func (req *request) newMailAnswer(check api.MailCheck) mailAnswer {
+	a := mailAnswer{MailCheck: check}
 	if a.Domain != nil {
 		a.OfferSetupLink = a.Domain.Status == api.StatusNeedsCustomer && a.Sender.Action != api.ActionReject
 		details, err := req.GetDomainDetails(req.ctx, a.Domain.ID, api.WithAge())
@@ -120,5 +119,5 @@ func (req *request) checkMail(tenant, from string) (a mailAnswer, err error) {
 	}
 	a.Badge = actionBadges[a.Sender.Action]
 	a.Problems = req.problemRows(a.MailCheck.Problems())
-	return a, nil
+	return a
 }

@@ -39,7 +39,7 @@ func (req *request) addSetupLink() error {
 		link.URL = webui.Origin(req.r) + "/s/" + string(link.Secret)
 	}
 	p := setupLinkPage{link.URL, link.ExpiresAt, d.Name, "/domains/" + d.ID}
-	return req.redirectWithResult(p.Path+"/setup-link", "link", setupLinkKeyPurpose, p)
+	return req.redirectWithResult(p.Path+"/setup-link", "link", setupLinkKeyPurpose, p, sessionTTL)
 }
 
 func (req *request) serveSetupLink() error {
