@@ -112,9 +112,11 @@ func (h *MailHost) RestartPostfix() {
 		h.Command("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
 	h.Eventually(Timeout, "Postfix on "+h.name(), func() error {
 		c, err := net.Dial("tcp", h.Address+":25")
-		if err == nil {
-			c.Close()
+		if err != nil {
+			return err
 		}
+		defer c.Close()
+		_, err = c.Read(make([]byte, 1)) // Postfix greets only once it has opened all its ports
 		return err
 	})
 }
