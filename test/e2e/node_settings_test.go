@@ -114,9 +114,9 @@ func (o *singleNode) checkTrustedProxy() {
 		o.Fatal(err)
 	}
 	s := o.newConsoleUser()
-	for client, want := range map[string]int{
-		"198.51.100.7": http.StatusSeeOther,
-		"198.51.100.8": http.StatusUnauthorized,
+	for client, want := range map[string]string{
+		"198.51.100.7": "/?signed_in=1",
+		"198.51.100.8": "/login?invalid_token=1",
 	} {
 		r, err := http.NewRequest("POST", o.consoleURL()+"/login",
 			strings.NewReader(url.Values{"token": {string(token)}}.Encode()))
@@ -130,8 +130,8 @@ func (o *singleNode) checkTrustedProxy() {
 			o.Fatal(err)
 		}
 		reply.Body.Close()
-		if reply.StatusCode != want {
-			o.Errorf("login from %s through the proxy: status %s, want %d", client, reply.Status, want)
+		if got := reply.Header.Get("Location"); got != want {
+			o.Errorf("login from %s through the proxy leads to %q, want %q", client, got, want)
 		}
 	}
 }

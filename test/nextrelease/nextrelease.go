@@ -38,12 +38,12 @@ var fastUpgradeSourceEdits = []sourceEdit{
 // controlRoutes lets an upgrade test choose the leader, and run the hourly consistency check.
 const controlRoutes = `
 	lead := request.Op("lead", "POST /v1/cluster/lead", "")
-	request.Register(routes, lead, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
+	routes.Register(lead, func(ctx context.Context, _ *struct{}) (*struct{}, error) {
 		members := a.Members.(interface{ TransferLeadership(context.Context, string) error })
 		return nil, toMembershipError(members.TransferLeadership(ctx, a.NodeID))
 	})
 	compare := request.Op("compare", "POST /v1/cluster/compare", "")
-	request.Register(routes, compare, func(ctx context.Context, _ *struct{}) (*struct{ Body string }, error) {
+	routes.Register(compare, func(ctx context.Context, _ *struct{}) (*struct{ Body string }, error) {
 		verdict, err := a.Node.(interface{ Compare(context.Context) (string, error) }).Compare(ctx)
 		return &struct{ Body string }{verdict}, toMembershipError(err)
 	})`
