@@ -167,7 +167,7 @@ type MemberStatus struct {
 	Uptime  time.Duration
 	// TokenUses holds when the member last saw each recently used token, in Unix seconds, by ID.
 	TokenUses map[string]int64
-	// LocalAddresses lists those of the name servers' addresses that its machine has.
+	// LocalAddresses lists those of the name servers' and other members' addresses that its machine has.
 	LocalAddresses []netip.Addr
 }
 

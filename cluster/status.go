@@ -70,7 +70,13 @@ func (n *Node) localStatus(peerID string) statusResponse {
 		Release:               n.config.Release,
 		StorageVersionRaiseAt: n.storageVersions.raiseTime(n.tuning.storageVersionRaiseDelay),
 	}
-	for _, a := range n.State().PlatformConfig().PublishedAddresses() {
+	addresses := n.State().PlatformConfig().PublishedAddresses()
+	for _, m := range r.Members {
+		if m.ID != n.config.ID { // with another node's address, this one shares its machine
+			addresses = append(addresses, m.PeerIP())
+		}
+	}
+	for _, a := range addresses {
 		if n.config.IsLocalAddress != nil && n.config.IsLocalAddress(a) {
 			r.LocalAddresses = append(r.LocalAddresses, a)
 		}
