@@ -144,8 +144,8 @@ func linkMAC(`},
 
 func (st State) oldKeyTiming() keys.Timing {
 `},
-	{"zone/pool.go", "	out := &Pool{number: p.Number, serial: p.Serial}\n",
-		"	if p.StorageVersion >= 7 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{number: p.Number, serial: p.Serial}\n"},
+	{"zone/pool.go", "	out := &Pool{serial: p.Serial}\n",
+		"	if p.StorageVersion >= 7 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{serial: p.Serial}\n"},
 }
 
 // currentSource is the root of the repository, as seen from a package in test.
@@ -204,7 +204,11 @@ func BuildCurrent(t *testing.T, path string) {
 // BuildPrevious is like [BuildCurrent], for [testbed.PreviousRelease]. It needs the git history.
 func BuildPrevious(t *testing.T, path string) {
 	t.Helper()
-	buildWithEdits(t, path, testbed.PreviousSource(t), testbed.PreviousRelease, fastUpgradeSourceEdits)
+	edits := slices.Clone(fastUpgradeSourceEdits)
+	for i, e := range edits { // In v0.18.0, Register is a function.
+		edits[i].new = strings.ReplaceAll(e.new, "routes.Register(", "request.Register(routes, ")
+	}
+	buildWithEdits(t, path, testbed.PreviousSource(t), testbed.PreviousRelease, edits)
 }
 
 // BuildNext is like [BuildCurrent], for the simulated next release.
