@@ -157,6 +157,14 @@ var faultScenarios = []faultScenario{
 		w.expect(pages)
 		w.do("DELETE /v1/tokens/"+w.signerTokenID(), "") // the server is retired
 	}},
+	{api.IssueSignerFailing, 1, func(w *world) {
+		stop := w.startSigner()
+		w.expect()
+		w.do("DELETE /v1/tokens/"+w.signerTokenID(), "") // by mistake
+		w.expect(warns)
+		stop()
+		time.Sleep(5 * time.Minute)
+	}},
 	{api.IssueUntrustedClient, 1, func(w *world) {
 		stop := w.startSignerAt("192.0.2.25", api.UnsignedClientDeferred)
 		w.expect(warns)
@@ -177,7 +185,7 @@ var faultScenarios = []faultScenario{
 		expiry := time.Now().Add(20 * day).Unix()
 		w.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx1", ExpiresAt: expiry})
 		old := w.signerTokenID()
-		w.startSigner()
+		stop := w.startSigner()
 		w.skipTo(10 * day)
 		w.saveBackup()
 		w.expect(warns)
@@ -185,6 +193,7 @@ var faultScenarios = []faultScenario{
 		w.saveBackup()
 		time.Sleep(5 * time.Minute) // the signer is locked out, and falls silent
 		w.expect(pages)
+		stop()
 		w.AddToken(accounts.AccessToken{Role: accounts.RoleSigner, Note: "mx1"})
 		w.do("DELETE /v1/tokens/"+old, "")
 	}},
