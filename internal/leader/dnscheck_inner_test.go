@@ -104,8 +104,8 @@ func TestManyInnerDomainsKeepToRateLimit(t *testing.T) {
 		time.Sleep(day)
 		tc.startTerm()
 		queries, numUnproven := run("an hour at rest", time.Hour)
-		if queries < numInner || queries > 2*numInner || numUnproven > 0 {
-			t.Error("at rest: want one or two queries for each domain, and proof for all")
+		if queries < numInner || queries > 3*numInner || numUnproven > 0 {
+			t.Error("at rest: want one to three queries for each domain, including that for its DMARC policy, and proof for all")
 		}
 
 		delegateTo("ns1.p-dns.test.")

@@ -101,7 +101,7 @@ func startCustomerServers(lab *testnet.Lab, customerDNS *fakeCustomerDNS) {
 					apex, n, apex, n, apex, addresses[(2*i+n)%labAddrsPerServer])
 			}
 			tldZone.WriteString(records)
-			served[apex] = records + zones[apex]
+			served[apex] = records + zones[apex] + "_dmarc." + apex + ` TXT "v=DMARC1; p=none"` + "\n"
 		}
 		lab.StartKnot("customers"+network, addresses, served)
 	}

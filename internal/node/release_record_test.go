@@ -231,7 +231,8 @@ func (s *history) questionsAbout(paths []string) (questions []string) {
 func recordAgent(t *testing.T, out, token string) {
 	n := openSimulatedNode(t, unzipNode(t, out+"/log.zip"), keystest.NewSource(), leader.Config{})
 	defer n.stop()
-	waitUntil(t, "the node leads", func() bool { return n.node.Leader() != "" })
+	n.node.WatchStaleness()
+	waitUntil(t, "the node is current", func() bool { return !n.node.Condition().MayLackChanges() })
 	dir, run := t.TempDir(), t.TempDir()
 	listener, err := net.Listen("unix", run+"/node")
 	must(t, err)
