@@ -150,3 +150,16 @@ func TestResolverFailureIsNotBogus(t *testing.T) {
 		}
 	}
 }
+
+func TestValidatorMayRefuseTestName(t *testing.T) {
+	w := startServers(t, map[string]handler{"127.0.0.1": func(m *dns.Msg, q dns.Question, tcp bool) {
+		if !dns.IsSubDomain("customer.test.", q.Name) {
+			m.Rcode = dns.RcodeRefused
+		} else if !m.CheckingDisabled {
+			m.Rcode = dns.RcodeServerFailure
+		}
+	}})
+	if bogus, err := w.newProber().IsBogus(t.Context(), mustQuestion("TXT k1.customer.test")); !bogus || err != nil {
+		t.Errorf("IsBogus() = %t, %v, want true, nil", bogus, err)
+	}
+}

@@ -102,10 +102,13 @@ func (p *Prober) failsValidation(ctx context.Context, c query) (bool, error) {
 	} else {
 		isBogus = fails(c, false) && answersUnchecked(c)
 	}
-	// A resolver that also rejects the test name is itself broken.
+	if !isBogus || err != nil {
+		return false, err
+	}
+	// A resolver that also fails for the test name is itself broken. One that refuses it is not.
 	c.name, c.qtype = p.config.DNSSECTestName, dns.TypeSOA
-	isBogus = isBogus && !fails(c, false)
-	return isBogus && err == nil, err
+	m, _, err := p.exchange(ctx, c)
+	return err == nil && m.Rcode != dns.RcodeServerFailure, err
 }
 
 // deniesOwnDelegation reports whether the zone from which a resolver has the denial of name refers
