@@ -562,18 +562,27 @@ func compareDerivedState(t fataler, st, other State) {
 func checkRotationCounts(t fataler, st State) {
 	t.Helper()
 	for _, r := range st.Rotations() {
-		want := 0
+		want, switched := 0, 0
 		for d := range st.Domains(ID{}) {
-			if r.Awaits(d) {
-				want++
+			if !r.Awaits(d) {
+				continue
+			}
+			want++
+			signsWell := d.neededRing().Active() >= 0
+			for _, s := range d.SigningKeys() {
+				signsWell = signsWell && !s.Leaked
+			}
+			if r.IsEmergency() && signsWell && len(d.leakedKeys().Pasted) > 0 {
+				switched++
 			}
 		}
 		if r.Marking || r.Canceled {
 			continue
 		}
 		listed := len(slices.Collect(st.KeyStatus().DomainsAwaiting(r, ID{})))
-		if p := st.KeyStatus().RotationProgress(r); p.Waiting != want || listed != want {
-			t.Fatalf("rotation %s has the progress %+v and lists %d domains, want %d waiting", r.ID, p, listed, want)
+		if p := st.KeyStatus().RotationProgress(r); p.Waiting != want-switched || listed != want {
+			t.Fatalf("rotation %s has the progress %+v and lists %d domains, want %d, of which %d have switched",
+				r.ID, p, listed, want, switched)
 		}
 	}
 }
