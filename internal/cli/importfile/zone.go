@@ -107,7 +107,7 @@ func (p *zoneParser) addEntry(e entry) error {
 		p.ttl = rr.Header().Ttl
 	}
 	if strings.Contains(e.comments, "cf-proxied:true") {
-		return errors.New("Cloudflare answers for this name with the addresses of its proxy: " +
+		return errors.New("this name has the addresses of Cloudflare's proxy: " +
 			"to publish the value on this line instead, delete the comment")
 	}
 	if err := p.addRecord(e.line, rr); err != nil {
