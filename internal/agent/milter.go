@@ -99,7 +99,8 @@ type mailFilter struct {
 // per SMTP client, and by default has at most 100 clients.
 const maxMilterConns = 1000
 
-// skippedMilterSteps are the milter events and replies that the agent does not need.
+// skippedMilterSteps are the milter events and replies that the agent does not need. [Check]
+// recognizes a running agent by them, so a change makes it reject one of an earlier release.
 const skippedMilterSteps = milter.OptNoHelo | milter.OptNoRcptTo | milter.OptNoData | milter.OptNoUnknown |
 	milter.OptNoConnReply | milter.OptNoHeaderReply | milter.OptNoEOHReply | milter.OptNoBodyReply
 

@@ -14,11 +14,13 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/d--j/go-milter"
+
 	"authd/api"
 )
 
 // A report is what a running agent tells [Check] about itself. Each address for keys or for the milter
-// answers a request with reportMethod, which also shows that no other program has that address.
+// answers a request with reportMethod.
 type report struct {
 	SettingsHash string             `json:"settings_hash"` // see [config.hash]
 	AcceptsToken bool               `json:"accepts_token"` // the request's token is the mail server's
@@ -35,7 +37,7 @@ const (
 
 var (
 	errNotRunning = errors.New("the agent is not running")
-	errNotAgent   = errors.New("the program at this address does not answer as this release's agent")
+	errNotAgent   = errors.New("the program at this address does not answer as the agent")
 )
 
 // writeReport writes the report that r asks for.
@@ -60,7 +62,8 @@ func (c *validatingMilterConn) serveReport() error {
 	return c.listener.writeReport(c.Conn, r)
 }
 
-// askAgent returns the report of the agent at an address of the configuration.
+// askAgent returns the report of the agent at an address of the configuration. It is empty if the
+// program there gives none.
 func askAgent(address, token string) (r report, err error) {
 	network, address := splitNetwork(address)
 	dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial(network, address) }
@@ -73,14 +76,27 @@ func askAgent(address, token string) (r report, err error) {
 		return r, errNotRunning
 	case errors.Is(err, fs.ErrPermission):
 		return r, errors.Unwrap(err)
-	case err != nil:
-		return r, errNotAgent
-	}
-	defer resp.Body.Close()
-	if json.NewDecoder(resp.Body).Decode(&r) != nil || r.SettingsHash == "" {
-		return r, errNotAgent
+	case err == nil:
+		defer resp.Body.Close()
+		_ = json.NewDecoder(resp.Body).Decode(&r)
 	}
 	return r, nil
+}
+
+// checkMilterIsAgent returns an error unless the milter at address asks to skip exactly the agent's
+// protocol steps. A signature would prove nothing, because OpenDKIM may have the same imported key.
+func checkMilterIsAgent(address string) error {
+	s, err := milter.NewClient(splitNetwork(address)).Session(nil)
+	if err != nil {
+		return fmt.Errorf("%w: %w", errNotAgent, err)
+	}
+	defer s.Close()
+	for step := milter.OptProtocol(1); step != 0; step <<= 1 {
+		if s.ProtocolOption(step) != (skippedMilterSteps&step != 0) {
+			return errNotAgent
+		}
+	}
+	return nil
 }
 
 // splitNetwork returns the arguments for [net.Dial] that reach an address of the configuration.
@@ -103,7 +119,11 @@ func (c *config) checkRunning(ctx context.Context, settingsHash string) (problem
 		problems = nil
 		for _, address := range slices.Concat(c.Listen, c.Milter.Listen) {
 			var err error
-			if r, err = askAgent(address, token); err != nil {
+			r, err = askAgent(address, token)
+			if err == nil && r.SettingsHash == "" && slices.Contains(c.Milter.Listen, address) {
+				err = checkMilterIsAgent(address) // it may not have been restarted since an upgrade
+			}
+			if err != nil {
 				problems = append(problems, Problem{Subject: "listen " + address, Err: err})
 			}
 		}
@@ -115,7 +135,7 @@ func (c *config) checkRunning(ctx context.Context, settingsHash string) (problem
 		}
 	}
 	if !r.AcceptsToken || r.SettingsHash != settingsHash {
-		warnings = append(warnings, "the running agent has older settings than its files. "+
+		warnings = append(warnings, "the running agent has older settings than its files, or an older release. "+
 			"Run: systemctl restart authd-dns-agent")
 	}
 	for _, u := range r.Unsigned {

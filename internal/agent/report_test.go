@@ -29,8 +29,8 @@ func TestCheckRecognizesAgent(t *testing.T) {
 	webServer.Start()
 	defer webServer.Close()
 
-	otherServer := httptest.NewServer(http.NotFoundHandler())
-	defer otherServer.Close()
+	// After an upgrade, the new program checks an agent that still runs the old one.
+	const skippedByV018 = 0xc138a
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // do not wait for an agent that is starting
 	for _, tt := range []struct {
@@ -38,8 +38,9 @@ func TestCheckRecognizesAgent(t *testing.T) {
 		want          error
 	}{
 		{"the agent", startMilter(t, nil).address, nil},
-		{"another milter that skips the same steps", startOtherMilter(skippedMilterSteps), errNotAgent},
-		{"another web server", otherServer.Listener.Addr().String(), errNotAgent},
+		{"an agent of v0.18.0", startOtherMilter(skippedByV018), nil},
+		{"a milter that skips fewer steps", startOtherMilter(skippedByV018 &^ milter.OptNoHelo), errNotAgent},
+		{"a milter that skips more steps", startOtherMilter(skippedByV018 | milter.OptNoBody), errNotAgent},
 		{"a server that hangs up", webServer.Listener.Addr().String(), errNotAgent},
 	} {
 		c := config{Milter: milterConfig{Listen: []string{tt.address}}}
