@@ -223,7 +223,7 @@ func (p *zoneParser) addRecord(line int, rr dns.RR) error {
 }
 
 // checkDottedTargets refuses the targets that may be full names without their final dot. A target such
-// as web.eu counts as relative only if the file has records at that name.
+// as web.eu counts as relative only if the file has records at that name, or at *.eu.
 func (p *zoneParser) checkDottedTargets() {
 	exists := map[dnsdata.Name]bool{}
 	for key := range p.indexes {
@@ -231,7 +231,11 @@ func (p *zoneParser) checkDottedTargets() {
 	}
 	for _, t := range p.dottedTargets {
 		origin := strings.TrimPrefix(t.origin, ".") // the root has no label
-		if name, err := dnsdata.ParseName(t.text + "." + origin); err != nil || !exists[name] {
+		name, err := dnsdata.ParseName(t.text + "." + origin)
+		if err == nil && !exists[name] {
+			name, err = name.Parent().Child("*")
+		}
+		if err != nil || !exists[name] {
 			p.BadLines = append(p.BadLines, BadLine{t.line, fmt.Sprintf("%s may be a full name or a relative one: "+
 				`write "%[1]s.", with the final dot, or "%[1]s.%s"`, Truncate(t.text), origin)})
 		}
