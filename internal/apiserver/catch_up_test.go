@@ -265,7 +265,7 @@ func TestNodeThatMayLackChangesServesWhatItHas(t *testing.T) {
 				numServed++
 			})
 		}
-		if numServed < 30 {
+		if numServed < 39 {
 			t.Errorf("%s: only %d operations succeed at a current node", doubt, numServed)
 		}
 	}

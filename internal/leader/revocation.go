@@ -49,9 +49,10 @@ func (j *revocationJob) confirm(st state.State) time.Duration {
 		case at == st.KeyTime():
 			j.propose(keyActor, state.RecordWatermarks{}) // a tick; see [watermarkJob]
 		case at >= upTo || j.secondaryMonitor.rejectsRevocation(st, r):
+			// A server may still have the keys.
 		case st.StoresEmergencyEnds():
 			j.propose(keyActor, state.ConfirmRevocation{Rotation: r.ID})
-		default:
+		default: // an older storage version estimates the end from the watermark
 			j.propose(keyActor, state.RecordWatermarks{Servers: upTo})
 		}
 	}

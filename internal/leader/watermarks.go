@@ -37,7 +37,7 @@ import (
 //
 // If a server is down, step 3 waits until it returns or the operator marks it as down. So do the
 // planned rotations to all keys that no mark covers. After 30 seconds, the leader reports an issue.
-// First keys and emergencies wait for that server for only five minutes.
+// First keys and emergencies wait for that server for at most five minutes.
 //
 // The nodes can be hidden, so that resolvers query only secondaries. Even those urgent keys must
 // then reach one secondary. A second watermark, FastestServer, follows the one furthest ahead.

@@ -51,7 +51,8 @@ func (j *withdrawalJob) poll(elapsed time.Duration) {
 	works := make(map[string]bool) // false for a deleted node too
 	for _, m := range members {
 		_, isMarkedDown := st.Nodes().MarkedDown(m.ID)
-		m.Stale = false // only the leader reports it, and the index says more
+		// Peers do not report Stale, so it is set only for this node. The index judges all alike.
+		m.Stale = false
 		isCurrent := !m.MayLackChanges() && m.AppliedIndex >= j.lastIndex
 		works[m.ID] = m.Healthy && m.ServingDNS && isCurrent && !isMarkedDown
 	}
