@@ -180,7 +180,9 @@ func (in *oldInternet) age(counts map[string]int) map[string][]state.ID {
 	time.Sleep(186 * day)
 	byKind["claim"] = in.add("claim", counts["claim"])
 	in.record(byKind["claim"])
-	time.Sleep(10 * day)
+	// A check asks the servers in random order, so its duration varies. The state has whole seconds,
+	// and the fraction left here must not decide in which of them a later check ends.
+	time.Sleep(time.Until(time.Now().Add(10 * day).Truncate(time.Second)))
 	in.takeCounts()
 	return byKind
 }
