@@ -117,16 +117,17 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err == nil && req.selector != "" {
 		body, err = keyDocument(set, req.selector)
 	}
-	if err == nil && req.isKVv2 {
-		body, err = json.Marshal(vault.NewVersioned(json.RawMessage(body), set.ConfirmedAt))
-	}
 	if err != nil {
 		h.writeError(w, err)
 		return
 	}
 	// See RFC 9111, section 5.1.
 	w.Header()["Age"] = []string{strconv.FormatInt(int64(age/time.Second), 10)}
-	vault.WriteReply(w, body)
+	var data any = json.RawMessage(body)
+	if req.isKVv2 {
+		data = vault.NewVersioned(data, set.ConfirmedAt)
+	}
+	vault.WriteReply(w, data)
 }
 
 // checkLocalOrigin returns an error if a request may not come from a local program configured to

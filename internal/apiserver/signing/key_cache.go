@@ -1,29 +1,24 @@
 package signing
 
 import (
-	"bytes"
-	"reflect"
 	"sync"
 	"time"
 
-	"authd/api"
-	"authd/internal/apiserver/request"
 	"authd/keys"
 	"authd/state"
 )
 
 const (
-	// maxCachedKeys limits the decrypted keys and the replies in the cache. A key and its reply use
-	// about 9 KiB, and a few more once this node has signed with it.
+	// maxCachedKeys limits the decrypted keys in the cache, each of which uses a few KiB.
 	maxCachedKeys = 16384
 	// cacheSweepInterval is the time between sweeps. An unused key stays cached for one to two
-	// intervals. Mail servers request their keys every minute.
+	// intervals.
 	cacheSweepInterval = 5 * time.Minute
 )
 
-// A keyCache holds decrypted private keys and the encoded replies that contain them. Restoring an
-// RSA key from its stored form costs more than the rest of a request. A mail server may request its
-// key every minute, but the key changes only every few months.
+// A keyCache holds decrypted private keys. Restoring an RSA key from its stored form costs more than
+// the rest of a request. A signer may use a key for every message, but the key changes only every few
+// months.
 //
 // Entries are indexed by the sealed key and the domain for which it was sealed. A key
 // that was revoked, replaced or resealed is therefore never looked up again, and neither is the key
@@ -35,22 +30,7 @@ const (
 type keyCache struct {
 	mu             sync.Mutex // guards the fields below; locked by every key request
 	keys           map[sealedKeyID]*keyCacheEntry
-	replies        map[replyCacheKey]*cachedReply
 	sweepScheduled bool // a timer will call sweep
-	// lastState is the state of the latest request. stateGeneration increases whenever it changes.
-	lastState       state.State
-	stateGeneration uint64
-}
-
-// A replyCacheKey identifies a key request by its token ID, its tenant, and the From:
-// domain.
-type replyCacheKey struct{ tokenID, tenant, fromDomain string }
-
-// A cachedReply is a signing document with its JSON encoding.
-type cachedReply struct {
-	stateGeneration uint64 // identifies the state from which doc was built
-	doc             api.SigningDocument
-	body            []byte
 }
 
 // A sealedKeyID identifies a cached key by its ciphertext and the domain for which it
@@ -66,7 +46,7 @@ type keyCacheEntry struct {
 }
 
 func newKeyCache() *keyCache {
-	return &keyCache{keys: make(map[sealedKeyID]*keyCacheEntry), replies: make(map[replyCacheKey]*cachedReply)}
+	return &keyCache{keys: make(map[sealedKeyID]*keyCacheEntry)}
 }
 
 // get returns the decrypted form of k, a key of domain id, if it is cached.
@@ -98,54 +78,10 @@ func (c *keyCache) put(id state.ID, k keys.Key, r decryptedKey) {
 	}
 }
 
-// getReply returns the cached reply to q, or nil if there is none or the state has changed since it
-// was built. Until the next sweep, it may omit a host that has become usable with time.
-func (c *keyCache) getReply(st state.State, q replyCacheKey) *cachedReply {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if old := c.replies[q]; old != nil && old.stateGeneration == c.generationOf(st) {
-		return old
-	}
-	return nil
-}
-
-// generationOf returns the generation number of st, starting a new one if st is not the last state
-// seen. The caller must hold c.mu.
-func (c *keyCache) generationOf(st state.State) uint64 {
-	if st != c.lastState {
-		c.lastState, c.stateGeneration = st, c.stateGeneration+1
-	}
-	return c.stateGeneration
-}
-
-// putReply caches and returns the reply to q. Encoding keys as JSON dominates the cost of a
-// request, so it reuses the previous encoding if the document is unchanged.
-func (c *keyCache) putReply(st state.State, q replyCacheKey, doc *api.SigningDocument) *cachedReply {
-	reply := &cachedReply{doc: *doc}
-	c.mu.Lock()
-	old := c.replies[q]
-	c.mu.Unlock()
-	if old != nil && reflect.DeepEqual(old.doc, *doc) {
-		reply.body = old.body
-	} else {
-		reply.body = bytes.TrimSpace(request.EncodeJSON(doc))
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.replies) >= maxCachedKeys {
-		clear(c.replies)
-	}
-	reply.stateGeneration = c.generationOf(st)
-	c.replies[q] = reply
-	return reply
-}
-
-// sweep drops all cached replies, and the keys that have not been used since the previous sweep.
+// sweep drops the keys that have not been used since the previous sweep.
 func (c *keyCache) sweep() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	clear(c.replies)
-	c.lastState = state.State{} // let an old state be garbage collected
 	for key, k := range c.keys {
 		if !k.usedSinceSweep {
 			delete(c.keys, key)

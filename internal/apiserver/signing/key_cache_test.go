@@ -1,12 +1,9 @@
 package signing
 
 import (
-	"bytes"
 	"strconv"
 	"testing"
 
-	"authd/api"
-	"authd/internal/apiserver/request"
 	"authd/keys"
 	"authd/state"
 )
@@ -51,47 +48,5 @@ func TestKeyCacheEvictsAndSweeps(t *testing.T) {
 	cache.sweep()
 	if len(cache.keys) != 0 || cache.sweepScheduled {
 		t.Errorf("idle cache holds %d keys, sweep scheduled = %t, want 0, false", len(cache.keys), cache.sweepScheduled)
-	}
-}
-
-// The cache must never return the encoding of a different document.
-func TestReplyCacheReencodesChangedDocument(t *testing.T) {
-	cache := newKeyCache()
-	q := replyCacheKey{"mta", "", "customer.example"}
-	doc := api.SigningDocument{
-		Selectors:  []api.SigningKey{{Selector: "a", PublicKey: "MII", PrivateKey: "one"}},
-		Selector:   "a",
-		PrivateKey: "one",
-		Domain:     "send.customer.example",
-	}
-	before, _, _ := state.Empty().Apply(1, nil)
-	after, _, _ := before.Apply(2, nil)
-	first := cache.putReply(before, q, &doc)
-	if cache.getReply(before, q) != first {
-		t.Error("getReply() missed for the same state and token")
-	}
-	if cache.getReply(after, q) != nil {
-		t.Error("getReply() hit for another state")
-	}
-	if cache.getReply(after, replyCacheKey{"other", "", q.fromDomain}) != nil {
-		t.Error("getReply() hit for another token")
-	}
-	if same := cache.putReply(after, q, &doc); &same.body[0] != &first.body[0] {
-		t.Error("putReply() encoded an unchanged document again, want the previous encoding")
-	}
-	for name, change := range map[string]func(*api.SigningDocument){
-		"another bounce host": func(s *api.SigningDocument) { s.ReturnPathDomain = "b.example" },
-		"unverifiable":        func(s *api.SigningDocument) { s.Unverifiable = true },
-		"another selector": func(s *api.SigningDocument) {
-			s.Selectors = []api.SigningKey{{Selector: "b", PublicKey: "MII", PrivateKey: "one"}}
-		},
-	} {
-		other := doc
-		change(&other)
-		got := string(cache.putReply(after, q, &other).body)
-		want := string(bytes.TrimSpace(request.EncodeJSON(other)))
-		if got != want {
-			t.Errorf("%s: body = %s, want %s", name, got, want)
-		}
 	}
 }

@@ -1,7 +1,6 @@
 package signing
 
 import (
-	"bytes"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -381,23 +380,6 @@ func WriteError(w http.ResponseWriter, path string, p *request.Error) {
 	vault.WriteErrors(w, status, detail)
 }
 
-// serveCached writes the cached reply to q, if it is still valid, and reports whether it did.
-func (h *keyHandler) serveCached(w http.ResponseWriter, req *request.Request, q replyCacheKey, lease api.Lease) bool {
-	reply := h.cache.getReply(req.State, q)
-	if reply == nil {
-		return false
-	}
-	writeWithLease(w, reply.body, lease)
-	return true
-}
-
-// writeWithLease writes doc, an encoded [api.SigningDocument] without a lease, and adds the lease.
-func writeWithLease(w http.ResponseWriter, doc []byte, lease api.Lease) {
-	members := bytes.TrimSuffix(doc, []byte("}"))
-	value := bytes.TrimSpace(request.EncodeJSON(lease))
-	vault.WriteReply(w, slices.Concat(members, []byte(`,"lease":`), value, []byte("}")))
-}
-
 // serveKeys writes the signing keys of a From: domain.
 func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 	h.recordContact(r.Context(), cluster.SignerContact{})
@@ -413,20 +395,16 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	req := &keyRequest{Request: request.FromContext(r.Context())}
-	q := replyCacheKey{req.Caller.ID, query.Get("tenant"), r.PathValue("domain")}
-	if h.serveCached(w, req.Request, q, lease) {
-		return
-	}
-	sender, ok := resolveSender(w, r, q.tenant)
+	sender, ok := resolveSender(w, r, query.Get("tenant"))
 	if !ok {
 		return
 	}
-	n, err := dnsdata.ParseMailDomain(q.fromDomain)
+	n, err := dnsdata.ParseMailDomain(r.PathValue("domain"))
 	if err != nil {
 		h.writeNoSigningDomain(w, req, state.UnsignedNoDomain)
 		return
 	}
-	doc := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host()}
+	doc := api.SigningDocument{Selectors: []api.SigningKey{}, Domain: n.Host(), Lease: lease}
 	switch c := req.State.Sending().ChooseDomain(n, sender); {
 	case c.Signer != nil:
 		if err := h.fillSigningDocument(req, &doc, c.Signer); err != nil {
@@ -439,10 +417,5 @@ func (h *keyHandler) serveKeys(w http.ResponseWriter, r *http.Request) {
 		h.writeNoSigningDomain(w, req, c.Reason)
 		return
 	}
-	if len(doc.Selectors) > 0 && !req.hasWithheldKey {
-		writeWithLease(w, h.cache.putReply(req.State, q, &doc).body, lease)
-		return
-	}
-	doc.Lease = lease
-	vault.WriteReply(w, bytes.TrimSpace(request.EncodeJSON(doc)))
+	vault.WriteReply(w, doc)
 }

@@ -3,16 +3,12 @@
 package vault
 
 import (
-	"bytes"
-	"crypto/rand"
-	"encoding/hex"
 	"encoding/json"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
+	"uuid"
 
 	"authd/api"
 )
@@ -38,25 +34,14 @@ func NewVersioned(data any, created time.Time) Versioned {
 	return Versioned{data, VersionMetadata{CreatedTime: created.UTC().Truncate(time.Second), Version: 1}}
 }
 
-// envelopeParts returns the encoded envelope in three parts: before the request ID, between
-// the ID and the data, and after the data.
-var envelopeParts = sync.OnceValue(func() [3][]byte {
-	text := mustMarshal(api.VaultReply[string]{RequestID: "ID", Data: "DATA"})
-	prefix, rest, _ := bytes.Cut(text, []byte("ID"))
-	middle, suffix, _ := bytes.Cut(rest, []byte(`"DATA"`))
-	return [3][]byte{prefix, middle, append(suffix, '\n')}
-})
-
-// WriteReply writes data, which must be encoded JSON, in Vault's envelope. Encoding private
-// keys takes most of the time of a response, so callers encode them once and cache the result.
-func WriteReply(w http.ResponseWriter, data []byte) {
-	parts := envelopeParts()
-	WriteJSON(w, http.StatusOK, slices.Concat(parts[0], []byte(newRequestID()), parts[1], data, parts[2]))
+// WriteReply writes data as JSON, in Vault's envelope.
+func WriteReply(w http.ResponseWriter, data any) {
+	writeValue(w, http.StatusOK, api.VaultReply[any]{RequestID: uuid.New().String(), Data: data})
 }
 
 // WriteErrors writes an error response in Vault's format.
 func WriteErrors(w http.ResponseWriter, status int, errs ...string) {
-	WriteJSON(w, status, append(mustMarshal(api.VaultErrors{Errors: append([]string{}, errs...)}), '\n'))
+	writeValue(w, status, api.VaultErrors{Errors: append([]string{}, errs...)})
 }
 
 // WriteMount writes the description of the mount that contains path, including its KV version.
@@ -72,15 +57,15 @@ func WriteMount(w http.ResponseWriter, path string) {
 		return
 	}
 	options := map[string]string{"version": version}
-	WriteReply(w, mustMarshal(map[string]any{"path": mount + "/", "type": "kv", "options": options}))
+	WriteReply(w, map[string]any{"path": mount + "/", "type": "kv", "options": options})
 }
 
-func mustMarshal(v any) []byte {
+func writeValue(w http.ResponseWriter, status int, v any) {
 	text, err := json.Marshal(v)
 	if err != nil {
 		panic(err) // callers pass only strings, numbers and containers of them
 	}
-	return text
+	WriteJSON(w, status, append(text, '\n'))
 }
 
 // WriteJSON sends body as a JSON response. It sets Content-Length, because net/http would otherwise
@@ -90,14 +75,4 @@ func WriteJSON(w http.ResponseWriter, status int, body []byte) {
 	w.Header().Set("Content-Length", strconv.Itoa(len(body)))
 	w.WriteHeader(status)
 	_, _ = w.Write(body) // an error means that the client has disconnected
-}
-
-// newRequestID returns a random UUID (RFC 9562, section 5.4), which is the format of Vault's
-// request IDs.
-func newRequestID() string {
-	var b [16]byte
-	rand.Read(b[:]) // never fails
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
-	x := hex.EncodeToString(b[:])
-	return x[:8] + "-" + x[8:12] + "-" + x[12:16] + "-" + x[16:20] + "-" + x[20:]
 }
