@@ -165,12 +165,15 @@ func TestReactExampleShowsEachState(t *testing.T) {
 		{"appearance": {}, "conflicts": [{"name": "send.a.example", "records": ["MX 10 mail.a.example"]}],
 		 "domain": {"name": "send.a.example", "from_domains": ["a.example"], "problems": [],
 		  "records": [{"value": "new.example", "status": "incorrect", "observed": "old.example"}]}},
-		{"domain": {"status": "ready", "from_domains": ["a.example"]}},
+		{"domain": {"status": "ready", "from_domains": ["a.example"],
+		  "problems": [{"code": "dmarc_missing", "remedy": "Add v=DMARC1"}]}},
+		{"domain": {"status": "ready", "from_domains": ["a.example"], "problems": [{"code": "mx_missing"}]}},
 		null,
 		{"appearance": {}, "domain": {"status": "waiting", "from_domains": [], "problems": [],
 		  "records": [{"value": "new.example", "status": "missing"}]}}]`
 	const want = `does not answer.*\[polls]\n` +
 		`.*MX 10 mail.a.example.*new.example.*Wrong.*old.example.*\[polls]\n` +
+		`[^A\n]*You can send.*Still to do.*Add v=DMARC1.*\[polls]\n` +
 		`All set.*\[polls]\n` +
 		`The server does not answer[^A]*\[polls]\n` +
 		`.*Not there yet.*\[polls]\n`
