@@ -9,9 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"authd/cluster"
+	"authd/internal/parallel"
 	"authd/state"
 	"authd/zone"
 	"authd/zone/dnsdata"
@@ -302,17 +301,9 @@ const (
 func (l *Leader) querySOAAtAddresses(ctx context.Context, apex dnsdata.Name, addresses []netip.Addr) []zone.ParentHost {
 	ctx, cancel := context.WithTimeout(ctx, ownServerQueryTimeout)
 	defer cancel()
-	hosts := make([]zone.ParentHost, len(addresses))
-	var group errgroup.Group
-	group.SetLimit(maxConcurrentOwnServerQueries)
-	for i, a := range addresses {
-		group.Go(func() error {
-			hosts[i] = l.cfg.QueryZoneHost(ctx, a, apex)
-			return nil
-		})
-	}
-	_ = group.Wait() // the functions never fail
-	return hosts
+	return parallel.MapLimit(addresses, maxConcurrentOwnServerQueries, func(a netip.Addr) zone.ParentHost {
+		return l.cfg.QueryZoneHost(ctx, a, apex)
+	})
 }
 
 // isOwnServer reports whether h serves the platform zone for this cluster: either its SOA record

@@ -15,6 +15,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/internal/parallel"
 	"authd/state"
 	"authd/state/apply"
 	"authd/state/platform"
@@ -488,17 +489,12 @@ type serialResult struct {
 
 // querySerials queries all addresses of a secondary concurrently for the serial of apex.
 func (w *secondaryWatcher) querySerials(sec *platform.Secondary, apex dnsdata.Name) []serialResult {
-	results := make([]serialResult, len(sec.Addresses))
-	var wg sync.WaitGroup
-	for i, address := range sec.Addresses {
-		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(w.ctx, secondaryQueryTimeout)
-			defer cancel()
-			results[i].serial, results[i].err = w.QuerySerial(ctx, address, sec, apex)
-		})
-	}
-	wg.Wait()
-	return results
+	return parallel.Map(sec.Addresses, func(address netip.Addr) serialResult {
+		ctx, cancel := context.WithTimeout(w.ctx, secondaryQueryTimeout)
+		defer cancel()
+		serial, err := w.QuerySerial(ctx, address, sec, apex)
+		return serialResult{serial, err}
+	})
 }
 
 // oldestSerial returns the oldest serial in results, or the first error.

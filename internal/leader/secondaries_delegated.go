@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"authd/api/english"
+	"authd/internal/parallel"
 	"authd/state"
 	"authd/state/platform"
 	"authd/zone"
@@ -201,12 +201,9 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 			return
 		}
 		batch := w.zonesLeftInPass[:min(len(w.zonesLeftInPass), delegatedZonePollBatchSize)]
-		results := make([]staleZone, len(batch))
-		var wg sync.WaitGroup
-		for i, apex := range batch {
-			wg.Go(func() { results[i] = w.checkDelegatedZone(sec, apex, w.staleZones[apex]) })
-		}
-		wg.Wait()
+		results := parallel.Map(batch, func(apex dnsdata.Name) staleZone {
+			return w.checkDelegatedZone(sec, apex, w.staleZones[apex])
+		})
 		w.mu.Lock()
 		for i, apex := range batch {
 			if results[i].upToDate {

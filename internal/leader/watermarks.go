@@ -10,6 +10,7 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/internal/parallel"
 	"authd/keys"
 	"authd/state"
 	"authd/state/platform"
@@ -139,16 +140,12 @@ func (t *term) serversUpTo(st state.State) (all, fastest keys.Time, blocker erro
 func (t *term) checkNodes(ctx context.Context, st state.State, members []cluster.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeCheckTimeout)
 	defer cancel()
-	errs := make([]error, len(members))
-	var wg sync.WaitGroup
-	for i, m := range members {
-		wg.Go(func() {
-			if err := t.Serving.CheckServed(ctx, m, st); err != nil {
-				errs[i] = fmt.Errorf("%s: %w", m.ID, err)
-			}
-		})
-	}
-	wg.Wait()
+	errs := parallel.Map(members, func(m cluster.Member) error {
+		if err := t.Serving.CheckServed(ctx, m, st); err != nil {
+			return fmt.Errorf("%s: %w", m.ID, err)
+		}
+		return nil
+	})
 	return cmp.Or(errs...)
 }
 

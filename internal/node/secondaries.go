@@ -14,6 +14,7 @@ import (
 	"authd/cluster"
 	"authd/cluster/keyring"
 	"authd/internal/leader"
+	"authd/internal/parallel"
 	"authd/state"
 	"authd/state/platform"
 	"authd/zone"
@@ -197,13 +198,7 @@ func (s *zoneTransferSource) sendNotify(ctx context.Context, secondary *platform
 // notifyAll calls notify for all addresses concurrently, so that an unreachable one does not delay
 // the others.
 func notifyAll(addresses []netip.Addr, notify func(netip.Addr) error) error {
-	errs := make([]error, len(addresses))
-	var wg sync.WaitGroup
-	for i, a := range addresses {
-		wg.Go(func() { errs[i] = notify(a) })
-	}
-	wg.Wait()
-	return errors.Join(errs...)
+	return errors.Join(parallel.Map(addresses, notify)...)
 }
 
 // querySerial asks the secondary at addr for its serial of the zone apex.

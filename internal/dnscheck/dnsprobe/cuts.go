@@ -8,6 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/internal/parallel"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -77,7 +78,7 @@ func (p *Prober) findCutAt(
 		child *nextHop
 		err   error
 	}
-	replies := parallelMap(z.servers, func(s server) reply {
+	replies := parallel.MapLimit(z.servers, maxParallelQueries, func(s server) reply {
 		child, err := p.queryCutAt(ctx, s, requester, z, at)
 		return reply{child, err}
 	})

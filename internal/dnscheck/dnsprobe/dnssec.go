@@ -13,6 +13,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/internal/parallel"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -145,7 +146,7 @@ func (p *Prober) ProbeResolvers(ctx context.Context) (validates bool, err error)
 		return false, err
 	}
 	var sawAD atomic.Bool
-	errs := parallelMap(resolvers, func(to netip.AddrPort) error {
+	errs := parallel.MapLimit(resolvers, maxParallelQueries, func(to netip.AddrPort) error {
 		c := query{serverAddr: to, name: p.config.DNSSECTestName, qtype: dns.TypeSOA, recursionDesired: true}
 		m, _, err := p.exchange(ctx, c)
 		p.silentResolvers.put(to, err != nil, silentResolverTTL)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/internal/parallel"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -120,7 +121,7 @@ func (p *Prober) resolveServers(ctx context.Context, h *nextHop) (*zoneServers, 
 		addresses []netip.Addr
 		err       error
 	}
-	hosts := parallelMap(names, func(n dnsdata.Name) (found hostResult) {
+	hosts := parallel.MapLimit(names, maxParallelQueries, func(n dnsdata.Name) (found hostResult) {
 		var glue []netip.Addr
 		for _, g := range h.glue {
 			if g.Name == n && len(glue) < maxAddrsPerServer {

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/miekg/dns"
-	"golang.org/x/sync/errgroup"
 
+	"authd/internal/parallel"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -36,7 +36,9 @@ func (p *Prober) CheckDelegation(ctx context.Context, apex dnsdata.Name) (zone.P
 			}
 		}
 	}
-	view.Hosts = parallelMap(addresses, func(a netip.Addr) zone.ParentHost { return p.QueryZoneHost(ctx, a, apex) })
+	view.Hosts = parallel.MapLimit(addresses, maxParallelQueries, func(a netip.Addr) zone.ParentHost {
+		return p.QueryZoneHost(ctx, a, apex)
+	})
 	return view, nil
 }
 
@@ -76,7 +78,7 @@ func (p *Prober) lookupDelegation(ctx context.Context, apex dnsdata.Name) (zone.
 			return zone.ParentView{}, fmt.Errorf("find parent zone of %s: %w", apex, err)
 		}
 		view.Parent = parent.apex
-		view.Servers = parallelMap(parent.servers, func(s server) zone.ParentServer {
+		view.Servers = parallel.MapLimit(parent.servers, maxParallelQueries, func(s server) zone.ParentServer {
 			return p.queryDelegation(ctx, s, parent.apex, apex)
 		})
 		hasAnswered := func(s zone.ParentServer) bool { return s.QueryProblem == "" }
@@ -86,22 +88,6 @@ func (p *Prober) lookupDelegation(ctx context.Context, apex dnsdata.Name) (zone.
 		p.evictZone(ctx, parent) // its servers may have changed
 	}
 	return view, nil
-}
-
-// parallelMap calls f for each item, with bounded concurrency, and returns the results in the order
-// of items.
-func parallelMap[T, R any](items []T, f func(T) R) []R {
-	results := make([]R, len(items))
-	var group errgroup.Group
-	group.SetLimit(maxParallelQueries)
-	for i, item := range items {
-		group.Go(func() error {
-			results[i] = f(item)
-			return nil
-		})
-	}
-	_ = group.Wait() // always nil
-	return results
 }
 
 // queryDelegation returns the delegation of apex according to s, a server of the parent zone.

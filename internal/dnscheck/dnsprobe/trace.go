@@ -13,6 +13,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"authd/internal/parallel"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -157,7 +158,7 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 	if len(r.Questions) > 1 {
 		_, _ = s.zoneToQuery(ctx, r.Questions[0]) // warm the cache; most questions share a zone
 	}
-	return parallelMap(r.Questions, func(q zone.Question) Trace {
+	return parallel.MapLimit(r.Questions, maxParallelQueries, func(q zone.Question) Trace {
 		tr := &questionTracer{traceSession: s}
 		tr.queriesLeft.Store(maxQueriesPerQuestion)
 		return tr.trace(ctx, q)
@@ -339,7 +340,7 @@ func (tr *questionTracer) queryServers(
 	for wanted > 0 && len(servers) > 0 {
 		batch := servers[:min(wanted, len(servers))]
 		servers = servers[len(batch):]
-		results := parallelMap(batch, func(s server) answer {
+		results := parallel.MapLimit(batch, maxParallelQueries, func(s server) answer {
 			return tr.queryAndDetectWildcard(ctx, s, z.apex, q, visited)
 		})
 		for _, a := range results {
