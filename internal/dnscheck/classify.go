@@ -194,10 +194,10 @@ func mergeClassifications(all []classification) (merged classification) {
 // classifyServerView classifies the result that a receiver gets through one server.
 //
 // The verdict starts as "wrong, because of an unrelated record", and each case or helper changes
-// only what differs. A TXT record in place of the DMARC CNAME matches no case, and so stays wrong.
+// only what differs. A TXT record in place of the DMARC CNAME is unrelated, and so stays wrong.
 //
 // The last case accepts a copy at a bounce or link host, so a new reason to reject one goes before
-// it. Only hosts match there: keys and NS records are handled earlier, and DMARC has no addresses.
+// it. Only hosts get there: keys and NS records are handled earlier, and DMARC has no addresses.
 func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.ServerView) classification {
 	v := classification{
 		status:       statusWrong,
@@ -239,11 +239,13 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		c.classifyDelegation(&v, r, view.Records)
 	case r.Purpose == state.PurposeDKIM:
 		c.classifyKeyCopy(&v, r, view.Records)
-	case c.matchesAliasTarget(r, view.Records) && c.domain.RequiresCNAME(r.Subject):
+	case !c.matchesAliasTarget(r, view.Records):
+		// The records are unrelated.
+	case c.domain.RequiresCNAME(r.Subject):
 		// From here on, a bounce or link host has a copy of the pool's MX or address records. That
 		// does not count for a host that the tenant has renamed.
 		v.misconfig = misconfigCopiedHost
-	case c.matchesAliasTarget(r, view.Records) && c.hasCopyOfNeutralSPF(r):
+	case c.hasCopyOfNeutralSPF(r):
 		// While a domain is pending, authd serves a neutral SPF record for its bounce host. A copy
 		// is right for as long as that lasts. Afterwards, we report the copy, and not a missing SPF
 		// record: if the provider made the copy, adding one would repair nothing.
@@ -252,13 +254,13 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 			v.status = statusFound
 			v.misconfig = misconfigNone
 		}
-	case c.matchesAliasTarget(r, view.Records) && r.Purpose == state.PurposeBounce && c.bounceSPF != spf.Pass:
+	case r.Purpose == state.PurposeBounce && c.bounceSPF != spf.Pass:
 		v.misconfig = misconfigMissingSPF
 		if c.bounceSPF == spf.TempError { // perhaps at a third party
 			v.isInconclusive = true
 			v.status = statusUnknown
 		}
-	case c.matchesAliasTarget(r, view.Records):
+	default:
 		v.status = statusFound
 		v.misconfig = misconfigNone
 	}

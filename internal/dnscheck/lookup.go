@@ -45,7 +45,7 @@ func (c *checker) traceUnresolvedQuestions(ctx context.Context, r dnsprobe.Trace
 		_, done := c.traces[q]
 		return done || q.Name == ""
 	})
-	for r.Questions = range slices.Chunk(questions, maxQuestionsPerTrace) {
+	for r.Questions = range slices.Chunk(questions, dnsprobe.MaxQuestionsPerTrace) {
 		traces, err := c.prober.Trace(ctx, r)
 		if err != nil {
 			return err
@@ -67,9 +67,6 @@ func (c *checker) requester() dnsprobe.Requester {
 	}
 	return p
 }
-
-// maxQuestionsPerTrace is the limit of [dnsprobe.Prober.Trace].
-const maxQuestionsPerTrace = 32
 
 // addTrace stores t. Unless c.zone is known, the first trace in a zone that encloses the domain
 // determines it. If the same servers host shop.example and the customer's zone eu.shop.example, a

@@ -164,13 +164,13 @@ func (p responseParser) parseNegative(m *dns.Msg, name dnsdata.Name, a answer) a
 		if !ok {
 			continue
 		}
-		if apex, err := dnsdata.ParseName(soa.Hdr.Name); err == nil && name.In(apex) {
+		if apex := ownerOf(soa); name.In(apex) {
 			if !apex.In(p.apex) {
 				return answer{err: fmt.Errorf("answers for %s instead of %s", apex, p.apex)}
 			}
 			a.view.Outcome = outcome
 			a.view.Apex = apex
-			a.view.Primary, _ = dnsdata.ParseName(soa.Ns) // cannot fail: the name came from wire format
+			a.view.Primary = wireName(soa.Ns)
 			a.setNameTTL(min(soa.Hdr.Ttl, soa.Minttl))
 			if name == p.Name && !isParentSideType(p.Type) {
 				a.enclosingZone = apex
@@ -222,16 +222,14 @@ func (p responseParser) parseReferral(m *dns.Msg) (a answer) {
 // there is none.
 func (p responseParser) childReferral(m *dns.Msg) *nextHop {
 	for _, rr := range m.Ns {
-		owner, err := dnsdata.ParseName(rr.Header().Name)
-		if rr.Header().Rrtype != dns.TypeNS || err != nil || owner == p.apex || !owner.In(p.apex) || !p.Name.In(owner) {
+		owner := ownerOf(rr)
+		if rr.Header().Rrtype != dns.TypeNS || owner == p.apex || !owner.In(p.apex) || !p.Name.In(owner) {
 			continue
 		}
 		if owner == p.Name && isParentSideType(p.Type) {
 			continue
 		}
-		ns := nsTargets(m.Ns, owner)
-		slices.Sort(ns)
-		ns = slices.Compact(ns)
+		ns := sortedSet(nsTargets(m.Ns, owner))
 		return &nextHop{name: p.Name, childZone: owner, childServerNames: ns, glue: extractGlue(m.Extra, ns)}
 	}
 	return nil
@@ -242,10 +240,7 @@ func (p responseParser) childReferral(m *dns.Msg) *nextHop {
 func (p responseParser) matchingRecords(section []dns.RR, name dnsdata.Name) (found []RR, ttl uint32) {
 	for _, rr := range section {
 		h := rr.Header()
-		if dnsdata.Type(h.Rrtype) != p.Type {
-			continue
-		}
-		if owner, err := dnsdata.ParseName(h.Name); err != nil || owner != name {
+		if dnsdata.Type(h.Rrtype) != p.Type || ownerOf(rr) != name {
 			continue
 		}
 		if len(found) == 0 || h.Ttl < ttl {
@@ -290,25 +285,37 @@ func (p responseParser) convertRR(rr dns.RR) RR {
 		target = rr.Ns
 	}
 	if target != "" {
-		d.TargetName, _ = dnsdata.ParseName(target) // cannot fail: the name came from wire format
+		d.TargetName = wireName(target)
 		d.Value = strings.ToLower(d.Value)
 	}
 	d.Value = d.Value[:min(len(d.Value), maxRDATATextLen)]
 	return d
 }
 
+// wireName converts a name in a response. Such a name came from wire format, and so is valid. An
+// invalid one would become "", which is in no zone and contains no name.
+func wireName(text string) dnsdata.Name {
+	n, _ := dnsdata.ParseName(text)
+	return n
+}
+
+func ownerOf(rr dns.RR) dnsdata.Name { return wireName(rr.Header().Name) }
+
+// sortedSet sorts names in place, and returns them without duplicates.
+func sortedSet(names []dnsdata.Name) []dnsdata.Name {
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
 // aliasTarget returns the target of the CNAME record at name, or "" if there is none. The
 // synthesized result reports whether a DNAME record above name produced it.
 func aliasTarget(records []dns.RR, name dnsdata.Name) (target dnsdata.Name, ttl uint32, synthesized bool) {
 	for _, rr := range records {
-		owner, err := dnsdata.ParseName(rr.Header().Name)
-		if err != nil {
-			continue
-		}
+		owner := ownerOf(rr)
 		switch rr := rr.(type) {
 		case *dns.CNAME:
 			if owner == name && target == "" {
-				if target, err = dnsdata.ParseName(rr.Target); err == nil {
+				if target = wireName(rr.Target); target != "" {
 					ttl = max(ttl, rr.Hdr.Ttl)
 				}
 			}
@@ -325,8 +332,8 @@ func aliasTarget(records []dns.RR, name dnsdata.Name) (target dnsdata.Name, ttl 
 // hasCoveringDNAME reports whether records contains a DNAME record at an ancestor of name.
 func hasCoveringDNAME(records []dns.RR, name dnsdata.Name) bool {
 	return slices.ContainsFunc(records, func(rr dns.RR) bool {
-		owner, err := dnsdata.ParseName(rr.Header().Name)
-		return err == nil && rr.Header().Rrtype == dns.TypeDNAME && owner != name && name.In(owner)
+		owner := ownerOf(rr)
+		return rr.Header().Rrtype == dns.TypeDNAME && owner != name && name.In(owner)
 	})
 }
 

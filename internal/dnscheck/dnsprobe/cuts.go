@@ -121,11 +121,10 @@ func (p *Prober) queryCutAt(
 		}
 		if isZoneApex(m, at) {
 			ns := nsTargets(m.Answer, at)
-			slices.Sort(ns)
 			if len(ns) == 0 {
 				ns = z.serverNames()
 			}
-			return &nextHop{name: at, childZone: at, childServerNames: slices.Compact(ns)}, nil
+			return &nextHop{name: at, childZone: at, childServerNames: sortedSet(ns)}, nil
 		}
 		if !m.Authoritative {
 			return nil, fmt.Errorf("%s: is not authoritative for %s", s, z.apex)
@@ -141,8 +140,7 @@ func (p *Prober) queryCutAt(
 func isZoneApex(m *dns.Msg, at dnsdata.Name) bool {
 	return slices.ContainsFunc(slices.Concat(m.Answer, m.Ns), func(rr dns.RR) bool {
 		t := rr.Header().Rrtype
-		owner, err := dnsdata.ParseName(rr.Header().Name)
-		return err == nil && owner == at && (t == dns.TypeNS || t == dns.TypeSOA)
+		return ownerOf(rr) == at && (t == dns.TypeNS || t == dns.TypeSOA)
 	})
 }
 

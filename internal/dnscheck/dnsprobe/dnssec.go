@@ -124,8 +124,7 @@ func (p *Prober) deniesOwnDelegation(ctx context.Context, name dnsdata.Name, den
 		referral, _ := p.queryWithSignatures(ctx, Requester{}, apex, name)
 		return referral != nil && slices.ContainsFunc(referral.Ns, func(rr dns.RR) bool {
 			nsec, ok := rr.(*dns.NSEC)
-			cut, _ := dnsdata.ParseName(rr.Header().Name)
-			return ok && len(nsTargets(referral.Ns, cut)) > 0 && !slices.Contains(nsec.TypeBitMap, dns.TypeNS)
+			return ok && len(nsTargets(referral.Ns, ownerOf(rr))) > 0 && !slices.Contains(nsec.TypeBitMap, dns.TypeNS)
 		}) && p.mayHaveDS(ctx, apex)
 	}
 	return false

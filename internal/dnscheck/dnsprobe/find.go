@@ -71,8 +71,8 @@ func (p *Prober) enclosingZone(ctx context.Context, name dnsdata.Name) (*zoneSer
 		// The SOA record in a negative answer names the zone (RFC 2308, section 3), unless the
 		// answer followed an alias into another zone.
 		for _, rr := range m.Ns {
-			apex, err := dnsdata.ParseName(rr.Header().Name)
-			if rr.Header().Rrtype != dns.TypeSOA || err != nil || apex == at || !at.In(apex) {
+			apex := ownerOf(rr)
+			if rr.Header().Rrtype != dns.TypeSOA || apex == at || !at.In(apex) {
 				continue
 			}
 			z, ok := p.cache.getZone(apex)
@@ -106,8 +106,7 @@ func (z *zoneServers) serverNames() []dnsdata.Name {
 	for _, s := range z.servers {
 		names = append(names, s.name)
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return sortedSet(names)
 }
 
 // resolveServers looks up the addresses of the name servers in a referral. It does not cache the

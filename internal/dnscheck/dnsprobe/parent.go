@@ -121,8 +121,7 @@ func (p *Prober) queryDelegation(ctx context.Context, s server, parent, apex dns
 		result.QueryProblem = "DS query: " + ds.err.Error()
 		return result
 	}
-	slices.Sort(ns)
-	ns = slices.Compact(ns)
+	ns = sortedSet(ns)
 	result.NS, result.Glue = ns, extractGlue(m.Extra, ns)
 	for _, rr := range dsResponse.Answer {
 		if record, ok := rr.(*dns.DS); ok && ds.view.Outcome == OutcomeRecords {
@@ -179,8 +178,8 @@ func (p *Prober) ValidDSRecords(
 func extractGlue(records []dns.RR, servers []dnsdata.Name) []zone.Glue {
 	var all []zone.Glue
 	for _, rr := range records {
-		name, err := dnsdata.ParseName(rr.Header().Name)
-		if err != nil || !slices.Contains(servers, name) || len(all) == maxGlueAddresses {
+		name := ownerOf(rr)
+		if !slices.Contains(servers, name) || len(all) == maxGlueAddresses {
 			continue
 		}
 		if a := addressOf(rr); a.IsValid() {

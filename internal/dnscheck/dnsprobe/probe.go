@@ -260,10 +260,7 @@ func nsTargets(records []dns.RR, owner dnsdata.Name) []dnsdata.Name {
 	var names []dnsdata.Name
 	for _, rr := range records {
 		ns, ok := rr.(*dns.NS)
-		if !ok || len(names) == maxNSRecords {
-			continue
-		}
-		if at, err := dnsdata.ParseName(ns.Hdr.Name); err != nil || at != owner {
+		if !ok || len(names) == maxNSRecords || ownerOf(rr) != owner {
 			continue
 		}
 		if name, err := dnsdata.ParseName(ns.Ns); err == nil {

@@ -95,31 +95,30 @@ func (l Allowlist) DialControl(errForbidden error) func(network, address string,
 // specialPurposePrefixes lists networks that are not globally reachable, from IANA's
 // special-purpose address registries (RFC 6890).
 var specialPurposePrefixes = [...]netip.Prefix{
-	mustPrefix("0.0.0.0/8"),
-	mustPrefix("10.0.0.0/8"),
-	mustPrefix("100.64.0.0/10"),
-	mustPrefix("127.0.0.0/8"),
-	mustPrefix("169.254.0.0/16"),
-	mustPrefix("172.16.0.0/12"),
-	mustPrefix("192.0.0.0/24"),
-	mustPrefix("192.0.2.0/24"),
-	mustPrefix("192.88.99.0/24"),
-	mustPrefix("192.168.0.0/16"),
-	mustPrefix("198.18.0.0/15"),
-	mustPrefix("198.51.100.0/24"),
-	mustPrefix("203.0.113.0/24"),
-	mustPrefix("224.0.0.0/3"),                            // multicast and above
-	mustPrefix("2001::/23"),                              // Teredo and other protocols
-	mustPrefix("2001:db8::/32"), mustPrefix("3fff::/20"), // documentation
+	netip.MustParsePrefix("0.0.0.0/8"),
+	netip.MustParsePrefix("10.0.0.0/8"),
+	netip.MustParsePrefix("100.64.0.0/10"),
+	netip.MustParsePrefix("127.0.0.0/8"),
+	netip.MustParsePrefix("169.254.0.0/16"),
+	netip.MustParsePrefix("172.16.0.0/12"),
+	netip.MustParsePrefix("192.0.0.0/24"),
+	netip.MustParsePrefix("192.0.2.0/24"),
+	netip.MustParsePrefix("192.88.99.0/24"),
+	netip.MustParsePrefix("192.168.0.0/16"),
+	netip.MustParsePrefix("198.18.0.0/15"),
+	netip.MustParsePrefix("198.51.100.0/24"),
+	netip.MustParsePrefix("203.0.113.0/24"),
+	netip.MustParsePrefix("224.0.0.0/3"),   // multicast and above
+	netip.MustParsePrefix("2001::/23"),     // Teredo and other protocols
+	netip.MustParsePrefix("2001:db8::/32"), // documentation
+	netip.MustParsePrefix("3fff::/20"),     // documentation
 }
 
 var (
-	globalUnicastIPv6 = mustPrefix("2000::/3")     // RFC 4291
-	sixToFourPrefix   = mustPrefix("2002::/16")    // an IPv4 address follows the prefix (RFC 3056)
-	nat64Prefix       = mustPrefix("64:ff9b::/96") // an IPv4 address follows the prefix (RFC 6052)
+	globalUnicastIPv6 = netip.MustParsePrefix("2000::/3")     // RFC 4291
+	sixToFourPrefix   = netip.MustParsePrefix("2002::/16")    // an IPv4 address follows the prefix (RFC 3056)
+	nat64Prefix       = netip.MustParsePrefix("64:ff9b::/96") // an IPv4 address follows the prefix (RFC 6052)
 )
-
-func mustPrefix(text string) netip.Prefix { return netip.MustParsePrefix(text) }
 
 // IsPublicAddr reports whether a is globally reachable. An IPv6 address that embeds an IPv4 address
 // is public only if the embedded address is.

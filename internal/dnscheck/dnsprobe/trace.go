@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -120,13 +119,8 @@ const (
 	OutcomeAliasLoop
 )
 
-func (o Outcome) String() string {
-	return [...]string{"unknown", "records", "no data", "NXDOMAIN", "ours", "CNAME loop"}[o]
-}
-
 // These limits bound the work that a hostile zone can cause in one call of [Prober.Trace].
 const (
-	maxQuestionsPerTrace  = 32
 	maxAliases            = 8
 	maxReferrals          = 8
 	maxViewsPerServer     = 8 // more are reported as OutcomeUnknown
@@ -134,13 +128,16 @@ const (
 	maxQueriesPerQuestion = 100
 )
 
+// MaxQuestionsPerTrace is the most questions that [Prober.Trace] accepts.
+const MaxQuestionsPerTrace = 32
+
 // Trace resolves each question as a resolver would, but queries the authoritative servers directly
 // so that no cache affects the result. It returns one [Trace] per question, in order. Resolution
 // failures are recorded in the traces; an error means that the request is invalid.
 func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
-	if len(r.Questions) > maxQuestionsPerTrace {
+	if len(r.Questions) > MaxQuestionsPerTrace {
 		return nil, fmt.Errorf("trace names: %d questions exceed the limit of %d", len(r.Questions),
-			maxQuestionsPerTrace)
+			MaxQuestionsPerTrace)
 	}
 	for _, q := range r.Questions {
 		if err := validateQuestion(q); err != nil {
@@ -481,11 +478,5 @@ func (h *nextHop) equivalenceKey() string {
 	if h == nil {
 		return ""
 	}
-	var b strings.Builder
-	b.WriteString(string(h.name))
-	b.WriteString(string(h.childZone))
-	for _, n := range h.childServerNames {
-		b.WriteString(string(n))
-	}
-	return b.String()
+	return fmt.Sprintln(h.name, h.childZone, h.childServerNames)
 }

@@ -301,7 +301,7 @@ func TestTraceBoundsResolverQueries(t *testing.T) {
 		},
 	})
 	r := TraceRequest{}
-	for n := range maxQuestionsPerTrace {
+	for n := range MaxQuestionsPerTrace {
 		r.Questions = append(r.Questions, mustQuestion(fmt.Sprintf("TXT k%d.customer.test", n)))
 	}
 	mustTrace(t, w.newProber(), r)
@@ -316,7 +316,7 @@ func TestTraceRejectsInvalidRequests(t *testing.T) {
 		"no name":        {{Type: dnsdata.TypeA}},
 		"no type":        {{Name: mustName("customer.test")}},
 		"above the root": {{Name: dnsdata.Root, Type: dnsdata.TypeNS}},
-		"too many":       slices.Repeat([]zone.Question{mustQuestion("A customer.test")}, maxQuestionsPerTrace+1),
+		"too many":       slices.Repeat([]zone.Question{mustQuestion("A customer.test")}, MaxQuestionsPerTrace+1),
 	} {
 		if got, err := w.newProber().Trace(t.Context(), TraceRequest{Questions: questions}); err == nil {
 			t.Errorf("%s: Trace() = %+v, want an error", name, got)
