@@ -183,7 +183,7 @@ func (c *ParentCheck) compareDelegation(
 		}
 		var parentGlue []netip.Addr
 		n := count(func(p zone.ParentServer) bool {
-			if glue := glueAddresses(p, name); slices.Contains(p.NS, name) && formatAddresses(glue) != want {
+			if glue := GlueAddresses(p, name); slices.Contains(p.NS, name) && formatAddresses(glue) != want {
 				parentGlue = glue
 				return true
 			}
@@ -241,7 +241,8 @@ func expectedNameServers(st state.State, apex dnsdata.Name) (servers []expectedN
 	return servers
 }
 
-func glueAddresses(s zone.ParentServer, name dnsdata.Name) (addrs []netip.Addr) {
+// GlueAddresses returns the addresses that s publishes for the name server name.
+func GlueAddresses(s zone.ParentServer, name dnsdata.Name) (addrs []netip.Addr) {
 	for _, g := range s.Glue {
 		if g.Name == name {
 			addrs = append(addrs, g.Address)

@@ -56,10 +56,8 @@ func (l *limitListener) Accept() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		var client netip.Addr
-		if ap, err := netip.ParseAddrPort(c.RemoteAddr().String()); err == nil {
-			client = ap.Addr().Unmap().WithZone("")
-		}
+		remote, _ := netip.ParseAddrPort(c.RemoteAddr().String()) // on error, the address stays unknown
+		client := remote.Addr().Unmap().WithZone("")
 		tc := &trackedConn{Conn: c, tracker: l.connTracker, client: client}
 		tc.idleSince.Store(time.Now().UnixNano())
 		evicted, err := l.admit(tc)

@@ -184,17 +184,20 @@ func Open(c Config) (*Server, error) {
 // listenRetryInterval is the time between attempts to listen on an unavailable address.
 const listenRetryInterval = time.Second
 
+// awaitRetry waits for listenRetryInterval. It returns false if the server is closed first.
+func (s *Server) awaitRetry() bool {
+	select {
+	case <-time.After(listenRetryInterval):
+		return true
+	case <-s.closing:
+		return false
+	}
+}
+
 // retryListen retries the pending addresses until it listens on all of them or the server is
 // closed.
 func (s *Server) retryListen(c Config, pending []netip.AddrPort, useTLS bool, serve func(net.Listener)) {
-	tick := time.NewTicker(listenRetryInterval)
-	defer tick.Stop()
-	for len(pending) > 0 {
-		select {
-		case <-tick.C:
-		case <-s.closing:
-			return
-		}
+	for len(pending) > 0 && s.awaitRetry() {
 		var lastErr error
 		pending = slices.DeleteFunc(pending, func(addr netip.AddrPort) bool {
 			ln, err := listenOn(c.Name, addr, useTLS)
@@ -301,12 +304,10 @@ func (s *Server) serveUnixSocket(c Config) {
 	}
 	s.wg.Go(func() {
 		for err != nil {
-			select {
-			case <-time.After(listenRetryInterval):
-				ln, err = listenUnixSocket(c.SocketPath)
-			case <-s.closing:
+			if !s.awaitRetry() {
 				return
 			}
+			ln, err = listenUnixSocket(c.SocketPath)
 		}
 		if err := s.http.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
 			c.Logger.Error("local socket listener failed", "address", c.SocketPath, "error", err)

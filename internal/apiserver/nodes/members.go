@@ -21,7 +21,6 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/fairqueue"
 	"authd/state"
-	"authd/state/apply"
 	"authd/state/nodes"
 )
 
@@ -154,9 +153,6 @@ func (a *API) inviteNode(ctx context.Context, in *struct {
 	}
 	m := cluster.Member{ID: in.Body.NodeID, Address: address, Voter: !in.Body.NonVoter}
 	token, expiresAt, err := a.Node.Invite(ctx, a.actor(ctx, in.Reason), m)
-	if rejection, ok := errors.AsType[*apply.Rejection](err); ok {
-		return nil, request.FromRejection(rejection)
-	}
 	if err != nil {
 		return nil, toMembershipError(err)
 	}

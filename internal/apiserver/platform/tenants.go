@@ -76,13 +76,15 @@ func (a *API) listTenants(ctx context.Context, in *struct {
 	return out, nil
 }
 
+type addTenantResponse struct {
+	request.LocationHeader
+	Body api.Tenant
+}
+
 func (a *API) addTenant(ctx context.Context, in *struct {
 	WriteParams
 	Body api.AddTenantRequest
-}) (*struct {
-	request.LocationHeader
-	Body api.Tenant
-}, error) {
+}) (*addTenantResponse, error) {
 	command := accounts.AddTenant{ID: in.Body.ID, Name: cmp.Or(in.Body.Name, in.Body.ID), Pool: in.Body.Pool}
 	if _, err := a.write(ctx, in.WriteParams, command); err != nil {
 		return nil, err
@@ -91,10 +93,7 @@ func (a *API) addTenant(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	return &struct {
-		request.LocationHeader
-		Body api.Tenant
-	}{request.LocationHeader{Location: "/v1/tenants/" + in.Body.ID}, t.Body}, nil
+	return &addTenantResponse{request.LocationHeader{Location: "/v1/tenants/" + in.Body.ID}, t.Body}, nil
 }
 
 func (a *API) showTenant(_ context.Context, in *TenantPath) (*reply[api.Tenant], error) {

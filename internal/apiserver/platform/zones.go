@@ -218,13 +218,10 @@ func expectedDelegation(z api.Zone) api.ParentDelegation {
 
 func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
 	out := api.ParentDelegationCheck{
-		Zone: c.Zone.Host(), Status: string(c.Status), Detail: c.Detail,
+		Zone: c.Zone.Host(), ParentZone: c.Parent.Host(), Status: string(c.Status), Detail: c.Detail,
 		ParentServers: []api.ParentServerAnswer{},
 		Differences:   []api.DelegationMismatch{},
 		Notes:         append([]string{}, c.Notes...),
-	}
-	if c.Parent != "" {
-		out.ParentZone = cmp.Or(strings.TrimSuffix(c.Parent.String(), "."), ".")
 	}
 	for _, s := range c.Servers {
 		server := api.ParentServerAnswer{
@@ -235,12 +232,7 @@ func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
 			Error:     s.QueryProblem,
 		}
 		for _, name := range s.NS {
-			var glue []netip.Addr
-			for _, g := range s.Glue {
-				if g.Name == name {
-					glue = append(glue, g.Address)
-				}
-			}
+			glue := leader.GlueAddresses(s, name)
 			server.NS = append(server.NS, api.NameServerWithGlue{Name: name.String(), Addresses: request.Strings(glue)})
 		}
 		out.ParentServers = append(out.ParentServers, server)

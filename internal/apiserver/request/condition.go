@@ -30,18 +30,6 @@ func FormatETag(t apply.ETag) string {
 	return `"` + t.String() + `"`
 }
 
-// documentPreconditions adds the If-Match and If-None-Match headers to the documentation of op.
-func documentPreconditions(op *huma.Operation) {
-	addHeader := func(name, doc string) {
-		op.Parameters = append(op.Parameters, &huma.Param{Name: name, In: "header",
-			Description: doc, Schema: &huma.Schema{Type: huma.TypeString}})
-	}
-	addHeader(state.IfMatchField, ifMatchDoc)
-	if isUpsert(op) {
-		addHeader(state.IfNoneMatchField, ifNoneMatchDoc)
-	}
-}
-
 // isUpsert reports whether op creates its object if the object does not exist.
 func isUpsert(op *huma.Operation) bool {
 	return op.Method == http.MethodPut || op.Metadata[upsertKey] != nil

@@ -70,10 +70,8 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 	warnings = slices.Concat(effects.Consequences, effects.Warnings)
 	switch {
 	case req.confirmMode == api.ConfirmDryRun:
-		for _, r := range results {
-			if r.Rejection != nil {
-				return nil, FromRejection(r.Rejection)
-			}
+		if r := firstRejection(results); r != nil {
+			return nil, FromRejection(r)
 		}
 	case req.confirmMode == api.ConfirmWarn, len(effects.Consequences) == 0:
 		return warnings, nil

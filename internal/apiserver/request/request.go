@@ -159,8 +159,7 @@ func UnixTimeOrNil(seconds int64) *time.Time {
 	if seconds == 0 {
 		return nil
 	}
-	t := UnixTime(seconds)
-	return &t
+	return new(UnixTime(seconds))
 }
 
 // ClusterTime returns the later of now and the state's time, in Unix seconds. The state's time

@@ -126,8 +126,7 @@ func newHumaConfig(decode func(data []byte, v any) error) huma.Config {
 // [Routes.Serve] enforces its access and limits. An error from handle is converted with
 // [AsClientError].
 func (rs *Routes) Register[I, O any](op huma.Operation, handle func(context.Context, *I) (*O, error)) {
-	rs.addRoute(&op)
-	r := rs.byPattern[op.Method+" "+op.Path]
+	r := rs.newRoute(&op)
 	r.noBody = op.RequestBody == nil && !slices.ContainsFunc(reflect.VisibleFields(reflect.TypeFor[I]()),
 		func(f reflect.StructField) bool { return f.Name == "Body" || f.Name == "RawBody" })
 	rs.byPattern[op.Method+" "+op.Path] = r
@@ -146,8 +145,7 @@ func (rs *Routes) Register[I, O any](op huma.Operation, handle func(context.Cont
 
 // RegisterRaw adds an operation that is served by a plain HTTP handler. huma only documents it.
 func (rs *Routes) RegisterRaw(op huma.Operation, handle http.HandlerFunc) {
-	rs.addRoute(&op)
-	r := rs.byPattern[op.Method+" "+op.Path]
+	r := rs.newRoute(&op)
 	r.noBody = op.RequestBody == nil && r.access != public // never wait for an anonymous body
 	r.rawQuery = map[string]*huma.Schema{}
 	for _, p := range op.Parameters {
@@ -171,9 +169,9 @@ func (rs *Routes) RegisterRaw(op huma.Operation, handle http.HandlerFunc) {
 	rs.API.OpenAPI().AddOperation(&op)
 }
 
-// addRoute records the access and limits of op, and adds the shared headers and error responses to
+// newRoute returns the access and limits of op, and adds the shared headers and error responses to
 // its documentation.
-func (rs *Routes) addRoute(op *huma.Operation) {
+func (rs *Routes) newRoute(op *huma.Operation) route {
 	access, ok := routeTable[op.OperationID]
 	if !ok {
 		panic("request: the route table lacks " + op.OperationID)
@@ -203,24 +201,16 @@ func (rs *Routes) addRoute(op *huma.Operation) {
 		op.Security = append(op.Security, map[string][]string{"token": {}})
 	}
 	if IsWrite(op.Method) && access&^(conditional|app) == admin {
-		op.Parameters = append(op.Parameters, &huma.Param{
-			Name:        api.ConfirmHeader,
-			In:          "header",
-			Description: confirmDoc,
-			Schema:      &huma.Schema{Type: huma.TypeString, Enum: []any{"ask", "warn", "dry-run"}},
-		})
+		documentHeader(op, api.ConfirmHeader, confirmDoc).Enum = []any{"ask", "warn", "dry-run"}
 	}
 	if IsWrite(op.Method) && access != public && !rejectsIdempotencyKey(op.Method+" "+op.Path) {
-		maxLen := maxIdempotencyKeyLen
-		op.Parameters = append(op.Parameters, &huma.Param{
-			Name:        state.IdempotencyKeyHeader,
-			In:          "header",
-			Description: idempotencyDoc,
-			Schema:      &huma.Schema{Type: huma.TypeString, MaxLength: &maxLen},
-		})
+		documentHeader(op, state.IdempotencyKeyHeader, idempotencyDoc).MaxLength = new(maxIdempotencyKeyLen)
 	}
 	if r.supportsPreconditions {
-		documentPreconditions(op)
+		documentHeader(op, state.IfMatchField, ifMatchDoc)
+		if isUpsert(op) {
+			documentHeader(op, state.IfNoneMatchField, ifNoneMatchDoc)
+		}
 	}
 	if op.Responses == nil {
 		op.Responses = map[string]*huma.Response{}
@@ -228,7 +218,14 @@ func (rs *Routes) addRoute(op *huma.Operation) {
 	for _, status := range []string{"4XX", "default"} { // some generators and linters support only one of the two
 		op.Responses[status] = cmp.Or(op.Responses[status], &huma.Response{Ref: "#/components/responses/Problem"})
 	}
-	rs.byPattern[op.Method+" "+op.Path] = r
+	return r
+}
+
+// documentHeader adds a request header to the documentation of op, and returns its schema.
+func documentHeader(op *huma.Operation, name, doc string) *huma.Schema {
+	schema := &huma.Schema{Type: huma.TypeString}
+	op.Parameters = append(op.Parameters, &huma.Param{Name: name, In: "header", Description: doc, Schema: schema})
+	return schema
 }
 
 // Schema registers the type of v in the OpenAPI document and returns its schema.

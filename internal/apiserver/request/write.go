@@ -141,12 +141,17 @@ func StateAfter(st state.State, actor cluster.Actor, commands []state.Command) (
 // changes nothing.
 func (r *Request) Preview(commands ...state.Command) (state.State, *apply.Rejection) {
 	after, results := StateAfter(r.State, r.Caller.Actor(""), commands)
-	for _, result := range results {
-		if result.Rejection != nil {
-			return after, result.Rejection
+	return after, firstRejection(results)
+}
+
+// firstRejection returns the first rejection in results, or nil if there is none.
+func firstRejection(results []state.Result) *apply.Rejection {
+	for _, r := range results {
+		if r.Rejection != nil {
+			return r.Rejection
 		}
 	}
-	return after, nil
+	return nil
 }
 
 // Write replicates one command, and waits for propagation if the caller requested that. It returns
@@ -168,10 +173,8 @@ func (wr *Writer) WriteAll(
 	if err != nil {
 		return nil, err
 	}
-	for _, r := range results {
-		if r.Rejection != nil {
-			return nil, FromRejection(r.Rejection)
-		}
+	if r := firstRejection(results); r != nil {
+		return nil, FromRejection(r)
 	}
 	return results, wr.AwaitPropagationIfRequested(ctx, w, index)
 }

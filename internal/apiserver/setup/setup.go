@@ -3,6 +3,7 @@ package setup
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -353,11 +354,7 @@ func evictIfFull[K comparable, V any](m map[K]V, isExpired func(V) bool) {
 	if len(m) < maxPageTrackerEntries {
 		return
 	}
-	for k, v := range m {
-		if isExpired(v) {
-			delete(m, k)
-		}
-	}
+	maps.DeleteFunc(m, func(_ K, v V) bool { return isExpired(v) })
 	for k := range m {
 		if len(m) < maxPageTrackerEntries {
 			return

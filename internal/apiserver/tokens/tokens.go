@@ -107,17 +107,11 @@ func (a *API) describeUse(ctx context.Context, id string) []string {
 	return []string{fmt.Sprintf(format, t.Role, id, cmp.Or(t.Note, "no note"), idle, effect)}
 }
 
-type secretOutput struct{ Body api.CreatedToken }
-
-func withSecret(t *accounts.AccessToken, secret string) *secretOutput {
-	return &secretOutput{api.CreatedToken{Secret: api.SecretString(secret), Details: viewToken(t)}}
-}
-
 func (a *API) add(ctx context.Context, in *struct {
 	request.WaitParam
 	request.ReasonParam
 	Body api.AddTokenRequest
-}) (*secretOutput, error) {
+}) (*struct{ Body api.CreatedToken }, error) {
 	req := request.FromContext(ctx)
 	if req.PreviousResult != nil {
 		return nil, secretUnavailableError(req.NewObjectID())
@@ -128,10 +122,10 @@ func (a *API) add(ctx context.Context, in *struct {
 	}
 	secret := GenerateSecret(t)
 	t.ID = req.NewObjectID()
-	out := withSecret(t, secret)
+	out := api.CreatedToken{Secret: api.SecretString(secret), Details: viewToken(t)}
 	results, err := a.WriteAll(ctx, in.WaitParam, in.Reason, accounts.AddAccessToken{Token: *t})
 	if p := request.AsClientError(err); p != nil && p.Code == api.CodePropagationTimeout {
-		out.Body.PropagationWarning = p.Detail
+		out.PropagationWarning = p.Detail
 	} else if err != nil {
 		return nil, err
 	}
@@ -142,7 +136,7 @@ func (a *API) add(ctx context.Context, in *struct {
 	if t.Role == accounts.RoleAdmin && !isConsoleLogin {
 		a.OnAdminTokenCreated()
 	}
-	return out, nil
+	return request.Reply(out), nil
 }
 
 // secretUnavailableError returns the error for a repeated request that has already created the
