@@ -213,21 +213,18 @@ func (t *term) repeat(round func(state.State) time.Duration) {
 				continue
 			}
 			due := time.After(min(max(delay, t.MinRoundInterval), t.MaxRoundInterval))
-			waitForChange(t.ctx, changed, due)
+			t.waitForChange(changed, due)
 		}
 	})
 }
 
 // waitForChange waits for minIdlePause, and then for either channel.
-func waitForChange(ctx context.Context, changed <-chan struct{}, due <-chan time.Time) {
-	select {
-	case <-time.After(minIdlePause):
-	case <-ctx.Done():
-	}
+func (t *term) waitForChange(changed <-chan struct{}, due <-chan time.Time) {
+	t.sleep(minIdlePause)
 	select {
 	case <-changed:
 	case <-due:
-	case <-ctx.Done():
+	case <-t.ctx.Done():
 	}
 }
 

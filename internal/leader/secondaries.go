@@ -631,8 +631,8 @@ func (w *secondaryWatcher) rejectedZones() (list []dnsdata.Name, healthy bool) {
 }
 
 // isOverdue reports whether a transfer that has been due since the given Unix time has failed.
-func (w *secondaryWatcher) isOverdue(since int64) bool {
-	return w.Now().Sub(time.Unix(since, 0)) >= maxSecondaryLag
+func (s *secondaryMonitor) isOverdue(since int64) bool {
+	return s.Now().Sub(time.Unix(since, 0)) >= maxSecondaryLag
 }
 
 func (z *secondaryZone) isServed() bool {
@@ -748,7 +748,7 @@ func (s *secondaryMonitor) zoneStatesAtAddresses(sec *platform.Secondary) (list 
 
 // issues returns an issue for each zone in which a listed secondary has been behind for too long.
 func (s *secondaryMonitor) issues() (list []cluster.Issue) {
-	st, now := s.Node.State(), s.Now()
+	st := s.Node.State()
 	add := func(name string, cause cluster.Cause, since int64, format string, args ...any) {
 		message := fmt.Sprintf(format, args...)
 		list = append(list, cluster.Issue{
@@ -763,12 +763,11 @@ func (s *secondaryMonitor) issues() (list []cluster.Issue) {
 		sec, ok := st.PlatformConfig().Secondary(status.Name)
 		switch apex := status.Zone.Host(); {
 		case !ok || sec.ListedInNSAt == 0:
-		case sec.SignsZones && status.AnsweredAt != 0 && now.Sub(time.Unix(status.AnsweredAt, 0)) >= maxSecondaryLag:
+		case sec.SignsZones && status.AnsweredAt != 0 && s.isOverdue(status.AnsweredAt):
 			add(status.Name, cluster.CauseSigningSecondaryDown, status.AnsweredAt,
 				"signing secondary %s is not responding for %s. "+
 					"New keys are blocked, and the DNSSEC signatures will expire", status.Name, apex)
-		case !sec.MayBeQueried() || status.BehindSince == 0 ||
-			now.Sub(time.Unix(status.BehindSince, 0)) < maxSecondaryLag:
+		case !sec.MayBeQueried() || status.BehindSince == 0 || !s.isOverdue(status.BehindSince):
 		case status.IsDelegatedZone:
 			add(status.Name, cluster.CauseZoneRefused, status.BehindSince,
 				"secondary %s has not transferred the zone %s, whose mail may fail: %s",

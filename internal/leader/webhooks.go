@@ -67,7 +67,7 @@ func (w *webhookDispatcher) run() {
 	for w.ctx.Err() == nil {
 		changed := w.Node.StateChanged()
 		w.updateSenders(w.Node.State().Accounts())
-		waitForChange(w.ctx, changed, nil)
+		w.waitForChange(changed, nil)
 	}
 }
 
