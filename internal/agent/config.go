@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"authd/api"
 	"authd/internal/textfile"
@@ -246,11 +245,7 @@ func readSecret(path string) (string, error) {
 	if info.Size() > maxSecretBytes {
 		return "", fmt.Errorf("%s is too large: %d bytes, but the maximum is %d", path, info.Size(), maxSecretBytes)
 	}
-	text, err := textfile.Read(path)
-	if !utf8.Valid(text) {
-		return "", fmt.Errorf("%s: %w", path, textfile.ErrNotUTF8)
-	}
-	return strings.TrimSpace(string(text)), err
+	return textfile.ReadSecret(path)
 }
 
 // isLoopbackURL reports whether the host of u is localhost or a loopback address.

@@ -121,7 +121,7 @@ func freeMilterAddress(listen func(string, *net.TCPAddr) (*net.TCPListener, erro
 // isAgentSetUp reports whether the agent whose files are in dir has a token there, or may get its
 // credentials in another way than the package's example does.
 func isAgentSetUp(dir string) bool {
-	if _, err := os.Lstat(dir + "/token"); err == nil {
+	if fileExists(dir + "/token") {
 		return true
 	}
 	text, err := readRegularFile(dir + "/agent.toml")
@@ -173,10 +173,7 @@ func replaceKeepingOriginal(path string, content []byte) error {
 		return nil
 	}
 	kept := path + ".orig"
-	for n := 2; ; n++ {
-		if _, err := os.Lstat(kept); err != nil {
-			break
-		}
+	for n := 2; fileExists(kept); n++ {
 		kept = fmt.Sprint(path, ".orig", n)
 	}
 	if err := os.Rename(path, kept); err != nil && !errors.Is(err, fs.ErrNotExist) {

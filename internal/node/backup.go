@@ -252,8 +252,6 @@ func newestBackup(dir string) (newest string, err error) {
 	return newest, nil
 }
 
-func summarizeSnapshot(st state.State) string { return formatSummary(st.Summary()) }
-
 func formatSummary(s state.Summary) string {
 	timestamp := time.Unix(s.Time, 0).UTC().Format(time.RFC3339)
 	return fmt.Sprintf("cluster %s at index %d (%s): %s, %s",
@@ -337,7 +335,7 @@ func (c *VerifyBackupCmd) Verify(env *cmdenv.Env) (none state.State, err error) 
 	if err != nil {
 		return none, err
 	}
-	needed := slices.Sorted(maps.Keys(st.SealedCountByKEK()))
+	needed := kekVersionsInUse(st)
 	store, source, err := c.openKEKs(env.Ctx)
 	if err != nil {
 		return none, err
@@ -363,7 +361,7 @@ func (c *VerifyBackupCmd) Verify(env *cmdenv.Env) (none state.State, err error) 
 	}
 	age := time.Since(time.Unix(st.Time(), 0)).Round(time.Second)
 	fmt.Fprintf(env.Stdout, "%s: intact, %s\nsaved: %s ago\n%skey-encryption key: version %s\n",
-		backup.Path, summarizeSnapshot(st), age, describeSnapshot(st), strings.Trim(fmt.Sprint(needed), "[]"))
+		backup.Path, formatSummary(st.Summary()), age, describeSnapshot(st), strings.Trim(fmt.Sprint(needed), "[]"))
 	fmt.Fprintln(env.Stdout, kekResult)
 	if c.MaxAge > 0 && age > c.MaxAge {
 		return none, fmt.Errorf("%s is older than %s", backup.Path, c.MaxAge)

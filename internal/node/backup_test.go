@@ -243,7 +243,7 @@ func TestDescribeSnapshot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out := summarizeSnapshot(st) + "\n" + describeSnapshot(st)
+	out := formatSummary(st.Summary()) + "\n" + describeSnapshot(st)
 	for _, want := range []string{"cluster test at index 7 (2023-11-14T22:13:20Z): 0 domains, 1 tenant",
 		"domains: 0 verified", "keys: 0", "audit log: last entry 2, hash ", "state checksum: "} {
 		if !strings.Contains(out, want) {

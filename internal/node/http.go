@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"unicode/utf8"
 
 	"authd/api"
 	"authd/cluster"
@@ -279,14 +278,11 @@ func (c *oidcConfig) ReadClientSecret() (string, error) {
 	if err := checkSecretFile("web.oidc.client_secret_file", c.ClientSecretFile); err != nil {
 		return "", err
 	}
-	secret, err := textfile.Read(c.ClientSecretFile)
-	if err == nil && !utf8.Valid(secret) {
-		err = textfile.ErrNotUTF8
-	}
+	secret, err := textfile.ReadSecret(c.ClientSecretFile)
 	if err != nil {
 		return "", fmt.Errorf("web.oidc.client_secret_file: %w", err)
 	}
-	return strings.TrimSpace(string(secret)), nil
+	return secret, nil
 }
 
 // newProvider returns the single sign-on provider that c and its client secret file describe.

@@ -29,14 +29,9 @@ func (p *process) startDMARCInbox(ctx context.Context, handler *apiserver.Handle
 
 func (p *process) openDMARCInbox(handler *apiserver.Handler) (err error) {
 	p.dmarcInbox, err = inbox.Listen(inbox.Config{
-		Listen:      p.config.DMARCReports.Listen.addrPorts(),
-		Certificate: p.node.Certificates.Current,
-		Host: func() string {
-			if name := p.node.State().Settings().DMARCReportHost; name != "" {
-				return name.Host()
-			}
-			return ""
-		},
+		Listen:        p.config.DMARCReports.Listen.addrPorts(),
+		Certificate:   p.node.Certificates.Current,
+		Host:          func() string { return p.node.State().Settings().DMARCReportHost.Host() },
 		HandleMessage: handler.DMARCReports().ReceiveMail,
 	})
 	if errors.Is(err, syscall.EADDRINUSE) {

@@ -7,11 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"runtime/debug"
-	"slices"
 
 	"filippo.io/age"
 
@@ -74,7 +72,7 @@ func (in *Installer) Init(env *cmdenv.Env, flags InitFlags) error {
 			return err
 		}
 		config.ID = restore.NodeID
-		neededKEKs = slices.Collect(maps.Keys(restore.State.SealedCountByKEK()))
+		neededKEKs = kekVersionsInUse(restore.State)
 	}
 	lock, err := in.lock(flags.Replace)
 	if err != nil {

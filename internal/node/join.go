@@ -46,7 +46,7 @@ func (in *Installer) Join(env *cmdenv.Env, member, tokenText string, replace boo
 		request.KEKs, err = runKEKCommandFlag(env.Ctx, in.KEKCommand)
 	case in.KEKFile != "":
 		request.KEKs, err = keys.OpenKEKFile(in.KEKFile)
-	case in.config == nil || in.config.Keys.KEKFile == filepath.Join(filepath.Dir(in.Config), "kek"):
+	case in.config == nil || in.config.Keys.KEKFile == filepath.Join(filepath.Dir(in.Config), defaultKEKFile):
 		request.WantsKEK = true
 	case in.config.Keys.KEKFile == "":
 		err = errKEKCommandFlagMissing

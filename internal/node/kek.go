@@ -88,9 +88,7 @@ func protectKEKsInUse(store keys.KEKStore, currentState func() state.State) {
 
 // kekVersionsInUse returns the KEK versions with which data in st is encrypted, in ascending order.
 func kekVersionsInUse(st state.State) []uint16 {
-	counts := st.SealedCountByKEK()
-	maps.DeleteFunc(counts, func(_ uint16, n int) bool { return n == 0 })
-	return slices.Sorted(maps.Keys(counts))
+	return slices.Sorted(maps.Keys(st.SealedCountByKEK()))
 }
 
 // kekFingerprint returns a fingerprint of a version in store, or 0 if store lacks that version.

@@ -46,7 +46,7 @@ func (in *Installer) prepareRestore(env *cmdenv.Env, flags InitFlags, c cluster.
 			return r, fmt.Errorf("nothing was changed: %w", err)
 		}
 	}
-	summary := summarizeSnapshot(backup)
+	summary := formatSummary(backup.Summary())
 	// Any later use of backup would keep a second copy of every domain in memory.
 	if r, err = cluster.PrepareRestore(c, backup); err != nil {
 		return r, fmt.Errorf("nothing was changed: %w", err)

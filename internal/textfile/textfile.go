@@ -8,9 +8,11 @@ package textfile
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"math"
 	"os"
+	"unicode/utf8"
 
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
@@ -55,4 +57,14 @@ func TrimLines(text []byte) []byte {
 		trimmed = append(trimmed, '\n')
 	}
 	return trimmed
+}
+
+// ReadSecret is like [Read], but returns the text without the white space around it, and rejects
+// it with [ErrNotUTF8] if it has another encoding. The caller checks who can access the file.
+func ReadSecret(path string) (string, error) {
+	text, err := Read(path)
+	if !utf8.Valid(text) {
+		return "", fmt.Errorf("%s: %w", path, ErrNotUTF8)
+	}
+	return string(bytes.TrimSpace(text)), err
 }
