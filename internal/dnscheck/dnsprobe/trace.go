@@ -257,14 +257,11 @@ func (tr *questionTracer) traceAt(
 				referrals)
 			followedHops[key] = rest
 		}
-		for _, r := range rest {
-			v := a.view
-			v.Aliases = slices.Concat(v.Aliases, r.Aliases)
-			v.Outcome, v.Records = r.Outcome, r.Records
-			v.Authoritative = r.Authoritative
-			v.Apex, v.Primary = r.Apex, r.Primary
-			if len(a.view.Aliases) == 0 { // after a referral, the child zone describes the name itself
-				v.TTL, v.FromWildcardOrDNAME = r.TTL, r.FromWildcardOrDNAME
+		for _, v := range rest {
+			v.Server = a.view.Server
+			v.Aliases = slices.Concat(a.view.Aliases, v.Aliases)
+			if len(a.view.Aliases) > 0 { // otherwise this is a referral, and the child zone describes the name itself
+				v.TTL, v.FromWildcardOrDNAME = a.view.TTL, a.view.FromWildcardOrDNAME
 			}
 			t.Views = append(t.Views, v)
 		}
