@@ -89,12 +89,8 @@ type nodeEndpoint struct {
 
 // NewClient returns a client with the given configuration. It does not connect to any node yet.
 func NewClient(c ClientConfig) (*Client, error) {
-	if c.RetryTimeout == 0 {
-		c.RetryTimeout = defaultRetryTimeout
-	}
-	if c.UserAgent == "" {
-		c.UserAgent = "authd-client"
-	}
+	c.RetryTimeout = cmp.Or(c.RetryTimeout, defaultRetryTimeout)
+	c.UserAgent = cmp.Or(c.UserAgent, "authd-client")
 	if len(c.NodeAddresses) == 0 {
 		return nil, errors.New("create client: no node address")
 	}
@@ -176,8 +172,10 @@ type RequestOption func(*request)
 func WithReason(reason string) RequestOption { return withQuery("reason", reason) }
 
 // WithLanguage overrides [ClientConfig.Language].
-func WithLanguage(tag string) RequestOption {
-	return func(r *request) { r.header.Set("Accept-Language", tag) }
+func WithLanguage(tag string) RequestOption { return withHeader("Accept-Language", tag) }
+
+func withHeader(name, value string) RequestOption {
+	return func(r *request) { r.header.Set(name, value) }
 }
 
 // withQuery sets a query parameter, unless value is empty.
@@ -189,20 +187,45 @@ func withQuery(name, value string) RequestOption {
 	}
 }
 
+// withFlag sets a query parameter to "true" if isSet is true.
+func withFlag(name string, isSet bool) RequestOption {
+	if !isSet {
+		return withQuery(name, "")
+	}
+	return withQuery(name, "true")
+}
+
+// withNonZero sets a query parameter, unless n is zero.
+func withNonZero(name string, n uint64) RequestOption {
+	if n == 0 {
+		return withQuery(name, "")
+	}
+	return withQuery(name, strconv.FormatUint(n, 10))
+}
+
+// withTime sets a query parameter, unless t is zero.
+func withTime(name string, t time.Time) RequestOption {
+	if t.IsZero() {
+		return withQuery(name, "")
+	}
+	return withQuery(name, t.Format(time.RFC3339))
+}
+
+// withTimeout sets the time limit of each attempt.
+func withTimeout(d time.Duration) RequestOption { return func(r *request) { r.timeout = d } }
+
 // repeatable marks a request that can be retried without an idempotency key.
 func repeatable(r *request) { r.idempotent = true }
 
 // IfUnchanged makes a write conditional on the object still having the given ETag. If the object
 // has changed, the error is a [*Problem] with [CodePreconditionFailed].
-func IfUnchanged(etag string) RequestOption {
-	return func(r *request) { r.header.Set("If-Match", etag) }
-}
+func IfUnchanged(etag string) RequestOption { return withHeader("If-Match", etag) }
 
 // IfAbsent makes a write conditional on the object not existing yet.
-func IfAbsent() RequestOption { return func(r *request) { r.header.Set("If-None-Match", "*") } }
+func IfAbsent() RequestOption { return withHeader("If-None-Match", "*") }
 
 // IfExists makes a write conditional on the object existing already.
-func IfExists() RequestOption { return func(r *request) { r.header.Set("If-Match", "*") } }
+func IfExists() RequestOption { return withHeader("If-Match", "*") }
 
 const idempotencyKeyHeader = "Idempotency-Key"
 
@@ -216,33 +239,16 @@ type request struct {
 	idempotent   bool // repeating the request has no further effect
 }
 
-func newRequest(method, path string) *request {
+// newRequest returns a request with the given options. It encodes body as JSON, unless it is nil.
+func newRequest(method, path string, body any, options ...RequestOption) (*request, error) {
 	r := &request{method: method, path: path, query: url.Values{}, header: http.Header{}, timeout: writeRequestTimeout}
 	if method == http.MethodGet {
 		r.idempotent, r.timeout = true, readRequestTimeout
 	}
-	return r
-}
-
-// newWriteRequest returns a request for a write that goes through the replicated log. It has an
-// idempotency key, so it can be retried, and it can wait for propagation.
-func (c *Client) newWriteRequest(method, path string, body any, options []RequestOption) (*request, error) {
-	req := newRequest(method, path)
-	req.idempotent = true
-	req.header.Set(idempotencyKeyHeader, rand.Text())
-	c.config.ConfirmOptions.setHeader(req)
-	if c.config.WaitForPropagation {
-		req.query.Set("wait", "propagated")
-	}
-	return req, req.setBodyAndOptions(body, options)
-}
-
-// setBodyAndOptions encodes body as JSON, unless it is nil, and applies the options to r.
-func (r *request) setBodyAndOptions(body any, options []RequestOption) error {
 	if body != nil {
 		data, err := json.Marshal(body)
 		if err != nil {
-			return fmt.Errorf("encode request: %w", err)
+			return nil, fmt.Errorf("encode request: %w", err)
 		}
 		r.body = data
 		r.header.Set("Content-Type", "application/json")
@@ -250,29 +256,32 @@ func (r *request) setBodyAndOptions(body any, options []RequestOption) error {
 	for _, o := range options {
 		o(r)
 	}
-	return nil
+	return r, nil
+}
+
+// replicated marks a write that goes through the replicated log. It has an idempotency key, so it
+// can be retried, and it can wait for propagation.
+func (c *Client) replicated(req *request) {
+	req.idempotent = true
+	req.header.Set(idempotencyKeyHeader, rand.Text())
+	c.config.ConfirmOptions.setHeader(req)
+	if c.config.WaitForPropagation {
+		req.query.Set("wait", "propagated")
+	}
 }
 
 // v1Path escapes the segments and joins them into a path below /v1.
 func v1Path(segments ...string) string {
-	var b strings.Builder
-	b.WriteString("/v1")
+	path := "/v1"
 	for _, s := range segments {
-		b.WriteByte('/')
-		b.WriteString(url.PathEscape(s))
+		path += "/" + url.PathEscape(s)
 	}
-	return b.String()
+	return path
 }
 
 // get sends a GET request for path and decodes the response.
 func (c *Client) get[T any](ctx context.Context, path string, options ...RequestOption) (T, error) {
 	return c.control[T](ctx, http.MethodGet, path, nil, options...)
-}
-
-// write sends a replicated write and decodes the response.
-func (c *Client) write[T any](ctx context.Context, method, path string, body any, options []RequestOption) (T, error) {
-	req, err := c.newWriteRequest(method, path, body, options)
-	return c.doJSONWithConfirm[T](ctx, req, err)
 }
 
 // delete is like write for a DELETE request whose response has no body.
@@ -281,21 +290,20 @@ func (c *Client) delete(ctx context.Context, path string, options []RequestOptio
 	return err
 }
 
-// control sends a request that is not a single replicated command, such as a membership
-// change. It has no idempotency key, so it is not retried if a node may have carried it out.
+// control sends a request that is not a single replicated command, such as a membership change.
+// Unless an option allows that, it is not retried if a node may have carried it out.
 func (c *Client) control[T any](
 	ctx context.Context, method, path string, body any, options ...RequestOption,
-) (T, error) {
-	req := newRequest(method, path)
-	return c.doJSON[T](ctx, req, req.setBodyAndOptions(body, options))
-}
-
-// doJSON sends req, with retries, and decodes the JSON response. If err, the result of building
-// req, is not nil, doJSON returns it and sends nothing.
-func (c *Client) doJSON[T any](ctx context.Context, req *request, err error) (out T, _ error) {
+) (out T, err error) {
+	req, err := newRequest(method, path, body, options...)
 	if err != nil {
 		return out, err
 	}
+	return c.doJSON[T](ctx, req)
+}
+
+// doJSON sends req, with retries, and decodes the JSON response.
+func (c *Client) doJSON[T any](ctx context.Context, req *request) (out T, err error) {
 	if o := c.config.ConfirmOptions; o != nil && o.Mode == ConfirmDryRun && req.method != http.MethodGet {
 		o.setHeader(req) // also if req is no replicated write, so that the node refuses it
 	}
@@ -359,11 +367,7 @@ func (c *Client) send(ctx context.Context, n *nodeEndpoint, req *request) (*http
 	u.Path = path
 	u.RawPath = target
 	u.RawQuery = req.query.Encode()
-	var body io.Reader
-	if req.body != nil {
-		body = bytes.NewReader(req.body)
-	}
-	httpReq, err := http.NewRequestWithContext(ctx, req.method, u.String(), body)
+	httpReq, err := http.NewRequestWithContext(ctx, req.method, u.String(), bytes.NewReader(req.body))
 	if err != nil {
 		return nil, fmt.Errorf("build request for %s: %w", req.path, err)
 	}
@@ -408,6 +412,7 @@ func readProblem(r *http.Response) error {
 		return fmt.Errorf("read error response (%s): %w", r.Status, err)
 	}
 	p := &Problem{}
+	var health Health
 	var vault struct {
 		// The endpoints for signing keys report errors in HashiCorp Vault's format.
 		Errors []string `json:"errors"`
@@ -418,8 +423,8 @@ func readProblem(r *http.Response) error {
 		case CodeNoSigningDomain, CodeSendingTenantRequired, CodeTokenRevoked:
 			p.Code = code
 		}
-	} else if problems := joinHealthProblems(data); problems != "" {
-		p = &Problem{Detail: problems}
+	} else if json.Unmarshal(data, &health) == nil && len(health.NotReadyCodes) > 0 {
+		p.Detail = strings.Join(health.NotReadyCodes, "; ")
 	} else if err := json.Unmarshal(data, p); err != nil || p.Title+p.Detail == "" {
 		p = &Problem{Detail: strings.TrimSpace(string(data[:min(len(data), maxQuotedSize)]))}
 	}
@@ -434,34 +439,19 @@ func readProblem(r *http.Response) error {
 	return p
 }
 
-// joinHealthProblems returns the codes in a [Health] response, joined by semicolons. It returns ""
-// if data is not such a response.
-func joinHealthProblems(data []byte) string {
-	var h Health
-	if json.Unmarshal(data, &h) != nil {
-		return ""
-	}
-	return strings.Join(h.NotReadyCodes, "; ")
-}
-
-// openStream sends req, with retries, and returns the response with its body unread.
-func (c *Client) openStream(ctx context.Context, req *request) (*http.Response, error) {
-	return c.withRetries(ctx, req, func(n *nodeEndpoint) (*http.Response, error) { return c.send(ctx, n, req) })
-}
-
 // MaxBodySize is the maximum size of a request body in bytes, except for bulk operations.
 const MaxBodySize = 1 << 20
 
 // listAll iterates over the items of a paginated list, fetching pages as needed. It stops after the
 // first error.
-func (c *Client) listAll[T any](ctx context.Context, path string, query url.Values) iter.Seq2[T, error] {
+func (c *Client) listAll[T any](ctx context.Context, path string, filters ...RequestOption) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
 		cursor := ""
 		for {
 			page, err := c.getPage[struct {
 				Items []T    `json:"items"`
 				Next  string `json:"next"`
-			}](ctx, path, query, cursor, 500)
+			}](ctx, path, cursor, 500, filters...)
 			if err != nil {
 				var zero T
 				yield(zero, err)
@@ -600,25 +590,10 @@ func (r *request) shouldRetry(err error) (retry bool, wait time.Duration) {
 // fails only if another write has succeeded, so there is no need to wait between them.
 const maxEditAttempts = 10
 
-// newContentionProblem returns the error for a write that has used up [maxEditAttempts].
-func newContentionProblem() *Problem {
-	return &Problem{
-		Status: http.StatusConflict,
-		Code:   CodeConflict,
-		Detail: "nothing was changed, because other clients keep changing the same object: try again",
-	}
-}
-
 // hasETag reports whether r applies only to a specific version of its object.
 func (r *request) hasETag() bool {
 	condition := r.header.Get("If-Match")
 	return condition != "" && condition != "*"
-}
-
-// failedPrecondition reports whether err says that the condition in header did not hold.
-func failedPrecondition(err error, header string) bool {
-	p, ok := errors.AsType[*Problem](err)
-	return ok && p.Code == CodePreconditionFailed && p.Field == header
 }
 
 // ConfirmOptions lets the caller review a change that harms mail before the cluster makes it.
@@ -671,12 +646,18 @@ func (o *ConfirmOptions) reportWarnings(header http.Header) {
 	}
 }
 
-// doJSONWithConfirm is like [doJSON], but if the server requires confirmation, it calls
-// [ConfirmOptions.Confirm] and repeats the request without the header. A confirmation covers
+// write sends a replicated write and decodes the response. If the server requires confirmation, it
+// calls [ConfirmOptions.Confirm] and repeats the request without the header. A confirmation covers
 // only the version of the object that it described. If that changes, the user is asked again.
-func (c *Client) doJSONWithConfirm[T any](ctx context.Context, req *request, buildErr error) (out T, err error) {
+func (c *Client) write[T any](
+	ctx context.Context, method, path string, body any, options []RequestOption,
+) (out T, err error) {
+	req, err := newRequest(method, path, body, append([]RequestOption{c.replicated}, options...)...)
+	if err != nil {
+		return out, err
+	}
 	for range maxEditAttempts {
-		out, err = c.doJSON[T](ctx, req, buildErr)
+		out, err = c.doJSON[T](ctx, req)
 		p, ok := errors.AsType[*Problem](err)
 		o := c.config.ConfirmOptions
 		canAsk := o != nil && o.Confirm != nil && o.Mode != ConfirmDryRun
@@ -690,13 +671,17 @@ func (c *Client) doJSONWithConfirm[T any](ctx context.Context, req *request, bui
 		confirmed.header = req.header.Clone()
 		confirmed.header.Del(ConfirmHeader)
 		if p.etag == "" || req.hasETag() {
-			return c.doJSON[T](ctx, &confirmed, nil)
+			return c.doJSON[T](ctx, &confirmed)
 		}
 		confirmed.header.Set("If-Match", p.etag)
-		out, err = c.doJSON[T](ctx, &confirmed, nil)
-		if !failedPrecondition(err, "If-Match") {
+		out, err = c.doJSON[T](ctx, &confirmed)
+		if p, ok := errors.AsType[*Problem](err); !ok || p.Code != CodePreconditionFailed || p.Field != "If-Match" {
 			return out, err
 		}
 	}
-	return out, newContentionProblem()
+	return out, &Problem{
+		Status: http.StatusConflict,
+		Code:   CodeConflict,
+		Detail: "nothing was changed, because other clients keep changing the same object: try again",
+	}
 }

@@ -131,7 +131,8 @@ type SnapshotReader struct {
 // "authd init --restore" accepts. The caller must close the reader. The snapshot is complete only
 // if it was read to EOF without an error.
 func (c *Client) GetBackup(ctx context.Context) (*SnapshotReader, error) {
-	r, err := c.openStream(ctx, newRequest(http.MethodGet, v1Path("cluster", "backup")))
+	req, _ := newRequest(http.MethodGet, v1Path("cluster", "backup"), nil) // only a body can be invalid
+	r, err := c.withRetries(ctx, req, func(n *nodeEndpoint) (*http.Response, error) { return c.send(ctx, n, req) })
 	if err != nil {
 		return nil, err
 	}
@@ -145,11 +146,8 @@ func (c *Client) GetBackup(ctx context.Context) (*SnapshotReader, error) {
 // ReportBackupCopy tells the cluster that the copying of a snapshot begins, or has failed. The cluster
 // reports an [Issue] if it fails or never ends, until the same token calls [Client.ConfirmBackup].
 func (c *Client) ReportBackupCopy(ctx context.Context, failed bool) error {
-	req := newRequest(http.MethodPost, v1Path("cluster", "backup", "copy"))
-	if failed {
-		req.query.Set("failed", "true")
-	}
-	_, err := c.doJSON[struct{}](ctx, req, nil)
+	path := v1Path("cluster", "backup", "copy")
+	_, err := c.control[struct{}](ctx, http.MethodPost, path, nil, withFlag("failed", failed))
 	return err
 }
 
@@ -157,10 +155,7 @@ func (c *Client) ReportBackupCopy(ctx context.Context, failed bool) error {
 // reports an [Issue] when the latest such backup is too old, or needs a key-encryption key that was
 // replaced. kekVersion is the snapshot's [SnapshotReader.KEKVersion].
 func (c *Client) ConfirmBackup(ctx context.Context, kekVersion uint16) error {
-	req := newRequest(http.MethodPost, v1Path("cluster", "backup", "confirm"))
-	if kekVersion != 0 {
-		req.query.Set("kek_version", strconv.Itoa(int(kekVersion)))
-	}
-	_, err := c.doJSON[struct{}](ctx, req, nil)
+	path := v1Path("cluster", "backup", "confirm")
+	_, err := c.control[struct{}](ctx, http.MethodPost, path, nil, withNonZero("kek_version", uint64(kekVersion)))
 	return err
 }

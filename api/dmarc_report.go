@@ -1,8 +1,6 @@
 package api
 
 import (
-	"context"
-	"net/http"
 	"time"
 )
 
@@ -63,13 +61,4 @@ type SubmitDMARCReportResponse struct {
 	Sender           DMARCReportSender `json:"sender"`
 	Counted          bool              `json:"counted" doc:"Whether at least one report in the message was added to the totals of the domains that it covers."`
 	NotCountedReason string            `json:"not_counted_reason,omitempty" doc:"Reasons for all reports, files and rows that were not counted. Empty if everything was counted."`
-}
-
-// SubmitDMARCReport adds a DMARC aggregate report to the totals of its domains. message is the raw
-// email that carried the report. A report that is submitted repeatedly is counted only once.
-func (c *Client) SubmitDMARCReport(ctx context.Context, message []byte) (SubmitDMARCReportResponse, error) {
-	req := newRequest(http.MethodPost, v1Path("dmarc-reports"))
-	req.idempotent, req.body = true, message
-	req.header.Set("Content-Type", "message/rfc822")
-	return c.doJSON[SubmitDMARCReportResponse](ctx, req, nil)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"iter"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -377,32 +376,25 @@ type DomainFilter struct {
 	NeedsAttention bool
 }
 
-func (f DomainFilter) query() url.Values {
-	query := url.Values{
-		"q":        {f.Query},
-		"from":     {f.From},
-		"tenant":   {f.Tenant},
-		"pool":     {f.Pool},
-		"state":    {string(f.State)},
-		"status":   {string(f.Status)},
-		"problem":  {f.Problem},
-		"rotation": {f.Rotation},
+func (f DomainFilter) options() []RequestOption {
+	return []RequestOption{
+		withQuery("q", f.Query),
+		withQuery("from", f.From),
+		withQuery("tenant", f.Tenant),
+		withQuery("pool", f.Pool),
+		withQuery("state", string(f.State)),
+		withQuery("status", string(f.Status)),
+		withQuery("problem", f.Problem),
+		withQuery("rotation", f.Rotation),
+		withFlag("needs_attention", f.NeedsAttention),
+		withFlag("needs_repair", f.NeedsRepair),
+		withFlag("rotation_due", f.RotationDue),
 	}
-	if f.NeedsAttention {
-		query.Set("needs_attention", "true")
-	}
-	if f.NeedsRepair {
-		query.Set("needs_repair", "true")
-	}
-	if f.RotationDue {
-		query.Set("rotation_due", "true")
-	}
-	return query
 }
 
 // ListDomains iterates over the domains that match f, in the order of GET /v1/domains.
 func (c *Client) ListDomains(ctx context.Context, f DomainFilter) iter.Seq2[Domain, error] {
-	return c.listAll[Domain](ctx, v1Path("domains"), f.query())
+	return c.listAll[Domain](ctx, v1Path("domains"), f.options()...)
 }
 
 // UpdateDomain updates the fields of a domain that are not nil in p.

@@ -202,11 +202,10 @@ type AuditPage struct {
 // ListAuditEvents returns one page of the audit log, starting after the event with sequence number
 // after. If after is negative, it starts with the oldest retained event.
 func (c *Client) ListAuditEvents(ctx context.Context, f AuditFilter, after int64, limit int) (AuditPage, error) {
-	req := f.toRequest(limit)
-	if after >= 0 {
-		req.query.Set("after", strconv.FormatInt(after, 10))
+	if after < 0 {
+		return c.getAuditPage(ctx, f, limit)
 	}
-	return c.doJSON[AuditPage](ctx, req, nil)
+	return c.getAuditPage(ctx, f, limit, withQuery("after", strconv.FormatInt(after, 10)))
 }
 
 // eventPollInterval is how long [Client.Events] waits after it has reached the newest event.
@@ -229,19 +228,15 @@ func (c *Client) pollEvents(ctx context.Context, after int64, yield func(Event) 
 	const pageSize = 1000
 	seq, hash := uint64(after), ""
 	if after < 0 {
-		page, err := c.doJSON[AuditPage](ctx, new(AuditFilter).toRequest(1), nil)
+		page, err := c.getAuditPage(ctx, AuditFilter{}, 1)
 		if err != nil {
 			return err
 		}
 		seq, hash = page.NewestSeq, page.HeadHash
 	}
 	for {
-		req := new(AuditFilter).toRequest(pageSize)
-		req.query.Set("after", strconv.FormatUint(seq, 10))
-		if hash != "" {
-			req.query.Set("after_hash", hash)
-		}
-		page, err := c.doJSON[AuditPage](ctx, req, nil)
+		page, err := c.getAuditPage(ctx, AuditFilter{}, pageSize,
+			withQuery("after", strconv.FormatUint(seq, 10)), withQuery("after_hash", hash))
 		if err != nil {
 			return err
 		}

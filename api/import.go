@@ -68,9 +68,8 @@ type RecordToChange struct {
 func (c *Client) ImportDomains(
 	ctx context.Context, in ImportRequest, options ...RequestOption,
 ) (ImportBatchResult, error) {
-	req, err := c.newWriteRequest(http.MethodPost, v1Path("import"), in, options)
-	req.timeout = bulkRequestTimeout
-	return c.doJSON[ImportBatchResult](ctx, req, err)
+	options = append([]RequestOption{c.replicated, withTimeout(bulkRequestTimeout)}, options...)
+	return c.control[ImportBatchResult](ctx, http.MethodPost, v1Path("import"), in, options...)
 }
 
 // CNAMETargets holds CNAME targets that an admin has chosen for a new domain. authd generates those

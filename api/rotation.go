@@ -171,9 +171,9 @@ type CompromisedTokenOptions struct {
 func (c *Client) RevokeCompromisedToken(
 	ctx context.Context, id string, o CompromisedTokenOptions, options ...RequestOption,
 ) (RevokeCompromisedTokenResult, error) {
-	query := []RequestOption{withQuery("other_tokens", strings.Join(o.OtherTokens, ","))}
-	if !o.CreatedSince.IsZero() {
-		query = append(query, withQuery("created_since", o.CreatedSince.Format(time.RFC3339)))
+	query := []RequestOption{
+		withQuery("other_tokens", strings.Join(o.OtherTokens, ",")),
+		withTime("created_since", o.CreatedSince),
 	}
 	path := v1Path("tokens", id, "revoke-compromised")
 	return c.write[RevokeCompromisedTokenResult](ctx, http.MethodPost, path, nil, append(query, options...))

@@ -45,9 +45,7 @@ type Sender struct {
 // GetSender returns how tenant should send mail from addresses at domain. The caller may reuse the
 // result for a minute, and [ActionSend] and [ActionFallback] for a day while no node responds.
 func (c *Client) GetSender(ctx context.Context, tenant, domain string) (Sender, error) {
-	req := newRequest(http.MethodGet, v1Path("tenants", tenant, "senders", domain))
-	req.timeout = senderRequestTimeout
-	return c.doJSON[Sender](ctx, req, nil)
+	return c.get[Sender](ctx, v1Path("tenants", tenant, "senders", domain), withTimeout(senderRequestTimeout))
 }
 
 // A MailCheck collects what authd has stored about mail from one domain.

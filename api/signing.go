@@ -249,7 +249,7 @@ func (c *Client) FollowSigningChanges(ctx context.Context, after string) iter.Se
 	return func(yield func(SigningChanges, error) bool) {
 		for ctx.Err() == nil {
 			batch, err := c.ListSigningChanges(ctx, after, MaxLongPollSeconds)
-			if p, ok := errors.AsType[*Problem](err); ok && p.Code == CodeGone && after != "" {
+			if HasCode(err, CodeGone) && after != "" {
 				after = ""
 				continue
 			}

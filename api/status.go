@@ -2,8 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
-	"net/url"
 	"slices"
 	"strconv"
 	"time"
@@ -171,22 +169,19 @@ func (c *Client) GetCurrentToken(ctx context.Context) (Token, error) {
 // ListDomainsPage returns one page of the domains that match f. cursor is the NextCursor of the previous
 // page, or "" for the first page.
 func (c *Client) ListDomainsPage(ctx context.Context, f DomainFilter, cursor string, limit int) (DomainList, error) {
-	return c.getPage[DomainList](ctx, v1Path("domains"), f.query(), cursor, limit)
+	return c.getPage[DomainList](ctx, v1Path("domains"), cursor, limit, f.options()...)
 }
 
 // ListTenantsPage returns one page of the tenants whose ID or name contains text.
 func (c *Client) ListTenantsPage(ctx context.Context, text, cursor string, limit int) (TenantList, error) {
-	return c.getPage[TenantList](ctx, v1Path("tenants"), url.Values{"q": {text}}, cursor, limit)
+	return c.getPage[TenantList](ctx, v1Path("tenants"), cursor, limit, withQuery("q", text))
 }
 
 func (c *Client) getPage[T any](
-	ctx context.Context, path string, query url.Values, cursor string, limit int,
+	ctx context.Context, path, cursor string, limit int, filters ...RequestOption,
 ) (T, error) {
-	options := []RequestOption{withQuery("limit", strconv.Itoa(limit)), withQuery("cursor", cursor)}
-	for name := range query {
-		options = append(options, withQuery(name, query.Get(name)))
-	}
-	return c.get[T](ctx, path, options...)
+	page := []RequestOption{withQuery("limit", strconv.Itoa(limit)), withQuery("cursor", cursor)}
+	return c.get[T](ctx, path, append(page, filters...)...)
 }
 
 // An AuditFilter selects events from the audit log. Fields with zero values are ignored.
@@ -200,23 +195,19 @@ type AuditFilter struct {
 	Since, Until time.Time
 }
 
-func (f *AuditFilter) toRequest(limit int) *request {
-	req := newRequest(http.MethodGet, v1Path("audit"))
-	for name, value := range map[string]string{"type": f.Type, "actor": f.Actor, "domain": f.Domain} {
-		if value != "" {
-			req.query.Set(name, value)
-		}
-	}
-	if f.ManualOnly {
-		req.query.Set("manual", "true")
-	}
-	for name, at := range map[string]time.Time{"since": f.Since, "until": f.Until} {
-		if !at.IsZero() {
-			req.query.Set(name, at.Format(time.RFC3339))
-		}
-	}
-	req.query.Set("limit", strconv.Itoa(limit))
-	return req
+// getAuditPage returns a page of the events that match f. The options say where it begins.
+func (c *Client) getAuditPage(
+	ctx context.Context, f AuditFilter, limit int, options ...RequestOption,
+) (AuditPage, error) {
+	options = append(options,
+		withQuery("type", f.Type),
+		withQuery("actor", f.Actor),
+		withQuery("domain", f.Domain),
+		withFlag("manual", f.ManualOnly),
+		withTime("since", f.Since),
+		withTime("until", f.Until),
+	)
+	return c.getPage[AuditPage](ctx, v1Path("audit"), "", limit, options...)
 }
 
 // ListLatestAuditEvents returns the events that precede sequence number before, newest first. If before
@@ -224,12 +215,7 @@ func (f *AuditFilter) toRequest(limit int) *request {
 func (c *Client) ListLatestAuditEvents(
 	ctx context.Context, f AuditFilter, before uint64, limit int,
 ) (AuditPage, error) {
-	req := f.toRequest(limit)
-	req.query.Set("newest_first", "true")
-	if before > 0 {
-		req.query.Set("before", strconv.FormatUint(before, 10))
-	}
-	return c.doJSON[AuditPage](ctx, req, nil)
+	return c.getAuditPage(ctx, f, limit, withFlag("newest_first", true), withNonZero("before", before))
 }
 
 // Health is the response of /health and /ready. /health returns status 200 as long as the process

@@ -54,7 +54,7 @@ func (c *Client) GetTenant(ctx context.Context, tenant string) (Tenant, error) {
 
 // ListTenants iterates over the tenants.
 func (c *Client) ListTenants(ctx context.Context) iter.Seq2[Tenant, error] {
-	return c.listAll[Tenant](ctx, v1Path("tenants"), nil)
+	return c.listAll[Tenant](ctx, v1Path("tenants"))
 }
 
 // UpdateTenant updates the fields of a tenant that are not nil in p.

@@ -65,7 +65,7 @@ func (c *Client) AddToken(ctx context.Context, t AddTokenRequest, options ...Req
 
 // ListTokens iterates over the access tokens. It does not return their secrets.
 func (c *Client) ListTokens(ctx context.Context) iter.Seq2[Token, error] {
-	return c.listAll[Token](ctx, v1Path("tokens"), nil)
+	return c.listAll[Token](ctx, v1Path("tokens"))
 }
 
 // RevokeToken revokes an access token.
