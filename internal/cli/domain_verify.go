@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -39,7 +38,10 @@ func (c *domainVerifyCmd) Run(s *session) error {
 	if err == nil && !s.outputJSON && c.Domain != d.ID {
 		err = c.printNamesakes(s, &d)
 	}
-	return cmp.Or(err, errorUnlessReady(&d))
+	if err == nil && d.Status != api.StatusReady {
+		return fmt.Errorf("%s is not ready: its status is %s", d.Name, d.Status)
+	}
+	return err
 }
 
 // printNamesakes lists the domains other than d that the user may have meant. A name selects a domain
@@ -60,11 +62,4 @@ func (c *domainVerifyCmd) printNamesakes(s *session, d *api.Domain) error {
 	fmt.Fprintf(s.Stdout, "\nThat is domain %s of tenant %s. To check another one of that name, give its ID:\n",
 		d.ID, d.Tenant)
 	return printObjects(s, list, "id", "name", "tenant", "state")
-}
-
-func errorUnlessReady(d *api.Domain) error {
-	if d.Status != api.StatusReady {
-		return fmt.Errorf("%s is not ready: its status is %s", d.Name, d.Status)
-	}
-	return nil
 }

@@ -13,8 +13,6 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"golang.org/x/net/publicsuffix"
-
 	"authd/api"
 	"authd/internal/cmdenv"
 	"authd/internal/mail/dmarc"
@@ -161,7 +159,7 @@ func (c *initClusterCmd) confirmZone(env *cmdenv.Env) error {
 		return nil
 	}
 	question := "Your customers' DNS records will point to " + name.Host() + ", so you cannot rename it later."
-	if !isRegistrableDomain(name) {
+	if !isRegistrableDomain(name.Host()) {
 		question += "\nA short, dedicated domain is better, but its registrar may take up to a day to delegate it."
 	}
 	question += "\nThis machine's clock shows " + time.Now().UTC().Format("2006-01-02 15:04 UTC") +
@@ -180,8 +178,7 @@ const maxPlatformNameLen = 60
 // chooseName asks for the name of a new platform, unless a flag gives it, and validates it.
 func (c *initClusterCmd) chooseName(env *cmdenv.Env) (err error) {
 	if c.Name == "" && c.Zone != "" && !c.IsNode() {
-		registered, _ := publicsuffix.EffectiveTLDPlusOne(c.Zone)
-		word, _, _ := strings.Cut(cmp.Or(c.BrandLabel, registered, c.Zone), ".")
+		word, _, _ := strings.Cut(cmp.Or(c.BrandLabel, registeredDomain(c.Zone), c.Zone), ".")
 		initial := min(1, len(word))
 		suggestion := strings.ToUpper(word[:initial]) + word[initial:]
 		if !c.Yes {
@@ -200,9 +197,9 @@ func (c *initClusterCmd) chooseName(env *cmdenv.Env) (err error) {
 
 // isRegistrableDomain reports whether z is a registrable domain or a public suffix, as opposed to a
 // subdomain.
-func isRegistrableDomain(z dnsdata.Name) bool {
-	registered, err := publicsuffix.EffectiveTLDPlusOne(z.Host())
-	return err != nil || registered == z.Host()
+func isRegistrableDomain(z string) bool {
+	registered := registeredDomain(z)
+	return registered == "" || registered == z
 }
 
 const delegationPollInterval = 2 * time.Second
@@ -388,18 +385,11 @@ func (ps *platformSetup) enableSetupPage() error {
 func (ps *platformSetup) createDefaultPool(senders, mxAddrs []netip.Addr) error {
 	var spf []string
 	for _, addr := range senders {
-		prefix := "ip4:"
-		if addr.Is6() {
-			prefix = "ip6:"
-		}
-		spf = append(spf, prefix+addr.String())
+		spf = append(spf, spfMechanism(addr.String()))
 	}
 	values := map[string][]string{}
 	for _, addr := range mxAddrs {
-		recordType := "A"
-		if addr.Is6() {
-			recordType = "AAAA"
-		}
+		recordType := addressType(addr)
 		values[recordType] = append(values[recordType], addr.String())
 	}
 	for recordType, list := range values {
@@ -412,10 +402,18 @@ func (ps *platformSetup) createDefaultPool(senders, mxAddrs []netip.Addr) error 
 	return err
 }
 
+// addressType returns the type of the record that holds ip.
+func addressType(ip netip.Addr) string {
+	if ip.Is6() {
+		return "AAAA"
+	}
+	return "A"
+}
+
 // parentDomain returns the domain that contains the platform zone, or "" if the zone is registered
 // itself.
 func (ps *platformSetup) parentDomain() string {
-	if name, err := dnsdata.ParseName(ps.zoneName); err != nil || isRegistrableDomain(name) {
+	if isRegistrableDomain(ps.zoneName) {
 		return ""
 	}
 	_, parent, _ := strings.Cut(ps.zoneName, ".")
@@ -512,13 +510,18 @@ Then add your first customer:
   authd domain add news.%s --tenant acme
 `
 
+// spfAllows reports whether one of the terms of an SPF record lists ip.
+func spfAllows(spf []string, ip netip.Addr) bool {
+	var allowed dmarc.SourceClassifier
+	allowed.AddSPF(spf)
+	return allowed.Classify(ip) == "platform"
+}
+
 // mailServerAdvice says what to do if the SPF terms of the default pool lack one of the addresses
 // in --mail-server-ip, because an earlier run or a backup created it. Otherwise it returns "".
 func mailServerAdvice(spf []string, addrs []netip.Addr) string {
-	var allowed dmarc.SourceClassifier
-	allowed.AddSPF(spf)
 	for _, addr := range addrs {
-		if allowed.Classify(addr) != "platform" {
+		if !spfAllows(spf, addr) {
 			return fmt.Sprintf("\n--mail-server-ip had no effect: the pool default already exists, without %s.\n"+
 				"To change its SPF and MX records, see: authd pool set --help\n", addr)
 		}
@@ -529,14 +532,11 @@ func mailServerAdvice(spf []string, addrs []netip.Addr) string {
 // ipv6Advice says what this machine's IPv6 address needs if the SPF terms of the default pool allow its
 // public address. Otherwise it returns "".
 func ipv6Advice(spf []string, public, ipv6 netip.Addr) string {
-	var allowed dmarc.SourceClassifier
-	allowed.AddSPF(spf)
-	isAllowed := func(ip netip.Addr) bool { return allowed.Classify(ip) == "platform" }
-	if !ipv6.IsValid() || ipv6.IsPrivate() || !isAllowed(public) {
+	if !ipv6.IsValid() || ipv6.IsPrivate() || !spfAllows(spf, public) {
 		return ""
 	}
 	const useIPv4 = "  postconf -e inet_protocols=ipv4 && systemctl restart postfix\n"
-	if isAllowed(ipv6) {
+	if spfAllows(spf, ipv6) {
 		return fmt.Sprintf("\nThis machine can also send over IPv6, which SPF allows. Large receivers refuse that mail\n"+
 			"unless %s has reverse DNS. Ask your provider for that, or else make Postfix use IPv4:\n"+useIPv4, ipv6)
 	}

@@ -18,12 +18,6 @@ const (
 	clusterPollInterval = 100 * time.Millisecond
 )
 
-// confirmReplace asks before --replace sets a node's data aside.
-func confirmReplace(env *cmdenv.Env, in *node.Installer) error {
-	return env.Confirm("the data in "+in.DataDir+" would be set aside, and this machine would become a new node.",
-		"yes")
-}
-
 // finishInstallation starts the node whose files "authd init" or "authd join" has written, and
 // calls finish once the node serves DNS.
 func finishInstallation(env *cmdenv.Env, in *node.Installer, finish func(*session) error) error {

@@ -59,7 +59,8 @@ func (c *joinClusterCmd) Run(env *cmdenv.Env) (err error) {
 		return addInstallHint(err)
 	}
 	if c.Replace && !c.Yes {
-		if err := confirmReplace(env, &c.Installer); err != nil {
+		effect := "the data in " + c.DataDir + " would be set aside, and this machine would become a new node."
+		if err := env.Confirm(effect, "yes"); err != nil {
 			return err
 		}
 	}
@@ -208,15 +209,11 @@ func moveNameServer(s *session, ip netip.Addr) error {
 			server.Name, oldAddrs, err)
 		return nil
 	}
-	recordType := "A"
-	if ip.Is6() {
-		recordType = "AAAA"
-	}
 	fmt.Fprintf(s.Stdout, "Name server %s now points to this machine. ", server.Name)
 	for _, name := range server.Hostnames {
 		_, zone, _ := strings.Cut(strings.TrimSuffix(name, "."), ".")
 		fmt.Fprintf(s.Stdout, "Change one record at %s:\n  %s  %s  %s     (was %s, which still works)\n",
-			describeParentZoneOperator(s, zone), name, recordType, ip, oldAddrs)
+			describeParentZoneOperator(s, zone), name, addressType(ip), ip, oldAddrs)
 	}
 	return nil
 }

@@ -157,10 +157,9 @@ func (r *mailReport) examine(message *dkimdiag.Message, d *api.DomainDetails, fa
 	}
 	r.KeyHistory = strings.Join(history, "\n")
 
-	verdict, verdictErr := checkSignature(message, d, r.NotChecked == "")
-	records := keyRecords(message, d)
+	own, verdict, verdictErr := checkSignature(message, d, r.NotChecked == "")
 	switch {
-	case len(records) > 0:
+	case len(keyRecords(message, d)) > 0:
 	case len(fates) > 0:
 		verdict = "The signature can no longer be verified, because its key is revoked. Check a newer message."
 	default:
@@ -168,17 +167,10 @@ func (r *mailReport) examine(message *dkimdiag.Message, d *api.DomainDetails, fa
 	}
 	r.Signature = r.listSignatures(message, ours) + verdict
 
-	own := signatureUnchecked
-	switch matches, _, failed := message.Check(records); {
-	case matches && verdictErr == nil:
-		own = signatureValid
-	case failed && haveExpired(message, records):
-		own = signatureExpired
-	case failed:
-		own = signatureBroken
-	case verdictErr != nil && !message.IsTooCostly():
-		own = signatureLacksKey
+	if message.IsTooCostly() { // even if authd lacks its key
+		own = signatureUnchecked
 	}
+
 	var fieldsErr, dkimErr, spfErr, dmarcErr error
 	if own != signatureBroken { // otherwise a mailing list may have added the fields
 		var warning string
@@ -275,41 +267,44 @@ func keyRecords(message *dkimdiag.Message, d *api.DomainDetails) map[string]stri
 
 // checkSignature verifies message with the keys of d, and describes the result. A message without
 // its body is no error. isChecked reports whether d has the result of a new DNS check.
-func checkSignature(message *dkimdiag.Message, d *api.DomainDetails, isChecked bool) (string, error) {
+func checkSignature(
+	message *dkimdiag.Message, d *api.DomainDetails, isChecked bool,
+) (signatureState, string, error) {
 	errInvalid := fmt.Errorf("the message has no valid signature by a key of %s", d.Domain.Name)
 	records := keyRecords(message, d)
 	if len(records) == 0 {
-		return "The message has no DKIM signature by a key that authd has for " + d.Domain.Name + ".", errInvalid
+		text := "The message has no DKIM signature by a key that authd has for " + d.Domain.Name + "."
+		return signatureLacksKey, text, errInvalid
 	}
 	const matchesKey = "The signature matches authd's key, but "
 	switch matches, text, failed := message.Check(records); {
 	case failed && haveExpired(message, records):
-		return "The signature has expired, so it can no longer be verified. That did no harm if the message " +
-			"arrived before that time. Check a newer message.", errInvalid
+		return signatureExpired, "The signature has expired, so it can no longer be verified. " +
+			"That did no harm if the message arrived before that time. Check a newer message.", errInvalid
 	case failed:
-		return text, errInvalid
+		return signatureBroken, text, errInvalid
 	case message.IsTooCostly(): // a forger can arrange that
-		return text, errors.New("the message could not be verified")
+		return signatureUnchecked, text, errors.New("the message could not be verified")
 	case !matches:
-		return text, nil
+		return signatureUnchecked, text, nil
 	}
 	const unknown = matchesKey + "authd cannot tell whether receivers find that key."
 	if !isChecked {
-		return unknown, fmt.Errorf("the DNS of %s could not be checked", d.Domain.Name)
+		return signatureLacksKey, unknown, fmt.Errorf("the DNS of %s could not be checked", d.Domain.Name)
 	}
 	// With these problems, the records' status is old or hidden, or they lead nowhere.
 	inconclusive := []string{"platform_zone_down", "tenant_suspended", "domain_deleting"}
 	if i := slices.IndexFunc(inconclusive, d.Domain.HasProblem); i >= 0 {
-		return unknown,
+		return signatureLacksKey, unknown,
 			fmt.Errorf("%s has the problem %s: check again when it has ended", d.Domain.Name, inconclusive[i])
 	}
 	names := strings.Join(slices.Sorted(maps.Keys(records)), " and ")
 	maps.DeleteFunc(records, func(name, _ string) bool { return !isKeyInDNS(d, name) })
 	if isValid, text, _ := message.Check(records); isValid {
-		return text, nil
+		return signatureValid, text, nil
 	}
-	return matchesKey + "authd did not find that key in the customer's DNS.\nReceivers look for it at " + names,
-		errInvalid
+	text := matchesKey + "authd did not find that key in the customer's DNS.\nReceivers look for it at " + names
+	return signatureLacksKey, text, errInvalid
 }
 
 // haveExpired reports whether all signatures by the keys in records have expired.

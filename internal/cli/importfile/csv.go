@@ -24,7 +24,9 @@ func readLines(in io.Reader) (lines []string, err error) {
 	}
 	scanner := bufio.NewScanner(text)
 	scanner.Buffer(nil, maxLineLen)
-	if !hasUnquotedLF(bytes.TrimRight(head, "\r\n")) { // an editor may have added a final one
+	// If line feeds end the lines, a lone carriage return is white space, as when awk or paste has
+	// appended a column to a file from Windows.
+	if indexUnquoted(strings.TrimRight(string(head), "\r\n"), "\n") < 0 { // an editor may have added a final one
 		scanner.Split(scanCRLines)
 	}
 	for scanner.Scan() {
@@ -39,13 +41,12 @@ func readLines(in io.Reader) (lines []string, err error) {
 	return lines, scanner.Err()
 }
 
-// hasUnquotedLF reports whether line feeds end the lines of text. If so, a lone carriage return is
-// white space, as when awk or paste has appended a column to a file from Windows.
-func hasUnquotedLF(text []byte) bool {
+// indexUnquoted returns the index of the first of chars in text that is outside quotation marks, or -1.
+func indexUnquoted(text, chars string) int {
 	quoted := false
-	return bytes.ContainsFunc(text, func(c rune) bool {
+	return strings.IndexFunc(text, func(c rune) bool {
 		quoted = quoted != (c == '"')
-		return !quoted && c == '\n'
+		return !quoted && strings.ContainsRune(chars, c)
 	})
 }
 
@@ -99,11 +100,7 @@ func (p *parser) parseHeaderLine(n int, text string) error {
 		return nil // the separator is detected from the header
 	}
 	p.separator = ','
-	quoted := false
-	if i := strings.IndexFunc(text, func(c rune) bool {
-		quoted = quoted != (c == '"')
-		return !quoted && strings.ContainsRune(",;\t|", c)
-	}); i >= 0 {
+	if i := indexUnquoted(text, ",;\t|"); i >= 0 {
 		p.separator = rune(text[i])
 	}
 	cells, err := p.splitLine(text)

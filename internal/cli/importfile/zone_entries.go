@@ -1,6 +1,7 @@
 package importfile
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
@@ -86,11 +87,7 @@ func splitEntries(text string) (entries []entry) {
 }
 
 // fail records err, unless it is nil or e already has an error.
-func (e *entry) fail(err error) {
-	if e.err == nil {
-		e.err = err
-	}
-}
+func (e *entry) fail(err error) { e.err = cmp.Or(e.err, err) }
 
 // checkWord returns an error if word is malformed or ambiguous. isDecimal reports whether some escape
 // in the file shows that its escapes are decimal.
