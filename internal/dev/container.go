@@ -39,13 +39,11 @@ func (lc *localCluster) enterContainer(ctx context.Context) (err error) {
 		isReachable = true
 		for _, target := range targets {
 			_, port, _ := net.SplitHostPort(target)
-			l, err := net.Listen("tcp", net.JoinHostPort(own.IP.String(), port))
+			proxy, err := startProxy(net.JoinHostPort(own.IP.String(), port), target)
 			if err != nil {
 				return err
 			}
-			context.AfterFunc(ctx, func() { l.Close() })
-			proxy := &tcpProxy{Listener: l, backends: []string{target}}
-			go proxy.acceptLoop()
+			context.AfterFunc(ctx, func() { proxy.Close() })
 		}
 	}
 	if !isReachable {

@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -157,20 +156,21 @@ func (c *Command) Run(env *cmdenv.Env) (err error) {
 		if env.Ctx.Err() != nil {
 			err = nil
 		}
-		err = errors.Join(err, d.supervisor.stopAll(shutdownTimeout))
+		err = errors.Join(err, d.supervisor.stopAll())
 	}()
 	fmt.Fprintf(d.Stdout, "Starting %s in %s\n", english.Count(d.numNodes, "node"), d.displayPath())
 	if err := d.openCluster(); err != nil {
 		return fmt.Errorf("preparing %s: %w", d.dir, err)
 	}
-	proxy, err := d.startPagesProxy()
+	// Links point to this proxy, so they keep working after the user kills the node that created them.
+	proxy, err := startProxy(d.pagesProxyAddr(), d.allNodes(d.pagesAddr)...)
 	if err != nil {
-		return err
+		return fmt.Errorf("start proxy for web pages: %w", err)
 	}
 	defer proxy.Close()
 	if d.simulateDNS {
-		addr := netip.MustParseAddrPort(d.exampleDNSAddr())
-		if d.dnsProvider, err = openFakeDNSProvider(d.path("example-dns.json"), addr); err != nil {
+		d.dnsProvider, err = openFakeDNSProvider(d.path("example-dns.json"), d.exampleDNSAddr(), d.controlPanelAddr())
+		if err != nil {
 			return err
 		}
 		defer d.dnsProvider.close()

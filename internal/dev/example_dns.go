@@ -1,7 +1,6 @@
 package dev
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -10,7 +9,6 @@ import (
 	"io/fs"
 	"maps"
 	"net"
-	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -75,24 +73,26 @@ type fakeDNSProvider struct {
 	recordsFile string // JSON file that stores the records
 	udp         net.PacketConn
 	tcp         net.Listener
+	// panelAddr is the value of the _domainconnect record, through which authd discovers the
+	// provider's Domain Connect endpoint.
+	panelAddr string
 
-	mu                sync.Mutex   // guards the fields below
-	records           []demoRecord // of the zones that were edited
-	domainConnectAddr string       // value of the _domainconnect record, or "" for none
+	mu      sync.Mutex   // guards records
+	records []demoRecord // of the zones that were edited
 }
 
 // openFakeDNSProvider loads the records from file, if it exists, and starts a name server for them
 // at addr.
-func openFakeDNSProvider(file string, addr netip.AddrPort) (*fakeDNSProvider, error) {
+func openFakeDNSProvider(file, addr, panelAddr string) (*fakeDNSProvider, error) {
 	records, err := loadDemoRecords(file)
 	if err != nil {
 		return nil, fmt.Errorf("load Example DNS records from %s: %w; delete the file to start over", file, err)
 	}
-	e := &fakeDNSProvider{recordsFile: file, records: records}
-	if e.udp, err = net.ListenPacket("udp", addr.String()); err != nil {
+	e := &fakeDNSProvider{recordsFile: file, panelAddr: panelAddr, records: records}
+	if e.udp, err = net.ListenPacket("udp", addr); err != nil {
 		return nil, err
 	}
-	if e.tcp, err = net.Listen("tcp", addr.String()); err != nil {
+	if e.tcp, err = net.Listen("tcp", addr); err != nil {
 		return nil, errors.Join(err, e.udp.Close())
 	}
 	// The servers return when their sockets are closed.
@@ -130,12 +130,10 @@ func (p *fakeDNSProvider) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	}
 	labels := dns.SplitDomainName(strings.ToLower(query.Question[0].Name))
 	name := strings.Join(labels[max(0, len(labels)-2):], ".")
-	p.mu.Lock()
-	records := recordsInZone(name, p.records)
-	if name == demoZone && p.domainConnectAddr != "" {
-		records = append(records, demoRecord{"_domainconnect", "TXT", p.domainConnectAddr, name})
+	records := recordsInZone(name, p.listRecords())
+	if name == demoZone {
+		records = append(records, demoRecord{"_domainconnect", "TXT", p.panelAddr, name})
 	}
-	p.mu.Unlock()
 
 	index := zone.NewIndex() // answers REFUSED while it is empty
 	if answers, err := renderDemoZone(name, records); err == nil {
@@ -222,10 +220,9 @@ func buildDemoRRset(owner dnsdata.Name, rrType dnsdata.Type, values []string) (d
 	}
 	set := dnsdata.RRset{Owner: owner, Type: rrType, TTL: demoTTL}
 	for _, text := range values {
-		set.Data = append(set.Data, dnsdata.TextRRset(owner, demoTTL, text).Data...)
+		set.Data = append(set.Data, dnsdata.EncodeTXT(text))
 	}
-	slices.SortFunc(set.Data, bytes.Compare)
-	set.Data = slices.CompactFunc(set.Data, bytes.Equal)
+	set.Data = dnsdata.SortRDATA(set.Data)
 	return set, nil
 }
 
@@ -321,36 +318,33 @@ func (p *fakeDNSProvider) addRequiredRecords(
 	})
 }
 
-// mergeDemoRecords returns the records of a zone with added merged in. It drops existing records
-// that conflict with the new ones.
-func mergeDemoRecords(zoneName string, records []demoRecord, added []api.Record) (merged []demoRecord) {
-	var present []api.Record
-	for _, r := range records {
-		present = append(present, api.Record{
-			Name:  strings.TrimPrefix(r.Name+"."+zoneName, "@."),
-			Type:  r.Type,
-			Value: r.Value,
+// mergeDemoRecords returns the records of a zone with added merged in. An NS record replaces
+// everything at and below its name, and a CNAME record everything at its name. It modifies records.
+func mergeDemoRecords(zoneName string, records []demoRecord, added []api.Record) []demoRecord {
+	records = slices.DeleteFunc(records, func(r demoRecord) bool {
+		name := strings.TrimPrefix(r.Name+"."+zoneName, "@.")
+		return slices.ContainsFunc(added, func(a api.Record) bool {
+			return name == a.Name || a.Type == "NS" && strings.HasSuffix(name, "."+a.Name)
 		})
-	}
-	for _, r := range domainconnect.MergeRecords(present, added) {
+	})
+	for _, r := range added {
 		name, ok := strings.CutSuffix(r.Name, "."+zoneName)
 		if !ok {
 			name = "@"
 		}
-		merged = append(merged, demoRecord{Name: name, Type: r.Type, Value: r.Value})
+		records = append(records, demoRecord{Name: name, Type: r.Type, Value: r.Value})
 	}
-	return merged
+	return records
 }
 
 // Example DNS supports Domain Connect and knows this cluster's template, so the setup page shows a
 // button that adds all records with one click.
 
-// domainConnectProvider returns the handler for the DNS provider's side of Domain Connect, to be
-// served at addr.
-func (p *dnsControlPanel) domainConnectProvider(addr string) *domainconnect.FakeProvider {
+// domainConnectProvider returns the handler for the DNS provider's side of Domain Connect.
+func (p *dnsControlPanel) domainConnectProvider() *domainconnect.FakeProvider {
 	return &domainconnect.FakeProvider{
 		Name: "Example DNS",
-		URL:  "http://" + addr,
+		URL:  "http://" + p.panelAddr,
 		Zone: demoZone,
 		AddRecords: func(added []api.Record) error {
 			defer p.verifyZone(context.Background(), demoZone)
@@ -369,12 +363,4 @@ func (p *dnsControlPanel) domainConnectProvider(addr string) *domainconnect.Fake
 			return *d.DomainConnectTemplate, domainconnect.TemplatePath(*d.DomainConnectTemplate) == path
 		},
 	}
-}
-
-// publishDomainConnect publishes addr in the _domainconnect TXT record, through which authd
-// discovers the provider's Domain Connect endpoint.
-func (p *fakeDNSProvider) publishDomainConnect(addr string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.domainConnectAddr = addr
 }

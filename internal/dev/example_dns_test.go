@@ -5,7 +5,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/netip"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -91,7 +90,7 @@ func TestExampleDNSErrorNamesCorruptFile(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		_, err := openFakeDNSProvider(file, netip.MustParseAddrPort("127.0.0.1:0"))
+		_, err := openFakeDNSProvider(file, "127.0.0.1:0", "127.0.0.1:8310")
 		if err == nil || !strings.Contains(err.Error(), file) {
 			t.Errorf("openFakeDNSProvider with contents %q = %v, want an error that names the file", text, err)
 		}
@@ -133,7 +132,7 @@ func recordValuesAt(e *fakeDNSProvider, name string) (values []string) {
 
 func openTestDNSProvider(t *testing.T, file string) *fakeDNSProvider {
 	t.Helper()
-	e, err := openFakeDNSProvider(file, netip.MustParseAddrPort("127.0.0.1:0"))
+	e, err := openFakeDNSProvider(file, "127.0.0.1:0", "127.0.0.1:8310")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -170,6 +169,19 @@ func TestExampleDNSHostsUneditedZones(t *testing.T) {
 			if err != nil || reply.Rcode != want {
 				t.Errorf("%s query for %s = %v, %v; want %s", client.Net, name, reply, err, dns.RcodeToString[want])
 			}
+		}
+	}
+}
+
+func TestAddedRecordsReplaceConflictingOnes(t *testing.T) {
+	for recordType, want := range map[string][]string{"NS": {"www", "send"}, "CNAME": {"www", "x.send", "send"}} {
+		records := []demoRecord{{Name: "www", Type: "A"}, {Name: "send", Type: "A"}, {Name: "x.send", Type: "TXT"}}
+		var got []string
+		for _, r := range mergeDemoRecords(demoZone, records, []api.Record{{Name: demoDomain, Type: recordType}}) {
+			got = append(got, r.Name)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("names after adding a %s record at send = %q, want %q", recordType, got, want)
 		}
 	}
 }

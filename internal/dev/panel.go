@@ -33,7 +33,6 @@ type dnsControlPanel struct {
 // endpoints /customer, /steal and /kill.
 func (lc *localCluster) startControlPanel() (*http.Server, error) {
 	p := &dnsControlPanel{fakeDNSProvider: lc.dnsProvider, client: lc.admin}
-	addr := lc.controlPanelAddr()
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) {
 		p.renderPage(w, http.StatusOK, demoRecord{Zone: zoneFromRequest(r)}, "")
@@ -63,9 +62,8 @@ func (lc *localCluster) startControlPanel() (*http.Server, error) {
 		result, err := lc.killLeader()
 		p.writeResult(w, r, result, err)
 	})
-	mux.Handle("/v2/", p.domainConnectProvider(addr))
-	p.publishDomainConnect(addr)
-	l, err := net.Listen("tcp", addr)
+	mux.Handle("/v2/", p.domainConnectProvider())
+	l, err := net.Listen("tcp", p.panelAddr)
 	if err != nil {
 		return nil, fmt.Errorf("start Example DNS control panel: %w", err)
 	}

@@ -1,7 +1,6 @@
 package dev
 
 import (
-	"fmt"
 	"io"
 	"net"
 )
@@ -12,15 +11,14 @@ type tcpProxy struct {
 	backends []string
 }
 
-// startPagesProxy starts the proxy for the nodes' web pages. Links point to the proxy, so they keep
-// working after the user kills the node that created them.
-func (lc *localCluster) startPagesProxy() (*tcpProxy, error) {
-	l, err := net.Listen("tcp", lc.pagesProxyAddr())
+// startProxy starts a proxy at addr, which runs until it is closed.
+func startProxy(addr string, backends ...string) (*tcpProxy, error) {
+	l, err := net.Listen("tcp", addr)
 	if err != nil {
-		return nil, fmt.Errorf("start proxy for web pages: %w", err)
+		return nil, err
 	}
-	p := &tcpProxy{Listener: l, backends: lc.allNodes(lc.pagesAddr)}
-	go p.acceptLoop() // returns when the listener is closed
+	p := &tcpProxy{Listener: l, backends: backends}
+	go p.acceptLoop()
 	return p, nil
 }
 

@@ -113,8 +113,8 @@ func (s *supervisor) logTail(name string) string {
 }
 
 // stopAll sends SIGTERM to all nodes, including those that the user restarted manually, and waits
-// for them to exit. After the timeout it kills its own child processes.
-func (s *supervisor) stopAll(timeout time.Duration) (err error) {
+// for them to exit. After shutdownTimeout it kills its own child processes.
+func (s *supervisor) stopAll() (err error) {
 	var restarted []int
 	for name, c := range s.children {
 		if !c.hasExited() {
@@ -124,13 +124,13 @@ func (s *supervisor) stopAll(timeout time.Duration) (err error) {
 			restarted = append(restarted, pid)
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	for _, c := range s.children {
 		select {
 		case <-c.done:
 		case <-ctx.Done():
-			err = fmt.Errorf("a node did not stop within %s and was killed", timeout)
+			err = fmt.Errorf("a node did not stop within %s and was killed", shutdownTimeout)
 			_ = c.cmd.Process.Kill()
 			<-c.done
 		}

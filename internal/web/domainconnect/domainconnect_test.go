@@ -121,7 +121,7 @@ func newFixture(t *testing.T, zone string) *fixture {
 			return w.templates[i], true
 		},
 		AddRecords: func(records []api.Record) error {
-			w.zoneRecords = MergeRecords(w.zoneRecords, records)
+			w.zoneRecords = append(w.zoneRecords, records...)
 			return nil
 		},
 	}
@@ -181,9 +181,6 @@ func TestProviderAddsRequiredRecords(t *testing.T) {
 			{Name: "x." + d.Records[0].Name, Type: "TXT", Value: "old"},
 		}
 		kept := len(w.zoneRecords)
-		if d.Mode == api.ModeDelegated {
-			kept-- // the delegation removes the record below it
-		}
 		const redirectURI = "https://setup.acme.example/s/abc/back?from=provider"
 		link := w.signedURL(t, d, redirectURI)
 

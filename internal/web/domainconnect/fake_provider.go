@@ -9,7 +9,6 @@ import (
 	"html/template"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 
 	"authd/api"
@@ -26,8 +25,7 @@ type FakeProvider struct {
 	LookupTemplate func(ctx context.Context, path string) (api.DomainConnectTemplate, bool)
 	// CheckSignature, if not nil, verifies the query string of a request to apply the template t.
 	CheckSignature func(t api.DomainConnectTemplate, query string) error
-	// AddRecords adds records to the zone and removes those that conflict with them; see
-	// [MergeRecords].
+	// AddRecords adds records to the zone and removes those that conflict with them.
 	AddRecords func(records []api.Record) error
 }
 
@@ -173,15 +171,4 @@ func expandVariables(text string, values func(string) string) (string, error) {
 		parts[i] = value
 	}
 	return strings.Join(parts, ""), nil
-}
-
-// MergeRecords returns existing plus added, without the existing records that conflict. An NS
-// record replaces everything at and below its name, and a CNAME record everything at its name.
-func MergeRecords(existing, added []api.Record) []api.Record {
-	existing = slices.DeleteFunc(slices.Clone(existing), func(p api.Record) bool {
-		return slices.ContainsFunc(added, func(a api.Record) bool {
-			return p.Name == a.Name || a.Type == "NS" && strings.HasSuffix(p.Name, "."+a.Name)
-		})
-	})
-	return append(existing, added...)
 }
