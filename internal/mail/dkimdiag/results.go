@@ -63,7 +63,7 @@ func lastReceiver(head string) (r Receiver) {
 		if !hasField {
 			r.Name, hasField = name, true
 		}
-		isSameReceiver := name == r.Name || !isOtherHop && organization(name) == organization(r.Name)
+		isSameReceiver := name == r.Name || !isOtherHop && OrganizationalDomain(name) == OrganizationalDomain(r.Name)
 		isRepeated := func(next Result) bool {
 			return slices.ContainsFunc(r.Results, func(old Result) bool {
 				return old.Method == next.Method && (isOtherHop || old.subject() == next.subject())
@@ -85,7 +85,8 @@ func (r Result) subject() Result {
 	return Result{Domain: r.Domain, Selector: r.Selector, dataPrefix: r.dataPrefix}
 }
 
-func organization(host string) string {
+// OrganizationalDomain returns the registered domain that contains host, or host if there is none.
+func OrganizationalDomain(host string) string {
 	domain, _ := publicsuffix.EffectiveTLDPlusOne(host)
 	return cmp.Or(domain, host)
 }

@@ -11,7 +11,6 @@ import (
 	"sync"
 
 	"github.com/emersion/go-msgauth/dkim"
-	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
 	"authd/internal/mail/dkimdiag"
@@ -19,27 +18,6 @@ import (
 
 // maxSignatures limits the DKIM signatures that are verified per message. Each needs a DNS query.
 const maxSignatures = 4
-
-// memoizeLookup returns a LookupTXT that calls lookup once per name. Several signatures of a
-// message may use the same key.
-func memoizeLookup(lookup LookupTXT) LookupTXT {
-	type answer struct {
-		texts []string
-		err   error
-	}
-	var mu sync.Mutex // guards cache; signatures are verified concurrently
-	cache := map[string]answer{}
-	return func(ctx context.Context, name string) ([]string, error) {
-		mu.Lock()
-		defer mu.Unlock()
-		entry, ok := cache[name]
-		if !ok {
-			entry.texts, entry.err = lookup(ctx, name)
-			cache[name] = entry
-		}
-		return entry.texts, entry.err
-	}
-}
 
 // PrefetchKeys looks up the DKIM keys that could authenticate the message raw. It returns a
 // LookupTXT that serves those results and sends no further queries.
@@ -53,22 +31,27 @@ func PrefetchKeys(ctx context.Context, raw []byte, lookup LookupTXT) LookupTXT {
 		names = append(names, name)
 		return nil, errNotPrefetched // skip the expensive verification for now
 	})
-	sealed := false
-	keys := memoizeLookup(func(ctx context.Context, name string) ([]string, error) {
-		if sealed {
-			return nil, errNotPrefetched
+	type answer struct {
+		texts []string
+		err   error
+	}
+	answers := map[string]answer{}
+	for _, name := range names {
+		if _, ok := answers[name]; ok {
+			continue // several signatures may use the same key
 		}
 		texts, err := lookup(ctx, name)
 		if slices.ContainsFunc(texts, func(text string) bool { return len(text) > maxKeyRecordLen }) {
-			return nil, errors.New("key is longer than 4096 bits")
+			texts, err = nil, errors.New("key is longer than 4096 bits")
 		}
-		return texts, err
-	})
-	for _, name := range names {
-		_, _ = keys(ctx, name) // fills the cache
+		answers[name] = answer{texts, err}
 	}
-	sealed = true
-	return keys
+	return func(_ context.Context, name string) ([]string, error) {
+		if a, ok := answers[name]; ok {
+			return a.texts, a.err
+		}
+		return nil, errNotPrefetched
+	}
 }
 
 var errNotPrefetched = errors.New("key was not prefetched")
@@ -142,11 +125,5 @@ const maxKeyRecordLen = 1000
 // isRelaxedAligned reports whether two domains have the same Organizational Domain, according to
 // the public suffix list.
 func isRelaxedAligned(signer, from string) bool {
-	signer = strings.ToLower(signer)
-	if signer == from {
-		return true
-	}
-	signerOrg, signerErr := publicsuffix.EffectiveTLDPlusOne(signer)
-	fromOrg, fromErr := publicsuffix.EffectiveTLDPlusOne(from)
-	return signerErr == nil && fromErr == nil && signerOrg == fromOrg
+	return dkimdiag.OrganizationalDomain(strings.ToLower(signer)) == dkimdiag.OrganizationalDomain(from)
 }

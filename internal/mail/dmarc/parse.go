@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"html"
 	"io"
+	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -45,7 +46,7 @@ type parser struct {
 	rowSourceIP, rowMessageCount string
 	currentDKIMResult            api.DMARCReportSignature
 
-	totalsByKey map[api.DMARCReportKeyCounts]*api.DMARCReportKeyCounts // totals by domain and selector
+	totalsByKey map[api.DMARCReportKeyCounts]api.DMARCReportKeyCounts // totals by domain and selector
 }
 
 // An openXMLElement is an open XML element and its innermost section, which may be the element
@@ -55,7 +56,7 @@ type openXMLElement struct{ name, section string }
 // parseXML parses an uncompressed aggregate report.
 func (e *reportExtractor) parseXML(r *bufio.Reader) (api.DMARCReport, error) {
 	scanner := tagScanner{in: &utf8Reader{r: r}}
-	p := &parser{extractor: e, totalsByKey: map[api.DMARCReportKeyCounts]*api.DMARCReportKeyCounts{}}
+	p := &parser{extractor: e, totalsByKey: map[api.DMARCReportKeyCounts]api.DMARCReportKeyCounts{}}
 	for !p.done {
 		next, err := scanner.next()
 		e.numTags++
@@ -237,16 +238,13 @@ func DKIMResultsByKey(row *api.DMARCReportRow) map[api.DMARCReportKeyCounts]bool
 // addRowToKeyTotals adds the current row's message count to the totals of its keys.
 func (p *parser) addRowToKeyTotals() {
 	for key, ok := range DKIMResultsByKey(&p.currentRow) {
-		totals := p.totalsByKey[key]
-		if totals == nil {
-			totals = &api.DMARCReportKeyCounts{Domain: key.Domain, Selector: key.Selector}
-			p.totalsByKey[key] = totals
-		}
+		totals := cmp.Or(p.totalsByKey[key], key)
 		if ok {
 			totals.Passed += p.currentRow.MessageCount
 		} else {
 			totals.Failed += p.currentRow.MessageCount
 		}
+		p.totalsByKey[key] = totals
 	}
 }
 
@@ -267,11 +265,7 @@ func (p *parser) finish() (api.DMARCReport, error) {
 	for i := range r.Rows {
 		r.Rows[i].FromDomain = cmp.Or(r.Rows[i].FromDomain, r.Domain)
 	}
-	r.Keys = make([]api.DMARCReportKeyCounts, 0, len(p.totalsByKey))
-	for _, key := range p.totalsByKey {
-		r.Keys = append(r.Keys, *key)
-	}
-	slices.SortFunc(r.Keys, func(a, b api.DMARCReportKeyCounts) int {
+	r.Keys = slices.SortedFunc(maps.Values(p.totalsByKey), func(a, b api.DMARCReportKeyCounts) int {
 		return cmp.Or(cmp.Compare(b.Passed+b.Failed, a.Passed+a.Failed), cmp.Compare(a.Domain, b.Domain),
 			cmp.Compare(a.Selector, b.Selector))
 	})

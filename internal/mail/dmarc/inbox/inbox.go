@@ -103,7 +103,7 @@ func Listen(c Config) (*Server, error) {
 		conns:         map[*limitedConn]struct{}{},
 	}
 	s.smtp = smtp.NewServer(smtp.BackendFunc(func(c *smtp.Conn) (smtp.Session, error) {
-		return &session{server: s, clientNetwork: networkOf(c.Conn().RemoteAddr()).String()}, nil
+		return &session{server: s, clientNetwork: networkOf(c.Conn().RemoteAddr())}, nil
 	}))
 	s.smtp.Domain = "authd"
 	s.smtp.MaxMessageBytes = c.limits.maxMessageSize
@@ -250,7 +250,7 @@ func (l *limitListener) Accept() (net.Conn, error) {
 	c := &limitedConn{
 		Conn:          conn,
 		server:        l.server,
-		clientNetwork: networkOf(conn.RemoteAddr()).String(),
+		clientNetwork: networkOf(conn.RemoteAddr()),
 		deadline:      time.Now().Add(l.server.limits.maxConnLifetime),
 	}
 	c.lastReadUnixNano.Store(time.Now().UnixNano())
@@ -277,7 +277,7 @@ func (s *Server) addConn(c *limitedConn) (evicted *limitedConn) {
 
 // networkOf returns the client's /24, or its /48 for IPv6. One attacker can easily control that
 // many addresses.
-func networkOf(client net.Addr) netip.Prefix {
+func networkOf(client net.Addr) string {
 	addrPort, _ := netip.ParseAddrPort(client.String())
 	addr := addrPort.Addr().Unmap().WithZone("")
 	bits := 24
@@ -285,7 +285,7 @@ func networkOf(client net.Addr) netip.Prefix {
 		bits = 48
 	}
 	network, _ := addr.Prefix(bits)
-	return network
+	return network.String()
 }
 
 // A limitedConn is a connection with throttled I/O and a fixed deadline that the client cannot
