@@ -1,6 +1,7 @@
 package i18n
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -82,7 +83,11 @@ func readLanguageFile(fsys fs.FS, name string) (*Language, error) {
 	if !utf8.Valid(text) { // package json would silently replace the letters
 		return nil, fmt.Errorf("%s: %w", name, textfile.ErrNotUTF8)
 	}
-	return parseLanguage(tag, text)
+	l := &Language{Tag: tag}
+	if err := json.Unmarshal(text, &l.templates); err != nil {
+		return nil, fmt.Errorf("parse translations for language %s: %w", tag, err)
+	}
+	return l, nil
 }
 
 // languageTagPattern matches the BCP 47 tags that browsers accept: a language with an optional
@@ -105,11 +110,9 @@ func checkLanguageTag(tag string) error {
 func (c *Catalog) merge(l *Language) {
 	i := slices.IndexFunc(c.Languages, func(other *Language) bool { return strings.EqualFold(other.Tag, l.Tag) })
 	if i < 0 {
+		i = len(c.Languages)
 		// The language menu shows this template, so it must not fall back to "English".
-		merged := map[string]string{"language": l.Tag}
-		maps.Copy(merged, l.templates)
-		c.Languages = append(c.Languages, &Language{Tag: l.Tag, templates: merged})
-		return
+		c.Languages = append(c.Languages, &Language{Tag: l.Tag, templates: map[string]string{"language": l.Tag}})
 	}
 	merged := maps.Clone(c.Languages[i].templates)
 	maps.Copy(merged, l.templates)
@@ -185,15 +188,20 @@ func (c *Catalog) Negotiate(requested, header string) *Language {
 // pt-BR for pt-PT. It returns nil if there is neither.
 func (c *Catalog) Find(tag string) *Language {
 	var sameBase *Language
-	base, _, _ := strings.Cut(tag, "-")
 	for _, l := range c.Languages {
-		otherBase, _, _ := strings.Cut(l.Tag, "-")
 		if strings.EqualFold(l.Tag, tag) {
 			return l
 		}
-		if sameBase == nil && strings.EqualFold(otherBase, base) {
+		if sameBase == nil && l.HasBaseOf(tag) {
 			sameBase = l
 		}
 	}
 	return sameBase
+}
+
+// HasBaseOf reports whether l and tag have the same base language, as de and de-AT do.
+func (l *Language) HasBaseOf(tag string) bool {
+	own, _, _ := strings.Cut(l.Tag, "-")
+	other, _, _ := strings.Cut(tag, "-")
+	return strings.EqualFold(own, other)
 }

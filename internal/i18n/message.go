@@ -2,8 +2,6 @@ package i18n
 
 import (
 	"embed"
-	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -49,24 +47,12 @@ type Language struct {
 // English returns the built-in English templates. The console uses them, and other languages fall
 // back to them.
 var English = sync.OnceValue(func() *Language {
-	text, err := builtinFiles.ReadFile("en.json")
+	l, err := readLanguageFile(builtinFiles, "en.json")
 	if err != nil {
 		panic(err) // the file is embedded
 	}
-	l, err := parseLanguage("en", text)
-	if err != nil {
-		panic(err)
-	}
 	return l
 })
-
-func parseLanguage(tag string, text []byte) (*Language, error) {
-	l := &Language{Tag: tag}
-	if err := json.Unmarshal(text, &l.templates); err != nil {
-		return nil, fmt.Errorf("parse translations for language %s: %w", tag, err)
-	}
-	return l, nil
-}
 
 // FormatProblemAndRemedy returns the problem and the remedy of m in language l. The remedy is empty
 // if the template has only one part. For an unknown code, the problem is m.Text.

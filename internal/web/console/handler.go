@@ -84,14 +84,11 @@ func (h *Handler) render(w http.ResponseWriter, status int, name string, frame *
 type consoleFrame struct {
 	CurrentSection   string // path of the highlighted section
 	TimeZone         *time.Location
-	Sections         []navSection
+	Sections         []pageLink
 	TokenDescription string // the token's owner and permissions
 	SearchQuery      string // text in the search box
 	IsLeaderless     bool   // the node may lack changes
 }
-
-// A navSection is an entry in the console's navigation bar.
-type navSection struct{ Path, Name string }
 
 // Register implements [webui.Site]. Every route rejects a POST from another origin. All other
 // POSTs are answered with a redirect, even if they fail, because a browser cannot go back to a
@@ -236,7 +233,7 @@ func (h *Handler) redirectToLogin(w http.ResponseWriter, r *http.Request, reason
 }
 
 // navSections lists the entries of the navigation bar.
-var navSections = []navSection{
+var navSections = []pageLink{
 	{"/", "Overview"},
 	{"/domains", "Domains"},
 	{"/tenants", "Tenants"},

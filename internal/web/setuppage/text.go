@@ -94,17 +94,10 @@ func (v *setupView) AboutText() string {
 func (v *setupView) taglineText() string {
 	template := v.lang.Template("tagline")
 	isCustom := !strings.Contains(template, "{text}") // the operator has overridden it for this language
-	if isCustom || v.Appearance.Tagline != "" && sameLanguage(v.Appearance.TaglineLanguage, v.lang.Tag) {
+	if isCustom || v.Appearance.Tagline != "" && v.lang.HasBaseOf(v.Appearance.TaglineLanguage) {
 		return i18n.Expand(template, map[string]string{"text": v.Appearance.Tagline})
 	}
 	return v.lang.Text("default-tagline")
-}
-
-// sameLanguage reports whether two tags have the same base language, such as de and de-AT.
-func sameLanguage(a, b string) bool {
-	a, _, _ = strings.Cut(a, "-")
-	b, _, _ = strings.Cut(b, "-")
-	return strings.EqualFold(a, b)
 }
 
 // A checkSummary is the combined status of all records.

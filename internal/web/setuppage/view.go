@@ -16,12 +16,6 @@ import (
 	"authd/internal/web/webui"
 )
 
-// The setup modes that a customer can choose.
-const (
-	modeDelegated = string(api.ModeDelegated)
-	modeCNAME     = string(api.ModeCNAME)
-)
-
 // A setupView is the data of the setup page's templates.
 type setupView struct {
 	*api.Setup
@@ -39,7 +33,6 @@ type setupView struct {
 	// ProviderName is the name of the DNS provider, or a generic description if it is unknown.
 	ProviderName string
 
-	Mode        string
 	ModeChoices []modeChoice
 	// Records holds the records to add, in the API's order.
 	Records          []recordRow
@@ -59,15 +52,16 @@ type setupView struct {
 
 // A modeChoice is a button that selects a setup mode.
 type modeChoice struct {
-	Mode, Title, Text string
-	Current           bool
+	Mode        api.DomainMode
+	Title, Text string
+	Current     bool
 }
 
 // newSetupView builds the view of s. It does no I/O, so the same arguments always produce the same
 // page.
 func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.Language, now time.Time) *setupView {
 	v := &setupView{
-		Setup: s, Params: params, LinkSecret: linkSecret, lang: l, Mode: string(s.Domain.Mode),
+		Setup: s, Params: params, LinkSecret: linkSecret, lang: l,
 		Name: webui.UnicodeName(s.Domain.Name), SendsAs: webui.UnicodeName(s.FromDomain),
 		Zone: webui.UnicodeName(s.Zone), hasJustReturned: params.hasJustReturned(now),
 	}
@@ -75,7 +69,7 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 	v.addModeChoices()
 	v.addRecordRows()
 	// After the verification, the mode and the name are fixed, and the customer needs the records.
-	if v.Mode == modeDelegated && v.NumFound == 0 && s.Domain.VerifiedAt == nil {
+	if v.Domain.Mode == api.ModeDelegated && v.NumFound == 0 && s.Domain.VerifiedAt == nil {
 		v.Conflicts = delegationConflicts(s, l)
 	}
 	return v
@@ -149,17 +143,16 @@ func (v *setupView) NumRemaining() int { return len(v.Records) - v.NumFound }
 
 // addModeChoices lists the available setup modes, if there is more than one.
 func (v *setupView) addModeChoices() {
-	for _, m := range [][2]string{{modeCNAME, "CNAME"}, {modeDelegated, "NS"}} {
-		choice := modeChoice{
-			Mode:    m[0],
-			Title:   v.lang.Text("mode-title", "type", m[1]),
-			Text:    v.lang.Text("mode-" + m[0]),
-			Current: m[0] == v.Mode,
-		}
-		if choice.Current || slices.Contains(v.Setup.AvailableModes, api.DomainMode(choice.Mode)) {
-			v.ModeChoices = append(v.ModeChoices, choice)
+	add := func(mode api.DomainMode, recordType string) {
+		isCurrent := mode == v.Domain.Mode
+		if isCurrent || slices.Contains(v.AvailableModes, mode) {
+			title := v.lang.Text("mode-title", "type", recordType)
+			text := v.lang.Text("mode-" + string(mode))
+			v.ModeChoices = append(v.ModeChoices, modeChoice{mode, title, text, isCurrent})
 		}
 	}
+	add(api.ModeCNAME, "CNAME")
+	add(api.ModeDelegated, "NS")
 	if len(v.ModeChoices) == 1 {
 		v.ModeChoices = nil
 	}
@@ -198,8 +191,8 @@ func (v *setupView) ValueHeading() string {
 // ShowsModeChoicesFirst reports whether the mode choices precede the records, because the DNS
 // provider does not support the delegation that they describe.
 func (v *setupView) ShowsModeChoicesFirst() bool {
-	cannotDelegate := v.Mode == modeDelegated && v.ProviderHints != nil && v.ProviderHints.DelegationUnsupported
-	return len(v.ModeChoices) > 0 && cannotDelegate && !v.HasStarted()
+	cannotDelegate := v.ProviderHints != nil && v.ProviderHints.DelegationUnsupported
+	return len(v.ModeChoices) > 0 && v.Domain.Mode == api.ModeDelegated && cannotDelegate && !v.HasStarted()
 }
 
 // ShowsModeChoicesLast reports whether the mode choices follow the records.
@@ -208,7 +201,7 @@ func (v *setupView) ShowsModeChoicesLast() bool {
 }
 
 // CanChoose reports whether the page offers the given setup mode.
-func (v *setupView) CanChoose(mode string) bool {
+func (v *setupView) CanChoose(mode api.DomainMode) bool {
 	return slices.ContainsFunc(v.ModeChoices, func(choice modeChoice) bool { return choice.Mode == mode })
 }
 
@@ -231,14 +224,14 @@ func (v *setupView) ViewID() string {
 	if name := v.templateName(); name != "setup" {
 		return "setup-" + name
 	}
-	return "setup-" + v.Mode + "-" + strconv.Itoa(len(v.Records))
+	return "setup-" + string(v.Domain.Mode) + "-" + strconv.Itoa(len(v.Records))
 }
 
 // DelegatesWholeDomain reports whether the delegated name is the customer's registrable domain, so
 // that all existing records would be hidden.
 func (v *setupView) DelegatesWholeDomain() bool {
 	registered, _ := publicsuffix.EffectiveTLDPlusOne(v.Domain.Name)
-	return v.Mode == modeDelegated && v.Domain.Name == registered
+	return v.Domain.Mode == api.ModeDelegated && v.Domain.Name == registered
 }
 
 // KeepsOtherRecords reports whether the setup is known not to affect the customer's other records.

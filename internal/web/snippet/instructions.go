@@ -89,17 +89,16 @@ func (rd renderer) otherProblems() (list []string) {
 
 // writePanelHints writes tips for entering the missing records in a DNS control panel.
 func (rd renderer) writePanelHints(b *strings.Builder, missing []record) {
-	write := func(code string, pairs ...string) { b.WriteString(rd.text(code, pairs...) + "\n") }
 	if slices.ContainsFunc(missing, func(l record) bool {
-		return !l.inOtherZone && l.relativeHost != l.name && l.relativeHost != "@"
+		return !l.inOtherZone && l.RelativeName != l.Name && l.RelativeName != "@"
 	}) {
 		b.WriteString(rd.lang.Text("text-name", "zone", webui.UnicodeName(rd.Zone)) + "\n")
 	}
-	hasCNAME := slices.ContainsFunc(missing, func(l record) bool { return l.rrType == "CNAME" })
+	hasCNAME := slices.ContainsFunc(missing, func(l record) bool { return l.Type == "CNAME" })
 	if rd.DNSProvider == "Cloudflare" && hasCNAME {
-		write("text-proxy")
+		fmt.Fprintln(b, rd.text("text-proxy"))
 	}
-	write("text-ttl")
+	fmt.Fprintln(b, rd.text("text-ttl"))
 	if rd.ProviderHints != nil && rd.ProviderHints.HelpURL != "" {
 		fmt.Fprintf(b, "%s: %s\n", rd.text("dns-help", "provider", rd.DNSProvider), singleLine(rd.ProviderHints.HelpURL))
 	}
@@ -108,7 +107,7 @@ func (rd renderer) writePanelHints(b *strings.Builder, missing []record) {
 // writeStep writes the numbered instruction for one record, with the fields that a control panel
 // asks for.
 func (rd renderer) writeStep(b *strings.Builder, number int, r record) {
-	value := PanelValue(&rd.Setup, api.Record{Type: r.rrType, Value: r.target})
+	value := PanelValue(&rd.Setup, r.Record)
 	prefix := strconv.Itoa(number) + "."
 	if r.inOtherZone { // name the zone before the record
 		fmt.Fprintf(b, "%-3s%s\n", prefix, singleLine(webui.DisplayNames(r.problem.Message)))
@@ -124,9 +123,9 @@ func (rd renderer) writeStep(b *strings.Builder, number int, r record) {
 		fmt.Fprintf(b, "%-3s%s: %s\n", prefix, rd.text(code), text)
 		prefix = ""
 	}
-	writeField("type", r.rrType)
-	writeField("name", r.relativeHost)
-	if name := webui.UnicodeName(r.relativeHost); name != r.relativeHost {
+	writeField("type", r.Type)
+	writeField("name", r.RelativeName)
+	if name := webui.UnicodeName(r.RelativeName); name != r.RelativeName {
 		fmt.Fprintf(b, "   (%s)\n", name) // on its own line, so that nobody copies it
 	}
 	writeField("value", value)

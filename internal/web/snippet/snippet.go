@@ -57,29 +57,23 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 // A record is a required DNS record, prepared for rendering. Its name and value are validated, so
 // that no format needs to escape them.
 type record struct {
-	name, relativeHost, rrType string
-	ttl                        uint32
-	target                     string             // without a trailing dot
-	found                      bool               // on at least some of the customer's name servers
-	problem                    *api.DomainProblem // nil if the record was found, or only has to be added
-	obstacle                   string             // what DNS has in its place, if that is no attempt at this record
-	inOtherZone                bool               // its name is delegated to another provider
-	nameInUse                  bool               // adding it could collide with another record
+	api.Record // its name and value have no trailing dot
+
+	found       bool               // on at least some of the customer's name servers
+	problem     *api.DomainProblem // nil if the record was found, or only has to be added
+	obstacle    string             // what DNS has in its place, if that is no attempt at this record
+	inOtherZone bool               // its name is delegated to another provider
+	nameInUse   bool               // adding it could collide with another record
 }
 
 // buildRecords returns the validated records that the customer must add.
 func (rd renderer) buildRecords() ([]record, error) {
 	var records []record
 	for _, r := range rd.Domain.Records {
-		rec := record{
-			name:         strings.TrimSuffix(r.Name, "."),
-			relativeHost: r.RelativeName,
-			rrType:       r.Type,
-			ttl:          r.TTL,
-			target:       strings.TrimSuffix(r.Value, "."),
-			found:        r.Status == api.RecordFound || r.Fix == api.FixWait,
-		}
-		if !needsNoEscaping(rec.name) || !needsNoEscaping(rec.target) {
+		rec := record{Record: r, found: r.Status == api.RecordFound || r.Fix == api.FixWait}
+		rec.Name = strings.TrimSuffix(r.Name, ".")
+		rec.Value = strings.TrimSuffix(r.Value, ".")
+		if !needsNoEscaping(rec.Name) || !needsNoEscaping(rec.Value) {
 			return nil, fmt.Errorf("invalid host name in record %q %s %q", r.Name, r.Type, r.Value)
 		}
 		needsCorrection := !rec.found && r.Fix != "" && r.Fix != api.FixAdd
@@ -133,7 +127,7 @@ func (rd renderer) renderZoneFile(records []record) string {
 	var b strings.Builder
 	b.WriteString(rd.headerComments(";", records))
 	for _, rec := range recordsSafeToAdd(records) {
-		fmt.Fprintf(&b, "%s.\t%d\tIN\t%s\t%s.\n", rec.name, rec.ttl, rec.rrType, rec.target)
+		fmt.Fprintf(&b, "%s.\t%d\tIN\t%s\t%s.\n", rec.Name, rec.TTL, rec.Type, rec.Value)
 	}
 	return b.String()
 }
@@ -163,7 +157,7 @@ func (rd renderer) headerComments(prefix string, records []record) string {
 	for _, r := range records {
 		switch {
 		case r.nameInUse:
-			notes = append(notes, r.obstacle, rd.text("code-omitted", "name", r.name)+" "+problemText(*r.problem))
+			notes = append(notes, r.obstacle, rd.text("code-omitted", "name", r.Name)+" "+problemText(*r.problem))
 		case r.inOtherZone, r.obstacle != "":
 			notes = append(notes, r.obstacle, problemText(*r.problem))
 		}
@@ -179,11 +173,6 @@ func (rd renderer) headerComments(prefix string, records []record) string {
 
 // recordsSafeToAdd returns the records that can safely be added to the customer's zone. A record
 // that belongs in another zone would have no effect, and some programs reject it.
-func recordsSafeToAdd(lines []record) (list []record) {
-	for _, l := range lines {
-		if !l.inOtherZone && !l.nameInUse {
-			list = append(list, l)
-		}
-	}
-	return list
+func recordsSafeToAdd(records []record) []record {
+	return slices.DeleteFunc(slices.Clone(records), func(r record) bool { return r.inOtherZone || r.nameInUse })
 }

@@ -20,15 +20,15 @@ func (rd renderer) renderCloudflare(records []record) string {
 	for _, l := range recordsSafeToAdd(records) {
 		attributes := [][2]string{
 			{"zone_id", "data.cloudflare_zone." + zone + ".zone_id"},
-			{"name", quoteHCL(l.name)},
-			{"type", quoteHCL(l.rrType)},
-			{"content", quoteHCL(l.target)},
-			{"ttl", strconv.Itoa(int(l.ttl))},
+			{"name", quoteHCL(l.Name)},
+			{"type", quoteHCL(l.Type)},
+			{"content", quoteHCL(l.Value)},
+			{"ttl", strconv.Itoa(int(l.TTL))},
 		}
-		if l.rrType == "CNAME" {
+		if l.Type == "CNAME" {
 			attributes = append(attributes, [2]string{"proxied", "false"})
 		}
-		writeResource(&b, "cloudflare_dns_record", names.next(l.name, l.rrType), attributes)
+		writeResource(&b, "cloudflare_dns_record", names.next(l.Name, l.Type), attributes)
 	}
 	return b.String()
 }
@@ -43,21 +43,21 @@ func (rd renderer) renderRoute53(records []record) string {
 	names := resourceNamer{}
 	valuesBySet := map[[2]string][]string{}
 	for _, r := range records {
-		set := [2]string{r.name, r.rrType}
-		valuesBySet[set] = append(valuesBySet[set], quoteHCL(r.target))
+		set := [2]string{r.Name, r.Type}
+		valuesBySet[set] = append(valuesBySet[set], quoteHCL(r.Value))
 	}
 	for _, first := range records {
-		set := [2]string{first.name, first.rrType}
+		set := [2]string{first.Name, first.Type}
 		values := valuesBySet[set]
 		if values == nil {
 			continue // already written
 		}
 		delete(valuesBySet, set)
-		writeResource(&b, "aws_route53_record", names.next(first.name, first.rrType), [][2]string{
+		writeResource(&b, "aws_route53_record", names.next(first.Name, first.Type), [][2]string{
 			{"zone_id", "data.aws_route53_zone." + zone + ".zone_id"},
-			{"name", quoteHCL(first.name)},
-			{"type", quoteHCL(first.rrType)},
-			{"ttl", strconv.Itoa(int(first.ttl))},
+			{"name", quoteHCL(first.Name)},
+			{"type", quoteHCL(first.Type)},
+			{"ttl", strconv.Itoa(int(first.TTL))},
 			{"records", "[\n    " + strings.Join(values, ",\n    ") + ",\n  ]"},
 		})
 	}

@@ -69,10 +69,7 @@ func isHexColor(text string) bool {
 func textColorOn(color string) string {
 	luminance := 0.0
 	for i, weight := range []float64{0.2126, 0.7152, 0.0722} {
-		n, err := strconv.ParseUint(color[1+2*i:3+2*i], 16, 8)
-		if err != nil {
-			return "#ffffff"
-		}
+		n, _ := strconv.ParseUint(color[1+2*i:3+2*i], 16, 8) // the caller has checked isHexColor
 		luminance += weight * math.Pow(float64(n)/255, 2.2)
 	}
 	// The contrast ratio is (a+0.05)/(b+0.05), where a is the luminance of the lighter color.
