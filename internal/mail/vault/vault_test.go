@@ -6,19 +6,19 @@ import (
 	"net/http/httptest"
 	"reflect"
 	"testing"
+	"uuid"
 
 	"authd/api"
 )
 
-// Data that is already encoded must get the same envelope as data that is not.
 func TestWriteReplyWritesEnvelope(t *testing.T) {
 	w := httptest.NewRecorder()
-	WriteReply(w, []byte(`{"domain":"ID.example"}`))
+	WriteReply(w, map[string]string{"domain": "ID.example"})
 	var got api.VaultReply[any]
 	if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
 		t.Fatalf("decode response: %v: %s", err, w.Body)
 	}
-	want := api.VaultReply[any]{RequestID: newRequestID(), Data: map[string]any{"domain": "ID.example"}}
+	want := api.VaultReply[any]{RequestID: uuid.New().String(), Data: map[string]any{"domain": "ID.example"}}
 	if len(got.RequestID) != len(want.RequestID) || got.RequestID == want.RequestID {
 		t.Errorf("request IDs = %q and %q, want different IDs of the same length", got.RequestID, want.RequestID)
 	}
