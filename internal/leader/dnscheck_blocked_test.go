@@ -85,6 +85,7 @@ func TestProviderBlocksChecks(t *testing.T) {
 				})
 				tc.leader.cfg.MinRoundInterval = 10 * time.Minute
 				tc.startTerm()
+				time.Sleep(5 * time.Minute) // between two rounds, so that no check spans a step of the story
 				run := func(d time.Duration, mayBlame bool) {
 					for range d / (10 * time.Minute) {
 						time.Sleep(10 * time.Minute)
