@@ -94,10 +94,15 @@ func checkRecordedCache(t *testing.T, path string) {
 		a.get(t, request, http.StatusServiceUnavailable)
 	}
 
-	// Without prefetch, the list has no keys, so the agent fetches those that had been requested.
+	// A replica was filled by a list with keys. The older caches know which keys had been requested, and
+	// the agent fetches those even if the list has none, as without prefetch.
+	list := feedPage("", 1)
+	if a.store.replica.current().position.Load().IsComplete {
+		list = feedPage("", 1, feedItem("acme-shop.example", "new"))
+	}
 	a.cluster.setDown(false, "one", "two")
 	a.cluster.setKey("acme-shop.example", "new")
-	a.apply(t, feedPage("", 1))
+	a.apply(t, list)
 	a.cluster.setDown(true, "one", "two")
 	if got := a.activeSelector(t, "acme-shop.example"); got != "new" {
 		t.Errorf("selector after the first list = %q, want new", got)

@@ -241,6 +241,12 @@ func (s *history) addLateDomains() {
 	s.add("paused", "paused.example", api.ModeCNAME)
 	s.add("initech", "broken.example", api.ModeCNAME)
 	s.publish(s.claim("initech", "no-links.example", api.ModeCNAME), api.PurposeTracking)
+	s.add("initech", "lost-policy.example", api.ModeCNAME)
+	s.customers.set("policy", []api.Record{{Type: "TXT", Name: "_dmarc.lost-policy.example", Value: "v=DMARC1; p=none"}})
+	s.claim("initech", "halfway.example", api.ModeCNAME)
+	halfway, err := s.client.GetDomain(s.t.Context(), "halfway.example")
+	must(s.t, err)
+	s.customers.set(halfway.Name, halfway.Records[:1]) // one DKIM record
 	s.add("hooli", "leaked.example", api.ModeCNAME)
 	s.add("hooli", "stopped.example", api.ModeDelegated)
 	s.add("hooli", "unmarked.example", api.ModeCNAME)
@@ -294,10 +300,11 @@ func (s *history) makeLastChanges() {
 	s.do("PATCH "+path("acme", "acme.example"), `{"signing_scope": "acme.example"}`)
 	s.claim("acme", "switching.example", api.ModeDelegated)
 	s.publish("/v1/domains/broken.example", api.PurposeBounce, api.PurposeTracking)
+	s.customers.set("policy", nil)
 	s.addDMARCReport(filepath.Base(path("acme", "acme.example")))
 	s.propose(accounts.EndSession{Session: accounts.EndedSession{CookieHash: [32]byte{1}, ExpiresAt: s.node.Now().Add(time.Hour).Unix()}})
 	for range 2 {
-		s.verify("broken.example")
+		s.verify("broken.example", "lost-policy.example", "halfway.example")
 		s.pass(5 * time.Minute)
 	}
 
