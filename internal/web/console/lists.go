@@ -82,7 +82,9 @@ func urlWithParam(path string, query url.Values, name, value string) string {
 
 // appliedFilters returns, for each filter in query, a link that names it and removes it. display has
 // the text for those values that are not to be shown as they are, by parameter.
-func appliedFilters(path string, query url.Values, params []filterParam, display map[string]string) (links []filterLink) {
+func appliedFilters(
+	path string, query url.Values, params []filterParam, display map[string]string,
+) (links []filterLink) {
 	for _, p := range params {
 		if !query.Has(p.name) {
 			continue
