@@ -1,6 +1,8 @@
 package api
 
 import (
+	"context"
+	"net/http"
 	"time"
 )
 
@@ -61,4 +63,12 @@ type SubmitDMARCReportResponse struct {
 	Sender           DMARCReportSender `json:"sender"`
 	Counted          bool              `json:"counted" doc:"Whether at least one report in the message was added to the totals of the domains that it covers."`
 	NotCountedReason string            `json:"not_counted_reason,omitempty" doc:"Reasons for all reports, files and rows that were not counted. Empty if everything was counted."`
+}
+
+// SubmitDMARCReport adds a DMARC aggregate report to the totals of its domains. message is the raw
+// email that carried the report. A report that is submitted repeatedly is counted only once.
+func (c *Client) SubmitDMARCReport(ctx context.Context, message []byte) (SubmitDMARCReportResponse, error) {
+	withMessage := func(r *request) { r.body = message }
+	return c.control[SubmitDMARCReportResponse](ctx, http.MethodPost, v1Path("dmarc-reports"), nil,
+		repeatable, withMessage, withHeader("Content-Type", "message/rfc822"))
 }
