@@ -90,13 +90,15 @@ func TestDNSSECFaultsAreFoundThroughStub(t *testing.T) {
 }
 
 // resolvedScript runs systemd-resolved, which is unpacked in $1, with the upstream resolver $2 and the
-// default settings. It must run in a mount namespace, where it replaces /etc and /run.
+// default settings, except for LLMNR. That would hold each query for the single label "test", which
+// stands for the root here, for almost as long as a check waits. The script must run in a mount
+// namespace, where it replaces /etc and /run.
 const resolvedScript = `set -e
 mount -t tmpfs tmpfs /run; mount -t proc proc /proc; mount -t tmpfs tmpfs /etc
 echo systemd-resolve:x:999:999::/:/bin/false >/etc/passwd
 echo 0123456789abcdef0123456789abcdef >/etc/machine-id
 mkdir /etc/systemd /run/systemd
-printf '[Resolve]\nDNS=%s\n' "$2" >/etc/systemd/resolved.conf
+printf '[Resolve]\nDNS=%s\nLLMNR=no\n' "$2" >/etc/systemd/resolved.conf
 export LD_LIBRARY_PATH="$(echo "$1"/usr/lib/*/systemd):$(echo "$1"/usr/lib/*-linux-*)"
 exec "$(find "$1"/ -type f -name systemd-resolved -perm -u+x)"
 `
