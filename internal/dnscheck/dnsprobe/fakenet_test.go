@@ -174,7 +174,3 @@ func mustTrace(t testing.TB, p *Prober, r TraceRequest) []Trace {
 	}
 	return traces
 }
-
-func (o Outcome) String() string {
-	return [...]string{"unknown", "records", "no data", "NXDOMAIN", "ours", "CNAME loop"}[o]
-}

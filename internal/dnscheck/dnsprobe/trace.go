@@ -119,6 +119,10 @@ const (
 	OutcomeAliasLoop
 )
 
+func (o Outcome) String() string {
+	return [...]string{"unknown", "records", "no data", "NXDOMAIN", "ours", "CNAME loop"}[o]
+}
+
 // These limits bound the work that a hostile zone can cause in one call of [Prober.Trace].
 const (
 	maxAliases            = 8
