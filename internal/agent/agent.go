@@ -8,7 +8,8 @@ import (
 	"math"
 	"net"
 	"net/http"
-	"runtime"
+	"runtime/debug"
+	"runtime/metrics"
 	"slices"
 	"sync"
 	"time"
@@ -37,10 +38,26 @@ const (
 	shutdownTimeout    = 2 * time.Second // for requests in progress
 )
 
-// minHeapHeadroom is the number of bytes that may be allocated between garbage collections. The
-// milter and DKIM libraries copy a message three times, so an agent with few keys would otherwise
-// collect several times for a large one. A higher GOGC would multiply the memory for many keys.
-const minHeapHeadroom = 16 << 20
+// These constants control how far the heap may grow beyond the live data before a collection. The
+// milter and DKIM libraries copy a message three times, so an agent with few keys needs a fixed
+// headroom, or it would collect several times for a large one. A large heap is mostly parsed keys,
+// which live long, so there half of Go's default saves much memory for little time.
+const (
+	heapHeadroom               = 16 << 20 // bytes
+	minGCPercent, maxGCPercent = 50, 400
+	gcTuneInterval             = time.Second
+)
+
+// tuneGC adjusts the GC percentage to the size of the live heap, until ctx is done.
+func tuneGC(ctx context.Context) {
+	defer debug.SetGCPercent(debug.SetGCPercent(maxGCPercent))
+	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	for ; ctx.Err() == nil; wait(ctx, gcTuneInterval, nil) {
+		metrics.Read(live)
+		percent := heapHeadroom * 100 / max(live[0].Value.Uint64(), 1)
+		debug.SetGCPercent(int(min(maxGCPercent, max(minGCPercent, percent))))
+	}
+}
 
 // Run runs the agent until ctx is done or a listener fails.
 func Run(ctx context.Context, opts Options) error {
@@ -66,8 +83,7 @@ func Run(ctx context.Context, opts Options) error {
 	})
 	wg.Go(func() { a.nodes.ProbeNodes(ctx) })
 	wg.Go(func() { a.store.followFeed(ctx) })
-	ballast := make([]byte, minHeapHeadroom) // never touched, so it occupies no memory itself
-	defer runtime.KeepAlive(ballast)
+	wg.Go(func() { tuneGC(ctx) })
 	return a.serve(ctx, c)
 }
 
