@@ -225,7 +225,7 @@ func signsWithImportedKey(d *state.Domain) bool {
 }
 
 // deliverKey decrypts k for the caller of req. It logs only the first delivery to each token,
-// because mail servers ask every minute. A caller that signs remotely gets the key without its
+// because a signer may ask for every message. A caller that signs remotely gets the key without its
 // private part.
 func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Slot) (key decryptedKey, err error) {
 	defer func() { req.hasWithheldKey = req.hasWithheldKey || err != nil }()
