@@ -149,6 +149,7 @@ func (env *milterEnv) passThroughMilter(t testing.TB, from smtpClient,
 		t.Fatal(err)
 	}
 	defer s.Close()
+	defer env.store.fetches.Wait() // the agent stores a node's reply only after it has answered
 	return env.deliverInSession(t, s, from, header, body)
 }
 
