@@ -3,6 +3,7 @@ package agent
 import (
 	"bytes"
 	"encoding/base64"
+	"encoding/binary"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -142,9 +143,9 @@ func TestDamagedReplicaIsRepaired(t *testing.T) {
 	numPages := len(bytes.TrimRight(intact, "\x00")) / pageSize
 	intact = intact[:min(len(intact), (numPages+2)*pageSize)]
 	random := rand.New(rand.NewPCG(testenv.Get(t, 1), 1))
-	for i := range testenv.Size(60, 5000) {
+	for i := range testenv.Size(72, 6000) {
 		file, page := slices.Clone(intact), random.IntN(numPages)*pageSize
-		switch i % 5 {
+		switch i % 6 {
 		case 0:
 			file = file[:page]
 		case 1:
@@ -155,6 +156,8 @@ func TestDamagedReplicaIsRepaired(t *testing.T) {
 			file[page+random.IntN(48)] ^= 1 << random.IntN(8)
 		case 4:
 			file[page+random.IntN(pageSize)] ^= 1 << random.IntN(8)
+		case 5:
+			misleadPages(file, pageSize, random)
 		}
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, currentFile), file, 0o600); err != nil {
@@ -172,6 +175,24 @@ func TestDamagedReplicaIsRepaired(t *testing.T) {
 			t.Errorf("damage %d: the replica has %d current keys after a node has answered, want %d", i, got, len(items))
 		}
 		s.store.replica.Close()
+	}
+}
+
+// misleadPages damages either the branches or the leaves of a bbolt file, so that a search misses a
+// value, although all values are intact and their number is right.
+func misleadPages(file []byte, pageSize int, random *rand.Rand) {
+	const branchFlag, leafFlag, first, second = 1, 2, 16, 32 // the last two are offsets of elements
+	order, wanted := binary.NativeEndian, uint16(branchFlag+random.IntN(2))
+	for id := range len(file) / pageSize {
+		p := file[id*pageSize:]
+		switch flags, count := order.Uint16(p[8:]), order.Uint16(p[10:]); {
+		case order.Uint64(p) != uint64(id) || flags != wanted: // a page may continue the previous one
+		case flags == branchFlag:
+			p[second+order.Uint32(p[second:])] ^= 1 << random.IntN(8) // the first byte of the key
+		case flags == leafFlag && count == 2: // and so not the root, which has the four buckets
+			copy(p[second:], p[first:second])
+			order.PutUint32(p[second+4:], order.Uint32(p[first+4:])-(second-first)) // the data's position
+		}
 	}
 }
 

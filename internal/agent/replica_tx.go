@@ -166,6 +166,9 @@ func (tx *replicaTx) verify() {
 			if count++; len(key)+len(value) > maxValueSize {
 				panic("a value is too large")
 			}
+			if b.Get(key) == nil {
+				panic("a branch page leads away from a value")
+			}
 			buffer, err = tx.aead.Open(buffer[:0], nil, value, key)
 			return err
 		}))
@@ -173,4 +176,17 @@ func (tx *replicaTx) verify() {
 			panic("a value is missing")
 		}
 	}
+	// bbolt's own check finds a page that is used twice, or is also free. It comes last, because a
+	// fault in its goroutine would end the agent.
+	var err error
+	for next := range tx.tx.Check(bbolt.WithKVStringer(omitData{})) {
+		err = next
+	}
+	must(err)
 }
+
+// omitData keeps keys and values out of bbolt's errors, because their lengths may be damaged.
+type omitData struct{}
+
+func (omitData) KeyToString([]byte) string   { return "" }
+func (omitData) ValueToString([]byte) string { return "" }
