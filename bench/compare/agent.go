@@ -113,11 +113,9 @@ func measureCachingAgent(c *cluster) (figures []figure) {
 	defer stop(agent)
 	signFor(agent, customers[0], body)
 	add("Restart without a node, until it signs", "%.2f s", time.Since(began).Seconds())
-	if c.name != baselineName { // v0.18.0 holds only 100,000 names
-		for i, key := range keys {
-			verify(agent, key, signFor(agent, i, body))
-		}
-		log.Printf("without a node, the agent has signed for %d random domains, and each verifies", len(keys))
+	for i, key := range keys {
+		verify(agent, key, signFor(agent, i, body))
 	}
+	log.Printf("without a node, the agent has signed for %d random domains, and each verifies", len(keys))
 	return figures
 }

@@ -39,18 +39,6 @@ func TestAPIKeepsClientsOfPreviousRelease(t *testing.T) {
 		var before, after jsonObject
 		previous.Request(1, http.MethodGet, "/openapi.json?for="+audience, nil, &before)
 		current.Request(1, http.MethodGet, "/openapi.json?for="+audience, nil, &after)
-		if audience == "operators" {
-			// An operation that applications may now call has moved to their document, which
-			// operators need too. It must still keep its contract.
-			var applications jsonObject
-			current.Request(1, http.MethodGet, "/openapi.json", nil, &applications)
-			for path := range objectAt(before, "paths") {
-				moved, ok := objectAt(applications, "paths")[path]
-				if paths := objectAt(after, "paths"); ok && paths[path] == nil {
-					paths[path] = moved
-				}
-			}
-		}
 		if changes := findBreakingChanges(t, before, after); changes != "" {
 			t.Errorf("the API for %s breaks clients of %s:\n%s", audience, testbed.PreviousRelease, changes)
 		}

@@ -204,11 +204,7 @@ func BuildCurrent(t *testing.T, path string) {
 // BuildPrevious is like [BuildCurrent], for [testbed.PreviousRelease]. It needs the git history.
 func BuildPrevious(t *testing.T, path string) {
 	t.Helper()
-	edits := slices.Clone(fastUpgradeSourceEdits)
-	for i, e := range edits { // In v0.18.0, Register is a function.
-		edits[i].new = strings.ReplaceAll(e.new, "routes.Register(", "request.Register(routes, ")
-	}
-	buildWithEdits(t, path, testbed.PreviousSource(t), testbed.PreviousRelease, edits)
+	buildWithEdits(t, path, testbed.PreviousSource(t), testbed.PreviousRelease, fastUpgradeSourceEdits)
 }
 
 // BuildNext is like [BuildCurrent], for the simulated next release.

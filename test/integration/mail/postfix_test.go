@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
@@ -14,7 +13,6 @@ import (
 
 	"authd/test/guidetest"
 	"authd/test/integration/testbed"
-	"authd/test/nextrelease"
 	"authd/test/testnet"
 )
 
@@ -156,10 +154,9 @@ send_through_relay(email.message_from_file(sys.stdin), sys.argv[1], "jane", "sec
 	}
 }
 
-// TestPostfixMovesFromPreviousRelease starts with the previous release's agent in main.cf, and takes
-// the changelog's steps while a customer's mail leaves, and incoming mail and that of cron arrive. It
-// does so in the changelog's order, and as an operator who has upgraded the agent first.
-func TestPostfixMovesFromPreviousRelease(t *testing.T) {
+// TestPostfixMovesAgentOutOfMainCf starts with the agent in main.cf, and takes the guide's steps while
+// a customer's mail leaves, and incoming mail and that of cron wait.
+func TestPostfixMovesAgentOutOfMainCf(t *testing.T) {
 	testbed.RequireMailServers(t)
 	l := testnet.EnterLab(t)
 	if l == nil {
@@ -167,46 +164,34 @@ func TestPostfixMovesFromPreviousRelease(t *testing.T) {
 	}
 	r := startForwardingLab(l)
 	h := r.postfix.MailHost
-	previous := filepath.Join(filepath.Dir(r.Binary), "previous")
-	nextrelease.BuildPrevious(t, previous)
-	runAgent := func(binary string) {
-		h.AgentBinary = binary
-		h.RestartAgent()
-	}
-	for _, isAgentFirst := range []bool{false, true} {
-		h.Shell(milterInMainCfScript(r.agentMilter()))
-		h.RestartPostfix()
-		runAgent(previous)
-		traffic := r.startTraffic()
-		traffic.waitForMore(outgoingMail, incomingMail)
-		if isAgentFirst {
-			runAgent(r.Binary)
-			traffic.waitForMore(outgoingMail)
-			r.waitForIssues("from outside its trusted_networks, last from "+strangerAddress, "last from mx.platform.example")
-		}
-		h.AddOutgoingPort(r.agentMilter())
-		h.RestartPostfix()
-		traffic.waitForMore(outgoingMail)
-		traffic.outgoingPort.Store(testbed.OutgoingPort)
-		traffic.waitForMore(outgoingMail)
-		h.Shell("postconf smtpd_milters= non_smtpd_milters=")
-		h.CloseOtherWaysOut()
-		h.RestartPostfix()
-		h.Shell("postqueue -f")
-		traffic.waitForMore(outgoingMail, incomingMail)
-		runAgent(r.Binary)
-		traffic.waitForMore(outgoingMail, incomingMail)
-		traffic.stop()
+	h.Shell(milterInMainCfScript(r.agentMilter()))
+	h.RestartPostfix()
+	traffic := r.startTraffic()
+	traffic.waitForMore(outgoingMail)
+	r.waitForIssues("from outside its trusted_networks, last from "+strangerAddress, "last from mx.platform.example")
 
-		for kind, ids := range traffic.acceptedIDs {
-			for _, id := range ids {
-				if got := r.waitForVerdict(id); (got.VerifyErr == nil) != (kind == outgoingMail) {
-					t.Errorf("%s is signed with %q, and verification = %v", id, got.KeyNames, got.VerifyErr)
-				}
+	h.AddOutgoingPort(r.agentMilter())
+	h.RestartPostfix()
+	traffic.waitForMore(outgoingMail)
+	traffic.outgoingPort.Store(testbed.OutgoingPort)
+	traffic.waitForMore(outgoingMail)
+	h.Shell("postconf smtpd_milters= non_smtpd_milters=")
+	h.CloseOtherWaysOut()
+	h.RestartPostfix()
+	h.Shell("postqueue -f")
+	traffic.waitForMore(outgoingMail, incomingMail)
+	h.RestartAgent()
+	traffic.waitForMore(outgoingMail, incomingMail)
+	traffic.stop()
+
+	for kind, ids := range traffic.acceptedIDs {
+		for _, id := range ids {
+			if got := r.waitForVerdict(id); (got.VerifyErr == nil) != (kind == outgoingMail) {
+				t.Errorf("%s is signed with %q, and verification = %v", id, got.KeyNames, got.VerifyErr)
 			}
 		}
-		r.checkAgentWarns("after the upgrade")
 	}
+	r.checkAgentWarns("after the move")
 }
 
 // A mailKind is one of the flows of mail through a Postfix.

@@ -1,7 +1,6 @@
 package testbed
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -25,9 +24,6 @@ type MailHost struct {
 	Software string // as given to [StartMailHost]
 	Address  string // IP address of the mail server and the agent
 	TokenID  string // ID of the agent's token
-
-	// AgentBinary, if not empty, is the authd that runs the agent from its next restart on.
-	AgentBinary string
 
 	agentUser          string // user that runs the agent
 	namespaceHolderPID string // process that keeps the mount namespace alive
@@ -229,7 +225,7 @@ func (h *MailHost) RestartAgent() {
 	h.StopAgent()
 	h.Shell("chmod 600 /etc/authd-dns-agent/*; chown " + h.agentUser + " /etc/authd-dns-agent/*")
 	asUser := []string{"setpriv", "--reuid", h.agentUser, "--regid", h.agentUser, "--clear-groups"}
-	command := []string{cmp.Or(h.AgentBinary, h.Binary), "agent", "run"}
+	command := []string{h.Binary, "agent", "run"}
 	if h.keyFilesScript != "" {
 		command = []string{"sh", "-ec", h.keyFilesScript}
 	}
