@@ -17,6 +17,10 @@ import (
 	"golang.org/x/net/netutil"
 	"golang.org/x/sync/errgroup"
 
+	"authd/api"
+	"authd/internal/agent/failover"
+	"authd/internal/agent/keystore"
+	"authd/internal/agent/signer"
 	"authd/internal/cmdenv"
 	"authd/internal/node/buildinfo"
 )
@@ -52,10 +56,14 @@ const (
 func tuneGC(ctx context.Context) {
 	defer debug.SetGCPercent(debug.SetGCPercent(maxGCPercent))
 	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
-	for ; ctx.Err() == nil; wait(ctx, gcTuneInterval, nil) {
+	for ctx.Err() == nil {
 		metrics.Read(live)
 		percent := heapHeadroom * 100 / max(live[0].Value.Uint64(), 1)
 		debug.SetGCPercent(int(min(maxGCPercent, max(minGCPercent, percent))))
+		select {
+		case <-time.After(gcTuneInterval):
+		case <-ctx.Done():
+		}
 	}
 }
 
@@ -71,28 +79,23 @@ func Run(ctx context.Context, opts Options) error {
 	}
 	a.logQueue = opts.LogQueue
 	defer a.nodes.Close()
-	defer a.store.replica.Close()
+	defer a.store.Close()
 	ctx, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer stop()
-	wg.Go(func() {
-		for ; ctx.Err() == nil; wait(ctx, feedRetryDelay, nil) {
-			a.store.fetchDue(ctx)
-		}
-	})
 	wg.Go(func() { a.nodes.ProbeNodes(ctx) })
-	wg.Go(func() { a.store.followFeed(ctx) })
+	wg.Go(func() { a.store.Run(ctx) })
 	wg.Go(func() { tuneGC(ctx) })
 	return a.serve(ctx, c)
 }
 
 // An agent holds the running components.
 type agent struct {
-	nodes    *failoverClient
-	store    *keyStore
+	nodes    *failover.Client
+	store    *keystore.Store
 	handler  *vaultHandler
-	filter   *mailFilter // nil if the milter is disabled
+	milter   *signer.Server // nil if the milter is disabled
 	logger   *slog.Logger
 	logQueue *cmdenv.LogQueue
 }
@@ -103,25 +106,29 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		return nil, err
 	}
 	a := &agent{logger: logger}
-	if a.nodes, err = newFailoverClient(client, logger); err != nil {
+	if a.nodes, err = failover.New(client, failover.Options{ListsKeys: c.Prefetch, Logger: logger}); err != nil {
 		return nil, err
 	}
-	if err := a.nodes.loadLearnedNodes(c.CacheDir); err != nil {
+	if err := a.nodes.LoadLearnedNodes(c.CacheDir); err != nil {
 		logger.Warn("ignoring the saved list of nodes", "error", err)
 	}
 	token, err := c.mailServerTokenHash()
 	if err != nil {
 		return nil, err
 	}
-	// A new release lists the feed again, which repairs any change that its predecessor has missed.
-	source := fmt.Sprintln(client.Token, c.Prefetch, buildinfo.String())
-	replica, err := openReplica(c.CacheDir, c.CacheKeyFile, source, logger)
+	a.store, err = keystore.Open(a.nodes, keystore.Options{
+		Dir:     c.CacheDir,
+		KeyFile: c.CacheKeyFile,
+		// A new release lists the feed again, which repairs any change that its predecessor has missed.
+		Source: fmt.Sprintln(client.Token, c.Prefetch, buildinfo.String()),
+		MaxAge: time.Duration(c.CacheTTL),
+		Logger: logger,
+	})
 	if err != nil {
 		return nil, err
 	}
-	a.nodes.listsKeys = c.Prefetch
-	a.store = newKeyStore(a.nodes, replica, time.Duration(c.CacheTTL))
 	a.handler = &vaultHandler{store: a.store, mailServerTokenHash: token, settingsHash: c.hash(client)}
+	a.handler.listUnsigned = func() []api.UnsignedMail { return nil }
 	if c.lacksClientToken() {
 		logger.Warn(errNoClientToken.Error())
 	}
@@ -131,14 +138,14 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 				"so a flaw in the milter would expose the whole cluster. " +
 				"Run it as its own user, with an https address in nodes and a signer token")
 		}
-		a.filter = &mailFilter{store: a.store, trustedLogins: c.Milter.TrustedLogins, logger: logger}
-		a.filter.signatureLifetime = time.Duration(c.Milter.SignatureLifetime)
-		a.filter.signForwardedMail = c.Milter.SignForwardedMail
-		a.filter.writeReport = a.handler.writeReport
-		a.nodes.unsigned = &a.filter.unsigned
-		a.filter.trustedNetworks, err = c.Milter.parseNetworks()
+		if a.milter, err = signer.New(c.Milter, a.store, a.nodes, logger); err != nil {
+			return nil, err
+		}
+		a.milter.WriteReport = a.handler.serveReport
+		a.handler.listUnsigned = a.milter.ListUnsigned
+		a.nodes.ReportUnsigned(a.milter.ListUnsigned)
 	}
-	return a, err
+	return a, nil
 }
 
 // serve runs the HTTP and milter servers until ctx is done or one of them fails.
@@ -162,11 +169,11 @@ func (a *agent) serve(ctx context.Context, c *config) error {
 	serveHTTP("serving keys", a.handler, c.Listen, math.MaxInt)
 	serveHTTP("serving metrics", http.HandlerFunc(a.serveMetrics), c.MetricsListen, maxMetricsConns)
 	if len(c.Milter.Listen) > 0 {
-		g.Go(func() error { return a.filter.checkTokenNeedsNoTenant(ctx) })
+		g.Go(func() error { return a.milter.CheckTokenNeedsNoTenant(ctx) })
 		g.Go(func() error {
-			err := listenAndServe(ctx, a.filter.newServer(), c.Milter.Listen, func(l net.Listener) net.Listener {
+			err := listenAndServe(ctx, a.milter, c.Milter.Listen, func(l net.Listener) net.Listener {
 				a.logger.Info("signing mail", "address", l.Addr().String())
-				return a.filter.wrapListener(l)
+				return l
 			})
 			if err != nil {
 				return fmt.Errorf("milter: %w", err)

@@ -8,14 +8,13 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 
-	"github.com/d--j/go-milter"
-
 	"authd/api"
+	"authd/internal/agent/failover"
+	"authd/internal/agent/signer"
 )
 
 // Check queries each node, and writes to w which keys the agent would serve. It returns the problems
@@ -33,16 +32,19 @@ func Check(ctx context.Context, opts Options, w io.Writer) (problems []Problem, 
 	if _, err := c.mailServerTokenHash(); err != nil {
 		return nil, nil, fmt.Errorf("%s: %w", opts.ConfigPath, err)
 	}
-	domains, problems, err := probeNodes(ctx, client, c.CacheDir, opts.Logger, w)
+	domains, nodeErrors, err := failover.Survey(ctx, client, c.CacheDir, opts.Logger, w)
 	if err != nil {
 		return nil, nil, err
+	}
+	for _, e := range nodeErrors {
+		problems = append(problems, Problem{Subject: e.Address, Err: e.Err})
 	}
 	if err := printDomains(w, c, domains); err != nil {
 		return nil, nil, err
 	}
 	found, warnings := c.checkRunning(ctx, c.hash(client))
 	if len(found) == 0 {
-		if found, err = c.Milter.checkSigning(w, domains); err != nil {
+		if found, err = c.checkSigning(w, domains); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -52,9 +54,9 @@ func Check(ctx context.Context, opts Options, w io.Writer) (problems []Problem, 
 	}
 	hasTenant := func(d api.FromDomainKeys) bool { return d.Tenant != "" }
 	if len(c.Milter.Listen) > 0 && slices.ContainsFunc(domains, hasTenant) {
-		problems = append(problems, Problem{Subject: "token_file", Err: errTokenRequiresTenant})
+		problems = append(problems, Problem{Subject: "token_file", Err: signer.ErrTokenRequiresTenant})
 	}
-	return problems, append(warnings, c.Milter.checkPostfix(ctx)...), nil
+	return problems, append(warnings, (*postfixMilter)(&c.Milter).checkPostfix(ctx)...), nil
 }
 
 // printDomains writes which keys sign for each domain, and where the mail server finds them.
@@ -140,14 +142,15 @@ func certificateHint(err *tls.CertificateVerificationError) string {
 
 // checkSigning has the running agent sign a test message on each milter address, and writes the
 // results to w. The message is never delivered.
-func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (problems []Problem, err error) {
+func (c *config) checkSigning(w io.Writer, domains []api.FromDomainKeys) (problems []Problem, err error) {
 	i := slices.IndexFunc(domains, func(d api.FromDomainKeys) bool { return len(d.Selectors) > 0 })
 	if i < 0 {
 		return nil, nil
 	}
 	from := domains[i].From
-	for _, address := range c.Listen {
-		keys, err := signTestMessage(address, from)
+	for _, address := range c.Milter.Listen {
+		network, rest := splitNetwork(address)
+		keys, err := signer.SignTestMessage(network, rest, from)
 		if err != nil {
 			problems = append(problems, Problem{Subject: "milter " + address, Err: err})
 			continue
@@ -159,46 +162,3 @@ func (c *milterConfig) checkSigning(w io.Writer, domains []api.FromDomainKeys) (
 	}
 	return problems, nil
 }
-
-// signTestMessage submits a message to the milter at address as a mail server would, and returns
-// the DNS names of the keys that signed it.
-func signTestMessage(address, from string) (keys []string, err error) {
-	s, err := milter.NewClient(splitNetwork(address)).Session(nil)
-	if err != nil {
-		return nil, err
-	}
-	defer s.Close()
-	for _, step := range [...]func() (*milter.Action, error){
-		func() (*milter.Action, error) { return s.Conn("localhost", milter.FamilyInet, 25, "127.0.0.1") },
-		func() (*milter.Action, error) { return s.Helo("localhost") },
-		func() (*milter.Action, error) { return s.Mail("", "") },
-		func() (*milter.Action, error) { return s.Rcpt("test@authd.invalid", "") },
-		func() (*milter.Action, error) { return s.DataStart() },
-		func() (*milter.Action, error) { return s.HeaderField("From", "test@"+from, nil) },
-		func() (*milter.Action, error) { return s.HeaderEnd() },
-		func() (*milter.Action, error) { return s.BodyChunk([]byte("Test\r\n")) },
-	} {
-		if action, err := step(); err != nil {
-			return nil, err
-		} else if action.StopProcessing() {
-			return nil, errors.New(action.SMTPReply)
-		}
-	}
-	changes, action, err := s.End()
-	if err != nil {
-		return nil, err
-	}
-	for _, c := range changes {
-		if tags := signatureTagsPattern.FindStringSubmatch(c.HeaderValue); tags != nil {
-			keys = append(keys, tags[2]+"._domainkey."+tags[1])
-		}
-	}
-	if len(keys) == 0 {
-		return nil, fmt.Errorf("milter did not sign a test message from %s: %s", from, action.SMTPReply)
-	}
-	return keys, nil
-}
-
-// signatureTagsPattern matches the d= and s= tags of a DKIM signature. The signer writes tags in
-// alphabetical order.
-var signatureTagsPattern = regexp.MustCompile(`(?s)\bd=([^;\s]+);.*\bs=([^;\s]+);`)

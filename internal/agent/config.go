@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/agent/keystore"
+	"authd/internal/agent/signer"
 	"authd/internal/textfile"
 	"authd/internal/tomlfile"
 )
@@ -32,7 +34,7 @@ type config struct {
 	CacheTTL            tomlfile.Duration `toml:"cache_ttl"`
 	CacheDir            string            `toml:"cache_dir"`
 	CacheKeyFile        string            `toml:"cache_key_file"`
-	Milter              milterConfig      `toml:"milter"`
+	Milter              signer.Settings   `toml:"milter"`
 
 	settings []byte // the fields above as JSON, with the paths as they were written
 }
@@ -86,14 +88,20 @@ func (c *config) validate() error {
 			return fmt.Errorf("metrics_listen: %q is not an address such as 192.0.2.25:9301", l)
 		}
 	}
-	if err := c.Milter.validate(); err != nil {
+	for _, l := range c.Milter.Listen {
+		err := validateLocalListenAddress(l, "127.0.0.1:8891", "the milter signs mail for any client that reaches it")
+		if err != nil {
+			return fmt.Errorf("milter: listen: %w", err)
+		}
+	}
+	if err := c.Milter.Validate(); err != nil {
 		return fmt.Errorf("milter: %w", err)
 	}
 	if c.CacheTTL < 0 {
 		return fmt.Errorf("cache_ttl: %s must not be negative", time.Duration(c.CacheTTL))
 	}
 	if c.CacheTTL == 0 {
-		c.CacheTTL = tomlfile.Duration(defaultMaxAge)
+		c.CacheTTL = tomlfile.Duration(keystore.DefaultMaxAge)
 	}
 	if len(c.Listen)+len(c.Milter.Listen) == 0 {
 		return errors.New("listen: missing: add a [milter] section, " +

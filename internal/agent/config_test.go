@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"authd/internal/agent/signer"
 	"authd/internal/tomlfile"
 )
 
@@ -97,7 +98,7 @@ func TestExampleConfigHasEveryKey(t *testing.T) {
 	if err := c.validate(); err != nil {
 		t.Fatal(err)
 	}
-	for _, typ := range []reflect.Type{reflect.TypeFor[config](), reflect.TypeFor[milterConfig]()} {
+	for _, typ := range []reflect.Type{reflect.TypeFor[config](), reflect.TypeFor[signer.Settings]()} {
 		for i := range typ.NumField() {
 			key := typ.Field(i).Tag.Get("toml")
 			isListed := strings.Contains(string(text), "\n"+key+" = ") || strings.Contains(string(text), "\n["+key+"]\n")

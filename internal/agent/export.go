@@ -13,6 +13,8 @@ import (
 	"golang.org/x/net/idna"
 
 	"authd/api"
+	"authd/internal/agent/failover"
+	"authd/internal/agent/keystore"
 )
 
 // Export writes the active private keys and OpenDKIM's tables to the empty directory dir, and
@@ -23,7 +25,7 @@ func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int,
 		return 0, err
 	}
 	defer client.Close()
-	list, err := listDomains(ctx, client, api.WithKeys(keysPerPage))
+	list, err := failover.ListDomains(ctx, client, api.WithKeys(failover.KeysPerPage))
 	if err != nil {
 		return 0, err
 	}
@@ -39,7 +41,7 @@ func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int,
 	var lines []string
 	for _, item := range list.Items {
 		doc := cmp.Or(item.Keys, new(api.SigningDocument))
-		if lacksKeys(item) {
+		if failover.LacksKeys(item) {
 			if *doc, err = client.GetSigningKeys(ctx, "", item.From); err != nil {
 				return 0, fmt.Errorf("fetching the keys of %s: %w", item.From, err)
 			}
@@ -64,7 +66,7 @@ func Export(ctx context.Context, cfg api.ClientConfig, dir string) (domains int,
 		}
 	}
 	for file, k := range files {
-		text, err := privateKeyPEM(k)
+		text, err := keystore.PrivateKeyPEM(k)
 		if err == nil {
 			err = errors.Join(ctx.Err(), root.MkdirAll(filepath.Dir(file), 0o700), root.WriteFile(file, []byte(text), 0o600))
 		}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"authd/api"
+	"authd/internal/agent/agenttest"
 )
 
 func TestExportHasEachDomainsOwnKeys(t *testing.T) {
@@ -18,7 +19,7 @@ func TestExportHasEachDomainsOwnKeys(t *testing.T) {
 	seed := base64.StdEncoding.EncodeToString(make([]byte, 32))
 	edKey := key("ed.example", "e1", "ed25519", seed)
 	edKey.PublicKey = base64.StdEncoding.EncodeToString(ed25519.NewKeyFromSeed(make([]byte, 32))[32:])
-	c := newFakeCluster()
+	c := agenttest.NewCluster()
 	items := []api.FromDomainKeys{{From: "waits.example", NoKeyAction: api.NoKeyDeferMail}}
 	for from, keys := range map[string][]api.SigningKey{
 		"corp.example":          {key("corp.example", "s1", "rsa", "in DNS")},
@@ -27,14 +28,14 @@ func TestExportHasEachDomainsOwnKeys(t *testing.T) {
 		"ed.example":            {edKey, key("platform.example", "p1", "rsa", "cosigner")},
 		"xn--bcher-kva.example": {key("xn--bcher-kva.example", "s2", "rsa", "books")},
 	} {
-		c.signingDocsByDomain[from] = api.SigningDocument{Domain: keys[0].Domain, Selectors: keys}
-		item := feedItem(from, keys[0].Selector)
-		if item.Keys = new(c.signingDocsByDomain[from]); from == "corp.example" {
+		c.SigningDocsByDomain[from] = api.SigningDocument{Domain: keys[0].Domain, Selectors: keys}
+		item := agenttest.FeedItem(from, keys[0].Selector)
+		if item.Keys = new(c.SigningDocsByDomain[from]); from == "corp.example" {
 			item.Keys = nil // the node that serves the feed cannot decrypt it
 		}
 		items = append(items, item)
 	}
-	c.feedPages = map[string]api.SigningChanges{"": feedPage("", 1, items...)}
+	c.FeedPages = map[string]api.SigningChanges{"": agenttest.FeedPage("", 1, items...)}
 	config := api.ClientConfig{NodeAddresses: []string{"http://one"}, Transport: c}
 	dir := t.TempDir()
 	if domains, err := Export(t.Context(), config, dir); err != nil || domains != 3 {
@@ -58,7 +59,7 @@ z.corp.example corp.example:s1:DIR/keys/corp.example/s1.pem
 		}
 	}
 
-	delete(c.signingDocsByDomain, "corp.example")
+	delete(c.SigningDocsByDomain, "corp.example")
 	if _, err := Export(t.Context(), config, t.TempDir()); err == nil || !strings.Contains(err.Error(), "corp.example") {
 		t.Errorf("Export() without one key = %v, want an error that names its domain", err)
 	}

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"authd/internal/agent/signer"
 )
 
 const postconfTimeout = 30 * time.Second
@@ -54,10 +56,13 @@ func (p postfixSettings) smtpServices() (services []string) {
 	return services
 }
 
+// A postfixMilter is the milter that Postfix should call.
+type postfixMilter signer.Settings
+
 // checkPostfix returns warnings if this machine's Postfix calls the milter for mail that may be
 // incoming, or lets an application's mail leave without it. An operator who has set a service's
 // milters or networks, or has listed the users of sendmail, has decided who may do that.
-func (c *milterConfig) checkPostfix(ctx context.Context) (warnings []string) {
+func (c *postfixMilter) checkPostfix(ctx context.Context) (warnings []string) {
 	if len(c.Listen) == 0 {
 		return nil
 	}
@@ -111,7 +116,7 @@ var milterAddressPattern = regexp.MustCompile(`\b(inet|unix|local):[^\s,{}]+`)
 
 // isNamedIn reports whether a list of milters has one of c's addresses. It compares only ports and
 // file names, because Postfix may call the host localhost, and its paths may be relative to its queue.
-func (c *milterConfig) isNamedIn(milters string) bool {
+func (c *postfixMilter) isNamedIn(milters string) bool {
 	portOrFile := func(address string) string { return address[strings.LastIndexAny(address, ":/")+1:] }
 	return slices.ContainsFunc(milterAddressPattern.FindAllString(milters, -1), func(named string) bool {
 		return slices.ContainsFunc(c.Listen, func(own string) bool { return portOrFile(own) == portOrFile(named) })

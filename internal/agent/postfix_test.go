@@ -28,7 +28,7 @@ func TestCheckPostfix(t *testing.T) {
 			"smtp/inet/mynetworks = \nsmtp/inet/smtpd_sasl_auth_enable = no\n"
 		submission = "587/inet/command = smtpd -o smtpd_client_restrictions=permit_mynetworks,reject\n"
 	)
-	c := milterConfig{Listen: []string{"127.0.0.1:8891", "unix:/var/spool/postfix/authd/agent.sock", "[::1]:891"}}
+	c := postfixMilter{Listen: []string{"127.0.0.1:8891", "unix:/var/spool/postfix/authd/agent.sock", "[::1]:891"}}
 	for settings, want := range map[string]string{
 		agent:                                     "main.cf names",
 		guide + "non_" + agent:                    "main.cf names",
@@ -64,11 +64,11 @@ func TestCheckPostfix(t *testing.T) {
 
 func TestCheckPostfixIfPostconfFails(t *testing.T) {
 	fakePostconf(t, "exit 1")
-	c := milterConfig{Listen: []string{"127.0.0.1:8891"}}
+	c := postfixMilter{Listen: []string{"127.0.0.1:8891"}}
 	if got := c.checkPostfix(t.Context()); len(got) != 1 || !strings.Contains(got[0], "cannot tell") {
 		t.Errorf("checkPostfix() = %q, want a warning that it cannot tell", got)
 	}
-	if got := new(milterConfig).checkPostfix(t.Context()); got != nil {
+	if got := new(postfixMilter).checkPostfix(t.Context()); got != nil {
 		t.Errorf("without a milter, checkPostfix() = %q, want nothing", got)
 	}
 }

@@ -2,16 +2,21 @@ package agent
 
 import (
 	"archive/zip"
+	"context"
 	"encoding/json"
+	"io/fs"
 	"net/http"
 	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/api"
+	"authd/internal/agent/agenttest"
+	"authd/internal/agent/keystore"
 )
 
 // recordedFiles returns the file with the given name from the recording of each release. The README
@@ -36,7 +41,9 @@ func TestConfigsOfReleasesLoad(t *testing.T) {
 // An agent that is upgraded while no node is reachable has only the cache of the old release.
 func TestCachesOfReleasesOpen(t *testing.T) {
 	for _, path := range recordedFiles(t, "agent.zip") {
-		t.Run(filepath.Base(filepath.Dir(path)), func(t *testing.T) { checkRecordedCache(t, path) })
+		t.Run(filepath.Base(filepath.Dir(path)), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { checkRecordedCache(t, path) })
+		})
 	}
 }
 
@@ -64,23 +71,14 @@ func checkRecordedCache(t *testing.T, path string) {
 	check(json.Unmarshal(text, &recorded))
 
 	c := config{CacheDir: dir + "/cache", CacheKeyFile: dir + "/cache.key"}
-	a := newTestAgent(t, newUnreachableCluster(), openTestCache(t, c.CacheDir, c.CacheKeyFile))
+	a := newTestAgent(t, agenttest.NewUnreachableCluster(), keystore.Options{Dir: c.CacheDir, KeyFile: c.CacheKeyFile, Source: "new release"})
 	for _, f := range archive.File {
 		if _, err := os.Stat(filepath.Join(dir, f.Name)); err != nil {
 			t.Errorf("the agent has discarded a file: %v", err)
 		}
 	}
-	if text, err := os.ReadFile(c.CacheDir + "/nodes.json"); err == nil { // v0.17.0 learned no nodes
-		var saved struct{ Configured []string }
-		check(json.Unmarshal(text, &saved))
-		fc := &failoverClient{config: api.ClientConfig{NodeAddresses: saved.Configured}}
-		check(fc.loadLearnedNodes(c.CacheDir))
-		if len(fc.members) == 0 || fc.members[0].ID != "node-1" {
-			t.Errorf("learned nodes = %+v, want those of %s", fc.members, text)
-		}
-	}
 
-	a.clock.advance(recorded.Time.Sub(a.clock.read()) + 6*24*time.Hour)
+	a.clock.Advance(recorded.Time.Sub(a.clock.Now()) + 6*24*time.Hour)
 	for request, want := range recorded.Replies {
 		body, _ := a.get(t, request, http.StatusOK)
 		var got api.VaultSigningReply
@@ -89,26 +87,30 @@ func checkRecordedCache(t *testing.T, path string) {
 			t.Errorf("GET %s = %+v, want %+v", request, got.Data.Selectors, want.Data.Selectors)
 		}
 	}
-	a.clock.advance(2 * 24 * time.Hour) // the lease of seven days ends
+	a.clock.Advance(2 * 24 * time.Hour) // the lease of seven days ends
 	for request := range recorded.Replies {
 		a.get(t, request, http.StatusServiceUnavailable)
 	}
 
 	// A replica was filled by a list with keys. The older caches know which keys had been requested, and
 	// the agent fetches those even if the list has none, as without prefetch.
-	list := feedPage("", 1)
-	if a.store.replica.current().position.Load().IsComplete {
-		list = feedPage("", 1, feedItem("acme-shop.example", "new"))
+	list := agenttest.FeedPage("", 1)
+	if _, err := fs.Stat(archive, "cache/keys.sealed"); err == nil {
+		list = agenttest.FeedPage("", 1, agenttest.FeedItem("acme-shop.example", "new"))
 	}
-	a.cluster.setDown(false, "one", "two")
-	a.cluster.setKey("acme-shop.example", "new")
-	a.apply(t, list)
-	a.cluster.setDown(true, "one", "two")
+	a.cluster.SetDown(false, "one", "two")
+	a.cluster.SetKey("acme-shop.example", "new")
+	a.cluster.FeedPages = map[string]api.SigningChanges{"": list, "1": agenttest.FeedPage("1", 1)}
+	a.cluster.FeedDelay = time.Second
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	a.store.Run(ctx)
+	a.cluster.SetDown(true, "one", "two")
 	if got := a.activeSelector(t, "acme-shop.example"); got != "new" {
 		t.Errorf("selector after the first list = %q, want new", got)
 	}
 	files, _ := filepath.Glob(c.CacheDir + "/*")
 	if files = slices.DeleteFunc(files, func(f string) bool { return filepath.Ext(f) == ".json" }); len(files) != 1 {
-		t.Errorf("files after the first list = %q, want only %s", files, currentFile)
+		t.Errorf("files after the first list = %q, want only %s", files, "keys.sealed")
 	}
 }

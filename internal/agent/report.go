@@ -17,10 +17,11 @@ import (
 	"github.com/d--j/go-milter"
 
 	"authd/api"
+	"authd/internal/agent/signer"
 )
 
 // A report is what a running agent tells [Check] about itself. Each address for keys or for the milter
-// answers a request with reportMethod.
+// answers a request with signer.ReportMethod.
 type report struct {
 	SettingsHash string             `json:"settings_hash"` // see [config.hash]
 	AcceptsToken bool               `json:"accepts_token"` // the request's token is the mail server's
@@ -28,8 +29,6 @@ type report struct {
 }
 
 const (
-	// reportMethod is an HTTP method. No milter packet begins with it.
-	reportMethod = "REPORT"
 	// startTimeout is how long [Check] waits for the agent, which has often just been restarted.
 	startTimeout      = 5 * time.Second
 	startPollInterval = 100 * time.Millisecond
@@ -45,21 +44,17 @@ func (h *vaultHandler) writeReport(w io.Writer, r *http.Request) error {
 	return json.NewEncoder(w).Encode(report{
 		SettingsHash: h.settingsHash,
 		AcceptsToken: h.isAuthorized(r),
-		Unsigned:     h.store.nodes.unsigned.listRecent(),
+		Unsigned:     h.listUnsigned(),
 	})
 }
 
 // serveReport answers an HTTP request that has arrived at the milter's address.
-func (c *validatingMilterConn) serveReport() error {
-	r, err := http.ReadRequest(c.in)
-	if err == nil {
-		err = checkLocalOrigin(r)
-	}
-	if err != nil {
+func (h *vaultHandler) serveReport(w io.Writer, r *http.Request) error {
+	if err := checkLocalOrigin(r); err != nil {
 		return err
 	}
-	io.WriteString(c.Conn, "HTTP/1.0 200 OK\r\n\r\n") // the next write reports any error
-	return c.listener.writeReport(c.Conn, r)
+	io.WriteString(w, "HTTP/1.0 200 OK\r\n\r\n") // the next write reports any error
+	return h.writeReport(w, r)
 }
 
 // askAgent returns the report of the agent at an address of the configuration. It is empty if the
@@ -68,7 +63,7 @@ func askAgent(address, token string) (r report, err error) {
 	network, address := splitNetwork(address)
 	dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial(network, address) }
 	client := http.Client{Timeout: startTimeout, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
-	req, _ := http.NewRequest(reportMethod, "http://localhost/", nil) // the URL is valid
+	req, _ := http.NewRequest(signer.ReportMethod, "http://localhost/", nil) // the URL is valid
 	req.Header.Set("X-Vault-Token", token)
 	resp, err := client.Do(req)
 	switch {
@@ -92,7 +87,7 @@ func checkMilterIsAgent(address string) error {
 	}
 	defer s.Close()
 	for step := milter.OptProtocol(1); step != 0; step <<= 1 {
-		if s.ProtocolOption(step) != (skippedMilterSteps&step != 0) {
+		if s.ProtocolOption(step) != (signer.SkippedSteps&step != 0) {
 			return errNotAgent
 		}
 	}

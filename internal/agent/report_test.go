@@ -6,10 +6,15 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/d--j/go-milter"
+
+	"authd/internal/agent/agenttest"
+	"authd/internal/agent/keystore"
+	"authd/internal/agent/signer"
 )
 
 func TestCheckRecognizesAgent(t *testing.T) {
@@ -37,13 +42,13 @@ func TestCheckRecognizesAgent(t *testing.T) {
 		name, address string
 		want          error
 	}{
-		{"the agent", startMilter(t, nil).address, nil},
+		{"the agent", newTestAgent(t, agenttest.NewCluster(), keystore.Options{}).startMilter(t), nil},
 		{"an agent of v0.18.0", startOtherMilter(skippedByV018), nil},
 		{"a milter that skips fewer steps", startOtherMilter(skippedByV018 &^ milter.OptNoHelo), errNotAgent},
 		{"a milter that skips more steps", startOtherMilter(skippedByV018 | milter.OptNoBody), errNotAgent},
 		{"a server that hangs up", webServer.Listener.Addr().String(), errNotAgent},
 	} {
-		c := config{Milter: milterConfig{Listen: []string{tt.address}}}
+		c := config{Milter: signer.Settings{Listen: []string{tt.address}}}
 		var got error
 		problems, _ := c.checkRunning(ctx, "")
 		for _, p := range problems {
@@ -56,5 +61,18 @@ func TestCheckRecognizesAgent(t *testing.T) {
 		if !errors.Is(got, tt.want) {
 			t.Errorf("checkRunning(%s) found %v, want %v", tt.name, got, tt.want)
 		}
+	}
+}
+
+func TestCheckWarnsOfOlderSettingsAndUnsignedMail(t *testing.T) {
+	address := newTestAgent(t, agenttest.NewCluster(), keystore.Options{}).startMilter(t)
+	if _, err := signer.SignTestMessage("tcp", address, "other.example"); err == nil {
+		t.Fatal("the agent signed for an unknown domain")
+	}
+	c := config{Milter: signer.Settings{Listen: []string{address}}}
+	problems, warnings := c.checkRunning(t.Context(), "new")
+	const want = `older settings.*\n.*has deferred 1 message .*other\.example`
+	if problems != nil || !regexp.MustCompile(want).MatchString(strings.Join(warnings, "\n")) {
+		t.Errorf("checkRunning() = %v, %q, want a match for %q", problems, warnings, want)
 	}
 }

@@ -13,27 +13,29 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/net/idna"
-
 	"authd/api"
+	"authd/internal/agent/failover"
+	"authd/internal/agent/keystore"
+	"authd/internal/agent/signer"
 	"authd/internal/mail/vault"
 )
 
 // A vaultHandler serves keys to the mail server with versions 1 and 2 of HashiCorp Vault's KV API.
 // For version 1, its replies and errors match those of a node (see internal/apiserver/signing).
 type vaultHandler struct {
-	store *keyStore
+	store *keystore.Store
 	// mailServerTokenHash is the SHA-256 hash of the token that clients must send, or nil if none
 	// is configured. Keys are then served only on Unix sockets, with any token.
 	mailServerTokenHash []byte
 	settingsHash        string // see [config.hash]
+	listUnsigned        func() []api.UnsignedMail
 
 	numUnavailableReplies atomic.Uint64 // replies without keys because no node answered or accepted the token
 }
 
 // A vaultRequest asks for all keys of a domain or, if selector is set, for one key.
 type vaultRequest struct {
-	keyQuery
+	keystore.Query
 	selector string // or the fingerprint of the key
 	isKVv2   bool
 }
@@ -55,22 +57,11 @@ func parseVaultPath(path string) (req vaultRequest, ok bool) {
 	if len(parts) > 2 {
 		return req, false
 	}
-	req.FromDomain = normalizeDomain(parts[0])
+	req.FromDomain = keystore.NormalizeDomain(parts[0])
 	if len(parts) == 2 {
 		req.selector = parts[1]
 	}
 	return req, req.FromDomain != ""
-}
-
-// normalizeDomain returns a domain name as the nodes store it: in lower-case ASCII, without a
-// trailing dot.
-func normalizeDomain(text string) string {
-	text = strings.TrimSuffix(text, ".")
-	// IDNA folds case itself, and not always as strings.ToLower does.
-	if name, err := idna.Lookup.ToASCII(text); err == nil {
-		return name
-	}
-	return strings.ToLower(text)
 }
 
 func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -79,7 +70,7 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	switch {
-	case r.Method == reportMethod:
+	case r.Method == signer.ReportMethod:
 		h.writeReport(w, r)
 		return
 	case h.mailServerTokenHash == nil && !isFromUnixSocket(r):
@@ -104,16 +95,16 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		vault.WriteErrors(w, http.StatusNotFound)
 		return
 	}
-	set, age, err := h.store.getWithHosts(r.Context(), req.keyQuery)
+	set, age, err := h.store.GetWithHosts(r.Context(), req.Query)
 	if err != nil {
 		h.writeError(w, err)
 		return
 	}
-	if set.signsRemotely() {
+	if set.SignsRemotely() {
 		vault.WriteErrors(w, http.StatusForbidden, errKeysStayOnNodes.Error())
 		return
 	}
-	body, err := set.signingJSON()
+	body, err := set.SigningJSON()
 	if err == nil && req.selector != "" {
 		body, err = keyDocument(set, req.selector)
 	}
@@ -177,10 +168,10 @@ func (h *vaultHandler) isAuthorized(r *http.Request) bool {
 
 // keyDocument returns the JSON document for the key in set that has the given selector or
 // fingerprint.
-func keyDocument(set *keySet, name string) ([]byte, error) {
+func keyDocument(set *keystore.KeySet, name string) ([]byte, error) {
 	for _, k := range set.Doc.Selectors {
 		if k.Fingerprint == name || k.Selector == name && k.Domain == set.Doc.Domain {
-			text, err := privateKeyPEM(k)
+			text, err := keystore.PrivateKeyPEM(k)
 			if err != nil {
 				return nil, err
 			}
@@ -199,11 +190,11 @@ var errKeysStayOnNodes = errors.New("the agent's token was created with --key-lo
 // retry later, and 404 means that the domain is unknown.
 func (h *vaultHandler) writeError(w http.ResponseWriter, err error) {
 	p, ok := errors.AsType[*api.Problem](err)
-	if !isRejected(err) || isAuthError(err) { // an invalid token delays mail just as unreachable nodes do
+	if !failover.IsRejected(err) || failover.IsAuthError(err) { // an invalid token delays mail just as unreachable nodes do
 		h.numUnavailableReplies.Add(1)
 	}
 	switch {
-	case !ok || !isRejected(err):
+	case !ok || !failover.IsRejected(err):
 		w.Header().Set("Retry-After", "5")
 		vault.WriteErrors(w, http.StatusServiceUnavailable, err.Error())
 	case p.Detail == "":

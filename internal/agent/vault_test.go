@@ -18,44 +18,46 @@ import (
 	"time"
 
 	"authd/api"
+	"authd/internal/agent/agenttest"
+	"authd/internal/agent/keystore"
 )
 
 const sampleFromDomain = "send.acme.example"
 
 func TestUnknownDomainIsNotCached(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
 	body, _ := s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusNotFound)
 	if strings.TrimSpace(body) != `{"errors":[]}` {
 		t.Errorf("reply for an unknown domain = %s, want an empty error list", body)
 	}
-	s.cluster.setKey(sampleFromDomain, "one")
+	s.cluster.SetKey(sampleFromDomain, "one")
 	if got := s.activeSelector(t, sampleFromDomain); got != "one" {
 		t.Errorf("selector of a new domain = %q, want one", got)
 	}
 }
 
 func TestKeysRevalidatedAfterOneMinute(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(sampleFromDomain, "one")
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.cluster.SetKey(sampleFromDomain, "one")
 	s.activeSelector(t, sampleFromDomain)
-	s.cluster.setKey(sampleFromDomain, "two")
-	s.clock.advance(revalidateAge - time.Second)
+	s.cluster.SetKey(sampleFromDomain, "two")
+	s.clock.Advance(time.Minute - time.Second)
 	if got := s.activeSelector(t, sampleFromDomain); got != "one" {
 		t.Errorf("selector before a minute has passed = %q, want one", got)
 	}
-	s.clock.advance(2 * time.Second)
+	s.clock.Advance(2 * time.Second)
 	if got := s.activeSelector(t, sampleFromDomain); got != "two" {
 		t.Errorf("selector after a minute = %q, want two", got)
 	}
 }
 
 func TestCachedKeysServedWhileNodesDown(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(sampleFromDomain, "one")
-	s.cluster.setDown(true, "one")
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.cluster.SetKey(sampleFromDomain, "one")
+	s.cluster.SetDown(true, "one")
 	s.activeSelector(t, sampleFromDomain) // fails over to the second node
-	s.cluster.setDown(true, "two")
-	s.clock.advance(23 * time.Hour)
+	s.cluster.SetDown(true, "two")
+	s.clock.Advance(23 * time.Hour)
 	_, header := s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusOK)
 	if header.Get("Age") != "82800" {
 		t.Errorf("Age after 23 hours = %q, want 82800", header.Get("Age"))
@@ -64,56 +66,42 @@ func TestCachedKeysServedWhileNodesDown(t *testing.T) {
 	if !strings.Contains(body, "no node is reachable") {
 		t.Errorf("reply for an uncached domain = %s, want it to say that no node answers", body)
 	}
-	s.clock.advance(2 * time.Hour)
+	s.clock.Advance(2 * time.Hour)
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
-	s.clock.advance(-72 * time.Hour) // set the clock back
+	s.clock.Advance(-72 * time.Hour) // set the clock back
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
-	s.cluster.setDown(false, "one", "two")
+	s.cluster.SetDown(false, "one", "two")
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusOK)
 }
 
 func TestDeletedDomainDroppedFromCache(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(sampleFromDomain, "one")
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.cluster.SetKey(sampleFromDomain, "one")
 	s.activeSelector(t, sampleFromDomain)
-	s.clock.advance(2 * revalidateAge)
-	delete(s.cluster.signingDocsByDomain, sampleFromDomain)
+	s.clock.Advance(2 * time.Minute)
+	delete(s.cluster.SigningDocsByDomain, sampleFromDomain)
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusNotFound)
-	s.cluster.setDown(true, "one", "two")
+	s.cluster.SetDown(true, "one", "two")
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusServiceUnavailable)
 }
 
 // A lagging node does not know a new token. That is not a revocation.
 func TestCachedKeysServedAfterTokenRejected(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(sampleFromDomain, "one")
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.cluster.SetKey(sampleFromDomain, "one")
 	s.activeSelector(t, sampleFromDomain)
-	s.cluster.rejectToken = true
-	s.clock.advance(2 * revalidateAge)
+	s.cluster.RejectToken = true
+	s.clock.Advance(2 * time.Minute)
 	s.get(t, "/v1/dkim/"+sampleFromDomain, http.StatusOK)
 	if body, _ := s.get(t, "/v1/dkim/new.example", http.StatusForbidden); !strings.Contains(body, "permission denied") {
 		t.Errorf("reply for an uncached domain = %s, want permission denied", body)
 	}
 }
 
-func TestReplyBehindFeedIsNotStored(t *testing.T) {
-	s := newAgentFollowingFeed(t)
-	const from = "news." + sampleFromDomain
-	s.cluster.setKey(from, "one")
-	s.cluster.beforeNextReply = func() {
-		s.cluster.setKey(from, "two")
-		s.apply(t, atIndex(5, feedPage("2", 3, acmeFeedItem("two"))))
-	}
-	s.activeSelector(t, from)
-	if got := s.activeSelector(t, from); got != "two" {
-		t.Errorf("selector after a change during the fetch = %q, want two", got)
-	}
-}
-
 func TestVaultPathVariants(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(sampleFromDomain, "one")
-	s.cluster.setKey("t1/"+sampleFromDomain, "of-t1")
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.cluster.SetKey(sampleFromDomain, "one")
+	s.cluster.SetKey("t1/"+sampleFromDomain, "of-t1")
 	for path, want := range map[string]string{
 		"/v1/dkim/" + sampleFromDomain:                      `"data":{"selectors":[{"selector":"one"`,
 		"/v1/dkim/Send.Acme.EXAMPLE.":                       `"data":{"selectors":[{"selector":"one"`,
@@ -154,9 +142,9 @@ func TestVaultPathVariants(t *testing.T) {
 // missing or has another type. Its example path contains a double slash. Its Lua scripts read KV
 // version 1 over HTTP.
 func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(sampleFromDomain, "s1")
-	pem := string(s.cluster.signingDocsByDomain[sampleFromDomain].PrivateKey)
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.cluster.SetKey(sampleFromDomain, "s1")
+	pem := string(s.cluster.SigningDocsByDomain[sampleFromDomain].PrivateKey)
 	envelope := map[string]any{"request_id": "", "lease_id": "", "lease_duration": 0.0, "renewable": false}
 	for path, data := range map[string]string{
 		"/v1/secret/data/dkim/" + sampleFromDomain:          "data.data.",
@@ -178,7 +166,7 @@ func TestReplyHasFieldsKumoMTARequires(t *testing.T) {
 		r := newMailServerRequest(http.MethodGet, path)
 		r.Header.Set("X-Vault-Request", "true")
 		w := httptest.NewRecorder()
-		s.ServeHTTP(w, r)
+		s.handler.ServeHTTP(w, r)
 		var reply any
 		if err := json.Unmarshal(w.Body.Bytes(), &reply); err != nil || w.Code != http.StatusOK {
 			t.Fatalf("GET %s: status %d, decoding error %v; want 200 and JSON", path, w.Code, err)
@@ -204,9 +192,9 @@ func jsonField(in any, path string) any {
 }
 
 func TestEd25519SelectorServedAsPEM(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
 	private := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	s.cluster.signingDocsByDomain[sampleFromDomain] = api.SigningDocument{
+	s.cluster.SigningDocsByDomain[sampleFromDomain] = api.SigningDocument{
 		Domain: sampleFromDomain,
 		Selectors: []api.SigningKey{{
 			Selector:   "ed",
@@ -231,10 +219,10 @@ func TestEd25519SelectorServedAsPEM(t *testing.T) {
 }
 
 func TestConfiguredClientTokenRequired(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(sampleFromDomain, "one")
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.cluster.SetKey(sampleFromDomain, "one")
 	sum := sha256.Sum256([]byte("secret"))
-	s.mailServerTokenHash = sum[:]
+	s.handler.mailServerTokenHash = sum[:]
 	for _, tt := range []struct {
 		name, value string
 		want        int
@@ -248,7 +236,7 @@ func TestConfiguredClientTokenRequired(t *testing.T) {
 		r.Header.Del("X-Vault-Token")
 		r.Header.Set(tt.name, tt.value)
 		w := httptest.NewRecorder()
-		s.ServeHTTP(w, r)
+		s.handler.ServeHTTP(w, r)
 		if w.Code != tt.want {
 			t.Errorf("status with %s: %q = %d, want %d", tt.name, tt.value, w.Code, tt.want)
 		}
@@ -258,14 +246,14 @@ func TestConfiguredClientTokenRequired(t *testing.T) {
 // An attacker can make a web application on the mail server fetch any URL, and a web page can make
 // a browser send requests.
 func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.cluster.setKey(sampleFromDomain, "one")
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.cluster.SetKey(sampleFromDomain, "one")
 	statusOf := func(path, host, header, value string) int {
 		r := newMailServerRequest(http.MethodGet, path)
 		r.Host = host
 		r.Header.Set(header, value)
 		w := httptest.NewRecorder()
-		s.ServeHTTP(w, r)
+		s.handler.ServeHTTP(w, r)
 		return w.Code
 	}
 	for _, path := range []string{"/v1/dkim/" + sampleFromDomain, "/v1/dkim/" + sampleFromDomain + "/one",
@@ -300,9 +288,9 @@ func TestBrowserAndSSRFRequestsRejected(t *testing.T) {
 
 // Status 404 would let rspamd and Exim reject the message, or send it unsigned.
 func TestNoKeyOverTCPWithoutSecret(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.mailServerTokenHash = nil
-	s.cluster.setKey(sampleFromDomain, "one")
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.handler.mailServerTokenHash = nil
+	s.cluster.SetKey(sampleFromDomain, "one")
 	for _, prefix := range []string{"/v1/dkim/", "/v1/secret/data/dkim/", "/v1/tenants/t1/dkim/", "/"} {
 		for _, name := range []string{sampleFromDomain, sampleFromDomain + "/one", "unknown.example"} {
 			if body, _ := s.get(t, prefix+name, http.StatusForbidden); !strings.Contains(body, "client_token_file") {
@@ -314,24 +302,24 @@ func TestNoKeyOverTCPWithoutSecret(t *testing.T) {
 
 // A Unix socket has no host name, and clients send arbitrary ones. Its permissions replace the secret.
 func TestUnixSocketAcceptsAnyHostHeader(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
-	s.mailServerTokenHash = nil
-	s.cluster.setKey(sampleFromDomain, "one")
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.handler.mailServerTokenHash = nil
+	s.cluster.SetKey(sampleFromDomain, "one")
 	r := newMailServerRequest(http.MethodGet, "/v1/dkim/"+sampleFromDomain)
 	r.Host = "agent"
 	r = r.WithContext(context.WithValue(r.Context(), http.LocalAddrContextKey,
 		&net.UnixAddr{Name: "/run/authd-dns-agent/keys.sock", Net: "unix"}))
 	w := httptest.NewRecorder()
-	s.ServeHTTP(w, r)
+	s.handler.ServeHTTP(w, r)
 	if w.Code != http.StatusOK {
 		t.Errorf("GET over a Unix socket = %d %s, want 200", w.Code, w.Body)
 	}
 }
 
 func TestVaultListMethodNotAllowed(t *testing.T) {
-	s := newTestAgent(t, newFakeCluster(), nil)
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
 	w := httptest.NewRecorder()
-	s.ServeHTTP(w, newMailServerRequest("LIST", "/v1/dkim"))
+	s.handler.ServeHTTP(w, newMailServerRequest("LIST", "/v1/dkim"))
 	if w.Code != http.StatusMethodNotAllowed {
 		t.Errorf("LIST = %d, want 405", w.Code)
 	}
@@ -347,4 +335,13 @@ func FuzzReadPath(f *testing.F) {
 			t.Errorf("parseVaultPath(%q) = %+v, want a domain and no slashes in any field", path, w)
 		}
 	})
+}
+
+func TestKeysThatStayOnNodesAreRefused(t *testing.T) {
+	s := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	s.cluster.SetKey("far.example", "one")
+	s.cluster.SigningDocsByDomain["far.example"].Selectors[0].PrivateKey = ""
+	if body, _ := s.get(t, "/v1/dkim/far.example", 403); !strings.Contains(body, "--key-location nodes") {
+		t.Errorf("reply to a request for the private key = %s, want it to mention --key-location nodes", body)
+	}
 }

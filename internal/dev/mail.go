@@ -16,7 +16,7 @@ import (
 	"github.com/emersion/go-msgauth/dkim"
 
 	"authd/api"
-	"authd/internal/agent"
+	"authd/internal/agent/keystore"
 	"authd/zone"
 )
 
@@ -232,7 +232,7 @@ func (s *mailServer) signingKey(ctx context.Context, snd *sendingCustomer) (api.
 func (s *mailServer) buildSignedMessage(from string, key api.SigningKey) ([]byte, error) {
 	private, err := key.RemoteSigner(from, s.signerClient.SignDigest)
 	if key.PrivateKey != "" {
-		private, err = agent.ParsePrivateKey(key)
+		private, err = keystore.ParsePrivateKey(key)
 	}
 	if err != nil {
 		return nil, err

@@ -29,7 +29,7 @@ var importLayers = []packageSet{
 	{"cmd/..."},
 	{"internal/cli"},
 	{"internal/dev"},
-	{"internal/node", "internal/agent"},
+	{"internal/node", "internal/agent/..."},
 	{"internal/apiserver/...", "internal/web/console", "internal/web/setuppage"},
 	{"internal/leader"},
 	{"internal/..."}, // libraries
@@ -65,7 +65,7 @@ var forbiddenImports = []struct {
 	},
 	{
 		packageSet{
-			"internal/agent", "internal/web/console", "internal/web/setuppage", "internal/web/webui",
+			"internal/agent/...", "internal/web/console", "internal/web/setuppage", "internal/web/webui",
 		},
 		clusterInternalPackages, "clients use the HTTP API",
 	},
@@ -75,7 +75,7 @@ var forbiddenImports = []struct {
 
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
-	"state/apply/applytest", "internal/apiserver/servertest", "internal/testenv",
+	"state/apply/applytest", "internal/apiserver/servertest", "internal/testenv", "internal/agent/agenttest",
 	"internal/web/domainconnect/domainconnecttest", "internal/web/webui/webuitest", "keys/keystest",
 }
 
@@ -100,7 +100,7 @@ var restrictedImports = []struct {
 	{"github.com/cespare/xxhash/...", packageSet{"state/..."}},
 	{"github.com/chromedp/...", nil},
 	{"github.com/coreos/go-oidc/...", packageSet{"internal/node/sso"}},
-	{"github.com/d--j/go-milter/...", packageSet{"internal/agent"}},
+	{"github.com/d--j/go-milter/...", packageSet{"internal/agent", "internal/agent/signer"}},
 	{"github.com/danielgtaylor/huma/...", packageSet{"internal/apiserver/..."}},
 	{"github.com/emersion/go-smtp/...", packageSet{"internal/mail/dmarc/inbox"}},
 	{"github.com/fxamacker/cbor/...", packageSet{"cluster/...", "state/...", "internal/leader"}},
@@ -110,7 +110,7 @@ var restrictedImports = []struct {
 	{"github.com/prometheus/procfs/...", packageSet{"internal/node"}},
 	{"github.com/prometheus/...", packageSet{"internal/apiserver/..."}},
 	{"github.com/santhosh-tekuri/...", nil},
-	{"go.etcd.io/bbolt/...", packageSet{"cluster/disk", "internal/agent"}},
+	{"go.etcd.io/bbolt/...", packageSet{"cluster/disk", "internal/agent/keystore"}},
 	{"math/rand", nil},
 	{"math/rand/v2", packageSet{"cluster", "internal/dnscheck/dnsprobe"}},
 	{"net/http/...", packageSet{"api", "internal/..."}},

@@ -1,0 +1,147 @@
+package keystore
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"authd/api"
+	"authd/internal/agent/failover"
+)
+
+const (
+	// feedWaitSeconds is how long a node holds a feed request open while there are no changes. The
+	// wait adds to the reply's age, and delays the news that the node is stale.
+	feedWaitSeconds = 4
+	// feedRetryDelay does not grow, because a node may be back at any moment.
+	feedRetryDelay = time.Second
+	// dueFetchTimeout is how long one fetch may hold up the other key sets that are due.
+	dueFetchTimeout = 14 * time.Second
+)
+
+var errStaleNode = errors.New("the node's keys are older than the agent's")
+
+// followFeed keeps the replica current until ctx is done. If the token is revoked, it deletes all
+// keys from memory and disk.
+func (s *Store) followFeed(ctx context.Context) {
+	logger, lastError := s.replica.logger, ""
+	for {
+		err := s.readPage(ctx, feedWaitSeconds)
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err == nil && lastError != "":
+			lastError = ""
+			logger.Info("resumed following the change feed")
+		case err != nil && err.Error() != lastError: // log each distinct error once, not on every retry
+			lastError = err.Error()
+			logger.Warn("cannot follow the change feed", "error", err)
+		}
+		if errors.Is(err, failover.ErrTokenRevoked) {
+			s.nodes.ReportRevokedToken(ctx)
+		} else if err != nil {
+			wait(ctx, feedRetryDelay, nil)
+		}
+	}
+}
+
+// wait waits for up to d, and reports whether it has received from done. It ends early with ctx.
+func wait(ctx context.Context, d time.Duration, done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return false
+}
+
+// readPage reads and stores the next page of the feed, for which it waits up to the given seconds.
+func (s *Store) readPage(ctx context.Context, seconds int) error {
+	page, err := s.nodes.NextChanges(ctx, s.replica.nextCursor(s.now()), seconds)
+	if errors.Is(err, failover.ErrTokenRevoked) {
+		s.replica.destroy()
+	}
+	if err != nil {
+		return err
+	}
+	return s.applyChanges(page)
+}
+
+// applyChanges stores a page of the change feed and its cursor, in one transaction.
+func (s *Store) applyChanges(page api.SigningChanges) (err error) {
+	now := s.now()
+	confirmedAt := leaseStart(page.Lease, now)
+	isBehind := failover.IsStale(page.Lease) && confirmedAt.Before(s.replica.confirmedAt())
+	var requested []Query
+	if page.StartsFullList {
+		if isBehind {
+			return errStaleNode
+		}
+		if requested, err = s.replica.beginGeneration(now); err != nil {
+			return err
+		}
+	}
+	g := s.replica.current()
+	old := *g.position.Load()
+	next := old
+	next.Cursor, next.Source, next.IsComplete = page.NextCursor, s.replica.source, page.FullListComplete
+	if next.IsComplete && !(old.IsComplete && isBehind) {
+		next.ConfirmedAt = confirmedAt
+	}
+	if page.StartsFullList || len(page.Items) > 0 {
+		next.LogIndex = page.Lease.LogIndex
+	} else if old.IsComplete && next.ConfirmedAt.Truncate(time.Minute).Equal(old.ConfirmedAt.Truncate(time.Minute)) {
+		g.position.Store(&next) // an idle agent writes only once a minute
+		return nil
+	}
+	return g.update(func(tx *replicaTx) {
+		for _, q := range requested {
+			tx.markDue(q)
+		}
+		for _, item := range page.Items {
+			q := Query{item.Tenant, item.From}
+			if old.IsComplete { // the changes during a full list follow it
+				tx.markRequestedDue(q)
+			}
+			set := newKeySet(q, api.SigningDocument{}, page.Lease, now)
+			if item.Keys != nil {
+				set.Doc, set.Owner = *item.Keys, item.SigningTenant
+			}
+			key := tx.keyOf(q)
+			switch stored, _ := tx.get(key); {
+			case stored != nil && stored.LogIndex > set.LogIndex && !stored.hasSameKeys(set):
+				// A reply has overtaken the feed, which will announce that change too.
+			case set.HasKeys():
+				tx.put(listedBucket, key, set)
+			case !failover.LacksKeys(item):
+				tx.delete(key)
+			case s.nodes.ListsKeys():
+				tx.markDue(q)
+			}
+		}
+		tx.setPosition(next)
+	})
+}
+
+// fetchDue fetches the key sets that are due, until a request fails. The next call continues after
+// that set, which therefore delays no other for long. One request at a time is enough, because a
+// message that needs such a set fetches it itself.
+func (s *Store) fetchDue(ctx context.Context) {
+	g := s.replica.current()
+	if !g.position.Load().IsComplete {
+		return // the list may still deliver them
+	}
+	for {
+		due := g.listQueries(dueBucket, s.nextDueKey, 1)
+		if len(due) == 0 {
+			s.nextDueKey = nil
+			s.replica.dropPrevious()
+			return
+		}
+		s.nextDueKey = append(g.keyOf(due[0]), 0)
+		if f := s.startFetch(due[0]); !wait(ctx, dueFetchTimeout, f.stored) || f.err != nil && !meansNoKeys(f.err) {
+			return
+		}
+	}
+}

@@ -1,0 +1,105 @@
+package keystore
+
+import (
+	"context"
+	"net/http"
+	"reflect"
+
+	"authd/api"
+	"authd/internal/agent/failover"
+)
+
+// A keyFetch is a request to the nodes that is in progress. All callers with the same query wait
+// for it.
+type keyFetch struct {
+	done   chan struct{} // closed once result or err is set
+	stored chan struct{} // closed later, because mail must not wait for the disk
+	result *KeySet
+	err    error
+}
+
+// startFetch starts fetching the key set for q, or returns the fetch that is already in progress.
+func (s *Store) startFetch(q Query) *keyFetch {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f := s.inFlight[q]; f != nil {
+		return f
+	}
+	f := &keyFetch{done: make(chan struct{}), stored: make(chan struct{})}
+	s.inFlight[q] = f
+	s.fetches.Go(func() { s.runFetch(q, f) })
+	return f
+}
+
+// runFetch fetches the key set for q, and stores it if it has news.
+func (s *Store) runFetch(q Query, f *keyFetch) {
+	defer close(f.stored)
+	g := s.replica.current()
+	logIndex, requestedAt := g.position.Load().LogIndex, s.now()
+	doc, err := s.nodes.SigningKeys(context.Background(), q.Tenant, q.FromDomain)
+	if meansNoKeys(err) {
+		doc.Lease.LogIndex = logIndex // a refusal has no lease, and may be older than an item that has overtaken it
+	}
+	set, old := newKeySet(q, doc, doc.Lease, requestedAt).prepare(), s.replica.lookup(q)
+	if err == nil && old.set != nil && failover.IsStale(doc.Lease) && set.ConfirmedAt.Before(old.confirmedAt) {
+		err = errStaleNode
+	}
+	if f.err = err; err == nil {
+		f.result = set
+	}
+	s.mu.Lock()
+	delete(s.inFlight, q)
+	if len(s.fetchedAt) >= maxRequestedSets {
+		clear(s.fetchedAt)
+	}
+	if old.set != nil {
+		s.fetchedAt[q] = requestedAt
+	}
+	s.mu.Unlock()
+	close(f.done)
+
+	if err != nil && !meansNoKeys(err) || !old.isChangedBy(set) {
+		return
+	}
+	select {
+	case s.pendingWrites <- struct{}{}:
+		_ = g.update(func(tx *replicaTx) { tx.applyReply(set, old) }) // the feed repairs a failed generation
+		<-s.pendingWrites
+	default:
+	}
+}
+
+// meansNoKeys reports whether err is a node's final answer that a query has no keys.
+func meansNoKeys(err error) bool {
+	return api.HasStatus(err, http.StatusNotFound) || api.HasCode(err, api.CodeSendingTenantRequired)
+}
+
+// isChangedBy reports whether a node's reply is worth a write.
+func (e replicaEntry) isChangedBy(reply *KeySet) bool {
+	if e.set == nil { // A sender can put any name in From:, so only names that have keys are stored.
+		return e.isDue || reply.HasKeys()
+	}
+	doc := e.set.Doc
+	doc.PrivateKey, doc.Selectors = reply.Doc.PrivateKey, reply.Doc.Selectors // whose format may differ
+	isSame := e.set.hasSameKeys(reply) && reflect.DeepEqual(doc, reply.Doc)
+	return e.isDue || !isSame || reply.ConfirmedAt.Sub(e.confirmedAt) > revalidateAge/2
+}
+
+// applyReply stores the reply to a request, for which the replica had the entry old.
+func (tx *replicaTx) applyReply(reply *KeySet, old replicaEntry) {
+	key := tx.keyOf(reply.Query)
+	stored, bucket := tx.get(key)
+	switch {
+	case reply.LogIndex < tx.position.Load().LogIndex:
+		// The reply may lack a change that the feed has announced, and will not repeat.
+	case stored != nil && stored.LogIndex > reply.LogIndex:
+	case !reply.HasKeys() && old.set == nil:
+		tx.delete(key)
+	case bucket == listedBucket && stored.hasSameKeys(reply):
+		set := *reply
+		set.Owner = stored.Owner
+		tx.put(listedBucket, key, &set)
+	default:
+		tx.putRequested(key, reply) // even without keys, to hide those that a lookup would fall back to
+	}
+}

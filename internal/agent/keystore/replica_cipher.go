@@ -1,0 +1,96 @@
+package keystore
+
+import (
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"authd/internal/atomicfile"
+	"authd/internal/textfile"
+)
+
+const (
+	cacheKeySize  = 32
+	nonceSize     = 12 // at the start of each sealed value
+	labelHashSize = 4
+	queryHashSize = 16
+)
+
+// A cacheCipher makes the cache useless without its key. Names are keyed hashes. Each value is
+// encrypted with AES-256-GCM and bound to its name, so an attacker who can write the cache cannot
+// give one domain the keys of another.
+type cacheCipher struct {
+	key  []byte
+	aead cipher.AEAD
+}
+
+func newCacheCipher(key []byte) *cacheCipher {
+	block, _ := aes.NewCipher(key)                 // the size is right
+	aead, _ := cipher.NewGCMWithRandomNonce(block) // and so is the cipher
+	return &cacheCipher{key, aead}
+}
+
+// keyOf returns the key under which q is stored. It begins with a hash for each label from the right,
+// so that the names at and below a name share a prefix.
+func (c *cacheCipher) keyOf(q Query) (key []byte) {
+	h := hmac.New(sha256.New, c.key)
+	for _, label := range slices.Backward(strings.Split(q.FromDomain, ".")) {
+		h.Write([]byte("." + label))
+		key = h.Sum(key)[:len(key)+labelHashSize]
+	}
+	h.Write([]byte("\n" + q.Tenant))
+	return h.Sum(key)[:len(key)+queryHashSize]
+}
+
+// prefixOf returns the prefix of the keys of all queries at and below name.
+func (c *cacheCipher) prefixOf(name string) []byte {
+	key := c.keyOf(Query{FromDomain: name})
+	return key[:len(key)-queryHashSize]
+}
+
+func (c *cacheCipher) seal(name []byte, v any) []byte {
+	text, err := json.Marshal(v)
+	must(err)
+	return c.aead.Seal(nil, nil, text, name)
+}
+
+func (c *cacheCipher) unseal(name, value []byte, v any) error {
+	if len(value) > maxValueSize {
+		return errDamaged
+	}
+	text, err := c.aead.Open(nil, nil, value, name)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, v)
+}
+
+// loadOrStoreKey reads the hexadecimal key in path. If the file does not exist, it stores key there.
+func loadOrStoreKey(path string, key []byte) ([]byte, error) {
+	text, err := textfile.Read(path)
+	if err == nil {
+		key, err := hex.DecodeString(strings.TrimSpace(string(text)))
+		if err != nil || len(key) != cacheKeySize {
+			return nil, fmt.Errorf("%s must have %d hexadecimal digits and nothing else; "+
+				"delete it, and a new one is created at the next start", path, 2*cacheKeySize)
+		}
+		return key, nil
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return nil, err
+	}
+	return key, atomicfile.WriteBytes(path, fmt.Appendf(nil, "%x\n", key))
+}

@@ -1,0 +1,61 @@
+package keystore
+
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"os"
+	"path/filepath"
+	"time"
+)
+
+// Releases up to v0.18 kept a file for each key set. Those files serve like a previous generation.
+
+// oldPrefetchDir has the files of the sets that the mail server had not requested.
+const oldPrefetchDir = "ahead"
+
+// lookupOldFile returns the latest entry for q in the old files.
+func (r *replica) lookupOldFile(q Query) (e replicaEntry) {
+	h := hmac.New(sha256.New, r.key)
+	h.Write([]byte(q.Tenant + "\n" + q.FromDomain))
+	for _, dir := range []string{r.dir, filepath.Join(r.dir, oldPrefetchDir)} {
+		var file struct {
+			KeySet
+			RenewedByFeed bool
+		}
+		if !r.readOldFile(dir, hex.EncodeToString(h.Sum(nil))+cacheSuffix, &file) {
+			continue
+		}
+		if file.RenewedByFeed {
+			file.ConfirmedAt = later(file.ConfirmedAt, r.oldFeedConfirmedAt(dir))
+		}
+		if file.ConfirmedAt.After(e.confirmedAt) {
+			e = replicaEntry{set: file.prepare(), confirmedAt: file.ConfirmedAt}
+		}
+	}
+	return e
+}
+
+// oldFeedConfirmedAt returns when the feed last confirmed the old files in dir, or the zero time.
+func (r *replica) oldFeedConfirmedAt(dir string) (at time.Time) {
+	r.readOldFile(dir, "news"+cacheSuffix, &at)
+	return at
+}
+
+// listOldRequests returns the queries that the mail server had requested.
+func (r *replica) listOldRequests() (list []Query) {
+	entries, _ := os.ReadDir(r.dir) // the mail server can request the missing ones again
+	for _, e := range entries {
+		var file struct{ Query Query }
+		if len(e.Name()) == 2*sha256.Size+len(cacheSuffix) && r.readOldFile(r.dir, e.Name(), &file) {
+			list = append(list, file.Query)
+		}
+	}
+	return list
+}
+
+// readOldFile decodes a file into v, and reports whether it could.
+func (r *replica) readOldFile(dir, name string, v any) bool {
+	text, err := os.ReadFile(filepath.Join(dir, name))
+	return err == nil && r.unseal([]byte(name), text, v) == nil
+}

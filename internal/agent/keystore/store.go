@@ -1,0 +1,174 @@
+package keystore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"sync"
+	"time"
+
+	"authd/api"
+	"authd/internal/agent/failover"
+)
+
+const (
+	// revalidateAge is the time since its last confirmation after which a key set is fetched again
+	// before it is served. While the agent follows the feed, no set gets that old.
+	revalidateAge = time.Minute
+	// refreshInterval is how often a key set in use is fetched again for what the feed omits.
+	refreshInterval = 10 * time.Minute
+	// fetchWaitTimeout is how long a mail server's request waits for the nodes before it falls back
+	// to stored keys. hostsWaitTimeout applies instead if only the hosts may have changed.
+	fetchWaitTimeout, hostsWaitTimeout = 3 * time.Second, 100 * time.Millisecond
+	// maxPendingWrites limits the replies that wait for the disk. Further ones are not stored.
+	maxPendingWrites = 64
+)
+
+// DefaultMaxAge is the default of cache_ttl, which can only shorten a lease.
+const DefaultMaxAge = 7 * 24 * time.Hour
+
+// Options holds the settings of a [Store]. With the zero value, the keys stay in memory.
+type Options struct {
+	// Dir is the directory for the file of keys, and KeyFile holds the key that encrypts it. The store
+	// creates both.
+	Dir, KeyFile string
+	// Source identifies all that the content of the feed depends on, such as the token. If it differs
+	// from that of the stored keys, the store lists the feed again.
+	Source string
+	// MaxAge limits how long an unconfirmed key set is served. Zero means [DefaultMaxAge].
+	MaxAge time.Duration
+	// Timeout, if not zero, replaces the times for which a caller waits for the nodes.
+	Timeout time.Duration
+	Now     func() time.Time // nil means [time.Now]
+	Logger  *slog.Logger     // nil discards the log
+}
+
+// A Store gives the mail server its keys. It takes them from the replica while the change feed
+// vouches for them, and otherwise asks the nodes. It is safe for concurrent use.
+type Store struct {
+	nodes         *failover.Client
+	replica       *replica
+	maxAge        time.Duration
+	timeout       time.Duration // see fetchWaitTimeout
+	hostsTimeout  time.Duration // see hostsWaitTimeout
+	now           func() time.Time
+	pendingWrites chan struct{}
+	fetches       sync.WaitGroup
+	nextDueKey    []byte // where fetchDue continues
+
+	mu        sync.Mutex // guards the fields below
+	inFlight  map[Query]*keyFetch
+	fetchedAt map[Query]time.Time // of the last attempt for a stored set
+}
+
+// Open returns a store with the keys that an earlier process has left. The caller must close it.
+func Open(nodes *failover.Client, opts Options) (*Store, error) {
+	r, err := openReplica(opts.Dir, opts.KeyFile, opts.Source, cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)))
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{
+		nodes:         nodes,
+		replica:       r,
+		maxAge:        cmp.Or(opts.MaxAge, DefaultMaxAge),
+		timeout:       cmp.Or(opts.Timeout, fetchWaitTimeout),
+		hostsTimeout:  cmp.Or(opts.Timeout, hostsWaitTimeout),
+		now:           opts.Now,
+		pendingWrites: make(chan struct{}, maxPendingWrites),
+		inFlight:      map[Query]*keyFetch{},
+		fetchedAt:     map[Query]time.Time{},
+	}
+	if s.now == nil {
+		s.now = time.Now
+	}
+	return s, nil
+}
+
+// Run keeps the keys current until ctx is done.
+func (s *Store) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	wg.Go(func() { s.followFeed(ctx) })
+	for ; ctx.Err() == nil; wait(ctx, feedRetryDelay, nil) {
+		s.fetchDue(ctx)
+	}
+	wg.Wait()
+}
+
+// Flush waits until the fetches in progress have ended, and their replies are stored. [Store.Get]
+// returns earlier, because mail must not wait for the disk.
+func (s *Store) Flush() { s.fetches.Wait() }
+
+// Close closes the file of keys.
+func (s *Store) Close() { s.replica.Close() }
+
+// Now returns the time by which the store measures the age of a node's confirmation.
+func (s *Store) Now() time.Time { return s.now() }
+
+// MaxAge returns how long the agent may rely on a node's confirmation.
+func (s *Store) MaxAge() time.Duration { return s.maxAge }
+
+// errNoUsableKey means that no node answers and the key set is missing or past its lease.
+var errNoUsableKey = errors.New("no node is reachable, and the agent has no unexpired key for this domain")
+
+// Get returns the key set for q and its age. It fetches a set that is missing or in doubt, and falls
+// back to the stored one if no node answers.
+func (s *Store) Get(ctx context.Context, q Query) (*KeySet, time.Duration, error) {
+	if s.nodes.IsTokenRevoked() {
+		return nil, 0, failover.ErrTokenRevoked
+	}
+	now, stored := s.now(), s.replica.lookup(q)
+	age := now.Sub(stored.confirmedAt).Abs() // setting the clock back must not extend a key's life
+	usable := stored.set != nil && age <= min(s.maxAge, stored.set.MaxAge)
+	if usable && !stored.isDue && age < revalidateAge {
+		if stored.set.Owner == "" {
+			s.startRefresh(stored.set) // unlike the feed, a reply omits a key that its node cannot decrypt
+		}
+		return stored.set, age, nil
+	}
+	fetch := s.startFetch(q)
+	if usable && s.nodes.AllNodesUnreachable() {
+		return stored.set, age, nil
+	}
+	if wait(ctx, s.timeout, fetch.done) {
+		if set := fetch.result; set != nil {
+			if age := now.Sub(set.ConfirmedAt).Abs(); age <= min(s.maxAge, set.MaxAge) {
+				return set, age, nil
+			}
+		}
+		err := fetch.err
+		if errors.Is(err, failover.ErrTokenRevoked) || api.HasStatus(err, http.StatusNotFound) || !usable && failover.IsRejected(err) {
+			return nil, 0, err
+		}
+	}
+	if usable {
+		return stored.set, age, nil
+	}
+	return nil, 0, errNoUsableKey
+}
+
+// GetWithHosts is like [Store.Get], for a caller that passes on the bounce host and the link host. The feed
+// does not announce their changes, and a listed set may be months old.
+func (s *Store) GetWithHosts(ctx context.Context, q Query) (*KeySet, time.Duration, error) {
+	set, age, err := s.Get(ctx, q)
+	if err != nil {
+		return nil, 0, err
+	}
+	f := s.startRefresh(set)
+	if f != nil && wait(ctx, s.hostsTimeout, f.done) && f.err == nil && f.result.hasSameKeys(set) {
+		set = f.result
+	}
+	return set, age, nil
+}
+
+// startRefresh starts fetching set again. It returns nil if that was done within refreshInterval.
+func (s *Store) startRefresh(set *KeySet) *keyFetch {
+	s.mu.Lock()
+	fetchedAt := s.fetchedAt[set.Query]
+	s.mu.Unlock()
+	if now := s.now(); min(now.Sub(fetchedAt), now.Sub(set.ConfirmedAt)) <= refreshInterval {
+		return nil
+	}
+	return s.startFetch(set.Query)
+}

@@ -1,0 +1,108 @@
+package signer
+
+import (
+	"crypto"
+	"errors"
+	"io"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/emersion/go-msgauth/dkim"
+
+	"authd/internal/agent/keystore"
+)
+
+// A messageSigner computes one DKIM signature per key while a message streams through it.
+type messageSigner struct {
+	keys       []keystore.ParsedKey
+	fieldNames []string  // names of the header fields to sign
+	expiration time.Time // the x= tag, or zero for none
+	// pendingHeader is held back and written with the first body chunk. Each write wakes the
+	// signing goroutines, which costs more than the copy.
+	pendingHeader string
+	signatures    []*pendingSignature
+	aborted       atomic.Bool
+}
+
+type pendingSignature struct {
+	*dkim.Signer
+	err error // the first error, after which the signature is abandoned
+}
+
+func (s *messageSigner) start() {
+	for _, k := range s.keys {
+		sig := &pendingSignature{}
+		sig.Signer, sig.err = dkim.NewSigner(&dkim.SignOptions{
+			Domain:                 k.Domain,
+			Selector:               k.Selector,
+			Signer:                 &abortableSigner{k.Signer, &s.aborted},
+			HeaderKeys:             s.fieldNames,
+			Expiration:             s.expiration,
+			HeaderCanonicalization: dkim.CanonicalizationRelaxed, BodyCanonicalization: dkim.CanonicalizationRelaxed,
+		})
+		s.signatures = append(s.signatures, sig)
+	}
+}
+
+// write adds a chunk of the body to all signatures.
+func (s *messageSigner) write(chunk []byte) {
+	if s.signatures == nil {
+		s.start()
+		chunk = append([]byte(s.pendingHeader), chunk...)
+	}
+	for _, sig := range s.signatures {
+		if sig.err == nil {
+			_, sig.err = sig.Write(chunk)
+		}
+	}
+}
+
+// finish completes the signatures and returns the values of the DKIM-Signature header fields.
+func (s *messageSigner) finish() (values []string, err error) {
+	if s.signatures == nil {
+		s.write(nil) // the message has no body
+	}
+	var wg sync.WaitGroup // each signature may need a request to a node
+	for _, sig := range s.signatures {
+		if sig.err == nil {
+			wg.Go(func() { sig.err = sig.Close() })
+		}
+	}
+	wg.Wait()
+	for _, sig := range s.signatures {
+		if sig.err != nil {
+			return nil, sig.err
+		}
+		_, value, _ := strings.Cut(strings.TrimSpace(sig.Signature()), ": ")
+		values = append(values, value)
+	}
+	return values, nil
+}
+
+// An abortableSigner refuses to sign once its message has been aborted. A node would otherwise
+// count the signature against the token's limit.
+type abortableSigner struct {
+	crypto.Signer
+	aborted *atomic.Bool
+}
+
+var errMessageAborted = errors.New("message was aborted")
+
+func (a *abortableSigner) Sign(random io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
+	if a.aborted.Load() {
+		return nil, errMessageAborted
+	}
+	return a.Signer.Sign(random, digest, opts)
+}
+
+// abort releases the signatures of an unfinished message.
+func (s *messageSigner) abort() {
+	s.aborted.Store(true)
+	for _, sig := range s.signatures {
+		if sig.Signer != nil {
+			_ = sig.Close() // the signature is discarded
+		}
+	}
+}
