@@ -51,7 +51,7 @@ type ImportResult struct {
 	DomainID string   `json:"domain_id,omitempty"`
 	Problem  *Problem `json:"problem,omitempty"`
 
-	DifferingFields map[string]string `json:"differing_fields,omitempty" doc:"If status is exists, the item's fields that differ from the existing domain, with the domain's values. The import does not change them."`
+	DifferingFields map[string]string `json:"differing_fields,omitempty" doc:"If status is exists, the item's fields that differ from the existing domain, with the domain's values. The import does not change them. If existing_keys is among them, the keys were not imported."`
 	RecordsToChange []RecordToChange  `json:"records_to_change,omitempty" doc:"Records that the customer must change because they point to names that authd does not serve."`
 }
 

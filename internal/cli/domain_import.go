@@ -37,7 +37,8 @@ func (domainImportCmd) Help() string {
 	return `The entire file is validated first. If any line is invalid, the command lists all errors and makes
 no changes. Domains are then added in batches. If the import is interrupted, rerun the command to
 continue. Missing tenants are created, but pools must already exist. For existing domains, the
-command lists the differences from the file, and changes nothing.
+command lists the differences from the file, and changes nothing. It fails if such a domain does not
+get the key on its line.
 
 Columns may appear in any order, separated by commas, semicolons or tabs. Unknown columns are
 rejected. To ignore a column, prefix its name with #.
@@ -56,8 +57,9 @@ rejected. To ignore a column, prefix its name with #.
     return_path_domain, tracking_domain
                       in CNAME mode, the names of the bounce and link hosts (default: generated)
     key_file          existing private key in PEM format, relative to the CSV file
-    selector          selector of that key; for a pool with two algorithms, separate two
-                      files and two selectors with semicolons: rsa.pem;ed.pem and r1;e1
+    selector          selector of that key, which is converted to lower case; for a pool
+                      with two algorithms, separate two files and two selectors with
+                      semicolons: rsa.pem;ed.pem and r1;e1
     allow_apex_delegation
                       true to delegate an entire registered domain
 
@@ -139,7 +141,6 @@ func (c *domainImportCmd) Run(s *session) error {
 			"has chosen such names, add those columns, or give the names later with \"authd domain set\"")
 	}
 	r.Invalid = len(bad)
-	r.Differences = result.Differences
 	r.SharedTargets = result.SharedTargets
 	if !c.DryRun {
 		result, err = s.importDomains(result.Accepted)
@@ -152,12 +153,17 @@ func (c *domainImportCmd) Run(s *session) error {
 	r.Added = result.Added
 	r.Existing = len(result.Accepted) - result.Added
 	r.Changes = result.Changes
+	r.Differences = result.Differences
 	err = s.printTableOrJSON(r, r.print)
 	if n := len(r.Comparison.Differences); n > 0 {
 		return fmt.Errorf("%d of %s did not match", n, english.Count(r.Comparison.NumQueries, "answer"))
 	}
 	if r.Rejected > 0 {
 		return fmt.Errorf("%s passed validation but could not be imported", english.Count(r.Rejected, "line"))
+	}
+	if dropped, _ := r.splitDifferences(); len(dropped) > 0 {
+		return fmt.Errorf("cannot import the key on %s, because an existing domain takes no key",
+			english.Count(len(dropped), "line"))
 	}
 	return err
 }
@@ -167,6 +173,18 @@ func mayOmitChosenHosts(items []api.ImportItem) bool {
 	isRecovered := func(item api.ImportItem) bool { return item.ID != "" && item.Mode != api.ModeDelegated }
 	namesHost := func(item api.ImportItem) bool { return item.ChosenHosts != api.ChosenHosts{} }
 	return slices.ContainsFunc(items, isRecovered) && !slices.ContainsFunc(items, namesHost)
+}
+
+// splitDifferences separates the keys that were not imported from the other differences.
+func (r *importReport) splitDifferences() (droppedKeys, others []importfile.Difference) {
+	for _, d := range r.Differences {
+		if d.IsDroppedKey() {
+			droppedKeys = append(droppedKeys, d)
+		} else {
+			others = append(others, d)
+		}
+	}
+	return droppedKeys, others
 }
 
 func (r *importReport) print(w io.Writer) {
@@ -199,9 +217,22 @@ Rotation starts for each customer who adds their own CNAME records (authd domain
 			writeRow(w, name, r.SharedTargets[name])
 		}
 	}
-	if len(r.Differences) > 0 {
+	droppedKeys, others := r.splitDifferences()
+	if len(others) > 0 {
 		fmt.Fprint(w, "\nThese domains differ from the file. To change one, use \"authd domain set\".\n\n")
-		writeObjects(w, r.Differences, "line", "domain", "field", "current_value")
+		writeObjects(w, others, "line", "domain", "field", "current_value")
+	}
+	if len(droppedKeys) > 0 {
+		fmt.Fprint(w, `
+These domains exist already, so they do not get the key on their line. authd does not sign for a pending domain:
+run "authd domain purge ID --reason TEXT", and repeat the import. The domain then has a new ID, and new records.
+Any other domain keeps its current key: if that key is the right one, remove key_file and selector from the line.
+
+`)
+		writeRow(w, "LINE", "DOMAIN", "ID", "CURRENT KEY")
+		for _, d := range droppedKeys {
+			writeRow(w, d.Line, d.Domain, d.DomainID, d.CurrentValue)
+		}
 	}
 	if len(r.Changes) > 0 {
 		fmt.Fprintf(w, `

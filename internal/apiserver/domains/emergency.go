@@ -34,7 +34,8 @@ func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
 	Body api.StartEmergencyRequest
 }) (*rotationResponse, error) {
 	body := in.Body
-	spec := state.RotationSpec{Leak: state.LeakSigned, Selector: body.Selector, StopSigning: body.StopSigning}
+	selector := strings.ToLower(body.Selector) // as the import does
+	spec := state.RotationSpec{Leak: state.LeakSigned, Selector: selector, StopSigning: body.StopSigning}
 	switch {
 	case strings.TrimSpace(body.Reason) == "":
 		return nil, request.InvalidField("reason", "an emergency requires a reason, which is recorded in the audit log")

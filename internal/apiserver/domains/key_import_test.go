@@ -10,6 +10,7 @@ import (
 	"encoding/asn1"
 	"encoding/pem"
 	"math/big"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -252,5 +253,68 @@ func TestPastedKeyThatBreaksLaterIsNotFound(t *testing.T) {
 				t.Errorf("with the records %.30q: CanSend = %t, want %t", records, got, want)
 			}
 		}
+	}
+}
+
+// An import reports each key that an existing domain does not get, unless the domain had that key.
+func TestImportReportsDroppedKey(t *testing.T) {
+	const name = "send.customer.example"
+	key, otherKey := string(keystest.Pair(61).PKCS8()), string(keystest.Pair(62).PKCS8())
+	for _, mode := range []api.DomainMode{api.ModeCNAME, api.ModeDelegated} {
+		item := func(key, selector string) api.ImportItem {
+			item := withKey(name, mode, key)
+			item.ExistingKeys[0].Selector = selector
+			return item
+		}
+		for _, tt := range []struct {
+			name        string
+			prepare     func(h *fixture)
+			wantDropped bool
+		}{
+			{"added and verified", func(h *fixture) { h.AddDomain("acme", name, mode) }, true},
+			{"added and pending", func(h *fixture) {
+				h.SetDNSVerification(true)
+				h.AddDomain("acme", name, mode)
+			}, true},
+			{"imported without a key", func(h *fixture) {
+				h.SetDNSVerification(true)
+				h.Import(api.ImportItem{Tenant: "acme", Domain: name, Mode: mode})
+			}, true},
+			{"imported with another key", func(h *fixture) { h.Import(item(otherKey, "old")) }, true},
+			{"imported with another selector", func(h *fixture) { h.Import(item(key, "older")) }, true},
+			{"imported", func(h *fixture) { h.importWithKey(name, mode) }, false},
+			{"imported with capitals", func(h *fixture) { h.Import(item(key, "OLD")) }, false},
+			{"imported and rotated", func(h *fixture) {
+				id := h.Import(item(key, "old")).DomainID
+				h.rotate(id)
+				h.runFor(2 * time.Hour)
+				signsWithImported := func(k api.Key) bool { return k.Imported && k.Stage == "active" }
+				if slices.ContainsFunc(h.GetDomainAs("app", id).Keys, signsWithImported) {
+					t.Fatalf("%s: the imported key still signs after a rotation", mode)
+				}
+			}, false},
+		} {
+			h := newFixture(t)
+			tt.prepare(h)
+			r := h.Import(item(key, "Old"))
+			if _, isDropped := r.DifferingFields["existing_keys"]; r.Status != "exists" || isDropped != tt.wantDropped {
+				t.Errorf("%s, %s: import = %+v, want exists, and existing_keys to differ: %t", mode, tt.name, r, tt.wantDropped)
+			}
+		}
+	}
+}
+
+func TestImportConvertsSelectorsToLowerCase(t *testing.T) {
+	h := newFixture(t)
+	item := withKey("customer.example", api.ModeCNAME, string(keystest.Pair(61).PKCS8()))
+	item.DKIMSelectors = []string{"Relay-A", "Relay-B"}
+	item.ExistingKeys[0].Selector = "RELAY-a"
+	r := h.Import(item)
+	if r.Problem != nil {
+		t.Fatalf("import of selectors with capitals: %+v", r.Problem)
+	}
+	d := h.GetDomainAs("app", r.DomainID)
+	if d.Keys[0].Selector != "relay-a" || d.Records[1].Name != "relay-b._domainkey.customer.example" {
+		t.Errorf("keys = %+v and records = %+v, want the selectors relay-a and relay-b", d.Keys, d.Records)
 	}
 }

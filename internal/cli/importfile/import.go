@@ -42,9 +42,13 @@ type RecordChange struct {
 type Difference struct {
 	Line         int    `json:"line"`
 	Domain       string `json:"domain"`
+	DomainID     string `json:"domain_id"`
 	Field        string `json:"field"`
 	CurrentValue string `json:"current_value"`
 }
+
+// IsDroppedKey reports whether d says that the line's key was not imported.
+func (d Difference) IsDroppedKey() bool { return d.Field == "existing_keys" }
 
 // DryRun returns the result that importing items would have, without changing anything on the
 // server. It clears the targets that several items share. It calls progress with the number of
@@ -121,7 +125,13 @@ func (res *Result) addItem(item api.ImportItem, r api.ImportResult) {
 		res.Changes = append(res.Changes, RecordChange{item.Line, change})
 	}
 	for _, field := range slices.Sorted(maps.Keys(r.DifferingFields)) {
-		res.Differences = append(res.Differences, Difference{item.Line, item.Domain, field, r.DifferingFields[field]})
+		res.Differences = append(res.Differences, Difference{
+			Line:         item.Line,
+			Domain:       item.Domain,
+			DomainID:     r.DomainID,
+			Field:        field,
+			CurrentValue: r.DifferingFields[field],
+		})
 	}
 	switch r.Status {
 	case "rejected":

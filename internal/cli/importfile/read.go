@@ -230,6 +230,7 @@ func parseTargets(item *api.ImportItem, cell string) error {
 	byPurpose := map[string]*string{"bounce": &targets.Bounce, "tracking": &targets.Tracking, "dmarc": &targets.DMARC}
 	for part := range strings.SplitSeq(cell, ";") {
 		name, target, ok := strings.Cut(strings.TrimSpace(part), "=")
+		name = strings.ToLower(name) // or "Bounce" would become a selector
 		switch to := byPurpose[name]; {
 		case name == "" || ok && target == "":
 			return fmt.Errorf("%q is not in the format NAME=TARGET;NAME=TARGET", Truncate(part))

@@ -29,7 +29,7 @@ func mustRead(t *testing.T, text string) ([]api.ImportItem, []BadLine) {
 func TestReadProducesAPIItems(t *testing.T) {
 	csvRows, bad := mustRead(t, "domain,tenant,mode,pool,signing_scope,cname_targets,return_path_domain,from_domains,id\n"+
 		"send.a.example,acme,delegated,bulk,a.example,,,a.example x.send.a.example,snhw5kq2dj3zt6mfx4cpeb7rua\n"+
-		"b.example,acme,cname,,,s1=x.p-dns.test;s2=y.p-dns.test;bounce=z.p-dns.test,em4.b.example\n"+
+		"b.example,acme,cname,,,S1=x.p-dns.test;s2=y.p-dns.test;Bounce=z.p-dns.test,em4.b.example\n"+
 		"c.example,acme,cname,,,s1;s2\n"+
 		"d.example,acme,cname,,,s1=w.p-dns.test;s2\n")
 	if len(bad) > 0 {
