@@ -40,17 +40,22 @@ func (n *Node) readIndex(ctx context.Context) (uint64, error) {
 	if err := n.waitFuture(ctx, r.VerifyLeader()); err != nil {
 		return 0, classifiedError{ErrNoLeader, err}
 	}
+	return n.lastCommandIndex(r), nil
+}
+
+// lastCommandIndex returns the index of the last command in the log of r, this node's Raft instance.
+func (n *Node) lastCommandIndex(r *raft.Raft) uint64 {
 	var entry raft.Log
 	for i := r.LastIndex(); i > 0; i-- {
 		if err := n.disk.Log.GetLog(i, &entry); err != nil {
-			return n.State().Index(), nil // a snapshot covers the earlier entries
+			return n.State().Index() // a snapshot covers the earlier entries
 		}
 		if entry.Type == raft.LogCommand {
 			// Raft's own entries never reach the FSM.
-			return i, nil
+			return i
 		}
 	}
-	return 0, nil
+	return 0
 }
 
 // tryCatchUpTimeout is the longest that [Node.TryCatchUp] waits.

@@ -32,6 +32,9 @@ func (n *Node) LastCaughtUp() time.Time {
 // Recent contact with the leader would not be enough: the node may have minutes of entries to apply,
 // and a heartbeat that waited in a socket while the process was suspended looks new.
 func (n *Node) WatchStaleness() {
+	if start := time.Now(); n.hasAllChangesAlone() {
+		n.freshness.record(start) // or the node would be stale until it has elected itself
+	}
 	publish := func() { n.ZoneIndex().SetStaleAt(n.LastCaughtUp().Add(staleAfter)) }
 	publish()
 	n.wg.Go(func() {
@@ -47,6 +50,18 @@ func (n *Node) WatchStaleness() {
 			publish()
 		}
 	})
+}
+
+// hasAllChangesAlone reports whether this node is the cluster's only member, and has applied its
+// whole log. No other node can have committed a change, so it needs no leader to know that it lacks
+// none. A node whose log is incomplete does not count, because the first entries may name only itself.
+func (n *Node) hasAllChangesAlone() bool {
+	r, members := n.raft(), n.Members.list()
+	isAlone := len(members) == 1 && containsMember(members, n.config.ID)
+	if r == nil || !isAlone || n.mustAbstainFromElections() || n.checkHasServingData() != nil {
+		return false
+	}
+	return n.State().Index() >= n.lastCommandIndex(r)
 }
 
 // A freshnessTracker records when a node was last known to have applied all committed entries.

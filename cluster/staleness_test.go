@@ -91,6 +91,25 @@ func TestStaleNodeDoesNotDeny(t *testing.T) {
 	}
 }
 
+// A cluster's only node can lack no change, so it need not wait for its election.
+func TestOnlyNodeIsNotStaleAfterRestart(t *testing.T) {
+	runCluster(t, 1, func(t *testing.T, c *simCluster) {
+		c.startAll()
+		seedPlatform(t, c.waitLeader())
+		id := c.settle().config.ID
+		c.stop(id)
+		c.start(id)
+		n := c.nodes[id]
+		n.WatchStaleness()
+		for i := range 300 {
+			if got := rcodeOf(t, n, unknownServerName); got != dns.RcodeNameError || n.Condition().Stale {
+				t.Fatalf("%d ms after the start: RCODE %d, Stale = %t; want NXDOMAIN, false", i*100, got, n.Condition().Stale)
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
+}
+
 func TestSlowDiskMakesNoNodeStale(t *testing.T) {
 	runCluster(t, 3, func(t *testing.T, c *simCluster) {
 		c.startAll()
