@@ -430,6 +430,33 @@ func TestQueryIsNotEscapedIntoPath(t *testing.T) {
 	}
 }
 
+// A tenant that is empty by mistake must not select the domains of all tenants.
+func TestListOfDomainsNeedsTenantOrAllTenants(t *testing.T) {
+	c := newTestClient(t, startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprintf(w, `{"items":[{"tenant":%q}]}`, r.URL.Query().Get("tenant"))
+	}))
+	for f, wantErr := range map[DomainFilter]bool{
+		{}:                 true,
+		{Pool: "default"}:  true,
+		{Tenant: "acme"}:   false,
+		{AllTenants: true}: false,
+	} {
+		if page, err := c.ListDomainsPage(t.Context(), f, "", 1); (err != nil) != wantErr {
+			t.Errorf("ListDomainsPage(%+v) = %+v, %v, want an error: %t", f, page, err, wantErr)
+		}
+		n := 0
+		for d, err := range c.ListDomains(t.Context(), f) {
+			n++
+			if (err != nil) != wantErr || d.Tenant != f.Tenant {
+				t.Errorf("ListDomains(%+v) yields tenant %q, %v, want an error: %t", f, d.Tenant, err, wantErr)
+			}
+		}
+		if n != 1 {
+			t.Errorf("ListDomains(%+v) yields %d times, want once", f, n)
+		}
+	}
+}
+
 func TestConfirmCallbacksAreOptional(t *testing.T) {
 	node := startFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/harmful.test") {

@@ -3,6 +3,7 @@ package api
 import (
 	"cmp"
 	"context"
+	"errors"
 	"iter"
 	"net/http"
 	"slices"
@@ -355,25 +356,37 @@ func (c *Client) ChooseHosts(
 	return c.write[Domain](ctx, http.MethodPatch, v1Path("domains", domain, "hosts"), hosts, options)
 }
 
-// A DomainFilter selects domains for a list. Fields with zero values are ignored, so check that
-// Tenant is not empty before you show a list to a customer.
+// A DomainFilter selects domains for a list. Either Tenant or AllTenants must be set, so that a
+// variable that is empty by mistake shows no customer the domains of others. The other fields are
+// ignored if they have zero values.
 type DomainFilter struct {
+	Tenant     string
+	AllTenants bool // allows Tenant to be empty, which selects the domains of every tenant
+
 	// Query searches by ID or by any part of a name, and selects only the best matches.
 	Query string
 	// From selects the domain that each owner of this name, or else Tenant, uses for mail from it.
 	From string
 
-	Tenant, Pool string
-	State        DomainState
-	Status       DomainStatus
-	NeedsRepair  bool
-	Problem      string // the code of a problem that the domain has
-	Rotation     string // the ID of a rotation for which the domain still waits
-	RotationDue  bool   // the domain is verified, and signs with a key that is due for rotation
+	Pool        string
+	State       DomainState
+	Status      DomainStatus
+	NeedsRepair bool
+	Problem     string // the code of a problem that the domain has
+	Rotation    string // the ID of a rotation for which the domain still waits
+	RotationDue bool   // the domain is verified, and signs with a key that is due for rotation
 
 	// NeedsAttention selects the domains for which the operator must act, or whose records broke within
 	// the last week, unless they are suspended or deleted.
 	NeedsAttention bool
+}
+
+// check returns an error if f does not say whose domains it selects.
+func (f DomainFilter) check() error {
+	if f.Tenant == "" && !f.AllTenants {
+		return errors.New("list domains: the filter's Tenant is empty: name a tenant, or set AllTenants")
+	}
+	return nil
 }
 
 func (f DomainFilter) options() []RequestOption {
@@ -394,6 +407,9 @@ func (f DomainFilter) options() []RequestOption {
 
 // ListDomains iterates over the domains that match f, in the order of GET /v1/domains.
 func (c *Client) ListDomains(ctx context.Context, f DomainFilter) iter.Seq2[Domain, error] {
+	if err := f.check(); err != nil {
+		return func(yield func(Domain, error) bool) { yield(Domain{}, err) }
+	}
 	return c.listAll[Domain](ctx, v1Path("domains"), f.options()...)
 }
 

@@ -77,7 +77,7 @@ func (c *MailCheck) Problems() (list []DomainProblem) {
 // [CodeNotFound] if there is none, and [CodeAmbiguousDomain] if there are several.
 func (c *Client) CheckSender(ctx context.Context, from, tenant string) (MailCheck, error) {
 	out := MailCheck{Tenant: tenant, Issues: []Issue{}}
-	for d, err := range c.ListDomains(ctx, DomainFilter{From: from, Tenant: tenant}) {
+	for d, err := range c.ListDomains(ctx, DomainFilter{From: from, Tenant: tenant, AllTenants: tenant == ""}) {
 		if err != nil {
 			return out, err
 		}

@@ -169,6 +169,9 @@ func (c *Client) GetCurrentToken(ctx context.Context) (Token, error) {
 // ListDomainsPage returns one page of the domains that match f. cursor is the NextCursor of the previous
 // page, or "" for the first page.
 func (c *Client) ListDomainsPage(ctx context.Context, f DomainFilter, cursor string, limit int) (DomainList, error) {
+	if err := f.check(); err != nil {
+		return DomainList{}, err
+	}
 	return c.getPage[DomainList](ctx, v1Path("domains"), cursor, limit, f.options()...)
 }
 

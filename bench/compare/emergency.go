@@ -145,7 +145,7 @@ func sampleDomains(c *cluster) (sample []*sampledDomain) {
 	client := c.clients[0]
 	ctx := context.Background()
 	var ids []string
-	for d, err := range client.ListDomains(ctx, api.DomainFilter{}) {
+	for d, err := range client.ListDomains(ctx, api.DomainFilter{AllTenants: true}) {
 		check(err)
 		ids = append(ids, d.ID)
 	}
@@ -206,7 +206,7 @@ func measureStandbyKeys(c *cluster) []figure {
 	client := c.clients[0]
 	began := time.Now()
 	runEmergency(client)
-	for d, err := range client.ListDomains(ctx, api.DomainFilter{}) {
+	for d, err := range client.ListDomains(ctx, api.DomainFilter{AllTenants: true}) {
 		check(err)
 		waitFor("a standby key of "+d.Name, func() bool {
 			keys := must(client.GetDomain(ctx, d.ID)).Keys

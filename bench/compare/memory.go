@@ -60,7 +60,7 @@ func changeAllDomains(client *api.Client) {
 			}
 		})
 	}
-	for d, err := range client.ListDomains(ctx, api.DomainFilter{}) {
+	for d, err := range client.ListDomains(ctx, api.DomainFilter{AllTenants: true}) {
 		check(err)
 		ids <- d.ID
 	}

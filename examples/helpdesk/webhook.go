@@ -30,7 +30,7 @@ func (h *helpdesk) serveWebhook(w http.ResponseWriter, r *http.Request) {
 // keeps a copy of the attached state must compare versions, as the guide explains.
 func (h *helpdesk) handleEvent(ctx context.Context, eventID string, event api.WebhookMessage) error {
 	if event.Type == api.EventsMissed {
-		for d, err := range h.authd.ListDomains(ctx, api.DomainFilter{NeedsRepair: true}) {
+		for d, err := range h.authd.ListDomains(ctx, api.DomainFilter{AllTenants: true, NeedsRepair: true}) {
 			if err == nil {
 				err = h.askForRepair(d, "", "")
 			}

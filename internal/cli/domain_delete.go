@@ -227,7 +227,8 @@ func hasActiveKey(d api.Domain) bool {
 
 // findDeletingDomains returns the IDs of the deleted domains that match the command's flags.
 func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err error) {
-	list, err := collectAll(s.listDomains(api.DomainFilter{State: api.DomainDeleting, Tenant: c.Tenant}))
+	filter := api.DomainFilter{State: api.DomainDeleting, Tenant: c.Tenant, AllTenants: c.Tenant == ""}
+	list, err := collectAll(s.listDomains(filter))
 	if err != nil {
 		return nil, err
 	}

@@ -51,6 +51,7 @@ Examples:
 func (c *domainListCmd) Run(s *session) error {
 	domains := s.listDomains(api.DomainFilter{
 		Tenant:      c.Tenant,
+		AllTenants:  c.Tenant == "",
 		Pool:        c.Pool,
 		State:       c.State,
 		Status:      c.Status,

@@ -47,7 +47,7 @@ func (c *domainVerifyCmd) Run(s *session) error {
 // printNamesakes lists the domains other than d that the user may have meant. A name selects a domain
 // that was once verified, even a deleted one, before any that is pending.
 func (c *domainVerifyCmd) printNamesakes(s *session, d *api.Domain) error {
-	list, err := collectAll(s.listDomains(api.DomainFilter{Query: c.Domain}))
+	list, err := collectAll(s.listDomains(api.DomainFilter{AllTenants: true, Query: c.Domain}))
 	if err != nil {
 		return fmt.Errorf("look for other domains named %s: %w", d.Name, err)
 	}

@@ -121,7 +121,7 @@ func (s *session) buildZoneFiles() (texts map[string][]byte, domains []exportedD
 		add(z.Zone, served.Items...)
 	}
 	platformZones := slices.Sorted(maps.Keys(texts))
-	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{}) {
+	for d, err := range s.api.ListDomains(s.Ctx, api.DomainFilter{AllTenants: true}) {
 		if err != nil {
 			return nil, nil, err
 		}

@@ -290,7 +290,7 @@ func (p *fakeDNSProvider) addRequiredRecords(
 	ctx context.Context, c *api.Client, zoneName string,
 ) (added int, err error) {
 	domains := map[string]api.Domain{}
-	for d, err := range c.ListDomains(ctx, api.DomainFilter{}) {
+	for d, err := range c.ListDomains(ctx, api.DomainFilter{AllTenants: true}) {
 		if err != nil {
 			return 0, err
 		}

@@ -85,7 +85,7 @@ func (p *dnsControlPanel) verifyZone(ctx context.Context, zoneName string) {
 	const timeout = 10 * time.Second // the user may have stopped the nodes
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	for d, err := range p.client.ListDomains(ctx, api.DomainFilter{}) {
+	for d, err := range p.client.ListDomains(ctx, api.DomainFilter{AllTenants: true}) {
 		if err == nil && strings.HasSuffix("."+d.Name, "."+zoneName) {
 			_, _ = p.client.VerifyDomain(ctx, d.ID)
 		}

@@ -268,7 +268,7 @@ func signAndVerify(k api.SigningKey, from string, options *dkim.VerifyOptions) e
 // CNAMEs that they were told to add, and still have the keys in the file pastedZone.
 func (n *simulatedNode) newResolver(pastedZone string) func(name string) ([]string, error) {
 	aliases := map[string]string{}
-	for d, err := range n.client.ListDomains(n.t.Context(), api.DomainFilter{}) {
+	for d, err := range n.client.ListDomains(n.t.Context(), api.DomainFilter{AllTenants: true}) {
 		must(n.t, err)
 		for _, r := range d.Records {
 			if r.Type == "CNAME" {

@@ -150,7 +150,7 @@ func (s *browserEnv) captureConsolePages(t *testing.T) {
 // the screenshots show a healthy platform.
 func (s *browserEnv) removeExampleProblems(t *testing.T) {
 	t.Helper()
-	for d, err := range s.admin.ListDomains(t.Context(), api.DomainFilter{}) {
+	for d, err := range s.admin.ListDomains(t.Context(), api.DomainFilter{AllTenants: true}) {
 		if err != nil {
 			t.Fatal(err)
 		}

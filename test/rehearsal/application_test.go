@@ -293,7 +293,7 @@ func (r *rehearsal) startHostileAccounts() {
 // dropped the hostile accounts, so it refuses their events.
 func (r *rehearsal) receiveEvent(m api.WebhookMessage) (status int) {
 	if m.Type == api.EventsMissed {
-		for d, err := range r.app.ListDomains(r.ctx, api.DomainFilter{NeedsRepair: true}) {
+		for d, err := range r.app.ListDomains(r.ctx, api.DomainFilter{AllTenants: true, NeedsRepair: true}) {
 			if err != nil {
 				return http.StatusServiceUnavailable
 			}

@@ -526,7 +526,7 @@ func (r *rehearsal) listDomains() map[string]*api.Domain {
 	r.Helper()
 	domains := map[string]*api.Domain{}
 	r.Eventually(testbed.Timeout, "the list of domains", func() error {
-		for d, err := range r.admin.ListDomains(r.ctx, api.DomainFilter{}) {
+		for d, err := range r.admin.ListDomains(r.ctx, api.DomainFilter{AllTenants: true}) {
 			if err != nil {
 				return err
 			}

@@ -150,12 +150,13 @@ func domainFilterLinks(query url.Values, counts *api.DomainCounts) []filterLink 
 func (req *request) domainFilter() api.DomainFilter {
 	query := req.r.URL.Query()
 	return api.DomainFilter{
-		Tenant:   query.Get("tenant"),
-		Pool:     query.Get("pool"),
-		State:    api.DomainState(query.Get("state")),
-		Status:   api.DomainStatus(query.Get("status")),
-		Problem:  query.Get("problem"),
-		Rotation: query.Get("rotation"),
+		Tenant:     query.Get("tenant"),
+		AllTenants: query.Get("tenant") == "",
+		Pool:       query.Get("pool"),
+		State:      api.DomainState(query.Get("state")),
+		Status:     api.DomainStatus(query.Get("status")),
+		Problem:    query.Get("problem"),
+		Rotation:   query.Get("rotation"),
 
 		RotationDue: query.Get("rotation_due") != "",
 	}
@@ -167,7 +168,7 @@ func (req *request) serveDomains() error {
 	cursor := req.r.FormValue("cursor")
 	p := domainsPage{Pool: filter.Pool, CSVURL: urlWithQuery("/domains.csv", query)}
 	var counts *api.DomainCounts
-	if filter == (api.DomainFilter{Status: filter.Status}) { // the counts know no other filter
+	if filter == (api.DomainFilter{AllTenants: true, Status: filter.Status}) { // the counts know no other filter
 		status, err := req.GetStatus(req.ctx)
 		if err != nil {
 			return err
@@ -228,7 +229,7 @@ func (req *request) serveSearch() error {
 		return req.redirect(urlWithQuery("/mail-check", url.Values{"from": {text}}))
 	}
 	req.frame.SearchQuery = text
-	domains, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Query: text}, "", maxSearchResults)
+	domains, err := req.ListDomainsPage(req.ctx, api.DomainFilter{AllTenants: true, Query: text}, "", maxSearchResults)
 	if err != nil {
 		return err
 	}

@@ -85,12 +85,12 @@ func (req *request) serveMailCheck() error {
 // such as send.shop.example for news.shop.example. hasMore reports whether the search has stopped
 // early.
 func (req *request) tenantsForName(from string) (tenants []string, hasMore bool, err error) {
-	chosen, err := req.ListDomainsPage(req.ctx, api.DomainFilter{From: from}, "", maxSearchResults)
+	chosen, err := req.ListDomainsPage(req.ctx, api.DomainFilter{AllTenants: true, From: from}, "", maxSearchResults)
 	if err != nil {
 		return nil, false, err
 	}
 	// As an address, the name matches no longer one that contains it.
-	nearby, err := req.ListDomainsPage(req.ctx, api.DomainFilter{Query: "@" + from}, "", maxSearchResults)
+	nearby, err := req.ListDomainsPage(req.ctx, api.DomainFilter{AllTenants: true, Query: "@" + from}, "", maxSearchResults)
 	if err != nil {
 		return nil, false, err
 	}

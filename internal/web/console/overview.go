@@ -63,6 +63,7 @@ func (req *request) serveOverview() error {
 		Counts:     domainFilterLinks(nil, &status.Domains)[1:],
 	}
 	for _, f := range brokenDomainFilters {
+		f.AllTenants = true
 		f.NeedsAttention = true // or the customers who have left would fill the page
 		list, err := req.ListDomainsPage(req.ctx, f, "", maxOverviewDomains)
 		if err != nil {
