@@ -74,10 +74,11 @@ To migrate customers who already have your CNAMEs without changing their DNS, pu
     stark,stark.example,cname,s1=s1.u42.old.test;s2=s2.u42.old.test;bounce=u42.old.test;tracking=c.u42.old.test,42.pem,s1,em42.stark.example,url42.stark.example
 
 If CNAMEs point into a zone that authd does not serve, the command lists them with their new values.
-If you own that zone, customers need not act. Either add the zone before the import, so that authd
-serves the old names, or keep it where it is and make each old name a CNAME for the new one (see
-docs/how-to/migrate.md). Names that several customers share, such as a common DKIM name or link host,
-are left unchanged (see docs/how-to/migrate.md).
+If you own that zone, customers need not act: keep the zone where it is, and make each old name a
+CNAME for the new one (see docs/how-to/migrate.md). You can instead add the zone before the import,
+so that authd serves the old names. But authd reserves spf, bounce, click, dkim, dmarc and ns1 to ns99
+in its zones, so a zone that needs its own records at those names must stay where it is. Names that
+several customers share, such as a common DKIM name or link host, are left unchanged.
 
 Customers' DNS records are checked after the import, which can take hours. "authd domain show DOMAIN"
 shows the result.
@@ -240,8 +241,9 @@ Any other domain keeps its current key: if that key is the right one, remove key
 not act: make each old target a CNAME for the new one (see docs/how-to/migrate.md).
 `, english.Count(len(r.Changes), "record"))
 		if r.DryRun {
-			fmt.Fprintln(w, "Alternatively, have the nodes serve the old targets. "+
-				"Before the import, run: authd zone add ZONE --no-used-for-new-domains")
+			fmt.Fprint(w, `Alternatively, have the nodes serve the old targets. Before the import, run: authd zone add ZONE --no-used-for-new-domains
+A zone that needs its own records at spf, bounce or another name that authd reserves must stay where it is.
+`)
 		}
 		writeRow(w, "\nLINE", "NAME", "TYPE", "CURRENT TARGET", "REQUIRED TARGET")
 		for _, c := range r.Changes {

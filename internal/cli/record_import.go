@@ -10,6 +10,7 @@ import (
 	"authd/api"
 	"authd/api/english"
 	"authd/internal/cli/importfile"
+	"authd/zone"
 	"authd/zone/dnsdata"
 )
 
@@ -23,9 +24,11 @@ type recordImportCmd struct {
 
 func (recordImportCmd) Help() string {
 	return `Each record set in the file replaces the existing set with the same name and type. Other records are
-kept. The SOA record and the apex NS records are skipped, because authd manages them. If any other
-line is invalid, the command lists all such lines, and imports nothing. It also refuses what a DNS
-provider's export may mean differently, such as a TXT value of several words without quotation marks.
+kept. The SOA record, the apex NS records, and the records of DNSSEC and TSIG are skipped, because
+they belong to the old name servers. If any other line is invalid, the command lists all such lines,
+and imports nothing. It also refuses what a DNS provider's export may mean differently: a TXT value
+of several words without quotation marks, a record behind Cloudflare's proxy, or one with a routing
+policy of Route 53.
 
     authd record import p-dns.test p-dns.test.zone
     authd record import send.customer.example - <customer.zone
@@ -62,8 +65,14 @@ func (c *recordImportCmd) Run(s *session) error {
 		reply, err = s.api.UpdateRecords(s.Ctx, loc.zone, file.RRsets)
 	}
 	if _, isRefused := refusedItem(err, file); isRefused || len(file.BadLines) > 0 {
+		isPlatformZone := loc.zone == loc.apex
+		usesReservedName := isPlatformZone && hasReservedName(file, apex)
 		bad := append(file.BadLines, s.listRefusedLines(loc.zone, file)...)
 		printBadLines(s.Stderr, bad)
+		if usesReservedName {
+			fmt.Fprintf(s.Stderr, "note: authd cannot serve your records at the names that it reserves. If mail or "+
+				"customers still use them, %s must stay at its current name servers: see docs/how-to/migrate.md\n", apex.Host())
+		}
 		if len(bad) > 0 {
 			err = fmt.Errorf("correct %s, and repeat the command", english.Count(len(bad), "line"))
 		}
@@ -78,15 +87,37 @@ func (c *recordImportCmd) Run(s *session) error {
 	for _, skipped := range file.Skipped {
 		fmt.Fprintf(s.Stderr, "note: %s: line %d: %s\n", source, skipped.Line, skipped.Reason)
 	}
+	if n := file.NumDNSSECRecords; n > 0 {
+		fmt.Fprintf(s.Stderr, "warning: %s is signed, and authd skipped %s of DNSSEC. Before you move the zone, remove "+
+			"its DS record at the registrar or in the parent zone, and wait for that record's TTL. Otherwise validating "+
+			"resolvers reject authd's answers.\n", apex.Host(), english.Count(n, "record"))
+	}
 	return s.printLineOrJSON(reply, "%s imported into %s", english.Count(len(file.RRsets), "record set"), apex.Host())
+}
+
+// hasReservedName reports whether file has records at or below a name that authd reserves in the
+// platform zone at apex.
+func hasReservedName(file importfile.Zone, apex dnsdata.Name) bool {
+	return slices.ContainsFunc(file.RRsets, func(set api.RecordChange) bool {
+		name, err := dnsdata.ParseName(set.Name)
+		if err != nil {
+			return false
+		}
+		for suffix := range name.SuffixesBelow(apex) {
+			if suffix.Parent() == apex && zone.IsReservedLabel(suffix.FirstLabel()) {
+				return true
+			}
+		}
+		return false
+	})
 }
 
 // listRefusedLines returns the lines of the RRsets that a node refuses. A node names only the first, so
 // each dry run omits one more. Afterward, the session can make no change.
-func (s *session) listRefusedLines(zone string, file importfile.Zone) (bad []importfile.BadLine) {
+func (s *session) listRefusedLines(zoneID string, file importfile.Zone) (bad []importfile.BadLine) {
 	s.stopPrompting(api.ConfirmDryRun)
 	for range min(len(file.RRsets), maxRefusedRRsets) {
-		_, err := s.api.UpdateRecords(s.Ctx, zone, file.RRsets)
+		_, err := s.api.UpdateRecords(s.Ctx, zoneID, file.RRsets)
 		i, ok := refusedItem(err, file)
 		if !ok {
 			break

@@ -71,6 +71,16 @@ func CheckType(t Type) error {
 	return fmt.Errorf("adding %s records: %s", t, reason)
 }
 
+// CheckApexCNAME returns an error if a record of type t at owner would be a CNAME at the apex of its
+// zone. Some providers accept such a record, and serve its target's addresses in its place.
+func CheckApexCNAME(owner, apex Name, t Type) error {
+	if t == TypeCNAME && owner == apex {
+		return fmt.Errorf("%s is the apex of its zone, where a CNAME is never allowed (RFC 1034 section 3.6.2): "+
+			"use A and AAAA records with the target's addresses", owner)
+	}
+	return nil
+}
+
 // SupportedTypes returns the types that [CheckType] accepts, in ascending order.
 func SupportedTypes() []Type { return slices.Sorted(maps.Keys(rdataLayouts)) }
 

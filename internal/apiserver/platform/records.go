@@ -173,6 +173,9 @@ func (z recordZone) addChange(c *state.SetRecords, field string, item api.Record
 	if err := cmp.Or(err, dnsdata.CheckType(rrType)); err != nil {
 		return request.InvalidField(field+".type", "%s", err)
 	}
+	if err := dnsdata.CheckApexCNAME(owner, z.apex, rrType); err != nil && len(item.Values)+len(item.Add) > 0 {
+		return request.InvalidField(field+".type", "%s", err)
+	}
 	set := dnsdata.RRset{Owner: owner, Type: rrType}
 	switch {
 	case len(item.Values) > 0:

@@ -27,8 +27,11 @@ const (
 type Zone struct {
 	RRsets   []api.RecordChange
 	Lines    [][]int   // Lines[i] lists the lines on which the records of RRsets[i] begin
-	Skipped  []BadLine // the records that authd manages
+	Skipped  []BadLine // the records that authd would never serve, except those of DNSSEC
 	BadLines []BadLine // the lines that are invalid, or whose meaning is not certain
+	// NumDNSSECRecords counts the records of DNSSEC, which are skipped too. A signed zone has several
+	// for each name.
+	NumDNSSECRecords int
 }
 
 // A zoneParser holds the state of [ReadZone].
@@ -49,8 +52,8 @@ type dottedTarget struct {
 }
 
 // ReadZone parses a zone file (RFC 1035, section 5). DNS providers export dialects of that format, so
-// it refuses each line that one of them could have meant differently. It leaves conflicts with other
-// records to the API.
+// it refuses each line that one of them could have meant differently. It skips the records that belong
+// to the old name servers, whatever their data. It leaves conflicts with other records to the API.
 //
 // Invalid lines are reported in the result; an error means that the whole file is unusable.
 func ReadZone(in io.Reader, apex dnsdata.Name) (Zone, error) {
@@ -79,50 +82,108 @@ func (p *zoneParser) addEntry(e entry) error {
 		return e.err
 	}
 	if !e.inheritsOwner && e.words[0][0] == '$' {
-		return cmp.Or(e.err, p.applyDirective(e.words))
+		return cmp.Or(e.err, e.wordErr, p.applyDirective(e.words))
 	}
 	if !e.inheritsOwner {
-		p.owner = e.words[0]
+		p.owner = p.expandFinalAt(e.words[0])
 		e.words = e.words[1:]
 	}
 	isTTLOrClass := func(word string) bool { return word[0] <= '9' || dns.StringToClass[strings.ToUpper(word)] != 0 }
 	typeIndex := slices.IndexFunc(e.words, func(word string) bool { return !isTTLOrClass(word) })
 	if e.err != nil || typeIndex < 0 || typeIndex == len(e.words)-1 {
-		return cmp.Or(e.err, errors.New("incomplete record: write its name, type and value on one line"))
+		return cmp.Or(e.err, e.wordErr, errors.New("incomplete record: write its name, type and value on one line"))
+	}
+	if strings.EqualFold(e.words[typeIndex], "AWS") { // the class that cli53 gives to aliases
+		return errors.New("this is an alias of Route 53, which DNS does not have: " +
+			"replace it with a CNAME, or with the target's records")
+	}
+	rrType, err := dnsdata.ParseType(e.words[typeIndex])
+	if err != nil {
+		return cmp.Or(e.wordErr, err)
+	}
+	if uint16(rrType) == dns.TypeTSIG { // its owner is the name of a key
+		p.Skipped = append(p.Skipped, BadLine{e.line, "skipped TSIG, which only signs the transfer"})
+		return nil
+	}
+	owner, err := p.applyHeader(e.words[:typeIndex], rrType)
+	if err != nil {
+		return cmp.Or(e.wordErr, err)
+	}
+	switch {
+	case owner == p.apex && (rrType == dnsdata.TypeSOA || rrType == dnsdata.TypeNS):
+		p.Skipped = append(p.Skipped, BadLine{e.line, fmt.Sprintf("skipped %s %s, which authd manages", owner, rrType)})
+		return nil
+	case isDNSSECType(rrType), owner == p.apex && rrType == dnsdata.TypeDS:
+		p.NumDNSSECRecords++
+		return nil
+	case rrType == dnsdata.TypeSOA: // the file's relative names would move into the wrong zone
+		return fmt.Errorf("this is the SOA record of %s, not of %s: import the file into its own zone", owner, p.apex)
 	}
 	data := e.words[typeIndex+1:]
-	rrType, err := dnsdata.ParseType(e.words[typeIndex])
+	err = cmp.Or(e.wordErr, dnsdata.CheckApexCNAME(owner, p.apex, rrType),
+		checkQuoting(e, rrType, data), checkProviderComment(e.comments))
 	if err != nil {
 		return err
 	}
-	if err := checkQuoting(e, rrType, data); err != nil {
-		return err
+	var target string
+	if _, hasTarget := dnsdata.TargetOffset(rrType); hasTarget {
+		i := len(data) - 1
+		if rrType.HasSVCBLayout() {
+			i = min(1, i)
+		}
+		data[i] = p.expandFinalAt(data[i])
+		target = data[i]
 	}
 	rr, err := p.parse(p.owner + " " + strings.Join(e.words, " "))
 	if err != nil {
 		return err
 	}
-	p.owner = rr.Header().Name
-	if !p.hasTTLDirective {
-		p.ttl = rr.Header().Ttl
-	}
-	if strings.Contains(e.comments, "cf-proxied:true") {
-		return errors.New("this name has the addresses of Cloudflare's proxy: " +
-			"to publish the value on this line instead, delete the comment")
-	}
-	if err := p.addRecord(e.line, rr); err != nil {
+	if err := p.addRecord(e.line, owner, rr); err != nil {
 		return err
 	}
-	if _, hasTarget := dnsdata.TargetOffset(rrType); hasTarget {
-		target := data[len(data)-1]
-		if rrType.HasSVCBLayout() {
-			target = data[min(1, len(data)-1)]
-		}
-		if !dns.IsFqdn(target) && dns.CountLabel(target) > 1 {
-			p.dottedTargets = append(p.dottedTargets, dottedTarget{e.line, target, p.origin})
-		}
+	if !dns.IsFqdn(target) && dns.CountLabel(target) > 1 {
+		p.dottedTargets = append(p.dottedTargets, dottedTarget{e.line, target, p.origin})
 	}
 	return nil
+}
+
+// expandFinalAt replaces the last label of name with the origin if that label is "@". GoDaddy writes
+// names such as _sip._tls.@.
+func (p *zoneParser) expandFinalAt(name string) string {
+	if before, ok := strings.CutSuffix(name, "@"); ok && dns.IsFqdn(before) {
+		return before + strings.TrimPrefix(p.origin, ".") // the root has no label
+	}
+	return name
+}
+
+// applyHeader returns the owner of a record of type t, whose TTL and class are in words. Later records
+// may inherit that owner and TTL, even if this record is skipped.
+func (p *zoneParser) applyHeader(words []string, t dnsdata.Type) (dnsdata.Name, error) {
+	// Cloudflare writes the owner of the SOA record without its final dot.
+	isManagedAtApex := t == dnsdata.TypeSOA || t == dnsdata.TypeNS
+	if isManagedAtApex && strings.EqualFold(p.owner+".", p.apex.String()) {
+		p.owner += "."
+	}
+	probe, err := p.parse(p.owner + " " + strings.Join(words, " ") + " TXT probe")
+	if err != nil {
+		return "", err
+	}
+	p.owner = probe.Header().Name
+	if !p.hasTTLDirective {
+		p.ttl = probe.Header().Ttl
+	}
+	return dnsdata.ParseName(p.owner)
+}
+
+// isDNSSECType reports whether a name server generates the records of type t when it signs a zone.
+func isDNSSECType(t dnsdata.Type) bool {
+	const typeSigningState = 65534 // in which BIND records its progress
+	switch uint16(t) {
+	case dns.TypeDNSKEY, dns.TypeCDNSKEY, dns.TypeCDS, dns.TypeRRSIG, dns.TypeNSEC, dns.TypeNSEC3, dns.TypeNSEC3PARAM,
+		typeSigningState:
+		return true
+	}
+	return false
 }
 
 // parse returns the record in text.
@@ -158,32 +219,56 @@ func (p *zoneParser) applyDirective(words []string) error {
 	return nil
 }
 
-// checkQuoting returns an error unless the text in the data of a TXT or CAA record is quoted, or is a
-// single plain word.
+// checkQuoting returns an error if the text in the data of a TXT or CAA record has a word without
+// quotation marks that may not be a string of its own.
 //
 // DigitalOcean writes such text as it is. In RFC 1035, however, "k=rsa; p=MIG" ends at the semicolon,
-// and the words of "v=spf1 mx" are separate strings, which receivers join without a space.
+// and the words of "v=spf1 mx" are separate strings, which receivers join without a space. cPanel, on
+// the other hand, follows the RFC. It divides a text into strings of 255 bytes, quotes only those with
+// a space, and escapes the semicolons of the others.
 func checkQuoting(e entry, t dnsdata.Type, data []string) error {
-	const numFieldsBeforeCAAValue = 2
+	const numFieldsBeforeCAAValue, maxStringLen = 2, 255
 	switch {
 	case t == dnsdata.TypeCAA && len(data) > numFieldsBeforeCAAValue:
 		data = data[numFieldsBeforeCAAValue:]
 	case t != dnsdata.TypeTXT:
 		return nil
 	}
-	isQuoted := !slices.ContainsFunc(data, func(word string) bool { return word[0] != '"' })
-	isPlainWord := len(data) == 1 && e.comments == "" && !e.isGrouped && !strings.ContainsAny(data[0], `\"`)
-	if !isQuoted && !isPlainWord {
-		return fmt.Errorf("the %s value has text outside quotation marks: put the whole text in one pair of them", t)
+	mayBeAsItIs := data[0][0] != '"' // so a parenthesis or a backslash may be part of the text
+	for i, word := range data {
+		if word[0] == '"' {
+			continue
+		}
+		text := strings.ReplaceAll(word, `\;`, ";")
+		isLast := i == len(data)-1
+		mayBeCut := isLast && e.comments != ""
+		mayLoseSpace := !isLast && len(text) != maxStringLen
+		mayBeAltered := mayBeAsItIs && (e.isGrouped || strings.Contains(text, `\`))
+		if mayBeCut || mayLoseSpace || mayBeAltered || strings.Contains(text, `"`) {
+			return fmt.Errorf("the %s value has text outside quotation marks: put the whole text in one pair of them", t)
+		}
 	}
 	return nil
 }
 
-// addRecord adds rr to its RRset.
-func (p *zoneParser) addRecord(line int, rr dns.RR) error {
+// checkProviderComment returns an error if the comment of a record says that its provider does not
+// simply serve the record's value.
+func checkProviderComment(comment string) error {
+	switch {
+	case strings.Contains(comment, "cf-proxied:true"):
+		return errors.New("this name has the addresses of Cloudflare's proxy: " +
+			"to publish the value on this line instead, delete the comment")
+	case strings.Contains(comment, "AWS routing="): // as cli53 writes it
+		return errors.New("a routing policy of Route 53 decides who gets this record, but authd gives all records " +
+			"to everyone: remove the line, or delete the comment to publish its value")
+	}
+	return nil
+}
+
+// addRecord adds rr, whose name is owner, to its RRset.
+func (p *zoneParser) addRecord(line int, owner dnsdata.Name, rr dns.RR) error {
 	h := rr.Header()
 	value := strings.TrimPrefix(rr.String(), h.String())
-	owner, err := dnsdata.ParseName(h.Name)
 	key := zone.Question{Name: owner, Type: dnsdata.Type(h.Rrtype)}
 	i, isKnown := p.indexes[key]
 	ttl := h.Ttl
@@ -191,13 +276,8 @@ func (p *zoneParser) addRecord(line int, rr dns.RR) error {
 		ttl = cloudflareServedTTL
 	}
 	switch {
-	case err != nil:
-		return err
 	case h.Class != dns.ClassINET:
 		return fmt.Errorf("class %s is not supported, only IN: remove the line", dns.Class(h.Class))
-	case owner == p.apex && (key.Type == dnsdata.TypeSOA || key.Type == dnsdata.TypeNS):
-		p.Skipped = append(p.Skipped, BadLine{line, fmt.Sprintf("skipped %s %s, which authd manages", owner, key.Type)})
-		return nil
 	case !owner.In(p.apex):
 		return fmt.Errorf("%s is outside %s: remove the line, or import it into its own zone", owner, p.apex)
 	case ttl < dnsdata.MinTTL || ttl > dnsdata.MaxTTL:
@@ -206,7 +286,7 @@ func (p *zoneParser) addRecord(line int, rr dns.RR) error {
 		return fmt.Errorf("TTL %d differs from TTL %d on line %d: give records with the same name and type one TTL",
 			ttl, p.RRsets[i].TTL, p.Lines[i][0])
 	}
-	_, err = dnsdata.ParseRRset(owner, key.Type, ttl, []string{value})
+	_, err := dnsdata.ParseRRset(owner, key.Type, ttl, []string{value})
 	if err := cmp.Or(CheckRepeatedApex(h.Name, p.apex.String()), err); err != nil {
 		return err
 	}

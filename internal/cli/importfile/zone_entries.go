@@ -21,7 +21,8 @@ type entry struct {
 	inheritsOwner bool     // it begins with white space
 	isGrouped     bool     // it has parentheses
 	comments      string   // with their semicolons
-	err           error    // the first mistake in its syntax
+	err           error    // the first mistake that leaves in doubt where it ends, or what its owner is
+	wordErr       error    // the first mistake within another word
 }
 
 var (
@@ -66,7 +67,11 @@ func splitEntries(text string) (entries []entry) {
 				}
 				depth = max(0, depth-1)
 			default:
-				e.fail(checkWord(token, isDecimal))
+				if err := checkWord(token, isDecimal); len(e.words) == 0 {
+					e.fail(err)
+				} else {
+					e.wordErr = cmp.Or(e.wordErr, err)
+				}
 				if token[0] == '"' && previous != "" && strings.IndexAny(previous, "\" \t()") != 0 { // as in alpn="h2"
 					e.words[len(e.words)-1] += token
 				} else {

@@ -45,6 +45,26 @@ func TestReadZoneFile(t *testing.T) {
 	}
 }
 
+// A skipped record is not judged, but later records inherit its owner and TTL.
+func TestReadZoneFileSkipsBeforeItJudges(t *testing.T) {
+	const text = `old.test 600 SOA ns.other.test john\046doe.other.test
+ MX 10 mx.@
+@ 5 NS ns.other.test
+www 900 RRSIG what ever
+ A 192.0.2.1
+key. 0 ANY TSIG hmac-sha256. 1 300 32 AAAA 1 NOERROR 0
+ftp A 192.0.2.2`
+	got, err := ReadZone(strings.NewReader(text), importApex)
+	want := []api.RecordChange{
+		{Name: "old.test.", Type: "MX", TTL: 600, Values: []string{"10 mx.old.test."}},
+		{Name: "www.old.test.", Type: "A", TTL: 900, Values: []string{"192.0.2.1"}},
+		{Name: "ftp.old.test.", Type: "A", TTL: 900, Values: []string{"192.0.2.2"}},
+	}
+	if err != nil || !reflect.DeepEqual(got.RRsets, want) || len(got.BadLines) > 0 || len(got.Skipped) != 3 {
+		t.Errorf("ReadZone(%q) = %+v, %v, want %+v and 3 skipped lines", text, got, err, want)
+	}
+}
+
 // Parentheses, and line breaks inside them, separate fields like a space (RFC 1035, section 5.1).
 func TestReadZoneFileSeparators(t *testing.T) {
 	for _, record := range []string{
@@ -109,6 +129,15 @@ var errorByBadZoneFileTail = map[string]string{
 	`b TXT ""v=spf1 mx ~all""`:                "outside quotation marks",
 	"b CAA 0 issue ca.example; account=1":     "outside quotation marks",
 	"b A 192.0.2.2 ; cf_tags=cf-proxied:true": "Cloudflare",
+	`b A 192.0.2.2 ; AWS routing="WEIGHTED"`:  "routing policy",
+	"b AWS ALIAS A c.example. Z1 false":       "alias of Route 53",
+	"@ CNAME c.example. ; cf-proxied:true":    "is the apex of its zone",
+	"sub SOA ns1 hostmaster 1 2 3 4 5":        "SOA record of sub.old.test.",
+	"@ SOA ns1 hostmaster (\nb A 192.0.2.2":   "unclosed parenthesis",
+	"@ NS ns1\rb A 192.0.2.2":                 "carriage return",
+	"\\052 NSEC b A\n A 192.0.2.2":            "may be octal",
+	`b TXT "v=spf1" mx ~all`:                  "outside quotation marks",
+	`b TXT "k=rsa; " p=MIG; t=s`:              "outside quotation marks",
 	`b A \# 5 0102030405`:                     "generic data",
 	"\ufeffb A 192.0.2.2":                     "non-ASCII",
 }
@@ -143,6 +172,14 @@ func FuzzReadZoneFile(f *testing.F) {
 			return
 		}
 		used := make(map[int]bool)
+		for _, skipped := range file.Skipped {
+			used[skipped.Line] = true
+		}
+		for _, bad := range file.BadLines {
+			if used[bad.Line] {
+				t.Fatalf("ReadZone(%q) both skips and refuses line %d", text, bad.Line)
+			}
+		}
 		for i, set := range file.RRsets {
 			if len(set.Values) == 0 || set.TTL == 0 || len(file.Lines[i]) != len(set.Values) {
 				t.Fatalf("ReadZone(%q) has %+v on lines %v, want a TTL, values and a line for each",
