@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"net"
 	"net/http"
 	"runtime/debug"
@@ -17,7 +16,6 @@ import (
 	"golang.org/x/net/netutil"
 	"golang.org/x/sync/errgroup"
 
-	"authd/api"
 	"authd/internal/agent/failover"
 	"authd/internal/agent/keystore"
 	"authd/internal/agent/signer"
@@ -98,6 +96,8 @@ type agent struct {
 	milter   *signer.Server // nil if the milter is disabled
 	logger   *slog.Logger
 	logQueue *cmdenv.LogQueue
+
+	settingsHash string // see [config.hash]
 }
 
 func newAgent(c *config, logger *slog.Logger) (*agent, error) {
@@ -105,7 +105,7 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &agent{logger: logger}
+	a := &agent{logger: logger, settingsHash: c.hash(client)}
 	if a.nodes, err = failover.New(client, failover.Options{ListsKeys: c.Prefetch, Logger: logger}); err != nil {
 		return nil, err
 	}
@@ -127,8 +127,7 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	a.handler = &vaultHandler{store: a.store, mailServerTokenHash: token, settingsHash: c.hash(client)}
-	a.handler.listUnsigned = func() []api.UnsignedMail { return nil }
+	a.handler = &vaultHandler{store: a.store, mailServerTokenHash: token}
 	if c.lacksClientToken() {
 		logger.Warn(errNoClientToken.Error())
 	}
@@ -141,8 +140,6 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 		if a.milter, err = signer.New(c.Milter, a.store, a.nodes, logger); err != nil {
 			return nil, err
 		}
-		a.milter.WriteReport = a.handler.serveReport
-		a.handler.listUnsigned = a.milter.ListUnsigned
 		a.nodes.ReportUnsigned(a.milter.ListUnsigned)
 	}
 	return a, nil
@@ -151,27 +148,25 @@ func newAgent(c *config, logger *slog.Logger) (*agent, error) {
 // serve runs the HTTP and milter servers until ctx is done or one of them fails.
 func (a *agent) serve(ctx context.Context, c *config) error {
 	g, ctx := errgroup.WithContext(ctx)
-	serveHTTP := func(message string, handler http.Handler, addresses []string, maxConns int) {
-		server := &http.Server{
-			Handler:           handler,
-			ReadHeaderTimeout: readHeaderTimeout,
-			IdleTimeout:       httpIdleTimeout,
-			MaxHeaderBytes:    maxHTTPHeaderBytes,
-			ErrorLog:          slog.NewLogLogger(a.logger.Handler(), slog.LevelWarn),
-		}
-		g.Go(func() error {
-			return listenAndServe(ctx, server, addresses, func(l net.Listener) net.Listener {
-				a.logger.Info(message, "address", l.Addr().String())
-				return netutil.LimitListener(l, maxConns)
-			})
+	g.Go(func() error {
+		return listenAndServe(ctx, a.newHTTPServer(a.handler), c.Listen, func(l net.Listener) net.Listener {
+			a.serveReports(ctx, keyService, l.Addr())
+			a.logger.Info("serving keys", "address", l.Addr().String())
+			return l
 		})
-	}
-	serveHTTP("serving keys", a.handler, c.Listen, math.MaxInt)
-	serveHTTP("serving metrics", http.HandlerFunc(a.serveMetrics), c.MetricsListen, maxMetricsConns)
+	})
+	g.Go(func() error {
+		server := a.newHTTPServer(http.HandlerFunc(a.serveMetrics))
+		return listenAndServe(ctx, server, c.MetricsListen, func(l net.Listener) net.Listener {
+			a.logger.Info("serving metrics", "address", l.Addr().String())
+			return netutil.LimitListener(l, maxMetricsConns)
+		})
+	})
 	if len(c.Milter.Listen) > 0 {
 		g.Go(func() error { return a.milter.CheckTokenNeedsNoTenant(ctx) })
 		g.Go(func() error {
 			err := listenAndServe(ctx, a.milter, c.Milter.Listen, func(l net.Listener) net.Listener {
+				a.serveReports(ctx, milterService, l.Addr())
 				a.logger.Info("signing mail", "address", l.Addr().String())
 				return l
 			})
@@ -182,6 +177,16 @@ func (a *agent) serve(ctx context.Context, c *config) error {
 		})
 	}
 	return g.Wait()
+}
+
+func (a *agent) newHTTPServer(handler http.Handler) *http.Server {
+	return &http.Server{
+		Handler:           handler,
+		ReadHeaderTimeout: readHeaderTimeout,
+		IdleTimeout:       httpIdleTimeout,
+		MaxHeaderBytes:    maxHTTPHeaderBytes,
+		ErrorLog:          slog.NewLogLogger(a.logger.Handler(), slog.LevelWarn),
+	}
 }
 
 // listenAndServe runs server on all addresses until ctx is done or one listener fails. It passes

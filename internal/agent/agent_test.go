@@ -26,7 +26,7 @@ type testAgent struct {
 
 func newTestAgent(t *testing.T, c *agenttest.Cluster, opts keystore.Options) *testAgent {
 	t.Helper()
-	a := &testAgent{agent: new(agent), cluster: c, clock: agenttest.NewClock()}
+	a := &testAgent{agent: &agent{logger: slog.New(slog.DiscardHandler), settingsHash: "old"}, cluster: c, clock: agenttest.NewClock()}
 	var err error
 	if a.nodes, err = failover.New(c.ClientConfig(), failover.Options{Timeout: agenttest.Timeout}); err != nil {
 		t.Fatal(err)
@@ -50,15 +50,15 @@ func (a *testAgent) startMilter(t *testing.T) (address string) {
 	a.cluster.NoKeyReasons["other.example"] = api.CodeNoSigningDomain + ": no domain"
 	a.cluster.NoKeyReasons["suspended.example"] = api.SuspendedDetailPrefix + ": the tenant is suspended"
 	var err error
-	if a.milter, err = signer.New(signer.Settings{}, a.store, a.nodes, slog.New(slog.DiscardHandler)); err != nil {
+	if a.milter, err = signer.New(signer.Settings{}, a.store, a.nodes, a.logger); err != nil {
 		t.Fatal(err)
 	}
-	a.milter.WriteReport, a.handler.listUnsigned, a.handler.settingsHash = a.handler.serveReport, a.milter.ListUnsigned, "old"
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
+	a.serveReports(t.Context(), milterService, l.Addr())
 	go a.milter.Serve(l)
 	return l.Addr().String()
 }

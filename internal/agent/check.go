@@ -106,7 +106,7 @@ func (p Problem) Hint() string {
 		return "run: systemctl restart authd-dns-agent. If that does not help, read: journalctl -u authd-dns-agent"
 	case errors.Is(p.Err, errNotAgent):
 		return "to see which program it is, run: ss -lntp. If it is not authd, give the agent a free " +
-			"port in [milter] and in Postfix. Then run: systemctl restart authd-dns-agent"
+			"port in agent.toml and in the mail server. In either case, then run: systemctl restart authd-dns-agent"
 	case api.HasStatus(p.Err, http.StatusUnauthorized):
 		return "check that token_file contains a valid token with the signer role"
 	case api.HasStatus(p.Err, http.StatusForbidden):

@@ -120,9 +120,13 @@ func (c *config) validate() error {
 
 // hash identifies the settings of c and the credentials for the nodes, so that [Check] can tell whether
 // the running agent has them. Every local user may learn it, so it omits the mail server's secret, which
-// may be weak.
+// may be weak. The time at which that file last changed stands in for it.
 func (c *config) hash(client api.ClientConfig) string {
-	return fmt.Sprintf("%x", sha256.Sum256(slices.Concat(c.settings, []byte(client.Token), client.RootCAsPEM)))
+	text := slices.Concat(c.settings, []byte(client.Token), client.RootCAsPEM)
+	if info, err := os.Stat(c.MailServerTokenFile); err == nil {
+		text = fmt.Append(text, info.ModTime().UnixNano())
+	}
+	return fmt.Sprintf("%x", sha256.Sum256(text))
 }
 
 func isTCP(address string) bool { return !strings.HasPrefix(address, "unix:") }
@@ -190,11 +194,14 @@ func (c *config) mailServerTokenHash() ([]byte, error) {
 }
 
 // listen listens on a TCP address, or on a Unix socket if address begins with "unix:". Only the
-// agent's user and group can use the socket.
+// agent's user and group can use the socket, unless its name is abstract.
 func listen(address string) (net.Listener, error) {
 	path, ok := strings.CutPrefix(address, "unix:")
 	if !ok {
 		return net.Listen("tcp", address)
+	}
+	if strings.HasPrefix(path, "@") {
+		return net.Listen("unix", path)
 	}
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() == os.ModeSocket {
 		if err := os.Remove(path); err != nil {

@@ -2,29 +2,30 @@ package agent
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"net"
-	"net/http"
-	"slices"
+	"net/netip"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
 
-	"github.com/d--j/go-milter"
-
 	"authd/api"
-	"authd/internal/agent/signer"
 )
 
-// A report is what a running agent tells [Check] about itself. Each address for keys or for the milter
-// answers a request with signer.ReportMethod.
+// [Check] must find out whether the agent listens at an address of the configuration. A test message
+// would prove nothing, because OpenDKIM may have that port, and the same imported key. So once the agent
+// has an address, it also opens a Unix socket that is named after it. It writes a [report] to each
+// connection there, and reads nothing.
+
+// A report is what a running agent tells [Check] about itself. Every local user may read it.
 type report struct {
 	SettingsHash string             `json:"settings_hash"` // see [config.hash]
-	AcceptsToken bool               `json:"accepts_token"` // the request's token is the mail server's
 	Unsigned     []api.UnsignedMail `json:"unsigned"`
 }
 
@@ -32,6 +33,9 @@ const (
 	// startTimeout is how long [Check] waits for the agent, which has often just been restarted.
 	startTimeout      = 5 * time.Second
 	startPollInterval = 100 * time.Millisecond
+	// reportTimeout limits the exchange of a report.
+	reportTimeout  = 5 * time.Second
+	maxReportBytes = 64 << 10
 )
 
 var (
@@ -39,59 +43,91 @@ var (
 	errNotAgent   = errors.New("the program at this address does not answer as the agent")
 )
 
-// writeReport writes the report that r asks for.
-func (h *vaultHandler) writeReport(w io.Writer, r *http.Request) error {
-	return json.NewEncoder(w).Encode(report{
-		SettingsHash: h.settingsHash,
-		AcceptsToken: h.isAuthorized(r),
-		Unsigned:     h.listUnsigned(),
-	})
-}
+// A service is what the agent offers to the mail server at an address.
+type service string
 
-// serveReport answers an HTTP request that has arrived at the milter's address.
-func (h *vaultHandler) serveReport(w io.Writer, r *http.Request) error {
-	if err := checkLocalOrigin(r); err != nil {
-		return err
+const (
+	keyService    service = "keys"
+	milterService service = "milter"
+)
+
+// reportSocket returns the name of the socket for reports of the agent that offers s at address.
+//
+// On Linux, the name is abstract (see unix(7)). It needs no writable directory, ends with the process,
+// and belongs to the network namespace, as a loopback address does.
+func (s service) reportSocket(address string) string {
+	if a, err := netip.ParseAddrPort(address); err == nil { // one address has several spellings
+		address = netip.AddrPortFrom(a.Addr().Unmap(), a.Port()).String()
 	}
-	io.WriteString(w, "HTTP/1.0 200 OK\r\n\r\n") // the next write reports any error
-	return h.writeReport(w, r)
+	sum := sha256.Sum256([]byte(address)) // a socket's path would make the name too long
+	name := fmt.Sprintf("authd-agent-%s-%x", s, sum[:12])
+	if runtime.GOOS == "linux" {
+		return "@" + name
+	}
+	return "/tmp/" + name
 }
 
-// askAgent returns the report of the agent at an address of the configuration. It is empty if the
-// program there gives none.
-func askAgent(address, token string) (r report, err error) {
-	network, address := splitNetwork(address)
-	dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial(network, address) }
-	client := http.Client{Timeout: startTimeout, Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
-	req, _ := http.NewRequest(signer.ReportMethod, "http://localhost/", nil) // the URL is valid
-	req.Header.Set("X-Vault-Token", token)
-	resp, err := client.Do(req)
+// serveReports answers [Check] for the listener of s, until ctx is done. A failure is only logged,
+// because mail does not need reports.
+func (a *agent) serveReports(ctx context.Context, s service, listener net.Addr) {
+	address := listener.String()
+	if listener.Network() == "unix" {
+		address = "unix:" + address
+	}
+	l, err := listen("unix:" + s.reportSocket(address))
+	if err != nil {
+		a.logger.Warn("authd agent check will not find this agent", "address", address, "error", err)
+		return
+	}
+	context.AfterFunc(ctx, func() { l.Close() })
+	go func() {
+		for ctx.Err() == nil {
+			c, err := l.Accept()
+			if err != nil { // the process may have run out of file descriptors
+				time.Sleep(startPollInterval)
+				continue
+			}
+			// If these fail, the check reports that it got no answer.
+			_ = c.SetDeadline(time.Now().Add(reportTimeout))
+			_ = json.NewEncoder(c).Encode(a.report())
+			c.Close()
+		}
+	}()
+}
+
+func (a *agent) report() report {
+	r := report{SettingsHash: a.settingsHash}
+	if a.milter != nil {
+		r.Unsigned = a.milter.ListUnsigned()
+	}
+	return r
+}
+
+// askAgent returns the report of the agent that offers s at an address of the configuration.
+func askAgent(s service, address string) (r report, err error) {
+	network, rest := splitNetwork(address)
+	probe, err := net.DialTimeout(network, rest, reportTimeout)
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist):
 		return r, errNotRunning
 	case errors.Is(err, fs.ErrPermission):
-		return r, errors.Unwrap(err)
-	case err == nil:
-		defer resp.Body.Close()
-		_ = json.NewDecoder(resp.Body).Decode(&r)
+		return r, errors.New("permission denied: only the agent's user and group can use its socket")
+	case err != nil:
+		return r, err
+	}
+	probe.Close()
+	c, err := net.DialTimeout("unix", s.reportSocket(address), reportTimeout)
+	if err != nil {
+		return r, errNotAgent
+	}
+	defer c.Close()
+	if err := c.SetDeadline(time.Now().Add(reportTimeout)); err != nil {
+		return r, err
+	}
+	if err := json.NewDecoder(io.LimitReader(c, maxReportBytes)).Decode(&r); err != nil {
+		return r, fmt.Errorf("%w: %w", errNotAgent, err)
 	}
 	return r, nil
-}
-
-// checkMilterIsAgent returns an error unless the milter at address asks to skip exactly the agent's
-// protocol steps. A signature would prove nothing, because OpenDKIM may have the same imported key.
-func checkMilterIsAgent(address string) error {
-	s, err := milter.NewClient(splitNetwork(address)).Session(nil)
-	if err != nil {
-		return fmt.Errorf("%w: %w", errNotAgent, err)
-	}
-	defer s.Close()
-	for step := milter.OptProtocol(1); step != 0; step <<= 1 {
-		if s.ProtocolOption(step) != (signer.SkippedSteps&step != 0) {
-			return errNotAgent
-		}
-	}
-	return nil
 }
 
 // splitNetwork returns the arguments for [net.Dial] that reach an address of the configuration.
@@ -105,36 +141,37 @@ func splitNetwork(address string) (network, rest string) {
 // checkRunning returns a problem for each address of c that no agent serves. If there is none, it
 // compares the agent with c, whose hash is settingsHash, and warns of mail that it could not sign.
 func (c *config) checkRunning(ctx context.Context, settingsHash string) (problems []Problem, warnings []string) {
-	token := "none"
-	if c.MailServerTokenFile != "" {
-		token, _ = readSecret(c.MailServerTokenFile) // Check has just read it
-	}
-	var r report
-	for deadline := time.Now().Add(startTimeout); ; time.Sleep(startPollInterval) {
-		problems = nil
-		for _, address := range slices.Concat(c.Listen, c.Milter.Listen) {
-			var err error
-			r, err = askAgent(address, token)
-			if err == nil && r.SettingsHash == "" && slices.Contains(c.Milter.Listen, address) {
-				err = checkMilterIsAgent(address) // it may not have been restarted since an upgrade
-			}
-			if err != nil {
-				problems = append(problems, Problem{Subject: "listen " + address, Err: err})
-			}
-		}
-		if len(problems) == 0 {
-			break
-		}
+	deadline := time.Now().Add(startTimeout)
+	r, problems := c.askAtEachAddress()
+	for len(problems) > 0 {
 		if ctx.Err() != nil || time.Now().After(deadline) {
 			return problems, nil
 		}
+		time.Sleep(startPollInterval)
+		r, problems = c.askAtEachAddress()
 	}
-	if !r.AcceptsToken || r.SettingsHash != settingsHash {
-		warnings = append(warnings, "the running agent has older settings than its files, or an older release. "+
+	if r.SettingsHash != settingsHash {
+		warnings = append(warnings, "the running agent has older settings than its files. "+
 			"Run: systemctl restart authd-dns-agent")
 	}
 	for _, u := range r.Unsigned {
 		warnings = append(warnings, fmt.Sprintf("the agent %s. See %s in docs/how-to/runbook.md", u, u.Cause.IssueKind()))
 	}
 	return nil, warnings
+}
+
+// askAtEachAddress returns the report for the last address of c, and a problem for each address that
+// has none.
+func (c *config) askAtEachAddress() (r report, problems []Problem) {
+	ask := func(s service, addresses []string) {
+		for _, address := range addresses {
+			var err error
+			if r, err = askAgent(s, address); err != nil {
+				problems = append(problems, Problem{Subject: "listen " + address, Err: err})
+			}
+		}
+	}
+	ask(keyService, c.Listen)
+	ask(milterService, c.Milter.Listen)
+	return r, problems
 }

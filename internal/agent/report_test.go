@@ -3,14 +3,12 @@ package agent
 import (
 	"context"
 	"errors"
-	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"regexp"
 	"strings"
 	"testing"
-
-	"github.com/d--j/go-milter"
 
 	"authd/internal/agent/agenttest"
 	"authd/internal/agent/keystore"
@@ -18,42 +16,50 @@ import (
 )
 
 func TestCheckRecognizesAgent(t *testing.T) {
-	startOtherMilter := func(skipped milter.OptProtocol) (address string) {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+	a := newTestAgent(t, agenttest.NewCluster(), keystore.Options{})
+	milter := a.startMilter(t)
+	webServer := httptest.NewServer(http.NotFoundHandler())
+	defer webServer.Close()
+	other := webServer.Listener.Addr().String()
+	dir, err := os.MkdirTemp("", "agent") // socket paths must be short
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	socket, deleted := "unix:"+dir+"/keys.sock", "unix:"+dir+"/deleted.sock"
+	for _, address := range []string{socket, deleted} {
+		l, err := listen(address)
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := milter.NewServer(milter.WithProtocol(skipped),
-			milter.WithMilter(func() milter.Milter { return milter.NoOpMilter{} }))
-		go s.Serve(l)
-		t.Cleanup(func() { s.Close() })
-		return l.Addr().String()
+		defer l.Close()
+		a.serveReports(t.Context(), keyService, l.Addr())
 	}
-	webServer := httptest.NewUnstartedServer(nil)
-	webServer.Config.ConnState = func(c net.Conn, _ http.ConnState) { c.Close() }
-	webServer.Start()
-	defer webServer.Close()
+	if err := os.Remove(dir + "/deleted.sock"); err != nil {
+		t.Fatal(err)
+	}
 
-	// After an upgrade, the new program checks an agent that still runs the old one.
-	const skippedByV018 = 0xc138a
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // do not wait for an agent that is starting
 	for _, tt := range []struct {
-		name, address string
-		want          error
+		name         string
+		keys, milter string // addresses, separated by spaces
+		want         error
 	}{
-		{"the agent", newTestAgent(t, agenttest.NewCluster(), keystore.Options{}).startMilter(t), nil},
-		{"an agent of v0.18.0", startOtherMilter(skippedByV018), nil},
-		{"a milter that skips fewer steps", startOtherMilter(skippedByV018 &^ milter.OptNoHelo), errNotAgent},
-		{"a milter that skips more steps", startOtherMilter(skippedByV018 | milter.OptNoBody), errNotAgent},
-		{"a server that hangs up", webServer.Listener.Addr().String(), errNotAgent},
+		{"the agent", socket, milter, nil},
+		{"another spelling", "", strings.Replace(milter, "127.0.0.1", "[::ffff:127.0.0.1]", 1), nil},
+		{"another program at the milter's address", socket, other, errNotAgent},
+		{"another program at one of two addresses", "", other + " " + milter, errNotAgent},
+		{"another program at the address for keys", other, milter, errNotAgent},
+		{"the agent's other service", "", socket, errNotAgent},
+		{"a deleted socket", deleted, milter, errNotRunning},
 	} {
-		c := config{Milter: signer.Settings{Listen: []string{tt.address}}}
+		c := config{Listen: strings.Fields(tt.keys), Milter: signer.Settings{Listen: strings.Fields(tt.milter)}}
 		var got error
 		problems, _ := c.checkRunning(ctx, "")
 		for _, p := range problems {
 			got = p.Err
-			if !strings.Contains(p.Subject, tt.address) || p.Hint() == "" {
+			if !strings.Contains(tt.keys+tt.milter, strings.TrimPrefix(p.Subject, "listen ")) || p.Hint() == "" {
 				t.Errorf("%s: the problem has the subject %q and the hint %q, want the address and a remedy",
 					tt.name, p.Subject, p.Hint())
 			}

@@ -16,7 +16,6 @@ import (
 	"authd/api"
 	"authd/internal/agent/failover"
 	"authd/internal/agent/keystore"
-	"authd/internal/agent/signer"
 	"authd/internal/mail/vault"
 )
 
@@ -27,8 +26,6 @@ type vaultHandler struct {
 	// mailServerTokenHash is the SHA-256 hash of the token that clients must send, or nil if none
 	// is configured. Keys are then served only on Unix sockets, with any token.
 	mailServerTokenHash []byte
-	settingsHash        string // see [config.hash]
-	listUnsigned        func() []api.UnsignedMail
 
 	numUnavailableReplies atomic.Uint64 // replies without keys because no node answered or accepted the token
 }
@@ -70,9 +67,6 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	switch {
-	case r.Method == signer.ReportMethod:
-		h.writeReport(w, r)
-		return
 	case h.mailServerTokenHash == nil && !isFromUnixSocket(r):
 		// Status 404 would tell the mail server that the domain needs no signature.
 		vault.WriteErrors(w, http.StatusForbidden, "permission denied: "+errNoClientToken.Error())

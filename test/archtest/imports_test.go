@@ -100,7 +100,7 @@ var restrictedImports = []struct {
 	{"github.com/cespare/xxhash/...", packageSet{"state/..."}},
 	{"github.com/chromedp/...", nil},
 	{"github.com/coreos/go-oidc/...", packageSet{"internal/node/sso"}},
-	{"github.com/d--j/go-milter/...", packageSet{"internal/agent", "internal/agent/signer"}},
+	{"github.com/d--j/go-milter/...", packageSet{"internal/agent/signer"}},
 	{"github.com/danielgtaylor/huma/...", packageSet{"internal/apiserver/..."}},
 	{"github.com/emersion/go-smtp/...", packageSet{"internal/mail/dmarc/inbox"}},
 	{"github.com/fxamacker/cbor/...", packageSet{"cluster/...", "state/...", "internal/leader"}},

@@ -3,14 +3,12 @@ package signer
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
-	"net/http"
 	"strings"
 	"time"
 )
@@ -22,7 +20,6 @@ type validatingMilterListener struct {
 	net.Listener
 	midMessageTimeout, idleTimeout time.Duration
 	logger                         *slog.Logger
-	writeReport                    func(io.Writer, *http.Request) error
 }
 
 const (
@@ -103,9 +100,6 @@ func (c *validatingMilterConn) awaitPacket() error {
 	if err != nil {
 		return err
 	}
-	if string(head) == ReportMethod[:lengthPrefixBytes] {
-		return cmp.Or(c.serveReport(), io.EOF)
-	}
 	size := binary.BigEndian.Uint32(head)
 	if size < 1 || size > maxMilterPacketBytes {
 		return fmt.Errorf("invalid milter packet size %d", size)
@@ -154,16 +148,4 @@ func (c *validatingMilterConn) flushReplies() error {
 	_, err := c.Conn.Write(c.pendingReplies)
 	c.pendingReplies = c.pendingReplies[:0]
 	return err
-}
-
-// ReportMethod is an HTTP method. No milter packet begins with it.
-const ReportMethod = "REPORT"
-
-// serveReport answers an HTTP request that has arrived at the milter's address.
-func (c *validatingMilterConn) serveReport() error {
-	r, err := http.ReadRequest(c.in)
-	if err != nil {
-		return err
-	}
-	return c.listener.writeReport(c.Conn, r)
 }

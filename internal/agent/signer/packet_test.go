@@ -59,7 +59,7 @@ func TestMilterWaitsLongUnlessMailServerHasTheMessage(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			l := pipeListener{conns: make(chan net.Conn)}
 			defer close(l.conns)
-			server := milter.NewServer(milter.WithProtocol(SkippedSteps),
+			server := milter.NewServer(milter.WithProtocol(skippedMilterSteps),
 				milter.WithMilter(func() milter.Milter { return milter.NoOpMilter{} }))
 			go server.Serve((&Server{logger: slog.New(slog.DiscardHandler)}).wrapListener(l))
 			s, err := milter.NewClient("tcp", "", milter.WithDialer(l)).Session(nil)

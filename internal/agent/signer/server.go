@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
-	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -34,9 +32,6 @@ type Server struct {
 	alignmentApprovals alignmentApprovalCache
 	signatureLifetime  time.Duration // zero if signatures do not expire
 	signForwardedMail  bool          // sign even mail whose Received fields show an outside origin
-
-	// WriteReport answers an HTTP request with [ReportMethod] that arrives at the milter's address.
-	WriteReport func(io.Writer, *http.Request) error
 
 	// These count messages.
 	numSigned              atomic.Uint64
@@ -101,15 +96,14 @@ func (srv *Server) ListUnsigned() []api.UnsignedMail { return srv.unsigned.listR
 // per SMTP client, and by default has at most 100 clients.
 const maxMilterConns = 1000
 
-// SkippedSteps are the milter events and replies that the agent does not need. [Check]
-// recognizes a running agent by them, so a change makes it reject one of an earlier release.
-const SkippedSteps = milter.OptNoHelo | milter.OptNoRcptTo | milter.OptNoData | milter.OptNoUnknown |
+// skippedMilterSteps are the milter events and replies that the agent does not need.
+const skippedMilterSteps = milter.OptNoHelo | milter.OptNoRcptTo | milter.OptNoData | milter.OptNoUnknown |
 	milter.OptNoConnReply | milter.OptNoHeaderReply | milter.OptNoEOHReply | milter.OptNoBodyReply
 
 func (srv *Server) newMilterServer() *milter.Server {
 	return milter.NewServer(
 		milter.WithAction(milter.OptAddHeader|milter.OptChangeHeader),
-		milter.WithProtocol(SkippedSteps),
+		milter.WithProtocol(skippedMilterSteps),
 		// These replace the mail server's lists, which might hide a login.
 		milter.WithMacroRequest(milter.StageConnect, []milter.MacroName{milter.MacroDaemonAddr, milter.MacroIfAddr}),
 		milter.WithMacroRequest(milter.StageMail, []milter.MacroName{milter.MacroAuthAuthen}),
@@ -140,7 +134,6 @@ func (srv *Server) wrapListener(l net.Listener) net.Listener {
 		midMessageTimeout: milterMidMessageTimeout,
 		idleTimeout:       milterIdleTimeout,
 		logger:            srv.logger,
-		writeReport:       srv.WriteReport,
 	}
 }
 
