@@ -27,6 +27,7 @@ import (
 type report struct {
 	SettingsHash string             `json:"settings_hash"` // see [config.hash]
 	Unsigned     []api.UnsignedMail `json:"unsigned"`
+	DiskError    string             `json:"disk_error,omitempty"` // see [keystore.Store.DiskError]
 }
 
 const (
@@ -97,6 +98,9 @@ func (a *agent) serveReports(ctx context.Context, s service, listener net.Addr) 
 
 func (a *agent) report() report {
 	r := report{SettingsHash: a.settingsHash}
+	if err := a.store.DiskError(); err != nil {
+		r.DiskError = err.Error()
+	}
 	if a.milter != nil {
 		r.Unsigned = a.milter.ListUnsigned()
 	}
@@ -153,6 +157,10 @@ func (c *config) checkRunning(ctx context.Context, settingsHash string) (problem
 	if r.SettingsHash != settingsHash {
 		warnings = append(warnings, "the running agent has older settings than its files. "+
 			"Run: systemctl restart authd-dns-agent")
+	}
+	if r.DiskError != "" {
+		warnings = append(warnings, "the agent cannot write its cache, so it needs a node after a restart: "+
+			r.DiskError+". Correct that, and run: systemctl restart authd-dns-agent")
 	}
 	for _, u := range r.Unsigned {
 		warnings = append(warnings, fmt.Sprintf("the agent %s. See %s in docs/how-to/runbook.md", u, u.Cause.IssueKind()))

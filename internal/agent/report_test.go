@@ -82,3 +82,13 @@ func TestCheckWarnsOfOlderSettingsAndUnsignedMail(t *testing.T) {
 		t.Errorf("checkRunning() = %v, %q, want a match for %q", problems, warnings, want)
 	}
 }
+
+func TestCheckWarnsOfUnusableCache(t *testing.T) {
+	dir := t.TempDir()
+	a := newTestAgent(t, agenttest.NewCluster(), keystore.Options{Dir: dir + "/cache", KeyFile: dir})
+	c := config{Milter: signer.Settings{Listen: []string{a.startMilter(t)}}}
+	problems, warnings := c.checkRunning(t.Context(), a.settingsHash)
+	if problems != nil || len(warnings) != 1 || !strings.Contains(warnings[0], "cache_key_file") {
+		t.Errorf("checkRunning() = %v, %q, want one warning about cache_key_file", problems, warnings)
+	}
+}

@@ -147,7 +147,7 @@ func errorHint(err error) string {
 		return "The change may have been applied. Check before you repeat the command."
 	case api.HasCode(err, api.CodeNoLeader):
 		return "To see the state of the nodes, run: authd status"
-	case errors.Is(err, syscall.EACCES):
+	case errors.Is(err, syscall.EACCES) && isSocket:
 		return "Only root and the user that runs the node can use the local socket."
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, syscall.ENOENT) && isSocket:
 		if isSocket && "unix:"+fmt.Sprint(opErr.Addr) == node.LocalAPISocket && node.IsInstalled() {

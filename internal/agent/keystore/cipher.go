@@ -24,6 +24,7 @@ const (
 	nonceSize     = 12 // at the start of each sealed value
 	labelHashSize = 4
 	queryHashSize = 16
+	maxValueSize  = 64 << 10 // exceeds the size of any key set
 )
 
 // A cacheCipher makes the cache useless without its key. Names are keyed hashes. Each value is
@@ -58,21 +59,30 @@ func (c *cacheCipher) prefixOf(name string) []byte {
 	return key[:len(key)-queryHashSize]
 }
 
-func (c *cacheCipher) seal(name []byte, v any) []byte {
+// seal returns v as encrypted JSON, which can be read only under name.
+func (c *cacheCipher) seal(name []byte, v any) ([]byte, error) {
 	text, err := json.Marshal(v)
-	must(err)
-	return c.aead.Seal(nil, nil, text, name)
+	if err != nil {
+		return nil, err
+	}
+	return c.aead.Seal(nil, nil, text, name), nil
 }
 
+// unseal decodes a result of [cacheCipher.seal] into v. Its errors match [errDamaged].
 func (c *cacheCipher) unseal(name, value []byte, v any) error {
-	if len(value) > maxValueSize {
-		return errDamaged
-	}
-	text, err := c.aead.Open(nil, nil, value, name)
+	text, err := c.open(nil, name, value)
 	if err != nil {
-		return err
+		return damaged(err)
 	}
-	return json.Unmarshal(text, v)
+	return damaged(json.Unmarshal(text, v))
+}
+
+// open appends the decrypted value to dst.
+func (c *cacheCipher) open(dst, name, value []byte) ([]byte, error) {
+	if len(name)+len(value) > maxValueSize { // a damaged length could otherwise exhaust the memory
+		return nil, errors.New("a value is too large")
+	}
+	return c.aead.Open(dst, nil, value, name)
 }
 
 // loadOrStoreKey reads the hexadecimal key in path. If the file does not exist, it stores key there.

@@ -10,6 +10,14 @@
 //   - [Store.Get] decides whether a stored [KeySet] is good enough, or a node must be asked.
 //   - [Store.applyChanges] stores a page of the feed, and [Store.runFetch] stores the reply to a request
 //     for a name that the feed omits.
-//   - [replica] manages the files. Each is a [generation], which holds one full list of the feed with the
-//     changes since, and [cacheCipher] encrypts its names and values.
+//   - [replica] decides when to list the feed again. Each list goes into a new [generation], with the
+//     changes since, and [replicaTx] reads and writes its key sets.
+//   - [directory] opens and deletes the files, [dbFile] keeps bbolt from hanging on a damaged one, and
+//     [cacheCipher] encrypts names and values.
+//
+// # A bad disk
+//
+// While a node answers, no state of the disk stops mail. The store replaces a damaged file, and writes a
+// deleted one again. An error of the operating system is not damage: the store then serves from the file
+// if it can read it, and keeps new keys in memory.
 package keystore

@@ -58,6 +58,7 @@ func wait(ctx context.Context, d time.Duration, done <-chan struct{}) bool {
 
 // readPage reads and stores the next page of the feed, for which it waits up to the given seconds.
 func (s *Store) readPage(ctx context.Context, seconds int) error {
+	s.replica.rewriteDeletedFile()
 	page, err := s.nodes.NextChanges(ctx, s.replica.nextCursor(s.now()), seconds)
 	if errors.Is(err, failover.ErrTokenRevoked) {
 		s.replica.destroy()
@@ -78,50 +79,73 @@ func (s *Store) applyChanges(page api.SigningChanges) (err error) {
 		if isBehind {
 			return errStaleNode
 		}
-		if requested, err = s.replica.beginGeneration(now); err != nil {
+		if requested, err = s.replica.beginGeneration(feedPosition{}, now); err != nil {
 			return err
 		}
 	}
+
 	g := s.replica.current()
 	old := *g.position.Load()
 	next := old
-	next.Cursor, next.Source, next.IsComplete = page.NextCursor, s.replica.source, page.FullListComplete
-	if next.IsComplete && !(old.IsComplete && isBehind) {
+	next.Cursor = page.NextCursor
+	next.Source = s.replica.source
+	next.IsComplete = page.FullListComplete
+	wouldShortenLease := old.IsComplete && isBehind
+	if next.IsComplete && !wouldShortenLease {
 		next.ConfirmedAt = confirmedAt
 	}
-	if page.StartsFullList || len(page.Items) > 0 {
+	hasNews := !old.IsComplete || len(page.Items) > 0
+	if hasNews {
 		next.LogIndex = page.Lease.LogIndex
-	} else if old.IsComplete && next.ConfirmedAt.Truncate(time.Minute).Equal(old.ConfirmedAt.Truncate(time.Minute)) {
-		g.position.Store(&next) // an idle agent writes only once a minute
-		return nil
 	}
-	return g.update(func(tx *replicaTx) {
+	isSameMinute := next.ConfirmedAt.Truncate(time.Minute).Equal(old.ConfirmedAt.Truncate(time.Minute))
+	if !hasNews && isSameMinute { // an idle agent writes only once a minute
+		g.position.Store(&next)
+		return g.checkIntact()
+	}
+
+	return g.update(func(tx *replicaTx) error {
 		for _, q := range requested {
-			tx.markDue(q)
+			if err := tx.markDue(q); err != nil {
+				return err
+			}
 		}
 		for _, item := range page.Items {
-			q := Query{item.Tenant, item.From}
-			if old.IsComplete { // the changes during a full list follow it
-				tx.markRequestedDue(q)
-			}
-			set := newKeySet(q, api.SigningDocument{}, page.Lease, now)
-			if item.Keys != nil {
-				set.Doc, set.Owner = *item.Keys, item.SigningTenant
-			}
-			key := tx.keyOf(q)
-			switch stored, _ := tx.get(key); {
-			case stored != nil && stored.LogIndex > set.LogIndex && !stored.hasSameKeys(set):
-				// A reply has overtaken the feed, which will announce that change too.
-			case set.HasKeys():
-				tx.put(listedBucket, key, set)
-			case !failover.LacksKeys(item):
-				tx.delete(key)
-			case s.nodes.ListsKeys():
-				tx.markDue(q)
+			if err := s.applyItem(tx, item, page.Lease, now); err != nil {
+				return err
 			}
 		}
-		tx.setPosition(next)
+		return tx.setPosition(next)
 	})
+}
+
+// applyItem stores an item from a page with the given lease, which arrived at now.
+func (s *Store) applyItem(tx *replicaTx, item api.FromDomainKeys, lease api.Lease, now time.Time) error {
+	q := Query{item.Tenant, item.From}
+	position := tx.g.position.Load()
+	if position.IsComplete { // the changes during a full list follow it
+		if err := tx.markRequestedDue(q); err != nil {
+			return err
+		}
+	}
+	set := newKeySet(q, api.SigningDocument{}, lease, now)
+	if item.Keys != nil {
+		set.Doc, set.Owner = *item.Keys, item.SigningTenant
+	}
+	stored, _, err := tx.get(q)
+	switch {
+	case err != nil:
+		return err
+	case stored != nil && stored.LogIndex > set.LogIndex && !stored.hasSameKeys(set):
+		return nil // a reply has overtaken the feed, which will announce that change too
+	case set.HasKeys():
+		return tx.put(listedBucket, set)
+	case !failover.LacksKeys(item):
+		return tx.delete(q)
+	case s.nodes.ListsKeys():
+		return tx.markDue(q)
+	}
+	return nil
 }
 
 // fetchDue fetches the key sets that are due, until a request fails. The next call continues after
@@ -139,8 +163,8 @@ func (s *Store) fetchDue(ctx context.Context) {
 			s.replica.dropPrevious()
 			return
 		}
-		s.nextDueKey = append(g.keyOf(due[0]), 0)
-		if f := s.startFetch(due[0]); !wait(ctx, dueFetchTimeout, f.stored) || f.err != nil && !meansNoKeys(f.err) {
+		s.nextDueKey = append(g.cipher.keyOf(due[0]), 0)
+		if f := s.startFetch(due[0]); !wait(ctx, dueFetchTimeout, f.stored) || !isAnswer(f.err) {
 			return
 		}
 	}

@@ -58,12 +58,13 @@ func (s *Store) runFetch(q Query, f *keyFetch) {
 	s.mu.Unlock()
 	close(f.done)
 
-	if err != nil && !meansNoKeys(err) || !old.isChangedBy(set) {
+	if !isAnswer(err) || !old.isChangedBy(set) {
 		return
 	}
 	select {
 	case s.pendingWrites <- struct{}{}:
-		_ = g.update(func(tx *replicaTx) { tx.applyReply(set, old) }) // the feed repairs a failed generation
+		// The feed repairs a failed generation.
+		_ = g.update(func(tx *replicaTx) error { return tx.applyReply(set, old) })
 		<-s.pendingWrites
 	default:
 	}
@@ -73,6 +74,9 @@ func (s *Store) runFetch(q Query, f *keyFetch) {
 func meansNoKeys(err error) bool {
 	return api.HasStatus(err, http.StatusNotFound) || api.HasCode(err, api.CodeSendingTenantRequired)
 }
+
+// isAnswer reports whether a fetch with the error err has found out which keys sign.
+func isAnswer(err error) bool { return err == nil || meansNoKeys(err) }
 
 // isChangedBy reports whether a node's reply is worth a write.
 func (e replicaEntry) isChangedBy(reply *KeySet) bool {
@@ -86,20 +90,21 @@ func (e replicaEntry) isChangedBy(reply *KeySet) bool {
 }
 
 // applyReply stores the reply to a request, for which the replica had the entry old.
-func (tx *replicaTx) applyReply(reply *KeySet, old replicaEntry) {
-	key := tx.keyOf(reply.Query)
-	stored, bucket := tx.get(key)
+func (tx *replicaTx) applyReply(reply *KeySet, old replicaEntry) error {
+	stored, bucket, err := tx.get(reply.Query)
 	switch {
-	case reply.LogIndex < tx.position.Load().LogIndex:
-		// The reply may lack a change that the feed has announced, and will not repeat.
+	case err != nil:
+		return err
+	case reply.LogIndex < tx.g.position.Load().LogIndex:
+		return nil // the reply may lack a change that the feed has announced, and will not repeat
 	case stored != nil && stored.LogIndex > reply.LogIndex:
+		return nil
 	case !reply.HasKeys() && old.set == nil:
-		tx.delete(key)
+		return tx.delete(reply.Query)
 	case bucket == listedBucket && stored.hasSameKeys(reply):
 		set := *reply
 		set.Owner = stored.Owner
-		tx.put(listedBucket, key, &set)
-	default:
-		tx.putRequested(key, reply) // even without keys, to hide those that a lookup would fall back to
+		return tx.put(listedBucket, &set)
 	}
+	return tx.putRequested(reply) // even without keys, to hide those that a lookup would fall back to
 }

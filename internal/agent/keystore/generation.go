@@ -1,43 +1,20 @@
 package keystore
 
 import (
-	"cmp"
 	"errors"
-	"fmt"
+	"io"
+	"io/fs"
 	"log/slog"
+	"math"
 	"os"
-	"runtime/debug"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"go.etcd.io/bbolt"
-	bbolterrors "go.etcd.io/bbolt/errors"
-)
 
-const (
-	// maxParsedSets limits the key sets that are kept in memory, ready to sign.
-	maxParsedSets = 5000
-	// maxRequestedSets is the number of requested sets from which a name below its signing domain
-	// replaces another such name. Only the number of those names is unbounded.
-	maxRequestedSets = 100_000
-	// maxValueSize exceeds the size of any key set.
-	maxValueSize = 64 << 10
-	// lockTimeout is how long an agent waits for its predecessor to exit.
-	lockTimeout = 4 * time.Second
+	"authd/internal/atomicfile"
 )
-
-// These are the buckets of a generation. A [KeySet] is in one of the first three, whose sequence
-// numbers count them.
-const (
-	listedBucket    = "listed"    // the sets of the feed's items
-	requestedBucket = "requested" // the other sets, which a change must find quickly
-	dueBucket       = "due"       // the sets that must be fetched, and whose lease the feed does not renew
-	positionBucket  = "position"  // the [feedPosition], under the same name
-)
-
-var setBuckets = [...]string{listedBucket, requestedBucket, dueBucket}
 
 // A feedPosition says how far a [generation] has followed the change feed. Later releases read it,
 // so the JSON names never change.
@@ -51,94 +28,75 @@ type feedPosition struct {
 	LogIndex    uint64    `json:"LogIndex"` // of the last page that announced anything
 }
 
-// A generation is a bbolt file that holds one full list of the feed, with the changes since. After
-// any failure it is only read, and all its sets are due.
+// A generation is a file that holds one full list of the feed, with the changes since. After any
+// failure it is only read, and all its sets are due. It is safe for concurrent use.
 type generation struct {
-	*cacheCipher
-	db       *bbolt.DB
+	cipher   *cacheCipher
+	file     *dbFile
 	logger   *slog.Logger
 	isOnDisk bool
 	maxSize  int64 // from which it takes no further names, or 0
+	recent   recentSets
+
+	logPanicOnce sync.Once
 
 	position atomic.Pointer[feedPosition] // never ahead of the key sets
 	err      atomic.Pointer[error]        // the first failure
 
-	writeMu    sync.Mutex // lets no write follow a failure
-	verifyOnce sync.Once
-
-	parsedMu sync.Mutex // guards parsed
-	parsed   map[string]parsedSet
+	writeMu sync.Mutex // lets no write follow a failure, and guards intactAt
+	// intactAt is the file's modification time when it was last verified or written.
+	intactAt time.Time
 }
 
-// A parsedSet is current for as long as the stored value has the same nonce.
-type parsedSet struct {
-	nonce string
-	set   *KeySet
-}
-
-// openGeneration opens or creates the file at path. If path is empty, the file is in memory.
-func (r *replica) openGeneration(path string) (*generation, error) {
-	g := &generation{cacheCipher: r.cacheCipher, logger: r.logger, isOnDisk: path != "", parsed: map[string]parsedSet{}}
-	options := &bbolt.Options{Timeout: lockTimeout, NoStatistics: true}
-	if !g.isOnDisk {
-		options.OpenFile = func(string, int, os.FileMode) (*os.File, error) { return createMemoryFile() }
-	}
-	_, missingErr := os.Stat(path)
-	position := new(feedPosition)
-	g.position.Store(position)
-	err := catchDamage(func() (err error) {
-		if g.db, err = bbolt.Open(path, 0o600, options); err != nil {
-			return err
+// initialize prepares a new file.
+func (g *generation) initialize(position feedPosition) error {
+	g.position.Store(&position)
+	_, err := g.file.transact(true, func(tx *bbolt.Tx) (struct{}, error) {
+		for _, name := range append(setBuckets[:], positionBucket) {
+			if _, err := tx.CreateBucket([]byte(name)); err != nil {
+				return struct{}{}, err
+			}
 		}
-		if missingErr != nil {
-			return g.transact(g.db.Update, (*replicaTx).createBuckets)
-		}
-		key := []byte(positionBucket)
-		return g.transact(g.db.View, func(tx *replicaTx) {
-			must(g.unseal(key, tx.bucket(positionBucket).Get(key), position))
-		})
+		return struct{}{}, (&replicaTx{g: g, bolt: tx}).setPosition(position)
 	})
-	if err != nil && g.db != nil {
-		go g.db.Close()
-	}
-	return g, err
+	return err
+}
+
+// load reads the position from an existing file.
+func (g *generation) load() error {
+	position, err := g.file.transact(false, func(tx *bbolt.Tx) (feedPosition, error) {
+		return (&replicaTx{g: g, bolt: tx}).getPosition()
+	})
+	g.position.Store(&position)
+	return err
 }
 
 // close closes g, which may be nil.
 func (g *generation) close() {
-	if g == nil {
-		return
+	if g != nil {
+		g.file.close()
+		g.recent.clear()
 	}
-	if g.failure() == nil {
-		_ = g.db.Close() // every write has been synced
-	} else {
-		go g.db.Close() // after a panic, it may never return
-	}
-	g.parsedMu.Lock()
-	defer g.parsedMu.Unlock()
-	clear(g.parsed)
 }
 
-var errDamaged = errors.New("damaged file")
-
-// catchDamage runs f, and turns a panic into [errDamaged]. bbolt panics or faults on a damaged page.
-func catchDamage(f func() error) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("%w: %v", errDamaged, p)
-		}
-	}()
-	return f()
+// discard is like close, for a generation whose file is about to be deleted.
+func (g *generation) discard() {
+	if g != nil {
+		g.file.discard()
+		g.recent.clear()
+	}
 }
-
-const diskFailureMessage = "writing the cache failed, so the agent keeps keys only in memory: " +
-	"if it restarts while no node is reachable, it will have none"
 
 // fail records and logs the first failure. It ignores nil.
 func (g *generation) fail(err error) {
+	if err == nil || errors.Is(err, errClosed) {
+		return
+	}
+	isFirst := g.err.CompareAndSwap(nil, new(err))
 	switch {
-	case err == nil, errors.Is(err, bbolterrors.ErrDatabaseNotOpen), !g.err.CompareAndSwap(nil, new(err)):
+	case g.file.isAbandoned():
+		g.logPanicOnce.Do(func() { logPanic(g.logger, g.file.panicErr) })
+	case !isFirst:
 	case errors.Is(err, errDamaged):
 		g.logger.Warn("the cache is damaged, so the agent loads all keys again", "error", err)
 	default:
@@ -146,60 +104,135 @@ func (g *generation) fail(err error) {
 	}
 }
 
-// failure returns the first failure, or nil.
-func (g *generation) failure() error { return *cmp.Or(g.err.Load(), new(error)) }
-
-// transact runs f in the transaction that run begins.
-func (g *generation) transact(run func(func(*bbolt.Tx) error) error, f func(*replicaTx)) error {
-	return catchDamage(func() error {
-		return run(func(tx *bbolt.Tx) error {
-			f(&replicaTx{g, tx})
-			return nil
-		})
-	})
+func logPanic(logger *slog.Logger, err *panicError) {
+	logger.Error("an operation on the cache panicked, so the agent loads all keys again. "+
+		"Unless the disk has failed or another program has changed the file, please report this as a bug",
+		"error", err, "stack", string(err.stack))
 }
 
-// view runs f in a read-only transaction, unless g is closed. Damage ends f early.
-func (g *generation) view(f func(*replicaTx)) { g.fail(g.transact(g.db.View, f)) }
+// failure returns the first failure, or nil.
+func (g *generation) failure() error {
+	if err := g.err.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// transact runs f in a transaction. An error fails g.
+func (g *generation) transact[T any](isWritable bool, f func(*replicaTx) (T, error)) (T, error) {
+	value, err := g.file.transact(isWritable, func(bolt *bbolt.Tx) (value T, err error) {
+		tx, err := newReplicaTx(g, bolt)
+		if err != nil {
+			return value, err
+		}
+		return f(tx)
+	})
+	g.fail(err)
+	return value, err
+}
 
 // update runs f in a transaction, and waits for the disk.
-func (g *generation) update(f func(*replicaTx)) error {
+func (g *generation) update(f func(*replicaTx) error) error {
 	g.writeMu.Lock()
 	defer g.writeMu.Unlock()
-	g.verifyOnce.Do(func() { g.view((*replicaTx).verify) })
-	err := g.failure()
-	if err == nil {
-		err = g.transact(g.db.Update, f)
+	if err := g.checkIntactLocked(); err != nil {
+		return err
+	}
+	if _, err := g.transact(true, func(tx *replicaTx) (struct{}, error) { return struct{}{}, f(tx) }); err != nil {
+		return err
+	}
+	if info, err := g.file.os.Stat(); err == nil { // otherwise the next check verifies the file
+		g.intactAt = info.ModTime()
+	}
+	return nil
+}
+
+// checkIntact returns g's failure, if it has any. It first verifies the file, unless only this process
+// has changed that since the last time. Verifying may abandon a file that still has most keys, so call
+// it only while a node answers.
+func (g *generation) checkIntact() error {
+	g.writeMu.Lock()
+	defer g.writeMu.Unlock()
+	return g.checkIntactLocked()
+}
+
+func (g *generation) checkIntactLocked() error {
+	if err := g.failure(); err != nil {
+		return err
+	}
+	info, err := g.file.os.Stat()
+	if errors.Is(err, os.ErrClosed) {
+		return errClosed
+	} else if err != nil {
 		g.fail(err)
+		return err
+	}
+	if info.ModTime().Equal(g.intactAt) {
+		return nil
+	}
+	g.intactAt = info.ModTime()
+	_, err = g.transact(false, func(tx *replicaTx) (struct{}, error) { return struct{}{}, damaged(tx.verify(info.Size())) })
+	return err
+}
+
+// isDeletedFrom reports whether path no longer leads to g's file.
+func (g *generation) isDeletedFrom(path string) bool {
+	own, err := g.file.os.Stat()
+	if err != nil {
+		return false
+	}
+	found, err := os.Stat(path)
+	if err != nil {
+		return errors.Is(err, fs.ErrNotExist)
+	}
+	return !os.SameFile(own, found)
+}
+
+// errMoved is the failure of a generation whose content is now in another one.
+var errMoved = errors.New("the keys are in a new file")
+
+// moveTo copies g's file to path. After that, g takes no more writes, which the copy would lack.
+func (g *generation) moveTo(path string) error {
+	g.writeMu.Lock()
+	defer g.writeMu.Unlock()
+	err := atomicfile.Write(path, func(w *os.File) error {
+		_, err := io.Copy(w, io.NewSectionReader(g.file.os, 0, math.MaxInt64))
+		return err
+	})
+	if err == nil {
+		g.err.CompareAndSwap(nil, new(errMoved))
 	}
 	return err
 }
 
-// lookup returns the entry for q, whose set may have no keys.
-func (g *generation) lookup(q Query) (e replicaEntry) {
+// lookup returns the entry for q, whose set may have no keys. A failure gives an empty entry, for which
+// the store asks a node.
+func (g *generation) lookup(q Query) replicaEntry {
 	position := g.position.Load() // first, so that it confirms no set that a later page replaces
-	g.view(func(tx *replicaTx) {
-		set, bucket := tx.getParsed(g.keyOf(q))
-		if set == nil && q.Tenant != "" {
-			// The best of all tenants' domains for a name is also the best of its own tenant.
-			if set, bucket = tx.getParsed(g.keyOf(Query{FromDomain: q.FromDomain})); set != nil && set.Owner != q.Tenant {
-				return
-			}
-		}
-		if set != nil {
-			e = replicaEntry{set, set.ConfirmedAt, bucket == dueBucket || g.failure() != nil}
-			if bucket != dueBucket {
-				e.confirmedAt = later(e.confirmedAt, position.ConfirmedAt)
-			}
-		}
-	})
+	e, err := g.transact(false, func(tx *replicaTx) (replicaEntry, error) { return tx.lookup(q) })
+	if err != nil || e.set == nil {
+		return replicaEntry{}
+	}
+	if !e.isDue {
+		e.confirmedAt = later(e.confirmedAt, position.ConfirmedAt)
+	}
+	e.isDue = e.isDue || g.failure() != nil
 	return e
 }
 
-// listQueries returns up to limit queries of a bucket, beginning at the key start.
-func (g *generation) listQueries(bucket string, start []byte, limit int) (list []Query) {
-	g.view(func(tx *replicaTx) { list = tx.listQueries(bucket, start, nil, limit) })
+// listQueries returns up to limit queries of a bucket, beginning at the key start. After a failure, it
+// returns those that it could read.
+func (g *generation) listQueries(bucket string, start []byte, limit int) []Query {
+	list, _ := g.transact(false, func(tx *replicaTx) ([]Query, error) {
+		return tx.listQueries(bucket, start, nil, limit)
+	})
 	return list
 }
 
-func later(a, b time.Time) time.Time { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }
+// later returns the later of two times.
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}

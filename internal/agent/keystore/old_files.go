@@ -15,19 +15,19 @@ import (
 const oldPrefetchDir = "ahead"
 
 // lookupOldFile returns the latest entry for q in the old files.
-func (r *replica) lookupOldFile(q Query) (e replicaEntry) {
-	h := hmac.New(sha256.New, r.key)
+func (d *directory) lookupOldFile(q Query) (e replicaEntry) {
+	h := hmac.New(sha256.New, d.cipher.key)
 	h.Write([]byte(q.Tenant + "\n" + q.FromDomain))
-	for _, dir := range []string{r.dir, filepath.Join(r.dir, oldPrefetchDir)} {
+	for _, dir := range []string{d.path, filepath.Join(d.path, oldPrefetchDir)} {
 		var file struct {
 			KeySet
 			RenewedByFeed bool
 		}
-		if !r.readOldFile(dir, hex.EncodeToString(h.Sum(nil))+cacheSuffix, &file) {
+		if !d.readOldFile(dir, hex.EncodeToString(h.Sum(nil))+cacheSuffix, &file) {
 			continue
 		}
 		if file.RenewedByFeed {
-			file.ConfirmedAt = later(file.ConfirmedAt, r.oldFeedConfirmedAt(dir))
+			file.ConfirmedAt = later(file.ConfirmedAt, d.oldFeedConfirmedAt(dir))
 		}
 		if file.ConfirmedAt.After(e.confirmedAt) {
 			e = replicaEntry{set: file.prepare(), confirmedAt: file.ConfirmedAt}
@@ -37,17 +37,17 @@ func (r *replica) lookupOldFile(q Query) (e replicaEntry) {
 }
 
 // oldFeedConfirmedAt returns when the feed last confirmed the old files in dir, or the zero time.
-func (r *replica) oldFeedConfirmedAt(dir string) (at time.Time) {
-	r.readOldFile(dir, "news"+cacheSuffix, &at)
+func (d *directory) oldFeedConfirmedAt(dir string) (at time.Time) {
+	d.readOldFile(dir, "news"+cacheSuffix, &at)
 	return at
 }
 
 // listOldRequests returns the queries that the mail server had requested.
-func (r *replica) listOldRequests() (list []Query) {
-	entries, _ := os.ReadDir(r.dir) // the mail server can request the missing ones again
+func (d *directory) listOldRequests() (list []Query) {
+	entries, _ := os.ReadDir(d.path) // the mail server can request the missing ones again
 	for _, e := range entries {
 		var file struct{ Query Query }
-		if len(e.Name()) == 2*sha256.Size+len(cacheSuffix) && r.readOldFile(r.dir, e.Name(), &file) {
+		if len(e.Name()) == 2*sha256.Size+len(cacheSuffix) && d.readOldFile(d.path, e.Name(), &file) {
 			list = append(list, file.Query)
 		}
 	}
@@ -55,7 +55,7 @@ func (r *replica) listOldRequests() (list []Query) {
 }
 
 // readOldFile decodes a file into v, and reports whether it could.
-func (r *replica) readOldFile(dir, name string, v any) bool {
+func (d *directory) readOldFile(dir, name string, v any) bool {
 	text, err := os.ReadFile(filepath.Join(dir, name))
-	return err == nil && r.unseal([]byte(name), text, v) == nil
+	return err == nil && d.cipher.unseal([]byte(name), text, v) == nil
 }

@@ -3,26 +3,17 @@ package keystore
 import (
 	"bytes"
 	"cmp"
-	"crypto/rand"
 	"errors"
-	"fmt"
 	"log/slog"
 	"math"
-	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	bbolterrors "go.etcd.io/bbolt/errors"
 )
 
 const (
-	cacheSuffix  = ".sealed" // the guides delete the keys by it
-	currentFile  = "keys" + cacheSuffix
-	previousFile = "previous" + cacheSuffix
 	// diskRetryDelay is how long a replica stays in memory after the disk has failed. Each retry
 	// costs a full list.
 	diskRetryDelay = time.Hour
@@ -30,28 +21,38 @@ const (
 	maxFallbackSize = 192 << 20
 )
 
+const diskFailureMessage = "the agent cannot write its cache, so it keeps new keys only in memory: " +
+	"if it restarts while no node is reachable, it will lack them"
+
 // A replica holds the key sets, so that the agent can serve them at once after a restart, and while
 // no node is reachable. It is safe for concurrent use.
 //
-// It has one remedy for an expired cursor, another token or release, a damaged file and a full disk:
+// It has one remedy for an expired cursor, another token or release, a damaged file and a failed disk:
 // it lists the feed again, into a new [generation]. Until that is complete, the previous one supplies
 // the missing sets if no node answers. Its file is then deleted, with any keys in its freed pages.
 type replica struct {
-	*cacheCipher
-	dir             string // "" if the keys stay in memory
+	dir             *directory
 	source          []byte // see [feedPosition]
 	logger          *slog.Logger
 	maxFallbackSize int64 // the constant, except in tests
 
 	generations atomic.Pointer[generations]
+	diskFailure atomic.Pointer[diskFailure] // nil while the replica uses the disk
 
-	mu          sync.Mutex // serializes changes to generations, and guards retryDiskAt
-	retryDiskAt time.Time  // zero unless the disk has failed
+	mu sync.Mutex // serializes changes to the two fields above
 }
 
 type generations struct {
 	current, previous *generation // previous may be nil
-	mayHaveOldFiles   bool        // see [replica.lookupOldFile]
+	mayHaveOldFiles   bool        // see [directory.lookupOldFile]
+}
+
+// A diskFailure is the reason why new generations are in memory.
+type diskFailure struct {
+	err     error
+	retryAt time.Time
+	// keepsFiles is set if the failure came from opening the files, which must then stay as they are.
+	keepsFiles bool
 }
 
 // A replicaEntry is what the replica knows about a query.
@@ -61,65 +62,65 @@ type replicaEntry struct {
 	isDue       bool      // it may have changed since
 }
 
-// openReplica opens the replica in dir, or one in memory if dir is empty. It creates the encryption
-// key if that does not exist. If source has changed, the feed is listed again.
-func openReplica(dir, keyFile, source string, logger *slog.Logger) (r *replica, err error) {
-	r = &replica{dir: dir, logger: logger, maxFallbackSize: maxFallbackSize}
-	key, gs := make([]byte, cacheKeySize), &generations{mayHaveOldFiles: dir != ""}
-	rand.Read(key) // never fails
-	if dir != "" {
-		if key, err = loadOrStoreKey(keyFile, key); err != nil {
-			return nil, fmt.Errorf("opening cache_key_file: %w", err)
+// hasKeys reports whether e has a set with keys.
+func (e replicaEntry) hasKeys() bool { return e.set != nil && e.set.HasKeys() }
+
+// openReplica opens the replica that opts describes. Mail needs no disk while a node answers, so it
+// keeps the keys in memory if the disk fails. It returns an error if another agent uses the files.
+func openReplica(opts Options) (*replica, error) {
+	dir := newDirectory(opts)
+	r := &replica{
+		dir:             dir,
+		source:          dir.cipher.keyOf(Query{Tenant: opts.Source}),
+		logger:          opts.Logger,
+		maxFallbackSize: maxFallbackSize,
+	}
+	current, currentErr := dir.load(currentFile)
+	if errors.Is(currentErr, errInUse) {
+		return nil, currentErr
+	}
+	previous, previousErr := dir.load(previousFile)
+	if errors.Is(previousErr, errInUse) {
+		current.close()
+		return nil, previousErr
+	}
+	if err := cmp.Or(currentErr, previousErr); err != nil {
+		r.logger.Error(diskFailureMessage, "error", err)
+		r.diskFailure.Store(&diskFailure{err: err, retryAt: opts.Now().Add(diskRetryDelay), keepsFiles: true})
+	}
+	if current == nil {
+		var err error
+		if current, err = r.createGeneration(feedPosition{}, opts.Now()); err != nil {
+			previous.close()
+			return nil, err
 		}
-		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return nil, fmt.Errorf("opening cache_dir: %w", err)
-		}
 	}
-	r.cacheCipher = newCacheCipher(key)
-	r.source = r.keyOf(Query{Tenant: source})
-	if gs.current, err = r.openFile(currentFile); err == nil {
-		gs.previous, err = r.openFile(previousFile)
-	}
-	if err == nil && gs.current == nil {
-		gs.current, err = r.createGeneration(time.Now())
-	}
-	r.generations.Store(gs)
-	return r, err
+	r.generations.Store(&generations{current: current, previous: previous, mayHaveOldFiles: opts.Dir != ""})
+	return r, nil
 }
 
-// openFile returns the generation in the named file, or nil if there is none that can be read.
-func (r *replica) openFile(name string) (*generation, error) {
-	path := filepath.Join(r.dir, name)
-	if _, err := os.Stat(path); r.dir == "" || err != nil {
-		return nil, nil
+// mayTryDisk reports whether the next generation should be on disk.
+func (r *replica) mayTryDisk(now time.Time) bool {
+	failure := r.diskFailure.Load()
+	if failure == nil {
+		return r.dir.path != ""
 	}
-	g, err := r.openGeneration(path)
-	if errors.Is(err, bbolterrors.ErrTimeout) {
-		return nil, fmt.Errorf("opening cache_dir: another agent uses %s", path)
-	}
-	if err != nil {
-		r.logger.Info("removing a cache file that is damaged or encrypted with another key", "error", err)
-		_ = os.Remove(path) // only to make room
-		return nil, nil
-	}
-	return g, nil
+	return !now.Before(failure.retryAt) && r.dir.checkWritable() == nil
 }
 
 // createGeneration returns an empty generation in currentFile or, failing that, in memory.
-func (r *replica) createGeneration(now time.Time) (*generation, error) {
-	if r.dir != "" && !now.Before(r.retryDiskAt) {
-		path := filepath.Join(r.dir, currentFile)
-		_ = os.Remove(path) // if that fails, so does a write
-		g, err := r.openGeneration(path)
+func (r *replica) createGeneration(position feedPosition, now time.Time) (*generation, error) {
+	if r.mayTryDisk(now) {
+		g, err := r.dir.create(position)
 		if err == nil {
-			r.retryDiskAt = time.Time{}
+			r.diskFailure.Store(nil)
 			return g, nil
 		}
 		r.logger.Error(diskFailureMessage, "error", err)
-		r.retryDiskAt = now.Add(diskRetryDelay)
+		r.diskFailure.Store(&diskFailure{err: err, retryAt: now.Add(diskRetryDelay)})
 	}
-	g, err := r.openGeneration("")
-	if err == nil && r.dir != "" {
+	g, err := r.dir.createInMemory(position)
+	if err == nil && r.dir.path != "" {
 		g.maxSize = r.maxFallbackSize
 	}
 	return g, err
@@ -132,18 +133,27 @@ func (r *replica) lookup(q Query) replicaEntry {
 	gs := r.generations.Load()
 	isComplete := gs.current.position.Load().IsComplete
 	e := gs.current.lookup(q)
-	if e.set == nil && !isComplete || e.isDue && !e.set.HasKeys() {
-		var older replicaEntry
-		if gs.previous != nil {
-			older = gs.previous.lookup(q)
+	awaitsList := e.set == nil && !isComplete
+	awaitsFetch := e.isDue && !e.hasKeys()
+	if awaitsList || awaitsFetch {
+		if older := r.lookupOlder(gs, q); older.hasKeys() {
+			e = older
+			e.isDue = true
 		}
-		if older.set == nil && gs.mayHaveOldFiles {
-			older = r.lookupOldFile(q)
-		}
-		e = replicaEntry{older.set, older.confirmedAt, e.isDue || older.set != nil}
 	}
-	if e.set != nil && !e.set.HasKeys() {
+	if !e.hasKeys() {
 		e.set = nil
+	}
+	return e
+}
+
+// lookupOlder returns the entry for q from before the current generation.
+func (r *replica) lookupOlder(gs *generations, q Query) (e replicaEntry) {
+	if gs.previous != nil {
+		e = gs.previous.lookup(q)
+	}
+	if e.set == nil && gs.mayHaveOldFiles {
+		e = r.dir.lookupOldFile(q)
 	}
 	return e
 }
@@ -151,90 +161,135 @@ func (r *replica) lookup(q Query) replicaEntry {
 // confirmedAt returns when the feed last confirmed any of the keys.
 func (r *replica) confirmedAt() time.Time {
 	gs := r.generations.Load()
-	at := later(gs.current.position.Load().ConfirmedAt, cmp.Or(gs.previous, gs.current).position.Load().ConfirmedAt)
+	at := gs.current.position.Load().ConfirmedAt
+	if gs.previous != nil {
+		at = later(at, gs.previous.position.Load().ConfirmedAt)
+	}
 	if gs.mayHaveOldFiles {
-		at = later(at, r.oldFeedConfirmedAt(r.dir))
+		at = later(at, r.dir.oldFeedConfirmedAt(r.dir.path))
 	}
 	return at
 }
 
 // nextCursor returns the cursor from which to follow the feed, which is "" for a full list.
 func (r *replica) nextCursor(now time.Time) string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
 	g := r.current()
 	p := g.position.Load()
-	shouldRetryDisk := p.IsComplete && !r.retryDiskAt.IsZero() && now.After(r.retryDiskAt)
-	if g.failure() != nil || shouldRetryDisk || !bytes.Equal(p.Source, r.source) {
+	shouldReturnToDisk := p.IsComplete && !g.isOnDisk && r.mayTryDisk(now)
+	if g.failure() != nil || shouldReturnToDisk || !bytes.Equal(p.Source, r.source) {
 		return ""
 	}
 	return p.Cursor
 }
 
-// beginGeneration makes an empty generation the current one. It returns the queries that the mail
-// server has requested so far, because a full list may omit them.
-func (r *replica) beginGeneration(now time.Time) (requested []Query, err error) {
+// rewriteDeletedFile writes the current file again if another program has deleted or replaced it. The
+// agent can still read its own, and would otherwise find no keys after its next restart.
+func (r *replica) rewriteDeletedFile() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	gs := *r.generations.Load()
-	if err := gs.current.failure(); err != nil && !errors.Is(err, errDamaged) && gs.current.isOnDisk {
-		r.retryDiskAt = now.Add(diskRetryDelay)
+	deleted := gs.current
+	if !deleted.isOnDisk || deleted.failure() != nil || !deleted.isDeletedFrom(filepath.Join(r.dir.path, currentFile)) {
+		return
+	}
+	r.logger.Warn("the cache file was deleted or replaced, so the agent writes it again")
+	var err error
+	if gs.current, err = r.dir.rewrite(deleted); err != nil {
+		deleted.fail(err)
+		return
+	}
+	gs.current.position.Store(deleted.position.Load()) // an idle agent has not written its latest one
+	r.generations.Store(&gs)
+	deleted.discard()
+}
+
+// beginGeneration makes an empty generation the current one. It returns the queries that the mail
+// server has requested so far, because a full list may omit them.
+func (r *replica) beginGeneration(position feedPosition, now time.Time) (requested []Query, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	gs := *r.generations.Load()
+	err = gs.current.failure()
+	hasDiskFailed := gs.current.isOnDisk && err != nil && !errors.Is(err, errDamaged) && !errors.Is(err, errMoved)
+	if hasDiskFailed && r.diskFailure.Load() == nil {
+		r.diskFailure.Store(&diskFailure{err: err, retryAt: now.Add(diskRetryDelay)})
 	}
 	// Of two generations, the newer one stays, unless only the older one is complete.
 	obsolete := gs.current
-	if gs.previous == nil || gs.current.position.Load().IsComplete || !gs.previous.position.Load().IsComplete {
+	isOnlyOlderComplete := gs.previous != nil && gs.previous.position.Load().IsComplete &&
+		!gs.current.position.Load().IsComplete
+	if !isOnlyOlderComplete {
 		obsolete, gs.previous = gs.previous, gs.current
-		if gs.previous.isOnDisk {
-			// If this fails, only a restart during the list lacks those keys.
-			_ = os.Rename(filepath.Join(r.dir, currentFile), filepath.Join(r.dir, previousFile))
+		if gs.previous.isOnDisk && r.mayChangeFiles() {
+			r.dir.setCurrentAside()
 		}
 	}
-	if gs.current, err = r.createGeneration(now); err != nil {
+	if gs.current, err = r.createGeneration(position, now); err != nil {
 		return nil, err
 	}
 	r.generations.Store(&gs)
-	obsolete.close()
-	list := func(bucket string) []Query { return gs.previous.listQueries(bucket, nil, math.MaxInt) }
-	return slices.Concat(r.listOldRequests(), list(requestedBucket), list(dueBucket)), nil
+	r.release(obsolete)
+	return slices.Concat(
+		r.dir.listOldRequests(),
+		gs.previous.listQueries(requestedBucket, nil, math.MaxInt),
+		gs.previous.listQueries(dueBucket, nil, math.MaxInt),
+	), nil
 }
 
-// dropPrevious deletes all that precedes the current generation, if that needs it no more.
+// mayChangeFiles reports whether the replica may rename or delete the files that it no longer needs.
+func (r *replica) mayChangeFiles() bool {
+	if failure := r.diskFailure.Load(); failure != nil && failure.keepsFiles {
+		return false
+	}
+	return r.dir.path != "" && r.dir.checkWritable() == nil
+}
+
+// release closes a generation that has been replaced, and may be nil.
+func (r *replica) release(g *generation) {
+	switch {
+	case g == nil:
+	case g.isOnDisk && !r.mayChangeFiles():
+		g.close()
+	default:
+		g.discard()
+	}
+}
+
+// dropPrevious deletes all that precedes the current generation, if that needs it no more. After the
+// disk has filled up, that is the only file, in which a restart would find keys that were since replaced.
 func (r *replica) dropPrevious() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	gs := r.generations.Load()
 	g := gs.current
-	isNeeded := !g.position.Load().IsComplete || len(g.listQueries(dueBucket, nil, 1)) > 0 || g.failure() != nil
-	if isNeeded || gs.previous == nil && !gs.mayHaveOldFiles {
+	if gs.previous == nil && !gs.mayHaveOldFiles {
+		return
+	}
+	if !g.position.Load().IsComplete || len(g.listQueries(dueBucket, nil, 1)) > 0 || g.failure() != nil {
 		return
 	}
 	r.generations.Store(&generations{current: g})
-	gs.previous.close()
-	r.removeFiles(func(name string) bool { return name != currentFile || !g.isOnDisk })
+	r.release(gs.previous)
+	switch {
+	case !r.mayChangeFiles():
+	case g.isOnDisk:
+		r.dir.removeAllBut(currentFile)
+	default:
+		r.dir.removeAllBut("")
+	}
 }
 
 // destroy deletes all keys from memory and disk, for good.
 func (r *replica) destroy() {
-	r.Close()
-	r.removeFiles(func(string) bool { return true })
+	gs := r.generations.Load()
+	gs.current.discard()
+	gs.previous.discard()
+	r.dir.removeAllBut("")
 }
 
-// Close closes the files. The replica then stores nothing.
-func (r *replica) Close() {
+// close closes the files. The replica then stores nothing.
+func (r *replica) close() {
 	gs := r.generations.Load()
 	gs.current.close()
 	gs.previous.close()
-}
-
-// removeFiles deletes the files with keys whose names match.
-func (r *replica) removeFiles(match func(name string) bool) {
-	entries, err := os.ReadDir(r.dir)
-	for _, e := range entries {
-		if name := e.Name(); (name == oldPrefetchDir || strings.HasSuffix(name, cacheSuffix)) && match(name) {
-			err = errors.Join(err, os.RemoveAll(filepath.Join(r.dir, name)))
-		}
-	}
-	if err != nil && r.dir != "" {
-		r.logger.Error("cannot delete keys from the cache", "error", err)
-	}
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -65,17 +64,6 @@ func TestCacheUnreadableWithoutKey(t *testing.T) {
 	otherKey := filepath.Join(t.TempDir(), "key")
 	s := newTestAgent(t, agenttest.NewUnreachableCluster(), Options{Dir: dir, KeyFile: otherKey})
 	s.get(t, sampleQuery, unavailable)
-}
-
-func TestDamagedCacheKeyErrorNamesFile(t *testing.T) {
-	key := filepath.Join(t.TempDir(), "key")
-	if err := os.WriteFile(key, []byte("abc"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	_, err := openReplica(t.TempDir(), key, "", slog.New(slog.DiscardHandler))
-	if err == nil || !strings.Contains(err.Error(), key) {
-		t.Errorf("openReplica(damaged key) = %v, want an error that names %s", err, key)
-	}
 }
 
 // listItems returns n items of the feed whose keys have the given selector.
@@ -185,7 +173,7 @@ func TestFullDiskMovesReplicaIntoLimitedMemory(t *testing.T) {
 	r := s.store.replica
 	r.maxFallbackSize = 256 << 10
 	s.catchUp(t, listItems(10, "old"))
-	r.current().db.MaxSize = 1 // the file cannot grow
+	r.current().file.db.MaxSize = 1 // the file cannot grow
 	items := listItems(200, "new")
 	if err := s.store.applyChanges(agenttest.FeedPage("2", 3, items...)); err == nil {
 		t.Fatal("applyChanges() on a full disk = nil, want an error")
@@ -247,7 +235,7 @@ func TestNewSourceListsAgainAndLeavesNoOldKey(t *testing.T) {
 		t.Errorf("during the list, cursor = %q with %d keys, want 7 with 2", cursor, s.countStored(items, "one"))
 	}
 	s.apply(t, agenttest.FeedPage("7", 8))
-	omitted := s.store.replica.keyOf(Query{FromDomain: items[1].From})
+	omitted := s.store.replica.dir.cipher.keyOf(Query{FromDomain: items[1].From})
 	files, _ := filepath.Glob(dir + "/*")
 	for _, f := range files {
 		if text, err := os.ReadFile(f); err != nil || bytes.Contains(text, omitted) {
@@ -262,9 +250,9 @@ func TestReplicaRejectsSwappedValues(t *testing.T) {
 	items := listItems(2, "one")
 	s.apply(t, agenttest.FeedPage("", 1, items...))
 	r := s.store.replica
-	err := r.current().update(func(tx *replicaTx) {
-		b := tx.bucket(listedBucket)
-		must(b.Put(r.keyOf(Query{FromDomain: items[1].From}), b.Get(r.keyOf(Query{FromDomain: items[0].From}))))
+	err := r.current().update(func(tx *replicaTx) error {
+		thief, victim := tx.find(Query{FromDomain: items[1].From}), tx.find(Query{FromDomain: items[0].From})
+		return tx.buckets[listedBucket].Put(thief.key, victim.value)
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -276,7 +264,8 @@ func TestReplicaRejectsSwappedValues(t *testing.T) {
 func TestUnlistedNamesDisplaceOnlyEachOther(t *testing.T) {
 	s := newAgentFollowingFeed(t)
 	g := s.store.replica.current()
-	if err := g.update(func(tx *replicaTx) { must(tx.bucket(requestedBucket).SetSequence(maxRequestedSets)) }); err != nil {
+	fill := func(tx *replicaTx) error { return tx.buckets[requestedBucket].SetSequence(maxRequestedSets) }
+	if err := g.update(fill); err != nil {
 		t.Fatal(err)
 	}
 	for i := range 200 {
@@ -302,7 +291,7 @@ func BenchmarkFirstMessage(b *testing.B) {
 		b.Fatal(err)
 	}
 	for b.Loop() {
-		clear(store.replica.current().parsed)
+		store.replica.current().recent.clear()
 		set, _, err := store.Get(b.Context(), Query{FromDomain: sampleFromDomain})
 		if err == nil {
 			_, err = set.ParsedKeys()

@@ -43,6 +43,8 @@ type Options struct {
 	Timeout time.Duration
 	Now     func() time.Time // nil means [time.Now]
 	Logger  *slog.Logger     // nil discards the log
+
+	openFile openFunc // nil means [os.OpenFile]
 }
 
 // A Store gives the mail server its keys. It takes them from the replica while the change feed
@@ -64,12 +66,19 @@ type Store struct {
 }
 
 // Open returns a store with the keys that an earlier process has left. The caller must close it.
+// If the files cannot be used, Open still succeeds, and [Store.DiskError] gives the cause.
 func Open(nodes *failover.Client, opts Options) (*Store, error) {
-	r, err := openReplica(opts.Dir, opts.KeyFile, opts.Source, cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)))
+	if opts.Now == nil {
+		opts.Now = time.Now
+	}
+	if opts.Logger == nil {
+		opts.Logger = slog.New(slog.DiscardHandler)
+	}
+	r, err := openReplica(opts)
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{
+	return &Store{
 		nodes:         nodes,
 		replica:       r,
 		maxAge:        cmp.Or(opts.MaxAge, DefaultMaxAge),
@@ -79,11 +88,7 @@ func Open(nodes *failover.Client, opts Options) (*Store, error) {
 		pendingWrites: make(chan struct{}, maxPendingWrites),
 		inFlight:      map[Query]*keyFetch{},
 		fetchedAt:     map[Query]time.Time{},
-	}
-	if s.now == nil {
-		s.now = time.Now
-	}
-	return s, nil
+	}, nil
 }
 
 // Run keeps the keys current until ctx is done.
@@ -101,7 +106,16 @@ func (s *Store) Run(ctx context.Context) {
 func (s *Store) Flush() { s.fetches.Wait() }
 
 // Close closes the file of keys.
-func (s *Store) Close() { s.replica.Close() }
+func (s *Store) Close() { s.replica.close() }
+
+// DiskError returns the reason why the store keeps new keys only in memory, although it has a directory.
+// It returns nil if all is well.
+func (s *Store) DiskError() error {
+	if failure := s.replica.diskFailure.Load(); failure != nil {
+		return failure.err
+	}
+	return nil
+}
 
 // Now returns the time by which the store measures the age of a node's confirmation.
 func (s *Store) Now() time.Time { return s.now() }
