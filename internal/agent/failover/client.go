@@ -171,6 +171,9 @@ func (fc *Client) try[T any](
 	var errs, deniedErr error
 	preferred := fc.preferredNode.Load()
 	for _, n := range fc.listCandidates() {
+		if errors.Is(errs, ErrStaleNode) && n.isUnreachable.Load() {
+			break // the agent is cut off together with that node, and mail must not wait for the others
+		}
 		reqCtx, cancel := context.WithTimeout(ctx, timeout)
 		out, err = call(reqCtx, n.api)
 		cancel()
@@ -198,17 +201,29 @@ func (fc *Client) try[T any](
 	if deniedErr != nil {
 		return out, deniedErr
 	}
+	if errors.Is(errs, ErrStaleNode) {
+		return out, ErrStaleNode
+	}
 	if fc.unreachableUntil.Swap(time.Now().Add(unreachableBackoff).UnixNano()) == 0 {
 		fc.logger.Warn("no node is reachable: continuing with the keys fetched so far", "error", errs)
 	}
 	return out, errs
 }
 
+// ErrStaleNode means that the nodes which answered have older data than the agent.
+var ErrStaleNode = errors.New("the node's keys are older than the agent's")
+
 // SigningKeys returns the keys that currently sign mail from a domain. If tenant is empty, the
-// token determines the sender.
-func (fc *Client) SigningKeys(ctx context.Context, tenant, from string) (api.SigningDocument, error) {
+// token determines the sender. If isOutdated reports true for the lease of a reply, the next node is asked.
+func (fc *Client) SigningKeys(
+	ctx context.Context, tenant, from string, isOutdated func(api.Lease) bool,
+) (api.SigningDocument, error) {
 	return fc.try(ctx, fc.timeout, func(ctx context.Context, c *api.Client) (api.SigningDocument, error) {
-		return c.GetSigningKeys(ctx, tenant, from)
+		doc, err := c.GetSigningKeys(ctx, tenant, from)
+		if err == nil && isOutdated(doc.Lease) {
+			return api.SigningDocument{}, ErrStaleNode
+		}
+		return doc, err
 	})
 }
 

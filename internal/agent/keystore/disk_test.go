@@ -2,6 +2,7 @@ package keystore
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
@@ -89,7 +90,9 @@ func refuseWrites(t *testing.T, g *generation) {
 		t.Fatal(err)
 	}
 	defer readOnly.Close()
-	if err := unix.Dup2(int(readOnly.Fd()), int(g.file.os.Fd())); err != nil {
+	fd := int(g.file.os.Fd())
+	// The agent could not release the lock through the new descriptor.
+	if err := errors.Join(unix.Flock(fd, unix.LOCK_UN), unix.Dup2(int(readOnly.Fd()), fd)); err != nil {
 		t.Fatal(err)
 	}
 }

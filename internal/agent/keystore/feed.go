@@ -19,8 +19,6 @@ const (
 	dueFetchTimeout = 14 * time.Second
 )
 
-var errStaleNode = errors.New("the node's keys are older than the agent's")
-
 // followFeed keeps the replica current until ctx is done. If the token is revoked, it deletes all
 // keys from memory and disk.
 func (s *Store) followFeed(ctx context.Context) {
@@ -73,13 +71,13 @@ func (s *Store) readPage(ctx context.Context, seconds int) error {
 func (s *Store) applyChanges(page api.SigningChanges) (err error) {
 	now := s.now()
 	confirmedAt := leaseStart(page.Lease, now)
-	isBehind := failover.IsStale(page.Lease) && confirmedAt.Before(s.replica.confirmedAt())
+	isBehind := isStaleAndOlder(page.Lease, now, s.replica.confirmedAt())
 	var requested []Query
 	if page.StartsFullList {
-		if isBehind {
-			return errStaleNode
+		if isBehind || s.isListOutdated(page.Lease, now) {
+			return failover.ErrStaleNode
 		}
-		if requested, err = s.replica.beginGeneration(feedPosition{}, now); err != nil {
+		if requested, err = s.replica.beginGeneration(feedPosition{LogIndex: page.Lease.LogIndex}, now); err != nil {
 			return err
 		}
 	}
@@ -96,7 +94,7 @@ func (s *Store) applyChanges(page api.SigningChanges) (err error) {
 	}
 	hasNews := !old.IsComplete || len(page.Items) > 0
 	if hasNews {
-		next.LogIndex = page.Lease.LogIndex
+		next.LogIndex = max(old.LogIndex, page.Lease.LogIndex)
 	}
 	isSameMinute := next.ConfirmedAt.Truncate(time.Minute).Equal(old.ConfirmedAt.Truncate(time.Minute))
 	if !hasNews && isSameMinute { // an idle agent writes only once a minute
@@ -119,6 +117,16 @@ func (s *Store) applyChanges(page api.SigningChanges) (err error) {
 	})
 }
 
+// isListOutdated reports whether a full list with the given lease comes from a node that lacks changes
+// which the agent has seen. A restored cluster has a lower log index too, but its nodes are current.
+func (s *Store) isListOutdated(lease api.Lease, now time.Time) bool {
+	if lease.LogIndex >= s.replica.current().position.Load().LogIndex {
+		return false
+	}
+	isLagging := lease.AgeSeconds > 0 && leaseStart(lease, now).Before(s.replica.confirmedAt())
+	return isLagging || failover.IsStale(lease)
+}
+
 // applyItem stores an item from a page with the given lease, which arrived at now.
 func (s *Store) applyItem(tx *replicaTx, item api.FromDomainKeys, lease api.Lease, now time.Time) error {
 	q := Query{item.Tenant, item.From}
@@ -133,11 +141,20 @@ func (s *Store) applyItem(tx *replicaTx, item api.FromDomainKeys, lease api.Leas
 		set.Doc, set.Owner = *item.Keys, item.SigningTenant
 	}
 	stored, _, err := tx.get(q)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case stored != nil && stored.LogIndex > set.LogIndex && !stored.hasSameKeys(set):
+	}
+	differs := stored == nil || !stored.hasSameKeys(set)
+	// An item shows its node's latest keys, so an earlier page from another node may have been newer.
+	isOutdated := set.LogIndex < position.LogIndex
+	if stored != nil && !stored.HasKeys() && stored.LogIndex > 0 { // a refusal has no exact log index
+		isOutdated = isOutdated || isStaleAndOlder(lease, now, stored.ConfirmedAt)
+	}
+	switch {
+	case differs && stored != nil && stored.LogIndex > set.LogIndex:
 		return nil // a reply has overtaken the feed, which will announce that change too
+	case differs && isOutdated && set.HasKeys():
+		return tx.markDue(q)
 	case set.HasKeys():
 		return tx.put(listedBucket, set)
 	case !failover.LacksKeys(item):

@@ -211,6 +211,64 @@ func TestStaleListReplacesNoKey(t *testing.T) {
 	}
 }
 
+// However the agent has learned that a key is gone, no older answer of any kind brings it back.
+func TestOlderAnswerRevivesNoKey(t *testing.T) {
+	const before, after = 5, 9 // log indexes
+	stolen := agenttest.FeedItem(sampleFromDomain, "stolen")
+	drops := map[string]func(*testAgent){
+		"feed": func(s *testAgent) {
+			s.apply(t, atIndex(after, agenttest.FeedPage("1", 2, api.FromDomainKeys{From: sampleFromDomain})))
+		},
+		"full list": func(s *testAgent) { s.apply(t, atIndex(after, agenttest.FeedPage("", 2))) },
+		"refusal":   func(s *testAgent) { s.get(t, sampleQuery, notFound) },
+	}
+	pages := map[string][]api.SigningChanges{
+		"none":      nil,
+		"change":    {agenttest.FeedPage("2", 3, stolen)},
+		"full list": {agenttest.FeedPage("", 3, stolen)},
+	}
+	for dropName, drop := range drops {
+		for pageName, pages := range pages {
+			for _, age := range []int64{2, 3600} {
+				if dropName == "refusal" && (age == 2 || pageName == "full list") {
+					continue // a refusal has no log index, and only its own generation knows of it
+				}
+				opts := onDisk(t)
+				s := newTestAgent(t, agenttest.NewCluster(), opts)
+				s.apply(t, atIndex(before, agenttest.FeedPage("", 1, stolen)))
+				s.clock.Advance(2 * revalidateAge)
+				drop(s)
+				s.store.Close()
+
+				s = newTestAgent(t, agenttest.NewCluster(), opts)
+				s.clock.Advance(2 * revalidateAge)
+				s.cluster.SetKey(sampleFromDomain, "stolen")
+				s.cluster.Lease = api.Lease{AgeSeconds: age, MaxAgeSeconds: 86400, LogIndex: before}
+				for _, page := range pages {
+					page.Lease = s.cluster.Lease
+					_ = s.store.applyChanges(page) // it may reject the page
+					s.store.fetchDue(t.Context())
+				}
+				if _, _, err := s.store.Get(t.Context(), sampleQuery); err == nil {
+					t.Errorf("dropped by: %s; later page: %s; age %d s: the key is served again", dropName, pageName, age)
+				}
+				s.store.Flush()
+			}
+		}
+	}
+}
+
+func TestRestoredClusterReplacesNewerKeys(t *testing.T) {
+	s := newTestAgent(t, agenttest.NewCluster(), Options{})
+	s.apply(t, atIndex(900, agenttest.FeedPage("", 1, agenttest.FeedItem(sampleFromDomain, "lost"))))
+	s.apply(t, atIndex(5, agenttest.FeedPage("", 1, agenttest.FeedItem(sampleFromDomain, "restored"))))
+	s.cluster.Lease = api.Lease{MaxAgeSeconds: 86400, LogIndex: 6}
+	s.cluster.SetKey("new.example", "one")
+	if old, added := s.activeSelector(t, sampleFromDomain), s.activeSelector(t, "new.example"); old != "restored" || added != "one" {
+		t.Errorf("selectors = %q and %q, want restored and one", old, added)
+	}
+}
+
 func TestUndecryptableKeyDelaysNoOther(t *testing.T) {
 	s := newTestAgent(t, agenttest.NewCluster(), Options{})
 	s.prefetch(t)

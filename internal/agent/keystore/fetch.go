@@ -6,49 +6,60 @@ import (
 	"reflect"
 
 	"authd/api"
-	"authd/internal/agent/failover"
 )
 
 // A keyFetch is a request to the nodes that is in progress. All callers with the same query wait
 // for it.
 type keyFetch struct {
-	done   chan struct{} // closed once result or err is set
-	stored chan struct{} // closed later, because mail must not wait for the disk
-	result *KeySet
-	err    error
+	logIndex uint64        // of the feed when the request began
+	done     chan struct{} // closed once result or err is set
+	stored   chan struct{} // closed later, because mail must not wait for the disk
+	result   *KeySet
+	err      error
 }
 
 // startFetch starts fetching the key set for q, or returns the fetch that is already in progress.
 func (s *Store) startFetch(q Query) *keyFetch {
+	g := s.replica.current()
+	logIndex := g.position.Load().LogIndex
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f := s.inFlight[q]; f != nil {
+	// The reply to an earlier request may have a key that the feed has dropped since.
+	if f := s.inFlight[q]; f != nil && f.logIndex == logIndex {
 		return f
 	}
-	f := &keyFetch{done: make(chan struct{}), stored: make(chan struct{})}
+	f := &keyFetch{logIndex: logIndex, done: make(chan struct{}), stored: make(chan struct{})}
 	s.inFlight[q] = f
-	s.fetches.Go(func() { s.runFetch(q, f) })
+	s.fetches.Go(func() { s.runFetch(g, q, f) })
 	return f
 }
 
-// runFetch fetches the key set for q, and stores it if it has news.
-func (s *Store) runFetch(q Query, f *keyFetch) {
+// runFetch fetches the key set for q, and stores it in g if it has news.
+func (s *Store) runFetch(g *generation, q Query, f *keyFetch) {
 	defer close(f.stored)
-	g := s.replica.current()
-	logIndex, requestedAt := g.position.Load().LogIndex, s.now()
-	doc, err := s.nodes.SigningKeys(context.Background(), q.Tenant, q.FromDomain)
+	requestedAt, known := s.now(), s.replica.find(q)
+	minLogIndex := f.logIndex
+	if current := g.lookup(q).set; current != nil { // an earlier generation may predate a restore
+		minLogIndex = max(minLogIndex, current.LogIndex)
+	}
+	// The feed deletes the set of a stolen key or a suspended tenant. Only its position then shows that a
+	// reply with that key is outdated.
+	isOutdated := func(lease api.Lease) bool {
+		return lease.LogIndex < minLogIndex || isStaleAndOlder(lease, requestedAt, known.confirmedAt)
+	}
+	doc, err := s.nodes.SigningKeys(context.Background(), q.Tenant, q.FromDomain, isOutdated)
 	if meansNoKeys(err) {
-		doc.Lease.LogIndex = logIndex // a refusal has no lease, and may be older than an item that has overtaken it
+		doc.Lease.LogIndex = minLogIndex // a refusal has no lease, and may be older than an item that has overtaken it
 	}
 	set, old := newKeySet(q, doc, doc.Lease, requestedAt).prepare(), s.replica.lookup(q)
-	if err == nil && old.set != nil && failover.IsStale(doc.Lease) && set.ConfirmedAt.Before(old.confirmedAt) {
-		err = errStaleNode
-	}
-	if f.err = err; err == nil {
+	f.err = err
+	if err == nil {
 		f.result = set
 	}
 	s.mu.Lock()
-	delete(s.inFlight, q)
+	if s.inFlight[q] == f {
+		delete(s.inFlight, q)
+	}
 	if len(s.fetchedAt) >= maxRequestedSets {
 		clear(s.fetchedAt)
 	}

@@ -25,7 +25,9 @@ type feedPosition struct {
 	IsComplete bool   `json:"IsComplete"` // the full list has ended
 	// ConfirmedAt is the start of the lease of all key sets that are not due.
 	ConfirmedAt time.Time `json:"ConfirmedAt"`
-	LogIndex    uint64    `json:"LogIndex"` // of the last page that announced anything
+	// LogIndex is the highest of the pages that announced anything. A reply with a lower one may have a
+	// key that the feed has dropped. A restore sets the log back, but also begins a new generation.
+	LogIndex uint64 `json:"LogIndex"`
 }
 
 // A generation is a file that holds one full list of the feed, with the changes since. After any

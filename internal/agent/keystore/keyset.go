@@ -11,6 +11,7 @@ import (
 	"golang.org/x/net/idna"
 
 	"authd/api"
+	"authd/internal/agent/failover"
 	"authd/keys"
 )
 
@@ -114,4 +115,10 @@ func encodeWithFullKeys(doc api.SigningDocument) ([]byte, error) {
 // leaseStart returns when the data in a reply was last known to be current.
 func leaseStart(l api.Lease, receivedAt time.Time) time.Time {
 	return receivedAt.Add(-time.Duration(l.AgeSeconds) * time.Second)
+}
+
+// isStaleAndOlder reports whether a reply comes from a stale node whose data is older than confirmedAt.
+// The ages of other replies are too imprecise to order them.
+func isStaleAndOlder(l api.Lease, receivedAt, confirmedAt time.Time) bool {
+	return failover.IsStale(l) && leaseStart(l, receivedAt).Before(confirmedAt)
 }

@@ -126,7 +126,11 @@ func TestFeedRenewsNoReplacedKey(t *testing.T) {
 			change := agenttest.FeedPage("1", 2, acmeFeedItem("two"))
 			change.Lease.LogIndex = 2
 			s.apply(t, change)
-			s.activeSelector(t, sampleFromDomain)
+			if source == "lagging node" {
+				s.get(t, sampleQuery, unavailable) // its reply is older than the feed
+			} else {
+				s.get(t, sampleQuery, served)
+			}
 			c.SetDown(true, "one", "two")
 			s.clock.Advance(25 * time.Hour)
 			s.apply(t, agenttest.FeedPage("2", 2))

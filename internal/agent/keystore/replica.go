@@ -89,8 +89,12 @@ func openReplica(opts Options) (*replica, error) {
 		r.diskFailure.Store(&diskFailure{err: err, retryAt: opts.Now().Add(diskRetryDelay), keepsFiles: true})
 	}
 	if current == nil {
+		var position feedPosition
+		if previous != nil {
+			position.LogIndex = previous.position.Load().LogIndex
+		}
 		var err error
-		if current, err = r.createGeneration(feedPosition{}, opts.Now()); err != nil {
+		if current, err = r.createGeneration(position, opts.Now()); err != nil {
 			previous.close()
 			return nil, err
 		}
@@ -130,6 +134,15 @@ func (r *replica) current() *generation { return r.generations.Load().current }
 
 // lookup returns the entry for q. Its set has keys, or is nil.
 func (r *replica) lookup(q Query) replicaEntry {
+	e := r.find(q)
+	if !e.hasKeys() {
+		e.set = nil
+	}
+	return e
+}
+
+// find is like lookup, but also returns a set without keys, such as a node's refusal.
+func (r *replica) find(q Query) replicaEntry {
 	gs := r.generations.Load()
 	isComplete := gs.current.position.Load().IsComplete
 	e := gs.current.lookup(q)
@@ -140,9 +153,6 @@ func (r *replica) lookup(q Query) replicaEntry {
 			e = older
 			e.isDue = true
 		}
-	}
-	if !e.hasKeys() {
-		e.set = nil
 	}
 	return e
 }

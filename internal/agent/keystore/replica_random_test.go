@@ -7,10 +7,12 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -31,11 +33,16 @@ type faultyCluster struct {
 
 	mu            sync.Mutex // serializes requests, and guards the fields below
 	repliesToLose int
+	downHost      string // a node that the agent cannot reach, or ""
 	beforeReply   func() // called once, before the next reply to a key request arrives
 }
 
 func (c *faultyCluster) RoundTrip(r *http.Request) (*http.Response, error) {
 	c.mu.Lock()
+	if r.URL.Host == c.downHost {
+		c.mu.Unlock()
+		return nil, agenttest.ErrDown
+	}
 	if query := r.URL.Query(); query.Has("wait") {
 		query.Set("limit", "3") // so that lists take several pages
 		r.URL.RawQuery = query.Encode()
@@ -70,6 +77,9 @@ type randomRun struct {
 	cluster  *faultyCluster
 	store    *Store
 	dir      string
+	keyFile  string
+	disk     faultyDisk
+	release  int    // of the agent
 	token    string // a key of cluster.Tokens
 	prefetch bool
 	queries  []Query
@@ -80,7 +90,8 @@ type randomRun struct {
 
 func newRandomRun(t *testing.T, seed uint64) *randomRun {
 	env := servertest.New(t)
-	r := &randomRun{t: t, random: rand.New(rand.NewPCG(testenv.Get(t, 1), seed)), dir: t.TempDir(), prefetch: seed%4 != 3}
+	r := &randomRun{t: t, random: rand.New(rand.NewPCG(testenv.Get(t, 1), seed)), prefetch: seed%4 != 3}
+	r.dir, r.keyFile = t.TempDir(), filepath.Join(t.TempDir(), "key")
 	env.AddTenantSigners()
 	env.Tokens["shared"] = env.AddToken(accounts.AccessToken{Role: accounts.RoleSigner})
 	env.Tokens["keyless"] = env.AddToken(accounts.AccessToken{
@@ -127,18 +138,19 @@ func (r *randomRun) restart() {
 		NodeAddresses: []string{"http://one", "http://two"}, Token: r.cluster.Tokens[r.token], Transport: r.cluster,
 	}
 	r.store = openTestStore(r.t, newTestClient(r.t, config, r.prefetch), Options{
-		Dir:     r.dir,
-		KeyFile: filepath.Join(r.dir, "key"),
-		Source:  fmt.Sprint(r.token, r.prefetch),
-		Timeout: agenttest.Timeout,
-		Now:     func() time.Time { return r.cluster.Config.Now() },
+		Dir:      r.dir,
+		KeyFile:  r.keyFile,
+		openFile: r.disk.openFile,
+		Source:   fmt.Sprint(r.token, r.prefetch, r.release),
+		Timeout:  agenttest.Timeout,
+		Now:      func() time.Time { return r.cluster.Config.Now() },
 	})
 }
 
 const numChangeKinds = 9
 
-// change makes a random change to d, its tenant or a pool, which the cluster may refuse.
-func (r *randomRun) change(d api.Domain) {
+// commitChange makes a random change to d, its tenant or a pool, which the cluster may refuse.
+func (r *randomRun) commitChange(d api.Domain) {
 	c, path := r.cluster, "/v1/domains/"+d.ID
 	var resp servertest.Response
 	kind := r.random.IntN(numChangeKinds)
@@ -166,15 +178,20 @@ func (r *randomRun) change(d api.Domain) {
 		r.seen[fmt.Sprint("change ", kind)] = true
 	}
 	c.RunKeyJobs()
+}
+
+// change makes a random change, which some nodes may miss.
+func (r *randomRun) change(d api.Domain) {
+	r.commitChange(d)
 	for _, host := range []string{"one", "two"} {
-		c.update(host, pick(r, 0, 0, 0, time.Second, time.Hour))
+		r.cluster.update(host, pick(r, 0, 0, 0, time.Second, time.Hour))
 	}
 }
 
 // step lets one random thing happen. The agent's errors are part of the scenario.
 func (r *randomRun) step() {
 	c, store := r.cluster, r.store
-	switch n := r.random.IntN(40); {
+	switch n := r.random.IntN(44); {
 	case n < 10:
 		r.change(pick(r, r.domains...))
 	case n < 20:
@@ -203,6 +220,22 @@ func (r *randomRun) step() {
 	case n < 39:
 		r.token, r.prefetch = pick(r, "signer", "shared", "acme's signer", "keyless"), r.random.IntN(4) > 0
 		r.restart()
+	case n < 42:
+		if _, err := os.Stat(filepath.Join(r.dir, currentFile)); err == nil {
+			pick(r, listDamages()...).inflict(r.t, r.dir, r.random)
+			r.seen["damage"] = true
+			r.checkSigning()
+		}
+	case n < 43:
+		r.disk.writeErr = syscall.EROFS
+		if g := store.replica.current(); g.isOnDisk && g.failure() == nil {
+			refuseWrites(r.t, g)
+		}
+		if r.random.IntN(2) == 0 {
+			r.restart()
+		}
+		r.seen["a read-only disk"] = true
+		r.checkSigning()
 	default:
 		c.Rebuild(r.t, r.backup)
 		c.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin}) // a restore ends the old one
@@ -238,21 +271,93 @@ func (r *randomRun) askNode(q Query) api.SigningDocument {
 	return doc
 }
 
+// catchUp follows the feed to its end, for which a current node must answer. Each page that fails
+// would cost the agent a second, and the wait for the next one at most four.
+func (r *randomRun) catchUp() {
+	const maxFailures = 3
+	c, replica := r.cluster, r.store.replica
+	c.repliesToLose = 0
+	for failures := 0; ; {
+		cursor := replica.nextCursor(c.Now)
+		err := r.store.readPage(r.t.Context(), 0)
+		if err == nil && cursor == replica.nextCursor(c.Now) {
+			break
+		}
+		if err != nil {
+			if failures++; failures > maxFailures {
+				r.t.Fatalf("readPage() = %v", err)
+			}
+		}
+	}
+	r.store.fetchDue(r.t.Context()) // from where it had stopped
+	r.store.fetchDue(r.t.Context())
+}
+
+// checkSigning checks that the agent has a current node's keys for a domain once it has caught up,
+// whatever the state of its disk.
+func (r *randomRun) checkSigning() {
+	r.cluster.update("one", 0)
+	r.cluster.update("two", 0)
+	queries := r.queriesOf(pick(r, r.domains...))
+	r.ask(queries[0]) // mail may meet the fault before the feed does
+	r.catchUp()
+	for _, q := range queries {
+		if got, want := r.ask(q), r.askNode(q); !reflect.DeepEqual(got.Selectors, want.Selectors) {
+			r.t.Fatalf("token %q: on a bad disk, the keys for %+v are\n%+v, want\n%+v", r.token, q, got, want)
+		}
+	}
+}
+
+func (r *randomRun) queriesOf(d api.Domain) []Query {
+	return []Query{{"", d.Name}, {d.Tenant, d.Name}, {"", "sub." + d.Name}}
+}
+
+// restartBesideStaleNode cuts node one off. The agent learns of some changes from node two, and restarts,
+// after which it asks node one first.
+func (r *randomRun) restartBesideStaleNode() {
+	c, d := r.cluster, pick(r, r.domains...)
+	r.disk = faultyDisk{}
+	r.restart()
+	r.checkSigning()
+	before := map[Query]api.SigningDocument{}
+	for _, q := range r.queriesOf(d) {
+		before[q] = r.ask(q)
+	}
+	r.commitChange(d)
+	c.Do("PATCH", "/v1/tenants/"+d.Tenant, pick(r, `{"suspended":true}`, `{}`))
+	c.AdvanceTime(time.Minute)
+	c.update("one", pick(r, 2*time.Second, time.Minute))
+	c.update("two", 0)
+	c.downHost = "one"
+	r.catchUp()
+
+	c.downHost = pick(r, "two", "")
+	r.release += r.random.IntN(2) // an upgrade lists the feed again
+	r.restart()
+	for range 3 {
+		for _, q := range r.queriesOf(d) {
+			got, want := r.ask(q).Selectors, r.askNode(q).Selectors
+			mayDefer := c.downHost != "" && got == nil
+			if !mayDefer && !reflect.DeepEqual(got, want) {
+				r.t.Fatalf("token %q: beside a stale node, the keys for %+v are\n%+v, want\n%+v", r.token, q, got, want)
+			}
+			if before[q].Selectors != nil && want == nil {
+				r.seen["a dropped key"] = true
+			}
+		}
+		_ = r.store.readPage(r.t.Context(), 0) // it may reject the page
+	}
+	c.downHost = ""
+	c.Do("PATCH", "/v1/tenants/"+d.Tenant, `{"suspended":false}`)
+}
+
 // check lets the agent catch up, and compares it with a node. It returns the documents that have keys.
 func (r *randomRun) check() (docs []api.SigningDocument) {
 	c, store := r.cluster, r.store
 	c.AdvanceTime(refreshInterval + time.Second)
-	c.repliesToLose = 0
 	c.update("one", 0)
 	c.update("two", 0)
-	for cursor := "none"; cursor != store.replica.nextCursor(c.Now); {
-		cursor = store.replica.nextCursor(c.Now)
-		if err := store.readPage(r.t.Context(), 0); err != nil {
-			r.t.Fatalf("readPage() = %v", err)
-		}
-	}
-	store.fetchDue(r.t.Context()) // from where it had stopped
-	store.fetchDue(r.t.Context())
+	r.catchUp()
 	listed := servertest.Decode[api.SigningChanges](r.t, c.DoAs(r.token, "GET", "/v1/dkim/changes", "")).Items
 	for _, q := range r.queries {
 		want := r.askNode(q)
@@ -276,6 +381,7 @@ func (r *randomRun) check() (docs []api.SigningDocument) {
 }
 
 // Whenever the agent has caught up, each of its documents equals a node's, and it lacks no listed one.
+// That holds on a bad disk too. While the file is intact and writable, no stale node revives a key.
 func TestReplicaAgreesWithNodesAfterRandomEvents(t *testing.T) {
 	numSeeds := uint64(2)
 	if testenv.Integration {
@@ -290,6 +396,9 @@ func TestReplicaAgreesWithNodesAfterRandomEvents(t *testing.T) {
 				for range r.random.IntN(40) {
 					r.step()
 				}
+				if r.random.IntN(2) == 0 {
+					r.restartBesideStaleNode()
+				}
 				for _, doc := range r.check() {
 					seen["an imported key"] = seen["an imported key"] || doc.UsesImportedKey
 					for _, k := range doc.Selectors {
@@ -300,7 +409,7 @@ func TestReplicaAgreesWithNodesAfterRandomEvents(t *testing.T) {
 			}
 		})
 	}
-	wanted := []string{"rsa", "ed25519", "an imported key", "a cosigner"}
+	wanted := []string{"rsa", "ed25519", "an imported key", "a cosigner", "damage", "a read-only disk", "a dropped key"}
 	for kind := range numChangeKinds {
 		wanted = append(wanted, fmt.Sprint("change ", kind))
 	}

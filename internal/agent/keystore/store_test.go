@@ -102,6 +102,7 @@ func TestReplyBehindFeedIsNotStored(t *testing.T) {
 	s.cluster.SetKey(from, "one")
 	s.cluster.BeforeNextReply = func() {
 		s.cluster.SetKey(from, "two")
+		s.cluster.Lease = api.Lease{MaxAgeSeconds: 86400, LogIndex: 5}
 		s.apply(t, atIndex(5, agenttest.FeedPage("2", 3, acmeFeedItem("two"))))
 	}
 	s.activeSelector(t, from)

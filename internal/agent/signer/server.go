@@ -140,7 +140,8 @@ func (srv *Server) wrapListener(l net.Listener) net.Listener {
 // CheckTokenNeedsNoTenant returns an error if the agent's token requires each request to name a
 // tenant. The milter protocol cannot carry that information.
 func (srv *Server) CheckTokenNeedsNoTenant(ctx context.Context) error {
-	_, err := srv.nodes.SigningKeys(ctx, "", "authd.invalid") // a reserved name (RFC 2606)
+	const reservedName = "authd.invalid" // RFC 2606
+	_, err := srv.nodes.SigningKeys(ctx, "", reservedName, func(api.Lease) bool { return false })
 	if api.HasCode(err, api.CodeSendingTenantRequired) {
 		return fmt.Errorf("milter: %w", ErrTokenRequiresTenant)
 	}
