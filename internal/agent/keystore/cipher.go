@@ -65,8 +65,11 @@ func (c *cacheCipher) seal(name []byte, v any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c.aead.Seal(nil, nil, text, name), nil
+	return c.sealBytes(name, text), nil
 }
+
+// sealBytes encrypts text for [cacheCipher.open].
+func (c *cacheCipher) sealBytes(name, text []byte) []byte { return c.aead.Seal(nil, nil, text, name) }
 
 // unseal decodes a result of [cacheCipher.seal] into v. Its errors match [errDamaged].
 func (c *cacheCipher) unseal(name, value []byte, v any) error {

@@ -113,6 +113,11 @@ func (s *Store) applyChanges(page api.SigningChanges) (err error) {
 				return err
 			}
 		}
+		if next.IsComplete {
+			if err := tx.writeIndex(); err != nil {
+				return err
+			}
+		}
 		return tx.setPosition(next)
 	})
 }
@@ -140,7 +145,7 @@ func (s *Store) applyItem(tx *replicaTx, item api.FromDomainKeys, lease api.Leas
 	if item.Keys != nil {
 		set.Doc, set.Owner = *item.Keys, item.SigningTenant
 	}
-	stored, _, err := tx.get(q)
+	r, stored, err := tx.get(q)
 	if err != nil {
 		return err
 	}
@@ -156,9 +161,9 @@ func (s *Store) applyItem(tx *replicaTx, item api.FromDomainKeys, lease api.Leas
 	case differs && isOutdated && set.HasKeys():
 		return tx.markDue(q)
 	case set.HasKeys():
-		return tx.put(listedBucket, set)
+		return tx.replace(r, listedBucket, set)
 	case !failover.LacksKeys(item):
-		return tx.delete(q)
+		return tx.delete(r)
 	case s.nodes.ListsKeys():
 		return tx.markDue(q)
 	}

@@ -102,7 +102,7 @@ func (e replicaEntry) isChangedBy(reply *KeySet) bool {
 
 // applyReply stores the reply to a request, for which the replica had the entry old.
 func (tx *replicaTx) applyReply(reply *KeySet, old replicaEntry) error {
-	stored, bucket, err := tx.get(reply.Query)
+	r, stored, err := tx.get(reply.Query)
 	switch {
 	case err != nil:
 		return err
@@ -111,11 +111,15 @@ func (tx *replicaTx) applyReply(reply *KeySet, old replicaEntry) error {
 	case stored != nil && stored.LogIndex > reply.LogIndex:
 		return nil
 	case !reply.HasKeys() && old.set == nil:
-		return tx.delete(reply.Query)
-	case bucket == listedBucket && stored.hasSameKeys(reply):
+		return tx.delete(r)
+	case r.bucket == listedBucket && stored.hasSameKeys(reply):
 		set := *reply
 		set.Owner = stored.Owner
-		return tx.put(listedBucket, &set)
+		return tx.replace(r, listedBucket, &set)
 	}
-	return tx.putRequested(reply) // even without keys, to hide those that a lookup would fall back to
+	if err := tx.makeRoom(r, reply); err != nil {
+		return err
+	}
+	// Even a reply without keys is stored, to hide those that a lookup would fall back to.
+	return tx.replace(r, requestedBucket, reply)
 }

@@ -28,6 +28,7 @@ type feedPosition struct {
 	// LogIndex is the highest of the pages that announced anything. A reply with a lower one may have a
 	// key that the feed has dropped. A restore sets the log back, but also begins a new generation.
 	LogIndex uint64 `json:"LogIndex"`
+	HasIndex bool   `json:"HasIndex,omitempty"` // the file has indexBucket
 }
 
 // A generation is a file that holds one full list of the feed, with the changes since. After any
@@ -43,6 +44,7 @@ type generation struct {
 	logPanicOnce sync.Once
 
 	position atomic.Pointer[feedPosition] // never ahead of the key sets
+	pending  atomic.Pointer[pendingIndex] // nil once the list has ended
 	err      atomic.Pointer[error]        // the first failure
 
 	writeMu sync.Mutex // lets no write follow a failure, and guards intactAt
@@ -52,9 +54,11 @@ type generation struct {
 
 // initialize prepares a new file.
 func (g *generation) initialize(position feedPosition) error {
+	position.HasIndex = true
 	g.position.Store(&position)
+	g.pending.Store(new(pendingIndex))
 	_, err := g.file.transact(true, func(tx *bbolt.Tx) (struct{}, error) {
-		for _, name := range append(setBuckets[:], positionBucket) {
+		for _, name := range append(setBuckets[:], indexBucket, positionBucket) {
 			if _, err := tx.CreateBucket([]byte(name)); err != nil {
 				return struct{}{}, err
 			}
@@ -64,12 +68,23 @@ func (g *generation) initialize(position feedPosition) error {
 	return err
 }
 
-// load reads the position from an existing file.
+// load prepares g for its existing file.
 func (g *generation) load() error {
 	position, err := g.file.transact(false, func(tx *bbolt.Tx) (feedPosition, error) {
 		return (&replicaTx{g: g, bolt: tx}).getPosition()
 	})
 	g.position.Store(&position)
+	if err != nil || position.IsComplete || !position.HasIndex {
+		return err
+	}
+	pending, err := g.file.transact(false, func(bolt *bbolt.Tx) (*pendingIndex, error) {
+		tx, err := newReplicaTx(g, bolt, nil)
+		if err != nil {
+			return nil, err
+		}
+		return tx.rebuildPendingIndex()
+	})
+	g.pending.Store(pending)
 	return err
 }
 
@@ -122,8 +137,9 @@ func (g *generation) failure() error {
 
 // transact runs f in a transaction. An error fails g.
 func (g *generation) transact[T any](isWritable bool, f func(*replicaTx) (T, error)) (T, error) {
+	pending := g.pending.Load() // first, because the transaction may not yet see the written index
 	value, err := g.file.transact(isWritable, func(bolt *bbolt.Tx) (value T, err error) {
-		tx, err := newReplicaTx(g, bolt)
+		tx, err := newReplicaTx(g, bolt, pending)
 		if err != nil {
 			return value, err
 		}

@@ -2,8 +2,8 @@ package keystore
 
 import (
 	"bytes"
-	"encoding/base64"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -16,7 +16,6 @@ import (
 	"authd/api"
 	"authd/internal/agent/agenttest"
 	"authd/internal/testenv"
-	"authd/keys/keystest"
 )
 
 // newPopulatedCacheDir returns the directory and key file of a cache that holds two domains.
@@ -160,7 +159,7 @@ func misleadPages(file []byte, pageSize int, random *rand.Rand) {
 		case order.Uint64(p) != uint64(id) || flags != wanted: // a page may continue the previous one
 		case flags == branchFlag:
 			p[second+order.Uint32(p[second:])] ^= 1 << random.IntN(8) // the first byte of the key
-		case flags == leafFlag && count == 2: // and so not the root, which has the four buckets
+		case flags == leafFlag && count == 2: // and so not the root, which has the five buckets
 			copy(p[second:], p[first:second])
 			order.PutUint32(p[second+4:], order.Uint32(p[first+4:])-(second-first)) // the data's position
 		}
@@ -251,8 +250,9 @@ func TestReplicaRejectsSwappedValues(t *testing.T) {
 	s.apply(t, agenttest.FeedPage("", 1, items...))
 	r := s.store.replica
 	err := r.current().update(func(tx *replicaTx) error {
-		thief, victim := tx.find(Query{FromDomain: items[1].From}), tx.find(Query{FromDomain: items[0].From})
-		return tx.buckets[listedBucket].Put(thief.key, victim.value)
+		thief, err1 := tx.find(Query{FromDomain: items[1].From})
+		victim, err2 := tx.find(Query{FromDomain: items[0].From})
+		return errors.Join(err1, err2, tx.buckets[listedBucket].Put(thief.key, victim.value))
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -275,29 +275,5 @@ func TestUnlistedNamesDisplaceOnlyEachOther(t *testing.T) {
 	}
 	if list := g.listQueries(requestedBucket, nil, 1000); len(list) > 50 || !slices.Contains(list, Query{FromDomain: sampleFromDomain}) {
 		t.Errorf("%d requested sets remain, want few, including that of %s", len(list), sampleFromDomain)
-	}
-}
-
-// BenchmarkFirstMessage measures what a customer's first message costs besides the signature.
-func BenchmarkFirstMessage(b *testing.B) {
-	pair := keystest.Pair(1)
-	item := agenttest.FeedItem(sampleFromDomain, "one")
-	k := &item.Keys.Selectors[0]
-	k.PrivateKey, item.Keys.PrivateKey = "", ""
-	k.CompactKey = api.SecretString(base64.StdEncoding.EncodeToString(pair.CompactPrivateKey()))
-	_, k.PublicKey, _ = strings.Cut(pair.Payload(), "p=")
-	store := newTestAgent(b, agenttest.NewUnreachableCluster(), Options{}).store
-	if err := store.applyChanges(agenttest.FeedPage("", 1, item)); err != nil {
-		b.Fatal(err)
-	}
-	for b.Loop() {
-		store.replica.current().recent.clear()
-		set, _, err := store.Get(b.Context(), Query{FromDomain: sampleFromDomain})
-		if err == nil {
-			_, err = set.ParsedKeys()
-		}
-		if err != nil {
-			b.Fatal(err)
-		}
 	}
 }

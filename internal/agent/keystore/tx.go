@@ -9,12 +9,13 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// These are the buckets of a [generation]. A [KeySet] is in one of the first three, whose sequence
-// numbers count their values.
+// These are the buckets of a [generation]. A [KeySet] is in one of the first three. The sequence
+// numbers of the first four count their values.
 const (
 	listedBucket    = "listed"    // the sets of the feed's items
 	requestedBucket = "requested" // the other sets, which a change must find quickly
 	dueBucket       = "due"       // the sets that must be fetched, and whose lease the feed does not renew
+	indexBucket     = "index"     // see [pendingIndex]
 	positionBucket  = "position"  // the [feedPosition], under the same name
 )
 
@@ -29,12 +30,17 @@ const maxRequestedSets = 100_000
 type replicaTx struct {
 	g       *generation
 	bolt    *bbolt.Tx
-	buckets map[string]*bbolt.Bucket
+	buckets map[string]*bbolt.Bucket // all but positionBucket
+	pending *pendingIndex            // nil once the list has ended
 }
 
-func newReplicaTx(g *generation, bolt *bbolt.Tx) (*replicaTx, error) {
-	tx := &replicaTx{g: g, bolt: bolt, buckets: map[string]*bbolt.Bucket{}}
-	for _, name := range setBuckets {
+func newReplicaTx(g *generation, bolt *bbolt.Tx, pending *pendingIndex) (*replicaTx, error) {
+	tx := &replicaTx{g: g, bolt: bolt, buckets: map[string]*bbolt.Bucket{}, pending: pending}
+	names := setBuckets[:]
+	if g.position.Load().HasIndex {
+		names = append(names, indexBucket)
+	}
+	for _, name := range names {
 		b, err := openBucket(bolt, name)
 		if err != nil {
 			return nil, err
@@ -77,46 +83,56 @@ func (tx *replicaTx) setPosition(p feedPosition) error {
 	return damaged(b.Put(key, value))
 }
 
-// A record is the place of a key set in the file. The zero value means that there is none.
+// A record is what the file has for a query. It is valid until the transaction changes that.
 type record struct {
+	hash []byte // of the query
+
+	// These are zero if the file has no set for the query.
 	bucket string
 	key    []byte
-	value  []byte // sealed, and valid only during the transaction
+	value  []byte // sealed
 }
 
 // find returns the record of q.
-func (tx *replicaTx) find(q Query) record {
-	key := tx.g.cipher.keyOf(q)
-	for _, bucket := range setBuckets {
-		if value := tx.buckets[bucket].Get(key); value != nil {
-			return record{bucket, key, value}
+func (tx *replicaTx) find(q Query) (record, error) {
+	hash := tx.g.cipher.keyOf(q)
+	key, err := tx.listedKey(hash)
+	if err != nil {
+		return record{}, err
+	}
+	if value := tx.buckets[listedBucket].Get(key); value != nil {
+		return record{hash, listedBucket, key, value}, nil
+	}
+	for _, bucket := range [...]string{requestedBucket, dueBucket} {
+		if value := tx.buckets[bucket].Get(hash); value != nil {
+			return record{hash, bucket, hash, value}, nil
 		}
 	}
-	return record{}
+	return record{hash: hash}, nil
 }
 
-// get returns the key set for q and its bucket, or nil.
-func (tx *replicaTx) get(q Query) (set *KeySet, bucket string, err error) {
-	r := tx.find(q)
+// get returns the record of q, and its key set or nil.
+func (tx *replicaTx) get(q Query) (r record, set *KeySet, err error) {
+	r, err = tx.find(q)
 	if r.value != nil {
 		err = tx.g.cipher.unseal(r.key, r.value, &set)
 	}
-	return set, r.bucket, err
+	return r, set, err
 }
 
 // getPrepared returns the entry that is stored for q. Its set stays in memory, with its parsed keys.
 func (tx *replicaTx) getPrepared(q Query) (replicaEntry, error) {
-	r := tx.find(q)
+	r, err := tx.find(q)
 	if r.value == nil {
-		return replicaEntry{}, nil
+		return replicaEntry{}, err
 	}
-	set := tx.g.recent.get(r.key, r.value)
+	set := tx.g.recent.get(r.hash, r.value)
 	if set == nil {
 		set = new(KeySet)
 		if err := tx.g.cipher.unseal(r.key, r.value, set); err != nil {
 			return replicaEntry{}, err
 		}
-		tx.g.recent.add(r.key, r.value, set.prepare())
+		tx.g.recent.add(r.hash, r.value, set.prepare())
 	}
 	return replicaEntry{set: set, confirmedAt: set.ConfirmedAt, isDue: r.bucket == dueBucket}, nil
 }
@@ -148,10 +164,8 @@ func (tx *replicaTx) listQueries(bucket string, start, prefix []byte, limit int)
 	return list, nil
 }
 
-// delete removes the set for q, if there is one.
-func (tx *replicaTx) delete(q Query) error { return tx.deleteRecord(tx.find(q)) }
-
-func (tx *replicaTx) deleteRecord(r record) error {
+// delete removes the set of r, if there is one.
+func (tx *replicaTx) delete(r record) error {
 	if r.bucket == "" {
 		return nil
 	}
@@ -159,54 +173,61 @@ func (tx *replicaTx) deleteRecord(r record) error {
 	return damaged(errors.Join(b.Delete(r.key), b.SetSequence(b.Sequence()-1)))
 }
 
-// put stores set in a bucket, in place of any other for its query. A full generation stores no new
+// addValue adds a value under a new key, and counts it.
+func addValue(b *bbolt.Bucket, key, value []byte) error {
+	return damaged(errors.Join(b.Put(key, value), b.SetSequence(b.Sequence()+1)))
+}
+
+// replace stores set in a bucket, in place of the record of its query. A full generation stores no new
 // name, so the agent must ask a node for it.
-func (tx *replicaTx) put(bucket string, set *KeySet) error {
-	old := tx.find(set.Query)
+func (tx *replicaTx) replace(old record, bucket string, set *KeySet) (err error) {
 	isFull := tx.g.maxSize > 0 && tx.bolt.Size() >= tx.g.maxSize
 	if isFull && old.value == nil {
 		return nil
 	}
-	if err := tx.deleteRecord(old); err != nil {
+	if err := tx.delete(old); err != nil {
 		return err
 	}
-	key := tx.g.cipher.keyOf(set.Query)
+	key := old.hash
+	if bucket == listedBucket {
+		if key, err = tx.newListedKey(old.hash); err != nil {
+			return err
+		}
+	}
 	value, err := tx.g.cipher.seal(key, set)
 	if err != nil {
 		return err
 	}
-	b := tx.buckets[bucket]
-	return damaged(errors.Join(b.Put(key, value), b.SetSequence(b.Sequence()+1)))
+	return addValue(tx.buckets[bucket], key, value)
 }
 
-// putRequested stores a reply. The platform's own domains sign for any name below them, so one such
-// name may have to displace another.
-func (tx *replicaTx) putRequested(set *KeySet) error {
-	if b := tx.buckets[requestedBucket]; b.Sequence() >= maxRequestedSets && set.HasKeys() {
-		prefix := tx.g.cipher.prefixOf(set.Doc.Domain)
-		isBelow := func(k []byte) bool { return bytes.HasPrefix(k, prefix) && len(k) > len(prefix)+queryHashSize }
-		key := tx.g.cipher.keyOf(set.Query)
-		if next, _ := b.Cursor().Seek(key); isBelow(key) && isBelow(next) {
-			if err := tx.deleteRecord(record{bucket: requestedBucket, key: bytes.Clone(next)}); err != nil {
-				return err
-			}
-		}
+// makeRoom prepares requestedBucket for set, which will replace old. The platform's own domains sign for
+// any name below them, so one such name may have to displace another.
+func (tx *replicaTx) makeRoom(old record, set *KeySet) error {
+	b := tx.buckets[requestedBucket]
+	if b.Sequence() < maxRequestedSets || !set.HasKeys() || old.bucket == requestedBucket {
+		return nil
 	}
-	return tx.put(requestedBucket, set)
+	prefix := tx.g.cipher.prefixOf(set.Doc.Domain)
+	isBelow := func(k []byte) bool { return bytes.HasPrefix(k, prefix) && len(k) > len(prefix)+queryHashSize }
+	if next, _ := b.Cursor().Seek(old.hash); isBelow(old.hash) && isBelow(next) {
+		return tx.delete(record{bucket: requestedBucket, key: bytes.Clone(next)})
+	}
+	return nil
 }
 
 // markDue ends the renewal of the set for q, and has it fetched. If there is none, one without keys
 // stands in for it.
 func (tx *replicaTx) markDue(q Query) error {
-	set, bucket, err := tx.get(q)
-	if err != nil || bucket == dueBucket {
+	r, set, err := tx.get(q)
+	if err != nil || r.bucket == dueBucket {
 		return err
 	}
 	if set == nil {
 		set = &KeySet{Query: q}
 	}
 	set.ConfirmedAt = later(set.ConfirmedAt, tx.g.position.Load().ConfirmedAt)
-	return tx.put(dueBucket, set)
+	return tx.replace(r, dueBucket, set)
 }
 
 // markRequestedDue marks the requested sets that a change to q affects. That includes subdomains,
