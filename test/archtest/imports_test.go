@@ -76,6 +76,7 @@ var forbiddenImports = []struct {
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
 	"state/apply/applytest", "internal/apiserver/servertest", "internal/testenv", "internal/agent/agenttest",
+	"internal/postfix/postfixtest",
 	"internal/web/domainconnect/domainconnecttest", "internal/web/webui/webuitest", "keys/keystest",
 }
 
@@ -114,7 +115,7 @@ var restrictedImports = []struct {
 	{"math/rand", nil},
 	{"math/rand/v2", packageSet{"cluster", "internal/dnscheck/dnsprobe"}},
 	{"net/http/...", packageSet{"api", "internal/..."}},
-	{"os/exec", packageSet{"internal/agent", "internal/cmdenv", "internal/dev", "internal/node", "keys"}},
+	{"os/exec", packageSet{"internal/cmdenv", "internal/dev", "internal/node", "internal/postfix/postconf", "keys"}},
 }
 
 // isProductionCode reports whether the file is compiled into the released program.

@@ -1,0 +1,86 @@
+package postfix
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// warnOfOpenWays names each way on which outgoing mail can still avoid the signer. It is silent about
+// a way for which the operator has written a setting, and each warning says which setting that is.
+func (p *planner) warnOfOpenWays() {
+	remedy := fmt.Sprintf("Once your applications use port %s, run: %s --close", signingPort, p.opts.Command)
+	if p.hasSigner(p.Expanded["smtpd_milters"]) || p.hasSigner(p.Expanded["non_smtpd_milters"]) {
+		p.warn("Postfix's main.cf names the signing milter, which defers incoming mail, bounces and the mail of cron. %s", remedy)
+		return
+	}
+	for _, s := range p.smtpServices() {
+		milters, networks := s.setting("smtpd_milters"), s.setting("mynetworks")
+		switch {
+		case p.isWritten(milters):
+			// The service calls the signer, or the operator has decided that it should not.
+		case p.isWritten(networks) && !p.takesLogins(s):
+			// The operator has listed the clients whose mail may leave unsigned.
+		case s.isPort25():
+			p.warn("Postfix's service %s passes outgoing mail on unsigned. %s", s, remedy)
+		case p.takesLogins(s):
+			p.warn("clients that log in to Postfix's service %s send unsigned mail, in any name. If they are tenants, run: "+
+				"%s --logins. If they are your staff, run: postconf -P %s", s, p.opts.Command,
+				Quote(milters+"="+formatMilters(parseMilters(p.Expanded["smtpd_milters"]))))
+		default:
+			p.warn("the clients in mynetworks can send unsigned mail through Postfix's service %s. List those that may, as in: "+
+				"postconf -P %s && postfix reload", s, Quote(networks+"=127.0.0.1"))
+		}
+	}
+	if !p.isWritten("authorized_submit_users") {
+		p.warn("every user can send unsigned mail with the command sendmail. %s", remedy)
+	}
+}
+
+// warnOfSTARTTLS warns if the operator has added the signing port, and it offers STARTTLS to all
+// clients. The plan does not change that, because an application may insist on TLS by now.
+func (p *planner) warnOfSTARTTLS() {
+	const s = signingService
+	level := s.setting("smtpd_tls_security_level")
+	isDecided := p.isWritten(level) || p.isWritten(s.setting("smtpd_discard_ehlo_keyword_address_maps"))
+	inherited := strings.ToLower(p.Expanded["smtpd_tls_security_level"])
+	usesObsoleteSwitch := inherited == "" && p.isEnabled(s, "smtpd_use_tls")
+	isOffered := inherited == "may" || usesObsoleteSwitch
+	if p.ownsSigner(s) && isOffered && !isDecided {
+		p.warn("port %s offers STARTTLS, and most mail libraries refuse its certificate. If no application insists on TLS, run: "+
+			"postconf -P %s=none && postfix reload. Otherwise, run that with may in place of none", signingPort, level)
+	}
+}
+
+// A MilterCopy is a milter that a service calls beside the signer, although main.cf does not name it.
+//
+// A service cannot refer to the list in main.cf and add to it, so the plan copies that list. If the
+// operator later retires one of those milters, its copy stays behind, and may defer all mail.
+type MilterCopy struct {
+	Address Milter
+	Warning string // for the case that nothing listens at Address
+}
+
+// listExtraMilters fills [Plan.ExtraMilters].
+func (p *planner) listExtraMilters() {
+	inMainCf := parseMilters(p.Expanded["smtpd_milters"])
+	for _, s := range p.smtpServices() {
+		if !p.ownsSigner(s) {
+			continue
+		}
+		option := s.setting("smtpd_milters")
+		milters := parseMilters(p.Expanded[option])
+		for _, e := range milters {
+			isThis := func(other milterEntry) bool { return other.address.isSame(e.address) }
+			if p.isSigner(e) || slices.ContainsFunc(inMainCf, isThis) {
+				continue
+			}
+			rest := formatMilters(slices.DeleteFunc(slices.Clone(milters), isThis))
+			p.plan.ExtraMilters = append(p.plan.ExtraMilters, MilterCopy{
+				Address: e.address,
+				Warning: fmt.Sprintf("Postfix's service %s calls the milter %s, which is down, and is not in main.cf. "+
+					"If you have retired it, run: postconf -P %s && postfix reload", s, e.address, Quote(option+"="+rest)),
+			})
+		}
+	}
+}
