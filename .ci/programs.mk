@@ -22,7 +22,7 @@ PROGRAMS := dig:bind9-dnsutils named-checkzone:bind9-utils kzonecheck:knot-dnsse
             rpm:rpm lintian:lintian debootstrap:debootstrap /usr/share/perl5/Mail/DMARC.pm:libmail-dmarc-perl \
             /usr/share/perl5/Mail/DKIM.pm:libmail-dkim-perl \
             /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring age:age rclone:rclone glewlwyd:glewlwyd jq:jq \
-            php:php-cli msmtp:msmtp
+            php:php-cli /usr/share/php/libphp-phpmailer:libphp-phpmailer msmtp:msmtp cpio:cpio script:bsdutils
 
 # What the tests with podman need.
 CONTAINER_PROGRAMS := podman:podman runc:runc /usr/lib/podman/netavark:netavark iptables:iptables nft:nftables sysctl:procps ip:iproute2 \

@@ -43,7 +43,8 @@ func Check(ctx context.Context, opts Options, w io.Writer) (problems []Problem, 
 		return nil, nil, err
 	}
 	found, warnings := c.checkRunning(ctx, c.hash(client))
-	if len(found) == 0 {
+	isRunning := len(found) == 0
+	if isRunning {
 		if found, err = c.checkSigning(w, domains); err != nil {
 			return nil, nil, err
 		}
@@ -56,7 +57,14 @@ func Check(ctx context.Context, opts Options, w io.Writer) (problems []Problem, 
 	if len(c.Milter.Listen) > 0 && slices.ContainsFunc(domains, hasTenant) {
 		problems = append(problems, Problem{Subject: "token_file", Err: signer.ErrTokenRequiresTenant})
 	}
-	return problems, append(warnings, (*postfixMilter)(&c.Milter).checkPostfix(ctx)...), nil
+	if !isRunning { // the plan might take another milter at the agent's address for the agent
+		return problems, warnings, nil
+	}
+	openWays, err := checkPostfix(ctx, c.postfixOptions(opts.ConfigPath))
+	if err != nil {
+		problems = append(problems, Problem{Subject: "Postfix", Err: err})
+	}
+	return problems, append(warnings, openWays...), nil
 }
 
 // printDomains writes which keys sign for each domain, and where the mail server finds them.

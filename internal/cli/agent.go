@@ -15,8 +15,9 @@ import (
 type agentCmd struct {
 	Config string `type:"path" default:"/etc/authd-dns-agent/agent.toml" help:"The agent's configuration file."`
 
-	Run   agentRunCmd   `cmd:"" help:"Run the agent."`
-	Check agentCheckCmd `cmd:"" help:"Check that the agent runs, and that the nodes give it keys."`
+	Run     agentRunCmd     `cmd:"" help:"Run the agent."`
+	Connect agentConnectCmd `cmd:"" help:"Set up this machine's Postfix, so that the agent signs its mail."`
+	Check   agentCheckCmd   `cmd:"" help:"Check that the agent runs, that the nodes give it keys, and that Postfix calls it."`
 }
 
 func (agentCmd) Help() string {
@@ -31,6 +32,7 @@ See docs/how-to/mail-servers.md to configure each mail server, and deploy/agent.
 Examples:
 
     authd agent run --config /etc/authd-dns-agent/agent.toml
+    authd agent connect --dry-run
     authd agent check --config /etc/authd-dns-agent/agent.toml
 `
 }
@@ -59,9 +61,12 @@ type agentCheckCmd struct{}
 func (agentCheckCmd) Help() string {
 	return `The command changes nothing. It waits five seconds for an agent that is starting, and then fails.
 
+If the agent is a milter and this machine has Postfix, the command also fails if "authd agent connect"
+without flags would change something.
+
 It ends with warnings instead of OK, but still succeeds, if the agent could not sign some mail in the
-last hour, or has older settings than its files. It also warns if a Postfix on this machine never calls the
-milter, names it in main.cf, or lets applications send without it.
+last hour, or has older settings than its files. It also warns of each way on which mail can still
+leave Postfix unsigned.
 
     authd agent check --config agent.toml
 `

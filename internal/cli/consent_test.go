@@ -64,12 +64,13 @@ var commandsWithoutConsent = map[string][]string{
 		"tenant add", "domain add", "domain add-link", "domain import", "domain restore", "pool add",
 		"zone add", "nameserver add", "node add", "kek add", "token add", "webhook add", "backup save", "export",
 	},
-	"the same command undoes it":              {"zone set", "node set"},
-	"authd does the same by itself":           {"domain verify", "mail check", "domain rotate", "rotation start"},
-	"the keys return to their usual schedule": {"rotation cancel"},
-	"it only sends messages":                  {"webhook test", "webhook replay"},
-	"it runs a service, which keeps its data": {"serve", "dev", "agent run"},
-	"nothing may delay the end of a theft":    {"rotation start-emergency", "token revoke-compromised"},
+	"it asks, which only a test with Postfix can see": {"agent connect"},
+	"the same command undoes it":                      {"zone set", "node set"},
+	"authd does the same by itself":                   {"domain verify", "mail check", "domain rotate", "rotation start"},
+	"the keys return to their usual schedule":         {"rotation cancel"},
+	"it only sends messages":                          {"webhook test", "webhook replay"},
+	"it runs a service, which keeps its data":         {"serve", "dev", "agent run"},
+	"nothing may delay the end of a theft":            {"rotation start-emergency", "token revoke-compromised"},
 }
 
 func TestDestructiveCommandsNeedConsent(t *testing.T) {

@@ -30,7 +30,7 @@ webhook add list delete test replay
 settings show set
 audit list
 mail check
-agent run check
+agent run connect check
 node add set delete confirm-time recover recover-compromised
 kek add rotate
 backup save verify

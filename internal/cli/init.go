@@ -33,8 +33,8 @@ type initClusterCmd struct {
 func (initClusterCmd) Help() string {
 	return `The node serves DNS, and saves a backup every night. Unless another machine sends the mail, the
 command also starts the agent from the package authd-dns-agent, as a milter at 127.0.0.1:8891, or
-at the next free port. It does not configure Postfix, so no mail is signed until you do that as in
-docs/how-to/install.md.
+at the next free port. It does not configure Postfix, so no mail is signed until you run
+"authd agent connect".
 
 The command prints the records that delegate the zone, and waits until they are published. You can
 interrupt it and run it again, which keeps whatever you have chosen or changed so far. Once it has
@@ -496,6 +496,9 @@ func (c *initClusterCmd) printNextSteps(ps *platformSetup) error {
 	if cluster.Domains.Total == 0 {
 		// The operator's own domain is the easiest one to try.
 		text += fmt.Sprintf(firstCustomerSteps, cmp.Or(ps.parentDomain(), "customer.example"))
+		if len(c.MailServerIP) == 0 {
+			text += "Then have Postfix sign. The command shows each change, and asks first:\n  authd agent connect\n"
+		}
 	}
 	_, err := fmt.Fprint(ps.Stdout, text)
 	return err

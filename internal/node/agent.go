@@ -90,8 +90,7 @@ func (in *Installer) EnableAgent(env *cmdenv.Env, admin *api.Client) error {
 		}
 		if milter.Port != usualMilterPort {
 			fmt.Fprintf(env.Stderr, "authd: warning: another program has port %d, so the agent listens at %s. "+
-				"Use that address wherever the guides have port %[1]d. If the program is OpenDKIM, "+
-				"follow step 3 of docs/how-to/migrate.md.\n", usualMilterPort, milter)
+				"If the program is OpenDKIM, follow step 3 of docs/how-to/migrate.md.\n", usualMilterPort, milter)
 		}
 	}
 	if in.UsesSystemd() {

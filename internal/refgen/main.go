@@ -1,5 +1,6 @@
 // Refgen writes the generated pages of docs/reference from the command line's help, the OpenAPI
-// documents, the example configuration files and the source code. It is not part of authd.
+// documents, the example configuration files, the plan for Postfix and the source code. It is not
+// part of authd.
 //
 // It runs in its own directory, where "go generate ./..." starts it.
 package main
@@ -32,6 +33,7 @@ var generators = []generator{
 	{"docs/reference/configuration.md", writeConfigReference},
 	{"docs/reference/http-api.md", writeAPIReference},
 	{"docs/reference/metrics.md", writeMetricReference},
+	{"docs/reference/postfix.md", writePostfixReference},
 }
 
 func main() {

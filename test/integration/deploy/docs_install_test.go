@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -86,7 +87,13 @@ func TestInstallGuideLeadsToSignedMail(t *testing.T) {
 	if got := testbed.CheckSPF(t, env.address, returnPath); got != "pass" {
 		t.Errorf("SPF of %s = %q, want pass", returnPath, got)
 	}
+	guide, _ := os.ReadFile(installDocPath) // readTranscript has read it
+	env.publishAtDNSProvider(regexp.MustCompile(`(?m)^_dmarc\..*\n`).FindString(string(guide)))
+	if got := testbed.CheckDMARC(t, message); got != "pass" {
+		t.Errorf("DMARC of the first message = %q, want pass", got)
+	}
 	env.runOnMachine("authd agent check | tail -n 1 | grep -w OK")
+	env.receiveBounce()
 	env.sendFromApplication()
 	env.runOnMachine(checkAgentIsolationScript)
 	env.runOnMachine(agentCannotEditScript)
@@ -111,6 +118,8 @@ func checkNextSteps(t *testing.T, printed string, next []transcriptCommand) {
 	if len(suggested) == 0 {
 		t.Errorf("authd init ends with %q, want a command", end)
 	}
+	// Another command has suggested "authd domain verify" by the time that the guide runs it.
+	next = slices.DeleteFunc(slices.Clone(next), func(c transcriptCommand) bool { return strings.Contains(c.command, "domain verify") })
 	for i, command := range suggested {
 		if !strings.HasPrefix(next[i].command, command) {
 			t.Errorf("authd init suggests %q, but the guide continues with %q", command, next[i].command)
@@ -118,11 +127,19 @@ func checkNextSteps(t *testing.T, printed string, next []transcriptCommand) {
 	}
 }
 
-// sendFromApplication sets up bounces, and sends as an application does. The message must pass DKIM
-// and SPF for the customer's domain, its link must resolve, and the bounce must arrive.
+// receiveBounce follows the guide's last step, while Postfix tries to deliver its mail.
+func (env *freshHostEnv) receiveBounce() {
+	step := readTranscript(env.Lab, installDocPath, "## 6. Receive a bounce")
+	env.runOnMachine("postsuper -d ALL; postconf defer_transports=; postfix reload")
+	env.runTranscriptCommand(step[0])
+	env.waitOnMachine("postqueue -f; " + step[1].command)
+	env.runTranscriptCommand(step[1])
+	env.runOnMachine("rm /var/mail/bounces/new/*; postconf defer_transports=smtp; postfix reload")
+}
+
+// sendFromApplication sends as an application does. The message must pass DKIM and SPF for the
+// customer's domain, its link must resolve, and the bounce must arrive.
 func (env *freshHostEnv) sendFromApplication() {
-	recipe := commandsInSection(env.Lab, "../../../docs/how-to/mail-servers.md", "### Receive bounces")
-	env.runOnMachine("postsuper -d ALL\n" + strings.Join(recipe, "\n"))
 	env.runOnMachine(`authd record set bounces.p.acme.example MX '10 mx1.p.acme.example.' --yes
 authd record set bounces.p.acme.example TXT 'v=spf1 include:default.spf.p.acme.example ~all'
 authd token add --role app --save /root/app.token`)
@@ -201,7 +218,7 @@ func readConsoleBlocks(l *testnet.Lab, path, heading string) (code string) {
 var ellipsisPattern = regexp.MustCompile(`[A-Z0-9]*…`)
 
 // answerPattern matches the end of a prompt in a transcript, and what the operator types there.
-var answerPattern = regexp.MustCompile(`(\(y/n\)|\]:) (.*)`)
+var answerPattern = regexp.MustCompile(`(\(y/n\)|\]:|to continue:) (.*)`)
 
 // answers returns what the operator types. If the transcript does not show that, it is yes.
 func (t transcriptCommand) answers() (text string) {
@@ -215,7 +232,8 @@ func (t transcriptCommand) answers() (text string) {
 // been collapsed.
 func (t transcriptCommand) outputPattern() *regexp.Regexp {
 	words := strings.Join(strings.Fields(answerPattern.ReplaceAllString(t.wantOutput, "$1")), " ")
-	return regexp.MustCompile("(?s)^" + ellipsisPattern.ReplaceAllString(regexp.QuoteMeta(words), ".*") + "$")
+	pattern := ellipsisPattern.ReplaceAllString(regexp.QuoteMeta(words), ".*")
+	return regexp.MustCompile("(?s)^" + strings.ReplaceAll(pattern, " .* ", " (.* )?") + "$") // omitted lines may be absent
 }
 
 func newFreshHostEnv(l *testnet.Lab) *freshHostEnv {
@@ -277,22 +295,9 @@ func (env *freshHostEnv) installPostfix() {
 	}
 	root := "/proc/" + env.namespacePIDByAddress[env.address] + "/root"
 	env.Run("sh", "-ec", `cd "$1"; for d in etc usr var; do cp -a "$2/$d/." "$d/"; done
-cp -an /usr/lib/x86_64-linux-gnu/lib*.so.* usr/lib/x86_64-linux-gnu/`, "sh", root, packages)
-	env.runOnMachine(`for user in postfix postdrop; do useradd --system --user-group --no-create-home --home-dir /nonexistent $user; done
-cat >/etc/postfix/main.cf <<'END'
-compatibility_level = 3.6
-myhostname = mail.acme.example
-inet_protocols = ipv4
-maillog_file = /dev/stdout
-defer_transports = smtp
-END
-cp /usr/share/postfix/master.cf.dist /etc/postfix/master.cf
-postconf -F '*/*/chroot=n'
-cd /var/spool/postfix
-mkdir -p active bounce corrupt defer deferred flush hold incoming maildrop pid private public saved trace
-chown postfix /var/lib/postfix active bounce corrupt defer deferred flush hold incoming maildrop private public saved trace
-chgrp postdrop maildrop public; chmod 730 maildrop; chmod 710 public
-chmod 700 active bounce corrupt defer deferred flush hold incoming private saved trace`)
+cp -an /usr/lib/x86_64-linux-gnu/lib*.so.* usr/lib/x86_64-linux-gnu/; cp "$(command -v cpio)" usr/bin`, "sh", root, packages)
+	env.runOnMachine("for user in postfix postdrop; do useradd --system --user-group --no-create-home --home-dir /nonexistent $user; done\n" +
+		testbed.InstallPostfixScript("mail.acme.example", "inet_protocols=ipv4", "defer_transports=smtp"))
 	env.Start("postfix", env.machineCommand("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
 }
 
@@ -341,6 +346,10 @@ func (env *freshHostEnv) runTranscriptCommand(line transcriptCommand) (string, t
 	env.Helper()
 	if domain, ok := strings.CutPrefix(line.command, "authd domain verify "); ok {
 		env.runOnMachine(awaitFirstKeyScript(domain))
+	}
+	if strings.Contains(line.wantOutput, "to continue:") {
+		// Only a terminal can answer that question. This one is wide, so that no line is wrapped.
+		line.command = fmt.Sprintf("script --quiet --return --echo never --command 'stty cols 200; %s' /dev/null", line.command)
 	}
 	out, published := &syncBuffer{}, false
 	cmd := env.machineCommand("bash", "-c", "cd /root; export PATH=$PATH:/usr/sbin:/sbin; "+line.command)

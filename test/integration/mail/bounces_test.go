@@ -33,10 +33,7 @@ func TestPostfixReceivesBounces(t *testing.T) {
 	m.Run("ip", "addr", "add", strangerAddress+"/32", "dev", "lo")
 	m.VerifyDomain(m.customers[0].domainID, api.DomainVerified)
 	s := m.senders[0]
-	// As in Debian's main.cf, the server has local names, at which Postfix resolves % and ! routes.
-	s.Shell("postconf myhostname=mx.platform.example mydestination=mx.platform.example,localhost " +
-		"recipient_delimiter=+ alias_maps= smtpd_error_sleep_time=0 smtpd_soft_error_limit=99 " +
-		"smtpd_hard_error_limit=99")
+	s.Shell("postconf smtpd_error_sleep_time=0 smtpd_soft_error_limit=99 smtpd_hard_error_limit=99")
 	m.enableLogins(s)
 	if err := s.sendUntilReplyMatches("shop0.test", func(err error) bool { return err == nil }); err != nil {
 		t.Fatal(err)
@@ -45,7 +42,7 @@ func TestPostfixReceivesBounces(t *testing.T) {
 	const host = "bounce.send.shop0.test"
 	const bounce = "mailer-b+1@" + host
 	if got := submit(s.MailHost, envelope{client: strangerAddress, to: []string{bounce}}, "<early>"); got != 0 {
-		t.Fatalf("Postfix accepted %s before the guide's commands", bounce)
+		t.Fatalf("Postfix accepted %s before the guide's command", bounce)
 	}
 	receiveBounces(s.MailHost)
 
@@ -170,13 +167,10 @@ func askForReceipts(h *testbed.MailHost, to string) {
 	}
 }
 
-// receiveBounces runs the guide's commands that give Postfix a mailbox for bounces.
+// receiveBounces runs the guide's command that gives Postfix a mailbox for bounces.
 func receiveBounces(h *testbed.MailHost) {
 	h.Helper()
-	// A restart, unlike a reload, shows when the last process with the old settings is gone.
-	h.Shell(guidetest.ReplaceOnce(h.Lab,
-		guidetest.Example(h.Lab, "../../../docs/how-to/mail-servers.md", "take_bounce' >"), "postfix reload\n", ""))
-	h.RestartPostfix()
+	h.Connect(guidetest.Example(h.Lab, mailServersDocPath, "--bounces"))
 }
 
 // storedBounces returns the recipient of each file in the mailbox for bounces that contains id.

@@ -23,18 +23,20 @@ const receivingPostfixScript = `cd /etc/postfix
 printf '%s\n' 'postmaster: ` + testbed.Recipient + `' 'root: postmaster' \
     'piped: "|/usr/sbin/sendmail -i ` + testbed.Recipient + `"' >aliases
 postalias aliases
-postconf myhostname=mx.platform.example mydestination=mx.platform.example alias_maps=hash:/etc/postfix/aliases
+postconf alias_maps=hash:/etc/postfix/aliases
 mkdir before; cp main.cf master.cf before`
 
-// milterInMainCfScript returns commands that undo the guide's steps, and make Postfix call a milter
-// for all mail.
+// milterInMainCfScript returns commands that open the other ways out again, and make Postfix call a
+// milter for all mail.
 func milterInMainCfScript(milter string) string {
-	return `postconf -MX ` + testbed.OutgoingPort + `/inet
-postconf -PX smtp/inet/mynetworks smtp/inet/smtpd_sasl_auth_enable
+	return `postconf -PX smtp/inet/mynetworks smtp/inet/smtpd_sasl_auth_enable
 postconf -X authorized_submit_users
 postconf smtpd_milters=` + milter + ` 'non_smtpd_milters=$smtpd_milters' milter_default_action=tempfail in_flow_delay=0
 `
 }
+
+// freshPostfixScript undoes all that authd and the test have changed in Postfix's two files.
+const freshPostfixScript = "cp " + testbed.FreshPostfixDir + "/* /etc/postfix\n"
 
 // wayBackScript adds the service to which a filter that speaks SMTP hands its mail back.
 const wayBackScript = `back=$(postconf -h inet_interfaces):10025

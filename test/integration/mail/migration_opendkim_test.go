@@ -36,13 +36,14 @@ func TestMigrationBesideOpenDKIM(t *testing.T) {
 		"wayne.test.":  "mk1._domainkey TXT " + writeLegacyKey(m.Internet, "wayne.private") + "\n",
 	})
 	r := &recipeLab{mailLab: m, postfix: s}
-	checkSignatures := func(when, port string, domains ...string) {
+	checkSignatures := func(when, port string, numSignatures int, domains ...string) {
 		t.Helper()
 		for _, domain := range domains {
 			for _, client := range []string{"127.0.0.1", testbed.RemoteClient} {
 				e := envelope{client: client, from: "a@" + domain, mailFrom: "b@" + domain, to: []string{testbed.Recipient}, port: port}
-				if got := r.deliver(e); got.VerifyErr != nil || !slices.Equal(got.KeyNames, []string{"mk1." + domain}) {
-					t.Errorf("%s, %+v is signed with %q (%v), want one valid signature", when, e, got.KeyNames, got.VerifyErr)
+				want := slices.Repeat([]string{"mk1." + domain}, numSignatures)
+				if got := r.deliver(e); got.VerifyErr != nil || !slices.Equal(got.KeyNames, want) {
+					t.Errorf("%s, %+v is signed with %q (%v), want valid signatures with %q", when, e, got.KeyNames, got.VerifyErr, want)
 				}
 			}
 		}
@@ -50,9 +51,9 @@ func TestMigrationBesideOpenDKIM(t *testing.T) {
 
 	// These are the settings of many tutorials for OpenDKIM.
 	opendkim := startLegacyOpenDKIM(s.MailHost, "stark", "oscorp", "wayne")
-	s.Shell(milterInMainCfScript("inet:127.0.0.1:8891") + "postconf milter_default_action=accept milter_protocol=2")
+	s.Shell(freshPostfixScript + milterInMainCfScript("inet:127.0.0.1:8891") + "postconf milter_default_action=accept milter_protocol=2")
 	s.RestartPostfix()
-	checkSignatures("before the migration", "25", "stark.test", "oscorp.test", "wayne.test")
+	checkSignatures("before the migration", "25", 1, "stark.test", "oscorp.test", "wayne.test")
 
 	list := guidetest.Example(t, migrateDocPath, "tenant,domain,mode")
 	list = strings.NewReplacer(".example", ".test", "/etc/opendkim/keys", l.Dir).Replace(list)
@@ -65,7 +66,12 @@ func TestMigrationBesideOpenDKIM(t *testing.T) {
 		t.Errorf("at OpenDKIM's port, agent check = %v, want a failure with %q:\n%s", err, want, out)
 	}
 
+	if out, err := s.TryConnect("authd agent connect --close --yes"); err == nil || !strings.Contains(out, "agent check") {
+		t.Errorf("at OpenDKIM's port, agent connect = %v, want a refusal:\n%s", err, out)
+	}
+
 	setMilterSection(s.MailHost, guidetest.Example(t, migrateDocPath, "[milter]"))
+	s.Connect("authd agent connect")
 	m.Eventually(testbed.Timeout, "the agent to have both keys", func() error {
 		out, err := s.Command(m.Binary, "agent", "check").CombinedOutput()
 		for _, key := range []string{"mk1._domainkey.stark.test", "mk1._domainkey.oscorp.test"} {
@@ -75,20 +81,21 @@ func TestMigrationBesideOpenDKIM(t *testing.T) {
 		}
 		return nil
 	})
-	s.AddOutgoingPort("inet:127.0.0.1:8892")
-	s.RestartPostfix()
-	checkSignatures("before the applications move", "25", "stark.test", "oscorp.test", "wayne.test")
-	checkSignatures("after they have moved", testbed.OutgoingPort, "stark.test", "oscorp.test")
+	checkSignatures("before the applications move", "25", 1, "stark.test", "oscorp.test", "wayne.test")
+	checkSignatures("after they have moved", testbed.OutgoingPort, 2, "stark.test", "oscorp.test")
 	if _, err := r.trySend("", "wayne.test"); !testbed.IsDeferral(err) {
 		t.Errorf("mail from a domain that is not imported got %v at the agent's port, want a deferral", err)
 	}
 
+	s.Connect("authd agent connect --close")
+	const deferral = "has deferred 1 message for which no verified domain signs, last from wayne.test"
 	opendkim.SignalAndWait(syscall.SIGKILL)
-	s.Shell("postconf smtpd_milters= non_smtpd_milters=")
-	s.CloseOtherWaysOut()
+	s.Shell("postconf smtpd_milters=")
+	r.checkAgentWarns("with a copy of OpenDKIM's address", deferral, "inet:127.0.0.1:8891, which is down")
+	s.Shell(guidetest.Example(t, migrateDocPath, "non_smtpd_milters="))
 	s.RestartPostfix()
-	checkSignatures("without OpenDKIM", testbed.OutgoingPort, "stark.test", "oscorp.test")
-	r.checkAgentWarns("after the migration", "has deferred 1 message for which no verified domain signs, last from wayne.test")
+	checkSignatures("without OpenDKIM", testbed.OutgoingPort, 1, "stark.test", "oscorp.test")
+	r.checkAgentWarns("after the migration", deferral)
 }
 
 // startLegacyOpenDKIM starts an OpenDKIM at 127.0.0.1:8891. For each name, it signs the mail of

@@ -32,25 +32,26 @@ func TestPostfixGuide(t *testing.T) {
 
 	const monitoring = "192.0.2.40"
 	r.Run("ip", "addr", "add", monitoring+"/32", "dev", "lo")
-	r.postfix.Shell(guidetest.Example(t, mailServersDocPath, "mynetworks="+monitoring))
-	r.postfix.RestartPostfix()
+	r.postfix.Connect(guidetest.Example(t, mailServersDocPath, "--keep "+monitoring))
 	for _, client := range []string{"127.0.0.1", testbed.RemoteClient} {
 		if _, err := trySubmit(r.postfix.MailHost, outgoingEnvelope().via(client, "", "25"), r.newMessageID()); err == nil {
 			t.Errorf("port 25 relays for %s", client)
 		}
 	}
-	if out, err := r.cronCommand("nobody", r.newMessageID()).CombinedOutput(); !strings.Contains(string(out), "not allowed") {
-		t.Errorf("sendmail as another user than root = %v, %s, want a refusal", err, out)
+	if out, err := r.cronCommand("www-data", r.newMessageID()).CombinedOutput(); !strings.Contains(string(out), "not allowed") {
+		t.Errorf("sendmail as a user who is not kept = %v, %s, want a refusal", err, out)
 	}
 
 	checkOtherMailArrives := func(when string) {
 		r.deliver(forgedEnvelope(postmaster))
 		r.deliver(envelope{client: monitoring, from: "alerts@" + unknownDomain, to: []string{testbed.Recipient}, port: "25"})
-		id := r.newMessageID()
-		if out, err := r.cronCommand("root", id).CombinedOutput(); err != nil {
-			t.Fatalf("%s, root's sendmail = %v: %s", when, err, out)
+		for _, user := range []string{"root", "nobody"} {
+			id := r.newMessageID()
+			if out, err := r.cronCommand(user, id).CombinedOutput(); err != nil {
+				t.Fatalf("%s, sendmail as %s = %v: %s", when, user, err, out)
+			}
+			r.waitForVerdict(id)
 		}
-		r.waitForVerdict(id)
 	}
 	r.KillAll(1, 2, 3)
 	checkOtherMailArrives("without a node")
@@ -72,17 +73,31 @@ func (r *recipeLab) cronCommand(user, id string) *exec.Cmd {
 func (r *recipeLab) checkOpenWaysAreNamed() {
 	r.checkAgentWarns("after the guide")
 	for command, want := range map[string]string{
-		"postconf non_smtpd_milters=" + r.agentMilter():   "main.cf names the agent",
-		"postconf -MX 10587/inet 587/inet":                "never calls the agent",
-		"postconf -PX smtp/inet/mynetworks":               "smtp/inet does not call the agent, so the clients in mynetworks",
-		"postconf -PX smtp/inet/smtpd_sasl_auth_enable":   "smtp/inet does not call the agent, so clients that log in",
-		"postconf -M '465/inet=465 inet n - n - - smtpd'": "465/inet does not call the agent",
+		"postconf non_smtpd_milters=" + r.agentMilter():   "main.cf names the signing milter",
+		"postconf -PX smtp/inet/mynetworks":               "smtp/inet passes outgoing mail on unsigned",
+		"postconf -PX smtp/inet/smtpd_sasl_auth_enable":   "smtp/inet passes outgoing mail on unsigned",
+		"postconf -M '465/inet=465 inet n - n - - smtpd'": "log in to Postfix's service 465/inet",
 		"postconf -X authorized_submit_users":             "the command sendmail",
 	} {
 		r.postfix.Shell(command)
 		r.checkAgentWarns("after "+command, want)
 		r.postfix.Shell("cp /etc/postfix/before/* /etc/postfix")
 	}
+	for command, want := range map[string]string{
+		"postconf -MX 10587/inet; postfix reload":      "no port has the agent sign",
+		"postconf receive_override_options=no_milters": "must change: 587/inet/receive_override_options",
+	} {
+		r.postfix.Shell(command)
+		r.Eventually(testbed.Timeout, "agent check to fail after "+command, func() error {
+			out, err := r.postfix.Command(r.Binary, "agent", "check").CombinedOutput()
+			if err == nil || !strings.Contains(string(out), want) {
+				return fmt.Errorf("agent check = %v, want a failure with %q:\n%s", err, want, out)
+			}
+			return nil
+		})
+		r.postfix.Shell("cp /etc/postfix/before/* /etc/postfix")
+	}
+	r.postfix.RestartPostfix()
 	r.postfix.Shell("postconf -X authorized_submit_users; mv /usr/sbin/postconf /run")
 	r.checkAgentWarns("without Postfix")
 	r.postfix.Shell("mv /run/postconf /usr/sbin; cp /etc/postfix/before/* /etc/postfix")
@@ -154,9 +169,26 @@ send_through_relay(email.message_from_file(sys.stdin), sys.argv[1], "jane", "sec
 	}
 }
 
-// TestPostfixMovesAgentOutOfMainCf starts with the agent in main.cf, and takes the guide's steps while
-// a customer's mail leaves, and incoming mail and that of cron wait.
-func TestPostfixMovesAgentOutOfMainCf(t *testing.T) {
+// releasedRecipeScript has the steps for Postfix in the guide of v0.19.0, for a milter at $milter. Like
+// many operators, it has given the service for logins only the first of the recipe's options.
+const releasedRecipeScript = `postconf -M "10587/inet=10587 inet n - n - - smtpd \
+  -o smtpd_client_restrictions=permit_mynetworks,reject -o smtpd_milters=$milter -o milter_default_action=tempfail \
+  -o smtpd_milter_maps= -o content_filter= -o smtpd_proxy_filter= -o receive_override_options="
+postconf -P 587/inet/smtpd_milters=$milter smtp/inet/mynetworks= smtp/inet/smtpd_sasl_auth_enable=no
+useradd --system --user-group --create-home --home-dir /var/mail/bounces --shell /usr/sbin/nologin mailer-b
+echo '/^mailer-b(\+[a-z0-9.+=_-]+)?@[a-z0-9.-]+$/ take_bounce' >/etc/postfix/bounces
+postconf disable_mime_output_conversion=yes authorized_submit_users=root smtpd_restriction_classes=take_bounce \
+  'take_bounce=check_sasl_access static:REJECT, check_recipient_access static:{REDIRECT mailer-b@localhost}, permit' \
+  'smtpd_relay_restrictions=permit_mynetworks check_recipient_access regexp:/etc/postfix/bounces permit_sasl_authenticated defer_unauth_destination' \
+  smtpd_discard_ehlo_keywords=dsn,silent-discard 'transport_maps=pipemap:{regexp:/etc/postfix/bounces, static:virtual:}' \
+  virtual_mailbox_domains= virtual_mailbox_base=/var/mail virtual_mailbox_maps=static:bounces/ \
+  virtual_uid_maps=static:$(id -u mailer-b) virtual_gid_maps=static:$(id -g mailer-b)
+`
+
+// TestConnectAfterEarlierGuides runs "authd agent connect" on a Postfix that was set up by the guide
+// of v0.18.0, which named the agent in main.cf, and on one that was set up by the guide of v0.19.0.
+// Mail of all kinds flows meanwhile, and a tenant keeps trying to send as another.
+func TestConnectAfterEarlierGuides(t *testing.T) {
 	testbed.RequireMailServers(t)
 	l := testnet.EnterLab(t)
 	if l == nil {
@@ -164,34 +196,66 @@ func TestPostfixMovesAgentOutOfMainCf(t *testing.T) {
 	}
 	r := startForwardingLab(l)
 	h := r.postfix.MailHost
-	h.Shell(milterInMainCfScript(r.agentMilter()))
-	h.RestartPostfix()
-	traffic := r.startTraffic()
-	traffic.waitForMore(outgoingMail)
-	r.waitForIssues("from outside its trusted_networks, last from "+strangerAddress, "last from mx.platform.example")
-
-	h.AddOutgoingPort(r.agentMilter())
-	h.RestartPostfix()
-	traffic.waitForMore(outgoingMail)
-	traffic.outgoingPort.Store(testbed.OutgoingPort)
-	traffic.waitForMore(outgoingMail)
-	h.Shell("postconf smtpd_milters= non_smtpd_milters=")
-	h.CloseOtherWaysOut()
-	h.RestartPostfix()
-	h.Shell("postqueue -f")
-	traffic.waitForMore(outgoingMail, incomingMail)
-	h.RestartAgent()
-	traffic.waitForMore(outgoingMail, incomingMail)
-	traffic.stop()
-
-	for kind, ids := range traffic.acceptedIDs {
-		for _, id := range ids {
-			if got := r.waitForVerdict(id); (got.VerifyErr == nil) != (kind == outgoingMail) {
-				t.Errorf("%s is signed with %q, and verification = %v", id, got.KeyNames, got.VerifyErr)
+	setUp := func(script string) {
+		h.Shell(freshPostfixScript + "postconf alias_maps=hash:/etc/postfix/aliases smtpd_sasl_auth_enable=yes\n" +
+			r.saslScript() + loginServiceScript + script + "postconf milter_default_action=accept")
+		h.RestartPostfix()
+	}
+	connect := func(flags string) string { // unlike h.Connect, it leaves Postfix to reload
+		out, err := h.TryConnect("authd agent connect --yes " + flags)
+		if err != nil {
+			t.Fatalf("authd agent connect %s: %v\n%s", flags, err, out)
+		}
+		return out
+	}
+	finish := func(traffic *mailTraffic) {
+		traffic.waitForMore(outgoingMail, tenantMail, incomingMail)
+		h.StopAgent()
+		traffic.waitForMore(incomingMail)
+		h.RestartAgent()
+		traffic.waitForMore(outgoingMail, tenantMail)
+		traffic.stop()
+		for kind, ids := range traffic.acceptedIDs {
+			for _, id := range ids {
+				isCustomers := kind == outgoingMail || kind == tenantMail
+				if got := r.waitForVerdict(id); kind == forgedMail || (got.VerifyErr == nil) != isCustomers {
+					t.Errorf("%s has arrived, signed with %q, and verification = %v", id, got.KeyNames, got.VerifyErr)
+				}
 			}
 		}
 	}
-	r.checkAgentWarns("after the move")
+
+	setUp(milterInMainCfScript(r.agentMilter()))
+	traffic := r.startTraffic("25")
+	traffic.waitForMore(outgoingMail, tenantMail)
+	r.waitForIssues("from outside its trusted_networks, last from "+strangerAddress, "last from mx.platform.example")
+	connect("")
+	traffic.outgoingPort.Store(testbed.OutgoingPort)
+	traffic.waitForMore(outgoingMail)
+	connect("--close")
+	h.Shell("postqueue -f")
+	finish(traffic)
+	r.checkAgentWarns("after the guide of v0.18.0")
+
+	setUp("milter=" + r.agentMilter() + "\n" + releasedRecipeScript)
+	traffic = r.startTraffic(testbed.OutgoingPort)
+	traffic.waitForMore(outgoingMail, tenantMail) // signing goes on without the command
+	const hideSTARTTLS = "postconf -P 10587/inet/smtpd_tls_security_level=none && postfix reload"
+	if out := connect(""); !strings.Contains(out, hideSTARTTLS) {
+		t.Errorf("authd agent connect printed no %q:\n%s", hideSTARTTLS, out)
+	}
+	finish(traffic)
+	r.checkAgentWarns("after the guide of v0.19.0", hideSTARTTLS)
+	h.Shell(hideSTARTTLS)
+	r.checkAgentWarns("without STARTTLS")
+	if out := connect("--close --bounces mailer-b"); !strings.Contains(out, "needs no change") {
+		t.Errorf("authd agent connect does not accept the recipe for bounces:\n%s", out)
+	}
+	e := outgoingEnvelope().via(strangerAddress, "acme", loginPort)
+	e.to = []string{"mailer-b+1@r.test", "mailer-b+2@r.test"}
+	if n := submit(h, e, r.newMessageID()); n > 0 {
+		t.Errorf("Postfix accepts %d bounce addresses from a tenant, want none", n)
+	}
 }
 
 // A mailKind is one of the flows of mail through a Postfix.
@@ -199,12 +263,14 @@ type mailKind string
 
 const (
 	outgoingMail mailKind = "outgoing"
+	tenantMail   mailKind = "tenant" // from a client that logs in
+	forgedMail   mailKind = "forged" // from a client that logs in as another tenant
 	incomingMail mailKind = "incoming"
 	cronMail     mailKind = "cron"
 )
 
 // A mailTraffic keeps sending mail of each kind. Like real senders, it repeats a message until
-// Postfix accepts it. A rejection fails the test.
+// Postfix accepts it. The rejection of any but forged mail fails the test.
 type mailTraffic struct {
 	*recipeLab
 	outgoingPort atomic.Value // a string
@@ -214,17 +280,18 @@ type mailTraffic struct {
 	acceptedIDs map[mailKind][]string
 }
 
-func (r *recipeLab) startTraffic() *mailTraffic {
+// startTraffic starts the senders. The application begins with the given port.
+func (r *recipeLab) startTraffic(outgoingPort string) *mailTraffic {
 	traffic := &mailTraffic{recipeLab: r, acceptedIDs: map[mailKind][]string{}}
-	traffic.outgoingPort.Store("25")
+	traffic.outgoingPort.Store(outgoingPort)
 	var isStopped atomic.Bool
 	var senders sync.WaitGroup
 	suffix := strings.TrimPrefix(r.newMessageID(), "<")
-	for _, kind := range []mailKind{outgoingMail, incomingMail, cronMail} {
+	for _, kind := range []mailKind{outgoingMail, tenantMail, forgedMail, incomingMail, cronMail} {
 		senders.Go(func() {
 			for n := 0; !isStopped.Load(); time.Sleep(200 * time.Millisecond) {
 				id := fmt.Sprintf("<%s.%d.%s", kind, n, suffix)
-				if err := traffic.submit(kind, id); testbed.IsRejection(err) {
+				if err := traffic.submit(kind, id); testbed.IsRejection(err) && kind != forgedMail {
 					r.Errorf("%s is rejected: %v", id, err)
 				} else if err == nil {
 					n++
@@ -250,6 +317,10 @@ func (traffic *mailTraffic) submit(kind mailKind, id string) error {
 		return traffic.cronCommand("root", id).Run()
 	case outgoingMail:
 		e = outgoingEnvelope().via(testbed.RemoteClient, "", traffic.outgoingPort.Load().(string))
+	case tenantMail:
+		e = outgoingEnvelope().via(strangerAddress, "acme", loginPort)
+	case forgedMail:
+		e = outgoingEnvelope().via(strangerAddress, "other", loginPort)
 	}
 	_, err := trySubmit(traffic.postfix.MailHost, e, id)
 	return err

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/net/publicsuffix"
 
 	"authd/api"
+	"authd/test/guidetest"
 	"authd/test/integration/testbed"
 	"authd/test/testnet"
 )
@@ -197,14 +198,22 @@ func (m *mailLab) passesAlignedSPF(r testbed.Message) bool {
 	return testbed.CheckSPF(m.T, poolSPFAddress, r.MailFrom) == "pass"
 }
 
-// enableLogins makes the Postfix of s accept every login. As the guide says, the service for logins
-// gets the options of the applications' port, except for the first.
+// enableLogins makes the Postfix of s accept every login, adds a service for logins, and connects that
+// as the guide says.
 func (m *mailLab) enableLogins(s *mailSender) {
 	m.Helper()
-	s.Shell("postconf smtpd_sasl_auth_enable=yes smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" + m.startFakeDovecot())
-	s.Shell(fmt.Sprintf(`postconf -M "%[1]s/inet=$(postconf -M %[2]s/inet |
-sed 's/^%[2]s/%[1]s/; s/permit_mynetworks/permit_sasl_authenticated/')"`, loginPort, testbed.OutgoingPort))
-	s.RestartPostfix()
+	s.Shell(m.saslScript() + "postconf smtpd_sasl_auth_enable=yes\n" + loginServiceScript)
+	s.Connect(guidetest.Example(m.T, mailServersDocPath, "--logins"))
+}
+
+// loginServiceScript adds a service with the restrictions that Debian's master.cf suggests for submission.
+const loginServiceScript = "postconf -M '" + loginPort + "/inet=" + loginPort + " inet n - y - - smtpd " +
+	"-o smtpd_relay_restrictions= -o smtpd_recipient_restrictions=permit_sasl_authenticated,reject'\n"
+
+// saslScript starts a SASL server that accepts every login, and returns the command that makes Postfix
+// use it.
+func (m *mailLab) saslScript() string {
+	return "postconf smtpd_sasl_type=dovecot smtpd_sasl_path=inet:" + m.startFakeDovecot() + "\n"
 }
 
 // startFakeDovecot starts a SASL server for Postfix that speaks version 1.1 of Dovecot's

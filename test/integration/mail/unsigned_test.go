@@ -105,7 +105,7 @@ postconf smtpd_peername_lookup=no 'smtpd_relay_restrictions=permit_mynetworks pe
 		"messages that seemed to come from outside, last from " + outsideAddress,
 		"messages for which no verified domain signs, last from " + unknownDomain,
 	}
-	r.checkAgentWarns("after the table", append(warnings, "main.cf names the agent")...)
+	r.checkAgentWarns("after the table", append(warnings, "main.cf names the signing milter")...)
 	r.waitForIssues(warnings...)
 }
 

@@ -30,6 +30,7 @@ type MailHost struct {
 	agent              *testnet.Process
 	postfix            *testnet.Process
 	externalMilter     *testnet.Process // signs for Postfix if the agent does not
+	milterFlag         string           // names externalMilter to "authd agent connect"
 	keyFilesScript     string           // if not empty, it runs examples/keyfiles in place of the agent
 }
 

@@ -1,13 +1,11 @@
 package testbed
 
 import (
-	"errors"
 	"fmt"
 	"net"
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 
 	"authd/test/guidetest"
 	"authd/test/testnet"
@@ -44,96 +42,6 @@ func (h *MailHost) SubmissionAddress() string {
 	return h.Address + ":" + OutgoingPort
 }
 
-// startPostfix starts a Postfix that passes outgoing mail through the given milter, configured as in
-// docs/how-to/mail-servers.md, and relays it to the lab's inbox.
-func (h *MailHost) startPostfix(milter string) {
-	h.Helper()
-	h.WriteHostFile("/etc/postfix/main.cf", fmt.Sprintf(`compatibility_level = 3.6
-inet_protocols = ipv4
-inet_interfaces = %s
-mynetworks = 127.0.0.0/8 192.0.2.0/24
-mydestination =
-relayhost = [%s]
-maillog_file = /dev/stdout
-minimal_backoff_time = 1s
-queue_run_delay = 1s
-`, h.Address, InboxAddress))
-	// Do the work of the package's install script.
-	h.Shell(`cp /usr/share/postfix/master.cf.dist /etc/postfix/master.cf
-postconf -F '*/*/chroot=n' pickup/unix/wakeup=1
-cd /var/spool/postfix
-mkdir -p active bounce corrupt defer deferred flush hold incoming maildrop pid private public saved trace
-chown postfix /var/lib/postfix active bounce corrupt defer deferred flush hold incoming maildrop private public saved trace
-chgrp postdrop maildrop public; chmod 730 maildrop; chmod 710 public
-chmod 700 active bounce corrupt defer deferred flush hold incoming private saved trace
-chgrp postdrop /usr/sbin/postdrop; chmod g+s /usr/sbin/postdrop`)
-	h.AddOutgoingPort(milter)
-	h.CloseOtherWaysOut()
-	h.RestartPostfix()
-}
-
-// AddOutgoingPort runs the commands of the first step for Postfix in docs/how-to/mail-servers.md,
-// with another milter. They take effect at the next restart.
-func (h *MailHost) AddOutgoingPort(milter string) {
-	h.Helper()
-	h.configurePostfix(guidetest.ReplaceOnce(h.T, h.example("postconf -M"), "inet:127.0.0.1:8891", milter))
-}
-
-// CloseOtherWaysOut is like [MailHost.AddOutgoingPort] for the third step.
-func (h *MailHost) CloseOtherWaysOut() {
-	h.Helper()
-	h.configurePostfix(h.example("authorized_submit_users"))
-}
-
-// configurePostfix runs the guide's commands, except for the reload at their end. A restart, unlike
-// a reload, shows when the last process with the old settings is gone.
-func (h *MailHost) configurePostfix(commands string) {
-	h.Helper()
-	h.Shell(guidetest.ReplaceOnce(h.T, commands, "postfix reload\n", ""))
-}
-
-// RestartPostfix stops all Postfix processes, if any are running, and starts Postfix again.
-func (h *MailHost) RestartPostfix() {
-	h.Helper()
-	if h.postfix != nil {
-		h.postfix.SignalAndWait(syscall.SIGTERM)
-		// The child processes exit a little later. Until then, they would accept connections meant
-		// for the new Postfix.
-		group := -h.postfix.Cmd.Process.Pid
-		h.Eventually(Timeout, "Postfix to exit on "+h.name(), func() error {
-			_, _ = syscall.Wait4(group, nil, syscall.WNOHANG, nil) // the test is process 1 and must reap orphans
-			if err := syscall.Kill(group, 0); err != syscall.ESRCH {
-				return fmt.Errorf("process group still exists (kill returned %v)", err)
-			}
-			return nil
-		})
-	}
-	h.postfix = h.Start("postfix-"+h.name(),
-		h.Command("/usr/lib/postfix/sbin/master", "-d", "-c", "/etc/postfix"))
-	h.Eventually(Timeout, "Postfix on "+h.name(), func() error {
-		c, err := net.Dial("tcp", h.Address+":25")
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		_, err = c.Read(make([]byte, 1)) // Postfix greets only once it has opened all its ports
-		return err
-	})
-}
-
-// WaitForEmptyQueue waits until Postfix has delivered all mail, and any bounces of it.
-func (h *MailHost) WaitForEmptyQueue() {
-	h.Helper()
-	h.Eventually(Timeout, "an empty queue on "+h.name(), func() error {
-		// A listing can miss a message that moves between two directories, so there are two.
-		out, err := h.Command("sh", "-ec", "postqueue -j; postqueue -j").CombinedOutput()
-		if len(out) > 0 {
-			return errors.New(string(out))
-		}
-		return err
-	})
-}
-
 // startRspamdWithPostfix starts the agent, an rspamd that signs with the agent's keys, and Postfix.
 func (h *MailHost) startRspamdWithPostfix() {
 	h.Helper()
@@ -149,7 +57,7 @@ func (h *MailHost) startRspamdWithPostfix() {
 	h.Shell(`echo 'vault_token = "none";' >>/etc/rspamd/local.d/dkim_signing.conf`)
 	h.Shell(h.otherExample("chown root:_rspamd"))
 	h.startRspamd()
-	h.startPostfix("inet:127.0.0.1:11332")
+	h.startPostfix(milterFlag(h.T, h.otherExample("--milter")))
 }
 
 // startRspamd starts rspamd with only its DKIM modules, because the others take minutes to load.
@@ -172,7 +80,7 @@ install -d -o _rspamd -g _rspamd /run/rspamd /var/lib/rspamd /var/log/rspamd`)
 func (h *MailHost) startMilterWithPostfix() {
 	h.Helper()
 	h.startAgent("\n" + guidetest.ReplaceOnce(h.T, h.example("[milter]"), "127.0.0.1", h.Address))
-	h.startPostfix("inet:" + h.Address + ":8891")
+	h.startPostfix("")
 }
 
 // openDKIMScript starts OpenDKIM again after a crash, as Debian's service does. Version 2.11.0 can
@@ -211,7 +119,6 @@ func (h *MailHost) startOpenDKIMWithPostfix() {
 	h.WriteHostFile("/etc/opendkim.conf", string(config)+
 		guidetest.ReplaceOnce(h.T, example("# /etc/opendkim.conf"), "@127.0.0.1", "@"+h.Address))
 	h.externalMilter = h.Start("opendkim-"+h.name(), h.Command("sh", "-c", openDKIMScript))
-	h.startPostfix("inet:" + h.Address + ":8891")
 	h.Eventually(Timeout, "OpenDKIM to load its table", func() error {
 		c, err := net.Dial("tcp", h.Address+":8891")
 		if err == nil {
@@ -221,6 +128,7 @@ func (h *MailHost) startOpenDKIMWithPostfix() {
 		}
 		return err
 	})
+	h.startPostfix(guidetest.ReplaceOnce(h.T, milterFlag(h.T, example("--milter")), "127.0.0.1", h.Address))
 }
 
 // eximConfig is the format string for an Exim configuration that relays all mail to the lab's

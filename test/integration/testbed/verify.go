@@ -272,3 +272,28 @@ func CheckSPF(t testing.TB, client, mailFrom string) string {
 	}
 	return strings.TrimSpace(string(out))
 }
+
+// mailDMARCScript prints Mail::DMARC's result for the message on its standard input, whose signatures
+// Mail::DKIM verifies. Its argument is the resolver.
+const mailDMARCScript = `
+use Mail::DKIM::Verifier; use Mail::DMARC::PurePerl;
+$ENV{RES_NAMESERVERS} = shift;
+my $dkim = Mail::DKIM::Verifier->new;
+$dkim->load(STDIN);
+print Mail::DMARC::PurePerl->new(header_from => $dkim->message_originator->host, dkim => $dkim,
+    spf => [{domain => "unaligned.test", scope => "mfrom", result => "fail"}])->validate->result;
+`
+
+// CheckDMARC returns Mail::DMARC's result, such as "pass", for a message that fails SPF, as it does
+// after a forwarder. It asks the lab's resolver.
+func CheckDMARC(t testing.TB, message []byte) string {
+	t.Helper()
+	cmd := exec.Command("perl", "-e", mailDMARCScript, resolverIP)
+	cmd.Stdin = bytes.NewReader(message)
+	cmd.Stderr = t.Output()
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("Mail::DMARC: %v", err)
+	}
+	return string(out)
+}
