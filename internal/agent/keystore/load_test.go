@@ -3,7 +3,6 @@ package keystore
 import (
 	"bytes"
 	"cmp"
-	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -12,27 +11,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 
 	"authd/api"
 	"authd/internal/agent/agenttest"
 	"authd/internal/agent/failover"
-	"authd/keys/keystest"
 )
-
-// realisticItem returns an item of the feed that has a real RSA key.
-func realisticItem(from string) api.FromDomainKeys {
-	pair := keystest.Pair(1)
-	item := agenttest.FeedItem(from, "one")
-	k := &item.Keys.Selectors[0]
-	k.PrivateKey, item.Keys.PrivateKey = "", ""
-	k.CompactKey = api.SecretString(base64.StdEncoding.EncodeToString(pair.CompactPrivateKey()))
-	_, k.PublicKey, _ = strings.Cut(pair.Payload(), "p=")
-	k.Fingerprint = strings.Repeat("f0", 32)
-	item.Keys.ReturnPathDomain = "bounce." + from
-	return item
-}
 
 // A generatedList is an [http.RoundTripper] whose feed lists the names d0.example, d1.example and so on.
 type generatedList struct {
@@ -41,7 +25,7 @@ type generatedList struct {
 }
 
 func newGeneratedList(t testing.TB, size int) *failover.Client {
-	item, err := json.Marshal(realisticItem("NAME"))
+	item, err := json.Marshal(agenttest.RSAFeedItem("NAME"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,24 +110,5 @@ func TestHashesWithOneTagShareTheirBatch(t *testing.T) {
 	p.add([]byte("other-tag2"), []byte("0002"))
 	if got := p.add([]byte("later-tag1"), []byte("0003")); string(got) != "0001" {
 		t.Errorf("add() = %q, want the batch of the first hash, which a search finds", got)
-	}
-}
-
-// BenchmarkFirstMessage measures what a customer's first message costs besides the signature.
-func BenchmarkFirstMessage(b *testing.B) {
-	item := realisticItem(sampleFromDomain)
-	store := newTestAgent(b, agenttest.NewUnreachableCluster(), Options{}).store
-	if err := store.applyChanges(agenttest.FeedPage("", 1, item)); err != nil {
-		b.Fatal(err)
-	}
-	for b.Loop() {
-		store.replica.current().recent.clear()
-		set, _, err := store.Get(b.Context(), Query{FromDomain: sampleFromDomain})
-		if err == nil {
-			_, err = set.ParsedKeys()
-		}
-		if err != nil {
-			b.Fatal(err)
-		}
 	}
 }

@@ -1,7 +1,10 @@
 package signer
 
 import (
+	"bytes"
+	"context"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"net"
 	"regexp"
@@ -54,7 +57,7 @@ var verdict = regexp.MustCompile(`DKIM-Signature|y451 4\.|y550 5\.`)
 //
 // GOMAXPROCS must be 1. Linux adds the time of a thread on another processor only when that thread
 // sleeps, or at a timer tick, so most of the milter's work could otherwise be missing.
-func (env *milterEnv) cpuTime(t *testing.T, m rawMessage) time.Duration {
+func (env *milterEnv) cpuTime(t testing.TB, m rawMessage) time.Duration {
 	t.Helper()
 	now := func() time.Duration {
 		var used unix.Timespec
@@ -180,6 +183,71 @@ func TestMilterCostIsLinear(t *testing.T) {
 			if ratio > maxRatio {
 				t.Errorf("%s filled with %.20q costs %.0f times as much as an ordinary list, want at most %d",
 					name, unit, ratio, maxRatio)
+			}
+		}
+	}
+}
+
+// BenchmarkFirstMessage measures a customer's first message, for which the agent has stored the key, but
+// not yet parsed it. The client's time counts too.
+func BenchmarkFirstMessage(b *testing.B) {
+	env := startMilter(b, nil)
+	list := agenttest.FeedPage("", 1)
+	for i := range b.N {
+		list.Items = append(list.Items, agenttest.RSAFeedItem(fmt.Sprintf("d%d.example", i)))
+	}
+	env.cluster.FeedPages = map[string]api.SigningChanges{"": list}
+	ctx, cancel := context.WithCancel(b.Context())
+	env.cluster.BeforeNextReply = func() { env.cluster.BeforeNextReply = cancel } // at the second page
+	env.server.store.Run(ctx)
+	body := strings.Repeat(strings.Repeat("x", 78)+"\r\n", 50)
+	b.ResetTimer()
+	for _, item := range list.Items {
+		env.cpuTime(b, rawMessage{header: typicalHeader(item.From), body: body})
+	}
+	if got := env.server.Stats().Signed; got != uint64(b.N) {
+		b.Errorf("%d of %d messages were signed", got, b.N)
+	}
+}
+
+// However a sender fills a message, what the agent keeps of it must leave room for maxMilterConns others
+// in 512 MiB.
+func TestMessageInProgressNeedsLittleMemory(t *testing.T) {
+	const numMessages, maxBytes = 5, 512 << 20 / maxMilterConns
+	env := startMilter(t, nil)
+	env.checkStillSigns(t)
+	env.server.trustedLogins = []string{"app"}
+	liveHeap := func() int64 {
+		runtime.GC()
+		var stats runtime.MemStats
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	for _, name := range []string{"To", "Received", "X-Unsigned"} {
+		for _, size := range []int{99_000, 1_000_000} {
+			before := liveHeap()
+			sessions := make([]*milterSession, numMessages)
+			for i := range sessions {
+				s := &milterSession{server: env.server, trustedClient: true, login: "app"}
+				s.header = &mailHeader{fieldCountByName: map[string]int{}}
+				s.header.add("From", "a@"+sampleFromDomain)
+				for range size / 33_000 {
+					s.header.add(name, strings.Repeat("a@b.test, ", 3290)) // so long that the agent folds it
+				}
+				s.rejection = s.decide(nil)
+				if size < 100_000 && s.rejection != nil {
+					t.Fatalf("%d bytes of %s: %s", size, name, s.rejection.text)
+				}
+				for range size / 99_000 {
+					s.BodyChunk(bytes.Repeat([]byte("\r\n"), 16_000), nil)
+				}
+				sessions[i] = s
+			}
+			if got := (liveHeap() - before) / numMessages; got > maxBytes {
+				t.Errorf("a message with %d bytes of %s holds %d bytes, want at most %d", size, name, got, maxBytes)
+			}
+			for _, s := range sessions {
+				s.resetMessage()
 			}
 		}
 	}

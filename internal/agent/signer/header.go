@@ -1,6 +1,7 @@
 package signer
 
 import (
+	"fmt"
 	"io"
 	"mime"
 	"net/mail"
@@ -17,9 +18,9 @@ import (
 type mailHeader struct {
 	fromValues       []string
 	receivedValues   []string // the latest hop first
-	signedFieldsText strings.Builder
+	signedFieldsText []byte
 	fieldCountByName map[string]int // number of fields, by lower-case name
-	size             int            // total bytes of all fields, including unsigned ones
+	size             int            // total bytes of the signed fields and the Received fields
 
 	hasStrayLineBreak bool // some field contains a bare CR or LF
 
@@ -34,9 +35,10 @@ type foldedField struct {
 }
 
 const (
-	// maxMailHeaderBytes limits the size of a message's header. Postfix accepts up to 100 KB for
-	// one field.
-	maxMailHeaderBytes = 1 << 20
+	// maxMailHeaderBytes limits the fields that the agent keeps in memory until a message ends: the
+	// signed ones and Received. Each of maxMilterConns connections may hold that much, and the DKIM
+	// library makes a copy for each key. To: needs about half of it for 1,000 recipients with names.
+	maxMailHeaderBytes = 100_000
 	// maxSignedFieldBytes limits a signed field. Postfix shows a milter only the first 60,000 bytes.
 	maxSignedFieldBytes = 50_000
 	// maxSignedFieldListBytes limits a signature's h= tag. The tag is one line, and mail servers
@@ -78,19 +80,22 @@ const numAlwaysSignedFields = 6
 var headerUnfolder = strings.NewReplacer("\r", " ", "\n", " ")
 
 func (h *mailHeader) add(name, value string) {
-	h.size += len(name) + len(value)
-	if h.size > maxMailHeaderBytes {
-		return
-	}
+	size := len(name) + len(value)
 	h.hasStrayLineBreak = h.hasStrayLineBreak || hasStrayLineBreak(value)
 	name = strings.TrimSpace(name)
 	if len(name) >= maxLineBytes { // a break before the colon would end the header there
 		h.unsignable = rejectContent("The name of a header field does not fit into a line of %d bytes.", maxLineBytes)
 	}
-	if strings.EqualFold(name, "Received") {
-		h.receivedValues = append(h.receivedValues, value)
+	isReceived := strings.EqualFold(name, "Received")
+	isSigned := slices.ContainsFunc(signedFields[:], func(f string) bool { return strings.EqualFold(f, name) })
+	if !isReceived && !isSigned {
+		return
 	}
-	if !slices.ContainsFunc(signedFields[:], func(f string) bool { return strings.EqualFold(f, name) }) {
+	if h.size += size; h.size > maxMailHeaderBytes {
+		return
+	}
+	if isReceived {
+		h.receivedValues = append(h.receivedValues, value)
 		return
 	}
 	h.fieldCountByName[strings.ToLower(name)]++
@@ -115,7 +120,7 @@ func (h *mailHeader) add(name, value string) {
 		h.unsignable = rejectContent("%s: begins or ends with a form feed or vertical tab, "+
 			"so some receivers could not verify its DKIM signature.", name)
 	}
-	h.signedFieldsText.WriteString(name + ":" + value + "\r\n")
+	h.signedFieldsText = fmt.Appendf(h.signedFieldsText, "%s:%s\r\n", name, value)
 	if strings.EqualFold(name, "From") {
 		h.fromValues = append(h.fromValues, value)
 	}
@@ -147,7 +152,8 @@ const quoteNameAdvice = `Quote a name that has punctuation: "Acme, Inc." <news@c
 // fromField returns the value of the only From: field.
 func (h *mailHeader) fromField() (string, *smtpRejection) {
 	if h.size > maxMailHeaderBytes {
-		return "", rejectContent("The message header is too long.")
+		return "", rejectContent("The message header is too long: Received:, To:, Cc: and the other signed fields "+
+			"may have %d bytes together.", maxMailHeaderBytes)
 	}
 	if len(h.fromValues) != 1 {
 		return "", &smtpRejection{badFromFieldReply}
@@ -232,7 +238,8 @@ func (h *mailHeader) newMessageSigner(keys []keystore.ParsedKey, lifetime time.D
 	if len(strings.Join(fieldNames, ":")) > maxSignedFieldListBytes {
 		return nil, rejectContent("The message repeats header fields that may appear only once.")
 	}
-	s := &messageSigner{keys: keys, fieldNames: fieldNames, pendingHeader: h.signedFieldsText.String() + "\r\n"}
+	s := &messageSigner{keys: keys, fieldNames: fieldNames, pendingHeader: append(h.signedFieldsText, "\r\n"...)}
+	h.signedFieldsText, h.receivedValues = nil, nil // the body may take long to arrive
 	if lifetime > 0 {
 		s.expiration = time.Now().Add(lifetime)
 	}

@@ -14,8 +14,8 @@ const (
 )
 
 // maxBlankRunBytes limits a run of blank lines in a body. The DKIM library buffers such lines,
-// because they are signed only if text follows them.
-const maxBlankRunBytes = 1 << 20
+// because they are signed only if text follows them. Each connection may hold that much for each key.
+const maxBlankRunBytes = 32 << 10
 
 // hasLongLine reports whether a line of a header field is longer than maxLineBytes.
 func hasLongLine(name, value string) bool {
@@ -115,12 +115,17 @@ type bodyChecker struct {
 	numLines      int  // complete lines so far
 	lineBytes     int  // length of the current line
 	afterCR       bool // the current line ends in a CR, which only an LF may follow
-	blankRunBytes int  // white space at the end of the body so far
+	blankRunBytes int  // of the blank lines at the end of the body so far
 }
 
 // check reads the next chunk of the body, and returns the reason to reject the message, or nil.
 func (c *bodyChecker) check(chunk []byte) *smtpRejection {
 	for line := range bytes.Lines(chunk) {
+		if line[0] > ' ' || len(bytes.TrimLeft(line, " \t\r\n")) > 0 { // the first test is faster
+			c.blankRunBytes = 0
+		} else if c.blankRunBytes += len(line); c.blankRunBytes > maxBlankRunBytes {
+			return rejectContent("The message has too many blank lines in a row: they may have %d bytes.", maxBlankRunBytes)
+		}
 		line, isComplete := bytes.CutSuffix(line, []byte("\n"))
 		text, endsInCR := bytes.CutSuffix(line, []byte("\r"))
 		if (c.afterCR && len(line) > 0) || bytes.IndexByte(text, '\r') >= 0 {
@@ -136,14 +141,6 @@ func (c *bodyChecker) check(chunk []byte) *smtpRejection {
 			c.numLines++
 			c.lineBytes = 0
 		}
-	}
-	text := bytes.TrimRight(chunk, " \t\r\n")
-	if len(text) > 0 {
-		c.blankRunBytes = 0
-	}
-	c.blankRunBytes += len(chunk) - len(text)
-	if c.blankRunBytes > maxBlankRunBytes {
-		return rejectContent("The message has too many blank lines.")
 	}
 	return nil
 }

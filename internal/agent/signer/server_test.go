@@ -267,7 +267,11 @@ func TestMilterSignaturesVerify(t *testing.T) {
 		body   string
 		want   string // the domains that sign
 	}{
-		"usual":             {typicalHeader(sampleFromDomain), "Thank you.\r\n", sampleFromDomain},
+		"usual": {typicalHeader(sampleFromDomain), "Thank you.\r\n", sampleFromDomain},
+		"1,000 recipients, and much that is not signed": {append(typicalHeader(sampleFromDomain),
+			headerField{"Cc", strings.Repeat(" Jane Doe <jane.doe@sales.receiver.example>,\r\n", 999) + " a@b.test"},
+			headerField{"X-Long", strings.Repeat("x", 60_000)}, headerField{"X-Long", strings.Repeat("x", 60_000)},
+		), strings.Repeat(" \r\n", 10_000) + "x\r\n", sampleFromDomain},
 		"no body":           {typicalHeader(sampleFromDomain), "", sampleFromDomain},
 		"long":              {typicalHeader(sampleFromDomain), strings.Repeat(long, 20), sampleFromDomain},
 		"several keys":      {typicalHeader("all.example"), long, "all.example all.example platform.example"},
@@ -321,8 +325,8 @@ func TestMilterSignaturesVerify(t *testing.T) {
 			t.Errorf("%s: signers = %q, want %q", name, got, tt.want)
 		}
 	}
-	if got := env.server.Stats().Signed; got != 19 {
-		t.Errorf("Stats().Signed = %d, want 19", got)
+	if got := env.server.Stats().Signed; got != 20 {
+		t.Errorf("Stats().Signed = %d, want 20", got)
 	}
 }
 
@@ -447,8 +451,8 @@ func TestMilterRefusesUnsignableMail(t *testing.T) {
 		"two domains": {[]headerField{{"From", " a@" + sampleFromDomain + ", b@other.example"}},
 			"x\r\n", "550 5.6.0 The addresses in From: must be in the same domain"},
 		"a long header": {append(typicalHeader(sampleFromDomain),
-			slices.Repeat([]headerField{{"X-Long", strings.Repeat("x", 60_000)}}, 20)...),
-			"x\r\n", "550 5.6.0 The message header"},
+			slices.Repeat([]headerField{{"Cc", strings.Repeat("a@b.test,\r\n ", 3000)}}, 3)...),
+			"x\r\n", "550 5.6.0 The message header is too long"},
 		"the same field too often": {append(typicalHeader(sampleFromDomain),
 			slices.Repeat([]headerField{{"References", " x"}}, 100)...), "x\r\n", "550 5.6.0 The message repeats"},
 		"text after many blank lines": {typicalHeader(sampleFromDomain),

@@ -21,7 +21,7 @@ type messageSigner struct {
 	expiration time.Time // the x= tag, or zero for none
 	// pendingHeader is held back and written with the first body chunk. Each write wakes the
 	// signing goroutines, which costs more than the copy.
-	pendingHeader string
+	pendingHeader []byte
 	signatures    []*pendingSignature
 	aborted       atomic.Bool
 }
@@ -50,7 +50,8 @@ func (s *messageSigner) start() {
 func (s *messageSigner) write(chunk []byte) {
 	if s.signatures == nil {
 		s.start()
-		chunk = append([]byte(s.pendingHeader), chunk...)
+		chunk = append(s.pendingHeader, chunk...)
+		s.pendingHeader = nil
 	}
 	for _, sig := range s.signatures {
 		if sig.err == nil {
