@@ -5,8 +5,9 @@ import (
 	"sync"
 )
 
-// maxRecentSets limits the key sets that are kept in memory, ready to sign.
-const maxRecentSets = 5000
+// maxRecentSets limits the key sets that are kept in memory, ready to sign. Parsing an RSA key
+// again costs a quarter of a signature, and keeping it about 6 kB.
+const maxRecentSets = 20_000
 
 // recentSets keeps the key sets that were last read from a file, with their parsed keys. The zero value
 // is empty. It is safe for concurrent use.

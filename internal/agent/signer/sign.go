@@ -31,6 +31,12 @@ type pendingSignature struct {
 	err error // the first error, after which the signature is abandoned
 }
 
+func (p *pendingSignature) finish() {
+	if p.err == nil {
+		p.err = p.Close()
+	}
+}
+
 func (s *messageSigner) start() {
 	for _, k := range s.keys {
 		sig := &pendingSignature{}
@@ -65,12 +71,12 @@ func (s *messageSigner) finish() (values []string, err error) {
 	if s.signatures == nil {
 		s.write(nil) // the message has no body
 	}
-	var wg sync.WaitGroup // each signature may need a request to a node
-	for _, sig := range s.signatures {
-		if sig.err == nil {
-			wg.Go(func() { sig.err = sig.Close() })
-		}
+	// Each signature may need a request to a node, so they run side by side. Most messages have only one.
+	var wg sync.WaitGroup
+	for _, sig := range s.signatures[1:] {
+		wg.Go(sig.finish)
 	}
+	s.signatures[0].finish()
 	wg.Wait()
 	for _, sig := range s.signatures {
 		if sig.err != nil {
