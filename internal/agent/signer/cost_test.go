@@ -210,45 +210,75 @@ func BenchmarkFirstMessage(b *testing.B) {
 	}
 }
 
-// However a sender fills a message, what the agent keeps of it must leave room for maxMilterConns others
-// in 512 MiB.
-func TestMessageInProgressNeedsLittleMemory(t *testing.T) {
-	const numMessages, maxBytes = 5, 512 << 20 / maxMilterConns
+// However a sender fills its messages, as many as the milter has connections must fit into 384 MiB. The
+// rest of a gigabyte is for garbage and keys. The test has a tenth of those connections and large headers.
+func TestMessagesInProgressNeedLittleMemory(t *testing.T) {
+	const numMessages, maxBytes = maxMilterConns / 10, 384 << 20 / 10
 	env := startMilter(t, nil)
-	env.checkStillSigns(t)
+	env.addCustomer(t, sampleFromDomain, keystest.Pair(0), keystest.Pair(1), keystest.Pair(2))
 	env.server.trustedLogins = []string{"app"}
+	env.server.largeHeaders = make(chan struct{}, maxLargeHeaders/10)
 	liveHeap := func() int64 {
 		runtime.GC()
 		var stats runtime.MemStats
 		runtime.ReadMemStats(&stats)
 		return int64(stats.HeapAlloc)
 	}
-	for _, name := range []string{"To", "Received", "X-Unsigned"} {
-		for _, size := range []int{99_000, 1_000_000} {
-			before := liveHeap()
-			sessions := make([]*milterSession, numMessages)
-			for i := range sessions {
-				s := &milterSession{server: env.server, trustedClient: true, login: "app"}
-				s.header = &mailHeader{fieldCountByName: map[string]int{}}
-				s.header.add("From", "a@"+sampleFromDomain)
-				for range size / 33_000 {
-					s.header.add(name, strings.Repeat("a@b.test, ", 3290)) // so long that the agent folds it
-				}
+	for _, tt := range []struct {
+		name                 string
+		numFields, fieldSize int
+		numBlankLines        int
+		wantAccepted         int
+	}{
+		{"To", 1, 9_900, 10_000, numMessages},
+		{"To", 1, 9_900, 500_000, 0},
+		{"To", 3, 33_000, 10_000, maxLargeHeaders / 10},
+		{"To", 30, 33_000, 0, 0},
+		{"Received", 30, 33_000, 0, 0},
+		{"X-Unsigned", 30, 33_000, 0, numMessages},
+	} {
+		before, numAccepted := liveHeap(), 0
+		sessions := make([]*milterSession, numMessages)
+		for i := range sessions {
+			s := &milterSession{server: env.server, login: "app", header: &mailHeader{fieldCountByName: map[string]int{}}}
+			s.Header("From", "a@"+sampleFromDomain, nil)
+			for range tt.numFields {
+				s.Header(tt.name, strings.Repeat("a@b.test, ", tt.fieldSize/10), nil) // so long that the agent folds it
+			}
+			if s.rejection == nil {
 				s.rejection = s.decide(nil)
-				if size < 100_000 && s.rejection != nil {
-					t.Fatalf("%d bytes of %s: %s", size, name, s.rejection.text)
-				}
-				for range size / 99_000 {
-					s.BodyChunk(bytes.Repeat([]byte("\r\n"), 16_000), nil)
-				}
-				sessions[i] = s
 			}
-			if got := (liveHeap() - before) / numMessages; got > maxBytes {
-				t.Errorf("a message with %d bytes of %s holds %d bytes, want at most %d", size, name, got, maxBytes)
+			for chunk := range slices.Chunk(bytes.Repeat([]byte("\r\n"), tt.numBlankLines), 4<<10) {
+				s.BodyChunk(chunk, nil)
 			}
-			for _, s := range sessions {
-				s.resetMessage()
+			if s.rejection == nil {
+				numAccepted++
 			}
+			sessions[i] = s
+		}
+		if got := liveHeap() - before; got > maxBytes || numAccepted != tt.wantAccepted {
+			t.Errorf("%+v: %d messages are accepted, and all hold %d bytes, want at most %d", tt, numAccepted, got, maxBytes)
+		}
+		for _, s := range sessions {
+			s.resetMessage()
+		}
+	}
+}
+
+func TestLargeHeaderWaitsForRoom(t *testing.T) {
+	env := startMilter(t, nil)
+	for range maxLargeHeaders {
+		env.server.largeHeaders <- struct{}{}
+	}
+	header := append(typicalHeader(sampleFromDomain), headerField{"Cc", strings.Repeat(" a@b.test,\r\n", 999) + " a@b.test"})
+	if _, reply := env.passThroughMilter(t, localClient, header, "x\r\n"); !strings.HasPrefix(reply, "451 4.3.2") {
+		t.Errorf("reply without room = %q, want 451 4.3.2", reply)
+	}
+	env.checkStillSigns(t)
+	<-env.server.largeHeaders
+	for range 2 {
+		if _, reply := env.passThroughMilter(t, localClient, header, "x\r\n"); reply != "" {
+			t.Errorf("reply with room for one = %q, want none", reply)
 		}
 	}
 }

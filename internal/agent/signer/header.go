@@ -36,9 +36,13 @@ type foldedField struct {
 
 const (
 	// maxMailHeaderBytes limits the fields that the agent keeps in memory until a message ends: the
-	// signed ones and Received. Each of maxMilterConns connections may hold that much, and the DKIM
-	// library makes a copy for each key. To: needs about half of it for 1,000 recipients with names.
+	// signed ones and Received. To: needs about half of it for 1,000 recipients with names.
 	maxMailHeaderBytes = 100_000
+	// The DKIM library makes several copies of those fields for each key, so maxMilterConns messages of
+	// that size would need more than a gigabyte. Only maxLargeHeaders messages at a time may therefore have
+	// more than largeHeaderBytes, which ordinary mail never has. By default, Postfix has no more clients.
+	largeHeaderBytes = 10_000
+	maxLargeHeaders  = 100
 	// maxSignedFieldBytes limits a signed field. Postfix shows a milter only the first 60,000 bytes.
 	maxSignedFieldBytes = 50_000
 	// maxSignedFieldListBytes limits a signature's h= tag. The tag is one line, and mail servers

@@ -13,9 +13,9 @@ const (
 	foldedLineBytes = 78
 )
 
-// maxBlankRunBytes limits a run of blank lines in a body. The DKIM library buffers such lines,
-// because they are signed only if text follows them. Each connection may hold that much for each key.
-const maxBlankRunBytes = 32 << 10
+// maxBlankLines limits a run of blank lines in a body. For each key, the DKIM library buffers their line
+// endings, because they are signed only if text follows them.
+const maxBlankLines = 10_000
 
 // hasLongLine reports whether a line of a header field is longer than maxLineBytes.
 func hasLongLine(name, value string) bool {
@@ -112,19 +112,17 @@ func foldField(name, value string) string {
 // A bodyChecker finds the reasons why a body cannot be signed. The zero value is at the start of
 // a body.
 type bodyChecker struct {
-	numLines      int  // complete lines so far
-	lineBytes     int  // length of the current line
-	afterCR       bool // the current line ends in a CR, which only an LF may follow
-	blankRunBytes int  // of the blank lines at the end of the body so far
+	numLines     int  // complete lines so far
+	lineBytes    int  // length of the current line
+	afterCR      bool // the current line ends in a CR, which only an LF may follow
+	lastTextLine int  // the number of the last line that is not blank, from 1
 }
 
 // check reads the next chunk of the body, and returns the reason to reject the message, or nil.
 func (c *bodyChecker) check(chunk []byte) *smtpRejection {
 	for line := range bytes.Lines(chunk) {
 		if line[0] > ' ' || len(bytes.TrimLeft(line, " \t\r\n")) > 0 { // the first test is faster
-			c.blankRunBytes = 0
-		} else if c.blankRunBytes += len(line); c.blankRunBytes > maxBlankRunBytes {
-			return rejectContent("The message has too many blank lines in a row: they may have %d bytes.", maxBlankRunBytes)
+			c.lastTextLine = c.numLines + 1
 		}
 		line, isComplete := bytes.CutSuffix(line, []byte("\n"))
 		text, endsInCR := bytes.CutSuffix(line, []byte("\r"))
@@ -140,6 +138,9 @@ func (c *bodyChecker) check(chunk []byte) *smtpRejection {
 		if isComplete {
 			c.numLines++
 			c.lineBytes = 0
+		}
+		if c.numLines-c.lastTextLine > maxBlankLines {
+			return rejectContent("The message has too many blank lines: more than %d in a row.", maxBlankLines)
 		}
 	}
 	return nil

@@ -33,6 +33,8 @@ type Server struct {
 	signatureLifetime  time.Duration // zero if signatures do not expire
 	signForwardedMail  bool          // sign even mail whose Received fields show an outside origin
 
+	largeHeaders chan struct{} // has an element for each large header in memory
+
 	// These count messages.
 	numSigned              atomic.Uint64
 	numUnverifiable        atomic.Uint64 // signed with a key that receivers cannot find
@@ -53,6 +55,7 @@ func New(c Settings, store *keystore.Store, nodes *failover.Client, logger *slog
 		trustedLogins:     c.TrustedLogins,
 		logger:            logger,
 		signatureLifetime: time.Duration(c.SignatureLifetime),
+		largeHeaders:      make(chan struct{}, maxLargeHeaders),
 		signForwardedMail: c.SignForwardedMail,
 	}
 	srv.milter = srv.newMilterServer()

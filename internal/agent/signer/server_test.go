@@ -456,9 +456,9 @@ func TestMilterRefusesUnsignableMail(t *testing.T) {
 		"the same field too often": {append(typicalHeader(sampleFromDomain),
 			slices.Repeat([]headerField{{"References", " x"}}, 100)...), "x\r\n", "550 5.6.0 The message repeats"},
 		"text after many blank lines": {typicalHeader(sampleFromDomain),
-			strings.Repeat("\r\n", maxBlankRunBytes) + "x\r\n", "550 5.6.0 The message has too many blank lines"},
+			strings.Repeat("\r\n", maxBlankLines+1) + "x\r\n", "550 5.6.0 The message has too many blank lines"},
 		"nothing but blank lines": {typicalHeader(sampleFromDomain),
-			strings.Repeat("\r\n", maxBlankRunBytes), "550 5.6.0 The message has too many blank lines"},
+			strings.Repeat("\r\n", maxBlankLines+1), "550 5.6.0 The message has too many blank lines"},
 	} {
 		if _, reply := env.passThroughMilter(t, localClient, tt.header, tt.body); !strings.HasPrefix(reply, tt.want) {
 			t.Errorf("%s: reply = %q, want %q", name, reply, tt.want)

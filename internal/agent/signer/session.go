@@ -25,6 +25,8 @@ type milterSession struct {
 	rejection *smtpRejection
 	signer    *messageSigner // nil if the message is not being signed
 	body      bodyChecker
+
+	hasLargeHeader bool // the message counts in server.largeHeaders
 }
 
 func (s *milterSession) NewConnection(milter.Modifier) error {
@@ -73,8 +75,18 @@ func (s *milterSession) MailFrom(address, _ string, m milter.Modifier) (*milter.
 }
 
 func (s *milterSession) Header(name, value string, _ milter.Modifier) (*milter.Response, error) {
-	if s.header != nil {
-		s.header.add(name, value)
+	if s.header == nil {
+		return milter.RespContinue, nil
+	}
+	s.header.add(name, value)
+	if s.header.size > largeHeaderBytes && !s.hasLargeHeader {
+		select {
+		case s.server.largeHeaders <- struct{}{}:
+			s.hasLargeHeader = true
+		default:
+			s.header = nil
+			s.rejection = &smtpRejection{"4.3.2 Too many messages with a large header are in progress. Try again later."}
+		}
 	}
 	return milter.RespContinue, nil
 }
@@ -86,10 +98,14 @@ func (s *milterSession) Header(name, value string, _ milter.Modifier) (*milter.R
 // Postfix applies its own restrictions only at RCPT TO. A stranger whom it refuses there must not
 // raise an issue, so no earlier step may decide.
 func (s *milterSession) Headers(m milter.Modifier) (*milter.Response, error) {
-	if s.header == nil {
+	s.queueID = m.Get(milter.MacroQueueId)
+	switch {
+	case s.rejection != nil:
+		s.logger().Warn("mail is deferred", "mail_from", s.mailFrom, "reason", s.rejection.text)
+		return s.rejection.response(), nil
+	case s.header == nil:
 		return milter.RespTempFail, nil
 	}
-	s.queueID = m.Get(milter.MacroQueueId)
 	if s.rejection = s.decide(m); s.rejection != nil {
 		return s.rejection.response(), nil
 	}
@@ -185,6 +201,10 @@ func (s *milterSession) resetMessage() {
 	if s.signer != nil {
 		s.signer.abort()
 	}
+	if s.hasLargeHeader {
+		<-s.server.largeHeaders
+	}
+	s.hasLargeHeader = false
 	s.queueID = ""
 	s.header = nil
 	s.rejection = nil
