@@ -76,8 +76,8 @@ func (c *domainAddCmd) Run(s *session) error {
 		if added.SetupURL == "" {
 			fmt.Fprintln(w, "Ask the customer to add these DNS records:")
 		} else {
-			fmt.Fprintf(w, "Send this setup link to the customer:\n  %s\n"+
-				"Or ask the customer to add these DNS records:\n", added.SetupURL)
+			fmt.Fprintf(w, "%s added to tenant %s.\nSend this setup link to the customer:\n  %s\n"+
+				"Or ask the customer to add these DNS records:\n", added.Name, added.Tenant, added.SetupURL)
 		}
 		for _, r := range added.Records {
 			writeRow(w, "  "+fqdn(r.Name), r.Type, r.Value)
@@ -123,7 +123,8 @@ type domainAddLinkCmd struct {
 }
 
 func (domainAddLinkCmd) Help() string {
-	return `Anyone who has the link can open the setup page without logging in.
+	return `Anyone who has the link can open the setup page without logging in. The command names the link's domain
+and tenant on standard error. If you meant another domain of that name, give its ID.
 
     authd domain add-link send.customer.example
     authd domain add-link send.customer.example --language de --expires-at 2027-03-30T00:00:00Z
@@ -131,9 +132,18 @@ func (domainAddLinkCmd) Help() string {
 }
 
 func (c *domainAddLinkCmd) Run(s *session) error {
-	link, err := s.api.AddSetupLink(s.Ctx, c.Domain, c.AddSetupLinkRequest)
+	d, err := s.api.GetDomain(s.Ctx, c.Domain)
 	if err != nil {
 		return err
+	}
+	link, err := s.api.AddSetupLink(s.Ctx, d.ID, c.AddSetupLinkRequest)
+	if err != nil {
+		return err
+	}
+	// Several tenants can have a name, and shop.example may stand for send.shop.example, so the user
+	// must see whose link this is. Standard output has only the link, for scripts.
+	if !s.outputJSON {
+		fmt.Fprintf(s.Stderr, "Setup link for %s of tenant %s (domain %s):\n", d.Name, d.Tenant, d.ID)
 	}
 	if link.URL == "" && !s.outputJSON {
 		fmt.Fprintln(s.Stderr, "authd: the setup pages have no base URL yet, "+
@@ -141,5 +151,14 @@ func (c *domainAddLinkCmd) Run(s *session) error {
 		fmt.Fprintln(s.Stderr, "  try: authd settings set --setup-base-url https://setup.example.com")
 		link.URL = string(link.Secret)
 	}
-	return s.printLineOrJSON(link, "%s", link.URL)
+	out := domainSetupLink{SetupLink: link, DomainID: d.ID, DomainName: d.Name, Tenant: d.Tenant}
+	return s.printLineOrJSON(out, "%s", link.URL)
+}
+
+// A domainSetupLink is the JSON output of "authd domain add-link".
+type domainSetupLink struct {
+	api.SetupLink
+	DomainID   string `json:"domain_id"`
+	DomainName string `json:"domain_name"`
+	Tenant     string `json:"tenant"`
 }
