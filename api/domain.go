@@ -71,7 +71,7 @@ type Domain struct {
 	CanSend        bool            `json:"can_send" doc:"Whether mail can be sent from at least one of the From domains. A blocking problem names any other."`
 	MailDoubt      MailDoubt       `json:"mail_doubt,omitempty" enum:"delay,record,failure" doc:"Why mail may fail even if GET /v1/tenants/{tenant}/senders/{domain} says send. delay: only a wait for a key, a check or caches. record: a record looks broken, and awaits its second check. failure: any other of the problems. Omitted if there is no doubt."`
 	NeedsRepair    bool            `json:"needs_repair" doc:"Whether the customer must repair something that broke after verification, or delete a stolen key. An unfinished setup or import does not set it. It clears with the repair."`
-	FromDomains    []string        `json:"from_domains" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The domain signs only for these and its own name."`
+	FromDomains    []string        `json:"from_domains" example:"[\"customer.example\"]" doc:"Domains of the From addresses that the tenant uses. The domain signs only for these and its own name. *.NAME stands for the names below NAME."`
 	DMARCPolicy    string          `json:"dmarc_policy"`
 	CreatedAt      time.Time       `json:"created_at"`
 	VerifiedAt     *time.Time      `json:"verified_at" doc:"Time at which the customer's DNS first pointed to authd."`
@@ -187,7 +187,7 @@ func (p DomainProblem) IsAboutExistingRecords() bool {
 
 // FromDomains is the body of PUT /v1/domains/{domain}/from-domains.
 type FromDomains struct {
-	FromDomains []string `json:"from_domains" minItems:"1" maxItems:"10" example:"[\"customer.example\",\"news.customer.example\"]" doc:"Names that replace the list."`
+	FromDomains []string `json:"from_domains" minItems:"1" maxItems:"20" example:"[\"customer.example\",\"news.customer.example\"]" doc:"Names that replace the list."`
 }
 
 // A RecordPurpose is the function of a [Record].

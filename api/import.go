@@ -20,7 +20,7 @@ type ImportItem struct {
 	Mode        DomainMode `json:"mode,omitempty" enum:"delegated,cname"`
 	Pool        string     `json:"pool,omitempty" doc:"Defaults to the tenant's pool."`
 	DMARCPolicy string     `json:"dmarc_policy,omitempty"`
-	FromDomains []string   `json:"from_domains,omitempty" maxItems:"10" doc:"Domains of the From addresses that the customer uses, which may be above the domain. Defaults to the domain and its signing_scope."`
+	FromDomains []string   `json:"from_domains,omitempty" maxItems:"20" doc:"Domains of the From addresses that the customer uses, which may be above the domain. *.NAME stands for the names below NAME. Defaults to the domain and its signing_scope."`
 
 	AllowApexDelegation bool          `json:"allow_apex_delegation,omitempty" doc:"Whether to allow a public suffix, or the delegation of a registered domain itself."`
 	DKIMSelectors       []string      `json:"dkim_selectors,omitempty" maxItems:"6" example:"[\"s1\",\"s2\"]" doc:"Selectors of the customer's CNAMEs, two or three per algorithm. They are generated if omitted."`

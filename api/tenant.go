@@ -19,6 +19,8 @@ type Tenant struct {
 	CreatedAt   time.Time `json:"created_at"`
 
 	SuspendedAt *time.Time `json:"suspended_at,omitempty" doc:"Time at which the suspension began. Absent if there is none, or if that is unknown."`
+
+	SuspendedByAdmin bool `json:"suspended_by_admin,omitempty" doc:"Whether an admin has begun or repeated the suspension, so that only an admin can lift it."`
 }
 
 // TenantList is one page of tenants.
@@ -39,7 +41,9 @@ type AddTenantRequest struct {
 type TenantPatch struct {
 	Name      *string `json:"name,omitempty" minLength:"1" maxLength:"200" example:"Initech" doc:"Display name shown to the tenant's customers. If it equals the ID, no name is shown."`
 	Pool      *string `json:"pool,omitempty" maxLength:"63" example:"default" doc:"Pool of the tenant's new domains. Existing domains stay in their pools. An empty string selects the pool named default."`
-	Suspended *bool   `json:"suspended,omitempty" doc:"Set to true to suspend the tenant: its keys are no longer delivered and its domains get no setup links. DNS is unchanged. Set to false to resume."`
+	Suspended *bool   `json:"suspended,omitempty" doc:"Set to true to suspend the tenant: its keys are no longer delivered and its domains get no setup links. DNS is unchanged. Set to false to resume. An application gets status 403 if an admin has suspended the tenant."`
+
+	AsApplication bool `json:"as_application,omitempty" doc:"Set to true to suspend the tenant as an application does, which can then lift the suspension. It matters only with an admin's token, and weakens no earlier suspension."`
 }
 
 // AddTenant creates a tenant. Repeating the call with the same name has no effect.

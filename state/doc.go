@@ -127,8 +127,9 @@
 //     ever gets the name.
 //   - The customer's DNS determines a domain's signing scope. It has the names below the domain, and
 //     those above it up to the apex of the DNS zone that holds its records. The domain signs for its
-//     own name, and for the names in that scope that it lists. A mail server states which tenant is
-//     sending, so that an attacker's mail cannot get a customer's signature. See [Sending.ChooseDomain].
+//     own name, and for the names in that scope that it lists, also through a wildcard. A mail
+//     server states which tenant is sending, so that an attacker's mail cannot get a customer's
+//     signature. See [Sending.ChooseDomain].
 //   - Ownership of names is decided when a command is applied, because concurrent requests are
 //     ordered only there.
 //   - A snapshot contains the rendered answers. Rendering a million domains takes over 30 seconds,

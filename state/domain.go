@@ -111,8 +111,9 @@ type Domain struct {
 	// CNAMEs existed before authd, an admin can bind their targets in place of generated ones.
 	Targets zone.Targets
 	// FromNames lists the From: domains that the customer uses. It defaults to Name, and is never
-	// empty. The domain signs for Name even if that is not listed. Findings are stored by position
-	// in this list, so change it with [Domain.replaceFromNames].
+	// empty. It may have wildcards, such as *.shop.example. The domain signs for Name even if that
+	// is not listed. Findings are stored by position in this list, so change it with
+	// [Domain.replaceFromNames].
 	FromNames []dnsdata.Name
 	// strictPolicies is a hash of the alignment tags, such as adkim=s, in the DMARC policies that
 	// authd serves for the domain. When it changes, the From names concerned need a new check.

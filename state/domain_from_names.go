@@ -20,8 +20,9 @@ import (
 // send.shop.example on mail from shop.example. But whoever controls one subdomain must not thereby
 // speak for the whole organization. So a name other than the domain's own must pass two tests:
 //
-//   - It is listed in [Domain.FromNames]. Only names above or below the domain's own can be. The
-//     platform's own domains need not list those below; see [Sending.ChooseDomain].
+//   - It is listed in [Domain.FromNames]. Only names above or below the domain's own can be. An
+//     admin may also list the wildcard *.NAME, which stands for the names below such a name; see
+//     [Sending.listingFor].
 //   - It is at or below the signing scope, which a DNS check finds. That is normally the apex of
 //     the zone that holds the customer's records.
 //
@@ -43,7 +44,7 @@ func (w *writer) setFromNames(c SetFromNames) Result {
 		if slices.Equal(d.FromNames, c.Names) {
 			return resultUnchanged
 		}
-		if r := d.checkFromNames(c.Names); r != nil {
+		if r := w.checkFromNames(d, c.Names); r != nil {
 			return rejected(r)
 		}
 		if r := d.AuthorizeFromNames(c.Names, w.actorRole()); r != nil {
@@ -69,13 +70,38 @@ func (d *Domain) replaceFromNames(names []dnsdata.Name) {
 	d.FromNames = names
 }
 
-func (d *Domain) checkFromNames(names []dnsdata.Name) *apply.Rejection {
+// These limit the two kinds of From names in one list.
+const (
+	maxExactFromNames    = 10
+	maxWildcardFromNames = health.MaxFromNames - maxExactFromNames
+)
+
+// countWildcards returns the number of wildcards among names.
+func countWildcards(names []dnsdata.Name) (count int) {
+	for _, n := range names {
+		if n.IsWildcard() {
+			count++
+		}
+	}
+	return count
+}
+
+// checkFromNames rejects names unless they are a valid list of From names for d.
+func (st State) checkFromNames(d *Domain, names []dnsdata.Name) *apply.Rejection {
 	const field = "from_domains"
-	if len(names) == 0 || len(names) > health.MaxFromNames {
-		return apply.Invalid(field, "got %s, want 1 to %d", english.Count(len(names), "name"), health.MaxFromNames)
+	numWildcards := countWildcards(names)
+	numExact := len(names) - numWildcards
+	switch {
+	case len(names) == 0, numExact > maxExactFromNames:
+		return apply.Invalid(field, "got %s, want 1 to %d", english.Count(numExact, "name"), maxExactFromNames)
+	case numWildcards > 0 && st.version6RejectsWildcards():
+		return apply.Invalid(field, "a wildcard needs storage version 7, but the cluster has %d. "+
+			"To see when that will be raised, run: authd settings show", st.storageVersion())
+	case numWildcards > maxWildcardFromNames:
+		return apply.Invalid(field, "got %d wildcards, want at most %d", numWildcards, maxWildcardFromNames)
 	}
 	for i, n := range names {
-		if r := apply.CheckHost(field, n); r != nil {
+		if r := apply.CheckHost(field, n.WithoutWildcard()); r != nil {
 			return r
 		}
 		if slices.Contains(names[:i], n) {
@@ -90,26 +116,35 @@ func (d *Domain) checkFromNames(names []dnsdata.Name) *apply.Rejection {
 }
 
 // mayListFromName reports whether from is at or below domain, or above it in its registered domain.
+// For the wildcard *.NAME, it reports that of NAME.
 func mayListFromName(domain, registered, from dnsdata.Name) bool {
+	from = from.WithoutWildcard()
 	return from.In(domain) || registered != "" && domain.In(from) && from.In(registered)
 }
 
 // NeedsAdminToList reports whether only an admin may add a name to the From names of d. The customer
 // who set up promo.corp.example has not agreed to mail from corp.example, but the one who delegated
-// send.corp.example has. A [ChangeMode] keeps this true, because it turns send.X into X.
+// send.corp.example has. A [ChangeMode] keeps this true, because it turns send.X into X. No
+// customer has agreed to a wildcard.
 func (d *Domain) NeedsAdminToList(from dnsdata.Name) bool {
 	wasSetUp := d.Mode == zone.ModeDelegated && from == platform.FromDomainOfDelegation(d.Name)
-	return d.Name.In(from) && !d.lists(from) && !wasSetUp
+	isAbove := d.Name.In(from) && !wasSetUp
+	return (isAbove || from.IsWildcard()) && !d.lists(from)
 }
 
 // AuthorizeFromNames rejects names unless a token with the given role may list them in d.
 func (d *Domain) AuthorizeFromNames(names []dnsdata.Name, role accounts.Role) *apply.Rejection {
-	if i := slices.IndexFunc(names, d.NeedsAdminToList); i >= 0 && role != accounts.RoleAdmin {
+	i := slices.IndexFunc(names, d.NeedsAdminToList)
+	switch {
+	case i < 0, role == accounts.RoleAdmin:
+		return nil
+	case names[i].IsWildcard():
 		return apply.Forbidden("from_domains",
-			"only an admin can list %s, which is above %s: ask the operator, or add it as a domain of its own",
-			apply.QuoteName(names[i]), apply.QuoteName(d.Name))
+			"only an admin can list the wildcard %s: ask the operator, or list each name", apply.QuoteName(names[i]))
 	}
-	return nil
+	return apply.Forbidden("from_domains",
+		"only an admin can list %s, which is above %s: ask the operator, or add it as a domain of its own",
+		apply.QuoteName(names[i]), apply.QuoteName(d.Name))
 }
 
 // hashStrictPolicies returns a hash of the alignment tags in the DMARC policies that authd serves
@@ -197,6 +232,7 @@ func (d *Domain) mayProve(from dnsdata.Name) bool {
 // awaitsScopeFor reports whether d was verified by a check that could not find its signing scope, and
 // the next check will probably let it sign for from, a name above it.
 func (d *Domain) awaitsScopeFor(from dnsdata.Name) bool {
+	from = from.WithoutWildcard()
 	return d.VerifiedAt != 0 && d.SigningScopeLabelCount == 0 && !from.In(d.Name) &&
 		from.In(d.CustomerZoneApex()) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
 }

@@ -51,8 +51,9 @@ func (d *Domain) uncheckedTips() []string {
 
 // lacksReplyHost reports whether from is in the delegated zone of d, and the operator has chosen no
 // host for its replies. The pool's bounce hosts do not count, because they usually refuse replies.
+// A wildcard lacks none, because each name that is in use may have its own.
 func (st State) lacksReplyHost(d *Domain, from dnsdata.Name) bool {
-	if d.Mode != zone.ModeDelegated || !from.In(d.Name) || d.HasOwnMX(from) {
+	if d.Mode != zone.ModeDelegated || !from.In(d.Name) || from.IsWildcard() || d.HasOwnMX(from) {
 		return false
 	}
 	pool, _ := st.platformConfig.Pool(d.Pool)

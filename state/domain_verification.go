@@ -111,7 +111,7 @@ func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
 func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	d.FromNames = []dnsdata.Name{d.Name}
 	if len(c.FromNames) > 0 {
-		if r := d.checkFromNames(c.FromNames); r != nil {
+		if r := w.checkFromNames(d, c.FromNames); r != nil {
 			return r
 		}
 		d.FromNames = slices.Clone(c.FromNames)

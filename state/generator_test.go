@@ -93,7 +93,7 @@ func (g *commandGenerator) command(st State) Command {
 		return RestoreDomain{g.domainID(st)}
 	case n < 60:
 		return SetFromNames{g.domainID(st),
-			[]dnsdata.Name{mustName(g.pick("from", "customer.test", "x.send.customer.test"))}}
+			[]dnsdata.Name{mustName(g.pick("from", "customer.test", "x.send.customer.test", "*.customer.test"))}}
 	case n < 67:
 		if g.oneIn("report", 4) {
 			return g.dmarcReport(st)
@@ -192,7 +192,7 @@ func (g *commandGenerator) nonDomainCommand() Command {
 		return platform.RemovePool{ID: pool}
 	case 11:
 		if g.oneIn("suspend", 2) {
-			return accounts.PatchTenant{ID: tenant, Suspended: new(g.oneIn("suspended", 2))}
+			return accounts.PatchTenant{ID: tenant, Suspended: new(g.oneIn("suspended", 2)), ByAdmin: g.oneIn("admin", 2)}
 		}
 		if g.oneIn("delete", 4) {
 			return accounts.DeleteTenant{ID: tenant}

@@ -379,6 +379,9 @@ func checkSigningDomains(t fataler, st State) {
 			from[below] = true
 		}
 		for _, n := range d.FromNames {
+			if n.IsWildcard() {
+				n = mustName("any." + n.Parent().Host())
+			}
 			from[n] = true
 		}
 		for n := d.Name; n != dnsdata.Root; n = n.Parent() {
@@ -412,17 +415,20 @@ func idOrNone(d *Domain) string {
 func signingDomainByScan(st State, all []*Domain, from dnsdata.Name,
 	s DomainFilter) (best *Domain, reason UnsignedReason) {
 	var signers []*Domain
-	owners := ownersByScan(all, func(d *Domain) bool { return d.lists(from) && d.SignsFor(from) })
-	isListed, nearest := false, 0
+	entry, listers := listersByScan(all, from)
+	owners := ownersByScan(listers, func(d *Domain) bool { return d.SignsFor(entry.WithoutWildcard()) })
+	isListed, nearest := len(listers) > 0, 0
 	for _, d := range all {
 		tenant, _ := st.Accounts().Tenant(d.Tenant)
 		isInZone := from.In(d.Name) || d.Name.In(from) && from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
-		hasListed := !d.IsClaim() && d.lists(from) && isInZone
-		isListed = isListed || hasListed
+		hasListed := slices.Contains(listers, d)
 		if !d.IsClaim() && from.In(d.Name) {
 			nearest = max(nearest, d.Name.NumLabels())
 		}
 		waits := hasListed || !d.IsClaim() && d.SignsFor(from) || d.lists(from) && d.awaitsScopeFor(from)
+		for above := range from.Parent().Suffixes() {
+			waits = waits || d.lists(above.Wildcard()) && d.awaitsScopeFor(above)
+		}
 		if !s.AnyTenant && (!d.IsClaim() || d.State == DomainPending && !tenant.Suspended) {
 			waits = waits || d.lists(from) || isInZone
 		}
@@ -440,17 +446,65 @@ func signingDomainByScan(st State, all []*Domain, from dnsdata.Name,
 	}
 	for _, d := range all {
 		isNearest := from.In(d.Name) && d.Name.NumLabels() == nearest
-		if !isListed && isNearest && st.isPlatformTenant(d.Tenant) && st.Sending().CanSign(d) && s.AllowsTenant(d.Tenant) {
+		needsNoWildcard := st.storageVersion() < 7 && st.isPlatformTenant(d.Tenant)
+		if !isListed && isNearest && needsNoWildcard && st.Sending().CanSign(d) && s.AllowsTenant(d.Tenant) {
 			signers = append(signers, d)
 		}
 	}
 	if len(signers) == 0 {
+		if hasDepartedByScan(st, all, listers, from, s) {
+			reason = UnsignedSuspended
+		}
 		return nil, reason
 	}
 	return slices.MinFunc(signers, func(a, b *Domain) int {
-		return cmp.Or(slices.Compare(signingRank(a, from), signingRank(b, from)),
+		return cmp.Or(slices.Compare(signingRank(a, entry), signingRank(b, entry)),
 			cmp.Compare(a.ID.tableKey(), b.ID.tableKey()))
 	}), UnsignedNoDomain
+}
+
+// listersByScan returns from or the wildcard that stands for it, and the domains that may use that.
+func listersByScan(all []*Domain, from dnsdata.Name) (entry dnsdata.Name, listers []*Domain) {
+	hasListed := func(d *Domain, n dnsdata.Name) bool {
+		return !d.IsClaim() && d.lists(n) && n.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+	}
+	entries := []dnsdata.Name{from}
+	for above := range from.Parent().Suffixes() {
+		entries = append(entries, above.Wildcard())
+	}
+	for _, entry := range entries {
+		holders := slices.DeleteFunc(slices.Clone(all), func(d *Domain) bool { return !hasListed(d, entry) })
+		if len(holders) == 0 {
+			continue
+		}
+		for _, other := range all {
+			for n := range from.SuffixesBelow(entry.WithoutWildcard()) {
+				if hasListed(other, n) {
+					holders = slices.DeleteFunc(holders, func(d *Domain) bool { return d != other })
+				}
+			}
+		}
+		return entry, holders
+	}
+	return from, nil
+}
+
+// hasDepartedByScan reports whether all listers of from in s are suspended, and have no successor.
+func hasDepartedByScan(st State, all, listers []*Domain, from dnsdata.Name, s DomainFilter) bool {
+	var createdAt []int64
+	for _, d := range listers {
+		if s.AllowsTenant(d.Tenant) {
+			if !st.isDomainTenantSuspended(d) {
+				return false
+			}
+			createdAt = append(createdAt, d.CreatedAt)
+		}
+	}
+	return createdAt != nil && !slices.ContainsFunc(all, func(d *Domain) bool {
+		reachesFromBelow := d.Name.In(from) && from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+		isNewerParent := from.In(d.Name) && d.CreatedAt > slices.Min(createdAt)
+		return s.AllowsTenant(d.Tenant) && !st.isDomainTenantSuspended(d) && (d.lists(from) || reachesFromBelow || isNewerParent)
+	})
 }
 
 // ownersByScan returns the tenants of the verified domains that match. Those that have their records

@@ -92,7 +92,7 @@ func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentR
 	}
 	switch {
 	case slices.Contains(c.Owners, tenant):
-		// A verified domain of the tenant lists the name, or signs for it as the platform's.
+		// A verified domain of the tenant lists the name, itself or through a wildcard.
 	case fallback != nil:
 		// From is the tenant's address in a domain of the platform. That domain and its bounce host
 		// belong to another tenant, so they need an exception from the checks at the end.
@@ -148,8 +148,9 @@ func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentR
 
 // stoppedDomainsListing returns the lost and deleted domains of tenant that list from, without claims.
 func (v Sending) stoppedDomainsListing(tenant string, from dnsdata.Name) []*Domain {
-	return slices.DeleteFunc(v.domainsThatMayList(from, TenantDomainFilter(tenant)), func(d *Domain) bool {
-		return d.IsClaim() || d.State == DomainVerified || !d.lists(from)
+	l := v.listingFor(from)
+	return slices.DeleteFunc(v.domainsThatMayList(from, l, TenantDomainFilter(tenant)), func(d *Domain) bool {
+		return d.IsClaim() || d.State == DomainVerified || !l.includes(d, from)
 	})
 }
 
@@ -160,14 +161,13 @@ func (v Sending) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
 	if d := v.domainOfBounceTarget(n); d != nil {
 		return d.Tenant != tenant
 	}
-	owners := v.tenantsOfBounceHost(n)
+	owners, l := v.tenantsOfBounceHost(n), v.listingFor(n)
 	if len(owners) == 0 {
 		// n belongs to the tenants that list it, and to those of the nearest domain at or above it.
 		// The first call of tenantsOf omits the latter, so that a parent with records cannot
 		// displace a domain that lists n. The second lets such a domain displace a parent without
 		// records.
-		listings := v.listings(n)
-		owners = append(v.tenantsOf(listings), v.tenantsOf(append(v.enclosingDomains(n), listings...))...)
+		owners = append(v.tenantsOf(l.ids), v.tenantsOf(append(v.enclosingDomains(n), l.ids...))...)
 	}
 	switch {
 	case len(owners) > 0:
@@ -182,7 +182,7 @@ func (v Sending) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
 		return n.In(d.Name) && (d.hasSPF() || mail.From.In(d.Name) || d.lists(mail.From))
 	}
 	return v.orgDomainHasOtherTenant(n, tenant) ||
-		!slices.ContainsFunc(v.domainsThatMayList(n, TenantDomainFilter(tenant)), isHostOfOwn)
+		!slices.ContainsFunc(v.domainsThatMayList(n, l, TenantDomainFilter(tenant)), isHostOfOwn)
 }
 
 // isForeignFallbackAddress reports whether a bounce to localPart at domain may count as one to the

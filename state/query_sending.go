@@ -78,7 +78,7 @@ func (v Sending) Decide(q SendQuery, now int64) SendDecision {
 		return out
 	}
 	out.OwnsDomain = slices.Contains(choice.Owners, q.Tenant)
-	problem, isBlocked := out.Domain.blocker(q.From, out.OwnsDomain && out.Domain == choice.Signer)
+	problem, isBlocked := out.Domain.blocker(choice.ListedAs, out.OwnsDomain && out.Domain == choice.Signer)
 	if !isBlocked {
 		out.Action = ActionSend
 		out.Route = v.Route(out.Domain, now)
@@ -224,19 +224,19 @@ func (v Sending) mayHaveOldSPFCached(d *Domain, now int64) bool {
 // FallbackRoute returns the route for the fallback mail of p at the Unix time now. It is zero if
 // the address is unusable or not set.
 func (v Sending) FallbackRoute(p *platform.Pool, now int64) Route {
-	d := v.fallbackSigner(p)
-	if _, isBlocked := d.blocker(p.Fallback.Domain, true); isBlocked {
+	c := v.chooseForFallback(p)
+	if _, isBlocked := c.Signer.blocker(c.ListedAs, true); isBlocked {
 		return Route{}
 	}
-	return v.Route(d, now)
+	return v.Route(c.Signer, now)
 }
 
-// fallbackSigner returns the domain that signs the fallback mail of p, or nil.
-func (v Sending) fallbackSigner(p *platform.Pool) *Domain {
+// chooseForFallback chooses the domain that signs the fallback mail of p, if there is one.
+func (v Sending) chooseForFallback(p *platform.Pool) Choice {
 	if !p.Fallback.IsSet() {
-		return nil
+		return Choice{}
 	}
-	return v.ChooseDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner)).Signer
+	return v.ChooseDomain(p.Fallback.Domain, TenantDomainFilter(p.Fallback.Owner))
 }
 
 // signerOfFallbackAddress returns the domain that signs mail if its From address is a fallback
@@ -245,7 +245,7 @@ func (v Sending) signerOfFallbackAddress(tenant string, mail DMARCIdentifiers) *
 	for p := range v.st.PlatformConfig().Pools() {
 		isMatch := p.Fallback.Domain == mail.From && equalFoldASCII(p.Fallback.LocalPartFor(tenant), mail.FromLocalPart)
 		if isMatch && v.tenantUsesPool(tenant, p.ID) {
-			return v.fallbackSigner(p)
+			return v.chooseForFallback(p).Signer
 		}
 	}
 	return nil

@@ -30,7 +30,8 @@ import (
 //	acme    news.shop.example    UnsignedNoDomain: the name is neither above nor below it
 //	zeta    shop.example         UnsignedNoDomain: the domain is another tenant's
 //
-// If the domain is lost or being deleted, the first result becomes UnsignedAwaitingRecords.
+// If the domain is lost or being deleted, the first result becomes UnsignedAwaitingRecords. If
+// acme is suspended, it becomes UnsignedSuspended.
 
 // CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it.
 // It is the whole policy, and denies whatever it does not list, including a nil token. It ignores
@@ -85,9 +86,11 @@ type Choice struct {
 	// Owners lists the tenants to which the name belongs, including suspended ones. It may have
 	// duplicates.
 	Owners []string
+	// ListedAs is the wildcard through which Intended lists the name, or else the name itself.
+	ListedAs dnsdata.Name
 }
 
-// ListedNames returns the domain's own name and its From names.
+// ListedNames returns the domain's own name and its From names, which may be wildcards.
 func (d *Domain) ListedNames() []dnsdata.Name {
 	if slices.Contains(d.FromNames, d.Name) {
 		return d.FromNames
@@ -106,6 +109,53 @@ func (v Sending) listings(from dnsdata.Name) []ID {
 		v.st.indexes[indexByFromName].lookupN(from, maxSubdomainsScannedPerMessage)...)
 }
 
+// A listing is a From name or a wildcard, with the domains that may use it for a message.
+type listing struct {
+	name dnsdata.Name
+	ids  []ID
+}
+
+// listingFor returns the listing that decides about mail from a name. That is the name's own if any
+// domain lists it, and otherwise that of the nearest wildcard above it. It may have no domains.
+//
+// A wildcard must never stand in for a customer's domain, even for one that is suspended, lost or
+// deleted. So a name that another domain lists hides the wildcard, there and below. Suppose that
+// desk.example lists *.desk.example and eu.desk.example, and a customer has verified vip.desk.example:
+//
+//	From                Listing
+//	a.b.desk.example    *.desk.example
+//	a.eu.desk.example   *.desk.example, because a domain's own names hide nothing from it
+//	vip.desk.example    vip.desk.example, which is the customer's
+//	a.vip.desk.example  none
+func (v Sending) listingFor(from dnsdata.Name) listing {
+	nearer := v.listings(from) // the domains that list a name between from and the wildcard
+	if len(nearer) > 0 {
+		return listing{from, nearer}
+	}
+	for n := range from.Parent().Suffixes() {
+		if holders := v.listings(n.Wildcard()); len(holders) > 0 {
+			isHidden := func(holder ID) bool {
+				return slices.ContainsFunc(nearer, func(id ID) bool { return id != holder })
+			}
+			return listing{n.Wildcard(), slices.DeleteFunc(holders, isHidden)}
+		}
+		nearer = append(nearer, v.listings(n)...)
+	}
+	return listing{name: from}
+}
+
+// WildcardTenantsAbove returns the tenants whose domains list a wildcard above n, with duplicates. A
+// domain that begins or ceases to list n may change which names those wildcards stand for.
+func (v Sending) WildcardTenantsAbove(n dnsdata.Name) (tenants []string) {
+	for above := range n.Parent().Suffixes() {
+		for _, id := range v.listings(above.Wildcard()) {
+			holder, _ := v.st.domains.basicFields(id)
+			tenants = append(tenants, holder.Tenant)
+		}
+	}
+	return tenants
+}
+
 // DomainsListing returns the domains that have n among their [Domain.ProvenNames].
 func (v Sending) DomainsListing(n dnsdata.Name) []*Domain {
 	return v.candidates(v.listings(n), AllDomainsFilter())
@@ -117,63 +167,71 @@ func (v Sending) candidates(ids []ID, s DomainFilter) []*Domain {
 	return v.st.findDomains(ids[:min(len(ids), maxSigningCandidates)])
 }
 
-// ChooseListed chooses among the verified domains in s that list the From: domain from. It prefers,
-// in this order, one that can send, one whose key receivers can find, one whose key is not in
-// doubt, the closest name, and the earliest verified. A domain with problems thus signs if none is
-// better.
+// ChooseListed chooses among the verified domains in s that list the From: domain from itself, and
+// not through a wildcard.
 //
 // Only domains that list the name affect the result. When a domain changes, the feed that updates
 // mail servers therefore needs to choose again only for that domain's names.
-func (v Sending) ChooseListed(from dnsdata.Name, s DomainFilter) (c Choice) {
-	ids := v.listings(from)
-	c.Owners = v.tenantsOf(ids)
+func (v Sending) ChooseListed(from dnsdata.Name, s DomainFilter) Choice {
+	return v.chooseVerified(from, listing{from, v.listings(from)}, s)
+}
+
+// chooseVerified chooses among the verified domains of l that are in s. It prefers, in this order,
+// one that can send, one whose key receivers can find, one whose key is not in doubt, the closest
+// name, and the earliest verified. A domain with problems thus signs if none is better.
+func (v Sending) chooseVerified(from dnsdata.Name, l listing, s DomainFilter) Choice {
+	c := Choice{Owners: v.tenantsOf(l.ids), ListedAs: from}
 	isSuspended := false
-	for _, d := range v.candidates(ids, s) {
+	for _, d := range v.candidates(slices.Clone(l.ids), s) {
 		switch {
 		case d.State != DomainVerified, s.AnyTenant && !slices.Contains(c.Owners, d.Tenant):
 			// Skip d. A former tenant's domain stays verified for a while without its records. If
 			// another tenant has records for the name, d signs only if s names its tenant.
 		case v.st.isDomainTenantSuspended(d):
 			isSuspended = true
-		case c.Signer == nil || d.isBetterSigner(c.Signer, from):
+		case c.Signer == nil || d.isBetterSigner(c.Signer, l.name):
 			c.Signer = d
 		}
 	}
-	c.Intended = c.Signer
-	if c.Signer == nil && isSuspended {
+	if c.Signer != nil {
+		c.Intended, c.ListedAs = c.Signer, l.name
+	} else if isSuspended {
 		c.Reason = UnsignedSuspended
 	}
 	return c
 }
 
 // ChooseDomain chooses among the domains in s for mail with the From: domain from. Every answer
-// about which key signs derives from it. It agrees with [Sending.ChooseListed] if that finds a domain.
-// Otherwise the mail waits if a domain lists the name or could, so that it does not bounce.
-// Only the platform's own domains sign for unlisted names below them.
+// about which key signs derives from it. It agrees with [Sending.ChooseListed] if that finds a domain,
+// but also follows wildcards. If no domain signs, the mail waits if one lists the name or could, so
+// that it does not bounce.
 func (v Sending) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
-	c := v.ChooseListed(from, s)
-	if c.Intended != nil {
+	l := v.listingFor(from)
+	c := v.chooseVerified(from, l, s)
+	if c.Signer != nil {
 		return c
 	}
-	if d := v.platformSigner(from, s); d != nil {
-		return Choice{Signer: d, Intended: d, Owners: []string{d.Tenant}}
+	if d := v.version6PlatformSigner(from, s); d != nil {
+		return Choice{Signer: d, Intended: d, Owners: []string{d.Tenant}, ListedAs: from}
 	}
-	for _, d := range v.domainsThatMayList(from, s) {
-		if c.Intended == nil || d.needsFewerSteps(c.Intended, from) {
-			c.Intended = d
+	for _, d := range v.domainsThatMayList(from, l, s) {
+		if c.Intended == nil || d.needsFewerSteps(c.Intended, from, l) {
+			c.Intended, c.ListedAs = d, l.nameIn(d, from)
 		}
 		switch isSuspended := v.st.isDomainTenantSuspended(d); {
 		case d.IsClaim() && (isSuspended || d.State == DomainDeleting):
 			// No mail waits for such a claim. It does wait for a domain that was once verified,
 			// because mail that was queued then must not bounce.
-		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from):
+		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from, l):
 			c.Awaited = d
 		}
 	}
 	switch d := c.Awaited; {
 	case d == nil, c.Reason == UnsignedSuspended:
-		// The reason from ChooseListed stands.
-	case d.State == DomainVerified && !d.lists(from):
+		// The reason from chooseVerified stands.
+	case v.hasDeparted(from, l, s):
+		c.Reason = UnsignedSuspended
+	case d.State == DomainVerified && !l.includes(d, from):
 		c.Reason = UnsignedNotListed
 	default:
 		c.Reason = UnsignedAwaitingRecords
@@ -181,46 +239,80 @@ func (v Sending) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
 	return c
 }
 
-// platformSigner returns the platform's domain in s that signs for an unlisted name, or nil. It must
-// be the nearest domain above the name, so that it never stands in for a customer's.
-func (v Sending) platformSigner(from dnsdata.Name, s DomainFilter) (best *Domain) {
-	if len(v.listings(from)) > 0 {
-		return nil
+// nameIn returns the name of l if d is one of its domains, and otherwise from.
+func (l listing) nameIn(d *Domain, from dnsdata.Name) dnsdata.Name {
+	if l.name != from && slices.Contains(l.ids, d.ID) {
+		return l.name
 	}
-	var nearest []ID
-	for n := range from.Suffixes() {
-		if nearest = v.st.indexes[indexOnceVerifiedByName].lookup(n); len(nearest) > 0 {
-			break
-		}
-	}
-	for _, d := range v.candidates(nearest, s) {
-		isUsable := v.CanSign(d) && v.st.isPlatformTenant(d.Tenant)
-		if isUsable && (best == nil || d.isBetterSigner(best, from)) {
-			best = d
-		}
-	}
-	return best
+	return from
 }
 
-// domainsThatMayList returns the domains of the tenants in s that list a name, or could. They are
-// at, above or below the name, and may be repeated. Anyone can claim any name, and that must not
-// delay another tenant's mail. So it reads only the claims of the tenant that s names.
-func (v Sending) domainsThatMayList(from dnsdata.Name, s DomainFilter) []*Domain {
-	ids := append(v.st.incompleteDomainIDs(s.Tenant, from.SortKey()), v.listings(from)...)
+// includes reports whether d lists from, whose listing is l, itself or through a wildcard.
+func (l listing) includes(d *Domain, from dnsdata.Name) bool { return d.lists(l.nameIn(d, from)) }
+
+// hasDeparted reports whether the customer who sent from a name has left: all domains of its listing
+// l that are in s belong to suspended tenants, and none has a successor. Its mail is then rejected,
+// although those domains are lost or deleted.
+//
+// The customer may be back under another tenant, whose mail must wait for its records. So any domain
+// that could list the name counts as a successor, even a claim, which can thus only delay a refusal.
+// The exception is a domain above the name that was there first, such as a helpdesk's own.
+func (v Sending) hasDeparted(from dnsdata.Name, l listing, s DomainFilter) bool {
+	isActive := func(d *Domain) bool { return !v.st.isDomainTenantSuspended(d) }
+	former := v.candidates(slices.Clone(l.ids), s)
+	if len(former) == 0 || slices.ContainsFunc(former, isActive) {
+		return false
+	}
+	if !s.AnyTenant {
+		return true // The sender is the suspended tenant.
+	}
+	byName := &v.st.indexes[indexByName]
+	ids := byName.inSubtree(from, maxSigningCandidates)
+	for n := range from.Parent().Suffixes() {
+		ids = append(ids, byName.lookupN(n, maxSigningCandidates)...)
+	}
+	if len(ids) >= maxSigningCandidates {
+		return false // A successor may be among the domains that were not read.
+	}
+	first := slices.MinFunc(former, func(a, b *Domain) int { return cmp.Compare(a.CreatedAt, b.CreatedAt) })
+	return !slices.ContainsFunc(v.st.findDomains(ids), func(d *Domain) bool {
+		isOlderParent := !d.Name.In(from) && d.CreatedAt <= first.CreatedAt
+		couldList := d.mayProve(from) && !isOlderParent
+		return isActive(d) && (d.lists(from) || couldList)
+	})
+}
+
+// domainsThatMayList returns the domains of the tenants in s that list a name, whose listing is l,
+// or could. They may be repeated. Anyone can claim any name, and that must not delay another tenant's
+// mail. So it reads only the claims of the tenant that s names.
+func (v Sending) domainsThatMayList(from dnsdata.Name, l listing, s DomainFilter) []*Domain {
+	ids := append(v.st.incompleteDomainIDs(s.Tenant, from.SortKey()), l.ids...)
 	for n := range from.Parent().Suffixes() {
 		ids = append(ids, v.st.indexes[indexOnceVerifiedByName].lookup(n)...)
 		ids = append(ids, v.st.incompleteDomainIDs(s.Tenant, n.SortKey()+exactNameSep)...)
+		ids = append(ids, v.st.indexes[indexByAwaitedName].lookupN(n.Wildcard(), maxSigningCandidates)...)
 	}
 	ids = append(ids, v.st.indexes[indexBySigningScope].lookupN(from, maxSubdomainsScannedPerMessage)...)
 	ids = append(ids, v.st.indexes[indexByAwaitedName].lookupN(from, maxSigningCandidates)...)
-	return slices.DeleteFunc(v.candidates(ids, s), func(d *Domain) bool { return !d.lists(from) && !d.mayProve(from) })
+	return slices.DeleteFunc(v.candidates(ids, s), func(d *Domain) bool {
+		return !d.lists(from) && !d.mayProve(from) && !d.awaitsScopeForWildcardAbove(from)
+	})
 }
 
-// needsFewerSteps reports whether d needs fewer steps than other to send mail from the given name.
-func (d *Domain) needsFewerSteps(other *Domain, from dnsdata.Name) bool {
+// awaitsScopeForWildcardAbove reports whether d lists a wildcard above from, and will probably sign
+// for it once a check has found its signing scope.
+func (d *Domain) awaitsScopeForWildcardAbove(from dnsdata.Name) bool {
+	return slices.ContainsFunc(d.FromNames, func(n dnsdata.Name) bool {
+		return n.IsWildcard() && from.Parent().In(n.Parent()) && d.awaitsScopeFor(n)
+	})
+}
+
+// needsFewerSteps reports whether d needs fewer steps than other to send mail from the given name,
+// whose listing is l.
+func (d *Domain) needsFewerSteps(other *Domain, from dnsdata.Name, l listing) bool {
 	order := cmp.Or(
 		compareBools(d.State != DomainDeleting, other.State != DomainDeleting),
-		compareBools(d.lists(from), other.lists(from)),
+		compareBools(l.includes(d, from), l.includes(other, from)),
 		compareBools(d.State == DomainVerified, other.State == DomainVerified),
 	)
 	return order > 0 || order == 0 && d.isBetterSigner(other, from)

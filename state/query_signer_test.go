@@ -367,9 +367,9 @@ func TestSuspendedTenantStaysStoppedWhenDeleted(t *testing.T) {
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.mustApply(DeleteDomain{ID: id})
 	for _, s := range []DomainFilter{AllDomainsFilter(), TenantDomainFilter("acme")} {
-		for _, from := range []string{"shop.test", "send.shop.test", "x.send.shop.test"} {
-			f.checkUnsigned(from, s, UnsignedAwaitingRecords)
-		}
+		f.checkUnsigned("shop.test", s, UnsignedSuspended)
+		f.checkUnsigned("send.shop.test", s, UnsignedSuspended)
+		f.checkUnsigned("x.send.shop.test", s, UnsignedAwaitingRecords)
 	}
 	other := f.addVerifiedDomain(2, "shop.test", "zeta", "shop.test")
 	f.checkSigningDomain("shop.test", AllDomainsFilter(), other)
@@ -382,8 +382,47 @@ func TestSuspendedTenantStaysStoppedWhenDeleted(t *testing.T) {
 	}
 }
 
-func TestOnlyPlatformSignsUnlistedNames(t *testing.T) {
-	f := newFixtureRequiringVerification(t)
+// The customer of a suspended tenant may come back under another, in any of these ways.
+func TestDepartedTenantRejectsNoSuccessorsMail(t *testing.T) {
+	const from = "news.shop.test"
+	for _, c := range []struct {
+		name    string
+		mode    zone.Mode
+		isOlder bool
+		want    UnsignedReason
+	}{
+		{from, zone.ModeCNAME, false, UnsignedAwaitingRecords},
+		{from, zone.ModeCNAME, true, UnsignedAwaitingRecords},
+		{"send." + from, zone.ModeDelegated, false, UnsignedAwaitingRecords},
+		{"mail." + from, zone.ModeCNAME, true, UnsignedAwaitingRecords},
+		{"shop.test", zone.ModeCNAME, false, UnsignedAwaitingRecords},
+		{"shop.test", zone.ModeCNAME, true, UnsignedSuspended},
+		{"other.shop.test", zone.ModeCNAME, false, UnsignedSuspended},
+	} {
+		t.Run(fmt.Sprint(c.name, " older=", c.isOlder), func(t *testing.T) {
+			f := newFixtureRequiringVerification(t)
+			add := newAddDomain(testID(2), c.name, c.mode, "zeta")
+			if c.isOlder {
+				f.mustApply(add)
+			}
+			f.mustApply(DeleteDomain{ID: f.addVerifiedDomain(1, from, "acme", "shop.test")})
+			f.checkUnsigned(from, AllDomainsFilter(), UnsignedAwaitingRecords) // perhaps a mistake
+			f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
+			if !c.isOlder {
+				f.checkUnsigned(from, AllDomainsFilter(), UnsignedSuspended)
+				f.mustApply(add)
+			}
+			f.checkUnsigned(from, AllDomainsFilter(), c.want)
+			f.checkUnsigned(from, TenantDomainFilter("acme"), UnsignedSuspended)
+			f.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true)})
+			f.checkUnsigned(from, AllDomainsFilter(), UnsignedSuspended)
+		})
+	}
+}
+
+func TestOnlyPlatformSignsUnlistedNamesAtVersion6(t *testing.T) {
+	f := newFixtureAt(t, 6)
+	f.mustApply(SetSettings{Settings: Settings{ClusterID: "test", Brand: "acme"}})
 	own := f.addVerifiedDomain(1, "mail.platform.test", "zeta", "platform.test")
 	customer := f.addVerifiedDomain(2, "send.a.mail.platform.test", "acme", "platform.test", "a.mail.platform.test")
 	f.checkUnsigned("b.mail.platform.test", AllDomainsFilter(), UnsignedNotListed)

@@ -176,7 +176,8 @@ func (l *denseLog) randomCheck(d *Domain) RecordDNSCheck {
 }
 
 func (l *denseLog) randomChange(d *Domain) Command {
-	from := mustName(oneOf(l, "shop.test", "shop.test", "news.shop.test", "a."+d.Name.Host()))
+	from := mustName(oneOf(l, "shop.test", "shop.test", "news.shop.test", "a."+d.Name.Host(),
+		"*.shop.test", "*."+d.Name.Host()))
 	emergency := oneOf(l, emergencyFor(d.ID, LeakSigned), emergencyFor(d.ID, LeakAll),
 		EmergencyForTheft(oneOf(l, "", "zeta")))
 	emergency.StopSigning = l.oneIn(4)
@@ -188,6 +189,7 @@ func (l *denseLog) randomChange(d *Domain) Command {
 		platform.PutPool{ID: "second", Spec: oneOf(l, testPoolSpec(), poolSpecWithoutLinks())},
 		// JSON encoders disagree about such characters, and events are hashed.
 		accounts.PatchTenant{ID: d.Tenant, Suspended: new(l.oneIn(3)), Name: new("<é&\"\\\u0085\u2028\U0001FAE9>")},
+		accounts.PatchTenant{ID: d.Tenant, Suspended: new(l.oneIn(3)), ByAdmin: l.st.StoresAdminSuspensions()},
 		DeleteDomain{ID: d.ID, Immediate: l.oneIn(3)},
 		RestoreDomain{d.ID},
 		ChangeMode{d.ID, oneOf(l, zone.ModeCNAME, zone.ModeDelegated)},
@@ -201,7 +203,7 @@ func (l *denseLog) randomChange(d *Domain) Command {
 // longNamesBelow returns a list of From names that is too long for an ordinary field of an event.
 func longNamesBelow(n dnsdata.Name) (names []dnsdata.Name) {
 	label := strings.Repeat("x", 60)
-	for i := range health.MaxFromNames {
+	for i := range maxExactFromNames {
 		names = append(names, mustName(fmt.Sprintf("%s%d.%s.%s", label, i, label, n.Host())))
 	}
 	return names
@@ -229,6 +231,17 @@ func (l *denseLog) applyRareCases() {
 	flagged := add("flagged.test", "acme", good, good, good, good, bad)
 	l.advanceClock(hour)
 	l.mustApply(l.newDNSCheck(flagged, good, good, good, bad))
+
+	// The raise gives the platform's domains wildcards. One has ten names, and another hides a part of it.
+	l.mustApply(accounts.AddTenant{ID: "house"})
+	desk := add("desk.test", "house")
+	l.mustApply(SetFromNames{desk, longNamesBelow(mustName("desk.test"))})
+	l.mustApply(newSetFromNames(add("send.eu.desk.test", "house"), "eu.desk.test"))
+	l.mustApply(DeleteDomain{ID: add("old.desk.test", "house")})
+	add("new.desk.test", "house", bad)
+	ownPool := testPoolSpec()
+	ownPool.Fallback = platform.Fallback{LocalPart: "via-{tenant}", Domain: mustName("desk.test"), Owner: "house"}
+	l.mustApply(platform.PutPool{ID: "house", Spec: ownPool})
 	l.restoreStep(stepSaveBackup)
 	l.raiseVersion()
 	l.mustApply(ChooseHosts{claim, "rp", "go"}) // before the sweep
@@ -238,6 +251,19 @@ func (l *denseLog) applyRareCases() {
 	l.mustApply(l.newDNSCheck(bounceOnly, bad, bad, bad, good))
 	l.mustApply(l.newDNSCheck(bounceOnly, bad))
 	l.settle()
+
+	// Such a wildcard needs a repair only once it has worked.
+	for _, result := range []health.Result{bad, good, bad} {
+		l.mustApply(withFromNameResult(l.newDNSCheck(desk), maxExactFromNames, result))
+	}
+
+	// An application neither adds a wildcard, nor lifts an admin's suspension.
+	l.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(true), ByAdmin: true})
+	l.withActor("app", func() {
+		l.apply(newSetFromNames(shop, "*.shop.test"))
+		l.apply(accounts.PatchTenant{ID: "zeta", Suspended: new(false)})
+	})
+	l.mustApply(accounts.PatchTenant{ID: "zeta", Suspended: new(false)})
 
 	// A domain's own hosts are not in its way, but its deletion is.
 	l.mustApply(l.newDNSCheck(claim, good, good, good, bad))

@@ -143,7 +143,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 	return []Command{
 		PatchDomain{ID: testID(1), DMARC: new("v=DMARC1; p=none")},
 		Reschedule{},
-		SetFromNames{testID(2), []dnsdata.Name{mustName("news.customer.test")}},
+		SetFromNames{testID(2), []dnsdata.Name{mustName("news.customer.test"), mustName("*.customer.test")}},
 		accounts.AddAccessToken{Token: signer},
 		accounts.MarkTokenPolling{ID: "mta"},
 		SetSettings{Settings: Settings{
@@ -157,6 +157,7 @@ func commandsOfRemainingTypes(f *fixture) []Command {
 		withPolicy(dnsCheck, health.Good),
 		f.newSilentCheck(testID(5), true),
 		accounts.PatchTenant{ID: "zeta", Suspended: new(false)},
+		accounts.AddTenant{ID: "spammer"}, accounts.PatchTenant{ID: "spammer", Suspended: new(true), ByAdmin: true},
 		SetRecords{
 			Domain: testID(1),
 			RRsets: []dnsdata.RRset{mustRRset("www.send.customer.test", dnsdata.TypeA, 300, "192.0.2.3")},

@@ -46,7 +46,12 @@ func (st State) EndedSince(backup State) (e Endings) {
 	for t := range st.accounts.StoredTenants() {
 		// A tombstone does not say whether its tenant was suspended.
 		was, ok := backup.accounts.Tenant(t.ID)
-		if (t.Suspended || ok && t.Deleted) && (!ok || !was.Suspended) {
+		wasSuspended := ok && was.Suspended
+		wasSuspendedByAdmin := ok && was.SuspendedByAdmin
+		isDeleted := ok && t.Deleted
+		isNewlyStopped := (t.Suspended || isDeleted) && !wasSuspended
+		isNewlyByAdmin := t.SuspendedByAdmin && !wasSuspendedByAdmin
+		if isNewlyStopped || isNewlyByAdmin {
 			e.Tenants = append(e.Tenants, t)
 		}
 	}
@@ -146,7 +151,9 @@ func (st State) WithEndings(e Endings) State {
 			add(accounts.PatchTenant{ID: t.ID, Name: &t.Name})
 			add(accounts.PatchTenant{ID: t.ID, Pool: &t.Pool}) // rejected if the pool is newer too
 		}
-		add(accounts.PatchTenant{ID: t.ID, Suspended: new(true)})
+		// No application can undo the deletion of a tenant, so it must not lift this substitute either.
+		byAdmin := t.SuspendedByAdmin || t.Deleted
+		add(accounts.PatchTenant{ID: t.ID, Suspended: new(true), ByAdmin: byAdmin && st.StoresAdminSuspensions()})
 	}
 	st, _, _ = st.Apply(st.Index()+1, entries)
 

@@ -34,7 +34,7 @@ import (
 // may skip releases, so a raise must convert from any earlier version in one step.
 
 // MaxStorageVersion is the highest storage version that this program can read and write.
-const MaxStorageVersion = 6
+const MaxStorageVersion = 7
 
 // A StorageVersion determines which releases can read the replicated data. The commands, fields and
 // behavior that a release introduces belong to the next version, and are not used until the cluster
@@ -157,9 +157,13 @@ func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
 	if version.Number >= 6 {
 		w.version5StoreEnds()
 	}
+	needsWildcards := w.version6SignsUnlistedNames() && version.Number >= 7
 	w.storedVersion = version
 	if r := w.platformConfig.RaiseStorageVersion(w); r != nil {
 		return r
+	}
+	if needsWildcards {
+		w.version6ListWildcards()
 	}
 	w.queueReschedule(rescheduleAllPools)
 	return nil

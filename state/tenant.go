@@ -69,6 +69,11 @@ func (w *writer) patchTenant(c accounts.PatchTenant) Result {
 	if c.Pool != nil && *c.Pool == "" && w.isInClosedPool(c.ID) && !w.actorIsAdminOrNode() {
 		return rejected(apply.Forbidden("pool", "only an admin can take tenant %s out of its closed pool", c.ID))
 	}
+	isLifted := c.Suspended != nil && !*c.Suspended
+	if t, ok := w.accounts.Tenant(c.ID); ok && isLifted && t.SuspendedByAdmin && !w.actorIsAdminOrNode() {
+		return rejected(apply.Forbidden("suspended", "an admin has suspended tenant %s, so only an admin can lift "+
+			"the suspension. Ask the operator to run: authd tenant set %[1]s --no-suspended", c.ID))
+	}
 	changed, r := w.accounts.PatchTenant(w, c)
 	if changed && c.Suspended != nil {
 		w.reassess(w.domainIDsOfTenant(c.ID, maxReassessedAtOnce+1))

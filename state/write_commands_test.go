@@ -94,7 +94,7 @@ func exampleCommands() []Command {
 		platform.PutNameServer{Label: "ns1", Addresses: addresses},
 		platform.PutPool{ID: "default", Spec: pool},
 		accounts.AddTenant{ID: "acme", Name: "Acmé", Pool: "default"},
-		accounts.PatchTenant{ID: "acme", Suspended: new(true), Pool: &text, Name: &text},
+		accounts.PatchTenant{ID: "acme", Suspended: new(true), Pool: &text, Name: &text, ByAdmin: true},
 		AddDomain{
 			ID: testID(1), Name: mustName("send.customer.test"), Mode: zone.ModeCNAME,
 			Tenant: "acme", Pool: "default", FromNames: names,

@@ -48,7 +48,7 @@ rejected. To ignore a column, prefix its name with #.
                       take it only from your own database (see docs/how-to/rebuild.md)
     mode              cname or delegated (default: the same as for "authd domain add")
     pool              pool ID (default: the tenant's)
-    from_domains      up to ten domains of From: addresses, separated by spaces
+    from_domains      up to ten domains of From: addresses, and any *.NAME, separated by spaces
                       (default: the domain itself, and its signing_scope)
     signing_scope     with key_file, the highest From domain that the key may sign for
                       (default: the highest of from_domains and the domain itself)

@@ -10,7 +10,7 @@ import (
 
 type domainSetCmd struct {
 	Domain       string   `arg:"" help:"Domain name or ID."`
-	FromDomains  []string `placeholder:"NAME" help:"All domains of the tenant's From addresses, at most ten."`
+	FromDomains  []string `placeholder:"NAME" help:"All domains of the tenant's From addresses, at most ten, and any wildcards."`
 	Pool         *string  `help:"New pool."`
 	DMARCPolicy  *string  `placeholder:"POLICY" help:"DMARC policy of the domain. An empty value removes it."`
 	SigningScope *string  `placeholder:"NAME" help:"Highest of its From domains for which it may sign."`
@@ -29,10 +29,14 @@ A domain signs only for its own name and its From domains. Only an admin can lis
 except X for a delegated send.X. An empty --signing-scope permits the highest name that the customer's
 DNS allows. If the change can harm mail, the command says how, and asks for confirmation.
 
+An admin can also list *.NAME. The domain then signs for every name below NAME, except at and below a
+name that another verified or formerly verified domain lists.
+
     authd domain set send.customer.example --pool bulk
     authd domain set customer.example --dmarc-policy "v=DMARC1; p=none; rua=mailto:dmarc@customer.example"
     authd domain set customer.example --dmarc-policy ""
     authd domain set customer.example --from-domains customer.example,news.customer.example
+    authd domain set desk.example --from-domains 'desk.example,*.desk.example'
     authd domain set customer.example --tracking-domain go.customer.example
 `
 }

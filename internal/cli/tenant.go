@@ -90,10 +90,13 @@ type tenantSetCmd struct {
 	Pool      *string `placeholder:"ID" help:"Pool of the tenant's new domains. Existing domains stay in their pools."`
 	Suspended *bool   `negatable:"" help:"Withhold its keys, and have the milter reject its login. DNS is unchanged."`
 	Reason    string  `help:"Reason to record in the audit log."`
+
+	AsApplication bool `help:"With --suspended, let your application lift the suspension, as after a payment."`
 }
 
 func (tenantSetCmd) Help() string {
 	return `Changes only the specified settings. To add a tenant, use "authd tenant add".
+Your application cannot lift a suspension that an admin has begun or repeated.
 
     authd tenant set acme --name "Acme Incorporated"
     authd tenant set acme --suspended --reason "abuse report 4711"
@@ -106,14 +109,18 @@ func (c *tenantSetCmd) Run(s *session) error {
 	if err := setExisting.check("tenant", c.ID, err); err != nil {
 		return err
 	}
-	patch := api.TenantPatch{Name: c.Name, Pool: c.Pool, Suspended: c.Suspended}
+	patch := api.TenantPatch{Name: c.Name, Pool: c.Pool, Suspended: c.Suspended, AsApplication: c.AsApplication}
 	t, err := s.api.UpdateTenant(s.Ctx, c.ID, patch, api.WithReason(c.Reason))
 	switch {
 	case err != nil:
 		return err
 	case c.Suspended != nil && t.Suspended:
-		return s.printLineOrJSON(t, "tenant %s suspended\nIts DNS records and any keys that mail servers have "+
-			"remain valid. To list them, run: authd domain show DOMAIN", t.ID)
+		who := "Your application"
+		if t.SuspendedByAdmin {
+			who = "Only an admin"
+		}
+		return s.printLineOrJSON(t, "tenant %s suspended\n%s can lift the suspension.\nIts DNS records and any keys "+
+			"that mail servers have remain valid. To list them, run: authd domain show DOMAIN", t.ID, who)
 	case c.Suspended != nil:
 		return s.printLineOrJSON(t, "tenant %s resumed", t.ID)
 	case c.Pool != nil:

@@ -25,7 +25,7 @@ func (c *checker) checkMailRecords(ctx context.Context) {
 			from = c.signingScope // the customer cannot edit the records above it
 		case !c.mayEdit(from):
 			from = c.zone
-		case !isServedByAuthd:
+		case !isServedByAuthd && !from.IsWildcard(): // Each name below a wildcard may have its own MX.
 			c.checkReplyDelivery(ctx, from)
 		}
 		c.checkDMARC(ctx, from)

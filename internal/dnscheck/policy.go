@@ -42,7 +42,11 @@ func (c *checker) checkPolicy(ctx context.Context) (findings []health.Finding, l
 
 // policyNames returns the names whose DMARC records count for from, in order.
 func (c *checker) policyNames(from dnsdata.Name) []dnsdata.Name {
-	return slices.Compact([]dnsdata.Name{from, cmp.Or(c.domain.RegisteredDomain, from)})
+	registered := cmp.Or(c.domain.RegisteredDomain, from.WithoutWildcard())
+	if from.IsWildcard() {
+		return []dnsdata.Name{registered} // No other record counts for all of its names.
+	}
+	return slices.Compact([]dnsdata.Name{from, registered})
 }
 
 // hasPolicyAtMostServers reports whether receivers find a policy for from with the answers of at least

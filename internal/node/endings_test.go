@@ -240,3 +240,57 @@ func TestScriptAddsDomainsOfSuspendedTenant(t *testing.T) {
 		t.Errorf("after the script, clients see %v\nwant %v", got, want)
 	}
 }
+
+// Root runs the script, but each suspension must remain that of the application or of an admin.
+func TestRestoreKeepsWhoHasSuspended(t *testing.T) {
+	base := newHistory(t)
+	base.AddToken(accounts.AccessToken{Role: accounts.RoleApp})
+	// Each tenant has its own history. A role says who has suspended it, before and after the backup.
+	type tenantHistory struct {
+		id, before, after string
+		gainsDomain       bool
+	}
+	var tenants []tenantHistory
+	for _, before := range []string{"absent", "", "app", "admin"} {
+		for _, after := range []string{"", "app", "admin"} {
+			for _, gainsDomain := range []bool{false, true} {
+				tenants = append(tenants, tenantHistory{fmt.Sprint("t", len(tenants)), before, after, gainsDomain})
+			}
+		}
+	}
+	setSuspension := func(id, role string) {
+		base.AddTenants(id)
+		base.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+id, `{"suspended":false}`)
+		if role != "" {
+			base.DoAs(role, "PATCH", "/v1/tenants/"+id, `{"suspended":true}`)
+		}
+	}
+	for _, th := range tenants {
+		if th.before != "absent" {
+			setSuspension(th.id, th.before)
+		}
+	}
+	backup := base.State()
+	for _, th := range tenants {
+		if setSuspension(th.id, ""); th.gainsDomain {
+			base.AddDelegatedDomain(th.id, "send."+th.id+".example")
+		}
+		setSuspension(th.id, th.after)
+	}
+	later := base.State()
+	for _, isExact := range []bool{false, true} {
+		base.CurrentState = later
+		if isExact {
+			base.Rebuild(t, backup)
+			base.run(node.ListUndone(backup, later))
+		} else {
+			base.run(base.restore(backup))
+		}
+		for _, th := range tenants {
+			got, _ := base.State().Accounts().Tenant(th.id)
+			if got.Suspended != (th.after != "") || got.SuspendedByAdmin != (th.after == "admin") {
+				t.Errorf("exact: %t, history %+v: the tenant is %+v", isExact, th, got)
+			}
+		}
+	}
+}

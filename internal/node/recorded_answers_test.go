@@ -53,9 +53,50 @@ func atStorageVersion(version uint16, recorded []exchange) (list []exchange) {
 				e.answer[i] = strings.Replace(line, `"v=DMARC1"`, `"v=DMARC1;"`, 1)
 			}
 		}
+		// In every version, a deleted domain of a suspended tenant now has its mail rejected.
+		if strings.Contains(e.question, "/v1/dkim/send.moved.example?tenant=old-corp ") {
+			e.answer = []string{"status 404"}
+		}
 		list = append(list, e)
 	}
+	if version >= 7 {
+		addWildcards(list)
+	}
 	return list
+}
+
+// platformDomainPattern matches the fields of a domain of the recorded platform tenant.
+var platformDomainPattern = regexp.MustCompile(`name="((?:send|notify|cosign)\.platform\.example)"`)
+
+// addWildcards edits the answers about the platform's own domains. The raise to storage version 7 gives
+// each a wildcard, which then awaits its first check.
+func addWildcards(list []exchange) {
+	var problemQuestions []string
+	for _, e := range list {
+		for i, line := range e.answer {
+			m := platformDomainPattern.FindStringSubmatch(line)
+			if m != nil && strings.Contains(line, "from_domains=") {
+				line = strings.Replace(line, `"]`, `","*.`+m[1]+`"]`, 1)
+				line = strings.Replace(line, `status="ready"`, `status="waiting"`, 1)
+				if strings.Contains(e.question, "mail_doubt") {
+					line = regexp.MustCompile(`(\S*)mode=`).ReplaceAllString(line, `${1}mail_doubt="delay" $0`)
+				}
+				if path, _, ok := strings.Cut(e.question, "/details "); ok {
+					problemQuestions = append(problemQuestions, path+"/details domain.problems code,record,responsible,severity")
+				}
+			}
+			if strings.Contains(e.question, "/platform/senders/other.notify.platform.example ") {
+				line = strings.Replace(line, "from_not_listed", "not_checked_yet", 1)
+			}
+			e.answer[i] = line
+		}
+	}
+	for i, e := range list {
+		if slices.Contains(problemQuestions, e.question) {
+			list[i].answer = append(e.answer, `code="not_checked_yet" responsible="none" severity="blocking"`)
+		}
+		slices.Sort(list[i].answer)
+	}
 }
 
 // checkAnswers asks the questions that contain substr, and compares the answers.

@@ -189,20 +189,26 @@ func (s *undoneScript) admitTenants() {
 			s.addLine("authd tenant set --no-suspended -- %s", quoteShell(t.ID))
 		} else if was.Suspended && s.enabled[t.ID] {
 			s.addLine("authd tenant set --no-suspended -- %s # Only until its domains are back.", quoteShell(t.ID))
+		} else if was.SuspendedByAdmin && !t.SuspendedByAdmin {
+			s.addLine("authd tenant set --no-suspended -- %s # The application's suspension follows.", quoteShell(t.ID))
 		}
 	}
 }
 
 // suspendTenants also suspends deleted tenants, which cannot be deleted while they have domains.
+// Root runs the script, so it must say which suspensions were the application's.
 func (s *undoneScript) suspendTenants() {
 	for t := range s.old.Accounts().StoredTenants() {
 		was, existed := s.backup.Accounts().Tenant(t.ID)
+		isStillSuspended := existed && was.Suspended && !s.enabled[t.ID]
 		switch {
-		case existed && was.Suspended && !s.enabled[t.ID]:
+		case isStillSuspended && (t.Deleted || was.SuspendedByAdmin == t.SuspendedByAdmin):
 		case existed && t.Deleted:
 			s.addLine("authd tenant set --suspended -- %s # It was deleted.", quoteShell(t.ID))
-		case t.Suspended && !t.Deleted:
+		case t.SuspendedByAdmin:
 			s.addLine("authd tenant set --suspended -- %s", quoteShell(t.ID))
+		case t.Suspended:
+			s.addLine("authd tenant set --suspended --as-application -- %s", quoteShell(t.ID))
 		}
 	}
 }

@@ -18,6 +18,9 @@ type PatchTenant struct {
 	Suspended *bool   `cbor:"2,keyasint,omitempty"`
 	Name      *string `cbor:"8,keyasint,omitempty"`
 	Pool      *string `cbor:"9,keyasint,omitempty"`
+	// ByAdmin sets [Tenant.SuspendedByAdmin] if the tenant is then suspended. The actor's role cannot
+	// tell, because a restore repeats the application's suspensions as root.
+	ByAdmin bool `cbor:"10,keyasint,omitzero" since:"7"`
 }
 
 func (PatchTenant) Code() apply.Code { return 29 }

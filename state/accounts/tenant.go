@@ -25,6 +25,9 @@ type Tenant struct {
 	CreatedAt int64  `cbor:"5,keyasint"`
 	// SuspendedAt is when the suspension began. It is 0 if there is none, or if that is unknown.
 	SuspendedAt int64 `cbor:"21,keyasint,omitzero"`
+	// SuspendedByAdmin is set if an admin has begun the suspension, or has repeated it. Only an admin
+	// can then lift it.
+	SuspendedByAdmin bool `cbor:"22,keyasint,omitzero" since:"7"`
 	// Pool is the pool of the tenant's new domains. If it is empty, the default pool applies.
 	Pool string `cbor:"20,keyasint,omitempty"`
 	// Deleted marks a tombstone. A later tenant with this ID would inherit the fallback address.
@@ -193,6 +196,7 @@ func (a *Accounts) PatchTenant(w apply.Writer, c PatchTenant) (changed bool, r *
 	apply.SetIfPresent(&t.Name, c.Name)
 	apply.SetIfPresent(&t.Pool, c.Pool)
 	apply.SetIfPresent(&t.Suspended, c.Suspended)
+	t.SuspendedByAdmin = t.Suspended && (old.SuspendedByAdmin || c.ByAdmin)
 	if !t.Suspended {
 		t.SuspendedAt = 0
 	} else if !old.Suspended {
@@ -290,5 +294,10 @@ func (t *Tenant) ETag() apply.ETag {
 }
 
 func (t *Tenant) fields() apply.Fields {
-	return apply.Fields{"name": t.Name, "pool": t.Pool, "suspended": strconv.FormatBool(t.Suspended)}
+	return apply.Fields{
+		"name":               t.Name,
+		"pool":               t.Pool,
+		"suspended":          strconv.FormatBool(t.Suspended),
+		"suspended_by_admin": strconv.FormatBool(t.SuspendedByAdmin), // no event shows it until it is true
+	}
 }

@@ -50,6 +50,9 @@ func (h *Health) Assume(s Subject, copyOf KeyHash, now int64) {
 // Excuse records that the customer was never asked for s, because the domain was imported or s is
 // newly required. They have then broken nothing, so a warning about s is only a tip. The excuse
 // ends when a check finds s setUp, or when an imported key at s leaks.
+//
+// A From name is excused if authd has listed it by itself. Its problem still stops its mail, but is
+// no regression.
 func (h *Health) Excuse(s Subject) {
 	f := h.get(s)
 	f.excused = true

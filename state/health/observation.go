@@ -25,7 +25,7 @@ type subjectSet uint64
 func (set subjectSet) has(s Subject) bool { return set&(1<<s) != 0 }
 func (set *subjectSet) add(s Subject)     { *set |= 1 << s }
 
-const allFromNames subjectSet = (1<<MaxFromNames - 1) << firstFromName
+const allFromNames subjectSet = (1<<firstDelegation - 1<<firstFromName) | (1<<Policy - 1<<firstLateFromName)
 
 // moveFromNames is like [Health.MoveFromNames].
 func (set *subjectSet) moveFromNames(former []int) {

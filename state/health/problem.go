@@ -21,8 +21,13 @@ const (
 
 	firstKeyRecord
 	firstFromName   = firstKeyRecord + MaxKeyRecords
-	firstDelegation = firstFromName + MaxFromNames
+	firstDelegation = firstFromName + numEarlyFromNames
 	numSubjects     = 64
+
+	// The subjects of the NS records are stored, and follow those of the tenth From name. Further
+	// From names therefore take the last free values.
+	numEarlyFromNames = 10
+	firstLateFromName = Policy - (MaxFromNames - numEarlyFromNames)
 
 	// Policy is whether receivers find a DMARC policy for each From name, whoever serves it. It never
 	// stops mail, and is excused until a check has found it Good. Until the first finding, nothing
@@ -33,23 +38,36 @@ const (
 // These limit the subjects of one domain.
 const (
 	MaxKeyRecords = 8
-	MaxFromNames  = 10
+	MaxFromNames  = 20
 )
 
 // KeyRecord returns the subject for the customer's record of key slot i.
 func KeyRecord(i int) Subject { return firstKeyRecord + Subject(i) }
 
 // FromName returns the subject for whether DMARC accepts the domain's signature for From name i.
-func FromName(i int) Subject { return firstFromName + Subject(i) }
+func FromName(i int) Subject {
+	if i >= numEarlyFromNames {
+		return firstLateFromName + Subject(i-numEarlyFromNames)
+	}
+	return firstFromName + Subject(i)
+}
 
 // Delegation returns the subject for NS record i, as the parent zone serves it.
 func Delegation(i int) Subject { return firstDelegation + Subject(i) }
 
 // FromIndex returns the i for which s is FromName(i), and reports whether there is one.
-func (s Subject) FromIndex() (int, bool) { return int(s) - int(firstFromName), s.IsFromName() }
+func (s Subject) FromIndex() (int, bool) {
+	if s >= firstLateFromName {
+		return numEarlyFromNames + int(s-firstLateFromName), s < Policy
+	}
+	return int(s) - int(firstFromName), firstFromName <= s && s < firstDelegation
+}
 
 // IsFromName reports whether s is a [FromName].
-func (s Subject) IsFromName() bool { return firstFromName <= s && s < firstDelegation }
+func (s Subject) IsFromName() bool {
+	_, ok := s.FromIndex()
+	return ok
+}
 
 // IsRecord reports whether s is one of the records that authd asks the customer to add.
 func (s Subject) IsRecord() bool {
@@ -57,7 +75,7 @@ func (s Subject) IsRecord() bool {
 }
 
 func (s Subject) isKeyRecord() bool  { return firstKeyRecord <= s && s < firstFromName }
-func (s Subject) isDelegation() bool { return firstDelegation <= s && s < Policy }
+func (s Subject) isDelegation() bool { return firstDelegation <= s && s < firstLateFromName }
 
 // IsKeyOrNSRecord reports whether s is a key record or an NS record. Only those prove ownership.
 func (s Subject) IsKeyOrNSRecord() bool { return s.isKeyRecord() || s.isDelegation() }

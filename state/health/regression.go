@@ -89,6 +89,9 @@ func (h *Health) AsksMoreThan(old Problems) bool {
 
 // asksMore is like [Health.AsksMoreThan], for one problem.
 func (h *Health) asksMore(p Problem, old Problems) bool {
+	if p.Subject.IsFromName() && h.get(p.Subject).excused {
+		return false // Nobody has asked for this name, and it has never worked.
+	}
 	// An import excuses the servers until they first answer. If they have been silent ever since,
 	// we have not seen anything break, so only stopped mail and a stolen key count.
 	servers := h.get(Servers)

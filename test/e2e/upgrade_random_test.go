@@ -137,11 +137,16 @@ const (
 // as accepted if the cluster refuses it.
 const purgeAsApp = "app-purge"
 
+// liftAsApp is the method of an application's attempt to lift a suspension that an admin has just
+// begun. It counts as accepted if the cluster refuses it, as it does from storage version 7 on.
+const liftAsApp = "app-lift"
+
 // randomRequests has a request for each kind of change. Add one that reaches each new rule.
 var randomRequests = []randomRequest{
 	{"POST", "/v1/tenants", `{"id":"NEW","pool":"<default|other>"}`, ""},
 	{"PATCH", "/v1/tenants/<acme|initech>", `{"name":"NEW"}`, ""},
 	{"PATCH", "/v1/tenants/rival", `{"suspended":<true|false>}`, ""},
+	{liftAsApp, "", "", ""},
 	{"PATCH", "/v1/pools/other", `{"spf":["ip4:192.0.2.<1|2>"],"tracking":["192.0.2.<80|81>"],"rotation_days":<30|90>}`, ""},
 	{"PATCH", "/v1/settings", `{"dmarc_report_host":"<reports|rua>.p-dns.test"}`, ""},
 	{"PATCH", "/v1/records/p-dns.test", `{"items":[{"name":"NEW.p-dns.test","type":"TXT","values":["x"]}]}`, ""},
@@ -160,7 +165,7 @@ var randomRequests = []randomRequest{
 	{"PATCH", "/v1/domains/ID/hosts", `{"<tracking|return_path>_domain":"NEW.NAME"}`, api.DomainPending},
 	{"PATCH", "/v1/domains/ID", `{"dmarc_policy":"v=DMARC1; p=<none|reject>"}`, api.DomainVerified},
 	{"PATCH", "/v1/domains/ID", `{"pool":"<default|other>"}`, api.DomainVerified},
-	{"PUT", "/v1/domains/ID/from-domains", `{"from_domains":["NAME"<|,"news.NAME">]}`, api.DomainVerified},
+	{"PUT", "/v1/domains/ID/from-domains", `{"from_domains":["NAME"<|,"news.NAME"|,"news.NAME","*.NAME">]}`, api.DomainVerified},
 	{"POST", "/v1/domains/ID/setup-links", "{}", ""},
 	{"POST", "/v1/domains/ID/rotate", "", api.DomainVerified},
 	{"POST", "/v1/rotations", `{"domains":["ID"]}`, api.DomainVerified},
@@ -189,6 +194,7 @@ func newRandomClient(u *upgradeCluster) *randomClient {
 	u.runCLI(u.oldBinary, 1, strings.Fields("pool add other --spf 192.0.2.1 --algorithms ed25519 "+
 		"--mx mx1.p-dns.test --tracking 192.0.2.80 --open")...)
 	u.runCLI(u.oldBinary, 1, "tenant", "add", "rival")
+	u.runCLI(u.oldBinary, 1, "tenant", "add", "spammer")
 	var token api.CreatedToken
 	text, err := u.adminRequest(1, "POST", "/v1/tokens", `{"role":"app"}`)
 	if err = cmp.Or(err, json.Unmarshal([]byte(text), &token)); err != nil {
@@ -236,6 +242,10 @@ func (c *randomClient) send(r randomRequest, node int) bool {
 		zone := d.Records[0].Zone
 		policy := api.Record{Zone: zone, RelativeName: "_dmarc", Type: "TXT", Value: "v=DMARC1; p=none; rua=mailto:dmarc@" + zone}
 		return c.editCustomerDNS([]string{"/delete", "/add"}[c.rand.IntN(2)], recordForm(policy))
+	case liftAsApp:
+		_, suspendErr := c.adminRequest(node, "PATCH", "/v1/tenants/spammer", `{"suspended":true}`)
+		_, err := c.requestWithToken(node, c.appToken, "", "PATCH", "/v1/tenants/spammer", `{"suspended":false}`)
+		return suspendErr == nil && err != nil && strings.HasPrefix(err.Error(), "403 ")
 	case purgeAsApp:
 		_, err := c.requestWithToken(node, c.appToken, "", "POST", "/v1/domains/"+d.ID+"/purge?reason=erasure", "")
 		if err == nil {

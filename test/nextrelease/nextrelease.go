@@ -67,7 +67,7 @@ func (n *Node) Compare(ctx context.Context) (string, error) {
 `
 
 // StorageVersion is the storage version of the release that [BuildNext] simulates.
-const StorageVersion = 7
+const StorageVersion = 8
 
 // nextReleaseSourceEdits turn the current source into a simulated next release, as a maintainer
 // would. They add a command with a new event, add a field to an existing command and to the stored
@@ -75,7 +75,7 @@ const StorageVersion = 7
 //
 // Unlike a build tag, edits leave no test-only code in the program.
 var nextReleaseSourceEdits = []sourceEdit{
-	{"state/store_version.go", "const MaxStorageVersion = 6", "const MaxStorageVersion = 7"},
+	{"state/store_version.go", "const MaxStorageVersion = 7", "const MaxStorageVersion = 8"},
 	// Add a command.
 	{"state/write_commands.go", "var commandsByCode = newCommandTable(\n",
 		"var commandsByCode = newCommandTable(\n\tdefine(onAccounts((*accounts.Accounts).GreetTenant), noTenant),\n"},
@@ -86,7 +86,7 @@ type GreetTenant struct {
 
 func (GreetTenant) Code() apply.Code { return 900 }
 
-func (GreetTenant) MinStorageVersion() uint16 { return 7 }
+func (GreetTenant) MinStorageVersion() uint16 { return 8 }
 
 func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *apply.Rejection) {
 	w.Audit("greeting", c.ID, nil, apply.Fields{"text": "welcome"})
@@ -102,7 +102,7 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 	command := accounts.AddTenant{`},
 	// Add a field to PatchDomain and to Domain.
 	{"state/domain_lifecycle.go", "}\n\nfunc (PatchDomain)",
-		"\tColour string `cbor:\"90,keyasint,omitzero\" since:\"7\"`\n}\n\nfunc (PatchDomain)"},
+		"\tColour string `cbor:\"90,keyasint,omitzero\" since:\"8\"`\n}\n\nfunc (PatchDomain)"},
 	{"internal/apiserver/domains/domains.go", "	if command.DMARC != nil {\n",
 		`	if in.ReasonParam.Reason == "blue" {
 		command.Colour = "blue"
@@ -116,13 +116,13 @@ func (a *Accounts) GreetTenant(w apply.Writer, c GreetTenant) (changed bool, r *
 		"\tc.formatVersion = 4\n\tif d.Colour != \"\" {\n\t\tc.formatVersion = 5\n\t}\n"},
 	{"state/store_domain.go", "func (c *domainCodec) lifecycle(d *Domain) {\n",
 		"func (c *domainCodec) lifecycle(d *Domain) {\n\tif c.formatVersion >= 5 {\n\t\tc.String(&d.Colour)\n\t}\n"},
-	// Change behavior at storage version 7.
+	// Change behavior at storage version 8.
 	{"state/accounts/tenant.go", "\ta.storeTenant(added)\n",
-		"\tif w.StorageVersion() >= 7 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
+		"\tif w.StorageVersion() >= 8 {\n\t\tadded.CreatedAt++\n\t}\n\ta.storeTenant(added)\n"},
 	// Change the signature of setup links, which every node must be able to verify.
 	{"internal/apiserver/setup/links.go", "func linkMAC(",
 		`func linkOwner(st state.State, d *state.Domain) *state.Domain {
-	if st.StorageVersion().Number < 7 {
+	if st.StorageVersion().Number < 8 {
 		return d
 	}
 	return &state.Domain{Tenant: d.Tenant + "+", ID: d.ID}
@@ -136,7 +136,7 @@ func linkMAC(`},
 	{"state/key_clock.go", "func (st State) KeyTiming() keys.Timing {\n",
 		`func (st State) KeyTiming() keys.Timing {
 	timing := st.oldKeyTiming()
-	if st.storageVersion() >= 7 {
+	if st.storageVersion() >= 8 {
 		timing.Lease += 3600
 	}
 	return timing
@@ -145,7 +145,7 @@ func linkMAC(`},
 func (st State) oldKeyTiming() keys.Timing {
 `},
 	{"zone/pool.go", "	out := &Pool{serial: p.Serial}\n",
-		"	if p.StorageVersion >= 7 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{serial: p.Serial}\n"},
+		"	if p.StorageVersion >= 8 && p.SPFAll == \"~all\" {\n		p.SPFAll = \"-all\"\n	}\n	out := &Pool{serial: p.Serial}\n"},
 }
 
 // currentSource is the root of the repository, as seen from a package in test.

@@ -250,6 +250,23 @@ func (n Name) Parent() Name {
 	return n[min(1+int(n[0]), len(n)):]
 }
 
+// Wildcard returns *.n, or "" if that is too long, in which case no name is below n.
+func (n Name) Wildcard() Name {
+	wildcard, _ := n.Child("*")
+	return wildcard
+}
+
+// IsWildcard reports whether the first label of n is an asterisk (RFC 4592, section 2.1.1).
+func (n Name) IsWildcard() bool { return strings.HasPrefix(string(n), "\x01*") }
+
+// WithoutWildcard returns NAME if n is *.NAME, and otherwise n.
+func (n Name) WithoutWildcard() Name {
+	if n.IsWildcard() {
+		return n.Parent()
+	}
+	return n
+}
+
 // FirstLabel returns the leftmost label of n without its length byte, or "" for the root.
 func (n Name) FirstLabel() string {
 	if len(n) < 2 {

@@ -260,7 +260,7 @@ func TestReplicaRejectsSwappedValues(t *testing.T) {
 	s.get(t, Query{FromDomain: items[1].From}, unavailable)
 }
 
-// Any name below a platform's domain has keys, so a sender could otherwise fill the disk.
+// Any name below a wildcard has keys, so a sender could otherwise fill the disk.
 func TestUnlistedNamesDisplaceOnlyEachOther(t *testing.T) {
 	s := newAgentFollowingFeed(t)
 	g := s.store.replica.current()
@@ -270,7 +270,7 @@ func TestUnlistedNamesDisplaceOnlyEachOther(t *testing.T) {
 	}
 	for i := range 200 {
 		from := fmt.Sprintf("n%d.platform.example", i)
-		s.cluster.SetSigningDomain(from, "platform.example", "one")
+		s.cluster.SetSigningDomain(from, []string{"platform.example", "mail.platform.example"}[i%2], "one")
 		s.activeSelector(t, from)
 	}
 	if list := g.listQueries(requestedBucket, nil, 1000); len(list) > 50 || !slices.Contains(list, Query{FromDomain: sampleFromDomain}) {

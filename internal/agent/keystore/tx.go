@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"strings"
 
 	"go.etcd.io/bbolt"
 )
@@ -21,7 +22,7 @@ const (
 
 var setBuckets = [...]string{listedBucket, requestedBucket, dueBucket}
 
-// maxRequestedSets is the number of requested sets from which a name below its signing domain
+// maxRequestedSets is the number of requested sets from which a name below a wildcard
 // replaces another such name. Only the number of those names is unbounded.
 const maxRequestedSets = 100_000
 
@@ -201,19 +202,28 @@ func (tx *replicaTx) replace(old record, bucket string, set *KeySet) (err error)
 	return addValue(tx.buckets[bucket], key, value)
 }
 
-// makeRoom prepares requestedBucket for set, which will replace old. The platform's own domains sign for
-// any name below them, so one such name may have to displace another.
+// makeRoom prepares requestedBucket for set, which will replace old. A wildcard stands for any number of
+// names, so one such name may have to displace another. We recognize them by being below the nearest
+// name that they share with their signing domain.
 func (tx *replicaTx) makeRoom(old record, set *KeySet) error {
 	b := tx.buckets[requestedBucket]
 	if b.Sequence() < maxRequestedSets || !set.HasKeys() || old.bucket == requestedBucket {
 		return nil
 	}
-	prefix := tx.g.cipher.prefixOf(set.Doc.Domain)
+	prefix := tx.g.cipher.prefixOf(commonAncestor(set.Query.FromDomain, set.Doc.Domain))
 	isBelow := func(k []byte) bool { return bytes.HasPrefix(k, prefix) && len(k) > len(prefix)+queryHashSize }
 	if next, _ := b.Cursor().Seek(old.hash); isBelow(old.hash) && isBelow(next) {
 		return tx.delete(record{bucket: requestedBucket, key: bytes.Clone(next)})
 	}
 	return nil
+}
+
+// commonAncestor returns the longest name that a and b are both at or below, or "".
+func commonAncestor(a, b string) string {
+	for b != "" && !strings.HasSuffix("."+a, "."+b) {
+		_, b, _ = strings.Cut(b, ".")
+	}
+	return b
 }
 
 // markDue ends the renewal of the set for q, and has it fetched. If there is none, one without keys
@@ -231,7 +241,8 @@ func (tx *replicaTx) markDue(q Query) error {
 }
 
 // markRequestedDue marks the requested sets that a change to q affects. That includes subdomains,
-// because the platform's own domains sign names that the feed omits. A tenant affects no other.
+// because the feed omits the names that a wildcard stands for. If a change affects another tenant, the
+// feed has an item for that tenant too.
 func (tx *replicaTx) markRequestedDue(q Query) error {
 	prefix := tx.g.cipher.prefixOf(q.FromDomain)
 	requested, err := tx.listQueries(requestedBucket, prefix, prefix, math.MaxInt)

@@ -52,6 +52,8 @@ func (a *API) registerDomains(routes *request.Routes) {
 	routes.Register(request.Op("set-from-domains", "PUT"+path+"/from-domains", "Set the From domains",
 		"The domain signs only for its own name and these. Each is at or below its name, or above it up to the",
 		"registered domain. Only an admin can add a name above, except `X` for a delegated `send.X`.",
+		"Only an admin can add `*.NAME`, which stands for the names below `NAME`, except at and below a name that",
+		"another verified or formerly verified domain lists. A domain can list ten names and ten wildcards.",
 		"authd checks the DMARC policy of a new name before it approves mail from there.",
 	), request.Edit(a.Writer, a.setFromDomains)) // the limits depend on the list that is replaced
 	routes.Register(request.Op("choose-hosts", "PATCH"+path+"/hosts", "Rename the bounce or link host",
@@ -95,7 +97,7 @@ func (a *API) setFromDomains(ctx context.Context, in *struct {
 	}
 	command := state.SetFromNames{ID: d.ID}
 	for i, text := range in.Body.FromDomains {
-		name, err := request.ParseMailDomain(apply.IndexedField("from_domains", i), text)
+		name, err := request.ParseFromName(apply.IndexedField("from_domains", i), text)
 		if err == nil {
 			err = checkNameDepth(apply.IndexedField("from_domains", i), name, d)
 		}

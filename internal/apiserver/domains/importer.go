@@ -389,18 +389,18 @@ func (row *importRow) parseFromNames() error {
 		return nil
 	}
 	if n := len(row.FromDomains); n > health.MaxFromNames {
-		return request.InvalidField("from_domains", "got %d names, want at most %d", n, health.MaxFromNames)
+		return request.InvalidField("from_domains", "got %d names, want at most ten, and ten wildcards", n)
 	}
 	c.FromNames = nil
 	top := c.Name
 	for i, text := range row.FromDomains {
-		name, err := request.ParseMailDomain(apply.IndexedField("from_domains", i), text)
+		name, err := request.ParseFromName(apply.IndexedField("from_domains", i), text)
 		if err != nil {
 			return err
 		}
 		c.FromNames = append(c.FromNames, name)
-		if top.In(name) {
-			top = name
+		if top.In(name.WithoutWildcard()) {
+			top = name.WithoutWildcard()
 		}
 	}
 	if len(row.ExistingKeys) > 0 {

@@ -58,7 +58,7 @@ var operatorTemplates = map[string]struct{ message, remedy, command string }{
 	},
 	health.CodeFromOfAnotherTenant: {
 		"Mail from {name} belongs to another tenant.",
-		"If the customer has left that tenant, delete its domain. To use only the other names, " +
+		"If the customer has left that tenant, purge its domain. To use only the other names, " +
 			`send: PUT /v1/domains/{id}/from-domains {"from_domains":["{listed}"]}`,
 		"authd domain set {id} --from-domains {listed_csv}",
 	},

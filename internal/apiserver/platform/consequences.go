@@ -477,7 +477,7 @@ func (p *prediction) compareSending(d *state.Domain) {
 		}
 		// Mail that now waits for a repair would have resumed.
 		isListed := func(st state.State) bool {
-			return st.Sending().ChooseListed(from, state.TenantDomainFilter(d.Tenant)).Intended != nil
+			return st.Sending().ChooseDomain(from, state.TenantDomainFilter(d.Tenant)).Signer != nil
 		}
 		if sends(p.before) && !sends(p.after) || isListed(p.before) && !isListed(p.after) {
 			stopped = append(stopped, from.Host())

@@ -106,6 +106,10 @@ func (a *API) patchTenant(ctx context.Context, in *struct {
 	Body api.TenantPatch
 }) (*reply[api.Tenant], error) {
 	command := accounts.PatchTenant{ID: in.Tenant, Name: in.Body.Name, Pool: in.Body.Pool, Suspended: in.Body.Suspended}
+	req := request.FromContext(ctx)
+	suspends := in.Body.Suspended != nil && *in.Body.Suspended
+	actsAsAdmin := req.Caller.Role == accounts.RoleAdmin && !in.Body.AsApplication
+	command.ByAdmin = suspends && actsAsAdmin && req.State.StoresAdminSuspensions()
 	etag, err := a.write(ctx, in.WriteParams, command)
 	if err != nil {
 		return nil, err
@@ -168,5 +172,6 @@ func ViewTenant(t *accounts.Tenant) api.Tenant {
 	return api.Tenant{
 		ID: t.ID, Name: t.Name, Pool: t.Pool, Suspended: t.Suspended, CreatedAt: request.UnixTime(t.CreatedAt),
 		DomainCount: t.DomainCount, SuspendedAt: request.UnixTimeOrNil(t.SuspendedAt),
+		SuspendedByAdmin: t.SuspendedByAdmin,
 	}
 }

@@ -264,7 +264,7 @@ func (t *reportTotals) addRow(row *api.DMARCReportRow) {
 			if d = c.Signer; d == nil && c.Awaited != nil && t.st.Sending().CanSign(c.Awaited) {
 				d = c.Awaited // it does not list the name
 			}
-			if d != nil && !slices.ContainsFunc(d.ProvenNames(), n.In) {
+			if d != c.Signer && !slices.ContainsFunc(d.ProvenNames(), n.In) {
 				d = nil // the tenant may see the totals, and an unlisted or unproven parent is not its own
 			}
 		}

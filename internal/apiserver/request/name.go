@@ -43,6 +43,19 @@ func ParseMailDomain(field, text string) (dnsdata.Name, error) {
 	return n, nil
 }
 
+// ParseFromName parses an element of from_domains: a mail domain, or a wildcard such as *.desk.example.
+func ParseFromName(field, text string) (dnsdata.Name, error) {
+	text, isWildcard := strings.CutPrefix(strings.TrimSpace(text), "*.")
+	n, err := ParseMailDomain(field, text)
+	if err != nil || !isWildcard {
+		return n, err
+	}
+	if n.Wildcard() == "" {
+		return "", InvalidField(field, "%s is so long that no name can be below it", n.Host())
+	}
+	return n.Wildcard(), nil
+}
+
 // RelativeName returns n relative to apex, or "@" for the apex itself. It is the inverse of
 // [dnsdata.ParseOwner], so it returns the absolute name if the relative one would be taken for another.
 func RelativeName(n, apex dnsdata.Name) string {

@@ -136,7 +136,10 @@ func mayChangeSigning(e *audit.Event) bool {
 // tell which those are.
 func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 	id, err := state.ParseID(e.DomainID)
-	if err != nil || !mayChangeSigning(e) || !f.caller.CanAccessTenant(e.Tenant) {
+	isVisible := f.caller.CanAccessTenant(e.Tenant)
+	mayChangeNames := api.MatchEventType(string(api.ObjectDomain), e.Type)
+	isRelevant := mayChangeNames || isVisible && mayChangeSigning(e)
+	if err != nil || !isRelevant {
 		return true
 	}
 	d, exists := f.st.Domain(id)
@@ -148,8 +151,28 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 		names = d.ListedNames()
 	}
 	former, ok := formerNames(e)
-	f.addNames(slices.Concat(names, former), e.Tenant, false)
+	names = slices.Concat(names, former)
+	if mayChangeNames {
+		f.addNamesBelowWildcards(names)
+	}
+	if !isVisible {
+		return true
+	}
+	f.addNames(names, e.Tenant, false)
 	return ok
+}
+
+// addNamesBelowWildcards adds each name for the tenants that have a wildcard above it. When a customer
+// verifies vip.desk.example, *.desk.example no longer stands for that name. A client that has the
+// wildcard's key for it must learn that, although nothing of that key's tenant has changed.
+func (f *feedPageBuilder) addNamesBelowWildcards(names []dnsdata.Name) {
+	for _, n := range names {
+		for _, tenant := range f.st.Sending().WildcardTenantsAbove(n) {
+			if f.caller.CanAccessTenant(tenant) {
+				f.addNames([]dnsdata.Name{n}, tenant, false)
+			}
+		}
+	}
 }
 
 // formerNames returns the names that a domain listed until e, or nil if e did not change them. It
@@ -164,7 +187,7 @@ func formerNames(e *audit.Event) (names []dnsdata.Name, ok bool) {
 		return nil, change.OmittedFields == 0 || change.Updates("mode") // only a claim changes its mode
 	}
 	for host := range strings.SplitSeq(e.Domain+", "+list, ", ") {
-		if n, err := dnsdata.ParseHost(host); err == nil {
+		if n, err := dnsdata.ParseName(host); err == nil {
 			names = append(names, n)
 		}
 	}
@@ -211,6 +234,9 @@ func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
 }
 
 // addNames adds an item for each name that the page lacks. A full list omits the empty ones.
+//
+// No client can request a key for the wildcard *.NAME, so it gets an item for NAME instead. That makes
+// it ask again about the names below NAME.
 func (f *feedPageBuilder) addNames(names []dnsdata.Name, tenant string, isFullList bool) {
 	sender := f.caller.ActsFor
 	if f.clientNamesTenant {
@@ -219,6 +245,7 @@ func (f *feedPageBuilder) addNames(names []dnsdata.Name, tenant string, isFullLi
 		tenant = ""
 	}
 	for _, n := range names {
+		n = n.WithoutWildcard()
 		key := tenantFromDomain{n, tenant}
 		if f.listedNames[key] {
 			continue

@@ -552,7 +552,8 @@ var legitimateInterference = []interference{
 		return o.kind == "alignment" && !w.st.Sending().Decide(q, w.now).OwnsDomain && w.anyProven(isNeighbor)
 	}},
 	{"Similar tenant IDs", nil},
-	{"Chosen host names", nil}, // no stranger verifies one of hostLabels
+	{"Names below a wildcard", nil}, // see TestWildcardsAgreeEverywhere in package keystore
+	{"Chosen host names", nil},      // no stranger verifies one of hostLabels
 	{"Certificate quotas", nil},
 	{"Names in the application's requests", func(o observation, got string, _ *world) bool {
 		return o.kind == "lookup by the application" && strings.Contains(got, api.CodeAmbiguousDomain)

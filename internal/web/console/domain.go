@@ -28,6 +28,16 @@ type domainPage struct {
 	WasChecked bool     // the user has just requested a DNS check
 }
 
+// FirstFromName returns the first From domain that is no wildcard, or else the domain's own name.
+func (p domainPage) FirstFromName() string {
+	for _, name := range p.FromDomains {
+		if !strings.HasPrefix(name, "*.") {
+			return name
+		}
+	}
+	return p.Name
+}
+
 // HasDNSChecks reports whether the domain's records were found by a real check.
 func (p domainPage) HasDNSChecks() bool {
 	return p.VerifiedAt != nil && !p.HasProblem(api.ProblemVerificationDisabled)
