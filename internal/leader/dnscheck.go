@@ -1,6 +1,7 @@
 package leader
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -118,8 +119,12 @@ func (c *dnsChecker) run() {
 			}
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			if c.isScheduled(st, d) {
-				c.update(st, d, now)
+			if !c.isScheduled(st, d) {
+				return
+			}
+			if e := c.update(st, d, now); listsNewName(prev, d) && e.hasSpareWrites(now) {
+				e.hasNewFromName = true
+				c.schedule(e, e.lane, now)
 			}
 		})
 		for n, id := range successors {
@@ -160,6 +165,16 @@ func isNewlyVerified(prev state.State, d *state.Domain, now int64) bool {
 		return old.State != state.DomainVerified
 	}
 	return now-d.VerifiedAt < recentCheckSeconds
+}
+
+// listsNewName reports whether d is verified, and has listed a From name since the state prev that
+// awaits a check.
+func listsNewName(prev state.State, d *state.Domain) bool {
+	if d.State != state.DomainVerified || !d.Health().AwaitsCheck() {
+		return false
+	}
+	old, ok := prev.Domain(d.ID)
+	return ok && slices.ContainsFunc(d.FromNames, func(n dnsdata.Name) bool { return !slices.Contains(old.FromNames, n) })
 }
 
 // checkPredecessors has the other domains that sign for n checked at once. The customer may have
@@ -230,6 +245,7 @@ func (c *dnsChecker) startDueChecks(now int64) {
 			job := checkJob{entry: e, st: st, domain: d, successor: e.successor, countsAtOnce: e.countsAtOnce}
 			job.isQuick = e.mayBeQuick(d, now, c.routineInterval())
 			e.countsAtOnce = false
+			e.hasNewFromName = false
 			ctx, budget := dnsprobe.WithQueryBudget(c.ctx, priority)
 			budget.MarkScheduled()
 			e.running = &runningCheck{preempt: budget.Release, done: make(chan struct{})}

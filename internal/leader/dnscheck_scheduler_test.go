@@ -44,6 +44,29 @@ func TestEditsDoNotHideRemovedRecords(t *testing.T) {
 	}
 }
 
+// A new From name is checked at once, even just after another check, or during one.
+func TestNewFromNameIsCheckedAtOnce(t *testing.T) {
+	for prefix, limit := range map[string]time.Duration{"good": 3 * time.Second, "slow": 3*time.Second + 2*slowCheckTime} {
+		withTestCluster(t, func(t *testing.T, tc *testCluster) {
+			id := tc.addDomains(prefix, 1, true)[0]
+			tc.startTerm()
+			time.Sleep(10 * time.Minute)
+			for i := range 2 {
+				d := tc.domain(id)
+				for _, label := range []string{"a", "*.b"} {
+					from := parseName(t, fmt.Sprint(label, i, ".", d.Name))
+					tc.apply(state.SetFromNames{ID: id, Names: []dnsdata.Name{d.Name, from}})
+					time.Sleep(2 * time.Second)
+				}
+				time.Sleep(limit)
+				if d := tc.domain(id); d.Health().AwaitsCheck() {
+					t.Fatalf("%s, list %d: after %v, the problems are %v, want none", d.Name, i, limit, d.Problems())
+				}
+			}
+		})
+	}
+}
+
 func (tc *testCluster) setSuspended(tenant string, isSuspended bool) {
 	tc.apply(accounts.PatchTenant{ID: tenant, Suspended: &isSuspended})
 }
