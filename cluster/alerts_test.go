@@ -161,6 +161,17 @@ var faultScenarios = []faultScenario{
 		stop := w.startSigner()
 		w.expect()
 		w.do("DELETE /v1/tokens/"+w.signerTokenID(), "") // by mistake
+		w.expect(pages)
+		stop()
+		time.Sleep(5 * time.Minute)
+	}},
+	{api.IssueSignerFailing, 1, func(w *world) {
+		stop, old := w.startSigner(), w.signerTokenID()
+		added := w.Do("POST", "/v1/tokens", `{"role":"signer"}`)
+		w.Tokens["signer"] = servertest.Decode[struct{ Secret string }](w, added).Secret
+		w.startSignerAt("192.0.2.26")
+		w.expect()
+		w.do("DELETE /v1/tokens/"+old, "") // another mail server still works
 		w.expect(warns)
 		stop()
 		time.Sleep(5 * time.Minute)

@@ -23,10 +23,7 @@ const (
 
 // addSigners adds the platform's tokens whose mail servers do not follow changes of keys.
 func (l *issueList) addSigners() {
-	for id, addresses := range signing.ListRefusedSigners(l.members, l.now.Unix()) {
-		const format = "token %s was revoked, but is still used by %s. An agent with that token defers all mail"
-		l.add(api.IssueSignerFailing, id, format, id, countWithNames("mail server", addresses)).Remedy = remedyRevokedToken
-	}
+	l.addRevokedSigners()
 	if !slices.ContainsFunc(l.members, deliversKeys) {
 		return // the missing KEK pages
 	}
@@ -45,6 +42,25 @@ func (l *issueList) addSigners() {
 	if len(l.signers) == 0 && l.st.DomainCount() > 0 {
 		l.add(api.IssueInstallIncomplete, "mail server",
 			"no mail server has fetched keys recently. Connect one as in docs/how-to/mail-servers.md")
+	}
+}
+
+// addRevokedSigners adds the revoked tokens that mail servers still need. While another mail server
+// works, the caller may be a thief or a retired machine, so that is only a warning.
+func (l *issueList) addRevokedSigners() {
+	isWorking := func(s api.Signer) bool { return s.Tenant == "" && s.State != api.SignerSilent }
+	if slices.ContainsFunc(l.signers, isWorking) {
+		for id, addresses := range signing.ListRefusedSigners(l.members, l.now.Unix()) {
+			const format = "token %s was revoked, but is still used by %s. An agent with that token defers all mail"
+			l.add(api.IssueSignerFailing, id, format, id, countWithNames("mail server", addresses)).Remedy = remedyRevokedToken
+		}
+		return
+	}
+	for id, addresses := range signing.ListRevokedSigners(l.st, l.members, l.now.Unix()) {
+		const format = "token %s was revoked, so no keys reach %s. No other mail server fetches keys, so no mail is signed"
+		i := l.add(api.IssueSignerFailing, id, format, id, countWithNames("mail server", addresses))
+		i.Remedy = remedyRevokedToken
+		i.Severity = api.IssueCritical
 	}
 }
 

@@ -262,6 +262,8 @@ func TestOnlyPlatformTokensThatHavePolledPage(t *testing.T) {
 			t.Errorf("token %+v pages after GET %s = %t, want %t", tt.token, tt.path, got, tt.pages)
 		}
 		env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+id, "")
+		env.wantIssues("critical signer_failing " + id) // no other mail server is left
+		env.Members[0].Signers = nil
 		env.wantIssues()
 	}
 }

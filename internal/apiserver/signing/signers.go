@@ -74,10 +74,32 @@ func RefusedContact(st state.State, r *http.Request, now time.Time) (c cluster.S
 // ListRefusedSigners returns the sorted addresses of the mail servers that still poll with a revoked
 // token, by the token's ID.
 func ListRefusedSigners(members []cluster.MemberStatus, now int64) map[string][]string {
+	return addressesByToken(members, func(c cluster.SignerContact) bool {
+		return c.IsRefused && now-c.LastRequestAt <= maxSignerSilence
+	})
+}
+
+// ListRevokedSigners is like [ListRefusedSigners], but adds the platform's mail servers that the
+// nodes have yet to refuse, or whose refusal they do not record because they never poll.
+func ListRevokedSigners(st state.State, members []cluster.MemberStatus, now int64) map[string][]string {
+	const maxOnDemandSilence = 3600 // in seconds; such a server calls only when it has mail
+	revoked := st.Accounts().SnapshotHeader().RevokedTokens
+	return addressesByToken(members, func(c cluster.SignerContact) bool {
+		limit := int64(maxOnDemandSilence)
+		if c.Polls {
+			limit = maxSignerSilence
+		}
+		isItsToken := func(t accounts.AccessToken) bool { return t.ID == c.TokenID }
+		return c.Address != "" && now-c.LastRequestAt <= limit && slices.ContainsFunc(revoked, isItsToken)
+	})
+}
+
+// addressesByToken returns the sorted addresses of the contacts that match, by their token's ID.
+func addressesByToken(members []cluster.MemberStatus, match func(cluster.SignerContact) bool) map[string][]string {
 	addresses := make(map[string][]string)
 	for _, m := range members {
 		for _, c := range m.Signers {
-			if c.IsRefused && now-c.LastRequestAt <= maxSignerSilence {
+			if match(c) {
 				addresses[c.TokenID] = append(addresses[c.TokenID], c.Address)
 			}
 		}

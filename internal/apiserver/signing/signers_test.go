@@ -221,6 +221,7 @@ func TestStatusNamesSignerThatPollsWithRevokedToken(t *testing.T) {
 			}
 		}
 		f.get("", "wait=1")
+		env.AddMailServer(env.Now, "other") // without one, the issue would page
 		env.MustApply(accounts.RevokeAccessToken{ID: id})
 		check("no call since the revocation", false)
 		for range 5 {
