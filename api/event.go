@@ -158,7 +158,7 @@ type Event struct {
 	Domain        string          `json:"domain,omitempty" example:"send.customer.example" doc:"Name of the affected domain. Omitted if the event does not concern a domain."`
 	DomainID      string          `json:"domain_id,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa" doc:"ID of the affected domain. Names are not unique across tenants."`
 	Tenant        string          `json:"tenant,omitempty" example:"acme" doc:"ID of the affected tenant. Omitted for platform events."`
-	Actor         string          `json:"actor" doc:"Originator of the change: an access token's ID, local (a node's local socket), setup-link: followed by a domain ID (a customer on the setup page), or dns-checks (a change observed in the customer's DNS). Other values, such as key-rotator, are components of authd."`
+	Actor         string          `json:"actor" doc:"Originator of the change: an access token's ID, local (a node's local socket), setup-link: followed by a domain ID (a customer on the setup page), sso: followed by a name (a person who logs in through single sign-on), or dns-checks (a change observed in the customer's DNS). Other values, such as key-rotator, are components of authd."`
 	ClientAddress string          `json:"client_address,omitempty" doc:"IP address of the client."`
 	Reason        string          `json:"reason,omitempty" doc:"Reason given by the actor."`
 	Data          json.RawMessage `json:"data" doc:"The change. The hash covers its exact text."`

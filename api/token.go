@@ -28,6 +28,9 @@ type Token struct {
 // SSOTokenNoteSuffix ends the note of a token that was created by a single sign-on login.
 const SSOTokenNoteSuffix = " (single sign-on)"
 
+// SSOActorPrefix precedes the person's name in the audit log's actor for such a login.
+const SSOActorPrefix = "sso:"
+
 // AddTokenRequest is the body of POST /v1/tokens.
 type AddTokenRequest struct {
 	Role           string     `json:"role" enum:"admin,app,staff,signer,backup,tls_proxy,metrics" example:"signer" doc:"admin may do everything. app manages tenants and domains. staff reads all but secrets, verifies domains and adds setup links. signer is for mail servers. backup saves backups, tls_proxy asks which names may get certificates, and metrics reads metrics."`

@@ -18,6 +18,7 @@ import (
 	"authd/cluster"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/listen"
+	"authd/internal/apiserver/request"
 	"authd/internal/i18n"
 	"authd/internal/node/buildinfo"
 	"authd/internal/node/sso"
@@ -154,7 +155,7 @@ func (p *process) startWebPages(ctx context.Context, apiHandler *apiserver.Handl
 		RedeemLoginCode: func(code string) (string, bool) { return redeemLoginCode(p.config.DataDir, code) },
 	}
 	if c.OIDC.Issuer != "" {
-		issuer := sso.NewTokenIssuer(apiHandler.RootTransport("local"), p.node.Now)
+		issuer := sso.NewTokenIssuer(apiHandler.RootTransport("local"), request.WithSSOUser, p.node.Now)
 		if provider, err := c.OIDC.newProvider(issuer); err == nil {
 			// readConfiguredFiles has already reported any error.
 			config.Provider = provider

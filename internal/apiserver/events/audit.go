@@ -82,11 +82,11 @@ func (in *auditQuery) filter() func(*audit.Event) bool {
 	}
 }
 
-// isManualActor reports whether actor is an access token, a customer with a setup link, or root on
-// a node, as opposed to one of authd's own jobs.
+// isManualActor reports whether actor is an access token, a customer with a setup link, a person who
+// logs in, or root on a node, as opposed to one of authd's own jobs.
 func isManualActor(actor string) bool {
 	return actor == request.LocalActorID || request.IsTokenID(actor) ||
-		strings.HasPrefix(actor, request.SetupLinkActorPrefix)
+		strings.HasPrefix(actor, request.SetupLinkActorPrefix) || strings.HasPrefix(actor, api.SSOActorPrefix)
 }
 
 // stateWithEvent returns a state whose audit log has reached event seq. It waits if this node lags

@@ -1,6 +1,7 @@
 package request
 
 import (
+	"context"
 	"crypto/sha256"
 	"net"
 	"net/http"
@@ -29,6 +30,14 @@ const LocalActorID = "local"
 // link.
 const SetupLinkActorPrefix = "setup-link:"
 
+type ssoUserKey struct{}
+
+// WithSSOUser returns a context whose in-process requests as root appear in the audit log as those
+// of user, who is logging in through single sign-on, and has no token yet.
+func WithSSOUser(ctx context.Context, user string) context.Context {
+	return context.WithValue(ctx, ssoUserKey{}, user)
+}
+
 // An Identity is the authenticated caller of a request. Signers and setup links may act for only
 // some domains, so their operations must check ActsFor. The zero Identity acts for nothing.
 type Identity struct {
@@ -39,6 +48,7 @@ type Identity struct {
 	Token       *accounts.AccessToken // nil for the local socket and for setup links
 	SetupLink   *SetupLink            // nil unless the caller holds a setup link
 	QuotaBucket string                // for a setup link, its tenant's quota bucket
+	ssoUser     string                // see [WithSSOUser]
 }
 
 // SignsRemotely reports whether the caller is a mail server that gets signatures from the nodes
@@ -105,7 +115,9 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	secret, source := BearerToken(r), Source(r)
 	switch {
 	case secret == "" && source == LocalActorID:
-		return localRoot(), nil
+		root := localRoot()
+		root.ssoUser, _ = r.Context().Value(ssoUserKey{}).(string)
+		return root, nil
 	case !st.Bootstrapped():
 		const detail = "this node has no data yet, so it cannot check tokens. " +
 			"It is waiting for the other nodes; try one of them"

@@ -66,7 +66,11 @@ func (i Identity) Actor(reason string) cluster.Actor {
 	case i.IsLocalRoot():
 		kind = state.ActorNode
 	}
-	return cluster.Actor{ID: i.ID, Kind: kind, ClientAddress: i.ClientAddr, Reason: reason}
+	id := i.ID
+	if i.ssoUser != "" {
+		id = api.SSOActorPrefix + i.ssoUser
+	}
+	return cluster.Actor{ID: id, Kind: kind, ClientAddress: i.ClientAddr, Reason: reason}
 }
 
 // Propose replicates commands as one batch, and returns their results and log index. A rejection is

@@ -16,7 +16,10 @@ const tokenTTL = 12 * time.Hour
 
 // NewTokenIssuer returns a TokenIssuer that creates tokens through root, an API transport that
 // needs no authentication. It also revokes the user's expired tokens from earlier logins.
-func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
+// asUser returns the context with which the audit log attributes those requests to the user.
+func NewTokenIssuer(
+	root http.RoundTripper, asUser func(ctx context.Context, user string) context.Context, now func() time.Time,
+) TokenIssuer {
 	return func(ctx context.Context, user, role string) (string, error) {
 		c, err := api.NewClient(api.ClientConfig{
 			NodeAddresses: []string{"http://localhost"},
@@ -26,6 +29,7 @@ func NewTokenIssuer(root http.RoundTripper, now func() time.Time) TokenIssuer {
 		if err != nil {
 			return "", err
 		}
+		ctx = asUser(ctx, user)
 		note, issuedAt := user+api.SSOTokenNoteSuffix, now()
 		for t, err := range c.ListTokens(ctx) {
 			if err != nil {
