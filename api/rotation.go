@@ -63,6 +63,8 @@ type Rotation struct {
 
 	Postponed []PostponedDomain `json:"postponed,omitempty" doc:"Up to 20 postponed domains that have still not switched. For an emergency, up to 1,000, without those in exposure.stopped. Omitted in lists."`
 
+	SelectorsFreeAt *time.Time `json:"selectors_free_at,omitempty" doc:"Present if domains wait for a free selector: when the last of them is expected to switch, judging by up to 200. Omitted for an emergency, and in lists."`
+
 	Exposure *Exposure `json:"exposure,omitempty" doc:"Present for an emergency, except in lists."`
 }
 

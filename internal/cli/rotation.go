@@ -267,6 +267,9 @@ func printRotation(w io.Writer, r *api.Rotation) {
 	} else if r.PostponedDomains > 0 {
 		writeRow(w, "Postponed", fmt.Sprintf("%d, which lacked a DNS record for the next key", r.PostponedDomains))
 	}
+	if r.SelectorsFreeAt != nil {
+		writeRow(w, "Waiting", "for a free selector, until about "+formatTime(r.SelectorsFreeAt))
+	}
 	if r.SkippedDomains > 0 {
 		writeRow(w, "Skipped", fmt.Sprintf("%d more, which had no key to replace", r.SkippedDomains))
 	}

@@ -77,9 +77,10 @@ func (h *rotationHandler) addExposure(
 		}
 	}
 	members := h.MemberStatus(ctx)
-	var stale []string
-	if !st.KeyStatus().IsRevoked(r) {
-		stale = h.staleServers(ctx, st, members, scan.now, until)
+	isKeyless := hadNoKeys(st, r)
+	var stale, markDownCommands []string
+	if !st.KeyStatus().IsRevoked(r) && !isKeyless {
+		stale, markDownCommands = h.staleServers(ctx, st, members, scan.now, until)
 	}
 	// Promise no end if every domain has a pasted key, or if a name server may go on serving
 	// revoked keys. The scan misses domains that have left the selection, but the totals count them.
@@ -104,9 +105,14 @@ func (h *rotationHandler) addExposure(
 			out.Message += pastedException
 		}
 	}
+	if isKeyless {
+		out.EndsAt = request.UnixTimeOrNil(r.StartedAt)
+		out.Message = "No selected domain had a key, so there is none with which to forge mail."
+	}
 	if len(stale) > 0 {
-		out.Message += fmt.Sprintf(" Changes do not reach %s, which may serve revoked keys until repaired or "+
-			"stopped: see authd status.", strings.Join(stale, " and "))
+		const format = " Changes do not reach %s, which may serve revoked keys. For the repair, see authd status. " +
+			"If you are sure that it is stopped, run: %s."
+		out.Message += fmt.Sprintf(format, strings.Join(stale, " and "), strings.Join(markDownCommands, " && "))
 	}
 	if hasImported {
 		out.Message += " An imported key may also be published for domains that authd does not know."
@@ -120,6 +126,26 @@ func (h *rotationHandler) addExposure(
 		out.Message += fmt.Sprintf(tokenAdvice, "other tenants too, unless it is limited to one")
 	}
 	view.Exposure = &out
+}
+
+// hadNoKeys reports whether the emergency r has found no key that was ever published, as when it
+// selects only pending domains.
+func hadNoKeys(st state.State, r *state.Rotation) bool {
+	if r.FinishedAt == 0 || r.Counts.Skipped < r.Counts.Total {
+		return false
+	}
+	// A purged domain counts as skipped too, but caches may still have its keys.
+	numKeyless := 0
+	for d := range st.KeyStatus().DomainsInScope(&r.RotationSpec) {
+		if d.CreatedAt > r.StartedAt {
+			continue
+		}
+		if d.LeakCachedUntil > r.StartedAt || st.Exposure(d, r.StartedAt).Exposed() {
+			return false
+		}
+		numKeyless++
+	}
+	return numKeyless > 0 && numKeyless >= r.Counts.Total
 }
 
 // domainsOfEmergency iterates over the domains for the report on r. A domain can leave the
@@ -367,24 +393,33 @@ func staleSigners(st state.State, members []cluster.MemberStatus, r *state.Rotat
 }
 
 // staleServers names the machines that may answer DNS queries without the changes that were made
-// before the Unix time until. It ignores an unreachable node that is marked down.
+// before the Unix time until. It ignores an unreachable node that is marked down. It also returns
+// the commands that mark those servers down.
 func (h *rotationHandler) staleServers(
 	ctx context.Context, st state.State, members []cluster.MemberStatus, now, until int64,
-) []string {
+) (names, commands []string) {
 	secondaries, _ := h.Leader.ListSecondaryStates(ctx)
-	names := platform.LaggingSecondaries(st, secondaries, now, until)
+	for _, name := range platform.LaggingSecondaries(st, secondaries, now, until) {
+		names = append(names, "secondary "+name)
+		commands = append(commands, fmt.Sprintf("authd nameserver set %s --down --reason REASON", name))
+	}
+	addNode := func(id string) {
+		names = append(names, id)
+		commands = append(commands, fmt.Sprintf("authd node set %s --down --reason REASON", id))
+	}
 	for _, m := range members {
 		_, isMarkedDown := st.Nodes().MarkedDown(m.ID)
 		mayAnswer := m.ServingDNS || !isMarkedDown && !m.Joining
 		if mayAnswer && !m.Healthy {
-			names = append(names, m.ID)
+			addNode(m.ID)
 		}
 		for _, issue := range m.Issues {
 			if issue.Kind == api.IssueNodeDiverged {
-				names = append(names, cmp.Or(issue.Subject, m.ID))
+				addNode(cmp.Or(issue.Subject, m.ID))
 			}
 		}
 	}
 	slices.Sort(names)
-	return slices.Compact(names)
+	slices.Sort(commands)
+	return slices.Compact(names), slices.Compact(commands)
 }

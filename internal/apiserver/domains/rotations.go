@@ -349,8 +349,30 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 	}
 	if r.IsEmergency() {
 		h.addExposure(ctx, &out, st, r, now)
+	} else {
+		out.SelectorsFreeAt = request.UnixTimeOrNil(endOfSelectorWait(st, r, now))
 	}
 	return &rotationResponse{out}, nil
+}
+
+// maxForecastDomains limits the domains that [endOfSelectorWait] examines, because clients poll.
+const maxForecastDomains = 200
+
+// endOfSelectorWait returns the Unix time of the last switch for which r needs a selector that still
+// holds an old key, or 0 if there is none.
+func endOfSelectorWait(st state.State, r *state.Rotation, now int64) (end int64) {
+	numExamined := 0
+	for d := range st.KeyStatus().DomainsAwaiting(r, state.ID{}) {
+		for i := range d.Rings {
+			if at, wait := st.KeyStatus().NextSwitch(d, &d.Rings[i], now); wait == state.WaitSlot {
+				end = max(end, at)
+			}
+		}
+		if numExamined++; numExamined == maxForecastDomains {
+			break
+		}
+	}
+	return end
 }
 
 func viewRotation(st state.State, r *state.Rotation, now int64) api.Rotation {
@@ -367,7 +389,7 @@ func viewRotation(st state.State, r *state.Rotation, now int64) api.Rotation {
 		StartedAt:        request.UnixTime(r.StartedAt),
 		FinishedAt:       request.UnixTimeOrNil(r.FinishedAt),
 		Canceled:         r.Canceled,
-		Revoking:         st.KeyStatus().IsRevoking(r, now),
+		Revoking:         st.KeyStatus().IsRevoking(r, now) && !hadNoKeys(st, r),
 		TotalDomains:     total,
 		DoneDomains:      total - progress.Waiting - progress.NeedCustomer,
 		PostponedDomains: progress.NeedCustomer,

@@ -307,7 +307,7 @@ func LaggingSecondaries(st state.State, states []leader.SecondaryState, now, unt
 		isQueried := ok && s.MayBeQueried() && !s.IsZonePending(c.Zone)
 		isLagging := c.BehindSince != 0 && c.BehindSince < min(until, now-secondaryLagGraceSeconds)
 		if isQueried && isLagging {
-			names = append(names, "secondary "+c.Name)
+			names = append(names, c.Name)
 		}
 	}
 	return names
