@@ -17,6 +17,7 @@ type DomainDetails struct {
 	DMARCResults *DMARCResults `json:"dmarc_results,omitempty" doc:"Summary of DMARC reports. Omitted until a report has been received."`
 	DeletedAt    *time.Time    `json:"deleted_at,omitempty" doc:"Time at which the domain was scheduled for deletion."`
 	DeletedBy    string        `json:"deleted_by,omitempty" doc:"Token that scheduled the deletion, or local for root on a node."`
+	Emergency    string        `json:"emergency,omitempty" example:"k4vq2m5zr3w7ndax6ehtbc2yfi" doc:"ID of the latest emergency that covers the domain, until that is over and a key signs."`
 	DNSKnownAsOf *time.Time    `json:"dns_known_as_of,omitempty" doc:"With include_age: the leader's last check that saw the customer's DNS. Without one, when the findings last changed."`
 
 	Setup                 Setup                  `json:"setup" doc:"What the customer is told, without the parts that depend on a link."`

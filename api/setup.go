@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 )
@@ -38,10 +39,20 @@ type Setup struct {
 	AvailableModes    []DomainMode      `json:"available_modes" enum:"delegated,cname" doc:"Setup modes available to the customer. There is only one if the domain has been verified, or if it is a registered domain, which should not be delegated."`
 	Conflicts         []ExistingRecord  `json:"conflicts,omitempty" doc:"Existing records that a delegation would disable."`
 	DMARCCNAMETarget  string            `json:"dmarc_cname_target,omitempty" example:"b6tk3kfkxn4hnxvvwmrgjm4jwa.dmarc.p-dns.test" doc:"Target of the CNAME record that is offered to customers without a DMARC record. Customers who undo the setup must also delete that record."`
-	DMARCRecordName   string            `json:"dmarc_record_name,omitempty" example:"_dmarc" doc:"Name, relative to the zone, at which the problem dmarc_missing or dmarc_missing_with_reporting asks for a record."`
+	DMARCRecordName   string            `json:"dmarc_record_name,omitempty" example:"_dmarc" doc:"Name, relative to the zone, at which the problem dmarc_missing or dmarc_missing_with_reporting asks for a new record."`
+	DMARCRecord       *Record           `json:"dmarc_record,omitempty" doc:"DMARC record that is offered to a customer without a policy, also after they have added it. List it after the domain's records, which omit it because mail does not wait for it. Unless it was found, one of the domain's problems names it. Omitted if the customer has a policy of their own, or must restore one."`
 	FrameAncestors    []string          `json:"frame_ancestors,omitempty" example:"[\"https://app.acme.example\"]" doc:"Origins that may embed this page."`
 	CheckedAt         *time.Time        `json:"checked_at,omitempty" doc:"Time of the last DNS check that is known to agree with this data. Omitted before the first check."`
 	LinkExpiresAt     time.Time         `json:"link_expires_at,omitzero" doc:"Time at which the setup link expires or, if that is earlier, the domain is deleted."`
+}
+
+// Records returns all records that the customer must add and keep: those of the domain, and then
+// [Setup.DMARCRecord]. The setup page and all its downloads list these.
+func (s *Setup) Records() []Record {
+	if s.DMARCRecord == nil {
+		return s.Domain.Records
+	}
+	return append(slices.Clip(s.Domain.Records), *s.DMARCRecord)
 }
 
 // IsUnproven reports whether the page must ask its reader to check who made the request.

@@ -375,3 +375,20 @@ func (v KeyStatus) PostponedDomains(r *Rotation, limit int) (list []*Domain) {
 	}
 	return list
 }
+
+// EmergencyOf returns the latest emergency that covers d, and reports whether there is one that still
+// matters at the Unix time now: it is not over, or it has left d without a key.
+func (v KeyStatus) EmergencyOf(d *Domain, now int64) (*Rotation, bool) {
+	for _, r := range slices.Backward(v.st.rotations) {
+		isSelected := d.CreatedAt <= r.StartedAt && r.selects(d)
+		covers := isSelected || r.Awaits(d)
+		if !r.IsEmergency() || !covers {
+			continue
+		}
+		_, isStopped := v.MailStopped(d, now)
+		if r.FinishedAt == 0 || v.IsRevoking(r, now) || isStopped {
+			return r, true
+		}
+	}
+	return nil, false
+}

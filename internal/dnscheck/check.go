@@ -162,7 +162,9 @@ func Check(
 	// recordFindings must follow it. It also reads the signing scope.
 	exists := c.diagnoseRegistration(ctx)
 	if exists {
-		c.noteCopiedHosts() // first, because the state drops the last tips if there are too many
+		// These two come first, because the state drops the last tips if there are too many.
+		c.noteAcceptedOffer(ctx)
+		c.noteCopiedHosts()
 		c.diagnose(ctx)
 		isUnproven := d.VerifiedAt == 0 && !c.hasOwnershipProof()
 		if isUnproven {

@@ -247,6 +247,9 @@ func (c *checker) adviseMissingDMARC(ctx context.Context, n dnsdata.Name) health
 	if q.Name == "" {
 		return health.Advice{}
 	}
+	if advice := c.adviseMistypedOffer(ctx, q); advice.Code != "" {
+		return advice
+	}
 	if target := c.explicitAliasTarget(ctx, q); target != "" { // no record can be added beside an alias
 		return newAdvice("dmarc-alias-broken", "zone", n.Host(), "others", target.Host())
 	}
@@ -264,7 +267,7 @@ func (c *checker) adviseMissingDMARC(ctx context.Context, n dnsdata.Name) health
 		return newAdvice("dmarc-missing-with-reporting", "zone", n.Host(), "name", name,
 			"value", formatTargetForProvider(offered.String(), c.zoneServers()))
 	}
-	return newAdvice("dmarc-missing", "zone", n.Host(), "name", name, "value", "v=DMARC1; p=none")
+	return newAdvice("dmarc-missing", "zone", n.Host(), "name", name, "value", offeredPolicy)
 }
 
 // noteDMARCLocation adds a tip if the DMARC Policy Record of n must be edited somewhere other than

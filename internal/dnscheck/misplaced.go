@@ -145,7 +145,44 @@ func (c *checker) markMisplaced(ctx context.Context, records []*record) {
 				break
 			}
 		}
+		if doubled := c.withZoneAppended(r.Owner); r.misplacedAt == "" && c.hasMistypedRecordAt(ctx, r, doubled) {
+			r.misplacementAdviceCode = "name-has-zone-twice"
+			r.misplacedAt = doubled
+		}
 	}
+}
+
+// hasMistypedRecordAt reports whether the customer has entered r at doubled, its name with the zone
+// appended, whatever value and type they gave it. A generated name is proof enough. A delegated name
+// is the tenant's choice, so there it takes an NS record, or a value with the domain's ID.
+func (c *checker) hasMistypedRecordAt(ctx context.Context, r *record, doubled dnsdata.Name) bool {
+	isDelegation := r.Purpose == state.PurposeDelegation
+	lacksOnlyThisNS := isDelegation && len(r.foreignServers) == 0
+	isAbsent := r.status == statusMissing || r.fromWildcard || lacksOnlyThisNS
+	if doubled == "" || !isAbsent {
+		return false
+	}
+	questions := []zone.Question{questionFor(r.movedTo(doubled))}
+	if c.hasOutcome(questions[0], dnsprobe.OutcomeNoData) {
+		questions = append(questions, zone.Question{Name: doubled, Type: dnsdata.TypeTXT})
+		c.queryAdvice(ctx, true, slices.Clone(questions))
+	}
+	isAttempt := func(rr dnsprobe.RR) bool {
+		isOtherRecord := slices.ContainsFunc(c.records, func(o record) bool {
+			return o.Owner == r.Owner && o.Target != r.Target && strings.Contains(rr.Value, o.Target.Host())
+		})
+		switch {
+		case isOtherRecord, rr.Type == dnsdata.TypeA, rr.Type == dnsdata.TypeAAAA: // nobody types our value as an address
+			return false
+		case isDelegation && rr.Type == dnsdata.TypeNS:
+			return true
+		}
+		return c.st.HasGeneratedName(c.domain, r.CustomerRecord) || c.mentionsDomainID(rr.Value)
+	}
+	return slices.ContainsFunc(questions, func(q zone.Question) bool {
+		v, _ := c.answerAtOwner(q.Name, q.Type)
+		return !v.FromWildcardOrDNAME && slices.ContainsFunc(recordsOfView(v), isAttempt)
+	})
 }
 
 // wasEnteredAs reports whether the customer has entered a record at the name of moved. Its value

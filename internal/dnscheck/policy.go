@@ -31,7 +31,7 @@ func (c *checker) checkPolicy(ctx context.Context) (findings []health.Finding, l
 	for _, from := range c.domain.FromNames {
 		switch found, err := c.hasPolicyAtMostServers(ctx, from); {
 		case err == nil && found:
-		case err == nil && c.mayAddPolicy(from):
+		case err == nil && c.mayAddPolicy(from), slices.ContainsFunc(c.policyNames(from), c.hasMistypedAlias):
 			return []health.Finding{{Subject: health.Policy, Result: health.Bad}}, from
 		default:
 			findings = nil

@@ -21,7 +21,9 @@ const problemReferenceIntro = "## Problems\n\n" +
 	"More codes will be added, so branch on `severity` and `responsible`, and show `message` and `remedy`. Braces stand for values.\n\n" +
 	"The headings say who usually acts. Nobody is responsible for a new mistake in a working domain's DNS until a second check\n" +
 	"confirms it. An overdue `key_compromised` becomes the operator's, and `domain_not_found` is the customer's for an address\n" +
-	"at a mail provider. The holder of a setup link sees each of the operator's problems as `platform_problem`."
+	"at a mail provider. The holder of a setup link sees each of the operator's problems as `platform_problem`.\n\n" +
+	"If a customer has lost a DMARC policy of their own, the remedy of `dmarc_missing` is to restore it. The audit log may also list\n" +
+	"`dmarc_offer_accepted`, which is no problem: it notes that the customer's policy is the record that authd offered."
 
 func writeCodeReference(page *markdown, repo fs.FS) error {
 	page.paragraph(codeReferenceIntro)
@@ -51,7 +53,7 @@ func writeCodeReference(page *markdown, repo fs.FS) error {
 		page.table(rows[heading], "Code", "Meaning", "Remedy")
 	}
 	// This finds a code that the source spells in a way that problemHeadings overlooks.
-	isVariant := regexp.MustCompile(`^(many-|fixed-|mailbox-provider$|mail-body$)`).MatchString
+	isVariant := regexp.MustCompile(`^(many-|fixed-|dmarc-lost$|mailbox-provider$|mail-body$)`).MatchString
 	for code, text := range messages {
 		if strings.Contains(text, "\n") && headings[code] == "" && !isVariant(code) {
 			return fmt.Errorf("message %s has a remedy, but is not listed as a problem", code)

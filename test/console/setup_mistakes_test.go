@@ -90,6 +90,8 @@ func (c *setupCustomer) makeAndRepair(at []int, mistakes []mistake) {
 		case entries[i] == before:
 		case before == right[i]:
 			wantStatus[i] = mistakes[n].status
+		case entries[i].name == right[i].name+"."+mistakenZone:
+			wantStatus[i] = "Wrong name" // whatever its value and type
 		default:
 			wantStatus[i] = ""
 		}
@@ -119,12 +121,9 @@ func (c *setupCustomer) makeAndRepair(at []int, mistakes []mistake) {
 			if round == 0 && wantStatus[i] != "" && row.status != wantStatus[i] {
 				c.Errorf("with %q, record %d is %q, want %q:\n%s", entries, i, row.status, wantStatus[i], page.mainText)
 			}
-			if row.status != "Found" && row.name != "_dmarc" && !strings.Contains(download, "Value: "+row.value+"\n") {
+			if row.status != "Found" && !strings.Contains(download, "Value: "+row.value+"\n") {
 				c.Errorf("with %q, the download lacks the value %s:\n%s", entries, row.value, download)
 			}
-		}
-		if offer := page.copyablePolicy(); !strings.Contains(download, offer) {
-			c.Errorf("the download lacks the offered record %s:\n%s", offer, download)
 		}
 		if !slices.ContainsFunc(rows, func(r pageRow) bool { return r.status != "Found" }) && len(rows) > 0 {
 			c.AdvanceTime(2 * time.Hour) // for caches, and the first key

@@ -37,18 +37,11 @@ func newFinishedCustomer(t *testing.T) *setupCustomer {
 	return c
 }
 
-// copyablePolicy returns the DMARC value that the page's buttons copy, from its row or from a tip.
+// copyablePolicy returns the DMARC value that the page's button copies.
 func (p *htmlPage) copyablePolicy() (text string) {
 	for _, r := range p.copyableRecords() {
 		if r[0] == "_dmarc" {
 			text += r[1]
-		}
-	}
-	for n := range p.root.Descendants() {
-		if attribute(n, "id") == "notes" {
-			for child := range n.Descendants() {
-				text += attribute(child, "data-copy")
-			}
 		}
 	}
 	return text
@@ -76,7 +69,7 @@ func TestMissingDMARCRecordCanBeCopied(t *testing.T) {
 			}
 			data := map[string]string{"TXT": strconv.Quote(value), "CNAME": value + "."}
 			c.dns.add("boots.example", "_dmarc", rrType, data[rrType])
-			if page := c.finishedPage("en"); strings.Contains(page.mainText, "DMARC") {
+			if page := c.finishedPage("en"); !strings.Contains(page.mainText, "All set") || page.copyablePolicy() != value {
 				t.Errorf("after pasting %q, the page says:\n%s", value, page.mainText)
 			}
 		})

@@ -29,7 +29,7 @@ export default function MailDomain() {
   if (!setup) return <p>{trouble || "One moment …"}</p>;
   const otherTenant = setup.used_by_other_tenant && <p>Another account sends from {setup.from_domain} too. If you do not know why, ask us.</p>;
   // A domain is ready without a DMARC policy, but Gmail, Yahoo and Outlook then refuse its bulk mail.
-  const policy = setup.domain.problems.find((problem) => problem.code.startsWith("dmarc_missing"));
+  const policy = setup.domain.problems.find((problem) => problem.code.startsWith("dmarc_missing") || problem.record.startsWith("_dmarc."));
   if (setup.domain.status === "ready") return <>
     {trouble ? <p role="alert">{trouble}</p> : <p>{!policy && "All set. "}You can send as {setup.domain.from_domains.join(", ")}.</p>}
     {policy && <p>Still to do: {policy.message} {policy.remedy}</p>}

@@ -137,7 +137,7 @@ func viewProblem(st state.State, d *state.Domain, p health.Problem, l *i18n.Lang
 		name = d.FromNames[i]
 	}
 	values := domainValues(d, name)
-	recordName := ""
+	recordName := p.Args.Values()["record"] // set for the offered DMARC record
 	for _, r := range st.CheckedRecords(d) {
 		if r.Subject == p.Subject && p.Code != codeNotInDNS {
 			recordName = r.Owner.Host()
@@ -152,6 +152,12 @@ func viewProblem(st state.State, d *state.Domain, p health.Problem, l *i18n.Lang
 	isFixed := isFixedDelegation || st.IsFixedHost(d, p.Subject)
 	if variant := "fixed-" + p.Code; isFixed && isProblemCode(variant) {
 		p.Code = variant // which offers neither another name nor another mode
+	}
+	if namesOffer(p) && mustRestorePolicy(d) {
+		if !asksForPolicy(p) {
+			code, recordName = api.ProblemDMARCMissing, ""
+		}
+		p.Code = "dmarc-lost"
 	}
 	out := describeProblem(p, values, l)
 	out.Code, out.Record = code, recordName

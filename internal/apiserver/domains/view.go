@@ -51,7 +51,8 @@ func ViewDomainIn(st state.State, d *state.Domain, l *i18n.Language) api.Domain 
 	}
 	for i, p := range problems {
 		isSame := func(q health.Problem) bool { return q.Code == p.Code && q.Responsible == p.Responsible }
-		if p.Code != codeNotInDNS || slices.IndexFunc(problems, isSame) == i {
+		isRepeated := p.Code == codeNotInDNS && slices.IndexFunc(problems, isSame) != i
+		if !isRepeated && !isAcceptedOffer(p) {
 			out.Problems = append(out.Problems, viewProblem(st, d, p, l))
 		}
 	}

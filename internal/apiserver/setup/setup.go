@@ -17,7 +17,6 @@ import (
 	"authd/internal/dnscheck/dnsprovider"
 	"authd/internal/i18n"
 	"authd/state"
-	"authd/state/health"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -57,6 +56,9 @@ func (a *API) showDetails(ctx context.Context, in *struct {
 	out := domains.ViewDetails(req.State, d, req.Language())
 	out.Setup = viewSetup(req.State, d, req.Language())
 	out.DomainConnectTemplate = a.oneClick.template(req.State, d)
+	if r, ok := req.State.KeyStatus().EmergencyOf(d, request.ClusterTime(req.State, a.now())); ok {
+		out.Emergency = r.ID.String()
+	}
 	if in.IncludeAge {
 		out.DNSKnownAsOf = a.dnsChecker.KnownAsOf(ctx, d)
 	}
@@ -138,9 +140,7 @@ func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 	if policy := st.OfferedDMARCTarget(d); policy != "" {
 		out.DMARCCNAMETarget = policy.Host()
 	}
-	if i := slices.IndexFunc(d.Problems(), asksForDMARCRecord); i >= 0 {
-		out.DMARCRecordName = d.Problems()[i].Args.Values()["name"]
-	}
+	domains.AddDMARCRecord(&out, st, d)
 	askToFinishImport(&out.Domain)
 	hideInternals(&out.Domain, l)
 	if p := dnsprovider.ByName(d.Health().Provider()); p != nil {
@@ -153,10 +153,6 @@ func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 		}
 	}
 	return out
-}
-
-func asksForDMARCRecord(p health.Problem) bool {
-	return p.Code == "dmarc-missing" || p.Code == "dmarc-missing-with-reporting"
 }
 
 // askToFinishImport makes an unfinished import the customer's task, because the operator who sends

@@ -61,7 +61,8 @@ type page struct {
 	// it does.
 	EmbeddingOrigin string
 	IsEmbedded      bool
-	Data            any // specific to the template
+	IsSuspended     bool // the error can end by itself, so the page keeps asking
+	Data            any  // specific to the template
 }
 
 // Register adds the pages that a customer opens from a setup link. The link's secret is the only
@@ -171,7 +172,15 @@ func (h *Handler) setupHandler(fetch func(*api.Client, context.Context) (api.Set
 			h.renderError(w, r, err)
 			return
 		}
-		v := newSetupView(&s, r.PathValue("link"), parsePageParams(r.URL.Query()), h.config.Language(r), h.config.Now())
+		params := parsePageParams(r.URL.Query())
+		if params.ReturnedAt != 0 && hasOneClickArrived(&s, params) {
+			params.ReturnedAt = 0
+			if r.Method == http.MethodGet {
+				redirectToSetup(w, r, params)
+				return
+			}
+		}
+		v := newSetupView(&s, r.PathValue("link"), params, h.config.Language(r), h.config.Now())
 		v.ShareURL = shareablePageURL(r, s.Appearance)
 		h.templates.Render(w, http.StatusOK, v.templateName(), h.newPage(r, s.Appearance, v))
 	}
@@ -213,7 +222,9 @@ func (h *Handler) renderError(w http.ResponseWriter, r *http.Request, err error)
 	if name == "unavailable" {
 		w.Header().Set("Retry-After", "10")
 	}
-	h.templates.Render(w, status, name, h.newPage(r, h.config.Appearance(), data))
+	errorPage := h.newPage(r, h.config.Appearance(), data)
+	errorPage.IsSuspended = name == "suspended"
+	h.templates.Render(w, status, name, errorPage)
 }
 
 // logFailure logs at most one error in each minute, because visitors can repeat a request at will.

@@ -70,7 +70,11 @@ func (v *setupView) addRecordRows() {
 		v.Records = append(v.Records, row)
 	}
 
-	v.addPolicyRow()
+	if r := v.DMARCRecord; r != nil {
+		if p := v.addPolicyRow(*r); p != nil {
+			shown[p.Text()] = true
+		}
+	}
 
 	for _, p := range d.Problems {
 		if p.Severity == api.SeverityTip || shown[p.Text()] {
@@ -88,39 +92,27 @@ func (v *setupView) addRecordRows() {
 		case api.ResponsibleNone:
 			c.EndsAt = p.Until
 		}
-		if p.Text() != v.policyProblem {
-			v.Callouts = append(v.Callouts, c)
-		}
+		v.Callouts = append(v.Callouts, c)
 	}
 }
 
-// addPolicyRow lists the DMARC record that a problem asks for, unless its name has a row already.
-func (v *setupView) addPolicyRow() {
-	hasName := func(r recordRow) bool { return r.Name == v.DMARCRecordName }
-	i := slices.IndexFunc(v.Domain.Problems, func(p api.DomainProblem) bool {
-		return p.Code == api.ProblemDMARCMissing || p.Code == api.ProblemDMARCMissingWithReporting
-	})
-	if i < 0 || v.DMARCRecordName == "" || slices.ContainsFunc(v.Records, hasName) {
-		return
+// addPolicyRow lists r, the offered DMARC record, and returns its problem, if it has one.
+func (v *setupView) addPolicyRow(r api.Record) *api.DomainProblem {
+	row := v.newRecordRow(r)
+	v.policyRow = &row
+	p := v.Domain.ProblemOf(r)
+	if p == nil {
+		return nil
 	}
-	p := v.Domain.Problems[i]
-	r, ok := snippet.OfferedRecord(v.Setup, p)
-	if !ok || !strings.Contains(p.Remedy, r.Value) {
-		return // the settings have changed since the check
-	}
-	v.policyProblem = p.Text()
-	v.policyRow = &recordRow{
-		Number:     len(v.Records) + 1,
-		Type:       r.Type,
-		Name:       v.DMARCRecordName,
-		Value:      snippet.PanelValue(v.Setup, r),
-		Class:      "wait",
-		StatusCode: statusMissing,
-		Problem:    p.Message,
-	}
+	v.addAdvice(&row, r, p, 1)
+	row.Problem = p.Message // which also says why a missing record is needed
 	if p.Severity != api.SeverityTip {
-		v.policyRow.Class = "bad"
+		row.Class = "bad"
 	}
+	if p.Severity != api.SeverityTip && p.Responsible == api.ResponsibleCustomer {
+		v.NumOtherTasks++
+	}
+	return p
 }
 
 // Rows returns the rows of the record table.
@@ -164,7 +156,7 @@ func (v *setupView) rowStatus(r api.Record) (class, code string) {
 		return "bad", statusMissing
 	case r.Fix == api.FixOther:
 		return "bad", "status-conflict"
-	case r.Fix == api.FixWait, v.hasJustReturned:
+	case r.Fix == api.FixWait, v.awaitsProvider && slices.Contains(v.Domain.Records, r):
 		return "wait", statusPropagating
 	}
 	return "wait", statusMissing

@@ -137,6 +137,9 @@ func compareGolden(t *testing.T, name, got string) {
 // to every page.
 func checkPageInvariants(t *testing.T, root *html.Node) {
 	t.Helper()
+	if value := webuitest.FindGoValue(root); value != "" {
+		t.Errorf("page prints a Go value: %s", value)
+	}
 	ids := map[string]bool{}
 	for _, n := range webuitest.FindAll(root, func(*html.Node) bool { return true }) {
 		if id := webuitest.Attr(n, "id"); id != "" && ids[id] {
@@ -171,31 +174,6 @@ func checkPageInvariants(t *testing.T, root *html.Node) {
 		func(n *html.Node) bool { return webuitest.HasAttr(n, "aria-labelledby") }) {
 		if !ids[webuitest.Attr(n, "aria-labelledby")] {
 			t.Errorf("aria-labelledby refers to the missing id %s", webuitest.Attr(n, "aria-labelledby"))
-		}
-	}
-}
-
-// An operator's translation may go on after the value, and the settings may have changed since the
-// check that gave the tip.
-func TestTipCopiesOnlyItsValue(t *testing.T) {
-	for _, c := range []struct{ code, remedy, target, want string }{
-		{"dmarc_missing", "Voeg v=DMARC1; p=none toe.", "", "v=DMARC1; p=none"},
-		{"dmarc_missing_with_reporting", "Voeg d.p-dns.example. toe.", "d.p-dns.example", "d.p-dns.example."},
-		{"dmarc_missing_with_reporting", "Voeg d.p-dns.example. toe.", "new.p-dns.example", ""},
-		{"dmarc_missing_with_reporting", "Voeg d.p-dns.example. toe.", "", ""},
-	} {
-		s := cnameSetup(verified, found(0, 1, 2, 3, 4)) // its provider needs trailing dots
-		s.DMARCCNAMETarget = c.target
-		s.Domain.Problems = []api.DomainProblem{{Code: c.code, Severity: api.SeverityTip, Remedy: c.remedy}}
-		h := newFakeHandler(t, &webuitest.FakeAPI{Responses: map[string]any{"GET /v1/setup": s}})
-		_, below, _ := strings.Cut(webuitest.Browse(h, "/s/secret", nil).Body.String(), "</table>")
-		root := webuitest.Parse(t, below)
-		got := ""
-		for n := range root.Descendants() {
-			got += webuitest.Attr(n, "data-copy")
-		}
-		if got != c.want || !strings.Contains(below, " toe.") {
-			t.Errorf("%+v: the page copies %q, and says:\n%s", c, got, webuitest.Text(root))
 		}
 	}
 }

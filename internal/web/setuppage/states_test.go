@@ -107,9 +107,13 @@ func tip(code string, pairs ...string) change {
 // noPolicy asks the customer for a DMARC record.
 func noPolicy(severity api.Severity) change {
 	return func(s *api.Setup) {
-		s.DMARCRecordName = "_dmarc"
-		p := api.DomainProblem{Severity: severity, Responsible: api.ResponsibleCustomer}
-		addProblem(s, p, "dmarc-missing", "name", s.DMARCRecordName, "value", "v=DMARC1; p=none")
+		r := api.Record{
+			Purpose: api.PurposeDMARC, Type: "TXT", Name: "_dmarc." + s.Zone, Zone: s.Zone, RelativeName: "_dmarc",
+			Value: "v=DMARC1; p=none", Status: api.RecordMissing, Fix: api.FixAdd,
+		}
+		s.DMARCRecord = &r
+		p := api.DomainProblem{Severity: severity, Responsible: api.ResponsibleCustomer, Record: r.Name}
+		addProblem(s, p, "dmarc-missing", "name", r.RelativeName, "value", r.Value)
 	}
 }
 
@@ -176,6 +180,7 @@ func goldenPageStates() map[string]*api.Setup {
 		"declined":        ns(oneClick),
 		"returned":        ns(oneClick, verified, found(0)),
 		"cnames":          cname(verified, keys),
+		"one-dkim-record": cname(found(0)),
 		"cname-mode-only": cname(oneMode),
 
 		"another-account":                      ns(verified, both, shared),
@@ -246,6 +251,10 @@ func goldenPageStates() map[string]*api.Setup {
 		"policy-missing-at-the-end":     ns(verified, both, noPolicy(api.SeverityTip)),
 		"policy-doubled-at-the-end":     ns(verified, both, tip("dmarc-multiple-records", "count", "2")),
 		"policy-lost":                   ns(verified, both, noPolicy(api.SeverityWarning)),
+		"own-policy-lost": ns(verified, both, func(s *api.Setup) {
+			p := api.DomainProblem{Severity: api.SeverityWarning, Responsible: api.ResponsibleCustomer}
+			addProblem(s, p, "dmarc-lost", "name", "_dmarc")
+		}),
 
 		"done-and-a-mistyped-record-is-left": ns(verified, both,
 			tip("record-obsolete", "type", "NS", "value", domainID+".ns1.p-dns.example")),
@@ -254,6 +263,10 @@ func goldenPageStates() map[string]*api.Setup {
 		"done-with-an-unchecked-record": cname(verified, five, broken(4, "", "", "not-checked-yet"), optional),
 		"done-with-dmarc-cname": ns(verified, both, func(s *api.Setup) {
 			s.DMARCCNAMETarget = "_dmarc.reports.p-dns.test"
+			s.DMARCRecord = &api.Record{
+				Purpose: api.PurposeDMARC, Type: "CNAME", Name: "_dmarc." + s.Zone, Zone: s.Zone, RelativeName: "_dmarc",
+				Value: s.DMARCCNAMETarget + ".", Status: api.RecordFound,
+			}
 		}),
 
 		"known-panel": cname(verified, keys, func(s *api.Setup) {

@@ -19,7 +19,9 @@ import (
 func (v *setupView) Heading() string {
 	code, numTasks := v.headingCode(), v.NumRemaining()-v.countRows(statusUnchecked)+v.NumOtherTasks
 	isPolicyTip := func(p api.DomainProblem) bool {
-		return p.Severity == api.SeverityTip && i18n.ReportsMissingPolicy(i18n.MessageCode(p.Code))
+		hasRow := v.DMARCRecord != nil && p.Record == v.DMARCRecord.Name
+		isAboutPolicy := hasRow || i18n.ReportsMissingPolicy(i18n.MessageCode(p.Code))
+		return isAboutPolicy && p.Severity == api.SeverityTip
 	}
 	if slices.ContainsFunc(v.Domain.Problems, isPolicyTip) {
 		numTasks++
@@ -49,6 +51,8 @@ func (v *setupView) headingCode() string {
 		return "misconfigured"
 	case v.countRows(statusPropagating) == v.NumRemaining():
 		return "propagating"
+	case v.lacksSecondKeyRecord():
+		return "incomplete"
 	case v.Domain.VerifiedAt == nil:
 		return ""
 	case v.NumFound == 0 && !v.Domain.CanSend:
@@ -67,6 +71,8 @@ func (v *setupView) LeadText() string {
 		switch {
 		case v.Domain.CanSendFromAll() && v.Domain.MailDoubt == "":
 			return v.lang.Text("can-send", "platform", platform) + " " + lead
+		case v.lacksSecondKeyRecord() && !v.IsWaiting():
+			return v.lang.Text("second-key-record") + " " + lead
 		case snippet.HasMailStopped(v.Setup) && code != "records-lost": // whose lead says so
 			return v.lang.Text("cannot-send", "platform", platform, "domain", v.SendsAs) + " " + lead
 		}
@@ -110,16 +116,20 @@ type checkSummary struct {
 // Summary returns the combined status of all records.
 func (v *setupView) Summary() checkSummary {
 	s := checkSummary{Class: "wait", IsPrimaryAction: v.templateName() == "setup" && !v.OffersOneClick() && !v.IsWaiting()}
-	if v.IsComplete() && v.policyRow == nil {
+	if v.IsComplete() && !v.LacksPolicy() {
 		s.Class = "good"
+	}
+	numFound := v.NumFound
+	if v.DMARCRecord != nil && v.DMARCRecord.Status == api.RecordFound {
+		numFound++
 	}
 	switch {
 	case v.serversAreSilent():
 		s.Text = v.lang.Text("no-answer")
 	case v.countRows(statusUnchecked) == len(v.Records):
 		s.Text = v.lang.Text(statusUnchecked)
-	case v.NumFound > 0 || v.NumMisconfigured > 0:
-		s.Text = v.lang.Text("some-found", "found", strconv.Itoa(v.NumFound), "count", strconv.Itoa(len(v.Rows())))
+	case numFound > 0 || v.NumMisconfigured > 0:
+		s.Text = v.lang.Text("some-found", "found", strconv.Itoa(numFound), "count", strconv.Itoa(len(v.Rows())))
 	default:
 		s.Text = v.lang.Text("waiting")
 	}

@@ -24,8 +24,8 @@ type setupView struct {
 	// ShareURL is the absolute URL of this page, for forwarding to a colleague.
 	ShareURL string
 	lang     *i18n.Language
-	// hasJustReturned is set while the DNS provider may be publishing the records of one-click setup.
-	hasJustReturned bool
+	// awaitsProvider is set while the DNS provider may be publishing the records of one-click setup.
+	awaitsProvider bool
 
 	// Name, SendsAs and Zone are the Unicode forms of the domain, the highest domain that it signs
 	// for, and the customer's DNS zone.
@@ -38,10 +38,9 @@ type setupView struct {
 	Records          []recordRow
 	NumFound         int
 	NumMisconfigured int
-	// policyRow is the DMARC record that the customer should add, if any. It is not among Records,
-	// because mail does not wait for it. policyProblem is the text of the problem that it replaces.
-	policyRow     *recordRow
-	policyProblem string
+	// policyRow is the offered DMARC record, if any. It is not among Records, because mail does not
+	// wait for it.
+	policyRow *recordRow
 	// Callouts holds the problems that concern several records or none. The customer must solve
 	// NumOtherTasks of the latter.
 	Callouts      []callout
@@ -63,7 +62,7 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 	v := &setupView{
 		Setup: s, Params: params, LinkSecret: linkSecret, lang: l,
 		Name: webui.UnicodeName(s.Domain.Name), SendsAs: webui.UnicodeName(s.FromDomain),
-		Zone: webui.UnicodeName(s.Zone), hasJustReturned: params.hasJustReturned(now),
+		Zone: webui.UnicodeName(s.Zone), awaitsProvider: params.hasJustReturned(now) && !hasOneClickArrived(s, params),
 	}
 	v.ProviderName = cmp.Or(s.DNSProvider, l.Text("provider"))
 	v.addModeChoices()
@@ -73,6 +72,18 @@ func newSetupView(s *api.Setup, linkSecret string, params pageParams, l *i18n.La
 		v.Conflicts = delegationConflicts(s, l)
 	}
 	return v
+}
+
+// hasOneClickArrived reports whether the records that the customer has accepted at the DNS provider
+// have reached DNS. A record that is missing after that was deleted, and is not on its way.
+func hasOneClickArrived(s *api.Setup, params pageParams) bool {
+	d := &s.Domain
+	if !slices.ContainsFunc(d.Records, func(r api.Record) bool { return r.Status != api.RecordFound }) {
+		return true
+	}
+	wasVerifiedByIt := d.VerifiedAt != nil && params.hasJustReturned(*d.VerifiedAt)
+	hasBrokenSince := d.NeedsRepair || d.MailDoubt == api.DoubtRecord
+	return wasVerifiedByIt && hasBrokenSince
 }
 
 // templateName returns the template for the current state of the setup.
@@ -140,6 +151,16 @@ func (v *setupView) FoundNothing() bool {
 
 // NumRemaining returns the number of records that the customer must still add or fix.
 func (v *setupView) NumRemaining() int { return len(v.Records) - v.NumFound }
+
+// lacksSecondKeyRecord reports whether the customer of a new domain has added a DKIM record, which is
+// not enough to verify it.
+func (v *setupView) lacksSecondKeyRecord() bool {
+	d := &v.Domain
+	isFoundKey := func(r api.Record) bool { return r.Purpose == api.PurposeDKIM && r.Status == api.RecordFound }
+	awaitsOnlyCheck := d.HasProblem(api.ProblemOldAnswerCached)
+	needsRecords := d.VerifiedAt == nil && d.Status == api.StatusNeedsCustomer && !awaitsOnlyCheck
+	return needsRecords && slices.ContainsFunc(d.Records, isFoundKey)
+}
 
 // addModeChoices lists the available setup modes, if there is more than one.
 func (v *setupView) addModeChoices() {
@@ -250,25 +271,13 @@ func (v *setupView) Tips(place string) (list []string) {
 	return list
 }
 
-// A note is a tip below the record table. Its text is split around the value to copy, if any.
-type note struct{ Before, CopyText, After string }
-
 // Notes returns the tips that have no other place on the page.
-func (v *setupView) Notes() (list []note) {
+func (v *setupView) Notes() (list []string) {
 	for _, p := range v.Domain.Problems {
-		if p.Severity != api.SeverityTip || placeOfTip(p) != "notes" || p.Text() == v.policyProblem {
-			continue
+		hasRow := v.DMARCRecord != nil && p.Record == v.DMARCRecord.Name
+		if p.Severity == api.SeverityTip && placeOfTip(p) == "notes" && !hasRow {
+			list = append(list, webui.DisplayNames(p.Summary())+" "+p.Remedy)
 		}
-		n := note{Before: webui.DisplayNames(p.Summary()) + " " + p.Remedy}
-		if r, ok := snippet.OfferedRecord(v.Setup, p); ok {
-			if before, after, ok := strings.Cut(n.Before, r.Value); ok {
-				n = note{before, snippet.PanelValue(v.Setup, r), after}
-			}
-			if n.CopyText == r.Value+"." {
-				n.After = strings.TrimPrefix(n.After, ".")
-			}
-		}
-		list = append(list, n)
 	}
 	return list
 }

@@ -18,7 +18,7 @@ func (rd renderer) renderInstructions(records []record, setupURL string) string 
 	write := func(code string, pairs ...string) { b.WriteString(rd.text(code, pairs...) + "\n") }
 	b.WriteString(strings.Join(rd.introduction(), "\n") + "\n\n")
 	missing := slices.DeleteFunc(slices.Clone(records), func(r record) bool { return r.found })
-	warnings := rd.warnings()
+	warnings := append(rd.warnings(), rd.replacementNotes(records)...)
 	isReady := rd.Domain.Status == api.StatusReady
 	done := len(missing) == 0
 	if done {
@@ -40,7 +40,9 @@ func (rd renderer) renderInstructions(records []record, setupURL string) string 
 		for i, rec := range slices.DeleteFunc(records, func(r record) bool { return !r.found }) {
 			rd.writeStep(&b, i+1, rec)
 		}
-		if !done { // the other records are optional
+		if !done && LacksPolicy(&rd.Setup) {
+			b.WriteString(rd.text("text-add", "zone", rd.Zone) + "\n\n")
+		} else if !done { // the other records are optional
 			b.WriteString(rd.text("recommendations") + "\n\n")
 		}
 	}
@@ -53,9 +55,6 @@ func (rd renderer) renderInstructions(records []record, setupURL string) string 
 	}
 	for i, rec := range missing {
 		rd.writeStep(&b, i+1, rec)
-	}
-	for _, text := range rd.offers() {
-		b.WriteString(text + "\n\n")
 	}
 	if !done {
 		rd.writePanelHints(&b, missing)
@@ -76,11 +75,11 @@ func (rd renderer) renderInstructions(records []record, setupURL string) string 
 // otherProblems returns the problems that adding or correcting a record does not solve.
 func (rd renderer) otherProblems() (list []string) {
 	for _, p := range rd.Domain.Problems {
-		hasStep := slices.ContainsFunc(rd.Domain.Records, func(r api.Record) bool {
+		hasStep := slices.ContainsFunc(rd.Records(), func(r api.Record) bool {
 			return r.Name == p.Record && r.Fix != "" && r.Fix != api.FixWait
 		})
-		_, isOffer := OfferedRecord(&rd.Setup, p)
-		if p.Severity != api.SeverityTip && !hasStep && !isOffer && !slices.Contains(list, problemText(p)) {
+		matters := p.Severity != api.SeverityTip || i18n.ReportsMissingPolicy(i18n.MessageCode(p.Code))
+		if matters && !hasStep && !slices.Contains(list, problemText(p)) {
 			list = append(list, problemText(p))
 		}
 	}
@@ -144,14 +143,4 @@ func withValue(text, value string) string {
 		return before + value
 	}
 	return text
-}
-
-// offers returns the problems that ask for a DMARC record, each with its name and value.
-func (rd renderer) offers() (list []string) {
-	for _, p := range rd.Domain.Problems {
-		if r, ok := OfferedRecord(&rd.Setup, p); ok {
-			list = append(list, withValue(problemText(p), PanelValue(&rd.Setup, r)))
-		}
-	}
-	return list
 }

@@ -23,22 +23,12 @@ func PanelValue(s *api.Setup, r api.Record) string {
 	return value
 }
 
-// OfferedRecord returns the type and value of the DMARC record that p offers to the
-// customer of s, and reports whether it offers one. A CNAME's value has no trailing dot. The text of
-// p cannot tell the value: it may quote a broken record, or go on after the value.
-func OfferedRecord(s *api.Setup, p api.DomainProblem) (api.Record, bool) {
-	switch {
-	case p.Code == api.ProblemDMARCMissing:
-		return api.Record{Type: "TXT", Value: "v=DMARC1; p=none"}, true
-	case p.Code == api.ProblemDMARCMissingWithReporting && s.DMARCCNAMETarget != "":
-		return api.Record{Type: "CNAME", Value: s.DMARCCNAMETarget}, true
-	}
-	return api.Record{}, false
-}
-
 // LacksPolicy reports whether the customer of s has yet to add or repair a DMARC record. A domain that
 // never had a policy is ready without one, but its customer must not read that all is done.
 func LacksPolicy(s *api.Setup) bool {
+	if s.DMARCRecord != nil && s.DMARCRecord.Status != api.RecordFound {
+		return true
+	}
 	return slices.ContainsFunc(s.Domain.Problems, func(p api.DomainProblem) bool {
 		return i18n.ReportsMissingPolicy(i18n.MessageCode(p.Code))
 	})

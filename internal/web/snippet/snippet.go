@@ -54,14 +54,15 @@ func Render(data api.Setup, format string, o Options) (string, error) {
 		s.Domain.Name, format, strings.Join(Formats[:], ", "))
 }
 
-// A record is a required DNS record, prepared for rendering. Its name and value are validated, so
-// that no format needs to escape them.
+// A record is a DNS record to add, prepared for rendering. Its name and value are validated, so
+// that no format needs to escape them. The value of a TXT record needs only quotes.
 type record struct {
 	api.Record // its name and value have no trailing dot
 
 	found       bool               // on at least some of the customer's name servers
 	problem     *api.DomainProblem // nil if the record was found, or only has to be added
 	obstacle    string             // what DNS has in its place, if that is no attempt at this record
+	replaces    []string           // the records that must go before it is added, each as "name type value"
 	inOtherZone bool               // its name is delegated to another provider
 	nameInUse   bool               // adding it could collide with another record
 }
@@ -69,11 +70,15 @@ type record struct {
 // buildRecords returns the validated records that the customer must add.
 func (rd renderer) buildRecords() ([]record, error) {
 	var records []record
-	for _, r := range rd.Domain.Records {
+	for _, r := range rd.Records() {
 		rec := record{Record: r, found: r.Status == api.RecordFound || r.Fix == api.FixWait}
 		rec.Name = strings.TrimSuffix(r.Name, ".")
 		rec.Value = strings.TrimSuffix(r.Value, ".")
-		if !needsNoEscaping(rec.Name) || !needsNoEscaping(rec.Value) {
+		value := rec.Value
+		if r.Type == "TXT" {
+			value = policySeparators.Replace(value)
+		}
+		if !needsNoEscaping(rec.Name) || !needsNoEscaping(value) {
 			return nil, fmt.Errorf("invalid host name in record %q %s %q", r.Name, r.Type, r.Value)
 		}
 		needsCorrection := !rec.found && r.Fix != "" && r.Fix != api.FixAdd
@@ -85,9 +90,60 @@ func (rd renderer) buildRecords() ([]record, error) {
 			rec.inOtherZone = p.Code == api.ProblemRecordAtWrongProvider
 			rec.nameInUse = i18n.ReportsNameInUse(i18n.MessageCode(p.Code))
 		}
+		if p := rd.Domain.ProblemOf(r); r.Purpose == api.PurposeDMARC && r.Zone != rd.Zone && r.Zone != "" {
+			rec.problem, rec.inOtherZone = p, p != nil
+		}
+		rec.replaces = rd.recordsReplacedBy(r)
 		records = append(records, rec)
 	}
 	return records, nil
+}
+
+// policySeparators removes the punctuation of a DMARC policy, which is safe between quotes.
+var policySeparators = strings.NewReplacer("=", "", ";", "", " ", "")
+
+// recordsReplacedBy returns the records that the page asks the customer to change into r. A file can
+// only add, and an old NS record beside the new ones would keep the delegation from working.
+func (rd renderer) recordsReplacedBy(r api.Record) (list []string) {
+	isNS := strings.HasPrefix(r.Observed, "NS ")
+	hasWrongNSToo := r.Fix == api.FixName && isNS
+	isReplacement := r.Fix == api.FixValue || r.Fix == api.FixType || hasWrongNSToo
+	if !isReplacement || r.Observed == "" {
+		return nil
+	}
+	observed := []string{r.Observed}
+	if isNS {
+		observed = strings.Split(r.Observed, ", ")
+	} else if strings.HasPrefix(r.Observed, "CNAME ") {
+		observed = strings.Split(r.Observed, ", ")[:1] // the rest belongs to the alias's target
+	}
+	for _, text := range observed {
+		isRequired := func(other api.Record) bool { return other.Name == r.Name && text == other.Type+" "+other.Value }
+		if !slices.ContainsFunc(rd.Records(), isRequired) {
+			list = append(list, r.Name+" "+text)
+		}
+	}
+	return list
+}
+
+// replacementNotes returns a line for each record that must go before records are added.
+func (rd renderer) replacementNotes(records []record) (notes []string) {
+	for _, r := range recordsSafeToAdd(records) {
+		for _, old := range r.replaces {
+			if note := singleLine(rd.lang.Text("code-replaces", "value", old)); !slices.Contains(notes, note) {
+				notes = append(notes, note)
+			}
+		}
+	}
+	return notes
+}
+
+// zoneFileValue returns the value of r in the syntax of a zone file.
+func (r record) zoneFileValue() string {
+	if r.Type == "TXT" {
+		return `"` + r.Value + `"`
+	}
+	return r.Value + "."
 }
 
 // text returns a message as one line, in which an international name has both of its forms.
@@ -127,7 +183,7 @@ func (rd renderer) renderZoneFile(records []record) string {
 	var b strings.Builder
 	b.WriteString(rd.headerComments(";", records))
 	for _, rec := range recordsSafeToAdd(records) {
-		fmt.Fprintf(&b, "%s.\t%d\tIN\t%s\t%s.\n", rec.Name, rec.TTL, rec.Type, rec.Value)
+		fmt.Fprintf(&b, "%s.\t%d\tIN\t%s\t%s\n", rec.Name, rec.TTL, rec.Type, rec.zoneFileValue())
 	}
 	return b.String()
 }
@@ -153,13 +209,15 @@ func (rd renderer) warnings() (list []string) {
 // begin with prefix. User-supplied text cannot break out of its line.
 func (rd renderer) headerComments(prefix string, records []record) string {
 	notes := append(rd.introduction(), rd.text("code-add", "zone", rd.Zone))
-	notes = slices.Concat(notes, rd.otherProblems(), rd.warnings(), rd.offers())
+	notes = slices.Concat(notes, rd.otherProblems(), rd.warnings(), rd.replacementNotes(records))
 	for _, r := range records {
 		switch {
 		case r.nameInUse:
 			notes = append(notes, r.obstacle, rd.text("code-omitted", "name", r.Name)+" "+problemText(*r.problem))
 		case r.inOtherZone, r.obstacle != "":
 			notes = append(notes, r.obstacle, problemText(*r.problem))
+		case r.problem != nil && r.Fix == api.FixName:
+			notes = append(notes, singleLine(r.problem.Summary())+" "+rd.text("code-misplaced"))
 		}
 	}
 	var b strings.Builder

@@ -18,11 +18,15 @@ func (rd renderer) renderCloudflare(records []record) string {
 	fmt.Fprintf(&b, "\ndata \"cloudflare_zone\" %q {\n  filter = {\n    name = %s\n  }\n}\n", zone, quoteHCL(rd.Zone))
 	names := resourceNamer{}
 	for _, l := range recordsSafeToAdd(records) {
+		content := l.Value
+		if l.Type == "TXT" {
+			content = l.zoneFileValue() // Cloudflare keeps the quotes, and Route 53 adds its own
+		}
 		attributes := [][2]string{
 			{"zone_id", "data.cloudflare_zone." + zone + ".zone_id"},
 			{"name", quoteHCL(l.Name)},
 			{"type", quoteHCL(l.Type)},
-			{"content", quoteHCL(l.Value)},
+			{"content", quoteHCL(content)},
 			{"ttl", strconv.Itoa(int(l.TTL))},
 		}
 		if l.Type == "CNAME" {

@@ -1,6 +1,7 @@
 package webuitest
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -103,4 +104,24 @@ func Text(root *html.Node) string {
 		}
 	}
 	return strings.Join(lines, "\n") + "\n"
+}
+
+// goValuePattern matches what package fmt makes of a struct, a slice, a map, a pointer, a nil or a
+// time, with some of what follows. The only braces and brackets that belong on a page are JSON's,
+// and those of an index such as mx[0].
+var goValuePattern = regexp.MustCompile(`(\{[^"]|(^|\s)\[[^"]|0x[0-9a-f]{6}|<nil>|<no value>|%!|\+0000 UTC).{0,60}`)
+
+// FindGoValue returns the first Go value that a template has printed without formatting it, in text
+// or in an attribute, or "" if there is none.
+func FindGoValue(root *html.Node) string {
+	for n := range root.Descendants() {
+		texts := []string{n.Data}
+		for _, a := range n.Attr {
+			texts = append(texts, strings.ReplaceAll(a.Val, "{text}", "")) // the script's placeholder
+		}
+		if value := goValuePattern.FindString(strings.Join(texts, " ")); value != "" {
+			return value
+		}
+	}
+	return ""
 }
