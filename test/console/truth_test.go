@@ -202,6 +202,7 @@ func TestTheftAlertLeadsToEmergency(t *testing.T) {
 	env := newTestEnv(t)
 	b := newStaffBrowser(env)
 	for _, name := range []string{"first.example", "second.example"} {
+		env.SetDNSVerification(false) // so that each gets a key
 		env.AddSigningDomain(name, api.ModeCNAME)
 	}
 	env.MustDo(http.StatusAccepted, "POST", "/v1/rotations", `{"all":true}`)

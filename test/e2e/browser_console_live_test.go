@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -88,6 +89,10 @@ func TestConsoleOfSimulatedNodeInBrowser(t *testing.T) {
 	b := startChromium(t)
 	t.Run("live pages", func(t *testing.T) { newSimulatedConsole(t).compareLivePages(b) })
 	t.Run("many tenants", func(t *testing.T) { newSimulatedConsole(t).searchManyTenants(b) })
+	t.Run("focused control", func(t *testing.T) { newSimulatedConsole(t).keepFocusedControl(b) })
+	t.Run("revoked token", func(t *testing.T) { newSimulatedConsole(t).revokeOnlyToken(b) })
+	t.Run("finished emergency", func(t *testing.T) { newSimulatedConsole(t).repairAfterEmergency(b) })
+	t.Run("long words", func(t *testing.T) { newSimulatedConsole(t).showLongWords(b) })
 	t.Run("restart", func(t *testing.T) { newSimulatedConsole(t).restartNode(b) })
 }
 
@@ -176,4 +181,129 @@ func (c *simulatedConsole) restartNode(b *chromium) {
 	})
 	p.waitForJS("the end of the notice", `contactNotice.hidden`)
 	p.waitForText("Started meanwhile")
+}
+
+// keepFocusedControl repairs domains while the operator is about to add a setup link for one.
+func (c *simulatedConsole) keepFocusedControl(b *chromium) {
+	var domains []api.Domain
+	for _, name := range []string{"a.example", "b.example", "c.example", "d.example"} {
+		domains = append(domains, c.env.AddDomain("acme", name, api.ModeCNAME))
+	}
+	c.env.SetDNSVerification(true)
+	for _, d := range domains {
+		c.env.ObserveRecords(d, health.Good, health.Good, health.Bad)
+	}
+	c.env.ObserveRecords(domains[3], health.Bad, health.Bad, health.Bad)
+	p := c.open(b, "/")
+	p.checkDefects()
+	repair := func(d api.Domain) {
+		c.do(func() { c.env.ObserveAllRecords(d.Name, "acme") })
+		evalJS[bool](p, `refresh().then(() => true)`)
+	}
+	focusJS := `document.querySelector('form[action*="` + domains[1].ID + `"] button').focus(), true`
+	const focusedActionJS = `document.activeElement.form?.getAttribute("action") ?? ""`
+	evalJS[bool](p, focusJS)
+	repair(domains[0])
+	p.waitForNavigation(p.pressEnter)
+	p.waitForText("Send this link", "b.example")
+
+	p.navigate("/")
+	evalJS[bool](p, focusJS)
+	evalJS[bool](p, `document.querySelectorAll(".todo li").forEach(li => li.id = ""), true`)
+	evalJS[bool](p, `fetchPage("GET", "/").then(page => {
+		page.querySelectorAll(".todo li").forEach(li => li.id = "");
+		page.querySelector(".todo li").remove();
+		applyUpdate(page);
+		return true;
+	})`)
+	if action := evalJS[string](p, focusedActionJS); action != "" {
+		c.Errorf("in a list without IDs, the focus has moved to %s", action)
+	}
+
+	p.navigate("/domains/" + domains[2].ID)
+	numSubmitted := evalJS[int](p, `(async () => {
+		let count = 0;
+		const form = document.querySelector('form[action$="setup-link"]'), button = form.querySelector("button");
+		const submitted = new Promise((resolve) => form.submit = () => { count++; resolve(); });
+		button.click();
+		button.click();
+		await submitted;
+		button.click();
+		await fetchPage("GET", "/session");
+		await fetchPage("GET", "/session");
+		return count;
+	})()`)
+	if numSubmitted != 1 {
+		c.Errorf("three clicks sent the form %d times, want once", numSubmitted)
+	}
+}
+
+func (c *simulatedConsole) revokeOnlyToken(b *chromium) {
+	const token = "00000000000000a1"
+	c.env.AddDelegatedDomain("acme", "send.boots.example")
+	c.env.AddMailServer(c.env.Now, token)
+	overview, check := c.open(b, "/"), c.open(b, "/mail-check?from=send.boots.example")
+	if text := overview.visibleText() + check.visibleText(); strings.Contains(strings.ToLower(text), "act now") {
+		c.Fatalf("the pages are alarmed while the mail server works:\n%s", text)
+	}
+	c.do(func() { c.env.MustDo(http.StatusNoContent, "DELETE", "/v1/tokens/"+token, "") })
+	for p, text := range map[*browserPage]string{overview: "Act now", check: "The operator must act now"} {
+		evalJS[bool](p, `refresh().then(() => true)`)
+		p.waitForText(text, "no mail is signed")
+		p.checkRecordedDefects()
+	}
+}
+
+// repairAfterEmergency keeps the page of an emergency open that has left a domain without a key.
+func (c *simulatedConsole) repairAfterEmergency(b *chromium) {
+	env := c.env
+	d := env.AddDomain("acme", "boots.example", api.ModeCNAME)
+	env.SetDNSVerification(true)
+	env.ObserveRecords(d, health.Bad, health.Bad, health.Bad)
+	r := servertest.Decode[api.Rotation](c, env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency",
+		`{"all":true,"stop_signing":true,"reason":"theft"}`))
+	wait := func() {
+		for range 3 {
+			env.AdvanceTime(time.Hour)
+			env.FinishSweeps()
+			env.RunKeyJobs()
+		}
+	}
+	wait()
+	p := c.open(b, "/rotations/"+r.ID)
+	p.waitForText("Mail has stopped")
+	if env.GetRotation(r.ID).FinishedAt == nil || !evalJS[bool](p, `Boolean(document.body.dataset.refresh)`) {
+		c.Fatalf("want a finished emergency with live updates:\n%s", p.visibleText())
+	}
+	c.do(func() {
+		env.ObserveAllRecords(d.Name, "acme")
+		wait()
+	})
+	evalJS[bool](p, `refresh().then(() => true)`)
+	if text := p.visibleText(); strings.Contains(text, "Mail has stopped") {
+		c.Errorf("after the repair, the page says:\n%s", text)
+	}
+}
+
+func (c *simulatedConsole) showLongWords(b *chromium) {
+	word := strings.Repeat("W", 60)
+	name := strings.ToLower(word + "." + word + ".example")
+	c.env.AddTenants(name[:48])
+	d := c.env.AddDomain(name[:48], name, api.ModeCNAME)
+	c.env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+d.Tenant, `{"name":"`+word+`"}`)
+	r := servertest.Decode[api.Rotation](c, c.env.MustDo(http.StatusAccepted, "POST", "/v1/rotations",
+		`{"domains":["`+name+`"],"reason":"`+strings.Repeat(word, 4)+`"}`))
+	p := c.open(b, "/")
+	for _, width := range []int64{phoneViewportWidth, 1024} {
+		p.setViewport(width, false)
+		for _, path := range []string{
+			"/", "/domains", "/domains/" + d.ID, "/tenants", "/tenants/" + d.Tenant, "/rotations", "/rotations/" + r.ID,
+			"/audit", "/mail-check?from=" + name, "/search?q=" + word + word, "/search?q=www",
+		} {
+			p.navigate(path)
+			if got := evalJS[int64](p, `document.documentElement.scrollWidth`); got > width {
+				c.Errorf("%s is %d px wide in a window of %d", path, got, width)
+			}
+		}
+	}
 }

@@ -156,6 +156,8 @@ func (c *quietCustomer) loseLinkInFrame(b *chromium) {
 
 	// Messages arrive in order, so the test's own proves that no other is on its way.
 	evalInFrame[bool](p, `document.querySelector(".languages summary").focus(), document.querySelector(".languages").open = true`)
+	menuBottom := evalInFrame[float64](p, `document.querySelector(".languages ul").getBoundingClientRect().bottom`)
+	p.waitForJS("a frame that fits the menu", fmt.Sprintf(`parseInt(frame.style.height) >= %f`, menuBottom))
 	runBrowserAction(p, chromedp.KeyEvent(kb.Escape))
 	isMenuOpen := evalInFrame[bool](p, `parent.postMessage({type: "test"}, "*"), document.querySelector(".languages").open`)
 	p.waitForJS("the test's message", `heard.includes("test")`)

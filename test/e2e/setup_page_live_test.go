@@ -190,6 +190,8 @@ func TestSetupPageFollowsUnannouncedEdits(t *testing.T) {
 	t.Run("replaced NS", func(t *testing.T) { newQuietCustomer(t, api.ModeDelegated).replaceNS(b) })
 	t.Run("silent name server", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).stopNameServer(b) })
 	t.Run("errors in a frame", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).loseLinkInFrame(b) })
+	t.Run("controls", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).useControls(b) })
+	t.Run("suspension", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).awaitEndOfSuspension(b) })
 	t.Run("forgotten tab", func(t *testing.T) { newQuietCustomer(t, api.ModeCNAME).forgetTab(b) })
 }
 
@@ -370,4 +372,42 @@ func (c *quietCustomer) forgetTab(b *chromium) {
 	if !pollsAfter(60) {
 		c.Error("an unfinished page has stopped polling")
 	}
+}
+
+// useControls uses a Copy button, the language menu, and a check that fails twice.
+func (c *quietCustomer) useControls(b *chromium) {
+	p := b.newPage(c.T, c.origin)
+	p.setViewport(phoneViewportWidth, true)
+	p.navigate(c.link)
+	evalJS[bool](p, `(new MutationObserver(() => queueMicrotask(() => {
+		const message = document.querySelector(".status-message"), box = message.getBoundingClientRect();
+		if (!message.textContent.startsWith("Copied")) return;
+		const isInside = box.left >= 0 && box.right <= innerWidth;
+		window.distance = isInside ? Math.abs(document.activeElement.getBoundingClientRect().top - box.bottom) : 1000;
+	})).observe(document.querySelector(".status-message"), {childList: true}), true)`)
+	p.click("Copy the value of record 1")
+	p.waitForJS("the message at the button", `window.distance < 20`)
+
+	const isOpenJS = `document.querySelector(".languages").open`
+	p.click("English")
+	p.waitForJS("the open menu", isOpenJS)
+	p.click("If you ever want to undo it")
+	p.waitForJS("the closed menu", "!"+isOpenJS)
+
+	c.do(func() { c.isOffline = true })
+	evalJS[bool](p, `(check.requestSubmit(), check.requestSubmit(), true)`)
+	p.waitForText("We cannot update this page now")
+	p.waitForJS("the end of the check", `!document.querySelector(".busy")`)
+}
+
+func (c *quietCustomer) awaitEndOfSuspension(b *chromium) {
+	suspend := func(value string) {
+		c.do(func() { c.env.MustDo(http.StatusOK, "PATCH", "/v1/tenants/acme", `{"suspended":`+value+`}`) })
+	}
+	p := b.newPage(c.T, c.origin)
+	suspend("true")
+	p.navigate(c.link)
+	p.waitForText("There is nothing to set up now")
+	suspend("false")
+	p.waitForText("All set") // without a reload
 }

@@ -202,7 +202,7 @@ func (req *request) serveDNSFailures() error {
 		case err != nil:
 			return err
 		default:
-			row.Badge, row.Message = statusBadges[d.Status], d.WorstProblem()
+			row.Badge, row.Message = domainBadge(&d), d.WorstProblem()
 		}
 	}
 	return req.render("/domains", "dns-failures", p)

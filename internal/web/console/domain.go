@@ -125,7 +125,7 @@ func (req *request) serveDomain() error {
 		Domain:     d,
 		Details:    details,
 		Path:       "/domains/" + d.ID,
-		Badge:      statusBadges[d.Status],
+		Badge:      domainBadge(&d),
 		Summary:    mailSummary(&d, req.now),
 		Problems:   req.problemRows(d.Problems),
 		Keys:       newKeyChart(details.Keys, canSign, req.now),

@@ -25,6 +25,15 @@ var statusBadges = map[api.DomainStatus]badge{
 	api.StatusNeedsCustomer: {"warn", "Needs customer"},
 }
 
+// domainBadge returns the badge for the status of d. Of the domains that need their customer, those
+// whose mail has stopped stand out. One that was never verified has had no mail to stop.
+func domainBadge(d *api.Domain) badge {
+	if d.Status == api.StatusNeedsCustomer && d.VerifiedAt != nil && !d.CanSend {
+		return badge{"bad", "Mail stopped. Needs customer"}
+	}
+	return statusBadges[d.Status]
+}
+
 // recordBadge returns the badge for the status of r in the customer's DNS.
 func recordBadge(r *api.Record) badge {
 	switch r.Fix {
@@ -122,6 +131,9 @@ func actorName(actor, note string) string {
 	}
 	if note != "" {
 		return note
+	}
+	if user, ok := strings.CutPrefix(actor, api.SSOActorPrefix); ok {
+		return user + api.SSOTokenNoteSuffix
 	}
 	if strings.HasPrefix(actor, "setup-link:") {
 		return "customer (setup page)"

@@ -124,9 +124,16 @@ func (h *Handler) Register(mux *http.ServeMux) {
 	protection := http.NewCrossOriginProtection()
 	protection.SetDenyHandler(http.HandlerFunc(h.rejectCrossOrigin))
 	for pattern, handler := range routes {
-		mux.Handle(pattern, protection.Handler(handler))
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			allowOwnReferrer(w)
+			protection.Handler(handler).ServeHTTP(w, r)
+		})
 	}
 }
+
+// allowOwnReferrer relaxes the shared Referrer-Policy. If a browser sends no Sec-Fetch-Site,
+// [http.CrossOriginProtection] relies on Origin, which no-referrer sets to null for our own forms too.
+func allowOwnReferrer(w http.ResponseWriter) { w.Header().Set("Referrer-Policy", "same-origin") }
 
 // rejectCrossOrigin answers a form from another site. The login page would suggest that the session
 // has ended.
@@ -355,7 +362,7 @@ func (req *request) explainError(err error) errorPage {
 		for _, id := range p.ConflictingDomainIDs {
 			if d, err := req.GetDomain(req.ctx, id); err == nil {
 				name := webui.DisplayNames(d.Name)
-				label := fmt.Sprintf("%s, tenant %s (%s)", name, d.Tenant, statusBadges[d.Status].Label)
+				label := fmt.Sprintf("%s, tenant %s (%s)", name, d.Tenant, domainBadge(&d).Label)
 				out.Choices = append(out.Choices, pageLink{"/domains/" + id, label})
 			}
 		}

@@ -50,7 +50,7 @@ func (req *request) domainRows(list []api.Domain) (rows []domainRow) {
 	for _, d := range list {
 		added := d.CreatedAt.In(req.now.Location()).Format("2 Jan 2006")
 		message := strings.TrimSpace(d.WorstProblem() + " " + deletionNotice(&d, req.now))
-		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, statusBadges[d.Status], message})
+		rows = append(rows, domainRow{d, "/domains/" + d.ID, added, domainBadge(&d), message})
 	}
 	return rows
 }

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"net/url"
@@ -101,18 +102,29 @@ func (h *Handler) serveLoginForm(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) serveLogout(w http.ResponseWriter, r *http.Request) {
-	s, err := h.sessionFromRequest(r)
 	clearSessionCookie(w, r)
-	if err == nil {
-		err = h.config.EndSession(r.Context(), s.id, h.config.Now().Add(sessionTTL))
-	}
 	var reason loginReason
-	if err != nil && !errors.Is(err, errInvalidSession) {
-		h.config.Logger.Warn("logout not recorded in the cluster; copies of the session cookie stay valid",
-			"error", err)
+	if h.endSession(r.Context(), sessionCookieValue(r)) != nil {
 		reason = reasonLogoutUnrecorded
 	}
 	http.Redirect(w, r, loginURL(reason, ""), http.StatusSeeOther)
+}
+
+// endSession ends the session in a cookie value on all nodes, and logs a failure. A value without a
+// valid session is no error.
+func (h *Handler) endSession(ctx context.Context, cookie string) error {
+	s, err := h.parseSession(cookie)
+	if errors.Is(err, errInvalidSession) {
+		return nil
+	}
+	if err == nil {
+		err = h.config.EndSession(ctx, s.id, h.config.Now().Add(sessionTTL))
+	}
+	if err != nil {
+		h.config.Logger.Warn("logout not recorded in the cluster; copies of the session cookie stay valid",
+			"error", err)
+	}
+	return err
 }
 
 func (h *Handler) renderLogin(w http.ResponseWriter, status int, form loginForm) {
@@ -163,7 +175,7 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if err == nil {
-		err = h.startSession(w, r, token)
+		err = h.startSession(w, r, token, sessionCookieValue(r))
 	}
 	if err != nil {
 		h.config.Logger.Warn("console login failed", "error", err)
@@ -177,12 +189,15 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, next.String(), http.StatusSeeOther)
 }
 
-// startSession sets a session cookie that holds token.
-func (h *Handler) startSession(w http.ResponseWriter, r *http.Request, token string) error {
+// startSession sets a session cookie that holds token. It ends the session in the cookie value
+// replaced, if that is valid, because the browser can no longer log out of it.
+func (h *Handler) startSession(w http.ResponseWriter, r *http.Request, token, replaced string) error {
 	sealed, err := h.sealCookie(sessionKeyPurpose, token, sessionTTL)
 	if err != nil {
 		return err
 	}
+	// The login goes on after a failure, because operators need the console without a quorum too.
+	_ = h.endSession(r.Context(), replaced)
 	c := sessionCookie(r)
 	c.Value = sealed
 	c.MaxAge = int(sessionTTL / time.Second)
@@ -206,7 +221,7 @@ func (h *Handler) serveLoginCode(w http.ResponseWriter, r *http.Request) {
 	}
 	token, ok := h.config.RedeemLoginCode(r.PathValue("code"))
 	if ok {
-		ok = h.startSession(w, r, token) == nil
+		ok = h.startSession(w, r, token, sessionCookieValue(r)) == nil
 	}
 	if _, err := h.sessionFromRequest(r); !ok && errors.Is(err, errInvalidSession) {
 		h.renderLoginError(w, http.StatusOK,

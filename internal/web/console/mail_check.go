@@ -71,6 +71,8 @@ func (req *request) serveMailCheck() error {
 		verdict = first.Sender.Action.Summary()
 		if slices.ContainsFunc(p.Answers, func(a mailAnswer) bool { return a.Sender.Action != first.Sender.Action }) {
 			verdict = "depends on the tenant"
+		} else if first.Sender.Action == api.ActionSend && len(first.Issues) > 0 {
+			verdict = "is approved, but the platform has a critical issue"
 		}
 	}
 	if address == from {

@@ -4,6 +4,7 @@ import "net/http"
 
 // ServeNotFound implements [webui.Site]. A visitor without a session gets no navigation.
 func (h *Handler) ServeNotFound(w http.ResponseWriter, r *http.Request) {
+	allowOwnReferrer(w)
 	if _, err := h.sessionFromRequest(r); err != nil {
 		h.renderAnonymousError(w, r, notFoundPage)
 		return

@@ -28,6 +28,7 @@ type overviewPage struct {
 
 // An attentionItem is a domain or an issue that needs attention.
 type attentionItem struct {
+	ID          string // of the element, which keeps the focus while other items come and go
 	Badge       badge
 	Name        string
 	Path        string
@@ -144,7 +145,8 @@ func overviewHeadline(n, others int, hasMore bool) (title, text string) {
 // domainAttentionItem returns the item that describes the problem of d and offers an action.
 func (req *request) domainAttentionItem(d api.Domain) attentionItem {
 	t := attentionItem{
-		Badge:       statusBadges[d.Status],
+		ID:          "domain-" + d.ID,
+		Badge:       domainBadge(&d),
 		Name:        d.Name,
 		Path:        "/domains/" + d.ID,
 		ActionLabel: "View",
@@ -174,6 +176,7 @@ func (req *request) issueItems(status *api.Status) (list []attentionItem, err er
 			}
 		}
 		item := attentionItem{
+			ID:          string(issue.Kind) + "-" + url.PathEscape(issue.Subject),
 			Badge:       issueBadges[issue.Severity],
 			Name:        cmp.Or(issue.Subject, "Platform"),
 			Path:        path,

@@ -135,7 +135,10 @@ func (h *Handler) serveSSOLogin(w http.ResponseWriter, r *http.Request) {
 	}
 	authURL, state, err := h.config.Provider.BeginLogin(r.Context())
 	if err == nil {
-		state, err = h.sealCookie(ssoLoginKeyPurpose, safeRedirectPath(r.FormValue("next"))+"\n"+state, ssoLoginTTL)
+		// The browser withholds the session cookie when it returns from another site, so the login
+		// state carries the session that this login replaces.
+		parts := []string{safeRedirectPath(r.FormValue("next")), sessionCookieValue(r), state}
+		state, err = h.sealCookie(ssoLoginKeyPurpose, strings.Join(parts, "\n"), ssoLoginTTL)
 	}
 	if err != nil {
 		h.renderSSOError(w, err)
@@ -151,10 +154,11 @@ func (h *Handler) serveSSOLogin(w http.ResponseWriter, r *http.Request) {
 
 func (h *Handler) serveSSOCallback(w http.ResponseWriter, r *http.Request) {
 	c := ssoLoginCookie(r)
-	next, state := "/", ""
+	next, replaced, state := "/", "", ""
 	if cookie, err := r.Cookie(c.Name); err == nil {
 		if text, err := h.openCookie(ssoLoginKeyPurpose, cookie.Value); err == nil {
-			next, state, _ = strings.Cut(text, "\n")
+			next, text, _ = strings.Cut(text, "\n")
+			replaced, state, _ = strings.Cut(text, "\n")
 		}
 	}
 	if state == "" {
@@ -171,7 +175,7 @@ func (h *Handler) serveSSOCallback(w http.ResponseWriter, r *http.Request) {
 	http.SetCookie(w, &c)
 	token, err := h.config.Provider.FinishLogin(r.Context(), state, r.URL.Query())
 	if err == nil {
-		err = h.startSession(w, r, token)
+		err = h.startSession(w, r, token, replaced)
 	}
 	if err != nil {
 		h.renderSSOError(w, err)

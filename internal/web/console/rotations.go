@@ -54,10 +54,15 @@ type rotationPage struct {
 	Commands     []command
 }
 
-// RefreshSeconds returns the interval between updates of the page, which is at least least. The node
-// examines all domains of an emergency for each update, so a large one gets fewer.
-func (p *rotationPage) RefreshSeconds(least int) int {
+// RefreshSeconds returns the interval between updates of the page. They go on after the rotation has
+// finished, because customers may still repair the domains that it lists. The node examines all
+// domains of an emergency for each update, so a large one gets fewer.
+func (p *rotationPage) RefreshSeconds() int {
 	const domainsPerSecond = 2000
+	least := 3
+	if p.FinishedAt != nil {
+		least = 15
+	}
 	if !p.Emergency {
 		return least
 	}

@@ -67,6 +67,9 @@ func (h *Handler) openCookie(purpose, cookie string) (text string, err error) {
 
 // parseSession returns the session in a cookie value.
 func (h *Handler) parseSession(cookie string) (session, error) {
+	if cookie == "" {
+		return session{}, errInvalidSession
+	}
 	token, err := h.openCookie(sessionKeyPurpose, cookie)
 	if err != nil {
 		return session{}, err
@@ -109,12 +112,17 @@ func sessionCookie(r *http.Request) http.Cookie {
 	return c
 }
 
-func (h *Handler) sessionFromRequest(r *http.Request) (session, error) {
+// sessionCookieValue returns the value of the session cookie in r, or "" if there is none.
+func sessionCookieValue(r *http.Request) string {
 	c, err := r.Cookie(sessionCookie(r).Name)
 	if err != nil {
-		return session{}, errInvalidSession
+		return ""
 	}
-	return h.parseSession(c.Value)
+	return c.Value
+}
+
+func (h *Handler) sessionFromRequest(r *http.Request) (session, error) {
+	return h.parseSession(sessionCookieValue(r))
 }
 
 // clientNetworkPrefix returns the network by which a client (host:port) is rate limited: its IPv4

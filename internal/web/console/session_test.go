@@ -18,7 +18,7 @@ func TestUnreplicatedLogoutWarnsUser(t *testing.T) {
 	h.config.EndSession = func(context.Context, [32]byte, time.Time) error { return errors.New("no leader") }
 	r := httptest.NewRequest(http.MethodPost, "https://setup.acme.example/logout", nil)
 	w := httptest.NewRecorder()
-	if err := h.startSession(w, r, "authd_x"); err != nil {
+	if err := h.startSession(w, r, "authd_x", ""); err != nil {
 		t.Fatal(err)
 	}
 	cookie := w.Result().Cookies()[0]
@@ -42,7 +42,7 @@ func TestSessionIDIgnoresBase64Variants(t *testing.T) {
 	for _, token := range []string{"authd_x", "authd_xy", "authd_xyz"} {
 		w := httptest.NewRecorder()
 		if err := h.startSession(w,
-			httptest.NewRequest(http.MethodPost, "https://setup.acme.example/login", nil), token); err != nil {
+			httptest.NewRequest(http.MethodPost, "https://setup.acme.example/login", nil), token, ""); err != nil {
 			t.Fatal(err)
 		}
 		cookie := w.Result().Cookies()[0].Value

@@ -33,12 +33,23 @@ function watchContact(notice) {
   setInterval(askUnlessLive, 15000);
   document.addEventListener("visibilitychange", askUnlessLive);
 
+  // A double click must send a form only once. The page may outlive a submission, because the
+  // reader can stop the navigation, or come back.
+  let isSubmitting = false;
+  addEventListener("pageshow", () => { isSubmitting = false; });
+
   // Without contact, a form would replace the page with the browser's error page.
   document.addEventListener("submit", async (event) => {
     const form = event.target;
     if (form.method !== "post" || form.closest("footer")) return; // signing out must always be tried
     event.preventDefault();
-    if (!await ask() || hasEnded) return;
+    if (isSubmitting) return;
+    isSubmitting = true;
+    if (!await ask() || hasEnded) {
+      isSubmitting = false;
+      return;
+    }
+    setTimeout(() => { isSubmitting = false; }, 5000);
     if (!form.isConnected) document.body.append(form); // an update has replaced it
     form.submit();
   });

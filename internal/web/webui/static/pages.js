@@ -20,17 +20,28 @@
 
 let announceTimer;
 
-// announce announces text to screen readers. If visible is true, it also displays the text as a toast.
-function announce(text, visible) {
+// announce announces text to screen readers. If a button is given, it also displays the text there.
+function announce(text, button) {
   const region = document.querySelector(".status-message");
   if (!region) return;
   clearTimeout(announceTimer);
   region.textContent = ""; // screen readers announce only changes
-  region.classList.toggle("visually-hidden", !visible);
+  region.classList.toggle("visually-hidden", !button);
+  region.style.cssText = "";
   announceTimer = setTimeout(() => {
     region.textContent = text;
+    if (button) placeAbove(region, button);
     announceTimer = setTimeout(() => { region.textContent = ""; }, 5000);
   }, 50);
+}
+
+// placeAbove moves a message to just above a button. A place at the edge of the window would not do,
+// because the window may be a frame that is taller than the screen.
+function placeAbove(message, button) {
+  const gap = 8, target = button.getBoundingClientRect(), { width, height } = message.getBoundingClientRect();
+  const centered = target.left + (target.width - width) / 2, rightmost = document.documentElement.clientWidth - width - gap;
+  message.style.left = `${scrollX + Math.max(gap, Math.min(centered, rightmost))}px`;
+  message.style.top = `${scrollY + Math.max(gap, target.top - height - gap)}px`;
 }
 
 // == Clipboard ==
@@ -62,7 +73,7 @@ document.addEventListener("click", async (event) => {
   const button = event.target.closest("[data-copy]");
   if (!button) return;
   const text = button.dataset.copy, short = text.length > 60 ? text.slice(0, 59) + "…" : text;
-  announce(await copy(text) ? texts.copied.replace("{text}", () => short) : texts.copyFailed, true);
+  announce(await copy(text) ? texts.copied.replace("{text}", () => short) : texts.copyFailed, button);
 });
 
 // == Relative times ==
@@ -155,12 +166,26 @@ function focusElement(heading) {
   heading.focus({ preventScroll: true });
 }
 
+// actionAttributes lists the attributes that decide what a link, a form or a button does.
+const actionAttributes = ["href", "action", "name", "value", "data-copy"];
+
+function hasOtherAction(element, updated) {
+  return element.matches("a, form, button") && actionAttributes.some((name) => element.getAttribute(name) !== updated.getAttribute(name));
+}
+
 // patchNode makes node equal to updated. It edits nodes in place, so that the focus, the selection
 // and open details survive. A child that has an id also survives if its earlier siblings change.
+//
+// The reader may have focused or pressed a control, and be about to activate it. So a control whose
+// action changes is replaced, which takes the focus and the press away from it.
 function patchNode(node, updated) {
   if (node.isEqualNode(updated)) return;
   if (node.nodeType !== Node.ELEMENT_NODE) {
     node.nodeValue = updated.nodeValue;
+    return;
+  }
+  if (hasOtherAction(node, updated)) {
+    node.replaceWith(updated.cloneNode(true));
     return;
   }
   for (const name of new Set([...node.getAttributeNames(), ...updated.getAttributeNames()])) {
@@ -232,14 +257,15 @@ document.addEventListener("submit", async (event) => {
   if (!("live" in form.dataset)) return;
   event.preventDefault();
   const state = form.querySelector(".state"), idle = state.cloneNode(true);
+  if (state.matches(".busy")) return; // the earlier request will end that state
   state.className = "state busy";
   state.textContent = form.dataset.busy ?? texts.checking;
   clearTimeout(refreshTimer);
   try {
     await update("POST", form.action, new URLSearchParams(new FormData(form)));
   } catch {
-    patchNode(state, idle);
     showOffline(true);
   }
+  if (state.matches(".busy")) patchNode(state, idle);
   scheduleRefresh();
 });
