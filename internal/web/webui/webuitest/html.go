@@ -114,12 +114,13 @@ var goValuePattern = regexp.MustCompile(`(\{[^"]|(^|\s)\[[^"]|0x[0-9a-f]{6}|<nil
 // FindGoValue returns the first Go value that a template has printed without formatting it, in text
 // or in an attribute, or "" if there is none.
 func FindGoValue(root *html.Node) string {
+	placeholders := strings.NewReplacer("{text}", "", "{tenant}", "") // the script's, and the fallback address's
 	for n := range root.Descendants() {
 		texts := []string{n.Data}
 		for _, a := range n.Attr {
-			texts = append(texts, strings.ReplaceAll(a.Val, "{text}", "")) // the script's placeholder
+			texts = append(texts, a.Val)
 		}
-		if value := goValuePattern.FindString(strings.Join(texts, " ")); value != "" {
+		if value := goValuePattern.FindString(placeholders.Replace(strings.Join(texts, " "))); value != "" {
 			return value
 		}
 	}
