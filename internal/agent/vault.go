@@ -184,7 +184,8 @@ var errKeysStayOnNodes = errors.New("the agent's token was created with --key-lo
 // retry later, and 404 means that the domain is unknown.
 func (h *vaultHandler) writeError(w http.ResponseWriter, err error) {
 	p, ok := errors.AsType[*api.Problem](err)
-	if !failover.IsRejected(err) || failover.IsAuthError(err) { // an invalid token delays mail just as unreachable nodes do
+	// An invalid token delays mail just as unreachable nodes do.
+	if !failover.IsRejected(err) || failover.IsAuthError(err) {
 		h.numUnavailableReplies.Add(1)
 	}
 	switch {

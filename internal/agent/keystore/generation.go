@@ -189,7 +189,9 @@ func (g *generation) checkIntactLocked() error {
 		return nil
 	}
 	g.intactAt = info.ModTime()
-	_, err = g.transact(false, func(tx *replicaTx) (struct{}, error) { return struct{}{}, damaged(tx.verify(info.Size())) })
+	_, err = g.transact(false, func(tx *replicaTx) (struct{}, error) {
+		return struct{}{}, damaged(tx.verify(info.Size()))
+	})
 	return err
 }
 

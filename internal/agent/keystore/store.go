@@ -152,7 +152,9 @@ func (s *Store) Get(ctx context.Context, q Query) (*KeySet, time.Duration, error
 			}
 		}
 		err := fetch.err
-		if errors.Is(err, failover.ErrTokenRevoked) || api.HasStatus(err, http.StatusNotFound) || !usable && failover.IsRejected(err) {
+		overridesStored := errors.Is(err, failover.ErrTokenRevoked) || api.HasStatus(err, http.StatusNotFound)
+		isOnlyAnswer := !usable && failover.IsRejected(err)
+		if overridesStored || isOnlyAnswer {
 			return nil, 0, err
 		}
 	}

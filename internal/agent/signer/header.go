@@ -234,7 +234,9 @@ func parseFromWithUnquotedName(from string) (addrs []*mail.Address, err error) {
 
 // newMessageSigner returns a signer that signs the message with each of keys, or the reason to
 // reject the message. The signatures expire after lifetime, unless that is zero.
-func (h *mailHeader) newMessageSigner(keys []keystore.ParsedKey, lifetime time.Duration) (*messageSigner, *smtpRejection) {
+func (h *mailHeader) newMessageSigner(
+	keys []keystore.ParsedKey, lifetime time.Duration,
+) (*messageSigner, *smtpRejection) {
 	if h.unsignable != nil {
 		return nil, h.unsignable
 	}

@@ -51,7 +51,9 @@ func (s *milterSession) keysFor(q keystore.Query) ([]keystore.ParsedKey, *smtpRe
 
 // attachRemoteSigners returns a copy of keys in which each key signs by calling the nodes, with
 // failover. It is for private keys that the agent cannot fetch.
-func (srv *Server) attachRemoteSigners(q keystore.Query, keys []keystore.ParsedKey) (remote []keystore.ParsedKey, err error) {
+func (srv *Server) attachRemoteSigners(
+	q keystore.Query, keys []keystore.ParsedKey,
+) (remote []keystore.ParsedKey, err error) {
 	sign := func(ctx context.Context, m api.SignRequest) (api.SignResponse, error) {
 		m.Tenant = q.Tenant
 		return srv.nodes.SignDigest(ctx, m)
