@@ -542,7 +542,7 @@ func (w *world) connectAPI(c *apiserver.Config) { w.connectAPITo(c, "node-1") }
 func (w *world) connectAPITo(c *apiserver.Config, id string) {
 	n := w.sim.Node(id)
 	c.NodeID = id
-	c.Replica = n
+	c.LocalNode = n
 	c.Members = n.Members
 	c.Keyring = n.Keyring
 	c.Snapshots = n.Backups

@@ -45,7 +45,7 @@ func (n *Node) QueryCatchUpIndex(ctx context.Context) uint64 {
 			required = max(required, r.AppliedIndex)
 		}
 	}
-	if err := n.removal.claim.err(); err != nil && n.Leader() == "" {
+	if err := n.removal.peerReport.err(); err != nil && n.Leader() == "" {
 		n.logger.Error("this node is no longer a cluster member and must not serve DNS", "reason", err)
 		return NeverReachedIndex
 	}

@@ -93,7 +93,7 @@ func TestWrongClocksDoNotBlockEmergencies(t *testing.T) {
 			}
 			sim.startAll()
 			leader := sim.settle()
-			startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakAll})
+			startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, StolenKeys: state.StolenAll})
 			sim.waitUntil("the emergency rotation", time.Hour, func() bool {
 				return firstSlot(t, leader, id).Stage == keys.Retired
 			})

@@ -126,7 +126,7 @@ func TestDeletedNodeCannotAffectMembers(t *testing.T) {
 				hello := n.newHello(id, peer.Hello{})
 				edit(&hello)
 				err := n.authorizePeer(deleted, hello)
-				effect := errors.Join(n.fence.err(), n.removal.claim.err())
+				effect := errors.Join(n.fence.err(), n.removal.peerReport.err())
 				if issues := n.divergenceIssues(); len(issues) > 0 {
 					t.Fatalf("%s: authorizePeer(%s) raised %v, want no issue", id, claim, issues)
 				}

@@ -68,7 +68,7 @@ func countKeys(st state.State, stage keys.Stage) (count int) {
 func wantStandbys(t testing.TB, n *Node) {
 	t.Helper()
 	st := n.State()
-	if got := countKeys(st, keys.Standby); got != st.DomainCount() || st.Watermarks().ServersBehind() {
+	if got := countKeys(st, keys.NextKey); got != st.DomainCount() || st.Watermarks().ServersBehind() {
 		t.Errorf("%d of %d domains have a standby key with the watermarks %+v, want all keys served",
 			got, st.DomainCount(), st.Watermarks())
 	}
@@ -94,7 +94,7 @@ func TestScheduledRotationCompletes(t *testing.T) {
 		sim.addCNAMEDomain(leader, "slots.test")
 		time.Sleep(26 * day)
 		for id, n := range sim.nodes {
-			for _, stage := range []keys.Stage{keys.Standby, keys.Active, keys.Retired} {
+			for _, stage := range []keys.Stage{keys.NextKey, keys.Active, keys.Retired} {
 				if got := countKeys(n.State(), stage); got != 4 {
 					t.Errorf("%s has %d %s keys, want one per domain and algorithm", id, got, stage)
 				}
@@ -120,7 +120,7 @@ func TestEmergencyOutlastsDeadLeader(t *testing.T) {
 			addDomain(t, leader, fmt.Sprintf("c%d.customer.test.", i))
 		}
 		time.Sleep(time.Minute)
-		startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakAll})
+		startRotation(t, leader, state.RotationSpec{Scope: state.RotationScope{All: true}, StolenKeys: state.StolenAll})
 		sim.kill(leader.config.ID)
 		leader = sim.waitLeader(sim.memberIDsExcept(leader.config.ID)...)
 		time.Sleep(7*time.Minute + 20*time.Second)

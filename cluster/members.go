@@ -453,8 +453,8 @@ const (
 
 // A removalTracker records since when this node appears to have been removed from the cluster.
 type removalTracker struct {
-	node  *Node
-	claim peerConflict // the last peer's claim that this node is not a member
+	node       *Node
+	peerReport peerConflict // the last peer's claim that this node is not a member
 
 	mu                sync.Mutex // guards the fields below
 	seemsRemovedSince time.Time  // zero if it appears to be a member
@@ -484,12 +484,12 @@ func (c *peerConflict) err() error {
 	return c.cause
 }
 
-// recordClaim records that a peer with at least as much of the log does not know this node as a
+// recordPeerReport records that a peer with at least as much of the log does not know this node as a
 // member. The claim is ignored while this node is joining or catching up, because it then proves
 // nothing.
-func (t *removalTracker) recordClaim(reason error) {
+func (t *removalTracker) recordPeerReport(reason error) {
 	if !t.node.awaitsCatchUpIndex() && t.node.State().Index() >= t.node.MinServingIndex() {
-		t.claim.record(reason)
+		t.peerReport.record(reason)
 	}
 }
 
@@ -508,7 +508,7 @@ func (t *removalTracker) poll() {
 	applied := n.State().Index()
 	for id, r := range n.Members.pollStatus(n.ctx, n.Members.listOthers()) {
 		if r.CallerNotMember && r.AppliedIndex >= applied {
-			t.recordClaim(notMemberError(id))
+			t.recordPeerReport(notMemberError(id))
 		}
 	}
 }
@@ -521,7 +521,7 @@ func (n *Node) CheckMembership() error {
 	if n.Leader() == "" {
 		t.poll()
 	}
-	err := t.claim.err()
+	err := t.peerReport.err()
 	if err == nil && n.Members.isKnownNonMember(n.config.ID) {
 		err = errRemovedInLog
 	}
@@ -564,7 +564,7 @@ func (t *removalTracker) checkNotDeleted() error {
 	case n.Leader() != "":
 		return nil // it is a member, whatever other peers claim
 	}
-	return t.claim.err()
+	return t.peerReport.err()
 }
 
 // isKnownNonMember reports whether id is in neither the last committed configuration nor the latest

@@ -434,7 +434,7 @@ func TestPeerRemovalClaimIgnoredWhileLeaderIsKnown(t *testing.T) {
 	runSim(t, hourScaleTuning(), func(t *testing.T, v *simCluster) {
 		n := v.nodes[v.memberIDsExcept(v.settle().config.ID)[0]]
 		for range 120 {
-			n.removal.claim.record(errRemovedInLog)
+			n.removal.peerReport.record(errRemovedInLog)
 			if err := n.CheckMembership(); err != nil {
 				t.Fatalf("CheckMembership() while a leader is known = %v, want nil", err)
 			}
@@ -472,9 +472,9 @@ func TestReaddedNodeServesDespiteStalePeer(t *testing.T) {
 		must(t, v.settle(readded, stalePeer).Members.Add(timeoutContext(t, time.Minute), v.member(readded.config.ID)))
 		v.settle(stalePeer)
 		current := readded.fsm.currentState.Swap(before) // pretend that the node is still catching up
-		readded.removal.claim.record(nil)
+		readded.removal.peerReport.record(nil)
 		readded.Members.pollStatus(readded.ctx, readded.Members.listOthers())
-		got, want := errorText(readded.removal.claim.err()), notMemberError(stalePeer.config.ID).Error()
+		got, want := errorText(readded.removal.peerReport.err()), notMemberError(stalePeer.config.ID).Error()
 		if got != want {
 			t.Fatalf("removal claim = %q, want %q", got, want)
 		}

@@ -319,8 +319,8 @@ func (n *Node) isDiskStalled() bool {
 // log is incomplete. A joining node cannot tell how much of the log it lacks, so it also abstains
 // until it knows the other nodes' index.
 func (n *Node) mustAbstainFromElections() bool {
-	_, stale := n.disk.Log.CorrectedLastIndex()
-	return stale || n.awaitsCatchUpIndex() || n.State().Index() < n.disk.Applied.Get().CatchUpIndex
+	_, isCorrected := n.disk.Log.CorrectedLastIndex()
+	return isCorrected || n.awaitsCatchUpIndex() || n.State().Index() < n.disk.Applied.Get().CatchUpIndex
 }
 
 // awaitsCatchUpIndex reports whether this node is joining, and does not know which index to reach.

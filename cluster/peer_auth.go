@@ -26,7 +26,7 @@ func (n *Node) authorizePeer(peerID string, remote peer.Hello) error {
 	finding, err := compareEpochs(peerID, local, remote)
 	switch finding {
 	case findingSelfRemoved:
-		n.removal.recordClaim(notMemberError(peerID)) // keep the connection; the peer rejects it itself
+		n.removal.recordPeerReport(notMemberError(peerID)) // keep the connection; the peer rejects it itself
 	case findingPeerInOlderEpoch:
 		n.divergenceReports.record(peerID, "", "%v", err)
 		return err

@@ -295,7 +295,7 @@ func (n *Node) handlePropose(ctx context.Context, req proposeRequest) (proposeRe
 // A proposal is a batch of commands that is queued on the leader.
 type proposal struct {
 	commandBatch
-	claimed atomic.Bool // set by the batcher, or by a submitter that stopped waiting
+	isTaken atomic.Bool // set by the batcher, or by a submitter that stopped waiting
 	done    chan batchOutcome
 }
 
@@ -340,7 +340,7 @@ func (b *proposalBatcher) submit(ctx context.Context, batch commandBatch) batchO
 		return failedOutcome(ErrNoLeader, errors.New("the leader has not completed its startup checks"))
 	}
 	abandon := func(cause error) batchOutcome {
-		if p.claimed.CompareAndSwap(false, true) {
+		if p.isTaken.CompareAndSwap(false, true) {
 			return failedOutcome(ErrNotCommitted, cause)
 		}
 		return failedOutcome(ErrOutcomeUnknown, cause)
@@ -428,7 +428,7 @@ func (g *proposalGroup) add(p *proposal) {
 // group.
 func (g *proposalGroup) drain() []*proposal {
 	proposals := slices.DeleteFunc(g.proposals, func(p *proposal) bool {
-		return !p.claimed.CompareAndSwap(false, true)
+		return !p.isTaken.CompareAndSwap(false, true)
 	})
 	overflow := g.overflowProposal
 	*g = proposalGroup{}

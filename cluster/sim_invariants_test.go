@@ -80,7 +80,7 @@ func (sim *simCluster) reportKeyViolation(d *state.Domain, format string, args .
 func (sim *simCluster) checkActivation(id string, st state.State, d *state.Domain, s keys.Slot) {
 	history := sim.keyHistory(s.Key)
 	history.domain = d.ID
-	history.leaked = history.leaked || s.Leaked
+	history.stolen = history.stolen || s.Stolen
 	history.lastIndex = max(history.lastIndex, st.Index())
 	if history.servedSinceByNode[id].IsZero() {
 		history.servedSinceByNode[id] = time.Now()
@@ -96,7 +96,7 @@ func (sim *simCluster) checkActivation(id string, st state.State, d *state.Domai
 	history.activated = true
 	sim.counts.keysActivated++
 	isPlanned := slices.ContainsFunc(slices.Collect(d.Slots()), func(old keys.Slot) bool {
-		return old.Stage == keys.Retired && old.Since == s.Since && !old.Leaked
+		return old.Stage == keys.Retired && old.Since == s.Since && !old.Stolen
 	})
 	if !isPlanned || history.restoredFromBackup {
 		return
@@ -125,7 +125,7 @@ func (sim *simCluster) checkRevocations(st state.State) {
 			continue // the whole domain is gone, or the key never signed
 		}
 		sim.counts.keysRevoked++
-		if got := time.Since(history.lastLeaseStart); got < want && !history.leaked {
+		if got := time.Since(history.lastLeaseStart); got < want && !history.stolen {
 			sim.reportKeyViolation(d, "was revoked %s after its last lease began, want at least %s", got, want)
 		}
 	}

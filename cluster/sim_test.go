@@ -102,7 +102,7 @@ type keyHistory struct {
 	activated, revoked bool
 	lastLeaseStart     time.Time // of the last lease that any node has granted
 	lastIndex          uint64    // of the newest state that had the key
-	leaked             bool
+	stolen             bool
 	domain             state.ID
 	restoredFromBackup bool // it signed in a restored backup, so its activation is not checked
 }

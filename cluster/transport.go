@@ -317,8 +317,8 @@ func (t *raftTransport) run() {
 // the snapshot arrived may even extend the old end.
 func (t *raftTransport) limitCommitIndex(rpc raft.RPC, req *raft.AppendEntriesRequest) (answered bool) {
 	req.LeaderCommitIndex = min(req.LeaderCommitIndex, req.PrevLogEntry+uint64(len(req.Entries)))
-	end, stale := t.node.disk.Log.CorrectedLastIndex()
-	if !stale || req.PrevLogEntry <= end {
+	end, isCorrected := t.node.disk.Log.CorrectedLastIndex()
+	if !isCorrected || req.PrevLogEntry <= end {
 		return false
 	}
 	rpc.Respond(&raft.AppendEntriesResponse{Term: req.Term, LastLog: end, NoRetryBackoff: true}, nil)
@@ -392,16 +392,16 @@ func (t *raftTransport) checkRPC(rpc raft.RPC) error {
 		if err := t.node.diskMonitor.checkSpace(c.Size); err != nil {
 			return fmt.Errorf("rejecting snapshot: %w", err)
 		}
-		_, stale := t.node.disk.Log.CorrectedLastIndex()
-		return checkSnapshotIndex(c.LastLogIndex, t.node.raft().LastIndex(), t.node.State().Index(), stale)
+		_, isCorrected := t.node.disk.Log.CorrectedLastIndex()
+		return checkSnapshotIndex(c.LastLogIndex, t.node.raft().LastIndex(), t.node.State().Index(), isCorrected)
 	}
 	return nil
 }
 
 // checkSnapshotIndex rejects a snapshot that is older than this node's state. The current leader
 // never sends one. A former leader might, and would roll the state back.
-func checkSnapshotIndex(index, lastLogIndex, appliedIndex uint64, staleLog bool) error {
-	if !staleLog && index < min(lastLogIndex, appliedIndex) {
+func checkSnapshotIndex(index, lastLogIndex, appliedIndex uint64, hasSupersededTail bool) error {
+	if !hasSupersededTail && index < min(lastLogIndex, appliedIndex) {
 		return fmt.Errorf("rejecting snapshot at index %d: this node has applied index %d", index, appliedIndex)
 	}
 	return nil

@@ -15,7 +15,7 @@ func ExampleRing() {
 	const hour, day = 3600, 24 * 3600
 	timing := keys.DefaultTiming()
 	ring := keys.Ring{Slots: []keys.Slot{{Selector: "k1"}, {Selector: "k2"}, {Selector: "k3"}}}
-	facts := keys.Facts{Links: []keys.Link{keys.Linked, keys.Linked, keys.Linked}}
+	facts := keys.Facts{Reach: []keys.Reach{keys.Reachable, keys.Reachable, keys.Reachable}}
 	for facts.Now = hour; facts.Now < 120*day; facts.Now += hour {
 		caughtUp := keys.Mark{At: facts.Now, UpTo: facts.Now}
 		facts.Servers = facts.Servers.Add(caughtUp, timing.Cache)

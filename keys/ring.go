@@ -40,7 +40,7 @@ type Stage uint8
 
 const (
 	Empty   Stage = iota // the record has an empty p= tag
-	Standby              // the key is published, and has not signed; users read "next"
+	NextKey              // the key is published, and has not signed; users read "next"
 	Active               // signers get the key
 	Retired              // the key stays published for mail in transit
 )
@@ -59,7 +59,7 @@ type Slot struct {
 	// key. Users read "stolen". The owner of shop.example may have pasted the public key into a TXT
 	// record instead of adding the CNAME. Revoking the key does not remove that copy, so authd must
 	// go on warning about it.
-	Leaked bool
+	Stolen bool
 
 	// FirstSigned is when signers may first have got the key, or 0. It too stays until the slot
 	// gets a new key. [Ring.Next] does not read it, but replicated code in package state does, for
@@ -73,31 +73,31 @@ type Ring struct {
 	Used  bool // a key may have signed, so receivers may have cached the records
 }
 
-// A Link is what the customer's DNS has at a selector, and so says whether receivers find the
+// A Reach is what the customer's DNS has at a selector, and so says whether receivers find the
 // slot's key. A new record counts only when the answer that it replaced has expired from caches.
-type Link uint8
+type Reach uint8
 
 const (
-	Missing Link = iota // nothing that verifies
-	Linked              // a CNAME or delegation that leads to the slot
-	Pasted              // a TXT copy of the slot's key, which authd cannot replace or revoke
-	Partial             // like Linked, but only at half or more of the customer's name servers
+	Missing   Reach = iota // nothing that verifies
+	Reachable              // a CNAME or delegation that leads to the slot
+	Pasted                 // a TXT copy of the slot's key, which authd cannot replace or revoke
+	Partial                // like Linked, but only at half or more of the customer's name servers
 )
 
 // Facts is all that the rules know about the world outside a ring.
 type Facts struct {
 	Now          Time
 	Servers      Watermark // since when all nodes and secondaries have served each change
-	Links        []Link    // by slot
+	Reach        []Reach   // by slot
 	RotateBefore Time      // a key that was activated earlier is due for rotation; 0 if none is
 	Stopped      bool      // the domain or algorithm is being deleted
 
 	// One check that misses a standby's record makes its link Missing, although the record is
 	// probably still there. The link is then "in doubt", until a check confirms the failure, or
 	// until one finds the record and caches have expired. Retiring a leaked key meanwhile could
-	// stop mail for nothing, so rule 6 of [Ring.Next] waits until AwaitLinkUntil. It is 0 if no
+	// stop mail for nothing, so rule 6 of [Ring.Next] waits until AwaitRecordUntil. It is 0 if no
 	// standby is worth waiting for.
-	AwaitLinkUntil Time
+	AwaitRecordUntil Time
 
 	// Hidden is set if receivers query only secondaries, and not the nodes. No receiver can then
 	// find a new key before a secondary has it. So even an urgent ring waits for FastestServer, the
@@ -168,7 +168,7 @@ type Step struct {
 //     A pasted copy does not count here, because it would not lead to the fresh key.
 //  6. If no other slot can hold a successor soon, retire a leaked or lost active key to free its
 //     own slot, unless it is pasted. The ring then has no key to sign with. Unless the key is lost,
-//     this rule waits until [Facts.AwaitLinkUntil].
+//     this rule waits until [Facts.AwaitRecordUntil].
 //
 // So even a leaked key normally signs until a successor is ready, and the customer's mail does not
 // stop. But if shop.example has only the CNAME for k1, rule 6 retires a leaked key at once. The
@@ -188,10 +188,10 @@ func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
 		if s.Stage == Empty || s.Stage == Active {
 			continue
 		}
-		if s.Leaked && s.Since < f.Now-t.Grace || s.Stage == Retired && s.Since < drained {
+		if s.Stolen && s.Since < f.Now-t.Grace || s.Stage == Retired && s.Since < drained {
 			return Step{i, Empty}, true
 		}
-		if s.Stage == Standby && s.Key.IsLost() {
+		if s.Stage == NextKey && s.Key.IsLost() {
 			return Step{i, Empty}, true
 		}
 	}
@@ -205,33 +205,33 @@ func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
 	urgent := r.IsUrgent(f)
 	// The remaining rules look for slots with this link. Mail through a partial link fails at some
 	// receivers, so only an urgent ring uses one, and only as the last resort.
-	link := Linked
+	reach := Reachable
 	if urgent && !r.hasBetterThanPartial(f) {
-		link = Partial
+		reach = Partial
 	}
 	// Rule 3. A ring that is not urgent has an active key.
 	if urgent || r.Slots[active].Since < f.RotateBefore {
-		if i := r.newest(f, Standby, link, r.visibleBefore(f, t, urgent)); i >= 0 {
+		if i := r.newest(f, NextKey, reach, r.visibleBefore(f, t, urgent)); i >= 0 {
 			return Step{i, Active}, true
 		}
 	}
 	// Rule 4. No standby is ready, but a retired key is still in DNS, so it needs no wait.
-	if i := r.newest(f, Retired, link, f.Now+1); urgent && i >= 0 {
+	if i := r.newest(f, Retired, reach, f.Now+1); urgent && i >= 0 {
 		return Step{i, Active}, true
 	}
 
-	empty := r.first(f, Empty, link)
+	empty := r.first(f, Empty, reach)
 	unusable := active >= 0 && !r.Slots[active].isUsable()
 	switch {
-	case r.first(f, Standby, link) >= 0:
+	case r.first(f, NextKey, reach) >= 0:
 		// The successor exists. If it is leaked too, rule 1 soon frees its slot.
 	case empty >= 0:
 		// Rule 5.
-		return Step{empty, Standby}, true
-	case f.Now < f.AwaitLinkUntil && active >= 0 && !r.Slots[active].Key.IsLost():
+		return Step{empty, NextKey}, true
+	case f.Now < f.AwaitRecordUntil && active >= 0 && !r.Slots[active].Key.IsLost():
 		// The successor's link is only in doubt, so the active key goes on signing. A lost key
 		// cannot sign, so it gains nothing by waiting.
-	case unusable && f.Links[active] != Pasted && !r.freesSlotSoon(f, link):
+	case unusable && f.Reach[active] != Pasted && !r.freesSlotSoon(f, reach):
 		// Rule 6. Retiring a pasted key would not help: the customer's copy would still verify a
 		// thief's mail, and would not lead to a new key in this slot.
 		return Step{active, Retired}, true
@@ -247,7 +247,7 @@ func (r *Ring) Due(f Facts, t Timing) Time {
 	isDue := func(wait int) bool {
 		f.Now = start + Time(wait)
 		step, ok := r.Next(&f, t)
-		return ok && step.To != Standby
+		return ok && step.To != NextKey
 	}
 	switch {
 	case isDue(0):
@@ -262,19 +262,19 @@ func (r *Ring) Due(f Facts, t Timing) Time {
 // IsUrgent reports whether r has no active key, or one that is leaked, lost or without a link.
 func (r *Ring) IsUrgent(f *Facts) bool {
 	active := r.Active()
-	return active < 0 || !r.Slots[active].isUsable() || f.Links[active] == Missing
+	return active < 0 || !r.Slots[active].isUsable() || f.Reach[active] == Missing
 }
 
 // isUsable reports whether authd, and no thief, has the private key.
-func (s *Slot) isUsable() bool { return !s.Leaked && !s.Key.IsLost() }
+func (s *Slot) isUsable() bool { return !s.Stolen && !s.Key.IsLost() }
 
 // hasBetterThanPartial reports whether an urgent ring can get a key that all receivers find. That
 // takes a Linked slot, or a good retired key that is pasted. A Linked slot does not count if a lost
 // key is draining there: that key cannot sign, but keeps the slot for 22 days after it retires.
 func (r *Ring) hasBetterThanPartial(f *Facts) bool {
 	for i, s := range r.Slots {
-		isDraining := s.Stage >= Active && s.Key.IsLost() && !s.Leaked
-		if f.Links[i] == Linked && !isDraining || f.Links[i] == Pasted && s.Stage == Retired && s.isUsable() {
+		isDraining := s.Stage >= Active && s.Key.IsLost() && !s.Stolen
+		if f.Reach[i] == Reachable && !isDraining || f.Reach[i] == Pasted && s.Stage == Retired && s.isUsable() {
 			return true
 		}
 	}
@@ -315,10 +315,10 @@ func (r *Ring) visibleBefore(f *Facts, t Timing, urgent bool) Time {
 
 // newest returns the last slot to enter stage before the given time, or -1.
 // It skips keys that are leaked or lost, and slots that neither have the link nor are pasted.
-func (r *Ring) newest(f *Facts, stage Stage, link Link, before Time) int {
+func (r *Ring) newest(f *Facts, stage Stage, reach Reach, before Time) int {
 	best := -1
 	for i, s := range r.Slots {
-		if s.Stage != stage || s.Since >= before || !s.isUsable() || f.Links[i] != link && f.Links[i] != Pasted {
+		if s.Stage != stage || s.Since >= before || !s.isUsable() || f.Reach[i] != reach && f.Reach[i] != Pasted {
 			continue
 		}
 		if best < 0 || s.Since > r.Slots[best].Since {
@@ -329,9 +329,9 @@ func (r *Ring) newest(f *Facts, stage Stage, link Link, before Time) int {
 }
 
 // first returns the first slot in stage that has the link, or -1.
-func (r *Ring) first(f *Facts, stage Stage, link Link) int {
+func (r *Ring) first(f *Facts, stage Stage, reach Reach) int {
 	for i, s := range r.Slots {
-		if s.Stage == stage && f.Links[i] == link {
+		if s.Stage == stage && f.Reach[i] == reach {
 			return i
 		}
 	}
@@ -340,9 +340,9 @@ func (r *Ring) first(f *Facts, stage Stage, link Link) int {
 
 // freesSlotSoon reports whether a slot with the link has a retired key that waits only for the
 // grace period.
-func (r *Ring) freesSlotSoon(f *Facts, link Link) bool {
+func (r *Ring) freesSlotSoon(f *Facts, reach Reach) bool {
 	for i, s := range r.Slots {
-		if s.Stage == Retired && s.Leaked && f.Links[i] == link {
+		if s.Stage == Retired && s.Stolen && f.Reach[i] == reach {
 			return true
 		}
 	}
@@ -361,13 +361,13 @@ func (r *Ring) Active() int {
 
 // Apply performs a step without checking it. The step normally comes from [Ring.Next], but package
 // state makes its own to set up a new ring, and to stop signing in an emergency. A step to [Active]
-// also retires the key that was active. Only a step to [Standby] uses the fresh key.
+// also retires the key that was active. Only a step to [NextKey] uses the fresh key.
 func (r *Ring) Apply(step Step, fresh Key, now Time) {
 	s, since := &r.Slots[step.Slot], now
 	switch step.To {
 	case Empty:
 		s.Key = Key{}
-	case Standby:
+	case NextKey:
 		*s = Slot{Selector: s.Selector, Key: fresh}
 	case Active:
 		if old := r.Active(); old >= 0 {
@@ -389,7 +389,7 @@ func (r *Ring) Apply(step Step, fresh Key, now Time) {
 func (r *Ring) Recover(now Time) {
 	for i := range r.Slots {
 		s := &r.Slots[i]
-		if s.Stage == Standby {
+		if s.Stage == NextKey {
 			s.FirstSigned = cmp.Or(s.FirstSigned, s.Since)
 		}
 		if s.Stage != Active {

@@ -16,12 +16,12 @@ func TestDueAgreesWithNext(t *testing.T) {
 		f := Facts{Now: 100, RotateBefore: past(), Servers: Watermark{{99, past()}}}
 		for range 3 {
 			stage := Stage(rapid.IntRange(0, 3).Draw(t, "stage"))
-			r.Slots = append(r.Slots, Slot{Stage: stage, Since: past(), Leaked: rapid.Bool().Draw(t, "leaked")})
-			f.Links = append(f.Links, rapid.SampledFrom([]Link{Linked, Missing, Pasted}).Draw(t, "link"))
+			r.Slots = append(r.Slots, Slot{Stage: stage, Since: past(), Stolen: rapid.Bool().Draw(t, "leaked")})
+			f.Reach = append(f.Reach, rapid.SampledFrom([]Reach{Reachable, Missing, Pasted}).Draw(t, "link"))
 		}
 		got, want := r.Due(f, timing), Never
 		for ; f.Now < 200 && want == Never; f.Now++ {
-			if step, ok := r.Next(&f, timing); ok && step.To != Standby {
+			if step, ok := r.Next(&f, timing); ok && step.To != NextKey {
 				want = f.Now
 			}
 		}

@@ -162,8 +162,8 @@ type Domain struct {
 	// PoolChangedAt is when the domain last moved to another pool, or 0. It follows the key clock,
 	// because caches do not age when cluster time jumps.
 	PoolChangedAt keys.Time
-	// LeakCachedUntil is when caches will have dropped the leaked keys that were revoked, or 0.
-	LeakCachedUntil int64
+	// StolenKeyCachedUntil is when caches will have dropped the leaked keys that were revoked, or 0.
+	StolenKeyCachedUntil int64
 	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
 	// Answers holds the domain's DNS records in wire format, as [State.renderAnswers] builds them
@@ -171,7 +171,7 @@ type Domain struct {
 	Answers zone.Answers
 
 	// wasVerified is set from a reset of VerifiedAt until the next verification, so that the domain
-	// never counts as a claim again. See [Domain.IsClaim].
+	// never counts as a claim again. See [Domain.WasNeverVerified].
 	wasVerified bool
 	// linksExpireAt is the latest expiry of the setup links that were added while the domain was
 	// pending. A pending domain does not expire before it.

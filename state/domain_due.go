@@ -80,9 +80,9 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 	marks, timing := st.watermarks.caughtUp(now), st.KeyTiming()
 	for i := range d.Rings {
 		r := &d.Rings[i]
-		_, abandonedAt := st.abandonedStandby(d, r)
+		_, abandonedAt := st.abandonedNextKey(d, r)
 		enqueue(QueueRoutine, st.keyDeadline(abandonedAt))
-		f, linksChangeAt := st.keyFacts(d, r, &marks, now)
+		f, reachChangesAt := st.keyFacts(d, r, &marks, now)
 		// When a pool adds Ed25519, a domain's new ring has no active key, and so looks urgent. But
 		// the RSA key still signs, so no mail waits. A stopped ring, whose domain or algorithm is
 		// being deleted, needs no key at all.
@@ -100,13 +100,13 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 			// A leaked key is still published. Revoking it is urgent, but a fresh standby is not.
 			stepQueue = QueueUrgent
 		}
-		if step, ok := r.Next(&f, timing); ok && step.To == keys.Standby {
+		if step, ok := r.Next(&f, timing); ok && step.To == keys.NextKey {
 			enqueue(keyQueue, now)
 			fresh = append(fresh, r.Algorithm)
 		}
 		// stepAt is the time of the next step other than a fresh key or a planned switch. It is
 		// earlier if caches stop hiding one of the customer's records, which may allow other steps.
-		stepAt := min(r.Due(f, timing), linksChangeAt)
+		stepAt := min(r.Due(f, timing), reachChangesAt)
 		enqueue(stepQueue, stepAt)
 		// Now ask again, with a planned switch allowed. If that gives a time before stepAt, it is
 		// that of the switch. A later switch needs no entry yet, because the domain is stored again

@@ -221,7 +221,7 @@ func (d *Domain) ExpectedSigningScope(apex dnsdata.Name) dnsdata.Name {
 
 // hasProven reports whether the customer's DNS allows d to sign for from, a name at, above or below
 // it, or did so.
-func (d *Domain) hasProven(from dnsdata.Name) bool { return !d.IsClaim() && d.mayProve(from) }
+func (d *Domain) hasProven(from dnsdata.Name) bool { return !d.WasNeverVerified() && d.mayProve(from) }
 
 // mayProve reports whether the records of d would let it sign for from, a name at, above or below
 // it. A lost domain has forgotten its scope, so the zone of its records stands in for that.

@@ -18,7 +18,7 @@ import (
 // command then takes three steps:
 //
 //  1. [writer.recordDNSCheck] stores the failure.
-//  2. [State.links] finds that the slot has no link, so the next key takes over if it is ready.
+//  2. [State.reaches] finds that the slot has no link, so the next key takes over if it is ready.
 //  3. [writer.assess] comes last, and so finds only a warning.
 //
 // A domain is assessed when it is stored, not when it is read. A command that changes an input of
@@ -70,7 +70,7 @@ func (w *writer) assess(old, d *Domain) {
 	if old != nil && !w.noteVersion4Regression(old, d) && old.VerifiedAt != 0 {
 		d.health.NoteRegression(w.formerProblems(old, d), old.VerifiedAt)
 	}
-	d.isUnused = d.isUnused && d.IsClaim() && !slices.ContainsFunc(env.Items, d.hasPublished)
+	d.isUnused = d.isUnused && d.WasNeverVerified() && !slices.ContainsFunc(env.Items, d.hasPublished)
 	w.trackHosts(old, d)
 	w.noteHealthChange(old, d)
 }
@@ -153,15 +153,15 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 		Items:                st.healthItems(d),
 		ScopeLabelCount:      d.SigningScopeLabelCount,
 		KeyDueAt:             st.keyDueAt(d, d.neededRing()),
-		LeakCachedUntil:      d.LeakCachedUntil,
+		StolenKeyCachedUntil: d.StolenKeyCachedUntil,
 		OperatorTips:         st.operatorTips(d, now),
 		UncheckedTips:        d.uncheckedTips(),
 	}
 	if timing != keys.DefaultTiming() {
 		env.MaxTTL = int64(timing.Cache) // the demo shortens all waits
 	}
-	if len(d.leakedKeys().Selectors) > 0 {
-		env.LeakDeadline = st.UnixTime(d.exposedSince + timing.MaxExposure())
+	if len(d.stolenKeys().Selectors) > 0 {
+		env.TheftDeadline = st.UnixTime(d.exposedSince + timing.MaxExposure())
 	}
 	return env
 }
@@ -170,7 +170,7 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 // A customer tends to stop when their mail flows, and with one record, the key could never rotate.
 // The rule is only for a sign-up, because a customer who has sent with one record must get back.
 func (st State) NeedsTwoKeyRecords(d *Domain) bool {
-	return d.Mode == zone.ModeCNAME && d.IsClaim() && !d.Imported && !st.version5AcceptsOneKeyRecord()
+	return d.Mode == zone.ModeCNAME && d.WasNeverVerified() && !d.Imported && !st.version5AcceptsOneKeyRecord()
 }
 
 // keyDueAt returns when all waits of the keys in r, a ring of d, are over.
@@ -189,11 +189,11 @@ func (st State) keyDueAt(d *Domain, r *Ring) (due keys.Time) {
 	for _, s := range r.Slots {
 		var wait keys.Time
 		switch {
-		case s.Stage != keys.Empty && s.Leaked:
+		case s.Stage != keys.Empty && s.Stolen:
 			wait = timing.Grace
-		case s.Stage == keys.Standby && r.Used:
+		case s.Stage == keys.NextKey && r.Used:
 			wait = forServers + timing.Cache
-		case s.Stage == keys.Standby:
+		case s.Stage == keys.NextKey:
 			wait = forServers
 		}
 		due = max(due, s.Since+wait)
@@ -260,7 +260,7 @@ func (st State) keyRecordItem(d *Domain, r *Ring, slot int) health.Item {
 	isExtra := d.isExtraSlot(s.Selector)
 	// An extra slot has only the customer's copy. If they have deleted the copy of a stolen key,
 	// saying that this key signs would ask them to paste it again.
-	isWithdrawn := isExtra && s.Leaked && !d.HasKeyCopy(r, slot)
+	isWithdrawn := isExtra && s.Stolen && !d.HasKeyCopy(r, slot)
 	return health.Item{
 		Subject:     d.keySubject(r, slot),
 		MayBeCached: r.Used,
@@ -270,7 +270,7 @@ func (st State) keyRecordItem(d *Domain, r *Ring, slot int) health.Item {
 		Key:         s.Key.Payload,
 		KeySigns:    slotSigns(s) && !isWithdrawn,
 		KeyImported: s.Key.Imported,
-		KeyLeaked:   s.Leaked,
+		KeyStolen:   s.Stolen,
 	}
 }
 

@@ -190,7 +190,7 @@ func TestFromNames(t *testing.T) {
 	strict.Check.Findings[i].Advice.Code = "dmarc-strict-alignment"
 	f.mustApply(strict)
 	f.mustApply(newSetFromNames(id, "x.send.bank.test", "bank.test"))
-	f.mustReject(strict, apply.KindStale, "domain", "check again")
+	f.mustReject(strict, apply.KindPreconditionFailed, "domain", "check again")
 	f.checkSending("acme", "bank.test", "defer dmarc-strict-alignment")
 	f.checkSending("acme", "x.send.bank.test", "send")
 	f.verifyDomain(id)
@@ -397,7 +397,7 @@ func TestPastedKey(t *testing.T) {
 	f.checkHealth(id, "ready")
 
 	f.entryTemplate.Reason = "stolen"
-	f.mustApply(StartRotation{testID(9), RotationSpec{Scope: RotationScope{Domains: []ID{id}}, Leak: LeakSigned}})
+	f.mustApply(StartRotation{testID(9), RotationSpec{Scope: RotationScope{Domains: []ID{id}}, StolenKeys: StolenSigned}})
 	hasty := *f // deletes the copy before the next key can sign
 	hasty.mustApply(f.newDNSCheck(id, good, good, good, good, good, bad))
 	hasty.checkHealth(id, "waiting key-not-ready")
@@ -473,7 +473,7 @@ func TestRotationWaitsForCustomersRecord(t *testing.T) {
 		f.verifyDomain(id)
 		f.runFor(day)
 		c := f.newDNSCheck(id, health.Good, result, health.Bad)
-		if standby := f.domain(id).Rings[0].Slots[1]; result == health.Good && standby.Stage == keys.Standby {
+		if standby := f.domain(id).Rings[0].Slots[1]; result == health.Good && standby.Stage == keys.NextKey {
 			c.Check.Findings[1].CopyOf = health.HashKey(standby.Key.Payload)
 		}
 		f.mustApply(c)
@@ -758,7 +758,7 @@ func TestUndoOfRecentDeletion(t *testing.T) {
 				if c.wantSend {
 					f.checkSigningDomain(name, AllDomainsFilter(), id)
 				}
-				if d, ok := f.st.Domain(rival); ok && !d.IsClaim() {
+				if d, ok := f.st.Domain(rival); ok && !d.WasNeverVerified() {
 					f.checkSigningDomain(name, AllDomainsFilter(), rival)
 				}
 			})

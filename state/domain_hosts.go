@@ -36,7 +36,7 @@ func (d *Domain) isHostUnused(i int) bool {
 		return false
 	}
 	if d.hosts[i].use == hostUntracked {
-		return d.IsClaim() && !d.Imported && len(d.adminBoundTargets()) == 0
+		return d.WasNeverVerified() && !d.Imported && len(d.adminBoundTargets()) == 0
 	}
 	return d.hosts[i].use == hostUnused
 }
@@ -67,7 +67,7 @@ func (w *writer) trackHosts(old, d *Domain) {
 	}
 	for i := range d.hosts {
 		h := &d.hosts[i]
-		if h.use == hostUntracked && old != nil && old.IsClaim() {
+		if h.use == hostUntracked && old != nil && old.WasNeverVerified() {
 			h.use = hostUsed
 			if old.isHostUnused(i) {
 				h.use = hostUnused

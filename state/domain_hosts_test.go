@@ -198,7 +198,7 @@ func TestRenamingHostDiscardsRunningCheck(t *testing.T) {
 	running := f.newDNSCheck(id)
 	for _, label := range []string{"go", f.domain(id).CustomerNames.Tracking} {
 		f.mustApply(ChooseHosts{ID: id, Tracking: label})
-		f.mustReject(running, apply.KindStale, "domain")
+		f.mustReject(running, apply.KindPreconditionFailed, "domain")
 	}
 }
 

@@ -385,8 +385,8 @@ func (w *writer) deleteDomain(c DeleteDomain) Result {
 		d.DeletingSince = w.time
 		d.DeletedBy = sanitizeText(w.entry.Actor, maxActorLen)
 		d.DeleteAt = max(w.time+domainDeletionDelay, w.lastRevocation(d))
-		if w.hasWorkingLinks(old) && !w.version4KeepsNoLinks() {
-			d.DeleteAt = max(d.DeleteAt, w.time+linkRetention)
+		if w.hasWorkingLinkHost(old) && !w.version4KeepsNoLinkHost() {
+			d.DeleteAt = max(d.DeleteAt, w.time+linkHostRetention)
 		}
 		return resultChanged
 	})
@@ -396,11 +396,11 @@ func (w *writer) deleteDomain(c DeleteDomain) Result {
 	return e.Result
 }
 
-// hasWorkingLinks reports whether delivered mail may have links to the link host of d, and that host
+// hasWorkingLinkHost reports whether delivered mail may have links to the link host of d, and that host
 // still leads to the pool. A claim has sent no mail, unless it was imported.
-func (st State) hasWorkingLinks(d *Domain) bool {
+func (st State) hasWorkingLinkHost(d *Domain) bool {
 	resolves := d.health.CountsAsWorking(health.Tracking) || d.ownsZone() && d.health.HasProof()
-	return resolves && (!d.IsClaim() || d.Imported) && st.requiresRecord(d, health.Tracking)
+	return resolves && (!d.WasNeverVerified() || d.Imported) && st.requiresRecord(d, health.Tracking)
 }
 
 // hasEnded reports whether d is deleted, and is kept only for its links. A domain that has no key
@@ -487,7 +487,7 @@ func (w *writer) purgeDomain(d *Domain) {
 	}
 	w.abandonRequests(d)
 	w.unregisterDomain(d)
-	if !d.IsClaim() || len(d.adminBoundTargets()) > 0 {
+	if !d.WasNeverVerified() || len(d.adminBoundTargets()) > 0 {
 		w.tombstones.addID(d.ID)
 	}
 	w.emitDomain(api.EventDomainPurged, d, d.fields(), nil)
@@ -497,7 +497,7 @@ func (w *writer) purgeDomain(d *Domain) {
 func (w *writer) unregisterDomain(d *Domain) {
 	if len(w.Exposure(d, w.time).Selectors) > 0 {
 		// A pasted copy cannot be tracked any further, because DNS checks need the domain.
-		w.leaksCachedUntil = max(w.leaksCachedUntil, w.goneFromCaches(w.time))
+		w.stolenKeysCachedUntil = max(w.stolenKeysCachedUntil, w.goneFromCaches(w.time))
 	}
 	w.replace(d, nil)
 	w.healthChanges = append(w.healthChanges, healthChange{d, nil})
@@ -655,7 +655,7 @@ func (st State) chosenHostLabels(d *Domain) (chosen CustomerNames) {
 // extra records that would be lost.
 func checkModeChange(d *Domain) *apply.Rejection {
 	switch {
-	case d.State != DomainPending || !d.IsClaim() || d.hasSigned():
+	case d.State != DomainPending || !d.WasNeverVerified() || d.hasSigned():
 		return domainConflict(d.ID, "mode",
 			"the mode of %s cannot be changed, because it has been verified: add a separate domain in the other mode",
 			apply.QuoteName(d.Name))

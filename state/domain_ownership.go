@@ -126,7 +126,7 @@ func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 // may not if it is a claim to a name that too many domains have verified, or if it is delegated and
 // another tenant keeps a zone above it.
 func (st State) acceptsProof(d *Domain) bool {
-	if d.IsClaim() && st.isNameFull(d.Name) {
+	if d.WasNeverVerified() && st.isNameFull(d.Name) {
 		return false
 	}
 	if d.Mode != zone.ModeDelegated {
@@ -227,9 +227,9 @@ func (w *writer) unverifyDomain(_, d *Domain) Result {
 // A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim
 // any name from any number of accounts, so a claim never affects or blocks other tenants' domains.
 
-// IsClaim reports whether d has never been verified. A domain from a backup may lack wasVerified,
+// WasNeverVerified reports whether d has never been verified. A domain from a backup may lack wasVerified,
 // so a key that has signed is evidence too. Storing the domain then sets wasVerified.
-func (d *Domain) IsClaim() bool {
+func (d *Domain) WasNeverVerified() bool {
 	return d.VerifiedAt == 0 && d.State != DomainLost && !d.wasVerified &&
 		!slices.ContainsFunc(d.Rings, Ring.mayHaveMailInTransit)
 }

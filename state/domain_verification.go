@@ -89,7 +89,7 @@ func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
 		case !c.Check.Valid():
 			return rejected(apply.Invalid("check", "the DNS check of %s is malformed", name))
 		case c.Basis != d.checkBasis():
-			return rejected(apply.Stale("domain", "%s changed during its DNS check: check again", name))
+			return rejected(apply.PreconditionFailed("domain", "%s changed during its DNS check: check again", name))
 		}
 		changes, _ := w.applyDNSCheck(old, d, &c.Check, w.time)
 		isNewlyVerified := d.State == DomainVerified && old.State != DomainVerified

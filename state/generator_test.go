@@ -607,9 +607,9 @@ func (g *commandGenerator) rotationCommand(st State) Command {
 	case g.oneIn("request", 4):
 		return RequestRotation{id}
 	}
-	spec := emergencyFor(id, Leak(rapid.IntRange(0, 3).Draw(g.t, "leak")))
+	spec := emergencyFor(id, StolenKeys(rapid.IntRange(0, 3).Draw(g.t, "leak")))
 	spec.StopSigning = g.oneIn("stop", 6)
-	if spec.Leak == LeakOne {
+	if spec.StolenKeys == StolenOne {
 		spec.Selector = g.slot(st, id).Selector
 	} else {
 		scopes := []RotationScope{spec.Scope, {All: true}, {Tenant: "acme"}, {Pool: "default"}, {Pool: "second"}}

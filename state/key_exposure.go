@@ -14,17 +14,17 @@ import (
 // domain is exposed. Suppose that an admin starts an emergency (see [Rotation]) for shop.example,
 // whose standby is ready:
 //
-//	12:00  marked   markLeaked sets Leaked on the active key, and exposedSince on the domain.
+//	12:00  marked   markStolen sets Leaked on the active key, and exposedSince on the domain.
 //	12:00  retired  The standby signs instead. Mail servers get ten minutes to follow.
-//	12:10  revoked  authd stops serving the key. exposedSince is 0, and LeakCachedUntil 13:15.
+//	12:10  revoked  authd stops serving the key. exposedSince is 0, and StolenKeyCachedUntil 13:15.
 //	13:15  gone     Name servers have had five minutes to drop the key, and caches an hour.
 //
 // If the standby is not ready, the stolen key normally signs until it is, and the last three steps
 // come later. [keys.Ring.Next] decides that. Three things complicate the story:
 //
 //   - An emergency for many domains visits them in batches, so a stolen key may not be marked yet.
-//     [State.WithPendingLeaks] adds the missing marks for a reader.
-//   - A pasted copy of the key (see [keys.Slot.Leaked]) keeps the domain exposed until the customer
+//     [State.WithUnmarkedThefts] adds the missing marks for a reader.
+//   - A pasted copy of the key (see [keys.Slot.Stolen]) keeps the domain exposed until the customer
 //     has deleted it, and its TTL has passed.
 //   - Domains outside the emergency may have imported the same key. They may go on signing with it,
 //     so authd remembers the key, and tells the operator about them.
@@ -56,9 +56,9 @@ func (e Exposure) isRevocable() bool {
 // It does not matter whether d is scheduled for deletion or its tenant is suspended: an attacker
 // needs only the public key in DNS.
 func (st State) Exposure(d *Domain, now int64) Exposure {
-	d = st.WithPendingLeaks(d)
-	e := d.leakedKeys()
-	until := d.LeakCachedUntil
+	d = st.WithUnmarkedThefts(d)
+	e := d.stolenKeys()
+	until := d.StolenKeyCachedUntil
 	left := slices.Clone(e.Selectors) // the keys whose revocation no forecast has shown yet
 	for i := 0; i < len(d.Rings) && len(left) > 0; i++ {
 		r := &d.Rings[i]
@@ -75,16 +75,16 @@ func (st State) Exposure(d *Domain, now int64) Exposure {
 	return e
 }
 
-// leakedKeys returns the marked keys of d that are still published, and leaves Until 0. authd does
+// stolenKeys returns the marked keys of d that are still published, and leaves Until 0. authd does
 // not serve the extra slot of a [Ring], so that can appear only in Pasted.
-func (d *Domain) leakedKeys() (e Exposure) {
+func (d *Domain) stolenKeys() (e Exposure) {
 	for i := range d.Rings {
 		r := &d.Rings[i]
 		for j, s := range r.Slots {
-			if s.Leaked && s.Stage != keys.Empty && !d.isExtraSlot(s.Selector) {
+			if s.Stolen && s.Stage != keys.Empty && !d.isExtraSlot(s.Selector) {
 				e.Selectors = append(e.Selectors, s.Selector)
 			}
-			if s.Leaked && d.HasKeyCopy(r, j) {
+			if s.Stolen && d.HasKeyCopy(r, j) {
 				e.Pasted = append(e.Pasted, s.Selector)
 			}
 		}
@@ -92,9 +92,9 @@ func (d *Domain) leakedKeys() (e Exposure) {
 	return e
 }
 
-// markLeaked marks the keys of d that the emergency r covers. With StopSigning, it also retires
+// markStolen marks the keys of d that the emergency r covers. With StopSigning, it also retires
 // those of them that are active.
-func (st State) markLeaked(r *Rotation, d *Domain) {
+func (st State) markStolen(r *Rotation, d *Domain) {
 	for i := range d.Rings {
 		ring := &d.Rings[i]
 		for j := range ring.Slots {
@@ -102,10 +102,10 @@ func (st State) markLeaked(r *Rotation, d *Domain) {
 			// Even an empty slot can be marked if its last key signed, because the customer may
 			// still have a copy of that key.
 			isGone := s.Stage == keys.Empty && s.FirstSigned == 0
-			if isGone || !st.HasLeaked(r, d, s) {
+			if isGone || !st.IsStolen(r, d, s) {
 				continue
 			}
-			s.Leaked = true
+			s.Stolen = true
 			d.exposedSince = st.KeyTime()
 			if r.StopSigning && ring.Active() == j {
 				ring.Apply(keys.Step{Slot: j, To: keys.Retired}, keys.Key{}, st.KeyTime())
@@ -114,24 +114,24 @@ func (st State) markLeaked(r *Rotation, d *Domain) {
 	}
 }
 
-// HasLeaked reports whether r covers s, a slot of d. r must be an emergency, because LeakNone would
-// be treated like LeakSigned.
+// IsStolen reports whether r covers s, a slot of d. r must be an emergency, because StolenNone would
+// be treated like StolenSigned.
 //
 // The keys may have moved between the start of r and its visit, so their stages do not tell. Mail
-// servers get a key only when it becomes active. LeakSigned and LeakGenerated therefore cover the
+// servers get a key only when it becomes active. StolenSigned and StolenGenerated therefore cover the
 // keys that first became active before r.Before. A standby from a backup counts too, because it may
 // have signed in the old cluster.
-func (st State) HasLeaked(r *Rotation, d *Domain, s *keys.Slot) bool {
-	switch r.Leak {
-	case LeakOne:
+func (st State) IsStolen(r *Rotation, d *Domain, s *keys.Slot) bool {
+	switch r.StolenKeys {
+	case StolenOne:
 		// This case needs no r.Before. A Selector requires a scope of one domain, which
 		// StartRotation visits at once. Scope.Key finds the slot that has the key or its copy.
 		return s.Selector == r.Selector || r.Scope.Key != 0 && s.Selector == d.selectorOfKey(r.Scope.Key)
-	case LeakAll:
+	case StolenAll:
 		// This includes even a key that was published between the start of r and its visit.
 		return true
 	}
-	isSpared := r.Leak == LeakGenerated && d.WasImported(s)
+	isSpared := r.StolenKeys == StolenGenerated && d.WasImported(s)
 	return s.FirstSigned != 0 && s.FirstSigned < r.Before && !isSpared
 }
 
@@ -161,28 +161,28 @@ func (st State) isInEmergency(d *Domain) bool {
 		active := r.Active()
 		// A ring can expect a good key only if it is not being deleted, and the customer's DNS
 		// leads to one of its slots. Asking at Never includes records that caches still deny.
-		links, _ := st.links(d, r, keys.Never)
-		hasLink := slices.Contains(links, keys.Linked) || slices.Contains(links, keys.Partial)
-		awaitsKey := hasLink && !d.isStopped(r) && !st.hasGoodKey(d, r)
-		if awaitsKey || active >= 0 && r.Slots[active].Leaked {
+		reaches, _ := st.reaches(d, r, keys.Never)
+		isReachable := slices.Contains(reaches, keys.Reachable) || slices.Contains(reaches, keys.Partial)
+		awaitsKey := isReachable && !d.isStopped(r) && !st.hasGoodKey(d, r)
+		if awaitsKey || active >= 0 && r.Slots[active].Stolen {
 			return true
 		}
 	}
-	return len(d.leakedKeys().Pasted) > 0
+	return len(d.stolenKeys().Pasted) > 0
 }
 
 // awaitsOnlyCopies reports whether d signs with no leaked key, but its customer has pasted one.
 func (d *Domain) awaitsOnlyCopies() bool {
-	isLeaked := func(s keys.Slot) bool { return s.Leaked }
+	isStolen := func(s keys.Slot) bool { return s.Stolen }
 	return d.exposedSince != 0 && d.neededRing().Active() >= 0 &&
-		!slices.ContainsFunc(d.SigningKeys(), isLeaked) && len(d.leakedKeys().Pasted) > 0
+		!slices.ContainsFunc(d.SigningKeys(), isStolen) && len(d.stolenKeys().Pasted) > 0
 }
 
 // hasGoodKey reports whether r, a ring of d, has an active key that is secret and that receivers
 // can find.
 func (st State) hasGoodKey(d *Domain, r *Ring) bool {
-	links, _ := st.links(d, r, st.KeyTime())
-	return !r.IsUrgent(&keys.Facts{Links: links})
+	reaches, _ := st.reaches(d, r, st.KeyTime())
+	return !r.IsUrgent(&keys.Facts{Reach: reaches})
 }
 
 // goneFromCaches returns the Unix time at which a key that is revoked at the given one stops
@@ -198,41 +198,41 @@ func (st State) goneFromCaches(revokedAt int64) int64 {
 //
 // exposedSince is 0 unless authd or the customer publishes a leaked key; caches do not count.
 // Otherwise it is the start of two deadlines: [keys.Timing.MaxExposure], after which the key is
-// overdue, and [State.awaitLinkUntil]. Each report that marks a key restarts both, and so does the
+// overdue, and [State.awaitRecordUntil]. Each report that marks a key restarts both, and so does the
 // last case below.
 func (w *writer) updateExposure(old, d *Domain) {
 	for i := 0; old != nil && i < len(old.Rings); i++ {
 		r := &old.Rings[i]
 		for j, s := range r.Slots {
-			if s.Leaked && old.HasKeyCopy(r, j) && d.health.CopyAt(old.keySubject(r, j)) == 0 {
+			if s.Stolen && old.HasKeyCopy(r, j) && d.health.CopyAt(old.keySubject(r, j)) == 0 {
 				// The customer has deleted a copy, whose TTL may be longer than ours. We read it
 				// from old, because d forgets it if the CNAME has replaced the copy.
-				d.LeakCachedUntil = max(d.LeakCachedUntil, w.time+old.health.TTL(old.keySubject(r, j)))
+				d.StolenKeyCachedUntil = max(d.StolenKeyCachedUntil, w.time+old.health.TTL(old.keySubject(r, j)))
 			}
 		}
 	}
-	switch e := d.leakedKeys(); {
+	switch e := d.stolenKeys(); {
 	case !e.Exposed():
 		d.exposedSince = 0
 	case d.exposedSince == 0:
 		// A key that was marked earlier is published again, for example as a pasted copy.
 		d.exposedSince = w.KeyTime()
-	case e.isRevocable() && old != nil && !old.leakedKeys().isRevocable():
+	case e.isRevocable() && old != nil && !old.stolenKeys().isRevocable():
 		// While shop.example publishes its own copy of the key, authd cannot end the theft. The
 		// customer may delete the copy a week later, while authd still serves the key. Without a
 		// restart, the key would be overdue before authd could act.
 		d.exposedSince = w.KeyTime()
 	}
-	w.leaksCachedUntil = max(w.leaksCachedUntil, d.LeakCachedUntil)
+	w.stolenKeysCachedUntil = max(w.stolenKeysCachedUntil, d.StolenKeyCachedUntil)
 }
 
-// WithPendingLeaks returns d with its keys marked by the emergencies that have yet to visit it. It
+// WithUnmarkedThefts returns d with its keys marked by the emergencies that have yet to visit it. It
 // marks a copy, and stores nothing.
-func (st State) WithPendingLeaks(d *Domain) *Domain {
+func (st State) WithUnmarkedThefts(d *Domain) *Domain {
 	for _, r := range st.rotations {
 		if r.IsEmergency() && r.mustVisit(d) {
 			d = d.clone()
-			st.markLeaked(r, d)
+			st.markStolen(r, d)
 		}
 	}
 	return d
@@ -246,7 +246,7 @@ func importedKeyPrefix(key health.KeyHash) string {
 // keyTombstone returns the tombstone of an imported key: the permanent record that it has leaked.
 //
 // It shares a set with the 16-byte hashes of purged domains' bound names, which in practice never
-// end in eight zero bytes. The key's hash must come first, because [KeyStatus.LeakedSharedKeys]
+// end in eight zero bytes. The key's hash must come first, because [KeyStatus.StolenSharedKeys]
 // searches by it. That hash has 63 bits of SHA-256, and keys that collide count as the same key.
 func keyTombstone(key health.KeyHash) (v [16]byte) {
 	binary.BigEndian.PutUint64(v[:], uint64(key))
@@ -274,21 +274,21 @@ func (d *Domain) ImportedKeys() iter.Seq2[keys.Slot, health.KeyHash] {
 	}
 }
 
-// rememberLeakedKeys adds a tombstone for each imported key of d that the emergency r covers. The
+// rememberStolenKeys adds a tombstone for each imported key of d that the emergency r covers. The
 // domain may revoke and forget such a key within a second. The tombstone still lets authd find the
 // other domains that have it, and refuse to import it again.
-func (w *writer) rememberLeakedKeys(r *Rotation, d *Domain) {
+func (w *writer) rememberStolenKeys(r *Rotation, d *Domain) {
 	for s, key := range d.ImportedKeys() {
-		// LeakGenerated spares imported keys. But revocation clears Key.Imported, so HasLeaked
+		// StolenGenerated spares imported keys. But revocation clears Key.Imported, so IsStolen
 		// alone could take the key of an empty slot for a generated one.
-		if r.Leak != LeakGenerated && w.HasLeaked(r, d, &s) {
+		if r.StolenKeys != StolenGenerated && w.IsStolen(r, d, &s) {
 			w.tombstones.addName(keyTombstone(key))
 		}
 	}
 }
 
-// isLeakedKey reports whether an emergency has ever covered the imported key with the given record.
-func (st State) isLeakedKey(payload string) bool {
+// isStolenKey reports whether an emergency has ever covered the imported key with the given record.
+func (st State) isStolenKey(payload string) bool {
 	return st.tombstones.names.Has(keyTombstone(health.HashKey(payload)))
 }
 

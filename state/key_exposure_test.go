@@ -176,26 +176,26 @@ func TestIndexOfImportedKeysFollowsDomains(t *testing.T) {
 }
 
 // The search skips ahead in two ordered sets, so it must not miss a key however they interleave.
-func TestLeakedSharedKeysAmongOthers(t *testing.T) {
+func TestStolenSharedKeysAmongOthers(t *testing.T) {
 	f := newFixture(t)
 	var want []health.KeyHash
 	for i := range uint64(40) {
 		seed := fmt.Sprint("KEY", i)
 		f.verifyDomain(f.mustApply(newImport(2*i+1, "acme", seed)).ID)
-		isShared, isLeaked := i%2 == 0, i%3 != 0
+		isShared, isStolen := i%2 == 0, i%3 != 0
 		if isShared {
 			f.mustApply(newImport(2*i+2, "zeta", seed))
 		}
-		if isLeaked {
-			f.startRotation(emergencyFor(testID(2*i+1), LeakSigned))
+		if isStolen {
+			f.startRotation(emergencyFor(testID(2*i+1), StolenSigned))
 		}
-		if isShared && isLeaked {
+		if isShared && isStolen {
 			want = append(want, health.HashKey("p="+seed))
 		}
 	}
 	slices.Sort(want)
-	if got := slices.Collect(f.st.KeyStatus().LeakedSharedKeys()); !slices.Equal(got, want) {
-		t.Errorf("LeakedSharedKeys() = %v, want %v", got, want)
+	if got := slices.Collect(f.st.KeyStatus().StolenSharedKeys()); !slices.Equal(got, want) {
+		t.Errorf("StolenSharedKeys() = %v, want %v", got, want)
 	}
 }
 
@@ -458,7 +458,7 @@ func TestLostDomainAfterRemoval(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	f.verifyDomain(testID(1))
-	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.startRotation(emergencyFor(testID(1), StolenSigned))
 	elsewhere := f.newDNSCheck(testID(1), health.Bad)
 	elsewhere.Check.PointsToOtherTenant = true
 	f.mustApply(elsewhere)
@@ -574,7 +574,7 @@ func TestExposureHasNoEndUntilASecondaryHasNewKeys(t *testing.T) {
 	settings := f.st.Settings()
 	settings.HideNodesBehindSecondaries = true
 	f.mustApply(SetSettings{Settings: settings})
-	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.startRotation(emergencyFor(testID(1), StolenSigned))
 	f.applyTasks(dueTasks(f.st, f.now))
 	for _, hasKeys := range []bool{false, true} {
 		if until := f.st.KeyStatus().SummarizeExposures(f.now, 10).Until; (until != 0) != hasKeys {

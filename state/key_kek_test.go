@@ -78,7 +78,7 @@ func TestRevocationErasesPrivateKey(t *testing.T) {
 	if !bytes.Contains(mustSnapshot(t, f.st), sealed) {
 		t.Fatal("snapshot does not contain the active private key")
 	}
-	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.startRotation(emergencyFor(testID(1), StolenSigned))
 	f.runFor(hour)
 	if bytes.Contains(mustSnapshot(t, f.st), sealed) {
 		t.Error("private key remains after revocation")

@@ -56,7 +56,7 @@ func (w *writer) initRings(d *Domain, c AddDomain) *apply.Rejection {
 			return apply.Invalid("keys", "the pool does not use the key algorithm %s", k.Algorithm())
 		}
 		slot := slices.IndexFunc(r.Slots, func(s keys.Slot) bool { return s.Stage == keys.Empty })
-		r.Apply(keys.Step{Slot: slot, To: keys.Standby}, k, w.KeyTime())
+		r.Apply(keys.Step{Slot: slot, To: keys.NextKey}, k, w.KeyTime())
 		if !r.Used && !w.Settings().RequiresVerification(d) {
 			// The customer's DNS does not exist, so there is no receiver to wait for.
 			r.Apply(keys.Step{Slot: slot, To: keys.Active}, keys.Key{}, w.KeyTime())
@@ -163,7 +163,7 @@ func (w *writer) checkNewKey(d *Domain, k keys.Key) *apply.Rejection {
 		const format = "%s already has this key at selector %s"
 		return domainConflict(d.ID, "keys", format, apply.QuoteName(d.Name), apply.Quote(s.Selector))
 	}
-	if k.Imported && w.isLeakedKey(k.Payload) {
+	if k.Imported && w.isStolenKey(k.Payload) {
 		return apply.Conflict("keys", "the key has been reported as stolen: add the domain without it")
 	}
 	return nil

@@ -24,7 +24,7 @@ func (w *writer) confirmRevocation(c ConfirmRevocation) Result {
 	r := w.rotations.edit(c.Rotation)
 	r.Revoked = true
 	r.CachedUntil = max(r.CachedUntil, w.time+int64(w.KeyTiming().Cache))
-	w.leaksCachedUntil = max(w.leaksCachedUntil, r.CachedUntil)
+	w.stolenKeysCachedUntil = max(w.stolenKeysCachedUntil, r.CachedUntil)
 	return resultChanged
 }
 

@@ -92,37 +92,37 @@ func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 				f.RotateBefore = due
 			}
 			step, ok := r.Next(&f, timing)
-			if slot, at := w.abandonedStandby(d, r); !ok && at != 0 && at <= w.time {
+			if slot, at := w.abandonedNextKey(d, r); !ok && at != 0 && at <= w.time {
 				step, ok = keys.Step{Slot: slot, To: keys.Empty}, true
 			}
-			if !ok || step.To == keys.Standby && key.Payload == "" {
+			if !ok || step.To == keys.NextKey && key.Payload == "" {
 				// If a fresh key is lacking, dueTimes asks the leader for one. That delays no
 				// revocation or switch that is due, because Next returns those first.
 				break
 			}
-			if step.To == keys.Empty && r.Slots[step.Slot].Leaked {
-				d.LeakCachedUntil = max(d.LeakCachedUntil, w.goneFromCaches(w.time))
+			if step.To == keys.Empty && r.Slots[step.Slot].Stolen {
+				d.StolenKeyCachedUntil = max(d.StolenKeyCachedUntil, w.goneFromCaches(w.time))
 			}
 			r.Apply(step, key, now)
-			if step.To == keys.Standby {
+			if step.To == keys.NextKey {
 				key = keys.Key{} // A key may fill only one slot.
 			}
 		}
 	}
 }
 
-// abandonedStandby returns the slot of a standby in r, a ring of d, that must be revoked because d
+// abandonedNextKey returns the slot of a standby in r, a ring of d, that must be revoked because d
 // is being deleted, and the Unix time at which that is due. The time is 0 if there is none yet.
 //
 // A stopped ring keeps its standby, so that a restored domain can sign at once. But the purge may
 // wait for the domain's links, and no key should verify for that long. So the standby ends with the
 // last retired key, though not before domainDeletionDelay.
-func (st State) abandonedStandby(d *Domain, r *Ring) (slot int, at int64) {
-	if d.State != DomainDeleting || r.mayHaveMailInTransit() || st.version4KeepsNoLinks() {
+func (st State) abandonedNextKey(d *Domain, r *Ring) (slot int, at int64) {
+	if d.State != DomainDeleting || r.mayHaveMailInTransit() || st.version4KeepsNoLinkHost() {
 		return 0, 0
 	}
 	for i, s := range r.Slots {
-		if s.Stage == keys.Standby {
+		if s.Stage == keys.NextKey {
 			return i, d.DeletingSince + domainDeletionDelay
 		}
 	}
@@ -144,16 +144,16 @@ func keyOf(list []keys.Key, a keys.Algorithm) keys.Key {
 // A customer's new record counts as a link only when older answers have expired from caches. The
 // second result is the next time at which that happens, or [keys.Never].
 func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys.Facts, keys.Time) {
-	links, next := st.links(d, r, now)
+	reaches, next := st.reaches(d, r, now)
 	return keys.Facts{
-		Now:            now,
-		Servers:        m.Servers,
-		Links:          links,
-		Stopped:        d.isStopped(r),
-		AwaitLinkUntil: st.awaitLinkUntil(d, r),
-		Hidden:         st.platformConfig.NodesHidden(),
-		FastestServer:  m.FastestServer,
-		StaleAfter:     st.staleAfter(d, r),
+		Now:              now,
+		Servers:          m.Servers,
+		Reach:            reaches,
+		Stopped:          d.isStopped(r),
+		AwaitRecordUntil: st.awaitRecordUntil(d, r),
+		Hidden:           st.platformConfig.NodesHidden(),
+		FastestServer:    m.FastestServer,
+		StaleAfter:       st.staleAfter(d, r),
 	}, next
 }
 
@@ -172,7 +172,7 @@ func (st State) staleAfter(d *Domain, r *Ring) keys.Time {
 	for range st.platformConfig.Secondaries() {
 		return 0
 	}
-	if d.Mode == zone.ModeDelegated && d.signedBeforeStandbyOf(r) {
+	if d.Mode == zone.ModeDelegated && d.signedBeforeNextKeyOf(r) {
 		return 0
 	}
 	isOtherZone := func(other *Domain) bool { return other.ID != d.ID && other.Mode == zone.ModeDelegated }
@@ -184,9 +184,9 @@ func (st State) staleAfter(d *Domain, r *Ring) keys.Time {
 	return min(firstKeyTimeout, st.KeyTiming().PropagationTimeout)
 }
 
-// signedBeforeStandbyOf reports whether a key of d was in use when r got its standby.
-func (d *Domain) signedBeforeStandbyOf(r *Ring) bool {
-	i := slices.IndexFunc(r.Slots, func(s keys.Slot) bool { return s.Stage == keys.Standby })
+// signedBeforeNextKeyOf reports whether a key of d was in use when r got its standby.
+func (d *Domain) signedBeforeNextKeyOf(r *Ring) bool {
+	i := slices.IndexFunc(r.Slots, func(s keys.Slot) bool { return s.Stage == keys.NextKey })
 	for s := range d.allSlots() {
 		if i >= 0 && s.Stage >= keys.Active && s.FirstSigned <= r.Slots[i].Since {
 			return true
@@ -201,20 +201,20 @@ func (d *Domain) signedBeforeStandbyOf(r *Ring) bool {
 //
 // A claim is left alone, because its names are in use only if another system has served them.
 func (w *writer) forgetUse(d *Domain) {
-	if d.State != DomainDeleting || d.IsClaim() || d.hasKeys() || !d.hasUsedRing() || w.version5RemembersUse() {
+	if d.State != DomainDeleting || d.WasNeverVerified() || d.hasKeys() || !d.hasUsedRing() || w.version5RemembersUse() {
 		return
 	}
 	for i := range d.Rings {
 		d.Rings[i].Used = false
 	}
-	w.delayLinks(d)
+	w.delayNewKeys(d)
 }
 
-// delayLinks lets no key of d start before resolvers have dropped the answers that they have now.
-func (w *writer) delayLinks(d *Domain) {
+// delayNewKeys lets no key of d start before resolvers have dropped the answers that they have now.
+func (w *writer) delayNewKeys(d *Domain) {
 	for _, item := range w.healthItems(d) {
 		if item.Subject.IsKeyOrNSRecord() {
-			d.health.DelayLink(item.Subject, w.KeyTimeAt(w.goneFromCaches(w.time)))
+			d.health.DelayNewKey(item.Subject, w.KeyTimeAt(w.goneFromCaches(w.time)))
 		}
 	}
 }
@@ -223,7 +223,7 @@ func (d *Domain) hasUsedRing() bool {
 	return slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used })
 }
 
-// awaitLinkUntil returns [keys.Facts.AwaitLinkUntil] for r, a ring of d, or 0 if r must not wait.
+// awaitRecordUntil returns [keys.Facts.AwaitRecordUntil] for r, a ring of d, or 0 if r must not wait.
 //
 // While a standby's link is in doubt, a stolen key may go on signing, by default until 65 minutes
 // after d.exposedSince. That leaves time to end the theft within [keys.Timing.MaxExposure]. See
@@ -233,21 +233,21 @@ func (d *Domain) hasUsedRing() bool {
 //	missed it, unconfirmed     Linked     0                   yes
 //	found it again             Linked     when caches expire  if that is by the deadline
 //	confirmed that it is gone  Missing    0                   no
-func (st State) awaitLinkUntil(d *Domain, r *Ring) keys.Time {
+func (st State) awaitRecordUntil(d *Domain, r *Ring) keys.Time {
 	if d.exposedSince == 0 || d.State != DomainVerified {
 		return 0
 	}
 	timing := st.KeyTiming()
 	deadline := d.exposedSince + timing.PropagationTimeout + timing.Cache
 	for i, s := range r.Slots {
-		if s.Stage != keys.Standby || s.Leaked {
+		if s.Stage != keys.NextKey || s.Stolen {
 			continue
 		}
 		// Waiting helps only if no failure is confirmed. A standby loses its link with the first
 		// failed check, but an active key only with a confirmed one. So ask as if it were active.
-		confirmed, _ := st.link(d, r, i, keys.Active)
-		_, from := st.link(d, r, i, keys.Standby)
-		if confirmed == keys.Linked && from <= deadline {
+		confirmed, _ := st.reach(d, r, i, keys.Active)
+		_, from := st.reach(d, r, i, keys.NextKey)
+		if confirmed == keys.Reachable && from <= deadline {
 			return deadline
 		}
 	}
@@ -259,9 +259,9 @@ func (d *Domain) isStopped(r *Ring) bool { return r.Dropped || d.State == Domain
 // needsCustomer reports whether r, a ring of d, cannot switch as planned until the customer adds
 // a record.
 func (st State) needsCustomer(d *Domain, r *Ring) bool {
-	links, _ := st.links(d, r, keys.Never) // as they will be when caches have expired
-	for i, link := range links {
-		if link == keys.Linked && i != r.Active() {
+	reaches, _ := st.reaches(d, r, keys.Never) // as they will be when caches have expired
+	for i, reach := range reaches {
+		if reach == keys.Reachable && i != r.Active() {
 			return false
 		}
 	}
@@ -359,15 +359,15 @@ func (st State) lastRevocation(d *Domain) (at int64) {
 	return at
 }
 
-// restartStandbys makes the standbys of a newly verified delegation wait for the secondaries, which
+// restartNextKeys makes the standbys of a newly verified delegation wait for the secondaries, which
 // get the zone only now. Until then they may deny the keys, because they have another tenant's
 // version of the zone, or only its parent.
-func (w *writer) restartStandbys(d *Domain) {
+func (w *writer) restartNextKeys(d *Domain) {
 	if d.Mode != zone.ModeDelegated || !w.platformConfig.HasSecondaryForDelegatedZones() {
 		return
 	}
 	for s := range d.allSlots() {
-		if s.Stage == keys.Standby {
+		if s.Stage == keys.NextKey {
 			s.Since = w.KeyTime()
 		}
 	}
@@ -468,7 +468,7 @@ func (d *Domain) hasKeys() bool {
 // which have a FirstSigned only as a precaution after a restore; see [keys.Ring.Recover].
 func (d *Domain) hasSigned() bool {
 	for s := range d.allSlots() {
-		if s.FirstSigned != 0 && s.Stage != keys.Standby {
+		if s.FirstSigned != 0 && s.Stage != keys.NextKey {
 			return true
 		}
 	}

@@ -98,8 +98,8 @@ func TestPoolPolicyChangeReschedulesDomains(t *testing.T) {
 // Key generation is slow, so nothing may be queued behind it.
 func TestTasksAreQueuedByKind(t *testing.T) {
 	f := newFixtureWithDomains(t, 5)
-	f.startRotation(emergencyFor(testID(1), LeakSigned))
-	f.startRotation(emergencyFor(testID(2), LeakAll))
+	f.startRotation(emergencyFor(testID(1), StolenSigned))
+	f.startRotation(emergencyFor(testID(2), StolenAll))
 	for _, n := range []uint64{4, 3, 5} {
 		f.advanceClock(300)
 		f.mustApply(RequestRotation{testID(n)})
@@ -149,7 +149,7 @@ func TestSuspensionBlocksRequestsButNoEmergency(t *testing.T) {
 	f.mustReject(RequestRotation{testID(2)}, apply.KindConflict, "domain", "restore it first")
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(true)})
 	f.mustReject(RequestRotation{testID(1)}, apply.KindSuspended, "tenant", "emergency")
-	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.startRotation(emergencyFor(testID(1), StolenSigned))
 	f.wantSwitched(1)
 }
 
@@ -185,7 +185,7 @@ func TestSelectorsAreUniqueAndPermanent(t *testing.T) {
 	settings.Brand = "other"
 	f.mustApply(SetSettings{Settings: settings})
 	for old := range before.Domains(ID{}) {
-		f.startRotation(emergencyFor(old.ID, LeakSigned))
+		f.startRotation(emergencyFor(old.ID, StolenSigned))
 		f.reloadFromSnapshot()
 		d := f.domain(old.ID)
 		if !slices.Equal(d.reservedSelectors(), old.reservedSelectors()) || d.checkBasis() != old.checkBasis() {

@@ -44,7 +44,7 @@ type Rotation struct {
 	FinishedAt   int64  `cbor:"6,keyasint,omitempty"` // also set if it was canceled
 	Canceled     bool   `cbor:"7,keyasint,omitempty"`
 	// Before is the second after the start, on the key clock. A key that first becomes active from
-	// then on is normally spared; see [State.HasLeaked] for the exceptions.
+	// then on is normally spared; see [State.IsStolen] for the exceptions.
 	Before keys.Time `cbor:"8,keyasint"`
 	// Marking is set while the domains from Cursor on have yet to be visited.
 	Marking bool `cbor:"9,keyasint,omitempty"`
@@ -60,9 +60,9 @@ type Rotation struct {
 
 // A RotationSpec holds the parameters of a [Rotation].
 type RotationSpec struct {
-	Scope    RotationScope `cbor:"1,keyasint"`
-	Leak     Leak          `cbor:"2,keyasint,omitempty"`
-	Selector string        `cbor:"3,keyasint,omitempty"` // for LeakOne, unless Scope has a Key
+	Scope      RotationScope `cbor:"1,keyasint"`
+	StolenKeys StolenKeys    `cbor:"2,keyasint,omitempty"`
+	Selector   string        `cbor:"3,keyasint,omitempty"` // for StolenOne, unless Scope has a Key
 	// StopSigning retires leaked keys at once, even if mail must then wait for their successors.
 	StopSigning bool `cbor:"4,keyasint,omitempty"`
 
@@ -72,7 +72,7 @@ type RotationSpec struct {
 }
 
 // IsEmergency reports whether keys have leaked.
-func (s *RotationSpec) IsEmergency() bool { return s.Leak != LeakNone }
+func (s *RotationSpec) IsEmergency() bool { return s.StolenKeys != StolenNone }
 
 // A RotationScope selects the domains of a rotation. Exactly one field must be set.
 type RotationScope struct {
@@ -87,17 +87,17 @@ type RotationScope struct {
 	OldKey string `cbor:"5,keyasint,omitempty"`
 }
 
-// A Leak says which keys of a domain an attacker may have. The values are stored in the log. A new
-// one goes last, and needs a case in [State.HasLeaked]. Check each use of LeakGenerated too,
+// A StolenKeys value says which keys of a domain an attacker may have. The values are stored in the log. A new
+// one goes last, and needs a case in [State.IsStolen]. Check each use of StolenGenerated too,
 // because some treat it as the highest value.
-type Leak uint8
+type StolenKeys uint8
 
 const (
-	LeakNone      Leak = iota // the rotation is planned
-	LeakSigned                // the keys that have been active, which mail servers could fetch
-	LeakAll                   // standbys too, whose private keys only the nodes have
-	LeakOne                   // one key
-	LeakGenerated             // like LeakSigned, but without imported keys
+	StolenNone      StolenKeys = iota // the rotation is planned
+	StolenSigned                      // the keys that have been active, which mail servers could fetch
+	StolenAll                         // standbys too, whose private keys only the nodes have
+	StolenOne                         // one key
+	StolenGenerated                   // like StolenSigned, but without imported keys
 )
 
 // EmergencyForTheft returns the emergency that follows the theft of a token for the keys of one
@@ -107,9 +107,9 @@ const (
 // revoking a key that other customers share.
 func EmergencyForTheft(tenant string) RotationSpec {
 	if tenant == "" {
-		return RotationSpec{Scope: RotationScope{All: true}, Leak: LeakSigned}
+		return RotationSpec{Scope: RotationScope{All: true}, StolenKeys: StolenSigned}
 	}
-	return RotationSpec{Scope: RotationScope{Tenant: tenant}, Leak: LeakGenerated}
+	return RotationSpec{Scope: RotationScope{Tenant: tenant}, StolenKeys: StolenGenerated}
 }
 
 // Progress counts the domains of a rotation. Canceling freezes the counts: a domain that was
@@ -290,8 +290,8 @@ func (w *writer) closeRequests(d *Domain) {
 			if !isSkipped && !w.hasGoodKey(d, d.neededRing()) {
 				w.rotations.edit(order.ID).Counts.NeedCustomer++
 			}
-			if d.LeakCachedUntil > max(w.time, order.CachedUntil) && w.StoresEmergencyEnds() {
-				w.rotations.edit(order.ID).CachedUntil = d.LeakCachedUntil
+			if d.StolenKeyCachedUntil > max(w.time, order.CachedUntil) && w.StoresEmergencyEnds() {
+				w.rotations.edit(order.ID).CachedUntil = d.StolenKeyCachedUntil
 			}
 			return true
 		}
@@ -418,9 +418,9 @@ func (w *writer) startRotation(c StartRotation) Result {
 
 // checkStartRotation rejects an invalid c. Only these combinations of Leak and scope are valid:
 //
-//   - LeakOne with Scope.Key, and no Selector.
+//   - StolenOne with Scope.Key, and no Selector.
 //   - Any other Leak with any other scope, and no Selector.
-//   - LeakOne with a list of one domain, and a Selector.
+//   - StolenOne with a list of one domain, and a Selector.
 func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	if r := w.checkRotationScope(&c.RotationSpec); r != nil {
 		return r
@@ -428,20 +428,20 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	switch {
 	case c.ID == ID{}:
 		return apply.Invalid("id", "a rotation needs an ID")
-	case c.Leak > LeakGenerated:
-		return apply.Invalid("leaked", "unknown kind of theft %d", c.Leak)
+	case c.StolenKeys > StolenGenerated:
+		return apply.Invalid("leaked", "unknown kind of theft %d", c.StolenKeys)
 	case c.IsEmergency() && !w.actorIsAdminOrNode():
 		// A stolen key signs until a standby is ready, and a new standby needs an hour. By
 		// reporting each standby as stolen, a thief could keep the stolen key in use.
 		return apply.Forbidden("", "only an admin can start an emergency")
 	case c.StopSigning && !c.IsEmergency():
 		return apply.Invalid("stop_signing", "only an emergency can stop signing")
-	case c.Scope.Key != 0 && (c.Leak != LeakOne || c.Selector != ""):
+	case c.Scope.Key != 0 && (c.StolenKeys != StolenOne || c.Selector != ""):
 		return apply.Invalid("all_holders", "only an emergency for one key can select the domains that share it")
-	case c.Scope.Key != 0, c.Leak != LeakOne && c.Selector == "":
+	case c.Scope.Key != 0, c.StolenKeys != StolenOne && c.Selector == "":
 		// The first two combinations are accepted here, so a check for all three must go above.
 		return nil
-	case c.Leak != LeakOne || len(c.Scope.Domains) != 1:
+	case c.StolenKeys != StolenOne || len(c.Scope.Domains) != 1:
 		return apply.Invalid("selector", "a selector applies only to an emergency for one key of one domain")
 	}
 	d, _ := w.Domain(c.Scope.Domains[0])
@@ -466,7 +466,7 @@ func (w *writer) checkRotationScope(spec *RotationSpec) *apply.Rejection {
 	}
 	// A tenant may be deleted before its token is reported as stolen, and restoring a backup can
 	// bring its keys back. So the emergency for such a token accepts an unknown tenant.
-	if _, ok := w.accounts.Tenant(s.Tenant); !ok && s.Tenant != "" && spec.Leak != LeakGenerated {
+	if _, ok := w.accounts.Tenant(s.Tenant); !ok && s.Tenant != "" && spec.StolenKeys != StolenGenerated {
 		return apply.NotFound("tenant", "no tenant %s", apply.Quote(s.Tenant))
 	}
 	if _, ok := w.platformConfig.Pool(s.Pool); !ok && s.Pool != "" {
@@ -607,8 +607,8 @@ func (w *writer) visit(r *Rotation, d *Domain) {
 		d.requestRotation(r.ID, r.Before)
 		return
 	}
-	w.markLeaked(r, d)
-	w.rememberLeakedKeys(r, d)
+	w.markStolen(r, d)
+	w.rememberStolenKeys(r, d)
 	d.requestRotation(r.ID, 0)
 }
 

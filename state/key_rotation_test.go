@@ -64,12 +64,12 @@ func (f *fixture) applyTasks(tasks []Task) {
 	}
 }
 
-func emergencyFor(id ID, leak Leak) RotationSpec {
-	return RotationSpec{Scope: RotationScope{Domains: []ID{id}}, Leak: leak}
+func emergencyFor(id ID, leak StolenKeys) RotationSpec {
+	return RotationSpec{Scope: RotationScope{Domains: []ID{id}}, StolenKeys: leak}
 }
 
-func rotationOfAll(leak Leak) RotationSpec {
-	return RotationSpec{Scope: RotationScope{All: true}, Leak: leak}
+func rotationOfAll(leak StolenKeys) RotationSpec {
+	return RotationSpec{Scope: RotationScope{All: true}, StolenKeys: leak}
 }
 
 func (f *fixture) startRotation(spec RotationSpec) ID {
@@ -101,7 +101,7 @@ func (f *fixture) wantSwitched(want int) {
 
 func TestPurgedDomainIsSkippedInPlannedRotation(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
-	id := f.startRotation(rotationOfAll(LeakNone))
+	id := f.startRotation(rotationOfAll(StolenNone))
 	f.mustApply(AdvanceRotations{})
 	f.entryTemplate.Reason = "the customer has left"
 	f.mustApply(DeleteDomain{ID: testID(1), Immediate: true})
@@ -112,7 +112,7 @@ func TestPurgedDomainIsSkippedInPlannedRotation(t *testing.T) {
 // A client polls the progress during a theft, so counting must decode no domain.
 func TestRotationProgressDoesNotAllocate(t *testing.T) {
 	f := newFixtureWithDomains(t, maxDomainsStoredPerSweep+10)
-	id := f.startRotation(rotationOfAll(LeakAll))
+	id := f.startRotation(rotationOfAll(StolenAll))
 	for range 3 {
 		r, _ := f.st.Rotation(id)
 		if n := testing.AllocsPerRun(1, func() { f.st.KeyStatus().RotationProgress(r) }); n > 5 {
@@ -124,7 +124,7 @@ func TestRotationProgressDoesNotAllocate(t *testing.T) {
 
 func TestRotationCountsItsDomains(t *testing.T) {
 	const n = maxDomainsStoredPerSweep + 10
-	for _, leak := range []Leak{LeakNone, LeakSigned} {
+	for _, leak := range []StolenKeys{StolenNone, StolenSigned} {
 		f := newFixtureWithDomains(t, n)
 		id := f.startRotation(rotationOfAll(leak))
 		for _, wantDue := range []int{maxDomainsStoredPerSweep, n} {
@@ -153,7 +153,7 @@ func TestRotationCountsItsDomains(t *testing.T) {
 // Changes share a second, and the new key must not count as older than the order.
 func TestRotationSwitchesOnce(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
-	f.startRotation(emergencyFor(testID(1), LeakNone))
+	f.startRotation(emergencyFor(testID(1), StolenNone))
 	f.applyTasks(dueTasks(f.st, f.now))
 	want := f.signingKey(testID(1)).Selector
 	f.runFor(day)
@@ -165,10 +165,10 @@ func TestRotationSwitchesOnce(t *testing.T) {
 
 func TestCancelWithdrawsOnlyItsOwnRequests(t *testing.T) {
 	f := newFixtureWithDomains(t, 4)
-	id := f.startRotation(rotationOfAll(LeakNone))
+	id := f.startRotation(rotationOfAll(StolenNone))
 	f.mustApply(AdvanceRotations{})
 	f.mustApply(RequestRotation{testID(1)})
-	emergency := f.startRotation(emergencyFor(testID(2), LeakAll))
+	emergency := f.startRotation(emergencyFor(testID(2), StolenAll))
 	f.mustReject(CancelRotation{emergency}, apply.KindConflict, "id", "emergency")
 	f.mustApply(CancelRotation{id})
 	f.runFor(day)
@@ -180,15 +180,15 @@ func TestCancelWithdrawsOnlyItsOwnRequests(t *testing.T) {
 func TestOnlyEmergenciesWaitForCustomers(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(asImport(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"), "old"))
-	f.wantProgress(f.startRotation(emergencyFor(testID(1), LeakNone)), Progress{Total: 1, NeedCustomer: 1}, true)
+	f.wantProgress(f.startRotation(emergencyFor(testID(1), StolenNone)), Progress{Total: 1, NeedCustomer: 1}, true)
 	f.verifyDomain(testID(1))
 	f.runFor(day)
 	f.wantSwitched(1)
 
-	id := f.startRotation(rotationOfAll(LeakSigned))
+	id := f.startRotation(rotationOfAll(StolenSigned))
 	f.runFor(day)
 	f.wantProgress(id, Progress{Total: 1}, false) // it has switched, but its copy remains
-	if s, n := f.st.KeyStatus().SummarizeExposures(f.now, 10), countLeakedCopies(f.st); s.Exposed() || n != 1 {
+	if s, n := f.st.KeyStatus().SummarizeExposures(f.now, 10), countStolenCopies(f.st); s.Exposed() || n != 1 {
 		t.Errorf("SummarizeExposures() = %+v, with %d copies, want only one copy", s, n)
 	}
 }
@@ -204,7 +204,7 @@ func TestStolenKeyOutlastsOneFailedCheck(t *testing.T) {
 			f.verifyDomain(id)
 			f.runFor(2 * minute) // the standby is published, and needs an hour
 			stolen := f.signingKey(id)
-			f.startRotation(emergencyFor(id, LeakSigned))
+			f.startRotation(emergencyFor(id, StolenSigned))
 			reportedAt := f.now
 			f.runFor(minute)
 
@@ -236,28 +236,28 @@ func TestSummaryHasEndDespitePastedKey(t *testing.T) {
 	f := newFixtureRequiringVerification(t)
 	f.mustApply(asImport(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"), "old"))
 	f.verifyDomain(f.mustApply(newImport(2, "acme", "OTHER")).ID)
-	f.startRotation(rotationOfAll(LeakSigned))
+	f.startRotation(rotationOfAll(StolenSigned))
 	f.mustApply(AdvanceRotations{})
 	want := f.st.Exposure(f.domain(testID(2)), f.now).Until
 	s := f.st.KeyStatus().SummarizeExposures(f.now, 10)
-	if countLeakedCopies(f.st) == 0 || s.Until != want || want == 0 {
+	if countStolenCopies(f.st) == 0 || s.Until != want || want == 0 {
 		t.Errorf("SummarizeExposures() = %+v, want a copy, and the other domain's end %d", s, want)
 	}
 }
 
-// countLeakedCopies returns the number of domains whose customers publish a leaked key.
-func countLeakedCopies(st State) int {
-	return len(slices.Collect(st.Lists().DomainsPublishingLeakedKeys(ID{})))
+// countStolenCopies returns the number of domains whose customers publish a leaked key.
+func countStolenCopies(st State) int {
+	return len(slices.Collect(st.Lists().DomainsPublishingStolenKeys(ID{})))
 }
 
 func TestRotationSelectsItsDomainsWhenItStarts(t *testing.T) {
-	for _, leak := range []Leak{LeakNone, LeakSigned, LeakAll} {
+	for _, leak := range []StolenKeys{StolenNone, StolenSigned, StolenAll} {
 		f := newFixtureWithDomains(t, 2)
 		f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
 		outside := newAddDomain(testID(3), "outside.test", zone.ModeCNAME, "acme")
 		outside.Pool = "other"
 		f.mustApply(outside)
-		id := f.startRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Leak: leak})
+		id := f.startRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, StolenKeys: leak})
 		f.advanceClock(1)
 		f.mustApply(PatchDomain{ID: testID(1), Pool: new("other")})
 		f.mustApply(PatchDomain{ID: testID(3), Pool: new("default")})
@@ -265,7 +265,7 @@ func TestRotationSelectsItsDomainsWhenItStarts(t *testing.T) {
 		f.runFor(day)
 		f.wantProgress(id, Progress{Total: 2}, true)
 		for n := uint64(1); n <= 4; n++ {
-			if got, want := f.servesText(testID(n), "AAAA"), leak == LeakNone || n > 2; got != want {
+			if got, want := f.servesText(testID(n), "AAAA"), leak == StolenNone || n > 2; got != want {
 				t.Errorf("leak %d: the first key of domain %d is served = %t, want %t", leak, n, got, want)
 			}
 		}
@@ -276,7 +276,7 @@ func TestEmergencyMarksKeysAsOfItsStart(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	id := testID(1)
 	want := []string{f.signingKey(id).Selector}
-	f.startRotation(rotationOfAll(LeakSigned))
+	f.startRotation(rotationOfAll(StolenSigned))
 	f.advanceClock(1)
 	f.mustApplyAll(RequestRotation{id}, AdvanceDomain{ID: id, Rotate: true})
 	for _, when := range []string{"before", "after"} {
@@ -299,7 +299,7 @@ func TestPoolEmergencyCoversMembersAtItsStart(t *testing.T) {
 	f.mustApply(platform.PutPool{ID: "other", Spec: testPoolSpec()})
 	f.mustApply(PatchDomain{ID: leftBefore, Pool: new("other")})
 	f.mustApply(PatchDomain{ID: joins, Pool: new("other")})
-	id := f.startRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, Leak: LeakSigned})
+	id := f.startRotation(RotationSpec{Scope: RotationScope{Pool: "default"}, StolenKeys: StolenSigned})
 	f.now++
 	f.mustApply(PatchDomain{ID: leaves, Pool: new("other")})
 	f.mustApply(PatchDomain{ID: joins, Pool: new("default")})
@@ -325,15 +325,15 @@ func TestTenantTokenLeaksNoSharedKey(t *testing.T) {
 	f := newFixtureWithSharedKey(t)
 	f.startRotation(EmergencyForTheft("acme"))
 	f.mustApply(AdvanceRotations{})
-	if f.domain(testID(1)).leakedKeys().Exposed() || f.domain(testID(2)).leakedKeys().Exposed() {
+	if f.domain(testID(1)).stolenKeys().Exposed() || f.domain(testID(2)).stolenKeys().Exposed() {
 		t.Error("the shared key has leaked")
 	}
-	f.wantSharingLeakedKey()
+	f.wantSharingStolenKey()
 }
 
 func TestStopSigningCoversSharedKey(t *testing.T) {
 	f := newFixtureWithSharedKey(t)
-	spec := RotationSpec{Scope: RotationScope{Key: health.HashKey(f.signingKey(testID(1)).Key.Payload)}, Leak: LeakOne}
+	spec := RotationSpec{Scope: RotationScope{Key: health.HashKey(f.signingKey(testID(1)).Key.Payload)}, StolenKeys: StolenOne}
 	for _, spec.StopSigning = range []bool{false, true} {
 		f.startRotation(spec)
 		f.mustApply(AdvanceRotations{})
@@ -347,36 +347,36 @@ func TestEmergencyRemembersSharedKeyOfLeavingDomain(t *testing.T) {
 	f := newFixtureWithSharedKey(t)
 	f.mustApply(platform.PutPool{ID: "bulk", Spec: testPoolSpec()})
 	f.mustApply(PatchDomain{ID: testID(1), Pool: new("bulk")})
-	f.startRotation(RotationSpec{Scope: RotationScope{Pool: "bulk"}, Leak: LeakSigned})
+	f.startRotation(RotationSpec{Scope: RotationScope{Pool: "bulk"}, StolenKeys: StolenSigned})
 	f.mustApply(PatchDomain{ID: testID(1), Pool: new("default")})
 	f.mustApply(AdvanceRotations{})
-	f.wantSharingLeakedKey(testID(2))
+	f.wantSharingStolenKey(testID(2))
 }
 
 // An emergency leaves other domains to the operator, who must be able to find them long after.
 func TestEmergencyRemembersSharedKey(t *testing.T) {
 	for _, scope := range []RotationScope{{Tenant: "acme"}, {Domains: []ID{testID(1)}}} {
 		f := newFixtureWithSharedKey(t)
-		id := f.startRotation(RotationSpec{Scope: scope, Leak: LeakSigned})
+		id := f.startRotation(RotationSpec{Scope: scope, StolenKeys: StolenSigned})
 		f.runFor(day)
 		f.wantProgress(id, Progress{Total: 1}, true)
 		if f.servesText(testID(1), "SHARED") || !f.servesText(testID(2), "SHARED") {
 			t.Errorf("scope %+v: want the key revoked in the first domain, and only there", scope)
 		}
-		f.wantSharingLeakedKey(testID(2))
+		f.wantSharingStolenKey(testID(2))
 		f.reloadFromSnapshot()
-		f.wantSharingLeakedKey(testID(2))
+		f.wantSharingStolenKey(testID(2))
 		f.st = mustRestore(t, f.st, f.now)
-		f.wantSharingLeakedKey(testID(2))
+		f.wantSharingStolenKey(testID(2))
 		f.mustReject(newImport(3, "zeta", "SHARED"), apply.KindConflict, "keys", "stolen")
 	}
 }
 
-// wantSharingLeakedKey checks which domains have a leaked key that no emergency covers there.
-func (f *fixture) wantSharingLeakedKey(want ...ID) {
+// wantSharingStolenKey checks which domains have a leaked key that no emergency covers there.
+func (f *fixture) wantSharingStolenKey(want ...ID) {
 	f.t.Helper()
 	var got []ID
-	for key := range f.st.KeyStatus().LeakedSharedKeys() {
+	for key := range f.st.KeyStatus().StolenSharedKeys() {
 		for d := range f.st.KeyStatus().DomainsSharingKey(key) {
 			got = append(got, d.ID)
 		}
@@ -398,7 +398,7 @@ func TestStolenTokenLeaksKeysFromAfterItsRevocation(t *testing.T) {
 	token, _ := f.st.Accounts().RevokedToken(id)
 	f.startRotation(EmergencyForTheft(token.Tenant))
 	f.mustApply(AdvanceRotations{})
-	if !f.signingKey(testID(1)).Leaked {
+	if !f.signingKey(testID(1)).Stolen {
 		t.Error("the active key has not leaked")
 	}
 }
@@ -411,32 +411,32 @@ func TestStartRotationValidation(t *testing.T) {
 		"(got 2)":            {Scope: RotationScope{All: true, Tenant: "acme"}},
 		"no tenant":          {Scope: RotationScope{Tenant: "nobody"}},
 		"no pool":            {Scope: RotationScope{Pool: "nowhere"}},
-		"no domain":          emergencyFor(testID(9), LeakAll),
+		"no domain":          emergencyFor(testID(9), StolenAll),
 		"out of order":       {Scope: RotationScope{Domains: []ID{testID(1), testID(1)}}},
 		"at most 5000":       {Scope: RotationScope{Domains: make([]ID, MaxRotationDomainList+1)}},
-		"unknown kind":       {Scope: all, Leak: 9},
+		"unknown kind":       {Scope: all, StolenKeys: 9},
 		"only an emergency":  {Scope: all, StopSigning: true},
-		"of one domain":      {Scope: all, Leak: LeakOne, Selector: "k1"},
-		"domains that share": {Scope: RotationScope{Key: 1}, Leak: LeakAll},
-		"has no key":         {Scope: one, Leak: LeakOne, Selector: "nope"},
+		"of one domain":      {Scope: all, StolenKeys: StolenOne, Selector: "k1"},
+		"domains that share": {Scope: RotationScope{Key: 1}, StolenKeys: StolenAll},
+		"has no key":         {Scope: one, StolenKeys: StolenOne, Selector: "nope"},
 	} {
 		if got := f.apply(StartRotation{testID(99), spec}).describe(); !strings.Contains(got, want) {
 			t.Errorf("StartRotation: got %q, want a rejection with %q", got, want)
 		}
 	}
 	f.withActor(f.addToken("app", accounts.AccessToken{Role: accounts.RoleApp}), func() {
-		f.mustReject(StartRotation{testID(99), emergencyFor(testID(1), LeakAll)}, apply.KindForbidden, "", "admin")
+		f.mustReject(StartRotation{testID(99), emergencyFor(testID(1), StolenAll)}, apply.KindForbidden, "", "admin")
 	})
 }
 
 func TestThereIsAlwaysRoomForAnEmergency(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	for range maxPlannedRotations {
-		f.startRotation(rotationOfAll(LeakNone))
+		f.startRotation(rotationOfAll(StolenNone))
 	}
-	f.mustReject(StartRotation{testID(99), rotationOfAll(LeakNone)}, apply.KindConflict, "", "cancel one")
+	f.mustReject(StartRotation{testID(99), rotationOfAll(StolenNone)}, apply.KindConflict, "", "cancel one")
 	for range MaxStoredRotations {
-		f.startRotation(emergencyFor(testID(1), LeakAll))
+		f.startRotation(emergencyFor(testID(1), StolenAll))
 	}
 	if n := len(f.st.Rotations()); n != MaxStoredRotations {
 		t.Errorf("%d rotations are stored, want %d", n, MaxStoredRotations)
@@ -449,7 +449,7 @@ func BenchmarkEmergency(b *testing.B) {
 	start := newFixtureWithDomains(b, 10_000)
 	for b.Loop() {
 		f := *start
-		f.mustApplyAll(StartRotation{testID(1 << 40), rotationOfAll(LeakSigned)})
+		f.mustApplyAll(StartRotation{testID(1 << 40), rotationOfAll(StolenSigned)})
 		for f.st.RotationsNeedAdvance() {
 			f.mustApplyAll(AdvanceRotations{})
 			f.applyTasks(slices.Collect(f.st.Tasks(QueueUrgent, Task{}, f.now)))
@@ -465,21 +465,21 @@ func TestEmergencyByKeyCoversEveryDomain(t *testing.T) {
 		f.mustApplyAll(newImport(i+2, "acme", "SHARED"))
 	}
 	key := f.signingKey(testID(2)).Key.Payload
-	numLeaked := func() (count int) {
+	numStolen := func() (count int) {
 		for d := range f.st.Domains(ID{}) {
-			count += len(d.leakedKeys().Selectors)
+			count += len(d.stolenKeys().Selectors)
 		}
 		return count
 	}
-	f.startRotation(emergencyFor(testID(2), LeakSigned))
-	f.startRotation(emergencyFor(testID(3), LeakSigned))
-	if got := numLeaked(); got != 2 {
+	f.startRotation(emergencyFor(testID(2), StolenSigned))
+	f.startRotation(emergencyFor(testID(3), StolenSigned))
+	if got := numStolen(); got != 2 {
 		t.Errorf("two emergencies for one domain each marked %d keys, want 2", got)
 	}
-	id := f.startRotation(RotationSpec{Scope: RotationScope{Key: health.HashKey(key)}, Leak: LeakOne})
+	id := f.startRotation(RotationSpec{Scope: RotationScope{Key: health.HashKey(key)}, StolenKeys: StolenOne})
 	f.reloadFromSnapshot()
 	f.mustApply(AdvanceRotations{})
-	if got := numLeaked(); got != n {
+	if got := numStolen(); got != n {
 		t.Errorf("the emergency by key marked %d keys, want %d", got, n)
 	}
 	f.runFor(day)
@@ -502,9 +502,9 @@ func TestEmergencyByKeyCoversCopies(t *testing.T) {
 	if f.domain(testID(1)).slotWithKey(key) != nil {
 		t.Fatal("the imported key is not revoked")
 	}
-	f.startRotation(RotationSpec{Scope: RotationScope{Key: health.HashKey(key)}, Leak: LeakOne})
+	f.startRotation(RotationSpec{Scope: RotationScope{Key: health.HashKey(key)}, StolenKeys: StolenOne})
 	f.mustApply(AdvanceRotations{})
-	if e := f.domain(testID(1)).leakedKeys(); len(e.Selectors) > 0 || !slices.Equal(e.Pasted, []string{"old"}) {
+	if e := f.domain(testID(1)).stolenKeys(); len(e.Selectors) > 0 || !slices.Equal(e.Pasted, []string{"old"}) {
 		t.Errorf("leaked keys = %+v, want only the copy", e)
 	}
 }

@@ -39,7 +39,7 @@ func (m Watermarks) ServersBehind() bool {
 // noteWaits raises LastPublished to the times of the standbys in r.
 func (m *Watermarks) noteWaits(r *Ring) {
 	for _, s := range r.Slots {
-		if s.Stage == keys.Standby {
+		if s.Stage == keys.NextKey {
 			m.LastPublished = max(m.LastPublished, s.Since)
 		}
 	}

@@ -262,7 +262,7 @@ func (r *randomLogRun) checkTombstones(before State) {
 		if d.State == DomainLost && len(d.adminBoundTargets()) == 0 {
 			continue // one batch may make it an unproven claim and remove it, which leaves no tombstone
 		}
-		if _, ok := after.Domain(d.ID); !ok && (!d.IsClaim() || len(d.adminBoundTargets()) > 0) {
+		if _, ok := after.Domain(d.ID); !ok && (!d.WasNeverVerified() || len(d.adminBoundTargets()) > 0) {
 			r.tombstonedIDs[d.ID] = true
 			for _, n := range d.adminBoundTargets() {
 				r.tombstonedNames[n] = true
@@ -422,14 +422,14 @@ func signingDomainByScan(st State, all []*Domain, from dnsdata.Name,
 		tenant, _ := st.Accounts().Tenant(d.Tenant)
 		isInZone := from.In(d.Name) || d.Name.In(from) && from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
 		hasListed := slices.Contains(listers, d)
-		if !d.IsClaim() && from.In(d.Name) {
+		if !d.WasNeverVerified() && from.In(d.Name) {
 			nearest = max(nearest, d.Name.NumLabels())
 		}
-		waits := hasListed || !d.IsClaim() && d.SignsFor(from) || d.lists(from) && d.awaitsScopeFor(from)
+		waits := hasListed || !d.WasNeverVerified() && d.SignsFor(from) || d.lists(from) && d.awaitsScopeFor(from)
 		for above := range from.Parent().Suffixes() {
 			waits = waits || d.lists(above.Wildcard()) && d.awaitsScopeFor(above)
 		}
-		if !s.AnyTenant && (!d.IsClaim() || d.State == DomainPending && !tenant.Suspended) {
+		if !s.AnyTenant && (!d.WasNeverVerified() || d.State == DomainPending && !tenant.Suspended) {
 			waits = waits || d.lists(from) || isInZone
 		}
 		if waits && s.AllowsTenant(d.Tenant) {
@@ -466,7 +466,7 @@ func signingDomainByScan(st State, all []*Domain, from dnsdata.Name,
 // listersByScan returns from or the wildcard that stands for it, and the domains that may use that.
 func listersByScan(all []*Domain, from dnsdata.Name) (entry dnsdata.Name, listers []*Domain) {
 	hasListed := func(d *Domain, n dnsdata.Name) bool {
-		return !d.IsClaim() && d.lists(n) && n.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
+		return !d.WasNeverVerified() && d.lists(n) && n.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
 	}
 	entries := []dnsdata.Name{from}
 	for above := range from.Parent().Suffixes() {
@@ -624,9 +624,9 @@ func checkRotationCounts(t fataler, st State) {
 			want++
 			signsWell := d.neededRing().Active() >= 0
 			for _, s := range d.SigningKeys() {
-				signsWell = signsWell && !s.Leaked
+				signsWell = signsWell && !s.Stolen
 			}
-			if r.IsEmergency() && signsWell && len(d.leakedKeys().Pasted) > 0 {
+			if r.IsEmergency() && signsWell && len(d.stolenKeys().Pasted) > 0 {
 				switched++
 			}
 		}
@@ -664,7 +664,7 @@ func checkQueues(t fataler, st State) {
 			}
 		}
 		for s := range d.Slots() {
-			needsServers := s.Stage == keys.Standby && s.Since >= marks.Servers.UpTo()
+			needsServers := s.Stage == keys.NextKey && s.Since >= marks.Servers.UpTo()
 			if needsServers && !marks.ServersBehind() {
 				t.Fatalf("%s waits for a watermark that the leader would not record: %+v", d.Name, s)
 			}
@@ -708,7 +708,7 @@ func dumpUsageCounts(t State) string {
 		fmt.Fprintln(&b, "server", s.Label, intField(s, "domains"))
 	}
 	for e := range t.accounts.Tenants("") {
-		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.ClaimCount)
+		fmt.Fprintln(&b, "tenant", e.ID, e.DomainCount, e.NeverVerifiedCount)
 	}
 	for p := range t.platformConfig.AllZones() {
 		fmt.Fprintln(&b, "platform", p.Number, p.DomainCount())

@@ -150,7 +150,7 @@ func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentR
 func (v Sending) stoppedDomainsListing(tenant string, from dnsdata.Name) []*Domain {
 	l := v.listingFor(from)
 	return slices.DeleteFunc(v.domainsThatMayList(from, l, TenantDomainFilter(tenant)), func(d *Domain) bool {
-		return d.IsClaim() || d.State == DomainVerified || !l.includes(d, from)
+		return d.WasNeverVerified() || d.State == DomainVerified || !l.includes(d, from)
 	})
 }
 

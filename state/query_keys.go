@@ -17,7 +17,7 @@ import (
 // keys are still stored as active. The mail therefore also counts as stopped if that visit will
 // stop it.
 func (v KeyStatus) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped bool) {
-	marked := v.st.WithPendingLeaks(d)
+	marked := v.st.WithUnmarkedThefts(d)
 	r := marked.neededRing()
 	if !r.Used || !v.st.Sending().CanSign(d) || v.KeepsSigning(marked, r, now) {
 		return 0, false
@@ -34,7 +34,7 @@ func (v KeyStatus) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped
 // for k1, the successor needs that same slot. The leaked key must then retire at once, so the ring
 // does not keep signing.
 func (v KeyStatus) KeepsSigning(d *Domain, r *Ring, now int64) bool {
-	if r.Active() >= 0 && r.Slots[r.Active()].Leaked {
+	if r.Active() >= 0 && r.Slots[r.Active()].Stolen {
 		keyNow := v.st.keyTimeFor(now)
 		for step := range v.st.forecast(d, r, keyNow, 0) {
 			if step.To != keys.Empty { // revocations of other keys come first
@@ -83,7 +83,7 @@ func (v KeyStatus) RotationExposedUntil(r *Rotation, now int64) int64 {
 	// which can take months, the time must stop moving.
 	latest := v.ExposureAfterRetiring(now)
 	if !r.Marking && !v.expectsRevocation(now) {
-		latest = min(latest, v.st.leaksCachedUntil)
+		latest = min(latest, v.st.stolenKeysCachedUntil)
 	}
 	return max(until, latest)
 }
@@ -97,8 +97,8 @@ func (v KeyStatus) HasRevokedKeys(r *Rotation) (ok bool) {
 		d, _ := v.st.Domain(idAtEndOfKey(key))
 		for s := range d.Slots() {
 			// The key clock is never ahead of Unix time, so this errs on the side of waiting.
-			isWaiting := s.Stage == keys.Standby || s.Stage == keys.Retired && int64(s.Since) <= retiredBy
-			ok = ok && !(s.Leaked && isWaiting && !d.isExtraSlot(s.Selector))
+			isWaiting := s.Stage == keys.NextKey || s.Stage == keys.Retired && int64(s.Since) <= retiredBy
+			ok = ok && !(s.Stolen && isWaiting && !d.isExtraSlot(s.Selector))
 		}
 		return ok
 	})
@@ -126,13 +126,13 @@ func (v KeyStatus) expectsRevocation(now int64) bool {
 	})
 }
 
-// LeaksEndedBy reports whether all leaked keys but pasted copies had stopped verifying at the Unix
+// TheftsEndedBy reports whether all leaked keys but pasted copies had stopped verifying at the Unix
 // time at.
-func (v KeyStatus) LeaksEndedBy(at int64) bool {
-	return v.st.indexes[indexByKeyExposure].Len() == 0 && v.st.leaksCachedUntil <= at && !v.isMarkingLeaks()
+func (v KeyStatus) TheftsEndedBy(at int64) bool {
+	return v.st.indexes[indexByKeyExposure].Len() == 0 && v.st.stolenKeysCachedUntil <= at && !v.isMarkingStolenKeys()
 }
 
-func (v KeyStatus) isMarkingLeaks() bool {
+func (v KeyStatus) isMarkingStolenKeys() bool {
 	return slices.ContainsFunc(v.st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
 }
 
@@ -151,8 +151,8 @@ func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking
 // SummarizeExposures summarizes [State.Exposure] over all domains, including purged ones. It
 // examines at most limit of them.
 func (v KeyStatus) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
-	s.Marking = v.isMarkingLeaks()
-	until, isOpenEnded := v.st.leaksCachedUntil, s.Marking
+	s.Marking = v.isMarkingStolenKeys()
+	until, isOpenEnded := v.st.stolenKeysCachedUntil, s.Marking
 	// With hidden nodes, the wait for the first secondary has no timeout.
 	marks := v.st.watermarks
 	allBehind := marks.ServersBehind() && marks.FastestServer.UpTo() <= marks.LastPublished
@@ -190,10 +190,10 @@ func (v KeyStatus) DomainsSharingKey(key health.KeyHash) iter.Seq2[*Domain, keys
 	}
 }
 
-// LeakedSharedKeys iterates over the imported keys that an emergency has covered in some domains,
+// StolenSharedKeys iterates over the imported keys that an emergency has covered in some domains,
 // but not in all. It decodes no domain, and skips ahead in the tombstones and in the index by turns,
 // so the shorter of the two limits its cost.
-func (v KeyStatus) LeakedSharedKeys() iter.Seq[health.KeyHash] {
+func (v KeyStatus) StolenSharedKeys() iter.Seq[health.KeyHash] {
 	return func(yield func(health.KeyHash) bool) {
 		index := &v.st.indexes[indexByImportedKey].Table
 		for entry := firstKey(index, "", ""); entry != ""; {
@@ -267,7 +267,7 @@ func (v KeyStatus) NextSwitch(d *Domain, r *Ring, now int64) (int64, Wait) {
 			return v.st.UnixTime(at), WaitSchedule
 		case s.Stage >= keys.Active:
 			return v.st.UnixTime(at), WaitSlot
-		case s.Stage == keys.Standby && s.Since >= v.st.watermarks.Servers.UpTo():
+		case s.Stage == keys.NextKey && s.Since >= v.st.watermarks.Servers.UpTo():
 			return v.st.UnixTime(at), WaitServers
 		}
 		return v.st.UnixTime(at), WaitCaches

@@ -43,10 +43,10 @@ func (v Lists) DomainsWithStatus(s health.Status, from ID) iter.Seq[*Domain] {
 	return v.st.indexedDomains(indexByStatus, string(s), from.tableKey())
 }
 
-// DomainsPublishingLeakedKeys iterates over the domains whose customers publish a copy of a leaked
+// DomainsPublishingStolenKeys iterates over the domains whose customers publish a copy of a leaked
 // key, in order of ID, starting at from.
-func (v Lists) DomainsPublishingLeakedKeys(from ID) iter.Seq[*Domain] {
-	return v.st.indexedDomains(indexLeakedCopies, "", from.tableKey())
+func (v Lists) DomainsPublishingStolenKeys(from ID) iter.Seq[*Domain] {
+	return v.st.indexedDomains(indexStolenCopies, "", from.tableKey())
 }
 
 // NeedsAttention reports whether the platform's staff should look at d at the Unix time now: either
@@ -144,7 +144,7 @@ func (v Lists) DomainsAtOrBelow(n dnsdata.Name, limit int) (found []*Domain, mor
 // It reads every key of the name index, but fetches only the domains that it yields.
 func (v Lists) DomainsMatching(fragments []string, match func(host string) bool) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
-		var claims []ID
+		var neverVerified []ID
 		isWanted := true
 		v.st.indexes[indexByName].Scan(func(key string, _ struct{}) bool {
 			sortKey := key[:len(key)-len(exactNameSep)-len(ID{})]
@@ -158,15 +158,15 @@ func (v Lists) DomainsMatching(fragments []string, match func(host string) bool)
 			}
 			id := idAtEndOfKey(key)
 			if _, isProven := v.st.indexes[indexOnceVerifiedByName].Get(key); !isProven {
-				claims = append(claims, id)
+				neverVerified = append(neverVerified, id)
 				return true
 			}
 			d, _ := v.st.Domain(id)
 			isWanted = yield(d)
 			return isWanted
 		})
-		for i := 0; isWanted && i < len(claims); i++ {
-			d, _ := v.st.Domain(claims[i])
+		for i := 0; isWanted && i < len(neverVerified); i++ {
+			d, _ := v.st.Domain(neverVerified[i])
 			isWanted = yield(d)
 		}
 	}

@@ -229,7 +229,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 	org := func(d *Domain) dnsdata.Name { return cmp.Or(d.RegisteredDomain, d.Name) }
 	spfAround := func(n dnsdata.Name) (exists, isForeign bool) {
 		for _, d := range all {
-			if (!d.IsClaim() || d.Imported) && n.In(org(d)) {
+			if (!d.WasNeverVerified() || d.Imported) && n.In(org(d)) {
 				exists = true
 				isForeign = isForeign || d.Tenant != tenant
 			}
@@ -259,7 +259,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 	if len(owners) == 0 && signer == nil {
 		owners = enclosing(mail.From)
 		isStopped = slices.ContainsFunc(all, func(d *Domain) bool {
-			return d.Tenant == tenant && !d.IsClaim() && d.State != DomainVerified && d.lists(mail.From)
+			return d.Tenant == tenant && !d.WasNeverVerified() && d.State != DomainVerified && d.lists(mail.From)
 		})
 	}
 	hasSPF, foreign := spfAround(mail.From)
@@ -282,7 +282,7 @@ func alignmentByScan(st State, all []*Domain, tenant string, mail DMARCIdentifie
 			if d.Targets.Bounce.Name == n {
 				users = append(users, d.Tenant)
 			}
-			isWithinOwn = isWithinOwn || d.Tenant == tenant && n.In(d.Name) && (!d.IsClaim() || d.Imported)
+			isWithinOwn = isWithinOwn || d.Tenant == tenant && n.In(d.Name) && (!d.WasNeverVerified() || d.Imported)
 		}
 		if users == nil && !(isStopped && n == mail.From) {
 			users = listing(n)

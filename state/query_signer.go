@@ -219,7 +219,7 @@ func (v Sending) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
 			c.Intended, c.ListedAs = d, l.nameIn(d, from)
 		}
 		switch isSuspended := v.st.isDomainTenantSuspended(d); {
-		case d.IsClaim() && (isSuspended || d.State == DomainDeleting):
+		case d.WasNeverVerified() && (isSuspended || d.State == DomainDeleting):
 			// No mail waits for such a claim. It does wait for a domain that was once verified,
 			// because mail that was queued then must not bounce.
 		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from, l):

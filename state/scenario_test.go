@@ -90,7 +90,7 @@ func (s *scenario) do(verb string, args []string) (got string) {
 	case "undelete":
 		s.mustApply(RestoreDomain{id})
 	case "leak":
-		spec := emergencyFor(id, cmp.Or(map[string]Leak{"signed": LeakSigned, "all": LeakAll}[args[0]], LeakOne))
+		spec := emergencyFor(id, cmp.Or(map[string]StolenKeys{"signed": StolenSigned, "all": StolenAll}[args[0]], StolenOne))
 		spec.StopSigning = slices.Contains(args, "stop")
 		for slot := range s.domain(id).allSlots() {
 			if s.label(slot.Selector) == args[0] {
@@ -160,7 +160,7 @@ func (s *scenario) check(verb string, want []string) string {
 	case verb == "exposed":
 		e := s.st.Exposure(d, s.now)
 		got = append([]string{remaining(e.Until, "no")}, e.Pasted...)
-		all, hasCopy := s.st.KeyStatus().SummarizeExposures(s.now, 1), countLeakedCopies(s.st) > 0
+		all, hasCopy := s.st.KeyStatus().SummarizeExposures(s.now, 1), countStolenCopies(s.st) > 0
 		if hasCopy != (len(e.Pasted) > 0) || (all.Exposed() || hasCopy) != e.Exposed() || all.Until != e.Until {
 			return fmt.Sprintf("the summary %+v for %+v", all, e)
 		}
@@ -191,7 +191,7 @@ func (s *scenario) describeSlot(d *Domain, slot keys.Slot, isUsed bool) string {
 	switch {
 	case !ok:
 		return "-"
-	case slot.Leaked:
+	case slot.Stolen:
 		return fmt.Sprint(number, ":", slot.Stage, "!")
 	}
 	return fmt.Sprint(number, ":", slot.Stage)

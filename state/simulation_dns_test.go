@@ -215,7 +215,7 @@ func (d *Domain) warnsOfCaches() bool {
 // checkKeySwitch checks a change of the active key from old to d against the customer's DNS.
 func (sim *simulation) checkKeySwitch(old, d *Domain, c Command) {
 	before, after := old.SigningKeys(), d.SigningKeys()
-	hadSecretKey := len(before) > 0 && !sim.keys[before[0].Key.Payload].leaked
+	hadSecretKey := len(before) > 0 && !sim.keys[before[0].Key.Payload].stolen
 	if len(after) == 0 && hadSecretKey {
 		sim.t.Fatalf("%s: %T left the domain without an active key", d.Name, c)
 	}
@@ -224,7 +224,7 @@ func (sim *simulation) checkKeySwitch(old, d *Domain, c Command) {
 	}
 	sim.counts["keySwitches"]++
 	s, k := after[0], sim.keys[after[0].Key.Payload]
-	if k.leaked {
+	if k.stolen {
 		sim.t.Fatalf("%s: %T activated the leaked key at %s", d.Name, c, s.Selector)
 	}
 	records := sim.customerRecords[d.ID]
@@ -272,22 +272,22 @@ func (sim *simulation) checkFirstActivation(d *Domain, s keys.Slot, c Command) {
 // checkSwitchPlanned checks that a switch is planned soon if the domain has no good active key, but
 // half of the customer's servers have the record of a slot. The longest TTL of a customer is a day.
 func (sim *simulation) checkSwitchPlanned(d *Domain) {
-	isLinked, numCorrect := false, 0
+	isReachable, numCorrect := false, 0
 	for _, s := range d.Rings[0].Slots {
 		v := sim.customerRecords[d.ID][d.customerRecordIndexOf(s)].lastObserved()
-		if s.Stage == keys.Active && v.leadsTo(s) && !sim.keys[s.Key.Payload].leaked {
+		if s.Stage == keys.Active && v.leadsTo(s) && !sim.keys[s.Key.Payload].stolen {
 			return
 		}
 		if v.value == customerRecordCorrect {
 			numCorrect++
 		}
 		// A partial record does not prove ownership.
-		isLinked = isLinked || v.value == customerRecordPartial && d.State == DomainVerified
+		isReachable = isReachable || v.value == customerRecordPartial && d.State == DomainVerified
 	}
 	isSignUp := d.Mode == zone.ModeCNAME && d.State == DomainPending && !d.Imported
-	isLinked = isLinked || numCorrect > 1 || numCorrect == 1 && !isSignUp
+	isReachable = isReachable || numCorrect > 1 || numCorrect == 1 && !isSignUp
 	now := sim.trueTime + sim.jumps
-	if at, wait := sim.latestState().KeyStatus().NextSwitch(d, &d.Rings[0], now); isLinked && (at == 0 || at > now+day+2*hour) {
+	if at, wait := sim.latestState().KeyStatus().NextSwitch(d, &d.Rings[0], now); isReachable && (at == 0 || at > now+day+2*hour) {
 		sim.t.Fatalf("%s has no good key, and plans no switch soon: at %d, wait %d, %+v", d.Name, at, wait, d.Rings)
 	}
 }

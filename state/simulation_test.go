@@ -96,7 +96,7 @@ type simKey struct {
 	publishedAt    int64
 	publishedIndex uint64
 	verifyUntil    int64 // when its last possible message has been delivered; 0 if it never signed
-	leaked         bool  // an operator has reported it, so its mail may fail
+	stolen         bool  // an operator has reported it, so its mail may fail
 	// These define the one exception: a server that lacked the key after five minutes may deny it, if
 	// the key became active when no good key was.
 	lateServers map[int]bool
@@ -497,14 +497,14 @@ func (sim *simulation) rotateEmergency() {
 	if len(slots) == 0 {
 		return
 	}
-	spec := emergencyFor(d.ID, rapid.SampledFrom([]Leak{LeakOne, LeakSigned, LeakAll}).Draw(sim.t, "leak"))
-	if spec.Leak == LeakOne {
+	spec := emergencyFor(d.ID, rapid.SampledFrom([]StolenKeys{StolenOne, StolenSigned, StolenAll}).Draw(sim.t, "leak"))
+	if spec.StolenKeys == StolenOne {
 		spec.Selector = rapid.SampledFrom(slots).Draw(sim.t, "key").Selector
 	}
 	for _, s := range slots {
 		k := sim.keys[s.Key.Payload]
-		if spec.Leak == LeakAll || spec.Leak == LeakSigned && k.verifyUntil != 0 || spec.Selector == s.Selector {
-			k.leaked = true
+		if spec.StolenKeys == StolenAll || spec.StolenKeys == StolenSigned && k.verifyUntil != 0 || spec.Selector == s.Selector {
+			k.stolen = true
 		}
 	}
 	sim.mustCommit(StartRotation{testID(1<<40 + sim.latestState().Index()), spec})
@@ -516,7 +516,7 @@ func (sim *simulation) rotatePlanned() {
 	switch d := sim.randomDomain(); {
 	case sim.leader == nil:
 	case len(sim.latestState().Rotations()) < maxPlannedRotations && rapid.Bool().Draw(sim.t, "all"):
-		sim.mustCommit(StartRotation{testID(1<<40 + sim.latestState().Index()), rotationOfAll(LeakNone)})
+		sim.mustCommit(StartRotation{testID(1<<40 + sim.latestState().Index()), rotationOfAll(StolenNone)})
 	case len(d.SigningKeys()) > 0:
 		sim.mustCommit(RequestRotation{d.ID})
 	}
@@ -616,7 +616,7 @@ func (sim *simulation) notePublications(old, d *Domain) {
 	for s := range old.Slots() {
 		if d.slotWithKey(s.Key.Payload) == nil {
 			sim.counts["revokedKeys"]++
-			if !s.Leaked {
+			if !s.Stolen {
 				sim.counts["drainedKeys"]++
 			}
 		}
@@ -646,7 +646,7 @@ func (sim *simulation) noteElapsedTime() {
 // checkInvariants checks all mail in transit, and the claims that nodes make about new mail.
 func (sim *simulation) checkInvariants() {
 	for _, payload := range slices.Sorted(maps.Keys(sim.keys)) {
-		if k := sim.keys[payload]; !k.leaked && k.verifyUntil > sim.trueTime {
+		if k := sim.keys[payload]; !k.stolen && k.verifyUntil > sim.trueTime {
 			sim.checkSignature(k, payload)
 		}
 	}

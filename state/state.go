@@ -191,8 +191,8 @@ type tables struct {
 	// requestCounts holds the number of domains in indexByRotation for each rotation. See also
 	// switchedSuffix.
 	requestCounts cow.Table[string, int]
-	// leaksCachedUntil is the latest [Domain.LeakCachedUntil] of all domains, including purged ones.
-	leaksCachedUntil int64
+	// stolenKeysCachedUntil is the latest [Domain.StolenKeyCachedUntil] of all domains, including purged ones.
+	stolenKeysCachedUntil int64
 
 	audit             audit.Log
 	idempotentResults idempotencyCache // results of commands with an idempotency key
@@ -294,9 +294,9 @@ const (
 	// is scheduled for deletion. Mail servers retry for five days, and DKIM2 signatures are valid
 	// for 14.
 	domainDeletionDelay = 16 * 24 * 3600
-	// linkRetention replaces domainDeletionDelay if the domain's link host works, because readers
+	// linkHostRetention replaces domainDeletionDelay if the domain's link host works, because readers
 	// need the links in delivered mail to unsubscribe.
-	linkRetention = 60 * 24 * 3600
+	linkHostRetention = 60 * 24 * 3600
 	// undoDeletionPeriod is how long an admin can restore a deleted domain without a new DNS check.
 	// It equals the time between two routine checks.
 	undoDeletionPeriod = 3600

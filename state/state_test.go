@@ -263,7 +263,7 @@ func TestTenants(t *testing.T) {
 	}
 	f.advanceClock(day)
 	f.settle() // key rotation continues
-	if f.domain(testID(1)).Rings[0].Slots[1].Stage != keys.Standby {
+	if f.domain(testID(1)).Rings[0].Slots[1].Stage != keys.NextKey {
 		t.Error("the domain of a suspended tenant has no standby key")
 	}
 	f.mustApply(accounts.PatchTenant{ID: "acme", Suspended: new(false)})

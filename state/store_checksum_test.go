@@ -174,7 +174,7 @@ var outsideETag = map[string]string{
 	"Domain.isUnused":                    setByAuthd,
 	"Domain.hosts.use":                   setByAuthd,
 	"Domain.Rings":                       keyProgress,
-	"Domain.LeakCachedUntil":             keyProgress,
+	"Domain.StolenKeyCachedUntil":        keyProgress,
 	"Domain.requests":                    keyProgress,
 	"Domain.exposedSince":                keyProgress,
 	"Domain.due":                         keyProgress,

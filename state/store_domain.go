@@ -67,7 +67,7 @@ func (c *domainCodec) domain(d *Domain) {
 		c.String(&d.DeletedBy)
 	}
 	c.health(d)
-	c.Time(&d.LeakCachedUntil)
+	c.Time(&d.StolenKeyCachedUntil)
 	c.keyTime(&d.PoolChangedAt)
 	c.keys(d)
 	c.dnsNames(d)
@@ -131,7 +131,7 @@ func (c *domainCodec) slot(d *Domain, s *keys.Slot) {
 	c.String(&s.Selector)
 	c.Byte((*byte)(&s.Stage))
 	isExtra := d.isExtraSlot(s.Selector)
-	c.Flags(&isExtra, &s.Leaked, &s.Key.Imported)
+	c.Flags(&isExtra, &s.Stolen, &s.Key.Imported)
 	c.keyTime(&s.Since)
 	c.keyTime(&s.FirstSigned)
 	if s.Stage != keys.Empty {

@@ -178,7 +178,7 @@ func (l *denseLog) randomCheck(d *Domain) RecordDNSCheck {
 func (l *denseLog) randomChange(d *Domain) Command {
 	from := mustName(oneOf(l, "shop.test", "shop.test", "news.shop.test", "a."+d.Name.Host(),
 		"*.shop.test", "*."+d.Name.Host()))
-	emergency := oneOf(l, emergencyFor(d.ID, LeakSigned), emergencyFor(d.ID, LeakAll),
+	emergency := oneOf(l, emergencyFor(d.ID, StolenSigned), emergencyFor(d.ID, StolenAll),
 		EmergencyForTheft(oneOf(l, "", "zeta")))
 	emergency.StopSigning = l.oneIn(4)
 	choices := []Command{
@@ -318,7 +318,7 @@ func (l *denseLog) applyRareCases() {
 	robbed := l.addDelegatedDomain(l.raftIndex, "send.robbed.test", "acme")
 	l.verifyDomain(robbed)
 	l.runFor(2 * health.ConfirmAfter)
-	l.startRotation(emergencyFor(robbed, LeakSigned))
+	l.startRotation(emergencyFor(robbed, StolenSigned))
 	doubt := l.newDNSCheck(robbed, bad)
 	doubt.Check.CountsAtOnce = false
 	l.mustApply(doubt)

@@ -213,14 +213,14 @@ func (l *wideLog) changeKeys(d *Domain) {
 	for d := range l.st.Domains(ID{}) {
 		all = append(all, d.ID)
 	}
-	spec := emergencyFor(d.ID, oneOf(l.denseLog, LeakNone, LeakNone, LeakSigned, LeakAll, LeakGenerated))
+	spec := emergencyFor(d.ID, oneOf(l.denseLog, StolenNone, StolenNone, StolenSigned, StolenAll, StolenGenerated))
 	spec.Scope = mostly(l, 2, spec.Scope, RotationScope{All: true}, RotationScope{Pool: d.Pool},
 		RotationScope{Tenant: l.pick(d.Tenant, "gone")}, RotationScope{Domains: all[1:]})
 	spec.StopSigning = l.oneIn(6)
-	one := emergencyFor(d.ID, LeakOne)
+	one := emergencyFor(d.ID, StolenOne)
 	one.Selector = slot.Selector
 	key := health.HashKey(cmp.Or(slot.Key.Payload, "p=SHARED1"))
-	holders := RotationSpec{Leak: LeakOne, Scope: RotationScope{Key: key}}
+	holders := RotationSpec{StolenKeys: StolenOne, Scope: RotationScope{Key: key}}
 	switch n := l.rand.IntN(20); {
 	case n < 5:
 		l.applyOneOf(StartRotation{testID(l.rand.Uint64()), mostly(l, 3, spec, one, holders)})
@@ -532,7 +532,7 @@ func (l *denseLog) applySweeps() {
 	spec := testPoolSpec()
 	spec.RotationPolicy.Period /= 2
 	l.mustApply(platform.PutPool{ID: "default", Spec: spec})
-	l.mustApply(StartRotation{testID(1), RotationSpec{Scope: RotationScope{Pool: "default"}, Leak: LeakSigned}})
+	l.mustApply(StartRotation{testID(1), RotationSpec{Scope: RotationScope{Pool: "default"}, StolenKeys: StolenSigned}})
 	for range 2 {
 		l.mustApply(Reschedule{})
 		l.mustApply(AdvanceRotations{})

@@ -47,13 +47,13 @@ func (st State) withSerialsTrackingTime(now int64) State {
 	return w.State
 }
 
-// WithLeakedImportsOf returns the backup st with the tombstones of all imported keys that have
+// WithStolenImportsOf returns the backup st with the tombstones of all imported keys that have
 // leaked in later, the state that it replaces.
 //
 // Suppose that shop.example was imported after the backup, and its key was then stolen. The restore
 // loses the domain, so the operator imports the same file again. Only the tombstone makes authd
 // refuse that key. No key of st is marked as leaked; see [State.WithEndings] for that.
-func (st State) WithLeakedImportsOf(later State) State {
+func (st State) WithStolenImportsOf(later State) State {
 	w := st.fork()
 	for _, r := range later.rotations {
 		if !r.IsEmergency() || !r.Marking {
@@ -61,7 +61,7 @@ func (st State) WithLeakedImportsOf(later State) State {
 		}
 		for _, d := range later.scanScope(&r.RotationSpec, r.Cursor) {
 			if d != nil && r.mustVisit(d) {
-				w.rememberLeakedKeys(r, d)
+				w.rememberStolenKeys(r, d)
 			}
 		}
 	}
@@ -128,7 +128,7 @@ func (w *writer) recoverKeys(d *Domain) {
 		recoverRings(d, w.KeyTime())
 		return
 	}
-	w.delayLinks(d)
+	w.delayNewKeys(d)
 }
 
 // recoverRings restarts the waits of d's rings. The backup's key clock may have been ahead of now.

@@ -28,12 +28,12 @@ type Theft struct {
 	Selectors []string
 
 	// These hold selectors too.
-	leaked     []string // all stolen keys
+	stolen     []string // all stolen keys
 	stopped    []string // those that must not sign, even if mail then waits
 	revoked    []string // those that had left DNS
 	successors []string // the clean keys that had signed
 
-	cachedUntil int64 // the later [Domain.LeakCachedUntil]
+	cachedUntil int64 // the later [Domain.StolenKeyCachedUntil]
 }
 
 // EndedSince returns what has ended between backup and st, which must have all of its changes.
@@ -57,7 +57,7 @@ func (st State) EndedSince(backup State) (e Endings) {
 	}
 	emergencies := st.EmergenciesSince(backup)
 	for was := range backup.Domains(ID{}) {
-		if theft := st.findTheft(backup.WithPendingLeaks(was), emergencies); theft.leaked != nil {
+		if theft := st.findTheft(backup.WithUnmarkedThefts(was), emergencies); theft.stolen != nil {
 			e.Thefts = append(e.Thefts, theft)
 		}
 	}
@@ -83,53 +83,53 @@ func (st State) EmergenciesSince(backup State) []*Rotation {
 func (st State) findTheft(was *Domain, emergencies []*Rotation) Theft {
 	d := &Domain{} // if it was purged
 	if stored, ok := st.Domain(was.ID); ok {
-		d = st.WithPendingLeaks(stored)
+		d = st.WithUnmarkedThefts(stored)
 	}
 	emergencies = slices.DeleteFunc(slices.Clone(emergencies), func(r *Rotation) bool {
 		return !r.selects(was) && (d.ID != was.ID || !r.selects(d))
 	})
-	// Only the end of a leaked key advances LeakCachedUntil.
-	wasRobbed := len(emergencies) > 0 || d.LeakCachedUntil > was.LeakCachedUntil
+	// Only the end of a leaked key advances StolenKeyCachedUntil.
+	wasRobbed := len(emergencies) > 0 || d.StolenKeyCachedUntil > was.StolenKeyCachedUntil
 	for s := range d.allSlots() {
 		earlier, _ := was.SlotBySelector(s.Selector)
-		wasRobbed = wasRobbed || s.Leaked && !earlier.Leaked
+		wasRobbed = wasRobbed || s.Stolen && !earlier.Stolen
 	}
-	coversImports := func(r *Rotation) bool { return r.Leak == LeakSigned || r.Leak == LeakAll }
+	coversImports := func(r *Rotation) bool { return r.StolenKeys == StolenSigned || r.StolenKeys == StolenAll }
 
-	theft := Theft{Domain: was.ID, Name: was.Name, cachedUntil: d.LeakCachedUntil}
+	theft := Theft{Domain: was.ID, Name: was.Name, cachedUntil: d.StolenKeyCachedUntil}
 	for s := range was.allSlots() {
 		var current *keys.Slot
 		if s.Stage != keys.Empty {
 			current = d.slotWithKey(s.Key.Payload)
 		}
-		var hasLeaked bool
+		var isStolen bool
 		switch {
 		case current != nil:
-			hasLeaked = current.Leaked
+			isStolen = current.Stolen
 		case s.Stage == keys.Empty: // the customer may have a copy of its last key
 			later, _ := d.SlotBySelector(s.Selector)
-			hasLeaked = s.FirstSigned != 0 && later.Stage == keys.Empty && later.Leaked
+			isStolen = s.FirstSigned != 0 && later.Stage == keys.Empty && later.Stolen
 		case s.Key.Imported: // other tenants may share it, so it needs evidence of its own
-			hasLeaked = st.isLeakedKey(s.Key.Payload) || slices.ContainsFunc(emergencies, coversImports)
+			isStolen = st.isStolenKey(s.Key.Payload) || slices.ContainsFunc(emergencies, coversImports)
 		default:
-			hasLeaked = wasRobbed
+			isStolen = wasRobbed
 		}
-		if !hasLeaked && !s.Leaked {
+		if !isStolen && !s.Stolen {
 			if current != nil && current.Stage >= keys.Active {
 				theft.successors = append(theft.successors, s.Selector)
 			}
 			continue
 		}
-		if !s.Leaked {
+		if !s.Stolen {
 			theft.Selectors = append(theft.Selectors, s.Selector)
 		} else if s.Stage == keys.Empty {
 			continue
 		}
-		theft.leaked = append(theft.leaked, s.Selector)
+		theft.stolen = append(theft.stolen, s.Selector)
 		if current == nil {
 			theft.revoked = append(theft.revoked, s.Selector)
 		}
-		if slices.ContainsFunc(emergencies, func(r *Rotation) bool { return r.StopSigning && st.HasLeaked(r, was, s) }) {
+		if slices.ContainsFunc(emergencies, func(r *Rotation) bool { return r.StopSigning && st.IsStolen(r, was, s) }) {
 			theft.stopped = append(theft.stopped, s.Selector)
 		}
 	}
@@ -178,21 +178,21 @@ func (w *writer) resumeEmergency(d *Domain, theft Theft) {
 		r := &d.Rings[i]
 		for j := range r.Slots {
 			s := &r.Slots[j]
-			if !slices.Contains(theft.leaked, s.Selector) {
+			if !slices.Contains(theft.stolen, s.Selector) {
 				continue
 			}
-			s.Leaked = true
+			s.Stolen = true
 			if s.Stage == keys.Active && slices.Contains(theft.stopped, s.Selector) {
 				r.Apply(keys.Step{Slot: j, To: keys.Retired}, keys.Key{}, now)
 			}
 		}
-		links, _ := w.links(d, r, keys.Never)
+		reaches, _ := w.reaches(d, r, keys.Never)
 		for j := range r.Slots {
 			s, active := &r.Slots[j], r.Active()
 			// A standby that has signed needs no wait, because receivers have found it all along.
-			isReady := s.Stage == keys.Standby && slices.Contains(theft.successors, s.Selector) && !s.Key.IsLost()
-			isLinked := links[j] == keys.Linked || links[j] == keys.Pasted
-			if isReady && isLinked && (active < 0 || r.Slots[active].Leaked) {
+			isReady := s.Stage == keys.NextKey && slices.Contains(theft.successors, s.Selector) && !s.Key.IsLost()
+			isReachable := reaches[j] == keys.Reachable || reaches[j] == keys.Pasted
+			if isReady && isReachable && (active < 0 || r.Slots[active].Stolen) {
 				s.FirstSigned = now // or an unfinished emergency of the backup would mark it
 				r.Apply(keys.Step{Slot: j, To: keys.Active}, keys.Key{}, now)
 			}
@@ -200,9 +200,9 @@ func (w *writer) resumeEmergency(d *Domain, theft Theft) {
 		for j, s := range r.Slots {
 			if s.Stage != keys.Empty && s.Stage != keys.Active && slices.Contains(theft.revoked, s.Selector) {
 				r.Apply(keys.Step{Slot: j, To: keys.Empty}, keys.Key{}, now)
-				d.LeakCachedUntil = max(d.LeakCachedUntil, w.time) // the evidence for a second restore
+				d.StolenKeyCachedUntil = max(d.StolenKeyCachedUntil, w.time) // the evidence for a second restore
 			}
 		}
 	}
-	d.LeakCachedUntil = max(d.LeakCachedUntil, theft.cachedUntil)
+	d.StolenKeyCachedUntil = max(d.StolenKeyCachedUntil, theft.cachedUntil)
 }

@@ -60,7 +60,7 @@ func TestRestoreKeepsRandomState(t *testing.T) {
 			}
 			for s := range d.Slots() {
 				kept := got.slotWithKey(s.Key.Payload)
-				if s.Key.Payload != "" && (kept == nil || kept.Stage != s.Stage || kept.Leaked != s.Leaked) {
+				if s.Key.Payload != "" && (kept == nil || kept.Stage != s.Stage || kept.Stolen != s.Stolen) {
 					t.Fatalf("domain %s: the key %+v became %+v", d.ID, s, kept)
 				}
 			}
@@ -232,10 +232,10 @@ func TestRepeatedEmergencyEndsRevivedKeys(t *testing.T) {
 	id := testID(1)
 	f := newFixtureWithDomains(t, 1)
 	backup, slots := f.st, f.domain(id).Rings[0].Slots
-	f.startRotation(emergencyFor(id, LeakSigned))
+	f.startRotation(emergencyFor(id, StolenSigned))
 	f.runFor(3 * hour)
 	f.st = mustRestore(t, backup, f.now)
-	f.startRotation(emergencyFor(id, LeakSigned))
+	f.startRotation(emergencyFor(id, StolenSigned))
 	f.runFor(3 * hour)
 	for _, s := range slots[:2] {
 		if f.servesText(id, s.Key.Payload) {
@@ -248,7 +248,7 @@ func TestRepeatedEmergencyEndsRevivedKeys(t *testing.T) {
 func TestRebuildContinuesEmergency(t *testing.T) {
 	f := newFixtureWithDomains(t, 1)
 	standby := f.domain(testID(1)).Rings[0].Slots[1]
-	f.startRotation(rotationOfAll(LeakAll))
+	f.startRotation(rotationOfAll(StolenAll))
 	backup := f.st
 	f.advanceClock(day)
 	f.st = mustRestore(t, backup, f.now)

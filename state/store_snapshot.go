@@ -103,13 +103,13 @@ type snapshotCore struct {
 	Watermarks      Watermarks              `cbor:"12,keyasint"`
 	RescheduleScans []rescheduleScan        `cbor:"13,keyasint,omitempty"`
 
-	LeaksCachedUntil int64         `cbor:"16,keyasint,omitempty"`
-	TimeJumps        TimeJumps     `cbor:"17,keyasint,omitzero"`
-	Position         LogPosition   `cbor:"18,keyasint,omitzero"`
-	EarlierTerms     []LogPosition `cbor:"19,keyasint,omitempty"`
-	Origin           Origin        `cbor:"20,keyasint,omitzero"`
-	AllMemberIDs     []string      `cbor:"21,keyasint,omitempty"`
-	RewoundAt        int64         `cbor:"22,keyasint,omitempty"`
+	StolenKeysCachedUntil int64         `cbor:"16,keyasint,omitempty"`
+	TimeJumps             TimeJumps     `cbor:"17,keyasint,omitzero"`
+	Position              LogPosition   `cbor:"18,keyasint,omitzero"`
+	EarlierTerms          []LogPosition `cbor:"19,keyasint,omitempty"`
+	Origin                Origin        `cbor:"20,keyasint,omitzero"`
+	AllMemberIDs          []string      `cbor:"21,keyasint,omitempty"`
+	RewoundAt             int64         `cbor:"22,keyasint,omitempty"`
 }
 
 // WriteSnapshot writes st to w in the versioned, checksummed snapshot format. Equal states produce
@@ -199,8 +199,8 @@ func (st State) coreSnapshot() snapshotCore {
 		Nodes:          st.nodes.SnapshotHeader(),
 		PlatformConfig: st.platformConfig.SnapshotHeader(),
 		Watermarks:     st.watermarks, RescheduleScans: st.rescheduleScans,
-		LeaksCachedUntil: st.leaksCachedUntil,
-		RewoundAt:        st.rewoundAt,
+		StolenKeysCachedUntil: st.stolenKeysCachedUntil,
+		RewoundAt:             st.rewoundAt,
 	}
 }
 
@@ -511,7 +511,7 @@ func (r *snapshotReader) loadItem(w *writer, section byte, item string) error {
 			w.epoch = core.Epoch
 			w.rewoundAt = core.RewoundAt
 			w.storedVersion = core.StorageVersion
-			w.leaksCachedUntil = core.LeaksCachedUntil
+			w.stolenKeysCachedUntil = core.StolenKeysCachedUntil
 			w.storeNonPlatformSettings(core.Settings)
 			w.kekVersion = core.KEKVersion
 			r.auditChain = core.Audit
@@ -634,7 +634,7 @@ func (w *writer) loadRotation(r Rotation) bool {
 	isNew := r.ID != ID{} && w.rotations.find(r.ID) == nil
 	w.rotations = append(w.rotations, &r)
 	// Storage version 4 allows twice as many as commands can add, and the list never shrinks.
-	return isNew && r.Leak <= LeakGenerated && len(w.rotations) <= 2*MaxStoredRotations
+	return isNew && r.StolenKeys <= StolenGenerated && len(w.rotations) <= 2*MaxStoredRotations
 }
 
 func (c *idempotencyCache) load(v snapshotIdempotentResult) bool {

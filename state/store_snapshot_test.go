@@ -68,7 +68,7 @@ func commandsCreatingEverything() []Command {
 		},
 		newAddDomain(testID(2), "customer.test", zone.ModeCNAME, "acme"),
 		RecordWatermarks{startTime, startTime},
-		StartRotation{testID(88), emergencyFor(testID(2), LeakSigned)},
+		StartRotation{testID(88), emergencyFor(testID(2), StolenSigned)},
 		bound, removed, imported,
 		DeleteDomain{ID: testID(4), Immediate: true},
 		newAddDomain(testID(6), "customer.test", zone.ModeCNAME, "zeta"),

@@ -44,7 +44,7 @@ func (st State) version5AssumesRevocation(r *Rotation) bool {
 	}
 	until := st.goneFromCaches(r.FinishedAt + int64(st.KeyTiming().Grace) + 1)
 	isLater := func(other *Rotation) bool { return other.IsEmergency() && other.StartedAt >= until }
-	isOnTime := st.indexes[indexByKeyExposure].Len() == 0 && st.leaksCachedUntil <= max(until, st.time)
+	isOnTime := st.indexes[indexByKeyExposure].Len() == 0 && st.stolenKeysCachedUntil <= max(until, st.time)
 	return isOnTime || slices.ContainsFunc(st.rotations, isLater)
 }
 

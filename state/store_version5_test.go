@@ -387,7 +387,7 @@ func TestRaiseKeepsEndOfEmergency(t *testing.T) {
 		f := newVerifyingFixtureAt(t, 5)
 		id := f.addCheckedDomain(zone.ModeCNAME)
 		f.runFor(3 * hour)
-		rotation := f.startRotation(emergencyFor(id, LeakSigned))
+		rotation := f.startRotation(emergencyFor(id, StolenSigned))
 		f.runFor(wait)
 		check := func(when string, wantOver bool) {
 			t.Helper()
@@ -411,7 +411,7 @@ func TestPurgedDomainIsNotStuckInEmergency(t *testing.T) {
 	aroundVersion6(t, "purge", func(t *testing.T, f *fixture, isNew bool) {
 		id := f.addCheckedDomain(zone.ModeCNAME)
 		f.runFor(3 * hour)
-		rotation := f.startRotation(emergencyFor(id, LeakAll)) // waits an hour for a new key
+		rotation := f.startRotation(emergencyFor(id, StolenAll)) // waits an hour for a new key
 		f.entryTemplate.Reason = "the customer has left"
 		f.mustApply(DeleteDomain{ID: id, Immediate: true})
 		f.settle()

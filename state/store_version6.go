@@ -45,7 +45,7 @@ func (w *writer) version6ListWildcards() {
 
 // version6AddWildcards is the edit of one domain in [writer.version6ListWildcards].
 func (w *writer) version6AddWildcards(old, d *Domain) Result {
-	if d.IsClaim() {
+	if d.WasNeverVerified() {
 		return resultUnchanged
 	}
 	d.replaceFromNames(slices.Concat(d.FromNames, w.version6WildcardsOf(d)))

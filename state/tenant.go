@@ -100,15 +100,15 @@ func (w *writer) deleteTenant(c accounts.DeleteTenant) Result {
 			"change the pool first"
 		return rejected(apply.Conflict("tenant", format, c.ID))
 	}
-	var claims []ID
+	var neverVerified []ID
 	for d := range w.DomainsOfTenant(c.ID, ID{}) {
 		if !d.isDisposable() {
-			claims = nil // The command is rejected below.
+			neverVerified = nil // The command is rejected below.
 			break
 		}
-		claims = append(claims, d.ID)
+		neverVerified = append(neverVerified, d.ID)
 	}
-	for _, d := range w.findDomains(claims) {
+	for _, d := range w.findDomains(neverVerified) {
 		w.purgeDomain(d)
 	}
 	return newResult(w.accounts.DeleteTenant(w, c))

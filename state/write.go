@@ -220,7 +220,7 @@ func (w *writer) editDomain(id ID, edit func(old, d *Domain) Result) domainEdit 
 	}
 	w.visitBeforeLeaving(old, d)
 	if old.VerifiedAt == 0 && d.VerifiedAt != 0 {
-		w.restartStandbys(d)
+		w.restartNextKeys(d)
 	}
 	// Other domains wait for an AdvanceDomain, because the leader must limit switches to a rate that
 	// signers can follow.
@@ -236,7 +236,7 @@ func (w *writer) editDomain(id ID, edit func(old, d *Domain) Result) domainEdit 
 // the caller renders the answers.
 func (w *writer) storeDomain(old, d *Domain) (changed bool) {
 	if old != nil {
-		d.wasVerified = d.VerifiedAt == 0 && !old.IsClaim()
+		d.wasVerified = d.VerifiedAt == 0 && !old.WasNeverVerified()
 	}
 	w.updateExposure(old, d)
 	w.updateRings(d)
@@ -281,7 +281,7 @@ func (w *writer) replace(old, d *Domain) (changed bool) {
 	} else {
 		w.domains.set(next)
 	}
-	if d != nil && !d.IsClaim() {
+	if d != nil && !d.WasNeverVerified() {
 		w.accounts.MarkRegisteredDomainVerified(d.Tenant, cmp.Or(d.PurchasedDomain, d.RegisteredDomain, d.Name))
 	}
 	w.recount(old, d)
@@ -514,13 +514,13 @@ func (w *writer) checkPrecondition() *apply.Rejection {
 	current := w.target.etag(w.State)
 	switch {
 	case current != 0 && c.Absent:
-		return apply.Stale(IfNoneMatchField, "the resource already exists: get it, then update it")
+		return apply.PreconditionFailed(IfNoneMatchField, "the resource already exists: get it, then update it")
 	case current == 0 && (c.Exists || len(c.ETags) > 0) && w.target.creates:
-		return apply.Stale(IfMatchField, "the resource does not exist or has been deleted")
+		return apply.PreconditionFailed(IfMatchField, "the resource does not exist or has been deleted")
 	case current != 0 && len(c.ETags) > 0 && !slices.Contains(c.ETags, current):
-		return apply.Stale(IfMatchField, "the resource has changed since you read it: read it again and retry")
+		return apply.PreconditionFailed(IfMatchField, "the resource has changed since you read it: read it again and retry")
 	case c.Base != nil && *c.Base != current:
-		return apply.Stale(BaseField, "the resource has changed since the node read it")
+		return apply.PreconditionFailed(BaseField, "the resource has changed since the node read it")
 	}
 	return nil
 }

@@ -141,7 +141,7 @@ func exampleCommands() []Command {
 		RecordWatermarks{1, 2},
 		RequestRotation{testID(1)},
 		StartRotation{testID(1), RotationSpec{
-			RotationScope{"acme", "default", []ID{testID(1)}, true, 1, "p=key"}, LeakOne, "old", true,
+			RotationScope{"acme", "default", []ID{testID(1)}, true, 1, "p=key"}, StolenOne, "old", true,
 			&oldStolenToken{accounts.AccessToken{ID: "a1"}, names},
 			[]oldStolenToken{{accounts.AccessToken{ID: "a2", Tenant: "acme"}, names}},
 		}},

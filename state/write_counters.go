@@ -22,7 +22,7 @@ const (
 	countByState counterKind = iota
 	countByStatus
 	countByTenant
-	countClaimsByTenant
+	countNeverVerifiedByTenant
 	countByPool
 	countCNAMEByPool
 	countByNameServer
@@ -49,8 +49,8 @@ func appendCounters(list []counter, d *Domain) []counter {
 		counter{kind: countByStatus, number: uint32(d.Status())},
 		counter{kind: countByTenant, name: d.Tenant},
 		counter{kind: countByPool, name: d.Pool})
-	if d.IsClaim() {
-		list = append(list, counter{kind: countClaimsByTenant, name: d.Tenant})
+	if d.WasNeverVerified() {
+		list = append(list, counter{kind: countNeverVerifiedByTenant, name: d.Tenant})
 	}
 	if d.Mode == zone.ModeCNAME {
 		list = append(list, counter{kind: countCNAMEByPool, name: d.Pool})
@@ -104,8 +104,8 @@ func (w *writer) adjustCounter(c counter, n int) {
 		w.domainCounts.byStatus[c.number] += n
 	case countByTenant:
 		w.accounts.AdjustDomainCount(c.name, n)
-	case countClaimsByTenant:
-		w.accounts.AdjustClaimCount(c.name, n)
+	case countNeverVerifiedByTenant:
+		w.accounts.AdjustNeverVerifiedCount(c.name, n)
 	case countByPool:
 		w.platformConfig.AdjustPoolDomainCounts(c.name, n, 0)
 	case countCNAMEByPool:

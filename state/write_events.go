@@ -224,7 +224,7 @@ func (st State) recordsWithProblems(d *Domain) (names []string) {
 func (w *writer) emitKeyEvents(old, d *Domain) {
 	for before := range old.Slots() {
 		if s, _ := d.SlotBySelector(before.Selector); s.Key.Payload != before.Key.Payload {
-			before.Leaked = before.Leaked || s.Leaked
+			before.Stolen = before.Stolen || s.Stolen
 			w.emitKey(api.EventKeyRevoked, d, before, keyFields(before), nil)
 		}
 	}
@@ -246,7 +246,7 @@ func keyFields(s keys.Slot) apply.Fields {
 	return apply.Fields{
 		"stage":    s.Stage.String(),
 		"imported": strconv.FormatBool(s.Key.Imported),
-		"leaked":   strconv.FormatBool(s.Leaked),
+		"leaked":   strconv.FormatBool(s.Stolen),
 	}
 }
 
@@ -257,7 +257,7 @@ func (w *writer) emitKey(webhookType string, d *Domain, s keys.Slot, before, aft
 			Selector:    s.Selector,
 			Algorithm:   s.Key.Algorithm().String(),
 			Fingerprint: s.Key.Fingerprint(),
-			Leaked:      s.Leaked,
+			Leaked:      s.Stolen,
 		},
 	})
 }

@@ -72,7 +72,7 @@ func TestKeyStageChangesEmitEvents(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	before, _ := f.st.AuditLog().Head()
 	old := f.signingKey(testID(1))
-	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.startRotation(emergencyFor(testID(1), StolenSigned))
 	f.runFor(day)
 	var steps []string
 	var last api.KeyEvent

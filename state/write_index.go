@@ -32,7 +32,7 @@ const (
 	indexByStatus                  // domains that are not ready
 	indexByTenant                  // all domains, by tenant
 	indexByKeyExposure             // domains with leaked keys that authd can revoke, by the time of the leak
-	indexLeakedCopies              // domains whose customer publishes a leaked key
+	indexStolenCopies              // domains whose customer publishes a leaked key
 	indexByAttention               // by state, status and [Domain.needsAttentionUntil]
 	indexByRotation                // by the rotations that have left a request
 	indexByOrgDomain               // domains that may pass SPF, by organizational domain and tenant
@@ -44,7 +44,7 @@ const (
 // appendIndexKeys adds the keys of d in all indexes to k.
 func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 	k.addName(indexByName, d.Name, d.ID)
-	if !d.IsClaim() {
+	if !d.WasNeverVerified() {
 		k.addName(indexOnceVerifiedByName, d.Name, d.ID)
 	}
 	if at := d.certQueuedAt(); at != 0 {
@@ -68,7 +68,7 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 		k.addName(indexByBoundTarget, n, d.ID)
 	}
 	for s, key := range d.ImportedKeys() {
-		if !s.Leaked {
+		if !s.Stolen {
 			k.add(indexByImportedKey, importedKeyPrefix(key), d.ID)
 		}
 	}
@@ -81,12 +81,12 @@ func (st State) appendIndexKeys(k *indexKeys, d *Domain) {
 		k.add(indexByRotation, q.rotation.tableKey(), d.ID)
 	}
 	if d.exposedSince != 0 {
-		e := d.leakedKeys()
+		e := d.stolenKeys()
 		if e.isRevocable() {
 			k.addTime(indexByKeyExposure, int64(d.exposedSince), d.ID)
 		}
 		if len(e.Pasted) > 0 {
-			k.add(indexLeakedCopies, "", d.ID)
+			k.add(indexStolenCopies, "", d.ID)
 		}
 	}
 	if until := d.needsAttentionUntil(); until != 0 {
@@ -285,7 +285,7 @@ func afterSubtree(reversed string) string { return reversed[:len(reversed)-1] + 
 
 // hasSPF reports whether authd serves the pool's SPF record for d. A claim has none, unless an admin
 // imported it: the customer's mail may already depend on its target.
-func (d *Domain) hasSPF() bool { return !d.IsClaim() || d.Imported }
+func (d *Domain) hasSPF() bool { return !d.WasNeverVerified() || d.Imported }
 
 // attentionPeriod is how long the platform's staff are reminded of a customer's broken records, in
 // seconds. After that, the customer has probably left.

@@ -86,7 +86,7 @@ func TestHistoryOfTheft(t *testing.T) {
 	f.mustApply(newAddDomain(testID(1), "customer.test", zone.ModeCNAME, "acme"))
 	before, _ := f.st.AuditLog().Head()
 	stolen := f.signingKey(testID(1)).Selector
-	f.startRotation(emergencyFor(testID(1), LeakSigned))
+	f.startRotation(emergencyFor(testID(1), StolenSigned))
 	f.runFor(day)
 	history := f.eventsAfter(testID(1), before)
 	for _, want := range []string{

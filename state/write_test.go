@@ -409,9 +409,9 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 				t.Fatalf("ETag after the first write = %s, want nonzero and different from %s", first.ETag, initialTag)
 			}
 			f.entryTemplate.Precondition = Precondition{ETags: []apply.ETag{7, initialTag}}
-			f.mustReject(c.second, apply.KindStale, IfMatchField, "read it again")
+			f.mustReject(c.second, apply.KindPreconditionFailed, IfMatchField, "read it again")
 			f.entryTemplate.Precondition = Precondition{Absent: true}
-			f.mustReject(c.second, apply.KindStale, IfNoneMatchField, "already")
+			f.mustReject(c.second, apply.KindPreconditionFailed, IfNoneMatchField, "already")
 			f.entryTemplate.Precondition = Precondition{ETags: []apply.ETag{7, first.ETag}}
 			second := f.mustApply(c.second)
 			f.entryTemplate.Precondition = Precondition{}
@@ -428,9 +428,9 @@ func TestConditionalWriteRejectsStaleETag(t *testing.T) {
 			if r := f.mustApply(c.remove); r.ETag != 0 {
 				t.Errorf("ETag after removal = %s, want zero", r.ETag)
 			}
-			f.mustReject(c.second, apply.KindStale, IfMatchField, "does not exist")
+			f.mustReject(c.second, apply.KindPreconditionFailed, IfMatchField, "does not exist")
 			f.entryTemplate.Precondition = Precondition{ETags: []apply.ETag{second.ETag}}
-			f.mustReject(c.second, apply.KindStale, IfMatchField, "does not exist")
+			f.mustReject(c.second, apply.KindPreconditionFailed, IfMatchField, "does not exist")
 			f.entryTemplate.Precondition = Precondition{Absent: true}
 			f.mustApply(c.second)
 		})
@@ -454,7 +454,7 @@ func TestETagCoversOnlyWritableFields(t *testing.T) {
 	f.mustApply(newAddDomain(testID(2), "send.other.test", zone.ModeCNAME, "acme"))
 	f.mustApply(platform.PutNameServer{Label: "ns1", Addresses: []netip.Addr{netip.MustParseAddr("192.0.2.9")}})
 	f.mustApply(f.newDNSCheck(testID(1), health.Bad))
-	f.startRotation(emergencyFor(testID(1), LeakAll))
+	f.startRotation(emergencyFor(testID(1), StolenAll))
 	if after := tags(); after != before {
 		t.Errorf("ETags of pool, tenant, domain and zone changed from %v to %v, want no change", before, after)
 	}

@@ -227,8 +227,8 @@ func (lg *Log) CorruptReads() (count, index uint64) {
 // [Log.GetLog] therefore synthesizes these entries. They are never sent to other nodes, because a
 // leader sends an entry only if it finds the preceding one, and these have none.
 type baseSnapshot struct {
-	index, term  uint64
-	staleTailEnd uint64 // last index of a superseded tail; 0 after the next append
+	index, term       uint64
+	supersededTailEnd uint64 // last index of a superseded tail; 0 after the next append
 }
 
 // synthesizeEntry fills in l and returns true if index is the snapshot's last entry or belongs to
@@ -238,7 +238,7 @@ func (b *baseSnapshot) synthesizeEntry(index uint64, l *raft.Log) bool {
 	case index == b.index && index > 1:
 		*l = raft.Log{Index: index, Term: b.term, Type: raft.LogNoop}
 		return true
-	case index > b.index && index <= b.staleTailEnd:
+	case index > b.index && index <= b.supersededTailEnd:
 		*l = raft.Log{Index: index, Type: raft.LogNoop}
 		return true
 	}
@@ -253,7 +253,7 @@ func (lg *Log) StoreLogs(logs []*raft.Log) error {
 	lg.stallTimer.begin()
 	err := lg.runOrFence("appending to log", func() error { return lg.bolt.StoreLogs(withChecksums(logs)) })
 	lg.stallTimer.end()
-	if base := lg.baseSnapshot.Load(); base != nil && base.staleTailEnd > 0 {
+	if base := lg.baseSnapshot.Load(); base != nil && base.supersededTailEnd > 0 {
 		lg.baseSnapshot.Store(&baseSnapshot{index: base.index, term: base.term})
 	}
 	var size int64
@@ -330,7 +330,7 @@ func (lg *Log) setBaseSnapshot(index, term uint64) {
 		if old.index > index {
 			return // a later snapshot was installed while this one was being written
 		}
-		base.staleTailEnd = old.staleTailEnd
+		base.supersededTailEnd = old.supersededTailEnd
 	}
 	lg.baseSnapshot.Store(base)
 }
@@ -343,7 +343,7 @@ func (lg *Log) supersedeWithSnapshot(index, term uint64) error {
 	}
 	base := &baseSnapshot{index: index, term: term}
 	if last > index {
-		base.staleTailEnd = last
+		base.supersededTailEnd = last
 	}
 	lg.baseSnapshot.Store(base)
 	return nil
@@ -351,9 +351,9 @@ func (lg *Log) supersedeWithSnapshot(index, term uint64) error {
 
 // CorrectedLastIndex reports whether Raft's cached last index still refers to entries that a
 // snapshot has replaced. If so, index is the real last index; otherwise it is meaningless.
-func (lg *Log) CorrectedLastIndex() (index uint64, stale bool) {
+func (lg *Log) CorrectedLastIndex() (index uint64, isCorrected bool) {
 	base := lg.baseSnapshot.Load()
-	if base == nil || base.staleTailEnd == 0 {
+	if base == nil || base.supersededTailEnd == 0 {
 		return 0, false
 	}
 	return base.index, true

@@ -76,9 +76,9 @@ func unauthorizedBody(env *testEnv, name, header string) string {
 
 func TestNodeWithoutStateReturnsUnavailable(t *testing.T) {
 	env := newTestEnv(t)
-	env.Replica.Mutex.Lock()
+	env.LocalNode.Mutex.Lock()
 	env.CurrentState = state.Empty()
-	env.Replica.Mutex.Unlock()
+	env.LocalNode.Mutex.Unlock()
 	resp := env.Send(httptest.NewRequest("GET", "/v1/status", nil))
 	if resp.Code != http.StatusServiceUnavailable || resp.Header().Get("Retry-After") == "" ||
 		!strings.Contains(resp.Body.String(), "no data yet") {

@@ -36,7 +36,7 @@ func (h *Handler) catchUp(r *http.Request, caller request.Identity, isAuthentica
 	switch {
 	case caller.IsLocalRoot():
 		// An export or a mass restore makes a request for each domain, and each would wait.
-		return h.replica.DataCondition().Stale && !h.replica.TryCatchUp(ctx)
+		return h.localNode.DataCondition().Stale && !h.localNode.TryCatchUp(ctx)
 	case isAuthenticated:
 		// The sender request may come with the same token and from the same address, so a waiting
 		// request holds neither a slot of admission control nor one for anonymous clients.
@@ -50,12 +50,12 @@ func (h *Handler) catchUp(r *http.Request, caller request.Identity, isAuthentica
 			return true
 		}
 		defer h.catchUpSlots.Release(bucket, slots)
-		return !h.replica.TryCatchUp(ctx)
+		return !h.localNode.TryCatchUp(ctx)
 	case request.BearerToken(r) != "":
 		// The token or setup link may be new. But anyone can send a wrong one, and a flood of those
 		// must not reach the leader. The node then catches up several times a second anyway.
 		isAllowed := h.rateLimiter.Spend("refused callers", refusedCatchUpsPerHour, h.now()) == 0
-		return isAllowed && !h.replica.TryCatchUp(ctx)
+		return isAllowed && !h.localNode.TryCatchUp(ctx)
 	}
 	return false
 }

@@ -215,7 +215,7 @@ func (w *keyTheftSimulation) stealKeys(st state.State, v *theftVictim, all bool,
 		return
 	}
 	for s := range d.Slots() {
-		if s.Stage == keys.Standby && !all {
+		if s.Stage == keys.NextKey && !all {
 			continue
 		}
 		pair, err := w.OpenKey(d, s.Key)

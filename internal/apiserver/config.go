@@ -26,10 +26,10 @@ import (
 	"authd/zone"
 )
 
-// Replica is the subset of [cluster.Node] that the API uses. The methods are documented there.
-type Replica interface {
+// LocalNode is the subset of [cluster.Node] that the API uses. The methods are documented there.
+type LocalNode interface {
 	nodes.Node
-	signing.Replica
+	signing.LocalNode
 	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	StorageVersion(ctx context.Context) cluster.StorageVersionStatus
 	Condition() cluster.Condition
@@ -68,8 +68,8 @@ type Leader interface {
 
 // Config holds the dependencies and settings of a [Handler].
 type Config struct {
-	// Replica is the local node. It is required.
-	Replica Replica
+	// LocalNode is the local node. It is required.
+	LocalNode LocalNode
 	// Members manages the cluster's membership, and Propagation waits for the members that must
 	// answer DNS. Both are required.
 	Members     nodes.Members

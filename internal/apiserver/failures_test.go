@@ -128,7 +128,7 @@ func TestInternalErrorIsLoggedNotReturned(t *testing.T) {
 
 func TestHandlerRecoversFromPanic(t *testing.T) {
 	env := newTestEnv(t)
-	env.Replica.KEKs = nil // makes the next domain creation panic
+	env.LocalNode.KEKs = nil // makes the next domain creation panic
 	resp := env.Do("POST", "/v1/domains", `{"tenant":"acme","from":"send.customer.example","mode":"delegated"}`)
 	if resp.Code != http.StatusInternalServerError || resp.Problem.Code != "internal" {
 		t.Errorf("POST = %d %s, want 500 internal", resp.Code, resp.Body)

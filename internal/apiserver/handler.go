@@ -39,9 +39,9 @@ const maxURILen = 8 << 10
 // A Handler serves the API. It authenticates each request and dispatches it to the resource that
 // handles it. It is safe for concurrent use.
 type Handler struct {
-	replica Replica
-	logger  *slog.Logger
-	now     func() time.Time
+	localNode LocalNode
+	logger    *slog.Logger
+	now       func() time.Time
 
 	routes                *request.Routes
 	setup                 *setup.API
@@ -62,7 +62,7 @@ type Handler struct {
 func New(c Config) *Handler {
 	c.setDefaults()
 	h := &Handler{
-		replica:               c.Replica,
+		localNode:             c.LocalNode,
 		logger:                c.Logger,
 		now:                   c.Now,
 		snapshotDownloadSlots: fairqueue.NewSemaphore(nodes.MaxConcurrentSnapshotSaves),
@@ -122,8 +122,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // serve serves r. Requests that share attempt catch up with the leader only once.
 func (h *Handler) serve(w http.ResponseWriter, r *http.Request, attempt *catchUpAttempt) {
-	condition := h.replica.DataCondition()
-	st := h.replica.State()
+	condition := h.localNode.DataCondition()
+	st := h.localNode.State()
 	out := request.NewStatusWriter(w, r)
 	header := out.Header()
 	header.Set("Authd-Raft-Index", strconv.FormatUint(st.Index(), 10))
@@ -163,9 +163,9 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request, attempt *catchUp
 	matched, routeErr := h.routes.Match(r)
 	if h.routes.CatchesUp(matched) {
 		attempt.once.Do(func() { attempt.failed = h.catchUp(r, caller, p == nil) })
-		condition = h.replica.DataCondition()
+		condition = h.localNode.DataCondition()
 		condition.Lagging = attempt.failed
-		st = h.replica.State()
+		st = h.localNode.State()
 		header.Set("Authd-Raft-Index", strconv.FormatUint(st.Index(), 10))
 		caller, p = h.identify(st, r)
 	}
@@ -178,13 +178,13 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request, attempt *catchUp
 				h.recordUnauthorized(st, r)
 			}
 			if contact, ok := signing.RefusedContact(st, r, h.now()); ok {
-				h.replica.RecordSigner(contact)
+				h.localNode.RecordSigner(contact)
 			}
 			signing.WriteError(out, r.URL.Path, p)
 			return
 		}
 		if caller.Token != nil && caller.Token.Tenant == "" { // tenants must not crowd out the platform
-			h.replica.RecordTokenUse(caller.ID, h.now().Unix())
+			h.localNode.RecordTokenUse(caller.ID, h.now().Unix())
 		}
 		header.Del("Connection")
 		defer listen.MarkAuthenticated(r, caller.FairQueueBucket(), caller.SetupLink != nil)()
@@ -259,7 +259,7 @@ func (h *Handler) handlePanic(w *request.StatusWriter, r *http.Request, v any) {
 }
 
 // Appearance returns the platform's branding, for pages whose visitors have no token.
-func (h *Handler) Appearance() api.Appearance { return platform.Appearance(h.replica.State()) }
+func (h *Handler) Appearance() api.Appearance { return platform.Appearance(h.localNode.State()) }
 
 // cleanPath collapses repeated slashes in the path of u, and reports whether the path is
 // acceptable. One signer's example configuration produces such paths, and that signer does not
@@ -300,7 +300,7 @@ func cleanPath(u *url.URL) bool {
 // registerResources creates all resources of the API, and adds their operations.
 func (h *Handler) registerResources(c *Config) {
 	w := &request.Writer{
-		Replica:        c.Replica,
+		LocalNode:      c.LocalNode,
 		WaitPropagated: c.Propagation.WaitPropagated,
 		Logger:         c.Logger,
 		OnReject:       h.RecordRejection,
@@ -309,14 +309,14 @@ func (h *Handler) registerResources(c *Config) {
 		PredictEffects: platform.PredictEffects,
 	}
 	signing := &signing.API{
-		Writer: w, ScanLimiter: h.scanLimiter, Replica: c.Replica, Now: c.Now, Shutdown: h.shutdown,
+		Writer: w, ScanLimiter: h.scanLimiter, LocalNode: c.LocalNode, Now: c.Now, Shutdown: h.shutdown,
 		OpenKey: c.Keyring.OpenKey, OpenCompactKey: c.Keyring.OpenCompactKey, Sign: c.DigestSigner.Sign,
 	}
 	domainAPI := domains.New(domains.Config{
 		Writer:        w,
 		ScanLimiter:   h.scanLimiter,
 		RateLimiter:   h.rateLimiter,
-		Replica:       c.Replica,
+		LocalNode:     c.LocalNode,
 		Keyring:       c.Keyring,
 		Leader:        c.Leader,
 		Prober:        c.CustomerDNS,
@@ -353,7 +353,7 @@ func (h *Handler) registerResources(c *Config) {
 		&events.API{
 			Writer:                 w,
 			ScanLimiter:            h.scanLimiter,
-			Replica:                c.Replica,
+			LocalNode:              c.LocalNode,
 			Webhooks:               c.Webhooks,
 			RecentDeliveryAttempts: c.Leader.RecentWebhookAttempts,
 		},
@@ -365,7 +365,7 @@ func (h *Handler) registerResources(c *Config) {
 		h.status, h.metrics,
 		&nodes.API{
 			Writer:                w,
-			Node:                  c.Replica,
+			Node:                  c.LocalNode,
 			Members:               c.Members,
 			Snapshots:             c.Snapshots,
 			BackupHistory:         c.BackupHistory,
@@ -444,7 +444,7 @@ func (t *inProcessTransport) RoundTrip(r *http.Request) (*http.Response, error) 
 // SessionEnded reports whether the user has logged out of a console session on any node. session is
 // the SHA-256 hash of the session cookie.
 func (h *Handler) SessionEnded(session [32]byte) bool {
-	return h.replica.State().Accounts().SessionEnded(session)
+	return h.localNode.State().Accounts().SessionEnded(session)
 }
 
 // EndSession ends a console session on all nodes. expiresAt is when the session would have expired
@@ -453,7 +453,7 @@ func (h *Handler) EndSession(ctx context.Context, session [32]byte, expiresAt ti
 	ctx, cancel := context.WithTimeout(ctx, request.ProposeTimeout)
 	defer cancel()
 	ended := accounts.EndedSession{CookieHash: session, ExpiresAt: expiresAt.Unix()}
-	_, _, err := h.replica.Propose(ctx, cluster.Actor{ID: request.LocalActorID}, accounts.EndSession{Session: ended})
+	_, _, err := h.localNode.Propose(ctx, cluster.Actor{ID: request.LocalActorID}, accounts.EndSession{Session: ended})
 	if err != nil {
 		return request.FromProposeError(err)
 	}

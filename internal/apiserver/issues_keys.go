@@ -23,7 +23,7 @@ func (f *facts) stolenKeyAdvice(kind api.IssueKind) string {
 	mayBeServed := func(r *state.Rotation) bool {
 		isRevoked := f.st.KeyStatus().IsRevoked(r)
 		if r.FinishedAt == 0 { // it may wait only for pasted copies, and for months
-			isRevoked = f.st.KeyStatus().LeaksEndedBy(int64(f.st.Watermarks().Servers.UpTo()))
+			isRevoked = f.st.KeyStatus().TheftsEndedBy(int64(f.st.Watermarks().Servers.UpTo()))
 		}
 		return r.IsEmergency() && (!isRevoked || len(f.st.Nodes().DownNodes()) > 0)
 	}
@@ -37,7 +37,7 @@ func (f *facts) stolenKeyAdvice(kind api.IssueKind) string {
 // neither pages nor shares an issue with the next theft.
 func (l *issueList) addStolenKeyCopies() {
 	var names []string
-	for d := range l.st.Lists().DomainsPublishingLeakedKeys(state.ID{}) {
+	for d := range l.st.Lists().DomainsPublishingStolenKeys(state.ID{}) {
 		names = append(names, d.Name.Host())
 		if len(names) == maxCountedDomains {
 			break
@@ -58,7 +58,7 @@ func (l *issueList) addStolenKeyCopies() {
 func (l *issueList) addCompromisedKeys() {
 	s := l.st.KeyStatus().SummarizeExposures(request.ClusterTime(l.st, l.now), maxCountedDomains)
 	// An emergency that is still marking keys may be about to cover the shared ones.
-	isShared := !s.Marking && l.addLeakedSharedKey()
+	isShared := !s.Marking && l.addStolenSharedKey()
 	if !s.Exposed() {
 		return
 	}
@@ -88,10 +88,10 @@ func (l *issueList) addCompromisedKeys() {
 	}
 }
 
-// addLeakedSharedKey adds the first domain that has a leaked key which no emergency covers there,
+// addStolenSharedKey adds the first domain that has a leaked key which no emergency covers there,
 // and reports whether there is one. That pages, because only the operator can end it.
-func (l *issueList) addLeakedSharedKey() bool {
-	for key := range l.st.KeyStatus().LeakedSharedKeys() {
+func (l *issueList) addStolenSharedKey() bool {
+	for key := range l.st.KeyStatus().StolenSharedKeys() {
 		for d, s := range l.st.KeyStatus().DomainsSharingKey(key) {
 			const format = "no emergency covers %s, which shares a stolen key, and more domains may. " +
 				`Forged mail passes DKIM until you run "%s"`

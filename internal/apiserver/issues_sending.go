@@ -53,7 +53,7 @@ func (l *issueList) addSuspensions(many int) {
 	for t := range l.st.Accounts().Tenants("") {
 		if t.Suspended && t.SuspendedAt > oldest {
 			tenants = append(tenants, t)
-			proven += t.DomainCount - t.ClaimCount
+			proven += t.DomainCount - t.NeverVerifiedCount
 		}
 	}
 	if proven < many {

@@ -127,7 +127,7 @@ func (f *facts) hasLease(s api.Signer) bool {
 func (f *facts) hasMissedEmergency(s api.Signer) bool {
 	return s.SyncedAt != nil && slices.ContainsFunc(f.st.Rotations(), func(r *state.Rotation) bool {
 		synced := s.SyncedAt.Unix()
-		missed := synced <= max(r.StartedAt, r.FinishedAt) || r.FinishedAt == 0 && !f.st.KeyStatus().LeaksEndedBy(synced)
+		missed := synced <= max(r.StartedAt, r.FinishedAt) || r.FinishedAt == 0 && !f.st.KeyStatus().TheftsEndedBy(synced)
 		isPastGrace := f.now.Unix()-r.StartedAt > int64(f.st.KeyTiming().Grace)
 		return r.IsEmergency() && missed && isPastGrace
 	})

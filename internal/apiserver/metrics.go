@@ -162,7 +162,7 @@ func (*nodeCollector) Describe(chan<- *prometheus.Desc) {}
 // Collect implements [prometheus.Collector].
 func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	sink, cfg := metricSink(ch), c.status.Config
-	st := cfg.Replica.State()
+	st := cfg.LocalNode.State()
 	sink.addGauge(newDesc("raft_applied_index",
 		"Index of the last Raft log entry that this node has applied."), float64(st.Index()))
 	if expiry := cfg.Certificates.Expiry(); !expiry.IsZero() {
@@ -179,7 +179,7 @@ func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	sink.addGauge(newDesc("build_info",
 		"Always 1, labeled with the running version and the node ID.", "version", "node"), 1, cfg.Version, cfg.NodeID)
 	isLeader := 0.0
-	if cfg.NodeID != "" && cfg.Replica.Leader() == cfg.NodeID {
+	if cfg.NodeID != "" && cfg.LocalNode.Leader() == cfg.NodeID {
 		isLeader = 1
 	}
 	sink.addGauge(newDesc("raft_is_leader", "Whether this node is the Raft leader (1) or not (0)."), isLeader)
@@ -189,7 +189,7 @@ func (c *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	sink.addGauge(newDesc("dns_serving", "Whether this node answers DNS queries (1) or not (0)."), isServing)
 	sink.addIssues(listIssues(c.status.gatherFacts(context.Background())))
-	sink.addNodeStats(cfg.Replica.Stats())
+	sink.addNodeStats(cfg.LocalNode.Stats())
 	sink.addLeaderStats(cfg.Leader)
 	sink.addDomainStats(st)
 	if age, ok := c.oldestKey.advance(st, cfg.Now(), maxDomainsPerScrape); ok {

@@ -57,7 +57,7 @@ func (h *statusHandler) Register(routes *request.Routes) {
 // gatherFacts queries every member, which takes at most a second.
 func (h *statusHandler) gatherFacts(ctx context.Context) facts {
 	members := h.Members.Status(ctx)
-	f := facts{st: h.Replica.State(), now: h.Now(), members: members}
+	f := facts{st: h.LocalNode.State(), now: h.Now(), members: members}
 	f.signers = signing.ListSigners(f.st, members, f.now.Unix())
 	if i := slices.IndexFunc(members, func(m cluster.MemberStatus) bool { return m.ID == h.NodeID }); i >= 0 {
 		f.self = members[i]
@@ -65,23 +65,23 @@ func (h *statusHandler) gatherFacts(ctx context.Context) facts {
 	}
 	// This node is waiting for the cluster's data, or has been deleted.
 	f.self.ID = h.NodeID
-	f.self.Condition = h.Replica.Condition()
+	f.self.Condition = h.LocalNode.Condition()
 	f.self.Healthy = !f.self.Fenced
 	f.self.ServingDNS = h.dnsIssue() == nil
-	f.self.Issues = append(h.Replica.Issues(), h.localIssues()...)
+	f.self.Issues = append(h.LocalNode.Issues(), h.localIssues()...)
 	return f
 }
 
 func (h *statusHandler) getStatus(ctx context.Context, _ *struct{}) (*struct{ Body api.Status }, error) {
 	var storage cluster.StorageVersionStatus
 	var wg sync.WaitGroup
-	wg.Go(func() { storage = h.Replica.StorageVersion(ctx) }) // it queries every member too
+	wg.Go(func() { storage = h.LocalNode.StorageVersion(ctx) }) // it queries every member too
 	f := h.gatherFacts(ctx)
 	wg.Wait()
 	out := api.Status{
 		Issues:               listIssues(f),
 		ID:                   f.st.Settings().ClusterID,
-		LeaderID:             h.Replica.Leader(),
+		LeaderID:             h.LocalNode.Leader(),
 		Nodes:                []api.Member{},
 		Signers:              f.signers,
 		Domains:              countDomains(f.st),
@@ -161,14 +161,14 @@ func (h *statusHandler) serveReady(w http.ResponseWriter, r *http.Request) {
 			codes = append(codes, code)
 		}
 	}
-	c := h.Replica.Condition()
+	c := h.LocalNode.Condition()
 	note("diverged", c.Diverged || c.Disowned)
 	note("fenced", c.Fenced && !c.Diverged)
 	note("catching_up", c.CatchingUp)
 	switch traffic := r.URL.Query().Get("traffic"); traffic {
 	case "", "dns":
 		// A missing KEK does not count, or an outage of its source would withdraw all nodes.
-		_, isMarkedDown := h.Replica.State().Nodes().MarkedDown(h.NodeID)
+		_, isMarkedDown := h.LocalNode.State().Nodes().MarkedDown(h.NodeID)
 		note("marked_down", isMarkedDown)
 		note("not_listening", h.dnsIssue() != nil)
 	case "api":
@@ -188,8 +188,8 @@ func (h *statusHandler) writeHealth(w http.ResponseWriter, r *http.Request, notR
 	if request.FromContext(r.Context()).Caller.IsStaff() {
 		out.Node = h.NodeID
 		out.Version = h.Version
-		out.LeaderID = h.Replica.Leader()
-		out.AppliedIndex = h.Replica.State().Index()
+		out.LeaderID = h.LocalNode.Leader()
+		out.AppliedIndex = h.LocalNode.State().Index()
 	}
 	status := http.StatusOK
 	if len(notReadyCodes) > 0 {

@@ -372,7 +372,7 @@ func isKeyInDNS(d *api.DomainDetails, name string) bool {
 	hasWrongNS := slices.ContainsFunc(d.Domain.Records, func(r api.Record) bool {
 		return r.Purpose == api.PurposeDelegation && r.Status != api.RecordFound && r.Observed != "" && r.Fix != api.FixName
 	})
-	isLinked := slices.ContainsFunc(d.Domain.Records, func(r api.Record) bool {
+	isReachable := slices.ContainsFunc(d.Domain.Records, func(r api.Record) bool {
 		return r.Status == api.RecordFound && (r.Name == name || r.Purpose == api.PurposeDelegation && !hasWrongNS)
 	})
 	isPasted := slices.ContainsFunc(d.Keys, func(k api.KeyDetails) bool {
@@ -382,7 +382,7 @@ func isKeyInDNS(d *api.DomainDetails, name string) bool {
 		isAboutCopy := p.Code == api.ProblemKeyCopied || p.Code == api.ProblemStolenKeyPublished
 		return p.Record == name && p.Severity != api.SeverityTip && !isAboutCopy
 	})
-	return isLinked || isPasted && !isWrong
+	return isReachable || isPasted && !isWrong
 }
 
 // checkBulkFields returns a warning that names the fields of bulk mail that the keys of d left

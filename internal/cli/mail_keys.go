@@ -17,10 +17,10 @@ type keyFate struct {
 	isStolen   bool
 	isImported bool
 
-	signsFrom   time.Time // from then until revokedAt, no other key can have signed with the selector
-	reportedAt  time.Time // when an emergency reported the theft
-	firstLeakAt time.Time // the time of the first event that calls the key stolen
-	revokedAt   time.Time
+	signsFrom    time.Time // from then until revokedAt, no other key can have signed with the selector
+	reportedAt   time.Time // when an emergency reported the theft
+	firstTheftAt time.Time // the time of the first event that calls the key stolen
+	revokedAt    time.Time
 }
 
 func (f keyFate) describe() string {
@@ -113,7 +113,7 @@ func keysOfSelector(events []api.Event, selector string, since time.Time, curren
 		}
 		if data.Key.Leaked {
 			k.isStolen = true
-			k.firstLeakAt = cmp.Or(k.firstLeakAt, e.Time)
+			k.firstTheftAt = cmp.Or(k.firstTheftAt, e.Time)
 		}
 		switch e.Type {
 		case api.EventKeyActivated:
@@ -153,7 +153,7 @@ func (s *session) findTheftReport(d *api.Domain, k keyFate) (time.Time, error) {
 		isListed := slices.Contains(r.Domains, d.ID) || slices.Contains(r.Domains, d.Name)
 		hasDomain := isListed || r.All || r.Tenant == d.Tenant || r.Pool == d.Pool
 		hasKey := hasDomain && (r.Selector == "" || r.Selector == k.signature.Selector) || r.AllHolders && k.isImported
-		isInTime := !r.StartedAt.Before(k.signsFrom) && (k.firstLeakAt.IsZero() || !r.StartedAt.After(k.firstLeakAt))
+		isInTime := !r.StartedAt.Before(k.signsFrom) && (k.firstTheftAt.IsZero() || !r.StartedAt.After(k.firstTheftAt))
 		if r.Emergency && hasKey && isInTime {
 			return r.StartedAt, nil
 		}

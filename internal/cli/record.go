@@ -96,7 +96,7 @@ func (s *session) locateInPlatformZone(name string) (_ recordLocation, ok bool, 
 // an ancestor that is, unless its ID was given.
 func (s *session) locateInDomain(name string) (recordLocation, error) {
 	name = strings.TrimSuffix(name, ".")
-	var claim *recordLocation
+	var fallback *recordLocation
 	for suffix, more := name, true; more; _, suffix, more = strings.Cut(suffix, ".") {
 		d, err := s.api.GetDomain(s.Ctx, suffix)
 		if api.HasStatus(err, http.StatusNotFound) || api.HasStatus(err, http.StatusUnprocessableEntity) {
@@ -113,10 +113,10 @@ func (s *session) locateInDomain(name string) (recordLocation, error) {
 		if isVerifiedZone || d.ID == suffix {
 			return loc, nil
 		}
-		claim = cmp.Or(claim, &loc)
+		fallback = cmp.Or(fallback, &loc)
 	}
-	if claim != nil {
-		return *claim, nil
+	if fallback != nil {
+		return *fallback, nil
 	}
 	return recordLocation{}, fmt.Errorf(
 		"%s is not in any platform zone or domain. To see them, run \"authd zone list\" or \"authd domain list\"",

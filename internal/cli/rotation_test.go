@@ -96,7 +96,7 @@ func TestRotationNamesPostponedAndCountsSkipped(t *testing.T) {
 		`Switched +0 of 1 domain`, `Postponed +1,`, `Skipped +1 more`, `- stuck.example\n`)
 }
 
-func TestCommandsReportLeakedKey(t *testing.T) {
+func TestCommandsReportStolenKey(t *testing.T) {
 	fixture := servertest.New(t)
 	d := fixture.AddDelegatedDomain("acme", "send.a.example")
 	fixture.RunKeyJobs()

@@ -371,7 +371,7 @@ func (c *checker) adviseForeignServers(r *record) health.Advice {
 			"wrong", strings.TrimSuffix(withZoneAppended, "."))
 	} else if mistyped := c.findMistypedNS(r); mistyped != "" {
 		return c.messageAboutRecord(r, "ns-wrong-value", "wrong", strings.TrimSuffix(mistyped, "."))
-	} else if c.hasOnlyStaleServers(r) {
+	} else if c.hasOnlyObsoleteServers(r) {
 		return c.messageAboutRecord(r, "record-missing")
 	}
 	return c.messageAboutRecord(r, code, "others", strings.Join(others, ", "))
@@ -402,7 +402,7 @@ func (c *checker) findMistypedNS(r *record) string {
 			unmatched = slices.Delete(unmatched, i, i+1)
 		}
 	}
-	if i := slices.Index(missing, r.Value); i >= 0 && i < len(unmatched) && c.hasOnlyStaleServers(r) {
+	if i := slices.Index(missing, r.Value); i >= 0 && i < len(unmatched) && c.hasOnlyObsoleteServers(r) {
 		return unmatched[i]
 	}
 	return ""
@@ -445,7 +445,7 @@ func (r *record) wrongValueCode() string {
 // quotes, because many control panels treat them as part of the text.
 func (c *checker) keyToRepair(r *record) string {
 	slot, _ := c.domain.SlotOf(r.CustomerRecord)
-	if c.domain.VerifiedAt == 0 || slot.Stage == keys.Standby {
+	if c.domain.VerifiedAt == 0 || slot.Stage == keys.NextKey {
 		return ""
 	}
 	return slot.Key.Payload
@@ -530,9 +530,9 @@ func (c *checker) isForeignRecord(r *record) bool {
 		return !c.hasOnlySlotKey(r)
 	case misconfigOtherDomain:
 		other, ok := c.st.Domain(r.pointsToDomainID)
-		return ok && c.isForeignDomain(other) || !c.hasOnlyStaleServers(r)
+		return ok && c.isForeignDomain(other) || !c.hasOnlyObsoleteServers(r)
 	case misconfigForeignNS:
-		return !c.hasOnlyStaleServers(r)
+		return !c.hasOnlyObsoleteServers(r)
 	}
 	return r.Purpose != state.PurposeDelegation || r.status != statusMissing || !r.beginsWith(dnsdata.TypeNS)
 }
@@ -569,9 +569,9 @@ func (c *checker) hasOnlySlotKey(r *record) bool {
 	return true
 }
 
-// hasOnlyStaleServers reports whether every unexpected NS target is a mistyped authd name server,
+// hasOnlyObsoleteServers reports whether every unexpected NS target is a mistyped authd name server,
 // or belongs to a deleted domain or to another domain of the same tenant.
-func (c *checker) hasOnlyStaleServers(r *record) bool {
+func (c *checker) hasOnlyObsoleteServers(r *record) bool {
 	return !slices.ContainsFunc(r.foreignServers, func(other string) bool {
 		n := parseNameOrEmpty(strings.TrimSuffix(other, "."))
 		if d, ok := c.st.DomainOfTarget(n); ok {

@@ -206,7 +206,7 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 	d := c.domain
 	slots := d.SigningKeys()
 	for s := range d.Slots() {
-		if s.Stage == keys.Standby {
+		if s.Stage == keys.NextKey {
 			slots = append(slots, s)
 		}
 	}

@@ -454,7 +454,7 @@ func (c *checker) markCopiedEmptySlots() {
 	hasCopy := slices.ContainsFunc(c.records, func(r record) bool { return r.copyOf != 0 })
 	for i := range c.records {
 		r := &c.records[i]
-		if (hasCopy || c.domain.IsClaim()) && r.misconfig == misconfigEmptySlot {
+		if (hasCopy || c.domain.WasNeverVerified()) && r.misconfig == misconfigEmptySlot {
 			r.misconfig = misconfigCopiedKey
 		}
 	}

@@ -299,7 +299,7 @@ func TestBlockedCheckOnlyNarrowsScope(t *testing.T) {
 
 func TestSilenceDoesNotHideStolenCopy(t *testing.T) {
 	f := newFaultyDNS(t, "cname", "imports", "key")
-	spec := state.RotationSpec{Scope: state.RotationScope{Domains: f.domains}, Leak: state.LeakSigned}
+	spec := state.RotationSpec{Scope: state.RotationScope{Domains: f.domains}, StolenKeys: state.StolenSigned}
 	f.mustApply(state.StartRotation{ID: f.newID(), RotationSpec: spec})
 	f.advanceTime(6 * time.Hour)
 	f.views[mustName("letters1._domainkey.news.bank.test")] = nil

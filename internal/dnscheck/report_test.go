@@ -287,7 +287,7 @@ func (s *scenario) describePlannedRotation(n int) (string, error) {
 // describeEmergencyRotation tries the rotation that follows the theft of the active key and
 // describes the outcome.
 func (s *scenario) describeEmergencyRotation(n int) (string, error) {
-	return s.describeRotation(n, "emergency", state.RotationSpec{Leak: state.LeakSigned})
+	return s.describeRotation(n, "emergency", state.RotationSpec{StolenKeys: state.StolenSigned})
 }
 
 // describeRotation rotates the active key, describes the outcome after at most 30 days, and then
@@ -324,7 +324,7 @@ func (s *scenario) describeRotation(n int, label string, spec state.RotationSpec
 		verb = "gets another key"
 	}
 	text = fmt.Sprintf("%s: %s %s %s%s", label, selector, verb, describeDuration(after), text)
-	if spec.Leak != state.LeakNone {
+	if spec.StolenKeys != state.StolenNone {
 		s.advanceTime(time.Hour)
 		verifiers, err := s.lookUpKeyAsReceiver(oldKey.Selector+"._domainkey."+original.Name.Host(), oldKey.Key.Payload)
 		if err != nil {

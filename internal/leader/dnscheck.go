@@ -152,7 +152,7 @@ func (c *dnsChecker) isPaused(d *state.Domain) bool {
 	// The domain's copy of the suspension may lag behind the tenant's. We read it all the same,
 	// because run schedules only domains that change, and clearing the copy is such a change.
 	isExpiring := d.DeleteAt != 0 && d.DeleteAt <= c.Now().Unix()
-	return d.IsClaim() && !isExpiring && d.Health().IsSuspended()
+	return d.WasNeverVerified() && !isExpiring && d.Health().IsSuspended()
 }
 
 // isNewlyVerified reports whether d has become verified since the state prev. For a new leader, prev

@@ -191,7 +191,7 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 		j.mu.Unlock()
 		// d is the domain before the command, and the result does not say which steps it took. So
 		// any urgent step during the replacement of a leaked key counts as a switch.
-		isEmergency := q == state.QueueUrgent && slices.ContainsFunc(d.Rings, isReplacingLeakedKey)
+		isEmergency := q == state.QueueUrgent && slices.ContainsFunc(d.Rings, isReplacingStolenKey)
 		if isEmergency || proposed[i].Rotate {
 			backlog := max(0, j.signersBusyUntil.Sub(start))
 			j.signersBusyUntil = start.Add(backlog + switchInterval)
@@ -205,12 +205,12 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 	return changed
 }
 
-// isReplacingLeakedKey reports whether r signs with a leaked key, or may have stopped signing
+// isReplacingStolenKey reports whether r signs with a leaked key, or may have stopped signing
 // because of one. In the second case, a fresh key may already have taken the slot, which clears
 // Leaked. So every ring that has been used and has no active key counts.
-func isReplacingLeakedKey(r state.Ring) bool {
+func isReplacingStolenKey(r state.Ring) bool {
 	if active := r.Active(); active >= 0 {
-		return r.Slots[active].Leaked
+		return r.Slots[active].Stolen
 	}
 	return r.Used
 }

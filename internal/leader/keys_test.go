@@ -122,7 +122,7 @@ func (k *keyTest) hasStage(id state.ID, stage keys.Stage) bool {
 }
 
 func (k *keyTest) startEmergency() {
-	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakSigned}
+	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, StolenKeys: state.StolenSigned}
 	k.apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
 }
 
@@ -132,7 +132,7 @@ func TestFirstKeyWaitsOnlyBrieflyForNodes(t *testing.T) {
 			k.nodeDown.Store(down)
 			id := k.add("acme")
 			time.Sleep(wait + time.Second/2)
-			if !k.hasStage(id, keys.Standby) {
+			if !k.hasStage(id, keys.NextKey) {
 				t.Errorf("node down = %t: the key is not a standby after %s", down, wait)
 			}
 			time.Sleep(2 * time.Second)
@@ -251,7 +251,7 @@ func TestFirstKeyDoesNotQueueBehindCrowd(t *testing.T) {
 			for i := range crowdSize {
 				k.add(fmt.Sprint("old", i, "x"), fakeKey())
 			}
-			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakAll}
+			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, StolenKeys: state.StolenAll}
 			k.apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
 		},
 		"free accounts": func(k *keyTest) {
@@ -297,7 +297,7 @@ func TestBacklogOfKeysIsReportedUntilItEnds(t *testing.T) {
 		time.Sleep(time.Minute + time.Second)
 		waiting := 0
 		for _, id := range ids {
-			if !k.hasStage(id, keys.Standby) && !k.hasStage(id, keys.Active) {
+			if !k.hasStage(id, keys.NextKey) && !k.hasStage(id, keys.Active) {
 				waiting++
 			}
 		}
@@ -321,7 +321,7 @@ func TestSignUpsDoNotStarveEmergency(t *testing.T) {
 		}
 		k.startEmergency()
 		time.Sleep(10 * time.Second)
-		if d, _ := k.State().Domain(id); d.Rings[0].Slots[1].Stage != keys.Standby {
+		if d, _ := k.State().Domain(id); d.Rings[0].Slots[1].Stage != keys.NextKey {
 			t.Error("the leaked key has no successor after ten seconds")
 		}
 	})
@@ -444,19 +444,19 @@ func TestSwitchAndExpiryWaitForDNSCheck(t *testing.T) {
 }
 
 // After --stop-signing, no key is active, but signers must follow the switch all the same.
-func TestIsReplacingLeakedKey(t *testing.T) {
-	stopped := keys.Slot{Stage: keys.Retired, Leaked: true}
+func TestIsReplacingStolenKey(t *testing.T) {
+	stopped := keys.Slot{Stage: keys.Retired, Stolen: true}
 	for _, tt := range []struct {
 		ring keys.Ring
 		want bool
 	}{
-		{keys.Ring{Used: true, Slots: []keys.Slot{{Stage: keys.Active, Leaked: true}}}, true},
-		{keys.Ring{Used: true, Slots: []keys.Slot{stopped, {Stage: keys.Standby}}}, true},
+		{keys.Ring{Used: true, Slots: []keys.Slot{{Stage: keys.Active, Stolen: true}}}, true},
+		{keys.Ring{Used: true, Slots: []keys.Slot{stopped, {Stage: keys.NextKey}}}, true},
 		{keys.Ring{Used: true, Slots: []keys.Slot{stopped, {Stage: keys.Active}}}, false},
-		{keys.Ring{Slots: []keys.Slot{{Stage: keys.Standby}}}, false},
+		{keys.Ring{Slots: []keys.Slot{{Stage: keys.NextKey}}}, false},
 	} {
-		if got := isReplacingLeakedKey(state.Ring{Ring: tt.ring}); got != tt.want {
-			t.Errorf("isReplacingLeakedKey(%+v) = %t, want %t", tt.ring, got, tt.want)
+		if got := isReplacingStolenKey(state.Ring{Ring: tt.ring}); got != tt.want {
+			t.Errorf("isReplacingStolenKey(%+v) = %t, want %t", tt.ring, got, tt.want)
 		}
 	}
 }

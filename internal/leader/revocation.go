@@ -74,7 +74,7 @@ func (s *secondaryMonitor) rejectsRevocation(st state.State, r *state.Rotation) 
 				continue
 			}
 			for _, d := range st.DomainsNamed(apex) {
-				if d.LeakCachedUntil > max(r.StartedAt, z.syncedUntil) {
+				if d.StolenKeyCachedUntil > max(r.StartedAt, z.syncedUntil) {
 					return true
 				}
 			}

@@ -199,7 +199,7 @@ func TestEmergencyWaitsForRejectedZone(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		steal := func(i byte) {
 			scope := state.RotationScope{Domains: []state.ID{{0: i, 2: 1}}}
-			n.apply(state.StartRotation{ID: state.ID{i}, RotationSpec: state.RotationSpec{Scope: scope, Leak: state.LeakSigned}})
+			n.apply(state.StartRotation{ID: state.ID{i}, RotationSpec: state.RotationSpec{Scope: scope, StolenKeys: state.StolenSigned}})
 		}
 		check := func(i byte, want bool) {
 			t.Helper()

@@ -232,7 +232,7 @@ func (sim *simulation) assertKeySwitchSafe(old, d *state.Domain) {
 	sim.countEvent("key began to sign")
 	name, _ := d.KeyRecordName(k.Selector)
 	replaced, _ := d.SlotBySelector(before.Selector)
-	isPlanned := old.Status() == health.Ready && replaced.Stage == keys.Retired && !replaced.Leaked
+	isPlanned := old.Status() == health.Ready && replaced.Stage == keys.Retired && !replaced.Stolen
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
 	if data := sim.secondaryCopyOf(name); isPlanned && data != nil && data.keyRecords[name] != k.Key.Payload {

@@ -200,8 +200,8 @@ func (sim *simulation) injectRandomEvent() {
 		if sim.rng.IntN(2) == 0 {
 			scope = state.RotationScope{Domains: []state.ID{d.ID}}
 		}
-		leak := []state.Leak{state.LeakSigned, state.LeakAll}[sim.rng.IntN(2)]
-		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, Leak: leak}})
+		leak := []state.StolenKeys{state.StolenSigned, state.StolenAll}[sim.rng.IntN(2)]
+		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, StolenKeys: leak}})
 	case 22:
 		count("backup saved")
 		sim.backup = sim.State()
@@ -449,7 +449,7 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 		}},
 		"emergency key": {1, time.Minute, 2 * hour, func(sim *simulation, _ []*state.Domain) func() bool {
 			sim.locked(func() { sim.secondaryDown = true })
-			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakAll}
+			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, StolenKeys: state.StolenAll}
 			sim.mustApply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
 			return func() bool { return sim.State().Rotations()[0].FinishedAt == 0 }
 		}},

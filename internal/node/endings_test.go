@@ -181,7 +181,7 @@ func isKeyOfDeletedDomain(st state.State, key string) bool {
 // restore replaces the state as "authd init --restore --replace" does, and returns the script.
 func (h *history) restore(backup state.State) string {
 	kept, script := node.CompareStates(backup, h.State(), false)
-	h.Rebuild(h.T, backup.WithLeakedImportsOf(h.State()))
+	h.Rebuild(h.T, backup.WithStolenImportsOf(h.State()))
 	h.CurrentState = h.State().WithEndings(*kept)
 	h.AddToken(accounts.AccessToken{Role: accounts.RoleAdmin})
 	return script

@@ -38,7 +38,7 @@ func (p *process) startAPI(ctx context.Context) error {
 	}
 	handler := apiserver.New(apiserver.Config{
 		Catalog:         catalog,
-		Replica:         p.node,
+		LocalNode:       p.node,
 		Members:         p.node.Members,
 		Propagation:     p.node.ServingNodes,
 		Certificates:    p.node.Certificates,

@@ -357,17 +357,17 @@ func (n *simulatedNode) detailsPath(tenant, name string) string {
 // answers to the questions that contain substr.
 func (n *simulatedNode) checkKeysAreGone(exchanges []exchange, substr, pattern string) {
 	n.t.Helper()
-	leakedKey := regexp.MustCompile(pattern)
-	var leaked []string
+	stolenKey := regexp.MustCompile(pattern)
+	var stolen []string
 	for _, e := range exchanges {
 		if !strings.Contains(e.question, substr) {
 			continue
 		}
-		for _, m := range leakedKey.FindAllStringSubmatch(strings.Join(e.answer, "\n"), -1) {
-			leaked = append(leaked, m[1])
+		for _, m := range stolenKey.FindAllStringSubmatch(strings.Join(e.answer, "\n"), -1) {
+			stolen = append(stolen, m[1])
 		}
 	}
-	if len(leaked) == 0 {
+	if len(stolen) == 0 {
 		n.t.Errorf("no answer to a question with %q matches %s", substr, pattern)
 	}
 	for _, e := range exchanges {
@@ -376,7 +376,7 @@ func (n *simulatedNode) checkKeysAreGone(exchanges []exchange, substr, pattern s
 			continue
 		}
 		for _, rr := range n.query(name, dns.TypeTXT).Answer {
-			if txt, ok := rr.(*dns.TXT); ok && slices.Contains(leaked, strings.Join(txt.Txt, "")) {
+			if txt, ok := rr.(*dns.TXT); ok && slices.Contains(stolen, strings.Join(txt.Txt, "")) {
 				n.t.Errorf("%s still has a leaked key", name)
 			}
 		}

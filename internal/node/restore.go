@@ -130,7 +130,7 @@ func (in *Installer) compareWithOldData(env *cmdenv.Env, backup *state.State, pu
 	default:
 		fmt.Fprintln(env.Stderr, "This machine's data does not continue the backup, so no script lists later changes.")
 	}
-	*backup = backup.WithLeakedImportsOf(old)
+	*backup = backup.WithStolenImportsOf(old)
 	later.moves, err = keepNameServers(env.Stderr, *backup, old, public)
 	return later, err
 }

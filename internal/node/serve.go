@@ -112,14 +112,14 @@ func (c *ServeCmd) Run(env *cmdenv.Env) error {
 		return err
 	}
 	p := &process{
-		config:            config,
-		now:               now,
-		numCPUs:           raiseGOMAXPROCS(),
-		logger:            logger,
-		logQueue:          logQueue,
-		mayServeStaleData: c.StaleOK,
-		exitErr:           make(chan error, 2),
-		hadDataAtStartup:  cluster.HasData(config.DataDir),
+		config:                 config,
+		now:                    now,
+		numCPUs:                raiseGOMAXPROCS(),
+		logger:                 logger,
+		logQueue:               logQueue,
+		mayServeIncompleteData: c.StaleOK,
+		exitErr:                make(chan error, 2),
+		hadDataAtStartup:       cluster.HasData(config.DataDir),
 	}
 	return p.run(env.Ctx)
 }
@@ -137,13 +137,13 @@ func cancelOnEOF(ctx context.Context, pipe io.Reader) context.Context {
 
 // A process is a running node. Its fields are in the order in which start opens them.
 type process struct {
-	config            startConfig
-	now               func() time.Time // the wall clock; a lab build may scale it
-	numCPUs           int              // number of processors that the node may use
-	logger            *slog.Logger
-	logQueue          *cmdenv.LogQueue // the output of logger
-	mayServeStaleData bool
-	cancelTasks       context.CancelFunc // stops the goroutines in tasks
+	config                 startConfig
+	now                    func() time.Time // the wall clock; a lab build may scale it
+	numCPUs                int              // number of processors that the node may use
+	logger                 *slog.Logger
+	logQueue               *cmdenv.LogQueue // the output of logger
+	mayServeIncompleteData bool
+	cancelTasks            context.CancelFunc // stops the goroutines in tasks
 
 	// hadDataAtStartup is set if the node had data at startup. It then serves DNS even if other
 	// components fail.
@@ -380,7 +380,7 @@ func (p *process) catchUp(ctx context.Context) error {
 	if err := cluster.CheckSuperseded(p.config.DataDir); err != nil {
 		return err
 	}
-	if minIndex := p.node.MinServingIndex(); !p.mayServeStaleData && p.node.State().Index() < minIndex {
+	if minIndex := p.node.MinServingIndex(); !p.mayServeIncompleteData && p.node.State().Index() < minIndex {
 		p.logger.Warn("disk has lost changes that were already served; waiting for the cluster",
 			"applied_index", p.node.State().Index(), "required_index", minIndex)
 		if err := p.node.WaitApplied(ctx, minIndex); err != nil {

@@ -117,7 +117,7 @@ func openSimulatedNode(t *testing.T, dir string, source keys.PairSource, jobs le
 	catalog, err := i18n.Load("")
 	must(t, err)
 	n.handler = apiserver.New(apiserver.Config{
-		Replica:      n.node,
+		LocalNode:    n.node,
 		Members:      n.node.Members,
 		Propagation:  n.node.ServingNodes,
 		Certificates: n.node.Certificates,

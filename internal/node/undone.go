@@ -249,9 +249,9 @@ func (s *undoneScript) updateDomains() {
 func (s *undoneScript) revivesKeys(was *state.Domain) bool {
 	hasExpired := was.DeleteAt != 0 && was.DeleteAt <= s.old.Time()
 	isReplaced := slices.ContainsFunc(s.old.TenantDomainsNamed(was.Tenant, was.Name), func(d *state.Domain) bool {
-		return d.Mode == was.Mode && d.State != state.DomainDeleting && !d.Imported && !d.IsClaim()
+		return d.Mode == was.Mode && d.State != state.DomainDeleting && !d.Imported && !d.WasNeverVerified()
 	})
-	return !was.IsClaim() && !hasExpired && !isReplaced
+	return !was.WasNeverVerified() && !hasExpired && !isReplaced
 }
 
 // repeatSettings gives was those settings of d on which the customer's records depend.
@@ -282,7 +282,7 @@ func (s *undoneScript) importDomains() {
 			continue
 		case d.Imported:
 			s.addLine("# Import this from its original file, with its ID: %s", importRow(d))
-		case d.IsClaim():
+		case d.WasNeverVerified():
 			s.addLine("# Never verified: %s", importRow(d))
 		default:
 			if purges := s.purgePredecessor(d); s.importKeepsRecords(d, purges) {

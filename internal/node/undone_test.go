@@ -88,7 +88,7 @@ func TestScriptRepeatsWhatRestoreUndid(t *testing.T) {
 
 			script := node.ListUndone(backup, h.State())
 			t.Log(script)
-			h.Rebuild(t, backup.WithLeakedImportsOf(h.State()))
+			h.Rebuild(t, backup.WithStolenImportsOf(h.State()))
 			reported := h.run(script)
 			if h.isOrdinary && strings.Contains(script, "start-emergency") {
 				t.Error("the script starts an emergency, but nothing was stolen")
@@ -157,7 +157,7 @@ func TestScriptFindsDomainsThatExpiredSinceBackup(t *testing.T) {
 	want := h.observe(nil)
 
 	script := node.ListUndone(backup, h.State())
-	h.Rebuild(t, backup.WithLeakedImportsOf(h.State()))
+	h.Rebuild(t, backup.WithStolenImportsOf(h.State()))
 	h.AdvanceTime(12 * time.Hour)
 	h.RunKeyJobs()
 	if reported := h.run(script); reported != nil {
@@ -244,7 +244,7 @@ func (h *history) importSharedKey(key api.SecretString) {
 func (h *history) listSafeImportedKeys() (list []string) {
 	for d := range h.State().Domains(state.ID{}) {
 		for s := range d.Slots() {
-			if s.Key.Imported && !s.Leaked {
+			if s.Key.Imported && !s.Stolen {
 				list = append(list, s.Selector+" of "+d.ID.String())
 			}
 		}
@@ -572,8 +572,8 @@ func TestScriptRepeatsForgottenEmergency(t *testing.T) {
 		}
 	}
 
-	restored := backup.WithLeakedImportsOf(h.State())
-	if got := slices.Collect(restored.KeyStatus().LeakedSharedKeys()); len(got) != 1 {
+	restored := backup.WithStolenImportsOf(h.State())
+	if got := slices.Collect(restored.KeyStatus().StolenSharedKeys()); len(got) != 1 {
 		t.Errorf("the restored state knows %d stolen imported keys, want 1", len(got))
 	}
 }
@@ -591,7 +591,7 @@ func TestScriptSparesImportedKeyThatEndedBeforeTheft(t *testing.T) {
 	h.observe(nil)
 
 	script := node.ListUndone(backup, h.State())
-	h.Rebuild(t, backup.WithLeakedImportsOf(h.State()))
+	h.Rebuild(t, backup.WithStolenImportsOf(h.State()))
 	h.run(script)
 	if got := h.listSafeImportedKeys(); len(got) != 2 {
 		t.Errorf("the safe imported keys are %q, want both, after:\n%s", got, script)

@@ -32,10 +32,10 @@ type Tenant struct {
 	Pool string `cbor:"20,keyasint,omitempty"`
 	// Deleted marks a tombstone. A later tenant with this ID would inherit the fallback address.
 	Deleted bool `cbor:"6,keyasint,omitempty"`
-	// DomainCount is the number of the tenant's domains, and ClaimCount the number of
+	// DomainCount is the number of the tenant's domains, and NeverVerifiedCount the number of
 	// those that were never verified. Both are derived from the domains and are not stored in
 	// snapshots.
-	DomainCount, ClaimCount int `cbor:"-"`
+	DomainCount, NeverVerifiedCount int `cbor:"-"`
 	// RegisteredDomainBitmap has one bit set, chosen by hash, for each registered domain under
 	// which the tenant has verified a name. Bits are never cleared.
 	RegisteredDomainBitmap [registeredDomainBitmapBits / 64]uint64 `cbor:"10,keyasint"`
@@ -247,9 +247,9 @@ func (a *Accounts) AdjustDomainCount(tenant string, delta int) {
 	a.updateTenant(tenant, func(t *Tenant) { t.DomainCount += delta })
 }
 
-// AdjustClaimCount adds delta to a tenant's count of domains that were never verified.
-func (a *Accounts) AdjustClaimCount(tenant string, delta int) {
-	a.updateTenant(tenant, func(t *Tenant) { t.ClaimCount += delta })
+// AdjustNeverVerifiedCount adds delta to a tenant's count of domains that were never verified.
+func (a *Accounts) AdjustNeverVerifiedCount(tenant string, delta int) {
+	a.updateTenant(tenant, func(t *Tenant) { t.NeverVerifiedCount += delta })
 }
 
 // MarkRegisteredDomainVerified records that a tenant has verified a name under the given registered

@@ -209,9 +209,9 @@ func (a *Accounts) RecordDeliveries(w apply.Writer, c RecordDeliveries) (changed
 		return false, nil
 	}
 	old := a.webhooks[i]
-	isStale := old.CursorRevision != c.Revision || c.LastDeliveredSeq < old.LastDeliveredSeq
+	isOutdated := old.CursorRevision != c.Revision || c.LastDeliveredSeq < old.LastDeliveredSeq
 	isInvalid := c.LastDeliveredSeq > w.LastEventSeq() || len(c.Pending) > MaxPendingRanges
-	if isStale || isInvalid || old.DisabledReason != "" {
+	if isOutdated || isInvalid || old.DisabledReason != "" {
 		return false, nil
 	}
 	h := a.mutableWebhook(i)

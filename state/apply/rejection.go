@@ -29,13 +29,13 @@ type RejectionKind uint8
 
 // The kinds of rejections, with their HTTP status codes.
 const (
-	KindInvalid   RejectionKind = 1 // 422
-	KindNotFound  RejectionKind = 2 // 404
-	KindConflict  RejectionKind = 3 // 409
-	KindStale     RejectionKind = 4 // 412: a precondition no longer holds
-	KindTooEarly  RejectionKind = 5 // 409, with a retry time
-	KindForbidden RejectionKind = 6 // 403
-	KindSuspended RejectionKind = 7 // 409: the tenant is suspended
+	KindInvalid            RejectionKind = 1 // 422
+	KindNotFound           RejectionKind = 2 // 404
+	KindConflict           RejectionKind = 3 // 409
+	KindPreconditionFailed RejectionKind = 4 // 412: a precondition no longer holds
+	KindTooEarly           RejectionKind = 5 // 409, with a retry time
+	KindForbidden          RejectionKind = 6 // 403
+	KindSuspended          RejectionKind = 7 // 409: the tenant is suspended
 )
 
 // Error returns r.Message.
@@ -79,9 +79,9 @@ func JoinTruncated(list []string) string {
 	return text
 }
 
-// Stale returns a rejection for a command whose object has changed since the client read it.
-func Stale(field, format string, args ...any) *Rejection {
-	return &Rejection{Kind: KindStale, Field: field, Message: fmt.Sprintf(format, args...)}
+// PreconditionFailed returns a rejection for a command whose object has changed since the client read it.
+func PreconditionFailed(field, format string, args ...any) *Rejection {
+	return &Rejection{Kind: KindPreconditionFailed, Field: field, Message: fmt.Sprintf(format, args...)}
 }
 
 // TooEarly returns a rejection for a command that cannot succeed before the time at, in Unix

@@ -44,7 +44,7 @@ func (h *Health) Assess(env *Env) {
 		a.addTips()
 		a.blameObstacle()
 	}
-	a.addLeaks() // last, because nothing may hide them
+	a.addTheftProblems() // last, because nothing may hide them
 	slices.SortStableFunc(a.list, func(p, q Problem) int { return cmp.Compare(q.Severity, p.Severity) })
 
 	h.problems = a.list
@@ -122,15 +122,15 @@ func (a *assessment) bestKeyPath() (best keyPath, cachedUntil keys.Time) {
 
 func (a *assessment) keyPath(item Item) (path keyPath, cachedUntil keys.Time) {
 	f := a.get(item.Subject)
-	link, from := f.newKeyLink()
+	reach, from := f.reachOfNewKey()
 	switch {
 	case !a.env.Verified || !item.Needed:
 		return noPath, 0
 	case item.KeySigns && f.leadsTo(item.Key):
 		path, cachedUntil = toSigningKey, f.failureCachedUntil
-	case item.ExtraSlot || link == keys.Missing:
+	case item.ExtraSlot || reach == keys.Missing:
 		return noPath, 0
-	case link == keys.Linked:
+	case reach == keys.Reachable:
 		path, cachedUntil = toSlot, from
 	default:
 		path, cachedUntil = partlyToSlot, from
@@ -279,12 +279,12 @@ func (a *assessment) stopsMail(item Item, best keyPath) bool {
 
 // isStolenCopy reports whether the record of item is a copy that lets forged mail verify.
 func (a *assessment) isStolenCopy(item Item) bool {
-	return a.get(item.Subject).isCopy() && item.KeyLeaked
+	return a.get(item.Subject).isCopy() && item.KeyStolen
 }
 
 // isObsoleteCopy reports whether the record of item is a harmless copy of a revoked, imported key.
 func (a *assessment) isObsoleteCopy(item Item) bool {
-	return a.get(item.Subject).isCopy() && !item.KeyLeaked && item.ExtraSlot && item.Key == ""
+	return a.get(item.Subject).isCopy() && !item.KeyStolen && item.ExtraSlot && item.Key == ""
 }
 
 // awaitsMigration reports whether the record of item is still as it was before the import.
@@ -340,9 +340,9 @@ func (a *assessment) blameObstacle() {
 	}
 }
 
-// addLeaks adds the warnings that forged mail can verify. A stolen copy is normally listed already,
+// addTheftProblems adds the warnings that forged mail can verify. A stolen copy is normally listed already,
 // but not if the domain is being deleted, or if blameObstacle has rewritten its problem.
-func (a *assessment) addLeaks() {
+func (a *assessment) addTheftProblems() {
 	for _, item := range a.env.Items {
 		listed, _ := a.list.About(item.Subject)
 		if a.isStolenCopy(item) && !listed.isStolenKey() {
@@ -351,10 +351,10 @@ func (a *assessment) addLeaks() {
 	}
 	compromised := Advice{Code: CodeKeyCompromised}
 	switch {
-	case a.env.LeakDeadline != 0:
-		a.add(Warning, a.awaiting(wholeDomain, compromised, a.env.LeakDeadline, CodeKeyCompromised))
-	case a.env.Now < a.env.LeakCachedUntil:
-		a.add(Warning, Problem{Advice: compromised, Responsible: Nobody, Until: a.env.LeakCachedUntil})
+	case a.env.TheftDeadline != 0:
+		a.add(Warning, a.awaiting(wholeDomain, compromised, a.env.TheftDeadline, CodeKeyCompromised))
+	case a.env.Now < a.env.StolenKeyCachedUntil:
+		a.add(Warning, Problem{Advice: compromised, Responsible: Nobody, Until: a.env.StolenKeyCachedUntil})
 	}
 }
 

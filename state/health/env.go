@@ -14,14 +14,14 @@ type Env struct {
 	NeedsTwoKeyRecords            bool // one key record proves no ownership, because its key could not rotate
 	ExcusesNewRecords             bool // the setup is over, so a newly required record is excused
 
-	Items           []Item
-	ScopeLabelCount uint8     // of the highest name for which the domain may sign; 0 if unknown
-	KeyDueAt        keys.Time // if no key signs, none is late before then
-	DeleteAt        int64     // when the domain is purged, if Deleting is set
-	LeakDeadline    int64     // when authd must have revoked all leaked keys; 0 if it serves none
-	LeakCachedUntil int64     // when caches have dropped the leaked keys that are revoked
-	OperatorTips    []Problem
-	UncheckedTips   []string // codes of tips for the customer, until a check has looked for conflicts
+	Items                []Item
+	ScopeLabelCount      uint8     // of the highest name for which the domain may sign; 0 if unknown
+	KeyDueAt             keys.Time // if no key signs, none is late before then
+	DeleteAt             int64     // when the domain is purged, if Deleting is set
+	TheftDeadline        int64     // when authd must have revoked all leaked keys; 0 if it serves none
+	StolenKeyCachedUntil int64     // when caches have dropped the leaked keys that are revoked
+	OperatorTips         []Problem
+	UncheckedTips        []string // codes of tips for the customer, until a check has looked for conflicts
 }
 
 // unixTime returns the cluster time at which the key clock reads t, unless it jumps again.
@@ -45,5 +45,5 @@ type Item struct {
 	Key         string // the text of the key's TXT record, or ""
 	KeySigns    bool
 	KeyImported bool
-	KeyLeaked   bool // the key, or the last one in the slot, was reported as stolen
+	KeyStolen   bool // the key, or the last one in the slot, was reported as stolen
 }

@@ -89,12 +89,12 @@ func (f fact) leadsTo(key string) bool {
 	return f.countsAsWorking() && (!f.isCopy() || f.CopyOf == HashKey(key))
 }
 
-// newKeyLink returns the link that f offers to a key that has yet to sign, and when caches stop
+// reachOfNewKey returns the link that f offers to a key that has yet to sign, and when caches stop
 // hiding it. Such a key can wait, so it gets no benefit of the doubt.
-func (f fact) newKeyLink() (link keys.Link, from keys.Time) {
+func (f fact) reachOfNewKey() (reach keys.Reach, from keys.Time) {
 	switch {
 	case f.is(setUp):
-		return keys.Linked, f.cachedUntil()
+		return keys.Reachable, f.cachedUntil()
 	case f.is(unconfirmedPartial, confirmedPartial) && !f.isCopy():
 		return keys.Partial, f.cachedUntil()
 	}

@@ -36,7 +36,7 @@ type Health struct {
 	hasRegressed bool       // takes the place of regression in storage version 4
 }
 
-// Package state calls the methods from Trust to DelayLink when a domain changes without a check.
+// Package state calls the methods from Trust to DelayNewKey when a domain changes without a check.
 // Like [Health.Record], they leave the problems stale until [Health.Assess].
 
 // Trust makes s setUp, because it needs no check.
@@ -119,20 +119,20 @@ func (h *Health) MoveFromNames(former []int) {
 	h.regression.worsened.moveFromNames(former)
 }
 
-// DelayLink lets no new key start at the record s before the given time.
-func (h *Health) DelayLink(s Subject, until keys.Time) {
+// DelayNewKey lets no new key start at the record s before the given time.
+func (h *Health) DelayNewKey(s Subject, until keys.Time) {
 	f := h.get(s)
 	f.noNewKeyUntil = max(f.noNewKeyUntil, until)
 	h.set(f)
 }
 
-// Link tells package keys whether receivers find a slot's key through the record s. stage is the
+// Reach tells package keys whether receivers find a slot's key through the record s. stage is the
 // slot's stage, and key the text of its key's TXT record. The link is missing until from.
 //
 // It takes more evidence to start a key than to keep one. The active key keeps its link during an
 // unconfirmed failure, and never waits for caches. Any other key loses its link with the first Bad
 // finding, and waits for caches after a repair. A copy counts only for an active or retired key.
-func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, from keys.Time) {
+func (h *Health) Reach(s Subject, stage keys.Stage, key string) (reach keys.Reach, from keys.Time) {
 	f := h.get(s)
 	switch {
 	case !f.leadsTo(key):
@@ -142,11 +142,11 @@ func (h *Health) Link(s Subject, stage keys.Stage, key string) (link keys.Link, 
 	case stage == keys.Active && f.is(unconfirmedPartial, confirmedPartial):
 		return keys.Partial, 0
 	case stage == keys.Active:
-		return keys.Linked, 0
+		return keys.Reachable, 0
 	case stage == keys.Retired && f.isCopy() && f.is(assumed, copied):
 		return keys.Pasted, f.cachedUntil()
 	}
-	return f.newKeyLink()
+	return f.reachOfNewKey()
 }
 
 // CountsAsWorking reports whether a check has found s, at half or more of the servers, or an import

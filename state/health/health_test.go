@@ -44,7 +44,7 @@ type world struct {
 	key      string
 
 	verified, queried, deleting, suspended bool
-	keyless, leaked, zoneDown              bool
+	keyless, stolen, zoneDown              bool
 	nameTaken, foreign, firewall, braked   bool
 
 	now            int64
@@ -65,7 +65,7 @@ func (w *world) env() *Env {
 	for i, s := range w.subjects {
 		item := Item{Subject: s, MayBeCached: w.queried && s != from, Needed: s.IsKeyOrNSRecord(), ZoneDown: w.zoneDown}
 		item.KeySigns = w.verified && !w.keyless && (s == k1 || s >= ns1)
-		item.KeyLeaked = w.leaked && s.IsKeyOrNSRecord()
+		item.KeyStolen = w.stolen && s.IsKeyOrNSRecord()
 		if s == k1 {
 			item.Key = w.key
 		}
@@ -170,7 +170,7 @@ func TestCases(t *testing.T) {
 		{"verify finds an imported key unusable", cnames, "stop needs_customer key-malformed",
 			func(w *world) { w.imported().set(bad("key-malformed"), k1).verify() }},
 		{"pasted key is stolen", cnames, "stop needs_customer stolen-key-published",
-			func(w *world) { w.set(copyOf(key2), k1).verify().turnOn(&w.leaked) }},
+			func(w *world) { w.set(copyOf(key2), k1).verify().turnOn(&w.stolen) }},
 		{"records just deleted", cnames, "send waiting record-missing",
 			func(w *world) { w.verify().set(missing, records...).scan().wait(ConfirmAfter - 1).scan() }},
 		{"verify finds no record", cnames, "stop needs_customer record-missing",
@@ -223,50 +223,50 @@ func TestCases(t *testing.T) {
 }
 
 func TestLink(t *testing.T) {
-	const m, l, p, half = keys.Missing, keys.Linked, keys.Pasted, keys.Partial
+	const m, l, p, half = keys.Missing, keys.Reachable, keys.Pasted, keys.Partial
 	withTTL := func(ttl uint32) Finding { return Finding{Result: Bad, Advice: missing.Advice, TTL: ttl} }
 	for _, tt := range []struct {
 		name      string
 		findings  []Finding
 		requested bool
-		want      [3]keys.Link // of a standby, an active and a retired key
-		wantWait  int64        // of the standby, including the margin for clocks
+		want      [3]keys.Reach // of a standby, an active and a retired key
+		wantWait  int64         // of the standby, including the margin for clocks
 	}{
-		{"found before any key signed", nil, true, [3]keys.Link{l, l, l}, 0},
-		{"unconfirmed", []Finding{missing}, false, [3]keys.Link{m, l, m}, 0},
-		{"confirmed", []Finding{missing}, true, [3]keys.Link{m, m, m}, 0},
-		{"partial", []Finding{partial}, true, [3]keys.Link{half, half, half}, 0},
-		{"partly repaired", []Finding{withTTL(9000), partial}, false, [3]keys.Link{half, half, half}, 9060},
-		{"copy partly replaced", []Finding{copyOf(key1), partial}, true, [3]keys.Link{half, half, half}, 960},
-		{"copy", []Finding{copyOf(key1)}, true, [3]keys.Link{m, p, p}, 0},
-		{"copy of a former key", []Finding{copyOf(key2)}, true, [3]keys.Link{m, m, m}, 0},
-		{"one bad answer", []Finding{missing, good}, false, [3]keys.Link{l, l, l}, 660},
-		{"copy replaced", []Finding{copyOf(key1), good}, true, [3]keys.Link{l, l, l}, 960},
-		{"TTL lowered", []Finding{withTTL(9000), missing, good}, true, [3]keys.Link{l, l, l}, 9060},
-		{"repaired in steps", []Finding{withTTL(9000), partial, good}, false, [3]keys.Link{l, l, l}, 9060},
-		{"copy deleted first", []Finding{copyOf(key1), missing, good}, true, [3]keys.Link{l, l, l}, 960},
-		{"huge TTL", []Finding{withTTL(1 << 31), good}, true, [3]keys.Link{l, l, l}, 168 * hour},
+		{"found before any key signed", nil, true, [3]keys.Reach{l, l, l}, 0},
+		{"unconfirmed", []Finding{missing}, false, [3]keys.Reach{m, l, m}, 0},
+		{"confirmed", []Finding{missing}, true, [3]keys.Reach{m, m, m}, 0},
+		{"partial", []Finding{partial}, true, [3]keys.Reach{half, half, half}, 0},
+		{"partly repaired", []Finding{withTTL(9000), partial}, false, [3]keys.Reach{half, half, half}, 9060},
+		{"copy partly replaced", []Finding{copyOf(key1), partial}, true, [3]keys.Reach{half, half, half}, 960},
+		{"copy", []Finding{copyOf(key1)}, true, [3]keys.Reach{m, p, p}, 0},
+		{"copy of a former key", []Finding{copyOf(key2)}, true, [3]keys.Reach{m, m, m}, 0},
+		{"one bad answer", []Finding{missing, good}, false, [3]keys.Reach{l, l, l}, 660},
+		{"copy replaced", []Finding{copyOf(key1), good}, true, [3]keys.Reach{l, l, l}, 960},
+		{"TTL lowered", []Finding{withTTL(9000), missing, good}, true, [3]keys.Reach{l, l, l}, 9060},
+		{"repaired in steps", []Finding{withTTL(9000), partial, good}, false, [3]keys.Reach{l, l, l}, 9060},
+		{"copy deleted first", []Finding{copyOf(key1), missing, good}, true, [3]keys.Reach{l, l, l}, 960},
+		{"huge TTL", []Finding{withTTL(1 << 31), good}, true, [3]keys.Reach{l, l, l}, 168 * hour},
 	} {
 		w := newWorld(cnames).set(missing, records...).verify().set(good, records...).verify()
 		for _, f := range tt.findings {
 			w.set(f, k1).check(tt.requested)
 		}
-		var got [3]keys.Link
-		for i, stage := range []keys.Stage{keys.Standby, keys.Active, keys.Retired} {
-			got[i], _ = w.Link(k1, stage, key1)
+		var got [3]keys.Reach
+		for i, stage := range []keys.Stage{keys.NextKey, keys.Active, keys.Retired} {
+			got[i], _ = w.Reach(k1, stage, key1)
 		}
-		_, at := w.Link(k1, keys.Standby, key1)
+		_, at := w.Reach(k1, keys.NextKey, key1)
 		if wait := max(int64(at)-w.now, 0); got != tt.want || wait != tt.wantWait {
 			t.Errorf("%s: links = %v after %d s, want %v after %d s", tt.name, got, wait, tt.want, tt.wantWait)
 		}
 	}
 }
 
-// TestLinkWaitsForCaches tries every history of a few changes to a record. The oracle is a resolver
+// TestReachWaitsForCaches tries every history of a few changes to a record. The oracle is a resolver
 // that asked the worst server just before each change. No key may start to sign while that
 // resolver cannot find it, and a correct record must count once the longest TTL has passed. A
 // partial link must wait only for the answers from when most servers lacked the record.
-func TestLinkWaitsForCaches(t *testing.T) {
+func TestReachWaitsForCaches(t *testing.T) {
 	const longestTTL = 9000
 	numChanges := 4
 	if !testenv.Integration {
@@ -284,16 +284,16 @@ func TestLinkWaitsForCaches(t *testing.T) {
 	var explore func(w world, history []string, deniedUntil, absentUntil int64)
 	explore = func(w world, history []string, deniedUntil, absentUntil int64) {
 		current := history[len(history)-1]
-		for _, stage := range []keys.Stage{keys.Standby, keys.Retired} {
-			link, from := w.Link(k1, stage, key1)
+		for _, stage := range []keys.Stage{keys.NextKey, keys.Retired} {
+			reach, from := w.Reach(k1, stage, key1)
 			isUsable := current == "cname" || current == "copy" && stage == keys.Retired
 			wait, minWait := max(int64(from)-w.now, 0), max(deniedUntil-w.now, 0)
 			switch {
-			case link == keys.Partial:
+			case reach == keys.Partial:
 				if current != "partial" || w.now+wait < absentUntil {
 					t.Fatalf("%v: the %s key has a partial link after %d s", history, stage, wait)
 				}
-			case isUsable != (link != keys.Missing):
+			case isUsable != (reach != keys.Missing):
 				t.Fatalf("%v: the %s key has a link: %t, want %t", history, stage, !isUsable, isUsable)
 			case isUsable && (wait < minWait || wait > longestTTL+keys.ClockSkewMargin):
 				t.Fatalf("%v: the %s key waits for %d s, want %d s to the longest TTL", history, stage, wait, minWait)

@@ -43,7 +43,7 @@ func (w *world) violation() string {
 		return "a change had no event"
 	case slices.ContainsFunc(list, isEndless):
 		return "a problem has no code, or a wait has no end"
-	case w.leaked && w.CopyAt(k1) != 0 && !slices.ContainsFunc(list, isStolen):
+	case w.stolen && w.CopyAt(k1) != 0 && !slices.ContainsFunc(list, isStolen):
 		return "a stolen copy is hidden"
 	}
 	return ""
@@ -117,7 +117,7 @@ func TestEveryInput(t *testing.T) {
 					w.set(f.Finding, s)
 				}
 			}
-			flags := []*bool{&w.leaked, &w.keyless, &w.firewall, &w.zoneDown, &w.foreign}
+			flags := []*bool{&w.stolen, &w.keyless, &w.firewall, &w.zoneDown, &w.foreign}
 			if subjects[0] == ns1 {
 				flags[0] = &w.nameTaken
 			}
@@ -189,7 +189,7 @@ func (w *world) takeRandomStep(t *testing.T, r *rand.Rand) {
 		w.firewall, w.braked = r.IntN(6) == 0, r.IntN(6) == 0
 		w.set([]Finding{good, good, good, silent}[r.IntN(4)], Servers)
 	case 3:
-		for _, flag := range []*bool{&w.suspended, &w.zoneDown, &w.keyless, &w.leaked} {
+		for _, flag := range []*bool{&w.suspended, &w.zoneDown, &w.keyless, &w.stolen} {
 			*flag = r.IntN(9) == 0
 		}
 		if r.IntN(4) == 0 {

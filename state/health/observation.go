@@ -107,7 +107,7 @@ func (o *observation) followItems(env *Env) {
 	for _, item := range env.Items {
 		current.add(item.Subject)
 		f := o.get(item.Subject)
-		if item.KeyLeaked && item.KeyImported {
+		if item.KeyStolen && item.KeyImported {
 			// The customer may publish a copy of this stolen key. Once the key is revoked, a check
 			// cannot recognize a copy that it has not seen before. So any wrong record matters.
 			f.excused = false

@@ -39,7 +39,7 @@ import (
 //
 // Nothing is unconfirmed if no mail is at stake, or if the check has [Check.CountsAtOnce].
 //
-// TestTransitions guards this table, and TestLinkWaitsForCaches the times.
+// TestTransitions guards this table, and TestReachWaitsForCaches the times.
 
 // An Outcome is what a check means for the rest of the domain.
 type Outcome struct {

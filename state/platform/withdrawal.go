@@ -124,11 +124,11 @@ func (cfg *Config) RecordPublishedNodes(w Writer, c RecordPublishedNodes) (chang
 // withdraws no node if too few would remain. It does not render the zones.
 func (cfg *Config) setPublishedNodes(w Writer, list PublishedNodes) {
 	var next PublishedNodes
-	unclaimed := cfg.PublishedAddresses()
+	remaining := cfg.PublishedAddresses()
 	for _, n := range list {
 		isOwn := func(a netip.Addr) bool { return slices.Contains(n.Addresses, a) }
-		own := slices.DeleteFunc(slices.Clone(unclaimed), func(a netip.Addr) bool { return !isOwn(a) })
-		unclaimed = slices.DeleteFunc(unclaimed, isOwn)
+		own := slices.DeleteFunc(slices.Clone(remaining), func(a netip.Addr) bool { return !isOwn(a) })
+		remaining = slices.DeleteFunc(remaining, isOwn)
 		if len(own) > 0 {
 			next = append(next, PublishedNode{ID: n.ID, Addresses: own, Withdrawn: n.Withdrawn})
 		}

@@ -169,8 +169,8 @@ type adversaryWorld struct {
 func (f *adversaryFixture) newWorld(t *testing.T) *adversaryWorld {
 	w := &adversaryWorld{adversaryFixture: f, selectorsByDomain: map[string][]string{}}
 	w.Env = f.initialEnv.Clone(t, reusedKeySource{w}, func(c *apiserver.Config) {
-		w.replica = &delayingReplica{Replica: c.Replica}
-		c.Replica = w.replica
+		w.replica = &delayingReplica{LocalNode: c.LocalNode}
+		c.LocalNode = w.replica
 		c.CustomerDNS = customerProber{&servertest.FakeCustomerDNS{}, f.customers}
 		c.Keyring = cachingKeyring{c.Keyring, f}
 		c.DigestSigner = cachingDigestSigner{f}
@@ -277,7 +277,7 @@ func (w *adversaryWorld) runCustomerDNSChecks() {
 
 // A delayingReplica can hold back proposals that the API has accepted, as a slow network does.
 type delayingReplica struct {
-	apiserver.Replica
+	apiserver.LocalNode
 	holding bool
 	held    []heldProposal
 }
@@ -290,7 +290,7 @@ type heldProposal struct {
 func (r *delayingReplica) Propose(ctx context.Context, who cluster.Actor,
 	commands ...state.Command) ([]state.Result, uint64, error) {
 	if !r.holding {
-		return r.Replica.Propose(ctx, who, commands...)
+		return r.LocalNode.Propose(ctx, who, commands...)
 	}
 	r.held = append(r.held, heldProposal{who, commands})
 	return nil, 0, context.DeadlineExceeded

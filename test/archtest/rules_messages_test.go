@@ -110,7 +110,7 @@ var operatorMessages = []string{
 	"CheckCNAMEExclusive", "checkCanHideNodes", "checkReportHost", "RemoveZone", "setStorageVersion",
 	"removePool", "checkDMARCPolicy", "revokeCompromisedToken", "impliedCreatedSince", "describeOtherAccess",
 	"addExposure", "describeStillSigning", "addExposedDomain", "selectByKey", "AllHoldersCommand", "findRotation",
-	"staleServers",
+	"laggingServers",
 
 	// Its table has a column of commands. TestAppCanFollowEveryRemedy checks the other columns.
 	"internal/apiserver/domains/problems.go",

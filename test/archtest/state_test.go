@@ -23,7 +23,7 @@ var stateCallers = map[string][]string{
 	"recount":                     {"replace"},
 	"adjustCounter":               {"recount"},
 	"AdjustDomainCount":           {"adjustCounter"},
-	"AdjustClaimCount":            {"adjustCounter"},
+	"AdjustNeverVerifiedCount":    {"adjustCounter"},
 	"AdjustPoolDomainCounts":      {"adjustCounter"},
 	"AdjustNameServerDomainCount": {"adjustCounter"},
 	"AdjustZoneDomainCount":       {"adjustCounter"},

@@ -136,9 +136,9 @@ func TestDomainPageLinksToItsEmergency(t *testing.T) {
 	r := env.startRotation("/v1/rotations/emergency", `{"domains":["send.shop.example"],"reason":"theft"}`)
 	b := newStaffBrowser(env)
 	for _, d := range []api.Domain{robbed, other} {
-		hasLink := strings.Contains(b.open("GET", "/domains/"+d.ID, nil).source, `href="/rotations/`+r.ID)
-		if want := d.ID == robbed.ID; hasLink != want {
-			t.Errorf("the page of %s links to the emergency: %t, want %t", d.Name, hasLink, want)
+		isReachable := strings.Contains(b.open("GET", "/domains/"+d.ID, nil).source, `href="/rotations/`+r.ID)
+		if want := d.ID == robbed.ID; isReachable != want {
+			t.Errorf("the page of %s links to the emergency: %t, want %t", d.Name, isReachable, want)
 		}
 	}
 }

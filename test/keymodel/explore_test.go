@@ -60,7 +60,7 @@ const (
 
 type scenario struct {
 	name   string
-	links  []Link // at the start
+	links  []Reach // at the start
 	faults fault
 	Timing
 }
@@ -68,7 +68,7 @@ type scenario struct {
 func (s *scenario) has(f fault) bool { return s.faults&f != 0 }
 
 var (
-	three = []Link{Linked, Linked, Linked}
+	three = []Reach{Reachable, Reachable, Reachable}
 
 	// A wait of 0 lasts until the end of the tick.
 	coarse = Timing{Cache: 1, PropagationTimeout: 0, Grace: 0, Lease: 1, Transit: 0}
@@ -84,17 +84,17 @@ var scenarios = []scenario{
 	{"two-cnames", three[:2], leaks, fine},
 	{"lease", three, partitions | outages, unit},
 	{"dead-node", three, leaks | deadNode, fine},
-	{"pasted", []Link{Pasted, Missing}, leaks | edits, unit},
+	{"pasted", []Reach{Pasted, Missing}, leaks | edits, unit},
 	{"lost-kek", three[:2], leaks | lostKEK, longLease},
 	{"emergencies", three, leaks, unit},
-	{"all-partial", []Link{Partial, Partial}, leaks, fine},
+	{"all-partial", []Reach{Partial, Partial}, leaks, fine},
 	{"stale-server", three[:2], leaks | edits | staleServer | lostKEK, coarse},
-	{"pasted-partial", []Link{Pasted, Linked, Linked}, leaks | staleServer, coarse},
+	{"pasted-partial", []Reach{Pasted, Reachable, Reachable}, leaks | staleServer, coarse},
 }
 
 var longScenarios = []scenario{
 	{"long/partition", three, leaks | partitions, fine},
-	{"long/imported", []Link{Pasted, Linked, Linked, Linked}, leaks | deletions, coarse},
+	{"long/imported", []Reach{Pasted, Reachable, Reachable, Reachable}, leaks | deletions, coarse},
 	{"long/edits", three, leaks | edits, coarse},
 	{"long/stale-server", three, leaks | staleServer, coarse},
 	{"long/restores", three, leaks | partitions | deletions | restores, coarse},
@@ -128,8 +128,8 @@ func (m *model) events() []event {
 	disturb(deletions, "delete or undelete", func() { m.stopped = !m.stopped })
 	for i := range m.links {
 		s := &m.slots[i]
-		disturb(leaks, fmt.Sprint("leak ", i), func() { s.leaked = true })
-		disturb(edits, fmt.Sprint("link ", i), func() { s.link = Linked })
+		disturb(leaks, fmt.Sprint("leak ", i), func() { s.stolen = true })
+		disturb(edits, fmt.Sprint("link ", i), func() { s.link = Reachable })
 		disturb(edits, fmt.Sprint("unlink ", i), func() { s.link = Missing })
 		disturb(staleServer, fmt.Sprint("halve ", i), func() { s.link = Partial })
 		disturb(restores, fmt.Sprint("restore ", i), func() { m.restore(i) })
@@ -147,7 +147,7 @@ func newModel(sc *scenario) *model {
 	if first := &m.slots[0]; first.link == Pasted {
 		first.stage, m.used, m.queried = Active, true, true
 	} else {
-		first.stage, first.since = Standby, now
+		first.stage, first.since = NextKey, now
 		m.changeRecord(first)
 	}
 	m.normalize()
@@ -164,7 +164,7 @@ func (m *model) progresses() bool {
 			if !ok {
 				break
 			}
-			if step.To == Active && m.slots[step.Slot].stage == Standby {
+			if step.To == Active && m.slots[step.Slot].stage == NextKey {
 				return true
 			}
 			if n > 4*maxSlots {
@@ -173,7 +173,7 @@ func (m *model) progresses() bool {
 			m.step(true)
 		}
 		signed := slices.ContainsFunc(m.slots[:], func(s slot) bool { return s.stage >= Active })
-		if m.stopped && !signed || !m.stopped && !m.hasLinkBesides(Linked, int(m.current().key)) {
+		if m.stopped && !signed || !m.stopped && !m.hasLinkBesides(Reachable, int(m.current().key)) {
 			return true
 		}
 		m.syncNode()
@@ -244,7 +244,7 @@ func TestRandomWalks(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		sc := &scenario{links: three, faults: fault(rng.Uint32() | rng.Uint32()&^uint32(deadNode)), Timing: fine}
 		if seed%2 == 0 {
-			sc.links = []Link{Pasted, Linked, Linked, Missing}
+			sc.links = []Reach{Pasted, Reachable, Reachable, Missing}
 		}
 		exact, merged := newModel(sc), newModel(sc)
 		exactEvents, mergedEvents := exact.events(), merged.events()

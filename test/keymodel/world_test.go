@@ -39,9 +39,9 @@ type slot struct {
 	// The cluster's data.
 	stage  Stage
 	since  int8
-	leaked bool
+	stolen bool
 	lost   bool // the private key is gone
-	link   Link
+	link   Reach
 
 	// The truth.
 	behind  int8 // ticks, including this one, in which the node has lacked the key
@@ -60,7 +60,7 @@ type replica struct {
 const (
 	noKey = -1 - iota
 	revokedKey
-	revokedLeakedKey
+	revokedStolenKey
 )
 
 // A model is a world and the scenario in which it evolves.
@@ -70,7 +70,7 @@ type model struct {
 
 	// These buffers keep the search from allocating.
 	slotBuf [maxSlots]Slot
-	linkBuf [maxSlots]Link
+	linkBuf [maxSlots]Reach
 	markBuf [maxMarks]Mark
 }
 
@@ -78,7 +78,7 @@ var lostKey = Key{Payload: "public"}
 
 func (m *model) ring() Ring {
 	for i, s := range m.slots {
-		m.slotBuf[i] = Slot{Stage: s.stage, Since: Time(s.since), Leaked: s.leaked}
+		m.slotBuf[i] = Slot{Stage: s.stage, Since: Time(s.since), Stolen: s.stolen}
 		if s.lost {
 			m.slotBuf[i].Key = lostKey
 		}
@@ -88,7 +88,7 @@ func (m *model) ring() Ring {
 
 func (m *model) store(r Ring) {
 	for i, s := range r.Slots {
-		m.slots[i].stage, m.slots[i].since, m.slots[i].leaked = s.Stage, int8(s.Since), s.Leaked
+		m.slots[i].stage, m.slots[i].since, m.slots[i].stolen = s.Stage, int8(s.Since), s.Stolen
 	}
 	m.used = r.Used
 }
@@ -99,7 +99,7 @@ func (m *model) next(due bool) (Step, bool) {
 	for i, s := range m.slots {
 		m.linkBuf[i] = s.link
 	}
-	f := Facts{Now: now, Servers: m.markBuf[:], Links: m.linkBuf[:], Stopped: m.stopped}
+	f := Facts{Now: now, Servers: m.markBuf[:], Reach: m.linkBuf[:], Stopped: m.stopped}
 	for i := range Time(maxMarks) {
 		f.Servers[maxMarks-1-i] = Mark{At: now - 1 - i, UpTo: Time(m.servers[i])}
 	}
@@ -119,17 +119,17 @@ func (m *model) step(due bool) bool {
 	}
 	s := &m.slots[step.Slot]
 	switch step.To {
-	case Standby:
+	case NextKey:
 		m.require(s.stage == Empty && s.link != Pasted, wrongSlot)
 		m.require(s.link != Partial || m.needsPartial(), needlessPartial)
 		m.changeRecord(s)
 	case Active:
-		m.require(!s.leaked && !s.lost && s.link != Missing && !m.stopped, wrongSlot)
+		m.require(!s.stolen && !s.lost && s.link != Missing && !m.stopped, wrongSlot)
 		m.require(s.link != Partial || m.needsPartial(), needlessPartial)
 		s.excused = s.excused || s.late && !m.signsWell()
 		m.queried = true
 	case Retired:
-		needsItsSlot := (s.leaked || s.lost) && s.link != Pasted && !m.hasLinkBesides(Linked, step.Slot) &&
+		needsItsSlot := (s.stolen || s.lost) && s.link != Pasted && !m.hasLinkBesides(Reachable, step.Slot) &&
 			!(m.needsPartial() && m.hasLinkBesides(Partial, step.Slot))
 		m.require(m.stopped || needsItsSlot, needlessStop)
 	case Empty:
@@ -154,24 +154,24 @@ func (m *model) changeRecord(s *slot) {
 func (m *model) revoke(i int) {
 	s := &m.slots[i]
 	gone := int8(revokedKey)
-	if s.leaked {
-		gone = revokedLeakedKey
+	if s.stolen {
+		gone = revokedStolenKey
 		m.nodeForges = !m.has(deadNode | partitions)
 	}
-	if s.lost && s.stage == Standby {
+	if s.lost && s.stage == NextKey {
 		// It can have signed only after a backup, and such mail is a documented exception.
 		gone, s.mail = noKey, 0
 	}
 	if s.isDraining() {
 		m.waited = 0 // the bounds assume an available slot
 	}
-	m.require(s.mail == 0 || s.leaked, revokedEarly)
+	m.require(s.mail == 0 || s.stolen, revokedEarly)
 	for _, r := range []*replica{&m.node, &m.signer} {
 		if int(r.key) == i {
 			r.key = gone
 		}
 	}
-	*s = slot{stage: s.stage, leaked: s.leaked, link: s.link}
+	*s = slot{stage: s.stage, stolen: s.stolen, link: s.link}
 }
 
 func (m *model) current() replica {
@@ -200,7 +200,7 @@ func (m *model) restore(i int) {
 	for j := range m.slots {
 		if s := &m.slots[j]; s.stage != Empty {
 			m.changeRecord(s)
-			s.mail, s.late, s.excused = int8(m.Transit)+1, false, s.stage != Standby || j == i
+			s.mail, s.late, s.excused = int8(m.Transit)+1, false, s.stage != NextKey || j == i
 			if j == i {
 				m.signer.key = int8(i)
 			}
@@ -261,7 +261,7 @@ func (m *model) advanceClock() {
 func (m *model) observe() {
 	if k := m.signer.key; m.signer.age <= int8(m.Lease) {
 		m.require(k != revokedKey, revokedEarly)
-		m.require(k != revokedLeakedKey || m.signer.age > int8(m.Grace), noGrace)
+		m.require(k != revokedStolenKey || m.signer.age > int8(m.Grace), noGrace)
 		if k >= 0 {
 			m.slots[k].mail = int8(m.Transit) + 1
 		}
@@ -277,7 +277,7 @@ func (m *model) observe() {
 		}
 		signed := s.stage == Active || s.stage == Retired
 		m.require(!signed || s.stale == 0 || s.excused, signedEarly)
-		exposed = exposed || s.leaked && s.stage != Empty && s.link != Pasted
+		exposed = exposed || s.stolen && s.stage != Empty && s.link != Pasted
 	}
 	if exposed || m.nodeForges {
 		m.forgeable = int8(m.Cache) + 1
@@ -285,7 +285,7 @@ func (m *model) observe() {
 
 	// Each wait takes one more tick, because comparisons are strict.
 	grace, spread := int8(m.Grace+1), int8(m.PropagationTimeout+m.Cache+1)
-	mute := !m.stopped && (m.hasLinkBesides(Linked, -1) || m.hasLinkBesides(Partial, -1)) && !m.signsWell()
+	mute := !m.stopped && (m.hasLinkBesides(Reachable, -1) || m.hasLinkBesides(Partial, -1)) && !m.signsWell()
 	m.require(!mute || m.waited <= grace+spread, noGoodKey)
 	m.require(!exposed || m.waited <= 2*grace+spread, leakPublished)
 	m.require(m.forgeable == 0 || m.waited < 2*grace+2*spread, leakVerifies)
@@ -303,23 +303,23 @@ func (m *model) require(ok bool, v violation) {
 // signsWell reports whether the active key is secret and can be found.
 func (m *model) signsWell() bool {
 	return slices.ContainsFunc(m.slots[:], func(s slot) bool {
-		return s.stage == Active && !s.leaked && !s.lost && s.link != Missing
+		return s.stage == Active && !s.stolen && !s.lost && s.link != Missing
 	})
 }
 
 // isDraining reports whether s holds a key that cannot sign again, but whose mail must verify.
-func (s slot) isDraining() bool { return s.lost && !s.leaked && s.stage >= Active }
+func (s slot) isDraining() bool { return s.lost && !s.stolen && s.stage >= Active }
 
 // needsPartial reports whether mail has no better way than a link that some name servers lack.
 func (m *model) needsPartial() bool {
 	hasGoodCopy := slices.ContainsFunc(m.slots[:], func(s slot) bool {
-		return s.link == Pasted && s.stage != Empty && !s.leaked && !s.lost
+		return s.link == Pasted && s.stage != Empty && !s.stolen && !s.lost
 	})
-	return !m.signsWell() && !hasGoodCopy && !m.hasLinkBesides(Linked, -1)
+	return !m.signsWell() && !hasGoodCopy && !m.hasLinkBesides(Reachable, -1)
 }
 
 // hasLinkBesides reports whether a slot other than i has the link, and is available for signing.
-func (m *model) hasLinkBesides(link Link, i int) bool {
+func (m *model) hasLinkBesides(link Reach, i int) bool {
 	for j, s := range m.slots {
 		if j != i && s.link == link && !s.isDraining() {
 			return true
@@ -333,11 +333,11 @@ func (m *model) hasLinkBesides(link Link, i int) bool {
 func (m *model) normalize() {
 	old := m.slots
 	oldest := now - int8(max(m.Cache+m.PropagationTimeout, m.Transit+m.Lease, m.Grace))
-	waiting := func(s slot) bool { return s.stage == Standby || s.stage == Retired }
+	waiting := func(s slot) bool { return s.stage == NextKey || s.stage == Retired }
 	for i := range m.slots {
 		s := &m.slots[i]
-		if s.leaked {
-			s.mail, s.leaked = 0, s.stage != Empty
+		if s.stolen {
+			s.mail, s.stolen = 0, s.stage != Empty
 		}
 		if !waiting(*s) {
 			s.since = now
@@ -352,7 +352,7 @@ func (m *model) normalize() {
 	}
 	round := func(mark int8) (rounded int8) {
 		for i, o := range old {
-			if o.since < mark && o.stage == Standby {
+			if o.since < mark && o.stage == NextKey {
 				rounded = max(rounded, m.slots[i].since+1)
 			}
 		}

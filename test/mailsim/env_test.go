@@ -35,7 +35,7 @@ import (
 
 // A simNode is a cluster of one node without Raft.
 type simNode struct {
-	*servertest.Replica
+	*servertest.LocalNode
 	lacksQuorum *atomic.Bool
 	frozen      atomic.Pointer[zone.Index] // what a second server has while it is cut off, or nil
 
@@ -65,7 +65,7 @@ func (n *simNode) Propose(ctx context.Context, actor cluster.Actor,
 	n.changed = make(chan struct{})
 	n.index = nil
 	n.ClusterTime = time.Now().Unix()
-	return n.Replica.Propose(ctx, actor, commands...)
+	return n.LocalNode.Propose(ctx, actor, commands...)
 }
 
 func (n *simNode) StateChanged() <-chan struct{} {
@@ -104,21 +104,21 @@ func (n *simNode) GenerateKeys(
 ) ([]keys.Key, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.Replica.GenerateKeys(ctx, id, algorithms, urgent)
+	return n.LocalNode.GenerateKeys(ctx, id, algorithms, urgent)
 }
 
 func (n *simNode) OpenKey(d *state.Domain, k keys.Key) (_ *keys.Pair, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.pairs[k.Payload] == nil {
-		n.pairs[k.Payload], err = n.Replica.OpenKey(d, k)
+		n.pairs[k.Payload], err = n.LocalNode.OpenKey(d, k)
 	}
 	return n.pairs[k.Payload], err
 }
 
 // NewID spreads IDs evenly, because they determine when a domain's DNS is checked.
 func (n *simNode) NewID() (state.ID, error) {
-	id, err := n.Replica.NewID()
+	id, err := n.LocalNode.NewID()
 	sum := sha256.Sum256(id[:])
 	return state.ID(sum[:]), err
 }
@@ -203,7 +203,7 @@ func (e *simEnv) start(task func(context.Context)) (stop func()) {
 
 func (e *simEnv) newSimNode() *simNode {
 	return &simNode{
-		Replica:     e.Replica,
+		LocalNode:   e.LocalNode,
 		lacksQuorum: &e.lacksQuorum,
 		changed:     make(chan struct{}),
 		pairs:       map[string]*keys.Pair{},
@@ -222,7 +222,7 @@ func (e *simEnv) startFakeNode(t *testing.T) {
 		DeliverWebhook: e.Config.Webhooks.Deliver,
 	})
 	e.Configure(func(c *apiserver.Config) {
-		c.Replica = node
+		c.LocalNode = node
 		c.Keyring = node
 		c.Leader = e.leader
 		c.CustomerDNS = e.zones

@@ -109,7 +109,7 @@ func newProgressSim(t *testing.T, episodes []episode, plans []customerPlan) *pro
 		MinRoundInterval: progressRoundInterval, MaxRoundInterval: progressRoundInterval,
 	})
 	s.Configure(func(c *apiserver.Config) {
-		c.Replica = s.node
+		c.LocalNode = s.node
 		c.Keyring = s.node
 		c.Leader = s.leader
 		c.CustomerDNS = prober

@@ -55,7 +55,7 @@ func (e *simEnv) startRaftNode(t *testing.T) {
 	synctest.Sleep(time.Minute) // until the node leads
 
 	e.Env = servertest.New(t, func(c *apiserver.Config) {
-		c.Replica = node
+		c.LocalNode = node
 		c.Members = node.Members
 		c.Keyring = node.Keyring
 		c.Leader = e.leader

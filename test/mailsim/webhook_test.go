@@ -163,8 +163,8 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 	time.Sleep(time.Until(time.Unix(servertest.StartTime, 0)))
 	t.Cleanup(func() { time.Sleep(time.Hour) }) // lets the API server's background work end
 	e := servertest.New(t)
-	node := &simNode{Replica: e.Replica, lacksQuorum: new(atomic.Bool), changed: make(chan struct{})}
-	e.Configure(func(c *apiserver.Config) { c.Replica, c.Keyring, c.Now = node, node, time.Now })
+	node := &simNode{LocalNode: e.LocalNode, lacksQuorum: new(atomic.Bool), changed: make(chan struct{})}
+	e.Configure(func(c *apiserver.Config) { c.LocalNode, c.Keyring, c.Now = node, node, time.Now })
 	hook := servertest.Decode[api.CreatedWebhook](e,
 		e.MustDo(http.StatusCreated, "POST", "/v1/webhooks", `{"url":"https://hooks.example/"}`)).Webhook
 	lagging := e.Clone(t, keystest.NewSource())
@@ -240,7 +240,7 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 		})
 		return (&simEnv{Env: e}).start(l.Lead)
 	}
-	setState := func(r *servertest.Replica, st state.State) {
+	setState := func(r *servertest.LocalNode, st state.State) {
 		r.Mutex.Lock()
 		defer r.Mutex.Unlock()
 		r.CurrentState = st
@@ -306,7 +306,7 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 			backup = e.State()
 		case 14, 15:
 			survivor = e.State()
-			setState(lagging.Replica, survivor)
+			setState(lagging.LocalNode, survivor)
 			see(survivor.Version())
 		default:
 			stop()
@@ -320,10 +320,10 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 						st, _, _ = st.Apply(st.Index()+1, []state.Entry{{At: st.Time(), Command: add}})
 					}
 				}
-				setState(e.Replica, st)
+				setState(e.LocalNode, st)
 				e.MustDo(http.StatusOK, "POST", "/v1/webhooks/"+hook.ID+"/replay", "")
 			case 18:
-				setState(e.Replica, survivor.WithNextEpoch(time.Now().Unix()))
+				setState(e.LocalNode, survivor.WithNextEpoch(time.Now().Unix()))
 			}
 			survivor = e.State()
 			stop = lead()

@@ -15,8 +15,8 @@ const (
 	feedWaitSeconds = 4
 	// feedRetryDelay does not grow, because a node may be back at any moment.
 	feedRetryDelay = time.Second
-	// dueFetchTimeout is how long one fetch may hold up the other key sets that are due.
-	dueFetchTimeout = 14 * time.Second
+	// refetchTimeout is how long one fetch may hold up the other key sets that are due.
+	refetchTimeout = 14 * time.Second
 )
 
 // followFeed keeps the replica current until ctx is done. If the token is revoked, it deletes all
@@ -104,7 +104,7 @@ func (s *Store) applyChanges(page api.SigningChanges) (err error) {
 
 	return g.update(func(tx *replicaTx) error {
 		for _, q := range requested {
-			if err := tx.markDue(q); err != nil {
+			if err := tx.markForRefetch(q); err != nil {
 				return err
 			}
 		}
@@ -137,7 +137,7 @@ func (s *Store) applyItem(tx *replicaTx, item api.FromDomainKeys, lease api.Leas
 	q := Query{item.Tenant, item.From}
 	position := tx.g.position.Load()
 	if position.IsComplete { // the changes during a full list follow it
-		if err := tx.markRequestedDue(q); err != nil {
+		if err := tx.markRequestedForRefetch(q); err != nil {
 			return err
 		}
 	}
@@ -159,34 +159,34 @@ func (s *Store) applyItem(tx *replicaTx, item api.FromDomainKeys, lease api.Leas
 	case differs && stored != nil && stored.LogIndex > set.LogIndex:
 		return nil // a reply has overtaken the feed, which will announce that change too
 	case differs && isOutdated && set.HasKeys():
-		return tx.markDue(q)
+		return tx.markForRefetch(q)
 	case set.HasKeys():
 		return tx.replace(r, listedBucket, set)
 	case !failover.LacksKeys(item):
 		return tx.delete(r)
 	case s.nodes.ListsKeys():
-		return tx.markDue(q)
+		return tx.markForRefetch(q)
 	}
 	return nil
 }
 
-// fetchDue fetches the key sets that are due, until a request fails. The next call continues after
+// refetchMarked fetches the key sets that are due, until a request fails. The next call continues after
 // that set, which therefore delays no other for long. One request at a time is enough, because a
 // message that needs such a set fetches it itself.
-func (s *Store) fetchDue(ctx context.Context) {
+func (s *Store) refetchMarked(ctx context.Context) {
 	g := s.replica.current()
 	if !g.position.Load().IsComplete {
 		return // the list may still deliver them
 	}
 	for {
-		due := g.listQueries(dueBucket, s.nextDueKey, 1)
-		if len(due) == 0 {
-			s.nextDueKey = nil
+		marked := g.listQueries(refetchBucket, s.nextRefetchKey, 1)
+		if len(marked) == 0 {
+			s.nextRefetchKey = nil
 			s.replica.dropPrevious()
 			return
 		}
-		s.nextDueKey = append(g.cipher.keyOf(due[0]), 0)
-		if f := s.startFetch(due[0]); !wait(ctx, dueFetchTimeout, f.stored) || !isAnswer(f.err) {
+		s.nextRefetchKey = append(g.cipher.keyOf(marked[0]), 0)
+		if f := s.startFetch(marked[0]); !wait(ctx, refetchTimeout, f.stored) || !isAnswer(f.err) {
 			return
 		}
 	}

@@ -67,7 +67,7 @@ func TestFeedItemAffectsOnlyItsTenant(t *testing.T) {
 		s.cluster.SetDown(true, "one", "two")
 		s.apply(t, agenttest.FeedPage("2", 3, api.FromDomainKeys{Tenant: tenant, From: sampleFromDomain}))
 		e := s.store.replica.lookup(q)
-		if got := e.set != nil && !e.isDue; got != wantRenewed {
+		if got := e.set != nil && !e.needsRefetch; got != wantRenewed {
 			t.Errorf("after an item of tenant %q, renewed = %t, want %t", tenant, got, wantRenewed)
 		}
 	}
@@ -131,7 +131,7 @@ func (a *testAgent) apply(t *testing.T, page api.SigningChanges) {
 	if err := a.store.applyChanges(page); err != nil {
 		t.Fatal(err)
 	}
-	a.store.fetchDue(t.Context())
+	a.store.refetchMarked(t.Context())
 }
 
 func atIndex(index uint64, page api.SigningChanges) api.SigningChanges {
@@ -247,7 +247,7 @@ func TestOlderAnswerRevivesNoKey(t *testing.T) {
 				for _, page := range pages {
 					page.Lease = s.cluster.Lease
 					_ = s.store.applyChanges(page) // it may reject the page
-					s.store.fetchDue(t.Context())
+					s.store.refetchMarked(t.Context())
 				}
 				if _, _, err := s.store.Get(t.Context(), sampleQuery); err == nil {
 					t.Errorf("dropped by: %s; later page: %s; age %d s: the key is served again", dropName, pageName, age)
@@ -281,7 +281,7 @@ func TestUndecryptableKeyDelaysNoOther(t *testing.T) {
 	}
 	s.cluster.Undecryptable = items[0].From
 	s.apply(t, agenttest.FeedPage("", 1, items...))
-	s.store.fetchDue(t.Context())
+	s.store.refetchMarked(t.Context())
 	s.cluster.SetDown(true, "one", "two")
 	for _, item := range items[1:] {
 		s.activeSelector(t, item.From)

@@ -92,12 +92,12 @@ func isAnswer(err error) bool { return err == nil || meansNoKeys(err) }
 // isChangedBy reports whether a node's reply is worth a write.
 func (e replicaEntry) isChangedBy(reply *KeySet) bool {
 	if e.set == nil { // A sender can put any name in From:, so only names that have keys are stored.
-		return e.isDue || reply.HasKeys()
+		return e.needsRefetch || reply.HasKeys()
 	}
 	doc := e.set.Doc
 	doc.PrivateKey, doc.Selectors = reply.Doc.PrivateKey, reply.Doc.Selectors // whose format may differ
 	isSame := e.set.hasSameKeys(reply) && reflect.DeepEqual(doc, reply.Doc)
-	return e.isDue || !isSame || reply.ConfirmedAt.Sub(e.confirmedAt) > revalidateAge/2
+	return e.needsRefetch || !isSame || reply.ConfirmedAt.Sub(e.confirmedAt) > revalidateAge/2
 }
 
 // applyReply stores the reply to a request, for which the replica had the entry old.

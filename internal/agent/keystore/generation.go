@@ -233,10 +233,10 @@ func (g *generation) lookup(q Query) replicaEntry {
 	if err != nil || e.set == nil {
 		return replicaEntry{}
 	}
-	if !e.isDue {
+	if !e.needsRefetch {
 		e.confirmedAt = later(e.confirmedAt, position.ConfirmedAt)
 	}
-	e.isDue = e.isDue || g.failure() != nil
+	e.needsRefetch = e.needsRefetch || g.failure() != nil
 	return e
 }
 

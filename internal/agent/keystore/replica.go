@@ -57,9 +57,9 @@ type diskFailure struct {
 
 // A replicaEntry is what the replica knows about a query.
 type replicaEntry struct {
-	set         *KeySet   // or nil
-	confirmedAt time.Time // when a node last confirmed set, directly or through the feed
-	isDue       bool      // it may have changed since
+	set          *KeySet   // or nil
+	confirmedAt  time.Time // when a node last confirmed set, directly or through the feed
+	needsRefetch bool      // it may have changed since
 }
 
 // hasKeys reports whether e has a set with keys.
@@ -147,11 +147,11 @@ func (r *replica) find(q Query) replicaEntry {
 	isComplete := gs.current.position.Load().IsComplete
 	e := gs.current.lookup(q)
 	awaitsList := e.set == nil && !isComplete
-	awaitsFetch := e.isDue && !e.hasKeys()
+	awaitsFetch := e.needsRefetch && !e.hasKeys()
 	if awaitsList || awaitsFetch {
 		if older := r.lookupOlder(gs, q); older.hasKeys() {
 			e = older
-			e.isDue = true
+			e.needsRefetch = true
 		}
 	}
 	return e
@@ -242,7 +242,7 @@ func (r *replica) beginGeneration(position feedPosition, now time.Time) (request
 	return slices.Concat(
 		r.dir.listOldRequests(),
 		gs.previous.listQueries(requestedBucket, nil, math.MaxInt),
-		gs.previous.listQueries(dueBucket, nil, math.MaxInt),
+		gs.previous.listQueries(refetchBucket, nil, math.MaxInt),
 	), nil
 }
 
@@ -275,7 +275,7 @@ func (r *replica) dropPrevious() {
 	if gs.previous == nil && !gs.mayHaveOldFiles {
 		return
 	}
-	if !g.position.Load().IsComplete || len(g.listQueries(dueBucket, nil, 1)) > 0 || g.failure() != nil {
+	if !g.position.Load().IsComplete || len(g.listQueries(refetchBucket, nil, 1)) > 0 || g.failure() != nil {
 		return
 	}
 	r.generations.Store(&generations{current: g})

@@ -208,7 +208,7 @@ func (r *randomRun) step() {
 		}
 		<-store.startFetch(pick(r, Query{"", d.Name}, Query{d.Tenant, d.Name}, Query{"", "sub." + d.Name})).stored
 	case n < 31:
-		store.fetchDue(r.t.Context())
+		store.refetchMarked(r.t.Context())
 	case n < 33:
 		c.repliesToLose = 1 + r.random.IntN(3)
 	case n < 35:
@@ -289,8 +289,8 @@ func (r *randomRun) catchUp() {
 			}
 		}
 	}
-	r.store.fetchDue(r.t.Context()) // from where it had stopped
-	r.store.fetchDue(r.t.Context())
+	r.store.refetchMarked(r.t.Context()) // from where it had stopped
+	r.store.refetchMarked(r.t.Context())
 }
 
 // checkSigning checks that the agent has a current node's keys for a domain once it has caught up,
@@ -366,8 +366,8 @@ func (r *randomRun) check() (docs []api.SigningDocument) {
 		if stored.set == nil && r.prefetch && isListed && want.Selectors != nil {
 			r.t.Fatalf("token %q: the replica lacks %+v", r.token, q)
 		}
-		if stored.set != nil && (stored.isDue || !stored.set.hasSameKeys(&KeySet{Doc: want})) {
-			r.t.Fatalf("token %q: the replica has %+v for %+v (due: %t), want %+v", r.token, stored.set.Doc, q, stored.isDue, want)
+		if stored.set != nil && (stored.needsRefetch || !stored.set.hasSameKeys(&KeySet{Doc: want})) {
+			r.t.Fatalf("token %q: the replica has %+v for %+v (due: %t), want %+v", r.token, stored.set.Doc, q, stored.needsRefetch, want)
 		}
 		if stored.set == nil && r.random.IntN(4) > 0 {
 			continue

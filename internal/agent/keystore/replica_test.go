@@ -83,7 +83,7 @@ func (a *testAgent) catchUp(t *testing.T, items []api.FromDomainKeys) {
 	if err := a.store.readPage(t.Context(), 0); err != nil {
 		t.Fatalf("readPage() = %v", err)
 	}
-	a.store.fetchDue(t.Context())
+	a.store.refetchMarked(t.Context())
 	a.cluster.SetDown(true, "one", "two")
 }
 

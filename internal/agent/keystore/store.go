@@ -50,15 +50,15 @@ type Options struct {
 // A Store gives the mail server its keys. It takes them from the replica while the change feed
 // vouches for them, and otherwise asks the nodes. It is safe for concurrent use.
 type Store struct {
-	nodes         *failover.Client
-	replica       *replica
-	maxAge        time.Duration
-	timeout       time.Duration // see fetchWaitTimeout
-	hostsTimeout  time.Duration // see hostsWaitTimeout
-	now           func() time.Time
-	pendingWrites chan struct{}
-	fetches       sync.WaitGroup
-	nextDueKey    []byte // where fetchDue continues
+	nodes          *failover.Client
+	replica        *replica
+	maxAge         time.Duration
+	timeout        time.Duration // see fetchWaitTimeout
+	hostsTimeout   time.Duration // see hostsWaitTimeout
+	now            func() time.Time
+	pendingWrites  chan struct{}
+	fetches        sync.WaitGroup
+	nextRefetchKey []byte // where refetchMarked continues
 
 	mu        sync.Mutex // guards the fields below
 	inFlight  map[Query]*keyFetch
@@ -96,7 +96,7 @@ func (s *Store) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.followFeed(ctx) })
 	for ; ctx.Err() == nil; wait(ctx, feedRetryDelay, nil) {
-		s.fetchDue(ctx)
+		s.refetchMarked(ctx)
 	}
 	wg.Wait()
 }
@@ -135,7 +135,7 @@ func (s *Store) Get(ctx context.Context, q Query) (*KeySet, time.Duration, error
 	now, stored := s.now(), s.replica.lookup(q)
 	age := now.Sub(stored.confirmedAt).Abs() // setting the clock back must not extend a key's life
 	usable := stored.set != nil && age <= min(s.maxAge, stored.set.MaxAge)
-	if usable && !stored.isDue && age < revalidateAge {
+	if usable && !stored.needsRefetch && age < revalidateAge {
 		if stored.set.Owner == "" {
 			s.startRefresh(stored.set) // unlike the feed, a reply omits a key that its node cannot decrypt
 		}

@@ -15,12 +15,12 @@ import (
 const (
 	listedBucket    = "listed"    // the sets of the feed's items
 	requestedBucket = "requested" // the other sets, which a change must find quickly
-	dueBucket       = "due"       // the sets that must be fetched, and whose lease the feed does not renew
+	refetchBucket   = "due"       // the sets that must be fetched, and whose lease the feed does not renew
 	indexBucket     = "index"     // see [pendingIndex]
 	positionBucket  = "position"  // the [feedPosition], under the same name
 )
 
-var setBuckets = [...]string{listedBucket, requestedBucket, dueBucket}
+var setBuckets = [...]string{listedBucket, requestedBucket, refetchBucket}
 
 // maxRequestedSets is the number of requested sets from which a name below a wildcard
 // replaces another such name. Only the number of those names is unbounded.
@@ -104,7 +104,7 @@ func (tx *replicaTx) find(q Query) (record, error) {
 	if value := tx.buckets[listedBucket].Get(key); value != nil {
 		return record{hash, listedBucket, key, value}, nil
 	}
-	for _, bucket := range [...]string{requestedBucket, dueBucket} {
+	for _, bucket := range [...]string{requestedBucket, refetchBucket} {
 		if value := tx.buckets[bucket].Get(hash); value != nil {
 			return record{hash, bucket, hash, value}, nil
 		}
@@ -135,7 +135,7 @@ func (tx *replicaTx) getPrepared(q Query) (replicaEntry, error) {
 		}
 		tx.g.recent.add(r.hash, r.value, set.prepare())
 	}
-	return replicaEntry{set: set, confirmedAt: set.ConfirmedAt, isDue: r.bucket == dueBucket}, nil
+	return replicaEntry{set: set, confirmedAt: set.ConfirmedAt, needsRefetch: r.bucket == refetchBucket}, nil
 }
 
 // lookup returns the entry that answers q.
@@ -226,24 +226,24 @@ func commonAncestor(a, b string) string {
 	return b
 }
 
-// markDue ends the renewal of the set for q, and has it fetched. If there is none, one without keys
+// markForRefetch ends the renewal of the set for q, and has it fetched. If there is none, one without keys
 // stands in for it.
-func (tx *replicaTx) markDue(q Query) error {
+func (tx *replicaTx) markForRefetch(q Query) error {
 	r, set, err := tx.get(q)
-	if err != nil || r.bucket == dueBucket {
+	if err != nil || r.bucket == refetchBucket {
 		return err
 	}
 	if set == nil {
 		set = &KeySet{Query: q}
 	}
 	set.ConfirmedAt = later(set.ConfirmedAt, tx.g.position.Load().ConfirmedAt)
-	return tx.replace(r, dueBucket, set)
+	return tx.replace(r, refetchBucket, set)
 }
 
-// markRequestedDue marks the requested sets that a change to q affects. That includes subdomains,
+// markRequestedForRefetch marks the requested sets that a change to q affects. That includes subdomains,
 // because the feed omits the names that a wildcard stands for. If a change affects another tenant, the
 // feed has an item for that tenant too.
-func (tx *replicaTx) markRequestedDue(q Query) error {
+func (tx *replicaTx) markRequestedForRefetch(q Query) error {
 	prefix := tx.g.cipher.prefixOf(q.FromDomain)
 	requested, err := tx.listQueries(requestedBucket, prefix, prefix, math.MaxInt)
 	if err != nil {
@@ -253,7 +253,7 @@ func (tx *replicaTx) markRequestedDue(q Query) error {
 		if q.Tenant != "" && q.Tenant != other.Tenant {
 			continue
 		}
-		if err := tx.markDue(other); err != nil {
+		if err := tx.markForRefetch(other); err != nil {
 			return err
 		}
 	}

@@ -41,7 +41,7 @@ func (a *API) addDomain(ctx context.Context, in *addDomainInput) (*addDomainResp
 		return nil, err
 	}
 	a.awaitFirstCheck(ctx, id, status == http.StatusCreated && in.Body.ChosenHosts != api.ChosenHosts{})
-	st := a.Replica.State()
+	st := a.LocalNode.State()
 	d, ok := st.Domain(id)
 	if !ok {
 		return nil, ConcurrentDeletionError(id)
@@ -90,7 +90,7 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 		id, err = a.createDomain(ctx, in, command)
 		if p := request.AsClientError(err); p != nil && p.Code == api.CodeConflict {
 			// An identical concurrent request may have added the domain first.
-			d = findExisting(a.Replica.State(), body.Tenant, from, body.Mode)
+			d = findExisting(a.LocalNode.State(), body.Tenant, from, body.Mode)
 		}
 	}
 	conflict := func(field, format string, args ...any) error {
@@ -174,8 +174,8 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 	if c.ID, err = a.keyring.NewID(); err != nil {
 		return id, fmt.Errorf("generate domain ID: %w", err)
 	}
-	expiresAt := claimExpiry(st, a.Clock())
-	if old, commands := findDeletedClaim(req, c, in.Body.Mode); old != nil {
+	expiresAt := pendingExpiry(st, a.Clock())
+	if old, commands := findDeletedPendingDomain(req, c, in.Body.Mode); old != nil {
 		commands = append(commands, state.AddSetupLink{Domain: old.ID, ExpiresAt: expiresAt})
 		_, err := a.WriteAll(ctx, in.WaitParam, in.Reason, commands...)
 		if p := request.AsClientError(err); p == nil || p.Code != api.CodeNotFound {
@@ -190,23 +190,23 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 	return results[0].ID, nil
 }
 
-// claimExpiry returns the [state.AddSetupLink.ExpiresAt] that keeps a new claim for as long as
+// pendingExpiry returns the [state.AddSetupLink.ExpiresAt] that keeps a new claim for as long as
 // possible, because customers can take months to enter their records.
 //
 // It counts from the last write, which is normally at most an hour old, so that a wrong clock cannot
 // get the command rejected. If the default expiry would be later, as after a long outage, it returns 0.
-func claimExpiry(st state.State, now time.Time) int64 {
+func pendingExpiry(st state.State, now time.Time) int64 {
 	if at := st.Time() + state.MaxSetupLinkTTL; at > now.Unix()+state.DefaultSetupLinkTTL {
 		return at
 	}
 	return 0
 }
 
-// findDeletedClaim returns the deleted claim that c would replace by one with the same mode, pool
+// findDeletedPendingDomain returns the deleted claim that c would replace by one with the same mode, pool
 // and hosts, or nil. The request's mode counts as in [findExisting].
 //
 // The commands restore the claim with the From names of c. It keeps what only an admin can set.
-func findDeletedClaim(req *request.Request, c state.AddDomain, mode api.DomainMode) (*state.Domain, []state.Command) {
+func findDeletedPendingDomain(req *request.Request, c state.AddDomain, mode api.DomainMode) (*state.Domain, []state.Command) {
 	for _, old := range listCandidates(req.State, c.Tenant, c.FromNames[0], mode) {
 		commands := []state.Command{state.RestoreDomain{ID: old.ID}}
 		if !slices.Equal(old.FromNames, c.FromNames) {
@@ -288,7 +288,7 @@ const firstCheckTimeout = 8 * time.Second
 // zone below the registered domain, because their relative names depend on that. It also waits if
 // the customer has chosen names, so that the response warns about those that are in use.
 func (a *API) awaitFirstCheck(ctx context.Context, id state.ID, hasChosenHosts bool) {
-	d, ok := a.Replica.State().Domain(id)
+	d, ok := a.LocalNode.State().Domain(id)
 	if !ok || d.State != state.DomainPending || d.ZoneApexLabelCount != 0 {
 		return
 	}

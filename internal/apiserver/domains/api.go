@@ -25,8 +25,8 @@ import (
 	"authd/state"
 )
 
-// Replica is the subset of [cluster.Node] that this package uses.
-type Replica interface {
+// LocalNode is the subset of [cluster.Node] that this package uses.
+type LocalNode interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
 	LastCaughtUp() time.Time
@@ -53,7 +53,7 @@ type Config struct {
 	Writer      *request.Writer
 	ScanLimiter *request.ScanLimiter
 	RateLimiter *request.RateLimiter
-	Replica     Replica
+	LocalNode   LocalNode
 	Keyring     Keyring
 	Leader      Leader
 	Prober      dnscheck.Prober // queries customers' name servers
@@ -94,7 +94,7 @@ func New(c Config) *API {
 		newSetupLink: c.NewSetupLink,
 		now:          c.Now,
 		handlers: []interface{ Register(*request.Routes) }{
-			&senderHandler{c.Replica, c.Now},
+			&senderHandler{c.LocalNode, c.Now},
 			&certPermissionHandler{c.Now},
 			&importer{Writer: w, keyring: c.Keyring},
 			&rotationHandler{c, checker},

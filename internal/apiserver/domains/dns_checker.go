@@ -32,7 +32,7 @@ type DNSChecker struct {
 // with the customer's DNS is a problem of the domain, not an error. If ctx ends first, the leader
 // still finishes the check.
 func (c *DNSChecker) Verify(ctx context.Context, d *state.Domain) error {
-	charge, err := c.admitQueries(c.Replica.State(), d.Tenant)
+	charge, err := c.admitQueries(c.LocalNode.State(), d.Tenant)
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ const zoneDiscoveryTimeout = 2 * time.Second
 func (c *DNSChecker) isInSubzone(ctx context.Context, d *state.Domain) bool {
 	ctx, cancel := context.WithTimeout(ctx, zoneDiscoveryTimeout)
 	defer cancel()
-	st := c.Replica.State()
+	st := c.LocalNode.State()
 	ctx, budget, err := c.AcquireQueryBudget(ctx, st, d.Tenant)
 	if err != nil {
 		return false

@@ -80,7 +80,7 @@ func (a *API) verifyDomain(ctx context.Context, in *struct {
 		return nil, err
 	}
 	if err = a.dnsChecker.Verify(ctx, d); err == nil {
-		err = a.AwaitPropagationIfRequested(ctx, in.WaitParam, a.Replica.State().Index())
+		err = a.AwaitPropagationIfRequested(ctx, in.WaitParam, a.LocalNode.State().Index())
 	}
 	return domainResponseAfterWrite(ctx, a.Writer, d.ID, err)
 }
@@ -176,7 +176,7 @@ func (a *API) deleteDomain(ctx context.Context, in *removeDomainInput) (*deleteD
 	if err != nil {
 		return nil, err
 	}
-	st := a.Replica.State()
+	st := a.LocalNode.State()
 	if d, ok := st.Domain(id); ok {
 		return &deleteDomainResponse{http.StatusOK, &newDomainResponse(ctx, st, d).Body}, nil
 	}
@@ -215,7 +215,7 @@ func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 	mayBeApplied := p != nil && (p.Code == api.CodeOutcomeUnknown || p.Code == api.CodePropagationTimeout)
 	isRepeated := d.State == state.DomainDeleting && !command.Immediate
 	// Claims are free, and no mail depends on them unless an admin has imported them.
-	mayHaveMail := !d.IsClaim() || d.Imported
+	mayHaveMail := !d.WasNeverVerified() || d.Imported
 	if mayHaveMail && (result.Changed || mayBeApplied && !isRepeated) {
 		a.deletionCounter.Inc()
 	}
@@ -268,7 +268,7 @@ func (a *API) chooseHosts(ctx context.Context, in *struct {
 	}
 	command := state.ChooseHosts{ID: d.ID, Bounce: asNew.CustomerNames.Bounce, Tracking: asNew.CustomerNames.Tracking}
 	result, err := a.Write(ctx, in.WaitParam, in.Reason, command)
-	if renamed, ok := a.Replica.State().Domain(d.ID); ok && err == nil && result.Changed {
+	if renamed, ok := a.LocalNode.State().Domain(d.ID); ok && err == nil && result.Changed {
 		ctx, cancel := context.WithTimeout(ctx, firstCheckTimeout)
 		defer cancel()
 		_ = a.dnsChecker.Verify(ctx, renamed) // so that the response warns of a name that is in use

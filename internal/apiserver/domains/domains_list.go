@@ -144,7 +144,7 @@ func (in *listDomainsInput) candidates(st state.State, id state.ID, name dnsdata
 	case in.Problem == i18n.ProblemCode(health.CodeDKIMFailing):
 		return st.DomainsWithFailingMail(id)
 	case in.Problem == i18n.ProblemCode(health.CodeStolenKeyPublished):
-		return st.Lists().DomainsPublishingLeakedKeys(id)
+		return st.Lists().DomainsPublishingStolenKeys(id)
 	case in.Status == api.StatusWaiting:
 		return st.Lists().DomainsWithStatus(health.Waiting, id)
 	case in.Status == api.StatusNeedsOperator:

@@ -35,16 +35,16 @@ func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
 }) (*rotationResponse, error) {
 	body := in.Body
 	selector := strings.ToLower(body.Selector) // as the import does
-	spec := state.RotationSpec{Leak: state.LeakSigned, Selector: selector, StopSigning: body.StopSigning}
+	spec := state.RotationSpec{StolenKeys: state.StolenSigned, Selector: selector, StopSigning: body.StopSigning}
 	switch {
 	case strings.TrimSpace(body.Reason) == "":
 		return nil, request.InvalidField("reason", "an emergency requires a reason, which is recorded in the audit log")
 	case body.AllHolders && (body.Selector == "" || len(body.Domains) != 1):
 		return nil, request.InvalidField("all_holders", "name the shared key by one domain and its selector")
 	case body.AllKeys:
-		spec.Leak = state.LeakAll
+		spec.StolenKeys = state.StolenAll
 	case body.Selector != "":
-		spec.Leak = state.LeakOne
+		spec.StolenKeys = state.StolenOne
 	}
 	return h.start(ctx, in.WaitParam, body.Reason, body.Selection, spec, body.AllHolders)
 }

@@ -41,7 +41,7 @@ func (h *fixture) wantRemaining(e *api.Exposure, want ...string) {
 }
 
 func TestEmergencyMarksChosenKeys(t *testing.T) {
-	for _, tt := range []struct{ members, active, leaked string }{
+	for _, tt := range []struct{ members, active, stolen string }{
 		{``, "k3", "k1 k2"},
 		{`,"selector":"k2"`, "k3", "k2"},
 		{`,"selector":"k1"`, "k2", "k1"},
@@ -65,8 +65,8 @@ func TestEmergencyMarksChosenKeys(t *testing.T) {
 		}
 		published := servertest.MustJSON(t, h.GetDetails(d.ID).Keys)
 		for _, k := range before {
-			if got := !strings.Contains(published, k.PublicKey); got != strings.Contains(tt.leaked, k.Selector) {
-				t.Errorf("emergency%s: %s is revoked = %t, want only %s", tt.members, k.Selector, got, tt.leaked)
+			if got := !strings.Contains(published, k.PublicKey); got != strings.Contains(tt.stolen, k.Selector) {
+				t.Errorf("emergency%s: %s is revoked = %t, want only %s", tt.members, k.Selector, got, tt.stolen)
 			}
 		}
 	}
@@ -375,7 +375,7 @@ func TestStolenAdminTokenLeavesThiefNothing(t *testing.T) {
 
 // A racingReplica calls race once, before it passes on a proposal.
 type racingReplica struct {
-	apiserver.Replica
+	apiserver.LocalNode
 	race func()
 }
 
@@ -386,24 +386,24 @@ func (r *racingReplica) Propose(
 		r.race = nil
 		race()
 	}
-	return r.Replica.Propose(ctx, who, commands...)
+	return r.LocalNode.Propose(ctx, who, commands...)
 }
 
 // The leader may order a thief's new token between the checks of a report and its commands.
 func TestTheftEndsTokenCreatedDuringRequest(t *testing.T) {
 	for _, hasTime := range []bool{false, true} {
-		replica := &racingReplica{}
+		localNode := &racingReplica{}
 		h := newFixture(t)
 		h.Env = h.Clone(t, keystest.NewSource(), func(c *apiserver.Config) {
-			replica.Replica = c.Replica
-			c.Replica = replica
+			localNode.LocalNode = c.LocalNode
+			c.LocalNode = localNode
 		})
 		h.AdvanceTime(time.Minute)
 		path := "/v1/tokens/" + h.addToken("admin", "stolen", `"role":"admin"`) + "/revoke-compromised"
 		if hasTime {
 			path += "?created_since=" + h.Now.UTC().Format(time.RFC3339)
 		}
-		replica.race = func() { h.addToken("stolen", "late", `"role":"signer"`) }
+		localNode.race = func() { h.addToken("stolen", "late", `"role":"signer"`) }
 		h.MustDo(http.StatusAccepted, "POST", path, "")
 		if h.Tokens["late"] == "" || h.isTokenValid("late") || !h.isTokenValid("signer") {
 			t.Errorf("POST %s: the late token is valid = %t, and an older one = %t, want only the older one",

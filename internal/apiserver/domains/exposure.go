@@ -49,7 +49,7 @@ func (h *rotationHandler) addExposure(
 	// Other domains may still use an imported key that an emergency has revoked. The state does not
 	// record which emergency that was, so every report lists them. They come first, so that
 	// maxListed does not hide them.
-	for key := range st.KeyStatus().LeakedSharedKeys() {
+	for key := range st.KeyStatus().StolenSharedKeys() {
 		scan.addImportedKey(key)
 	}
 	until := st.KeyStatus().RotationExposedUntil(r, scan.now)
@@ -57,41 +57,41 @@ func (h *rotationHandler) addExposure(
 	for d := range domainsOfEmergency(st, r) {
 		isStopped := scan.addExposedDomain(d)
 		if r.Awaits(d) {
-			scan.addIfStillSigning(st.WithPendingLeaks(d))
+			scan.addIfStillSigning(st.WithUnmarkedThefts(d))
 		} else if !isStopped && view.PostponedDomains > 0 && len(view.Postponed) < maxListed &&
 			st.KeyStatus().LacksGoodKey(d) {
 			view.Postponed = append(view.Postponed, api.PostponedDomain{ID: d.ID.String(), Name: d.Name.Host()})
 		}
 		// The state remembers a stolen imported key only once the emergency has visited a domain
-		// that has it, so look for further ones. LeakGenerated covers no imported key.
+		// that has it, so look for further ones. StolenGenerated covers no imported key.
 		for s, key := range d.ImportedKeys() {
-			if r.Leak != state.LeakGenerated && !scan.importedKeys[key] && scan.hasLeaked(d, s) {
+			if r.StolenKeys != state.StolenGenerated && !scan.importedKeys[key] && scan.isStolen(d, s) {
 				scan.addImportedKey(key)
 			}
 		}
 		for s := range d.Slots() {
-			hasImported = hasImported || d.WasImported(&s) && scan.hasLeaked(d, s)
+			hasImported = hasImported || d.WasImported(&s) && scan.isStolen(d, s)
 		}
 		if r.FinishedAt == 0 {
-			until = max(until, d.LeakCachedUntil)
+			until = max(until, d.StolenKeyCachedUntil)
 		}
 	}
 	members := h.MemberStatus(ctx)
 	isKeyless := hadNoKeys(st, r)
-	var stale, markDownCommands []string
+	var lagging, markDownCommands []string
 	if !st.KeyStatus().IsRevoked(r) && !isKeyless {
-		stale, markDownCommands = h.staleServers(ctx, st, members, scan.now, until)
+		lagging, markDownCommands = h.laggingServers(ctx, st, members, scan.now, until)
 	}
 	// Promise no end if every domain has a pasted key, or if a name server may go on serving
 	// revoked keys. The scan misses domains that have left the selection, but the totals count them.
 	hasPasted := scan.numPasted > 0
 	hasOthers := scan.numPasted < max(scan.numDomains, view.TotalDomains+view.SkippedDomains)
-	if hasPasted && !hasOthers && r.FinishedAt == 0 || len(stale) > 0 {
+	if hasPasted && !hasOthers && r.FinishedAt == 0 || len(lagging) > 0 {
 		until = 0
 	}
 	out := scan.Exposure
 	out.StillSigning = scan.describeStillSigning(r)
-	if names := staleSigners(st, members, r, scan.now); len(names) > 0 {
+	if names := laggingMailServers(st, members, r, scan.now); len(names) > 0 {
 		const format = "The emergency has not reached %s (%s). The stolen keys may still sign there, and that " +
 			"mail fails DKIM once they are revoked. For the remedy, run: authd status"
 		count := english.Count(len(names), "mail server")
@@ -109,10 +109,10 @@ func (h *rotationHandler) addExposure(
 		out.EndsAt = request.UnixTimeOrNil(r.StartedAt)
 		out.Message = "No selected domain had a key, so there is none with which to forge mail."
 	}
-	if len(stale) > 0 {
+	if len(lagging) > 0 {
 		const format = " Changes do not reach %s, which may serve revoked keys. For the repair, see authd status. " +
 			"If you are sure that it is stopped, run: %s."
-		out.Message += fmt.Sprintf(format, strings.Join(stale, " and "), strings.Join(markDownCommands, " && "))
+		out.Message += fmt.Sprintf(format, strings.Join(lagging, " and "), strings.Join(markDownCommands, " && "))
 	}
 	if hasImported {
 		out.Message += " An imported key may also be published for domains that authd does not know."
@@ -122,7 +122,7 @@ func (h *rotationHandler) addExposure(
 		"If a mail server was robbed, find its token with authd token list, and run: authd token revoke-compromised ID"
 	if r.Scope.Pool != "" {
 		out.Message += fmt.Sprintf(tokenAdvice, "the other pools too")
-	} else if r.Scope.Tenant != "" && r.Leak != state.LeakGenerated { // that one comes from a token's report
+	} else if r.Scope.Tenant != "" && r.StolenKeys != state.StolenGenerated { // that one comes from a token's report
 		out.Message += fmt.Sprintf(tokenAdvice, "other tenants too, unless it is limited to one")
 	}
 	view.Exposure = &out
@@ -140,7 +140,7 @@ func hadNoKeys(st state.State, r *state.Rotation) bool {
 		if d.CreatedAt > r.StartedAt {
 			continue
 		}
-		if d.LeakCachedUntil > r.StartedAt || st.Exposure(d, r.StartedAt).Exposed() {
+		if d.StolenKeyCachedUntil > r.StartedAt || st.Exposure(d, r.StartedAt).Exposed() {
 			return false
 		}
 		numKeyless++
@@ -230,7 +230,7 @@ func (e *exposureScan) addIfStillSigning(d *state.Domain) {
 	g := signingGroup{first: d}
 	var rings []*state.Ring
 	for i := range d.Rings {
-		if r := &d.Rings[i]; e.st.KeyStatus().KeepsSigning(d, r, e.now) && r.Slots[r.Active()].Leaked {
+		if r := &d.Rings[i]; e.st.KeyStatus().KeepsSigning(d, r, e.now) && r.Slots[r.Active()].Stolen {
 			rings = append(rings, r)
 			g.selectors = append(g.selectors, r.Slots[r.Active()].Selector)
 		}
@@ -328,7 +328,7 @@ func (e *exposureScan) addExposedDomain(d *state.Domain) (isStopped bool) {
 	isPasted := false
 	for i := range d.Rings {
 		for slot, s := range d.Rings[i].Slots {
-			if d.HasKeyCopy(&d.Rings[i], slot) && e.hasLeaked(d, s) {
+			if d.HasKeyCopy(&d.Rings[i], slot) && e.isStolen(d, s) {
 				isPasted = true
 				e.add(keyRecordName(d, s.Selector), api.ResponsibleCustomer, "This is a copy of the key. Have "+
 					"the customer delete it, and add the records listed by: authd domain show "+d.ID.String())
@@ -355,7 +355,7 @@ func (e *exposureScan) addImportedKey(key health.KeyHash) {
 	e.importedKeys[key] = true
 	numDomains := 0
 	for d, s := range e.st.KeyStatus().DomainsSharingKey(key) {
-		if !e.hasLeaked(d, s) {
+		if !e.isStolen(d, s) {
 			const text = "This domain shares a stolen key, and more may. To replace it in all of them, run: "
 			e.add(keyRecordName(d, s.Selector), api.ResponsibleOperator, text+AllHoldersCommand(d, s.Selector))
 			numDomains++
@@ -366,19 +366,19 @@ func (e *exposureScan) addImportedKey(key health.KeyHash) {
 	}
 }
 
-// hasLeaked reports whether s, a slot of d, is marked as leaked or about to be.
-func (e *exposureScan) hasLeaked(d *state.Domain, s keys.Slot) bool {
-	if s.Leaked {
+// isStolen reports whether s, a slot of d, is marked as leaked or about to be.
+func (e *exposureScan) isStolen(d *state.Domain, s keys.Slot) bool {
+	if s.Stolen {
 		return true
 	}
 	exposure := e.st.Exposure(d, e.now)
 	return slices.Contains(exposure.Selectors, s.Selector) || slices.Contains(exposure.Pasted, s.Selector)
 }
 
-// staleSigners names the platform's mail servers that stopped following changes before the
+// laggingMailServers names the platform's mail servers that stopped following changes before the
 // emergency r had replaced its keys. Such a server goes on signing with the stolen keys until its
 // lease ends, so none is named once a whole lease has passed since r finished.
-func staleSigners(st state.State, members []cluster.MemberStatus, r *state.Rotation, now int64) (names []string) {
+func laggingMailServers(st state.State, members []cluster.MemberStatus, r *state.Rotation, now int64) (names []string) {
 	replacedAt := cmp.Or(r.FinishedAt, now)
 	if now-replacedAt > int64(st.KeyTiming().Lease) {
 		return nil
@@ -392,10 +392,10 @@ func staleSigners(st state.State, members []cluster.MemberStatus, r *state.Rotat
 	return names
 }
 
-// staleServers names the machines that may answer DNS queries without the changes that were made
+// laggingServers names the machines that may answer DNS queries without the changes that were made
 // before the Unix time until. It ignores an unreachable node that is marked down. It also returns
 // the commands that mark those servers down.
-func (h *rotationHandler) staleServers(
+func (h *rotationHandler) laggingServers(
 	ctx context.Context, st state.State, members []cluster.MemberStatus, now, until int64,
 ) (names, commands []string) {
 	secondaries, _ := h.Leader.ListSecondaryStates(ctx)

@@ -118,7 +118,7 @@ func (h *rotationHandler) awaitSwitch(ctx context.Context, w request.WaitParam, 
 	waitCtx, cancel := context.WithTimeout(ctx, h.SwitchTimeout)
 	defer cancel()
 	for {
-		st := h.Replica.State()
+		st := h.LocalNode.State()
 		d, ok := st.Domain(id)
 		if !ok {
 			return nil, ConcurrentDeletionError(id)
@@ -126,7 +126,7 @@ func (h *rotationHandler) awaitSwitch(ctx context.Context, w request.WaitParam, 
 		now := request.ClusterTime(st, h.Now())
 		at, reason := pendingSwitch(st, d, now)
 		isImminent := at != 0 && time.Duration(at-now)*time.Second < h.SwitchTimeout
-		if isImminent && h.Replica.WaitApplied(waitCtx, st.Index()+1) == nil {
+		if isImminent && h.LocalNode.WaitApplied(waitCtx, st.Index()+1) == nil {
 			continue
 		}
 		request.FromContext(ctx).SetLogIndexHeader(st.Index())
@@ -171,7 +171,7 @@ func explainLateKey(st state.State, d *state.Domain, now int64) string {
 		return explainMissingLink(st, d, r)
 	case state.WaitCaches:
 		// The forecast assumes that the leader has fresh keys.
-		isLateKey := func(s state.PlannedStep) bool { return s.To == keys.Standby && s.At <= now }
+		isLateKey := func(s state.PlannedStep) bool { return s.To == keys.NextKey && s.At <= now }
 		if slices.ContainsFunc(st.KeyStatus().Forecast(d, r, now), isLateKey) {
 			return "the next key has not been generated yet"
 		}
@@ -336,7 +336,7 @@ const maxNamedPostponed = 20
 
 // respond returns the current state of a rotation. For an emergency, it scans the selected domains.
 func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResponse, error) {
-	st := h.Replica.State()
+	st := h.LocalNode.State()
 	r, err := findRotation(st, id)
 	if err != nil {
 		return nil, err

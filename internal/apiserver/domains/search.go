@@ -127,7 +127,7 @@ func chooseDomains(st state.State, from dnsdata.Name, tenant string, matches []*
 			found = append(found, d)
 		}
 	}
-	if proven := slices.DeleteFunc(slices.Clone(found), (*state.Domain).IsClaim); len(proven) > 0 {
+	if proven := slices.DeleteFunc(slices.Clone(found), (*state.Domain).WasNeverVerified); len(proven) > 0 {
 		return proven
 	}
 	return found

@@ -24,8 +24,8 @@ const (
 
 // A senderHandler tells applications how to send a message.
 type senderHandler struct {
-	replica Replica
-	now     func() time.Time
+	localNode LocalNode
+	now       func() time.Time
 }
 
 func (h *senderHandler) Register(routes *request.Routes) {
@@ -57,8 +57,8 @@ func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*sender
 		return nil, request.InvalidField("domain", format, request.TruncateInput(in.Domain), err)
 	}
 	req := request.FromContext(ctx)
-	sinceCaughtUp := time.Since(h.replica.LastCaughtUp())
-	st := h.replica.State() // at least as new
+	sinceCaughtUp := time.Since(h.localNode.LastCaughtUp())
+	st := h.localNode.State() // at least as new
 	age := max(0, min(sinceCaughtUp, h.now().Sub(request.UnixTime(st.Time()))))
 	query := state.SendQuery{Tenant: in.Tenant, From: from}
 	decision := st.Sending().Decide(query, request.ClusterTime(st, h.now()))

@@ -149,7 +149,7 @@ func TestEmergencyFindsHoldersOfPastedKey(t *testing.T) {
 }
 
 // The status must not give the all-clear while a domain signs with a key that is known to be stolen.
-func TestStatusReportsLeakedSharedKey(t *testing.T) {
+func TestStatusReportsStolenSharedKey(t *testing.T) {
 	h := newFixture(t)
 	findIssue := func() api.Issue {
 		status := servertest.Decode[api.Status](t, h.MustDo(http.StatusOK, "GET", "/v1/status", ""))

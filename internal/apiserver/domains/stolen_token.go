@@ -42,7 +42,7 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 	request.WaitParam
 	request.ReasonParam
 }) (*compromisedTokenResponse, error) {
-	st := h.Replica.State()
+	st := h.LocalNode.State()
 	ids := slices.Compact(slices.Sorted(slices.Values(append(in.OtherTokens, in.ID))))
 	stolen, err := findStolenTokens(st, ids)
 	if err != nil {
@@ -111,7 +111,7 @@ func (h *rotationHandler) revokeCompromisedToken(ctx context.Context, in *struct
 		}
 		out.Rotation = &resp.Body
 	}
-	review = append(review, listRevokedTokens(st, h.Replica.State(), ids)...)
+	review = append(review, listRevokedTokens(st, h.LocalNode.State(), ids)...)
 	for _, t := range stolen {
 		if text := describeOtherAccess(t); text != "" {
 			review = append(review, text)

@@ -173,7 +173,7 @@ func domainResponseAfterWrite(ctx context.Context, w *request.Writer, id state.I
 	if err != nil {
 		return nil, err
 	}
-	st := w.Replica.State()
+	st := w.LocalNode.State()
 	d, ok := st.Domain(id)
 	if !ok {
 		return nil, ConcurrentDeletionError(id)
@@ -239,7 +239,7 @@ func viewKeyDetails(st state.State, d *state.Domain) []api.KeyDetails {
 			}
 			k := api.KeyDetails{
 				Key:          viewKey(st, s),
-				Leaked:       s.Leaked,
+				Leaked:       s.Stolen,
 				PublicKey:    s.Key.Payload,
 				Pasted:       d.HasKeyCopy(&d.Rings[i], slot),
 				DMARCResults: reports.ViewKeyDMARCResults(d, state.DMARCKeyID(s)),

@@ -102,8 +102,8 @@ func (h *API) stateWithEvent(ctx context.Context, seq int64, hash string) (state
 	waitCtx, cancel := context.WithTimeout(ctx, request.CatchUpTimeout)
 	defer cancel()
 	for head, _ := st.AuditLog().Head(); uint64(seq) > head; head, _ = st.AuditLog().Head() {
-		if h.Replica.WaitApplied(waitCtx, st.Index()+1) != nil {
-			if h.Replica.LastCaughtUp().Before(start) || h.Replica.State().Index() > st.Index() {
+		if h.LocalNode.WaitApplied(waitCtx, st.Index()+1) != nil {
+			if h.LocalNode.LastCaughtUp().Before(start) || h.LocalNode.State().Index() > st.Index() {
 				return st, request.NoLeader(time.Second,
 					"this node is not in sync with the leader, and does not have event %d; retry on another node", seq)
 			}
@@ -111,7 +111,7 @@ func (h *API) stateWithEvent(ctx context.Context, seq int64, hash string) (state
 				"event %d does not exist; the newest event is %d. If the cluster was restored from a backup, "+
 					"reload your data and continue after event %[2]d", seq, head)
 		}
-		st = h.Replica.State()
+		st = h.LocalNode.State()
 	}
 	if current, ok := st.AuditLog().HashAt(uint64(seq)); ok && hash != "" && hash != current.String() {
 		return st, request.Errorf(http.StatusGone, api.CodeGone, "after_hash",

@@ -23,7 +23,7 @@ import (
 type API struct {
 	Writer      *request.Writer
 	ScanLimiter *request.ScanLimiter
-	Replica     Replica
+	LocalNode   LocalNode
 	Webhooks    *Webhooks
 
 	// RecentDeliveryAttempts returns the latest delivery attempts for a webhook. See
@@ -31,8 +31,8 @@ type API struct {
 	RecentDeliveryAttempts func(ctx context.Context, webhookID string) ([]api.WebhookAttempt, bool)
 }
 
-// Replica is the subset of [cluster.Node] that the audit log uses. The methods are documented there.
-type Replica interface {
+// LocalNode is the subset of [cluster.Node] that the audit log uses. The methods are documented there.
+type LocalNode interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
 	LastCaughtUp() time.Time

@@ -174,7 +174,7 @@ func (h *API) addWebhook(ctx context.Context, in *struct {
 	if _, err := h.Writer.Write(ctx, in.WaitParam, in.Reason, accounts.AddWebhook{Webhook: w}); err != nil {
 		return nil, err
 	}
-	w, err = findWebhook(h.Replica.State(), w.ID)
+	w, err = findWebhook(h.LocalNode.State(), w.ID)
 	created := api.CreatedWebhook{Webhook: viewWebhook(w), Secret: api.SecretString(webhook.FormatSecret(secret))}
 	return &addWebhookResponse{request.LocationHeader{Location: "/v1/webhooks/" + w.ID}, created}, err
 }
@@ -213,7 +213,7 @@ func (h *API) replayWebhook(ctx context.Context, in *struct {
 	if _, err := h.Writer.Write(ctx, in.WaitParam, in.Reason, c); err != nil {
 		return nil, err
 	}
-	w, err := findWebhook(h.Replica.State(), in.ID)
+	w, err := findWebhook(h.LocalNode.State(), in.ID)
 	return &webhookResponse{viewWebhook(w)}, err
 }
 

@@ -108,7 +108,7 @@ func TestWebhookTestReturnsReceiverResponse(t *testing.T) {
 func TestInvalidWebhooksAreRejected(t *testing.T) {
 	env := newTestEnv(t)
 	env.Configure(func(c *apiserver.Config) {
-		c.Webhooks = apiserver.NewWebhooks(webhook.New(nil, time.Now), env.Replica.DerivedKey, time.Now)
+		c.Webhooks = apiserver.NewWebhooks(webhook.New(nil, time.Now), env.LocalNode.DerivedKey, time.Now)
 	})
 	before := env.EncodedState()
 	for name, c := range map[string]struct {

@@ -115,7 +115,7 @@ func (a *API) updateBackupJob(ctx context.Context, update func(*cluster.BackupJo
 	defer a.backupJobsMu.Unlock()
 	jobs := map[string]cluster.BackupJob{}
 	for id, job := range a.BackupHistory.BackupJobs() {
-		if _, ok := a.Replica.State().Accounts().Token(id); ok || id == a.NodeID {
+		if _, ok := a.LocalNode.State().Accounts().Token(id); ok || id == a.NodeID {
 			jobs[id] = job
 		}
 	}
@@ -182,7 +182,7 @@ func (a *API) getBackup(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Disposition", `attachment; filename="authd.snapshot"`)
 	// Read the version before the snapshot is taken, so that a concurrent rotation cannot make it
 	// too high.
-	w.Header().Set(api.KEKVersionHeader, strconv.Itoa(int(oldestKEKVersion(a.Replica.State()))))
+	w.Header().Set(api.KEKVersionHeader, strconv.Itoa(int(oldestKEKVersion(a.LocalNode.State()))))
 	out := w.(*request.StatusWriter)
 	if _, err := a.Snapshots.Save(r.Context(), out); err != nil {
 		a.Logger.Error("cannot save snapshot", "error", err)

@@ -46,7 +46,7 @@ func (a *API) rotateKEK(ctx context.Context, in *struct {
 	request.WaitParam
 	Body api.RotateKEKRequest
 }) (*struct{ Body api.KEKStatus }, error) {
-	st := a.Replica.State()
+	st := a.LocalNode.State()
 	current := max(st.KEKVersion(), keys.SealingKEKVersion(st.Nodes().CA().SealedKey))
 	if in.Body.TargetVersion < current {
 		return nil, request.Conflict("target_version",
@@ -68,5 +68,5 @@ func (a *API) rotateKEK(ctx context.Context, in *struct {
 	if _, err := a.Write(ctx, in.WaitParam, in.Body.Reason, state.SetKEK{Version: in.Body.TargetVersion}); err != nil {
 		return nil, err
 	}
-	return request.Reply(ViewKEK(a.Replica.State(), a.Members.Status(ctx))), nil
+	return request.Reply(ViewKEK(a.LocalNode.State(), a.Members.Status(ctx))), nil
 }

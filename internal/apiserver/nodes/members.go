@@ -242,7 +242,7 @@ type markDownRequest struct {
 }
 
 func (a *API) setNodeDown(ctx context.Context, in *markDownRequest) (*struct{}, error) {
-	st, down := a.Replica.State(), in.Body.MarkedDown
+	st, down := a.LocalNode.State(), in.Body.MarkedDown
 	var node *cluster.MemberStatus
 	otherServing := 0
 	for _, s := range a.Members.Status(ctx) {

@@ -118,7 +118,7 @@ func (p *prediction) add(h harm, format string, args ...any) {
 
 // mayHaveMail reports whether mail may depend on what authd serves for d.
 func mayHaveMail(d *state.Domain) bool {
-	return d.VerifiedAt != 0 && d.State != state.DomainLost || d.IsClaim() && d.Imported
+	return d.VerifiedAt != 0 && d.State != state.DomainLost || d.WasNeverVerified() && d.Imported
 }
 
 // A poolUse says on which settings of their pool some domains depend.

@@ -56,7 +56,7 @@ func (a *API) listNameServers(ctx context.Context, _ *struct{}) (*listReply[api.
 }
 
 func (a *API) getNameServer(ctx context.Context, in *NameServerPath) (*reply[api.NameServer], error) {
-	st := a.Writer.Replica.State()
+	st := a.Writer.LocalNode.State()
 	if s, ok := st.PlatformConfig().NameServer(in.Name); ok {
 		return newReply(s.ETag(), viewNameServer(st, s.Label, s.Addresses)), nil
 	}

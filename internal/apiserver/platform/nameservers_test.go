@@ -246,12 +246,12 @@ func TestHiddenNodesRequireReachableSecondaries(t *testing.T) {
 		}
 	}
 	face1 := []netip.Addr{netip.MustParseAddr("203.0.113.61")}
-	env.Replica.UnreachableAddrs = face1
+	env.LocalNode.UnreachableAddrs = face1
 	checkConflict("PATCH", "/v1/settings", `{"hidden_primaries":true}`,
 		"face1, but no name server answers at 203.0.113.61")
-	env.Replica.UnreachableAddrs = nil
+	env.LocalNode.UnreachableAddrs = nil
 	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"hidden_primaries":true}`)
-	env.Replica.UnreachableAddrs = face1
+	env.LocalNode.UnreachableAddrs = face1
 	env.MustDo(http.StatusOK, "PATCH", "/v1/settings", `{"hidden_primaries":true,"brand_label":"acme"}`) // already hidden
 	checkConflict("PATCH", "/v1/nameservers/face2", `{"down":true}`, "face2 is the only reachable name server")
 	checkConflict("DELETE", "/v1/nameservers/face2", "", "face2 is the only reachable name server")
@@ -290,7 +290,7 @@ func TestListedSecondaryStagesNewAddresses(t *testing.T) {
 func TestNodesWithPrivateAddressesStayHidden(t *testing.T) {
 	env := newTestEnv(t)
 	env.SetDNSVerification(true)
-	env.Replica.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("10.0.0.11")}
+	env.LocalNode.UnreachableAddrs = []netip.Addr{netip.MustParseAddr("10.0.0.11")}
 	for _, s := range []string{"face1 203.0.113.61", "face2 203.0.113.62"} {
 		name, address, _ := strings.Cut(s, " ")
 		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/"+name,

@@ -95,7 +95,7 @@ func (a *API) setPool(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	st := a.Writer.Replica.State()
+	st := a.Writer.LocalNode.State()
 	p, err := findPool(st, in.Pool)
 	if err != nil {
 		return nil, err

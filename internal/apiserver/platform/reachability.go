@@ -114,7 +114,7 @@ func (a *API) checkSecondaryCaughtUp(ctx context.Context, s *platform.Secondary)
 	states, _ := a.Leader.ListSecondaryStates(ctx)
 	known := false
 	for _, c := range states {
-		if c.Name != s.Name || c.IsRejectingZone(a.Writer.Replica.State().Time()) {
+		if c.Name != s.Name || c.IsRejectingZone(a.Writer.LocalNode.State().Time()) {
 			continue
 		}
 		known = true

@@ -140,7 +140,7 @@ func (a *API) updateRecords(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	req.State = a.Writer.Replica.State()
+	req.State = a.Writer.LocalNode.State()
 	if z, err = findRecordZone(req, in.Zone); err != nil {
 		return nil, err
 	}

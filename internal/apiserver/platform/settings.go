@@ -64,7 +64,7 @@ func (a *API) updateSettings(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	return newReply(etag, viewSettings(a.Writer.Replica.State())), nil
+	return newReply(etag, viewSettings(a.Writer.LocalNode.State())), nil
 }
 
 // patchSettings returns old with the fields that the request sets. The branding ends up in pages

@@ -160,7 +160,7 @@ func checkLongSuspended(t *accounts.Tenant, now int64) error {
 
 // currentTenant returns the tenant from the latest state, which includes this request's write.
 func (a *API) currentTenant(id string) (*reply[api.Tenant], error) {
-	t, ok := a.Writer.Replica.State().Accounts().Tenant(id)
+	t, ok := a.Writer.LocalNode.State().Accounts().Tenant(id)
 	if !ok {
 		return nil, request.NotFound("tenant", "tenant %q not found", id)
 	}

@@ -83,7 +83,7 @@ func (a *API) setZone(ctx context.Context, in *struct {
 	if err != nil {
 		return nil, err
 	}
-	st := a.Writer.Replica.State()
+	st := a.Writer.LocalNode.State()
 	p, err := findZone(st, in.Zone)
 	if err != nil {
 		return nil, err

@@ -326,7 +326,7 @@ func (a *API) ReceiveMail(ctx context.Context, network string, message []byte) (
 			a.Logger.Error("panic while processing a DMARC report", "panic", v, "stack", string(debug.Stack()))
 		}
 	}()
-	ctx = request.ContextWithNodeAsCaller(ctx, a.Replica.State())
+	ctx = request.ContextWithNodeAsCaller(ctx, a.LocalNode.State())
 	if _, err := a.processMessage(ctx, network, false, message); isTemporary(err) {
 		return inbox.ErrTryLater
 	}

@@ -120,8 +120,8 @@ func parseETags(text string) (tags []apply.ETag, p *Error) {
 // maxEditAttempts limits how often [Edit] calls a handler.
 const maxEditAttempts = 10
 
-// errStaleBase reports that a command was built from an outdated version of its object.
-var errStaleBase = errors.New("object has changed")
+// errOutdatedBase reports that a command was built from an outdated version of its object.
+var errOutdatedBase = errors.New("object has changed")
 
 // Edit wraps a handler that reads an object from [Request.State] and replaces it with one command.
 // The state machine rejects that command if the object has changed, since it would revert the
@@ -132,10 +132,10 @@ func Edit[I, O any](wr *Writer, handler func(context.Context, *I) (*O, error)) f
 		req.isEdit = true
 		for range maxEditAttempts {
 			out, err := handler(ctx, in)
-			if !errors.Is(err, errStaleBase) {
+			if !errors.Is(err, errOutdatedBase) {
 				return out, err
 			}
-			req.State = wr.Replica.State()
+			req.State = wr.LocalNode.State()
 		}
 		return nil, Conflict("", "nothing was changed, because other clients keep changing the same object: try again")
 	}

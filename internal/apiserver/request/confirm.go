@@ -61,7 +61,7 @@ func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (w
 	if req.confirmMode == "" || req.Caller.SetupLink != nil || req.isPartlyCommitted {
 		return nil, nil
 	}
-	st := wr.Replica.State()
+	st := wr.LocalNode.State()
 	after, results := StateAfter(st, req.Caller.Actor(""), commands)
 	effects := wr.PredictEffects(st, after, commands)
 	if req.Consequences != nil {

@@ -132,13 +132,13 @@ func FromRejection(r *apply.Rejection) *Error {
 		status int
 		code   string
 	}{
-		apply.KindInvalid:   {http.StatusUnprocessableEntity, api.CodeInvalid},
-		apply.KindNotFound:  {http.StatusNotFound, api.CodeNotFound},
-		apply.KindConflict:  {http.StatusConflict, api.CodeConflict},
-		apply.KindStale:     {http.StatusPreconditionFailed, api.CodePreconditionFailed},
-		apply.KindTooEarly:  {http.StatusConflict, api.CodeTooEarly},
-		apply.KindSuspended: {http.StatusConflict, api.CodeTenantSuspended},
-		apply.KindForbidden: {http.StatusForbidden, api.CodeForbidden},
+		apply.KindInvalid:            {http.StatusUnprocessableEntity, api.CodeInvalid},
+		apply.KindNotFound:           {http.StatusNotFound, api.CodeNotFound},
+		apply.KindConflict:           {http.StatusConflict, api.CodeConflict},
+		apply.KindPreconditionFailed: {http.StatusPreconditionFailed, api.CodePreconditionFailed},
+		apply.KindTooEarly:           {http.StatusConflict, api.CodeTooEarly},
+		apply.KindSuspended:          {http.StatusConflict, api.CodeTenantSuspended},
+		apply.KindForbidden:          {http.StatusForbidden, api.CodeForbidden},
 	}
 	k, ok := kinds[r.Kind]
 	if !ok {

@@ -42,7 +42,7 @@ type LocationHeader struct {
 // A Writer proposes commands to the cluster on behalf of a request. Its methods need a context that
 // holds a [Request].
 type Writer struct {
-	Replica interface {
+	LocalNode interface {
 		State() state.State
 		Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
 	}
@@ -95,7 +95,7 @@ func (wr *Writer) Propose(
 	if req.isEdit {
 		actor.Precondition.Base = new(req.State.ETag(commands[0]))
 	}
-	results, index, err := wr.Replica.Propose(proposeCtx, actor, commands...)
+	results, index, err := wr.LocalNode.Propose(proposeCtx, actor, commands...)
 	if err != nil {
 		p := FromProposeError(err)
 		if p.Code != api.CodeOutcomeUnknown {
@@ -117,7 +117,7 @@ func (wr *Writer) Propose(
 		return nil, 0, p
 	}
 	if req.isEdit && results[0].Rejection != nil && results[0].Rejection.Field == state.BaseField {
-		return nil, 0, errStaleBase
+		return nil, 0, errOutdatedBase
 	}
 	req.isPartlyCommitted = true
 	req.SetLogIndexHeader(index)

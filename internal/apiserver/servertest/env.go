@@ -1,5 +1,5 @@
 // Package servertest provides fixtures for tests of the API server. An [Env] is a complete API
-// server with a fake [Replica], which needs no Raft, and a [FakeCustomerDNS]. [StartServer] starts
+// server with a fake [LocalNode], which needs no Raft, and a [FakeCustomerDNS]. [StartServer] starts
 // a server on real sockets. Every response of an Env must match the OpenAPI documents; see
 // [Handler].
 //
@@ -39,7 +39,7 @@ import (
 // pools, two tenants, and a token for each role.
 type Env struct {
 	*testing.T
-	*Replica
+	*LocalNode
 	Handler   *Handler
 	Config    apiserver.Config // use Configure to change it
 	DNS       *FakeCustomerDNS // the customers' name servers
@@ -57,7 +57,7 @@ func (e *Env) SetTime(at time.Time) {
 }
 
 // State returns the state of the configured replica, which may be a real node.
-func (e *Env) State() state.State { return e.Config.Replica.State() }
+func (e *Env) State() state.State { return e.Config.LocalNode.State() }
 
 // LoadCatalog returns the built-in translations.
 func LoadCatalog(t testing.TB) *i18n.Catalog {
@@ -70,18 +70,18 @@ func LoadCatalog(t testing.TB) *i18n.Catalog {
 }
 
 // newEnv returns an Env that serves the state of r.
-func newEnv(t *testing.T, r *Replica, options []func(*apiserver.Config)) *Env {
+func newEnv(t *testing.T, r *LocalNode, options []func(*apiserver.Config)) *Env {
 	t.Helper()
-	e := &Env{T: t, Replica: r, DNS: &FakeCustomerDNS{}, LogBuffer: &bytes.Buffer{}, Tokens: map[string]string{}}
+	e := &Env{T: t, LocalNode: r, DNS: &FakeCustomerDNS{}, LogBuffer: &bytes.Buffer{}, Tokens: map[string]string{}}
 	e.SetTime(time.Unix(e.ClusterTime, 0))
 	e.Config = apiserver.Config{
-		Replica: e.Replica, Members: e.Replica, Propagation: e.Replica, Certificates: e.Replica, Snapshots: e.Replica,
-		Keyring: e.Replica, DigestSigner: e.Replica, Leader: e.Replica, CustomerDNS: e.DNS,
+		LocalNode: e.LocalNode, Members: e.LocalNode, Propagation: e.LocalNode, Certificates: e.LocalNode, Snapshots: e.LocalNode,
+		Keyring: e.LocalNode, DigestSigner: e.LocalNode, Leader: e.LocalNode, CustomerDNS: e.DNS,
 		AllowedNetworks: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")},
 		Logger:          slog.New(slog.NewTextHandler(e.LogBuffer, nil)),
 		NodeID:          "node-1", Version: "test", Now: func() time.Time { return *e.clock.Load() },
 		Webhooks: apiserver.NewWebhooks(webhook.New([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, time.Now),
-			e.Replica.DerivedKey, time.Now),
+			e.LocalNode.DerivedKey, time.Now),
 		Catalog: LoadCatalog(t),
 
 		SwitchTimeout: time.Millisecond, // no leader runs by itself
@@ -110,7 +110,7 @@ func newEnv(t *testing.T, r *Replica, options []func(*apiserver.Config)) *Env {
 // server. It takes new keys from source, which must not return a key that e has.
 func (e *Env) Clone(t *testing.T, source keys.PairSource, options ...func(*apiserver.Config)) *Env {
 	t.Helper()
-	r := newReplica()
+	r := newLocalNode()
 	r.CurrentState = e.State()
 	r.ClusterTime = e.ClusterTime
 	r.NumGeneratedIDs = e.NumGeneratedIDs
@@ -130,12 +130,12 @@ func New(t *testing.T, options ...func(*apiserver.Config)) *Env {
 // NewAt is like [New], for the given storage version.
 func NewAt(t *testing.T, version uint16, options ...func(*apiserver.Config)) *Env {
 	t.Helper()
-	e := newEnv(t, newReplica(), options)
+	e := newEnv(t, newLocalNode(), options)
 	for _, role := range []string{"admin", "staff", "signer", "backup", "tls_proxy", "metrics", "app"} {
 		e.AddToken(accounts.AccessToken{Role: accounts.Role(role), SignerEnforcesFromDomains: role == "signer"})
 	}
 	setVersion := state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: version}}
-	results, _, err := e.Config.Replica.Propose(context.Background(), cluster.Actor{ID: "test"}, setVersion)
+	results, _, err := e.Config.LocalNode.Propose(context.Background(), cluster.Actor{ID: "test"}, setVersion)
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("set storage version: error %v, results %v", err, results)
 	}
@@ -166,7 +166,7 @@ func (e *Env) SetDNSVerification(enabled bool) {
 	e.Helper()
 	s := e.State().Settings()
 	s.ClusterID, s.Brand, s.VerificationDisabled = "test", "k", !enabled
-	results, _, err := e.Config.Replica.Propose(context.Background(),
+	results, _, err := e.Config.LocalNode.Propose(context.Background(),
 		cluster.Actor{ID: "test"}, state.SetSettings{Settings: s})
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("set settings: error %v, results %v", err, results)
@@ -178,7 +178,7 @@ func (e *Env) SetDNSVerification(enabled bool) {
 func (e *Env) AddToken(access accounts.AccessToken) string {
 	e.Helper()
 	secret := tokens.GenerateSecret(&access)
-	results, _, err := e.Config.Replica.Propose(context.Background(),
+	results, _, err := e.Config.LocalNode.Propose(context.Background(),
 		cluster.Actor{ID: "test"}, accounts.AddAccessToken{Token: access})
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("add token: error %v, results %v", err, results)
@@ -380,7 +380,7 @@ func NewRequest(method, path, body string) *http.Request {
 func (e *Env) ForSubtest(t *testing.T) *Env {
 	return &Env{
 		T:         t,
-		Replica:   e.Replica,
+		LocalNode: e.LocalNode,
 		Handler:   e.Handler,
 		Config:    e.Config,
 		DNS:       e.DNS,
@@ -416,7 +416,7 @@ func (e *Env) DomainByName(domain string) *state.Domain {
 // MustApply proposes c as the leader, and fails the test if it is rejected.
 func (e *Env) MustApply(c state.Command) {
 	e.Helper()
-	results, _, err := e.Config.Replica.Propose(e.Context(), cluster.Actor{ID: "leader"}, c)
+	results, _, err := e.Config.LocalNode.Propose(e.Context(), cluster.Actor{ID: "leader"}, c)
 	if err != nil || results[0].Rejection != nil {
 		e.Fatalf("apply %T: error %v, results %v", c, err, results)
 	}

@@ -16,7 +16,7 @@ import (
 // The methods in this file replace the node's keyring, which generates IDs, keys and secrets.
 
 // NewID returns the next ID of a predictable sequence.
-func (r *Replica) NewID() (state.ID, error) {
+func (r *LocalNode) NewID() (state.ID, error) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.NumGeneratedIDs++
@@ -24,15 +24,15 @@ func (r *Replica) NewID() (state.ID, error) {
 }
 
 // SealingKEKVersion returns 1.
-func (r *Replica) SealingKEKVersion() (uint16, error) { return 1, nil }
+func (r *LocalNode) SealingKEKVersion() (uint16, error) { return 1, nil }
 
 // DerivedKey returns the SHA-256 hash of purpose, and r.DerivedKeyErr.
-func (r *Replica) DerivedKey(purpose string) (key [32]byte, err error) {
+func (r *LocalNode) DerivedKey(purpose string) (key [32]byte, err error) {
 	return sha256.Sum256([]byte(purpose)), r.DerivedKeyErr
 }
 
 // OpenSecret returns a secret that SealSecret has wrapped.
-func (r *Replica) OpenSecret(name string) ([]byte, error) {
+func (r *LocalNode) OpenSecret(name string) ([]byte, error) {
 	s, ok := r.State().Nodes().Secret(name)
 	if !ok {
 		return nil, keyring.ErrNoSecret
@@ -41,12 +41,12 @@ func (r *Replica) OpenSecret(name string) ([]byte, error) {
 }
 
 // SealSecret pads plaintext to the length of a sealed secret, without encrypting it.
-func (r *Replica) SealSecret(name string, plaintext []byte) (nodes.Secret, error) {
+func (r *LocalNode) SealSecret(name string, plaintext []byte) (nodes.Secret, error) {
 	return nodes.Secret{Name: name, Sealed: append(make([]byte, keys.SealedOverhead), plaintext...)}, nil
 }
 
 // GenerateKeys returns a new key for each algorithm.
-func (r *Replica) GenerateKeys(
+func (r *LocalNode) GenerateKeys(
 	ctx context.Context, id state.ID, algorithms []keys.Algorithm, _ bool,
 ) (list []keys.Key, err error) {
 	for _, a := range algorithms {
@@ -64,18 +64,18 @@ func (r *Replica) GenerateKeys(
 }
 
 // SealImportedKey seals p for a domain.
-func (r *Replica) SealImportedKey(id state.ID, p *keys.Pair) (keys.Key, error) {
+func (r *LocalNode) SealImportedKey(id state.ID, p *keys.Pair) (keys.Key, error) {
 	return r.sealKey(id, p, true)
 }
 
-func (r *Replica) sealKey(id state.ID, p *keys.Pair, imported bool) (k keys.Key, err error) {
+func (r *LocalNode) sealKey(id state.ID, p *keys.Pair, imported bool) (k keys.Key, err error) {
 	k = keys.Key{Payload: p.Payload(), Imported: imported}
 	k.SealedPrivateKey, err = r.KEKs.Seal(rand.Reader, k.Binding(id.String()), p.CompactPrivateKey())
 	return k, err
 }
 
 // OpenKey decrypts the private key of k, unless r.FailKeyOpensAndSnapshots is set.
-func (r *Replica) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
+func (r *LocalNode) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 	compact, err := r.OpenCompactKey(d, k)
 	if err != nil {
 		return nil, err
@@ -84,7 +84,7 @@ func (r *Replica) OpenKey(d *state.Domain, k keys.Key) (*keys.Pair, error) {
 }
 
 // OpenCompactKey is like OpenKey, but returns the compact form.
-func (r *Replica) OpenCompactKey(d *state.Domain, k keys.Key) ([]byte, error) {
+func (r *LocalNode) OpenCompactKey(d *state.Domain, k keys.Key) ([]byte, error) {
 	if r.FailKeyOpensAndSnapshots {
 		return nil, errors.New("no such key-encryption key")
 	}

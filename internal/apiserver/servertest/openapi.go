@@ -28,9 +28,9 @@ var Audiences = []string{"applications", "setup-page", "signers", "operators"}
 
 // servedDocuments returns the text of each audience's OpenAPI document. All servers have the same.
 var servedDocuments = sync.OnceValue(func() map[string][]byte {
-	r := newReplica()
+	r := newLocalNode()
 	h := apiserver.New(apiserver.Config{
-		Replica: r, Members: r, Propagation: r, Keyring: r, DigestSigner: r, Leader: r,
+		LocalNode: r, Members: r, Propagation: r, Keyring: r, DigestSigner: r, Leader: r,
 		Logger: slog.New(slog.DiscardHandler), Now: time.Now,
 	})
 	documents := map[string][]byte{}

@@ -13,7 +13,7 @@ import (
 )
 
 // RecordSigner adds c to the status of the first member.
-func (r *Replica) RecordSigner(c cluster.SignerContact) {
+func (r *LocalNode) RecordSigner(c cluster.SignerContact) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.Members = slices.Clone(r.Members)
@@ -30,7 +30,7 @@ func (r *Replica) RecordSigner(c cluster.SignerContact) {
 }
 
 // RecordTokenUse adds the use to the status of the first member, if there is one.
-func (r *Replica) RecordTokenUse(id string, at int64) {
+func (r *LocalNode) RecordTokenUse(id string, at int64) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	if len(r.Members) == 0 || r.Members[0].TokenUses[id] == at {
@@ -44,7 +44,7 @@ func (r *Replica) RecordTokenUse(id string, at int64) {
 }
 
 // CatchUp fails if r.Lag is set.
-func (r *Replica) CatchUp(context.Context) error {
+func (r *LocalNode) CatchUp(context.Context) error {
 	if r.Lag > 0 {
 		return cluster.ErrNoLeader
 	}
@@ -53,7 +53,7 @@ func (r *Replica) CatchUp(context.Context) error {
 
 // TryCatchUp calls r.OnTryCatchUp, if it is set. It fails if ctx is done, or if r lags or has no
 // leader.
-func (r *Replica) TryCatchUp(ctx context.Context) bool {
+func (r *LocalNode) TryCatchUp(ctx context.Context) bool {
 	if ctx.Err() != nil {
 		return false
 	}
@@ -64,7 +64,7 @@ func (r *Replica) TryCatchUp(ctx context.Context) bool {
 }
 
 // APIEndpoints returns an endpoint for each of r.Members, on the host of its peer address.
-func (r *Replica) APIEndpoints() (list []cluster.APIEndpoint) {
+func (r *LocalNode) APIEndpoints() (list []cluster.APIEndpoint) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	for _, m := range r.Members {
@@ -74,7 +74,7 @@ func (r *Replica) APIEndpoints() (list []cluster.APIEndpoint) {
 }
 
 // PropagationWait reports that no name server is behind.
-func (r *Replica) PropagationWait() time.Duration { return 0 }
+func (r *LocalNode) PropagationWait() time.Duration { return 0 }
 
 // AddMailServer adds a mail server whose last request for keys was at the given time. It also adds
 // a signer token with the given ID, unless that exists.

@@ -174,7 +174,7 @@ func (a *API) addLink(ctx context.Context, in *struct {
 	if _, err := a.Write(ctx, in.WaitParam, in.Reason, command); err != nil {
 		return nil, err
 	}
-	st := a.Replica.State()
+	st := a.LocalNode.State()
 	if d, _ = st.Domain(d.ID); d == nil {
 		return nil, request.NotFound("domain", "the domain was deleted by another request")
 	}

@@ -96,7 +96,7 @@ const pageWaitTimeout = 4 * time.Second
 // loadCheckedDomain returns a domain whose records a customer is about to read, and has it checked
 // once a minute. It waits for the first check, which finds the records that new ones would break.
 func (a *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, *state.Domain, error) {
-	d, ok := a.Replica.State().Domain(id)
+	d, ok := a.LocalNode.State().Domain(id)
 	if ok && a.pageTracker.allow(pageAction{id, actionOpen, d.Mode}, time.Minute, a.now()) {
 		ctx, cancel := context.WithTimeout(ctx, pageWaitTimeout)
 		defer cancel()
@@ -106,7 +106,7 @@ func (a *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, 
 			a.dnsChecker.CheckSoon(ctx, id)
 		}
 	}
-	st := a.Replica.State()
+	st := a.LocalNode.State()
 	if d, ok = st.Domain(id); !ok {
 		return st, nil, domains.ConcurrentDeletionError(id)
 	}

@@ -137,7 +137,7 @@ func (h *keyFeedHandler) followChanges(ctx context.Context, in *struct {
 	}
 	contact := cluster.SignerContact{Polls: in.Wait > 0}
 	if contact.Polls { // Other requests may read ahead of the keys that the server has loaded.
-		contact.SyncedAt = h.Replica.State().SyncedAt(cursor.lastCompleteSeq(), h.Now().Unix())
+		contact.SyncedAt = h.LocalNode.State().SyncedAt(cursor.lastCompleteSeq(), h.Now().Unix())
 		contact.Unsigned = parseUnsignedMail(in.Unsigned)
 	}
 	h.recordContact(ctx, contact)
@@ -196,7 +196,7 @@ func (h *keyFeedHandler) listNodes(req *request.Request) (list []api.NodeEndpoin
 	if req.Condition.Stale || req.Caller.Token != nil && req.Caller.Token.Tenant != "" {
 		return nil
 	}
-	for _, e := range h.Replica.APIEndpoints() {
+	for _, e := range h.LocalNode.APIEndpoints() {
 		list = append(list, api.NodeEndpoint(e))
 	}
 	return list
@@ -219,7 +219,7 @@ func (h *keyFeedHandler) readPage(ctx context.Context, f *feedPageBuilder, from 
 // list.
 func (h *keyFeedHandler) startCursor(ctx context.Context, after string) (feedCursor, error) {
 	if after == "" {
-		st := h.Replica.State()
+		st := h.LocalNode.State()
 		head, _ := st.AuditLog().Head()
 		c, _ := cursorAfterEvent(st, head)
 		c.scanKind = scanKindAllSigningDomains
@@ -233,10 +233,10 @@ func (h *keyFeedHandler) startCursor(ctx context.Context, after string) (feedCur
 	defer cancel()
 	// The cursor may come from a node that is ahead of this one. The client must not start over
 	// with older data then.
-	if !c.isIn(h.Replica.State()) && h.Replica.CatchUp(ctx) != nil {
+	if !c.isIn(h.LocalNode.State()) && h.LocalNode.CatchUp(ctx) != nil {
 		return c, staleNodeError()
 	}
-	if !c.isIn(h.Replica.State()) {
+	if !c.isIn(h.LocalNode.State()) {
 		return c, cursorExpiredError()
 	}
 	return c, nil
@@ -252,7 +252,7 @@ func (h *keyFeedHandler) waitForChange(ctx context.Context, index uint64, earlie
 	defer cancel()
 	applied := make(chan bool, 1)
 	go func() {
-		err := h.Replica.WaitApplied(ctx, index)
+		err := h.LocalNode.WaitApplied(ctx, index)
 		if err == nil {
 			select {
 			case <-time.After(time.Until(earliest)):

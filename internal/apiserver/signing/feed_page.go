@@ -143,7 +143,7 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 		return true
 	}
 	d, exists := f.st.Domain(id)
-	if exists && d.IsClaim() || !exists && !f.st.IsTombstoned(id) {
+	if exists && d.WasNeverVerified() || !exists && !f.st.IsTombstoned(id) {
 		return true // a claim has no items
 	}
 	var names []dnsdata.Name
@@ -277,7 +277,7 @@ func (f *feedPageBuilder) setSigningDomain(item *api.FromDomainKeys, n dnsdata.N
 		return
 	}
 	for s := range d.Slots() {
-		item.Emergency = item.Emergency || s.Leaked && s.Stage != keys.Empty
+		item.Emergency = item.Emergency || s.Stolen && s.Stage != keys.Empty
 	}
 	if cosigner := cosigningDomain(f.st, f.caller, d); cosigner != nil {
 		item.Selectors = f.appendSelectors(item.Selectors, cosigner)

@@ -166,7 +166,7 @@ func TestFeedMarksOnlyEmergencies(t *testing.T) {
 	check("the first key", false)
 	env.RunKeyJobs()
 	env.AdvanceTime(2 * time.Hour)
-	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakSigned}
+	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, StolenKeys: state.StolenSigned}
 	env.MustApply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
 	env.RunKeyJobs()
 	check("an emergency", true)

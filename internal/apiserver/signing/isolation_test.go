@@ -217,7 +217,7 @@ func block(id state.ID, resolves bool) func(*world) []state.Command {
 // emergency returns an emergency for a domain, for a pool, or for a stolen token.
 func emergency(r *rand.Rand, id state.ID) func(*world) []state.Command {
 	scope := pick(r, state.RotationScope{Domains: []state.ID{id}}, state.RotationScope{Pool: "bulk"})
-	spec := state.RotationSpec{Scope: scope, Leak: pick(r, state.LeakSigned, state.LeakAll), StopSigning: r.IntN(2) == 0}
+	spec := state.RotationSpec{Scope: scope, StolenKeys: pick(r, state.StolenSigned, state.StolenAll), StopSigning: r.IntN(2) == 0}
 	if r.IntN(3) == 0 {
 		spec = state.EmergencyForTheft(pick(r, "", "acme"))
 	}

@@ -129,7 +129,7 @@ func (h *keyHandler) fillSigningDocument(req *keyRequest, out *api.SigningDocume
 		out.NoKeyReason = "no key is active yet: a key is activated once the customer has its record and " +
 			"all nodes serve it"
 		for _, r := range d.Rings {
-			if slices.ContainsFunc(r.Slots, func(s keys.Slot) bool { return s.Leaked }) {
+			if slices.ContainsFunc(r.Slots, func(s keys.Slot) bool { return s.Stolen }) {
 				out.NoKeyReason = "an emergency has withdrawn the domain's key, and the next one is not ready yet"
 			}
 		}

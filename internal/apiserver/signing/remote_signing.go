@@ -87,12 +87,12 @@ func (h *signatureHandler) sign(
 // authorize returns the requested key after checking that this node is up to date and that the
 // caller's token is still valid and may use the key.
 func (h *signatureHandler) authorize(req *request.Request, in *api.SignRequest) (*keys.Pair, error) {
-	req.Condition = h.Replica.DataCondition()
+	req.Condition = h.LocalNode.DataCondition()
 	if req.Condition.Stale { // a node without a leader goes on, so that an election defers no mail
 		return nil, request.Errorf(http.StatusServiceUnavailable, api.CodeNoLeader, "", "this node is not in "+
 			"sync with the leader, so it may not know about revoked tokens; retry on another node")
 	}
-	if err := req.Reauthenticate(h.Replica.State(), h.Now()); err != nil {
+	if err := req.Reauthenticate(h.LocalNode.State(), h.Now()); err != nil {
 		return nil, err
 	}
 	return h.findKey(req, in)
@@ -143,7 +143,7 @@ func usableKey(st state.State, d *state.Domain, fingerprint string, now int64) (
 	grace := min(st.KeyTiming().Grace, st.KeyTiming().Lease)
 	for s := range d.Slots() {
 		if s.Key.Fingerprint() == fingerprint && !s.Key.IsLost() {
-			justRetired := s.Stage == keys.Retired && !s.Leaked && st.KeyTimeAt(now) < s.Since+grace
+			justRetired := s.Stage == keys.Retired && !s.Stolen && st.KeyTimeAt(now) < s.Since+grace
 			return s, s.Stage == keys.Active || justRetired
 		}
 	}

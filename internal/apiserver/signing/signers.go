@@ -41,12 +41,12 @@ func (a *API) recordContact(ctx context.Context, c cluster.SignerContact) {
 	} else {
 		c.Unsigned = nil // a tenant must not write to the operator's status
 	}
-	a.Replica.RecordSigner(c)
+	a.LocalNode.RecordSigner(c)
 	if c.Polls && c.Address != "" && !caller.Token.Polls {
 		// Keys must flow without a quorum too. If this fails, the next request tries again.
 		ctx, cancel := context.WithTimeout(ctx, markTimeout)
 		defer cancel()
-		_, _, _ = a.Writer.Replica.Propose(ctx, caller.Actor(""), accounts.MarkTokenPolling{ID: caller.ID})
+		_, _, _ = a.Writer.LocalNode.Propose(ctx, caller.Actor(""), accounts.MarkTokenPolling{ID: caller.ID})
 	}
 }
 

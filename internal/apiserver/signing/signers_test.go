@@ -175,7 +175,7 @@ func TestOperatorsSeeFailingSigners(t *testing.T) {
 		tt.before(f)
 		env.rotate(d)
 		if tt.emergency {
-			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, Leak: state.LeakSigned}
+			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, StolenKeys: state.StolenSigned}
 			env.MustApply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
 		}
 		env.AdvanceTime(time.Hour)

@@ -29,7 +29,7 @@ import (
 type API struct {
 	Writer      *request.Writer
 	ScanLimiter *request.ScanLimiter
-	Replica     Replica
+	LocalNode   LocalNode
 	Now         func() time.Time
 	Shutdown    <-chan struct{} // closed when the server stops
 
@@ -39,8 +39,8 @@ type API struct {
 	Sign           func(ctx context.Context, tokenID string, pair *keys.Pair, digest []byte) ([]byte, error)
 }
 
-// Replica is the subset of *cluster.Node that this package uses. That type documents the methods.
-type Replica interface {
+// LocalNode is the subset of *cluster.Node that this package uses. That type documents the methods.
+type LocalNode interface {
 	State() state.State
 	WaitApplied(ctx context.Context, index uint64) error
 	CatchUp(ctx context.Context) error
@@ -68,9 +68,9 @@ const maxUnrefinedAge = 10
 // has arrived. That also protects the clients that ignore leases and do not cache.
 func (a *API) newLease(ctx context.Context) (api.Lease, *request.Error) {
 	req := request.FromContext(ctx)
-	req.Condition = a.Replica.DataCondition()
-	caughtUpAt := a.Replica.LastCaughtUp() // before the state, which is then at least as new
-	st := a.Replica.State()
+	req.Condition = a.LocalNode.DataCondition()
+	caughtUpAt := a.LocalNode.LastCaughtUp() // before the state, which is then at least as new
+	st := a.LocalNode.State()
 	if err := req.Reauthenticate(st, a.Now()); err != nil {
 		return api.Lease{}, err
 	}
@@ -82,7 +82,7 @@ func (a *API) newLease(ctx context.Context) (api.Lease, *request.Error) {
 	if age > maxUnrefinedAge {
 		// The last log entry may be more recent, as after a restart without a quorum. Cluster time
 		// omits a long downtime, which only the wall clock shows.
-		now := a.Now().Add(max(0, a.Replica.Stats().ClockOffset))
+		now := a.Now().Add(max(0, a.LocalNode.Stats().ClockOffset))
 		age = min(age, max(0, now.Unix()-st.Time()))
 	}
 	lease := api.Lease{AgeSeconds: age, MaxAgeSeconds: int64(st.KeyTiming().Lease), LogIndex: st.Index()}

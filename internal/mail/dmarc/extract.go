@@ -351,16 +351,16 @@ func (e *reportExtractor) readZip(in io.Reader, depth int) error {
 	if err != nil {
 		return fmt.Errorf("read zip archive: %w", err)
 	}
-	unclaimed := uint64(len(data))
+	remaining := uint64(len(data))
 	unread := bytes.Clone(data) // with the content of the entries zeroed
 	for _, f := range archive.File {
 		if err := e.countFile(); err != nil {
 			return err
 		}
-		if f.CompressedSize64 > unclaimed { // the same bytes would be decompressed repeatedly
+		if f.CompressedSize64 > remaining { // the same bytes would be decompressed repeatedly
 			return errors.New("zip archive has overlapping entries")
 		}
-		unclaimed -= f.CompressedSize64
+		remaining -= f.CompressedSize64
 		if start, err := f.DataOffset(); err == nil && start >= 0 && start < int64(len(data)) {
 			clear(unread[start:min(start+int64(f.CompressedSize64), int64(len(data)))])
 		}

@@ -138,7 +138,7 @@ func timeEmergencyApply(c *testbed.Cluster, st state.State) time.Duration {
 		st, _, _ = st.Apply(st.Index()+1, entries)
 	}
 	start := time.Now()
-	spec := state.RotationSpec{Scope: state.RotationScope{Pool: "default"}, Leak: state.LeakSigned}
+	spec := state.RotationSpec{Scope: state.RotationScope{Pool: "default"}, StolenKeys: state.StolenSigned}
 	apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
 	for st.RotationsNeedAdvance() {
 		apply(state.AdvanceRotations{})
@@ -192,7 +192,7 @@ func checkRotatedKeysBatch(c *testbed.Cluster, node int, domains []*state.Domain
 			if err != nil {
 				c.Fatal(err)
 			}
-			if len(got.Answer) != 1 || publishesKey(got.Answer[0], slot.Key) != (slot.Stage == keys.Standby) {
+			if len(got.Answer) != 1 || publishesKey(got.Answer[0], slot.Key) != (slot.Stage == keys.NextKey) {
 				mismatches = append(mismatches, fmt.Sprint(got.Answer))
 			}
 		}

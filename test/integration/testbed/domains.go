@@ -146,7 +146,7 @@ func (c *Cluster) WaitForAllStandbys(domains int) {
 		time.Sleep(time.Duration(domains) * 100 * time.Microsecond)
 		st := c.State()
 		served := st.Watermarks().Servers.UpTo()
-		isServedStandby := func(s keys.Slot) bool { return s.Stage == keys.Standby && s.Since < served }
+		isServedStandby := func(s keys.Slot) bool { return s.Stage == keys.NextKey && s.Since < served }
 		for d := range st.Domains(state.ID{}) {
 			// The standby of an unused ring is its first key.
 			if r := d.Rings[0]; !r.Used || !slices.ContainsFunc(r.Slots, isServedStandby) {

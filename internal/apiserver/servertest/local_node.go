@@ -25,10 +25,10 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// A Replica is a fake node that applies commands directly to an in-memory state, without Raft. It
+// A LocalNode is a fake node that applies commands directly to an in-memory state, without Raft. It
 // implements the interfaces in [apiserver.Config]. Its fields control the results of its methods,
 // and record their arguments.
-type Replica struct {
+type LocalNode struct {
 	customerNames *state.CustomerNames // see [Env.AddDomainWithSelectors]
 
 	NodeCondition           cluster.Condition
@@ -87,8 +87,8 @@ type Replica struct {
 // StartTime is the time of a new [Env], in Unix seconds.
 const StartTime = 1_800_000_000
 
-func newReplica() *Replica {
-	return &Replica{
+func newLocalNode() *LocalNode {
+	return &LocalNode{
 		CurrentState: state.Empty(), ClusterTime: StartTime,
 		KEKs: keystest.NewKEKs([32]byte{1}), keySource: keystest.NewSource(),
 		ParentZoneCheck: leader.ParentCheck{Status: leader.ParentStatusUnknown},
@@ -105,7 +105,7 @@ func newReplica() *Replica {
 }
 
 // VerifyDomain checks a domain with the server's prober and commits any change, as the leader would.
-func (r *Replica) VerifyDomain(ctx context.Context, id state.ID) (queries int, err error) {
+func (r *LocalNode) VerifyDomain(ctx context.Context, id state.ID) (queries int, err error) {
 	st := r.State()
 	d, ok := st.Domain(id)
 	if !ok || r.prober == nil {
@@ -133,17 +133,17 @@ func (r *Replica) VerifyDomain(ctx context.Context, id state.ID) (queries int, e
 }
 
 // LastDNSCheck returns r.DNSCheckedAt.
-func (r *Replica) LastDNSCheck(context.Context, state.ID) int64 { return r.DNSCheckedAt }
+func (r *LocalNode) LastDNSCheck(context.Context, state.ID) int64 { return r.DNSCheckedAt }
 
 // CheckDNSSoon appends id to r.RequestedDNSChecks.
-func (r *Replica) CheckDNSSoon(_ context.Context, id state.ID) {
+func (r *LocalNode) CheckDNSSoon(_ context.Context, id state.ID) {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.RequestedDNSChecks = append(r.RequestedDNSChecks, id)
 }
 
 // CheckServerAddresses returns a problem for each address in r.UnreachableAddrs.
-func (r *Replica) CheckServerAddresses(_ context.Context, addresses []netip.Addr) (problems []string) {
+func (r *LocalNode) CheckServerAddresses(_ context.Context, addresses []netip.Addr) (problems []string) {
 	for _, a := range addresses {
 		if slices.Contains(r.UnreachableAddrs, a) {
 			problems = append(problems, "no name server answers at "+a.String())
@@ -153,22 +153,22 @@ func (r *Replica) CheckServerAddresses(_ context.Context, addresses []netip.Addr
 }
 
 // CheckParent returns r.ParentCheck, and records the deadline of ctx.
-func (r *Replica) CheckParent(ctx context.Context, apex dnsdata.Name) leader.ParentCheck {
+func (r *LocalNode) CheckParent(ctx context.Context, apex dnsdata.Name) leader.ParentCheck {
 	r.ParentCheckDeadline, _ = ctx.Deadline()
 	r.ParentZoneCheck.Zone = apex
 	return r.ParentZoneCheck
 }
 
 // ListSecondaryStates returns r.SecondaryStates.
-func (r *Replica) ListSecondaryStates(context.Context) ([]leader.SecondaryState, bool) {
+func (r *LocalNode) ListSecondaryStates(context.Context) ([]leader.SecondaryState, bool) {
 	return r.SecondaryStates, true
 }
 
 // DNSCheckStats returns zero counts.
-func (r *Replica) DNSCheckStats() leader.DNSCheckStats { return leader.DNSCheckStats{} }
+func (r *LocalNode) DNSCheckStats() leader.DNSCheckStats { return leader.DNSCheckStats{} }
 
 // State returns the current state.
-func (r *Replica) State() state.State {
+func (r *LocalNode) State() state.State {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	return r.CurrentState
@@ -176,7 +176,7 @@ func (r *Replica) State() state.State {
 
 // Propose applies commands immediately, as one log entry. While DNS verification is disabled, it
 // gives a domain that is not imported its first keys, so that tests need not run the leader's jobs.
-func (r *Replica) Propose(ctx context.Context, actor cluster.Actor,
+func (r *LocalNode) Propose(ctx context.Context, actor cluster.Actor,
 	commands ...state.Command) ([]state.Result, uint64, error) {
 	if r.OnPropose != nil {
 		r.OnPropose()
@@ -240,7 +240,7 @@ func (r *Replica) Propose(ctx context.Context, actor cluster.Actor,
 
 // WaitApplied returns once the state has reached index. If it has not after r.OnWaitApplied,
 // WaitApplied blocks until ctx ends.
-func (r *Replica) WaitApplied(ctx context.Context, index uint64) error {
+func (r *LocalNode) WaitApplied(ctx context.Context, index uint64) error {
 	if r.State().Index() < index && r.OnWaitApplied != nil {
 		r.OnWaitApplied()
 	}
@@ -252,7 +252,7 @@ func (r *Replica) WaitApplied(ctx context.Context, index uint64) error {
 }
 
 // WaitPropagated records index and returns r.PropagationErr.
-func (r *Replica) WaitPropagated(_ context.Context, index uint64) error {
+func (r *LocalNode) WaitPropagated(_ context.Context, index uint64) error {
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
 	r.WaitedIndexes = append(r.WaitedIndexes, index)
@@ -260,11 +260,11 @@ func (r *Replica) WaitPropagated(_ context.Context, index uint64) error {
 }
 
 // ConfirmTime returns r.ProposeErr.
-func (r *Replica) ConfirmTime(context.Context, cluster.Actor, time.Time) error { return r.ProposeErr }
+func (r *LocalNode) ConfirmTime(context.Context, cluster.Actor, time.Time) error { return r.ProposeErr }
 
 // Status returns r.Members. Unless r.OmitDefaultBackupStatus is set, the first node reports a
 // recent backup, so that tests see no issue about backups.
-func (r *Replica) Status(context.Context) []cluster.MemberStatus {
+func (r *LocalNode) Status(context.Context) []cluster.MemberStatus {
 	members := slices.Clone(r.Members)
 	if !r.OmitDefaultBackupStatus && len(members) > 0 {
 		members[0].LastBackupAt = time.Unix(math.MaxUint32, 0)
@@ -274,7 +274,7 @@ func (r *Replica) Status(context.Context) []cluster.MemberStatus {
 }
 
 // StorageVersion returns the state's storage version, with no upgrade available.
-func (r *Replica) StorageVersion(context.Context) cluster.StorageVersionStatus {
+func (r *LocalNode) StorageVersion(context.Context) cluster.StorageVersionStatus {
 	return cluster.StorageVersionStatus{
 		StorageVersion: r.State().StorageVersion(),
 		HighestCommon:  r.State().StorageVersion(),
@@ -283,15 +283,15 @@ func (r *Replica) StorageVersion(context.Context) cluster.StorageVersionStatus {
 }
 
 // LastCaughtUp returns the time r.Lag ago.
-func (r *Replica) LastCaughtUp() time.Time { return time.Now().Add(-r.Lag) }
+func (r *LocalNode) LastCaughtUp() time.Time { return time.Now().Add(-r.Lag) }
 
 // Sign signs digest in the test's own process.
-func (r *Replica) Sign(_ context.Context, _ string, pair *keys.Pair, digest []byte) ([]byte, error) {
+func (r *LocalNode) Sign(_ context.Context, _ string, pair *keys.Pair, digest []byte) ([]byte, error) {
 	return pair.Signer().Sign(rand.Reader, digest, crypto.SHA256)
 }
 
 // Leader returns "node-1", which is this node, unless r.NodeCondition says that there is none.
-func (r *Replica) Leader() string {
+func (r *LocalNode) Leader() string {
 	if r.NodeCondition.NoLeader {
 		return ""
 	}
@@ -299,32 +299,32 @@ func (r *Replica) Leader() string {
 }
 
 // Issues returns none. Those of a member are in r.Members.
-func (r *Replica) Issues() []cluster.Issue { return nil }
+func (r *LocalNode) Issues() []cluster.Issue { return nil }
 
 // Condition returns r.NodeCondition. The node is also stale if r.Lag exceeds ten seconds.
-func (r *Replica) Condition() cluster.Condition {
+func (r *LocalNode) Condition() cluster.Condition {
 	c := r.NodeCondition
 	c.Stale = c.Stale || r.Lag > 10*time.Second
 	return c
 }
 
 // DataCondition is like Condition.
-func (r *Replica) DataCondition() cluster.Condition { return r.Condition() }
+func (r *LocalNode) DataCondition() cluster.Condition { return r.Condition() }
 
 // Stats returns r.NodeStats.
-func (r *Replica) Stats() cluster.Stats { return r.NodeStats }
+func (r *LocalNode) Stats() cluster.Stats { return r.NodeStats }
 
 // Invite sets r.Invited, and returns an empty join token.
-func (r *Replica) Invite(_ context.Context, _ cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error) {
+func (r *LocalNode) Invite(_ context.Context, _ cluster.Actor, m cluster.Member) (cluster.JoinToken, time.Time, error) {
 	r.Invited = m
 	return cluster.JoinToken{}, time.Unix(0, 0), nil
 }
 
 // Expiry returns a time in the year 2100.
-func (r *Replica) Expiry() time.Time { return time.Unix(4102444800, 0) }
+func (r *LocalNode) Expiry() time.Time { return time.Unix(4102444800, 0) }
 
 // Add updates the member that has the ID of m.
-func (r *Replica) Add(_ context.Context, m cluster.Member) error {
+func (r *LocalNode) Add(_ context.Context, m cluster.Member) error {
 	for i := range r.Members {
 		if r.Members[i].ID == m.ID {
 			r.Members[i].Member = m
@@ -334,7 +334,7 @@ func (r *Replica) Add(_ context.Context, m cluster.Member) error {
 }
 
 // Remove truncates r.Members to its first node. It fails for "node-1".
-func (r *Replica) Remove(_ context.Context, id string) error {
+func (r *LocalNode) Remove(_ context.Context, id string) error {
 	if id == "node-1" {
 		return errors.New("removing node-1: it is the last voter")
 	}
@@ -344,7 +344,7 @@ func (r *Replica) Remove(_ context.Context, id string) error {
 
 // Save writes a snapshot to w. If r.FailKeyOpensAndSnapshots is set, it fails after a partial
 // write.
-func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
+func (r *LocalNode) Save(_ context.Context, w io.Writer) (uint64, error) {
 	if r.FailKeyOpensAndSnapshots {
 		io.WriteString(w, "half an im")
 		return 0, errors.New("disk")
@@ -353,7 +353,7 @@ func (r *Replica) Save(_ context.Context, w io.Writer) (uint64, error) {
 }
 
 // Rebuild replaces the state with that of a new cluster that is restored from backup.
-func (r *Replica) Rebuild(t testing.TB, backup state.State) {
+func (r *LocalNode) Rebuild(t testing.TB, backup state.State) {
 	t.Helper()
 	r.Mutex.Lock()
 	defer r.Mutex.Unlock()
@@ -368,6 +368,6 @@ func (r *Replica) Rebuild(t testing.TB, backup state.State) {
 }
 
 // RecentWebhookAttempts returns r.WebhookAttempts and true, because this node leads.
-func (r *Replica) RecentWebhookAttempts(context.Context, string) ([]api.WebhookAttempt, bool) {
+func (r *LocalNode) RecentWebhookAttempts(context.Context, string) ([]api.WebhookAttempt, bool) {
 	return r.WebhookAttempts, true
 }

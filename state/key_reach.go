@@ -10,58 +10,58 @@ import (
 // a key starts to sign only where they will find it. Package health knows that for each record.
 // Here we find the records of a slot, and allow for platform zones that are down.
 
-// links returns the link of each slot of r, and the next time at which one changes by itself, or
+// reaches returns the reach of each slot of r, and the next time at which one changes by itself, or
 // [keys.Never]. A link says whether the customer's DNS leads receivers to the slot. It is
 // [keys.Missing] while it waits for caches to drop an old answer, or if d is not verified.
-func (st State) links(d *Domain, r *Ring, now keys.Time) (links []keys.Link, next keys.Time) {
-	links, next = make([]keys.Link, len(r.Slots)), keys.Never
+func (st State) reaches(d *Domain, r *Ring, now keys.Time) (reaches []keys.Reach, next keys.Time) {
+	reaches, next = make([]keys.Reach, len(r.Slots)), keys.Never
 	if d.State != DomainVerified {
-		return links, next
+		return reaches, next
 	}
-	isLinkedSoon := false
+	isReachableSoon := false
 	for i := range r.Slots {
-		link, from := st.link(d, r, i, r.Slots[i].Stage)
+		reach, from := st.reach(d, r, i, r.Slots[i].Stage)
 		if from <= now {
-			links[i] = link
+			reaches[i] = reach
 			continue
 		}
-		isLinkedSoon = isLinkedSoon || link == keys.Linked
+		isReachableSoon = isReachableSoon || reach == keys.Reachable
 		next = min(next, from)
 	}
-	for i := range links {
+	for i := range reaches {
 		// A ring that urgently needs a key accepts a slot that only some of the customer's servers
 		// lead to. If a better slot is only waiting for caches, we hide the partial one. Mail that
 		// waits for the better slot is only late, but mail that fails DKIM may be lost.
-		if isLinkedSoon && links[i] == keys.Partial && i != r.Active() {
-			links[i] = keys.Missing
+		if isReachableSoon && reaches[i] == keys.Partial && i != r.Active() {
+			reaches[i] = keys.Missing
 		}
 	}
-	return links, next
+	return reaches, next
 }
 
-// link returns the link of a slot for a key in the given stage, as [health.Health.Link] does. If a
+// reach returns the reach of a slot for a key in the given stage, as [health.Health.Reach] does. If a
 // platform zone is down, the CNAMEs into it lose their links, so a key in another zone can take
 // over. NS records keep theirs, since all slots share them.
-func (st State) link(d *Domain, r *Ring, slot int, stage keys.Stage) (link keys.Link, from keys.Time) {
+func (st State) reach(d *Domain, r *Ring, slot int, stage keys.Stage) (reach keys.Reach, from keys.Time) {
 	s := &r.Slots[slot]
 	if d.Mode == zone.ModeCNAME {
-		link, from = d.health.Link(d.keySubject(r, slot), stage, s.Key.Payload)
+		reach, from = d.health.Reach(d.keySubject(r, slot), stage, s.Key.Payload)
 		needsCopy := d.isExtraSlot(s.Selector) || st.isTargetZoneDown(d, r, slot)
-		if needsCopy && link != keys.Pasted {
+		if needsCopy && reach != keys.Pasted {
 			return keys.Missing, 0
 		}
-		return link, from
+		return reach, from
 	}
 	// Each NS record leads to all slots, so the best link counts, and among equals the earliest.
 	for i := range d.Servers {
-		l, at := d.health.Link(health.Delegation(i), stage, "")
-		isBetter := link == keys.Missing || link == keys.Partial && l == keys.Linked
-		isSooner := l == link && at < from
+		l, at := d.health.Reach(health.Delegation(i), stage, "")
+		isBetter := reach == keys.Missing || reach == keys.Partial && l == keys.Reachable
+		isSooner := l == reach && at < from
 		if isBetter || isSooner {
-			link, from = l, at
+			reach, from = l, at
 		}
 	}
-	return link, from
+	return reach, from
 }
 
 func (st State) isZoneDown(number uint32) bool {
