@@ -95,7 +95,7 @@ func TestCommandsInMessagesExist(t *testing.T) {
 				t.Errorf("%s: %s", s.fset.Position(text.pos), problem)
 			}
 			if !slices.Contains([]string{"internal/agent", "internal/cli", "internal/cmdenv",
-				"internal/dev", "internal/node"}, s.pkg) && flagMentionPattern.MatchString(rest) {
+				"internal/dev", "internal/node", "internal/postfix", "internal/postfix/postconf"}, s.pkg) && flagMentionPattern.MatchString(rest) {
 				t.Errorf("%s: %q mentions a flag without its command, but the reader may be using another command or the API", s.fset.Position(text.pos), text.value)
 			}
 		}
