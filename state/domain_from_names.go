@@ -96,7 +96,7 @@ func (st State) checkFromNames(d *Domain, names []dnsdata.Name) *apply.Rejection
 		return apply.Invalid(field, "got %s, want 1 to %d", english.Count(numExact, "name"), maxExactFromNames)
 	case numWildcards > 0 && st.version6RejectsWildcards():
 		return apply.Invalid(field, "a wildcard needs storage version 7, but the cluster has %d. "+
-			"To see when that will be raised, run: authd settings show", st.storageVersion())
+			"The leader raises it a day after all nodes are upgraded, unless it is pinned", st.storageVersion())
 	case numWildcards > maxWildcardFromNames:
 		return apply.Invalid(field, "got %d wildcards, want at most %d", numWildcards, maxWildcardFromNames)
 	}

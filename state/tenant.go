@@ -72,7 +72,7 @@ func (w *writer) patchTenant(c accounts.PatchTenant) Result {
 	isLifted := c.Suspended != nil && !*c.Suspended
 	if t, ok := w.accounts.Tenant(c.ID); ok && isLifted && t.SuspendedByAdmin && !w.actorIsAdminOrNode() {
 		return rejected(apply.Forbidden("suspended", "an admin has suspended tenant %s, so only an admin can lift "+
-			"the suspension. Ask the operator to run: authd tenant set %[1]s --no-suspended", c.ID))
+			"the suspension: ask the operator", c.ID))
 	}
 	changed, r := w.accounts.PatchTenant(w, c)
 	if changed && c.Suspended != nil {
