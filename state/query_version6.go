@@ -2,6 +2,11 @@ package state
 
 import "authd/zone/dnsdata"
 
+// AllNodesHideAcceptedOffer reports whether every node knows the tip with which a DNS check notes
+// that a customer has added the offered DMARC record. A node that supports only storage version 6
+// would show the customer its bare code.
+func (st State) AllNodesHideAcceptedOffer() bool { return st.storageVersion() >= 7 }
+
 // version6PlatformSigner returns the platform's domain in s that signs for an unlisted name before
 // storage version 7, or nil. It must be the nearest domain above the name, so that it never stands
 // in for a customer's. The raise replaces this rule by wildcards; see [writer.version6ListWildcards].

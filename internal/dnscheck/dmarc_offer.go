@@ -104,6 +104,9 @@ func (c *checker) adviseMistypedOffer(ctx context.Context, q zone.Question) heal
 // The tip outlasts an outage and the loss of the record, so that authd can ask for the same one
 // again. Only a policy of the customer's own ends it.
 func (c *checker) noteAcceptedOffer(ctx context.Context) {
+	if !c.st.AllNodesHideAcceptedOffer() {
+		return
+	}
 	// Many customers have a TXT record of their own with the offered text, so it counts only if an
 	// earlier check has offered it.
 	wasOffered := false
