@@ -33,7 +33,7 @@ func PostfixOptions(ctx context.Context, opts Options) (postfix.Options, error) 
 // postfixOptions is like [PostfixOptions] for the configuration that was read from path, but does not
 // ask the running agent.
 func (c *config) postfixOptions(path string) postfix.Options {
-	opts := postfix.Options{Command: "authd agent connect"}
+	opts := postfix.Options{IsAgent: true, Command: "authd agent connect"}
 	if path != DefaultConfigPath {
 		opts.Command += " --config " + postfix.Quote(path)
 	}

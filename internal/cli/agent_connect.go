@@ -15,7 +15,7 @@ import (
 
 // agentConnectCmd implements "authd agent connect".
 type agentConnectCmd struct {
-	Logins  bool     `help:"Also have the mail of clients that log in checked and signed, except on port 25."`
+	Logins  bool     `help:"Also have the agent check and sign the mail of all clients that log in, except on port 25."`
 	Close   bool     `help:"Also refuse outgoing mail on port 25 and from the command sendmail, where nothing signs."`
 	Keep    []string `placeholder:"NETWORK|USER" help:"With --close, the networks that keep port 25, and the users besides root who keep sendmail."`
 	Bounces string   `placeholder:"NAME" help:"Also store all mail to NAME and NAME+ID, in any domain, in /var/mail/bounces."`

@@ -88,8 +88,8 @@ func (p *planner) checkPort25TakesBounces() error {
 	if len(services) == 0 {
 		return errors.New("master.cf has no service on port 25")
 	}
-	if p.Expanded["inet_interfaces"] == "loopback-only" {
-		return errors.New("inet_interfaces is loopback-only, so no bounce can arrive")
+	if interfaces := p.Expanded["inet_interfaces"]; interfaces == "loopback-only" || interfaces == "localhost" {
+		return fmt.Errorf("inet_interfaces is %s, so no bounce can arrive", interfaces)
 	}
 	for _, s := range services {
 		classes := s.setting("smtpd_restriction_classes")

@@ -45,6 +45,7 @@ func (p *planner) closeOtherWays() error {
 // removeSigner takes the signer out of a list of milters in main.cf.
 func (p *planner) removeSigner(parameter string) {
 	if milters := p.Expanded[parameter]; p.hasSigner(milters) {
+		p.announce("The milter %s will no longer see the mail that %s in main.cf gives it.", p.opts.Signer[0], parameter)
 		p.set(parameter, p.withoutSigner(parseMilters(milters)),
 			"Keep the signing milter away from incoming mail, bounces and the mail of cron.")
 	}

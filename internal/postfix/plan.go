@@ -15,6 +15,9 @@ type Options struct {
 	// Signer has all addresses of the milter that signs. If it is empty, the plan deals only with
 	// bounces, as on an MX host.
 	Signer []Milter
+	// IsAgent is set if the signer is the agent, which alone checks that a login may use its From
+	// address. Any other signer would sign a tenant's mail for whichever customer it names.
+	IsAgent bool
 	// Command is the command that repeats the plan for this signer. Warnings name it, with more flags.
 	Command string
 

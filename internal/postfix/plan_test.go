@@ -114,6 +114,7 @@ func (f files) checksAllMail(service string) bool {
 
 func options(flags postfix.Options) postfix.Options {
 	flags.Signer = []postfix.Milter{agent}
+	flags.IsAgent = true
 	flags.Command = "authd agent connect"
 	return flags
 }
@@ -157,6 +158,13 @@ func TestPlanForRandomSettings(t *testing.T) {
 		}
 		checkGoals(t, before, after, opts)
 		checkOperatorsSettingsRemain(t, before, after)
+		for _, port := range postfixtest.LoginPorts {
+			s := port + "/inet"
+			gainsAgent := after.checksAllMail(s) && !strings.Contains(before.get(s, "smtpd_milters"), agent)
+			if gainsAgent && !strings.Contains(strings.Join(plan.Effects, "\n"), " "+s+" will refuse") {
+				t.Errorf("the effects %q do not say that %s will refuse some logins", plan.Effects, s)
+			}
+		}
 		for _, c := range plan.Changes {
 			if !strings.Contains(string(reference), c.Reason) {
 				t.Errorf("the reference lacks the reason %q. Extend examplePostfix in internal/refgen", c.Reason)
@@ -313,6 +321,29 @@ func TestRefusalNamesItsCause(t *testing.T) {
 	} {
 		if _, err := postfix.NewPlan(tt.files.settings(), options(tt.flags)); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("NewPlan(%v, %+v) = %v, want an error with %q", tt.files, tt.flags, err, tt.want)
+		}
+	}
+}
+
+// rspamd and OpenDKIM would sign a tenant's mail for any customer.
+func TestOtherSignerGetsNoLogins(t *testing.T) {
+	settings := releasedGuide().with("587/inet/command=smtpd", "587/inet/smtpd_sasl_auth_enable=yes").settings()
+	opts := postfix.Options{Signer: []postfix.Milter{agent}}
+	if plan, err := postfix.NewPlan(settings, opts); err != nil || strings.Contains(strings.Join(plan.Warnings, " "), "--logins") {
+		t.Errorf("NewPlan(%+v) = %+v, %v, want no advice to use --logins", opts, plan, err)
+	}
+	opts.Logins = true
+	if plan, err := postfix.NewPlan(settings, opts); err == nil {
+		t.Errorf("NewPlan(%+v) = %+v, want an error", opts, plan)
+	}
+}
+
+func TestPlanListsCopiesOfRetiredMilters(t *testing.T) {
+	f := releasedGuide().with("10587/inet/smtpd_milters="+scanner+","+agent, "587/inet/command=smtpd", "587/inet/smtpd_milters="+scanner)
+	for inMainCf, want := range map[string]int{scanner: 0, "": 2} {
+		plan, err := postfix.NewPlan(f.with("smtpd_milters="+inMainCf).settings(), options(postfix.Options{}))
+		if err != nil || len(plan.ExtraMilters) != want {
+			t.Errorf("with the milters %q in main.cf, NewPlan = %+v, %v, want %d copies", inMainCf, plan, err, want)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package postfix
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -31,10 +32,17 @@ func (p *planner) connectSigner() error {
 			return err
 		}
 	}
+	if p.opts.Logins && !p.opts.IsAgent {
+		return errors.New("--logins needs the agent. Another milter checks no login, so tenants could send as each other")
+	}
 	var services []service
 	for _, s := range p.smtpServices() {
-		if p.needsSigner(s) {
-			services = append(services, s)
+		if !p.needsSigner(s) {
+			continue
+		}
+		services = append(services, s)
+		if !p.callsSigner(s) {
+			p.announce("The service %s will refuse the mail of each login that is neither a tenant's ID nor in trusted_logins.", s)
 		}
 	}
 	// An operator who has given the signer to another service without logins has chosen that port.

@@ -24,8 +24,12 @@ func (p *planner) warnOfOpenWays() {
 		case s.isPort25():
 			p.warn("Postfix's service %s passes outgoing mail on unsigned. %s", s, remedy)
 		case p.takesLogins(s):
-			p.warn("clients that log in to Postfix's service %s send unsigned mail, in any name. If they are tenants, run: "+
-				"%s --logins. If they are your staff, run: postconf -P %s", s, p.opts.Command,
+			forTenants := "run: " + p.opts.Command + " --logins"
+			if !p.opts.IsAgent {
+				forTenants = "you need the agent's milter, which checks their logins"
+			}
+			p.warn("clients that log in to Postfix's service %s send unsigned mail, in any name. If they are tenants, %s. "+
+				"If they are your staff, run: postconf -P %s", s, forTenants,
 				Quote(milters+"="+formatMilters(parseMilters(p.Expanded["smtpd_milters"]))))
 		default:
 			p.warn("the clients in mynetworks can send unsigned mail through Postfix's service %s. List those that may, as in: "+
@@ -52,7 +56,8 @@ func (p *planner) warnOfSTARTTLS() {
 	}
 }
 
-// A MilterCopy is a milter that a service calls beside the signer, although main.cf does not name it.
+// A MilterCopy is a milter other than the signer that a service calls, although main.cf does not
+// name it.
 //
 // A service cannot refer to the list in main.cf and add to it, so the plan copies that list. If the
 // operator later retires one of those milters, its copy stays behind, and may defer all mail.
@@ -65,9 +70,6 @@ type MilterCopy struct {
 func (p *planner) listExtraMilters() {
 	inMainCf := parseMilters(p.Expanded["smtpd_milters"])
 	for _, s := range p.smtpServices() {
-		if !p.ownsSigner(s) {
-			continue
-		}
 		option := s.setting("smtpd_milters")
 		milters := parseMilters(p.Expanded[option])
 		for _, e := range milters {

@@ -64,7 +64,7 @@ with ` + "`YOUR`" + ` stand for values of your own, which the command keeps.`)
 		{
 			"--logins",
 			"These changes apply to each service on which clients log in, except port 25. Its `content_filter` stays.",
-			postfix.Options{Signer: signer, Logins: true},
+			postfix.Options{Signer: signer, IsAgent: true, Logins: true},
 		},
 		{
 			"--close",
