@@ -25,6 +25,8 @@ import (
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/leader"
+	"authd/internal/leader/checks"
+	"authd/internal/leader/nameservers"
 	"authd/internal/leader/webhook"
 	"authd/internal/testenv"
 	"authd/keys"
@@ -468,19 +470,21 @@ func (w *world) fails(kind api.IssueKind) bool { return w.kind == kind && w.brok
 
 func (w *world) newLeader(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 	config := leader.Config{
-		Node:            c.Node,
-		Serving:         c.Node.ServingNodes,
-		Keyring:         c.Node.Keyring,
-		KEKs:            c.KEKs,
-		Logger:          c.Logger,
-		Now:             c.Now,
-		Random:          rand.Reader,
-		QueryParentZone: w.queryParent,
-		SendNotify:      func(context.Context, *platform.Secondary, dnsdata.Name) error { return nil },
+		Node:    c.Node,
+		Serving: c.Node.ServingNodes,
+		Keyring: c.Node.Keyring,
+		KEKs:    c.KEKs,
+		Logger:  c.Logger,
+		Now:     c.Now,
+		Random:  rand.Reader,
+		NameServers: nameservers.Config{
+			QueryParentZone: w.queryParent,
+			SendNotify:      func(context.Context, *platform.Secondary, dnsdata.Name) error { return nil },
+		},
 	}
 	if w.kind == api.IssueDNSChecksFailing {
-		config.Prober = firewalledDNS{&servertest.FakeCustomerDNS{}, &w.broken}
-		config.ProbeResolvers = func(context.Context) (bool, error) { return !w.resolverFails.Load(), nil }
+		config.Checks.Prober = firewalledDNS{&servertest.FakeCustomerDNS{}, &w.broken}
+		config.Checks.ProbeResolvers = func(context.Context) (bool, error) { return !w.resolverFails.Load(), nil }
 	}
 	if w.kind == api.IssueCredentialExpiring {
 		config.WallClock = time.Now
@@ -488,7 +492,7 @@ func (w *world) newLeader(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 			return leader.CertificateResult{}, errors.New("a CAA record forbids this CA")
 		}
 	}
-	config.QuerySerial = func(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex dnsdata.Name) (uint32, error) {
+	config.NameServers.QuerySerial = func(_ context.Context, _ netip.Addr, _ *platform.Secondary, apex dnsdata.Name) (uint32, error) {
 		if w.fails(api.IssueSecondaryBehind) {
 			return 0, os.ErrDeadlineExceeded
 		}
@@ -498,7 +502,7 @@ func (w *world) newLeader(c cluster.LeaderConfig) cluster.LeaderUnderTest {
 		z, _ := c.Node.State().PlatformConfig().FirstZone()
 		return z.Serial, nil
 	}
-	config.DeliverWebhook = func(context.Context, leader.WebhookDelivery) webhook.Result {
+	config.Webhooks.Deliver = func(context.Context, webhook.Delivery) webhook.Result {
 		if w.fails(api.IssueWebhookFailing) {
 			return webhook.Result{Status: http.StatusBadGateway}
 		}
@@ -839,9 +843,9 @@ func timeRequests(t *testing.T, sim *cluster.Sim, roundTrip time.Duration) {
 // internal/leader, because it imports package cluster.
 func TestMain(m *testing.M) {
 	cluster.NewLeader = func(c cluster.LeaderConfig) cluster.LeaderUnderTest {
-		var deliver func(context.Context, leader.WebhookDelivery) webhook.Result
+		var deliver func(context.Context, webhook.Delivery) webhook.Result
 		if c.DeliverWebhook != nil {
-			deliver = func(_ context.Context, d leader.WebhookDelivery) webhook.Result {
+			deliver = func(_ context.Context, d webhook.Delivery) webhook.Result {
 				delivery := cluster.WebhookDelivery{ID: d.ID}
 				if d.Event != nil {
 					delivery.Seq = d.Event.Seq
@@ -855,12 +859,12 @@ func TestMain(m *testing.M) {
 			Serving:          c.Node.ServingNodes,
 			Keyring:          c.Node.Keyring,
 			KEKs:             c.KEKs,
-			Prober:           c.Prober,
+			Checks:           checks.Config{Prober: c.Prober},
 			Logger:           c.Logger,
 			Now:              c.Now,
 			Random:           c.Random,
 			MaxRoundInterval: c.MaxRoundInterval,
-			DeliverWebhook:   deliver,
+			Webhooks:         webhook.Config{Deliver: deliver},
 		})
 	}
 	os.Exit(m.Run())

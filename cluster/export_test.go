@@ -43,7 +43,7 @@ type LeaderConfig struct {
 	DeliverWebhook func(WebhookDelivery) (status int)
 }
 
-// A WebhookDelivery holds the fields of a leader.WebhookDelivery that tests inspect.
+// A WebhookDelivery holds the fields of a webhook.Delivery that tests inspect.
 type WebhookDelivery struct {
 	ID     string
 	Domain string

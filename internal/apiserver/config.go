@@ -20,7 +20,7 @@ import (
 	"authd/internal/cmdenv"
 	"authd/internal/dnscheck"
 	"authd/internal/i18n"
-	"authd/internal/leader"
+	"authd/internal/leader/checks"
 	"authd/keys"
 	"authd/state"
 	"authd/zone"
@@ -62,7 +62,7 @@ type Leader interface {
 	domains.Leader
 	platform.Leader
 	PropagationWait() time.Duration
-	DNSCheckStats() leader.DNSCheckStats
+	DNSCheckStats() checks.Stats
 	RecentWebhookAttempts(ctx context.Context, webhook string) ([]api.WebhookAttempt, bool)
 }
 

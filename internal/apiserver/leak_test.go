@@ -14,7 +14,8 @@ import (
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/request"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/leader"
+	"authd/internal/leader/nameservers"
+	"authd/internal/leader/webhook"
 	"authd/internal/testenv"
 	"authd/state/accounts"
 )
@@ -52,7 +53,7 @@ func newInfoLeakEnv(t *testing.T) (env *testEnv, d api.Domain, rotation string) 
 	}
 
 	env.AddMailServer(env.Now, "mta-token")
-	env.SecondaryStates = []leader.SecondaryState{
+	env.SecondaryStates = []nameservers.SecondaryState{
 		{Name: "copy", Zone: servertest.MustName("p-dns.test"), Problem: "10.77.0.53: refused"},
 	}
 	return env, d, rotation
@@ -139,7 +140,7 @@ func TestMessagesHoldNoSecretButTheSetupLink(t *testing.T) {
 		if !hook.SubscribesToType(e.Type) {
 			continue
 		}
-		env.Config.Webhooks.Deliver(t.Context(), leader.WebhookDelivery{Webhook: hook, ID: "m", State: st, Event: e})
+		env.Config.Webhooks.Deliver(t.Context(), webhook.Delivery{Webhook: hook, ID: "m", State: st, Event: e})
 		m := nextRequest().Message(t)
 		if m.Data.Tenant != "acme" || strings.HasPrefix(m.Type, "rotation.") != (m.Data.Rotation != nil) {
 			t.Errorf("data of %s = %+v, want its subject", m.Type, m.Data)

@@ -17,6 +17,8 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/cluster/keyring"
+	"authd/internal/leader/job"
+	"authd/internal/leader/nameservers"
 	"authd/state"
 	"authd/state/nodes"
 	"authd/state/platform"
@@ -120,7 +122,13 @@ type CertificateResult struct {
 
 // A certRenewer obtains and renews the public certificate.
 type certRenewer struct {
-	*term
+	term        *job.Term
+	keyring     Keyring
+	serving     ServingNodes
+	parents     *nameservers.ParentMonitor
+	secondaries *nameservers.SecondaryMonitor
+	obtain      func(ctx context.Context, r CertificateRequest) (CertificateResult, error)
+	wallClock   func() time.Time // see [Config.WallClock]
 
 	mu        sync.Mutex // guards the fields below
 	lastErr   error      // result of the last renewIfDue
@@ -133,7 +141,7 @@ func (c *certRenewer) run() {
 		c.mu.Lock()
 		c.lastErr = err
 		c.mu.Unlock()
-		if !c.sleep(certCheckInterval) {
+		if !c.term.Sleep(certCheckInterval) {
 			return
 		}
 	}
@@ -156,7 +164,7 @@ func (c *certRenewer) issues() []cluster.Issue {
 		Kind:       api.IssueCredentialExpiring,
 		Cause:      cause,
 		Message:    c.lastErr.Error(),
-		BreaksMail: !c.expiresAt.IsZero() && c.expiresAt.Sub(c.WallClock()) < cluster.ExpiryPagePeriod,
+		BreaksMail: !c.expiresAt.IsZero() && c.expiresAt.Sub(c.wallClock()) < cluster.ExpiryPagePeriod,
 	}}
 }
 
@@ -168,9 +176,9 @@ var (
 // renewIfDue obtains a certificate if one is due. It returns an error if the certificate is still
 // missing or overdue.
 func (c *certRenewer) renewIfDue() error {
-	st, now := c.Node.State(), c.Now()
+	st, now := c.term.State(), c.term.Now()
 	ca := st.Settings().ACMEDirectoryURL
-	cert, err := PublicCertificate(c.Keyring)
+	cert, err := PublicCertificate(c.keyring)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errCertUnreadable, err)
 	}
@@ -187,7 +195,7 @@ func (c *certRenewer) renewIfDue() error {
 	c.mu.Lock()
 	c.expiresAt = expiresAt
 	c.mu.Unlock()
-	if cert.CA == ca && c.WallClock().Before(renewAt) {
+	if cert.CA == ca && c.wallClock().Before(renewAt) {
 		return nil
 	}
 	status := "no public certificate has been issued yet"
@@ -199,7 +207,7 @@ func (c *certRenewer) renewIfDue() error {
 		return fmt.Errorf("%s: %s. The next attempt is at %s", status, cert.LastError,
 			time.Unix(cert.NextAttemptAt, 0).UTC().Format(time.RFC3339))
 	}
-	if err := c.parentChecker.checkZoneUp(p.Apex, now); err != nil {
+	if err := c.parents.CheckZoneUp(p.Apex, now); err != nil {
 		return fmt.Errorf("%s: %w %s: %w", status, errCACannotResolve, p.Apex.Host(), err)
 	}
 	if err := c.requestCertificate(cert, ca, p.Apex, names); err != nil {
@@ -211,7 +219,7 @@ func (c *certRenewer) renewIfDue() error {
 // requestCertificate makes one attempt to obtain a certificate. It records the attempt as failed
 // beforehand, so that the next leader does not retry at once if this one dies.
 func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex dnsdata.Name, names []dnsdata.Name) error {
-	now := c.Now()
+	now := c.term.Now()
 	if cert.AttemptedCA != ca {
 		cert.AttemptedCA, cert.NumFailures = ca, 0
 	}
@@ -228,7 +236,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex dnsda
 	if err := c.storeCertificate(cert); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, certAttemptTimeout)
+	ctx, cancel := context.WithTimeout(c.term.Context(), certAttemptTimeout)
 	defer cancel()
 	var challenges []dnsdata.RRset
 	publish := func(ctx context.Context, texts map[string]string) (err error) {
@@ -237,14 +245,14 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex dnsda
 		}
 		return err
 	}
-	reply, err := c.ObtainCertificate(ctx, CertificateRequest{CA: ca, Names: names, PublishChallenges: publish})
+	reply, err := c.obtain(ctx, CertificateRequest{CA: ca, Names: names, PublishChallenges: publish})
 	if err != nil {
 		cert.LastError = strings.ToValidUTF8(err.Error()[:min(len(err.Error()), maxCertErrorLen)], "")
-		cert.NextAttemptAt = max(cert.NextAttemptAt, c.Now().Add(reply.RetryAfter).Unix())
-		c.Logger.Warn("cannot obtain public certificate", "ca", ca, "failed", cert.NumFailures, "error", err)
+		cert.NextAttemptAt = max(cert.NextAttemptAt, c.term.Now().Add(reply.RetryAfter).Unix())
+		c.term.Logger.Warn("cannot obtain public certificate", "ca", ca, "failed", cert.NumFailures, "error", err)
 	} else {
 		issued := Certificate{CA: ca, AttemptedCA: ca, Chain: reply.Chain, Key: reply.Key}
-		if renewAt, _ := issued.renewalWindow(names); !c.WallClock().Before(renewAt) {
+		if renewAt, _ := issued.renewalWindow(names); !c.wallClock().Before(renewAt) {
 			// Back off as after a failure, or the next orders would exhaust the CA's rate limit.
 			issued.NumFailures = cert.NumFailures
 			issued.NextAttemptAt = cert.NextAttemptAt
@@ -252,7 +260,7 @@ func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex dnsda
 				"or was already due for renewal according to the leader's clock"
 		}
 		cert = issued
-		c.Logger.Info("obtained new public certificate", "ca", ca)
+		c.term.Logger.Info("obtained new public certificate", "ca", ca)
 	}
 	for i := range challenges {
 		challenges[i].Data = nil
@@ -286,14 +294,14 @@ func acmeChallengeRRsets(texts map[string]string) (list []dnsdata.RRset, err err
 // publishChallenges publishes the challenge records and waits until all nodes and secondaries serve
 // them.
 func (c *certRenewer) publishChallenges(ctx context.Context, apex dnsdata.Name, challenges []dnsdata.RRset) error {
-	index, err := c.commit(cluster.Actor{ID: certActor}, state.SetRecords{PlatformApex: apex, RRsets: challenges})
+	index, err := c.term.Commit(cluster.Actor{ID: certActor}, state.SetRecords{PlatformApex: apex, RRsets: challenges})
 	if err != nil {
 		return err
 	}
-	if err := c.Node.WaitApplied(ctx, index); err != nil {
+	if err := c.term.WaitApplied(ctx, index); err != nil {
 		return err
 	}
-	st := c.Node.State()
+	st := c.term.State()
 	for {
 		err := c.checkServed(ctx, st, apex)
 		if err == nil {
@@ -310,22 +318,22 @@ func (c *certRenewer) publishChallenges(ctx context.Context, apex dnsdata.Name, 
 // checkServed returns an error for the first name server that lacks a platform zone as of st.
 func (c *certRenewer) checkServed(ctx context.Context, st state.State, apex dnsdata.Name) error {
 	serial, _ := st.PlatformConfig().SerialOf(apex)
-	for _, s := range c.secondaryMonitor.progress(st) {
+	for _, s := range c.secondaries.Progress(st) {
 		if s.IsZonePending(apex) {
 			continue
 		}
 		for _, address := range s.Addresses {
-			server := netip.AddrPortFrom(address, SecondaryPort).String()
-			if err := c.Serving.CheckSerial(ctx, server, apex, serial); err != nil {
+			server := netip.AddrPortFrom(address, nameservers.SecondaryPort).String()
+			if err := c.serving.CheckSerial(ctx, server, apex, serial); err != nil {
 				return fmt.Errorf("secondary %s: %w", s.Name, err)
 			}
 		}
 	}
 	// A withdrawn node may be dead for weeks. If the CA finds it silent, it asks another.
 	isWithdrawn := func(m cluster.Member) bool {
-		return c.Node.State().PlatformConfig().PublishedNodes().Find(m.ID).Withdrawn
+		return c.term.State().PlatformConfig().PublishedNodes().Find(m.ID).Withdrawn
 	}
-	return c.checkNodes(ctx, st, slices.DeleteFunc(c.Serving.List(), isWithdrawn))
+	return checkNodes(ctx, c.serving, st, slices.DeleteFunc(c.serving.List(), isWithdrawn))
 }
 
 // storeCertificate seals and stores cert, and proposes the other commands in the same log entry.
@@ -335,11 +343,11 @@ func (c *certRenewer) storeCertificate(cert Certificate, others ...state.Command
 		return err
 	}
 	defer clear(plain)
-	sealed, err := c.Keyring.SealSecret(CertificateSecretName, plain)
+	sealed, err := c.keyring.SealSecret(CertificateSecretName, plain)
 	if err != nil {
 		return err
 	}
 	commands := append([]state.Command{nodes.PutSecret{Secret: sealed, Replace: true}}, others...)
-	_, err = c.commit(cluster.Actor{ID: certActor}, commands...)
+	_, err = c.term.Commit(cluster.Actor{ID: certActor}, commands...)
 	return err
 }

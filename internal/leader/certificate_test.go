@@ -10,39 +10,23 @@ import (
 	"fmt"
 	"math/big"
 	"net/netip"
-	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"authd/cluster"
-	"authd/cluster/keyring"
-	"authd/keys"
+	"authd/internal/leader/leadertest"
 	"authd/state"
 	"authd/state/nodes"
 	"authd/state/platform"
-	"authd/zone"
 	"authd/zone/dnsdata"
 )
-
-// These methods of fakeNode store the public certificate. They do not encrypt it.
-
-func (n *fakeNode) SealSecret(name string, plain []byte) (nodes.Secret, error) {
-	return nodes.Secret{Name: name, Sealed: append(make([]byte, keys.SealedOverhead), plain...)}, nil
-}
-
-func (n *fakeNode) OpenSecret(name string) ([]byte, error) {
-	s, ok := n.State().Nodes().Secret(name)
-	if !ok {
-		return nil, keyring.ErrNoSecret
-	}
-	return slices.Clone(s.Sealed[keys.SealedOverhead:]), nil
-}
 
 // A fakeCA issues certificates that are valid for 90 days.
 type fakeCA struct {
 	*testing.T
-	*fakeNode
+	*leadertest.Node
 	now             time.Time
 	requestOffsets  []time.Duration // time of each request, relative to the start
 	failWith        error
@@ -57,18 +41,20 @@ const testACMEDirectoryURL = "https://ca.example/directory"
 func newFakeCA(t *testing.T) *fakeCA {
 	c := &fakeCA{T: t, now: time.Now()}
 	start := c.now
-	c.leader, c.fakeNode = newTestLeader(t, func(config *Config) {
-		config.Now = func() time.Time { return c.now.Add(c.clusterTimeLead) }
-		config.WallClock = func() time.Time { return c.now }
-		config.ObtainCertificate = func(ctx context.Context, r CertificateRequest) (CertificateResult, error) {
-			c.requestOffsets = append(c.requestOffsets, c.now.Sub(start))
-			err := r.PublishChallenges(ctx, map[string]string{"api.p-dns.test": "one", "setup.p-dns.test": "two"})
-			if err := errors.Join(err, c.failWith); err != nil {
-				return CertificateResult{RetryAfter: c.retryAfter}, err
-			}
-			return c.issue(r.Names), nil
+	c.Node = leadertest.NewNode(t, state.MaxStorageVersion)
+	config := testConfig(c.Node)
+	config.Now = func() time.Time { return c.now.Add(c.clusterTimeLead) }
+	config.WallClock = func() time.Time { return c.now }
+	config.ObtainCertificate = func(ctx context.Context, r CertificateRequest) (CertificateResult, error) {
+		c.requestOffsets = append(c.requestOffsets, c.now.Sub(start))
+		err := r.PublishChallenges(ctx, map[string]string{"api.p-dns.test": "one", "setup.p-dns.test": "two"})
+		if err := errors.Join(err, c.failWith); err != nil {
+			return CertificateResult{RetryAfter: c.retryAfter}, err
 		}
-	})
+		return c.issue(r.Names), nil
+	}
+	c.leader = New(config)
+	beginTerm(c.leader)
 	c.setDirectoryURL(testACMEDirectoryURL)
 	return c
 }
@@ -76,7 +62,7 @@ func newFakeCA(t *testing.T) *fakeCA {
 func (c *fakeCA) setDirectoryURL(address string) {
 	s := c.State().Settings()
 	s.ACMEDirectoryURL = address
-	c.apply(state.SetSettings{Settings: s})
+	c.Apply(state.SetSettings{Settings: s})
 }
 
 func (c *fakeCA) issue(names []dnsdata.Name) CertificateResult {
@@ -95,7 +81,7 @@ func (c *fakeCA) issue(names []dnsdata.Name) CertificateResult {
 // advanceAndCheckRenewal advances the clock, runs one renewal check and returns its error.
 func (c *fakeCA) advanceAndCheckRenewal(elapsed time.Duration) error {
 	c.now = c.now.Add(elapsed)
-	return (&certRenewer{term: c.leader.term.Load()}).renewIfDue()
+	return c.leader.term.Load().certRenewer.renewIfDue()
 }
 
 func TestCertificateRenewsAtTwoThirdsOfLifetime(t *testing.T) {
@@ -206,7 +192,7 @@ func TestCertificateThatIsAlreadyDueCausesBackoff(t *testing.T) {
 
 // A oneStaleServer reports that one node or DNS address has the previous serial of each zone.
 type oneStaleServer struct {
-	*fakeNode
+	*leadertest.Node
 	stale string
 }
 
@@ -227,7 +213,7 @@ func (s oneStaleServer) CheckSerial(_ context.Context, server string, apex dnsda
 func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 	c := newFakeCA(t)
 	tm := c.leader.term.Load()
-	c.apply(
+	c.Apply(
 		platform.PutSecondary{
 			Name:      "backup",
 			Addresses: []netip.Addr{netip.MustParseAddr("203.0.113.1")},
@@ -236,7 +222,7 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)},
 	)
 	for stale, want := range map[string]string{"node-1": "node-1: ", "203.0.113.1:53": "secondary backup: "} {
-		tm.Serving = oneStaleServer{c.fakeNode, stale}
+		tm.certRenewer.serving = oneStaleServer{c.Node, stale}
 		err := tm.certRenewer.checkServed(t.Context(), c.State(), parseName(t, "p-dns.test."))
 		if !strings.HasPrefix(fmt.Sprint(err), want) {
 			t.Errorf("checkServed() with an old zone at %s = %v, want the prefix %q", stale, err, want)
@@ -247,40 +233,43 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 func TestACMEChallengeDoesNotWaitForWithdrawnNode(t *testing.T) {
 	c := newFakeCA(t)
 	tm := c.leader.term.Load()
-	tm.Serving = oneStaleServer{c.fakeNode, "node-1"}
+	tm.certRenewer.serving = oneStaleServer{c.Node, "node-1"}
 	var nodes platform.PublishedNodes
 	var addresses []netip.Addr
 	for i := range 3 {
 		addresses = append(addresses, netip.AddrFrom4([4]byte{192, 0, 2, byte(101 + i)}))
 		nodes = append(nodes, platform.PublishedNode{ID: fmt.Sprint("node-", i+1), Addresses: addresses[i:][:1], Withdrawn: i == 0})
 	}
-	c.apply(platform.PutNameServer{Label: "ns1", Addresses: addresses}, platform.RecordPublishedNodes{Nodes: nodes})
+	c.Apply(platform.PutNameServer{Label: "ns1", Addresses: addresses}, platform.RecordPublishedNodes{Nodes: nodes})
 	if err := tm.certRenewer.checkServed(t.Context(), c.State(), parseName(t, "p-dns.test.")); err != nil {
 		t.Errorf("checkServed() with an old zone at a withdrawn node = %v, want nil", err)
 	}
 }
 
 func TestNoCertificateRequestForUnresolvableZone(t *testing.T) {
-	c := newFakeCA(t)
-	tm := c.leader.term.Load()
-	tm.QueryParentZone = func(context.Context, dnsdata.Name) (v zone.ParentView, err error) { return v, nil }
-	first := c.advanceAndCheckRenewal(0)
-	apex := parseName(t, "p-dns.test.")
-	z := &parentCheckHistory{}
-	tm.parentChecker.historyByZone = map[dnsdata.Name]*parentCheckHistory{apex: z}
-	tm.parentChecker.recordCheck(ParentCheck{
-		Zone:       apex,
-		Status:     ParentStatusDiffers,
-		downReason: "the parent zone does not delegate it",
-	}, c.now)
-	second := c.advanceAndCheckRenewal(0)
-	if !strings.Contains(fmt.Sprint(first), "has not been checked yet") ||
-		!strings.Contains(fmt.Sprint(second), "the CA cannot resolve p-dns.test: the parent zone does not delegate it") || len(c.requestOffsets) != 0 {
-		t.Errorf("renewIfDue() = %v, then %v, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestOffsets)
-	}
-	tm.parentChecker.recordCheck(ParentCheck{Zone: apex, Status: ParentStatusSame, resolvable: true}, c.now)
-	if err := c.advanceAndCheckRenewal(0); err != nil || len(c.requestOffsets) != 1 {
-		t.Errorf("renewIfDue() for a resolvable zone = %v with requests at %v, want nil and one request",
-			err, c.requestOffsets)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCA(t)
+		apex := parseName(t, "p-dns.test.")
+		parents := &leadertest.ParentZones{DownZones: map[dnsdata.Name]bool{apex: true}}
+		cfg := c.leader.cfg
+		cfg.Now = time.Now
+		cfg.NameServers.QueryParentZone = parents.QueryParent
+		c.leader = New(cfg)
+		tm, endTerm := beginTerm(c.leader)
+		defer endTerm()
+		first := c.advanceAndCheckRenewal(0)
+		tm.parents.Start()
+		time.Sleep(time.Minute)
+		second := c.advanceAndCheckRenewal(0)
+		if !strings.Contains(fmt.Sprint(first), "has not been checked yet") ||
+			!strings.Contains(fmt.Sprint(second), "the CA cannot resolve p-dns.test: the parent zone does not delegate it") || len(c.requestOffsets) != 0 {
+			t.Errorf("renewIfDue() = %v, then %v, with requests at %v; want an unchecked parent, then a missing delegation, and no requests", first, second, c.requestOffsets)
+		}
+		parents.SetDown(apex, false)
+		time.Sleep(2 * time.Minute)
+		if err := c.advanceAndCheckRenewal(0); err != nil || len(c.requestOffsets) != 1 {
+			t.Errorf("renewIfDue() for a resolvable zone = %v with requests at %v, want nil and one request",
+				err, c.requestOffsets)
+		}
+	})
 }

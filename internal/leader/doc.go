@@ -9,28 +9,23 @@
 // The package does not decide what is allowed. Package state determines what is due, and chooses
 // each step when the command is applied. Steps are timed by cluster time ([cluster.Node.Now]).
 //
-// # Decisions
-//
-//   - A DNS check is committed only if it changes the domain, and the state machine decides when a
-//     failure counts. The leader only limits how many failures are confirmed in an hour, in case the
-//     fault is its own, and how many log entries one domain can cause.
-//   - The time of a domain's last check is not replicated. A new leader derives the next one from the
-//     domain's problems and its random ID.
-//
 // # Where to start
 //
-// Read [Leader], [Config] and the type term first. Each job has an unexported type:
+// Read [Leader.Lead] first, which starts the jobs. They share only a [job.Term]. Three kinds of
+// work have packages of their own, which do not import each other:
+//
+//   - Package checks decides when each customer's DNS is checked, and commits the results.
+//   - Package nameservers compares the platform zones with their parent zones, and keeps the
+//     secondaries up to date.
+//   - Package webhook delivers events.
+//
+// The other jobs are unexported types of this package:
 //
 //   - keyJob advances the domains whose keys are due, and supplies fresh keys.
 //   - watermarkJob records how far the name servers have followed the log.
 //   - revocationJob records when all name servers have dropped the keys of an emergency.
-//   - dnsChecker checks customers' records. Its checkSchedule decides whose turn it is.
-//   - parentChecker compares each platform zone with its delegation in the parent zone, and moves
-//     signing away from a zone that resolvers cannot resolve.
-//   - secondaryMonitor notifies secondaries, polls their serials, and adds them to the NS records
-//     or removes them.
-//   - withdrawalJob withdraws the addresses of the nodes that fail, and returns them.
-//   - webhookDispatcher delivers events to webhooks.
+//   - secretJob creates the platform's secrets, and encrypts keys under a new key-encryption key.
+//   - withdrawalJob takes the addresses of failed nodes out of DNS, and puts them back.
 //   - certRenewer obtains the public certificate.
 //
 // Read package cluster next, which replicates the commands proposed here.

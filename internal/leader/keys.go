@@ -13,6 +13,9 @@ import (
 	"authd/api"
 	"authd/api/english"
 	"authd/cluster"
+	"authd/internal/leader/checks"
+	"authd/internal/leader/job"
+	"authd/internal/leader/nameservers"
 	"authd/state"
 	"authd/zone"
 )
@@ -72,7 +75,11 @@ const (
 // A keyJob proposes [state.AdvanceDomain] for the domains that are due. It only sets the pace, so a
 // new leader can start with an empty one.
 type keyJob struct {
-	*term
+	term        *job.Term
+	keyring     Keyring
+	dnsChecker  *checks.Checker
+	secondaries *nameservers.SecondaryMonitor
+
 	// cursors holds the task after which each queue continues. Only one goroutine uses each queue.
 	cursors [state.NumQueues]state.Task
 	// signersBusyUntil estimates when signers will have fetched the keys of all switches so far.
@@ -97,8 +104,16 @@ type taskFailure struct {
 	message        string
 }
 
-func newKeyJob(t *term) *keyJob {
-	return &keyJob{term: t, failures: make(map[failedTask]taskFailure)}
+func newKeyJob(
+	t *job.Term, keyring Keyring, dnsChecker *checks.Checker, secondaries *nameservers.SecondaryMonitor,
+) *keyJob {
+	return &keyJob{
+		term:        t,
+		keyring:     keyring,
+		dnsChecker:  dnsChecker,
+		secondaries: secondaries,
+		failures:    make(map[failedTask]taskFailure),
+	}
 }
 
 // takeSteps advances bulk rotations, and the domains that need no fresh key. It returns the time
@@ -113,7 +128,7 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 	if st.IsRescheduling() {
 		sweeps = append(sweeps, state.Reschedule{})
 	}
-	swept := len(j.propose(keyActor, sweeps...)) > 0
+	swept := len(j.term.Propose(keyActor, sweeps...)) > 0
 	advanced, hasBacklog := 0, false
 	// While signers are a whole burst behind, these two queues pause, even for the revocation of a
 	// stolen key. QueueRoutine goes on, so a new customer can still start to sign.
@@ -152,9 +167,9 @@ func (j *keyJob) publishKeys(st state.State) time.Duration {
 func (j *keyJob) untilNextTask(st state.State) time.Duration {
 	at := st.NextTaskAt()
 	if at == 0 {
-		return j.MaxRoundInterval
+		return j.term.MaxRoundInterval
 	}
-	now := j.Now()
+	now := j.term.Now()
 	return time.Unix(max(at, now.Unix()+1), 0).Sub(now)
 }
 
@@ -176,7 +191,7 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 		proposed = append(proposed, task)
 		commands = append(commands, command)
 	}
-	for i, result := range j.propose(keyActor, commands...) {
+	for i, result := range j.term.Propose(keyActor, commands...) {
 		d := proposed[i].Domain
 		if result.Rejection != nil {
 			j.postpone(q, d, result.Rejection.Message)
@@ -199,7 +214,7 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 		if isEmergency {
 			// An emergency does not wait for a DNS check, so the new key's record may have been
 			// deleted since the last one.
-			j.dnsChecker.checkSoon(d.ID)
+			j.dnsChecker.CheckSoon(d.ID)
 		}
 	}
 	return changed
@@ -222,8 +237,8 @@ func isReplacingStolenKey(r state.Ring) bool {
 // so a turn. Each bucket gets one task before any gets a second. If an agency needs 500 keys, and
 // shop.example is queued behind them for one, shop.example goes first.
 func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
-	st := j.Node.State()
-	now := j.Now().Unix()
+	st := j.term.State()
+	now := j.term.Now().Unix()
 	after := j.cursors[q]
 	j.cursors[q] = state.Task{}
 	keysByBucket := make(map[string]int)
@@ -237,11 +252,11 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 		isExpiring := d.State == state.DomainPending && d.DeleteAt != 0 && d.DeleteAt <= now
 		needsCheck := task.Rotate || isExpiring
 		// The first three cases leave the task for a later round. Their order matters, because
-		// awaitsSecondary may postpone the task, and checkedRecently may schedule a check.
+		// awaitsSecondary may postpone the task, and CheckedRecently may schedule a check.
 		switch {
 		case j.isPostponed(q, d):
 		case task.Rotate && j.awaitsSecondary(st, d):
-		case needsCheck && !j.dnsChecker.checkedRecently(d):
+		case needsCheck && !j.dnsChecker.CheckedRecently(d):
 		case len(task.Algorithms) == 0:
 			// The task needs no fresh key, so it need not take turns.
 			ready = append(ready, task)
@@ -274,13 +289,13 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 
 // awaitsSecondary reports whether a secondary may lack the next key of d. The state machine
 // normally learns that from the watermark. But the watermark ignores a delegated zone that a
-// secondary rejects (see [secondaryWatcher.allZonesSyncedUntil]), so the leader must hold back that
+// secondary rejects (see [nameservers.SecondaryMonitor.Progress]), so the leader must hold back that
 // domain's planned switch. If the secondary is known to be behind, the task counts as failed.
 func (j *keyJob) awaitsSecondary(st state.State, d *state.Domain) bool {
 	if d.Mode != zone.ModeDelegated {
 		return false
 	}
-	areCurrent, behind := j.secondaryMonitor.checkCopies(st, d.Name)
+	areCurrent, behind := j.secondaries.CheckCopies(st, d.Name)
 	if behind != "" {
 		j.postpone(state.QueueRotation, d, "secondary "+behind+" may not have the current zone")
 	}
@@ -294,17 +309,17 @@ func (j *keyJob) newCommand(q state.Queue, task state.Task) (c state.AdvanceDoma
 	if len(task.Algorithms) == 0 {
 		return c, nil
 	}
-	ctx, cancel := context.WithTimeout(j.ctx, keyGenTimeout)
+	ctx, cancel := context.WithTimeout(j.term.Context(), keyGenTimeout)
 	defer cancel()
 	// Only an ordinary standby can afford to wait for idle CPUs.
-	c.Keys, err = j.Keyring.GenerateKeys(ctx, d.ID, task.Algorithms, q != state.QueueKey)
+	c.Keys, err = j.keyring.GenerateKeys(ctx, d.ID, task.Algorithms, q != state.QueueKey)
 	return c, err
 }
 
 // postpone records that a task has failed, so that rounds skip it for a while and it does not block
 // its queue. It logs only the first failure of a series.
 func (j *keyJob) postpone(q state.Queue, d *state.Domain, reason string) {
-	if j.ctx.Err() != nil {
+	if j.term.Context().Err() != nil {
 		return
 	}
 	j.mu.Lock()
@@ -314,7 +329,7 @@ func (j *keyJob) postpone(q state.Queue, d *state.Domain, reason string) {
 	f := j.failures[key]
 	if f.hasEnded(now) {
 		f.since = now
-		j.Logger.Warn("cannot advance keys", "domain", d.Name.Host(), "error", reason)
+		j.term.Logger.Warn("cannot advance keys", "domain", d.Name.Host(), "error", reason)
 	}
 	f.retryAt = now.Add(min(time.Second+now.Sub(f.since)/10, maxTaskBackoff))
 	f.message = fmt.Sprintf("the keys of %s cannot advance: %s", d.Name.Host(), reason)
@@ -334,7 +349,7 @@ func (j *keyJob) isPostponed(q state.Queue, d *state.Domain) bool {
 // backlogIssues reports the domains whose mail waits because they need keys faster than the leader
 // generates them.
 func (j *keyJob) backlogIssues() []cluster.Issue {
-	n := j.Node.State().CountDomainsAwaitingKeys(j.Now().Add(-maxKeyWait).Unix(), maxCountedWaits)
+	n := j.term.State().CountDomainsAwaitingKeys(j.term.Now().Add(-maxKeyWait).Unix(), maxCountedWaits)
 	if n == 0 {
 		return nil
 	}

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/internal/leader/leadertest"
+	"authd/internal/leader/nameservers"
 	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
@@ -24,7 +26,9 @@ import (
 // A keyTest runs the key jobs of a leader in virtual time. It is also their keyring, and
 // checks the nodes for them.
 type keyTest struct {
-	*fakeNode
+	*leadertest.Node
+	t          *testing.T
+	leader     *Leader
 	term       *term
 	stopJobs   func()
 	nodeDown   atomic.Bool
@@ -63,35 +67,34 @@ func withKeyJobs(t *testing.T, test func(*testing.T, *keyTest)) {
 
 func withKeyJobsAt(t *testing.T, version uint16, test func(*testing.T, *keyTest)) {
 	synctest.Test(t, func(t *testing.T) {
-		l, n := newTestLeaderAt(t, version, func(*Config) {})
-		n.changeSignalInterval = time.Second / 4
+		n := leadertest.NewNode(t, version)
+		n.SetChangeSignalInterval(time.Second / 4)
 		spec := platform.PoolSpec{SPF: []string{"ip4:192.0.2.0/24"}, SPFAll: "~all"}
 		spec.RotationPolicy = keys.DefaultPolicy()
-		n.apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}})
-		n.apply(platform.PutPool{ID: "default", Spec: spec})
-		tm := l.term.Load()
-		k := &keyTest{fakeNode: n, term: tm}
-		tm.Keyring = k
-		tm.Serving = k
-		k.startJobs(t.Context())
+		n.Apply(state.SetSettings{Settings: state.Settings{ClusterID: "test", VerificationDisabled: true}})
+		n.Apply(platform.PutPool{ID: "default", Spec: spec})
+		k := &keyTest{Node: n, t: t}
+		cfg := testConfig(n)
+		cfg.Keyring = k
+		cfg.Serving = k
+		k.leader = New(cfg)
+		k.startJobs()
 		defer func() { k.stopJobs() }()
 		test(t, k)
 	})
 }
 
-// startJobs runs the jobs until k.stopJobs is called. Their settings must not change meanwhile.
-func (k *keyTest) startJobs(ctx context.Context) {
-	tm := k.term
-	ctx, cancel := context.WithCancel(ctx)
-	tm.ctx = ctx
-	k.stopJobs = func() {
-		cancel()
-		tm.wg.Wait()
-	}
-	tm.repeat(tm.keyJob.takeSteps)
-	tm.repeat(tm.keyJob.publishKeys)
-	tm.repeat(tm.watermarkJob.record)
-	tm.repeat(newRevocationJob(tm).confirm)
+// startJobs runs the jobs in a new term, until k.stopJobs is called.
+func (k *keyTest) startJobs() {
+	k.term, k.stopJobs = beginTerm(k.leader)
+	startKeyJobs(k.term)
+}
+
+func startKeyJobs(tm *term) {
+	tm.Repeat(tm.keyJob.takeSteps)
+	tm.Repeat(tm.keyJob.publishKeys)
+	tm.Repeat(tm.watermarkJob.record)
+	tm.Repeat(tm.revocationJob.confirm)
 }
 
 // add adds a verified domain. Tenants whose names differ only in a number share a registered domain.
@@ -102,7 +105,7 @@ func (k *keyTest) add(tenant string, first ...keys.Key) state.ID {
 // addWith is like add, but lets edit change the command.
 func (k *keyTest) addWith(tenant string, edit func(*state.AddDomain)) state.ID {
 	if _, ok := k.State().Accounts().Tenant(tenant); !ok {
-		k.apply(accounts.AddTenant{ID: tenant, Name: tenant})
+		k.Apply(accounts.AddTenant{ID: tenant, Name: tenant})
 	}
 	i := k.State().DomainCount()
 	name := parseName(k.t, fmt.Sprintf("c%d.%s.test.", i, strings.TrimRight(tenant, "0123456789")))
@@ -111,7 +114,7 @@ func (k *keyTest) addWith(tenant string, edit func(*state.AddDomain)) state.ID {
 		RegisteredDomain: name.Parent(), PurchasedDomain: name.Parent(),
 	}
 	edit(&c)
-	k.apply(c)
+	k.Apply(c)
 	return c.ID
 }
 
@@ -123,7 +126,7 @@ func (k *keyTest) hasStage(id state.ID, stage keys.Stage) bool {
 
 func (k *keyTest) startEmergency() {
 	spec := state.RotationSpec{Scope: state.RotationScope{All: true}, StolenKeys: state.StolenSigned}
-	k.apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
+	k.Apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
 }
 
 func TestFirstKeyWaitsOnlyBrieflyForNodes(t *testing.T) {
@@ -161,7 +164,7 @@ func TestIdleKeyJobsWriteNothing(t *testing.T) {
 		}
 		wantIdle(false)
 		k.nodeDown.Store(true)
-		k.apply(state.RequestRotation{Domain: id})
+		k.Apply(state.RequestRotation{Domain: id})
 		wantIdle(true)
 		if n := k.urgentKeys.Load(); n != 0 {
 			t.Errorf("%d planned keys were generated with priority, want none", n)
@@ -172,17 +175,17 @@ func TestIdleKeyJobsWriteNothing(t *testing.T) {
 func TestOldKeyIsRevokedAfter22DaysDespiteSilentSigner(t *testing.T) {
 	withKeyJobs(t, func(t *testing.T, k *keyTest) {
 		token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Role: accounts.RoleSigner}
-		k.apply(accounts.AddAccessToken{Token: token})
-		k.apply(accounts.MarkTokenPolling{ID: token.ID})
+		k.Apply(accounts.AddAccessToken{Token: token})
+		k.Apply(accounts.MarkTokenPolling{ID: token.ID})
 		id := k.add("acme", fakeKey())
 		time.Sleep(2 * time.Hour)
-		k.apply(state.RequestRotation{Domain: id})
+		k.Apply(state.RequestRotation{Domain: id})
 		time.Sleep(time.Minute)
 		// From now on, the leader must wake up for the revocation by itself.
 		k.stopJobs()
-		k.term.MaxRoundInterval = 24 * time.Hour
-		k.changeSignalInterval = 24 * time.Hour
-		k.startJobs(t.Context())
+		k.leader.cfg.MaxRoundInterval = 24 * time.Hour
+		k.SetChangeSignalInterval(24 * time.Hour)
+		k.startJobs()
 		time.Sleep(22*24*time.Hour - 2*time.Minute)
 		if !k.hasStage(id, keys.Retired) {
 			t.Error("the old key is not retired a minute before 22 days have passed")
@@ -252,7 +255,7 @@ func TestFirstKeyDoesNotQueueBehindCrowd(t *testing.T) {
 				k.add(fmt.Sprint("old", i, "x"), fakeKey())
 			}
 			spec := state.RotationSpec{Scope: state.RotationScope{All: true}, StolenKeys: state.StolenAll}
-			k.apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
+			k.Apply(state.StartRotation{ID: state.ID{1}, RotationSpec: spec})
 		},
 		"free accounts": func(k *keyTest) {
 			for i := range crowdSize {
@@ -332,7 +335,7 @@ func TestFailingTaskIsRetriedAndReported(t *testing.T) {
 		k.badKeys.Store(true)
 		id := k.add("acme")
 		time.Sleep(maxTaskFailure + time.Minute)
-		issues := formatIssues(k.term.keyJob.issues())
+		issues := leadertest.FormatIssues(k.term.keyJob.issues())
 		if n := k.urgentKeys.Load(); n > 120 || !strings.Contains(issues, "c0.acme.test") {
 			t.Errorf("%d attempts and the issues %q, want at most 120 and the domain's name", n, issues)
 		}
@@ -341,7 +344,7 @@ func TestFailingTaskIsRetriedAndReported(t *testing.T) {
 		}
 		k.badKeys.Store(false)
 		time.Sleep(3 * maxTaskBackoff)
-		if issues := formatIssues(k.term.keyJob.issues()); issues != "" || !k.hasStage(id, keys.Active) {
+		if issues := leadertest.FormatIssues(k.term.keyJob.issues()); issues != "" || !k.hasStage(id, keys.Active) {
 			t.Errorf("issues after the fault = %q, want none and an active key", issues)
 		}
 	})
@@ -349,97 +352,67 @@ func TestFailingTaskIsRetriedAndReported(t *testing.T) {
 
 func TestServerWatermarkWaitsForSecondary(t *testing.T) {
 	for _, stuck := range []string{"p-dns.test.", "send.c20.test."} {
-		withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
+		withDelegatedZones(t, func(l *Leader, n *leadertest.Node, s *leadertest.Secondary) {
 			time.Sleep(time.Minute)
-			s.locked(func() { s.rejectedZone = parseName(t, stuck) })
-			n.addDelegatedDomain(t, 20)
+			s.Locked(func() { s.RejectedZone = parseName(t, stuck) })
+			n.AddDelegatedDomain(t, 20)
 			changedAt := n.State().KeyTime()
 			for _, wantPassed := range []bool{false, true} {
 				// The zone changes so often that the secondary is never quite current.
 				for i := range 400 {
 					contact := parseName(t, fmt.Sprintf("c%d.p-dns.test.", i))
-					n.apply(platform.PutZone{Apex: contact.Parent(), Contact: contact})
+					n.Apply(platform.PutZone{Apex: contact.Parent(), Contact: contact})
 					time.Sleep(time.Second / 3)
 				}
-				if upTo, _, err := l.term.Load().serversUpTo(n.State()); upTo > changedAt != wantPassed {
+				if upTo, _, err := serversUpTo(l, n.State()); upTo > changedAt != wantPassed {
 					t.Errorf("%s: serversUpTo() = %d, %v; want it past %d: %t", stuck, upTo, err, changedAt, wantPassed)
 				}
-				s.locked(func() { s.rejectedZone = "" })
+				s.Locked(func() { s.RejectedZone = "" })
 			}
 		})
 	}
 }
 
 func TestServerWatermarkPassesRejectedZone(t *testing.T) {
-	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
+	withDelegatedZones(t, func(l *Leader, n *leadertest.Node, s *leadertest.Secondary) {
 		time.Sleep(time.Minute)
-		s.locked(func() { s.rejectedZone = parseName(t, "send.c20.test.") })
-		n.addDelegatedDomain(t, 20)
+		s.Locked(func() { s.RejectedZone = parseName(t, "send.c20.test.") })
+		n.AddDelegatedDomain(t, 20)
 		changedAt := n.State().KeyTime()
 		time.Sleep(time.Minute)
 		contact := parseName(t, "other.p-dns.test.")
-		n.apply(platform.PutZone{Apex: contact.Parent(), Contact: contact})
-		time.Sleep(maxSecondaryLag)
-		if upTo, _, err := l.term.Load().serversUpTo(n.State()); upTo <= changedAt {
+		n.Apply(platform.PutZone{Apex: contact.Parent(), Contact: contact})
+		time.Sleep(5 * time.Minute) // until the zone counts as rejected
+		if upTo, _, err := serversUpTo(l, n.State()); upTo <= changedAt {
 			t.Errorf("serversUpTo() = %d, %v; want it past %d", upTo, err, changedAt)
 		}
 	})
 }
 
 func TestHiddenNodesNeedOneCurrentSecondary(t *testing.T) {
-	withDelegatedZones(t, func(l *Leader, n *fakeNode, s *fakeSecondary) {
-		other := putTestSecondaryCommand().(platform.PutSecondary)
+	withDelegatedZones(t, func(l *Leader, n *leadertest.Node, s *leadertest.Secondary) {
+		other := leadertest.PutSecondary().(platform.PutSecondary)
 		other.Name = "backup2"
 		other.Secret.Name = platform.SecondarySecretName(other.Name)
 		other.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.54")}
 		other.ServesDelegatedZones = true
-		n.apply(other)
+		n.Apply(other)
 		time.Sleep(time.Minute)
 		settings := n.State().Settings()
 		settings.HideNodesBehindSecondaries = true
-		s.locked(func() { s.failingAddr = other.Addresses[0] })
-		n.apply(state.SetSettings{Settings: settings})
+		s.Locked(func() { s.FailingAddr = other.Addresses[0] })
+		n.Apply(state.SetSettings{Settings: settings})
 		changedAt := n.State().KeyTime()
 		for _, allDown := range []bool{true, false} {
-			s.locked(func() { s.down = allDown })
+			s.Locked(func() { s.Down = allDown })
 			time.Sleep(2 * time.Minute)
-			n.apply(state.RecordWatermarks{})
+			n.Apply(state.RecordWatermarks{})
 			time.Sleep(time.Minute)
-			all, fastest, _ := l.term.Load().serversUpTo(n.State())
+			all, fastest, _ := serversUpTo(l, n.State())
 			if all > changedAt || fastest > changedAt == allDown {
 				t.Errorf("all down = %t: serversUpTo() = %d, %d after a change at %d", allDown, all, fastest, changedAt)
 			}
 		}
-	})
-}
-
-// The customer removes the records just before a rotation, and adds those of a claim just before it
-// expires. The last scheduled checks have seen neither.
-func TestSwitchAndExpiryWaitForDNSCheck(t *testing.T) {
-	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		rotating := tc.addDomains("acme", 1, true)[0]
-		claim := tc.addDomains("new", 1, false)[0]
-		tc.apply(state.AdvanceDomain{ID: rotating, Keys: []keys.Key{fakeKey()}})
-		time.Sleep(time.Second)
-		tc.apply(state.RecordWatermarks{Servers: keys.Never})
-		time.Sleep(time.Until(time.Unix(tc.domain(claim).DeleteAt, 0)))
-		tc.apply(state.RequestRotation{Domain: rotating})
-		tc.removeCustomerRecords(rotating)
-		tc.addCustomerRecords(claim)
-		before := tc.domain(rotating).SigningKeys()[0].Selector
-		tc.startTerm()
-		tm := tc.leader.term.Load()
-		tm.repeat(newKeyJob(tm).takeSteps)
-		time.Sleep(time.Minute)
-		if after := tc.domain(rotating).SigningKeys()[0].Selector; after != before {
-			t.Errorf("the domain has switched to %s, whose record is missing", after)
-		}
-		if d, ok := tc.State().Domain(claim); !ok || d.State != state.DomainVerified {
-			t.Errorf("claim exists = %t, want it verified", ok)
-		}
-		tc.addCustomerRecords(rotating)
-		hasSwitched := func() bool { return tc.domain(rotating).SigningKeys()[0].Selector != before }
-		tc.waitFor(3*time.Hour, "the switch", hasSwitched)
 	})
 }
 
@@ -479,4 +452,59 @@ func TestEmergencyWaitsForNodeThatMissesOnlyTheRevocation(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The watermark ignores a rejected zone, but the secondary goes on serving its old copy.
+func TestEmergencyWaitsForRejectedZone(t *testing.T) {
+	withDelegatedZones(t, func(l *Leader, n *leadertest.Node, s *leadertest.Secondary) {
+		startKeyJobs(l.term.Load())
+		time.Sleep(2 * time.Hour)
+		steal := func(i byte) {
+			scope := state.RotationScope{Domains: []state.ID{{0: i, 2: 1}}}
+			n.Apply(state.StartRotation{ID: state.ID{i}, RotationSpec: state.RotationSpec{Scope: scope, StolenKeys: state.StolenSigned}})
+		}
+		check := func(i byte, want bool) {
+			t.Helper()
+			if r, _ := n.State().Rotation(state.ID{i}); r.FinishedAt == 0 || r.Revoked != want {
+				t.Errorf("emergency %d = %+v, want it finished, and Revoked = %t", i, r, want)
+			}
+		}
+		s.Locked(func() { s.RejectedZone = parseName(t, "send.c7.test.") })
+		steal(7)
+		time.Sleep(time.Minute)
+		n.AddDelegatedDomain(t, 20) // shows that the secondary works
+		time.Sleep(2 * time.Hour)
+		steal(3)
+		time.Sleep(time.Hour)
+		check(3, true)
+		check(7, false)
+		s.Locked(func() { s.RejectedZone = "" })
+		time.Sleep(time.Hour)
+		check(7, true)
+	})
+}
+
+// withDelegatedZones runs test in virtual time, with a leader that monitors one newly added secondary.
+// That also serves ten delegated zones.
+func withDelegatedZones(t *testing.T, test func(l *Leader, n *leadertest.Node, s *leadertest.Secondary)) {
+	synctest.Test(t, func(t *testing.T) {
+		n := leadertest.NewNode(t, state.MaxStorageVersion)
+		n.SetChangeSignalInterval(time.Second)
+		n.AddDelegatedZones(t)
+		s := leadertest.NewSecondary(n)
+		cfg := testConfig(n)
+		cfg.Keyring = &keyTest{Node: n}
+		cfg.NameServers = nameservers.Config{SendNotify: s.SendNotify, QuerySerial: s.QuerySerial}
+		l := New(cfg)
+		tm, endTerm := beginTerm(l)
+		defer endTerm()
+		tm.secondaries.Start()
+		test(l, n, s)
+	})
+}
+
+// serversUpTo returns how far the name servers have followed st, as the watermark job of l sees it.
+func serversUpTo(l *Leader, st state.State) (all, fastest keys.Time, blocker error) {
+	tm := l.term.Load()
+	return tm.watermarkJob.servers.upTo(tm.Context(), st)
 }

@@ -3,35 +3,27 @@ package leader
 import (
 	"cmp"
 	"context"
-	"errors"
 	"io"
 	"log/slog"
 	"net/netip"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/fxamacker/cbor/v2"
-	"golang.org/x/sync/singleflight"
-
 	"authd/cluster"
-	"authd/internal/dnscheck"
+	"authd/internal/leader/checks"
+	"authd/internal/leader/job"
+	"authd/internal/leader/nameservers"
 	"authd/internal/leader/webhook"
 	"authd/keys"
 	"authd/state"
 	"authd/state/nodes"
-	"authd/state/platform"
-	"authd/zone"
 	"authd/zone/dnsdata"
 )
 
 // Node is the part of [cluster.Node] that the leader's jobs use. See that type for the contracts.
 type Node interface {
-	State() state.State
-	StateChanged() <-chan struct{}
-	Propose(ctx context.Context, actor cluster.Actor, commands ...state.Command) ([]state.Result, uint64, error)
-	WaitApplied(ctx context.Context, index uint64) error
+	job.Node
 	CallLeader(ctx context.Context, req, reply any) bool
 	CallHelperNode(ctx context.Context, req, reply any) bool
 	SetLeaderJobs(l cluster.LeaderJobs)
@@ -67,31 +59,12 @@ type Config struct {
 	Keyring Keyring
 	// KEKs holds the key-encryption keys that are used to reseal private keys.
 	KEKs keys.KEKStore
-	// Prober queries customers' DNS. If it is nil, there are no DNS checks.
-	Prober dnscheck.Prober
-	// ProbeResolvers reports whether any of this node's resolvers validates DNSSEC signatures, and
-	// makes Prober avoid the silent ones. Its error names each one that fails, even if another
-	// validates. If it is nil, the resolvers are not checked.
-	ProbeResolvers func(ctx context.Context) (bool, error)
-	// QueryParentZone fetches the delegation of a platform zone from its parent zone. It returns an
-	// error if no server could be queried. If it is nil, delegations are not checked.
-	QueryParentZone func(ctx context.Context, apex dnsdata.Name) (zone.ParentView, error)
-	// QueryZoneHost queries the server at addr for a platform zone's SOA record. It may be nil.
-	QueryZoneHost func(ctx context.Context, addr netip.Addr, apex dnsdata.Name) zone.ParentHost
-	// IsHiddenByNAT reports whether addr may be a public address of this node's own NAT router,
-	// which need not be reachable from behind it. It may be nil.
-	IsHiddenByNAT func(addr netip.Addr) bool
-	// QueryDS fetches a platform zone's DNSSEC keys from the server at addr. It returns the DS
-	// records that match them, and the one that the server wants the parent to publish. It may be
-	// nil.
-	QueryDS func(ctx context.Context, addr netip.Addr, apex dnsdata.Name) (matching []string, requested string, err error)
-	// DeliverWebhook sends an event to a webhook. It must return soon after ctx is done. If it is
-	// nil, no webhooks are delivered.
-	DeliverWebhook func(ctx context.Context, d WebhookDelivery) webhook.Result
-	// SendNotify tells a secondary that a zone has changed, and QuerySerial returns the zone's
-	// serial at one of the secondary's addresses. If either is nil, secondaries are not monitored.
-	SendNotify  func(ctx context.Context, s *platform.Secondary, apex dnsdata.Name) error
-	QuerySerial func(ctx context.Context, server netip.Addr, s *platform.Secondary, apex dnsdata.Name) (uint32, error)
+	// Checks configures the checks of customers' DNS. If it is zero, there are none.
+	Checks checks.Config
+	// NameServers configures the queries to parent zones and secondaries. If it is zero, there are none.
+	NameServers nameservers.Config
+	// Webhooks configures the delivery of events. If it is zero, none are delivered.
+	Webhooks webhook.Config
 	// ObtainCertificate requests a certificate from an ACME CA. If it is nil, there is no public
 	// certificate.
 	ObtainCertificate func(ctx context.Context, r CertificateRequest) (CertificateResult, error)
@@ -110,240 +83,109 @@ type Config struct {
 	// MinRoundInterval, if nonzero, slows down the jobs that poll more often than that. Tests that
 	// simulate years set it.
 	MinRoundInterval time.Duration
-	// checkScale, if nonzero, divides the capacity of DNS checks, so that each domain of a test stands
-	// for that many.
-	checkScale int
 }
 
 // A Leader runs background jobs, such as key rotation, while its node is the Raft leader. Every
 // node has one, and its query methods work on any node. It is safe for concurrent use.
 type Leader struct {
-	cfg                Config
-	term               atomic.Pointer[term] // the current term, or nil if this node is not the leader
-	parentCheckFlights singleflight.Group   // deduplicates parent checks by apex, on any node
-	checkCounts        [numCheckResults]atomic.Uint64
-	reachedAddrs       sync.Map // the set of the nodes' name server addresses that have answered a parent check
-}
-
-// New returns a Leader and registers it with cfg.Node.
-func New(cfg Config) *Leader {
-	cfg.MaxRoundInterval = cmp.Or(cfg.MaxRoundInterval, defaultMaxRoundInterval)
-	l := &Leader{cfg: cfg}
-	cfg.Node.SetLeaderJobs(l)
-	return l
-}
-
-// A term holds the jobs and in-memory data of one period of leadership. The next leader starts from
-// the replicated state alone.
-type term struct {
-	Config
-	leader            *Leader
-	ctx               context.Context
-	wg                sync.WaitGroup
-	keyJob            *keyJob
-	watermarkJob      *watermarkJob
-	resealCursor      state.ID // the next domain to reseal
-	dnsChecker        *dnsChecker
-	parentChecker     *parentChecker
-	webhookDispatcher *webhookDispatcher
-	secondaryMonitor  *secondaryMonitor
-	certRenewer       *certRenewer
-}
-
-// Lead implements [cluster.LeaderJobs]. It runs all jobs until ctx is done.
-func (l *Leader) Lead(ctx context.Context) {
-	t := &term{Config: l.cfg, leader: l, ctx: ctx}
-	t.keyJob = newKeyJob(t)
-	t.watermarkJob = &watermarkJob{term: t}
-	t.dnsChecker = newDNSChecker(t)
-	t.parentChecker = &parentChecker{term: t}
-	t.webhookDispatcher = newWebhookDispatcher(t)
-	t.secondaryMonitor = newSecondaryMonitor(t)
-	t.certRenewer = &certRenewer{term: t}
-	l.term.Store(t)
-	defer l.term.Store(nil)
-	t.repeat(t.keyJob.takeSteps)
-	t.repeat(t.keyJob.publishKeys)
-	t.repeat(t.watermarkJob.record)
-	t.repeat(newRevocationJob(t).confirm)
-	t.repeat(t.renewSecrets)
-	t.repeat(t.reseal)
-	if t.MemberStatus != nil {
-		t.wg.Go((&withdrawalJob{term: t}).run)
-	}
-	if t.Prober != nil {
-		t.wg.Go(t.dnsChecker.run)
-		if t.ProbeResolvers != nil {
-			t.wg.Go(t.dnsChecker.monitorResolvers)
-		}
-	}
-	if t.QueryParentZone != nil {
-		t.wg.Go(t.parentChecker.run)
-	}
-	if t.DeliverWebhook != nil {
-		t.wg.Go(t.webhookDispatcher.run)
-	}
-	if t.SendNotify != nil && t.QuerySerial != nil {
-		t.wg.Go(t.secondaryMonitor.run)
-	}
-	if t.ObtainCertificate != nil {
-		t.wg.Go(t.certRenewer.run)
-	}
-	t.wg.Wait()
+	cfg           Config
+	term          atomic.Pointer[term] // the current term, or nil if this node is not the leader
+	serverChecker *nameservers.Checker
+	checkCounters checks.Counters
 }
 
 const (
 	// keyActor names the jobs for keys and secrets in the audit log.
-	keyActor = "key-rotator"
-	// proposeTimeout limits one Raft proposal.
-	proposeTimeout = time.Minute
-	// minIdlePause keeps each log entry from starting a round of every job.
-	minIdlePause            = 100 * time.Millisecond
+	keyActor                = "key-rotator"
 	defaultMaxRoundInterval = 10 * time.Second
 )
 
-// repeat starts a job that calls round until the term ends. If round returns 0, it has more to do.
-// Otherwise the job waits for that long, or until the state changes.
-func (t *term) repeat(round func(state.State) time.Duration) {
-	t.wg.Go(func() {
-		for t.ctx.Err() == nil {
-			changed := t.Node.StateChanged()
-			delay := round(t.Node.State())
-			if delay == 0 {
-				continue
-			}
-			due := time.After(min(max(delay, t.MinRoundInterval), t.MaxRoundInterval))
-			t.waitForChange(changed, due)
-		}
+// New returns a Leader and registers it with cfg.Node.
+func New(cfg Config) *Leader {
+	cfg.MaxRoundInterval = cmp.Or(cfg.MaxRoundInterval, defaultMaxRoundInterval)
+	l := &Leader{
+		cfg:           cfg,
+		serverChecker: nameservers.NewChecker(cfg.NameServers, cfg.Node, cfg.Serving, cfg.Now),
+	}
+	cfg.Node.SetLeaderJobs(l)
+	return l
+}
+
+// A term holds the jobs of one period of leadership, so that the Leader can pass requests to them.
+// No job has access to it. The next leader starts from the replicated state alone.
+type term struct {
+	*job.Term
+	dnsChecker    *checks.Checker
+	parents       *nameservers.ParentMonitor
+	secondaries   *nameservers.SecondaryMonitor
+	webhooks      *webhook.Dispatcher
+	keyJob        *keyJob
+	watermarkJob  *watermarkJob
+	revocationJob *revocationJob
+	secretJob     *secretJob
+	withdrawalJob *withdrawalJob
+	certRenewer   *certRenewer
+}
+
+// newTerm creates the jobs for a term that ends with ctx, and gives each the settings and the other
+// jobs that it uses. It starts none of them.
+func (l *Leader) newTerm(ctx context.Context) *term {
+	cfg := l.cfg
+	t := job.NewTerm(ctx, cfg.Node, job.Config{
+		Logger:           cfg.Logger,
+		Now:              cfg.Now,
+		MaxRoundInterval: cfg.MaxRoundInterval,
+		MinRoundInterval: cfg.MinRoundInterval,
 	})
-}
-
-// waitForChange waits for minIdlePause, and then for either channel.
-func (t *term) waitForChange(changed <-chan struct{}, due <-chan time.Time) {
-	t.sleep(minIdlePause)
-	select {
-	case <-changed:
-	case <-due:
-	case <-t.ctx.Done():
+	dnsChecker := checks.New(t, cfg.Checks, &l.checkCounters)
+	parents := nameservers.NewParentMonitor(t, l.serverChecker, cfg.Random)
+	secondaries := nameservers.NewSecondaryMonitor(t, cfg.NameServers, cfg.Serving, parents)
+	servers := serverProgress{serving: cfg.Serving, secondaries: secondaries}
+	return &term{
+		Term:          t,
+		dnsChecker:    dnsChecker,
+		parents:       parents,
+		secondaries:   secondaries,
+		webhooks:      webhook.NewDispatcher(t, cfg.Webhooks),
+		keyJob:        newKeyJob(t, cfg.Keyring, dnsChecker, secondaries),
+		watermarkJob:  &watermarkJob{term: t, servers: servers},
+		revocationJob: newRevocationJob(t, servers, secondaries),
+		secretJob:     &secretJob{term: t, keyring: cfg.Keyring, keks: cfg.KEKs, random: cfg.Random},
+		withdrawalJob: &withdrawalJob{term: t, memberStatus: cfg.MemberStatus},
+		certRenewer: &certRenewer{
+			term:        t,
+			keyring:     cfg.Keyring,
+			serving:     cfg.Serving,
+			parents:     parents,
+			secondaries: secondaries,
+			obtain:      cfg.ObtainCertificate,
+			wallClock:   cfg.WallClock,
+		},
 	}
 }
 
-// commit proposes commands as one log entry, and returns its index. A rejection is an error.
-func (t *term) commit(actor cluster.Actor, commands ...state.Command) (uint64, error) {
-	ctx, cancel := context.WithTimeout(t.ctx, proposeTimeout)
-	defer cancel()
-	results, index, err := t.Node.Propose(ctx, actor, commands...)
-	for _, r := range results {
-		if err == nil && r.Rejection != nil {
-			err = r.Rejection
-		}
+// Lead implements [cluster.LeaderJobs]. It runs all jobs until ctx is done.
+func (l *Leader) Lead(ctx context.Context) {
+	t := l.newTerm(ctx)
+	l.term.Store(t)
+	defer l.term.Store(nil)
+	t.Repeat(t.keyJob.takeSteps)
+	t.Repeat(t.keyJob.publishKeys)
+	t.Repeat(t.watermarkJob.record)
+	t.Repeat(t.revocationJob.confirm)
+	t.Repeat(t.secretJob.renewSecrets)
+	t.Repeat(t.secretJob.reseal)
+	if l.cfg.MemberStatus != nil {
+		t.Go(t.withdrawalJob.run)
 	}
-	return index, err
-}
-
-// propose proposes commands as one log entry. It returns nil if there are none, or if the entry may
-// not have been committed.
-func (t *term) propose(actor string, commands ...state.Command) []state.Result {
-	if len(commands) == 0 {
-		return nil
+	t.dnsChecker.Start()
+	t.parents.Start()
+	t.webhooks.Start()
+	t.secondaries.Start()
+	if l.cfg.ObtainCertificate != nil {
+		t.Go(t.certRenewer.run)
 	}
-	ctx, cancel := context.WithTimeout(t.ctx, proposeTimeout)
-	defer cancel()
-	results, _, err := t.Node.Propose(ctx, cluster.Actor{ID: actor}, commands...)
-	if err != nil && t.ctx.Err() == nil {
-		t.Logger.Info("commands not confirmed; the leader will retry", "job", actor, "error", err)
-	}
-	return results
-}
-
-// sleep waits for d. It returns false if the term ends first.
-func (t *term) sleep(d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-t.ctx.Done():
-		return false
-	}
-}
-
-// A leaderRequest is a request from any node to the leader's jobs.
-type leaderRequest struct {
-	Domain  state.ID          `cbor:"1,keyasint"`
-	Kind    leaderRequestKind `cbor:"2,keyasint"`
-	Webhook string            `cbor:"3,keyasint,omitempty"`
-}
-
-// A leaderRequestKind selects the operation of a leaderRequest.
-type leaderRequestKind uint8
-
-const (
-	requestVerify          leaderRequestKind = 1 // check the domain now
-	requestDNSCheckSoon    leaderRequestKind = 2 // check the domain soon
-	requestWebhookAttempts leaderRequestKind = 3 // get a webhook's recent deliveries
-	requestSecondaryStates leaderRequestKind = 4 // get the secondaries' serials
-	requestLastDNSCheck    leaderRequestKind = 5 // get the time of the domain's last check
-)
-
-// HandleLeaderCall implements [cluster.LeaderJobs]. It serves a request from another node.
-func (l *Leader) HandleLeaderCall(ctx context.Context, body []byte) (any, error) {
-	var req leaderRequest
-	if err := cbor.Unmarshal(body, &req); err != nil {
-		return nil, err
-	}
-	t := l.term.Load()
-	if t == nil {
-		return nil, errors.New("this node is not the leader")
-	}
-	if req.Kind == requestVerify {
-		return t.dnsChecker.verify(ctx, req.Domain), nil
-	}
-	return t.handleRequest(req), nil
-}
-
-// handleRequest serves a request from another node or from the local API server.
-func (t *term) handleRequest(req leaderRequest) any {
-	switch req.Kind {
-	case requestDNSCheckSoon:
-		t.dnsChecker.checkSoon(req.Domain)
-		return struct{}{}
-	case requestLastDNSCheck:
-		return t.dnsChecker.lastSeen(req.Domain)
-	case requestWebhookAttempts:
-		return t.webhookDispatcher.recentAttempts(req.Webhook)
-	case requestSecondaryStates:
-		return t.secondaryMonitor.listStates()
-	}
-	return nil
-}
-
-// leaderCallTimeout limits a request that the leader answers from its memory.
-const leaderCallTimeout = time.Second
-
-// callLeader sends req to the leader, which may be this node, and returns the reply. If no leader
-// answers, ok is false.
-func callLeader[T any](ctx context.Context, l *Leader, req leaderRequest) (reply T, ok bool) {
-	if t := l.term.Load(); t != nil {
-		reply, ok = t.handleRequest(req).(T)
-		return reply, ok
-	}
-	ctx, cancel := context.WithTimeout(ctx, leaderCallTimeout)
-	defer cancel()
-	ok = l.cfg.Node.CallLeader(ctx, req, &reply)
-	return reply, ok
-}
-
-// HandleHelperCall implements [cluster.LeaderJobs]. It tells the leader whether a platform zone
-// resolves from this node.
-func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error) {
-	var name string
-	if err := cbor.Unmarshal(body, &name); err != nil {
-		return nil, err
-	}
-	apex, err := dnsdata.ParseName(name)
-	if err != nil {
-		return nil, err
-	}
-	return l.CheckParent(ctx, apex).wasAnswered(), nil
+	t.Wait()
 }
 
 // Issues implements [cluster.LeaderJobs]. It returns nil unless this node is the leader.
@@ -352,6 +194,26 @@ func (l *Leader) Issues() []cluster.Issue {
 	if t == nil {
 		return nil
 	}
-	return slices.Concat(t.parentChecker.issues(t.Now()), t.dnsChecker.issues(), t.secondaryMonitor.issues(),
+	return slices.Concat(t.parents.Issues(t.Now()), t.dnsChecker.Issues(), t.secondaries.Issues(),
 		t.watermarkJob.issues(), t.keyJob.issues(), t.keyJob.backlogIssues(), t.certRenewer.issues())
+}
+
+// DNSCheckStats returns the statistics of the DNS checks that this node has made.
+func (l *Leader) DNSCheckStats() checks.Stats {
+	if t := l.term.Load(); t != nil {
+		return t.dnsChecker.Stats()
+	}
+	return l.checkCounters.Stats()
+}
+
+// CheckParent compares a platform zone with its parent zone, from this node. See
+// [nameservers.Checker.CheckParent].
+func (l *Leader) CheckParent(ctx context.Context, apex dnsdata.Name) nameservers.ParentCheck {
+	return l.serverChecker.CheckParent(ctx, apex)
+}
+
+// CheckServerAddresses queries the addresses of name servers, from this node. See
+// [nameservers.Checker.CheckServerAddresses].
+func (l *Leader) CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string) {
+	return l.serverChecker.CheckServerAddresses(ctx, addresses)
 }

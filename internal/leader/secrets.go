@@ -6,41 +6,53 @@ import (
 	"time"
 
 	"authd/cluster/keyring"
+	"authd/internal/leader/job"
 	"authd/keys"
 	"authd/state"
 	"authd/state/nodes"
 )
 
+// A secretJob creates the platform's secrets, and encrypts all private keys and secrets anew after a
+// rotation of the key-encryption key.
+type secretJob struct {
+	term    *job.Term
+	keyring Keyring
+	keks    keys.KEKStore
+	random  io.Reader
+
+	resealCursor state.ID // the next domain to reseal
+}
+
 // renewSecrets creates the secrets that are missing or due, and returns the time until the next
 // round.
-func (t *term) renewSecrets(st state.State) time.Duration {
-	t.renewDNSCookieSecret(st)
-	t.ensureRootSecret(st)
-	return t.MaxRoundInterval
+func (j *secretJob) renewSecrets(st state.State) time.Duration {
+	j.renewDNSCookieSecret(st)
+	j.ensureRootSecret(st)
+	return j.term.MaxRoundInterval
 }
 
 // ensureRootSecret proposes a root secret for the platform if it has none.
-func (t *term) ensureRootSecret(st state.State) {
+func (j *secretJob) ensureRootSecret(st state.State) {
 	if _, ok := st.Nodes().Secret(nodes.RootSecretName); ok {
 		return
 	}
-	c, err := t.Keyring.NewRootSecret(t.Random)
+	c, err := j.keyring.NewRootSecret(j.random)
 	if err != nil {
-		t.Logger.Error("generating root secret", "error", err)
+		j.term.Logger.Error("generating root secret", "error", err)
 		return
 	}
-	t.propose(keyActor, c)
+	j.term.Propose(keyActor, c)
 }
 
 // resealSecrets reseals the platform secrets that are not under the current KEK version.
-func (t *term) resealSecrets(st state.State) (list []state.ResealedKey) {
+func (j *secretJob) resealSecrets(st state.State) (list []state.ResealedKey) {
 	for _, s := range st.Nodes().Secrets() {
 		if keys.SealingKEKVersion(s.Sealed) == st.KEKVersion() {
 			continue
 		}
-		resealed, err := keyring.Reseal(t.KEKs, t.Random, st.KEKVersion(), keyring.SecretSealBinding(s.Name), s.Sealed)
+		resealed, err := keyring.Reseal(j.keks, j.random, st.KEKVersion(), keyring.SecretSealBinding(s.Name), s.Sealed)
 		if err != nil {
-			t.Logger.Error("resealing platform secret", "name", s.Name, "error", err)
+			j.term.Logger.Error("resealing platform secret", "name", s.Name, "error", err)
 			continue
 		}
 		resealed.Secret = s.Name
@@ -56,17 +68,17 @@ func (t *term) resealSecrets(st state.State) (list []state.ResealedKey) {
 
 // renewDNSCookieSecret proposes a new DNS cookie secret if there is none or the current one is due
 // for rotation.
-func (t *term) renewDNSCookieSecret(st state.State) {
+func (j *secretJob) renewDNSCookieSecret(st state.State) {
 	due := st.Nodes().CookieSecrets().NextRotationAt()
-	if t.Now().Unix() < due {
+	if j.term.Now().Unix() < due {
 		return
 	}
 	var c nodes.SetCookieSecret
-	if _, err := io.ReadFull(t.Random, c.Secret[:]); err != nil {
-		t.Logger.Error("generating DNS cookie secret", "error", err)
+	if _, err := io.ReadFull(j.random, c.Secret[:]); err != nil {
+		j.term.Logger.Error("generating DNS cookie secret", "error", err)
 		return
 	}
-	t.propose(keyActor, c)
+	j.term.Propose(keyActor, c)
 }
 
 // A rotation of the key-encryption key (KEK) consists of a target version and a count of the
@@ -93,15 +105,15 @@ const (
 
 // reseal reseals a batch of the keys that are not under the current KEK version. It returns the
 // time until the next round.
-func (t *term) reseal(st state.State) time.Duration {
+func (j *secretJob) reseal(st state.State) time.Duration {
 	if st.NumKeysToReseal() == 0 {
-		t.resealCursor = state.ID{}
-		return t.MaxRoundInterval
+		j.resealCursor = state.ID{}
+		return j.term.MaxRoundInterval
 	}
-	next, ok := t.resealBatch(st, t.resealCursor)
-	t.resealCursor = next
+	next, ok := j.resealBatch(st, j.resealCursor)
+	j.resealCursor = next
 	if !ok {
-		t.sleep(resealRetryDelay)
+		j.term.Sleep(resealRetryDelay)
 	}
 	return 0
 }
@@ -109,14 +121,14 @@ func (t *term) reseal(st state.State) time.Duration {
 // resealBatch proposes the next batch of resealed keys. It returns the domain at which to continue,
 // and false if the caller should back off. After the last domain the cursor returns to zero, to
 // pick up keys that changed behind it.
-func (t *term) resealBatch(st state.State, cursor state.ID) (next state.ID, ok bool) {
-	if _, err := keyring.CheckKEK(st, t.KEKs); err != nil {
-		t.Logger.Error("resealing private keys", "error", err)
+func (j *secretJob) resealBatch(st state.State, cursor state.ID) (next state.ID, ok bool) {
+	if _, err := keyring.CheckKEK(st, j.keks); err != nil {
+		j.term.Logger.Error("resealing private keys", "error", err)
 		return cursor, false
 	}
 	// The root secret goes into the first batch, so that the next leader can use it to verify the
 	// new KEK.
-	c := state.Reseal{Keys: append(t.resealCAKey(st), t.resealSecrets(st)...)}
+	c := state.Reseal{Keys: append(j.resealCAKey(st), j.resealSecrets(st)...)}
 	scanned := 0
 	for d := range st.Domains(cursor) {
 		numKeys := len(slices.Collect(d.Slots()))
@@ -125,16 +137,16 @@ func (t *term) resealBatch(st state.State, cursor state.ID) (next state.ID, ok b
 			break
 		}
 		scanned++
-		resealed, err := keyring.ResealDomainKeys(t.KEKs, t.Random, st.KEKVersion(), d)
+		resealed, err := keyring.ResealDomainKeys(j.keks, j.random, st.KEKVersion(), d)
 		if err != nil {
-			t.Logger.Error("resealing private key", "domain", d.Name.String(), "error", err)
+			j.term.Logger.Error("resealing private key", "domain", d.Name.String(), "error", err)
 		}
 		c.Keys = append(c.Keys, resealed...)
 	}
 	if len(c.Keys) == 0 {
 		return next, next != (state.ID{})
 	}
-	results := t.propose(keyActor, c)
+	results := j.term.Propose(keyActor, c)
 	if len(results) != 1 || results[0].Rejection != nil {
 		return cursor, false
 	}
@@ -143,14 +155,14 @@ func (t *term) resealBatch(st state.State, cursor state.ID) (next state.ID, ok b
 
 // resealCAKey reseals the key of the cluster CA, unless it is already under the current KEK
 // version.
-func (t *term) resealCAKey(st state.State) []state.ResealedKey {
+func (j *secretJob) resealCAKey(st state.State) []state.ResealedKey {
 	a := st.Nodes().CA()
 	if len(a.SealedKey) == 0 || keys.SealingKEKVersion(a.SealedKey) == st.KEKVersion() {
 		return nil
 	}
-	resealed, err := keyring.Reseal(t.KEKs, t.Random, st.KEKVersion(), keyring.CASealBinding(), a.SealedKey)
+	resealed, err := keyring.Reseal(j.keks, j.random, st.KEKVersion(), keyring.CASealBinding(), a.SealedKey)
 	if err != nil {
-		t.Logger.Error("resealing cluster CA key", "error", err)
+		j.term.Logger.Error("resealing cluster CA key", "error", err)
 		return nil
 	}
 	return []state.ResealedKey{resealed}

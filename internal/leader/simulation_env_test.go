@@ -17,6 +17,9 @@ import (
 
 	"authd/cluster"
 	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/leader/checks"
+	"authd/internal/leader/leadertest"
+	"authd/internal/leader/nameservers"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/state"
@@ -31,15 +34,17 @@ import (
 // leader's jobs, three nodes, a secondary, and customers who edit their DNS. Everything around the
 // leader can fail.
 type simulation struct {
-	*fakeNode  // holds the replicated state
-	t          testing.TB
-	rng        *mrand.Rand
-	leader     *Leader
-	cancelTerm context.CancelFunc
-	termDone   chan struct{}
-	termStart  time.Time
+	*leadertest.Node // supplies the methods that the simulation does not replace; its state is unused
+	t                testing.TB
+	rng              *mrand.Rand
+	leader           *Leader
+	cancelTerm       context.CancelFunc
+	termDone         chan struct{}
+	termStart        time.Time
 
-	stateChanged chan struct{} // closed at each state change; guarded by fakeNode.mu
+	mu           sync.Mutex    // guards st and stateChanged
+	st           state.State   // the replicated state
+	stateChanged chan struct{} // closed at each state change
 
 	envMu                    sync.Mutex // guards the fields below
 	customerTargetsByName    map[dnsdata.Name][]dnsdata.Name
@@ -122,18 +127,18 @@ func (p simulatedProber) Trace(ctx context.Context, r dnsprobe.TraceRequest) ([]
 	defer p.envMu.Unlock()
 	traces := make([]dnsprobe.Trace, len(r.Questions))
 	for i, q := range r.Questions {
-		t, z := &traces[i], registrableDomainOf(q.Name)
+		t, z := &traces[i], leadertest.RegistrableDomainOf(q.Name)
 		t.Question, t.Zone = q, z
 		if z == p.overloadedCustomerZone {
 			dnsprobe.MarkServerBusy(ctx)
 		}
-		first := firstProviderServerNumber(z)
+		first := leadertest.FirstProviderServerNumber(z)
 		for server := first; server < first+2; server++ {
 			if p.unreachableCustomerZones[z] || z == p.overloadedCustomerZone || p.isFirewalled {
-				t.ServerFailures = append(t.ServerFailures, fakeNameServerName(server)+": no answer in time")
+				t.ServerFailures = append(t.ServerFailures, leadertest.NameServerName(server)+": no answer in time")
 				continue
 			}
-			v := dnsprobe.ServerView{Server: fakeNameServerName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
+			v := dnsprobe.ServerView{Server: leadertest.NameServerName(server), Outcome: dnsprobe.OutcomeNXDomain, TTL: 300}
 			if to := p.customerTargetsByName[q.Name]; len(to) > 0 {
 				v.TTL = 3600
 				switch {
@@ -182,7 +187,6 @@ func (sim *simulation) apply(actor string, commands ...state.Command) []state.Re
 		entries[i] = state.Entry{At: max(sim.st.Time(), time.Now().Unix()), Actor: actor, Command: c}
 	}
 	st, results, _ := sim.st.Apply(sim.st.Index()+1, entries)
-	sim.numProposed += len(commands)
 	for old := range sim.st.Domains(state.ID{}) {
 		if d, ok := st.Domain(old.ID); ok && st.Sending().CanSign(d) {
 			sim.assertKeySwitchSafe(old, d)
@@ -210,8 +214,8 @@ func (sim *simulation) assertExpiryJustified(after state.State, id state.ID) {
 	expiry := time.Unix(d.DeleteAt, 0)
 	// The last check may run as soon as the time is up, and its result counts while it is recent. A
 	// customer who acts between that check and the deletion has missed the deadline.
-	changedAt := sim.changeTimeByCustomerZone[registrableDomainOf(d.Name)]
-	isTooLate := !changedAt.Before(expiry) && time.Since(changedAt) < recentCheckSeconds*time.Second
+	changedAt := sim.changeTimeByCustomerZone[leadertest.RegistrableDomainOf(d.Name)]
+	isTooLate := !changedAt.Before(expiry) && time.Since(changedAt) < recentCheckAge
 	// Behind a firewall, the leader waits a day for the last check. It learns of a repair only by
 	// trying again, which takes one round to request the check, and one to start it.
 	seemsFirewalled := sim.isFirewalled || time.Since(sim.firewallOpenedAt) <= 2*simRoundInterval
@@ -253,14 +257,14 @@ func (sim *simulation) assertKeySwitchSafe(old, d *state.Domain) {
 	var isRecent bool
 	switch {
 	case isPlanned:
-		isRecent = time.Since(visibleSince) < 2*recentCheckSeconds*time.Second
+		isRecent = time.Since(visibleSince) < 2*recentCheckAge
 	case !old.Problems().CanSend() && time.Since(time.Unix(old.Health().ChangedAt(), 0)) > 7*day:
 		isRecent = time.Since(laterTime(visibleSince, sim.termStart)) <= abandonedDetectionDelay
 	default:
 		isRecent = time.Since(laterTime(visibleSince, sim.termStart)) <= workingDetectionDelay
 	}
 	// A planned switch must wait until the leader sees the records again.
-	isHidden := !isPlanned && (sim.unreachableCustomerZones[registrableDomainOf(d.Name)] || sim.isFirewalled)
+	isHidden := !isPlanned && (sim.unreachableCustomerZones[leadertest.RegistrableDomainOf(d.Name)] || sim.isFirewalled)
 	if removedAt.IsZero() || !isHidden && !isRecent {
 		sim.t.Errorf("%s: %s signs with %s, which was removed at %s", nowString(), d.Name, k.Selector, removedAt.UTC())
 	}
@@ -281,6 +285,12 @@ func (sim *simulation) setState(st state.State) {
 	sim.st = st
 	close(sim.stateChanged)
 	sim.stateChanged = make(chan struct{})
+}
+
+func (sim *simulation) State() state.State {
+	sim.mu.Lock()
+	defer sim.mu.Unlock()
+	return sim.st
 }
 
 func (sim *simulation) StateChanged() <-chan struct{} {
@@ -382,7 +392,8 @@ func (sim *simulation) querySerial(_ context.Context, _ netip.Addr,
 
 func newSimulation(t testing.TB, seed uint64) *simulation {
 	sim := &simulation{
-		fakeNode:                 &fakeNode{t: t, st: state.Empty()},
+		Node:                     leadertest.NewNode(t, state.MaxStorageVersion),
+		st:                       state.Empty(),
 		t:                        t,
 		rng:                      mrand.New(mrand.NewPCG(seed, 0)),
 		stateChanged:             make(chan struct{}),
@@ -396,13 +407,14 @@ func newSimulation(t testing.TB, seed uint64) *simulation {
 	}
 	sim.leader = New(Config{
 		Node: sim, Serving: sim, Keyring: sim, KEKs: keystest.NewKEKs([32]byte{1}),
-		Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader, Prober: simulatedProber{sim},
-		SendNotify: sim.sendNotify, QuerySerial: sim.querySerial,
+		Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: rand.Reader,
+		Checks:           checks.Config{Prober: simulatedProber{sim}},
+		NameServers:      nameservers.Config{SendNotify: sim.sendNotify, QuerySerial: sim.querySerial},
 		MaxRoundInterval: simRoundInterval, MinRoundInterval: simRoundInterval,
 	})
 	policy := keys.DefaultPolicy()
 	policy.Period = 30 * 24 * time.Hour
-	backup := putTestSecondaryCommand().(platform.PutSecondary)
+	backup := leadertest.PutSecondary().(platform.PutSecondary)
 	backup.ServesDelegatedZones = true
 	sim.mustApply(state.SetStorageVersion{StorageVersion: state.StorageVersion{Number: state.MaxStorageVersion}})
 	sim.mustApply(state.SetSettings{Settings: state.Settings{ClusterID: "test", Brand: "mailer"}},
@@ -454,7 +466,7 @@ func (sim *simulation) addDomain() *state.Domain {
 	}
 	r := sim.apply("api", state.AddDomain{
 		ID: id, Name: name, Mode: mode, Tenant: tenant, Pool: "default",
-		RegisteredDomain: registrableDomainOf(name), PurchasedDomain: registrableDomainOf(name),
+		RegisteredDomain: leadertest.RegistrableDomainOf(name), PurchasedDomain: leadertest.RegistrableDomainOf(name),
 	})
 	if r[0].Rejection != nil {
 		sim.t.Fatalf("AddDomain was rejected: %v", r[0].Rejection)
@@ -468,7 +480,7 @@ func (sim *simulation) addDomain() *state.Domain {
 func (sim *simulation) setCustomerRecords(d *state.Domain, include func(i int) bool) {
 	sim.envMu.Lock()
 	defer sim.envMu.Unlock()
-	sim.changeTimeByCustomerZone[registrableDomainOf(d.Name)] = time.Now()
+	sim.changeTimeByCustomerZone[leadertest.RegistrableDomainOf(d.Name)] = time.Now()
 	records := d.CustomerRecords()
 	for _, r := range records {
 		if slices.Contains(sim.customerTargetsByName[r.Owner], r.Target) {
@@ -531,8 +543,8 @@ func (sim *simulation) changeNodesDNSView(change func()) {
 // setZoneUnreachable begins or ends an outage of the customer's zone that contains d.
 func (sim *simulation) setZoneUnreachable(d *state.Domain, isUnreachable bool) {
 	sim.changeNodesDNSView(func() {
-		sim.unreachableCustomerZones[registrableDomainOf(d.Name)] = isUnreachable
-		sim.changeTimeByCustomerZone[registrableDomainOf(d.Name)] = time.Now()
+		sim.unreachableCustomerZones[leadertest.RegistrableDomainOf(d.Name)] = isUnreachable
+		sim.changeTimeByCustomerZone[leadertest.RegistrableDomainOf(d.Name)] = time.Now()
 	})
 }
 

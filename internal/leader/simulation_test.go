@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"authd/cluster"
+	"authd/internal/leader/leadertest"
 	"authd/internal/testenv"
 	"authd/state"
 	"authd/state/accounts"
@@ -33,6 +34,8 @@ const (
 	// A failure counts once a second check has confirmed it, and each of the two checks may have to
 	// wait for the next round.
 	confirmationDelay = health.ConfirmAfter + 2*simRoundInterval
+	// A planned switch and an expiry may rely on a check of this age.
+	recentCheckAge = 10 * time.Minute
 	// A working domain is checked once an hour.
 	workingDetectionDelay = hour + confirmationDelay
 	// A domain that has long been broken is checked once a day.
@@ -112,7 +115,7 @@ func (sim *simulation) runFaultyPeriod(episode int) {
 			if time.Since(since) > a.maxUnreportedDuration && !reported[a.subject] && !sim.wasReported(a) {
 				reported[a.subject] = true
 				sim.t.Errorf("episode %d: anomaly unreported for %s: %s: %s; issues: %q",
-					episode, time.Since(since), a.kind, a.subject, issueKinds(sim.leader.Issues()))
+					episode, time.Since(since), a.kind, a.subject, leadertest.IssueKinds(sim.leader.Issues()))
 			}
 		}
 		firstSeen = current
@@ -304,7 +307,7 @@ func (sim *simulation) countCustomerRecords(d *state.Domain) (found, total int, 
 			}
 		}
 	}
-	return found, total, sim.unreachableCustomerZones[registrableDomainOf(d.Name)]
+	return found, total, sim.unreachableCustomerZones[leadertest.RegistrableDomainOf(d.Name)]
 }
 
 // currentAnomalies returns the anomalies that exist now, while faults are active.
@@ -381,7 +384,7 @@ func (sim *simulation) remainingAnomalies() (list []anomaly) {
 	for _, issue := range sim.leader.Issues() {
 		add("unexpected issue "+string(issue.Kind), "%s", issue.Message)
 	}
-	for _, s := range sim.leader.term.Load().secondaryMonitor.listStates() {
+	for _, s := range sim.leader.term.Load().secondaries.ListStates() {
 		if s.BehindSince != 0 && now-s.BehindSince > 3600 {
 			add("secondary is behind", "%+v", s)
 		}
@@ -414,7 +417,7 @@ func withSimulation(t *testing.T, domains int, test func(*testing.T, *simulation
 // whether the secondary is still missing from the NS records.
 func (sim *simulation) addRejectingSecondary(apex dnsdata.Name) func() bool {
 	sim.locked(func() { sim.zoneRejectedBySecondary = apex; delete(sim.secondaryZones, apex) })
-	add := putTestSecondaryCommand().(platform.PutSecondary)
+	add := leadertest.PutSecondary().(platform.PutSecondary)
 	add.Name = "backup2"
 	add.Secret.Name = platform.SecondarySecretName("backup2")
 	add.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.54")}
@@ -433,7 +436,7 @@ func TestWaitsTimeOutUnderPermanentFaults(t *testing.T) {
 		"check before expiry": {0, 12 * hour, day + 2*hour, func(sim *simulation, _ []*state.Domain) func() bool {
 			d := sim.addDomain()
 			time.Sleep(14*day - hour)
-			sim.locked(func() { sim.overloadedCustomerZone = registrableDomainOf(d.Name) })
+			sim.locked(func() { sim.overloadedCustomerZone = leadertest.RegistrableDomainOf(d.Name) })
 			return func() bool { return sim.State().DomainCount() > 0 }
 		}},
 		"delegated zone": {numSimDomains, time.Minute, hour, func(sim *simulation, list []*state.Domain) func() bool {
@@ -477,7 +480,7 @@ func TestOnlyFailingRotationRaisesIssue(t *testing.T) {
 				sim.mustApply(state.StartRotation{ID: state.ID{i + 1}, RotationSpec: spec})
 				time.Sleep(50 * time.Minute)
 			}
-			if got := issueKinds(sim.leader.Issues()); got != want {
+			if got := leadertest.IssueKinds(sim.leader.Issues()); got != want {
 				t.Errorf("issues = %q, want %q", got, want)
 			}
 		})
@@ -492,11 +495,11 @@ func TestDeletedZoneClearsSecondaryIssue(t *testing.T) {
 		sim.mustApply(state.PatchDomain{ID: d.ID, DMARC: new("v=DMARC1; p=none")})
 		sim.mustApply(state.DeleteDomain{ID: d.ID})
 		time.Sleep(hour)
-		if got := issueKinds(sim.leader.Issues()); !strings.Contains(got, "secondary_behind") {
+		if got := leadertest.IssueKinds(sim.leader.Issues()); !strings.Contains(got, "secondary_behind") {
 			t.Errorf("issues while the secondary rejects the zone = %q, want secondary_behind", got)
 		}
 		time.Sleep(23 * day)
-		if got := issueKinds(sim.leader.Issues()); strings.Contains(got, "secondary_behind") {
+		if got := leadertest.IssueKinds(sim.leader.Issues()); strings.Contains(got, "secondary_behind") {
 			t.Errorf("issues after the zone was deleted = %q, want no secondary_behind", got)
 		}
 	})

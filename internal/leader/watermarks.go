@@ -10,10 +10,11 @@ import (
 
 	"authd/api"
 	"authd/cluster"
+	"authd/internal/leader/job"
+	"authd/internal/leader/nameservers"
 	"authd/internal/parallel"
 	"authd/keys"
 	"authd/state"
-	"authd/state/platform"
 )
 
 // This file finds out when all name servers have a new key.
@@ -55,7 +56,8 @@ const (
 // A watermarkJob records how far the name servers have followed the log. It does nothing unless a
 // key is waiting for them.
 type watermarkJob struct {
-	*term
+	term    *job.Term
+	servers serverProgress
 
 	mu           sync.Mutex // guards the fields below
 	blocker      error      // why the servers' watermark does not move, or nil
@@ -70,21 +72,21 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	// Ask the servers only if no mark covers the newest key, and their answer could be news. A mark
 	// cannot pass the state's time, so one that has reached it needs a tick first.
 	if marks.ServersBehind() && st.KeyTime() > marks.Servers.UpTo() {
-		servers, fastest, blocker = j.serversUpTo(st)
+		servers, fastest, blocker = j.servers.upTo(j.term.Context(), st)
 	}
 	if servers > marks.Servers.UpTo() {
 		blocker = nil // a server that lags, but makes progress, is no issue
 	}
 	j.setBlocker(blocker)
 
-	now := j.Now()
+	now := j.term.Now()
 	if c, ok := nextMarks(st, servers, fastest, now); ok {
-		j.propose(keyActor, c)
+		j.term.Propose(keyActor, c)
 	} else if !marks.ServersBehind() {
-		return j.MaxRoundInterval
+		return j.term.MaxRoundInterval
 	}
 	// Continue at the start of the next second, when a tick is possible. A server can be down for
-	// weeks, so add a tenth of the wait so far. [term.repeat] caps that at MaxRoundInterval.
+	// weeks, so add a tenth of the wait so far. [job.Term.Repeat] caps that at MaxRoundInterval.
 	waited, _ := j.wait()
 	return waited/10 + time.Second - time.Duration(now.Nanosecond())
 }
@@ -106,22 +108,31 @@ func nextMarks(st state.State, servers, fastest keys.Time, now time.Time) (state
 	return c, serversMoved || fastestMoved || needsTick && canTick
 }
 
-// serversUpTo returns in all the key time before which all name servers have every change in st. It
+// A serverProgress finds out how far the name servers, both nodes and secondaries, have followed
+// the log.
+type serverProgress struct {
+	serving     ServingNodes
+	secondaries *nameservers.SecondaryMonitor
+}
+
+// upTo returns in all the key time before which all name servers have every change in st. It
 // is 0 if a node does not confirm st, or if nothing is known about a secondary yet. If a server is
 // behind, blocker names it.
 //
 // If the nodes are hidden, fastest is the same time for the secondary that is furthest ahead.
 // Otherwise it is 0.
-func (t *term) serversUpTo(st state.State) (all, fastest keys.Time, blocker error) {
-	if blocker = t.checkNodes(t.ctx, st, t.Serving.List()); blocker == nil {
+func (p serverProgress) upTo(ctx context.Context, st state.State) (all, fastest keys.Time, blocker error) {
+	if blocker = checkNodes(ctx, p.serving, st, p.serving.List()); blocker == nil {
 		all = st.KeyTime()
 	}
-	secondaries := t.secondaryMonitor.progress(st)
-	hasDelegated := slices.ContainsFunc(secondaries, func(s secondaryProgress) bool { return s.ServesDelegatedZones })
+	secondaries := p.secondaries.Progress(st)
+	hasDelegated := slices.ContainsFunc(secondaries, func(s nameservers.SecondaryProgress) bool {
+		return s.ServesDelegatedZones
+	})
 	for _, s := range secondaries {
-		// KeyTimeAt subtracts all jumps of cluster time, even those after syncedUntil. The result
+		// KeyTimeAt subtracts all jumps of cluster time, even those after SyncedUntil. The result
 		// can thus be too early, which is safe: keys only wait longer.
-		upTo := max(0, st.KeyTimeAt(s.syncedUntil))
+		upTo := max(0, st.KeyTimeAt(s.SyncedUntil))
 		if upTo < all {
 			all = upTo
 			blocker = fmt.Errorf("secondary %s has not transferred them", s.Name)
@@ -137,92 +148,16 @@ func (t *term) serversUpTo(st state.State) (all, fastest keys.Time, blocker erro
 }
 
 // checkNodes returns an error unless all members serve every change in st.
-func (t *term) checkNodes(ctx context.Context, st state.State, members []cluster.Member) error {
+func checkNodes(ctx context.Context, serving ServingNodes, st state.State, members []cluster.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeCheckTimeout)
 	defer cancel()
 	errs := parallel.Map(members, func(m cluster.Member) error {
-		if err := t.Serving.CheckServed(ctx, m, st); err != nil {
+		if err := serving.CheckServed(ctx, m, st); err != nil {
 			return fmt.Errorf("%s: %w", m.ID, err)
 		}
 		return nil
 	})
 	return cmp.Or(errs...)
-}
-
-// A secondaryProgress describes a secondary that resolvers may query now or soon. Its Secondary
-// comes from [secondaryWatcher.effectiveSecondary].
-type secondaryProgress struct {
-	*platform.Secondary
-	syncedUntil int64 // cluster time before which it has all changes, or 0
-}
-
-// progress returns the secondaries that keys must wait for, as of their last polls. Those are the
-// ones that resolvers may query, and the ones about to join the NS records, which must not arrive
-// there without a key that signs. One that is moving to new addresses may appear twice.
-func (s *secondaryMonitor) progress(st state.State) (list []secondaryProgress) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for site, sec := range secondariesBySite(st) {
-		w := s.watchers[site]
-		isJoining := w != nil && w.aboutToJoinNS && !sec.MarkedDown
-		if !sec.MayBeQueried() && !isJoining {
-			continue
-		}
-		// w is nil until the watcher starts. For a nil w, effectiveSecondary returns sec itself,
-		// which belongs to the state and must not change. Otherwise it returns a copy.
-		p := secondaryProgress{Secondary: w.effectiveSecondary(sec)}
-		if w != nil {
-			if st.PlatformConfig().NodesHidden() {
-				// Keys normally do not wait for a secondary to load a new platform zone, because
-				// the nodes serve it meanwhile. Hidden nodes do not, so every zone counts.
-				p.ZonesNotYetLoaded = nil
-			}
-			p.syncedUntil = w.allZonesSyncedUntil(st, p.Secondary)
-		}
-		list = append(list, p)
-	}
-	return list
-}
-
-// allZonesSyncedUntil returns the cluster time before which sec has all changes in st, or 0 if that
-// is unknown. The caller must hold w.mu, which is the mutex of the embedded monitor.
-//
-// The zone that is furthest behind decides. Each platform zone (w.zones) and each stale delegated
-// zone (w.staleZones) has such a time of its own. A busy platform zone may never be current. So the
-// watcher notes a serial and its time, and moves SyncedUntil there once sec reaches that serial. If
-// st is at 130, and two zones that lag are synced until 100 and 120, the result is 100.
-//
-// A secondary may reject one delegated zone, such as send.shop.example, and transfer the rest. That
-// customer would hold up the keys of all others, so the zone stops counting after five minutes.
-// [keyJob.awaitsSecondary] still holds back that domain's own planned rotation.
-func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Secondary) int64 {
-	until := st.Time()
-	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
-		switch z := w.zones[p.Apex]; {
-		case sec.IsZonePending(p.Apex):
-			// The zone is in ZonesNotYetLoaded. Its NS records omit sec, so no resolver asks there.
-		case z == nil:
-			return 0
-		case z.Serial != p.Serial:
-			until = min(until, z.SyncedUntil)
-		}
-	}
-	if sec.ServesDelegatedZones {
-		if w.staleZones == nil {
-			return 0
-		}
-		// staleZones lists the zones that sec may lack, but knows no change after lastDiffedState.
-		until = min(until, w.lastDiffedState.Time())
-		for _, z := range w.staleZones {
-			// Blame the zone only if the server works: it answers for the catalog zone, lacks few
-			// zones, and has transferred another since this one fell behind.
-			isRejected := !w.catalogUnreachable && w.isIndividuallyStale(z) && w.isOverdue(z.staleSince)
-			if !isRejected {
-				until = min(until, z.syncedUntil)
-			}
-		}
-	}
-	return until
 }
 
 func (j *watermarkJob) setBlocker(err error) {
@@ -251,7 +186,7 @@ func (j *watermarkJob) issues() []cluster.Issue {
 	}
 	return []cluster.Issue{{
 		Kind:    api.IssueRotationStalled,
-		Since:   j.Now().Add(-waited).Unix(),
+		Since:   j.term.Now().Add(-waited).Unix(),
 		Message: "planned rotations wait until all name servers have the new keys: " + blocker.Error(),
 	}}
 }

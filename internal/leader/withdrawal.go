@@ -1,12 +1,14 @@
 package leader
 
 import (
+	"context"
 	"maps"
 	"net/netip"
 	"slices"
 	"time"
 
 	"authd/cluster"
+	"authd/internal/leader/job"
 	"authd/state"
 	"authd/state/platform"
 )
@@ -24,7 +26,9 @@ const (
 // A withdrawalJob withdraws the addresses of the nodes that fail, and returns them. Package platform
 // says which names that changes.
 type withdrawalJob struct {
-	*term
+	term         *job.Term
+	memberStatus func(ctx context.Context) []cluster.MemberStatus
+
 	historyByNode map[string]nodeHistory
 	lastIndex     uint64 // the leader's applied index at the previous poll
 }
@@ -33,7 +37,7 @@ type withdrawalJob struct {
 type nodeHistory struct{ failed, worked time.Duration }
 
 func (j *withdrawalJob) run() {
-	for last, ok := time.Now(), true; ok; ok = j.sleep(withdrawalPollInterval) {
+	for last, ok := time.Now(), true; ok; ok = j.term.Sleep(withdrawalPollInterval) {
 		elapsed := min(time.Since(last), 2*withdrawalPollInterval) // this process may have been suspended
 		last = time.Now()
 		j.poll(elapsed)
@@ -42,12 +46,12 @@ func (j *withdrawalJob) run() {
 
 // poll asks the members for their status, and proposes any change. The previous poll was elapsed ago.
 func (j *withdrawalJob) poll(elapsed time.Duration) {
-	st := j.Node.State()
+	st := j.term.State()
 	var c platform.RecordPublishedNodes
 	if st.StorageVersion().Number < c.MinStorageVersion() {
 		return
 	}
-	members := j.MemberStatus(j.ctx)
+	members := j.memberStatus(j.term.Context())
 	works := make(map[string]bool) // false for a deleted node too
 	for _, m := range members {
 		_, isMarkedDown := st.Nodes().MarkedDown(m.ID)
@@ -61,7 +65,7 @@ func (j *withdrawalJob) poll(elapsed time.Duration) {
 	j.updateHistory(c.Nodes, works, elapsed)
 	j.chooseWithdrawals(c.Nodes, works)
 	if !c.Nodes.Equal(st.PlatformConfig().PublishedNodes()) {
-		j.propose(withdrawalActor, c)
+		j.term.Propose(withdrawalActor, c)
 	}
 }
 

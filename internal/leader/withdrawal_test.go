@@ -14,6 +14,8 @@ import (
 	"github.com/miekg/dns"
 
 	"authd/cluster"
+	"authd/internal/leader/job"
+	"authd/internal/leader/leadertest"
 	"authd/internal/testenv"
 	"authd/keys"
 	"authd/state"
@@ -49,7 +51,7 @@ var anycast = netip.MustParseAddr("192.0.2.53")
 
 // An outageWorld runs the withdrawal job in simulated time, and sees its work only through DNS.
 type outageWorld struct {
-	*testCluster
+	*leadertest.Cluster
 	t           *testing.T
 	machines    []*machine
 	numNodes    int      // ever added
@@ -67,7 +69,7 @@ type outageWorld struct {
 // newOutageWorld takes the addresses of ns1, ns2 and so on, as for [outageWorld.parse]. Its domain is
 // delegated to the first two.
 func newOutageWorld(t *testing.T, numMachines int, servers ...string) *outageWorld {
-	w := &outageWorld{testCluster: newTestCluster(t, nil), t: t}
+	w := &outageWorld{Cluster: leadertest.NewCluster(t), t: t}
 	for i := range numMachines {
 		m := &machine{
 			ipv4: netip.MustParseAddr(fmt.Sprint("192.0.2.1", i+1)),
@@ -82,12 +84,12 @@ func newOutageWorld(t *testing.T, numMachines int, servers ...string) *outageWor
 	settings.ACMEDirectoryURL = "https://ca.example/directory"
 	settings.VerificationDisabled = true
 	name := parseName(t, "send.shop.test.")
-	w.apply(state.SetSettings{Settings: settings}, accounts.AddTenant{ID: "shop", Name: "shop"}, state.AddDomain{
+	w.Apply(state.SetSettings{Settings: settings}, accounts.AddTenant{ID: "shop", Name: "shop"}, state.AddDomain{
 		ID: state.ID{1}, Name: name, Mode: zone.ModeDelegated, Tenant: "shop", Pool: "default",
 		RegisteredDomain: name.Parent(), PurchasedDomain: name.Parent(),
 		Keys: []keys.Key{{Payload: "v=DKIM1; k=rsa; p=AAAA", SealedPrivateKey: []byte("sealed")}},
 	})
-	for _, r := range w.domain(state.ID{1}).CustomerRecords() {
+	for _, r := range w.Domain(state.ID{1}).CustomerRecords() {
 		if r.Owner == name {
 			w.serverNames = append(w.serverNames, r.Target.String())
 		}
@@ -123,7 +125,7 @@ func sortedSet(list []netip.Addr) []netip.Addr {
 
 func (w *outageWorld) publish(servers ...string) {
 	for i, list := range servers {
-		w.apply(platform.PutNameServer{Label: fmt.Sprint("ns", i+1), Addresses: w.parse(list)})
+		w.Apply(platform.PutNameServer{Label: fmt.Sprint("ns", i+1), Addresses: w.parse(list)})
 	}
 }
 
@@ -137,7 +139,7 @@ func (w *outageWorld) join(m *machine) {
 func (w *outageWorld) setFault(m *machine, fault machineFault) {
 	m.fault = fault
 	if m.id != "" {
-		w.apply(nodes.MarkDown{Node: m.id, Down: fault == markedDown})
+		w.Apply(nodes.MarkDown{Node: m.id, Down: fault == markedDown})
 	}
 }
 
@@ -176,14 +178,9 @@ func (w *outageWorld) elect() {
 	if w.stop != nil {
 		w.stop()
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	tm := &term{Config: w.leader.cfg, ctx: ctx}
-	tm.MemberStatus = w.memberStatus
-	tm.wg.Go((&withdrawalJob{term: tm}).run)
-	w.stop = func() {
-		cancel()
-		tm.wg.Wait()
-	}
+	term, end := leadertest.NewTerm(w.Node, leadertest.TermConfig())
+	w.stop = end
+	term.Go((&withdrawalJob{term: term, memberStatus: w.memberStatus}).run)
 	synctest.Wait()
 }
 
@@ -287,7 +284,7 @@ func TestWithdrawalByLayout(t *testing.T) {
 func TestRestartsAndFlappingChangeLittle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newOutageWorld(t, 3, "1", "2 3")
-		before := w.proposedCommandCount()
+		before := w.ProposedCommandCount()
 		for range 3 {
 			for _, m := range w.machines {
 				w.setFault(m, silent)
@@ -298,13 +295,13 @@ func TestRestartsAndFlappingChangeLittle(t *testing.T) {
 				w.pass(time.Minute)
 			}
 		}
-		if n := w.proposedCommandCount() - before; n != 0 {
+		if n := w.ProposedCommandCount() - before; n != 0 {
 			t.Errorf("rolling restarts caused %d commands, want none", n)
 		}
 		w.setFault(w.machines[1], flapping)
 		w.pass(time.Hour)
 		w.wantOffered("while a node flaps", "1 3")
-		if n := w.proposedCommandCount() - before; n != 1 {
+		if n := w.ProposedCommandCount() - before; n != 1 {
 			t.Errorf("an hour of flapping caused %d commands, want 1", n)
 		}
 	})
@@ -346,10 +343,10 @@ func TestMachineThatBindsAnyAddressDoesNotPreventWithdrawal(t *testing.T) {
 }
 
 func TestNoWithdrawalBeforeStorageVersion5(t *testing.T) {
-	_, n := newTestLeader(t, func(*Config) {})
-	n.st = state.Empty()
-	j := &withdrawalJob{term: &term{Config: Config{Node: n}}}
-	j.MemberStatus = func(context.Context) []cluster.MemberStatus {
+	n := leadertest.NewNode(t, state.MaxStorageVersion)
+	n.EditState(func(st *state.State) { *st = state.Empty() })
+	j := &withdrawalJob{term: job.NewTerm(t.Context(), n, leadertest.TermConfig())}
+	j.memberStatus = func(context.Context) []cluster.MemberStatus {
 		t.Error("the job polls the members, although it cannot record the result")
 		return nil
 	}
@@ -435,7 +432,7 @@ func (w *outageWorld) restoreOn(m *machine) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	w.st = st
+	w.EditState(func(current *state.State) { *current = st })
 	for _, other := range w.machines {
 		other.id = ""
 	}

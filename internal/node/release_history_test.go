@@ -19,6 +19,8 @@ import (
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/leader"
+	"authd/internal/leader/checks"
+	"authd/internal/leader/nameservers"
 	"authd/internal/leader/webhook"
 	"authd/keys"
 	"authd/keys/keystest"
@@ -58,17 +60,19 @@ func playHistory(t *testing.T, end time.Time) *history {
 	// With relative paths, the files work in any directory.
 	must(t, os.WriteFile(in.Config, bytes.ReplaceAll(readFile(t, in.Config), []byte(s.dir+"/"), nil), 0o600))
 	s.simulatedNode = openSimulatedNode(t, s.dir, keystest.NewSource(), leader.Config{
-		Prober:     s.customers,
-		SendNotify: func(context.Context, *platform.Secondary, dnsdata.Name) error { return nil },
-		QuerySerial: func(_ context.Context, _ netip.Addr, secondary *platform.Secondary, apex dnsdata.Name) (uint32, error) {
-			if secondary.Name == "silent" {
-				return 0, errors.New("timeout")
-			}
-			return s.querySerial(apex.String()), nil
+		Checks: checks.Config{Prober: s.customers},
+		NameServers: nameservers.Config{
+			SendNotify: func(context.Context, *platform.Secondary, dnsdata.Name) error { return nil },
+			QuerySerial: func(_ context.Context, _ netip.Addr, secondary *platform.Secondary, apex dnsdata.Name) (uint32, error) {
+				if secondary.Name == "silent" {
+					return 0, errors.New("timeout")
+				}
+				return s.querySerial(apex.String()), nil
+			},
 		},
-		DeliverWebhook: func(_ context.Context, d leader.WebhookDelivery) webhook.Result {
+		Webhooks: webhook.Config{Deliver: func(_ context.Context, d webhook.Delivery) webhook.Result {
 			return webhook.Result{Status: map[string]int{"works": 200, "fails": 500, "gone": 410}[d.Webhook.Note]}
-		},
+		}},
 	})
 	time.Sleep(time.Minute)
 

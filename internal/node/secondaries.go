@@ -13,7 +13,7 @@ import (
 
 	"authd/cluster"
 	"authd/cluster/keyring"
-	"authd/internal/leader"
+	"authd/internal/leader/nameservers"
 	"authd/internal/parallel"
 	"authd/state"
 	"authd/state/platform"
@@ -179,7 +179,7 @@ func (s *zoneTransferSource) sendNotify(ctx context.Context, secondary *platform
 		primaries = append(primaries, server.Addresses...)
 	}
 	err := notifyAll(secondary.NotifyAddresses(), func(a netip.Addr) error {
-		return transfer.Notify(ctx, netip.AddrPortFrom(a, leader.SecondaryPort), k, z.SOA, primaries)
+		return transfer.Notify(ctx, netip.AddrPortFrom(a, nameservers.SecondaryPort), k, z.SOA, primaries)
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -187,7 +187,7 @@ func (s *zoneTransferSource) sendNotify(ctx context.Context, secondary *platform
 		return err
 	}
 	// Knot refuses an unlisted sender as an unknown key, so showing err would wrongly blame TSIG.
-	err = leader.ErrUnsignedReply
+	err = nameservers.ErrUnsignedReply
 	if len(secondary.NotifyOverrides) == 0 {
 		err = fmt.Errorf("%w. If a DNS provider takes NOTIFY at another address, run: "+
 			"authd nameserver set NAME --notify-addresses ADDRESS", err)
@@ -210,7 +210,7 @@ func (s *zoneTransferSource) querySerial(
 		return 0, keyring.ErrNoSecret
 	}
 	st := s.node.State()
-	server := netip.AddrPortFrom(addr, leader.SecondaryPort)
+	server := netip.AddrPortFrom(addr, nameservers.SecondaryPort)
 	if _, ok := st.PlatformConfig().ZoneByApex(apex); !ok {
 		serial, err := transfer.QuerySerial(ctx, server, k, apex)
 		return serial, classifyNoAnswer(addr, err, err)
@@ -240,7 +240,7 @@ func (s *zoneTransferSource) querySerial(
 	return serial, err
 }
 
-// classifyNoAnswer returns an error that wraps [leader.ErrNoAnswer] if all attempts failed because
+// classifyNoAnswer returns an error that wraps [nameservers.ErrNoAnswer] if all attempts failed because
 // addr was unreachable. Otherwise it returns err.
 func classifyNoAnswer(addr netip.Addr, err error, attempts ...error) error {
 	lastReason := ""
@@ -251,5 +251,5 @@ func classifyNoAnswer(addr netip.Addr, err error, attempts ...error) error {
 		}
 		lastReason = reason
 	}
-	return fmt.Errorf("%w at %s: %s", leader.ErrNoAnswer, addr, lastReason)
+	return fmt.Errorf("%w at %s: %s", nameservers.ErrNoAnswer, addr, lastReason)
 }

@@ -25,6 +25,8 @@ import (
 	"authd/internal/cmdenv"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/leader"
+	"authd/internal/leader/checks"
+	"authd/internal/leader/nameservers"
 	"authd/internal/leader/webhook"
 	"authd/internal/mail/dmarc/inbox"
 	"authd/internal/node/buildinfo"
@@ -241,23 +243,24 @@ func (p *process) start(ctx context.Context) error {
 	}
 	p.publicCert = &publicCertCache{node: p.node, logger: p.logger}
 	p.leader = leader.New(leader.Config{
-		Node:              p.node,
-		Serving:           p.node.ServingNodes,
-		MemberStatus:      p.node.Members.Status,
-		Keyring:           p.node.Keyring,
-		KEKs:              keks,
-		Logger:            p.logger,
-		Now:               p.node.Now,
-		Random:            rand.Reader,
-		DeliverWebhook:    p.webhooks.Deliver,
-		Prober:            p.prober,
-		ProbeResolvers:    p.prober.ProbeResolvers,
-		QueryParentZone:   p.prober.CheckDelegation,
-		QueryZoneHost:     p.prober.QueryZoneHost,
-		IsHiddenByNAT:     p.config.isHiddenByNAT,
-		QueryDS:           p.prober.ValidDSRecords,
-		SendNotify:        p.zoneTransferSource.sendNotify,
-		QuerySerial:       p.zoneTransferSource.querySerial,
+		Node:         p.node,
+		Serving:      p.node.ServingNodes,
+		MemberStatus: p.node.Members.Status,
+		Keyring:      p.node.Keyring,
+		KEKs:         keks,
+		Logger:       p.logger,
+		Now:          p.node.Now,
+		Random:       rand.Reader,
+		Webhooks:     webhook.Config{Deliver: p.webhooks.Deliver},
+		Checks:       checks.Config{Prober: p.prober, ProbeResolvers: p.prober.ProbeResolvers},
+		NameServers: nameservers.Config{
+			QueryParentZone: p.prober.CheckDelegation,
+			QueryZoneHost:   p.prober.QueryZoneHost,
+			IsHiddenByNAT:   p.config.isHiddenByNAT,
+			QueryDS:         p.prober.ValidDSRecords,
+			SendNotify:      p.zoneTransferSource.sendNotify,
+			QuerySerial:     p.zoneTransferSource.querySerial,
+		},
 		ObtainCertificate: p.obtainCertificate,
 		WallClock:         p.now,
 	})

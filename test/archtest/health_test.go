@@ -11,7 +11,7 @@ import (
 // API imports dnscheck for other lookups, so this rule is about names rather than packages.
 func TestViewsDoNotSeeDNSChecks(t *testing.T) {
 	raw := []string{"dnscheck.Check", "dnscheck.CheckQuick", "health.Check", "health.Finding", "health.Health"}
-	allowed := packageSet{"state/...", "internal/dnscheck", "internal/leader"}
+	allowed := packageSet{"state/...", "internal/dnscheck", "internal/leader/checks"}
 	unused := slices.Clone(raw)
 	for _, s := range parsedSources(t) {
 		if !s.isProductionCode() {

@@ -32,12 +32,17 @@ var importLayers = []packageSet{
 	{"internal/node", "internal/agent/..."},
 	{"internal/apiserver/...", "internal/web/console", "internal/web/setuppage"},
 	{"internal/leader"},
+	leaderJobPackages,
+	{"internal/leader/job"},
 	{"internal/..."}, // libraries
 	{"cluster/..."},
 	{"state/..."},
 	{"zone/...", "keys/...", "api/..."},
 	helperPackages,
 }
+
+// leaderJobPackages hold the leader's jobs that have a package of their own.
+var leaderJobPackages = packageSet{"internal/leader/checks", "internal/leader/nameservers", "internal/leader/webhook"}
 
 // helperPackages are the lowest layer, although a higher one has the rest of internal.
 var helperPackages = packageSet{"internal/mailauth", "internal/atomicfile", "internal/textfile"}
@@ -46,7 +51,7 @@ var helperPackages = packageSet{"internal/mailauth", "internal/atomicfile", "int
 var clusterInternalPackages = packageSet{
 	"cluster", "cluster/disk", "cluster/peer", "cluster/keyring",
 	"state/...",
-	"internal/apiserver/...", "internal/leader", "internal/node",
+	"internal/apiserver/...", "internal/leader/...", "internal/node",
 }
 
 // forbiddenImports lists imports that the layers alone would allow. A package may still import
@@ -71,12 +76,15 @@ var forbiddenImports = []struct {
 	},
 	{packageSet{"internal/web/setuppage"}, packageSet{"internal/web/console"}, "they are separate products"},
 	{packageSet{"internal/web/console"}, packageSet{"internal/web/setuppage"}, "they are separate products"},
+	{packageSet{"internal/leader/checks"}, leaderJobPackages, "only package leader connects its jobs"},
+	{packageSet{"internal/leader/nameservers"}, leaderJobPackages, "only package leader connects its jobs"},
+	{packageSet{"internal/leader/webhook"}, leaderJobPackages, "only package leader connects its jobs"},
 }
 
 // testSupportPackages contains the packages that only tests may import. They belong to no layer.
 var testSupportPackages = packageSet{
 	"state/apply/applytest", "internal/apiserver/servertest", "internal/testenv", "internal/agent/agenttest",
-	"internal/postfix/postfixtest",
+	"internal/postfix/postfixtest", "internal/leader/leadertest",
 	"internal/web/domainconnect/domainconnecttest", "internal/web/webui/webuitest", "keys/keystest",
 }
 
@@ -212,6 +220,12 @@ func TestCheckImport(t *testing.T) {
 		{"internal/dev", "dev.go", "m/internal/cli", false},
 		{"internal/leader", "a.go", "m/internal/apiserver/request", false},
 		{"internal/leader", "a.go", "m/internal/dnscheck", true},
+		{"internal/leader", "a.go", "m/internal/leader/checks", true},
+		{"internal/leader/checks", "a.go", "m/internal/leader/job", true},
+		{"internal/leader/checks", "a.go", "m/internal/leader/nameservers", false},
+		{"internal/leader/nameservers", "a.go", "m/internal/leader/webhook", false},
+		{"internal/leader/webhook", "a.go", "m/internal/leader/checks", false},
+		{"internal/leader/job", "a.go", "m/internal/leader/checks", false},
 		{"internal/dnscheck", "a.go", "m/internal/leader", false},
 		{"internal/dnscheck", "a.go", "m/internal/dnscheck/dnsprobe", true},
 		{"internal/web/console", "a.go", "m/state", false},

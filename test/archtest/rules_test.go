@@ -182,7 +182,8 @@ func TestStateMachineHasNoClockRandomnessOrIO(t *testing.T) {
 // packagesWithoutUnusedExports lists the packages that must export only names that another package
 // or its tests use.
 var packagesWithoutUnusedExports = []string{"internal/apiserver/domains", "internal/apiserver/setup",
-	"cluster/disk", "internal/leader", "cluster/peer", "cluster/keyring", "internal/fairqueue"}
+	"cluster/disk", "cluster/peer", "cluster/keyring", "internal/fairqueue",
+	"internal/leader", "internal/leader/job", "internal/leader/checks", "internal/leader/nameservers"}
 
 // The check compares names without resolving types, so an unused name passes if another package
 // uses the same name for something else.

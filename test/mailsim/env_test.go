@@ -23,6 +23,8 @@ import (
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
+	"authd/internal/leader/checks"
+	"authd/internal/leader/webhook"
 	"authd/keys"
 	"authd/state"
 	"authd/state/accounts"
@@ -217,9 +219,10 @@ func (e *simEnv) startFakeNode(t *testing.T) {
 	e.node = node
 	e.authd = node.replyToDNS
 	e.leader = leader.New(leader.Config{
-		Node: node, Serving: node, Keyring: node, KEKs: e.KEKs, Prober: e.zones,
+		Node: node, Serving: node, Keyring: node, KEKs: e.KEKs,
+		Checks: checks.Config{Prober: e.zones},
 		Logger: e.logger, Now: time.Now, Random: rand.Reader,
-		DeliverWebhook: e.Config.Webhooks.Deliver,
+		Webhooks: webhook.Config{Deliver: e.Config.Webhooks.Deliver},
 	})
 	e.Configure(func(c *apiserver.Config) {
 		c.LocalNode = node

@@ -26,6 +26,8 @@ import (
 	"authd/internal/apiserver/servertest"
 	"authd/internal/dnscheck/dnsprobe"
 	"authd/internal/leader"
+	"authd/internal/leader/checks"
+	"authd/internal/leader/nameservers"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/state"
@@ -103,9 +105,10 @@ func newProgressSim(t *testing.T, episodes []episode, plans []customerPlan) *pro
 	s.resolver = &simReceiver{authd: s.authd, zones: s.zones, cache: map[simQuestion]simCacheEntry{}}
 	node, prober := faultyNode{s.node, s}, faultyProber{s.zones, s}
 	s.leader = leader.New(leader.Config{
-		Node: node, Serving: node, Keyring: node, KEKs: s.KEKs, Prober: prober,
+		Node: node, Serving: node, Keyring: node, KEKs: s.KEKs,
+		Checks: checks.Config{Prober: prober},
 		Logger: s.logger, Now: time.Now, Random: rand.Reader,
-		SendNotify: s.transferZone, QuerySerial: s.querySecondary,
+		NameServers:      nameservers.Config{SendNotify: s.transferZone, QuerySerial: s.querySecondary},
 		MinRoundInterval: progressRoundInterval, MaxRoundInterval: progressRoundInterval,
 	})
 	s.Configure(func(c *apiserver.Config) {

@@ -17,6 +17,7 @@ import (
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
 	"authd/internal/leader"
+	"authd/internal/leader/checks"
 	"authd/internal/leader/webhook"
 	"authd/keys"
 	"authd/keys/keystest"
@@ -40,15 +41,15 @@ func (e *simEnv) startRaftNode(t *testing.T) {
 	loopback := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	webhooks := apiserver.NewWebhooks(webhook.New(loopback, node.Now), node.Keyring.DerivedKey, node.Now)
 	e.leader = leader.New(leader.Config{
-		Node:           node,
-		Serving:        node.ServingNodes,
-		Keyring:        node.Keyring,
-		KEKs:           keks,
-		Prober:         e.zones,
-		DeliverWebhook: webhooks.Deliver,
-		Logger:         e.logger,
-		Now:            node.Now,
-		Random:         rand.Reader,
+		Node:     node,
+		Serving:  node.ServingNodes,
+		Keyring:  node.Keyring,
+		KEKs:     keks,
+		Checks:   checks.Config{Prober: e.zones},
+		Webhooks: webhook.Config{Deliver: webhooks.Deliver},
+		Logger:   e.logger,
+		Now:      node.Now,
+		Random:   rand.Reader,
 	})
 	must(t, node.Start())
 	node.WatchStaleness()

@@ -215,7 +215,7 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 		}
 		clear(receiver.unblocked)
 	}
-	deliver := func(ctx context.Context, d leader.WebhookDelivery) webhook.Result {
+	deliver := func(ctx context.Context, d webhook.Delivery) webhook.Result {
 		m := e.Config.Webhooks.Message(d)
 		see(m.Data.Version)
 		if draw(3) == 1 { // a copy arrives much later
@@ -235,8 +235,9 @@ func simulateReceiver(t *testing.T, seed, run uint64) {
 	}
 	lead := func() (stop func()) {
 		l := leader.New(leader.Config{
-			Node: node, Serving: node, Keyring: node, KEKs: e.KEKs, DeliverWebhook: deliver,
-			Logger: slog.New(slog.DiscardHandler), Now: time.Now, Random: cryptorand.Reader,
+			Node: node, Serving: node, Keyring: node, KEKs: e.KEKs,
+			Webhooks: webhook.Config{Deliver: deliver},
+			Logger:   slog.New(slog.DiscardHandler), Now: time.Now, Random: cryptorand.Reader,
 		})
 		return (&simEnv{Env: e}).start(l.Lead)
 	}

@@ -20,7 +20,7 @@ import (
 	"authd/cluster"
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
-	"authd/internal/leader"
+	"authd/internal/leader/nameservers"
 	"authd/keys"
 	"authd/state"
 )
@@ -45,7 +45,7 @@ type Leader interface {
 	CheckDNSSoon(ctx context.Context, id state.ID)
 	LastDNSCheck(ctx context.Context, id state.ID) int64
 	VerifyDomain(ctx context.Context, id state.ID) (queries int, err error)
-	ListSecondaryStates(ctx context.Context) ([]leader.SecondaryState, bool)
+	ListSecondaryStates(ctx context.Context) ([]nameservers.SecondaryState, bool)
 }
 
 // Config holds the dependencies of an [API]. Only Prober may be nil.

@@ -9,7 +9,6 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/request"
-	"authd/internal/leader"
 	"authd/internal/leader/webhook"
 	"authd/state"
 	"authd/state/accounts"
@@ -37,14 +36,14 @@ type Webhooks struct {
 // secret returns the signing secret of a webhook, which is never stored.
 func (w *Webhooks) secret(id string) ([32]byte, error) { return w.DeriveKey("webhook " + id) }
 
-// Deliver implements [leader.Config.DeliverWebhook].
-func (w *Webhooks) Deliver(ctx context.Context, d leader.WebhookDelivery) webhook.Result {
+// Deliver implements [webhook.Config.Deliver].
+func (w *Webhooks) Deliver(ctx context.Context, d webhook.Delivery) webhook.Result {
 	return w.post(ctx, d.Webhook, d.ID, w.Message(d))
 }
 
 // Message returns the body of d. It attaches the event's domain and tenant as they are now, and a
 // setup link if the customer must act. The same event yields the same link.
-func (w *Webhooks) Message(d leader.WebhookDelivery) api.WebhookMessage {
+func (w *Webhooks) Message(d webhook.Delivery) api.WebhookMessage {
 	e := d.Event
 	if e == nil {
 		data := api.WebhookData{Version: d.State.Version(), MissedEvents: d.Missed}

@@ -11,7 +11,6 @@ import (
 	"authd/api"
 	"authd/internal/apiserver"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/leader"
 	"authd/internal/leader/webhook"
 	"authd/state"
 	"authd/state/health"
@@ -49,7 +48,7 @@ func (env *testEnv) deliverLatestEventOfType(id, eventType string) webhook.Resul
 		env.Fatalf("audit log has no event of type %s", eventType)
 	}
 	return env.Config.Webhooks.Deliver(env.Context(),
-		leader.WebhookDelivery{Webhook: w, ID: "w_7", State: st, Event: e})
+		webhook.Delivery{Webhook: w, ID: "w_7", State: st, Event: e})
 }
 
 func TestWebhookSignatureVerifiesWithReferenceLibrary(t *testing.T) {
@@ -192,7 +191,7 @@ func TestActionableEventsIncludeSetupLink(t *testing.T) {
 	foreign, _ := env.State().AuditLog().Event(first.Data.Seq)
 	foreign = new(*foreign)
 	foreign.Tenant = "globex"
-	delivery := leader.WebhookDelivery{State: env.State(), Event: foreign}
+	delivery := webhook.Delivery{State: env.State(), Event: foreign}
 	if m := env.Config.Webhooks.Message(delivery); m.Data.SetupURL != "" {
 		t.Errorf("setup URL in another tenant's event = %q, want none", m.Data.SetupURL)
 	}

@@ -11,7 +11,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/request"
-	"authd/internal/leader"
+	"authd/internal/leader/nameservers"
 	"authd/state"
 	"authd/state/apply"
 	"authd/state/platform"
@@ -260,7 +260,7 @@ func viewNameServer(st state.State, name string, addresses []netip.Addr) api.Nam
 	return out
 }
 
-func viewSecondary(st state.State, s *platform.Secondary, states []leader.SecondaryState) api.NameServer {
+func viewSecondary(st state.State, s *platform.Secondary, states []nameservers.SecondaryState) api.NameServer {
 	out := viewNameServer(st, s.Name, s.Addresses)
 	out.IsSecondary = true
 	out.Down = s.MarkedDown
@@ -301,7 +301,7 @@ const secondaryLagGraceSeconds = 60
 
 // LaggingSecondaries names the secondaries that receivers query, and that fell behind before the
 // Unix time until. A name appears once for each zone.
-func LaggingSecondaries(st state.State, states []leader.SecondaryState, now, until int64) (names []string) {
+func LaggingSecondaries(st state.State, states []nameservers.SecondaryState, now, until int64) (names []string) {
 	for _, c := range states {
 		s, ok := st.PlatformConfig().Secondary(c.Name)
 		isQueried := ok && s.MayBeQueried() && !s.IsZonePending(c.Zone)

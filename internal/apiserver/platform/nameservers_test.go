@@ -13,7 +13,7 @@ import (
 	"authd/api"
 	"authd/cluster"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/leader"
+	"authd/internal/leader/nameservers"
 	platformstate "authd/state/platform"
 	"authd/zone"
 )
@@ -108,12 +108,12 @@ func TestSecondaryNotifyAddresses(t *testing.T) {
 func TestOnlyHealthySecondaryCanBeMarkedUp(t *testing.T) {
 	env := newEnvWithSecondary(t)
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/backup1", `{"down":true}`)
-	secondary := leader.SecondaryState{
+	secondary := nameservers.SecondaryState{
 		Name:    "backup1",
 		Zone:    servertest.MustName("p-dns.test"),
 		Problem: "it gives no valid signature",
 	}
-	env.SecondaryStates = []leader.SecondaryState{secondary}
+	env.SecondaryStates = []nameservers.SecondaryState{secondary}
 	resp := env.Do("PATCH", "/v1/nameservers/backup1", `{"down":false}`)
 	if resp.Code != http.StatusConflict || !strings.Contains(resp.Body.String(), secondary.Problem) {
 		t.Errorf("marking an unhealthy secondary up = %d %s, want 409 with its problem", resp.Code, resp.Body)
@@ -144,7 +144,7 @@ func TestEmergencyNamesLaggingSecondary(t *testing.T) {
 	env := newEnvWithSecondary(t)
 	env.AddDomain("acme", "send.customer.example", api.ModeCNAME)
 	apex := servertest.MustName("p-dns.test")
-	env.SecondaryStates = []leader.SecondaryState{{Name: "backup1", Zone: apex, BehindSince: env.ClusterTime - 600}}
+	env.SecondaryStates = []nameservers.SecondaryState{{Name: "backup1", Zone: apex, BehindSince: env.ClusterTime - 600}}
 	resp := env.MustDo(http.StatusAccepted, "POST", "/v1/rotations/emergency", `{"all":true,"reason":"leaked"}`)
 	r := servertest.Decode[api.Rotation](env, resp)
 	if !strings.Contains(r.Exposure.Message, "secondary backup1") || r.Exposure.EndsAt != nil {
@@ -200,13 +200,13 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 	}
 	const stopSigning = `{"addresses":["203.0.113.53"],"signs_zones":false}`
 	for _, c := range []struct {
-		parent  leader.ParentCheck
+		parent  nameservers.ParentCheck
 		message string
 	}{
-		{leader.ParentCheck{Status: "match", Servers: []zone.ParentServer{{DS: []string{"1 13 2 AB"}}}},
+		{nameservers.ParentCheck{Status: "match", Servers: []zone.ParentServer{{DS: []string{"1 13 2 AB"}}}},
 			"delete it at the registrar"},
-		{leader.ParentCheck{Status: "unknown", Detail: "no reply"}, "no reply"},
-		{leader.ParentCheck{Status: "match", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)},
+		{nameservers.ParentCheck{Status: "unknown", Detail: "no reply"}, "no reply"},
+		{nameservers.ParentCheck{Status: "match", DSCachedUntil: time.Date(2026, 8, 3, 0, 0, 0, 0, time.UTC)},
 			"retry after 2026-08-03T00:00:00Z"},
 	} {
 		env.ParentZoneCheck = c.parent
@@ -219,7 +219,7 @@ func TestCannotDisableDNSSECWhileDSExists(t *testing.T) {
 		}
 	}
 	env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", `{"addresses":["203.0.113.55"]}`) // allowed, because it keeps signing
-	env.ParentZoneCheck = leader.ParentCheck{Status: "match"}
+	env.ParentZoneCheck = nameservers.ParentCheck{Status: "match"}
 	secondary := servertest.Decode[api.NameServer](env,
 		env.MustDo(http.StatusOK, "PATCH", "/v1/nameservers/signer1", stopSigning))
 	if secondary.SignsZones {

@@ -16,7 +16,7 @@ import (
 	"authd/internal/apiserver/request"
 	"authd/internal/dnscheck"
 	"authd/internal/i18n"
-	"authd/internal/leader"
+	"authd/internal/leader/nameservers"
 	"authd/state"
 	"authd/state/apply"
 	"authd/state/nodes"
@@ -36,9 +36,9 @@ type API struct {
 
 // Leader is the subset of [leader.Leader] that this package uses. That type documents the methods.
 type Leader interface {
-	CheckParent(ctx context.Context, apex dnsdata.Name) leader.ParentCheck
+	CheckParent(ctx context.Context, apex dnsdata.Name) nameservers.ParentCheck
 	CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string)
-	ListSecondaryStates(ctx context.Context) ([]leader.SecondaryState, bool)
+	ListSecondaryStates(ctx context.Context) ([]nameservers.SecondaryState, bool)
 }
 
 // Secrets encrypts and decrypts the TSIG keys of secondaries, and the Domain Connect key.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"authd/internal/apiserver/request"
-	"authd/internal/leader"
+	"authd/internal/leader/nameservers"
 	"authd/state"
 	"authd/state/platform"
 )
@@ -88,7 +88,7 @@ func (a *API) checkCanDisableDNSSEC(ctx context.Context, field string) error {
 	}
 	for p := range st.PlatformConfig().AllZones() {
 		c := a.Leader.CheckParent(ctx, p.Apex)
-		if c.Status == leader.ParentStatusUnknown {
+		if c.Status == nameservers.ParentStatusUnknown {
 			return request.Conflict(field, "cannot determine whether the parent zone has a DS record for %s, "+
 				"which must be deleted first; retry later. %s", p.Apex.Host(), c.Detail)
 		}

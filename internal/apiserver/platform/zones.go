@@ -11,7 +11,7 @@ import (
 
 	"authd/api"
 	"authd/internal/apiserver/request"
-	"authd/internal/leader"
+	"authd/internal/leader/nameservers"
 	"authd/state"
 	"authd/state/apply"
 	"authd/state/platform"
@@ -216,7 +216,7 @@ func expectedDelegation(z api.Zone) api.ParentDelegation {
 	return out
 }
 
-func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
+func viewParentCheck(c nameservers.ParentCheck) api.ParentDelegationCheck {
 	out := api.ParentDelegationCheck{
 		Zone: c.Zone.Host(), ParentZone: c.Parent.Host(), Status: string(c.Status), Detail: c.Detail,
 		ParentServers: []api.ParentServerAnswer{},
@@ -232,7 +232,7 @@ func viewParentCheck(c leader.ParentCheck) api.ParentDelegationCheck {
 			Error:     s.QueryProblem,
 		}
 		for _, name := range s.NS {
-			glue := leader.GlueAddresses(s, name)
+			glue := nameservers.GlueAddresses(s, name)
 			server.NS = append(server.NS, api.NameServerWithGlue{Name: name.String(), Addresses: request.Strings(glue)})
 		}
 		out.ParentServers = append(out.ParentServers, server)

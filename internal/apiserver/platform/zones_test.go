@@ -11,7 +11,7 @@ import (
 	"authd/api"
 	"authd/internal/apiserver/listen"
 	"authd/internal/apiserver/servertest"
-	"authd/internal/leader"
+	"authd/internal/leader/nameservers"
 	"authd/zone"
 	"authd/zone/dnsdata"
 )
@@ -19,7 +19,7 @@ import (
 func TestCheckZoneParent(t *testing.T) {
 	env := newTestEnv(t)
 	ns1 := servertest.MustName("ns1.p-dns.test")
-	env.ParentZoneCheck = leader.ParentCheck{
+	env.ParentZoneCheck = nameservers.ParentCheck{
 		Parent: servertest.MustName("test"), Status: "mismatch", DS: []string{"1 13 2 BB"},
 		Servers: []zone.ParentServer{
 			{
@@ -30,7 +30,7 @@ func TestCheckZoneParent(t *testing.T) {
 			},
 			{Server: "b.nic.test./192.0.2.12", QueryProblem: "i/o timeout"},
 		},
-		Differences: []leader.ParentDifference{{Kind: "wrong_glue", Name: ns1, Message: "old", Remedy: "change it"}},
+		Differences: []nameservers.ParentDifference{{Kind: "wrong_glue", Name: ns1, Message: "old", Remedy: "change it"}},
 	}
 	c := servertest.Decode[api.ParentDelegationCheck](env,
 		env.MustDo(http.StatusOK, "GET", "/v1/zones/p-dns.test/delegation", ""))

@@ -17,7 +17,9 @@ import (
 	"authd/cluster"
 	"authd/internal/dnscheck"
 	"authd/internal/dnscheck/dnsprobe"
-	"authd/internal/leader"
+	"authd/internal/leader/checks"
+	"authd/internal/leader/job"
+	"authd/internal/leader/nameservers"
 	"authd/keys"
 	"authd/keys/keystest"
 	"authd/state"
@@ -74,10 +76,10 @@ type LocalNode struct {
 	RequestedDNSChecks []state.ID             // domains passed to CheckDNSSoon
 	DNSCheckedAt       int64                  // returned by LastDNSCheck
 	// ParentZoneCheck is returned by CheckParent.
-	ParentZoneCheck     leader.ParentCheck
-	ParentCheckDeadline time.Time               // deadline of the last CheckParent call
-	SecondaryStates     []leader.SecondaryState // returned by ListSecondaryStates
-	WebhookAttempts     []api.WebhookAttempt    // the delivery attempts of every webhook
+	ParentZoneCheck     nameservers.ParentCheck
+	ParentCheckDeadline time.Time                    // deadline of the last CheckParent call
+	SecondaryStates     []nameservers.SecondaryState // returned by ListSecondaryStates
+	WebhookAttempts     []api.WebhookAttempt         // the delivery attempts of every webhook
 	// OnPropose, if not nil, is called at the start of each proposal, without holding Mutex.
 	OnPropose func()
 	// DerivedKeyErr is returned by DerivedKey.
@@ -91,7 +93,7 @@ func newLocalNode() *LocalNode {
 	return &LocalNode{
 		CurrentState: state.Empty(), ClusterTime: StartTime,
 		KEKs: keystest.NewKEKs([32]byte{1}), keySource: keystest.NewSource(),
-		ParentZoneCheck: leader.ParentCheck{Status: leader.ParentStatusUnknown},
+		ParentZoneCheck: nameservers.ParentCheck{Status: nameservers.ParentStatusUnknown},
 		Members: []cluster.MemberStatus{
 			{
 				Member:       cluster.Member{ID: "node-1", Address: "127.0.0.1:7301", Voter: true},
@@ -124,7 +126,7 @@ func (r *LocalNode) VerifyDomain(ctx context.Context, id state.ID) (queries int,
 	command := state.NewDNSCheck(d, seen)
 	if changes, _ := st.PreviewDNSCheck(command, r.ClusterTime); changes {
 		var results []state.Result
-		results, _, err = r.Propose(ctx, cluster.Actor{ID: leader.ActorDNSChecks}, command)
+		results, _, err = r.Propose(ctx, cluster.Actor{ID: job.ActorDNSChecks}, command)
 		if err == nil && results[0].Rejection != nil {
 			err = results[0].Rejection
 		}
@@ -153,19 +155,19 @@ func (r *LocalNode) CheckServerAddresses(_ context.Context, addresses []netip.Ad
 }
 
 // CheckParent returns r.ParentCheck, and records the deadline of ctx.
-func (r *LocalNode) CheckParent(ctx context.Context, apex dnsdata.Name) leader.ParentCheck {
+func (r *LocalNode) CheckParent(ctx context.Context, apex dnsdata.Name) nameservers.ParentCheck {
 	r.ParentCheckDeadline, _ = ctx.Deadline()
 	r.ParentZoneCheck.Zone = apex
 	return r.ParentZoneCheck
 }
 
 // ListSecondaryStates returns r.SecondaryStates.
-func (r *LocalNode) ListSecondaryStates(context.Context) ([]leader.SecondaryState, bool) {
+func (r *LocalNode) ListSecondaryStates(context.Context) ([]nameservers.SecondaryState, bool) {
 	return r.SecondaryStates, true
 }
 
 // DNSCheckStats returns zero counts.
-func (r *LocalNode) DNSCheckStats() leader.DNSCheckStats { return leader.DNSCheckStats{} }
+func (r *LocalNode) DNSCheckStats() checks.Stats { return checks.Stats{} }
 
 // State returns the current state.
 func (r *LocalNode) State() state.State {

@@ -1,13 +1,3 @@
-// Package webhook posts signed messages to receivers, as specified by Standard Webhooks 1.0.0.
-// Start with [Sender].
-//
-// API clients choose the receivers' URLs, and nodes run inside the platform's network. To prevent
-// server-side request forgery, the package connects only to public addresses over HTTPS. It checks
-// each address when it connects, because a name can resolve differently a moment later. It follows
-// no redirects, uses no proxy, and reads only the start of a response.
-//
-// The package knows nothing about events and does not retry. Package internal/leader decides what
-// to send and when, and internal/apiserver builds the messages.
 package webhook
 
 import (

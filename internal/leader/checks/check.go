@@ -1,0 +1,185 @@
+package checks
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"authd/cluster"
+	"authd/internal/dnscheck"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/leader/job"
+	"authd/state"
+	"authd/state/health"
+)
+
+// A checkTask describes one running check.
+type checkTask struct {
+	entry        *checkEntry
+	st           state.State
+	domain       *state.Domain
+	successor    state.ID // see [checkEntry]
+	isQuick      bool     // cleared when the check becomes a full one
+	countsAtOnce bool
+	heldSince    int64 // set by the check; see [checkEntry]
+	isFirewalled bool  // set by the check
+	delaysSwitch bool  // set by a check that does not show whether a planned switch is safe
+}
+
+// check observes the customer's DNS and commits any change. The error says why it was postponed.
+func (c *Checker) check(ctx context.Context, budget *dnsprobe.QueryBudget, task *checkTask) (checkResult, error) {
+	if task.isQuick && dnscheck.CheckQuick(ctx, c.cfg.Prober, task.st, task.domain) && !budget.ServerBusy() {
+		return checkUnchanged, nil
+	}
+	if errors.Is(context.Cause(ctx), dnsprobe.ErrBudgetExhausted) {
+		// A full check could not even reach the top-level domain now, and would blame a firewall.
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		task.entry.wantsFull = true
+		return checkPostponed, dnsprobe.ErrBudgetExhausted
+	}
+	task.isQuick = false
+	seen, err := dnscheck.Check(ctx, c.cfg.Prober, task.st, task.domain, task.successor)
+	switch {
+	case budget.ServerBusy():
+		return checkPostponed, errors.New("too many queries are waiting for the domain's name servers")
+	case ctx.Err() != nil && !errors.Is(context.Cause(ctx), dnsprobe.ErrBudgetExhausted):
+		return checkPostponed, errors.New("the check did not finish in time")
+	case err != nil:
+		return checkPostponed, err
+	}
+	// Without answers, we cannot tell whether the next key's record still exists. A resolver cannot
+	// either, because our own last check may have filled its cache. But a domain whose servers have
+	// been silent for a day has no approved mail to lose, and must not hold up a bulk rotation.
+	hasMailToLose := task.domain.State == state.DomainVerified && task.domain.Health().HasProof()
+	task.delaysSwitch = seen.Blind || hasMailToLose && slices.ContainsFunc(seen.Findings, isSilence)
+	seen.CountsAtOnce = seen.CountsAtOnce || task.countsAtOnce
+	command, result := c.admit(task, seen)
+	if result == checkChanged {
+		// A preempted check still waits for its entry, so that the next one cannot overtake it.
+		results, _, err := c.term.Submit(cluster.Actor{ID: job.ActorDNSChecks}, command)
+		if err != nil {
+			c.mu.Lock()
+			task.entry.writesPaidAt -= writeInterval // the cluster's fault costs the domain nothing
+			c.mu.Unlock()
+			return checkPostponed, fmt.Errorf("store the result: %w", err)
+		}
+		if r := results[0].Rejection; r != nil {
+			return checkPostponed, r
+		}
+	}
+	if seen.Blind {
+		task.isFirewalled = len(seen.Findings) == 0
+		return checkBlind, nil
+	}
+	return result, nil
+}
+
+func isSilence(f health.Finding) bool { return f.Subject == health.Servers && f.Result == health.Bad }
+
+// admit applies two limits to the observation of a scheduled check. If too many domains have failed
+// this hour, it holds the failure, which then stays unconfirmed. If the domain has caused too many
+// log entries, it drops the result. The caller must propose the command if the result is
+// checkChanged.
+//
+// Requested checks are exempt, because the API limits their rate for each tenant, as
+// [checkSchedule.allowInnerCheck] does for those of inner zones.
+func (c *Checker) admit(task *checkTask, seen health.Check) (state.RecordDNSCheck, checkResult) {
+	st, now := c.term.State(), c.term.Now().Unix()
+	d := task.domain
+	seen.MayConfirm = true
+	command := st.RebaseDNSCheck(d, seen)
+	changes, confirmsFailure := st.PreviewDNSCheck(command, now)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	isExempt := seen.CountsAtOnce || seen.PointsToOtherTenant
+	if confirmsFailure && !isExempt && !c.allowFailure(task.entry, now) {
+		task.heldSince = cmp.Or(d.Health().UnconfirmedSince(), task.entry.heldSince, now)
+		command.Check.MayConfirm = false
+		changes, confirmsFailure = st.PreviewDNSCheck(command, now)
+	}
+	switch {
+	case !changes:
+		return command, checkUnchanged
+	case !seen.CountsAtOnce && !task.entry.allowWrite(confirmsFailure || changesProblems(task, seen), now):
+		return command, checkThrottled
+	}
+	return command, checkChanged
+}
+
+// changesProblems reports whether a check found a repair or a new mistake. Silence is neither.
+func changesProblems(task *checkTask, seen health.Check) bool {
+	return slices.ContainsFunc(seen.Findings, func(f health.Finding) bool {
+		p, _ := task.domain.Problems().About(f.Subject)
+		return !isSilence(f) && f.CopyOf == 0 && f.Advice.Code != p.Code
+	})
+}
+
+// finish ends a check, and schedules the domain's next one. The caller must hold c.mu.
+func (c *Checker) finish(task *checkTask, result checkResult) {
+	st, now := c.term.State(), c.term.Now().Unix()
+	c.counters.byResult[result].Add(1)
+	e := task.entry
+	close(e.running.done)
+	e.running = nil
+	e.attemptedAt = now
+	e.wasBlind = result == checkBlind
+	// A firewalled check reaches no provider, so it may be repeated until the firewall is repaired.
+	e.delaysSwitch = task.delaysSwitch && !task.isFirewalled
+	switch result {
+	case checkBlind:
+		if task.isFirewalled {
+			c.firewalledSince = cmp.Or(c.firewalledSince, now)
+		} else {
+			c.firewalledSince = 0
+		}
+	case checkUnchanged, checkChanged:
+		c.firewalledSince = 0
+		e.seenAt = now
+		if task.isQuick || task.delaysSwitch {
+			break
+		}
+		e.checkedAt = now
+		after, ok := st.Domain(e.id)
+		e.stayedPending = ok && after.State == state.DomainPending && task.domain.State == state.DomainPending
+	}
+	d, ok := st.Domain(e.id)
+	if !ok || !c.isScheduled(st, d) {
+		delete(c.entries, e.id)
+		return
+	}
+	c.update(st, d, now)
+	if result == checkPostponed {
+		// The ID spreads the retries. If they came in waves, the server would be idle between them.
+		delay := minCheckInterval - int64(e.id[0])%(minCheckInterval*3/4)
+		isAwaited := e.wantsFull || e.countsAtOnce || e.successor != state.ID{} // by a key step, or by mail
+		l := e.lane
+		if isAwaited {
+			l = e.awaitedLane()
+		} else if l == laneRoutine {
+			delay = routineRetrySeconds
+		}
+		c.schedule(e, l, now+delay)
+		return
+	}
+	// A successor or a change of the outer delegation may have appeared while this check ran. The
+	// check may have seen the answers from before, so another must follow.
+	if e.successor == task.successor && !e.countsAtOnce {
+		e.successor = state.ID{}
+	} else {
+		c.schedule(e, laneRecheck, now)
+	}
+	if !task.isQuick {
+		e.wantsFull = result == checkThrottled || result == checkBlind
+	} else if e.wantsFull {
+		c.expedite(e) // the request came during the quick check
+	}
+	// Behind the leader's firewall, the check stays overdue, so that a claim's wait can time out.
+	if !task.isFirewalled {
+		e.overdueSince, e.slowSince = 0, 0
+		e.heldSince = task.heldSince
+	}
+}

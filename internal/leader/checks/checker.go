@@ -1,0 +1,274 @@
+package checks
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"authd/internal/dnscheck"
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/internal/fairqueue"
+	"authd/internal/leader/job"
+	"authd/state"
+	"authd/zone/dnsdata"
+)
+
+// Config configures a [Checker].
+type Config struct {
+	// Prober queries customers' DNS. If it is nil, there are no DNS checks.
+	Prober dnscheck.Prober
+	// ProbeResolvers reports whether any of this node's resolvers validates DNSSEC signatures, and
+	// makes Prober avoid the silent ones. Its error names each one that fails, even if another
+	// validates. If it is nil, the resolvers are not checked.
+	ProbeResolvers func(ctx context.Context) (bool, error)
+	// scale, if nonzero, divides the capacity of DNS checks, so that each domain of a test stands for
+	// that many.
+	scale int
+}
+
+const (
+	// A check counts as recent for recentCheckSeconds. The expiry of a claim waits at most
+	// maxClaimWaitSeconds for one. A key step jumps the routine lane only while fewer than
+	// maxExpeditedGroups are queued.
+	recentCheckSeconds  = 600
+	maxClaimWaitSeconds = 24 * 3600
+	maxExpeditedGroups  = 4 * maxChecksPerSecond
+	// A postponed routine check waits routineRetrySeconds, so that the retries for one crowded provider
+	// do not fill their lane.
+	routineRetrySeconds = 300
+	// maxDNSCheckLag is how long checks may be overdue before that is an issue.
+	maxDNSCheckLag = 20 * time.Minute
+
+	// VerifyTimeout limits a requested check, including its waits.
+	VerifyTimeout = 25 * time.Second
+	// maxRequestedChecks limits the requested checks in progress. They may take only half of the
+	// calls that a peer connection allows, because forwarded writes need the rest. It is large
+	// because a check of silent name servers takes many seconds.
+	maxRequestedChecks = 1024
+)
+
+// A checkResult is the outcome of a DNS check.
+type checkResult uint8
+
+const (
+	checkUnchanged checkResult = iota
+	checkChanged
+	checkBlind     // the leader could not see the customer's DNS
+	checkThrottled // the domain has used up its log entries
+	checkPostponed // the name servers were busy, or the result was not committed
+	numCheckResults
+)
+
+// A Checker checks the DNS of all customers during one term. It commits a result only if that
+// changes the domain, and never runs two checks of one domain at a time.
+type Checker struct {
+	term     *job.Term
+	cfg      Config
+	counters *Counters
+	requests *fairqueue.Semaphore
+	// resolverErr holds the result of the last check of this node's resolvers. It is nil until they
+	// have been checked.
+	resolverErr atomic.Pointer[error]
+
+	mu sync.Mutex // guards the fields below, and all entries
+	checkSchedule
+	numRunning   [numLanes]int
+	numExpedited int // routine checks that have moved to the recheck lane since the last round
+	// These describe the checks for issues and metrics.
+	firewalledSince int64 // 0 if the last check reached any name server, or no domain gets checks
+	lag, slowLag    time.Duration
+	numHeld         int
+	summarizedAt    int64
+}
+
+// New returns a Checker for the term t, which adds its checks to counters.
+func New(t *job.Term, cfg Config, counters *Counters) *Checker {
+	return &Checker{
+		term:          t,
+		cfg:           cfg,
+		counters:      counters,
+		requests:      fairqueue.NewSemaphore(maxRequestedChecks),
+		checkSchedule: checkSchedule{entries: map[state.ID]*checkEntry{}, innerPaidAt: map[string]int64{}},
+	}
+}
+
+// Start starts the scheduled checks, which run until the term ends. Without a Prober, it does nothing.
+func (c *Checker) Start() {
+	if c.cfg.Prober == nil {
+		return
+	}
+	c.term.Go(c.run)
+	if c.cfg.ProbeResolvers != nil {
+		c.term.Go(c.monitorResolvers)
+	}
+}
+
+// run starts the checks that are due, once a second, until the term ends.
+func (c *Checker) run() {
+	prev := state.Empty()
+	for {
+		st, now := c.term.State(), c.term.Now().Unix()
+		if st.Settings().VerificationDisabled != prev.Settings().VerificationDisabled {
+			prev = state.Empty()
+		}
+		c.mu.Lock()
+		c.numVerified = st.Lists().DomainCountInState(state.DomainVerified) * max(1, c.cfg.scale)
+		c.mu.Unlock()
+		// For each name, find the newest domain that has just been verified for it.
+		successors := map[dnsdata.Name]state.ID{}
+		st.ScanChangedDomains(prev, func(d *state.Domain) {
+			c.checkInnerZones(prev, st, d, now)
+			if isNewlyVerified(prev, d, now) {
+				for _, n := range d.ProvenNames() {
+					if other, ok := st.Domain(successors[n]); !ok || other.VerifiedAt < d.VerifiedAt {
+						successors[n] = d.ID
+					}
+				}
+			}
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			if !c.isScheduled(st, d) {
+				return
+			}
+			if e := c.update(st, d, now); listsNewName(prev, d) && e.hasSpareWrites(now) {
+				e.hasNewFromName = true
+				c.schedule(e, e.lane, now)
+			}
+		})
+		for n, id := range successors {
+			c.checkPredecessors(st, n, id, now)
+		}
+		prev = st
+		c.startDueChecks(now)
+		c.summarize(now)
+		if !c.term.Sleep(max(time.Second, c.term.MinRoundInterval)) {
+			return
+		}
+	}
+}
+
+// isScheduled reports whether d gets scheduled checks.
+func (c *Checker) isScheduled(st state.State, d *state.Domain) bool {
+	return c.cfg.Prober != nil && d.State != state.DomainDeleting && st.Settings().RequiresVerification(d) &&
+		!c.isPaused(d)
+}
+
+// isPaused reports whether d gets no checks at all, because it is a suspended tenant's claim. Claims
+// direct queries at any name server, and the operator must be able to stop that. The last check
+// before a claim expires still runs, because the customer may have added the records.
+func (c *Checker) isPaused(d *state.Domain) bool {
+	// The domain's copy of the suspension may lag behind the tenant's. We read it all the same,
+	// because run schedules only domains that change, and clearing the copy is such a change.
+	isExpiring := d.DeleteAt != 0 && d.DeleteAt <= c.term.Now().Unix()
+	return d.WasNeverVerified() && !isExpiring && d.Health().IsSuspended()
+}
+
+// isNewlyVerified reports whether d has become verified since the state prev. For a new leader, prev
+// is empty, so it repeats the work for recent domains.
+func isNewlyVerified(prev state.State, d *state.Domain, now int64) bool {
+	if d.State != state.DomainVerified {
+		return false
+	}
+	if old, ok := prev.Domain(d.ID); ok {
+		return old.State != state.DomainVerified
+	}
+	return now-d.VerifiedAt < recentCheckSeconds
+}
+
+// listsNewName reports whether d is verified, and has listed a From name since the state prev that
+// awaits a check.
+func listsNewName(prev state.State, d *state.Domain) bool {
+	if d.State != state.DomainVerified || !d.Health().AwaitsCheck() {
+		return false
+	}
+	old, ok := prev.Domain(d.ID)
+	return ok && slices.ContainsFunc(d.FromNames, func(n dnsdata.Name) bool { return !slices.Contains(old.FromNames, n) })
+}
+
+// checkPredecessors has the other domains that sign for n checked at once. The customer may have
+// replaced their records with those of the domain successor, and their keys must then stop signing.
+func (c *Checker) checkPredecessors(st state.State, n dnsdata.Name, successor state.ID, now int64) {
+	listing := st.Sending().DomainsListing(n)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, d := range listing {
+		if d.ID != successor && d.State == state.DomainVerified && c.isScheduled(st, d) {
+			e := c.update(st, d, now)
+			e.successor = successor
+			c.schedule(e, laneRecheck, now)
+		}
+	}
+}
+
+// checkInnerZones has the zones inside that of d checked at once if its delegation has gone or
+// returned since the state prev. For example, resolvers reach eu.send.shop.example through the
+// delegation of send.shop.example. The outer change is already confirmed, so the results for the
+// inner zones count at once.
+func (c *Checker) checkInnerZones(prev, st state.State, d *state.Domain, now int64) {
+	old, ok := prev.Domain(d.ID)
+	if !ok || old.Health().HasProof() == d.Health().HasProof() {
+		return
+	}
+	names := st.ZonesReachedThrough(d, maxChecksPerLane)
+	if d.State == state.DomainLost { // It no longer owns its zone.
+		names = prev.ZonesReachedThrough(old, maxChecksPerLane)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, n := range names {
+		for _, inner := range st.TenantDomainsNamed(d.Tenant, n) {
+			isOutdated := inner.Health().HasProof() != d.Health().HasProof()
+			if isOutdated && c.isScheduled(st, inner) && c.allowInnerCheck(d.Tenant, now) {
+				e := c.update(st, inner, now)
+				e.countsAtOnce = true
+				c.schedule(e, laneRecheck, now)
+			}
+		}
+	}
+}
+
+func (c *Checker) startDueChecks(now int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	st := c.term.State()
+	c.numExpedited = 0
+	scale := max(1, c.cfg.scale)
+	for l := range numLanes {
+		for range min(maxChecksPerSecond/scale, maxChecksPerLane/scale-c.numRunning[l]) {
+			e := c.next(l, now)
+			if e == nil {
+				break
+			}
+			d, ok := st.Domain(e.id)
+			if !ok || !c.isScheduled(st, d) {
+				delete(c.entries, e.id)
+				continue
+			}
+			priority := dnsprobe.PriorityLow
+			if l == laneRecheck || l == laneRoutine {
+				priority = dnsprobe.PriorityProven
+			} else if l == laneUnproven && (e.checkedAt == 0 || e.wantsFull) {
+				priority = dnsprobe.PriorityUnproven
+			}
+			task := checkTask{entry: e, st: st, domain: d, successor: e.successor, countsAtOnce: e.countsAtOnce}
+			task.isQuick = e.mayBeQuick(d, now, c.routineInterval())
+			e.countsAtOnce = false
+			e.hasNewFromName = false
+			ctx, budget := dnsprobe.WithQueryBudget(c.term.Context(), priority)
+			budget.MarkScheduled()
+			e.running = &runningCheck{preempt: budget.Release, done: make(chan struct{})}
+			c.numRunning[l]++
+			c.term.Go(func() {
+				defer budget.Release()
+				result, _ := c.check(ctx, budget, &task) // a postponed check is repeated
+				c.mu.Lock()
+				defer c.mu.Unlock()
+				c.numRunning[l]--
+				e.countsAtOnce = e.countsAtOnce || task.countsAtOnce && result == checkPostponed
+				c.finish(&task, result)
+			})
+		}
+	}
+}

@@ -1,0 +1,165 @@
+package checks
+
+import (
+	"context"
+	"errors"
+
+	"authd/internal/dnscheck/dnsprobe"
+	"authd/state"
+	"authd/state/health"
+)
+
+// LastSeen returns the Unix time of the last check in this term that saw the DNS of a domain, or 0.
+func (c *Checker) LastSeen(id state.ID) int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if e, ok := c.entries[id]; ok {
+		return e.seenAt
+	}
+	return 0
+}
+
+// CheckSoon schedules a full check of a domain, a minute after its last check.
+func (c *Checker) CheckSoon(id state.ID) {
+	st, now := c.term.State(), c.term.Now().Unix()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if d, ok := st.Domain(id); ok && c.isScheduled(st, d) {
+		c.expedite(c.update(st, d, now))
+	}
+}
+
+// expedite brings the next check of e forward, and makes it a full one. A bulk rotation must not
+// crowd the recheck lane.
+func (c *Checker) expedite(e *checkEntry) {
+	e.wantsFull = true
+	l := e.awaitedLane()
+	if l == laneRoutine && c.numExpedited+c.queues[laneRecheck].NumBuckets() < maxExpeditedGroups {
+		l = laneRecheck
+		c.numExpedited++
+	}
+	c.schedule(e, l, e.attemptedAt+minCheckInterval)
+}
+
+// CheckedRecently reports whether the state has the result of a recent full check of d, which a
+// planned switch and the expiry of a claim need. If not, it schedules one. It also returns true if
+// d gets no checks.
+//
+// A claim expires anyway if its last check has been postponed or firewalled for a day. A switch has
+// no such timeout, because the customer may have deleted the next key's record, and their mail would
+// then fail.
+func (c *Checker) CheckedRecently(d *state.Domain) bool {
+	st, now := c.term.State(), c.term.Now().Unix()
+	if !c.isScheduled(st, d) {
+		return true
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := c.update(st, d, now)
+	if e.delaysSwitch {
+		return false // a provider that blocks authd must not get a check every minute
+	}
+	isChecked := now-e.checkedAt < recentCheckSeconds
+	if d.State == state.DomainPending {
+		// The customer has until the last second, and a restore may have undone a verification.
+		isChecked = isChecked && e.checkedAt >= d.DeleteAt && e.stayedPending
+		// A firewalled check stays overdue until the next one, which may come a day after the repair.
+		// So only the time since the expiry counts, in which the check is repeated every minute.
+		hasTimedOut := e.overdueSince != 0 && now-max(e.overdueSince, d.DeleteAt) >= maxClaimWaitSeconds
+		isChecked = isChecked || hasTimedOut
+	}
+	if !isChecked {
+		c.expedite(e)
+	}
+	return isChecked
+}
+
+// A VerifyReply is the outcome of [Checker.Verify]. The leader sends it to the node that asked.
+type VerifyReply struct {
+	Index   uint64 `cbor:"1,keyasint"` // of a state that has the result
+	Queries int    `cbor:"2,keyasint"`
+	Error   string `cbor:"3,keyasint,omitempty"`
+}
+
+// Verify runs a requested check, and waits for it until ctx ends.
+func (c *Checker) Verify(ctx context.Context, id state.ID) VerifyReply {
+	st := c.term.State()
+	d, ok := st.Domain(id)
+	if !ok || c.cfg.Prober == nil {
+		return VerifyReply{Error: "the leader cannot check this domain"}
+	}
+	if c.isPaused(d) {
+		return VerifyReply{Index: st.Index()} // the domain's problem says that its tenant is suspended
+	}
+	// Claims are free, so they leave part of the capacity to verified domains. Those that are unlikely
+	// to succeed leave most of it to other claims.
+	var priority dnsprobe.Priority
+	var reserve int64
+	_, isSilent := d.Problems().About(health.Servers)
+	switch {
+	case d.State == state.DomainVerified:
+		priority = dnsprobe.PriorityProvenInteractive
+	case isSilent || st.Sending().SharesNameWithOtherTenant(d):
+		priority, reserve = dnsprobe.PriorityLow, maxRequestedChecks*3/4
+	default:
+		priority, reserve = dnsprobe.PriorityUnprovenInteractive, maxRequestedChecks/4
+	}
+	if !c.requests.TryAcquireLeavingReserve(reserve, checkGroup(d), 1) {
+		c.CheckSoon(id)
+		return VerifyReply{Error: "too many checks are in progress"}
+	}
+	done := make(chan VerifyReply, 1)
+	go func() {
+		defer c.requests.Release(checkGroup(d), 1)
+		ctx, cancel := context.WithTimeout(c.term.Context(), VerifyTimeout)
+		defer cancel()
+		ctx, budget := dnsprobe.WithQueryBudget(ctx, priority)
+		defer budget.Release()
+		err := c.runRequestedCheck(ctx, budget, id)
+		reply := VerifyReply{Index: c.term.State().Index(), Queries: budget.QueriesUsed()}
+		if err != nil {
+			reply.Error = err.Error()
+		}
+		done <- reply
+	}()
+	select {
+	case reply := <-done:
+		return reply
+	case <-ctx.Done():
+		return VerifyReply{Error: "the check is still running"}
+	}
+}
+
+// runRequestedCheck checks a domain once its current check has ended, because that one may have
+// older answers. It cuts a scheduled check short.
+func (c *Checker) runRequestedCheck(ctx context.Context, budget *dnsprobe.QueryBudget, id state.ID) error {
+	for ctx.Err() == nil {
+		c.mu.Lock()
+		st := c.term.State()
+		d, ok := st.Domain(id)
+		if !ok {
+			c.mu.Unlock()
+			return errors.New("the domain was deleted")
+		}
+		e := c.update(st, d, c.term.Now().Unix())
+		if current := e.running; current != nil {
+			c.mu.Unlock()
+			if current.preempt != nil {
+				current.preempt()
+			}
+			<-current.done
+			continue
+		}
+		c.unschedule(e)
+		e.running = &runningCheck{done: make(chan struct{})}
+		c.mu.Unlock()
+
+		task := &checkTask{entry: e, st: st, domain: d, countsAtOnce: true}
+		result, err := c.check(ctx, budget, task)
+		c.mu.Lock()
+		c.finish(task, result)
+		c.mu.Unlock()
+		return err
+	}
+	return errors.New("other checks of this domain are in progress")
+}

@@ -1,0 +1,410 @@
+package checks
+
+import (
+	"cmp"
+	"container/heap"
+	"context"
+	"encoding/binary"
+	"maps"
+	"slices"
+
+	"authd/internal/fairqueue"
+	"authd/state"
+	"authd/state/health"
+)
+
+// This file decides when each domain's DNS is checked.
+//
+// A customer who is adding records wants them found in a minute, but the leader cannot check a
+// million domains that often. So a working domain is checked hourly, or less often on a large
+// platform. One with a problem is checked often at first. If shop.example signs up and adds no
+// records, its interval is one minute at first, 4 minutes after an hour, and 73 after a day.
+//
+// A large import, or a tenant with slow name servers, must not delay everyone else. So a check
+// waits in a heap until it is due, and then joins one of four lanes, each with its own capacity.
+// Within a lane, groups of domains take turns.
+
+// Times and intervals in this file are in seconds.
+const (
+	// A domain with a problem waits minCheckInterval plus a fraction of the time since its last
+	// change, up to the limit of its lane.
+	minCheckInterval         = 60
+	checkBackoffDivisor      = 20
+	maxRecheckInterval       = 3600
+	maxUnprovenCheckInterval = 4 * 3600
+	maxSlowCheckInterval     = 24 * 3600
+	// The interval of working domains grows in steps, so that they need at most
+	// routineChecksPerSecond. The steps are large, so that successive leaders spread the checks alike.
+	routineIntervalStep    = 3600
+	routineChecksPerSecond = 40
+	// A full check updates the advice. It takes the place of a quick one once per fullCheckInterval
+	// for a claim, and once in routineChecksPerFull for a working domain.
+	fullCheckInterval    = 24 * 3600
+	routineChecksPerFull = 24
+	// The customer is probably not working on a warning that has not changed for oldWarningAfter, or
+	// on any problem after abandonedAfter.
+	oldWarningAfter = 24 * 3600
+	abandonedAfter  = 7 * 24 * 3600
+
+	// maxChecksPerSecond limits the checks that each lane starts, and maxChecksPerLane those that
+	// it runs at one time.
+	maxChecksPerSecond = 50
+	maxChecksPerLane   = 512
+
+	// Scheduled checks of a domain may write writeBurst log entries, and then one per writeInterval.
+	writeBurst    = 10
+	writeInterval = 3600
+
+	// Changes of a tenant's delegations may cause innerCheckBurst checks of the zones inside them, and
+	// then one per innerCheckInterval. The burst covers one removal and its repair.
+	innerCheckBurst    = 2 * maxChecksPerLane
+	innerCheckInterval = 60
+
+	// In each failureWindow, scheduled checks confirm failures for one in failureShareDivisor of the
+	// registered domains, or for minFailuresPerWindow if that is more.
+	failureWindow        = 3600
+	failureShareDivisor  = 100
+	minFailuresPerWindow = 20
+)
+
+// A lane is a class of scheduled checks. Each has its own queue, workers and rate. If two lanes
+// apply to a check, it takes the one with the lower number.
+type lane uint8
+
+const (
+	laneUnproven lane = iota // pending and lost domains
+	laneRecheck              // verified domains for which mail or a key step awaits the result
+	laneRoutine              // other verified domains
+	laneSlow                 // imports and abandoned domains, whose checks may be late
+	numLanes
+)
+
+// nextCheck returns the lane of d and the time between its checks. It needs only replicated state,
+// so a new leader loses nothing.
+func (s *checkSchedule) nextCheck(d *state.Domain, now int64) (lane, int64) {
+	interval := minCheckInterval + unchangedFor(d, now)/checkBackoffDivisor
+	isImport := d.Imported && d.State == state.DomainPending || d.Health().IsAssumed()
+	switch {
+	case isImport, isAbandoned(d, now):
+		return laneSlow, min(interval, maxSlowCheckInterval)
+	case d.State != state.DomainVerified:
+		return laneUnproven, min(interval, maxUnprovenCheckInterval)
+	case isSettled(d):
+		return laneRoutine, s.routineInterval()
+	case awaitsResult(d, now):
+		return laneRecheck, min(interval, maxRecheckInterval)
+	}
+	return laneRoutine, min(interval, s.routineInterval())
+}
+
+// routineInterval returns the time between the checks of a working domain.
+func (s *checkSchedule) routineInterval() int64 {
+	return routineIntervalStep * int64(1+s.numVerified/(routineChecksPerSecond*routineIntervalStep))
+}
+
+func unchangedFor(d *state.Domain, now int64) int64 { return max(0, now-d.Health().ChangedAt()) }
+
+// isAbandoned reports whether the customer has probably abandoned d. A domain that may still send
+// from some of its names is not abandoned, because the removal of its records must be noticed.
+func isAbandoned(d *state.Domain, now int64) bool {
+	isBroken := d.State != state.DomainVerified || !d.SignaturesVerifiable() && !isSettled(d)
+	return isBroken && unchangedFor(d, now) > abandonedAfter
+}
+
+// isSettled reports whether d has no problem that a check could change. An outage of the platform
+// or an emergency rotation must not multiply the checks.
+func isSettled(d *state.Domain) bool {
+	return d.Health().UnconfirmedSince() == 0 && !slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
+		isAboutDNS := p.Subject != 0 || p.Code == health.CodeOutboundDNSBlocked
+		return isAboutDNS && p.Severity != health.Tip
+	})
+}
+
+// awaitsResult reports whether the next check of d is likely to start or stop its mail.
+func awaitsResult(d *state.Domain, now int64) bool {
+	awaitsRepair := !d.Problems().CanSend() && unchangedFor(d, now) <= abandonedAfter
+	return awaitsRepair || d.Health().UnconfirmedSince() != 0 || d.Health().AwaitsCheck()
+}
+
+// checkGroup returns the group in which the checks of d take turns. A verified domain uses its
+// registered domain, such as shop.example for news.shop.example, because more of those cost money.
+// But anyone can claim any name, so other domains use their tenant.
+func checkGroup(d *state.Domain) string {
+	if d.State != state.DomainVerified {
+		return d.Tenant
+	}
+	return string(cmp.Or(d.PurchasedDomain, d.RegisteredDomain, d.Name))
+}
+
+// A checkEntry is what the leader remembers about the checks of one domain. It is either waiting in
+// the heap, queued in a lane, or running.
+type checkEntry struct {
+	id         state.ID
+	group      string
+	lane       lane
+	isQueued   bool
+	isVerified bool
+	wantsFull  bool // a quick check will not do
+	wasBlind   bool // the last check could not see the customer's DNS
+	heapIndex  int  // -1 unless it is waiting
+	running    *runningCheck
+	// successor is a domain that was verified for one of the same names since the last check, if any.
+	successor state.ID
+	// countsAtOnce makes the next check count like a requested one.
+	countsAtOnce bool
+	// hasNewFromName is set if the domain has listed a name since its last check began. Mail from that
+	// name is not approved before the next check, which is therefore due at once.
+	hasNewFromName bool
+	// delaysSwitch is set if the customer's servers did not answer the last check, and the leader is
+	// not firewalled. A planned switch then waits for the next check, which comes at its usual time.
+	delaysSwitch bool
+
+	dueAt         int64
+	attemptedAt   int64 // end of the last check
+	seenAt        int64 // end of the last check, quick or full, whose result is in the state
+	checkedAt     int64 // the same for a full check that did not delay a switch
+	stayedPending bool  // the domain was pending before and after that check
+	overdueSince  int64 // when the first check since then was due outside the slow lane, or 0
+	slowSince     int64 // the same for the slow lane
+	heldSince     int64 // start of a failure that the budget kept from being confirmed, or 0
+	writesPaidAt  int64 // when the domain has its whole writeBurst again
+}
+
+// A runningCheck lets a requested check wait for the domain's current one.
+type runningCheck struct {
+	preempt context.CancelFunc // nil for a requested check
+	done    chan struct{}
+}
+
+// mayBeQuick reports whether a scheduled check of d may end after [dnscheck.CheckQuick].
+func (e *checkEntry) mayBeQuick(d *state.Domain, now, routineInterval int64) bool {
+	reportsBlindCheck := func(p health.Problem) bool { return p.Code == health.CodeOutboundDNSBlocked }
+	switch {
+	case e.wantsFull, e.countsAtOnce, e.successor != state.ID{}:
+		return false
+	case slices.ContainsFunc(d.Problems(), reportsBlindCheck):
+		return false // only a full check ends that problem
+	case d.State == state.DomainVerified:
+		// The ID chooses the turn of the full check, so that a new leader need not repeat them all.
+		isFullDue := (now/routineInterval+int64(e.id[4]))%routineChecksPerFull == 0
+		hasOldWarning := d.SignaturesVerifiable() && !awaitsResult(d, now) && unchangedFor(d, now) > oldWarningAfter
+		return (isSettled(d) || hasOldWarning) && !isFullDue
+	case isAbandoned(d, now):
+		return true // opening the setup page updates the advice
+	}
+	return d.State == state.DomainPending && now-e.checkedAt < fullCheckInterval
+}
+
+// awaitedLane returns the lane of e if a person or a key step waits for the check, which rules out
+// the slow lane.
+func (e *checkEntry) awaitedLane() lane {
+	if !e.isVerified {
+		return laneUnproven
+	}
+	return min(e.lane, laneRoutine)
+}
+
+// allowWrite reports whether a scheduled check may write a log entry, and counts it. Each entry
+// adds writeInterval to a debt that runs out at writesPaidAt, and the debt is limited to writeBurst
+// entries. Answers that merely vary could use all of that, and so delay a repair or a confirmed
+// failure. Such an urgent result therefore has twice the limit.
+func (e *checkEntry) allowWrite(isUrgent bool, now int64) bool {
+	limit := int64(writeBurst * writeInterval)
+	if isUrgent {
+		limit *= 2
+	}
+	paidAt := max(e.writesPaidAt, now) + writeInterval
+	if paidAt > now+limit {
+		return false
+	}
+	e.writesPaidAt = paidAt
+	return true
+}
+
+// hasSpareWrites reports whether the domain has at least half of its writeBurst left. If not, a new
+// From name waits for the usual time. An application that lists its names one by one would otherwise
+// use up the log entries, and the last names would wait for hours.
+func (e *checkEntry) hasSpareWrites(now int64) bool {
+	return e.writesPaidAt <= now+writeBurst/2*writeInterval
+}
+
+// A checkSchedule decides which domain is checked next. It does no I/O, and has no lock.
+type checkSchedule struct {
+	entries map[state.ID]*checkEntry
+	waiting checkHeap
+	queues  [numLanes]fairqueue.RoundRobin[*checkEntry]
+
+	numVerified int // the verified domains in the state
+	// innerPaidAt holds when each tenant has its whole innerCheckBurst again.
+	innerPaidAt map[string]int64
+
+	// mayFail holds the registered domains whose failures may be confirmed until windowEnd, at most
+	// maxFailures.
+	mayFail     map[string]bool
+	maxFailures int
+	windowEnd   int64
+}
+
+// update schedules d, or brings its next check forward if a change requires that. A new domain is
+// due at once.
+func (s *checkSchedule) update(st state.State, d *state.Domain, now int64) *checkEntry {
+	l, interval := s.nextCheck(d, now)
+	e := s.entries[d.ID]
+	if e == nil {
+		e = &checkEntry{id: d.ID, heapIndex: -1}
+		s.entries[d.ID] = e
+		if now-d.Health().ChangedAt() > minCheckInterval {
+			// A new leader does not know when the domain was last checked. It assumes that this was
+			// at the domain's last turn, so that an election does not make all checks due at once.
+			e.attemptedAt = nextTurn(d.ID, interval, now) - interval
+		}
+	}
+	e.group = checkGroup(d)
+	e.isVerified = d.State == state.DomainVerified
+	dueAt := max(now, e.attemptedAt+interval)
+	if e.hasNewFromName {
+		dueAt = now
+	}
+	if d.State == state.DomainLost {
+		// After a repair, its mail waits for the check, so an election must not postpone that.
+		limit := int64(maxUnprovenCheckInterval)
+		if l == laneSlow {
+			limit = maxSlowCheckInterval
+		}
+		dueAt = min(dueAt, nextTurn(d.ID, limit, now))
+	}
+	s.schedule(e, l, dueAt)
+	return e
+}
+
+// nextTurn returns the first time after now at which a domain has its turn in an interval. The ID
+// spreads the turns evenly, in the same way for every leader.
+func nextTurn(id state.ID, interval, now int64) int64 {
+	return now + interval - (now+int64(binary.BigEndian.Uint32(id[:])))%interval
+}
+
+// schedule makes e due in lane l no later than the given time. It never moves a check to a later
+// time or lane, and does nothing while one runs.
+func (s *checkSchedule) schedule(e *checkEntry, l lane, at int64) {
+	switch {
+	case e.running != nil:
+	case e.isQueued && l < e.lane:
+		// The entry reaches its new lane through the heap. It also stays in the old lane's queue,
+		// where next skips it.
+		e.lane = l
+		e.isQueued = false
+		heap.Push(&s.waiting, e) // it is still due
+	case e.isQueued:
+	case e.heapIndex >= 0:
+		e.lane = min(e.lane, l)
+		e.dueAt = min(e.dueAt, at)
+		heap.Fix(&s.waiting, e.heapIndex)
+	default:
+		e.lane = l
+		e.dueAt = at
+		heap.Push(&s.waiting, e)
+	}
+}
+
+// unschedule takes e out of the heap or its lane.
+func (s *checkSchedule) unschedule(e *checkEntry) {
+	e.isQueued = false
+	if e.heapIndex >= 0 {
+		heap.Remove(&s.waiting, e.heapIndex)
+	}
+}
+
+// next returns the next check of lane l, or nil if none is due.
+func (s *checkSchedule) next(l lane, now int64) *checkEntry {
+	for len(s.waiting) > 0 && s.waiting[0].dueAt <= now {
+		e := heap.Pop(&s.waiting).(*checkEntry)
+		e.isQueued = true
+		if e.lane == laneSlow {
+			e.slowSince = cmp.Or(e.slowSince, now)
+		} else {
+			e.overdueSince = cmp.Or(e.overdueSince, now)
+		}
+		s.queues[e.lane].Push(e.group, e)
+	}
+	for s.queues[l].NumBuckets() > 0 {
+		if e := s.queues[l].Pop(); e.isQueued && e.lane == l { // otherwise it has left this lane
+			e.isQueued = false
+			return e
+		}
+	}
+	return nil
+}
+
+// allowInnerCheck reports whether a change of a delegation may cause a check of one more zone inside
+// it, and counts that. The tenant pays, because the domain's own limit on writes does not apply.
+func (s *checkSchedule) allowInnerCheck(tenant string, now int64) bool {
+	paidAt := max(s.innerPaidAt[tenant], now) + innerCheckInterval
+	if paidAt > now+innerCheckBurst*innerCheckInterval {
+		return false
+	}
+	s.innerPaidAt[tenant] = paidAt
+	return true
+}
+
+// allowFailure reports whether a scheduled check may confirm a failure of e. If many domains fail
+// at once, the fault may be the leader's, so each hour has a budget. The other failures are held:
+// they stay unconfirmed, and their domains keep sending. If all of 100 registered domains seem to
+// lose their records, 20 stop in each hour. The budget counts groups, so an attacker cannot use it
+// up with many names below one registered domain.
+func (s *checkSchedule) allowFailure(e *checkEntry, now int64) bool {
+	if now >= s.windowEnd {
+		s.startFailureWindow(now)
+	}
+	if len(s.mayFail) < s.maxFailures {
+		s.mayFail[e.group] = true
+	}
+	return s.mayFail[e.group]
+}
+
+// startFailureWindow renews the budget, and gives it to the oldest failures that are held.
+func (s *checkSchedule) startFailureWindow(now int64) {
+	registered := map[string]bool{}
+	heldSince := map[string]int64{}
+	for _, e := range s.entries {
+		if e.isVerified {
+			registered[e.group] = true
+		}
+		if e.heldSince != 0 {
+			heldSince[e.group] = min(e.heldSince, cmp.Or(heldSince[e.group], now))
+		}
+	}
+	s.windowEnd = now + failureWindow
+	s.maxFailures = max(minFailuresPerWindow, len(registered)/failureShareDivisor)
+	s.mayFail = map[string]bool{}
+	byAge := func(a, b string) int { return cmp.Compare(heldSince[a], heldSince[b]) }
+	held := slices.SortedFunc(maps.Keys(heldSince), byAge)
+	for _, group := range held[:min(len(held), s.maxFailures)] {
+		s.mayFail[group] = true
+	}
+}
+
+// A checkHeap orders entries by their due times.
+type checkHeap []*checkEntry
+
+func (h checkHeap) Len() int { return len(h) }
+
+// Less implements [heap.Interface].
+func (h checkHeap) Less(i, j int) bool { return h[i].dueAt < h[j].dueAt }
+
+func (h checkHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].heapIndex, h[j].heapIndex = i, j
+}
+
+func (h *checkHeap) Push(x any) {
+	e := x.(*checkEntry)
+	e.heapIndex = len(*h)
+	*h = append(*h, e)
+}
+
+func (h *checkHeap) Pop() any {
+	e := (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
+	e.heapIndex = -1
+	return e
+}

@@ -1,0 +1,136 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"authd/api"
+	"authd/api/english"
+	"authd/cluster"
+)
+
+// Stats describes the DNS checks of one node.
+type Stats struct {
+	// Results counts the checks since the node started, by result.
+	Results map[string]uint64
+	// Lag is how long the oldest check has been overdue, other than those of SlowLag.
+	Lag time.Duration
+	// SlowLag is the same for imports and abandoned domains. It raises no issue.
+	SlowLag time.Duration
+}
+
+// Counters counts the checks of all terms of one node. The zero value is ready to use.
+type Counters struct {
+	byResult [numCheckResults]atomic.Uint64
+}
+
+// Stats returns the statistics of a node that is not the leader, whose checks cannot lag.
+func (c *Counters) Stats() Stats {
+	stats := Stats{Results: map[string]uint64{}}
+	for result, name := range [numCheckResults]string{"unchanged", "changed", "blocked", "throttled", "postponed"} {
+		stats.Results[name] = c.byResult[result].Load()
+	}
+	return stats
+}
+
+// Stats returns the statistics of the leader.
+func (c *Checker) Stats() Stats {
+	stats := c.counters.Stats()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	stats.Lag = c.lag
+	stats.SlowLag = c.slowLag
+	return stats
+}
+
+// summarize updates the figures that need a scan of all entries, once a minute.
+func (c *Checker) summarize(now int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if now-c.summarizedAt < minCheckInterval {
+		return
+	}
+	c.summarizedAt = now
+	maps.DeleteFunc(c.innerPaidAt, func(_ string, at int64) bool { return at <= now })
+	if len(c.entries) == 0 {
+		c.firewalledSince = 0 // no check is left that could notice a repair
+	}
+	c.lag, c.slowLag, c.numHeld = 0, 0, 0
+	for _, e := range c.entries {
+		switch {
+		case e.wasBlind: // it is not late
+		case e.lane == laneSlow && e.slowSince != 0:
+			c.slowLag = max(c.slowLag, time.Duration(now-e.slowSince)*time.Second)
+		case e.lane != laneSlow && e.overdueSince != 0:
+			c.lag = max(c.lag, time.Duration(now-e.overdueSince)*time.Second)
+		}
+		if e.heldSince != 0 {
+			c.numHeld++
+		}
+	}
+}
+
+// Issues returns what keeps the checks from working.
+func (c *Checker) Issues() (list []cluster.Issue) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	add := func(cause cluster.Cause, since int64, message string) {
+		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Cause: cause, Since: since, Message: message})
+	}
+	if c.firewalledSince != 0 {
+		const message = "the leader cannot check customers' DNS: not even the servers of a top-level domain " +
+			"answer it. If its resolvers work, a firewall blocks or redirects its outbound queries"
+		add(cluster.CauseQueriesBlocked, c.firewalledSince, message)
+	}
+	if c.numHeld > 0 {
+		message := "the DNS records of many customers appear to be broken. In case its own checks are at fault, " +
+			"authd still sends the mail of " + english.Count(c.numHeld, "such domain")
+		add(cluster.CauseManyRecordsBroken, 0, message)
+	}
+	if c.lag > maxDNSCheckLag {
+		add(cluster.CauseChecksDelayed, 0, fmt.Sprintf("DNS checks are delayed by up to %s", c.lag.Round(time.Minute)))
+	}
+	isDevelopment := c.term.State().Settings().VerificationDisabled
+	if err := c.resolverErr.Load(); err != nil && *err != nil && !isDevelopment {
+		add("", 0, (*err).Error())
+	}
+	return list
+}
+
+const (
+	// resolverCheckInterval is the time between checks of the resolvers, and so the longest that a
+	// silent one hinders DNS checks. resolverCheckTimeout limits one check.
+	resolverCheckInterval = 30 * time.Second
+	resolverCheckTimeout  = 20 * time.Second
+)
+
+// monitorResolvers probes the resolvers periodically, and reports an issue while none validates DNSSEC
+// signatures.
+func (c *Checker) monitorResolvers() {
+	validatedBefore := false
+	for {
+		ctx, cancel := context.WithTimeout(c.term.Context(), resolverCheckTimeout)
+		validates, err := c.cfg.ProbeResolvers(ctx)
+		cancel()
+		switch {
+		case validates || validatedBefore:
+			err = nil // neither a dead spare nor one lost packet is worth a warning
+		case err != nil:
+			reasons := strings.ReplaceAll(err.Error(), "\n", ", ")
+			err = errors.New("the leader has no working resolver that validates DNSSEC: " + reasons)
+		default:
+			err = errors.New("none of this node's resolvers validates DNSSEC, so a customer's zone with " +
+				"invalid signatures passes DNS checks although validating receivers reject it")
+		}
+		validatedBefore = validates
+		c.resolverErr.Store(&err)
+		if !c.term.Sleep(resolverCheckInterval) {
+			return
+		}
+	}
+}

@@ -1,0 +1,106 @@
+package nameservers
+
+import (
+	"authd/state"
+	"authd/state/platform"
+)
+
+// A SecondaryProgress describes a secondary that resolvers may query now or soon. Its Secondary
+// comes from [secondaryWatcher.effectiveSecondary].
+type SecondaryProgress struct {
+	*platform.Secondary
+	SyncedUntil int64 // cluster time before which it has all changes, or 0
+}
+
+// Progress returns the secondaries that keys must wait for, as of their last polls. Those are the
+// ones that resolvers may query, and the ones about to join the NS records, which must not arrive
+// there without a key that signs. One that is moving to new addresses may appear twice.
+func (s *SecondaryMonitor) Progress(st state.State) (list []SecondaryProgress) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for site, sec := range secondariesBySite(st) {
+		w := s.watchers[site]
+		isJoining := w != nil && w.aboutToJoinNS && !sec.MarkedDown
+		if !sec.MayBeQueried() && !isJoining {
+			continue
+		}
+		// w is nil until the watcher starts. For a nil w, effectiveSecondary returns sec itself,
+		// which belongs to the state and must not change. Otherwise it returns a copy.
+		p := SecondaryProgress{Secondary: w.effectiveSecondary(sec)}
+		if w != nil {
+			if st.PlatformConfig().NodesHidden() {
+				// Keys normally do not wait for a secondary to load a new platform zone, because
+				// the nodes serve it meanwhile. Hidden nodes do not, so every zone counts.
+				p.ZonesNotYetLoaded = nil
+			}
+			p.SyncedUntil = w.allZonesSyncedUntil(st, p.Secondary)
+		}
+		list = append(list, p)
+	}
+	return list
+}
+
+// allZonesSyncedUntil returns the cluster time before which sec has all changes in st, or 0 if that
+// is unknown. The caller must hold w.mu, which is the mutex of the embedded monitor.
+//
+// The zone that is furthest behind decides. Each platform zone (w.zones) and each stale delegated
+// zone (w.staleZones) has such a time of its own. A busy platform zone may never be current. So the
+// watcher notes a serial and its time, and moves SyncedUntil there once sec reaches that serial. If
+// st is at 130, and two zones that lag are synced until 100 and 120, the result is 100.
+//
+// A secondary may reject one delegated zone, such as send.shop.example, and transfer the rest. That
+// customer would hold up the keys of all others, so the zone stops counting after five minutes.
+// The leader asks [SecondaryMonitor.CheckCopies], and so still holds back that domain's own planned rotation.
+func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Secondary) int64 {
+	until := st.Time()
+	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
+		switch z := w.zones[p.Apex]; {
+		case sec.IsZonePending(p.Apex):
+			// The zone is in ZonesNotYetLoaded. Its NS records omit sec, so no resolver asks there.
+		case z == nil:
+			return 0
+		case z.Serial != p.Serial:
+			until = min(until, z.SyncedUntil)
+		}
+	}
+	if sec.ServesDelegatedZones {
+		if w.staleZones == nil {
+			return 0
+		}
+		// staleZones lists the zones that sec may lack, but knows no change after lastDiffedState.
+		until = min(until, w.lastDiffedState.Time())
+		for _, z := range w.staleZones {
+			// Blame the zone only if the server works: it answers for the catalog zone, lacks few
+			// zones, and has transferred another since this one fell behind.
+			isRejected := !w.catalogUnreachable && w.isIndividuallyStale(z) && w.isOverdue(z.staleSince)
+			if !isRejected {
+				until = min(until, z.syncedUntil)
+			}
+		}
+	}
+	return until
+}
+
+// RejectsRevocation reports whether a secondary is stuck with an old copy of a delegated zone that
+// may have had a key of the emergency r. [SecondaryMonitor.Progress] ignores such a zone.
+func (s *SecondaryMonitor) RejectsRevocation(st state.State, r *state.Rotation) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for site, sec := range secondariesBySite(st) {
+		w := s.watchers[site]
+		if w == nil || !sec.MayBeQueried() {
+			continue
+		}
+		for apex, z := range w.staleZones {
+			if !w.isIndividuallyStale(z) {
+				continue
+			}
+			for _, d := range st.DomainsNamed(apex) {
+				if d.StolenKeyCachedUntil > max(r.StartedAt, z.syncedUntil) {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}

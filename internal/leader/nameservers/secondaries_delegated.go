@@ -1,0 +1,317 @@
+package nameservers
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"authd/api/english"
+	"authd/internal/parallel"
+	"authd/state"
+	"authd/state/platform"
+	"authd/zone"
+	"authd/zone/dnsdata"
+)
+
+// This file tracks which of the customers' delegated zones a secondary has, because new keys must
+// wait for it.
+//
+// There may be 100,000 such zones, which the secondary learns from a catalog zone (RFC 9432). That
+// is too many to poll all the time. So the leader marks a zone as stale when it changes. It goes
+// through the stale zones in passes, and notifies and polls the secondary until the serials match.
+// A new leader knows nothing, so it starts with all zones stale.
+//
+// Suppose that send.shop.example stays stale. If the secondary transfers nothing else either, the
+// server counts as behind, and holds up the new keys of all domains. But if it has transferred
+// another zone since, and at most 100 are stale, the zone is "individually stale", and is reported
+// on its own. After five minutes, it counts as rejected, and other domains stop waiting for it.
+
+const (
+	// delegatedZonePollBatchSize is how many zones are polled concurrently, and
+	// delegatedZonePollPause is the pause between batches. A thousand queries a second use a tenth
+	// of a CPU.
+	delegatedZonePollBatchSize = 100
+	delegatedZonePollPause     = 100 * time.Millisecond
+	// maxDelegatedZonePollBatches is how many batches run before the leader returns to the platform
+	// zones.
+	maxDelegatedZonePollBatches = 10
+	// maxIndividuallyStaleZones is the largest number of stale zones that are treated as separate
+	// problems. If more are stale, the secondary as a whole is considered to be behind.
+	maxIndividuallyStaleZones = 100
+)
+
+// delegatedZoneSync tracks which delegated zones are out of date on a secondary. Only the
+// secondaryWatcher's goroutine modifies it, with SecondaryMonitor.mu held for the fields that
+// others read.
+type delegatedZoneSync struct {
+	// Every change up to lastDiffedState is either on the secondary or tracked in staleZones.
+	// Both are zero until addChangedZones first runs.
+	lastDiffedState state.State
+	staleZones      map[dnsdata.Name]staleZone
+	// zonesLeftInPass holds the stale zones that remain to be checked in the current pass. The next
+	// pass starts at nextPassAt, and passBackoff is the delay before the one after it.
+	zonesLeftInPass []dnsdata.Name
+	nextPassAt      time.Time
+	passBackoff     time.Duration
+	lastTransferAt  int64 // when a polled zone was last found up to date
+	// syncedLogIndex is a log index up to which the secondary has all zones, or 0 if the leader has
+	// not yet polled them all. syncedUntil is like [SecondaryState.SyncedUntil], but ignores
+	// individually stale zones.
+	syncedLogIndex     uint64
+	syncedUntil        int64
+	catalogUnreachable bool // the last query for the catalog zone failed
+}
+
+// A staleZone is a delegated zone that may be out of date on a secondary.
+type staleZone struct {
+	primarySerial uint32
+	staleSince    int64 // when it was first known to be stale; 0 if not yet polled
+	problem       string
+	// syncedLogIndex and syncedUntil are like those of delegatedZoneSync, for this zone alone.
+	syncedLogIndex uint64
+	syncedUntil    int64
+	upToDate       bool
+}
+
+// addChangedZones marks the delegated zones that have changed since the last call as stale.
+func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Secondary) {
+	if !sec.ServesDelegatedZones {
+		w.delegatedZoneSync = delegatedZoneSync{}
+		return
+	}
+	first := w.staleZones == nil
+	if first {
+		w.lastDiffedState = state.Empty()
+		w.staleZones = make(map[dnsdata.Name]staleZone)
+		w.passBackoff = minSerialPollInterval
+	}
+	for _, z := range st.Transfers().DelegatedZonesChangedSince(w.lastDiffedState) {
+		stale, known := w.staleZones[z.Apex]
+		if !known {
+			// The secondary had this zone as of the previous state. Further changes do not move
+			// that point while the zone stays stale.
+			stale.syncedLogIndex = w.lastDiffedState.Index()
+			stale.syncedUntil = w.lastDiffedState.Time()
+		}
+		stale.primarySerial = z.Serial
+		// The first call lists every zone, changed or not. Only a poll shows whether it is behind.
+		if !first && stale.staleSince == 0 {
+			stale.staleSince = w.term.Now().Unix()
+		}
+		if !known {
+			soon := w.term.Now().Add(minSerialPollInterval)
+			if len(w.staleZones) == 0 || soon.Before(w.nextPassAt) {
+				w.nextPassAt = soon // never postpone, or steady changes would starve the retries
+			}
+			w.zonesLeftInPass = append(w.zonesLeftInPass, z.Apex)
+			w.passBackoff = minSerialPollInterval
+		}
+		w.staleZones[z.Apex] = stale
+	}
+	w.lastDiffedState = st
+	w.updateSyncPoint()
+}
+
+// updateSyncPoint recomputes the index and time up to which the secondary has all changes. On a
+// busy platform, it is always missing the most recent ones.
+func (w *secondaryWatcher) updateSyncPoint() {
+	if len(w.staleZones) > delegatedZonePollBatchSize*maxDelegatedZonePollBatches {
+		return // scanning up to 100,000 zones on every call would be too slow
+	}
+	w.syncedLogIndex = w.lastDiffedState.Index()
+	w.syncedUntil = w.lastDiffedState.Time() + 1 // includes the changes of that second
+	for _, z := range w.staleZones {
+		w.syncedLogIndex = min(w.syncedLogIndex, z.syncedLogIndex)
+		if !w.isIndividuallyStale(z) {
+			w.syncedUntil = min(w.syncedUntil, z.syncedUntil)
+		}
+	}
+}
+
+// isIndividuallyStale reports whether z is stale for a reason of its own. That is assumed if few
+// zones are stale and the secondary has transferred another zone since, which shows that the server
+// works.
+func (d *delegatedZoneSync) isIndividuallyStale(z staleZone) bool {
+	return z.staleSince != 0 && d.lastTransferAt >= z.staleSince && len(d.staleZones) <= maxIndividuallyStaleZones
+}
+
+// hasDelegatedZonesAt reports whether the secondary has all delegated zones as of the given log
+// index. It ignores rejected zones, so that one malformed zone cannot keep a new secondary out of
+// service.
+func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
+	if w.syncedLogIndex >= index {
+		return true
+	}
+	for _, z := range w.staleZones {
+		if z.syncedLogIndex < index && (!w.isIndividuallyStale(z) || !w.isOverdue(z.staleSince)) {
+			return false
+		}
+	}
+	return true
+}
+
+// CheckCopies reports whether all secondaries that resolvers query are known to have the current
+// version of the delegated zone at apex. If not, behind names one that lacks a change or does not
+// answer. It is empty if the leader has merely not polled the zone yet.
+func (s *SecondaryMonitor) CheckCopies(st state.State, apex dnsdata.Name) (areCurrent bool, behind string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	areCurrent = true
+	for sec := range st.PlatformConfig().Secondaries() {
+		if !sec.ServesDelegatedZones || !sec.MayBeQueried() {
+			continue
+		}
+		w := s.watchers[siteOf(sec)]
+		if w == nil || w.staleZones == nil {
+			return false, ""
+		}
+		z, isStale := w.staleZones[apex]
+		if isStale && (z.staleSince != 0 || w.catalogUnreachable) {
+			return false, sec.Name
+		}
+		areCurrent = areCurrent && !isStale
+	}
+	return areCurrent, ""
+}
+
+// recordCatalogReply records whether the secondary answered a query for the catalog zone. A
+// secondary that was unreachable may come back with older data, so all zones then count as stale
+// until they have been polled.
+func (w *secondaryWatcher) recordCatalogReply(st state.State, sec *platform.Secondary, answered bool) {
+	if answered && w.catalogUnreachable {
+		w.delegatedZoneSync = delegatedZoneSync{}
+		w.addChangedZones(st, sec)
+	}
+	w.catalogUnreachable = !answered
+}
+
+// checkDelegatedZones polls and notifies the secondary for a limited number of stale zones.
+func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
+	for range maxDelegatedZonePollBatches {
+		now := w.term.Now()
+		if len(w.zonesLeftInPass) == 0 && !now.Before(w.nextPassAt) {
+			w.zonesLeftInPass = slices.Collect(maps.Keys(w.staleZones))
+			w.nextPassAt = now.Add(w.passBackoff)
+			w.passBackoff = min(2*w.passBackoff, w.maxPollInterval())
+		}
+		if len(w.zonesLeftInPass) == 0 || w.catalogUnreachable {
+			return
+		}
+		batch := w.zonesLeftInPass[:min(len(w.zonesLeftInPass), delegatedZonePollBatchSize)]
+		results := parallel.Map(batch, func(apex dnsdata.Name) staleZone {
+			return w.checkDelegatedZone(sec, apex, w.staleZones[apex])
+		})
+		w.mu.Lock()
+		for i, apex := range batch {
+			if results[i].upToDate {
+				w.lastTransferAt = w.term.Now().Unix()
+			}
+			if results[i].upToDate || results[i] == (staleZone{}) {
+				delete(w.staleZones, apex)
+				w.passBackoff = minSerialPollInterval
+			} else {
+				w.staleZones[apex] = results[i]
+			}
+		}
+		w.updateSyncPoint()
+		w.mu.Unlock()
+		w.zonesLeftInPass = w.zonesLeftInPass[len(batch):]
+		if len(w.zonesLeftInPass) == 0 || !w.term.Sleep(delegatedZonePollPause) {
+			return
+		}
+	}
+}
+
+// checkDelegatedZone polls one stale zone, notifies the secondary if it is still behind, and
+// returns the updated entry. It returns the zero value if the zone no longer exists.
+func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsdata.Name, z staleZone) staleZone {
+	if _, _, ok := w.lastDiffedState.Transfers().DelegatedZone(apex); !ok {
+		return staleZone{} // the domain is gone, even if the secondary still has an old copy
+	}
+	// Poll a zone that was never polled, or for which a NOTIFY was attempted, which always sets
+	// problem. That leaves out a new change, of which the secondary has not been told yet.
+	if z.staleSince == 0 || z.problem != "" {
+		serial, err := oldestSerial(w.querySerials(sec, apex))
+		switch {
+		case err == nil && serial == z.primarySerial:
+			return staleZone{upToDate: true}
+		case err == nil && isLaterSerial(serial, z.primarySerial):
+			z.problem = fmt.Sprintf("it has serial %d, which is ahead of the nodes' serial %d; "+
+				"delete its copy of this zone", serial, z.primarySerial)
+		case err == nil:
+			z.problem = fmt.Sprintf("it has serial %d, but the nodes have %d", serial, z.primarySerial)
+		default:
+			z.problem = oneLine(err.Error())
+		}
+	}
+	if z.staleSince == 0 {
+		z.staleSince = w.term.Now().Unix()
+	}
+	ctx, cancel := context.WithTimeout(w.term.Context(), secondaryQueryTimeout)
+	defer cancel()
+	if err := w.cfg.SendNotify(ctx, sec, apex); err != nil {
+		z.problem = oneLine(err.Error())
+	} else if z.problem == "" {
+		z.problem = "it was notified of a change, but has not transferred it yet"
+	}
+	return z
+}
+
+// individuallyStaleStates returns a SecondaryState for each individually stale zone of the named
+// secondary.
+func (d *delegatedZoneSync) individuallyStaleStates(name string) (list []SecondaryState) {
+	for apex, z := range d.staleZones {
+		if d.isIndividuallyStale(z) {
+			list = append(list, SecondaryState{
+				Name:            name,
+				Zone:            apex,
+				PrimarySerial:   z.primarySerial,
+				BehindSince:     z.staleSince,
+				SyncedUntil:     z.syncedUntil,
+				Problem:         z.problem,
+				IsDelegatedZone: true,
+			})
+		}
+	}
+	return list
+}
+
+// mergeIntoCatalogState adds the stale zones to s, if s describes the catalog zone, whose state
+// stands for all delegated zones. It leaves out the individually stale ones.
+func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
+	if s.Zone != zone.CatalogName {
+		return
+	}
+	s.SyncedUntil = min(s.SyncedUntil+1, d.syncedUntil)
+	var numUnchecked, numStale int
+	var oldest staleZone
+	var oldestApex dnsdata.Name
+	for apex, z := range d.staleZones {
+		if d.isIndividuallyStale(z) {
+			continue
+		}
+		numStale++
+		switch {
+		case z.staleSince == 0:
+			numUnchecked++
+		case oldest.staleSince == 0,
+			cmp.Or(cmp.Compare(z.staleSince, oldest.staleSince), cmp.Compare(apex, oldestApex)) < 0:
+			oldest, oldestApex = z, apex
+		}
+	}
+	if oldest.staleSince != 0 && (s.BehindSince == 0 || oldest.staleSince < s.BehindSince) {
+		s.BehindSince = oldest.staleSince
+	}
+	switch {
+	case s.Problem != "" || numStale == 0:
+	case oldest.staleSince != 0:
+		s.Problem = fmt.Sprintf("it is out of date for %s, including %s: %s",
+			english.Count(numStale-numUnchecked, "delegated zone"), oldestApex.Host(), oldest.problem)
+	default:
+		s.Problem = fmt.Sprintf("the leader has not checked %s on it yet",
+			english.Count(numUnchecked, "delegated zone"))
+	}
+}
