@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"authd/cluster"
 	"authd/internal/dnscheck"
@@ -23,9 +24,9 @@ type checkTask struct {
 	successor    state.ID // see [checkEntry]
 	isQuick      bool     // cleared when the check becomes a full one
 	countsAtOnce bool
-	heldSince    int64 // set by the check; see [checkEntry]
-	isFirewalled bool  // set by the check
-	delaysSwitch bool  // set by a check that does not show whether a planned switch is safe
+	heldSince    unixTime // set by the check; see [checkEntry]
+	isFirewalled bool     // set by the check
+	delaysSwitch bool     // set by a check that does not show whether a planned switch is safe
 }
 
 // check observes the customer's DNS and commits any change. The error says why it was postponed.
@@ -62,7 +63,7 @@ func (c *Checker) check(ctx context.Context, budget *dnsprobe.QueryBudget, task 
 		results, _, err := c.term.Submit(cluster.Actor{ID: job.ActorDNSChecks}, command)
 		if err != nil {
 			c.mu.Lock()
-			task.entry.writesPaidAt -= writeInterval // the cluster's fault costs the domain nothing
+			task.entry.writesPaidAt = task.entry.writesPaidAt.add(-writeInterval) // the cluster's fault costs the domain nothing
 			c.mu.Unlock()
 			return checkPostponed, fmt.Errorf("store the result: %w", err)
 		}
@@ -87,19 +88,19 @@ func isSilence(f health.Finding) bool { return f.Subject == health.Servers && f.
 // Requested checks are exempt, because the API limits their rate for each tenant, as
 // [checkSchedule.allowInnerCheck] does for those of inner zones.
 func (c *Checker) admit(task *checkTask, seen health.Check) (state.RecordDNSCheck, checkResult) {
-	st, now := c.term.State(), c.term.Now().Unix()
+	st, now := c.term.State(), c.now()
 	d := task.domain
 	seen.MayConfirm = true
 	command := st.RebaseDNSCheck(d, seen)
-	changes, confirmsFailure := st.PreviewDNSCheck(command, now)
+	changes, confirmsFailure := st.PreviewDNSCheck(command, int64(now))
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	isExempt := seen.CountsAtOnce || seen.PointsToOtherTenant
 	if confirmsFailure && !isExempt && !c.allowFailure(task.entry, now) {
-		task.heldSince = cmp.Or(d.Health().UnconfirmedSince(), task.entry.heldSince, now)
+		task.heldSince = cmp.Or(unixTime(d.Health().UnconfirmedSince()), task.entry.heldSince, now)
 		command.Check.MayConfirm = false
-		changes, confirmsFailure = st.PreviewDNSCheck(command, now)
+		changes, confirmsFailure = st.PreviewDNSCheck(command, int64(now))
 	}
 	switch {
 	case !changes:
@@ -120,7 +121,7 @@ func changesProblems(task *checkTask, seen health.Check) bool {
 
 // finish ends a check, and schedules the domain's next one. The caller must hold c.mu.
 func (c *Checker) finish(task *checkTask, result checkResult) {
-	st, now := c.term.State(), c.term.Now().Unix()
+	st, now := c.term.State(), c.now()
 	c.counters.byResult[result].Add(1)
 	e := task.entry
 	close(e.running.done)
@@ -154,15 +155,16 @@ func (c *Checker) finish(task *checkTask, result checkResult) {
 	c.update(st, d, now)
 	if result == checkPostponed {
 		// The ID spreads the retries. If they came in waves, the server would be idle between them.
-		delay := minCheckInterval - int64(e.id[0])%(minCheckInterval*3/4)
+		spread := (time.Duration(e.id[0]) * time.Second) % (minCheckInterval * 3 / 4)
+		delay := minCheckInterval - spread
 		isAwaited := e.wantsFull || e.countsAtOnce || e.successor != state.ID{} // by a key step, or by mail
 		l := e.lane
 		if isAwaited {
 			l = e.awaitedLane()
 		} else if l == laneRoutine {
-			delay = routineRetrySeconds
+			delay = routineRetryDelay
 		}
-		c.schedule(e, l, now+delay)
+		c.schedule(e, l, now.add(delay))
 		return
 	}
 	// A successor or a change of the outer delegation may have appeared while this check ran. The

@@ -29,15 +29,15 @@ type Config struct {
 }
 
 const (
-	// A check counts as recent for recentCheckSeconds. The expiry of a claim waits at most
-	// maxClaimWaitSeconds for one. A key step jumps the routine lane only while fewer than
+	// A check counts as recent for recentCheckAge. The expiry of a claim waits at most
+	// maxClaimWait for one. A key step jumps the routine lane only while fewer than
 	// maxExpeditedGroups are queued.
-	recentCheckSeconds  = 600
-	maxClaimWaitSeconds = 24 * 3600
-	maxExpeditedGroups  = 4 * maxChecksPerSecond
-	// A postponed routine check waits routineRetrySeconds, so that the retries for one crowded provider
+	recentCheckAge     = 10 * time.Minute
+	maxClaimWait       = 24 * time.Hour
+	maxExpeditedGroups = 4 * maxChecksPerSecond
+	// A postponed routine check waits routineRetryDelay, so that the retries for one crowded provider
 	// do not fill their lane.
-	routineRetrySeconds = 300
+	routineRetryDelay = 5 * time.Minute
 	// maxDNSCheckLag is how long checks may be overdue before that is an issue.
 	maxDNSCheckLag = 20 * time.Minute
 
@@ -77,10 +77,10 @@ type Checker struct {
 	numRunning   [numLanes]int
 	numExpedited int // routine checks that have moved to the recheck lane since the last round
 	// These describe the checks for issues and metrics.
-	firewalledSince int64 // 0 if the last check reached any name server, or no domain gets checks
+	firewalledSince unixTime // 0 if the last check reached any name server, or no domain gets checks
 	lag, slowLag    time.Duration
 	numHeld         int
-	summarizedAt    int64
+	summarizedAt    unixTime
 }
 
 // New returns a Checker for the term t, which adds its checks to counters.
@@ -90,7 +90,7 @@ func New(t *job.Term, cfg Config, counters *Counters) *Checker {
 		cfg:           cfg,
 		counters:      counters,
 		requests:      fairqueue.NewSemaphore(maxRequestedChecks),
-		checkSchedule: checkSchedule{entries: map[state.ID]*checkEntry{}, innerPaidAt: map[string]int64{}},
+		checkSchedule: checkSchedule{entries: map[state.ID]*checkEntry{}, innerPaidAt: map[string]unixTime{}},
 	}
 }
 
@@ -109,7 +109,7 @@ func (c *Checker) Start() {
 func (c *Checker) run() {
 	prev := state.Empty()
 	for {
-		st, now := c.term.State(), c.term.Now().Unix()
+		st, now := c.term.State(), c.now()
 		if st.Settings().VerificationDisabled != prev.Settings().VerificationDisabled {
 			prev = state.Empty()
 		}
@@ -161,20 +161,20 @@ func (c *Checker) isScheduled(st state.State, d *state.Domain) bool {
 func (c *Checker) isPaused(d *state.Domain) bool {
 	// The domain's copy of the suspension may lag behind the tenant's. We read it all the same,
 	// because run schedules only domains that change, and clearing the copy is such a change.
-	isExpiring := d.DeleteAt != 0 && d.DeleteAt <= c.term.Now().Unix()
+	isExpiring := d.DeleteAt != 0 && unixTime(d.DeleteAt) <= c.now()
 	return d.WasNeverVerified() && !isExpiring && d.Health().IsSuspended()
 }
 
 // isNewlyVerified reports whether d has become verified since the state prev. For a new leader, prev
 // is empty, so it repeats the work for recent domains.
-func isNewlyVerified(prev state.State, d *state.Domain, now int64) bool {
+func isNewlyVerified(prev state.State, d *state.Domain, now unixTime) bool {
 	if d.State != state.DomainVerified {
 		return false
 	}
 	if old, ok := prev.Domain(d.ID); ok {
 		return old.State != state.DomainVerified
 	}
-	return now-d.VerifiedAt < recentCheckSeconds
+	return now.sub(unixTime(d.VerifiedAt)) < recentCheckAge
 }
 
 // listsNewName reports whether d is verified, and has listed a From name since the state prev that
@@ -189,7 +189,7 @@ func listsNewName(prev state.State, d *state.Domain) bool {
 
 // checkPredecessors has the other domains that sign for n checked at once. The customer may have
 // replaced their records with those of the domain successor, and their keys must then stop signing.
-func (c *Checker) checkPredecessors(st state.State, n dnsdata.Name, successor state.ID, now int64) {
+func (c *Checker) checkPredecessors(st state.State, n dnsdata.Name, successor state.ID, now unixTime) {
 	listing := st.Sending().DomainsListing(n)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -206,7 +206,7 @@ func (c *Checker) checkPredecessors(st state.State, n dnsdata.Name, successor st
 // returned since the state prev. For example, resolvers reach eu.send.shop.example through the
 // delegation of send.shop.example. The outer change is already confirmed, so the results for the
 // inner zones count at once.
-func (c *Checker) checkInnerZones(prev, st state.State, d *state.Domain, now int64) {
+func (c *Checker) checkInnerZones(prev, st state.State, d *state.Domain, now unixTime) {
 	old, ok := prev.Domain(d.ID)
 	if !ok || old.Health().HasProof() == d.Health().HasProof() {
 		return
@@ -229,7 +229,7 @@ func (c *Checker) checkInnerZones(prev, st state.State, d *state.Domain, now int
 	}
 }
 
-func (c *Checker) startDueChecks(now int64) {
+func (c *Checker) startDueChecks(now unixTime) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	st := c.term.State()

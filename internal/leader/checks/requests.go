@@ -14,14 +14,14 @@ func (c *Checker) LastSeen(id state.ID) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e, ok := c.entries[id]; ok {
-		return e.seenAt
+		return int64(e.seenAt)
 	}
 	return 0
 }
 
 // CheckSoon schedules a full check of a domain, a minute after its last check.
 func (c *Checker) CheckSoon(id state.ID) {
-	st, now := c.term.State(), c.term.Now().Unix()
+	st, now := c.term.State(), c.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if d, ok := st.Domain(id); ok && c.isScheduled(st, d) {
@@ -38,7 +38,7 @@ func (c *Checker) expedite(e *checkEntry) {
 		l = laneRecheck
 		c.numExpedited++
 	}
-	c.schedule(e, l, e.attemptedAt+minCheckInterval)
+	c.schedule(e, l, e.attemptedAt.add(minCheckInterval))
 }
 
 // CheckedRecently reports whether the state has the result of a recent full check of d, which a
@@ -49,7 +49,7 @@ func (c *Checker) expedite(e *checkEntry) {
 // no such timeout, because the customer may have deleted the next key's record, and their mail would
 // then fail.
 func (c *Checker) CheckedRecently(d *state.Domain) bool {
-	st, now := c.term.State(), c.term.Now().Unix()
+	st, now := c.term.State(), c.now()
 	if !c.isScheduled(st, d) {
 		return true
 	}
@@ -59,13 +59,14 @@ func (c *Checker) CheckedRecently(d *state.Domain) bool {
 	if e.delaysSwitch {
 		return false // a provider that blocks authd must not get a check every minute
 	}
-	isChecked := now-e.checkedAt < recentCheckSeconds
+	isChecked := now.sub(e.checkedAt) < recentCheckAge
 	if d.State == state.DomainPending {
+		expiresAt := unixTime(d.DeleteAt)
 		// The customer has until the last second, and a restore may have undone a verification.
-		isChecked = isChecked && e.checkedAt >= d.DeleteAt && e.stayedPending
+		isChecked = isChecked && e.checkedAt >= expiresAt && e.stayedPending
 		// A firewalled check stays overdue until the next one, which may come a day after the repair.
 		// So only the time since the expiry counts, in which the check is repeated every minute.
-		hasTimedOut := e.overdueSince != 0 && now-max(e.overdueSince, d.DeleteAt) >= maxClaimWaitSeconds
+		hasTimedOut := e.overdueSince != 0 && now.sub(max(e.overdueSince, expiresAt)) >= maxClaimWait
 		isChecked = isChecked || hasTimedOut
 	}
 	if !isChecked {
@@ -141,7 +142,7 @@ func (c *Checker) runRequestedCheck(ctx context.Context, budget *dnsprobe.QueryB
 			c.mu.Unlock()
 			return errors.New("the domain was deleted")
 		}
-		e := c.update(st, d, c.term.Now().Unix())
+		e := c.update(st, d, c.now())
 		if current := e.running; current != nil {
 			c.mu.Unlock()
 			if current.preempt != nil {

@@ -130,7 +130,7 @@ func TestSlowLaneDelaysNobody(t *testing.T) {
 			c.mu.Lock()
 			ids := slices.DeleteFunc(byKind[kind], func(id state.ID) bool {
 				e := c.entries[id]
-				return !e.isQueued || time.Since(time.Unix(e.dueAt, 0)) < day
+				return !e.isQueued || time.Since(time.Unix(int64(e.dueAt), 0)) < day
 			})
 			slices.SortFunc(ids, func(a, b state.ID) int {
 				return cmp.Compare(c.entries[b].dueAt, c.entries[a].dueAt)

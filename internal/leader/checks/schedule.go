@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"maps"
 	"slices"
+	"time"
 
 	"authd/internal/fairqueue"
 	"authd/state"
@@ -24,27 +25,26 @@ import (
 // waits in a heap until it is due, and then joins one of four lanes, each with its own capacity.
 // Within a lane, groups of domains take turns.
 
-// Times and intervals in this file are in seconds.
 const (
 	// A domain with a problem waits minCheckInterval plus a fraction of the time since its last
 	// change, up to the limit of its lane.
-	minCheckInterval         = 60
+	minCheckInterval         = time.Minute
 	checkBackoffDivisor      = 20
-	maxRecheckInterval       = 3600
-	maxUnprovenCheckInterval = 4 * 3600
-	maxSlowCheckInterval     = 24 * 3600
+	maxRecheckInterval       = time.Hour
+	maxUnprovenCheckInterval = 4 * time.Hour
+	maxSlowCheckInterval     = 24 * time.Hour
 	// The interval of working domains grows in steps, so that they need at most
 	// routineChecksPerSecond. The steps are large, so that successive leaders spread the checks alike.
-	routineIntervalStep    = 3600
+	routineIntervalStep    = time.Hour
 	routineChecksPerSecond = 40
 	// A full check updates the advice. It takes the place of a quick one once per fullCheckInterval
 	// for a claim, and once in routineChecksPerFull for a working domain.
-	fullCheckInterval    = 24 * 3600
+	fullCheckInterval    = 24 * time.Hour
 	routineChecksPerFull = 24
 	// The customer is probably not working on a warning that has not changed for oldWarningAfter, or
 	// on any problem after abandonedAfter.
-	oldWarningAfter = 24 * 3600
-	abandonedAfter  = 7 * 24 * 3600
+	oldWarningAfter = 24 * time.Hour
+	abandonedAfter  = 7 * 24 * time.Hour
 
 	// maxChecksPerSecond limits the checks that each lane starts, and maxChecksPerLane those that
 	// it runs at one time.
@@ -53,16 +53,16 @@ const (
 
 	// Scheduled checks of a domain may write writeBurst log entries, and then one per writeInterval.
 	writeBurst    = 10
-	writeInterval = 3600
+	writeInterval = time.Hour
 
 	// Changes of a tenant's delegations may cause innerCheckBurst checks of the zones inside them, and
 	// then one per innerCheckInterval. The burst covers one removal and its repair.
 	innerCheckBurst    = 2 * maxChecksPerLane
-	innerCheckInterval = 60
+	innerCheckInterval = time.Minute
 
 	// In each failureWindow, scheduled checks confirm failures for one in failureShareDivisor of the
 	// registered domains, or for minFailuresPerWindow if that is more.
-	failureWindow        = 3600
+	failureWindow        = time.Hour
 	failureShareDivisor  = 100
 	minFailuresPerWindow = 20
 )
@@ -81,8 +81,8 @@ const (
 
 // nextCheck returns the lane of d and the time between its checks. It needs only replicated state,
 // so a new leader loses nothing.
-func (s *checkSchedule) nextCheck(d *state.Domain, now int64) (lane, int64) {
-	interval := minCheckInterval + unchangedFor(d, now)/checkBackoffDivisor
+func (s *checkSchedule) nextCheck(d *state.Domain, now unixTime) (lane, time.Duration) {
+	interval := minCheckInterval + (unchangedFor(d, now) / checkBackoffDivisor).Truncate(time.Second)
 	isImport := d.Imported && d.State == state.DomainPending || d.Health().IsAssumed()
 	switch {
 	case isImport, isAbandoned(d, now):
@@ -98,15 +98,18 @@ func (s *checkSchedule) nextCheck(d *state.Domain, now int64) (lane, int64) {
 }
 
 // routineInterval returns the time between the checks of a working domain.
-func (s *checkSchedule) routineInterval() int64 {
-	return routineIntervalStep * int64(1+s.numVerified/(routineChecksPerSecond*routineIntervalStep))
+func (s *checkSchedule) routineInterval() time.Duration {
+	const checksPerStep = routineChecksPerSecond * int(routineIntervalStep/time.Second)
+	return routineIntervalStep * time.Duration(1+s.numVerified/checksPerStep)
 }
 
-func unchangedFor(d *state.Domain, now int64) int64 { return max(0, now-d.Health().ChangedAt()) }
+func unchangedFor(d *state.Domain, now unixTime) time.Duration {
+	return max(0, now.sub(unixTime(d.Health().ChangedAt())))
+}
 
 // isAbandoned reports whether the customer has probably abandoned d. A domain that may still send
 // from some of its names is not abandoned, because the removal of its records must be noticed.
-func isAbandoned(d *state.Domain, now int64) bool {
+func isAbandoned(d *state.Domain, now unixTime) bool {
 	isBroken := d.State != state.DomainVerified || !d.SignaturesVerifiable() && !isSettled(d)
 	return isBroken && unchangedFor(d, now) > abandonedAfter
 }
@@ -121,7 +124,7 @@ func isSettled(d *state.Domain) bool {
 }
 
 // awaitsResult reports whether the next check of d is likely to start or stop its mail.
-func awaitsResult(d *state.Domain, now int64) bool {
+func awaitsResult(d *state.Domain, now unixTime) bool {
 	awaitsRepair := !d.Problems().CanSend() && unchangedFor(d, now) <= abandonedAfter
 	return awaitsRepair || d.Health().UnconfirmedSince() != 0 || d.Health().AwaitsCheck()
 }
@@ -159,15 +162,15 @@ type checkEntry struct {
 	// not firewalled. A planned switch then waits for the next check, which comes at its usual time.
 	delaysSwitch bool
 
-	dueAt         int64
-	attemptedAt   int64 // end of the last check
-	seenAt        int64 // end of the last check, quick or full, whose result is in the state
-	checkedAt     int64 // the same for a full check that did not delay a switch
-	stayedPending bool  // the domain was pending before and after that check
-	overdueSince  int64 // when the first check since then was due outside the slow lane, or 0
-	slowSince     int64 // the same for the slow lane
-	heldSince     int64 // start of a failure that the budget kept from being confirmed, or 0
-	writesPaidAt  int64 // when the domain has its whole writeBurst again
+	dueAt         unixTime
+	attemptedAt   unixTime // end of the last check
+	seenAt        unixTime // end of the last check, quick or full, whose result is in the state
+	checkedAt     unixTime // the same for a full check that did not delay a switch
+	stayedPending bool     // the domain was pending before and after that check
+	overdueSince  unixTime // when the first check since then was due outside the slow lane, or 0
+	slowSince     unixTime // the same for the slow lane
+	heldSince     unixTime // start of a failure that the budget kept from being confirmed, or 0
+	writesPaidAt  unixTime // when the domain has its whole writeBurst again
 }
 
 // A runningCheck lets a requested check wait for the domain's current one.
@@ -177,7 +180,7 @@ type runningCheck struct {
 }
 
 // mayBeQuick reports whether a scheduled check of d may end after [dnscheck.CheckQuick].
-func (e *checkEntry) mayBeQuick(d *state.Domain, now, routineInterval int64) bool {
+func (e *checkEntry) mayBeQuick(d *state.Domain, now unixTime, routineInterval time.Duration) bool {
 	reportsBlindCheck := func(p health.Problem) bool { return p.Code == health.CodeOutboundDNSBlocked }
 	switch {
 	case e.wantsFull, e.countsAtOnce, e.successor != state.ID{}:
@@ -186,13 +189,14 @@ func (e *checkEntry) mayBeQuick(d *state.Domain, now, routineInterval int64) boo
 		return false // only a full check ends that problem
 	case d.State == state.DomainVerified:
 		// The ID chooses the turn of the full check, so that a new leader need not repeat them all.
-		isFullDue := (now/routineInterval+int64(e.id[4]))%routineChecksPerFull == 0
+		round := int64(now) / int64(routineInterval/time.Second)
+		isFullDue := (round+int64(e.id[4]))%routineChecksPerFull == 0
 		hasOldWarning := d.SignaturesVerifiable() && !awaitsResult(d, now) && unchangedFor(d, now) > oldWarningAfter
 		return (isSettled(d) || hasOldWarning) && !isFullDue
 	case isAbandoned(d, now):
 		return true // opening the setup page updates the advice
 	}
-	return d.State == state.DomainPending && now-e.checkedAt < fullCheckInterval
+	return d.State == state.DomainPending && now.sub(e.checkedAt) < fullCheckInterval
 }
 
 // awaitedLane returns the lane of e if a person or a key step waits for the check, which rules out
@@ -208,13 +212,13 @@ func (e *checkEntry) awaitedLane() lane {
 // adds writeInterval to a debt that runs out at writesPaidAt, and the debt is limited to writeBurst
 // entries. Answers that merely vary could use all of that, and so delay a repair or a confirmed
 // failure. Such an urgent result therefore has twice the limit.
-func (e *checkEntry) allowWrite(isUrgent bool, now int64) bool {
-	limit := int64(writeBurst * writeInterval)
+func (e *checkEntry) allowWrite(isUrgent bool, now unixTime) bool {
+	limit := writeBurst * writeInterval
 	if isUrgent {
 		limit *= 2
 	}
-	paidAt := max(e.writesPaidAt, now) + writeInterval
-	if paidAt > now+limit {
+	paidAt := max(e.writesPaidAt, now).add(writeInterval)
+	if paidAt > now.add(limit) {
 		return false
 	}
 	e.writesPaidAt = paidAt
@@ -224,8 +228,8 @@ func (e *checkEntry) allowWrite(isUrgent bool, now int64) bool {
 // hasSpareWrites reports whether the domain has at least half of its writeBurst left. If not, a new
 // From name waits for the usual time. An application that lists its names one by one would otherwise
 // use up the log entries, and the last names would wait for hours.
-func (e *checkEntry) hasSpareWrites(now int64) bool {
-	return e.writesPaidAt <= now+writeBurst/2*writeInterval
+func (e *checkEntry) hasSpareWrites(now unixTime) bool {
+	return e.writesPaidAt <= now.add(writeBurst/2*writeInterval)
 }
 
 // A checkSchedule decides which domain is checked next. It does no I/O, and has no lock.
@@ -236,38 +240,38 @@ type checkSchedule struct {
 
 	numVerified int // the verified domains in the state
 	// innerPaidAt holds when each tenant has its whole innerCheckBurst again.
-	innerPaidAt map[string]int64
+	innerPaidAt map[string]unixTime
 
 	// mayFail holds the registered domains whose failures may be confirmed until windowEnd, at most
 	// maxFailures.
 	mayFail     map[string]bool
 	maxFailures int
-	windowEnd   int64
+	windowEnd   unixTime
 }
 
 // update schedules d, or brings its next check forward if a change requires that. A new domain is
 // due at once.
-func (s *checkSchedule) update(st state.State, d *state.Domain, now int64) *checkEntry {
+func (s *checkSchedule) update(st state.State, d *state.Domain, now unixTime) *checkEntry {
 	l, interval := s.nextCheck(d, now)
 	e := s.entries[d.ID]
 	if e == nil {
 		e = &checkEntry{id: d.ID, heapIndex: -1}
 		s.entries[d.ID] = e
-		if now-d.Health().ChangedAt() > minCheckInterval {
+		if unchangedFor(d, now) > minCheckInterval {
 			// A new leader does not know when the domain was last checked. It assumes that this was
 			// at the domain's last turn, so that an election does not make all checks due at once.
-			e.attemptedAt = nextTurn(d.ID, interval, now) - interval
+			e.attemptedAt = nextTurn(d.ID, interval, now).add(-interval)
 		}
 	}
 	e.group = checkGroup(d)
 	e.isVerified = d.State == state.DomainVerified
-	dueAt := max(now, e.attemptedAt+interval)
+	dueAt := max(now, e.attemptedAt.add(interval))
 	if e.hasNewFromName {
 		dueAt = now
 	}
 	if d.State == state.DomainLost {
 		// After a repair, its mail waits for the check, so an election must not postpone that.
-		limit := int64(maxUnprovenCheckInterval)
+		limit := maxUnprovenCheckInterval
 		if l == laneSlow {
 			limit = maxSlowCheckInterval
 		}
@@ -279,13 +283,15 @@ func (s *checkSchedule) update(st state.State, d *state.Domain, now int64) *chec
 
 // nextTurn returns the first time after now at which a domain has its turn in an interval. The ID
 // spreads the turns evenly, in the same way for every leader.
-func nextTurn(id state.ID, interval, now int64) int64 {
-	return now + interval - (now+int64(binary.BigEndian.Uint32(id[:])))%interval
+func nextTurn(id state.ID, interval time.Duration, now unixTime) unixTime {
+	period := unixTime(interval / time.Second)
+	offset := unixTime(binary.BigEndian.Uint32(id[:]))
+	return now + period - (now+offset)%period
 }
 
 // schedule makes e due in lane l no later than the given time. It never moves a check to a later
 // time or lane, and does nothing while one runs.
-func (s *checkSchedule) schedule(e *checkEntry, l lane, at int64) {
+func (s *checkSchedule) schedule(e *checkEntry, l lane, at unixTime) {
 	switch {
 	case e.running != nil:
 	case e.isQueued && l < e.lane:
@@ -315,7 +321,7 @@ func (s *checkSchedule) unschedule(e *checkEntry) {
 }
 
 // next returns the next check of lane l, or nil if none is due.
-func (s *checkSchedule) next(l lane, now int64) *checkEntry {
+func (s *checkSchedule) next(l lane, now unixTime) *checkEntry {
 	for len(s.waiting) > 0 && s.waiting[0].dueAt <= now {
 		e := heap.Pop(&s.waiting).(*checkEntry)
 		e.isQueued = true
@@ -337,9 +343,9 @@ func (s *checkSchedule) next(l lane, now int64) *checkEntry {
 
 // allowInnerCheck reports whether a change of a delegation may cause a check of one more zone inside
 // it, and counts that. The tenant pays, because the domain's own limit on writes does not apply.
-func (s *checkSchedule) allowInnerCheck(tenant string, now int64) bool {
-	paidAt := max(s.innerPaidAt[tenant], now) + innerCheckInterval
-	if paidAt > now+innerCheckBurst*innerCheckInterval {
+func (s *checkSchedule) allowInnerCheck(tenant string, now unixTime) bool {
+	paidAt := max(s.innerPaidAt[tenant], now).add(innerCheckInterval)
+	if paidAt > now.add(innerCheckBurst*innerCheckInterval) {
 		return false
 	}
 	s.innerPaidAt[tenant] = paidAt
@@ -351,7 +357,7 @@ func (s *checkSchedule) allowInnerCheck(tenant string, now int64) bool {
 // they stay unconfirmed, and their domains keep sending. If all of 100 registered domains seem to
 // lose their records, 20 stop in each hour. The budget counts groups, so an attacker cannot use it
 // up with many names below one registered domain.
-func (s *checkSchedule) allowFailure(e *checkEntry, now int64) bool {
+func (s *checkSchedule) allowFailure(e *checkEntry, now unixTime) bool {
 	if now >= s.windowEnd {
 		s.startFailureWindow(now)
 	}
@@ -362,9 +368,9 @@ func (s *checkSchedule) allowFailure(e *checkEntry, now int64) bool {
 }
 
 // startFailureWindow renews the budget, and gives it to the oldest failures that are held.
-func (s *checkSchedule) startFailureWindow(now int64) {
+func (s *checkSchedule) startFailureWindow(now unixTime) {
 	registered := map[string]bool{}
-	heldSince := map[string]int64{}
+	heldSince := map[string]unixTime{}
 	for _, e := range s.entries {
 		if e.isVerified {
 			registered[e.group] = true
@@ -373,7 +379,7 @@ func (s *checkSchedule) startFailureWindow(now int64) {
 			heldSince[e.group] = min(e.heldSince, cmp.Or(heldSince[e.group], now))
 		}
 	}
-	s.windowEnd = now + failureWindow
+	s.windowEnd = now.add(failureWindow)
 	s.maxFailures = max(minFailuresPerWindow, len(registered)/failureShareDivisor)
 	s.mayFail = map[string]bool{}
 	byAge := func(a, b string) int { return cmp.Compare(heldSince[a], heldSince[b]) }

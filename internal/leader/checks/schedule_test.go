@@ -270,14 +270,14 @@ func TestChecksOfInnerZonesAreChargedToTenant(t *testing.T) {
 		for range innerCheckBurst/numInner + 5 {
 			total += removeDelegation(flapping)
 		}
-		limit := innerCheckBurst + int(time.Since(start).Seconds())/innerCheckInterval
+		limit := innerCheckBurst + int(time.Since(start)/innerCheckInterval)
 		if total < innerCheckBurst || total > limit {
 			t.Errorf("%d checks of inner zones counted at once, want %d to %d", total, innerCheckBurst, limit)
 		}
 		if n := removeDelegation(bystander); n != 2 {
 			t.Errorf("%d inner zones of another tenant were checked at once, want 2", n)
 		}
-		time.Sleep(numInner * innerCheckInterval * time.Second)
+		time.Sleep(numInner * innerCheckInterval)
 		if n := removeDelegation(flapping); n != numInner {
 			t.Errorf("%d inner zones were checked at once after a pause, want %d", n, numInner)
 		}

@@ -49,14 +49,14 @@ func (c *Checker) Stats() Stats {
 }
 
 // summarize updates the figures that need a scan of all entries, once a minute.
-func (c *Checker) summarize(now int64) {
+func (c *Checker) summarize(now unixTime) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if now-c.summarizedAt < minCheckInterval {
+	if now.sub(c.summarizedAt) < minCheckInterval {
 		return
 	}
 	c.summarizedAt = now
-	maps.DeleteFunc(c.innerPaidAt, func(_ string, at int64) bool { return at <= now })
+	maps.DeleteFunc(c.innerPaidAt, func(_ string, at unixTime) bool { return at <= now })
 	if len(c.entries) == 0 {
 		c.firewalledSince = 0 // no check is left that could notice a repair
 	}
@@ -65,9 +65,9 @@ func (c *Checker) summarize(now int64) {
 		switch {
 		case e.wasBlind: // it is not late
 		case e.lane == laneSlow && e.slowSince != 0:
-			c.slowLag = max(c.slowLag, time.Duration(now-e.slowSince)*time.Second)
+			c.slowLag = max(c.slowLag, now.sub(e.slowSince))
 		case e.lane != laneSlow && e.overdueSince != 0:
-			c.lag = max(c.lag, time.Duration(now-e.overdueSince)*time.Second)
+			c.lag = max(c.lag, now.sub(e.overdueSince))
 		}
 		if e.heldSince != 0 {
 			c.numHeld++
@@ -79,8 +79,13 @@ func (c *Checker) summarize(now int64) {
 func (c *Checker) Issues() (list []cluster.Issue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	add := func(cause cluster.Cause, since int64, message string) {
-		list = append(list, cluster.Issue{Kind: api.IssueDNSChecksFailing, Cause: cause, Since: since, Message: message})
+	add := func(cause cluster.Cause, since unixTime, message string) {
+		list = append(list, cluster.Issue{
+			Kind:    api.IssueDNSChecksFailing,
+			Cause:   cause,
+			Since:   int64(since),
+			Message: message,
+		})
 	}
 	if c.firewalledSince != 0 {
 		const message = "the leader cannot check customers' DNS: not even the servers of a top-level domain " +
