@@ -221,7 +221,8 @@ func (c *certRenewer) renewIfDue() error {
 func (c *certRenewer) requestCertificate(cert Certificate, ca string, apex dnsdata.Name, names []dnsdata.Name) error {
 	now := c.term.Now()
 	if cert.AttemptedCA != ca {
-		cert.AttemptedCA, cert.NumFailures = ca, 0
+		cert.AttemptedCA = ca
+		cert.NumFailures = 0
 	}
 	backoff := maxCertBackoff
 	if cert.NumFailures < 5 {

@@ -129,7 +129,8 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 		sweeps = append(sweeps, state.Reschedule{})
 	}
 	swept := len(j.term.Propose(keyActor, sweeps...)) > 0
-	advanced, hasBacklog := 0, false
+	advanced := 0
+	hasBacklog := false
 	// While signers are a whole burst behind, these two queues pause, even for the revocation of a
 	// stolen key. QueueRoutine goes on, so a new customer can still start to sign.
 	if time.Until(j.signersBusyUntil) < maxSwitchBurst*switchInterval {
@@ -245,23 +246,14 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 	var moreKeys []state.Task // tasks after their bucket's first
 	examined := 0
 	for task := range st.Tasks(q, after, now) {
-		d := task.Domain
-		// Two steps need a recent DNS check. Before a planned switch, the customer may have deleted
-		// the next key's record. And before a pending domain expires, they may have added its
-		// records at the last moment.
-		isExpiring := d.State == state.DomainPending && d.DeleteAt != 0 && d.DeleteAt <= now
-		needsCheck := task.Rotate || isExpiring
-		// The first three cases leave the task for a later round. Their order matters, because
-		// awaitsSecondary may postpone the task, and CheckedRecently may schedule a check.
+		mustWait := j.holdBack(st, q, task, now)
 		switch {
-		case j.isPostponed(q, d):
-		case task.Rotate && j.awaitsSecondary(st, d):
-		case needsCheck && !j.dnsChecker.CheckedRecently(d):
+		case mustWait:
 		case len(task.Algorithms) == 0:
 			// The task needs no fresh key, so it need not take turns.
 			ready = append(ready, task)
 		default:
-			bucket := st.Accounts().QuotaBucket(d.Tenant)
+			bucket := st.Accounts().QuotaBucket(task.Domain.Tenant)
 			keysByBucket[bucket]++
 			if keysByBucket[bucket] == 1 {
 				ready = append(ready, task)
@@ -273,7 +265,8 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 		// The next call normally starts at the head of the queue. After maxTasksExamined tasks that
 		// all wait, it continues from here instead, or it would never see past them. It also does
 		// so if the last task needs keys, because one tenant's demand may hide other tenants.
-		if examined == maxTasksExamined && (len(ready) == 0 || len(task.Algorithms) > 0) {
+		mayHideOthers := len(ready) == 0 || len(task.Algorithms) > 0
+		if examined == maxTasksExamined && mayHideOthers {
 			j.cursors[q] = task
 		}
 		if examined == maxTasksExamined || len(ready) == maxStepsPerRound || len(keysByBucket) == maxKeysPerRound {
@@ -285,6 +278,24 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 	slices.SortStableFunc(ready, func(a, b state.Task) int { return cmp.Compare(numKeys(a), numKeys(b)) })
 	ready = append(ready, moreKeys...)
 	return ready[:min(len(ready), maxStepsPerRound)]
+}
+
+// holdBack reports whether a task of the queue q must wait for a later round. If the task waits for a
+// secondary that is behind, holdBack postpones it. If it waits for a DNS check, holdBack requests one.
+func (j *keyJob) holdBack(st state.State, q state.Queue, task state.Task, nowUnix int64) bool {
+	d := task.Domain
+	if j.isPostponed(q, d) {
+		return true
+	}
+	if task.Rotate && j.awaitsSecondary(st, d) {
+		return true
+	}
+	// Two steps need a recent DNS check. Before a planned switch, the customer may have deleted the
+	// next key's record. And before a pending domain expires, they may have added its records at the
+	// last moment.
+	isExpiring := d.State == state.DomainPending && d.DeleteAt != 0 && d.DeleteAt <= nowUnix
+	needsCheck := task.Rotate || isExpiring
+	return needsCheck && !j.dnsChecker.CheckedRecently(d)
 }
 
 // awaitsSecondary reports whether a secondary may lack the next key of d. The state machine

@@ -104,8 +104,9 @@ func nextMarks(st state.State, servers, fastest keys.Time, now time.Time) (state
 	// tick helps only once the clock has left that second.
 	needsTick := marks.ServersBehind() && st.KeyTime() <= marks.LastPublished
 	canTick := st.KeyTimeAt(now.Unix()) > st.KeyTime()
+	shouldTick := needsTick && canTick
 	c := state.RecordWatermarks{Servers: servers, FastestServer: fastest}
-	return c, serversMoved || fastestMoved || needsTick && canTick
+	return c, serversMoved || fastestMoved || shouldTick
 }
 
 // A serverProgress finds out how far the name servers, both nodes and secondaries, have followed

@@ -37,10 +37,14 @@ type withdrawalJob struct {
 type nodeHistory struct{ failed, worked time.Duration }
 
 func (j *withdrawalJob) run() {
-	for last, ok := time.Now(), true; ok; ok = j.term.Sleep(withdrawalPollInterval) {
+	last := time.Now()
+	for {
 		elapsed := min(time.Since(last), 2*withdrawalPollInterval) // this process may have been suspended
 		last = time.Now()
 		j.poll(elapsed)
+		if !j.term.Sleep(withdrawalPollInterval) {
+			return
+		}
 	}
 }
 
@@ -169,7 +173,8 @@ func findPublishedNodes(st state.State, members []cluster.MemberStatus) (list pl
 		n.ID = id
 		n.Addresses = append(n.Addresses, a)
 		isNew := stored.Find(id).ID == ""
-		n.Withdrawn = n.Withdrawn || stored.Find(id).Withdrawn || isNew && previous[a].Withdrawn
+		replacesWithdrawn := isNew && previous[a].Withdrawn
+		n.Withdrawn = n.Withdrawn || stored.Find(id).Withdrawn || replacesWithdrawn
 		byID[id] = n
 	}
 	for _, id := range slices.Sorted(maps.Keys(byID)) {

@@ -55,7 +55,8 @@ func (c *Checker) check(ctx context.Context, budget *dnsprobe.QueryBudget, task 
 	// either, because our own last check may have filled its cache. But a domain whose servers have
 	// been silent for a day has no approved mail to lose, and must not hold up a bulk rotation.
 	hasMailToLose := task.domain.State == state.DomainVerified && task.domain.Health().HasProof()
-	task.delaysSwitch = seen.Blind || hasMailToLose && slices.ContainsFunc(seen.Findings, isSilence)
+	isRiskySilence := hasMailToLose && slices.ContainsFunc(seen.Findings, isSilence)
+	task.delaysSwitch = seen.Blind || isRiskySilence
 	seen.CountsAtOnce = seen.CountsAtOnce || task.countsAtOnce
 	command, result := c.admit(task, seen)
 	if result == checkChanged {
@@ -102,10 +103,14 @@ func (c *Checker) admit(task *checkTask, seen health.Check) (state.RecordDNSChec
 		command.Check.MayConfirm = false
 		changes, confirmsFailure = st.PreviewDNSCheck(command, int64(now))
 	}
-	switch {
-	case !changes:
+	if !changes {
 		return command, checkUnchanged
-	case !seen.CountsAtOnce && !task.entry.allowWrite(confirmsFailure || changesProblems(task, seen), now):
+	}
+	if seen.CountsAtOnce {
+		return command, checkChanged
+	}
+	isUrgent := confirmsFailure || changesProblems(task, seen)
+	if !task.entry.allowWrite(isUrgent, now) {
 		return command, checkThrottled
 	}
 	return command, checkChanged
@@ -181,7 +186,8 @@ func (c *Checker) finish(task *checkTask, result checkResult) {
 	}
 	// Behind the leader's firewall, the check stays overdue, so that a claim's wait can time out.
 	if !task.isFirewalled {
-		e.overdueSince, e.slowSince = 0, 0
+		e.overdueSince = 0
+		e.slowSince = 0
 		e.heldSince = task.heldSince
 	}
 }

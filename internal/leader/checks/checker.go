@@ -246,10 +246,11 @@ func (c *Checker) startDueChecks(now unixTime) {
 				delete(c.entries, e.id)
 				continue
 			}
+			isFirstOrAwaited := e.checkedAt == 0 || e.wantsFull
 			priority := dnsprobe.PriorityLow
 			if l == laneRecheck || l == laneRoutine {
 				priority = dnsprobe.PriorityProven
-			} else if l == laneUnproven && (e.checkedAt == 0 || e.wantsFull) {
+			} else if l == laneUnproven && isFirstOrAwaited {
 				priority = dnsprobe.PriorityUnproven
 			}
 			task := checkTask{entry: e, st: st, domain: d, successor: e.successor, countsAtOnce: e.countsAtOnce}
@@ -266,7 +267,9 @@ func (c *Checker) startDueChecks(now unixTime) {
 				c.mu.Lock()
 				defer c.mu.Unlock()
 				c.numRunning[l]--
-				e.countsAtOnce = e.countsAtOnce || task.countsAtOnce && result == checkPostponed
+				if task.countsAtOnce && result == checkPostponed {
+					e.countsAtOnce = true // the repetition takes the place of this check
+				}
 				c.finish(&task, result)
 			})
 		}

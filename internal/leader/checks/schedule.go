@@ -83,7 +83,8 @@ const (
 // so a new leader loses nothing.
 func (s *checkSchedule) nextCheck(d *state.Domain, now unixTime) (lane, time.Duration) {
 	interval := minCheckInterval + (unchangedFor(d, now) / checkBackoffDivisor).Truncate(time.Second)
-	isImport := d.Imported && d.State == state.DomainPending || d.Health().IsAssumed()
+	isPendingImport := d.Imported && d.State == state.DomainPending
+	isImport := isPendingImport || d.Health().IsAssumed()
 	switch {
 	case isImport, isAbandoned(d, now):
 		return laneSlow, min(interval, maxSlowCheckInterval)
@@ -110,7 +111,8 @@ func unchangedFor(d *state.Domain, now unixTime) time.Duration {
 // isAbandoned reports whether the customer has probably abandoned d. A domain that may still send
 // from some of its names is not abandoned, because the removal of its records must be noticed.
 func isAbandoned(d *state.Domain, now unixTime) bool {
-	isBroken := d.State != state.DomainVerified || !d.SignaturesVerifiable() && !isSettled(d)
+	needsRepair := !d.SignaturesVerifiable() && !isSettled(d)
+	isBroken := d.State != state.DomainVerified || needsRepair
 	return isBroken && unchangedFor(d, now) > abandonedAfter
 }
 
@@ -192,7 +194,8 @@ func (e *checkEntry) mayBeQuick(d *state.Domain, now unixTime, routineInterval t
 		round := int64(now) / int64(routineInterval/time.Second)
 		isFullDue := (round+int64(e.id[4]))%routineChecksPerFull == 0
 		hasOldWarning := d.SignaturesVerifiable() && !awaitsResult(d, now) && unchangedFor(d, now) > oldWarningAfter
-		return (isSettled(d) || hasOldWarning) && !isFullDue
+		expectsNoChange := isSettled(d) || hasOldWarning
+		return expectsNoChange && !isFullDue
 	case isAbandoned(d, now):
 		return true // opening the setup page updates the advice
 	}

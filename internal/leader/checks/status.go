@@ -60,7 +60,9 @@ func (c *Checker) summarize(now unixTime) {
 	if len(c.entries) == 0 {
 		c.firewalledSince = 0 // no check is left that could notice a repair
 	}
-	c.lag, c.slowLag, c.numHeld = 0, 0, 0
+	c.lag = 0
+	c.slowLag = 0
+	c.numHeld = 0
 	for _, e := range c.entries {
 		switch {
 		case e.wasBlind: // it is not late

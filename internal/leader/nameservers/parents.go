@@ -131,8 +131,10 @@ func (ch *Checker) compareBehindNAT(st state.State, apex dnsdata.Name, view zone
 	view.OperatorHosts = slices.DeleteFunc(view.OperatorHosts, isHidden)
 	c := compareParentWithConfig(st, apex, view, ch.now())
 	if c.downOnlyByTimeouts && slices.ContainsFunc(view.Hosts, isHidden) {
-		c.downReason, c.downOnlyByTimeouts = "", false
-		c.resolvable, c.isAssumed = true, true
+		c.downReason = ""
+		c.downOnlyByTimeouts = false
+		c.resolvable = true
+		c.isAssumed = true
 	}
 	return c
 }
@@ -253,7 +255,8 @@ func (m *ParentMonitor) recordCheck(c ParentCheck, now time.Time) {
 		z.unansweredReason = c.Detail
 		return
 	}
-	z.unansweredReason, z.confirmedDifferences = "", nil
+	z.unansweredReason = ""
+	z.confirmedDifferences = nil
 	for _, d := range c.Differences {
 		isSame := func(b ParentDifference) bool { return b.Kind == d.Kind && b.Name == d.Name }
 		if slices.ContainsFunc(z.lastAnsweredCheck.Differences, isSame) {
@@ -311,7 +314,8 @@ func (m *ParentMonitor) Issues(now time.Time) (list []cluster.Issue) {
 		case z.isDown(p, now):
 			issue.Message = "receivers cannot resolve " + apex + ": " + check.downReason
 			issue.Cause = check.downCause
-			issue.BreaksMail = (p.HasEverResolved || z.wasAssumed) && !check.resolvableFromOtherNode
+			mayHaveWorked := p.HasEverResolved || z.wasAssumed
+			issue.BreaksMail = mayHaveWorked && !check.resolvableFromOtherNode
 		case z.unansweredReason != "" && now.Sub(z.unansweredSince) >= parentUnreachableIssueDelay:
 			issue.Message = "cannot check the delegation of " + apex +
 				", because no server of the parent zone has responded for a day: " + z.unansweredReason
@@ -398,7 +402,10 @@ const (
 func (c *ParentCheck) checkResolvable(
 	st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time,
 ) {
-	bogus, undelegated, validated := true, true, true
+	// Each of these stays true only if it holds for all of the parent's servers.
+	bogus := true
+	undelegated := true
+	validated := true
 	var answered, signaturesExpired bool
 	for _, s := range servers {
 		bogus = bogus && hasOnlyStaleDS(st, s, view)
@@ -449,7 +456,8 @@ func (h *zoneHealth) recordCheck(c ParentCheck, now time.Time) {
 		if h.upSince.IsZero() {
 			h.upSince = now
 		}
-		h.numConsecutiveFailures, h.lastConclusiveCheckAt = 0, now
+		h.numConsecutiveFailures = 0
+		h.lastConclusiveCheckAt = now
 	}
 }
 
@@ -466,7 +474,8 @@ func (h *zoneHealth) isFailing(now time.Time) bool {
 // from their public addresses, so the lack of an answer counts only if the zone has resolved
 // before.
 func (h *parentCheckHistory) isDown(p *platform.Zone, now time.Time) bool {
-	return h.health.isFailing(now) && (p.HasEverResolved || !h.lastAnsweredCheck.downOnlyByTimeouts)
+	isConvincing := p.HasEverResolved || !h.lastAnsweredCheck.downOnlyByTimeouts
+	return h.health.isFailing(now) && isConvincing
 }
 
 // CheckZoneUp returns an error if outside resolvers may be unable to resolve a platform zone.
@@ -477,10 +486,11 @@ func (m *ParentMonitor) CheckZoneUp(apex dnsdata.Name, now time.Time) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	z := m.historyByZone[apex]
-	switch {
-	case z == nil:
+	if z == nil {
 		return errParentNotChecked
-	case z.health.isUp(now), z.unansweredReason == "" && z.lastAnsweredCheck.Status == ParentStatusNone:
+	}
+	hasNothingToCheck := z.unansweredReason == "" && z.lastAnsweredCheck.Status == ParentStatusNone
+	if z.health.isUp(now) || hasNothingToCheck {
 		return nil
 	}
 	if reason := cmp.Or(z.lastAnsweredCheck.downReason, z.unansweredReason); reason != "" {
@@ -511,14 +521,19 @@ func (m *ParentMonitor) zoneStatusChanges(st state.State, now time.Time) (list [
 	}
 	for apex, z := range m.historyByZone {
 		p, ok := st.PlatformConfig().ZoneByApex(apex)
-		isInUse := ok && (hasDomains || p.HasEverResolved) // unlike a new cluster's, before its delegation
-		switch {
-		case !ok:
-		case p.UnresolvableSince == 0 && isInUse && z.isDown(p, now) && !z.lastAnsweredCheck.resolvableFromOtherNode:
-			list = append(list, platform.RecordZoneStatus{Apex: apex, Unresolvable: true})
-		case p.UnresolvableSince == 0, !z.health.isUp(now):
-		case now.Sub(z.health.upSince) >= zoneUptimeBeforeSigning, !hasFallback(apex, z.health.upSince):
-			list = append(list, platform.RecordZoneStatus{Apex: apex})
+		if !ok {
+			continue
+		}
+		if p.UnresolvableSince == 0 {
+			isInUse := hasDomains || p.HasEverResolved // unlike a new cluster's, before its delegation
+			if isInUse && z.isDown(p, now) && !z.lastAnsweredCheck.resolvableFromOtherNode {
+				list = append(list, platform.RecordZoneStatus{Apex: apex, Unresolvable: true})
+			}
+		} else if z.health.isUp(now) {
+			haveCachesExpired := now.Sub(z.health.upSince) >= zoneUptimeBeforeSigning
+			if haveCachesExpired || !hasFallback(apex, z.health.upSince) {
+				list = append(list, platform.RecordZoneStatus{Apex: apex})
+			}
 		}
 	}
 	return list

@@ -311,7 +311,10 @@ func (ch *Checker) querySOAAtAddresses(ctx context.Context, apex dnsdata.Name, a
 // names a server in the zone, or it is a configured secondary. DNS providers such as Amazon serve
 // an SOA record of their own.
 func isOwnServer(st state.State, apex dnsdata.Name, h zone.ParentHost) bool {
-	return h.Primary != "" && (h.Primary.In(apex) || isSecondaryAddress(st, h.Address))
+	if h.Primary == "" {
+		return false
+	}
+	return h.Primary.In(apex) || isSecondaryAddress(st, h.Address)
 }
 
 func isSecondaryAddress(st state.State, address netip.Addr) bool {
@@ -332,7 +335,8 @@ const maxSerialDistance = 24 * 60 * 60
 func checkOwnServer(st state.State, apex dnsdata.Name, h zone.ParentHost) error {
 	serial, _ := st.PlatformConfig().SerialOf(apex)
 	distance := int32(h.Serial - serial)
-	isDistant := h.Serial != 0 && (distance > maxSerialDistance || distance < -maxSerialDistance)
+	isNear := -maxSerialDistance <= distance && distance <= maxSerialDistance
+	isDistant := h.Serial != 0 && !isNear
 	switch {
 	case h.Answer != "":
 		return fmt.Errorf("the server at %s does not serve %s: %s", h.Address, apex.Host(), h.Answer)
@@ -368,8 +372,11 @@ func (ch *Checker) CheckServerAddresses(ctx context.Context, addresses []netip.A
 	isNodeAddr := nodeAddresses(ch.serving)
 	for _, h := range ch.querySOAAtAddresses(ctx, apex, addresses) {
 		mayBeHidden := ch.mayBeHiddenByNAT(h) && !isSecondaryAddress(st, h.Address)
-		if mayBeHidden && (isNodeAddr[h.Address] || !reachesNameServer()) {
-			continue
+		if mayBeHidden {
+			isSilenceExpected := isNodeAddr[h.Address] || !reachesNameServer()
+			if isSilenceExpected {
+				continue
+			}
 		}
 		if h.QueryProblem != "" {
 			problems = append(problems, fmt.Sprintf("no name server responds at %s (%s)", h.Address,

@@ -55,7 +55,8 @@ func (ch *Checker) checkSecondariesHaveKey(
 			if !s.MayBeQueried() || s.SignsZones {
 				continue
 			}
-			switch matching, _, err := ch.cfg.QueryDS(ctx, a, apex); {
+			matching, _, err := ch.cfg.QueryDS(ctx, a, apex)
+			switch {
 			case err != nil:
 				return fmt.Errorf("cannot get the DNSKEY records from secondary %s: %s", s.Name, oneLine(err.Error()))
 			case !slices.Contains(matching, ds):
@@ -253,7 +254,8 @@ func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView
 			if err != nil || !s.MayBeQueried() || h.Primary == "" {
 				continue
 			}
-			expiry, problem := time.Unix(h.SignedUntil, 0), ""
+			expiry := time.Unix(h.SignedUntil, 0)
+			var problem string
 			switch {
 			case h.SignedUntil == 0:
 				problem = fmt.Sprintf("the parent has a DS record, but %s returns unsigned answers, "+
@@ -335,7 +337,8 @@ func (m *ParentMonitor) parentStatusChanges(st state.State) (list []platform.Rec
 			Resolvable:     check.WasAnswered() || resolved,
 		}
 		signingChanged := status.HasDS != p.HasDS || status.AllServersSign != (p.AllServersSignSince != 0)
-		if signingChanged || status.Resolvable && !p.HasEverResolved {
+		isFirstResolution := status.Resolvable && !p.HasEverResolved
+		if signingChanged || isFirstResolution {
 			list = append(list, status)
 		}
 	}

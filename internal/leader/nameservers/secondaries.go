@@ -100,7 +100,8 @@ func (s SecondaryState) IsRejectingZone(now int64) bool {
 // hasChange reports whether the secondary has a change that was made at the given cluster time. The
 // serial argument is the zone's serial on the calling node.
 func (s SecondaryState) hasChange(at int64, serial uint32) bool {
-	return s.Zone != zone.CatalogName && s.Serial != 0 && !isLaterSerial(serial, s.Serial) || s.SyncedUntil > at
+	hasSerial := s.Zone != zone.CatalogName && s.Serial != 0 && !isLaterSerial(serial, s.Serial)
+	return hasSerial || s.SyncedUntil > at
 }
 
 // A SecondaryMonitor runs a secondaryWatcher for each secondary during one term.
@@ -310,7 +311,8 @@ func (w *secondaryWatcher) runRound(st state.State, sec *platform.Secondary) {
 // dueZones returns the zones to poll now. It also starts to track new zones and forgets removed
 // ones.
 func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (list []platform.ZoneSerial) {
-	now, old := w.term.Now(), w.zones
+	now := w.term.Now()
+	old := w.zones
 	w.zones = make(map[dnsdata.Name]*secondaryZone)
 	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
 		z := old[p.Apex]
@@ -318,7 +320,8 @@ func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (li
 			z = &secondaryZone{SecondaryState: SecondaryState{Name: w.name, Zone: p.Apex}, nextPollAt: now}
 		}
 		w.zones[p.Apex] = z
-		if z.setPrimarySerial(st, p, now) || !now.Before(z.nextPollAt) {
+		fellBehind := z.setPrimarySerial(st, p, now)
+		if fellBehind || !now.Before(z.nextPollAt) {
 			list = append(list, p)
 		}
 	}
@@ -335,7 +338,8 @@ func (z *secondaryZone) setPrimarySerial(st state.State, p platform.ZoneSerial, 
 		z.SyncedUntil = st.Time()
 	}
 	if !z.isBehind() {
-		z.BehindSince, z.awaitedAt = 0, 0
+		z.BehindSince = 0
+		z.awaitedAt = 0
 		return false
 	}
 	if z.Serial != 0 && !isLaterSerial(z.awaitedSerial, z.Serial) {
@@ -343,7 +347,8 @@ func (z *secondaryZone) setPrimarySerial(st state.State, p platform.ZoneSerial, 
 		z.awaitedAt = 0
 	}
 	if z.awaitedAt == 0 {
-		z.awaitedSerial, z.awaitedAt = p.Serial, st.Time()
+		z.awaitedSerial = p.Serial
+		z.awaitedAt = st.Time()
 	}
 	if z.BehindSince == 0 {
 		z.BehindSince = now.Unix()
@@ -393,9 +398,11 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 	}
 	serial, ignored, err := w.queryEffectiveSerial(sec, p.Apex)
 	if err != nil {
-		problem, unsigned = oneLine(err.Error()), false
+		problem = oneLine(err.Error())
+		unsigned = false
 	} else if err := w.checkSignatures(st, w.effectiveSecondary(sec), p.Apex); err != nil {
-		problem, unsigned = err.Error(), false
+		problem = err.Error()
+		unsigned = false
 	}
 	w.mu.Lock()
 	now := w.term.Now()
@@ -409,14 +416,16 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 		if hasTransferred && sec.ListedInNSAt != 0 {
 			w.lastTransferAt = now.Unix()
 		}
-		z.Serial, z.AnsweredAt = serial, now.Unix()
+		z.Serial = serial
+		z.AnsweredAt = now.Unix()
 		if advanced {
 			z.pollBackoff = minSerialPollInterval
 		}
 	}
 	z.setPrimarySerial(st, p, now)
 	if unsigned && !z.isBehind() {
-		z.Problem, z.replyLacksTSIG = "", false
+		z.Problem = ""
+		z.replyLacksTSIG = false
 	}
 	if p.Apex == zone.CatalogName {
 		w.recordCatalogReply(st, sec, err == nil)
@@ -571,9 +580,10 @@ func unreachableAddrPredicate(view *zone.ParentView) func(netip.Addr) bool {
 func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 	w.mu.Lock()
 	rejected, healthy := w.rejectedZones()
-	// Index 1 requires that it has had every delegated zone at some point.
 	isCandidate := sec.ListedInNSAt == 0 && sec.DeletingSince == 0 && healthy
-	if !isCandidate || sec.ServesDelegatedZones && !w.hasDelegatedZonesAt(1) {
+	// Index 1 requires that it has had every delegated zone at some point.
+	lacksDelegatedZones := isCandidate && sec.ServesDelegatedZones && !w.hasDelegatedZonesAt(1)
+	if !isCandidate || lacksDelegatedZones {
 		w.aboutToJoinNS = false
 		w.mu.Unlock()
 		return
@@ -590,7 +600,10 @@ func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 	ready := !sec.ServesDelegatedZones || w.hasDelegatedZonesAt(w.logIndexRequiredToJoin)
 	for apex, serial := range w.serialsRequiredToJoin {
 		z := w.zones[apex]
-		ready = ready && (z == nil || !isLaterSerial(serial, z.Serial) || slices.Contains(rejected, apex))
+		lacksSerial := z != nil && isLaterSerial(serial, z.Serial)
+		if lacksSerial && !slices.Contains(rejected, apex) {
+			ready = false
+		}
 	}
 	w.mu.Unlock()
 	if !ready {
@@ -656,7 +669,8 @@ func (s *SecondaryMonitor) isOverdue(since int64) bool {
 }
 
 func (z *secondaryZone) isServed() bool {
-	return z.Serial != 0 && (z.Problem == "" || z.replyLacksTSIG)
+	isAnswerUsable := z.Problem == "" || z.replyLacksTSIG
+	return z.Serial != 0 && isAnswerUsable
 }
 
 // removeIfCachesExpired completes the removal of a secondary once no resolver can have it cached.

@@ -146,7 +146,8 @@ func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 		return true
 	}
 	for _, z := range w.staleZones {
-		if z.syncedLogIndex < index && (!w.isIndividuallyStale(z) || !w.isOverdue(z.staleSince)) {
+		isRejected := w.isIndividuallyStale(z) && w.isOverdue(z.staleSince)
+		if z.syncedLogIndex < index && !isRejected {
 			return false
 		}
 	}
@@ -169,7 +170,8 @@ func (s *SecondaryMonitor) CheckCopies(st state.State, apex dnsdata.Name) (areCu
 			return false, ""
 		}
 		z, isStale := w.staleZones[apex]
-		if isStale && (z.staleSince != 0 || w.catalogUnreachable) {
+		hasEvidence := z.staleSince != 0 || w.catalogUnreachable
+		if isStale && hasEvidence {
 			return false, sec.Name
 		}
 		areCurrent = areCurrent && !isStale
@@ -302,7 +304,8 @@ func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 			oldest, oldestApex = z, apex
 		}
 	}
-	if oldest.staleSince != 0 && (s.BehindSince == 0 || oldest.staleSince < s.BehindSince) {
+	isEarliest := s.BehindSince == 0 || oldest.staleSince < s.BehindSince
+	if oldest.staleSince != 0 && isEarliest {
 		s.BehindSince = oldest.staleSince
 	}
 	switch {
