@@ -190,21 +190,21 @@ func TestCertificateThatIsAlreadyDueCausesBackoff(t *testing.T) {
 	}
 }
 
-// A oneStaleServer reports that one node or DNS address has the previous serial of each zone.
-type oneStaleServer struct {
+// A oneOutdatedServer reports that one node or DNS address has the previous serial of each zone.
+type oneOutdatedServer struct {
 	*leadertest.Node
-	stale string
+	outdated string
 }
 
-func (s oneStaleServer) CheckServed(_ context.Context, m cluster.Member, _ state.State) error {
-	if m.ID == s.stale {
+func (s oneOutdatedServer) CheckServed(_ context.Context, m cluster.Member, _ state.State) error {
+	if m.ID == s.outdated {
 		return errors.New("old serial")
 	}
 	return nil
 }
 
-func (s oneStaleServer) CheckSerial(_ context.Context, server string, apex dnsdata.Name, want uint32) error {
-	if current, _ := s.State().PlatformConfig().SerialOf(apex); server == s.stale && want == current {
+func (s oneOutdatedServer) CheckSerial(_ context.Context, server string, apex dnsdata.Name, want uint32) error {
+	if current, _ := s.State().PlatformConfig().SerialOf(apex); server == s.outdated && want == current {
 		return errors.New("old serial")
 	}
 	return nil
@@ -221,11 +221,11 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 		},
 		platform.RecordSecondaryStatus{Name: "backup", ListedInNS: new(true)},
 	)
-	for stale, want := range map[string]string{"node-1": "node-1: ", "203.0.113.1:53": "secondary backup: "} {
-		tm.certRenewer.serving = oneStaleServer{c.Node, stale}
+	for outdated, want := range map[string]string{"node-1": "node-1: ", "203.0.113.1:53": "secondary backup: "} {
+		tm.certRenewer.serving = oneOutdatedServer{c.Node, outdated}
 		err := tm.certRenewer.checkServed(t.Context(), c.State(), parseName(t, "p-dns.test."))
 		if !strings.HasPrefix(fmt.Sprint(err), want) {
-			t.Errorf("checkServed() with an old zone at %s = %v, want the prefix %q", stale, err, want)
+			t.Errorf("checkServed() with an old zone at %s = %v, want the prefix %q", outdated, err, want)
 		}
 	}
 }
@@ -233,7 +233,7 @@ func TestACMEChallengeWaitsForAllNameServers(t *testing.T) {
 func TestACMEChallengeDoesNotWaitForWithdrawnNode(t *testing.T) {
 	c := newFakeCA(t)
 	tm := c.leader.term.Load()
-	tm.certRenewer.serving = oneStaleServer{c.Node, "node-1"}
+	tm.certRenewer.serving = oneOutdatedServer{c.Node, "node-1"}
 	var nodes platform.PublishedNodes
 	var addresses []netip.Addr
 	for i := range 3 {

@@ -20,7 +20,7 @@ import (
 // A firewall blocks the leader from 26 hours before a claim expires. Meanwhile the customer adds the
 // records, and opens the setup page. The claim must get its last check if the firewall is repaired
 // before the expiry or in the day after it, and must expire otherwise.
-func TestClaimWaitsForLastCheckAfterFirewall(t *testing.T) {
+func TestPendingDomainWaitsForLastCheckAfterFirewall(t *testing.T) {
 	for _, tt := range []struct {
 		name         string
 		repairAfter  time.Duration // counted from the expiry
@@ -62,7 +62,7 @@ func TestClaimWaitsForLastCheckAfterFirewall(t *testing.T) {
 
 // The cluster is down when a claim expires, and comes back two days later behind a firewall. The
 // operator still gets a day to repair that.
-func TestClaimWaitsForLastCheckAfterOutage(t *testing.T) {
+func TestPendingDomainWaitsForLastCheckAfterOutage(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		id := tc.AddDomains("acme", 1, false)[0]
 		time.Sleep(time.Until(time.Unix(tc.Domain(id).DeleteAt, 0)) + 2*day)
@@ -82,7 +82,7 @@ func TestClaimWaitsForLastCheckAfterOutage(t *testing.T) {
 }
 
 // A check finds nothing shortly before a claim expires, and then the customer adds the records.
-func TestClaimGetsLastCheckDespiteRecentOne(t *testing.T) {
+func TestPendingDomainGetsLastCheckDespiteRecentOne(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		id := tc.AddDomains("acme", 1, false)[0]
 		expiry := time.Unix(tc.Domain(id).DeleteAt, 0)
@@ -112,14 +112,14 @@ func TestClaimGetsLastCheckDespiteRecentOne(t *testing.T) {
 func TestSwitchAndExpiryWaitForDNSCheck(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		rotating := tc.AddDomains("acme", 1, true)[0]
-		claim := tc.AddDomains("new", 1, false)[0]
+		pending := tc.AddDomains("new", 1, false)[0]
 		tc.Apply(state.AdvanceDomain{ID: rotating, Keys: []keys.Key{fakeKey()}})
 		time.Sleep(time.Second)
 		tc.Apply(state.RecordWatermarks{Servers: keys.Never})
-		time.Sleep(time.Until(time.Unix(tc.Domain(claim).DeleteAt, 0)))
+		time.Sleep(time.Until(time.Unix(tc.Domain(pending).DeleteAt, 0)))
 		tc.Apply(state.RequestRotation{Domain: rotating})
 		tc.RemoveCustomerRecords(rotating)
-		tc.AddCustomerRecords(claim)
+		tc.AddCustomerRecords(pending)
 		before := tc.Domain(rotating).SigningKeys()[0].Selector
 		tc.startTerm()
 		tm := tc.leader.term.Load()
@@ -128,7 +128,7 @@ func TestSwitchAndExpiryWaitForDNSCheck(t *testing.T) {
 		if after := tc.Domain(rotating).SigningKeys()[0].Selector; after != before {
 			t.Errorf("the domain has switched to %s, whose record is missing", after)
 		}
-		if d, ok := tc.State().Domain(claim); !ok || d.State != state.DomainVerified {
+		if d, ok := tc.State().Domain(pending); !ok || d.State != state.DomainVerified {
 			t.Errorf("claim exists = %t, want it verified", ok)
 		}
 		tc.AddCustomerRecords(rotating)
@@ -137,7 +137,7 @@ func TestSwitchAndExpiryWaitForDNSCheck(t *testing.T) {
 	})
 }
 
-func TestSuspendedClaimsAreCheckedBeforeExpiry(t *testing.T) {
+func TestSuspendedPendingDomainsAreCheckedBeforeExpiry(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := tc.AddDomains("late", 2, false)
 		tc.SetSuspended("late", true)
@@ -180,8 +180,8 @@ func TestSwitchWithoutDirectCheck(t *testing.T) {
 				in := leadertest.NewOldInternet(tc.Cluster, 1)
 				id := in.Add("ok", 1)[0]
 				in.Record([]state.ID{id})
-				standby := keys.Key{Payload: "v=DKIM1; k=rsa; p=aW1wb3J0ZWQ=", SealedPrivateKey: []byte("sealed")}
-				tc.Apply(state.AdvanceDomain{ID: id, Keys: []keys.Key{standby}})
+				nextKey := keys.Key{Payload: "v=DKIM1; k=rsa; p=aW1wb3J0ZWQ=", SealedPrivateKey: []byte("sealed")}
+				tc.Apply(state.AdvanceDomain{ID: id, Keys: []keys.Key{nextKey}})
 				time.Sleep(time.Second)
 				tc.Apply(state.RecordWatermarks{Servers: keys.Never})
 				time.Sleep(2 * hour)

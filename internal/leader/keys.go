@@ -82,9 +82,9 @@ type keyJob struct {
 
 	// cursors holds the task after which each queue continues. Only one goroutine uses each queue.
 	cursors [state.NumQueues]state.Task
-	// signersBusyUntil estimates when signers will have fetched the keys of all switches so far.
+	// mailServersBusyUntil estimates when signers will have fetched the keys of all switches so far.
 	// Only the goroutine of takeSteps uses it.
-	signersBusyUntil time.Time
+	mailServersBusyUntil time.Time
 	// hasUrgentBacklog is set while QueueUrgent fills whole rounds. QueueKey then waits, so that
 	// new standbys do not compete with the switches. A pause for signers clears it, so QueueKey
 	// runs during the pause.
@@ -133,7 +133,7 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 	hasBacklog := false
 	// While signers are a whole burst behind, these two queues pause, even for the revocation of a
 	// stolen key. QueueRoutine goes on, so a new customer can still start to sign.
-	if time.Until(j.signersBusyUntil) < maxSwitchBurst*switchInterval {
+	if time.Until(j.mailServersBusyUntil) < maxSwitchBurst*switchInterval {
 		advanced = j.advance(state.QueueUrgent)
 		hasBacklog = advanced == maxStepsPerRound
 		if !hasBacklog {
@@ -209,8 +209,8 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 		// any urgent step during the replacement of a leaked key counts as a switch.
 		isEmergency := q == state.QueueUrgent && slices.ContainsFunc(d.Rings, isReplacingStolenKey)
 		if isEmergency || proposed[i].Rotate {
-			backlog := max(0, j.signersBusyUntil.Sub(start))
-			j.signersBusyUntil = start.Add(backlog + switchInterval)
+			backlog := max(0, j.mailServersBusyUntil.Sub(start))
+			j.mailServersBusyUntil = start.Add(backlog + switchInterval)
 		}
 		if isEmergency {
 			// An emergency does not wait for a DNS check, so the new key's record may have been

@@ -172,7 +172,7 @@ func TestIdleKeyJobsWriteNothing(t *testing.T) {
 	})
 }
 
-func TestOldKeyIsRevokedAfter22DaysDespiteSilentSigner(t *testing.T) {
+func TestOldKeyIsRevokedAfter22DaysDespiteSilentMailServer(t *testing.T) {
 	withKeyJobs(t, func(t *testing.T, k *keyTest) {
 		token := accounts.AccessToken{ID: "mx", Hash: [32]byte{1}, Role: accounts.RoleSigner}
 		k.Apply(accounts.AddAccessToken{Token: token})
@@ -226,7 +226,7 @@ func TestSwitchesSlowDownAfterBurst(t *testing.T) {
 			last = k.add("acme", fakeKey())
 		}
 		synctest.Sleep(61*time.Minute + time.Millisecond)
-		k.term.keyJob.signersBusyUntil = time.Now().Add(maxSwitchBurst * switchInterval)
+		k.term.keyJob.mailServersBusyUntil = time.Now().Add(maxSwitchBurst * switchInterval)
 		k.startEmergency()
 		for _, want := range []keys.Stage{keys.Active, keys.Retired} {
 			time.Sleep(3 * time.Second)
@@ -250,7 +250,7 @@ func TestFirstKeyDoesNotQueueBehindCrowd(t *testing.T) {
 			}
 		},
 		"emergency": func(k *keyTest) {
-			k.term.keyJob.signersBusyUntil = time.Now().Add(time.Hour) // its switches are paced
+			k.term.keyJob.mailServersBusyUntil = time.Now().Add(time.Hour) // its switches are paced
 			for i := range crowdSize {
 				k.add(fmt.Sprint("old", i, "x"), fakeKey())
 			}

@@ -203,8 +203,8 @@ func (sim *simulation) injectRandomEvent() {
 		if sim.rng.IntN(2) == 0 {
 			scope = state.RotationScope{Domains: []state.ID{d.ID}}
 		}
-		leak := []state.StolenKeys{state.StolenSigned, state.StolenAll}[sim.rng.IntN(2)]
-		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, StolenKeys: leak}})
+		stolenKeys := []state.StolenKeys{state.StolenSigned, state.StolenAll}[sim.rng.IntN(2)]
+		sim.apply("api", state.StartRotation{ID: id, RotationSpec: state.RotationSpec{Scope: scope, StolenKeys: stolenKeys}})
 	case 22:
 		count("backup saved")
 		sim.backup = sim.State()

@@ -131,9 +131,9 @@ func (p serverProgress) upTo(ctx context.Context, st state.State) (all, fastest 
 		return s.ServesDelegatedZones
 	})
 	for _, s := range secondaries {
-		// KeyTimeAt subtracts all jumps of cluster time, even those after SyncedUntil. The result
+		// KeyTimeAt subtracts all jumps of cluster time, even those after SyncedUntilUnix. The result
 		// can thus be too early, which is safe: keys only wait longer.
-		upTo := max(0, st.KeyTimeAt(s.SyncedUntil))
+		upTo := max(0, st.KeyTimeAt(s.SyncedUntilUnix))
 		if upTo < all {
 			all = upTo
 			blocker = fmt.Errorf("secondary %s has not transferred them", s.Name)

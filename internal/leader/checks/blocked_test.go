@@ -68,13 +68,13 @@ func TestProviderBlocksChecks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withTestCluster(t, func(t *testing.T, tc *testCluster) {
 				in := leadertest.NewOldInternet(tc.Cluster, 100)
-				counts := map[string]int{"ok": 1, "claim": 1}
+				counts := map[string]int{"ok": 1, "pending": 1}
 				if name == "drops" {
 					counts["ok"] = minFailuresPerWindow + 5 // a block must not use up the budget of failures
 				}
 				byKind := in.Age(counts)
-				ids, claim := byKind["ok"], byKind["claim"][0]
-				tc.AddCustomerRecords(claim)
+				ids, pending := byKind["ok"], byKind["pending"][0]
+				tc.AddCustomerRecords(pending)
 				var isOutage atomic.Bool
 				blockProviders(in, tt.refuses, func(key string) []string {
 					if isOutage.Load() {
@@ -101,8 +101,8 @@ func TestProviderBlocksChecks(t *testing.T) {
 					}
 				}
 				run(27*hour, !tt.sends)
-				if sends := len(tc.stopped(ids)) == 0; sends != tt.sends || tc.StateOf(claim) != state.DomainPending {
-					t.Fatalf("sends = %t, and the claim is %s; want %t, pending", sends, tc.StateOf(claim), tt.sends)
+				if sends := len(tc.stopped(ids)) == 0; sends != tt.sends || tc.StateOf(pending) != state.DomainPending {
+					t.Fatalf("sends = %t, and the claim is %s; want %t, pending", sends, tc.StateOf(pending), tt.sends)
 				}
 				if name != "refuses" {
 					return
@@ -155,7 +155,7 @@ func TestProviderBlocksChecks(t *testing.T) {
 func TestFirewallProblemEndsUnderNewLeader(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		byKind := leadertest.NewOldInternet(tc.Cluster, 1).Age(map[string]int{
-			"ok": 1, "nobounce": 1, "left": 1, "expired": 1, "lame": 1, "silent": 1, "claim": 1, "import": 1,
+			"ok": 1, "nobounce": 1, "left": 1, "expired": 1, "lame": 1, "silent": 1, "pending": 1, "import": 1,
 		})
 		wantProblem := func(kind string, want bool) {
 			t.Helper()

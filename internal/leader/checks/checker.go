@@ -30,10 +30,10 @@ type Config struct {
 
 const (
 	// A check counts as recent for recentCheckAge. The expiry of a claim waits at most
-	// maxClaimWait for one. A key step jumps the routine lane only while fewer than
+	// maxExpiryDelay for one. A key step jumps the routine lane only while fewer than
 	// maxExpeditedGroups are queued.
 	recentCheckAge     = 10 * time.Minute
-	maxClaimWait       = 24 * time.Hour
+	maxExpiryDelay     = 24 * time.Hour
 	maxExpeditedGroups = 4 * maxChecksPerSecond
 	// A postponed routine check waits routineRetryDelay, so that the retries for one crowded provider
 	// do not fill their lane.

@@ -247,18 +247,18 @@ func TestChangingAnswersCauseFewLogEntries(t *testing.T) {
 func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		ids := tc.AddDomains("acme", 30, true)
-		claim := tc.AddDomains("new", 1, false)[0]
-		time.Sleep(time.Until(time.Unix(tc.Domain(claim).DeleteAt, 0)))
+		pending := tc.AddDomains("new", 1, false)[0]
+		time.Sleep(time.Until(time.Unix(tc.Domain(pending).DeleteAt, 0)))
 		tc.CustomerDNS.IsFirewalled = true
 		tc.startTerm()
 		for _, wait := range []time.Duration{time.Minute, 25 * hour} {
 			time.Sleep(wait)
-			if got := tc.checker.CheckedRecently(tc.Domain(claim)); got != (wait > day) {
+			if got := tc.checker.CheckedRecently(tc.Domain(pending)); got != (wait > day) {
 				t.Errorf("CheckedRecently() = %t after %s, want true only after a day", got, wait)
 			}
 		}
 		tc.wantIssues("dns_checks_failing")
-		status, entries := tc.Domain(claim).Status(), tc.ProposedCommandCount()
+		status, entries := tc.Domain(pending).Status(), tc.ProposedCommandCount()
 		if status != health.NeedsOperator || entries != 1 || len(tc.stopped(ids)) > 0 {
 			t.Errorf("the claim is %s after %d entries, want needs_operator and no other change", status, entries)
 		}

@@ -215,7 +215,7 @@ func (tc *testCluster) checkNow(id state.ID) time.Duration {
 // must not notice.
 func TestCheckNowInACrowd(t *testing.T) {
 	domains, goal := importSize(t)
-	for name, claim := range map[string]string{
+	for name, pending := range map[string]string{
 		"names of others":           "send.imported%d.test.",
 		"silent name servers":       "silent%d.test.",
 		"zones that the pair lacks": "lame%d.test.",
@@ -229,7 +229,7 @@ func TestCheckNowInACrowd(t *testing.T) {
 				signUps := append(tc.addCustomers("signup", 50), tc.addCustomers("elsewhere", 250)...)
 				var hostile []state.ID
 				for n := range 200 {
-					nameOf := func(int) string { return fmt.Sprintf(claim, n) }
+					nameOf := func(int) string { return fmt.Sprintf(pending, n) }
 					hostile = append(hostile, tc.AddNamedDomains(fmt.Sprint("free", n), 1, false, nameOf)...)
 				}
 				tc.startTerm()

@@ -66,7 +66,7 @@ func (c *Checker) CheckedRecently(d *state.Domain) bool {
 		isChecked = isChecked && e.checkedAt >= expiresAt && e.stayedPending
 		// A firewalled check stays overdue until the next one, which may come a day after the repair.
 		// So only the time since the expiry counts, in which the check is repeated every minute.
-		hasTimedOut := e.overdueSince != 0 && now.sub(max(e.overdueSince, expiresAt)) >= maxClaimWait
+		hasTimedOut := e.overdueSince != 0 && now.sub(max(e.overdueSince, expiresAt)) >= maxExpiryDelay
 		isChecked = isChecked || hasTimedOut
 	}
 	if !isChecked {

@@ -33,7 +33,7 @@ func TestCostOfEachKindOfCustomer(t *testing.T) {
 	if queries, checks := measure("nobounce"); queries > okQueries*11/10 || checks != okChecks {
 		t.Errorf("nobounce: %d queries in %d checks, want about %d in %d", queries, checks, okQueries, okChecks)
 	}
-	for _, kind := range []string{"left", "expired", "lame", "silent", "claim", "import"} {
+	for _, kind := range []string{"left", "expired", "lame", "silent", "pending", "import"} {
 		if queries, checks := measure(kind); queries > okQueries/4 || checks < days {
 			t.Errorf("%s: %d queries in %d checks, want at most %d in at least %d",
 				kind, queries, checks, okQueries/4, days)
@@ -55,7 +55,7 @@ func TestOldCustomerBase(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		tc.cfg.scale = scale
 		in := leadertest.NewOldInternet(tc.Cluster, 500/scale)
-		mix := map[string]int{"ok": 60, "nobounce": 10, "left": 12, "expired": 6, "lame": 4, "silent": 3, "claim": 5}
+		mix := map[string]int{"ok": 60, "nobounce": 10, "left": 12, "expired": 6, "lame": 4, "silent": 3, "pending": 5}
 		for kind := range mix {
 			mix[kind] *= domains / 100
 		}
@@ -92,7 +92,7 @@ func TestOldCustomerBase(t *testing.T) {
 			peak = max(peak, servers*scale)
 			switch minute % 10 {
 			case 1:
-				signUp = in.Add("claim", 1)[0]
+				signUp = in.Add("pending", 1)[0]
 			case 6:
 				tc.AddCustomerRecords(signUp)
 				isVerified := func() bool { return tc.StateOf(signUp) == state.DomainVerified }

@@ -69,17 +69,17 @@ func TestNewFromNameIsCheckedAtOnce(t *testing.T) {
 }
 
 // The customers' name servers say which zones were queried.
-func TestSuspensionStopsChecksOfClaims(t *testing.T) {
+func TestSuspensionStopsChecksOfPendingDomains(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
-		claim := tc.AddDomains("evil", 1, false)[0]
+		pending := tc.AddDomains("evil", 1, false)[0]
 		tc.AddNamedDomains("evil", 1, true, func(int) string { return "send.verified.test." })
 		tc.AddDomains("other", 1, false)
-		observe := func(when string, wantClaimChecked bool, act func()) {
+		observe := func(when string, wantPendingChecked bool, act func()) {
 			t.Helper()
 			tc.CustomerDNS.Locked(func() { clear(tc.CustomerDNS.Queried) })
 			act()
 			time.Sleep(2 * hour)
-			wants := map[string]bool{"evil0.test.": wantClaimChecked, "verified.test.": true, "other0.test.": true}
+			wants := map[string]bool{"evil0.test.": wantPendingChecked, "verified.test.": true, "other0.test.": true}
 			for apex, want := range wants {
 				if got := tc.wasQueried(apex)(); got != want {
 					t.Errorf("%s: %s was queried = %t, want %t", when, apex, got, want)
@@ -92,8 +92,8 @@ func TestSuspensionStopsChecksOfClaims(t *testing.T) {
 		observe("after resuming", true, func() { tc.SetSuspended("evil", false) })
 		observe("after suspending", false, func() { tc.SetSuspended("evil", true) })
 		observe("on request", false, func() {
-			tc.checker.CheckSoon(claim)
-			err := tc.verify(claim)
+			tc.checker.CheckSoon(pending)
+			err := tc.verify(pending)
 			must(t, err)
 		})
 		tc.endTerm()
@@ -180,7 +180,7 @@ func TestVerificationChecksOtherDomainsOfName(t *testing.T) {
 					ids := tc.AddNamedDomains(tenant, 1, isVerified, func(int) string { return "shop.test." })
 					return tc.Domain(ids[0])
 				}
-				old, claim := add("trial", true), add("stranger", false)
+				old, pending := add("trial", true), add("stranger", false)
 				tc.startTerm()
 				time.Sleep(20*time.Minute + time.Second/2)
 				paid := add("paid", true)
@@ -188,7 +188,7 @@ func TestVerificationChecksOtherDomainsOfName(t *testing.T) {
 					for i, r := range old.CustomerRecords() {
 						target, ok := map[string]dnsdata.Name{
 							"kept":                      r.Target,
-							"pointed to a claim":        claim.CustomerRecords()[i].Target,
+							"pointed to a claim":        pending.CustomerRecords()[i].Target,
 							"pointed to the new domain": paid.CustomerRecords()[i].Target,
 						}[tt.oldRecords]
 						if tc.CustomerDNS.CnameTargetByName[r.Owner] = target; !ok {

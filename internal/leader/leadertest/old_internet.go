@@ -116,8 +116,8 @@ func (in *OldInternet) Exchange(_ context.Context, _ string, question *dns.Msg, 
 
 // Add adds count tenants with one domain each.
 func (in *OldInternet) Add(kind string, count int) (ids []state.ID) {
-	isClaim := kind == "claim" || kind == "import"
-	if settings := in.State().Settings(); !isClaim {
+	isPending := kind == "pending" || kind == "import"
+	if settings := in.State().Settings(); !isPending {
 		defer in.Apply(state.SetSettings{Settings: settings})
 		settings.VerificationDisabled = true
 		in.Apply(state.SetSettings{Settings: settings})
@@ -132,7 +132,7 @@ func (in *OldInternet) Add(kind string, count int) (ids []state.ID) {
 		record := "v=DKIM1; k=rsa; p=" + base64.StdEncoding.EncodeToString(c.ID[:])
 		c.Keys = []keys.Key{{Payload: record, SealedPrivateKey: []byte("sealed")}}
 		in.Apply(accounts.AddTenant{ID: tenant, Name: tenant}, c)
-		if !isClaim && kind != "left" {
+		if !isPending && kind != "left" {
 			in.AddCustomerRecords(c.ID)
 		}
 		ids = append(ids, c.ID)
@@ -160,7 +160,7 @@ func (in *OldInternet) Record(ids []state.ID) {
 func (in *OldInternet) Age(counts map[string]int) map[string][]state.ID {
 	byKind := map[string][]state.ID{}
 	for _, kind := range slices.Sorted(maps.Keys(counts)) {
-		if kind != "claim" {
+		if kind != "pending" {
 			byKind[kind] = in.Add(kind, counts[kind])
 			in.Record(byKind[kind])
 		}
@@ -173,8 +173,8 @@ func (in *OldInternet) Age(counts map[string]int) map[string][]state.ID {
 		in.Apply(state.AdvanceDomain{ID: id}) // its mail stops
 	}
 	time.Sleep(186 * day)
-	byKind["claim"] = in.Add("claim", counts["claim"])
-	in.Record(byKind["claim"])
+	byKind["pending"] = in.Add("pending", counts["pending"])
+	in.Record(byKind["pending"])
 	// A check asks the servers in random order, so its duration varies. The state has whole seconds,
 	// and the fraction left here must not decide in which of them a later check ends.
 	time.Sleep(time.Until(time.Now().Add(10 * day).Truncate(time.Second)))

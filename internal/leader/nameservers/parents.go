@@ -408,7 +408,7 @@ func (c *ParentCheck) checkResolvable(
 	validated := true
 	var answered, signaturesExpired bool
 	for _, s := range servers {
-		bogus = bogus && hasOnlyStaleDS(st, s, view)
+		bogus = bogus && hasOnlyObsoleteDS(st, s, view)
 		undelegated = undelegated && len(s.NS) == 0
 		validated = validated && len(s.DS) > 0
 	}

@@ -22,12 +22,12 @@ import (
 // querySigningSecondary fetches the zone's DNSSEC keys from the signing secondary, checks that the
 // other secondaries have them, and stores the results in view.
 func (ch *Checker) querySigningSecondary(ctx context.Context, st state.State, apex dnsdata.Name, view *zone.ParentView) {
-	signer, ok := st.PlatformConfig().DNSSECSigningSecondary()
+	signing, ok := st.PlatformConfig().DNSSECSigningSecondary()
 	if !ok || ch.cfg.QueryDS == nil {
 		return
 	}
 	var err error
-	for _, a := range signer.Addresses {
+	for _, a := range signing.Addresses {
 		if view.MatchingDS, view.RequestedDS, err = ch.cfg.QueryDS(ctx, a, apex); err == nil {
 			keyErr := ch.checkSecondariesHaveKey(ctx, st, apex, wantedDS(view.Servers, view), view)
 			if keyErr != nil && view.RequestedDS != "" {
@@ -67,19 +67,19 @@ func (ch *Checker) checkSecondariesHaveKey(
 	return nil
 }
 
-// staleDS returns the DS records on s that match none of the zone's keys. It returns nil if the
+// obsoleteDS returns the DS records on s that match none of the zone's keys. It returns nil if the
 // zone is signed but its keys are unknown.
-func staleDS(st state.State, s zone.ParentServer, view *zone.ParentView) (list []string) {
+func obsoleteDS(st state.State, s zone.ParentServer, view *zone.ParentView) (list []string) {
 	if _, isSigned := st.PlatformConfig().DNSSECSigningSecondary(); isSigned && len(view.MatchingDS) == 0 {
 		return nil
 	}
 	return slices.DeleteFunc(slices.Clone(s.DS), func(ds string) bool { return slices.Contains(view.MatchingDS, ds) })
 }
 
-// hasOnlyStaleDS reports whether s has DS records and none of them matches a key, in which case
+// hasOnlyObsoleteDS reports whether s has DS records and none of them matches a key, in which case
 // validating resolvers reject all answers.
-func hasOnlyStaleDS(st state.State, s zone.ParentServer, view *zone.ParentView) bool {
-	return len(s.DS) > 0 && len(staleDS(st, s, view)) == len(s.DS)
+func hasOnlyObsoleteDS(st state.State, s zone.ParentServer, view *zone.ParentView) bool {
+	return len(s.DS) > 0 && len(obsoleteDS(st, s, view)) == len(s.DS)
 }
 
 // compareDS compares the parent's DS records with the zone's keys. It reports differences through
@@ -88,19 +88,19 @@ func (c *ParentCheck) compareDS(
 	st state.State, servers []zone.ParentServer, view *zone.ParentView, now time.Time,
 	addDifference func(kind DifferenceKind, name dnsdata.Name, n int, text, remedy string),
 ) {
-	signer, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
-	var numWithDS, numAllStale, numSomeStale int
+	signing, isSigned := st.PlatformConfig().DNSSECSigningSecondary()
+	var numWithDS, numAllObsolete, numSomeObsolete int
 	var old []string
 	for _, s := range servers {
-		unmatched := staleDS(st, s, view)
+		unmatched := obsoleteDS(st, s, view)
 		old = append(old, unmatched...)
 		switch {
 		case len(s.DS) == 0:
 			continue
 		case len(unmatched) == len(s.DS):
-			numAllStale++
+			numAllObsolete++
 		case len(unmatched) > 0:
-			numSomeStale++
+			numSomeObsolete++
 		}
 		numWithDS++
 	}
@@ -108,14 +108,14 @@ func (c *ParentCheck) compareDS(
 		c.checkSignatureExpiry(st, view, now)
 	}
 	slices.Sort(old)
-	staleText := strings.Join(slices.Compact(old), " and ")
+	obsoleteText := strings.Join(slices.Compact(old), " and ")
 	if !isSigned {
-		addDifference(DifferenceDS, c.Zone, numAllStale, "the parent has a DS record, but the zone is not signed, "+
+		addDifference(DifferenceDS, c.Zone, numAllObsolete, "the parent has a DS record, but the zone is not signed, "+
 			"so validating resolvers reject every answer", "delete the DS record")
 		return
 	}
 	if view.KeysProblem != "" {
-		c.Notes = append(c.Notes, "cannot get the DNSKEY records from signing secondary "+signer.Name+": "+
+		c.Notes = append(c.Notes, "cannot get the DNSKEY records from signing secondary "+signing.Name+": "+
 			view.KeysProblem)
 		return
 	}
@@ -128,12 +128,12 @@ func (c *ParentCheck) compareDS(
 	if notReady != nil {
 		replaceRemedy = "delete it"
 	}
-	addDifference(DifferenceDS, c.Zone, numAllStale, "the DS record "+staleText+
+	addDifference(DifferenceDS, c.Zone, numAllObsolete, "the DS record "+obsoleteText+
 		" matches no key of the zone, so validating resolvers reject every answer", replaceRemedy)
-	addDifference(DifferenceDS, c.Zone, numSomeStale, "the DS record "+staleText+" no longer matches a key of the "+
+	addDifference(DifferenceDS, c.Zone, numSomeObsolete, "the DS record "+obsoleteText+" no longer matches a key of the "+
 		"zone; without the other, correct DS record, resolvers would reject every answer", "delete it")
 	switch {
-	case st.PlatformConfig().NodesHidden() && notReady != nil && numWithDS == numAllStale:
+	case st.PlatformConfig().NodesHidden() && notReady != nil && numWithDS == numAllObsolete:
 		c.Detail = "the zone is signed, but do not add a DS record yet: " + notReady.Error()
 	case st.PlatformConfig().NodesHidden():
 		c.DS = []string{wantDS}
@@ -142,16 +142,16 @@ func (c *ParentCheck) compareDS(
 		})
 		if numWithDS == 0 {
 			c.Detail = "the zone is signed, but resolvers do not validate it yet; at the registrar, add DS " + wantDS
-		} else if numWithDS > numAllStale && !isPublished {
+		} else if numWithDS > numAllObsolete && !isPublished {
 			c.Detail = "a DNSSEC key rollover is in progress. Keep the old key for two more days, " +
 				"and replace the old DS record with DS " + wantDS
 		}
-	case numWithDS > numAllStale:
-		addDifference(DifferenceDS, c.Zone, numWithDS-numAllStale, "the parent has a DS record, "+
+	case numWithDS > numAllObsolete:
+		addDifference(DifferenceDS, c.Zone, numWithDS-numAllObsolete, "the parent has a DS record, "+
 			"but the nodes also serve the zone, unsigned, so validating resolvers reject their answers",
 			"hide the nodes with authd settings set --hidden-primaries, or delete the DS record")
 	default:
-		c.Detail = "secondary " + signer.Name +
+		c.Detail = "secondary " + signing.Name +
 			" signs the zone, but the nodes do not; make the nodes hidden primaries before you add a DS record"
 	}
 }
@@ -246,7 +246,7 @@ const minRRSIGValidityLeft = 6 * 24 * time.Hour
 // checkSignatureExpiry adds a difference for each secondary address whose signatures are missing or
 // about to expire.
 func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView, now time.Time) {
-	signer, _ := st.PlatformConfig().DNSSECSigningSecondary()
+	signing, _ := st.PlatformConfig().DNSSECSigningSecondary()
 	for s := range st.PlatformConfig().Secondaries() {
 		name, err := c.Zone.Child(s.Name)
 		for _, a := range s.Addresses {
@@ -267,7 +267,7 @@ func (c *ParentCheck) checkSignatureExpiry(st state.State, view *zone.ParentView
 				continue
 			}
 			c.Differences = append(c.Differences, ParentDifference{DifferenceDS, name, problem,
-				"no change at the registrar; check that " + signer.Name + " is running and signing, and that " +
+				"no change at the registrar; check that " + signing.Name + " is running and signing, and that " +
 					s.Name + " transfers the zone from it"})
 		}
 	}

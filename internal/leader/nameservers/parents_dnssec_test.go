@@ -346,9 +346,9 @@ func TestRemovedDSIsRememberedForTwoDays(t *testing.T) {
 		l, n := newJobsAndNode(t, func(c *testConfig) { c.Now = time.Now })
 		apex := parseName(t, "p-dns.test.")
 		checker := l.parents
-		signer := leadertest.PutSecondary().(platform.PutSecondary)
-		signer.SignsZones = true
-		n.Apply(signer)
+		signing := leadertest.PutSecondary().(platform.PutSecondary)
+		signing.SignsZones = true
+		n.Apply(signing)
 		checker.dueZones(time.Now())
 		check := func(ds ...string) time.Time {
 			parent := leadertest.ParentServerWith(t, leadertest.DefaultDelegation)

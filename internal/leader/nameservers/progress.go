@@ -9,7 +9,7 @@ import (
 // comes from [secondaryWatcher.effectiveSecondary].
 type SecondaryProgress struct {
 	*platform.Secondary
-	SyncedUntil int64 // cluster time before which it has all changes, or 0
+	SyncedUntilUnix int64 // cluster time before which it has all changes, or 0
 }
 
 // Progress returns the secondaries that keys must wait for, as of their last polls. Those are the
@@ -33,7 +33,7 @@ func (s *SecondaryMonitor) Progress(st state.State) (list []SecondaryProgress) {
 				// the nodes serve it meanwhile. Hidden nodes do not, so every zone counts.
 				p.ZonesNotYetLoaded = nil
 			}
-			p.SyncedUntil = w.allZonesSyncedUntil(st, p.Secondary)
+			p.SyncedUntilUnix = w.allZonesSyncedUntil(st, p.Secondary)
 		}
 		list = append(list, p)
 	}
@@ -44,7 +44,7 @@ func (s *SecondaryMonitor) Progress(st state.State) (list []SecondaryProgress) {
 // is unknown. The caller must hold w.mu, which is the mutex of the embedded monitor.
 //
 // The zone that is furthest behind decides. Each platform zone (w.zones) and each stale delegated
-// zone (w.staleZones) has such a time of its own. A busy platform zone may never be current. So the
+// zone (w.outdatedZones) has such a time of its own. A busy platform zone may never be current. So the
 // watcher notes a serial and its time, and moves SyncedUntil there once sec reaches that serial. If
 // st is at 130, and two zones that lag are synced until 100 and 120, the result is 100.
 //
@@ -64,17 +64,17 @@ func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Sec
 		}
 	}
 	if sec.ServesDelegatedZones {
-		if w.staleZones == nil {
+		if w.outdatedZones == nil {
 			return 0
 		}
-		// staleZones lists the zones that sec may lack, but knows no change after lastDiffedState.
+		// outdatedZones lists the zones that sec may lack, but knows no change after lastDiffedState.
 		until = min(until, w.lastDiffedState.Time())
-		for _, z := range w.staleZones {
+		for _, z := range w.outdatedZones {
 			// Blame the zone only if the server works: it answers for the catalog zone, lacks few
 			// zones, and has transferred another since this one fell behind.
-			isRejected := !w.catalogUnreachable && w.isIndividuallyStale(z) && w.isOverdue(z.staleSince)
+			isRejected := !w.catalogUnreachable && w.isOutdatedAlone(z) && w.isOverdue(z.outdatedSinceUnix)
 			if !isRejected {
-				until = min(until, z.syncedUntil)
+				until = min(until, z.syncedUntilUnix)
 			}
 		}
 	}
@@ -91,12 +91,12 @@ func (s *SecondaryMonitor) RejectsRevocation(st state.State, r *state.Rotation) 
 		if w == nil || !sec.MayBeQueried() {
 			continue
 		}
-		for apex, z := range w.staleZones {
-			if !w.isIndividuallyStale(z) {
+		for apex, z := range w.outdatedZones {
+			if !w.isOutdatedAlone(z) {
 				continue
 			}
 			for _, d := range st.DomainsNamed(apex) {
-				if d.StolenKeyCachedUntil > max(r.StartedAt, z.syncedUntil) {
+				if d.StolenKeyCachedUntil > max(r.StartedAt, z.syncedUntilUnix) {
 					return true
 				}
 			}

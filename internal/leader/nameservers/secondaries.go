@@ -93,15 +93,15 @@ type SecondaryState struct {
 
 // IsRejectingZone reports whether a single delegated zone has been stale for so long that the
 // secondary must be rejecting it.
-func (s SecondaryState) IsRejectingZone(now int64) bool {
-	return s.IsDelegatedZone && s.BehindSince != 0 && now-s.BehindSince >= int64(maxSecondaryLag/time.Second)
+func (s SecondaryState) IsRejectingZone(nowUnix int64) bool {
+	return s.IsDelegatedZone && s.BehindSince != 0 && nowUnix-s.BehindSince >= int64(maxSecondaryLag/time.Second)
 }
 
 // hasChange reports whether the secondary has a change that was made at the given cluster time. The
 // serial argument is the zone's serial on the calling node.
-func (s SecondaryState) hasChange(at int64, serial uint32) bool {
+func (s SecondaryState) hasChange(atUnix int64, serial uint32) bool {
 	hasSerial := s.Zone != zone.CatalogName && s.Serial != 0 && !isLaterSerial(serial, s.Serial)
-	return hasSerial || s.SyncedUntil > at
+	return hasSerial || s.SyncedUntil > atUnix
 }
 
 // A SecondaryMonitor runs a secondaryWatcher for each secondary during one term.
@@ -162,10 +162,10 @@ type secondaryZone struct {
 	SecondaryState
 	nextPollAt  time.Time
 	pollBackoff time.Duration // delay before the poll after that
-	// awaitedSerial is the nodes' serial at the cluster time awaitedAt, unless that is 0. It shows
+	// awaitedSerial is the nodes' serial at the cluster time awaitedAtUnix, unless that is 0. It shows
 	// the progress of a secondary that never has the very last change of a busy zone.
 	awaitedSerial uint32
-	awaitedAt     int64
+	awaitedAtUnix int64
 	// serialAheadOfPrimary is the serial from the last poll if it was later than ours. A single
 	// sighting proves nothing, because the secondary may have transferred the zone from a node that
 	// is briefly ahead of this one.
@@ -276,7 +276,7 @@ func (w *secondaryWatcher) maxPollInterval() time.Duration {
 func (w *secondaryWatcher) nextPollTime() time.Time {
 	earliest := w.term.Now().Add(w.maxPollInterval())
 	switch {
-	case w.catalogUnreachable || len(w.staleZones) == 0:
+	case w.catalogUnreachable || len(w.outdatedZones) == 0:
 	case len(w.zonesLeftInPass) > 0:
 		return w.term.Now()
 	case w.nextPassAt.Before(earliest):
@@ -339,16 +339,16 @@ func (z *secondaryZone) setPrimarySerial(st state.State, p platform.ZoneSerial, 
 	}
 	if !z.isBehind() {
 		z.BehindSince = 0
-		z.awaitedAt = 0
+		z.awaitedAtUnix = 0
 		return false
 	}
 	if z.Serial != 0 && !isLaterSerial(z.awaitedSerial, z.Serial) {
-		z.SyncedUntil = max(z.SyncedUntil, z.awaitedAt)
-		z.awaitedAt = 0
+		z.SyncedUntil = max(z.SyncedUntil, z.awaitedAtUnix)
+		z.awaitedAtUnix = 0
 	}
-	if z.awaitedAt == 0 {
+	if z.awaitedAtUnix == 0 {
 		z.awaitedSerial = p.Serial
-		z.awaitedAt = st.Time()
+		z.awaitedAtUnix = st.Time()
 	}
 	if z.BehindSince == 0 {
 		z.BehindSince = now.Unix()
@@ -388,9 +388,9 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 		ctx, cancel := context.WithTimeout(w.term.Context(), secondaryQueryTimeout)
 		// If another secondary signs the zone, this one transfers it from there and may refuse
 		// NOTIFY from the nodes.
-		signer, signed := st.PlatformConfig().DNSSECSigningSecondary()
-		viaSigner := signed && signer.Name != w.name && p.Apex != zone.CatalogName
-		if err := w.cfg.SendNotify(ctx, w.effectiveSecondary(sec), p.Apex); err != nil && !viaSigner {
+		signing, signed := st.PlatformConfig().DNSSECSigningSecondary()
+		viaSigningSecondary := signed && signing.Name != w.name && p.Apex != zone.CatalogName
+		if err := w.cfg.SendNotify(ctx, w.effectiveSecondary(sec), p.Apex); err != nil && !viaSigningSecondary {
 			problem = oneLine(err.Error())
 			unsigned = errors.Is(err, ErrUnsignedReply)
 		}
@@ -414,7 +414,7 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 		hasTransferred := advanced && z.Serial != 0 && p.Apex != zone.CatalogName
 		// A new secondary must show that it can transfer delegated zones.
 		if hasTransferred && sec.ListedInNSAt != 0 {
-			w.lastTransferAt = now.Unix()
+			w.lastTransferAtUnix = now.Unix()
 		}
 		z.Serial = serial
 		z.AnsweredAt = now.Unix()
@@ -664,8 +664,8 @@ func (w *secondaryWatcher) rejectedZones() (list []dnsdata.Name, healthy bool) {
 }
 
 // isOverdue reports whether a transfer that has been due since the given Unix time has failed.
-func (s *SecondaryMonitor) isOverdue(since int64) bool {
-	return s.term.Now().Sub(time.Unix(since, 0)) >= maxSecondaryLag
+func (s *SecondaryMonitor) isOverdue(sinceUnix int64) bool {
+	return s.term.Now().Sub(time.Unix(sinceUnix, 0)) >= maxSecondaryLag
 }
 
 func (z *secondaryZone) isServed() bool {
@@ -777,7 +777,7 @@ func (s *SecondaryMonitor) zoneStatesAtAddresses(sec *platform.Secondary) (list 
 		w.mergeIntoCatalogState(&status)
 		list = append(list, status)
 	}
-	return append(list, w.individuallyStaleStates(sec.Name)...)
+	return append(list, w.statesOfZonesOutdatedAlone(sec.Name)...)
 }
 
 // Issues returns an issue for each zone in which a listed secondary has been behind for too long.

@@ -38,42 +38,42 @@ const (
 	// maxDelegatedZonePollBatches is how many batches run before the leader returns to the platform
 	// zones.
 	maxDelegatedZonePollBatches = 10
-	// maxIndividuallyStaleZones is the largest number of stale zones that are treated as separate
+	// maxZonesOutdatedAlone is the largest number of stale zones that are treated as separate
 	// problems. If more are stale, the secondary as a whole is considered to be behind.
-	maxIndividuallyStaleZones = 100
+	maxZonesOutdatedAlone = 100
 )
 
 // delegatedZoneSync tracks which delegated zones are out of date on a secondary. Only the
 // secondaryWatcher's goroutine modifies it, with SecondaryMonitor.mu held for the fields that
 // others read.
 type delegatedZoneSync struct {
-	// Every change up to lastDiffedState is either on the secondary or tracked in staleZones.
+	// Every change up to lastDiffedState is either on the secondary or tracked in outdatedZones.
 	// Both are zero until addChangedZones first runs.
 	lastDiffedState state.State
-	staleZones      map[dnsdata.Name]staleZone
+	outdatedZones   map[dnsdata.Name]outdatedZone
 	// zonesLeftInPass holds the stale zones that remain to be checked in the current pass. The next
 	// pass starts at nextPassAt, and passBackoff is the delay before the one after it.
-	zonesLeftInPass []dnsdata.Name
-	nextPassAt      time.Time
-	passBackoff     time.Duration
-	lastTransferAt  int64 // when a polled zone was last found up to date
+	zonesLeftInPass    []dnsdata.Name
+	nextPassAt         time.Time
+	passBackoff        time.Duration
+	lastTransferAtUnix int64 // when a polled zone was last found up to date
 	// syncedLogIndex is a log index up to which the secondary has all zones, or 0 if the leader has
-	// not yet polled them all. syncedUntil is like [SecondaryState.SyncedUntil], but ignores
+	// not yet polled them all. syncedUntilUnix is like [SecondaryState.SyncedUntil], but ignores
 	// individually stale zones.
 	syncedLogIndex     uint64
-	syncedUntil        int64
+	syncedUntilUnix    int64
 	catalogUnreachable bool // the last query for the catalog zone failed
 }
 
-// A staleZone is a delegated zone that may be out of date on a secondary.
-type staleZone struct {
-	primarySerial uint32
-	staleSince    int64 // when it was first known to be stale; 0 if not yet polled
-	problem       string
-	// syncedLogIndex and syncedUntil are like those of delegatedZoneSync, for this zone alone.
-	syncedLogIndex uint64
-	syncedUntil    int64
-	upToDate       bool
+// A outdatedZone is a delegated zone that may be out of date on a secondary.
+type outdatedZone struct {
+	primarySerial     uint32
+	outdatedSinceUnix int64 // when it was first known to be stale; 0 if not yet polled
+	problem           string
+	// syncedLogIndex and syncedUntilUnix are like those of delegatedZoneSync, for this zone alone.
+	syncedLogIndex  uint64
+	syncedUntilUnix int64
+	upToDate        bool
 }
 
 // addChangedZones marks the delegated zones that have changed since the last call as stale.
@@ -82,34 +82,34 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 		w.delegatedZoneSync = delegatedZoneSync{}
 		return
 	}
-	first := w.staleZones == nil
+	first := w.outdatedZones == nil
 	if first {
 		w.lastDiffedState = state.Empty()
-		w.staleZones = make(map[dnsdata.Name]staleZone)
+		w.outdatedZones = make(map[dnsdata.Name]outdatedZone)
 		w.passBackoff = minSerialPollInterval
 	}
 	for _, z := range st.Transfers().DelegatedZonesChangedSince(w.lastDiffedState) {
-		stale, known := w.staleZones[z.Apex]
+		outdated, known := w.outdatedZones[z.Apex]
 		if !known {
 			// The secondary had this zone as of the previous state. Further changes do not move
 			// that point while the zone stays stale.
-			stale.syncedLogIndex = w.lastDiffedState.Index()
-			stale.syncedUntil = w.lastDiffedState.Time()
+			outdated.syncedLogIndex = w.lastDiffedState.Index()
+			outdated.syncedUntilUnix = w.lastDiffedState.Time()
 		}
-		stale.primarySerial = z.Serial
+		outdated.primarySerial = z.Serial
 		// The first call lists every zone, changed or not. Only a poll shows whether it is behind.
-		if !first && stale.staleSince == 0 {
-			stale.staleSince = w.term.Now().Unix()
+		if !first && outdated.outdatedSinceUnix == 0 {
+			outdated.outdatedSinceUnix = w.term.Now().Unix()
 		}
 		if !known {
 			soon := w.term.Now().Add(minSerialPollInterval)
-			if len(w.staleZones) == 0 || soon.Before(w.nextPassAt) {
+			if len(w.outdatedZones) == 0 || soon.Before(w.nextPassAt) {
 				w.nextPassAt = soon // never postpone, or steady changes would starve the retries
 			}
 			w.zonesLeftInPass = append(w.zonesLeftInPass, z.Apex)
 			w.passBackoff = minSerialPollInterval
 		}
-		w.staleZones[z.Apex] = stale
+		w.outdatedZones[z.Apex] = outdated
 	}
 	w.lastDiffedState = st
 	w.updateSyncPoint()
@@ -118,24 +118,24 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 // updateSyncPoint recomputes the index and time up to which the secondary has all changes. On a
 // busy platform, it is always missing the most recent ones.
 func (w *secondaryWatcher) updateSyncPoint() {
-	if len(w.staleZones) > delegatedZonePollBatchSize*maxDelegatedZonePollBatches {
+	if len(w.outdatedZones) > delegatedZonePollBatchSize*maxDelegatedZonePollBatches {
 		return // scanning up to 100,000 zones on every call would be too slow
 	}
 	w.syncedLogIndex = w.lastDiffedState.Index()
-	w.syncedUntil = w.lastDiffedState.Time() + 1 // includes the changes of that second
-	for _, z := range w.staleZones {
+	w.syncedUntilUnix = w.lastDiffedState.Time() + 1 // includes the changes of that second
+	for _, z := range w.outdatedZones {
 		w.syncedLogIndex = min(w.syncedLogIndex, z.syncedLogIndex)
-		if !w.isIndividuallyStale(z) {
-			w.syncedUntil = min(w.syncedUntil, z.syncedUntil)
+		if !w.isOutdatedAlone(z) {
+			w.syncedUntilUnix = min(w.syncedUntilUnix, z.syncedUntilUnix)
 		}
 	}
 }
 
-// isIndividuallyStale reports whether z is stale for a reason of its own. That is assumed if few
+// isOutdatedAlone reports whether z is stale for a reason of its own. That is assumed if few
 // zones are stale and the secondary has transferred another zone since, which shows that the server
 // works.
-func (d *delegatedZoneSync) isIndividuallyStale(z staleZone) bool {
-	return z.staleSince != 0 && d.lastTransferAt >= z.staleSince && len(d.staleZones) <= maxIndividuallyStaleZones
+func (d *delegatedZoneSync) isOutdatedAlone(z outdatedZone) bool {
+	return z.outdatedSinceUnix != 0 && d.lastTransferAtUnix >= z.outdatedSinceUnix && len(d.outdatedZones) <= maxZonesOutdatedAlone
 }
 
 // hasDelegatedZonesAt reports whether the secondary has all delegated zones as of the given log
@@ -145,8 +145,8 @@ func (w *secondaryWatcher) hasDelegatedZonesAt(index uint64) bool {
 	if w.syncedLogIndex >= index {
 		return true
 	}
-	for _, z := range w.staleZones {
-		isRejected := w.isIndividuallyStale(z) && w.isOverdue(z.staleSince)
+	for _, z := range w.outdatedZones {
+		isRejected := w.isOutdatedAlone(z) && w.isOverdue(z.outdatedSinceUnix)
 		if z.syncedLogIndex < index && !isRejected {
 			return false
 		}
@@ -166,15 +166,15 @@ func (s *SecondaryMonitor) CheckCopies(st state.State, apex dnsdata.Name) (areCu
 			continue
 		}
 		w := s.watchers[siteOf(sec)]
-		if w == nil || w.staleZones == nil {
+		if w == nil || w.outdatedZones == nil {
 			return false, ""
 		}
-		z, isStale := w.staleZones[apex]
-		hasEvidence := z.staleSince != 0 || w.catalogUnreachable
-		if isStale && hasEvidence {
+		z, isOutdated := w.outdatedZones[apex]
+		hasEvidence := z.outdatedSinceUnix != 0 || w.catalogUnreachable
+		if isOutdated && hasEvidence {
 			return false, sec.Name
 		}
-		areCurrent = areCurrent && !isStale
+		areCurrent = areCurrent && !isOutdated
 	}
 	return areCurrent, ""
 }
@@ -195,7 +195,7 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 	for range maxDelegatedZonePollBatches {
 		now := w.term.Now()
 		if len(w.zonesLeftInPass) == 0 && !now.Before(w.nextPassAt) {
-			w.zonesLeftInPass = slices.Collect(maps.Keys(w.staleZones))
+			w.zonesLeftInPass = slices.Collect(maps.Keys(w.outdatedZones))
 			w.nextPassAt = now.Add(w.passBackoff)
 			w.passBackoff = min(2*w.passBackoff, w.maxPollInterval())
 		}
@@ -203,19 +203,19 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 			return
 		}
 		batch := w.zonesLeftInPass[:min(len(w.zonesLeftInPass), delegatedZonePollBatchSize)]
-		results := parallel.Map(batch, func(apex dnsdata.Name) staleZone {
-			return w.checkDelegatedZone(sec, apex, w.staleZones[apex])
+		results := parallel.Map(batch, func(apex dnsdata.Name) outdatedZone {
+			return w.checkDelegatedZone(sec, apex, w.outdatedZones[apex])
 		})
 		w.mu.Lock()
 		for i, apex := range batch {
 			if results[i].upToDate {
-				w.lastTransferAt = w.term.Now().Unix()
+				w.lastTransferAtUnix = w.term.Now().Unix()
 			}
-			if results[i].upToDate || results[i] == (staleZone{}) {
-				delete(w.staleZones, apex)
+			if results[i].upToDate || results[i] == (outdatedZone{}) {
+				delete(w.outdatedZones, apex)
 				w.passBackoff = minSerialPollInterval
 			} else {
-				w.staleZones[apex] = results[i]
+				w.outdatedZones[apex] = results[i]
 			}
 		}
 		w.updateSyncPoint()
@@ -229,17 +229,17 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 
 // checkDelegatedZone polls one stale zone, notifies the secondary if it is still behind, and
 // returns the updated entry. It returns the zero value if the zone no longer exists.
-func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsdata.Name, z staleZone) staleZone {
+func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsdata.Name, z outdatedZone) outdatedZone {
 	if _, _, ok := w.lastDiffedState.Transfers().DelegatedZone(apex); !ok {
-		return staleZone{} // the domain is gone, even if the secondary still has an old copy
+		return outdatedZone{} // the domain is gone, even if the secondary still has an old copy
 	}
 	// Poll a zone that was never polled, or for which a NOTIFY was attempted, which always sets
 	// problem. That leaves out a new change, of which the secondary has not been told yet.
-	if z.staleSince == 0 || z.problem != "" {
+	if z.outdatedSinceUnix == 0 || z.problem != "" {
 		serial, err := oldestSerial(w.querySerials(sec, apex))
 		switch {
 		case err == nil && serial == z.primarySerial:
-			return staleZone{upToDate: true}
+			return outdatedZone{upToDate: true}
 		case err == nil && isLaterSerial(serial, z.primarySerial):
 			z.problem = fmt.Sprintf("it has serial %d, which is ahead of the nodes' serial %d; "+
 				"delete its copy of this zone", serial, z.primarySerial)
@@ -249,8 +249,8 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsd
 			z.problem = oneLine(err.Error())
 		}
 	}
-	if z.staleSince == 0 {
-		z.staleSince = w.term.Now().Unix()
+	if z.outdatedSinceUnix == 0 {
+		z.outdatedSinceUnix = w.term.Now().Unix()
 	}
 	ctx, cancel := context.WithTimeout(w.term.Context(), secondaryQueryTimeout)
 	defer cancel()
@@ -262,17 +262,17 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsd
 	return z
 }
 
-// individuallyStaleStates returns a SecondaryState for each individually stale zone of the named
+// statesOfZonesOutdatedAlone returns a SecondaryState for each individually stale zone of the named
 // secondary.
-func (d *delegatedZoneSync) individuallyStaleStates(name string) (list []SecondaryState) {
-	for apex, z := range d.staleZones {
-		if d.isIndividuallyStale(z) {
+func (d *delegatedZoneSync) statesOfZonesOutdatedAlone(name string) (list []SecondaryState) {
+	for apex, z := range d.outdatedZones {
+		if d.isOutdatedAlone(z) {
 			list = append(list, SecondaryState{
 				Name:            name,
 				Zone:            apex,
 				PrimarySerial:   z.primarySerial,
-				BehindSince:     z.staleSince,
-				SyncedUntil:     z.syncedUntil,
+				BehindSince:     z.outdatedSinceUnix,
+				SyncedUntil:     z.syncedUntilUnix,
 				Problem:         z.problem,
 				IsDelegatedZone: true,
 			})
@@ -287,32 +287,32 @@ func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 	if s.Zone != zone.CatalogName {
 		return
 	}
-	s.SyncedUntil = min(s.SyncedUntil+1, d.syncedUntil)
-	var numUnchecked, numStale int
-	var oldest staleZone
+	s.SyncedUntil = min(s.SyncedUntil+1, d.syncedUntilUnix)
+	var numUnchecked, numOutdated int
+	var oldest outdatedZone
 	var oldestApex dnsdata.Name
-	for apex, z := range d.staleZones {
-		if d.isIndividuallyStale(z) {
+	for apex, z := range d.outdatedZones {
+		if d.isOutdatedAlone(z) {
 			continue
 		}
-		numStale++
+		numOutdated++
 		switch {
-		case z.staleSince == 0:
+		case z.outdatedSinceUnix == 0:
 			numUnchecked++
-		case oldest.staleSince == 0,
-			cmp.Or(cmp.Compare(z.staleSince, oldest.staleSince), cmp.Compare(apex, oldestApex)) < 0:
+		case oldest.outdatedSinceUnix == 0,
+			cmp.Or(cmp.Compare(z.outdatedSinceUnix, oldest.outdatedSinceUnix), cmp.Compare(apex, oldestApex)) < 0:
 			oldest, oldestApex = z, apex
 		}
 	}
-	isEarliest := s.BehindSince == 0 || oldest.staleSince < s.BehindSince
-	if oldest.staleSince != 0 && isEarliest {
-		s.BehindSince = oldest.staleSince
+	isEarliest := s.BehindSince == 0 || oldest.outdatedSinceUnix < s.BehindSince
+	if oldest.outdatedSinceUnix != 0 && isEarliest {
+		s.BehindSince = oldest.outdatedSinceUnix
 	}
 	switch {
-	case s.Problem != "" || numStale == 0:
-	case oldest.staleSince != 0:
+	case s.Problem != "" || numOutdated == 0:
+	case oldest.outdatedSinceUnix != 0:
 		s.Problem = fmt.Sprintf("it is out of date for %s, including %s: %s",
-			english.Count(numStale-numUnchecked, "delegated zone"), oldestApex.Host(), oldest.problem)
+			english.Count(numOutdated-numUnchecked, "delegated zone"), oldestApex.Host(), oldest.problem)
 	default:
 		s.Problem = fmt.Sprintf("the leader has not checked %s on it yet",
 			english.Count(numUnchecked, "delegated zone"))

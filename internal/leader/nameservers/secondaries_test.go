@@ -46,15 +46,15 @@ func TestSecondaryJoinsNSOnceItServesAllZones(t *testing.T) {
 	})
 }
 
-// A staleOnceNode returns an earlier state from the first call of State.
-type staleOnceNode struct {
+// A laggingOnceNode returns an earlier state from the first call of State.
+type laggingOnceNode struct {
 	*leadertest.Node
-	stale *state.State
+	earlier *state.State
 }
 
-func (n *staleOnceNode) State() state.State {
-	if st := n.stale; st != nil {
-		n.stale = nil
+func (n *laggingOnceNode) State() state.State {
+	if st := n.earlier; st != nil {
+		n.earlier = nil
 		return *st
 	}
 	return n.Node.State()
@@ -70,7 +70,7 @@ func TestWatcherContinuesIfSecondaryIsAddedAgain(t *testing.T) {
 		removed := n.State()
 		n.Apply(leadertest.PutSecondary())
 		sec := mustGetTestSecondary(t, n)
-		term, endTerm := leadertest.NewTerm(&staleOnceNode{n, &removed}, leadertest.TermConfig())
+		term, endTerm := leadertest.NewTerm(&laggingOnceNode{n, &removed}, leadertest.TermConfig())
 		defer endTerm()
 		monitor := NewSecondaryMonitor(term, Config{SendNotify: s.SendNotify, QuerySerial: s.QuerySerial}, n, nil)
 		w := &secondaryWatcher{SecondaryMonitor: monitor, secondarySite: siteOf(&sec)}
@@ -238,13 +238,13 @@ func TestRejectedPlatformZoneDoesNotBlockOthers(t *testing.T) {
 // the nodes.
 func TestSecondaryFedBySigningSecondaryMayRefuseNotify(t *testing.T) {
 	withSecondary(t, func(l *testJobs, n *leadertest.Node, s *leadertest.Secondary) {
-		signer := leadertest.PutSecondary().(platform.PutSecondary)
-		signer.Name = "signer1"
-		signer.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.52")}
-		signer.SignsZones = true
-		signer.Secret = &nodes.Secret{Name: platform.SecondarySecretName("signer1"), Sealed: signer.Secret.Sealed}
+		signing := leadertest.PutSecondary().(platform.PutSecondary)
+		signing.Name = "signer1"
+		signing.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.52")}
+		signing.SignsZones = true
+		signing.Secret = &nodes.Secret{Name: platform.SecondarySecretName("signer1"), Sealed: signing.Secret.Sealed}
 		s.Locked(func() { s.RefusesNotify = true })
-		n.Apply(signer)
+		n.Apply(signing)
 		time.Sleep(time.Minute)
 		if mustGetTestSecondary(t, n).ListedInNSAt == 0 {
 			t.Errorf("secondary that refuses NOTIFY is not listed; states: %+v",
@@ -265,9 +265,9 @@ func TestSecondaryFedBySigningSecondaryMayRefuseNotify(t *testing.T) {
 // signatures.
 func TestUnsignedSecondaryStaysOutOfNSWhileDSExists(t *testing.T) {
 	withSecondary(t, func(l *testJobs, n *leadertest.Node, s *leadertest.Secondary) {
-		signer := leadertest.PutSecondary().(platform.PutSecondary)
-		signer.SignsZones, signer.Secret = true, nil
-		n.Apply(signer, platform.RecordParentStatus{Apex: parseName(t, "p-dns.test."), HasDS: true})
+		signing := leadertest.PutSecondary().(platform.PutSecondary)
+		signing.SignsZones, signing.Secret = true, nil
+		n.Apply(signing, platform.RecordParentStatus{Apex: parseName(t, "p-dns.test."), HasDS: true})
 		time.Sleep(10 * time.Minute)
 		c := l.secondaries.ListStates()[0]
 		if mustGetTestSecondary(t, n).ListedInNSAt != 0 || c.BehindSince != 0 ||
@@ -288,9 +288,9 @@ func TestUnsignedSecondaryStaysOutOfNSWhileDSExists(t *testing.T) {
 // issue although it is up to date.
 func TestUnreachableSigningSecondaryRaisesIssue(t *testing.T) {
 	withSecondary(t, func(l *testJobs, n *leadertest.Node, s *leadertest.Secondary) {
-		signer := leadertest.PutSecondary().(platform.PutSecondary)
-		signer.SignsZones, signer.Secret = true, nil
-		n.Apply(signer)
+		signing := leadertest.PutSecondary().(platform.PutSecondary)
+		signing.SignsZones, signing.Secret = true, nil
+		n.Apply(signing)
 		time.Sleep(10 * time.Minute)
 		if issues := leadertest.FormatIssues(l.secondaries.Issues()); issues != "" ||
 			mustGetTestSecondary(t, n).ListedInNSAt == 0 {

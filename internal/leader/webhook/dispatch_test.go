@@ -19,11 +19,11 @@ import (
 	"authd/state/audit"
 )
 
-// A webhookFixture runs the sender of one webhook in simulated time, with a fake receiver.
+// A webhookFixture runs the worker of one webhook in simulated time, with a fake receiver.
 type webhookFixture struct {
 	*leadertest.Node
 	term   *job.Term
-	sender *webhookSender
+	worker *worker
 
 	mu       sync.Mutex // guards the fields below
 	changed  chan struct{}
@@ -49,7 +49,7 @@ func testWebhook(t *testing.T, test func(*testing.T, *webhookFixture)) {
 		f.term = job.NewTerm(t.Context(), f, leadertest.TermConfig())
 		f.changeLeader()
 		defer func() {
-			f.sender.stop()
+			f.worker.stop()
 			f.term.Wait()
 		}()
 		test(t, f)
@@ -96,17 +96,17 @@ func (f *webhookFixture) hook() accounts.Webhook {
 	return h
 }
 
-// changeLeader replaces the sender with one that knows only what was stored.
+// changeLeader replaces the worker with one that knows only what was stored.
 func (f *webhookFixture) changeLeader() {
-	if f.sender != nil {
-		f.sender.stop()
+	if f.worker != nil {
+		f.worker.stop()
 		f.term.Wait()
 	}
-	f.sender = newWebhookSender(f.term, Config{Deliver: f.receive}, f.hook())
-	f.term.Go(f.sender.run)
+	f.worker = newWorker(f.term, Config{Deliver: f.receive}, f.hook())
+	f.term.Go(f.worker.run)
 }
 
-// emit appends an event to the audit log, and returns its number. The sender sees it in runFor.
+// emit appends an event to the audit log, and returns its number. The worker sees it in runFor.
 func (f *webhookFixture) emit(eventType, tenant string) uint64 {
 	synctest.Wait()
 	e := &audit.Event{Type: eventType, Tenant: tenant, Time: time.Now(), Data: []byte("{}")}
@@ -155,7 +155,7 @@ func TestFailingEventsDelayNoOther(t *testing.T) {
 	}{
 		{"refused", Result{Status: http.StatusNotFound}, 1000, 0},
 		{"asked to wait", Result{Status: http.StatusTooManyRequests, RetryAfter: time.Hour}, 1, 0},
-		{"one tenant hangs", hang, 1, webhookStallTimeout},
+		{"one tenant hangs", hang, 1, stallTimeout},
 		{"200 tenants hang", hang, 200, 15 * time.Second},
 	} {
 		testWebhook(t, func(t *testing.T, f *webhookFixture) {
@@ -191,7 +191,7 @@ func TestFailingEventsDelayNoEarlyRetry(t *testing.T) {
 			seq := f.emit(api.EventDomainAdded, "bystander")
 			f.runFor(outage)
 			f.refuse(refused, tenants...)
-			if countAccepted(f.runFor(outage + 2*minWebhookBackoff))[seq] != 1 {
+			if countAccepted(f.runFor(outage + 2*minBackoff))[seq] != 1 {
 				t.Errorf("an event that failed for %s waits behind those that always fail", outage)
 			}
 		}
@@ -209,7 +209,7 @@ func TestWebhookLosesNothingInOutage(t *testing.T) {
 				f.emit(string(api.ObjectKey), "acme")
 				last = f.emit(api.EventDomainUpdated, "acme")
 			}
-			limit := perRound + webhookSlots*int(round/minWebhookBackoff+1)
+			limit := perRound + slotsPerLane*int(round/minBackoff+1)
 			if i == 3 {
 				f.changeLeader()
 				limit += i * perRound
@@ -222,7 +222,7 @@ func TestWebhookLosesNothingInOutage(t *testing.T) {
 			t.Errorf("FailingSince = %d, want %d", got, start)
 		}
 		f.refuse(Result{})
-		got := f.runFor(maxWebhookBackoff + 2*minWebhookBackoff)
+		got := f.runFor(maxBackoff + 2*minBackoff)
 		h := f.hook()
 		if n := rounds * perRound; len(got) != n || len(countAccepted(got)) != n {
 			t.Errorf("got %d deliveries of %d events, want %d of each", len(got), len(countAccepted(got)), n)
@@ -230,8 +230,8 @@ func TestWebhookLosesNothingInOutage(t *testing.T) {
 		if h.DeliveredThrough() != last || h.FailingSince != 0 {
 			t.Errorf("webhook = %+v, want all events through %d delivered", h, last)
 		}
-		if a := f.sender.attempts; len(a) != maxWebhookAttempts || !a[0].Accepted {
-			t.Errorf("attempts = %+v, want the last %d", a, maxWebhookAttempts)
+		if a := f.worker.attempts; len(a) != maxRememberedAttempts || !a[0].Accepted {
+			t.Errorf("attempts = %+v, want the last %d", a, maxRememberedAttempts)
 		}
 	})
 }
@@ -246,7 +246,7 @@ func TestNewLeaderRepeatsFewAcceptedEvents(t *testing.T) {
 					f.emit(api.EventDomainUpdated, "acme")
 				}
 			}
-			got := f.runFor(2 * webhookCommitInterval)
+			got := f.runFor(2 * commitInterval)
 			f.refuse(Result{})
 			f.changeLeader()
 			got = append(got, f.runFor(time.Minute)...)
@@ -303,7 +303,7 @@ func TestWebhookAnnouncesWhatItGivesUp(t *testing.T) {
 		want := api.MissedEvents{FirstSeq: f.emit(api.EventDomainAdded, "unknown")}
 		f.runFor(time.Hour)
 		want.LastSeq = f.emit(api.EventDomainAdded, "unknown")
-		if got := notices(f.runFor(webhookGiveUpTimeout - 2*time.Hour)); got != nil {
+		if got := notices(f.runFor(giveUpTimeout - 2*time.Hour)); got != nil {
 			t.Fatalf("notices before five days have passed = %+v, want none", got)
 		}
 		f.refuse(notFound, "unknown", "")
@@ -329,7 +329,7 @@ func TestWebhookAnnouncesEvictedEvents(t *testing.T) {
 		if len(got) != 1 || got[0].FirstSeq != refused || got[0].LastSeq <= refused {
 			t.Errorf("notices = %+v, want one for event %d and the unread one after it", got, refused)
 		}
-		for range maxWebhookCursorLag + 1 {
+		for range maxCursorLag + 1 {
 			last = f.emit(string(api.ObjectKey), "acme")
 		}
 		n := len(f.runFor(time.Minute))
