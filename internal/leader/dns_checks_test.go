@@ -17,8 +17,8 @@ import (
 	"authd/state"
 )
 
-// A firewall blocks the leader from 26 hours before a claim expires. Meanwhile the customer adds the
-// records, and opens the setup page. The claim must get its last check if the firewall is repaired
+// A firewall blocks the leader from 26 hours before a pending domain expires. Meanwhile the customer adds the
+// records, and opens the setup page. The pending domain must get its last check if the firewall is repaired
 // before the expiry or in the day after it, and must expire otherwise.
 func TestPendingDomainWaitsForLastCheckAfterFirewall(t *testing.T) {
 	for _, tt := range []struct {
@@ -33,7 +33,7 @@ func TestPendingDomainWaitsForLastCheckAfterFirewall(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			withSimulation(t, 0, func(t *testing.T, sim *simulation, _ []*state.Domain) {
 				d := sim.addDomain()
-				// The link extends the claim, until it is so old that it is checked only once a day.
+				// The link extends the pending domain, until it is so old that it is checked only once a day.
 				sim.mustApply(state.AddSetupLink{Domain: d.ID})
 				d, _ = sim.State().Domain(d.ID)
 				expiry := time.Unix(d.DeleteAt, 0)
@@ -60,7 +60,7 @@ func TestPendingDomainWaitsForLastCheckAfterFirewall(t *testing.T) {
 	}
 }
 
-// The cluster is down when a claim expires, and comes back two days later behind a firewall. The
+// The cluster is down when a pending domain expires, and comes back two days later behind a firewall. The
 // operator still gets a day to repair that.
 func TestPendingDomainWaitsForLastCheckAfterOutage(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
@@ -72,16 +72,16 @@ func TestPendingDomainWaitsForLastCheckAfterOutage(t *testing.T) {
 		tm.Repeat(tm.keyJob.takeSteps)
 		time.Sleep(23 * hour)
 		if _, exists := tc.State().Domain(id); !exists {
-			t.Error("the claim is gone after 23 hours behind the firewall, want it kept for a day")
+			t.Error("the pending domain is gone after 23 hours behind the firewall, want it kept for a day")
 		}
 		time.Sleep(2 * hour)
 		if _, exists := tc.State().Domain(id); exists {
-			t.Error("the claim exists after 25 hours behind the firewall, want it expired")
+			t.Error("the pending domain exists after 25 hours behind the firewall, want it expired")
 		}
 	})
 }
 
-// A check finds nothing shortly before a claim expires, and then the customer adds the records.
+// A check finds nothing shortly before a pending domain expires, and then the customer adds the records.
 func TestPendingDomainGetsLastCheckDespiteRecentOne(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
 		id := tc.AddDomains("acme", 1, false)[0]
@@ -99,15 +99,15 @@ func TestPendingDomainGetsLastCheckDespiteRecentOne(t *testing.T) {
 
 		d, exists := tc.State().Domain(id)
 		if !exists {
-			t.Fatal("the claim has expired, want it verified")
+			t.Fatal("the pending domain has expired, want it verified")
 		}
 		if d.State != state.DomainVerified {
-			t.Errorf("the claim is %s, want verified", d.State)
+			t.Errorf("the pending domain is %s, want verified", d.State)
 		}
 	})
 }
 
-// The customer removes the records just before a rotation, and adds those of a claim just before it
+// The customer removes the records just before a rotation, and adds those of a pending domain just before it
 // expires. The last scheduled checks have seen neither.
 func TestSwitchAndExpiryWaitForDNSCheck(t *testing.T) {
 	withTestCluster(t, func(t *testing.T, tc *testCluster) {
@@ -129,7 +129,7 @@ func TestSwitchAndExpiryWaitForDNSCheck(t *testing.T) {
 			t.Errorf("the domain has switched to %s, whose record is missing", after)
 		}
 		if d, ok := tc.State().Domain(pending); !ok || d.State != state.DomainVerified {
-			t.Errorf("claim exists = %t, want it verified", ok)
+			t.Errorf("pending domain exists = %t, want it verified", ok)
 		}
 		tc.AddCustomerRecords(rotating)
 		hasSwitched := func() bool { return tc.Domain(rotating).SigningKeys()[0].Selector != before }
@@ -148,10 +148,10 @@ func TestSuspendedPendingDomainsAreCheckedBeforeExpiry(t *testing.T) {
 		tm.Repeat(tm.keyJob.takeSteps)
 		time.Sleep(hour + 5*time.Minute)
 		if got := tc.StateOf(ids[0]); got != state.DomainVerified {
-			t.Errorf("the claim with records is %v, want verified", got)
+			t.Errorf("the pending domain with records is %v, want verified", got)
 		}
 		if _, exists := tc.State().Domain(ids[1]); exists {
-			t.Error("the claim without records has not expired")
+			t.Error("the pending domain without records has not expired")
 		}
 	})
 }

@@ -136,7 +136,7 @@ func TestFirstKeyWaitsOnlyBrieflyForNodes(t *testing.T) {
 			id := k.add("acme")
 			time.Sleep(wait + time.Second/2)
 			if !k.hasStage(id, keys.NextKey) {
-				t.Errorf("node down = %t: the key is not a standby after %s", down, wait)
+				t.Errorf("node down = %t: the key is not a next key after %s", down, wait)
 			}
 			time.Sleep(2 * time.Second)
 			if !k.hasStage(id, keys.Active) {
@@ -213,7 +213,7 @@ func TestEmergencyWaitsForNeitherGeneratorNorDeadNode(t *testing.T) {
 		}
 		time.Sleep(10*time.Minute + time.Second)
 		if k.hasStage(last, keys.Retired) {
-			t.Error("the last leaked key is still published after the grace period")
+			t.Error("the last stolen key is still published after the grace period")
 		}
 	})
 }
@@ -310,7 +310,7 @@ func TestBacklogOfKeysIsReportedUntilItEnds(t *testing.T) {
 		}
 		time.Sleep(2 * time.Minute)
 		if got := k.term.keyJob.backlogIssues(); len(got) > 0 {
-			t.Errorf("issues while only standbys are missing = %v, want none", got)
+			t.Errorf("issues while only next keys are missing = %v, want none", got)
 		}
 	})
 }
@@ -325,7 +325,7 @@ func TestSignUpsDoNotStarveEmergency(t *testing.T) {
 		k.startEmergency()
 		time.Sleep(10 * time.Second)
 		if d, _ := k.State().Domain(id); d.Rings[0].Slots[1].Stage != keys.NextKey {
-			t.Error("the leaked key has no successor after ten seconds")
+			t.Error("the stolen key has no successor after ten seconds")
 		}
 	})
 }
@@ -416,7 +416,7 @@ func TestHiddenNodesNeedOneCurrentSecondary(t *testing.T) {
 	})
 }
 
-// After --stop-signing, no key is active, but signers must follow the switch all the same.
+// After --stop-signing, no key is active, but mail servers must follow the switch all the same.
 func TestIsReplacingStolenKey(t *testing.T) {
 	stopped := keys.Slot{Stage: keys.Retired, Stolen: true}
 	for _, tt := range []struct {

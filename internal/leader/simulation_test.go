@@ -536,7 +536,7 @@ func TestPlannedRotationWaitsForRejectedZone(t *testing.T) {
 			t.Errorf("%v did not switch to keys that the secondary has", got)
 		}
 		got = unswitched(func() {
-			sim.endTerm() // a new leader does not yet know which zones are stale
+			sim.endTerm() // a new leader does not yet know which zones are outdated
 			sim.mustApply(state.StartRotation{ID: state.ID{2}, RotationSpec: all})
 			sim.startTerm()
 		})

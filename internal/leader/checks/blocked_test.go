@@ -102,7 +102,7 @@ func TestProviderBlocksChecks(t *testing.T) {
 				}
 				run(27*hour, !tt.sends)
 				if sends := len(tc.stopped(ids)) == 0; sends != tt.sends || tc.StateOf(pending) != state.DomainPending {
-					t.Fatalf("sends = %t, and the claim is %s; want %t, pending", sends, tc.StateOf(pending), tt.sends)
+					t.Fatalf("sends = %t, and the pending domain is %s; want %t, pending", sends, tc.StateOf(pending), tt.sends)
 				}
 				if name != "refuses" {
 					return

@@ -260,7 +260,7 @@ func TestOwnFirewallIsTheOperatorsProblem(t *testing.T) {
 		tc.wantIssues("dns_checks_failing")
 		status, entries := tc.Domain(pending).Status(), tc.ProposedCommandCount()
 		if status != health.NeedsOperator || entries != 1 || len(tc.stopped(ids)) > 0 {
-			t.Errorf("the claim is %s after %d entries, want needs_operator and no other change", status, entries)
+			t.Errorf("the pending domain is %s after %d entries, want needs_operator and no other change", status, entries)
 		}
 		tc.CustomerDNS.Locked(func() { tc.CustomerDNS.IsFirewalled = false })
 		time.Sleep(hour)

@@ -115,7 +115,7 @@ func (tc *testCluster) respond(question *dns.Msg, server int) *dns.Msg {
 	return m
 }
 
-// addCustomers adds count tenants with one claim each. They have added their records.
+// addCustomers adds count tenants with one pending domain each. They have added their records.
 func (tc *testCluster) addCustomers(prefix string, count int) (ids []state.ID) {
 	for n := range count {
 		ids = append(ids, tc.AddDomains(fmt.Sprint(prefix, n, "x"), 1, false)...)

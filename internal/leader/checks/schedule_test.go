@@ -171,7 +171,7 @@ func TestVerificationChecksOtherDomainsOfName(t *testing.T) {
 	}{
 		{"kept", true, true},
 		{"removed", false, true},
-		{"pointed to a claim", false, true},
+		{"pointed to a pending domain", false, true},
 		{"pointed to the new domain", false, false},
 	} {
 		t.Run(tt.oldRecords, func(t *testing.T) {
@@ -187,9 +187,9 @@ func TestVerificationChecksOtherDomainsOfName(t *testing.T) {
 				tc.CustomerDNS.Locked(func() {
 					for i, r := range old.CustomerRecords() {
 						target, ok := map[string]dnsdata.Name{
-							"kept":                      r.Target,
-							"pointed to a claim":        pending.CustomerRecords()[i].Target,
-							"pointed to the new domain": paid.CustomerRecords()[i].Target,
+							"kept":                        r.Target,
+							"pointed to a pending domain": pending.CustomerRecords()[i].Target,
+							"pointed to the new domain":   paid.CustomerRecords()[i].Target,
 						}[tt.oldRecords]
 						if tc.CustomerDNS.CnameTargetByName[r.Owner] = target; !ok {
 							delete(tc.CustomerDNS.CnameTargetByName, r.Owner)

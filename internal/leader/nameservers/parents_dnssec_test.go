@@ -117,12 +117,12 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 			status:   ParentStatusDiffers,
 			wantText: "hide the nodes with",
 		},
-		"matching and stale DS": {
+		"matching and obsolete DS": {
 			zone:     signedZoneCase{parentDS: []string{currentDSRecord, otherDS}, matchingDS: current},
 			status:   ParentStatusDiffers,
 			wantText: otherDS + " no longer matches a key of the zone",
 		},
-		"only stale DS": {
+		"only obsolete DS": {
 			zone:     signedZoneCase{parentDS: other, matchingDS: current},
 			status:   ParentStatusDiffers,
 			down:     true,
@@ -166,7 +166,7 @@ func TestParentDSIsComparedWithSigningKeys(t *testing.T) {
 			status:   ParentStatusSame,
 			wantText: "no reply",
 		},
-		"stale DS, too early for a new one": {
+		"obsolete DS, too early for a new one": {
 			zone:     signedZoneCase{parentDS: other, matchingDS: current, fullySignedFor: time.Hour},
 			status:   ParentStatusDiffers,
 			down:     true,

@@ -58,7 +58,7 @@ func TestDelegationAndGlueAreComparedWithTheParent(t *testing.T) {
 			servers: []zone.ParentServer{leadertest.ParentServerWith(t, leadertest.DefaultDelegation)},
 			status:  ParentStatusSame,
 		},
-		"stale glue": {
+		"outdated glue": {
 			servers:   []zone.ParentServer{leadertest.ParentServerWith(t, "ns1=192.0.2.9 ns2=192.0.2.54")},
 			status:    ParentStatusDiffers,
 			wantDiffs: "wrong_glue ns1.p-dns.test",
@@ -290,9 +290,9 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 		return summary{len(checker.historyByZone[apex].confirmedDifferences),
 			checker.historyByZone[apex].unansweredReason != ""}
 	}
-	stale := "ns1=192.0.2.9 ns2=192.0.2.54"
-	if s := check(stale, nil); s.Differences != 0 || s.Unknown {
-		t.Errorf("after one check with stale glue: %+v, want no confirmed differences", s)
+	outdated := "ns1=192.0.2.9 ns2=192.0.2.54"
+	if s := check(outdated, nil); s.Differences != 0 || s.Unknown {
+		t.Errorf("after one check with outdated glue: %+v, want no confirmed differences", s)
 	}
 	if due := checker.dueZones(now.Add(2 * parentCheckInterval)); len(due) != 1 {
 		t.Error("zone is not due again after 2*parentCheckInterval")
@@ -300,8 +300,8 @@ func TestParentDifferenceNeedsTwoAnsweredChecks(t *testing.T) {
 	if s := check("", errors.New("SERVFAIL")); s.Differences != 0 || !s.Unknown {
 		t.Errorf("after a failed check: %+v, want no differences and Unknown", s)
 	}
-	if s := check(stale, nil); s.Differences != 1 || s.Unknown {
-		t.Errorf("after two checks with stale glue: %+v, want one confirmed difference", s)
+	if s := check(outdated, nil); s.Differences != 1 || s.Unknown {
+		t.Errorf("after two checks with outdated glue: %+v, want one confirmed difference", s)
 	}
 	issues := checker.Issues(now)
 	if len(issues) == 0 || issues[0].Kind != "delegation_wrong" || !strings.Contains(issues[0].Message, "192.0.2.9") {

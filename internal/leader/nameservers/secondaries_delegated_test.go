@@ -118,7 +118,7 @@ func TestDelegatedZonesAreNotifiedUntilTransferred(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		if zs := catalogState(); zs.BehindSince == 0 || zs.hasChange(changedAt+1, 0) ||
 			!strings.Contains(zs.Problem, "11 delegated zones") {
-			t.Errorf("catalog state with all zones stale = %+v, want it behind in 11 delegated zones", zs)
+			t.Errorf("catalog state with all zones outdated = %+v, want it behind in 11 delegated zones", zs)
 		}
 		s.Locked(func() { s.TransfersStuck = false })
 		time.Sleep(2 * maxSerialPollInterval)
@@ -140,7 +140,7 @@ func TestAllZonesArePolledAfterSecondaryOutage(t *testing.T) {
 		for range 120 {
 			time.Sleep(time.Second)
 			if !slices.ContainsFunc(l.secondaries.ListStates(), func(zs SecondaryState) bool { return zs.Problem != "" || zs.BehindSince != 0 }) {
-				t.Fatal("secondary has a stale zone, but no state reports a problem")
+				t.Fatal("secondary has a outdated zone, but no state reports a problem")
 			}
 		}
 		s.Locked(func() { s.TransfersStuck = false })

@@ -199,7 +199,7 @@ func TestNewZoneListsSecondaryAfterTransfer(t *testing.T) {
 			t.Errorf("secondary lacks the new zone; progress() = %+v, want the zone pending and the secondary not in its NS records", queried)
 		}
 		if issues := leadertest.FormatIssues(monitor.Issues()); !strings.Contains(issues, "does not serve the new platform zone new.test yet (zone_refused)") || strings.Contains(issues, "blocks new keys") {
-			t.Errorf("issues = %q, want one about the new zone that does not claim that keys wait", issues)
+			t.Errorf("issues = %q, want one about the new zone that does not say that keys wait", issues)
 		}
 		s.Locked(func() { s.RejectedZone = "" })
 		time.Sleep(2 * maxSerialPollInterval)
@@ -239,10 +239,10 @@ func TestRejectedPlatformZoneDoesNotBlockOthers(t *testing.T) {
 func TestSecondaryFedBySigningSecondaryMayRefuseNotify(t *testing.T) {
 	withSecondary(t, func(l *testJobs, n *leadertest.Node, s *leadertest.Secondary) {
 		signing := leadertest.PutSecondary().(platform.PutSecondary)
-		signing.Name = "signer1"
+		signing.Name = "dnssec1"
 		signing.Addresses = []netip.Addr{netip.MustParseAddr("203.0.113.52")}
 		signing.SignsZones = true
-		signing.Secret = &nodes.Secret{Name: platform.SecondarySecretName("signer1"), Sealed: signing.Secret.Sealed}
+		signing.Secret = &nodes.Secret{Name: platform.SecondarySecretName("dnssec1"), Sealed: signing.Secret.Sealed}
 		s.Locked(func() { s.RefusesNotify = true })
 		n.Apply(signing)
 		time.Sleep(time.Minute)
@@ -254,7 +254,7 @@ func TestSecondaryFedBySigningSecondaryMayRefuseNotify(t *testing.T) {
 		n.Apply(platform.PutZone{Apex: parseName(t, "p-dns.test"), Contact: parseName(t, "other.p-dns.test.")})
 		time.Sleep(time.Minute)
 		for _, c := range l.secondaries.ListStates() {
-			if c.BehindSince == 0 || (c.Problem != "") != (c.Name == "signer1") {
+			if c.BehindSince == 0 || (c.Problem != "") != (c.Name == "dnssec1") {
 				t.Errorf("state = %+v, want it behind, with a problem only for the signing secondary", c)
 			}
 		}
