@@ -81,8 +81,9 @@ func callLeader[T any](ctx context.Context, l *Leader, req leaderRequest) (reply
 	return reply, ok
 }
 
-// HandleHelperCall implements [cluster.LeaderJobs]. It tells the leader whether a platform zone
-// resolves from this node.
+// HandleHelperCall implements [cluster.LeaderJobs]. If the leader cannot resolve a platform zone,
+// its own network may be at fault, so it asks another node to try. This method serves that request,
+// and replies whether the zone's servers answered this node.
 func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error) {
 	var name string
 	if err := cbor.Unmarshal(body, &name); err != nil {
@@ -95,8 +96,9 @@ func (l *Leader) HandleHelperCall(ctx context.Context, body []byte) (any, error)
 	return l.CheckParent(ctx, apex).WasAnswered(), nil
 }
 
-// LastDNSCheck returns the Unix time at which the leader last saw the DNS of a domain's customer. It
-// returns 0 if no leader answers, or if the leader has not seen it during its term.
+// LastDNSCheck returns the Unix time at which the leader last checked the DNS of a domain and got
+// answers. It returns 0 if no leader answers, or if the leader has made no such check during its
+// term.
 func (l *Leader) LastDNSCheck(ctx context.Context, id state.ID) int64 {
 	at, _ := callLeader[int64](ctx, l, leaderRequest{Domain: id, Kind: requestLastDNSCheck})
 	return at
@@ -108,10 +110,11 @@ func (l *Leader) CheckDNSSoon(ctx context.Context, id state.ID) {
 	callLeader[struct{}](ctx, l, leaderRequest{Domain: id, Kind: requestDNSCheckSoon})
 }
 
-// VerifyDomain has the leader check a domain and commit the result, which counts at once. It returns
-// when this node has applied it, with the number of queries that the check is known to have sent. If
-// ctx ends first, the check continues. The error is [cluster.ErrNoLeader] if no leader answers.
-// For a suspended tenant's claim, it succeeds without a check.
+// VerifyDomain has the leader check a domain's DNS and commit the result, which needs no second
+// check to confirm it. It returns once this node has applied the result, with the number of queries
+// that the check is known to have sent. If ctx ends first, the check continues. The error is
+// [cluster.ErrNoLeader] if no leader answers. For a pending domain of a suspended tenant,
+// VerifyDomain succeeds without a check.
 func (l *Leader) VerifyDomain(ctx context.Context, id state.ID) (queries int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, checks.VerifyTimeout+leaderCallTimeout)
 	defer cancel()

@@ -31,7 +31,7 @@ import (
 // servers must serve those first.
 //
 // The certificate is stored as a platform secret, together with the failed attempts. CAs allow few
-// failures, and this way the next leader backs off as long as the current one.
+// failures, so the next leader must know about them, or it would retry at once.
 
 const (
 	// certActor names the job in the audit log.
@@ -147,7 +147,9 @@ func (c *certRenewer) run() {
 	}
 }
 
-// issues says why the certificate is missing or overdue. Applications may need it to reach the API.
+// issues returns an issue that says why the certificate is missing or overdue, or nil. Applications
+// may need the certificate to reach the API, so the issue counts as breaking mail shortly before it
+// expires.
 func (c *certRenewer) issues() []cluster.Issue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -316,7 +318,8 @@ func (c *certRenewer) publishChallenges(ctx context.Context, apex dnsdata.Name, 
 	}
 }
 
-// checkServed returns an error for the first name server that lacks a platform zone as of st.
+// checkServed returns an error that names a server whose copy of the platform zone apex is older
+// than st. It returns nil once the CA would find the challenge at every server that it may ask.
 func (c *certRenewer) checkServed(ctx context.Context, st state.State, apex dnsdata.Name) error {
 	serial, _ := st.PlatformConfig().SerialOf(apex)
 	for _, s := range c.secondaries.Progress(st) {

@@ -7,7 +7,8 @@
 // state.
 //
 // The package does not decide what is allowed. Package state determines what is due, and chooses
-// each step when the command is applied. Steps are timed by cluster time ([cluster.Node.Now]).
+// each step when the command is applied. Steps are timed by cluster time ([cluster.Node.Now]), the
+// clock on which all nodes agree.
 //
 // # Where to start
 //

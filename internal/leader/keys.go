@@ -23,9 +23,9 @@ import (
 // This file decides in which order, and how fast, the keys of all domains move.
 //
 // The state machine has no timer and cannot generate keys. It only queues each domain for the time
-// at which something is due. A due entry of such a [state.Queue] is a task. The leader proposes
-// [state.AdvanceDomain] for it, and the state machine then chooses the steps. One of those is the
-// switch, in which another key starts to sign.
+// at which a step of its keys is due. A due entry of such a [state.Queue] is a task. The leader
+// proposes [state.AdvanceDomain] for it, and the state machine then chooses the steps. One such
+// step is the switch, in which the next key starts to sign.
 //
 // An import or an emergency can make 100,000 domains due at once, and generating their keys takes
 // hours. That must not delay a switch away from a stolen key, or a new customer. So two goroutines
@@ -34,10 +34,10 @@ import (
 //   - takeSteps needs no fresh keys. It serves QueueUrgent (as for a stolen key), QueueRotation
 //     (planned switches) and QueueRoutine (first switches, ordinary revocations and deadlines).
 //   - publishKeys generates keys. It serves QueueFirstKey (new customers) and QueueUrgentKey (other
-//     domains without a good key). QueueKey (ordinary standbys) gets the time that is left.
+//     domains without a good key). QueueKey (ordinary next keys) gets the time that is left.
 //
 // When shop.example is due for a planned rotation, takeSteps has its DNS checked, and proposes the
-// switch in a later round. The domain then lacks a standby, which publishKeys supplies. If its key
+// switch in a later round. The domain then lacks a next key, which publishKeys supplies. If its key
 // is stolen instead, the switch comes first, and the DNS check afterward.
 
 const (
@@ -50,44 +50,47 @@ const (
 	maxKeysPerRound = 16
 	keyBatchTimeout = 200 * time.Millisecond
 	keyGenTimeout   = 5 * time.Second
-	// minTasksPerRound gives a second tenant its turn even if one key takes the whole time.
+	// A round handles minTasksPerRound tasks even after keyBatchTimeout. Otherwise, on a slow machine,
+	// the first tenant in the queue would get the only key of every round.
 	minTasksPerRound = 2
 
-	// Signers, such as mail servers, must fetch the new key after each switch. A stolen key is
-	// revoked ten minutes later, so a signer that falls further behind signs mail that fails. The
-	// job does not ask the signers, but assumes that they need switchInterval for each key. It lets
-	// them fall behind by maxSwitchBurst switches, or about two minutes. After that burst, it makes
-	// 200 switches a second.
+	// Mail servers must fetch the new key after each switch. A stolen key is revoked ten minutes
+	// later, so a mail server that falls further behind signs mail that fails. The job does not ask
+	// the mail servers, but assumes that they need switchInterval for each key. It lets them fall
+	// behind by maxSwitchBurst switches, or about two minutes. After that burst, it makes 200 switches
+	// a second.
 	switchInterval = time.Second / 200
 	maxSwitchBurst = 25_000
 
-	// A failed task is retried after a tenth of the time for which it has been failing, but at least
-	// every maxTaskBackoff. After maxTaskFailure, it is an issue.
+	// The job retries a failed task after a tenth of the time for which the task has been failing, but
+	// at least every maxTaskBackoff. After maxTaskFailure, it reports an issue.
 	maxTaskBackoff = time.Minute
 	maxTaskFailure = time.Hour
 
-	// A wait of maxKeyWait for a key that mail needs is an issue. After a minute, the domain's
-	// problem refers to the status. maxCountedWaits limits the scan.
+	// If a domain's mail has waited maxKeyWait for a key, the job reports an issue. That issue must
+	// exist within a minute, because the domain's own problem then sends the reader to the cluster's
+	// status. The job counts at most maxCountedWaits such domains.
 	maxKeyWait      = 30 * time.Second
 	maxCountedWaits = 10_000
 )
 
-// A keyJob proposes [state.AdvanceDomain] for the domains that are due. It only sets the pace, so a
-// new leader can start with an empty one.
+// A keyJob proposes [state.AdvanceDomain] for the domains that are due. Its fields only set the
+// pace, so a new leader loses nothing by starting without them.
 type keyJob struct {
 	term        *job.Term
 	keyring     Keyring
 	dnsChecker  *checks.Checker
 	secondaries *nameservers.SecondaryMonitor
 
-	// cursors holds the task after which each queue continues. Only one goroutine uses each queue.
+	// cursors holds, for each queue, the task after which the next round continues, or zero to start
+	// at the head. Only one goroutine uses each queue.
 	cursors [state.NumQueues]state.Task
-	// mailServersBusyUntil estimates when signers will have fetched the keys of all switches so far.
-	// Only the goroutine of takeSteps uses it.
+	// mailServersBusyUntil estimates when mail servers will have fetched the keys of all switches so
+	// far. Only the goroutine of takeSteps uses it.
 	mailServersBusyUntil time.Time
-	// hasUrgentBacklog is set while QueueUrgent fills whole rounds. QueueKey then waits, so that
-	// new standbys do not compete with the switches. A pause for signers clears it, so QueueKey
-	// runs during the pause.
+	// hasUrgentBacklog is set while QueueUrgent fills whole rounds. publishKeys then skips QueueKey,
+	// so that ordinary next keys do not compete with urgent switches. The flag is clear while the
+	// switches pause for the mail servers, so QueueKey can use that time.
 	hasUrgentBacklog atomic.Bool
 
 	mu       sync.Mutex // guards failures
@@ -119,8 +122,9 @@ func newKeyJob(
 // takeSteps advances bulk rotations, and the domains that need no fresh key. It returns the time
 // until the next round.
 func (j *keyJob) takeSteps(st state.State) time.Duration {
-	// A bulk rotation or a change of policy can affect too many domains for one command. Each of
-	// these sweeps visits the next batch of them.
+	// A bulk rotation or a change of policy can affect too many domains for one command. So each of
+	// these commands, called a sweep, visits the next batch of domains, and the job repeats it until
+	// none is left.
 	var sweeps []state.Command
 	if st.RotationsNeedAdvance() {
 		sweeps = append(sweeps, state.AdvanceRotations{})
@@ -131,8 +135,8 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 	swept := len(j.term.Propose(keyActor, sweeps...)) > 0
 	advanced := 0
 	hasBacklog := false
-	// While signers are a whole burst behind, these two queues pause, even for the revocation of a
-	// stolen key. QueueRoutine goes on, so a new customer can still start to sign.
+	// While the mail servers are maxSwitchBurst switches behind, these two queues pause, even for the
+	// revocation of a stolen key. QueueRoutine goes on, so a new customer can still start to sign.
 	if time.Until(j.mailServersBusyUntil) < maxSwitchBurst*switchInterval {
 		advanced = j.advance(state.QueueUrgent)
 		hasBacklog = advanced == maxStepsPerRound
@@ -153,7 +157,8 @@ func (j *keyJob) takeSteps(st state.State) time.Duration {
 
 // publishKeys advances the domains that need fresh keys. It returns the time until the next round.
 func (j *keyJob) publishKeys(st state.State) time.Duration {
-	// These queues alternate, because mail waits for both, and either can take hours to drain.
+	// Each round serves both of these queues, because mail waits for both, and either can take hours
+	// to drain.
 	if j.advance(state.QueueFirstKey)+j.advance(state.QueueUrgentKey) > 0 {
 		return 0
 	}
@@ -205,25 +210,26 @@ func (j *keyJob) advance(q state.Queue) (changed int) {
 		j.mu.Lock()
 		delete(j.failures, failedTask{q, d.ID})
 		j.mu.Unlock()
-		// d is the domain before the command, and the result does not say which steps it took. So
-		// any urgent step during the replacement of a leaked key counts as a switch.
+		// d is the domain before the command, and the result does not say which steps it took. So any
+		// urgent step during the replacement of a stolen key counts as a switch.
 		isEmergency := q == state.QueueUrgent && slices.ContainsFunc(d.Rings, isReplacingStolenKey)
 		if isEmergency || proposed[i].Rotate {
 			backlog := max(0, j.mailServersBusyUntil.Sub(start))
 			j.mailServersBusyUntil = start.Add(backlog + switchInterval)
 		}
 		if isEmergency {
-			// An emergency does not wait for a DNS check, so the new key's record may have been
-			// deleted since the last one.
+			// The switch of an emergency does not wait for a DNS check, although the customer may have
+			// deleted the new key's record. So the leader checks afterward.
 			j.dnsChecker.CheckSoon(d.ID)
 		}
 	}
 	return changed
 }
 
-// isReplacingStolenKey reports whether r signs with a leaked key, or may have stopped signing
-// because of one. In the second case, a fresh key may already have taken the slot, which clears
-// Leaked. So every ring that has been used and has no active key counts.
+// isReplacingStolenKey reports whether r signs with a stolen key, or may have stopped signing
+// because of one. In the second case, a fresh key may already have taken the slot, which clears its
+// field Stolen. So the function also returns true for every ring that has signed before and has no
+// active key now.
 func isReplacingStolenKey(r state.Ring) bool {
 	if active := r.Active(); active >= 0 {
 		return r.Slots[active].Stolen
@@ -234,9 +240,9 @@ func isReplacingStolenKey(r state.Ring) bool {
 // readyTasks returns the tasks of q for one round, normally the oldest first. It skips those that
 // must wait, and requests the DNS checks that they need.
 //
-// Fresh keys are scarce, so tenants take turns. Several new tenants may share a quota bucket, and
-// so a turn. Each bucket gets one task before any gets a second. If an agency needs 500 keys, and
-// shop.example is queued behind them for one, shop.example goes first.
+// Fresh keys are scarce, so tenants take turns. Tenants that share a quota bucket, as new ones may,
+// also share a turn. Each bucket gets one task before any gets a second. If an agency needs 500
+// keys, and shop.example is queued behind them for one, shop.example goes first.
 func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 	st := j.term.State()
 	now := j.term.Now().Unix()
@@ -273,7 +279,7 @@ func (j *keyJob) readyTasks(q state.Queue) (ready []state.Task) {
 			break
 		}
 	}
-	// A round may end after two keys, so the tenants that need the fewest go first.
+	// A round may end after minTasksPerRound keys, so the tenants that need the fewest go first.
 	numKeys := func(t state.Task) int { return keysByBucket[st.Accounts().QuotaBucket(t.Domain.Tenant)] }
 	slices.SortStableFunc(ready, func(a, b state.Task) int { return cmp.Compare(numKeys(a), numKeys(b)) })
 	ready = append(ready, moreKeys...)
@@ -300,8 +306,9 @@ func (j *keyJob) holdBack(st state.State, q state.Queue, task state.Task, nowUni
 
 // awaitsSecondary reports whether a secondary may lack the next key of d. The state machine
 // normally learns that from the watermark. But the watermark ignores a delegated zone that a
-// secondary rejects (see [nameservers.SecondaryMonitor.Progress]), so the leader must hold back that
-// domain's planned switch. If the secondary is known to be behind, the task counts as failed.
+// secondary rejects (see [nameservers.SecondaryMonitor.Progress]), so the leader must hold back
+// that domain's planned switch. If the secondary is known to be behind, awaitsSecondary also
+// records the task as failed, which leads to an issue.
 func (j *keyJob) awaitsSecondary(st state.State, d *state.Domain) bool {
 	if d.Mode != zone.ModeDelegated {
 		return false
@@ -322,7 +329,8 @@ func (j *keyJob) newCommand(q state.Queue, task state.Task) (c state.AdvanceDoma
 	}
 	ctx, cancel := context.WithTimeout(j.term.Context(), keyGenTimeout)
 	defer cancel()
-	// Only an ordinary standby can afford to wait for idle CPUs.
+	// No mail waits for an ordinary next key, so it is generated on idle CPUs. All other keys are
+	// urgent.
 	c.Keys, err = j.keyring.GenerateKeys(ctx, d.ID, task.Algorithms, q != state.QueueKey)
 	return c, err
 }
@@ -347,8 +355,9 @@ func (j *keyJob) postpone(q state.Queue, d *state.Domain, reason string) {
 	j.failures[key] = f
 }
 
-// hasEnded reports whether the task has had time to fail again, and has not. It may have left its
-// queue without a success, as when its domain is purged. The zero taskFailure has ended too.
+// hasEnded reports whether the series of failures is over, because the task has not failed again
+// long after its retry was due. The job does not always see a success: a task also leaves its queue
+// when its domain is purged. For the zero taskFailure, hasEnded returns true.
 func (f taskFailure) hasEnded(now time.Time) bool { return now.Sub(f.retryAt) > 10*maxTaskBackoff }
 
 func (j *keyJob) isPostponed(q state.Queue, d *state.Domain) bool {

@@ -9,14 +9,17 @@ import (
 	"authd/state"
 )
 
-// A revocationJob proposes [state.ConfirmRevocation] once no name server has the keys of an emergency.
+// A revocationJob ends emergencies. A stolen key verifies forged mail for as long as any name
+// server still serves it. So after the state has revoked an emergency's keys, the job asks the
+// servers, and proposes [state.ConfirmRevocation] once all have that change.
 type revocationJob struct {
 	term        *job.Term
 	servers     serverProgress
 	secondaries *nameservers.SecondaryMonitor
 
-	// revokedAt holds, for each emergency, the time of the first state that was seen to lack its keys.
-	// A secondary of a busy cluster may never have the latest one.
+	// revokedAt holds, for each emergency, the time of the first state in which the job saw its keys
+	// revoked. The servers need only reach that time. The job cannot wait for the latest state,
+	// because a secondary of a busy cluster may never have it.
 	revokedAt map[state.ID]keys.Time
 	askAt     time.Time // when the servers may be asked again
 }
@@ -28,7 +31,8 @@ func newRevocationJob(t *job.Term, servers serverProgress, secondaries *nameserv
 	return &revocationJob{term: t, servers: servers, secondaries: secondaries, revokedAt: make(map[state.ID]keys.Time)}
 }
 
-// confirm confirms the revocations that it can, and returns the time until the next round.
+// confirm proposes the end of each emergency whose stolen keys have left all name servers. It
+// returns the time until the next round.
 func (j *revocationJob) confirm(st state.State) time.Duration {
 	var revoked []*state.Rotation
 	for _, r := range st.Rotations() {
@@ -52,7 +56,7 @@ func (j *revocationJob) confirm(st state.State) time.Duration {
 	for _, r := range revoked {
 		switch at := j.revokedAt[r.ID]; {
 		case at == st.KeyTime():
-			j.term.Propose(keyActor, state.RecordWatermarks{}) // a tick; see [watermarkJob]
+			j.term.Propose(keyActor, state.RecordWatermarks{}) // a tick, so that a mark can pass this second
 		case at >= upTo || j.secondaries.RejectsRevocation(st, r):
 			// A server may still have the keys.
 		case st.StoresEmergencyEnds():

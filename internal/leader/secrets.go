@@ -44,7 +44,9 @@ func (j *secretJob) ensureRootSecret(st state.State) {
 	j.term.Propose(keyActor, c)
 }
 
-// resealSecrets reseals the platform secrets that are not under the current KEK version.
+// resealSecrets returns the platform secrets that are still encrypted under an older key-encryption
+// key (KEK), each encrypted anew under the current one. It logs and skips those that it cannot
+// decrypt.
 func (j *secretJob) resealSecrets(st state.State) (list []state.ResealedKey) {
 	for _, s := range st.Nodes().Secrets() {
 		if keys.SealingKEKVersion(s.Sealed) == st.KEKVersion() {
@@ -81,13 +83,14 @@ func (j *secretJob) renewDNSCookieSecret(st state.State) {
 	j.term.Propose(keyActor, c)
 }
 
-// A rotation of the key-encryption key (KEK) consists of a target version and a count of the
-// private keys that are not yet sealed under it. Both are replicated, so the rotation continues
-// across leader changes until the count is zero.
+// To reseal a private key is to decrypt it, and encrypt it under the current key-encryption key
+// (KEK). A rotation of the KEK consists of a target version and a count of the private keys that
+// are not yet sealed under it. Both are replicated, so the rotation continues across leader changes
+// until the count is zero.
 //
-// A sealed key is replaced only if it has not changed since it was opened. A KEK version may be
-// deleted from the nodes' files once nothing is sealed under it, and every node has stored the
-// resealed CA.
+// The state machine replaces a sealed key only if it has not changed since the leader decrypted it.
+// The operator may delete a KEK version from the nodes' files once nothing is sealed under it, and
+// every node has stored the resealed CA.
 //
 // This is also how a revoked DKIM key is destroyed. Revocation removes the sealed key from the
 // state and from new snapshots, but it remains in the Raft log until compaction, in the last two

@@ -69,8 +69,9 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	marks := st.Watermarks()
 	var servers, fastest keys.Time
 	var blocker error
-	// Ask the servers only if no mark covers the newest key, and their answer could be news. A mark
-	// cannot pass the state's time, so one that has reached it needs a tick first.
+	// Ask the servers only if no mark covers the newest key, and their answer could move the mark. A
+	// mark cannot be later than the state's time, so once it has reached that time, a tick must come
+	// first.
 	if marks.ServersBehind() && st.KeyTime() > marks.Servers.UpTo() {
 		servers, fastest, blocker = j.servers.upTo(j.term.Context(), st)
 	}
@@ -91,14 +92,15 @@ func (j *watermarkJob) record(st state.State) time.Duration {
 	return waited/10 + time.Second - time.Duration(now.Nanosecond())
 }
 
-// nextMarks returns the command that records the servers' progress, and whether a key needs it.
-// The state ignores a time that shows no progress, such as 0. The command still advances the
-// state's time, so it also serves as a tick.
+// nextMarks returns the command that records the servers' progress, and reports whether the job
+// should propose it, because a key waits for it. The state machine ignores a time that shows no
+// progress, such as 0. The command still advances the state's time, so it also serves as a tick.
 func nextMarks(st state.State, servers, fastest keys.Time, now time.Time) (state.RecordWatermarks, bool) {
 	marks := st.Watermarks()
 	serversMoved := servers > marks.Servers.UpTo()
-	// While one secondary is down, the fastest keeps advancing, and each mark advances the time
-	// again. To let the log rest, its progress counts only until it covers the newest key.
+	// While one secondary is down, the fastest keeps advancing. Each mark is a log entry, which gives
+	// that secondary more to catch up with, so the job would write forever. It therefore records the
+	// fastest's progress only until that covers the newest key.
 	fastestMoved := fastest > marks.FastestServer.UpTo() && marks.FastestServer.UpTo() <= marks.LastPublished
 	// No mark can cover the newest key while the state is still in the second of its publication. A
 	// tick helps only once the clock has left that second.
@@ -116,9 +118,9 @@ type serverProgress struct {
 	secondaries *nameservers.SecondaryMonitor
 }
 
-// upTo returns in all the key time before which all name servers have every change in st. It
-// is 0 if a node does not confirm st, or if nothing is known about a secondary yet. If a server is
-// behind, blocker names it.
+// upTo returns three results. all is the time on the key clock before which every name server has
+// every change in st. It is 0 if a node does not confirm st, or if nothing is known about a
+// secondary yet. If a server is behind, blocker names it.
 //
 // If the nodes are hidden, fastest is the same time for the secondary that is furthest ahead.
 // Otherwise it is 0.
@@ -138,8 +140,9 @@ func (p serverProgress) upTo(ctx context.Context, st state.State) (all, fastest 
 			all = upTo
 			blocker = fmt.Errorf("secondary %s has not transferred them", s.Name)
 		}
-		// The fastest secondary vouches for the keys of all domains. So resolvers must already use
-		// it, and if any secondary serves the zones that customers have delegated, it must too.
+		// Once the fastest secondary has a key, urgent keys of any domain may sign. So a secondary
+		// qualifies only if resolvers already query it. And if any secondary serves the zones that
+		// customers have delegated, this one must serve them too.
 		servesAllKeys := s.MayBeQueried() && s.ServesDelegatedZones == hasDelegated
 		if servesAllKeys && st.PlatformConfig().NodesHidden() {
 			fastest = max(fastest, upTo)
@@ -170,7 +173,8 @@ func (j *watermarkJob) setBlocker(err error) {
 	j.blocker = err
 }
 
-// wait returns for how long and why the servers' watermark has not moved although a key needs it.
+// wait returns for how long a name server has kept the watermark from moving while a key needs it,
+// and an error that names the server. It returns 0 and nil if no server does.
 func (j *watermarkJob) wait() (time.Duration, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -17,14 +17,16 @@ const (
 	// withdrawalActor names the job in the audit log.
 	withdrawalActor        = "node-monitor"
 	withdrawalPollInterval = 5 * time.Second
-	// withdrawAfter is for how long a node must have failed, in sum. It exceeds a restart. Only
-	// returnAfter without a failure resets the sum, so a flapping node is withdrawn once, and stays so.
+	// The job withdraws a node once its failures add up to withdrawAfter, which is longer than a
+	// restart takes. It resets that sum, and returns the node, only after returnAfter without a
+	// failure. So a node that fails again and again is withdrawn once, and stays withdrawn.
 	withdrawAfter = time.Minute
 	returnAfter   = 3 * time.Minute
 )
 
-// A withdrawalJob withdraws the addresses of the nodes that fail, and returns them. Package platform
-// says which names that changes.
+// A withdrawalJob takes the addresses of a failed node out of DNS answers, so that resolvers do not
+// wait for it, and puts them back once the node works again. Package platform says which names that
+// affects.
 type withdrawalJob struct {
 	term         *job.Term
 	memberStatus func(ctx context.Context) []cluster.MemberStatus
@@ -59,7 +61,8 @@ func (j *withdrawalJob) poll(elapsed time.Duration) {
 	works := make(map[string]bool) // false for a deleted node too
 	for _, m := range members {
 		_, isMarkedDown := st.Nodes().MarkedDown(m.ID)
-		// Peers do not report Stale, so it is set only for this node. The index judges all alike.
+		// Peers do not report Stale, so it can be set only for this node. To treat all nodes alike, the
+		// job ignores it, and asks instead whether each has applied what the leader had at the last poll.
 		m.Stale = false
 		isCurrent := !m.MayLackChanges() && m.AppliedIndex >= j.lastIndex
 		works[m.ID] = m.Healthy && m.ServingDNS && isCurrent && !isMarkedDown
@@ -96,8 +99,9 @@ func (j *withdrawalJob) updateHistory(list platform.PublishedNodes, works map[st
 
 // chooseWithdrawals decides anew which nodes in list are withdrawn.
 func (j *withdrawalJob) chooseWithdrawals(list platform.PublishedNodes, works map[string]bool) {
-	// If not all can go, those that fail now come first. Among them, a node that is withdrawn stays
-	// so, because an exchange would only cost zone transfers.
+	// Some nodes must stay in DNS, so the job may be unable to withdraw all that have failed. It
+	// prefers those that fail now to those that are recovering. Among those that fail now, it prefers
+	// a node that is withdrawn already, because an exchange would only cost zone transfers.
 	var staying, failing, recovering []*platform.PublishedNode
 	for i := range list {
 		switch n := &list[i]; {
@@ -115,13 +119,13 @@ func (j *withdrawalJob) chooseWithdrawals(list platform.PublishedNodes, works ma
 		return len(slices.DeleteFunc(ids, func(id string) bool { return !works[id] }))
 	}
 	for _, n := range slices.Concat(staying, failing) {
-		// If no other node works, this one is as likely as any to be back first.
+		// If no other node works, this one stays in DNS, because it is as likely as any to recover first.
 		n.Withdrawn = list.Withdrawable(n.ID) != nil && countWorking(list.OfferedExcept(n.ID)) > 0
 	}
 	for _, n := range recovering {
 		n.Withdrawn = countWorking(list.OfferedExcept(n.ID)) >= platform.MinOfferedNodes
 		if !n.Withdrawn {
-			j.historyByNode[n.ID] = nodeHistory{} // it is needed, and must not go again when the other is back
+			j.historyByNode[n.ID] = nodeHistory{} // else it would be withdrawn again once another recovers
 		}
 	}
 }
@@ -130,7 +134,8 @@ func (j *withdrawalJob) chooseWithdrawals(list platform.PublishedNodes, works ma
 // member that has it as its peer address or on an interface, so anycast and NAT addresses belong to
 // none. A silent or deleted node keeps its addresses until a member has them.
 //
-// A node is marked as withdrawn if it was so, or if it is taking over the address of one that was.
+// In the result, a node is marked as withdrawn if the state says so, or if it is new and has taken
+// over the address of a withdrawn node.
 func findPublishedNodes(st state.State, members []cluster.MemberStatus) (list platform.PublishedNodes) {
 	owners := make(map[netip.Addr][]string)
 	responding := make(map[string]cluster.MemberStatus)

@@ -35,7 +35,9 @@ func (c *Checker) check(ctx context.Context, budget *dnsprobe.QueryBudget, task 
 		return checkUnchanged, nil
 	}
 	if errors.Is(context.Cause(ctx), dnsprobe.ErrBudgetExhausted) {
-		// A full check could not even reach the top-level domain now, and would blame a firewall.
+		// The quick check has used up the queries that this check may send. A full check could not even
+		// reach the top-level domain now, and would wrongly blame a firewall. So the retry starts as a
+		// full check.
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		task.entry.wantsFull = true
@@ -51,20 +53,22 @@ func (c *Checker) check(ctx context.Context, budget *dnsprobe.QueryBudget, task 
 	case err != nil:
 		return checkPostponed, err
 	}
-	// Without answers, we cannot tell whether the next key's record still exists. A resolver cannot
-	// either, because our own last check may have filled its cache. But a domain whose servers have
-	// been silent for a day has no approved mail to lose, and must not hold up a bulk rotation.
+	// Without answers, the leader cannot tell whether the next key's record still exists, so a planned
+	// switch must wait. Asking a resolver does not help, because the leader's last check may have
+	// filled its cache. There is one exception. A domain whose servers have been silent for a day has
+	// no approved mail to lose, and must not hold up a bulk rotation.
 	hasMailToLose := task.domain.State == state.DomainVerified && task.domain.Health().HasProof()
 	isRiskySilence := hasMailToLose && slices.ContainsFunc(seen.Findings, isSilence)
 	task.delaysSwitch = seen.Blind || isRiskySilence
 	seen.CountsAtOnce = seen.CountsAtOnce || task.countsAtOnce
 	command, result := c.admit(task, seen)
 	if result == checkChanged {
-		// A preempted check still waits for its entry, so that the next one cannot overtake it.
+		// A requested check may have canceled ctx, but the proposal does not use it. This check waits for
+		// its log entry, so that its older result cannot be applied after that of the next check.
 		results, _, err := c.term.Submit(cluster.Actor{ID: job.ActorDNSChecks}, command)
 		if err != nil {
 			c.mu.Lock()
-			task.entry.writesPaidAt = task.entry.writesPaidAt.add(-writeInterval) // the cluster's fault costs the domain nothing
+			task.entry.writesPaidAt = task.entry.writesPaidAt.add(-writeInterval) // refund the unused entry
 			c.mu.Unlock()
 			return checkPostponed, fmt.Errorf("store the result: %w", err)
 		}
@@ -81,13 +85,13 @@ func (c *Checker) check(ctx context.Context, budget *dnsprobe.QueryBudget, task 
 
 func isSilence(f health.Finding) bool { return f.Subject == health.Servers && f.Result == health.Bad }
 
-// admit applies two limits to the observation of a scheduled check. If too many domains have failed
-// this hour, it holds the failure, which then stays unconfirmed. If the domain has caused too many
-// log entries, it drops the result. The caller must propose the command if the result is
-// checkChanged.
+// admit returns the command that records what a check has seen, after applying two limits. If too
+// many domains have failed this hour, the command leaves the failure unconfirmed, which is called
+// holding it. If the domain has caused too many log entries, the result is checkThrottled, and the
+// caller drops the command. The caller must propose the command if the result is checkChanged.
 //
-// Requested checks are exempt, because the API limits their rate for each tenant, as
-// [checkSchedule.allowInnerCheck] does for those of inner zones.
+// Checks that count at once are exempt, because their rate is already limited for each tenant: by
+// the API for requested checks, and by [checkSchedule.allowInnerCheck] for those of inner zones.
 func (c *Checker) admit(task *checkTask, seen health.Check) (state.RecordDNSCheck, checkResult) {
 	st, now := c.term.State(), c.now()
 	d := task.domain
@@ -116,7 +120,8 @@ func (c *Checker) admit(task *checkTask, seen health.Check) (state.RecordDNSChec
 	return command, checkChanged
 }
 
-// changesProblems reports whether a check found a repair or a new mistake. Silence is neither.
+// changesProblems reports whether a check found that the customer has repaired a record, or made a
+// new mistake. Name servers that do not answer count as neither.
 func changesProblems(task *checkTask, seen health.Check) bool {
 	return slices.ContainsFunc(seen.Findings, func(f health.Finding) bool {
 		p, _ := task.domain.Problems().About(f.Subject)
@@ -133,7 +138,9 @@ func (c *Checker) finish(task *checkTask, result checkResult) {
 	e.running = nil
 	e.attemptedAt = now
 	e.wasBlind = result == checkBlind
-	// A firewalled check reaches no provider, so it may be repeated until the firewall is repaired.
+	// A switch that waits for a blind check normally asks for no earlier one, to spare the customer's
+	// DNS provider. But behind a firewall no query reaches the provider, so the switch may keep
+	// asking.
 	e.delaysSwitch = task.delaysSwitch && !task.isFirewalled
 	switch result {
 	case checkBlind:
@@ -159,7 +166,8 @@ func (c *Checker) finish(task *checkTask, result checkResult) {
 	}
 	c.update(st, d, now)
 	if result == checkPostponed {
-		// The ID spreads the retries. If they came in waves, the server would be idle between them.
+		// The domain's random ID spreads the retries over time. If they came in waves, the busy name
+		// server would be idle between the waves.
 		spread := (time.Duration(e.id[0]) * time.Second) % (minCheckInterval * 3 / 4)
 		delay := minCheckInterval - spread
 		isAwaited := e.wantsFull || e.countsAtOnce || e.successor != state.ID{} // by a key step, or by mail
@@ -184,7 +192,8 @@ func (c *Checker) finish(task *checkTask, result checkResult) {
 	} else if e.wantsFull {
 		c.expedite(e) // the request came during the quick check
 	}
-	// Behind the leader's firewall, the check stays overdue, so that a claim's wait can time out.
+	// Behind the leader's firewall, the check stays overdue, so that a pending domain can still expire
+	// after maxExpiryDelay.
 	if !task.isFirewalled {
 		e.overdueSince = 0
 		e.slowSince = 0

@@ -29,23 +29,26 @@ type Config struct {
 }
 
 const (
-	// A check counts as recent for recentCheckAge. The expiry of a claim waits at most
-	// maxExpiryDelay for one. A key step jumps the routine lane only while fewer than
-	// maxExpeditedGroups are queued.
+	// A planned switch of keys and the expiry of a pending domain each need a check that is at most
+	// recentCheckAge old. The expiry waits at most maxExpiryDelay for one. The check for a switch
+	// moves from the routine lane to the recheck lane only while fewer than maxExpeditedGroups wait
+	// there.
 	recentCheckAge     = 10 * time.Minute
 	maxExpiryDelay     = 24 * time.Hour
 	maxExpeditedGroups = 4 * maxChecksPerSecond
-	// A postponed routine check waits routineRetryDelay, so that the retries for one crowded provider
-	// do not fill their lane.
+	// If a routine check is postponed because the name servers are busy, it is retried after
+	// routineRetryDelay. The delay is long, so that the retries for one busy DNS provider do not fill
+	// the lane.
 	routineRetryDelay = 5 * time.Minute
 	// maxDNSCheckLag is how long checks may be overdue before that is an issue.
 	maxDNSCheckLag = 20 * time.Minute
 
 	// VerifyTimeout limits a requested check, including its waits.
 	VerifyTimeout = 25 * time.Second
-	// maxRequestedChecks limits the requested checks in progress. They may take only half of the
-	// calls that a peer connection allows, because forwarded writes need the rest. It is large
-	// because a check of silent name servers takes many seconds.
+	// maxRequestedChecks limits the requested checks in progress. Other nodes forward such checks to
+	// the leader, and may use only half of the calls that a peer connection allows, because forwarded
+	// writes need the rest. The limit is no lower because a check of silent name servers takes many
+	// seconds.
 	maxRequestedChecks = 1024
 )
 
@@ -76,7 +79,8 @@ type Checker struct {
 	checkSchedule
 	numRunning   [numLanes]int
 	numExpedited int // routine checks that have moved to the recheck lane since the last round
-	// These describe the checks for issues and metrics.
+	// Issues and Stats report the fields below. numHeld counts the domains whose failures are held;
+	// see [checkSchedule.allowFailure].
 	firewalledSince unixTime // 0 if the last check reached any name server, or no domain gets checks
 	lag, slowLag    time.Duration
 	numHeld         int
@@ -116,7 +120,8 @@ func (c *Checker) run() {
 		c.mu.Lock()
 		c.numVerified = st.Lists().DomainCountInState(state.DomainVerified) * max(1, c.cfg.scale)
 		c.mu.Unlock()
-		// For each name, find the newest domain that has just been verified for it.
+		// A domain that has just been verified may have replaced another's records for the same name. For
+		// each name, find the newest such domain, which is called the successor.
 		successors := map[dnsdata.Name]state.ID{}
 		st.ScanChangedDomains(prev, func(d *state.Domain) {
 			c.checkInnerZones(prev, st, d, now)
@@ -155,18 +160,21 @@ func (c *Checker) isScheduled(st state.State, d *state.Domain) bool {
 		!c.isPaused(d)
 }
 
-// isPaused reports whether d gets no checks at all, because it is a suspended tenant's claim. Claims
-// direct queries at any name server, and the operator must be able to stop that. The last check
-// before a claim expires still runs, because the customer may have added the records.
+// isPaused reports whether d gets no checks at all, because it was never verified and its tenant is
+// suspended. By adding domains, a tenant can make the leader query any name server, and the
+// operator must be able to stop that. The last check before such a domain expires still runs,
+// because the customer may have added the records.
 func (c *Checker) isPaused(d *state.Domain) bool {
-	// The domain's copy of the suspension may lag behind the tenant's. We read it all the same,
-	// because run schedules only domains that change, and clearing the copy is such a change.
+	// The state copies a tenant's suspension to its domains in batches, so the copy may lag. Read the
+	// copy all the same: run schedules a domain only when it changes, and so notices the end of a
+	// suspension only when the copy is cleared.
 	isExpiring := d.DeleteAt != 0 && unixTime(d.DeleteAt) <= c.now()
 	return d.WasNeverVerified() && !isExpiring && d.Health().IsSuspended()
 }
 
-// isNewlyVerified reports whether d has become verified since the state prev. For a new leader, prev
-// is empty, so it repeats the work for recent domains.
+// isNewlyVerified reports whether d has become verified since the state prev. A new leader starts
+// with an empty prev, and cannot know what the last leader has handled. So it treats every domain
+// that was verified within recentCheckAge as new.
 func isNewlyVerified(prev state.State, d *state.Domain, now unixTime) bool {
 	if d.State != state.DomainVerified {
 		return false
@@ -177,8 +185,8 @@ func isNewlyVerified(prev state.State, d *state.Domain, now unixTime) bool {
 	return now.sub(unixTime(d.VerifiedAt)) < recentCheckAge
 }
 
-// listsNewName reports whether d is verified, and has listed a From name since the state prev that
-// awaits a check.
+// listsNewName reports whether d is verified, and has gained a From name since the state prev. It
+// returns true only while a check has yet to approve that name.
 func listsNewName(prev state.State, d *state.Domain) bool {
 	if d.State != state.DomainVerified || !d.Health().AwaitsCheck() {
 		return false
@@ -187,8 +195,9 @@ func listsNewName(prev state.State, d *state.Domain) bool {
 	return ok && slices.ContainsFunc(d.FromNames, func(n dnsdata.Name) bool { return !slices.Contains(old.FromNames, n) })
 }
 
-// checkPredecessors has the other domains that sign for n checked at once. The customer may have
-// replaced their records with those of the domain successor, and their keys must then stop signing.
+// checkPredecessors schedules an immediate check of the other verified domains that sign for n. The
+// customer may have replaced their records with those of the domain successor, and their keys must
+// then stop signing.
 func (c *Checker) checkPredecessors(st state.State, n dnsdata.Name, successor state.ID, now unixTime) {
 	listing := st.Sending().DomainsListing(n)
 	c.mu.Lock()
@@ -202,10 +211,10 @@ func (c *Checker) checkPredecessors(st state.State, n dnsdata.Name, successor st
 	}
 }
 
-// checkInnerZones has the zones inside that of d checked at once if its delegation has gone or
-// returned since the state prev. For example, resolvers reach eu.send.shop.example through the
-// delegation of send.shop.example. The outer change is already confirmed, so the results for the
-// inner zones count at once.
+// checkInnerZones schedules an immediate check of the tenant's zones below d, if the delegation of
+// d has gone or returned since the state prev. For example, resolvers reach eu.send.shop.example
+// through the delegation of send.shop.example. The outer change is already confirmed, so the
+// results for the inner zones count at once.
 func (c *Checker) checkInnerZones(prev, st state.State, d *state.Domain, now unixTime) {
 	old, ok := prev.Domain(d.ID)
 	if !ok || old.Health().HasProof() == d.Health().HasProof() {

@@ -6,16 +6,17 @@
 // confirms it, at least five minutes later. The state machine applies that rule. The leader adds
 // limits, in case its own network is at fault or a domain's answers keep changing.
 //
-//   - A scheduled check waits for its turn in a lane of the checkSchedule. A requested check, as
-//     from the setup page's button, bypasses the lanes, and its result counts at once.
+//   - A scheduled check waits for its turn in one of four queues, called lanes. A requested check,
+//     as from the setup page's button, bypasses the lanes. Its result counts at once: it needs no
+//     second check to confirm it.
 //   - A quick check asks only one name server for each record, and stores nothing. If the answers
 //     differ from the state, it becomes a full check.
 //   - A check is blind if the leader gets no answers, although receivers may. It says nothing about
 //     the records. Either the leader is firewalled, and reaches no name server, or the customer's
 //     provider blocks it.
 //
-// A claim is a pending domain. Anyone can add one for any name, so claims must not be able to use
-// up the capacity that verified domains need.
+// Anyone can add a pending domain for any name, so pending domains must not be able to use up the
+// capacity that verified domains need.
 //
 // Two things are kept out of the log, so that working domains cause no writes. The leader commits a
 // check only if it changes the domain. And it does not store the time of a domain's last check: a new

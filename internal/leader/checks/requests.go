@@ -29,8 +29,9 @@ func (c *Checker) CheckSoon(id state.ID) {
 	}
 }
 
-// expedite brings the next check of e forward, and makes it a full one. A bulk rotation must not
-// crowd the recheck lane.
+// expedite schedules a full check of e for a minute after its last check. A check in the routine
+// lane moves to the recheck lane, unless that is crowded: a bulk rotation expedites every domain,
+// and must not delay the checks for which mail waits. The caller must hold c.mu.
 func (c *Checker) expedite(e *checkEntry) {
 	e.wantsFull = true
 	l := e.awaitedLane()
@@ -42,12 +43,12 @@ func (c *Checker) expedite(e *checkEntry) {
 }
 
 // CheckedRecently reports whether the state has the result of a recent full check of d, which a
-// planned switch and the expiry of a claim need. If not, it schedules one. It also returns true if
-// d gets no checks.
+// planned switch and the expiry of a pending domain need. If not, it schedules one. It also returns
+// true if d gets no checks.
 //
-// A claim expires anyway if its last check has been postponed or firewalled for a day. A switch has
-// no such timeout, because the customer may have deleted the next key's record, and their mail would
-// then fail.
+// A pending domain expires anyway if its last check has been postponed or firewalled for a day. A
+// switch has no such timeout, because the customer may have deleted the next key's record, and
+// their mail would then fail.
 func (c *Checker) CheckedRecently(d *state.Domain) bool {
 	st, now := c.term.State(), c.now()
 	if !c.isScheduled(st, d) {
@@ -62,10 +63,13 @@ func (c *Checker) CheckedRecently(d *state.Domain) bool {
 	isChecked := now.sub(e.checkedAt) < recentCheckAge
 	if d.State == state.DomainPending {
 		expiresAt := unixTime(d.DeleteAt)
-		// The customer has until the last second, and a restore may have undone a verification.
+		// The customer may add the records in the last second, so the check must come after the expiry.
+		// And the domain must have been pending before and after that check. Otherwise the check verified
+		// it, and a restore has since undone that.
 		isChecked = isChecked && e.checkedAt >= expiresAt && e.stayedPending
-		// A firewalled check stays overdue until the next one, which may come a day after the repair.
-		// So only the time since the expiry counts, in which the check is repeated every minute.
+		// A check that met the firewall stays overdue until the next one, which may come a day after the
+		// firewall was repaired. So the timeout counts only the time since the expiry, in which the
+		// leader repeats the check every minute.
 		hasTimedOut := e.overdueSince != 0 && now.sub(max(e.overdueSince, expiresAt)) >= maxExpiryDelay
 		isChecked = isChecked || hasTimedOut
 	}
@@ -82,7 +86,9 @@ type VerifyReply struct {
 	Error   string `cbor:"3,keyasint,omitempty"`
 }
 
-// Verify runs a requested check, and waits for it until ctx ends.
+// Verify runs a requested check of a domain, commits the result, and returns the outcome. If ctx
+// ends first, Verify returns an error in the reply, and the check continues. If too many requested
+// checks are in progress, it schedules a check instead, and also returns an error.
 func (c *Checker) Verify(ctx context.Context, id state.ID) VerifyReply {
 	st := c.term.State()
 	d, ok := st.Domain(id)
@@ -92,8 +98,10 @@ func (c *Checker) Verify(ctx context.Context, id state.ID) VerifyReply {
 	if c.isPaused(d) {
 		return VerifyReply{Index: st.Index()} // the domain's problem says that its tenant is suspended
 	}
-	// Claims are free, so they leave part of the capacity to verified domains. Those that are unlikely
-	// to succeed leave most of it to other claims.
+	// Anyone can add pending domains, so their checks must leave a reserve of the capacity to verified
+	// domains. A check that is unlikely to succeed must leave a larger reserve, which other pending
+	// domains can use. That is so if the domain's servers were silent, or if another tenant has the
+	// same name.
 	var priority dnsprobe.Priority
 	var reserve int64
 	_, isSilent := d.Problems().About(health.Servers)
@@ -131,8 +139,9 @@ func (c *Checker) Verify(ctx context.Context, id state.ID) VerifyReply {
 	}
 }
 
-// runRequestedCheck checks a domain once its current check has ended, because that one may have
-// older answers. It cuts a scheduled check short.
+// runRequestedCheck checks a domain. If another check of it is running, that check may have answers
+// from before the customer's last edit, so runRequestedCheck does not share its result. It cancels
+// a scheduled check, waits for either kind to end, and then starts its own.
 func (c *Checker) runRequestedCheck(ctx context.Context, budget *dnsprobe.QueryBudget, id state.ID) error {
 	for ctx.Err() == nil {
 		c.mu.Lock()

@@ -26,19 +26,21 @@ import (
 // Within a lane, groups of domains take turns.
 
 const (
-	// A domain with a problem waits minCheckInterval plus a fraction of the time since its last
-	// change, up to the limit of its lane.
+	// A domain with a problem is checked after minCheckInterval plus the time since its last change
+	// divided by checkBackoffDivisor. Each lane has its own upper limit for that interval.
 	minCheckInterval         = time.Minute
 	checkBackoffDivisor      = 20
 	maxRecheckInterval       = time.Hour
 	maxUnprovenCheckInterval = 4 * time.Hour
 	maxSlowCheckInterval     = 24 * time.Hour
-	// The interval of working domains grows in steps, so that they need at most
-	// routineChecksPerSecond. The steps are large, so that successive leaders spread the checks alike.
+	// The more working domains there are, the longer their interval, so that they need at most
+	// routineChecksPerSecond. The interval grows by routineIntervalStep at a time. The step is large,
+	// so that a new leader almost always computes the same interval, and thus the same turns, as the
+	// last.
 	routineIntervalStep    = time.Hour
 	routineChecksPerSecond = 40
-	// A full check updates the advice. It takes the place of a quick one once per fullCheckInterval
-	// for a claim, and once in routineChecksPerFull for a working domain.
+	// Only a full check updates the advice to the customer. So a pending domain gets one every
+	// fullCheckInterval, and for a working domain, one in routineChecksPerFull is full.
 	fullCheckInterval    = 24 * time.Hour
 	routineChecksPerFull = 24
 	// The customer is probably not working on a warning that has not changed for oldWarningAfter, or
@@ -116,8 +118,9 @@ func isAbandoned(d *state.Domain, now unixTime) bool {
 	return isBroken && unchangedFor(d, now) > abandonedAfter
 }
 
-// isSettled reports whether d has no problem that a check could change. An outage of the platform
-// or an emergency rotation must not multiply the checks.
+// isSettled reports whether d has no problem that a check could change. It ignores problems that
+// are not about the customer's DNS, such as an outage of the platform or an emergency. Those affect
+// all domains at once, and would multiply the checks.
 func isSettled(d *state.Domain) bool {
 	return d.Health().UnconfirmedSince() == 0 && !slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
 		isAboutDNS := p.Subject != 0 || p.Code == health.CodeOutboundDNSBlocked
@@ -132,8 +135,9 @@ func awaitsResult(d *state.Domain, now unixTime) bool {
 }
 
 // checkGroup returns the group in which the checks of d take turns. A verified domain uses its
-// registered domain, such as shop.example for news.shop.example, because more of those cost money.
-// But anyone can claim any name, so other domains use their tenant.
+// registered domain, such as shop.example for news.shop.example, because an attacker would have to
+// pay for each further group. But anyone can add a pending domain of any name, so the other domains
+// use their tenant.
 func checkGroup(d *state.Domain) string {
 	if d.State != state.DomainVerified {
 		return d.Tenant
@@ -157,8 +161,8 @@ type checkEntry struct {
 	successor state.ID
 	// countsAtOnce makes the next check count like a requested one.
 	countsAtOnce bool
-	// hasNewFromName is set if the domain has listed a name since its last check began. Mail from that
-	// name is not approved before the next check, which is therefore due at once.
+	// hasNewFromName is set if the domain has gained a From name since its last check began. Mail from
+	// that name is not approved before the next check, which is therefore due at once.
 	hasNewFromName bool
 	// delaysSwitch is set if the customer's servers did not answer the last check, and the leader is
 	// not firewalled. A planned switch then waits for the next check, which comes at its usual time.
@@ -190,7 +194,8 @@ func (e *checkEntry) mayBeQuick(d *state.Domain, now unixTime, routineInterval t
 	case slices.ContainsFunc(d.Problems(), reportsBlindCheck):
 		return false // only a full check ends that problem
 	case d.State == state.DomainVerified:
-		// The ID chooses the turn of the full check, so that a new leader need not repeat them all.
+		// The domain's random ID decides in which round the full check comes. A new leader thus knows
+		// that too, and need not start with a full check of every domain.
 		round := int64(now) / int64(routineInterval/time.Second)
 		isFullDue := (round+int64(e.id[4]))%routineChecksPerFull == 0
 		hasOldWarning := d.SignaturesVerifiable() && !awaitsResult(d, now) && unchangedFor(d, now) > oldWarningAfter
@@ -202,8 +207,8 @@ func (e *checkEntry) mayBeQuick(d *state.Domain, now unixTime, routineInterval t
 	return d.State == state.DomainPending && now.sub(e.checkedAt) < fullCheckInterval
 }
 
-// awaitedLane returns the lane of e if a person or a key step waits for the check, which rules out
-// the slow lane.
+// awaitedLane returns the lane that e takes if a person or a step of its keys waits for the check.
+// That is its usual lane, except that it is never the slow one.
 func (e *checkEntry) awaitedLane() lane {
 	if !e.isVerified {
 		return laneUnproven
@@ -211,10 +216,12 @@ func (e *checkEntry) awaitedLane() lane {
 	return min(e.lane, laneRoutine)
 }
 
-// allowWrite reports whether a scheduled check may write a log entry, and counts it. Each entry
-// adds writeInterval to a debt that runs out at writesPaidAt, and the debt is limited to writeBurst
-// entries. Answers that merely vary could use all of that, and so delay a repair or a confirmed
-// failure. Such an urgent result therefore has twice the limit.
+// allowWrite reports whether a scheduled check may write a log entry, and if so, counts the entry.
+// Each entry adds writeInterval to a debt, which time pays off at writesPaidAt. The debt is limited
+// to writeBurst entries, so a domain can write ten at once, and then one an hour.
+//
+// A domain whose answers keep varying could use all of those, and so delay the news of a repair or
+// of a confirmed failure. Such an urgent result therefore has twice the limit.
 func (e *checkEntry) allowWrite(isUrgent bool, now unixTime) bool {
 	limit := writeBurst * writeInterval
 	if isUrgent {
@@ -229,7 +236,7 @@ func (e *checkEntry) allowWrite(isUrgent bool, now unixTime) bool {
 }
 
 // hasSpareWrites reports whether the domain has at least half of its writeBurst left. If not, a new
-// From name waits for the usual time. An application that lists its names one by one would otherwise
+// From name gets no immediate check. An application that adds its names one by one would otherwise
 // use up the log entries, and the last names would wait for hours.
 func (e *checkEntry) hasSpareWrites(now unixTime) bool {
 	return e.writesPaidAt <= now.add(writeBurst/2*writeInterval)
@@ -245,8 +252,8 @@ type checkSchedule struct {
 	// innerPaidAt holds when each tenant has its whole innerCheckBurst again.
 	innerPaidAt map[string]unixTime
 
-	// mayFail holds the registered domains whose failures may be confirmed until windowEnd, at most
-	// maxFailures.
+	// mayFail holds the groups whose failures may be confirmed until windowEnd. It has at most
+	// maxFailures entries. See [checkSchedule.allowFailure].
 	mayFail     map[string]bool
 	maxFailures int
 	windowEnd   unixTime
@@ -273,7 +280,8 @@ func (s *checkSchedule) update(st state.State, d *state.Domain, now unixTime) *c
 		dueAt = now
 	}
 	if d.State == state.DomainLost {
-		// After a repair, its mail waits for the check, so an election must not postpone that.
+		// If the customer has repaired a lost domain, its mail waits for this check. A new leader only
+		// guesses when the last check was, so it also checks at fixed turns, which no election moves.
 		limit := maxUnprovenCheckInterval
 		if l == laneSlow {
 			limit = maxSlowCheckInterval
@@ -284,16 +292,18 @@ func (s *checkSchedule) update(st state.State, d *state.Domain, now unixTime) *c
 	return e
 }
 
-// nextTurn returns the first time after now at which a domain has its turn in an interval. The ID
-// spreads the turns evenly, in the same way for every leader.
+// nextTurn divides time into periods of the given interval, in each of which a domain has one turn.
+// It returns the domain's first turn after now. The random ID decides where in the period the turn
+// is, so the turns are spread evenly, and every leader computes the same ones.
 func nextTurn(id state.ID, interval time.Duration, now unixTime) unixTime {
 	period := unixTime(interval / time.Second)
 	offset := unixTime(binary.BigEndian.Uint32(id[:]))
 	return now + period - (now+offset)%period
 }
 
-// schedule makes e due in lane l no later than the given time. It never moves a check to a later
-// time or lane, and does nothing while one runs.
+// schedule makes e due in lane l no later than the given time. If e is already scheduled, it keeps
+// the earlier time and the lane with the lower number. While a check of e runs, schedule does
+// nothing.
 func (s *checkSchedule) schedule(e *checkEntry, l lane, at unixTime) {
 	switch {
 	case e.running != nil:
@@ -344,8 +354,9 @@ func (s *checkSchedule) next(l lane, now unixTime) *checkEntry {
 	return nil
 }
 
-// allowInnerCheck reports whether a change of a delegation may cause a check of one more zone inside
-// it, and counts that. The tenant pays, because the domain's own limit on writes does not apply.
+// allowInnerCheck reports whether a change of a delegation may cause a check of one more zone below
+// it, and if so, counts the check. Such checks are exempt from the domain's limit on log entries.
+// So the tenant has a limit instead, which works like that of [checkEntry.allowWrite].
 func (s *checkSchedule) allowInnerCheck(tenant string, now unixTime) bool {
 	paidAt := max(s.innerPaidAt[tenant], now).add(innerCheckInterval)
 	if paidAt > now.add(innerCheckBurst*innerCheckInterval) {
@@ -370,7 +381,8 @@ func (s *checkSchedule) allowFailure(e *checkEntry, now unixTime) bool {
 	return s.mayFail[e.group]
 }
 
-// startFailureWindow renews the budget, and gives it to the oldest failures that are held.
+// startFailureWindow begins a new hour for [checkSchedule.allowFailure]. It gives the new budget
+// first to the groups whose failures have been held longest.
 func (s *checkSchedule) startFailureWindow(now unixTime) {
 	registered := map[string]bool{}
 	heldSince := map[string]unixTime{}

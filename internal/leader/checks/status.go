@@ -18,7 +18,7 @@ import (
 type Stats struct {
 	// Results counts the checks since the node started, by result.
 	Results map[string]uint64
-	// Lag is how long the oldest check has been overdue, other than those of SlowLag.
+	// Lag is how long the oldest check has been overdue. It leaves out imports and abandoned domains.
 	Lag time.Duration
 	// SlowLag is the same for imports and abandoned domains. It raises no issue.
 	SlowLag time.Duration
@@ -48,7 +48,8 @@ func (c *Checker) Stats() Stats {
 	return stats
 }
 
-// summarize updates the figures that need a scan of all entries, once a minute.
+// summarize updates the lags and the number of held failures. That takes a scan of all entries, so
+// it does nothing if it has run within the last minute.
 func (c *Checker) summarize(now unixTime) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -65,7 +66,7 @@ func (c *Checker) summarize(now unixTime) {
 	c.numHeld = 0
 	for _, e := range c.entries {
 		switch {
-		case e.wasBlind: // it is not late
+		case e.wasBlind: // its check ran, although it got no answers
 		case e.lane == laneSlow && e.slowSince != 0:
 			c.slowLag = max(c.slowLag, now.sub(e.slowSince))
 		case e.lane != laneSlow && e.overdueSince != 0:
@@ -77,7 +78,8 @@ func (c *Checker) summarize(now unixTime) {
 	}
 }
 
-// Issues returns what keeps the checks from working.
+// Issues returns an issue for each thing that keeps the checks from working: a firewall, too many
+// failures at once, a backlog, or resolvers that do not validate DNSSEC.
 func (c *Checker) Issues() (list []cluster.Issue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

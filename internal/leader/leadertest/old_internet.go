@@ -26,8 +26,8 @@ import (
 )
 
 // An OldInternet serves the zones KIND-N.test. The kinds are ok, nobounce, left (the records are
-// gone), expired, lame (the provider refuses the zone), silent, claim, and import (a claim that an
-// admin imported). The top-level domain has 13 addresses, and each provider has two.
+// gone), expired, lame (the provider refuses the zone), silent, pending, and import (a pending
+// domain that an admin imported). The top-level domain has 13 addresses, and each provider has two.
 type OldInternet struct {
 	*Cluster
 	numProviders          int
@@ -156,7 +156,7 @@ func (in *OldInternet) Record(ids []state.ID) {
 }
 
 // Age adds the given number of customers of each kind. Their DNS last changed 200 days ago, or 10
-// days for claims.
+// days for pending domains.
 func (in *OldInternet) Age(counts map[string]int) map[string][]state.ID {
 	byKind := map[string][]state.ID{}
 	for _, kind := range slices.Sorted(maps.Keys(counts)) {

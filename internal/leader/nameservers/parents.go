@@ -114,9 +114,11 @@ func (ch *Checker) runParentCheck(apex dnsdata.Name) ParentCheck {
 	return ch.compareBehindNAT(st, apex, view)
 }
 
-// compareBehindNAT is like compareParentWithConfig, but draws no conclusion from the silence of a
-// name server that NAT may hide from this node. If a correct delegation leads there, the zone
-// counts as resolvable. Once an address has answered, it is evidently not hidden.
+// compareBehindNAT is like compareParentWithConfig, but allows for NAT. Behind some routers, a node
+// cannot reach the cluster's own public addresses, although resolvers can. So if a correct
+// delegation leads to such an address, and the address is silent, the zone counts as resolvable.
+// That exception ends once the address has answered this node, which shows that NAT does not hide
+// it.
 func (ch *Checker) compareBehindNAT(st state.State, apex dnsdata.Name, view zone.ParentView) ParentCheck {
 	own := st.PlatformConfig().PublishedAddresses()
 	for _, h := range view.Hosts {
@@ -216,8 +218,9 @@ func (m *ParentMonitor) dueZones(now time.Time) (list []dnsdata.Name) {
 		switch {
 		case z != nil:
 		case old != nil && st.Lists().DomainCountInState(state.DomainVerified) > 0:
-			// The operator has just added the zone, and new customers get hosts in it, although the
-			// registrar may need a day. No key in it signs yet, so one failed check is enough.
+			// The operator has just added the zone, and the registrar may need a day to delegate it. Until
+			// the zone is marked as unresolvable, new customers get records that point into it. No key in it
+			// signs yet, so marking it harms nobody, and one failed check is enough.
 			z = &parentCheckHistory{health: zoneHealth{numConsecutiveFailures: failedChecksUntilZoneDown - 1}}
 		default:
 			z = &parentCheckHistory{nextCheckAt: now.Add(m.randomDurationBelow(maxFirstParentCheckDelay))}
@@ -343,8 +346,9 @@ func (m *ParentMonitor) Issues(now time.Time) (list []cluster.Issue) {
 }
 
 // deadAddressIssues returns an issue for each address of a name server that seems to be a lost
-// machine's: it neither answers nor belongs to a node. That cannot be determined if no name server
-// has a node's address of the same family, as behind NAT.
+// machine's: it neither answers nor belongs to a node. Behind NAT, no public address belongs to a
+// node. So the function reports an address only if another name server of the same IP family does
+// have a node's address.
 func (m *ParentMonitor) deadAddressIssues(
 	st state.State, apex dnsdata.Name, unreachable []unreachableServer,
 ) (list []cluster.Issue) {
@@ -383,8 +387,8 @@ func nodeAddresses(serving ServingNodes) map[netip.Addr]bool {
 // becomes unresolvable. That happens if it is not delegated, if its DS record matches no key, if
 // its signatures have expired, or if none of our servers answers at the glue addresses. The leader
 // then marks the zone as unresolvable in the replicated state, even if no zone is left, so that
-// applications stop sending mail that would fail. It does not do so if no domain is verified yet, in
-// which case the operator has probably not delegated the zones yet.
+// applications stop sending mail that would fail. It does not mark a zone that has never resolved
+// while no domain is verified, because the operator has probably just not delegated it yet.
 
 const (
 	// failedChecksUntilZoneDown is the number of consecutive failed checks after which a zone
@@ -507,8 +511,9 @@ func (m *ParentMonitor) zoneStatusChanges(st state.State, now time.Time) (list [
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	hasDomains := st.Lists().DomainCountInState(state.DomainVerified) > 0
-	// A zone can be the fallback for another only if it is not marked itself, and did not recover at
-	// about the same time.
+	// A zone that has recovered normally stays marked for zoneUptimeBeforeSigning, but not if mail has
+	// no other zone to use. Another zone counts as such a fallback only if it is up, is not marked
+	// itself, and did not recover at about the same time.
 	hasFallback := func(except dnsdata.Name, upSince time.Time) bool {
 		for apex, z := range m.historyByZone {
 			p, ok := st.PlatformConfig().ZoneByApex(apex)

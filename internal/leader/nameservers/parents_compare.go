@@ -67,7 +67,8 @@ type ParentCheck struct {
 	resolvableFromOtherNode bool
 }
 
-// WasAnswered reports whether the zone is resolvable, and an answer has shown that.
+// WasAnswered reports whether the zone is resolvable, and a server's answer has shown that. It is
+// false if the check only assumes so because of NAT.
 func (c ParentCheck) WasAnswered() bool { return c.resolvable && !c.isAssumed }
 
 // An unreachableServer is an address of a name server that did not answer.
@@ -326,8 +327,9 @@ func isSecondaryAddress(st state.State, address netip.Addr) bool {
 	return false
 }
 
-// maxSerialDistance is how far a node's serial may be from this one's. Serials follow the time in
-// seconds, and a restore adds twelve days, so the cluster that a backup came from is farther away.
+// maxSerialDistance is how far another node's serial may be from this node's. A server whose serial
+// is farther away belongs to another cluster. That also detects the old cluster after a restore,
+// because serials follow the time in seconds, and a restore adds twelve days.
 const maxSerialDistance = 24 * 60 * 60
 
 // checkOwnServer returns an error if another server answers at h.Address in place of this cluster's
@@ -354,8 +356,9 @@ func checkOwnServer(st state.State, apex dnsdata.Name, h zone.ParentHost) error 
 // server of this cluster answers. It returns nil if all are fine or if such checks are disabled.
 // Until a platform zone exists, any DNS server is accepted.
 //
-// It also accepts the silence of an address that NAT may hide from this node, if that is a node's
-// own address, or if the present name servers are silent too.
+// NAT may hide an address from this node. CheckServerAddresses accepts the silence of such an
+// address if it is a node's peer address, or if the present name servers do not answer this node
+// either.
 func (ch *Checker) CheckServerAddresses(ctx context.Context, addresses []netip.Addr) (problems []string) {
 	st := ch.node.State()
 	if ch.cfg.QueryZoneHost == nil || st.Settings().VerificationDisabled {

@@ -161,7 +161,8 @@ func (c *ParentCheck) compareDS(
 func dsKeyID(ds string) string { return strings.Join(strings.Fields(ds)[:2], " ") }
 
 // wantedDS returns the DS record that the parent zone should have. During a key rollover, the DS
-// records of both keys match.
+// records of both keys match. So wantedDS prefers the record that the signing secondary asks for,
+// and then a matching record that the parent already has.
 func wantedDS(servers []zone.ParentServer, view *zone.ParentView) string {
 	if view.RequestedDS != "" {
 		return view.RequestedDS

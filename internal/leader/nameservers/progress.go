@@ -5,16 +5,20 @@ import (
 	"authd/state/platform"
 )
 
-// A SecondaryProgress describes a secondary that resolvers may query now or soon. Its Secondary
-// comes from [secondaryWatcher.effectiveSecondary].
+// A SecondaryProgress says how far a secondary has followed the log. Its Secondary has only the
+// addresses whose answers count, and the caller must not modify it.
 type SecondaryProgress struct {
 	*platform.Secondary
 	SyncedUntilUnix int64 // cluster time before which it has all changes, or 0
 }
 
 // Progress returns the secondaries that keys must wait for, as of their last polls. Those are the
-// ones that resolvers may query, and the ones about to join the NS records, which must not arrive
-// there without a key that signs. One that is moving to new addresses may appear twice.
+// ones that resolvers may query, and the ones about to join the NS records, which must have every
+// key that signs by then. A secondary that is moving to new addresses may appear twice.
+//
+// The times leave out a delegated zone that a secondary has rejected for five minutes, so that one
+// customer cannot hold up the keys of all others. [SecondaryMonitor.CheckCopies] covers such a
+// zone.
 func (s *SecondaryMonitor) Progress(st state.State) (list []SecondaryProgress) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -43,14 +47,16 @@ func (s *SecondaryMonitor) Progress(st state.State) (list []SecondaryProgress) {
 // allZonesSyncedUntil returns the cluster time before which sec has all changes in st, or 0 if that
 // is unknown. The caller must hold w.mu, which is the mutex of the embedded monitor.
 //
-// The zone that is furthest behind decides. Each platform zone (w.zones) and each stale delegated
-// zone (w.outdatedZones) has such a time of its own. A busy platform zone may never be current. So the
-// watcher notes a serial and its time, and moves SyncedUntil there once sec reaches that serial. If
-// st is at 130, and two zones that lag are synced until 100 and 120, the result is 100.
+// The zone that is furthest behind decides. Each platform zone (w.zones) and each outdated
+// delegated zone (w.outdatedZones) has such a time of its own. A busy platform zone may never be
+// current. So the watcher notes a serial and its time, and moves SyncedUntil there once sec reaches
+// that serial. If st is at 130, and two zones that lag are synced until 100 and 120, the result is
+// 100.
 //
 // A secondary may reject one delegated zone, such as send.shop.example, and transfer the rest. That
-// customer would hold up the keys of all others, so the zone stops counting after five minutes.
-// The leader asks [SecondaryMonitor.CheckCopies], and so still holds back that domain's own planned rotation.
+// customer would hold up the keys of all others, so the zone stops counting after five minutes. The
+// leader asks [SecondaryMonitor.CheckCopies], and so still holds back that domain's own planned
+// rotation.
 func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Secondary) int64 {
 	until := st.Time()
 	for p := range st.PlatformConfig().ZonesTransferredBy(sec) {
@@ -81,8 +87,9 @@ func (w *secondaryWatcher) allZonesSyncedUntil(st state.State, sec *platform.Sec
 	return until
 }
 
-// RejectsRevocation reports whether a secondary is stuck with an old copy of a delegated zone that
-// may have had a key of the emergency r. [SecondaryMonitor.Progress] ignores such a zone.
+// RejectsRevocation reports whether a secondary is stuck with an outdated copy of a delegated zone
+// that may contain a stolen key of the emergency r. [SecondaryMonitor.Progress] ignores such a
+// zone, so the leader must ask this too before it ends the emergency.
 func (s *SecondaryMonitor) RejectsRevocation(st state.State, r *state.Rotation) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

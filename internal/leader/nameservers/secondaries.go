@@ -58,7 +58,7 @@ var ErrUnsignedReply = errors.New("it ignores or refuses NOTIFY, which it must a
 	"Its log says why")
 
 // A SecondaryState describes a secondary's copy of one platform zone, or of the catalog zone
-// together with the delegated zones in it. If only a few delegated zones are stale, each has a
+// together with the delegated zones in it. If only a few delegated zones are outdated, each has a
 // SecondaryState of its own. Times are in Unix seconds.
 type SecondaryState struct {
 	Name string       `cbor:"1,keyasint"`
@@ -91,14 +91,15 @@ type SecondaryState struct {
 	IsDelegatedZone bool `cbor:"12,keyasint,omitempty"`
 }
 
-// IsRejectingZone reports whether a single delegated zone has been stale for so long that the
+// IsRejectingZone reports whether a single delegated zone has been outdated for so long that the
 // secondary must be rejecting it.
 func (s SecondaryState) IsRejectingZone(nowUnix int64) bool {
 	return s.IsDelegatedZone && s.BehindSince != 0 && nowUnix-s.BehindSince >= int64(maxSecondaryLag/time.Second)
 }
 
-// hasChange reports whether the secondary has a change that was made at the given cluster time. The
-// serial argument is the zone's serial on the calling node.
+// hasChange reports whether the secondary has a change that was made at the given cluster time. It
+// does if it has reached the current serial, or is synced beyond that time. The serial argument is
+// the zone's serial on the calling node.
 func (s SecondaryState) hasChange(atUnix int64, serial uint32) bool {
 	hasSerial := s.Zone != zone.CatalogName && s.Serial != 0 && !isLaterSerial(serial, s.Serial)
 	return hasSerial || s.SyncedUntil > atUnix
@@ -145,8 +146,8 @@ type secondaryWatcher struct {
 	delegatedZoneSync
 
 	// aboutToJoinNS is set once the secondary serves all zones and is about to be added to the NS
-	// records. From then on, new keys wait for it. It must first reach serialsRequiredToJoin,
-	// because earlier keys did not wait for it.
+	// records. From then on, new keys wait for it. Earlier keys did not, so before it is added, it
+	// must reach serialsRequiredToJoin, the nodes' serials at that moment.
 	aboutToJoinNS          bool
 	serialsRequiredToJoin  map[dnsdata.Name]uint32
 	logIndexRequiredToJoin uint64 // log index whose delegated zones it must have
@@ -162,8 +163,10 @@ type secondaryZone struct {
 	SecondaryState
 	nextPollAt  time.Time
 	pollBackoff time.Duration // delay before the poll after that
-	// awaitedSerial is the nodes' serial at the cluster time awaitedAtUnix, unless that is 0. It shows
-	// the progress of a secondary that never has the very last change of a busy zone.
+	// A busy zone changes so often that the secondary may never have the latest serial. So the watcher
+	// notes the nodes' serial in awaitedSerial, and the cluster time in awaitedAtUnix. Once the
+	// secondary reaches that serial, it is synced until that time. awaitedAtUnix is 0 if no serial is
+	// noted.
 	awaitedSerial uint32
 	awaitedAtUnix int64
 	// serialAheadOfPrimary is the serial from the last poll if it was later than ours. A single
@@ -329,8 +332,9 @@ func (w *secondaryWatcher) dueZones(st state.State, sec *platform.Secondary) (li
 	return list
 }
 
-// setPrimarySerial records the serial on the nodes, and reports whether it puts an up-to-date
-// secondary behind.
+// setPrimarySerial records the zone's serial on the nodes, and updates since when the secondary is
+// behind and until when it is synced. It reports whether the secondary was up to date before, and
+// is behind now.
 func (z *secondaryZone) setPrimarySerial(st state.State, p platform.ZoneSerial, now time.Time) (fellBehind bool) {
 	wasCurrent := z.Serial != 0 && !z.isBehind()
 	z.PrimarySerial = p.Serial
@@ -365,7 +369,8 @@ func (z *secondaryZone) isBehind() bool {
 }
 
 // waitForAllNodes waits until all serving nodes have applied index, and reports whether they did so
-// in time. A secondary that queried a lagging node would conclude that it is up to date.
+// in time. After a NOTIFY, a secondary asks any node for the serial. If that node lagged, the
+// secondary would conclude that it is up to date.
 func (w *secondaryWatcher) waitForAllNodes(index uint64) bool {
 	ctx, cancel := context.WithTimeout(w.term.Context(), secondaryQueryTimeout)
 	defer cancel()
@@ -412,7 +417,9 @@ func (w *secondaryWatcher) checkZone(st state.State, sec *platform.Secondary, p 
 	if err == nil {
 		advanced := z.Serial != serial
 		hasTransferred := advanced && z.Serial != 0 && p.Apex != zone.CatalogName
-		// A new secondary must show that it can transfer delegated zones.
+		// The transfer of a platform zone shows that the server works, and so lets the watcher blame an
+		// outdated delegated zone on that zone alone. This does not apply to a new secondary, which must
+		// first show that it can transfer delegated zones at all.
 		if hasTransferred && sec.ListedInNSAt != 0 {
 			w.lastTransferAtUnix = now.Unix()
 		}
@@ -493,9 +500,10 @@ func effectiveAddresses(addresses []netip.Addr, isUnreachable func(netip.Addr) b
 	return addresses
 }
 
-// effectiveSecondary returns a copy of sec with only the addresses that count, and without the
-// pending zones whose keys already wait for it. If w is nil, it returns sec. The caller must hold
-// the mutex or be the watcher's goroutine.
+// effectiveSecondary returns a copy of sec as new keys see it. The copy has only the addresses that
+// count; see effectiveAddresses. Its ZonesNotYetLoaded omits the zones whose NS records sec is
+// about to join, because keys already wait for it there. If w is nil, effectiveSecondary returns
+// sec itself. The caller must hold the mutex or be the watcher's goroutine.
 func (w *secondaryWatcher) effectiveSecondary(sec *platform.Secondary) *platform.Secondary {
 	if w == nil {
 		return sec
@@ -581,7 +589,7 @@ func (w *secondaryWatcher) addToNSIfReady(sec *platform.Secondary) {
 	w.mu.Lock()
 	rejected, healthy := w.rejectedZones()
 	isCandidate := sec.ListedInNSAt == 0 && sec.DeletingSince == 0 && healthy
-	// Index 1 requires that it has had every delegated zone at some point.
+	// Asking for log index 1 tests whether the secondary has had some version of every delegated zone.
 	lacksDelegatedZones := isCandidate && sec.ServesDelegatedZones && !w.hasDelegatedZonesAt(1)
 	if !isCandidate || lacksDelegatedZones {
 		w.aboutToJoinNS = false
@@ -663,7 +671,8 @@ func (w *secondaryWatcher) rejectedZones() (list []dnsdata.Name, healthy bool) {
 	return list, healthy
 }
 
-// isOverdue reports whether a transfer that has been due since the given Unix time has failed.
+// isOverdue reports whether maxSecondaryLag has passed since the given time. A secondary that has
+// lacked a change for that long is assumed to be failing, not just slow.
 func (s *SecondaryMonitor) isOverdue(sinceUnix int64) bool {
 	return s.term.Now().Sub(time.Unix(sinceUnix, 0)) >= maxSecondaryLag
 }
@@ -697,7 +706,7 @@ func (w *secondaryWatcher) removeIfCachesExpired(st state.State, sec *platform.S
 		w.unreferencedSince = time.Time{}
 	case w.unreferencedSince.IsZero():
 		if w.waitForAllNodes(st.Index()) {
-			// A lagging node would still list it.
+			// The wait for caches starts only now, because a lagging node would still list the secondary.
 			w.unreferencedSince = now
 		}
 	case now.Sub(w.unreferencedSince) >= assumedDelegationTTL:

@@ -20,13 +20,13 @@ import (
 // wait for it.
 //
 // There may be 100,000 such zones, which the secondary learns from a catalog zone (RFC 9432). That
-// is too many to poll all the time. So the leader marks a zone as stale when it changes. It goes
-// through the stale zones in passes, and notifies and polls the secondary until the serials match.
-// A new leader knows nothing, so it starts with all zones stale.
+// is too many to poll all the time. So the leader marks a zone as outdated when it changes. It goes
+// through the outdated zones in passes, and notifies and polls the secondary until the serials
+// match. A new leader knows nothing, so it starts with all zones outdated.
 //
-// Suppose that send.shop.example stays stale. If the secondary transfers nothing else either, the
-// server counts as behind, and holds up the new keys of all domains. But if it has transferred
-// another zone since, and at most 100 are stale, the zone is "individually stale", and is reported
+// Suppose that send.shop.example stays outdated. If the secondary transfers nothing else either,
+// the server counts as behind, and holds up the new keys of all domains. But if it has transferred
+// another zone since, and at most 100 are outdated, the zone is "outdated alone", and is reported
 // on its own. After five minutes, it counts as rejected, and other domains stop waiting for it.
 
 const (
@@ -38,8 +38,8 @@ const (
 	// maxDelegatedZonePollBatches is how many batches run before the leader returns to the platform
 	// zones.
 	maxDelegatedZonePollBatches = 10
-	// maxZonesOutdatedAlone is the largest number of stale zones that are treated as separate
-	// problems. If more are stale, the secondary as a whole is considered to be behind.
+	// maxZonesOutdatedAlone is the largest number of outdated zones that are treated as separate
+	// problems. If more are outdated, the secondary as a whole is considered to be behind.
 	maxZonesOutdatedAlone = 100
 )
 
@@ -51,24 +51,24 @@ type delegatedZoneSync struct {
 	// Both are zero until addChangedZones first runs.
 	lastDiffedState state.State
 	outdatedZones   map[dnsdata.Name]outdatedZone
-	// zonesLeftInPass holds the stale zones that remain to be checked in the current pass. The next
+	// zonesLeftInPass holds the outdated zones that remain to be checked in the current pass. The next
 	// pass starts at nextPassAt, and passBackoff is the delay before the one after it.
 	zonesLeftInPass    []dnsdata.Name
 	nextPassAt         time.Time
 	passBackoff        time.Duration
 	lastTransferAtUnix int64 // when a polled zone was last found up to date
 	// syncedLogIndex is a log index up to which the secondary has all zones, or 0 if the leader has
-	// not yet polled them all. syncedUntilUnix is like [SecondaryState.SyncedUntil], but ignores
-	// individually stale zones.
+	// not yet polled them all. syncedUntilUnix is like [SecondaryState.SyncedUntil], but ignores zones
+	// that are outdated alone.
 	syncedLogIndex     uint64
 	syncedUntilUnix    int64
 	catalogUnreachable bool // the last query for the catalog zone failed
 }
 
-// A outdatedZone is a delegated zone that may be out of date on a secondary.
+// An outdatedZone is a delegated zone that may be out of date on a secondary.
 type outdatedZone struct {
 	primarySerial     uint32
-	outdatedSinceUnix int64 // when it was first known to be stale; 0 if not yet polled
+	outdatedSinceUnix int64 // when it was first known to be outdated; 0 if not yet polled
 	problem           string
 	// syncedLogIndex and syncedUntilUnix are like those of delegatedZoneSync, for this zone alone.
 	syncedLogIndex  uint64
@@ -76,7 +76,7 @@ type outdatedZone struct {
 	upToDate        bool
 }
 
-// addChangedZones marks the delegated zones that have changed since the last call as stale.
+// addChangedZones marks the delegated zones that have changed since the last call as outdated.
 func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Secondary) {
 	if !sec.ServesDelegatedZones {
 		w.delegatedZoneSync = delegatedZoneSync{}
@@ -91,8 +91,8 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 	for _, z := range st.Transfers().DelegatedZonesChangedSince(w.lastDiffedState) {
 		outdated, known := w.outdatedZones[z.Apex]
 		if !known {
-			// The secondary had this zone as of the previous state. Further changes do not move
-			// that point while the zone stays stale.
+			// The secondary had this zone as of the previous state. Further changes do not move that point
+			// while the zone stays outdated.
 			outdated.syncedLogIndex = w.lastDiffedState.Index()
 			outdated.syncedUntilUnix = w.lastDiffedState.Time()
 		}
@@ -115,8 +115,9 @@ func (w *secondaryWatcher) addChangedZones(st state.State, sec *platform.Seconda
 	w.updateSyncPoint()
 }
 
-// updateSyncPoint recomputes the index and time up to which the secondary has all changes. On a
-// busy platform, it is always missing the most recent ones.
+// updateSyncPoint recomputes the log index and the time up to which the secondary has all changes.
+// On a busy platform, the secondary always lacks the most recent ones, so it is not enough to ask
+// whether any zone is outdated.
 func (w *secondaryWatcher) updateSyncPoint() {
 	if len(w.outdatedZones) > delegatedZonePollBatchSize*maxDelegatedZonePollBatches {
 		return // scanning up to 100,000 zones on every call would be too slow
@@ -131,9 +132,9 @@ func (w *secondaryWatcher) updateSyncPoint() {
 	}
 }
 
-// isOutdatedAlone reports whether z is stale for a reason of its own. That is assumed if few
-// zones are stale and the secondary has transferred another zone since, which shows that the server
-// works.
+// isOutdatedAlone reports whether z is outdated for a reason of its own. That is assumed if few
+// zones are outdated and the secondary has transferred another zone since, which shows that the
+// server works.
 func (d *delegatedZoneSync) isOutdatedAlone(z outdatedZone) bool {
 	return z.outdatedSinceUnix != 0 && d.lastTransferAtUnix >= z.outdatedSinceUnix && len(d.outdatedZones) <= maxZonesOutdatedAlone
 }
@@ -180,7 +181,7 @@ func (s *SecondaryMonitor) CheckCopies(st state.State, apex dnsdata.Name) (areCu
 }
 
 // recordCatalogReply records whether the secondary answered a query for the catalog zone. A
-// secondary that was unreachable may come back with older data, so all zones then count as stale
+// secondary that was unreachable may come back with older data, so all zones then count as outdated
 // until they have been polled.
 func (w *secondaryWatcher) recordCatalogReply(st state.State, sec *platform.Secondary, answered bool) {
 	if answered && w.catalogUnreachable {
@@ -190,7 +191,7 @@ func (w *secondaryWatcher) recordCatalogReply(st state.State, sec *platform.Seco
 	w.catalogUnreachable = !answered
 }
 
-// checkDelegatedZones polls and notifies the secondary for a limited number of stale zones.
+// checkDelegatedZones polls and notifies the secondary for a limited number of outdated zones.
 func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 	for range maxDelegatedZonePollBatches {
 		now := w.term.Now()
@@ -227,14 +228,15 @@ func (w *secondaryWatcher) checkDelegatedZones(sec *platform.Secondary) {
 	}
 }
 
-// checkDelegatedZone polls one stale zone, notifies the secondary if it is still behind, and
+// checkDelegatedZone polls one outdated zone, notifies the secondary if it is still behind, and
 // returns the updated entry. It returns the zero value if the zone no longer exists.
 func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsdata.Name, z outdatedZone) outdatedZone {
 	if _, _, ok := w.lastDiffedState.Transfers().DelegatedZone(apex); !ok {
 		return outdatedZone{} // the domain is gone, even if the secondary still has an old copy
 	}
-	// Poll a zone that was never polled, or for which a NOTIFY was attempted, which always sets
-	// problem. That leaves out a new change, of which the secondary has not been told yet.
+	// If the zone has just changed, the secondary cannot know yet, so a poll before the NOTIFY would
+	// be wasted. Poll only a zone that a new leader has never polled, or for which a NOTIFY was
+	// attempted. Such an attempt always sets problem.
 	if z.outdatedSinceUnix == 0 || z.problem != "" {
 		serial, err := oldestSerial(w.querySerials(sec, apex))
 		switch {
@@ -262,8 +264,8 @@ func (w *secondaryWatcher) checkDelegatedZone(sec *platform.Secondary, apex dnsd
 	return z
 }
 
-// statesOfZonesOutdatedAlone returns a SecondaryState for each individually stale zone of the named
-// secondary.
+// statesOfZonesOutdatedAlone returns a SecondaryState for each zone that is outdated alone on the
+// named secondary.
 func (d *delegatedZoneSync) statesOfZonesOutdatedAlone(name string) (list []SecondaryState) {
 	for apex, z := range d.outdatedZones {
 		if d.isOutdatedAlone(z) {
@@ -281,8 +283,9 @@ func (d *delegatedZoneSync) statesOfZonesOutdatedAlone(name string) (list []Seco
 	return list
 }
 
-// mergeIntoCatalogState adds the stale zones to s, if s describes the catalog zone, whose state
-// stands for all delegated zones. It leaves out the individually stale ones.
+// mergeIntoCatalogState adds the outdated zones to s, if s describes the catalog zone, whose state
+// stands for all delegated zones. It leaves out those that are outdated alone, which have states of
+// their own.
 func (d *delegatedZoneSync) mergeIntoCatalogState(s *SecondaryState) {
 	if s.Zone != zone.CatalogName {
 		return

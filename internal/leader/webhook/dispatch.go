@@ -22,16 +22,17 @@ const (
 	// commitInterval is how long a webhook's progress waits to be committed. The next
 	// leader repeats the deliveries since the last commit.
 	commitInterval = time.Second
-	// maxCursorLag is how many unsubscribed events may pass without a commit. The next
-	// leader would report them as missed once the audit log has evicted them.
+	// Events to which a webhook does not subscribe cause no commit, until maxCursorLag of them have
+	// passed. Without that limit, the audit log would evict events after the committed position, and
+	// the next leader would report them as missed.
 	maxCursorLag = audit.MaxEvents / 10
 
 	maxRememberedAttempts = 20 // attempts that the leader remembers
 
 	// slotsPerLane is the number of concurrent requests in a [requestLane].
 	slotsPerLane = 8
-	// stallTimeout is when a first attempt that has no answer stops counting as one of them.
-	// Requests time out after 15 seconds, so at most 240 hang at once.
+	// A first attempt that has no answer after stallTimeout gives up its slot, although its request
+	// goes on. Requests time out after 15 seconds, so at most 240 hang at once.
 	stallTimeout = 500 * time.Millisecond
 
 	// The delay before a message is retried doubles from minBackoff to maxBackoff.
@@ -48,7 +49,8 @@ type Config struct {
 	Deliver func(ctx context.Context, d Delivery) Result
 }
 
-// A Delivery is one message to a webhook. Either Event or Missed is set.
+// A Delivery is one message to a webhook. It holds either an Event, or in Missed a notice that
+// names the events on which the leader has given up.
 type Delivery struct {
 	Webhook accounts.Webhook
 	ID      string      // the same for all attempts, and for an event also for all leaders
@@ -88,7 +90,9 @@ func (d *Dispatcher) run() {
 	}
 }
 
-// updateWorkers starts and stops workers. A replay gives a webhook a new one.
+// updateWorkers starts a worker for each enabled webhook that has none, and stops those of deleted
+// webhooks. If an operator replays a webhook's events, its CursorRevision changes, and it gets a
+// new worker that starts at the new position.
 func (d *Dispatcher) updateWorkers(a *accounts.Accounts) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -120,8 +124,8 @@ func (d *Dispatcher) RecentAttempts(id string) []api.WebhookAttempt {
 	return slices.Clone(w.attempts)
 }
 
-// A worker sends each event of one webhook at once, whatever became of earlier ones, and
-// retries the failures on the side. Events may thus arrive in any order.
+// A worker delivers the events of one webhook. It sends each event at once, even if earlier ones
+// have failed, and retries the failures separately. Events may thus arrive in any order.
 //
 // Only the goroutine of run uses its fields, unless they say otherwise.
 type worker struct {
@@ -133,8 +137,8 @@ type worker struct {
 	calls chan func() // see call
 
 	lastRead uint64
-	// pending holds the unaccepted events up to lastRead, oldest first, among some that are done.
-	// The audit log limits its length.
+	// pending holds the events up to lastRead that the receiver has not accepted, oldest first. Those
+	// that are done stay in it until the next commit. The size of the audit log limits its length.
 	pending        []*queuedMessage
 	notice         *queuedMessage // or nil
 	first, retries requestLane
@@ -219,7 +223,8 @@ func (w *worker) call(f func()) {
 	}
 }
 
-// resume queues what the previous worker left.
+// resume queues the messages that were still undelivered at the last commit, which an earlier
+// leader may have made. After a restore, it also tells the receiver that events may be missing.
 func (w *worker) resume(st state.State) {
 	if w.hook.RestoreNoticePending {
 		w.announce(st, api.MissedEvents{LastSeq: w.lastRead, CausedByRestore: true})
@@ -257,8 +262,10 @@ func (w *worker) enqueue(st state.State, r accounts.SeqRange, failingSinceUnix i
 	}
 }
 
-// expire gives up on the oldest event if it has left the audit log, or has failed for too long. It
-// includes those that would soon follow, because each notice makes the receiver read everything.
+// expire gives up on the oldest event if it has left the audit log, or has failed for
+// giveUpTimeout. It tells the receiver in a notice, after which the receiver must read all data
+// again through the API. That is expensive, so the same notice also gives up on the events that
+// would expire soon after.
 func (w *worker) expire(st state.State) {
 	for len(w.pending) > 0 && w.pending[0].isDone {
 		w.pending = w.pending[1:]
@@ -284,7 +291,8 @@ func (w *worker) expire(st state.State) {
 	w.announce(st, missed)
 }
 
-// announce queues a notice of missed events. It includes any that the receiver has yet to accept.
+// announce queues a notice of missed events. If the receiver has yet to accept an earlier notice,
+// the new one replaces it, and covers its events too.
 func (w *worker) announce(st state.State, missed api.MissedEvents) {
 	if old := w.notice; old != nil {
 		old.isDone = true
@@ -296,8 +304,9 @@ func (w *worker) announce(st state.State, missed api.MissedEvents) {
 	w.first.Push("", w.notice)
 }
 
-// send starts a request for each free slot of lane. A request keeps its slot for at most timeout. A
-// failed retry keeps it that long, which spares a receiver that is down.
+// send starts a request for each free slot of lane. A request frees its slot when it ends, or after
+// timeout if that is sooner. But a retry that fails keeps its slot for the whole timeout, so that a
+// receiver that is down gets few requests.
 func (w *worker) send(st state.State, lane *requestLane, timeout time.Duration) {
 	for lane.numBusy < slotsPerLane && lane.NumBuckets() > 0 && !w.progress.Gone {
 		m := lane.Pop()
@@ -336,8 +345,9 @@ func (w *worker) finish(m *queuedMessage, r Result) {
 	w.progress.Gone = w.progress.Gone || r.Status == http.StatusGone
 	m.failingSinceUnix = cmp.Or(m.failingSinceUnix, w.term.Now().Unix())
 	m.backoff = min(max(2*m.backoff, r.RetryAfter, minBackoff), maxBackoff)
-	// An early retry goes first: it probably met a restart of the receiver, whereas each turn of an
-	// event that always fails takes seconds.
+	// A message that has failed only a few times goes to the front of the queue, because the receiver
+	// was probably just restarting. Otherwise it would wait behind the events that always fail, each
+	// of which holds a slot for seconds.
 	push := w.retries.Push
 	if m.backoff < time.Minute {
 		push = w.retries.PushFirst
@@ -358,7 +368,8 @@ func (w *worker) remember(d Delivery, r Result) {
 	w.attempts = slices.Insert(w.attempts[:min(len(w.attempts), maxRememberedAttempts-1)], 0, a)
 }
 
-// commit tells the next leader where to resume.
+// commit proposes the worker's progress, so that the next leader knows where to resume and which
+// events to retry. If the proposal fails, needsCommit stays set, and run tries again.
 func (w *worker) commit() {
 	w.pending = slices.DeleteFunc(w.pending, func(m *queuedMessage) bool { return m.isDone })
 	var ranges []accounts.SeqRange
@@ -385,7 +396,8 @@ func (w *worker) commit() {
 }
 
 // mergeRanges returns at most [accounts.MaxPendingRanges] ranges that cover the given ones, which
-// are sorted by their start. The next leader repeats the accepted events in the gaps that it closes.
+// are sorted by their start. If there are too many, it joins the closest ones. The events in those
+// gaps were accepted, but the next leader will deliver them again.
 func mergeRanges(ranges []accounts.SeqRange) []accounts.SeqRange {
 	for gap := uint64(1); ; gap *= 2 {
 		var merged []accounts.SeqRange
