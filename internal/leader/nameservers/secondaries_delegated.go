@@ -136,7 +136,8 @@ func (w *secondaryWatcher) updateSyncPoint() {
 // zones are outdated and the secondary has transferred another zone since, which shows that the
 // server works.
 func (d *delegatedZoneSync) isOutdatedAlone(z outdatedZone) bool {
-	return z.outdatedSinceUnix != 0 && d.lastTransferAtUnix >= z.outdatedSinceUnix && len(d.outdatedZones) <= maxZonesOutdatedAlone
+	hasTransferredSince := z.outdatedSinceUnix != 0 && d.lastTransferAtUnix >= z.outdatedSinceUnix
+	return hasTransferredSince && len(d.outdatedZones) <= maxZonesOutdatedAlone
 }
 
 // hasDelegatedZonesAt reports whether the secondary has all delegated zones as of the given log
