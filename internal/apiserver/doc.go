@@ -4,8 +4,8 @@
 // The server authenticates the token, parses the input strictly, and proposes commands to the
 // cluster. It does not decide which domains, pools or records may exist. Package state
 // does, because concurrent requests have an order only there. Every node accepts every request,
-// and reads from its own replica. It first catches up with the leader, so that a client sees its
-// own writes at any node; [request.Routes.CatchesUp] names the exceptions.
+// and reads from its own copy of the data. It first catches up with the leader, so that a client
+// sees its own writes at any node; [request.Routes.CatchesUp] names the exceptions.
 //
 // The server stores no sessions, follows no redirects and trusts no forwarding headers. It accepts
 // neither cross-origin requests nor compressed bodies.

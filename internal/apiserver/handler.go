@@ -120,7 +120,8 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.serve(w, r, new(catchUpAttempt))
 }
 
-// serve serves r. Requests that share attempt catch up with the leader only once.
+// serve serves r. Before it does so, the node may wait to catch up with the leader. Of all requests
+// that share attempt, only one waits.
 func (h *Handler) serve(w http.ResponseWriter, r *http.Request, attempt *catchUpAttempt) {
 	condition := h.localNode.DataCondition()
 	st := h.localNode.State()
@@ -262,9 +263,9 @@ func (h *Handler) handlePanic(w *request.StatusWriter, r *http.Request, v any) {
 func (h *Handler) Appearance() api.Appearance { return platform.Appearance(h.localNode.State()) }
 
 // cleanPath collapses repeated slashes in the path of u, and reports whether the path is
-// acceptable. One signer's example configuration produces such paths, and that signer does not
-// follow redirects. cleanPath rejects dot segments, to which [http.ServeMux] would reply with a
-// redirect.
+// acceptable. The example configuration of one mail server program produces such paths, and that
+// program does not follow redirects. cleanPath rejects dot segments, to which [http.ServeMux] would
+// reply with a redirect.
 func cleanPath(u *url.URL) bool {
 	isClean := !strings.Contains(u.Path, "//") && !strings.Contains(u.Path, "/.")
 	if isClean && u.RawPath == "" && strings.HasPrefix(u.Path, "/") {

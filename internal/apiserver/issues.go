@@ -15,7 +15,8 @@ import (
 	"authd/state"
 )
 
-// nodeKinds lists the kinds that concern one machine. Only the first that applies is shown.
+// nodeKinds lists the kinds of issue that concern one machine. If several apply to a node, they are
+// merged into one issue, which has the kind that comes first here.
 var nodeKinds = []api.IssueKind{
 	api.IssueNodeDown, api.IssueNodeDiverged, api.IssueDiskFailing, api.IssueKEKUnavailable,
 	api.IssueNodeFenced, api.IssueConfigNotApplied, api.IssueNodeNotServing,
@@ -28,7 +29,7 @@ const (
 	maxDetails = 3
 )
 
-// facts holds everything from which the issues follow.
+// facts holds everything that a node has gathered in order to work out the cluster's issues.
 type facts struct {
 	st      state.State
 	now     time.Time
@@ -66,13 +67,16 @@ func listIssues(f facts) []api.Issue {
 	return l.merge()
 }
 
-// An issueList collects findings, of which several may have the same cause.
+// An issueList collects the faults that the facts show, each as a preliminary issue. Several may
+// have the same cause, and [issueList.merge] joins those.
 type issueList struct {
 	facts
 	found []*api.Issue
 }
 
-// add records a finding that does not page, with the usual remedy of its kind.
+// add records an issue about subject, with the usual remedy for its kind. The issue is not
+// critical, so it pages nobody. add returns it, so that the caller can change its severity or
+// remedy.
 func (l *issueList) add(kind api.IssueKind, subject, format string, args ...any) *api.Issue {
 	i := &api.Issue{Kind: kind, Subject: subject, Severity: api.IssueWarning, Remedy: usualRemedies[kind]}
 	i.Message = i18n.ToSentence(fmt.Sprintf(format, args...))
@@ -104,7 +108,8 @@ func (l *issueList) hasAbout(subject string, kinds ...api.IssueKind) bool {
 	})
 }
 
-// merge joins the findings that have one cause. The result pages if any of them would.
+// merge returns the collected issues, after joining those that have the same cause. A joined issue
+// is critical if any of its parts is.
 func (l *issueList) merge() []api.Issue {
 	type cause struct {
 		kind    api.IssueKind

@@ -26,8 +26,9 @@ import (
 // minPublishedNodes is how many nodes resolvers should know, so that any two can fail.
 const minPublishedNodes = 3
 
-// hasAddress reports whether ip leads to m. The leader records which node has an address to itself.
-// Any other address counts as that of the nodes whose peer address it is.
+// hasAddress reports whether ip is an address of the node m. If the leader has recorded that ip
+// belongs to one node alone, that record decides. Otherwise ip counts as m's if other nodes reach m
+// at it.
 func (f *facts) hasAddress(m cluster.MemberStatus, ip netip.Addr) bool {
 	for _, n := range f.st.PlatformConfig().PublishedNodes() {
 		if slices.Contains(n.Addresses, ip) {
@@ -50,7 +51,8 @@ func (f *facts) mayBeSilent(ip netip.Addr) bool {
 }
 
 // usableNodes returns the working nodes that have a public address, in the order in which they
-// joined. It omits those that are marked down, because they may lack keys.
+// joined. published has those whose public address is that of a name server, and unpublished the
+// others. It omits nodes that are marked down, because they may lack keys.
 func (f *facts) usableNodes() (published, unpublished []cluster.MemberStatus) {
 	isPublic := func(ip netip.Addr) bool { return ip.IsValid() && !ip.IsPrivate() }
 	for _, m := range f.members {
@@ -65,9 +67,11 @@ func (f *facts) usableNodes() (published, unpublished []cluster.MemberStatus) {
 	return published, unpublished
 }
 
-// withdrawalAdvice returns a sentence with the commands that withdraw the address of an absent node,
-// or that says that the leader will, or "". The commands name only published nodes, because a firewall
-// may keep resolvers from the others.
+// withdrawalAdvice returns a sentence about taking the address of the absent node out of the name
+// servers' records, where it makes resolvers wait. The sentence says that authd will do so by
+// itself, or gives the commands for the operator. It is "" if there is nothing to advise. The
+// commands use only addresses that are published already, because a firewall may keep resolvers
+// from the other nodes.
 func (f *facts) withdrawalAdvice(absent string) string {
 	published := f.st.PlatformConfig().PublishedNodes()
 	switch addresses := published.Withdrawable(absent); {
@@ -101,8 +105,10 @@ func (f *facts) withdrawalAdvice(absent string) string {
 	return ` Receivers wait for its address. To withdraw that, run "` + strings.Join(commands, `" and "`) + `".`
 }
 
-// explainWithdrawals names the withdrawn addresses in the issue of their node. Those of a deleted
-// node are an issue themselves, because they are still in the glue, and would never return.
+// explainWithdrawals reports the addresses that the leader has taken out of DNS because their node
+// has failed. It adds a sentence to the issue about that node. If the node was deleted, it adds a
+// separate issue, because the address will never work again, and resolvers still get it from the
+// registrar.
 func (l *issueList) explainWithdrawals() {
 	if l.self.NoLeader {
 		return // a stale node ignores them
@@ -133,8 +139,10 @@ func (l *issueList) explainWithdrawals() {
 
 func joinAddresses(list []netip.Addr) string { return strings.Join(request.Strings(list), " and ") }
 
-// addUnpublishedNode adds a working node that resolvers could not use if the others failed. It adds
-// none while a published address is dead, or may lead to that node through NAT or anycast.
+// addUnpublishedNode adds an issue if a node works, but no name server has its address, so that
+// resolvers could not use it if the other nodes failed. It adds none while a published address is
+// not known to belong to a working node. That address may be dead, or may lead to this very node
+// through NAT or anycast.
 func (l *issueList) addUnpublishedNode() {
 	_, unpublished := l.usableNodes()
 	// During a move, the old node runs for two days after its address was withdrawn.
@@ -154,8 +162,9 @@ func (l *issueList) addUnpublishedNode() {
 	l.add(api.IssueInstallIncomplete, m.ID, format, m.ID, l.publishCommand(m))
 }
 
-// publishCommand returns the command that gives an existing name server the address of m. A new one
-// would not help, because delegated customers' NS records never change.
+// publishCommand returns the command with which an operator gives an existing name server the
+// address of the node m. Adding a new name server would not help, because the NS records that
+// customers have added for delegated domains never change.
 func (f *facts) publishCommand(m cluster.MemberStatus) string {
 	servers := slices.Collect(f.st.PlatformConfig().PublicServers())
 	ip := m.PeerIP().String()

@@ -11,11 +11,12 @@ import (
 	"authd/state"
 )
 
-// stolenKeyAdvice returns a sentence to add to an issue of the given kind, or "".
+// stolenKeyAdvice returns a warning that a server may still serve stolen keys, to be appended to an
+// issue of the given kind. It returns "" unless that kind is about a server that may miss changes.
 //
 // An emergency does not wait long for a server that is cut off, but receivers may still reach that
-// server. The warning therefore lasts until all servers have dropped the keys. Nothing is known of a
-// node that is marked down.
+// server. The warning therefore lasts until all servers have dropped the keys. It also lasts while
+// a node is marked down, because authd does not know what that node serves.
 func (f *facts) stolenKeyAdvice(kind api.IssueKind) string {
 	if kind != api.IssueNodeDown && kind != api.IssueNoLeader && kind != api.IssueSecondaryBehind {
 		return ""
@@ -33,8 +34,9 @@ func (f *facts) stolenKeyAdvice(kind api.IssueKind) string {
 	return " A server that has missed the last emergency may still serve stolen keys."
 }
 
-// addStolenKeyCopies adds the leaked keys that only customers can remove. Some never will, so this
-// neither pages nor shares an issue with the next theft.
+// addStolenKeyCopies adds an issue that names the domains with a stolen pasted key, which only the
+// customer can remove. Some customers never will, so the issue is not critical. It is also separate
+// from the issue about running emergencies, so that it cannot hide the next theft.
 func (l *issueList) addStolenKeyCopies() {
 	var names []string
 	for d := range l.st.Lists().DomainsPublishingStolenKeys(state.ID{}) {
@@ -54,7 +56,8 @@ func (l *issueList) addStolenKeyCopies() {
 	l.add(api.IssueStolenKeyCopies, "", format, owners, domains.DescribeExposureEnd(0, true))
 }
 
-// addCompromisedKeys adds the leaked keys that authd revokes.
+// addCompromisedKeys adds an issue while receivers may still accept stolen keys that authd is
+// revoking. The issue is critical if the emergency is overdue.
 func (l *issueList) addCompromisedKeys() {
 	s := l.st.KeyStatus().SummarizeExposures(request.ClusterTime(l.st, l.now), maxCountedDomains)
 	// An emergency that is still marking keys may be about to cover the shared ones.
@@ -88,8 +91,9 @@ func (l *issueList) addCompromisedKeys() {
 	}
 }
 
-// addStolenSharedKey adds the first domain that has a leaked key which no emergency covers there,
-// and reports whether there is one. That pages, because only the operator can end it.
+// addStolenSharedKey adds an issue if a domain shares a stolen imported key, and no emergency
+// covers that domain. It names only the first such domain, and reports whether there is one. The
+// issue is critical, because the key stays valid until the operator acts.
 func (l *issueList) addStolenSharedKey() bool {
 	for key := range l.st.KeyStatus().StolenSharedKeys() {
 		for d, s := range l.st.KeyStatus().DomainsSharingKey(key) {

@@ -39,7 +39,7 @@ func hasResponded(m cluster.MemberStatus) bool { return m.Healthy || m.Fenced }
 func lacksKEK(m cluster.MemberStatus) bool     { return m.NoKEK || m.NoCertificate }
 func deliversKeys(m cluster.MemberStatus) bool { return hasResponded(m) && !lacksKEK(m) }
 
-// addNodeReports adds what the nodes have detected themselves.
+// addNodeReports adds the issues that each node has detected about itself.
 func (l *issueList) addNodeReports() {
 	others := slices.DeleteFunc(slices.Clone(l.members), func(m cluster.MemberStatus) bool { return m.ID == l.self.ID })
 	for _, m := range append(others, l.self) {
@@ -61,9 +61,10 @@ func (l *issueList) addNodeReports() {
 	}
 }
 
-// isLostZone reports whether the platform has done without the zone apex for so long that it will
-// probably not return. It cannot be deleted while any customer's record points to it. No platform can
-// do without its first zone, which serves the SPF includes.
+// isLostZone reports whether the platform zone at apex has not resolved for so long that it will
+// probably not return. The operator cannot delete such a zone while any customer's record points to
+// it. The first zone never counts as lost, because it serves the SPF includes, without which no
+// platform works.
 func (f *facts) isLostZone(apex string) bool {
 	first, _ := f.st.PlatformConfig().FirstZone()
 	for z := range f.st.PlatformConfig().AllZones() {
@@ -74,7 +75,8 @@ func (f *facts) isLostZone(apex string) bool {
 	return false
 }
 
-// explainIsolation adds to i what a node without a leader can tell about the others.
+// explainIsolation adds to the issue i what this node, which has no leader, can tell about the
+// other nodes.
 func explainIsolation(i *api.Issue, others []cluster.MemberStatus) {
 	switch {
 	case slices.ContainsFunc(others, func(m cluster.MemberStatus) bool { return m.Healthy && !m.NoLeader }):
@@ -85,7 +87,8 @@ func explainIsolation(i *api.Issue, others []cluster.MemberStatus) {
 	}
 }
 
-// addUnreachableNodes adds the members that have not responded, unless the reason is known.
+// addUnreachableNodes adds issues for the nodes that have not responded, unless the reason is
+// known.
 func (l *issueList) addUnreachableNodes() {
 	isRejected := l.self.NoCertificate || l.self.Diverged || l.self.Disowned
 	for _, m := range l.members {
@@ -152,7 +155,8 @@ func (f *facts) quorumAdvice(absent string) string {
 	return ""
 }
 
-// pageForNodes decides which faults of nodes and secondaries affect mail.
+// pageForNodes makes the collected issues about nodes and secondaries critical if they affect mail,
+// for example because no name server is known to work. Only critical issues page an operator.
 func (l *issueList) pageForNodes() {
 	isDNSDown := l.has(api.IssueNodeDown, api.IssueNodeNotServing, api.IssueSecondaryBehind) && !l.anyServerAnswers()
 	if isDNSDown {

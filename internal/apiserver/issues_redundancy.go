@@ -21,9 +21,10 @@ func (f *facts) hasCustomers() bool {
 	return f.st.Lists().DomainCountInState(state.DomainVerified) > 0 && !f.st.Settings().VerificationDisabled
 }
 
-// onlyNameServerAddresses returns the addresses in the NS records if resolvers have no choice:
-// there is no secondary, and at most one address of each family. Otherwise, and in a demo, it
-// returns nil. The nodes' own addresses do not help, because they may be behind NAT.
+// onlyNameServerAddresses returns the name servers' addresses if they are a single point of
+// failure: there is no secondary, and at most one address each for IPv4 and IPv6. Otherwise, and in
+// a demo, it returns nil. It does not judge by the nodes' own addresses, because the nodes may be
+// behind NAT.
 func (f *facts) onlyNameServerAddresses() []string {
 	config := f.st.PlatformConfig()
 	if len(config.PublicSecondaries()) > 0 || f.st.Settings().VerificationDisabled {
@@ -36,7 +37,7 @@ func (f *facts) onlyNameServerAddresses() []string {
 	return request.Strings(list)
 }
 
-// addRedundancy adds missing nodes, name servers and backups.
+// addRedundancy adds issues if the cluster has too few nodes or name servers, or lacks a backup.
 func (l *issueList) addRedundancy() {
 	const addNodes = "Add nodes until there are three: authd node add ADDRESS"
 	switch len(l.members) {
@@ -78,9 +79,10 @@ func (l *issueList) addRedundancy() {
 	}
 }
 
-// addFailingBackupJobs adds an issue for each job that is overdue, or whose last copy has failed or
-// hangs, because its backups may be the only ones that leave the nodes. With mayBeUnknown, a silent node
-// may know of a later success.
+// addFailingBackupJobs adds an issue for each backup job that is overdue, or whose last attempt to
+// copy a backup elsewhere has failed or hangs. Each job matters, because its backups may be the
+// only ones that leave the nodes. mayBeUnknown says that a node which has not responded may know of
+// a later success. No job then counts as overdue.
 func (l *issueList) addFailingBackupJobs(mayBeUnknown bool) {
 	jobs := map[string]cluster.BackupJob{}
 	for _, m := range l.members {

@@ -18,7 +18,8 @@ const (
 	maxSuspensionAge = 24 * time.Hour
 )
 
-// addPools adds the pools whose fallback address or cosigning domain cannot sign.
+// addPools adds issues for the pools whose fallback address or second signature uses a domain that
+// cannot sign.
 func (l *issueList) addPools() {
 	if slices.ContainsFunc(l.found, isUnresolvableZone) {
 		return
@@ -35,7 +36,9 @@ func (l *issueList) addPools() {
 	}
 }
 
-// addFailingDomains adds suspensions and failing keys that are too many to be the customers' fault.
+// addFailingDomains adds a critical issue if many verified domains were recently suspended, or
+// their mail fails DKIM since they got new keys. If that happens to many at once, the fault is
+// probably the platform's, and not the customers'.
 func (l *issueList) addFailingDomains() {
 	many := max(minManyDomains, l.st.Lists().DomainCountInState(state.DomainVerified)/10)
 	l.addSuspensions(many)
@@ -45,7 +48,8 @@ func (l *issueList) addFailingDomains() {
 	}
 }
 
-// addSuspensions adds the recently suspended tenants if they have at least many verified domains.
+// addSuspensions adds a critical issue if the recently suspended tenants together have as many
+// verified domains as the argument many, or more.
 func (l *issueList) addSuspensions(many int) {
 	var tenants []*accounts.Tenant
 	proven := 0 // includes deleted domains, but usually saves the scan

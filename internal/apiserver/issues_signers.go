@@ -21,7 +21,8 @@ const (
 	maxSignerDelay = 24 * time.Hour
 )
 
-// addSigners adds the platform's tokens whose mail servers do not follow changes of keys.
+// addSigners adds an issue for each of the platform's signer tokens whose mail servers do not
+// follow changes of keys.
 func (l *issueList) addSigners() {
 	l.addRevokedSigners()
 	if !slices.ContainsFunc(l.members, deliversKeys) {
@@ -45,8 +46,9 @@ func (l *issueList) addSigners() {
 	}
 }
 
-// addRevokedSigners adds the revoked tokens that mail servers still need. While another mail server
-// works, the caller may be a thief or a retired machine, so that is only a warning.
+// addRevokedSigners adds an issue for each revoked token that a mail server still uses. The issue
+// is critical if no mail server of the platform works. Otherwise it is only a warning, because the
+// token's user may be a thief or a retired machine.
 func (l *issueList) addRevokedSigners() {
 	isWorking := func(s api.Signer) bool { return s.Tenant == "" && s.State != api.SignerSilent }
 	if slices.ContainsFunc(l.signers, isWorking) {
@@ -75,7 +77,8 @@ func (f *facts) isLongSilent(s api.Signer) bool {
 	return !slices.ContainsFunc(f.signers, isRecent) && (s.LastRequestAt != nil || slices.ContainsFunc(f.members, hadTime))
 }
 
-// addSignersOf adds t if any of signers, the mail servers that use it, is failing.
+// addSignersOf adds an issue about the token t if any of signers, the mail servers that use it, is
+// failing.
 func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) {
 	var running, names []string
 	for _, s := range signers {
@@ -122,8 +125,10 @@ func (f *facts) hasLease(s api.Signer) bool {
 	return s.LastRequestAt != nil && f.now.Unix()-s.LastRequestAt.Unix() < int64(f.st.KeyTiming().Lease)
 }
 
-// hasMissedEmergency reports whether s may lack changes of an emergency whose grace period is over.
-// An emergency replaces keys until it has finished, or waits only for customers to delete copies.
+// hasMissedEmergency reports whether the mail server s may still sign with a stolen key, because it
+// last caught up before an emergency had replaced all its keys. An emergency counts only after its
+// grace period, in which mail servers are expected to fetch the new keys. An emergency that waits
+// only for customers to delete pasted keys has replaced all its keys.
 func (f *facts) hasMissedEmergency(s api.Signer) bool {
 	return s.SyncedAt != nil && slices.ContainsFunc(f.st.Rotations(), func(r *state.Rotation) bool {
 		synced := s.SyncedAt.Unix()
@@ -133,7 +138,8 @@ func (f *facts) hasMissedEmergency(s api.Signer) bool {
 	})
 }
 
-// addUnsignedMail adds the mail servers whose agents have recently been unable to sign customers' mail.
+// addUnsignedMail adds issues for the mail servers whose agents have recently been unable to sign
+// customers' mail.
 func (l *issueList) addUnsignedMail() {
 	for _, s := range l.signers {
 		for _, u := range s.Unsigned {

@@ -15,8 +15,9 @@ const (
 	maxOneOffTokenTTL = 2 * time.Hour
 )
 
-// addTokens adds the expiring tokens. Any admin token can replace another, but only a revocation
-// shows that a token with another role is no longer needed.
+// addTokens adds issues for the tokens that expire soon. Any admin token can replace another, so
+// only the admin token that expires last gets one. A token with another role gets one until it is
+// revoked, because nothing else shows that it is no longer needed.
 func (l *issueList) addTokens() {
 	var lastAdmin *accounts.AccessToken
 	for t := range l.st.Accounts().Tokens() {
@@ -37,7 +38,8 @@ func (l *issueList) addTokens() {
 	}
 }
 
-// addToken adds t if it expires soon. A short-lived token gets no warning, which would never clear.
+// addToken adds an issue if the token t expires soon. A short-lived token gets none, because it
+// would have the issue for all its life, and so would each replacement.
 func (l *issueList) addToken(t *accounts.AccessToken) {
 	if t.ExpiresAt == 0 {
 		return

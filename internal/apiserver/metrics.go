@@ -121,8 +121,8 @@ type oldestKeyScan struct {
 	hasResult       bool
 }
 
-// advance scans up to limit more domains, and returns the key's age according to the last complete
-// pass. It reports false if there has been none.
+// advance scans up to limit more domains, and returns the age of the oldest active key that the
+// last complete pass over all domains has found. ok is false if no pass is complete yet.
 func (s *oldestKeyScan) advance(st state.State, now time.Time, limit int) (age time.Duration, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -141,7 +141,8 @@ func viewStorageVersion(s cluster.StorageVersionStatus) api.StorageVersion {
 	return out
 }
 
-// countDomains reads only counters.
+// countDomains returns the number of domains with each status and in each state. It reads stored
+// counters, and scans no domains.
 func countDomains(st state.State) api.DomainCounts {
 	out := api.DomainCounts{ByStatus: map[api.DomainStatus]int{}, ByState: map[api.DomainState]int{}}
 	for s := range health.NumStatuses {

@@ -117,7 +117,7 @@ func (a *API) ensureDomain(ctx context.Context, in *addDomainInput) (id state.ID
 	return d.ID, http.StatusOK, err
 }
 
-// newAddCommand returns a command that has no ID yet.
+// newAddCommand returns the command that adds a domain. The caller must still set the domain's ID.
 func newAddCommand(name dnsdata.Name, mode api.DomainMode, tenant, pool string) state.AddDomain {
 	registered, isSuffix := request.LookupRegistrableDomain(name)
 	return state.AddDomain{
@@ -134,7 +134,8 @@ func newAddCommand(name dnsdata.Name, mode api.DomainMode, tenant, pool string) 
 // differs reports whether a request gives a value other than the current one.
 func differs(given, current string) bool { return given != "" && given != current }
 
-// setChosenHosts stores the labels of hosts in c. The state machine validates them further.
+// setChosenHosts stores in c the labels of the bounce host and link host that the customer has
+// chosen. The state machine validates them further.
 func setChosenHosts(c *state.AddDomain, hosts api.ChosenHosts) error {
 	set := func(label *string, field, text string) error {
 		if text == "" {
@@ -155,9 +156,11 @@ func setChosenHosts(c *state.AddDomain, hosts api.ChosenHosts) error {
 		set(&c.CustomerNames.Tracking, "tracking_domain", hosts.TrackingDomain))
 }
 
-// createDomain completes c with an ID, and proposes it. The leader generates the first key once the
-// customer's records are found. If c only repeats a deleted claim, createDomain restores that one,
-// because the customer may have copied its records.
+// createDomain gives the command c a new domain ID, proposes it, and returns the ID. The leader
+// generates the first key later, once the customer's records are found.
+//
+// If the tenant has deleted a pending domain with the same settings, the customer may already have
+// copied its records. createDomain then restores that domain instead, and returns its ID.
 func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddDomain) (id state.ID, err error) {
 	req := request.FromContext(ctx)
 	st := req.State
@@ -181,7 +184,7 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 		if p := request.AsClientError(err); p == nil || p.Code != api.CodeNotFound {
 			return old.ID, err
 		}
-		// The claim has been purged in the meantime.
+		// The deleted domain has been purged in the meantime.
 	}
 	results, err := a.WriteAll(ctx, in.WaitParam, in.Reason, c, state.AddSetupLink{Domain: c.ID, ExpiresAt: expiresAt})
 	if err != nil {
@@ -190,11 +193,13 @@ func (a *API) createDomain(ctx context.Context, in *addDomainInput, c state.AddD
 	return results[0].ID, nil
 }
 
-// pendingExpiry returns the [state.AddSetupLink.ExpiresAt] that keeps a new claim for as long as
-// possible, because customers can take months to enter their records.
+// pendingExpiry returns the [state.AddSetupLink.ExpiresAt] for a new domain. It is as late as the
+// state machine allows, because customers can take months to enter their records, and the pending
+// domain should be kept meanwhile.
 //
-// It counts from the last write, which is normally at most an hour old, so that a wrong clock cannot
-// get the command rejected. If the default expiry would be later, as after a long outage, it returns 0.
+// The time counts from the cluster's last write, which is normally at most an hour old, and not
+// from now, so that a wrong clock cannot get the command rejected. If the default expiry would be
+// later, as after a long outage, pendingExpiry returns 0, which selects the default.
 func pendingExpiry(st state.State, now time.Time) int64 {
 	if at := st.Time() + state.MaxSetupLinkTTL; at > now.Unix()+state.DefaultSetupLinkTTL {
 		return at
@@ -202,10 +207,12 @@ func pendingExpiry(st state.State, now time.Time) int64 {
 	return 0
 }
 
-// findDeletedPendingDomain returns the deleted claim that c would replace by one with the same mode, pool
-// and hosts, or nil. The request's mode counts as in [findExisting].
+// findDeletedPendingDomain looks for a deleted, never verified domain that can be restored instead
+// of adding a new one with c. That domain must have the mode, pool and hosts that c would give. If
+// the request named no mode, either mode matches.
 //
-// The commands restore the claim with the From names of c. It keeps what only an admin can set.
+// It returns the domain and the commands that restore it with the From names of c, or nil if there
+// is none. The restored domain keeps the settings that only an admin can change.
 func findDeletedPendingDomain(req *request.Request, c state.AddDomain, mode api.DomainMode) (*state.Domain, []state.Command) {
 	for _, old := range listCandidates(req.State, c.Tenant, c.FromNames[0], mode) {
 		commands := []state.Command{state.RestoreDomain{ID: old.ID}}
@@ -229,8 +236,9 @@ func findDeletedPendingDomain(req *request.Request, c state.AddDomain, mode api.
 	return nil, nil
 }
 
-// findExisting returns the tenant's domain that adding from would yield, or nil. Without a mode,
-// either one matches, because the customer may have changed it on the setup page.
+// findExisting returns the domain that tenant already has for mail from the name from, or nil. It
+// ignores deleted domains. If mode is empty, a domain in either mode matches, because the customer
+// may have changed the mode on the setup page.
 func findExisting(st state.State, tenant string, from dnsdata.Name, mode api.DomainMode) *state.Domain {
 	for _, d := range listCandidates(st, tenant, from, mode) {
 		if d.State != state.DomainDeleting {
@@ -240,8 +248,9 @@ func findExisting(st state.State, tenant string, from dnsdata.Name, mode api.Dom
 	return nil
 }
 
-// listCandidates returns the tenant's domains for from, including deleted ones. An empty mode
-// matches both.
+// listCandidates returns the domains, including deleted ones, that tenant has at the name which
+// authd would choose for mail from the name from. That name depends on the mode. An empty mode
+// matches both modes.
 func listCandidates(st state.State, tenant string, from dnsdata.Name, mode api.DomainMode) (list []*state.Domain) {
 	for _, m := range []zone.Mode{zone.ModeCNAME, zone.ModeDelegated} {
 		name, r := platform.DomainToSetUpFor(from, request.RegisteredDomain(from), m)
@@ -268,8 +277,9 @@ func findExact(st state.State, tenant string, name dnsdata.Name, mode zone.Mode)
 	return nil
 }
 
-// explainNameError makes an error about the domain's name refer to the request's field, and gives
-// it a reason code unless it has one.
+// explainNameError adjusts an error about a new domain's name, so that it refers to the request's
+// field "from". If the error says that the name is invalid, and has no InvalidDomainReason yet, it
+// gets reason. Other errors are returned unchanged.
 func explainNameError(err error, reason string) error {
 	p, ok := errors.AsType[*request.Error](err)
 	if ok && p.Field == "domain" {
@@ -284,9 +294,10 @@ func explainNameError(err error, reason string) error {
 // firstCheckTimeout is how long the response for a new domain waits for its first DNS check.
 const firstCheckTimeout = 8 * time.Second
 
-// awaitFirstCheck waits briefly for the first check of a new domain whose records may belong in a
-// zone below the registered domain, because their relative names depend on that. It also waits if
-// the customer has chosen names, so that the response warns about those that are in use.
+// awaitFirstCheck waits briefly for the first DNS check of a new domain, in two cases in which the
+// response needs its result. If the records may belong in a zone below the registered domain, the
+// check finds that zone, relative to which the response names them. If the customer has chosen host
+// names, the check finds those that are already in use.
 func (a *API) awaitFirstCheck(ctx context.Context, id state.ID, hasChosenHosts bool) {
 	d, ok := a.LocalNode.State().Domain(id)
 	if !ok || d.State != state.DomainPending || d.ZoneApexLabelCount != 0 {
@@ -345,8 +356,8 @@ func parseFromDomain(field, text string) (dnsdata.Name, error) {
 // suffix list has none that is deep enough.
 const maxNameLabels = 10
 
-// checkNameDepth rejects n if it has too many labels, unless one of the existing domains lists it or
-// lies at or below it.
+// checkNameDepth rejects n if it has more than maxNameLabels labels. It allows a name that is not
+// new: one that a domain in existing already lists, or that is at or above such a domain's name.
 func checkNameDepth(field string, n dnsdata.Name, existing ...*state.Domain) error {
 	hasName := func(d *state.Domain) bool { return d.Name.In(n) || slices.Contains(d.FromNames, n) }
 	if n.NumLabels() <= maxNameLabels || slices.ContainsFunc(existing, hasName) {
@@ -356,8 +367,10 @@ func checkNameDepth(field string, n dnsdata.Name, existing ...*state.Domain) err
 		apply.QuoteName(n), n.NumLabels(), maxNameLabels)
 }
 
-// checkNewDomainDepth calls checkNameDepth for each name that the sender of c has chosen. The names
-// of a deleted domain are not new, so that the caller learns how to restore it.
+// checkNewDomainDepth returns an error if a name that the client has chosen in c has too many
+// labels: the domain's name, a From name, the bounce host or the link host. It allows names that
+// the tenant's domain of the same name already has, even a deleted one. The client then gets the
+// more useful error that says how to restore that domain.
 func checkNewDomainDepth(st state.State, c state.AddDomain) error {
 	existing := st.TenantDomainsNamed(c.Tenant, c.Name)
 	checkHost := func(field, label string) error {

@@ -21,7 +21,8 @@ func asksForPolicy(p health.Problem) bool {
 	return code == api.ProblemDMARCMissing || code == api.ProblemDMARCMissingWithReporting
 }
 
-// namesOffer reports whether p asks the customer to add the offered record, or to correct it.
+// namesOffer reports whether p asks the customer to add the DMARC record that authd suggests to
+// customers without a policy, or to correct a mistake in that record.
 func namesOffer(p health.Problem) bool {
 	isMistake := p.Args.Values()["record"] != "" && !isAcceptedOffer(p)
 	return isMistake || asksForPolicy(p)
@@ -29,15 +30,17 @@ func namesOffer(p health.Problem) bool {
 
 func isAcceptedOffer(p health.Problem) bool { return p.Code == dnscheck.CodeOfferAccepted }
 
-// mustRestorePolicy reports whether the customer of d has lost a policy of their own. That may have
-// been p=reject, so the offered record could weaken it.
+// mustRestorePolicy reports whether the customer of d once had a DMARC policy of their own, which
+// is now missing or broken. They should restore that policy instead of adding the record that authd
+// suggests, because theirs may have been stricter, such as p=reject.
 func mustRestorePolicy(d *state.Domain) bool {
 	p, ok := d.Problems().About(health.Policy)
 	return ok && p.Severity != health.Tip && !slices.ContainsFunc(d.Problems(), isAcceptedOffer)
 }
 
-// AddDMARCRecord sets the DMARC record of s, the setup of d, if there is one to list. It also makes
-// the record's problem name it.
+// AddDMARCRecord adds to s, the data of d's setup page, the DMARC record that authd suggests to the
+// customer, if there is one and it is not already a required record. If d has the problem that its
+// DMARC policy is missing, AddDMARCRecord also makes that problem refer to the record.
 func AddDMARCRecord(s *api.Setup, st state.State, d *state.Domain) {
 	r, p, ok := offeredRecord(st, d)
 	isRequired := slices.ContainsFunc(s.Domain.Records, func(other api.Record) bool { return other.Name == r.Name })
@@ -55,8 +58,8 @@ func AddDMARCRecord(s *api.Setup, st state.State, d *state.Domain) {
 	}
 }
 
-// offeredRecord returns the DMARC record for the customer of d with the problem that describes it,
-// and reports whether there is one.
+// offeredRecord returns the DMARC record that authd suggests to the customer of d, and the problem
+// of d that holds the suggestion. ok is false if authd suggests none.
 func offeredRecord(st state.State, d *state.Domain) (r api.Record, p health.Problem, ok bool) {
 	problems := d.Problems()
 	if mustRestorePolicy(d) {

@@ -74,8 +74,9 @@ type QueryBudget struct {
 }
 
 // AcquireQueryBudget returns a context in which a request can query customers' DNS on behalf of a
-// tenant, with the priority of a claim. It fails if the tenant has exceeded its query limit.
-// Otherwise the caller must call ReleaseAndCharge on the budget after its last query.
+// tenant. The queries have the priority of a pending domain's check for which a user waits. It
+// fails if the tenant has exceeded its query limit. Otherwise the caller must call ReleaseAndCharge
+// on the budget after its last query.
 func (c *DNSChecker) AcquireQueryBudget(
 	ctx context.Context, st state.State, tenant string,
 ) (context.Context, QueryBudget, error) {
@@ -107,7 +108,8 @@ func (c *DNSChecker) admitQueries(st state.State, tenant string) (charge func(qu
 	}, nil
 }
 
-// zoneDiscoveryTimeout is how long the response for a new domain waits for silent name servers.
+// zoneDiscoveryTimeout limits the query that finds out whether a new domain's records belong in a
+// zone below the registered domain. The response to the request that adds the domain waits for it.
 const zoneDiscoveryTimeout = 2 * time.Second
 
 // isInSubzone is like [dnscheck.IsInSubzone], within the limits of a request.
@@ -160,8 +162,9 @@ func (c *DNSChecker) LookupTXTChargedTo(
 // CheckSoon asks the leader to check a domain's DNS records soon.
 func (c *DNSChecker) CheckSoon(ctx context.Context, id state.ID) { c.leader.CheckDNSSoon(ctx, id) }
 
-// KnownAsOf returns when the stored findings about d were last confirmed. Only the leader remembers a
-// check that changed nothing, so without its answer, that is when they last changed.
+// KnownAsOf returns the time of the last DNS check that confirmed the stored findings about d, or
+// nil if there was none. A check that changes nothing is not stored, so KnownAsOf asks the leader,
+// which remembers it. If the leader cannot tell, it returns when the findings last changed.
 func (c *DNSChecker) KnownAsOf(ctx context.Context, d *state.Domain) *time.Time {
 	return request.UnixTimeOrNil(cmp.Or(c.leader.LastDNSCheck(ctx, d.ID), d.Health().ChangedAt()))
 }

@@ -214,7 +214,8 @@ func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 	p, _ := errors.AsType[*request.Error](err)
 	mayBeApplied := p != nil && (p.Code == api.CodeOutcomeUnknown || p.Code == api.CodePropagationTimeout)
 	isRepeated := d.State == state.DomainDeleting && !command.Immediate
-	// Claims are free, and no mail depends on them unless an admin has imported them.
+	// Anyone can add a domain. No mail depends on one that was never verified, unless an admin has
+	// imported it.
 	mayHaveMail := !d.WasNeverVerified() || d.Imported
 	if mayHaveMail && (result.Changed || mayBeApplied && !isRepeated) {
 		a.deletionCounter.Inc()

@@ -51,7 +51,7 @@ func (h *rotationHandler) startEmergency(ctx context.Context, in *struct {
 
 // selectByKey widens spec, which names one domain and a selector, to all domains that have the
 // imported key at that selector. It fails if the domain has revoked the key, unless the customer
-// still publishes a copy, by which authd can identify it.
+// still publishes it as a pasted key, by which authd can identify it.
 //
 // [rotationHandler.start] calls it for AllHolders. By then, startEmergency has required exactly one
 // domain, and parseSelection has found it in the same st.

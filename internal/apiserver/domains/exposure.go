@@ -21,7 +21,7 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// This file builds the report on an emergency, which is a rotation of stolen (leaked) keys. The
+// This file builds the report on an emergency, which is a rotation of stolen keys. The
 // operator needs to know when forged mail stops verifying, and what authd cannot do alone. The
 // report is computed anew for each request, and has four parts:
 //
@@ -36,10 +36,12 @@ import (
 // Suppose that an emergency for shop.example starts at 12:00, and its next key is ready. EndsAt is
 // then 13:15, and the lists are empty. If the customer has pasted the stolen key, EndsAt is null,
 // and Remaining names their record. If the emergency also covers a domain without a pasted key,
-// EndsAt has a time again, and Message says that it does not apply to the copy.
+// EndsAt has a time again, and Message says that it does not apply to the pasted key.
 
-// addExposure adds the report to view, which shows the emergency r at the cluster time now. It also
-// names the postponed domains that the report does not.
+// addExposure adds a report on the emergency r to view, which is the API form of r at the cluster
+// time now. The report says until when forged mail can verify, which stolen keys stay valid, and
+// whose mail has stopped. addExposure also lists in view.Postponed the domains that still lack a
+// good key, but whose mail has not stopped.
 func (h *rotationHandler) addExposure(
 	ctx context.Context, view *api.Rotation, st state.State, r *state.Rotation, now int64,
 ) {
@@ -148,10 +150,10 @@ func hadNoKeys(st state.State, r *state.Rotation) bool {
 	return numKeyless > 0 && numKeyless >= r.Counts.Total
 }
 
-// domainsOfEmergency iterates over the domains for the report on r. A domain can leave the
-// selection, by moving to another pool or by revoking the shared key that r selects. So it yields
-// those that r selects now, then those for which r still waits, and then those that r may have left
-// without a key.
+// domainsOfEmergency iterates over the domains that the report on the emergency r must consider.
+// Those that r selects now are not enough, because a domain can leave the selection, by moving to
+// another pool or by revoking the shared key that r selects. So it also yields the domains for
+// which r still waits, and then those that r may have left without a key.
 func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domain] {
 	return func(yield func(*state.Domain) bool) {
 		seen := map[state.ID]bool{}
@@ -182,9 +184,9 @@ func domainsOfEmergency(st state.State, r *state.Rotation) iter.Seq[*state.Domai
 	}
 }
 
-// DescribeExposureEnd returns a sentence that states until when mail with a leaked key verifies.
-// The until argument is in Unix seconds, or 0 if unknown. The pasted argument reports whether a
-// customer's own DNS has a copy of one of the keys.
+// DescribeExposureEnd returns a sentence that states until when mail that is forged with a stolen
+// key verifies. The until argument is in Unix seconds, or 0 if unknown. The pasted argument reports
+// whether a customer publishes one of the stolen keys as a pasted key.
 func DescribeExposureEnd(until int64, pasted bool) string {
 	text := "Forged mail may pass DKIM until " + request.UnixTime(until).Format(time.RFC3339) + "."
 	switch {
@@ -203,14 +205,15 @@ const pastedException = " A pasted key verifies until the customer deletes its T
 // maxListed limits each list in the response to an emergency.
 const maxListed = 1000
 
-// An exposureScan collects the keys that an emergency does not revoke, and the mail that it stops.
+// An exposureScan visits the domains of an emergency, and collects the report on it: the stolen
+// keys that still sign or that authd cannot revoke, and the domains whose mail has stopped.
 type exposureScan struct {
 	api.Exposure
 	st           state.State
 	now          int64
 	numDomains   int
-	numPasted    int                     // the domains that have a pasted copy of a leaked key
-	importedKeys map[health.KeyHash]bool // those that have leaked
+	numPasted    int                     // the domains that have a stolen pasted key
+	importedKeys map[health.KeyHash]bool // those that are stolen
 
 	numSigning int            // the domains whose active key is stolen
 	signing    []signingGroup // the first maxListed of them
@@ -261,7 +264,8 @@ func (e *exposureScan) addIfStillSigning(d *state.Domain) {
 	e.signing[i].until = max(e.signing[i].until, g.until)
 }
 
-// describeStillSigning returns [api.Exposure.StillSigning] for the emergency r.
+// describeStillSigning returns paragraphs that tell the operator for which domains of the emergency
+// r a stolen key still signs, why, and until when. They become [api.Exposure.StillSigning].
 func (e *exposureScan) describeStillSigning(r *state.Rotation) (paragraphs []string) {
 	format := func(at int64) string { return request.UnixTime(at).Format(time.RFC3339) }
 	for _, g := range e.signing {
@@ -315,9 +319,10 @@ func (e *exposureScan) add(record string, responsible api.ResponsibleParty, reme
 	e.Remaining = append(e.Remaining, api.RemainingAccess{Record: record, Responsible: responsible, Remedy: remedy})
 }
 
-// addExposedDomain counts d, and lists it if its mail has stopped. It also lists the pasted copies
-// of its stolen keys, and its extra records below _domainkey. An emergency does not change such
-// records, and authd cannot know whether their keys were stolen too.
+// addExposedDomain adds d to the report on an emergency, and reports whether its mail has stopped.
+// If so, it lists d as stopped. It also lists two kinds of record that an emergency does not
+// change: pasted keys that are stolen, and records that an operator has added below _domainkey.
+// authd cannot know whether the keys in the latter were stolen too.
 func (e *exposureScan) addExposedDomain(d *state.Domain) (isStopped bool) {
 	at, isStopped := e.st.KeyStatus().MailStopped(d, e.now)
 	if isStopped && len(e.Stopped) == maxListed {
@@ -349,7 +354,8 @@ func (e *exposureScan) addExposedDomain(d *state.Domain) (isStopped bool) {
 	return isStopped
 }
 
-// addImportedKey adds the first domains that share a leaked key, and are not replacing it.
+// addImportedKey adds to the report the domains that have the given stolen imported key, but in
+// which no emergency is replacing it. It lists at most 64 of them.
 func (e *exposureScan) addImportedKey(key health.KeyHash) {
 	const maxDomains = 64 // The remedy for any of them covers all.
 	e.importedKeys[key] = true
@@ -366,7 +372,8 @@ func (e *exposureScan) addImportedKey(key health.KeyHash) {
 	}
 }
 
-// isStolen reports whether s, a slot of d, is marked as leaked or about to be.
+// isStolen reports whether the key in s, a slot of d, is marked as stolen, or will be once a
+// running emergency reaches d.
 func (e *exposureScan) isStolen(d *state.Domain, s keys.Slot) bool {
 	if s.Stolen {
 		return true

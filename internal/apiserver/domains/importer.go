@@ -99,7 +99,8 @@ type importRow struct {
 
 type importBatch []*importRow
 
-// plan validates items against st, and completes the commands of those that are new.
+// plan validates the import items against st, and returns a row for each. The row of a valid item
+// whose domain does not exist yet gets the complete command that adds it.
 func (im *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (batch importBatch) {
 	seen := map[string]bool{}
 	for _, item := range items {
@@ -131,8 +132,8 @@ func (im *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (b
 	return batch
 }
 
-// commands returns the commands that add the new, valid domains of b and their tenants. owners has
-// the row of each command.
+// commands returns the commands that add the new, valid domains of b, and add or rename their
+// tenants. owners[i] is the row for which commands[i] was made.
 func (b importBatch) commands(st state.State) (commands []state.Command, owners importBatch) {
 	seen := map[string]bool{}
 	for _, row := range b {
@@ -163,7 +164,9 @@ func (b importBatch) simulate(st state.State) state.State {
 	return next
 }
 
-// recordRejections stores each domain's rejection in its row. That of its tenant takes precedence.
+// recordRejections stores in each import row the reason why the state machine rejected its domain,
+// if it did. owners[i] is the row of commands[i], whose result is results[i]. If the command for
+// the row's tenant was rejected, the row gets that reason instead.
 func recordRejections(owners importBatch, commands []state.Command, results []state.Result) {
 	ofTenant := map[string]*apply.Rejection{}
 	for i, row := range owners {
@@ -224,9 +227,10 @@ func (row *importRow) report(st state.State, out *api.ImportBatchResult) error {
 	return nil
 }
 
-// find returns the tenant's domain for row, or nil. An import lists each customer's domain once,
-// so a domain in the other mode matches too. A row with an ID is an exception, because the lost
-// cluster may have had the name in both modes.
+// find returns the domain that row's tenant already has under row's name, or nil. An import lists
+// each customer's domain once, so a domain in the other mode matches too. But a row with an ID
+// recovers a domain of a lost cluster, which may have had the name in both modes, so such a row
+// matches only its own mode.
 func (row *importRow) find(st state.State) *state.Domain {
 	c := &row.command
 	if c.Recovered {
@@ -277,12 +281,14 @@ func (row *importRow) differingFields(d *state.Domain) map[string]string {
 	return fields
 }
 
-// keyInPlaceOfOwn describes what d, an existing domain, has in place of the keys of row. It returns
-// "" if row has no key, or if an earlier import may have given its keys to d.
+// keyInPlaceOfOwn compares the private keys in an import row with those of d, the domain that
+// already exists for that row. If they differ, it returns a phrase for what d has instead, such as
+// "a different key". An import adds no key to an existing domain, so the client must learn that its
+// key was dropped.
 //
-// An existing domain takes no key, so the caller must learn that the key was dropped. But a finished
-// import may be repeated after a rotation, when d no longer has the key. An imported domain that signs
-// with a generated key therefore does not differ.
+// It returns "" if the row has no key, or if an earlier import may have given the row's keys to d.
+// That includes an imported domain that now signs with a generated key, because a finished import
+// may be repeated after a rotation.
 func (row *importRow) keyInPlaceOfOwn(d *state.Domain) string {
 	switch {
 	case len(row.pairs) == 0:
@@ -378,8 +384,10 @@ func (row *importRow) lowerSelectors() {
 	}
 }
 
-// parseFromNames sets the From names of the command. With existing keys, they and the signing scope
-// are each other's defaults, so that mail which those keys sign today does not wait for a DNS check.
+// parseFromNames sets the From names of the row's command. An imported key already signs mail,
+// which should not have to wait for a DNS check. So if the row has keys and From names, its signing
+// scope defaults to the highest of those names that contains the domain. If it has a scope above
+// the domain but no From names, they default to the domain and that scope.
 func (row *importRow) parseFromNames() error {
 	c := &row.command
 	if len(row.FromDomains) == 0 {

@@ -161,7 +161,8 @@ func viewProblem(st state.State, d *state.Domain, p health.Problem, l *i18n.Lang
 	}
 	out := describeProblem(p, values, l)
 	out.Code, out.Record = code, recordName
-	// The sender request names only one record. The note goes first, so that the value stays last.
+	// The answer to an application that asks before a message names only one record. The note goes
+	// first, so that the value stays last.
 	_, fix := recordStatus(p)
 	if fix == api.FixAdd && p.Subject.IsKeyOrNSRecord() && p.Severity == health.Blocking && st.NeedsTwoKeyRecords(d) {
 		out.Remedy = l.Text("two-key-records") + " " + out.Remedy

@@ -30,8 +30,8 @@ type (
 	}
 )
 
-// A rotationHandler serves the requests that replace keys. They only record that keys are due or
-// have leaked, and the rules of package keys do the rest.
+// A rotationHandler serves the requests that replace keys. These only record that a rotation is
+// due, or that keys are stolen. The rules of package keys then replace the keys.
 type rotationHandler struct {
 	Config
 	dnsChecker *DNSChecker
@@ -139,8 +139,9 @@ func (h *rotationHandler) awaitSwitch(ctx context.Context, w request.WaitParam, 
 	}
 }
 
-// pendingSwitch returns why d still signs with a key that is due, or "" if it does not. It also
-// returns the Unix time of the switch, or 0 if that is unknown.
+// pendingSwitch returns why d still signs with a key whose rotation is due, or "" if it has no such
+// key. It also returns the Unix time at which d will switch to the next key, or 0 if that is
+// unknown.
 func pendingSwitch(st state.State, d *state.Domain, now int64) (at int64, reason string) {
 	for i := range d.Rings {
 		r := &d.Rings[i]
@@ -154,8 +155,8 @@ func pendingSwitch(st state.State, d *state.Domain, now int64) (at int64, reason
 	return 0, ""
 }
 
-// explainLateKey returns why d, which has a key that is due, has not switched. It returns "" if the
-// state does not show the cause, as when the leader's checks are blocked.
+// explainLateKey returns why d, whose rotation is due, has not switched to its next key. It returns
+// "" if the state does not show the cause, as when the leader's checks are blocked.
 func explainLateKey(st state.State, d *state.Domain, now int64) string {
 	r := st.KeyStatus().DueRing(d, now)
 	_, wait := st.KeyStatus().NextSwitch(d, r, now)
@@ -183,8 +184,8 @@ func explainLateKey(st state.State, d *state.Domain, now int64) string {
 func explainMissingLink(st state.State, d *state.Domain, r *state.Ring) string {
 	const reason = "the next key has no working DNS record"
 	// After an import, a customer's correct CNAMEs look wrong until the operator has pointed their
-	// targets to authd. But if the key is in an extra slot, the customer had to add new CNAMEs, and a
-	// fault in those is theirs. So is a missing record.
+	// targets to authd. But a pasted key has a slot of its own, for which authd serves no record.
+	// Its customer had to add new CNAMEs, so a fault in those is theirs. So is a missing record.
 	isExtra := func(s keys.Slot) bool {
 		_, isServed := d.KeyRecordName(s.Selector)
 		return !isServed
@@ -358,8 +359,10 @@ func (h *rotationHandler) respond(ctx context.Context, id string) (*rotationResp
 // maxForecastDomains limits the domains that [endOfSelectorWait] examines, because clients poll.
 const maxForecastDomains = 200
 
-// endOfSelectorWait returns the Unix time of the last switch for which r needs a selector that still
-// holds an old key, or 0 if there is none.
+// endOfSelectorWait looks at the domains of the rotation r that must wait for a free selector,
+// because an old key still occupies the one that their new key needs. It returns the Unix time at
+// which the last of them can switch keys, or 0 if none waits. It examines at most
+// maxForecastDomains domains.
 func endOfSelectorWait(st state.State, r *state.Rotation, now int64) (end int64) {
 	numExamined := 0
 	for d := range st.KeyStatus().DomainsAwaiting(r, state.ID{}) {

@@ -54,9 +54,12 @@ func (a *API) searchDomains(ctx context.Context, in *listDomainsInput) (out api.
 	return out, nil
 }
 
-// searchByName returns the domains at or below text or, failing that, its nearest ancestor that has
-// any. Parts of names count only if no domain has the name text, and no ancestor was used. The tenant
-// may be empty.
+// searchByName returns the domains whose names are at or below text. If there are none, it tries
+// each ancestor of text in turn. If tenant is not empty, it searches only that tenant's domains.
+// more reports whether it has omitted further matches.
+//
+// If mayBePartial is set, it also returns domains whose names merely contain text, unless a domain
+// has exactly that name, or the results came from an ancestor.
 func searchByName(st state.State, tenant, text string, mayBePartial bool) (found []*state.Domain, more bool) {
 	for i, name := range searchNames(text) {
 		if tenant == "" {
@@ -105,9 +108,10 @@ func searchByID(st state.State, text string) []*state.Domain {
 	return nil
 }
 
-// chooseDomains returns the domain that the sender request uses for a tenant's mail from the given
-// name. If tenant is empty, it does so for each owner of the name. If there is none, it does so for
-// the tenants of the matches, where claims count only if there is nothing else.
+// chooseDomains returns the domain that authd would use for tenant's mail from the name from. If
+// tenant is empty, it returns such a domain for each tenant that owns the name or waits for it, or
+// else for each tenant of the domains in matches. It omits domains that were never verified, unless
+// it has found no others.
 func chooseDomains(st state.State, from dnsdata.Name, tenant string, matches []*state.Domain) (found []*state.Domain) {
 	tenants := []string{tenant}
 	if tenant == "" {

@@ -91,7 +91,8 @@ func (h *senderHandler) getSender(ctx context.Context, in *senderInput) (*sender
 	return out, nil
 }
 
-// viewRefusal puts into words why the decision for q is not to send.
+// viewRefusal returns the problem that explains to an application why it may not send the message
+// that q asks about, in the language l. decision is the answer to q.
 func viewRefusal(st state.State, q state.SendQuery, decision *state.SendDecision, l *i18n.Language) api.DomainProblem {
 	p, d := decision.Problem, decision.Domain
 	switch {

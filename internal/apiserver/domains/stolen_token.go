@@ -150,8 +150,10 @@ func findStolenTokens(st state.State, ids []string) (tokens []*accounts.AccessTo
 	return tokens, nil
 }
 
-// impliedCreatedSince chooses created_since for a request that lacks it. It returns the Unix time
-// at which the oldest admin token in stolen was created, or 0 if there is none.
+// impliedCreatedSince chooses created_since for a request that reports stolen tokens, but lacks
+// that field. All tokens created since that time are revoked too, because a thief with an admin
+// token can create more. It returns the Unix time at which the oldest admin token in stolen was
+// created, or 0 if there is none.
 //
 // It fails if a token from that time on exists that is neither stolen nor the caller's. That token
 // may be the thief's or a mail server's, so the caller must give the time of the theft. If there is
@@ -180,7 +182,8 @@ func impliedCreatedSince(st state.State, stolen []*accounts.AccessToken, callerI
 	return max(oldest.CreatedAt, 1), nil
 }
 
-// signerTenants returns the tenants of the signer tokens in stolen, with "" for one without a limit.
+// signerTenants returns the distinct tenants to which the signer tokens in stolen are limited. A
+// signer token that is not limited to a tenant contributes "".
 func signerTenants(stolen []*accounts.AccessToken) (tenants []string) {
 	for _, t := range stolen {
 		if t.Role == accounts.RoleSigner && !slices.Contains(tenants, t.Tenant) {

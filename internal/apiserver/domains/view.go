@@ -60,8 +60,10 @@ func ViewDomainIn(st state.State, d *state.Domain, l *i18n.Language) api.Domain 
 	return out
 }
 
-// mailDoubt returns [api.Domain.MailDoubt]. A problem of the customer's is confirmed, so the sender
-// request accounts for it, unless it hides the records.
+// mailDoubt returns why mail from d may fail even though applications are told to send it, or "" if
+// there is no such doubt. See [api.MailDoubt]. A confirmed problem that the customer must fix is no
+// doubt, because the answer to applications already accounts for it. The exception is name servers
+// that do not answer, because authd then cannot see the records.
 func mailDoubt(d *api.Domain) (doubt api.MailDoubt) {
 	for _, r := range d.Records {
 		p := d.ProblemOf(r)
@@ -131,8 +133,9 @@ func viewRecord(d *state.Domain, r state.CustomerRecord) api.Record {
 	return out
 }
 
-// asksForOtherNS reports whether p, the problem of r, is about another NS record of d. A correct NS
-// record proves nothing beside a mistyped one, and so has that one's problem, but needs no change.
+// asksForOtherNS reports whether p, the problem of the NS record r, asks the customer to fix a
+// different NS record of d. If one NS record is mistyped, the delegation as a whole is wrong. The
+// correct records then get the same problem, although they need no change.
 func asksForOtherNS(d *state.Domain, r state.CustomerRecord, p health.Problem) bool {
 	value := strings.TrimSuffix(p.Args.Values()["value"], ".")
 	isOther := func(s zone.ServerName) bool { return s.Name != r.Target && s.Name.Host() == value }

@@ -18,7 +18,7 @@ import (
 // A connTracker tracks the open connections of all of a server's sockets. At a limit, it evicts a
 // connection that has no authenticated request, so that anonymous clients, however slow, cannot
 // lock out a client with a token. If all connections have authenticated requests, it evicts one
-// of the setup links or the token that hold the most.
+// from the group of setup links, or else the token, that holds the most connections.
 type connTracker struct {
 	limits   Limits
 	onReject func(reason string)
@@ -118,8 +118,9 @@ func (t *connTracker) admit(c *trackedConn) (evicted *trackedConn, err error) {
 // it considers only the connections from that address.
 //
 // It prefers the connection that has gone longest without an authenticated request. The next choice
-// is a connection of the bucket of setup links that holds the most. The last is a connection of a
-// token that holds more than half of the limit, because that token may be stolen.
+// is a connection that uses a setup link. Those are grouped by their tenant's quota, and the
+// largest group loses one. The last is a connection of a token that holds more than half of the
+// limit, because that token may be stolen.
 func (t *connTracker) chooseConnToEvict(client netip.Addr) (oldest *trackedConn) {
 	isCandidate := func(c *trackedConn) bool { return !client.IsValid() || c.client == client }
 	earliest := int64(0)
@@ -160,7 +161,8 @@ func (t *connTracker) chooseConnToEvict(client netip.Addr) (oldest *trackedConn)
 	return nil
 }
 
-// These prefixes distinguish the buckets of setup links from those of tokens.
+// Connections are counted in buckets, by the token or the tenant's setup links that use them. These
+// prefixes of a bucket's name say which of the two kinds it is.
 const (
 	setupLinkBucketPrefix = "setup links: "
 	tokenBucketPrefix     = "token "

@@ -109,7 +109,9 @@ func (a *API) registerBackups(routes *request.Routes) {
 	})
 }
 
-// updateBackupJob changes the caller's job, and forgets those whose tokens are revoked.
+// updateBackupJob applies update to what this node has stored about the caller's backup job. A job
+// is identified by the caller's token, or by the node's ID if the caller has none. updateBackupJob
+// also forgets the jobs whose tokens no longer exist.
 func (a *API) updateBackupJob(ctx context.Context, update func(*cluster.BackupJob)) error {
 	a.backupJobsMu.Lock()
 	defer a.backupJobsMu.Unlock()

@@ -23,8 +23,9 @@ import (
 // A change either harms no mail and bothers no customer, or has a consequence that says so.
 // TestOrdinaryChanges in test/mailsim compares these predictions with what receivers see.
 
-// A harm is the code with which a consequence begins. The text that follows it must say what
-// breaks, and how to avoid that, because no page of the documentation does.
+// A harm is a code for one way in which a change can break mail. Each warning about such a change
+// begins with its code. The text that follows must say what breaks, and how to avoid that, because
+// no page of the documentation does.
 type harm string
 
 const (
@@ -53,11 +54,13 @@ const (
 	maxItemsPerList        = 5
 )
 
-// PredictEffects describes what commands, which turn before into after, do to customers. Rotations,
-// suspensions and revocations have no consequences, so that nothing delays an emergency.
+// PredictEffects describes what commands, which turn the state before into after, do to customers.
+// Harm to mail is listed as a consequence, which the client may be asked to confirm. Rotations,
+// suspensions and revocations never have any, so that nothing delays an emergency.
 //
-// An application may delete a domain, or change its From names or a tenant. The consequences of
-// those commands depend on no other tenant, and name no host or token of the platform.
+// An application may delete a domain, or change its From names or a tenant, and may show the
+// consequences to a customer. So those depend on no other tenant, and name no host or token of the
+// platform.
 func PredictEffects(before, after state.State, commands []state.Command) request.Effects {
 	p := prediction{before: before, after: after, counts: map[harm]int{}}
 	onlySetsRecords := true
@@ -121,7 +124,8 @@ func mayHaveMail(d *state.Domain) bool {
 	return d.VerifiedAt != 0 && d.State != state.DomainLost || d.WasNeverVerified() && d.Imported
 }
 
-// A poolUse says on which settings of their pool some domains depend.
+// A poolUse records which settings of a pool its domains rely on, so that a change to another
+// setting needs no warning.
 type poolUse struct {
 	hasMail     bool
 	isDelegated bool
@@ -150,7 +154,9 @@ func (u *poolUse) include(d *state.Domain) {
 	}
 }
 
-// surveyPools returns the use of each pool by its ID. It is empty if no domain has mail.
+// surveyPools returns, by pool ID, which of each pool's settings its domains rely on. It ignores
+// domains on which no mail can depend. If there are too many domains to examine, it estimates from
+// the pools' counters instead.
 func surveyPools(st state.State) map[string]poolUse {
 	uses := map[string]poolUse{}
 	if st.DomainCount() > maxDomainsSurveyed {
@@ -176,7 +182,8 @@ func surveyPools(st state.State) map[string]poolUse {
 	return uses
 }
 
-// comparePlatform compares all that domains share.
+// comparePlatform adds the harmful consequences of a change to what all domains share: pools, name
+// servers, and the hosts for web pages and DMARC reports.
 func (p *prediction) comparePlatform() {
 	p.compareWebHosts() // setup links matter before any domain has mail
 	uses := surveyPools(p.before)
@@ -211,7 +218,8 @@ func (p *prediction) comparePlatform() {
 	}
 }
 
-// compareWebHosts announces that the names of the setup pages and the API lose their addresses.
+// compareWebHosts adds a warning if the change leaves the host name of the setup pages or the API
+// without its addresses.
 func (p *prediction) compareWebHosts() {
 	var lost []string
 	for z := range p.before.PlatformConfig().AllZones() {
@@ -241,8 +249,9 @@ func isIncluded(st state.State, id string) bool {
 	return false
 }
 
-// comparePools describes what domains lose if their settings change from old to next, whether by an
-// edit of their pool or by a move. The subject names those domains.
+// comparePools adds warnings about what domains lose if their settings change from those of the
+// pool old to those of next. Either their pool is edited, or they move to another. subject names
+// those domains in the warnings, and use says which settings they rely on.
 func (p *prediction) comparePools(subject string, old, next *platform.Pool, use poolUse) {
 	// A pool needs its fallback address even if none of its domains is verified.
 	switch {
@@ -298,7 +307,8 @@ func (p *prediction) comparePools(subject string, old, next *platform.Pool, use 
 	}
 }
 
-// compareSPF compares the senders that two pools authorize, and reports whether next has new ones.
+// compareSPF warns of harmful differences between the senders that the SPF records of old and next
+// authorize. It reports whether next authorizes new senders.
 func (p *prediction) compareSPF(subject string, old, next *platform.Pool) (addsSenders bool) {
 	if lost := uncovered(old.SPF, next.SPF); len(lost) > 0 {
 		p.add(harmSPFRemoved, "%s: mail from %s fails SPF from now on, even if it is already queued. "+
@@ -322,7 +332,8 @@ func (p *prediction) compareSPF(subject string, old, next *platform.Pool) (addsS
 	return len(added) > 0
 }
 
-// comparePolicies announces the end of a DMARC policy, or of its reports to an address.
+// comparePolicies adds a warning if the change from old to next ends a DMARC policy, or its reports
+// to an address.
 func (p *prediction) comparePolicies(subject, old, next string) {
 	switch {
 	case old != "" && next == "":
@@ -334,7 +345,8 @@ func (p *prediction) comparePolicies(subject, old, next string) {
 	}
 }
 
-// compareEnforcement announces that a pool's DMARC policy, next, protects customers less than old did.
+// compareEnforcement adds a warning if a pool's DMARC policy, next, protects customers less than
+// old did.
 func (p *prediction) compareEnforcement(subject, old, next string) {
 	if isMoreLenient(next, old) {
 		p.add(harmRecord, "%s: the pool's DMARC policy overrides a customer's stricter one for their delegated name, "+
@@ -348,9 +360,10 @@ func isMoreLenient(a, b string) bool {
 	return x[0] < y[0] || x[1] < y[1] || x[2] < y[2]
 }
 
-// enforcement rates how a valid DMARC policy treats failing mail from its domain, from subdomains, and
-// from subdomains that do not exist. An empty policy gets the highest rating, because it leaves the
-// customer's own in force.
+// enforcement rates how a valid DMARC policy treats failing mail from its domain, from subdomains,
+// and from subdomains that do not exist. An empty policy gets the highest rating, because it leaves
+// the customer's own in force. Ratings range from 0 for p=none, through 100 for quarantine, to 200
+// for reject.
 func enforcement(policy string) (ratings [3]int) {
 	tags := map[string]string{"p": "reject", "pct": "100"}
 	for _, tag := range mailauth.DMARCTags(strings.ToLower(policy)) {
@@ -390,8 +403,9 @@ func delegatedPolicy(st state.State, d *state.Domain) string {
 	return cmp.Or(d.DMARC, pool.DMARC)
 }
 
-// compareHosts compares the hosts that receive bounces, replies, reports or clicks on links. It
-// does not know whether two names lead to the same machine.
+// compareHosts adds a warning if the change from old to next affects the hosts that receive
+// bounces, replies, reports or clicks on links. It compares only names, and so does not know
+// whether two of them lead to the same machine.
 func (p *prediction) compareHosts(h harm, subject string, old, next []string, ttl uint32) {
 	switch lost := uncovered(old, next); {
 	case len(lost) == 0:
@@ -405,7 +419,8 @@ func (p *prediction) compareHosts(h harm, subject string, old, next []string, tt
 	}
 }
 
-// compareTenant compares the pools that apply to addresses for which a tenant has no domain.
+// compareTenant adds a warning if a tenant moves from a pool with a fallback address to one
+// without. Its mail from addresses for which it has no domain would then be deferred.
 func (p *prediction) compareTenant(id string) {
 	hasFallback := func(st state.State) bool {
 		pool, ok := st.PlatformConfig().Pool(st.TenantPool(id))
@@ -460,15 +475,17 @@ func (p *prediction) compareDomain(id state.ID) {
 	}
 }
 
-// endsPolicy reports whether the DMARC target of old, a domain in CNAME mode, loses its record, now
-// or at the purge.
+// endsPolicy reports whether a change ends the DMARC policy that authd serves for a domain in CNAME
+// mode. old is the domain before the change, and d after it. Deleting the domain counts too,
+// although the policy is served until the domain is purged.
 func (p *prediction) endsPolicy(old, d *state.Domain) bool {
 	isPolicy := func(s dnsdata.RRset) bool { return s.Owner == d.Targets.DMARC.Name }
 	isDeleted := d.State == state.DomainDeleting && old.State != state.DomainDeleting
 	return isDeleted || !slices.ContainsFunc(p.after.ServedRRsets(d), isPolicy)
 }
 
-// compareSending finds the names of d from which its tenant can no longer send.
+// compareSending adds a warning that lists the names of d from which its tenant can no longer send
+// after the change.
 func (p *prediction) compareSending(d *state.Domain) {
 	var stopped []string
 	for _, from := range d.ListedNames() {
@@ -493,7 +510,8 @@ func (p *prediction) compareSending(d *state.Domain) {
 	}
 }
 
-// addEndOfHosts announces that the hosts of d, and the domains inside its zone, will no longer resolve.
+// addEndOfHosts adds a warning that the hosts of d, and the domains inside its zone, will no longer
+// resolve.
 func (p *prediction) addEndOfHosts(d *state.Domain, when string) {
 	pool, _ := p.before.PlatformConfig().Pool(d.Pool)
 	if host, isCustomers := d.WorkingHostFor(state.PurposeTracking); isCustomers && len(pool.Tracking()) > 0 {

@@ -14,7 +14,8 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// compareDelegatedZone compares the extra records of a domain.
+// compareDelegatedZone warns of harmful changes to the records that an operator has added to a
+// delegated domain.
 func (p *prediction) compareDelegatedZone(id state.ID) {
 	if old, ok := p.before.Domain(id); ok && mayHaveMail(old) {
 		d, _ := p.after.Domain(id)
@@ -45,8 +46,8 @@ func replyHosts(st state.State, d *state.Domain) (hosts []string) {
 	return hosts
 }
 
-// comparePlatformZone compares the records of a platform zone. It includes the generated ones,
-// because an extra record can take their place.
+// comparePlatformZone warns of harmful changes to the records of a platform zone. It also compares
+// the records that authd generates, because a record that an operator adds can take their place.
 func (p *prediction) comparePlatformZone(apex dnsdata.Name) {
 	old, ok := p.before.PlatformConfig().ZoneByApex(apex)
 	if !ok || len(surveyPools(p.before)) == 0 {
@@ -59,8 +60,9 @@ func (p *prediction) comparePlatformZone(apex dnsdata.Name) {
 	}
 }
 
-// compareRecords announces every answer that can change, because authd does not know what depends on
-// it. It spares ACME challenges, which programs edit, and new names on which nothing can depend yet.
+// compareRecords adds a warning for each DNS answer that can change when the records old become
+// next, because authd does not know what depends on an answer. There is no warning for ACME
+// challenges, which programs edit, or for new names on which nothing can depend yet.
 func (p *prediction) compareRecords(old, next []dnsdata.RRset) {
 	const risk = "Make sure that no mail, bounce or link depends on it"
 	added := map[zone.Question]dnsdata.RRset{}
@@ -106,8 +108,9 @@ func hostsOfAllPools(st state.State) map[dnsdata.Name]bool {
 
 func isChallenge(s dnsdata.RRset) bool { return s.Owner.FirstLabel() == "_acme-challenge" }
 
-// canOverride reports whether a new RRset can change what receivers learn from a zone that had only
-// the names in old. Their values say whether they had records, or only names below them.
+// canOverride reports whether adding s to a zone can change an answer that receivers rely on, for
+// example by hiding a wildcard. old has the names that existed in the zone before. Its value is
+// true for a name with records, and false for one that only has names below it.
 func canOverride(s dnsdata.RRset, old map[dnsdata.Name]bool) bool {
 	name := s.Owner
 	switch {
@@ -168,8 +171,10 @@ func spfMechanisms(part dnsdata.RRset) []string {
 	return terms[1 : len(terms)-1] // without v=spf1 and -all
 }
 
-// movedBetweenSPFParts returns the mechanisms that stay authorized, but leave their part of a split
-// record. Parts expire from caches one by one, so a receiver may find them in none.
+// movedBetweenSPFParts returns the SPF mechanisms that both old and next authorize, but in
+// different parts. A long SPF record is split into several DNS records, which expire from caches
+// one by one. A receiver that has an old and a new part may therefore find a moved mechanism in
+// neither.
 func movedBetweenSPFParts(old, next *platform.Pool) (moved []string) {
 	if slices.Equal(old.SPF, next.SPF) {
 		return nil

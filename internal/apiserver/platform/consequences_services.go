@@ -18,7 +18,8 @@ import (
 // every 36 seconds (https://letsencrypt.org/docs/rate-limits/).
 const maxNewLinkHosts = 300
 
-// compareLinkHosts announces that more domains get a link host than can get a certificate.
+// compareLinkHosts adds a warning if the change gives a link host to more domains at once than
+// Let's Encrypt would issue certificates for.
 func (p *prediction) compareLinkHosts() {
 	pools := map[string]bool{}
 	count := 0
@@ -44,8 +45,9 @@ func (p *prediction) compareLinkHosts() {
 	}
 }
 
-// templateWarnings says if commands make new domains need another Domain Connect template. That
-// harms no mail, but the setup page offers no button until the DNS provider has the template.
+// templateWarnings returns a warning if, after commands, new domains need a different Domain
+// Connect template. That harms no mail, but the setup page offers no button until the DNS provider
+// has the template.
 func templateWarnings(before, after state.State, commands []state.Command) (warnings []string) {
 	provider := after.Settings().DomainConnect.Provider
 	if provider == "" || before.Settings().DomainConnect.Provider == "" {
@@ -86,8 +88,9 @@ func templateWarnings(before, after state.State, commands []state.Command) (warn
 	return warnings
 }
 
-// templateInputs returns all that determines which template a new domain needs, or nil if it could
-// not be added.
+// templateInputs returns the values that determine which Domain Connect template a new domain in
+// the given pool and mode needs, so that the caller can compare two states. It adds an example
+// domain to a copy of st to find them, and returns nil if that fails.
 func templateInputs(st state.State, pool string, mode zone.Mode) []string {
 	const tenant = "domain-connect-template-example"
 	name, _ := dnsdata.ParseName("send.template.invalid")

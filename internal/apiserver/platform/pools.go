@@ -211,8 +211,9 @@ func parseFallback(text string) (platform.Fallback, error) {
 	return platform.Fallback{LocalPart: localPart, Domain: domain}, err
 }
 
-// findDomainOwner returns the only tenant that has verified the domain n, or "" if n is empty.
-// That domain signs the pool's mail, so the choice must not depend on later claims.
+// findDomainOwner returns the tenant that has verified the domain n, or "" if n is empty. It fails
+// unless there is exactly one. That domain will sign mail for a pool, so the pool records its
+// tenant now. A tenant that adds the same name later then cannot take its place.
 func findDomainOwner(st state.State, field string, n dnsdata.Name) (string, error) {
 	if n == "" {
 		return "", nil

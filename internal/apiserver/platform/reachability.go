@@ -17,8 +17,8 @@ import (
 // The state machine only counts the name servers that resolvers can query. The checks in this file
 // test whether they answer now, because a mistake would affect resolvers immediately.
 
-// checkCanHideNodes returns an error if a public secondary does not answer, since resolvers would
-// depend on it once the nodes are hidden.
+// checkCanHideNodes returns an error if a public secondary does not answer. Hiding the nodes takes
+// them out of the NS records, so that resolvers depend on the secondaries alone.
 func (a *API) checkCanHideNodes(ctx context.Context, st state.State) error {
 	for _, secondary := range st.PlatformConfig().PublicSecondaries() {
 		if problems := a.Leader.CheckServerAddresses(ctx, secondary.Addresses); len(problems) > 0 {
@@ -30,8 +30,9 @@ func (a *API) checkCanHideNodes(ctx context.Context, st state.State) error {
 	return nil
 }
 
-// checkCanPublishNodes returns an error if resolvers could not use the hidden nodes, which do not
-// sign and may have moved to private addresses.
+// checkCanPublishNodes returns an error if it is not safe to list the nodes in the NS records
+// again, after only secondaries were listed. The nodes serve no DNSSEC signatures, which resolvers
+// may still expect, and they may have moved to private addresses.
 func (a *API) checkCanPublishNodes(ctx context.Context, st state.State) error {
 	if err := a.checkCanDisableDNSSEC(ctx, "hidden_primaries"); err != nil {
 		return err

@@ -121,8 +121,9 @@ func (a *API) patchTenant(ctx context.Context, in *struct {
 	return out, err
 }
 
-// deleteTenant must run within [request.Edit], because a node that lags may not know that the tenant
-// exists, or that its suspension has ended.
+// deleteTenant deletes a tenant. An application may do so only after a long suspension. The handler
+// must run within [request.Edit], which repeats it if this node's data was outdated. A node that
+// lags may not know that the tenant exists, or that its suspension has ended.
 func (a *API) deleteTenant(ctx context.Context, in *struct {
 	TenantPath
 	WriteParams

@@ -40,7 +40,9 @@ type reportOutcome struct {
 	reason string // why the report was not counted, or "" if it was
 }
 
-// countReport adds a report to the totals of its domains. After an error, the sender must retry.
+// countReport adds a DMARC report to the totals of its domains, and returns whether it was counted,
+// or why not. Just before counting, it calls save, which stores the report's message and reports
+// whether it could. After an error, the sender must retry.
 func (a *API) countReport(ctx context.Context, c state.RecordDMARCReport, save func() bool) (reportOutcome, error) {
 	duplicate := reportOutcome{reportDuplicate, "the report was already counted"}
 	st := request.FromContext(ctx).State
@@ -131,9 +133,9 @@ func reportHash(r *api.DMARCReport) uint32 {
 	return binary.BigEndian.Uint32(sum[:])
 }
 
-// reportedDomains returns what r adds to the totals of each domain. Unproven domains get nothing.
-// It ignores a report about a public suffix such as co.uk, which would cover the customers of many
-// tenants.
+// reportedDomains returns what r adds to the totals of each domain. A domain that was never
+// verified gets nothing. It ignores a report about a public suffix such as co.uk, which would cover
+// the customers of many tenants.
 func reportedDomains(st state.State, r *api.DMARCReport) (domains []state.DMARCReportDomain, isPartial bool) {
 	policy, err := dnsdata.ParseHost(r.Domain)
 	if _, suffixErr := publicsuffix.EffectiveTLDPlusOne(r.Domain); err != nil || suffixErr != nil {
@@ -265,7 +267,7 @@ func (t *reportTotals) addRow(row *api.DMARCReportRow) {
 				d = c.Awaited // it does not list the name
 			}
 			if d != c.Signer && !slices.ContainsFunc(d.ProvenNames(), n.In) {
-				d = nil // the tenant may see the totals, and an unlisted or unproven parent is not its own
+				d = nil // the tenant may see the totals, and an unlisted or unverified parent is not its own
 			}
 		}
 		t.signingDomainsByFrom[row.FromDomain] = d
@@ -333,8 +335,9 @@ const (
 	minFailuresForFailingVerdict = 10
 )
 
-// assignVerdicts sets the verdict of each key in c, and then caps the counts if the sender is not a
-// large receiver.
+// assignVerdicts judges each key in the DMARC report c by how many of its signatures passed and
+// failed. Anyone can send a report, so it then caps the report's counts, unless the sender is one
+// of the largest mailbox providers.
 func assignVerdicts(c *state.RecordDMARCReport) {
 	for i := range c.Domains {
 		d := &c.Domains[i]

@@ -289,8 +289,9 @@ const (
 	maxQueueCooldown     = 10 * time.Second
 )
 
-// runThrottled waits for its turn in queue and calls work. It returns without waiting for the
-// cooldown, after which the queue is released.
+// runThrottled waits for its turn in queue, calls work, and returns. The queue stays blocked for a
+// further pause, which grows with the time that work took, so that reports cannot keep a CPU busy.
+// It returns a 429 error if it gets no turn.
 func runThrottled(ctx context.Context, queue *fairqueue.Queue, bucket string, urgent bool, work func()) error {
 	if queue.Acquire(ctx, bucket, urgent) != nil {
 		return request.TooManyRequests(10*time.Second, "too many reports are being processed; retry later")

@@ -79,8 +79,9 @@ func (l *ScanLimiter) Acquire(ctx context.Context) (release func(), err error) {
 	return l.Queue.Release, nil
 }
 
-// FairQueueBucket returns the caller's bucket for fair queuing. All setup links of a tenant share
-// one, because a tenant can get a link for each domain.
+// FairQueueBucket returns the key under which the caller waits in queues that serve all keys in
+// turn. Each token has its own key. All setup links of a tenant share one, because a tenant can get
+// a link for each domain.
 func (i Identity) FairQueueBucket() string {
 	if i.SetupLink != nil {
 		return customerBucketPrefix + i.QuotaBucket
@@ -100,10 +101,13 @@ func (i Identity) CapacityQuota() (bucket string, reservedQuarters int64) {
 	return customerBucketPrefix + bucket, reservedQuarters
 }
 
-// TenantCapacityQuota is like [Identity.CapacityQuota] for a tenant's customers. They leave half of
-// the capacity for the platform's own programs, such as mail servers. Tenants that never verified a
-// domain, whose tenantBucket is empty, may all be one attacker. They leave three quarters, and so
-// each can safely have its own bucket.
+// TenantCapacityQuota says how the customers of a tenant share a limited resource with others. It
+// returns the bucket to which their requests are charged, and how many quarters of the capacity
+// they must leave free. tenantBucket is the tenant's [accounts.Tenant.QuotaBucketKey].
+//
+// Customers leave half of the capacity for the platform's own programs, such as mail servers.
+// Tenants that never verified a domain, whose tenantBucket is empty, may all be one attacker. They
+// must leave three quarters, so it is safe to give each its own bucket.
 func TenantCapacityQuota(tenantBucket, tenant string) (bucket string, reservedQuarters int64) {
 	if tenantBucket == "" {
 		return tenant, 3

@@ -10,12 +10,12 @@ import (
 
 const applicationLimitKeyPrefix = "application for "
 
-// chargeTenant deducts the application's change from the allowance of the tenant that it is for, or
-// returns a 429 error. A batch of commands is one change. The caller calls refund if the change
-// has certainly not reached the log.
+// chargeTenant counts a change that an application makes toward the rate limit of the tenant that
+// it concerns, or returns a 429 error. A batch of commands is one change. The caller calls refund
+// if the change has certainly not reached the log.
 //
-// It does not use [RateLimiter.SpendTenant], because free accounts could then use up the shared
-// allowance, and keep a new customer from adding domains.
+// It does not use [RateLimiter.SpendTenant], with which new tenants share one limit. An attacker's
+// free accounts could use that up, and keep a new customer from adding domains.
 func (wr *Writer) chargeTenant(req *Request, commands []state.Command) (refund func(), _ *Error) {
 	if req.Caller.Role != accounts.RoleApp || req.PreviousResult != nil {
 		return func() {}, nil
@@ -33,9 +33,10 @@ func (wr *Writer) chargeTenant(req *Request, commands []state.Command) (refund f
 	return func() { wr.ChangeLimiter.chargeUnconditionally(key, limit, -1) }, nil
 }
 
-// tenantToCharge returns the ID of the tenant that pays for the application's command c, or "" if it
-// is free. Stopping mail is free, because it must always work. That is still bounded, because
-// undoing it is not free.
+// tenantToCharge returns the ID of the tenant toward whose rate limit an application's command c
+// counts, or "" if it counts toward none. Commands that stop mail, such as a suspension, do not
+// count, because they must always work. An application still cannot make such changes without end,
+// because undoing them does count.
 func tenantToCharge(st state.State, c state.Command) string {
 	var domain state.ID
 	switch c := c.(type) {
@@ -66,14 +67,16 @@ func tenantToCharge(st state.State, c state.Command) string {
 	return ""
 }
 
-// isSuspension reports whether c suspends t, or repeats a request that did.
+// isSuspension reports whether the command c suspends the tenant t. If t is suspended already, c
+// counts only if it changes nothing else, as when a client repeats its request.
 func isSuspension(t *accounts.Tenant, c accounts.PatchTenant) bool {
 	changesMore := c.Name != nil && *c.Name != t.Name || c.Pool != nil && *c.Pool != t.Pool
 	return c.Suspended != nil && *c.Suspended && (!t.Suspended || !changesMore)
 }
 
-// isRemoval reports whether setting names only removes From names of d, or repeats a request that
-// did. The list cannot be empty, so the way to remove the last name is to list that of d instead.
+// isRemoval reports whether replacing the From names of d with names only removes some, or changes
+// nothing, as in a repeated request. The list cannot be empty, so a client removes the last name by
+// listing only d's own name. That counts as a removal too.
 func isRemoval(d *state.Domain, names []dnsdata.Name) bool {
 	return KeepsOrRemovesNames(names, d.FromNames) || slices.Equal(names, []dnsdata.Name{d.Name})
 }

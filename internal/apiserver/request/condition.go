@@ -123,9 +123,10 @@ const maxEditAttempts = 10
 // errOutdatedBase reports that a command was built from an outdated version of its object.
 var errOutdatedBase = errors.New("object has changed")
 
-// Edit wraps a handler that reads an object from [Request.State] and replaces it with one command.
-// The state machine rejects that command if the object has changed, since it would revert the
-// change. By then this node has applied the change, so Edit calls the handler again.
+// Edit wraps a handler that reads an object from [Request.State], and replaces it with one command.
+// If another write has changed the object meanwhile, that command would undo the other change, so
+// the state machine rejects it. By then this node has applied the other change, so Edit calls the
+// handler again with the newer state.
 func Edit[I, O any](wr *Writer, handler func(context.Context, *I) (*O, error)) func(context.Context, *I) (*O, error) {
 	return func(ctx context.Context, in *I) (*O, error) {
 		req := FromContext(ctx)

@@ -33,9 +33,11 @@ const confirmDoc = "With `ask`, a change that harms mail fails with 409 and the 
 // maxConfirmationPreviewEvents limits the events that are described in a request for confirmation.
 const maxConfirmationPreviewEvents = 10
 
-// parseConfirmMode returns the value of [api.ConfirmHeader], or "" if the request has none. Ignoring
-// anything that it does not understand would make a change that the caller only wanted to see. Only a
-// conditional operation allows a dry run, because some of the others act without [Writer.Propose].
+// parseConfirmMode returns the value of [api.ConfirmHeader], or "" if the request has none. It
+// rejects values and related headers that it does not know, because ignoring them could make a
+// change that the client only wanted to preview. It allows a dry run only if isConditional says
+// that the operation accepts If-Match. Some other operations act without [Writer.Propose], which is
+// where a dry run stops.
 func parseConfirmMode(h http.Header, isConditional bool) (api.ConfirmMode, *Error) {
 	for name := range h {
 		if strings.HasPrefix(name, api.ConfirmHeader+"-") {
@@ -55,8 +57,10 @@ func parseConfirmMode(h http.Header, isConditional bool) (api.ConfirmMode, *Erro
 	}
 }
 
-// requireConfirmation returns an error that describes the change if commands have a consequence,
-// and in a dry run. If they may be applied, it returns warnings about anything that they break.
+// requireConfirmation predicts what commands would do, if the client has asked for that with
+// [api.ConfirmHeader]. It returns an error that describes the change if the request is a dry run,
+// or if the change harms mail and the client wants to confirm such changes. Otherwise the commands
+// may be applied, and it returns warnings about anything that they break.
 func (wr *Writer) requireConfirmation(req *Request, commands []state.Command) (warnings []string, _ *Error) {
 	if req.confirmMode == "" || req.Caller.SetupLink != nil || req.isPartlyCommitted {
 		return nil, nil

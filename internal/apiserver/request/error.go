@@ -62,16 +62,19 @@ func NotFound(field, format string, args ...any) *Error {
 	return Errorf(http.StatusNotFound, api.CodeNotFound, field, format, args...)
 }
 
-// MayExistElsewhere returns the 503 error that replaces a denial at a node that may lack changes,
-// because a client takes 404 on DELETE for "already gone". denial says what the node did not find.
+// MayExistElsewhere returns the 503 error that a node sends in place of 404 while it may lack
+// recent changes. The object may exist at other nodes, and a client would take 404 on DELETE for
+// "already gone". denial says what the node did not find.
 func MayExistElsewhere(denial string) *Error {
 	// A web page does not wait this long to retry a call, but asks its visitor to try again.
 	const wait = 2 * time.Second
 	return NoLeader(wait, "this node may lack recent changes, so try again, or on another node. In its copy: %s", denial)
 }
 
-// withoutUnsureDenial returns p, or its replacement if p is a 404 error that may be wrong. After a
-// proposal, the log has decided.
+// withoutUnsureDenial replaces a 404 error with a 503 error if this node may lack recent changes,
+// because the object may then exist after all. It returns any other p unchanged. It also keeps a
+// 404 error that is certain: the object is known to be purged, or the request has already gone
+// through the log.
 func (r *Request) withoutUnsureDenial(p *Error) *Error {
 	if p.Status != http.StatusNotFound || !r.Condition.MayLackChanges() || p.isPurged || r.isPartlyCommitted {
 		return p

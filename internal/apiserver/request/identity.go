@@ -38,8 +38,8 @@ func WithSSOUser(ctx context.Context, user string) context.Context {
 	return context.WithValue(ctx, ssoUserKey{}, user)
 }
 
-// An Identity is the authenticated caller of a request. Signers and setup links may act for only
-// some domains, so their operations must check ActsFor. The zero Identity acts for nothing.
+// An Identity is the authenticated caller of a request. Signer tokens and setup links may act for
+// only some domains, so their operations must check ActsFor. The zero Identity acts for nothing.
 type Identity struct {
 	ID          string
 	Role        accounts.Role
@@ -55,8 +55,9 @@ type Identity struct {
 // instead of private keys.
 func (i Identity) SignsRemotely() bool { return i.Token != nil && i.Token.RemoteSigningOnly }
 
-// IsOutsider reports whether the caller is a customer or an application. Neither can use the cause of
-// a fault in the cluster, which names nodes and shell commands.
+// IsOutsider reports whether the caller is a customer or an application. Errors for such callers
+// should omit the cause of a fault in the cluster, because it names nodes and shell commands that
+// they cannot use.
 func (i Identity) IsOutsider() bool { return i.SetupLink != nil || i.Role == accounts.RoleApp }
 
 // IsLocalRoot reports whether the request arrived on the local socket without an access token.
@@ -85,10 +86,10 @@ func (i Identity) CanUseKey(d *state.Domain, k keys.Key) bool {
 	return state.CanUseKey(i.Rights(), d, k)
 }
 
-// SenderFor returns the set of domains that may sign a message from tenant, and reports whether i
-// may ask for that tenant. If tenant is empty, the token itself must identify the sender. Otherwise
-// any user of the platform could put a customer's address in From and get the customer's signature
-// (CERT VU#244112).
+// SenderFor returns the set of domains that may sign a message from tenant, and reports whether the
+// caller i may ask on behalf of that tenant. If tenant is empty, the token itself must identify the
+// sender. If the sender could stay unknown, any user of the platform could put a customer's address
+// in From, and get the customer's signature (CERT VU#244112).
 func (i Identity) SenderFor(tenant string) (s state.DomainFilter, ok bool) {
 	s = i.ActsFor
 	if tenant == "" {
@@ -106,8 +107,8 @@ func (i Identity) ImpliesSendingTenant() bool {
 const maxTokenLen = 256
 
 // Authenticate returns the identity for the token in r, or an error with status 401. The error is
-// the same for tokens that are unknown, expired, or used from a forbidden address. Only a signer
-// learns that its token was revoked or has expired. A node without state returns status 503.
+// the same for tokens that are unknown, expired, or used from a forbidden address. Only a mail
+// server learns that its token was revoked or has expired. A node without state returns status 503.
 //
 // Looking the token up by its hash is safe from timing attacks, because the token has 256 random
 // bits.
@@ -128,8 +129,8 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	}
 	hash := sha256.Sum256([]byte(secret))
 	t, ok := st.Accounts().TokenByHash(hash)
-	// A signer believes a single node, so the log decides on its expiry, not this node's clock.
-	// No key changes without a log entry.
+	// A mail server deletes its keys if a single node says that its token has expired. So the time
+	// in the log decides that, and not this node's clock. No key changes without a log entry.
 	isExpiredSigner := ok && t.Role == accounts.RoleSigner && t.IsExpired(st.Time())
 	if isExpiredSigner || !ok && st.Accounts().IsRevokedSigner(hash) {
 		return Identity{}, tokenRevokedError()

@@ -176,11 +176,12 @@ const maxListedAmbiguousDomains = 20
 // was added. It searches the domains of all tenants.
 //
 // The closest match of each tenant is a candidate. If there are several, FindDomain returns an
-// error that asks for the ID. Tenants that have only claims count only if all do, so that an
-// attacker can neither take a customer's place nor delay an emergency.
+// error that asks for the ID. Anyone can add any name, so a tenant that has never verified the name
+// counts only if no tenant has. An attacker can therefore neither take a customer's place nor delay
+// an emergency.
 //
-// For the application, a claim always makes a name ambiguous. The application may be acting for the
-// claimant, who must not reach the verified domain.
+// If the caller is an application, even another tenant's pending domain makes a name ambiguous. The
+// application may be acting for that tenant, which must not reach the verified domain.
 func (r *Request) FindDomain(text string) (*state.Domain, error) {
 	st := r.State
 	if id, err := state.ParseID(text); err == nil || !strings.Contains(text, ".") {

@@ -29,9 +29,10 @@ type RateLimiter struct {
 	pruneThreshold int // number of buckets at which prune next runs
 }
 
-// A tokenBucket holds one key's allowance under the peak and the sustained rate. The allowance is
-// measured in seconds, and a change costs the time needed to earn it, so a new hourly limit takes
-// effect with the next change.
+// A tokenBucket holds what remains of one key's two rate limits: the peak rate and the sustained
+// rate. Each allowance is measured in seconds, and grows as time passes. A change costs the time
+// that the limit allows between two changes. Nothing that is stored therefore depends on the hourly
+// limit, and a new limit takes effect with the next change.
 type tokenBucket struct {
 	updatedAt                         time.Time
 	peakAllowance, sustainedAllowance float64
@@ -79,8 +80,9 @@ const (
 // SpendTenant is like [RateLimiter.Spend] for one unit of a kind of resource that t uses.
 // The tenant gets unitsPerChange units for each change in its hourly limit.
 //
-// An attacker can create hundreds of accounts, so new tenants in the same quota bucket also share
-// one allowance, apart from a few changes each.
+// An attacker can create hundreds of accounts, so new tenants with the same
+// [accounts.Tenant.QuotaBucketKey] also share one allowance. Only a few changes of each are exempt
+// from that.
 func (l *RateLimiter) SpendTenant(
 	kind string, unitsPerChange int, t *accounts.Tenant, now time.Time,
 ) (wait time.Duration) {
@@ -94,9 +96,9 @@ func (l *RateLimiter) SpendTenant(
 	return l.Spend(kind+sharedAllowanceKeyPrefix+t.QuotaBucketKey(), unitsPerChange*sharedHourlyLimit(t), now)
 }
 
-// sharedHourlyLimit returns the hourly limit that t shares with the other new tenants in its quota
-// bucket. The bucket of tenants that never verified a domain gets the full limit, because it has
-// many members.
+// sharedHourlyLimit returns the hourly limit on changes that t shares with the other new tenants
+// that have the same [accounts.Tenant.QuotaBucketKey]. All tenants that never verified a domain
+// form one such group. That group is large, so it gets the full limit of an established tenant.
 func sharedHourlyLimit(t *accounts.Tenant) int {
 	if t.QuotaBucketKey() == "" {
 		return accounts.TenantChangesPerHour

@@ -37,7 +37,7 @@ func (rs *Routes) Match(r *http.Request) (pattern string, _ *Error) {
 }
 
 // Serve checks r against the route's access and limits, and calls the route's handler. req must
-// have its State, Condition and Caller. If Serve returns an error, it has not called the
+// have its fields State, Condition and Caller set. If Serve returns an error, it has not called the
 // handler, and the caller must write the error.
 func (rs *Routes) Serve(w http.ResponseWriter, r *http.Request, pattern string, req *Request) *Error {
 	req.writer = w
@@ -137,8 +137,9 @@ func (rt route) checkQuery(text string) *Error {
 	return nil
 }
 
-// isOwnerFilter reports whether a query parameter narrows a list to the items of one owner. An empty
-// one usually comes from an unset variable, and ignoring it would show a customer those of all others.
+// isOwnerFilter reports whether the query parameter name narrows a list to the items of one owner,
+// such as a tenant. Such a parameter must not be empty. An empty value usually comes from an unset
+// variable, and ignoring it would show one customer the items of all others.
 func (rt route) isOwnerFilter(name string) bool {
 	return strings.HasPrefix(rt.id, "list-") &&
 		slices.Contains([]string{"tenant", "domain", "from", "pool", "rotation"}, name)

@@ -111,7 +111,7 @@ func (c Config) validate() error {
 
 // retransferCommands returns command, repeated for each platform zone, to force full zone
 // transfers. The secondary's primary may have changed, and incremental transfers from the new one
-// would leave signatures missing or stale.
+// would leave signatures missing or outdated.
 func (c Config) retransferCommands(command string) (commands string) {
 	if c.SignsZones {
 		return "" // a signing secondary would lose its signatures meanwhile

@@ -56,7 +56,7 @@ func (e *Env) SetTime(at time.Time) {
 	e.clock.Store(&at)
 }
 
-// State returns the state of the configured replica, which may be a real node.
+// State returns the state of the configured local node, which may be a real node.
 func (e *Env) State() state.State { return e.Config.LocalNode.State() }
 
 // LoadCatalog returns the built-in translations.
@@ -375,7 +375,7 @@ func NewRequest(method, path, body string) *http.Request {
 	return httptest.NewRequest(method, path, strings.NewReader(body))
 }
 
-// ForSubtest returns an Env that shares the server, replica and tokens of e, but reports failures
+// ForSubtest returns an Env that shares the server, node and tokens of e, but reports failures
 // to t. Only e can set the server's clock.
 func (e *Env) ForSubtest(t *testing.T) *Env {
 	return &Env{

@@ -8,8 +8,10 @@ import (
 	"authd/state"
 )
 
-// Only the leader remembers a DNS check that changed nothing. Anyone who has a link can reload its
-// page at will, so a node asks the leader once in checkTimeTTL for each domain, and waits briefly.
+// A setup page shows when its domain's DNS was last checked. A check that changed nothing is not
+// stored, so a node must ask the leader for that time. Anyone who has a setup link can reload the
+// page at will, so the node asks only once in checkTimeTTL for each domain, and waits at most
+// checkTimeTimeout.
 const (
 	checkTimeTTL     = 4 * time.Second
 	checkTimeTimeout = time.Second
@@ -40,7 +42,8 @@ func (c *checkTimes) get(id state.ID) *time.Time {
 	return c.byDomain[id]
 }
 
-// set ignores nil, and a time before the known one, which is all that a new leader may know.
+// set records at as the time of the last DNS check of the domain id. It ignores nil, and a time
+// before the one that it has, because a new leader may know only of an earlier check.
 func (c *checkTimes) set(id state.ID, at *time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -58,7 +58,9 @@ func IsLinkSecret(text string) bool {
 	return ok
 }
 
-// MayBeNewLink reports whether text, which st refuses, could be a valid link in a later state.
+// MayBeNewLink reports whether text, which is not a valid setup link secret in st, could be valid
+// once this node has caught up. That is so if it is well formed, and its domain is not known to be
+// purged.
 func MayBeNewLink(st state.State, text string) bool {
 	l, _, ok := parseLinkSecret(text)
 	return ok && !st.IsTombstoned(l.Domain)

@@ -93,8 +93,10 @@ func (a *API) showSetup(ctx context.Context, _ *struct{}) (*setupResponse, error
 // usually answer within a second.
 const pageWaitTimeout = 4 * time.Second
 
-// loadCheckedDomain returns a domain whose records a customer is about to read, and has it checked
-// once a minute. It waits for the first check, which finds the records that new ones would break.
+// loadCheckedDomain returns the current state and the domain id, for a customer who is about to
+// read its records. At most once a minute, it also requests a DNS check of the domain. If that is
+// the domain's first check, it waits briefly for the result, so that the page can warn of existing
+// records that the new ones would break.
 func (a *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, *state.Domain, error) {
 	d, ok := a.LocalNode.State().Domain(id)
 	if ok && a.pageTracker.allow(pageAction{id, actionOpen, d.Mode}, time.Minute, a.now()) {
@@ -113,8 +115,8 @@ func (a *API) loadCheckedDomain(ctx context.Context, id state.ID) (state.State, 
 	return st, d, nil
 }
 
-// highestFromName returns the highest name that the customer lets the tenant use by adding the
-// records of d.
+// highestFromName returns the highest name, such as shop.example for send.shop.example, from which
+// the tenant could send mail once the customer has added the records of d.
 func highestFromName(d *state.Domain) dnsdata.Name {
 	top := d.Name
 	for n := range d.Name.SuffixesBelow(d.ExpectedSigningScope(d.CustomerZoneApex())) {
@@ -155,8 +157,10 @@ func viewSetup(st state.State, d *state.Domain, l *i18n.Language) api.Setup {
 	return out
 }
 
-// askToFinishImport makes an unfinished import the customer's task, because the operator who sends
-// a link has chosen to ask them.
+// askToFinishImport changes how d appears on the setup page if its import is unfinished, that is,
+// the customer's records do not lead to authd yet. Normally that is the operator's task. But an
+// operator who sends a setup link has chosen to ask the customer, so the page asks them to change
+// their records.
 func askToFinishImport(d *api.Domain) {
 	code := api.ProblemImportUnfinished
 	if !d.HasProblem(code) {
@@ -212,7 +216,7 @@ func viewConflicts(d *state.Domain) (list []api.ExistingRecord) {
 
 // isSharedWithOtherTenant reports whether another tenant sends from the same addresses as d.
 // Tenants can open the setup page too, so it reports true only after the customer's DNS has
-// authorized d. A mere claim reveals nothing about other tenants.
+// authorized d. Merely adding a domain therefore reveals nothing about other tenants.
 func isSharedWithOtherTenant(st state.State, d *state.Domain) bool {
 	return d.VerifiedAt != 0 && st.Sending().SharesNameWithOtherTenant(d)
 }

@@ -77,8 +77,9 @@ func (c feedCursor) String() string {
 	return text
 }
 
-// lastCompleteSeq returns the last event of which a client at c has seen all effects, or 0 if it
-// has not finished the initial list.
+// lastCompleteSeq returns the sequence number of the last event for which a client at the cursor c
+// has received all changes of keys. It returns 0 if the client has not finished reading the initial
+// list of all keys.
 func (c feedCursor) lastCompleteSeq() uint64 {
 	switch {
 	case c.scanKind == scanKindNone:
@@ -89,7 +90,8 @@ func (c feedCursor) lastCompleteSeq() uint64 {
 	return 0
 }
 
-// isIn reports whether c belongs to the history of st, and its event is still retained.
+// isIn reports whether the audit log of st has the event to which the cursor c points. It is false
+// if that event is no longer retained, or if its hash differs, as after a restore from a backup.
 func (c feedCursor) isIn(st state.State) bool {
 	current, known := cursorAfterEvent(st, c.lastSeenSeq)
 	return known && current.eventHashPrefix == c.eventHashPrefix
@@ -190,8 +192,10 @@ func (h *keyFeedHandler) addKeys(r *request.Request, item *api.FromDomainKeys, d
 	}
 }
 
-// listNodes returns the cluster's nodes, or nil if this node may not know them. Its list could then
-// bring back a deleted node, and hide the only one that works. A tenant does not learn of the nodes.
+// listNodes returns the API addresses of the cluster's nodes, so that a mail server can update its
+// list of them. It returns nil if this node is stale, because an outdated list could bring back a
+// deleted node, and omit the only one that works. It also returns nil for a token that is limited
+// to a tenant.
 func (h *keyFeedHandler) listNodes(req *request.Request) (list []api.NodeEndpoint) {
 	if req.Condition.Stale || req.Caller.Token != nil && req.Caller.Token.Tenant != "" {
 		return nil

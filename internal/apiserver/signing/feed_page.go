@@ -132,8 +132,9 @@ func mayChangeSigning(e *audit.Event) bool {
 	return true
 }
 
-// addEvent adds the names that the domain of e lists, or did until e. It returns false if it cannot
-// tell which those are.
+// addEvent adds to the page the From names whose keys the event e may have changed: those that its
+// domain lists now, and those that it listed before e. It returns false if e does not say which
+// names the domain listed before.
 func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 	id, err := state.ParseID(e.DomainID)
 	isVisible := f.caller.CanAccessTenant(e.Tenant)
@@ -144,7 +145,7 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 	}
 	d, exists := f.st.Domain(id)
 	if exists && d.WasNeverVerified() || !exists && !f.st.IsTombstoned(id) {
-		return true // a claim has no items
+		return true // a domain that was never verified has no items
 	}
 	var names []dnsdata.Name
 	if exists {
@@ -162,9 +163,10 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 	return ok
 }
 
-// addNamesBelowWildcards adds each name for the tenants that have a wildcard above it. When a customer
-// verifies vip.desk.example, *.desk.example no longer stands for that name. A client that has the
-// wildcard's key for it must learn that, although nothing of that key's tenant has changed.
+// addNamesBelowWildcards adds an item for each of names, for every tenant that lists a wildcard
+// above that name. For example, when a customer verifies vip.desk.example, another tenant's
+// *.desk.example no longer covers that name. A mail server that signs the name with the wildcard's
+// key must learn that, although no event concerns the wildcard's tenant.
 func (f *feedPageBuilder) addNamesBelowWildcards(names []dnsdata.Name) {
 	for _, n := range names {
 		for _, tenant := range f.st.Sending().WildcardTenantsAbove(n) {
@@ -175,8 +177,8 @@ func (f *feedPageBuilder) addNamesBelowWildcards(names []dnsdata.Name) {
 	}
 }
 
-// formerNames returns the names that a domain listed until e, or nil if e did not change them. It
-// returns false if e may have had no room for them.
+// formerNames returns the names that a domain listed before the event e, or nil if e did not change
+// them. An event of limited size can omit fields, so ok is false if e may have omitted the names.
 func formerNames(e *audit.Event) (names []dnsdata.Name, ok bool) {
 	if e.Type != api.EventDomainUpdated && e.Type != api.EventDomainPurged {
 		return nil, true
@@ -184,7 +186,7 @@ func formerNames(e *audit.Event) (names []dnsdata.Name, ok bool) {
 	change := api.Event(*e).Decode()
 	list, ok := change.Before["from_domains"]
 	if !ok {
-		return nil, change.OmittedFields == 0 || change.Updates("mode") // only a claim changes its mode
+		return nil, change.OmittedFields == 0 || change.Updates("mode") // only a pending domain changes its mode
 	}
 	for host := range strings.SplitSeq(e.Domain+", "+list, ", ") {
 		if n, err := dnsdata.ParseName(host); err == nil {
@@ -233,10 +235,11 @@ func (f *feedPageBuilder) hasCosigningDomain(tenant string) bool {
 	return false
 }
 
-// addNames adds an item for each name that the page lacks. A full list omits the empty ones.
+// addNames adds an item with the signing keys of each name, unless the page has one already. With
+// isFullList, it omits names for which nothing signs, unless their tenant is suspended.
 //
-// No client can request a key for the wildcard *.NAME, so it gets an item for NAME instead. That makes
-// it ask again about the names below NAME.
+// No client can request a key for the wildcard *.NAME, so the client gets an item for NAME instead.
+// That makes it ask again about the names below NAME.
 func (f *feedPageBuilder) addNames(names []dnsdata.Name, tenant string, isFullList bool) {
 	sender := f.caller.ActsFor
 	if f.clientNamesTenant {

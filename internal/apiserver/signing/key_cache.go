@@ -16,9 +16,9 @@ const (
 	cacheSweepInterval = 5 * time.Minute
 )
 
-// A keyCache holds decrypted private keys. Restoring an RSA key from its stored form costs more than
-// the rest of a request. A signer may use a key for every message, but the key changes only every few
-// months.
+// A keyCache holds decrypted private keys. Restoring an RSA key from its stored form costs more
+// than the rest of a request. A mail server may use a key for every message, but the key changes
+// only every few months.
 //
 // Entries are indexed by the sealed key and the domain for which it was sealed. A key
 // that was revoked, replaced or resealed is therefore never looked up again, and neither is the key

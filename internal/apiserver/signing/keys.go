@@ -191,7 +191,7 @@ func (h *keyHandler) addSigningKeys(req *keyRequest, out *api.SigningDocument, d
 	return lastErr
 }
 
-// A decryptedKey is a private key in the formats that signers receive.
+// A decryptedKey is a private key in the formats that mail servers receive.
 type decryptedKey struct {
 	api.SigningKey
 	PEM  api.SecretString `json:"-"`
@@ -225,8 +225,8 @@ func signsWithImportedKey(d *state.Domain) bool {
 }
 
 // deliverKey decrypts k for the caller of req. It logs only the first delivery to each token,
-// because a signer may ask for every message. A caller that signs remotely gets the key without its
-// private part.
+// because a mail server may ask for every message. A caller that signs remotely gets the key
+// without its private part.
 func (h *keyHandler) deliverKey(req *keyRequest, d *state.Domain, k keys.Slot) (key decryptedKey, err error) {
 	defer func() { req.hasWithheldKey = req.hasWithheldKey || err != nil }()
 	key, err = h.authorizeAndDecrypt(req, d, k)
@@ -262,8 +262,9 @@ type delivery struct {
 // logged again.
 const maxRememberedDeliveries = 2_000_000
 
-// A deliverySet holds hashes of the deliveries that this process has logged. The seed is secret, so
-// a thief cannot hide one delivery behind another. The zero value is empty.
+// A deliverySet remembers for which token and private key this process has already logged a
+// delivery. It stores only hashes. Their seed is secret, so a thief cannot avoid the log by finding
+// a delivery with the same hash as an earlier one. The zero value is empty.
 type deliverySet struct {
 	mu     sync.Mutex // guards the fields below
 	seed   maphash.Seed

@@ -138,7 +138,7 @@ func (h *signatureHandler) findKey(req *request.Request, in *api.SignRequest) (*
 }
 
 // usableKey returns the key of d with the given fingerprint if it may sign at the Unix time now. A
-// key that has not leaked may do so briefly after its retirement, for messages that are under way.
+// key that is not stolen may do so briefly after its retirement, for messages that are under way.
 func usableKey(st state.State, d *state.Domain, fingerprint string, now int64) (keys.Slot, bool) {
 	grace := min(st.KeyTiming().Grace, st.KeyTiming().Lease)
 	for s := range d.Slots() {

@@ -25,7 +25,8 @@ const (
 	maxSignerLag     = 600
 )
 
-// markTimeout limits how long a token's first poll waits for the cluster to record it.
+// markTimeout limits how long a mail server's request waits for the cluster to record that its
+// token polls for changes of keys. That is recorded only for the token's first poll.
 const markTimeout = time.Second
 
 // recordContact completes c with the caller's identity, and records it if that is a mail server.
@@ -79,8 +80,10 @@ func ListRefusedSigners(members []cluster.MemberStatus, now int64) map[string][]
 	})
 }
 
-// ListRevokedSigners is like [ListRefusedSigners], but adds the platform's mail servers that the
-// nodes have yet to refuse, or whose refusal they do not record because they never poll.
+// ListRevokedSigners returns the sorted addresses of the platform's mail servers that have recently
+// used a token which is now revoked, by the token's ID. Unlike [ListRefusedSigners], it includes
+// mail servers that no node has refused yet, and those that never poll for changes, whose refusals
+// the nodes do not record.
 func ListRevokedSigners(st state.State, members []cluster.MemberStatus, now int64) map[string][]string {
 	const maxOnDemandSilence = 3600 // in seconds; such a server calls only when it has mail
 	revoked := st.Accounts().SnapshotHeader().RevokedTokens
@@ -111,11 +114,13 @@ func addressesByToken(members []cluster.MemberStatus, match func(cluster.SignerC
 	return addresses
 }
 
-// originPattern matches the addresses, domains and phrases with which an agent names an origin.
+// originPattern matches the text with which an agent may say where unsigned mail came from: an
+// address, a domain or a short phrase.
 var originPattern = regexp.MustCompile(`^[\w .:'-]{1,253}$`)
 
-// parseUnsignedMail parses an agent's report. It drops whatever it does not understand, such as the
-// causes of a later release, because no report may keep a mail server from its keys.
+// parseUnsignedMail parses an agent's report on the mail that it could not sign. The report comes
+// with a request for keys, which must not fail because of it. So parseUnsignedMail drops whatever
+// it does not understand, such as the causes that a later release adds.
 func parseUnsignedMail(text string) (list []api.UnsignedMail) {
 	if err := json.Unmarshal([]byte(text), &list); err != nil {
 		return nil

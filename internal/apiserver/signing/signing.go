@@ -60,12 +60,15 @@ func (a *API) Register(routes *request.Routes) {
 	registerAlignment(routes)
 }
 
-// maxUnrefinedAge is the age, in seconds, up to which a better estimate is not worth its cost.
+// maxUnrefinedAge is an age of this node's data, in seconds. Up to this age, a lease simply reports
+// the time since the node last caught up. Beyond it, the node takes the trouble to work out whether
+// its last log entry is more recent.
 const maxUnrefinedAge = 10
 
 // newLease gives the request the latest state, and returns the lease on its data. It fails if the
-// token is no longer valid, or if the data is so old that its keys may be revoked before their mail
-// has arrived. That also protects the clients that ignore leases and do not cache.
+// token is no longer valid. It also fails if this node's data is older than a lease allows, because
+// its keys may then be revoked before mail signed with them has arrived. That protects even the
+// mail servers that ignore leases, as long as they do not cache keys.
 func (a *API) newLease(ctx context.Context) (api.Lease, *request.Error) {
 	req := request.FromContext(ctx)
 	req.Condition = a.LocalNode.DataCondition()

@@ -29,7 +29,8 @@ const DefaultAdminTokenTTL = 90 * 24 * time.Hour
 // maxRFC3339Year is the last year that RFC 3339 can represent.
 const maxRFC3339Year = 9999
 
-// secretPrefix starts every token, so that secret scanners can recognize a leaked one.
+// secretPrefix starts every token, so that secret scanners can recognize a token that was published
+// by mistake.
 const secretPrefix = "authd_"
 
 // An API serves the operations for access tokens. Its fields are its dependencies.
@@ -78,8 +79,9 @@ func (a *API) revoke(ctx context.Context, in *struct {
 // agent asks several times a minute.
 const maxAgentSilence = 2 * time.Minute
 
-// describeUse returns the consequence of revoking the token id if any node has seen it in use. The
-// caller knows that its own token is.
+// describeUse returns a warning about revoking the token id if any node has recently seen it in
+// use, and otherwise nil. There is no warning for the caller's own token, because the caller knows
+// that it is in use.
 func (a *API) describeUse(ctx context.Context, id string) []string {
 	req := request.FromContext(ctx)
 	t, ok := req.State.Accounts().Token(id)
