@@ -21,8 +21,9 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// diagnoseRegistration reports whether the registered domain may exist. If its parent zone denies
-// that, it gives all records the same advice, because the customer has nowhere to add them.
+// diagnoseRegistration reports whether the customer's registered domain, such as shop.example, may
+// exist in DNS. If its parent zone says that it does not, the customer has nowhere to add records.
+// diagnoseRegistration then gives every required record the advice that says so, and returns false.
 func (c *checker) diagnoseRegistration(ctx context.Context) (exists bool) {
 	if !c.registryAnswered || slices.ContainsFunc(c.records, func(r record) bool { return r.status != statusMissing }) {
 		return true
@@ -77,7 +78,9 @@ func (c *checker) diagnose(ctx context.Context) {
 // isListedNS reports whether r is an NS record that the parent zone has.
 func (r *record) isListedNS() bool { return slices.Contains(r.assignedServers, r.Target) }
 
-// omitOtherAssignedNS removes the domain's other name servers from the answer of the NS record r.
+// omitOtherAssignedNS removes from what the check saw for r, a required NS record, the NS records
+// that name the domain's other assigned servers. Those are correct, so advice about r should not
+// mention them.
 func (c *checker) omitOtherAssignedNS(r *record) {
 	isOther := func(rr dnsprobe.RR) bool {
 		return slices.ContainsFunc(c.domain.Servers, func(s zone.ServerName) bool {
@@ -99,8 +102,8 @@ func (r *record) needsFix() bool {
 // displace.
 var conflictingRRTypes = [...]dnsdata.Type{dnsdata.TypeMX, dnsdata.TypeA, dnsdata.TypeAAAA, dnsdata.TypeTXT}
 
-// queryConflictingRecords queries the conflicting types at each name that exists but lacks its
-// required record.
+// queryConflictingRecords finds out what else stands at each name that exists, but lacks its
+// required record. It queries the types in conflictingRRTypes there.
 func (c *checker) queryConflictingRecords(ctx context.Context) {
 	var names []dnsdata.Name
 	for _, r := range c.records {
@@ -112,7 +115,8 @@ func (c *checker) queryConflictingRecords(ctx context.Context) {
 	c.queryAdvice(ctx, true, conflictQuestions(names...))
 }
 
-// observeConflictingRecords makes the records of conflicting types at the name of r its answer.
+// observeConflictingRecords stores in r the MX, address and TXT records that earlier queries found
+// at its name, so that the advice can say what stands there instead of r.
 func (c *checker) observeConflictingRecords(r *record) {
 	var parts []string
 	r.fromWildcard = false
@@ -133,9 +137,9 @@ func (c *checker) observeConflictingRecords(r *record) {
 }
 
 // nonDestructiveAdvice returns what the customer should do about r, or a message without a code if
-// nothing is needed. It never advises deleting a record while the domain is unproven, unless an NS
-// record at the same name has the domain's ID. The messages are written for non-experts who are
-// looking at their DNS provider's control panel.
+// nothing is needed. It never advises deleting a record before the domain is first verified, unless
+// an NS record at the same name has the domain's ID. The messages are written for non-experts who
+// are looking at their DNS provider's control panel.
 func (c *checker) nonDestructiveAdvice(r *record) health.Advice {
 	m := c.chooseAdvice(r)
 	if c.domain.VerifiedAt == 0 && len(r.assignedServers) == 0 && i18n.AdvisesDeletingRecord(m.Code) {
@@ -256,8 +260,8 @@ func (c *checker) simpleAdviceCode(r *record) string {
 }
 
 // isOwnRecord reports whether all that stands at the name of r, a CNAME record, can only be the
-// customer's attempt to add r. Nothing else depends on it, so the customer may replace it even if the
-// domain is unproven. Either authd generated the name, or the value has the domain's ID.
+// customer's attempt to add r. Nothing else depends on it, so the customer may replace it even if
+// the domain was never verified. Either authd generated the name, or the value has the domain's ID.
 func (c *checker) isOwnRecord(r *record) bool {
 	if r.Type != "CNAME" || r.answer == "" || r.fromWildcard {
 		return false
@@ -274,8 +278,9 @@ func (c *checker) isOwnRecord(r *record) bool {
 	return (r.beginsWith(dnsdata.TypeCNAME) || hasValueAsText) && c.mentionsDomainID(r.answer)
 }
 
-// servesOtherDomain reports whether the name of r has the correct record of another domain that is
-// not deleted. Generated names are short, so an attacker can find a tenant that gets the same ones.
+// servesOtherDomain reports whether the record that stands at the name of r is the correct one for
+// another domain that is not deleted. That can happen even at a name that authd generated. Such
+// names are short, so an attacker can find a tenant that gets the same ones as the victim.
 func (c *checker) servesOtherDomain(r *record) bool {
 	others := c.st.OnceVerifiedDomainsNamed(c.domain.Name)
 	if other, ok := c.st.Domain(r.pointsToDomainID); ok {
@@ -302,9 +307,10 @@ func (c *checker) mentionsDomainID(text string) bool {
 	return strings.Contains(text, c.domain.ID.String()[:minIDMatchLen])
 }
 
-// pointsToEarlierSetup reports whether r, whose target belongs to no domain, points to a purged one.
-// The state does not remember those. But IDs are random, so a valid one that does not resemble the
-// domain's own is no typing mistake.
+// pointsToEarlierSetup reports whether the customer's record for r, whose target belongs to no
+// existing domain, was made for a domain that has since been purged. It judges by the target alone.
+// IDs are random, so a well-formed ID that does not resemble this domain's ID is no typing mistake,
+// and must be that of an earlier domain.
 func (c *checker) pointsToEarlierSetup(r *record) bool {
 	view, _ := c.firstServerAnswer(r.Owner, r.question().Type)
 	id, ok := state.FindIDInName(view.FinalName(r.Owner))
@@ -377,10 +383,10 @@ func (c *checker) adviseForeignServers(r *record) health.Advice {
 	return c.messageAboutRecord(r, code, "others", strings.Join(others, ", "))
 }
 
-// findMistypedNS returns the published NS target that the customer should change into r, or "" if
-// there is none. That is a target for the same name server with the wrong domain ID. If no
-// third-party servers are listed, any remaining target will do, and each is matched with one
-// missing record.
+// findMistypedNS returns the target of an NS record that the customer has published, and should
+// change into the required record r. It returns "" if there is none. It prefers a target that names
+// the same server as r, with a wrong domain ID. Failing that, and if no third party's servers are
+// listed, it pairs the remaining wrong targets with the missing records, in order.
 func (c *checker) findMistypedNS(r *record) string {
 	unmatched := slices.Clone(r.foreignServers)
 	missing := []string{}
@@ -429,7 +435,8 @@ func (c *checker) adviseNameInUse(r *record) health.Advice {
 	return c.messageAboutRecord(r, "conflict-other-records")
 }
 
-// wrongValueCode returns the advice to replace what stands at the name of r.
+// wrongValueCode returns the code of the advice that tells the customer to replace the record at
+// the name of r.
 func (r *record) wrongValueCode() string {
 	switch {
 	case r.observed[len(r.observed)-1].Type == dnsdata.TypeCNAME:
@@ -440,9 +447,10 @@ func (r *record) wrongValueCode() string {
 	return "value-wrong"
 }
 
-// keyToRepair returns the correct value for a damaged copy at r. It returns "" if the customer needs
-// the CNAME instead, because the key has not signed or the domain is unproven. The value has no
-// quotes, because many control panels treat them as part of the text.
+// keyToRepair returns the correct value for a damaged pasted key at the name of r. It returns "" if
+// the customer must add the CNAME instead, because the key has not signed yet, or the domain was
+// never verified. The value has no quotes, because many control panels treat them as part of the
+// text.
 func (c *checker) keyToRepair(r *record) string {
 	slot, _ := c.domain.SlotOf(r.CustomerRecord)
 	if c.domain.VerifiedAt == 0 || slot.Stage == keys.NextKey {
@@ -469,15 +477,17 @@ func (c *checker) relativeToCustomerZone(n dnsdata.Name) string { return n.Relat
 // addTip adds the tip with the given code. The pairs are as for [newAdvice].
 func (c *checker) addTip(code string, pairs ...string) { c.addAdviceAsTip(newAdvice(code, pairs...)) }
 
-// addAdviceAsTip adds tip, unless it is a duplicate, or must not be given.
+// addAdviceAsTip adds tip to the check's tips, unless it is there already, or [checker.mayGive]
+// forbids showing it to the customer.
 func (c *checker) addAdviceAsTip(tip health.Advice) {
 	if c.mayGive(tip) && !slices.Contains(c.tips, tip) {
 		c.tips = append(c.tips, tip)
 	}
 }
 
-// mayGive reports whether a is advice that the customer may get about their own records. While the
-// domain is unproven, they must not be told to delete or edit one.
+// mayGive reports whether the advice a may be shown to the customer. Empty advice may not. Anyone
+// can add another's domain and send its owner to the setup page. So advice to delete or edit a
+// record is shown only if the domain was once verified, or this check has found proof of ownership.
 func (c *checker) mayGive(a health.Advice) bool {
 	editsRecord := a.Code == "dmarc-add-report-address" || i18n.AdvisesDeletingRecord(a.Code)
 	return a.Code != "" && (!editsRecord || c.domain.VerifiedAt != 0 || c.hasOwnershipProof())
@@ -507,13 +517,13 @@ func (c *checker) adviseSilentServers(ctx context.Context) health.Advice {
 	return health.Advice{Code: "nameservers-unreachable", Observed: describeHosts(servers)}
 }
 
-// Anyone can open an account, claim any domain and choose the names of its records. The existing
+// Anyone can open an account, add any domain and choose the names of its records. The existing
 // records at those names may be what keeps the owner's mail or website working, so authd never
 // advises deleting or changing them until the domain has been verified.
 
-// isForeignRecord reports whether the domain is unproven and the name of r has a record that was
-// not created for it, and may be in use. Records created for the domain are recognized by a
-// generated name, by its ID, or by one of its keys.
+// isForeignRecord reports whether the domain was never verified, and the name of r has a record
+// that was not created for it, and may be in use. Records created for the domain are recognized by
+// a generated name, by its ID, or by one of its keys.
 func (c *checker) isForeignRecord(r *record) bool {
 	hasOtherCause := len(r.assignedServers) > 0 || r.fromWildcard || r.misplacementAdviceCode != ""
 	if c.domain.VerifiedAt != 0 || r.answer == "" || hasOtherCause || c.isOwnRecord(r) {
@@ -543,8 +553,10 @@ func (c *checker) isForeignDomain(d *state.Domain) bool {
 	return d.Tenant != c.domain.Tenant && d.State != state.DomainDeleting
 }
 
-// mayReplaceService reports whether r has a name such as www, which answers in a way that would be
-// harmless to replace at a generated name: through a wildcard, or with an alias to the platform.
+// mayReplaceService reports whether adding r could replace a service of the customer's, although
+// its name looks free. That is so if the name is a common one, such as www, and now answers through
+// a wildcard, or with an alias to the platform. At a name that authd generated, such an answer
+// would be harmless to replace.
 func (c *checker) mayReplaceService(r *record) bool {
 	isCommon := r.Purpose != state.PurposeDMARC && r.Owner.Parent() == c.domain.Name &&
 		slices.Contains(commonMailAndWebLabels[:], r.Owner.FirstLabel())
@@ -553,8 +565,8 @@ func (c *checker) mayReplaceService(r *record) bool {
 	return isCommon && r.answer != "" && (r.fromWildcard || r.misconfig == misconfigDeletedDomain && !isTarget)
 }
 
-// hasOnlySlotKey reports whether every TXT record at the name of r is a copy or fragment of the
-// key in its slot. A control panel may split a long value into several records.
+// hasOnlySlotKey reports whether every TXT record at the name of r holds the key in r's slot, or a
+// fragment of it. A control panel may split a long value into several records.
 func (c *checker) hasOnlySlotKey(r *record) bool {
 	key := c.keyInSlot(r.CustomerRecord)
 	for _, view := range c.traces[r.question()].Views {
@@ -582,8 +594,9 @@ func (c *checker) hasOnlyObsoleteServers(r *record) bool {
 	})
 }
 
-// adviseKeepRecord returns the message for a name that is in use, whose records the customer must
-// not be told to delete.
+// adviseKeepRecord returns the advice for a required record whose name already has other records,
+// which may be in use. The advice explains the conflict, but does not tell the customer to delete
+// anything.
 func (c *checker) adviseKeepRecord(r *record) health.Advice {
 	switch {
 	case r.Purpose == state.PurposeDMARC:
@@ -715,7 +728,9 @@ func decodeUTF8Escapes(text string) string {
 	})
 }
 
-// noteCopiedHosts adds a tip for each host that works only while the pool keeps its records.
+// noteCopiedHosts adds a tip for each bounce or link host at which the customer has copied the
+// pool's MX or address records, instead of adding the CNAME. Such a host works only until the
+// pool's records change.
 func (c *checker) noteCopiedHosts() {
 	for _, r := range c.records {
 		if r.status != statusFound || !r.isCopiedHost {
@@ -730,7 +745,7 @@ func (c *checker) noteCopiedHosts() {
 	}
 }
 
-// noteTestingKeys adds a tip for each copied key with t=y. Such a key counts as found, because its
+// noteTestingKeys adds a tip for each pasted key with t=y. Such a key counts as found, because its
 // signatures verify, but receivers may treat the mail as unsigned (RFC 6376, section 3.6.1).
 func (c *checker) noteTestingKeys() {
 	for _, r := range c.records {

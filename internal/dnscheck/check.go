@@ -102,12 +102,13 @@ const assumedNSECTTL = time.Hour
 
 var errNoResponse = errors.New("none of the customer's name servers answered")
 
-// Check runs a full check: it queries all of the customer's name servers, and returns what it saw.
-// Silence and blindness are results. An error means that a query could not be sent.
+// Check runs a full check of d: it queries all of the customer's name servers, and returns what it
+// saw. It is not an error if those servers do not answer, or if authd's own network keeps it from
+// seeing them. The result says so. An error means that a query could not be sent.
 //
 // successor is a domain that has just been verified for one of the names of d, or zero. If the key
-// records of d now point to it, the result counts at once, because no passing fault could produce
-// such records.
+// records of d now point to that domain, the result needs no second check to confirm it, because no
+// passing fault could produce such records.
 func Check(
 	ctx context.Context, prober Prober, st state.State, d *state.Domain, successor state.ID,
 ) (health.Check, error) {
@@ -199,9 +200,10 @@ func Check(
 	return check, nil
 }
 
-// keyResolves reports whether the customer's servers, which are silent for authd, should be taken
-// to answer receivers. It asks a resolver for the key with which the domain signs or, while an
-// emergency has stopped that one, the next key. It returns false unless the domain is verified.
+// keyResolves is called when the customer's name servers do not answer authd. It reports whether
+// they probably still answer receivers. To find out, it asks a resolver for the key with which the
+// domain signs, or for the next key if an emergency has stopped the signing. It returns false
+// unless the domain is verified.
 func (c *checker) keyResolves(ctx context.Context) bool {
 	d := c.domain
 	slots := d.SigningKeys()
@@ -232,10 +234,11 @@ func (c *checker) keyResolves(ctx context.Context) bool {
 	return key != "" && key == publicKeyTag(slots[0].Key.Payload)
 }
 
-// CheckQuick reports whether the leader can skip a full [Check], which would probably change only
-// advice. It asks one server for each record and From name, and compares the results with the
+// CheckQuick reports whether the customer's DNS looks unchanged, so that the leader can skip a full
+// [Check]. It asks one server for each record and From name, and compares the results with the
 // stored ones. For a domain that is not verified, it ignores the From names and their policy. It
-// returns false if it finds a key or NS record of such a domain, because only a full check can verify it.
+// returns false if it finds a key or NS record of such a domain, because only a full check can
+// verify it.
 func CheckQuick(ctx context.Context, prober Prober, st state.State, d *state.Domain) bool {
 	c := newChecker(prober, st, d)
 	c.serversPerZone = 1
@@ -262,7 +265,7 @@ func (c *checker) recordFindings() []health.Finding {
 		case r.isInconclusive:
 			continue // without a finding, the stored one remains
 		case r.status == statusUnknown:
-			// The finding is bad. If the customer had a copy of a key here, we must not forget it:
+			// The finding is bad. If the customer had a pasted key here, we must not forget it:
 			// that key may be stolen, and may still be published.
 			f.CopyOf = c.domain.Health().CopyAt(r.Subject)
 		case r.isGood():
@@ -283,10 +286,11 @@ func IsInSubzone(ctx context.Context, prober Prober, st state.State, d *state.Do
 	return c.findZone(ctx) == nil && c.zone != "" && c.zone != d.RegisteredDomain
 }
 
-// findZone sets c.zone if the domain's name, or its parent for a delegated domain, is the apex of a
-// zone below the registered domain. The records' own answers do not reveal such a zone on its
-// parent's servers. In all other cases, and in a quick check, [checker.addTrace] sets c.zone from
-// the first trace in a zone that encloses the domain.
+// findZone looks for a zone of the customer's below the registered domain, such as eu.shop.example,
+// and stores it in c.zone. It asks for the SOA record at the domain's name, or at its parent for a
+// delegated domain. That takes a query of its own, because if the same servers host both zones, the
+// answers for the records do not reveal the lower one. If findZone finds none, or is skipped as in
+// a quick check, [checker.addTrace] sets c.zone later.
 func (c *checker) findZone(ctx context.Context) error {
 	q := zone.Question{Name: c.domain.Name, Type: dnsdata.TypeSOA}
 	if c.domain.Mode == zone.ModeDelegated {
@@ -333,8 +337,10 @@ func (c *checker) checkRecords(ctx context.Context) error {
 	return c.confirmDelegation(ctx)
 }
 
-// isActiveKeyUnanswered reports whether r leads to a key that signs, and no server answered for it.
-// That is silence, which ends approval after a day, and not a missing record, which does so in minutes.
+// isActiveKeyUnanswered reports whether r leads to a key with which a verified domain signs, and no
+// server answered the query for r. The check then reports silent servers, and not a missing record.
+// The difference matters: applications are told to stop sending after a day of silence, but within
+// minutes for a missing record.
 func (c *checker) isActiveKeyUnanswered(r record) bool {
 	trace := c.traces[r.question()]
 	if c.domain.State != state.DomainVerified || len(trace.Views) > 0 {
@@ -416,9 +422,9 @@ func (c *checker) hasOwnershipProof() bool {
 }
 
 // showsOwnership reports whether r shows that the customer authorized the domain. A good DKIM CNAME
-// or NS record does, because its target belongs to this domain alone. A TXT copy of a key is
-// weaker, because domains may share a key. It counts only if the domain is verified already, and
-// still has that key at the record's selector.
+// or NS record does, because its target belongs to this domain alone. A pasted key is weaker,
+// because domains may share a key. It counts only if the domain is verified already, and still has
+// that key at the record's selector.
 func (c *checker) showsOwnership(r record) bool {
 	if r.copyOf != 0 {
 		isCurrent := r.copyOf == health.HashKey(c.keyInSlot(r.CustomerRecord))

@@ -43,7 +43,7 @@ import (
 //
 // Some customers have a copy of the target's records in place of a CNAME. Either they pasted it, or
 // their provider resolves the alias and serves the result. A check cannot tell those apart, so both
-// are a copy here. The docs and package keys call the copy of a key a pasted key. A copy can count
+// are a copy here. The copy of a key is called a pasted key. A copy can count
 // as found, but is marked, because it may not follow authd's changes.
 
 // A misconfiguration identifies what is wrong with a record, for [checker.chooseAdvice].
@@ -56,10 +56,10 @@ const (
 	misconfigOtherDomain                          // points to a target of another domain
 	misconfigDeletedDomain                        // points to a target of a deleted domain
 	misconfigCopiedKey                            // a copy of a slot's record where an alias is required
-	misconfigCorruptKey                           // a copy of a key with extra characters or wrong tags
+	misconfigCorruptKey                           // a pasted key with extra characters or wrong tags
 	misconfigEmptySlot                            // a copy of the record that authd serves for a slot without a key
 	misconfigTruncatedKey                         // only the beginning of a key
-	misconfigMultipleTXT                          // a copy of a key next to another TXT record
+	misconfigMultipleTXT                          // a pasted key next to another TXT record
 	misconfigForeignNS                            // the delegation lists other name servers
 	misconfigCNAMEForNS                           // a CNAME instead of an NS record
 	misconfigUnexpectedDS                         // a DS record for the unsigned delegated zone
@@ -101,8 +101,8 @@ type classification struct {
 	fromWildcard bool
 }
 
-// works reports whether receivers get to authd through the record, at half or more of the servers
-// whose answer is known.
+// works reports whether receivers reach authd through the record, according to at least half of the
+// customer's name servers whose answer is known.
 func (c classification) works() bool { return c.status == statusFound || c.leadsToAuthd }
 
 // isGood reports whether all servers that answer have the record.
@@ -139,10 +139,10 @@ func (c *checker) classifyRecord(r state.CustomerRecord) record {
 	return record{CustomerRecord: r, classification: merged}
 }
 
-// mergeClassifications combines the views of one server, or the votes of all. A record counts as
-// found if at least half of the answers have it, not counting unknown ones. It is good only if all
-// answers are. The first answer on the winning side supplies the details. Without any answers, the
-// status is unknown.
+// mergeClassifications combines several verdicts on one record into one. They are those for one
+// server's answers, or those of all servers. The record counts as found if at least half of the
+// verdicts say so, not counting unknown ones. It is good only if all are. The first verdict on the
+// winning side supplies the details. Without any verdicts, the status is unknown.
 //
 // If the record is found in some answers, but not good in all, misconfig becomes
 // misconfigInconsistentServers, whichever side wins. The advice is then about that disagreement.
@@ -172,9 +172,9 @@ func mergeClassifications(all []classification) (merged classification) {
 	merged.leadsToAuthd = numLeading > 0 && 2*numLeading >= len(found)+len(incorrect)
 	for _, v := range all {
 		// A receiver may ask any server, so outvoted answers count for these four fields. If
-		// servers have copies of different keys, we keep the winner's, or the first if the winner
-		// has none. Any copy is enough to warn about a leaked slot, and to keep fresh keys out of
-		// it.
+		// servers have different pasted keys, we keep the winner's, or the first if the winner
+		// has none. Any pasted key is enough to warn if the slot's key is stolen, and to keep fresh
+		// keys out of it.
 		merged.ttl = max(merged.ttl, v.ttl)
 		merged.copyOf = cmp.Or(merged.copyOf, v.copyOf)
 		merged.isCopiedHost = merged.isCopiedHost || v.isCopiedHost
@@ -196,8 +196,9 @@ func mergeClassifications(all []classification) (merged classification) {
 // The verdict starts as "wrong, because of an unrelated record", and each case or helper changes
 // only what differs. A TXT record in place of the DMARC CNAME is unrelated, and so stays wrong.
 //
-// The last case accepts a copy at a bounce or link host, so a new reason to reject one goes before
-// it. Only hosts get there: keys and NS records are handled earlier, and DMARC has no addresses.
+// The last case accepts a bounce or link host that has the pool's MX or address records in place of
+// the CNAME, so a new reason to reject such a host goes before it. Only hosts get there: keys and
+// NS records are handled earlier, and DMARC has no addresses.
 func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.ServerView) classification {
 	v := classification{
 		status:       statusWrong,
@@ -224,7 +225,7 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 		if slices.Contains(view.Aliases, r.Target) { // the target may itself be an alias to a shared DMARC policy
 			end = r.Target
 		}
-		// Many customers may point to an operator's TXT record, so it counts only as a copy.
+		// Many customers may point to an operator's TXT record, so it counts only as a pasted key.
 		if texts := c.operatorTXTRecords(end); r.Purpose == state.PurposeDKIM && len(texts) > 0 {
 			c.classifyKeyCopy(&v, r, texts)
 		} else {
@@ -287,8 +288,8 @@ func (c *checker) classifyServerView(r state.CustomerRecord, view dnsprobe.Serve
 	return v
 }
 
-// hasCopyOfNeutralSPF reports whether r is the bounce host, and has the SPF record that authd
-// serves for a pending domain.
+// hasCopyOfNeutralSPF reports whether r is the record for the bounce host, and its name has the
+// neutral SPF record that authd serves while a domain is pending.
 func (c *checker) hasCopyOfNeutralSPF(r state.CustomerRecord) bool {
 	v, _ := c.firstServerAnswer(r.Owner, dnsdata.TypeTXT)
 	return r.Purpose == state.PurposeBounce && isNeutralSPF(v.Records)
@@ -343,8 +344,9 @@ func (c *checker) classifyPlatformAlias(v *classification, r state.CustomerRecor
 // classifyDelegation classifies r, which is one required NS record, by all the NS records that a
 // server has for the domain. [checker.confirmDelegation] later tests that they are the customer's.
 //
-// A delegation can be wrong, but work. If r is there beside a foreign server, its finding is
-// partial for a verified domain. It is bad for any other, which has yet to prove ownership.
+// A delegation can be wrong, but work. If r is listed beside a server that is not assigned to the
+// domain, resolvers can still reach authd. For a verified domain, the finding is then only partly
+// bad. For any other domain it is bad, because that domain has yet to prove ownership.
 func (c *checker) classifyDelegation(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
 	var names []dnsdata.Name
 	var others []string
@@ -403,16 +405,17 @@ func (c *checker) areDeletedDomainServers(servers []string) bool {
 	})
 }
 
-// classifyKeyCopy classifies TXT records found in place of an alias to a key. With several, the
-// status stays wrong, but a copy among them still sets copyOf.
+// classifyKeyCopy classifies the TXT records that stand where the CNAME to a key should be, and
+// stores the verdict in v. A correct pasted key counts as found if it is the only record. Beside
+// other records it counts as wrong, but v.copyOf still records which key it is.
 func (c *checker) classifyKeyCopy(v *classification, r state.CustomerRecord, records []dnsprobe.RR) {
 	want := publicKeyTag(c.keyInSlot(r))
 	isAlone := len(records) == 1 // the result for several is undefined (RFC 6376, section 3.6.2.2)
 	for _, text := range joinTXTRecords(records) {
 		got, _ := mailauth.DKIMKeyTag(text)
-		// A copy is a usable record with the slot's key, or with a former key that was seen here
-		// before. Either counts as found if it is the only record. Package health compares copyOf
-		// with the current key. HashKey hashes only the p= tag, without white space.
+		// A pasted key is a usable record with the slot's key, or with a former key that was seen
+		// here before. Either counts as found if it is the only record. Package health compares
+		// copyOf with the current key. HashKey hashes only the p= tag, without white space.
 		isCopy := publicKeyTag(text) != "" && c.domain.IsKeyCopy(r, health.HashKey(text))
 		containsKey := got == want || strings.Contains(text, want[:min(minTruncatedKeyLen, len(want))])
 		isEmptySlot := text == keys.RevokedPayload(keys.RSA) || text == keys.RevokedPayload(keys.Ed25519)
@@ -447,9 +450,11 @@ func (c *checker) keyInSlot(r state.CustomerRecord) string {
 	return slot.Key.Payload
 }
 
-// markCopiedEmptySlots recognizes empty key records as copies of authd's if the customer's DNS
-// also has a copy of a key, or if there is no key to copy yet. A provider that resolves aliases
-// itself serves both kinds.
+// markCopiedEmptySlots decides whether a key record without a key, which stands in place of a
+// CNAME, was copied from the one that authd serves for an empty slot. A DNS provider that resolves
+// aliases itself makes such copies, and copies the real keys too. So the record is marked as copied
+// if the customer's DNS also has a pasted key, or if the domain was never verified, and so has no
+// key yet.
 func (c *checker) markCopiedEmptySlots() {
 	hasCopy := slices.ContainsFunc(c.records, func(r record) bool { return r.copyOf != 0 })
 	for i := range c.records {
@@ -460,8 +465,8 @@ func (c *checker) markCopiedEmptySlots() {
 	}
 }
 
-// minTruncatedKeyLen is how much of a key a TXT record must contain to count as a damaged copy of
-// it. All RSA keys of one size begin with the same 44 characters.
+// minTruncatedKeyLen is how much of a key a TXT record must contain to count as a damaged pasted
+// key. All RSA keys of one size begin with the same 44 characters.
 const minTruncatedKeyLen = 60
 
 // publicKeyTag returns the p= tag of a DKIM key record without white space (RFC 6376, section
@@ -496,7 +501,9 @@ func (c *checker) matchesAliasTarget(r state.CustomerRecord, records []dnsprobe.
 	})
 }
 
-// pointsTo reports whether all records that could prove ownership point to other domains that match.
+// pointsTo reports whether each of the customer's key and NS records points to another domain, for
+// which matches returns true. It returns false if there are no such records, or if one comes from a
+// wildcard.
 func (c *checker) pointsTo(matches func(*state.Domain) bool) bool {
 	found := false
 	for _, r := range c.records {

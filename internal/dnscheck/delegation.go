@@ -77,9 +77,12 @@ import (
 //     least one record. Unlike the AA bit, the field is false for a negative answer.
 //   - A view's Apex and Primary are the owner and MNAME of a negative answer's SOA record, or "".
 
-// confirmDelegation enforces the invariant on c.records, which are already classified. If the
-// answer counts, it leaves them alone. Otherwise it marks them as missing or wrong. If silent
-// servers stop the search, it returns errNoResponse, and [Check] reports silence instead.
+// confirmDelegation makes sure that the NS records which the check has found are the customer's.
+// authd's own zone for the domain has the same records, even after the customer has deleted theirs.
+// So if they came in an authoritative answer, the customer's closest delegation must have the ID of
+// one of the tenant's domains. If it does not, confirmDelegation marks c.records, which are already
+// classified, as missing or wrong. If silent servers stop the search, it returns errNoResponse, and
+// [Check] reports silence instead.
 func (c *checker) confirmDelegation(ctx context.Context) error {
 	mayBeFromAuthdsZone := func(v dnsprobe.ServerView) bool {
 		return v.Authoritative && slices.ContainsFunc(v.Records, c.isAssignedNS)
@@ -124,8 +127,8 @@ func (c *checker) confirmDelegation(ctx context.Context) error {
 //   - If a server refers to n, but skipped that referral when it answered for the domain, the walk
 //     goes on with the servers of n. Only they have the customer's records.
 //
-// Otherwise the search starts at the domain, as it does in all rows of the table, and in every
-// quick check (serversPerZone != 0).
+// Otherwise the search starts at the domain, as it does in all cases of the table at the top of
+// this file, and in every quick check (serversPerZone != 0).
 //
 // The walk and the search both cost queries for each label. They stay within the check's budget
 // only because the API limits new names to ten labels (maxNameLabels).
@@ -180,9 +183,9 @@ func (c *checker) findDelegation(ctx context.Context) ([]dnsdata.Name, error) {
 
 // closestDelegation returns the targets of the customer's closest NS records at or above name, or
 // nil if there are none. It believes every referral, but an authoritative answer only if the name
-// is in a zone of the customer's. It joins the targets from all servers, without a vote. So one
-// server with the tenant's ID lets the records keep their classification. If none has it, one with
-// another tenant's ID makes them wrong.
+// is in a zone of the customer's. It joins the targets from all servers, without a vote. So the
+// delegation is confirmed if even one server lists the tenant's ID. If none does, and one lists
+// another tenant's ID, the delegation is wrong.
 func (c *checker) closestDelegation(ctx context.Context, name dnsdata.Name) ([]dnsdata.Name, error) {
 	var servers []dnsdata.Name
 	for n := name; len(servers) == 0 && n.NumLabels() > 1; n = n.Parent() {
@@ -218,7 +221,8 @@ func (c *checker) closestDelegation(ctx context.Context, name dnsdata.Name) ([]d
 // that name in a zone of the customer's. If so, its NS records count as the customer's. The reply
 // for DS at the same name decides: it must show that the name exists, in a zone other than authd's.
 // Without a usable reply, the zones in which the two queries ended decide. Accepting too much lets
-// a former tenant send, and accepting too little stops good mail.
+// a former tenant send, and accepting too little stops good mail. The rows below refer to the table
+// at the top of this file.
 //
 //	Reply for DS                          Typical server              Result
 //	NODATA, with the SOA of shop.example  secondary (rows 1, 3)       true
@@ -264,8 +268,8 @@ func (c *checker) isInCustomersZone(ctx context.Context, ns dnsprobe.Trace, serv
 // (TestReferralDoesNotVouchForAnotherServer).
 //
 // One lost packet is harmless, because the prober retries. But if no server above name answers, the
-// result is false, and row 5 can look missing. That ends approval if a later check confirms it, or
-// at once if a user requested the check.
+// result is false, and a faulty provider's delegation can look missing. Applications are then told
+// to stop sending if a later check confirms it, or at once if a user requested the check.
 func (c *checker) isReferredAt(ctx context.Context, name dnsdata.Name) bool {
 	// Some providers refer only for names below the delegation, which is all that receivers need.
 	q := zone.Question{Name: childName(name, "_domainkey"), Type: dnsdata.TypeSOA}

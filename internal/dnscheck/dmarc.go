@@ -76,8 +76,9 @@ func (c *checker) discoverDMARC(ctx context.Context, author, without dnsdata.Nam
 	})
 }
 
-// discoverCustomerDMARC returns the policy that the customer's own records give to the domain. A
-// record within a delegated domain is not the customer's.
+// discoverCustomerDMARC returns the DMARC policy that the customer's own records give to the
+// domain. For a delegated domain, it ignores the record at the domain's own name, because authd
+// serves that.
 func (c *checker) discoverCustomerDMARC(ctx context.Context) (mailauth.DMARCPolicy, error) {
 	if c.domain.Mode == zone.ModeDelegated {
 		return c.discoverDMARC(ctx, c.domain.Name, c.domain.Name)
@@ -96,9 +97,11 @@ func (c *checker) checkFromNames(ctx context.Context) (findings []health.Finding
 	return findings
 }
 
-// checkFromName evaluates DMARC for a From name with the answers of each name server in turn. The
-// finding is bad if more than half of the rounds fail, and otherwise partial if any does. A policy
-// that cannot be read fails too, but package health tolerates that for a day if mail was flowing.
+// checkFromName returns the finding that says whether DMARC accepts the domain's signature on mail
+// from the name from. Name servers can disagree, so it evaluates DMARC once with the answers of
+// each. The finding is bad if more than half of the evaluations fail, and partial if fewer do. A
+// policy that cannot be read counts as a failure, but package health tolerates that for a day if
+// mail was flowing.
 func (c *checker) checkFromName(ctx context.Context, s health.Subject, from dnsdata.Name) health.Finding {
 	f := health.Finding{Subject: s, Result: health.Good}
 	numServers, numRefusing := 1, 0
@@ -196,8 +199,9 @@ func (c *checker) checkDMARC(ctx context.Context, from dnsdata.Name) {
 	}
 }
 
-// noteBogusDMARC adds a tip if validating resolvers reject the DMARC record of n. If the whole zone
-// is bogus, nothing proves ownership, and the required records carry the advice.
+// noteBogusDMARC adds a tip if resolvers that validate DNSSEC reject the DMARC record of n. It adds
+// none unless the check has found proof of ownership. If the whole zone fails validation, there is
+// no such proof, and the advice for the required records already names the fault.
 func (c *checker) noteBogusDMARC(ctx context.Context, n dnsdata.Name) {
 	texts, _ := c.dmarcTexts(ctx, n) // there is nothing to note without an answer
 	_, isCustomers := c.traces[dmarcQuestion(n)]

@@ -19,22 +19,26 @@ import (
 // required record, because most customers have a policy of their own. But once the customer has tried
 // to add it, its mistakes get the same advice as those of the required ones.
 
-// CodeOfferAccepted is the code of a tip that asks for nothing. It remembers that the customer's
-// DMARC policy is the offered record, which the setup page then lists like the required ones.
+// CodeOfferAccepted is the code of a tip that asks for nothing. authd suggests a DMARC record to
+// customers who have none, and this tip remembers that the customer has added it. The setup page
+// then lists that record like the required ones.
 const CodeOfferAccepted = "dmarc-offer-accepted"
 
-// offeredPolicy is the text of the offered record, unless the platform has a name to point to.
+// offeredPolicy is the text of the DMARC record that authd suggests to customers who have none. If
+// the platform serves a policy for them, authd suggests a CNAME to that instead.
 const offeredPolicy = "v=DMARC1; p=none"
 
-// adviceAboutOffer returns the advice with the given code for the offered record at name. The
-// argument "record" tells such advice from the same advice for a required record.
+// adviceAboutOffer returns the advice with the given code about the DMARC record that authd has
+// suggested at name. The same codes are used for required records, so the advice gets an extra
+// value, "record", by which its readers can tell the two apart.
 func (c *checker) adviceAboutOffer(code string, name dnsdata.Name, rrType, value string, pairs ...string) health.Advice {
 	record := []string{"record", name.Host(), "type", rrType, "name", c.relativeToCustomerZone(name), "value", value}
 	return newAdvice(code, append(record, pairs...)...)
 }
 
-// resemblesOffer reports whether n, the value of a record at _dmarc, is the offered target with a
-// mistake. It then has a domain's ID, or is cut off so early that it is the target's beginning.
+// resemblesOffer reports whether n, the value of a customer's record at _dmarc, looks like an
+// attempt to enter the CNAME target that authd has suggested. That is so if n has this domain's ID,
+// is a platform name with another ID, or is the beginning of the target.
 func (c *checker) resemblesOffer(n dnsdata.Name) bool {
 	target := c.st.OfferedDMARCTarget(c.domain)
 	if n == "" || target == "" {
@@ -46,8 +50,9 @@ func (c *checker) resemblesOffer(n dnsdata.Name) bool {
 	return strings.HasPrefix(target.Host(), typed) || c.mentionsDomainID(typed) || isOtherTarget
 }
 
-// hasMistypedAlias reports whether an earlier query has found an alias at _dmarc below n that
-// resembles the offered one. Its target may not answer, but that is then no passing fault.
+// hasMistypedAlias reports whether an earlier query has found a CNAME at _dmarc below n whose
+// target is a mistyped form of the one that authd has suggested. If queries for such a target fail,
+// the cause is the customer's mistake, and not a passing outage.
 func (c *checker) hasMistypedAlias(n dnsdata.Name) bool {
 	q := dmarcQuestion(n)
 	v, _ := c.firstServerAnswer(q.Name, q.Type)
@@ -57,8 +62,8 @@ func (c *checker) hasMistypedAlias(n dnsdata.Name) bool {
 	return c.resemblesOffer(v.Aliases[0]) && v.Aliases[0] != c.st.OfferedDMARCTarget(c.domain)
 }
 
-// adviseMistypedOffer returns advice if the customer has tried to add the offered record, which q
-// asks for, and made a mistake.
+// adviseMistypedOffer returns advice if the customer has tried to add the DMARC record that authd
+// has suggested, and made a mistake. q is the question for that record.
 func (c *checker) adviseMistypedOffer(ctx context.Context, q zone.Question) health.Advice {
 	target := c.st.OfferedDMARCTarget(c.domain)
 	rrType, value := "TXT", offeredPolicy
@@ -98,11 +103,12 @@ func (c *checker) adviseMistypedOffer(ctx context.Context, q zone.Question) heal
 	return c.adviceAboutOffer("name-has-zone-twice", q.Name, rrType, value, "zone", c.zone.Host(), "wrong", q.Name.Host())
 }
 
-// noteAcceptedOffer adds the tip [CodeOfferAccepted] if the customer's policy is the
-// offered record. Their downloads must then keep it, or Terraform would delete it.
+// noteAcceptedOffer adds the tip [CodeOfferAccepted] if the customer's DMARC policy is the record
+// that authd has suggested. The files that they download from the setup page must then keep listing
+// that record, or Terraform would delete it.
 //
-// The tip outlasts an outage and the loss of the record, so that authd can ask for the same one
-// again. Only a policy of the customer's own ends it.
+// The tip stays during an outage and after the record is lost, so that authd can ask for the same
+// record again. It ends only when the customer publishes a policy of their own.
 func (c *checker) noteAcceptedOffer(ctx context.Context) {
 	if !c.st.AllNodesHideAcceptedOffer() {
 		return

@@ -14,9 +14,10 @@ import (
 // Validating resolvers may reject the record as bogus. Or they may deny a new record without asking
 // for it, because they have cached an NSEC record that covers its name (RFC 8198).
 
-// findNSECDenialTTL returns how long cached NSEC records may hide a new key record or delegation
-// from receivers. A working record may be new if it had a problem before this check, or if the
-// domain is not verified. Only the first such record is tested. Without one, the result is 0.
+// findNSECDenialTTL returns for how long resolvers may still deny that a new key record or
+// delegation exists, because they have cached the zone's NSEC records. A working record may be new
+// if it had a problem before this check, or if the domain is not verified. Only the first such
+// record is tested. If there is none, the result is 0.
 func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) {
 	for _, r := range c.records {
 		_, hadProblem := c.domain.Problems().About(r.Subject)
@@ -29,7 +30,8 @@ func (c *checker) findNSECDenialTTL(ctx context.Context) (time.Duration, error) 
 }
 
 // checkDNSSEC validates the found records at a resolver, and marks those that are bogus as wrong.
-// A stale DS record affects the whole zone, but one signature or a wildcard can also fail alone.
+// An outdated DS record affects the whole zone, but one signature or a wildcard can also fail
+// alone.
 func (c *checker) checkDNSSEC(ctx context.Context) {
 	// A resolver that cannot reach a server keeps us waiting. The check's remaining queries would then
 	// run out of time, and look unanswered.

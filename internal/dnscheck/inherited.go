@@ -25,7 +25,9 @@ var inheritedRRTypes = [...]dnsdata.Type{
 // maxInheritingNames limits the ancestors of a domain that are tested for a wildcard match.
 const maxInheritingNames = 8
 
-// noteInheritedRecords adds tips about the names that a wildcard would stop matching.
+// noteInheritedRecords adds tips if a wildcard in the customer's zone now answers for the domain's
+// name or an ancestor. A wildcard matches only names that do not exist, so adding authd's records
+// would end those answers. The tips say which records the customer should add to keep them.
 func (c *checker) noteInheritedRecords(ctx context.Context) error {
 	d, apex := c.domain, c.zone
 	if apex == "" || d.Mode == zone.ModeDelegated && c.isDelegated(d.Name) {
@@ -60,12 +62,13 @@ func (c *checker) noteInheritedRecords(ctx context.Context) error {
 	return nil
 }
 
-// maxLostWildcardNames limits the names whose copies a DNS check compares with a wildcard. Each
-// takes two queries per type.
+// maxLostWildcardNames limits the names at which a DNS check tests whether the customer has kept
+// the records that a wildcard used to supply. Each name takes two queries per type.
 const maxLostWildcardNames = 3
 
-// noteLostWildcard adds a tip if the domain's name or an ancestor has none or only some of the
-// records of a wildcard above it. The customer's new records have probably ended the match.
+// noteLostWildcard adds a tip if the domain's name or an ancestor lacks records that a wildcard
+// above it has. A wildcard matches only names that do not exist, so the name probably lost those
+// answers when the customer added authd's records below it. The tip lists the records to add.
 func (c *checker) noteLostWildcard(ctx context.Context) {
 	apex := c.zone
 	if c.domain.Mode != zone.ModeCNAME || apex == "" || !c.hasOwnershipProof() {
@@ -104,7 +107,8 @@ func (c *checker) noteLostWildcard(ctx context.Context) {
 	}
 }
 
-// siblingWildcardRecords returns the records of the wildcard beside n, if it is known to answer MX
+// siblingWildcardRecords returns the records of the wildcard that has the same parent as n, such as
+// *.shop.example for send.shop.example. It returns nil unless that wildcard is known to answer MX
 // or A queries.
 func (c *checker) siblingWildcardRecords(ctx context.Context, n dnsdata.Name) []string {
 	// Some providers never answer NXDOMAIN, so try two types before querying all of them.
@@ -117,9 +121,11 @@ func (c *checker) siblingWildcardRecords(ctx context.Context, n dnsdata.Name) []
 	return records
 }
 
-// missingCopies returns the inherited records that a name lacks, except those of a type for which it
-// has its own. A name is independent of the wildcard if it leads to other hosts, or cannot be given
-// the wildcard's alias.
+// missingCopies compares inherited, the records of a wildcard, with existing, those of a name that
+// the wildcard no longer matches. It returns the wildcard's records that the name lacks, except
+// those of a type for which the name has different ones. isIndependent is true, and nothing is
+// missing, if the name is evidently not meant to follow the wildcard: it leads to other hosts, or
+// has records beside which the wildcard's CNAME cannot stand.
 func missingCopies(inherited, existing []string) (missing []string, isIndependent bool) {
 	missing = slices.Clone(inherited)
 	for _, r := range existing {
@@ -136,8 +142,9 @@ func missingCopies(inherited, existing []string) (missing []string, isIndependen
 	return missing, false
 }
 
-// wildcardRecords returns the type and value of each record at n, which is a wildcard, a match or
-// a copy. It does not follow aliases. An ellipsis marks each possible omission.
+// wildcardRecords returns the type and value of each record that the customer's DNS gives for n, so
+// that the caller can compare a wildcard with the names below it. It does not follow aliases. An
+// ellipsis marks each place where a record or a part of it may be missing.
 func (c *checker) wildcardRecords(ctx context.Context, n dnsdata.Name) (records []string, err error) {
 	if n == "" {
 		return nil, nil
@@ -178,7 +185,9 @@ func (c *checker) wildcardRecords(ctx context.Context, n dnsdata.Name) (records 
 // maxCopiesTextLen limits the bytes that a tip lists for one name, because tips are stored.
 const maxCopiesTextLen = 800
 
-// describeCopies lists the records that keep a wildcard's answers at and below n.
+// describeCopies returns the text that tells the customer which records to add, so that n and the
+// names below it keep the answers that they now get from a wildcard. It lists each of the
+// wildcard's records once for n, and once for *.n.
 func (c *checker) describeCopies(n dnsdata.Name, records []string) string {
 	var lines []string
 	for _, prefix := range []string{"", "*."} {

@@ -58,8 +58,8 @@ func (c *checker) traceUnresolvedQuestions(ctx context.Context, r dnsprobe.Trace
 }
 
 // requester returns the identity under which the check's queries are rate limited. The registered
-// domain counts only after verification, because otherwise an attacker could claim a name and use
-// up its owner's quota.
+// domain counts only after verification, because otherwise an attacker could add another's domain,
+// and use up the real owner's quota.
 func (c *checker) requester() dnsprobe.Requester {
 	p := dnsprobe.Requester{Tenant: c.domain.Tenant}
 	if c.domain.VerifiedAt != 0 {
@@ -163,8 +163,9 @@ func (c *checker) hasOutcome(q zone.Question, o dnsprobe.Outcome) bool {
 	return slices.ContainsFunc(c.traces[q].Views, func(v dnsprobe.ServerView) bool { return v.Outcome == o })
 }
 
-// answerAtOwner returns the first server's answer to an earlier query, without what follows its first
-// alias. The rest belongs to other names, and may differ with each query.
+// answerAtOwner returns the first server's answer to an earlier query for n and t. If n is an
+// alias, it omits everything after that first CNAME, which belongs to other names, and may differ
+// with each query.
 func (c *checker) answerAtOwner(n dnsdata.Name, t dnsdata.Type) (v dnsprobe.ServerView, ok bool) {
 	v, ok = c.firstServerAnswer(n, t)
 	return atOwner(v), ok

@@ -47,8 +47,9 @@ func (c *checker) checkReplyDelivery(ctx context.Context, from dnsdata.Name) {
 	}
 }
 
-// markOfferedDMARCFound handles a customer who published the offered DMARC Policy Record at the
-// Organizational Domain. That record also satisfies the domain's own DMARC requirement.
+// markOfferedDMARCFound marks the domain's required DMARC record as found if nothing stands at its
+// name. The caller has seen that the customer has published the record that authd suggested at the
+// Organizational Domain instead, from where it covers this domain too.
 func (c *checker) markOfferedDMARCFound() {
 	for i := range c.records {
 		if r := &c.records[i]; r.Purpose == state.PurposeDMARC && r.answer == "" {

@@ -20,8 +20,9 @@ type misplacement struct {
 // maxMistakesPerName limits the mistakes that are combined, because each wrong name costs a query.
 const maxMistakesPerName = 2
 
-// misplacements returns the wrong names at which r may have ended up. A name with several mistakes
-// gets the advice for the last one, which gives the whole right name, as every advice does.
+// misplacements returns the wrong names at which the customer may have entered r by mistake, each
+// with the code of its advice. A name that results from several mistakes gets the advice for the
+// last one. That is enough, because every such advice gives the whole correct name.
 func (c *checker) misplacements(r *record) []misplacement {
 	// Each mistake returns its argument if it does not apply.
 	mistakes := []struct {
@@ -152,9 +153,10 @@ func (c *checker) markMisplaced(ctx context.Context, records []*record) {
 	}
 }
 
-// hasMistypedRecordAt reports whether the customer has entered r at doubled, its name with the zone
-// appended, whatever value and type they gave it. A generated name is proof enough. A delegated name
-// is the tenant's choice, so there it takes an NS record, or a value with the domain's ID.
+// hasMistypedRecordAt reports whether the customer has entered r at doubled, which is its name with
+// the zone appended, even with a wrong value or type. If authd generated the name of r, nothing
+// else would stand there, so almost any record counts. The name of a delegated domain is the
+// tenant's choice, so there only an NS record counts, or a value with the domain's ID.
 func (c *checker) hasMistypedRecordAt(ctx context.Context, r *record, doubled dnsdata.Name) bool {
 	isDelegation := r.Purpose == state.PurposeDelegation
 	lacksOnlyThisNS := isDelegation && len(r.foreignServers) == 0
@@ -185,17 +187,19 @@ func (c *checker) hasMistypedRecordAt(ctx context.Context, r *record, doubled dn
 	})
 }
 
-// wasEnteredAs reports whether the customer has entered a record at the name of moved. Its value
-// may have a mistake too, such as the appended zone, or the type TXT.
+// wasEnteredAs reports whether the customer has entered a required record at a wrong name. moved is
+// that record, with the wrong name as its owner. It counts even if the value has a mistake too,
+// such as an appended zone, or if its type is TXT.
 func (c *checker) wasEnteredAs(moved state.CustomerRecord) bool {
 	found := c.classifyRecord(moved)
 	hasValue := len(found.observed) > 0 && strings.HasPrefix(strings.Trim(found.observed[0].Value, `"`), moved.Target.Host())
 	return (found.status == statusFound || hasValue) && !found.fromWildcard
 }
 
-// mayBelongToOtherDomain reports whether the records at the misplaced name may serve another of the
-// customer's domains, since MX and address records are the same for all domains. A name that merely
-// has extra labels appended always belongs to this domain.
+// mayBelongToOtherDomain reports whether records at the wrong name in moved, which look like a
+// misplaced r, may in fact serve another of the customer's domains. That is possible for the MX and
+// address records of a bounce or link host, which are the same for all domains. It is not possible
+// if the wrong name is r's with extra labels appended.
 func (c *checker) mayBelongToOtherDomain(r *record, moved state.CustomerRecord) bool {
 	isShared := r.Purpose == state.PurposeBounce || r.Purpose == state.PurposeTracking
 	hasExtraLabels := strings.HasPrefix(moved.Owner.String(), r.Owner.String())

@@ -20,9 +20,10 @@ import (
 // news.eu.shop.example at that name, and then at shop.example. So a record at eu.shop.example does
 // not count, although the DNS Tree Walk of RFC 9989 finds it.
 
-// checkPolicy returns the finding about [health.Policy]. If that is bad, it lacks its advice, and
-// lacking is the first From name without a policy. There is no finding if a record cannot be read,
-// or if it is not up to the customer to add one.
+// checkPolicy tests whether each From name of the domain has a DMARC policy, and returns at most
+// one finding, about [health.Policy]. If the finding is bad, lacking is the first From name without
+// a policy, and the caller must still add the advice. There is no finding if a record cannot be
+// read, or if it is not up to the customer to add one.
 func (c *checker) checkPolicy(ctx context.Context) (findings []health.Finding, lacking dnsdata.Name) {
 	if !c.st.ChecksPolicy(c.domain) {
 		return nil, ""
@@ -40,7 +41,9 @@ func (c *checker) checkPolicy(ctx context.Context) (findings []health.Finding, l
 	return findings, ""
 }
 
-// policyNames returns the names whose DMARC records count for from, in order.
+// policyNames returns the names at which a DMARC record counts as the policy for mail from the name
+// from: that name, and then the registered domain. For a wildcard, only the registered domain
+// counts.
 func (c *checker) policyNames(from dnsdata.Name) []dnsdata.Name {
 	registered := cmp.Or(c.domain.RegisteredDomain, from.WithoutWildcard())
 	if from.IsWildcard() {
@@ -72,8 +75,9 @@ func (c *checker) hasPolicyAtMostServers(ctx context.Context, from dnsdata.Name)
 	return 2*numLacking <= numServers, nil
 }
 
-// mayAddPolicy reports whether it is up to the customer to give from a policy. They must be able to
-// edit one of the names that count, and must not have left the policy to the platform with an alias.
+// mayAddPolicy reports whether it is up to the customer to add a DMARC policy for the name from.
+// They must be able to edit that name or the registered domain, and must not have left the policy
+// to the platform with a CNAME.
 func (c *checker) mayAddPolicy(from dnsdata.Name) bool {
 	isEditable := func(n dnsdata.Name) bool { return c.zone != "" && c.mayEdit(n) && !c.isServedByAuthd(n) }
 	leadsToPlatform := func(n dnsdata.Name) bool { return c.hasOutcome(dmarcQuestion(n), dnsprobe.OutcomeUnqueriedZone) }
@@ -81,7 +85,8 @@ func (c *checker) mayAddPolicy(from dnsdata.Name) bool {
 	return slices.ContainsFunc(names, isEditable) && !slices.ContainsFunc(names, leadsToPlatform)
 }
 
-// isServedByAuthd reports whether n is in the zone of the domain, or of one in which that is nested.
+// isServedByAuthd reports whether n is at or below the name of a delegated domain, so that authd
+// answers for it. That is either the domain being checked, or any verified one.
 func (c *checker) isServedByAuthd(n dnsdata.Name) bool {
 	isZone := func(d *state.Domain) bool { return d.Mode == zone.ModeDelegated && d.State == state.DomainVerified }
 	for suffix := range n.Suffixes() {
@@ -92,8 +97,9 @@ func (c *checker) isServedByAuthd(n dnsdata.Name) bool {
 	return c.domain.Mode == zone.ModeDelegated && n.In(c.domain.Name)
 }
 
-// explainPolicy returns the bad finding about [health.Policy] for from, with its advice, which is then
-// no tip as well. It returns none if the customer must not get that advice yet.
+// explainPolicy returns a bad finding that says that the name from has no usable DMARC policy, with
+// advice. It removes the same advice from the tips, so that it does not appear twice. It returns no
+// finding if [checker.mayGive] forbids showing the advice.
 func (c *checker) explainPolicy(ctx context.Context, from dnsdata.Name) []health.Finding {
 	advice := c.advisePolicy(ctx, from)
 	if !c.mayGive(advice) {
@@ -103,11 +109,13 @@ func (c *checker) explainPolicy(ctx context.Context, from dnsdata.Name) []health
 	return []health.Finding{{Subject: health.Policy, Result: health.Bad, Advice: advice}}
 }
 
-// advisePolicy returns how the customer can give from a policy.
+// advisePolicy returns advice on how the customer can add or repair the DMARC policy for the name
+// from.
 //
-// A missing record goes to the apex of their zone first, even if that is not the registered domain, and
-// so does not count for the names below it. The highest record marks the Organizational Domain, and a
-// lower one alone would keep the domain from signing for its other From names.
+// If the apex of the customer's zone has no record, the advice asks for one there first, even if
+// that apex is not the registered domain. The highest DMARC record marks the Organizational Domain,
+// within which signatures align. A record only at a lower name would therefore keep the domain from
+// signing for its other From names.
 func (c *checker) advisePolicy(ctx context.Context, from dnsdata.Name) health.Advice {
 	for _, n := range []dnsdata.Name{from, c.zone} {
 		if advice := c.adviseBrokenDMARC(ctx, n); advice.Code != "" {

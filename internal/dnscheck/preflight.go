@@ -13,8 +13,9 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// preflight adds tips about what the records of an unproven domain would break. They precede all
-// other tips, because the customer must read them first.
+// preflight adds tips about what the records would break that the customer is about to add for a
+// domain that was never verified. They precede all other tips, because the customer must read them
+// first.
 func (c *checker) preflight(ctx context.Context, fromFindings []health.Finding) {
 	later := c.tips
 	c.tips = nil
@@ -153,8 +154,9 @@ var (
 	}
 )
 
-// detectSubdomains adds the names below the domain's that it can guess to the conflicts. It returns
-// the code of a tip about further names, or "" if there are none.
+// detectSubdomains looks for existing names below the domain's name, which a delegation would hide.
+// A zone's names cannot be listed, so it guesses, and adds those that it finds to c.conflicts. It
+// returns the code of a tip that warns of further such names, or "" if there are none.
 func (c *checker) detectSubdomains(ctx context.Context) (code string) {
 	const unknown = "preflight-subdomains-unknown"
 	name := c.domain.Name
@@ -227,8 +229,10 @@ func (c *checker) hasRecords(n dnsdata.Name) bool {
 	})
 }
 
-// addWildcardConflict adds a wildcard record directly below the name to the conflicts. It ignores a
-// wildcard higher up, which also matches randomSibling.
+// addWildcardConflict adds to c.conflicts a wildcard directly below the domain's name, which a
+// delegation would hide. It detects one by the earlier answers for two random names: one below the
+// domain's name, and one beside it. If both are the same, the wildcard is higher up, and is
+// ignored.
 func (c *checker) addWildcardConflict(randomSibling, randomChild dnsdata.Name) {
 	e := conflict{name: "*." + c.domain.Name.Host()}
 	for _, t := range conflictingRRTypes {

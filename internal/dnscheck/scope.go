@@ -22,8 +22,9 @@ import (
 // that. So only complete evidence sets the first scope or widens it, but any evidence narrows it
 // (TestChildZoneCannotKeepParentsName).
 
-// findHighestSignableName sets c.signingScope. If the evidence is incomplete and does not narrow
-// the scope, it leaves the field empty, and the stored scope remains.
+// findHighestSignableName sets c.signingScope to the highest name that the domain may sign for,
+// such as shop.example for send.shop.example. If the evidence is incomplete, and does not call for
+// a lower name than the stored one, it leaves the field empty, and the stored name remains.
 func (c *checker) findHighestSignableName(ctx context.Context) {
 	d := c.domain
 	// Choose the key or NS record whose zone decides, in this order:

@@ -123,9 +123,9 @@ func evaluateSPFInclude(
 	return result
 }
 
-// evaluateSPFIncludeWithCost is like [evaluateSPFInclude], but counts the lookups that receivers
-// need to reach the last server in the included record. If that record needs four, and the include
-// itself one, then five may precede it. A sixth gives PermError.
+// evaluateSPFIncludeWithCost is like [evaluateSPFInclude], but also applies the receivers' limit of
+// ten DNS lookups to those within the included record. For example, if that record needs four
+// lookups, and the include itself one, then five may precede the include. A sixth gives PermError.
 func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string, n dnsdata.Name) spf.Result {
 	// A customer who includes the pool's record reaches the include in two lookups. If this record
 	// needs no more, we save the queries for counting. Exceeding the limit gives PermError.
@@ -144,9 +144,10 @@ func (c *checker) evaluateSPFIncludeWithCost(ctx context.Context, include string
 	return result
 }
 
-// evaluateIncludeOrFlattened returns the SPF result at n for the servers of an include mechanism.
-// The record at n may have that mechanism, or be flattened. An error in the included record is not
-// the customer's to fix.
+// evaluateIncludeOrFlattened returns the result of the SPF record at n for the servers that the
+// mechanism include authorizes. The record passes if it has that mechanism, or is flattened, that
+// is, lists the same addresses itself. An error within the included record does not count, because
+// the customer cannot fix it.
 func (c *checker) evaluateIncludeOrFlattened(ctx context.Context, include string, n dnsdata.Name) spf.Result {
 	result := c.evaluateSPFIncludeWithCost(ctx, include, n)
 	if result == spf.Pass {

@@ -65,9 +65,9 @@ type answer struct {
 
 func (a answer) isUsable() bool { return a.err == nil }
 
-// hasPublicServer reports whether the server has an address that may be queried. A non-public
-// server must not be reported next to a public one, because its name may be known only to the
-// nodes' own resolvers.
+// hasPublicServer reports whether the server that was to give the answer a has an address that
+// authd may query. If other servers do, callers must not name this one to customers, because its
+// name may be known only to the nodes' own resolvers.
 func (a answer) hasPublicServer() bool { return !errors.Is(a.err, errNotPublic) }
 
 // failureReason describes why the answer is unusable.

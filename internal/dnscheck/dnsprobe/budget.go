@@ -95,8 +95,9 @@ func WithOptionalQueries(ctx context.Context) (optionalCtx context.Context, rele
 	}
 }
 
-// MarkScheduled records that the leader's schedule started the check, which then returns its turn if
-// a server's queue refuses it. It must be called before the first query.
+// MarkScheduled records that the leader's schedule started the check. A requester's checks wait
+// longer the more of them it starts. If a busy server's queue refuses a scheduled check, that check
+// does not count against the requester. MarkScheduled must be called before the first query.
 func (b *QueryBudget) MarkScheduled() { b.isScheduled = true }
 
 // Release cancels the budget's context and frees its resources.
@@ -140,8 +141,9 @@ func (b *QueryBudget) countQuery(server netip.Addr, answered bool) {
 	b.servers[server] = n
 }
 
-// recordResult notes whether a query to server has failed, and reports whether that is in doubt
-// because the server may be limiting this node's rate.
+// recordResult notes whether a query to server has failed. It returns true if the failure may be
+// due only to the server's rate limit, so that the query should be repeated more slowly. That is so
+// if the query was sent at the high rate, and the server was not already known to fail.
 func (b *QueryBudget) recordResult(server netip.Addr, failed, isLowRate bool) (isDoubtful bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -154,19 +154,21 @@ const maxReferralServers = 4
 type startZoneContextKey struct{}
 
 // errIntercepted is the error for a response that offers recursion and is not authoritative. Some
-// routers send all outgoing DNS to a resolver, whose responses look like that. But so does a referral
-// from a customer's server that also resolves. The error therefore arises only in a context that has
-// a distrustContextKey: for a top-level domain, and for the rest of a check in which that has failed.
+// routers send all outgoing DNS to a resolver, whose responses look like that. But so does a
+// referral from a customer's server that also resolves. The prober therefore returns this error
+// only for queries to a top-level domain, and, once one of those was intercepted, for the rest of
+// that check. A distrustContextKey in the context marks such queries.
 var errIntercepted = errors.New("a resolver answered in place of the server")
 
 type distrustContextKey struct{}
 
 // StartAtTLD follows the referrals from the top-level domain to a registered domain. It returns a
 // context in which traces of names in that domain start at the servers that it found, so that a
-// resolver's stale cache or internal view does not affect them.
+// resolver's outdated cache or internal view does not affect them.
 //
-// If there is no such referral, it returns ctx, with which the resolvers find the servers. It also
-// does so with an error, which wraps [ErrTLDUnreachable].
+// If there is no such referral, traces in the returned context ask the resolvers for the servers
+// instead. The same holds if StartAtTLD returns an error, which wraps [ErrTLDUnreachable], so the
+// context is always usable.
 func (p *Prober) StartAtTLD(ctx context.Context, requester Requester, domain dnsdata.Name) (context.Context, error) {
 	if domain.NumLabels() < 2 || isPrivateName(domain) || p.config.Stub.zoneOf(domain) != "" {
 		return ctx, nil
@@ -235,8 +237,9 @@ func (p *Prober) findAnyCutAt(ctx context.Context, req Requester, z *zoneServers
 	return p.findCutAt(ctx, req, &zoneServers{apex: z.apex, servers: servers[1:]}, at)
 }
 
-// startZone returns the zone that [Prober.StartAtTLD] stored in ctx, or nil unless its servers
-// answer or refer q.
+// startZone returns the servers of the registered domain that [Prober.StartAtTLD] stored in ctx. It
+// returns nil if there are none, or if q is not for them: its name is outside their zone, or it
+// asks for that zone's own NS or DS records, which the parent has.
 func startZone(ctx context.Context, q zone.Question) *zoneServers {
 	z, ok := ctx.Value(startZoneContextKey{}).(*zoneServers)
 	if !ok || !q.Name.In(z.apex) || q.Name == z.apex && isParentSideType(q.Type) {

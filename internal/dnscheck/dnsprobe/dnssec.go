@@ -68,9 +68,9 @@ func (p *Prober) isBogusAt(ctx context.Context, c query) (bool, error) {
 	return c.qtype == dns.TypeDS && hasDS(m) && m.AuthenticatedData, checkRcode(m)
 }
 
-// failsValidation reports whether a resolver has answered c with SERVFAIL because of validation, and
-// not because of an error of its own. It must answer with checking disabled, and repeat its failure
-// after a success in the same zone.
+// failsValidation reports whether a resolver has answered c with SERVFAIL because of validation,
+// and not because of an error of its own. For that, the resolver must fail again when asked again,
+// and must answer in the same zone with checking disabled.
 //
 // systemd-resolved caches an answer that it got with checking disabled, and gives it to all later
 // queries, so the fault would seem repaired. Most faults affect a whole zone, so we disable checking
@@ -112,10 +112,11 @@ func (p *Prober) failsValidation(ctx context.Context, c query) (bool, error) {
 	return err == nil && m.Rcode != dns.RcodeServerFailure, err
 }
 
-// deniesOwnDelegation reports whether the zone from which a resolver has the denial of name refers
-// that name to a child, but with an NSEC record that omits NS (RFC 6840, section 4.4). Resolvers that
-// have cached this record deny all names in the child (RFC 8198), and the others find them bogus. We
-// ask the zone's servers, because the denial may also be older than the delegation.
+// deniesOwnDelegation is called after a resolver has denied that name exists. It reports whether
+// the cause is a faulty signed zone, which delegates name, but whose NSEC record there omits the
+// type NS (RFC 6840, section 4.4). Resolvers that have cached this record deny all names in the
+// child zone (RFC 8198), and the others find them bogus. It asks the zone's own servers, because
+// the resolver's denial may also just be older than the delegation.
 func (p *Prober) deniesOwnDelegation(ctx context.Context, name dnsdata.Name, denial *dns.Msg) bool {
 	for apex := range name.Parent().Suffixes() {
 		if !isZoneApex(denial, apex) {

@@ -210,8 +210,9 @@ func (p *Prober) lookupServerAddrs(ctx context.Context, name dnsdata.Name) ([]ne
 	return nil, joinFirstErrors(errs)
 }
 
-// evictZone removes z and the addresses of its servers from the cache, unless they were only too
-// busy to be asked.
+// evictZone removes z and the addresses of its servers from the cache, after they have failed. It
+// does nothing if the check has dropped a query because too many others were waiting for a server.
+// The cached data is then probably not at fault.
 func (p *Prober) evictZone(ctx context.Context, z *zoneServers) {
 	if b, ok := ctx.Value(budgetContextKey{}).(*QueryBudget); ok && b.ServerBusy() {
 		return

@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	// A claimant chooses the addresses that a check queries. An address therefore gets lowRate
-	// queries a second, unless it has answered authoritatively within highRateTimeout.
+	// Anyone can add a domain, and so choose the addresses that a check queries. An address
+	// therefore gets lowRate queries a second, unless it has answered authoritatively within
+	// highRateTimeout.
 	lowRate         = 10
 	defaultHighRate = 100
 	highRateTimeout = 2 * time.Second
@@ -37,22 +38,25 @@ const (
 
 var errServerBusy = errors.New("too many queries are waiting for this server")
 
-// A Priority is a class of queries. The classes share a busy server, so none can starve
-// another. Accounts are free, so fairness among tenants alone would not stop an attacker.
+// A Priority is a class of DNS queries, by whether their domain was ever verified and whether a
+// user waits. Each class gets a share of the queries to a busy name server, so none can starve
+// another. Equal shares for tenants would not be enough, because an attacker can open many free
+// accounts.
 type Priority uint8
 
 const (
 	PriorityProvenInteractive   Priority = iota // a domain that has been verified, while a user waits
-	PriorityUnprovenInteractive                 // a claim, while a user waits
+	PriorityUnprovenInteractive                 // a pending domain, while a user waits
 	PriorityProven                              // a domain that has been verified, in the background
-	PriorityUnproven                            // the first check of a claim, in the background
-	PriorityLow                                 // a check of a claim that is unlikely to verify it
+	PriorityUnproven                            // the first check of a pending domain, in the background
+	PriorityLow                                 // a check that is unlikely to verify a pending domain
 	numPriorities
 )
 
 func (p Priority) isInteractive() bool { return p < PriorityProven }
 
-// cost returns the inverse of the class's share of a busy server.
+// cost returns what one query of the class p counts for at a busy name server. The class with the
+// lowest total goes next, so a class with eight times the cost gets an eighth as many queries.
 func (p Priority) cost() int64 { return [numPriorities]int64{1, 1, 8, 8, 64}[p] }
 
 // A Requester identifies on whose behalf a query is sent. Requesters with the same registered domain
@@ -96,7 +100,9 @@ type waiter struct {
 	ready        chan bool // receives whether the query is within the low rate
 }
 
-// turn returns the place of w in its class.
+// turn returns the time by which the waiting query w is ordered among those of the same priority.
+// The earliest goes first. An interactive check that has already run for long is probably one of a
+// crowd, so it moves behind newer ones.
 func (w *waiter) turn(now time.Time) time.Time {
 	b := w.budget
 	if age := now.Sub(b.startedAt); b.priority.isInteractive() && age > promptCheckTime {
@@ -105,9 +111,10 @@ func (w *waiter) turn(now time.Time) time.Time {
 	return b.turn
 }
 
-// wait blocks until c may be sent, and reports whether its server then has had at most lowRate
-// queries in a second. If needsLowRate is set, it waits for that, and other queries may have to pause.
-// It returns errServerBusy if the check may not start, or ends while it waits.
+// wait blocks until the rate limit allows c to be sent. isLowRate reports whether its server then
+// has had at most lowRate queries in a second. If needsLowRate is set, wait blocks until that is
+// so, and other queries may have to pause. It returns errServerBusy if the server's queue is too
+// long to admit the check, or if the check ends while it waits.
 func (l *rateLimiter) wait(
 	ctx context.Context, c query, budget *QueryBudget, needsLowRate bool,
 ) (isLowRate bool, err error) {
@@ -188,8 +195,8 @@ func (l *rateLimiter) recordAnswer(from netip.Addr) {
 	}
 }
 
-// dispatch releases the next query to an address if it is due, and sets the timer for the next call.
-// It removes the queue once that is idle. The caller must hold l.mu.
+// dispatch releases the next query to an address if the rate limit allows that now, and sets the
+// timer for the next call. It removes the queue once that is idle. The caller must hold l.mu.
 func (l *rateLimiter) dispatch(to netip.Addr) {
 	q, now := l.queues[to], time.Now()
 	if q == nil {
@@ -241,7 +248,9 @@ func (l *rateLimiter) dispatch(to netip.Addr) {
 	q.timer.Reset(interval)
 }
 
-// next returns the first in turn of the waiters that match, or nil.
+// next returns the waiting query that should be sent first, among those for which matches returns
+// true, or nil. It chooses the priority class that has used the least of its share, and in that
+// class the query with the earliest turn.
 func (q *serverQueue) next(now time.Time, matches func(*waiter) bool) (first *waiter) {
 	for _, w := range q.waiters {
 		if !matches(w) {
@@ -257,7 +266,8 @@ func (q *serverQueue) next(now time.Time, matches func(*waiter) bool) (first *wa
 	return first
 }
 
-// numAhead returns the number of waiting queries in the class of b whose checks have no later turn.
+// numAhead returns how many waiting queries of the same priority would be sent before a query of
+// the check whose budget is b.
 func (q *serverQueue) numAhead(b *QueryBudget) (n int) {
 	for _, w := range q.waiters {
 		if w.budget.priority == b.priority && !w.budget.turn.After(b.turn) {
