@@ -38,7 +38,8 @@ func (p domainPage) FirstFromName() string {
 	return p.Name
 }
 
-// HasDNSChecks reports whether the domain's records were found by a real check.
+// HasDNSChecks reports whether the domain has been verified by a check of the customer's DNS. It is
+// false if verification is turned off, as in the demo.
 func (p domainPage) HasDNSChecks() bool {
 	return p.VerifiedAt != nil && !p.HasProblem(api.ProblemVerificationDisabled)
 }
@@ -97,8 +98,9 @@ func (req *request) checkDNS() error {
 	return req.redirect(fmt.Sprintf("/domains/%s?checked=%d", url.PathEscape(domain), req.h.config.Now().Unix()))
 }
 
-// wasJustChecked reports whether [request.checkDNS] has redirected here within the last minute. The
-// URL outlives that, in an open tab and in the browser's history.
+// wasJustChecked reports whether [request.checkDNS] has redirected to this page within the last
+// minute. The time is in the URL, and must be tested because an open tab or the browser's history
+// can load that URL much later.
 func (req *request) wasJustChecked() bool {
 	checkedAt, _ := strconv.ParseInt(req.r.FormValue("checked"), 10, 64) // a damaged time is long ago
 	return req.now.Sub(time.Unix(checkedAt, 0)).Abs() < time.Minute      // the nodes' clocks may differ

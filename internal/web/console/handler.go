@@ -90,9 +90,9 @@ type consoleFrame struct {
 	IsLeaderless     bool   // the node may lack changes
 }
 
-// Register implements [webui.Site]. Every route rejects a POST from another origin. All other
-// POSTs are answered with a redirect, even if they fail, because a browser cannot go back to a
-// response that it may not store.
+// Register implements [webui.Site]. Every route rejects a POST from another origin. Any other POST
+// is answered with a redirect, even if it fails. Browsers may not store these pages, so the Back
+// button could not show the response to a POST again.
 func (h *Handler) Register(mux *http.ServeMux) {
 	routes := h.loginRoutes()
 	for pattern, serve := range map[string]func(*request) error{
@@ -131,12 +131,13 @@ func (h *Handler) Register(mux *http.ServeMux) {
 	}
 }
 
-// allowOwnReferrer relaxes the shared Referrer-Policy. If a browser sends no Sec-Fetch-Site,
-// [http.CrossOriginProtection] relies on Origin, which no-referrer sets to null for our own forms too.
+// allowOwnReferrer sets the Referrer-Policy to same-origin, in place of no-referrer, which the
+// other pages use. With no-referrer, a browser sends "Origin: null" even for the console's own
+// forms. If it also sends no Sec-Fetch-Site, [http.CrossOriginProtection] would reject those forms.
 func allowOwnReferrer(w http.ResponseWriter) { w.Header().Set("Referrer-Policy", "same-origin") }
 
-// rejectCrossOrigin answers a form from another site. The login page would suggest that the session
-// has ended.
+// rejectCrossOrigin answers a form that another site has submitted with an error page. It does not
+// show the login page, which would wrongly suggest that the session has ended.
 func (h *Handler) rejectCrossOrigin(w http.ResponseWriter, r *http.Request) {
 	h.renderAnonymousError(w, r, errorPage{
 		Status: http.StatusForbidden,
@@ -207,8 +208,9 @@ func (h *Handler) requireLogin(serve func(*request) error) http.HandlerFunc {
 	}
 }
 
-// serveSession answers the script of a page that has no live updates. It asks only to learn that the
-// node is gone, or that the session has ended.
+// serveSession answers the polls of a console page that has no live updates. The page's script
+// polls only to notice when the node is unreachable or the session has ended, so the response has
+// no data.
 func (req *request) serveSession() error { return req.render("", "signed-in", nil) }
 
 // browserTimeZone returns the time zone that the console's script stored in a cookie. It returns

@@ -120,9 +120,9 @@ var domainFilterChoices = []struct{ param, value, name string }{
 	{"state", string(api.DomainDeleting), "Deleting"},
 }
 
-// domainFilterLinks returns a link that removes the status and the state from query, and one for each of
-// [domainFilterChoices]. All keep the other filters. counts may be nil. A state gets no count, because
-// its domains also have a status.
+// domainFilterLinks returns a link that removes the status and the state from query, and one for
+// each of [domainFilterChoices]. All keep the other filters. counts may be nil. Only the links for
+// statuses show a count, because the domains in a state are already counted under their status.
 func domainFilterLinks(query url.Values, counts *api.DomainCounts) []filterLink {
 	others := maps.Clone(query)
 	others.Del("status")

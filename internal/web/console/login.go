@@ -189,8 +189,9 @@ func (h *Handler) serveLogin(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, next.String(), http.StatusSeeOther)
 }
 
-// startSession sets a session cookie that holds token. It ends the session in the cookie value
-// replaced, if that is valid, because the browser can no longer log out of it.
+// startSession sets a session cookie that holds token. replaced is the value of the browser's
+// previous session cookie. If that session is valid, startSession ends it, because the user could
+// no longer log out of it.
 func (h *Handler) startSession(w http.ResponseWriter, r *http.Request, token, replaced string) error {
 	sealed, err := h.sealCookie(sessionKeyPurpose, token, sessionTTL)
 	if err != nil {

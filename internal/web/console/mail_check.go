@@ -20,7 +20,8 @@ type mailCheckPage struct {
 	HasMore bool         // the search for such tenants has stopped early
 }
 
-// A mailAnswer is what the sender request says to one tenant.
+// A mailAnswer is one tenant's section of the mail check page. It shows what an application would
+// be told if it asked before a message whether that tenant may send from the address.
 type mailAnswer struct {
 	api.MailCheck
 	Badge          badge
@@ -83,9 +84,9 @@ func (req *request) serveMailCheck() error {
 }
 
 // tenantsForName returns the tenants that a customer who sends from the name may belong to: its
-// owners, and those that have claimed it. If there are none, it returns those with a domain nearby,
-// such as send.shop.example for news.shop.example. hasMore reports whether the search has stopped
-// early.
+// owners, and those that have added it but not verified it. If there are none, it returns those
+// with a domain nearby, such as send.shop.example for news.shop.example. hasMore reports whether
+// the search has stopped early.
 func (req *request) tenantsForName(from string) (tenants []string, hasMore bool, err error) {
 	chosen, err := req.ListDomainsPage(req.ctx, api.DomainFilter{AllTenants: true, From: from}, "", maxSearchResults)
 	if err != nil {

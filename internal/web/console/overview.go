@@ -118,8 +118,9 @@ func (req *request) serveOverview() error {
 // badgeClassesByUrgency lists the CSS classes of badges, the most urgent first.
 var badgeClassesByUrgency = []string{"bad", "warn", "wait"}
 
-// overviewHeadline returns the heading and the summary of the overview page, which lists n domains
-// and others further items. hasMore is set if there may be more such domains.
+// overviewHeadline returns the heading and the summary of the overview page. n is the number of
+// domains that need attention, and others that of the other issues. hasMore is set if there may be
+// more than n such domains.
 func overviewHeadline(n, others int, hasMore bool) (title, text string) {
 	need := " need attention"
 	if n+others == 1 {

@@ -94,16 +94,19 @@ func (h *Handler) Register(mux *http.ServeMux) {
 	}
 }
 
-// allowEmbedding lets the platform's site show the response in a frame. It does not depend on the
-// link, so the customer can read an error there too, and the policy reveals nothing about the link.
+// allowEmbedding lets the platform's site show the response in a frame. The permission is the same
+// for every setup link, valid or not. So the customer can read an error page in the frame too, and
+// the header reveals nothing about the link.
 func (h *Handler) allowEmbedding(w http.ResponseWriter) {
 	if origin := h.config.Appearance().EmbeddingOrigin(); origin != "" {
 		w.Header().Set("Content-Security-Policy", webui.ContentSecurityPolicy(origin))
 	}
 }
 
-// trimPunctuation returns u without the punctuation that a mail program has taken from the sentence
-// around a link, and reports whether there was any. A link ends with its secret or its language.
+// trimPunctuation repairs a setup link to which a mail program has appended punctuation from the
+// surrounding sentence, such as a period. It returns the repaired path and query, and reports
+// whether there was anything to remove. A real link ends with its secret or its language, and so
+// with a letter or digit.
 func trimPunctuation(u *url.URL) (string, bool) {
 	trim := func(text string) string {
 		return strings.TrimRightFunc(text, func(c rune) bool { return !unicode.IsLetter(c) && !unicode.IsDigit(c) })
@@ -119,7 +122,8 @@ func trimPunctuation(u *url.URL) (string, bool) {
 	return (&url.URL{Path: path, RawQuery: query.Encode()}).String(), true
 }
 
-// ServeNotFound implements [webui.Site]. Customers arrive only through links, so theirs is damaged.
+// ServeNotFound implements [webui.Site]. Customers arrive only through setup links, so for an
+// unknown path it shows the page that says that their link is invalid.
 func (h *Handler) ServeNotFound(w http.ResponseWriter, r *http.Request) {
 	h.allowEmbedding(w) // for a path outside /s
 	h.templates.Render(w, http.StatusNotFound, "invalid-link", h.newPage(r, h.config.Appearance(), nil))
@@ -132,8 +136,9 @@ type pageParams struct {
 	Language   string // explicitly chosen language tag
 }
 
-// maxProviderDelay is how long the page assumes that a DNS provider is still publishing the records
-// that the customer accepted. The address outlives that, in the browser's history.
+// maxProviderDelay is how long after one-click setup the page assumes that the DNS provider is
+// still publishing the records. A limit is needed because the URL to which the provider has sent
+// the customer back stays in the browser's history, and may be opened much later.
 const maxProviderDelay = 2 * time.Minute
 
 // hasJustReturned reports whether the DNS provider may still be publishing the records at now.

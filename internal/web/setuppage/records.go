@@ -38,7 +38,8 @@ const (
 	statusUnchecked   = "status-unchecked"
 )
 
-// addRecordRows builds the record table, and gives every problem but the tips a place on the page.
+// addRecordRows builds the record table. It shows each problem of the domain, other than tips,
+// either with the row of its record or elsewhere on the page.
 func (v *setupView) addRecordRows() {
 	d := &v.Domain
 	numRecordsWith := map[string]int{} // by problem code
@@ -96,7 +97,8 @@ func (v *setupView) addRecordRows() {
 	}
 }
 
-// addPolicyRow lists r, the offered DMARC record, and returns its problem, if it has one.
+// addPolicyRow adds a row for r, the DMARC record that authd suggests to the customer. It returns
+// the problem of that record, or nil.
 func (v *setupView) addPolicyRow(r api.Record) *api.DomainProblem {
 	row := v.newRecordRow(r)
 	v.policyRow = &row

@@ -35,7 +35,8 @@ func (v *setupView) Heading() string {
 }
 
 // headingCode returns the message code of the heading for a domain that is not ready, or "" if the
-// customer has not started yet. The status decides, and the rows only choose the wording.
+// customer has not started yet. The domain's status decides who must act. If that is the customer,
+// the status of the records selects the heading.
 func (v *setupView) headingCode() string {
 	doubt := v.Domain.MailDoubt
 	switch status := v.Domain.Status; {

@@ -152,8 +152,8 @@ func (v *setupView) FoundNothing() bool {
 // NumRemaining returns the number of records that the customer must still add or fix.
 func (v *setupView) NumRemaining() int { return len(v.Records) - v.NumFound }
 
-// lacksSecondKeyRecord reports whether the customer of a new domain has added a DKIM record, which is
-// not enough to verify it.
+// lacksSecondKeyRecord reports whether the customer of a domain that was never verified has added
+// one DKIM record, but must add more before the domain can be verified.
 func (v *setupView) lacksSecondKeyRecord() bool {
 	d := &v.Domain
 	isFoundKey := func(r api.Record) bool { return r.Purpose == api.PurposeDKIM && r.Status == api.RecordFound }
@@ -282,7 +282,8 @@ func (v *setupView) Notes() (list []string) {
 	return list
 }
 
-// placeOfTip returns the name by which the templates ask for p.
+// placeOfTip returns the name of the place on the setup page where the tip p is shown, such as
+// "wildcards". The templates ask for tips by these names.
 func placeOfTip(p api.DomainProblem) string {
 	switch {
 	case strings.HasPrefix(p.Code, "preflight_wildcard_"):

@@ -137,7 +137,8 @@ func (rd renderer) writeStep(b *strings.Builder, number int, r record) {
 	b.WriteString("\n")
 }
 
-// withValue returns text, with the trailing dot of value if the text ends with the rest of it.
+// withValue adds a trailing dot to text if text ends with value, but lacks the trailing dot that
+// value has. Otherwise it returns text unchanged.
 func withValue(text, value string) string {
 	if before, ok := strings.CutSuffix(text, strings.TrimSuffix(value, ".")); ok {
 		return before + value

@@ -11,7 +11,8 @@ import (
 // The setup page and the instructions must show the same records, so both use this file.
 
 // PanelValue returns the value of r as the customer of s must enter it in their DNS control panel.
-// A panel that has appended the zone to one name needs a trailing dot in all of them.
+// A target gets a trailing dot if the panel is known to need one, or if it has already appended the
+// customer's zone to the value of another record.
 func PanelValue(s *api.Setup, r api.Record) string {
 	if r.Type == "TXT" {
 		return r.Value
@@ -34,8 +35,9 @@ func LacksPolicy(s *api.Setup) bool {
 	})
 }
 
-// HasMailStopped reports whether the customer of s must be told that no mail is sent. They expect none
-// before their records are first found, and a delay ends by itself.
+// HasMailStopped reports whether the customer of s must be told that their mail is not being sent.
+// It is false before the domain is first verified, when they expect no mail yet, and while the
+// domain only waits for something that ends by itself.
 func HasMailStopped(s *api.Setup) bool {
 	return s.Domain.VerifiedAt != nil && !s.Domain.CanSend && s.Domain.Status != api.StatusWaiting
 }

@@ -102,8 +102,9 @@ func (rd renderer) buildRecords() ([]record, error) {
 // policySeparators removes the punctuation of a DMARC policy, which is safe between quotes.
 var policySeparators = strings.NewReplacer("=", "", ";", "", " ", "")
 
-// recordsReplacedBy returns the records that the page asks the customer to change into r. A file can
-// only add, and an old NS record beside the new ones would keep the delegation from working.
+// recordsReplacedBy returns the customer's existing records that must be deleted when r is added. A
+// downloaded file of records can only add, so it must name them. For example, an old NS record
+// beside the new ones would keep the delegation from working.
 func (rd renderer) recordsReplacedBy(r api.Record) (list []string) {
 	isNS := strings.HasPrefix(r.Observed, "NS ")
 	hasWrongNSToo := r.Fix == api.FixName && isNS
@@ -151,7 +152,9 @@ func (rd renderer) text(code string, pairs ...string) string {
 	return webui.DisplayNames(singleLine(rd.lang.Text(code, pairs...)))
 }
 
-// problemText is like [renderer.text] for a problem. Its remedy stays as it is, to be copied from.
+// problemText returns the message and the remedy of p as one line. In the message, each
+// international name is followed by its Unicode form. The remedy gets no such additions, because
+// customers copy values from it.
 func problemText(p api.DomainProblem) string {
 	p.Message = webui.DisplayNames(p.Message)
 	return singleLine(p.Text())
