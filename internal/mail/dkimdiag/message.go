@@ -51,7 +51,7 @@ type Signature struct {
 	Domain    string // in lower case
 	Selector  string // in lower case
 	IsEd25519 bool
-	Time      time.Time // when the signer claims to have signed, or zero
+	Time      time.Time // when the signature says that it was made, or zero
 	Expires   time.Time // the x= tag, or zero
 
 	headerIndex  int    // in Message.headers

@@ -46,9 +46,11 @@ func (r Receiver) Verdict(method string) (value string) {
 	return value
 }
 
-// lastReceiver reads the top Authentication-Results field of a header, and those that continue it.
-// Some receivers write a field for each check, even under several host names. A forwarder may have
-// the same name as the last receiver, but its results repeat a check.
+// lastReceiver returns what the last receiver of a message noted in the Authentication-Results
+// fields of the header head. It starts at the top field. Some receivers write a field for each
+// check, even under several host names, so it also reads the following fields. It stops at a field
+// of another receiver, or at one that repeats a check. Such a field comes from a forwarder, even if
+// that has the same name.
 func lastReceiver(head string) (r Receiver) {
 	var hasField, isOtherHop bool
 	for header := range headerFields(head) {
@@ -77,7 +79,9 @@ func lastReceiver(head string) (r Receiver) {
 	return r
 }
 
-// subject returns the parts of r that distinguish it from one receiver's other results of its method.
+// subject returns a Result with only the fields that say what r is about: which signature for DKIM,
+// and otherwise whether it is about HELO. Two results with the same method and subject are for the
+// same check.
 func (r Result) subject() Result {
 	if r.Method != "dkim" {
 		return Result{isHELO: r.isHELO}

@@ -271,8 +271,9 @@ func checkNoXMLReportIn(text []byte) error {
 // maxSignatureSize is the length of the longest signature in containsEncodedFile.
 const maxSignatureSize = 8
 
-// containsEncodedFile reports whether b contains the start of a file that may hold a report. A
-// chance match, as in an image, adds a reason but loses no report.
+// containsEncodedFile reports whether b contains the first bytes of a compressed or encoded file,
+// which may hold a DMARC report. A match by chance, as in an image, is harmless: the caller then
+// only notes that it has skipped some content.
 func containsEncodedFile(b []byte) bool {
 	return containsAny(b, gzipSignature, zipEntrySignature,
 		"H4sIA", "H4sIC", "UEsDB", // base64 of gzip without and with a file name, and of zip
