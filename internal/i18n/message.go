@@ -111,8 +111,8 @@ var deletionAdviceCodes = [...]string{
 }
 
 // AdvisesDeletingRecord reports whether the message with the given code asks a customer to delete
-// something. Such messages must not be shown for an unproven domain, because an attacker can claim
-// any name and send its owner to the setup page.
+// something. Such messages must not be shown for a domain that was never verified, because an
+// attacker can add any name and send its owner to the setup page.
 func AdvisesDeletingRecord(code string) bool { return slices.Contains(deletionAdviceCodes[:], code) }
 
 // ReportsMissingPolicy reports whether the message with the given code says that receivers cannot
