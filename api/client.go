@@ -526,9 +526,10 @@ func (r *request) mayHaveApplied(err error) bool {
 	return !isProblem || p.Code == CodeOutcomeUnknown || p.Code == "" && p.Status >= http.StatusInternalServerError
 }
 
-// errorAfterRetries returns the error to report after the last attempt. A response that says
-// nothing was changed covers only its own attempt, so an earlier unknown outcome takes precedence
-// unless lastErr is definitive.
+// errorAfterRetries returns the error to report after the last attempt of a write. unknownErr is
+// the error of an earlier attempt that may have been applied, or nil. A later response that says
+// nothing was changed covers only its own attempt. So the result says that the outcome is unknown,
+// unless lastErr is the cluster's decision on the change itself.
 func errorAfterRetries(unknownErr, lastErr error) error {
 	if unknownErr == nil || isDefinitiveRejection(lastErr) {
 		return lastErr

@@ -34,8 +34,9 @@ const (
 	StatusNeedsCustomer DomainStatus = "needs_customer"
 )
 
-// A MailDoubt says why a domain's mail may fail, or is empty. The sender request waits for a second
-// check to confirm a failure, but receivers see that failure at once.
+// A MailDoubt says why a domain's mail may fail even though applications are still told to send it.
+// It is empty if there is no such reason. For example, authd changes its answer to applications
+// only once a second DNS check has confirmed a failure, but receivers see that failure at once.
 type MailDoubt string
 
 // The values of [MailDoubt].
@@ -84,8 +85,9 @@ type Domain struct {
 	RotationWaitReason string `json:"rotation_wait_reason,omitempty" doc:"Why the key that is due still signs, as text for people. Only in a list with rotation_due, and only if authd knows the cause."`
 }
 
-// WorstProblem returns the summary of d's first problem, or "" if d has only tips. If that
-// problem ends by itself, the first one for which a person must act comes before it.
+// WorstProblem returns the summary of d's first problem, which is the worst, or "" if d has only
+// tips. If that problem ends by itself, but another needs a person to act, the result has both
+// summaries, and begins with the latter.
 func (d *Domain) WorstProblem() string {
 	if len(d.Problems) == 0 || d.Problems[0].Severity == SeverityTip {
 		return ""
@@ -348,8 +350,8 @@ func (c *Client) SetFromDomains(
 	return c.write[Domain](ctx, http.MethodPut, path, FromDomains{names}, options)
 }
 
-// ChooseHosts renames a domain's bounce or link host, unless that was ever found, or an import
-// named it.
+// ChooseHosts renames a domain's bounce host or link host. A host cannot be renamed once a DNS
+// check has found its record, or if an import gave it its name.
 func (c *Client) ChooseHosts(
 	ctx context.Context, domain string, hosts ChosenHosts, options ...RequestOption,
 ) (Domain, error) {

@@ -140,8 +140,8 @@ func (c Change) Updates(field string) bool {
 	return c.Before != nil && c.After != nil && c.Before[field] != c.After[field]
 }
 
-// EventData is the content of [Event.Data]. Its encoding is hashed, so a new field must stay empty
-// until all nodes know it.
+// EventData is the content of [Event.Data]. Every node hashes its encoding, and the hashes must
+// agree. A field that a release adds must therefore stay empty until all nodes run that release.
 type EventData struct {
 	Change
 	Key      *KeyEvent      `json:"key,omitempty"`

@@ -115,8 +115,9 @@ var conditionalForms = []string{
 	" stop ", " would stop ",
 }
 
-// A phraser is like [fmt.Sprintf], but may put the verbs of format into another mood. It leaves the
-// arguments alone.
+// A phraser formats a sentence about an event, like [fmt.Sprintf]. The one for previews first
+// rewrites the verbs in format, so that "was deleted" becomes "would be deleted". It does not
+// rewrite the arguments.
 type phraser func(format string, args ...any) string
 
 // Summary describes the change in sentences, as in "Tenant acme was updated. It is suspended." It

@@ -31,7 +31,7 @@ type StartRotationRequest struct {
 }
 
 // A StartEmergencyRequest is the body of POST /v1/rotations/emergency. By default, all keys that
-// have signed count as leaked, because mail servers have had them.
+// have signed count as stolen, because mail servers have had them.
 type StartEmergencyRequest struct {
 	Selection
 	AllKeys     bool   `json:"all_keys,omitempty" doc:"Whether the next keys were stolen too."`
@@ -96,7 +96,8 @@ type RotationList struct {
 	Items []Rotation `json:"items"`
 }
 
-// An Exposure says for how long leaked keys let an attacker forge mail, and whose mail has stopped.
+// An Exposure is the report on an emergency. It says for how long stolen keys let an attacker forge
+// mail, and whose mail has stopped.
 type Exposure struct {
 	EndsAt    *time.Time        `json:"ends_at" doc:"Time until which forged mail can verify, except with the keys in remaining. Null if unknown."`
 	Message   string            `json:"message" doc:"The same for people, or why the time is unknown."`
@@ -115,7 +116,8 @@ type StoppedDomain struct {
 	ResumesAt *time.Time `json:"resumes_at" doc:"When a key is expected to sign. Null if the customer must add a record."`
 }
 
-// RemainingAccess is a key that an attacker can use until a person acts.
+// RemainingAccess is a DNS record whose key may be stolen, and which an emergency does not remove,
+// such as a pasted key. An attacker can use the key until a person acts.
 type RemainingAccess struct {
 	Record      string           `json:"record" example:"k1._domainkey.customer.example"`
 	Responsible ResponsibleParty `json:"responsible" enum:"customer,operator"`
@@ -138,7 +140,8 @@ func (c *Client) StartRotation(ctx context.Context, r StartRotationRequest, opts
 	return c.write[Rotation](ctx, http.MethodPost, v1Path("rotations"), r, opts)
 }
 
-// StartEmergency reports keys of the selected domains as leaked, which replaces and revokes them.
+// StartEmergency reports keys of the selected domains as stolen, so that authd replaces and revokes
+// them.
 func (c *Client) StartEmergency(ctx context.Context, r StartEmergencyRequest, opts ...RequestOption) (Rotation, error) {
 	return c.write[Rotation](ctx, http.MethodPost, v1Path("rotations", "emergency"), r, opts)
 }

@@ -55,14 +55,15 @@ func (s *Setup) Records() []Record {
 	return append(slices.Clip(s.Domain.Records), *s.DMARCRecord)
 }
 
-// IsUnproven reports whether the page must ask its reader to check who made the request.
-// That applies until the domain is first verified, because
-// anyone can create an account with any name and claim any domain.
+// IsUnproven reports whether the page must ask its reader to check who made the request. That
+// applies until the domain is first verified, because anyone can create an account with any name
+// and add any domain.
 func (s *Setup) IsUnproven() bool {
 	return s.Domain.VerifiedAt == nil && (s.Domain.State == DomainPending || s.Domain.State == DomainDeleting)
 }
 
-// UnprovenMessageCode returns the message code of the warning for an unproven domain. See
+// UnprovenMessageCode returns the code of the message that asks the reader of a setup page to check
+// who made the request. The page shows it until the domain is first verified; see
 // [Setup.IsUnproven].
 func (s *Setup) UnprovenMessageCode() string {
 	if s.TenantName == "" {

@@ -16,12 +16,12 @@ import (
 )
 
 // A SigningDocument holds the keys that must currently sign a message with a given From domain. A
-// signer adds one signature for each element of Selectors, using that element's domain. Selector,
-// PrivateKey and Domain repeat the first element, for clients that support only one key.
+// mail server adds one signature for each element of Selectors, using that element's domain.
+// Selector, PrivateKey and Domain repeat the first element, for clients that support only one key.
 //
-// If Selectors is empty, no key can sign yet, and the signer should delay the message. If no key
-// ever will, the server returns a [Problem] with [CodeNoSigningDomain] instead, and the signer
-// should reject the message.
+// If Selectors is empty, no key can sign yet, and the mail server should delay the message. If no
+// key ever will, the node returns a [Problem] with [CodeNoSigningDomain] instead, and the mail
+// server should reject the message.
 type SigningDocument struct {
 	Selectors  []SigningKey `json:"selectors"`
 	Selector   string       `json:"selector,omitempty"`
@@ -45,8 +45,9 @@ func (c *Client) GetSigningKeys(ctx context.Context, tenant, from string) (Signi
 	return reply.Data, err
 }
 
-// A Lease limits how long a signer may rely on a response: for MaxAgeSeconds minus AgeSeconds. A
-// node that is cut off from its cluster reports a growing age, so it extends no lease.
+// A Lease limits how long a mail server may use the keys in a response: for MaxAgeSeconds minus
+// AgeSeconds. A node that is cut off from its cluster reports a growing age, so asking that node
+// again does not extend the time.
 type Lease struct {
 	AgeSeconds    int64  `json:"age_seconds" doc:"Time since the data was last known to be current."`
 	MaxAgeSeconds int64  `json:"max_age_seconds" example:"604800" doc:"Age at which you must stop signing."`

@@ -55,7 +55,8 @@ func (u UnsignedMail) String() string {
 	return fmt.Sprintf("has deferred %s %s, last from %s", english.Count(int(u.Count), "message"), cause, u.LastOrigin)
 }
 
-// WithUnsignedMail makes [Client.ListSigningChanges] report mail for the cluster's status.
+// WithUnsignedMail makes [Client.ListSigningChanges] tell the node which mail the agent could not
+// sign, so that the cluster's status can show that.
 func WithUnsignedMail(mail []UnsignedMail) RequestOption {
 	return func(r *request) {
 		if len(mail) > 0 {
