@@ -139,7 +139,7 @@ func newNodeEndpoint(address string, tlsConfig *tls.Config) (*nodeEndpoint, erro
 		rawURL = defaultScheme(address) + "://" + address
 	}
 	base, err := url.Parse(rawURL)
-	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
+	if err != nil || base.Host == "" || (base.Scheme != "http" && base.Scheme != "https") {
 		return nil, fmt.Errorf("invalid node address %q: use a URL such as https://192.0.2.11:8301", address)
 	}
 	return &nodeEndpoint{base, &http.Client{Transport: transport}}, nil
@@ -152,7 +152,9 @@ func defaultScheme(address string) string {
 	if err != nil {
 		host = address
 	}
-	if ip, err := netip.ParseAddr(strings.Trim(host, "[]")); host == "localhost" || err == nil && ip.IsLoopback() {
+	ip, err := netip.ParseAddr(strings.Trim(host, "[]"))
+	isLoopbackAddr := err == nil && ip.IsLoopback()
+	if host == "localhost" || isLoopbackAddr {
 		return "http"
 	}
 	return "https"
@@ -523,7 +525,7 @@ func (r *request) mayHaveApplied(err error) bool {
 	}
 	p, isProblem := errors.AsType[*Problem](err)
 	// A 5xx response without a code comes from a proxy, which may have forwarded the request.
-	return !isProblem || p.Code == CodeOutcomeUnknown || p.Code == "" && p.Status >= http.StatusInternalServerError
+	return !isProblem || p.Code == CodeOutcomeUnknown || (p.Code == "" && p.Status >= http.StatusInternalServerError)
 }
 
 // errorAfterRetries returns the error to report after the last attempt of a write. unknownErr is

@@ -282,7 +282,8 @@ func cleanPath(u *url.URL) bool {
 		if err != nil || unescaped == "." || unescaped == ".." {
 			return false
 		}
-		if s != "" || i == 0 || i == len(segments)-1 && len(kept) > 1 {
+		mayBeTrailingSlash := i == len(segments)-1 && len(kept) > 1
+		if s != "" || i == 0 || mayBeTrailingSlash {
 			kept = append(kept, s)
 		}
 	}

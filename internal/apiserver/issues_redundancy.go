@@ -31,7 +31,8 @@ func (f *facts) onlyNameServerAddresses() []string {
 		return nil
 	}
 	list := config.PublishedAddresses()
-	if len(list) > 2 || len(list) == 2 && list[0].Is4() == list[1].Is4() {
+	hasTwoOfOneFamily := len(list) == 2 && list[0].Is4() == list[1].Is4()
+	if len(list) > 2 || hasTwoOfOneFamily {
 		return nil
 	}
 	return request.Strings(list)

@@ -96,11 +96,12 @@ func (l *issueList) addSignersOf(t *accounts.AccessToken, signers []api.Signer) 
 	for _, s := range signers {
 		missed := l.hasMissedEmergency(s)
 		// A silent server whose token others still use has usually been retired.
-		silenceMatters := s.State == api.SignerSilent && (allSilent || missed && l.hasLease(s))
+		silenceMatters := s.State == api.SignerSilent && (allSilent || (missed && l.hasLease(s)))
 		if s.State == api.SignerBehind || silenceMatters {
 			names = append(names, fmt.Sprintf("%s is %s", s.Name, s.State))
 			usesRevokedKeys = usesRevokedKeys || missed
-			isFarBehind = isFarBehind || s.SyncedAt != nil && l.now.Sub(*s.SyncedAt) > maxSignerDelay
+			exceedsDelay := s.SyncedAt != nil && l.now.Sub(*s.SyncedAt) > maxSignerDelay
+			isFarBehind = isFarBehind || exceedsDelay
 		}
 	}
 	if len(names) == 0 {
@@ -132,7 +133,7 @@ func (f *facts) hasLease(s api.Signer) bool {
 func (f *facts) hasMissedEmergency(s api.Signer) bool {
 	return s.SyncedAt != nil && slices.ContainsFunc(f.st.Rotations(), func(r *state.Rotation) bool {
 		synced := s.SyncedAt.Unix()
-		missed := synced <= max(r.StartedAt, r.FinishedAt) || r.FinishedAt == 0 && !f.st.KeyStatus().TheftsEndedBy(synced)
+		missed := synced <= max(r.StartedAt, r.FinishedAt) || (r.FinishedAt == 0 && !f.st.KeyStatus().TheftsEndedBy(synced))
 		isPastGrace := f.now.Unix()-r.StartedAt > int64(f.st.KeyTiming().Grace)
 		return r.IsEmergency() && missed && isPastGrace
 	})

@@ -419,7 +419,7 @@ func (c *checker) adviseNameInUse(r *record) health.Advice {
 	hasMX := r.beginsWith(dnsdata.TypeMX)
 	delegated := r.Purpose == state.PurposeDelegation
 	switch {
-	case r.answer == "" || r.status == statusMissing && delegated && r.beginsWith(dnsdata.TypeNS):
+	case r.answer == "" || (r.status == statusMissing && delegated && r.beginsWith(dnsdata.TypeNS)):
 		return c.messageAboutRecord(r, "record-missing")
 	case r.beginsWith(dnsdata.TypeA, dnsdata.TypeAAAA) && !delegated && c.mayBeProxied():
 		return c.messageAboutRecord(r, "record-proxied")
@@ -540,7 +540,8 @@ func (c *checker) isForeignRecord(r *record) bool {
 		return !c.hasOnlySlotKey(r)
 	case misconfigOtherDomain:
 		other, ok := c.st.Domain(r.pointsToDomainID)
-		return ok && c.isForeignDomain(other) || !c.hasOnlyObsoleteServers(r)
+		pointsToOtherTenant := ok && c.isForeignDomain(other)
+		return pointsToOtherTenant || !c.hasOnlyObsoleteServers(r)
 	case misconfigForeignNS:
 		return !c.hasOnlyObsoleteServers(r)
 	}
@@ -562,7 +563,8 @@ func (c *checker) mayReplaceService(r *record) bool {
 		slices.Contains(commonMailAndWebLabels[:], r.Owner.FirstLabel())
 	view, _ := c.firstServerAnswer(r.Owner, r.question().Type)
 	_, isTarget := state.FindIDInName(view.FinalName(r.Owner))
-	return isCommon && r.answer != "" && (r.fromWildcard || r.misconfig == misconfigDeletedDomain && !isTarget)
+	isAliasToPlatform := r.misconfig == misconfigDeletedDomain && !isTarget
+	return isCommon && r.answer != "" && (r.fromWildcard || isAliasToPlatform)
 }
 
 // hasOnlySlotKey reports whether every TXT record at the name of r holds the key in r's slot, or a
@@ -684,7 +686,8 @@ func (r *record) endsAtAlias(target string) bool {
 // instead of the required aliases.
 func (c *checker) mayBeProxied() bool {
 	p := dnsprovider.Detect(c.zoneServers())
-	return p != nil && p.ProxiesCNAMEs || c.keyHasProxyAddresses()
+	isProxyingProvider := p != nil && p.ProxiesCNAMEs
+	return isProxyingProvider || c.keyHasProxyAddresses()
 }
 
 // keyHasProxyAddresses reports whether a DKIM name has A records, which only a proxy would put
@@ -704,7 +707,7 @@ func (c *checker) keyHasProxyAddresses() bool {
 			}
 		}
 	}
-	return exactKey || key && bounce
+	return exactKey || (key && bounce)
 }
 
 var decimalEscapePattern = regexp.MustCompile(`(\\[12]\d\d)+`)

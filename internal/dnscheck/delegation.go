@@ -252,12 +252,12 @@ func (c *checker) isInCustomersZone(ctx context.Context, ns dnsprobe.Trace, serv
 		// NXDOMAIN means that the customer has removed the name (row 2). But some providers give it
 		// for a name that they do delegate (row 5).
 		exists := v.Outcome == dnsprobe.OutcomeNoData || v.Outcome == dnsprobe.OutcomeRecords ||
-			v.Outcome == dnsprobe.OutcomeNXDomain && c.isReferredAt(ctx, ns.Question.Name)
+			(v.Outcome == dnsprobe.OutcomeNXDomain && c.isReferredAt(ctx, ns.Question.Name))
 		// An ID in the MNAME marks authd's zone, but a secondary may replace it
 		// (TestSecondaryMayRewriteMNAME). An SOA record at the name itself also shows that the
 		// reply is not the parent's, unless a provider has invented that record (row 5).
 		isAuthds := c.hasDomainID(v.Primary) ||
-			v.Apex == ns.Question.Name && !c.isReferredAt(ctx, v.Apex)
+			(v.Apex == ns.Question.Name && !c.isReferredAt(ctx, v.Apex))
 		return isRelevant && exists && len(v.Aliases) == 0 && !isAuthds // a CNAME is no delegation
 	})
 }

@@ -30,7 +30,8 @@ const maxInheritingNames = 8
 // would end those answers. The tips say which records the customer should add to keep them.
 func (c *checker) noteInheritedRecords(ctx context.Context) error {
 	d, apex := c.domain, c.zone
-	if apex == "" || d.Mode == zone.ModeDelegated && c.isDelegated(d.Name) {
+	isAlreadyDelegated := d.Mode == zone.ModeDelegated && c.isDelegated(d.Name)
+	if apex == "" || isAlreadyDelegated {
 		return nil
 	}
 	var highest dnsdata.Name
@@ -136,7 +137,8 @@ func missingCopies(inherited, existing []string) (missing []string, isIndependen
 			return nil, true
 		}
 		missing = slices.DeleteFunc(missing, func(m string) bool {
-			return m == r || isDistinct && strings.HasPrefix(m, rrType+" ")
+			isOverridden := isDistinct && strings.HasPrefix(m, rrType+" ")
+			return m == r || isOverridden
 		})
 	}
 	return missing, false

@@ -240,7 +240,7 @@ func (c *checker) detectNSAtApex(r *record) {
 	t := c.traces[r.question()]
 	isOurs := func(server string) bool {
 		return strings.HasPrefix(server, r.Target.String()+"/") ||
-			len(r.assignedServers) == 0 && c.isAssignedServer(server)
+			(len(r.assignedServers) == 0 && c.isAssignedServer(server))
 	}
 	isOurView := func(v dnsprobe.ServerView) bool { return isOurs(v.Server) }
 	if slices.ContainsFunc(t.ServerFailures, isOurs) || slices.ContainsFunc(t.Views, isOurView) {

@@ -156,7 +156,8 @@ func (c *checker) evaluateIncludeOrFlattened(ctx context.Context, include string
 	flat := c.evaluateFlattenedSPF(ctx, include, n)
 	// A flattened record that could not be compared may be right, so TempError wins. But a
 	// permanent error in the customer's record stands.
-	if flat == spf.Pass || flat == spf.TempError && result != spf.PermError {
+	isUndecided := flat == spf.TempError && result != spf.PermError
+	if flat == spf.Pass || isUndecided {
 		return flat
 	}
 	return result

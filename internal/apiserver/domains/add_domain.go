@@ -307,7 +307,8 @@ func (a *API) awaitFirstCheck(ctx context.Context, id state.ID, hasChosenHosts b
 	if d.Mode == zone.ModeDelegated {
 		parent = parent.Parent()
 	}
-	if hasChosenHosts || parent != d.RegisteredDomain && a.dnsChecker.isInSubzone(ctx, d) {
+	mayBeInSubzone := parent != d.RegisteredDomain
+	if hasChosenHosts || (mayBeInSubzone && a.dnsChecker.isInSubzone(ctx, d)) {
 		ctx, cancel := context.WithTimeout(ctx, firstCheckTimeout)
 		defer cancel()
 		_ = a.dnsChecker.Verify(ctx, d) // without a result, the registered domain is assumed

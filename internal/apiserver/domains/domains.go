@@ -217,7 +217,8 @@ func (a *API) removeDomain(ctx context.Context, in *removeDomainInput, command s
 	// Anyone can add a domain. No mail depends on one that was never verified, unless an admin has
 	// imported it.
 	mayHaveMail := !d.WasNeverVerified() || d.Imported
-	if mayHaveMail && (result.Changed || mayBeApplied && !isRepeated) {
+	mayBeDeletedNow := result.Changed || (mayBeApplied && !isRepeated)
+	if mayHaveMail && mayBeDeletedNow {
 		a.deletionCounter.Inc()
 	}
 	return d.ID, err

@@ -72,7 +72,7 @@ func (h *rotationHandler) addExposure(
 			}
 		}
 		for s := range d.Slots() {
-			hasImported = hasImported || d.WasImported(&s) && scan.isStolen(d, s)
+			hasImported = hasImported || (d.WasImported(&s) && scan.isStolen(d, s))
 		}
 		if r.FinishedAt == 0 {
 			until = max(until, d.StolenKeyCachedUntil)
@@ -88,7 +88,8 @@ func (h *rotationHandler) addExposure(
 	// revoked keys. The scan misses domains that have left the selection, but the totals count them.
 	hasPasted := scan.numPasted > 0
 	hasOthers := scan.numPasted < max(scan.numDomains, view.TotalDomains+view.SkippedDomains)
-	if hasPasted && !hasOthers && r.FinishedAt == 0 || len(lagging) > 0 {
+	awaitsOnlyCustomers := hasPasted && !hasOthers && r.FinishedAt == 0
+	if awaitsOnlyCustomers || len(lagging) > 0 {
 		until = 0
 	}
 	out := scan.Exposure
@@ -416,7 +417,8 @@ func (h *rotationHandler) laggingServers(
 	}
 	for _, m := range members {
 		_, isMarkedDown := st.Nodes().MarkedDown(m.ID)
-		mayAnswer := m.ServingDNS || !isMarkedDown && !m.Joining
+		isExpectedToServe := !isMarkedDown && !m.Joining
+		mayAnswer := m.ServingDNS || isExpectedToServe
 		if mayAnswer && !m.Healthy {
 			addNode(m.ID)
 		}

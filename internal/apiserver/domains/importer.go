@@ -117,7 +117,8 @@ func (im *importer) plan(st state.State, items []api.ImportItem, dryRun bool) (b
 		}
 		key := item.Tenant + " " + row.command.Name.Host()
 		keyWithMode := key + " " + string(ModeName(row.command.Mode))
-		isRepeated := seen[keyWithMode] || seen[key] && !row.command.Recovered
+		repeatsName := seen[key] && !row.command.Recovered
+		isRepeated := seen[keyWithMode] || repeatsName
 		isInEarlierBatch := dryRun && row.existing != nil && row.find(im.LocalNode.State()) == nil
 		switch {
 		case isRepeated || isInEarlierBatch:

@@ -195,7 +195,8 @@ func explainMissingLink(st state.State, d *state.Domain, r *state.Ring) string {
 	for _, record := range st.RequiredRecords(d) {
 		slot, isKeyRecord := d.SlotOf(record)
 		isSlot := func(s keys.Slot) bool { return s.Selector == slot.Selector }
-		isForNextKey := !isKeyRecord || slot.Stage != keys.Active && slices.ContainsFunc(r.Slots, isSlot)
+		isInactiveSlotOfRing := slot.Stage != keys.Active && slices.ContainsFunc(r.Slots, isSlot)
+		isForNextKey := !isKeyRecord || isInactiveSlotOfRing
 		if !record.Subject.IsKeyOrNSRecord() || !isForNextKey {
 			continue
 		}

@@ -410,7 +410,7 @@ func (c *certReloader) getCertificate(hello *tls.ClientHelloInfo) (*tls.Certific
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.reloadLocked()
-	if c.current == nil || c.getFallback != nil && !mayMatch(c.current.Leaf, hello.ServerName) {
+	if c.current == nil || (c.getFallback != nil && !mayMatch(c.current.Leaf, hello.ServerName)) {
 		return c.getFallback(), nil
 	}
 	return c.current, nil
@@ -508,7 +508,8 @@ func RequireLoopbackHost(next http.Handler) http.Handler {
 func isLoopbackHost(hostport string) bool {
 	host := (&url.URL{Host: hostport}).Hostname()
 	addr, err := netip.ParseAddr(host)
-	return strings.EqualFold(host, "localhost") || err == nil && addr.IsLoopback()
+	isLoopbackAddr := err == nil && addr.IsLoopback()
+	return strings.EqualFold(host, "localhost") || isLoopbackAddr
 }
 
 // withProfiles returns a handler that serves Go's profiles on a Unix socket, and passes all other

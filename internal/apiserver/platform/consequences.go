@@ -121,7 +121,9 @@ func (p *prediction) add(h harm, format string, args ...any) {
 
 // mayHaveMail reports whether mail may depend on what authd serves for d.
 func mayHaveMail(d *state.Domain) bool {
-	return d.VerifiedAt != 0 && d.State != state.DomainLost || d.WasNeverVerified() && d.Imported
+	isVerifiedAndNotLost := d.VerifiedAt != 0 && d.State != state.DomainLost
+	isPendingImport := d.WasNeverVerified() && d.Imported
+	return isVerifiedAndNotLost || isPendingImport
 }
 
 // A poolUse records which settings of a pool its domains rely on, so that a change to another
@@ -144,7 +146,7 @@ func (u *poolUse) include(d *state.Domain) {
 		u.isDelegated = true
 		u.usesReplyMX = u.usesReplyMX || !d.HasOwnMX(d.Name)
 		u.usesPolicy = u.usesPolicy || d.DMARC == ""
-		u.needsRelaxedPolicy = u.needsRelaxedPolicy || d.DMARC == "" && slices.ContainsFunc(d.FromNames, isBelow)
+		u.needsRelaxedPolicy = u.needsRelaxedPolicy || (d.DMARC == "" && slices.ContainsFunc(d.FromNames, isBelow))
 	}
 	if d.HasCopiedHost(health.Bounce) {
 		u.copiedBounceHosts++
@@ -496,7 +498,8 @@ func (p *prediction) compareSending(d *state.Domain) {
 		isListed := func(st state.State) bool {
 			return st.Sending().ChooseDomain(from, state.TenantDomainFilter(d.Tenant)).Signer != nil
 		}
-		if sends(p.before) && !sends(p.after) || isListed(p.before) && !isListed(p.after) {
+		stopsSending := sends(p.before) && !sends(p.after)
+		if stopsSending || (isListed(p.before) && !isListed(p.after)) {
 			stopped = append(stopped, from.Host())
 		}
 	}

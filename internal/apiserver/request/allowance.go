@@ -70,7 +70,9 @@ func tenantToCharge(st state.State, c state.Command) string {
 // isSuspension reports whether the command c suspends the tenant t. If t is suspended already, c
 // counts only if it changes nothing else, as when a client repeats its request.
 func isSuspension(t *accounts.Tenant, c accounts.PatchTenant) bool {
-	changesMore := c.Name != nil && *c.Name != t.Name || c.Pool != nil && *c.Pool != t.Pool
+	changesName := c.Name != nil && *c.Name != t.Name
+	changesPool := c.Pool != nil && *c.Pool != t.Pool
+	changesMore := changesName || changesPool
 	return c.Suspended != nil && *c.Suspended && (!t.Suspended || !changesMore)
 }
 
@@ -84,5 +86,6 @@ func isRemoval(d *state.Domain, names []dnsdata.Name) bool {
 // KeepsOrRemovesNames reports whether names equals current, or has only some of its names.
 func KeepsOrRemovesNames(names, current []dnsdata.Name) bool {
 	isNew := func(n dnsdata.Name) bool { return !slices.Contains(current, n) }
-	return slices.Equal(names, current) || len(names) < len(current) && !slices.ContainsFunc(names, isNew)
+	onlyRemoves := len(names) < len(current) && !slices.ContainsFunc(names, isNew)
+	return slices.Equal(names, current) || onlyRemoves
 }

@@ -93,7 +93,8 @@ func parseETags(text string) (tags []apply.ETag, p *Error) {
 		strong, weak := strings.CutPrefix(rest, "W/")
 		opaque, after, closed := strings.Cut(strings.TrimPrefix(strong, `"`), `"`)
 		after = strings.TrimLeft(after, " \t")
-		if !strings.HasPrefix(strong, `"`) || !closed || after != "" && after[0] != ',' {
+		hasTrailingText := after != "" && after[0] != ','
+		if !strings.HasPrefix(strong, `"`) || !closed || hasTrailingText {
 			return nil, InvalidField(state.IfMatchField,
 				"invalid ETag %s: send it exactly as it was returned, including the quotation marks",
 				TruncateInput(text))

@@ -132,7 +132,8 @@ func Authenticate(st state.State, r *http.Request, now time.Time) (Identity, *Er
 	// A mail server deletes its keys if a single node says that its token has expired. So the time
 	// in the log decides that, and not this node's clock. No key changes without a log entry.
 	isExpiredSigner := ok && t.Role == accounts.RoleSigner && t.IsExpired(st.Time())
-	if isExpiredSigner || !ok && st.Accounts().IsRevokedSigner(hash) {
+	isRevokedSigner := !ok && st.Accounts().IsRevokedSigner(hash)
+	if isExpiredSigner || isRevokedSigner {
 		return Identity{}, tokenRevokedError()
 	}
 	if !ok || !isTokenUsable(t, source, now) {

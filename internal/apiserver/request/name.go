@@ -142,7 +142,8 @@ func ParseWebURL(text string) *url.URL {
 			return nil
 		}
 	}
-	if u.Scheme == "https" || u.Scheme == "http" && loopback {
+	isLocalHTTP := u.Scheme == "http" && loopback
+	if u.Scheme == "https" || isLocalHTTP {
 		return u
 	}
 	return nil

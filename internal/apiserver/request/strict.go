@@ -90,7 +90,9 @@ func checkJSONLimits(data []byte) error {
 		if depth > maxJSONDepth {
 			return fmt.Errorf("the body is nested deeper than %d levels", maxJSONDepth)
 		}
-		if kind == '{' && count > 2*maxJSONElements || kind == '[' && count > maxJSONElements {
+		isObjectTooLarge := kind == '{' && count > 2*maxJSONElements
+		isArrayTooLarge := kind == '[' && count > maxJSONElements
+		if isObjectTooLarge || isArrayTooLarge {
 			return fieldErrorf(d.StackPointer().Parent(), "has too many elements: the limit is %d", maxJSONElements)
 		}
 		if parent == '[' && token.Kind() != ']' {

@@ -48,7 +48,7 @@ func (c *checkTimes) set(id state.ID, at *time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	known := c.byDomain[id]
-	if at == nil || known != nil && at.Before(*known) {
+	if at == nil || (known != nil && at.Before(*known)) {
 		return
 	}
 	if c.byDomain == nil {

@@ -99,7 +99,8 @@ func (c feedCursor) isIn(st state.State) bool {
 
 func parseFeedCursor(text string) (c feedCursor, ok bool) {
 	parts := strings.Split(text, ".")
-	if len(parts) != 2 && len(parts) != 4 || len(parts[1]) != cursorHashLen {
+	hasWrongLength := len(parts) != 2 && len(parts) != 4
+	if hasWrongLength || len(parts[1]) != cursorHashLen {
 		return c, false
 	}
 	var err error
@@ -197,7 +198,8 @@ func (h *keyFeedHandler) addKeys(r *request.Request, item *api.FromDomainKeys, d
 // deleted node, and omit the only one that works. It also returns nil for a token that is limited
 // to a tenant.
 func (h *keyFeedHandler) listNodes(req *request.Request) (list []api.NodeEndpoint) {
-	if req.Condition.Stale || req.Caller.Token != nil && req.Caller.Token.Tenant != "" {
+	isTenantToken := req.Caller.Token != nil && req.Caller.Token.Tenant != ""
+	if req.Condition.Stale || isTenantToken {
 		return nil
 	}
 	for _, e := range h.LocalNode.APIEndpoints() {

@@ -139,12 +139,14 @@ func (f *feedPageBuilder) addEvent(e *audit.Event) bool {
 	id, err := state.ParseID(e.DomainID)
 	isVisible := f.caller.CanAccessTenant(e.Tenant)
 	mayChangeNames := api.MatchEventType(string(api.ObjectDomain), e.Type)
-	isRelevant := mayChangeNames || isVisible && mayChangeSigning(e)
+	isRelevant := mayChangeNames || (isVisible && mayChangeSigning(e))
 	if err != nil || !isRelevant {
 		return true
 	}
 	d, exists := f.st.Domain(id)
-	if exists && d.WasNeverVerified() || !exists && !f.st.IsTombstoned(id) {
+	isPending := exists && d.WasNeverVerified()
+	wasPurgedWhilePending := !exists && !f.st.IsTombstoned(id)
+	if isPending || wasPurgedWhilePending {
 		return true // a domain that was never verified has no items
 	}
 	var names []dnsdata.Name
@@ -280,7 +282,8 @@ func (f *feedPageBuilder) setSigningDomain(item *api.FromDomainKeys, n dnsdata.N
 		return
 	}
 	for s := range d.Slots() {
-		item.Emergency = item.Emergency || s.Stolen && s.Stage != keys.Empty
+		hasStolenKey := s.Stolen && s.Stage != keys.Empty
+		item.Emergency = item.Emergency || hasStolenKey
 	}
 	if cosigner := cosigningDomain(f.st, f.caller, d); cosigner != nil {
 		item.Selectors = f.appendSelectors(item.Selectors, cosigner)

@@ -98,7 +98,8 @@ func (a *API) describeUse(ctx context.Context, id string) []string {
 		}
 	}
 	idle := max(0, a.Now().Sub(time.Unix(usedAt, 0)).Truncate(time.Second))
-	if idle > cluster.TokenUseRetention || t.Polls && idle > maxAgentSilence {
+	hasAgentStopped := t.Polls && idle > maxAgentSilence
+	if idle > cluster.TokenUseRetention || hasAgentStopped {
 		return nil
 	}
 	effect := "Requests with it will fail"

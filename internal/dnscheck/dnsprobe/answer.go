@@ -108,7 +108,7 @@ func (p responseParser) parse(m *dns.Msg) (a answer) {
 			a.view.Authoritative = true
 			a.setNameTTL(ttl)
 			a.view.FromWildcardOrDNAME = a.view.FromWildcardOrDNAME ||
-				p.Type == dnsdata.TypeCNAME && hasCoveringDNAME(m.Answer, name)
+				(p.Type == dnsdata.TypeCNAME && hasCoveringDNAME(m.Answer, name))
 			return a
 		}
 		target, ttl, synthesized := aliasTarget(m.Answer, name)

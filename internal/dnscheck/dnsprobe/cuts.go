@@ -242,7 +242,7 @@ func (p *Prober) findAnyCutAt(ctx context.Context, req Requester, z *zoneServers
 // asks for that zone's own NS or DS records, which the parent has.
 func startZone(ctx context.Context, q zone.Question) *zoneServers {
 	z, ok := ctx.Value(startZoneContextKey{}).(*zoneServers)
-	if !ok || !q.Name.In(z.apex) || q.Name == z.apex && isParentSideType(q.Type) {
+	if !ok || !q.Name.In(z.apex) || (q.Name == z.apex && isParentSideType(q.Type)) {
 		return nil
 	}
 	return z

@@ -349,7 +349,7 @@ func (p *Prober) send(ctx context.Context, proto string, c query) (*dns.Msg, err
 		return p.sendNow(ctx, proto, c, budget)
 	}
 	to := c.serverAddr.Addr()
-	c.omitsEDNS = c.omitsEDNS || !c.dnssecOK && budget.lacksEDNS(to)
+	c.omitsEDNS = c.omitsEDNS || (!c.dnssecOK && budget.lacksEDNS(to))
 	for needsLowRate := budget.needsLowRate(to); ; needsLowRate = true {
 		isLowRate, err := p.limiter.wait(ctx, c, budget, needsLowRate)
 		if err != nil {
@@ -365,7 +365,7 @@ func (p *Prober) send(ctx context.Context, proto string, c query) (*dns.Msg, err
 			budget.setLacksEDNS(to)
 		}
 		// A parent is the authority for its delegations, although it does not set the AA bit.
-		if !failed && (m.Authoritative || !m.RecursionAvailable && len(nsTargets(m.Ns, c.name)) > 0) {
+		if !failed && (m.Authoritative || (!m.RecursionAvailable && len(nsTargets(m.Ns, c.name)) > 0)) {
 			p.limiter.recordAnswer(to)
 		}
 		if isNotSent(err) || !budget.recordResult(to, failed, isLowRate) {

@@ -85,7 +85,7 @@ func (l Allowlist) Contains(a netip.Addr) bool {
 func (l Allowlist) DialControl(errForbidden error) func(network, address string, _ syscall.RawConn) error {
 	return func(_, address string, _ syscall.RawConn) error {
 		to, err := netip.ParseAddrPort(address)
-		if err != nil || !l.Contains(to.Addr()) && (to.Port() != 443 || !IsPublicAddr(to.Addr())) {
+		if err != nil || (!l.Contains(to.Addr()) && (to.Port() != 443 || !IsPublicAddr(to.Addr()))) {
 			return errForbidden
 		}
 		return nil

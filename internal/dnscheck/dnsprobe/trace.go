@@ -168,7 +168,8 @@ func (p *Prober) Trace(ctx context.Context, r TraceRequest) ([]Trace, error) {
 
 // validateQuestion returns an error if q is incomplete or asks for the delegation of the root.
 func validateQuestion(q zone.Question) error {
-	if q.Name == "" || q.Type == 0 || q.Name == dnsdata.Root && isParentSideType(q.Type) {
+	asksParentOfRoot := q.Name == dnsdata.Root && isParentSideType(q.Type)
+	if q.Name == "" || q.Type == 0 || asksParentOfRoot {
 		return fmt.Errorf("invalid question %s", q)
 	}
 	return nil

@@ -65,7 +65,8 @@ func lastReceiver(head string) (r Receiver) {
 		if !hasField {
 			r.Name, hasField = name, true
 		}
-		isSameReceiver := name == r.Name || !isOtherHop && OrganizationalDomain(name) == OrganizationalDomain(r.Name)
+		isSiblingHost := !isOtherHop && OrganizationalDomain(name) == OrganizationalDomain(r.Name)
+		isSameReceiver := name == r.Name || isSiblingHost
 		isRepeated := func(next Result) bool {
 			return slices.ContainsFunc(r.Results, func(old Result) bool {
 				return old.Method == next.Method && (isOtherHop || old.subject() == next.subject())

@@ -132,7 +132,9 @@ func (f base64Filter) Read(b []byte) (int, error) {
 	n, err := f.src.Read(b)
 	kept := b[:0]
 	for _, c := range b[:n] {
-		if c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '+' || c == '/' {
+		isLetter := (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z')
+		isDigit := c >= '0' && c <= '9'
+		if isLetter || isDigit || c == '+' || c == '/' {
 			kept = append(kept, c)
 		}
 	}

@@ -299,7 +299,7 @@ func (u *utf8Reader) ReadByte() (byte, error) {
 		switch b, err := u.r.ReadByte(); {
 		case err != nil:
 			return 0, err
-		case b >= ' ' && b < utf8.RuneSelf || b == '\n' || b == '\t':
+		case (b >= ' ' && b < utf8.RuneSelf) || b == '\n' || b == '\t':
 			return b, nil // fast path for ASCII, which dominates the running time
 		}
 		_ = u.r.UnreadByte() // cannot fail after ReadByte
@@ -307,7 +307,7 @@ func (u *utf8Reader) ReadByte() (byte, error) {
 		if err != nil {
 			return 0, err
 		}
-		if r >= ' ' && r < 0xfffe || r == '\n' || r == '\t' || r > 0xffff { // the characters that XML allows
+		if (r >= ' ' && r < 0xfffe) || r == '\n' || r == '\t' || r > 0xffff { // the characters that XML allows
 			u.pending = utf8.AppendRune(u.pending, r)
 		}
 	}
@@ -406,8 +406,8 @@ func parseTag(text string) (t tag) {
 	}
 	name = strings.ToLower(name[strings.IndexByte(name, ':')+1:])
 	for i, c := range []byte(name) {
-		mayStart := c >= 'a' && c <= 'z' || c == '_'
-		mayFollow := c >= '0' && c <= '9' || c == '-' || c == '.'
+		mayStart := (c >= 'a' && c <= 'z') || c == '_'
+		mayFollow := (c >= '0' && c <= '9') || c == '-' || c == '.'
 		if !mayStart && (i == 0 || !mayFollow) {
 			return t
 		}

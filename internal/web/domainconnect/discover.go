@@ -125,7 +125,8 @@ func (f *Finder) validateBaseURL(text string) (string, error) {
 	ip, err := netip.ParseAddr(u.Hostname())
 	allowlisted := err == nil && dnsprobe.Allowlist(f.config.AllowedNetworks).Contains(ip)
 	public := err != nil && u.Scheme == "https" && u.Port() == "" && strings.Contains(u.Hostname(), ".")
-	if !allowlisted && !public || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
+	isForbiddenHost := !allowlisted && !public
+	if isForbiddenHost || u.User != nil || u.RawQuery != "" || u.Fragment != "" {
 		return "", fmt.Errorf("invalid URL %q: want https:// and a public host name", u.Redacted())
 	}
 	if allowlisted {

@@ -118,7 +118,7 @@ func commonLabelSuffix(records []api.Record) (suffix string) {
 		labelSuffix := label[strings.LastIndex(label, "-")+1:]
 		switch {
 		case r.Type != "CNAME" || r.Purpose == api.PurposeDMARC:
-		case labelSuffix == label || suffix != "" && labelSuffix != suffix:
+		case labelSuffix == label || (suffix != "" && labelSuffix != suffix):
 			return ""
 		default:
 			suffix = labelSuffix

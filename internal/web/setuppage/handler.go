@@ -113,7 +113,8 @@ func trimPunctuation(u *url.URL) (string, bool) {
 	}
 	query := u.Query()
 	path, language := trim(u.Path), trim(query.Get("language"))
-	if path == "/s" || path == u.Path && language == query.Get("language") {
+	isUnchanged := path == u.Path && language == query.Get("language")
+	if path == "/s" || isUnchanged {
 		return "", false
 	}
 	if query.Has("language") {

@@ -101,7 +101,8 @@ func (v *setupView) AboutText() string {
 func (v *setupView) taglineText() string {
 	template := v.lang.Template("tagline")
 	isCustom := !strings.Contains(template, "{text}") // the operator has overridden it for this language
-	if isCustom || v.Appearance.Tagline != "" && v.lang.HasBaseOf(v.Appearance.TaglineLanguage) {
+	hasTaglineInLanguage := v.Appearance.Tagline != "" && v.lang.HasBaseOf(v.Appearance.TaglineLanguage)
+	if isCustom || hasTaglineInLanguage {
 		return i18n.Expand(template, map[string]string{"text": v.Appearance.Tagline})
 	}
 	return v.lang.Text("default-tagline")

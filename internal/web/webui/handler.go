@@ -105,7 +105,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func IsLoopback(host string) bool {
 	name := (&url.URL{Host: host}).Hostname()
 	address, err := netip.ParseAddr(name)
-	return name == "localhost" || strings.HasSuffix(name, ".localhost") || err == nil && address.IsLoopback()
+	isLoopbackAddr := err == nil && address.IsLoopback()
+	return name == "localhost" || strings.HasSuffix(name, ".localhost") || isLoopbackAddr
 }
 
 // Origin returns the scheme and host at which the sender of r reached the pages. Plain HTTP for
