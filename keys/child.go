@@ -22,8 +22,9 @@ const (
 // a non-nil error that says why the child ended.
 //
 // The child lowers its own priority. It must not inherit a low one from the thread that starts it:
-// Go forks with vfork, so that thread cannot be preempted until the child has called exec. If
-// either of them waits for a CPU, the next garbage collection stops the whole node for as long.
+// Go forks with vfork, so that thread cannot be preempted until the child has called exec. If that
+// thread or the child then waited for a CPU, the next garbage collection would stop the whole node
+// until the wait was over.
 func (g *Generator) runChild(ctx context.Context) (received int, err error) {
 	command := g.config.Command
 	// The child exits when its standard input is closed, which also happens if this process dies.

@@ -9,10 +9,10 @@
 // A domain has one [Ring] of fixed selectors per algorithm. Each of them cycles through four
 // stages, as in the pre-publication rollover of RFC 7583:
 //
-//	Empty → Standby → Active → Retired → Empty
+//	Empty → NextKey → Active → Retired → Empty
 //
 // [Ring.Next] holds all the rules. Requests do not move keys: they change the [Facts] or mark keys
-// as leaked, and the rules do the rest. A ring reads no clock and queries no server, so it takes
+// as stolen, and the rules do the rest. A ring reads no clock and queries no server, so it takes
 // the same steps on every node.
 //
 // # Key pairs and records

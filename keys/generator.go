@@ -66,7 +66,7 @@ const (
 	maxChildRestartBackoff = 30 * time.Second
 
 	// If other programs occupy all CPUs, the child may produce nothing for hours. A caller that has
-	// waited for childPairTimeout then generates the pair itself, so that standbys are still
+	// waited for childPairTimeout then generates the pair itself, so that next keys are still
 	// published. That takes about 5% of one CPU from DNS answers.
 	childPairTimeout = time.Second
 )
@@ -244,7 +244,7 @@ func runGeneratorAtCurrentPriority(ctx context.Context) error {
 }
 
 // writeGeneratedPairs writes tested RSA pairs to w until ctx is done or a write fails. It uses
-// every CPU, because the leader alone generates all replacement keys after a leak of the key store.
+// every CPU, because the leader alone generates all replacement keys after a theft of all keys.
 func writeGeneratedPairs(ctx context.Context, w io.Writer) error {
 	var mu sync.Mutex // guards w
 	workers, ctx := errgroup.WithContext(ctx)

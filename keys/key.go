@@ -10,14 +10,15 @@ import (
 	"strings"
 )
 
-// A Key is a public key and its sealed private key. An [Empty] slot has the zero Key.
+// A Key is a public key and its sealed (encrypted) private key. An [Empty] slot has the zero Key.
 type Key struct {
 	Payload          string `cbor:"1,keyasint"` // the text of the TXT record, from [Pair.Payload]
 	SealedPrivateKey []byte `cbor:"2,keyasint"` // [Pair.CompactPrivateKey], sealed with [Key.Binding]
 	Imported         bool   `cbor:"3,keyasint,omitempty"`
 }
 
-// IsLost reports whether only the public key is left, because the KEK was lost.
+// IsLost reports whether only the public key is left. That happens when a cluster has lost the
+// key-encryption key (KEK), and so can no longer decrypt the private key.
 func (k Key) IsLost() bool { return k.Payload != "" && len(k.SealedPrivateKey) == 0 }
 
 // Algorithm returns the algorithm that the key's record names.
@@ -59,8 +60,9 @@ func (k Key) Fingerprint() string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// Binding returns the binding with which the private key is sealed for a domain. It depends only
-// on the ID and the payload, so a key can be sealed before its slot is known.
+// Binding returns the [SealBinding] with which the private key of k is encrypted for a domain, so
+// that it cannot be decrypted as another key. The binding depends only on the domain's ID and the
+// key's TXT record, so a key can be encrypted before its slot is known.
 func (k Key) Binding(domainID string) SealBinding {
 	return SealBinding{Owner: domainID, Label: k.Fingerprint()}
 }

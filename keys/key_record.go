@@ -12,8 +12,9 @@ import (
 	"authd/internal/mailauth"
 )
 
-// ClockSkewMargin is the largest clock difference, in seconds, between two consecutive leaders,
-// each of which agrees with a majority of the nodes.
+// ClockSkewMargin is the largest difference, in seconds, that we expect between the clock of one
+// leader and that of the next. It is bounded because each leader's clock agrees with those of a
+// majority of the nodes.
 const ClockSkewMargin = 60
 
 const (

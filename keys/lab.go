@@ -13,8 +13,8 @@ import (
 	"sync/atomic"
 )
 
-// labPrivateKeySize is the size in bytes of a lab pair's compact private key, which equals that of
-// a real prime.
+// labPrivateKeySize is the size in bytes of the compact private key of a fake pair for tests. A
+// real RSA key is stored as one of its primes, and the fake has the same size.
 const labPrivateKeySize = newKeyRSABits / 2 / 8
 
 // NewFakePairSource returns a source of fake RSA pairs for scale tests. The pairs are distinct,
@@ -44,8 +44,9 @@ func (s *fakePairSource) TakePair(_ context.Context, a Algorithm) (*Pair, error)
 // NumReady implements [PairSource]. The source is never exhausted.
 func (s *fakePairSource) NumReady() int { return MaxBufferedPairs }
 
-// newFakePair derives a fake public key from compact, which lets [PairFromCompactKey] recognize a
-// lab pair. The private key has no exponent, so package rsa refuses to sign with it.
+// newFakePair returns a fake RSA pair for scale tests, whose compact private key is the given one.
+// It derives the public key from those bytes, which lets [PairFromCompactKey] recognize the pair as
+// fake. The private key has no exponent, so package rsa refuses to sign with it.
 func newFakePair(compact []byte) *Pair {
 	modulus := sha3.SumSHAKE256(compact, newKeyRSABits/8)
 	modulus[0] |= 0xc0

@@ -169,7 +169,7 @@ func PairFromCompactKey(payload string, compact []byte) (*Pair, error) {
 }
 
 // selfTestMessage is the message that [Pair.SelfTest] signs. It has the header fields that authd's
-// signers would sign.
+// agents would sign.
 const selfTestMessage = "From: check@authd.example\r\nTo: check@authd.example\r\nSubject: check\r\n" +
 	"Date: Thu, 01 Jan 2026 00:00:00 +0000\r\nMessage-ID: <check@authd.example>\r\n\r\nIs this key whole?\r\n"
 
@@ -218,8 +218,8 @@ func (p *Pair) CompactPrivateKey() []byte {
 	return p.private().ed.Seed()
 }
 
-// PKCS8 returns the private key in PEM-encoded PKCS #8 (RFC 5958). For a lab pair it returns a PEM
-// block that no parser accepts as a key.
+// PKCS8 returns the private key in PEM-encoded PKCS #8 (RFC 5958). For a fake pair from a scale
+// test, it returns a PEM block that no parser accepts as a key.
 func (p *Pair) PKCS8() []byte {
 	if key := p.private().rsa; key != nil && key.D == nil {
 		return pem.EncodeToMemory(&pem.Block{Type: "LAB KEY", Bytes: p.CompactPrivateKey()})
@@ -268,7 +268,8 @@ func (p *Pair) SeedBase64() string {
 	return text
 }
 
-// Signer returns the private key as a [crypto.Signer]. For a lab pair, every call to Sign fails.
+// Signer returns the private key as a [crypto.Signer]. For a fake pair from a scale test, every
+// call to Sign fails.
 func (p *Pair) Signer() crypto.Signer {
 	if p.private().rsa != nil {
 		return p.private().rsaSigner()

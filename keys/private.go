@@ -213,8 +213,9 @@ func rsaFromNumbers(n, e, d, p, q *big.Int) (*Pair, error) {
 }
 
 // testedRSAPair returns the pair with the private exponent d and the prime p, if it passes
-// [Pair.SelfTest]. A signature that verifies is also a Fermat test of both primes. A stronger test
-// would stop only those who weaken their own key on purpose, and would be most of an import's cost.
+// [Pair.SelfTest]. It does not test separately that the factors are prime, because a signature that
+// verifies already amounts to a Fermat test of both. A stronger test would stop only users who
+// weaken their own key on purpose, and would take most of the time of an import.
 func testedRSAPair(public *rsa.PublicKey, d, p *big.Int) (*Pair, error) {
 	private, err := rsaFromPrime(public, p)
 	if err != nil {

@@ -69,7 +69,7 @@ func SealingKEKVersion(sealed []byte) uint16 {
 }
 
 // memoryKEKs is an immutable, in-memory [KEKStore]. Random nonces are safe for 2^32 seals under one
-// key (NIST SP 800-38D, section 8.3), which allows 4,000 for each of a million domains.
+// key (NIST SP 800-38D, section 8.3), which allows 4,000 encryptions for each of a million domains.
 type memoryKEKs struct {
 	currentVersion  uint16
 	aeadByVersion   map[uint16]cipher.AEAD

@@ -20,8 +20,9 @@ type SigningService struct {
 }
 
 // maxPendingSignTasks limits the signatures in progress. A message needs one or two, and other
-// nodes can sign as well. A client that has as many pending tasks as there is capacity left gets no
-// more, so that capacity remains for other clients.
+// nodes can sign as well. A client's request is refused once the client has as many in progress as
+// there are free places. One client alone can thus take only half of the places, and the rest
+// remain for others.
 const maxPendingSignTasks = 256
 
 // ErrBusy is returned by [SigningService.Sign] if the node is overloaded.
