@@ -174,8 +174,9 @@ func DiscoverDMARC(author string, lookup func(domain string) ([]string, error)) 
 	return p, nil
 }
 
-// AcceptsSigner reports whether a valid signature keeps mail from failing DMARC. The argument is
-// the result of discovery for the signing domain. Without a policy, no mail fails.
+// AcceptsSigner reports whether a valid DKIM signature of some domain keeps a message from failing
+// DMARC. p is the result of [DiscoverDMARC] for the message's From domain, and signer the result
+// for the signing domain. If p has no policy, no mail fails.
 func (p DMARCPolicy) AcceptsSigner(signer DMARCPolicy) bool {
 	return p.Policy == "" || p.Author == signer.Author || !p.StrictDKIM && p.OrgDomain == signer.OrgDomain
 }
