@@ -16,7 +16,7 @@ import (
 type Answers string
 
 // Anchors returns the names under which an [Index] finds ans: the apex of a verified delegated
-// domain, its name server names, and its CNAME targets.
+// domain, the names to which its NS records point, and its CNAME targets.
 func (ans Answers) Anchors() []dnsdata.Name {
 	var names []dnsdata.Name
 	for _, a := range ans.servedAnchors() {
@@ -25,7 +25,9 @@ func (ans Answers) Anchors() []dnsdata.Name {
 	return names
 }
 
-// servedAnchors returns the anchors of ans, except that of an unproven zone.
+// servedAnchors returns the anchors of ans, which are the names under which an [Index] finds it. It
+// omits the apex of a delegated domain that is not verified, because that zone is stored but not
+// served.
 func (ans Answers) servedAnchors() []anchor {
 	if ans == "" {
 		return nil
@@ -34,7 +36,8 @@ func (ans Answers) servedAnchors() []anchor {
 }
 
 // LookupTXT returns the concatenated strings of the first TXT record at owner, and reports whether
-// there is one. It ignores records of the pool, but includes those of an unproven zone.
+// there is one. It ignores records of the pool, but includes those of a delegated zone that is not
+// served because its domain is not verified.
 func (ans Answers) LookupTXT(owner dnsdata.Name) (string, bool) {
 	if ans == "" || owner == "" {
 		return "", false

@@ -39,13 +39,14 @@ const (
 	recordHeaderSize   = 12
 )
 
-// An anchorKind identifies the kind of subtree that begins at an anchor.
+// An anchorKind says what an [anchor] is the root of, such as a delegated zone, a platform zone or
+// a CNAME target.
 type anchorKind uint8
 
 const (
 	anchorDelegatedZone anchorKind = 1 // a delegated zone with its own SOA record
 	anchorCNAMETarget   anchorKind = 2 // a domain's subtree within a platform zone
-	anchorUnprovenZone  anchorKind = 3 // an unproven zone, which is stored but not served
+	anchorUnprovenZone  anchorKind = 3 // the zone of an unverified domain, which is not served
 	anchorPlatformZone  anchorKind = 4 // a platform zone
 )
 
@@ -54,7 +55,7 @@ const (
 	nodeFlagAlwaysExists = 1 << iota // exists even without records of its own (RFC 8020)
 	nodeFlagApex                     // serves the zone's SOA record
 	nodeFlagPoolMail                 // serves the pool's MX and SPF records
-	nodeFlagPoolTracking             // serves the pool's tracking host records
+	nodeFlagPoolTracking             // serves the pool's link host records
 	nodeFlagPoolDMARC                // serves the pool's DMARC policy
 	nodeFlagNameServer               // serves the addresses of the name server whose label follows the name
 	nodeFlagZoneCut                  // has NS records and is not an apex
@@ -74,8 +75,9 @@ func readUint32(s string, off int) uint32 {
 	return uint32(s[off]) | uint32(s[off+1])<<8 | uint32(s[off+2])<<16 | uint32(s[off+3])<<24
 }
 
-// An anchor is the root of a subtree in a block, such as a zone apex or a CNAME target. The [Index]
-// finds a block by the names of its anchors, and node names are relative to them.
+// An anchor is the root of a subtree in a [recordBlock], which holds the records of one domain or
+// platform zone. It is a name such as a zone apex or a CNAME target. The [Index] finds a block by
+// the names of its anchors, and node names are relative to them.
 type anchor struct {
 	indexInBlock       int
 	kind               anchorKind
@@ -98,7 +100,8 @@ func firstAnchorOffset(b recordBlock) int {
 	return blockHeaderSize + countNodes(b)*nodeIndexEntrySize
 }
 
-// findAnchor returns the anchor whose name equals suffix. It skips unproven zones.
+// findAnchor returns the [anchor] of b whose name equals suffix. It skips the apex of a delegated
+// domain that is not verified, because that zone is not served.
 func findAnchor(b recordBlock, suffix []byte) (anchor, bool) {
 	off := firstAnchorOffset(b)
 	for i := range readUint16(b, blockOffsetNumAnchors) {
@@ -112,7 +115,8 @@ func findAnchor(b recordBlock, suffix []byte) (anchor, bool) {
 	return anchor{}, false
 }
 
-// listAnchors returns all anchors of b. It allocates, so the query path must not call it.
+// listAnchors returns all anchors of b, which are the roots of its subtrees, such as a zone apex or
+// a CNAME target. It allocates, so the query path must not call it.
 func listAnchors(b recordBlock) []anchor {
 	list := make([]anchor, 0, readUint16(b, blockOffsetNumAnchors))
 	off := firstAnchorOffset(b)
@@ -125,7 +129,8 @@ func listAnchors(b recordBlock) []anchor {
 	return list
 }
 
-// A node is one owner name in a block. The zero value means that there is no such name.
+// A node is one owner name in a [recordBlock], with its records. It has nothing to do with a
+// cluster's nodes. The zero value means that there is no such name.
 type node struct {
 	block  recordBlock
 	offset int
@@ -137,14 +142,15 @@ func (n node) flags() int         { return readUint16(n.block, n.offset+2) }
 func (n node) numRRsets() int     { return readUint16(n.block, n.offset+4) }
 func (n node) hasFlag(f int) bool { return n.flags()&f != 0 }
 
-// relativeName returns the wire-format labels that precede the name of the node's anchor.
+// relativeName returns the name of n relative to its [anchor], such as the apex of its zone, as
+// labels in wire format.
 func (n node) relativeName() string {
 	off := n.offset + nodeHeaderSize
 	return n.block[off : off+int(n.block[n.offset+6])]
 }
 
-// nameServerLabel returns the label of the name server whose addresses the node serves. The node
-// must have the nodeFlagNameServer flag.
+// nameServerLabel returns the label, such as "ns1", of the name server whose addresses are served
+// at the name n. n must have the flag nodeFlagNameServer.
 func (n node) nameServerLabel() string {
 	off := n.offset + nodeHeaderSize + int(n.block[n.offset+6])
 	return n.block[off+1 : off+1+int(n.block[off])]
@@ -238,8 +244,8 @@ func nodeEndOffset(b recordBlock, i int) int {
 	return len(b)
 }
 
-// findNode returns the node of anchor a with the given relative name. hash is the hash of the full
-// name.
+// findNode returns the entry of b for a name, and reports whether there is one. labels is the name
+// relative to the [anchor] with the index a, and hash is the hash of the full name.
 func findNode(b recordBlock, a int, hash uint64, labels []byte) (node, bool) {
 	h := nodeHash(hash)
 	for i := searchNodeIndex(b, h); ; i++ {
@@ -253,8 +259,8 @@ func findNode(b recordBlock, a int, hash uint64, labels []byte) (node, bool) {
 	}
 }
 
-// findWildcard returns the wildcard node (RFC 4592, section 2.1.1) directly below the name that
-// labels and anchor a form. parent is the hash of that name.
+// findWildcard returns the entry of b for the wildcard directly below a name (RFC 4592, section
+// 2.1.1). labels is that name relative to the [anchor] with the index a, and parent is its hash.
 func findWildcard(b recordBlock, a int, parent uint64, labels []byte) (node, bool) {
 	h := nodeHash(hashLabel(parent, []byte{'*'}))
 	for i := searchNodeIndex(b, h); ; i++ {
@@ -270,7 +276,8 @@ func findWildcard(b recordBlock, a int, parent uint64, labels []byte) (node, boo
 }
 
 // emptyNonTerminalMarker is the first byte of an index value that holds the name of an empty
-// non-terminal instead of a block. Such a name exists only because anchors lie below it (RFC 8020).
+// non-terminal instead of a block. Such a name exists only because domains have names below it (RFC
+// 8020).
 const emptyNonTerminalMarker = 0xff
 
 // emptyNonTerminalPlaceholder returns the value that the index stores for the empty non-terminal n.

@@ -29,7 +29,8 @@ type draftNode struct {
 	rrsets          []dnsdata.RRset
 }
 
-// addAnchor adds an anchor named n unless it already exists, and returns the node at that name.
+// addAnchor adds n as the root of a subtree, such as a zone apex or a CNAME target, unless it
+// already is one. It returns the node that collects the records of n.
 func (b *blockBuilder) addAnchor(kind anchorKind, platform uint32, n dnsdata.Name) *draftNode {
 	for i, a := range b.anchors {
 		if a.name == string(n) {
@@ -124,7 +125,8 @@ func (n *draftNode) hasType(t dnsdata.Type) bool {
 	return slices.ContainsFunc(n.rrsets, func(s dnsdata.RRset) bool { return s.Type == t })
 }
 
-// maxAnchorsPerBlock limits the anchors of one block, which are searched linearly.
+// maxAnchorsPerBlock limits the subtrees, such as zones and CNAME targets, in one domain's records.
+// A query searches their roots one by one, so there must be few.
 const maxAnchorsPerBlock = 64
 
 // build encodes the block.

@@ -38,8 +38,9 @@ func (p *Platform) RRsets(serial uint32) []dnsdata.RRset {
 	return sortRRsets(p.rrsetsByHash(serial))
 }
 
-// rrsetsByHash is like RRsets, but keeps the order of the block. That too depends only on the
-// records: names are ordered by an unkeyed hash and then by name, and types have a fixed order.
+// rrsetsByHash is like RRsets, but saves the sorting, and returns the RRsets in their stored order.
+// Two zones with the same records still give the same order, because names are stored by an unkeyed
+// hash and then by name, and types have a fixed order.
 func (p *Platform) rrsetsByHash(serial uint32) []dnsdata.RRset {
 	v := &zoneView{block: p.block, anchor: listAnchors(p.block)[0], platform: p.withSerial(serial)}
 	return blockRRsets(p.block, map[int]*zoneView{0: v})
@@ -76,7 +77,7 @@ func (p *Platform) VisitTargetRRsets(b Answers, pool *Pool, yield func(dnsdata.R
 }
 
 // Zone returns the apex of the delegated zone that ans serves, or "" if the domain is in CNAME mode
-// or unproven.
+// or not verified.
 func (ans Answers) Zone() dnsdata.Name {
 	if ans == "" {
 		return ""
@@ -96,9 +97,10 @@ func (p *Pool) SameAnswers(other *Pool) bool {
 	return p.SameTargets(other) && p.replyMX == other.replyMX && p.dmarc == other.dmarc
 }
 
-// SameRecords reports whether both platform zones have the same records, ignoring their serials and
-// the names of domains, except for a withdrawal's effect on those. The result decides whether a
-// serial rises, so all releases must agree.
+// SameRecords reports whether both platform zones have the same records. It ignores their serials
+// and the records of domains, with one exception: the zones differ if a failed node's addresses
+// were taken out of the domains' name server names in only one of them. The result decides whether
+// a serial rises, so all releases must agree on it.
 func (p *Platform) SameRecords(other *Platform) bool {
 	hasWithdrawal := p.whileStale != nil || other.whileStale != nil
 	if hasWithdrawal && !slices.Equal(p.nameServers, other.nameServers) {
@@ -155,7 +157,8 @@ func (ans Answers) fingerprintsByPlatformZone() map[uint32][]byte {
 	return fingerprints
 }
 
-// blockRRsets returns the RRsets of all nodes in b whose anchor has an entry in views.
+// blockRRsets returns the RRsets of the names in b. views has a zoneView for each [anchor] whose
+// names are wanted, by the anchor's position in b. Names below other anchors are skipped.
 func blockRRsets(b recordBlock, views map[int]*zoneView) []dnsdata.RRset {
 	var out []dnsdata.RRset
 	for i := range countNodes(b) {

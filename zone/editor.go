@@ -44,8 +44,9 @@ func (e *Editor) copySharedTables() {
 	e.shared.poolsByNumber = maps.Clone(e.shared.poolsByNumber)
 }
 
-// Put replaces the answers old with new under all of their anchors. Either may be empty. old must
-// be exactly the value that the index holds, or the counts of empty non-terminals become wrong.
+// Put replaces the answers old with new under all names by which the index finds them. Either may
+// be empty. old must be exactly the value that the index holds, or the counts of empty
+// non-terminals become wrong.
 func (e *Editor) Put(old, new Answers) {
 	before := old.servedAnchors()
 	after := new.servedAnchors()
@@ -68,8 +69,9 @@ func (e *Editor) Put(old, new Answers) {
 	e.adjustENTCounts(new, 1)
 }
 
-// registerAnchorKeys returns the distinct index keys of the given anchors, and records their depths
-// in the shared tables.
+// registerAnchorKeys returns the distinct keys under which the index stores the given anchors. It
+// also records their numbers of labels, because a lookup tries only the suffixes of a name that
+// have a recorded number.
 func (e *Editor) registerAnchorKeys(list []anchor) []uint64 {
 	keys := make([]uint64, 0, 8)
 	for _, a := range list {
@@ -249,7 +251,9 @@ func (s *indexShard) resize(size int) {
 // apex has at least two.
 const minENTLabels = 3
 
-// adjustENTCounts adds delta to the counts of the empty non-terminals above each anchor of b.
+// adjustENTCounts adds delta to the count of each empty non-terminal above the names of b. Such a
+// name has no records itself, but must not get NXDOMAIN while names below it exist, so the index
+// counts those.
 func (e *Editor) adjustENTCounts(b Answers, delta int32) {
 	if b == "" {
 		return
@@ -261,7 +265,8 @@ func (e *Editor) adjustENTCounts(b Answers, delta int32) {
 	e.adjustENTCountsWith(c, b, delta)
 }
 
-// adjustENTCountsWith is like adjustENTCounts, but takes the domain's pool from c.
+// adjustENTCountsWith is like adjustENTCounts, which updates the counts of empty non-terminals, but
+// takes the domain's pool from c.
 func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
 	v := zoneView{block: recordBlock(b), pool: c.poolsByNumber[b.Pool()]}
 	for _, a := range b.servedAnchors() {
@@ -281,7 +286,8 @@ func (e *Editor) adjustENTCountsWith(c *sharedTables, b Answers, delta int32) {
 	}
 }
 
-// adjustAncestorCounts adds delta to the counts of n and its ancestors.
+// adjustAncestorCounts adds delta to the counts that keep n and its ancestors in the index as empty
+// non-terminals.
 func (e *Editor) adjustAncestorCounts(n dnsdata.Name, delta int32) {
 	for suffix := range n.Suffixes() {
 		if suffix.NumLabels() >= minENTLabels {
@@ -290,8 +296,9 @@ func (e *Editor) adjustAncestorCounts(n dnsdata.Name, delta int32) {
 	}
 }
 
-// recountENTs corrects the counts for all domains whose pool has gained or lost its mail or
-// tracking host records. That is rare, and requires a scan of the whole index.
+// recountENTs corrects the counts of empty non-terminals after a pool has gained or lost its
+// records for bounce or link hosts. The targets of its domains exist only while it has those, and
+// so do the empty names above them. That is rare, and requires a scan of the whole index.
 func (e *Editor) recountENTs() {
 	if !e.poolChanged {
 		return
@@ -331,8 +338,8 @@ func (e *Editor) recountENTs() {
 	}
 }
 
-// commitENTCount adds delta to the count of n, and inserts or removes n's placeholder in the index
-// if the count changes from or to zero.
+// commitENTCount adds delta to the number of names that make n an empty non-terminal. If that count
+// changes from or to zero, it inserts or removes the index entry which says that n exists.
 func (e *Editor) commitENTCount(n dnsdata.Name, delta int32) {
 	before := e.index.entCounts[n]
 	after := before + delta
@@ -418,7 +425,8 @@ func (e *Editor) isEmpty() bool {
 }
 
 // A bulkLoadWorker prepares the index slots for one chunk of a bulk load, grouped by shard. Its
-// Editor only collects depths and ENT counts and is never committed.
+// Editor is never committed. It only collects the label counts of the names, and the counts of
+// empty non-terminals.
 type bulkLoadWorker struct {
 	Editor
 	slots            []indexSlot

@@ -60,12 +60,12 @@ func (idx *Index) lookup(q *parsedQuery, res *lookupResult) {
 	idx.addAdditional(res)
 }
 
-// locateName sets v to the longest anchor or platform zone at or above p. It returns p's node
-// there, if any, and the depth of a suffix that is known to exist. For a DS query at a zone apex,
-// it prefers the parent zone.
+// locateName sets v to the closest zone or CNAME target at or above the name p. It returns p's node
+// there, if any, and the number of labels of an ancestor of p that is known to exist. For a DS
+// query at a zone apex, it prefers the parent zone.
 //
 // Views are filled in place, field by field. Building one elsewhere and copying it causes a
-// store-forwarding stall that takes longer than the rest of this function.
+// store-forwarding stall in the CPU, which takes longer than the rest of this function.
 func (idx *Index) locateName(v *zoneView, p *hashedName, isDS bool) (n node, knownDepth int, ok bool) {
 	c := idx.shared.Load()
 	childApexDepth := 0
@@ -93,9 +93,10 @@ func (idx *Index) locateName(v *zoneView, p *hashedName, isDS bool) (n node, kno
 	return v.nodeAtDepth(p, p.numLabels), childApexDepth, true
 }
 
-// switchToPlatformZone changes v from a target to its enclosing platform zone, where the operator
-// may have records for a name below the target. It returns p's node in that zone, if any, and the
-// depth of p's deepest ancestor that exists in the target.
+// switchToPlatformZone changes v from a domain's CNAME target to the platform zone that contains
+// it, because the operator may have records there for p, a name below the target. It returns p's
+// node in that zone, if any, and the number of labels in p's longest ancestor that exists in the
+// target.
 func (v *zoneView) switchToPlatformZone(p *hashedName) (n node, knownDepth int) {
 	knownDepth = v.anchorDepth
 	for v.nodeAtDepth(p, knownDepth+1).isValid() {
@@ -107,7 +108,7 @@ func (v *zoneView) switchToPlatformZone(p *hashedName) (n node, knownDepth int) 
 	return v.nodeAtDepth(p, p.numLabels), knownDepth
 }
 
-// setViewAtDepth sets v to the anchor or platform zone that equals p's suffix at depth d, and
+// setViewAtDepth sets v to the zone or CNAME target whose name is the last d labels of p, and
 // reports whether there is one.
 func (idx *Index) setViewAtDepth(v *zoneView, c *sharedTables, p *hashedName, d int) bool {
 	if key, ok := p.domainIDKey(d); ok {
@@ -140,9 +141,10 @@ func (v *zoneView) setPlatformZone(z *platformEntry, c *sharedTables) {
 	v.answersChildDSQuery = false
 }
 
-// setViewToAnchor sets v to one anchor of b and reports whether that anchor can be served. It
-// reloads the shared tables, because those that b needs were published before b but possibly after
-// the caller's load.
+// setViewToAnchor sets v to an, one of the zones or targets in b, and reports whether that can be
+// served. It loads the index's table of pools and platform zones again. A concurrent commit
+// publishes that table before b, so the version that the caller loaded earlier may lack the pool
+// that b needs.
 func (idx *Index) setViewToAnchor(v *zoneView, b Answers, an anchor, p *hashedName, d int) bool {
 	c := idx.shared.Load()
 	v.block, v.anchor = recordBlock(b), an
@@ -175,7 +177,7 @@ func (res *lookupResult) confineChainToTenant(v *zoneView) bool {
 }
 
 // searchZone looks up the current name of the CNAME chain in v. n is the name's node, if it has
-// one, and the suffix at knownDepth exists and is not a zone cut.
+// one. The caller has found that the ancestor with knownDepth labels exists, and is not a zone cut.
 func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n node, knownDepth int) lookupStep {
 	p := res.currentName
 	exists, d := n.isValid(), p.numLabels
@@ -211,8 +213,9 @@ func (idx *Index) searchZone(q *parsedQuery, res *lookupResult, v *zoneView, n n
 	return v.addNegativeAnswer(res, OutcomeNXDomain)
 }
 
-// closestEncloserDepth returns the depth of p's closest encloser, given that its deepest node in v
-// is at depth d. Other domains' anchors may create empty non-terminals below that node.
+// closestEncloserDepth returns the number of labels in the longest ancestor of p that exists, its
+// closest encloser (RFC 4592). The longest that v itself holds has d labels. A longer one may exist
+// as an empty non-terminal, because another domain has names below it.
 func (idx *Index) closestEncloserDepth(v *zoneView, p *hashedName, d int) int {
 	exists := func(d int) bool { return v.shared.hashedDepths.has(d) && idx.hasENT(p, d) }
 	if d == p.numLabels || !exists(d+1) { // the common case; each probe is a cache miss
@@ -221,9 +224,9 @@ func (idx *Index) closestEncloserDepth(v *zoneView, p *hashedName, d int) int {
 	return deepestExistingDepth(d+1, p.numLabels, exists)
 }
 
-// deepestExistingDepth returns the largest depth from low to high for which exists is true, as it
-// must be for low. All ancestors of an existing name exist (RFC 8020), so it can use binary search,
-// which keeps names with many labels cheap.
+// deepestExistingDepth returns the largest number of labels, from low to high, for which exists
+// reports that a name's suffix exists. That must be true for low. All ancestors of an existing name
+// exist (RFC 8020), so it can use binary search, which keeps names with many labels cheap.
 func deepestExistingDepth(low, high int, exists func(d int) bool) int {
 	for low < high {
 		if mid := (low + high + 1) / 2; exists(mid) {
@@ -235,8 +238,8 @@ func deepestExistingDepth(low, high int, exists func(d int) bool) int {
 	return low
 }
 
-// findCutDepth returns the depth of the topmost zone cut below knownDepth. The node at depth d must
-// be at or below a cut.
+// findCutDepth returns the number of labels in the topmost zone cut at or above p that has more
+// than knownDepth labels. The ancestor of p with d labels must be at or below a cut.
 func (v *zoneView) findCutDepth(p *hashedName, knownDepth, d int) int {
 	return 1 + deepestExistingDepth(knownDepth, d-1, func(d int) bool {
 		n := v.nodeAtDepth(p, d)
@@ -244,8 +247,9 @@ func (v *zoneView) findCutDepth(p *hashedName, knownDepth, d int) int {
 	})
 }
 
-// nodeAtDepth returns the node for p's suffix at depth d, or the zero node if that name does not
-// exist. A name that only serves pool records does not exist if the pool has none for it.
+// nodeAtDepth returns the node for the last d labels of p, or the zero node if that name does not
+// exist. A name that only serves records of the pool, such as a link host, does not exist if the
+// pool has none for it.
 func (v *zoneView) nodeAtDepth(p *hashedName, d int) node {
 	labels := p.name[p.suffixOffsets[d] : p.length-len(v.anchor.name)]
 	n, ok := findNode(v.block, v.anchor.indexInBlock, p.suffixHashes[d], labels)
@@ -452,8 +456,8 @@ func (v *zoneView) fillSOA(s *soaRecord, ttl uint32) {
 	}
 }
 
-// primaryNameServer returns the first name server of a delegated zone. Its anchor directly follows
-// that of the zone.
+// primaryNameServer returns the first name server of a delegated zone. It relies on the layout of
+// the domain's answers, in which that name is the [anchor] directly after the zone's apex.
 func (v *zoneView) primaryNameServer() dnsdata.Name {
 	_, next := readAnchor(v.block, firstAnchorOffset(v.block))
 	s, _ := readAnchor(v.block, next)
@@ -657,14 +661,16 @@ func (res *lookupResult) add(r wireRRset, owner nameLocation) bool {
 	return true
 }
 
-// setRateLimitKey sets the rate limit key, unless the lookup has already followed a CNAME.
+// setRateLimitKey sets the hash under which the rate limiter counts this reply. It does nothing
+// once the lookup has followed a CNAME, so that the reply counts for the name that was asked.
 func (res *lookupResult) setRateLimitKey(hash uint64) {
 	if res.cnameHops == 0 {
 		res.rateLimitKey = hash
 	}
 }
 
-// suffixLocation returns the location in the reply of the current name's suffix at depth d.
+// suffixLocation returns where the reply has the last d labels of the name that is being looked up,
+// so that a compression pointer can refer to them.
 func (res *lookupResult) suffixLocation(d int) nameLocation {
 	location := res.currentNameLocation
 	location.offset += uint16(res.currentName.suffixOffsets[d])

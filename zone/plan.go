@@ -53,7 +53,7 @@ type Plan struct {
 	StorageVersion uint16
 	Mode           Mode
 	Tenant         uint32 // tenant number; confines CNAME chains and additional records
-	Pool           uint32 // number of the pool that supplies the mail, tracking host and DMARC records
+	Pool           uint32 // number of the pool that supplies the mail, link host and DMARC records
 	Serial         uint32 // the domain's part of the SOA serial, which is added to the pool's
 
 	Zone    dnsdata.Name // zone apex (delegated mode only)
@@ -107,7 +107,8 @@ type PlatformPlan struct {
 	WhileStale *PlatformPlan
 }
 
-// NeutralSPF is the SPF record at the bounce target of a [Plan] with NoSPF.
+// NeutralSPF is the SPF record that authorizes no server and rejects none. It is served at the
+// bounce target of a [Plan] with NoSPF, in place of the pool's record.
 const NeutralSPF = "v=spf1 ?all"
 
 // TTLs of the records that authd manages, in seconds. User-supplied records may have any TTL from

@@ -218,7 +218,8 @@ func checkOperatorRecord(apex dnsdata.Name, s dnsdata.RRset) error {
 // also publishes its own serial in a TXT record.
 
 // SerialName returns the name of the TXT record that holds the serial of the platform zone at apex.
-// Its label begins with an underscore, so that it cannot be the imported target of a customer.
+// Its label begins with an underscore, so that it does not collide with a name to which a
+// customer's existing CNAME points.
 func SerialName(apex dnsdata.Name) (dnsdata.Name, error) { return apex.Child("_serial", "dkim") }
 
 // SerialRRset returns the TXT RRset that publishes serial in the platform zone.

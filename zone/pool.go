@@ -22,9 +22,9 @@ type PoolPlan struct {
 	SPFAll            string       // "~all" or "-all"
 	MX                []MX         // mail exchangers for bounce hosts
 	ReplyMX           []MX         // mail exchangers for the apex of a delegated zone, where replies arrive
-	TrackingAddresses []netip.Addr // IPv4 and IPv6 addresses of tracking hosts
+	TrackingAddresses []netip.Addr // IPv4 and IPv6 addresses of link hosts
 	TrackingCNAME     dnsdata.Name // alternative to TrackingAddresses
-	CAA               []string     // CAs that may issue certificates for tracking hosts; see CheckCAAIssuer
+	CAA               []string     // CAs that may issue certificates for link hosts; see CheckCAAIssuer
 	DMARC             string
 	// IncludeBase is the name in a platform zone at which the SPF record is published for customers
 	// to include. A record longer than [dnsdata.MaxSPFLength] is split into parts at 1.<IncludeBase>,
@@ -273,17 +273,17 @@ func newAddressRRsets(ttl uint32, addresses []netip.Addr) (a, aaaa wireRRset, er
 	return newWireRRset(dnsdata.TypeA, ttl, ipv4), newWireRRset(dnsdata.TypeAAAA, ttl, ipv6), nil
 }
 
-// A pool can list the CAs that may issue certificates for its tracking hosts. These CAA records
-// take precedence over the customer's: a CA first looks for CAA records at the host itself,
-// following CNAMEs, and climbs to the parent names in the customer's DNS only if it finds none (RFC
-// 8659, section 3).
+// A pool can list the CAs that may issue certificates for its link hosts. These CAA records take
+// precedence over the customer's: a CA first looks for CAA records at the host itself, following
+// CNAMEs, and climbs to the parent names in the customer's DNS only if it finds none (RFC 8659,
+// section 3).
 
 const (
 	maxCAAIssuers      = 8   // per pool, to keep the reply small
 	maxCAAIssuerLength = 255 // in bytes, including parameters
 )
 
-// renderCAA renders the CAA records of the pool's tracking hosts.
+// renderCAA renders the CAA records of the pool's link hosts.
 func (p *Pool) renderCAA(plan *PoolPlan) error {
 	if len(plan.CAA) > 0 && plan.TrackingCNAME != "" {
 		return fmt.Errorf("caa: CAA records cannot coexist with the link host's CNAME (RFC 1034 section 3.6.2)")

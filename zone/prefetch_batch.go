@@ -53,8 +53,8 @@ func (r *Responder) UsePrefetched(index int) {
 	}
 }
 
-// clearPrefetched invalidates the name that [Responder.UsePrefetched] set, because the lookup may
-// have overwritten it with a CNAME target.
+// clearPrefetched discards the parsed name that [Responder.UsePrefetched] supplied, so that it is
+// not used again. The lookup may have overwritten it with a CNAME target.
 func (q *parsedQuery) clearPrefetched() {
 	if q.prefetchedName != nil {
 		q.prefetchedName.length, q.prefetchedName = 0, nil
@@ -99,8 +99,9 @@ func (r *Responder) Prefetch(batch [][]byte) {
 // prefetchCacheLine prefetches the first cache line of *ptr.
 func prefetchCacheLine[T any](ptr *T) { prefetch((*byte)(unsafe.Pointer(ptr)), 1) }
 
-// parseName parses the question name of message into p, and computes the index key of the longest
-// anchor that could be above it.
+// parseName parses the question name of message into p. It also computes the index key for the
+// longest suffix of that name under which the index could hold a domain, which the later steps
+// prefetch.
 func (pq *queryPrefetchState) parseName(p *hashedName, message []byte, c *sharedTables) {
 	p.length = 0
 	if len(message) <= headerSize {
@@ -124,14 +125,16 @@ func (pq *queryPrefetchState) parseName(p *hashedName, message []byte, c *shared
 	}
 }
 
-// prefetchIndexSlot prefetches the index slot at which probing for the key begins.
+// prefetchIndexSlot asks the CPU to load the slot of the index at which the search for the query's
+// domain begins.
 func (pq *queryPrefetchState) prefetchIndexSlot() {
 	if pq.shard != nil {
 		prefetchCacheLine(&pq.shard.slots[pq.shard.homeSlot(pq.anchorIndexKey)])
 	}
 }
 
-// prefetchBlockHeader finds the answers under the key and prefetches their block header.
+// prefetchBlockHeader finds the answers of the query's domain in the index, and asks the CPU to
+// load their header.
 func (pq *queryPrefetchState) prefetchBlockHeader() {
 	s := pq.shard
 	if s == nil {
@@ -146,7 +149,8 @@ func (pq *queryPrefetchState) prefetchBlockHeader() {
 	}
 }
 
-// prefetchNodeIndex prefetches the node index and the anchors of the block.
+// prefetchNodeIndex asks the CPU to load the parts of the domain's answers that a lookup searches
+// first: the index of its names, and its anchors.
 func (pq *queryPrefetchState) prefetchNodeIndex() {
 	if len(pq.answers) < blockHeaderSize || pq.answers[blockOffsetFormat] == emptyNonTerminalMarker {
 		pq.answers = ""

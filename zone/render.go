@@ -120,7 +120,7 @@ func newManagedNames(apex dnsdata.Name) (m managedNames) {
 	return m
 }
 
-// addManagedNames adds the names that every delegated zone has: the bounce and tracking hosts, the
+// addManagedNames adds the names that every delegated zone has: the bounce and link hosts, the
 // DMARC policy and the DKIM keys.
 func (b *blockBuilder) addManagedNames(p *Plan) (m managedNames, err error) {
 	if _, err := p.Zone.Child(dnsdata.LabelDomainKey); err != nil { // the longest label
@@ -230,8 +230,9 @@ func (b *blockBuilder) addDMARCTarget(p *Plan) error {
 	return b.addDMARC(bn, p.DMARC)
 }
 
-// addTarget adds the node for a CNAME target. The key slots of a domain share their parent,
-// <id>.dkim.<platform zone>, as their anchor. Any other target is its own anchor.
+// addTarget adds the node for a CNAME target. The targets of a domain's keys share one [anchor],
+// their parent <id>.dkim.<platform zone>, under which the index finds them all. Any other target is
+// an anchor of its own.
 func (b *blockBuilder) addTarget(t Target) (*draftNode, error) {
 	if b.nodesByName[t.Name] != nil || t.Name.NumLabels() < 3 {
 		return nil, fmt.Errorf("target %s: used twice, or not below a platform zone", t.Name)

@@ -70,8 +70,9 @@ func newResponder(idx *Index, nsid string, shared *responderShared) *Responder {
 	return &Responder{index: idx, nsid: nsid[:min(len(nsid), MaxNSIDLength)], shared: shared}
 }
 
-// BeginBatch caches what depends on the time, and the cookie secrets, for the next batch of messages.
-// Without a call, r treats its index as current.
+// BeginBatch prepares r for the next batch of messages. It loads the cookie secrets, and decides
+// from now whether the index is stale, so that this is not done for each message. If it is never
+// called, r treats its index as up to date.
 func (r *Responder) BeginBatch(now time.Time) {
 	r.result.isStale = r.index.isStale(now)
 	if r.shared == nil {

@@ -350,8 +350,8 @@ type TSIGHandler interface {
 type TransferFunc func(write func(message []byte) error) error
 
 // dispatchTSIG passes a message that is signed with a known key to the [TSIGHandler], and reports
-// whether it did. Otherwise it reports any unknown key or refused zone transfer, and the caller
-// must reply.
+// whether it did. If not, the caller must reply. The handler is then still told if the message had
+// an unknown key, or was a refused request for a zone transfer.
 func (r *Responder) dispatchTSIG(v queryVerdict, dst, message []byte, from *querySource) ([]byte, bool) {
 	q := &r.query
 	isTransfer := q.questionEnd > headerSize && (q.qtype == typeAXFR || q.qtype == typeIXFR)
@@ -387,7 +387,8 @@ func (r *Responder) dispatchTSIG(v queryVerdict, dst, message []byte, from *quer
 var errServerClosing = errors.New("server is closing")
 
 // sendTransfer writes the pending zone transfer of c and reports whether the connection may
-// continue. Meanwhile the connection does not count toward activeConnSem and cannot be evicted.
+// continue. Meanwhile the connection does not count toward the limit on active connections, and is
+// not closed to make room for a new one.
 func (s *Server) sendTransfer(c *tcpConn) bool {
 	transfer := c.pendingZoneTransfer
 	c.pendingZoneTransfer = nil

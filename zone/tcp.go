@@ -86,8 +86,8 @@ func isIdleState(state int64) bool {
 	return state >= 0 && state&(waitFlagMidMessage|waitFlagBlockedWrite|waitFlagActiveConnSem) == 0
 }
 
-// evictionRank ranks a waiting connection by the harm that closing it would do. The lowest rank is
-// evicted first:
+// evictionRank ranks a waiting connection by the harm that closing it would do. When the server has
+// too many connections, it closes the one with the lowest rank first:
 //
 //	0  idle, and already served or stalled before its first query
 //	1  stalled in the middle of a message, or not reading its replies
@@ -174,8 +174,9 @@ func (s *Server) unregisterConn(c *tcpConn) {
 	}
 }
 
-// evictionSampleSize limits the connections that are examined for one eviction. The longest waiter
-// in a random sample has waited nearly as long as the longest overall.
+// evictionSampleSize limits the connections that are examined to choose one to close when there are
+// too many. A sample is enough, because the longest waiter in a random sample has waited nearly as
+// long as the longest overall.
 const evictionSampleSize = 128
 
 // evictOneConn closes one waiting connection in set and reports whether it found one. The caller
@@ -286,8 +287,8 @@ func (s *Server) readMore(c *tcpConn) bool {
 	return err == nil
 }
 
-// acquireActiveConnSem acquires the activeConnSem semaphore for c. It returns false if c is evicted
-// while it waits.
+// acquireActiveConnSem waits until c may be among the limited number of connections whose queries
+// are being answered. It returns false if c is closed meanwhile to make room for a new connection.
 func (s *Server) acquireActiveConnSem(c *tcpConn) bool {
 	select {
 	case s.activeConnSem <- struct{}{}:

@@ -129,8 +129,9 @@ func (s *Server) newUDPWorker(socket *udpSocket, address netip.AddrPort) (*udpWo
 	return w, nil
 }
 
-// interrupt wakes the worker, and keeps its reads from blocking again. Linux does that even if it
-// reports that the socket is not connected.
+// interrupt wakes the worker, and keeps its reads from blocking again. It shuts the socket down for
+// reading. For an unconnected UDP socket, Linux reports an error but does so anyway, so the error
+// is ignored.
 func (w *udpWorker) interrupt() {
 	w.raw.Control(func(fd uintptr) { unix.Shutdown(int(fd), unix.SHUT_RD) })
 }
@@ -173,10 +174,10 @@ func (w *udpWorker) stopReceiving() {
 	})
 }
 
-// run answers queries until the server sets stopReading, which gives datagrams in flight at
-// shutdown time to arrive. The worker locks its thread and waits in the kernel, which wakes it
-// immediately and schedules it first; see raiseThreadPriority. With the runtime's poller, a query
-// could wait 10 ms behind a CPU-bound goroutine.
+// run answers queries until the server sets stopReading. At shutdown, the server does that only
+// after a delay, so that datagrams in flight are still answered. The worker locks its thread and
+// waits in the kernel, which wakes it immediately and schedules it first; see raiseThreadPriority.
+// With the runtime's poller, a query could wait 10 ms behind a CPU-bound goroutine.
 func (w *udpWorker) run() {
 	runtime.LockOSThread()
 	raiseThreadPriority()
@@ -209,9 +210,10 @@ func (w *udpWorker) serveBatch(fd, flags uintptr) bool {
 	return true
 }
 
-// A yieldPolicy lets a worker pass through Go's scheduler before the runtime forces that, which it
-// does after 10 ms even if a goroutine mostly waits in system calls. The runtime's monitor thread
-// would then wake thousands of times a second. A nearly idle worker saves less than yielding costs.
+// A yieldPolicy decides when a UDP worker yields to Go's scheduler. The runtime preempts a
+// goroutine that has not done so for 10 ms, even if it mostly waits in system calls, and its
+// monitor thread then wakes thousands of times a second. A busy worker avoids that by yielding
+// first. A nearly idle worker does not yield, because that would cost more CPU time than it saves.
 type yieldPolicy struct {
 	intervalStart time.Time
 	numBatches    int

@@ -105,10 +105,10 @@ func unescapeByte(text string) (c byte, n int, err error) {
 	return byte(v), 4, nil
 }
 
-// ParseHost parses a name that a customer or operator may claim. It is like [ParseName], but
-// requires at least two labels that consist of letters, digits, hyphens and underscores and do not
-// begin or end with a hyphen. Internationalized names must be in A-label form. Errors suggest a
-// correction.
+// ParseHost parses a name that a customer or operator may add as a domain or host. It is like
+// [ParseName], but requires at least two labels that consist of letters, digits, hyphens and
+// underscores and do not begin or end with a hyphen. Internationalized names must be in A-label
+// form. Errors suggest a correction.
 //
 // The state machine calls ParseHost, so its rules must not change: nodes of two releases would
 // otherwise apply a command differently.

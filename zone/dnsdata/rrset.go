@@ -323,9 +323,11 @@ func (s RRset) Values() []string {
 // genericValuePattern matches an element of a list that has the generic form of RFC 3597.
 var genericValuePattern = regexp.MustCompile(`(^|, )\\# \d+ [0-9a-f]+`)
 
-// ExpandGenericValues rewrites the generic values in a list as [RRset.Values] has them. The field names
-// their owner and type, as in "www.shop.example CAA". The audit log has such fields, and keeps the
-// generic form, whose text no dependency can change. The value of any other field is returned as it is.
+// ExpandGenericValues makes a list of record values from the audit log readable. The log stores
+// most types in the generic hexadecimal form of RFC 3597, because that text cannot change with a
+// dependency. This function rewrites such values in their usual form, as [RRset.Values] does. field
+// names their owner and type, as in "www.shop.example CAA". For a field of any other form, list is
+// returned as it is.
 func ExpandGenericValues(field, list string) string {
 	_, typeName, _ := strings.Cut(field, " ")
 	t, err := ParseType(typeName)
@@ -356,8 +358,9 @@ func formatRDATA(t Type, data []byte) string {
 	return fmt.Sprintf(`\# %d %s`, len(data), hex.EncodeToString(data))
 }
 
-// formatPlainTXT formats short TXT data that needs no escapes, such as a DKIM key. That saves parsing
-// the result again, which is most of the cost.
+// formatPlainTXT formats short TXT data that needs no escapes, such as a DKIM key, and reports
+// false for other data. It is a fast path: the general formatter must parse its result again to
+// check it, which takes most of its time.
 func formatPlainTXT(data []byte) (string, bool) {
 	if len(data) == 0 || len(data) > 1024 {
 		return "", false

@@ -60,9 +60,9 @@ func QuerySerial(ctx context.Context, server netip.AddrPort, k Key, apex dnsdata
 	return serial, nil
 }
 
-// QuerySourceSerial returns the authd serial on which server's copy of a platform zone is based,
-// from the TXT record at [zone.SerialName]. The SOA serial would not do, because a signing
-// secondary assigns its own.
+// QuerySourceSerial returns the serial that a platform zone had at authd when server transferred
+// it. It reads that from the TXT record at [zone.SerialName]. The SOA serial would not do, because
+// a secondary that signs the zone with DNSSEC assigns its own.
 func QuerySourceSerial(
 	ctx context.Context, server netip.AddrPort, k Key, apex dnsdata.Name,
 ) (serial uint32, err error) {

@@ -19,7 +19,8 @@ const (
 	soaFixedSize      = 20 // the part of SOA data after the two names
 )
 
-// A request has at most an SOA, an OPT and a TSIG record. They fit even with the longest names.
+// These limit the number of records in a request, and its size in bytes. A request has at most an
+// SOA, an OPT and a TSIG record, which fit into that size even with the longest names.
 const (
 	maxRequestRecords = 3
 	maxRequestSize    = 2048
