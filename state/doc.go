@@ -99,7 +99,7 @@
 //
 // [EncodeBatch] and [DecodeBatch] define the format of the Raft log. [State.WriteSnapshot] and
 // [LoadTrustedSnapshot] save and load a state, and [State.ForNewCluster] rebuilds from a backup.
-// Nodes compare [State.Checksum] to detect divergence.
+// Nodes compare [State.Checksum] to detect that their data differs.
 //
 // # Determinism
 //

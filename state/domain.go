@@ -31,14 +31,14 @@ import (
 //	FromNames      shop.example
 //
 // Either way, the records point to names that only this domain has, normally with its [ID], so
-// finding them verifies it. Until then it is only a claim. Several tenants can have a Domain with
-// the same Name.
+// finding them verifies it. Until then it is pending, and reserves nothing. Several tenants can
+// have a Domain with the same Name.
 //
 // Change a stored domain through [writer.editDomain]. It edits a clone, and checks that changed
 // settings still render. It steps the keys if the command targets this domain or VerifiedAt
 // changed. It then derives wasVerified, exposedSince, Serial and Answers, the problems, and due, in
 // that order. It also maintains PoolChangedAt, strictPolicies and isUnused. Edits leave these
-// fields alone, except to raise Serial, to restart exposedSince for a leak, or to clear isUnused
+// fields alone, except to raise Serial, to restart exposedSince for a theft, or to clear isUnused
 // when a backup is restored.
 //
 // A new field needs code in [domainCodec], and the next [StorageVersion]; see
@@ -46,7 +46,8 @@ import (
 // to [Domain.hasSameSettings] if clients choose its value.
 
 // A DomainState says whether the tenant may use a name, and nothing about health. The values are
-// stored and must not change. A domain starts as pending, or as verified if it needs no check.
+// stored and must not change. A domain starts as pending, or as verified if it needs no check. In
+// this table, proof is a record in the customer's DNS that points to the domain.
 //
 //	Event                      From               To        VerifiedAt
 //	a check finds proof        pending, lost      verified  set if it is 0
@@ -92,7 +93,7 @@ func (s DomainState) String() string {
 }
 
 // A Domain is a name from which one tenant sends mail. Times are in Unix seconds, unless their type
-// or comment names the key clock.
+// is [keys.Time].
 type Domain struct {
 	ID     ID
 	Name   dnsdata.Name
@@ -159,10 +160,11 @@ type Domain struct {
 	DeletingSince int64
 	DeletedBy     string // the actor that scheduled the deletion
 	DeleteAt      int64  // when a pending or deleting domain expires, or 0
-	// PoolChangedAt is when the domain last moved to another pool, or 0. It follows the key clock,
-	// because caches do not age when cluster time jumps.
+	// PoolChangedAt is when the domain last moved to another pool, or 0. It is a [keys.Time], which
+	// omits jumps, because caches do not age when cluster time jumps.
 	PoolChangedAt keys.Time
-	// StolenKeyCachedUntil is when caches will have dropped the leaked keys that were revoked, or 0.
+	// StolenKeyCachedUntil is when caches will have dropped the stolen keys that were revoked, or
+	// 0.
 	StolenKeyCachedUntil int64
 	// DMARCTotals summarizes receivers' reports about the domain's mail.
 	DMARCTotals DMARCTotals
@@ -171,19 +173,19 @@ type Domain struct {
 	Answers zone.Answers
 
 	// wasVerified is set from a reset of VerifiedAt until the next verification, so that the domain
-	// never counts as a claim again. See [Domain.WasNeverVerified].
+	// does not look like one that was never verified. See [Domain.WasNeverVerified].
 	wasVerified bool
 	// linksExpireAt is the latest expiry of the setup links that were added while the domain was
 	// pending. A pending domain does not expire before it.
 	linksExpireAt int64
 	health        health.Health     // what DNS checks saw, and the problems that follow
 	requests      []rotationRequest // the rotations that still wait for this domain
-	exposedSince  keys.Time         // start of the deadline to revoke a leaked key, or 0; see updateExposure
+	exposedSince  keys.Time         // start of the deadline to revoke a stolen key, or 0; see updateExposure
 	// due says when the leader must next work on the domain, for each [Queue]. It is 0 for the
 	// queues that the domain is not in.
 	due [NumQueues]keys.Time
 
-	// isUnused is set while the domain is a claim that was not imported, and none of its records
+	// isUnused is set while the domain was neither verified nor imported, and none of its records
 	// was ever found. Nothing depends on it, so in [DomainDeleting] it may be purged early.
 	isUnused bool
 	// hosts says whether the bounce host and the link host were ever in use, or were renamed.
@@ -191,8 +193,9 @@ type Domain struct {
 	hosts [len(hostSubjects)]hostState
 }
 
-// clone returns a copy of d whose fields, rings and requests may be modified. Its other slices must
-// be replaced instead.
+// clone returns a copy of d whose fields, rings and rotation requests the caller may modify. The
+// copy shares its other slices with d, so the caller must replace those instead of modifying their
+// elements.
 func (d *Domain) clone() *Domain {
 	next := *d
 	next.requests = slices.Clone(d.requests)

@@ -106,15 +106,15 @@ func (w *writer) chooseCustomerNames(d *Domain, c AddDomain, slots int) (Custome
 	return names, nil
 }
 
-// defaultHostLabels returns the labels of the bounce and tracking hosts that d gets by default.
+// defaultHostLabels returns the labels of the bounce and link hosts that d gets by default.
 func (st State) defaultHostLabels(d *Domain) CustomerNames {
 	suffix := defaultRecordNameSuffix(d.Name, d.Tenant)
 	return CustomerNames{Bounce: st.Brand() + "-bounce" + suffix, Tracking: "links" + suffix}
 }
 
 // HasGeneratedName reports whether r, a CNAME record of d, has the name that authd generates for it
-// with the current brand. Unlike a name that the tenant chose, it has no other use in the customer's
-// DNS.
+// with the current brand label. If so, nothing else in the customer's DNS should be using that
+// name, which cannot be assumed of a name that the tenant chose.
 func (st State) HasGeneratedName(d *Domain, r CustomerRecord) bool {
 	label, hosts := r.Owner.FirstLabel(), st.defaultHostLabels(d)
 	if r.Purpose == PurposeDKIM {
@@ -123,9 +123,11 @@ func (st State) HasGeneratedName(d *Domain, r CustomerRecord) bool {
 	return label == hosts.Bounce || label == hosts.Tracking
 }
 
-// checkChosenHost validates the label that was requested for one host of d, whose other host has
-// the label sibling. It accepts "". A default label is never refused, because another tenant can
-// predict it, and could otherwise block d by choosing it first.
+// checkChosenHost validates the label that was requested for the bounce or link host of d. sibling
+// is the label of the other of those hosts. It rejects a name that another verified domain uses.
+//
+// An empty label selects the default, and is always accepted. Another tenant can predict a default
+// label, and could otherwise block d by choosing that name first.
 func (st State) checkChosenHost(d *Domain, field, label, sibling string) *apply.Rejection {
 	switch {
 	case label == "":
@@ -152,14 +154,15 @@ func (st State) checkChosenHost(d *Domain, field, label, sibling string) *apply.
 }
 
 // provenDomainsAtOrJustAbove returns the domains named n or its parent to which the customer's DNS
-// leads. It reads no claims.
+// leads. It does not read domains that were never verified, of which anyone can add any number.
 func (st State) provenDomainsAtOrJustAbove(n dnsdata.Name) []*Domain {
 	list := append(st.OnceVerifiedDomainsNamed(n), st.OnceVerifiedDomainsNamed(n.Parent())...)
 	return slices.DeleteFunc(list, func(d *Domain) bool { return !d.health.HasProof() })
 }
 
 // defaultRecordNameSuffix returns the suffix of the default record names for a domain and tenant.
-// It depends on nothing else, so that an import by ID gives the same names again.
+// It depends on nothing else, so a domain that is imported again, as after the loss of a cluster,
+// gets the names that its customer has already added.
 func defaultRecordNameSuffix(domain dnsdata.Name, tenant string) string {
 	sum := sha256.Sum256([]byte(domain.Host() + " " + tenant))
 	return "-" + idEncoding.EncodeToString(sum[:])[:4]
@@ -192,13 +195,14 @@ type CustomerRecord struct {
 	Subject health.Subject
 }
 
-// CustomerRecordTTL is the TTL recommended for customers' records, in seconds. Only their targets
-// change, so the TTL matters only for correcting a misconfiguration, for which an hour is short
-// enough.
+// CustomerRecordTTL is the TTL recommended for customers' records, in seconds. These records never
+// need to change, because authd changes the data to which they point. So the TTL matters only for
+// correcting a mistake, for which an hour is short enough.
 const CustomerRecordTTL = 3600
 
-// CustomerRecords returns a record for each name server or target of d, whether or not its pool
-// uses it.
+// CustomerRecords returns all records that a customer could add for d: an NS record for each name
+// server, or the CNAMEs. It includes the bounce and link hosts even if the pool does not use them,
+// unlike [State.RequiredRecords].
 func (d *Domain) CustomerRecords() (records []CustomerRecord) {
 	add := func(p RecordPurpose, s health.Subject, typ string, owner, target dnsdata.Name) {
 		records = append(records, CustomerRecord{owner, typ, target.String(), CustomerRecordTTL, p, target, s})
@@ -228,8 +232,9 @@ func (st State) RequiredRecords(d *Domain) []CustomerRecord {
 	})
 }
 
-// CheckedRecords returns the required records of d, and the TXT records of its pasted keys. The
-// value of those is the unquoted key record, or "" once the key is revoked.
+// CheckedRecords returns the records at which a DNS check of d looks: the required ones, and the
+// TXT record of each imported key whose selector gets no CNAME. The Value of such a TXT record is
+// the unquoted text of the key record, or "" once the key is revoked.
 func (st State) CheckedRecords(d *Domain) []CustomerRecord {
 	records := st.RequiredRecords(d)
 	for i := range d.Rings {
@@ -255,7 +260,7 @@ func (d *Domain) ReturnPathDomain() dnsdata.Name {
 	return d.hostName(d.CustomerNames.Bounce, platform.BounceSubtreeLabel)
 }
 
-// TrackingDomain returns the name of the tracking host of d, whether or not its record was found.
+// TrackingDomain returns the name of the link host of d, whether or not its record was found.
 func (d *Domain) TrackingDomain() dnsdata.Name {
 	return d.hostName(d.CustomerNames.Tracking, platform.TrackingSubtreeLabel)
 }
@@ -326,11 +331,11 @@ func assignNameServers(cfg *platform.Config, d *Domain) *apply.Rejection {
 }
 
 // assignCNAMETargets chooses the names of a domain in CNAME mode: the owners of the customer's
-// CNAME records, and their targets in the platform zones. An admin may bind existing names as
-// targets.
+// CNAME records, and their targets in the platform zones. An admin may instead give existing names
+// as targets, if the customer's CNAMEs already point there.
 //
-// Slots 1 and 3 and the bounce host are in the first platform zone, and slot 2 and the tracking
-// host in the second. If one zone stops resolving, signing can switch to the other.
+// Slots 1 and 3 and the bounce host are in the first platform zone, and slot 2 and the link host in
+// the second. If one zone stops resolving, signing can switch to the other.
 func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 	zones := w.platformConfig.ZonesForCustomers()
 	if len(zones) == 0 {
@@ -405,8 +410,8 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 	return r
 }
 
-// checkBindable verifies that an admin may bind n to a domain as a target, and returns the platform
-// zone that contains it.
+// checkBindable verifies that an admin may choose n, to which a customer's CNAME already points, as
+// a domain's target in place of a generated name. It returns the platform zone that contains n.
 func (w *writer) checkBindable(field string, n dnsdata.Name) (*platform.Zone, *apply.Rejection) {
 	if !n.IsCanonical() {
 		return nil, apply.Invalid(field, "%s is not a domain name", apply.Quote(string(n)))
@@ -462,8 +467,9 @@ func (w *writer) checkBindable(field string, n dnsdata.Name) (*platform.Zone, *a
 }
 
 // dmarcTarget returns the name in a platform zone that holds the DMARC policy of d. A delegated
-// domain also has the policy in its own zone, but receivers look for one at the registered domain
-// above it, which the customer can point here.
+// domain, such as send.shop.example, has its policy in its own zone too. But receivers look at
+// _dmarc.shop.example for mail from shop.example, so the customer can point a CNAME there to this
+// name.
 func (d *Domain) dmarcTarget() zone.Target {
 	if d.Mode == zone.ModeCNAME {
 		return d.Targets.DMARC

@@ -55,8 +55,9 @@ type DMARCTotals struct {
 	countedReportHashes string
 }
 
-// DMARCKeyID returns the nonzero number that identifies a key in a domain's totals, once the key
-// has signed. Its selector alone does not, because the next key in the slot starts from nothing.
+// DMARCKeyID returns the nonzero number that identifies the key of s in a domain's [DMARCTotals],
+// once the key has signed. The selector alone would not do: the slot later holds another key, whose
+// counts must start at zero.
 func DMARCKeyID(s keys.Slot) uint32 {
 	return max(crc32.Update(uint32(s.FirstSigned), castagnoli, []byte(s.Selector)), 1)
 }
@@ -99,7 +100,8 @@ const (
 
 // RecordDMARCReport is the command that adds a DMARC aggregate report to the totals of its domains,
 // unless they have already counted it. It affects neither DNS nor signing. The node that parsed the
-// report computes the verdicts, so those rules can differ between releases.
+// report judges whether each key's mail passes or fails, and puts that verdict into the command. So
+// a release can change those rules, and all nodes still store the same result.
 type RecordDMARCReport struct {
 	// ReportHash is a hash of the fields that identify the report.
 	ReportHash uint32 `cbor:"1,keyasint"`
@@ -402,9 +404,10 @@ func (r *receiverReport) forKey(key uint32) DMARCReportKey {
 	return DMARCReportKey{}
 }
 
-// applyVerdicts updates the failure status from one receiver's verdicts. It returns the key for
-// which to emit an event, or the zero Slot. If messages are signed with two keys, it is enough that
-// one passes, because some receivers cannot verify Ed25519.
+// applyVerdicts updates whether the mail of d counts as failing, from one receiver's DMARC report.
+// It returns the key whose failure the caller must announce with an event, or the zero Slot if no
+// event is needed. If messages are signed with two keys, it is enough that one passes, because some
+// receivers cannot verify Ed25519.
 func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st State) (failing keys.Slot) {
 	day := startOfDay(reported.report.End)
 	passes := false
@@ -462,8 +465,8 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st Stat
 	return failing
 }
 
-// keyWithFailingMail returns the key whose mail fails, and reports whether there is one and it is
-// still active.
+// keyWithFailingMail returns the key whose signatures fail according to DMARC reports. It reports
+// true only if there is such a key, and it is still active.
 func (d *Domain) keyWithFailingMail() (key keys.Slot, ok bool) {
 	if d.DMARCTotals.FailingReceiverBits == 0 {
 		return key, false
@@ -476,8 +479,10 @@ func (d *Domain) keyWithFailingMail() (key keys.Slot, ok bool) {
 	return key, false
 }
 
-// These are the key prefixes of the index indexByFailingMail. It has two keys for each domain: one
-// ordered by ID, and one by whether the key is new and then by the last failing day.
+// These are the prefixes of the entries in indexByFailingMail, which lists the domains whose
+// signatures fail according to DMARC reports. Each domain has two entries. The first is ordered by
+// ID. The prefix of the second says whether the failure began with a new DKIM key, and it is
+// ordered by the last day with a failure.
 const failingMailPrefixByID, failingMailPrefixNewKey, failingMailPrefixOldKey = "i", "n", "o"
 
 func failingIndexPrefix(kind string, until int64) string {

@@ -17,46 +17,48 @@ import (
 // A step is a key's move to another stage. A good key is one that is not stolen, whose private half
 // exists, and that receivers can find.
 //
-// Suppose that shop.example has an empty slot. Its active key is reported as stolen (leaked) at
-// 12:00, and its next key, the standby, takes over at once. The domain is then due in QueueKey at
-// 12:00 for a fresh standby, and in QueueUrgent at 12:10 to revoke the stolen key. If the standby
-// was stolen too, the domain has no good key, and waits for its fresh one in QueueUrgentKey
-// instead.
+// Suppose that shop.example has an empty slot. Its active key is reported as stolen at 12:00, and
+// its next key takes over at once. The domain is then due in QueueKey at 12:00 for a fresh next
+// key, and in QueueUrgent at 12:10 to revoke the stolen key. If the next key was stolen too, the
+// domain has no good key, and waits for its fresh one in QueueUrgentKey instead.
 //
 // Due times also depend on shared data, such as the pool's rotation period. When that changes,
 // [Reschedule] stores the affected domains again, in batches.
 
-// A Queue lists the domains that need an [AdvanceDomain] of one kind, by due time. The kinds are
-// separate because generating the keys for 100,000 domains takes hours, and must delay nothing
-// else. A domain can be in several queues. Each domain stores its times in the order of these
-// constants, which is not their priority.
+// A Queue lists the domains that need an [AdvanceDomain] for one kind of work, in order of the time
+// at which that is due. The kinds are separate because generating the keys for 100,000 domains
+// takes hours, and must delay nothing else. A domain can be in several queues. Each domain stores
+// its times in the order of these constants, which is not their priority.
 //
-// A standby normally signs only after the name servers have it, which the [Watermarks] record. A
-// due time assumes that they keep up, so that a new mark need not update any domain. If they lag,
-// the domain comes due too early. That is harmless: the command takes no step, and queues it again.
+// A next key normally signs only after all name servers have it, which the [Watermarks] record. A
+// due time assumes that the servers keep up, so that no domain needs an update when a watermark
+// advances. If they lag, the domain comes due too early. That is harmless: the command moves no
+// key, and queues the domain again.
 //
 // A new queue changes the stored form of a domain, and keyJob in internal/leader must serve it.
 // TestTasksAreQueuedByKind tests the choice of queue.
 type Queue uint8
 
 const (
-	QueueUrgent    Queue = iota // a step while the domain has leaked keys, or the ring lacks a good active one
+	QueueUrgent    Queue = iota // a step while the domain has stolen keys, or the ring lacks a good active one
 	QueueUrgentKey              // a fresh key for a ring without a good active one
 	QueueRoutine                // a first switch, any other revocation, a problem's deadline, or a purge
 	QueueRotation               // a planned switch
-	QueueKey                    // a fresh standby
+	QueueKey                    // a fresh next key
 	QueueFirstKey               // like QueueUrgentKey, for a new domain that was not imported
 	NumQueues
 )
 
-// queueSpan is the distance between two queues in indexByDueTime. It exceeds any real time.
+// queueSpan separates the queues in indexByDueTime, which sorts a domain by the number of its queue
+// times queueSpan, plus its due time. It exceeds any real time, so the queues never overlap.
 const queueSpan = 1 << 56
 
 // position returns the place of a due time in indexByDueTime, which has one queue after another.
 func (q Queue) position(at keys.Time) int64 { return int64(q)*queueSpan + int64(at) }
 
-// dueTimes returns when d is due in each queue, as seen at now, or 0 if it is not. It also returns
-// the algorithms that need a fresh key.
+// dueTimes returns, for each [Queue], when the leader must next work on d, or 0 if d does not
+// belong in that queue. now is the present time. It also returns the algorithms for which the
+// leader must generate a key.
 func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fresh []keys.Algorithm) {
 	// enqueue keeps the earliest time for each queue. It ignores keys.Never, which exceeds
 	// queueSpan, and treats 0 as now. But in due, 0 means "not due". d.due is the previous result.
@@ -71,7 +73,7 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 		}
 	}
 	// Time alone can purge a domain, change its problems, or end its proof of ownership.
-	// keyDeadline converts those Unix times to the key clock, and 0 to Never.
+	// keyDeadline converts those Unix times to a keys.Time, and 0 to Never.
 	enqueue(QueueRoutine, st.keyDeadline(d.DeleteAt))
 	enqueue(QueueRoutine, st.keyDeadline(d.Problems().Deadline()))
 	if d.State == DomainVerified {
@@ -97,7 +99,7 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 		case isUrgent:
 			stepQueue, keyQueue = QueueUrgent, QueueUrgentKey
 		case d.exposedSince != 0:
-			// A leaked key is still published. Revoking it is urgent, but a fresh standby is not.
+			// A stolen key is still published. Revoking it is urgent, but a fresh next key is not.
 			stepQueue = QueueUrgent
 		}
 		if step, ok := r.Next(&f, timing); ok && step.To == keys.NextKey {
@@ -121,8 +123,8 @@ func (st State) dueTimes(d *Domain, now keys.Time) (due [NumQueues]keys.Time, fr
 	return due, fresh
 }
 
-// These limit the domains that one [Reschedule] or [AdvanceRotations] stores and examines. They
-// keep it well under 20 ms, during which no other command is applied.
+// These limit the domains that one [Reschedule] or [AdvanceRotations] command stores and examines.
+// They keep the command well under 20 ms, during which no other command is applied.
 const (
 	maxDomainsStoredPerSweep  = 256
 	maxDomainsScannedPerSweep = 4000
@@ -137,8 +139,8 @@ type rescheduleScan struct {
 // rescheduleAllPools is used in place of a pool number to reschedule all domains.
 const rescheduleAllPools = 0
 
-// queueReschedule arranges for a pool's domains to be stored again, restarting any scan of that
-// pool that is in progress.
+// queueReschedule arranges for a pool's domains to be stored again in batches, which recomputes
+// their due times and problems. If that is already in progress for the pool, it starts over.
 func (w *writer) queueReschedule(pool uint32) {
 	w.cancelReschedule(pool)
 	w.rescheduleScans = append(w.rescheduleScans, rescheduleScan{Pool: pool})
@@ -155,8 +157,9 @@ type Reschedule struct{}
 
 func (Reschedule) Code() apply.Code { return 2 }
 
-// reschedule stores the next batch of domains in the oldest queued scan again, which updates all
-// that is derived from shared data.
+// reschedule continues the oldest scan that [writer.queueReschedule] has queued. It stores the next
+// batch of that scan's domains again, which recomputes their due times and problems from the
+// current pools and platform zones.
 func (w *writer) reschedule(Reschedule) Result {
 	if len(w.rescheduleScans) == 0 {
 		return resultUnchanged
@@ -188,7 +191,8 @@ func (w *writer) reschedule(Reschedule) Result {
 	return resultChanged
 }
 
-// refreshDomain updates all that the domain id derives from other data.
+// refreshDomain stores the domain id again without an edit, which recomputes its derived data, such
+// as its problems and due times.
 func (w *writer) refreshDomain(id ID) {
 	w.editDomain(id, func(_, _ *Domain) Result { return resultChanged })
 }

@@ -31,7 +31,7 @@ import (
 // cannot sign for college.example, even if an admin lists that name.
 
 // SetFromNames is the command that replaces [Domain.FromNames]. The domain signs for a listed name
-// if that is within its signing scope.
+// only if the customer's DNS allows that; see [Domain.SigningScope].
 type SetFromNames struct {
 	ID    ID             `cbor:"1,keyasint"`
 	Names []dnsdata.Name `cbor:"2,keyasint"`
@@ -59,8 +59,8 @@ func (w *writer) setFromNames(c SetFromNames) Result {
 	return e.Result
 }
 
-// replaceFromNames sets the From names of d. Findings are stored by position in that list, so they
-// must move with their names.
+// replaceFromNames sets the From names of d. The results of DNS checks refer to a From name by its
+// position in that list, so it also moves each result to the new position of its name.
 func (d *Domain) replaceFromNames(names []dnsdata.Name) {
 	former := make([]int, len(names))
 	for i, n := range names {
@@ -70,7 +70,7 @@ func (d *Domain) replaceFromNames(names []dnsdata.Name) {
 	d.FromNames = names
 }
 
-// These limit the two kinds of From names in one list.
+// These limit the exact names and the wildcards among a domain's From names.
 const (
 	maxExactFromNames    = 10
 	maxWildcardFromNames = health.MaxFromNames - maxExactFromNames
@@ -115,17 +115,21 @@ func (st State) checkFromNames(d *Domain, names []dnsdata.Name) *apply.Rejection
 	return nil
 }
 
-// mayListFromName reports whether from is at or below domain, or above it in its registered domain.
-// For the wildcard *.NAME, it reports that of NAME.
+// mayListFromName reports whether a domain may have from among its From names. It may if from is at
+// or below the domain, or is above it but still within its registered domain. The wildcard *.NAME
+// is allowed if NAME is.
 func mayListFromName(domain, registered, from dnsdata.Name) bool {
 	from = from.WithoutWildcard()
 	return from.In(domain) || registered != "" && domain.In(from) && from.In(registered)
 }
 
-// NeedsAdminToList reports whether only an admin may add a name to the From names of d. The customer
-// who set up promo.corp.example has not agreed to mail from corp.example, but the one who delegated
-// send.corp.example has. A [ChangeMode] keeps this true, because it turns send.X into X. No
-// customer has agreed to a wildcard.
+// NeedsAdminToList reports whether only an admin may add from to the From names of d. That is so
+// for a name that is not listed yet, and to which the customer has not agreed: a wildcard, or a
+// name above d. For example, whoever set up promo.corp.example has not agreed to mail from
+// corp.example.
+//
+// The exception is the delegation of send.corp.example, whose very purpose is mail from
+// corp.example. A [ChangeMode] opens no loophole, because it renames that domain to corp.example.
 func (d *Domain) NeedsAdminToList(from dnsdata.Name) bool {
 	wasSetUp := d.Mode == zone.ModeDelegated && from == platform.FromDomainOfDelegation(d.Name)
 	isAbove := d.Name.In(from) && !wasSetUp
@@ -219,25 +223,29 @@ func (d *Domain) ExpectedSigningScope(apex dnsdata.Name) dnsdata.Name {
 	return d.Name.Suffix(max(apex.NumLabels(), int(d.ScopeLimitLabelCount)))
 }
 
-// hasProven reports whether the customer's DNS allows d to sign for from, a name at, above or below
-// it, or did so.
+// hasProven reports whether the customer's DNS allows d to sign for from, or did so before d was
+// lost or deleted. from must be at, above or below the name of d.
 func (d *Domain) hasProven(from dnsdata.Name) bool { return !d.WasNeverVerified() && d.mayProve(from) }
 
-// mayProve reports whether the records of d would let it sign for from, a name at, above or below
-// it. A lost domain has forgotten its scope, so the zone of its records stands in for that.
+// mayProve reports whether d could sign for from, a name at, above or below it, once its records
+// are in place. A pending or lost domain has no known signing scope, so mayProve assumes that it
+// will reach up to the apex of the customer's zone that holds the records.
 func (d *Domain) mayProve(from dnsdata.Name) bool {
 	return from.In(d.ExpectedSigningScope(d.CustomerZoneApex()))
 }
 
-// awaitsScopeFor reports whether d was verified by a check that could not find its signing scope, and
-// the next check will probably let it sign for from, a name above it.
+// awaitsScopeFor reports whether d will probably be allowed to sign for from, a name above it,
+// after the next DNS check. That is so if d is verified, but no check has yet determined the
+// highest name for which it may sign, and from is within the customer's zone and any limit that an
+// admin has set.
 func (d *Domain) awaitsScopeFor(from dnsdata.Name) bool {
 	from = from.WithoutWildcard()
 	return d.VerifiedAt != 0 && d.SigningScopeLabelCount == 0 && !from.In(d.Name) &&
 		from.In(d.CustomerZoneApex()) && from.NumLabels() >= int(d.ScopeLimitLabelCount)
 }
 
-// covers reports whether d, which is at, above or below from, is verified for that name.
+// covers reports whether d is verified, and from is among the names that it can sign for, whether
+// or not d lists it. from must be at, above or below the name of d.
 func (d *Domain) covers(from dnsdata.Name) bool {
 	return d.State == DomainVerified && from.In(d.SigningScope())
 }

@@ -18,13 +18,14 @@ import (
 // command then takes three steps:
 //
 //  1. [writer.recordDNSCheck] stores the failure.
-//  2. [State.reaches] finds that the slot has no link, so the next key takes over if it is ready.
+//  2. [State.reaches] finds that receivers cannot reach the slot, so the next key takes over if it
+//     is ready.
 //  3. [writer.assess] comes last, and so finds only a warning.
 //
 // A domain is assessed when it is stored, not when it is read. A command that changes an input of
-// healthEnv must therefore store the domains concerned, or their problems go stale. If there are
-// many, it queues a sweep with [writer.queueReschedule], which stores them in batches.
-// TestHealthAfterRandomCommands looks for stale problems.
+// healthEnv must therefore store the domains concerned, or their problems become outdated. If there
+// are many, it queues a sweep with [writer.queueReschedule], which stores them in batches.
+// TestHealthAfterRandomCommands looks for outdated problems.
 
 // Health returns what DNS checks have found out about d. The caller must not modify it.
 func (d *Domain) Health() *health.Health { return &d.health }
@@ -32,12 +33,15 @@ func (d *Domain) Health() *health.Health { return &d.health }
 // Problems returns what is wrong with the DNS and keys of d. The caller must not modify the list.
 func (d *Domain) Problems() health.Problems { return d.health.Problems() }
 
-// ShownProblems returns the problems of d that users see, which include a suspension. A decision
-// that outlasts the suspension must read [Domain.Problems] instead.
+// ShownProblems returns the problems of d that users see. Unlike [Domain.Problems], they include
+// the suspension of its tenant. A caller whose decision must still be right after the suspension
+// has ended should use Problems instead.
 func (d *Domain) ShownProblems() health.Problems { return d.health.ShownProblems() }
 
-// Status returns the summary of [Domain.ShownProblems]. During a suspension, the customer cannot
-// use the setup page, so their problems wait for the operator, apart from the copy of a stolen key.
+// Status returns who must act on d, according to [Domain.ShownProblems]. While the tenant is
+// suspended, the customer cannot use the setup page, so the status names the operator even if the
+// customer has problems. The exception is a stolen key that the customer has pasted, and must
+// delete in any case.
 func (d *Domain) Status() health.Status {
 	status := d.ShownProblems().Status()
 	if status == health.NeedsCustomer && d.health.IsSuspended() && !d.NeedsRepair() {
@@ -46,8 +50,9 @@ func (d *Domain) Status() health.Status {
 	return status
 }
 
-// CanSend reports whether mail from at least one of the From names of d is approved. A name that
-// awaits its first check, or has a problem of its own, thus does not speak for the others.
+// CanSend reports whether the application may send from at least one of the From names of d. So if
+// one name awaits its first check, or has a problem of its own, the result is still true as long as
+// another name works.
 func (d *Domain) CanSend() bool {
 	problems := d.ShownProblems()
 	for i := range d.FromNames {
@@ -62,7 +67,8 @@ func (d *Domain) CanSend() bool {
 func (d *Domain) NeedsRepair() bool { return d.health.NeedsRepair() }
 
 // assess updates the problems of d, which is about to replace old. For a new domain, old is nil. It
-// also updates d.isUnused and d.hosts, which follow from the findings.
+// also notes whether the customer has added any record (d.isUnused), and whether the bounce and
+// link hosts are in use (d.hosts), because both follow from the findings.
 func (w *writer) assess(old, d *Domain) {
 	w.recheckAfterPolicyChange(old, d)
 	env := w.healthEnv(d, w.time)
@@ -75,8 +81,9 @@ func (w *writer) assess(old, d *Domain) {
 	w.noteHealthChange(old, d)
 }
 
-// formerProblems returns the problems of old, with the subjects that they would have in d, a later
-// version of it. It omits those of the From names that d no longer lists.
+// formerProblems returns the problems of old in a form that can be compared with those of d, a
+// later version of the same domain. A problem refers to a From name by its position, so it gets the
+// position that the name has in d, or is omitted if d no longer lists the name.
 func (st State) formerProblems(old, d *Domain) (list health.Problems) {
 	if slices.Equal(old.FromNames, d.FromNames) || st.version4IgnoresMovedFromNames() {
 		return old.Problems()
@@ -93,7 +100,8 @@ func (st State) formerProblems(old, d *Domain) (list health.Problems) {
 	return list
 }
 
-// hasPublished reports whether the customer has added the record of item, or a copy in its place.
+// hasPublished reports whether the customer has added the record of item, or has pasted a key in
+// its place.
 func (d *Domain) hasPublished(item health.Item) bool {
 	s := item.Subject
 	return s.IsRecord() && d.health.CountsAsWorking(s) || d.health.CopyAt(s) != 0
@@ -112,11 +120,13 @@ func (w *writer) recheckAfterPolicyChange(old, d *Domain) {
 	d.strictPolicies = policies
 }
 
-// maxReassessedAtOnce limits the domains that one change reassesses without a sweep.
+// maxReassessedAtOnce limits the domains whose problems one command recomputes itself. If more are
+// affected, the leader has all domains stored again, in batches.
 const maxReassessedAtOnce = 1000
 
-// reassess stores those of the given domains whose problems have changed, as after a suspension. If
-// it is given too many, it queues a sweep of all domains instead.
+// reassess recomputes the problems of the given domains, as after a suspension, and stores those
+// whose problems have changed. If it is given too many, it has the leader store all domains again
+// in batches instead.
 func (w *writer) reassess(ids []ID) {
 	if len(ids) > maxReassessedAtOnce {
 		w.queueReschedule(rescheduleAllPools)
@@ -166,20 +176,22 @@ func (st State) healthEnv(d *Domain, now int64) *health.Env {
 	return env
 }
 
-// NeedsTwoKeyRecords reports whether d is verified only once a check finds two of its DKIM records.
-// A customer tends to stop when their mail flows, and with one record, the key could never rotate.
-// The rule is only for a sign-up, because a customer who has sent with one record must get back.
+// NeedsTwoKeyRecords reports whether d becomes verified only once a check finds two of its DKIM
+// records. Customers tend to stop adding records as soon as their mail flows, and with only one
+// record, the key could never rotate. The rule applies only to a new sign-up in CNAME mode. A
+// customer who has already sent mail with one record must be able to regain a lost domain with that
+// record alone.
 func (st State) NeedsTwoKeyRecords(d *Domain) bool {
 	return d.Mode == zone.ModeCNAME && d.WasNeverVerified() && !d.Imported && !st.version5AcceptsOneKeyRecord()
 }
 
-// keyDueAt returns when all waits of the keys in r, a ring of d, are over.
+// keyDueAt returns the time from which authd counts as late if no key of r, a ring of d, signs. The
+// missing key then becomes the operator's problem.
 //
-// While no key signs, the domain's mail waits, and that becomes the operator's problem once a key
-// is late. But a key may be waiting rightly: a leaked one keeps its slot for the grace period, and
-// a standby waits for a silent name server, and then for caches if receivers may have queried its
-// name. The result moves no key, and only delays the blame, so we simply take the latest wait of
-// any slot.
+// Until that time, there may be a good reason for the wait. A stolen key keeps its slot for ten
+// minutes. A next key waits for a name server that does not answer, and then for caches if
+// receivers may have queried its name. The result decides only when the problem is reported, and
+// moves no key, so we simply take the latest wait of any slot.
 func (st State) keyDueAt(d *Domain, r *Ring) (due keys.Time) {
 	timing := st.KeyTiming()
 	forServers := cmp.Or(st.staleAfter(d, r), timing.PropagationTimeout)
@@ -201,10 +213,10 @@ func (st State) keyDueAt(d *Domain, r *Ring) (due keys.Time) {
 	return due
 }
 
-// healthItems returns what checks must look at for d: its records, its From names, and their
-// DMARC policy. A delegated domain has an item for each NS record, which leads to all keys. In CNAME
-// mode, each slot has its own. The domain's own name needs no item, because its signature is always
-// aligned.
+// healthItems returns what checks must look at for d: its records, its From names, and their DMARC
+// policy. A delegated domain has an item for each NS record, which leads to all keys. In CNAME
+// mode, each slot has its own. The domain's own name needs no item, because DMARC always accepts a
+// signature of the From domain itself.
 func (st State) healthItems(d *Domain) []health.Item {
 	const typicalCount = 7
 	items := make([]health.Item, 0, typicalCount)
@@ -240,9 +252,11 @@ func (st State) healthItems(d *Domain) []health.Item {
 	return items
 }
 
-// ChecksPolicy reports whether the checks of d have the subject [health.Policy]. They do not if the
-// operator has set a policy that covers all From names, because the customer is not to blame if
-// that one goes. Receivers that follow RFC 7489 look only at a From name and its registered domain.
+// ChecksPolicy reports whether the DNS checks of d look for a DMARC policy for its From names; see
+// [health.Policy]. They do not if the operator has set a policy that covers all of those names,
+// because the customer would not be to blame if that policy went missing. A policy covers only the
+// domain's own name, unless d is a registered domain, because receivers that follow RFC 7489 look
+// only at a From name and at its registered domain.
 func (st State) ChecksPolicy(d *Domain) bool {
 	policy := d.DMARC
 	if pool, ok := st.platformConfig.Pool(d.Pool); ok && d.Mode == zone.ModeDelegated {
@@ -254,12 +268,13 @@ func (st State) ChecksPolicy(d *Domain) bool {
 	return slices.ContainsFunc(d.FromNames, isUncovered) && !st.version5IgnoresPolicy()
 }
 
-// keyRecordItem returns the item for a slot of r in CNAME mode.
+// keyRecordItem describes the customer's DKIM record for a slot of r, and the key in that slot, for
+// package health. d must be in CNAME mode.
 func (st State) keyRecordItem(d *Domain, r *Ring, slot int) health.Item {
 	s := r.Slots[slot]
 	isExtra := d.isExtraSlot(s.Selector)
-	// An extra slot has only the customer's copy. If they have deleted the copy of a stolen key,
-	// saying that this key signs would ask them to paste it again.
+	// An extra slot (see [Ring]) has no CNAME, only a pasted key. If the customer has deleted that
+	// key because it was stolen, saying that it signs would ask them to paste it again.
 	isWithdrawn := isExtra && s.Stolen && !d.HasKeyCopy(r, slot)
 	return health.Item{
 		Subject:     d.keySubject(r, slot),
@@ -276,8 +291,9 @@ func (st State) keyRecordItem(d *Domain, r *Ring, slot int) health.Item {
 
 func slotSigns(s keys.Slot) bool { return s.Stage == keys.Active && !s.Key.IsLost() }
 
-// neededRing returns the ring on which delivery depends. Most receivers ignore Ed25519, so it
-// counts only if the domain does not sign with RSA, or is just adding it.
+// neededRing returns the ring of d on which the delivery of its mail depends. That is normally the
+// RSA ring, because most receivers ignore Ed25519. It is the Ed25519 ring if d does not use RSA, is
+// giving it up, or has just added it and has no active RSA key yet.
 func (d *Domain) neededRing() *Ring {
 	// There are one or two rings. With one, both variables point to it, whatever its algorithm.
 	rsa, other := &d.Rings[0], &d.Rings[len(d.Rings)-1]

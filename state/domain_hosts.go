@@ -14,14 +14,15 @@ import (
 // hostSubjects lists the bounce host and the link host of a domain in CNAME mode.
 var hostSubjects = [...]health.Subject{health.Bounce, health.Tracking}
 
-// A hostState holds what a domain remembers about one of its hostSubjects.
+// A hostState holds what a domain in CNAME mode remembers about its bounce host or its link host.
 type hostState struct {
 	use hostUse
 	// isRenamed is set once [ChooseHosts] has changed the name. See [Domain.RequiresCNAME].
 	isRenamed bool
 }
 
-// A hostUse says whether mail may name a host. The values are stored.
+// A hostUse says whether mail that was already sent may contain the name of a domain's bounce or
+// link host. If so, the host cannot be renamed. The values are stored.
 type hostUse uint8
 
 const (
@@ -30,7 +31,8 @@ const (
 	hostUsed
 )
 
-// isHostUnused reports whether no mail can name the host hostSubjects[i] of d.
+// isHostUnused reports whether no mail that was sent so far can contain the name of the bounce or
+// link host of d. i is the host's index in hostSubjects.
 func (d *Domain) isHostUnused(i int) bool {
 	if d.health.CountsAsWorking(hostSubjects[i]) || d.Mode != zone.ModeCNAME {
 		return false
@@ -41,9 +43,10 @@ func (d *Domain) isHostUnused(i int) bool {
 	return d.hosts[i].use == hostUnused
 }
 
-// initHosts begins to track the hosts of the new domain d. Earlier mail may depend on those that an
-// import names. Its default names stay open until a check finds them, because the admin may
-// only have forgotten to give the real ones.
+// initHosts records whether the bounce and link hosts of the new domain d are already in use, in
+// which case they cannot be renamed. A host is in use if an import gives its name, because earlier
+// mail may depend on it. A host with a default name can be renamed until a check finds its record,
+// because the admin may only have forgotten to give the real name.
 func (w *writer) initHosts(d *Domain, c AddDomain) {
 	if d.Mode != zone.ModeCNAME {
 		return
@@ -60,7 +63,8 @@ func (w *writer) initHosts(d *Domain, c AddDomain) {
 	}
 }
 
-// trackHosts remembers which hosts of d have been found. d is about to replace old, which may be nil.
+// trackHosts marks the bounce and link hosts of d as used once a check has found their records, so
+// that they can no longer be renamed. d is about to replace old, which may be nil.
 func (w *writer) trackHosts(old, d *Domain) {
 	if d.Mode != zone.ModeCNAME {
 		return
@@ -79,17 +83,19 @@ func (w *writer) trackHosts(old, d *Domain) {
 	}
 }
 
-// RequiresCNAME reports whether s is a host of d for which a copy of the pool's records does not
-// count, because it was renamed. A copy does not name its owner, so a verified tenant could
-// otherwise take any such name below its domain, without the customer's consent.
+// RequiresCNAME reports whether s, the bounce or link host of d, counts as set up only with its
+// CNAME. Normally the customer may publish the pool's records, such as MX and SPF, at the host
+// instead. But those are the same for all tenants, and so do not show whom the customer chose. If
+// they counted for a renamed host, a tenant could take over any such name below its domain without
+// the customer's consent. So a renamed host requires the CNAME.
 func (d *Domain) RequiresCNAME(s health.Subject) bool {
 	i := slices.Index(hostSubjects[:], s)
 	return i >= 0 && d.hosts[i].isRenamed
 }
 
-// ChooseHosts is the command that renames the bounce and link hosts of a domain in CNAME mode. It is
-// rejected for a host that was ever found, or that an import named. An empty label leaves a host
-// unchanged.
+// ChooseHosts is the command that renames the bounce and link hosts of a domain in CNAME mode. It
+// is rejected for a host whose record a check has ever found, or whose name an import gave, because
+// delivered mail may depend on that name. An empty label leaves a host unchanged.
 type ChooseHosts struct {
 	ID       ID     `cbor:"1,keyasint"`
 	Bounce   string `cbor:"2,keyasint,omitempty"`
@@ -138,9 +144,9 @@ func (w *writer) chooseHosts(c ChooseHosts) Result {
 	return e.Result
 }
 
-// HasCopiedHost reports whether d is verified, and its customer publishes a copy of the pool's
-// records in place of the CNAME s, which is [health.Bounce] or [health.Tracking]. A copy does not
-// follow changes of the pool.
+// HasCopiedHost reports whether d is verified, and its customer has published the pool's records,
+// such as MX or A records, in place of the CNAME s, which is [health.Bounce] or [health.Tracking].
+// Such records work, but do not follow later changes of the pool.
 func (d *Domain) HasCopiedHost(s health.Subject) bool {
 	code := health.CodeBounceCopied
 	if s == health.Tracking {
@@ -151,16 +157,18 @@ func (d *Domain) HasCopiedHost(s health.Subject) bool {
 
 func copiedHostPrefix(pool string, s health.Subject) string { return string(s) + pool + exactNameSep }
 
-// Web servers obtain certificates for customers' tracking hosts. A CA limits the certificates per
-// week for one registered domain, and the orders of one account, which is the platform's. Without a
-// rate limit, a tenant with a thousand names under one domain could exhaust a quota that all
-// customers share.
+// Web servers obtain certificates for customers' link hosts. A CA limits the certificates per week
+// for one registered domain, and the orders of one account, which is the platform's. Without a rate
+// limit, a tenant with a thousand names under one domain could exhaust a quota that all customers
+// share.
 //
 // The schedule is derived from the times at which domains were first verified. All nodes therefore
 // agree, it survives restarts, and a host that is allowed a certificate stays allowed.
 
-// certQueuedAt returns the time that gives d its place in that schedule, or 0 if it has none. The
-// deletion of a lost domain resets VerifiedAt, so it queues again if its link host still works.
+// certQueuedAt returns when d joined the queue of link hosts that wait for permission to get a TLS
+// certificate, or 0 if it is not in the queue. That is normally the time of its first verification.
+// But deleting a lost domain resets VerifiedAt, so if its link host still works, the time of the
+// deletion counts instead.
 func (d *Domain) certQueuedAt() int64 {
 	if d.wasVerified && d.health.CountsAsWorking(health.Tracking) {
 		return d.DeletingSince
@@ -168,7 +176,8 @@ func (d *Domain) certQueuedAt() int64 {
 	return d.VerifiedAt
 }
 
-// appendCertQuotaKey appends a hash of the registered domain of d, which takes less memory than the
+// appendCertQuotaKey appends to b the key that groups the domains which share a CA's weekly quota
+// of certificates. It is a hash of the registered domain of d, which takes less memory than the
 // name. Domains whose hashes collide merely share a quota.
 func (d *Domain) appendCertQuotaKey(b []byte) []byte {
 	sum := sha256.Sum256([]byte(cmp.Or(d.RegisteredDomain, d.Name)))

@@ -13,7 +13,8 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// AddDomain is the command that creates a tenant's claim to a name.
+// AddDomain is the command that adds a domain for a tenant. The domain is normally pending until a
+// check finds its records.
 type AddDomain struct {
 	ID               ID           `cbor:"1,keyasint"`
 	Name             dnsdata.Name `cbor:"2,keyasint"`
@@ -28,10 +29,11 @@ type AddDomain struct {
 	// BoundTargets lists existing names in the platform zones that an admin chose as the targets of
 	// a domain in CNAME mode. Empty fields get generated names.
 	BoundTargets BoundTargets `cbor:"12,keyasint"`
-	// Keys has at most one generated key per algorithm, which becomes the first standby. A node
+	// Keys has at most one generated key per algorithm, which becomes the first next key. A node
 	// never sets it, because the leader supplies the first key when the customer's DNS leads to a
-	// slot. It lets tests and benchmarks build a signing domain with one command. An [AdvanceDomain]
-	// cannot replace it there, because its key waits for a DNS check and for the name servers.
+	// slot. It lets tests and benchmarks build a signing domain with one command. An
+	// [AdvanceDomain] cannot replace it there, because its key waits for a DNS check and for the
+	// name servers.
 	Keys []keys.Key `cbor:"13,keyasint,omitempty"`
 	// FromNames sets [Domain.FromNames]. It defaults to Name.
 	FromNames []dnsdata.Name `cbor:"14,keyasint,omitempty"`
@@ -55,8 +57,9 @@ type AddDomain struct {
 
 func (AddDomain) Code() apply.Code { return 37 }
 
-// BoundTargets lists existing names that an admin chose as a domain's CNAME targets. Keys is empty,
-// or has two or three names for each algorithm, in slot order.
+// BoundTargets lists names in the platform zones to which a customer's CNAMEs already point, and
+// which an admin has therefore chosen as a domain's targets. Keys is empty, or has two or three
+// names for each algorithm, in slot order.
 type BoundTargets struct {
 	Keys     []dnsdata.Name `cbor:"1,keyasint"`
 	Bounce   dnsdata.Name   `cbor:"2,keyasint"`
@@ -64,7 +67,7 @@ type BoundTargets struct {
 	DMARC    dnsdata.Name   `cbor:"4,keyasint"`
 }
 
-// addDomain creates a tenant's claim to a name.
+// addDomain adds a domain for a tenant.
 //
 // A domain in CNAME mode owns only its targets, so any tenant may add one for any name outside the
 // platform zones. It does not sign until the customer's DNS points to it.
@@ -102,8 +105,9 @@ func (w *writer) insertDomain(d *Domain, c AddDomain) *apply.Rejection {
 	return nil
 }
 
-// newDomain validates c and returns the domain that it describes. It purges a deleted claim that is
-// in the way. If former is not nil, the domain gets its settings.
+// newDomain validates c and returns the domain that it describes. If the tenant has deleted an
+// unused pending domain with the same name and mode, newDomain purges that first. If former is not
+// nil, the new domain gets its settings.
 func (w *writer) newDomain(c AddDomain, former *Domain) (*Domain, *apply.Rejection) {
 	for _, other := range w.TenantDomainsNamed(c.Tenant, c.Name) {
 		if other.Mode == c.Mode && other.isDisposable() {
@@ -161,8 +165,9 @@ func (w *writer) newDomain(c AddDomain, former *Domain) (*Domain, *apply.Rejecti
 	return d, w.initHealth(d, c)
 }
 
-// CopySettings gives d, which takes the place of former, the settings that a sign-up does not
-// choose. They outlast a change of mode, and the deletion of a claim that is added again.
+// CopySettings gives d, which takes the place of former, the settings that are not chosen when a
+// domain is added: the DMARC policy, the limit on the signing scope, and the extra records. They
+// thus survive a change of mode, and also if a pending domain is deleted and added again.
 func (d *Domain) CopySettings(former *Domain) {
 	d.DMARC = former.DMARC
 	d.ScopeLimitLabelCount = min(former.ScopeLimitLabelCount, uint8(d.Name.NumLabels())) // d's name may be shorter
@@ -258,8 +263,8 @@ func checkClusterDomainLimits(domains, tombstones int) *apply.Rejection {
 	return nil
 }
 
-// checkPublicSuffixRules prevents claiming a public suffix, or delegating a registered domain, by
-// accident. It relies on the proposer's public suffix list, whose results are in c.
+// checkPublicSuffixRules prevents adding a public suffix as a domain, or delegating a registered
+// domain, by accident. It relies on the proposer's public suffix list, whose results are in c.
 func checkPublicSuffixRules(c AddDomain) *apply.Rejection {
 	r := cmp.Or(checkAncestor("domain", c.RegisteredDomain, c.Name), checkAncestor("domain", c.PurchasedDomain, c.Name))
 	if r != nil || c.AllowApexDelegation {
@@ -360,7 +365,8 @@ func (w *writer) requireDomain(id ID) (*Domain, *apply.Rejection) {
 }
 
 // DeleteDomain is the command that schedules a domain for deletion. With Immediate, which requires
-// a reason, it deletes the domain at once. Only an admin may do that to a domain that has not ended.
+// a reason, it deletes the domain at once. An application may do that only to a domain that has no
+// keys left, and whose usual delay after a deletion has passed. An admin may do it to any domain.
 type DeleteDomain struct {
 	ID        ID   `cbor:"1,keyasint"`
 	Immediate bool `cbor:"2,keyasint"`
@@ -396,15 +402,18 @@ func (w *writer) deleteDomain(c DeleteDomain) Result {
 	return e.Result
 }
 
-// hasWorkingLinkHost reports whether delivered mail may have links to the link host of d, and that host
-// still leads to the pool. A claim has sent no mail, unless it was imported.
+// hasWorkingLinkHost reports whether delivered mail may have links to the link host of d, and that
+// host still leads to the pool. A domain that was never verified has sent no mail, unless it was
+// imported.
 func (st State) hasWorkingLinkHost(d *Domain) bool {
 	resolves := d.health.CountsAsWorking(health.Tracking) || d.ownsZone() && d.health.HasProof()
 	return resolves && (!d.WasNeverVerified() || d.Imported) && st.requiresRecord(d, health.Tracking)
 }
 
-// hasEnded reports whether d is deleted, and is kept only for its links. A domain that has no key
-// yet needs the delay too, or a stolen token could destroy it before anyone notices.
+// hasEnded reports whether d is deleted, has no keys left, and has passed the usual delay after a
+// deletion. It is then kept only so that its link host works for delivered mail, and an application
+// may purge it. The delay applies even to a domain that never had a key, or the thief of a token
+// could destroy such a domain before anyone notices.
 func (w *writer) hasEnded(d *Domain) bool {
 	return d.State == DomainDeleting && !d.hasKeys() && w.time >= d.DeletingSince+domainDeletionDelay
 }
@@ -466,20 +475,22 @@ func (w *writer) restoreDomain(c RestoreDomain) Result {
 // that its mail flows at once.
 //
 // A deleted domain is not checked, so the deletion must be recent. The actor must be an admin,
-// because a tenant could otherwise be deleted whenever a check is due. If another tenant has verified
-// the name too, only a check can tell whose records the customer has now.
+// because a tenant could otherwise escape every check, by deleting the domain just before and
+// restoring it afterward. If another tenant has verified the name too, only a check can tell whose
+// records the customer has now.
 func (w *writer) trustsFindings(d *Domain) bool {
 	isRival := func(other *Domain) bool { return other.Tenant != d.Tenant }
 	return d.VerifiedAt != 0 && w.time <= d.DeletingSince+undoDeletionPeriod && w.actorIsAdminOrNode() &&
 		!slices.ContainsFunc(w.OnceVerifiedDomainsNamed(d.Name), isRival)
 }
 
-// isDisposable reports whether d is a deleted claim on which no mail and no record depends, so that
-// it may be purged early.
+// isDisposable reports whether d is deleted, was never verified or imported, and has never had a
+// record in the customer's DNS. Nothing depends on such a domain, so it may be purged early.
 func (d *Domain) isDisposable() bool { return d.State == DomainDeleting && d.isUnused }
 
-// purgeDomain deletes d permanently. Its ID and bound names become tombstones, so that no other
-// tenant can take over a stale delegation or CNAME. A claim leaves no tombstone, because no record
+// purgeDomain deletes d permanently. It keeps tombstones of the ID, and of the targets that an
+// admin chose, so that no other tenant can take over a delegation or CNAME that the customer has
+// left behind. A domain that was never verified normally leaves no tombstone, because no record
 // points to its random ID, and free accounts could otherwise consume memory for good.
 func (w *writer) purgeDomain(d *Domain) {
 	for _, n := range d.adminBoundTargets() {
@@ -496,14 +507,15 @@ func (w *writer) purgeDomain(d *Domain) {
 // unregisterDomain removes d from the tables, indexes and counters.
 func (w *writer) unregisterDomain(d *Domain) {
 	if len(w.Exposure(d, w.time).Selectors) > 0 {
-		// A pasted copy cannot be tracked any further, because DNS checks need the domain.
+		// A pasted key cannot be tracked any further, because DNS checks need the domain.
 		w.stolenKeysCachedUntil = max(w.stolenKeysCachedUntil, w.goneFromCaches(w.time))
 	}
 	w.replace(d, nil)
 	w.healthChanges = append(w.healthChanges, healthChange{d, nil})
 }
 
-// adminBoundTargets returns the targets of d that an admin bound, as opposed to generated ones.
+// adminBoundTargets returns the targets of d that an admin chose because the customer's CNAMEs
+// already pointed there, as opposed to those that authd generated.
 func (d *Domain) adminBoundTargets() (names []dnsdata.Name) {
 	id := d.ID.label()
 	add := func(t zone.Target, labels ...string) {
@@ -526,8 +538,9 @@ const (
 	MaxSetupLinkTTL     = 90 * 24 * 3600
 )
 
-// AddSetupLink is the command that logs the creation of a link to a domain's setup page. The link
-// itself is not stored; nodes verify its signature.
+// AddSetupLink is the command that records in the audit log that a setup link was created, and
+// keeps a pending domain until the link expires. The setup link itself is not stored; nodes verify
+// its signature.
 type AddSetupLink struct {
 	Domain ID `cbor:"1,keyasint"`
 	// Zero selects DefaultSetupLinkTTL from the cluster's time, which does not depend on the node's
@@ -651,8 +664,8 @@ func (st State) chosenHostLabels(d *Domain) (chosen CustomerNames) {
 	return chosen
 }
 
-// checkModeChange rejects recreating d if it has been verified, or if it has bound names or
-// extra records that would be lost.
+// checkModeChange rejects recreating d if it has been verified, or if it has extra records, or
+// targets that an admin chose, that would be lost.
 func checkModeChange(d *Domain) *apply.Rejection {
 	switch {
 	case d.State != DomainPending || !d.WasNeverVerified() || d.hasSigned():

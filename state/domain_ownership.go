@@ -28,8 +28,8 @@ import (
 // All this is decided when a command is applied, because concurrent requests are ordered only
 // there.
 
-// unverifyDisproved is called when a check has found the delegation of d. That disproves three
-// separate sets of other domains:
+// unverifyDisproved is called when a check has found the delegation of d. The customer's DNS then
+// no longer leads to the following three sets of other domains, so it removes their verification:
 //
 //  1. Zones that other tenants own above or below d.
 //  2. Other tenants' domains at or below d's name that are in neither set 1 nor 3, such as
@@ -75,8 +75,9 @@ func (w *writer) takeOverZone(d *Domain) (displaced []*Domain) {
 // above d is superseded if its own delegation is gone or it is scheduled for deletion, since its
 // tenant could otherwise block the name indefinitely. Any other zone above d makes ok false.
 //
-// The list is not limited, because the other tenant could then add zones faster than they are
-// superseded. Each was added by a command that cost as much as superseding it does.
+// The list has no limit. With one, the other tenant could add zones faster than checks supersede
+// them. The work is still bounded, because adding each zone took a command that cost as much as
+// superseding it does.
 func (st State) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 	for n := range d.Name.Parent().Suffixes() {
 		other := st.domainOwningZone(n)
@@ -102,9 +103,10 @@ func (st State) zonesDisplacedBy(d *Domain) (list []*Domain, ok bool) {
 // unverifyOtherTenantsInZone removes the verification of other tenants' domains inside the zone of
 // d, except for those that own a zone themselves.
 //
-// It is called when a tenant gets the zone. Such domains were verified by records that no longer
-// exist, but authd would keep serving a lost zone, and would let a domain in CNAME mode keep its
-// names for three more days. A DNS check can verify them again.
+// It is called when the tenant of d gets the zone. authd then answers for all names in it, so the
+// records that verified those domains no longer exist. Without this step, authd would keep serving
+// the zone of a lost domain, and a domain in CNAME mode would stay verified for three more days. A
+// DNS check can verify the domains again.
 func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 	var list []*Domain
 	for id := range w.indexes[indexOnceVerifiedByName].scan(d.Name.SortKey(), "") {
@@ -123,8 +125,8 @@ func (w *writer) unverifyOtherTenantsInZone(d *Domain) {
 }
 
 // acceptsProof reports whether d may become verified, now that a check has found its records. It
-// may not if it is a claim to a name that too many domains have verified, or if it is delegated and
-// another tenant keeps a zone above it.
+// may not if it was never verified and too many other domains of its name have been, or if it is
+// delegated and another tenant keeps a zone above it.
 func (st State) acceptsProof(d *Domain) bool {
 	if d.WasNeverVerified() && st.isNameFull(d.Name) {
 		return false
@@ -137,8 +139,8 @@ func (st State) acceptsProof(d *Domain) bool {
 }
 
 // checkZoneOwnershipConflict rejects d if another tenant owns a zone at, above or below its name,
-// so that every subtree has one owner. An application may show the rejection to its tenant, so it
-// names the conflicting domain but not its tenant.
+// so that no name is in the zones of two tenants. An application may show the rejection to its
+// tenant, so it names the conflicting domain but not its tenant.
 func (st State) checkZoneOwnershipConflict(d *Domain) *apply.Rejection {
 	conflict := func(relation string, other *Domain) *apply.Rejection {
 		return domainConflict(other.ID, "domain", "%s is %s %s, which another tenant has verified (domain %s)",
@@ -224,17 +226,19 @@ func (w *writer) unverifyDomain(_, d *Domain) Result {
 	return resultChanged
 }
 
-// A claim is a domain whose records have never been found in the customer's DNS. Anyone can claim
-// any name from any number of accounts, so a claim never affects or blocks other tenants' domains.
+// Anyone can add any name from any number of accounts. So a domain whose records have never been
+// found in the customer's DNS never affects or blocks other tenants' domains.
 
-// WasNeverVerified reports whether d has never been verified. A domain from a backup may lack wasVerified,
-// so a key that has signed is evidence too. Storing the domain then sets wasVerified.
+// WasNeverVerified reports whether d has never been verified, not even before it was lost or
+// deleted. A domain from a backup may lack the field wasVerified, so an active or retired key also
+// counts as evidence of a verification. Storing the domain then sets wasVerified.
 func (d *Domain) WasNeverVerified() bool {
 	return d.VerifiedAt == 0 && d.State != DomainLost && !d.wasVerified &&
 		!slices.ContainsFunc(d.Rings, Ring.mayHaveMailInTransit)
 }
 
-// isNameFull reports whether no further claim of the name n may be verified.
+// isNameFull reports whether so many domains with the name n have been verified that no further one
+// may be.
 func (st State) isNameFull(n dnsdata.Name) bool {
 	return len(st.indexes[indexOnceVerifiedByName].lookup(n)) >= maxDomainsPerName
 }

@@ -36,9 +36,10 @@ func (st State) operatorTips(d *Domain, now int64) (tips []health.Problem) {
 	return tips
 }
 
-// uncheckedTips returns [health.Env.UncheckedTips]. The new records of a subdomain could break
-// names that the customer already uses. They may add the records before a check has looked for such
-// conflicts, so they get general tips until then.
+// uncheckedTips returns the codes of the tips that the customer of a pending subdomain gets until
+// the first DNS check. The new records could break names that the customer already uses, for
+// example by hiding a wildcard. A check looks for such conflicts, but the customer may add the
+// records before it has run, so these tips warn of them in general.
 func (d *Domain) uncheckedTips() []string {
 	switch {
 	case d.State != DomainPending || d.Name == d.RegisteredDomain:
@@ -50,8 +51,9 @@ func (d *Domain) uncheckedTips() []string {
 }
 
 // lacksReplyHost reports whether from is in the delegated zone of d, and the operator has chosen no
-// host for its replies. The pool's bounce hosts do not count, because they usually refuse replies.
-// A wildcard lacks none, because each name that is in use may have its own.
+// mail host that receives replies to that name. The pool's bounce hosts do not count, because they
+// usually refuse replies. The result is false for a wildcard, because each name that is in use
+// below it may have a mail host of its own.
 func (st State) lacksReplyHost(d *Domain, from dnsdata.Name) bool {
 	if d.Mode != zone.ModeDelegated || !from.In(d.Name) || from.IsWildcard() || d.HasOwnMX(from) {
 		return false

@@ -26,9 +26,11 @@ type RecordDNSCheck struct {
 
 func (RecordDNSCheck) Code() apply.Code { return 39 }
 
-// checkBasis returns the [RecordDNSCheck.Basis] for d. A domain can be edited while its check runs,
-// and findings refer to records and From names only by number. Without this hash, a finding about
-// one name could approve the name that has replaced it. See also [State.RebaseDNSCheck].
+// checkBasis returns a hash of the record names, From names and DMARC tags of d that a DNS check
+// relies on. [RecordDNSCheck] carries it, and is rejected if it no longer matches. A domain can be
+// edited while its check runs, and findings refer to records and From names only by number. Without
+// this hash, a finding about one name could approve the name that has replaced it. See also
+// [State.RebaseDNSCheck].
 func (d *Domain) checkBasis() uint64 {
 	var names []byte
 	for _, r := range d.CustomerRecords() {
@@ -46,8 +48,9 @@ func (d *Domain) checkBasis() uint64 {
 }
 
 // applyDNSCheck applies check to d, a clone of old. It reports whether d must be stored, and
-// whether the check confirms a failure. [State.PreviewDNSCheck] calls it too, so it changes only d.
-// It decides d.State, but leaves VerifiedAt and other domains to [writer.recordDNSCheck].
+// whether the check confirms a failure that an earlier one saw. [State.PreviewDNSCheck] calls it
+// too, so it changes only d. It decides d.State, but leaves VerifiedAt and other domains to
+// [writer.recordDNSCheck].
 func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (changes, confirmsFailure bool) {
 	env := st.healthEnv(d, now)
 	outcome := d.health.Record(check, env)
@@ -81,8 +84,8 @@ func (st State) applyDNSCheck(old, d *Domain, check *health.Check, now int64) (c
 	return changes, changes && outcome.ConfirmsFailure
 }
 
-// recordDNSCheck stores a check. TestPreviewDNSCheckAgreesWithApply keeps it in line with the
-// preview.
+// recordDNSCheck stores the findings of a DNS check, which may make the domain verified or lost. It
+// must agree with [State.PreviewDNSCheck], as TestPreviewDNSCheckAgreesWithApply verifies.
 func (w *writer) recordDNSCheck(c RecordDNSCheck) Result {
 	e := w.editDomain(c.ID, func(old, d *Domain) Result {
 		switch name := apply.QuoteName(d.Name); {
@@ -145,17 +148,18 @@ func (w *writer) initHealth(d *Domain, c AddDomain) *apply.Rejection {
 	return nil
 }
 
-// vouchForItems keeps the records of d, which no check has seen, from blocking its mail. Without an
-// import, the customer has nothing to add. An import vouches only for what its mail already needs.
+// vouchForItems lets d, a new domain that is verified without a DNS check, send mail although no
+// check has seen its records.
 //
-//	Item                                No import  Import
-//	signing key's record or extra slot  trusted    assumed, excused
-//	other record                        trusted    unseen, excused
-//	From name                           unseen     assumed
+// If d is not an import, the customer has nothing to add, so each record counts as if a check had
+// found it correct. From names still await their check.
 //
-// Trusted is as if a check had found it good. Assumed approves mail, but warns until a check.
-// Excused turns the customer's warning into a tip. If verification is off, the first assessment
-// makes all unseen and assumed items good.
+// For an import, only what its mail already needs is assumed to work: the record of the signing
+// key, a pasted key, and the From names. That approves mail, with a warning until the first check.
+// The customer was never asked for authd's records, so one that is missing gives only a tip; see
+// [health.Health.Excuse].
+//
+// If verification is off, the first assessment then counts all records and From names as correct.
 func (w *writer) vouchForItems(d *Domain, isImport bool) {
 	for _, item := range w.healthItems(d) {
 		s := item.Subject

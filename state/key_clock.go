@@ -10,7 +10,7 @@ import (
 // Cluster time normally advances with the leader's monotonic clock. It jumps when the cluster
 // follows its wall clocks across an interval that no node has measured, such as an outage of all
 // nodes. If those clocks are wrong, a jump could revoke keys that mail in transit still needs. So
-// keys wait by the key clock, which omits the jumps: a standby that has an hour left to wait still
+// keys wait by the key clock, which omits the jumps: a next key that has an hour left to wait still
 // has that hour after a jump of 200 days.
 //
 // A [keys.Time] is a reading of the key clock. A "Unix time" is cluster time, in an int64.
@@ -45,14 +45,17 @@ func (w *writer) advanceTime(c AdvanceTime) Result {
 	return resultChanged
 }
 
-// KeyTime returns the key clock's reading at the last entry.
+// KeyTime returns the time of the last log entry as a [keys.Time], which is cluster time without
+// its jumps.
 func (st State) KeyTime() keys.Time { return st.KeyTimeAt(st.time) }
 
-// KeyTimeAt returns the key clock's reading at a cluster time after the last jump.
+// KeyTimeAt converts a cluster time in Unix seconds to a [keys.Time], by subtracting all jumps so
+// far. It is correct only for times after the last jump.
 func (st State) KeyTimeAt(unix int64) keys.Time { return keys.Time(unix - st.timeJumps.Total) }
 
-// UnixTime is the inverse of [State.KeyTimeAt]. It returns 0 for 0 and for [keys.Never]. A reading
-// from before a jump appears later by the length of the jump.
+// UnixTime is the inverse of [State.KeyTimeAt]. It returns 0 for 0 and for [keys.Never]. It adds
+// all jumps of cluster time so far, so a time from before a jump comes out too late by the length
+// of that jump.
 func (st State) UnixTime(at keys.Time) int64 {
 	if at == 0 || at == keys.Never {
 		return 0
@@ -68,16 +71,18 @@ func (st State) KeyTiming() keys.Timing {
 	return keys.DefaultTiming()
 }
 
-// A clock holds cluster time, and the jumps by which the key clock is behind it.
+// A clock holds cluster time, and how far that has jumped. A [keys.Time] omits those jumps.
 type clock struct {
 	time      int64 // in Unix seconds
 	timeJumps TimeJumps
 }
 
-// keyTimeFor is like KeyTimeAt, for the present time of a reader whose clock may be behind the log.
+// keyTimeFor converts now, the present time by the caller's clock, to a [keys.Time]. That clock may
+// be behind the leader's, so the result is never earlier than the last log entry.
 func (st State) keyTimeFor(now int64) keys.Time { return st.KeyTimeAt(max(now, st.time)) }
 
-// keyDeadline is like KeyTimeAt, but returns [keys.Never] for 0.
+// keyDeadline converts a deadline in Unix seconds to a [keys.Time]. For 0, which means no deadline,
+// it returns [keys.Never].
 func (st State) keyDeadline(unix int64) keys.Time {
 	if unix == 0 {
 		return keys.Never

@@ -29,7 +29,8 @@ type SetKEK struct {
 func (SetKEK) Code() apply.Code { return 5 }
 
 // setKEK selects the KEK version for sealing private keys. The proposer has checked that every node
-// has it. A node that does not cannot deliver keys, but no data is lost.
+// has it. If a node lacks it nevertheless, that node cannot give keys to mail servers, but no data
+// is lost.
 func (w *writer) setKEK(c SetKEK) Result {
 	if c.Version == 0 {
 		return rejected(apply.Invalid("version", "the KEK version must be at least 1"))
@@ -51,8 +52,9 @@ type Reseal struct {
 
 func (Reseal) Code() apply.Code { return 9 }
 
-// A ResealedKey is a private key that has been sealed under another KEK. It replaces the ciphertext
-// that begins with OldCiphertextPrefix, a unique KEK version and nonce. If Domain is zero, it is
+// A ResealedKey is a private key that has been encrypted again, under another key-encryption key
+// (KEK). It replaces the stored ciphertext that begins with OldCiphertextPrefix. That prefix holds
+// the KEK version and the nonce, and so identifies one ciphertext. If Domain is zero, the key is
 // the platform secret named Secret, or the CA's key if Secret is empty too.
 type ResealedKey struct {
 	Domain              ID     `cbor:"1,keyasint"`
@@ -99,8 +101,9 @@ func (w *writer) resealKey(item *ResealedKey) bool {
 	return false
 }
 
-// WithoutPrivateKeys returns a copy of st in which all keys are lost, for a cluster that cannot
-// unseal them. They stay published for mail in transit, and are replaced at once.
+// WithoutPrivateKeys returns a copy of st without its private DKIM keys, for a cluster that cannot
+// decrypt them because it lacks the key-encryption key. The public keys stay in DNS for mail in
+// transit, and new keys replace them as soon as possible.
 func (st State) WithoutPrivateKeys() State {
 	w := st.fork()
 	w.kekVersion = 0

@@ -10,9 +10,9 @@ import (
 // a key starts to sign only where they will find it. Package health knows that for each record.
 // Here we find the records of a slot, and allow for platform zones that are down.
 
-// reaches returns the reach of each slot of r, and the next time at which one changes by itself, or
-// [keys.Never]. A link says whether the customer's DNS leads receivers to the slot. It is
-// [keys.Missing] while it waits for caches to drop an old answer, or if d is not verified.
+// reaches returns, for each slot of r, whether the customer's DNS leads receivers to it. The result
+// is [keys.Missing] if d is not verified, or while resolvers may still have an older answer for the
+// slot's record. next is the earliest time at which such an answer expires, or [keys.Never].
 func (st State) reaches(d *Domain, r *Ring, now keys.Time) (reaches []keys.Reach, next keys.Time) {
 	reaches, next = make([]keys.Reach, len(r.Slots)), keys.Never
 	if d.State != DomainVerified {
@@ -39,9 +39,10 @@ func (st State) reaches(d *Domain, r *Ring, now keys.Time) (reaches []keys.Reach
 	return reaches, next
 }
 
-// reach returns the reach of a slot for a key in the given stage, as [health.Health.Reach] does. If a
-// platform zone is down, the CNAMEs into it lose their links, so a key in another zone can take
-// over. NS records keep theirs, since all slots share them.
+// reach returns whether, and from when, receivers find a key in the given stage in a slot of r; see
+// [health.Health.Reach]. If a platform zone is down, the CNAMEs that point into it count as
+// missing, so that a key in another zone can take over. NS records still count, because they lead
+// to all slots alike, so another key would not help.
 func (st State) reach(d *Domain, r *Ring, slot int, stage keys.Stage) (reach keys.Reach, from keys.Time) {
 	s := &r.Slots[slot]
 	if d.Mode == zone.ModeCNAME {
@@ -52,7 +53,7 @@ func (st State) reach(d *Domain, r *Ring, slot int, stage keys.Stage) (reach key
 		}
 		return reach, from
 	}
-	// Each NS record leads to all slots, so the best link counts, and among equals the earliest.
+	// Each NS record leads to all slots, so the best reach counts, and among equals the earliest.
 	for i := range d.Servers {
 		l, at := d.health.Reach(health.Delegation(i), stage, "")
 		isBetter := reach == keys.Missing || reach == keys.Partial && l == keys.Reachable
@@ -74,9 +75,10 @@ func (st State) isTargetZoneDown(d *Domain, r *Ring, slot int) bool {
 	return i >= 0 && st.isZoneDown(d.Targets.Keys[i].Platform)
 }
 
-// keySubject returns the subject for the record of a slot in CNAME mode. Subjects are numbered like
-// the targets. An import's extra slot has no target, so the last two numbers are reserved for those
-// slots, one for each algorithm.
+// keySubject returns the [health.Subject] under which checks report the customer's record for a
+// slot of r, in CNAME mode. These subjects are numbered like d.Targets.Keys. The slot of an
+// imported key whose selector gets no CNAME has no target, so the last two numbers are reserved for
+// such slots, one for each algorithm.
 func (d *Domain) keySubject(r *Ring, slot int) health.Subject {
 	switch i := d.TargetIndex(r, slot); {
 	case i >= 0:
@@ -87,7 +89,7 @@ func (d *Domain) keySubject(r *Ring, slot int) health.Subject {
 	return health.KeyRecord(health.MaxKeyRecords - 1)
 }
 
-// HasKeyCopy reports whether the customer's DNS has a TXT copy of a key at a slot of r.
+// HasKeyCopy reports whether the customer has pasted a key at the selector of a slot of r.
 func (d *Domain) HasKeyCopy(r *Ring, slot int) bool {
 	return d.Mode == zone.ModeCNAME && d.health.CopyAt(d.keySubject(r, slot)) != 0
 }

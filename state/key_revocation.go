@@ -9,7 +9,8 @@ import "authd/state/apply"
 // the leader waits until the keys are revoked and all servers have followed, and then proposes
 // [ConfirmRevocation]. That fixes the end, which no later outage or theft changes.
 
-// ConfirmRevocation is the command that records that no name server has the keys of an emergency.
+// ConfirmRevocation is the command that records that all name servers have dropped the stolen keys
+// of an emergency.
 type ConfirmRevocation struct {
 	Rotation ID `cbor:"1,keyasint"`
 }
@@ -28,7 +29,9 @@ func (w *writer) confirmRevocation(c ConfirmRevocation) Result {
 	return resultChanged
 }
 
-// AwaitsRevocation reports whether r is an emergency that has finished, and needs [ConfirmRevocation].
+// AwaitsRevocation reports whether r is an emergency whose domains have all switched keys, but for
+// which the leader has yet to confirm, with [ConfirmRevocation], that all name servers have dropped
+// the stolen ones.
 func (st State) AwaitsRevocation(r *Rotation) bool {
 	return r.IsEmergency() && r.FinishedAt != 0 && !r.Revoked && !st.version5HasFollowed(r)
 }

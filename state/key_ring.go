@@ -20,7 +20,7 @@ import (
 // Package keys explains slots, stages and urgent rings. A switch makes another key active, and is
 // planned unless the ring is urgent. A planned rotation normally takes three [AdvanceDomain]
 // commands. The first has Rotate, and makes the switch. The second has Keys, and publishes a new
-// standby. The third revokes the old key 22 days later. The scenarios in testdata/rotations test
+// next key. The third revokes the old key 22 days later. The scenarios in testdata/rotations test
 // this file.
 //
 // A keys.Time is on the key clock, which omits the jumps of cluster time. An int64 time is Unix
@@ -40,8 +40,9 @@ type Ring struct {
 }
 
 // AdvanceDomain is the command that does whatever is due for a domain: it moves the keys, assesses
-// the problems again, or purges the domain. The state machine decides what that is, so a duplicate
-// or a proposal from a former leader is harmless.
+// the problems again, or purges the domain. The command does not name the work. Each node derives
+// that from the state when it applies the command, so a duplicate or a proposal from a former
+// leader is harmless.
 type AdvanceDomain struct {
 	ID ID `cbor:"1,keyasint"`
 	// Keys has at most one fresh key per algorithm. Those that no slot needs are discarded.
@@ -76,11 +77,13 @@ func (w *writer) advanceDomain(c AdvanceDomain) Result {
 	return e.Result
 }
 
-// stepKeys takes the steps that are due in the rings of d. It publishes only the keys in fresh, and
-// makes a planned switch only if rotate is set.
+// stepKeys takes the steps that are due in the rings of d, such as publishing, activating or
+// revoking a key. It can publish only the newly generated keys in fresh. It switches keys for a
+// scheduled or requested rotation only if rotate is set.
 //
-// [writer.editDomain] also calls it, without either, if d is the command's [target] or its
-// VerifiedAt has changed. Any such edit can therefore revoke a key or make an urgent switch.
+// [writer.editDomain] also calls it, with no fresh keys and without rotate, if the command acts on
+// d or has changed its VerifiedAt. Any such edit can therefore revoke a key, or replace an active
+// key that is stolen or unreachable.
 func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 	now, timing := w.KeyTime(), w.KeyTiming()
 	for i := range d.Rings {
@@ -111,12 +114,14 @@ func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 	}
 }
 
-// abandonedNextKey returns the slot of a standby in r, a ring of d, that must be revoked because d
-// is being deleted, and the Unix time at which that is due. The time is 0 if there is none yet.
+// abandonedNextKey returns the slot of a next key in r, a ring of d, that must be revoked because d
+// is being deleted, and the Unix time at which that is due. The time is 0 if there is no such key
+// yet.
 //
-// A stopped ring keeps its standby, so that a restored domain can sign at once. But the purge may
-// wait for the domain's links, and no key should verify for that long. So the standby ends with the
-// last retired key, though not before domainDeletionDelay.
+// A deleted domain keeps its next key at first, so that it can sign at once if it is restored. But
+// the domain may be kept for much longer, so that its link host works for delivered mail, and no
+// key should stay in DNS for that long. So the next key is revoked with the last retired key,
+// though not before domainDeletionDelay has passed.
 func (st State) abandonedNextKey(d *Domain, r *Ring) (slot int, at int64) {
 	if d.State != DomainDeleting || r.mayHaveMailInTransit() || st.version4KeepsNoLinkHost() {
 		return 0, 0
@@ -138,11 +143,11 @@ func keyOf(list []keys.Key, a keys.Algorithm) keys.Key {
 	return keys.Key{}
 }
 
-// keyFacts returns the facts of r, a ring of d, at now. It leaves RotateBefore 0, so the facts
-// allow no planned switch.
+// keyFacts returns what [keys.Ring.Next] needs to know about r, a ring of d, at now. It leaves
+// RotateBefore 0, so the result allows no scheduled or requested rotation.
 //
-// A customer's new record counts as a link only when older answers have expired from caches. The
-// second result is the next time at which that happens, or [keys.Never].
+// A record that the customer has just added counts only when older answers have expired from
+// caches. The second result is the next time at which that happens, or [keys.Never].
 func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys.Facts, keys.Time) {
 	reaches, next := st.reaches(d, r, now)
 	return keys.Facts{
@@ -157,14 +162,19 @@ func (st State) keyFacts(d *Domain, r *Ring, m *Watermarks, now keys.Time) (keys
 	}, next
 }
 
-// firstKeyTimeout is twice the time after which a node that cannot catch up is stale, in seconds.
+// firstKeyTimeout is how long a domain's first key waits for a node that has not confirmed that it
+// has the key, in seconds. It is twice the time after which such a node is stale, and sends
+// resolvers to another node instead of denying the key.
 const firstKeyTimeout = 20
 
-// staleAfter returns [keys.Facts.StaleAfter] for r, a ring of d.
+// staleAfter returns how long the first key of r, a ring of d, must wait for a node that lacks it;
+// see [keys.Facts.StaleAfter]. A short wait is enough if the node will be stale by then, and answer
+// SERVFAIL, so that resolvers ask another. It returns 0, which selects the normal wait, if r has
+// signed before, if d is not verified, or if a server might answer that the key does not exist.
 //
-// A secondary does not know that it is stale. A stale node still denies the names that it lacks in
-// a delegated zone. So d must not lie in a zone that a node may have served for another domain, and
-// r must not have been added to a zone that was in use.
+// A secondary might, because it never knows that it is behind. And even a stale node denies the
+// names that it lacks in a delegated zone that it already serves. That can happen if another
+// delegated domain is at or above d, or if r was added to a zone that was in use.
 func (st State) staleAfter(d *Domain, r *Ring) keys.Time {
 	if r.Used || d.State != DomainVerified || st.version5WaitsLongForFirstKey() {
 		return 0
@@ -184,7 +194,8 @@ func (st State) staleAfter(d *Domain, r *Ring) keys.Time {
 	return min(firstKeyTimeout, st.KeyTiming().PropagationTimeout)
 }
 
-// signedBeforeNextKeyOf reports whether a key of d was in use when r got its standby.
+// signedBeforeNextKeyOf reports whether any key of d had already signed when the next key of r was
+// published.
 func (d *Domain) signedBeforeNextKeyOf(r *Ring) bool {
 	i := slices.IndexFunc(r.Slots, func(s keys.Slot) bool { return s.Stage == keys.NextKey })
 	for s := range d.allSlots() {
@@ -195,11 +206,13 @@ func (d *Domain) signedBeforeNextKeyOf(r *Ring) bool {
 	return false
 }
 
-// forgetUse makes the next key of d a first key, if d is deleted and all its keys have ended. Its
-// records become placeholders, which no resolver caches. A customer who returns then waits only if
-// resolvers may still have the answers from before.
+// forgetUse marks the rings of d as never used, once d is deleted and all its keys are revoked. Its
+// empty key records are then served with a TTL of 0, like those of a new domain, so no resolver
+// caches them. If the domain is restored later, its new key therefore need not wait an hour for
+// caches, unless resolvers may still have answers from before this call.
 //
-// A claim is left alone, because its names are in use only if another system has served them.
+// A domain that was never verified is left alone. If its rings count as used, another system has
+// served its names, and resolvers may have cached those answers.
 func (w *writer) forgetUse(d *Domain) {
 	if d.State != DomainDeleting || d.WasNeverVerified() || d.hasKeys() || !d.hasUsedRing() || w.version5RemembersUse() {
 		return
@@ -210,7 +223,8 @@ func (w *writer) forgetUse(d *Domain) {
 	w.delayNewKeys(d)
 }
 
-// delayNewKeys lets no key of d start before resolvers have dropped the answers that they have now.
+// delayNewKeys keeps any new key of d from starting to sign until resolvers have dropped the
+// answers that they have now.
 func (w *writer) delayNewKeys(d *Domain) {
 	for _, item := range w.healthItems(d) {
 		if item.Subject.IsKeyOrNSRecord() {
@@ -223,15 +237,18 @@ func (d *Domain) hasUsedRing() bool {
 	return slices.ContainsFunc(d.Rings, func(r Ring) bool { return r.Used })
 }
 
-// awaitRecordUntil returns [keys.Facts.AwaitRecordUntil] for r, a ring of d, or 0 if r must not wait.
+// awaitRecordUntil returns until when a stolen key of r, a ring of d, may go on signing while the
+// record of the next key is in doubt, or 0 if it may not; see [keys.Facts.AwaitRecordUntil].
 //
-// While a standby's link is in doubt, a stolen key may go on signing, by default until 65 minutes
-// after d.exposedSince. That leaves time to end the theft within [keys.Timing.MaxExposure]. See
-// TestStolenKeyOutlastsOneFailedCheck. For the CNAME of a standby:
+// One failed check may be a passing fault, and retiring the stolen key without a successor would
+// stop mail. So the key waits, by default until 65 minutes after the theft was reported. That
+// leaves time to end the theft within [keys.Timing.MaxExposure]. See
+// TestStolenKeyOutlastsOneFailedCheck. The table shows the cases for the CNAME of a next key, with
+// the variables of this function:
 //
 //	Last check                 confirmed  from                Wait?
-//	missed it, unconfirmed     Linked     0                   yes
-//	found it again             Linked     when caches expire  if that is by the deadline
+//	missed it, unconfirmed     Reachable  0                   yes
+//	found it again             Reachable  when caches expire  if that is by the deadline
 //	confirmed that it is gone  Missing    0                   no
 func (st State) awaitRecordUntil(d *Domain, r *Ring) keys.Time {
 	if d.exposedSince == 0 || d.State != DomainVerified {
@@ -243,8 +260,9 @@ func (st State) awaitRecordUntil(d *Domain, r *Ring) keys.Time {
 		if s.Stage != keys.NextKey || s.Stolen {
 			continue
 		}
-		// Waiting helps only if no failure is confirmed. A standby loses its link with the first
-		// failed check, but an active key only with a confirmed one. So ask as if it were active.
+		// Waiting helps only if no failure is confirmed. A next key counts as unreachable after the
+		// first failed check, but an active key only after a confirmed one. So ask as if it were
+		// active.
 		confirmed, _ := st.reach(d, r, i, keys.Active)
 		_, from := st.reach(d, r, i, keys.NextKey)
 		if confirmed == keys.Reachable && from <= deadline {
@@ -256,8 +274,8 @@ func (st State) awaitRecordUntil(d *Domain, r *Ring) keys.Time {
 
 func (d *Domain) isStopped(r *Ring) bool { return r.Dropped || d.State == DomainDeleting }
 
-// needsCustomer reports whether r, a ring of d, cannot switch as planned until the customer adds
-// a record.
+// needsCustomer reports whether r, a ring of d, cannot rotate until the customer adds a record,
+// because their DNS leads to no slot other than that of the active key.
 func (st State) needsCustomer(d *Domain, r *Ring) bool {
 	reaches, _ := st.reaches(d, r, keys.Never) // as they will be when caches have expired
 	for i, reach := range reaches {
@@ -268,10 +286,10 @@ func (st State) needsCustomer(d *Domain, r *Ring) bool {
 	return true
 }
 
-// rotationDueAt returns the time from which the active key of r, a ring of d, is due for a planned
-// switch, or [keys.Never] if no key is active. That is the end of the pool's period with the
-// domain's jitter, unless a [rotationRequest] covers the key. The switch itself also needs a
-// standby that is ready.
+// rotationDueAt returns the time from which the active key of r, a ring of d, is due for rotation,
+// or [keys.Never] if no key is active. That is the end of the pool's period with the domain's
+// jitter, or earlier if somebody has requested a rotation. The switch itself also needs a next key
+// that is ready.
 //
 // Once that time has come, callers also use it as [keys.Facts.RotateBefore], which makes a key due
 // if its Since is earlier. The result must therefore be later than the active key's Since.
@@ -297,7 +315,8 @@ func (st State) rotationDueAt(d *Domain, r *Ring) keys.Time {
 	return due
 }
 
-// A PlannedStep is a step that is expected at a Unix time.
+// A PlannedStep is a step in the life of a key, such as its activation or revocation, with the Unix
+// time at which it is expected.
 type PlannedStep struct {
 	keys.Step
 	At int64
@@ -311,9 +330,10 @@ type PlannedStep struct {
 // after lag, and that the customer changes nothing. It plans no rotation after the first switch,
 // and ends when time alone brings no further step.
 //
-// It also ends, silently, after maxRounds. [State.Exposure] may then report an unknown end.
-// lastRevocation stays below the limit: a stopped ring retires its active key, and then needs at
-// most one wait and one step for each slot, plus one wait for rotateAt.
+// It also ends, silently, after 32 steps and waits. [State.Exposure] may then be unable to say when
+// a stolen key stops verifying. lastRevocation never reaches that limit: the ring of a deleted
+// domain retires its active key, and then needs at most one wait and one step for each slot, plus
+// one wait for a scheduled rotation.
 func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[PlannedStep] {
 	const maxRounds = 32 // steps and waits; replacing every key of a ring takes about 20
 	return func(yield func(PlannedStep) bool) {
@@ -321,8 +341,8 @@ func (st State) forecast(d *Domain, ring *Ring, start, lag keys.Time) iter.Seq[P
 		marks, timing := st.watermarks, st.KeyTiming()
 		rotateAt := st.rotationDueAt(d, &r)
 		for round := 0; round < maxRounds && now != keys.Never; round++ {
-			// Pretend that the name servers get any standby that they still lack. noteWaits records
-			// when the newest was published, and caughtUp adds a mark at now+lag if needed.
+			// Pretend that the name servers get any next key that they still lack. noteWaits
+			// records when the newest was published, and caughtUp adds a mark at now+lag if needed.
 			marks.noteWaits(&r)
 			marks = marks.caughtUp(now + lag)
 			f, changesAt := st.keyFacts(d, &r, &marks, now)
@@ -359,9 +379,10 @@ func (st State) lastRevocation(d *Domain) (at int64) {
 	return at
 }
 
-// restartNextKeys makes the standbys of a newly verified delegation wait for the secondaries, which
-// get the zone only now. Until then they may deny the keys, because they have another tenant's
-// version of the zone, or only its parent.
+// restartNextKeys restarts the wait of the next keys of d, a delegated domain that has just been
+// verified, if secondaries serve delegated zones. They get the zone only now, so its keys are new
+// to them. Until then they may deny the keys, because they have another tenant's version of the
+// zone, or only its parent.
 func (w *writer) restartNextKeys(d *Domain) {
 	if d.Mode != zone.ModeDelegated || !w.platformConfig.HasSecondaryForDelegatedZones() {
 		return
@@ -373,16 +394,17 @@ func (w *writer) restartNextKeys(d *Domain) {
 	}
 }
 
-// updateRings gives a delegated domain the algorithms of its pool, and removes the rings and extra
-// slots that are no longer needed. A domain in CNAME mode keeps its algorithms, because its
-// customer would have to add a record for each new slot.
+// updateRings gives a delegated domain the algorithms of its pool, and removes the rings that are
+// no longer needed. It also removes the slot of an imported key that has no CNAME, once that key is
+// revoked and no longer pasted. A domain in CNAME mode keeps its algorithms, because its customer
+// would have to add a record for each new slot.
 func (st State) updateRings(d *Domain) {
 	if d.Mode == zone.ModeCNAME {
 		for i := range d.Rings {
 			r := &d.Rings[i]
 			last := len(r.Slots) - 1
-			// An extra slot outlasts its key for as long as the customer has the copy. DNS checks
-			// then still look at that record, and an emergency can still report it.
+			// An extra slot outlasts its key for as long as the customer keeps the pasted key. DNS
+			// checks then still look at that record, and an emergency can still report it.
 			if d.TargetIndex(r, last) < 0 && r.Slots[last].Stage == keys.Empty && !d.HasKeyCopy(r, last) {
 				r.Slots = r.Slots[:last]
 			}
@@ -464,8 +486,9 @@ func (d *Domain) hasKeys() bool {
 	return false
 }
 
-// hasSigned reports whether the latest key in any slot of d has been active. It skips standbys,
-// which have a FirstSigned only as a precaution after a restore; see [keys.Ring.Recover].
+// hasSigned reports whether the latest key in any slot of d has been active. It skips next keys:
+// after a restore, those have a FirstSigned as a precaution, although they may never have signed.
+// See [keys.Ring.Recover].
 func (d *Domain) hasSigned() bool {
 	for s := range d.allSlots() {
 		if s.FirstSigned != 0 && s.Stage != keys.NextKey {
@@ -499,7 +522,8 @@ func (d *Domain) SigningKeys() (list []keys.Slot) {
 }
 
 // TargetIndex returns the index of a slot of r in d.Targets.Keys and d.CustomerNames.DKIMSelectors.
-// It returns -1 for a delegated domain, and for the extra slot of a pasted key.
+// It returns -1 for a delegated domain, and for an imported key whose selector has no CNAME,
+// because the customer has pasted it.
 func (d *Domain) TargetIndex(r *Ring, slot int) int {
 	return slices.Index(d.CustomerNames.DKIMSelectors, r.Slots[slot].Selector)
 }
@@ -510,7 +534,7 @@ func (d *Domain) isExtraSlot(selector string) bool {
 }
 
 // KeyRecordName returns the name at which authd serves the key record of one of the selectors of d.
-// It reports false for the extra slot of a pasted key.
+// It reports false for an imported key that only the customer publishes, as a pasted key.
 func (d *Domain) KeyRecordName(selector string) (dnsdata.Name, bool) {
 	if d.Mode == zone.ModeDelegated {
 		name, err := d.selectorName(selector)

@@ -22,12 +22,12 @@ import (
 //   - [StartRotation] stores a [Rotation], and changes no domain.
 //   - One [AdvanceRotations] visits 256 domains in order of ID, and a second one the other 10. Each
 //     visit leaves a [rotationRequest], which makes the active keys due.
-//   - The leader proposes an [AdvanceDomain] for each domain whose next key, the standby, is ready.
-//     The domain switches, and closeRequests removes its request.
+//   - The leader proposes an [AdvanceDomain] for each domain whose next key is ready. The domain
+//     switches, and closeRequests removes its request.
 //   - When no request is left, another AdvanceRotations finishes the rotation.
 //
 // That is a planned rotation. An emergency is a rotation for stolen keys, and its visit marks them
-// as leaked. Neither kind waits until the old keys are revoked, so forged mail may still verify
+// as stolen. Neither kind waits until the old keys are revoked, so forged mail may still verify
 // after an emergency has finished. [KeyStatus.RotationExposedUntil] says for how long.
 //
 // [RequestRotation] needs no Rotation. It leaves a request that belongs to the domain itself.
@@ -43,7 +43,7 @@ type Rotation struct {
 	StartedAt    int64  `cbor:"5,keyasint"`
 	FinishedAt   int64  `cbor:"6,keyasint,omitempty"` // also set if it was canceled
 	Canceled     bool   `cbor:"7,keyasint,omitempty"`
-	// Before is the second after the start, on the key clock. A key that first becomes active from
+	// Before is the second after the start, as a [keys.Time]. A key that first becomes active from
 	// then on is normally spared; see [State.IsStolen] for the exceptions.
 	Before keys.Time `cbor:"8,keyasint"`
 	// Marking is set while the domains from Cursor on have yet to be visited.
@@ -58,12 +58,13 @@ type Rotation struct {
 	CachedUntil int64 `cbor:"13,keyasint,omitzero" since:"6"`
 }
 
-// A RotationSpec holds the parameters of a [Rotation].
+// A RotationSpec holds the parameters of a [Rotation]: which domains it covers, and which keys are
+// stolen, if any.
 type RotationSpec struct {
 	Scope      RotationScope `cbor:"1,keyasint"`
 	StolenKeys StolenKeys    `cbor:"2,keyasint,omitempty"`
 	Selector   string        `cbor:"3,keyasint,omitempty"` // for StolenOne, unless Scope has a Key
-	// StopSigning retires leaked keys at once, even if mail must then wait for their successors.
+	// StopSigning retires stolen keys at once, even if mail must then wait for their successors.
 	StopSigning bool `cbor:"4,keyasint,omitempty"`
 
 	// These fields are unused. They stay because the commands of storage version 4 declare them.
@@ -71,7 +72,7 @@ type RotationSpec struct {
 	OldOtherTokens []oldStolenToken `cbor:"6,keyasint,omitzero"`
 }
 
-// IsEmergency reports whether keys have leaked.
+// IsEmergency reports whether the rotation replaces stolen keys.
 func (s *RotationSpec) IsEmergency() bool { return s.StolenKeys != StolenNone }
 
 // A RotationScope selects the domains of a rotation. Exactly one field must be set.
@@ -80,22 +81,22 @@ type RotationScope struct {
 	Pool    string `cbor:"2,keyasint,omitempty"`
 	Domains []ID   `cbor:"3,keyasint,omitempty"` // sorted, without duplicates
 	All     bool   `cbor:"4,keyasint,omitempty"`
-	// Key selects every domain that has a leaked key, or a copy of it.
+	// Key selects every domain that has this stolen key, or whose customer has pasted it.
 	Key health.KeyHash `cbor:"6,keyasint,omitempty"`
 
 	// This field is unused. It stays because the commands of storage version 4 declare it.
 	OldKey string `cbor:"5,keyasint,omitempty"`
 }
 
-// A StolenKeys value says which keys of a domain an attacker may have. The values are stored in the log. A new
-// one goes last, and needs a case in [State.IsStolen]. Check each use of StolenGenerated too,
-// because some treat it as the highest value.
+// A StolenKeys value says which keys of a domain an attacker may have. The values are stored in the
+// log. A new one goes last, and needs a case in [State.IsStolen]. Check each use of StolenGenerated
+// too, because some code treats it as the highest value.
 type StolenKeys uint8
 
 const (
 	StolenNone      StolenKeys = iota // the rotation is planned
 	StolenSigned                      // the keys that have been active, which mail servers could fetch
-	StolenAll                         // standbys too, whose private keys only the nodes have
+	StolenAll                         // next keys too, whose private keys only the nodes have
 	StolenOne                         // one key
 	StolenGenerated                   // like StolenSigned, but without imported keys
 )
@@ -103,8 +104,9 @@ const (
 // EmergencyForTheft returns the emergency that follows the theft of a token for the keys of one
 // tenant, or of all tenants if tenant is empty.
 //
-// A tenant's token never gets an imported key. Sparing those keeps a tenant's false report from
-// revoking a key that other customers share.
+// The emergency for one tenant leaves out imported keys. A tenant's token can never fetch those, so
+// the thief does not have them. Other customers may share such a key, and a tenant's false report
+// must not revoke it for them.
 func EmergencyForTheft(tenant string) RotationSpec {
 	if tenant == "" {
 		return RotationSpec{Scope: RotationScope{All: true}, StolenKeys: StolenSigned}
@@ -112,8 +114,9 @@ func EmergencyForTheft(tenant string) RotationSpec {
 	return RotationSpec{Scope: RotationScope{Tenant: tenant}, StolenKeys: StolenGenerated}
 }
 
-// Progress counts the domains of a rotation. Canceling freezes the counts: a domain that was
-// waiting stays in Waiting, even if it switches later, and one that was not visited is left out.
+// Progress counts the domains of a rotation. Canceling the rotation freezes the counts: a domain
+// that was waiting stays in Waiting, even if it switches keys later, and one that the rotation had
+// not reached yet is left out.
 type Progress struct {
 	Total   int `cbor:"1,keyasint"`
 	Waiting int `cbor:"2,keyasint"`
@@ -136,9 +139,11 @@ func (st State) Rotation(id ID) (*Rotation, bool) {
 	return r, r != nil
 }
 
-// A rotationList is ordered by start. Earlier states share the slice and its elements, so a command
-// may modify only a Rotation that it has just created or got from edit. Storing a domain can call
-// edit again, in closeRequests, and a write through the older pointer is then lost.
+// A rotationList holds the rotations in the order in which they started. Earlier states share the
+// slice and its elements, so a command may modify only a Rotation that it has just created, or has
+// got from the method edit. Do not keep such a pointer while storing a domain. That can call edit
+// again, in closeRequests, which replaces the Rotation with a new copy, and a write through the
+// older pointer is then lost.
 type rotationList []*Rotation
 
 func (l rotationList) find(id ID) *Rotation {
@@ -161,7 +166,8 @@ func (l *rotationList) edit(id ID) *Rotation {
 
 func compareIDs(a, b ID) int { return slices.Compare(a[:], b[:]) }
 
-// contains reports whether d, of which only the basic fields are needed, is in s.
+// contains reports whether d is in s. It reads only the ID, tenant and pool of d, so the caller
+// need not decode the rest. It ignores s.Key.
 func (s *RotationScope) contains(d *Domain) bool {
 	_, isListed := slices.BinarySearchFunc(s.Domains, d.ID, compareIDs)
 	return s.All || isListed || d.Tenant == s.Tenant || d.Pool == s.Pool
@@ -174,15 +180,17 @@ func (s *RotationSpec) selects(d *Domain) bool {
 	return s.Scope.contains(d)
 }
 
-// mustVisit reports whether d belongs to r, and the cursor has yet to reach it. A domain that was
-// added, or joined the pool, within the second in which r started belongs to it.
+// mustVisit reports whether d belongs to r, and r has yet to process it. A rotation goes through
+// its domains in batches, in order of ID. A domain that was added, or joined the pool, after r
+// started does not belong to r, unless that happened within the same second.
 func (r *Rotation) mustVisit(d *Domain) bool {
 	joinedLater := d.CreatedAt > r.StartedAt || r.Scope.Pool != "" && d.PoolChangedAt >= r.Before
 	return r.Marking && compareIDs(d.ID, r.Cursor) >= 0 && !joinedLater && r.selects(d)
 }
 
-// scanScope iterates over the domains that spec may select, in order of ID and starting at from. It
-// yields a nil domain for each other one, so that the caller can limit its work.
+// scanScope iterates over the domains in order of ID, starting at from. It yields each one that
+// spec may select. For each other domain that it passes, it yields the ID with a nil domain, so
+// that the caller can count those too, and limit its work.
 func (st State) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
 	s := &spec.Scope
 	return func(yield func(ID, *Domain) bool) {
@@ -206,7 +214,8 @@ func (st State) scanScope(spec *RotationSpec, from ID) iter.Seq2[ID, *Domain] {
 	}
 }
 
-// domainsWithRequest iterates over the domains that have an open request from r.
+// domainsWithRequest iterates over the domains that r has asked to replace their keys, and for
+// which it still waits. It starts at the ID from.
 func (st State) domainsWithRequest(r *Rotation, from ID) iter.Seq[ID] {
 	if r.FinishedAt != 0 {
 		return func(func(ID) bool) {}
@@ -223,8 +232,9 @@ func (st State) visitedProgress(r *Rotation) Progress {
 	return p
 }
 
-// A rotationRequest asks one domain to replace its active keys. An emergency's request makes no key
-// due, because the ring replaces leaked keys anyway. It only shows that the emergency is waiting.
+// A rotationRequest asks one domain to replace its active keys. An emergency leaves such a request
+// too, but only to record that it is waiting for the domain. That request makes no key due, because
+// a ring replaces stolen keys without being asked.
 type rotationRequest struct {
 	rotation ID        // zero for the domain's own request
 	before   keys.Time // keys that were activated earlier are due; 0 in an emergency
@@ -234,11 +244,13 @@ func (d *Domain) requestIndex(rotation ID) int {
 	return slices.IndexFunc(d.requests, func(q rotationRequest) bool { return q.rotation == rotation })
 }
 
-// requestRotation adds or updates the request of a rotation in d. It selects the active keys that
-// were activated before the given time: all of them for [keys.Never], and none for 0.
+// requestRotation adds a request to d on behalf of the given rotation, or updates it. The request
+// asks to replace the active keys that were activated before the given time: all of them for
+// [keys.Never], and none for 0.
 //
-// The request stores a tighter bound, which spares their successors: the second after the last
-// selected activation. For a key that is active since 100, Never is thus stored as 101.
+// The keys that replace them must not be covered too. So the request does not store before itself,
+// but the second after the activation of the newest key that it covers. For a key that has been
+// active since 100, Never is thus stored as 101.
 func (d *Domain) requestRotation(rotation ID, before keys.Time) {
 	i := d.requestIndex(rotation)
 	if i < 0 {
@@ -252,8 +264,9 @@ func (d *Domain) requestRotation(rotation ID, before keys.Time) {
 	}
 }
 
-// isOpen reports whether q still counts. Canceling or forgetting a rotation edits no domain, so its
-// requests remain until each domain is next stored.
+// isOpen reports whether q still asks for new keys. It does not once its rotation has finished, was
+// canceled, or has been dropped from the list. None of those edits the domains, so the request
+// remains in each domain until that is next stored.
 func (st State) isOpen(q rotationRequest) bool {
 	if q.rotation == (ID{}) {
 		return true
@@ -262,11 +275,13 @@ func (st State) isOpen(q rotationRequest) bool {
 	return r != nil && r.FinishedAt == 0
 }
 
-// closeRequests removes the requests that need no longer wait for d. It runs whenever d is stored.
+// closeRequests removes from d each [rotationRequest] that is settled, so that its rotation no
+// longer waits for d. It runs whenever d is stored.
 //
-//   - An emergency's request stays while [State.isInEmergency] reports true. If the customer
-//     publishes a copy of a stolen key, that lasts until they delete it.
-//   - The domain's own request stays until no key that it covers is active.
+//   - An emergency's request stays while [State.isInEmergency] reports true. If the customer has
+//     pasted a stolen key, that lasts until they delete it.
+//   - The domain's own request, which belongs to no [Rotation], stays until no key that it covers
+//     is active.
 //   - So does a planned rotation's, unless no ring that is due can switch without the customer.
 //
 // Suppose that shop.example has a record only for its active key. Its owner may never add another,
@@ -327,7 +342,8 @@ func (w *writer) countSkipped(id ID) bool {
 	return true
 }
 
-// abandonRequests counts d, which is about to be purged, in the rotations that wait for it.
+// abandonRequests updates the counts of each unfinished rotation that waits for d, which is about
+// to be purged and so will never switch keys. It normally counts d as skipped.
 func (w *writer) abandonRequests(d *Domain) {
 	for _, q := range d.requests {
 		switch r := w.rotations.find(q.rotation); {
@@ -340,14 +356,16 @@ func (w *writer) abandonRequests(d *Domain) {
 	}
 }
 
-// RequestRotation is the command that makes the active keys of one domain due.
+// RequestRotation is the command that asks one domain to replace its active keys ahead of schedule.
+// The switch follows once the next key is ready.
 type RequestRotation struct {
 	Domain ID `cbor:"1,keyasint"`
 }
 
 func (RequestRotation) Code() apply.Code { return 50 }
 
-// requestRotation applies the command. Like [writer.visit], it calls [Domain.requestRotation].
+// requestRotation makes the active keys of one domain due for rotation. It rejects a domain that is
+// deleted or has no active key.
 func (w *writer) requestRotation(c RequestRotation) Result {
 	return w.editDomain(c.Domain, func(old, d *Domain) Result {
 		switch name := apply.QuoteName(d.Name); {
@@ -369,8 +387,9 @@ func (w *writer) requestRotation(c RequestRotation) Result {
 }
 
 // StartRotation is the command that creates a [Rotation]. If the scope lists exactly one domain,
-// the command visits it, and an emergency switches to a ready standby at once. Any other scope is
-// left to [AdvanceRotations]. Repeating the ID of a stored rotation changes nothing.
+// the command processes that domain itself, so an emergency switches at once if the next key is
+// ready. For any other scope, later [AdvanceRotations] commands process the domains in batches.
+// Repeating the ID of a stored rotation changes nothing.
 type StartRotation struct {
 	ID           ID `cbor:"1,keyasint"`
 	RotationSpec `cbor:"2,keyasint"`
@@ -416,10 +435,11 @@ func (w *writer) startRotation(c StartRotation) Result {
 	return Result{ID: c.ID, Changed: true}
 }
 
-// checkStartRotation rejects an invalid c. Only these combinations of Leak and scope are valid:
+// checkStartRotation rejects an invalid c. Only these combinations of StolenKeys and scope are
+// valid:
 //
 //   - StolenOne with Scope.Key, and no Selector.
-//   - Any other Leak with any other scope, and no Selector.
+//   - Any other StolenKeys value with any other scope, and no Selector.
 //   - StolenOne with a list of one domain, and a Selector.
 func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	if r := w.checkRotationScope(&c.RotationSpec); r != nil {
@@ -431,8 +451,8 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 	case c.StolenKeys > StolenGenerated:
 		return apply.Invalid("leaked", "unknown kind of theft %d", c.StolenKeys)
 	case c.IsEmergency() && !w.actorIsAdminOrNode():
-		// A stolen key signs until a standby is ready, and a new standby needs an hour. By
-		// reporting each standby as stolen, a thief could keep the stolen key in use.
+		// A stolen key signs until a next key is ready, and a new next key needs an hour. By
+		// reporting each next key as stolen, a thief could keep the stolen key in use.
 		return apply.Forbidden("", "only an admin can start an emergency")
 	case c.StopSigning && !c.IsEmergency():
 		return apply.Invalid("stop_signing", "only an emergency can stop signing")
@@ -445,7 +465,8 @@ func (w *writer) checkStartRotation(c StartRotation) *apply.Rejection {
 		return apply.Invalid("selector", "a selector applies only to an emergency for one key of one domain")
 	}
 	d, _ := w.Domain(c.Scope.Domains[0])
-	// An empty slot is accepted if its last key signed, because the customer may have a copy.
+	// An empty slot is accepted if its last key signed, because the customer may have pasted that
+	// key.
 	if s, _ := d.SlotBySelector(c.Selector); s.Stage == keys.Empty && s.FirstSigned == 0 {
 		return apply.NotFound("selector", "%s has no key %s", apply.QuoteName(d.Name), apply.Quote(c.Selector))
 	}
@@ -488,8 +509,9 @@ func (w *writer) checkRotationScope(spec *RotationSpec) *apply.Rejection {
 }
 
 // makeRoom prepares l for a new rotation, or rejects that. If l is full, it forgets the oldest
-// finished rotation, or else the oldest emergency that has visited all its domains. Planned
-// rotations have a lower limit, so they cannot fill the list and keep an emergency out.
+// finished rotation, or else the oldest emergency that has marked the stolen keys in all its
+// domains. Planned rotations have a lower limit, so they cannot fill the list and keep an emergency
+// out.
 func (l *rotationList) makeRoom(isEmergency bool) *apply.Rejection {
 	planned := 0
 	for _, r := range *l {
@@ -516,7 +538,8 @@ func (l *rotationList) makeRoom(isEmergency bool) *apply.Rejection {
 	return nil
 }
 
-// CancelRotation is the command that withdraws the requests of a planned [Rotation].
+// CancelRotation is the command that stops a [Rotation] that is not an emergency. The domains for
+// which it was still waiting return to their normal schedule.
 type CancelRotation struct {
 	ID ID `cbor:"1,keyasint"`
 }
@@ -543,8 +566,9 @@ func (w *writer) cancelRotation(c CancelRotation) Result {
 	return Result{ID: c.ID, Changed: true}
 }
 
-// AdvanceRotations is the command that lets one rotation visit a batch of domains, emergencies
-// first, and finishes the rotations that wait for nothing. The leader proposes it while
+// AdvanceRotations is the command that passes one [Rotation] on to its next batch of domains, by
+// making their keys due or marking them as stolen. Emergencies go first. It also finishes the
+// rotations that no longer wait for any domain. The leader proposes it while
 // [State.RotationsNeedAdvance] reports true.
 type AdvanceRotations struct{}
 
@@ -568,8 +592,9 @@ func (w *writer) advanceRotations(AdvanceRotations) Result {
 	return result
 }
 
-// visitBatch visits the next batch of the domains of r, and moves the cursor past them. It stores
-// the progress in a copy, so r keeps the old cursor, which mustVisit needs.
+// visitBatch applies r to the next batch of its domains, and moves the stored rotation's cursor
+// past them. It does so in a copy of r. r itself keeps the old cursor, which mustVisit needs to
+// recognize the domains of this batch.
 func (w *writer) visitBatch(r *Rotation) {
 	next := w.rotations.edit(r.ID)
 	next.Marking = false
@@ -592,8 +617,9 @@ func (w *writer) visitBatch(r *Rotation) {
 	}
 }
 
-// visitDomain applies r to the domain id. editDomain cannot reject that: the callers have just
-// found the domain, and a visit changes no setting that could make its records invalid.
+// visitDomain applies r to the domain id; see [writer.visit]. It ignores the result of editDomain,
+// which cannot be a rejection: the callers have just found the domain, and a rotation changes no
+// setting that could make its records invalid.
 func (w *writer) visitDomain(r *Rotation, id ID) {
 	w.editDomain(id, func(_, d *Domain) Result {
 		w.visit(r, d)
@@ -601,7 +627,8 @@ func (w *writer) visitDomain(r *Rotation, id ID) {
 	})
 }
 
-// visit applies r to d, which is being edited.
+// visit applies r to d, which is being edited. An emergency marks the keys that it covers as
+// stolen, and any other rotation makes the active keys due. Both leave a [rotationRequest] in d.
 func (w *writer) visit(r *Rotation, d *Domain) {
 	if !r.IsEmergency() {
 		d.requestRotation(r.ID, r.Before)
@@ -612,9 +639,10 @@ func (w *writer) visit(r *Rotation, d *Domain) {
 	d.requestRotation(r.ID, 0)
 }
 
-// visitBeforeLeaving applies those rotations to d that would miss it, because its pool is no longer
-// that of old. An operator may start an emergency for a pool, and move shop.example out before the
-// cursor reaches it. Without this visit, its stolen keys would never be marked.
+// visitBeforeLeaving is called when d replaces old. If d has moved to another pool, it applies to d
+// each rotation of the old pool that has not reached it yet. For example, an operator may start an
+// emergency for a pool, and move shop.example out before its batch comes up. Without this step, its
+// stolen keys would never be marked.
 func (w *writer) visitBeforeLeaving(old, d *Domain) {
 	if d.Pool == old.Pool {
 		return

@@ -6,7 +6,8 @@ package state
 // Sending is the view of a [State] that says who may send from a name, with which keys and hosts.
 type Sending struct{ st State }
 
-// KeyStatus is the view of a [State] that reports on rotations and leaks, and predicts their steps.
+// KeyStatus is the view of a [State] that reports on rotations and stolen keys, and predicts their
+// steps.
 type KeyStatus struct{ st State }
 
 // Lists is the view of a [State] that counts, lists and searches domains.
@@ -18,7 +19,7 @@ type Transfers struct{ st State }
 // Sending returns the view for questions about mail.
 func (st State) Sending() Sending { return Sending{st} }
 
-// KeyStatus returns the view for questions about rotations and leaks.
+// KeyStatus returns the view for questions about rotations and stolen keys.
 func (st State) KeyStatus() KeyStatus { return KeyStatus{st} }
 
 // Lists returns the view for lists of domains.

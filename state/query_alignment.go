@@ -66,11 +66,13 @@ type DMARCIdentifiers struct {
 	FromLocalPart, MailFromLocalPart string
 }
 
-// CheckAlignment decides whether tenant may send a message with the given domains. A tenant that
-// never existed owns nothing, and a suspended or deleted one may send nothing.
+// CheckAlignment decides whether tenant may send a message with the given From and MAIL FROM
+// domains, or might pass DMARC as another tenant with them. A tenant that never existed owns
+// nothing, and a suspended or deleted one may send nothing.
 //
-// In an organizational domain in which authd serves an SPF record, From must be a name that the
-// tenant lists, and MAIL FROM must be that, or be within one of its domains.
+// Tenants share the addresses in their SPF records. So in an organizational domain in which authd
+// serves such a record, From must be a name that the tenant lists, and MAIL FROM must be the same
+// name, or be within one of the tenant's domains.
 //
 // The cost does not depend on the total number of domains.
 func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentResult {
@@ -146,7 +148,8 @@ func (v Sending) CheckAlignment(tenant string, mail DMARCIdentifiers) AlignmentR
 	return result
 }
 
-// stoppedDomainsListing returns the lost and deleted domains of tenant that list from, without claims.
+// stoppedDomainsListing returns the lost and deleted domains of tenant that have from among their
+// From names. It omits domains that were never verified.
 func (v Sending) stoppedDomainsListing(tenant string, from dnsdata.Name) []*Domain {
 	l := v.listingFor(from)
 	return slices.DeleteFunc(v.domainsThatMayList(from, l, TenantDomainFilter(tenant)), func(d *Domain) bool {
@@ -154,8 +157,9 @@ func (v Sending) stoppedDomainsListing(tenant string, from dnsdata.Name) []*Doma
 	})
 }
 
-// isForeignMailFrom reports whether tenant, which may use the From: domain of mail, may not use its
-// MAIL FROM domain.
+// isForeignMailFrom reports whether the MAIL FROM domain of mail is one that tenant may not use,
+// such as another tenant's bounce host. The caller has already checked that tenant may use the
+// From: domain.
 func (v Sending) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
 	n := mail.MailFrom
 	if d := v.domainOfBounceTarget(n); d != nil {
@@ -185,9 +189,10 @@ func (v Sending) isForeignMailFrom(tenant string, mail DMARCIdentifiers) bool {
 		!slices.ContainsFunc(v.domainsThatMayList(n, l, TenantDomainFilter(tenant)), isHostOfOwn)
 }
 
-// isForeignFallbackAddress reports whether a bounce to localPart at domain may count as one to the
-// fallback address of another tenant, even a deleted one. The platform's tenant that owns the
-// fallback domain may use all addresses there.
+// isForeignFallbackAddress reports whether the address localPart@domain could be taken for the
+// fallback address of a tenant other than the given one, even a deleted one. Bounces to it would
+// then be attributed to that tenant. The result is false for the platform's own tenant that owns
+// the fallback domain, which may use all addresses there.
 func (v Sending) isForeignFallbackAddress(tenant, localPart string, domain dnsdata.Name) bool {
 	var fallback platform.Fallback // all pools have the same pattern in one domain
 	for p := range v.st.platformConfig.Pools() {
@@ -229,8 +234,8 @@ func (v Sending) enclosingDomains(n dnsdata.Name) []ID {
 }
 
 // tenantsOf returns the tenants of the verified domains among ids. When a customer changes tenants,
-// the former domain stays verified for a while without its records. So if any of the domains has
-// its records, it displaces those that do not: they are left out.
+// the former domain stays verified for a while without its records. So if the customer's DNS still
+// leads to any of the domains, the tenants of the others are left out.
 func (v Sending) tenantsOf(ids []ID) []string {
 	var proven, others []string
 	for _, id := range ids {
@@ -254,7 +259,8 @@ func (v Sending) tenantsOf(ids []ID) []string {
 	return proven
 }
 
-// domainUnlessReady returns the domain id, or nil if it is ready, which saves decoding it.
+// domainUnlessReady returns the domain id, or nil if its status is ready. It finds that out from an
+// index, so that the usual, ready domain need not be decoded.
 func (v Sending) domainUnlessReady(id ID) *Domain {
 	for s := health.Waiting; s < health.NumStatuses; s++ {
 		if _, ok := v.st.indexes[indexByStatus].Get(string(s) + id.tableKey()); ok {
@@ -265,8 +271,9 @@ func (v Sending) domainUnlessReady(id ID) *Domain {
 	return nil
 }
 
-// tenantsOfBounceHost returns the tenants of the verified domains whose bounce record was found
-// at n. Other tenants with a domain of the same name must not use its SPF record.
+// tenantsOfBounceHost returns the tenants of the verified domains whose bounce host is n, and has
+// its record in the customer's DNS. Only they may use n as MAIL FROM, and so pass SPF with it, even
+// if another tenant has a domain of the same name.
 func (v Sending) tenantsOfBounceHost(n dnsdata.Name) []string {
 	var owners []string
 	for _, id := range v.st.indexes[indexOnceVerifiedByName].lookup(n.Parent()) {

@@ -28,8 +28,9 @@ func (d *Domain) SlotOf(r CustomerRecord) (keys.Slot, bool) {
 	return keys.Slot{}, false
 }
 
-// IsKeyCopy reports whether a TXT record at r with the given key is a copy of the slot's key, or
-// the copy of a former key that was seen there before.
+// IsKeyCopy reports whether a TXT record with the given key, found in place of the record r, counts
+// as a pasted key of d. It does if it is the present key of r's slot, or a former key that a check
+// has seen there before.
 func (d *Domain) IsKeyCopy(r CustomerRecord, key health.KeyHash) bool {
 	s, _ := d.SlotOf(r)
 	return key != 0 && (key == health.HashKey(s.Key.Payload) || key == d.health.CopyAt(r.Subject))
@@ -37,8 +38,8 @@ func (d *Domain) IsKeyCopy(r CustomerRecord, key health.KeyHash) bool {
 
 // OfferedDMARCTarget returns the name to which a customer without a DMARC record can point a CNAME,
 // or "" if no policy is offered. The name is specific to d, so that it can later get its own policy
-// without another change by the customer. Domains with a bound DMARC target get the shared policy
-// instead.
+// without another change by the customer. If an admin chose the domain's DMARC target, it returns
+// the name of the policy that all domains share instead.
 func (st State) OfferedDMARCTarget(d *Domain) dnsdata.Name {
 	shared, _ := st.PlatformConfig().SharedDMARCPolicy()
 	if own := d.dmarcTarget().Name; shared != "" && strings.Contains(own.Host(), d.ID.String()) {
@@ -47,10 +48,10 @@ func (st State) OfferedDMARCTarget(d *Domain) dnsdata.Name {
 	return shared
 }
 
-// WorkingHostFor returns the bounce host or tracking host that leads to d's records. If the
-// customer's record was found, that is the customer's name and isCustomers is true. Otherwise it is
-// the target in the platform zone, or "" for a delegated domain. Only [Sending.Route] says whether
-// new mail may use the host.
+// WorkingHostFor returns a name that resolves to the records of the bounce host or the link host of
+// d, as p selects. If the customer's record was found, that is the customer's own name, and
+// isCustomers is true. Otherwise it is the target in the platform zone, or "" for a delegated
+// domain. To learn whether new mail may use the host, call [Sending.Route] instead.
 func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool) {
 	subject, name, target := health.Bounce, d.ReturnPathDomain, d.Targets.Bounce
 	if p == PurposeTracking {
@@ -65,8 +66,10 @@ func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool)
 	return "", false
 }
 
-// RivalAtHost returns a domain other than d to which the mail or web records at n belong, or nil.
-// All domains of a pool have the same such records, so unlike a CNAME, they do not name their owner.
+// RivalAtHost returns another domain than d that already uses the name n, as its own name or as its
+// bounce or link host, or nil. A check needs this if it finds the pool's MX or address records at n
+// in place of a CNAME. Those are the same for all domains of a pool, so they do not show for which
+// domain the customer added them.
 func (st State) RivalAtHost(d *Domain, n dnsdata.Name) *Domain {
 	for _, other := range st.provenDomainsAtOrJustAbove(n) {
 		isDelegated := other.Mode == zone.ModeDelegated
@@ -84,7 +87,8 @@ func (st State) RivalAtHost(d *Domain, n dnsdata.Name) *Domain {
 	return nil
 }
 
-// IsFixedHost reports whether s is a host of d that [ChooseHosts] cannot rename.
+// IsFixedHost reports whether s is the bounce or link host of d, and [ChooseHosts] cannot rename
+// it, because delivered mail may depend on its name.
 func (st State) IsFixedHost(d *Domain, s health.Subject) bool {
 	i := slices.Index(hostSubjects[:], s)
 	return i >= 0 && !d.isHostUnused(i)
@@ -99,7 +103,8 @@ func (st State) CopiedHostCount(pool string, s health.Subject) (n int) {
 	return n
 }
 
-// DomainOfTarget returns the domain that owns n, a bound or generated name in a platform zone.
+// DomainOfTarget returns the domain that owns n, a name in a platform zone that authd generated for
+// it or that an admin chose as its target.
 func (st State) DomainOfTarget(n dnsdata.Name) (*Domain, bool) {
 	if holders := st.indexes[indexByBoundTarget].lookup(n); len(holders) > 0 {
 		return st.Domain(holders[0])
@@ -180,11 +185,12 @@ func (st State) CheckNestingInMode(d *Domain, mode zone.Mode) *apply.Rejection {
 	return st.CheckNesting(d.Tenant, name, mode)
 }
 
-// CheckNesting validates a new domain that may be inside a zone of its tenant. If it is delegated, it
-// is verified at once, so the customer must still delegate that zone. It must hide no host or extra
-// record there, because authd answers from the closest zone.
+// CheckNesting validates a new delegated domain that may be inside a zone of the same tenant. Such
+// a domain is verified at once, without a check, so it is rejected unless the customer still
+// delegates the outer zone. It is also rejected if it would hide the outer zone's bounce host, link
+// host or an extra record, because authd answers from the closest zone.
 //
-// It is no rule of the state machine, so an admin's import is exempt.
+// The API calls this function, and the state machine does not, so an admin's import is exempt.
 func (st State) CheckNesting(tenant string, name dnsdata.Name, mode zone.Mode) *apply.Rejection {
 	above := st.domainOwningEnclosingZone(name)
 	if mode != zone.ModeDelegated || above == nil || above.Tenant != tenant || above.Name == name {

@@ -11,11 +11,11 @@ import (
 
 // MailStopped reports whether the mail of d waits for a key, although d is allowed to sign. It also
 // returns the Unix time at which the next key is expected to sign, as seen at now, or 0 if the
-// customer must act.
+// customer must act first.
 //
-// An emergency for many domains is answered before the leader has visited them, so their stolen
-// keys are still stored as active. The mail therefore also counts as stopped if that visit will
-// stop it.
+// The request that starts an emergency for many domains gets its response before the leader has
+// processed them, so their stolen keys are still stored as active. The mail therefore also counts
+// as stopped if it will stop once the emergency reaches d.
 func (v KeyStatus) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped bool) {
 	marked := v.st.WithUnmarkedThefts(d)
 	r := marked.neededRing()
@@ -28,10 +28,10 @@ func (v KeyStatus) MailStopped(d *Domain, now int64) (resumesAt int64, isStopped
 }
 
 // KeepsSigning reports whether r, a ring of d, has an active key, and will still have one after the
-// steps that are due at the Unix time now.
+// leader has made the changes to its keys that are due at the Unix time now.
 //
-// A leaked key normally signs until its successor is ready. But if shop.example has only the CNAME
-// for k1, the successor needs that same slot. The leaked key must then retire at once, so the ring
+// A stolen key normally signs until its successor is ready. But if shop.example has only the CNAME
+// for k1, the successor needs that same slot. The stolen key must then retire at once, so the ring
 // does not keep signing.
 func (v KeyStatus) KeepsSigning(d *Domain, r *Ring, now int64) bool {
 	if r.Active() >= 0 && r.Slots[r.Active()].Stolen {
@@ -45,18 +45,21 @@ func (v KeyStatus) KeepsSigning(d *Domain, r *Ring, now int64) bool {
 	return r.Active() >= 0
 }
 
-// ExposureAfterRetiring returns the Unix time at which a stolen key stops verifying if it retires at
-// the given one.
+// ExposureAfterRetiring returns the Unix time until which forged mail may verify if a stolen key
+// retires at the Unix time at. The key is revoked ten minutes later, and must then leave the name
+// servers and caches.
 func (v KeyStatus) ExposureAfterRetiring(at int64) int64 {
 	return v.st.goneFromCaches(at + int64(v.st.KeyTiming().Grace) + 1)
 }
 
-// maxExposuresExamined limits the domains that each step of [KeyStatus.RotationExposedUntil] decodes.
+// maxExposuresExamined limits the domains with stolen keys that each loop in
+// [KeyStatus.RotationExposedUntil] decodes, so that its cost stays small in a large emergency.
 const maxExposuresExamined = 1000
 
-// RotationExposedUntil returns the Unix time at which the keys that leaked in the emergency r stop
-// verifying, apart from pasted copies. Until r has finished, it is an estimate from a sample of the
-// domains, and moves while they are queued. It then stays ahead of now until [KeyStatus.IsRevoked].
+// RotationExposedUntil returns the Unix time at which the stolen keys of the emergency r stop
+// verifying, apart from pasted keys. Until r has finished, that is an estimate from a sample of its
+// domains, which moves later while domains wait for their new keys. Afterward, it stays in the
+// future until all name servers are known to have dropped the keys; see [KeyStatus.IsRevoked].
 func (v KeyStatus) RotationExposedUntil(r *Rotation, now int64) int64 {
 	if r.FinishedAt != 0 {
 		until := max(v.ExposureAfterRetiring(r.FinishedAt), r.CachedUntil)
@@ -79,8 +82,8 @@ func (v KeyStatus) RotationExposedUntil(r *Rotation, now int64) int64 {
 	if withKnownEnd >= r.Counts.Total && !r.Marking {
 		return until
 	}
-	// Another domain may have switched just now. Once only pasted copies keep r from finishing,
-	// which can take months, the time must stop moving.
+	// Another domain may have switched just now. Once only pasted keys keep r from finishing, which
+	// can take months, the time must stop moving.
 	latest := v.ExposureAfterRetiring(now)
 	if !r.Marking && !v.expectsRevocation(now) {
 		latest = min(latest, v.st.stolenKeysCachedUntil)
@@ -88,15 +91,16 @@ func (v KeyStatus) RotationExposedUntil(r *Rotation, now int64) int64 {
 	return max(until, latest)
 }
 
-// HasRevokedKeys reports whether st has revoked all keys of the finished emergency r. Nothing ties a
-// key to its emergency, so it waits for every stolen key that retired no later than those of r.
+// HasRevokedKeys reports whether all stolen keys of the finished emergency r have been revoked. A
+// key does not record which emergency marked it. So the result is false while any stolen key is
+// published that could belong to r: a next key, or one that retired before r finished.
 func (v KeyStatus) HasRevokedKeys(r *Rotation) (ok bool) {
 	ok = true
 	retiredBy := max(r.FinishedAt, v.st.rewoundAt) // a restore restarts the wait of retired keys
 	v.st.indexes[indexByKeyExposure].Scan(func(key string, _ struct{}) bool {
 		d, _ := v.st.Domain(idAtEndOfKey(key))
 		for s := range d.Slots() {
-			// The key clock is never ahead of Unix time, so this errs on the side of waiting.
+			// A keys.Time is never ahead of Unix time, so this errs on the side of waiting.
 			isWaiting := s.Stage == keys.NextKey || s.Stage == keys.Retired && int64(s.Since) <= retiredBy
 			ok = ok && !(s.Stolen && isWaiting && !d.isExtraSlot(s.Selector))
 		}
@@ -116,8 +120,9 @@ func (v KeyStatus) IsRevoking(r *Rotation, now int64) bool {
 	return r.IsEmergency() && r.FinishedAt != 0 && now < v.RotationExposedUntil(r, now)
 }
 
-// expectsRevocation reports whether any domain may revoke a leaked key without its customer's help.
-// If too many are exposed to examine them, it assumes so, which can only make the estimate later.
+// expectsRevocation reports whether any domain is expected to revoke a stolen key without its
+// customer's help. If too many domains have stolen keys to examine them all, it returns true. That
+// is the safe side, because the caller then reports a later end of the theft.
 func (v KeyStatus) expectsRevocation(now int64) bool {
 	ids := v.st.indexes[indexByKeyExposure].withPrefix("", maxExposuresExamined)
 	return len(ids) == maxExposuresExamined || slices.ContainsFunc(v.st.findDomains(ids), func(d *Domain) bool {
@@ -126,8 +131,8 @@ func (v KeyStatus) expectsRevocation(now int64) bool {
 	})
 }
 
-// TheftsEndedBy reports whether all leaked keys but pasted copies had stopped verifying at the Unix
-// time at.
+// TheftsEndedBy reports whether all stolen keys, apart from pasted ones, had stopped verifying at
+// the Unix time at.
 func (v KeyStatus) TheftsEndedBy(at int64) bool {
 	return v.st.indexes[indexByKeyExposure].Len() == 0 && v.st.stolenKeysCachedUntil <= at && !v.isMarkingStolenKeys()
 }
@@ -136,20 +141,22 @@ func (v KeyStatus) isMarkingStolenKeys() bool {
 	return slices.ContainsFunc(v.st.rotations, func(r *Rotation) bool { return r.Marking && r.IsEmergency() })
 }
 
-// An ExposureSummary describes the leaked keys of all domains, apart from pasted copies.
+// An ExposureSummary describes the stolen keys of all domains, apart from pasted keys.
 type ExposureSummary struct {
-	Domains []*Domain // those with a leaked key that authd has yet to revoke, oldest leak first
+	Domains []*Domain // those with a stolen key that authd has yet to revoke, oldest theft first
 	HasMore bool      // the limit cut Domains short
 	Marking bool      // an emergency has yet to visit some domains
 	Overdue bool      // one of Domains is exposed beyond [keys.Timing.MaxExposure]
 	Until   int64     // the Unix time at which the keys stop verifying, or 0 if unknown or past
 }
 
-// Exposed reports whether any of the keys may verify.
+// Exposed reports whether forged mail may still verify with any of the stolen keys that s
+// describes.
 func (s ExposureSummary) Exposed() bool { return len(s.Domains) > 0 || s.Marking || s.Until != 0 }
 
-// SummarizeExposures summarizes [State.Exposure] over all domains, including purged ones. It
-// examines at most limit of them.
+// SummarizeExposures reports which domains have stolen keys that authd still serves, and until when
+// forged mail may verify; see [State.Exposure]. That time also covers keys of purged domains that
+// caches may still hold. It examines at most limit domains.
 func (v KeyStatus) SummarizeExposures(now int64, limit int) (s ExposureSummary) {
 	s.Marking = v.isMarkingStolenKeys()
 	until, isOpenEnded := v.st.stolenKeysCachedUntil, s.Marking
@@ -176,8 +183,8 @@ func (v KeyStatus) SummarizeExposures(now int64, limit int) (s ExposureSummary) 
 	return s
 }
 
-// DomainsSharingKey iterates over the domains that have an imported key or a copy of it, and in
-// which it is not marked as leaked. It also yields the key's slot.
+// DomainsSharingKey iterates over the domains that have the given imported key, or whose customers
+// have pasted it, and in which it is not marked as stolen. It also yields the key's slot.
 func (v KeyStatus) DomainsSharingKey(key health.KeyHash) iter.Seq2[*Domain, keys.Slot] {
 	return func(yield func(*Domain, keys.Slot) bool) {
 		for d := range v.st.indexedDomains(indexByImportedKey, importedKeyPrefix(key), "") {
@@ -190,9 +197,10 @@ func (v KeyStatus) DomainsSharingKey(key health.KeyHash) iter.Seq2[*Domain, keys
 	}
 }
 
-// StolenSharedKeys iterates over the imported keys that an emergency has covered in some domains,
-// but not in all. It decodes no domain, and skips ahead in the tombstones and in the index by turns,
-// so the shorter of the two limits its cost.
+// StolenSharedKeys iterates over the imported keys that were reported as stolen in one domain, but
+// that another domain still has without that mark. It decodes no domain. It intersects two sorted
+// lists, of the stolen keys and of the imported keys in use, and skips ahead in each, so the
+// shorter list limits its cost.
 func (v KeyStatus) StolenSharedKeys() iter.Seq[health.KeyHash] {
 	return func(yield func(health.KeyHash) bool) {
 		index := &v.st.indexes[indexByImportedKey].Table
@@ -211,7 +219,8 @@ func (v KeyStatus) StolenSharedKeys() iter.Seq[health.KeyHash] {
 }
 
 // RotationDueAt returns the Unix time from which the active key of r, a ring of d, is due for
-// rotation by the period, a request or a [Rotation]. It returns 0 if no key is active.
+// rotation because its pool's period is over or somebody has requested one. It returns 0 if no key
+// is active.
 func (v KeyStatus) RotationDueAt(d *Domain, r *Ring) int64 {
 	return v.st.UnixTime(v.st.rotationDueAt(d, r))
 }
@@ -228,9 +237,9 @@ func (v KeyStatus) DueRing(d *Domain, now int64) *Ring {
 	return nil
 }
 
-// Forecast returns the steps that r, a ring of d, takes from the Unix time now on, up to the next
-// switch and the revocations after it. It assumes that name servers and the leader keep up, and
-// that the customer changes nothing.
+// Forecast predicts when r, a ring of d, will publish, activate, retire and revoke keys, from the
+// Unix time now on, up to the next rotation and the revocations after it. It assumes that name
+// servers and the leader keep up, and that the customer changes nothing.
 func (v KeyStatus) Forecast(d *Domain, r *Ring, now int64) []PlannedStep {
 	return slices.Collect(v.st.forecast(d, r, v.st.keyTimeFor(now), 0))
 }
@@ -286,12 +295,14 @@ func (v KeyStatus) DomainsInScope(s *RotationSpec) iter.Seq[*Domain] {
 	}
 }
 
-// LacksGoodKey reports whether d has signed, but has no key now that is secret and that receivers find.
+// LacksGoodKey reports whether d has signed before, but now has no active key that is usable, not
+// stolen, and reachable for receivers.
 func (v KeyStatus) LacksGoodKey(d *Domain) bool {
 	return d.neededRing().Used && !v.st.hasGoodKey(d, d.neededRing())
 }
 
-// Awaits reports whether r is waiting for d.
+// Awaits reports whether r is still waiting for d, because it has not reached d yet, or d has yet
+// to finish replacing its keys.
 func (r *Rotation) Awaits(d *Domain) bool {
 	return r.FinishedAt == 0 && d.requestIndex(r.ID) >= 0 || r.mustVisit(d)
 }
@@ -316,9 +327,10 @@ func (v KeyStatus) DomainsAwaiting(r *Rotation, from ID) iter.Seq[*Domain] {
 	}
 }
 
-// RotationProgress counts the domains of r. Until r has visited them all, it takes their number from
-// the present size of its scope. Only then, and only for a scope with a key, does it decode domains.
-// Waiting omits the domains that have switched, but whose customers have yet to delete a pasted key.
+// RotationProgress counts the domains of r. A rotation reaches its domains in batches. Until it has
+// reached them all, their total is estimated from the present size of its scope, such as the pool.
+// That decodes no domains, unless the scope is a shared key. Waiting omits the domains that have
+// switched, but whose customers have yet to delete a pasted key.
 func (v KeyStatus) RotationProgress(r *Rotation) Progress {
 	p := v.st.visitedProgress(r)
 	if r.IsEmergency() {
@@ -333,7 +345,7 @@ func (v KeyStatus) RotationProgress(r *Rotation) Progress {
 	return p
 }
 
-// countUnvisited estimates how many domains r has yet to visit.
+// countUnvisited estimates how many domains are in the batches that r has yet to process.
 func (v KeyStatus) countUnvisited(r *Rotation) (n int) {
 	s := &r.Scope
 	size := len(s.Domains)
@@ -355,8 +367,9 @@ func (v KeyStatus) countUnvisited(r *Rotation) (n int) {
 	return max(size-r.Counts.Total, 0)
 }
 
-// PostponedDomains returns up to limit of the domains that the planned rotation r has postponed, and
-// that still sign with a key from before it.
+// PostponedDomains returns up to limit of the domains for which r has stopped waiting because their
+// customers must first add a record, and that still sign with a key from before r. It returns nil
+// for an emergency.
 func (v KeyStatus) PostponedDomains(r *Rotation, limit int) (list []*Domain) {
 	if r.IsEmergency() || r.Counts.NeedCustomer == 0 {
 		return nil

@@ -19,12 +19,15 @@ type Task struct {
 	Rotate     bool             // a planned switch is due
 }
 
-// minRequeueDelay is the shortest delay, in seconds, for which it is worth a log entry to queue a
-// domain again. A first key waits for a watermark that may arrive at any moment.
+// minRequeueDelay applies to a domain that comes due, but turns out to have nothing to do yet. If
+// its next step is further away than this many seconds, the leader spends a log entry to queue it
+// for that time. Otherwise it just looks again later, because a first key waits for a watermark
+// that may advance at any moment.
 const minRequeueDelay = 60
 
-// Tasks iterates over the tasks in q that are due at the Unix time now, oldest first. It starts
-// behind after, which is the zero Task or one from the same queue.
+// Tasks iterates over the tasks in q that are due at the Unix time now, oldest first. To continue
+// an earlier iteration of the same queue, pass its last task as after. The zero Task starts at the
+// beginning.
 func (st State) Tasks(q Queue, after Task, now int64) iter.Seq[Task] {
 	at := st.keyTimeFor(now)
 	from := timeIndexKey(q.position(0), ID{})
@@ -55,13 +58,15 @@ func (st State) Tasks(q Queue, after Task, now int64) iter.Seq[Task] {
 	}
 }
 
-// awaitsFreshKey reports whether d is queued for a fresh key.
+// awaitsFreshKey reports whether d is in one of the queues of domains for which the leader must
+// generate a key.
 func (d *Domain) awaitsFreshKey() bool {
 	return d.due[QueueFirstKey] != 0 || d.due[QueueUrgentKey] != 0 || d.due[QueueKey] != 0
 }
 
 // NextTaskAt returns a Unix time before which [State.Tasks] yields nothing, or 0 if all queues are
-// empty. It stays in the past while a domain expects a watermark.
+// empty. The time can remain in the past although there is no task, while a domain's key waits for
+// the name servers.
 func (st State) NextTaskAt() int64 {
 	first := keys.Never
 	for q := range NumQueues {
@@ -73,8 +78,8 @@ func (st State) NextTaskAt() int64 {
 	return st.UnixTime(first)
 }
 
-// CountDomainsAwaitingKeys returns how many domains have needed a fresh key in order to sign since
-// the Unix time since, or longer. It counts at most limit.
+// CountDomainsAwaitingKeys returns how many domains have no usable key, and have been waiting for
+// the leader to generate one since the Unix time since, or longer. It counts at most limit.
 func (st State) CountDomainsAwaitingKeys(since int64, limit int) int {
 	ids := map[ID]bool{}
 	for _, q := range []Queue{QueueFirstKey, QueueUrgentKey} {
@@ -105,9 +110,10 @@ func NewDNSCheck(d *Domain, check health.Check) RecordDNSCheck {
 	return RecordDNSCheck{ID: d.ID, Basis: d.checkBasis(), Check: check}
 }
 
-// RebaseDNSCheck is like [NewDNSCheck] for a domain that may have changed since it was checked. It
-// keeps the findings that still apply. If a new host or From name discarded them all, a tenant could
-// hide the removal of its records by making such a change during each check.
+// RebaseDNSCheck is like [NewDNSCheck] for a domain that may have changed since it was checked.
+// checked is the version that the check saw. The result keeps the findings that still apply. If a
+// renamed host or a new From name discarded them all, a tenant could hide the removal of its
+// records by making such a change during each check.
 func (st State) RebaseDNSCheck(checked *Domain, check health.Check) RecordDNSCheck {
 	d, ok := st.Domain(checked.ID)
 	if !ok || d.checkBasis() == checked.checkBasis() || d.Mode != checked.Mode || d.Name != checked.Name {

@@ -30,7 +30,8 @@ func (v Lists) DomainsInState(s DomainState, from ID) iter.Seq[*Domain] {
 }
 
 // VerifiedDomainsNeedingCustomer iterates over the verified domains whose customer must act, in
-// order of ID, starting at from. Any number of claims can have the same status.
+// order of ID, starting at from. It does not read pending domains, although their customers must
+// act too, because there can be any number of them.
 func (v Lists) VerifiedDomainsNeedingCustomer(from ID) iter.Seq[*Domain] {
 	return v.st.indexedDomains(indexByState, string(DomainVerified), from.tableKey())
 }
@@ -43,15 +44,15 @@ func (v Lists) DomainsWithStatus(s health.Status, from ID) iter.Seq[*Domain] {
 	return v.st.indexedDomains(indexByStatus, string(s), from.tableKey())
 }
 
-// DomainsPublishingStolenKeys iterates over the domains whose customers publish a copy of a leaked
-// key, in order of ID, starting at from.
+// DomainsPublishingStolenKeys iterates over the domains whose customers have pasted a stolen key,
+// in order of ID, starting at from.
 func (v Lists) DomainsPublishingStolenKeys(from ID) iter.Seq[*Domain] {
 	return v.st.indexedDomains(indexStolenCopies, "", from.tableKey())
 }
 
 // NeedsAttention reports whether the platform's staff should look at d at the Unix time now: either
-// the operator must act, or its records have broken recently. A suspension is deliberate, and so is a
-// deletion.
+// the operator must act, or its records have broken recently. It is false for a suspended or
+// deleted domain, because somebody has stopped that on purpose.
 func (d *Domain) NeedsAttention(now int64) bool { return now < d.needsAttentionUntil() }
 
 // DomainsNeedingAttention iterates over the domains that need attention at the Unix time now, and
@@ -91,8 +92,8 @@ func filterDomains(all iter.Seq[*Domain], matches func(*Domain) bool) iter.Seq[*
 	}
 }
 
-// DomainsNamed returns the domains with the name n, in any state. Anyone can add claims, so it
-// returns at most 256, and no decision may assume that the list is complete.
+// DomainsNamed returns the domains with the name n, in any state. Anyone can add any number of
+// pending domains, so it returns at most 256, and no decision may assume that the list is complete.
 func (st State) DomainsNamed(n dnsdata.Name) []*Domain {
 	return st.findDomains(st.indexes[indexByName].lookupN(n, maxDomainsPerName))
 }
@@ -119,9 +120,10 @@ func nameIndexKey(n dnsdata.Name, id ID) string {
 	return string(append(append(n.AppendSortKey(buf[:0]), exactNameSep...), id[:]...))
 }
 
-// DomainsAtOrBelow returns up to limit domains whose name is n or ends in it, and reports whether there
-// are more. Claims come last, because an attacker could fill the results by claiming a name in many
-// accounts. Its cost does not depend on the number of domains.
+// DomainsAtOrBelow returns up to limit domains whose name is n or ends in it, and reports whether
+// there are more. Domains that were never verified come last, because an attacker could otherwise
+// fill the results by adding a name in many accounts. Its cost does not depend on the number of
+// domains.
 func (v Lists) DomainsAtOrBelow(n dnsdata.Name, limit int) (found []*Domain, more bool) {
 	seen := map[ID]bool{}
 	for _, index := range [...]int{indexOnceVerifiedByName, indexByName} {
@@ -139,9 +141,10 @@ func (v Lists) DomainsAtOrBelow(n dnsdata.Name, limit int) (found []*Domain, mor
 	return found, false
 }
 
-// DomainsMatching iterates over the domains whose names contain all fragments and satisfy match, which
-// gets them as [dnsdata.Name.Host] returns them. No fragment may contain a dot. Claims come last.
-// It reads every key of the name index, but fetches only the domains that it yields.
+// DomainsMatching iterates over the domains whose names contain all fragments and satisfy match,
+// which gets them as [dnsdata.Name.Host] returns them. No fragment may contain a dot. Domains that
+// were never verified come last. It reads every key of the name index, but fetches only the domains
+// that it yields.
 func (v Lists) DomainsMatching(fragments []string, match func(host string) bool) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		var neverVerified []ID

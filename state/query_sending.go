@@ -40,7 +40,7 @@ type SendDecision struct {
 	// Problem is why mail cannot be sent from the customer's address. It is zero with ActionSend.
 	Problem health.Problem
 	// OwnsDomain is set if mail servers accept the From address as the tenant's. Only then may a
-	// fallback message direct replies there, because any tenant can claim any address.
+	// fallback message direct replies there, because any tenant can name any address.
 	OwnsDomain bool
 	// FallbackAddress is the tenant's fallback address, if the decision considered one. With
 	// ActionDefer, that address is unusable too.
@@ -55,9 +55,10 @@ type Route struct {
 	TrackingDomain   string // the host for links, or "" if none is known to work
 }
 
-// Decide decides how to send a message at the Unix time now. It follows the domain's stored
-// problems, but checks suspension and ownership directly, because authorization cannot wait for a
-// sweep. It uses only the replicated state, so every node can answer without a quorum.
+// Decide decides how to send a message at the Unix time now. It relies on the domain's stored
+// problems, but checks directly whether the tenant is suspended and owns the name. After a change
+// to many domains, their problems are updated in batches, and a refusal must not wait for that. It
+// uses only the replicated state, so every node can answer without a quorum.
 func (v Sending) Decide(q SendQuery, now int64) SendDecision {
 	out := SendDecision{Action: ActionDefer}
 	tenant, ok := v.st.Accounts().Tenant(q.Tenant)
@@ -109,7 +110,8 @@ func (d *Domain) canSendFrom(from dnsdata.Name) bool {
 }
 
 // blocker returns the problem that keeps d, which may be nil, from sending mail from the given
-// name, and reports whether there is one. isOwner tells whether the name is its tenant's.
+// name, and reports whether there is one. The caller sets isOwner if the name belongs to the tenant
+// of d.
 func (d *Domain) blocker(from dnsdata.Name, isOwner bool) (health.Problem, bool) {
 	if d == nil {
 		return health.OperatorProblem(health.CodeDomainNotFound, health.Blocking), true
@@ -151,8 +153,9 @@ func (v Sending) Route(d *Domain, now int64) Route {
 	return route
 }
 
-// hostResolves reports whether resolvers reach authd's records for the host that
-// [Domain.WorkingHostFor] names. In CNAME mode, s is the customer's record, which points to target.
+// hostResolves reports whether resolvers reach authd's records for the bounce or link host of d,
+// under the name that [Domain.WorkingHostFor] returns. In CNAME mode, s is the customer's record,
+// which points to target.
 func (v Sending) hostResolves(d *Domain, s health.Subject, target zone.Target, now int64) bool {
 	if d.Mode == zone.ModeDelegated {
 		host := d.ReturnPathDomain
@@ -187,8 +190,9 @@ func (v Sending) HasLinkAddress(p *platform.Pool) bool {
 	return mayHaveAddress && !isZoneDown
 }
 
-// mailRecordsResolve reports whether p has an MX host and SPF mechanisms, and needs no platform zone
-// for them that is down.
+// mailRecordsResolve reports whether receivers can look up the MX and SPF records that p gives its
+// bounce hosts. That takes an MX host and SPF mechanisms, and they must not depend on a platform
+// zone that is down.
 func (v Sending) mailRecordsResolve(p *platform.Pool) bool {
 	if parts := p.Answers().Includes(); len(parts) > 1 && v.isInZoneDown(parts[0].Owner) {
 		return false // the record is split
@@ -209,8 +213,9 @@ func (v Sending) isInZoneDown(n dnsdata.Name) bool {
 	return p != nil && p.UnresolvableSince != 0
 }
 
-// mayHaveOldSPFCached reports whether receivers may still have the SPF record of a pool that d has
-// left, which need not list the servers of its new pool.
+// mayHaveOldSPFCached reports whether d has moved to another pool so recently that receivers may
+// still have the old pool's SPF record. That record may not list the servers of the new pool, so
+// SPF could fail.
 func (v Sending) mayHaveOldSPFCached(d *Domain, now int64) bool {
 	movedAt := v.st.UnixTime(d.PoolChangedAt)
 	hadSPF := d.VerifiedAt <= movedAt || d.Imported
@@ -251,8 +256,8 @@ func (v Sending) signerOfFallbackAddress(tenant string, mail DMARCIdentifiers) *
 	return nil
 }
 
-// equalFoldASCII reports whether s equals the ASCII string ascii, ignoring case. The lengths rule
-// out other characters that fold to ASCII, such as the Kelvin sign.
+// equalFoldASCII reports whether s equals the ASCII string ascii, ignoring case. Comparing the
+// lengths rules out other characters that fold to ASCII, such as the Kelvin sign.
 func equalFoldASCII(ascii, s string) bool { return len(ascii) == len(s) && strings.EqualFold(ascii, s) }
 
 // tenantUsesPool reports whether the tenant, or one of its domains, is in the given pool.
@@ -271,8 +276,8 @@ func (v Sending) tenantUsesPool(tenant, pool string) bool {
 }
 
 const (
-	// maxWeeklyCertsPerRegisteredDomain limits the new tracking hosts under one registered domain
-	// that get certificates in a week. It matches the limit of Let's Encrypt.
+	// maxWeeklyCertsPerRegisteredDomain limits the new link hosts under one registered domain that
+	// get certificates in a week. It matches the limit of Let's Encrypt.
 	maxWeeklyCertsPerRegisteredDomain = 50
 	certRateLimitPeriod               = 7 * 24 * 3600 // in seconds
 	// maxTrackingHostScan limits the verified domains under one registered domain that are counted,
@@ -280,10 +285,11 @@ const (
 	maxTrackingHostScan = 20_000
 )
 
-// DomainOfTrackingHost returns the domain whose tracking host is host. The domain must have been
+// DomainOfTrackingHost returns the domain whose link host is host. The domain must have been
 // verified, and the customer's DNS must still have the host's CNAME or the delegation. A deleted
-// domain counts until it is purged, because the links in its mail still resolve. Of several domains,
-// it returns the first to be allowed a certificate.
+// domain counts until it is purged, because its link host must still work for delivered mail. If
+// several domains match, it returns the one that has waited longest for a certificate, which is
+// normally the first that was verified.
 func (v Sending) DomainOfTrackingHost(host dnsdata.Name) (*Domain, bool) {
 	var first *Domain
 	for _, id := range v.st.indexes[indexOnceVerifiedByName].lookup(host.Parent()) {
@@ -300,16 +306,18 @@ func (v Sending) DomainOfTrackingHost(host dnsdata.Name) (*Domain, bool) {
 	return first, first != nil
 }
 
-// TrackingCertAllowedAt returns the time, in Unix seconds, from which web servers may obtain a
-// certificate for the tracking host of d, a verified domain. Domains that were verified later affect
-// neither the result nor its cost.
+// TrackingCertAllowedAt returns the time, in Unix seconds, from which web servers may obtain a TLS
+// certificate for the link host of d, a verified domain. A CA limits the certificates per week for
+// one registered domain, so the domains under it take turns in the order of their verification.
+// Domains that were verified later than d affect neither the result nor its cost.
 func (v Sending) TrackingCertAllowedAt(d *Domain) int64 {
 	return v.trackingCertTime(d, math.MaxInt64)
 }
 
-// trackingCertTime is like [Sending.TrackingCertAllowedAt], but if the result is after horizon, it may
-// return any time after horizon. It reads no further than the first host that must wait so long, so
-// a tenant cannot make each of its messages expensive by verifying many names.
+// trackingCertTime is like [Sending.TrackingCertAllowedAt] for a caller that does not care about
+// times after horizon: if the true result is later, it may return any time after horizon. That lets
+// it stop at the first earlier domain that must wait so long. It is called for each message, and a
+// tenant could otherwise make that expensive by verifying many names.
 func (v Sending) trackingCertTime(d *Domain, horizon int64) int64 {
 	// Hosts take turns at the week's slots. Domains that are scheduled for deletion count too, because
 	// they have had their certificates.

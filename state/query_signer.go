@@ -19,10 +19,9 @@ import (
 // signature.
 //
 // A domain lists its own name and its From names. It signs for those that it has proven, which
-// means that the customer's DNS allows them; see [Domain.SigningScope]. A claim, which is a domain
-// that was never verified, has proven none. If no domain signs, the mail server must learn whether
-// waiting can help. Suppose that the tenant acme has verified send.shop.example, which lists
-// shop.example:
+// means that the customer's DNS allows them; see [Domain.SigningScope]. A domain that was never
+// verified has proven none. If no domain signs, the mail server must learn whether waiting can
+// help. Suppose that the tenant acme has verified send.shop.example, which lists shop.example:
 //
 //	Tenant  From                 Result
 //	acme    shop.example         send.shop.example signs
@@ -33,12 +32,12 @@ import (
 // If the domain is lost or being deleted, the first result becomes UnsignedAwaitingRecords. If
 // acme is suspended, it becomes UnsignedSuspended.
 
-// CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it.
-// It is the whole policy, and denies whatever it does not list, including a nil token. It ignores
-// the key's stage, the domain's state and the token's expiry.
+// CanUseKey reports whether the holder of t may read k, a key of d, or have a node sign with it. No
+// other function decides that. It allows only admin and signer tokens, and denies a nil token. It
+// ignores the key's stage, the domain's state and the token's expiry.
 //
-// A tenant's token never gets an imported key, because authd cannot know for which other domains
-// that key is published.
+// A token that is limited to one tenant gets only that tenant's keys. It never gets an imported
+// key, because authd cannot know for which other domains that key is published.
 func CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
 	if t == nil || t.Role != accounts.RoleAdmin && t.Role != accounts.RoleSigner {
 		return false
@@ -46,7 +45,7 @@ func CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
 	return t.Tenant == "" || t.Tenant == d.Tenant && !k.Imported
 }
 
-// CanSign reports whether signers may use the keys of d: it is verified, and its tenant is not
+// CanSign reports whether mail servers may use the keys of d: it is verified, and its tenant is not
 // suspended.
 func (v Sending) CanSign(d *Domain) bool {
 	return d.State == DomainVerified && !v.st.isDomainTenantSuspended(d)
@@ -65,7 +64,8 @@ const (
 // An UnsignedReason explains why no domain can sign a message.
 type UnsignedReason uint8
 
-// UnsignedNoDomain is permanent, whereas UnsignedAwaitingRecords is temporary.
+// These are the reasons. With UnsignedNoDomain, waiting will not help the message, whereas with
+// UnsignedAwaitingRecords it may.
 const (
 	UnsignedNoDomain        UnsignedReason = iota // none of the sender's domains covers the name
 	UnsignedAwaitingRecords                       // [Choice.Awaited] lacks its records or was deleted
@@ -98,25 +98,29 @@ func (d *Domain) ListedNames() []dnsdata.Name {
 	return append([]dnsdata.Name{d.Name}, d.FromNames...)
 }
 
-// ProvenNames returns the names that d lists, and for which the customer's DNS lets it sign, or did.
+// ProvenNames returns those of [Domain.ListedNames] for which the customer's DNS lets d sign, or
+// did so before d was lost or deleted.
 func (d *Domain) ProvenNames() []dnsdata.Name {
 	return slices.DeleteFunc(slices.Clone(d.ListedNames()), func(n dnsdata.Name) bool { return !d.hasProven(n) })
 }
 
-// listings returns the domains that list a name and have proven it.
+// listings returns the IDs of the domains that have from as their own name or as a From name, and
+// whose customer's DNS lets them sign for it, or once did.
 func (v Sending) listings(from dnsdata.Name) []ID {
 	return append(v.st.indexes[indexOnceVerifiedByName].lookup(from),
 		v.st.indexes[indexByFromName].lookupN(from, maxSubdomainsScannedPerMessage)...)
 }
 
-// A listing is a From name or a wildcard, with the domains that may use it for a message.
+// A listing is a From name or a wildcard, with the IDs of the domains that list it and may
+// therefore sign for it.
 type listing struct {
 	name dnsdata.Name
 	ids  []ID
 }
 
-// listingFor returns the listing that decides about mail from a name. That is the name's own if any
-// domain lists it, and otherwise that of the nearest wildcard above it. It may have no domains.
+// listingFor returns the domains that may sign mail from a name, with the name or wildcard by which
+// they list it. If any domain lists the name itself, those count. Otherwise those count that list
+// the nearest wildcard above it. The result may have no domains.
 //
 // A wildcard must never stand in for a customer's domain, even for one that is suspended, lost or
 // deleted. So a name that another domain lists hides the wildcard, there and below. Suppose that
@@ -144,8 +148,9 @@ func (v Sending) listingFor(from dnsdata.Name) listing {
 	return listing{name: from}
 }
 
-// WildcardTenantsAbove returns the tenants whose domains list a wildcard above n, with duplicates. A
-// domain that begins or ceases to list n may change which names those wildcards stand for.
+// WildcardTenantsAbove returns the tenants whose domains list a wildcard above n, with duplicates.
+// A wildcard does not cover a name that another domain lists. So when a domain begins or ceases to
+// list n, the names for which these tenants can sign may change too.
 func (v Sending) WildcardTenantsAbove(n dnsdata.Name) (tenants []string) {
 	for above := range n.Parent().Suffixes() {
 		for _, id := range v.listings(above.Wildcard()) {
@@ -161,14 +166,15 @@ func (v Sending) DomainsListing(n dnsdata.Name) []*Domain {
 	return v.candidates(v.listings(n), AllDomainsFilter())
 }
 
-// candidates returns the first of the given domains that belong to the tenants in s. It modifies ids.
+// candidates returns those of the given domains whose tenants s allows, up to maxSigningCandidates.
+// It modifies ids.
 func (v Sending) candidates(ids []ID, s DomainFilter) []*Domain {
 	ids = v.st.idsOfTenants(ids, s)
 	return v.st.findDomains(ids[:min(len(ids), maxSigningCandidates)])
 }
 
-// ChooseListed chooses among the verified domains in s that list the From: domain from itself, and
-// not through a wildcard.
+// ChooseListed chooses the domain that signs mail from the name from. It considers only the
+// verified domains in s that list this very name, and ignores wildcards.
 //
 // Only domains that list the name affect the result. When a domain changes, the feed that updates
 // mail servers therefore needs to choose again only for that domain's names.
@@ -176,9 +182,10 @@ func (v Sending) ChooseListed(from dnsdata.Name, s DomainFilter) Choice {
 	return v.chooseVerified(from, listing{from, v.listings(from)}, s)
 }
 
-// chooseVerified chooses among the verified domains of l that are in s. It prefers, in this order,
-// one that can send, one whose key receivers can find, one whose key is not in doubt, the closest
-// name, and the earliest verified. A domain with problems thus signs if none is better.
+// chooseVerified chooses the domain that signs mail from the name from, among the verified domains
+// of l that s allows. It prefers, in this order, one that can send, one whose key receivers can
+// find, one whose key record has no unconfirmed failure, the closest name, and the earliest
+// verified. A domain with problems thus signs if none is better.
 func (v Sending) chooseVerified(from dnsdata.Name, l listing, s DomainFilter) Choice {
 	c := Choice{Owners: v.tenantsOf(l.ids), ListedAs: from}
 	isSuspended := false
@@ -201,10 +208,11 @@ func (v Sending) chooseVerified(from dnsdata.Name, l listing, s DomainFilter) Ch
 	return c
 }
 
-// ChooseDomain chooses among the domains in s for mail with the From: domain from. Every answer
-// about which key signs derives from it. It agrees with [Sending.ChooseListed] if that finds a domain,
-// but also follows wildcards. If no domain signs, the mail waits if one lists the name or could, so
-// that it does not bounce.
+// ChooseDomain chooses the domain, among those that s allows, that signs mail with the From: domain
+// from. Every answer about which key signs derives from it. It agrees with [Sending.ChooseListed]
+// if that finds a domain, but also follows wildcards. If no domain signs now, but one lists the
+// name or could list it, the result names that domain as Awaited, so that the mail is deferred and
+// does not bounce.
 func (v Sending) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
 	l := v.listingFor(from)
 	c := v.chooseVerified(from, l, s)
@@ -220,8 +228,8 @@ func (v Sending) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
 		}
 		switch isSuspended := v.st.isDomainTenantSuspended(d); {
 		case d.WasNeverVerified() && (isSuspended || d.State == DomainDeleting):
-			// No mail waits for such a claim. It does wait for a domain that was once verified,
-			// because mail that was queued then must not bounce.
+			// No mail waits for such a domain, which was never verified. It does wait for a domain
+			// that was once verified, because mail that was queued then must not bounce.
 		case c.Awaited == nil || d.needsFewerSteps(c.Awaited, from, l):
 			c.Awaited = d
 		}
@@ -239,7 +247,8 @@ func (v Sending) ChooseDomain(from dnsdata.Name, s DomainFilter) Choice {
 	return c
 }
 
-// nameIn returns the name of l if d is one of its domains, and otherwise from.
+// nameIn returns the name under which d would list from: the name of l, which may be a wildcard, if
+// d is one of the domains of l, and otherwise from itself.
 func (l listing) nameIn(d *Domain, from dnsdata.Name) dnsdata.Name {
 	if l.name != from && slices.Contains(l.ids, d.ID) {
 		return l.name
@@ -247,16 +256,19 @@ func (l listing) nameIn(d *Domain, from dnsdata.Name) dnsdata.Name {
 	return from
 }
 
-// includes reports whether d lists from, whose listing is l, itself or through a wildcard.
+// includes reports whether d lists from, either itself or through a wildcard. l must be the result
+// of [Sending.listingFor] for from.
 func (l listing) includes(d *Domain, from dnsdata.Name) bool { return d.lists(l.nameIn(d, from)) }
 
-// hasDeparted reports whether the customer who sent from a name has left: all domains of its listing
-// l that are in s belong to suspended tenants, and none has a successor. Its mail is then rejected,
-// although those domains are lost or deleted.
+// hasDeparted reports whether the customer who sent from a name has left the platform, so that mail
+// from it should be rejected. Mail for a lost or deleted domain would otherwise be deferred. l
+// holds the domains that list the name. The customer has left if all of those that s allows belong
+// to suspended tenants, and no other domain may take their place.
 //
-// The customer may be back under another tenant, whose mail must wait for its records. So any domain
-// that could list the name counts as a successor, even a claim, which can thus only delay a refusal.
-// The exception is a domain above the name that was there first, such as a helpdesk's own.
+// The customer may be back under another tenant, whose mail must wait for its records. So any
+// domain of an active tenant that could list the name makes the result false, even a pending one.
+// Anyone can add such a domain, but that only delays the rejection. A domain above the name that
+// was there first, such as a helpdesk's own, does not count.
 func (v Sending) hasDeparted(from dnsdata.Name, l listing, s DomainFilter) bool {
 	isActive := func(d *Domain) bool { return !v.st.isDomainTenantSuspended(d) }
 	former := v.candidates(slices.Clone(l.ids), s)
@@ -282,9 +294,10 @@ func (v Sending) hasDeparted(from dnsdata.Name, l listing, s DomainFilter) bool 
 	})
 }
 
-// domainsThatMayList returns the domains of the tenants in s that list a name, whose listing is l,
-// or could. They may be repeated. Anyone can claim any name, and that must not delay another tenant's
-// mail. So it reads only the claims of the tenant that s names.
+// domainsThatMayList returns the domains that s allows, and that list the name from or could list
+// it. l must be the result of [Sending.listingFor] for from. A domain may be repeated. Anyone can
+// add a pending domain for any name, and that must not delay another tenant's mail. So pending
+// domains count only if s names their tenant.
 func (v Sending) domainsThatMayList(from dnsdata.Name, l listing, s DomainFilter) []*Domain {
 	ids := append(v.st.incompleteDomainIDs(s.Tenant, from.SortKey()), l.ids...)
 	for n := range from.Parent().Suffixes() {
@@ -300,15 +313,16 @@ func (v Sending) domainsThatMayList(from dnsdata.Name, l listing, s DomainFilter
 }
 
 // awaitsScopeForWildcardAbove reports whether d lists a wildcard above from, and will probably sign
-// for it once a check has found its signing scope.
+// for it once a DNS check has determined the names that d can sign for.
 func (d *Domain) awaitsScopeForWildcardAbove(from dnsdata.Name) bool {
 	return slices.ContainsFunc(d.FromNames, func(n dnsdata.Name) bool {
 		return n.IsWildcard() && from.Parent().In(n.Parent()) && d.awaitsScopeFor(n)
 	})
 }
 
-// needsFewerSteps reports whether d needs fewer steps than other to send mail from the given name,
-// whose listing is l.
+// needsFewerSteps reports whether d is closer than other to being able to send mail from the given
+// name. It prefers, in this order, a domain that is not deleted, one that lists the name, and one
+// that is verified. l must be the result of [Sending.listingFor] for from.
 func (d *Domain) needsFewerSteps(other *Domain, from dnsdata.Name, l listing) bool {
 	order := cmp.Or(
 		compareBools(d.State != DomainDeleting, other.State != DomainDeleting),
@@ -318,8 +332,9 @@ func (d *Domain) needsFewerSteps(other *Domain, from dnsdata.Name, l listing) bo
 	return order > 0 || order == 0 && d.isBetterSigner(other, from)
 }
 
-// SharesNameWithOtherTenant reports whether a domain of another tenant signs for a name that d lists.
-// It ignores names outside the signing scope of d, about which its tenant must learn nothing.
+// SharesNameWithOtherTenant reports whether a domain of another tenant signs for a name that d
+// lists. It ignores the names that d cannot sign for. A tenant can list those without controlling
+// them, and must not learn who else uses them.
 func (v Sending) SharesNameWithOtherTenant(d *Domain) bool {
 	isOtherSigner := func(id ID) bool {
 		other, _ := v.st.domains.basicFields(id)
@@ -343,15 +358,17 @@ func (d *Domain) isBetterSigner(other *Domain, from dnsdata.Name) bool {
 	) < 0
 }
 
-// SignaturesVerifiable reports whether the last confirmed check lets receivers verify the mail from
-// the domain's own name.
+// SignaturesVerifiable reports whether receivers can verify mail from the domain's own name, as far
+// as DNS checks have shown. A failure counts only once it is confirmed.
 func (d *Domain) SignaturesVerifiable() bool {
 	_, isBlocked := d.Problems().Blocker(0)
 	return !isBlocked
 }
 
-// isKeyInDoubt reports whether the record of an active key has a problem that only another check, or
-// the expiry of caches, can settle. It reads only the problems, whose changes the feed can follow.
+// isKeyInDoubt reports whether the record of an active key has a problem that only another check,
+// or the expiry of caches, can settle. This affects which domain signs, and mail servers must hear
+// of each change to that. So it reads only the stored problems, because a change to those causes an
+// event that mail servers follow.
 func (d *Domain) isKeyInDoubt() bool {
 	return slices.ContainsFunc(d.Problems(), func(p health.Problem) bool {
 		awaitsCheck := p.Responsible != health.Customer && slices.Contains(d.activeKeySubjects(), p.Subject)
@@ -409,8 +426,9 @@ func (v Sending) CosigningDomain(p *platform.Pool) (*Domain, error) {
 	return nil, fmt.Errorf("%s %s", p.CosigningDomain.Host(), reason)
 }
 
-// SyncedAt returns the Unix time before which a reader of the events up to seq knows every change
-// in st. That is now if there is no later event, and 0 if the time is unknown.
+// SyncedAt says how up to date a client is that has read the audit log up to the event seq. It
+// returns the Unix time before which that client knows every change in st. That is the time of the
+// next event, or now if there is none, or 0 if the time is unknown.
 func (st State) SyncedAt(seq uint64, now int64) int64 {
 	if head, _ := st.AuditLog().Head(); seq == head {
 		return now

@@ -7,9 +7,11 @@ import "authd/zone/dnsdata"
 // would show the customer its bare code.
 func (st State) AllNodesHideAcceptedOffer() bool { return st.storageVersion() >= 7 }
 
-// version6PlatformSigner returns the platform's domain in s that signs for an unlisted name before
-// storage version 7, or nil. It must be the nearest domain above the name, so that it never stands
-// in for a customer's. The raise replaces this rule by wildcards; see [writer.version6ListWildcards].
+// version6PlatformSigner applies the rule of storage versions before 7, by which a domain of the
+// platform's own tenants signs for the names below it without listing them. It returns such a
+// domain in s for from, or nil. The domain must be the nearest one above the name, so that it never
+// signs in place of a customer's. Version 7 uses wildcards instead; see
+// [writer.version6ListWildcards].
 func (v Sending) version6PlatformSigner(from dnsdata.Name, s DomainFilter) (best *Domain) {
 	if !v.st.version6SignsUnlistedNames() || len(v.listings(from)) > 0 {
 		return nil

@@ -98,7 +98,9 @@ func (v Transfers) PlatformZoneChanges(old State, apex dnsdata.Name) (removed, a
 	return prevRecords.without(curRecords), curRecords.without(prevRecords), true
 }
 
-// sameSharedData reports whether an unchanged domain has the same records in c as in old.
+// sameSharedData reports whether the data that domains share, such as pools and the addresses of
+// name servers, gives the same records in c as in old. If so, a domain that has not changed itself
+// has the same records in both.
 func (c *platformZoneScanner) sameSharedData(old *platformZoneScanner) bool {
 	for number, pool := range c.poolsByNumber {
 		before, ok := old.poolsByNumber[number]
@@ -192,8 +194,8 @@ func (v Transfers) CatalogRecords() iter.Seq[dnsdata.RRset] {
 }
 
 // catalogMemberRecord returns the catalog's record for the zone apex. Its label depends only on the
-// name, because a new label would make secondaries drop the zone and transfer it again, for example
-// when another tenant takes it over.
+// zone's name, so it stays the same when another tenant takes the zone over. A new label would make
+// secondaries drop the zone and transfer it again.
 func catalogMemberRecord(apex dnsdata.Name) dnsdata.RRset {
 	hash := truncatedSHA256(string(apex))
 	return zone.CatalogMember(hex.EncodeToString(hash[:]), apex)

@@ -59,8 +59,9 @@ const (
 // DomainConnectSecretName names the secret that signs Domain Connect URLs: an RSA key in PKCS #1.
 const DomainConnectSecretName = "domain-connect"
 
-// VerifyAllTenants is the AlwaysVerifyTenant of a cluster in which authd dev simulates the DNS of
-// all customers.
+// VerifyAllTenants is the value of [Settings.AlwaysVerifyTenant] that makes DNS checks verify the
+// domains of every tenant, although verification is otherwise off. The demo, authd dev, uses it
+// when it simulates the DNS of all customers.
 const VerifyAllTenants = "*"
 
 // RequiresVerification reports whether d must be verified by a check of the customer's DNS.
@@ -80,8 +81,8 @@ func (st State) Settings() Settings {
 }
 
 // Bootstrapped reports whether st includes the cluster's initial state. Until a joining node has
-// received that, it has no tokens or domains. A bootstrapped cluster may also have no tokens,
-// because root on a node needs none.
+// received that, it has no tokens or domains. But the lack of tokens would not tell: a working
+// cluster may have none either, because root on a node needs no token.
 func (st State) Bootstrapped() bool { return st.nonPlatformSettings.ClusterID != "" }
 
 // storeNonPlatformSettings stores s without the part that platform.Config holds.

@@ -19,7 +19,8 @@ import (
 // share most of their memory, so keeping an old one is cheap, and taking a snapshot only copies
 // this struct. It is safe for concurrent use. The zero State is not usable: start from [Empty].
 //
-// Its methods only read. To change anything, a rule needs the writer that fork returns.
+// Its methods only read. The code of a command makes its changes through the writer that fork
+// returns.
 type State struct{ *tables }
 
 // A Result is the outcome of a command, which may be a rejection.
@@ -45,9 +46,10 @@ func (st State) Index() uint64 { return st.raftIndex }
 
 // Version returns text that sorts after the version of every earlier state.
 //
-// The Raft index alone would not do: a recovery loses entries, and a cluster that is rebuilt from a
-// backup starts anew. Nor would a counter of those, because one backup may be restored twice. Only
-// the clock orders such clusters.
+// The text consists of the time of the last recovery or restore, and the Raft index. The index
+// alone would not do: a recovery loses entries, and a cluster that is rebuilt from a backup starts
+// anew. Nor would a count of recoveries and restores, because restoring one backup twice would give
+// the same count.
 func (st State) Version() string { return fmt.Sprintf("%012d-%016d", st.rewoundAt, st.raftIndex) }
 
 // Time returns the replicated time, which is the latest [Entry.At] applied, in Unix seconds.
@@ -69,7 +71,7 @@ func (st State) Domain(id ID) (*Domain, bool) {
 	return st.decodeDomain(r), true
 }
 
-// OnceVerifiedDomainsNamed returns all domains with the name n that are not claims.
+// OnceVerifiedDomainsNamed returns all domains with the name n that are verified, or ever were.
 func (st State) OnceVerifiedDomainsNamed(n dnsdata.Name) []*Domain {
 	return st.findDomains(st.indexes[indexOnceVerifiedByName].lookup(n))
 }
@@ -145,12 +147,12 @@ func (st State) WithRaftIndex(index uint64) State {
 }
 
 // RecoveryEpoch returns the number of times that the cluster has been recovered from a single node.
-// The logs of nodes in different epochs have diverged.
+// Nodes for which it differs have conflicting logs, and must not replicate to each other.
 func (st State) RecoveryEpoch() uint32 { return st.epoch }
 
-// WithNextEpoch returns the state with which the next epoch begins at the given time. It advances
-// the zones' serials by a large margin, because other nodes may have served changes that are now
-// lost.
+// WithNextEpoch returns the state with which a cluster continues after it is recovered from a
+// single node at the given Unix time. It increments [State.RecoveryEpoch]. It also advances the
+// zones' serials by a large margin, because other nodes may have served changes that are now lost.
 func (st State) WithNextEpoch(at int64) State {
 	w := st.fork()
 	w.epoch++
@@ -254,8 +256,8 @@ const (
 	// maxTombstones limits the IDs of deleted domains plus those of existing ones, which will
 	// eventually be deleted. Each takes about 25 bytes.
 	maxTombstones = 50_000_000
-	// maxDomainsPerName limits the domains with the same name that are not claims. Only those who
-	// have controlled the name can reach it.
+	// maxDomainsPerName limits the domains with the same name that have ever been verified. Only
+	// those who have controlled the name can reach this limit.
 	maxDomainsPerName = 256
 
 	maxBrandLen = 20 // in bytes
@@ -294,8 +296,8 @@ const (
 	// is scheduled for deletion. Mail servers retry for five days, and DKIM2 signatures are valid
 	// for 14.
 	domainDeletionDelay = 16 * 24 * 3600
-	// linkHostRetention replaces domainDeletionDelay if the domain's link host works, because readers
-	// need the links in delivered mail to unsubscribe.
+	// linkHostRetention replaces domainDeletionDelay if the domain's link host works, because
+	// readers need that host to unsubscribe from delivered mail.
 	linkHostRetention = 60 * 24 * 3600
 	// undoDeletionPeriod is how long an admin can restore a deleted domain without a new DNS check.
 	// It equals the time between two routine checks.

@@ -15,8 +15,8 @@ func (r cachedResult) checksum(key string) apply.Checksum {
 	return apply.HashObject(apply.SeedCachedResult, r.toSnapshot(key))
 }
 
-// Checksum returns the checksum of st, which nodes compare to detect divergence. It is maintained
-// incrementally, so its cost does not depend on the number of domains.
+// Checksum returns the checksum of st, which nodes compare to detect that their data differs. It is
+// maintained incrementally, so its cost does not depend on the number of domains.
 func (st State) Checksum() apply.Checksum {
 	entries := st.domains.checksum + st.tombstones.checksum + st.accounts.Checksum() + st.idempotentResults.checksum
 	return entries + st.headerChecksum()
@@ -70,8 +70,8 @@ func (t *domainTable) scanChanged(old *domainTable, visit func(key string, r sto
 	cow.ScanChanged(&t.Table, &old.Table, visit)
 }
 
-// tombstones records the IDs and bound names of deleted domains, and the imported keys that have
-// leaked, so that they are never reused.
+// tombstones records what must never be used again: the IDs of purged domains, the targets that an
+// admin had chosen for them, and the imported keys that were stolen.
 type tombstones struct {
 	ids, names cow.Set // names has the truncatedSHA256 of each bound name, and each keyTombstone
 	checksum   apply.Checksum
@@ -97,7 +97,8 @@ func (t *tombstones) addName(h [16]byte) {
 // reuse both for other entries. The state therefore remembers the entries from which it was built,
 // by IDs that package cluster derives from their contents.
 
-// A History describes the log from which a state was built. Its slices are never modified.
+// A History describes the Raft log from which a state was built, so that nodes can detect that
+// their logs conflict. Its slices are never modified.
 type History struct {
 	position     LogPosition
 	earlierTerms []LogPosition // the last entry of each earlier term, oldest first
@@ -108,8 +109,8 @@ type History struct {
 // History returns the log history of st.
 func (st State) History() *History { return &st.history }
 
-// A LogPosition identifies the last log entry that a state includes, and thereby its whole history.
-// The zero value is the position of the empty state.
+// A LogPosition identifies the last log entry that a state includes, and so also all entries before
+// it. The zero value is the position of the empty state.
 type LogPosition struct {
 	Index   uint64 `cbor:"1,keyasint,omitempty"`
 	Term    uint64 `cbor:"2,keyasint,omitempty"`
@@ -118,7 +119,7 @@ type LogPosition struct {
 	TermID uint64 `cbor:"4,keyasint,omitempty"`
 }
 
-// maxEarlierTerms limits the terms that a state remembers.
+// maxEarlierTerms limits the past Raft terms whose last entries a [History] remembers.
 const maxEarlierTerms = 512
 
 // RecordEntry records the identity of the log entry at index. Call it before [Applier.Apply].
@@ -136,14 +137,16 @@ func (a *Applier) RecordEntry(index, term, entryID uint64) {
 	})
 }
 
-// An Origin is a random secret that a cluster's first leader appends to the log. Unlike the cluster
-// ID and the CA, it is not inherited by a cluster that is rebuilt from a backup.
+// An Origin is a random secret that a cluster's first leader appends to the log, and that
+// identifies this one cluster. A cluster that is rebuilt from a backup inherits the cluster ID and
+// the CA, but gets a new Origin, so nodes can tell the two apart.
 type Origin [32]byte
 
 // IsZero reports whether o is unset.
 func (o Origin) IsZero() bool { return o == Origin{} }
 
-// RecordOrigin makes o the origin of the history, unless it already has one.
+// RecordOrigin stores o as the [Origin] that identifies the cluster, unless the state already has
+// one.
 func (a *Applier) RecordOrigin(o Origin) {
 	a.do(func(w *writer) {
 		if w.history.origin.IsZero() {
@@ -170,8 +173,9 @@ func (h *History) WasEverMember(id string) bool { return slices.Contains(h.allMe
 // Position identifies the last entry of h.
 func (h *History) Position() LogPosition { return h.position }
 
-// Contradicts reports whether p cannot be part of h. It reports false for a position after that of
-// h, and for one that is too old to tell.
+// Contradicts reports whether p, a position in another node's log, proves that this log conflicts
+// with the one that h describes. It reports false if it cannot tell, because p is after the end of
+// h, or is older than the terms that h remembers.
 func (h *History) Contradicts(p LogPosition) bool {
 	if p.Index == 0 || p.Index > h.position.Index {
 		return false

@@ -75,7 +75,8 @@ func (c *domainCodec) domain(d *Domain) {
 	c.dmarcTotals(&d.DMARCTotals)
 }
 
-// health encodes or decodes the health, the From names and the label counts of d.
+// health encodes or decodes the findings and problems of d, its From names, and its signing scope
+// and zone apex, which are stored as numbers of labels.
 func (c *domainCodec) health(d *Domain) {
 	c.Byte(&d.SigningScopeLabelCount)
 	c.Byte(&d.ScopeLimitLabelCount)
@@ -125,8 +126,8 @@ func (c *domainCodec) keys(d *Domain) {
 	}
 }
 
-// slot encodes or decodes a slot of d. It omits a public key that is in the answers; see
-// loadPublicKeys.
+// slot encodes or decodes a slot of d. To save memory, it omits a public key that d.Answers already
+// has as a DNS record. loadPublicKeys restores such keys after decoding.
 func (c *domainCodec) slot(d *Domain, s *keys.Slot) {
 	c.String(&s.Selector)
 	c.Byte((*byte)(&s.Stage))
@@ -180,8 +181,8 @@ func (d *Domain) validRings() bool {
 	return ok
 }
 
-// basicFields encodes or decodes the basic fields, which come first because they are often needed
-// without the rest.
+// basicFields encodes or decodes the mode, state, names, tenant and pool of d. They come first in
+// the encoding, because they are often needed without the rest.
 func (c *domainCodec) basicFields(d *Domain) {
 	c.formatVersion = domainFormatVersion
 	c.Byte(&c.formatVersion)
@@ -275,8 +276,9 @@ const (
 	targetKindAdminBound = 2
 )
 
-// target encodes or decodes a name in a platform zone. The labels are those that the name has,
-// besides the ID, if it was generated.
+// target encodes or decodes a name in a platform zone. A name that authd generated need not be
+// stored, because it follows from the domain's ID and the given labels, such as "k1" and "dkim" for
+// k1.ID.dkim.<apex>.
 func (c *domainCodec) target(t *zone.Target, labels ...string) {
 	format := byte(targetKindNone)
 	switch {
@@ -332,8 +334,8 @@ func (l *idLabel) generatedName(apex dnsdata.Name, labels ...string) (dnsdata.Na
 	return apex.Child(append(append(append(buf[:0], labels[:last]...), string(l[:])), labels[last])...)
 }
 
-// isGenerated reports whether target begins with the labels that generatedName uses, as opposed to
-// being bound by an admin.
+// isGenerated reports whether target is a name that generatedName builds from this ID and labels,
+// as opposed to one that an admin chose.
 func (l *idLabel) isGenerated(target zone.Target, labels ...string) bool {
 	if target.Name == "" || len(labels) == 0 || labels[0] == "" {
 		return false

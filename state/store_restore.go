@@ -6,29 +6,33 @@ import (
 	"authd/state/platform"
 )
 
-// restorePurgeDelay is how long a restored cluster lets no domain expire, in seconds. The operator
-// must first repeat the changes since the backup, which may name or revive any of its domains.
+// restorePurgeDelay is how long a cluster that was restored from a backup purges no pending or
+// deleted domain, in seconds. The operator first needs time to repeat the changes since the backup,
+// which may refer to any of those domains, or restore one.
 const restorePurgeDelay = 24 * 3600
 
 // ForNewCluster returns the state with which a cluster that is rebuilt from the backup st begins,
 // at the Unix time now. A backup never replaces the state of a running cluster.
 //
-// The old cluster may have run for a while after the backup, and may still run. Therefore serials
-// jump, and every key's wait starts again. The result has no CA and no members yet.
-// It is raised to the given storage version, unless the operator has pinned that of st.
+// The old cluster may have run for a while after the backup, and may still run. So the zones'
+// serials jump past any that it has served, and keys that were waiting to sign or to be revoked
+// start their waits again. The result has no CA and no members yet. It is raised to the given
+// storage version, unless the operator has pinned that of st.
 //
 // Every domain is rewritten, so a caller that uses st afterward keeps two copies in memory.
 func (st State) ForNewCluster(now int64, version StorageVersion) (State, error) {
 	return st.withSerialsTrackingTime(now).forNewCluster(now, now+restorePurgeDelay, version)
 }
 
-// withSerialsTrackingTime returns the backup st with each serial that is ahead of the Unix time now
-// rounded up, so that it is ahead by a multiple of [serialJumpAfterRestore].
+// withSerialsTrackingTime returns the backup st with its zones' serials adjusted, so that a later
+// restore of the same backup gives higher ones. Each serial that is ahead of the Unix time now is
+// rounded up, until it is ahead by a multiple of [serialJumpAfterRestore].
 //
-// A restore jumps from the later of the serial and the time, so a second restore normally starts
-// higher than the first. But for twelve days after a restore or recovery, serials are ahead of the
-// clock. Two clusters that start from a backup of those days would count from the same serial. A
-// secondary with the first one's keys would then seem to be up to date in the second.
+// A restore adds that constant to the later of the serial and the time, so a second restore
+// normally starts higher than the first. But for twelve days after a restore or recovery, serials
+// are ahead of the clock. Two clusters that start from a backup of those days would count from the
+// same serial. A secondary that still has the first cluster's keys would then seem up to date to
+// the second cluster.
 //
 // Once in twelve days, the rounding makes a later restore start lower. The leader then sees the
 // secondary's higher serial, and proposes [RaiseSerial].
@@ -47,12 +51,13 @@ func (st State) withSerialsTrackingTime(now int64) State {
 	return w.State
 }
 
-// WithStolenImportsOf returns the backup st with the tombstones of all imported keys that have
-// leaked in later, the state that it replaces.
+// WithStolenImportsOf returns the backup st with a record of all imported keys that were reported
+// as stolen in later, the state that the backup replaces.
 //
 // Suppose that shop.example was imported after the backup, and its key was then stolen. The restore
-// loses the domain, so the operator imports the same file again. Only the tombstone makes authd
-// refuse that key. No key of st is marked as leaked; see [State.WithEndings] for that.
+// loses the domain, so the operator imports the same file again. Only this record makes authd
+// refuse that key. No key in the domains of st is marked as stolen; see [State.WithEndings] for
+// that.
 func (st State) WithStolenImportsOf(later State) State {
 	w := st.fork()
 	for _, r := range later.rotations {
@@ -74,7 +79,8 @@ func (st State) WithStolenImportsOf(later State) State {
 	return w.State
 }
 
-// forNewCluster keeps all domains at least until the Unix time keepUntil.
+// forNewCluster does the work of [State.ForNewCluster]. It postpones the purge of pending and
+// deleted domains until the Unix time keepUntil, if that is later.
 func (st State) forNewCluster(now, keepUntil int64, version StorageVersion) (State, error) {
 	w := st.fork()
 	w.epoch = 0
@@ -118,11 +124,14 @@ func (st State) forNewCluster(now, keepUntil int64, version StorageVersion) (Sta
 	return w.State, nil
 }
 
-// recoverKeys restarts the waits of d, a domain of a backup.
+// recoverKeys makes the keys of d, a domain of a backup, wait again for name servers and caches,
+// because the old cluster may have served other keys since.
 //
-// If d had no key yet, it may have got one after the backup, which resolvers still have. Its first
-// key waits for that answer alone, because an unused ring's empty records cannot be cached. But if
-// receivers query only secondaries, the time of the restore does not say when the answer changed.
+// Even if d has no key in the backup, it may have got one later, which resolvers still have. Its
+// first key then waits only until that answer has expired, counted from the restore. It needs no
+// further wait, because resolvers do not cache the empty records of a ring that was never used. But
+// if receivers query only secondaries, those may serve the old key long after the restore, so d
+// gets the full wait.
 func (w *writer) recoverKeys(d *Domain) {
 	if d.hasKeys() || d.hasUsedRing() || w.platformConfig.NodesHidden() {
 		recoverRings(d, w.KeyTime())
@@ -131,7 +140,8 @@ func (w *writer) recoverKeys(d *Domain) {
 	w.delayNewKeys(d)
 }
 
-// recoverRings restarts the waits of d's rings. The backup's key clock may have been ahead of now.
+// recoverRings restarts the waits of the keys of d, a domain of a backup; see [keys.Ring.Recover].
+// The old cluster's clock may have been ahead, so it also moves any time in the future back to now.
 func recoverRings(d *Domain, now keys.Time) {
 	for i := range d.Rings {
 		d.Rings[i].Recover(now)

@@ -11,8 +11,10 @@ import (
 // This file keeps a restore from reviving what the replaced data shows as ended. It copies no key
 // and no token from that data, so the restored cluster has no credential that the backup lacks.
 
-// Endings holds what has lost the right to send between a backup and a later state of its cluster.
-// It lets the caller drop both states before the restore rewrites every domain.
+// Endings lists the tokens that were revoked, the tenants that were suspended or deleted, and the
+// keys that were stolen, between a backup and a later state of its cluster. A restore must not
+// revive those. With this summary, the caller can free both states before the restore rewrites
+// every domain, which needs much memory.
 type Endings struct {
 	Tokens  []*accounts.AccessToken // those of the backup that were revoked, except admin tokens
 	Tenants []*accounts.Tenant      // those to suspend: the newly suspended, and the backup's deleted ones
@@ -36,7 +38,8 @@ type Theft struct {
 	cachedUntil int64 // the later [Domain.StolenKeyCachedUntil]
 }
 
-// EndedSince returns what has ended between backup and st, which must have all of its changes.
+// EndedSince returns the tokens, tenants and keys that were revoked, suspended, deleted or stolen
+// between backup and st. st must be a later state of the same cluster.
 func (st State) EndedSince(backup State) (e Endings) {
 	for t := range backup.accounts.Tokens() {
 		if _, ok := st.accounts.Token(t.ID); !ok && t.Role != accounts.RoleAdmin {
@@ -71,15 +74,17 @@ func (st State) EmergenciesSince(backup State) []*Rotation {
 	})
 }
 
-// findTheft compares was, a domain of a backup, with its version in st.
+// findTheft returns which keys of was, a domain of a backup, are stolen according to st, a later
+// state. emergencies are those that started after the backup.
 //
 // If st still has a key, it knows whether that is stolen. But a slot forgets a revoked key, and a
-// purge forgets them all. Such a key counts as stolen if the domain was robbed since the backup.
-// That may blame a key that ended on schedule, which fails no message, because it had left DNS.
+// purge forgets them all. Such a key counts as stolen if any key of the domain was stolen since the
+// backup. That may include a key that was revoked on schedule, but no message fails because of
+// that, since the key had left DNS anyway.
 //
-// Two kinds of evidence show a robbery, and each can be missing. Old emergencies are dropped, and a
-// domain may have joined the robbed pool and left it again. The domain's own marks vanish with a
-// purge.
+// It looks for a theft both in the emergencies and in the domain itself, because either evidence
+// can be missing. Old emergencies are dropped from the list, and a domain may have joined the
+// affected pool and left it again. The domain's own marks vanish with a purge.
 func (st State) findTheft(was *Domain, emergencies []*Rotation) Theft {
 	d := &Domain{} // if it was purged
 	if stored, ok := st.Domain(was.ID); ok {
@@ -88,7 +93,7 @@ func (st State) findTheft(was *Domain, emergencies []*Rotation) Theft {
 	emergencies = slices.DeleteFunc(slices.Clone(emergencies), func(r *Rotation) bool {
 		return !r.selects(was) && (d.ID != was.ID || !r.selects(d))
 	})
-	// Only the end of a leaked key advances StolenKeyCachedUntil.
+	// Only the end of a stolen key advances StolenKeyCachedUntil.
 	wasRobbed := len(emergencies) > 0 || d.StolenKeyCachedUntil > was.StolenKeyCachedUntil
 	for s := range d.allSlots() {
 		earlier, _ := was.SlotBySelector(s.Selector)
@@ -106,7 +111,7 @@ func (st State) findTheft(was *Domain, emergencies []*Rotation) Theft {
 		switch {
 		case current != nil:
 			isStolen = current.Stolen
-		case s.Stage == keys.Empty: // the customer may have a copy of its last key
+		case s.Stage == keys.Empty: // the customer may have pasted its last key
 			later, _ := d.SlotBySelector(s.Selector)
 			isStolen = s.FirstSigned != 0 && later.Stage == keys.Empty && later.Stolen
 		case s.Key.Imported: // other tenants may share it, so it needs evidence of its own
@@ -136,7 +141,8 @@ func (st State) findTheft(was *Domain, emergencies []*Rotation) Theft {
 	return theft
 }
 
-// WithEndings returns st, a result of [State.ForNewCluster], with the endings since its backup.
+// WithEndings returns st, a result of [State.ForNewCluster], with e applied: it revokes the tokens,
+// suspends the tenants and marks the keys as stolen, as had happened after the backup.
 func (st State) WithEndings(e Endings) State {
 	var entries []Entry
 	add := func(c Command) {
@@ -168,9 +174,10 @@ func (st State) WithEndings(e Endings) State {
 	return w.State
 }
 
-// resumeEmergency marks the stolen keys of d, and repeats the steps that the old cluster had taken,
-// as far as the backup has the keys. Without a successor, a stolen key signs until another is ready,
-// as in any emergency.
+// resumeEmergency marks the stolen keys of d, a domain of a backup. It then repeats the switches
+// and revocations that the old cluster had made after the backup, as far as the backup has the keys
+// for them. If it has no successor, a stolen key signs until a new one is ready, as in any
+// emergency.
 func (w *writer) resumeEmergency(d *Domain, theft Theft) {
 	now := w.KeyTime()
 	d.exposedSince = now
@@ -189,7 +196,7 @@ func (w *writer) resumeEmergency(d *Domain, theft Theft) {
 		reaches, _ := w.reaches(d, r, keys.Never)
 		for j := range r.Slots {
 			s, active := &r.Slots[j], r.Active()
-			// A standby that has signed needs no wait, because receivers have found it all along.
+			// A next key that has signed needs no wait, because receivers have found it all along.
 			isReady := s.Stage == keys.NextKey && slices.Contains(theft.successors, s.Selector) && !s.Key.IsLost()
 			isReachable := reaches[j] == keys.Reachable || reaches[j] == keys.Pasted
 			if isReady && isReachable && (active < 0 || r.Slots[active].Stolen) {

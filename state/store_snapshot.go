@@ -280,7 +280,8 @@ func ReadUntrustedSnapshot(r io.Reader) (State, error) {
 
 // LoadTrustedSnapshot reads a snapshot written by this node or a peer. Unlike
 // [ReadUntrustedSnapshot], it only checks the structure of the answers and does not render them
-// again. Domains that are identical in base share its memory.
+// again. base is the state that the node has so far. A domain that is identical there shares its
+// memory.
 func LoadTrustedSnapshot(r io.Reader, base State) (State, error) {
 	return readState(&snapshotReader{shareMemoryWith: base}, r)
 }

@@ -192,9 +192,9 @@ func (dec *domainDecoder) decode(meta, answers []byte) (storedDomain, error) {
 	return r, nil
 }
 
-// copyOrShare copies a domain out of the frame's buffer, which is reused. If the base state has
-// identical data, it shares that memory instead, because a node that loads a newer snapshot of its
-// own cluster already has most of it.
+// copyOrShare copies a domain out of the frame's buffer, which is reused. If the state that the
+// node had before has identical data, it shares that memory instead, because a node that loads a
+// newer snapshot of its own cluster already has most of it.
 func (dec *domainDecoder) copyOrShare(meta, answers []byte) (r storedDomain) {
 	if len(meta) >= len(ID{}) {
 		r, _ = dec.shareMemoryWith.domains.Get(string(meta[:len(ID{})]))
@@ -231,8 +231,9 @@ func (b *indexBuilder) add(st State, d *Domain) {
 // indexKeyChunkSize is the size in bytes of an allocation that loaded index keys share.
 const indexKeyChunkSize = 4 << 10
 
-// addIndexKey adds a copy of key to the given index. Keys share allocations, because small ones
-// would be interleaved with garbage and pin its pages. A chunk is freed with the last of its keys.
+// addIndexKey adds a copy of key to the given index. It copies many keys into one large chunk.
+// Separate small allocations would lie among the garbage that decoding produces, and keep those
+// pages from being freed. A chunk is freed with the last of its keys.
 func (b *indexBuilder) addIndexKey(index int, key []byte) {
 	chunk := &b.keyChunks[index]
 	if chunk.Len()+len(key) > chunk.Cap() {

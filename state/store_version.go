@@ -119,9 +119,9 @@ type SetStorageVersion struct {
 // Code implements Command.
 func (SetStorageVersion) Code() apply.Code { return 6 }
 
-// setStorageVersion raises the storage version, but never lowers it. The proposer
-// has checked that all nodes support the new version. A node that does not stops before this entry,
-// in decodeCommandBody.
+// setStorageVersion raises the storage version, but never lowers it. The proposer has checked that
+// all nodes support the new version. If a node lacks that support nevertheless, it stops before it
+// applies this entry, in decodeCommandBody.
 func (w *writer) setStorageVersion(c SetStorageVersion) Result {
 	switch {
 	case c.StorageVersion.Number <= w.storageVersion():
@@ -150,9 +150,10 @@ func (st State) versionFields() apply.Fields {
 	return f
 }
 
-// raiseStorageVersion renders the pools and platform zones under the new storage version, as every
-// node will when it next starts. Domains keep their answers until they change, because there may be
-// a million of them. Their due times are recomputed in batches.
+// raiseStorageVersion switches the state to the new storage version. It renders the pools and
+// platform zones again under that version, because a node that restarts would do so too, and all
+// nodes must serve the same answers. Domains keep their answers until they change, because there
+// may be a million of them. Their due times are recomputed in batches.
 func (w *writer) raiseStorageVersion(version StorageVersion) *apply.Rejection {
 	if version.Number >= 6 {
 		w.version5StoreEnds()

@@ -8,22 +8,28 @@ import (
 // This file holds the rules of storage version 4 that later versions have changed. They stay for
 // good, because a data directory of that version holds commands, which must replay as they ran.
 
-// version4KeepsNoLinkHost reports whether a deletion ignores the link host. The purge then comes with
-// the end of the keys, so nothing else revokes a standby.
+// version4KeepsNoLinkHost reports whether the rule of storage version 4 applies, by which a deleted
+// domain is not kept longer for the sake of its link host. The domain is then purged as soon as its
+// keys have ended, so its next key needs no revocation of its own.
 func (st State) version4KeepsNoLinkHost() bool { return st.storageVersion() < 5 }
 
-// version4FixesDefaultHost reports whether the new domain d cannot rename its host s, although that has
-// its default name. It cannot if the host's target is bound, or if d is imported and the pool uses the host.
+// version4FixesDefaultHost reports whether a rule of storage version 4 forbids renaming s, the
+// bounce or link host of the new domain d, although the host has its default name. That version
+// forbids it if an admin chose the host's target (isBound), or if d is imported and its pool uses
+// the host.
 func (st State) version4FixesDefaultHost(d *Domain, s health.Subject, isBound, isImport bool) bool {
 	return st.storageVersion() < 5 && (isBound || isImport && st.requiresRecord(d, s))
 }
 
-// version4IgnoresMovedFromNames reports whether problems are compared by the position of their From
-// name, even if the list has changed.
+// version4IgnoresMovedFromNames reports whether the rule of storage version 4 applies for comparing
+// a domain's old and new problems. It matches From names by their position in the list, even if an
+// edit has moved them.
 func (st State) version4IgnoresMovedFromNames() bool { return st.storageVersion() < 5 }
 
-// noteVersion4Regression remembers only that d has regressed, and not at which records. It reports
-// whether that rule applies. If not, it converts what the rule has stored.
+// noteVersion4Regression applies the rule of storage version 4, which remembers only that the
+// customer of d has a new or worse problem than in old, and not at which records. It reports
+// whether the state has that version. If not, it converts what the old rule has stored, and the
+// caller must apply the current rule.
 func (st State) noteVersion4Regression(old, d *Domain) bool {
 	if st.storageVersion() >= 5 {
 		d.health.ConvertVersion4Regression(old.VerifiedAt)
@@ -35,19 +41,22 @@ func (st State) noteVersion4Regression(old, d *Domain) bool {
 	return true
 }
 
-// dropFieldsAfterVersion4 removes what version 4 does not report when a domain's problems change.
+// dropFieldsAfterVersion4 removes the field "records" from f, the data of an event about a domain's
+// problems, if the state has storage version 4. That version's events lack the field.
 func (st State) dropFieldsAfterVersion4(f apply.Fields) {
 	if st.storageVersion() < 5 {
 		delete(f, "records")
 	}
 }
 
-// version4SkipsNoDomain reports whether a rotation counts a domain without a key as switched, or in
-// an emergency as left without a key.
+// version4SkipsNoDomain reports whether the rule of storage version 4 applies, which has no
+// [Progress.Skipped]. A domain that has no key to replace then counts as switched, or in an
+// emergency as needing its customer.
 func (st State) version4SkipsNoDomain() bool { return st.storageVersion() < 5 }
 
-// auditedStatus returns the status of d for an event. In version 4, a customer's problem outranks a
-// suspension.
+// auditedStatus returns the status of d for an event. It is [Domain.Status], except in storage
+// version 4, where a suspended domain whose customer has a problem is reported as needing the
+// customer, and not the operator.
 func (st State) auditedStatus(d *Domain) string {
 	if st.storageVersion() < 5 {
 		return d.ShownProblems().Status().String()

@@ -10,15 +10,18 @@ import (
 // This file holds the rules of storage versions 4 to 6 that version 7 has changed. They stay for
 // good, because a data directory of those versions holds commands, which must replay as they ran.
 
-// version6RejectsWildcards reports whether a From name must be a host name.
+// version6RejectsWildcards reports whether the rule of storage versions up to 6 applies, by which a
+// From name cannot be a wildcard.
 func (st State) version6RejectsWildcards() bool { return st.storageVersion() < 7 }
 
-// version6SignsUnlistedNames reports whether the domains of the platform's own tenants sign for the
-// names below them without a wildcard.
+// version6SignsUnlistedNames reports whether the rule of storage versions up to 6 applies, by which
+// the domains of the platform's own tenants sign for all names below them, without listing a
+// wildcard.
 func (st State) version6SignsUnlistedNames() bool { return st.storageVersion() < 7 }
 
-// StoresAdminSuspensions reports whether a tenant remembers that an admin has suspended it. If not,
-// the application can lift every suspension, and the proposer must not set ByAdmin in a command.
+// StoresAdminSuspensions reports whether the storage version is at least 7, so that a tenant
+// records whether an admin suspended it. If not, the application can lift every suspension, and the
+// API must not set ByAdmin in a command.
 func (st State) StoresAdminSuspensions() bool { return st.storageVersion() >= 7 }
 
 // version6ListWildcards runs when the version is raised to 7. From then on, a domain signs only for
@@ -43,7 +46,9 @@ func (w *writer) version6ListWildcards() {
 	}
 }
 
-// version6AddWildcards is the edit of one domain in [writer.version6ListWildcards].
+// version6AddWildcards adds to the From names of d the wildcards that it needs to keep signing for
+// the same names in storage version 7. It is the edit that [writer.version6ListWildcards] applies
+// to each domain.
 func (w *writer) version6AddWildcards(old, d *Domain) Result {
 	if d.WasNeverVerified() {
 		return resultUnchanged
@@ -58,7 +63,9 @@ func (w *writer) version6AddWildcards(old, d *Domain) Result {
 	return resultChanged
 }
 
-// version6WildcardsOf returns the wildcards with which d keeps the names that the old rule gave it.
+// version6WildcardsOf returns the wildcards that d, a domain of the platform, needs in storage
+// version 7 to keep signing for the names below it. Earlier versions let it do so without listing
+// them.
 //
 // For desk.example, that is normally just *.desk.example. But suppose that the same tenant also has
 // send.eu.desk.example, which lists eu.desk.example. That hides the wildcard from a.eu.desk.example,

@@ -16,12 +16,13 @@ func (st State) TenantPool(tenant string) string {
 	return platform.DefaultPool
 }
 
-// ChoosePool returns the pool with the given ID if a token with the given role may place tenant,
-// or one of its domains, there. An admin may choose any pool, the application any open pool
-// unless the tenant is in a closed one, and every caller the tenant's pool.
-// Only an admin learns whether a rejected pool exists.
+// ChoosePool returns the pool with the given ID if a token with the given role may place tenant, or
+// one of its domains, there. An admin may choose any pool, and every caller may choose the tenant's
+// own. The application may also choose any pool that is marked as open, unless an admin has placed
+// the tenant in one that is not. Only an admin learns whether a rejected pool exists.
 //
-// An attacker who could move a domain into a pool with their own address would pass DMARC for it.
+// The choice is restricted because a pool determines the SPF record. An attacker who could move a
+// domain into a pool that lists the attacker's own mail server could pass DMARC as that domain.
 func (st State) ChoosePool(id, tenant string, role accounts.Role) (*platform.Pool, *apply.Rejection) {
 	pool, ok := st.PlatformConfig().Pool(id)
 	isOpenToRole := ok && pool.Open && role == accounts.RoleApp && !st.isInClosedPool(tenant)
@@ -36,7 +37,8 @@ func (st State) ChoosePool(id, tenant string, role accounts.Role) (*platform.Poo
 			"or ask an admin to place the tenant in it", apply.Quote(id), apply.Quote(tenant))
 }
 
-// isInClosedPool reports whether an admin has placed tenant in a closed pool.
+// isInClosedPool reports whether tenant is in a pool that is not open, which means that only an
+// admin can move it in or out.
 func (st State) isInClosedPool(tenant string) bool {
 	t, ok := st.Accounts().Tenant(tenant)
 	if !ok {
@@ -81,8 +83,8 @@ func (w *writer) patchTenant(c accounts.PatchTenant) Result {
 	return Result{Changed: changed, Rejection: r}
 }
 
-// removePool rejects a pool that a tenant still names, because the tenant could otherwise use a
-// later pool with the same ID.
+// removePool removes a pool. It rejects a pool that is still set as a tenant's pool, because that
+// tenant would otherwise gain access to any later pool with the same ID.
 func (w *writer) removePool(c platform.RemovePool) Result {
 	for t := range w.accounts.Tenants("") {
 		if t.Pool != "" && t.Pool == c.ID {

@@ -16,7 +16,7 @@ import (
 // Apply applies entries, the commands of the Raft log entry at index. It returns the new state, one
 // result for each command, and the changes to publish. The outcome depends only on st and the
 // arguments. Apply panics if a command can be neither applied nor rejected, which indicates a bug
-// or a diverged replica.
+// or that this node's data differs from the others'.
 func (st State) Apply(index uint64, entries []Entry) (State, []Result, AnswersDelta) {
 	a := st.NewApplier()
 	results := a.Apply(index, entries)
@@ -53,11 +53,12 @@ func (a *Applier) Apply(index uint64, entries []Entry) []Result {
 	return results
 }
 
-// transact takes a step, and discards all that it wrote if it returns a rejection.
+// transact runs step, which is usually one command, and discards all that it wrote if it returns a
+// rejection.
 //
-// Steps share one fork, because a fork for each would copy the same tree nodes many times. A
-// rejection therefore discards the earlier steps too, and they are repeated. No step is taken more
-// than twice.
+// All steps write to one shared copy of the state, because a copy for each would duplicate the same
+// tree nodes many times. After a rejection, transact therefore drops that copy, runs the earlier
+// steps again on the last saved version, and saves the result. So no step runs more than twice.
 func (a *Applier) transact(step func(*writer) Result) Result {
 	result := step(a.w)
 	switch {
@@ -74,17 +75,20 @@ func (a *Applier) transact(step func(*writer) Result) Result {
 	return result
 }
 
-// maxRedoSteps limits the commands that an Applier keeps in memory while it replays a long log.
+// maxRedoSteps limits the steps that an Applier keeps in memory in order to run them again after a
+// rejection. When it has this many, as while it replays a long log, it saves their result and
+// forgets them.
 const maxRedoSteps = 4096
 
-// save makes w the version to which the next rejection returns.
+// save makes w the saved version of the state, to which the Applier falls back if a later command
+// is rejected. Further steps write to a fork of w.
 func (a *Applier) save(w *writer) {
 	a.delta.Merge(w.delta)
 	w.delta = AnswersDelta{}
 	a.saved, a.w, a.redo = w, w.fork(), nil
 }
 
-// do takes a step that cannot be rejected.
+// do is like transact, for a step that cannot be rejected.
 func (a *Applier) do(step func(*writer)) {
 	a.transact(func(w *writer) Result {
 		step(w)
@@ -109,7 +113,7 @@ func (a *Applier) ConsistencyCheckRequested() bool {
 	return a.delta.consistencyCheckRequested || a.w.delta.consistencyCheckRequested
 }
 
-// A writer is a mutable fork of a state's tables to which commands are applied. A rule may write
+// A writer is a mutable copy of a state, to which commands are applied. A command's code may write
 // before it validates, because [Applier.transact] discards what a rejected command wrote.
 type writer struct {
 	State
@@ -222,8 +226,8 @@ func (w *writer) editDomain(id ID, edit func(old, d *Domain) Result) domainEdit 
 	if old.VerifiedAt == 0 && d.VerifiedAt != 0 {
 		w.restartNextKeys(d)
 	}
-	// Other domains wait for an AdvanceDomain, because the leader must limit switches to a rate that
-	// signers can follow.
+	// Other domains wait for an AdvanceDomain, because the leader must limit switches to a rate
+	// that mail servers can follow.
 	if id == w.target.domain || d.VerifiedAt != old.VerifiedAt {
 		w.stepKeys(d, nil, false)
 	}
@@ -356,8 +360,9 @@ func (w *writer) WasBound(n dnsdata.Name) bool {
 	return w.tombstones.names.Has(truncatedSHA256(string(n)))
 }
 
-// ZoneChanged marks a platform zone for publication, and reschedules all domains if its
-// resolvability changed.
+// ZoneChanged notes that a platform zone was added, changed or removed, so that its answers are
+// published. If the zone has ceased or begun to resolve, it also has the problems and due times of
+// all domains recomputed.
 func (w *writer) ZoneChanged(old, next *platform.Zone) {
 	switch {
 	case old == nil:
@@ -373,8 +378,9 @@ func (w *writer) ZoneChanged(old, next *platform.Zone) {
 	}
 }
 
-// PoolChanged marks a pool for publication, and reschedules its domains if its rotation policy or
-// an input of their health changed.
+// PoolChanged notes that a pool was added, changed or removed, so that its answers are published.
+// If the change affects when its domains rotate, or which problems they have, it also has those
+// recomputed.
 func (w *writer) PoolChanged(old, next *platform.Pool) {
 	if next == nil {
 		w.delta.addPool(old.Number, old.ID)
@@ -414,8 +420,9 @@ func idStrings(ids []ID) (list []string) {
 	return list
 }
 
-// authorize enforces the rules that depend on the state. A handler cannot, because the leader may
-// order a revocation or a suspension before a write that another node has already accepted.
+// authorize enforces the permissions that depend on the state. The API's handler cannot do that,
+// because the leader may order a revocation or a suspension before a write that another node has
+// already accepted.
 //
 //   - A revoked token changes nothing. Expiry is left to the API, so that a wrong cluster time
 //     cannot block every write.
@@ -525,7 +532,8 @@ func (w *writer) checkPrecondition() *apply.Rejection {
 	return nil
 }
 
-// ETag returns the ETag of the object that c changes, or 0 if it does not exist or has no ETag.
+// ETag returns the ETag of the object that c changes, or 0 if that object does not exist or has no
+// ETag.
 func (st State) ETag(c Command) apply.ETag {
 	if etag := commandsByCode[c.Code()].target(c).etag; etag != nil {
 		return etag(st)

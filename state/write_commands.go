@@ -44,8 +44,9 @@ const (
 	ActorSetupLink ActorKind = 2 // the holder of a setup link
 )
 
-// commandsByCode is the table of all commands, indexed by code. A row has the rule that applies the
-// command, and a function that returns its [target]. CONTRIBUTING.md lists the steps for a new one.
+// commandsByCode is the table of all commands, indexed by code. A row has the function that applies
+// the command, and one that returns what it acts on, its [target]. CONTRIBUTING.md lists the steps
+// for a new one.
 var commandsByCode = newCommandTable(
 	define((*writer).setSettings, func(SetSettings) target { return target{etag: settingsETag} }),
 	define((*writer).reschedule, noTenant),
@@ -136,7 +137,8 @@ var commandsByCode = newCommandTable(
 	define((*writer).cancelRotation, noTenant),
 )
 
-// A target says what a command acts on. The rules that run before every command need nothing else.
+// A target says which tenant, domain or other object a command acts on. The checks of permissions
+// and preconditions, which run before every command, use only this description of it.
 type target struct {
 	domain ID     // the one existing domain that the command names, if any
 	tenant string // the tenant that it affects; it defaults to the owner of domain
@@ -147,7 +149,9 @@ type target struct {
 	creates bool // the command adds its object if that is missing
 }
 
-// An effect says what a command does for its tenant. The zero value is the most restricted.
+// An effect says whether a command could help its tenant to send, decides something else for the
+// tenant, or is maintenance that every domain needs. That determines whether the command is allowed
+// for a suspended tenant, or for one of the platform's own. The zero value is the most restricted.
 type effect uint8
 
 const (
@@ -170,8 +174,9 @@ type commandInfo struct {
 	hasVersionedFields bool   // some field has a storageVersionTag
 }
 
-// define describes the command that rule applies. A command that a later storage version introduces
-// has a MinStorageVersion method.
+// define returns the row of the command table for the command type C. rule is the function that
+// applies it, and targetOf returns what it acts on. A command that a later storage version
+// introduces must have a MinStorageVersion method.
 func define[C Command](rule func(*writer, C) Result, targetOf func(C) target) commandInfo {
 	var zero C
 	info := commandInfo{
@@ -188,7 +193,7 @@ func define[C Command](rule func(*writer, C) Result, targetOf func(C) target) co
 	return info
 }
 
-// A subRule is a method by which T, the data of a subpackage, applies the command C.
+// A subRule is a method that applies the command C to T, the data of a subpackage such as accounts.
 type subRule[T, W, C any] = func(*T, W, C) (changed bool, r *apply.Rejection)
 
 func onAccounts[C Command](rule subRule[accounts.Accounts, apply.Writer, C]) func(*writer, C) Result {

@@ -15,7 +15,7 @@ type domainCounts struct {
 	byStatus [health.NumStatuses]int
 }
 
-// A counterKind says by what a counter groups the domains or their keys.
+// A counterKind says what a counter counts by, such as the domains of one tenant or of one pool.
 type counterKind uint8
 
 const (
@@ -31,15 +31,18 @@ const (
 	countByRotation
 )
 
-// A counter identifies one count by its kind, and the name or number of the object that has it.
+// A counter identifies one stored count, such as the number of domains in one pool. It consists of
+// the kind of count, and the name or number of the object.
 type counter struct {
 	kind   counterKind
 	number uint32
 	name   string
 }
 
-// appendCounters appends the counters that include d, which may be nil, once for each time that they
-// count it. It alone defines the counters, both for storing a domain and for loading a snapshot.
+// appendCounters appends to list each counter to which d contributes, such as those of its tenant
+// and its pool. A counter to which d adds two, as for two keys, is appended twice. d may be nil. No
+// other function defines what is counted, so storing a domain and loading a snapshot give the same
+// counts.
 func appendCounters(list []counter, d *Domain) []counter {
 	if d == nil {
 		return list
@@ -75,7 +78,9 @@ func appendCounters(list []counter, d *Domain) []counter {
 	return list
 }
 
-// switchedSuffix follows a rotation's ID in the name of the counter for [Domain.awaitsOnlyCopies].
+// switchedSuffix is appended to an emergency's ID to name a second counter. That counts the domains
+// which have switched keys, and only wait for their customer to delete a pasted key; see
+// [Domain.awaitsOnlyCopies].
 const switchedSuffix = "s"
 
 // typicalCounters is a capacity for appendCounters that suffices for most domains.

@@ -64,14 +64,15 @@ func (d *Domain) event() api.DomainEvent {
 	}
 }
 
-// auditDomain is like Audit for an object that belongs to d.
+// auditDomain is like Audit, which adds a change to the audit log, for an object that belongs to d.
 func (w *writer) auditDomain(object api.Object, d *Domain, before, after apply.Fields) {
 	w.emit("", d.event(), api.EventData{Change: apply.NewChange(object, "", before, after)})
 }
 
 func (w *writer) emitDomain(webhookType string, d *Domain, before, after apply.Fields) {
 	change := apply.NewChange(api.ObjectDomain, "", before, after)
-	// Signers learn of removed From names only from this field, so it is kept whatever its size.
+	// Mail servers learn of removed From names only from this field, so it is kept whatever its
+	// size.
 	const field = "from_domains"
 	if before[field] != after[field] && change.Before[field] != before[field] {
 		change.OmittedFields--
@@ -87,7 +88,8 @@ func (w *writer) emitDomainUpdated(old, d *Domain) {
 	w.emitDomain(api.EventDomainUpdated, d, old.fields(), d.fields())
 }
 
-// emitScopeChange reports a new signing scope, unless a new state has an event of its own.
+// emitScopeChange emits an event if the edit e has changed the names that the domain can sign for.
+// It emits none if the domain's state has changed too, because that has an event of its own.
 func (w *writer) emitScopeChange(e domainEdit) {
 	if e.Changed && e.next.State == e.old.State && e.next.SigningScope() != e.old.SigningScope() {
 		w.emitDomainUpdated(e.old, e.next)
@@ -125,8 +127,9 @@ func (d *Domain) fields() apply.Fields {
 // domain old is nil, and for a purged one next is nil.
 type healthChange struct{ old, next *Domain }
 
-// noteHealthChange leaves work for [writer.finishHealth] if d is new, or differs from old in its
-// problems or in anything that decides who can use a name.
+// noteHealthChange remembers d for [writer.finishHealth], which emits its events at the end of the
+// command. It does so if d is new, or differs from old in its problems or in anything that decides
+// who can use a name.
 func (w *writer) noteHealthChange(old, d *Domain) {
 	changesOwnership := old == nil || old.State != d.State ||
 		old.health.HasProof() != d.health.HasProof() || old.SigningScope() != d.SigningScope()
@@ -135,7 +138,8 @@ func (w *writer) noteHealthChange(old, d *Domain) {
 	}
 }
 
-// finishHealth ends a command. A command may store a domain several times, and webhooks should not
+// finishHealth runs at the end of a command, and emits the events about the states and problems of
+// the domains that it changed. A command may store a domain several times, and webhooks should not
 // see the steps in between. So the events compare each domain's first version with its last. A
 // purged domain gets none.
 func (w *writer) finishHealth() {
@@ -158,7 +162,9 @@ func (w *writer) finishHealth() {
 	})
 }
 
-// emitHealthEvents reports a new assessment of d in full, so that each event can be read alone.
+// emitHealthEvents emits the events for the change in state or problems from old to d. Each event
+// describes all present problems, and not just the difference, so that a receiver can understand it
+// without the earlier events.
 func (w *writer) emitHealthEvents(old, d *Domain) {
 	isNewState := old == nil || old.State != d.State
 	if d.State == DomainVerified && isNewState {

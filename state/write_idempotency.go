@@ -48,8 +48,9 @@ func (idem Idempotency) ForCommand(i int) Idempotency {
 
 func (idem Idempotency) isSet() bool { return idem != Idempotency{} }
 
-// maxResultsEvictedPerTrim limits the expired results that one command evicts. It exceeds the one
-// result that a command can add, and is small enough to cost nothing.
+// maxResultsEvictedPerTrim limits the expired results that one command removes from the cache of
+// idempotent requests. A command adds at most one result, so the cache still shrinks, and no single
+// command has much to do.
 const maxResultsEvictedPerTrim = 8
 
 // An idempotencyCache holds the results of commands with an idempotency key, limited by

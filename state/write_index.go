@@ -18,21 +18,21 @@ import (
 // appendIndexKeys alone defines a domain's keys, both for storing it and for loading a snapshot.
 const (
 	indexByName             = iota // all domains, by name; anyone can fill it, so read it only with a limit
-	indexOnceVerifiedByName        // all domains but claims, by name
+	indexOnceVerifiedByName        // domains that were ever verified, by name
 	indexIncompleteByTenant        // domains that do not sign for all their From names, by tenant and name
 	indexByFromName                // by each proven From name other than its own
 	indexByAwaitedName             // by each From name that awaits its signing scope
 	indexBySigningScope            // by each name above its own for which a domain may sign
 	indexByOwnedZone               // verified delegated domains, by name
 	indexByBoundTarget             // by the targets that an admin bound
-	indexByImportedKey             // by importedKeyPrefix, unless the key is marked as leaked
+	indexByImportedKey             // by importedKeyPrefix, unless the key is marked as stolen
 	indexByDueTime                 // by Queue and due time
 	indexByState                   // domains that are not verified, or need their customer
 	indexByFailingMail             // domains whose mail fails DKIM; see failingMailPrefixByID
 	indexByStatus                  // domains that are not ready
 	indexByTenant                  // all domains, by tenant
-	indexByKeyExposure             // domains with leaked keys that authd can revoke, by the time of the leak
-	indexStolenCopies              // domains whose customer publishes a leaked key
+	indexByKeyExposure             // domains with stolen keys that authd can revoke, by exposedSince
+	indexStolenCopies              // domains whose customer has pasted a stolen key
 	indexByAttention               // by state, status and [Domain.needsAttentionUntil]
 	indexByRotation                // by the rotations that have left a request
 	indexByOrgDomain               // domains that may pass SPF, by organizational domain and tenant
@@ -264,8 +264,9 @@ func firstKey[V any](t *cow.Table[string, V], from, prefix string) (first string
 	return first
 }
 
-// topZonesBelow iterates over the basic fields of the domains that own a zone below n. It skips the
-// subtree of each, in which all zones have the same tenant.
+// topZonesBelow iterates over the domains that own a delegated zone below n, with only their basic
+// fields decoded. It skips zones inside a zone that it has yielded, because those have the same
+// tenant.
 func (st State) topZonesBelow(n dnsdata.Name) iter.Seq[*Domain] {
 	return func(yield func(*Domain) bool) {
 		index, prefix := &st.indexes[indexByOwnedZone].Table, n.SortKey()
@@ -283,8 +284,9 @@ func (st State) topZonesBelow(n dnsdata.Name) iter.Seq[*Domain] {
 // below it. It increments the zero byte that ends the name.
 func afterSubtree(reversed string) string { return reversed[:len(reversed)-1] + "\x01" }
 
-// hasSPF reports whether authd serves the pool's SPF record for d. A claim has none, unless an admin
-// imported it: the customer's mail may already depend on its target.
+// hasSPF reports whether authd serves the pool's SPF record for d. It does not for a domain that
+// was never verified, unless an admin imported it: the customer's mail may then already depend on
+// its bounce target.
 func (d *Domain) hasSPF() bool { return !d.WasNeverVerified() || d.Imported }
 
 // attentionPeriod is how long the platform's staff are reminded of a customer's broken records, in
@@ -308,12 +310,14 @@ func (st State) DomainsOfTenant(tenant string, from ID) iter.Seq[*Domain] {
 	return st.indexedDomains(indexByTenant, st.prefixOfTenant(tenant), from.tableKey())
 }
 
-// maxIncompleteDomainsScanned limits a tenant's own domains below a name that are examined to
-// find one that will sign for it later.
+// maxIncompleteDomainsScanned limits the work for a message from a name for which no domain signs
+// yet. At most this many of the tenant's domains below the name, such as pending ones, are examined
+// to find one that will sign for it later.
 const maxIncompleteDomainsScanned = 200
 
-// incompleteDomainIDs returns the first of a tenant's domains in indexIncompleteByTenant whose reversed
-// names begin with prefix.
+// incompleteDomainIDs returns the tenant's domains that do not sign for all their From names, such
+// as pending ones, and whose [dnsdata.Name.SortKey] begins with prefix. It returns at most
+// maxIncompleteDomainsScanned of them.
 func (st State) incompleteDomainIDs(tenant, prefix string) []ID {
 	return st.indexes[indexIncompleteByTenant].withPrefix(st.prefixOfTenant(tenant)+prefix, maxIncompleteDomainsScanned)
 }

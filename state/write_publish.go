@@ -59,8 +59,9 @@ func (st State) renderAnswers(d *Domain) (zone.Answers, error) {
 	return zone.Render(p)
 }
 
-// checkRenders returns an error unless d renders with every selector that it may get, because
-// adding an algorithm to its pool must not fail.
+// checkRenders returns an error unless the DNS records of d can be rendered. It also tries the
+// selectors that d would get with another algorithm, so that adding an algorithm to its pool cannot
+// fail later.
 func (st State) checkRenders(d *Domain) error {
 	full := d.clone()
 	for _, selector := range d.reservedSelectors() {
@@ -72,7 +73,7 @@ func (st State) checkRenders(d *Domain) error {
 	return err
 }
 
-// checkEditRenders rejects d, a later version of old, unless it renders.
+// checkEditRenders rejects d, a later version of old, unless its DNS records can be rendered.
 func (st State) checkEditRenders(old, d *Domain) *apply.Rejection {
 	if d.hasSameSettings(old) {
 		return nil
@@ -220,8 +221,9 @@ func (st State) BuildDNSIndex() *zone.Index {
 // ones have been served. Serials track Unix time, so it corresponds to twelve days.
 const serialJumpAfterRestore = 1 << 20
 
-// poolSerialEpoch is the Unix time from which pools' serials count after such a jump. They begin
-// near zero, and a serial may increase by at most 2^31-1 at once (RFC 1982, section 3.1).
+// poolSerialEpoch is the Unix time from which a pool's serial is counted when serials jump after a
+// restore or recovery. Counting from 1970 could make the step too large: pools' serials begin near
+// zero, and a serial may increase by at most 2^31-1 at once (RFC 1982, section 3.1).
 const poolSerialEpoch = 946_684_800 // 1 January 2000
 
 // A versionsBeforeEntry holds the previous versions of the objects that the current log entry has
@@ -318,8 +320,9 @@ func (w *writer) setSerials(next func(*platform.Zone) uint32) {
 	}
 }
 
-// nextSerial returns the serial that follows last: the time at, or last+1 if that is later. A new
-// cluster with the same zones thus needs no record of the old one's serials.
+// nextSerial returns the serial that follows last: the time at, or last+1 if that is later. Since
+// serials follow the clock, a new cluster with the same zones starts above the old one's serials
+// without knowing them.
 func nextSerial(last uint32, at int64) uint32 { return laterSerial(last+1, uint32(at)) }
 
 // laterSerial returns the later of a and b in serial number arithmetic (RFC 1982, section 3.2).
@@ -349,7 +352,7 @@ func (w *writer) jumpSerials(at int64) {
 
 // RaiseSerial is the command that raises the serial of a platform zone or the catalog above
 // ReportedSerial, a serial that a secondary reported. Otherwise the secondary would consider its
-// stale copy newer.
+// outdated copy newer.
 type RaiseSerial struct {
 	Apex           dnsdata.Name `cbor:"1,keyasint"`
 	ReportedSerial uint32       `cbor:"2,keyasint"`

@@ -109,8 +109,9 @@ func (a *Accounts) LoadToken(t *AccessToken) bool {
 	return t.Role.isKnown() && isLimitEnforced && a.storeToken(t)
 }
 
-// RevokeAdminTokens revokes the admin tokens of a, which was read from a backup. The operator can
-// still report one as stolen, which ends the tokens that its thief has added.
+// RevokeAdminTokens revokes the admin tokens of a, which was read from a backup, because they may
+// have been revoked since. They are remembered as revoked, so the operator can still report one as
+// stolen, which also revokes the tokens that its thief may have added.
 func (a *Accounts) RevokeAdminTokens() {
 	isOtherRole := func(t *AccessToken) bool { return t.Role != RoleAdmin }
 	a.revoke(slices.DeleteFunc(slices.Collect(a.Tokens()), isOtherRole)...)
@@ -132,7 +133,8 @@ func (a *Accounts) DisableWebhooks(lastEvent uint64, now int64) {
 	}
 }
 
-// AnnounceRestore makes all webhooks tell their receivers that changes may have been undone.
+// AnnounceRestore is called after the restore of a backup. It makes each webhook tell its receiver
+// that changes which it has reported may have been undone.
 func (a *Accounts) AnnounceRestore() {
 	a.webhooks = slices.Clone(a.webhooks)
 	for i := range a.webhooks {

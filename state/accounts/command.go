@@ -25,7 +25,7 @@ type PatchTenant struct {
 
 func (PatchTenant) Code() apply.Code { return 29 }
 
-// DeleteTenant is the command that deletes a tenant that nothing refers to.
+// DeleteTenant is the command that deletes a tenant that has no domains or tokens left.
 type DeleteTenant struct {
 	ID string `cbor:"1,keyasint"`
 }
@@ -51,7 +51,8 @@ type RevokeAccessToken struct {
 
 func (RevokeAccessToken) Code() apply.Code { return 31 }
 
-// MarkTokenPolling is the command that records the first use of a token by an agent.
+// MarkTokenPolling is the command that records that an agent has begun to poll for changes with a
+// token. See [AccessToken.Polls].
 type MarkTokenPolling struct {
 	ID string `cbor:"1,keyasint"`
 }
@@ -89,8 +90,9 @@ type ReplayWebhook struct {
 
 func (ReplayWebhook) Code() apply.Code { return 35 }
 
-// RecordDeliveries is the command that stores the progress of a webhook, unless its CursorRevision
-// is no longer Revision.
+// RecordDeliveries is the command that stores how far the leader has delivered a webhook's events.
+// It is ignored unless Revision equals the webhook's CursorRevision, so that a late report cannot
+// undo a replay that an operator has requested meanwhile.
 type RecordDeliveries struct {
 	ID               string `cbor:"1,keyasint"`
 	Revision         uint32 `cbor:"2,keyasint,omitempty"`

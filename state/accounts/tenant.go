@@ -21,7 +21,7 @@ type Tenant struct {
 	Number    uint32 `cbor:"1,keyasint"` // never reused
 	ID        string `cbor:"2,keyasint"`
 	Name      string `cbor:"3,keyasint"`
-	Suspended bool   `cbor:"4,keyasint"` // DNS is unaffected, but signers get no keys
+	Suspended bool   `cbor:"4,keyasint"` // DNS is unaffected, but mail servers get no keys
 	CreatedAt int64  `cbor:"5,keyasint"`
 	// SuspendedAt is when the suspension began. It is 0 if there is none, or if that is unknown.
 	SuspendedAt int64 `cbor:"21,keyasint,omitzero"`
@@ -54,15 +54,17 @@ func (t *Tenant) RegisteredDomainCount() (count int) {
 	return count
 }
 
-// HourlyChangeLimit returns the limit on the changes that t's customers make with setup links on
-// one node. The limit on DNS queries for t is a multiple of it. Because accounts are free, it is a
-// tenth of [TenantChangesPerHour], plus a hundredth for each verified registered domain.
+// HourlyChangeLimit returns how many changes t's customers may make with setup links in an hour, on
+// one node. The limit on DNS queries for t is a multiple of it. An attacker can open accounts for
+// free, but must pay for domains. So the limit starts at a tenth of [TenantChangesPerHour], and
+// grows by a hundredth of that for each registered domain that t has verified.
 func (t *Tenant) HourlyChangeLimit() int {
 	return TenantChangesPerHour * min(100, 10+t.RegisteredDomainCount()) / 100
 }
 
-// HasReducedLimits reports whether t has verified too few registered domains to get the full
-// limits. New tenants share some quotas as if they were one tenant.
+// HasReducedLimits reports whether t has verified too few registered domains to get the full rate
+// limits; see [Tenant.HourlyChangeLimit]. Such tenants may also have to share quotas; see
+// [Tenant.QuotaBucketKey].
 func (t *Tenant) HasReducedLimits() bool { return t.HourlyChangeLimit() < TenantChangesPerHour }
 
 // QuotaBucketKey returns the key under which t is charged for scarce resources. An established
@@ -114,7 +116,8 @@ func (a *Accounts) Tenants(from string) iter.Seq[*Tenant] {
 	}
 }
 
-// StoredTenants iterates over the tenants and their tombstones, for a snapshot.
+// StoredTenants iterates over the tenants, including the tombstones of deleted ones, for a
+// snapshot.
 func (a *Accounts) StoredTenants() iter.Seq[*Tenant] {
 	return func(yield func(*Tenant) bool) {
 		a.tenants.Scan(func(_ string, t *Tenant) bool { return yield(t) })
@@ -286,7 +289,8 @@ func (t *Tenant) checksum() apply.Checksum {
 	return apply.HashObject(apply.SeedTenant, []any{t, &t.DomainCount}) // a pointer needs no allocation
 }
 
-// ETag returns the ETag of t, which ignores the usage counters.
+// ETag returns the ETag of t. It ignores the counts that authd maintains, such as the number of
+// domains.
 func (t *Tenant) ETag() apply.ETag {
 	writable := *t
 	clear(writable.RegisteredDomainBitmap[:])

@@ -100,7 +100,8 @@ func (a *Accounts) dropToken(t *AccessToken) {
 	a.checksum -= t.checksum()
 }
 
-// MarkTokenPolling sets [AccessToken.Polls].
+// MarkTokenPolling records that an agent polls for changes with the token, by setting
+// [AccessToken.Polls].
 func (a *Accounts) MarkTokenPolling(_ apply.Writer, c MarkTokenPolling) (changed bool, r *apply.Rejection) {
 	t, ok := a.Token(c.ID)
 	if !ok || t.Polls {
@@ -215,7 +216,8 @@ func (a *Accounts) RevokeAccessToken(w apply.Writer, c RevokeAccessToken) (chang
 	return true, nil
 }
 
-// mailServerRank is higher the more certain it is that a mail server has t.
+// mailServerRank says how certain it is that a mail server uses t: 2 if an agent has polled with
+// it, 1 for any other signer token, and otherwise 0.
 func (t *AccessToken) mailServerRank() int {
 	switch {
 	case t.Polls:
@@ -236,8 +238,9 @@ func (a *Accounts) revoke(list ...*AccessToken) {
 	a.revokedTokens = revoked
 }
 
-// RevokedToken returns the rights that a recently revoked token had. An operator often learns of a
-// theft only after revoking the token.
+// RevokedToken returns the role and tenant that a recently revoked token had. An operator often
+// learns of a theft only after revoking the token, and authd must then still know which keys the
+// thief could read.
 func (a *Accounts) RevokedToken(id string) (*AccessToken, bool) {
 	for i := len(a.revokedTokens) - 1; i >= 0; i-- {
 		if a.revokedTokens[i].ID == id {

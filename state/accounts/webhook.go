@@ -27,7 +27,7 @@ type Webhook struct {
 	// DisabledReason explains why the webhook is disabled. It is empty for an enabled webhook.
 	DisabledReason string `cbor:"11,keyasint,omitempty"`
 	// CursorRevision is incremented when LastDeliveredSeq is changed other than by a delivery, so
-	// that stale progress from the leader cannot undo the change.
+	// that outdated progress from the leader cannot undo the change.
 	CursorRevision uint32 `cbor:"13,keyasint,omitempty"`
 	// RestoreNoticePending is set after a restore or a recovery, until the receiver has been
 	// notified.
@@ -233,7 +233,8 @@ func (a *Accounts) mutableWebhook(i int) *Webhook {
 	return &a.webhooks[i]
 }
 
-// fields has only the host of the URL, because the other parts may hold a secret.
+// fields describes h for the audit log. Of the URL, it includes only the host, because the other
+// parts may hold a secret.
 func (h *Webhook) fields() apply.Fields {
 	return apply.Fields{
 		"host":                  h.host(),

@@ -20,12 +20,13 @@ type Fields map[string]string
 // maxChangeSize limits the names and values in one change, in bytes.
 const maxChangeSize = 16 << 10
 
-// maxSmallChangeSize replaces maxChangeSize for changes that need no admin. They can fill the audit
-// log, which nodes keep in memory.
+// maxSmallChangeSize replaces maxChangeSize for changes that need no admin. It is lower because any
+// number of those could fill the audit log, which nodes keep in memory.
 const maxSmallChangeSize = 1 << 10
 
-// NewChange returns the fields that differ between before and after. It omits values that do not
-// fit instead of shortening them, because operators copy them into commands.
+// NewChange returns the audit log's record of the fields that differ between before and after. If a
+// value exceeds the size limit, it is omitted and not shortened, because an operator might copy the
+// shortened value into a command.
 func NewChange(object api.Object, id string, before, after Fields) api.Change {
 	room := maxChangeSize
 	if object == api.ObjectTenant || object == api.ObjectDomain {
@@ -68,8 +69,8 @@ func (f Fields) subset(names []string) Fields {
 	return out
 }
 
-// plainText replaces the characters that JSON encoders escape in different ways, because all
-// releases must hash the same bytes.
+// plainText replaces the characters in s that JSON encoders escape in different ways. Events are
+// hashed as JSON, and nodes of all releases must hash the same bytes.
 func plainText(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || strings.ContainsRune("\x7f\u2028\u2029\ufffd", r) {

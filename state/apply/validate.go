@@ -16,8 +16,8 @@ const (
 	// MaxReasonLen is the maximum length, in bytes, of the justification that a client supplies
 	// with a change.
 	MaxReasonLen = 1000
-	// MaxAddressesPerHost is the maximum number of addresses of a name server or tracking host, so
-	// that an answer fits in one datagram.
+	// MaxAddressesPerHost is the maximum number of addresses of a name server or link host, so that
+	// an answer fits in one datagram.
 	MaxAddressesPerHost = 16
 	// MaxTenantIDLen leaves room for the rest of a fallback address, and for a UUID with a prefix.
 	MaxTenantIDLen = 48
@@ -110,7 +110,7 @@ func ValidAddresses(list []netip.Addr) bool {
 
 // CheckDMARC validates the length and character set of a DMARC policy. Only the API checks its
 // syntax, with [dnsdata.CheckDMARCPolicy], so that a later release can change those rules without
-// replicas diverging.
+// making nodes of two releases apply a command differently.
 func CheckDMARC(field, text string) *Rejection {
 	if len(text) > dnsdata.MaxSPFLength || !IsPrintableASCII(text) {
 		return Invalid(field, "the DMARC policy has %d bytes; it must be printable ASCII of at most %d bytes",

@@ -30,7 +30,7 @@ type Event struct {
 	Hash          string          `json:"hash"`
 }
 
-// A Hash is a link in the hash chain. It covers one event and all events before it.
+// A Hash is an element of the audit log's hash chain. It covers one event and all events before it.
 type Hash [sha256.Size]byte
 
 // String returns h in lower-case hexadecimal, as in [Event.Hash].

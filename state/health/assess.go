@@ -30,8 +30,9 @@ import (
 // A new problem of one item goes in diagnose, and one of the whole domain in addProblems. Add a row
 // to TestCases. TestEveryInput checks that every wait ends, and that the remedies work.
 
-// Assess replaces the stored problems. It is the only function that judges a domain. A second call
-// with the same env must give the same problems. They are sorted by severity, and then as added.
+// Assess recomputes the stored problems from the findings and env. No other function decides what
+// is wrong with a domain. A second call with the same env must give the same problems. They are
+// sorted by severity, and then in the order in which they were found.
 func (h *Health) Assess(env *Env) {
 	h.excuseNewRecords(env)
 	h.followItems(env)
@@ -62,7 +63,8 @@ func (h *Health) Assess(env *Env) {
 	}
 }
 
-// An assessment collects the problems during one call of [Health.Assess]. It changes no fact.
+// An assessment collects the problems during one call of [Health.Assess]. It only reads the stored
+// findings.
 type assessment struct {
 	*observation
 	env  *Env
@@ -74,7 +76,8 @@ func (a *assessment) add(severity Severity, p Problem) {
 	a.list = append(a.list, p)
 }
 
-// addProblems adds all that is wrong with the keys, the name servers and the items.
+// addProblems adds all that is wrong with the domain's keys, the customer's name servers, and each
+// record and From name.
 func (a *assessment) addProblems() {
 	best, cachedUntil := a.bestKeyPath()
 	a.addKeyProblem(best, cachedUntil)
@@ -95,10 +98,14 @@ func (a *assessment) addProblems() {
 	}
 }
 
-// A keyPath says where a record leads receivers, for the algorithm on which delivery depends. The
-// greatest one speaks for the domain, so one working NS record is enough, and the order of the
-// constants is a rule. A platform zone that is down adds no problem while the signing key is reached
-// through another zone or a copy. Otherwise it stops mail (TestUnresolvablePlatformZones).
+// A keyPath says how far one of the customer's records leads receivers toward a key that signs.
+// Only the algorithm on which delivery depends counts. A greater value is better, and a domain is
+// judged by its best record, so the order of the constants matters. For example, one working NS
+// record is enough.
+//
+// A platform zone that is down therefore adds no problem while receivers find the signing key
+// through another zone, or as a pasted key. Otherwise it stops mail
+// (TestUnresolvablePlatformZones).
 type keyPath uint8
 
 const (
@@ -109,7 +116,8 @@ const (
 	toSigningKey                // to the key that signs, so mail verifies
 )
 
-// bestKeyPath returns the greatest path of any item, and when caches stop hiding it.
+// bestKeyPath returns the best [keyPath] among the customer's records, and the time until which
+// resolvers may still have an older answer for that record.
 func (a *assessment) bestKeyPath() (best keyPath, cachedUntil keys.Time) {
 	for _, item := range a.env.Items {
 		path, until := a.keyPath(item)
@@ -135,14 +143,16 @@ func (a *assessment) keyPath(item Item) (path keyPath, cachedUntil keys.Time) {
 	default:
 		path, cachedUntil = partlyToSlot, from
 	}
-	if item.ZoneDown && !f.isCopy() { // A copy works without the platform's zone.
+	if item.ZoneDown && !f.isCopy() { // A pasted key works without the platform's zone.
 		return toDownZone, 0
 	}
 	return path, cachedUntil
 }
 
-// addKeyProblem adds why receivers cannot verify a signature, if no record is to blame. Otherwise
-// that record's own problem is blocking; see stopsMail.
+// addKeyProblem adds a problem if receivers may fail to verify signatures although the customer's
+// records are not at fault: no key signs yet, a platform zone is down, or resolvers still have an
+// old answer. Its arguments are the results of bestKeyPath. If a record is at fault, that record's
+// own problem stops the mail instead; see stopsMail.
 func (a *assessment) addKeyProblem(best keyPath, cachedUntil keys.Time) {
 	signs := func(item Item) bool { return item.Needed && item.KeySigns }
 	switch best {
@@ -161,8 +171,8 @@ func (a *assessment) addKeyProblem(best keyPath, cachedUntil keys.Time) {
 	}
 }
 
-// addServersProblem adds the problem of reaching the customer's name servers. Their silence stops
-// the mail of a verified domain only after a day.
+// addServersProblem adds a problem if the customer's name servers fail to answer. If none of them
+// answers, the mail of a verified domain is stopped only after a day.
 func (a *assessment) addServersProblem() {
 	f := a.get(Servers)
 	p := forCustomer(Servers, f.Advice)
@@ -181,12 +191,13 @@ func (a *assessment) addServersProblem() {
 	}
 }
 
-// diagnose returns what is wrong with item and who must act, and reports whether anything is wrong.
+// diagnose returns what is wrong with item, a record or From name, and who must act. It reports
+// whether anything is wrong.
 func (a *assessment) diagnose(item Item) (Problem, bool) {
 	s, f, isVerified := item.Subject, a.get(item.Subject), a.env.Verified
 
-	// These cases come first, because the condition of the fact matters less, or not at all.
-	// For example, the copy of a stolen key lets forged mail verify, whatever else is true of it.
+	// These cases come first, because the condition of the fact matters less, or not at all. For
+	// example, a stolen key that is pasted lets forged mail verify, whatever else is true of it.
 	switch {
 	case s.IsFromName() && !isVerified:
 		// Anyone can add any name. Until the domain is verified, its tenant learns nothing about
@@ -222,10 +233,10 @@ func (a *assessment) diagnose(item Item) (Problem, bool) {
 		return forCustomer(s, f.Advice), true
 	case copied:
 		if item.ExtraSlot && f.leadsTo(item.Key) {
-			return Problem{}, false // It can only be a copy. The other slots ask for their CNAMEs.
+			return Problem{}, false // It can only be pasted. The other slots ask for their CNAMEs.
 		}
 		p := forCustomer(s, f.Advice)
-		p.Code = CodeKeyCopied // A copy cannot follow a rotation, even if it verifies now.
+		p.Code = CodeKeyCopied // A pasted key cannot follow a rotation, even if it verifies now.
 		return p, true
 	case setUp:
 		// A correct key record or NS record normally verifies the domain. If it has not, we say why.
@@ -240,7 +251,8 @@ func (a *assessment) diagnose(item Item) (Problem, bool) {
 	return Problem{}, false
 }
 
-// severity returns how much p, the problem of item, matters.
+// severity returns whether p, the problem of item, stops mail, is a warning, or is only a tip. best
+// is the result of bestKeyPath.
 func (a *assessment) severity(item Item, p Problem, best keyPath) Severity {
 	f := a.get(item.Subject)
 	switch {
@@ -262,7 +274,8 @@ func (a *assessment) severity(item Item, p Problem, best keyPath) Severity {
 	return Warning
 }
 
-// stopsMail reports whether mail must stop if anything is wrong with item.
+// stopsMail reports whether mail must stop if anything is wrong with item, a record or From name.
+// best is the result of bestKeyPath.
 func (a *assessment) stopsMail(item Item, best keyPath) bool {
 	f := a.get(item.Subject)
 	switch {
@@ -277,21 +290,25 @@ func (a *assessment) stopsMail(item Item, best keyPath) bool {
 	return item.Subject.isKeyRecord() && item.KeySigns && !f.leadsTo(item.Key)
 }
 
-// isStolenCopy reports whether the record of item is a copy that lets forged mail verify.
+// isStolenCopy reports whether the customer has pasted a stolen key in place of the record of item,
+// so that forged mail still verifies.
 func (a *assessment) isStolenCopy(item Item) bool {
 	return a.get(item.Subject).isCopy() && item.KeyStolen
 }
 
-// isObsoleteCopy reports whether the record of item is a harmless copy of a revoked, imported key.
+// isObsoleteCopy reports whether the record of item is the customer's TXT record of an imported key
+// that authd has since revoked. The key is not stolen, so the record is harmless, but it can be
+// deleted.
 func (a *assessment) isObsoleteCopy(item Item) bool {
 	return a.get(item.Subject).isCopy() && !item.KeyStolen && item.ExtraSlot && item.Key == ""
 }
 
 // awaitsMigration reports whether the record of item is still as it was before the import.
 //
-// Such a record leads to the former system, or is a copy. Mail may verify, but authd cannot rotate
-// the key. The record is excused, so its own problem is only a tip, and the domain would look ready
-// although its migration is unfinished.
+// Such a record leads to the former system, or is a pasted key. Mail may verify, but authd cannot
+// rotate the key. The customer was never asked to change the record, so its own problem is only a
+// tip. The caller therefore warns the operator, or the domain would look ready although its
+// migration is unfinished.
 func (a *assessment) awaitsMigration(item Item) bool {
 	// An import excuses all records, and each stays excused until a check finds it setUp.
 	wasNeverSetUp := func(item Item) bool { return item.Subject.IsKeyOrNSRecord() && a.get(item.Subject).excused }
@@ -321,9 +338,10 @@ func (a *assessment) addTips() {
 	a.list = append(a.list, a.env.OperatorTips...)
 }
 
-// blameObstacle rewrites the listed problems while checks are blind or the name servers are silent.
-// A fact may then be out of date, and authd could not see a repair. So a problem that rests on a
-// fact keeps its severity, but names the obstacle and who must remove it.
+// blameObstacle rewrites the problems while checks cannot see the customer's records, because
+// authd's queries are blocked or none of the customer's name servers answers. The last findings may
+// then be out of date, and authd would not notice a repair. So each problem that comes from a
+// finding keeps its severity, but now names that obstacle, and the party that must remove it.
 func (a *assessment) blameObstacle() {
 	servers := a.get(Servers)
 	for i := range a.list {
@@ -340,8 +358,10 @@ func (a *assessment) blameObstacle() {
 	}
 }
 
-// addTheftProblems adds the warnings that forged mail can verify. A stolen copy is normally listed already,
-// but not if the domain is being deleted, or if blameObstacle has rewritten its problem.
+// addTheftProblems adds the warnings that forged mail can verify: one while authd or caches still
+// have a stolen key, and one for each stolen key that the customer has pasted. The latter is
+// normally listed already, but not if the domain is being deleted, or if blameObstacle has
+// rewritten its problem.
 func (a *assessment) addTheftProblems() {
 	for _, item := range a.env.Items {
 		listed, _ := a.list.About(item.Subject)
@@ -368,7 +388,9 @@ func forOperator(s Subject, code string) Problem {
 	return Problem{Code: code, Subject: s, Responsible: Operator}
 }
 
-// awaiting returns nobody's problem until the deadline, and then the operator's, with lateCode.
+// awaiting returns a problem of s that should end by itself before the deadline. Until then, it has
+// the given advice, and nobody must act. Afterward, it has the code lateCode, and the operator must
+// act.
 func (a *assessment) awaiting(s Subject, advice Advice, deadline int64, lateCode string) Problem {
 	if a.env.Now >= deadline {
 		return forOperator(s, lateCode)
@@ -376,7 +398,8 @@ func (a *assessment) awaiting(s Subject, advice Advice, deadline int64, lateCode
 	return Problem{Advice: advice, Subject: s, Responsible: Nobody, Until: deadline}
 }
 
-// awaitingCheck returns a problem that began at since, and that the next check will settle.
+// awaitingCheck returns a problem of s that began at since, and that the next DNS check will
+// settle. Nobody must act, unless that check fails to happen within an hour.
 func (a *assessment) awaitingCheck(s Subject, advice Advice, since int64) Problem {
 	return a.awaiting(s, advice, since+checkTimeout, CodeCheckDelayed)
 }

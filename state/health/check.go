@@ -8,8 +8,8 @@ import (
 	"authd/internal/mailauth"
 )
 
-// A Result says how many of the answering name servers are correct. Higher is worse. The values are
-// stored.
+// A Result says how many of the customer's name servers that answered a check gave the correct
+// answer. Higher is worse. The values are stored.
 type Result uint8
 
 const (
@@ -34,16 +34,16 @@ func HashKey(record string) KeyHash {
 	return KeyHash(binary.BigEndian.Uint64(sum[:]) | 1)
 }
 
-// A Finding is what one check saw of one subject.
+// A Finding is what one DNS check saw of one [Subject], such as a record or a From name.
 type Finding struct {
 	Subject Subject `cbor:"1,keyasint"`
 	Result  Result  `cbor:"2,keyasint"`
-	// Advice is required unless Result is Good. With Good, it is kept only for a copy.
+	// Advice is required unless Result is Good. With Good, it is kept only for a pasted key.
 	Advice Advice `cbor:"3,keyasint,omitempty"`
-	// CopyOf is set if any server has a TXT copy of a key of this slot in place of the CNAME. A
-	// copy that verifies counts as correct.
+	// CopyOf identifies the key if any server has a pasted key of this slot in place of the CNAME.
+	// A pasted key that verifies counts as correct.
 	CopyOf KeyHash `cbor:"4,keyasint,omitempty"`
-	// TTL is how long caches keep the incorrect answer or the copy, in seconds.
+	// TTL is how long caches keep the incorrect answer or the pasted key, in seconds.
 	TTL uint32 `cbor:"5,keyasint,omitempty"`
 }
 
@@ -80,7 +80,7 @@ type Check struct {
 	// Key 11 must not be reused.
 }
 
-// maxCodeLen limits codes and providers' names, in bytes.
+// maxCodeLen limits the code of an [Advice], and the name of a customer's DNS provider, in bytes.
 const maxCodeLen = 48
 
 // Valid reports whether c is well formed.
@@ -98,7 +98,8 @@ func (c *Check) Valid() bool {
 	return len(c.Provider) <= maxCodeLen && !slices.ContainsFunc(c.Tips, lacksCode)
 }
 
-// finding returns the finding about s. Its result is unchecked if there is none.
+// finding returns what c saw of s. If c did not look at s, the finding's Result is the zero value,
+// unchecked.
 func (c *Check) finding(s Subject) Finding {
 	for _, f := range c.Findings {
 		if f.Subject == s {

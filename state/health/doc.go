@@ -21,8 +21,9 @@
 //   - An item is a subject with what authd knows without a check, such as whether its key signs.
 //   - A slot is a name at which authd publishes one DKIM key after another. The customer leads
 //     receivers there with a key record, which is a CNAME for one slot, or with NS records.
-//   - A copy is a TXT record that the customer has in place of a key record. It holds one key.
-//   - An import adds a domain that already sends mail. If its key is a copy at a selector for which
+//   - A pasted key is a TXT record that the customer has in place of a key record. It holds one
+//     key. Identifiers call it a copy.
+//   - An import adds a domain that already sends mail. If its key is pasted at a selector for which
 //     authd has no slot, the key gets an extra slot, to which no CNAME can ever lead.
 //   - A domain is verified once a key record or NS record has proved that the customer owns it.
 //   - The customer's name servers are silent if none of them answers.

@@ -50,8 +50,9 @@ func (h *Health) Code(c *codec.Codec) {
 	}
 }
 
-// An adviceTable lists the advice that an encoding has so far. Repeated advice is stored as a
-// reference to it, because most problems repeat a finding or a tip.
+// An adviceTable lists the distinct values of [Advice] that have been encoded or decoded so far for
+// one domain. A value that occurs again is stored as its position in this list. That saves space,
+// because most problems repeat the advice of a finding or a tip.
 type adviceTable []Advice
 
 func (t *adviceTable) code(c *codec.Codec, a *Advice) {

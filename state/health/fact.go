@@ -6,10 +6,12 @@ import (
 	"authd/keys"
 )
 
-// A fact is what we remember about one subject. The latest finding alone cannot tell whether a
-// failure is new, or whether resolvers still cache an earlier answer, so a fact adds that history.
+// A fact is what we remember about one [Subject], such as a record. The latest finding alone cannot
+// tell whether a failure is new, or whether resolvers still cache an earlier answer, so a fact adds
+// that history.
 //
-// Rules ask for a fact's [condition]. Its Result serves only to compare it with a later finding.
+// To learn what a fact means, call [fact.condition]. Use the Result field only to compare the fact
+// with a later finding.
 type fact struct {
 	Finding
 	unconfirmed bool  // see [fact.condition]
@@ -18,17 +20,19 @@ type fact struct {
 	since       int64 // when Result last changed, or the wait for a check began; 0 if found Good
 
 	// After a repair, resolvers still have the old answer for a while. failureCachedUntil is when
-	// they have dropped one with which mail failed: a confirmed Bad one, or the copy of a wrong key.
+	// they have dropped one with which mail failed: a confirmed Bad one, or a wrong pasted key.
 	failureCachedUntil keys.Time
 	// Other answers are no reason to alarm the customer, but could hide a key that starts to sign
-	// here: an unconfirmed or Partial one, any copy, and whatever preceded the first check.
+	// here: an unconfirmed or Partial one, any pasted key, and whatever preceded the first check.
 	// noNewKeyUntil is when resolvers have dropped those as well. Only key and NS records have it.
 	noNewKeyUntil keys.Time
 }
 
 func goodFact(s Subject) fact { return fact{Subject: s, Result: Good} }
 
-// A condition is what a fact means. Each fact is in exactly one.
+// A condition sums up what checks have shown about a record or another [Subject]: for example, that
+// none has looked yet, that it is set up, or that its failure is confirmed. Each [fact] has exactly
+// one.
 type condition uint8
 
 const (
@@ -39,7 +43,7 @@ const (
 
 	// The last check found it Good.
 	setUp  // it is just what authd asked for
-	copied // it is a copy
+	copied // it is a pasted key
 
 	// A check found it worse than before, which may be a passing fault.
 	unconfirmedPartial
@@ -72,25 +76,28 @@ func (f fact) condition() condition {
 	return confirmedBad
 }
 
-// is reports whether f is in one of the given conditions.
+// is reports whether [fact.condition] returns one of the given values for f.
 func (f fact) is(list ...condition) bool { return slices.Contains(list, f.condition()) }
 
-// countsAsWorking reports whether mail may rely on the subject. A subject that has worked gets the
-// benefit of the doubt until it is confirmedBad.
+// countsAsWorking reports whether mail may rely on the record or From name that f describes. That
+// is false until a check has found it or an import vouches for it. It then stays true until a
+// failure is confirmed, because one failed check may be a passing fault.
 func (f fact) countsAsWorking() bool { return !f.is(unseen, renamed, confirmedBad) }
 
-// isCopy reports whether any server has a copy. That can be so in other conditions than copied, as
-// when the other servers have nothing.
+// isCopy reports whether any of the customer's name servers has a pasted key in place of the CNAME.
+// That does not imply that the record works: the other servers may have nothing.
 func (f fact) isCopy() bool { return f.CopyOf != 0 }
 
-// leadsTo reports whether receivers find key, the text of a DKIM record, through this subject. A
-// CNAME or NS record leads to whatever key authd serves, but a copy only to the one that it holds.
+// leadsTo reports whether receivers find key, the text of a DKIM record, through the record that f
+// describes. A CNAME or NS record leads to whatever key authd serves, but a TXT record with a
+// pasted key only to the key that it holds.
 func (f fact) leadsTo(key string) bool {
 	return f.countsAsWorking() && (!f.isCopy() || f.CopyOf == HashKey(key))
 }
 
-// reachOfNewKey returns the link that f offers to a key that has yet to sign, and when caches stop
-// hiding it. Such a key can wait, so it gets no benefit of the doubt.
+// reachOfNewKey returns whether receivers would find a key that has yet to sign through the record
+// that f describes, and from when, since resolvers may still have an older answer. Unlike an active
+// key, such a key can wait. So even an unconfirmed Bad finding makes the result [keys.Missing].
 func (f fact) reachOfNewKey() (reach keys.Reach, from keys.Time) {
 	switch {
 	case f.is(setUp):
@@ -101,5 +108,6 @@ func (f fact) reachOfNewKey() (reach keys.Reach, from keys.Time) {
 	return keys.Missing, 0
 }
 
-// cachedUntil returns when resolvers have dropped all answers from before the last repair.
+// cachedUntil returns when resolvers will have dropped all answers that they got before the
+// customer last added or repaired the record.
 func (f fact) cachedUntil() keys.Time { return max(f.failureCachedUntil, f.noNewKeyUntil) }

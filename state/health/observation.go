@@ -9,8 +9,8 @@ import (
 	"authd/keys"
 )
 
-// An observation holds the fact about each subject. Every node keeps one in memory for every
-// domain, so a healthy subject takes only one bit.
+// An observation holds what DNS checks have shown about each [Subject] of one domain. Every node
+// keeps one in memory for every domain, so a healthy subject takes only one bit.
 type observation struct {
 	good      subjectSet // the subjects about which there is nothing more to say
 	facts     []fact     // the others, in order of subject
@@ -27,7 +27,8 @@ func (set *subjectSet) add(s Subject)     { *set |= 1 << s }
 
 const allFromNames subjectSet = (1<<firstDelegation - 1<<firstFromName) | (1<<Policy - 1<<firstLateFromName)
 
-// moveFromNames is like [Health.MoveFromNames].
+// moveFromNames updates set after the domain's list of From names has changed. former holds the old
+// index of each name in the new list, or -1.
 func (set *subjectSet) moveFromNames(former []int) {
 	old := *set
 	*set &^= allFromNames
@@ -38,7 +39,7 @@ func (set *subjectSet) moveFromNames(former []int) {
 	}
 }
 
-// get returns the fact about s, which is unseen if none is stored.
+// get returns what is stored about s. If nothing is, the result says that no check has looked at s.
 func (o *observation) get(s Subject) fact {
 	if o.good.has(s) {
 		return goodFact(s)
@@ -56,7 +57,8 @@ func (o *observation) has(s Subject) bool {
 	return o.good.has(s) || slices.ContainsFunc(o.facts, func(f fact) bool { return f.Subject == s })
 }
 
-// set stores f. Like remove, it copies the slice, which older versions of the domain share.
+// set stores f. Like remove, it copies the slice of facts before it changes it, because older
+// versions of the domain share that slice.
 func (o *observation) set(f fact) {
 	if o.get(f.Subject) == f {
 		return
@@ -83,13 +85,14 @@ func (o *observation) equal(p *observation) bool {
 		slices.Equal(o.facts, p.facts) && slices.Equal(o.tips, p.tips)
 }
 
-// isLongSilent reports whether the customer's name servers have been silent for a day.
+// isLongSilent reports whether none of the customer's name servers has answered for a day.
 func (o *observation) isLongSilent(now int64) bool {
 	f := o.get(Servers)
 	return f.is(confirmedBad) && now >= f.since+silenceTimeout
 }
 
-// lacksKeyRecord reports whether a new domain has too few key records ever to rotate its key.
+// lacksKeyRecord reports whether the domain needs two DKIM records to be verified, and has fewer.
+// With only one, its key could never rotate.
 func (o *observation) lacksKeyRecord(env *Env) bool {
 	found := 0
 	for _, item := range env.Items {
@@ -100,16 +103,17 @@ func (o *observation) lacksKeyRecord(env *Env) bool {
 	return env.NeedsTwoKeyRecords && found < 2
 }
 
-// followItems makes the facts match env.Items. It starts the wait for a check of each new subject,
-// and drops former subjects.
+// followItems adapts the stored facts to env.Items, the records and From names that the domain has
+// now. For each new one, it notes when the wait for its first check began. It drops the facts about
+// those that the domain no longer has.
 func (o *observation) followItems(env *Env) {
 	current := subjectSet(1<<Servers | 1<<storedScope)
 	for _, item := range env.Items {
 		current.add(item.Subject)
 		f := o.get(item.Subject)
 		if item.KeyStolen && item.KeyImported {
-			// The customer may publish a copy of this stolen key. Once the key is revoked, a check
-			// cannot recognize a copy that it has not seen before. So any wrong record matters.
+			// The customer may have pasted this stolen key. Once the key is revoked, a check cannot
+			// recognize a pasted key that it has not seen before. So any wrong record matters.
 			f.excused = false
 		}
 		switch {
@@ -126,7 +130,9 @@ func (o *observation) followItems(env *Env) {
 	o.changedAt = cmp.Or(o.changedAt, env.Now)
 }
 
-// dropPastCacheTimes keeps a ready domain small. Other domains need those times for deadlines.
+// dropPastCacheTimes clears the times until which resolvers had old answers, if those have passed,
+// so that the domain takes less memory. It is called only for a domain that is ready, because the
+// deadlines of problems are computed from those times.
 func (o *observation) dropPastCacheTimes(now keys.Time) {
 	for _, f := range o.facts {
 		if f.cachedUntil() <= now {
@@ -140,7 +146,8 @@ func (o *observation) dropPastCacheTimes(now keys.Time) {
 // servers that anyone can run.
 const maxObservationSize = 2048
 
-// conflictPrefix begins the codes of the tips that warn of records that the new ones would break.
+// conflictPrefix begins the code of each tip which warns that adding authd's records would break
+// records that the customer already has.
 const conflictPrefix = "preflight-"
 
 // trim drops the least useful text until o fits in maxObservationSize.

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// A Subject is something that a check looks at. The zero Subject is the domain as a whole. The
-// values are stored.
+// A Subject identifies one thing that a DNS check looks at, such as a record, a From name, or the
+// customer's name servers. The zero Subject is the domain as a whole. The values are stored.
 type Subject uint8
 
 // These subjects exist at most once in a domain. See also [KeyRecord], [FromName] and [Delegation].
@@ -35,7 +35,7 @@ const (
 	Policy Subject = numSubjects - 1
 )
 
-// These limit the subjects of one domain.
+// These limit the DKIM records and the From names of one domain.
 const (
 	MaxKeyRecords = 8
 	MaxFromNames  = 20
@@ -44,7 +44,8 @@ const (
 // KeyRecord returns the subject for the customer's record of key slot i.
 func KeyRecord(i int) Subject { return firstKeyRecord + Subject(i) }
 
-// FromName returns the subject for whether DMARC accepts the domain's signature for From name i.
+// FromName returns the [Subject] for the domain's From name with the index i. Its check asks
+// whether DMARC accepts the domain's signature on mail from that name.
 func FromName(i int) Subject {
 	if i >= numEarlyFromNames {
 		return firstLateFromName + Subject(i-numEarlyFromNames)
@@ -110,15 +111,16 @@ func (a Args) Values() map[string]string {
 	return values
 }
 
-// These are the codes of the problems that do not come from a check's advice. The subject
-// identifies the record or From name, and only [CodeRepliesUnrouted] has an argument instead. The
-// reference takes its headings from the comments above the groups.
+// These are the codes of the problems that authd derives by itself, as opposed to those that a DNS
+// check reports. Their messages need no arguments, because the problem's Subject identifies the
+// record or From name. Only [CodeRepliesUnrouted] has the name as an argument instead. The
+// generated reference page of problems takes its headings from the comments above the groups.
 const (
 	// The customer must act.
 	CodeRecordMissing      = "record-missing" // add the record; checks use this code too
 	CodeDMARCUnreachable   = "dmarc-unreachable"
-	CodeKeyCopied          = "key-copied"                          // replace the TXT copy with the CNAME
-	CodeStolenKeyPublished = "stolen-key-published"                // delete the TXT copy of a leaked key
+	CodeKeyCopied          = "key-copied"                          // replace the pasted key with the CNAME
+	CodeStolenKeyPublished = "stolen-key-published"                // delete the TXT record of a stolen key
 	CodeKeyCopyObsolete    = "key-copy-obsolete"                   // a tip: delete the TXT record of an old key
 	CodeBounceCopied       = "bounce-copied"                       // a tip: replace the copied records with the CNAME
 	CodeTrackingCopied     = "tracking-copied"                     // likewise
@@ -130,7 +132,7 @@ const (
 	CodeNotCheckedYet   = "not-checked-yet"
 	CodeKeyNotReady     = "key-not-ready"
 	CodeOldAnswerCached = "old-answer-cached"
-	CodeKeyCompromised  = "key-compromised" // a leaked key is being replaced and revoked
+	CodeKeyCompromised  = "key-compromised" // a stolen key is being replaced and revoked
 
 	// The operator must act.
 	CodeTenantSuspended      = "tenant-suspended"
@@ -196,8 +198,9 @@ func OperatorProblem(code string, severity Severity) Problem {
 
 func (p Problem) isStolenKey() bool { return p.Code == CodeStolenKeyPublished }
 
-// A Status summarizes a domain's problems. It selects the headline, the badge, the list filter and
-// the exit code.
+// A Status summarizes a domain's problems, by saying who must act. It determines the headline and
+// the badge that pages show, the filter under which lists have the domain, and the exit code of
+// commands.
 type Status uint8
 
 const (
@@ -213,7 +216,8 @@ func (s Status) String() string {
 	return [...]string{"ready", "waiting", "needs_operator", "needs_customer"}[s]
 }
 
-// Problems lists a domain's problems, the most severe first. It is all that views get.
+// Problems lists a domain's problems, the most severe first. The API, the pages and the commands
+// all show this list, and never judge a domain's DNS themselves.
 type Problems []Problem
 
 // Status returns the status that follows from the problems other than tips.
@@ -240,8 +244,8 @@ func (list Problems) About(s Subject) (Problem, bool) {
 	return Problem{}, false
 }
 
-// Blocker returns the first problem that stops mail from a From name, and reports whether there is
-// one. The zero Subject stands for the domain's own name.
+// Blocker returns the first problem that stops mail from the From name from, and reports whether
+// there is one. For mail from the domain's own name, pass the zero Subject.
 func (list Problems) Blocker(from Subject) (Problem, bool) {
 	for _, p := range list {
 		applies := p.Subject == from || !p.Subject.IsFromName()

@@ -41,7 +41,8 @@ import (
 //
 // TestTransitions guards this table, and TestReachWaitsForCaches the times.
 
-// An Outcome is what a check means for the rest of the domain.
+// An Outcome tells the caller of [Health.Record] what a DNS check means for the domain's state and
+// signing scope.
 type Outcome struct {
 	ConfirmsFailure bool // a subject went from unconfirmed to confirmedBad
 	ProvesOwnership bool
@@ -85,7 +86,8 @@ func (h *Health) Record(c *Check, env *Env) Outcome {
 	return r.outcome
 }
 
-// A recorder serves one call of [Health.Record]. Only record and recordScope change anything.
+// A recorder holds the working data of one call of [Health.Record]. Of its methods, only record and
+// recordScope modify anything.
 type recorder struct {
 	*observation
 	check *Check
@@ -96,7 +98,8 @@ type recorder struct {
 	outcome       Outcome
 }
 
-// record replaces the fact about item, unless the check has no finding about it.
+// record stores found, the current check's finding about item, together with the history that must
+// be kept. It does nothing if the check did not look at item.
 func (r *recorder) record(item Item, found Finding) {
 	if found.Result == unchecked {
 		return
@@ -119,9 +122,10 @@ func (r *recorder) record(item Item, found Finding) {
 	}
 }
 
-// toleratesUnreadablePolicy reports whether mail from a From name goes on although its DMARC policy
-// cannot be read. The policy has probably not changed, so mail that flowed does so for another day.
-// During that day, the fact is Partial.
+// toleratesUnreadablePolicy reports whether mail from a From name stays approved although a check
+// could not read its DMARC policy. old is what was known about the name before. The policy has
+// probably not changed, so if the name's mail was flowing, it goes on for another day. During that
+// day, the caller stores the result as [Partial], which only warns.
 func (r *recorder) toleratesUnreadablePolicy(old fact) bool {
 	// Until a check has found the signing scope, the domain may not have sent from this name.
 	isSending := r.isMailAtStake && r.env.ScopeLabelCount != 0
@@ -129,7 +133,8 @@ func (r *recorder) toleratesUnreadablePolicy(old fact) bool {
 	return isSending && (old.is(assumed, setUp, copied) || isFirstDay)
 }
 
-// nextFact returns the fact that replaces old, without the times for caches.
+// nextFact returns the fact that replaces old after the finding found. It leaves out the times
+// until which resolvers have old answers, which nextCacheTimes computes.
 func (r *recorder) nextFact(old fact, found Finding) fact {
 	if found.Result == Good && found.CopyOf == 0 {
 		return goodFact(found.Subject) // setUp, and no longer excused
@@ -140,21 +145,22 @@ func (r *recorder) nextFact(old fact, found Finding) fact {
 	}
 	switch {
 	case found.Result == Good:
-		// A copy that verifies is no failure, so it needs no time.
+		// A pasted key that verifies is no failure, so it needs no time.
 	case found.Result == old.Result, old.is(renamed):
 		next.since = old.since // the same failure goes on
 	default:
 		next.since = r.env.Now
 	}
-	// An unconfirmed failure counts as working. Without its hash, a copy would then pass for a
-	// CNAME, which leads to every key.
+	// An unconfirmed failure counts as working. Without its hash, a pasted key would then pass for
+	// a CNAME, which leads to every key.
 	if next.unconfirmed && old.isCopy() {
 		next.CopyOf = old.CopyOf
 	}
 	return next
 }
 
-// needsConfirmation reports whether found counts only once a later check repeats it.
+// needsConfirmation reports whether found is a failure that counts only once a later check repeats
+// it, because it may be a passing fault. old is what was known before.
 func (r *recorder) needsConfirmation(old fact, found Finding) bool {
 	switch {
 	case r.check.CountsAtOnce, !r.isMailAtStake, old.is(unseen, renamed):
@@ -166,8 +172,9 @@ func (r *recorder) needsConfirmation(old fact, found Finding) bool {
 	return found.Result.isWorseThan(old.Result)
 }
 
-// nextCacheTimes returns the two times of old, extended if next improves on an answer that
-// resolvers may have cached.
+// nextCacheTimes returns the values of failureCachedUntil and noNewKeyUntil for next, the fact that
+// replaces old. They stay as they are in old, unless the record has improved. Resolvers may then
+// still have the worse answer, so the times are extended until that answer expires.
 func (r *recorder) nextCacheTimes(item Item, old, next fact) (failureCachedUntil, noNewKeyUntil keys.Time) {
 	failureCachedUntil, noNewKeyUntil = old.failureCachedUntil, old.noNewKeyUntil
 	ttl := r.oldAnswerTTL(item, old)
@@ -188,7 +195,8 @@ func (r *recorder) nextCacheTimes(item Item, old, next fact) (failureCachedUntil
 	return failureCachedUntil, noNewKeyUntil
 }
 
-// oldAnswerTTL returns how long resolvers may keep the answer that old describes, in seconds.
+// oldAnswerTTL returns how long resolvers may keep the answer that the record of item gave before
+// the current check, in seconds. old is what was known about that answer.
 func (r *recorder) oldAnswerTTL(item Item, old fact) (ttl int64) {
 	isKeyOrNS := item.Subject.IsKeyOrNSRecord()
 	// We never saw the answer from before the first check, and guess that it lasts for an hour. If
@@ -209,9 +217,9 @@ func (r *recorder) oldAnswerTTL(item Item, old fact) (ttl int64) {
 // for which the domain may sign, as a number of labels, so a greater number is a narrower scope.
 //
 // If eu.shop.example becomes a zone of its own, the scope of news.eu.shop.example narrows from 2 to
-// 3. That stops its mail from shop.example, so it needs confirmation like a lost record. We get
-// that from the subject storedScope, which stands for "the stored scope still holds". It has a fact
-// only while its failure is unconfirmed.
+//  3. That stops its mail from shop.example, so it needs confirmation like a lost record. To reuse
+//     the rules for that, we record a failure of the special subject storedScope, which stands for
+//     "the stored scope still holds". It is removed once the failure is confirmed or gone.
 func (r *recorder) recordScope() uint8 {
 	stored, found := r.env.ScopeLabelCount, r.check.SigningScopeLabelCount
 	switch {
@@ -235,15 +243,17 @@ func (r *recorder) recordScope() uint8 {
 	return found
 }
 
-// provesOwnership reports whether this very check found that item leads to authd on all servers. A
-// copy proves nothing, because domains may share a key.
+// provesOwnership reports whether the current check found that item, a DKIM or NS record, leads to
+// authd on all of the customer's name servers. A pasted key proves nothing, because domains may
+// share a key.
 func (r *recorder) provesOwnership(item Item) bool {
 	s := item.Subject
 	return s.IsKeyOrNSRecord() && !item.ExtraSlot && r.check.finding(s).Result == Good && r.get(s).is(setUp)
 }
 
-// keepsOwnership reports whether item is a reason for a verified domain to stay so. A record
-// remains one until it has been Bad for [LostAfter], or is confirmed to point to another tenant.
+// keepsOwnership reports whether item is a DKIM or NS record that keeps a verified domain from
+// becoming lost. It does until it has been wrong for [LostAfter], or is confirmed to point to
+// another tenant.
 func (r *recorder) keepsOwnership(item Item) bool {
 	f := r.get(item.Subject)
 	isGone := f.is(confirmedBad) && (r.check.PointsToOtherTenant || r.env.Now >= f.since+LostAfter)

@@ -6,7 +6,8 @@ import "slices"
 // records, and should not be told again and again. So only a regression counts: a problem of the
 // customer's that appears, or gets worse, after the domain was verified.
 
-// A regression lists the subjects that the customer must repair.
+// A regression lists the records and From names whose problems have appeared or got worse since the
+// domain was verified. Only those does authd ask the customer to repair.
 //
 // Suppose that shop.example never added its third key record, which is a warning. It then deletes
 // the other two, so all three are blocking. The first two have appeared, and the third has worsened.
@@ -16,7 +17,8 @@ type regression struct {
 	worsened subjectSet // they had a warning, and count while they are blocking
 }
 
-// dropRepaired removes the subjects that are no worse in problems than before they regressed.
+// dropRepaired removes from r each record or From name that the customer has repaired. That is so
+// if, according to the current problems, it is no worse than before it broke.
 func (r *regression) dropRepaired(problems Problems) {
 	r.appeared &= problems.customerSubjects(Warning)
 	r.worsened &= problems.customerSubjects(Blocking)
@@ -33,15 +35,17 @@ func (list Problems) customerSubjects(least Severity) (set subjectSet) {
 	return set
 }
 
-// NeedsRepair reports whether the customer must repair a regression, or delete the copy of a stolen
-// key. A repair can wait until a suspension ends.
+// NeedsRepair reports whether the customer should be asked to act: either something has broken
+// since the domain was verified, or they have pasted a key that is stolen. While the tenant is
+// suspended, only the stolen key counts.
 func (h *Health) NeedsRepair() bool {
 	hasRegression := h.regression != regression{} || h.hasRegressed
 	return hasRegression && !h.isSuspended || slices.ContainsFunc(h.problems, Problem.isStolenKey)
 }
 
-// NoteRegression remembers each subject that has regressed, until it is repaired. Call it after
-// [Health.Assess], with the previous problems and the time of the domain's verification.
+// NoteRegression remembers each record or From name at which the customer has a new or worse
+// problem, until it is repaired; see [Health.NeedsRepair]. Call it after [Health.Assess], with the
+// previous problems and the time of the domain's verification.
 func (h *Health) NoteRegression(old Problems, verifiedAt int64) {
 	h.addRegression(h.withHiddenProblems(old, verifiedAt))
 }
@@ -59,8 +63,10 @@ func (h *Health) addRegression(old Problems) {
 	}
 }
 
-// withHiddenProblems returns old, with the unfinished setup if a deletion or a blind check hid the
-// customer's problems. They would otherwise all look new now.
+// withHiddenProblems completes old, the previous problems, for a comparison with the current ones.
+// While a domain is deleted, or authd's queries are blocked, that problem hides the customer's own.
+// Afterward, records that the customer never added would look newly broken. So in those cases, the
+// result also has a warning for each such record.
 func (h *Health) withHiddenProblems(old Problems, verifiedAt int64) Problems {
 	hidesOthers := func(p Problem) bool {
 		return p.Code == CodeDomainDeleting || p.Code == CodeOutboundDNSBlocked
@@ -71,7 +77,8 @@ func (h *Health) withHiddenProblems(old Problems, verifiedAt int64) Problems {
 	return slices.Concat(old, h.unfinishedSetup(verifiedAt))
 }
 
-// unfinishedSetup returns a warning for each record that has been wrong since the verification.
+// unfinishedSetup returns a warning for each record that has been wrong ever since the domain was
+// verified, and that the customer has thus never set up.
 func (h *Health) unfinishedSetup(verifiedAt int64) (list Problems) {
 	for _, f := range h.facts {
 		if !f.is(assumed, setUp, copied) && f.since <= verifiedAt {
@@ -87,7 +94,8 @@ func (h *Health) AsksMoreThan(old Problems) bool {
 	return slices.ContainsFunc(h.problems, func(p Problem) bool { return h.asksMore(p, old) })
 }
 
-// asksMore is like [Health.AsksMoreThan], for one problem.
+// asksMore reports whether p asks the customer for something that the problems in old did not. It
+// is [Health.AsksMoreThan] for one problem.
 func (h *Health) asksMore(p Problem, old Problems) bool {
 	if p.Subject.IsFromName() && h.get(p.Subject).excused {
 		return false // Nobody has asked for this name, and it has never worked.
@@ -100,8 +108,9 @@ func (h *Health) asksMore(p Problem, old Problems) bool {
 	return p.Responsible == Customer && matters && !slices.ContainsFunc(old, p.isCoveredBy)
 }
 
-// isCoveredBy reports whether old already asked as much of the customer as p does. Another mistake
-// in the same record is not new, unless it is the copy of a stolen key.
+// isCoveredBy reports whether the earlier problem old already asked as much of the customer as p
+// does. Another mistake in the same record is not new, unless p is about a stolen key that they
+// have pasted.
 func (p Problem) isCoveredBy(old Problem) bool {
 	if p.isStolenKey() && !old.isStolenKey() {
 		return false

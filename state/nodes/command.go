@@ -51,8 +51,8 @@ type EndJoin struct {
 func (EndJoin) Code() apply.Code { return 15 }
 
 // MarkDown is the command by which an operator declares that a node receives no DNS queries, so
-// that propagation checks do not wait for it. The entry's reason documents how the operator knows.
-// If Down is false, the mark is removed.
+// that new keys do not wait until that node has them. The operator explains in the command's reason
+// how they know that. If Down is false, the mark is removed.
 type MarkDown struct {
 	Node string `cbor:"1,keyasint"`
 	Down bool   `cbor:"2,keyasint"`

@@ -4,8 +4,8 @@ import (
 	"authd/state/apply"
 )
 
-// A DownNode is a node that an operator has marked down. It receives no DNS queries, so propagation
-// checks do not wait for it.
+// A DownNode is a node that an operator has marked down. It receives no DNS queries, so new keys do
+// not wait until it has them.
 type DownNode struct {
 	ID     string `cbor:"1,keyasint"`
 	Since  int64  `cbor:"2,keyasint"`
@@ -26,8 +26,9 @@ func (n *Nodes) DownNodes() []DownNode { return n.markedDown }
 // MarkedDown reports whether an operator has marked the node down, and returns the details.
 func (n *Nodes) MarkedDown(id string) (DownNode, bool) { return get(n.markedDown, id) }
 
-// MarkDown marks a node down, or removes the mark. Marking it again keeps the first reason, which
-// explains why propagation checks have skipped the node since then.
+// MarkDown marks a node down, or removes the mark. While a node is marked, new keys do not wait
+// until it has them. Marking it again keeps the first reason, because that explains why the node
+// has been ignored since then.
 func (n *Nodes) MarkDown(w apply.Writer, c MarkDown) (changed bool, r *apply.Rejection) {
 	if r := apply.CheckID("id", c.Node); r != nil {
 		return false, r

@@ -72,7 +72,7 @@ func (n *Nodes) LoadHeader(h SnapshotHeader) bool {
 }
 
 // ForgetMembers removes what n, which was read from a backup, knows about the old cluster's nodes.
-// Their IDs stay used.
+// It still remembers which node IDs were used, so that no new node gets one of them.
 func (n *Nodes) ForgetMembers() {
 	*n = Nodes{highestNodeNumber: n.highestNodeNumber, secrets: n.secrets, dnsCookieSecrets: n.dnsCookieSecrets}
 }

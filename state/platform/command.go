@@ -40,7 +40,8 @@ type RemoveNameServer struct {
 func (RemoveNameServer) Code() apply.Code { return 21 }
 
 // RecordPublishedNodes is the command that stores which addresses of the name servers belong to
-// which node, and which nodes are withdrawn.
+// which node, and which nodes the leader has withdrawn, that is, taken out of DNS answers because
+// they have failed.
 type RecordPublishedNodes struct {
 	Nodes PublishedNodes `cbor:"1,keyasint,omitempty"`
 }
@@ -64,7 +65,8 @@ type RemovePool struct {
 func (RemovePool) Code() apply.Code { return 27 }
 
 // PutSecondary is the command that adds a secondary with its TSIG key, or updates one. If the
-// secondary is in the NS records, new addresses are published only after it has answered there.
+// secondary is in the NS records, its new addresses are published only after it has answered
+// queries at them.
 type PutSecondary struct {
 	Name      string       `cbor:"1,keyasint"`
 	Addresses []netip.Addr `cbor:"2,keyasint"`
@@ -94,8 +96,8 @@ type RemoveSecondary struct {
 func (RemoveSecondary) Code() apply.Code { return 23 }
 
 // RecordSecondaryStatus is the command that stores whether a secondary is ready for the NS records
-// (ListedInNS), and whether an operator has marked it down, so that propagation checks skip it. A
-// nil field leaves the value unchanged.
+// (ListedInNS), and whether an operator has marked it down, so that new keys do not wait until it
+// has them. A nil field leaves the value unchanged.
 type RecordSecondaryStatus struct {
 	Name       string `cbor:"1,keyasint"`
 	ListedInNS *bool  `cbor:"2,keyasint,omitempty"`

@@ -115,8 +115,8 @@ const DefaultSlotCount = 3
 // Package state maintains these reference counts, so that objects that domains use cannot be
 // removed.
 
-// AdjustPoolDomainCounts adds domains to a pool's domain count, and slots to its count of domains
-// in CNAME mode. Both may be negative.
+// AdjustPoolDomainCounts updates two counts of a pool. It adds domains to the number of all its
+// domains, and slots to the number of those that are in CNAME mode. Both may be negative.
 func (cfg *Config) AdjustPoolDomainCounts(id string, domains, slots int) {
 	if p, ok := cfg.pools.Get(id); ok {
 		next := *p

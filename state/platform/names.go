@@ -46,10 +46,10 @@ func isReservedName(n, apex dnsdata.Name) bool {
 	}
 }
 
-// IsBindableAsTarget reports whether an admin may bind n, a name in the platform zone apex, to a
-// domain as an existing CNAME target. Names below dkim, bounce, click and dmarc are allowed because
-// many platforms already use them, and they cannot collide with generated names, which contain an
-// ID.
+// IsBindableAsTarget reports whether an admin may choose n, a name in the platform zone apex, as a
+// domain's target, because a customer's CNAME already points there. Most names that authd reserves
+// are refused. But those below dkim, bounce, click and dmarc are allowed, because many platforms
+// already use them, and they cannot collide with generated names, which contain an ID.
 func IsBindableAsTarget(n, apex dnsdata.Name) bool {
 	if !isReservedName(n, apex) {
 		return true

@@ -121,14 +121,15 @@ func formatAddresses(list []netip.Addr) string { return apply.FormatList(list, n
 // can be hidden.
 const minPublicSecondaries = 2
 
-// NodesHidden reports whether resolvers query only secondaries. It ignores
-// Settings.HideNodesBehindSecondaries while no secondary is in the NS records, as in some backups.
+// NodesHidden reports whether resolvers query only secondaries, and not the nodes. It is false
+// while no secondary is in the NS records, even if Settings.HideNodesBehindSecondaries is set, as
+// it can be in a backup.
 func (cfg *Config) NodesHidden() bool {
 	return cfg.settings.HideNodesBehindSecondaries && len(cfg.PublicSecondaries()) > 0
 }
 
 // PublicServers iterates over authd's own name servers in the NS records of the platform zones.
-// There are none if the nodes are hidden.
+// There are none if the nodes are hidden behind secondaries.
 func (cfg *Config) PublicServers() iter.Seq[*NameServer] {
 	if cfg.NodesHidden() {
 		return func(func(*NameServer) bool) {}
@@ -145,9 +146,9 @@ func (cfg *Config) PublishedAddresses() (list []netip.Addr) {
 	return slices.Compact(list)
 }
 
-// PublicSecondaries returns the secondaries in the NS records that serve the delegated zones. If
-// there are none, it returns all secondaries in the NS records, which suffice for a platform that
-// uses only CNAME mode.
+// PublicSecondaries returns the secondaries on which all customers can rely: those that are in the
+// NS records and also serve the delegated zones. If there are none, it returns all secondaries in
+// the NS records, which suffice for a platform that uses only CNAME mode.
 func (cfg *Config) PublicSecondaries() []*Secondary { return publicSecondariesIn(cfg.secondaries) }
 
 func publicSecondariesIn(secondaries []Secondary) (list []*Secondary) {
@@ -164,8 +165,9 @@ func publicSecondariesIn(secondaries []Secondary) (list []*Secondary) {
 	return list
 }
 
-// estimateServerCount estimates the number of independent servers behind public by counting IPv4
-// /24 networks, because all servers of a DNS provider are configured as one secondary.
+// estimateServerCount estimates how many independent servers the given secondaries stand for. All
+// servers of a DNS provider are configured as one secondary, so it counts the distinct IPv4 /24
+// networks among their addresses.
 func estimateServerCount(public []*Secondary) int {
 	networks := map[netip.Prefix]bool{}
 	for _, secondary := range public {
@@ -184,8 +186,8 @@ func (cfg *Config) hasDelegatedDomains() bool {
 }
 
 // publishedNameServers returns the name servers with the addresses that resolvers receive for them.
-// The extra addresses, those of secondaries, are added to the per-domain server names that
-// customers have copied.
+// extra holds addresses of secondaries. Those are served in addition at the names in customers' NS
+// records, such as ID.ns1.<platform zone>.
 func (cfg *Config) publishedNameServers() (list []zone.NameServer, extra []netip.Addr) {
 	public := cfg.PublicSecondaries()
 	servers := cfg.sortedServers()
@@ -213,7 +215,9 @@ func (cfg *Config) publishedNameServers() (list []zone.NameServer, extra []netip
 	return list, extra
 }
 
-// serverNameAddresses is like publishedNameServers, for the server names that customers have copied.
+// serverNameAddresses is like publishedNameServers, but returns the addresses that are served for
+// the names in customers' NS records, such as ID.ns1.<platform zone>. Those omit the nodes that the
+// leader has taken out of DNS.
 func (cfg *Config) serverNameAddresses() (list []zone.NameServer, extra []netip.Addr) {
 	list, extra = cfg.publishedNameServers()
 	for _, reduced := range cfg.reducedServers() {
@@ -222,8 +226,8 @@ func (cfg *Config) serverNameAddresses() (list []zone.NameServer, extra []netip.
 	return list, extra
 }
 
-// SameNameServerAddresses reports whether the server names that customers have copied resolve to
-// the same addresses as in old.
+// SameNameServerAddresses reports whether the names in customers' NS records, such as
+// ID.ns1.<platform zone>, resolve to the same addresses in cfg as in old.
 func (cfg *Config) SameNameServerAddresses(old *Config) bool {
 	servers, extra := cfg.serverNameAddresses()
 	before, extraBefore := old.serverNameAddresses()
@@ -237,8 +241,8 @@ func (cfg *Config) SameNameServerAddresses(old *Config) bool {
 	})
 }
 
-// CheckDomainModeServable rejects delegated mode if the nodes are hidden and no public secondary
-// serves delegated zones.
+// CheckDomainModeServable rejects delegated mode if nobody would answer for such a domain:
+// resolvers query only secondaries, and none of those in the NS records serves delegated zones.
 func (cfg *Config) CheckDomainModeServable(mode zone.Mode) *apply.Rejection {
 	public := cfg.PublicSecondaries()
 	if mode == zone.ModeDelegated && cfg.NodesHidden() && !public[0].ServesDelegatedZones {
@@ -249,7 +253,8 @@ func (cfg *Config) CheckDomainModeServable(mode zone.Mode) *apply.Rejection {
 	return nil
 }
 
-// checkCanHideNodes rejects hiding the nodes while too few secondaries serve all customers.
+// checkCanHideNodes rejects settings under which resolvers would query only secondaries, and no
+// longer the nodes, while too few secondaries serve all customers.
 func (cfg *Config) checkCanHideNodes(next Settings) *apply.Rejection {
 	public := cfg.PublicSecondaries()
 	if !next.HideNodesBehindSecondaries || cfg.settings.HideNodesBehindSecondaries {
@@ -267,8 +272,8 @@ func (cfg *Config) checkCanHideNodes(next Settings) *apply.Rejection {
 	return nil
 }
 
-// checkPublicSecondaryRemains rejects the list next if the nodes are hidden and it would leave some
-// customers without a public name server.
+// checkPublicSecondaryRemains rejects next, a new list of secondaries, if resolvers query only
+// secondaries and the list would leave some customers without a name server.
 func (cfg *Config) checkPublicSecondaryRemains(next []Secondary) *apply.Rejection {
 	public := publicSecondariesIn(next)
 	servesAll := len(public) > 0 && (public[0].ServesDelegatedZones || !cfg.hasDelegatedDomains())

@@ -19,8 +19,8 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// A PoolSpec holds the settings of a pool. A new one is validated in normalize, audited in fields,
-// and, if it affects DNS, passed on in render.
+// A PoolSpec holds the settings of a pool. If you add a setting, validate it in normalize, describe
+// it for the audit log in fields, and, if it affects DNS, pass it to package zone in render.
 type PoolSpec struct {
 	// Open lets the platform's application choose the pool for any tenant. Only an admin can place a
 	// tenant or a domain in a closed pool, because its SPF record lets its addresses pass DMARC.
@@ -33,8 +33,8 @@ type PoolSpec struct {
 	ReplyHost         dnsdata.Name `cbor:"5,keyasint,omitempty"`
 	TrackingAddresses []netip.Addr `cbor:"6,keyasint,omitempty"`
 	TrackingCNAME     dnsdata.Name `cbor:"7,keyasint,omitempty"`
-	// CAA is the sorted list of CAs that may issue certificates for tracking hosts. If it is empty,
-	// the customer's own CAA records apply.
+	// CAA is the sorted list of CAs that may issue certificates for link hosts. If it is empty, the
+	// customer's own CAA records apply.
 	CAA   []string `cbor:"8,keyasint,omitempty"`
 	DMARC string   `cbor:"9,keyasint,omitempty"`
 	// CosigningDomain, if not empty, is a domain of the platform that adds a second signature to
@@ -137,7 +137,7 @@ func (s PoolSpec) marshal() []byte {
 	return apply.MustMarshal(s)
 }
 
-// Tracking returns the CNAME target or the addresses of the tracking hosts. It never returns nil.
+// Tracking returns the CNAME target or the addresses of the link hosts. It never returns nil.
 func (s *PoolSpec) Tracking() []string {
 	list := []string{}
 	if s.TrackingCNAME != "" {
@@ -169,7 +169,8 @@ func (p *Pool) fields() apply.Fields {
 	}
 }
 
-// DefaultPool is the ID of the pool for tenants that have no other. It is always open.
+// DefaultPool is the ID of the pool for tenants that have no other. It is always open, which means
+// that the application may place tenants in it without an admin.
 const DefaultPool = "default"
 
 // A Pool holds the settings that many domains share, such as SPF, mail hosts and the rotation
@@ -330,7 +331,7 @@ func (cfg *Config) storePool(w Writer, old, next *Pool) *apply.Rejection {
 }
 
 // rerenderZonesIfAffected renders the platform zones again if the change from old to next affects
-// their records. A nil pool does not exist.
+// their records. old is nil for a new pool, and next for a removed one.
 func (cfg *Config) rerenderZonesIfAffected(w Writer, old, next *Pool, field string) *apply.Rejection {
 	var oldIncludes, newIncludes []dnsdata.RRset
 	var oldHosts, newHosts []dnsdata.Name

@@ -87,9 +87,10 @@ func (cfg *Config) zonePlan(p *Zone, version uint16) zone.PlatformPlan {
 	return plan
 }
 
-// RaiseStorageVersion renders all pools and platform zones under the new storage version, as every
-// node will when it next starts. A rejection may leave cfg partly updated, so the caller must work
-// on a fork.
+// RaiseStorageVersion renders all pools and platform zones again under the new storage version. A
+// node that restarts renders them that way too, so running nodes must do so now to serve the same
+// answers. A rejection may leave cfg partly updated, so the caller must work on a copy that it can
+// discard.
 func (cfg *Config) RaiseStorageVersion(w Writer) *apply.Rejection {
 	base, _ := cfg.FirstZone()
 	for _, p := range cfg.pools.Values() {
@@ -154,8 +155,8 @@ func (cfg *Config) withSetupAndAPIRecords(p *Zone, sets []dnsdata.RRset) []dnsda
 	return sets
 }
 
-// nodeAddresses returns the nodes' public addresses, unless they are withdrawn, as the RDATA of A and
-// AAAA records.
+// nodeAddresses returns the nodes' public addresses as the RDATA of A and AAAA records. It omits
+// the nodes that the leader has taken out of DNS because they have failed.
 func (cfg *Config) nodeAddresses() (a, aaaa [][]byte) {
 	for _, address := range cfg.offeredAddresses() {
 		data := address.AsSlice()
@@ -201,8 +202,8 @@ func (z *Zone) HasOperatorMailRecord(host dnsdata.Name) bool {
 	})
 }
 
-// reportHostMXData returns the RDATA of the report host's MX records, which point to the nodes. It
-// returns nil if the nodes are hidden.
+// reportHostMXData returns the RDATA of the MX records of the host that receives DMARC reports.
+// They point to the nodes. It returns nil if the nodes are hidden behind secondaries.
 func (cfg *Config) reportHostMXData(p *Zone) (servers [][]byte) {
 	if cfg.NodesHidden() {
 		return nil
@@ -219,8 +220,9 @@ func (cfg *Config) reportHostMXData(p *Zone) (servers [][]byte) {
 // dmarcReportRecordTTL is the TTL of the records generated for the report host, in seconds.
 const dmarcReportRecordTTL = 3600
 
-// reportAuthorization is the RDATA of the TXT record at *._report._dmarc. Public checkers expect
-// the semicolon.
+// reportAuthorization is the RDATA of the TXT record at *._report._dmarc, which tells receivers
+// that a host accepts DMARC reports about any domain. The final semicolon is optional, but public
+// checking tools expect it.
 const reportAuthorization = "\x09v=DMARC1;"
 
 // withDMARCReportRecords returns the operator's records of p together with those generated for
@@ -288,8 +290,10 @@ func sharedDMARCPolicyRRset(p *Zone, host dnsdata.Name) *dnsdata.RRset {
 	}
 }
 
-// preserveSharedDMARCPolicy turns the generated policy of a former report host into an operator's
-// record, because unknown customers' CNAMEs may point to it. It does not render the zone.
+// preserveSharedDMARCPolicy is called when host ceases to be the host for DMARC reports. authd has
+// generated a DMARC policy at _dmarc.<host>, and customers' CNAMEs of which it does not know may
+// point there. So the function keeps that policy, by turning it into a record of the operator. It
+// does not render the zone.
 func (cfg *Config) preserveSharedDMARCPolicy(host dnsdata.Name) *apply.Rejection {
 	if host == "" {
 		return nil

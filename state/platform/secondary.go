@@ -66,8 +66,8 @@ func (s *Secondary) AsPutCommand() PutSecondary {
 	}
 }
 
-// AtPendingAddresses returns s as a new, unlisted secondary at its PendingAddresses. It reports
-// false if no move is pending.
+// AtPendingAddresses returns s as it would be at the addresses to which the operator is moving it,
+// as a new secondary that is not in the NS records yet. It reports false if no move is pending.
 func (s *Secondary) AtPendingAddresses() (next Secondary, ok bool) {
 	next = *s
 	next.Addresses = s.PendingAddresses
@@ -111,8 +111,9 @@ func (s *Secondary) equal(other *Secondary) bool {
 	return bytes.Equal(apply.MustMarshal(s), apply.MustMarshal(other))
 }
 
-// ETag returns the ETag of s. It covers the operator's settings and DeletingSince, so that the
-// final deletion fails if the removal was canceled.
+// ETag returns the ETag of s. It covers the operator's settings, and also DeletingSince. The
+// leader's final deletion of a secondary is conditional on the ETag, so it fails if the operator
+// has canceled the removal meanwhile.
 func (s *Secondary) ETag() apply.ETag {
 	return apply.HashETag(Secondary{
 		Addresses:            s.DesiredAddresses(),
@@ -156,8 +157,9 @@ func (cfg *Config) findSecondary(name string) (int, bool) {
 	})
 }
 
-// IsInNSRRset reports whether the NS records of the platform zone apex include s. If the nodes are
-// hidden, a new zone lists secondaries before they have loaded it, because it must have NS records.
+// IsInNSRRset reports whether the NS records of the platform zone apex include s. A new zone
+// normally lists a secondary only once that has loaded it. But if the nodes are hidden behind
+// secondaries, it lists them at once, because it would otherwise have no NS records.
 func (cfg *Config) IsInNSRRset(s *Secondary, apex dnsdata.Name) bool {
 	return s.IsListedInNS() && (cfg.NodesHidden() || !s.IsZonePending(apex))
 }
@@ -173,8 +175,8 @@ func (cfg *Config) DNSSECSigningSecondary() (*Secondary, bool) {
 	return nil, false
 }
 
-// HasSecondaryForDelegatedZones reports whether any secondary, listed or not, is configured to
-// serve the delegated zones.
+// HasSecondaryForDelegatedZones reports whether any secondary, whether or not it is in the NS
+// records, is configured to serve the delegated zones.
 func (cfg *Config) HasSecondaryForDelegatedZones() bool {
 	return slices.ContainsFunc(cfg.secondaries, func(s Secondary) bool { return s.ServesDelegatedZones })
 }
@@ -399,7 +401,7 @@ func (cfg *Config) secondaryWithAddress(addresses []netip.Addr) (*Secondary, net
 }
 
 // RemoveSecondary removes a secondary from the NS records. It also deletes it if it receives no
-// queries: it was never listed, it is marked down, or c.Immediate is set.
+// queries: it was never in the NS records, it is marked down, or c.Immediate is set.
 func (cfg *Config) RemoveSecondary(w Writer, c RemoveSecondary) (changed bool, r *apply.Rejection) {
 	pos, found := cfg.findSecondary(c.Name)
 	if !found {
@@ -491,8 +493,8 @@ func validSecondaries(list []Secondary) bool {
 	return len(list) <= maxSecondaries
 }
 
-// addPendingZone records that the listed secondaries have not loaded the new platform zone apex
-// yet.
+// addPendingZone records that the secondaries in the NS records have not loaded the new platform
+// zone apex yet.
 func (cfg *Config) addPendingZone(apex dnsdata.Name) {
 	cfg.secondaries = slices.Clone(cfg.secondaries)
 	for i := range cfg.secondaries {

@@ -39,7 +39,8 @@ const (
 	domainConnectKeyTTL    = 300 // in seconds
 )
 
-// KeyLabel returns the label of the public key. Each key has its own, because providers cache it.
+// KeyLabel returns the DNS label under which the public key for Domain Connect is published. Each
+// key gets a label of its own, because DNS providers cache the key that they have found at a label.
 func (d DomainConnect) KeyLabel() string {
 	return fmt.Sprintf("%s%.4x", domainConnectKeyPrefix, sha256.Sum256([]byte(d.PublicKey)))
 }
@@ -54,7 +55,9 @@ func (d DomainConnect) keyRecord(apex dnsdata.Name) dnsdata.RRset {
 	return set
 }
 
-// WithDerivedDMARCPolicyName returns s with the DMARCPolicyName that results when s replaces prev.
+// WithDerivedDMARCPolicyName returns s, which replaces the settings prev, with its field
+// DMARCPolicyName filled in. That is _dmarc.<host> if s sets a new host for DMARC reports, and
+// otherwise stays as it is in prev.
 func (s Settings) WithDerivedDMARCPolicyName(prev Settings) Settings {
 	s.DMARCPolicyName = prev.DMARCPolicyName
 	if s.DMARCReportHost.IsCanonical() && s.DMARCReportHost != prev.DMARCReportHost {

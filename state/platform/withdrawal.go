@@ -22,13 +22,15 @@ import (
 // Each withdrawal and each return changes every delegated domain's records in the platform zones,
 // so secondaries transfer those zones in full.
 
-// MinOfferedNodes is how many nodes a withdrawal must leave. Resolvers keep the reduced addresses
-// for an hour, during which the next node may be rebooted.
+// MinOfferedNodes is how many nodes must stay in DNS answers when the leader takes the addresses of
+// a failed node out. One would not be enough: resolvers keep the shorter list for an hour, during
+// which that last node may be rebooted.
 const MinOfferedNodes = 2
 
-// A PublishedNode is a node that has some of the name servers' addresses to itself. The record is
-// replicated because a dead node cannot name its addresses, and the leader may be what dies. It
-// outlasts the node's membership, until no name server has those addresses.
+// A PublishedNode records which of the name servers' addresses belong to one node alone, so that
+// the leader can take them out of DNS if the node fails. The record is replicated, because a dead
+// node cannot be asked for its addresses, and the leader itself may be the node that dies. It stays
+// even after the node has left the cluster, until no name server has those addresses.
 type PublishedNode struct {
 	ID        string       `cbor:"1,keyasint"`
 	Addresses []netip.Addr `cbor:"2,keyasint"`
@@ -46,8 +48,9 @@ func (list PublishedNodes) Find(id string) PublishedNode {
 	return PublishedNode{}
 }
 
-// OfferedExcept returns the IDs of the nodes, other than id, that are not withdrawn. Many resolvers
-// lack IPv6, so a node without an IPv4 address counts only if no node has one.
+// OfferedExcept returns the IDs of the nodes, other than id, whose addresses the leader has not
+// taken out of DNS. Many resolvers lack IPv6, so a node without an IPv4 address counts only if no
+// node has one.
 func (list PublishedNodes) OfferedExcept(id string) (ids []string) {
 	hasIPv4 := func(n PublishedNode) bool { return slices.ContainsFunc(n.Addresses, netip.Addr.Is4) }
 	needsIPv4 := slices.ContainsFunc(list, hasIPv4)
@@ -59,8 +62,8 @@ func (list PublishedNodes) OfferedExcept(id string) (ids []string) {
 	return ids
 }
 
-// Withdrawable returns the addresses that the node id loses if it fails, or has lost. It returns nil
-// if too few other nodes would remain.
+// Withdrawable returns the addresses that the leader takes out of DNS if the node id fails, or has
+// already taken out. It returns nil if too few other nodes would remain.
 func (list PublishedNodes) Withdrawable(id string) []netip.Addr {
 	if len(list.OfferedExcept(id)) < MinOfferedNodes {
 		return nil
@@ -68,7 +71,8 @@ func (list PublishedNodes) Withdrawable(id string) []netip.Addr {
 	return list.Find(id).Addresses
 }
 
-// WithdrawnAddresses returns the addresses of the node, or nil if it is not withdrawn.
+// WithdrawnAddresses returns the addresses of the node if the leader has taken them out of DNS
+// because it failed, and otherwise nil.
 func (n PublishedNode) WithdrawnAddresses() []netip.Addr {
 	if !n.Withdrawn {
 		return nil
@@ -76,7 +80,8 @@ func (n PublishedNode) WithdrawnAddresses() []netip.Addr {
 	return n.Addresses
 }
 
-// Equal reports whether both lists have the same nodes, addresses and withdrawals.
+// Equal reports whether both lists have the same nodes with the same addresses, and agree on which
+// nodes are taken out of DNS.
 func (list PublishedNodes) Equal(other PublishedNodes) bool {
 	return slices.EqualFunc(list, other, func(a, b PublishedNode) bool {
 		return a.ID == b.ID && a.Withdrawn == b.Withdrawn && slices.Equal(a.Addresses, b.Addresses)
@@ -102,8 +107,8 @@ func (list PublishedNodes) check() *apply.Rejection {
 	return nil
 }
 
-// PublishedNodes returns the nodes that have addresses of the name servers to themselves. The caller
-// must not modify the list.
+// PublishedNodes returns each node to which some of the name servers' addresses belong exclusively.
+// The caller must not modify the list.
 func (cfg *Config) PublishedNodes() PublishedNodes { return cfg.publishedNodes }
 
 // RecordPublishedNodes replaces the list of published nodes.
@@ -119,9 +124,10 @@ func (cfg *Config) RecordPublishedNodes(w Writer, c RecordPublishedNodes) (chang
 	return r == nil && !old.Equal(cfg.publishedNodes), r
 }
 
-// setPublishedNodes stores list, and audits each withdrawal and return. The operator may have changed
-// the name servers since the list was made. So it omits the addresses that they no longer have, and
-// withdraws no node if too few would remain. It does not render the zones.
+// setPublishedNodes stores list, and adds an event to the audit log for each node whose addresses
+// leave DNS or return to it. The operator may have changed the name servers since the leader made
+// the list. So it omits the addresses that they no longer have, and takes no node out of DNS if too
+// few would remain. It does not render the zones.
 func (cfg *Config) setPublishedNodes(w Writer, list PublishedNodes) {
 	var next PublishedNodes
 	remaining := cfg.PublishedAddresses()
@@ -153,17 +159,20 @@ func (cfg *Config) setPublishedNodes(w Writer, list PublishedNodes) {
 	cfg.publishedNodes = next
 }
 
-// offeredAddresses returns the published addresses that are not withdrawn.
+// offeredAddresses returns the addresses at which resolvers query the nodes, except those that the
+// leader has taken out of DNS because their node has failed.
 func (cfg *Config) offeredAddresses() []netip.Addr {
 	withdrawn := cfg.publishedNodes.withdrawnAddresses()
 	return slices.DeleteFunc(cfg.PublishedAddresses(), func(a netip.Addr) bool { return slices.Contains(withdrawn, a) })
 }
 
-// reducedServers returns the name servers that have a withdrawn address, each with the addresses that
-// the domains' server names have instead.
+// reducedServers returns the name servers that have an address of a node that the leader has taken
+// out of DNS. Each comes with the addresses that are served instead for its names in customers' NS
+// records, such as ID.ns1.<platform zone>.
 //
-// Such a name borrows the other name servers' addresses of the family that it has lost, even if it
-// keeps one. Its customer may have delegated to only some name servers, and needs two nodes too.
+// If such a name loses an IPv4 address, it gets the IPv4 addresses of the other name servers, even
+// if it still has one of its own, and likewise for IPv6. A customer may have delegated to only this
+// name server, and must still reach two nodes.
 func (cfg *Config) reducedServers() (list []zone.NameServer) {
 	withdrawn, offered := cfg.publishedNodes.withdrawnAddresses(), cfg.offeredAddresses()
 	for s := range cfg.PublicServers() {

@@ -285,8 +285,10 @@ func (cfg *Config) RecordParentStatus(w Writer, c RecordParentStatus) (changed b
 	return true, nil
 }
 
-// resetAllServersSignSince clears AllServersSignSince in all platform zones. It is called when a
-// secondary begins to sign, because resolvers may have cached answers without its signatures.
+// resetAllServersSignSince forgets, for all platform zones, since when their parents have delegated
+// only to secondaries that serve the zone with DNSSEC. That restarts the wait before a DS record is
+// safe. It is called when a secondary begins to sign, because resolvers may have cached answers
+// without its signatures.
 func (cfg *Config) resetAllServersSignSince() {
 	for _, p := range cfg.zones.Values() {
 		if p.AllServersSignSince != 0 {
@@ -297,7 +299,8 @@ func (cfg *Config) resetAllServersSignSince() {
 	}
 }
 
-// fields includes the records, because deleting a zone deletes them.
+// fields describes z for the audit log. It includes the operator's records, because deleting a zone
+// deletes them too.
 func (z *Zone) fields() apply.Fields {
 	f := apply.RecordFields(z.Records, nil)
 	f["contact"] = z.Contact()
@@ -357,8 +360,9 @@ func (cfg *Config) PutRecords(w Writer, apex dnsdata.Name, sets ...dnsdata.RRset
 	return true, nil
 }
 
-// checkNameNeverBound rejects records at a name that is or was bound to a domain, because a
-// customer's CNAME may still point there. It also rejects a delegation above a bound name.
+// checkNameNeverBound rejects records at a name that an admin has ever chosen as a domain's target,
+// because a customer's CNAME may still point there. It also rejects a delegation above such a
+// target.
 func checkNameNeverBound(w Writer, set dnsdata.RRset) *apply.Rejection {
 	if holders := w.DomainsBoundTo(set.Owner, false); holders != nil {
 		return apply.DomainConflict(holders, "name", "%s is a CNAME target of domain %s",

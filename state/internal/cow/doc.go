@@ -13,6 +13,7 @@
 // The package does not depend on what is stored. Package state uses it for the replicated data.
 package cow
 
-// A ForkID identifies the fork that allocated a node. A fork modifies its own nodes in place, and
-// copies all others before writing.
+// A ForkID identifies one fork, that is, one writable copy of a container. Each tree node has the
+// ForkID of the fork that allocated it. A fork modifies its own nodes in place, and copies all
+// others before writing.
 type ForkID struct{ _ byte } // nonzero size, so that each ForkID has a distinct address

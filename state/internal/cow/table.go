@@ -13,8 +13,9 @@ import (
 // Third-party B-trees are not used because copying their larger nodes dominated the cost of a
 // command. Here a write costs nearly the same with ten keys as with a million.
 //
-// The larger operations, such as [Put] and [Delete], are functions. Every package that can reach a
-// Table, even through unexported fields, compiles all its methods again for each type of entry.
+// The larger operations, such as [Put] and [Delete], are functions and not methods, to save compile
+// time. Every package that can reach a Table, even through unexported fields, compiles all its
+// methods again for each type of entry.
 type Table[K cmp.Ordered, V any] struct {
 	owner *ForkID
 	root  *node[K, V]
