@@ -192,7 +192,9 @@ func (r *Ring) Next(f *Facts, t Timing) (Step, bool) {
 		if s.Stage == Empty || s.Stage == Active {
 			continue
 		}
-		if s.Stolen && s.Since < f.Now-t.Grace || s.Stage == Retired && s.Since < drained {
+		isPastGrace := s.Stolen && s.Since < f.Now-t.Grace
+		hasDrained := s.Stage == Retired && s.Since < drained
+		if isPastGrace || hasDrained {
 			return Step{i, Empty}, true
 		}
 		if s.Stage == NextKey && s.Key.IsLost() {
@@ -284,7 +286,9 @@ func (s *Slot) isUsable() bool { return !s.Stolen && !s.Key.IsLost() }
 func (r *Ring) hasBetterThanPartial(f *Facts) bool {
 	for i, s := range r.Slots {
 		isDraining := s.Stage >= Active && s.Key.IsLost() && !s.Stolen
-		if f.Reach[i] == Reachable && !isDraining || f.Reach[i] == Pasted && s.Stage == Retired && s.isUsable() {
+		canHoldKey := f.Reach[i] == Reachable && !isDraining
+		hasPastedKey := f.Reach[i] == Pasted && s.Stage == Retired && s.isUsable()
+		if canHoldKey || hasPastedKey {
 			return true
 		}
 	}
@@ -329,7 +333,10 @@ func (r *Ring) visibleBefore(f *Facts, t Timing, urgent bool) Time {
 func (r *Ring) newest(f *Facts, stage Stage, reach Reach, before Time) int {
 	best := -1
 	for i, s := range r.Slots {
-		if s.Stage != stage || s.Since >= before || !s.isUsable() || f.Reach[i] != reach && f.Reach[i] != Pasted {
+		if s.Stage != stage || s.Since >= before || !s.isUsable() {
+			continue
+		}
+		if f.Reach[i] != reach && f.Reach[i] != Pasted {
 			continue
 		}
 		if best < 0 || s.Since > r.Slots[best].Since {

@@ -270,7 +270,8 @@ func kekLines(text string) iter.Seq2[int, string] {
 			line = strings.TrimSpace(line)
 			isBegin := strings.HasPrefix(line, "-----BEGIN ")
 			isEnd := strings.HasPrefix(line, "-----END ")
-			inPEM = inPEM && !isEnd || isBegin
+			staysInPEM := inPEM && !isEnd
+			inPEM = staysInPEM || isBegin
 			isComment := line == "" || strings.HasPrefix(line, "#")
 			if inPEM || isEnd || isComment || strings.HasPrefix(line, "AGE-SECRET-KEY-") {
 				continue

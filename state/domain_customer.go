@@ -351,7 +351,8 @@ func (w *writer) assignCNAMETargets(d *Domain, c AddDomain) *apply.Rejection {
 			continue
 		}
 		slots = list.count / len(d.Rings)
-		if slots*len(d.Rings) != list.count || slots != 2 && slots != platform.DefaultSlotCount {
+		isAllowedCount := slots == 2 || slots == platform.DefaultSlotCount
+		if slots*len(d.Rings) != list.count || !isAllowedCount {
 			return apply.Invalid(list.field, "got %s, but 2 or 3 are required per key algorithm, and the pool uses %s",
 				english.Count(list.count, "name"), english.Count(len(d.Rings), "algorithm"))
 		}

@@ -363,7 +363,8 @@ func (c *domainCodec) address(a *netip.Addr) {
 // isValid reports whether decoded totals are well formed.
 func (m *DMARCTotals) isValid() bool {
 	for i, k := range m.Keys {
-		if k.Since <= 0 || i > 0 && m.Keys[i-1].KeyID >= k.KeyID {
+		isOutOfOrder := i > 0 && m.Keys[i-1].KeyID >= k.KeyID
+		if k.Since <= 0 || isOutOfOrder {
 			return false
 		}
 	}
@@ -423,7 +424,8 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st Stat
 			// Ignore inactive keys, for which reports keep arriving for a few days.
 			continue
 		}
-		passes = passes || k.Stage == keys.Active && v >= VerdictMostlyPassing
+		isActiveAndPassing := k.Stage == keys.Active && v >= VerdictMostlyPassing
+		passes = passes || isActiveAndPassing
 		if v == VerdictFailing && k.FirstSigned > failing.FirstSigned {
 			failing = k
 		}
@@ -446,7 +448,8 @@ func (m *DMARCTotals) applyVerdicts(reported *receiverReport, d *Domain, st Stat
 	}
 	activatedAt := st.UnixTime(failing.FirstSigned)
 	isOtherReceiver := m.FailingReceiverBits&reported.receiverBit == 0
-	if m.FailingReceiverBits == 0 || isOtherReceiver && m.KeyFailingSince < startOfDay(activatedAt) {
+	predatesKey := m.KeyFailingSince < startOfDay(activatedAt)
+	if m.FailingReceiverBits == 0 || (isOtherReceiver && predatesKey) {
 		// A failure begins. One that merely continues at the same receiver keeps its date, so that
 		// a new key is not blamed for it. But a failure from before this key must not hide that the
 		// key now fails at a further receiver.

@@ -34,5 +34,6 @@ func (f DomainFilter) NarrowToTenant(tenant string) DomainFilter {
 // AllowsTenant reports whether tenant matches f. The empty tenant stands for the platform, and
 // matches only if every tenant does.
 func (f DomainFilter) AllowsTenant(tenant string) bool {
-	return f.AnyTenant || tenant != "" && tenant == f.Tenant
+	isNamed := tenant != "" && tenant == f.Tenant
+	return f.AnyTenant || isNamed
 }

@@ -120,7 +120,10 @@ func (st State) checkFromNames(d *Domain, names []dnsdata.Name) *apply.Rejection
 // is allowed if NAME is.
 func mayListFromName(domain, registered, from dnsdata.Name) bool {
 	from = from.WithoutWildcard()
-	return from.In(domain) || registered != "" && domain.In(from) && from.In(registered)
+	if from.In(domain) {
+		return true
+	}
+	return registered != "" && domain.In(from) && from.In(registered)
 }
 
 // NeedsAdminToList reports whether only an admin may add from to the From names of d. That is so
@@ -162,7 +165,8 @@ func (st State) hashStrictPolicies(d *Domain) (sum uint32, affected []dnsdata.Na
 			for _, from := range d.FromNames {
 				// A policy concerns the names at or below it. A psd tag at the domain's own name
 				// also separates it from the organization above, so it concerns all From names.
-				if from.In(at) || tag != "adkim=s" && at == d.Name {
+				isPSDAtOwnName := tag != "adkim=s" && at == d.Name
+				if from.In(at) || isPSDAtOwnName {
 					affected = append(affected, from)
 				}
 			}

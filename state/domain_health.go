@@ -104,7 +104,8 @@ func (st State) formerProblems(old, d *Domain) (list health.Problems) {
 // its place.
 func (d *Domain) hasPublished(item health.Item) bool {
 	s := item.Subject
-	return s.IsRecord() && d.health.CountsAsWorking(s) || d.health.CopyAt(s) != 0
+	hasRecord := s.IsRecord() && d.health.CountsAsWorking(s)
+	return hasRecord || d.health.CopyAt(s) != 0
 }
 
 // recheckAfterPolicyChange updates d.strictPolicies. If a DMARC policy that authd serves gains
@@ -263,7 +264,8 @@ func (st State) ChecksPolicy(d *Domain) bool {
 		policy = cmp.Or(policy, pool.DMARC)
 	}
 	isUncovered := func(from dnsdata.Name) bool {
-		return policy == "" || from != d.Name && d.Name != d.RegisteredDomain
+		findsOwnPolicy := from == d.Name || d.Name == d.RegisteredDomain
+		return policy == "" || !findsOwnPolicy
 	}
 	return slices.ContainsFunc(d.FromNames, isUncovered) && !st.version5IgnoresPolicy()
 }

@@ -57,7 +57,8 @@ func (w *writer) initHosts(d *Domain, c AddDomain) {
 	for i, s := range hostSubjects {
 		d.hosts[i].use = hostUnused
 		isBound := bound[i] != ""
-		if labels[i] != "" && (isImport || isBound) || w.version4FixesDefaultHost(d, s, isBound, isImport) {
+		hasExistingName := labels[i] != "" && (isImport || isBound)
+		if hasExistingName || w.version4FixesDefaultHost(d, s, isBound, isImport) {
 			d.hosts[i].use = hostUsed
 		}
 	}

@@ -406,7 +406,8 @@ func (w *writer) deleteDomain(c DeleteDomain) Result {
 // host still leads to the pool. A domain that was never verified has sent no mail, unless it was
 // imported.
 func (st State) hasWorkingLinkHost(d *Domain) bool {
-	resolves := d.health.CountsAsWorking(health.Tracking) || d.ownsZone() && d.health.HasProof()
+	hasDelegation := d.ownsZone() && d.health.HasProof()
+	resolves := d.health.CountsAsWorking(health.Tracking) || hasDelegation
 	return resolves && (!d.WasNeverVerified() || d.Imported) && st.requiresRecord(d, health.Tracking)
 }
 

@@ -130,7 +130,10 @@ func (st State) IsStolen(r *Rotation, d *Domain, s *keys.Slot) bool {
 		// This case needs no r.Before. A Selector requires a scope of one domain, which
 		// StartRotation visits at once. Scope.Key finds the slot at which authd or the customer
 		// publishes the key.
-		return s.Selector == r.Selector || r.Scope.Key != 0 && s.Selector == d.selectorOfKey(r.Scope.Key)
+		if s.Selector == r.Selector {
+			return true
+		}
+		return r.Scope.Key != 0 && s.Selector == d.selectorOfKey(r.Scope.Key)
 	case StolenAll:
 		// This includes even a key that was published between the start of r and its visit.
 		return true
@@ -169,7 +172,8 @@ func (st State) isInEmergency(d *Domain) bool {
 		reaches, _ := st.reaches(d, r, keys.Never)
 		isReachable := slices.Contains(reaches, keys.Reachable) || slices.Contains(reaches, keys.Partial)
 		awaitsKey := isReachable && !d.isStopped(r) && !st.hasGoodKey(d, r)
-		if awaitsKey || active >= 0 && r.Slots[active].Stolen {
+		signsWithStolenKey := active >= 0 && r.Slots[active].Stolen
+		if awaitsKey || signsWithStolenKey {
 			return true
 		}
 	}

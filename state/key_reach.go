@@ -56,7 +56,8 @@ func (st State) reach(d *Domain, r *Ring, slot int, stage keys.Stage) (reach key
 	// Each NS record leads to all slots, so the best reach counts, and among equals the earliest.
 	for i := range d.Servers {
 		l, at := d.health.Reach(health.Delegation(i), stage, "")
-		isBetter := reach == keys.Missing || reach == keys.Partial && l == keys.Reachable
+		beatsPartial := reach == keys.Partial && l == keys.Reachable
+		isBetter := reach == keys.Missing || beatsPartial
 		isSooner := l == reach && at < from
 		if isBetter || isSooner {
 			reach, from = l, at

@@ -98,7 +98,8 @@ func (w *writer) stepKeys(d *Domain, fresh []keys.Key, rotate bool) {
 			if slot, at := w.abandonedNextKey(d, r); !ok && at != 0 && at <= w.time {
 				step, ok = keys.Step{Slot: slot, To: keys.Empty}, true
 			}
-			if !ok || step.To == keys.NextKey && key.Payload == "" {
+			lacksFreshKey := step.To == keys.NextKey && key.Payload == ""
+			if !ok || lacksFreshKey {
 				// If a fresh key is lacking, dueTimes asks the leader for one. That delays no
 				// revocation or switch that is due, because Next returns those first.
 				break

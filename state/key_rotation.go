@@ -184,7 +184,8 @@ func (s *RotationSpec) selects(d *Domain) bool {
 // its domains in batches, in order of ID. A domain that was added, or joined the pool, after r
 // started does not belong to r, unless that happened within the same second.
 func (r *Rotation) mustVisit(d *Domain) bool {
-	joinedLater := d.CreatedAt > r.StartedAt || r.Scope.Pool != "" && d.PoolChangedAt >= r.Before
+	joinedPoolLater := r.Scope.Pool != "" && d.PoolChangedAt >= r.Before
+	joinedLater := d.CreatedAt > r.StartedAt || joinedPoolLater
 	return r.Marking && compareIDs(d.ID, r.Cursor) >= 0 && !joinedLater && r.selects(d)
 }
 

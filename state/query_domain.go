@@ -57,7 +57,8 @@ func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool)
 	if p == PurposeTracking {
 		subject, name, target = health.Tracking, d.TrackingDomain, d.Targets.Tracking
 	}
-	if d.health.CountsAsWorking(subject) || d.Mode == zone.ModeDelegated && d.health.HasProof() {
+	hasDelegation := d.Mode == zone.ModeDelegated && d.health.HasProof()
+	if d.health.CountsAsWorking(subject) || hasDelegation {
 		return name().Host(), true
 	}
 	if d.Mode == zone.ModeCNAME {
@@ -73,7 +74,8 @@ func (d *Domain) WorkingHostFor(p RecordPurpose) (host string, isCustomers bool)
 func (st State) RivalAtHost(d *Domain, n dnsdata.Name) *Domain {
 	for _, other := range st.provenDomainsAtOrJustAbove(n) {
 		isDelegated := other.Mode == zone.ModeDelegated
-		if other.ID == d.ID || !isDelegated && other.State != DomainVerified {
+		holdsNames := isDelegated || other.State == DomainVerified
+		if other.ID == d.ID || !holdsNames {
 			continue
 		}
 		bounce, _ := other.WorkingHostFor(PurposeBounce)
@@ -169,7 +171,8 @@ func (st State) AvailableModes(d *Domain) []zone.Mode {
 	for _, mode := range [...]zone.Mode{zone.ModeDelegated, zone.ModeCNAME} {
 		change := Entry{ActorKind: ActorSetupLink, Command: ChangeMode{d.ID, mode}}
 		_, results, _ := st.Apply(st.Index()+1, []Entry{change})
-		if mode == d.Mode || results[0].Rejection == nil && st.CheckNestingInMode(d, mode) == nil {
+		isAccepted := results[0].Rejection == nil
+		if mode == d.Mode || (isAccepted && st.CheckNestingInMode(d, mode) == nil) {
 			modes = append(modes, mode)
 		}
 	}
@@ -209,7 +212,8 @@ func (st State) CheckNesting(tenant string, name dnsdata.Name, mode zone.Mode) *
 			apply.QuoteName(name), apply.QuoteName(above.Name))
 	}
 	for _, set := range above.Records {
-		if set.Owner.In(name) || set.Type == dnsdata.TypeNS && name.In(set.Owner) {
+		isBelowCut := set.Type == dnsdata.TypeNS && name.In(set.Owner)
+		if set.Owner.In(name) || isBelowCut {
 			return domainConflict(above.ID, "domain",
 				"%s would hide the extra record at %s: choose another name, or have the operator delete that record",
 				apply.QuoteName(name), apply.QuoteName(set.Owner))
@@ -222,7 +226,8 @@ func (st State) CheckNesting(tenant string, name dnsdata.Name, mode zone.Mode) *
 // reach only through the delegation of d. All belong to its tenant.
 func (st State) ZonesReachedThrough(d *Domain, limit int) (names []dnsdata.Name) {
 	above := st.domainOwningEnclosingZone(d.Name.Parent())
-	if !d.ownsZone() || above != nil && above.health.HasProof() {
+	isReachedFromAbove := above != nil && above.health.HasProof()
+	if !d.ownsZone() || isReachedFromAbove {
 		return nil
 	}
 	for id := range st.indexes[indexByOwnedZone].scan(d.Name.SortKey(), "") {

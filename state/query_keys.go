@@ -101,7 +101,8 @@ func (v KeyStatus) HasRevokedKeys(r *Rotation) (ok bool) {
 		d, _ := v.st.Domain(idAtEndOfKey(key))
 		for s := range d.Slots() {
 			// A keys.Time is never ahead of Unix time, so this errs on the side of waiting.
-			isWaiting := s.Stage == keys.NextKey || s.Stage == keys.Retired && int64(s.Since) <= retiredBy
+			hadRetired := s.Stage == keys.Retired && int64(s.Since) <= retiredBy
+			isWaiting := s.Stage == keys.NextKey || hadRetired
 			ok = ok && !(s.Stolen && isWaiting && !d.isExtraSlot(s.Selector))
 		}
 		return ok
@@ -304,7 +305,8 @@ func (v KeyStatus) LacksGoodKey(d *Domain) bool {
 // Awaits reports whether r is still waiting for d, because it has not reached d yet, or d has yet
 // to finish replacing its keys.
 func (r *Rotation) Awaits(d *Domain) bool {
-	return r.FinishedAt == 0 && d.requestIndex(r.ID) >= 0 || r.mustVisit(d)
+	hasOpenRequest := r.FinishedAt == 0 && d.requestIndex(r.ID) >= 0
+	return hasOpenRequest || r.mustVisit(d)
 }
 
 // DomainsAwaiting iterates over the domains for which r is waiting, in order of ID and starting at

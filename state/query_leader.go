@@ -42,8 +42,9 @@ func (st State) Tasks(q Queue, after Task, now int64) iter.Seq[Task] {
 			d, _ := st.Domain(idAtEndOfKey(key))
 			task := Task{Domain: d}
 			due, fresh := st.dueTimes(d, at)
+			newlyNeedsKey := len(fresh) > 0 && !d.awaitsFreshKey()
 			switch {
-			case due[q] == 0 || due[q] > at+minRequeueDelay || due[q] > at && len(fresh) > 0 && !d.awaitsFreshKey():
+			case due[q] == 0, due[q] > at+minRequeueDelay, due[q] > at && newlyNeedsKey:
 				// The command will only queue the domain again. That cannot wait if the domain has
 				// come to need a key, as when caches have stopped hiding its records.
 			case due[q] > at:

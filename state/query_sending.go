@@ -295,7 +295,10 @@ func (v Sending) DomainOfTrackingHost(host dnsdata.Name) (*Domain, bool) {
 	for _, id := range v.st.indexes[indexOnceVerifiedByName].lookup(host.Parent()) {
 		// The host is one label below its domain.
 		d, ok := v.st.Domain(id)
-		if !ok || d.certQueuedAt() == 0 || d.Mode == zone.ModeDelegated && !d.ownsZone() {
+		if !ok || d.certQueuedAt() == 0 {
+			continue
+		}
+		if d.Mode == zone.ModeDelegated && !d.ownsZone() {
 			continue
 		}
 		used, isCustomers := d.WorkingHostFor(PurposeTracking)

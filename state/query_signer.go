@@ -39,10 +39,12 @@ import (
 // A token that is limited to one tenant gets only that tenant's keys. It never gets an imported
 // key, because authd cannot know for which other domains that key is published.
 func CanUseKey(t *accounts.AccessToken, d *Domain, k keys.Key) bool {
-	if t == nil || t.Role != accounts.RoleAdmin && t.Role != accounts.RoleSigner {
+	hasRole := t != nil && (t.Role == accounts.RoleAdmin || t.Role == accounts.RoleSigner)
+	if !hasRole {
 		return false
 	}
-	return t.Tenant == "" || t.Tenant == d.Tenant && !k.Imported
+	isOwnGeneratedKey := t.Tenant == d.Tenant && !k.Imported
+	return t.Tenant == "" || isOwnGeneratedKey
 }
 
 // CanSign reports whether mail servers may use the keys of d: it is verified, and its tenant is not
@@ -329,7 +331,10 @@ func (d *Domain) needsFewerSteps(other *Domain, from dnsdata.Name, l listing) bo
 		compareBools(l.includes(d, from), l.includes(other, from)),
 		compareBools(d.State == DomainVerified, other.State == DomainVerified),
 	)
-	return order > 0 || order == 0 && d.isBetterSigner(other, from)
+	if order != 0 {
+		return order > 0
+	}
+	return d.isBetterSigner(other, from)
 }
 
 // SharesNameWithOtherTenant reports whether a domain of another tenant signs for a name that d

@@ -185,7 +185,8 @@ func (h *History) Contradicts(p LogPosition) bool {
 	}
 	for _, end := range append(slices.Clip(h.earlierTerms), h.position) {
 		if end.Term == p.Term {
-			return end.TermID != p.TermID || p.Index > end.Index || p.Index == end.Index && p.EntryID != end.EntryID
+			isOtherEntry := p.Index == end.Index && p.EntryID != end.EntryID
+			return end.TermID != p.TermID || p.Index > end.Index || isOtherEntry
 		}
 	}
 	return true

@@ -97,7 +97,8 @@ func (st State) findTheft(was *Domain, emergencies []*Rotation) Theft {
 	wasRobbed := len(emergencies) > 0 || d.StolenKeyCachedUntil > was.StolenKeyCachedUntil
 	for s := range d.allSlots() {
 		earlier, _ := was.SlotBySelector(s.Selector)
-		wasRobbed = wasRobbed || s.Stolen && !earlier.Stolen
+		isNewlyStolen := s.Stolen && !earlier.Stolen
+		wasRobbed = wasRobbed || isNewlyStolen
 	}
 	coversImports := func(r *Rotation) bool { return r.StolenKeys == StolenSigned || r.StolenKeys == StolenAll }
 

@@ -302,7 +302,8 @@ func (d *Domain) isValid() bool {
 		ok = ok && t.Name.IsCanonical()
 	}
 	for _, t := range []zone.Target{d.Targets.Bounce, d.Targets.Tracking, d.Targets.DMARC} {
-		ok = ok && (t.Name.IsCanonical() || d.Mode == zone.ModeDelegated && t.Name == "")
+		isRightlyAbsent := d.Mode == zone.ModeDelegated && t.Name == ""
+		ok = ok && (t.Name.IsCanonical() || isRightlyAbsent)
 	}
 	return ok
 }

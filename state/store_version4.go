@@ -18,7 +18,8 @@ func (st State) version4KeepsNoLinkHost() bool { return st.storageVersion() < 5 
 // forbids it if an admin chose the host's target (isBound), or if d is imported and its pool uses
 // the host.
 func (st State) version4FixesDefaultHost(d *Domain, s health.Subject, isBound, isImport bool) bool {
-	return st.storageVersion() < 5 && (isBound || isImport && st.requiresRecord(d, s))
+	isUsedByImport := isImport && st.requiresRecord(d, s)
+	return st.storageVersion() < 5 && (isBound || isUsedByImport)
 }
 
 // version4IgnoresMovedFromNames reports whether the rule of storage version 4 applies for comparing

@@ -374,7 +374,9 @@ func (w *writer) raiseSerial(c RaiseSerial) Result {
 		return rejected(apply.NotFound("zone", "no platform zone %s", apply.QuoteName(c.Apex)))
 	}
 	floor, ok := w.beforeEntry.minSerialByZone[p.Number]
-	if int32(c.ReportedSerial-p.Serial) < 0 || ok && laterSerial(floor, c.ReportedSerial) == floor {
+	isAlreadyAbove := int32(c.ReportedSerial-p.Serial) < 0
+	isAlreadyRequested := ok && laterSerial(floor, c.ReportedSerial) == floor
+	if isAlreadyAbove || isAlreadyRequested {
 		return resultUnchanged
 	}
 	w.beforeEntry.minSerialByZone[p.Number] = c.ReportedSerial

@@ -168,7 +168,8 @@ func (v *AnswersValidator) hasValidRRsets(n node, off, end int) bool {
 // target name that a lookup follows is well formed.
 func isValidWireRRset(r wireRRset) bool {
 	offset, hasTarget := dnsdata.TargetOffset(r.rrtype)
-	if r.numRecords == 0 || r.rrtype == dnsdata.TypeCNAME && r.numRecords != 1 {
+	isInvalidCNAME := r.rrtype == dnsdata.TypeCNAME && r.numRecords != 1
+	if r.numRecords == 0 || isInvalidCNAME {
 		return false
 	}
 	off := 0
@@ -184,7 +185,8 @@ func isValidWireRRset(r wireRRset) bool {
 		if hasTarget {
 			name := min(off+recordHeaderSize+offset, next)
 			length := dnsdata.NameLength(r.wire[name:next])
-			if length == 0 || length != next-name && !r.rrtype.HasSVCBLayout() {
+			hasTrailingBytes := length != next-name && !r.rrtype.HasSVCBLayout()
+			if length == 0 || hasTrailingBytes {
 				return false
 			}
 		}

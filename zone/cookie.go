@@ -48,7 +48,7 @@ const (
 // is a format error (RFC 7873, section 5.2.2).
 func isValidCookieLength(length int) bool {
 	server := length - clientCookieSize
-	return server == 0 || server >= minServerCookieSize && server <= maxServerCookieSize
+	return server == 0 || (server >= minServerCookieSize && server <= maxServerCookieSize)
 }
 
 // verify checks the cookie of a query. Unless it returns cookieNone, it stores the cookie for the

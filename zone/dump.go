@@ -143,7 +143,8 @@ func (ans Answers) fingerprintsByPlatformZone() map[uint32][]byte {
 	for i := range countNodes(recordBlock(ans)) {
 		n := nodeAt(recordBlock(ans), i)
 		a := anchors[n.anchorIndex()]
-		if a.kind != anchorCNAMETarget || n.numRRsets() == 0 && !n.hasFlag(sharedFlags) {
+		hasNoRecords := n.numRRsets() == 0 && !n.hasFlag(sharedFlags)
+		if a.kind != anchorCNAMETarget || hasNoRecords {
 			continue
 		}
 		fingerprint := append(append(fingerprints[a.platformZoneNumber], n.relativeName()...), a.name...)

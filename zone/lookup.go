@@ -514,10 +514,13 @@ func (idx *Index) addHostAddresses(
 	v.isStale = res.isStale
 	n, _, ok := idx.locateName(&v, p, false)
 	isSameTenant := ok && res.hasChainTenant && readUint32(v.block, blockOffsetTenant) == res.chainTenant
-	if !ok || v.anchor.kind != anchorPlatformZone && !isSameTenant {
+	if !ok || (v.anchor.kind != anchorPlatformZone && !isSameTenant) {
 		return
 	}
-	if !n.isValid() || n.hasFlag(nodeFlagAtOrBelowCut) && res.outcome != OutcomeReferral {
+	if !n.isValid() {
+		return
+	}
+	if n.hasFlag(nodeFlagAtOrBelowCut) && res.outcome != OutcomeReferral {
 		return // data below a zone cut is only served as glue in a referral
 	}
 	types := [maxRRsetsPerHost]dnsdata.Type{dnsdata.TypeA, dnsdata.TypeAAAA}

@@ -138,7 +138,9 @@ func checkPoolSPFMechanism(m string) error {
 	}
 	address, prefix, hasPrefix := strings.Cut(text, "/")
 	ip, err := netip.ParseAddr(address)
-	isOfFamily := family == "ip4" && ip.Is4() || family == "ip6" && ip.Is6() && !ip.Is4In6()
+	matchesIP4 := family == "ip4" && ip.Is4()
+	matchesIP6 := family == "ip6" && ip.Is6() && !ip.Is4In6()
+	isOfFamily := matchesIP4 || matchesIP6
 	if err != nil || ip.Zone() != "" || !isOfFamily {
 		return fmt.Errorf(
 			"spf mechanism %s: must have the form ip4:192.0.2.0/24, ip6:2001:db8::/32 or include:relay.example",

@@ -119,7 +119,10 @@ func (q *parsedQuery) parse(message []byte) queryVerdict {
 		return verdictNotImplemented
 	}
 	questions := binary.BigEndian.Uint16(message[4:])
-	if questions > 1 || questions == 1 && !q.parseQuestion(message) {
+	if questions > 1 {
+		return verdictMalformed
+	}
+	if questions == 1 && !q.parseQuestion(message) {
 		return verdictMalformed
 	}
 	answers := binary.BigEndian.Uint16(message[6:])
@@ -130,7 +133,7 @@ func (q *parsedQuery) parse(message []byte) queryVerdict {
 	}
 	// Only an IXFR query may have an authority record: the SOA of the client's version (RFC 1995,
 	// section 3).
-	if authority > 1 || authority == 1 && q.qtype != typeIXFR {
+	if authority > 1 || (authority == 1 && q.qtype != typeIXFR) {
 		return verdictMalformed
 	}
 	if !q.parseRecords(message, int(authority), int(additional)) {

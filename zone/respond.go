@@ -250,7 +250,7 @@ func (r *Responder) applyRateLimit(v queryVerdict, from *querySource) bool {
 // has none, so setting TC would only cause a useless retry over TCP.
 func (r *Responder) canTruncate(v queryVerdict) bool {
 	isError := r.result.outcome == OutcomeRefused || r.result.outcome == OutcomeStale
-	return v == verdictServerID || v == verdictStandardQuery && !isError
+	return v == verdictServerID || (v == verdictStandardQuery && !isError)
 }
 
 // rateLimitedRcode returns the RCODE for a rate-limited answer. It is usually NOERROR, and the

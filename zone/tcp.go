@@ -218,7 +218,8 @@ func (s *Server) chooseConnToEvict(set map[*tcpConn]struct{}) (chosen *tcpConn, 
 		if rank == rankNeverEvict {
 			continue
 		}
-		if chosen == nil || rank < bestRank || rank == bestRank && current < state {
+		isEqualButOlder := rank == bestRank && current < state
+		if chosen == nil || rank < bestRank || isEqualButOlder {
 			chosen = c
 			state = current
 			bestRank = rank
@@ -240,7 +241,11 @@ func (s *Server) closeIdleConns() {
 			c.conn.SetReadDeadline(time.Now().Add(closingReadTimeout))
 			continue
 		}
-		if state == connInZoneTransfer || isIdleState(state) && c.state.CompareAndSwap(state, connEvicted) {
+		if state == connInZoneTransfer {
+			c.conn.Close()
+			continue
+		}
+		if isIdleState(state) && c.state.CompareAndSwap(state, connEvicted) {
 			c.conn.Close()
 		}
 	}

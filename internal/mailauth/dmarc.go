@@ -178,5 +178,6 @@ func DiscoverDMARC(author string, lookup func(domain string) ([]string, error)) 
 // DMARC. p is the result of [DiscoverDMARC] for the message's From domain, and signer the result
 // for the signing domain. If p has no policy, no mail fails.
 func (p DMARCPolicy) AcceptsSigner(signer DMARCPolicy) bool {
-	return p.Policy == "" || p.Author == signer.Author || !p.StrictDKIM && p.OrgDomain == signer.OrgDomain
+	isRelaxedMatch := !p.StrictDKIM && p.OrgDomain == signer.OrgDomain
+	return p.Policy == "" || p.Author == signer.Author || isRelaxedMatch
 }

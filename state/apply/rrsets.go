@@ -25,7 +25,8 @@ func CheckRRset(s dnsdata.RRset, apex dnsdata.Name) *Rejection {
 	if !s.Owner.In(apex) {
 		return Invalid("name", "%s is not in %s", QuoteName(s.Owner), apex.Host())
 	}
-	if s.Type == 0 || s.Type == dnsdata.TypeSOA || s.Type == 41 || s.Type >= 128 && s.Type <= 255 {
+	isMetaType := s.Type == 41 || (s.Type >= 128 && s.Type <= 255) // RFC 6895, section 3.1
+	if s.Type == 0 || s.Type == dnsdata.TypeSOA || isMetaType {
 		return Invalid("type", "records of type %s cannot be added", s.Type)
 	}
 	if len(s.Data) == 0 {
@@ -129,7 +130,9 @@ func (e *RRsetEditor) Update(set dnsdata.RRset) (bool, *Rejection) {
 	if i, ok := slices.BinarySearchFunc(e.base, set, CompareRRsets); ok && !isChanged {
 		old, found = e.base[i], true
 	}
-	if found && EqualRRsets(old, set) || !found && len(set.Data) == 0 {
+	isSame := found && EqualRRsets(old, set)
+	removesNothing := !found && len(set.Data) == 0
+	if isSame || removesNothing {
 		return false, nil
 	}
 	numSets, size := e.numSets, e.size

@@ -65,7 +65,7 @@ func (l *Log) appendEncoded(canonical []byte) {
 	stored := string(buf)
 	l.entries.Push(l.lastSeq, stored, shortHash(storedDomainID(stored)))
 	l.sizeBytes += len(buf)
-	for l.entries.Len() > MaxEvents || l.sizeBytes > maxLogSize && l.entries.Len() > 1 {
+	for l.entries.Len() > MaxEvents || (l.sizeBytes > maxLogSize && l.entries.Len() > 1) {
 		oldest := l.entries.PopOldest()
 		l.sizeBytes -= len(oldest)
 		copy(l.lastEvictedHash[:], oldest)

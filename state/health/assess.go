@@ -121,7 +121,8 @@ const (
 func (a *assessment) bestKeyPath() (best keyPath, cachedUntil keys.Time) {
 	for _, item := range a.env.Items {
 		path, until := a.keyPath(item)
-		if path > best || path == best && until < cachedUntil {
+		isEqualButSooner := path == best && until < cachedUntil
+		if path > best || isEqualButSooner {
 			best, cachedUntil = path, until
 		}
 	}

@@ -40,7 +40,8 @@ func (list Problems) customerSubjects(least Severity) (set subjectSet) {
 // suspended, only the stolen key counts.
 func (h *Health) NeedsRepair() bool {
 	hasRegression := h.regression != regression{} || h.hasRegressed
-	return hasRegression && !h.isSuspended || slices.ContainsFunc(h.problems, Problem.isStolenKey)
+	mustRepairNow := hasRegression && !h.isSuspended
+	return mustRepairNow || slices.ContainsFunc(h.problems, Problem.isStolenKey)
 }
 
 // NoteRegression remembers each record or From name at which the customer has a new or worse
@@ -104,7 +105,8 @@ func (h *Health) asksMore(p Problem, old Problems) bool {
 	// we have not seen anything break, so only stopped mail and a stolen key count.
 	servers := h.get(Servers)
 	haveNeverAnswered := servers.excused && servers.is(confirmedBad)
-	matters := p.Severity == Blocking || p.isStolenKey() || p.Severity == Warning && !haveNeverAnswered
+	isObservedWarning := p.Severity == Warning && !haveNeverAnswered
+	matters := p.Severity == Blocking || p.isStolenKey() || isObservedWarning
 	return p.Responsible == Customer && matters && !slices.ContainsFunc(old, p.isCoveredBy)
 }
 

@@ -192,7 +192,8 @@ func ParseAPIHost(text string) (string, error) {
 // the limit.
 func validNonvoters(ids []string) bool {
 	for i, id := range ids {
-		if apply.CheckID("id", id) != nil || i > 0 && ids[i-1] >= id {
+		isOutOfOrder := i > 0 && ids[i-1] >= id
+		if apply.CheckID("id", id) != nil || isOutOfOrder {
 			return false
 		}
 	}

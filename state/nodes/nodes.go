@@ -109,7 +109,8 @@ func without[T item](list []T, key string) []T {
 // validList reports whether a list from a snapshot is well formed, sorted and within its limit.
 func validList[T item](list []T, limit int) bool {
 	for i, v := range list {
-		if !v.isValid() || i > 0 && list[i-1].key() >= v.key() {
+		isOutOfOrder := i > 0 && list[i-1].key() >= v.key()
+		if !v.isValid() || isOutOfOrder {
 			return false
 		}
 	}

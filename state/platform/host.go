@@ -95,5 +95,6 @@ func (cfg *Config) generatesAddress(z *Zone, n dnsdata.Name) bool {
 	_, isServer := cfg.NameServer(label)
 	isSecondary := slices.ContainsFunc(cfg.secondaries, func(s Secondary) bool { return s.Name == label })
 	isWebHost := label == setupHostLabel || label == apiHostLabel
-	return isServer || isSecondary || isWebHost && cfg.settings.ACMEDirectoryURL != "" && !cfg.NodesHidden()
+	isServedWebHost := isWebHost && cfg.settings.ACMEDirectoryURL != "" && !cfg.NodesHidden()
+	return isServer || isSecondary || isServedWebHost
 }

@@ -42,7 +42,8 @@ func isReservedName(n, apex dnsdata.Name) bool {
 	case DKIMSubtreeLabel, BounceSubtreeLabel, TrackingSubtreeLabel, DMARCSubtreeLabel, LabelSPF:
 		return true
 	default:
-		return IsNameServerLabel(label) || n != apex && strings.HasPrefix(label, domainConnectKeyPrefix)
+		isDomainConnectKey := n != apex && strings.HasPrefix(label, domainConnectKeyPrefix)
+		return IsNameServerLabel(label) || isDomainConnectKey
 	}
 }
 

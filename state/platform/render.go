@@ -186,7 +186,9 @@ func (cfg *Config) SharedDMARCPolicy() (policy dnsdata.Name, address string) {
 	if host == "" {
 		return "", ""
 	}
-	if p := cfg.EnclosingZone(host); p == nil || !p.HasOperatorMailRecord(host) && len(cfg.reportHostMXData(p)) == 0 {
+	p := cfg.EnclosingZone(host)
+	receivesMail := p != nil && (p.HasOperatorMailRecord(host) || len(cfg.reportHostMXData(p)) > 0)
+	if !receivesMail {
 		return "", ""
 	}
 	policy, _ = host.Child("_dmarc") // checkReportHost has verified that a longer name fits

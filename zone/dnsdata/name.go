@@ -162,7 +162,7 @@ func (n Name) String() string {
 	for rest := range n.Suffixes() {
 		for _, c := range []byte(rest.FirstLabel()) {
 			switch {
-			case c != '.' && isHostChar(c) || c == '*' || c == '/': // safe without escaping in all DNS software
+			case c != '.' && isHostChar(c), c == '*', c == '/': // safe without escaping in all DNS software
 				b.WriteByte(c)
 			case c <= ' ' || c > '~':
 				fmt.Fprintf(&b, `\%03d`, c)
@@ -447,7 +447,7 @@ func parseNameFromInput(text string) (Name, error) {
 		case size > 1 && c != '.' && isHostChar(c):
 			return "", fmt.Errorf(`%s: %s is the character %c, which needs no escape: `+
 				`use %c (\052 in a zone export usually means the wildcard *)`, QuoteInput(text), text[i:i+size], c, c)
-		case c == '*' && size == 1 && (i != 0 || len(text) > 1 && text[1] != '.'):
+		case c == '*' && size == 1 && (i != 0 || (len(text) > 1 && text[1] != '.')):
 			return "", fmt.Errorf("%s: a wildcard must be the entire first label (RFC 4592 section 2.1.1): "+
 				"use *.example.net, or \\* for a literal asterisk", QuoteInput(text))
 		case size == 1 && !isHostChar(c) && c != '*' && c != '/': // RFC 2317 names contain a slash

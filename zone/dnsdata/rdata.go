@@ -203,7 +203,8 @@ func checkTargetName(t Type, n Name) error {
 
 // isHostChar reports whether c may appear in a host name, including as the dot between labels.
 func isHostChar(c byte) bool {
-	return c == '.' || c == '-' || c == '_' || isDigit(c) || ToLowerASCII(c) >= 'a' && ToLowerASCII(c) <= 'z'
+	isLetter := ToLowerASCII(c) >= 'a' && ToLowerASCII(c) <= 'z'
+	return c == '.' || c == '-' || c == '_' || isDigit(c) || isLetter
 }
 
 // checkAAAA rejects IPv4-mapped IPv6 addresses, which are not routable.

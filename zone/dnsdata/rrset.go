@@ -171,7 +171,8 @@ func checkStoredRDATA(t Type, data []byte) error {
 			return fmt.Errorf("data too short")
 		}
 		n, ok := ReadName(data[off:])
-		if !ok || len(n) != len(data)-off && !t.HasSVCBLayout() || string(n) != string(data[off:off+len(n)]) {
+		hasTrailingBytes := len(n) != len(data)-off && !t.HasSVCBLayout()
+		if !ok || hasTrailingBytes || string(n) != string(data[off:off+len(n)]) {
 			return fmt.Errorf("record data lacks a lowercase domain name, or has trailing bytes")
 		}
 	}

@@ -75,7 +75,8 @@ func checkRequestShape(wire []byte) (nameSize, lastSize int, ok bool) {
 			return 0, 0, false
 		}
 		t, isLast := uint16(field(fixed)), i == records-1
-		if isLast != (t == dns.TypeTSIG) || !isLast && t != dns.TypeSOA && t != dns.TypeOPT {
+		isUnexpectedType := !isLast && t != dns.TypeSOA && t != dns.TypeOPT
+		if isLast != (t == dns.TypeTSIG) || isUnexpectedType {
 			return 0, 0, false
 		}
 		lastSize = fixed + recordFixedSize + field(fixed+recordFixedSize-2) - off

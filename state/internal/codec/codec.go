@@ -149,7 +149,8 @@ func (c *Codec) uvarint() uint64 {
 // longUvarint decodes an unsigned varint of any length. It accepts only the shortest encoding.
 func (c *Codec) longUvarint() uint64 {
 	v, size := binary.Uvarint([]byte(c.in[:min(len(c.in), binary.MaxVarintLen64)]))
-	if size <= 0 || size > 1 && c.in[size-1] == 0 {
+	isPadded := size > 1 && c.in[size-1] == 0
+	if size <= 0 || isPadded {
 		c.Fail()
 		return 0
 	}
