@@ -216,10 +216,11 @@ func (r *recorder) oldAnswerTTL(item Item, old fact) (ttl int64) {
 // recordScope returns the signing scope that applies after the check. The scope is the highest name
 // for which the domain may sign, as a number of labels, so a greater number is a narrower scope.
 //
-// If eu.shop.example becomes a zone of its own, the scope of news.eu.shop.example narrows from 2 to
-//  3. That stops its mail from shop.example, so it needs confirmation like a lost record. To reuse
-//     the rules for that, we record a failure of the special subject storedScope, which stands for
-//     "the stored scope still holds". It is removed once the failure is confirmed or gone.
+// If eu.shop.example becomes a zone of its own, the scope of news.eu.shop.example narrows from two
+// labels to three. That stops its mail from shop.example, so it needs confirmation like a lost
+// record. To reuse the rules for that, we record a failure of the special subject storedScope,
+// which stands for "the stored scope still holds". It is removed once the failure is confirmed or
+// gone.
 func (r *recorder) recordScope() uint8 {
 	stored, found := r.env.ScopeLabelCount, r.check.SigningScopeLabelCount
 	switch {
