@@ -116,12 +116,12 @@ const DefaultSlotCount = 3
 // removed.
 
 // AdjustPoolDomainCounts updates two counts of a pool. It adds domains to the number of all its
-// domains, and slots to the number of those that are in CNAME mode. Both may be negative.
-func (cfg *Config) AdjustPoolDomainCounts(id string, domains, slots int) {
+// domains, and cnameDomains to the number of those that are in CNAME mode. Both may be negative.
+func (cfg *Config) AdjustPoolDomainCounts(id string, domains, cnameDomains int) {
 	if p, ok := cfg.pools.Get(id); ok {
 		next := *p
 		next.numDomains += domains
-		next.numCNAMEDomains += slots
+		next.numCNAMEDomains += cnameDomains
 		cow.Put(&cfg.pools, id, &next)
 	}
 }
