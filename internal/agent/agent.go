@@ -40,10 +40,13 @@ const (
 	shutdownTimeout    = 2 * time.Second // for requests in progress
 )
 
-// These constants control how far the heap may grow beyond the live data before a collection. The
-// milter and DKIM libraries copy a message three times, so an agent with few keys needs a fixed
-// headroom, or it would collect several times for a large one. A large heap is mostly parsed keys,
-// which live long, so there half of Go's default saves much memory for little time.
+// These constants control how far the heap may grow beyond the live data before a garbage
+// collection.
+//
+// The milter and DKIM libraries copy each message three times. An agent with few keys has a small
+// heap, so with Go's default it would collect several times for one large message. It therefore
+// gets a fixed headroom. A large heap consists mostly of parsed keys, which live long. There, half
+// of Go's default percentage saves much memory, and costs little CPU time.
 const (
 	heapHeadroom               = 16 << 20 // bytes
 	minGCPercent, maxGCPercent = 50, 400

@@ -95,7 +95,8 @@ func printDomains(w io.Writer, c *config, domains []api.FromDomainKeys) error {
 	return err
 }
 
-// A Problem is a fault that [Check] found.
+// A Problem is a fault in the agent's set-up that [Check] found, such as a node that does not
+// answer.
 type Problem struct {
 	Subject string // a configuration key, or the address of a node
 	Err     error

@@ -118,9 +118,12 @@ func (c *config) validate() error {
 	return nil
 }
 
-// hash identifies the settings of c and the credentials for the nodes, so that [Check] can tell whether
-// the running agent has them. Every local user may learn it, so it omits the mail server's secret, which
-// may be weak. The time at which that file last changed stands in for it.
+// hash returns a hash of the settings of c and of the credentials for the nodes. [Check] compares
+// it with the running agent's hash, to tell whether that agent has loaded the current files.
+//
+// Every local user may read the hash, and could use it to guess a weak secret. So the hash does not
+// cover the secret that the mail server sends, but only the modification time of that secret's
+// file.
 func (c *config) hash(client api.ClientConfig) string {
 	text := slices.Concat(c.settings, []byte(client.Token), client.RootCAsPEM)
 	if info, err := os.Stat(c.MailServerTokenFile); err == nil {
@@ -131,7 +134,8 @@ func (c *config) hash(client api.ClientConfig) string {
 
 func isTCP(address string) bool { return !strings.HasPrefix(address, "unix:") }
 
-// lacksClientToken reports whether c has a TCP address for keys, but no secret to protect it.
+// lacksClientToken reports whether c makes the agent offer keys on a TCP address, but has no
+// client_token_file with the secret that the mail server must send.
 func (c *config) lacksClientToken() bool {
 	return c.MailServerTokenFile == "" && slices.ContainsFunc(c.Listen, isTCP)
 }

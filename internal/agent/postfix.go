@@ -14,11 +14,12 @@ import (
 // DefaultConfigPath is where the package installs the agent's configuration.
 const DefaultConfigPath = "/etc/authd-dns-agent/agent.toml"
 
-// PostfixOptions returns the options of the plan that makes Postfix call this agent. They have no
-// signer if the agent is not a milter.
+// PostfixOptions returns the options for [postfix.NewPlan] that make Postfix call this agent as its
+// milter. Their field Signer is empty if the agent's configuration has no milter address.
 //
-// It returns an error unless the running agent has the milter's addresses. If OpenDKIM had one of
-// them, the plan would take OpenDKIM for the agent, and might remove it from Postfix.
+// It returns an error unless a running agent listens at each configured address. Suppose that
+// OpenDKIM listened at one of them. The plan would then take OpenDKIM for the agent, and might
+// remove it from Postfix's settings.
 func PostfixOptions(ctx context.Context, opts Options) (postfix.Options, error) {
 	c, err := loadConfig(opts.ConfigPath)
 	if err != nil || len(c.Milter.Listen) == 0 {
@@ -46,8 +47,8 @@ func (c *config) postfixOptions(path string) postfix.Options {
 	return opts
 }
 
-// checkPostfix returns an error if the plan with the given options would change this machine's
-// Postfix. Otherwise it returns the plan's warnings.
+// checkPostfix compares this machine's Postfix with the settings that opts requires. It returns an
+// error if any setting would have to change, and otherwise the warnings of [postfix.NewPlan].
 func checkPostfix(ctx context.Context, opts postfix.Options) (warnings []string, err error) {
 	if len(opts.Signer) == 0 {
 		return nil, nil

@@ -52,10 +52,11 @@ const (
 	milterService service = "milter"
 )
 
-// reportSocket returns the name of the socket for reports of the agent that offers s at address.
+// reportSocket returns the name of the Unix socket on which the agent that offers s at address
+// gives its [report] to "authd agent check".
 //
-// On Linux, the name is abstract (see unix(7)). It needs no writable directory, ends with the process,
-// and belongs to the network namespace, as a loopback address does.
+// On Linux, the name is abstract (see unix(7)). Such a socket needs no writable directory,
+// disappears with the process, and belongs to the network namespace, as a loopback address does.
 func (s service) reportSocket(address string) string {
 	if a, err := netip.ParseAddrPort(address); err == nil { // one address has several spellings
 		address = netip.AddrPortFrom(a.Addr().Unmap(), a.Port()).String()
@@ -68,8 +69,9 @@ func (s service) reportSocket(address string) string {
 	return "/tmp/" + name
 }
 
-// serveReports answers [Check] for the listener of s, until ctx is done. A failure is only logged,
-// because mail does not need reports.
+// serveReports gives the agent's [report] to "authd agent check" until ctx is done. It uses a Unix
+// socket whose name is derived from s and the listener's address. A failure is only logged, because
+// signing does not depend on reports.
 func (a *agent) serveReports(ctx context.Context, s service, listener net.Addr) {
 	address := listener.String()
 	if listener.Network() == "unix" {
@@ -142,8 +144,9 @@ func splitNetwork(address string) (network, rest string) {
 	return "tcp", address
 }
 
-// checkRunning returns a problem for each address of c that no agent serves. If there is none, it
-// compares the agent with c, whose hash is settingsHash, and warns of mail that it could not sign.
+// checkRunning returns a problem for each listening address in c at which no agent runs. If there
+// is no problem, it returns warnings instead: that the running agent's settings do not have the
+// hash settingsHash, that it cannot write its cache, or that it was not allowed to sign some mail.
 func (c *config) checkRunning(ctx context.Context, settingsHash string) (problems []Problem, warnings []string) {
 	deadline := time.Now().Add(startTimeout)
 	r, problems := c.askAtEachAddress()
@@ -168,8 +171,8 @@ func (c *config) checkRunning(ctx context.Context, settingsHash string) (problem
 	return nil, warnings
 }
 
-// askAtEachAddress returns the report for the last address of c, and a problem for each address that
-// has none.
+// askAtEachAddress asks for the running agent's report at each listening address in c. It returns
+// the report from the last address, and a problem for each address at which no agent answered.
 func (c *config) askAtEachAddress() (r report, problems []Problem) {
 	ask := func(s service, addresses []string) {
 		for _, address := range addresses {

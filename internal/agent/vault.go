@@ -115,12 +115,12 @@ func (h *vaultHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	vault.WriteReply(w, data)
 }
 
-// checkLocalOrigin returns an error if a request may not come from a local program configured to
-// use the agent.
+// checkLocalOrigin returns an error if a request may come from a web page, and not from a local
+// program that was configured to use the agent.
 //
-// An attacker can make a browser or web application on this machine fetch any URL. Requests from a
-// web page carry an Origin header (RFC 6454, section 7), and after DNS rebinding they carry the
-// page's host name.
+// An attacker can make a browser or web application on this machine fetch any URL. But requests
+// from a web page carry an Origin header (RFC 6454, section 7), and after DNS rebinding they carry
+// the page's host name.
 func checkLocalOrigin(r *http.Request) error {
 	if len(r.Header["Origin"]) > 0 || len(r.Header["Sec-Fetch-Site"]) > 0 {
 		return errors.New("the agent does not accept requests from browsers")
@@ -145,9 +145,10 @@ var errNoClientToken = errors.New("without client_token_file, the agent gives ou
 	"every local user could read them. Set it as in docs/how-to/other-signers.md. If you use only the milter, " +
 	"remove the line with listen above [milter]. Then restart the agent")
 
-// isAuthorized reports whether the request has the right token. One without a token is rejected even
-// if no client_token_file is configured, because a web application that fetches an attacker's URL
-// does not add the header.
+// isAuthorized reports whether the request has the token in client_token_file. If no such file is
+// configured, any token will do, but the request must have one. An attacker may trick a local web
+// application into fetching the agent's URL, and that application would not add the header with the
+// token.
 func (h *vaultHandler) isAuthorized(r *http.Request) bool {
 	token := r.Header.Get("X-Vault-Token")
 	if bearer, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer "); ok && token == "" {

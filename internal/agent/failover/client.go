@@ -103,18 +103,21 @@ func (fc *Client) Close() {
 	}
 }
 
-// ReportUnsigned makes each poll of the feed tell the node of the mail that list returns. Call it before
-// any request.
+// ReportUnsigned makes the client call list whenever it polls the change feed, and send the result
+// to the node. The result describes the mail that the agent was not allowed to sign. Call
+// ReportUnsigned before any request.
 func (fc *Client) ReportUnsigned(list func() []api.UnsignedMail) { fc.listUnsigned = list }
 
-// ListsKeys reports whether the pages of the feed carry the keys.
+// ListsKeys reports whether the client asks the nodes to include the private keys in the pages of
+// the change feed.
 func (fc *Client) ListsKeys() bool { return fc.listsKeys }
 
 // listNodes returns all nodes. The caller must not modify the list.
 func (fc *Client) listNodes() []*node { return *fc.nodes.Load() }
 
-// listCandidates returns the nodes in the order in which to try them. An unreachable node comes last
-// if it is configured, and is omitted otherwise.
+// listCandidates returns the nodes in the order in which to try them. A node that is known to be
+// unreachable comes last if the configuration names it, and is omitted if the client has only
+// learned of it from other nodes.
 func (fc *Client) listCandidates() []*node {
 	var reachable, unreachable []*node
 	preferred := fc.preferredNode.Load()
@@ -131,8 +134,8 @@ func (fc *Client) listCandidates() []*node {
 	return append(reachable, unreachable...)
 }
 
-// preferNodeAfter makes requests go first to the reachable node that follows n, so that each gets
-// its turn.
+// preferNodeAfter makes later requests go first to the next reachable node after n in the list of
+// nodes. The list wraps around, so repeated calls try every reachable node.
 func (fc *Client) preferNodeAfter(n *node) {
 	nodes := fc.listNodes()
 	next := slices.Index(nodes, n) + 1
@@ -152,7 +155,8 @@ func (fc *Client) AllNodesUnreachable() bool {
 // LastReplyAt returns when a node last answered, in Unix seconds, or 0 if none has.
 func (fc *Client) LastReplyAt() int64 { return fc.lastReplyAt.Load() }
 
-// IsTokenRevoked reports whether a node has said that the token was revoked. That is final.
+// IsTokenRevoked reports whether a node has said that the agent's token was revoked. Once true, the
+// result never changes.
 func (fc *Client) IsTokenRevoked() bool { return fc.tokenRevoked.Load() }
 
 // IsTokenRefused reports whether the nodes refuse the token, for whatever reason.
@@ -243,10 +247,11 @@ func (fc *Client) CheckAlignment(
 	})
 }
 
-// staleAge is the age of its data at which a node counts itself as stale.
+// staleAge is how long a node may go without catching up with a leader before it counts as stale.
 const staleAge = 10 * time.Second
 
-// IsStale reports whether a reply is so old that its node is probably cut off from the others.
+// IsStale reports whether the lease of a reply shows that the node's data is older than staleAge.
+// Such a node is probably cut off from the others.
 func IsStale(l api.Lease) bool { return time.Duration(l.AgeSeconds)*time.Second > staleAge }
 
 // ErrTokenRevoked is the error of all requests once a node has said that the token was revoked.

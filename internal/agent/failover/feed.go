@@ -11,9 +11,10 @@ import (
 const (
 	// feedTimeout is how long a node may hang before the client tries another.
 	feedTimeout = 14 * time.Second
-	// KeysPerPage keeps a page of the feed at about 300 kB, which a slow link carries in time.
+	// KeysPerPage keeps a page of the feed at about 300 kB, which a slow network carries in time.
 	KeysPerPage = 250
-	// revokedPollInterval is half the silence after which the nodes take an agent for stopped.
+	// revokedPollInterval is how often an agent polls with a revoked token. It is half of the time
+	// without a request after which the nodes assume that an agent has stopped.
 	revokedPollInterval = time.Minute
 )
 
@@ -40,11 +41,13 @@ func (fc *Client) NextChanges(ctx context.Context, after string, seconds int) (a
 	return page, err
 }
 
-// LacksKeys reports whether item omits the keys that it names, which its node could not decrypt.
+// LacksKeys reports whether an item of the change feed names selectors, but comes without their
+// keys. If the client has asked for keys, that means that the node could not decrypt them.
 func LacksKeys(item api.FromDomainKeys) bool { return len(item.Selectors) > 0 && item.Keys == nil }
 
-// ReportRevokedToken polls all nodes until ctx is done, so that their status names this mail server.
-// It asks for no keys, which a lagging node would still deliver.
+// ReportRevokedToken keeps polling all nodes with the revoked token until ctx is done, so that the
+// cluster's status shows operators that this mail server still uses it. The polls ask for no keys,
+// because a node that has not yet heard of the revocation would deliver them.
 func (fc *Client) ReportRevokedToken(ctx context.Context) {
 	for ctx.Err() == nil {
 		for _, n := range fc.listCandidates() {

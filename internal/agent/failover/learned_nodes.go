@@ -55,7 +55,9 @@ func (fc *Client) LoadLearnedNodes(dir string) error {
 	return nil
 }
 
-// learn replaces the learned nodes with the members that a node has listed. A stale node lists none.
+// learn takes the cluster's members, as a node has listed them, and uses them from now on in
+// addition to the configured nodes. It saves them for the next start. It ignores an empty list,
+// which is what a stale node sends.
 func (fc *Client) learn(members []api.NodeEndpoint) {
 	fc.learnMu.Lock()
 	defer fc.learnMu.Unlock()
@@ -74,7 +76,8 @@ func (fc *Client) learn(members []api.NodeEndpoint) {
 	}
 }
 
-// completeMembers returns a copy of members in which one without a URL has the one that it had.
+// completeMembers returns a copy of members. If a member is listed without a URL, the copy has the
+// entry that the client already knows for that member's ID, if any.
 func (fc *Client) completeMembers(members []api.NodeEndpoint) []api.NodeEndpoint {
 	members = slices.Clone(members)
 	for i, m := range members {
@@ -86,7 +89,8 @@ func (fc *Client) completeMembers(members []api.NodeEndpoint) []api.NodeEndpoint
 	return members
 }
 
-// setMembers makes fc use the configured nodes, followed by the other members.
+// setMembers makes the client use the configured nodes, followed by those of the cluster's members
+// that are not among them.
 func (fc *Client) setMembers(members []api.NodeEndpoint) {
 	fc.members = members
 	if fc.config.Token == "" {

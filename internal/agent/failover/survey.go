@@ -20,9 +20,12 @@ type NodeError struct {
 	Err     error
 }
 
-// Survey lists the token's domains at every node that the agent knows or would learn of, and
-// writes a line for each. It returns the last list, and a problem for each configured node that
-// failed, unless that has left the cluster. The error is for other failures.
+// Survey asks each node for the From domains that the token may sign for, and writes a line about
+// each node to w. It asks the configured nodes, those saved in cacheDir, and the members that a
+// node lists.
+//
+// It returns the domains from the last node that answered, and a problem for each configured node
+// that failed, unless that node has left the cluster. A node's failure never results in err.
 func Survey(
 	ctx context.Context, cfg api.ClientConfig, cacheDir string, logger *slog.Logger, w io.Writer,
 ) (domains []api.FromDomainKeys, problems []NodeError, err error) {

@@ -27,9 +27,10 @@ const (
 	maxValueSize  = 64 << 10 // exceeds the size of any key set
 )
 
-// A cacheCipher makes the cache useless without its key. Names are keyed hashes. Each value is
-// encrypted with AES-256-GCM and bound to its name, so an attacker who can write the cache cannot
-// give one domain the keys of another.
+// A cacheCipher encrypts the agent's file of keys, so that the file is useless without the
+// encryption key. The names in the file are keyed hashes. Each value is encrypted with AES-256-GCM
+// and bound to its name, so an attacker who can write the file cannot give one domain the keys of
+// another.
 type cacheCipher struct {
 	key  []byte
 	aead cipher.AEAD
@@ -41,8 +42,9 @@ func newCacheCipher(key []byte) *cacheCipher {
 	return &cacheCipher{key, aead}
 }
 
-// keyOf returns the key under which q is stored. It begins with a hash for each label from the right,
-// so that the names at and below a name share a prefix.
+// keyOf returns the database key under which the key set for q is stored. It begins with a hash for
+// each label of the From domain, from right to left. So the database keys of shop.example and all
+// its subdomains share a prefix.
 func (c *cacheCipher) keyOf(q Query) (key []byte) {
 	h := hmac.New(sha256.New, c.key)
 	for _, label := range slices.Backward(strings.Split(q.FromDomain, ".")) {
@@ -59,7 +61,8 @@ func (c *cacheCipher) prefixOf(name string) []byte {
 	return key[:len(key)-queryHashSize]
 }
 
-// seal returns v as encrypted JSON, which can be read only under name.
+// seal returns v as encrypted JSON. The result is bound to name, the database key under which it
+// will be stored, and cannot be decrypted with another name.
 func (c *cacheCipher) seal(name []byte, v any) ([]byte, error) {
 	text, err := json.Marshal(v)
 	if err != nil {

@@ -19,7 +19,8 @@ const (
 	previousFile = "previous" + cacheSuffix
 )
 
-// A directory is cache_dir, where a [replica] keeps the files of its generations.
+// A directory is the configured cache_dir, in which the agent keeps its copy of the keys. Each
+// [generation] of that copy is one file.
 type directory struct {
 	path   string // "" if the keys stay in memory
 	open   openFunc
@@ -51,8 +52,9 @@ func newDirectory(opts Options) *directory {
 // errInUse means that another process has locked a file.
 var errInUse = errors.New("another agent uses it")
 
-// load returns the generation in the named file, or nil if that is missing or damaged. If the operating
-// system refuses the file, load returns the error, and also the generation if it can at least be read.
+// load opens the named file of keys. It returns nil if the file is missing or damaged, and deletes
+// a damaged one. If the operating system does not let the agent open the file for writing, load
+// returns that error. If it can still read the file, it also returns a read-only generation.
 func (d *directory) load(name string) (*generation, error) {
 	if d.path == "" || d.keyErr != nil {
 		return nil, d.keyErr
@@ -102,9 +104,9 @@ func (d *directory) loadFile(path string, isReadOnly bool) (*generation, error) 
 	return g, nil
 }
 
-// checkWritable returns an error if the agent may not write one of the existing files. Such a file
-// is probably intact, and of use once the operator has corrected its owner, so the agent must neither
-// replace nor delete it.
+// checkWritable returns an error if the agent may not write one of its existing files of keys. Such
+// a file probably just has the wrong owner, and will be usable once the operator has corrected
+// that. So after an error, the caller must neither replace nor delete the files.
 func (d *directory) checkWritable() error {
 	if d.keyErr != nil {
 		return d.keyErr
@@ -120,7 +122,8 @@ func (d *directory) checkWritable() error {
 	return nil
 }
 
-// prepareWrite creates the directory, and returns the path of currentFile if that may be replaced.
+// prepareWrite creates the cache directory, and returns the path of currentFile. It returns an
+// error if the agent may not write the existing files, and so must not replace them.
 func (d *directory) prepareWrite() (path string, err error) {
 	if err := d.checkWritable(); err != nil {
 		return "", err
@@ -128,7 +131,8 @@ func (d *directory) prepareWrite() (path string, err error) {
 	return filepath.Join(d.path, currentFile), os.MkdirAll(d.path, 0o700)
 }
 
-// create replaces currentFile with an empty generation.
+// create replaces currentFile with a new file that has no keys yet, and returns the [generation] in
+// it.
 func (d *directory) create(position feedPosition) (*generation, error) {
 	path, err := d.prepareWrite()
 	if err != nil {
@@ -145,7 +149,8 @@ func (d *directory) create(position feedPosition) (*generation, error) {
 	return g, nil
 }
 
-// createInMemory returns an empty generation that no disk holds.
+// createInMemory returns an empty [generation] whose database is in memory, and not in the cache
+// directory.
 func (d *directory) createInMemory(position feedPosition) (*generation, error) {
 	return d.createFile("", func(string, int, os.FileMode) (*os.File, error) { return createMemoryFile() }, position)
 }
@@ -163,7 +168,8 @@ func (d *directory) createFile(path string, open openFunc, position feedPosition
 	return g, nil
 }
 
-// rewrite copies g, whose file was deleted, to currentFile. It returns the generation in the copy.
+// rewrite restores the file of g, which another program has deleted while the agent still has it
+// open. It copies the content to currentFile, and returns a generation that uses the copy.
 func (d *directory) rewrite(g *generation) (*generation, error) {
 	path, err := d.prepareWrite()
 	if err != nil {
@@ -175,8 +181,9 @@ func (d *directory) rewrite(g *generation) (*generation, error) {
 	return d.loadFile(path, false)
 }
 
-// setCurrentAside renames currentFile to previousFile. If that fails, only a restart during the next
-// list lacks those keys.
+// setCurrentAside renames currentFile to previousFile, before the agent downloads all keys into a
+// new file. It ignores a failure, because the agent still has the old file open. The old keys are
+// then missing only if the agent restarts before the download has ended.
 func (d *directory) setCurrentAside() {
 	_ = os.Rename(filepath.Join(d.path, currentFile), filepath.Join(d.path, previousFile))
 }

@@ -15,12 +15,12 @@ const (
 	feedWaitSeconds = 4
 	// feedRetryDelay does not grow, because a node may be back at any moment.
 	feedRetryDelay = time.Second
-	// refetchTimeout is how long one fetch may hold up the other key sets that are due.
+	// refetchTimeout is how long one fetch may hold up the other key sets that are marked for refetch.
 	refetchTimeout = 14 * time.Second
 )
 
-// followFeed keeps the replica current until ctx is done. If the token is revoked, it deletes all
-// keys from memory and disk.
+// followFeed reads the nodes' change feed until ctx is done, to keep the agent's copy of the keys
+// current. If the token is revoked, it deletes all keys from memory and disk.
 func (s *Store) followFeed(ctx context.Context) {
 	logger, lastError := s.replica.logger, ""
 	for {
@@ -122,8 +122,11 @@ func (s *Store) applyChanges(page api.SigningChanges) (err error) {
 	})
 }
 
-// isListOutdated reports whether a full list with the given lease comes from a node that lacks changes
-// which the agent has seen. A restored cluster has a lower log index too, but its nodes are current.
+// isListOutdated reports whether a full list of the keys, which came with the given lease, is from
+// a node that lacks changes which the agent has already seen.
+//
+// A lower Raft log index does not prove that, because a cluster that was restored from a backup has
+// a lower index too. So the lease must also show that the node is behind.
 func (s *Store) isListOutdated(lease api.Lease, now time.Time) bool {
 	if lease.LogIndex >= s.replica.current().position.Load().LogIndex {
 		return false
@@ -132,7 +135,8 @@ func (s *Store) isListOutdated(lease api.Lease, now time.Time) bool {
 	return isLagging || failover.IsStale(lease)
 }
 
-// applyItem stores an item from a page with the given lease, which arrived at now.
+// applyItem updates the agent's copy of the keys with one item of the change feed. The item's page
+// came with the given lease, and arrived at the time now.
 func (s *Store) applyItem(tx *replicaTx, item api.FromDomainKeys, lease api.Lease, now time.Time) error {
 	q := Query{item.Tenant, item.From}
 	position := tx.g.position.Load()
@@ -170,9 +174,10 @@ func (s *Store) applyItem(tx *replicaTx, item api.FromDomainKeys, lease api.Leas
 	return nil
 }
 
-// refetchMarked fetches the key sets that are due, until a request fails. The next call continues after
-// that set, which therefore delays no other for long. One request at a time is enough, because a
-// message that needs such a set fetches it itself.
+// refetchMarked fetches the key sets that are marked for refetch, one after another, until a
+// request fails. The next call continues after the set that failed, so that one set cannot hold up
+// the others for long. Parallel requests are not needed, because [Store.Get] fetches a marked set
+// at once if a message needs it.
 func (s *Store) refetchMarked(ctx context.Context) {
 	g := s.replica.current()
 	if !g.position.Load().IsComplete {

@@ -57,7 +57,8 @@ func TestFeedChangeRefetchesSubdomains(t *testing.T) {
 	}
 }
 
-// A stranger's claim must neither make the agent fetch a tenant's keys, nor end their renewal.
+// A stranger's pending domain must neither make the agent fetch a tenant's keys, nor end their
+// renewal.
 func TestFeedItemAffectsOnlyItsTenant(t *testing.T) {
 	for tenant, wantRenewed := range map[string]bool{"stranger": true, "acme": false, "": false} {
 		s := newAgentFollowingFeed(t)

@@ -34,7 +34,8 @@ func (s *Store) startFetch(q Query) *keyFetch {
 	return f
 }
 
-// runFetch fetches the key set for q, and stores it in g if it has news.
+// runFetch asks the nodes for the key set for q, and passes the result to the callers that wait for
+// f. It then stores the reply in g, if [replicaEntry.isChangedBy] finds that worth a write.
 func (s *Store) runFetch(g *generation, q Query, f *keyFetch) {
 	defer close(f.stored)
 	requestedAt, known := s.now(), s.replica.find(q)
@@ -42,8 +43,8 @@ func (s *Store) runFetch(g *generation, q Query, f *keyFetch) {
 	if current := g.lookup(q).set; current != nil { // an earlier generation may predate a restore
 		minLogIndex = max(minLogIndex, current.LogIndex)
 	}
-	// The feed deletes the set of a stolen key or a suspended tenant. Only its position then shows that a
-	// reply with that key is outdated.
+	// The feed deletes the set of a stolen key or a suspended tenant. No stored set is then left to
+	// compare with, so only the feed's log index shows that a reply with that key is outdated.
 	isOutdated := func(lease api.Lease) bool {
 		return lease.LogIndex < minLogIndex || isStaleAndOlder(lease, requestedAt, known.confirmedAt)
 	}
@@ -74,7 +75,7 @@ func (s *Store) runFetch(g *generation, q Query, f *keyFetch) {
 	}
 	select {
 	case s.pendingWrites <- struct{}{}:
-		// The feed repairs a failed generation.
+		// An error makes g fail, and the agent then lists the feed again.
 		_ = g.update(func(tx *replicaTx) error { return tx.applyReply(set, old) })
 		<-s.pendingWrites
 	default:
@@ -86,10 +87,13 @@ func meansNoKeys(err error) bool {
 	return api.HasStatus(err, http.StatusNotFound) || api.HasCode(err, api.CodeSendingTenantRequired)
 }
 
-// isAnswer reports whether a fetch with the error err has found out which keys sign.
+// isAnswer reports whether a request for keys that ended with err got a definite answer from a
+// node: either the keys, or the statement that there are none.
 func isAnswer(err error) bool { return err == nil || meansNoKeys(err) }
 
-// isChangedBy reports whether a node's reply is worth a write.
+// isChangedBy reports whether the agent should write a node's reply to disk in place of the stored
+// entry e. It should if the reply differs from e, if e is marked for refetch, or if the reply is so
+// much newer that it usefully renews the lease.
 func (e replicaEntry) isChangedBy(reply *KeySet) bool {
 	if e.set == nil { // A sender can put any name in From:, so only names that have keys are stored.
 		return e.needsRefetch || reply.HasKeys()
@@ -100,7 +104,9 @@ func (e replicaEntry) isChangedBy(reply *KeySet) bool {
 	return e.needsRefetch || !isSame || reply.ConfirmedAt.Sub(e.confirmedAt) > revalidateAge/2
 }
 
-// applyReply stores the reply to a request, for which the replica had the entry old.
+// applyReply stores a node's reply to a request for one key set, unless the agent already has newer
+// data. The entry old is what the agent's copy of the keys had for the query when the reply
+// arrived.
 func (tx *replicaTx) applyReply(reply *KeySet, old replicaEntry) error {
 	r, stored, err := tx.get(reply.Query)
 	switch {
@@ -120,6 +126,6 @@ func (tx *replicaTx) applyReply(reply *KeySet, old replicaEntry) error {
 	if err := tx.makeRoom(r, reply); err != nil {
 		return err
 	}
-	// Even a reply without keys is stored, to hide those that a lookup would fall back to.
+	// Even a reply without keys is stored, or a lookup would fall back to older keys.
 	return tx.replace(r, requestedBucket, reply)
 }

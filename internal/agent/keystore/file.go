@@ -29,8 +29,9 @@ func damaged(err error) error {
 	return fmt.Errorf("%w: %w", errDamaged, err)
 }
 
-// A panicError reports a panic during an operation on a [dbFile]. A bug is as possible as damage, but
-// the remedy is the same, so it matches [errDamaged].
+// A panicError reports a panic during an operation on a [dbFile]. The cause may be a damaged file
+// or a bug. In both cases the agent must load its keys into a new file, so the error matches
+// [errDamaged].
 type panicError struct {
 	value any
 	stack []byte
@@ -59,7 +60,8 @@ type dbFile struct {
 	panicErr    *panicError
 }
 
-// lockTimeout is how long an agent waits for its predecessor to exit.
+// lockTimeout is how long a starting agent waits for the lock on its file of keys, which the
+// previous agent process holds until it exits.
 const lockTimeout = 4 * time.Second
 
 // openDBFile opens the database at path. Unless it is read-only, a missing one is created.
@@ -85,8 +87,9 @@ func openDBFile(path string, open openFunc, isReadOnly bool) (*dbFile, error) {
 	return nil, damaged(err)
 }
 
-// run returns the result of op, which uses the database, or the [panicError] that has abandoned it.
-// After that error, op may still be running.
+// run calls op, which uses the database, in a new goroutine, and returns its result. If op or any
+// other operation on f has panicked, run returns that [panicError] at once, although op may still
+// be running.
 func (f *dbFile) run[T any](op func() (T, error)) (T, error) {
 	var zero T
 	if f.isAbandoned() {
@@ -129,8 +132,9 @@ func (f *dbFile) isAbandoned() bool {
 	}
 }
 
-// transact runs op in a transaction. It commits a writable one if op succeeds. It does not use
-// [bbolt.DB.Update], which would roll back even after a panic.
+// transact runs op in a transaction, and commits a writable transaction if op succeeds. It does not
+// use [bbolt.DB.Update], because that rolls back after a panic, and so would go on using a damaged
+// file.
 func (f *dbFile) transact[T any](isWritable bool, op func(*bbolt.Tx) (T, error)) (T, error) {
 	return f.run(func() (value T, err error) {
 		lastTxID := f.lastTxID.Load()
@@ -172,7 +176,8 @@ func (f *dbFile) close() {
 	}
 }
 
-// discard closes a file that is about to be deleted.
+// discard closes a file that is about to be deleted. If bbolt has panicked, the file stays mapped
+// into memory, so discard also truncates it to free its disk space.
 func (f *dbFile) discard() {
 	if f.isAbandoned() {
 		_ = f.os.Truncate(0) // or its mapping would keep the disk space

@@ -23,16 +23,21 @@ type feedPosition struct {
 	// Source identifies the token, the settings and the release to which the cursor belongs.
 	Source     []byte `json:"Source"`
 	IsComplete bool   `json:"IsComplete"` // the full list has ended
-	// ConfirmedAt is the start of the lease of all key sets that are not due.
+	// ConfirmedAt is the start of the lease of all key sets that are not marked for refetch.
 	ConfirmedAt time.Time `json:"ConfirmedAt"`
-	// LogIndex is the highest of the pages that announced anything. A reply with a lower one may have a
-	// key that the feed has dropped. A restore sets the log back, but also begins a new generation.
+	// LogIndex is the highest Raft log index of the pages that announced anything. A reply with a
+	// lower index may have a key that the feed has dropped. A restore sets the log back, but also
+	// begins a new generation.
 	LogIndex uint64 `json:"LogIndex"`
 	HasIndex bool   `json:"HasIndex,omitempty"` // the file has indexBucket
 }
 
-// A generation is a file that holds one full list of the feed, with the changes since. After any
-// failure it is only read, and all its sets are due. It is safe for concurrent use.
+// A generation is one database file with the agent's key sets. It begins with a full list of all
+// keys from the change feed, and then receives the later changes. Whenever the agent must list all
+// keys again, it starts a new generation.
+//
+// After any failure, the agent no longer writes to the generation, and treats all its key sets as
+// marked for refetch. A generation is safe for concurrent use.
 type generation struct {
 	cipher   *cacheCipher
 	file     *dbFile
@@ -104,7 +109,8 @@ func (g *generation) discard() {
 	}
 }
 
-// fail records and logs the first failure. It ignores nil.
+// fail records and logs err if it is the first failure of g. From then on, g accepts no writes. It
+// ignores nil.
 func (g *generation) fail(err error) {
 	if err == nil || errors.Is(err, errClosed) {
 		return
@@ -135,7 +141,8 @@ func (g *generation) failure() error {
 	return nil
 }
 
-// transact runs f in a transaction. An error fails g.
+// transact runs f in a transaction. It records an error as the failure of g, after which g accepts
+// no more writes.
 func (g *generation) transact[T any](isWritable bool, f func(*replicaTx) (T, error)) (T, error) {
 	pending := g.pending.Load() // first, because the transaction may not yet see the written index
 	value, err := g.file.transact(isWritable, func(bolt *bbolt.Tx) (value T, err error) {
@@ -165,9 +172,11 @@ func (g *generation) update(f func(*replicaTx) error) error {
 	return nil
 }
 
-// checkIntact returns g's failure, if it has any. It first verifies the file, unless only this process
-// has changed that since the last time. Verifying may abandon a file that still has most keys, so call
-// it only while a node answers.
+// checkIntact returns the error that has made g fail, or nil. It first verifies the whole file,
+// unless the modification time shows that only this process has written to it since the last check.
+//
+// Verifying a damaged file can make bbolt panic, and then even the intact keys in it are
+// unreadable. So call checkIntact only while a node answers, and can supply the keys again.
 func (g *generation) checkIntact() error {
 	g.writeMu.Lock()
 	defer g.writeMu.Unlock()
@@ -208,10 +217,12 @@ func (g *generation) isDeletedFrom(path string) bool {
 	return !os.SameFile(own, found)
 }
 
-// errMoved is the failure of a generation whose content is now in another one.
+// errMoved is recorded as the failure of a [generation] whose file has been copied to a new one, so
+// that nothing more is written to the old file.
 var errMoved = errors.New("the keys are in a new file")
 
-// moveTo copies g's file to path. After that, g takes no more writes, which the copy would lack.
+// moveTo copies g's file to path. It then makes g refuse all writes, because they would be missing
+// from the copy.
 func (g *generation) moveTo(path string) error {
 	g.writeMu.Lock()
 	defer g.writeMu.Unlock()
@@ -225,8 +236,8 @@ func (g *generation) moveTo(path string) error {
 	return err
 }
 
-// lookup returns the entry for q, whose set may have no keys. A failure gives an empty entry, for which
-// the store asks a node.
+// lookup returns the stored entry for q, whose key set may be one without keys. If the file cannot
+// be read, lookup returns an empty entry, so that the store asks a node.
 func (g *generation) lookup(q Query) replicaEntry {
 	position := g.position.Load() // first, so that it confirms no set that a later page replaces
 	e, err := g.transact(false, func(tx *replicaTx) (replicaEntry, error) { return tx.lookup(q) })
@@ -240,8 +251,8 @@ func (g *generation) lookup(q Query) replicaEntry {
 	return e
 }
 
-// listQueries returns up to limit queries of a bucket, beginning at the key start. After a failure, it
-// returns those that it could read.
+// listQueries returns the queries of up to limit key sets in a bucket, beginning at the database
+// key start. If the file is damaged, it returns those that it could read.
 func (g *generation) listQueries(bucket string, start []byte, limit int) []Query {
 	list, _ := g.transact(false, func(tx *replicaTx) ([]Query, error) {
 		return tx.listQueries(bucket, start, nil, limit)

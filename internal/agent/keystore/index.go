@@ -28,16 +28,21 @@ const (
 	numShards = 4096
 )
 
-// tagOf returns the tag of a result of [cacheCipher.keyOf], and the number of its shard.
+// tagOf takes a result of [cacheCipher.keyOf], and returns what the index needs to find it: the
+// tag, which is the last bytes of the hash, and the number of the part of the index (the shard)
+// that holds this tag.
 func tagOf(hash []byte) (tag []byte, shard uint16) {
 	tag = hash[len(hash)-tagSize:]
 	return tag, binary.BigEndian.Uint16(tag) % numShards
 }
 
-// shardKey returns the key of a shard in indexBucket.
+// shardKey returns the database key under which indexBucket stores the given part (shard) of the
+// index.
 func shardKey(shard uint16) []byte { return binary.BigEndian.AppendUint16(nil, shard) }
 
-// findBatch returns the batch of tag in the entries of a shard, or nil.
+// findBatch searches the entries of one shard of the index for tag, which is the end of a query's
+// hash. It returns the batch, which is the prefix of that query's key in listedBucket, or nil if
+// tag has no entry.
 func findBatch(entries, tag []byte) []byte {
 	for ; len(entries) >= entrySize; entries = entries[entrySize:] {
 		if [tagSize]byte(entries) == [tagSize]byte(tag) {
@@ -47,7 +52,10 @@ func findBatch(entries, tag []byte) []byte {
 	return nil
 }
 
-// A pendingIndex is the index of a list that has not ended. It is safe for concurrent use.
+// A pendingIndex maps the hash of each query to its batch: the number of the transaction that
+// stored its key set, with which its key in listedBucket begins. The agent keeps this index in
+// memory while it downloads the full list of keys, and writes it to the file at the end. It is safe
+// for concurrent use.
 type pendingIndex struct {
 	mu     sync.Mutex // guards shards, whose entries are only appended
 	shards [numShards][]byte
@@ -59,7 +67,9 @@ func (p *pendingIndex) entries(shard uint16) []byte {
 	return p.shards[shard]
 }
 
-// add puts hash into batch, unless it already has one. It returns the batch of hash.
+// add records that the key set with the given hash is stored under the key prefix batch, and
+// returns batch. If the index already has a batch for the hash, add keeps and returns that earlier
+// batch instead.
 func (p *pendingIndex) add(hash, batch []byte) []byte {
 	tag, shard := tagOf(hash)
 	if old := findBatch(p.entries(shard), tag); old != nil { // only one transaction at a time adds entries
@@ -72,7 +82,8 @@ func (p *pendingIndex) add(hash, batch []byte) []byte {
 	return batch
 }
 
-// listedKey returns the key in listedBucket under which to look for hash.
+// listedKey returns the database key under which listedBucket would have the key set for the query
+// with the given hash. That is the hash, after the prefix that the index has for it, if any.
 func (tx *replicaTx) listedKey(hash []byte) ([]byte, error) {
 	tag, shard := tagOf(hash)
 	var entries []byte
@@ -90,7 +101,9 @@ func (tx *replicaTx) listedKey(hash []byte) ([]byte, error) {
 	return slices.Concat(findBatch(entries, tag), hash), nil
 }
 
-// newListedKey returns the key in listedBucket under which to store hash.
+// newListedKey returns the database key under which to store the key set for the query with the
+// given hash in listedBucket. While the agent downloads the full list of keys, the key begins with
+// the transaction's number, so that each page only appends to the database.
 func (tx *replicaTx) newListedKey(hash []byte) ([]byte, error) {
 	if tx.pending == nil {
 		return tx.listedKey(hash)
@@ -100,7 +113,8 @@ func (tx *replicaTx) newListedKey(hash []byte) ([]byte, error) {
 	return slices.Concat(tx.pending.add(hash, batch), hash), nil
 }
 
-// writeIndex stores the pending index, if there is one.
+// writeIndex writes the [pendingIndex], which the agent has built in memory while it downloaded the
+// full list of keys, to the file. It does nothing if the index has been written already.
 func (tx *replicaTx) writeIndex() error {
 	if tx.pending == nil {
 		return nil
@@ -118,7 +132,9 @@ func (tx *replicaTx) writeIndex() error {
 	return nil
 }
 
-// rebuildPendingIndex returns the index of a list that a restart has interrupted.
+// rebuildPendingIndex reconstructs the [pendingIndex] from the database keys in listedBucket. That
+// index is only in memory until the agent has downloaded the full list of keys, so a restart during
+// the download loses it.
 func (tx *replicaTx) rebuildPendingIndex() (*pendingIndex, error) {
 	p := new(pendingIndex)
 	err := tx.buckets[listedBucket].ForEach(func(key, _ []byte) error {

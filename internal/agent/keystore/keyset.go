@@ -61,7 +61,8 @@ func newKeySet(q Query, doc api.SigningDocument, lease api.Lease, requestedAt ti
 	}
 }
 
-// prepare lets k expand and parse its keys on first use, and returns it.
+// prepare sets k up so that [KeySet.SigningJSON] and [KeySet.ParsedKeys] compute their results on
+// first use, and then keep them. It returns k.
 func (k *KeySet) prepare() *KeySet {
 	k.signingJSON = sync.OnceValues(func() ([]byte, error) { return encodeWithFullKeys(k.Doc) })
 	k.dkimKeys = sync.OnceValues(func() ([]ParsedKey, error) { return parseDKIMKeys(k.Doc) })
@@ -82,14 +83,17 @@ func (k *KeySet) SignsRemotely() bool {
 	return k.HasKeys() && k.Doc.Selectors[0].PrivateKey == "" && k.Doc.Selectors[0].CompactKey == ""
 }
 
-// hasSameKeys reports whether both sets sign alike, whatever the format of their private keys.
+// hasSameKeys reports whether both sets have the same keys, with the same selectors and domains. It
+// ignores how the private keys are encoded.
 func (k *KeySet) hasSameKeys(other *KeySet) bool {
 	return slices.EqualFunc(k.Doc.Selectors, other.Doc.Selectors, func(a, b api.SigningKey) bool {
 		return a.Selector == b.Selector && a.Domain == b.Domain && a.Fingerprint == b.Fingerprint
 	})
 }
 
-// encodeWithFullKeys encodes doc as a node's reply to a key request would, without compact keys.
+// encodeWithFullKeys returns doc as JSON, in the form in which a node answers a request for keys.
+// The change feed delivers private keys in a compact form that mail servers cannot read, so
+// encodeWithFullKeys expands those.
 func encodeWithFullKeys(doc api.SigningDocument) ([]byte, error) {
 	doc.Selectors = slices.Clone(doc.Selectors)
 	for i := range doc.Selectors {
@@ -117,8 +121,9 @@ func leaseStart(l api.Lease, receivedAt time.Time) time.Time {
 	return receivedAt.Add(-time.Duration(l.AgeSeconds) * time.Second)
 }
 
-// isStaleAndOlder reports whether a reply comes from a stale node whose data is older than confirmedAt.
-// The ages of other replies are too imprecise to order them.
+// isStaleAndOlder reports whether the reply with the lease l comes from a stale node whose data is
+// older than confirmedAt. It reports false for a node that is not stale, because the age in that
+// node's lease is too imprecise to tell which data is newer.
 func isStaleAndOlder(l api.Lease, receivedAt, confirmedAt time.Time) bool {
 	return failover.IsStale(l) && leaseStart(l, receivedAt).Before(confirmedAt)
 }

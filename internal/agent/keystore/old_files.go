@@ -11,10 +11,12 @@ import (
 
 // Releases up to v0.18 kept a file for each key set. Those files serve like a previous generation.
 
-// oldPrefetchDir has the files of the sets that the mail server had not requested.
+// oldPrefetchDir is the subdirectory in which releases up to v0.18 kept the key sets that the agent
+// had fetched in advance, without a request from the mail server.
 const oldPrefetchDir = "ahead"
 
-// lookupOldFile returns the latest entry for q in the old files.
+// lookupOldFile looks for q in the files of releases up to v0.18, which kept one file for each key
+// set. It returns the entry that was confirmed last, or an empty one.
 func (d *directory) lookupOldFile(q Query) (e replicaEntry) {
 	h := hmac.New(sha256.New, d.cipher.key)
 	h.Write([]byte(q.Tenant + "\n" + q.FromDomain))
@@ -36,13 +38,15 @@ func (d *directory) lookupOldFile(q Query) (e replicaEntry) {
 	return e
 }
 
-// oldFeedConfirmedAt returns when the feed last confirmed the old files in dir, or the zero time.
+// oldFeedConfirmedAt returns when the change feed last confirmed the key sets that a release up to
+// v0.18 has left in dir. It returns the zero time if that is unknown.
 func (d *directory) oldFeedConfirmedAt(dir string) (at time.Time) {
 	d.readOldFile(dir, "news"+cacheSuffix, &at)
 	return at
 }
 
-// listOldRequests returns the queries that the mail server had requested.
+// listOldRequests returns the queries that the mail server had requested from a release up to
+// v0.18, according to the files which that release has left.
 func (d *directory) listOldRequests() (list []Query) {
 	entries, _ := os.ReadDir(d.path) // the mail server can request the missing ones again
 	for _, e := range entries {

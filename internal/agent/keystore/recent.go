@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// maxRecentSets limits the key sets that are kept in memory, ready to sign. Parsing an RSA key
-// again costs a quarter of a signature, and keeping it about 6 kB.
+// maxRecentSets limits the key sets that are kept in memory, ready to sign. A parsed RSA key takes
+// about 6 kB of memory. To parse it again takes a quarter of the time of one signature.
 const maxRecentSets = 20_000
 
 // recentSets keeps the key sets that were last read from a file, with their parsed keys. The zero value
@@ -16,13 +16,16 @@ type recentSets struct {
 	byKey map[string]recentSet
 }
 
-// A recentSet is current for as long as the stored value has the same nonce.
+// A recentSet is a decrypted key set, with the nonce of the encrypted value from which it was read.
+// Each write uses a new nonce, so the set is current for as long as the value in the file has the
+// same nonce.
 type recentSet struct {
 	nonce [nonceSize]byte
 	set   *KeySet
 }
 
-// get returns the set that was added for the sealed value under key, or nil.
+// get returns the cached key set for the database key, if that set was decrypted from value, which
+// is what the file holds now. Otherwise it returns nil.
 func (r *recentSets) get(key, value []byte) *KeySet {
 	r.mu.Lock()
 	recent := r.byKey[string(key)]
@@ -33,7 +36,8 @@ func (r *recentSets) get(key, value []byte) *KeySet {
 	return recent.set
 }
 
-// add keeps set, which is the content of the sealed value under key. It may drop a random other set.
+// add caches set, which was decrypted from value, under the database key. If the cache is full, add
+// first drops an arbitrary set.
 func (r *recentSets) add(key, value []byte, set *KeySet) {
 	recent := recentSet{[nonceSize]byte(value), set}
 	r.mu.Lock()

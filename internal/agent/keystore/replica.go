@@ -24,12 +24,14 @@ const (
 const diskFailureMessage = "the agent cannot write its cache, so it keeps new keys only in memory: " +
 	"if it restarts while no node is reachable, it will lack them"
 
-// A replica holds the key sets, so that the agent can serve them at once after a restart, and while
-// no node is reachable. It is safe for concurrent use.
+// A replica is the agent's copy of the key sets. With it, the agent can serve keys at once after a
+// restart, and while no node is reachable. It is safe for concurrent use.
 //
-// It has one remedy for an expired cursor, another token or release, a damaged file and a failed disk:
-// it lists the feed again, into a new [generation]. Until that is complete, the previous one supplies
-// the missing sets if no node answers. Its file is then deleted, with any keys in its freed pages.
+// The copy can become unusable: the cursor of the change feed expires, the token or the release
+// changes, the file is damaged, or the disk fails. In each case, the agent downloads all keys again
+// into a new file, a [generation]. Until the download is complete, the previous generation supplies
+// the missing sets if no node answers. The previous file is then deleted, which also removes any
+// old keys in its freed pages.
 type replica struct {
 	dir             *directory
 	source          []byte // see [feedPosition]
@@ -47,7 +49,8 @@ type generations struct {
 	mayHaveOldFiles   bool        // see [directory.lookupOldFile]
 }
 
-// A diskFailure is the reason why new generations are in memory.
+// A diskFailure records an error of the disk, because of which the agent keeps new keys in memory
+// instead of in a file.
 type diskFailure struct {
 	err     error
 	retryAt time.Time
@@ -55,7 +58,8 @@ type diskFailure struct {
 	keepsFiles bool
 }
 
-// A replicaEntry is what the replica knows about a query.
+// A replicaEntry is what the agent's copy of the keys has for one query: the key set, when a node
+// last confirmed it, and whether it is marked for refetch.
 type replicaEntry struct {
 	set          *KeySet   // or nil
 	confirmedAt  time.Time // when a node last confirmed set, directly or through the feed
@@ -103,7 +107,9 @@ func openReplica(opts Options) (*replica, error) {
 	return r, nil
 }
 
-// mayTryDisk reports whether the next generation should be on disk.
+// mayTryDisk reports whether the agent should try to create its next file of keys on disk, and not
+// in memory. After a failure of the disk, it reports false until the time for a retry has come and
+// the files are writable.
 func (r *replica) mayTryDisk(now time.Time) bool {
 	failure := r.diskFailure.Load()
 	if failure == nil {
@@ -112,7 +118,8 @@ func (r *replica) mayTryDisk(now time.Time) bool {
 	return !now.Before(failure.retryAt) && r.dir.checkWritable() == nil
 }
 
-// createGeneration returns an empty generation in currentFile or, failing that, in memory.
+// createGeneration returns a new, empty [generation]. It creates it on disk, as currentFile, if
+// that is possible, and otherwise in memory.
 func (r *replica) createGeneration(position feedPosition, now time.Time) (*generation, error) {
 	if r.mayTryDisk(now) {
 		g, err := r.dir.create(position)
@@ -132,7 +139,8 @@ func (r *replica) createGeneration(position feedPosition, now time.Time) (*gener
 
 func (r *replica) current() *generation { return r.generations.Load().current }
 
-// lookup returns the entry for q. Its set has keys, or is nil.
+// lookup returns the entry for q. If the agent has no keys for q, the entry's set is nil, even if a
+// set without keys is stored.
 func (r *replica) lookup(q Query) replicaEntry {
 	e := r.find(q)
 	if !e.hasKeys() {
@@ -141,7 +149,8 @@ func (r *replica) lookup(q Query) replicaEntry {
 	return e
 }
 
-// find is like lookup, but also returns a set without keys, such as a node's refusal.
+// find is like [replica.lookup], but also returns a stored set that has no keys, such as one that
+// records a node's answer that the domain is unknown.
 func (r *replica) find(q Query) replicaEntry {
 	gs := r.generations.Load()
 	isComplete := gs.current.position.Load().IsComplete
@@ -157,7 +166,8 @@ func (r *replica) find(q Query) replicaEntry {
 	return e
 }
 
-// lookupOlder returns the entry for q from before the current generation.
+// lookupOlder returns the entry for q from the previous file of keys or, failing that, from the
+// files that a release up to v0.18 has left.
 func (r *replica) lookupOlder(gs *generations, q Query) (e replicaEntry) {
 	if gs.previous != nil {
 		e = gs.previous.lookup(q)
@@ -168,7 +178,8 @@ func (r *replica) lookupOlder(gs *generations, q Query) (e replicaEntry) {
 	return e
 }
 
-// confirmedAt returns when the feed last confirmed any of the keys.
+// confirmedAt returns the last time at which a node confirmed the agent's keys through the change
+// feed, in the current file of keys or an older one.
 func (r *replica) confirmedAt() time.Time {
 	gs := r.generations.Load()
 	at := gs.current.position.Load().ConfirmedAt
@@ -181,7 +192,8 @@ func (r *replica) confirmedAt() time.Time {
 	return at
 }
 
-// nextCursor returns the cursor from which to follow the feed, which is "" for a full list.
+// nextCursor returns the cursor from which to continue reading the change feed. It returns "" if
+// the agent must download the full list of keys again.
 func (r *replica) nextCursor(now time.Time) string {
 	g := r.current()
 	p := g.position.Load()
@@ -192,8 +204,9 @@ func (r *replica) nextCursor(now time.Time) string {
 	return p.Cursor
 }
 
-// rewriteDeletedFile writes the current file again if another program has deleted or replaced it. The
-// agent can still read its own, and would otherwise find no keys after its next restart.
+// rewriteDeletedFile writes the current file of keys again if another program has deleted or
+// replaced it. The running agent still has the deleted file open, and can copy from it. Without the
+// copy, it would find no keys after its next restart.
 func (r *replica) rewriteDeletedFile() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -213,8 +226,10 @@ func (r *replica) rewriteDeletedFile() {
 	deleted.discard()
 }
 
-// beginGeneration makes an empty generation the current one. It returns the queries that the mail
-// server has requested so far, because a full list may omit them.
+// beginGeneration starts a new, empty file of keys, into which the agent will download the full
+// list from the change feed. That list omits some names, such as those that only a wildcard covers.
+// So beginGeneration returns the queries that the mail server has requested so far, for the caller
+// to have them fetched again.
 func (r *replica) beginGeneration(position feedPosition, now time.Time) (requested []Query, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -254,7 +269,7 @@ func (r *replica) mayChangeFiles() bool {
 	return r.dir.path != "" && r.dir.checkWritable() == nil
 }
 
-// release closes a generation that has been replaced, and may be nil.
+// release closes g, which a newer generation has replaced. It does nothing if g is nil.
 func (r *replica) release(g *generation) {
 	switch {
 	case g == nil:
@@ -265,8 +280,11 @@ func (r *replica) release(g *generation) {
 	}
 }
 
-// dropPrevious deletes all that precedes the current generation, if that needs it no more. After the
-// disk has filled up, that is the only file, in which a restart would find keys that were since replaced.
+// dropPrevious deletes the older files of keys, once the current generation is complete, has not
+// failed, and has no key set that is marked for refetch.
+//
+// It does so even if the current generation is only in memory because the disk is full. Otherwise a
+// restarted agent would load the old file, and sign with keys that have since been replaced.
 func (r *replica) dropPrevious() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -59,7 +59,8 @@ func ParsePrivateKey(k api.SigningKey) (crypto.Signer, error) {
 	return private, nil
 }
 
-// expandKey returns the pair whose compact key is in k.
+// expandKey rebuilds the full key pair from the public key in k and the compact form of its private
+// key.
 func expandKey(k api.SigningKey) (*keys.Pair, error) {
 	compact, err := base64.StdEncoding.DecodeString(string(cmp.Or(k.CompactKey, k.PrivateKey)))
 	if err != nil {
@@ -69,8 +70,9 @@ func expandKey(k api.SigningKey) (*keys.Pair, error) {
 	return keys.PairFromCompactKey("v=DKIM1; k="+k.Algorithm+"; p="+k.PublicKey, compact)
 }
 
-// hasPEM reports whether k comes from a request for an RSA key. The feed has compact keys instead,
-// and so has a reply for Ed25519, because rspamd reads only seeds.
+// hasPEM reports whether the private key in k is PEM-encoded. That is the case only for an RSA key
+// in the reply to a request for keys. The change feed delivers keys in a compact form, and an
+// Ed25519 key always comes as its seed, because rspamd reads no other form.
 func hasPEM(k api.SigningKey) bool { return k.PrivateKey != "" && k.Algorithm != keys.Ed25519.String() }
 
 // PrivateKeyPEM returns the private key of k in PEM-encoded PKCS #8.

@@ -17,7 +17,8 @@ const (
 	// revalidateAge is the time since its last confirmation after which a key set is fetched again
 	// before it is served. While the agent follows the feed, no set gets that old.
 	revalidateAge = time.Minute
-	// refreshInterval is how often a key set in use is fetched again for what the feed omits.
+	// refreshInterval is how often a key set in use is fetched again for the changes that the feed
+	// does not announce, such as those of the bounce host.
 	refreshInterval = 10 * time.Minute
 	// fetchWaitTimeout is how long a mail server's request waits for the nodes before it falls back
 	// to stored keys. hostsWaitTimeout applies instead if only the hosts may have changed.
@@ -26,7 +27,8 @@ const (
 	maxPendingWrites = 64
 )
 
-// DefaultMaxAge is the default of cache_ttl, which can only shorten a lease.
+// DefaultMaxAge is the default of the setting cache_ttl, which limits how long the agent uses keys
+// that no node has confirmed. If the lease of the keys is shorter, the lease applies.
 const DefaultMaxAge = 7 * 24 * time.Hour
 
 // Options holds the settings of a [Store]. With the zero value, the keys stay in memory.
@@ -47,8 +49,9 @@ type Options struct {
 	openFile openFunc // nil means [os.OpenFile]
 }
 
-// A Store gives the mail server its keys. It takes them from the replica while the change feed
-// vouches for them, and otherwise asks the nodes. It is safe for concurrent use.
+// A Store gives the mail server its keys. It answers from the agent's own copy if a node has
+// recently confirmed that copy, usually through the change feed. Otherwise it asks the nodes. It is
+// safe for concurrent use.
 type Store struct {
 	nodes          *failover.Client
 	replica        *replica
@@ -117,17 +120,19 @@ func (s *Store) DiskError() error {
 	return nil
 }
 
-// Now returns the time by which the store measures the age of a node's confirmation.
+// Now returns the current time on the store's clock, which tests can replace. The store uses that
+// clock to measure how long ago a node confirmed a key set.
 func (s *Store) Now() time.Time { return s.now() }
 
-// MaxAge returns how long the agent may rely on a node's confirmation.
+// MaxAge returns how long the agent may go on using an answer after a node last confirmed it.
 func (s *Store) MaxAge() time.Duration { return s.maxAge }
 
 // errNoUsableKey means that no node answers and the key set is missing or past its lease.
 var errNoUsableKey = errors.New("no node is reachable, and the agent has no unexpired key for this domain")
 
-// Get returns the key set for q and its age. It fetches a set that is missing or in doubt, and falls
-// back to the stored one if no node answers.
+// Get returns the key set for q, and the time since a node last confirmed it. It asks the nodes if
+// the stored set is missing, is marked for refetch, or has not been confirmed within revalidateAge.
+// If no node answers, it returns the stored set until its lease ends.
 func (s *Store) Get(ctx context.Context, q Query) (*KeySet, time.Duration, error) {
 	if s.nodes.IsTokenRevoked() {
 		return nil, 0, failover.ErrTokenRevoked
@@ -164,8 +169,10 @@ func (s *Store) Get(ctx context.Context, q Query) (*KeySet, time.Duration, error
 	return nil, 0, errNoUsableKey
 }
 
-// GetWithHosts is like [Store.Get], for a caller that passes on the bounce host and the link host. The feed
-// does not announce their changes, and a listed set may be months old.
+// GetWithHosts is like [Store.Get], for a caller that also uses the bounce host and the link host
+// in the key set. The change feed does not announce changes of those hosts, so the stored ones may
+// be months old. GetWithHosts therefore fetches the set again once in each refreshInterval, and
+// waits briefly for the reply.
 func (s *Store) GetWithHosts(ctx context.Context, q Query) (*KeySet, time.Duration, error) {
 	set, age, err := s.Get(ctx, q)
 	if err != nil {
@@ -178,7 +185,8 @@ func (s *Store) GetWithHosts(ctx context.Context, q Query) (*KeySet, time.Durati
 	return set, age, nil
 }
 
-// startRefresh starts fetching set again. It returns nil if that was done within refreshInterval.
+// startRefresh starts fetching set from the nodes again. It does nothing, and returns nil, if the
+// set was delivered or requested within the last refreshInterval.
 func (s *Store) startRefresh(set *KeySet) *keyFetch {
 	s.mu.Lock()
 	fetchedAt := s.fetchedAt[set.Query]

@@ -10,8 +10,9 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// These are the buckets of a [generation]. A [KeySet] is in one of the first three. The sequence
-// numbers of the first four count their values.
+// These are the bbolt buckets in the agent's file of keys. Each [KeySet] is in one of the first
+// three. The first four use bbolt's sequence number as a count of their values, by which the agent
+// detects a lost value.
 const (
 	listedBucket    = "listed"    // the sets of the feed's items
 	requestedBucket = "requested" // the other sets, which a change must find quickly
@@ -22,12 +23,15 @@ const (
 
 var setBuckets = [...]string{listedBucket, requestedBucket, refetchBucket}
 
-// maxRequestedSets is the number of requested sets from which a name below a wildcard
-// replaces another such name. Only the number of those names is unbounded.
+// maxRequestedSets limits the key sets that the agent stores because the mail server asked for a
+// name that the change feed omits. A wildcard covers any number of such names. So once the limit is
+// reached, a new name below a wildcard replaces another such name. Other names are still added,
+// because their number is bounded.
 const maxRequestedSets = 100_000
 
-// A replicaTx is a transaction of a [generation]. bbolt writes nothing before the commit, so the errors
-// of its methods mean damage.
+// A replicaTx is a transaction on the agent's file of keys. bbolt writes nothing to disk before the
+// commit, so an error from one of its methods cannot be a failed write, and means that the file is
+// damaged.
 type replicaTx struct {
 	g       *generation
 	bolt    *bbolt.Tx
@@ -69,7 +73,8 @@ func (tx *replicaTx) getPosition() (p feedPosition, err error) {
 	return p, err
 }
 
-// setPosition stores p, which becomes the generation's position at the commit.
+// setPosition stores how far the agent has read the change feed. The generation's position in
+// memory changes to p only when the transaction commits.
 func (tx *replicaTx) setPosition(p feedPosition) error {
 	b, err := openBucket(tx.bolt, positionBucket)
 	if err != nil {
@@ -84,7 +89,8 @@ func (tx *replicaTx) setPosition(p feedPosition) error {
 	return damaged(b.Put(key, value))
 }
 
-// A record is what the file has for a query. It is valid until the transaction changes that.
+// A record says where the file of keys has the key set for a query, and holds the encrypted value.
+// It is valid until the transaction changes or deletes that set.
 type record struct {
 	hash []byte // of the query
 
@@ -121,7 +127,8 @@ func (tx *replicaTx) get(q Query) (r record, set *KeySet, err error) {
 	return r, set, err
 }
 
-// getPrepared returns the entry that is stored for q. Its set stays in memory, with its parsed keys.
+// getPrepared returns the entry that is stored for q, with a key set that is ready to sign. It
+// caches that set in memory, so that the next message need not decrypt and parse the keys again.
 func (tx *replicaTx) getPrepared(q Query) (replicaEntry, error) {
 	r, err := tx.find(q)
 	if r.value == nil {
@@ -138,13 +145,16 @@ func (tx *replicaTx) getPrepared(q Query) (replicaEntry, error) {
 	return replicaEntry{set: set, confirmedAt: set.ConfirmedAt, needsRefetch: r.bucket == refetchBucket}, nil
 }
 
-// lookup returns the entry that answers q.
+// lookup returns the stored entry for q. If q names a tenant and has no entry of its own, lookup
+// returns the entry for the same From domain without a tenant, provided that its keys belong to
+// that tenant.
 func (tx *replicaTx) lookup(q Query) (replicaEntry, error) {
 	e, err := tx.getPrepared(q)
 	if err != nil || e.set != nil || q.Tenant == "" {
 		return e, err
 	}
-	// The best of all tenants' domains for a name is also the best of its own tenant.
+	// The set without a tenant has the keys of the best domain among all tenants. If that domain
+	// belongs to q's tenant, it is also the best among that tenant's domains.
 	e, err = tx.getPrepared(Query{FromDomain: q.FromDomain})
 	if e.set == nil || e.set.Owner != q.Tenant {
 		return replicaEntry{}, err
@@ -174,13 +184,14 @@ func (tx *replicaTx) delete(r record) error {
 	return damaged(errors.Join(b.Delete(r.key), b.SetSequence(b.Sequence()-1)))
 }
 
-// addValue adds a value under a new key, and counts it.
+// addValue adds a value under a new key, and increments the bucket's sequence number, which serves
+// as the count of its values.
 func addValue(b *bbolt.Bucket, key, value []byte) error {
 	return damaged(errors.Join(b.Put(key, value), b.SetSequence(b.Sequence()+1)))
 }
 
-// replace stores set in a bucket, in place of the record of its query. A full generation stores no new
-// name, so the agent must ask a node for it.
+// replace deletes the record old, and stores set in the given bucket. If the file has reached
+// maxSize, replace only replaces existing sets, and the agent must ask a node for each new name.
 func (tx *replicaTx) replace(old record, bucket string, set *KeySet) (err error) {
 	isFull := tx.g.maxSize > 0 && tx.bolt.Size() >= tx.g.maxSize
 	if isFull && old.value == nil {
@@ -202,9 +213,13 @@ func (tx *replicaTx) replace(old record, bucket string, set *KeySet) (err error)
 	return addValue(tx.buckets[bucket], key, value)
 }
 
-// makeRoom prepares requestedBucket for set, which will replace old. A wildcard stands for any number of
-// names, so one such name may have to displace another. We recognize them by being below the nearest
-// name that they share with their signing domain.
+// makeRoom deletes another key set from requestedBucket if that bucket has reached
+// maxRequestedSets, and set, which will replace old, would add a name below a wildcard. A wildcard
+// covers any number of names, so the bucket could otherwise grow without bound.
+//
+// The agent does not know the wildcards. It takes the closest common ancestor of the From domain
+// and the signing domain, such as shop.example for a.shop.example and send.shop.example, and lets
+// only names below that ancestor displace each other.
 func (tx *replicaTx) makeRoom(old record, set *KeySet) error {
 	b := tx.buckets[requestedBucket]
 	if b.Sequence() < maxRequestedSets || !set.HasKeys() || old.bucket == requestedBucket {
@@ -226,8 +241,9 @@ func commonAncestor(a, b string) string {
 	return b
 }
 
-// markForRefetch ends the renewal of the set for q, and has it fetched. If there is none, one without keys
-// stands in for it.
+// markForRefetch moves the key set for q to refetchBucket. The agent will then fetch it again, and
+// until then the change feed does not renew its lease. If q has no stored set, markForRefetch
+// stores a set without keys as a placeholder.
 func (tx *replicaTx) markForRefetch(q Query) error {
 	r, set, err := tx.get(q)
 	if err != nil || r.bucket == refetchBucket {
@@ -240,9 +256,12 @@ func (tx *replicaTx) markForRefetch(q Query) error {
 	return tx.replace(r, refetchBucket, set)
 }
 
-// markRequestedForRefetch marks the requested sets that a change to q affects. That includes subdomains,
-// because the feed omits the names that a wildcard stands for. If a change affects another tenant, the
-// feed has an item for that tenant too.
+// markRequestedForRefetch handles a change that the feed has announced for q. Some key sets are not
+// from the feed, but were fetched at the mail server's request, such as those for names that only a
+// wildcard covers. It marks such sets for refetch if they are for q's From domain or a subdomain.
+//
+// If q names a tenant, it skips other tenants' sets, because the feed has a separate item for each
+// tenant that a change affects.
 func (tx *replicaTx) markRequestedForRefetch(q Query) error {
 	prefix := tx.g.cipher.prefixOf(q.FromDomain)
 	requested, err := tx.listQueries(requestedBucket, prefix, prefix, math.MaxInt)

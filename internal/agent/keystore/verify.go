@@ -7,9 +7,11 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// verify returns an error if the file, which has the given size, is damaged. It precedes the first
-// write, in which bbolt would trust the sizes in a damaged page, and could exhaust the memory. It also
-// finds the lost keys before an outage does.
+// verify returns an error if the file of keys, which has the given size, is damaged.
+//
+// The agent calls it before the first write, because a write makes bbolt trust the sizes in a
+// damaged page, which could exhaust the memory. The check also reveals lost keys while the nodes
+// can still supply them, and not only during an outage.
 func (tx *replicaTx) verify(fileSize int64) error {
 	if fileSize < tx.bolt.Size() {
 		return errors.New("the file was truncated")
@@ -51,7 +53,8 @@ func (tx *replicaTx) verifyPageSizes() error {
 	return nil
 }
 
-// verifyValues checks that each value of b is authentic, that a search finds it, and that none is missing.
+// verifyValues checks that each value in the bucket b can be decrypted, that a search for its key
+// finds it, and that the bucket has as many values as its sequence number says.
 func (tx *replicaTx) verifyValues(b *bbolt.Bucket) error {
 	var count uint64
 	var buffer []byte
@@ -71,7 +74,8 @@ func (tx *replicaTx) verifyValues(b *bbolt.Bucket) error {
 	return err
 }
 
-// omitData keeps keys and values out of bbolt's errors, because their lengths may be damaged.
+// omitData is a bbolt.KVStringer that keeps database keys and values out of the errors of bbolt's
+// consistency check. In a damaged file their lengths may be wrong, so it is not safe to print them.
 type omitData struct{}
 
 func (omitData) KeyToString([]byte) string   { return "" }

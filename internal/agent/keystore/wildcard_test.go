@@ -87,7 +87,7 @@ func (m *wildcardModel) change(r *randomRun) {
 		m.suspended[tenant] = r.random.IntN(3) == 0
 		c.MustDo(http.StatusOK, "PATCH", "/v1/tenants/"+tenant, fmt.Sprintf(`{"suspended":%t}`, m.suspended[tenant]))
 	case n < 9:
-		// A deleted claim would be purged when it is added again.
+		// A deleted domain that was never verified would be purged when it is added again.
 		d.isDeleted = d.isDeleted || !d.isClaim && isAccepted("DELETE", path, "")
 	case n < 11:
 		d.isDeleted = d.isDeleted && !isAccepted("POST", path+"/restore", "")

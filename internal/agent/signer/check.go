@@ -47,6 +47,6 @@ func SignTestMessage(network, address, from string) (keys []string, err error) {
 	return keys, nil
 }
 
-// signatureTagsPattern matches the d= and s= tags of a DKIM signature. The signer writes tags in
-// alphabetical order.
+// signatureTagsPattern matches the d= and s= tags of a DKIM signature. It relies on the DKIM
+// library, which writes the tags in alphabetical order.
 var signatureTagsPattern = regexp.MustCompile(`(?s)\bd=([^;\s]+);.*\bs=([^;\s]+);`)

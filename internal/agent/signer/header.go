@@ -28,7 +28,8 @@ type mailHeader struct {
 	unsignable *smtpRejection // set if a field cannot be repaired
 }
 
-// A foldedField is the new value of a header field.
+// A foldedField is a header field that was too long for one line, with the value into which the
+// agent has inserted line breaks.
 type foldedField struct {
 	index       int // among the fields of this name, from 1
 	name, value string
@@ -78,9 +79,9 @@ var signedFields = [...]string{
 // are absent.
 const numAlwaysSignedFields = 6
 
-// headerUnfolder joins the lines of a folded field. Relaxed canonicalization ignores the
-// difference. It also ignores the space after the colon, so the agent does not ask the mail server
-// to preserve that.
+// headerUnfolder joins the lines of a folded header field. That does not affect a signature,
+// because DKIM's relaxed canonicalization ignores folding. It also ignores the space after a
+// field's colon, so the agent need not ask the mail server to pass that space on.
 var headerUnfolder = strings.NewReplacer("\r", " ", "\n", " ")
 
 func (h *mailHeader) add(name, value string) {
@@ -149,8 +150,9 @@ var lenientAddressParser = mail.AddressParser{WordDecoder: &mime.WordDecoder{
 const badFromFieldReply = "5.6.0 The message must have one From: field, with an address such as " +
 	"news@customer.example. " + quoteNameAdvice
 
-// quoteNameAdvice ends the replies to a From: field whose mistake may be an unquoted name. Before the
-// milter sees "Acme, Inc. <news@acme.example>", a mail server may turn Acme into a local address.
+// quoteNameAdvice ends the SMTP reply that rejects a From: field, if the cause may be a display
+// name without quotes. For example, a mail server may read "Acme, Inc. <news@acme.example>" as two
+// addresses, and add its own domain to Acme, before the milter sees the field.
 const quoteNameAdvice = `Quote a name that has punctuation: "Acme, Inc." <news@customer.example>`
 
 // fromField returns the value of the only From: field.

@@ -13,8 +13,9 @@ const (
 	foldedLineBytes = 78
 )
 
-// maxBlankLines limits a run of blank lines in a body. For each key, the DKIM library buffers their line
-// endings, because they are signed only if text follows them.
+// maxBlankLines limits the number of consecutive blank lines in a body. DKIM signs blank lines only
+// if text follows them, so the library holds them in memory until then, once for each key. Without
+// a limit, a message could exhaust the memory.
 const maxBlankLines = 10_000
 
 // hasLongLine reports whether a line of a header field is longer than maxLineBytes.
@@ -62,8 +63,9 @@ func separateListItems(list string) string {
 	return out.String()
 }
 
-// encodedWordLen returns the length of the encoded word (RFC 2047) at the start of text, or 0. It
-// reads no further than the fourth question mark, so at most four calls read the same byte.
+// encodedWordLen returns the length of the encoded word (RFC 2047) at the start of text, or 0 if
+// there is none. It stops at the fourth question mark, so a caller that tries every position of a
+// crafted text still takes only linear time.
 func encodedWordLen(text string) int {
 	if !strings.HasPrefix(text, "=?") {
 		return 0

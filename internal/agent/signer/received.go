@@ -45,8 +45,9 @@ func outsideOrigin(received []string, isTrusted func(netip.Addr) bool) string {
 	return ""
 }
 
-// A protocolClass groups the protocols that follow "with" in a Received field. Its text can serve as
-// the origin of a message.
+// A protocolClass is a kind of protocol, such as SMTP with a login or HTTP, as named after "with"
+// in a Received field. If such a protocol shows that a message came from outside, the class's text,
+// such as "a POP3 or IMAP mailbox", is reported as the message's origin, in place of an IP address.
 type protocolClass string
 
 const (
@@ -57,9 +58,10 @@ const (
 	protocolOther      protocolClass = "another protocol"
 )
 
-// hopProtocol classifies the protocol in the lower-case words of a Received field. A recipient such
-// as <"a with ESMTPA b"@p.example> adds a second one. A login or HTTP therefore counts only if the
-// field names nothing else.
+// hopProtocol returns the class of the protocol that follows "with" in the lower-case words of a
+// Received field. A sender can smuggle in a second protocol with a recipient such as <"a with
+// ESMTPA b"@p.example>. So hopProtocol reports a login or HTTP only if the field names no protocol
+// of another class.
 func hopProtocol(words []string) protocolClass {
 	var classes []protocolClass
 	for i := 1; i < len(words); i++ {
@@ -106,7 +108,8 @@ func hopClientAddresses(words []string) (addrs []netip.Addr) {
 	return addrs
 }
 
-// sharedAddressSpace (RFC 6598) is not public. Container networks and VPNs use it.
+// sharedAddressSpace is the range of RFC 6598. Container networks and VPNs use it, so the agent
+// treats its addresses as private ones.
 var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10")
 
 func isPublicAddress(ip netip.Addr) bool {

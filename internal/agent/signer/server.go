@@ -42,7 +42,8 @@ type Server struct {
 	unsigned               unsignedCounter
 }
 
-// New returns a server that signs with the keys in store, and asks nodes about logins.
+// New returns a server that signs with the keys in store. It asks nodes whether a tenant that has
+// logged in may use a message's addresses.
 func New(c Settings, store *keystore.Store, nodes *failover.Client, logger *slog.Logger) (*Server, error) {
 	networks, err := c.parseNetworks()
 	if err != nil {

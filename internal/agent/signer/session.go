@@ -92,11 +92,12 @@ func (s *milterSession) Header(name, value string, _ milter.Modifier) (*milter.R
 }
 
 // Headers is called at the end of the header, and decides whether to sign or reject the message.
-// Only old mail servers read the decision before they send the body. For the others, that saves a
-// round trip.
+// Only old mail servers wait for this reply. The others send the body at once, and learn the
+// decision afterward, which saves a round trip.
 //
-// Postfix applies its own restrictions only at RCPT TO. A stranger whom it refuses there must not
-// raise an issue, so no earlier step may decide.
+// The agent must not decide at an earlier step, because Postfix applies its own restrictions only
+// at RCPT TO. The agent would otherwise count the mail of strangers whom Postfix refuses anyway,
+// and raise an issue about it.
 func (s *milterSession) Headers(m milter.Modifier) (*milter.Response, error) {
 	s.queueID = m.Get(milter.MacroQueueId)
 	switch {
@@ -112,7 +113,8 @@ func (s *milterSession) Headers(m milter.Modifier) (*milter.Response, error) {
 	return milter.RespContinue, nil
 }
 
-// decide returns the reason to reject the current message, or sets s.signer.
+// decide returns the reason to reject the current message. If the message may be signed, it
+// prepares s.signer and returns nil.
 func (s *milterSession) decide(m milter.Macros) *smtpRejection {
 	// Incoming mail that reaches the milter by mistake must wait, and never bounce, so this is first.
 	if rejection := s.rejectOutsider(m); rejection != nil {

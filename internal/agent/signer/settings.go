@@ -18,7 +18,8 @@ type Settings struct {
 	SignatureLifetime tomlfile.Duration `toml:"signature_lifetime"`
 }
 
-// minSignatureLifetime leaves time for ordinary delays, such as a receiver's greylisting.
+// minSignatureLifetime is the shortest time after which the operator may let signatures expire. It
+// leaves time for ordinary delays in delivery, such as a receiver's greylisting.
 const minSignatureLifetime = time.Hour
 
 // Validate checks all settings but the addresses in Listen. Its errors begin with the offending key.

@@ -88,8 +88,9 @@ func (s *messageSigner) finish() (values []string, err error) {
 	return values, nil
 }
 
-// An abortableSigner refuses to sign once its message has been aborted. A node would otherwise
-// count the signature against the token's limit.
+// An abortableSigner is a [crypto.Signer] that refuses to sign once its message has been aborted.
+// If the private key stays on the nodes, a node would otherwise compute a useless signature, and
+// count it against the token's rate limit.
 type abortableSigner struct {
 	crypto.Signer
 	aborted *atomic.Bool

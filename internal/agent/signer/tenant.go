@@ -26,7 +26,7 @@ const (
 	maxAlignmentApprovals = 100_000
 )
 
-// A tenantSender identifies the sender of a message from a tenant's login.
+// A tenantSender identifies the sender of a message whose SMTP client has logged in as a tenant.
 type tenantSender struct {
 	tenant         string
 	fromDomain     string // the domain in From:
@@ -114,12 +114,13 @@ func envelopeDomain(address string) (domain string, ok bool) {
 }
 
 // checkAlignment asks the nodes whether the tenant may use the addresses from and mailFrom, whose
-// domains are in m. It does so for every message, because a domain that was unknown a moment ago
-// may belong to a customer now.
+// domains are in m. It asks for every message, because a domain that was unknown a moment ago may
+// belong to a customer now.
 //
-// If no node answers, an earlier approval stays valid for the lease. That cannot admit a
-// forgery, because approved mail leaves only with the tenant's own signature. Fallback mail has
-// the platform's, so it is deferred, as is all mail of a tenant that was last known to be suspended.
+// If no node answers, it relies on an earlier answer that the tenant uses its own domain, for up to
+// [keystore.Store.MaxAge]. That cannot admit a forgery, because such mail gets only the tenant's
+// own signature. Mail from a fallback address would get the platform's signature, so it is deferred
+// while no node answers. So is all mail of a tenant that was last known to be suspended.
 func (srv *Server) checkAlignment(m tenantSender, from, mailFrom string) (api.AlignmentResponse, error) {
 	nodes, now := srv.nodes, srv.store.Now()
 	approved := srv.alignmentApprovals.isApprovedSince(m, now.Add(-srv.store.MaxAge()))
@@ -144,9 +145,12 @@ func (srv *Server) checkAlignment(m tenantSender, from, mailFrom string) (api.Al
 	return reply, nil
 }
 
-// An alignmentApprovalCache records when a node last confirmed that a sender uses its own domain.
-// An approval counts only together with an entry that has just the tenant, so that a suspension can
-// withdraw them all at once. The zero value is empty and ready to use.
+// An alignmentApprovalCache records when a node last confirmed that a tenant sends from its own
+// domain, so that the agent can go on signing while no node answers.
+//
+// Each approved tenant has one more entry, without domains, and its approvals count only while that
+// entry exists. When the tenant is suspended, the agent removes that entry, and so withdraws all
+// the approvals at once. The zero value is empty and ready to use.
 type alignmentApprovalCache struct {
 	mu         sync.Mutex // guards approvedAt
 	approvedAt map[tenantSender]time.Time

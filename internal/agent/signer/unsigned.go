@@ -54,8 +54,8 @@ type unsignedCount struct {
 	lastOrigin string
 }
 
-// add counts a message, and reports whether it is the first of its cause in this minute. Strangers
-// can send any number of them, so only those are logged.
+// add counts a message, and reports whether it is the first with this cause in the current minute.
+// The caller logs only that first message, because strangers could otherwise flood the log.
 func (c *unsignedCounter) add(cause api.UnsignedCause, origin string) (isFirst bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -74,7 +74,8 @@ func (c *unsignedCounter) total(cause api.UnsignedCause) uint64 {
 	return c.byCause[cause].count
 }
 
-// listRecent returns the causes of which operators are still told, in a fixed order.
+// listRecent returns the count for each cause that occurred recently enough to be reported to
+// operators (see [api.UnsignedMail.IsRecent]), sorted by cause.
 func (c *unsignedCounter) listRecent() (list []api.UnsignedMail) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
