@@ -125,9 +125,10 @@ func checkFlagCombinations(parsed *kong.Context) error {
 	return nil
 }
 
-// checkNoEmptyArgs rejects an empty value, which usually comes from an unset shell variable. It
-// would count as omitted, and so widen a filter or a token to all tenants. A flag of a set command
-// may be empty to clear a field, and a list of arguments may hold a record's empty value.
+// checkNoEmptyArgs rejects an empty flag or argument, which usually comes from an unset shell
+// variable. The command would treat it as omitted, so --tenant "" would widen a filter or a token
+// to all tenants. There are exceptions: some flags of the "set" commands may be empty to clear a
+// field, and a list of arguments may hold a record's empty value.
 func checkNoEmptyArgs(parsed *kong.Context) error {
 	canClear := func(f *kong.Flag) bool {
 		return parsed.Selected().Name == "set" && (f.Target.Kind() != reflect.String || f.Name == "reason")
@@ -143,9 +144,11 @@ func checkNoEmptyArgs(parsed *kong.Context) error {
 	return nil
 }
 
-// checkFlagValues rejects values that a command would not see: all but the last of a repeated flag,
-// and a number that looks as if it was omitted. A flag for which 0 has a meaning must be a pointer.
-// The flags of the API may be repeated, so that the user can override those in a shell alias.
+// checkFlagValues rejects flag values that the command would silently ignore. If a flag with one
+// value is repeated, the command sees only the last value. And it takes the number 0 for an omitted
+// flag, so numbers must be positive, and a flag for which 0 has a meaning must be a pointer.
+//
+// The shared [clientFlags] are exempt, so that the user can override those in a shell alias.
 func checkFlagValues(parsed *kong.Context) error {
 	seen := map[*kong.Flag]bool{}
 	for _, p := range parsed.Path {

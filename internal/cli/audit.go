@@ -123,9 +123,9 @@ func (c *auditListCmd) startSeq() int64 {
 	return *c.After
 }
 
-// fetchEvents returns the audit events that follow --after, or else the most recent ones, oldest
-// first. It returns a warning if others may match, because a thief could otherwise hide a change
-// behind harmless ones.
+// fetchEvents returns up to --limit audit events, oldest first: those that follow --after, or else
+// the most recent ones. It returns a warning if the result may omit matching events. Otherwise an
+// intruder could hide a change by making many harmless ones, which push it out of the result.
 func (c *auditListCmd) fetchEvents(s *session) (items []api.Event, warning string, err error) {
 	f := c.auditFilter()
 	items = []api.Event{}
@@ -160,8 +160,8 @@ func (c *auditListCmd) fetchEvents(s *session) (items []api.Event, warning strin
 	return items, warning, err
 }
 
-// describeDroppedEvents says where to find the events that the cluster no longer retains, or returns
-// "" if they are all older than since.
+// describeDroppedEvents returns a warning that says where to find the audit events that the cluster
+// no longer retains. It returns "" if all those events are older than since.
 func describeDroppedEvents(s *session, since time.Time) (string, error) {
 	page, err := s.api.ListAuditEvents(s.Ctx, api.AuditFilter{}, -1, 1)
 	if err != nil || len(page.Items) == 0 || page.Items[0].Time.Before(since) {

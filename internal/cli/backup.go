@@ -80,7 +80,8 @@ func (c *backupSaveCmd) Run(s *session) error {
 	}
 	err = s.api.ConfirmBackup(s.Ctx, snapshot.KEKVersion)
 	if api.HasCode(err, api.CodeConflict) {
-		// The node's data is stale. Fail, so that a nightly job does not delete the older backups.
+		// The node is stale, so the backup may lack changes. Fail, so that a nightly job does not delete
+		// the older backups.
 		return fmt.Errorf("%s was saved, but %w", c.File, err)
 	}
 	if err != nil { // the backup is valid even if this fails

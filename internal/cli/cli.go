@@ -50,8 +50,9 @@ type rootCmd struct {
 	Completion completionCmd         `cmd:"" help:"Print a shell completion script for bash, zsh or fish."`
 }
 
-// childProcessCmd defines the command line of a node's child process. It is separate because a
-// parser for [rootCmd] would occupy several megabytes in it for as long as the node runs.
+// childProcessCmd defines the command line of the child process that generates keys for a node. It
+// is separate from [rootCmd], because a parser for all commands would occupy several megabytes in
+// that process for as long as the node runs.
 type childProcessCmd struct {
 	GenerateKeys node.KeyGeneratorProcessCmd `cmd:"" hidden:"" help:"Generate keys for the parent process."`
 }

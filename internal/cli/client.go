@@ -207,8 +207,9 @@ func (s *session) confirmAndDelete(del func() error) error {
 	return del()
 }
 
-// stopPrompting makes the session send the given mode, and return a request for confirmation as
-// an error.
+// stopPrompting makes the session send the given confirmation mode with all further requests. If a
+// node then demands confirmation for a change, the caller gets that as an error, and the user is
+// not asked.
 func (s *session) stopPrompting(mode api.ConfirmMode) {
 	s.config.ConfirmOptions.Mode = mode // s.api shares the options
 	s.config.ConfirmOptions.Confirm = nil
@@ -219,7 +220,8 @@ type dryRunFlag struct {
 	DryRun bool `help:"Show what the change would do and break, without making it."`
 }
 
-// run calls change. In a dry run, the server refuses the change, and run prints its description.
+// run calls change. With --dry-run, the node makes no change, and replies with an error that
+// describes what it would have done. run then prints that description, and succeeds.
 func (f dryRunFlag) run(s *session, change func(*session) error) error {
 	if !f.DryRun {
 		return change(s)

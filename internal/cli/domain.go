@@ -39,7 +39,8 @@ func (domainCmd) Help() string {
 `
 }
 
-// remedyLabels introduces a remedy with the party that must act.
+// remedyLabels maps the party that must fix a problem to the words that are printed before the
+// remedy.
 var remedyLabels = map[api.ResponsibleParty]string{
 	api.ResponsibleCustomer: "Action for the customer",
 	api.ResponsibleOperator: "Action for you",

@@ -38,7 +38,8 @@ Until you add a tenant, you can omit --tenant. The domain then belongs to the te
 `
 }
 
-// firstCheckTimeout limits the wait for the name servers of a new domain.
+// firstCheckTimeout limits how long "authd domain add" waits for the first check of the new
+// domain's DNS.
 const firstCheckTimeout = 5 * time.Second
 
 func (c *domainAddCmd) Run(s *session) error {
@@ -52,8 +53,9 @@ func (c *domainAddCmd) Run(s *session) error {
 	if err != nil {
 		return err
 	}
-	// A check finds a mistyped name, and records that the new ones would break. A script would use up
-	// the tenant's checks, so with redirected input or output, only such records justify one.
+	// A check finds a mistyped name, and records that the new ones would break. But a script that adds
+	// many domains would use up the tenant's rate limit for checks. So with redirected input or
+	// output, the command asks for a check only if existing records may break.
 	mayBeMistyped := added.State == api.DomainPending && s.IsInteractive() && s.PrintsToTerminal()
 	if !s.outputJSON && (mayBeMistyped || added.HasProblem(api.ProblemPreflightWildcardUnchecked)) {
 		ctx, cancel := context.WithTimeout(s.Ctx, firstCheckTimeout)
@@ -91,8 +93,9 @@ func (c *domainAddCmd) Run(s *session) error {
 	})
 }
 
-// printFromDomains prints the From domains of a new domain. An operator who enters the delegated
-// name send.shop.example often means to send from shop.example, which is then not among them.
+// printFromDomains prints the From domains of a new domain. An operator who adds the delegated
+// domain send.shop.example often means to send from shop.example. If that name is not among the
+// From domains, printFromDomains also prints the command that adds it.
 func printFromDomains(w io.Writer, d *api.Domain) {
 	fmt.Fprintf(w, "From domains: %s\n", strings.Join(d.FromDomains, ", "))
 	parent, isSendDomain := strings.CutPrefix(d.Name, "send.")
@@ -102,8 +105,9 @@ func printFromDomains(w io.Writer, d *api.Domain) {
 	}
 }
 
-// findDelegatedParent returns the name of a verified, delegated domain of the same tenant above d.
-// It returns "" if it finds none, also if a request fails, because d has been added by then.
+// findDelegatedParent returns the name of a verified, delegated domain of the same tenant above d,
+// or "" if it finds none. It ignores failed requests, because the command has already added d, and
+// must not seem to have failed.
 func (s *session) findDelegatedParent(d *api.Domain) string {
 	registered := registeredDomain(d.Name)
 	for name := d.Name; strings.HasSuffix(name, "."+registered); {
@@ -141,7 +145,7 @@ func (c *domainAddLinkCmd) Run(s *session) error {
 		return err
 	}
 	// Several tenants can have a name, and shop.example may stand for send.shop.example, so the user
-	// must see whose link this is. Standard output has only the link, for scripts.
+	// must see whose setup link this is. Standard output has only the link, for scripts.
 	if !s.outputJSON {
 		fmt.Fprintf(s.Stderr, "Setup link for %s of tenant %s (domain %s):\n", d.Name, d.Tenant, d.ID)
 	}

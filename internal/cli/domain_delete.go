@@ -35,9 +35,10 @@ func (a *deletionArgs) find(s *session) (list []api.Domain, err error) {
 	return list, nil
 }
 
-// deleteAll calls del for each domain, and returns the name of the domain or their number. Unless
-// one domain was named, the user must confirm the number, because a wrong list would stop the mail
-// of all those customers.
+// deleteAll calls del for each domain in list. It returns a text for the command's output: the
+// domain's name if the user named just one, and otherwise a count such as "3 domains". In the
+// second case, the user must first confirm that count, because a wrong list would stop the mail of
+// all those customers.
 func (a *deletionArgs) deleteAll(s *session, list []api.Domain, del func(id string) error) (string, error) {
 	n := len(list)
 	count := english.Count(n, "domain")

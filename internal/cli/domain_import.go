@@ -169,14 +169,17 @@ func (c *domainImportCmd) Run(s *session) error {
 	return err
 }
 
-// mayOmitChosenHosts reports whether items bring back domains in CNAME mode, and name none of their hosts.
+// mayOmitChosenHosts reports whether an import file may have lost the names that the application
+// chose for bounce hosts and link hosts. That is so if an item recreates a domain in CNAME mode
+// under its earlier ID, and no item has such a name.
 func mayOmitChosenHosts(items []api.ImportItem) bool {
 	isRecovered := func(item api.ImportItem) bool { return item.ID != "" && item.Mode != api.ModeDelegated }
 	namesHost := func(item api.ImportItem) bool { return item.ChosenHosts != api.ChosenHosts{} }
 	return slices.ContainsFunc(items, isRecovered) && !slices.ContainsFunc(items, namesHost)
 }
 
-// splitDifferences separates the keys that were not imported from the other differences.
+// splitDifferences divides the differences between the import file and the existing domains into
+// two lists: those which say that a line's key was not imported, and all others.
 func (r *importReport) splitDifferences() (droppedKeys, others []importfile.Difference) {
 	for _, d := range r.Differences {
 		if d.IsDroppedKey() {

@@ -78,8 +78,9 @@ func (c *domainListCmd) Run(s *session) error {
 	return err
 }
 
-// printDomainTable prints a row for each domain, in the order of [api.Domain.CompareNames]. It keeps
-// only the rows, because the domains are many times larger.
+// printDomainTable prints a row for each domain, in the order of [api.Domain.CompareNames]. To sort
+// them, it holds only the formatted rows in memory, because the domains themselves are many times
+// larger.
 func printDomainTable(
 	w io.Writer, domains iter.Seq2[api.Domain, error], header string, format func(*api.Domain) string,
 ) error {
@@ -112,8 +113,8 @@ func formatSends(d *api.Domain) string {
 	return "no"
 }
 
-// formatLateKey returns a row that says since when the oldest active key of d has signed, and why it
-// still does.
+// formatLateKey returns a table row for a domain whose rotation is overdue. The row says since when
+// the oldest active key of d has signed, and why it has not been replaced yet.
 func formatLateKey(d *api.Domain) string {
 	var oldest api.Key // each algorithm has an active key
 	for _, k := range d.Keys {

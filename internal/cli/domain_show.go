@@ -151,8 +151,9 @@ func printDomain(w io.Writer, d *api.Domain) {
 	printProblems(w, d.Problems)
 }
 
-// relativeNames returns the names of d's records as a DNS control panel expects them. It omits
-// records that belong in another zone, which their problems point out.
+// relativeNames returns the names of d's records relative to the customer's zone, as a DNS control
+// panel expects them. It omits a record that belongs in another zone, because the problem that is
+// reported for that record says where to add it.
 func relativeNames(d *api.Domain) (names []string) {
 	for _, r := range d.Records {
 		if r.Zone == d.Zone() {

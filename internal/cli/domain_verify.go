@@ -44,8 +44,9 @@ func (c *domainVerifyCmd) Run(s *session) error {
 	return err
 }
 
-// printNamesakes lists the domains other than d that the user may have meant. A name selects a domain
-// that was once verified, even a deleted one, before any that is pending.
+// printNamesakes lists the other domains that have the name that the user gave, with their IDs.
+// Several tenants can have a domain of one name. The API then prefers a domain that was once
+// verified, even a deleted one, to a pending one, so d may not be the domain that the user meant.
 func (c *domainVerifyCmd) printNamesakes(s *session, d *api.Domain) error {
 	list, err := collectAll(s.listDomains(api.DomainFilter{AllTenants: true, Query: c.Domain}))
 	if err != nil {

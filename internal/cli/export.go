@@ -84,7 +84,8 @@ type exportedDomain struct {
 	omittedLine string   // for omitted.txt
 }
 
-// appendExportedDomain appends d to list, unless it is deleted, or a claim that has no key to lose.
+// appendExportedDomain appends d to the list of domains whose keys the export should have. It skips
+// a deleted domain, and a pending domain that has no keys.
 func appendExportedDomain(list []exportedDomain, d *api.Domain) []exportedDomain {
 	if d.State == api.DomainDeleting || d.State == api.DomainPending && len(d.Keys) == 0 {
 		return list

@@ -16,7 +16,7 @@ import (
 	"authd/state/health"
 )
 
-// Zone files are named after the domain, but several tenants can claim one name. The file must have
+// Zone files are named after the domain, but several tenants can add one name. The file must have
 // only the records of the tenant whose zone is served.
 func TestExportOmitsOtherClaims(t *testing.T) {
 	const name = "send.customer.example"

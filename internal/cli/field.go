@@ -10,7 +10,8 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// fieldInputs lists the API's fields whose flag or argument can have another name.
+// fieldInputs maps a field of an API request to the other names under which a command may take it
+// as a flag or argument. With it, an error about the field can name what the user typed.
 var fieldInputs = map[string][]string{
 	"add":          {"values"},
 	"remove":       {"values"},
@@ -37,7 +38,9 @@ func findInput(command *kong.Node, field string) string {
 	return ""
 }
 
-// fieldNamePattern matches a field's name that cannot be an ordinary word, and the space before it.
+// fieldNamePattern finds the names of API fields in an error message, with the space before them.
+// It matches only names with an underscore, such as peer_address, because others could be ordinary
+// words.
 var fieldNamePattern = regexp.MustCompile(`(?:^| )[a-z]+(?:_[a-z]+)+\b`)
 
 // nameFlags rewrites the detail of an API error about field. The result names the flags and

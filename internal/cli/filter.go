@@ -14,7 +14,8 @@ import (
 // The API answers a mistyped filter with an empty list, which reads as "nothing happened". A command
 // that finds nothing therefore checks that its filters name something. An empty filter passes.
 
-// listDomains iterates over the domains that match f. It fails if its tenant or pool does not exist.
+// listDomains iterates over the domains that match f. It yields an error if f names a tenant or
+// pool that does not exist.
 func (s *session) listDomains(f api.DomainFilter) iter.Seq2[api.Domain, error] {
 	return func(yield func(api.Domain, error) bool) {
 		isEmpty := true

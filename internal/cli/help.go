@@ -87,8 +87,8 @@ var verbSynonyms = map[string][]string{
 	"verify": {"check"},
 }
 
-// keyCommands maps what users may want to do with a key to the command that does it. An ordinary
-// rotation is wrong for revoking a key, because it leaves that key in DNS.
+// keyCommands maps what users may want to do with a key to the command that does it. To revoke a
+// key they need an emergency, because an ordinary rotation leaves the old key in DNS.
 var keyCommands = map[string]string{
 	"rotate": "domain rotate",
 	"import": "domain import",
@@ -150,7 +150,8 @@ func expandHelp(node *kong.Node, args []string) []string {
 }
 
 // printHelp prints the help of the selected command, or a one-screen overview if no command is
-// selected. A command's help only names the [clientFlags], which would bury its own.
+// selected. A command's help lists only the names of the shared [clientFlags], because their
+// descriptions would make the command's own flags hard to find.
 func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	ctx.Stdout = cmdenv.RawWriter(ctx.Stdout) // kong asks it for the terminal's width
 	c := ctx.Selected()

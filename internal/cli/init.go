@@ -96,8 +96,9 @@ const missingZone = "missing zone: specify a subdomain of a domain that you own,
 
 const replaceAdvice = `To replace its data, stop it, and add --replace. To finish its installation, run "authd init"`
 
-// replaceNode makes this machine the first node of a restored cluster. The platform is already set
-// up, so it returns as soon as the node answers, and the operator can stop the last old one.
+// replaceNode restores a backup on this machine, as the first node of a new cluster that replaces
+// the old one. The backup already has the platform's zones and pools, so replaceNode sets none up.
+// It returns as soon as the node serves DNS, and tells the operator to stop the old nodes.
 func (c *initClusterCmd) replaceNode(env *cmdenv.Env) error {
 	if err := c.Init(env, c.InitFlags); err != nil {
 		return addInstallHint(err)
@@ -264,7 +265,8 @@ func (c *initClusterCmd) setUpPlatform(s *session) error {
 }
 
 // checkPublicIP returns an error if --public-ip is the address of neither this node nor a name
-// server. Only the first run stores that address, so a later one must not seem to correct it.
+// server. Only the first run of "authd init" stores that address. If a later run with another
+// address succeeded, the operator would believe that it had changed the address.
 func (c *initClusterCmd) checkPublicIP(s *session) error {
 	if peer, _ := netip.ParseAddrPort(c.PeerAddress()); !c.PublicIP.IsValid() || c.PublicIP == peer.Addr() {
 		return nil
@@ -295,9 +297,11 @@ func (c *initClusterCmd) applyNames(s *session) (err error) {
 	return err
 }
 
-// ensureDefaultPool creates the default pool if there is no pool. If this machine will send its
-// mail, it first sets up the agent. A later run finds the pool, so it needs no flag to know who sends,
-// and never replaces a token that was revoked.
+// ensureDefaultPool creates the default pool if there is no pool. If this machine will send the
+// pool's mail, it first sets up the agent.
+//
+// If "authd init" is repeated, it finds the pool and skips both steps. So the operator need not
+// repeat --mail-server-ip, and the agent never gets a new token in place of one that was revoked.
 func (c *initClusterCmd) ensureDefaultPool(ps *platformSetup) error {
 	if pools, err := ps.api.ListPools(ps.Ctx); err != nil || len(pools) > 0 {
 		return err
@@ -380,8 +384,9 @@ func (ps *platformSetup) enableSetupPage() error {
 	return err
 }
 
-// createDefaultPool creates the default pool, with senders in SPF. Its MX host for bounces is mx1,
-// which gets mxAddrs.
+// createDefaultPool creates the default pool, whose SPF record allows the addresses in senders. It
+// also creates the name mx1 in the platform zone, with the addresses mxAddrs, and makes that the
+// pool's MX host for bounces.
 func (ps *platformSetup) createDefaultPool(senders, mxAddrs []netip.Addr) error {
 	var spf []string
 	for _, addr := range senders {
@@ -520,8 +525,9 @@ func spfAllows(spf []string, ip netip.Addr) bool {
 	return allowed.Classify(ip) == "platform"
 }
 
-// mailServerAdvice says what to do if the SPF terms of the default pool lack one of the addresses
-// in --mail-server-ip, because an earlier run or a backup created it. Otherwise it returns "".
+// mailServerAdvice returns advice for the operator if spf, the SPF terms of the default pool, lacks
+// one of the addresses in --mail-server-ip. That happens if the pool comes from an earlier run of
+// "authd init" or from a backup. Otherwise it returns "".
 func mailServerAdvice(spf []string, addrs []netip.Addr) string {
 	for _, addr := range addrs {
 		if !spfAllows(spf, addr) {
@@ -532,8 +538,9 @@ func mailServerAdvice(spf []string, addrs []netip.Addr) string {
 	return ""
 }
 
-// ipv6Advice says what this machine's IPv6 address needs if the SPF terms of the default pool allow its
-// public address. Otherwise it returns "".
+// ipv6Advice returns advice on how to keep the mail that this machine sends over IPv6 from being
+// refused. It returns "" if the machine has no public IPv6 address, or if it is no mail server
+// because spf, the SPF terms of the default pool, does not allow the address public.
 func ipv6Advice(spf []string, public, ipv6 netip.Addr) string {
 	if !ipv6.IsValid() || ipv6.IsPrivate() || !spfAllows(spf, public) {
 		return ""
@@ -549,8 +556,9 @@ func ipv6Advice(spf []string, public, ipv6 netip.Addr) string {
 		"  authd pool set default --spf %s,ip6:%[1]s\n", ipv6, strings.Join(spf, ","))
 }
 
-// moveLostNameServers points all name servers at this machine. It changes no pool and no record,
-// because a mail server may have survived at the address of a lost node.
+// moveLostNameServers points all of authd's own name servers at this machine, after a backup was
+// restored because the nodes were lost. It changes no SPF or MX record, because a mail server may
+// still run at the address of a lost node.
 func (ps *platformSetup) moveLostNameServers() error {
 	servers, err := ps.ownNameServers()
 	if err != nil {
@@ -569,8 +577,9 @@ func (ps *platformSetup) moveLostNameServers() error {
 	return err
 }
 
-// mayLeadOnlyTo reports whether server has the address ip, and at most one other. That one must be of
-// the other family, so that it probably belongs to the same machine.
+// mayLeadOnlyTo reports whether all addresses of the name server probably belong to the machine at
+// ip. That is so if ip is its only address, or if it has ip and just one more address, of the other
+// IP version.
 func mayLeadOnlyTo(server api.NameServer, ip netip.Addr) bool {
 	list := server.Addresses
 	isDualStack := len(list) == 2 && strings.Contains(list[0], ":") != strings.Contains(list[1], ":")

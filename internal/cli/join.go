@@ -132,13 +132,14 @@ func (c *joinClusterCmd) finishJoin(s *session) error {
 	return err
 }
 
-// parentZoneCheckTimeout limits the wait for the name servers of a parent zone. Behind NAT, the
-// check also waits twice for addresses that never answer this node.
+// parentZoneCheckTimeout limits how long "authd join" waits for the check of a platform zone's
+// delegation. It is long because a node behind NAT may get no answer from some addresses, and the
+// check then waits for those twice.
 const parentZoneCheckTimeout = 15 * time.Second
 
 // printParentZoneDifferences prints the records that must be changed in the parents of the platform
-// zones, and reports whether there are any. The leader's own check would take two minutes to report
-// them.
+// zones, and reports whether there are any. It requests a check at once, because the leader's
+// background check would take two minutes to report them.
 func printParentZoneDifferences(s *session) (hasDifferences bool) {
 	zones, _ := s.api.ListZones(s.Ctx) // on error, "authd status" reports the differences later
 	for _, z := range zones {
@@ -163,8 +164,8 @@ func spellNumber(n int) string {
 	return strconv.Itoa(n)
 }
 
-// describeWhenNodeVotes returns a sentence that explains when a new node becomes a voter, or "" if
-// it need not wait. Nodes are promoted in pairs.
+// describeWhenNodeVotes returns a sentence that explains when a new node becomes a voter in Raft,
+// or "" if it need not wait. Nodes become voters in pairs, so that the number of voters stays odd.
 func describeWhenNodeVotes(cluster *api.Status) string {
 	if lost := slices.IndexFunc(cluster.Nodes, func(n api.Member) bool { return n.IsVoter && !n.Healthy }); lost >= 0 {
 		return fmt.Sprintf(" It replaces %s, which is unreachable, as a voter.", cluster.Nodes[lost].ID)

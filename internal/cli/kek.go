@@ -72,8 +72,8 @@ func printKEKStatus(out io.Writer, status *api.KEKStatus) {
 	}
 }
 
-// nodesWithOldCA returns the nodes that have not confirmed that they have stored the CA under the
-// current KEK version.
+// nodesWithOldCA returns the nodes that have not yet confirmed that their copy of the cluster's
+// certificate authority is encrypted with the current version of the key-encryption key.
 func nodesWithOldCA(status *api.KEKStatus) (ids []string) {
 	for _, n := range status.Nodes {
 		if status.CurrentVersion != 0 && n.CAVersion != status.CurrentVersion {

@@ -139,11 +139,14 @@ func isFileName(arg string) bool {
 	return err == nil && !info.IsDir() || slices.Contains([]string{".eml", ".txt"}, strings.ToLower(filepath.Ext(arg)))
 }
 
-// examine adds the verdicts on message to r, and returns the first fault. The signatures in fates
-// were made with keys that are stolen or revoked. It removes later keys with their selectors from d.
+// examine adds authd's verdicts on the signatures, SPF and DMARC of message to r, and returns the
+// first fault. fates describes the signatures that were made with a stolen or revoked key. A newer
+// key may have taken over a revoked key's selector. Since that key did not sign the message,
+// examine removes it from d.
 //
-// The verdicts state what was seen, and give a remedy only if that shows the cause. Anyone may have
-// sent or changed the message, so mere suspects belong in docs/how-to/troubleshooting.md.
+// The verdicts state what was seen, and give a remedy only if the evidence shows the cause. Anyone
+// may have sent or changed the message, so causes that are merely possible belong in
+// docs/how-to/troubleshooting.md.
 func (r *mailReport) examine(message *dkimdiag.Message, d *api.DomainDetails, fates []keyFate) error {
 	ours := keyRecords(message, d)
 	var history []string
@@ -210,7 +213,8 @@ func (s *session) checkMailNow(from, tenant string) (r mailReport, err error) {
 	return r, nil
 }
 
-// describeAge says how old authd's knowledge of a domain's DNS is.
+// describeAge returns a sentence that says how old the last DNS check of the domain with the given
+// ID may be.
 func (s *session) describeAge(id string) string {
 	details, err := s.api.GetDomainDetails(s.Ctx, id, api.WithAge())
 	if err != nil || details.DNSKnownAsOf == nil { // an app token cannot read the details
@@ -265,8 +269,10 @@ func keyRecords(message *dkimdiag.Message, d *api.DomainDetails) map[string]stri
 	return records
 }
 
-// checkSignature verifies message with the keys of d, and describes the result. A message without
-// its body is no error. isChecked reports whether d has the result of a new DNS check.
+// checkSignature verifies message with the keys of d, and returns the verdict with a text that
+// explains it. If the user has supplied only the message's header, that alone is not an error. The
+// caller sets isChecked if authd has just checked the customer's DNS, so that the records in d are
+// current.
 func checkSignature(
 	message *dkimdiag.Message, d *api.DomainDetails, isChecked bool,
 ) (signatureState, string, error) {
@@ -341,7 +347,8 @@ func (r *mailReport) isCosigningDomain(name string) bool {
 	return r.pool.CosigningDomain != nil && name == *r.pool.CosigningDomain
 }
 
-// describeOrigin says what is known of the sender of a message that names no key of authd.
+// describeOrigin returns a text that says whether a message without a signature by one of authd's
+// keys came from the platform's mail servers, as far as the receiver's SPF result shows that.
 func (r *mailReport) describeOrigin(message *dkimdiag.Message) string {
 	isFromPool := slices.ContainsFunc(message.Receiver.Results, func(result dkimdiag.Result) bool {
 		return result.Method == "spf" && result.Value == "pass" && r.servesSPF(result.Domain)
@@ -361,7 +368,7 @@ func (r *mailReport) describeOrigin(message *dkimdiag.Message) string {
 }
 
 // isKeyInDNS reports whether the last check of d found the key with the given DNS name, through a
-// delegation, a CNAME or a pasted copy.
+// delegation or a CNAME, or as a pasted key.
 func isKeyInDNS(d *api.DomainDetails, name string) bool {
 	// Without an answer, the records keep the status of an earlier check.
 	unanswered := []string{api.ProblemNameserversUnreachable, api.ProblemDomainNotInDNS}
@@ -385,9 +392,10 @@ func isKeyInDNS(d *api.DomainDetails, name string) bool {
 	return isReachable || isPasted && !isWrong
 }
 
-// checkBulkFields returns a warning that names the fields of bulk mail that the keys of d left
-// unsigned, or "". That is an error only for one-click unsubscribe (RFC 8058, section 4), because a
-// vendor's relay may add a Feedback-ID and sign it itself.
+// checkBulkFields returns a warning if message has List-Unsubscribe, List-Unsubscribe-Post or
+// Feedback-ID, and the signatures by d's keys do not cover them. It also returns an error if that
+// breaks one-click unsubscribe (RFC 8058, section 4). An unsigned Feedback-ID is no error, because
+// a vendor's relay may add that field and sign it itself.
 func checkBulkFields(message *dkimdiag.Message, d *api.DomainDetails) (warning string, err error) {
 	records := keyRecords(message, d)
 	var unsigned []string
@@ -407,9 +415,12 @@ func checkBulkFields(message *dkimdiag.Message, d *api.DomainDetails) (warning s
 		`Extend the mail server's list of signed fields: see "Bulk mail" in docs/how-to/other-signers.md`, err
 }
 
-// servesSPF reports whether host has the pool's SPF record, as the bounce host and a delegated
-// name do. While receivers may have old answers, the sender names no bounce host, so a record that
-// the customer has just added counts too.
+// servesSPF reports whether authd serves the pool's SPF record at host. It does so at the bounce
+// host, and at the name of a delegated domain.
+//
+// After a customer has added the bounce record, the API does not offer the bounce host to
+// applications while receivers may still have old answers cached. So servesSPF also accepts any
+// bounce record that a check has found.
 func (r *mailReport) servesSPF(host string) bool {
 	isOffered := r.Sender.ReturnPathDomain != nil && host == *r.Sender.ReturnPathDomain
 	isDelegated := r.Domain.Mode == api.ModeDelegated && host == r.Domain.Name
@@ -418,9 +429,10 @@ func (r *mailReport) servesSPF(host string) bool {
 	})
 }
 
-// checkSPF explains the receiver's result for SPF, and compares the return path of message with the
-// bounce host. Only that result is an error, because the SPF record of another host may list the
-// mail server too.
+// checkSPF explains the receiver's result for SPF, and returns an error if the message did not
+// pass. In that case, or without a result, the text also says whether the Return-Path is at the
+// bounce host. Another host in Return-Path is not an error by itself, because its SPF record may
+// list the mail server too.
 func (r *mailReport) checkSPF(message *dkimdiag.Message) (text string, err error) {
 	host, result := message.ReturnPathDomain(), message.Receiver.Verdict("spf")
 	if result != "" && result != "pass" {

@@ -45,8 +45,10 @@ func (f keyFate) describe() string {
 	return text
 }
 
-// findKeyFates returns the stolen or revoked keys of d that signed m. Selectors are reused, so it
-// omits a key unless the signature matches it, or the signature's time leaves no other choice.
+// findKeyFates returns the stolen or revoked keys of d that signed m. A selector is reused for
+// later keys, so it does not identify a key. findKeyFates therefore returns a key only if the
+// signature verifies with it, or if it is the only key that can have signed with that selector at
+// the signature's time.
 func (s *session) findKeyFates(m *dkimdiag.Message, d *api.DomainDetails) (fates []keyFate, err error) {
 	var events []api.Event
 	var knownSince time.Time
@@ -99,8 +101,9 @@ func (s *session) readKeyEvents(d *api.Domain) (events []api.Event, since time.T
 	return events, d.CreatedAt, err
 }
 
-// keysOfSelector returns the keys that have had a selector since the given time, oldest first. The
-// last one is current, which is the zero value if the selector is unused.
+// keysOfSelector reconstructs from audit events the keys that have had a selector since the given
+// time, oldest first. The last element describes the argument current: the key that has the
+// selector now, or the zero value if no key has it.
 func keysOfSelector(events []api.Event, selector string, since time.Time, current api.KeyDetails) (keys []keyFate) {
 	k := keyFate{signsFrom: since}
 	for _, e := range slices.Backward(events) {
@@ -132,8 +135,9 @@ func keysOfSelector(events []api.Event, selector string, since time.Time, curren
 	return append(keys, k)
 }
 
-// keyAt returns the key that made a signature at time t, or the zero value if that is unclear.
-// isComplete reports whether keys has all that ever had the selector.
+// keyAt returns the one of keys, which have had the same selector in turn, that was signing at time
+// t. It returns the zero value if that is unclear. The caller sets isComplete if keys includes
+// every key that ever had the selector.
 func keyAt(keys []keyFate, t time.Time, isComplete bool) keyFate {
 	used := slices.DeleteFunc(slices.Clone(keys), func(k keyFate) bool { return k.signsFrom.IsZero() })
 	isOnlyKey := isComplete && len(used) == 1 // a mail server may still use it after its revocation

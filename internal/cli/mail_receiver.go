@@ -52,9 +52,10 @@ const (
 	signatureExpired  // its x= tag is in the past
 )
 
-// compareDKIM explains the receiver's DKIM results, and returns an error if it did not accept one of
-// authd's signatures. Those are made by the keys in ours, which is indexed by DNS name, or by the
-// pool's cosigning domain.
+// compareDKIM explains the DKIM results that the receiver noted in m, and returns an error if the
+// receiver did not accept one of authd's signatures. A signature is authd's if its key is in ours,
+// which is indexed by DNS name, or if it is the pool's second signature. own is authd's own verdict
+// on the message.
 func (r *mailReport) compareDKIM(m *dkimdiag.Message, ours map[string]string, own signatureState) (string, error) {
 	isOurs := func(s dkimdiag.Signature) bool {
 		_, ok := ours[s.KeyName()]

@@ -302,7 +302,8 @@ func concernsNameServers(i api.Issue) bool {
 	return i.Kind == api.IssueDelegationWrong || i.Kind == api.IssueNoLeader
 }
 
-// nodesAt returns the nodes that have one of server's addresses. Behind NAT or anycast, it finds none.
+// nodesAt returns the nodes that have one of the name server's addresses. It finds none if that
+// address belongs to a NAT router or is an anycast address, because no node lists it as its own.
 func nodesAt(server api.NameServer, nodes []api.Member) []api.Member {
 	isServers := func(address string) bool { return slices.Contains(server.Addresses, address) }
 	return slices.DeleteFunc(slices.Clone(nodes), func(n api.Member) bool {
@@ -310,8 +311,9 @@ func nodesAt(server api.NameServer, nodes []api.Member) []api.Member {
 	})
 }
 
-// describeOwnServer returns the state of one of ns1 to ns99, according to the nodes at its addresses.
-// The API's state says only that it is configured.
+// describeOwnServer returns the state of a name server that authd's nodes serve, such as "serving"
+// or "node-2 is unreachable". It derives that from the nodes at the server's addresses, because the
+// API says only that such a server is configured.
 func describeOwnServer(server api.NameServer, nodes []api.Member) string {
 	nodes = nodesAt(server, nodes)
 	if len(nodes) == 0 {

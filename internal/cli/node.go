@@ -70,8 +70,9 @@ func (c *nodeDeleteCmd) Run(s *session) error {
 		c.ID)
 }
 
-// warnIfNameServer prints a warning for each name server that points to the node id, or may do so. If
-// the node will return, it omits those where authd withdraws the address by itself.
+// warnIfNameServer prints a warning for each name server whose address leads, or may lead, to the
+// node id, which the operator deletes or marks down. If willReturn is set, the node is only down
+// for a while. The warning is then omitted for addresses that authd takes out of DNS by itself.
 func (s *session) warnIfNameServer(id string, willReturn bool) error {
 	status, err := s.api.GetStatus(s.Ctx)
 	isNode := func(n api.Member) bool { return n.ID == id }

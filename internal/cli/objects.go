@@ -14,7 +14,8 @@ import (
 	"authd/internal/fields"
 )
 
-// useDocTags lets request types serve as flags: the API's description of a field becomes its help.
+// useDocTags gives each flag without a help text the text of its struct tag "doc", which describes
+// the field in the API. Commands can therefore use the API's request types as their flags.
 func useDocTags(k *kong.Kong) error {
 	return kong.Visit(k.Model, func(n kong.Visitable, next kong.Next) error {
 		if v, ok := n.(*kong.Value); ok && v.Tag != nil {
@@ -62,8 +63,12 @@ const (
 	setExisting writeMode = "updated" // the object must exist
 )
 
-// write calls set with the precondition of m. The readErr from reading the object lets it report
-// the wrong verb before the server validates the request or asks for confirmation.
+// write calls set with a precondition: that the object does not exist for "add", and that it exists
+// for "set".
+//
+// readErr is the result of the caller's earlier attempt to read the object. If it already shows
+// that the user chose the wrong one of the two commands, write says so at once, before a node
+// validates the request or asks for confirmation.
 func (m writeMode) write(noun, name string, readErr error, set func(api.RequestOption) error) error {
 	header, condition := "If-Match", api.IfExists()
 	if m == addNew {
@@ -79,7 +84,9 @@ func (m writeMode) write(noun, name string, readErr error, set func(api.RequestO
 	return err
 }
 
-// check takes the error from reading the object, and returns an error unless the verb fits.
+// check returns an error if the command is "add" and the object exists, or "set" and it does not.
+// readErr is the result of the caller's attempt to read the object. Unless it means "not found",
+// check returns it.
 func (m writeMode) check(noun, name string, readErr error) error {
 	switch exists := readErr == nil; {
 	case !exists && !api.HasCode(readErr, api.CodeNotFound):

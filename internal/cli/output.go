@@ -41,8 +41,10 @@ func formatTable(writeTable func(w io.Writer)) string {
 	return trailingSpaces.ReplaceAllString(b.String(), "")
 }
 
-// printLongTable aligns rows of [formatRow] as [formatTable] does. That needs several times the memory
-// of the rows, so it gets them in parts, each with a row that has the widest cells.
+// printLongTable prints rows from [formatRow] with aligned columns. [formatTable] needs several
+// times the memory of its rows, so printLongTable formats a thousand at a time. To give all parts
+// the same column widths, it adds a row with the widest cells to each part, and omits that row from
+// the output.
 func printLongTable(w io.Writer, rows []string) error {
 	var widest []string
 	for _, row := range rows {

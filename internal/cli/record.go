@@ -45,11 +45,14 @@ type recordLocation struct {
 	relativeName string // "@" for the apex
 }
 
-// owner returns the name for the API. It is absolute, because the API takes a relative name that ends
-// in the apex for a full one, which is another record's.
+// owner returns the record's name as an absolute name, for use in an API request. A relative name
+// would be ambiguous: if it ends in the zone's name, the API takes it for a full name, and so would
+// change another record.
 func (l recordLocation) owner() string { return absoluteName(l.relativeName, l.apex) }
 
-// checkNew rejects a name that may only be deleted.
+// checkNew returns an error if the record's name ends in the zone's name twice, as in
+// www.shop.example.shop.example. That is usually a mistake, so such a record may be deleted, but
+// not added.
 func (l recordLocation) checkNew() error {
 	return importfile.CheckRepeatedApex(l.owner(), fqdn(l.apex))
 }
@@ -67,8 +70,9 @@ func relativeName(name, suffix string) string {
 	return cmp.Or(strings.TrimSuffix(strings.TrimSuffix(name, suffix), "."), "@")
 }
 
-// locateRecord returns the platform zone or domain that contains name. The two never overlap. Zones
-// come first, because a node without a quorum can list them, but cannot deny that a domain exists.
+// locateRecord returns the platform zone or domain that contains name. No name is in both. It tries
+// the platform zones first, because that works even on a node without a quorum, whereas such a node
+// answers a request for an unknown domain with an error other than "not found".
 func (s *session) locateRecord(name string) (recordLocation, error) {
 	if loc, ok, err := s.locateInPlatformZone(name); ok || err != nil {
 		return loc, err
@@ -91,9 +95,12 @@ func (s *session) locateInPlatformZone(name string) (_ recordLocation, ok bool, 
 	return recordLocation{}, false, nil
 }
 
-// locateInDomain returns the domain whose name or ID is the longest suffix of name. Any tenant can
-// claim a name within another's zone, so a domain that is not both verified and delegated yields to
-// an ancestor that is, unless its ID was given.
+// locateInDomain returns the domain that contains the record name. That is normally the domain
+// whose name or ID is the longest suffix of name.
+//
+// But any tenant can add a pending domain inside another tenant's delegated domain. So a verified,
+// delegated domain wins over a domain below it that is not, unless name has the ID of the lower
+// domain.
 func (s *session) locateInDomain(name string) (recordLocation, error) {
 	name = strings.TrimSuffix(name, ".")
 	var fallback *recordLocation
@@ -123,8 +130,9 @@ func (s *session) locateInDomain(name string) (recordLocation, error) {
 		importfile.Truncate(name))
 }
 
-// isNameOrID reports whether text is d's own name or ID. The API also finds a domain by the name
-// that its customer entered.
+// isNameOrID reports whether text is d's own name or ID. Callers need that check because the API
+// also finds a domain by the name that its customer entered, as with shop.example for
+// send.shop.example.
 func isNameOrID(text string, d *api.Domain) bool {
 	n, _ := dnsdata.ParseHostInput(text)
 	return d.ID == text || d.Name == n.Host()
@@ -143,8 +151,8 @@ For a domain in CNAME mode, it shows the targets of the customer's records.
 `
 }
 
-// A servedRRset is an RRset as DNS serves it. It can have both kinds of values, as when an extra TXT
-// record is beside the SPF record.
+// A servedRRset is an RRset as DNS serves it. It can mix values that authd manages with values that
+// an operator has added, such as an extra TXT record beside the SPF record.
 type servedRRset struct {
 	api.RRset
 	ManagedValues []string `json:"managed_values"` // those of Values that authd manages
@@ -156,7 +164,9 @@ type zoneListing struct {
 	NotServed []api.RRset   `json:"not_served,omitempty"` // extra records, as those of a pending domain
 }
 
-// locate is like [session.locateRecord], but prefers any domain that the API finds by c.Name.
+// locate returns the platform zone or domain whose records to list. Unlike [session.locateRecord],
+// it accepts any domain that the API finds by c.Name, even a pending one, before it looks for a
+// domain that contains that name.
 func (c *recordListCmd) locate(s *session) (recordLocation, error) {
 	if loc, ok, err := s.locateInPlatformZone(c.Name); ok || err != nil {
 		return loc, err
@@ -213,7 +223,9 @@ func (c *recordListCmd) Run(s *session) error {
 	})
 }
 
-// newZoneListing compares the served records with the extra ones, whose names are relative to apex.
+// newZoneListing builds the output of "authd record list" from the records that DNS serves, and the
+// extra records that operators have added, whose names are relative to apex. It marks the served
+// values that authd manages, and lists the extra values that are not served.
 func newZoneListing(served, extra []api.RRset, apex string) zoneListing {
 	type key struct{ name, rrType string }
 	unseen := map[key][]string{} // the extra values, until they are found in served

@@ -14,7 +14,8 @@ import (
 	"authd/zone/dnsdata"
 )
 
-// maxRefusedRRsets limits the refusals for which an import asks a node, each in a request of its own.
+// maxRefusedRRsets limits how many refused RRsets an import of a zone file reports. A node names
+// only the first RRset that it refuses, so each further one costs another request.
 const maxRefusedRRsets = 50
 
 type recordImportCmd struct {
@@ -112,8 +113,9 @@ func hasReservedName(file importfile.Zone, apex dnsdata.Name) bool {
 	})
 }
 
-// listRefusedLines returns the lines of the RRsets that a node refuses. A node names only the first, so
-// each dry run omits one more. Afterward, the session can make no change.
+// listRefusedLines returns the lines of the zone file whose RRsets a node refuses. A node names
+// only the first such RRset, so listRefusedLines repeats a dry run, each time without the RRsets
+// found so far. It leaves the session in dry-run mode, so later requests change nothing.
 func (s *session) listRefusedLines(zoneID string, file importfile.Zone) (bad []importfile.BadLine) {
 	s.stopPrompting(api.ConfirmDryRun)
 	for range min(len(file.RRsets), maxRefusedRRsets) {

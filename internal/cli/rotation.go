@@ -221,7 +221,8 @@ func (s *session) followRotation(r *api.Rotation) error {
 		if err := s.Sleep(rotationPollInterval); err != nil {
 			return err
 		}
-		// The list omits an emergency's exposure, for which the node examines every domain.
+		// The list is cheaper to poll than the rotation itself. It omits where an emergency's stolen keys
+		// still verify, for which the node examines every domain.
 		list, err := s.api.ListRotations(s.Ctx)
 		if err != nil {
 			return err

@@ -40,8 +40,9 @@ func (c *statusCmd) Run(s *session) error {
 	return nil
 }
 
-// backgroundStatus returns the cluster's status for a command that reports on something else. It is
-// empty if the output is JSON, or if the request fails, as it does with an application's token.
+// backgroundStatus returns the cluster's status, from which commands other than "authd status" take
+// warnings to add to their output. It returns an empty status if the output is JSON, or if the
+// request fails, as it does with an application's token.
 func (s *session) backgroundStatus() *api.Status {
 	if !s.outputJSON {
 		if status, err := s.api.GetStatus(s.Ctx); err == nil {
@@ -51,7 +52,7 @@ func (s *session) backgroundStatus() *api.Status {
 	return new(api.Status)
 }
 
-// warnOf prints a warning for each of the issues that matters to the command's output.
+// warnOf prints a warning for each of the cluster's issues for which matters returns true.
 func (s *session) warnOf(issues []api.Issue, matters func(api.Issue) bool) {
 	for _, i := range issues {
 		if matters(i) {
@@ -70,7 +71,8 @@ func (s *session) warnIfLeaderless() {
 	}
 }
 
-// countIssues counts all that [printStatus] lists, as in "2 warnings, 1 unfinished step".
+// countIssues returns a summary of the issues and unfinished steps that [printStatus] lists, such
+// as "2 warnings, 1 unfinished step".
 func countIssues(s *api.Status) string {
 	var counts []string
 	add := func(severity api.IssueSeverity, noun string) {

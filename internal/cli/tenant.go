@@ -155,11 +155,12 @@ func (c *tenantDeleteCmd) Run(s *session) error {
 // defaultTenant owns the domains of a platform that has added no tenants.
 const defaultTenant = "default"
 
-// chooseTenant returns the owner of a new domain, given the value of --tenant. That may be empty
-// only while no other tenant exists, because a domain cannot move to the tenant that was meant.
+// chooseTenant returns the tenant that will own a new domain, given id, the value of --tenant. An
+// empty id means [defaultTenant]. That is an error once any other tenant exists, because the user
+// may have forgotten the flag, and a domain cannot move to another tenant later.
 //
-// It adds [defaultTenant] on first use, so that a first domain takes one command. Any other unknown
-// ID may be a typo.
+// chooseTenant creates the default tenant on first use, so that a first domain takes one command.
+// It creates no other tenant, because an unknown ID may be a typo.
 func (s *session) chooseTenant(id string) (string, error) {
 	if id == "" {
 		page, err := s.api.ListTenantsPage(s.Ctx, "", "", 2)

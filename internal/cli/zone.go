@@ -158,11 +158,13 @@ func (c *zoneCheckCmd) Run(s *session) error {
 	return cmp.Or(err, delegationError(checks))
 }
 
-// warnIfUnreachable warns if this machine's resolver cannot reach a correctly delegated zone.
-// Unlike the node's queries to itself, the resolver's usually pass through the firewall. This is
-// never an error, because a resolver can also fail where receivers succeed.
+// warnIfUnreachable warns if this machine's resolver cannot reach a correctly delegated zone. That
+// may reveal a closed port 53, because the resolver's queries usually pass through the firewall,
+// whereas the node's queries to itself do not. It is only a warning, because a resolver can also
+// fail where receivers succeed.
 //
-// It sends no query for JSON output, because a program would wait for a warning that it ignores.
+// With JSON output, it sends no query, because the calling program would have to wait for a warning
+// that it ignores.
 func warnIfUnreachable(s *session, c api.ParentDelegationCheck) {
 	apex, err := dnsdata.ParseName(c.Zone)
 	if err != nil || s.outputJSON || c.Status != "match" {

@@ -76,8 +76,9 @@ func (p *parser) nextRow(lines []string) []string {
 	return row
 }
 
-// looksLikeRow reports whether a line that continues a quoted cell has a domain name inside that
-// cell, at the place of the domain's column.
+// looksLikeRow reports whether a line that seems to continue a quoted cell is more likely a row of
+// its own, after a stray quotation mark. That is so if the text before the line's first quotation
+// mark has several cells, with a domain name in the column "domain".
 func (p *parser) looksLikeRow(line string) bool {
 	quoted, _, _ := strings.Cut(line, `"`)
 	cells := strings.Split(quoted, string(p.separator))

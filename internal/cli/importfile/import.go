@@ -51,8 +51,8 @@ type Difference struct {
 func (d Difference) IsDroppedKey() bool { return d.Field == "existing_keys" }
 
 // DryRun returns the result that importing items would have, without changing anything on the
-// server. It clears the targets that several items share. It calls progress with the number of
-// items checked.
+// server. It modifies items: it removes each CNAME target that several of them name, because a
+// target can belong to only one domain. It calls progress with the number of items checked.
 func DryRun(ctx context.Context, c *api.Client, items []api.ImportItem, progress func(done int)) (Result, error) {
 	shared := removeSharedTargets(items)
 	out, err := sendBatches(ctx, c, splitIntoBatches(items, maxDryRunItems, maxDryRunBytes), progress, true)
@@ -60,9 +60,10 @@ func DryRun(ctx context.Context, c *api.Client, items []api.ImportItem, progress
 	return out, err
 }
 
-// removeSharedTargets clears the targets that appear in more than one item, such as one name that
-// holds the key of all customers, and returns how many items had each. A target can be bound to
-// only one domain, so a shared one is left as it is and the customers' CNAME records keep working.
+// removeSharedTargets removes from items each CNAME target that more than one of them names, such
+// as one name that holds the key of all customers. It returns how many items had each. A target can
+// belong to only one domain, so authd does not take a shared one over, and the customers' CNAME
+// records keep pointing to it.
 func removeSharedTargets(items []api.ImportItem) map[string]int {
 	uses := map[string][]*string{}
 	shared := map[string]int{}

@@ -156,8 +156,9 @@ func (p *zoneParser) expandFinalAt(name string) string {
 	return name
 }
 
-// applyHeader returns the owner of a record of type t, whose TTL and class are in words. Later records
-// may inherit that owner and TTL, even if this record is skipped.
+// applyHeader parses the TTL and class in words, which belong to a record of type t, and returns
+// the record's full owner name. It remembers the owner and the TTL, because later lines of the zone
+// file may inherit them, even if this record is skipped.
 func (p *zoneParser) applyHeader(words []string, t dnsdata.Type) (dnsdata.Name, error) {
 	// Cloudflare writes the owner of the SOA record without its final dot.
 	isManagedAtApex := t == dnsdata.TypeSOA || t == dnsdata.TypeNS
@@ -199,8 +200,9 @@ func (p *zoneParser) parse(text string) (dns.RR, error) {
 	return nil, fmt.Errorf("%s: correct the line, or remove it", Truncate(strings.TrimPrefix(reason, "dns: ")))
 }
 
-// applyDirective applies $ORIGIN or $TTL. The parser's $GENERATE ignores $TTL, and can expand without
-// bound before it yields a record.
+// applyDirective applies $ORIGIN or $TTL, and rejects all other directives. That includes
+// $GENERATE, because the parser of miekg/dns ignores $TTL for it, and can expand it without bound
+// before it yields a record.
 func (p *zoneParser) applyDirective(words []string) error {
 	name := strings.ToUpper(words[0])
 	if name != "$ORIGIN" && name != "$TTL" {
@@ -219,13 +221,14 @@ func (p *zoneParser) applyDirective(words []string) error {
 	return nil
 }
 
-// checkQuoting returns an error if the text in the data of a TXT or CAA record has a word without
-// quotation marks that may not be a string of its own.
+// checkQuoting returns an error if the text of a TXT or CAA record has words outside quotation
+// marks whose meaning depends on which provider wrote the zone file.
 //
-// DigitalOcean writes such text as it is. In RFC 1035, however, "k=rsa; p=MIG" ends at the semicolon,
-// and the words of "v=spf1 mx" are separate strings, which receivers join without a space. cPanel, on
-// the other hand, follows the RFC. It divides a text into strings of 255 bytes, quotes only those with
-// a space, and escapes the semicolons of the others.
+// DigitalOcean writes a text as it is, without quotes. In RFC 1035, however, "k=rsa; p=MIG" ends at
+// the semicolon, and the words of "v=spf1 mx" are separate strings, which receivers join without a
+// space. So checkQuoting rejects both. It accepts what cPanel writes, which follows the RFC: cPanel
+// divides a text into strings of 255 bytes, quotes only those with a space, and escapes the
+// semicolons of the others.
 func checkQuoting(e entry, t dnsdata.Type, data []string) error {
 	const numFieldsBeforeCAAValue, maxStringLen = 2, 255
 	switch {
@@ -251,8 +254,9 @@ func checkQuoting(e entry, t dnsdata.Type, data []string) error {
 	return nil
 }
 
-// checkProviderComment returns an error if the comment of a record says that its provider does not
-// simply serve the record's value.
+// checkProviderComment returns an error if a record's comment in the zone file shows that the old
+// DNS provider did not serve the record as written. Cloudflare marks proxied names in that way, and
+// exports from Route 53 mark routing policies.
 func checkProviderComment(comment string) error {
 	switch {
 	case strings.Contains(comment, "cf-proxied:true"):
@@ -302,8 +306,9 @@ func (p *zoneParser) addRecord(line int, owner dnsdata.Name, rr dns.RR) error {
 	return nil
 }
 
-// checkDottedTargets refuses the targets that may be full names without their final dot. A target such
-// as web.eu counts as relative only if the file has records at that name, or at *.eu.
+// checkDottedTargets adds a bad line for each record whose target, such as web.eu, has a dot but no
+// final dot. Such a target may be a relative name, or a full name that lacks its final dot. It is
+// accepted as relative only if the zone file has records at the relative name web.eu, or at *.eu.
 func (p *zoneParser) checkDottedTargets() {
 	exists := map[dnsdata.Name]bool{}
 	for key := range p.indexes {

@@ -12,9 +12,10 @@ import (
 	"authd/internal/textfile"
 )
 
-// An entry is a record or a directive of a zone file (RFC 1035, section 5.1). The parser of miekg/dns
-// misreads some input without an error, and stops at the first one that it sees. It therefore gets
-// one entry at a time, whose syntax has been checked.
+// An entry is a record or a directive of a zone file (RFC 1035, section 5.1). The parser of
+// miekg/dns misreads some input without reporting an error, and stops at the first error that it
+// does report. So this package splits the file into entries, checks their syntax, and gives the
+// parser one entry at a time.
 type entry struct {
 	line          int      // on which it begins
 	words         []string // as written, with any quotation marks
@@ -94,8 +95,9 @@ func splitEntries(text string) (entries []entry) {
 // fail records err, unless it is nil or e already has an error.
 func (e *entry) fail(err error) { e.err = cmp.Or(e.err, err) }
 
-// checkWord returns an error if word is malformed or ambiguous. isDecimal reports whether some escape
-// in the file shows that its escapes are decimal.
+// checkWord returns an error if a word of a zone file is malformed or ambiguous. The caller sets
+// isDecimal if an escape elsewhere in the file proves that the file's \DDD escapes are decimal, and
+// not octal.
 func checkWord(word string, isDecimal bool) error {
 	isQuoted := word[0] == '"'
 	switch {
