@@ -24,15 +24,17 @@ const (
 	BounceDir = "/var/mail/bounces"
 )
 
-// bounceNamePattern demands a hyphen. Postfix keeps all mail to the name, in any domain, so a common
-// word such as "bounces" would catch mail for other people.
+// bounceNamePattern matches a valid local part for bounce addresses, such as mailer-b. Postfix will
+// store all mail to that local part, in any domain, so a common word such as "bounces" would catch
+// mail for other people. The pattern therefore demands a hyphen.
 var bounceNamePattern = regexp.MustCompile(`^[a-z0-9]+(-[a-z0-9]+)+$`)
 
-// maxUserNameLength is the limit of useradd.
+// maxUserNameLength is the length of the longest user name that the command useradd accepts.
 const maxUserNameLength = 32
 
-// receiveBounces makes Postfix store bounces. It only adds to Postfix's lists, and uses a delivery
-// service of its own, so the operator's transports and virtual mailboxes keep working.
+// receiveBounces plans the changes that make Postfix store bounces in a mailbox. It only adds items
+// to Postfix's lists, and uses a delivery service of its own, so the operator's transports and
+// virtual mailboxes keep working.
 func (p *planner) receiveBounces() error {
 	name := p.opts.Bounces
 	if !bounceNamePattern.MatchString(name) || len(name) > maxUserNameLength {
@@ -143,9 +145,12 @@ func (p *planner) addBounceMailbox(name string) (table string) {
 	return table
 }
 
-// keepLoginsFromBounces stops a tenant from storing one copy of a message for each of many bounce
-// addresses. bounceClass refuses logins, but a service with its own restrictions never reaches it.
-// Every plan does this, because the operator may enable such a service at any time.
+// keepLoginsFromBounces makes the SMTP services on which tenants log in reject mail to bounce
+// addresses. A tenant could otherwise fill the disk, because Postfix stores a copy of a message for
+// each such recipient.
+//
+// The restrictions in main.cf already refuse that mail, but a service with its own restrictions
+// skips them. The operator may enable such a service at any time, so every plan includes this step.
 func (p *planner) keepLoginsFromBounces() error {
 	table := p.bounceTable()
 	if table == "" {

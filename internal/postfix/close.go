@@ -8,9 +8,10 @@ import (
 	"strings"
 )
 
-// closeOtherWays makes port 25 only receive, limits the command sendmail, and takes the signer out of
-// main.cf. These belong together: if main.cf names the signer, the last change alone would let mail
-// leave unsigned on both ways.
+// closeOtherWays closes the two ways on which outgoing mail can bypass the signing port: it makes
+// port 25 only receive, and limits who may use the command sendmail. It also takes the signing
+// milter out of main.cf. That last change needs the other two, or mail that the milter signed so
+// far would leave unsigned on both ways.
 func (p *planner) closeOtherWays() error {
 	networks, users, err := parseKept(p.opts.Keep)
 	if err != nil {
@@ -42,7 +43,8 @@ func (p *planner) closeOtherWays() error {
 	return nil
 }
 
-// removeSigner takes the signer out of a list of milters in main.cf.
+// removeSigner takes the signing milter out of the given parameter of main.cf, which is a list of
+// milters.
 func (p *planner) removeSigner(parameter string) {
 	if milters := p.Expanded[parameter]; p.hasSigner(milters) {
 		p.announce("The milter %s will no longer see the mail that %s in main.cf gives it.", p.opts.Signer[0], parameter)
@@ -51,12 +53,14 @@ func (p *planner) removeSigner(parameter string) {
 	}
 }
 
-// withoutSigner returns a list of the other milters.
+// withoutSigner returns milters without the signing milter, formatted as one of Postfix's lists.
 func (p *planner) withoutSigner(milters []milterEntry) string {
 	return formatMilters(slices.DeleteFunc(slices.Clone(milters), p.isSigner))
 }
 
-// closePort25 lets s relay only for the given networks, and for those in its own option mynetworks.
+// closePort25 turns off logins on s, a service on port 25, and lets it relay outgoing mail only for
+// the given networks. If s already has its own option mynetworks, the networks in that option may
+// go on relaying too.
 func (p *planner) closePort25(s service, networks []string) {
 	const reason = "Let port 25 only receive, because nothing signs there."
 	option := s.setting("mynetworks")
@@ -92,9 +96,10 @@ func (p *planner) limitSendmail(users []string) {
 // pipeUserPattern matches the argument that names the user of a service of the program pipe.
 var pipeUserPattern = regexp.MustCompile(`\suser=([^\s:]+)`)
 
-// filterUsers returns the users of the filters that get mail through a pipe. Such a filter hands
-// each message back with sendmail, so incoming mail would stop if its user could no longer call that.
-// Debian's master.cf also has pipes that nothing uses, whose users are left out.
+// filterUsers returns the Unix users that run the content filters to which Postfix pipes mail. Such
+// a filter hands each message back with the command sendmail, so incoming mail would stop if its
+// user could no longer call that command. Debian's master.cf also has pipe services that nothing
+// uses, and filterUsers omits their users.
 func (p *planner) filterUsers() (users []string) {
 	var filters []service
 	for name, value := range p.Expanded {
@@ -116,7 +121,8 @@ func (p *planner) filterUsers() (users []string) {
 
 var userNamePattern = regexp.MustCompile(`^[A-Za-z_][\w.-]*$`)
 
-// parseKept divides [Options.Keep] into users and networks, the latter as mynetworks takes them.
+// parseKept divides the items of --keep, whose mail may still leave unsigned, into networks and
+// names of Unix users. It returns the networks in the syntax of Postfix's mynetworks.
 func parseKept(kept []string) (networks, users []string, err error) {
 	for _, item := range kept {
 		item = strings.TrimSpace(item)

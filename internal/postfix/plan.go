@@ -8,9 +8,10 @@ import (
 	"strings"
 )
 
-// Options says what a plan must achieve. If only Signer is set, the plan adds the signing port, and
-// repairs whatever hides mail from the signer. The other jobs can stop mail that Postfix carries
-// today, so the operator must ask for each.
+// Options says what a [Plan] must achieve. If only Signer is set, the plan adds a port on which
+// applications submit mail to be signed, and corrects any setting that would let mail bypass the
+// signing milter there. The other options can stop mail that Postfix carries today, so the operator
+// must ask for each of them.
 type Options struct {
 	// Signer has all addresses of the milter that signs. If it is empty, the plan deals only with
 	// bounces, as on an MX host.
@@ -107,7 +108,7 @@ type planner struct {
 	plan Plan
 }
 
-// add appends a change, which replaces any earlier change of the same thing.
+// add appends a change to the plan, and removes any earlier change of the same setting.
 func (p *planner) add(c Change) {
 	p.plan.Changes = slices.DeleteFunc(p.plan.Changes, func(earlier Change) bool {
 		return earlier.Kind == c.Kind && earlier.Name == c.Name
@@ -115,7 +116,8 @@ func (p *planner) add(c Change) {
 	p.plan.Changes = append(p.plan.Changes, c)
 }
 
-// set writes a parameter or an option, unless one of the files already has it with that value.
+// set plans to give the named parameter of main.cf, or option of a service in master.cf, the given
+// value. It does nothing if the file already sets that value.
 func (p *planner) set(name, value, reason string) {
 	if p.isWritten(name) && p.Expanded[name] == value {
 		return
@@ -129,8 +131,9 @@ func (p *planner) set(name, value, reason string) {
 	p.Expanded[name] = value
 }
 
-// prepend puts items at the start of the list with the given name, unless the list has them. If the
-// name is that of an option which its service lacks, the rest of the list is copied from main.cf.
+// prepend plans to put items at the start of the list in the named Postfix setting, unless the list
+// has them. If name is an option that its service does not have yet, the new option continues with
+// the list that the service has so far inherited from main.cf.
 func (p *planner) prepend(name string, items []string, reason string) {
 	source := name
 	if !p.isWritten(name) {
@@ -149,7 +152,8 @@ func (p *planner) prepend(name string, items []string, reason string) {
 	p.Expanded[name] = joinList(items) + "," + expanded
 }
 
-// addService adds a service to master.cf. Its fields are those of a line there, after the type.
+// addService plans to add the service s to master.cf. The arguments unprivileged, chroot and
+// program are the columns unpriv, chroot and command of its line there.
 func (p *planner) addService(s service, unprivileged, chroot, program, reason string) {
 	name, kind := path.Split(string(s))
 	private := "-"
@@ -169,7 +173,8 @@ func (p *planner) writeTable(name string, lines []string, reason string) string 
 	return file
 }
 
-// announce tells the operator what a change takes away.
+// announce adds a sentence to [Plan.Effects], which tell the operator beforehand what will stop
+// working once the plan is applied.
 func (p *planner) announce(format string, args ...any) {
 	p.plan.Effects = append(p.plan.Effects, fmt.Sprintf(format, args...))
 }

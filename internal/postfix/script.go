@@ -7,7 +7,9 @@ import (
 	"strings"
 )
 
-// These stand in a value for the IDs of [Plan.BounceUser], which exist only once the script runs.
+// These are placeholders, in the value of a setting, for the user ID and group ID of
+// [Plan.BounceUser]. The plan's script may have to create that user, so the IDs are known only when
+// it runs.
 const (
 	bounceUID = "$uid"
 	bounceGID = "$gid"
@@ -17,9 +19,10 @@ const (
 // if there are none. The script stops at the first command that fails.
 //
 // The order matters. Postfix reads main.cf whenever it starts a process, but master.cf only on a
-// reload. If main.cf lost the signer before a service had its own, that service would pass mail
-// unchecked for a moment. So the script changes master.cf, reloads, and only then changes main.cf.
-// It does that with one command, because a reload has hung after several writes in a row.
+// reload. If the signing milter left main.cf before a service had it as its own option, that
+// service would pass mail unchecked for a moment. So the script changes master.cf, reloads, and
+// only then changes main.cf. It changes main.cf with a single command, because we have seen a
+// reload hang after several writes in a row.
 func (p *Plan) Script() string {
 	if len(p.Changes) == 0 {
 		return ""

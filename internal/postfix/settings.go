@@ -103,10 +103,10 @@ func (c Settings) port25Services() []service {
 
 // takesLogins reports whether s is meant for clients that log in.
 //
-// It is not enough that logins are enabled. Many operators enable them in main.cf, and the port on
-// which a filter such as amavis hands incoming mail back then inherits that. If the plan gave that
-// port the signer, the signer would get strangers' mail. Such a port differs from a real service
-// for logins in that it admits only mynetworks, or listens only on a loopback address.
+// It is not enough that logins are enabled. Many operators enable them in main.cf, and so also on
+// the port on which a filter such as amavis hands incoming mail back. If the plan put the signing
+// milter on that port, the milter would get strangers' mail. Such a port differs from a real
+// service for logins in that it admits only mynetworks, or listens only on a loopback address.
 func (c Settings) takesLogins(s service) bool {
 	const parameter = "smtpd_sasl_auth_enable"
 	if !c.isEnabled(s, parameter) || c.admitsOnlyMynetworks(s) {

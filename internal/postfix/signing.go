@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// The signing port is the service to which applications submit their mail.
+// These constants describe the signing port: the SMTP service of Postfix to which applications
+// submit the mail that is to be signed.
 const (
 	signingPort            = "10587"
 	signingService service = signingPort + "/inet"
@@ -24,8 +25,9 @@ var privateNetworks = []string{
 	"127.0.0.0/8", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "::1", "fc00::/7",
 }
 
-// connectSigner adds the signing port, and makes sure that no mail avoids the signer on a service
-// that should call it.
+// connectSigner plans the changes that pass outgoing mail to the signing milter. It adds a port on
+// which applications submit mail, unless there is one. On each service that needs the milter, it
+// corrects the settings that would let mail bypass it.
 func (p *planner) connectSigner() error {
 	for _, m := range p.opts.Signer {
 		if err := m.validate(); err != nil {
@@ -64,10 +66,11 @@ func (p *planner) connectSigner() error {
 	return nil
 }
 
-// needsSigner reports whether all mail of s must pass the signer.
+// needsSigner reports whether all mail of the service s must pass the signing milter.
 //
-// That includes a service for logins which only inherits the signer from main.cf. It gets the signer
-// as an option of its own, or tenants could send as each other once main.cf no longer names it.
+// That includes a service for logins which only inherits the milter from main.cf. The plan gives
+// that service the milter as an option of its own. Otherwise tenants could send as each other once
+// main.cf no longer names the milter.
 func (p *planner) needsSigner(s service) bool {
 	switch {
 	case p.ownsSigner(s):
@@ -84,23 +87,26 @@ func (p *planner) isSigner(e milterEntry) bool {
 	return slices.ContainsFunc(p.opts.Signer, e.address.isSame)
 }
 
-// hasSigner reports whether a list of milters names the signer.
+// hasSigner reports whether a list of milters names the milter that signs.
 func (p *planner) hasSigner(list string) bool {
 	return slices.ContainsFunc(parseMilters(list), p.isSigner)
 }
 
-// callsSigner reports whether the signer is among the milters of s, which s may inherit.
+// callsSigner reports whether the service s calls the signing milter, either by its own option or
+// because it inherits the list in main.cf.
 func (p *planner) callsSigner(s service) bool { return p.hasSigner(p.effective(s, "smtpd_milters")) }
 
-// ownsSigner reports whether s would still call the signer if main.cf no longer did.
+// ownsSigner reports whether the service s names the signing milter in its own option in master.cf,
+// and so would still call that milter if main.cf no longer named it.
 func (p *planner) ownsSigner(s service) bool {
 	option := s.setting("smtpd_milters")
 	followsMainCf := !p.isWritten(option) || strings.Contains(p.Written[option], "non_smtpd_milters")
 	return !followsMainCf && p.callsSigner(s)
 }
 
-// addSigningPort adds the service, but not yet its milters. The plan writes these options only once,
-// so the operator may change them later.
+// addSigningPort plans to add the SMTP service on which applications submit mail to be signed.
+// [planner.enforceSigner] adds its milters afterward. The service's other options are written only
+// when it is created, so later plans leave the operator's changes to them alone.
 func (p *planner) addSigningPort() error {
 	for name := range p.Expanded {
 		s, isCommand := strings.CutSuffix(name, "/command")
@@ -151,10 +157,11 @@ func (p *planner) addSigningPort() error {
 	return nil
 }
 
-// enforceSigner makes s pass each message to the signer, and defer it while the signer is down.
+// enforceSigner makes the service s pass each message to the signing milter, and defer mail while
+// that milter is down.
 //
-// It leaves content_filter alone. That filter gets a message after the signer, so it hides nothing,
-// and it may be the virus scanner for the tenants' mail.
+// It leaves content_filter alone. That filter gets a message after the milter, so it cannot hide
+// mail from the milter, and it may be the virus scanner for the tenants' mail.
 func (p *planner) enforceSigner(s service) error {
 	if filter := s.setting("smtpd_proxy_filter"); p.Expanded[filter] != "" && !p.callsSigner(s) {
 		return fmt.Errorf("%s would hide mail from the milter, because Postfix cannot use both. "+
@@ -188,7 +195,8 @@ func (p *planner) enforceSigner(s service) error {
 // isNoMilters reports whether an item of receive_override_options turns all milters off.
 func isNoMilters(option string) bool { return strings.EqualFold(option, "no_milters") }
 
-// defersWithoutSigner reports whether s, which calls the signer, defers mail while that is down.
+// defersWithoutSigner reports whether the service s defers mail while the signing milter is down.
+// The service must be one that calls that milter.
 func (p *planner) defersWithoutSigner(s service) bool {
 	milters := parseMilters(p.effective(s, "smtpd_milters"))
 	signer := milters[slices.IndexFunc(milters, p.isSigner)]
@@ -196,8 +204,10 @@ func (p *planner) defersWithoutSigner(s service) bool {
 	return action == "tempfail" || action == "shutdown"
 }
 
-// writeMilters gives s a list of its own: the milters that it has so far, and then the signer. Only
-// the signer's entry demands a deferral, so the other milters keep their action.
+// writeMilters gives the service s its own option smtpd_milters. The option lists the milters that
+// s calls so far, followed by the signing milter if that is not among them. The signing milter's
+// entry tells Postfix to defer mail while it is down. What Postfix does while another milter is
+// down stays as it was.
 func (p *planner) writeMilters(s service) error {
 	source := p.source(s, "smtpd_milters")
 	expanded := parseMilters(p.Expanded[source])
@@ -232,7 +242,8 @@ func (p *planner) writeMilters(s service) error {
 	return nil
 }
 
-// signerAddress returns an address at which s can reach the signer.
+// signerAddress returns an address at which the service s can reach the signing milter, even if s
+// runs in a chroot.
 func (p *planner) signerAddress(s service) (Milter, error) {
 	queue := p.Expanded["queue_directory"]
 	for _, m := range p.opts.Signer {

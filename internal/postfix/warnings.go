@@ -6,8 +6,10 @@ import (
 	"strings"
 )
 
-// warnOfOpenWays names each way on which outgoing mail can still avoid the signer. It is silent about
-// a way for which the operator has written a setting, and each warning says which setting that is.
+// warnOfOpenWays adds a warning for each way on which outgoing mail can still bypass the signing
+// milter, such as port 25 or the command sendmail. If the operator has explicitly configured a way,
+// as with a service's own mynetworks, that counts as a decision, and gets no warning. Each warning
+// names a command that ends it.
 func (p *planner) warnOfOpenWays() {
 	remedy := fmt.Sprintf("Once your applications use port %s, run: %s --close", signingPort, p.opts.Command)
 	if p.hasSigner(p.Expanded["smtpd_milters"]) || p.hasSigner(p.Expanded["non_smtpd_milters"]) {
@@ -41,8 +43,9 @@ func (p *planner) warnOfOpenWays() {
 	}
 }
 
-// warnOfSTARTTLS warns if the operator has added the signing port, and it offers STARTTLS to all
-// clients. The plan does not change that, because an application may insist on TLS by now.
+// warnOfSTARTTLS warns if the operator has added the port for signed mail by hand, and that port
+// offers STARTTLS to all clients. Most mail libraries then start TLS, and refuse the certificate.
+// The plan does not turn STARTTLS off, because an application may depend on it by now.
 func (p *planner) warnOfSTARTTLS() {
 	const s = signingService
 	level := s.setting("smtpd_tls_security_level")
@@ -56,11 +59,12 @@ func (p *planner) warnOfSTARTTLS() {
 	}
 }
 
-// A MilterCopy is a milter other than the signer that a service calls, although main.cf does not
-// name it.
+// A MilterCopy is a milter, other than the one that signs, that a service in master.cf calls
+// although main.cf does not name it.
 //
-// A service cannot refer to the list in main.cf and add to it, so the plan copies that list. If the
-// operator later retires one of those milters, its copy stays behind, and may defer all mail.
+// A service cannot refer to the list of milters in main.cf and add to it, so the plan copies that
+// list to the service. If the operator later retires one of those milters, and removes it only from
+// main.cf, the service still calls it, and may defer all mail.
 type MilterCopy struct {
 	Address Milter
 	Warning string // for the case that nothing listens at Address

@@ -16,8 +16,9 @@ import (
 	"authd/internal/postfix"
 )
 
-// NewPlan is like [postfix.NewPlan], but also looks at this machine. It returns an error if the plan
-// would not work here, and adds a warning for each milter that is gone. It changes nothing.
+// NewPlan is like [postfix.NewPlan], but also looks at this machine. It returns an error if the
+// plan would not work here. It adds a warning for each milter that a service calls, although the
+// milter is down and main.cf does not name it. It changes nothing.
 func NewPlan(ctx context.Context, settings postfix.Settings, opts postfix.Options) (*postfix.Plan, error) {
 	plan, err := postfix.NewPlan(settings, opts)
 	if err != nil {

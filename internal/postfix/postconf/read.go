@@ -12,7 +12,7 @@ import (
 	"authd/internal/postfix"
 )
 
-// programDir has Postfix's commands. The PATH of cron and su often lacks it.
+// programDir is the directory of Postfix's commands. The PATH of cron and su often lacks it.
 const programDir = "/usr/sbin"
 
 const readTimeout = 30 * time.Second
