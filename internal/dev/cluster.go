@@ -45,8 +45,9 @@ func (lc *localCluster) openCluster() error {
 	return lc.writeEnvFile()
 }
 
-// nodeConfigTemplate is the format of a node's configuration. Eight spare keys are enough to add a
-// few customers without waiting, and too few to load the machine.
+// nodeConfigTemplate is the format string for a demo node's configuration file. It has the node
+// generate eight DKIM keys in advance. That is enough to add a few customers without waiting, and
+// does not keep the machine busy.
 const nodeConfigTemplate = `# A node of authd dev. deploy/authd.toml documents every key.
 
 id = %[1]q

@@ -9,16 +9,18 @@ import (
 	"slices"
 )
 
-// containerConfig ends the configuration of a node in a container. The user's application then runs
-// on the host or in another container, so its webhook is not on loopback.
+// containerConfig is appended to a demo node's configuration if the demo runs in a container. The
+// user's application then runs on the host or in another container, so the node must be allowed to
+// send webhooks to addresses other than loopback.
 const containerConfig = `
 [webhooks]
 allowed_private_networks = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"]
 `
 
-// enterContainer offers the demo's TCP ports on the container's private addresses, where published
-// ports arrive, until ctx is done. The nodes cannot listen there themselves, because demo mode and
-// plain HTTP require loopback.
+// enterContainer makes the demo reachable from outside the container in which it runs. Connections
+// to a published port arrive at the container's private address, but the nodes may listen only on
+// loopback, because they use demo mode and plain HTTP. So enterContainer forwards each of the
+// demo's TCP ports from the private addresses to loopback, until ctx is done.
 func (lc *localCluster) enterContainer(ctx context.Context) (err error) {
 	// Docker and podman use the container's ID as its host name.
 	if lc.containerID, err = os.Hostname(); err != nil {

@@ -162,7 +162,8 @@ func (c *Command) Run(env *cmdenv.Env) (err error) {
 	if err := d.openCluster(); err != nil {
 		return fmt.Errorf("preparing %s: %w", d.dir, err)
 	}
-	// Links point to this proxy, so they keep working after the user kills the node that created them.
+	// Setup links point to this proxy, so they keep working after the user kills the node that created
+	// them.
 	proxy, err := startProxy(d.pagesProxyAddr(), d.allNodes(d.pagesAddr)...)
 	if err != nil {
 		return fmt.Errorf("start proxy for web pages: %w", err)

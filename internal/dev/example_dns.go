@@ -284,8 +284,8 @@ func (p *fakeDNSProvider) deleteRecord(r demoRecord) error {
 }
 
 // addRequiredRecords adds all records that the platform requires in a zone, replaces any that
-// conflict, and returns the number added. If two tenants claim the same domain, it uses the newer
-// claim, because neither would verify with the records of both.
+// conflict, and returns the number added. If two tenants have a domain of the same name, it adds
+// only the records of the newer domain, because neither would verify with the records of both.
 func (p *fakeDNSProvider) addRequiredRecords(
 	ctx context.Context, c *api.Client, zoneName string,
 ) (added int, err error) {

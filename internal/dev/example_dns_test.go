@@ -97,8 +97,8 @@ func TestExampleDNSErrorNamesCorruptFile(t *testing.T) {
 	}
 }
 
-// If several tenants claim a domain, the user most likely wants the newest claim. With the records
-// of all of them, none would verify.
+// If several tenants have added one name, the user most likely wants the newest domain. With the
+// records of all of them, none would verify.
 func TestAddRequiredRecordsUsesNewestClaim(t *testing.T) {
 	const domain = `{"name":"send.own.example","state":"pending","created_at":"2026-12-0%dT00:00:00Z","records":[{"name":"send.own.example","type":"NS","value":"%s.p-dns.test."}]}`
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -120,8 +120,9 @@ func (r *mailReceiver) queryTXT(ctx context.Context, servers []string, name stri
 	return reply, err
 }
 
-// parseTXTReply returns the TXT values in reply, and the target of its CNAME or referral, if any. A
-// resolver tries each name server of a referral, so one in the platform zone is enough.
+// parseTXTReply returns the TXT values in reply, and the name at which the lookup continues, if
+// any: the target of a CNAME, or a name server of a referral. Among several name servers it prefers
+// one in the platform zone, because a real resolver would try them all.
 func parseTXTReply(reply *dns.Msg) (texts []string, next string) {
 	for _, record := range reply.Answer {
 		switch data := record.(type) {

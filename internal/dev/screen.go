@@ -109,7 +109,7 @@ func (s *statusDisplay) drawStatusLine() {
 	s.statusLineVisible = true
 }
 
-// rotateCommand is the rotation that the demo suggests.
+// rotateCommand is the command for rotating a key that the demo suggests to the user.
 var rotateCommand = "authd domain rotate " + defaultCustomers[0].domain
 
 func emergencyRotateCommand(domain string) string {

@@ -187,8 +187,9 @@ const (
 // fallbackOwner is the platform's own tenant, whose domain signs fallback mail.
 var fallbackOwner = demoCustomer{seedBrand, "Mailer", "send.mailer.example", api.ModeDelegated}
 
-// seedSenders adds the app token, and the tenants for which the sender request answers fallback,
-// defer and reject. The tenant acme already gets send. The domain of fallbackOwner must be verified.
+// seedSenders adds the app token, and three tenants with which users can test their application.
+// When it asks before a message, one tenant gets the answer fallback, one defer, and one reject.
+// The existing tenant acme gets send. The domain of fallbackOwner must already be verified.
 //
 // The new tenants get no domains, because a pending domain would expire and change the answer.
 func (lc *localCluster) seedSenders(ctx context.Context, c *api.Client) error {
@@ -248,7 +249,8 @@ var exampleDomains = []struct {
 	{"lost.example", []customerEdit{enterCorrectRecords, pointAtOtherTenant}},
 }
 
-// These customers show two states that the platform causes, and not the customer's DNS.
+// These example customers show two situations that the platform causes, and not the customer's DNS:
+// a suspended tenant, and a key rotation.
 var (
 	suspendedCustomer = demoCustomer{"suspended", "Suspended", "suspended.example", api.ModeCNAME}
 	rotatingCustomer  = demoCustomer{"globex", "Globex", "rotating.example", api.ModeCNAME}

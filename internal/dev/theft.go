@@ -95,7 +95,8 @@ func (s *mailServer) sendForgedMessage(ctx context.Context, t *keyTheft) {
 }
 
 // reportExposureWindow prints why and for how long a stolen key still verifies after it was
-// retired. It reports whether it printed anything, which it does not while the key is still active.
+// retired. It reports whether it printed anything. While the key is still active, it prints
+// nothing.
 func (s *mailServer) reportExposureWindow(ctx context.Context, t *keyTheft) bool {
 	d, err := s.adminClient.GetDomainDetails(ctx, t.key.Domain)
 	i := slices.IndexFunc(d.Keys, func(k api.KeyDetails) bool {
