@@ -18,9 +18,10 @@ const (
 	logFlushTimeout   = 5 * time.Second
 )
 
-// QueueStderr sends all further output of e.Stderr and of package log through the returned queue,
-// and lets the process outlive the reader of that stream. A server calls it once, before it prints
-// anything. The process must call [Env.FlushStderr] before it exits.
+// QueueStderr sends all further output of e.Stderr and of package log through the returned queue.
+// It also catches SIGPIPE, so that the process keeps running if the reader of standard error exits.
+// A server calls it once, before it prints anything. The process must call [Env.FlushStderr] before
+// it exits.
 func (e *Env) QueueStderr() *LogQueue {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // child processes would inherit Ignore
 	e.logQueue = &LogQueue{w: Unwrapped(e.Stderr)}
@@ -37,10 +38,12 @@ func (e *Env) FlushStderr() {
 	}
 }
 
-// A LogQueue is a writer that never blocks, so that a stalled reader of the log cannot stop a
-// server: Raft logs from its main loop. Even brief waits would add up, because a logger writes
-// under one lock. Each write is one line, which is queued whole or dropped. A crash loses the lines
-// that are still queued. A LogQueue is safe for concurrent use.
+// A LogQueue is a writer for logs that never blocks. Raft logs from its main loop, so a stalled
+// reader of the log would otherwise stop the node. The queue does not even wait briefly when it is
+// full, because a logger writes under one lock, and the waits of all goroutines would add up.
+//
+// Each write is one line, which is queued whole or dropped. A crash loses the lines that are still
+// queued. A LogQueue is safe for concurrent use.
 type LogQueue struct {
 	w io.Writer
 

@@ -56,9 +56,10 @@ var (
 	word = regexp.MustCompile(`^("[^"]*"|[^ ])*`)
 )
 
-// wrapLine breaks line if it is prose, and gives the new lines its indentation. A gap between
-// columns marks a table, and an indented line without a full stop is a command or a record,
-// unless it is a warning.
+// wrapLine breaks a line of prose into lines of at most width characters, each with the original
+// indentation. It returns other lines unchanged. It takes a line for a table's row if it contains a
+// tab or two spaces in a row. It takes an indented line for a command or a record, unless the line
+// has the end of a sentence or begins with "warning: ".
 func wrapLine(line string, width int) string {
 	rest := strings.TrimLeft(line, " ")
 	indent := line[:len(line)-len(rest)]

@@ -36,8 +36,9 @@ func Read(path string) ([]byte, error) {
 	return text, nil
 }
 
-// commentOnly is valid in a TOML comment, and nowhere else: the quotes end a literal string, and the
-// escape is invalid in a basic one.
+// commentOnly is a text that is valid inside a TOML comment, and a syntax error anywhere else: its
+// quotes end a literal string, and its escape is invalid in a basic string. [Parse] puts it in
+// place of bytes that are not UTF-8, so that such bytes are accepted only in comments.
 const commentOnly = `'''\q`
 
 // Parse decodes text into v, which must point to a struct. The path appears only in error messages.
@@ -81,9 +82,12 @@ func Parse(path string, text []byte, v any) error {
 	return fmt.Errorf("%s: %w", path, err)
 }
 
-// findUnexpectedRune returns the non-ASCII character that has caused a syntax error at a column of
-// line. The library would name its first byte as if that were a letter. An error at the end of the line
-// may come from a string whose closing quotation mark is a curly one.
+// findUnexpectedRune returns the non-ASCII character at the column of line at which the TOML
+// library has reported a syntax error. The library's own message would show only that character's
+// first byte, as if it were a letter.
+//
+// If the error is at the end of the line, a string may have been closed with a curly quotation
+// mark, so findUnexpectedRune returns the last such mark.
 func findUnexpectedRune(line string, column int) (r rune, ok bool) {
 	line = strings.TrimSuffix(line, "\r")
 	if column > len(line) {
