@@ -270,5 +270,6 @@ func readSecret(path string) (string, error) {
 // isLoopbackURL reports whether the host of u is localhost or a loopback address.
 func isLoopbackURL(u *url.URL) bool {
 	ip, err := netip.ParseAddr(u.Hostname())
-	return u.Hostname() == "localhost" || err == nil && ip.IsLoopback()
+	isLoopbackIP := err == nil && ip.IsLoopback()
+	return u.Hostname() == "localhost" || isLoopbackIP
 }

@@ -165,7 +165,8 @@ func (h *vaultHandler) isAuthorized(r *http.Request) bool {
 // fingerprint.
 func keyDocument(set *keystore.KeySet, name string) ([]byte, error) {
 	for _, k := range set.Doc.Selectors {
-		if k.Fingerprint == name || k.Selector == name && k.Domain == set.Doc.Domain {
+		matchesSelector := k.Selector == name && k.Domain == set.Doc.Domain
+		if k.Fingerprint == name || matchesSelector {
 			text, err := keystore.PrivateKeyPEM(k)
 			if err != nil {
 				return nil, err

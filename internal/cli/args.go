@@ -77,7 +77,8 @@ func findCommand(n *kong.Node, path string) *kong.Node {
 func findFlag(node *kong.Node, arg string) *kong.Flag {
 	for _, group := range node.AllFlags(false) {
 		for _, f := range group {
-			if arg == "--"+f.Name || f.Short != 0 && arg == "-"+string(f.Short) {
+			isShortForm := f.Short != 0 && arg == "-"+string(f.Short)
+			if arg == "--"+f.Name || isShortForm {
 				return f
 			}
 		}

@@ -240,7 +240,7 @@ func (c *domainRestoreCmd) findDeletingDomains(s *session) (ids []string, err er
 				return nil, err
 			}
 		}
-		inWindow := c.Within == 0 || details.DeletedAt != nil && time.Since(*details.DeletedAt) <= c.Within
+		inWindow := c.Within == 0 || (details.DeletedAt != nil && time.Since(*details.DeletedAt) <= c.Within)
 		if inWindow && (c.Actor == "" || details.DeletedBy == c.Actor) {
 			ids = append(ids, d.ID)
 		}

@@ -87,7 +87,8 @@ type exportedDomain struct {
 // appendExportedDomain appends d to the list of domains whose keys the export should have. It skips
 // a deleted domain, and a pending domain that has no keys.
 func appendExportedDomain(list []exportedDomain, d *api.Domain) []exportedDomain {
-	if d.State == api.DomainDeleting || d.State == api.DomainPending && len(d.Keys) == 0 {
+	isPendingWithoutKeys := d.State == api.DomainPending && len(d.Keys) == 0
+	if d.State == api.DomainDeleting || isPendingWithoutKeys {
 		return list
 	}
 	e := exportedDomain{omittedLine: fmt.Sprintf("%s\t%s\t%s\t%s\n", d.Name, d.Tenant, d.ID, d.WorstProblem())}

@@ -118,7 +118,8 @@ func (c *kekRotateCmd) Run(s *session) error {
 	}
 	bar := newProgressBar(s.Stderr, "re-encrypted", status.KeysToReencrypt)
 	deadline := time.Now().Add(caStorageTimeout)
-	for status.KeysToReencrypt > 0 || len(nodesWithOldCA(&status)) > 0 && time.Now().Before(deadline) {
+	shouldWaitForCA := func() bool { return len(nodesWithOldCA(&status)) > 0 && time.Now().Before(deadline) }
+	for status.KeysToReencrypt > 0 || shouldWaitForCA() {
 		if err := s.Sleep(200 * time.Millisecond); err != nil {
 			return err
 		}

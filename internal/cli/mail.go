@@ -136,7 +136,9 @@ func (c *mailCheckCmd) Run(s *session) (err error) {
 // isFileName reports whether arg, which names no known domain, is probably meant as a file.
 func isFileName(arg string) bool {
 	info, err := os.Stat(arg)
-	return err == nil && !info.IsDir() || slices.Contains([]string{".eml", ".txt"}, strings.ToLower(filepath.Ext(arg)))
+	isExistingFile := err == nil && !info.IsDir()
+	hasFileExtension := slices.Contains([]string{".eml", ".txt"}, strings.ToLower(filepath.Ext(arg)))
+	return isExistingFile || hasFileExtension
 }
 
 // examine adds authd's verdicts on the signatures, SPF and DMARC of message to r, and returns the
@@ -380,7 +382,8 @@ func isKeyInDNS(d *api.DomainDetails, name string) bool {
 		return r.Purpose == api.PurposeDelegation && r.Status != api.RecordFound && r.Observed != "" && r.Fix != api.FixName
 	})
 	isReachable := slices.ContainsFunc(d.Domain.Records, func(r api.Record) bool {
-		return r.Status == api.RecordFound && (r.Name == name || r.Purpose == api.PurposeDelegation && !hasWrongNS)
+		isSoundDelegation := r.Purpose == api.PurposeDelegation && !hasWrongNS
+		return r.Status == api.RecordFound && (r.Name == name || isSoundDelegation)
 	})
 	isPasted := slices.ContainsFunc(d.Keys, func(k api.KeyDetails) bool {
 		return k.Pasted && k.Selector+"._domainkey."+d.Domain.Name == name
@@ -389,7 +392,8 @@ func isKeyInDNS(d *api.DomainDetails, name string) bool {
 		isAboutCopy := p.Code == api.ProblemKeyCopied || p.Code == api.ProblemStolenKeyPublished
 		return p.Record == name && p.Severity != api.SeverityTip && !isAboutCopy
 	})
-	return isReachable || isPasted && !isWrong
+	isPastedCorrectly := isPasted && !isWrong
+	return isReachable || isPastedCorrectly
 }
 
 // checkBulkFields returns a warning if message has List-Unsubscribe, List-Unsubscribe-Post or

@@ -156,7 +156,9 @@ func (s *session) findTheftReport(d *api.Domain, k keyFate) (time.Time, error) {
 	for _, r := range rotations { // newest first
 		isListed := slices.Contains(r.Domains, d.ID) || slices.Contains(r.Domains, d.Name)
 		hasDomain := isListed || r.All || r.Tenant == d.Tenant || r.Pool == d.Pool
-		hasKey := hasDomain && (r.Selector == "" || r.Selector == k.signature.Selector) || r.AllHolders && k.isImported
+		isSelected := hasDomain && (r.Selector == "" || r.Selector == k.signature.Selector)
+		mayShareSelectedKey := r.AllHolders && k.isImported
+		hasKey := isSelected || mayShareSelectedKey
 		isInTime := !r.StartedAt.Before(k.signsFrom) && (k.firstTheftAt.IsZero() || !r.StartedAt.After(k.firstTheftAt))
 		if r.Emergency && hasKey && isInTime {
 			return r.StartedAt, nil

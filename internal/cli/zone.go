@@ -223,7 +223,9 @@ func printParentZoneCheck(w io.Writer, c api.ParentDelegationCheck) {
 		ds := distinctParentAnswers(c, func(s api.ParentServerAnswer) string {
 			return cmp.Or(strings.Join(s.DSRecords, " and "), "none")
 		})
-		if len(ds) > 1 || len(ds) == 1 && ds[0] != "none" {
+		serversDisagree := len(ds) > 1
+		allHaveDS := len(ds) == 1 && ds[0] != "none"
+		if serversDisagree || allHaveDS {
 			fmt.Fprintf(w, "DS at the parent: %s\n", strings.Join(ds, ", or "))
 		}
 	}

@@ -324,7 +324,8 @@ func mergeDemoRecords(zoneName string, records []demoRecord, added []api.Record)
 	records = slices.DeleteFunc(records, func(r demoRecord) bool {
 		name := strings.TrimPrefix(r.Name+"."+zoneName, "@.")
 		return slices.ContainsFunc(added, func(a api.Record) bool {
-			return name == a.Name || a.Type == "NS" && strings.HasSuffix(name, "."+a.Name)
+			isBelowDelegation := a.Type == "NS" && strings.HasSuffix(name, "."+a.Name)
+			return name == a.Name || isBelowDelegation
 		})
 	})
 	for _, r := range added {

@@ -185,8 +185,9 @@ func (fc *Client) try[T any](
 			fc.tokenRevoked.Store(true)
 			return out, ErrTokenRevoked
 		}
+		isFinalRejection := err != nil && IsRejected(err) && !IsAuthError(err)
 		switch {
-		case err == nil || IsRejected(err) && !IsAuthError(err):
+		case err == nil || isFinalRejection:
 			fc.preferredNode.CompareAndSwap(preferred, n) // unless the feed has left that node meanwhile
 			fc.lastReplyAt.Store(time.Now().Unix())
 			if fc.unreachableUntil.Swap(0) != 0 {

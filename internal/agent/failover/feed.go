@@ -34,7 +34,8 @@ func (fc *Client) NextChanges(ctx context.Context, after string, seconds int) (a
 	if api.HasCode(err, api.CodeGone) && after != "" {
 		return fc.NextChanges(ctx, "", seconds)
 	}
-	if IsStale(page.Lease) || IsRejected(err) || fc.listsKeys && slices.ContainsFunc(page.Items, LacksKeys) {
+	omitsRequestedKeys := fc.listsKeys && slices.ContainsFunc(page.Items, LacksKeys)
+	if IsStale(page.Lease) || IsRejected(err) || omitsRequestedKeys {
 		fc.preferNodeAfter(fc.preferredNode.Load()) // another node may know more
 	}
 	fc.learn(page.Nodes)

@@ -121,7 +121,8 @@ func (c *validatingMilterConn) awaitPacket() error {
 		return fmt.Errorf("command %c: %w", command, err)
 	}
 	_, after, terminated := bytes.Cut(packet[lengthPrefixBytes+1:], []byte{0})
-	if !terminated || command == 'C' && len(after) == 0 {
+	lacksAddressFamily := command == 'C' && len(after) == 0
+	if !terminated || lacksAddressFamily {
 		return fmt.Errorf("command %c is incomplete", command)
 	}
 	return nil

@@ -15,7 +15,8 @@ import (
 // rejectOutsider defers a message without a login if its client is not trusted, or if its Received
 // fields show that it came from outside. It needs no node.
 func (s *milterSession) rejectOutsider(m milter.Macros) *smtpRejection {
-	if s.login != "" || s.trustedClient && s.server.signForwardedMail {
+	mayForward := s.trustedClient && s.server.signForwardedMail
+	if s.login != "" || mayForward {
 		return nil
 	}
 	const ifIncoming = ". If it is incoming mail, Postfix must not call the agent for it"

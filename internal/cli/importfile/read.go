@@ -231,8 +231,9 @@ func parseTargets(item *api.ImportItem, cell string) error {
 	for part := range strings.SplitSeq(cell, ";") {
 		name, target, ok := strings.Cut(strings.TrimSpace(part), "=")
 		name = strings.ToLower(name) // or "Bounce" would become a selector
+		hasEmptyTarget := ok && target == ""
 		switch to := byPurpose[name]; {
-		case name == "" || ok && target == "":
+		case name == "" || hasEmptyTarget:
 			return fmt.Errorf("%q is not in the format NAME=TARGET;NAME=TARGET", Truncate(part))
 		case strings.Contains(name, ":"),
 			ok && name == "bounce" && item.ReturnPathDomain == "",
